@@ -83,7 +83,7 @@ func benchReconcile(ctx context.Context, b *bench) (*section, error) {
 }
 
 func benchStoreCommits(ctx context.Context, b *bench) (*section, error) {
-	found, err := b.goBench(ctx, "./internal/platform/store/sqlite", "^BenchmarkCommits", "commits/s", "1s")
+	found, err := b.goBench(ctx, "./internal/store/sqlite", "^BenchmarkCommits", "commits/s", "1s")
 	if err != nil {
 		return nil, err
 	}
@@ -123,7 +123,7 @@ func benchRelayMemory(ctx context.Context, b *bench) (*section, error) {
 		{"memory per subscriber of ten services, excluding transport", "B/subscriber", maxBytesPerSubscriber},
 		{"transport memory, including the client side", "B/transport", 0},
 	} {
-		found, err := b.goBench(ctx, "./internal/dataplane/relay", "^BenchmarkMemory$", row.unit, "1x")
+		found, err := b.goBench(ctx, "./internal/relay", "^BenchmarkMemory$", row.unit, "1x")
 		if err != nil {
 			return nil, err
 		}

@@ -23,7 +23,7 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/discovery/source/kubernetes"
 	"github.com/fairlead-platform/fairlead/internal/discovery/source/orchestrator"
-	"github.com/fairlead-platform/fairlead/internal/platform/kubeconfig"
+	"github.com/fairlead-platform/fairlead/internal/base/kubeconfig"
 )
 
 const (

@@ -19,9 +19,9 @@ import (
 	"testing"
 	"time"
 
-	"github.com/fairlead-platform/fairlead/internal/platform/credential"
-	"github.com/fairlead-platform/fairlead/internal/platform/identity"
-	"github.com/fairlead-platform/fairlead/internal/platform/store/postgres/postgrestest"
+	"github.com/fairlead-platform/fairlead/internal/base/credential"
+	"github.com/fairlead-platform/fairlead/internal/base/identity"
+	"github.com/fairlead-platform/fairlead/internal/store/postgres/postgrestest"
 	"github.com/fairlead-platform/fairlead/internal/testutil/porttest"
 )
 

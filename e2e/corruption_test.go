@@ -13,7 +13,7 @@ import (
 	"sync"
 	"testing"
 
-	"github.com/fairlead-platform/fairlead/internal/model/event"
+	"github.com/fairlead-platform/fairlead/internal/schema/alert"
 )
 
 // sql runs a statement on the cluster's store with sqlite3.
@@ -90,7 +90,7 @@ func TestStore_CorruptRoutesAreRepaired(t *testing.T) {
 		for i, s := range services {
 			callers[i].waitMore(40)
 			p.waitServing(s, s+"-00002")
-			if p.countEvents(s, func(e event.Event) bool { return e.Reason == "RoutesRepaired" }) != round+1 {
+			if p.countEvents(s, func(e alert.Event) bool { return e.Reason == "RoutesRepaired" }) != round+1 {
 				t.Errorf("want one RoutesRepaired event per repair of %s, got:\n%s", s, p.must("events", s).stdout)
 			}
 		}

@@ -11,7 +11,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/fairlead-platform/fairlead/internal/model/event"
+	"github.com/fairlead-platform/fairlead/internal/schema/alert"
 	"github.com/fairlead-platform/fairlead/internal/testutil/crashpoints"
 	"github.com/fairlead-platform/fairlead/internal/testutil/historytest"
 )
@@ -113,7 +113,7 @@ func TestCrash_GatewayDuringRoutePublication(t *testing.T) {
 				slow.waitHits(1)
 				gateway.kill()
 				eventually(t, "the event is recorded while the gateway is down", func() bool {
-					return p.countEvents("hello", func(e event.Event) bool { return crashpoints.EventName(e) == at && e.Revision == next }) > 0
+					return p.countEvents("hello", func(e alert.Event) bool { return crashpoints.EventName(e) == at && e.Revision == next }) > 0
 				})
 
 				gateway.start()
@@ -247,7 +247,7 @@ func TestCrash_RerunCommandWatchesSameDeploy(t *testing.T) {
 }
 
 // countEvents returns the number of the service's events that match.
-func (p *cluster) countEvents(service string, match func(event.Event) bool) (n int) {
+func (p *cluster) countEvents(service string, match func(alert.Event) bool) (n int) {
 	p.t.Helper()
 	events, err := historytest.Parse([]byte(p.must("events", service, "--limit", "1000", "-o", "json").stdout))
 	if err != nil {

@@ -9,7 +9,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/fairlead-platform/fairlead/internal/model/event"
+	"github.com/fairlead-platform/fairlead/internal/schema/alert"
 )
 
 // liveOn returns the service's live instances on a host.
@@ -94,7 +94,7 @@ func TestHost_GracefulShutdownMovesInstances(t *testing.T) {
 	hello.waitMore(100)
 	hello.finish()
 	solo.finish()
-	if p.countEvents("hello", func(e event.Event) bool { return e.Details["draining_hosts"] == leaving.name }) == 0 {
+	if p.countEvents("hello", func(e alert.Event) bool { return e.Details["draining_hosts"] == leaving.name }) == 0 {
 		t.Errorf("no event names the draining host:\n%s", p.must("events", "hello").stdout)
 	}
 	p.checkHistory("hello")

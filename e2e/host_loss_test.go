@@ -8,7 +8,7 @@ import (
 	"syscall"
 	"testing"
 
-	"github.com/fairlead-platform/fairlead/internal/model/event"
+	"github.com/fairlead-platform/fairlead/internal/schema/alert"
 )
 
 func TestHost_LostInstancesAreReplaced(t *testing.T) {
@@ -48,7 +48,7 @@ func TestHost_LostInstancesAreReplaced(t *testing.T) {
 	if out := p.must("explain", "hello").stdout; !strings.Contains(out, "on h2 (leaving): host-unreachable") {
 		t.Errorf("explain does not show the instances on h2 as unreachable:\n%s", out)
 	}
-	if p.countEvents("hello", func(e event.Event) bool { return e.Details["lost_hosts"] == "h2" }) == 0 {
+	if p.countEvents("hello", func(e alert.Event) bool { return e.Details["lost_hosts"] == "h2" }) == 0 {
 		t.Errorf("no event names the lost host:\n%s", p.must("events", "hello").stdout)
 	}
 	c.waitMore(100)

@@ -10,7 +10,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/fairlead-platform/fairlead/internal/deploy/host/shim"
+	"github.com/fairlead-platform/fairlead/internal/host/shim"
 )
 
 // instanceProcesses returns the command lines, by PID, of the cluster's processes other than daemons.

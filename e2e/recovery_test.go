@@ -14,8 +14,8 @@ import (
 
 	"github.com/oklog/ulid/v2"
 
-	"github.com/fairlead-platform/fairlead/internal/model/event"
-	"github.com/fairlead-platform/fairlead/internal/platform/store"
+	"github.com/fairlead-platform/fairlead/internal/schema/alert"
+	"github.com/fairlead-platform/fairlead/internal/store"
 	"github.com/fairlead-platform/fairlead/internal/testutil/crashpoints"
 )
 
@@ -186,7 +186,7 @@ func padHistory(p *cluster, name string, n int) {
 	var a store.Transaction
 	a.ID = ulid.Make().String()
 	for i := range n {
-		key := store.Key{Kind: event.KindEvent.Name, Name: name + "." + ulid.Make().String()}
+		key := store.Key{Kind: alert.KindEvent.Name, Name: name + "." + ulid.Make().String()}
 		a.Writes = append(a.Writes, store.Write{Key: key, Body: fmt.Appendf(nil, `{"service":%q,"kind":"step","text":"event %d"}`, name, i)})
 	}
 	p.editStore(func(s store.Store) error {

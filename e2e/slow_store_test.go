@@ -8,7 +8,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/fairlead-platform/fairlead/internal/platform/store/postgres/postgrestest"
+	"github.com/fairlead-platform/fairlead/internal/store/postgres/postgrestest"
 )
 
 func TestStore_SlowOrReadOnlyKeepsServing(t *testing.T) {

@@ -8,7 +8,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/fairlead-platform/fairlead/internal/platform/store/postgres/postgrestest"
+	"github.com/fairlead-platform/fairlead/internal/store/postgres/postgrestest"
 	"github.com/fairlead-platform/fairlead/internal/testutil/porttest"
 )
 

@@ -20,13 +20,13 @@ import (
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/api/fairlead/v1/fairleadv1connect"
-	"github.com/fairlead-platform/fairlead/internal/platform/credential"
-	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
-	"github.com/fairlead-platform/fairlead/internal/platform/identity"
-	"github.com/fairlead-platform/fairlead/internal/platform/identity/attest"
-	"github.com/fairlead-platform/fairlead/internal/platform/remote"
-	"github.com/fairlead-platform/fairlead/internal/platform/store/postgres/postgrestest"
-	"github.com/fairlead-platform/fairlead/internal/server/attestation"
+	"github.com/fairlead-platform/fairlead/internal/base/credential"
+	"github.com/fairlead-platform/fairlead/internal/base/errcode"
+	"github.com/fairlead-platform/fairlead/internal/base/identity"
+	"github.com/fairlead-platform/fairlead/internal/base/identity/attest"
+	"github.com/fairlead-platform/fairlead/internal/base/remote"
+	"github.com/fairlead-platform/fairlead/internal/store/postgres/postgrestest"
+	"github.com/fairlead-platform/fairlead/internal/access/enrollment"
 	"github.com/fairlead-platform/fairlead/internal/testutil/awstest"
 	"github.com/fairlead-platform/fairlead/internal/testutil/awstest/ecstest"
 	"github.com/fairlead-platform/fairlead/internal/testutil/kubetest"
@@ -159,7 +159,7 @@ func TestWorkloadIdentity_Kubernetes(t *testing.T) {
 	a := c.podConfig(pods[0])
 
 	t.Log("refusals")
-	c.wantRefused("an unbound account", a, attestation.ReasonNotBound)
+	c.wantRefused("an unbound account", a, enrollment.ReasonNotBound)
 	bindPayments := []string{"set", "binding/payments", "kubernetes={source: prod, namespace: default, serviceAccount: payments}", "service=payments"}
 	c.must(bindPayments...)
 	c.wantRefused("a missing permission", a, string(remote.PermissionDenied))
@@ -167,8 +167,8 @@ func TestWorkloadIdentity_Kubernetes(t *testing.T) {
 		t.Errorf("the bindings do not show the missing permission:\n%s", out)
 	}
 	k.Apply(fmt.Sprintf(tokenReviewRBAC, "create"))
-	c.wantRefused("a wrong audience", c.config(a.Method, c.file("wrong", pods[0].Token("vault"))), attestation.ReasonProofRejected)
-	c.wantRefused("the API server's audience", c.config(a.Method, c.file("wrong", pods[0].Token())), attestation.ReasonProofRejected)
+	c.wantRefused("a wrong audience", c.config(a.Method, c.file("wrong", pods[0].Token("vault"))), enrollment.ReasonProofRejected)
+	c.wantRefused("the API server's audience", c.config(a.Method, c.file("wrong", pods[0].Token())), enrollment.ReasonProofRejected)
 
 	t.Log("a sidecar reports about its own pod only")
 	dir, self := filepath.Join(c.data, "identity"), porttest.Free(t)
@@ -266,7 +266,7 @@ func TestWorkloadIdentity_Kubernetes(t *testing.T) {
 	old := c.config(a.Method, c.file("old.token", pods[0].Token(attest.Audience)))
 	k.Kubectl("delete", "serviceaccount", "payments")
 	k.AddServiceAccount("default", "payments")
-	c.wantRefused("an outdated token", old, attestation.ReasonProofRejected)
+	c.wantRefused("an outdated token", old, enrollment.ReasonProofRejected)
 	c.podConfig(pods[0])
 	c.must("delete", "binding/payments")
 	sidecar.waitFor("has no binding")
@@ -283,7 +283,7 @@ func TestWorkloadIdentity_Kubernetes(t *testing.T) {
 	}
 	c.awaitRules(map[string]string{"a": "dependency-degraded", "b": "terminating", "c": "normal"})
 	pods[1].FinishDeletion()
-	c.wantRefused("a deleted pod", b, attestation.ReasonProofRejected)
+	c.wantRefused("a deleted pod", b, enrollment.ReasonProofRejected)
 	k.StopAPIServer()
 	if r := c.must(withAttest(a, "discovery", "prestop", "--identity", dir, "--timeout", "3m")...); r.stderr != "" {
 		t.Error(r.stderr)
@@ -319,11 +319,11 @@ func TestWorkloadIdentity_AWS(t *testing.T) {
 		t.Setenv("AWS_SESSION_TOKEN", creds.Get("SessionToken"))
 	}
 	cfg := c.config("aws", "")
-	c.wantRefused("a cluster without IAM bindings", cfg, attestation.ReasonNotBound)
+	c.wantRefused("a cluster without IAM bindings", cfg, enrollment.ReasonNotBound)
 	c.must("set", "binding/probers", "awsRole="+roles["prober"], "role=prober")
-	c.wantRefused("an IAM user", cfg, attestation.ReasonProofRejected)
+	c.wantRefused("an IAM user", cfg, enrollment.ReasonProofRejected)
 	assume("payments", tasks[0].ID)
-	c.wantRefused("an unbound role", cfg, attestation.ReasonNotBound)
+	c.wantRefused("an unbound role", cfg, enrollment.ReasonNotBound)
 	c.must("set", "binding/payments", "awsRole="+roles["payments"], "service=payments")
 	c.awaitRules(map[string]string{tasks[0].ID: "normal", tasks[1].ID: "normal"})
 	c.must(withAttest(cfg, "discovery", "prestop", "--timeout", "3m")...)
@@ -335,5 +335,5 @@ func TestWorkloadIdentity_AWS(t *testing.T) {
 	assume("payments", tasks[1].ID)
 	c.must(withAttest(cfg, "identity", "attest", filepath.Join(c.data, "identity"))...)
 	t.Setenv("AWS_SECRET_ACCESS_KEY", "wrong")
-	c.wantRefused("a wrong signature", cfg, attestation.ReasonProofRejected)
+	c.wantRefused("a wrong signature", cfg, enrollment.ReasonProofRejected)
 }

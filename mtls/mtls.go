@@ -18,7 +18,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/fairlead-platform/fairlead/internal/platform/credential"
+	"github.com/fairlead-platform/fairlead/internal/base/credential"
 )
 
 const envIdentity = "FAIRLEAD_IDENTITY"

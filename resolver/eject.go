@@ -6,7 +6,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/fairlead-platform/fairlead/internal/dataplane/outlier"
+	"github.com/fairlead-platform/fairlead/internal/stream/outlier"
 )
 
 // Ejection configures outlier ejection: the client temporarily stops using an endpoint whose requests

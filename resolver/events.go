@@ -3,7 +3,7 @@ package resolver
 import (
 	"context"
 
-	"github.com/fairlead-platform/fairlead/internal/dataplane/viewclient"
+	"github.com/fairlead-platform/fairlead/internal/stream/viewclient"
 	"github.com/fairlead-platform/fairlead/view"
 )
 

@@ -4,7 +4,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/fairlead-platform/fairlead/internal/dataplane/outlier"
+	"github.com/fairlead-platform/fairlead/internal/stream/outlier"
 )
 
 // PenaltyReason is why the client sends an endpoint only a trickle of requests.

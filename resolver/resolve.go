@@ -3,8 +3,8 @@ package resolver
 import (
 	"time"
 
-	"github.com/fairlead-platform/fairlead/internal/dataplane/cachefile"
-	"github.com/fairlead-platform/fairlead/internal/dataplane/viewclient"
+	"github.com/fairlead-platform/fairlead/internal/stream/cachefile"
+	"github.com/fairlead-platform/fairlead/internal/stream/viewclient"
 	"github.com/fairlead-platform/fairlead/view"
 )
 

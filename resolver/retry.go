@@ -8,8 +8,8 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/fairlead-platform/fairlead/internal/model/balance"
-	"github.com/fairlead-platform/fairlead/internal/platform/retry"
+	"github.com/fairlead-platform/fairlead/internal/stream/balance"
+	"github.com/fairlead-platform/fairlead/internal/base/retry"
 )
 
 // replacementWait limits how long [Resolver.AwaitRetry] waits for a second instance.

@@ -15,7 +15,7 @@ import (
 	"google.golang.org/grpc/metadata"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
-	"github.com/fairlead-platform/fairlead/internal/dataplane/reconnect"
+	"github.com/fairlead-platform/fairlead/internal/base/reconnect"
 )
 
 // runSubscribers calls openStream for each simulated subscriber, then blocks forever. Each stream

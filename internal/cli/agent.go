@@ -7,8 +7,8 @@ import (
 	"strconv"
 
 	"github.com/fairlead-platform/fairlead/internal/daemon/options"
-	"github.com/fairlead-platform/fairlead/internal/dataplane/output/agent"
-	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
+	"github.com/fairlead-platform/fairlead/internal/agent"
+	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 )
 
 // AgentSocket is the name of the agent's socket in the data directory.

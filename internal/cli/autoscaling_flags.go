@@ -4,9 +4,9 @@ import (
 	"time"
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
-	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
-	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service/servicepb"
-	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
+	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/deploy/workloadpb"
+	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 )
 
 // autoscalingFlags turn autoscaling on or change its settings. Omitted flags keep their values.
@@ -43,7 +43,7 @@ func (f autoscalingFlags) apply(base *fairleadv1.Service) *fairleadv1.Autoscalin
 	if !f.given() {
 		return nil
 	}
-	a := servicepb.AutoscalingFromProto(base.GetAutoscaling())
+	a := workloadpb.AutoscalingFromProto(base.GetAutoscaling())
 	setIfGiven(&a.Min, f.MinInstances)
 	if a.Max == 0 {
 		a.Max = max(service.DefaultMaxInstances, a.Min)
@@ -52,5 +52,5 @@ func (f autoscalingFlags) apply(base *fairleadv1.Service) *fairleadv1.Autoscalin
 	setIfGiven(&a.TargetConcurrency, f.TargetConcurrency)
 	setIfGiven(&a.TargetBacklog, f.TargetBacklog)
 	setIfGiven(&a.IdleTimeout, f.IdleTimeout)
-	return servicepb.AutoscalingProto(a)
+	return workloadpb.AutoscalingProto(a)
 }

@@ -13,11 +13,11 @@ import (
 	"strings"
 
 	"github.com/fairlead-platform/fairlead/internal/daemon/options"
-	"github.com/fairlead-platform/fairlead/internal/dataplane/output/agent"
-	"github.com/fairlead-platform/fairlead/internal/dataplane/output/xds/bootstrap"
-	"github.com/fairlead-platform/fairlead/internal/platform/credential"
-	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
-	"github.com/fairlead-platform/fairlead/internal/platform/validate"
+	"github.com/fairlead-platform/fairlead/internal/agent"
+	"github.com/fairlead-platform/fairlead/internal/agent/xds/bootstrap"
+	"github.com/fairlead-platform/fairlead/internal/base/credential"
+	"github.com/fairlead-platform/fairlead/internal/base/errcode"
+	"github.com/fairlead-platform/fairlead/internal/base/validate"
 )
 
 // outputFlags are the flags with which a server serves xDS and DNS.

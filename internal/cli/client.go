@@ -19,9 +19,9 @@ import (
 
 	"github.com/fairlead-platform/fairlead/api/fairlead/v1/fairleadv1connect"
 	"github.com/fairlead-platform/fairlead/internal/daemon/options"
-	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
-	"github.com/fairlead-platform/fairlead/internal/platform/identity"
-	"github.com/fairlead-platform/fairlead/internal/platform/unixsocket"
+	"github.com/fairlead-platform/fairlead/internal/base/errcode"
+	"github.com/fairlead-platform/fairlead/internal/base/identity"
+	"github.com/fairlead-platform/fairlead/internal/base/listen"
 )
 
 const (
@@ -113,7 +113,7 @@ func socketPath(api string) (string, bool) {
 }
 
 func (inv *invocation) dialSocket(path string) (*client, error) {
-	dial := func(ctx context.Context) (net.Conn, error) { return unixsocket.Dial(ctx, path) }
+	dial := func(ctx context.Context) (net.Conn, error) { return listen.DialUnix(ctx, path) }
 	probe, err := dial(inv.ctx)
 	if err != nil {
 		return nil, &unreachableError{errcode.New(errcode.Unavailable, unreachableHint, "cannot reach the API: %w", err)}

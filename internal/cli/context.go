@@ -13,8 +13,8 @@ import (
 	"slices"
 	"syscall"
 
-	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
-	"github.com/fairlead-platform/fairlead/internal/platform/fsutil"
+	"github.com/fairlead-platform/fairlead/internal/base/errcode"
+	"github.com/fairlead-platform/fairlead/internal/base/fsutil"
 )
 
 // localContext is the built-in context for the cluster in the data directory.

@@ -17,11 +17,11 @@ import (
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/deploy/manifest"
-	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
-	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service/servicepb"
-	"github.com/fairlead-platform/fairlead/internal/model/naming"
-	"github.com/fairlead-platform/fairlead/internal/platform/authz/rpcauth"
-	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
+	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/deploy/workloadpb"
+	"github.com/fairlead-platform/fairlead/internal/schema/naming"
+	"github.com/fairlead-platform/fairlead/internal/base/authz/rpcauth"
+	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 )
 
 type deployCmd struct {
@@ -144,7 +144,7 @@ func (inv *invocation) buildAndUpload(cl *client, f programFlags, build func(sou
 }
 
 func readyTimeout(t *fairleadv1.Template) time.Duration {
-	return servicepb.TemplateFromProto(t).EffectiveReadyTimeout()
+	return workloadpb.TemplateFromProto(t).EffectiveReadyTimeout()
 }
 
 // checkFlags validates the flags locally.
@@ -205,22 +205,22 @@ func (cmd *deployCmd) buildRequest(base *fairleadv1.Service, source string) (*fa
 		base = nil // the deletion may finish before the request arrives
 	}
 	generation := base.GetGeneration()
-	t := servicepb.TemplateFromProto(base.GetTemplate())
+	t := workloadpb.TemplateFromProto(base.GetTemplate())
 	executable, err := cmd.editTemplate(&t, source)
 	if err != nil {
 		return nil, nil, err
 	}
 	override, err := cmd.Strategy.override()
-	strategy := servicepb.StrategyFromProto(base.GetStrategy()).With(override)
+	strategy := workloadpb.StrategyFromProto(base.GetStrategy()).With(override)
 	if err := cmp.Or(err, strategy.ValidateFor(t), cmd.checkVerifiable(strategy, t)); err != nil {
 		return nil, nil, err
 	}
 	req := &fairleadv1.DeployRequest{
-		Service: cmd.Name, ExpectedGeneration: generation, Template: servicepb.TemplateProto(t),
+		Service: cmd.Name, ExpectedGeneration: generation, Template: workloadpb.TemplateProto(t),
 		HostNames: base.GetHostNames(), ClusterLocal: base.GetClusterLocal(),
 		Labels: map[string]string{}, Annotations: base.GetAnnotations(),
 		NoTraffic: cmd.NoTraffic, Tag: cmd.Tag, Force: cmd.Force,
-		Strategy: base.GetStrategy(), StrategyOverride: servicepb.StrategyProto(override),
+		Strategy: base.GetStrategy(), StrategyOverride: workloadpb.StrategyProto(override),
 	}
 	setIfGiven(&req.Instances, cmd.Instances)
 	req.ZeroInstances = cmd.Instances != nil && *cmd.Instances == 0

@@ -11,8 +11,8 @@ import (
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/deploy/manifest"
-	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
-	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service/servicepb"
+	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/deploy/workloadpb"
 )
 
 func TestDeployFlags_ChangeOnlyWhatIsGiven(t *testing.T) {
@@ -72,7 +72,7 @@ func TestDeployFlags_ChangeOnlyWhatIsGiven(t *testing.T) {
 			t.Fatal(err)
 		}
 		base := &fairleadv1.Service{
-			Template: servicepb.TemplateProto(c.base), Instances: 2, HostNames: []string{"a.example"}, ClusterLocal: true,
+			Template: workloadpb.TemplateProto(c.base), Instances: 2, HostNames: []string{"a.example"}, ClusterLocal: true,
 			Labels: map[string]string{"team": "a"}, Annotations: map[string]string{"note": "b"},
 		}
 		uploaded := ""

@@ -10,8 +10,8 @@ import (
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/deploy/manifest"
-	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service/servicepb"
-	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
+	"github.com/fairlead-platform/fairlead/internal/deploy/workloadpb"
+	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 )
 
 type diffCmd struct {
@@ -108,8 +108,8 @@ func (set manifestSet) printDifferences(c *invocation, cl *client, showEnv, comp
 
 // compareSecrets returns the secrets whose newer versions would change the named workload.
 func compareSecrets(inv *invocation, cl *client, name string, base, requested *fairleadv1.Template) (diffs []manifest.Difference, _ error) {
-	t := servicepb.TemplateFromProto(requested)
-	keepsTemplate := t.Metadata.Name == "" && t.Equal(servicepb.TemplateFromProto(base))
+	t := workloadpb.TemplateFromProto(requested)
+	keepsTemplate := t.Metadata.Name == "" && t.Equal(workloadpb.TemplateFromProto(base))
 	for _, ref := range t.Secrets {
 		resp, err := cl.secrets.GetSecret(inv.ctx, &fairleadv1.GetSecretRequest{Name: ref.Name})
 		if err = apiError(err); errors.Is(err, errcode.NotFound) || errors.Is(err, errcode.Forbidden) {

@@ -6,7 +6,7 @@ import (
 	"net"
 
 	"github.com/fairlead-platform/fairlead/internal/cli/doctor"
-	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
+	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 )
 
 type doctorCmd struct {

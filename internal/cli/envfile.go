@@ -6,7 +6,7 @@ import (
 	"strings"
 	"unicode/utf8"
 
-	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
+	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 )
 
 // envStatement matches a blank line, a comment or an assignment. Its groups are the name and the

@@ -6,8 +6,8 @@ import (
 	"strings"
 
 	"github.com/fairlead-platform/fairlead/api/fairlead/v1"
-	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
-	"github.com/fairlead-platform/fairlead/internal/model/override"
+	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/schema/policy"
 )
 
 var healthReasons = map[service.HealthReason]string{
@@ -177,7 +177,7 @@ func historyRows(m *fairleadv1.ListTransitionsResponse) (rows [][]string) {
 }
 
 func policyChangeRow(p *fairleadv1.PolicyChange) []string {
-	if changes := p.GetChanges(); p.GetKind() == override.EventKind && len(changes) == 1 {
+	if changes := p.GetChanges(); p.GetKind() == policy.OverrideEventKind && len(changes) == 1 {
 		return []string{formatTime(p.GetAt()), "-", "-", "-", p.GetKind(), changes[0].GetNew()}
 	}
 	author := cmp.Or(p.GetAuthor(), "unknown")

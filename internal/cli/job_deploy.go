@@ -11,11 +11,10 @@ import (
 	"google.golang.org/protobuf/types/known/durationpb"
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
-	"github.com/fairlead-platform/fairlead/internal/deploy/workload/job/jobpb"
-	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
-	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service/servicepb"
-	"github.com/fairlead-platform/fairlead/internal/model/naming"
-	"github.com/fairlead-platform/fairlead/internal/platform/retry"
+	"github.com/fairlead-platform/fairlead/internal/deploy/workloadpb"
+	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/schema/naming"
+	"github.com/fairlead-platform/fairlead/internal/base/retry"
 )
 
 type jobDeployCmd struct {
@@ -125,7 +124,7 @@ func (cmd *jobDeployCmd) buildSpec(base *fairleadv1.JobSpec, source string) (*fa
 	spec.Labels = map[string]string{}
 	maps.Copy(spec.Labels, base.GetLabels())
 
-	t := servicepb.TemplateFromProto(spec.GetTemplate())
+	t := workloadpb.TemplateFromProto(spec.GetTemplate())
 	t.Kind = service.JobWorkload
 	setIfGiven(&t.GracePeriod, cmd.GracePeriod)
 	err := cmp.Or(editMap(spec.Labels, "--label", cmd.Label), cmd.Schedule.apply(spec),
@@ -134,8 +133,8 @@ func (cmd *jobDeployCmd) buildSpec(base *fairleadv1.JobSpec, source string) (*fa
 		return nil, nil, err
 	}
 	executable, err := resolveLocalFiles(&t, cmd.Command)
-	spec.Template = servicepb.TemplateProto(t)
-	return spec, executable, cmp.Or(err, jobpb.SpecFromProto(spec).Validate())
+	spec.Template = workloadpb.TemplateProto(t)
+	return spec, executable, cmp.Or(err, workloadpb.JobSpecFromProto(spec).Validate())
 }
 
 type scheduleFlags struct {

@@ -9,8 +9,8 @@ import (
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/deploy/manifest"
-	"github.com/fairlead-platform/fairlead/internal/deploy/workload/job/jobpb"
-	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
+	"github.com/fairlead-platform/fairlead/internal/deploy/workloadpb"
+	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 )
 
 type jobListCmd struct{}
@@ -109,7 +109,7 @@ func printJob(p *printer, job *fairleadv1.Job) {
 	if job.GetDeleting() {
 		p.field("deleting", "in progress")
 	}
-	if s := jobpb.SpecFromProto(job.GetSpec()).WithDefaults().Schedule; s.Cron != "" {
+	if s := workloadpb.JobSpecFromProto(job.GetSpec()).WithDefaults().Schedule; s.Cron != "" {
 		p.field("schedule", fmt.Sprintf("%s in %s; overlap: %s, catch-up: %s", s.Cron, s.TimeZone, s.Overlap, s.CatchUp))
 		label := "next runs"
 		for _, t := range nextRunTimes(job) {

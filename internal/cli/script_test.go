@@ -31,43 +31,42 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/control/resource"
 	"github.com/fairlead-platform/fairlead/internal/control/table"
 	"github.com/fairlead-platform/fairlead/internal/daemon/options"
-	"github.com/fairlead-platform/fairlead/internal/dataplane/acks"
-	"github.com/fairlead-platform/fairlead/internal/dataplane/output/viewstream"
+	"github.com/fairlead-platform/fairlead/internal/stream/acks"
+	"github.com/fairlead-platform/fairlead/internal/stream/viewstream"
 	"github.com/fairlead-platform/fairlead/internal/deploy/jobcontroller"
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/secret"
 	"github.com/fairlead-platform/fairlead/internal/deploy/taskqueue"
-	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
+	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/discovery/assemble"
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
 	"github.com/fairlead-platform/fairlead/internal/discovery/engine"
 	"github.com/fairlead-platform/fairlead/internal/discovery/evaluate"
 	"github.com/fairlead-platform/fairlead/internal/discovery/history"
 	"github.com/fairlead-platform/fairlead/internal/discovery/inventory"
-	"github.com/fairlead-platform/fairlead/internal/discovery/probe/scheduler"
+	"github.com/fairlead-platform/fairlead/internal/discovery/scheduler"
 	"github.com/fairlead-platform/fairlead/internal/discovery/registry"
 	"github.com/fairlead-platform/fairlead/internal/discovery/source/orchestrator"
-	"github.com/fairlead-platform/fairlead/internal/model/alert"
-	"github.com/fairlead-platform/fairlead/internal/model/fleet"
-	"github.com/fairlead-platform/fairlead/internal/model/override"
-	"github.com/fairlead-platform/fairlead/internal/model/policy"
-	"github.com/fairlead-platform/fairlead/internal/model/routing"
-	"github.com/fairlead-platform/fairlead/internal/model/viewdiff"
-	"github.com/fairlead-platform/fairlead/internal/platform/authz/rpcauth"
-	"github.com/fairlead-platform/fairlead/internal/platform/backupfile"
-	"github.com/fairlead-platform/fairlead/internal/platform/bucket/dir"
-	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
-	"github.com/fairlead-platform/fairlead/internal/platform/identity"
-	"github.com/fairlead-platform/fairlead/internal/platform/keyring"
-	"github.com/fairlead-platform/fairlead/internal/platform/store"
-	"github.com/fairlead-platform/fairlead/internal/platform/store/memory"
-	"github.com/fairlead-platform/fairlead/internal/platform/store/records"
-	"github.com/fairlead-platform/fairlead/internal/server/alerting"
-	"github.com/fairlead-platform/fairlead/internal/server/api"
-	"github.com/fairlead-platform/fairlead/internal/server/peering"
-	"github.com/fairlead-platform/fairlead/internal/server/rebuilddrill"
-	"github.com/fairlead-platform/fairlead/internal/server/signals"
-	"github.com/fairlead-platform/fairlead/internal/server/sinks"
+	"github.com/fairlead-platform/fairlead/internal/schema/alert"
+	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
+	"github.com/fairlead-platform/fairlead/internal/schema/policy"
+	"github.com/fairlead-platform/fairlead/internal/schema/routing"
+	"github.com/fairlead-platform/fairlead/internal/schema/viewdiff"
+	"github.com/fairlead-platform/fairlead/internal/base/authz/rpcauth"
+	"github.com/fairlead-platform/fairlead/internal/backup/backupfile"
+	"github.com/fairlead-platform/fairlead/internal/bucket/dir"
+	"github.com/fairlead-platform/fairlead/internal/base/errcode"
+	"github.com/fairlead-platform/fairlead/internal/base/identity"
+	"github.com/fairlead-platform/fairlead/internal/control/keyring"
+	"github.com/fairlead-platform/fairlead/internal/store"
+	"github.com/fairlead-platform/fairlead/internal/store/memory"
+	"github.com/fairlead-platform/fairlead/internal/store/records"
+	"github.com/fairlead-platform/fairlead/internal/control/alerting"
+	"github.com/fairlead-platform/fairlead/internal/api"
+	"github.com/fairlead-platform/fairlead/internal/region/peering"
+	"github.com/fairlead-platform/fairlead/internal/discovery/drill"
+	"github.com/fairlead-platform/fairlead/internal/region/evacuation"
+	"github.com/fairlead-platform/fairlead/internal/discovery/sinks"
 	"github.com/fairlead-platform/fairlead/internal/testutil/porttest"
 	"github.com/fairlead-platform/fairlead/view"
 )
@@ -218,8 +217,8 @@ func newFakeServer(work string) (*fakeServer, error) {
 	resource.Register(a.Kinds, peering.KindExport, inertHandler[*pb.ExportSpec]{})
 	resource.Register(a.Kinds, sinks.Kind, inertHandler[*pb.SinkSpec]{})
 	resource.Register(a.Kinds, alerting.KindReceiver, inertHandler[*pb.AlertReceiverSpec]{})
-	resource.Register(a.Kinds, signals.Kind, inertHandler[*pb.SignalSourcesSpec]{})
-	resource.Register(a.Kinds, rebuilddrill.KindSchedule, inertHandler[*pb.DrillScheduleSpec]{})
+	resource.Register(a.Kinds, evacuation.KindSignal, inertHandler[*pb.SignalSourcesSpec]{})
+	resource.Register(a.Kinds, drill.KindSchedule, inertHandler[*pb.DrillScheduleSpec]{})
 	p.api.Store(a.Handler())
 	ctx, cancel := context.WithCancel(context.Background())
 	go func() { _ = p.store.Run(ctx) }()
@@ -351,7 +350,7 @@ func (p *fakeServer) SourceSettings(string) engine.SourceSettings { return engin
 
 // observeAlerts returns the alerts about a service's overrides.
 func (p *fakeServer) observeAlerts(name string) (out []alerting.Alert, ok bool) {
-	r, _, _, _ := records.Get(context.Background(), p.store, override.Kind, name)
+	r, _, _, _ := records.Get(context.Background(), p.store, policy.KindOverride, name)
 	for _, o := range r.Current(time.Now()) {
 		out = append(out, alerting.Alert{Alert: o.Describe(name), Service: name})
 	}

@@ -14,7 +14,7 @@ import (
 	"github.com/alecthomas/kong"
 	"go.yaml.in/yaml/v3"
 
-	"github.com/fairlead-platform/fairlead/internal/platform/spelling"
+	"github.com/fairlead-platform/fairlead/internal/schema/naming"
 )
 
 type configFlag struct {
@@ -80,7 +80,7 @@ func parseServerConfig(content []byte, flags map[string]*kong.Flag) (map[string]
 		name, line := pair[0].Value, pair[0].Line
 		if flags[name] == nil {
 			hint := "use the name of a flag, without the leading dashes"
-			if near := spelling.Closest(name, slices.Sorted(maps.Keys(flags))); near != "" {
+			if near := naming.Closest(name, slices.Sorted(maps.Keys(flags))); near != "" {
 				hint = "did you mean " + near + "?"
 			}
 			return nil, fmt.Errorf("line %d: unknown setting %q; %s", line, name, hint)

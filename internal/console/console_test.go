@@ -16,7 +16,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/fairlead-platform/fairlead/internal/platform/authz/rpcauth"
+	"github.com/fairlead-platform/fairlead/internal/base/authz/rpcauth"
 )
 
 const whoAmI = "api/UserAPIService/WhoAmI"

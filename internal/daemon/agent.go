@@ -17,16 +17,16 @@ import (
 	"google.golang.org/grpc/credentials"
 
 	"github.com/fairlead-platform/fairlead/internal/daemon/options"
-	"github.com/fairlead-platform/fairlead/internal/dataplane/output/agent"
-	"github.com/fairlead-platform/fairlead/internal/dataplane/output/xds"
-	"github.com/fairlead-platform/fairlead/internal/dataplane/viewclient"
-	"github.com/fairlead-platform/fairlead/internal/platform/authz/rpcauth"
-	"github.com/fairlead-platform/fairlead/internal/platform/credential"
-	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
-	"github.com/fairlead-platform/fairlead/internal/platform/fsutil"
-	"github.com/fairlead-platform/fairlead/internal/platform/identity"
-	"github.com/fairlead-platform/fairlead/internal/platform/identity/enroll"
-	"github.com/fairlead-platform/fairlead/internal/platform/unixsocket"
+	"github.com/fairlead-platform/fairlead/internal/agent"
+	"github.com/fairlead-platform/fairlead/internal/agent/xds"
+	"github.com/fairlead-platform/fairlead/internal/stream/viewclient"
+	"github.com/fairlead-platform/fairlead/internal/base/authz/rpcauth"
+	"github.com/fairlead-platform/fairlead/internal/base/credential"
+	"github.com/fairlead-platform/fairlead/internal/base/errcode"
+	"github.com/fairlead-platform/fairlead/internal/base/fsutil"
+	"github.com/fairlead-platform/fairlead/internal/base/identity"
+	"github.com/fairlead-platform/fairlead/internal/base/identity/enroll"
+	"github.com/fairlead-platform/fairlead/internal/base/listen"
 	"github.com/fairlead-platform/fairlead/resolver"
 )
 
@@ -41,7 +41,7 @@ type agentRole struct {
 	resolver    *resolver.Resolver
 	agent       *agent.Agent
 	enroller    *enroll.Enroller // nil when started with --identity
-	socket      *unixsocket.Listener
+	socket      *listen.UnixListener
 	tcpListener net.Listener // nil unless access tokens are configured
 	outputs     *outputs     // nil without --xds and --dns
 	localJoin   *localJoin
@@ -105,10 +105,10 @@ func (a *agentRole) open() error {
 	if err := a.openOutputs(); err != nil || a.opts.Socket == "" {
 		return err
 	}
-	if err := unixsocket.CheckUnused(a.opts.Socket); err != nil {
+	if err := listen.CheckSocketUnused(a.opts.Socket); err != nil {
 		return err
 	}
-	if a.socket, err = unixsocket.Listen(a.opts.Socket); err != nil {
+	if a.socket, err = listen.Unix(a.opts.Socket); err != nil {
 		return err
 	}
 	// Clients are identified by user ID; the parent directory's permissions control access.

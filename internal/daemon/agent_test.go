@@ -19,10 +19,10 @@ import (
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/daemon/options"
-	"github.com/fairlead-platform/fairlead/internal/platform/credential"
-	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
-	"github.com/fairlead-platform/fairlead/internal/platform/identity"
-	"github.com/fairlead-platform/fairlead/internal/platform/unixsocket"
+	"github.com/fairlead-platform/fairlead/internal/base/credential"
+	"github.com/fairlead-platform/fairlead/internal/base/errcode"
+	"github.com/fairlead-platform/fairlead/internal/base/identity"
+	"github.com/fairlead-platform/fairlead/internal/base/listen"
 	"github.com/fairlead-platform/fairlead/resolver"
 )
 
@@ -156,7 +156,7 @@ func TestAgent_ServesSocketAndPort(t *testing.T) {
 		t.Errorf("status = %s, %v; want workload web on agent m1", body, err)
 	}
 	// The socket serves gRPC without TLS.
-	dial := func(ctx context.Context, _ string) (net.Conn, error) { return unixsocket.Dial(ctx, socket) }
+	dial := func(ctx context.Context, _ string) (net.Conn, error) { return listen.DialUnix(ctx, socket) }
 	conn, err := grpc.NewClient("passthrough:///agent", grpc.WithContextDialer(dial), grpc.WithTransportCredentials(insecure.NewCredentials()))
 	if err != nil {
 		t.Fatal(err)

@@ -18,13 +18,13 @@ import (
 	"google.golang.org/grpc/codes"
 
 	"github.com/fairlead-platform/fairlead/internal/daemon/options"
-	"github.com/fairlead-platform/fairlead/internal/platform/audit"
-	"github.com/fairlead-platform/fairlead/internal/platform/authz/rpcauth"
-	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
-	"github.com/fairlead-platform/fairlead/internal/platform/identity"
-	"github.com/fairlead-platform/fairlead/internal/platform/store"
-	"github.com/fairlead-platform/fairlead/internal/platform/store/postgres"
-	"github.com/fairlead-platform/fairlead/internal/platform/store/postgres/postgrestest"
+	"github.com/fairlead-platform/fairlead/internal/control/audit"
+	"github.com/fairlead-platform/fairlead/internal/base/authz/rpcauth"
+	"github.com/fairlead-platform/fairlead/internal/base/errcode"
+	"github.com/fairlead-platform/fairlead/internal/base/identity"
+	"github.com/fairlead-platform/fairlead/internal/store"
+	"github.com/fairlead-platform/fairlead/internal/store/postgres"
+	"github.com/fairlead-platform/fairlead/internal/store/postgres/postgrestest"
 )
 
 // auditedCalls are successful calls in a workable order. kind is a kind of document that must be in the

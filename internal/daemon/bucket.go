@@ -7,11 +7,11 @@ import (
 	"path/filepath"
 	"time"
 
-	"github.com/fairlead-platform/fairlead/internal/platform/bucket/dir"
-	"github.com/fairlead-platform/fairlead/internal/platform/bucket/s3"
-	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
-	"github.com/fairlead-platform/fairlead/internal/platform/telemetry"
-	"github.com/fairlead-platform/fairlead/internal/server/bucketclaim"
+	"github.com/fairlead-platform/fairlead/internal/bucket/dir"
+	"github.com/fairlead-platform/fairlead/internal/bucket/s3"
+	"github.com/fairlead-platform/fairlead/internal/base/errcode"
+	"github.com/fairlead-platform/fairlead/internal/base/telemetry"
+	"github.com/fairlead-platform/fairlead/internal/backup"
 )
 
 // bucketCheckTimeout limits how long an S3 outage delays startup.
@@ -58,15 +58,15 @@ func (c *controlRole) openS3Bucket(ctx context.Context) error {
 // claimBucket refuses a bucket that is not this cluster's. During an S3 outage, part of the check is left
 // to the bucket's first use.
 func (c *controlRole) claimBucket(ctx context.Context, caOrigin string) error {
-	cfg := bucketclaim.Config{Store: c.store, CAFingerprint: caOrigin, Region: c.opts.Region, Replace: c.opts.ReplaceBucket}
+	cfg := backup.ClaimConfig{Store: c.store, CAFingerprint: caOrigin, Region: c.opts.Region, Replace: c.opts.ReplaceBucket}
 	b, inS3 := c.bucket.(*s3.Bucket)
 	if !inS3 {
-		return bucketclaim.CheckLocation(ctx, cfg)
+		return backup.CheckBucketLocation(ctx, cfg)
 	}
 	cfg.Location = b.Location().String()
-	guarded := bucketclaim.Guard(b, cfg)
+	guarded := backup.GuardBucket(b, cfg)
 	c.bucket = guarded
-	if err := bucketclaim.CheckLocation(ctx, cfg); err != nil || b.Health() != nil {
+	if err := backup.CheckBucketLocation(ctx, cfg); err != nil || b.Health() != nil {
 		return err
 	}
 	ctx, cancel := context.WithTimeout(ctx, bucketCheckTimeout)

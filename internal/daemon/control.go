@@ -16,40 +16,35 @@ import (
 	"google.golang.org/grpc"
 
 	"github.com/fairlead-platform/fairlead/internal/console"
-	"github.com/fairlead-platform/fairlead/internal/control/component"
 	"github.com/fairlead-platform/fairlead/internal/control/leader"
 	"github.com/fairlead-platform/fairlead/internal/control/table"
 	"github.com/fairlead-platform/fairlead/internal/daemon/options"
-	"github.com/fairlead-platform/fairlead/internal/dataplane/ingest"
-	"github.com/fairlead-platform/fairlead/internal/dataplane/output/routestream"
-	"github.com/fairlead-platform/fairlead/internal/dataplane/output/viewstream"
+	"github.com/fairlead-platform/fairlead/internal/stream/ingest"
+	"github.com/fairlead-platform/fairlead/internal/stream/routestream"
+	"github.com/fairlead-platform/fairlead/internal/stream/viewstream"
 	"github.com/fairlead-platform/fairlead/internal/deploy/controller"
 	"github.com/fairlead-platform/fairlead/internal/deploy/jobcontroller"
 	"github.com/fairlead-platform/fairlead/internal/deploy/taskqueue"
 	"github.com/fairlead-platform/fairlead/internal/discovery/engine"
-	"github.com/fairlead-platform/fairlead/internal/model/federation"
-	"github.com/fairlead-platform/fairlead/internal/platform/audit"
-	"github.com/fairlead-platform/fairlead/internal/platform/bucket"
-	"github.com/fairlead-platform/fairlead/internal/platform/credential"
-	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
-	"github.com/fairlead-platform/fairlead/internal/platform/identity"
-	"github.com/fairlead-platform/fairlead/internal/platform/identity/enroll"
-	"github.com/fairlead-platform/fairlead/internal/platform/identity/sharedca"
-	"github.com/fairlead-platform/fairlead/internal/platform/keyring"
-	"github.com/fairlead-platform/fairlead/internal/platform/store"
-	"github.com/fairlead-platform/fairlead/internal/platform/unixsocket"
-	"github.com/fairlead-platform/fairlead/internal/server/api"
-	"github.com/fairlead-platform/fairlead/internal/server/auditlog"
-	"github.com/fairlead-platform/fairlead/internal/server/backup"
-	"github.com/fairlead-platform/fairlead/internal/server/carotation"
-	"github.com/fairlead-platform/fairlead/internal/server/defaultaccess"
-	"github.com/fairlead-platform/fairlead/internal/server/drill"
-	"github.com/fairlead-platform/fairlead/internal/server/hostrpc"
-	"github.com/fairlead-platform/fairlead/internal/server/peerdiff"
-	"github.com/fairlead-platform/fairlead/internal/server/peering"
-	"github.com/fairlead-platform/fairlead/internal/server/region"
-	"github.com/fairlead-platform/fairlead/internal/server/standby"
-	"github.com/fairlead-platform/fairlead/internal/server/status"
+	"github.com/fairlead-platform/fairlead/internal/schema/federation"
+	"github.com/fairlead-platform/fairlead/internal/control/audit"
+	"github.com/fairlead-platform/fairlead/internal/bucket"
+	"github.com/fairlead-platform/fairlead/internal/base/credential"
+	"github.com/fairlead-platform/fairlead/internal/base/errcode"
+	"github.com/fairlead-platform/fairlead/internal/base/identity"
+	"github.com/fairlead-platform/fairlead/internal/base/identity/enroll"
+	"github.com/fairlead-platform/fairlead/internal/access/carotation"
+	"github.com/fairlead-platform/fairlead/internal/control/keyring"
+	"github.com/fairlead-platform/fairlead/internal/store"
+	"github.com/fairlead-platform/fairlead/internal/base/listen"
+	"github.com/fairlead-platform/fairlead/internal/api"
+	"github.com/fairlead-platform/fairlead/internal/control/auditlog"
+	"github.com/fairlead-platform/fairlead/internal/backup"
+	"github.com/fairlead-platform/fairlead/internal/access/defaultaccess"
+	"github.com/fairlead-platform/fairlead/internal/discovery/drill"
+	"github.com/fairlead-platform/fairlead/internal/deploy/hostrpc"
+	"github.com/fairlead-platform/fairlead/internal/region/peering"
+	"github.com/fairlead-platform/fairlead/internal/control/standby"
 )
 
 // controlRole runs a control-plane replica.
@@ -69,7 +64,7 @@ type controlRole struct {
 	store      store.Store
 	db         *table.DB   // the same value as store, except during a restore
 	rawStore   store.Store // for the state of its disk or server, and for backups
-	components component.Set
+	components leader.Components
 	bucket     bucket.Bucket
 	audit      *audit.Recorder
 	auditLog   *auditlog.Log
@@ -82,7 +77,7 @@ type controlRole struct {
 	discovery  *engine.Engine
 	views      *viewstream.Server
 	peering    *peering.Manager
-	peerDiff   *peerdiff.Reconciler
+	peerDiff   *peering.Reconciler
 	ingest     *ingest.Server
 	api        *api.API
 	drills     *drill.Runner
@@ -93,7 +88,7 @@ type controlRole struct {
 
 	// listenAddr is the API's bound address. dialAddr reaches the API from this machine.
 	listenAddr, dialAddr string
-	socket               *unixsocket.Listener
+	socket               *listen.UnixListener
 	grpc                 *grpc.Server
 	tlsServer            *http.Server
 	socketServer         *http.Server
@@ -105,7 +100,7 @@ type controlRole struct {
 	auditTask            *task
 	closers              []func() error // run in reverse order
 
-	clockRefusals status.ClockRefusals
+	clockRefusals clockRefusals
 }
 
 // openControl opens a replica's store, CA and artifact storage. It does not start serving.
@@ -150,7 +145,7 @@ func (c *controlRole) open(ctx context.Context, apiAddr string) error {
 		return err
 	}
 	c.closers = append(c.closers, c.ca.Close)
-	if c.opts.Region, err = region.Ensure(ctx, c.store, c.opts.Region); err != nil {
+	if c.opts.Region, err = peering.EnsureRegion(ctx, c.store, c.opts.Region); err != nil {
 		return err
 	}
 	if err := c.claimBucket(ctx, c.ca.Origin()); err != nil {
@@ -287,12 +282,12 @@ func (c *controlRole) onLeadershipChange(isLeader bool) {
 
 func (c *controlRole) openCA(ctx context.Context) error {
 	dir := c.caDir()
-	trustDomain, err := region.TrustDomain(ctx, c.store, c.opts.Region)
+	trustDomain, err := peering.TrustDomain(ctx, c.store, c.opts.Region)
 	if err != nil {
 		return err
 	}
 	if c.hasSharedStore() {
-		c.ca, err = sharedca.Open(ctx, c.store, dir, trustDomain, c.opts.ReplaceCA)
+		c.ca, err = carotation.OpenCA(ctx, c.store, dir, trustDomain, c.opts.ReplaceCA)
 	} else {
 		c.ca, err = identity.OpenCA(dir, identity.CAOptions{TrustDomain: trustDomain})
 	}

@@ -5,16 +5,15 @@ import (
 	"net"
 	"time"
 
-	"github.com/fairlead-platform/fairlead/internal/model/viewwatch"
-	"github.com/fairlead-platform/fairlead/internal/platform/identity"
-	"github.com/fairlead-platform/fairlead/internal/platform/tlssplit"
-	"github.com/fairlead-platform/fairlead/internal/server/peerdiff"
-	"github.com/fairlead-platform/fairlead/internal/server/peering"
+	"github.com/fairlead-platform/fairlead/internal/stream/viewwatch"
+	"github.com/fairlead-platform/fairlead/internal/base/identity"
+	"github.com/fairlead-platform/fairlead/internal/base/listen"
+	"github.com/fairlead-platform/fairlead/internal/region/peering"
 )
 
 // wirePeering creates the component that connects this region to its peers.
 func (c *controlRole) wirePeering(views *viewwatch.Watch) {
-	c.peerDiff = &peerdiff.Reconciler{Region: c.opts.Region, Store: c.store, State: &c.federation}
+	c.peerDiff = &peering.Reconciler{Region: c.opts.Region, Store: c.store, State: &c.federation}
 	c.peerDiff.CheckLeading = func(ctx context.Context) error {
 		_, err := c.peering.ListPeers(ctx, nil)
 		return err
@@ -38,7 +37,7 @@ func (c *controlRole) wirePeering(views *viewwatch.Watch) {
 // splitAPIPort divides the API's connections between the cluster's internal gRPC streams and the operator
 // API. If the cluster has a region, it also serves the connections of peers until the replica closes.
 func (c *controlRole) splitAPIPort(ctx context.Context, ln net.Listener) (roles, others net.Listener) {
-	splitter := tlssplit.Splitter{Match: identity.MayUseInternalGRPC, Log: c.p.log}
+	splitter := listen.Splitter{Match: identity.MayUseInternalGRPC, Log: c.p.log}
 	ln, local := c.p.ops.InstrumentListener(ln, "control"), c.keys.ServerTLS(identity.ServerOptions{})
 	if c.opts.Region == "" {
 		return splitter.Split(ln, local)

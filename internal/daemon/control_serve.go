@@ -16,20 +16,20 @@ import (
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/console"
 	"github.com/fairlead-platform/fairlead/internal/daemon/options"
-	"github.com/fairlead-platform/fairlead/internal/dataplane/output/routestream"
-	"github.com/fairlead-platform/fairlead/internal/dataplane/output/viewstream"
-	"github.com/fairlead-platform/fairlead/internal/platform/authz/rpcauth"
-	"github.com/fairlead-platform/fairlead/internal/platform/credential"
-	"github.com/fairlead-platform/fairlead/internal/platform/fsutil"
-	"github.com/fairlead-platform/fairlead/internal/platform/identity"
-	"github.com/fairlead-platform/fairlead/internal/platform/logthrottle"
-	"github.com/fairlead-platform/fairlead/internal/platform/retry"
-	"github.com/fairlead-platform/fairlead/internal/platform/unixsocket"
-	"github.com/fairlead-platform/fairlead/internal/platform/validate"
-	"github.com/fairlead-platform/fairlead/internal/server/acmestore"
-	"github.com/fairlead-platform/fairlead/internal/server/api"
-	"github.com/fairlead-platform/fairlead/internal/server/enrollment"
-	"github.com/fairlead-platform/fairlead/internal/server/queuerpc"
+	"github.com/fairlead-platform/fairlead/internal/stream/routestream"
+	"github.com/fairlead-platform/fairlead/internal/stream/viewstream"
+	"github.com/fairlead-platform/fairlead/internal/base/authz/rpcauth"
+	"github.com/fairlead-platform/fairlead/internal/base/credential"
+	"github.com/fairlead-platform/fairlead/internal/base/fsutil"
+	"github.com/fairlead-platform/fairlead/internal/base/identity"
+	"github.com/fairlead-platform/fairlead/internal/base/logthrottle"
+	"github.com/fairlead-platform/fairlead/internal/base/retry"
+	"github.com/fairlead-platform/fairlead/internal/base/listen"
+	"github.com/fairlead-platform/fairlead/internal/base/validate"
+	"github.com/fairlead-platform/fairlead/internal/access/acmestore"
+	"github.com/fairlead-platform/fairlead/internal/api"
+	"github.com/fairlead-platform/fairlead/internal/access/enrollment"
+	"github.com/fairlead-platform/fairlead/internal/deploy/taskqueue"
 )
 
 // serve starts the API servers and joins the leader election.
@@ -41,7 +41,7 @@ func (c *controlRole) serve(ctx context.Context, apiAddr string) error {
 	c.listenAddr = ln.Addr().String()
 	c.p.listenAddrs.Store(c.listenAddr, nil)
 	c.dialAddr = api.DialableAddress(c.listenAddr)
-	if c.socket, err = unixsocket.Listen(filepath.Join(c.p.Data, options.SocketName)); err != nil {
+	if c.socket, err = listen.Unix(filepath.Join(c.p.Data, options.SocketName)); err != nil {
 		return errors.Join(err, ln.Close())
 	}
 	if err := fsutil.RewriteFile(filepath.Join(c.p.Data, options.AddressFile), []byte(c.dialAddr+"\n")); err != nil {
@@ -76,7 +76,7 @@ func (c *controlRole) serve(ctx context.Context, apiAddr string) error {
 	c.views.Register(c.grpc)
 	c.ingest.Register(c.grpc)
 	fairleadv1.RegisterACMEStorageServiceServer(c.grpc, acmestore.New(c.store, c.keyring))
-	fairleadv1.RegisterQueueWorkerServiceServer(c.grpc, &queuerpc.Server{
+	fairleadv1.RegisterQueueWorkerServiceServer(c.grpc, &taskqueue.WorkerServer{
 		Queues: c.queues, PeerName: peerName, Verify: c.ca.VerifyAssignment, PoolWorker: c.deploy.PoolWorker,
 		SpansHosts: c.deploy.PoolSpansHosts, RecordTask: c.deploy.RecordPoolTask,
 	})

@@ -17,20 +17,18 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
-	"github.com/fairlead-platform/fairlead/internal/control/component"
 	"github.com/fairlead-platform/fairlead/internal/control/leader"
 	"github.com/fairlead-platform/fairlead/internal/control/resource"
-	"github.com/fairlead-platform/fairlead/internal/dataplane/acks"
-	"github.com/fairlead-platform/fairlead/internal/dataplane/admission"
-	"github.com/fairlead-platform/fairlead/internal/dataplane/ingest"
-	"github.com/fairlead-platform/fairlead/internal/dataplane/output/routestream"
-	"github.com/fairlead-platform/fairlead/internal/dataplane/output/sink"
-	"github.com/fairlead-platform/fairlead/internal/dataplane/output/viewstream"
+	"github.com/fairlead-platform/fairlead/internal/stream/acks"
+	"github.com/fairlead-platform/fairlead/internal/stream/admission"
+	"github.com/fairlead-platform/fairlead/internal/stream/ingest"
+	"github.com/fairlead-platform/fairlead/internal/stream/routestream"
+	"github.com/fairlead-platform/fairlead/internal/discovery/sink"
+	"github.com/fairlead-platform/fairlead/internal/stream/viewstream"
 	"github.com/fairlead-platform/fairlead/internal/deploy/artifact"
 	"github.com/fairlead-platform/fairlead/internal/deploy/controller"
 	"github.com/fairlead-platform/fairlead/internal/deploy/image"
 	"github.com/fairlead-platform/fairlead/internal/deploy/jobcontroller"
-	"github.com/fairlead-platform/fairlead/internal/deploy/saga/sagatrace"
 	"github.com/fairlead-platform/fairlead/internal/deploy/secret"
 	"github.com/fairlead-platform/fairlead/internal/deploy/taskqueue"
 	"github.com/fairlead-platform/fairlead/internal/discovery/engine"
@@ -41,31 +39,27 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/discovery/source/lease"
 	"github.com/fairlead-platform/fairlead/internal/discovery/source/orchestrator"
 	"github.com/fairlead-platform/fairlead/internal/discovery/source/static"
-	"github.com/fairlead-platform/fairlead/internal/model/fleet"
-	"github.com/fairlead-platform/fairlead/internal/model/routing"
-	"github.com/fairlead-platform/fairlead/internal/model/viewwatch"
-	"github.com/fairlead-platform/fairlead/internal/model/wire"
-	"github.com/fairlead-platform/fairlead/internal/platform/audit"
-	"github.com/fairlead-platform/fairlead/internal/platform/authz"
-	"github.com/fairlead-platform/fairlead/internal/platform/egress"
-	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
-	"github.com/fairlead-platform/fairlead/internal/platform/identity"
-	"github.com/fairlead-platform/fairlead/internal/platform/store"
-	"github.com/fairlead-platform/fairlead/internal/server/acmestore"
-	"github.com/fairlead-platform/fairlead/internal/server/alerting"
-	"github.com/fairlead-platform/fairlead/internal/server/api"
-	"github.com/fairlead-platform/fairlead/internal/server/auditlog"
-	"github.com/fairlead-platform/fairlead/internal/server/drill"
-	"github.com/fairlead-platform/fairlead/internal/server/evacuation"
-	"github.com/fairlead-platform/fairlead/internal/server/hostrpc"
-	"github.com/fairlead-platform/fairlead/internal/server/peering"
-	"github.com/fairlead-platform/fairlead/internal/server/population"
-	"github.com/fairlead-platform/fairlead/internal/server/proberrpc"
-	"github.com/fairlead-platform/fairlead/internal/server/rebuilddrill"
-	"github.com/fairlead-platform/fairlead/internal/server/signals"
-	"github.com/fairlead-platform/fairlead/internal/server/sinks"
-	"github.com/fairlead-platform/fairlead/internal/server/standby"
-	"github.com/fairlead-platform/fairlead/internal/server/status"
+	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
+	"github.com/fairlead-platform/fairlead/internal/schema/routing"
+	"github.com/fairlead-platform/fairlead/internal/stream/viewwatch"
+	"github.com/fairlead-platform/fairlead/internal/schema/wire"
+	"github.com/fairlead-platform/fairlead/internal/control/audit"
+	"github.com/fairlead-platform/fairlead/internal/base/authz"
+	"github.com/fairlead-platform/fairlead/internal/base/remote"
+	"github.com/fairlead-platform/fairlead/internal/base/errcode"
+	"github.com/fairlead-platform/fairlead/internal/base/identity"
+	"github.com/fairlead-platform/fairlead/internal/store"
+	"github.com/fairlead-platform/fairlead/internal/access/acmestore"
+	"github.com/fairlead-platform/fairlead/internal/control/alerting"
+	"github.com/fairlead-platform/fairlead/internal/api"
+	"github.com/fairlead-platform/fairlead/internal/control/auditlog"
+	"github.com/fairlead-platform/fairlead/internal/discovery/drill"
+	"github.com/fairlead-platform/fairlead/internal/region/evacuation"
+	"github.com/fairlead-platform/fairlead/internal/deploy/hostrpc"
+	"github.com/fairlead-platform/fairlead/internal/region/peering"
+	"github.com/fairlead-platform/fairlead/internal/discovery/scheduler"
+	"github.com/fairlead-platform/fairlead/internal/discovery/sinks"
+	"github.com/fairlead-platform/fairlead/internal/control/standby"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -162,7 +156,7 @@ func (c *controlRole) wireComponents() {
 		SetGateways: c.hosts.SetGateways,
 		Requests:    c.discovery,
 		Analyzer:    c.discovery,
-		Tracer:      sagatrace.New(c.p.traces.Tracer),
+		Tracer:      controller.NewTracer(c.p.traces.Tracer),
 		Federation:  &c.federation,
 		MinReady:    c.opts.MinReady, RollbackWindow: c.opts.RollbackWindow, Logger: c.p.log.With("component", "control"), Metrics: c.p.ops.Registry(),
 	})
@@ -170,7 +164,7 @@ func (c *controlRole) wireComponents() {
 		Store: deploy.Store, Tables: c.db, Name: processName(), Address: advertiseAddr(c.opts.Advertise, c.listenAddr),
 		ExclusiveStore: !c.hasSharedStore(), OnChange: c.onLeadershipChange, Logger: deploy.Logger,
 	})
-	regionSignal := signals.New(signals.Config{
+	regionSignal := evacuation.NewSignalManager(evacuation.SignalConfig{
 		Store: c.store, Elector: c.elector, Holder: &c.federation, Region: c.opts.Region, Log: c.p.log.With("component", "signal"),
 	})
 	c.queues = taskqueue.New(c.elector, taskqueue.Config{Store: deploy.Store, Logger: c.p.log.With("component", "queues"), Metrics: c.p.ops.Registry()})
@@ -184,8 +178,8 @@ func (c *controlRole) wireComponents() {
 		Leader: c.elector, Store: c.store, Views: c.views, Gateways: c.gateways.States, Hosts: c.hosts.States,
 		RoutingStatus: c.deploy.RoutingStatuses, Log: c.p.log,
 	})
-	gateways := status.GatewayLister{Leading: c.elector.Leading, LiveStates: c.gateways.States, Store: c.store, Log: c.p.log}
-	leaderStatus := status.Reader{
+	gateways := gatewayLister{Leading: c.elector.Leading, LiveStates: c.gateways.States, Store: c.store, Log: c.p.log}
+	leaderStatus := statusReader{
 		Elector: c.elector, Controller: c.deploy, Store: c.rawStore, Discovery: c.discovery, Sources: sources, Sinks: sinkManager,
 		Components: &c.components, ClockRefusals: &c.clockRefusals, GatewayStates: c.gateways.States,
 	}
@@ -215,11 +209,11 @@ func (c *controlRole) wireComponents() {
 	resource.Register(c.api.Kinds, peering.KindExport, c.peering)
 	resource.Register(c.api.Kinds, sinks.Kind, sinkManager)
 	resource.Register(c.api.Kinds, alerting.KindReceiver, alerts)
-	resource.Register(c.api.Kinds, signals.Kind, regionSignal)
-	resource.Register(c.api.Kinds, rebuilddrill.KindSchedule, rebuilddrill.Schedule{})
+	resource.Register(c.api.Kinds, evacuation.KindSignal, regionSignal)
+	resource.Register(c.api.Kinds, drill.KindSchedule, drill.Schedule{})
 
 	// The leader starts these in order. Evacuations, peers and sinks must precede discovery's first views.
-	c.components = component.Set{Metrics: c.p.ops.Registry(), Log: c.p.log}
+	c.components = leader.Components{Metrics: c.p.ops.Registry(), Log: c.p.log}
 	c.components.Add(
 		c.deploy, c.queues, c.jobs, c.auditLog.Sealer, regionSignal, evacuations, c.peering, sinkManager,
 		c.discovery, leader.Func(c.runDiscovery), sources, c.views, tracker, alerts, c.newRebuildDrills(), c.peerDiff, c.rotation,
@@ -238,8 +232,8 @@ func (c *controlRole) wireComponents() {
 }
 
 // newRebuildDrills creates the component that runs rebuild drills.
-func (c *controlRole) newRebuildDrills() *rebuilddrill.Manager {
-	return rebuilddrill.New(rebuilddrill.Config{
+func (c *controlRole) newRebuildDrills() *drill.RebuildManager {
+	return drill.NewRebuildManager(drill.RebuildConfig{
 		Store: c.store, Log: c.p.log.With("component", "discovery"),
 		Drill: func(ctx context.Context) (rebuild.Report, error) {
 			l, err := c.discovery.Rebuilder()
@@ -355,9 +349,9 @@ func (s diskReportingStore) DiskFull() bool {
 // counts, so that the next leader knows how many clients to expect.
 func (c *controlRole) runDiscovery(ctx context.Context, term *leader.Term) {
 	c.unlisted.Restart()
-	known := population.Load(ctx, term.Snapshot(), c.p.log)
+	known := loadSubscriberCounts(ctx, term.Snapshot(), c.p.log)
 	c.views.Admission.Restore(known.Subscribers, known.ByService)
-	recorder := population.Recorder{
+	recorder := subscriberRecorder{
 		Commit: term.Commit, Floor: admission.MinLimit(c.opts.ReconnectFloor), Log: c.p.log,
 		Subscribers: c.views.Admission.EstimateSubscribers, SubscribersByService: c.views.Acks.SessionCounts,
 	}
@@ -387,14 +381,14 @@ func (c *controlRole) proberHooks() ingest.ProbeConfig {
 			if err != nil {
 				return nil, err
 			}
-			return proberrpc.Stream{ProberStream: s}, nil
+			return scheduler.RPCStream{ProberStream: s}, nil
 		},
 	}
 }
 
 // checkTCPConnect returns an error unless address accepts a TCP connection.
 func checkTCPConnect(ctx context.Context, address string) error {
-	conn, err := egress.Dialer{}.DialContext(ctx, "tcp", address)
+	conn, err := remote.Dialer{}.DialContext(ctx, "tcp", address)
 	if err != nil {
 		return err
 	}

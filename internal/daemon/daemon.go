@@ -25,14 +25,13 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/fairlead-platform/fairlead/internal/daemon/options"
-	"github.com/fairlead-platform/fairlead/internal/platform/credential"
-	"github.com/fairlead-platform/fairlead/internal/platform/dataformat"
-	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
-	"github.com/fairlead-platform/fairlead/internal/platform/identity"
-	"github.com/fairlead-platform/fairlead/internal/platform/identity/attest"
-	"github.com/fairlead-platform/fairlead/internal/platform/identity/enroll"
-	"github.com/fairlead-platform/fairlead/internal/platform/telemetry"
-	"github.com/fairlead-platform/fairlead/internal/platform/tracing"
+	"github.com/fairlead-platform/fairlead/internal/base/credential"
+	"github.com/fairlead-platform/fairlead/internal/base/dataformat"
+	"github.com/fairlead-platform/fairlead/internal/base/errcode"
+	"github.com/fairlead-platform/fairlead/internal/base/identity"
+	"github.com/fairlead-platform/fairlead/internal/base/identity/attest"
+	"github.com/fairlead-platform/fairlead/internal/base/identity/enroll"
+	"github.com/fairlead-platform/fairlead/internal/base/telemetry"
 )
 
 // Roles has one method for each server command of the CLI, such as `fairlead gateway`.
@@ -43,7 +42,7 @@ type process struct {
 	options.Process
 	log    *slog.Logger
 	ops    *telemetry.Ops    // health and metrics server
-	traces *tracing.Pipeline // nil if tracing is off
+	traces *tracePipeline // nil if tracing is off
 
 	listenAddrs sync.Map    // set of HOST:PORT strings
 	restarting  atomic.Bool // restartSignal was received
@@ -96,7 +95,7 @@ func newProcess(p options.Process) (*process, error) {
 // openTraces starts to export traces under the given service name, if a collector is configured. The
 // caller must close p.traces.
 func (p *process) openTraces(service string) (err error) {
-	p.traces, err = tracing.Open(tracing.Config{
+	p.traces, err = openTracing(tracingConfig{
 		Endpoint: p.OTLPEndpoint, Service: service, Version: p.Version, Log: p.log.With("component", "tracing"), Metrics: p.ops.Registry(),
 	})
 	return err

@@ -6,13 +6,13 @@ import (
 	"os"
 	"path/filepath"
 
-	"github.com/fairlead-platform/fairlead/internal/platform/dataformat"
-	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
-	"github.com/fairlead-platform/fairlead/internal/platform/fsutil"
-	"github.com/fairlead-platform/fairlead/internal/platform/store"
-	"github.com/fairlead-platform/fairlead/internal/platform/store/postgres"
-	"github.com/fairlead-platform/fairlead/internal/platform/store/sqlite"
-	"github.com/fairlead-platform/fairlead/internal/server/standby"
+	"github.com/fairlead-platform/fairlead/internal/base/dataformat"
+	"github.com/fairlead-platform/fairlead/internal/base/errcode"
+	"github.com/fairlead-platform/fairlead/internal/base/fsutil"
+	"github.com/fairlead-platform/fairlead/internal/store"
+	"github.com/fairlead-platform/fairlead/internal/store/postgres"
+	"github.com/fairlead-platform/fairlead/internal/store/sqlite"
+	"github.com/fairlead-platform/fairlead/internal/control/standby"
 )
 
 // The control plane's files in the data directory. Other roles use a ROLE/NAME subdirectory.

@@ -20,7 +20,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
-	"github.com/fairlead-platform/fairlead/internal/model/apikind"
+	"github.com/fairlead-platform/fairlead/internal/schema/apikind"
 )
 
 const unreachableKubeconfig = "{current-context: c, contexts: [{name: c, context: {cluster: c, user: u}}], " +

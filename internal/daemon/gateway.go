@@ -14,22 +14,21 @@ import (
 	"google.golang.org/grpc/keepalive"
 
 	"github.com/fairlead-platform/fairlead/internal/daemon/options"
-	"github.com/fairlead-platform/fairlead/internal/dataplane/gateway"
-	"github.com/fairlead-platform/fairlead/internal/dataplane/gateway/acme"
-	"github.com/fairlead-platform/fairlead/internal/dataplane/gateway/crossregion"
-	"github.com/fairlead-platform/fairlead/internal/dataplane/gateway/listener"
-	"github.com/fairlead-platform/fairlead/internal/dataplane/reconnect"
-	"github.com/fairlead-platform/fairlead/internal/dataplane/regionsignal"
-	"github.com/fairlead-platform/fairlead/internal/dataplane/routeclient"
-	"github.com/fairlead-platform/fairlead/internal/dataplane/viewclient"
-	"github.com/fairlead-platform/fairlead/internal/model/federation"
-	"github.com/fairlead-platform/fairlead/internal/model/routing"
-	"github.com/fairlead-platform/fairlead/internal/platform/authz/rpcauth"
-	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
-	"github.com/fairlead-platform/fairlead/internal/platform/identity"
-	"github.com/fairlead-platform/fairlead/internal/platform/identity/enroll"
-	"github.com/fairlead-platform/fairlead/internal/platform/telemetry"
-	"github.com/fairlead-platform/fairlead/internal/platform/validate"
+	"github.com/fairlead-platform/fairlead/internal/gateway"
+	"github.com/fairlead-platform/fairlead/internal/gateway/https"
+	"github.com/fairlead-platform/fairlead/internal/gateway/crossregion"
+	"github.com/fairlead-platform/fairlead/internal/base/reconnect"
+	"github.com/fairlead-platform/fairlead/internal/stream/regionsignal"
+	"github.com/fairlead-platform/fairlead/internal/stream/routeclient"
+	"github.com/fairlead-platform/fairlead/internal/stream/viewclient"
+	"github.com/fairlead-platform/fairlead/internal/schema/federation"
+	"github.com/fairlead-platform/fairlead/internal/schema/routing"
+	"github.com/fairlead-platform/fairlead/internal/base/authz/rpcauth"
+	"github.com/fairlead-platform/fairlead/internal/base/errcode"
+	"github.com/fairlead-platform/fairlead/internal/base/identity"
+	"github.com/fairlead-platform/fairlead/internal/base/identity/enroll"
+	"github.com/fairlead-platform/fairlead/internal/base/telemetry"
+	"github.com/fairlead-platform/fairlead/internal/base/validate"
 )
 
 // gatewayRole runs a gateway: its proxy, its route and endpoint updates, and certificate renewal.
@@ -55,7 +54,7 @@ type gatewayRole struct {
 	signalTask     *task
 	accessLog      accessLog
 
-	acmeConn    acme.LeaderConn
+	acmeConn    https.LeaderConn
 	httpsReport func() *routing.HTTPSReport // nil without HTTPS
 
 	followSignal func(context.Context) error
@@ -117,17 +116,17 @@ func openGateway(p *process, cfg gatewayConfig) (_ *gatewayRole, err error) {
 	if err != nil {
 		return nil, errcode.Wrap(errcode.Invalid, "", err)
 	}
-	for _, kind := range []listener.Kind{listener.HTTP, listener.HTTPS, listener.Internal, listener.Peer} {
+	for _, kind := range []gateway.ListenerKind{gateway.HTTPListener, gateway.HTTPSListener, gateway.InternalListener, gateway.PeerListener} {
 		if addr := g.gateway.Addr(kind); addr != nil {
 			p.listenAddrs.Store(addr.String(), nil)
 		}
 	}
 	p.listenAddrs.Store(g.gateway.HostAddr().String(), nil)
 	var internalAddress, peerAddress string
-	if addr := g.gateway.Addr(listener.Peer); addr != nil {
+	if addr := g.gateway.Addr(gateway.PeerListener); addr != nil {
 		peerAddress = cmp.Or(cfg.listeners.PeerAdvertise, addr.String())
 	}
-	if addr := g.gateway.Addr(listener.Internal); addr != nil {
+	if addr := g.gateway.Addr(gateway.InternalListener); addr != nil {
 		internalAddress = addr.String()
 	}
 	g.routes, err = routeclient.Open(routeclient.Config{

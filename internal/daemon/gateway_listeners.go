@@ -8,11 +8,10 @@ import (
 	"github.com/caddyserver/certmagic"
 
 	"github.com/fairlead-platform/fairlead/internal/daemon/options"
-	"github.com/fairlead-platform/fairlead/internal/dataplane/gateway/acme"
-	"github.com/fairlead-platform/fairlead/internal/dataplane/gateway/https"
-	"github.com/fairlead-platform/fairlead/internal/dataplane/gateway/listener"
-	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
-	"github.com/fairlead-platform/fairlead/internal/platform/validate"
+	"github.com/fairlead-platform/fairlead/internal/gateway/https"
+	"github.com/fairlead-platform/fairlead/internal/gateway"
+	"github.com/fairlead-platform/fairlead/internal/base/errcode"
+	"github.com/fairlead-platform/fairlead/internal/base/validate"
 )
 
 // checkListeners validates the options, files and addresses of a gateway's optional listeners.
@@ -20,7 +19,7 @@ func checkListeners(o options.Listeners, proxy options.Proxy) error {
 	if err := o.Check(proxy); err != nil {
 		return errcode.Wrap(errcode.Invalid, "", err)
 	}
-	if _, err := newCertificateManager(o, https.Config{}, acme.Config{}); err != nil {
+	if _, err := newCertificateManager(o, https.Config{}, https.ACMEConfig{}); err != nil {
 		return err
 	}
 	if o.PeerAdvertise != "" {
@@ -33,11 +32,11 @@ func checkListeners(o options.Listeners, proxy options.Proxy) error {
 }
 
 // newCertificateManager completes the two configurations from o. It only reads files.
-func newCertificateManager(o options.Listeners, cfg https.Config, acmeCfg acme.Config) (_ *https.Manager, err error) {
+func newCertificateManager(o options.Listeners, cfg https.Config, acmeCfg https.ACMEConfig) (_ *https.Manager, err error) {
 	if o.ACMEEmail != "" {
 		acmeCfg.Email, acmeCfg.RootsFile = o.ACMEEmail, o.ACMECARoot
 		acmeCfg.CA = cmp.Or(o.ACMECA, certmagic.LetsEncryptProductionCA)
-		if cfg.ACME, err = acme.New(acmeCfg); err != nil {
+		if cfg.ACME, err = https.NewACMEClient(acmeCfg); err != nil {
 			return nil, errcode.Wrap(errcode.Invalid, "check --acme-email, --acme-ca and --acme-ca-root", err)
 		}
 	}
@@ -51,9 +50,9 @@ func newCertificateManager(o options.Listeners, cfg https.Config, acmeCfg acme.C
 
 // configureListeners returns the configuration of the optional listeners. For HTTPS it also sets
 // g.httpsReport.
-func (g *gatewayRole) configureListeners(cfg gatewayConfig, dir string) (listener.Config, error) {
+func (g *gatewayRole) configureListeners(cfg gatewayConfig, dir string) (gateway.ListenerConfig, error) {
 	o := cfg.listeners
-	out := listener.Config{
+	out := gateway.ListenerConfig{
 		Internal: o.InternalListen, Peer: o.PeerListen, HTTPS: o.HTTPS, Redirect: o.HTTPSRedirect, ProxyProtocol: o.ProxyProtocol,
 	}
 	if o.HTTPS == "" {
@@ -64,7 +63,7 @@ func (g *gatewayRole) configureListeners(cfg gatewayConfig, dir string) (listene
 	log := g.p.log.With("component", "https")
 	certs, err := newCertificateManager(o,
 		https.Config{Hosts: func() map[string]string { return g.gateway.PublicHosts() }, Log: log},
-		acme.Config{Dir: filepath.Join(dir, "certificates"), Storage: acme.NewStorage(&g.acmeConn), Log: log})
+		https.ACMEConfig{Dir: filepath.Join(dir, "certificates"), Storage: https.NewACMEStorage(&g.acmeConn), Log: log})
 	if err != nil {
 		return out, err
 	}
@@ -74,13 +73,13 @@ func (g *gatewayRole) configureListeners(cfg gatewayConfig, dir string) (listene
 
 // printListeners prints the addresses of the optional listeners.
 func (g *gatewayRole) printListeners() {
-	if addr := g.gateway.Addr(listener.HTTPS); addr != nil {
+	if addr := g.gateway.Addr(gateway.HTTPSListener); addr != nil {
 		g.p.printLine("HTTPS requests: listening on %s", addr)
 	}
-	if addr := g.gateway.Addr(listener.Internal); addr != nil {
+	if addr := g.gateway.Addr(gateway.InternalListener); addr != nil {
 		g.p.printLine("internal requests: http://%s/", addr)
 	}
-	if addr := g.gateway.Addr(listener.Peer); addr != nil {
+	if addr := g.gateway.Addr(gateway.PeerListener); addr != nil {
 		g.p.printLine("requests from peer regions: listening on %s", addr)
 	}
 }

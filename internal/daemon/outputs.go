@@ -12,13 +12,13 @@ import (
 	"google.golang.org/grpc/credentials/insecure"
 
 	"github.com/fairlead-platform/fairlead/internal/daemon/options"
-	"github.com/fairlead-platform/fairlead/internal/dataplane/downstream"
-	"github.com/fairlead-platform/fairlead/internal/dataplane/output/dns"
-	"github.com/fairlead-platform/fairlead/internal/dataplane/output/xds"
-	"github.com/fairlead-platform/fairlead/internal/dataplane/output/xds/bootstrap"
-	"github.com/fairlead-platform/fairlead/internal/platform/authz/rpcauth"
-	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
-	"github.com/fairlead-platform/fairlead/internal/platform/unixsocket"
+	"github.com/fairlead-platform/fairlead/internal/agent/downstream"
+	"github.com/fairlead-platform/fairlead/internal/agent/dns"
+	"github.com/fairlead-platform/fairlead/internal/agent/xds"
+	"github.com/fairlead-platform/fairlead/internal/agent/xds/bootstrap"
+	"github.com/fairlead-platform/fairlead/internal/base/authz/rpcauth"
+	"github.com/fairlead-platform/fairlead/internal/base/errcode"
+	"github.com/fairlead-platform/fairlead/internal/base/listen"
 )
 
 // outputs runs the xDS and DNS servers of an agent or relay. A nil *outputs does nothing.
@@ -63,7 +63,7 @@ func checkOutputs(o options.Outputs, transport xdsTransport) error {
 			return errcode.New(errcode.Invalid, "use a loopback address or unix:PATH; to serve other machines, run `fairlead relay --xds`",
 				"cannot serve xDS on %s without TLS", address)
 		case s.Socket != "":
-			if err = unixsocket.CheckUnused(s.Socket); err != nil {
+			if err = listen.CheckSocketUnused(s.Socket); err != nil {
 				err = listenError("--xds", address, err)
 			}
 		default:
@@ -119,7 +119,7 @@ func (o *outputs) listenXDS(address string, wrapSocket func(net.Listener) net.Li
 		o.addresses = append(o.addresses, "xDS "+l.Addr().String())
 		return nil
 	}
-	l, err := unixsocket.Listen(s.Socket)
+	l, err := listen.Unix(s.Socket)
 	if err != nil {
 		return err
 	}

@@ -7,7 +7,7 @@ import (
 	"os"
 	"syscall"
 
-	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
+	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 )
 
 // listenFlag is a listen address and the flag that set it.

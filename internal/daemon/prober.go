@@ -6,17 +6,17 @@ import (
 	"os"
 
 	"github.com/fairlead-platform/fairlead/internal/daemon/options"
-	"github.com/fairlead-platform/fairlead/internal/discovery/probe/prober"
-	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
-	"github.com/fairlead-platform/fairlead/internal/platform/identity"
-	"github.com/fairlead-platform/fairlead/internal/platform/identity/enroll"
-	"github.com/fairlead-platform/fairlead/internal/platform/redial"
-	"github.com/fairlead-platform/fairlead/internal/platform/validate"
+	"github.com/fairlead-platform/fairlead/internal/prober"
+	"github.com/fairlead-platform/fairlead/internal/base/errcode"
+	"github.com/fairlead-platform/fairlead/internal/base/identity"
+	"github.com/fairlead-platform/fairlead/internal/base/identity/enroll"
+	"github.com/fairlead-platform/fairlead/internal/base/reconnect"
+	"github.com/fairlead-platform/fairlead/internal/base/validate"
 )
 
 // proberRole runs a prober and renews its certificate.
 type proberRole struct {
-	conns     redial.Cache
+	conns     reconnect.ConnCache
 	lock      *os.File
 	keys      *identity.Keystore
 	prober    *prober.Role

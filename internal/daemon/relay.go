@@ -12,17 +12,17 @@ import (
 	"google.golang.org/grpc"
 
 	"github.com/fairlead-platform/fairlead/internal/daemon/options"
-	"github.com/fairlead-platform/fairlead/internal/dataplane/downstream"
-	"github.com/fairlead-platform/fairlead/internal/dataplane/output/routestream"
-	"github.com/fairlead-platform/fairlead/internal/dataplane/output/viewstream"
-	"github.com/fairlead-platform/fairlead/internal/dataplane/output/xds"
-	"github.com/fairlead-platform/fairlead/internal/dataplane/relay"
-	"github.com/fairlead-platform/fairlead/internal/platform/authz"
-	"github.com/fairlead-platform/fairlead/internal/platform/authz/rpcauth"
-	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
-	"github.com/fairlead-platform/fairlead/internal/platform/identity"
-	"github.com/fairlead-platform/fairlead/internal/platform/identity/enroll"
-	"github.com/fairlead-platform/fairlead/internal/platform/validate"
+	"github.com/fairlead-platform/fairlead/internal/agent/downstream"
+	"github.com/fairlead-platform/fairlead/internal/stream/routestream"
+	"github.com/fairlead-platform/fairlead/internal/stream/viewstream"
+	"github.com/fairlead-platform/fairlead/internal/agent/xds"
+	"github.com/fairlead-platform/fairlead/internal/relay"
+	"github.com/fairlead-platform/fairlead/internal/base/authz"
+	"github.com/fairlead-platform/fairlead/internal/base/authz/rpcauth"
+	"github.com/fairlead-platform/fairlead/internal/base/errcode"
+	"github.com/fairlead-platform/fairlead/internal/base/identity"
+	"github.com/fairlead-platform/fairlead/internal/base/identity/enroll"
+	"github.com/fairlead-platform/fairlead/internal/base/validate"
 )
 
 // relayRole runs a relay, which passes the control plane's endpoint updates on to clients.

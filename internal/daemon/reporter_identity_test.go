@@ -3,7 +3,7 @@ package daemon
 import (
 	"testing"
 
-	"github.com/fairlead-platform/fairlead/internal/platform/identity"
+	"github.com/fairlead-platform/fairlead/internal/base/identity"
 )
 
 func TestReporting_ServiceIsOneIdentityAcrossHosts(t *testing.T) {

@@ -12,7 +12,7 @@ import (
 
 	"google.golang.org/grpc/codes"
 
-	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
+	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 )
 
 func TestRevoke_EveryRoleOnEveryListener(t *testing.T) {

@@ -9,7 +9,7 @@ import (
 	"testing"
 
 	"github.com/fairlead-platform/fairlead/internal/daemon/options"
-	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
+	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 )
 
 func controlRunnerAt(api string) func(context.Context, options.Process) error {

@@ -11,14 +11,14 @@ import (
 	"github.com/aws/aws-sdk-go-v2/aws/arn"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
-	"github.com/fairlead-platform/fairlead/internal/dataplane/output/sink"
-	"github.com/fairlead-platform/fairlead/internal/dataplane/output/sink/cloudmap"
-	"github.com/fairlead-platform/fairlead/internal/dataplane/output/sink/haproxy"
-	"github.com/fairlead-platform/fairlead/internal/dataplane/output/sink/route53"
-	"github.com/fairlead-platform/fairlead/internal/dataplane/output/sink/targetgroup"
-	"github.com/fairlead-platform/fairlead/internal/platform/awsconfig"
-	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
-	"github.com/fairlead-platform/fairlead/internal/server/sinks"
+	"github.com/fairlead-platform/fairlead/internal/discovery/sink"
+	"github.com/fairlead-platform/fairlead/internal/discovery/sink/cloudmap"
+	"github.com/fairlead-platform/fairlead/internal/discovery/sink/haproxy"
+	"github.com/fairlead-platform/fairlead/internal/discovery/sink/route53"
+	"github.com/fairlead-platform/fairlead/internal/discovery/sink/targetgroup"
+	"github.com/fairlead-platform/fairlead/internal/base/awsconfig"
+	"github.com/fairlead-platform/fairlead/internal/base/errcode"
+	"github.com/fairlead-platform/fairlead/internal/discovery/sinks"
 )
 
 // newSinkDestination validates a sink's destination and selects its driver.

@@ -8,7 +8,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/discovery/source/ecs"
 	"github.com/fairlead-platform/fairlead/internal/discovery/source/kubernetes"
 	"github.com/fairlead-platform/fairlead/internal/discovery/source/orchestrator"
-	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
+	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 )
 
 // newProvider returns the provider that reads a source.

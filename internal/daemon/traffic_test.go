@@ -11,7 +11,7 @@ import (
 	"google.golang.org/grpc/credentials"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
-	"github.com/fairlead-platform/fairlead/internal/platform/credential"
+	"github.com/fairlead-platform/fairlead/internal/base/credential"
 )
 
 func TestExplain_ReportsFailingLoadsOfWorkload(t *testing.T) {

@@ -12,8 +12,8 @@ import (
 	"go.uber.org/goleak"
 
 	"github.com/fairlead-platform/fairlead/internal/daemon/options"
-	"github.com/fairlead-platform/fairlead/internal/platform/dataformat"
-	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
+	"github.com/fairlead-platform/fairlead/internal/base/dataformat"
+	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 )
 
 func TestUp_ServesAllRoles(t *testing.T) {

@@ -9,8 +9,8 @@ import (
 
 	"google.golang.org/grpc/credentials"
 
-	"github.com/fairlead-platform/fairlead/internal/model/naming"
-	"github.com/fairlead-platform/fairlead/internal/platform/egress"
+	"github.com/fairlead-platform/fairlead/internal/schema/naming"
+	"github.com/fairlead-platform/fairlead/internal/base/remote"
 )
 
 // Credentials wraps c to detect that another instance has taken over an endpoint's address. c must
@@ -69,6 +69,6 @@ type timeoutCredentials struct {
 func (c timeoutCredentials) ClientHandshake(
 	ctx context.Context, authority string, raw net.Conn,
 ) (net.Conn, credentials.AuthInfo, error) {
-	egress.SetUserTimeout(raw)
+	remote.SetUserTimeout(raw)
 	return c.TransportCredentials.ClientHandshake(ctx, authority, raw)
 }

@@ -10,7 +10,7 @@ import (
 	"google.golang.org/grpc/credentials/insecure"
 	"google.golang.org/grpc/health/grpc_health_v1"
 
-	"github.com/fairlead-platform/fairlead/internal/platform/egress"
+	"github.com/fairlead-platform/fairlead/internal/base/remote"
 	"github.com/fairlead-platform/fairlead/resolver/grpcresolver"
 )
 
@@ -35,7 +35,7 @@ func TestConnection_HasUserTimeout(t *testing.T) {
 	raw, _ := (<-sockets).(*net.TCPConn).SyscallConn()
 	var got int
 	raw.Control(func(fd uintptr) { got, err = unix.GetsockoptInt(int(fd), unix.IPPROTO_TCP, unix.TCP_USER_TIMEOUT) })
-	if err != nil || int64(got) != egress.UserTimeout.Milliseconds() {
-		t.Errorf("TCP_USER_TIMEOUT = %d ms, %v; want %v", got, err, egress.UserTimeout)
+	if err != nil || int64(got) != remote.UserTimeout.Milliseconds() {
+		t.Errorf("TCP_USER_TIMEOUT = %d ms, %v; want %v", got, err, remote.UserTimeout)
 	}
 }

@@ -10,7 +10,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/fairlead-platform/fairlead/internal/platform/identity"
+	"github.com/fairlead-platform/fairlead/internal/base/identity"
 	"github.com/fairlead-platform/fairlead/internal/testutil/mtlstest"
 	"github.com/fairlead-platform/fairlead/mtls"
 	"github.com/fairlead-platform/fairlead/resolver"

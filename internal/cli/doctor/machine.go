@@ -11,9 +11,9 @@ import (
 	"strings"
 	"time"
 
-	"github.com/fairlead-platform/fairlead/internal/platform/credential"
-	"github.com/fairlead-platform/fairlead/internal/platform/dataformat"
-	"github.com/fairlead-platform/fairlead/internal/platform/identity"
+	"github.com/fairlead-platform/fairlead/internal/base/credential"
+	"github.com/fairlead-platform/fairlead/internal/base/dataformat"
+	"github.com/fairlead-platform/fairlead/internal/base/identity"
 )
 
 const (

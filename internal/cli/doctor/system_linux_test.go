@@ -9,7 +9,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/fairlead-platform/fairlead/internal/platform/dataformat"
+	"github.com/fairlead-platform/fairlead/internal/base/dataformat"
 )
 
 func TestCheckSpace(t *testing.T) {

@@ -6,7 +6,7 @@ import (
 	"sync/atomic"
 
 	"github.com/fairlead-platform/fairlead/internal/control/table"
-	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
+	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 )
 
 // Component is a part of the control plane that works only on the leader.

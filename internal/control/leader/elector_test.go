@@ -8,7 +8,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/fairlead-platform/fairlead/internal/platform/store/memory"
+	"github.com/fairlead-platform/fairlead/internal/store/memory"
 )
 
 func start(ctx context.Context, cfg Config, components ...Component) *Elector {

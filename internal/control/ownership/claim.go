@@ -6,11 +6,10 @@ import (
 	"errors"
 
 	"github.com/fairlead-platform/fairlead/internal/control/resource"
-	"github.com/fairlead-platform/fairlead/internal/model/override"
-	"github.com/fairlead-platform/fairlead/internal/model/policy"
-	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
-	"github.com/fairlead-platform/fairlead/internal/platform/store"
-	"github.com/fairlead-platform/fairlead/internal/platform/store/records"
+	"github.com/fairlead-platform/fairlead/internal/schema/policy"
+	"github.com/fairlead-platform/fairlead/internal/base/errcode"
+	"github.com/fairlead-platform/fairlead/internal/store"
+	"github.com/fairlead-platform/fairlead/internal/store/records"
 )
 
 // Names of kinds that other packages declare, and whose records can outlast the owner of their service.
@@ -121,7 +120,7 @@ func readSettings(ctx context.Context, st store.Store, service string) (s settin
 	s.policy, s.policyVersion, _, policyErr = records.Get(ctx, st, policy.Kind, service)
 	s.policyCorrupt = policyErr != nil
 	s.exposure, s.exposureVersion, _, exposureErr = records.Get(ctx, st, policy.KindExposure, service)
-	for _, name := range []string{ContractKind, ExportKind, override.Kind.Name, kindRegisteredSettings.Name, KindDeclared.Name, KindSettings.Name} {
+	for _, name := range []string{ContractKind, ExportKind, policy.KindOverride.Name, kindRegisteredSettings.Name, KindDeclared.Name, KindSettings.Name} {
 		_, err := st.Get(ctx, store.Key{Kind: name, Name: service})
 		if s.has[name] = err == nil; err != nil && !errors.Is(err, store.ErrNotFound) {
 			return s, err
@@ -194,7 +193,7 @@ func (s settings) handOver(tx *records.Tx, source string) {
 		s.remove(tx, kindRegisteredSettings.Name)
 	}
 	if source != Lease { // an override outlasts the restart of a registered service's only instance
-		s.remove(tx, override.Kind.Name)
+		s.remove(tx, policy.KindOverride.Name)
 	}
 	if s.exposure.External && s.exposure.Source == "" {
 		s.exposure.Source = source

@@ -11,10 +11,10 @@ import (
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/control/resource"
-	"github.com/fairlead-platform/fairlead/internal/model/override"
-	"github.com/fairlead-platform/fairlead/internal/platform/kind"
-	"github.com/fairlead-platform/fairlead/internal/platform/store"
-	"github.com/fairlead-platform/fairlead/internal/platform/store/records"
+	"github.com/fairlead-platform/fairlead/internal/schema/policy"
+	"github.com/fairlead-platform/fairlead/internal/base/kind"
+	"github.com/fairlead-platform/fairlead/internal/store"
+	"github.com/fairlead-platform/fairlead/internal/store/records"
 )
 
 // Kinds of stored records.
@@ -68,7 +68,7 @@ func DeleteExport(service string) store.Write {
 
 // DeleteOverrides is like [DeleteExport], for the service's overrides.
 func DeleteOverrides(service string) store.Write {
-	return records.Removal(override.Kind, service)
+	return records.Removal(policy.KindOverride, service)
 }
 
 // RegisteredSettingsKey names an empty record that exists if a service was configured while its

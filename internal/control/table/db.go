@@ -13,11 +13,11 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/fairlead-platform/fairlead/internal/platform/kind"
-	"github.com/fairlead-platform/fairlead/internal/platform/logthrottle"
-	"github.com/fairlead-platform/fairlead/internal/platform/notify"
-	"github.com/fairlead-platform/fairlead/internal/platform/retry"
-	"github.com/fairlead-platform/fairlead/internal/platform/store"
+	"github.com/fairlead-platform/fairlead/internal/base/kind"
+	"github.com/fairlead-platform/fairlead/internal/base/logthrottle"
+	"github.com/fairlead-platform/fairlead/internal/base/notify"
+	"github.com/fairlead-platform/fairlead/internal/base/retry"
+	"github.com/fairlead-platform/fairlead/internal/store"
 )
 
 const (

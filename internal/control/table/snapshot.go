@@ -10,8 +10,8 @@ import (
 
 	"github.com/tidwall/btree"
 
-	"github.com/fairlead-platform/fairlead/internal/platform/kind"
-	"github.com/fairlead-platform/fairlead/internal/platform/store"
+	"github.com/fairlead-platform/fairlead/internal/base/kind"
+	"github.com/fairlead-platform/fairlead/internal/store"
 )
 
 // Snapshot holds the records of all cached kinds as of one commit. It is immutable, and safe for

@@ -9,8 +9,8 @@ import (
 	"strings"
 	"sync"
 
-	"github.com/fairlead-platform/fairlead/internal/platform/store"
-	"github.com/fairlead-platform/fairlead/internal/platform/store/records"
+	"github.com/fairlead-platform/fairlead/internal/store"
+	"github.com/fairlead-platform/fairlead/internal/store/records"
 )
 
 // firstStagedVersion is above the version of any stored document.

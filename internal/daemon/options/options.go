@@ -8,7 +8,7 @@ import (
 	"runtime"
 	"time"
 
-	"github.com/fairlead-platform/fairlead/internal/model/shiftback"
+	"github.com/fairlead-platform/fairlead/internal/schema/shiftback"
 )
 
 // SystemDataDir is root's default data directory. The packaged `up` and `control` services use it.

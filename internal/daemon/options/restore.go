@@ -1,6 +1,6 @@
 package options
 
-import "github.com/fairlead-platform/fairlead/internal/platform/backupfile"
+import "github.com/fairlead-platform/fairlead/internal/backup/backupfile"
 
 // Restore configures `fairlead cluster restore`. Of ControlPlane, it uses the region and the locations of the
 // store, the bucket and the keys.

@@ -14,11 +14,11 @@ import (
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/sourcedir"
-	"github.com/fairlead-platform/fairlead/internal/deploy/workload"
-	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
-	"github.com/fairlead-platform/fairlead/internal/platform/bucket"
-	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
-	"github.com/fairlead-platform/fairlead/internal/platform/store"
+	"github.com/fairlead-platform/fairlead/internal/deploy/state"
+	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/bucket"
+	"github.com/fairlead-platform/fairlead/internal/base/errcode"
+	"github.com/fairlead-platform/fairlead/internal/store"
 )
 
 const artifactPrefix = "artifacts/"
@@ -166,7 +166,7 @@ func (s *Store) Authorize(ctx context.Context, host, digest string) error {
 	if err := service.CheckDigest(digest); err != nil {
 		return err
 	}
-	revisions, err := workload.Revisions(ctx, s.Records, "")
+	revisions, err := state.WorkloadRevisions(ctx, s.Records, "")
 	if err != nil {
 		return err
 	}

@@ -10,8 +10,8 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
-	"github.com/fairlead-platform/fairlead/internal/deploy/workload"
-	"github.com/fairlead-platform/fairlead/internal/platform/bucket"
+	"github.com/fairlead-platform/fairlead/internal/deploy/state"
+	"github.com/fairlead-platform/fairlead/internal/bucket"
 )
 
 // Garbage collection limits. GracePeriod is how long an unreferenced artifact is normally kept after
@@ -71,7 +71,7 @@ func (s *Store) Collect(ctx context.Context, gracePeriod time.Duration) (Collect
 // referencedDigests returns the artifacts used by any workload.
 func (s *Store) referencedDigests(ctx context.Context) (map[string]bool, error) {
 	referenced := map[string]bool{}
-	definitions, revisions, err := workload.References(ctx, s.Records)
+	definitions, revisions, err := state.References(ctx, s.Records)
 	if err != nil {
 		return nil, err
 	}

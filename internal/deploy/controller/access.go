@@ -4,18 +4,17 @@ import (
 	"maps"
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/exposure"
-	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
-	"github.com/fairlead-platform/fairlead/internal/model/policy"
-	"github.com/fairlead-platform/fairlead/internal/model/routetable"
-	"github.com/fairlead-platform/fairlead/internal/model/routing"
+	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/schema/policy"
+	"github.com/fairlead-platform/fairlead/internal/schema/routing"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
 // tombstone returns the route that withdraws a service. It keeps the service's visibility, because
 // gateways can report that a service was deleted.
-func (sc *storeCache) tombstone(s *service.Snapshot) routetable.Route {
+func (sc *storeCache) tombstone(s *service.Snapshot) routing.Route {
 	visibility := max(s.Routes.Value.Current.Visibility, sc.accessOf(s).Visibility)
-	return routetable.Route{Service: s.Service, Deleted: true, Visibility: visibility}
+	return routing.Route{Service: s.Service, Deleted: true, Visibility: visibility}
 }
 
 // accessOf returns who can reach the service through gateways.
@@ -66,9 +65,9 @@ func (s State) ViewAttributes(service string, a view.Attributes, gateways routin
 	a.Deployed, a.Protocol, a.Labels = true, snapshot.Protocol(), snapshot.EffectiveDesired().Labels
 	a.ScaledToZero = snapshot.Catalog.Value.Sleep.Asleep()
 	switch s.cache.accessOf(snapshot).Visibility {
-	case routetable.Public:
+	case routing.Public:
 		a.Gateways = gateways.Public
-	case routetable.Internal:
+	case routing.Internal:
 		a.Gateways = gateways.Internal
 	}
 	return a
@@ -82,11 +81,11 @@ func (s State) FailoverGateways(service string, gateways routing.GatewayListener
 	switch {
 	case s.cache.snapshot(service).UsesMTLS():
 		return nil, "The service requires mTLS, and clients would call gateways in plaintext."
-	case access.Visibility == routetable.Hidden:
+	case access.Visibility == routing.Hidden:
 		return nil, access.Condition().Message
 	case len(addresses) > 0:
 		return addresses, ""
-	case access.Visibility == routetable.Internal:
+	case access.Visibility == routing.Internal:
 		return nil, "The service is cluster-local, and no gateway has an --internal-listen address."
 	}
 	return nil, "No gateway has an HTTP listener that clients can reach."
@@ -108,5 +107,5 @@ func (s State) InstanceCounts(service, revision string) (desired, reached int, o
 
 // IsHidden reports whether gateways refuse the service's requests on every listener.
 func (s State) IsHidden(service string) bool {
-	return s.cache.accessOf(s.cache.snapshot(service)).Visibility == routetable.Hidden
+	return s.cache.accessOf(s.cache.snapshot(service)).Visibility == routing.Hidden
 }

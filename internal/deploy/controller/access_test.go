@@ -4,10 +4,10 @@ import (
 	"testing"
 	"time"
 
-	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
-	"github.com/fairlead-platform/fairlead/internal/model/policy"
-	"github.com/fairlead-platform/fairlead/internal/model/routetable"
-	"github.com/fairlead-platform/fairlead/internal/platform/store"
+	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/schema/policy"
+	"github.com/fairlead-platform/fairlead/internal/schema/routing"
+	"github.com/fairlead-platform/fairlead/internal/store"
 	"github.com/fairlead-platform/fairlead/internal/testutil/hosttest"
 )
 
@@ -20,7 +20,7 @@ func (r *fixture) deployWithVisibility(release string, clusterLocal bool) {
 	})
 }
 
-func (r *fixture) awaitVisibility(want routetable.Visibility) {
+func (r *fixture) awaitVisibility(want routing.Visibility) {
 	r.t.Helper()
 	r.within(time.Second, "the route is "+want.String(), func() bool {
 		route, ok := r.gateways.Gateway("g1").Table().Route("hello")
@@ -32,7 +32,7 @@ func (r *fixture) awaitVisibility(want routetable.Visibility) {
 func (r *fixture) staysPrivate(during string) {
 	r.t.Helper()
 	for end := time.Now().Add(2 * time.Minute); time.Now().Before(end); time.Sleep(20 * time.Millisecond) {
-		if route, ok := r.gateways.Gateway("g1").Table().Route("hello"); ok && route.Visibility == routetable.Public {
+		if route, ok := r.gateways.Gateway("g1").Table().Route("hello"); ok && route.Visibility == routing.Public {
 			r.t.Fatalf("the route became public during %s", during)
 		}
 	}
@@ -48,10 +48,10 @@ func TestVisibility_OnlySuccessfulDeployMakesServicePublic(t *testing.T) {
 		r.staysPrivate("the first deploy")
 		r.deployWithVisibility("two", false)
 		r.awaitServing(10*time.Second, "hello", "hello-00002")
-		r.awaitVisibility(routetable.Public)
+		r.awaitVisibility(routing.Public)
 
 		r.deployWithVisibility("bad", true)
-		r.awaitVisibility(routetable.Internal)
+		r.awaitVisibility(routing.Internal)
 		r.staysPrivate("a failing private deploy")
 		r.deployWithVisibility("worse", false)
 		r.staysPrivate("a failing public deploy")
@@ -68,7 +68,7 @@ func TestVisibility_OnlySuccessfulDeployMakesServicePublic(t *testing.T) {
 		r.staysPrivate("a leader change")
 
 		r.deployWithVisibility("run", false)
-		r.awaitVisibility(routetable.Public)
+		r.awaitVisibility(routing.Public)
 		r.awaitServing(10*time.Second, "hello", "hello-00001")
 	})
 }
@@ -79,9 +79,9 @@ func TestVisibility_RestrictedServiceNeedsExposure(t *testing.T) {
 		r.putRaw(store.Key{Kind: policy.Kind.Name, Name: "hello"}, 0, []byte(`{"allowedCallers": ["caller/a"]}`))
 		r.deploy("hello", "one")
 		r.staysPrivate("the first deploy")
-		r.awaitVisibility(routetable.Hidden)
+		r.awaitVisibility(routing.Hidden)
 		r.put(store.Key{Kind: policy.KindExposure.Name, Name: "hello"}, 0, policy.Exposure{Service: "hello", ClusterLocal: true})
-		r.awaitVisibility(routetable.Internal)
+		r.awaitVisibility(routing.Internal)
 
 		r.write("hello", func(d *service.Desired) { d.Deleted = true })
 		r.staysPrivate("the deletion")

@@ -8,9 +8,8 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/controller"
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
-	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
-	"github.com/fairlead-platform/fairlead/internal/model/alert"
-	"github.com/fairlead-platform/fairlead/internal/model/event"
+	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/schema/alert"
 	"github.com/fairlead-platform/fairlead/internal/testutil/hosttest"
 )
 
@@ -140,7 +139,7 @@ func TestAutoscale_FollowsDemandWithoutWritingHistory(t *testing.T) {
 			return hosttest.Behaviour{CommandDelay: 200 * time.Millisecond}
 		})
 		history := func() int {
-			return len(list[event.Event](r.fixture, event.KindEvent.Name, "hello")) + len(list[saga.Record](r.fixture, service.KindSaga.Name, "hello"))
+			return len(list[alert.Event](r.fixture, alert.KindEvent.Name, "hello")) + len(list[saga.Record](r.fixture, service.KindSaga.Name, "hello"))
 		}
 		before := history()
 		r.set(50, false)

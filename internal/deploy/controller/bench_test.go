@@ -10,13 +10,12 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/control/leader"
 	"github.com/fairlead-platform/fairlead/internal/control/leader/leadertest"
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
-	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
-	"github.com/fairlead-platform/fairlead/internal/model/event"
-	"github.com/fairlead-platform/fairlead/internal/model/fleet"
-	"github.com/fairlead-platform/fairlead/internal/model/routetable"
-	"github.com/fairlead-platform/fairlead/internal/model/routing"
-	"github.com/fairlead-platform/fairlead/internal/platform/store"
-	"github.com/fairlead-platform/fairlead/internal/platform/store/memory"
+	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/schema/alert"
+	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
+	"github.com/fairlead-platform/fairlead/internal/schema/routing"
+	"github.com/fairlead-platform/fairlead/internal/store"
+	"github.com/fairlead-platform/fairlead/internal/store/memory"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -50,7 +49,7 @@ func (s staticHosts) PermitExit(context.Context, view.Epoch, string, service.Exi
 
 type staticGateways struct{ *staticCluster }
 
-func (s staticGateways) Offer(*routetable.Table)        {}
+func (s staticGateways) Offer(*routing.Table)        {}
 func (s staticGateways) States() []routing.GatewayState { return s.gateways }
 func (s staticGateways) Changed() <-chan struct{}       { return s.never }
 
@@ -91,7 +90,7 @@ func steadyTerm(tb testing.TB, n int) *leaderTerm {
 			add(service.KindSaga.Name, id.String(), saga.Record{ID: id.String(), Kind: id.Kind, Owner: name, State: saga.Done})
 		}
 		for k := range 100 {
-			add(event.KindEvent.Name, fmt.Sprintf("%s.%05d", name, k), event.Event{Service: name})
+			add(alert.KindEvent.Name, fmt.Sprintf("%s.%05d", name, k), alert.Event{Service: name})
 		}
 		w.hosts[0].Instances = append(w.hosts[0].Instances, fleet.Instance{ID: name, Slot: rev.Slots[0].ID, Service: name, Revision: rev.Name, Host: "a", State: fleet.InstanceLive})
 	}

@@ -6,8 +6,8 @@ import (
 	"fmt"
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
-	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
-	"github.com/fairlead-platform/fairlead/internal/model/routing"
+	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/schema/routing"
 )
 
 // revisionCleanupSaga garbage-collects a revision's unneeded instances. If the whole revision is

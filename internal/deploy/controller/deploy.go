@@ -9,9 +9,9 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/rollout"
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
-	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
-	"github.com/fairlead-platform/fairlead/internal/model/fleet"
-	"github.com/fairlead-platform/fairlead/internal/model/routetable"
+	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
+	"github.com/fairlead-platform/fairlead/internal/schema/routing"
 )
 
 // deploySaga creates a revision, starts its instances and routes traffic to it.
@@ -245,10 +245,10 @@ func (ds *deploySaga) verifyReady(_ context.Context, r *saga.Run) (bool, error) 
 
 // desiredRoutes returns the requested traffic split and the route that implements it. The traffic
 // target "latest" resolves to latestRevision.
-func desiredRoutes(s *service.Snapshot, latestRevision string) ([]service.TrafficShare, routetable.Route, error) {
+func desiredRoutes(s *service.Snapshot, latestRevision string) ([]service.TrafficShare, routing.Route, error) {
 	shares, err := s.Routing().DesiredShares(latestRevision)
 	if err != nil {
-		return nil, routetable.Route{}, err
+		return nil, routing.Route{}, err
 	}
 	d := s.DesiredFor(latestRevision)
 	return shares, service.WithClusterLocal(s.Routing().BuildRoute(shares, d.AllHostNames()), d.ClusterLocal), nil

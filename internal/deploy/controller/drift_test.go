@@ -8,14 +8,14 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/controller"
-	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
-	"github.com/fairlead-platform/fairlead/internal/model/routetable"
+	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/schema/routing"
 )
 
 // redirectTo returns a function that points a route at the revision.
-func redirectTo(revision string) func(routetable.Route) routetable.Route {
-	return func(r routetable.Route) routetable.Route {
-		r.Splits = []routetable.Split{{Revision: revision, Percent: 100, Group: revision, Allowed: []string{revision}}}
+func redirectTo(revision string) func(routing.Route) routing.Route {
+	return func(r routing.Route) routing.Route {
+		r.Splits = []routing.Split{{Revision: revision, Percent: 100, Group: revision, Allowed: []string{revision}}}
 		return r
 	}
 }

@@ -11,13 +11,13 @@ import (
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
-	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
-	"github.com/fairlead-platform/fairlead/internal/model/fleet"
-	"github.com/fairlead-platform/fairlead/internal/model/override"
-	"github.com/fairlead-platform/fairlead/internal/model/routetable"
-	"github.com/fairlead-platform/fairlead/internal/platform/retry"
-	"github.com/fairlead-platform/fairlead/internal/platform/store"
-	"github.com/fairlead-platform/fairlead/internal/platform/store/records"
+	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
+	"github.com/fairlead-platform/fairlead/internal/schema/policy"
+	"github.com/fairlead-platform/fairlead/internal/schema/routing"
+	"github.com/fairlead-platform/fairlead/internal/base/retry"
+	"github.com/fairlead-platform/fairlead/internal/store"
+	"github.com/fairlead-platform/fairlead/internal/store/records"
 )
 
 // handover replaces the instances of an exclusive service, whose old and new instances must never run
@@ -50,7 +50,7 @@ func (h *handover) checkConflicts(name string, shares []service.TrafficShare) er
 
 // evictOldRevisions marks all revisions except newRevision to stop when that is assigned. It first makes
 // gateways queue the requests for route, so that they can wait while nothing is running.
-func (h *handover) evictOldRevisions(ctx context.Context, r *saga.Run, newRevision string, route routetable.Route) error {
+func (h *handover) evictOldRevisions(ctx context.Context, r *saga.Run, newRevision string, route routing.Route) error {
 	if err := h.op.checkVolumeMove(newRevision); err != nil {
 		return reportFailure(ctx, r, err)
 	}
@@ -79,7 +79,7 @@ func reportFailure(ctx context.Context, r *saga.Run, err error) error {
 
 // queueRequests makes every gateway queue the requests for route instead of forwarding them. It first
 // checks that all revisions except keepRevision can be stopped.
-func (h *handover) queueRequests(ctx context.Context, r *saga.Run, keepRevision string, route routetable.Route) error {
+func (h *handover) queueRequests(ctx context.Context, r *saga.Run, keepRevision string, route routing.Route) error {
 	if err := h.stopper.awaitAllReports(ctx, r); err != nil {
 		return err
 	}
@@ -160,7 +160,7 @@ func (h *handover) revert(ctx context.Context, r *saga.Run, reason string) error
 		return h.publisher.revert(ctx, reason)
 	}
 	// Nothing was stopped if the routes are unchanged or the serving revision still runs.
-	changed := s.IsPool() || !routetable.SameRouting(s.Routes.Value.Current, s.Routing().AppliedRoute())
+	changed := s.IsPool() || !routing.SameRouting(s.Routes.Value.Current, s.Routing().AppliedRoute())
 	if changed && !h.readiness.hasCapacity(service.TrafficShare{Revision: primary, Percent: 100}) {
 		placed, err := h.restartPrimary(ctx, r, primary, reason)
 		if f, ok := errors.AsType[*saga.Failure](err); ok && f.Code == service.FailureVolumeMoved {
@@ -280,7 +280,7 @@ func (h *handover) beginReplacement(ctx context.Context, r *saga.Run, rev servic
 // this is still so. Replacing exclusive instances interrupts the whole service, and so needs its whole
 // disruption budget. Other drains and restarts need none, because they start the replacement first.
 func (h *handover) requireNoOverrides(ctx context.Context, r *saga.Run, slots []service.Slot) (store.Check, error) {
-	record, version, _, err := records.Get(ctx, h.op.store, override.Kind, h.op.service)
+	record, version, _, err := records.Get(ctx, h.op.store, policy.KindOverride, h.op.service)
 	if err != nil {
 		return store.Check{}, err
 	}
@@ -293,5 +293,5 @@ func (h *handover) requireNoOverrides(ctx context.Context, r *saga.Run, slots []
 			return store.Check{}, cmp.Or[error](r.Checkpoint(ctx), failure) // only a saved saga shows in status
 		}
 	}
-	return store.Check{Key: records.Key(override.Kind, h.op.service), Version: version}, nil
+	return store.Check{Key: records.Key(policy.KindOverride, h.op.service), Version: version}, nil
 }

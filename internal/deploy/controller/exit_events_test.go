@@ -7,15 +7,15 @@ import (
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/controller"
-	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
-	"github.com/fairlead-platform/fairlead/internal/model/event"
+	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/schema/alert"
 	"github.com/fairlead-platform/fairlead/internal/testutil/hosttest"
 )
 
 // exitEvents returns the service's events about unexpected process exits.
 func (r *fixture) exitEvents(name string) []string {
 	var out []string
-	for _, e := range list[event.Event](r, event.KindEvent.Name, name) {
+	for _, e := range list[alert.Event](r, alert.KindEvent.Name, name) {
 		if e.Kind == "instance" {
 			out = append(out, e.Text)
 		}
@@ -90,7 +90,7 @@ func TestExitEvents_RecordForcedKillOncePerRevision(t *testing.T) {
 			c.RecordForcedKill(r.live("hello-00001")[0])
 		}
 		time.Sleep(time.Second)
-		events := slices.DeleteFunc(list[event.Event](r, event.KindEvent.Name, "hello"), func(e event.Event) bool {
+		events := slices.DeleteFunc(list[alert.Event](r, alert.KindEvent.Name, "hello"), func(e alert.Event) bool {
 			return e.Reason != controller.ReasonGracePeriodExpired
 		})
 		if len(events) != 1 || events[0].Details["grace_period"] != "10s" {

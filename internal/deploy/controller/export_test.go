@@ -1,6 +1,6 @@
 package controller
 
-import "github.com/fairlead-platform/fairlead/internal/model/alert"
+import "github.com/fairlead-platform/fairlead/internal/schema/alert"
 
 // ServiceAlerts returns the active alerts of one service.
 func (c *Controller) ServiceAlerts(name string) []alert.Alert {

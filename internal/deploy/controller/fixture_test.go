@@ -16,14 +16,12 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/control/leader"
 	"github.com/fairlead-platform/fairlead/internal/deploy/controller"
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
-	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
-	"github.com/fairlead-platform/fairlead/internal/model/alert"
-	"github.com/fairlead-platform/fairlead/internal/model/event"
-	"github.com/fairlead-platform/fairlead/internal/model/fleet"
-	"github.com/fairlead-platform/fairlead/internal/model/routetable"
-	"github.com/fairlead-platform/fairlead/internal/model/routing"
-	"github.com/fairlead-platform/fairlead/internal/platform/store"
-	"github.com/fairlead-platform/fairlead/internal/platform/store/memory"
+	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/schema/alert"
+	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
+	"github.com/fairlead-platform/fairlead/internal/schema/routing"
+	"github.com/fairlead-platform/fairlead/internal/store"
+	"github.com/fairlead-platform/fairlead/internal/store/memory"
 	"github.com/fairlead-platform/fairlead/internal/testutil/gatewaytest"
 	"github.com/fairlead-platform/fairlead/internal/testutil/hosttest"
 	"github.com/fairlead-platform/fairlead/view"
@@ -377,7 +375,7 @@ func (r *fixture) available(name, gateway string) bool {
 		return false
 	}
 	route, _ := t.Route(name)
-	dead := slices.ContainsFunc(route.Splits, func(s routetable.Split) bool {
+	dead := slices.ContainsFunc(route.Splits, func(s routing.Split) bool {
 		return s.Percent > 0 && !s.Hold && len(r.live(s.Revision)) == 0
 	})
 	if r.gateways.Gateway(gateway).Table() != t { // the instances may have stopped after the table changed
@@ -417,7 +415,7 @@ func (r *fixture) dump() string {
 	docs, _, _ := r.store.List(r.t.Context(), store.Query{})
 	var b strings.Builder
 	for _, d := range docs {
-		if d.Kind != event.KindEvent.Name && d.Kind != leader.Kind.Name {
+		if d.Kind != alert.KindEvent.Name && d.Kind != leader.Kind.Name {
 			fmt.Fprintf(&b, "%s@%d %s\n", d.Key, d.Version, d.Body)
 		}
 	}

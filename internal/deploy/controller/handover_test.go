@@ -7,9 +7,9 @@ import (
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
-	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
-	"github.com/fairlead-platform/fairlead/internal/model/event"
-	"github.com/fairlead-platform/fairlead/internal/platform/store"
+	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/schema/alert"
+	"github.com/fairlead-platform/fairlead/internal/store"
 	"github.com/fairlead-platform/fairlead/internal/testutil/hosttest"
 )
 
@@ -185,7 +185,7 @@ func TestExclusive_BlockedByUnreachableGateway(t *testing.T) {
 		first := r.live("hello-00001")[0].ID
 		r.deployExclusive("hello", "two")
 		r.within(time.Minute, "the attempt fails", func() bool { return r.deploySaga("hello").State == saga.Waiting })
-		for _, e := range list[event.Event](r, event.KindEvent.Name, "hello") {
+		for _, e := range list[alert.Event](r, alert.KindEvent.Name, "hello") {
 			if strings.Contains(e.Text, "requests queued") {
 				t.Errorf("the handover started: %s", e.Text)
 			}
@@ -216,7 +216,7 @@ func TestExclusive_BlockedByUnreachableHost(t *testing.T) {
 		stopOverlapCheck, one := r.forbidMixedRevisions("hello"), r.forbidOutage("hello", "g1")
 		r.deployExclusive("hello", "two")
 		time.Sleep(time.Minute)
-		for _, e := range list[event.Event](r, event.KindEvent.Name, "hello") {
+		for _, e := range list[alert.Event](r, alert.KindEvent.Name, "hello") {
 			if strings.Contains(e.Text, "requests queued") {
 				t.Errorf("the handover started: %s", e.Text)
 			}

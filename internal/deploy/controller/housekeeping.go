@@ -6,9 +6,8 @@ import (
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
-	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
-	"github.com/fairlead-platform/fairlead/internal/model/alert"
-	"github.com/fairlead-platform/fairlead/internal/model/event"
+	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/schema/alert"
 )
 
 // housekeeper performs a service's single-commit maintenance tasks, such as trimming its history.
@@ -62,7 +61,7 @@ func (h *housekeeper) trimHistory(ctx context.Context) error {
 		deletes = append(deletes, deleteDoc(service.KindSaga, d.Value.ID, d.Version))
 	}
 	for _, d := range e.Events {
-		deletes = append(deletes, deleteDoc(event.KindEvent, d.Value, d.Version))
+		deletes = append(deletes, deleteDoc(alert.KindEvent, d.Value, d.Version))
 	}
 	return h.op.commit(ctx, deletes[:min(len(deletes), maxBatchSize)]...)
 }

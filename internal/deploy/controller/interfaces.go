@@ -6,10 +6,9 @@ package controller
 import (
 	"context"
 
-	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
-	"github.com/fairlead-platform/fairlead/internal/model/fleet"
-	"github.com/fairlead-platform/fairlead/internal/model/routetable"
-	"github.com/fairlead-platform/fairlead/internal/model/routing"
+	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
+	"github.com/fairlead-platform/fairlead/internal/schema/routing"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -39,7 +38,7 @@ type Hosts interface {
 type Gateways interface {
 	// Offer sets the table to send to current and future gateways, without blocking. t carries the
 	// leader's epoch. Repeating the call resends the whole table to gateways whose copy differs.
-	Offer(t *routetable.Table)
+	Offer(t *routing.Table)
 	// States returns every gateway seen by this leader, including disconnected ones, sorted by name.
 	States() []routing.GatewayState
 	// Changed returns a channel that is closed when States next changes.

@@ -6,9 +6,9 @@ import (
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
-	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
-	"github.com/fairlead-platform/fairlead/internal/model/routetable"
-	"github.com/fairlead-platform/fairlead/internal/platform/store"
+	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/schema/routing"
+	"github.com/fairlead-platform/fairlead/internal/store"
 	"github.com/fairlead-platform/fairlead/internal/testutil/hosttest"
 )
 
@@ -21,7 +21,7 @@ func (r *fixture) overwriteRoutes(name, revision string) {
 	var routes service.Routes
 	decode(r.t, doc, &routes)
 	uid := r.revision(revision).UID
-	routes.Current.Splits = []routetable.Split{{Revision: revision, Percent: 100, Group: revision, Allowed: []string{revision}, RevisionUIDs: []string{uid}}}
+	routes.Current.Splits = []routing.Split{{Revision: revision, Percent: 100, Group: revision, Allowed: []string{revision}, RevisionUIDs: []string{uid}}}
 	r.put(store.Key{Kind: service.KindRoutes.Name, Name: name}, doc.Version, routes)
 }
 

@@ -6,11 +6,10 @@ import (
 	"slices"
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
-	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
-	"github.com/fairlead-platform/fairlead/internal/model/alert"
-	"github.com/fairlead-platform/fairlead/internal/model/event"
-	"github.com/fairlead-platform/fairlead/internal/platform/store"
-	"github.com/fairlead-platform/fairlead/internal/platform/store/records"
+	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/schema/alert"
+	"github.com/fairlead-platform/fairlead/internal/store"
+	"github.com/fairlead-platform/fairlead/internal/store/records"
 )
 
 // journal stores saga records together with the events that describe their progress.
@@ -32,7 +31,7 @@ func (j *journal) Save(ctx context.Context, r saga.Record, expectedVersion uint6
 		// A teardown erases the history, so it must not add to it.
 		staged = slices.DeleteFunc(slices.Clone(staged), func(x any) bool {
 			w, ok := x.(store.Write)
-			return ok && w.Kind == event.KindEvent.Name && !w.Delete
+			return ok && w.Kind == alert.KindEvent.Name && !w.Delete
 		})
 	}
 	release, err := j.op.cluster.reserveMemory(ctx, j.op.snapshot(), staged)

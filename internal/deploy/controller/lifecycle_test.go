@@ -9,9 +9,9 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/control/leader"
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
-	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
-	"github.com/fairlead-platform/fairlead/internal/model/event"
-	"github.com/fairlead-platform/fairlead/internal/platform/store"
+	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/schema/alert"
+	"github.com/fairlead-platform/fairlead/internal/store"
 )
 
 func (r *fixture) revision(name string) service.Revision {
@@ -206,7 +206,7 @@ func TestDelete_KeepsConcurrentDeploy(t *testing.T) {
 		r.deploy("hello", "one")
 		r.awaitServing(10*time.Second, "hello", "hello-00001")
 		for i := range 500 {
-			r.put(store.Key{Kind: event.KindEvent.Name, Name: fmt.Sprintf("hello.0%025d", i)}, 0, event.Event{Service: "hello", Text: "padding"})
+			r.put(store.Key{Kind: alert.KindEvent.Name, Name: fmt.Sprintf("hello.0%025d", i)}, 0, alert.Event{Service: "hello", Text: "padding"})
 		}
 		r.delete("hello")
 		r.within(60*time.Second, "the newer generation is applied", func() bool {
@@ -237,7 +237,7 @@ func TestDeploy_RecordCountIsBounded(t *testing.T) {
 		time.Sleep(time.Minute)
 		stop()
 		revs, sagas := list[service.Revision](r, service.KindRevision.Name, "hello"), list[saga.Record](r, service.KindSaga.Name, "hello")
-		events := list[event.Event](r, event.KindEvent.Name, "hello")
+		events := list[alert.Event](r, alert.KindEvent.Name, "hello")
 		if len(revs) > 26 || len(sagas) > 26 || len(events) > 550 {
 			t.Errorf("too many records: %d revisions, %d sagas, %d events", len(revs), len(sagas), len(events))
 		}

@@ -8,9 +8,9 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/controller"
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
-	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
-	"github.com/fairlead-platform/fairlead/internal/model/event"
-	"github.com/fairlead-platform/fairlead/internal/model/fleet"
+	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/schema/alert"
+	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
 	"github.com/fairlead-platform/fairlead/internal/testutil/hosttest"
 	"github.com/fairlead-platform/fairlead/view"
 )
@@ -131,7 +131,7 @@ func TestRestore_AlertResolvesWhenGatewaysSync(t *testing.T) {
 		r.gateways.Gateway("g2").Heal()
 		r.within(10*time.Second, "the alert resolves", func() bool { return !older() })
 		events := 0
-		for _, e := range list[event.Event](r, event.KindEvent.Name, "hello") {
+		for _, e := range list[alert.Event](r, alert.KindEvent.Name, "hello") {
 			if e.Kind == "store" && strings.Contains(e.Text, "host c has seen epoch 7") {
 				events++
 			}

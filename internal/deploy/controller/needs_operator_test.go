@@ -8,8 +8,8 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/controller"
-	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
-	"github.com/fairlead-platform/fairlead/internal/model/event"
+	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/schema/alert"
 	"github.com/fairlead-platform/fairlead/internal/testutil/hosttest"
 )
 
@@ -31,7 +31,7 @@ func gauge(t *testing.T, reg *prometheus.Registry, name string) float64 {
 // countEvents counts the service's events with the given kind and text prefix.
 func (r *fixture) countEvents(name, kind, prefix string) int {
 	n := 0
-	for _, e := range list[event.Event](r, event.KindEvent.Name, name) {
+	for _, e := range list[alert.Event](r, alert.KindEvent.Name, name) {
 		if e.Kind == kind && strings.HasPrefix(e.Text, prefix) {
 			n++
 		}

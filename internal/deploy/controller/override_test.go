@@ -7,13 +7,13 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/controller"
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
-	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
-	"github.com/fairlead-platform/fairlead/internal/model/override"
-	"github.com/fairlead-platform/fairlead/internal/platform/store"
+	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/schema/policy"
+	"github.com/fairlead-platform/fairlead/internal/store"
 )
 
 func (r *fixture) storeOverride(name, slot string, d time.Duration) {
-	r.put(store.Key{Kind: override.Kind.Name, Name: name}, 0, override.Record{Overrides: []override.Override{{Target: slot, ExpiresAt: time.Now().Add(d)}}})
+	r.put(store.Key{Kind: policy.KindOverride.Name, Name: name}, 0, policy.OverrideRecord{Overrides: []policy.Override{{Target: slot, ExpiresAt: time.Now().Add(d)}}})
 }
 
 func TestOverride_IsNotAFailure(t *testing.T) {
@@ -43,7 +43,7 @@ func TestOverride_IsNotAFailure(t *testing.T) {
 		r.storeOverride("hello", oldest.ID, time.Hour)
 		r.delete("hello")
 		r.within(time.Minute, "the overrides are deleted with the service", func() bool {
-			_, found := get[override.Record](r, override.Kind.Name, "hello")
+			_, found := get[policy.OverrideRecord](r, policy.KindOverride.Name, "hello")
 			return !found
 		})
 	})

@@ -9,10 +9,10 @@ import (
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
-	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
-	"github.com/fairlead-platform/fairlead/internal/model/alert"
-	"github.com/fairlead-platform/fairlead/internal/model/routetable"
-	"github.com/fairlead-platform/fairlead/internal/platform/store"
+	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/schema/alert"
+	"github.com/fairlead-platform/fairlead/internal/schema/routing"
+	"github.com/fairlead-platform/fairlead/internal/store"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -22,7 +22,7 @@ type publisher struct{ op *operation }
 
 // routesWrite builds the store write that publishes route. The write fails if the stored routes have
 // changed since the snapshot s was taken.
-func (p *publisher) routesWrite(s *service.Snapshot, route routetable.Route, sagaID, reason string) store.Write {
+func (p *publisher) routesWrite(s *service.Snapshot, route routing.Route, sagaID, reason string) store.Write {
 	version := s.Routes.Version
 	if !s.Routes.Exists() {
 		version = corruptRoutesVersion(s)
@@ -36,7 +36,7 @@ func (p *publisher) routesWrite(s *service.Snapshot, route routetable.Route, sag
 
 // publish commits route together with the saga's record, unless it is already published. It fails if
 // route would send more requests to a revision with no live instance.
-func (p *publisher) publish(ctx context.Context, r *saga.Run, route routetable.Route) error {
+func (p *publisher) publish(ctx context.Context, r *saga.Run, route routing.Route) error {
 	s := p.op.snapshot()
 	if !s.Routes.Value.Withheld && s.Routing().Publishes(route) {
 		return nil
@@ -124,7 +124,7 @@ func (p *publisher) revert(ctx context.Context, reason string) error {
 		if corruptRoutesVersion(s) == 0 && len(want.Splits) == 0 {
 			return nil // nothing was ever published
 		}
-	} else if routetable.SameRouting(published, want) {
+	} else if routing.SameRouting(published, want) {
 		return p.awaitReachableAcks(ctx)
 	}
 	staged := []any{p.routesWrite(s, want, "", reason)}
@@ -165,7 +165,7 @@ func (p *publisher) currentVersion() view.Version {
 func (p *publisher) stopQueueing(ctx context.Context, r *saga.Run) error {
 	s := p.op.snapshot()
 	want := s.Routing().AppliedRoute()
-	if s.Routes.Value.Saga != r.Record.ID || routetable.SameRouting(s.Routes.Value.Current, want) {
+	if s.Routes.Value.Saga != r.Record.ID || routing.SameRouting(s.Routes.Value.Current, want) {
 		return nil
 	}
 	if err := p.publish(ctx, r, want); err != nil {
@@ -186,7 +186,7 @@ func (p *publisher) unreachableGateways() []string {
 }
 
 // routesPublishedEvent returns the event that records the publication of route.
-func routesPublishedEvent(route routetable.Route) alert.Alert {
+func routesPublishedEvent(route routing.Route) alert.Alert {
 	var routed []string
 	for _, s := range route.Splits {
 		if !s.Hold {

@@ -5,9 +5,9 @@ import (
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
-	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
-	"github.com/fairlead-platform/fairlead/internal/model/routetable"
-	"github.com/fairlead-platform/fairlead/internal/platform/store"
+	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/schema/routing"
+	"github.com/fairlead-platform/fairlead/internal/store"
 	"github.com/fairlead-platform/fairlead/internal/testutil/hosttest"
 )
 
@@ -42,7 +42,7 @@ func TestRepair_QueuesRequestsWithoutLiveInstances(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		r.put(store.Key{Kind: service.KindRoutes.Name, Name: "hello"}, doc.Version, service.Routes{Service: "hello", Current: routetable.Route{Service: "hello"}})
+		r.put(store.Key{Kind: service.KindRoutes.Name, Name: "hello"}, doc.Version, service.Routes{Service: "hello", Current: routing.Route{Service: "hello"}})
 		queued := false
 		r.within(15*time.Second, "the routes are republished", func() bool {
 			routes, _ := get[service.Routes](r, service.KindRoutes.Name, "hello")

@@ -5,9 +5,9 @@ import (
 	"testing"
 	"time"
 
-	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
-	"github.com/fairlead-platform/fairlead/internal/model/fleet"
-	"github.com/fairlead-platform/fairlead/internal/model/routetable"
+	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
+	"github.com/fairlead-platform/fairlead/internal/schema/routing"
 	"github.com/fairlead-platform/fairlead/internal/testutil/hosttest"
 )
 
@@ -25,7 +25,7 @@ func (r *fixture) forbidTrafficTo(service, gateway, uid string) (stop func()) {
 		for {
 			route, _ := r.gateways.Gateway(gateway).Table().Route(service)
 			for _, i := range r.withUID(uid) {
-				if slices.ContainsFunc(route.Splits, func(s routetable.Split) bool { return !s.Hold && s.Allows(i.Revision, i.RevisionUID) }) {
+				if slices.ContainsFunc(route.Splits, func(s routing.Split) bool { return !s.Hold && s.Allows(i.Revision, i.RevisionUID) }) {
 					r.t.Errorf("slot %s of the deleted service is routable at %s", i.Slot, time.Now().Format(time.StampMilli))
 					return
 				}

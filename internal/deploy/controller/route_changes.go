@@ -4,10 +4,10 @@ import (
 	"maps"
 	"slices"
 
-	"github.com/fairlead-platform/fairlead/internal/model/policy"
-	"github.com/fairlead-platform/fairlead/internal/model/routetable"
-	"github.com/fairlead-platform/fairlead/internal/platform/authz"
-	"github.com/fairlead-platform/fairlead/internal/platform/store"
+	"github.com/fairlead-platform/fairlead/internal/schema/policy"
+	"github.com/fairlead-platform/fairlead/internal/schema/routing"
+	"github.com/fairlead-platform/fairlead/internal/base/authz"
+	"github.com/fairlead-platform/fairlead/internal/store"
 )
 
 // staleRoutes lists, for each of the two readers of routes, the services whose route or published
@@ -55,14 +55,14 @@ func (r *staleRoutes) addRecord(k store.Key) {
 
 // takeGatewayRoutes returns the changes to the gateways' routes since the last call. Routes and the
 // records that restrict them are read as of one commit, so no table shows a private service.
-func (sc *storeCache) takeGatewayRoutes() routetable.Changes {
+func (sc *storeCache) takeGatewayRoutes() routing.Changes {
 	sc.mu.Lock()
 	defer sc.mu.Unlock()
 	names, all := sc.staleRoutes.gateways.take()
 	if all {
 		names = slices.AppendSeq(sc.access.Exposed(), maps.Keys(sc.services))
 	}
-	c := routetable.Changes{Sequence: sc.routesSequence, Full: all}
+	c := routing.Changes{Sequence: sc.routesSequence, Full: all}
 	for _, name := range names {
 		r, routed := sc.access.ExternalRoute(name) // replaces the tombstone of an earlier service
 		if !routed {
@@ -77,10 +77,10 @@ func (sc *storeCache) takeGatewayRoutes() routetable.Changes {
 
 // routeLocked returns a service's published route. A service whose routes record is corrupt keeps
 // its last known good route. It has none if that is unknown, or if the record names another service.
-func (sc *storeCache) routeLocked(name string) (routetable.Route, bool) {
+func (sc *storeCache) routeLocked(name string) (routing.Route, bool) {
 	s := sc.services[name]
 	if s == nil {
-		return routetable.Route{}, false
+		return routing.Route{}, false
 	}
 	r, ok := publishedRoute(s)
 	r.Revoked = sc.revokedSlots[name]
@@ -96,12 +96,12 @@ func (sc *storeCache) routesSequenceNumber() uint64 {
 
 // TakeRouteChanges returns the published routes of the services whose route or published settings may
 // have changed since the last call. If all is set, it returns every route. It has only one caller.
-func (s State) TakeRouteChanges(all bool) routetable.Changes {
+func (s State) TakeRouteChanges(all bool) routing.Changes {
 	sc := s.cache
 	sc.mu.Lock()
 	defer sc.mu.Unlock()
 	names, overflowed := sc.staleRoutes.discovery.take()
-	c := routetable.Changes{Sequence: sc.routesSequence, Full: all || overflowed}
+	c := routing.Changes{Sequence: sc.routesSequence, Full: all || overflowed}
 	if c.Full {
 		names = slices.Collect(maps.Keys(sc.services))
 	}

@@ -10,11 +10,11 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 
-	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
-	"github.com/fairlead-platform/fairlead/internal/model/policy"
-	"github.com/fairlead-platform/fairlead/internal/model/routetable"
-	"github.com/fairlead-platform/fairlead/internal/platform/authz"
-	"github.com/fairlead-platform/fairlead/internal/platform/store"
+	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/schema/policy"
+	"github.com/fairlead-platform/fairlead/internal/schema/routing"
+	"github.com/fairlead-platform/fairlead/internal/base/authz"
+	"github.com/fairlead-platform/fairlead/internal/store"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -24,7 +24,7 @@ func randomRouteRecord(t *testing.T, random *rand.Rand, version uint64) store.Ch
 	k, value := store.Key{Name: name}, any(nil)
 	switch random.IntN(5) {
 	case 0:
-		k.Kind, value = service.KindRoutes.Name, service.Routes{Current: routetable.Route{Service: name, Deleted: either()}, Withheld: either()}
+		k.Kind, value = service.KindRoutes.Name, service.Routes{Current: routing.Route{Service: name, Deleted: either()}, Withheld: either()}
 	case 1:
 		k.Kind, value = policy.KindExposure.Name, policy.Exposure{Service: name, External: either(), ClusterLocal: either(), Concurrency: 1}
 	case 2:
@@ -43,7 +43,7 @@ func randomRouteRecord(t *testing.T, random *rand.Rand, version uint64) store.Ch
 
 func TestRouteChanges_MatchFullLoad(t *testing.T) {
 	random, cache, stored := rand.New(rand.NewPCG(1, 1)), newStoreCache(""), map[store.Key]store.Document{}
-	var gateways, discovery *routetable.Table
+	var gateways, discovery *routing.Table
 	for version := uint64(1); version <= 1000; version++ {
 		change := randomRouteRecord(t, random, version)
 		if stored[change.Key] = change.Document; change.Deleted {
@@ -67,8 +67,8 @@ func TestRouteChanges_MatchFullLoad(t *testing.T) {
 
 func TestRouteChanges_ListOnlyChangedServices(t *testing.T) {
 	cache := steadyTerm(t, 100).cache
-	take := func() [2]routetable.Changes {
-		return [2]routetable.Changes{cache.takeGatewayRoutes(), State{cache: cache}.TakeRouteChanges(false)}
+	take := func() [2]routing.Changes {
+		return [2]routing.Changes{cache.takeGatewayRoutes(), State{cache: cache}.TakeRouteChanges(false)}
 	}
 	take()
 	key := store.Key{Kind: policy.KindExposure.Name, Name: cache.serviceSnapshots()[0].Service}

@@ -8,9 +8,9 @@ import (
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
-	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
-	"github.com/fairlead-platform/fairlead/internal/model/alert"
-	"github.com/fairlead-platform/fairlead/internal/model/routetable"
+	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/schema/alert"
+	"github.com/fairlead-platform/fairlead/internal/schema/routing"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -22,7 +22,7 @@ type routeFeed struct {
 	drifts map[string]routeDrift // by gateway; used only by repairDrift
 
 	mu              sync.Mutex
-	table           *routetable.Table // the last one sent to gateways
+	table           *routing.Table // the last one sent to gateways
 	resend          bool              // send the table even if it is unchanged
 	unverifiedSince time.Time         // when routes were loaded; zero once checked for corruption
 }

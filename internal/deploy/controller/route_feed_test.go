@@ -7,9 +7,9 @@ import (
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/controller"
-	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
-	"github.com/fairlead-platform/fairlead/internal/model/routetable"
-	"github.com/fairlead-platform/fairlead/internal/platform/store"
+	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/schema/routing"
+	"github.com/fairlead-platform/fairlead/internal/store"
 )
 
 const unknownRevisionRoutes = `{"service":"hello","plan":{"service":"hello","hosts":["hello.localhost"],"splits":[{"revision":"hello-00009","percent":100,"group":"hello-00009","allowed":["hello-00009"]}]}}`
@@ -62,7 +62,7 @@ type offerRecorder struct {
 	all []string
 }
 
-func (o *offerRecorder) Offer(t *routetable.Table) {
+func (o *offerRecorder) Offer(t *routing.Table) {
 	to := "nowhere"
 	if r, _ := t.Route("hello"); len(r.Splits) == 1 {
 		to = r.Splits[0].Revision

@@ -9,7 +9,7 @@ import (
 	"strings"
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
-	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
+	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 )
 
 // scaleSaga sets each serving revision's instance count and moves instances off lost or draining

@@ -6,8 +6,8 @@ import (
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
-	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
-	"github.com/fairlead-platform/fairlead/internal/model/event"
+	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/schema/alert"
 	"github.com/fairlead-platform/fairlead/internal/testutil/hosttest"
 )
 
@@ -186,7 +186,7 @@ func TestEvents_BoundedUnderSupersededDeploys(t *testing.T) {
 		for i := range 400 {
 			r.deploy("hello", "release-"+string(rune('a'+i%26))+string(rune('a'+i/26)))
 			time.Sleep(700 * time.Millisecond)
-			peak = max(peak, len(list[event.Event](r, event.KindEvent.Name, "hello")))
+			peak = max(peak, len(list[alert.Event](r, alert.KindEvent.Name, "hello")))
 		}
 		if peak > service.MaxEvents+200 {
 			t.Errorf("the history grew to %d events", peak)

@@ -7,12 +7,11 @@ import (
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/exposure"
-	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
-	"github.com/fairlead-platform/fairlead/internal/model/alert"
-	"github.com/fairlead-platform/fairlead/internal/model/fleet"
-	"github.com/fairlead-platform/fairlead/internal/model/routetable"
-	"github.com/fairlead-platform/fairlead/internal/model/routing"
-	"github.com/fairlead-platform/fairlead/internal/platform/retry"
+	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/schema/alert"
+	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
+	"github.com/fairlead-platform/fairlead/internal/schema/routing"
+	"github.com/fairlead-platform/fairlead/internal/base/retry"
 )
 
 const (
@@ -128,11 +127,11 @@ func countSleeping(services []*service.Snapshot) (n int) {
 
 // activators returns the gateway listeners that can wake a service. Internal listeners are preferred,
 // because public ones may expect a load balancer in front of them.
-func activators(v routetable.Visibility, gateways routing.GatewayListeners) []string {
+func activators(v routing.Visibility, gateways routing.GatewayListeners) []string {
 	switch {
-	case v == routetable.Hidden:
+	case v == routing.Hidden:
 		return nil
-	case v == routetable.Internal || len(gateways.Internal) > 0:
+	case v == routing.Internal || len(gateways.Internal) > 0:
 		return gateways.Internal
 	}
 	return gateways.Public
@@ -165,13 +164,13 @@ func (c *cluster) activatorCheck(gateways []service.KnownGateway) func(string) (
 		case access.Reason == exposure.ReasonDefaultDeny:
 			return problem("the region denies by default; to admit every client of an internal listener, "+
 				"run `fairlead expose {service} --visibility cluster-local`", name)
-		case access.Visibility == routetable.Hidden:
+		case access.Visibility == routing.Hidden:
 			return problem("gateways do not serve it")
 		case termAge-time.Duration(c.gatewaySeen.Load()) >= gatewayGracePeriod:
 			return problem("no gateway is reachable")
 		case len(gateways) == 0 || len(activators(access.Visibility, service.GatewayListeners(gateways))) > 0:
 			return alert.Alert{}, false
-		case access.Visibility == routetable.Internal:
+		case access.Visibility == routing.Internal:
 			return problem("it is cluster-local, and no gateway has an --internal-listen address")
 		}
 		return problem("no gateway has an HTTP listener that clients can reach")

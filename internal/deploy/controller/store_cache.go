@@ -7,15 +7,15 @@ import (
 	"sync"
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/exposure"
-	"github.com/fairlead-platform/fairlead/internal/deploy/workload/job"
-	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
-	"github.com/fairlead-platform/fairlead/internal/model/fleet"
-	"github.com/fairlead-platform/fairlead/internal/model/policy"
-	"github.com/fairlead-platform/fairlead/internal/model/routetable"
-	"github.com/fairlead-platform/fairlead/internal/platform/authz"
-	"github.com/fairlead-platform/fairlead/internal/platform/identity"
-	"github.com/fairlead-platform/fairlead/internal/platform/notify"
-	"github.com/fairlead-platform/fairlead/internal/platform/store"
+	"github.com/fairlead-platform/fairlead/internal/deploy/job"
+	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
+	"github.com/fairlead-platform/fairlead/internal/schema/policy"
+	"github.com/fairlead-platform/fairlead/internal/schema/routing"
+	"github.com/fairlead-platform/fairlead/internal/base/authz"
+	"github.com/fairlead-platform/fairlead/internal/base/identity"
+	"github.com/fairlead-platform/fairlead/internal/base/notify"
+	"github.com/fairlead-platform/fairlead/internal/store"
 )
 
 // storeCache is a decoded in-memory copy of the store, always consistent as of one commit.
@@ -29,7 +29,7 @@ type storeCache struct {
 	routesSequence uint64
 	staleRoutes    staleRoutes
 	services       map[string]*service.Snapshot            // snapshots are replaced, never modified
-	revokedSlots   map[string][]routetable.SlotRange       // slots barred from traffic, by service
+	revokedSlots   map[string][]routing.SlotRange       // slots barred from traffic, by service
 	gateways       map[string]service.Doc[service.Gateway] // by name
 	hosts          map[string]service.Doc[fleet.Host]      // by name
 	volumes        map[string]service.Doc[service.Volume]  // by name
@@ -55,7 +55,7 @@ func newStoreCache(digestKey string) *storeCache {
 		digestKey:    digestKey,
 		usage:        newHostUsage(),
 		wake:         make(chan struct{}, 1),
-		revokedSlots: map[string][]routetable.SlotRange{},
+		revokedSlots: map[string][]routing.SlotRange{},
 		services:     map[string]*service.Snapshot{},
 		gateways:     map[string]service.Doc[service.Gateway]{},
 		hosts:        map[string]service.Doc[fleet.Host]{},
@@ -276,7 +276,7 @@ func (sc *storeCache) hostNames() []string {
 
 // publishedRoute returns the service's route table entry. It returns false if the route is unknown,
 // or is being held back because the store was restored from a backup.
-func publishedRoute(s *service.Snapshot) (routetable.Route, bool) {
+func publishedRoute(s *service.Snapshot) (routing.Route, bool) {
 	if s.Routes.Exists() {
 		r := s.Routes.Value.Current
 		r.Sequence = s.Routes.Version

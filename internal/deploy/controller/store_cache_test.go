@@ -5,9 +5,9 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
-	"github.com/fairlead-platform/fairlead/internal/model/routetable"
-	"github.com/fairlead-platform/fairlead/internal/platform/store"
+	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/schema/routing"
+	"github.com/fairlead-platform/fairlead/internal/store"
 )
 
 // testCache is a storeCache to which the test applies commits directly.
@@ -48,8 +48,8 @@ func (u *testCache) routesText() string {
 
 // Corrupt routes fall back to the last readable version. Without one they are unknown, not empty.
 func TestMirror_CorruptRoutesAreNotEmpty(t *testing.T) {
-	plan := func(revision string) routetable.Route {
-		return routetable.Route{Service: "hello", Splits: []routetable.Split{{Revision: revision, Percent: 100, Group: revision, Allowed: []string{revision}}}}
+	plan := func(revision string) routing.Route {
+		return routing.Route{Service: "hello", Splits: []routing.Split{{Revision: revision, Percent: 100, Group: revision, Allowed: []string{revision}}}}
 	}
 	const corrupt = `{"service":`
 	u := &testCache{t: t, storeCache: newStoreCache("")}

@@ -7,13 +7,13 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/state"
-	"github.com/fairlead-platform/fairlead/internal/deploy/workload/job"
-	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
-	"github.com/fairlead-platform/fairlead/internal/model/event"
-	"github.com/fairlead-platform/fairlead/internal/model/fleet"
-	"github.com/fairlead-platform/fairlead/internal/model/routetable"
-	"github.com/fairlead-platform/fairlead/internal/platform/identity"
-	"github.com/fairlead-platform/fairlead/internal/platform/store"
+	"github.com/fairlead-platform/fairlead/internal/deploy/job"
+	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/schema/alert"
+	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
+	"github.com/fairlead-platform/fairlead/internal/schema/routing"
+	"github.com/fairlead-platform/fairlead/internal/base/identity"
+	"github.com/fairlead-platform/fairlead/internal/store"
 )
 
 // cacheUpdate is an update of the storeCache in progress. It copies each service's snapshot before
@@ -26,7 +26,7 @@ type cacheUpdate struct {
 
 // previousRoute returns the last route of the service that was decoded successfully before this
 // update, or nil if there is none.
-func (u *cacheUpdate) previousRoute(serviceName string) *routetable.Route {
+func (u *cacheUpdate) previousRoute(serviceName string) *routing.Route {
 	switch s := u.original[serviceName]; {
 	case s == nil:
 		return nil
@@ -169,7 +169,7 @@ func removeFromSnapshot(s *service.Snapshot, k store.Key) {
 		s.Revisions = slices.DeleteFunc(s.Revisions, func(d service.Doc[service.Revision]) bool { return d.Value.Name == k.Name })
 	case service.KindSaga.Name:
 		s.Sagas = slices.DeleteFunc(s.Sagas, func(d service.Doc[saga.Record]) bool { return d.Value.ID == k.Name })
-	case event.KindEvent.Name:
+	case alert.KindEvent.Name:
 		s.Events = slices.DeleteFunc(s.Events, func(d service.Doc[string]) bool { return d.Value == k.Name })
 	}
 }

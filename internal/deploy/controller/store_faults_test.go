@@ -10,9 +10,9 @@ import (
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
-	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
-	"github.com/fairlead-platform/fairlead/internal/model/event"
-	"github.com/fairlead-platform/fairlead/internal/platform/store"
+	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/schema/alert"
+	"github.com/fairlead-platform/fairlead/internal/store"
 )
 
 // faultStore counts a controller's writes and injects a fault at one of them.
@@ -173,7 +173,7 @@ func secondDeploy(t *testing.T, at int, m faultMode) (points int) {
 			}
 		}
 		recorded := map[string]bool{}
-		for _, e := range list[event.Event](r, event.KindEvent.Name, "hello") {
+		for _, e := range list[alert.Event](r, alert.KindEvent.Name, "hello") {
 			if step, _, _ := strings.Cut(e.Text, ":"); e.Revision == "hello-00002" {
 				recorded[step] = true
 			}

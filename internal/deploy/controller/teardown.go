@@ -8,11 +8,11 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/control/ownership"
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
-	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
-	"github.com/fairlead-platform/fairlead/internal/model/event"
-	"github.com/fairlead-platform/fairlead/internal/model/fleet"
-	"github.com/fairlead-platform/fairlead/internal/model/policy"
-	"github.com/fairlead-platform/fairlead/internal/platform/store"
+	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/schema/alert"
+	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
+	"github.com/fairlead-platform/fairlead/internal/schema/policy"
+	"github.com/fairlead-platform/fairlead/internal/store"
 )
 
 // removalTimeout limits the wait for hosts to remove exited instances, which is when they report
@@ -147,7 +147,7 @@ func (t *teardownSaga) pendingDeletes(keepSagaID string) []any {
 	s := t.op.snapshot()
 	var out []any
 	for _, e := range s.Events {
-		out = append(out, deleteDoc(event.KindEvent, e.Value, e.Version))
+		out = append(out, deleteDoc(alert.KindEvent, e.Value, e.Version))
 	}
 	for _, d := range s.Sagas {
 		if d.Value.ID != keepSagaID {

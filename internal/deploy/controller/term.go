@@ -9,9 +9,8 @@ import (
 	"golang.org/x/sync/semaphore"
 
 	"github.com/fairlead-platform/fairlead/internal/control/leader"
-	"github.com/fairlead-platform/fairlead/internal/deploy/saga/sagatrace"
-	"github.com/fairlead-platform/fairlead/internal/model/fleet"
-	"github.com/fairlead-platform/fairlead/internal/platform/store"
+	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
+	"github.com/fairlead-platform/fairlead/internal/store"
 )
 
 // leaderTerm holds the components that the controller creates each time this replica becomes the
@@ -48,7 +47,7 @@ type shared struct {
 	verdicts                 Verdicts
 	minReady, rollbackWindow time.Duration
 	metrics                  *metrics
-	tracer                   *sagatrace.Tracer
+	tracer                   *Tracer
 	log                      *slog.Logger
 }
 

@@ -9,8 +9,8 @@ import (
 	"sync"
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
-	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
-	"github.com/fairlead-platform/fairlead/internal/platform/store"
+	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/store"
 )
 
 // hostUsage totals the slots and the memory that stored revisions and runs occupy on each host. It is

@@ -13,12 +13,11 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/control/leader"
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
-	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
-	"github.com/fairlead-platform/fairlead/internal/model/alert"
-	"github.com/fairlead-platform/fairlead/internal/model/event"
-	"github.com/fairlead-platform/fairlead/internal/platform/kind"
-	"github.com/fairlead-platform/fairlead/internal/platform/store"
-	"github.com/fairlead-platform/fairlead/internal/platform/store/records"
+	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/schema/alert"
+	"github.com/fairlead-platform/fairlead/internal/base/kind"
+	"github.com/fairlead-platform/fairlead/internal/store"
+	"github.com/fairlead-platform/fairlead/internal/store/records"
 )
 
 // writer commits to the store, then waits for the cache to catch up so that reads see the commit.
@@ -59,7 +58,7 @@ func (w *writer) apply(ctx context.Context, items ...any) (uint64, error) {
 
 // eventWrite builds a store write that adds an event about saga r to the service's history.
 func (w *writer) eventWrite(serviceName string, r saga.Record, kind string, message alert.Alert) store.Write {
-	return put(event.KindEvent, serviceName+"."+w.ids.next(), 0, event.Event{
+	return put(alert.KindEvent, serviceName+"."+w.ids.next(), 0, alert.Event{
 		Service: serviceName, At: time.Now(), Generation: r.Generation,
 		Revision: r.Subject, Attempt: r.Attempt, Kind: kind,
 	}.WithAlert(message))

@@ -7,13 +7,12 @@ import (
 	"fmt"
 
 	"github.com/fairlead-platform/fairlead/internal/control/ownership"
-	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
-	"github.com/fairlead-platform/fairlead/internal/model/alert"
-	"github.com/fairlead-platform/fairlead/internal/model/event"
-	"github.com/fairlead-platform/fairlead/internal/model/naming"
-	"github.com/fairlead-platform/fairlead/internal/model/policy"
-	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
-	"github.com/fairlead-platform/fairlead/internal/platform/store/records"
+	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/schema/alert"
+	"github.com/fairlead-platform/fairlead/internal/schema/naming"
+	"github.com/fairlead-platform/fairlead/internal/schema/policy"
+	"github.com/fairlead-platform/fairlead/internal/base/errcode"
+	"github.com/fairlead-platform/fairlead/internal/store/records"
 )
 
 // Delete marks a service as deleted and returns its generation. It also accepts a service that exists
@@ -108,7 +107,7 @@ func (w *Writer) DeleteRevision(ctx context.Context, r Request, revision string)
 		tx.RequireVersion(service.KindCatalog, s.Service, s.Catalog.Version)
 		tx.RequireVersion(service.KindRoutes, s.Service, s.Routes.Version)
 		tx.Delete(service.KindRevision, revision, rev.Version)
-		addEvent(&tx, event.Event{
+		addEvent(&tx, alert.Event{
 			Service: s.Service, At: r.Author.At, Generation: s.Desired.Value.Generation, Revision: revision,
 		}.WithAlert(alert.New("RevisionDeleted", "revision {revision} deleted by {by}", revision, cmp.Or(r.Author.By, "unknown"))))
 		return tx.Commit(ctx, w.Store)

@@ -3,7 +3,7 @@ package desired
 import (
 	"testing"
 
-	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
+	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 )
 
 func TestDeployNotes_WarnOfAnAccountThatATagKeeps(t *testing.T) {

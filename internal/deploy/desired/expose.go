@@ -8,14 +8,13 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/control/ownership"
 	"github.com/fairlead-platform/fairlead/internal/deploy/exposure"
-	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
-	"github.com/fairlead-platform/fairlead/internal/model/alert"
-	"github.com/fairlead-platform/fairlead/internal/model/event"
-	"github.com/fairlead-platform/fairlead/internal/model/naming"
-	"github.com/fairlead-platform/fairlead/internal/model/policy"
-	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
-	"github.com/fairlead-platform/fairlead/internal/platform/store"
-	"github.com/fairlead-platform/fairlead/internal/platform/store/records"
+	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/schema/alert"
+	"github.com/fairlead-platform/fairlead/internal/schema/naming"
+	"github.com/fairlead-platform/fairlead/internal/schema/policy"
+	"github.com/fairlead-platform/fairlead/internal/base/errcode"
+	"github.com/fairlead-platform/fairlead/internal/store"
+	"github.com/fairlead-platform/fairlead/internal/store/records"
 )
 
 // Expose creates or replaces a service's exposure, and returns the sequence of that store commit. It sets
@@ -86,7 +85,7 @@ func (w *Writer) changeExposure(
 			return err
 		}
 		if s.Desired.Exists() {
-			addEvent(&tx, event.Event{Service: r.Service, At: r.Author.At, Generation: s.Desired.Value.Generation}.
+			addEvent(&tx, alert.Event{Service: r.Service, At: r.Author.At, Generation: s.Desired.Value.Generation}.
 				WithAlert(alert.New("ExposureChanged", "{change} requested by {by}", action, cmp.Or(r.Author.By, "unknown"))))
 		}
 		err = tx.Commit(ctx, w.Store)

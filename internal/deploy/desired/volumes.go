@@ -4,10 +4,10 @@ import (
 	"context"
 	"slices"
 
-	"github.com/fairlead-platform/fairlead/internal/deploy/workload"
-	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
-	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
-	"github.com/fairlead-platform/fairlead/internal/platform/store/records"
+	"github.com/fairlead-platform/fairlead/internal/deploy/state"
+	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/base/errcode"
+	"github.com/fairlead-platform/fairlead/internal/store/records"
 )
 
 // ReasonVolumeInUse is the reason of the error for a mount that would give a volume a second writer.
@@ -50,13 +50,13 @@ func (w *Writer) claimVolumes(ctx context.Context, tx *records.Tx, name string, 
 // checkOtherWriters returns an error if a mount conflicts with one that another workload has or may
 // return to.
 func (w *Writer) checkOtherWriters(ctx context.Context, name string, mounts []service.VolumeMount) error {
-	others, revisions, err := workload.References(ctx, w.Store)
+	others, revisions, err := state.References(ctx, w.Store)
 	if err != nil {
 		return err
 	}
 	for _, r := range revisions {
 		if r.State == service.RevisionServing || r.State == service.RevisionPending || len(r.Slots)+len(r.Leaving) > 0 {
-			others = append(others, workload.Definition{Name: r.Service, Template: r.Template})
+			others = append(others, state.Definition{Name: r.Service, Template: r.Template})
 		}
 	}
 	for _, other := range others {

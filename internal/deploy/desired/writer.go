@@ -19,12 +19,11 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/image"
 	"github.com/fairlead-platform/fairlead/internal/deploy/secret"
 	"github.com/fairlead-platform/fairlead/internal/deploy/state"
-	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
-	"github.com/fairlead-platform/fairlead/internal/model/alert"
-	"github.com/fairlead-platform/fairlead/internal/model/event"
-	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
-	"github.com/fairlead-platform/fairlead/internal/platform/store"
-	"github.com/fairlead-platform/fairlead/internal/platform/store/records"
+	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/schema/alert"
+	"github.com/fairlead-platform/fairlead/internal/base/errcode"
+	"github.com/fairlead-platform/fairlead/internal/store"
+	"github.com/fairlead-platform/fairlead/internal/store/records"
 )
 
 // Writer changes the desired state of services.
@@ -127,7 +126,7 @@ func (w *Writer) commit(ctx context.Context, c *change) error {
 		reason = "DeleteRequested"
 		c.Add(ownership.DeleteExport(name))
 	}
-	addEvent(&c.Tx, event.Event{
+	addEvent(&c.Tx, alert.Event{
 		Service: name, At: c.newState.At, Generation: c.newState.Generation,
 	}.WithAlert(alert.New(reason, "{change} requested by {by}", c.action, cmp.Or(c.newState.By, "unknown"))))
 	err = c.Commit(ctx, w.Store)
@@ -140,9 +139,9 @@ func (w *Writer) commit(ctx context.Context, c *change) error {
 	return err
 }
 
-func addEvent(tx *records.Tx, e event.Event) {
+func addEvent(tx *records.Tx, e alert.Event) {
 	e.Kind = "desired"
-	records.Put(tx, event.KindEvent, e.Service+"."+ulid.Make().String(), 0, e)
+	records.Put(tx, alert.KindEvent, e.Service+"."+ulid.Make().String(), 0, e)
 }
 
 // claimHostName reserves a host name for c's service, unless another existing service owns it. The

@@ -6,10 +6,10 @@ import (
 	"slices"
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
-	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
-	"github.com/fairlead-platform/fairlead/internal/model/alert"
-	"github.com/fairlead-platform/fairlead/internal/model/fleet"
-	"github.com/fairlead-platform/fairlead/internal/model/routetable"
+	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/schema/alert"
+	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
+	"github.com/fairlead-platform/fairlead/internal/schema/routing"
 )
 
 // nextStepLines describes what the control plane will do next, if anything.
@@ -81,7 +81,7 @@ func (e *explainer) routeDifferences() (out alert.List) {
 	case e.stored.Routes.Value.Withheld:
 		out.Add("RestorePending", "The restored routes ({routes}) are not ready. Clients keep using the running instances. "+
 			"If this lasts, check `fairlead logs {service}` or deploy again.", service.RouteText(published), e.stored.Service)
-	case routetable.SameRouting(published, want) || len(published.Splits)+len(want.Splits) == 0:
+	case routing.SameRouting(published, want) || len(published.Splits)+len(want.Splits) == 0:
 	case busy && r.State == saga.Compensating:
 		differ("RoutesRollingBack", "They will be reverted before the new instances stop.")
 	case busy && r.State != saga.Waiting:

@@ -7,11 +7,10 @@ import (
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
-	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
-	"github.com/fairlead-platform/fairlead/internal/model/alert"
-	"github.com/fairlead-platform/fairlead/internal/model/fleet"
-	"github.com/fairlead-platform/fairlead/internal/model/routetable"
-	"github.com/fairlead-platform/fairlead/internal/model/routing"
+	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/schema/alert"
+	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
+	"github.com/fairlead-platform/fairlead/internal/schema/routing"
 )
 
 // wantLines checks that a section has each wanted line, written as "Reason key=value ...".
@@ -73,7 +72,7 @@ func TestExplain_RoutesDifferFromCatalog(t *testing.T) {
 func TestExplain_OrphanedService(t *testing.T) {
 	f := deployingFacts()
 	f.Snapshot = &service.Snapshot{Service: "shop"}
-	f.Cluster.Gateways[0].State.Rejected = map[string]string{"shop": routetable.ReasonOrphaned + "absent without a tombstone"}
+	f.Cluster.Gateways[0].State.Rejected = map[string]string{"shop": routing.ReasonOrphaned + "absent without a tombstone"}
 	f.Cluster.Gateways[0].State.Orphaned = []string{"shop"}
 	r := Explain(f)
 	if r.Summary.Reason != "OrphanedService" {

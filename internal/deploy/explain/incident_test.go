@@ -12,10 +12,9 @@ import (
 	"github.com/google/go-cmp/cmp"
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
-	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
-	"github.com/fairlead-platform/fairlead/internal/model/fleet"
-	"github.com/fairlead-platform/fairlead/internal/model/routetable"
-	"github.com/fairlead-platform/fairlead/internal/model/routing"
+	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
+	"github.com/fairlead-platform/fairlead/internal/schema/routing"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -67,11 +66,11 @@ func revision(n int32, state service.RevisionState) service.Revision {
 	}
 }
 
-func plan(n int32) routetable.Route {
+func plan(n int32) routing.Route {
 	name := service.RevisionName("shop", n)
-	return routetable.Route{
+	return routing.Route{
 		Service: "shop", Hosts: []string{"shop.localhost"},
-		Splits: []routetable.Split{{Revision: name, Percent: 100, Group: name, Allowed: []string{name}}},
+		Splits: []routing.Split{{Revision: name, Percent: 100, Group: name, Allowed: []string{name}}},
 	}
 }
 

@@ -5,10 +5,10 @@ import (
 	"strconv"
 	"time"
 
-	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
-	"github.com/fairlead-platform/fairlead/internal/model/alert"
-	"github.com/fairlead-platform/fairlead/internal/model/fleet"
-	"github.com/fairlead-platform/fairlead/internal/model/routetable"
+	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/schema/alert"
+	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
+	"github.com/fairlead-platform/fairlead/internal/schema/routing"
 )
 
 // describeRequestQueues reports how many of the service's requests gateways have queued, and why.
@@ -33,7 +33,7 @@ func (e *explainer) describeRequestQueues() (out alert.List) {
 func (e *explainer) queueCauses() (out alert.List) {
 	to := service.Primary(e.stored.Catalog.Value.Traffic)
 	if splits := e.stored.Routes.Value.Current.Splits; len(splits) > 0 {
-		to = slices.MaxFunc(splits, func(a, b routetable.Split) int { return a.Percent - b.Percent }).Revision
+		to = slices.MaxFunc(splits, func(a, b routing.Split) int { return a.Percent - b.Percent }).Revision
 	}
 	r := e.stored.Revision(to).Value
 	op, _ := e.currentSaga()

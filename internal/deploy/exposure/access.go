@@ -1,11 +1,11 @@
 package exposure
 
 import (
-	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
-	"github.com/fairlead-platform/fairlead/internal/model/alert"
-	"github.com/fairlead-platform/fairlead/internal/model/naming"
-	"github.com/fairlead-platform/fairlead/internal/model/routetable"
-	"github.com/fairlead-platform/fairlead/internal/platform/authz"
+	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/schema/alert"
+	"github.com/fairlead-platform/fairlead/internal/schema/naming"
+	"github.com/fairlead-platform/fairlead/internal/schema/routing"
+	"github.com/fairlead-platform/fairlead/internal/base/authz"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -25,7 +25,7 @@ const (
 // Access is the decision on which gateway listeners serve a service.
 type Access struct {
 	Service    string
-	Visibility routetable.Visibility
+	Visibility routing.Visibility
 	Reason     alert.Reason
 	HostNames  []string // starting with NAME.localhost
 	// Callers is the list in the service's policy. Restricted is set if it excludes some callers.
@@ -43,7 +43,7 @@ func (ix *Index) Access(s *service.Snapshot) Access {
 		clusterLocal = clusterLocal || s.ClusterLocal()
 	}
 	a := Access{
-		Service: s.Service, Visibility: routetable.Hidden, Exposed: e.Exists(),
+		Service: s.Service, Visibility: routing.Hidden, Exposed: e.Exists(),
 		Callers: p.Value.AllowedCallers, Restricted: authz.Restricts(p.Value.AllowedCallers),
 		HostNames: append([]string{naming.LocalHost(s.Service)}, hosts...),
 	}
@@ -61,11 +61,11 @@ func (ix *Index) Access(s *service.Snapshot) Access {
 	case clusterLocal && !e.Exists() && ix.mode == authz.Deny && len(a.Callers) == 0:
 		a.Reason = ReasonDefaultDeny // the internal listener would admit every workload
 	case clusterLocal:
-		a.Visibility, a.Reason = routetable.Internal, ReasonClusterLocal
+		a.Visibility, a.Reason = routing.Internal, ReasonClusterLocal
 	case e.Exists():
-		a.Visibility, a.Reason = routetable.Public, ReasonExposed
+		a.Visibility, a.Reason = routing.Public, ReasonExposed
 	default:
-		a.Visibility, a.Reason = routetable.Public, ReasonPublic
+		a.Visibility, a.Reason = routing.Public, ReasonPublic
 	}
 	return a
 }
@@ -87,9 +87,9 @@ var unreachableCauses = map[alert.Reason]string{
 func (a Access) Condition() alert.Alert {
 	c := alert.Alert{Reason: a.Reason, Details: map[string]string{"visibility": a.Visibility.String()}}
 	switch a.Visibility {
-	case routetable.Public:
+	case routing.Public:
 		c = c.Append("Reachable on all gateway listeners as {hosts}.", a.HostNames)
-	case routetable.Internal:
+	case routing.Internal:
 		c = c.Append("Cluster-local: reachable as {hosts} only at a gateway's --internal-listen address.", a.HostNames)
 	default:
 		return c.Append("Not reachable through gateways: "+unreachableCauses[a.Reason], a.Service)

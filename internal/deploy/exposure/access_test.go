@@ -3,11 +3,11 @@ package exposure
 import (
 	"testing"
 
-	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
-	"github.com/fairlead-platform/fairlead/internal/model/alert"
-	"github.com/fairlead-platform/fairlead/internal/model/policy"
-	"github.com/fairlead-platform/fairlead/internal/model/routetable"
-	"github.com/fairlead-platform/fairlead/internal/platform/authz"
+	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/schema/alert"
+	"github.com/fairlead-platform/fairlead/internal/schema/policy"
+	"github.com/fairlead-platform/fairlead/internal/schema/routing"
+	"github.com/fairlead-platform/fairlead/internal/base/authz"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -22,29 +22,29 @@ func TestAccess(t *testing.T) {
 		public    = deployed(func(*service.Snapshot) {})
 		requested = deployed(func(s *service.Snapshot) { s.Desired.Value.ClusterLocal = true })
 		applied   = deployed(func(s *service.Snapshot) { s.Catalog.Value.ClusterLocal = true })
-		published = deployed(func(s *service.Snapshot) { s.Routes.Value.Current.Visibility = routetable.Internal })
+		published = deployed(func(s *service.Snapshot) { s.Routes.Value.Current.Visibility = routing.Internal })
 		tcp       = deployed(func(s *service.Snapshot) { s.Desired.Value.Template.Protocol = view.TCP })
 	)
 	const restricted = `{"allowedCallers": ["caller/a"]}`
 	for name, c := range map[string]struct {
 		snapshot         service.Snapshot
 		policy, exposure string
-		want             routetable.Visibility
+		want             routing.Visibility
 		reason           alert.Reason
 	}{
-		"deployed":               {public, "", "", routetable.Public, ReasonPublic},
-		"becoming private":       {requested, "", "{}", routetable.Internal, ReasonClusterLocal},
-		"becoming public":        {applied, "", "", routetable.Internal, ReasonClusterLocal},
-		"private route":          {published, "", "", routetable.Internal, ReasonClusterLocal},
-		"restricted":             {public, restricted, "", routetable.Hidden, ReasonCallerRestricted},
-		"restricted and local":   {requested, restricted, "", routetable.Hidden, ReasonCallerRestricted},
-		"restricted and exposed": {public, restricted, "{}", routetable.Public, ReasonExposed},
-		"corrupt policy":         {public, "{", "", routetable.Hidden, ReasonCorrupt},
-		"corrupt exposure":       {public, "", "{", routetable.Hidden, ReasonCorrupt},
-		"deployed tcp":           {tcp, "", "{}", routetable.Hidden, ReasonTCP},
-		"external":               {external, "", "", routetable.Hidden, ReasonNotExposed},
-		"external and exposed":   {external, "", `{"external": true}`, routetable.Public, ReasonExposed},
-		"external tcp":           {external, `{"protocol": "tcp"}`, `{"external": true}`, routetable.Hidden, ReasonTCP},
+		"deployed":               {public, "", "", routing.Public, ReasonPublic},
+		"becoming private":       {requested, "", "{}", routing.Internal, ReasonClusterLocal},
+		"becoming public":        {applied, "", "", routing.Internal, ReasonClusterLocal},
+		"private route":          {published, "", "", routing.Internal, ReasonClusterLocal},
+		"restricted":             {public, restricted, "", routing.Hidden, ReasonCallerRestricted},
+		"restricted and local":   {requested, restricted, "", routing.Hidden, ReasonCallerRestricted},
+		"restricted and exposed": {public, restricted, "{}", routing.Public, ReasonExposed},
+		"corrupt policy":         {public, "{", "", routing.Hidden, ReasonCorrupt},
+		"corrupt exposure":       {public, "", "{", routing.Hidden, ReasonCorrupt},
+		"deployed tcp":           {tcp, "", "{}", routing.Hidden, ReasonTCP},
+		"external":               {external, "", "", routing.Hidden, ReasonNotExposed},
+		"external and exposed":   {external, "", `{"external": true}`, routing.Public, ReasonExposed},
+		"external tcp":           {external, `{"protocol": "tcp"}`, `{"external": true}`, routing.Hidden, ReasonTCP},
 	} {
 		ix := NewIndex()
 		for kind, body := range map[string]string{policy.Kind.Name: c.policy, policy.KindExposure.Name: c.exposure} {
@@ -63,12 +63,12 @@ func TestAccess_DefaultDenyClosesOnlyTheInternalListener(t *testing.T) {
 	for _, c := range []struct {
 		clusterLocal bool
 		kind, body   string
-		want         routetable.Visibility
+		want         routing.Visibility
 	}{
-		{false, "", "", routetable.Public},
-		{true, "", "", routetable.Hidden},
-		{true, policy.KindExposure.Name, "{}", routetable.Internal},
-		{true, policy.Kind.Name, `{"allowedCallers": ["*"]}`, routetable.Internal},
+		{false, "", "", routing.Public},
+		{true, "", "", routing.Hidden},
+		{true, policy.KindExposure.Name, "{}", routing.Internal},
+		{true, policy.Kind.Name, `{"allowedCallers": ["*"]}`, routing.Internal},
 	} {
 		ix := NewIndex()
 		ix.Put(authz.KindMode.Name, authz.ModeRecordName, 1, []byte(`{"mode": "deny"}`))

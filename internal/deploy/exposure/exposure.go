@@ -8,12 +8,12 @@ import (
 	"maps"
 	"slices"
 
-	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
-	"github.com/fairlead-platform/fairlead/internal/model/naming"
-	"github.com/fairlead-platform/fairlead/internal/model/policy"
-	"github.com/fairlead-platform/fairlead/internal/model/routetable"
-	"github.com/fairlead-platform/fairlead/internal/platform/authz"
-	"github.com/fairlead-platform/fairlead/internal/platform/kind"
+	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/schema/naming"
+	"github.com/fairlead-platform/fairlead/internal/schema/policy"
+	"github.com/fairlead-platform/fairlead/internal/schema/routing"
+	"github.com/fairlead-platform/fairlead/internal/base/authz"
+	"github.com/fairlead-platform/fairlead/internal/base/kind"
 )
 
 // Normalize returns e with its defaults applied, or a [*naming.InputError].
@@ -34,12 +34,12 @@ func Normalize(e policy.Exposure) (_ policy.Exposure, err error) {
 
 // externalRoute returns the route of an external service. As in its view, the only request group is named
 // after the service.
-func externalRoute(e policy.Exposure) routetable.Route {
-	return routetable.Route{
+func externalRoute(e policy.Exposure) routing.Route {
+	return routing.Route{
 		Service:         e.Service,
 		Hosts:           append([]string{naming.LocalHost(e.Service)}, e.HostNames...),
-		Splits:          []routetable.Split{{Percent: 100, Group: e.Service, Allowed: []string{routetable.AnyRevision}}},
-		Limits:          routetable.Limits{FirstByte: e.RequestTimeout, Idempotent: e.Idempotent},
+		Splits:          []routing.Split{{Percent: 100, Group: e.Service, Allowed: []string{routing.AnyRevision}}},
+		Limits:          routing.Limits{FirstByte: e.RequestTimeout, Idempotent: e.Idempotent},
 		ViewConcurrency: e.Concurrency,
 	}
 }
@@ -106,10 +106,10 @@ func (ix *Index) Labels(s *service.Snapshot) map[string]string {
 }
 
 // ExternalRoute returns the gateways' route for a service, if it is exposed and not deployed.
-func (ix *Index) ExternalRoute(name string) (routetable.Route, bool) {
+func (ix *Index) ExternalRoute(name string) (routing.Route, bool) {
 	e := ix.exposures[name]
 	if !e.Value.External {
-		return routetable.Route{}, false
+		return routing.Route{}, false
 	}
 	r := externalRoute(e.Value)
 	r.Service, r.Sequence, r.Visibility = name, e.Version, ix.Access(&service.Snapshot{Service: name}).Visibility

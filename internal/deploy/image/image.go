@@ -20,8 +20,8 @@ import (
 	"github.com/google/go-containerregistry/pkg/v1/remote"
 	"github.com/google/go-containerregistry/pkg/v1/remote/transport"
 
-	"github.com/fairlead-platform/fairlead/internal/platform/egress"
-	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
+	egress "github.com/fairlead-platform/fairlead/internal/base/remote"
+	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 )
 
 // Reasons of the errors that a [Client] returns.

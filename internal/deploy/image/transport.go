@@ -13,7 +13,7 @@ import (
 	"github.com/google/go-containerregistry/pkg/name"
 	"github.com/google/go-containerregistry/pkg/v1/remote"
 
-	"github.com/fairlead-platform/fairlead/internal/platform/egress"
+	egress "github.com/fairlead-platform/fairlead/internal/base/remote"
 )
 
 // LocalRegistry returns the HOST[:PORT] of an image's registry if it is written as a loopback address or

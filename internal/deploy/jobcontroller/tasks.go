@@ -6,9 +6,9 @@ import (
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/taskqueue"
-	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
-	"github.com/fairlead-platform/fairlead/internal/model/fleet"
-	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
+	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
+	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 )
 
 // LeaseTask returns the task that a worker must run next, or nil if none became ready for a while.

@@ -8,10 +8,10 @@ import (
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/taskqueue"
-	"github.com/fairlead-platform/fairlead/internal/deploy/workload/job"
-	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
-	"github.com/fairlead-platform/fairlead/internal/model/alert"
-	"github.com/fairlead-platform/fairlead/internal/model/fleet"
+	"github.com/fairlead-platform/fairlead/internal/deploy/job"
+	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/schema/alert"
+	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
 )
 
 // workerManager places one run's workers, and sends hosts the commands that start and stop them.

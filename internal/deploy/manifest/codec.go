@@ -16,7 +16,7 @@ import (
 	"go.yaml.in/yaml/v3"
 	"google.golang.org/protobuf/proto"
 
-	"github.com/fairlead-platform/fairlead/internal/platform/spelling"
+	"github.com/fairlead-platform/fairlead/internal/schema/naming"
 )
 
 var durationType = reflect.TypeFor[time.Duration]()
@@ -132,7 +132,7 @@ func (r *report) checkForeignField(parent, name string, value *yaml.Node, f fore
 	switch {
 	case !slices.Contains(known, name):
 		hint := "the supported fields here are " + cmp.Or(strings.Join(implemented, ", "), "none")
-		if suggestion := spelling.Closest(name, known); suggestion != "" {
+		if suggestion := naming.Closest(name, known); suggestion != "" {
 			hint = "did you mean " + suggestion + "?"
 		} else if home := usualParent(name); home != "" {
 			hint = "it belongs under " + home

@@ -10,9 +10,9 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
-	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
-	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service/servicepb"
-	"github.com/fairlead-platform/fairlead/internal/model/fleet"
+	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/deploy/workloadpb"
+	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -114,8 +114,8 @@ func (s side) fieldMap() map[string]string {
 
 // Fields returns the settings of a service as (name, value) pairs. Unset values are empty.
 func Fields(s *fairleadv1.Service) [][2]string {
-	t := servicepb.TemplateFromProto(s.GetTemplate())
-	a := servicepb.AutoscalingFromProto(s.GetAutoscaling())
+	t := workloadpb.TemplateFromProto(s.GetTemplate())
+	a := workloadpb.AutoscalingFromProto(s.GetAutoscaling())
 	return slices.Concat(programFields(t), secretFields(t.Secrets), volumeFields(t.Container.Volumes), [][2]string{
 		{"instances", cmp.Or(emptyIf(a.String(), !a.Enabled()), fmt.Sprint(s.GetInstances()))},
 		{"target concurrency", textIfSet(a.TargetConcurrency)},
@@ -140,7 +140,7 @@ func Fields(s *fairleadv1.Service) [][2]string {
 		{"ready timeout", textIfSet(t.ReadyTimeout)},
 		{"revision name", t.Metadata.Name},
 	},
-		strategyFields(servicepb.StrategyFromProto(s.GetStrategy())),
+		strategyFields(workloadpb.StrategyFromProto(s.GetStrategy())),
 		mapFields("label", s.GetLabels()), mapFields("annotation", s.GetAnnotations()),
 		mapFields("revision label", t.Metadata.Labels), mapFields("revision annotation", t.Metadata.Annotations),
 	)

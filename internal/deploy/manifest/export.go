@@ -12,15 +12,15 @@ import (
 	"go.yaml.in/yaml/v3"
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
-	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
-	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service/servicepb"
-	"github.com/fairlead-platform/fairlead/internal/model/fleet"
+	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/deploy/workloadpb"
+	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
 )
 
 // Export writes a YAML manifest for s and its settings, which may be nil. Applying it to the same
 // cluster changes nothing. Uploaded programs appear as digests.
 func Export(w io.Writer, s *fairleadv1.Service, settings *fairleadv1.ServiceSettings) error {
-	t := servicepb.TemplateFromProto(s.GetTemplate())
+	t := workloadpb.TemplateFromProto(s.GetTemplate())
 	if t.Kind == service.PoolWorkload {
 		return exportPool(w, s, t)
 	}
@@ -31,7 +31,7 @@ func Export(w io.Writer, s *fairleadv1.Service, settings *fairleadv1.ServiceSett
 			Protocol: string(t.Protocol), User: t.User, MaxProcesses: int(t.Resources.MaxProcesses),
 			Drain: t.Drain, ReadyTimeout: t.ReadyTimeout,
 			RequestGroup: t.Group, Handover: t.Handover, Idempotent: t.Idempotent, MTLS: t.MTLS,
-			Rollout: exportRollout(servicepb.StrategyFromProto(s.GetStrategy())), settingsSpec: exportSettings(settings),
+			Rollout: exportRollout(workloadpb.StrategyFromProto(s.GetStrategy())), settingsSpec: exportSettings(settings),
 		},
 	}
 	doc.Spec.Template = revisionTemplate{
@@ -39,7 +39,7 @@ func Export(w io.Writer, s *fairleadv1.Service, settings *fairleadv1.ServiceSett
 		Spec:     exportRevision(t),
 	}
 	doc.Fairlead.SharedVolumes = doc.Spec.Template.Spec.sharedVolumes(t)
-	if a := servicepb.AutoscalingFromProto(s.GetAutoscaling()); a.Enabled() {
+	if a := workloadpb.AutoscalingFromProto(s.GetAutoscaling()); a.Enabled() {
 		doc.Fairlead.Instances = 0
 		doc.Spec.Template.Metadata.Annotations = withScalingAnnotations(t.Metadata.Annotations, a)
 	}

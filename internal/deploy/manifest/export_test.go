@@ -12,9 +12,9 @@ import (
 	"pgregory.net/rapid"
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
-	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
-	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service/servicepb"
-	"github.com/fairlead-platform/fairlead/internal/model/fleet"
+	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/deploy/workloadpb"
+	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -98,20 +98,20 @@ func drawTemplate(t *rapid.T) service.Template {
 func TestExport_RoundTrip(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		deployed := &fairleadv1.Service{
-			Service: "web", Template: servicepb.TemplateProto(drawTemplate(t)), Instances: oneOf[int32](t, 1, 3),
+			Service: "web", Template: workloadpb.TemplateProto(drawTemplate(t)), Instances: oneOf[int32](t, 1, 3),
 			HostNames: oneOf(t, nil, []string{"*.example.com"}), ClusterLocal: oneOf(t, false, true),
 			Labels:      oneOf(t, nil, map[string]string{namespaceLabel: "prod", "empty": ""}),
 			Annotations: map[string]string{"note": drawText(t)},
 			Traffic:     oneOf(t, nil, []*fairleadv1.TrafficTarget{{Revision: "web-00001", Percent: 100, Tag: "old"}, {}}),
 		}
-		deployed.Autoscaling = servicepb.AutoscalingProto(oneOf(t,
+		deployed.Autoscaling = workloadpb.AutoscalingProto(oneOf(t,
 			service.Autoscaling{}, service.Autoscaling{Max: 5}, service.Autoscaling{Min: 3, Max: 9, TargetConcurrency: 7, IdleTimeout: time.Hour}))
-		tmpl := servicepb.TemplateFromProto(deployed.GetTemplate())
+		tmpl := workloadpb.TemplateFromProto(deployed.GetTemplate())
 		if tmpl.SingleWriter() {
 			deployed.Instances, deployed.Autoscaling = 1, nil
 		}
 		if !tmpl.Exclusive() && tmpl.Group == "" {
-			deployed.Strategy = servicepb.StrategyProto(oneOf(t, service.Strategy{},
+			deployed.Strategy = workloadpb.StrategyProto(oneOf(t, service.Strategy{},
 				service.Strategy{SlowStart: true, MaxSurge: oneOf[service.Surge](t, "2", "25%"), AutoRollback: new(false)},
 				service.Strategy{
 					Canary: []int{5, 50}, PauseAt: []int{50}, StepDuration: time.Minute, StepTimeout: time.Hour,
@@ -129,7 +129,7 @@ func TestDiff_ShowsThatTheTagIsResolvedAgain(t *testing.T) {
 	s := mustParse(t, minimal).Services[0]
 	deployed := s.Template("")
 	deployed.Container.Digest = "sha256:" + strings.Repeat("a", 64)
-	base := &fairleadv1.Service{Template: servicepb.TemplateProto(deployed), Instances: 1}
+	base := &fairleadv1.Service{Template: workloadpb.TemplateProto(deployed), Instances: 1}
 	for text, want := range map[string]bool{minimal: false, inContainer("args: [a]"): true} {
 		req, err := mustParse(t, text).Services[0].Request(&fairleadv1.GetServiceResponse{Service: base}, "", false)
 		diffs := Diff(base, req, false)
@@ -141,14 +141,14 @@ func TestDiff_ShowsThatTheTagIsResolvedAgain(t *testing.T) {
 
 func TestDiff_CoversEveryTemplateField(t *testing.T) {
 	for seed := range 15 {
-		base := &fairleadv1.Service{Template: servicepb.TemplateProto(rapid.Custom(drawTemplate).Example(seed)), Instances: 1}
+		base := &fairleadv1.Service{Template: workloadpb.TemplateProto(rapid.Custom(drawTemplate).Example(seed)), Instances: 1}
 		req := &fairleadv1.DeployRequest{Template: proto.CloneOf(base.GetTemplate())}
 		var clearEach func(protoreflect.Message)
 		clearEach = func(m protoreflect.Message) {
 			for f, v := range proto.Clone(m.Interface()).ProtoReflect().Range {
 				m.Clear(f)
 				same := f.Name() != "digest" && // Equivalent ignores it
-					servicepb.TemplateFromProto(req.GetTemplate()).Equivalent(servicepb.TemplateFromProto(base.GetTemplate()))
+					workloadpb.TemplateFromProto(req.GetTemplate()).Equivalent(workloadpb.TemplateFromProto(base.GetTemplate()))
 				if diffs := Diff(base, req, false); same != (len(diffs) == 0) {
 					t.Fatalf("after clearing %s, the differences are %v", f.FullName(), diffs)
 				}

@@ -15,11 +15,10 @@ import (
 	"google.golang.org/protobuf/types/known/durationpb"
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
-	"github.com/fairlead-platform/fairlead/internal/deploy/workload/job/jobpb"
-	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
-	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service/servicepb"
-	"github.com/fairlead-platform/fairlead/internal/model/wire"
-	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
+	"github.com/fairlead-platform/fairlead/internal/deploy/workloadpb"
+	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/schema/wire"
+	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 )
 
 // A job's settings that Cloud Run lacks are annotations, so that Cloud Run still accepts the manifest.
@@ -67,7 +66,7 @@ func (f *File) addJob(r *report, n *yaml.Node) {
 	dropServiceSettings(r, &doc)
 	job := Job{convertTask(r, doc), spec}
 	job.template.Kind = service.JobWorkload
-	if s := jobpb.SpecFromProto(spec); !r.failed() {
+	if s := workloadpb.JobSpecFromProto(spec); !r.failed() {
 		s.Template.Container = service.Container{Image: "image", Volumes: job.template.Container.Volumes}
 		r.check(executionPath, s.Validate())
 	}
@@ -76,7 +75,7 @@ func (f *File) addJob(r *report, n *yaml.Node) {
 
 // checkSettings applies the server's checks to the settings that spec has so far.
 func checkSettings(r *report, path string, spec *fairleadv1.JobSpec) {
-	s := jobpb.SpecFromProto(spec)
+	s := workloadpb.JobSpecFromProto(spec)
 	if s.Template.Container.Image = "image"; !r.failed() {
 		r.check(path, s.Validate())
 	}
@@ -185,11 +184,11 @@ func (j Job) Request(deployed *fairleadv1.Job, digest string, force bool) (*fair
 	if err := restoreRedacted(t.Env, current.GetTemplate()); err != nil {
 		return nil, err
 	}
-	if base := servicepb.TemplateFromProto(current.GetTemplate()); t.Equivalent(base) && !force {
+	if base := workloadpb.TemplateFromProto(current.GetTemplate()); t.Equivalent(base) && !force {
 		t = base // keeps its image even if the tag has moved
 	}
 	spec := proto.CloneOf(j.spec)
-	spec.Template, spec.Labels, spec.Annotations = servicepb.TemplateProto(t), j.Labels, j.Annotations
+	spec.Template, spec.Labels, spec.Annotations = workloadpb.TemplateProto(t), j.Labels, j.Annotations
 	if spec.GetSchedule() != nil {
 		spec.Schedule.Suspended = current.GetSchedule().GetSuspended()
 	}
@@ -199,7 +198,7 @@ func (j Job) Request(deployed *fairleadv1.Job, digest string, force bool) (*fair
 // ExportJob is like [Export] for a job.
 func ExportJob(w io.Writer, job *fairleadv1.Job) error {
 	spec := job.GetSpec()
-	t, schedule := servicepb.TemplateFromProto(spec.GetTemplate()), spec.GetSchedule()
+	t, schedule := workloadpb.TemplateFromProto(spec.GetTemplate()), spec.GetSchedule()
 	annotations := map[string]string{
 		scheduleKey: schedule.GetCron(), timeZoneKey: schedule.GetTimeZone(),
 		overlapKey: schedule.GetOverlap(), catchUpKey: schedule.GetCatchUp(),
@@ -238,7 +237,7 @@ func JobFields(spec *fairleadv1.JobSpec) [][2]string {
 	if spec == nil {
 		return nil
 	}
-	s := jobpb.SpecFromProto(spec).WithDefaults()
+	s := workloadpb.JobSpecFromProto(spec).WithDefaults()
 	t := s.Template
 	return slices.Concat(programFields(t), secretFields(t.Secrets), volumeFields(t.Container.Volumes), [][2]string{
 		{"tasks", strconv.Itoa(s.Tasks)},

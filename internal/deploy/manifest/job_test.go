@@ -11,8 +11,8 @@ import (
 	"google.golang.org/protobuf/types/known/durationpb"
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
-	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
-	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service/servicepb"
+	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/deploy/workloadpb"
 )
 
 func jobRequest(t *testing.T, text string, deployed *fairleadv1.Job) *fairleadv1.DeployJobRequest {
@@ -30,7 +30,7 @@ func TestParse_CloudRunJob(t *testing.T) {
 		Tasks: 10, Parallelism: 2, MaxRetries: new(int32(0)), TaskTimeout: durationpb.New(15 * time.Minute),
 		QueueMode: "per-run", HistoryLimit: 5, Labels: map[string]string{"team": "sales", namespaceLabel: "123456"},
 		Schedule: &fairleadv1.JobSchedule{Cron: "0 3 * * *", TimeZone: "Europe/Berlin", Overlap: "allow", CatchUp: "none"},
-		Template: servicepb.TemplateProto(service.Template{
+		Template: workloadpb.TemplateProto(service.Template{
 			Kind: service.JobWorkload,
 			Metadata: service.Metadata{
 				Labels:      map[string]string{"client.knative.dev/nonce": "abc"},

@@ -7,8 +7,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/fairlead-platform/fairlead/internal/model/naming"
-	"github.com/fairlead-platform/fairlead/internal/platform/spelling"
+	"github.com/fairlead-platform/fairlead/internal/schema/naming"
 )
 
 const (
@@ -99,7 +98,7 @@ func findRule(key string) (rule keyRule, similar string) {
 			known = append(known, r.prefix+name)
 		}
 	}
-	return nil, spelling.Closest(key, known)
+	return nil, naming.Closest(key, known)
 }
 
 // IsSetting reports whether a manifest would interpret a label or refuse it, and not just store it.

@@ -12,8 +12,8 @@ import (
 	"go.yaml.in/yaml/v3"
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
-	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
-	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service/servicepb"
+	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/deploy/workloadpb"
 )
 
 // poolDocument is a Cloud Run WorkerPool.
@@ -197,7 +197,7 @@ func dropPortSettings(r *report, doc *poolDocument) {
 // exportPool is [Export] for a pool.
 func exportPool(w io.Writer, s *fairleadv1.Service, t service.Template) error {
 	settings := map[string]string{poolModeKey: "manual", poolCountKey: strconv.Itoa(int(s.GetInstances()))}
-	if a := servicepb.AutoscalingFromProto(s.GetAutoscaling()); a.Enabled() {
+	if a := workloadpb.AutoscalingFromProto(s.GetAutoscaling()); a.Enabled() {
 		settings = map[string]string{
 			poolModeKey: "automatic", poolMinKey: strconv.Itoa(a.Min), poolMaxKey: strconv.Itoa(a.Max),
 			poolBacklogKey: textIfSet(a.TargetBacklog), poolIdleKey: textIfSet(a.IdleTimeout),

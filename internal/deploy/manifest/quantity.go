@@ -5,7 +5,7 @@ import (
 
 	"k8s.io/apimachinery/pkg/api/resource"
 
-	"github.com/fairlead-platform/fairlead/internal/model/naming"
+	"github.com/fairlead-platform/fairlead/internal/schema/naming"
 )
 
 // quantitySyntax excludes negative quantities, and exponents that would take very long to evaluate.

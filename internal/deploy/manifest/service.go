@@ -8,10 +8,10 @@ import (
 	"slices"
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
-	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
-	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service/servicepb"
-	"github.com/fairlead-platform/fairlead/internal/model/wire"
-	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
+	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/deploy/workloadpb"
+	"github.com/fairlead-platform/fairlead/internal/schema/wire"
+	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 )
 
 const namespaceLabel = "fairlead.dev/namespace"
@@ -50,7 +50,7 @@ func (s Service) Request(deployed *fairleadv1.GetServiceResponse, digest string,
 	t := s.Template(digest)
 	current := deployed.GetService()
 	if current != nil {
-		d := service.Desired{Service: s.Name, Deleted: current.GetDeleted(), Template: servicepb.TemplateFromProto(current.GetTemplate())}
+		d := service.Desired{Service: s.Name, Deleted: current.GetDeleted(), Template: workloadpb.TemplateFromProto(current.GetTemplate())}
 		if err := d.CheckKind(t.Kind, "deploy"); err != nil {
 			return nil, err
 		}
@@ -61,21 +61,21 @@ func (s Service) Request(deployed *fairleadv1.GetServiceResponse, digest string,
 	if err := cmp.Or(s.checkNamespace(current), restoreRedacted(t.Env, current.GetTemplate())); err != nil {
 		return nil, err
 	}
-	base := servicepb.TemplateFromProto(cmp.Or(deployed.GetLastSuccessful(), current).GetTemplate())
+	base := workloadpb.TemplateFromProto(cmp.Or(deployed.GetLastSuccessful(), current).GetTemplate())
 	if err := base.CheckAliasReuse(t, force); err != nil {
 		return nil, err
 	}
 	// As in Knative, an unchanged template keeps its image even if the tag has moved.
 	if t.Equivalent(base) && !force {
 		t = base
-	} else if pending := servicepb.TemplateFromProto(current.GetTemplate()); t.Equivalent(pending) {
+	} else if pending := workloadpb.TemplateFromProto(current.GetTemplate()); t.Equivalent(pending) {
 		t.Secrets = pending.Secrets // keeps their order
 	}
 	req := &fairleadv1.DeployRequest{
 		Service: s.Name, ExpectedGeneration: deployed.GetService().GetGeneration(), Force: force,
-		Template: servicepb.TemplateProto(t), Instances: wire.ClampInt32(s.Instances), HostNames: s.HostNames,
+		Template: workloadpb.TemplateProto(t), Instances: wire.ClampInt32(s.Instances), HostNames: s.HostNames,
 		Labels: s.Labels, Annotations: s.Annotations, ClusterLocal: s.ClusterLocal, SetTraffic: len(s.Traffic) > 0,
-		Autoscaling: servicepb.AutoscalingProto(s.Autoscaling), Strategy: servicepb.StrategyProto(s.Strategy),
+		Autoscaling: workloadpb.AutoscalingProto(s.Autoscaling), Strategy: workloadpb.StrategyProto(s.Strategy),
 	}
 	req.ZeroInstances = s.zeroInstances
 	if deployed.GetService().GetDeleted() {

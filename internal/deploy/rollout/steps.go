@@ -6,9 +6,9 @@ import (
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/autoscale"
-	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
-	"github.com/fairlead-platform/fairlead/internal/model/alert"
-	"github.com/fairlead-platform/fairlead/internal/model/canary"
+	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/schema/alert"
+	"github.com/fairlead-platform/fairlead/internal/schema/canary"
 )
 
 // autoscaledSurgeDelay is the time between the steps of a surge-limited rollout of an autoscaled service.

@@ -5,11 +5,11 @@ import (
 	"context"
 	"slices"
 
-	"github.com/fairlead-platform/fairlead/internal/deploy/workload"
-	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
-	"github.com/fairlead-platform/fairlead/internal/model/alert"
-	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
-	"github.com/fairlead-platform/fairlead/internal/platform/store/records"
+	"github.com/fairlead-platform/fairlead/internal/deploy/state"
+	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/schema/alert"
+	"github.com/fairlead-platform/fairlead/internal/base/errcode"
+	"github.com/fairlead-platform/fairlead/internal/store/records"
 )
 
 // User is a revision, or a service's desired state, that refers to a secret.
@@ -23,7 +23,7 @@ type User struct {
 // Users returns the users of each secret, by name. A desired state is listed only if none of the
 // service's active revisions uses the same version.
 func (s *Store) Users(ctx context.Context) (map[string][]User, error) {
-	definitions, revisions, err := workload.References(ctx, s.Records)
+	definitions, revisions, err := state.References(ctx, s.Records)
 	if err != nil {
 		return nil, err
 	}
@@ -126,7 +126,7 @@ func (s *Store) Authorize(ctx context.Context, host string, sel service.SecretSe
 	if err := service.CheckSecretName(sel.Name); err != nil {
 		return errcode.Wrap(errcode.Invalid, "", err)
 	}
-	revisions, err := workload.Revisions(ctx, s.Records, "")
+	revisions, err := state.WorkloadRevisions(ctx, s.Records, "")
 	if err != nil {
 		return err
 	}

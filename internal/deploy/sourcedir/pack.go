@@ -15,7 +15,7 @@ import (
 
 	"github.com/git-pkgs/gitignore"
 
-	"github.com/fairlead-platform/fairlead/internal/platform/fsutil"
+	"github.com/fairlead-platform/fairlead/internal/base/fsutil"
 )
 
 // IgnoreFile lists, in gitignore syntax, the files to omit from the directory that contains it.

@@ -10,17 +10,15 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/control/ownership"
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
-	"github.com/fairlead-platform/fairlead/internal/deploy/workload"
-	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
-	"github.com/fairlead-platform/fairlead/internal/model/fleet"
-	"github.com/fairlead-platform/fairlead/internal/model/naming"
-	"github.com/fairlead-platform/fairlead/internal/model/routing"
-	"github.com/fairlead-platform/fairlead/internal/platform/authz/rbac"
-	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
-	"github.com/fairlead-platform/fairlead/internal/platform/identity"
-	"github.com/fairlead-platform/fairlead/internal/platform/spelling"
-	"github.com/fairlead-platform/fairlead/internal/platform/store"
-	"github.com/fairlead-platform/fairlead/internal/platform/store/records"
+	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
+	"github.com/fairlead-platform/fairlead/internal/schema/naming"
+	"github.com/fairlead-platform/fairlead/internal/schema/routing"
+	"github.com/fairlead-platform/fairlead/internal/base/authz/rbac"
+	"github.com/fairlead-platform/fairlead/internal/base/errcode"
+	"github.com/fairlead-platform/fairlead/internal/base/identity"
+	"github.com/fairlead-platform/fairlead/internal/store"
+	"github.com/fairlead-platform/fairlead/internal/store/records"
 )
 
 // HostLister lists hosts and the instances that they report.
@@ -72,7 +70,7 @@ func (rd *Reader) Sagas(ctx context.Context, name string) ([]saga.Record, error)
 // CheckAssigned returns an error unless the host is assigned an instance of the named service's
 // revision or run with the given unique ID.
 func (rd *Reader) CheckAssigned(ctx context.Context, host, name, revisionUID string) error {
-	all, err := workload.Revisions(ctx, rd.Store, name)
+	all, err := WorkloadRevisions(ctx, rd.Store, name)
 	if err != nil {
 		return err
 	}
@@ -135,7 +133,7 @@ func (rd *Reader) NotFound(ctx context.Context, name string) error {
 		}
 	}
 	hint := "run `fairlead deploy` to create it"
-	if near := spelling.Closest(name, names); near != "" {
+	if near := naming.Closest(name, names); near != "" {
 		hint = "did you mean " + near + "?"
 	} else if len(names) > 0 {
 		hint = "run `fairlead get` to list services"

@@ -8,9 +8,9 @@ import (
 	"strings"
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
-	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
-	"github.com/fairlead-platform/fairlead/internal/model/event"
-	"github.com/fairlead-platform/fairlead/internal/platform/store"
+	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/schema/alert"
+	"github.com/fairlead-platform/fairlead/internal/store"
 )
 
 // Snapshot returns a service's records and the state of the cluster. Unless ctx has a snapshot of the
@@ -62,7 +62,7 @@ func OwnerOf(k store.Key) string {
 	switch k.Kind {
 	case service.KindDesired.Name, service.KindCatalog.Name, service.KindRoutes.Name:
 		return k.Name
-	case service.KindSaga.Name, event.KindEvent.Name:
+	case service.KindSaga.Name, alert.KindEvent.Name:
 		return saga.OwnerOf(k.Name)
 	case service.KindRevision.Name:
 		if i := strings.LastIndexByte(k.Name, '-'); i > 0 {
@@ -93,7 +93,7 @@ func Decode(s *service.Snapshot, d store.Document, digestKey string) {
 		if v, ok := decode[saga.Record](d, &s.Corrupt); ok {
 			s.Sagas = insertSorted(s.Sagas, v, func(r saga.Record) string { return r.ID })
 		}
-	case event.KindEvent.Name:
+	case alert.KindEvent.Name:
 		s.Events = insertName(s.Events, d)
 	case service.KindHostName.Name:
 		s.Claims = insertName(s.Claims, d)

@@ -8,8 +8,8 @@ import (
 	"strings"
 	"time"
 
-	"github.com/fairlead-platform/fairlead/internal/model/tasklimit"
-	"github.com/fairlead-platform/fairlead/internal/platform/store"
+	"github.com/fairlead-platform/fairlead/internal/schema/tasklimit"
+	"github.com/fairlead-platform/fairlead/internal/store"
 )
 
 // suspendedError is the last error of a task that a restore has suspended.

@@ -7,7 +7,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/fairlead-platform/fairlead/internal/platform/store"
+	"github.com/fairlead-platform/fairlead/internal/store"
 )
 
 func TestSuspender_HoldsUnfinishedTasksUntilRequeued(t *testing.T) {

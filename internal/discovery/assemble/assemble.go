@@ -6,9 +6,9 @@ import (
 	"cmp"
 	"slices"
 
-	"github.com/fairlead-platform/fairlead/internal/model/policy"
-	"github.com/fairlead-platform/fairlead/internal/model/routetable"
-	"github.com/fairlead-platform/fairlead/internal/model/viewdiff"
+	"github.com/fairlead-platform/fairlead/internal/schema/policy"
+	"github.com/fairlead-platform/fairlead/internal/schema/routing"
+	"github.com/fairlead-platform/fairlead/internal/schema/viewdiff"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -94,7 +94,7 @@ type guardKey struct{ group, zone string }
 
 // Assemble builds a service's view from its route and its instances, which must be sorted by ID. The
 // version, epoch and digest of Result.View are left unset.
-func (a *Assembler) Assemble(r routetable.Route, instances []Instance) Result {
+func (a *Assembler) Assemble(r routing.Route, instances []Instance) Result {
 	out := Result{View: view.Service{Name: r.Service, Deleted: r.Deleted}}
 	weights := make([]int, len(instances)) // per instance: published weight, or notInView
 	for i := range weights {
@@ -213,7 +213,7 @@ type requestGroup struct {
 }
 
 // requestGroups returns the distinct request groups of a route.
-func requestGroups(r routetable.Route) (groups []requestGroup) {
+func requestGroups(r routing.Route) (groups []requestGroup) {
 	for _, s := range r.Splits {
 		i := slices.IndexFunc(groups, func(x requestGroup) bool { return x.name == s.Group })
 		if i < 0 {

@@ -7,16 +7,16 @@ import (
 
 	"pgregory.net/rapid"
 
-	"github.com/fairlead-platform/fairlead/internal/model/policy"
-	"github.com/fairlead-platform/fairlead/internal/model/routetable"
-	"github.com/fairlead-platform/fairlead/internal/model/viewdiff"
+	"github.com/fairlead-platform/fairlead/internal/schema/policy"
+	"github.com/fairlead-platform/fairlead/internal/schema/routing"
+	"github.com/fairlead-platform/fairlead/internal/schema/viewdiff"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
-func route(revisions ...string) routetable.Route {
-	r := routetable.Route{Service: "s"}
+func route(revisions ...string) routing.Route {
+	r := routing.Route{Service: "s"}
 	for _, x := range revisions {
-		r.Splits = append(r.Splits, routetable.Split{Revision: x, Group: x, Allowed: []string{x}})
+		r.Splits = append(r.Splits, routing.Split{Revision: x, Group: x, Allowed: []string{x}})
 	}
 	return r
 }
@@ -437,11 +437,11 @@ func TestGuard_InheritedDecisionIsScopedAndRestored(t *testing.T) {
 
 func TestAssemble_InRotationInAnyGroupWins(t *testing.T) {
 	instances := append(healthyInstances("q", "a", 6), eject(healthyInstances("r", "a", 3), 2)...)
-	alone := routetable.Split{Revision: "r", Group: "alone", Allowed: []string{"r"}}
-	mixed := routetable.Split{Revision: "q", Group: "mixed", Allowed: []string{"q", "r"}}
-	for name, splits := range map[string][]routetable.Split{"tripped group first": {alone, mixed}, "tripped group last": {mixed, alone}} {
+	alone := routing.Split{Revision: "r", Group: "alone", Allowed: []string{"r"}}
+	mixed := routing.Split{Revision: "q", Group: "mixed", Allowed: []string{"q", "r"}}
+	for name, splits := range map[string][]routing.Split{"tripped group first": {alone, mixed}, "tripped group last": {mixed, alone}} {
 		a := Assembler{}
-		out := a.Assemble(routetable.Route{Service: "s", Splits: splits}, instances)
+		out := a.Assemble(routing.Route{Service: "s", Splits: splits}, instances)
 		if got := degradedZones(out.View); len(got) != 1 || got[0] != "alone/a" {
 			t.Fatalf("%s: tripped zones = %v, want [alone/a]", name, got)
 		}
@@ -455,7 +455,7 @@ func TestAssemble_InRotationInAnyGroupWins(t *testing.T) {
 
 func TestGuard_FailedCanaryTripsOnlyItsGroup(t *testing.T) {
 	instances := append(eject(healthyInstances("canary", "a", 1), 1), healthyInstances("main", "a", 10)...)
-	r := routetable.Route{Service: "s", Splits: []routetable.Split{{Revision: "canary", Percent: 5, Group: "canary", Allowed: []string{"canary"}}, {Revision: "main", Percent: 95, Group: "main", Allowed: []string{"main"}}}}
+	r := routing.Route{Service: "s", Splits: []routing.Split{{Revision: "canary", Percent: 5, Group: "canary", Allowed: []string{"canary"}}, {Revision: "main", Percent: 95, Group: "main", Allowed: []string{"main"}}}}
 	a := Assembler{}
 	out := a.Assemble(r, instances)
 	if got := degradedZones(out.View); len(got) != 1 || got[0] != "canary/" || out.NoneHealthy {

@@ -6,7 +6,7 @@ import (
 	"math"
 	"slices"
 
-	"github.com/fairlead-platform/fairlead/internal/model/policy"
+	"github.com/fairlead-platform/fairlead/internal/schema/policy"
 	"github.com/fairlead-platform/fairlead/view"
 )
 

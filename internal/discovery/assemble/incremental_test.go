@@ -10,9 +10,9 @@ import (
 	"github.com/google/go-cmp/cmp/cmpopts"
 	"pgregory.net/rapid"
 
-	"github.com/fairlead-platform/fairlead/internal/model/policy"
-	"github.com/fairlead-platform/fairlead/internal/model/routetable"
-	"github.com/fairlead-platform/fairlead/internal/model/viewdiff"
+	"github.com/fairlead-platform/fairlead/internal/schema/policy"
+	"github.com/fairlead-platform/fairlead/internal/schema/routing"
+	"github.com/fairlead-platform/fairlead/internal/schema/viewdiff"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -22,7 +22,7 @@ func TestAmend_EqualsAssemble(t *testing.T) {
 		policy := GuardPolicy{Mode: rapid.SampledFrom([]policy.GuardMode{policy.ServeAll, policy.HoldForOperator, policy.HonorVerdicts}).Draw(t, "mode")}
 		r := route("r")
 		if rapid.Bool().Draw(t, "two sets") {
-			r.Splits = append(r.Splits, routetable.Split{Group: "s", Revision: "s", Allowed: []string{"s"}, Tag: "s"})
+			r.Splits = append(r.Splits, routing.Split{Group: "s", Revision: "s", Allowed: []string{"s"}, Tag: "s"})
 		}
 		instances := make([]Instance, rapid.IntRange(1, 24).Draw(t, "members"))
 		for i := range instances {

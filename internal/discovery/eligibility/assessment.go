@@ -4,7 +4,7 @@ import (
 	"math"
 	"slices"
 
-	"github.com/fairlead-platform/fairlead/internal/model/outcome"
+	"github.com/fairlead-platform/fairlead/internal/schema/outcome"
 )
 
 // assessment summarizes an instance's evidence at one tick. Peers are the service's other instances.

@@ -3,7 +3,7 @@ package eligibility
 import (
 	"slices"
 
-	"github.com/fairlead-platform/fairlead/internal/model/outcome"
+	"github.com/fairlead-platform/fairlead/internal/schema/outcome"
 )
 
 // EjectionDelay is how many seconds failing probes, or failing requests, take to eject an instance.

@@ -1,6 +1,6 @@
 package eligibility
 
-import "github.com/fairlead-platform/fairlead/internal/model/outcome"
+import "github.com/fairlead-platform/fairlead/internal/schema/outcome"
 
 // ProbeResult is how one active health check ended.
 type ProbeResult uint8

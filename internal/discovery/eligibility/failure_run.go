@@ -3,7 +3,7 @@ package eligibility
 import (
 	"slices"
 
-	"github.com/fairlead-platform/fairlead/internal/model/outcome"
+	"github.com/fairlead-platform/fairlead/internal/schema/outcome"
 )
 
 // FailureRun holds an instance's request counts since it began to fail more than the service's other

@@ -5,7 +5,7 @@ import (
 	"math"
 	"time"
 
-	"github.com/fairlead-platform/fairlead/internal/model/outcome"
+	"github.com/fairlead-platform/fairlead/internal/schema/outcome"
 	"github.com/fairlead-platform/fairlead/view"
 )
 

@@ -3,7 +3,7 @@ package eligibility
 import (
 	"testing"
 
-	"github.com/fairlead-platform/fairlead/internal/model/outcome"
+	"github.com/fairlead-platform/fairlead/internal/schema/outcome"
 )
 
 // simulateRamp probes an instance every 5s and returns its ramp weight after each second.

@@ -3,7 +3,7 @@ package eligibility
 import (
 	"testing"
 
-	"github.com/fairlead-platform/fairlead/internal/model/outcome"
+	"github.com/fairlead-platform/fairlead/internal/schema/outcome"
 )
 
 func TestHealthUnknown_IfOutcomesAreTheOnlySignal(t *testing.T) {

@@ -1,7 +1,7 @@
 package eligibility
 
 import (
-	"github.com/fairlead-platform/fairlead/internal/model/outcome"
+	"github.com/fairlead-platform/fairlead/internal/schema/outcome"
 )
 
 // State holds one instance's verdict and the evidence for it. For a new instance, set only

@@ -13,11 +13,10 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/discovery/assemble"
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
 	"github.com/fairlead-platform/fairlead/internal/discovery/evaluate"
-	"github.com/fairlead-platform/fairlead/internal/model/alert"
-	"github.com/fairlead-platform/fairlead/internal/model/event"
-	"github.com/fairlead-platform/fairlead/internal/model/policy"
-	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
-	"github.com/fairlead-platform/fairlead/internal/platform/store"
+	"github.com/fairlead-platform/fairlead/internal/schema/alert"
+	"github.com/fairlead-platform/fairlead/internal/schema/policy"
+	"github.com/fairlead-platform/fairlead/internal/base/errcode"
+	"github.com/fairlead-platform/fairlead/internal/store"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -175,8 +174,8 @@ func (ls *leaderState) checkPropagation() {
 // recordEvent adds an alert to a service's event log, unless the service is being deleted.
 func (ls *leaderState) recordEvent(name string, a alert.Alert) {
 	if ls.leader.IsActive(name) {
-		e := event.Event{Service: name, At: ls.engine.cfg.Now().UTC(), Kind: "alert"}.WithAlert(a)
-		key := store.Key{Kind: event.KindEvent.Name, Name: name + "." + ulid.Make().String()}
+		e := alert.Event{Service: name, At: ls.engine.cfg.Now().UTC(), Kind: "alert"}.WithAlert(a)
+		key := store.Key{Kind: alert.KindEvent.Name, Name: name + "." + ulid.Make().String()}
 		ls.records.StageWrite(store.Write{Key: key, Unconditional: true, Body: mustMarshalJSON(e)})
 	}
 }

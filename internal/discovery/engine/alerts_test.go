@@ -11,11 +11,10 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 
-	"github.com/fairlead-platform/fairlead/internal/model/alert"
-	"github.com/fairlead-platform/fairlead/internal/model/event"
-	"github.com/fairlead-platform/fairlead/internal/model/fleet"
-	"github.com/fairlead-platform/fairlead/internal/model/outcome"
-	"github.com/fairlead-platform/fairlead/internal/platform/store"
+	"github.com/fairlead-platform/fairlead/internal/schema/alert"
+	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
+	"github.com/fairlead-platform/fairlead/internal/schema/outcome"
+	"github.com/fairlead-platform/fairlead/internal/store"
 )
 
 // alertReasons returns the reasons of the active alerts.
@@ -35,12 +34,12 @@ func (l *runningEngine) alertReasons(t *testing.T) string {
 // events summarizes the stored events, oldest first.
 func (r *fixture) events() (out []string) {
 	r.t.Helper()
-	docs, _, err := r.store.List(context.Background(), store.Query{Kind: event.KindEvent.Name})
+	docs, _, err := r.store.List(context.Background(), store.Query{Kind: alert.KindEvent.Name})
 	if err != nil {
 		r.t.Fatal(err)
 	}
 	for _, d := range docs {
-		var e event.Event
+		var e alert.Event
 		if err := json.Unmarshal(d.Body, &e); err != nil {
 			r.t.Fatal(err)
 		}

@@ -4,8 +4,8 @@ import (
 	"slices"
 
 	"github.com/fairlead-platform/fairlead/internal/discovery/registry"
-	"github.com/fairlead-platform/fairlead/internal/model/alert"
-	"github.com/fairlead-platform/fairlead/internal/model/routetable"
+	"github.com/fairlead-platform/fairlead/internal/schema/alert"
+	"github.com/fairlead-platform/fairlead/internal/schema/routing"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -33,11 +33,11 @@ func (ls *leaderState) checkEmptyView(name string, s *serviceState) {
 }
 
 // expectsEndpoints reports whether an empty view of the service would be unintended.
-func (ls *leaderState) expectsEndpoints(name string, route routetable.Route) bool {
+func (ls *leaderState) expectsEndpoints(name string, route routing.Route) bool {
 	if ls.leader.HasService(name) {
 		v := ls.eval.View(name)
 		if len(route.Splits) == 0 || v != nil && v.ScaledToZero ||
-			slices.ContainsFunc(route.Splits, func(s routetable.Split) bool { return s.Hold }) {
+			slices.ContainsFunc(route.Splits, func(s routing.Split) bool { return s.Hold }) {
 			return false // before its first rollout, asleep, or in an exclusive handover
 		}
 		for _, s := range route.Splits {

@@ -4,7 +4,7 @@ import (
 	"math"
 
 	"github.com/fairlead-platform/fairlead/internal/discovery/evidence"
-	"github.com/fairlead-platform/fairlead/internal/model/alert"
+	"github.com/fairlead-platform/fairlead/internal/schema/alert"
 )
 
 // errorRate tracks a service's overall request failures. Failures spread evenly across instances

@@ -8,8 +8,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/fairlead-platform/fairlead/internal/dataplane/viewcache"
-	"github.com/fairlead-platform/fairlead/internal/model/outcome"
+	"github.com/fairlead-platform/fairlead/internal/stream/viewclient"
+	"github.com/fairlead-platform/fairlead/internal/schema/outcome"
 )
 
 func TestLease_ExpiredAndRefusedIsRemoved(t *testing.T) {
@@ -49,7 +49,7 @@ func TestLease_ExpiredAndRefusedIsRemoved(t *testing.T) {
 					successes = append(successes, outcome.Observation{Instance: id, OK: 5})
 				}
 				reporter := l.NewClientReceiver("gateway/1")
-				var client *viewcache.Entry
+				var client *viewclient.CacheEntry
 				for round := range uint64(15) {
 					if l.View("m") != nil { // a service without instances is eventually forgotten
 						client = syncClient(t, l, "m", client)

@@ -7,10 +7,10 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/fairlead-platform/fairlead/internal/model/alert"
-	"github.com/fairlead-platform/fairlead/internal/model/federation"
-	"github.com/fairlead-platform/fairlead/internal/model/policy"
-	"github.com/fairlead-platform/fairlead/internal/model/routetable"
+	"github.com/fairlead-platform/fairlead/internal/schema/alert"
+	"github.com/fairlead-platform/fairlead/internal/schema/federation"
+	"github.com/fairlead-platform/fairlead/internal/schema/policy"
+	"github.com/fairlead-platform/fairlead/internal/schema/routing"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -97,7 +97,7 @@ func (ft *failoverTracker) tick() {
 			continue
 		}
 		if v.Deleted && !ls.leader.HasService(name) { // it now runs only in other regions
-			ls.eval.SetRoute(routetable.Route{Service: name})
+			ls.eval.SetRoute(routing.Route{Service: name})
 		}
 		f := &v.Failover
 		if f.Enabled() && (f.Regions[0].HealthyPercent < 100 || v.ScaledToZero) && ls.eval.HealthyPercent(name) != f.Regions[0].HealthyPercent {

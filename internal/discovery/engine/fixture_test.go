@@ -28,13 +28,12 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/discovery/source/lease"
 	"github.com/fairlead-platform/fairlead/internal/discovery/source/orchestrator"
 	"github.com/fairlead-platform/fairlead/internal/discovery/source/static"
-	"github.com/fairlead-platform/fairlead/internal/model/federation"
-	"github.com/fairlead-platform/fairlead/internal/model/fleet"
-	"github.com/fairlead-platform/fairlead/internal/model/routetable"
-	"github.com/fairlead-platform/fairlead/internal/model/routing"
-	"github.com/fairlead-platform/fairlead/internal/platform/bucket"
-	"github.com/fairlead-platform/fairlead/internal/platform/store"
-	"github.com/fairlead-platform/fairlead/internal/platform/store/memory"
+	"github.com/fairlead-platform/fairlead/internal/schema/federation"
+	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
+	"github.com/fairlead-platform/fairlead/internal/schema/routing"
+	"github.com/fairlead-platform/fairlead/internal/bucket"
+	"github.com/fairlead-platform/fairlead/internal/store"
+	"github.com/fairlead-platform/fairlead/internal/store/memory"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -150,7 +149,7 @@ var epochKey = store.Key{Kind: leader.Kind.Name, Name: "epoch"}
 // fakeLeader is a Leader whose commits are fenced by the stored epoch.
 type fakeLeader struct {
 	takenSequence atomic.Uint64
-	revoked       []routetable.SlotRange // guarded by mu
+	revoked       []routing.SlotRange // guarded by mu
 	evicted       bool                   // guarded by mu
 	retired       bool
 	desired       int // instances of every revision; 0 if unknown
@@ -203,7 +202,7 @@ func (l *fakeLeader) Commit(ctx context.Context, writes []store.Write) error {
 	return err
 }
 
-func (l *fakeLeader) TakeRouteChanges(all bool) routetable.Changes {
+func (l *fakeLeader) TakeRouteChanges(all bool) routing.Changes {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.deleted {
@@ -215,11 +214,11 @@ func (l *fakeLeader) TakeRouteChanges(all bool) routetable.Changes {
 }
 
 // changesAt returns all routes if the engine has not received the sequence yet, and otherwise none.
-func (l *fakeLeader) changesAt(sequence uint64, all bool, routes ...routetable.Route) routetable.Changes {
+func (l *fakeLeader) changesAt(sequence uint64, all bool, routes ...routing.Route) routing.Changes {
 	if l.takenSequence.Swap(sequence) == sequence && !all {
-		return routetable.Changes{Sequence: sequence}
+		return routing.Changes{Sequence: sequence}
 	}
-	return routetable.Changes{Sequence: sequence, Full: true, Routes: routes}
+	return routing.Changes{Sequence: sequence, Full: true, Routes: routes}
 }
 
 func (l *fakeLeader) RoutesChanged() <-chan struct{} { return nil }

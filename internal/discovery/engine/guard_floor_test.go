@@ -6,16 +6,16 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/fairlead-platform/fairlead/internal/dataplane/viewcache"
+	"github.com/fairlead-platform/fairlead/internal/stream/viewclient"
 	"github.com/fairlead-platform/fairlead/internal/discovery/assemble"
-	"github.com/fairlead-platform/fairlead/internal/model/fleet"
-	"github.com/fairlead-platform/fairlead/internal/model/policy"
-	"github.com/fairlead-platform/fairlead/internal/model/viewdiff"
-	"github.com/fairlead-platform/fairlead/internal/model/wire"
+	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
+	"github.com/fairlead-platform/fairlead/internal/schema/policy"
+	"github.com/fairlead-platform/fairlead/internal/schema/viewdiff"
+	"github.com/fairlead-platform/fairlead/internal/schema/wire"
 )
 
 // syncClient sends the service's published view to a client in its wire format.
-func syncClient(t *testing.T, l *runningEngine, name string, client *viewcache.Entry) *viewcache.Entry {
+func syncClient(t *testing.T, l *runningEngine, name string, client *viewclient.CacheEntry) *viewclient.CacheEntry {
 	t.Helper()
 	synctest.Wait()
 	v := l.View(name)

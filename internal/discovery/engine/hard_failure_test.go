@@ -7,8 +7,8 @@ import (
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
-	"github.com/fairlead-platform/fairlead/internal/discovery/probe/scheduler"
-	"github.com/fairlead-platform/fairlead/internal/model/outcome"
+	"github.com/fairlead-platform/fairlead/internal/discovery/scheduler"
+	"github.com/fairlead-platform/fairlead/internal/schema/outcome"
 )
 
 // fakeProber submits probe results chosen by the test.

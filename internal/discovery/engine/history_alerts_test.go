@@ -6,7 +6,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/fairlead-platform/fairlead/internal/model/fleet"
+	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
 )
 
 // expectAllAlerts checks the reasons of all services' alerts, and the lengths of their histories.

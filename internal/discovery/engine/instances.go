@@ -6,11 +6,11 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/discovery/evaluate"
 	"github.com/fairlead-platform/fairlead/internal/discovery/evidence"
 	"github.com/fairlead-platform/fairlead/internal/discovery/inventory"
-	"github.com/fairlead-platform/fairlead/internal/discovery/probe/scheduler"
+	"github.com/fairlead-platform/fairlead/internal/discovery/scheduler"
 	"github.com/fairlead-platform/fairlead/internal/discovery/registry"
 	"github.com/fairlead-platform/fairlead/internal/discovery/source"
-	"github.com/fairlead-platform/fairlead/internal/model/routetable"
-	"github.com/fairlead-platform/fairlead/internal/platform/store"
+	"github.com/fairlead-platform/fairlead/internal/schema/routing"
+	"github.com/fairlead-platform/fairlead/internal/store"
 )
 
 // newInventory returns an inventory of the instances that the sources report. numericIDs holds the
@@ -19,7 +19,7 @@ func (ls *leaderState) newInventory(sources []source.Source, numericIDs map[stri
 	return inventory.New(inventory.Config{
 		Lock: &ls.mu, Sources: sources, Registry: ls.reg, Eval: ls.eval, Ingest: ls.ingest,
 		Deployments: ls.leader, Log: ls.log, Contract: ls.settings.effectiveContract, Wake: ls.reportExits,
-		Route:    func(name string) routetable.Route { return ls.services.get(name).route },
+		Route:    func(name string) routing.Route { return ls.services.get(name).route },
 		Persist:  ls.records.CreateInstance,
 		OnChange: ls.updateInstance, OnRemove: ls.removeInstance, OnUnready: ls.latency.recordFailure,
 	}, numericIDs)

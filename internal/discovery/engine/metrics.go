@@ -7,10 +7,10 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
-	"github.com/fairlead-platform/fairlead/internal/discovery/probe/scheduler"
-	"github.com/fairlead-platform/fairlead/internal/model/federation"
-	"github.com/fairlead-platform/fairlead/internal/model/override"
-	"github.com/fairlead-platform/fairlead/internal/platform/telemetry"
+	"github.com/fairlead-platform/fairlead/internal/discovery/scheduler"
+	"github.com/fairlead-platform/fairlead/internal/schema/federation"
+	"github.com/fairlead-platform/fairlead/internal/schema/policy"
+	"github.com/fairlead-platform/fairlead/internal/base/telemetry"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -229,7 +229,7 @@ func newStateCollector(e *Engine) prometheus.Collector {
 		t.mu.Lock()
 		defer t.mu.Unlock()
 		for name, s := range t.overrides.services {
-			pending := slices.DeleteFunc(s.record.Current(e.cfg.Now()), func(o override.Override) bool { return !o.Pending })
+			pending := slices.DeleteFunc(s.record.Current(e.cfg.Now()), func(o policy.Override) bool { return !o.Pending })
 			out.Gauge(overridesDesc, float64(len(s.active)), name, "active")
 			out.Gauge(overridesDesc, float64(len(pending)), name, "pending")
 		}

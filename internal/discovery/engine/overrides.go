@@ -15,11 +15,10 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
 	"github.com/fairlead-platform/fairlead/internal/discovery/evaluate"
 	"github.com/fairlead-platform/fairlead/internal/discovery/registry"
-	"github.com/fairlead-platform/fairlead/internal/model/alert"
-	"github.com/fairlead-platform/fairlead/internal/model/event"
-	"github.com/fairlead-platform/fairlead/internal/model/override"
-	"github.com/fairlead-platform/fairlead/internal/platform/store"
-	"github.com/fairlead-platform/fairlead/internal/platform/store/records"
+	"github.com/fairlead-platform/fairlead/internal/schema/alert"
+	"github.com/fairlead-platform/fairlead/internal/schema/policy"
+	"github.com/fairlead-platform/fairlead/internal/store"
+	"github.com/fairlead-platform/fairlead/internal/store/records"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -37,13 +36,13 @@ type overrideSet struct {
 }
 
 type serviceOverrides struct {
-	record  override.Record
+	record  policy.OverrideRecord
 	version uint64
-	active  map[string]override.Override // by target, as last passed to the evaluator
+	active  map[string]policy.Override // by target, as last passed to the evaluator
 }
 
 // lookup returns the override that applies to an instance.
-func (set *overrideSet) lookup(x registry.Instance) (o override.Override, found bool) {
+func (set *overrideSet) lookup(x registry.Instance) (o policy.Override, found bool) {
 	if active := set.services[x.Service].active; len(active) > 0 {
 		o, found = active[x.StableName()]
 	}
@@ -60,7 +59,7 @@ func (set *overrideSet) explain(x registry.Instance, rule eligibility.Rule, reas
 
 // outageOverride returns an override of one of a service's endpoints if no other endpoint is healthy.
 // The fraction guard does not count overridden instances, so NoneHealthy is false if all of them are.
-func (ls *leaderState) outageOverride(service string, v evaluate.PublishResult) (override.Override, bool) {
+func (ls *leaderState) outageOverride(service string, v evaluate.PublishResult) (policy.Override, bool) {
 	serving := func(e view.Endpoint) bool { return e.Weight > 0 }
 	if len(ls.overrides.services[service].active) > 0 && (v.NoneHealthy || !slices.ContainsFunc(v.Result.View.Endpoints, serving)) {
 		for _, e := range v.Result.View.Endpoints {
@@ -70,7 +69,7 @@ func (ls *leaderState) outageOverride(service string, v evaluate.PublishResult) 
 			}
 		}
 	}
-	return override.Override{}, false
+	return policy.Override{}, false
 }
 
 // OverrideAlerts describes the current overrides of all services, by service.
@@ -98,7 +97,7 @@ func (e *Engine) OverridesChanged() {
 // reload reads the overrides if they have changed. Only the tick loop may call it.
 func (set *overrideSet) reload() {
 	s := set.leader.Snapshot()
-	changed := s.ChangedSince(set.snapshot, override.Kind)
+	changed := s.ChangedSince(set.snapshot, policy.KindOverride)
 	if set.snapshot = s; !changed {
 		return
 	}
@@ -106,7 +105,7 @@ func (set *overrideSet) reload() {
 	for name, old := range set.services {
 		services[name] = serviceOverrides{active: old.active} // apply ends those of deleted records
 	}
-	for r := range table.All(s, override.Kind, "") {
+	for r := range table.All(s, policy.KindOverride, "") {
 		if r.Err != nil {
 			set.log.Warn("cannot read a service's overrides; keeping the current ones", "service", r.Name, "error", r.Err)
 		}
@@ -149,7 +148,7 @@ func (set *overrideSet) sweep(ctx context.Context, tasks *sync.WaitGroup) {
 		if !changed {
 			continue
 		}
-		writes := []store.Write{{Key: records.Key(override.Kind, name), Expect: s.version, Delete: rest.Empty(), Body: mustMarshalJSON(rest)}}
+		writes := []store.Write{{Key: records.Key(policy.KindOverride, name), Expect: s.version, Delete: rest.Empty(), Body: mustMarshalJSON(rest)}}
 		if set.leader.IsActive(name) {
 			for _, o := range ended {
 				writes = append(writes, expiryEventWrite(name, o, now))
@@ -170,11 +169,11 @@ func (set *overrideSet) sweep(ctx context.Context, tasks *sync.WaitGroup) {
 	})
 }
 
-func expiryEventWrite(service string, o override.Override, now time.Time) store.Write {
+func expiryEventWrite(service string, o policy.Override, now time.Time) store.Write {
 	text := "The override of {target} expired at {expires_at}."
 	if o.Pending {
 		text = "The request to override {target} expired at {expires_at} without approval."
 	}
-	e := event.Event{Service: service, At: now, Kind: override.EventKind}.WithAlert(alert.New(override.ReasonExpired, text, o.Target, o.ExpiresAt))
-	return store.Write{Key: store.Key{Kind: event.KindEvent.Name, Name: service + "." + ulid.Make().String()}, Body: mustMarshalJSON(e)}
+	e := alert.Event{Service: service, At: now, Kind: policy.OverrideEventKind}.WithAlert(alert.New(policy.ReasonExpired, text, o.Target, o.ExpiresAt))
+	return store.Write{Key: store.Key{Kind: alert.KindEvent.Name, Name: service + "." + ulid.Make().String()}, Body: mustMarshalJSON(e)}
 }

@@ -9,23 +9,23 @@ import (
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
-	"github.com/fairlead-platform/fairlead/internal/model/event"
-	"github.com/fairlead-platform/fairlead/internal/model/fleet"
-	"github.com/fairlead-platform/fairlead/internal/model/override"
-	"github.com/fairlead-platform/fairlead/internal/model/viewdiff"
-	"github.com/fairlead-platform/fairlead/internal/platform/store/records"
+	"github.com/fairlead-platform/fairlead/internal/schema/alert"
+	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
+	"github.com/fairlead-platform/fairlead/internal/schema/policy"
+	"github.com/fairlead-platform/fairlead/internal/schema/viewdiff"
+	"github.com/fairlead-platform/fairlead/internal/store/records"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
 // override replaces the overrides of service s with one for each of the slots.
 func (r *fixture) override(d time.Duration, slots ...int) {
 	r.t.Helper()
-	record := override.Record{Service: "s"}
+	record := policy.OverrideRecord{Service: "s"}
 	for _, slot := range slots {
-		record.Put(override.Override{Target: fmt.Sprint("s-00001.", slot), Reason: "bad disk", Duration: d, ExpiresAt: time.Now().Add(d)})
+		record.Put(policy.Override{Target: fmt.Sprint("s-00001.", slot), Reason: "bad disk", Duration: d, ExpiresAt: time.Now().Add(d)})
 	}
 	var tx records.Tx
-	records.Put(&tx, override.Kind, "s", 0, record)
+	records.Put(&tx, policy.KindOverride, "s", 0, record)
 	tx.Writes[0].Unconditional = true
 	if err := tx.Commit(r.t.Context(), r.store); err != nil {
 		r.t.Fatal(err)
@@ -84,9 +84,9 @@ func TestOverride(t *testing.T) {
 				r.t.Errorf("last transition = %+v, want the override and its reason", last)
 			}
 			want(2*time.Minute, ramp)
-			events, _ := records.List(r.t.Context(), r.store, event.KindEvent, "")
-			left, _ := records.List(r.t.Context(), r.store, override.Kind, "")
-			if len(events) != 1 || events[0].Reason != override.ReasonExpired || len(left) > 0 {
+			events, _ := records.List(r.t.Context(), r.store, alert.KindEvent, "")
+			left, _ := records.List(r.t.Context(), r.store, policy.KindOverride, "")
+			if len(events) != 1 || events[0].Reason != policy.ReasonExpired || len(left) > 0 {
 				r.t.Errorf("events = %+v, records = %+v; want one expiry and no record", events, left)
 			}
 		},

@@ -12,9 +12,8 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/discovery/history"
 	"github.com/fairlead-platform/fairlead/internal/discovery/inventory"
 	"github.com/fairlead-platform/fairlead/internal/discovery/registry"
-	"github.com/fairlead-platform/fairlead/internal/model/routetable"
-	"github.com/fairlead-platform/fairlead/internal/model/routing"
-	"github.com/fairlead-platform/fairlead/internal/model/slo"
+	"github.com/fairlead-platform/fairlead/internal/schema/routing"
+	"github.com/fairlead-platform/fairlead/internal/schema/slo"
 )
 
 // servicesPerLock is how many services a loop handles before it releases the lock. On a busy leader, taking
@@ -245,7 +244,7 @@ func (g firstViewGate) lacksInstances(name string) bool {
 			ready[x.Revision]++
 		}
 	}
-	return slices.ContainsFunc(g.services.get(name).route.Splits, func(s routetable.Split) bool {
+	return slices.ContainsFunc(g.services.get(name).route.Splits, func(s routing.Split) bool {
 		desired, _, _ := g.leader.InstanceCounts(name, s.Revision)
 		return ready[s.Revision] < desired
 	})

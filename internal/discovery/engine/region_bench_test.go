@@ -16,13 +16,13 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/fairlead-platform/fairlead/internal/control/table/tabletest"
-	"github.com/fairlead-platform/fairlead/internal/dataplane/ingest"
-	"github.com/fairlead-platform/fairlead/internal/discovery/probe/scheduler"
-	"github.com/fairlead-platform/fairlead/internal/model/fleet"
-	"github.com/fairlead-platform/fairlead/internal/model/outcome"
-	"github.com/fairlead-platform/fairlead/internal/model/routetable"
-	"github.com/fairlead-platform/fairlead/internal/platform/store"
-	"github.com/fairlead-platform/fairlead/internal/platform/store/memory"
+	"github.com/fairlead-platform/fairlead/internal/stream/ingest"
+	"github.com/fairlead-platform/fairlead/internal/discovery/scheduler"
+	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
+	"github.com/fairlead-platform/fairlead/internal/schema/outcome"
+	"github.com/fairlead-platform/fairlead/internal/schema/routing"
+	"github.com/fairlead-platform/fairlead/internal/store"
+	"github.com/fairlead-platform/fairlead/internal/store/memory"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -157,8 +157,8 @@ func (r *benchRegion) ChangesSince(version uint64) fleet.HostChanges {
 	return out
 }
 
-func (r *benchRegion) TakeRouteChanges(all bool) routetable.Changes {
-	out := routetable.Changes{Sequence: 1, Full: all}
+func (r *benchRegion) TakeRouteChanges(all bool) routing.Changes {
+	out := routing.Changes{Sequence: 1, Full: all}
 	for i := 0; all && i < regionServices; i++ {
 		route := routeTo(fmt.Sprintf("s%d-00001", i))
 		route.Service = fmt.Sprint("s", i)

@@ -6,7 +6,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/fairlead-platform/fairlead/internal/model/routetable"
+	"github.com/fairlead-platform/fairlead/internal/schema/routing"
 )
 
 func TestView_ExcludesRevokedSlots(t *testing.T) {
@@ -18,7 +18,7 @@ func TestView_ExcludesRevokedSlots(t *testing.T) {
 		defer l.stop()
 		time.Sleep(5 * time.Second)
 		l.fake.mu.Lock()
-		l.fake.revoked = []routetable.SlotRange{{Revision: "s-00001", Start: 2, End: 4}}
+		l.fake.revoked = []routing.SlotRange{{Revision: "s-00001", Start: 2, End: 4}}
 		l.fake.mu.Unlock()
 		r.hosts.run(5) // i4 is new in a revoked slot
 		time.Sleep(3 * time.Minute)
@@ -46,7 +46,7 @@ func TestView_EmptyIsAuthoritativeOnlyAfterEviction(t *testing.T) {
 			}
 			defer l.stop()
 			l.fake.mu.Lock()
-			l.fake.revoked = []routetable.SlotRange{{Revision: "s-00001", End: 2}}
+			l.fake.revoked = []routing.SlotRange{{Revision: "s-00001", End: 2}}
 			l.fake.evicted = tc.evicted
 			l.fake.mu.Unlock()
 			time.Sleep(2 * time.Second)

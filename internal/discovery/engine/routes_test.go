@@ -8,20 +8,20 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/fairlead-platform/fairlead/internal/model/fleet"
-	"github.com/fairlead-platform/fairlead/internal/model/routetable"
+	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
+	"github.com/fairlead-platform/fairlead/internal/schema/routing"
 )
 
 // routingLeader is a leader whose routes are set by the test.
 type routingLeader struct {
 	*fakeLeader
 	mu       sync.Mutex
-	routes   []routetable.Route
+	routes   []routing.Route
 	sequence uint64
 	changed  chan struct{}
 }
 
-func (l *routingLeader) TakeRouteChanges(all bool) routetable.Changes {
+func (l *routingLeader) TakeRouteChanges(all bool) routing.Changes {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return l.changesAt(l.sequence, all, l.routes...)
@@ -33,7 +33,7 @@ func (l *routingLeader) RoutesChanged() <-chan struct{} {
 	return l.changed
 }
 
-func (l *routingLeader) setRoutes(routes ...routetable.Route) {
+func (l *routingLeader) setRoutes(routes ...routing.Route) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.routes, l.sequence = routes, l.sequence+1
@@ -42,8 +42,8 @@ func (l *routingLeader) setRoutes(routes ...routetable.Route) {
 }
 
 // routeTo returns a route that sends all traffic of service s to revision.
-func routeTo(revision string) routetable.Route {
-	return routetable.Route{Service: "s", Splits: []routetable.Split{{Revision: revision, Percent: 100, Group: revision, Allowed: []string{revision}}}}
+func routeTo(revision string) routing.Route {
+	return routing.Route{Service: "s", Splits: []routing.Split{{Revision: revision, Percent: 100, Group: revision, Allowed: []string{revision}}}}
 }
 
 // startUnrouted starts an engine with an empty route table and returns a function that stops it.

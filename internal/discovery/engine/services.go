@@ -9,15 +9,15 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/discovery/assemble"
 	"github.com/fairlead-platform/fairlead/internal/discovery/evaluate"
 	"github.com/fairlead-platform/fairlead/internal/discovery/registry"
-	"github.com/fairlead-platform/fairlead/internal/model/canary"
-	"github.com/fairlead-platform/fairlead/internal/model/routetable"
-	"github.com/fairlead-platform/fairlead/internal/model/viewdiff"
+	"github.com/fairlead-platform/fairlead/internal/schema/canary"
+	"github.com/fairlead-platform/fairlead/internal/schema/routing"
+	"github.com/fairlead-platform/fairlead/internal/schema/viewdiff"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
 // serviceState is what the engine tracks for a service that has a route or an instance.
 type serviceState struct {
-	route        routetable.Route
+	route        routing.Route
 	routed       bool            // the controller publishes a route
 	routePending bool            // the view does not reflect the latest route or planned stop yet
 	revisions    []string        // revision labels of the instances; set only if Fairlead does not deploy them
@@ -147,7 +147,7 @@ func (ls *leaderState) syncRoutes() {
 	}
 	for _, name := range unrouted {
 		if s := ls.services[name]; s != nil {
-			s.route, s.routed = routetable.Route{}, false
+			s.route, s.routed = routing.Route{}, false
 			if ls.failover.services[name] { // its exposure or the gateways may have changed
 				ls.applyAttributes(name)
 			}
@@ -157,14 +157,14 @@ func (ls *leaderState) syncRoutes() {
 }
 
 // applyRoute passes on a service's route, and the settings that are published with it.
-func (ls *leaderState) applyRoute(r routetable.Route) {
+func (ls *leaderState) applyRoute(r routing.Route) {
 	if ls.services[r.Service] == nil {
 		ls.applySettings(r.Service)
 	}
 	ls.applyAttributes(r.Service)
 	ls.eval.SetAwaitingReplacements(r.Service, ls.leader.HasInstancesOnExcludedHosts(r.Service))
 	s := ls.services[r.Service]
-	if old := s.route; s.routed && routetable.SameRouting(old, r) && slices.Equal(old.Revoked, r.Revoked) {
+	if old := s.route; s.routed && routing.SameRouting(old, r) && slices.Equal(old.Revoked, r.Revoked) {
 		return
 	}
 	s.route, s.routed, s.routePending = r, true, true
@@ -220,8 +220,8 @@ func (ls *leaderState) routeExternalServices() {
 		}
 		if s := ls.services[name]; s != nil && !slices.Equal(s.revisions, revisions) {
 			s.revisions = revisions
-			split := routetable.Split{Percent: 100, Group: name, Allowed: revisions}
-			ls.eval.SetRoute(routetable.Route{Service: name, Splits: []routetable.Split{split}})
+			split := routing.Split{Percent: 100, Group: name, Allowed: revisions}
+			ls.eval.SetRoute(routing.Route{Service: name, Splits: []routing.Split{split}})
 		}
 	}
 }

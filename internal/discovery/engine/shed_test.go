@@ -9,12 +9,11 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/fairlead-platform/fairlead/internal/dataplane/viewcache"
-	"github.com/fairlead-platform/fairlead/internal/model/fleet"
-	"github.com/fairlead-platform/fairlead/internal/model/routetable"
-	"github.com/fairlead-platform/fairlead/internal/model/routing"
-	"github.com/fairlead-platform/fairlead/internal/model/slo"
-	"github.com/fairlead-platform/fairlead/internal/model/viewdiff"
+	"github.com/fairlead-platform/fairlead/internal/stream/viewclient"
+	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
+	"github.com/fairlead-platform/fairlead/internal/schema/routing"
+	"github.com/fairlead-platform/fairlead/internal/schema/slo"
+	"github.com/fairlead-platform/fairlead/internal/schema/viewdiff"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -26,7 +25,7 @@ type fakeClient struct {
 	mu        sync.Mutex
 	load      slo.Load
 	unacked   []string
-	cache     *viewcache.Entry
+	cache     *viewclient.CacheEntry
 	last      *view.Service
 	versions  int
 	shed      time.Duration
@@ -189,7 +188,7 @@ type switchingLeader struct {
 	switched atomic.Bool
 }
 
-func (l *switchingLeader) TakeRouteChanges(all bool) routetable.Changes {
+func (l *switchingLeader) TakeRouteChanges(all bool) routing.Changes {
 	if !l.switched.Load() {
 		return l.fakeLeader.TakeRouteChanges(all)
 	}

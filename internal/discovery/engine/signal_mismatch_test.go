@@ -8,8 +8,8 @@ import (
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
-	"github.com/fairlead-platform/fairlead/internal/discovery/probe/scheduler"
-	"github.com/fairlead-platform/fairlead/internal/model/outcome"
+	"github.com/fairlead-platform/fairlead/internal/discovery/scheduler"
+	"github.com/fairlead-platform/fairlead/internal/schema/outcome"
 )
 
 // mismatches returns the mismatch metric's labels and the first instance's findings.

@@ -7,9 +7,9 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/discovery/evidence"
 	"github.com/fairlead-platform/fairlead/internal/discovery/registry"
-	"github.com/fairlead-platform/fairlead/internal/model/canary"
-	"github.com/fairlead-platform/fairlead/internal/model/outcome"
-	"github.com/fairlead-platform/fairlead/internal/model/routetable"
+	"github.com/fairlead-platform/fairlead/internal/schema/canary"
+	"github.com/fairlead-platform/fairlead/internal/schema/outcome"
+	"github.com/fairlead-platform/fairlead/internal/schema/routing"
 )
 
 // trafficWindowTicks is the period over which traffic is averaged. The statistics of a healthy instance
@@ -184,8 +184,8 @@ func (ls *leaderState) addLoads(from reporterID, group canary.Group, loads []out
 
 // hasRevision reports whether clients may send requests to the revision.
 func (s *serviceState) hasRevision(revision string) bool {
-	return slices.Contains(s.revisions, revision) || revision != routetable.AnyRevision &&
-		slices.ContainsFunc(s.route.Splits, func(x routetable.Split) bool { return slices.Contains(x.Allowed, revision) })
+	return slices.Contains(s.revisions, revision) || revision != routing.AnyRevision &&
+		slices.ContainsFunc(s.route.Splits, func(x routing.Split) bool { return slices.Contains(x.Allowed, revision) })
 }
 
 const (

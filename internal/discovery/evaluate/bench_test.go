@@ -12,9 +12,9 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
 	"github.com/fairlead-platform/fairlead/internal/discovery/evidence"
 	"github.com/fairlead-platform/fairlead/internal/discovery/registry"
-	"github.com/fairlead-platform/fairlead/internal/model/outcome"
-	"github.com/fairlead-platform/fairlead/internal/model/routetable"
-	"github.com/fairlead-platform/fairlead/internal/platform/bucket/dir"
+	"github.com/fairlead-platform/fairlead/internal/schema/outcome"
+	"github.com/fairlead-platform/fairlead/internal/schema/routing"
+	"github.com/fairlead-platform/fairlead/internal/bucket/dir"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -72,7 +72,7 @@ func newEmptyFleet() *Evaluator {
 	for i := range 450 {
 		name := fmt.Sprintf("service-%03d", i)
 		e.SetService(name, c, assemble.GuardPolicy{})
-		e.SetRoute(routetable.Route{Service: name, Splits: []routetable.Split{{Percent: 100, Group: name + "-00001", Allowed: []string{name + "-00001"}}}})
+		e.SetRoute(routing.Route{Service: name, Splits: []routing.Split{{Percent: 100, Group: name + "-00001", Allowed: []string{name + "-00001"}}}})
 	}
 	return e
 }

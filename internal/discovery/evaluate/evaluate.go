@@ -16,8 +16,8 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
 	"github.com/fairlead-platform/fairlead/internal/discovery/evidence"
 	"github.com/fairlead-platform/fairlead/internal/discovery/registry"
-	"github.com/fairlead-platform/fairlead/internal/model/routetable"
-	"github.com/fairlead-platform/fairlead/internal/model/viewdiff"
+	"github.com/fairlead-platform/fairlead/internal/schema/routing"
+	"github.com/fairlead-platform/fairlead/internal/schema/viewdiff"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -116,7 +116,7 @@ func (e *Evaluator) SetService(name string, c eligibility.Contract, g assemble.G
 
 // SetRoute sets the revisions included in a service's view. No view is published before the first
 // call, because an unknown route must not look like an intentionally empty service.
-func (e *Evaluator) SetRoute(r routetable.Route) {
+func (e *Evaluator) SetRoute(r routing.Route) {
 	s := e.service(r.Service)
 	s.route, s.hasRoute, s.routeChanged, s.tags, s.shares = r, true, true, r.Tags(), r.Shares()
 	e.dirty[r.Service] = true

@@ -12,8 +12,8 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
 	"github.com/fairlead-platform/fairlead/internal/discovery/evidence"
 	"github.com/fairlead-platform/fairlead/internal/discovery/registry"
-	"github.com/fairlead-platform/fairlead/internal/model/outcome"
-	"github.com/fairlead-platform/fairlead/internal/model/routetable"
+	"github.com/fairlead-platform/fairlead/internal/schema/outcome"
+	"github.com/fairlead-platform/fairlead/internal/schema/routing"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -36,7 +36,7 @@ var contract = func() eligibility.Contract {
 func newPipeline(n int, zones ...string) *pipeline {
 	p := &pipeline{reg: registry.New(0), ingest: evidence.New(0, 5), Evaluator: New(view.Version{Incarnation: "i", Epoch: 1}, view.Epoch{Incarnation: "i", Number: 1}, 0)}
 	p.SetService("s", contract, assemble.GuardPolicy{})
-	p.SetRoute(routetable.Route{Service: "s", Splits: []routetable.Split{{Revision: "r", Percent: 100, Group: "r", Allowed: []string{"r"}}}})
+	p.SetRoute(routing.Route{Service: "s", Splits: []routing.Split{{Revision: "r", Percent: 100, Group: "r", Allowed: []string{"r"}}}})
 	for _, zone := range zones {
 		for i := range n {
 			p.addInstance(registry.Instance{ID: fmt.Sprintf("%s-%03d", zone, i), Service: "s", Revision: "r", Zone: zone, Address: "127.0.0.1:1", Source: registry.Host})
@@ -172,7 +172,7 @@ func TestPublish_RecreatedServiceContinuesVersions(t *testing.T) {
 	p.run(60, good)
 	last := p.published(t).Version
 	p.RemoveService("s")
-	p.SetRoute(routetable.Route{Service: "s", Splits: []routetable.Split{{Revision: "r", Percent: 100, Group: "r", Allowed: []string{"r"}}}})
+	p.SetRoute(routing.Route{Service: "s", Splits: []routing.Split{{Revision: "r", Percent: 100, Group: "r", Allowed: []string{"r"}}}})
 	if nothing := p.Publish("s", true); nothing.View != nil {
 		t.Errorf("view published without instances: %+v", nothing.View)
 	}
@@ -213,7 +213,7 @@ func TestPublish_HandedOverEndpointIsNotShownAsHealthy(t *testing.T) {
 	p.MayHandOver = func(registry.Instance) bool { return true }
 	p.run(20, good)
 	before := p.published(t).Endpoints[0]
-	p.SetRoute(routetable.Route{Service: "s", Splits: []routetable.Split{{Revision: "r", Percent: 100, Group: "r", Allowed: []string{"r"}, Hold: true}}})
+	p.SetRoute(routing.Route{Service: "s", Splits: []routing.Split{{Revision: "r", Percent: 100, Group: "r", Allowed: []string{"r"}, Hold: true}}})
 	x, _ := p.reg.Get(before.ID)
 	x.Gone = true
 	p.addInstance(x)

@@ -5,7 +5,7 @@ import (
 	"slices"
 
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
-	"github.com/fairlead-platform/fairlead/internal/model/routetable"
+	"github.com/fairlead-platform/fairlead/internal/schema/routing"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -63,7 +63,7 @@ func (e *Evaluator) HealthyPercent(name string) int {
 }
 
 // countInstances returns the numbers of healthy and expected instances that serve a split.
-func (s *service) countInstances(split routetable.Split, deployed InstanceCounts) (healthy, expected int) {
+func (s *service) countInstances(split routing.Split, deployed InstanceCounts) (healthy, expected int) {
 	draining, standby := 0, 0
 	for _, x := range s.instances {
 		if r := &x.record; !r.EverReady && !x.standing.Unproven || r.Terminating || r.Gone || !slices.Contains(split.Allowed, r.Revision) {

@@ -6,7 +6,7 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
 	"github.com/fairlead-platform/fairlead/internal/discovery/registry"
-	"github.com/fairlead-platform/fairlead/internal/model/routetable"
+	"github.com/fairlead-platform/fairlead/internal/schema/routing"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -17,11 +17,11 @@ func TestHealthyPercent(t *testing.T) {
 		instances     string
 		desired, want int
 	}
-	rolling := []routetable.Split{{Percent: 100, Group: "g", Allowed: []string{"a", "b"}}}
+	rolling := []routing.Split{{Percent: 100, Group: "g", Allowed: []string{"a", "b"}}}
 	for name, c := range map[string]struct {
 		external, asleep bool
 		reached          int
-		splits           []routetable.Split
+		splits           []routing.Split
 		steps            []step
 	}{
 		"crashes":             {steps: []step{{"HHHH", 4, 100}, {"HHXX", 4, 50}, {"HHSS", 4, 50}, {"", 4, 0}, {"HHHS", 4, 75}}},
@@ -32,9 +32,9 @@ func TestHealthyPercent(t *testing.T) {
 		"failed deploy":       {steps: []step{{"HHhh", 2, 100}, {"HHxx", 2, 100}}},
 		"crashed before term": {reached: 4, steps: []step{{"HSSS", 4, 25}}},
 		"asleep":              {asleep: true, steps: []step{{"", 1, 100}}},
-		"handover":            {splits: []routetable.Split{{Percent: 100, Group: "g", Allowed: []string{"b"}, Hold: true}}, steps: []step{{"Ts", 1, 100}}},
+		"handover":            {splits: []routing.Split{{Percent: 100, Group: "g", Allowed: []string{"b"}, Hold: true}}, steps: []step{{"Ts", 1, 100}}},
 		"canary": {
-			splits: []routetable.Split{{Percent: 90, Group: "a", Allowed: []string{"a"}}, {Percent: 10, Group: "b", Allowed: []string{"b"}}},
+			splits: []routing.Split{{Percent: 90, Group: "a", Allowed: []string{"a"}}, {Percent: 10, Group: "b", Allowed: []string{"b"}}},
 			steps:  []step{{"Hf", 1, 90}, {"Fh", 1, 10}},
 		},
 		"external": {external: true, steps: []step{{"HHFF", 0, 50}, {"HDTS", 0, 100}, {"X", 0, 0}}},
@@ -44,7 +44,7 @@ func TestHealthyPercent(t *testing.T) {
 			if c.splits == nil {
 				c.splits = rolling
 			}
-			e.SetRoute(routetable.Route{Service: "s", Splits: c.splits})
+			e.SetRoute(routing.Route{Service: "s", Splits: c.splits})
 			e.SetAttributes("s", view.Attributes{Deployed: !c.external, ScaledToZero: c.asleep})
 			for _, s := range c.steps {
 				e.InstanceCounts = func(string, string) (int, int, bool) { return s.desired, c.reached, true }

@@ -11,7 +11,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
 	"github.com/fairlead-platform/fairlead/internal/discovery/evidence"
 	"github.com/fairlead-platform/fairlead/internal/discovery/registry"
-	"github.com/fairlead-platform/fairlead/internal/model/routetable"
+	"github.com/fairlead-platform/fairlead/internal/schema/routing"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -23,7 +23,7 @@ func TestPublish_IncrementalMembershipEqualsRebuild(t *testing.T) {
 	both := func(f func(*Evaluator)) { f(incremental); f(full) }
 	both(func(e *Evaluator) {
 		e.SetService("s", contract, assemble.GuardPolicy{})
-		e.SetRoute(routetable.Route{Service: "s", Splits: []routetable.Split{{Percent: 100, Group: "r", Allowed: []string{"r"}}}})
+		e.SetRoute(routing.Route{Service: "s", Splits: []routing.Split{{Percent: 100, Group: "r", Allowed: []string{"r"}}}})
 	})
 	for step := range 5000 {
 		id := 1 + random.Uint32N(20)

@@ -5,7 +5,7 @@ import (
 	"testing"
 
 	"github.com/fairlead-platform/fairlead/internal/discovery/registry"
-	"github.com/fairlead-platform/fairlead/internal/model/routetable"
+	"github.com/fairlead-platform/fairlead/internal/schema/routing"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -22,7 +22,7 @@ func TestPublish_MTLS(t *testing.T) {
 	} {
 		p := newPipeline(0, "a")
 		p.addInstance(registry.Instance{ID: "i", Service: "s", Revision: "r", Zone: "a", Address: "127.0.0.1:2", Source: tc.source, MTLS: tc.revision})
-		p.SetRoute(routetable.Route{Service: "s", Splits: []routetable.Split{{Revision: "r", Percent: 100, Group: "r", Allowed: []string{"r"}}}})
+		p.SetRoute(routing.Route{Service: "s", Splits: []routing.Split{{Revision: "r", Percent: 100, Group: "r", Allowed: []string{"r"}}}})
 		p.SetAttributes("s", view.Attributes{Deployed: tc.source == registry.Host})
 		p.run(60, good)
 		p.Publish("s", true)

@@ -9,7 +9,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
 	"github.com/fairlead-platform/fairlead/internal/discovery/evidence"
 	"github.com/fairlead-platform/fairlead/internal/discovery/registry"
-	"github.com/fairlead-platform/fairlead/internal/model/routetable"
+	"github.com/fairlead-platform/fairlead/internal/schema/routing"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -162,16 +162,16 @@ func (rp *replayer) applyContract(tick int64) {
 
 // routeByRevision returns a route that gives each revision its own request group, so that the
 // fraction guard checks each revision separately.
-func (rp *replayer) routeByRevision() routetable.Route {
-	r := routetable.Route{Service: rp.Service}
+func (rp *replayer) routeByRevision() routing.Route {
+	r := routing.Route{Service: rp.Service}
 	seen := map[string]bool{} // retired revisions are harmless: exited and stopping instances do not count
 	for _, m := range rp.Instances {
 		if name := m.Instance.Revision; !seen[name] {
 			seen[name] = true
-			r.Splits = append(r.Splits, routetable.Split{Revision: name, Group: name, Allowed: []string{name}})
+			r.Splits = append(r.Splits, routing.Split{Revision: name, Group: name, Allowed: []string{name}})
 		}
 	}
-	slices.SortFunc(r.Splits, func(a, b routetable.Split) int { return cmp.Compare(a.Revision, b.Revision) })
+	slices.SortFunc(r.Splits, func(a, b routing.Split) int { return cmp.Compare(a.Revision, b.Revision) })
 	return r
 }
 

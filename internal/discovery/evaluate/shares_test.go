@@ -5,16 +5,16 @@ import (
 	"testing"
 
 	"github.com/fairlead-platform/fairlead/internal/discovery/registry"
-	"github.com/fairlead-platform/fairlead/internal/model/routetable"
+	"github.com/fairlead-platform/fairlead/internal/schema/routing"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
 func TestPublish_SharesWaitForTheirEndpoints(t *testing.T) {
 	p := newPipeline(3, "a")
-	split := func(revision string, percent int) routetable.Split {
-		return routetable.Split{Revision: revision, Percent: percent, Group: revision, Allowed: []string{revision}}
+	split := func(revision string, percent int) routing.Split {
+		return routing.Split{Revision: revision, Percent: percent, Group: revision, Allowed: []string{revision}}
 	}
-	p.SetRoute(routetable.Route{Service: "s", Splits: []routetable.Split{split("r", 100)}})
+	p.SetRoute(routing.Route{Service: "s", Splits: []routing.Split{split("r", 100)}})
 	p.run(60, good)
 	first := p.Publish("s", true).View
 	if !reflect.DeepEqual(first.Shares, []view.Share{{Percent: 100, Revisions: []string{"r"}}}) {
@@ -23,7 +23,7 @@ func TestPublish_SharesWaitForTheirEndpoints(t *testing.T) {
 
 	// Add a canary while an instance exits.
 	p.addInstance(registry.Instance{ID: "z-new", Service: "s", Revision: "new", Zone: "a", Address: "127.0.0.1:2", Source: registry.Host, EverReady: true})
-	p.SetRoute(routetable.Route{Service: "s", Splits: []routetable.Split{split("r", 50), split("new", 50)}})
+	p.SetRoute(routing.Route{Service: "s", Splits: []routing.Split{split("r", 50), split("new", 50)}})
 	p.run(6, good)
 	exited := p.reg.ByService("s")[0]
 	exited.Gone = true
@@ -42,7 +42,7 @@ func TestPublish_SharesWaitForTheirEndpoints(t *testing.T) {
 	if _, found := all.Endpoint("z-new"); !found || !reflect.DeepEqual(all.Shares, []view.Share{{Percent: 50, Revisions: []string{"r"}}, {Percent: 50, Revisions: []string{"new"}}}) {
 		t.Errorf("full view: has canary = %t, shares = %v, want true and 50/50", found, all.Shares)
 	}
-	p.SetRoute(routetable.Route{Service: "s", Splits: []routetable.Split{split("r", 100), split("new", 0)}})
+	p.SetRoute(routing.Route{Service: "s", Splits: []routing.Split{split("r", 100), split("new", 0)}})
 	if v := p.Publish("s", true).View; len(v.Shares) != 2 || v.Shares[1].Percent != 0 {
 		t.Errorf("shares = %v, want 100/0", v.Shares)
 	}

@@ -8,7 +8,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/discovery/assemble"
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
 	"github.com/fairlead-platform/fairlead/internal/discovery/registry"
-	"github.com/fairlead-platform/fairlead/internal/model/shiftback"
+	"github.com/fairlead-platform/fairlead/internal/schema/shiftback"
 	"github.com/fairlead-platform/fairlead/view"
 )
 

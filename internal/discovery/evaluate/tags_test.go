@@ -4,7 +4,7 @@ import (
 	"testing"
 
 	"github.com/fairlead-platform/fairlead/internal/discovery/registry"
-	"github.com/fairlead-platform/fairlead/internal/model/routetable"
+	"github.com/fairlead-platform/fairlead/internal/schema/routing"
 	"github.com/fairlead-platform/fairlead/resolver"
 	"github.com/fairlead-platform/fairlead/resolver/resolvertest"
 	"github.com/fairlead-platform/fairlead/view"
@@ -13,13 +13,13 @@ import (
 func TestPublish_TagChangeAloneUpdatesView(t *testing.T) {
 	p := newPipeline(2, "a")
 	p.addInstance(registry.Instance{ID: "z-new", Service: "s", Revision: "new", Zone: "a", Address: "127.0.0.1:2", Source: registry.Host})
-	route := func(tag string) routetable.Route {
-		splits := []routetable.Split{
+	route := func(tag string) routing.Route {
+		splits := []routing.Split{
 			{Revision: "r", Percent: 100, Group: "r", Allowed: []string{"r"}},
 			{Revision: "new", Group: "new", Allowed: []string{"new"}},
 		}
 		splits[1].Tag = tag
-		return routetable.Route{Service: "s", Splits: splits}
+		return routing.Route{Service: "s", Splits: splits}
 	}
 	publish := func() *view.Service {
 		t.Helper()

@@ -10,8 +10,8 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/discovery/assemble"
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
 	"github.com/fairlead-platform/fairlead/internal/discovery/registry"
-	"github.com/fairlead-platform/fairlead/internal/model/routetable"
-	"github.com/fairlead-platform/fairlead/internal/model/viewdiff"
+	"github.com/fairlead-platform/fairlead/internal/schema/routing"
+	"github.com/fairlead-platform/fairlead/internal/schema/viewdiff"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -193,7 +193,7 @@ func (s *service) isRemovalPlanned(id string) bool {
 		return false // removed by its source
 	}
 	row := &s.instances[i].record
-	routed := slices.ContainsFunc(s.route.Splits, func(p routetable.Split) bool { return slices.Contains(p.Allowed, row.Revision) })
+	routed := slices.ContainsFunc(s.route.Splits, func(p routing.Split) bool { return slices.Contains(p.Allowed, row.Revision) })
 	// An orchestrator does not wait for clients, so its terminations are urgent.
 	return row.Source != registry.Orchestrator && (row.Terminating || !routed)
 }
@@ -230,7 +230,7 @@ type service struct {
 	signalsChangedAt  int64               // tick at which the set of enabled health signals last changed
 	contractChangedAt int64               // tick at which the contract was last replaced, or 0
 	assembler         assemble.Assembler
-	route             routetable.Route
+	route             routing.Route
 	hasRoute          bool // SetRoute has been called
 	policyAttrs       view.Attributes
 	region            string

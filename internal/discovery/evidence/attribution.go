@@ -6,7 +6,7 @@ import (
 	"strings"
 
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
-	"github.com/fairlead-platform/fairlead/internal/model/outcome"
+	"github.com/fairlead-platform/fairlead/internal/schema/outcome"
 )
 
 // Requests can fail because of the caller, as when its zone has a network fault. To avoid ejecting

@@ -5,7 +5,7 @@ import (
 	"sync"
 
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
-	"github.com/fairlead-platform/fairlead/internal/model/outcome"
+	"github.com/fairlead-platform/fairlead/internal/schema/outcome"
 )
 
 // successBatchTicks is how many ticks of an instance's routine successes are emitted as one record.

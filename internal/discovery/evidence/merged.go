@@ -1,6 +1,6 @@
 package evidence
 
-import "github.com/fairlead-platform/fairlead/internal/model/outcome"
+import "github.com/fairlead-platform/fairlead/internal/schema/outcome"
 
 // RelayDeduplicator detects repeated batches of outcomes from one relay. Not safe for concurrent use.
 type RelayDeduplicator struct{ lastSequence uint64 }

@@ -3,7 +3,7 @@ package evidence
 import (
 	"slices"
 
-	"github.com/fairlead-platform/fairlead/internal/model/outcome"
+	"github.com/fairlead-platform/fairlead/internal/schema/outcome"
 )
 
 // Batch is one second of a client's outcomes. It is discarded unless Sequence has increased.

@@ -3,7 +3,7 @@ package evidence
 import (
 	"testing"
 
-	"github.com/fairlead-platform/fairlead/internal/model/outcome"
+	"github.com/fairlead-platform/fairlead/internal/schema/outcome"
 )
 
 func TestSeal_DoesNotBatchAfterRefusal(t *testing.T) {

@@ -5,7 +5,7 @@ import (
 	"slices"
 
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
-	"github.com/fairlead-platform/fairlead/internal/model/outcome"
+	"github.com/fairlead-platform/fairlead/internal/schema/outcome"
 )
 
 // Tick is the health evidence of all instances for one completed second. It is immutable.

@@ -16,7 +16,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/discovery/evidence"
 	"github.com/fairlead-platform/fairlead/internal/discovery/registry"
 	"github.com/fairlead-platform/fairlead/internal/discovery/source"
-	"github.com/fairlead-platform/fairlead/internal/model/routetable"
+	"github.com/fairlead-platform/fairlead/internal/schema/routing"
 )
 
 const (
@@ -48,7 +48,7 @@ type Config struct {
 	Deployments Deployments
 	Log         *slog.Logger
 
-	Route     func(service string) routetable.Route
+	Route     func(service string) routing.Route
 	Contract  func(service string) eligibility.Contract
 	Persist   func(context.Context, registry.Instance) error
 	Wake      func(deployed bool) // requests publication of a source's exits before the next tick
@@ -398,7 +398,7 @@ func (inv *Inventory) StopPlanned(id string) bool {
 
 // ApplyRoute marks the instances that a new route bars from traffic as terminating, even if their
 // host is unreachable.
-func (inv *Inventory) ApplyRoute(route routetable.Route) {
+func (inv *Inventory) ApplyRoute(route routing.Route) {
 	for _, x := range inv.reg.ByService(route.Service) {
 		inv.Invalidate(x)
 		if route.IsRevoked(x.Slot) {

@@ -12,8 +12,8 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/discovery/evidence"
 	"github.com/fairlead-platform/fairlead/internal/discovery/registry"
 	"github.com/fairlead-platform/fairlead/internal/discovery/source"
-	"github.com/fairlead-platform/fairlead/internal/model/fleet"
-	"github.com/fairlead-platform/fairlead/internal/model/routetable"
+	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
+	"github.com/fairlead-platform/fairlead/internal/schema/routing"
 )
 
 // scopeID identifies a group of instances that a source reports together, such as those on one host.
@@ -283,9 +283,9 @@ func (inv *Inventory) toRegistryInstance(reporter scopeID, deployed bool, inst s
 }
 
 // barredByRoute reports whether route forbids traffic to inst.
-func barredByRoute(route routetable.Route, inst source.Instance) bool {
+func barredByRoute(route routing.Route, inst source.Instance) bool {
 	// A revision name with another UID belongs to a deleted revision whose name was reused.
-	return route.IsRevoked(inst.Slot) || slices.ContainsFunc(route.Splits, func(s routetable.Split) bool {
+	return route.IsRevoked(inst.Slot) || slices.ContainsFunc(route.Splits, func(s routing.Split) bool {
 		return slices.Contains(s.Allowed, inst.Revision) && !s.Allows(inst.Revision, inst.RevisionUID)
 	})
 }

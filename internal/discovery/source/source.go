@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/discovery/registry"
-	"github.com/fairlead-platform/fairlead/internal/model/fleet"
+	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
 )
 
 // Source reports instances to the leader.

@@ -5,7 +5,7 @@ import (
 	"fmt"
 	"sync"
 
-	"github.com/fairlead-platform/fairlead/internal/platform/store/postgres/postgrestest"
+	"github.com/fairlead-platform/fairlead/internal/store/postgres/postgrestest"
 )
 
 // Database is a cluster's PostgreSQL server and, with [Config.Faults], its synchronous standby.

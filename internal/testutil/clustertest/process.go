@@ -15,7 +15,7 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/fairlead-platform/fairlead/internal/platform/retry"
+	"github.com/fairlead-platform/fairlead/internal/base/retry"
 )
 
 // Process is one role, which keeps its addresses and data across restarts. It is safe for concurrent use.

@@ -4,7 +4,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
+	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 )
 
 // fixedDemand reports a number of concurrent requests to the revisions that gateway g1 routes to.

@@ -16,8 +16,8 @@ import (
 	"testing"
 
 	"github.com/fairlead-platform/fairlead/internal/discovery/history"
-	"github.com/fairlead-platform/fairlead/internal/platform/store"
-	"github.com/fairlead-platform/fairlead/internal/platform/store/sqlite"
+	"github.com/fairlead-platform/fairlead/internal/store"
+	"github.com/fairlead-platform/fairlead/internal/store/sqlite"
 	"github.com/fairlead-platform/fairlead/internal/testutil/crashpoints"
 )
 

@@ -10,11 +10,11 @@ import (
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
-	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
-	"github.com/fairlead-platform/fairlead/internal/model/event"
-	"github.com/fairlead-platform/fairlead/internal/model/fleet"
-	"github.com/fairlead-platform/fairlead/internal/model/routetable"
-	"github.com/fairlead-platform/fairlead/internal/platform/store"
+	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/schema/alert"
+	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
+	"github.com/fairlead-platform/fairlead/internal/schema/routing"
+	"github.com/fairlead-platform/fairlead/internal/store"
 	"github.com/fairlead-platform/fairlead/internal/testutil/historytest"
 	"github.com/fairlead-platform/fairlead/internal/testutil/hosttest"
 	"github.com/fairlead-platform/fairlead/view"
@@ -76,8 +76,8 @@ func (w *cluster) checkStop(stop service.Stop) string {
 	return ""
 }
 
-func routesTo(r routetable.Route, revision string) bool {
-	return !r.Deleted && slices.ContainsFunc(r.Splits, func(s routetable.Split) bool {
+func routesTo(r routing.Route, revision string) bool {
+	return !r.Deleted && slices.ContainsFunc(r.Splits, func(s routing.Split) bool {
 		return !s.Hold && slices.Contains(s.Allowed, revision)
 	})
 }
@@ -236,14 +236,14 @@ func (w *cluster) checkAgreement(ctx context.Context) string {
 	if primary == "" || p.Current.Deleted || p.Queueing() && w.mayStayHeld {
 		return ""
 	}
-	plans := map[string]routetable.Route{"the store": p.Current}
+	plans := map[string]routing.Route{"the store": p.Current}
 	for _, g := range []string{"g1", "g2"} {
 		if t := w.gateways.Gateway(g).Table(); t != nil && !w.partitioned && !w.misreported[g] {
 			plans["gateway "+g], _ = t.Route(name)
 		}
 	}
 	for source, r := range plans {
-		differs := func(s routetable.Split) bool { return s.Hold || s.Percent != service.PercentOf(c.Traffic, s.Revision) }
+		differs := func(s routing.Split) bool { return s.Hold || s.Percent != service.PercentOf(c.Traffic, s.Revision) }
 		if len(r.Splits) == 0 || slices.ContainsFunc(r.Splits, differs) {
 			return fmt.Sprintf("%s has %s, the catalog %s", source, service.RouteText(r), c.TrafficSummary())
 		}
@@ -332,7 +332,7 @@ func (w *cluster) checkRoutes(f snapshot, e expected) string {
 	}
 	for _, g := range e.reachableGateways() {
 		route, _ := w.gateways.Gateway(g).Table().Route(name)
-		if !routetable.SameRouting(route, f.routes.Current) {
+		if !routing.SameRouting(route, f.routes.Current) {
 			return fmt.Sprintf("gateway %s has routes %s, want %s", g, service.RouteText(route), service.RouteText(f.routes.Current))
 		}
 	}
@@ -391,14 +391,14 @@ func (w *cluster) checkProcesses(f snapshot, e expected) string {
 
 // checkHistory validates the service's events in commit order.
 func (w *cluster) checkHistory() string {
-	docs, _, err := w.store.List(w.t.Context(), store.Query{Kind: event.KindEvent.Name})
+	docs, _, err := w.store.List(w.t.Context(), store.Query{Kind: alert.KindEvent.Name})
 	if err != nil {
 		return err.Error()
 	}
 	slices.SortFunc(docs, func(a, b store.Document) int {
 		return cmp.Or(cmp.Compare(a.Version, b.Version), cmp.Compare(a.Name, b.Name))
 	})
-	events := make([]event.Event, len(docs))
+	events := make([]alert.Event, len(docs))
 	for i, d := range docs {
 		w.decode(d, &events[i])
 	}

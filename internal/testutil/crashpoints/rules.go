@@ -10,8 +10,8 @@ import (
 	"sync"
 	"time"
 
-	"github.com/fairlead-platform/fairlead/internal/model/event"
-	"github.com/fairlead-platform/fairlead/internal/platform/store"
+	"github.com/fairlead-platform/fairlead/internal/schema/alert"
+	"github.com/fairlead-platform/fairlead/internal/store"
 )
 
 // Rule injects a fault into matching calls. A rules file contains a JSON array of them.
@@ -56,8 +56,8 @@ func (r *RuleInjector) transactionName(tx store.Transaction) string {
 			b.WriteString("-")
 		}
 		b.WriteString(w.Kind + " " + w.Name)
-		var e event.Event
-		if w.Kind == event.KindEvent.Name && json.Unmarshal(w.Body, &e) == nil {
+		var e alert.Event
+		if w.Kind == alert.KindEvent.Name && json.Unmarshal(w.Body, &e) == nil {
 			b.WriteString(": " + EventName(e))
 		}
 	}
@@ -143,6 +143,6 @@ func (r *RuleInjector) sleep(d time.Duration) bool {
 }
 
 // EventName identifies an event by reason, operation and step: for example, "StepDone deploy ready".
-func EventName(e event.Event) string {
+func EventName(e alert.Event) string {
 	return strings.TrimSpace(string(e.Reason) + " " + e.Details["kind"] + " " + e.Details["step"])
 }

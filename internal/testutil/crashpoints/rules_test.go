@@ -8,10 +8,10 @@ import (
 	"testing"
 	"time"
 
-	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
-	"github.com/fairlead-platform/fairlead/internal/model/event"
-	"github.com/fairlead-platform/fairlead/internal/platform/store"
-	"github.com/fairlead-platform/fairlead/internal/platform/store/memory"
+	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/schema/alert"
+	"github.com/fairlead-platform/fairlead/internal/store"
+	"github.com/fairlead-platform/fairlead/internal/store/memory"
 	"github.com/fairlead-platform/fairlead/internal/testutil/crashpoints"
 )
 
@@ -30,7 +30,7 @@ func TestRules_FireOnceAcrossProcesses(t *testing.T) {
 	n := 0
 	apply := func(s store.Store) error {
 		n++
-		event := store.Write{Key: store.Key{Kind: event.KindEvent.Name, Name: "hello." + string(rune('a'+n))}, Body: []byte(`{"reason":"StepDone","details":{"kind":"deploy","step":"routes"}}`)}
+		event := store.Write{Key: store.Key{Kind: alert.KindEvent.Name, Name: "hello." + string(rune('a'+n))}, Body: []byte(`{"reason":"StepDone","details":{"kind":"deploy","step":"routes"}}`)}
 		saga := store.Write{Key: store.Key{Kind: service.KindSaga.Name, Name: "hello." + string(rune('a'+n))}, Body: []byte(`{}`)}
 		_, err := s.Apply(t.Context(), store.Transaction{ID: event.Key.Name, Writes: []store.Write{saga, event}})
 		return err

@@ -8,13 +8,12 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/control/leader"
 	"github.com/fairlead-platform/fairlead/internal/deploy/controller"
-	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
+	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/discovery/history"
-	"github.com/fairlead-platform/fairlead/internal/model/event"
-	"github.com/fairlead-platform/fairlead/internal/model/fleet"
-	"github.com/fairlead-platform/fairlead/internal/model/routetable"
-	"github.com/fairlead-platform/fairlead/internal/model/routing"
-	"github.com/fairlead-platform/fairlead/internal/platform/store"
+	"github.com/fairlead-platform/fairlead/internal/schema/alert"
+	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
+	"github.com/fairlead-platform/fairlead/internal/schema/routing"
+	"github.com/fairlead-platform/fairlead/internal/store"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -108,7 +107,7 @@ func stableTransactionName(tx store.Transaction) string {
 		switch w.Kind {
 		case service.KindGateway.Name, service.KindHost.Name, leader.Kind.Name:
 			continue
-		case event.KindEvent.Name:
+		case alert.KindEvent.Name:
 			if !w.Delete {
 				continue
 			}
@@ -243,7 +242,7 @@ func (g *faultInjectingGateways) States() []routing.GatewayState {
 }
 
 // Offer sends t to the gateways, subject to injected faults. It does not block, even for a delay.
-func (g *faultInjectingGateways) Offer(t *routetable.Table) {
+func (g *faultInjectingGateways) Offer(t *routing.Table) {
 	if g.process.Crashed() {
 		return
 	}

@@ -15,7 +15,7 @@ import (
 	"time"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
-	"github.com/fairlead-platform/fairlead/internal/platform/retry"
+	"github.com/fairlead-platform/fairlead/internal/base/retry"
 	"github.com/fairlead-platform/fairlead/internal/testutil/clustertest"
 	"github.com/fairlead-platform/fairlead/internal/testutil/regionsim"
 )

@@ -4,9 +4,8 @@ import (
 	"errors"
 	"time"
 
-	"github.com/fairlead-platform/fairlead/internal/model/fence"
-	"github.com/fairlead-platform/fairlead/internal/model/routetable"
-	"github.com/fairlead-platform/fairlead/internal/model/routing"
+	"github.com/fairlead-platform/fairlead/internal/schema/viewdiff"
+	"github.com/fairlead-platform/fairlead/internal/schema/routing"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -24,10 +23,10 @@ type connection struct {
 	partitions     int  // network partitions the gateway had been through when it connected
 	retryAt        time.Time
 	applyAt        time.Time         // when the pending table is applied; zero if there is none
-	applied        *routetable.Table // last table applied; not resent unless published again
-	rejected       *routetable.Table // last table rejected; not retried
-	acked          *routetable.Cache // last acknowledged routes in memory
-	ackedPersisted *routetable.Cache // last acknowledged routes on disk
+	applied        *routing.Table // last table applied; not resent unless published again
+	rejected       *routing.Table // last table rejected; not retried
+	acked          *routing.TableCache // last acknowledged routes in memory
+	ackedPersisted *routing.TableCache // last acknowledged routes on disk
 	ackedErr       error             // last reported disk write error
 }
 
@@ -94,7 +93,7 @@ func (c *connection) finishConnectLocked(epoch view.Epoch, err error, hello rout
 	if epoch.IsZero() {
 		return
 	}
-	cache, _, err := g.cache.ObserveEpoch(epoch, routetable.ApplyOptions{Authenticated: true})
+	cache, _, err := g.cache.ObserveEpoch(epoch, routing.ApplyOptions{Authenticated: true})
 	if err != nil {
 		c.disconnectLocked(now)
 		return
@@ -149,10 +148,10 @@ func (c *connection) applyLocked(now time.Time) time.Duration {
 		return wait
 	}
 	c.applyAt = time.Time{}
-	cache, _, err := g.cache.Apply(t.DeltaFrom(g.cache.Received()), routetable.ApplyOptions{Authenticated: true, Validate: g.validateLocked})
+	cache, _, err := g.cache.Apply(t.DeltaFrom(g.cache.Received()), routing.ApplyOptions{Authenticated: true, Validate: g.validateLocked})
 	if err != nil {
 		c.rejected = t
-		if errors.Is(err, fence.ErrOlderEpoch) || errors.Is(err, fence.ErrFormerIncarnation) || errors.Is(err, fence.ErrEpochConflict) {
+		if errors.Is(err, viewdiff.ErrOlderEpoch) || errors.Is(err, viewdiff.ErrFormerIncarnation) || errors.Is(err, viewdiff.ErrEpochConflict) {
 			c.disconnectLocked(now)
 			return retryDelay
 		}

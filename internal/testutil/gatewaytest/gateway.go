@@ -8,8 +8,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/fairlead-platform/fairlead/internal/model/routetable"
-	"github.com/fairlead-platform/fairlead/internal/model/routing"
+	"github.com/fairlead-platform/fairlead/internal/schema/routing"
 )
 
 // Gateway is a simulated gateway with methods for injecting faults.
@@ -18,8 +17,8 @@ type Gateway struct {
 	name string
 
 	// Guarded by the Sim's lock.
-	cache       *routetable.Cache // in memory
-	persisted   *routetable.Cache // on the simulated disk
+	cache       *routing.TableCache // in memory
+	persisted   *routing.TableCache // on the simulated disk
 	starts      int               // number of times started
 	down        bool
 	partitioned bool
@@ -34,7 +33,7 @@ type Gateway struct {
 func (g *Gateway) Name() string { return g.name }
 
 // Table returns the route table in use, or nil if the gateway is stopped or has none.
-func (g *Gateway) Table() *routetable.Table {
+func (g *Gateway) Table() *routing.Table {
 	g.sim.mu.Lock()
 	defer g.sim.mu.Unlock()
 	if g.down {
@@ -44,7 +43,7 @@ func (g *Gateway) Table() *routetable.Table {
 }
 
 // Persisted returns the route table on the gateway's disk, which it would use after a restart.
-func (g *Gateway) Persisted() *routetable.Table {
+func (g *Gateway) Persisted() *routing.Table {
 	g.sim.mu.Lock()
 	defer g.sim.mu.Unlock()
 	return g.persisted.Serving()
@@ -104,7 +103,7 @@ func (g *Gateway) Start() {
 		if g.down {
 			g.down = false
 			g.starts++
-			g.cache = routetable.Restore(g.persisted.Snapshot(), g.validateLocked)
+			g.cache = routing.RestoreTable(g.persisted.Snapshot(), g.validateLocked)
 			g.syncRouterLocked()
 		}
 	})
@@ -117,7 +116,7 @@ func (g *Gateway) Restart() {
 }
 
 // CorruptRoute simulates corruption: it edits a route on disk and in memory, but keeps checksums valid.
-func (g *Gateway) CorruptRoute(service string, edit func(routetable.Route) routetable.Route) {
+func (g *Gateway) CorruptRoute(service string, edit func(routing.Route) routing.Route) {
 	g.sim.updateAndWake(func(time.Time) {
 		g.persisted = g.tamperedCopyLocked(g.persisted, service, edit)
 		if !g.down {
@@ -127,14 +126,14 @@ func (g *Gateway) CorruptRoute(service string, edit func(routetable.Route) route
 }
 
 // tamperedCopyLocked returns a copy of cache with edit applied to the service's route.
-func (g *Gateway) tamperedCopyLocked(cache *routetable.Cache, service string, edit func(routetable.Route) routetable.Route) *routetable.Cache {
+func (g *Gateway) tamperedCopyLocked(cache *routing.TableCache, service string, edit func(routing.Route) routing.Route) *routing.TableCache {
 	s := cache.Snapshot()
 	for i, r := range s.Routes {
 		if r.Service == service {
 			s.Routes[i] = edit(r)
 		}
 	}
-	return routetable.Restore(s, g.validateLocked)
+	return routing.RestoreTable(s, g.validateLocked)
 }
 
 // LoseDisk erases the gateway's saved route table. It keeps serving the one in memory.
@@ -210,7 +209,7 @@ func (g *Gateway) hasLeaderLocked() bool {
 	})
 }
 
-func (g *Gateway) validateLocked(r routetable.Route) error {
+func (g *Gateway) validateLocked(r routing.Route) error {
 	if reason, ok := g.rejections[r.Service]; ok {
 		return errors.New(reason)
 	}

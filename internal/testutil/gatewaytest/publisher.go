@@ -7,9 +7,8 @@ import (
 	"strings"
 	"time"
 
-	"github.com/fairlead-platform/fairlead/internal/model/routetable"
-	"github.com/fairlead-platform/fairlead/internal/model/routing"
-	"github.com/fairlead-platform/fairlead/internal/platform/notify"
+	"github.com/fairlead-platform/fairlead/internal/schema/routing"
+	"github.com/fairlead-platform/fairlead/internal/base/notify"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -31,7 +30,7 @@ type SimPublisher struct {
 	cancel context.CancelFunc
 
 	// Guarded by the Sim's lock.
-	newest  *routetable.Table
+	newest  *routing.Table
 	offered map[view.Version]string // digest of each route table passed to Offer
 	states  []*gatewayRecord        // ordered by name
 	changed notify.Broadcast
@@ -45,7 +44,7 @@ type gatewayRecord struct {
 }
 
 // Offer sends route table t to every gateway, unless a newer one from the same store was sent.
-func (p *SimPublisher) Offer(t *routetable.Table) {
+func (p *SimPublisher) Offer(t *routing.Table) {
 	p.sim.updateAndWake(func(time.Time) {
 		if p.newest != nil && t.Version.Compare(p.newest.Version) == view.Older {
 			return

@@ -18,9 +18,9 @@ import (
 	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/peer"
 
-	"github.com/fairlead-platform/fairlead/internal/dataplane/output/routestream"
-	"github.com/fairlead-platform/fairlead/internal/dataplane/routeclient"
-	"github.com/fairlead-platform/fairlead/internal/model/routetable"
+	"github.com/fairlead-platform/fairlead/internal/stream/routestream"
+	"github.com/fairlead-platform/fairlead/internal/stream/routeclient"
+	"github.com/fairlead-platform/fairlead/internal/schema/routing"
 	"github.com/fairlead-platform/fairlead/internal/testutil/gatewaytest"
 	"github.com/fairlead-platform/fairlead/internal/testutil/grpctest"
 )
@@ -160,7 +160,7 @@ func (g *realGateway) Stop() {
 	g.ran = nil
 }
 
-func (g *realGateway) validate(r routetable.Route) error {
+func (g *realGateway) validate(r routing.Route) error {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	if reason, ok := g.rejected[r.Service]; ok {
@@ -179,18 +179,18 @@ func (g *realGateway) RejectRoutes(service, reason string) {
 	g.rejected[service] = reason
 }
 
-func (g *realGateway) Table() *routetable.Table             { return g.client.Table() }
+func (g *realGateway) Table() *routing.Table             { return g.client.Table() }
 func (g *realGateway) Partition()                           { g.proxy.Cut() }
 func (g *realGateway) Heal()                                { g.proxy.Heal() }
 func (g *realGateway) Deregister(ctx context.Context) error { return g.client.Deregister(ctx) }
 
 // CorruptRoute edits the persisted table and updates its checksum.
-func (g *realGateway) CorruptRoute(service string, edit func(routetable.Route) routetable.Route) {
+func (g *realGateway) CorruptRoute(service string, edit func(routing.Route) routing.Route) {
 	path := filepath.Join(g.dir, "routes")
 	content, err := os.ReadFile(path)
 	g.must(err)
 	head, body, _ := bytes.Cut(content, []byte("\n"))
-	var s routetable.Snapshot
+	var s routing.TableSnapshot
 	g.must(json.Unmarshal(body, &s))
 	for i, r := range s.Routes {
 		if r.Service == service {

@@ -5,16 +5,16 @@ import (
 	"math/rand/v2"
 	"slices"
 
-	"github.com/fairlead-platform/fairlead/internal/dataplane/gateway/dispatch"
-	"github.com/fairlead-platform/fairlead/internal/model/routetable"
+	"github.com/fairlead-platform/fairlead/internal/gateway/dispatch"
+	"github.com/fairlead-platform/fairlead/internal/schema/routing"
 )
 
 // gatewayQueues runs one service's dispatch queues at a simulated gateway. It is guarded by the Sim's lock.
 type gatewayQueues struct {
 	caller    *Caller
 	gateway   string
-	table     *routetable.Table
-	route     routetable.Route
+	table     *routing.Table
+	route     routing.Route
 	chooser   *dispatch.SplitChooser
 	queues    map[string]*dispatch.Queue // keyed by request group
 	inFlight  []*request
@@ -47,7 +47,7 @@ func (r *gatewayQueues) queueForGroup(requestGroup string) *dispatch.Queue {
 }
 
 // liveGroup returns the request group with a live instance of the revision that s allows, or "".
-func (r *gatewayQueues) liveGroup(revision string, s routetable.Split) string {
+func (r *gatewayQueues) liveGroup(revision string, s routing.Split) string {
 	for group, q := range r.queues {
 		if q.HasLive(revision, s, func(*dispatch.Instance) bool { return true }) {
 			return group
@@ -57,7 +57,7 @@ func (r *gatewayQueues) liveGroup(revision string, s routetable.Split) string {
 }
 
 // apply follows the service's route in table t, and requeues the waiting requests that it reroutes.
-func (r *gatewayQueues) apply(t *routetable.Table, hasLeader bool) {
+func (r *gatewayQueues) apply(t *routing.Table, hasLeader bool) {
 	if t == nil {
 		return
 	}
@@ -65,7 +65,7 @@ func (r *gatewayQueues) apply(t *routetable.Table, hasLeader bool) {
 	if route.Held() && !hasLeader {
 		route = route.Released(r.liveGroup)
 	}
-	if t == r.table && routetable.SameRouting(route, r.route) {
+	if t == r.table && routing.SameRouting(route, r.route) {
 		return
 	}
 	r.table, r.route = t, route

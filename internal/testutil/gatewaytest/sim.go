@@ -7,8 +7,8 @@ import (
 	"sync"
 	"time"
 
-	"github.com/fairlead-platform/fairlead/internal/model/routetable"
-	"github.com/fairlead-platform/fairlead/internal/platform/notify"
+	"github.com/fairlead-platform/fairlead/internal/schema/routing"
+	"github.com/fairlead-platform/fairlead/internal/base/notify"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -72,12 +72,12 @@ func (s *Sim) Gateway(name string) *Gateway {
 }
 
 // PossibleTables returns every route table that a gateway uses now or would use after a restart.
-func (s *Sim) PossibleTables() []*routetable.Table {
+func (s *Sim) PossibleTables() []*routing.Table {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	var out []*routetable.Table
+	var out []*routing.Table
 	for _, g := range s.gateways {
-		for _, h := range []*routetable.Cache{g.cache, g.persisted} {
+		for _, h := range []*routing.TableCache{g.cache, g.persisted} {
 			if t := h.Serving(); t != nil && !slices.Contains(out, t) {
 				out = append(out, t)
 			}

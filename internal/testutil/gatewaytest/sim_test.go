@@ -8,24 +8,23 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/fairlead-platform/fairlead/internal/model/routetable"
-	"github.com/fairlead-platform/fairlead/internal/model/routing"
+	"github.com/fairlead-platform/fairlead/internal/schema/routing"
 	"github.com/fairlead-platform/fairlead/internal/testutil/gatewaytest"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
 func epoch(n uint64) view.Epoch { return view.Epoch{Incarnation: "i", Number: n, Nonce: "n"} }
 
-func table(e view.Epoch, counter uint64, revision string) *routetable.Table {
-	return routetable.NewTable(
+func table(e view.Epoch, counter uint64, revision string) *routing.Table {
+	return routing.NewTable(
 		view.Version{Incarnation: e.Incarnation, Epoch: e.Number, Counter: counter}, e,
-		[]routetable.Route{{
+		[]routing.Route{{
 			Service: "a", Sequence: counter, Hosts: []string{"a.localhost"},
-			Splits: []routetable.Split{{Revision: revision, Percent: 100, Group: revision, Allowed: []string{revision}}},
+			Splits: []routing.Split{{Revision: revision, Percent: 100, Group: revision, Allowed: []string{revision}}},
 		}})
 }
 
-func revision(t *routetable.Table) string {
+func revision(t *routing.Table) string {
 	r, ok := t.Route("a")
 	if !ok || len(r.Splits) == 0 {
 		return ""

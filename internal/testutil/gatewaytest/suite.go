@@ -5,8 +5,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/fairlead-platform/fairlead/internal/model/routetable"
-	"github.com/fairlead-platform/fairlead/internal/model/routing"
+	"github.com/fairlead-platform/fairlead/internal/schema/routing"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -28,14 +27,14 @@ type Server interface {
 
 // GatewayUnderTest is a real or simulated gateway. See [Gateway] for the meaning of its methods.
 type GatewayUnderTest interface {
-	Table() *routetable.Table
+	Table() *routing.Table
 	Stop()
 	Start()
 	// Partition drops all traffic between the gateway and the controllers.
 	Partition()
 	// Heal ends the network partition.
 	Heal()
-	CorruptRoute(service string, edit func(routetable.Route) routetable.Route) // the gateway must be stopped
+	CorruptRoute(service string, edit func(routing.Route) routing.Route) // the gateway must be stopped
 	FailPersist(err error)                                                     // makes disk writes fail; nil undoes this
 	RejectRoutes(service, reason string)
 	Deregister(ctx context.Context) error
@@ -134,13 +133,13 @@ func (l fakeLeader) admit(context.Context, routing.GatewayState) (view.Epoch, er
 }
 
 // table builds a route table from alternating service and revision names.
-func (l fakeLeader) table(versionCounter uint64, pairs ...string) *routetable.Table {
-	var routes []routetable.Route
+func (l fakeLeader) table(versionCounter uint64, pairs ...string) *routing.Table {
+	var routes []routing.Route
 	for i := 0; i < len(pairs); i += 2 {
-		routes = append(routes, routetable.Route{
+		routes = append(routes, routing.Route{
 			Service: pairs[i], Sequence: versionCounter, Hosts: []string{pairs[i] + ".localhost"},
-			Splits: []routetable.Split{{Revision: pairs[i+1], Percent: 100, Group: pairs[i+1], Allowed: []string{pairs[i+1]}}},
+			Splits: []routing.Split{{Revision: pairs[i+1], Percent: 100, Group: pairs[i+1], Allowed: []string{pairs[i+1]}}},
 		})
 	}
-	return routetable.NewTable(view.Version{Incarnation: l.Incarnation, Epoch: l.Number, Counter: versionCounter}, view.Epoch(l), routes)
+	return routing.NewTable(view.Version{Incarnation: l.Incarnation, Epoch: l.Number, Counter: versionCounter}, view.Epoch(l), routes)
 }

@@ -8,8 +8,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/fairlead-platform/fairlead/internal/model/routetable"
-	"github.com/fairlead-platform/fairlead/internal/model/routing"
+	"github.com/fairlead-platform/fairlead/internal/schema/routing"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -70,7 +69,7 @@ func testNewestRouteTableWins(s *suite) {
 	l := newFakeLeader("i", 1)
 	c := s.Server(PublisherConfig{Admit: l.admit})
 	g := s.Gateway("g")
-	var t *routetable.Table
+	var t *routing.Table
 	for i := range uint64(200) {
 		t = l.table(i+1, "a", fmt.Sprintf("a-%d", i+1))
 		c.Offer(t)
@@ -321,8 +320,8 @@ func testTamperedTable(s *suite) {
 	c.Offer(t)
 	s.awaitSynced(c, "g", t.Version)
 	g.Stop()
-	g.CorruptRoute("a", func(r routetable.Route) routetable.Route {
-		r.Splits = []routetable.Split{{Revision: "a-9", Percent: 100, Group: "a-9", Allowed: []string{"a-9"}}}
+	g.CorruptRoute("a", func(r routing.Route) routing.Route {
+		r.Splits = []routing.Split{{Revision: "a-9", Percent: 100, Group: "a-9", Allowed: []string{"a-9"}}}
 		return r
 	})
 	g.Start()

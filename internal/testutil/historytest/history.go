@@ -9,13 +9,13 @@ import (
 	"strconv"
 	"strings"
 
-	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
-	"github.com/fairlead-platform/fairlead/internal/model/event"
+	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/schema/alert"
 )
 
 // Check returns an error for the first event that is out of order. events must belong to one service,
 // oldest first. If old events have been dropped, deploys that began before the first are not checked.
-func Check(events []event.Event) error {
+func Check(events []alert.Event) error {
 	h := &history{deploys: map[string]*deploy{}, complete: len(events) < service.MaxEvents}
 	for i, e := range events {
 		if err := h.checkEvent(e); err != nil {
@@ -26,8 +26,8 @@ func Check(events []event.Event) error {
 }
 
 // Parse decodes the output of `fairlead events NAME -o json`.
-func Parse(b []byte) ([]event.Event, error) {
-	var list struct{ Events []event.Event }
+func Parse(b []byte) ([]alert.Event, error) {
+	var list struct{ Events []alert.Event }
 	if err := json.Unmarshal(b, &list); err != nil {
 		return nil, fmt.Errorf("cannot parse events: %w", err)
 	}
@@ -61,7 +61,7 @@ type deploy struct {
 }
 
 // checkEvent adds e to the history. It returns an error if e cannot follow the earlier events.
-func (h *history) checkEvent(e event.Event) error {
+func (h *history) checkEvent(e alert.Event) error {
 	switch e.Reason {
 	case "DeleteRequested":
 		h.deleteGeneration = max(h.deleteGeneration, e.Generation)
@@ -92,7 +92,7 @@ func (h *history) checkEvent(e event.Event) error {
 }
 
 // checkSagaEvent returns an error if e, which reports a saga's progress, is out of order.
-func (h *history) checkSagaEvent(e event.Event) error {
+func (h *history) checkSagaEvent(e alert.Event) error {
 	switch kind := e.Details["kind"]; {
 	case !slices.Contains([]string{"deploy", "traffic", "scale", "restart", "collect", "delete"}, kind):
 		return fmt.Errorf("unknown operation %q", kind)
@@ -107,7 +107,7 @@ func (h *history) checkSagaEvent(e event.Event) error {
 }
 
 // parseRevisions returns the revision names listed in e.Details[key], or an error if key is absent.
-func parseRevisions(e event.Event, key string) ([]string, error) {
+func parseRevisions(e alert.Event, key string) ([]string, error) {
 	list, ok := e.Details[key]
 	if !ok {
 		return nil, fmt.Errorf("missing detail %q", key)
@@ -117,7 +117,7 @@ func parseRevisions(e event.Event, key string) ([]string, error) {
 
 // checkNeedsOperator tracks whether the service is flagged as needing manual intervention. It returns
 // an error if e clears a flag that was never raised.
-func (h *history) checkNeedsOperator(e event.Event) error {
+func (h *history) checkNeedsOperator(e alert.Event) error {
 	resolved := e.Reason == "NeedsOperatorResolved"
 	if resolved && h.complete && !h.needsOperator {
 		return fmt.Errorf("NeedsOperator was resolved without being raised")
@@ -128,7 +128,7 @@ func (h *history) checkNeedsOperator(e event.Event) error {
 
 // activeDeploy returns the deploy that e belongs to, or nil if it predates the retained events. It
 // returns an error if that deploy has finished, or if e is from an outdated attempt or generation.
-func (h *history) activeDeploy(e event.Event) (*deploy, error) {
+func (h *history) activeDeploy(e alert.Event) (*deploy, error) {
 	d := h.deploys[e.Revision]
 	switch {
 	case d == nil && h.complete:
@@ -147,7 +147,7 @@ func (h *history) activeDeploy(e event.Event) (*deploy, error) {
 }
 
 // checkStepDone records e, a saga's StepDone event. It returns an error if e is out of order.
-func (h *history) checkStepDone(e event.Event, operation, step string) error {
+func (h *history) checkStepDone(e alert.Event, operation, step string) error {
 	switch {
 	case operation == "deploy":
 		return h.recordDeployStep(e, slices.Index(deploySteps[:], step))
@@ -160,7 +160,7 @@ func (h *history) checkStepDone(e event.Event, operation, step string) error {
 }
 
 // recordDeployStep records a completed deploy step. It fails if the step is out of order.
-func (h *history) recordDeployStep(e event.Event, stepIndex int) error {
+func (h *history) recordDeployStep(e alert.Event, stepIndex int) error {
 	if stepIndex == 0 {
 		return h.recordNewRevision(e)
 	}
@@ -190,7 +190,7 @@ func (h *history) recordDeployStep(e event.Event, stepIndex int) error {
 
 // recordNewRevision records the start of a deploy. It fails if the revision number does not
 // exceed all earlier ones, or if the generation is not newer than the service's last deletion.
-func (h *history) recordNewRevision(e event.Event) error {
+func (h *history) recordNewRevision(e alert.Event) error {
 	n, err := strconv.Atoi(e.Revision[strings.LastIndexByte(e.Revision, '-')+1:])
 	switch {
 	case err != nil:
@@ -209,7 +209,7 @@ func (h *history) recordNewRevision(e event.Event) error {
 
 // checkFailure records a StepFailed event, or the event that follows it. It returns an error if
 // the event is out of order. operation is the kind of saga, such as "deploy".
-func (h *history) checkFailure(e event.Event, operation string) error {
+func (h *history) checkFailure(e alert.Event, operation string) error {
 	undone := e.Reason == "RetryScheduled" || e.Reason == "OperationEnded"
 	if operation == "traffic" && undone {
 		h.routed = h.serving
@@ -232,7 +232,7 @@ func (h *history) checkFailure(e event.Event, operation string) error {
 }
 
 // checkRoutes returns an error if event e routes traffic to a revision that is not ready for it.
-func (h *history) checkRoutes(e event.Event) error {
+func (h *history) checkRoutes(e alert.Event) error {
 	routed, err := parseRevisions(e, "routed")
 	if err != nil {
 		return err
@@ -254,14 +254,14 @@ func (h *history) checkRoutes(e event.Event) error {
 }
 
 // recordServingRevisions remembers the revisions that event e lists as serving.
-func (h *history) recordServingRevisions(e event.Event) (err error) {
+func (h *history) recordServingRevisions(e alert.Event) (err error) {
 	h.serving, err = parseRevisions(e, "serving")
 	h.routed = h.serving
 	return err
 }
 
 // checkCollected returns an error if the garbage-collected revision was unknown or still in use.
-func (h *history) checkCollected(e event.Event) error {
+func (h *history) checkCollected(e alert.Event) error {
 	switch d := h.deploys[e.Revision]; {
 	case d == nil && h.complete:
 		return fmt.Errorf("revision %s was never created", e.Revision)

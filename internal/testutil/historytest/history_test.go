@@ -5,17 +5,16 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/fairlead-platform/fairlead/internal/model/alert"
-	"github.com/fairlead-platform/fairlead/internal/model/event"
+	"github.com/fairlead-platform/fairlead/internal/schema/alert"
 	"github.com/fairlead-platform/fairlead/internal/testutil/historytest"
 )
 
 // parseEvents parses lines of the form "generation revision attempt kind | reason key=value...". A
 // dash means no revision.
-func parseEvents(t *testing.T, lines string) []event.Event {
-	var out []event.Event
+func parseEvents(t *testing.T, lines string) []alert.Event {
+	var out []alert.Event
 	for _, line := range strings.Split(strings.TrimSpace(lines), "\n") {
-		var e event.Event
+		var e alert.Event
 		head, text, _ := strings.Cut(strings.TrimSpace(line), " | ")
 		if _, err := fmt.Sscanf(head, "%d %s %d %s", &e.Generation, &e.Revision, &e.Attempt, &e.Kind); err != nil {
 			t.Fatalf("%q: %v", line, err)

@@ -5,7 +5,7 @@ import (
 	"os"
 	"testing"
 
-	"github.com/fairlead-platform/fairlead/internal/platform/fsutil"
+	"github.com/fairlead-platform/fairlead/internal/base/fsutil"
 )
 
 // InstanceDir returns a temporary directory for instances that run as other users, which hosts refuse

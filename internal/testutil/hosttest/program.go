@@ -12,7 +12,7 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
+	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 )
 
 // QuickExit is a GORACE value that disables the race detector's one-second sleep at exit.

@@ -12,7 +12,7 @@ import (
 	"connectrpc.com/connect"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
-	"github.com/fairlead-platform/fairlead/internal/platform/retry"
+	"github.com/fairlead-platform/fairlead/internal/base/retry"
 )
 
 // minCrashAge keeps churn away from instances that are still entering rotation.

@@ -10,9 +10,8 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/credentials"
 
-	"github.com/fairlead-platform/fairlead/internal/dataplane/reconnect"
-	"github.com/fairlead-platform/fairlead/internal/platform/notify"
-	"github.com/fairlead-platform/fairlead/internal/platform/redial"
+	"github.com/fairlead-platform/fairlead/internal/base/reconnect"
+	"github.com/fairlead-platform/fairlead/internal/base/notify"
 )
 
 // dialer connects a simulated client.
@@ -34,7 +33,7 @@ func (d dialer) reconnect(ctx context.Context, loop reconnect.Loop, session func
 	}
 	// Small buffers reduce the simulator's memory, and do not change what the servers receive.
 	options := append(reconnect.DialOptions(), grpc.WithTransportCredentials(turnEndingCreds{d.creds}), grpc.WithContextDialer(d.dial), grpc.WithReadBufferSize(1<<10), grpc.WithWriteBufferSize(4<<10))
-	conns := &redial.Cache{Options: options}
+	conns := &reconnect.ConnCache{Options: options}
 	defer conns.Close()
 	loop.RunStream = func(ctx context.Context, address string) (bool, error) {
 		run := func(conn *grpc.ClientConn) error {

@@ -7,8 +7,8 @@ import (
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/control/resource"
-	"github.com/fairlead-platform/fairlead/internal/model/apikind"
-	"github.com/fairlead-platform/fairlead/internal/platform/kind"
+	"github.com/fairlead-platform/fairlead/internal/schema/apikind"
+	"github.com/fairlead-platform/fairlead/internal/base/kind"
 )
 
 // Resources changes resources as the API does, each in a transaction of its own.

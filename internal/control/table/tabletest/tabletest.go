@@ -7,7 +7,7 @@ import (
 	"testing"
 
 	"github.com/fairlead-platform/fairlead/internal/control/table"
-	"github.com/fairlead-platform/fairlead/internal/platform/store"
+	"github.com/fairlead-platform/fairlead/internal/store"
 )
 
 // Open returns loaded tables that follow s until the test ends.

@@ -13,8 +13,8 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/discovery/source/awspoll"
 	"github.com/fairlead-platform/fairlead/internal/discovery/source/orchestrator"
-	"github.com/fairlead-platform/fairlead/internal/platform/awsconfig"
-	"github.com/fairlead-platform/fairlead/internal/platform/retry"
+	"github.com/fairlead-platform/fairlead/internal/base/awsconfig"
+	"github.com/fairlead-platform/fairlead/internal/base/retry"
 )
 
 const (

@@ -10,7 +10,7 @@ import (
 	"github.com/aws/aws-sdk-go-v2/service/ec2"
 	"github.com/aws/aws-sdk-go-v2/service/ec2/types"
 
-	"github.com/fairlead-platform/fairlead/internal/platform/awsconfig"
+	"github.com/fairlead-platform/fairlead/internal/base/awsconfig"
 )
 
 const maxFilterValues = 200

@@ -15,7 +15,7 @@ import (
 	"github.com/aws/aws-sdk-go-v2/service/ecs/types"
 
 	"github.com/fairlead-platform/fairlead/internal/discovery/source/awspoll"
-	"github.com/fairlead-platform/fairlead/internal/platform/awsconfig"
+	"github.com/fairlead-platform/fairlead/internal/base/awsconfig"
 )
 
 const (

@@ -10,7 +10,7 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/discovery/registry"
 	"github.com/fairlead-platform/fairlead/internal/discovery/source"
-	"github.com/fairlead-platform/fairlead/internal/model/fleet"
+	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
 )
 
 // maxHeartbeatAge is how long a host's report counts as current. Hosts send one heartbeat a second.

@@ -8,7 +8,7 @@ import (
 
 	apierrors "k8s.io/apimachinery/pkg/api/errors"
 
-	"github.com/fairlead-platform/fairlead/internal/platform/remote"
+	"github.com/fairlead-platform/fairlead/internal/base/remote"
 )
 
 const remedyConfig = "check the source's kubeconfig with: kubectl --kubeconfig FILE get services"

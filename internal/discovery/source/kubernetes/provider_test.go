@@ -22,7 +22,7 @@ import (
 	"k8s.io/client-go/rest"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
-	"github.com/fairlead-platform/fairlead/internal/platform/remote"
+	"github.com/fairlead-platform/fairlead/internal/base/remote"
 )
 
 type roundTripFunc func(*http.Request) (*http.Response, error)

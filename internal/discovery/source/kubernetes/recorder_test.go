@@ -8,7 +8,7 @@ import (
 	"sync"
 
 	"github.com/fairlead-platform/fairlead/internal/discovery/source/orchestrator"
-	"github.com/fairlead-platform/fairlead/internal/platform/remote"
+	"github.com/fairlead-platform/fairlead/internal/base/remote"
 )
 
 // recorder is a Reporter that keeps the reported state.

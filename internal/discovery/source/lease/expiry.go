@@ -9,7 +9,7 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/fairlead-platform/fairlead/internal/platform/retry"
+	"github.com/fairlead-platform/fairlead/internal/base/retry"
 )
 
 const (

@@ -7,8 +7,8 @@ import (
 	"testing/synctest"
 
 	"github.com/fairlead-platform/fairlead/internal/discovery/source/sourcetest"
-	"github.com/fairlead-platform/fairlead/internal/model/fleet"
-	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
+	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
+	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 )
 
 func TestConformance(t *testing.T) {

@@ -6,9 +6,9 @@ import (
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/control/resource"
 	"github.com/fairlead-platform/fairlead/internal/control/table"
-	"github.com/fairlead-platform/fairlead/internal/platform/keyring"
-	"github.com/fairlead-platform/fairlead/internal/platform/kind"
-	"github.com/fairlead-platform/fairlead/internal/platform/store/records"
+	"github.com/fairlead-platform/fairlead/internal/control/keyring"
+	"github.com/fairlead-platform/fairlead/internal/base/kind"
+	"github.com/fairlead-platform/fairlead/internal/store/records"
 )
 
 // Kinds of stored records.

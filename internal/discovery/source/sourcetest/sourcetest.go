@@ -16,8 +16,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/discovery/inventory"
 	"github.com/fairlead-platform/fairlead/internal/discovery/registry"
 	"github.com/fairlead-platform/fairlead/internal/discovery/source"
-	"github.com/fairlead-platform/fairlead/internal/model/routetable"
-	"github.com/fairlead-platform/fairlead/internal/model/routing"
+	"github.com/fairlead-platform/fairlead/internal/schema/routing"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -94,7 +93,7 @@ func (h *Harness) Restart() {
 	h.inventory = inventory.New(inventory.Config{
 		Lock: &h.mu, Sources: []source.Source{h.source}, Registry: h.reg, Eval: h.eval,
 		Ingest: evidence.New(1, 1), Deployments: noDeployments{}, Log: slog.New(slog.DiscardHandler),
-		Route:    func(string) routetable.Route { return routetable.Route{} },
+		Route:    func(string) routing.Route { return routing.Route{} },
 		Contract: func(string) eligibility.Contract { return eligibility.DefaultContract() },
 		Persist:  func(ctx context.Context, _ registry.Instance) error { return ctx.Err() },
 		OnChange: func(registry.Instance) {}, OnRemove: func(registry.Instance) {},

@@ -17,13 +17,13 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/control/table"
 	"github.com/fairlead-platform/fairlead/internal/discovery/registry"
 	"github.com/fairlead-platform/fairlead/internal/discovery/source"
-	"github.com/fairlead-platform/fairlead/internal/model/naming"
-	"github.com/fairlead-platform/fairlead/internal/platform/egress"
-	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
-	"github.com/fairlead-platform/fairlead/internal/platform/kind"
-	"github.com/fairlead-platform/fairlead/internal/platform/store"
-	"github.com/fairlead-platform/fairlead/internal/platform/store/records"
-	"github.com/fairlead-platform/fairlead/internal/platform/validate"
+	"github.com/fairlead-platform/fairlead/internal/schema/naming"
+	"github.com/fairlead-platform/fairlead/internal/base/remote"
+	"github.com/fairlead-platform/fairlead/internal/base/errcode"
+	"github.com/fairlead-platform/fairlead/internal/base/kind"
+	"github.com/fairlead-platform/fairlead/internal/store"
+	"github.com/fairlead-platform/fairlead/internal/store/records"
+	"github.com/fairlead-platform/fairlead/internal/base/validate"
 )
 
 // Kind holds the endpoints of static services, by name.
@@ -173,5 +173,5 @@ func checkNotMetadata(address string) error {
 		address = u.Host
 	}
 	ip, _ := netip.ParseAddr((&url.URL{Host: address}).Hostname())
-	return errcode.Wrap(errcode.Invalid, "use another endpoint", egress.Dialer{}.Check(netip.AddrPortFrom(ip, 0)))
+	return errcode.Wrap(errcode.Invalid, "use another endpoint", remote.Dialer{}.Check(netip.AddrPortFrom(ip, 0)))
 }

@@ -1,0 +1,116 @@
+package carotation
+
+import (
+	"context"
+	"crypto/rand"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/fairlead-platform/fairlead/internal/base/errcode"
+	"github.com/fairlead-platform/fairlead/internal/base/identity"
+	"github.com/fairlead-platform/fairlead/internal/base/kind"
+	"github.com/fairlead-platform/fairlead/internal/base/retry"
+	"github.com/fairlead-platform/fairlead/internal/store"
+)
+
+// This file ensures that control-plane replicas that share a store use the same certificate
+// authority. Otherwise each would reject the certificates that the others issue.
+
+var recordKey = store.Key{Kind: kind.Cluster, Name: "ca"}
+
+// caRecord identifies the CA that all replicas sharing a store must use, and when it was chosen.
+type caRecord struct {
+	Fingerprint string    `json:"fingerprint"`
+	Since       time.Time `json:"since"`
+}
+
+// OpenCA opens the CA in dir and verifies that the store records the same CA. If the store records
+// none, or replace is set, the CA in dir is created if missing and becomes the recorded one. For
+// trustDomain, see [identity.CAOptions].
+func OpenCA(ctx context.Context, s store.Store, dir, trustDomain string, replace bool) (*identity.CA, error) {
+	var recorded caRecord
+	doc, err := s.Get(ctx, recordKey)
+	if err == nil {
+		err = json.Unmarshal(doc.Body, &recorded)
+	}
+	if err != nil && !errors.Is(err, store.ErrNotFound) {
+		return nil, fmt.Errorf("cannot read %s: %w", recordKey, err)
+	}
+	bound := doc.Version != 0 && !replace
+	exists, err := identity.HasCA(dir)
+	if err != nil {
+		return nil, fmt.Errorf("cannot open the CA: %w", err)
+	}
+	if bound && !exists {
+		return nil, recorded.caMismatchError(dir + " contains no CA")
+	}
+	a, err := identity.OpenCA(dir, identity.CAOptions{Shared: true, TrustDomain: trustDomain})
+	if err != nil || a.Origin() == recorded.Fingerprint {
+		return a, err
+	}
+	if bound {
+		return nil, errors.Join(recorded.caMismatchError(dir+" contains a different CA"), a.Close())
+	}
+	if err := recordCAFingerprint(ctx, s, a.Origin(), doc.Version); err != nil {
+		return nil, errors.Join(err, a.Close())
+	}
+	return a, nil
+}
+
+const copyCAHint = "copy the CA directory from another replica, or point --ca-dir at it"
+
+func (r caRecord) caMismatchError(problem string) error {
+	hint := copyCAHint + "; if it is lost, use --new-ca and join every role again with a new token"
+	return errcode.New(errcode.Invalid, hint, "%s: the store has used CA %s since %s",
+		problem, r.Fingerprint, r.Since.Format(time.RFC3339))
+}
+
+// recordCAFingerprint saves which CA all replicas must use. It fails if another replica has saved a
+// different CA since the caller read the record at expectedVersion.
+func recordCAFingerprint(ctx context.Context, s store.Store, fingerprint string, expectedVersion uint64) error {
+	body, err := json.Marshal(caRecord{Fingerprint: fingerprint, Since: time.Now()})
+	if err != nil {
+		return err
+	}
+	apply := store.Transaction{ID: rand.Text(), Writes: []store.Write{{Key: recordKey, Expect: expectedVersion, Body: body}}}
+	for {
+		_, err = s.Apply(ctx, apply)
+		if !errors.Is(err, store.ErrUnknown) || errors.Is(err, store.ErrGone) || !retry.Sleep(ctx, 100*time.Millisecond) {
+			break
+		}
+	}
+	if conflict := store.AsConflict(err); conflict != nil {
+		var other caRecord
+		if json.Unmarshal(conflict.Current.Body, &other) == nil && other.Fingerprint == fingerprint {
+			return nil
+		}
+		return errcode.New(errcode.Conflict, copyCAHint, "another replica recorded a different CA first")
+	}
+	if err != nil {
+		return fmt.Errorf("cannot record the CA in the store: %w", err)
+	}
+	return nil
+}
+
+// RecordedCA returns the fingerprint of the CA that a store records, or "" if it records none.
+func RecordedCA(ctx context.Context, s store.Getter) (string, error) {
+	var recorded caRecord
+	doc, err := s.Get(ctx, recordKey)
+	if err == nil {
+		err = json.Unmarshal(doc.Body, &recorded)
+	} else if errors.Is(err, store.ErrNotFound) {
+		err = nil
+	}
+	return recorded.Fingerprint, err
+}
+
+// RecordCA makes the CA with this fingerprint the one that all replicas must use.
+func RecordCA(ctx context.Context, s store.Store, fingerprint string) error {
+	doc, err := s.Get(ctx, recordKey)
+	if err != nil && !errors.Is(err, store.ErrNotFound) {
+		return err
+	}
+	return recordCAFingerprint(ctx, s, fingerprint, doc.Version)
+}

@@ -1,0 +1,32 @@
+package dns
+
+import (
+	"testing"
+
+	"github.com/miekg/dns"
+
+	"github.com/fairlead-platform/fairlead/internal/schema/federation"
+	"github.com/fairlead-platform/fairlead/view"
+)
+
+func TestBuildRecords_Failover(t *testing.T) {
+	const instanceIP, gatewayIP = "10.0.0.1", "10.0.0.9"
+	for _, c := range []struct {
+		gatewayPort string
+		key         recordKey
+		want        string
+	}{
+		{"8080", recordKey{qtype: dns.TypeSRV}, gatewayIP},
+		{"8080", recordKey{qtype: dns.TypeSRV, zone: "a"}, instanceIP},
+		{"8080", recordKey{qtype: dns.TypeA}, instanceIP},
+		{"80", recordKey{qtype: dns.TypeA}, gatewayIP},
+	} {
+		v := &view.Service{Name: "s", Endpoints: []view.Endpoint{{ID: "i1", Address: instanceIP + ":80", Zone: "a", Weight: 1000}}}
+		v.Failover = view.Failover{Gateways: []string{gatewayIP + ":" + c.gatewayPort}, Regions: []view.RegionStatus{
+			{Name: "eu", HealthyPercent: 100}, {Name: "us", HealthyPercent: 100, AdmitPercent: 100},
+		}}
+		if got := buildRecords(federation.Route(v, federation.Signal{}), c.key, "a").primary; len(got) != 1 || got[0].ip.String() != c.want {
+			t.Errorf("records for %+v with gateway port %s = %v, want %s", c.key, c.gatewayPort, got, c.want)
+		}
+	}
+}

@@ -1,0 +1,178 @@
+package downstream
+
+import (
+	"maps"
+	"slices"
+	"sync"
+	"time"
+
+	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/schema/outcome"
+	"github.com/fairlead-platform/fairlead/internal/base/authz"
+	"github.com/fairlead-platform/fairlead/view"
+)
+
+// Counts holds the number of requests that succeeded, failed and are still in flight.
+type Counts struct{ OK, Failed, InFlight uint64 }
+
+// Load is a client's requests to one instance since its previous report. If Instance is empty, it
+// covers a whole revision, and is not evidence about any instance.
+type Load struct {
+	Service, Revision, Instance string
+	Counts
+	// Latency, if positive, is the time to first byte of one successful request to Instance. If Overdue is
+	// set, it is the age of a request that has had no response.
+	Latency time.Duration
+	Overdue bool
+	// ClientError marks one request to Instance that counts as OK, but was rejected with a 4xx status.
+	ClientError bool
+	// Refused is set if the one failed request to Instance had its connection refused.
+	Refused bool
+	// Avoided, in the load of a revision, is the ID of an instance that the client has penalized.
+	Avoided string
+}
+
+// View returns a service's view, or nil if there is none or the client may not call the service.
+func (h *Hub) View(id Identity, service string) *view.Service {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	if v, s := h.views[service], h.services[service]; v != nil && id.mayCall(v) && (s == nil || s.denial == notDenied) {
+		return v
+	}
+	return nil
+}
+
+// Report queues a client's request counts for the control plane. Those of an anonymous client count only
+// as demand. The services must come from [Hub.View].
+func (h *Hub) Report(id Identity, zone string, loads []Load) {
+	if id.Anonymous {
+		loads = demandOnly(loads)
+	}
+	h.outcomes.add(id.Caller, zone, loads)
+}
+
+// demandOnly returns loads without what could be evidence of health: instances, failures and latency.
+func demandOnly(loads []Load) []Load {
+	out := make([]Load, len(loads))
+	for i, l := range loads {
+		requests := min(l.OK, outcome.MaxCount) + min(l.Failed, outcome.MaxCount)
+		out[i] = Load{Service: l.Service, Revision: l.Revision, Counts: Counts{OK: requests, InFlight: l.InFlight}}
+	}
+	return out
+}
+
+// outcomeBuffer sums request counts by caller, so that each caller sends one batch per second.
+type outcomeBuffer struct {
+	mu      sync.Mutex
+	callers map[authz.Caller]*callerOutcomes
+}
+
+type callerOutcomes struct {
+	send      func(*pb.ReportOutcomesRequest) // nil until the first batch
+	sequence  uint64
+	zone      string
+	instances map[string]*instanceOutcomes
+	revisions map[[2]string]*pb.RevisionLoad // by service and revision
+	idleTicks int
+}
+
+type instanceOutcomes struct {
+	ok, failed uint32
+	refused    uint32
+	timing     outcome.Recorder
+}
+
+func (o *instanceOutcomes) add(l *Load) {
+	o.ok, o.failed = addCount(o.ok, l.OK), addCount(o.failed, l.Failed)
+	if l.Refused {
+		o.refused = addCount(o.refused, 1)
+	}
+	switch {
+	case l.ClientError:
+		o.timing.RecordClientErrors(1)
+	case l.Overdue:
+		o.timing.RecordOverdue(l.Latency)
+	default:
+		o.timing.Record(l.Latency, 0)
+	}
+}
+
+func (o *instanceOutcomes) row(instance string) *pb.InstanceOutcomes {
+	row := &pb.InstanceOutcomes{Instance: instance, Ok: o.ok, Failed: o.failed, Overdue: o.timing.FlushOverdue()}
+	row.Refused = o.refused
+	_, row.Latency = o.timing.Flush()
+	row.ClientErrors = o.timing.FlushClientErrors()
+	return row
+}
+
+// maxIdleTicks is how many seconds a caller's reporter is kept without outcomes.
+const maxIdleTicks = 60
+
+func (b *outcomeBuffer) add(caller authz.Caller, zone string, loads []Load) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	c := b.callers[caller]
+	if c == nil {
+		c = &callerOutcomes{instances: map[string]*instanceOutcomes{}, revisions: map[[2]string]*pb.RevisionLoad{}}
+		b.callers[caller] = c
+	}
+	c.zone = zone
+	for _, l := range loads {
+		if len(c.instances)+len(c.revisions) >= outcome.MaxBatchInstances {
+			return
+		}
+		if l.Instance != "" {
+			findOrAdd(c.instances, l.Instance).add(&l)
+			continue
+		}
+		row := findOrAdd(c.revisions, [2]string{l.Service, l.Revision})
+		row.Service, row.Revision = l.Service, l.Revision
+		row.Ok, row.Failed = addCount(row.GetOk(), l.OK), addCount(row.GetFailed(), l.Failed)
+		row.InFlight = addCount(row.GetInFlight(), l.InFlight)
+		row.AvoidedInstance = max(row.GetAvoidedInstance(), l.Avoided)
+	}
+}
+
+func findOrAdd[K comparable, V any](m map[K]*V, key K) *V {
+	if m[key] == nil {
+		m[key] = new(V)
+	}
+	return m[key]
+}
+
+// addCount adds an untrusted number to a count, up to the largest value that the control plane accepts.
+func addCount(count uint32, n uint64) uint32 {
+	return uint32(min(uint64(count)+min(n, outcome.MaxCount), outcome.MaxCount))
+}
+
+// flush sends each caller's counts.
+func (b *outcomeBuffer) flush(upstream Upstream) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	for caller, c := range b.callers {
+		if len(c.instances)+len(c.revisions) == 0 {
+			if c.idleTicks++; c.idleTicks > maxIdleTicks {
+				delete(b.callers, caller)
+			}
+			continue
+		}
+		if c.send == nil {
+			c.send = upstream.NewReporter(caller)
+		}
+		c.sequence, c.idleTicks = c.sequence+1, 0
+		m := &pb.ReportOutcomesRequest{Sequence: c.sequence, Zone: c.zone, Loads: slices.Collect(maps.Values(c.revisions))}
+		for instance, o := range c.instances {
+			m.Rows = append(m.Rows, o.row(instance))
+		}
+		c.send(m)
+		clear(c.instances)
+		for key, l := range c.revisions {
+			// A last report of zero lets the control plane tell an idle client from one that is cut off.
+			if l.GetInFlight() > 0 {
+				c.revisions[key] = &pb.RevisionLoad{Service: l.GetService(), Revision: l.GetRevision()}
+			} else {
+				delete(c.revisions, key)
+			}
+		}
+	}
+}

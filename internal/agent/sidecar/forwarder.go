@@ -1,0 +1,90 @@
+package sidecar
+
+import (
+	"context"
+	"encoding/json"
+	"log/slog"
+	"net/http"
+	"sync/atomic"
+	"time"
+
+	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
+	"github.com/fairlead-platform/fairlead/internal/base/errcode"
+	"github.com/fairlead-platform/fairlead/internal/base/logthrottle"
+	"github.com/fairlead-platform/fairlead/internal/base/retry"
+)
+
+const (
+	// resendInterval is a third of the time after which the leader discards a self-report.
+	resendInterval = 10 * time.Second
+	// minInterval limits the load that an application with rapidly changing reports can cause.
+	minInterval = time.Second
+)
+
+// Forwarder accepts self-reports in the format of a host's instance API, and sends the latest one to
+// the control plane.
+type Forwarder struct {
+	latest  atomic.Pointer[fleet.SelfReport]
+	changed chan struct{}
+}
+
+// NewForwarder returns a Forwarder with an empty report.
+func NewForwarder() *Forwarder {
+	f := &Forwarder{changed: make(chan struct{}, 1)}
+	f.latest.Store(&fleet.SelfReport{})
+	return f
+}
+
+// Handler serves the self-report API. It does not authenticate, so serve it only on loopback.
+func (f *Forwarder) Handler() http.Handler {
+	mux := http.NewServeMux()
+	mux.HandleFunc("GET "+fleet.SelfReportPath, func(w http.ResponseWriter, _ *http.Request) {
+		w.Header().Set("Content-Type", "application/json")
+		_ = json.NewEncoder(w).Encode(f.latest.Load().Document("")) // the client may have disconnected
+	})
+	mux.HandleFunc("PUT "+fleet.SelfReportPath, func(w http.ResponseWriter, r *http.Request) {
+		report, instance, err := fleet.ReadSelfReport(r.Body)
+		switch {
+		case err != nil:
+			http.Error(w, "invalid self-report: "+err.Error(), http.StatusBadRequest)
+		case instance != "":
+			http.Error(w, "a workload can report only on itself; omit the instance", http.StatusForbidden)
+		default:
+			if !f.latest.Swap(&report).Equal(report) {
+				select {
+				case f.changed <- struct{}{}:
+				default:
+				}
+			}
+			w.WriteHeader(http.StatusNoContent)
+		}
+	})
+	return mux
+}
+
+// Run sends the latest report when it changes, and repeats it, until ctx is done. It sends nothing
+// before the application's first report.
+func (f *Forwarder) Run(ctx context.Context, send func(context.Context, fleet.SelfReport) error, log *slog.Logger) {
+	var resend <-chan time.Time
+	var throttle logthrottle.Throttle
+	backoff := retry.Backoff{Initial: minInterval, Max: resendInterval, Jitter: retry.EqualJitter}
+	for {
+		select {
+		case <-ctx.Done():
+			return
+		case <-f.changed:
+		case <-resend:
+		}
+		if err := send(ctx, *f.latest.Load()); err == nil {
+			throttle.RecordSuccess(time.Now())
+			backoff.Reset()
+			resend = time.After(resendInterval)
+		} else {
+			if ctx.Err() == nil && throttle.RecordFailure(time.Now()) {
+				log.Warn("cannot send the self-report; retrying", "error", err, "hint", errcode.HintOf(err))
+			}
+			resend = time.After(backoff.Next())
+		}
+		retry.Sleep(ctx, minInterval)
+	}
+}

@@ -1,0 +1,266 @@
+// Package bootstrap writes the configuration with which Envoy and gRPC clients find an xDS server, and
+// defines the node metadata that the server reads from it.
+package bootstrap
+
+import (
+	"bytes"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"net"
+	"net/netip"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
+	"text/template"
+
+	"github.com/fairlead-platform/fairlead/internal/schema/naming"
+	"github.com/fairlead-platform/fairlead/internal/base/credential"
+)
+
+// MetadataKey is the key of Fairlead's entries in the metadata of nodes and endpoints.
+const MetadataKey = "fairlead"
+
+// Metadata is the value of MetadataKey in a node's metadata.
+type Metadata struct {
+	// Token authenticates a workload to an agent.
+	Token string `json:"token,omitempty"`
+	// Listeners are the ports that Envoy should open.
+	Listeners []Listener `json:"listeners,omitempty"`
+}
+
+// Listener is a port on which Envoy accepts requests.
+type Listener struct {
+	Address netip.AddrPort `json:"address"`
+	// Services holds names of the form SERVICE or TAG---SERVICE. The Host header selects one. A TCP
+	// service must be the only one.
+	Services []string `json:"services"`
+}
+
+// maxServices limits the services of all listeners together.
+const maxServices = 2000
+
+// Check returns an error if a listener is invalid.
+func (m Metadata) Check() error {
+	total, addresses := 0, map[netip.AddrPort]bool{}
+	for _, l := range m.Listeners {
+		switch total += len(l.Services); {
+		case !l.Address.IsValid() || l.Address.Port() == 0:
+			return errors.New("each listener needs an IP address and a port other than 0")
+		case addresses[l.Address]:
+			return fmt.Errorf("two listeners have the address %s", l.Address)
+		case len(l.Services) == 0:
+			return fmt.Errorf("listener %s has no services", l.Address)
+		case total > maxServices:
+			return fmt.Errorf("there are more than %d services", maxServices)
+		}
+		addresses[l.Address] = true
+		for i, name := range l.Services {
+			tag, service, tagged := naming.CutTag(name)
+			if err := naming.CheckServiceName(service); err != nil {
+				return err
+			}
+			if err := naming.CheckTag(service, tag); tagged && err != nil {
+				return err
+			}
+			if slices.Contains(l.Services[:i], name) {
+				return fmt.Errorf("listener %s lists %s twice", l.Address, name)
+			}
+		}
+	}
+	return nil
+}
+
+// Server is the address of an xDS server: a Unix socket, or a host and port.
+type Server struct {
+	Socket, Host string
+	Port         uint16
+}
+
+// ParseServer parses HOST:PORT or unix:PATH. A relative path is made absolute.
+func ParseServer(address string) (s Server, err error) {
+	if path, ok := strings.CutPrefix(address, "unix:"); ok && path != "" {
+		s.Socket, err = filepath.Abs(path)
+		return s, err
+	}
+	host, portText, err := net.SplitHostPort(address)
+	port, portErr := strconv.ParseUint(portText, 10, 16)
+	if err != nil || portErr != nil {
+		return s, fmt.Errorf("invalid xDS address %q: use HOST:PORT or unix:PATH", address)
+	}
+	return Server{Host: host, Port: uint16(port)}, nil
+}
+
+// Local reports whether only programs on the same machine can connect to the address.
+func (s Server) Local() bool {
+	return s.Socket != "" || s.Host == "localhost" || net.ParseIP(s.Host).IsLoopback()
+}
+
+func (s Server) String() string {
+	if s.Socket != "" {
+		return "unix:" + s.Socket
+	}
+	return net.JoinHostPort(s.Host, strconv.Itoa(int(s.Port)))
+}
+
+// Config describes a client.
+type Config struct {
+	Servers []Server // at least one
+	NodeID  string
+	Zone    string // optional
+	Metadata
+	// IdentityDir, if set, is the absolute path of the certificate directory for mutual TLS with relays.
+	// TrustDomain is that of the certificate.
+	IdentityDir, TrustDomain string
+
+	// For Envoy only.
+	StateOfTheWorld bool
+	Admin           netip.AddrPort // the admin interface; zero disables it
+	// SecretFile, if set, is the path of a file from [EnvoySecret]. Envoy then reloads its certificate.
+	SecretFile string
+}
+
+// GRPC returns the JSON file that gRPC libraries read from $GRPC_XDS_BOOTSTRAP.
+func GRPC(c Config) ([]byte, error) {
+	type object = map[string]any
+	creds := object{"type": "insecure"}
+	if c.IdentityDir != "" {
+		creds = object{"type": "tls", "config": object{
+			"ca_certificate_file": filepath.Join(c.IdentityDir, credential.FileBundle),
+			"certificate_file":    filepath.Join(c.IdentityDir, credential.FileCert),
+			"private_key_file":    filepath.Join(c.IdentityDir, credential.FileKey),
+		}}
+	}
+	var servers []object
+	for _, s := range c.Servers {
+		// A server that lacks a view omits its resources, which must not make the client drop them.
+		features := []string{"xds_v3", "ignore_resource_deletion"}
+		servers = append(servers, object{"server_uri": s.String(), "channel_creds": []object{creds}, "server_features": features})
+	}
+	node := object{"id": c.NodeID, "locality": object{"zone": c.Zone}, "metadata": object{MetadataKey: c.Metadata}}
+	text, err := json.MarshalIndent(object{"xds_servers": servers, "node": node}, "", "  ")
+	return append(text, '\n'), err
+}
+
+// Envoy returns Envoy's bootstrap configuration in YAML.
+func Envoy(c Config) ([]byte, error) { return render(envoyTemplate, c) }
+
+// EnvoySecret returns the contents of c.SecretFile. Envoy watches only the certificates that such a
+// file names, and not those in its bootstrap configuration.
+func EnvoySecret(c Config) ([]byte, error) { return render(envoySecretTemplate, c) }
+
+const envoySecretTemplate = `resources:
+- "@type": type.googleapis.com/envoy.extensions.transport_sockets.tls.v3.Secret
+  name: fairlead_identity
+  tls_certificate:
+    certificate_chain: {filename: {{json (join .IdentityDir "cert.pem")}}}
+    private_key: {filename: {{json (join .IdentityDir "key.pem")}}}
+`
+
+func render(text string, c Config) ([]byte, error) {
+	t, err := template.New("").Funcs(template.FuncMap{
+		"json": func(v any) (string, error) {
+			text, err := json.Marshal(v)
+			return string(text), err
+		},
+		"join": filepath.Join,
+	}).Parse(text)
+	if err != nil {
+		return nil, err
+	}
+	var out bytes.Buffer
+	err = t.Execute(&out, c)
+	return out.Bytes(), err
+}
+
+// ServerCluster is Envoy's name for the xDS server. It has an underscore, so it cannot be the name of a
+// service.
+const ServerCluster = "fairlead_xds"
+
+const envoyTemplate = `node:
+  id: {{json .NodeID}}
+  cluster: fairlead
+{{- if .Zone}}
+  locality: {zone: {{json .Zone}}}
+{{- end}}
+  metadata:
+    fairlead:
+{{- if .Token}}
+      token: {{json .Token}}
+{{- end}}
+      listeners:
+{{- range .Listeners}}
+      - address: {{json .Address}}
+        services: {{json .Services}}
+{{- end}}
+{{- if .Admin.IsValid}}
+admin:
+  address:
+    socket_address: {address: {{json .Admin.Addr}}, port_value: {{.Admin.Port}}}
+{{- end}}
+dynamic_resources:
+  ads_config:
+    api_type: {{if .StateOfTheWorld}}GRPC{{else}}DELTA_GRPC{{end}}
+    set_node_on_first_message_only: true
+    grpc_services:
+    - envoy_grpc:
+        cluster_name: ` + ServerCluster + `
+        retry_policy:
+          retry_back_off: {base_interval: 0.25s, max_interval: 5s}
+  cds_config: {ads: {}}
+  lds_config: {ads: {}}
+cluster_manager:
+  load_stats_config:
+    api_type: GRPC
+    grpc_services:
+    - envoy_grpc: {cluster_name: ` + ServerCluster + `}
+static_resources:
+  clusters:
+  - name: ` + ServerCluster + `
+    type: {{if (index .Servers 0).Socket}}STATIC{{else}}STRICT_DNS
+    dns_lookup_family: ALL{{end}}
+    connect_timeout: 5s
+    load_assignment:
+      cluster_name: ` + ServerCluster + `
+      endpoints:
+      - lb_endpoints:
+{{- range .Servers}}
+        - endpoint:
+            address:
+{{- if .Socket}}
+              pipe: {path: {{json .Socket}}}
+{{- else}}
+              socket_address: {address: {{json .Host}}, port_value: {{.Port}}}
+{{- end}}
+{{- end}}
+    typed_extension_protocol_options:
+      envoy.extensions.upstreams.http.v3.HttpProtocolOptions:
+        "@type": type.googleapis.com/envoy.extensions.upstreams.http.v3.HttpProtocolOptions
+        explicit_http_config:
+          http2_protocol_options:
+            connection_keepalive: {interval: 10s, timeout: 5s}
+{{- if .IdentityDir}}
+    transport_socket:
+      name: envoy.transport_sockets.tls
+      typed_config:
+        "@type": type.googleapis.com/envoy.extensions.transport_sockets.tls.v3.UpstreamTlsContext
+        common_tls_context:
+          tls_params: {tls_minimum_protocol_version: TLSv1_3, tls_maximum_protocol_version: TLSv1_3}
+          alpn_protocols: [h2]
+{{- if .SecretFile}}
+          tls_certificate_sds_secret_configs:
+          - name: fairlead_identity
+            sds_config: {path_config_source: {path: {{json .SecretFile}}}}
+{{- else}}
+          tls_certificates:
+          - certificate_chain: {filename: {{json (join .IdentityDir "cert.pem")}}}
+            private_key: {filename: {{json (join .IdentityDir "key.pem")}}}
+{{- end}}
+          validation_context:
+            trusted_ca: {filename: {{json (join .IdentityDir "bundle.pem")}}}
+            match_typed_subject_alt_names:
+            - san_type: URI
+              matcher: {prefix: "spiffe://{{.TrustDomain}}/relay/"}
+{{- end}}
+`

@@ -1,0 +1,102 @@
+package xds_test
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/fairlead-platform/fairlead/internal/base/authz"
+	"github.com/fairlead-platform/fairlead/view"
+)
+
+func underMode(mode authz.Mode, callers ...string) view.Attributes {
+	return view.Attributes{Callers: mode.Publish(callers)}
+}
+
+func TestDefaultDeny_XDSConcealsServices(t *testing.T) {
+	for _, server := range []string{"agent", "relay"} {
+		eachVariant(t, func(t *testing.T, c *cluster, delta bool) {
+			c.publish("secret", underMode(authz.Deny, "agent/m1/web", "caller/web"), endpoint(1))
+			c.publish("remote", underMode(authz.Deny), endpoint(2))
+			c.publish("open", underMode(authz.Deny, authz.Everyone), endpoint(3))
+			if server == "agent" {
+				c.startAgent(t.TempDir(), "leader")
+			} else {
+				c.startRelay()
+			}
+			c.connect(server, delta, newNode("web-token", "secret")).acceptAll() // another workload uses it
+
+			// observe returns all that a client learns about a name through wildcards and by name, and when.
+			observe := func(name string) string {
+				start, x := time.Now(), c.connect(server, delta, newNode("job-token", name))
+				early := x.acceptAll()
+				time.Sleep(3 * time.Second)
+				late := x.acceptAll()
+				x.subscribe("EDS", name)
+				late = append(late, x.acceptAll()...)
+				text := fmt.Sprint(early, late, time.Since(start), x.resources)
+				x.subscribe("EDS", name, "open")
+				if x.acceptAll(); len(x.healthy("open")) != 1 {
+					t.Errorf("%s: an allowed name after %s got no endpoints", server, name)
+				}
+				x.close()
+				return strings.ReplaceAll(text, name, "NAME")
+			}
+			unknown := observe("unknown")
+			for _, name := range []string{"secret", "remote"} {
+				if got := observe(name); got != unknown {
+					t.Errorf("%s: %s gives\n%s\nbut an unknown name gives\n%s", server, name, got, unknown)
+				}
+			}
+		})
+	}
+}
+
+func TestDefaultDeny_SurvivesAgentRestartInOutage(t *testing.T) {
+	eachVariant(t, func(t *testing.T, c *cluster, delta bool) {
+		dir := t.TempDir()
+		x := startEnvoy(c, delta, dir)
+		c.publish("a", underMode(authz.Deny), endpoint(1), endpoint(2))
+		time.Sleep(5 * time.Second)
+		if x.acceptAll(); len(x.healthy("a")) != 0 {
+			t.Errorf("a connected client keeps %v", x.healthy("a"))
+		}
+		c.stop("leader")
+		c.stop("agent")
+		c.startAgent(dir, "leader")
+		x = c.connect("agent", delta, newNode("web-token"))
+		x.subscribe("EDS", "a")
+		if x.acceptAll(); len(x.healthy("a")) != 0 {
+			t.Errorf("the restarted agent serves %v", x.healthy("a"))
+		}
+	})
+}
+
+func TestDefaultDeny_ReportReachesLeaderThroughRelay(t *testing.T) {
+	eachVariant(t, func(t *testing.T, c *cluster, delta bool) {
+		c.publish("a", plain, endpoint(1))
+		c.startRelay()
+		c.startAgent(t.TempDir(), "relay")
+		for server, token := range map[string]string{"agent": "web-token", "relay": "job-token"} {
+			c.connect(server, delta, newNode(token, "a")).acceptAll()
+		}
+		c.connect("agent", delta, newNode("", "a")).acceptAll()
+		c.publish("a", underMode(authz.Report), endpoint(1))
+		for _, leader := range []string{"first", "second"} {
+			var got []string
+			for _, u := range c.unlisted.TakeUnsent(true) {
+				got = append(got, fmt.Sprint(u.Caller, " ", u.Anonymous))
+			}
+			slices.Sort(got)
+			if want := []string{"agent/m1/anonymous true", "agent/m1/web false", "caller/job false"}; !slices.Equal(got, want) {
+				t.Errorf("the %s leader recorded %q, want %q", leader, got, want)
+			}
+			c.stop("leader")
+			c.unlisted.Reset()
+			c.startLeader()
+			time.Sleep(10 * time.Second)
+		}
+	})
+}

@@ -1,0 +1,366 @@
+//go:build slow
+
+package xds_test
+
+import (
+	"context"
+	"fmt"
+	"io"
+	"net"
+	"net/http"
+	"net/http/httptest"
+	"net/netip"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"google.golang.org/grpc"
+
+	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/agent/downstream"
+	"github.com/fairlead-platform/fairlead/internal/agent/xds"
+	"github.com/fairlead-platform/fairlead/internal/agent/xds/bootstrap"
+	"github.com/fairlead-platform/fairlead/internal/stream/viewclient"
+	"github.com/fairlead-platform/fairlead/internal/schema/outcome"
+	"github.com/fairlead-platform/fairlead/internal/schema/viewdiff"
+	"github.com/fairlead-platform/fairlead/internal/stream/viewwatch"
+	"github.com/fairlead-platform/fairlead/internal/base/authz"
+	"github.com/fairlead-platform/fairlead/internal/testutil/porttest"
+	"github.com/fairlead-platform/fairlead/view"
+)
+
+// realEnvoy is an Envoy process that routes to service "a". It also plays the agent behind the xDS server.
+type realEnvoy struct {
+	t                *testing.T
+	url, contentType string
+	server           *grpc.Server
+	views            viewwatch.Watch
+	view             *view.Service
+
+	mu       sync.Mutex
+	reported map[string]*outcome.Accumulator // by instance
+}
+
+func (*realEnvoy) Retain(string) error { return nil }
+func (*realEnvoy) Release(string)      {}
+func (*realEnvoy) ClientsChanged()     {}
+
+func (e *realEnvoy) NewReporter(authz.Caller) func(*pb.ReportOutcomesRequest) {
+	return func(m *pb.ReportOutcomesRequest) {
+		e.mu.Lock()
+		defer e.mu.Unlock()
+		for _, r := range m.GetRows() {
+			e.reported[r.GetInstance()].AddCounts(&outcome.InstanceCounts{
+				OK: r.GetOk(), Failed: r.GetFailed(), Timing: &outcome.Timing{Latency: r.GetLatency(), Overdue: r.GetOverdue()},
+			})
+		}
+	}
+}
+
+// startRealEnvoy starts an instance for each handler. The address of a nil handler refuses connections.
+func startRealEnvoy(t *testing.T, attributes view.Attributes, instances map[string]http.HandlerFunc) *realEnvoy {
+	t.Parallel()
+	e := &realEnvoy{t: t, server: grpc.NewServer(xds.ServerOptions()...), reported: map[string]*outcome.Accumulator{}}
+	if attributes.Protocol == view.GRPC {
+		e.contentType = "application/grpc"
+	}
+	v := &view.Service{Name: "a", Attributes: attributes, Version: view.Version{Incarnation: "i", Epoch: 1, Counter: 1}}
+	for id, handler := range instances {
+		address := porttest.Free(t)
+		if handler != nil {
+			s := httptest.NewUnstartedServer(handler)
+			s.Config.Protocols = new(http.Protocols)
+			s.Config.Protocols.SetHTTP1(true)
+			s.Config.Protocols.SetUnencryptedHTTP2(true)
+			s.Start()
+			t.Cleanup(s.Close)
+			address = s.Listener.Addr().String()
+		}
+		v.Endpoints = append(v.Endpoints, view.Endpoint{ID: id, Revision: "r1", Address: address, Weight: view.FullWeight, Verdict: view.Eligible})
+		e.reported[id] = new(outcome.Accumulator)
+	}
+
+	e.view = v
+	hub := downstream.New(downstream.Config{Views: &e.views, Upstream: e, Status: func(string) (viewclient.ViewStatus, time.Duration, bool) {
+		return viewclient.ViewStatus{}, 0, true
+	}})
+	t.Cleanup(run(hub.Run))
+	e.views.Deliver(v, viewdiff.Adds, nil)
+	xds.New(xds.Config{Hub: hub, Authenticate: func(context.Context, string) (downstream.Identity, error) {
+		return downstream.Identity{Caller: authz.Caller{Role: "caller", Name: "shop"}}, nil
+	}}).Register(e.server)
+	l, err := net.Listen("tcp", "127.0.0.1:0")
+	e.check(err)
+	go e.server.Serve(l)
+	t.Cleanup(e.server.Stop)
+
+	server, err := bootstrap.ParseServer(l.Addr().String())
+	e.check(err)
+	listen, path := porttest.Free(t), filepath.Join(t.TempDir(), "envoy.yaml")
+	config, err := bootstrap.Envoy(bootstrap.Config{Servers: []bootstrap.Server{server}, NodeID: "n", Metadata: bootstrap.Metadata{
+		Listeners: []bootstrap.Listener{{Address: netip.MustParseAddrPort(listen), Services: []string{"a"}}},
+	}})
+	e.check(err)
+	e.check(os.WriteFile(path, config, 0o600))
+	cmd := exec.CommandContext(t.Context(), "envoy", "-c", path, "--disable-hot-restart", "--concurrency", "2", "--log-level", "error")
+	cmd.Stderr = t.Output()
+	e.check(cmd.Start())
+	t.Cleanup(func() { cmd.Wait() })
+	e.url = "http://" + listen
+	e.await("Envoy listens", func() bool {
+		conn, err := net.Dial("tcp", listen)
+		return err == nil && conn.Close() == nil
+	})
+	return e
+}
+
+func (e *realEnvoy) check(err error) {
+	e.t.Helper()
+	if err != nil {
+		e.t.Fatal(err)
+	}
+}
+
+func (e *realEnvoy) await(what string, done func() bool) {
+	e.t.Helper()
+	for deadline := time.Now().Add(2 * time.Minute); !done(); time.Sleep(20 * time.Millisecond) {
+		if time.Now().After(deadline) {
+			e.t.Fatalf("timed out waiting until %s", what)
+		}
+	}
+}
+
+// send returns the HTTP status of one request, or 0.
+func (e *realEnvoy) send(path string) int {
+	resp, err := http.Post(e.url+path, e.contentType, nil)
+	if err != nil {
+		return 0
+	}
+	defer resp.Body.Close()
+	io.Copy(io.Discard, resp.Body)
+	return resp.StatusCode
+}
+
+func (e *realEnvoy) stats(instance string) outcome.Stats {
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	return e.reported[instance].Stats()
+}
+
+// expect waits for an instance's outcomes, and checks that no others follow.
+func (e *realEnvoy) expect(instance string, requests, errors uint32) outcome.Stats {
+	e.t.Helper()
+	e.await(fmt.Sprintf("%s has %d outcomes", instance, requests), func() bool { return e.stats(instance).Requests >= requests })
+	time.Sleep(2 * time.Second)
+	s := e.stats(instance)
+	if s.Requests != requests || s.Errors != errors {
+		e.t.Errorf("%s has %d requests and %d errors, want %d and %d", instance, s.Requests, s.Errors, requests, errors)
+	}
+	return s
+}
+
+func TestEnvoy_ReportsEachAttemptWithItsLatency(t *testing.T) {
+	const delay, requests = 300 * time.Millisecond, 12
+	var slow atomic.Uint32
+	e := startRealEnvoy(t, plain, map[string]http.HandlerFunc{
+		"slow": func(http.ResponseWriter, *http.Request) { slow.Add(1); time.Sleep(delay) },
+		"streaming": func(w http.ResponseWriter, _ *http.Request) {
+			http.NewResponseController(w).Flush()
+			time.Sleep(2 * delay)
+		},
+		"down": nil,
+	})
+	for range requests {
+		if status := e.send("/"); status != http.StatusOK {
+			t.Fatalf("status %d", status)
+		}
+	}
+	slowMedian := e.expect("slow", slow.Load(), 0).Latency.Quantile(0.5)
+	streamingMedian := e.expect("streaming", requests-slow.Load(), 0).Latency.Quantile(0.5)
+	if slowMedian < delay*2/3 || streamingMedian <= 0 || streamingMedian >= slowMedian {
+		t.Errorf("median latencies are %v (slow) and %v (streaming)", slowMedian, streamingMedian)
+	}
+	if s := e.stats("down"); s.Errors == 0 || s.Errors != s.Requests || len(s.Latency) > 0 {
+		t.Errorf("the retried attempts were reported as %+v", s)
+	}
+}
+
+func TestEnvoy_ReportsOverdueRequestOnce(t *testing.T) {
+	release := make(chan struct{})
+	e := startRealEnvoy(t, plain, map[string]http.HandlerFunc{"i": func(_ http.ResponseWriter, r *http.Request) {
+		select {
+		case <-release:
+		case <-r.Context().Done():
+		}
+	}})
+	go e.send("/")
+	e.await("the request is overdue", func() bool { return e.stats("i").Overdue > 0 })
+	time.Sleep(11 * time.Second) // past Envoy's second periodic flush
+	close(release)
+	if s := e.expect("i", 1, 0); s.Overdue != 1 || fmt.Sprint(s.Latency) != fmt.Sprint(histogramOf(10*time.Second)) {
+		t.Errorf("reported %+v, want one latency of 10s", s)
+	}
+}
+
+func TestEnvoy_CountsTheContractsFailureCodes(t *testing.T) {
+	codes := view.FailureCodes{HTTP: []uint32{404}, GRPC: []uint32{5}}
+	e := startRealEnvoy(t, view.Attributes{Protocol: view.GRPC, FailureCodes: codes}, map[string]http.HandlerFunc{
+		"i": func(w http.ResponseWriter, r *http.Request) {
+			var code int
+			fmt.Sscan(r.FormValue("code"), &code)
+			switch r.URL.Path {
+			case "/http":
+				w.WriteHeader(code)
+			case "/header":
+				w.Header().Set("Grpc-Status", fmt.Sprint(code))
+			case "/trailer":
+				http.NewResponseController(w).Flush()
+				w.Header().Set(http.TrailerPrefix+"Grpc-Status", fmt.Sprint(code))
+			}
+		},
+	})
+	for _, path := range strings.Fields("/http?code=404 /header?code=5 /trailer?code=5") {
+		e.send(path)
+	}
+	e.expect("i", 3, 3)
+	for _, path := range strings.Fields("/http?code=500 /header?code=14 /trailer?code=14 /trailer?code=0") {
+		e.send(path)
+	}
+	e.expect("i", 7, 3)
+}
+
+func TestEnvoy_EjectsFastFailingInstanceWithoutServer(t *testing.T) {
+	for name, tt := range map[string]struct {
+		attributes view.Attributes
+		fail       func(http.ResponseWriter)
+	}{
+		"500":        {plain, func(w http.ResponseWriter) { w.WriteHeader(http.StatusInternalServerError) }},
+		"listed 404": {view.Attributes{FailureCodes: view.FailureCodes{HTTP: []uint32{404}}}, func(w http.ResponseWriter) { w.WriteHeader(http.StatusNotFound) }},
+		"gRPC":       {view.Attributes{Protocol: view.GRPC}, func(w http.ResponseWriter) { w.Header().Set("Grpc-Status", "14") }},
+	} {
+		t.Run(name, func(t *testing.T) {
+			var failed atomic.Int32
+			healthy := func(http.ResponseWriter, *http.Request) {}
+			e := startRealEnvoy(t, tt.attributes, map[string]http.HandlerFunc{
+				"i1": healthy, "i2": healthy, "i3": healthy,
+				"failing": func(w http.ResponseWriter, _ *http.Request) { failed.Add(1); tt.fail(w) },
+			})
+			e.send("/")
+			e.server.Stop()
+			const requests = 400
+			for range requests {
+				if status := e.send("/"); status == 0 || status > 500 {
+					t.Fatalf("status %d without the xDS server", status)
+				}
+			}
+			if t.Logf("%d of %d requests failed", failed.Load(), requests); failed.Load() > requests/8 {
+				t.Error("the failing instance received over half of its even share")
+			}
+		})
+	}
+}
+
+// Envoy's cap on ejections applies only when it ejects, and the view may then remove the other instances.
+func TestEnvoy_UsesLastInstanceDespiteItsOwnEjection(t *testing.T) {
+	var failed atomic.Int32
+	e := startRealEnvoy(t, plain, map[string]http.HandlerFunc{
+		"withdrawn": func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(http.StatusAccepted) },
+		"last": func(w http.ResponseWriter, r *http.Request) {
+			if r.URL.Path == "/fail" {
+				failed.Add(1)
+				w.WriteHeader(http.StatusInternalServerError)
+			}
+		},
+	})
+	e.await("an instance has failed five times", func() bool { e.send("/fail"); return failed.Load() >= 5 })
+	v := *e.view
+	v.Version.Counter++
+	v.Endpoints = slices.Clone(v.Endpoints)
+	withdrawn := &v.Endpoints[slices.IndexFunc(v.Endpoints, func(x view.Endpoint) bool { return x.ID == "withdrawn" })]
+	withdrawn.Weight, withdrawn.Verdict = 0, view.Ineligible
+	e.views.Deliver(&v, viewdiff.Removes, nil)
+
+	successes := 0
+	e.await("the last instance gets all requests", func() bool {
+		switch status := e.send("/"); status {
+		case http.StatusOK:
+			successes++
+		case http.StatusAccepted:
+			successes = 0
+		default:
+			t.Fatalf("status %d while an instance is in rotation", status)
+		}
+		return successes == 20
+	})
+	for range 20 {
+		if status := e.send("/fail"); status != http.StatusInternalServerError {
+			t.Fatalf("status %d, want the 500 of the only instance in rotation", status)
+		}
+	}
+}
+
+func TestEnvoy_RateLimitedClientEjectsNoInstance(t *testing.T) {
+	for name, tt := range map[string]struct {
+		codes  []uint32
+		status int
+	}{
+		"default codes": {nil, http.StatusTooManyRequests},
+		"listed 429":    {[]uint32{429}, http.StatusTooManyRequests},
+		"unlisted 500":  {[]uint32{429}, http.StatusInternalServerError},
+	} {
+		t.Run(name, func(t *testing.T) {
+			var received [4]atomic.Int32
+			instances := map[string]http.HandlerFunc{}
+			for i := range received {
+				instances[fmt.Sprint("i", i)] = func(w http.ResponseWriter, r *http.Request) {
+					if received[i].Add(1); r.URL.Path == "/noisy" {
+						w.WriteHeader(tt.status)
+					}
+				}
+			}
+			e := startRealEnvoy(t, view.Attributes{FailureCodes: view.FailureCodes{HTTP: tt.codes}}, instances)
+			const requests = 400
+			for range requests {
+				e.send("/noisy")
+			}
+			for i := range received {
+				if n := received[i].Load(); n < requests/5 {
+					t.Errorf("instance %d received %d of %d requests", i, n, requests)
+				}
+			}
+		})
+	}
+}
+
+// Revisions can be compared only if each gets the same kinds of request.
+func TestEnvoy_SpreadsRepeatingRequestsOverInstances(t *testing.T) {
+	var mu sync.Mutex
+	served := map[string]int{}
+	record := func(instance string) http.HandlerFunc {
+		return func(_ http.ResponseWriter, r *http.Request) {
+			mu.Lock()
+			defer mu.Unlock()
+			served[instance+r.URL.Path]++
+		}
+	}
+	e := startRealEnvoy(t, plain, map[string]http.HandlerFunc{"x": record("x"), "y": record("y")})
+	e.await("Envoy has a route", func() bool { return e.send("/") == http.StatusOK })
+	const rounds = 500
+	for range rounds {
+		e.send("/read")
+		e.send("/write")
+	}
+	mu.Lock()
+	defer mu.Unlock()
+	for _, key := range []string{"x/read", "x/write", "y/read", "y/write"} {
+		if served[key] < rounds/3 {
+			t.Fatalf("requests by instance and path: %v; want about %d of each", served, rounds/2)
+		}
+	}
+}

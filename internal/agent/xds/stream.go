@@ -1,0 +1,320 @@
+package xds
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"math/rand/v2"
+	"slices"
+	"time"
+
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	"github.com/fairlead-platform/fairlead/internal/agent/downstream"
+)
+
+const (
+	// maxNames limits the resources of one type that a stream can subscribe to.
+	maxNames = 4000
+	// answerTimeout is how long a client may leave responses unread or unanswered. Envoy can delay its
+	// answer by 15 s while it waits for endpoints.
+	answerTimeout = time.Minute
+	// retryInterval is the time between attempts to subscribe to services after a limit was reached.
+	retryInterval = time.Second
+	// rebindInterval is the time after which Envoy is sent a rejected listener again. Envoy rejects one
+	// whose port is in use, for example by its predecessor, and does not retry by itself.
+	rebindInterval = 5 * time.Second
+)
+
+// stream is the state of one aggregated discovery (ADS) stream. It is used by one goroutine.
+type stream struct {
+	snapshot
+	server  *Server
+	client  *downstream.Client
+	send    func(*response) error
+	watches [numTypes]*watch
+
+	routesChanged bool // the desired listeners, routes and clusters are out of date
+	lastNonce     nonce
+	adjusted      <-chan struct{}  // closed when an adjustment has changed
+	readjust      <-chan time.Time // set while an adjustment can change by itself
+	loggedNACK    bool
+	stalled       *time.Timer // runs while the client has to answer a response
+	awaiting      bool        // stalled is running
+}
+
+func newStream(s *Server, n *node, delta bool, send func(*response) error, onStall func()) *stream {
+	st := &stream{
+		snapshot: snapshot{node: n, services: map[string]*service{}},
+		server:   s, client: s.cfg.Hub.Connect(n.identity, n.session, n.library), send: send,
+		stalled:   time.AfterFunc(answerTimeout, onStall),
+		lastNonce: nonce(rand.Uint64N(1 << 50)), // a client may repeat a nonce from its previous stream
+	}
+	st.stalled.Stop()
+	for kind := range numTypes {
+		st.watches[kind] = &watch{kind: kind, delta: delta, sent: map[string]*delivery{}}
+	}
+	return st
+}
+
+func (s *stream) close(mayReconnect bool) {
+	s.stalled.Stop()
+	s.client.Close(mayReconnect)
+	for name := range s.services {
+		s.server.endpoints.release(name)
+	}
+}
+
+// run serves requests and view changes until ctx is done or the client breaks a limit.
+func (s *stream) run(ctx context.Context, requests <-chan *request) error {
+	var retry, rebind <-chan time.Time
+	for {
+		select {
+		case r := <-requests:
+			if err := s.handle(r); err != nil {
+				return err
+			}
+			if r.kind == lds && r.nack != "" && s.watches[lds].wildcard && rebind == nil {
+				rebind = time.After(rebindInterval)
+			}
+		case <-rebind:
+			rebind = nil
+			s.watches[lds].resendRejected()
+		case <-s.client.Changed():
+		case <-s.adjusted:
+			s.adjusted = nil
+		case <-s.readjust:
+			s.adjusted = nil
+		case <-retry:
+			retry = nil
+		case <-ctx.Done():
+			return context.Cause(ctx)
+		}
+		if complete := s.refresh(); !complete && retry == nil {
+			retry = time.After(retryInterval)
+		}
+		if err := s.push(); err != nil {
+			return err
+		}
+		s.report()
+	}
+}
+
+func (s *stream) handle(r *request) error {
+	w := s.watches[r.kind]
+	if r.nonce != 0 && r.nonce == w.awaited {
+		s.awaiting = false // restarts the timer
+	}
+	if r.nonce <= s.lastNonce {
+		w.recordAnswer(r)
+	}
+	if r.nack != "" {
+		s.server.metrics.nacks.WithLabelValues(r.kind.String()).Inc()
+		if !s.loggedNACK { // a client can reject any number of updates
+			s.server.cfg.Log.Warn("an xDS client rejected an update", "client", s.node.identity.String(), "type", r.kind, "error", r.nack)
+		}
+		s.loggedNACK = true
+	}
+	s.report() // before newer views replace the ones that were just acknowledged
+	var invalid float64
+	changed := w.update(r, func(name string) (t target, ok bool) {
+		if _, ok = s.node.findListener(name); ok && r.kind == rds {
+			return t, true
+		} else if r.kind == lds {
+			t, ok = parseAuthority(name)
+		} else {
+			t, ok = parseTarget(name)
+		}
+		if !ok {
+			invalid++
+		}
+		return t, ok
+	})
+	s.server.metrics.invalid.WithLabelValues("resource-name").Add(invalid)
+	if len(w.names) > maxNames || len(r.versions) > maxNames {
+		return status.Errorf(codes.ResourceExhausted, "cannot subscribe to more than %d %s resources on one stream", maxNames, r.kind)
+	}
+	if changed {
+		s.trackServices()
+	}
+	return nil
+}
+
+// trackServices makes s.services hold the services that the client's subscriptions need.
+func (s *stream) trackServices() {
+	needed := map[string]bool{}
+	for _, l := range s.node.listeners {
+		for _, t := range l.targets {
+			needed[t.service] = true
+		}
+	}
+	for _, w := range s.watches {
+		for _, t := range w.names {
+			needed[t.service] = true
+		}
+	}
+	delete(needed, "") // a listener's routes
+	for name := range s.services {
+		if !needed[name] {
+			s.client.Unsubscribe(name)
+			s.server.endpoints.release(name)
+			delete(s.services, name)
+		}
+	}
+	for name := range needed {
+		if s.services[name] == nil {
+			s.services[name] = &service{state: downstream.Unavailable, endpoints: s.server.endpoints.acquire(name)}
+		}
+	}
+	s.routesChanged = true
+}
+
+// refresh updates the views and the desired resources. It returns false if a limit prevented some
+// subscription.
+func (s *stream) refresh() (complete bool) {
+	complete = true
+	changed := s.client.TakeChanged()
+	for name, svc := range s.services {
+		if svc.subscribed {
+			continue
+		}
+		if svc.subscribed = s.client.Subscribe(name) == nil; svc.subscribed {
+			changed = append(changed, name)
+		} else {
+			complete = false
+		}
+	}
+	for _, name := range changed {
+		svc := s.services[name]
+		v, state := s.client.Lookup(name)
+		s.routesChanged = s.routesChanged || state != svc.state || !sameRoutes(v, svc.view)
+		svc.view, svc.state = v, state
+	}
+	if s.adjusted == nil || s.routesChanged {
+		changed = append(changed, s.refreshAdjustments()...)
+	}
+	w := s.watches
+	if s.routesChanged {
+		w[cds].desired, w[lds].desired, w[rds].desired = s.clusters(w[cds], w[rds]), s.listeners(w[lds]), s.routes(w[rds])
+		w[eds].desired = map[string]*resource{}
+	}
+	if s.routesChanged || len(changed) > 0 {
+		slices.Sort(changed)
+		for name, t := range w[eds].names {
+			if _, found := slices.BinarySearch(changed, t.service); found || s.routesChanged {
+				w[eds].desired[name] = s.endpoints(t)
+			}
+		}
+	}
+	s.routesChanged = false
+	return complete
+}
+
+// refreshAdjustments updates the services' adjustments, and returns the services for which they changed.
+func (s *stream) refreshAdjustments() (changed []string) {
+	s.adjusted, s.readjust = s.node.proxy.changed.Wait(), nil
+	for name := range s.node.logged {
+		svc := s.services[name]
+		if svc == nil || svc.view == nil {
+			continue
+		}
+		a, pending := s.server.adjust(s.node, svc.view)
+		if a != svc.adjustment {
+			svc.adjustment, changed = a, append(changed, name)
+		}
+		if pending && s.readjust == nil {
+			s.readjust = time.After(feedbackInterval)
+		}
+	}
+	return changed
+}
+
+// push sends the responses that are due. Clusters and endpoints come before the routes that use them,
+// and clusters are removed last.
+func (s *stream) push() error {
+	w := s.watches
+	if err := cmp.Or(s.pushType(cds, false), s.pushType(eds, true)); err != nil {
+		return err
+	}
+	// Envoy answers a cluster update once the cluster has its endpoints. gRPC needs no ordering, because
+	// it requests each resource by name.
+	if !w[cds].wildcard || w[cds].awaited == 0 {
+		if err := cmp.Or(s.pushType(lds, true), s.pushType(rds, true)); err != nil {
+			return err
+		}
+	}
+	if w[lds].awaited == 0 && w[rds].awaited == 0 {
+		if err := s.pushType(cds, true); err != nil {
+			return err
+		}
+	}
+	if !slices.ContainsFunc(w[:], func(w *watch) bool { return w.awaited != 0 }) {
+		s.stalled.Stop()
+		s.awaiting = false
+	} else {
+		s.startStallTimer()
+	}
+	return nil
+}
+
+func (s *stream) startStallTimer() {
+	if !s.awaiting {
+		s.stalled.Reset(answerTimeout)
+		s.awaiting = true
+	}
+}
+
+func (s *stream) pushType(kind resourceType, remove bool) error {
+	w := s.watches[kind]
+	// The first listeners, routes and clusters wait for views that are about to arrive. If the client has
+	// its own, they are better than ours for as long as the control plane is unreachable.
+	if kind != eds && !w.answered && (s.anyIn(downstream.Loading) || w.resuming && s.anyIn(downstream.Unavailable)) {
+		return nil
+	}
+	r := w.next(s.lastNonce+1, remove)
+	if r == nil {
+		return nil
+	}
+	s.lastNonce++
+	if kind == cds {
+		for _, name := range r.changed { // Envoy waits for a changed cluster's endpoints, even if it has them
+			delete(s.watches[eds].sent, name)
+		}
+	}
+	s.server.metrics.responses.WithLabelValues(kind.String()).Inc()
+	s.startStallTimer()
+	return s.send(r)
+}
+
+// report passes the client's progress to the hub. A view is applied once the client has accepted all
+// endpoint lists that it needs from that view.
+func (s *stream) report() {
+	accepted, problems := map[string]bool{}, map[string]string{}
+	for name, t := range s.watches[eds].names {
+		others, seen := accepted[t.service]
+		accepted[t.service] = (others || !seen) && s.watches[eds].accepted(name)
+		if r := s.watches[eds].desired[name]; r != nil && r.warning != "" {
+			problems[t.service] = max(problems[t.service], r.warning)
+		}
+	}
+	for _, w := range s.watches {
+		for _, d := range w.sent {
+			if d.nack == "" {
+				continue
+			}
+			for _, service := range d.services {
+				problems[service] = fmt.Sprintf("%s NACK: %s", w.kind, d.nack)
+			}
+		}
+	}
+	for name, svc := range s.services {
+		if svc.view == nil {
+			continue
+		}
+		if accepted[name] {
+			svc.applied = svc.view.Version
+		}
+		s.client.Ack(name, svc.applied, problems[name])
+	}
+}

@@ -1,0 +1,259 @@
+package api
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"maps"
+	"slices"
+
+	"google.golang.org/protobuf/proto"
+
+	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/control/ownership"
+	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
+	"github.com/fairlead-platform/fairlead/internal/deploy/job"
+	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/deploy/workloadpb"
+	"github.com/fairlead-platform/fairlead/internal/schema/naming"
+	"github.com/fairlead-platform/fairlead/internal/base/authz/rbac"
+	"github.com/fairlead-platform/fairlead/internal/store/records"
+	"github.com/fairlead-platform/fairlead/internal/access/enrollment"
+)
+
+// checkContents authorizes the parts of a request that reach beyond the object that it names.
+func (p *permissions) checkContents(ctx context.Context, request any) error {
+	switch m := request.(type) {
+	case *fairleadv1.DeployRequest:
+		return p.checkDeploy(ctx, m)
+	case *fairleadv1.DeployJobRequest:
+		if err := p.checkCreate(ctx, m.GetJob(), m.GetExpectedGeneration() == 0); err != nil {
+			return err
+		}
+		return p.checkTemplate(ctx, m.GetSpec().GetTemplate(), func() (service.Desired, error) {
+			j, _, _, err := records.Get(ctx, p.store, job.KindJob, m.GetJob())
+			if j.Generation < m.GetExpectedGeneration() {
+				return service.Desired{}, err
+			}
+			return service.Desired{Template: j.Spec.Template, Attachments: j.Spec.Template.Attachments()}, err
+		})
+	case *fairleadv1.RunJobRequest:
+		if len(m.GetEnv()) == 0 {
+			return nil
+		}
+		// Variables such as LD_PRELOAD choose the code that a program runs.
+		j, _, _, err := records.Get(ctx, p.store, job.KindJob, m.GetJob())
+		return cmp.Or(err, p.checkAccount(j.Spec.Template))
+	case *fairleadv1.SetTrafficRequest:
+		targets := slices.AppendSeq(revisionNames(m.GetTraffic()), maps.Values(m.GetTags()))
+		return p.checkRevisions(ctx, m.GetService(), targets)
+	case *fairleadv1.RollbackServiceRequest:
+		return p.checkRevisions(ctx, m.GetService(), []string{cmp.Or(m.GetTo(), anyRevision)})
+	case *fairleadv1.AbortServiceRequest:
+		return p.checkInterruption(ctx, m.GetService(), true)
+	case *fairleadv1.PauseServiceRequest:
+		return p.checkInterruption(ctx, m.GetService(), false)
+	}
+	return nil
+}
+
+// checkSettings authorizes the fields of a service's settings that reach beyond the service.
+func (p *permissions) checkSettings(ctx context.Context, name string, oldSpec, newSpec proto.Message) error {
+	if _, ok := oldSpec.(*fairleadv1.ExportSpec); ok {
+		return p.checkVacantName(ctx, name, false)
+	}
+	old, ok := oldSpec.(*fairleadv1.ServiceSettings)
+	if !ok {
+		return nil
+	}
+	spec := newSpec.(*fairleadv1.ServiceSettings)
+	if owner := spec.GetPolicy().GetOwner(); !p.grants.Allow(rbac.DeployServices, rbac.Object{Name: name, Owner: owner}) {
+		err := p.denied(rbac.DeployServices, fmt.Sprintf("for the owner %q", owner))
+		err.Hint = "keep the current owner in the policy, or ask an administrator to change it"
+		return err
+	}
+	owner, err := ownership.Owner(ctx, p.store, name)
+	// Static endpoints can be any address, including those of other teams' instances.
+	sameEndpoint := func(a, b *fairleadv1.StaticEndpoint) bool { return proto.Equal(a, b) }
+	if !slices.EqualFunc(old.GetEndpoints(), spec.GetEndpoints(), sameEndpoint) || spec == nil && owner == ownership.Static {
+		if err := p.check(ctx, rbac.OperateCluster, ""); err != nil {
+			return fmt.Errorf("cannot change its endpoints: %w", err)
+		}
+	}
+	sorted := func(s *fairleadv1.ServiceSettings) []string { return slices.Sorted(slices.Values(s.GetSources())) }
+	if !slices.Equal(sorted(old), sorted(spec)) || spec == nil && owner == ownership.Orchestrator {
+		if err := p.check(ctx, rbac.ConfigureCluster, ""); err != nil {
+			return fmt.Errorf("cannot change its sources: %w", err)
+		}
+	}
+	if err != nil || spec != nil && proto.Equal(old, spec) {
+		return err
+	}
+	inherited := spec.GetExposure() != nil || spec.GetPolicy().GetFailover() != nil
+	return cmp.Or(p.checkVacantName(ctx, name, inherited), p.checkHostNames(ctx, name, spec.GetExposure().GetHostNames()))
+}
+
+// checkVacantName authorizes any change to a name that has no service. The first service to take the name gets its
+// settings. If those have failover, or the change concerns that or an exposure (inherited), it needs OperateCluster.
+func (p *permissions) checkVacantName(ctx context.Context, name string, inherited bool) error {
+	if p.grants.Allow(rbac.OperateCluster, rbac.Object{}) || naming.CheckServiceName(name) != nil {
+		return nil
+	}
+	if vacant, failover, err := ownership.IsVacant(ctx, p.store, name); err != nil || !vacant || !failover && !inherited {
+		return err
+	}
+	err := p.denied(rbac.OperateCluster, "to configure "+name+", which is not a service in this region")
+	err.Hint = "create the service first, or ask an operator to make this change"
+	return err
+}
+
+func (p *permissions) checkDeploy(ctx context.Context, m *fairleadv1.DeployRequest) error {
+	if err := naming.CheckServiceName(m.GetService()); err != nil {
+		return err
+	}
+	d, _, found, err := records.Get(ctx, p.store, service.KindDesired, m.GetService())
+	if err != nil {
+		return err
+	}
+	// The deploy can succeed only at its expected generation, which must not be a later one than d.
+	replaces := found && !d.Deleted && d.Generation >= m.GetExpectedGeneration() && m.GetExpectedGeneration() != 0
+	if !replaces {
+		d = service.Desired{}
+	}
+	return cmp.Or(
+		p.checkCreate(ctx, m.GetService(), !replaces),
+		p.checkHostNames(ctx, m.GetService(), m.GetHostNames()),
+		p.checkRevisions(ctx, m.GetService(), revisionNames(m.GetTraffic())),
+		p.checkInterruption(ctx, m.GetService(), false),
+		p.checkTemplate(ctx, m.GetTemplate(), func() (service.Desired, error) { return d, nil }),
+	)
+}
+
+// checkCreate requires a grant for the name of a new workload. An owner's grant is not enough, because
+// a new workload has no owner.
+func (p *permissions) checkCreate(ctx context.Context, name string, creates bool) error {
+	if creates && !p.grants.Allow(rbac.DeployServices, rbac.Object{Name: name}) {
+		return p.denied(rbac.DeployServices, "to create "+name)
+	}
+	if !creates || p.grants.Allow(rbac.OperateCluster, rbac.Object{}) {
+		return nil
+	}
+	// The workload would share an identity, and so all its access, with the binding's pods or tasks.
+	if bound, err := enrollment.IsBound(ctx, p.store, name); err != nil || !bound {
+		return err
+	}
+	err := p.denied(rbac.OperateCluster, "to create "+name+", whose identity is bound to another workload")
+	err.Hint = "choose another name, or ask an administrator to create the workload or delete the identity binding"
+	return err
+}
+
+var attachmentPermissions = map[string]rbac.Permission{
+	service.AttachedSecret: rbac.ReadSecrets, service.AttachedPullSecret: rbac.ReadSecrets,
+	service.AttachedVolume: rbac.DeployServices, service.AttachedQueue: rbac.WriteQueues,
+}
+
+// checkTemplate authorizes what a workload would have access to. The caller needs no permission for
+// the attachments and registry of the previous deploy, which loadCurrent returns. That lets an
+// administrator share a secret with another team's service.
+func (p *permissions) checkTemplate(ctx context.Context, m *fairleadv1.Template, loadCurrent func() (service.Desired, error)) error {
+	t := workloadpb.TemplateFromProto(m)
+	if err := p.checkAccount(t); err != nil {
+		return err
+	}
+	if registry := p.registry.LocalRegistry(t.Container.Image); registry != "" && !p.grants.Allow(rbac.OperateCluster, rbac.Object{}) {
+		if current, err := loadCurrent(); err != nil {
+			return err
+		} else if p.registry.LocalRegistry(current.Template.Container.Image) != registry {
+			err := p.denied(rbac.OperateCluster, "to use the loopback registry "+registry)
+			err.Hint = "use another registry, or ask an administrator to start the control plane and hosts with --insecure-registry " + registry
+			return err
+		}
+	}
+	for _, a := range t.Attachments() {
+		denial := p.check(ctx, attachmentPermissions[a.Kind], a.Name)
+		if denial == nil {
+			continue
+		}
+		if current, err := loadCurrent(); err != nil {
+			return err
+		} else if !slices.Contains(current.Attachments, a) {
+			return fmt.Errorf("cannot use %s %s: %w", a.Kind, a.Name, denial)
+		}
+	}
+	return nil
+}
+
+// checkAccount requires RunAsRoot for a process that runs under a chosen account. Only the host knows
+// what that account can do, so every account is treated like root.
+func (p *permissions) checkAccount(t service.Template) error {
+	if t.Account() == "" || p.grants.AllowAny(rbac.RunAsRoot) {
+		return nil
+	}
+	err := p.denied(rbac.RunAsRoot, "to run a process as the user "+t.User)
+	err.Hint = "let the host choose the user with --user '', or ask an administrator to make this change"
+	return err
+}
+
+// anyRevision stands for a revision that is chosen after the request has been authorized.
+const anyRevision = "*"
+
+func revisionNames(traffic []*fairleadv1.TrafficTarget) []string {
+	return convertAll(traffic, (*fairleadv1.TrafficTarget).GetRevision)
+}
+
+// checkInterruption checks the revisions that a deploy, pause or abort may keep in service or give traffic back to:
+// those that have traffic, the baseline of a rollout that is still taking steps and, for an abort, the latest
+// revision, whose template it restores. Once the release that was to replace them has failed, a fix may be deployed.
+func (p *permissions) checkInterruption(ctx context.Context, name string, abort bool) error {
+	if naming.CheckServiceName(name) != nil || p.grants.AllowAny(rbac.RunAsRoot) {
+		return nil
+	}
+	c, _, _, err := records.Get(ctx, p.store, service.KindCatalog, name)
+	d, _, _, desiredErr := records.Get(ctx, p.store, service.KindDesired, name)
+	sagas, sagasErr := records.List(ctx, p.store, service.KindSaga, name+".")
+	var targets []string
+	if abort {
+		targets = append(targets, c.Latest)
+	}
+	failed := func(r saga.Record) bool { return r.Kind == service.WorkDeploy && d.BlockedBy(r) }
+	if !slices.ContainsFunc(sagas, failed) && !d.Deleted {
+		for _, share := range c.Traffic {
+			if share.Percent > 0 {
+				targets = append(targets, share.Revision)
+			}
+		}
+	}
+	if c.Rollout.Phase == service.PhaseProgressing || abort && c.Rollout.SetsTraffic() {
+		targets = append(targets, c.Rollout.Baseline)
+	}
+	return cmp.Or(err, desiredErr, sagasErr, p.checkRevisions(ctx, name, targets))
+}
+
+// checkRevisions requires RunAsRoot to send traffic to a revision that runs under an account which the
+// service no longer has. Otherwise a deployer could undo an administrator's removal of that account.
+func (p *permissions) checkRevisions(ctx context.Context, name string, targets []string) error {
+	if len(targets) == 0 || p.grants.AllowAny(rbac.RunAsRoot) || naming.CheckServiceName(name) != nil {
+		return nil
+	}
+	revisions, err := records.List(ctx, p.store, service.KindRevision, name+"-")
+	if err != nil {
+		return err
+	}
+	revisions = slices.DeleteFunc(revisions, func(r service.Revision) bool { return r.Service != name })
+	for _, r := range revisions {
+		selects := func(t string) bool { return t == anyRevision || service.ResolveAlias(revisions, t) == r.Name }
+		if p.checkAccount(r.Template) == nil || !slices.ContainsFunc(targets, selects) {
+			continue
+		}
+		d, _, _, err := records.Get(ctx, p.store, service.KindDesired, name)
+		if err != nil {
+			return err
+		}
+		if d.Template.Account() != r.Template.Account() {
+			err := p.denied(rbac.RunAsRoot, "to keep or return to "+r.Name+", which runs as the user "+r.Template.User)
+			err.Hint = "name another revision (with rollback, use --to), let the new revision take all traffic first, or ask an administrator"
+			return err
+		}
+	}
+	return nil
+}

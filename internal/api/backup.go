@@ -1,0 +1,51 @@
+package api
+
+import (
+	"bufio"
+	"context"
+	"strings"
+
+	"connectrpc.com/connect"
+	"filippo.io/age"
+
+	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/base/errcode"
+	"github.com/fairlead-platform/fairlead/internal/backup"
+)
+
+// backupMessageBytes limits a message in a backup's stream. The data is encrypted, so the handler
+// does not compress messages of this size.
+const backupMessageBytes = 256 << 10
+
+// backupAPI implements BackupAPIService.
+type backupAPI struct{ source *backup.Source }
+
+// CreateBackup streams a backup that is encrypted for the request's recipient.
+func (a backupAPI) CreateBackup(ctx context.Context, req *fairleadv1.CreateBackupRequest, stream *connect.ServerStream[fairleadv1.CreateBackupResponse]) error {
+	recipients, err := age.ParseRecipients(strings.NewReader(req.GetRecipient()))
+	if err != nil || len(recipients) != 1 {
+		return errcode.New(errcode.Invalid, "use the public key that age-keygen prints, which starts with age1", "the recipient is not one age public key")
+	}
+	out := bufio.NewWriterSize(backupStream{stream}, backupMessageBytes)
+	if err := a.source.Create(ctx, out, recipients[0], req.GetOmitBucket()); err != nil {
+		return err
+	}
+	return out.Flush()
+}
+
+// ConfirmBackup records a successful backup.
+func (a backupAPI) ConfirmBackup(ctx context.Context, req *fairleadv1.ConfirmBackupRequest) (*fairleadv1.ConfirmBackupResponse, error) {
+	return &fairleadv1.ConfirmBackupResponse{}, a.source.Confirm(ctx, req.GetId())
+}
+
+// backupStream sends each write as one message.
+type backupStream struct {
+	stream *connect.ServerStream[fairleadv1.CreateBackupResponse]
+}
+
+func (s backupStream) Write(p []byte) (int, error) {
+	if err := s.stream.Send(&fairleadv1.CreateBackupResponse{Data: p}); err != nil {
+		return 0, err
+	}
+	return len(p), nil
+}

@@ -1,0 +1,44 @@
+package api
+
+import (
+	"context"
+
+	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/schema/alert"
+	"github.com/fairlead-platform/fairlead/internal/schema/policy"
+	"github.com/fairlead-platform/fairlead/internal/base/errcode"
+	"github.com/fairlead-platform/fairlead/view"
+)
+
+// failoverPolicies checks and describes the failover field of services' policies.
+type failoverPolicies struct {
+	region   string
+	settings *settingsStore
+	describe func(service string, p policy.Policy) []alert.Alert // may be nil
+}
+
+func (fp failoverPolicies) check(f *policy.Failover, protocol view.Protocol) error {
+	if err := f.Validate(protocol); err != nil {
+		return errcode.New(errcode.Invalid, policyHint, "invalid policy: %w", err)
+	}
+	return f.CheckRegion(fp.region)
+}
+
+// conditions returns how a service's requests are divided between regions under its stored policy.
+func (fp failoverPolicies) conditions(ctx context.Context, name string) []*fairleadv1.Condition {
+	if fp.describe == nil || fp.region == "" {
+		return nil
+	}
+	p, _, err := fp.settings.Policy(ctx, name)
+	if err != nil { // the access condition reports a corrupt policy
+		return nil
+	}
+	return conditionsProto(fp.describe(name, p))
+}
+
+func (fp failoverPolicies) sections(ctx context.Context, name string) []*fairleadv1.ExplainSection {
+	if lines := fp.conditions(ctx, name); len(lines) > 0 {
+		return []*fairleadv1.ExplainSection{{Title: "regions", Lines: lines}}
+	}
+	return nil
+}

@@ -1,0 +1,120 @@
+package api
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net/http"
+
+	"connectrpc.com/connect"
+	"google.golang.org/protobuf/proto"
+
+	"github.com/fairlead-platform/fairlead/internal/base/authz/rbac"
+	"github.com/fairlead-platform/fairlead/internal/base/authz/rpcauth"
+	"github.com/fairlead-platform/fairlead/internal/base/errcode"
+	"github.com/fairlead-platform/fairlead/internal/base/identity"
+	"github.com/fairlead-platform/fairlead/internal/base/validate"
+)
+
+// Limits on the anonymous calls from one address to one replica, per second and at once. They let a
+// fleet behind one NAT join together. Bad credentials are limited to a twentieth of them.
+const anonymousRate, anonymousBurst = 200, 2000
+
+// gate decides all that it can about a call before the request is read.
+type gate struct {
+	auditor   Auditor
+	anonymous *rpcauth.AddressLimiter
+}
+
+func newGate(auditor Auditor) gate {
+	return gate{auditor, &rpcauth.AddressLimiter{Rate: anonymousRate, Burst: anonymousBurst}}
+}
+
+// options returns the handler options that apply the gate and limit what is decoded.
+func (g gate) options() connect.HandlerOption {
+	return connect.WithHandlerOptions(
+		connect.WithRequestGate(g.admit),
+		connect.WithInterceptors(connect.UnaryInterceptorFunc(g.penalizeRejections)),
+		connect.WithConditionalHandlerOptions(func(spec connect.Spec) []connect.HandlerOption {
+			return []connect.HandlerOption{connect.WithReadMaxBytes(rpcauth.MaxRequestBytes(spec.Procedure))}
+		}),
+		connect.WithCodec(boundedProto{}),
+		connect.WithCodec(strictJSON{"json"}),
+		connect.WithCodec(strictJSON{"json; charset=utf-8"}),
+	)
+}
+
+func (g gate) admit(ctx context.Context, spec connect.Spec, _ connect.Peer, _ http.Header) (context.Context, error) {
+	p := identity.PeerFromContext(ctx)
+	rule, isUser, err := userRule(p, spec.Procedure)
+	switch {
+	case err != nil:
+	case p.Anonymous() && !g.anonymous.Allow(rpcauth.ClientIP(p)):
+		err = &errcode.Error{
+			Code: errcode.Exhausted, Reason: errcode.ReasonRateLimited, Hint: "retry in a few seconds",
+			Message: "too many calls without a valid credential have come from this address",
+		}
+	case !isUser, rule.Audit == rpcauth.AuditAttempts: // the record of such a denial includes the request
+	case rule.Scope == rpcauth.ClusterScope && !p.Grants().Allow(rule.Permission, rbac.Object{}):
+		err = authorizer{}.permissions(ctx).denied(rule.Permission, "for the whole cluster")
+	default:
+		err = authorizer{}.permissions(ctx).checkRole(rule.Permission)
+	}
+	if err == nil {
+		return ctx, nil
+	}
+	if g.auditor.Recorder != nil {
+		g.auditor.OnRejected(p, spec.Procedure, err)
+	}
+	return ctx, errcode.ToConnect(err)
+}
+
+// penalizeRejections makes guessing a token or sending malformed requests use up an address's limit.
+func (g gate) penalizeRejections(next connect.UnaryFunc) connect.UnaryFunc {
+	return func(ctx context.Context, req connect.AnyRequest) (connect.AnyResponse, error) {
+		resp, err := next(ctx, req)
+		code := connect.CodeOf(err)
+		if p := identity.PeerFromContext(ctx); p.Anonymous() && (code == connect.CodeUnauthenticated || code == connect.CodeInvalidArgument) {
+			g.anonymous.Penalize(rpcauth.ClientIP(p))
+		}
+		return resp, err
+	}
+}
+
+// userRule checks that p's kind of principal may call the procedure at all. If p is a user, isUser is
+// set, and the caller must also enforce rule.
+func userRule(p identity.Peer, procedure string) (rule rpcauth.MethodRule, isUser bool, _ error) {
+	socket := rpcauth.SocketControl
+	if p.Local {
+		socket = rpcauth.SocketLocal
+	}
+	if forbidden, ok := errors.AsType[*rpcauth.ForbiddenError](rpcauth.Authorize(socket, procedure, p)); ok {
+		return rule, false, errcode.Wrap(errcode.Forbidden, forbidden.Hint(), forbidden)
+	}
+	rule, _ = rpcauth.RuleFor(procedure)
+	return rule, p.User != nil, nil
+}
+
+// boundedProto is the protobuf codec, with a limit on the number of elements in a request.
+type boundedProto struct{}
+
+func (boundedProto) Name() string { return "proto" }
+
+func (boundedProto) Marshal(message any) ([]byte, error) {
+	m, ok := message.(proto.Message)
+	if !ok {
+		return nil, fmt.Errorf("cannot encode %T", message)
+	}
+	return proto.Marshal(m)
+}
+
+func (boundedProto) Unmarshal(data []byte, message any) error {
+	m, ok := message.(proto.Message)
+	if !ok {
+		return fmt.Errorf("cannot decode into %T", message)
+	}
+	if err := validate.WireElements(data, m.ProtoReflect().Descriptor(), rpcauth.MaxElements); err != nil {
+		return err
+	}
+	return proto.Unmarshal(data, m)
+}

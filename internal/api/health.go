@@ -1,0 +1,156 @@
+package api
+
+import (
+	"cmp"
+	"context"
+	"slices"
+
+	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/control/ownership"
+	"github.com/fairlead-platform/fairlead/internal/deploy/state"
+	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
+	"github.com/fairlead-platform/fairlead/internal/discovery/engine"
+	"github.com/fairlead-platform/fairlead/internal/schema/policy"
+	"github.com/fairlead-platform/fairlead/internal/base/identity"
+	"github.com/fairlead-platform/fairlead/internal/store"
+	"github.com/fairlead-platform/fairlead/internal/store/records"
+	"github.com/fairlead-platform/fairlead/view"
+)
+
+// healthReader computes a service's health from its deployment state and its instances' health.
+type healthReader struct {
+	state     *state.Reader
+	leader    Leader
+	discovery Discovery
+}
+
+// deployedHealth returns the health of a service that Fairlead runs on its hosts.
+func (hr *healthReader) deployedHealth(c service.Catalog, routes service.Routes, revisions []service.Revision, cluster *service.ClusterState) service.Health {
+	if !hr.leader.Leading() {
+		return service.Health{}
+	}
+	revoked := hr.state.Revocations.Contains(identity.ID{Role: identity.Service, Name: c.Service})
+	h := service.DeployedHealth(c, revisions, cluster, hr.verdicts(c.Service), revoked)
+	h.Restoring = routes.Withheld
+	return h
+}
+
+// verdicts returns discovery's assessment of a service's instances, by instance ID.
+func (hr *healthReader) verdicts(name string) map[string]service.InstanceHealth {
+	all, _ := hr.discovery.InstanceVerdicts(name)
+	verdicts := make(map[string]service.InstanceHealth, len(all))
+	for _, s := range all {
+		verdicts[s.ID] = instanceHealth(s)
+	}
+	return verdicts
+}
+
+// ejectedAsSlow returns the IDs of a service's instances that were ejected for their latency.
+func (hr *healthReader) ejectedAsSlow(name string) map[string]bool {
+	all, _ := hr.discovery.InstanceVerdicts(name)
+	slow := map[string]bool{}
+	for _, s := range all {
+		if s.Rule == eligibility.PersistentlySlow {
+			slow[s.ID] = true
+		}
+	}
+	return slow
+}
+
+// registeredHealth returns the health of a service with self-registered or static instances.
+func (hr *healthReader) registeredHealth(name string) service.Health {
+	all, observing := hr.discovery.InstanceVerdicts(name)
+	h := service.Health{Observed: observing}
+	for _, s := range all {
+		if !s.Gone && !s.Terminating {
+			h.Add(instanceHealth(s))
+		}
+	}
+	return h
+}
+
+// snapshotHealth returns the health of the service in s, whether deployed, self-registered or static.
+func (hr *healthReader) snapshotHealth(s *service.Snapshot, cluster *service.ClusterState) service.Health {
+	if s.Empty() {
+		return hr.registeredHealth(s.Service)
+	}
+	revisions := make([]service.Revision, len(s.Revisions))
+	for i, r := range s.Revisions {
+		revisions[i] = r.Value
+	}
+	return hr.deployedHealth(s.Catalog.Value, s.Routes.Value, revisions, cluster)
+}
+
+func instanceHealth(s engine.InstanceStatus) service.InstanceHealth {
+	switch {
+	case s.Rule == eligibility.OperatorEjected:
+		return service.InstanceOverridden
+	case s.Rule == eligibility.Standby:
+		return service.InstanceStandby
+	case s.Verdict == view.Ineligible:
+		return service.InstanceUnhealthy
+	case s.Rule == eligibility.Starting:
+		return service.InstanceStarting
+	case s.HealthUnknown:
+		return service.InstanceUnknown
+	}
+	return service.InstanceHealthy
+}
+
+var healthStates = map[service.HealthState]fairleadv1.HealthState{
+	service.HealthUnknown:  fairleadv1.HealthState_HEALTH_STATE_UNKNOWN,
+	service.HealthReady:    fairleadv1.HealthState_HEALTH_STATE_READY,
+	service.HealthDegraded: fairleadv1.HealthState_HEALTH_STATE_DEGRADED,
+	service.HealthDown:     fairleadv1.HealthState_HEALTH_STATE_DOWN,
+}
+
+func healthProto(h service.Health) *fairleadv1.ServiceHealth {
+	state, reason := h.State()
+	return &fairleadv1.ServiceHealth{
+		State: healthStates[state], ReasonCode: string(reason), Desired: int32(h.Desired()),
+		Healthy: int32(h.Healthy), Unhealthy: int32(h.Unhealthy), Pending: int32(h.Pending), Overridden: int32(h.Overridden),
+		Unreachable: int32(h.Unreachable), UnreachableHosts: h.UnreachableHosts, Unknown: int32(h.Unknown), Standby: int32(h.Standby),
+	}
+}
+
+// checkServiceExists returns an error if a service has no instances, source or desired state, or if
+// the name is that of a pool, which discovery does not track.
+func (hr *healthReader) checkServiceExists(ctx context.Context, name string) error {
+	d, _, err := hr.state.Desired(ctx, name)
+	if err == nil && !d.IsPool() {
+		return nil
+	}
+	if all, _ := hr.discovery.InstanceVerdicts(name); len(all) > 0 {
+		return nil
+	}
+	if _, _, exposed, _ := records.Get(ctx, hr.state.Store, policy.KindExposure, name); exposed || hr.failsOver(ctx, name) {
+		return nil
+	}
+	for _, key := range []store.Key{ownership.RegisteredSettingsKey(name), records.Key(ownership.KindDeclared, name)} {
+		if _, err := hr.state.Store.Get(ctx, key); err == nil {
+			return nil
+		}
+	}
+	// Discovery sees a source's instances only after its next tick.
+	if owner, err := ownership.Owner(ctx, hr.state.Store, name); err != nil ||
+		owner == ownership.Orchestrator || owner == ownership.Static || owner == ownership.Lease {
+		return err
+	}
+	return cmp.Or(err, d.RequirePort("endpoints, clients or health checks in discovery"))
+}
+
+// failsOver reports whether a service's policy lists other regions, so that it needs no instances here.
+func (hr *healthReader) failsOver(ctx context.Context, name string) bool {
+	p, _, _, _ := records.Get(ctx, hr.state.Store, policy.Kind, name)
+	return p.Failover != nil
+}
+
+// sortedInstances returns a service's instances by revision and slot, or false if not yet known.
+func (hr *healthReader) sortedInstances(serviceName string) ([]engine.InstanceStatus, bool) {
+	all, observing := hr.discovery.InstanceVerdicts(serviceName)
+	slices.SortFunc(all, func(x, y engine.InstanceStatus) int {
+		return cmp.Or(cmp.Compare(x.Revision, y.Revision), cmp.Compare(x.Slot, y.Slot), cmp.Compare(x.ID, y.ID))
+	})
+	return all, observing
+}

@@ -1,0 +1,174 @@
+package api
+
+import (
+	"cmp"
+	"context"
+	"math"
+	"strings"
+	"time"
+
+	"connectrpc.com/connect"
+	"google.golang.org/protobuf/types/known/timestamppb"
+
+	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/deploy/desired"
+	"github.com/fairlead-platform/fairlead/internal/deploy/jobcontroller"
+	"github.com/fairlead-platform/fairlead/internal/deploy/secret"
+	"github.com/fairlead-platform/fairlead/internal/deploy/job"
+	"github.com/fairlead-platform/fairlead/internal/deploy/workloadpb"
+	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/base/errcode"
+	"github.com/fairlead-platform/fairlead/internal/base/retry"
+)
+
+// runPollInterval is how often a request that follows logs checks whether the run has finished.
+const runPollInterval = 200 * time.Millisecond
+
+// jobAPI implements JobAPIService.
+type jobAPI struct {
+	jobs    *jobcontroller.Controller
+	writer  *desired.Writer
+	secrets *secret.Store
+	logs    Logs
+}
+
+func authorOf(ctx context.Context) service.Author {
+	return service.Author{By: authenticatedName(ctx), At: time.Now()}
+}
+
+func (a *jobAPI) describe(ctx context.Context, name string) (*fairleadv1.Job, error) {
+	j, err := a.jobs.GetJob(ctx, name)
+	if err != nil {
+		return nil, err
+	}
+	j.Conditions = append(j.Conditions, a.secrets.Alerts(ctx, service.Desired{Service: name, Template: j.Spec.Template})...)
+	return jobProto(j), nil
+}
+
+// DeployJob creates or replaces a job.
+func (a *jobAPI) DeployJob(ctx context.Context, req *fairleadv1.DeployJobRequest) (*fairleadv1.DeployJobResponse, error) {
+	r := desired.Request{Service: req.GetJob(), Author: authorOf(ctx), ExpectedGeneration: req.GetExpectedGeneration()}
+	if err := a.jobs.Sync(ctx, 0); err != nil { // a standby must change nothing
+		return nil, err
+	}
+	version, changed, err := a.writer.DeployJob(ctx, r, workloadpb.JobSpecFromProto(req.GetSpec()))
+	if err != nil {
+		return nil, err
+	}
+	var j *fairleadv1.Job
+	if err = a.jobs.Sync(ctx, version); err == nil {
+		j, err = a.describe(ctx, req.GetJob())
+	}
+	err = errcode.Wrap(errcode.Unknown, "the job was stored; check `fairlead status "+req.GetJob()+"`", err)
+	return &fairleadv1.DeployJobResponse{Job: j, Unchanged: !changed}, err
+}
+
+// GetJob describes a job.
+func (a *jobAPI) GetJob(ctx context.Context, req *fairleadv1.GetJobRequest) (*fairleadv1.GetJobResponse, error) {
+	j, err := a.describe(ctx, req.GetJob())
+	return &fairleadv1.GetJobResponse{Job: j}, err
+}
+
+// ListJobs describes all jobs.
+func (a *jobAPI) ListJobs(ctx context.Context, _ *fairleadv1.ListJobsRequest) (*fairleadv1.ListJobsResponse, error) {
+	jobs, err := a.jobs.ListJobs(ctx)
+	return &fairleadv1.ListJobsResponse{Jobs: convertAll(jobs, jobProto)}, err
+}
+
+// SuspendJob suspends or resumes a job's schedule.
+func (a *jobAPI) SuspendJob(ctx context.Context, req *fairleadv1.SuspendJobRequest) (*fairleadv1.SuspendJobResponse, error) {
+	if err := a.jobs.Suspend(ctx, req.GetJob(), req.GetSuspend(), authorOf(ctx)); err != nil {
+		return nil, err
+	}
+	j, err := a.describe(ctx, req.GetJob())
+	return &fairleadv1.SuspendJobResponse{Job: j}, err
+}
+
+// DeleteJob marks a job for deletion.
+func (a *jobAPI) DeleteJob(ctx context.Context, req *fairleadv1.DeleteJobRequest) (*fairleadv1.DeleteJobResponse, error) {
+	return &fairleadv1.DeleteJobResponse{}, a.jobs.Delete(ctx, req.GetJob(), authorOf(ctx))
+}
+
+// RunJob creates a run.
+func (a *jobAPI) RunJob(ctx context.Context, req *fairleadv1.RunJobRequest) (*fairleadv1.RunJobResponse, error) {
+	r, err := a.jobs.Run(ctx, req.GetJob(), jobcontroller.RunRequest{ID: req.GetRequestId(), Author: authorOf(ctx), Overrides: job.Overrides{
+		Tasks: int(req.GetTasks()), Parallelism: int(req.GetParallelism()), TaskTimeout: req.GetTaskTimeout().AsDuration(), Env: req.GetEnv(),
+	}})
+	return &fairleadv1.RunJobResponse{Run: runProto(r)}, err
+}
+
+// GetRun describes a run and its unsuccessful tasks.
+func (a *jobAPI) GetRun(ctx context.Context, req *fairleadv1.GetRunRequest) (*fairleadv1.GetRunResponse, error) {
+	r, err := a.jobs.GetRun(ctx, req.GetRun())
+	return &fairleadv1.GetRunResponse{Run: runProto(r)}, err
+}
+
+// ListRuns summarizes a job's runs.
+func (a *jobAPI) ListRuns(ctx context.Context, req *fairleadv1.ListRunsRequest) (*fairleadv1.ListRunsResponse, error) {
+	runs, err := a.jobs.ListRuns(ctx, req.GetJob())
+	return &fairleadv1.ListRunsResponse{Runs: convertAll(runs, runSummaryProto)}, err
+}
+
+// CancelRun cancels one or all runs of a job.
+func (a *jobAPI) CancelRun(ctx context.Context, req *fairleadv1.CancelRunRequest) (*fairleadv1.CancelRunResponse, error) {
+	runs, err := a.jobs.Cancel(ctx, req.GetRun(), authorOf(ctx))
+	return &fairleadv1.CancelRunResponse{Runs: runs}, err
+}
+
+// StreamRunLogs sends the output of a run's tasks.
+func (a *jobAPI) StreamRunLogs(ctx context.Context, req *fairleadv1.StreamRunLogsRequest, stream *connect.ServerStream[fairleadv1.StreamRunLogsResponse]) error {
+	r, err := a.jobs.GetRun(ctx, req.GetRun())
+	switch {
+	case err != nil:
+		return err
+	case req.GetTailLines() < 0:
+		return errcode.New(errcode.Invalid, "", "invalid number of log lines %d: must not be negative", req.GetTailLines())
+	case req.GetTask() < 0 || int(req.GetTask()) >= r.Spec.Tasks:
+		return errcode.New(errcode.Invalid, "", "run %s has no task %d: its tasks are 0 to %d", r.Name, req.GetTask(), r.Spec.Tasks-1)
+	}
+	q := service.LogQuery{
+		Service: r.Job, Revision: r.Name, SavedLogRevisionUIDs: []string{r.UID}, Hosts: r.Workers.Hosts,
+		Task: req.Task, Tail: cmp.Or(int(req.GetTailLines()), 100),
+	}
+	if err := stream.Send(&fairleadv1.StreamRunLogsResponse{}); err != nil { // flushes the headers
+		return err
+	}
+	sentUntil := map[string]time.Time{} // by instance
+	send := func(batch service.LogBatch) error {
+		out := &fairleadv1.StreamRunLogsResponse{SkippedHosts: batch.SkippedHosts}
+		for _, l := range batch.Lines {
+			if l.Time.After(sentUntil[l.Instance]) {
+				sentUntil[l.Instance] = l.Time
+				out.Entries = append(out.Entries, &fairleadv1.TaskLogEntry{
+					Task: int32(l.Task), Attempt: int32(l.Attempt), Time: timestamppb.New(l.Time), Text: strings.ToValidUTF8(l.Text, "\uFFFD"),
+				})
+			}
+		}
+		return stream.Send(out)
+	}
+	if req.GetFollow() && r.Phase != job.Finished {
+		if err := a.followLogs(ctx, q, send); err != nil {
+			return err
+		}
+		q.Tail = math.MaxInt32 // read again, for the lines that were still on their way
+	}
+	return a.logs.Logs(ctx, q, send)
+}
+
+// followLogs sends a run's log lines until the run has finished.
+func (a *jobAPI) followLogs(parent context.Context, q service.LogQuery, send func(service.LogBatch) error) error {
+	ctx, cancel := context.WithCancel(parent)
+	defer cancel()
+	go func() {
+		for retry.Sleep(ctx, runPollInterval) {
+			if r, err := a.jobs.GetRun(ctx, q.Revision); r.Phase == job.Finished || errcode.CodeOf(err) == errcode.NotFound {
+				cancel()
+			}
+		}
+	}()
+	q.Follow = true
+	if err := a.logs.Logs(ctx, q, send); ctx.Err() == nil {
+		return err
+	}
+	return parent.Err()
+}

@@ -1,0 +1,109 @@
+package api
+
+import (
+	"context"
+	"fmt"
+	"net/http"
+	"regexp"
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+
+	"google.golang.org/protobuf/reflect/protoreflect"
+	"google.golang.org/protobuf/reflect/protoregistry"
+
+	"github.com/fairlead-platform/fairlead/api/fairlead/v1/fairleadv1connect"
+	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/base/authz/rpcauth"
+	"github.com/fairlead-platform/fairlead/internal/base/kind"
+	"github.com/fairlead-platform/fairlead/internal/store"
+	"github.com/fairlead-platform/fairlead/internal/store/memory"
+)
+
+// readLog records the reads of cached kinds that reach a store.
+type readLog struct {
+	store.Store
+	mu    sync.Mutex
+	kinds []string
+}
+
+func (s *readLog) record(name string) {
+	if k := kind.Lookup(name); name == "" || k != nil && k.Cached() {
+		s.mu.Lock()
+		defer s.mu.Unlock()
+		s.kinds = append(s.kinds, name)
+	}
+}
+
+func (s *readLog) take() (kinds []string) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	kinds, s.kinds = s.kinds, nil
+	return kinds
+}
+
+func (s *readLog) Get(ctx context.Context, key store.Key) (store.Document, error) {
+	s.record(key.Kind)
+	return s.Store.Get(ctx, key)
+}
+
+func (s *readLog) List(ctx context.Context, q store.Query) ([]store.Document, uint64, error) {
+	s.record(q.Kind)
+	return s.Store.List(ctx, q)
+}
+
+// unaryProcedures returns the procedures of all RPCs without streams.
+func unaryProcedures() (out []string) {
+	protoregistry.GlobalFiles.RangeFilesByPackage("fairlead.v1", func(f protoreflect.FileDescriptor) bool {
+		for i := range f.Services().Len() {
+			methods := f.Services().Get(i).Methods()
+			for j := range methods.Len() {
+				if m := methods.Get(j); !m.IsStreamingServer() && !m.IsStreamingClient() {
+					out = append(out, fmt.Sprintf("/%s/%s", m.Parent().FullName(), m.Name()))
+				}
+			}
+		}
+		return true
+	})
+	return out
+}
+
+func TestReadOnlyCalls_DoNotReadCachedKindsFromStore(t *testing.T) {
+	reads := &readLog{Store: memory.Open(memory.Options{})}
+	w := newFixture(t, reads)
+	w.seedTwoRevisions()
+	if _, err := w.st.Wait(w.ctx, w.st.Written()); err != nil { // so that no call falls back to the store
+		t.Fatal(err)
+	}
+	notInFixture := regexp.MustCompile(`\.(Alert|Job|Queue|Rebuild|Signal)APIService/|Drill$`)
+	succeeded := 0
+	for _, procedure := range unaryProcedures() {
+		rule, _ := rpcauth.RuleFor(procedure)
+		if !rule.ReadOnly || rule.Waits || notInFixture.MatchString(procedure) {
+			continue
+		}
+		body := "{}"
+		if rule.Field != "" {
+			body = fmt.Sprintf(`{%q: "hello"}`, rule.Field)
+		}
+		reads.take()
+		resp, err := http.Post(w.url+procedure, "application/json", strings.NewReader(body))
+		if err != nil {
+			t.Fatal(err)
+		}
+		if resp.Body.Close(); resp.StatusCode == http.StatusOK {
+			succeeded++
+		}
+		var want []string
+		if procedure == fairleadv1connect.AdminAPIServiceGetInfoProcedure { // checks that the store works
+			want = []string{service.KindGateway.Name}
+		}
+		if got := reads.take(); !slices.Equal(got, want) {
+			t.Errorf("%s read %q from the store, want %q", procedure, got, want)
+		}
+	}
+	if succeeded < 24 {
+		t.Errorf("only %d calls succeeded", succeeded)
+	}
+}

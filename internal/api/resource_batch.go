@@ -1,0 +1,425 @@
+package api
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"path"
+	"slices"
+	"strings"
+	"time"
+
+	"google.golang.org/protobuf/proto"
+
+	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/api/fairlead/v1/fairleadv1connect"
+	"github.com/fairlead-platform/fairlead/internal/control/resource"
+	"github.com/fairlead-platform/fairlead/internal/control/table"
+	"github.com/fairlead-platform/fairlead/internal/deploy/desired"
+	"github.com/fairlead-platform/fairlead/internal/deploy/taskqueue"
+	"github.com/fairlead-platform/fairlead/internal/deploy/job"
+	"github.com/fairlead-platform/fairlead/internal/deploy/workloadpb"
+	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/schema/alert"
+	"github.com/fairlead-platform/fairlead/internal/schema/apikind"
+	"github.com/fairlead-platform/fairlead/internal/control/audit"
+	"github.com/fairlead-platform/fairlead/internal/base/authz/rbac"
+	"github.com/fairlead-platform/fairlead/internal/base/authz/rpcauth"
+	"github.com/fairlead-platform/fairlead/internal/base/errcode"
+	"github.com/fairlead-platform/fairlead/internal/base/identity"
+	"github.com/fairlead-platform/fairlead/internal/store"
+	"github.com/fairlead-platform/fairlead/internal/store/records"
+)
+
+const (
+	maxBatchAttempts = 3
+	commitTimeout    = 30 * time.Second
+)
+
+// batch is one attempt to stage the changes of a request in a transaction.
+type batch struct {
+	*resourceAPI
+	ctx    context.Context // has the transaction
+	dryRun bool
+	user   *permissions
+
+	audited   []context.Context // one for each change, with its record
+	ends      []func(error)
+	templates []service.Template // whose artifacts must be stored
+	written   []*pb.ResourceResult
+}
+
+// transact commits what stage adds to a batch, and repeats it after a conflict with another writer.
+func (a *resourceAPI) transact(ctx context.Context, dryRun bool, stage func(*batch) error) (err error) {
+	for range maxBatchAttempts {
+		staging, txn := a.db.Begin(ctx)
+		b := &batch{resourceAPI: a, ctx: staging, dryRun: dryRun, user: a.authorizer.permissions(ctx)}
+		if err = stage(b); err == nil && !dryRun {
+			err = b.commit(ctx, txn)
+		}
+		if store.AsConflict(err) == nil {
+			break
+		}
+	}
+	return err
+}
+
+func (b *batch) commit(ctx context.Context, txn *table.Txn) error {
+	defer b.services.artifacts.PauseGC()()
+	for _, t := range b.templates {
+		if err := b.services.artifacts.CheckUploaded(ctx, t); err != nil {
+			return err
+		}
+	}
+	// A caller that deletes its own user cancels ctx with this very commit.
+	committing, cancel := context.WithTimeout(context.WithoutCancel(ctx), commitTimeout)
+	defer cancel()
+	if err := ctx.Err(); err != nil {
+		return err
+	}
+	sequence, err := txn.Commit(audit.Batch(committing, b.audited...))
+	if err != nil {
+		return err
+	}
+	if len(b.ends) > 0 {
+		audit.Skip(ctx) // each change has its own record
+	}
+	for _, end := range b.ends {
+		end(nil)
+	}
+	for _, r := range b.written {
+		r.Version = sequence
+	}
+	return nil
+}
+
+// change runs stage, which makes the change that request would make as a call of procedure. It gives the
+// change an audit record if it writes anything, and says in an error what it concerns.
+func (b *batch) change(subject, procedure string, request proto.Message, describe func(*audit.Record), stage func() error) error {
+	rule, _ := rpcauth.RuleFor(procedure)
+	commits := b.db.Staged(b.ctx)
+	err := b.user.authorize(b.ctx, rule, request)
+	if err == nil {
+		err = stage()
+	}
+	if err != nil {
+		// The service's users may read the call's record, so it must not show the rest of the batch.
+		audit.Annotate(b.ctx, func(r *audit.Record) { r.Object = "" })
+		b.auditor.describeRequest(b.db.At(b.ctx, nil), rule, request)
+		audit.Annotate(b.ctx, describe)
+		return fmt.Errorf("%s: %w", subject, WithErrorCode(err))
+	}
+	if b.auditor.Recorder != nil && !b.dryRun && commits != b.db.Staged(b.ctx) {
+		ctx, end := b.auditor.Recorder.Begin(b.db.At(b.ctx, nil), audit.NewRecord(identity.PeerFromContext(b.ctx), path.Base(procedure)), false)
+		b.auditor.describeRequest(ctx, rule, request)
+		audit.Annotate(ctx, describe)
+		b.audited, b.ends = append(b.audited, ctx), append(b.ends, end)
+	}
+	return nil
+}
+
+// changeResource is like change for a resource.
+func (b *batch) changeResource(kindName, name, procedure string, request proto.Message, o resource.Options,
+	stage func(k resource.Kind, name string, o resource.Options) (*pb.ResourceResult, error),
+) (result *pb.ResourceResult, _ error) {
+	k, err := apikind.Parse(kindName)
+	if err != nil {
+		return nil, err
+	}
+	name = resourceName(k, name)
+	o.By, o.DryRun, o.Authorize = authenticatedName(b.ctx), b.dryRun, b.user.checkSettings
+	describe := func(r *audit.Record) {
+		if r.Object = k.Ref(name); k.GetScoped() {
+			r.Service = name
+			r.Owner, _ = policyOwner(b.db.At(b.ctx, nil), b.db, name) // without it, fewer users may read the record
+		}
+	}
+	err = b.change(k.Ref(name), procedure, request, describe, func() error {
+		_, resources, err := b.open(b.ctx, kindName, name, (*pb.KindRule).GetWrite)
+		if err == nil {
+			result, err = stage(resources, name, o)
+		}
+		return err
+	})
+	return result, err
+}
+
+func (b *batch) applyResource(r *pb.Resource, o resource.Options) (*pb.ResourceResult, error) {
+	k, spec := apikind.SpecOf(r)
+	o.Version = r.Version
+	commits := b.db.Staged(b.ctx)
+	result, err := b.changeResource(k.GetName(), r.GetName(), fairleadv1connect.ResourceServiceApplyResourcesProcedure, r, o,
+		func(k resource.Kind, name string, o resource.Options) (*pb.ResourceResult, error) {
+			return k.Apply(b.ctx, name, spec, o)
+		})
+	if err == nil && commits != b.db.Staged(b.ctx) {
+		b.written = append(b.written, result)
+	}
+	return result, err
+}
+
+func (b *batch) deleteResource(req *pb.DeleteResourceRequest) (*pb.ResourceResult, error) {
+	o := resource.Options{Version: req.Version, Force: req.GetForce(), Orphan: req.GetOrphan()}
+	return b.changeResource(req.GetKind(), req.GetName(), fairleadv1connect.ResourceServiceDeleteResourceProcedure, req, o,
+		func(k resource.Kind, name string, o resource.Options) (*pb.ResourceResult, error) {
+			return k.Delete(b.ctx, name, o)
+		})
+}
+
+// apply stages a whole request: secrets, the resources that workloads may need, workloads, and the rest.
+func (b *batch) apply(req *pb.ApplyResourcesRequest) (*pb.ApplyResourcesResponse, error) {
+	declared, err := declaredIn(req)
+	if err != nil {
+		return nil, err
+	}
+	out := &pb.ApplyResourcesResponse{}
+	if out.Results, err = b.applySecrets(req); err != nil {
+		return nil, err
+	}
+	for _, k := range apikind.All() {
+		if k == apikind.For(&pb.ServiceSettings{}) {
+			if err := b.applyWorkloads(req, out); err != nil {
+				return nil, err
+			}
+		}
+		for _, r := range req.GetResources() {
+			if kind, _ := apikind.SpecOf(r); kind != k {
+				continue
+			}
+			result, err := b.applyResource(r, resource.Options{Force: req.GetForce(), Merge: req.GetMerge(), Fields: req.GetFields(), Set: req.GetSet()})
+			if out.Results = append(out.Results, result); err != nil {
+				return nil, err
+			}
+		}
+	}
+	for i, d := range out.GetDeploys() { // the settings decide this too
+		d.Url, d.Access = b.services.access.lookup(b.ctx, req.GetDeploys()[i].GetService())
+	}
+	if req.GetPrune() {
+		pruned, err := b.prune(req.GetSet(), declared, req.GetForce())
+		out.Results = append(out.Results, pruned...)
+		return out, err
+	}
+	return out, nil
+}
+
+// declaredIn returns KIND/NAME for everything in a request, or an error if one appears twice.
+func declaredIn(req *pb.ApplyResourcesRequest) (map[string]bool, error) {
+	var all []string
+	for _, r := range req.GetResources() {
+		k, _ := apikind.SpecOf(r)
+		if k == nil {
+			return nil, errcode.New(errcode.Invalid, "set one of the fields of spec", "the resource %.80q has no kind", r.GetName())
+		}
+		all = append(all, k.GetName()+"/"+resourceName(k, r.GetName()))
+	}
+	secrets := append(convertAll(req.GetSecrets(), (*pb.SetSecretRequest).GetName), req.GetKeptSecrets()...)
+	workloads := append(convertAll(req.GetJobs(), (*pb.DeployJobRequest).GetJob), convertAll(req.GetDeploys(), (*pb.DeployRequest).GetService)...)
+	for kind, names := range map[string][]string{resource.SecretMember: secrets, resource.WorkloadMember: workloads} {
+		all = append(all, convertAll(names, func(name string) string { return kind + "/" + name })...)
+	}
+	declared := map[string]bool{}
+	for _, key := range all {
+		if declared[key] {
+			return nil, errcode.New(errcode.Invalid, "", "%.160s is declared twice", key)
+		}
+		declared[key] = true
+	}
+	return declared, nil
+}
+
+func noDetails(*audit.Record) {}
+
+func (b *batch) applySecrets(req *pb.ApplyResourcesRequest) (results []*pb.ResourceResult, _ error) {
+	for _, name := range req.GetKeptSecrets() {
+		err := b.user.check(b.ctx, rbac.ListSecrets, name)
+		if err == nil {
+			_, err = b.secrets.secrets.Get(b.ctx, name)
+		}
+		if errors.Is(err, errcode.NotFound) {
+			err = errcode.New(errcode.Invalid, "set the variables that its manifest names, or first run: fairlead secret set "+name,
+				"secret %s is declared without its values, and does not exist", name)
+		}
+		if err == nil && b.user.check(b.ctx, rbac.WriteSecrets, name) == nil { // who may prune it is a write
+			err = b.join(resource.SecretMember, name, req.GetSet(), false)
+		}
+		if err != nil {
+			return nil, err
+		}
+	}
+	for _, s := range req.GetSecrets() {
+		result := &pb.ResourceResult{Kind: resource.SecretMember, Name: s.GetName(), Action: pb.ResourceResult_ACTION_UPDATED}
+		err := b.change("secret/"+s.GetName(), fairleadv1connect.SecretAPIServiceSetSecretProcedure, s, noDetails, func() error {
+			_, absent := b.secrets.secrets.Get(b.ctx, s.GetName())
+			resp, err := b.secrets.SetSecret(b.ctx, s)
+			if resp.GetUnchanged() {
+				result.Action = pb.ResourceResult_ACTION_UNCHANGED
+			} else if errors.Is(absent, errcode.NotFound) {
+				result.Action = pb.ResourceResult_ACTION_CREATED
+			}
+			return cmp.Or(err, b.join(resource.SecretMember, s.GetName(), req.GetSet(), errors.Is(absent, errcode.NotFound)))
+		})
+		if results = append(results, result); err != nil {
+			return nil, err
+		}
+	}
+	return results, nil
+}
+
+func (b *batch) applyWorkloads(req *pb.ApplyResourcesRequest, out *pb.ApplyResourcesResponse) error {
+	request := func(name string, generation int32) desired.Request {
+		return desired.Request{Service: name, Author: authorOf(b.ctx), ExpectedGeneration: generation, Batch: true, DryRun: b.dryRun}
+	}
+	for _, j := range req.GetJobs() {
+		err := b.change("job "+j.GetJob(), fairleadv1connect.JobAPIServiceDeployJobProcedure, j, noDetails, func() error {
+			spec := workloadpb.JobSpecFromProto(j.GetSpec())
+			_, changed, err := b.jobs.writer.DeployJob(b.ctx, request(j.GetJob(), j.GetExpectedGeneration()), spec)
+			if b.templates = append(b.templates, spec.Template); err != nil {
+				return err
+			}
+			if !b.dryRun {
+				out.Jobs = append(out.Jobs, &pb.DeployJobResponse{Unchanged: !changed})
+			}
+			return b.join(resource.WorkloadMember, j.GetJob(), req.GetSet(), j.GetExpectedGeneration() == 0)
+		})
+		if err != nil {
+			return err
+		}
+	}
+	for _, d := range req.GetDeploys() {
+		err := b.change("service "+d.GetService(), fairleadv1connect.ServiceAPIServiceDeployProcedure, d, noDetails, func() error {
+			resp, err := b.services.deploy(b.ctx, request(d.GetService(), d.GetExpectedGeneration()), d)
+			if out.Deploys, b.templates = append(out.Deploys, resp), append(b.templates, workloadpb.TemplateFromProto(d.GetTemplate())); err != nil {
+				return err
+			}
+			return b.join(resource.WorkloadMember, d.GetService(), req.GetSet(), d.GetExpectedGeneration() == 0)
+		})
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// join records the set that may prune a workload or secret.
+func (b *batch) join(kind, name, set string, created bool) error {
+	var tx records.Tx
+	current, version, _, err := records.Get(b.ctx, b.db, resource.KindMember, kind+"/"+name)
+	if next := resource.NextSet(current, set, created); next != current {
+		tx.Essential = true
+		records.Put(&tx, resource.KindMember, kind+"/"+name, version, next)
+	}
+	return cmp.Or(records.IgnoreCorrupt(err), tx.Commit(b.ctx, b.db))
+}
+
+// obsolete returns what a set has created and no longer declares, in the order in which to delete it.
+func (b *batch) obsolete(set string, declared map[string]bool) (out []*pb.ResourceResult, _ error) {
+	members, _, err := b.db.List(b.ctx, store.Query{Kind: resource.KindMember.Name})
+	add := func(kind, name string) {
+		// A service's manifest may have gained or lost its template.
+		isService := kind == resource.WorkloadMember || kind == "Service"
+		if !declared[kind+"/"+name] && !(isService && (declared["Service/"+name] || declared[resource.WorkloadMember+"/"+name])) {
+			out = append(out, &pb.ResourceResult{Kind: kind, Name: name})
+		}
+	}
+	addMembers := func(kind string) {
+		for _, d := range members {
+			owner, _ := resource.KindMember.Decode(d.Body)
+			if name, ok := strings.CutPrefix(d.Name, kind+"/"); ok && resource.InSet(owner, set) {
+				add(kind, name)
+			}
+		}
+	}
+	for _, k := range slices.Backward(apikind.All()) {
+		if k.GetName() == "Service" {
+			addMembers(resource.WorkloadMember)
+		}
+		if resources := b.registry.Kind(k); resources != nil && err == nil {
+			var names []string
+			names, err = resources.Members(b.ctx, set)
+			for _, name := range names {
+				add(k.GetName(), name)
+			}
+		}
+	}
+	addMembers(resource.SecretMember)
+	return out, err
+}
+
+// prune deletes what a set has created and no longer declares. Unless force is set, it must lose no data.
+func (b *batch) prune(set string, declared map[string]bool, force bool) (results []*pb.ResourceResult, _ error) {
+	obsolete, err := b.obsolete(set, declared)
+	if err != nil {
+		return nil, err
+	}
+	var names, withData []string
+	for _, r := range obsolete {
+		hasData, err := b.pruneOne(r, force)
+		switch code := errcode.CodeOf(err); {
+		case code == errcode.NotFound: // it went with something else
+			continue
+		case code == errcode.Conflict && (r.Kind == resource.SecretMember || r.Kind == "Queue") && !errcode.HasReason(err, taskqueue.ReasonQueueNotEmpty):
+			r.Action, r.Notes = pb.ResourceResult_ACTION_KEPT, conditionsProto(alert.List{alert.New("InUse", "{error}. Prune again later.", err)})
+		case code == errcode.Forbidden: // anyone can name any set, so the error does not name its members
+			return nil, &errcode.Error{
+				Code: code, Reason: errcode.ReasonPermissionDenied, Hint: "name another set with --set, or ask an administrator to prune this one",
+				Message: fmt.Sprintf("cannot prune the set %s: %s may not delete one of its objects of the kind %s", set, b.user.name, r.Kind),
+			}
+		case err != nil:
+			return nil, fmt.Errorf("cannot prune %w", err)
+		case hasData:
+			withData = append(withData, strings.ToLower(r.Kind)+" "+r.Name)
+		}
+		results, names = append(results, r), append(names, strings.ToLower(r.Kind)+" "+r.Name)
+	}
+	const hint = "nothing was changed; to delete them, add --yes"
+	switch {
+	case force || len(names) == 0:
+	case len(declared) == 0:
+		return nil, errcode.New(errcode.Invalid, hint, "there are no manifests, so pruning would delete %s", strings.Join(names, ", "))
+	case len(withData) > 0:
+		return nil, errcode.New(errcode.Invalid, hint, "pruning would delete %s, which includes the data of %s",
+			strings.Join(names, ", "), strings.Join(withData, ", "))
+	}
+	return results, nil
+}
+
+// pruneOne stages the deletion that r names, and completes r. hasData is set for a secret, and for a
+// workload that writes to a volume.
+func (b *batch) pruneOne(r *pb.ResourceResult, force bool) (hasData bool, err error) {
+	writes := func(t service.Template) bool {
+		return slices.ContainsFunc(t.Container.Volumes, func(v service.VolumeMount) bool { return !v.ReadOnly })
+	}
+	switch r.Action = pb.ResourceResult_ACTION_DELETING; r.Kind {
+	case resource.SecretMember:
+		req := &pb.DeleteSecretRequest{Name: r.Name}
+		r.Action = pb.ResourceResult_ACTION_DELETED
+		return true, b.change("secret/"+r.Name, fairleadv1connect.SecretAPIServiceDeleteSecretProcedure, req, noDetails, func() error {
+			_, err := b.secrets.secrets.Delete(b.ctx, r.Name)
+			return err
+		})
+	case resource.WorkloadMember:
+		if j, _, isJob, err := records.Get(b.ctx, b.db, job.KindJob, r.Name); err != nil || isJob {
+			if err != nil || j.Deleted {
+				return false, cmp.Or[error](err, errcode.NotFound)
+			}
+			req := &pb.DeleteJobRequest{Job: r.Name}
+			return writes(j.Spec.Template), b.change("job "+r.Name, fairleadv1connect.JobAPIServiceDeleteJobProcedure, req, noDetails, func() error {
+				return b.jobs.jobs.Delete(b.ctx, r.Name, authorOf(b.ctx))
+			})
+		}
+		d, _, err := b.services.state.Desired(b.ctx, r.Name)
+		if err != nil || d.Deleted {
+			return false, cmp.Or[error](err, errcode.NotFound)
+		}
+		req := &pb.DeleteServiceRequest{Service: r.Name}
+		return writes(d.Template), b.change("service "+r.Name, fairleadv1connect.ServiceAPIServiceDeleteServiceProcedure, req, noDetails, func() error {
+			_, err := b.services.DeleteService(b.ctx, req)
+			return err
+		})
+	}
+	result, err := b.deleteResource(&pb.DeleteResourceRequest{Kind: r.Kind, Name: r.Name, Force: force})
+	r.Action, r.Notes = result.GetAction(), result.GetNotes()
+	return false, err
+}

@@ -1,0 +1,275 @@
+package api
+
+import (
+	"cmp"
+	"context"
+	"maps"
+	"math"
+	"net"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"connectrpc.com/connect"
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/types/known/timestamppb"
+
+	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/control/ownership"
+	"github.com/fairlead-platform/fairlead/internal/deploy/artifact"
+	"github.com/fairlead-platform/fairlead/internal/deploy/desired"
+	"github.com/fairlead-platform/fairlead/internal/deploy/exposure"
+	"github.com/fairlead-platform/fairlead/internal/deploy/state"
+	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
+	"github.com/fairlead-platform/fairlead/internal/deploy/secret"
+	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/schema/alert"
+	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
+	"github.com/fairlead-platform/fairlead/internal/schema/naming"
+	"github.com/fairlead-platform/fairlead/internal/schema/wire"
+	"github.com/fairlead-platform/fairlead/internal/base/errcode"
+	"github.com/fairlead-platform/fairlead/internal/store"
+	"github.com/fairlead-platform/fairlead/internal/store/records"
+	"github.com/fairlead-platform/fairlead/internal/control/alerting"
+	"github.com/fairlead-platform/fairlead/internal/access/defaultaccess"
+	"github.com/fairlead-platform/fairlead/internal/discovery/sinks"
+)
+
+// serviceAPI serves the RPCs that deploy, change and inspect services.
+type serviceAPI struct {
+	diagnostics    Diagnostics
+	cachedServices func() map[string]*service.Snapshot // may be nil
+	listCache      serviceListCache
+
+	failover  failoverPolicies
+	defaults  *defaultaccess.Manager
+	store     store.Store
+	state     *state.Reader
+	writer    *desired.Writer
+	artifacts *artifact.Store
+	secrets   *secret.Store
+	gateways  state.GatewayLister
+	logs      Logs
+	leader    Leader
+	discovery Discovery
+	views     Views
+	health    *healthReader
+	access    *accessReader
+	sinks     *sinks.Manager
+	alerts    *alerting.Manager
+}
+
+// GetService returns a service's desired state, even if the service is being deleted.
+func (a *serviceAPI) GetService(ctx context.Context, req *fairleadv1.GetServiceRequest) (*fairleadv1.GetServiceResponse, error) {
+	d, _, err := a.state.Desired(ctx, req.GetService())
+	if err != nil {
+		return nil, err
+	}
+	catalog, _, _, err := records.Get(ctx, a.store, service.KindCatalog, d.Service)
+	if err != nil {
+		return nil, err
+	}
+	revisions, err := a.state.Revisions(ctx, d.Service)
+	if err != nil {
+		return nil, err
+	}
+	out := &fairleadv1.GetServiceResponse{Service: serviceProto(d)}
+	if base := serviceProto(d.LastSuccessful(catalog, revisions)); !d.Deleted && !proto.Equal(base, out.Service) {
+		out.LastSuccessful = base
+	}
+	return out, nil
+}
+
+// ListServices summarizes all deployed, self-registered and static services, sorted by name.
+func (a *serviceAPI) ListServices(ctx context.Context, req *fairleadv1.ListServicesRequest) (*fairleadv1.ListServicesResponse, error) {
+	if req.GetAllowStale() && a.cachedServices != nil {
+		return a.listCache.get(func() ([]*fairleadv1.ServiceSummary, error) { return a.summarize(ctx, a.cachedServices()) })
+	}
+	services, err := a.summarize(ctx, nil)
+	return &fairleadv1.ListServicesResponse{Services: services}, err
+}
+
+// summarize describes all services, sorted by name. If deployed is nil, it is read from the store.
+func (a *serviceAPI) summarize(ctx context.Context, deployed map[string]*service.Snapshot) (out []*fairleadv1.ServiceSummary, err error) {
+	if deployed == nil {
+		if deployed, err = a.state.Services(ctx); err != nil {
+			return nil, err
+		}
+	}
+	w, err := a.state.ClusterState(ctx)
+	if err != nil {
+		return nil, err
+	}
+	owners, err := records.List(ctx, a.store, ownership.Kind, "")
+	if err != nil {
+		return nil, err
+	}
+	ix, err := a.state.AccessIndex(ctx, "")
+	if err != nil {
+		return nil, err
+	}
+	sources := map[string]string{} // by service
+	declared, _, err := a.store.List(ctx, store.Query{Kind: ownership.KindDeclared.Name})
+	if err != nil {
+		return nil, err
+	}
+	for _, name := range append(ix.Exposed(), convertAll(declared, func(d store.Document) string { return d.Name })...) {
+		sources[name] = "" // unknown while the service has no instances
+	}
+	for _, o := range owners {
+		if o.Source != ownership.Host && o.Source != ownership.Job {
+			sources[o.Service] = o.Source
+		}
+	}
+	for name := range deployed {
+		sources[name] = ownership.Host
+	}
+	rates := a.diagnostics.RequestRates()
+	for _, name := range slices.Sorted(maps.Keys(sources)) {
+		s := cmp.Or(deployed[name], &service.Snapshot{Service: name})
+		summary := a.summaryProto(s, sources[name], ix, w)
+		summary.Requests = requestRatesProto(rates[name])
+		out = append(out, summary)
+	}
+	return out, nil
+}
+
+func (a *serviceAPI) summaryProto(s *service.Snapshot, source string, ix *exposure.Index, cs *service.ClusterState) *fairleadv1.ServiceSummary {
+	d, c := s.Desired.Value, s.Catalog.Value
+	out := &fairleadv1.ServiceSummary{
+		Service: s.Service, Source: source, Labels: ix.Labels(s), Health: healthProto(a.health.snapshotHealth(s, cs)),
+		Generation: d.Generation, ObservedGeneration: c.ObservedGeneration,
+		Revision: cmp.Or(service.Primary(c.Traffic), c.Latest), RolloutPhase: string(c.Rollout.Phase),
+	}
+	out.Kind, out.Queue = string(d.Template.Kind), s.Revision(out.Revision).Value.Template.Queue
+	out.Url, out.Access = a.access.describe(ix.Access(s))
+	if s.Desired.Exists() {
+		out.Rollout = state.ProgressState(d, c, convertAll(s.Sagas, func(r service.Doc[saga.Record]) saga.Record { return r.Value }))
+	}
+	return out
+}
+
+// ListRevisions returns a service's revisions, ordered by name.
+func (a *serviceAPI) ListRevisions(ctx context.Context, req *fairleadv1.ListRevisionsRequest) (*fairleadv1.ListRevisionsResponse, error) {
+	if _, _, err := a.state.Desired(ctx, req.GetService()); err != nil {
+		return nil, err
+	}
+	catalog, _, _, err := records.Get(ctx, a.store, service.KindCatalog, req.GetService())
+	if err != nil {
+		return nil, err
+	}
+	all, err := a.state.Revisions(ctx, req.GetService())
+	return &fairleadv1.ListRevisionsResponse{Revisions: revisionsProto(all, catalog)}, err
+}
+
+// ListEvents returns a service's most recent events, oldest first.
+func (a *serviceAPI) ListEvents(ctx context.Context, req *fairleadv1.ListEventsRequest) (*fairleadv1.ListEventsResponse, error) {
+	name := req.GetService()
+	events, err := records.List(ctx, a.store, alert.KindEvent, name+".")
+	if err != nil {
+		return nil, err
+	}
+	if len(events) == 0 {
+		if _, _, err := a.state.Desired(ctx, name); err != nil {
+			return nil, err
+		}
+	}
+	limit := cmp.Or(max(int(req.GetLimit()), 0), 100)
+	slices.SortStableFunc(events, func(x, y alert.Event) int { return x.At.Compare(y.At) })
+	out := &fairleadv1.ListEventsResponse{}
+	for _, e := range events[max(0, len(events)-limit):] {
+		out.Events = append(out.Events, &fairleadv1.Event{
+			At: wire.TimestampProto(e.At), Generation: e.Generation, Revision: e.Revision, Attempt: e.Attempt, Kind: e.Kind, Text: e.Text,
+			Reason: string(e.Reason), Details: e.Details,
+		})
+	}
+	return out, nil
+}
+
+// publicURL returns the URL at which clients reach hostName through a gateway. The port is that of a
+// gateway, preferably a connected one. It is omitted if no gateway is known.
+func (a *accessReader) publicURL(hostName string) string {
+	address := ""
+	for _, g := range a.gateways.States() {
+		if g.PublicAddress != "" && (address == "" || g.Connected) {
+			address = g.PublicAddress
+			if g.Connected {
+				break
+			}
+		}
+	}
+	return naming.URL(hostName, portOf(address))
+}
+
+func portOf(address string) uint16 {
+	_, port, _ := net.SplitHostPort(address) // empty on error
+	n, err := strconv.ParseUint(port, 10, 16)
+	if err != nil {
+		return 0
+	}
+	return uint16(n)
+}
+
+func (a *serviceAPI) StreamLogs(ctx context.Context, req *fairleadv1.StreamLogsRequest, stream *connect.ServerStream[fairleadv1.StreamLogsResponse]) error {
+	d, _, err := a.state.Desired(ctx, req.GetService())
+	if err != nil {
+		return err
+	}
+	if req.GetTailLines() < 0 {
+		return errcode.New(errcode.Invalid, "", "invalid number of log lines %d: must not be negative", req.GetTailLines())
+	}
+	q := service.LogQuery{
+		Service: req.GetService(), Revision: req.GetRevision(), Instance: req.GetInstance(),
+		Tail: cmp.Or(int(req.GetTailLines()), 100), Follow: req.GetFollow(), Previous: req.GetPrevious(),
+	}
+	if q.Previous && q.Follow {
+		return errcode.New(errcode.Invalid, "", "cannot follow the logs of previous processes: they have exited")
+	}
+	if req.GetSince() != nil {
+		q.Since, q.Tail = req.GetSince().AsTime(), int(cmp.Or(req.GetTailLines(), math.MaxInt32))
+	}
+	if err := a.state.PrepareLogQuery(ctx, d, &q); err != nil {
+		return err
+	}
+	if err := a.checkLogInstance(ctx, q); err != nil {
+		return err
+	}
+	// Flush the headers, so that the client knows that the stream is open.
+	if err := stream.Send(&fairleadv1.StreamLogsResponse{}); err != nil {
+		return err
+	}
+	return a.logs.Logs(ctx, q, func(batch service.LogBatch) error {
+		out := &fairleadv1.StreamLogsResponse{SkippedHosts: batch.SkippedHosts}
+		for _, l := range batch.Lines {
+			out.Entries = append(out.Entries, &fairleadv1.LogEntry{
+				Instance: l.Instance, Revision: l.Revision, Time: timestamppb.New(l.Time),
+				Text: strings.ToValidUTF8(l.Text, "\uFFFD"), // required of protobuf strings
+			})
+		}
+		return stream.Send(out)
+	})
+}
+
+// checkLogInstance returns an error if q selects an instance that neither runs nor has retained logs.
+func (a *serviceAPI) checkLogInstance(ctx context.Context, q service.LogQuery) error {
+	if q.Instance == "" {
+		return nil
+	}
+	w, err := a.state.ClusterState(ctx)
+	if err != nil || slices.ContainsFunc(w.InstancesOf(q.Service), func(i fleet.Instance) bool { return i.ID == q.Instance }) {
+		return err
+	}
+	// Only hosts know which removed instances have retained logs.
+	q.Follow, q.Previous, q.Since, q.Tail = false, false, time.Time{}, 1
+	mayExist := false
+	err = a.logs.Logs(ctx, q, func(batch service.LogBatch) error {
+		mayExist = mayExist || len(batch.Lines)+len(batch.SkippedHosts) > 0
+		return nil
+	})
+	if err != nil || mayExist {
+		return err
+	}
+	return errcode.New(errcode.NotFound, "to list instances, run: fairlead instances "+q.Service,
+		"service %s has no instance %q", q.Service, q.Instance)
+}

@@ -1,0 +1,167 @@
+package api
+
+import (
+	"context"
+	"time"
+
+	"connectrpc.com/connect"
+	"github.com/oklog/ulid/v2"
+
+	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/deploy/desired"
+	"github.com/fairlead-platform/fairlead/internal/deploy/state"
+	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/deploy/workloadpb"
+	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
+	"github.com/fairlead-platform/fairlead/internal/schema/wire"
+)
+
+// Deploy stores a service's new desired state. It fails if the stored state has changed since the
+// caller read it.
+func (a *serviceAPI) Deploy(ctx context.Context, req *fairleadv1.DeployRequest) (*fairleadv1.DeployResponse, error) {
+	return a.deploy(ctx, desiredStateRequest(ctx, req), req)
+}
+
+func (a *serviceAPI) deploy(ctx context.Context, request desired.Request, req *fairleadv1.DeployRequest) (*fairleadv1.DeployResponse, error) {
+	d := desired.Deployment{
+		DeployEdit: service.DeployEdit{
+			Template: workloadpb.TemplateFromProto(req.GetTemplate()), Instances: int(req.GetInstances()),
+			HostNames: req.GetHostNames(), NoTraffic: req.GetNoTraffic(), Tag: req.GetTag(),
+			Labels: req.GetLabels(), Annotations: req.GetAnnotations(), ClusterLocal: req.GetClusterLocal(),
+			Autoscaling: workloadpb.AutoscalingFromProto(req.GetAutoscaling()), ZeroInstances: req.GetZeroInstances(),
+			Strategy: workloadpb.StrategyFromProto(req.GetStrategy()), StrategyOverride: workloadpb.StrategyFromProto(req.GetStrategyOverride()),
+		},
+		SetTraffic: req.GetSetTraffic(), Traffic: convertAll(req.GetTraffic(), targetFromProto),
+	}
+	if req.GetForce() {
+		d.Force = ulid.Make().String()
+	}
+	r, err := a.writer.Deploy(ctx, request, d)
+	url, access := a.access.lookup(ctx, req.GetService())
+	return &fairleadv1.DeployResponse{
+		Generation: r.Generation, Unchanged: r.Unchanged, InProgress: r.InProgress, Message: r.Message,
+		Url: url, Access: access,
+	}, err
+}
+
+// desiredStateRequest extracts from an RPC what every change to a service needs: the service's name,
+// the authenticated author and, optionally, the generation that the service must still be at.
+func desiredStateRequest(ctx context.Context, m interface{ GetService() string }) desired.Request {
+	r := desired.Request{Service: m.GetService(), Author: service.Author{By: authenticatedName(ctx), At: time.Now()}}
+	if m, ok := m.(interface{ GetExpectedGeneration() int32 }); ok {
+		r.ExpectedGeneration = m.GetExpectedGeneration()
+	}
+	return r
+}
+
+// WatchDeployment streams the progress and result of rolling out one generation of a service.
+func (a *serviceAPI) WatchDeployment(ctx context.Context, req *fairleadv1.WatchDeploymentRequest, stream *connect.ServerStream[fairleadv1.WatchDeploymentResponse]) error {
+	target := state.Target{Service: req.GetService(), Generation: req.GetGeneration(), Kind: req.GetKind()}
+	return state.Watch(ctx, a.store, a.leader, target, func(p state.Progress) error {
+		out := &fairleadv1.WatchDeploymentResponse{}
+		for _, s := range p.Steps {
+			out.Steps = append(out.Steps, &fairleadv1.StepProgress{
+				Step: s.Name, State: s.State, Text: s.Text, Duration: wire.DurationProto(s.Took),
+				StartedAt: wire.TimestampProto(s.Started), Attempt: p.Attempt, Revision: p.Revision,
+			})
+		}
+		if e := p.Result; e != nil {
+			out.Result = &fairleadv1.DeploymentResult{
+				Outcome: e.Outcome, Revision: e.Revision, Reason: e.Reason, ReasonCode: e.ReasonCode,
+				Hint: e.Hint, Serving: e.Serving, Traffic: convertAll(e.Traffic, trafficShareProto), Step: e.Step, LastLines: e.LastLines,
+				RetryAt: wire.TimestampProto(e.RetryAt),
+			}
+			if (e.Outcome != "done" || req.GetKind() == "abort") && len(e.Traffic) > 0 && !e.Pool {
+				out.Result.Serving = a.observedTraffic(ctx, req.GetService(), e.Traffic)
+			}
+			if !e.Deleted {
+				out.Result.Url, out.Result.Access = a.access.lookup(ctx, req.GetService())
+				var err error
+				if out.Result.Rollout, err = a.readRollout(ctx, req.GetService()); err != nil {
+					return err
+				}
+			}
+		}
+		return stream.Send(out)
+	})
+}
+
+func (a *serviceAPI) ScaleService(ctx context.Context, req *fairleadv1.ScaleServiceRequest) (*fairleadv1.ScaleServiceResponse, error) {
+	generation, err := a.writer.Scale(ctx, desiredStateRequest(ctx, req), int(req.GetInstances()),
+		workloadpb.AutoscalingFromProto(req.GetAutoscaling()))
+	return &fairleadv1.ScaleServiceResponse{Generation: generation}, err
+}
+
+func (a *serviceAPI) RestartService(ctx context.Context, req *fairleadv1.RestartServiceRequest) (*fairleadv1.RestartServiceResponse, error) {
+	generation, err := a.writer.Restart(ctx, desiredStateRequest(ctx, req))
+	return &fairleadv1.RestartServiceResponse{Generation: generation}, err
+}
+
+func (a *serviceAPI) SetTraffic(ctx context.Context, req *fairleadv1.SetTrafficRequest) (*fairleadv1.SetTrafficResponse, error) {
+	generation, err := a.writer.SetTraffic(ctx, desiredStateRequest(ctx, req),
+		convertAll(req.GetTraffic(), targetFromProto), req.GetTags())
+	return &fairleadv1.SetTrafficResponse{Generation: generation}, err
+}
+
+func (a *serviceAPI) RollbackService(ctx context.Context, req *fairleadv1.RollbackServiceRequest) (*fairleadv1.RollbackServiceResponse, error) {
+	generation, choice, err := a.writer.Rollback(ctx, desiredStateRequest(ctx, req), desired.RollbackOptions{
+		To: req.GetTo(), ExpectedRevision: req.GetExpectedRevision(), DryRun: req.GetDryRun(),
+	})
+	return &fairleadv1.RollbackServiceResponse{
+		Generation: generation, Revision: choice.Revision, Reason: choice.Reason, ReasonCode: string(choice.Code), Warm: choice.Warm,
+	}, err
+}
+
+// AbortService cancels and undoes a service's rollout, or discards a failed release.
+func (a *serviceAPI) AbortService(ctx context.Context, req *fairleadv1.AbortServiceRequest) (*fairleadv1.AbortServiceResponse, error) {
+	generation, err := a.writer.Abort(ctx, desiredStateRequest(ctx, req))
+	return &fairleadv1.AbortServiceResponse{Generation: generation}, err
+}
+
+// RetryService retries a failed deploy, rollback or traffic change.
+func (a *serviceAPI) RetryService(ctx context.Context, req *fairleadv1.RetryServiceRequest) (*fairleadv1.RetryServiceResponse, error) {
+	generation, err := a.writer.Retry(ctx, desiredStateRequest(ctx, req))
+	return &fairleadv1.RetryServiceResponse{Generation: generation}, err
+}
+
+func (a *serviceAPI) PauseService(ctx context.Context, req *fairleadv1.PauseServiceRequest) (*fairleadv1.PauseServiceResponse, error) {
+	generation, err := a.writer.Pause(ctx, desiredStateRequest(ctx, req))
+	return &fairleadv1.PauseServiceResponse{Generation: generation}, err
+}
+
+func (a *serviceAPI) ResumeService(ctx context.Context, req *fairleadv1.ResumeServiceRequest) (*fairleadv1.ResumeServiceResponse, error) {
+	generation, err := a.writer.Resume(ctx, desiredStateRequest(ctx, req))
+	return &fairleadv1.ResumeServiceResponse{Generation: generation}, err
+}
+
+func targetFromProto(t *fairleadv1.TrafficTarget) service.Target {
+	return service.Target{Revision: t.GetRevision(), Percent: int(t.GetPercent()), Tag: t.GetTag()}
+}
+
+// DeleteService writes a service's tombstone. The service may be missing from the store, as long as a
+// gateway still has routes for it.
+func (a *serviceAPI) DeleteService(ctx context.Context, req *fairleadv1.DeleteServiceRequest) (*fairleadv1.DeleteServiceResponse, error) {
+	generation, err := a.writer.Delete(ctx, desiredStateRequest(ctx, req))
+	return &fairleadv1.DeleteServiceResponse{Generation: generation}, err
+}
+
+// DeleteRevision deletes a revision, atomically checking that it has no instances or references.
+func (a *serviceAPI) DeleteRevision(ctx context.Context, req *fairleadv1.DeleteRevisionRequest) (*fairleadv1.DeleteRevisionResponse, error) {
+	err := a.writer.DeleteRevision(ctx, desiredStateRequest(ctx, req), req.GetRevision())
+	return &fairleadv1.DeleteRevisionResponse{}, err
+}
+
+// observedTraffic describes a traffic split, and which of its revisions have no live instance.
+func (a *serviceAPI) observedTraffic(ctx context.Context, name string, traffic []service.TrafficShare) string {
+	cluster, err := a.state.ClusterState(ctx)
+	if err != nil {
+		return "" // the result matters more than this note
+	}
+	available := map[string]bool{}
+	for _, i := range cluster.InstancesOf(name) {
+		if (i.State == fleet.InstanceLive || i.Sleep.Asleep()) && !cluster.Lost(i.Host) {
+			available[i.Revision] = true
+		}
+	}
+	return service.Catalog{Service: name, Traffic: traffic}.ObservedTrafficSummary(available)
+}

@@ -1,0 +1,202 @@
+package api
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"math"
+	"time"
+
+	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/deploy/explain"
+	"github.com/fairlead-platform/fairlead/internal/deploy/state"
+	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
+	"github.com/fairlead-platform/fairlead/internal/schema/alert"
+	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
+	"github.com/fairlead-platform/fairlead/internal/schema/routing"
+	"github.com/fairlead-platform/fairlead/internal/schema/wire"
+	"github.com/fairlead-platform/fairlead/internal/discovery/sinks"
+)
+
+// ExplainService reports a service's problems and their causes, by comparing its stored and observed
+// state. It works even if the service's records are corrupt, or only a gateway knows the service.
+func (a *serviceAPI) ExplainService(ctx context.Context, req *fairleadv1.ExplainServiceRequest) (*fairleadv1.ExplainServiceResponse, error) {
+	name := req.GetService()
+	s, w, err := a.state.Snapshot(ctx, name)
+	if err != nil {
+		return nil, err
+	}
+	if s.Empty() && a.state.GatewayWithOrphanedRoute(name) == "" {
+		return a.explainExternal(ctx, name)
+	}
+	for i := range s.Sagas {
+		s.Sagas[i].Value.RetryAt = state.NextRetry(s.Sagas[i].Value, a.leader)
+	}
+	health := a.health.snapshotHealth(s, w)
+	release := rolloutStatus(a.leader, name, s.Catalog.Value)
+	alerts, problems := a.alertsOf(name)
+	r := explain.Explain(explain.Input{
+		Snapshot: s, Cluster: w, Health: health, IsLeader: a.leader.Leading(), PendingStops: a.leader.PendingStops(name), Now: time.Now(),
+		Verdicts: a.health.verdicts(name),
+		Slow:     a.health.ejectedAsSlow(name),
+		Rollout:  release,
+		Scaling:  a.leader.ScalingReasons(name),
+		Alerts:   alerts, Problems: problems, ClientAlerts: a.clientAlerts(ctx, name),
+		Advice: append(a.healthFindings(name, w.InstancesOf(name)), a.secrets.Alerts(ctx, s.Desired.Value)...),
+	})
+	out := &fairleadv1.ExplainServiceResponse{Service: r.Service, Summary: wire.ConditionProto(r.Summary), Health: healthProto(health)}
+	if lines := explain.Release(release); lines != nil {
+		out.Sections = append(out.Sections, &fairleadv1.ExplainSection{Title: "release", Lines: conditionsProto(lines)})
+	}
+	if _, access := a.access.lookup(ctx, name); access != nil && s.Deployed() && !s.IsPool() {
+		out.Sections = append(out.Sections, &fairleadv1.ExplainSection{Title: "access", Lines: []*fairleadv1.Condition{access}})
+	}
+	out.Sections = append(out.Sections, a.failover.sections(ctx, name)...)
+	out.Sections = append(out.Sections, callerSections(ctx, a.defaults, name)...)
+	out.Sections = append(out.Sections, a.access.httpsSections(name)...)
+	out.Sections = append(out.Sections, sinkSections(a.sinks, name)...)
+	for _, section := range r.Sections {
+		out.Sections = append(out.Sections, &fairleadv1.ExplainSection{Title: section.Title, Lines: conditionsProto(section.Lines)})
+	}
+	return out, nil
+}
+
+// explainExternal reports the reachability and health of a service that Fairlead does not deploy.
+func (a *serviceAPI) explainExternal(ctx context.Context, name string) (*fairleadv1.ExplainServiceResponse, error) {
+	if err := a.health.checkServiceExists(ctx, name); err != nil {
+		return nil, err
+	}
+	access, err := a.state.Access(ctx, name)
+	if err != nil {
+		return nil, err
+	}
+	health := a.health.registeredHealth(name)
+	alerts, problems := a.alertsOf(name)
+	summary := describeExternalHealth(health)
+	if len(problems) > 0 {
+		summary = problems[0]
+	}
+	out := &fairleadv1.ExplainServiceResponse{Service: name, Summary: wire.ConditionProto(summary), Health: healthProto(health)}
+	for _, s := range []explain.Section{
+		{Title: "alerts", Lines: alerts},
+		{Title: "instances", Lines: a.healthFindings(name, nil)},
+		{Title: "clients", Lines: a.clientAlerts(ctx, name)},
+		{Title: "access", Lines: alert.List{access.Condition()}},
+	} {
+		if len(s.Lines) > 0 {
+			out.Sections = append(out.Sections, &fairleadv1.ExplainSection{Title: s.Title, Lines: conditionsProto(s.Lines)})
+		}
+	}
+	out.Sections = append(out.Sections, a.failover.sections(ctx, name)...)
+	out.Sections = append(out.Sections, callerSections(ctx, a.defaults, name)...)
+	out.Sections = append(out.Sections, a.access.httpsSections(name)...)
+	out.Sections = append(out.Sections, sinkSections(a.sinks, name)...)
+	return out, nil
+}
+
+// describeExternalHealth returns the headline for a service that Fairlead does not deploy, and that has
+// no alerts.
+func describeExternalHealth(h service.Health) alert.Alert {
+	switch {
+	case !h.Observed:
+		return alert.New("NotObserved", "Health is not available, because this replica is starting or is not the leader.")
+	case h.Desired()+h.Standby == 0:
+		return alert.New("NoInstances", "The service has no instances in this region.")
+	}
+	return alert.New("InstanceHealth", "{healthy} of {total} instances are healthy.", h.Healthy, h.Desired()).
+		AppendIf(h.Unknown > 0, " The health of {unknown} is unknown.", h.Unknown)
+}
+
+// healthFindings returns findings for a service's failing instances, for failures that identify no
+// instance, and for evidence that does not match its health contract.
+func (a *serviceAPI) healthFindings(name string, processes []fleet.Instance) (lines alert.List) {
+	for _, m := range a.discovery.SignalMismatches(name) {
+		lines.Add("CapabilityMismatch", "The {class} health data does not match the service's health-check settings: {cause}", m.Signal, m.Text)
+	}
+	for _, t := range a.discovery.Traffic(name) {
+		if t.HasUnattributedErrors() {
+			lines.Add("UnattributedErrors", "{percent}% of the requests to {revision} from clients such as proxyless gRPC are failing. "+
+				"Their reports do not identify instances, so no instance is ejected because of them. Run `fairlead instances {service}`.",
+				math.Round(100*t.UnattributedErrors/t.UnattributedRequests), cmp.Or(t.Revision, name), name)
+		}
+	}
+	return append(lines, a.instanceFindings(name, processes)...)
+}
+
+// clientAlerts reports clients that a service's policy denies but that still cache its view, and clients
+// that did not apply its latest view.
+func (a *serviceAPI) clientAlerts(ctx context.Context, name string) alert.List {
+	var denied, rejecting alert.List
+	all := a.views.Subscriptions(ctx, name, 0)
+	for _, r := range all.Subscribers {
+		switch state := r.State(); {
+		case state == routing.SyncDenied && r.Connected && len(denied) < maxListedClients:
+			denied.Add("ClientDenied", "{role}/{name} has been denied by policy for {duration}, but can use its cached endpoints until it exits.",
+				r.Role, r.Name, r.DeniedFor)
+		case state == routing.SyncRejected && len(rejecting) < maxListedClients:
+			rejecting.Add("ClientRejectedUpdate", "{role}/{name} did not fully apply the latest update: {error}. Run `fairlead discovery clients {service}`.",
+				r.Role, r.Name, r.NackReason, name)
+		}
+	}
+	if more := all.Denied - len(denied); more > 0 {
+		denied.Add("MoreClientsDenied", "{count} more clients are denied by policy. Run `fairlead discovery clients {service}`.", more, name)
+	}
+	return append(denied, rejecting...)
+}
+
+// maxInstanceFindings limits how many instances with a problem `fairlead explain` lists.
+const maxInstanceFindings = 10
+
+// instanceFindings gives the cause for each instance that has a problem, whether ejected or not.
+func (a *serviceAPI) instanceFindings(service string, processes []fleet.Instance) (lines alert.List) {
+	instances, _ := a.discovery.InstanceStatuses(service)
+	running := make(map[string]bool, len(processes))
+	for _, p := range processes {
+		running[p.ID] = p.State.HasProcess()
+	}
+	unknown, standby := 0, 0
+	for _, x := range instances {
+		hasProcess, deployed := running[x.ID]
+		cause, summary := x.Explanation.Reason, x.Explanation.Summary
+		switch {
+		case x.Gone || x.Terminating || deployed && !hasProcess: // its verdict may predate the exit
+			continue
+		case x.Rule == eligibility.OperatorEjected, x.Rule == eligibility.Starting && deployed: // reported elsewhere
+			continue
+		case x.Rule == eligibility.Standby:
+			standby++
+			continue
+		case x.FailingCheck != "" || x.Explanation.Blocker != eligibility.NotBlocked:
+		case x.HealthUnknown:
+			unknown++
+			continue
+		case x.Rule != eligibility.Serving:
+		case summary.Latency > 0:
+			cause = fmt.Sprintf("not ejected, but its median latency is %s, against %s on the other instances", summary.Latency, summary.PeerLatency)
+		default:
+			continue
+		}
+		lines = append(lines, alert.New("InstanceFailing", "Instance {instance}", x.ID).AppendIf(x.Name != "", " ({name})", x.Name).
+			Append(": {cause}. Verdict: {verdict} (rule {rule}).", cause, x.Verdict, x.Rule))
+	}
+	if more := len(lines) - maxInstanceFindings; more > 0 {
+		lines = append(lines[:maxInstanceFindings],
+			alert.New("MoreInstancesFailing", "{count} more instances have problems. Run `fairlead instances {service}`.", more, service))
+	}
+	if unknown > 0 {
+		lines.Add("InstancesUnknown", "Instances that get traffic although no recent probe, self-report or request shows that they can serve: {count}.", unknown)
+	}
+	if standby > 0 {
+		lines.Add("InstancesOnStandby", "Standby instances: {count}. The policy follows readiness, so they get traffic as soon as they are ready.", standby)
+	}
+	return lines
+}
+
+// sinkSections returns the part of `fairlead explain` about a service's sinks, if it has any.
+func sinkSections(m *sinks.Manager, service string) []*fairleadv1.ExplainSection {
+	if lines := m.Explain(service); len(lines) > 0 {
+		return []*fairleadv1.ExplainSection{{Title: "sinks", Lines: conditionsProto(lines)}}
+	}
+	return nil
+}

@@ -1,0 +1,70 @@
+package api
+
+import (
+	"context"
+	"time"
+
+	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/deploy/workloadpb"
+	"github.com/fairlead-platform/fairlead/internal/schema/canary"
+	"github.com/fairlead-platform/fairlead/internal/schema/wire"
+	"github.com/fairlead-platform/fairlead/internal/store/records"
+)
+
+// GetRollout returns the progress of a service's latest revision.
+func (a *serviceAPI) GetRollout(ctx context.Context, req *fairleadv1.GetRolloutRequest) (*fairleadv1.GetRolloutResponse, error) {
+	if _, _, err := a.state.Desired(ctx, req.GetService()); err != nil {
+		return nil, err
+	}
+	r, err := a.readRollout(ctx, req.GetService())
+	return &fairleadv1.GetRolloutResponse{Rollout: r}, err
+}
+
+// PromoteService ends the current step of a rollout, or all of its steps.
+func (a *serviceAPI) PromoteService(ctx context.Context, req *fairleadv1.PromoteServiceRequest) (*fairleadv1.PromoteServiceResponse, error) {
+	generation, revision, percent, err := a.writer.Promote(ctx, desiredStateRequest(ctx, req), req.GetFull())
+	return &fairleadv1.PromoteServiceResponse{Generation: generation, Revision: revision, Percent: int32(percent)}, err
+}
+
+func (a *serviceAPI) readRollout(ctx context.Context, name string) (*fairleadv1.Rollout, error) {
+	catalog, _, _, err := records.Get(ctx, a.store, service.KindCatalog, name)
+	return rolloutProto(a.leader, name, catalog), err
+}
+
+// rolloutStatus returns the rollout in c with the leader's live status. That is left out if it belongs to
+// another step, because the leader's cache may be behind the store.
+func rolloutStatus(leader Leader, name string, c service.Catalog) service.RolloutStatus {
+	stored := c.Rollout
+	live, ok := leader.Rollout(name)
+	if ok && live.Revision == stored.Revision && live.Generation == stored.Generation && live.Phase == stored.Phase && live.Step == stored.Step {
+		return live
+	}
+	return service.RolloutStatus{Rollout: stored, Serving: service.PercentOf(c.Traffic, stored.Revision)}
+}
+
+// rolloutProto returns nil if c has no rollout.
+func rolloutProto(leader Leader, name string, c service.Catalog) *fairleadv1.Rollout {
+	if c.Rollout.Revision == "" {
+		return nil
+	}
+	r := rolloutStatus(leader, name, c)
+	out := &fairleadv1.Rollout{
+		Revision: r.Revision, Baseline: r.Baseline, Generation: r.Generation, Strategy: workloadpb.StrategyProto(r.Strategy),
+		Phase: string(r.Phase), ReasonCode: string(r.Reason), Message: r.Message, Since: wire.TimestampProto(r.Since),
+		Step: int32(r.Step), Percent: int32(r.Serving), Waiting: r.Waiting, LastVerified: c.Verified,
+		RevisionSample: sampleProto(r.Analysis.Revision, r.Crashes),
+		BaselineSample: sampleProto(r.Analysis.Baseline, r.BaselineCrashes),
+	}
+	if r.Phase == service.PhaseWatching && r.WatchLeft > 0 {
+		out.WatchUntil = wire.TimestampProto(time.Now().Add(r.WatchLeft))
+	}
+	return out
+}
+
+func sampleProto(s canary.Summary, crashes int) *fairleadv1.RevisionSample {
+	return &fairleadv1.RevisionSample{
+		Requests: s.Requests, Errors: s.Errors, ClientErrors: s.ClientErrors, Crashes: int32(crashes),
+		P50: wire.DurationProto(s.P50), P95: wire.DurationProto(s.P95),
+	}
+}

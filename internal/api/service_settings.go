@@ -1,0 +1,386 @@
+package api
+
+import (
+	"cmp"
+	"context"
+	"slices"
+	"time"
+
+	"google.golang.org/protobuf/proto"
+
+	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/control/ownership"
+	"github.com/fairlead-platform/fairlead/internal/control/resource"
+	"github.com/fairlead-platform/fairlead/internal/control/table"
+	"github.com/fairlead-platform/fairlead/internal/deploy/desired"
+	"github.com/fairlead-platform/fairlead/internal/deploy/exposure"
+	"github.com/fairlead-platform/fairlead/internal/deploy/state"
+	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/discovery/engine"
+	"github.com/fairlead-platform/fairlead/internal/discovery/source/orchestrator"
+	"github.com/fairlead-platform/fairlead/internal/discovery/source/static"
+	"github.com/fairlead-platform/fairlead/internal/schema/apikind"
+	"github.com/fairlead-platform/fairlead/internal/schema/naming"
+	"github.com/fairlead-platform/fairlead/internal/schema/policy"
+	"github.com/fairlead-platform/fairlead/internal/schema/routing"
+	"github.com/fairlead-platform/fairlead/internal/schema/wire"
+	"github.com/fairlead-platform/fairlead/internal/base/errcode"
+	"github.com/fairlead-platform/fairlead/internal/base/identity"
+	"github.com/fairlead-platform/fairlead/internal/base/kind"
+	"github.com/fairlead-platform/fairlead/internal/base/retry"
+	"github.com/fairlead-platform/fairlead/internal/store"
+	"github.com/fairlead-platform/fairlead/internal/store/records"
+	"github.com/fairlead-platform/fairlead/view"
+)
+
+// Limits on how long a change of exposure waits to take effect. The change is stored regardless.
+const (
+	routeAckTimeout = 2 * time.Second
+	viewAckTimeout  = 2 * time.Second
+)
+
+// serviceSettings is the handler of the kind Service. Each of its fields is stored by the feature that
+// acts on it.
+type serviceSettings struct {
+	db        *table.DB
+	state     *state.Reader
+	writer    *desired.Writer
+	settings  *settingsStore
+	sources   *orchestrator.Manager
+	discovery Discovery
+	views     Views
+	access    *accessReader
+	failover  failoverPolicies
+}
+
+// Names returns the services that have settings, or are declared without any.
+func (h *serviceSettings) Names(ctx context.Context) (names []string, _ error) {
+	candidates := map[string]bool{} // true if declared
+	for _, k := range []kind.Any{ownership.Kind, policy.Kind, policy.KindExposure, engine.KindContract, ownership.KindDeclared} {
+		docs, _, err := h.db.List(ctx, store.Query{Kind: k.String()})
+		if err != nil {
+			return nil, err
+		}
+		for _, d := range docs {
+			candidates[d.Name] = d.Kind == ownership.KindDeclared.Name
+		}
+	}
+	for name, declared := range candidates {
+		if spec, err := h.Load(ctx, name); declared || err != nil || proto.Size(spec) > 0 {
+			names = append(names, name)
+		}
+	}
+	return names, nil
+}
+
+// exists reports whether a name is a service's, or has settings for one. owner is its source, or "".
+func (h *serviceSettings) exists(ctx context.Context, name string) (exists bool, owner string, _ error) {
+	owner, err := ownership.Owner(ctx, h.db, name)
+	switch {
+	case err != nil:
+	case owner == "":
+		exists, err = ownership.HasSettings(ctx, h.db, name)
+	case owner == ownership.Host:
+		var d service.Desired
+		d, _, _, err = records.Get(ctx, h.db, service.KindDesired, name)
+		exists = !d.Deleted && !d.IsPool()
+	default:
+		exists = owner != ownership.Job
+	}
+	return exists, owner, err
+}
+
+// Load returns the settings that differ from the defaults.
+func (h *serviceSettings) Load(ctx context.Context, name string) (*pb.ServiceSettings, error) {
+	if exists, _, err := h.exists(ctx, name); !exists || err != nil {
+		return nil, err
+	}
+	contract, _, contractErr := h.settings.Contract(ctx, name)
+	defaults, defaultsErr := h.settings.DefaultContract(ctx, name)
+	p, _, policyErr := h.settings.Policy(ctx, name)
+	e, _, exposed, exposureErr := records.Get(ctx, h.db, policy.KindExposure, name)
+	endpoints, _, _, staticErr := records.Get(ctx, h.db, static.Kind, name)
+	sources, _, sourcesErr := h.sources.ServiceSources(ctx, name)
+	out := &pb.ServiceSettings{
+		Health:           withoutDefaults(contractProto(contract), contractProto(defaults)),
+		Policy:           withoutDefaults(policyProto(p), policyProto(policy.DefaultPolicy())),
+		DisruptionBudget: withoutDefaults(jsonProto(p.DisruptionBudget, &pb.DisruptionBudget{}), nil),
+		Sources:          sources,
+	}
+	if exposed {
+		out.Exposure = exposureProto(e)
+	}
+	for _, x := range endpoints.Endpoints {
+		out.Endpoints = append(out.Endpoints, &pb.StaticEndpoint{Address: x.Address, Zone: x.Zone})
+	}
+	return out, cmp.Or(contractErr, defaultsErr, policyErr, exposureErr, staticErr, sourcesErr)
+}
+
+// withoutDefaults clears the fields of m that defaults has too. It returns nil if none remain.
+func withoutDefaults[M proto.Message](m, defaults M) (none M) {
+	for f, v := range defaults.ProtoReflect().Range {
+		if m.ProtoReflect().Get(f).Equal(v) {
+			m.ProtoReflect().Clear(f)
+		}
+	}
+	if proto.Size(m) == 0 {
+		return none
+	}
+	return m
+}
+
+func policyProto(p policy.Policy) *pb.ServicePolicy {
+	p.DisruptionBudget = policy.Budget{}
+	return jsonProto(p, &pb.ServicePolicy{})
+}
+
+func exposureProto(e policy.Exposure) *pb.Exposure {
+	m := &pb.Exposure{HostNames: e.HostNames, ClusterLocal: e.ClusterLocal, RequestTimeout: wire.DurationProto(e.RequestTimeout), Idempotent: e.Idempotent}
+	if e.Concurrency != service.DefaultConcurrency {
+		m.Concurrency = wire.ClampInt32(e.Concurrency)
+	}
+	return m
+}
+
+// ReportStatus implements [resource.Reporter].
+func (h *serviceSettings) ReportStatus(ctx context.Context, _ *pb.ServiceSettings, r *pb.Resource) error {
+	name := r.GetName()
+	contract, _, contractErr := h.settings.Contract(ctx, name)
+	p, _, policyErr := h.settings.Policy(ctx, name)
+	p, _, err := h.withDeployedFields(ctx, name, p)
+	_, bound, sourcesErr := h.sources.ServiceSources(ctx, name)
+	status := &pb.ServiceSettingsStatus{
+		Health: contractProto(contract), Policy: policyProto(p), Regions: h.failover.conditions(ctx, name), BoundSources: bound,
+	}
+	status.Url, status.Access = h.access.lookup(ctx, name)
+	apikind.SetStatus(r, status)
+	return cmp.Or(contractErr, policyErr, err, sourcesErr)
+}
+
+// withDeployedFields returns p with the protocol, labels and mTLS setting of the service, if it is deployed.
+// Otherwise it fills in the settings that p leaves to the sources.
+func (h *serviceSettings) withDeployedFields(ctx context.Context, name string, p policy.Policy) (_ policy.Policy, deployed bool, err error) {
+	s, ix, err := h.state.AccessRecords(ctx, name)
+	if err != nil || !s.Deployed() {
+		declared := h.discovery.SourceSettings(name)
+		if p.Protocol == view.HTTP {
+			p.Protocol = cmp.Or(declared.Protocol, p.Protocol)
+		}
+		if declared.FollowReadiness {
+			p.Readiness = cmp.Or(p.Readiness, policy.FollowReadiness)
+		}
+		return p, false, err
+	}
+	p.Protocol, p.Labels, p.MTLS = s.Protocol(), ix.Labels(s), s.UsesMTLS()
+	return p, true, nil
+}
+
+type settingsChange = resource.Change[*pb.ServiceSettings]
+
+// Apply implements [resource.Handler].
+func (h *serviceSettings) Apply(ctx context.Context, c *settingsChange) error {
+	_, owner, err := h.exists(ctx, c.Name)
+	if err = cmp.Or(naming.CheckServiceName(c.Name), err); err != nil {
+		return err
+	}
+	if !c.Exists && owner != "" {
+		return errcode.New(errcode.Invalid, "choose another name", "%s is a job, a worker pool or a service that is being deleted", c.Name)
+	}
+	if len(c.New.GetEndpoints()) > 0 && len(c.New.GetSources()) > 0 {
+		return errcode.New(errcode.Invalid, "remove one of them", "a service cannot have both endpoints and sources")
+	}
+	before, err := h.state.Access(ctx, c.Name)
+	if err == nil && !c.Exists {
+		err = h.declare(ctx, c.Name)
+	}
+	if err == nil {
+		err = h.store(ctx, c, c.New, owner)
+	}
+	if err != nil {
+		return err
+	}
+	after, accessErr := h.state.Access(ctx, c.Name)
+	if c.New, err = h.Load(ctx, c.Name); err != nil || accessErr != nil || c.Same() {
+		return cmp.Or(err, accessErr)
+	}
+	if before.Reason == exposure.ReasonPublic && after.Reason == exposure.ReasonCallerRestricted && !c.Force && !c.Merge {
+		return errcode.New(errcode.Invalid, "to keep it public, first run `fairlead expose "+c.Name+"`; to make it private, add --force",
+			"gateways would stop serving %s, because they cannot check allowed callers", c.Name)
+	}
+	if before.Reason != after.Reason || !proto.Equal(c.Old.GetExposure(), c.New.GetExposure()) {
+		c.Add(after.Condition())
+		h.db.OnCommit(ctx, func() { h.awaitGateways(h.db.At(ctx, nil), c, owner != ownership.Host && after.Exposed) })
+	}
+	if !proto.Equal(c.Old.GetPolicy().GetFailover(), c.New.GetPolicy().GetFailover()) && h.failover.describe != nil {
+		p, _, err := h.settings.Policy(ctx, c.Name)
+		c.Add(h.failover.describe(c.Name, p)...)
+		return err
+	}
+	return nil
+}
+
+// declare keeps the settings of a name for the service that will take it.
+func (h *serviceSettings) declare(ctx context.Context, name string) error {
+	var tx records.Tx
+	records.Overwrite(&tx, ownership.KindDeclared, name, struct{}{})
+	tx.RequireVersion(ownership.Kind, name, 0)
+	e, version, _, err := records.Get(ctx, h.db, policy.KindExposure, name)
+	if e.Source != "" { // its source has just been removed, and the exposure was declared again
+		e.Source = ""
+		records.Put(&tx, policy.KindExposure, name, version, e)
+	}
+	return cmp.Or(records.IgnoreCorrupt(err), tx.Commit(ctx, h.db))
+}
+
+// store writes the fields of spec that differ from the stored ones. owner is the service's current source.
+func (h *serviceSettings) store(ctx context.Context, c *settingsChange, spec *pb.ServiceSettings, owner string) error {
+	_, version, _, err := records.Get(ctx, h.db, service.KindDesired, c.Name)
+	change := settingsWrite{
+		Service: c.Name, Author: c.By, Precondition: store.Check{Key: records.Key(service.KindDesired, c.Name), Version: version},
+	}
+	steps := []func() error{
+		func() error { return h.storeInstances(ctx, c, spec, owner) },
+		func() error { return h.storeContract(ctx, change, spec.GetHealth()) },
+		func() error { return h.storePolicy(ctx, change, spec, c.Force) },
+		func() error { return h.storeExposure(ctx, c, spec.GetExposure()) },
+	}
+	if c.Exists && c.Old == nil && spec != nil {
+		// The caller could not see the stored settings, so it did not mean to remove those that it omits.
+		for i, given := range []bool{len(spec.Endpoints)+len(spec.Sources) > 0, spec.Health != nil, spec.Policy != nil, spec.Exposure != nil} {
+			if !given {
+				steps[i] = nil
+			}
+		}
+	}
+	if spec.GetExposure() == nil && owner != ownership.Host { // an exposure may keep the name from another source
+		steps = slices.Concat(steps[3:], steps[:3])
+	}
+	for _, step := range steps {
+		if err == nil && step != nil {
+			err = step()
+		}
+	}
+	return err
+}
+
+// storeInstances stores the static endpoints or the sources.
+func (h *serviceSettings) storeInstances(ctx context.Context, c *settingsChange, spec *pb.ServiceSettings, owner string) (err error) {
+	var endpoints []static.Endpoint
+	for _, e := range spec.GetEndpoints() {
+		endpoints = append(endpoints, static.Endpoint{Address: e.GetAddress(), Zone: e.GetZone()})
+	}
+	deleting := spec == nil
+	if owner == ownership.Static && endpoints == nil {
+		_, err = static.Declare(ctx, h.db, c.Name, nil)
+	} else if len(spec.GetSources()) == 0 && (len(c.Old.GetSources()) > 0 || deleting) {
+		err = h.sources.SetServiceSources(ctx, c.Name, nil)
+	}
+	if now, ownerErr := ownership.Owner(ctx, h.db, c.Name); err == nil && owner != "" && now == "" && !deleting {
+		err = cmp.Or(ownerErr, h.declare(ctx, c.Name))
+	}
+	switch {
+	case err != nil:
+	case endpoints != nil:
+		_, err = static.Declare(ctx, h.db, c.Name, endpoints)
+	case len(spec.GetSources()) > 0 && !slices.Equal(spec.GetSources(), c.Old.GetSources()):
+		err = h.sources.SetServiceSources(ctx, c.Name, spec.GetSources())
+	}
+	return err
+}
+
+func (h *serviceSettings) storeContract(ctx context.Context, r settingsWrite, m *pb.HealthContract) error {
+	if _, declared, err := h.settings.Contract(ctx, r.Service); m == nil && !declared && err == nil {
+		return nil
+	}
+	contract, err := contractFromProto(m)
+	if err != nil {
+		return errcode.New(errcode.Invalid, contractHint, "invalid health contract: %w", err)
+	}
+	_, err = h.settings.SetContract(ctx, r, contract, m.GetProfile() != nil)
+	return err
+}
+
+func (h *serviceSettings) storePolicy(ctx context.Context, r settingsWrite, spec *pb.ServiceSettings, force bool) error {
+	p := policy.DefaultPolicy()
+	if err := cmp.Or(protoToStruct(spec.GetPolicy(), &p), protoToStruct(spec.GetDisruptionBudget(), &p.DisruptionBudget)); err != nil {
+		return errcode.New(errcode.Invalid, policyHint, "invalid policy: %w", err)
+	}
+	effective, deployed, err := h.withDeployedFields(ctx, r.Service, p)
+	if err = cmp.Or(err, h.failover.check(p.Failover, effective.Protocol)); err == nil && deployed {
+		if spec.GetPolicy().GetProtocol() == "" {
+			p.Protocol = effective.Protocol
+		}
+		p, err = p.WithoutDeployedFields(r.Service, effective)
+	}
+	if err != nil {
+		return err
+	}
+	return h.settings.SetPolicy(ctx, r, p, force)
+}
+
+func (h *serviceSettings) storeExposure(ctx context.Context, c *settingsChange, m *pb.Exposure) (err error) {
+	r := desired.Request{Service: c.Name, Author: authorOf(ctx)}
+	e := policy.Exposure{
+		Service: c.Name, HostNames: m.GetHostNames(), ClusterLocal: m.GetClusterLocal(), Idempotent: m.GetIdempotent(),
+		Concurrency: int(m.GetConcurrency()), RequestTimeout: m.GetRequestTimeout().AsDuration(), External: true,
+	}
+	switch canonical, invalid := exposure.Normalize(e); {
+	case m == nil && (c.Old.GetExposure() != nil || c.Old == nil):
+		_, err = h.writer.Unexpose(ctx, r)
+	case m != nil && (invalid != nil || !proto.Equal(exposureProto(canonical), c.Old.GetExposure())):
+		_, err = h.writer.Expose(ctx, r, e)
+	}
+	return err
+}
+
+// Delete removes all settings. A static service, and one whose sources have no instances, ends with them.
+func (h *serviceSettings) Delete(ctx context.Context, c *settingsChange) error {
+	_, owner, err := h.exists(ctx, c.Name)
+	if err == nil {
+		err = h.store(ctx, c, nil, owner)
+	}
+	remains, ownerErr := ownership.Owner(ctx, h.db, c.Name)
+	switch err = cmp.Or(err, ownerErr); {
+	case err != nil:
+		return err
+	case remains != "" && !c.Force:
+		return errcode.New(errcode.Conflict, "remove its instances at their source first; to reset only its settings, add --force",
+			"%s is a %s service that still has instances", c.Name, ownership.DescribeSource(remains))
+	case remains != "":
+		c.Note("InstancesRemain", "Only its settings are deleted. Its instances remain, with the default settings.")
+		return nil
+	}
+	var tx records.Tx
+	tx.Add(records.Removal(ownership.KindDeclared, c.Name), records.Removal(policy.Kind, c.Name), records.Removal(engine.KindContract, c.Name),
+		store.Write{Key: ownership.RegisteredSettingsKey(c.Name), Unconditional: true, Delete: true}, ownership.DeleteExport(c.Name))
+	return tx.Commit(ctx, h.db)
+}
+
+// awaitGateways waits briefly until the gateways have a service's new route and, if asked, its view.
+func (h *serviceSettings) awaitGateways(ctx context.Context, c *settingsChange, needsView bool) {
+	s := h.db.Snapshot()
+	sequence := table.Get(s, ownership.KindSettings, c.Name).Version // that of the commit
+	if pending, _ := h.state.AwaitGateways(h.db.At(ctx, s), sequence, routeAckTimeout); len(pending) > 0 {
+		c.Note("GatewaysPending", "These gateways may still use the previous routes: {gateways}.", pending)
+	}
+	if needsView {
+		h.awaitView(ctx, c.Name)
+	}
+}
+
+// awaitView waits until the connected gateways have the service's view, without which they respond
+// with 503.
+func (h *serviceSettings) awaitView(ctx context.Context, name string) {
+	ctx, cancel := context.WithTimeout(ctx, viewAckTimeout)
+	defer cancel()
+	lacksView := func(g routing.GatewayState) bool {
+		return g.Connected && !slices.ContainsFunc(h.views.ServiceSubscribers(name), func(s routing.Subscription) bool {
+			return s.Role == string(identity.Gateway) && s.Name == g.Name && s.Current && !s.Version.IsZero()
+		})
+	}
+	for slices.ContainsFunc(h.state.Gateways.States(), lacksView) {
+		if !retry.Sleep(ctx, 20*time.Millisecond) {
+			return
+		}
+	}
+}

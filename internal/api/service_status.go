@@ -1,0 +1,272 @@
+package api
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"slices"
+	"time"
+
+	"google.golang.org/protobuf/types/known/durationpb"
+
+	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/deploy/state"
+	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
+	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/deploy/workloadpb"
+	"github.com/fairlead-platform/fairlead/internal/discovery/engine"
+	"github.com/fairlead-platform/fairlead/internal/schema/alert"
+	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
+	"github.com/fairlead-platform/fairlead/internal/schema/wire"
+	"github.com/fairlead-platform/fairlead/internal/store/records"
+	"github.com/fairlead-platform/fairlead/internal/control/alerting"
+	"github.com/fairlead-platform/fairlead/view"
+)
+
+func (a *serviceAPI) GetStatus(ctx context.Context, req *fairleadv1.GetStatusRequest) (*fairleadv1.GetStatusResponse, error) {
+	name := req.GetService()
+	d, _, err := a.state.Desired(ctx, name)
+	if err != nil {
+		return nil, err
+	}
+	catalog, _, _, err := records.Get(ctx, a.store, service.KindCatalog, name)
+	if err != nil {
+		return nil, err
+	}
+	out := &fairleadv1.GetStatusResponse{
+		Service:            name,
+		Kind:               string(d.Template.Kind),
+		Generation:         d.Generation,
+		ObservedGeneration: catalog.ObservedGeneration,
+		Deleting:           d.Deleted,
+		HostNames:          d.AllHostNames(),
+		Paused:             d.Paused,
+		DesiredTraffic:     convertAll(d.Traffic, trafficTargetProto),
+		Pinned:             d.PinnedTrafficText() != "" && !d.IsPool(),
+		Warm:               catalog.Warm,
+		WarmUntil:          wire.TimestampProto(catalog.WarmUntil),
+		Traffic:            convertAll(catalog.Traffic, trafficShareProto),
+		Rollout:            rolloutProto(a.leader, name, catalog),
+	}
+	out.Autoscaling, out.Scaling = workloadpb.AutoscalingProto(d.Autoscaling), conditionsProto(a.leader.ScalingReasons(name))
+	out.Url, out.Access = a.access.lookup(ctx, name)
+	out.Regions = a.failover.conditions(ctx, name)
+	cluster, err := a.state.ClusterState(ctx)
+	if err != nil {
+		return nil, err
+	}
+	revisions, err := a.state.Revisions(ctx, name)
+	if err != nil {
+		return nil, err
+	}
+	routes, routesVersion, _, err := records.Get(ctx, a.store, service.KindRoutes, name)
+	if err != nil {
+		return nil, err
+	}
+	if !d.IsPool() {
+		out.Routes = a.routesStatus(name, routes, routesVersion, cluster)
+	}
+	out.Health = healthProto(a.health.deployedHealth(catalog, routes, revisions, cluster))
+	alerts, _ := a.alertsOf(name)
+	out.Alerts, out.Certificates = conditionsProto(alerts), conditionsProto(a.access.https(name).States)
+	out.Revisions = revisionsProto(revisions, catalog)
+	out.Notes = placementWarnings(revisions, map[string]service.Catalog{name: catalog}, cluster)
+	for _, r := range revisions {
+		if catalog.Serves(r.Name) {
+			out.Queue = r.Template.Queue
+		}
+		if catalog.Referenced(r.Name) {
+			out.Notes = append(out.Notes, conditionsProto(service.LimitWarnings(r, cluster))...)
+		}
+	}
+	out.Notes = append(out.Notes, conditionsProto(d.SleepWarnings(cluster), d.ListenerWarnings(catalog, cluster))...)
+	if !req.GetOmitInstances() {
+		out.Instances = a.instanceStatuses(name, revisions, cluster)
+	}
+	out.MissingCredits = convertAll(service.FindStrandedCredits(cluster.InstancesOf(name), revisions, cluster), strandedCreditsProto)
+	out.View, out.Subscribers = viewSubscribers(a.views, name)
+	out.Stops, out.Denied = pendingStops(a.leader, name), int32(a.views.DeniedCount(name))
+	sagas, err := a.state.Sagas(ctx, name)
+	if err != nil {
+		return nil, err
+	}
+	for i := range sagas {
+		sagas[i].RetryAt = state.NextRetry(sagas[i], a.leader)
+	}
+	out.Deployment = deploymentProto(sagas)
+	if kinds := d.PendingChanges(catalog, revisions, sagas); len(kinds) > 0 { // waiting for its first attempt
+		out.Deployment = &fairleadv1.DeploymentStatus{Kind: kinds[0], State: string(saga.Waiting), Generation: d.Generation}
+	}
+	if i := slices.IndexFunc(sagas, d.BlockedBy); i >= 0 {
+		out.FailedRelease = deploymentProto(sagas[i : i+1])
+		out.Pinned = out.Pinned && sagas[i].Kind != service.WorkTraffic // the pin has not taken effect
+	}
+	return out, nil
+}
+
+// strandedCreditsProto converts the count of credits stranded at a gateway that hosts cannot reach.
+func strandedCreditsProto(m service.StrandedCredits) *fairleadv1.StrandedCredits {
+	return &fairleadv1.StrandedCredits{Gateway: m.Gateway, Credits: int32(m.Credits), Total: int32(m.Total), GatewayConnected: m.Reachable}
+}
+
+// alertsOf returns what `fairlead alerts` lists for a service. problems has those of them that are the
+// service's own, or about its source, and are not merely informational.
+func (a *serviceAPI) alertsOf(name string) (all, problems alert.List) {
+	current, _ := a.alerts.Current(name)
+	for _, s := range current {
+		all = append(all, s.Alert.Alert)
+		if (s.Service == name || s.Details["source"] != "") && s.Severity() != alerting.Info {
+			problems = append(problems, s.Alert.Alert)
+		}
+	}
+	return all, problems
+}
+
+func revisionsProto(revisions []service.Revision, c service.Catalog) []*fairleadv1.RevisionStatus {
+	return convertAll(revisions, func(r service.Revision) *fairleadv1.RevisionStatus {
+		return &fairleadv1.RevisionStatus{
+			Name: r.Name, State: string(c.RevisionState(r)), Digest: r.Digest, CreatedAt: wire.TimestampProto(r.CreatedAt),
+			Reason: r.Reason, ReasonCode: r.Code, Alias: r.Template.Metadata.Name,
+			Image: r.Template.Container.PinnedImage(),
+		}
+	})
+}
+
+// deploymentProto describes the unfinished saga, or else the latest. It returns nil if there is none.
+func deploymentProto(sagas []saga.Record) *fairleadv1.DeploymentStatus {
+	if len(sagas) == 0 {
+		return nil
+	}
+	r := sagas[len(sagas)-1]
+	for _, s := range sagas {
+		if s.Open() {
+			r = s
+		}
+	}
+	return &fairleadv1.DeploymentStatus{
+		Revision: r.Subject, Attempt: r.Attempt, State: deploymentState(r.State), Step: state.CurrentStep(r),
+		Error: r.Error, RetryAt: wire.TimestampProto(r.RetryAt), Generation: r.Generation, Kind: r.Kind,
+		Held: r.PauseReason, ReasonCode: string(r.Code),
+	}
+}
+
+// deploymentState returns a saga's state as shown to users. A saga being undone is "running".
+func deploymentState(s saga.State) string {
+	switch s {
+	case saga.Compensating:
+		return string(saga.Running)
+	case saga.Parked:
+		return string(saga.Failed)
+	}
+	return string(s)
+}
+
+// routesStatus reports which gateways have acknowledged a service's routes. storeVersion is the
+// version of the routes record, or 0 if there is none. Unreachable gateways never count as
+// acknowledged.
+func (a *serviceAPI) routesStatus(serviceName string, routes service.Routes, storeVersion uint64, cluster *service.ClusterState) *fairleadv1.RoutesStatus {
+	out := &fairleadv1.RoutesStatus{Gateways: int32(len(cluster.Gateways))}
+	for _, g := range cluster.Gateways {
+		if !g.Reachable() {
+			out.Unreachable = append(out.Unreachable, unreachableGatewayProto(g))
+		}
+		if g.Reachable() {
+			out.Waiting += int32(g.State.Waiting[serviceName])
+		}
+	}
+	if storeVersion == 0 {
+		return out
+	}
+	v := view.Version{Incarnation: cluster.Incarnation, Epoch: a.leader.Epoch().Number, Counter: storeVersion}
+	out.Version = v.String()
+	for _, s := range routes.Current.Splits {
+		out.Traffic = append(out.Traffic, &fairleadv1.RouteTraffic{Revision: s.Revision, Percent: int32(s.Percent), RequestGroup: s.Group, Tag: s.Tag})
+	}
+	if out.Queuing = routes.Queueing(); out.Queuing {
+		out.QueuingSince = wire.TimestampProto(routes.At)
+	}
+	for _, g := range cluster.Gateways {
+		serving, _ := g.TableVersions()
+		// Within an incarnation, the store's sequence number alone orders versions.
+		acknowledged := serving.Incarnation == v.Incarnation && serving.Counter >= storeVersion
+		switch {
+		case !acknowledged:
+			out.Behind = append(out.Behind, g.Name)
+		case g.Reachable():
+			out.Acknowledged++
+		}
+	}
+	return out
+}
+
+func unreachableGatewayProto(g service.KnownGateway) *fairleadv1.UnreachableGateway {
+	out := &fairleadv1.UnreachableGateway{Name: g.Name}
+	if g.State != nil {
+		out.LastSeenAge = durationpb.New(g.SinceLastSeen)
+	}
+	return out
+}
+
+// instanceStatuses returns a service's instances on all hosts, sorted by revision and slot.
+func (a *serviceAPI) instanceStatuses(name string, revisions []service.Revision, cluster *service.ClusterState) []*fairleadv1.InstanceStatus {
+	var out []*fairleadv1.InstanceStatus
+	verdicts, slots := a.verdictsByInstanceID(name), service.NewSlotFinder(revisions...)
+	for _, i := range cluster.InstancesOf(name) {
+		s := instanceProto(i, verdicts[i.ID], cluster)
+		s.SlotState = slotState(i, slots)
+		out = append(out, s)
+	}
+	slices.SortFunc(out, func(x, y *fairleadv1.InstanceStatus) int {
+		return cmp.Or(cmp.Compare(x.Revision, y.Revision), cmp.Compare(x.Slot, y.Slot), cmp.Compare(x.Id, y.Id))
+	})
+	return out
+}
+
+func instanceProto(i fleet.Instance, health engine.InstanceStatus, cluster *service.ClusterState) *fairleadv1.InstanceStatus {
+	out := &fairleadv1.InstanceStatus{
+		Id: i.ID, Slot: i.Slot, Revision: i.Revision, State: string(cluster.ProcessState(i, instanceHealth(health))),
+		Pid: int32(i.Pid), Restarts: int32(i.Restarts), Host: i.Host, Zone: i.Zone,
+		Eligibility: cmp.Or(string(health.Verdict), "unknown"), ExitReason: string(i.ExitReason),
+		Address: i.Address, Detail: i.Detail, ExitStatus: i.ExitStatus,
+	}
+	h := cluster.Hosts[i.Host]
+	if h.Reachable() || i.State == fleet.InstanceExited {
+		return out
+	}
+	reason := fmt.Sprintf("%s %s ago, when host %s was last seen", i.State, h.SinceLastSeen.Round(time.Second), i.Host)
+	if gateway := cluster.ReachableOnlyVia(i.Host); gateway != "" {
+		reason += "; the host is still connected to gateway " + gateway
+	}
+	if out.Detail != "" {
+		reason += "; " + out.Detail
+	}
+	out.Detail = reason
+	return out
+}
+
+// slotState returns "leaving" if the instance's slot is being removed, "stray" if the instance runs
+// without a slot, and otherwise "".
+func slotState(i fleet.Instance, slots service.SlotFinder) string {
+	switch {
+	case slots.IsCurrent(i):
+		return ""
+	case slots.HasSlot(i):
+		return "leaving"
+	case i.State == fleet.InstanceExited:
+		return ""
+	}
+	return "stray"
+}
+
+func (a *serviceAPI) verdictsByInstanceID(serviceName string) map[string]engine.InstanceStatus {
+	out := map[string]engine.InstanceStatus{}
+	all, _ := a.discovery.InstanceVerdicts(serviceName)
+	for _, s := range all {
+		out[s.ID] = s
+	}
+	return out
+}
+
+func trafficShareProto(p service.TrafficShare) *fairleadv1.TrafficShare {
+	return &fairleadv1.TrafficShare{Revision: p.Revision, Percent: int32(p.Percent), Tag: p.Tag}
+}

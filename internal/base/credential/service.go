@@ -1,0 +1,110 @@
+package credential
+
+import (
+	"bytes"
+	"crypto/sha256"
+	"crypto/tls"
+	"crypto/x509"
+	"encoding/asn1"
+	"errors"
+	"fmt"
+	"net"
+	"os"
+	"path/filepath"
+	"time"
+
+	"github.com/fairlead-platform/fairlead/internal/base/fsutil"
+)
+
+// ErrRevoked reports that an identity is revoked.
+var ErrRevoked = errors.New("identity is revoked")
+
+// ServiceTLS returns a client configuration for the instances of a service. It presents the source's
+// current certificate, and accepts only that service in the same trust domain. check, if not nil, can
+// reject a verified certificate, for example because it is revoked.
+func ServiceTLS(s Source, service string, check func(leaf *x509.Certificate) error) *tls.Config {
+	cfg := ClientTLS(s, time.Now, "service")
+	cfg.ServerName = service
+	verify := cfg.VerifyConnection
+	cfg.VerifyConnection = func(cs tls.ConnectionState) error {
+		if err := verify(cs); err != nil {
+			return err
+		}
+		leaf := cs.PeerCertificates[0]
+		if subjectOf(leaf).name != service {
+			return fmt.Errorf("%w: expected service %s, got %s", ErrWrongRole, service, leaf.URIs[0])
+		}
+		if check == nil {
+			return nil
+		}
+		return check(leaf)
+	}
+	return cfg
+}
+
+// OIDUniqueID is the subject attribute (UID) in which a host-issued certificate carries its workload's
+// unique ID.
+var OIDUniqueID = asn1.ObjectIdentifier{0, 9, 2342, 19200300, 100, 1, 1}
+
+// WorkloadUID returns the unique ID of the service, pool or job that leaf was issued for, or "".
+func WorkloadUID(leaf *x509.Certificate) string {
+	for _, attribute := range leaf.Subject.Names {
+		if uid, ok := attribute.Value.(string); ok && attribute.Type.Equal(OIDUniqueID) {
+			return uid
+		}
+	}
+	return ""
+}
+
+// certificateAlerts are the TLS alerts with which a server rejects a client's certificate, from
+// bad_certificate to certificate_required (RFC 8446, section 6).
+var certificateAlerts = []tls.AlertError{42, 43, 44, 45, 46, 48, 49, 116}
+
+// IsRejection reports whether err means that the server rejected this client's certificate, and so
+// processed no request. In TLS 1.3, the client learns that from its first read, after the handshake.
+func IsRejection(err error) bool {
+	var op *net.OpError
+	if !errors.As(err, &op) || op.Op != "remote error" {
+		return false
+	}
+	for _, alert := range certificateAlerts {
+		if op.Err.Error() == alert.Error() { // crypto/tls does not export the type of a received alert
+			return true
+		}
+	}
+	return false
+}
+
+// FileRevoked is where a host lists revocations in a service's credential directory; see [EncodeRevoked].
+const FileRevoked = "revoked"
+
+// RevocationEntries returns the entries of a revocation list that apply to leaf: its ROLE/NAME, the host
+// that it was issued to, and the deletion of its workload. It omits attestation bindings.
+func RevocationEntries(leaf *x509.Certificate) []string {
+	s := subjectOf(leaf)
+	entries := []string{s.role + "/" + s.name, "deleted/" + s.name + "." + WorkloadUID(leaf)}
+	for _, host := range leaf.Subject.OrganizationalUnit {
+		entries = append(entries, "host/"+host)
+	}
+	return entries
+}
+
+// EncodeRevoked returns a line with the SHA-256 hash of each entry, in hex. Unlike the entries, that does
+// not tell a workload which services have existed.
+func EncodeRevoked(entries ...string) (content []byte) {
+	for _, entry := range entries {
+		content = fmt.Appendf(content, "%x\n", sha256.Sum256([]byte(entry)))
+	}
+	return content
+}
+
+// CheckRevoked returns [ErrRevoked] if the directory's [FileRevoked] applies to a peer's certificate.
+func (d *Dir) CheckRevoked(leaf *x509.Certificate) error {
+	content, err := os.ReadFile(filepath.Join(d.dir, FileRevoked))
+	for _, entry := range RevocationEntries(leaf) {
+		if bytes.Contains(content, EncodeRevoked(entry)) {
+			return fmt.Errorf("%w: %s", ErrRevoked, entry)
+		}
+	}
+	return fsutil.IgnoreNotExist(err)
+}

@@ -1,0 +1,7 @@
+//go:build !linux
+
+package remote
+
+import "syscall"
+
+func setUserTimeout(syscall.RawConn) {}

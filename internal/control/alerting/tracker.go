@@ -1,0 +1,128 @@
+package alerting
+
+import (
+	"cmp"
+	"crypto/sha256"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/fairlead-platform/fairlead/internal/schema/alert"
+)
+
+// DefaultOwner owns the alerts of the cluster and of services whose policy has no owner.
+const DefaultOwner = "default"
+
+const (
+	// resolveDelay is how long a condition must be absent before its alert is resolved.
+	resolveDelay = 15 * time.Second
+	// takeoverGrace is how long a new leader has to observe the conditions that its predecessor
+	// reported. It starts without evidence, and some conditions take minutes to detect.
+	takeoverGrace = 5 * time.Minute
+)
+
+// Alert is a condition together with the party that is responsible for it.
+type Alert struct {
+	alert.Alert
+	Service string // empty for an alert of the cluster
+	Owner   string
+}
+
+// Severity returns the severity of the alert's reason.
+func (a Alert) Severity() Severity { return classOf(a.Reason).severity }
+
+// subjectLabels returns the labels that identify the condition.
+func (a Alert) subjectLabels() map[string]string {
+	labels := map[string]string{"alertname": string(a.Reason), "service": a.Service}
+	for key := range strings.FieldsSeq(classOf(a.Reason).subjects) {
+		labels[key] = a.Details[key]
+	}
+	maps.DeleteFunc(labels, func(_, value string) bool { return value == "" })
+	return labels
+}
+
+// conditionKey identifies the condition, regardless of its owner.
+func (a Alert) conditionKey() string { return fmt.Sprintf("%q", a.subjectLabels()) }
+
+// ID identifies the alert to receivers. It changes with the owner, because the labels do.
+func (a Alert) ID() string {
+	sum := sha256.Sum256([]byte(a.conditionKey() + a.Owner))
+	return fmt.Sprintf("%x", sum[:8])
+}
+
+// tracker turns successive observations into pending and firing alerts. It has no clock.
+type tracker map[string]*tracked // by condition key
+
+type tracked struct {
+	Alert
+	firing bool
+	// keepUntil is when a firing alert is resolved unless it is observed again. It is zero for an alert
+	// of an earlier leader, until this leader's first observation.
+	keepUntil time.Time
+}
+
+// restore adds an alert that was firing under an earlier leader.
+func (t tracker) restore(a Alert) { t[a.conditionKey()] = &tracked{Alert: a, firing: true} }
+
+// observe records all conditions that hold at present. Of several with one identity, the first counts.
+func (t tracker) observe(observed []Alert, now time.Time) {
+	seen := make(map[string]bool, len(observed))
+	for _, a := range observed {
+		key := a.conditionKey()
+		if seen[key] {
+			continue
+		}
+		seen[key] = true
+		x := t[key]
+		if x == nil {
+			x = &tracked{}
+			t[key] = x
+		}
+		a.Since, a.Owner = cmp.Or(x.Since, a.Since, now), cmp.Or(a.Owner, DefaultOwner)
+		if a.Since.After(now) { // it was stored while the clock was ahead
+			a.Since = now
+		}
+		x.Alert, x.keepUntil = a, now.Add(resolveDelay)
+		x.firing = x.firing || now.Sub(a.Since) >= classOf(a.Reason).delay
+	}
+	for key, x := range t {
+		if x.keepUntil.IsZero() {
+			x.keepUntil = now.Add(takeoverGrace)
+		}
+		if !seen[key] && (!x.firing || !now.Before(x.keepUntil)) {
+			delete(t, key)
+		}
+	}
+}
+
+// deliverable returns the firing alerts that are not informational, by ID.
+func (t tracker) deliverable() map[string]Alert {
+	out := map[string]Alert{}
+	for _, x := range t {
+		if x.firing && x.Severity() != Info {
+			out[x.ID()] = x.Alert
+		}
+	}
+	return out
+}
+
+// Status is an alert's state for display.
+type Status struct {
+	Alert
+	Firing     bool // otherwise pending
+	Deliveries []Delivery
+}
+
+// statuses returns the alerts, most severe first. Within a service, those with a shorter delay come first.
+func (t tracker) statuses() (out []Status) {
+	for _, key := range slices.Sorted(maps.Keys(t)) {
+		out = append(out, Status{Alert: t[key].Alert, Firing: t[key].firing})
+	}
+	slices.SortStableFunc(out, func(a, b Status) int {
+		return cmp.Or(slices.Index(severityOrder, a.Severity())-slices.Index(severityOrder, b.Severity()), cmp.Compare(a.Service, b.Service),
+			cmp.Compare(classOf(a.Reason).delay, classOf(b.Reason).delay))
+	})
+	return out
+}

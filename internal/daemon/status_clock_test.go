@@ -1,0 +1,37 @@
+package daemon
+
+import (
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/fairlead-platform/fairlead/internal/deploy/controller"
+	"github.com/fairlead-platform/fairlead/internal/schema/alert"
+	"github.com/fairlead-platform/fairlead/internal/base/identity"
+)
+
+func TestClockRefusals_ReplaceOnlyTheAlertsThatTheyExplain(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var c clockRefusals
+		expect := func(want string, unreachable ...string) {
+			t.Helper()
+			var alerts alert.List
+			for _, host := range unreachable {
+				alerts.Add(controller.ReasonHostUnreachable, "{host}", host)
+			}
+			got := ""
+			for _, a := range c.explain(alerts) {
+				got += string(a.Reason) + "/" + a.Details["host"] + " "
+			}
+			if got != want {
+				t.Errorf("alerts = %q, want %q", got, want)
+			}
+		}
+		c.Observe(identity.Peer{ID: identity.ID{Role: identity.Host, Name: "a"}, Expired: true, IssuedAhead: time.Hour})
+		c.Observe(identity.Peer{ID: identity.ID{Role: identity.Host, Name: "b"}, Expired: true})
+		expect("HostUnreachable/b ControlClockSkew/ ", "a", "b")
+		expect("")
+		time.Sleep(refusalMemory + time.Second)
+		expect("HostUnreachable/a ", "a")
+	})
+}

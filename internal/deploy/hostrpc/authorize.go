@@ -1,0 +1,251 @@
+package hostrpc
+
+import (
+	"context"
+	"crypto/sha256"
+	"encoding/json"
+	"errors"
+	"net"
+	"slices"
+	"sync"
+
+	"google.golang.org/grpc/peer"
+
+	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
+	"github.com/fairlead-platform/fairlead/internal/base/errcode"
+)
+
+// Signer issues and verifies assignment tokens, which prove that a slot was assigned to a host.
+type Signer interface {
+	SignAssignment(payload []byte) (string, error)
+	VerifyAssignment(token string) ([]byte, error)
+	// VerifyPastAssignment also accepts tokens from before a CA rotation, which log files keep.
+	VerifyPastAssignment(token string) ([]byte, error)
+}
+
+// These limit the number and size of the unauthorized instance reports remembered for each host.
+const (
+	maxRejected      = 256
+	maxRejectedBytes = 512
+)
+
+// connectsFrom reports whether the peer's connection has the given source IP address.
+func connectsFrom(ctx context.Context, ip string) bool {
+	p, ok := peer.FromContext(ctx)
+	if !ok {
+		return false
+	}
+	source, _, err := net.SplitHostPort(p.Addr.String())
+	return err == nil && source == ip
+}
+
+// assignmentToken returns signed proof that a slot is assigned to host, or "" without a Signer.
+func (s *Server) assignmentToken(host string, a service.Assignment) (string, error) {
+	if s.cfg.Signer == nil {
+		return "", nil
+	}
+	c := s.hostConn(host)
+	if c == nil {
+		return "", unreachableError(host, ErrNotConnected)
+	}
+	payload, err := json.Marshal(fleet.Placement{
+		Host: host, IP: c.ip, Service: a.Service, Revision: a.Revision, RevisionUID: a.RevisionUID, Slot: a.Slot,
+		NoPort: !a.Template.HasPort(), Queue: a.Tasks.Queue, QueueID: a.Tasks.QueueID,
+	})
+	if err != nil {
+		return "", err
+	}
+	token, err := s.cfg.Signer.SignAssignment(payload)
+	if err == nil {
+		c.tokens.add(token, payload)
+	}
+	return token, err
+}
+
+// verifyReport checks the assignment token of each instance in r. It returns one entry per instance,
+// nil if the token is valid. knownInstances is the size of the host's current list. It is slow, so it
+// must not run under the server's lock.
+func (s *Server) verifyReport(c *conn, r *pb.HostReport, knownInstances int) []error {
+	errs := make([]error, len(r.GetInstances()))
+	if s.cfg.Signer == nil {
+		return errs
+	}
+	c.tokens.clearIfLarger(2*knownInstances + spareTokens)
+	if r.GetFull() {
+		c.tokens.clearIfLarger(0) // the CA may have been rotated
+		s.verifiers <- struct{}{}
+		defer func() { <-s.verifiers }()
+	}
+	for i, inst := range r.GetInstances() {
+		errs[i] = s.cachingVerifier(c).Authorize(inst.GetAssignmentToken(), instanceFromProto(inst, fleet.Host{Name: c.name}))
+	}
+	return errs
+}
+
+// cachingVerifier returns a token verifier that caches valid tokens on c to skip repeated checks.
+func (s *Server) cachingVerifier(c *conn) fleet.TokenVerifier {
+	return func(token string) ([]byte, error) {
+		if payload, ok := c.tokens.get(token); ok {
+			return payload, nil
+		}
+		payload, err := s.cfg.Signer.VerifyAssignment(token)
+		if err == nil {
+			c.tokens.add(token, payload)
+		}
+		return payload, err
+	}
+}
+
+// spareTokens is the room in a tokenCache for slots that the host has not reported yet.
+const spareTokens = 64
+
+// tokenCache holds the payloads of one host's valid assignment tokens. It is safe for concurrent use.
+type tokenCache struct {
+	mu       sync.Mutex
+	payloads map[[sha256.Size]byte][]byte // by hash of the token, which is a tenth of its size
+}
+
+func (c *tokenCache) get(token string) ([]byte, bool) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	payload, ok := c.payloads[sha256.Sum256([]byte(token))]
+	return payload, ok
+}
+
+func (c *tokenCache) add(token string, payload []byte) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.payloads == nil {
+		c.payloads = map[[sha256.Size]byte][]byte{}
+	}
+	c.payloads[sha256.Sum256([]byte(token))] = payload
+}
+
+func (c *tokenCache) clearIfLarger(limit int) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if len(c.payloads) > limit {
+		c.payloads = nil
+	}
+}
+
+// acceptInstanceLocked reports whether to trust a host's report of inst. tokenErr is the result of
+// verifying its token. Refused instances go in entry.rejected, so that the controller can stop them.
+func (s *Server) acceptInstanceLocked(entry *hostEntry, inst fleet.Instance, tokenErr error) bool {
+	if tokenErr == nil && s.cfg.Signer != nil && entry.slotIsFull(inst) {
+		tokenErr = errors.New("the slot has too many instances")
+	}
+	first := len(entry.rejected) == 0
+	entry.forgetRejectedInstance(inst.ID)
+	if tokenErr == nil {
+		return true
+	}
+	if s.cfg.OnRejectedInstance != nil {
+		s.cfg.OnRejectedInstance(inst.Host)
+	}
+	size := len(inst.ID) + len(inst.Service) + len(inst.Revision) + len(inst.RevisionUID) + len(inst.Slot)
+	if len(entry.rejected) < maxRejected && size <= maxRejectedBytes {
+		entry.rejected = append(entry.rejected, fleet.Instance{
+			ID: inst.ID, Host: inst.Host, Service: inst.Service, Revision: inst.Revision, RevisionUID: inst.RevisionUID, Slot: inst.Slot,
+		})
+		if first {
+			s.log.Warn("rejected a host's report about an instance", "host", inst.Host, "slot", inst.Slot, "error", tokenErr)
+		}
+	}
+	return false
+}
+
+func (e *hostEntry) forgetRejectedInstance(id string) {
+	e.rejected = slices.DeleteFunc(e.rejected, func(i fleet.Instance) bool { return i.ID == id })
+}
+
+// slotIsFull reports whether accepting inst would exceed the limit on running processes in its slot.
+func (e *hostEntry) slotIsFull(inst fleet.Instance) bool {
+	others := 0
+	for id, t := range e.instances {
+		if id != inst.ID && t.Slot == inst.Slot && t.State.HasProcess() {
+			others++
+		}
+	}
+	return inst.State.HasProcess() && others >= fleet.MaxProcessesPerSlot
+}
+
+// logFilter drops log lines and errors that a host sends for instances not assigned to it.
+type logFilter struct {
+	server         *Server
+	host           string
+	lastPlacement  fleet.Placement // the service and revision that lastInstanceID is verified to run
+	lastInstanceID string          // instance of the previous log line; avoids verifying every line
+}
+
+// apply removes from m the lines and errors that the host may not report for the service.
+func (f *logFilter) apply(serviceName string, m *pb.SendLogRequest) {
+	signer := f.server.cfg.Signer
+	if signer == nil {
+		return
+	}
+	if m.GetError() != "" && !f.server.hostRunsService(f.host, serviceName) {
+		m.Error = "" // an error ends the request for all hosts
+	}
+	m.Lines = slices.DeleteFunc(m.GetLines(), func(l *pb.LogLine) bool {
+		if l.GetInstance() != f.lastInstanceID {
+			f.lastInstanceID = l.GetInstance()
+			// On error the placement is empty and matches no service.
+			f.lastPlacement, _ = fleet.TokenVerifier(signer.VerifyPastAssignment).VerifyPlacement(l.GetAssignmentToken(), f.host, f.lastInstanceID)
+		}
+		return f.lastPlacement.Service != serviceName || f.lastPlacement.Revision != l.GetRevision()
+	})
+}
+
+func (s *Server) hostRunsService(host, serviceName string) bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if a := s.hosts[host]; a != nil {
+		for _, t := range a.instances {
+			if t.Service == serviceName {
+				return true
+			}
+		}
+	}
+	return false
+}
+
+// Secrets provides the secrets that hosts fetch.
+type Secrets interface {
+	// Authorize returns an error unless host is assigned a revision that refers to the values.
+	Authorize(ctx context.Context, host string, sel service.SecretSelector) error
+	Read(ctx context.Context, sel service.SecretSelector) (service.SecretValues, error)
+}
+
+// FetchSecret returns values of a secret to a host that is preparing or running a revision that
+// refers to them.
+func (s *Server) FetchSecret(ctx context.Context, r *pb.FetchSecretRequest) (*pb.FetchSecretResponse, error) {
+	sel := service.SecretSelector{Name: r.GetName(), Version: int(r.GetVersion()), Key: r.GetKey()}
+	values, err := s.readSecret(ctx, sel)
+	if s.cfg.OnSecretFetch != nil {
+		s.cfg.OnSecretFetch(err)
+	}
+	if err != nil {
+		return nil, errcode.ToGRPC(err)
+	}
+	return &pb.FetchSecretResponse{Values: values}, nil
+}
+
+func (s *Server) readSecret(ctx context.Context, sel service.SecretSelector) (service.SecretValues, error) {
+	host, err := s.cfg.PeerName(ctx)
+	if err != nil {
+		return nil, errcode.Wrap(errcode.Unauthenticated, "", err)
+	}
+	if s.cfg.Secrets == nil {
+		return nil, errcode.New(errcode.NotFound, "", "no secret store is configured")
+	}
+	needsSecret := func(t service.Template) bool { return slices.Contains(t.SecretSelectors(), sel) }
+	if !s.isPreparing(host, needsSecret) {
+		if err := s.cfg.Secrets.Authorize(ctx, host, sel); err != nil {
+			return nil, err
+		}
+	}
+	return s.cfg.Secrets.Read(ctx, sel)
+}

@@ -1,0 +1,263 @@
+package hostrpc
+
+import (
+	"context"
+	"crypto/rand"
+	"errors"
+	"io"
+	"slices"
+	"sync"
+	"time"
+
+	"google.golang.org/grpc"
+	"google.golang.org/protobuf/types/known/timestamppb"
+
+	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/base/errcode"
+	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
+)
+
+const (
+	// logTimeout is how long a host may delay the merging of existing lines before it is skipped.
+	logTimeout = 15 * time.Second
+	// logBatchBytes is the approximate size of a batch of merged lines.
+	logBatchBytes = 128 << 10
+)
+
+// logRequest collects log lines from several hosts for one reader.
+type logRequest struct {
+	ctx     context.Context // ends with the request
+	abort   context.CancelCauseFunc
+	id      string
+	query   service.LogQuery
+	live    chan service.LogBatch // lines that are not merged, for query.Follow
+	uploads map[string]*logUpload // by host name; guarded by Server.mu
+}
+
+// logUpload is one host's response to a logRequest.
+type logUpload struct {
+	host     string
+	existing chan logChunk // lines that predate the request
+	merged   chan struct{} // closed when existing is no longer read
+	ended    chan struct{} // closed when the host can send no more
+	end      func()
+
+	current logChunk // used only by nextExisting
+}
+
+type logChunk struct {
+	lines []service.LogLine
+	last  bool
+}
+
+// Logs sends a service's existing log lines from all hosts, in time order. If q.Follow is set, it
+// then sends new lines as they arrive, until ctx is done. It calls send from the calling goroutine.
+func (s *Server) Logs(ctx context.Context, q service.LogQuery, send func(service.LogBatch) error) error {
+	ctx, cancel := context.WithCancelCause(ctx)
+	defer cancel(nil)
+	req := &logRequest{
+		ctx: ctx, abort: cancel, id: rand.Text(), query: q,
+		live: make(chan service.LogBatch, 16), uploads: map[string]*logUpload{},
+	}
+	uploads := s.startLogRequest(req)
+	defer func() {
+		s.mu.Lock()
+		defer s.mu.Unlock()
+		delete(s.logRequests, req.id)
+	}()
+	if len(uploads) == 0 && !q.Follow {
+		return errcode.New(errcode.Unavailable, "", "cannot read the logs of %q: no host is connected", q.Service)
+	}
+	err := req.sendExisting(uploads, send)
+	for err == nil && q.Follow {
+		select {
+		case batch := <-req.live:
+			err = send(batch)
+		case <-ctx.Done():
+			err = context.Cause(ctx)
+		}
+	}
+	return err
+}
+
+// startLogRequest sends req to all connected hosts.
+func (s *Server) startLogRequest(req *logRequest) (uploads []*logUpload) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.logRequests[req.id] = req
+	for _, a := range s.hosts {
+		if a.conn != nil {
+			uploads = append(uploads, req.askLocked(a.conn, req.query.Tail))
+		}
+	}
+	return uploads
+}
+
+// addHost asks a host that connected during `logs --follow` to stream its new log lines too. The
+// caller holds Server.mu.
+func (req *logRequest) addHost(c *conn) {
+	if req.query.Follow {
+		close(req.askLocked(c, -1).merged)
+	}
+}
+
+// askLocked asks the host on c for logs, starting with tailLines existing lines per instance (-1 for
+// none).
+func (req *logRequest) askLocked(c *conn, tailLines int) *logUpload {
+	q := req.query
+	m := &pb.LogRequest{
+		Id: req.id, Service: q.Service, Instance: q.Instance, TailLines: int32(tailLines), Follow: q.Follow,
+		Revision: q.Revision, Retained: q.SavedLogRevisionUIDs, Previous: q.Previous, Task: q.Task,
+	}
+	if !q.Since.IsZero() {
+		m.Since = timestamppb.New(q.Since)
+	}
+	u := &logUpload{host: c.name, existing: make(chan logChunk), merged: make(chan struct{}), ended: make(chan struct{})}
+	u.end = sync.OnceFunc(func() { close(u.ended) })
+	req.uploads[c.name] = u
+	go req.runUpload(c, u, m)
+	return u
+}
+
+// runUpload queues m for the host, and then waits to cancel the upload or to report its interruption.
+func (req *logRequest) runUpload(c *conn, u *logUpload, m *pb.LogRequest) {
+	select {
+	case c.sendQueue <- &pb.AttachResponse{Message: &pb.AttachResponse_Log{Log: m}}:
+	case <-c.closed:
+	case <-req.ctx.Done():
+		return
+	}
+	select {
+	case <-c.closed:
+		u.end()
+	case <-u.ended:
+	case <-req.ctx.Done():
+		select {
+		case c.sendQueue <- &pb.AttachResponse{Message: &pb.AttachResponse_Log{Log: &pb.LogRequest{Id: req.id, Cancel: true}}}:
+		default: // the host's next send will fail anyway
+		}
+		return
+	}
+	if req.query.Follow && slices.Contains(req.query.Hosts, u.host) {
+		req.sendLive(service.LogBatch{SkippedHosts: []string{u.host}})
+	}
+}
+
+// sendExisting merges the hosts' existing lines. The last batch names the hosts that were skipped.
+func (req *logRequest) sendExisting(uploads []*logUpload, send func(service.LogBatch) error) error {
+	var sources []func() (service.LogLine, bool)
+	for _, u := range uploads {
+		sources = append(sources, func() (service.LogLine, bool) { return u.nextExisting(req.ctx) })
+	}
+	batch, size := service.LogBatch{}, 0
+	for l := range fleet.MergeSorted(sources, func(a, b service.LogLine) int { return a.Time.Compare(b.Time) }) {
+		if size >= logBatchBytes {
+			if err := send(batch); err != nil {
+				return err
+			}
+			batch, size = service.LogBatch{}, 0
+		}
+		batch.Lines, size = append(batch.Lines, l), size+len(l.Instance)+len(l.Revision)+len(l.Text)
+	}
+	if err := context.Cause(req.ctx); err != nil {
+		return err
+	}
+	batch.SkippedHosts = slices.DeleteFunc(slices.Clone(req.query.Hosts), func(host string) bool {
+		return slices.ContainsFunc(uploads, func(u *logUpload) bool { return u.host == host && u.current.last })
+	})
+	return send(batch)
+}
+
+// nextExisting returns the host's next existing line. It returns false at their end, or if the host
+// stops responding, and must not be called after that.
+func (u *logUpload) nextExisting(ctx context.Context) (service.LogLine, bool) {
+	if len(u.current.lines) == 0 && !u.current.last {
+		select {
+		case u.current = <-u.existing:
+		case <-u.ended:
+		case <-ctx.Done():
+		case <-time.After(logTimeout):
+		}
+	}
+	if len(u.current.lines) == 0 {
+		close(u.merged)
+		return service.LogLine{}, false
+	}
+	l := u.current.lines[0]
+	u.current.lines = u.current.lines[1:]
+	return l, true
+}
+
+func (req *logRequest) sendLive(batch service.LogBatch) {
+	select {
+	case req.live <- batch:
+	case <-req.ctx.Done():
+	}
+}
+
+// SendLog receives one host's response to a log request.
+func (s *Server) SendLog(st grpc.ClientStreamingServer[pb.SendLogRequest, pb.SendLogResponse]) error {
+	peer, err := s.cfg.PeerName(st.Context())
+	if err != nil {
+		return errcode.ToGRPC(errcode.New(errcode.Unauthenticated, "", "cannot authenticate the host: %w", err))
+	}
+	filter := logFilter{server: s, host: peer}
+	var req *logRequest
+	var upload *logUpload
+	for {
+		m, err := st.Recv()
+		if errors.Is(err, io.EOF) {
+			return st.SendAndClose(&pb.SendLogResponse{})
+		}
+		if err != nil {
+			return err
+		}
+		if req == nil {
+			if req, upload = s.findLogRequest(m.GetId(), peer); upload == nil {
+				return errcode.ToGRPC(errcode.New(errcode.NotFound, "", "log request not found"))
+			}
+			defer upload.end()
+		}
+		filter.apply(req.query.Service, m)
+		if err := req.deliver(upload, m); err != nil {
+			return errcode.ToGRPC(err)
+		}
+	}
+}
+
+// findLogRequest returns the request with the given ID and the host's upload, which is nil unless the
+// request was sent to that host.
+func (s *Server) findLogRequest(id, host string) (*logRequest, *logUpload) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if req := s.logRequests[id]; req != nil {
+		return req, req.uploads[host]
+	}
+	return nil, nil
+}
+
+// deliver passes a host's message to the reader, and blocks until the reader is ready for it.
+func (req *logRequest) deliver(u *logUpload, m *pb.SendLogRequest) error {
+	if m.GetError() != "" {
+		req.abort(errcode.New(errcode.Unavailable, "", "cannot read logs: %s", m.GetError()))
+	}
+	chunk := logChunk{last: m.GetCaughtUp()}
+	for _, l := range m.GetLines() {
+		chunk.lines = append(chunk.lines, service.LogLine{
+			Instance: l.GetInstance(), Revision: l.GetRevision(), Text: string(l.GetText()), Time: l.GetTime().AsTime(),
+			Task: int(l.GetTask()), Attempt: int(l.GetAttempt()),
+		})
+	}
+	if len(chunk.lines) == 0 && !chunk.last {
+		return nil
+	}
+	select {
+	case u.existing <- chunk:
+	case <-u.merged:
+		req.sendLive(service.LogBatch{Lines: chunk.lines})
+	case <-req.ctx.Done():
+		return errcode.New(errcode.NotFound, "", "log request was canceled")
+	}
+	return nil
+}

@@ -1,0 +1,340 @@
+package hostrpc
+
+import (
+	"container/list"
+	"maps"
+	"slices"
+	"strings"
+	"sync/atomic"
+	"time"
+
+	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
+	"github.com/fairlead-platform/fairlead/internal/schema/wire"
+)
+
+// exitRetention is how long an instance's exit is remembered after its host stops reporting it. It is
+// long enough for readers of the host's state, which poll every second, to see the exit.
+const exitRetention = time.Minute
+
+// hostEntry is the state of a host that has connected since this replica became the leader.
+type hostEntry struct {
+	host        fleet.Host
+	conn        *conn                      // nil while disconnected
+	contact     *contact                   // of the latest connection
+	reported    bool                       // a full instance report has arrived on the latest stream
+	leaving     bool                       // the host announced a shutdown on the latest stream
+	left        bool                       // the host has shut down and stopped all its instances
+	fullReports uint64                     // number of full instance reports received
+	connectedAt time.Time                  // when the last of them arrived
+	instances   map[string]*fleet.Instance // keyed by instance ID
+	exited      map[string]time.Time       // when the host stopped reporting each exited instance, by instance ID
+	rejected    []fleet.Instance           // reported instances that failed authorization
+	// snapshot is shared with readers. Set it to nil when the instances or exited map changes.
+	snapshot *instanceSnapshot
+	version  uint64        // of the server at the host's last change
+	position *list.Element // in Server.byVersion
+}
+
+// contact holds what every message from a host updates. It needs no lock, because heartbeats would
+// otherwise queue for the server's lock, and delay the reports of exits.
+type contact struct {
+	lastSeen atomic.Pointer[time.Time]
+	capacity atomic.Pointer[pb.HostCapacity]
+	// verifying is true while a report is being checked. The host's next messages wait meanwhile, so it
+	// must not count as silent.
+	verifying atomic.Bool
+	// clockOffset is [fleet.HostState.ClockOffset].
+	clockOffset atomic.Int64
+}
+
+// observeClock records how far the host's clock is ahead, and reports whether that has changed. It
+// ignores small changes, so that network delays do not make the rounded value alternate.
+func (c *contact) observeClock(offset time.Duration) (changed bool) {
+	const limit = 100 * 365 * 24 * time.Hour // prevents overflow
+	offset = min(max(offset, -limit), limit)
+	if (offset - time.Duration(c.clockOffset.Load())).Abs() < 45*time.Second {
+		return false
+	}
+	c.clockOffset.Store(int64(offset.Round(time.Minute)))
+	return true
+}
+
+// addConn registers a new connection for a host, replacing any previous one. stepDownCount comes from
+// admit. addConn returns nil if this replica has lost leadership since that call.
+func (s *Server) addConn(h fleet.Host, hello *pb.HostHello, stepDownCount int) *conn {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if stepDownCount != s.stepDownCount {
+		return nil
+	}
+	c := &conn{
+		name: h.Name, ip: h.IP, contact: &contact{},
+		sendQueue: make(chan *pb.AttachResponse, sendQueueSize), closed: make(chan struct{}),
+	}
+	a := s.hosts[h.Name]
+	if a == nil {
+		a = &hostEntry{instances: map[string]*fleet.Instance{}, exited: map[string]time.Time{}}
+		a.position = s.byVersion.PushBack(a)
+		s.hosts[h.Name] = a
+		at, _ := slices.BinarySearchFunc(s.byName, h.Name, func(e *hostEntry, name string) int { return strings.Compare(e.host.Name, name) })
+		s.byName = slices.Insert(s.byName, at, a)
+	}
+	if a.conn != nil {
+		a.conn.close("replaced by a newer connection from the same host")
+	}
+	c.contact.lastSeen.Store(new(time.Now()))
+	c.contact.capacity.Store(hello.GetCapacity())
+	c.instanceCount = len(a.instances)
+	a.host, a.conn, a.contact, a.reported = h, c, c.contact, false
+	a.leaving, a.left = hello.GetLeaving(), false
+	if s.gateways != nil {
+		c.sendQueue <- gatewaysMessage(s.gateways) // cannot block: the queue is empty
+	}
+	for _, o := range s.logRequests {
+		o.addHost(c)
+	}
+	s.markChangedLocked(a)
+	s.log.Info("host connected", "name", h.Name, "zone", h.Zone)
+	return c
+}
+
+func (s *Server) markChangedLocked(e *hostEntry) {
+	s.version++
+	e.version = s.version
+	s.byVersion.MoveToBack(e.position)
+	s.changed.Notify()
+}
+
+func (s *Server) removeConn(c *conn) {
+	c.close("")
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if a := s.hosts[c.name]; a != nil && a.conn == c {
+		a.conn = nil
+		s.markChangedLocked(a)
+		s.log.Info("host disconnected", "name", c.name) // the controller warns if it stays unreachable
+	}
+}
+
+// updateHost updates a host's last-seen time. It also records the heartbeat and leaving, if not nil.
+func (s *Server) updateHost(c *conn, beat *pb.HostHeartbeat, leaving *pb.HostLeaving) {
+	changed := time.Since(*c.contact.lastSeen.Swap(new(time.Now()))) >= fleet.UnreachableAfter
+	if t := beat.GetTime(); t != nil && c.contact.observeClock(time.Until(t.AsTime())) {
+		changed = true
+	}
+	if capacity := beat.GetCapacity(); capacity != nil && c.contact.capacity.Swap(capacity).GetUnschedulableReason() != capacity.GetUnschedulableReason() {
+		changed = true
+	}
+	if !changed && leaving == nil {
+		return
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	a := s.hosts[c.name]
+	if a == nil || a.conn != c {
+		return
+	}
+	if leaving != nil {
+		a.leaving, a.left = true, leaving.GetStopped()
+		s.log.Info("host is shutting down", "name", c.name, "stopped", a.left)
+	}
+	if a.left {
+		clear(a.instances)
+		a.snapshot = nil
+		c.close("")
+	}
+	s.markChangedLocked(a)
+}
+
+// applyReport updates a host's instances. A full report replaces them all.
+func (s *Server) applyReport(c *conn, r *pb.HostReport) {
+	c.contact.verifying.Store(true)
+	errs := s.verifyReport(c, r, c.instanceCount)
+	for i, m := range r.GetInstances() {
+		if m.GetGraceExpired() && !m.GetTask() && errs[i] == nil && s.cfg.OnForcedKill != nil {
+			s.cfg.OnForcedKill(instanceFromProto(m, fleet.Host{Name: c.name}))
+		}
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	a := s.hosts[c.name]
+	if a == nil || a.conn != c {
+		return
+	}
+	now := time.Now()
+	c.contact.lastSeen.Store(&now)
+	c.contact.verifying.Store(false)
+	a.snapshot = nil
+	s.markChangedLocked(a)
+	maps.DeleteFunc(a.exited, func(_ string, at time.Time) bool { return now.Sub(at) > exitRetention })
+	if r.GetFull() {
+		a.clearInstances(now)
+		a.reported, a.rejected = true, nil
+		a.fullReports, a.connectedAt = a.fullReports+1, now
+	}
+	for _, id := range r.GetRemoved() {
+		if in := a.instances[id]; in == nil || !in.Task {
+			a.exited[id] = now
+		}
+		delete(a.instances, id)
+		a.forgetRejectedInstance(id)
+	}
+	// Apply exits first, to free their slots for successors.
+	for _, exits := range []bool{true, false} {
+		for i, m := range r.GetInstances() {
+			if m.GetGraceExpired() {
+				continue // sent only once the host has removed the instance
+			}
+			in := instanceFromProto(m, a.host)
+			if in.State.HasProcess() != exits && s.acceptInstanceLocked(a, in, errs[i]) {
+				delete(a.exited, in.ID)
+				in.ReportedAt, in.Serial = now, a.version
+				a.instances[in.ID] = new(in)
+			}
+		}
+	}
+	c.instanceCount = len(a.instances)
+}
+
+// clearInstances empties a host's instance list before it is replaced, remembering which had exited.
+func (e *hostEntry) clearInstances(now time.Time) {
+	for id, t := range e.instances {
+		if !t.State.HasProcess() {
+			e.exited[id] = now
+		}
+	}
+	clear(e.instances)
+}
+
+func instanceFromProto(r *pb.InstanceReport, h fleet.Host) fleet.Instance {
+	return fleet.Instance{
+		ID: r.GetId(), Slot: r.GetSlot(), Service: r.GetService(), Revision: r.GetRevision(), RevisionUID: r.GetRevisionUid(),
+		Host: h.Name, Zone: h.Zone, Address: r.GetAddress(), State: fleet.InstanceState(r.GetState()),
+		RedirectsToHTTPS: r.GetRedirectsToHttps(),
+		Task:             r.GetTask(), MTLS: r.GetMtls(), WildcardListener: r.GetWildcardListener(), Sleep: fleet.SleepGeneration(r.GetSleepGeneration()),
+		AwaitsReadiness: r.GetAwaitsReadiness(), RestoredFrom: r.GetRestoredFrom(),
+		Pid: int(r.GetPid()), Restarts: int(r.GetRestarts()), RestartGeneration: r.GetRestartGeneration(),
+		LiveFor: r.GetLiveFor().AsDuration(), Detail: r.GetDetail(), LastLines: r.GetLastLines(), FailedLaunches: int(r.GetFailedLaunches()),
+		HostError: r.GetHostError(), ExitReason: fleet.ExitReason(r.GetExitReason()), EarlyExits: int(r.GetEarlyExits()),
+		ExitStatus: r.GetExitStatus(), Adopted: r.GetAdopted(), PreviousExit: r.GetPreviousExit(),
+		SelfReport: wire.SelfReport(r.GetSelfReport()), UnavailableCredits: strandedCredits(r.GetStrandedCredits()),
+	}
+}
+
+// strandedCredits sums the credits reserved for each disconnected gateway. It returns nil if none.
+func strandedCredits(list []*pb.InstanceStrandedCredits) map[string]int {
+	var out map[string]int
+	for _, a := range list {
+		if out == nil {
+			out = map[string]int{}
+		}
+		out[a.GetGateway()] += int(a.GetCredits())
+	}
+	return out
+}
+
+// States returns a copy of every host that has connected, sorted by name. An instance's uptime (LiveFor)
+// keeps advancing between reports for as long as its host is reachable.
+func (s *Server) States() []fleet.HostState {
+	hosts, now := s.ChangesSince(0).Hosts, time.Now()
+	for k := range hosts {
+		h := &hosts[k]
+		h.Instances, h.Tasks = slices.Clone(h.Instances), slices.Clone(h.Tasks)
+		for _, instances := range [][]fleet.Instance{h.Instances, h.Tasks} {
+			for i := range instances {
+				in := &instances[i]
+				in.LiveFor, in.ReportedAt, in.Serial = h.LiveFor(*in, now), time.Time{}, 0
+			}
+		}
+	}
+	return hosts
+}
+
+// ChangesSince returns the hosts that changed after version, or all hosts sorted by name if version is
+// zero or dates from an earlier leadership term. A host keeps the same slices until its next report.
+func (s *Server) ChangesSince(version uint64) fleet.HostChanges {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	out, now := fleet.HostChanges{Version: s.version, Complete: version < s.firstVersion}, time.Now()
+	if out.Complete {
+		out.Hosts = make([]fleet.HostState, len(s.byName))
+		for i, e := range s.byName {
+			out.Hosts[i] = e.state(now)
+		}
+		return out
+	}
+	for p := s.byVersion.Back(); p != nil && p.Value.(*hostEntry).version > version; p = p.Prev() {
+		out.Hosts = append(out.Hosts, p.Value.(*hostEntry).state(now))
+	}
+	return out
+}
+
+// summary returns the host's state without its instance lists.
+func (e *hostEntry) summary(now time.Time) fleet.HostState {
+	capacity := e.contact.capacity.Load()
+	return fleet.HostState{
+		Host: e.host, Connected: e.conn != nil, SinceLastSeen: max(now.Sub(*e.contact.lastSeen.Load()), 0), Reported: e.reported,
+		Leaving: e.leaving, Left: e.left, FreeBytes: capacity.GetFreeBytes(), UnschedulableReason: capacity.GetUnschedulableReason(),
+		MemoryBytes: capacity.GetMemoryBytes(), NoLimitsReason: capacity.GetNoLimitsReason(),
+		NoContainerRuntime: capacity.GetNoContainerRuntime(), Volumes: capacity.GetVolumes(),
+		WrittenVolumes: capacity.GetWrittenVolumes(), VolumeWriters: volumeWriters(capacity),
+		FullReports: e.fullReports, ConnectedAt: e.connectedAt, ClockOffset: time.Duration(e.contact.clockOffset.Load()),
+	}
+}
+
+func volumeWriters(capacity *pb.HostCapacity) (out []fleet.VolumeWriter) {
+	for _, w := range capacity.GetVolumeWriters() {
+		out = append(out, fleet.VolumeWriter{
+			Volume: w.GetVolume(), SubPath: w.GetSubPath(), Shared: w.GetShared(),
+			Service: w.GetService(), Revision: w.GetRevision(), RevisionUID: w.GetRevisionUid(), Task: w.GetTask(),
+		})
+	}
+	return out
+}
+
+func (e *hostEntry) state(now time.Time) fleet.HostState {
+	if e.snapshot == nil {
+		e.snapshot = e.takeSnapshot()
+	}
+	st := e.summary(now)
+	st.Instances, st.Tasks, st.RecentlyExited = e.snapshot.instances, e.snapshot.tasks, e.snapshot.exited
+	if st.Rejected = slices.Clone(e.rejected); e.conn != nil && e.contact.verifying.Load() {
+		st.SinceLastSeen = 0
+	}
+	return st
+}
+
+func (e *hostEntry) takeSnapshot() *instanceSnapshot {
+	s := &instanceSnapshot{instances: make([]fleet.Instance, 0, len(e.instances)), exited: slices.Sorted(maps.Keys(e.exited))}
+	all := slices.AppendSeq(make([]*fleet.Instance, 0, len(e.instances)), maps.Values(e.instances))
+	slices.SortFunc(all, func(a, b *fleet.Instance) int { return strings.Compare(a.ID, b.ID) })
+	for _, in := range all {
+		if in.Task {
+			s.tasks = append(s.tasks, *in)
+		} else {
+			s.instances = append(s.instances, *in)
+		}
+	}
+	return s
+}
+
+// Changed returns a channel that is closed when a host's state next changes. Values that merely grow
+// with time, such as uptime, do not trigger it.
+func (s *Server) Changed() <-chan struct{} { return s.changed.Wait() }
+
+// CachedLister is a cheaper way to poll a Server's hosts: it caches each host's list of instances.
+type CachedLister struct{ *Server }
+
+// instanceSnapshot caches one host's instances and the IDs of those that recently exited.
+type instanceSnapshot struct {
+	instances, tasks []fleet.Instance
+	exited           []string
+}
+
+// CachedLister returns a host lister for callers that poll often and do not need current uptimes.
+func (s *Server) CachedLister() CachedLister { return CachedLister{s} }
+
+// States returns every host's state, like [Server.States], but caches a host's instances until its
+// next report. Callers must not modify the slices. Instance uptimes do not advance between reports.
+func (l CachedLister) States() []fleet.HostState { return l.ChangesSince(0).Hosts }

@@ -1,0 +1,257 @@
+package hostrpc
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"log/slog"
+	"net"
+	"slices"
+	"sync"
+	"time"
+
+	"google.golang.org/grpc"
+
+	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
+	"github.com/fairlead-platform/fairlead/internal/schema/wire"
+	"github.com/fairlead-platform/fairlead/internal/base/errcode"
+	"github.com/fairlead-platform/fairlead/view"
+)
+
+const (
+	// heartbeatInterval is well below the 5 s after which a host gives up on a silent leader.
+	heartbeatInterval = 2 * time.Second
+	sendQueueSize     = 64
+)
+
+type attachStream = grpc.BidiStreamingServer[pb.AttachRequest, pb.AttachResponse]
+
+// conn is one host's connection. Each has its own sending goroutine, so hosts cannot block each
+// other.
+type conn struct {
+	name        string
+	sendQueue   chan *pb.AttachResponse
+	closed      chan struct{}
+	once        sync.Once
+	closeReason string // if not empty, sent to the host before closing
+
+	ip     string // IP address of the host's instances
+	tokens tokenCache
+
+	contact       *contact
+	instanceCount int // after the last report; only the receiving goroutine uses it
+
+	pendingCommands sync.Map // pendingCommand by command ID
+}
+
+// close signals the sender to close the stream. Only the first call has an effect.
+func (c *conn) close(reason string) {
+	c.once.Do(func() {
+		c.closeReason = reason
+		close(c.closed)
+	})
+}
+
+// Attach admits a host, then sends it commands and receives its reports until it disconnects.
+func (s *Server) Attach(st attachStream) error {
+	h, hello, err := s.receiveHello(st)
+	if err != nil {
+		return err
+	}
+	hostEpoch := wire.Epoch(hello.GetEpoch())
+	epoch, stepDownCount, err := s.admit(st.Context(), h, hostEpoch)
+	if err != nil {
+		level := slog.LevelWarn
+		if errors.Is(err, errcode.Unavailable) {
+			level = slog.LevelDebug // routine on a standby; the host retries
+		}
+		s.log.Log(st.Context(), level, "host rejected", "name", h.Name, "error", err)
+		return st.Send(rejectionMessage(err.Error()))
+	}
+	welcome := &pb.HostWelcome{Epoch: wire.EpochProto(epoch), Relays: s.relayAddresses()}
+	if s.cfg.ObsoleteSlots != nil {
+		welcome.ObsoleteSlots = s.cfg.ObsoleteSlots(hostEpoch, storedSlots(hello))
+	}
+	if err := st.Send(&pb.AttachResponse{Message: &pb.AttachResponse_Welcome{Welcome: welcome}}); err != nil {
+		return err
+	}
+	c := s.addConn(h, hello, stepDownCount)
+	if c == nil {
+		return st.Send(rejectionMessage("this replica is no longer the leader"))
+	}
+	defer s.removeConn(c)
+	received := make(chan error, 1)
+	go func() { received <- s.receiveLoop(st, c) }() // exits when this handler returns
+	return s.sendLoop(st, c, received)
+}
+
+// storedSlots presents each slot in a hello as an instance, which is dormant unless it is running.
+func storedSlots(hello *pb.HostHello) (out []fleet.Instance) {
+	for _, s := range hello.GetStoredSlots() {
+		i := fleet.Instance{
+			Host: hello.GetName(), Slot: s.GetSlot(), Service: s.GetService(), Revision: s.GetRevision(),
+			RevisionUID: s.GetRevisionUid(), State: fleet.InstanceDormant,
+		}
+		if s.GetRunning() {
+			i.State = fleet.InstanceLive
+		}
+		out = append(out, i)
+	}
+	return out
+}
+
+func rejectionMessage(reason string) *pb.AttachResponse {
+	return &pb.AttachResponse{Message: &pb.AttachResponse_Rejection{Rejection: &pb.HostRejection{Reason: reason}}}
+}
+
+// receiveHello reads a host's first message, and checks that the name in it matches its certificate.
+func (s *Server) receiveHello(st attachStream) (fleet.Host, *pb.HostHello, error) {
+	peer, err := s.cfg.PeerName(st.Context())
+	if err != nil {
+		return fleet.Host{}, nil, errcode.ToGRPC(errcode.New(errcode.Unauthenticated, "", "cannot authenticate the host: %w", err))
+	}
+	m, err := st.Recv()
+	if err != nil {
+		return fleet.Host{}, nil, err
+	}
+	hello := m.GetHello()
+	switch {
+	case hello == nil:
+		err = errcode.New(errcode.Invalid, "", "cannot attach: the first message must be a hello")
+	case hello.GetName() != peer:
+		err = errcode.New(errcode.Forbidden, "", "cannot attach as host %q: the certificate is for %q", hello.GetName(), peer)
+	case hello.GetIp() != "" && net.ParseIP(hello.GetIp()) == nil:
+		err = errcode.New(errcode.Invalid, "", "cannot attach: %.64q is not an IP address", hello.GetIp())
+	}
+	ip := hello.GetIp()
+	h := fleet.Host{Name: hello.GetName(), Zone: hello.GetZone(), IP: ip, IPConfirmed: connectsFrom(st.Context(), ip)}
+	return h, hello, errcode.ToGRPC(err)
+}
+
+// admit checks that a host may connect. hostEpoch is the highest epoch that the host has saved. The
+// caller passes stepDownCount to addConn, which uses it to detect a loss of leadership in between.
+func (s *Server) admit(ctx context.Context, h fleet.Host, hostEpoch view.Epoch) (leaderEpoch view.Epoch, stepDownCount int, err error) {
+	s.mu.Lock()
+	reason, stepDownCount := s.stepDownReason, s.stepDownCount
+	s.mu.Unlock()
+	if reason != "" {
+		return view.Epoch{}, 0, errcode.New(errcode.Unavailable, "", "%s", reason)
+	}
+	leaderEpoch, err = s.cfg.Admit(ctx, h, hostEpoch)
+	return leaderEpoch, stepDownCount, err
+}
+
+func (s *Server) relayAddresses() []string {
+	if s.cfg.Relays == nil {
+		return nil
+	}
+	return s.cfg.Relays()
+}
+
+// sendLoop writes queued messages and heartbeats to a host until c closes or recvErr yields an error.
+func (s *Server) sendLoop(st attachStream, c *conn, recvErr <-chan error) error {
+	heartbeat := time.NewTicker(heartbeatInterval)
+	defer heartbeat.Stop()
+	for {
+		var m *pb.AttachResponse
+		select {
+		case m = <-c.sendQueue:
+		case <-heartbeat.C:
+			m = &pb.AttachResponse{Message: &pb.AttachResponse_Heartbeat{Heartbeat: &pb.HostHeartbeat{Relays: s.relayAddresses()}}}
+		case err := <-recvErr:
+			return err
+		case <-c.closed:
+			if c.closeReason == "" {
+				return nil
+			}
+			return st.Send(rejectionMessage(c.closeReason))
+		}
+		if err := st.Send(m); err != nil {
+			return err
+		}
+	}
+}
+
+// receiveLoop applies a host's reports, command results and heartbeats until the stream fails.
+func (s *Server) receiveLoop(st attachStream, c *conn) error {
+	for {
+		m, err := st.Recv()
+		if err != nil {
+			return err
+		}
+		switch {
+		case m.GetReport() != nil:
+			s.applyReport(c, m.GetReport())
+		case m.GetResult() != nil:
+			if p, ok := c.pendingCommands.LoadAndDelete(m.GetResult().GetId()); ok {
+				p.(pendingCommand).result <- m.GetResult()
+			}
+		}
+		s.updateHost(c, m.GetHeartbeat(), m.GetLeaving())
+	}
+}
+
+// enqueue queues a message for sending. On error, the message was not sent.
+func (c *conn) enqueue(ctx context.Context, m *pb.AttachResponse) error {
+	select {
+	case <-c.closed:
+		return unreachableError(c.name, ErrNotConnected)
+	default:
+	}
+	select {
+	case c.sendQueue <- m:
+		return nil
+	case <-c.closed:
+		return unreachableError(c.name, ErrNotConnected)
+	case <-ctx.Done():
+		return errcode.New(errcode.Unavailable, "", "cannot reach host %q: send queue is full: %w", c.name, ctx.Err())
+	}
+}
+
+// FetchArtifact streams an artifact to an authorized host.
+func (s *Server) FetchArtifact(r *pb.FetchArtifactRequest, st grpc.ServerStreamingServer[pb.FetchArtifactResponse]) error {
+	if s.cfg.OpenArtifact == nil {
+		return errcode.ToGRPC(errcode.New(errcode.NotFound, "", "cannot find artifact %q: no artifact store is configured", r.GetDigest()))
+	}
+	if err := s.authorizeArtifact(st.Context(), r.GetDigest()); err != nil {
+		return errcode.ToGRPC(err)
+	}
+	body, err := s.cfg.OpenArtifact(st.Context(), r.GetDigest())
+	if err != nil {
+		return errcode.ToGRPC(err)
+	}
+	defer body.Close()
+	buf := make([]byte, 256<<10)
+	for {
+		n, err := body.Read(buf)
+		if n > 0 {
+			if serr := st.Send(&pb.FetchArtifactResponse{Chunk: buf[:n]}); serr != nil {
+				return serr
+			}
+		}
+		if errors.Is(err, io.EOF) {
+			return nil
+		}
+		if err != nil {
+			return errcode.ToGRPC(fmt.Errorf("cannot read artifact %q: %w", r.GetDigest(), err))
+		}
+	}
+}
+
+// authorizeArtifact returns an error unless the calling host may download the artifact.
+func (s *Server) authorizeArtifact(ctx context.Context, digest string) error {
+	if s.cfg.AuthorizeArtifact == nil {
+		return nil
+	}
+	host, err := s.cfg.PeerName(ctx)
+	if err != nil {
+		return errcode.Wrap(errcode.Unauthenticated, "", err)
+	}
+	if s.isPreparing(host, func(t service.Template) bool { return slices.Contains(t.Artifacts(), digest) }) {
+		return nil
+	}
+	return s.cfg.AuthorizeArtifact(ctx, host, digest)
+}

@@ -1,0 +1,59 @@
+package service
+
+import (
+	"github.com/fairlead-platform/fairlead/internal/deploy/autoscale"
+	"github.com/fairlead-platform/fairlead/internal/schema/alert"
+	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
+	"github.com/fairlead-platform/fairlead/view"
+)
+
+// Alerts returns the service's alerts that need no verdicts from discovery.
+func (s *Snapshot) Alerts(cs *ClusterState) alert.List {
+	if !s.Desired.Exists() || s.Desired.Value.Deleted {
+		return nil
+	}
+	var revisions []Revision
+	for _, r := range s.ActiveRevisions() {
+		revisions = append(revisions, r.Value)
+	}
+	h := DeployedHealth(s.Catalog.Value, revisions, cs, nil, false)
+	out := s.PoolAlerts(cs)
+	if !s.HandingOver() {
+		out = append(out, cs.ShortageAlerts(s.Service)...)
+	}
+	if h.Unreachable > 0 {
+		out.Add("InstancesUnsupervised", "{unreachable} of {total} instances are on unreachable hosts. They may still be serving, "+
+			"but might not restart if they exit. Run `fairlead get hosts`.", h.Unreachable, h.Desired())
+	}
+	// Discovery raises this alert only for instances that have a process and have been ready.
+	if !s.IsPool() && h.Healthy+h.Unreachable == 0 && h.Unhealthy > 0 {
+		a := alert.New("NoHealthyInstances", "No healthy instances (0/{total}). Run `fairlead logs {service} --previous`.", h.Desired(), s.Service)
+		out = append(out, a.AppendIf(h.Recovering > 0, " Serving again after a crash loop: {recovering}. The alert ends once one has run for {stable_after}.",
+			h.Recovering, fleet.StableAfter.String()))
+	}
+	return out
+}
+
+// UnusedSettings returns a warning for each of d's settings that another one makes ineffective. They are
+// not errors, because a deploy inherits the settings that it does not mention.
+func (d Desired) UnusedSettings() (out alert.List) {
+	t, a := d.Template, d.Autoscaling
+	const noGateway = "gateways do not carry tcp"
+	tcp := t.EffectiveProtocol() == view.TCP
+	for _, s := range []struct {
+		unused         bool
+		setting, cause string
+	}{
+		{tcp && t.RequestTimeout != 0, "request timeout", noGateway},
+		{tcp && t.Concurrency != 0 && !a.Enabled(), "concurrency limit", noGateway},
+		{tcp && t.Idempotent, "idempotent setting", noGateway},
+		{tcp && len(d.HostNames) > 0, "list of host names", noGateway},
+		{a.Min > 0 && a.IdleTimeout >= autoscale.ScaleDownDelay, "idle timeout", "the minimum instance count is not 0"},
+		{a.TargetConcurrency > t.MaxConcurrency(), "target concurrency", "the concurrency limit is lower, and is used instead"},
+	} {
+		if s.unused {
+			out.Add("SettingUnused", "the {setting} has no effect: {cause}", s.setting, s.cause)
+		}
+	}
+	return out
+}

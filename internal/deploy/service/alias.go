@@ -1,0 +1,128 @@
+package service
+
+import (
+	"cmp"
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/fairlead-platform/fairlead/internal/schema/naming"
+)
+
+// Every revision has a generated name, such as web-00002, which records, routes and hosts use. The
+// name in its template is an alias. It is local to the service, and commands resolve it on arrival.
+
+// ResolveAlias returns the generated name of the revision with the given alias, or else name itself.
+// If a template was deployed repeatedly, it chooses the newest revision that is serving, if any.
+func ResolveAlias(revs []Revision, name string) string {
+	named := filter(revs, func(r Revision) bool { return r.Template.Metadata.Name == name })
+	if name == "" || len(named) == 0 {
+		return name
+	}
+	newest := slices.MaxFunc(named, func(a, b Revision) int { return cmp.Compare(a.Number, b.Number) })
+	return cmp.Or(newestRevisionInState(named, RevisionServing).Name, newest.Name)
+}
+
+func (m Metadata) validate(service string) error {
+	hint := "use a name such as " + service + "-v2, or omit it"
+	number, err := strconv.ParseInt(strings.TrimPrefix(m.Name, service+"-"), 10, 32)
+	switch {
+	case m.Name != "" && !naming.IsDNSLabel(m.Name):
+		return naming.Invalidf(hint, "revision name %q is not a DNS label", m.Name)
+	case err == nil && number <= maxReservedNumber && m.Name == RevisionName(service, int32(number)):
+		return naming.Invalidf(hint, "revision name %s is reserved for a numbered revision", m.Name)
+	}
+	return cmp.Or(naming.CheckLabels(m.Labels), naming.CheckAnnotations(m.Annotations))
+}
+
+// maxReservedNumber is beyond any real revision number, but leaves dates free, as in web-20260131.
+const maxReservedNumber = 9_999_999
+
+// Equivalent reports whether two templates were requested with the same settings. It ignores the
+// image digest and secret versions that a deploy resolves, and any order that has no effect.
+func (t Template) Equivalent(o Template) bool { return t.asRequested().Equal(o.asRequested()) }
+
+func (t Template) asRequested() Template {
+	t = t.clone()
+	t.Container.Digest = ""
+	for i := range t.Secrets {
+		t.Secrets[i].ResolvedVersion = 0
+	}
+	target := func(s SecretRef) string {
+		if s.AllKeys {
+			return s.Path // sets of variables may overlap, so they keep their order
+		}
+		return cmp.Or(s.Path, s.Env)
+	}
+	slices.SortStableFunc(t.Secrets, func(a, b SecretRef) int { return cmp.Compare(target(a), target(b)) })
+	return t
+}
+
+// bindAlias returns the template to deploy, such that an alias always stands for the same settings
+// and image. base is the template that the deploy replaces, and pending the last one requested.
+func (e DeployEdit) bindAlias(base, pending Template, revs []Revision) (Template, error) {
+	t, alias := e.Template, e.Template.Metadata.Name
+	if alias == "" {
+		// Omitting the name is not in itself a reason for a new revision.
+		if t.Metadata.Name = base.Metadata.Name; e.Force == "" && t.Equal(base) {
+			return t, nil
+		}
+		return e.Template, nil
+	}
+	bound := pending
+	revision, exists := findRevision(revs, ResolveAlias(revs, alias))
+	if exists {
+		bound = revision.Template
+	}
+	if bound.Metadata.Name != alias {
+		return t, nil
+	}
+	err := bound.CheckAliasReuse(t, e.Force != "")
+	// A new revision gets the latest secrets, because the earlier ones may have been revoked.
+	if revision.State != RevisionServing || !bound.Equal(base) {
+		bound.Secrets = t.Secrets
+	}
+	return bound, err
+}
+
+// CheckAliasReuse returns an error if deploying next would give t's alias to another revision.
+func (t Template) CheckAliasReuse(next Template, force bool) error {
+	alias := t.Metadata.Name
+	if alias == "" || alias != next.Metadata.Name || !force && t.Equivalent(next) {
+		return nil
+	}
+	return naming.Invalidf("change or remove spec.template.metadata.name", "revision %s already exists and cannot be changed", alias)
+}
+
+// pinAliases returns the targets with each [Target.Alias] replaced by its revision. A target keeps
+// following the latest revision if its own has not been deployed.
+func pinAliases(targets []Target, revs []Revision) []Target {
+	targets = slices.Clone(targets)
+	for i, t := range targets {
+		if r, ok := findRevision(revs, ResolveAlias(revs, t.Alias)); ok && r.State == RevisionServing {
+			targets[i].Revision = r.Name
+		}
+		targets[i].Alias = ""
+	}
+	return targets
+}
+
+// WithTraffic returns d, the result of [Deploy], with its whole traffic split and tags replaced.
+// Targets may name the revision that d is about to create.
+func (d Desired) WithTraffic(targets []Target, revs []Revision) (_ Desired, err error) {
+	targets = slices.DeleteFunc(slices.Clone(targets), func(t Target) bool {
+		return t.Percent == 0 && t.Tag == "" && cmp.Or(t.Revision, LatestRevision) != LatestRevision
+	})
+	if len(targets) == 0 {
+		return Desired{}, naming.Invalidf("", "no traffic percentages or tags specified")
+	}
+	for i, t := range targets {
+		if t.Revision == d.Template.Metadata.Name {
+			targets[i].Revision, targets[i].Alias = "", t.Revision
+		} else if targets[i].Revision, err = d.trafficEditor(revs).resolveTargetName(t.Revision); err != nil {
+			return Desired{}, err
+		}
+	}
+	d.Traffic = normalizeTargets(targets)
+	return d, cmp.Or(d.checkTrafficPercentsAndTags(), d.checkRevisionConflicts(revs))
+}

@@ -1,0 +1,127 @@
+package service
+
+import (
+	"cmp"
+	"fmt"
+	"time"
+
+	"github.com/fairlead-platform/fairlead/internal/schema/naming"
+	"github.com/fairlead-platform/fairlead/view"
+)
+
+// Defaults and limits of [Autoscaling].
+const (
+	DefaultMaxInstances  = 100 // used by the CLI and manifests if only other settings are given
+	DefaultTargetPercent = 70  // of the template's concurrency limit
+	DefaultTargetBacklog = 10
+	DefaultIdleTimeout   = 5 * time.Minute
+	minIdleTimeout       = time.Second
+	maxTargetBacklog     = 1_000_000
+)
+
+// Autoscaling lets the instance count follow demand. The zero value means that the count is fixed at
+// Desired.Instances.
+type Autoscaling struct {
+	// Min and Max bound the instance count. A service with Min zero sleeps when it is idle.
+	Min int `json:"min,omitempty"`
+	Max int `json:"max,omitempty"`
+	// TargetConcurrency is the number of concurrent requests per instance that a service aims for.
+	// Zero means [DefaultTargetPercent] of the concurrency limit.
+	TargetConcurrency int `json:"targetConcurrency,omitempty"`
+	// TargetBacklog is the number of unfinished tasks per instance that a worker pool aims for. Zero
+	// means [DefaultTargetBacklog].
+	TargetBacklog int `json:"targetBacklog,omitempty"`
+	// IdleTimeout is how long the last instance keeps running without demand if Min is zero. Zero
+	// means [DefaultIdleTimeout].
+	IdleTimeout time.Duration `json:"idleTimeout,omitempty"`
+}
+
+// Enabled reports whether the instance count follows demand.
+func (a Autoscaling) Enabled() bool { return a != Autoscaling{} }
+
+// ScalesToZero reports whether the last instance stops when there is no demand.
+func (a Autoscaling) ScalesToZero() bool { return a.Enabled() && a.Min == 0 }
+
+// EffectiveIdleTimeout returns IdleTimeout or its default.
+func (a Autoscaling) EffectiveIdleTimeout() time.Duration {
+	return cmp.Or(a.IdleTimeout, DefaultIdleTimeout)
+}
+
+// EffectiveTargetBacklog returns TargetBacklog or its default.
+func (a Autoscaling) EffectiveTargetBacklog() int {
+	return cmp.Or(a.TargetBacklog, DefaultTargetBacklog)
+}
+
+// EffectiveTargetConcurrency returns the target for instances of t. It never exceeds their
+// concurrency limit.
+func (a Autoscaling) EffectiveTargetConcurrency(t Template) int {
+	limit := t.MaxConcurrency()
+	return min(cmp.Or(a.TargetConcurrency, max(limit*DefaultTargetPercent/100, 1)), limit)
+}
+
+// String returns the range, as in "0-20".
+func (a Autoscaling) String() string { return fmt.Sprintf("%d-%d", a.Min, a.Max) }
+
+func (a Autoscaling) validate(t Template) error {
+	switch {
+	case !a.Enabled():
+		return nil
+	case a.Max < 1 || a.Max > MaxInstances:
+		return naming.Invalidf("", "invalid maximum instance count %d: must be between 1 and %d", a.Max, MaxInstances)
+	case a.Min < 0 || a.Min > a.Max:
+		return naming.Invalidf("set --min-instances and --max-instances together",
+			"invalid minimum instance count %d: must be between 0 and the maximum, %d", a.Min, a.Max)
+	case a.TargetConcurrency < 0 || a.TargetConcurrency > maxConcurrency:
+		return naming.Invalidf("", "invalid target concurrency %d: must be between 1 and %d", a.TargetConcurrency, maxConcurrency)
+	case a.TargetBacklog < 0 || a.TargetBacklog > maxTargetBacklog:
+		return naming.Invalidf("", "invalid target backlog %d: must be between 1 and %d", a.TargetBacklog, maxTargetBacklog)
+	case a.IdleTimeout != 0 && (a.IdleTimeout < minIdleTimeout || a.IdleTimeout > maxDuration):
+		return naming.Invalidf("", "invalid idle timeout %s: must be between %s and %s", a.IdleTimeout, minIdleTimeout, maxDuration)
+	case t.HasPort() && a.TargetBacklog != 0:
+		return naming.Invalidf("use --target-concurrency", "a service scales by its requests, so it cannot have a target backlog")
+	case !t.HasPort() && a.TargetConcurrency != 0:
+		return naming.Invalidf("use --target-backlog", "a pool receives no requests, so it cannot have a target concurrency")
+	case !t.HasPort() && t.Queue == "":
+		return naming.Invalidf("deploy it with --queue, or give it a fixed count", "a pool without a queue has no backlog to scale by")
+	case a.Min == 0 && t.EffectiveProtocol() == view.TCP:
+		return naming.Invalidf("set --min-instances to 1 or more", "a tcp service cannot scale to zero, because gateways cannot hold its connections")
+	case a.Min == 0 && t.MTLS:
+		return naming.Invalidf("set --min-instances to 1 or more", "an mTLS service cannot scale to zero, because its clients would have to wake it through a gateway without mTLS")
+	}
+	return nil
+}
+
+// Autoscale returns the next generation of d, in which the instance count follows demand.
+func (d Desired) Autoscale(a Autoscaling, author Author) (Desired, error) {
+	return d.withScaling(max(a.Min, 1), a, author)
+}
+
+// withScaling returns the next generation of d with the given count and autoscaling settings. They
+// apply at once, even while a deploy is pending.
+func (d Desired) withScaling(instances int, a Autoscaling, author Author) (Desired, error) {
+	next := d.nextGenerationSameRollout(author)
+	next.Instances, next.Autoscaling = instances, a
+	if d.PreviousSettings != nil {
+		before := *d.PreviousSettings
+		before.Instances, before.Autoscaling = instances, a
+		next.PreviousSettings = &before
+	}
+	return next, next.Validate()
+}
+
+// applyScaling applies the instance count or the autoscaling settings of e, if it has either.
+func (d *Desired) applyScaling(e DeployEdit) error {
+	switch {
+	case (e.Instances != 0 || e.ZeroInstances) && e.Autoscaling.Enabled():
+		return ErrCountAndAutoscaling
+	case e.Instances != 0 || e.ZeroInstances:
+		d.Instances, d.Autoscaling = e.Instances, Autoscaling{}
+	case e.Autoscaling.Enabled():
+		d.Instances, d.Autoscaling = max(e.Autoscaling.Min, 1), e.Autoscaling
+	}
+	return nil
+}
+
+// ErrCountAndAutoscaling rejects a request that has both a fixed count and autoscaling settings.
+var ErrCountAndAutoscaling = naming.Invalidf("give either a count, or a range with --min-instances and --max-instances",
+	"a fixed instance count cannot be combined with autoscaling settings")

@@ -1,0 +1,223 @@
+package service
+
+import (
+	"cmp"
+	"path"
+	"strings"
+	"time"
+
+	"github.com/fairlead-platform/fairlead/internal/schema/naming"
+)
+
+// Limits on the desired state.
+const (
+	MaxInstances    = 10_000
+	maxConcurrency  = 100_000
+	maxEnvBytes     = 1 << 20   // all names and values together
+	maxArgBytes     = 120 << 10 // per argument or variable; Linux allows 128 KiB
+	maxDuration     = 24 * time.Hour
+	minReadyTimeout = time.Second
+	maxHostNames    = 100
+)
+
+// Validate returns an error if the desired state is invalid.
+func (d Desired) Validate() error {
+	if err := naming.CheckServiceName(d.Service); err != nil {
+		return err
+	}
+	if d.Deleted {
+		return nil
+	}
+	if err := cmp.Or(d.checkPool(), d.Autoscaling.validate(d.Template)); err != nil {
+		return err
+	}
+	// A service needs an instance: routes cannot fail requests immediately, so clients would wait
+	// until they time out.
+	least := 1
+	if d.IsPool() {
+		least = 0
+	}
+	if d.Instances < least || d.Instances > MaxInstances {
+		hint := ""
+		if d.Instances < 1 && !d.IsPool() {
+			hint = "a service needs at least one instance; to remove it, run: fairlead delete " + d.Service
+		}
+		return naming.Invalidf(hint, "invalid instance count %d: must be between %d and %d", d.Instances, least, MaxInstances)
+	}
+	return cmp.Or(
+		d.checkHostNames(), naming.CheckLabels(d.Labels), naming.CheckAnnotations(d.Annotations),
+		d.checkTrafficPercentsAndTags(), d.Template.Metadata.validate(d.Service), d.Template.Validate(),
+		d.CheckInstanceCount(d.Template),
+	)
+}
+
+func (d Desired) checkHostNames() error {
+	if len(d.HostNames) > maxHostNames {
+		return naming.Invalidf("", "too many host names: %d (the limit is %d per service)", len(d.HostNames), maxHostNames)
+	}
+	for _, h := range d.HostNames {
+		if _, err := naming.NormalizeHostName(d.Service, h); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func (d Desired) checkTrafficPercentsAndTags() error {
+	if len(d.Traffic) == 0 {
+		return nil
+	}
+	sum, tags := 0, map[string]bool{}
+	for _, t := range d.Traffic {
+		if t.Percent < 0 || t.Percent > 100 {
+			return naming.Invalidf("", "invalid traffic percentage %d: must be between 0 and 100", t.Percent)
+		}
+		sum += t.Percent
+		if t.Tag == "" {
+			continue
+		}
+		if err := naming.CheckTag(d.Service, t.Tag); err != nil {
+			return err
+		}
+		if tags[t.Tag] {
+			return naming.Invalidf("", "tag %q is assigned to more than one revision", t.Tag)
+		}
+		tags[t.Tag] = true
+	}
+	if sum != 100 {
+		return naming.Invalidf("", "traffic percentages add up to %d, not 100", sum)
+	}
+	return nil
+}
+
+// Validate returns an error if the template cannot be run.
+func (t Template) Validate() error {
+	return cmp.Or(t.checkKind(), t.checkCommand(), t.checkEnv(), t.checkSource(), t.checkSecrets(), t.checkProtocol(), t.Resources.validate(), t.checkPathsAndUser(), t.checkConcurrencyAndTimeouts(), t.checkHandoverAndGroup())
+}
+
+func (t Template) checkCommand() error {
+	if err := t.checkContainer(); err != nil || t.IsContainer() {
+		return err
+	}
+	hint := "put the program and its arguments after --, e.g. fairlead deploy hello -- python3 -m http.server '$(PORT)'"
+	if !t.HasPort() {
+		hint = "put the program and its arguments after --, e.g. " + t.Kind.Command("deploy") + " NAME -- ./worker"
+	}
+	if len(t.Command) == 0 || t.Command[0] == "" {
+		return naming.Invalidf(hint, "no command specified")
+	}
+	if err := checkArguments(t.Command); err != nil {
+		return err
+	}
+	if t.Artifact != "" {
+		return CheckDigest(t.Artifact)
+	}
+	if c := t.Command[0]; strings.Contains(c, "/") && !path.IsAbs(c) && t.Source == "" {
+		return naming.Invalidf("use `fairlead deploy`, which uploads the file, or an absolute path that exists on the hosts",
+			"command %q is a relative path, and no artifact was uploaded for it", c)
+	}
+	return nil
+}
+
+func checkArguments(args []string) error {
+	for _, w := range args {
+		if strings.ContainsRune(w, 0) {
+			return naming.Invalidf("", "the command contains a NUL byte")
+		}
+		if len(w) > maxArgBytes {
+			return naming.Invalidf("", "command argument is too long: %d bytes (the limit is %d)", len(w), maxArgBytes)
+		}
+	}
+	return nil
+}
+
+// CheckDigest returns an error unless s is "sha256:" followed by 64 lowercase hex digits.
+func CheckDigest(s string) error {
+	hex, ok := strings.CutPrefix(s, "sha256:")
+	if ok && len(hex) == 64 && strings.Trim(hex, "0123456789abcdef") == "" {
+		return nil
+	}
+	return naming.Invalidf(`use "sha256:" followed by 64 lowercase hex digits`, "invalid artifact digest %q", s)
+}
+
+func (t Template) checkEnv() error {
+	total := 0
+	for k, v := range t.Env {
+		if err := CheckEnvName(k); err != nil {
+			return err
+		}
+		if strings.ContainsRune(v, 0) {
+			return naming.Invalidf("", "the value of environment variable %s contains a NUL byte", k)
+		}
+		if len(k)+len(v) > maxArgBytes {
+			return naming.Invalidf("pass large values in a file", "environment variable %s is too large: %d bytes (the limit is %d)", k, len(v), maxArgBytes)
+		}
+		total += len(k) + len(v) + 2
+	}
+	if total > maxEnvBytes {
+		return naming.Invalidf("", "the environment is too large: %d bytes (the limit is %d)", total, maxEnvBytes)
+	}
+	return nil
+}
+
+// CheckEnvName returns an error if an environment variable name is invalid or reserved.
+func CheckEnvName(name string) error {
+	const hint = "use letters, digits, '_', '.' and '-', and start with a letter or '_'"
+	if name == "" {
+		return naming.Invalidf(hint, "environment variable name is empty")
+	}
+	for i := range len(name) {
+		c := name[i]
+		letter := c == '_' || (c >= 'a' && c <= 'z') || (c >= 'A' && c <= 'Z')
+		if !letter && (i == 0 || strings.IndexByte("0123456789.-", c) < 0) {
+			return naming.Invalidf(hint, "invalid environment variable name %q", name)
+		}
+	}
+	if name == "PORT" || strings.HasPrefix(name, "FAIRLEAD_") {
+		return naming.Invalidf("use another name; to get the listen port, read $PORT or use $(PORT) in arguments", "environment variable %s is reserved", name)
+	}
+	return nil
+}
+
+func (t Template) checkPathsAndUser() error {
+	if t.Dir != "" && (!path.IsAbs(t.Dir) && t.Source == "" || strings.ContainsRune(t.Dir, 0)) {
+		return naming.Invalidf("use a path that starts with a slash", "working directory %q is not an absolute path", t.Dir)
+	}
+	if u := t.User; u != "" && !t.hasValidUser() {
+		return naming.Invalidf("use a user name or numeric ID", "invalid user %q", u)
+	}
+	return nil
+}
+
+func isValidUserName(u string) bool {
+	return u != "" && len(u) <= 32 && u[0] != '-' && strings.Trim(u, "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789._-") == ""
+}
+
+func (t Template) checkConcurrencyAndTimeouts() error {
+	if t.Concurrency < 0 || t.Concurrency > maxConcurrency {
+		return naming.Invalidf("", "invalid concurrency %d: must be between 1 and %d, or 0 for the default", t.Concurrency, maxConcurrency)
+	}
+	for _, d := range []struct {
+		name  string
+		value time.Duration
+	}{{"request timeout", t.RequestTimeout}, {"drain time", t.Drain}, {"grace period", t.GracePeriod}, {"ready timeout", t.ReadyTimeout}} {
+		if d.value < 0 || d.value > maxDuration {
+			return naming.Invalidf("", "invalid %s %s: must be positive and at most %s, or 0 for the default", d.name, d.value, maxDuration)
+		}
+	}
+	if t.ReadyTimeout > 0 && t.ReadyTimeout < minReadyTimeout {
+		return naming.Invalidf("", "ready timeout %s is too short: the minimum is %s", t.ReadyTimeout, minReadyTimeout)
+	}
+	return t.Probes.validate()
+}
+
+// checkHandoverAndGroup validates the rollout strategy (t.Handover) and the request group name.
+func (t Template) checkHandoverAndGroup() error {
+	if t.Handover != "" && t.Handover != HandoverExclusive {
+		return naming.Invalidf("omit the handover mode, or use "+HandoverExclusive+" if two revisions must never run at the same time", "unknown handover mode %q", t.Handover)
+	}
+	if t.Group != "" && !naming.IsDNSLabel(t.Group) {
+		return naming.Invalidf("use lower-case letters, digits and single dashes, e.g. workers", "request group %q is not a DNS label", t.Group)
+	}
+	return nil
+}

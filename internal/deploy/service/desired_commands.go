@@ -1,0 +1,521 @@
+package service
+
+import (
+	"cmp"
+	"fmt"
+	"maps"
+	"slices"
+
+	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
+	"github.com/fairlead-platform/fairlead/internal/schema/alert"
+	"github.com/fairlead-platform/fairlead/internal/schema/naming"
+)
+
+// LatestRevision is the alias that commands accept for a service's latest revision.
+const LatestRevision = "LATEST"
+
+// The commands in this file return the next generation of the desired state; the caller sets its
+// author. They return an input error if the command is invalid or would change nothing.
+
+// SetTraffic returns d with a new traffic split and tags. split must add up to 100%, or be empty to
+// keep the current one. tags maps a tag to its new revision, or to "" to remove the tag. Every
+// revision name must be in revs or be [LatestRevision]. Unlike the other commands, it returns d itself if
+// nothing would change.
+func SetTraffic(d Desired, split []Target, tags map[string]string, revs []Revision) (Desired, error) {
+	if err := cmp.Or(d.checkExists(), d.RequirePort("traffic")); err != nil {
+		return Desired{}, err
+	}
+	if len(split)+len(tags) == 0 {
+		return Desired{}, naming.Invalidf("use REVISION=PERCENT, e.g. "+LatestRevision+"=100", "no traffic percentages or tags specified")
+	}
+	list, err := d.trafficEditor(revs).editedTraffic(split, tags)
+	if err != nil {
+		return Desired{}, err
+	}
+	next := d.nextGenerationSameRollout(Author{})
+	next.Traffic, next.TrafficGeneration = list, next.Generation
+	if len(split) > 0 {
+		next.withdrawAbort(revs)
+	}
+	if err := next.checkRevisionConflicts(revs); err != nil {
+		return Desired{}, err
+	}
+	changes := !slices.Equal(next.Traffic, d.Traffic)
+	if d.PreviousSettings != nil {
+		before := *d.PreviousSettings
+		// Removing a tag that only the pending deploy adds fails here, which is harmless.
+		if list, err := d.withSettings(&before).trafficEditor(revs).editedTraffic(split, tags); err == nil {
+			changes = changes || !slices.Equal(list, before.Traffic)
+			before.Traffic = list
+		}
+		next.PreviousSettings = &before
+	}
+	if !changes {
+		return d, nil
+	}
+	return next, next.Validate()
+}
+
+// trafficEditor computes the traffic targets that result from a command.
+type trafficEditor struct {
+	service   string
+	current   []Target
+	revisions []Revision
+}
+
+func (d Desired) trafficEditor(revs []Revision) trafficEditor {
+	return trafficEditor{d.Service, d.Traffic, revs}
+}
+
+// editedTraffic returns the current targets with the new split and the tag changes applied.
+func (e trafficEditor) editedTraffic(split []Target, tags map[string]string) ([]Target, error) {
+	list, err := e.resolveTargets(split)
+	if err != nil {
+		return nil, err
+	}
+	for _, tag := range slices.Sorted(maps.Keys(tags)) {
+		if list, err = e.moveTag(list, tag, tags[tag]); err != nil {
+			return nil, err
+		}
+	}
+	return normalizeTargets(list), nil
+}
+
+// checkExists returns an error if the service was never deployed or is marked as deleted.
+func (d Desired) checkExists() error {
+	if d.Deleted || d.Service == "" {
+		return naming.Invalidf("create the service with `fairlead deploy`", "service %q does not exist or is being deleted", d.Service)
+	}
+	return nil
+}
+
+// resolveTargets validates split against the service's revisions, and returns it with d's existing
+// tags added. If split is empty, it returns the current one.
+func (e trafficEditor) resolveTargets(split []Target) ([]Target, error) {
+	current := pinAliases(e.current, e.revisions)
+	if len(current) == 0 {
+		current = []Target{{Percent: 100}}
+	}
+	if len(split) == 0 {
+		return slices.Clone(current), nil
+	}
+	var out []Target
+	sum := 0
+	for _, p := range split {
+		name, err := e.resolveTargetName(p.Revision)
+		if err != nil {
+			return nil, err
+		}
+		if slices.ContainsFunc(out, func(t Target) bool { return t.Revision == name }) {
+			return nil, naming.Invalidf("list each revision once", "revision %s is listed more than once", cmp.Or(name, LatestRevision))
+		}
+		sum += p.Percent
+		out = append(out, Target{Revision: name, Percent: p.Percent, Tag: p.Tag})
+	}
+	if sum != 100 {
+		return nil, naming.Invalidf("list every revision that should receive traffic, including unchanged ones",
+			"traffic percentages add up to %d, not 100", sum)
+	}
+	for _, t := range current {
+		if t.Tag != "" {
+			out = addTag(out, t.Tag, t.Revision)
+		}
+	}
+	return out, nil
+}
+
+// resolveTargetName checks that a revision can receive traffic and returns its Target.Revision value,
+// which is "" for the latest revision.
+func (e trafficEditor) resolveTargetName(name string) (string, error) {
+	if name == "" || name == LatestRevision {
+		return "", nil
+	}
+	name = ResolveAlias(e.revisions, name)
+	r, ok := findRevision(e.revisions, name)
+	if !ok {
+		return "", naming.Invalidf("to list revisions, run: fairlead rollout history "+e.service, "revision %q not found", name)
+	}
+	switch r.State {
+	case RevisionFailed:
+		return "", naming.Invalidf("deploy again, or choose another revision",
+			"cannot send traffic to failed revision %s: %s", name, cmp.Or(r.Reason, "its deploy did not finish"))
+	case RevisionRetired:
+		return "", naming.Invalidf("to restore the revision and its configuration, run: fairlead rollback "+r.Service+" --to "+name,
+			"revision %s is retired (%s)", name, cmp.Or(r.Reason, "no longer in use"))
+	case RevisionPending:
+		return "", naming.Invalidf("wait for the deploy to finish, or use "+LatestRevision, "revision %s is still being deployed", name)
+	}
+	return name, nil
+}
+
+func findRevision(revs []Revision, name string) (Revision, bool) {
+	i := slices.IndexFunc(revs, func(r Revision) bool { return r.Name == name })
+	if i < 0 {
+		return Revision{}, false
+	}
+	return revs[i], true
+}
+
+// addTag puts tag on the revision's entry in list, or appends a 0% entry if it has no untagged one.
+func addTag(list []Target, tag, revision string) []Target {
+	for i, t := range list {
+		if t.Tag == tag {
+			return list
+		}
+		if t.Revision == revision && t.Tag == "" {
+			list[i].Tag = tag
+			return list
+		}
+	}
+	return append(list, Target{Revision: revision, Tag: tag})
+}
+
+// moveTag returns list with tag moved to revision, or removed if revision is "".
+func (e trafficEditor) moveTag(list []Target, tag, revision string) ([]Target, error) {
+	if err := naming.CheckTag(e.service, tag); err != nil {
+		return nil, err
+	}
+	exists := slices.ContainsFunc(list, func(t Target) bool { return t.Tag == tag })
+	if revision == "" && !exists {
+		return nil, naming.Invalidf("", "service %s has no tag %q to remove", e.service, tag)
+	}
+	list = slices.Clone(list)
+	for i := range list {
+		if list[i].Tag == tag {
+			list[i].Tag = ""
+		}
+	}
+	if revision == "" {
+		return list, nil
+	}
+	name, err := e.resolveTargetName(revision)
+	if err != nil {
+		return nil, err
+	}
+	return addTag(list, tag, name), nil
+}
+
+// normalizeTargets drops targets that name a revision but give it neither traffic nor a tag. It
+// returns nil for the default of 100% to the latest revision.
+func normalizeTargets(list []Target) []Target {
+	list = slices.DeleteFunc(slices.Clone(list), func(t Target) bool { return t.Percent == 0 && t.Tag == "" && t.Revision != "" })
+	if len(list) == 1 && list[0] == (Target{Percent: 100}) {
+		return nil
+	}
+	return list
+}
+
+// checkRevisionConflicts rejects a traffic split between revisions that must not run at the same time.
+// It also rejects revisions that share a request group, since queued requests do not name a revision.
+func (d Desired) checkRevisionConflicts(revs []Revision) error {
+	revisionByGroup := map[string]string{}
+	alone := d.Template // a template that must run alone, if there is one
+	for _, t := range d.Traffic {
+		if r, ok := findRevision(revs, t.Revision); ok && r.Exclusive() {
+			alone = r.Template
+			if err := d.CheckInstanceCount(alone); err != nil {
+				return err
+			}
+		}
+	}
+	for _, t := range d.Traffic {
+		name, group := cmp.Or(t.Revision, LatestRevision), d.Template.Group
+		if r, ok := findRevision(revs, t.Revision); ok {
+			group = r.Template.Group
+		}
+		if t.Revision == newestRevisionInState(revs, RevisionServing).Name && t.Revision != "" && group == d.Template.Group {
+			name = LatestRevision
+		}
+		if alone.Exclusive() {
+			group = "(" + HandoverExclusive + ")" // exclusive revisions conflict regardless of group
+		}
+		if group == "" || t.Percent == 0 && t.Tag == "" {
+			continue
+		}
+		if other, taken := revisionByGroup[group]; taken && other != name {
+			if alone.Exclusive() {
+				return naming.Invalidf("send all traffic to one revision", "revisions %s and %s cannot run at the same time because the handover mode is %s%s",
+					other, cmp.Or(t.Revision, LatestRevision), HandoverExclusive, alone.exclusiveCause())
+			}
+			return naming.Invalidf("to split traffic, use a separate request group for each revision",
+				"cannot split traffic between revisions %s and %s: they share request group %q", other, cmp.Or(t.Revision, LatestRevision), group)
+		}
+		revisionByGroup[group] = name
+	}
+	return nil
+}
+
+func newestRevisionInState(revs []Revision, state RevisionState) Revision {
+	var out Revision
+	for _, r := range revs {
+		if r.State == state && r.Number > out.Number {
+			out = r
+		}
+	}
+	return out
+}
+
+// RollbackChoice is a rollback's target revision and the reason it was chosen.
+type RollbackChoice struct {
+	Revision string
+	Code     alert.Reason
+	// Reason is the human-readable form of Code.
+	Reason string
+	// Warm is true if the revision is still running, so the rollback only has to change routes.
+	Warm bool
+}
+
+// ChooseRollback selects the revision to roll back to. If target names one, it validates that choice.
+// Otherwise it picks the older revision with the most traffic or, if none has any, the one that most
+// recently had the largest share. While a deploy has yet to take any traffic, it picks the serving revision.
+func ChooseRollback(d Desired, c Catalog, revs []Revision, target string) (RollbackChoice, error) {
+	if err := d.checkExists(); err != nil {
+		return RollbackChoice{}, err
+	}
+	if target != "" {
+		return chooseNamedRollback(d, c, revs, ResolveAlias(revs, target))
+	}
+	// Only revisions older than this one qualify, so repeated rollbacks keep moving backward.
+	current := c.newestServing(revs)
+	if current.Name == "" {
+		return RollbackChoice{}, naming.Invalidf("", "cannot roll back %s: no revision is serving yet", d.Service)
+	}
+	if older, percent := c.busiestOlderRevision(current, revs); percent > 0 {
+		reason := fmt.Sprintf("it still serves %s of traffic alongside %s", percentText(percent), current.Name)
+		return RollbackChoice{Revision: older.Name, Code: "StillServing", Reason: reason, Warm: older.isWarm(d)}, nil
+	}
+	if d.deployUnfinished(c, revs) && c.Rollout.Phase != PhaseRollingBack {
+		const reason = "it served before the deploy in progress, which the rollback cancels"
+		return RollbackChoice{Revision: current.Name, Code: "StillServing", Reason: reason, Warm: current.isWarm(d)}, nil
+	}
+	for _, e := range c.PastPrimaries {
+		r, ok := findRevision(revs, e.Revision)
+		if !ok || r.Number >= current.Number || r.State == RevisionFailed || r.State == RevisionPending {
+			continue
+		}
+		reason := fmt.Sprintf("it served until %s, before %s", e.Ended.UTC().Format("2006-01-02 15:04:05"), current.Name)
+		return RollbackChoice{Revision: r.Name, Code: "ServedBefore", Reason: reason, Warm: r.isWarm(d)}, nil
+	}
+	return RollbackChoice{}, naming.Invalidf("choose a revision with --to; to list them, run: fairlead rollout history "+d.Service,
+		"cannot roll back: found no revision that served before %s", current.Name)
+}
+
+// deployUnfinished reports whether d asks for a new revision that has neither been deployed nor failed for good.
+func (d Desired) deployUnfinished(c Catalog, revs []Revision) bool {
+	return d.rolloutPending(c, revs) && !slices.ContainsFunc(revs, func(r Revision) bool {
+		failed := IsReleaseFailure(saga.Code(r.Code)) && r.Generation >= d.RolloutGeneration()
+		restored := d.pinsAllTrafficTo(r.Name) && r.State != RevisionPending // by a rollback
+		return (failed || restored) && r.Force == d.Force && r.Template.Equal(d.Template)
+	})
+}
+
+// chooseNamedRollback validates a rollback to target, a revision that the user named.
+func chooseNamedRollback(d Desired, c Catalog, revs []Revision, target string) (RollbackChoice, error) {
+	r, ok := findRevision(revs, target)
+	switch {
+	case !ok:
+		return RollbackChoice{}, naming.Invalidf("to list revisions, run: fairlead rollout history "+d.Service, "revision %q not found", target)
+	case r.State == RevisionPending:
+		return RollbackChoice{}, naming.Invalidf("wait for the deploy to finish, or run: fairlead abort "+d.Service,
+			"revision %s is still being deployed", target)
+	case c.sendsAllTrafficTo(target) && d.pinsAllTrafficTo(target):
+		return RollbackChoice{}, naming.Invalidf("", "all traffic is already pinned to revision %s", target)
+	}
+	served := slices.ContainsFunc(c.PastPrimaries, func(e PastPrimary) bool { return e.Revision == target }) || c.Serves(target)
+	code, reason := alert.Reason("Requested"), "it was requested explicitly"
+	switch {
+	case r.State == RevisionFailed:
+		code, reason = "RequestedFailed", reason+", although its deploy failed: "+cmp.Or(r.Reason, "unknown reason")
+	case !served:
+		code, reason = "RequestedNeverServed", reason+", although it has never served traffic"
+	}
+	return RollbackChoice{Revision: target, Code: code, Reason: reason, Warm: r.isWarm(d)}, nil
+}
+
+// isWarm reports whether the revision still has enough instances to take all traffic immediately.
+func (r Revision) isWarm(d Desired) bool {
+	return r.State == RevisionServing && len(r.Slots) >= max(d.Instances, 1)
+}
+
+// busiestOlderRevision returns the revision that has the most traffic among those older than current.
+// percent is zero if there is none.
+func (c Catalog) busiestOlderRevision(current Revision, revs []Revision) (older Revision, percent int) {
+	for _, p := range c.Traffic {
+		if r, ok := findRevision(revs, p.Revision); ok && r.Number < current.Number && p.Percent > percent {
+			older, percent = r, p.Percent
+		}
+	}
+	return older, percent
+}
+
+// newestServing returns the newest revision that receives traffic.
+func (c Catalog) newestServing(revs []Revision) Revision {
+	var out Revision
+	for _, p := range c.Traffic {
+		if r, ok := findRevision(revs, p.Revision); ok && p.Percent > 0 && r.Number > out.Number {
+			out = r
+		}
+	}
+	return out
+}
+
+// Serves reports whether the revision receives traffic.
+func (c Catalog) Serves(revision string) bool {
+	return slices.ContainsFunc(c.Traffic, func(p TrafficShare) bool { return p.Revision == revision && p.Percent > 0 })
+}
+
+func (c Catalog) sendsAllTrafficTo(revision string) bool {
+	return c.Serves(revision) && !slices.ContainsFunc(c.Traffic, func(p TrafficShare) bool { return p.Revision != revision && p.Percent > 0 })
+}
+
+// TargetsRevision reports whether a traffic target or tag refers to the revision by name.
+func (d Desired) TargetsRevision(revision string) bool {
+	return slices.ContainsFunc(d.Traffic, func(t Target) bool { return t.Revision == revision })
+}
+
+func (d Desired) pinsAllTrafficTo(revision string) bool {
+	return slices.ContainsFunc(d.Traffic, func(t Target) bool { return t.Revision == revision && t.Percent == 100 })
+}
+
+// Rollback pins all traffic to the chosen revision and restores its template. It preserves tags and
+// discards the changes of an unfinished deploy.
+func Rollback(d Desired, c Catalog, choice RollbackChoice, revs []Revision) Desired {
+	if d.rolloutPending(c, revs) {
+		d = d.withSettings(d.PreviousSettings)
+	}
+	next := d.nextGeneration(Author{})
+	next.Paused, next.AbortedGeneration, next.PreviousSettings = false, 0, d.settings()
+	next.Traffic = []Target{{Revision: choice.Revision, Percent: 100}}
+	next.TrafficGeneration, next.AbortedRollout = next.Generation, ""
+	for _, t := range pinAliases(d.Traffic, revs) {
+		if t.Tag != "" {
+			next.Traffic = addTag(next.Traffic, t.Tag, t.Revision)
+		}
+	}
+	if r, ok := findRevision(revs, choice.Revision); ok {
+		next.Template, next.Force = r.Template.clone(), r.Force
+	}
+	return next
+}
+
+// PendingChanges returns the kinds of saga, such as [WorkDeploy], that d requires and the controller has
+// not started, in the order in which it will. It returns nil if a requested change is under way or has failed.
+func (d Desired) PendingChanges(c Catalog, revs []Revision, sagas []saga.Record) []string {
+	started := func(r saga.Record) bool { return r.Open() && r.Kind != WorkCollect || d.BlockedBy(r) }
+	if d.Deleted || c.Latest == "" || c.ObservedGeneration >= d.Generation || slices.ContainsFunc(sagas, started) {
+		return nil
+	}
+	var kinds []string
+	add := func(kind string, required bool) {
+		ended := func(r saga.Record) bool {
+			return r.Kind == kind && r.Generation >= d.Generation && r.State != saga.Superseded
+		}
+		if required && !slices.ContainsFunc(sagas, ended) {
+			kinds = append(kinds, kind)
+		}
+	}
+	if d.deployUnfinished(c, revs) {
+		add(WorkDeploy, true)
+		return kinds // the other settings are part of the deploy
+	}
+	add(WorkTraffic, d.rolloutPending(c, revs) || d.TrafficGeneration > max(c.ObservedGeneration, d.AbortedGeneration))
+	add(WorkScale, d.Instances != c.Instances || d.Autoscaling != c.Autoscaling)
+	add(WorkRestart, d.RestartGeneration > c.RestartGeneration)
+	return kinds
+}
+
+// Abort returns a desired state that cancels the changes that are pending or in progress, and discards a
+// failed deploy. Their sagas are undone and not retried. The settings that they were changing are reset to
+// their last applied values.
+func Abort(d Desired, c Catalog, revs []Revision, sagas []saga.Record) (Desired, error) {
+	if err := d.checkExists(); err != nil {
+		return Desired{}, err
+	}
+	if next, ok, err := d.abortRollout(c, revs); ok {
+		return next, err
+	}
+	kinds, aborting := map[string]bool{}, false
+	for _, r := range sagas {
+		switch {
+		case d.BlockedBy(r):
+			kinds[r.Kind] = true
+		case !r.Open() || r.Kind != WorkDeploy && r.Kind != WorkTraffic && r.Kind != WorkScale && r.Kind != WorkRestart:
+		case r.Generation <= d.AbortedGeneration:
+			aborting = true
+		default:
+			kinds[r.Kind] = true
+		}
+	}
+	// A change may be waiting for an aborted saga to be undone.
+	notAborted := slices.DeleteFunc(slices.Clone(sagas), func(r saga.Record) bool { return r.Generation <= d.AbortedGeneration })
+	if len(kinds) == 0 && (d.AbortedGeneration == 0 || d.Generation > d.AbortedGeneration+1) {
+		for _, kind := range d.PendingChanges(c, revs, notAborted) {
+			kinds[kind] = true
+		}
+	}
+	if len(kinds) == 0 {
+		if aborting {
+			return Desired{}, naming.Invalidf("", "the operation on service %s is already being aborted", d.Service)
+		}
+		return Desired{}, naming.Invalidf("to see whether there is a revision to roll back to, run: "+
+			"fairlead rollout history "+d.Service, "service %s has no operation in progress to abort", d.Service)
+	}
+	hadCount := c.Instances > 0 || d.IsPool() && c.Latest != ""
+	if kinds[WorkScale] && len(kinds) == 1 && (!hadCount || c.Instances == d.Instances && c.Autoscaling == d.Autoscaling) {
+		return Desired{}, naming.Invalidf("set the instance count explicitly: "+d.Template.Kind.Command("scale")+" "+d.Service+" N",
+			"cannot abort scaling service %s to %d instances: there is no previous count to restore", d.Service, d.Instances)
+	}
+	next := d.nextGeneration(Author{})
+	next.AbortedGeneration, next.Paused = d.Generation, false
+	if latest, ok := findRevision(revs, c.Latest); ok && (kinds[WorkDeploy] || d.rolloutPending(c, revs)) {
+		next = next.withSettings(d.PreviousSettings)
+		next.Template, next.Force, next.PreviousSettings = latest.Template.clone(), latest.Force, nil
+	}
+	if kinds[WorkScale] && hadCount {
+		next.Instances, next.Autoscaling = c.Instances, c.Autoscaling
+	}
+	if kinds[WorkTraffic] && len(c.Traffic) > 0 {
+		next.Traffic = c.trafficTargets()
+	}
+	if kinds[WorkRestart] {
+		next.RestartGeneration = c.RestartGeneration
+	}
+	return next, next.Validate()
+}
+
+// trafficTargets expresses the last applied traffic split as a value for Desired.Traffic.
+func (c Catalog) trafficTargets() []Target {
+	if len(c.Traffic) == 1 && c.sendsAllTrafficTo(c.Latest) && c.Traffic[0].Tag == "" {
+		return nil
+	}
+	return pinnedTargets(c)
+}
+
+// Pause suspends the rollout before its next step. A new deploy clears the pause.
+func Pause(d Desired) (Desired, error) {
+	if err := d.checkExists(); err != nil {
+		return Desired{}, err
+	}
+	if d.IsPool() { // both revisions would keep working
+		return Desired{}, naming.Invalidf("to cancel it, run: fairlead abort "+d.Service, "%s is a pool, so its rollout cannot be paused", d.Service)
+	}
+	if d.Paused {
+		return Desired{}, naming.Invalidf("to continue, run: fairlead rollout resume "+d.Service, "service %s is already paused", d.Service)
+	}
+	next := d.nextGenerationSameRollout(Author{})
+	next.Paused = true
+	return next, nil
+}
+
+// Resume continues a paused rollout.
+func Resume(d Desired) (Desired, error) {
+	if err := d.checkExists(); err != nil {
+		return Desired{}, err
+	}
+	if !d.Paused {
+		return Desired{}, naming.Invalidf("", "service %s is not paused", d.Service)
+	}
+	next := d.nextGenerationSameRollout(Author{})
+	next.Paused = false
+	return next, nil
+}

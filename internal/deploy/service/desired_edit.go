@@ -1,0 +1,285 @@
+package service
+
+import (
+	"cmp"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/fairlead-platform/fairlead/internal/schema/naming"
+)
+
+// Author records who changed a service's desired state, and when. It is for display only.
+type Author struct {
+	By string
+	At time.Time
+}
+
+// DeployEdit is a complete deploy request, already merged with the current settings.
+type DeployEdit struct {
+	Template Template
+	// At most one of Instances and Autoscaling is set. With neither, the service keeps its settings,
+	// and a new service gets one instance.
+	Instances           int
+	Autoscaling         Autoscaling
+	ZeroInstances       bool // applies Instances although it is zero
+	HostNames           []string
+	Labels, Annotations map[string]string
+	ClusterLocal        bool
+	// NoTraffic pins traffic to the serving revisions, so the new revision gets 0%.
+	NoTraffic bool
+	// Tag is an optional tag for the new revision.
+	Tag string
+	// Strategy replaces the service's strategy. StrategyOverride applies to this deploy only.
+	Strategy, StrategyOverride Strategy
+	// Force, if set to a new value, creates a revision even if the template is unchanged.
+	Force string
+	Author
+}
+
+// Deploy validates a deploy request and returns the resulting desired state. If current is nil or
+// marked as deleted, it creates the named service.
+func Deploy(current *Desired, name string, request DeployEdit, catalog Catalog, revs []Revision) (Desired, error) {
+	next := Desired{Service: name, Generation: 1, Instances: 1}
+	var err error
+	if current != nil {
+		if err := current.CheckKind(request.Template.Kind, "deploy"); err != nil {
+			return Desired{}, err
+		}
+		if next.Generation = current.Generation + 1; !current.Deleted {
+			next = current.LastSuccessful(catalog, revs).nextGeneration(request.Author)
+			next.PreviousSettings = current.servingSettings(catalog, revs)
+			if request.Template, err = request.bindAlias(next.Template, current.Template, revs); err != nil {
+				return Desired{}, err
+			}
+		}
+		next.RestartGeneration = current.RestartGeneration
+	}
+	next.By, next.At = request.By, request.At
+	next.Paused, next.AbortedGeneration = false, 0 // these applied to the previous rollout
+	if request.Template.Metadata.Name != next.Template.Metadata.Name {
+		next.Traffic = pinAliases(next.Traffic, revs)
+	}
+	if next.IsPool() && (request.Force != "" || !request.Template.Equal(next.Template)) {
+		next.Traffic = nil // unlike a service, a pool does not stay pinned after a rollback
+	}
+	next.Template = request.Template.clone()
+	next.Labels, next.Annotations, next.ClusterLocal = request.Labels, request.Annotations, request.ClusterLocal
+	if err := next.applyScaling(request); err != nil {
+		return Desired{}, err
+	}
+	if request.Force != "" {
+		next.Force = request.Force
+	}
+	if next.HostNames, err = NormalizeHostNames(name, request.HostNames); err != nil {
+		return Desired{}, err
+	}
+	if err := next.applyTrafficFlags(request, catalog); err != nil {
+		return Desired{}, err
+	}
+	if err := next.applyStrategy(request, catalog, revs); err != nil {
+		return Desired{}, err
+	}
+	return next, next.Validate()
+}
+
+// NormalizeHostNames returns the names in canonical form, sorted, without duplicates and without the
+// service's default host name.
+func NormalizeHostNames(service string, names []string) ([]string, error) {
+	var out []string
+	for _, h := range names {
+		n, err := naming.NormalizeHostName(service, h)
+		if err != nil {
+			return nil, err
+		}
+		if n != naming.LocalHost(service) {
+			out = append(out, n)
+		}
+	}
+	slices.Sort(out)
+	return slices.Compact(out), nil
+}
+
+// applyTrafficFlags applies e.NoTraffic and e.Tag to the traffic targets.
+func (d *Desired) applyTrafficFlags(e DeployEdit, catalog Catalog) error {
+	if e.NoTraffic && e.Template.Exclusive() {
+		return naming.Invalidf("deploy without --no-traffic", "cannot deploy without traffic: an %s handover stops the serving revision%s",
+			HandoverExclusive, e.Template.exclusiveCause())
+	}
+	if e.NoTraffic {
+		pinned := pinnedTargets(catalog)
+		if len(pinned) == 0 {
+			return naming.Invalidf("deploy it without --no-traffic first", "cannot use --no-traffic: service %s has no serving revision yet", d.Service)
+		}
+		d.Traffic = pinned
+	}
+	if e.Tag == "" {
+		if e.NoTraffic {
+			d.Traffic = append(d.Traffic, Target{})
+		}
+		return nil
+	}
+	if err := naming.CheckTag(d.Service, e.Tag); err != nil {
+		return err
+	}
+	d.tagLatest(e.Tag)
+	return nil
+}
+
+// pinnedTargets returns the current traffic split and tags with every revision named explicitly, so
+// that a new deploy does not move them. It returns nil if no revision has traffic.
+func pinnedTargets(c Catalog) []Target {
+	var out []Target
+	sum := 0
+	for _, p := range c.Traffic {
+		if p.Percent > 0 || p.Tag != "" {
+			out = append(out, Target{Revision: p.Revision, Percent: p.Percent, Tag: p.Tag})
+			sum += p.Percent
+		}
+	}
+	if sum == 0 {
+		return nil
+	}
+	return out
+}
+
+// tagLatest moves the tag to the latest revision without changing its traffic share.
+func (d *Desired) tagLatest(tag string) {
+	if len(d.Traffic) == 0 {
+		d.Traffic = []Target{{Percent: 100, Tag: tag}}
+		return
+	}
+	targets, done := d.Traffic[:0:0], false
+	for _, t := range d.Traffic {
+		switch {
+		case t.Revision == "" && !done:
+			t.Tag, done = tag, true
+		case t.Tag == tag:
+			if t.Tag = ""; t.Percent == 0 {
+				continue // the target existed only for this tag
+			}
+		}
+		targets = append(targets, t)
+	}
+	if !done {
+		targets = append(targets, Target{Tag: tag})
+	}
+	d.Traffic = targets
+}
+
+// Scale returns the next generation of d with a fixed count of n instances.
+func (d Desired) Scale(n int, author Author) (Desired, error) {
+	return d.withScaling(n, Autoscaling{}, author)
+}
+
+// Restart returns the next generation of d, in which every instance is replaced.
+func (d Desired) Restart(author Author) Desired {
+	next := d.nextGenerationSameRollout(author)
+	next.RestartGeneration = max(next.Generation, d.RestartGeneration+1) // never that of an aborted restart
+	return next
+}
+
+// Delete returns the next generation of d, marked as deleted. Its settings remain for display.
+func (d Desired) Delete(author Author) Desired {
+	next := d.nextGeneration(author)
+	next.Deleted = true
+	return next
+}
+
+// nextGeneration returns a copy of d with the generation incremented. It counts as a new rollout
+// request, which allows a failed deploy to run again.
+func (d Desired) nextGeneration(author Author) Desired {
+	n := d
+	n.Generation++
+	n.RequestedGeneration = 0
+	n.By, n.At = author.By, author.At
+	n.Template = d.Template.clone()
+	n.HostNames = slices.Clone(d.HostNames)
+	n.Traffic = slices.Clone(d.Traffic)
+	return n
+}
+
+// nextGenerationSameRollout increments the generation for a change, such as scaling, that must not
+// retry a failed deploy.
+func (d Desired) nextGenerationSameRollout(author Author) Desired {
+	n := d.nextGeneration(author)
+	n.RequestedGeneration = d.RolloutGeneration()
+	return n
+}
+
+// RolloutGeneration returns the generation of the last deploy, rollback, retry or abort.
+func (d Desired) RolloutGeneration() int32 { return cmp.Or(d.RequestedGeneration, d.Generation) }
+
+// PinnedTrafficText describes a traffic split that is fixed to named revisions, such as "100% web-00001". It
+// returns "" if any traffic follows the latest revision.
+func (d Desired) PinnedTrafficText() string {
+	var shares []string
+	for _, t := range d.Traffic {
+		if t.Revision == "" && t.Percent > 0 {
+			return ""
+		}
+		if t.Percent > 0 {
+			shares = append(shares, percentText(t.Percent)+" "+t.Revision)
+		}
+	}
+	return strings.Join(shares, ", ")
+}
+
+// Settings is the part of the desired state that can change without creating a new revision.
+type Settings struct {
+	Instances    int               `json:"instances"`
+	Autoscaling  Autoscaling       `json:"autoscaling,omitzero"`
+	HostNames    []string          `json:"hostNames,omitempty"`
+	Traffic      []Target          `json:"traffic,omitempty"`
+	Labels       map[string]string `json:"labels,omitempty"`
+	Annotations  map[string]string `json:"annotations,omitempty"`
+	ClusterLocal bool              `json:"clusterLocal,omitempty"`
+}
+
+func (d Desired) settings() *Settings {
+	return &Settings{
+		Instances: d.Instances, HostNames: slices.Clone(d.HostNames), Traffic: slices.Clone(d.Traffic),
+		Labels: d.Labels, Annotations: d.Annotations, ClusterLocal: d.ClusterLocal, Autoscaling: d.Autoscaling,
+	}
+}
+
+// withSettings returns d with s applied. If s is nil, d is unchanged.
+func (d Desired) withSettings(s *Settings) Desired {
+	if s != nil {
+		d.Instances, d.HostNames, d.Traffic = s.Instances, slices.Clone(s.HostNames), slices.Clone(s.Traffic)
+		d.Labels, d.Annotations, d.Autoscaling = s.Labels, s.Annotations, s.Autoscaling
+		d.ClusterLocal = d.ClusterLocal || s.ClusterLocal // undoing a deploy never makes a service public
+	}
+	return d
+}
+
+// rolloutPending reports whether d asks for a new revision to replace the latest deployed one.
+func (d Desired) rolloutPending(c Catalog, revs []Revision) bool {
+	latest, ok := findRevision(revs, c.Latest)
+	return ok && (latest.Force != d.Force || !latest.Template.Equal(d.Template))
+}
+
+// servingSettings returns the settings of the serving revision, or nil if there is none.
+func (d Desired) servingSettings(c Catalog, revs []Revision) *Settings {
+	switch _, serves := findRevision(revs, c.Latest); {
+	case !serves:
+		return nil
+	case d.PreviousSettings != nil && d.rolloutPending(c, revs):
+		return d.withSettings(d.PreviousSettings).settings()
+	}
+	return d.settings()
+}
+
+// DesiredFor returns the desired state as it applies to the named revision. While a deploy is
+// pending, other revisions keep the previous instance count, host names and traffic split.
+func (s *Snapshot) DesiredFor(revision string) Desired {
+	d := s.Desired.Value
+	if r := s.Revision(revision); r.Exists() && !s.matchesDesired(r.Value) {
+		return d.withSettings(d.PreviousSettings)
+	}
+	return d
+}
+
+// EffectiveDesired returns the desired state to enforce now. A deploy's changes to the instance
+// count, host names and traffic take effect only once it succeeds.
+func (s *Snapshot) EffectiveDesired() Desired { return s.DesiredFor(s.EffectiveLatestRevision()) }

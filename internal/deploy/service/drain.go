@@ -1,0 +1,162 @@
+package service
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+
+	"github.com/fairlead-platform/fairlead/internal/schema/alert"
+	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
+)
+
+// ErrNoCapacity indicates that hosts are connected, but none accepts new instances.
+var ErrNoCapacity = errors.New("no host can accept new instances")
+
+// DrainReason returns why instances must move off the host, or "" if it is not draining.
+func (cs *ClusterState) DrainReason(host string) string {
+	switch {
+	case cs.Hosts[host].Leaving:
+		return "shutting down"
+	case cs.Draining[host]:
+		return "drain requested"
+	}
+	return ""
+}
+
+// UnschedulableReason returns why a reachable host cannot accept new instances, or "" if it can.
+func (cs *ClusterState) UnschedulableReason(host string) string {
+	return cmp.Or(cs.DrainReason(host), cs.Hosts[host].UnschedulableReason)
+}
+
+// maxListedHosts limits the hosts that a message names.
+const maxListedHosts = 10
+
+// placementError explains why no host can take an instance. It returns [ErrNoHost], which may be
+// transient, or [ErrNoCapacity] with the hosts' reasons.
+func (f hostFilter) placementError(slotsByHost map[string]int) error {
+	cs := f.cluster
+	if cs.MassOutage {
+		return ErrMassOutage
+	}
+	var reason []string
+	for _, name := range slices.Sorted(maps.Keys(cs.Hosts)) {
+		if h := cs.Hosts[name]; h.Reachable() && !h.Leaving {
+			reason = append(reason, fmt.Sprintf("%s: %s", name, f.rejection(name, slotsByHost[name])))
+		}
+	}
+	if len(reason) == 0 {
+		return ErrNoHost
+	}
+	if more := len(reason) - maxListedHosts; more > 0 {
+		reason = append(reason[:maxListedHosts], fmt.Sprintf("and %d more", more))
+	}
+	return fmt.Errorf("%w (%s)", ErrNoCapacity, strings.Join(reason, "; "))
+}
+
+// CheckCapacity returns an error if no host accepts new instances.
+func (cs *ClusterState) CheckCapacity() error {
+	for name, h := range cs.Hosts {
+		if h.Reachable() && !cs.MassOutage && cs.UnschedulableReason(name) == "" {
+			return nil
+		}
+	}
+	return hostFilter{cluster: cs}.placementError(nil)
+}
+
+// SlotsOnDrainingHosts returns the slots to move off draining hosts, or nil if no host accepts new
+// instances. If r forbids old and new instances to overlap, slots on unreachable hosts are omitted,
+// because their stop cannot be confirmed.
+func (r Revision) SlotsOnDrainingHosts(cs *ClusterState) []Slot {
+	out := filter(r.Slots, func(s Slot) bool {
+		return cs.DrainReason(s.Host) != "" && !cs.Lost(s.Host) && (!r.Exclusive() || cs.Hosts[s.Host].Reachable())
+	})
+	if len(out) == 0 || cs.CheckCapacity() != nil {
+		return nil
+	}
+	return out
+}
+
+// SlotsStayingInPlace returns r's slots, except those that must move off draining hosts.
+func (r Revision) SlotsStayingInPlace(cs *ClusterState) []Slot {
+	return SlotsExcept(r.Slots, r.SlotsOnDrainingHosts(cs))
+}
+
+// Resize returns the revision scaled to n instances. Those on lost hosts are marked to stop. Those on
+// draining hosts do not count toward n, but keep serving until [Revision.EvictDraining].
+func (r Revision) Resize(n int, cs *ClusterState) (Revision, error) {
+	r = r.EvictLost(cs)
+	drains := r.SlotsOnDrainingHosts(cs)
+	r.Slots = SlotsExcept(r.Slots, drains)
+	r, err := r.ShrinkUnhealthyFirst(n, cs).Grow(n, cs)
+	r.Slots = append(r.Slots, drains...)
+	return r, err
+}
+
+// SlotsToAwait returns the slots of r that must be ready before scaling finishes. It omits those on
+// hosts that are draining or cut off from the control plane. It also omits failing slots that scaling
+// did not add, because they may never recover, unless a live instance is being scaled away.
+func (s Scaling) SlotsToAwait(r Revision, cs *ClusterState) []Slot {
+	if s.CurrentRollout().surrenders(r.Name) && len(r.SlotsOnDrainingHosts(cs)) == 0 {
+		return nil
+	}
+	failing := func(slot Slot) bool {
+		return r.In(cs).slotDown(slot) && slices.ContainsFunc(r.Processes(slot.ID, cs), func(i fleet.Instance) bool {
+			return i.State == fleet.InstanceUnhealthy || i.Restarts > 0
+		})
+	}
+	if !s.Catalog.Value.Serves(r.Name) && !r.In(cs).hasLiveInstance() && slices.ContainsFunc(r.Slots, failing) {
+		return nil // a dead revision without a share must not hold up the others
+	}
+	staying, skip := r.SlotsStayingInPlace(cs), r.SlotsOnPartitionedHosts(cs)
+	losesCapacity := slices.ContainsFunc(r.slotsAwaitingReplacement(), func(slot Slot) bool {
+		return cs.Hosts[slot.Host].Reachable() && !r.In(cs).slotDown(slot)
+	})
+	if !losesCapacity && !r.Exclusive() {
+		// Added slots come last. This count may be too high, which only waits for more.
+		added := len(r.Slots) - len(staying) + len(r.AwaitingReplacement) + max(len(staying)-s.Catalog.Value.Instances, 0)
+		skip = append(skip, filter(staying[:max(len(staying)-added, 0)], failing)...)
+	}
+	return SlotsExcept(staying, skip)
+}
+
+// EvictDraining marks instances on draining hosts to be stopped, if at least n others remain.
+func (r Revision) EvictDraining(n int, cs *ClusterState) Revision {
+	drains := r.SlotsOnDrainingHosts(cs)
+	if stay := SlotsExcept(r.Slots, drains); len(stay) >= n {
+		r.Slots, r.Leaving = stay, append(slices.Clone(r.Leaving), drains...)
+	}
+	return r
+}
+
+// DrainStatus reports the progress of a drain, or the zero value if the host is not draining.
+func (cs *ClusterState) DrainStatus(host string) alert.Alert {
+	reason := cs.DrainReason(host)
+	if reason == "" {
+		return alert.Alert{}
+	}
+	running := map[string]int{} // process count by service
+	h := cs.LatestReport(host)
+	for _, i := range slices.Concat(h.Instances, h.Tasks) {
+		if i.State != fleet.InstanceExited {
+			running[i.Service]++
+		}
+	}
+	if len(running) == 0 {
+		return alert.New("HostDrained", "Drain complete: the host runs no instances and accepts no new ones (reason: {cause}).", reason)
+	}
+	var counts []string
+	err := cs.CheckCapacity()
+	for _, name := range slices.Sorted(maps.Keys(running)) {
+		counts = append(counts, fmt.Sprintf("%s=%d", name, running[name]))
+		if err == nil {
+			err = cs.Shortage(name)
+		}
+	}
+	if err != nil {
+		return alert.New("DrainBlocked", "Draining is blocked ({cause}): {error}. Instances left per service: {instances}.", reason, err, counts)
+	}
+	return alert.New("HostDraining", "Moving instances to other hosts ({cause}). Instances left per service: {instances}.", reason, counts)
+}

@@ -1,0 +1,264 @@
+package service
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
+	"github.com/fairlead-platform/fairlead/internal/schema/naming"
+	"github.com/fairlead-platform/fairlead/internal/schema/routing"
+)
+
+// mustStayStopped reports whether r is forbidden to run alongside the revision that has the most
+// traffic. That is the case if either one uses [HandoverExclusive].
+func (s *Snapshot) mustStayStopped(r Revision) bool {
+	primary := Primary(s.Catalog.Value.Traffic)
+	return primary != "" && primary != r.Name && (r.Exclusive() || s.Revision(primary).Value.Exclusive())
+}
+
+// Predecessors returns the service's running processes that are not in r's current slots. With
+// [HandoverExclusive], they must exit before r starts. It omits processes on retired hosts.
+func (r RunningRevision) Predecessors() []fleet.Instance {
+	return filter(r.Outgoing(), func(i fleet.Instance) bool { return i.State != fleet.InstanceExited })
+}
+
+// Outgoing is like [RunningRevision.Predecessors], but includes exited processes, whose slots may have a port to
+// pass on.
+func (r RunningRevision) Outgoing() []fleet.Instance {
+	slots := NewSlotFinder(r.Revision)
+	return filter(r.cluster.InstancesOf(r.Service), func(i fleet.Instance) bool { return !slots.IsCurrent(i) && !r.cluster.IsRetired(i.Host) })
+}
+
+// exclusiveStrayGracePeriod is the delay before stopping a process that has no slot, in a service
+// that runs one revision at a time. The host may be about to report that the process is draining, and
+// a stop command would override the drain timeout.
+const exclusiveStrayGracePeriod = 2 * time.Second
+
+// gracePeriod returns how long process i, which has no slot, may run before it is stopped.
+func (f strayFinder) gracePeriod(i fleet.Instance) time.Duration {
+	switch primary := f.snapshot.Revision(Primary(f.snapshot.Catalog.Value.Traffic)).Value; {
+	case f.snapshot.Restoration().startBlockedByRestore(primary, f.cluster):
+		return 0 // requests are queued until the strays have stopped
+	case f.snapshot.Desired.Value.Deleted && f.cluster.LostPeriod.Created(i.RevisionUID):
+		return 0 // it would count as orphaned once the deletion has finished
+	case i.State != fleet.InstanceDraining && (primary.Exclusive() || primary.Name == "" && f.snapshot.Desired.Value.Template.Exclusive()):
+		return exclusiveStrayGracePeriod
+	case i.State == fleet.InstanceDraining && f.snapshot.Scaling().Autoscaled(): // it may have been scaled down
+		t := f.snapshot.Revision(i.Revision).Value.Template
+		return max(StrayGracePeriod, t.ScaleDownDrainTime()+t.GracePeriodOrDefault())
+	}
+	return StrayGracePeriod
+}
+
+// ReplaceSlots marks each instance in old to be stopped, and places a new one on the same host.
+func (r Revision) ReplaceSlots(old []Slot) Revision {
+	r.Leaving, r.Slots = slices.Concat(r.Leaving, old), slices.Clone(r.Slots)
+	replaced := NewSlotSet(old)
+	for i, s := range r.Slots {
+		if replaced.Has(s.ID, s.Host) {
+			r.Slots[i].ID = fleet.SlotID(r.Name, r.NextIndex)
+			r.NextIndex++
+		}
+	}
+	return r
+}
+
+// ServeUntilStopped returns r with the given leaving slots still allowed to receive requests. They then
+// keep serving if the leader fails before it has stopped them.
+func (r Revision) ServeUntilStopped(leaving []Slot) Revision {
+	r.AwaitingReplacement = slices.Clone(r.AwaitingReplacement)
+	for _, s := range leaving {
+		r.AwaitingReplacement = append(r.AwaitingReplacement, s.ID)
+	}
+	return r
+}
+
+// HandingOver reports whether gateways queue requests for another revision than the one that has the traffic.
+// That revision then lacks instances on purpose.
+func (s *Snapshot) HandingOver() bool {
+	primary := Primary(s.Catalog.Value.Traffic)
+	return primary != "" && s.Routes.Value.Queueing() &&
+		!slices.ContainsFunc(s.Routes.Value.Current.Splits, func(p routing.Split) bool { return p.Revision == primary })
+}
+
+// HandoverRoute returns route with its requests queued. It also allows the revisions that have traffic
+// now, so that a gateway without a leader can use whichever side of the handover is running.
+func (s Routing) HandoverRoute(route routing.Route) routing.Route {
+	route = WithQueueing(route)
+	for i := range route.Splits {
+		split := &route.Splits[i]
+		for _, r := range s.Revisions {
+			hasTraffic := func(p routing.Split) bool { return p.Percent > 0 && p.Allows(r.Value.Name, r.Value.UID) }
+			if slices.ContainsFunc(s.Routes.Value.Current.Splits, hasTraffic) && !slices.Contains(split.Allowed, r.Value.Name) {
+				split.Allowed = append(slices.Clip(split.Allowed), r.Value.Name)
+				split.RevisionUIDs = append(slices.Clip(split.RevisionUIDs), r.Value.UID)
+			}
+		}
+	}
+	return route
+}
+
+// GrowBesidePredecessor is like [Revision.Grow] for a revision that takes over exclusively. It puts one
+// instance on a host of those that it replaces, unless r fails there or the zone is evacuated. That host
+// can then complete the handover without a leader.
+func (s *Snapshot) GrowBesidePredecessor(r Revision, n int, cs *ClusterState) (Revision, error) {
+	outgoing := slices.Clone(r.Leaving)
+	for _, other := range s.Revisions {
+		if other.Value.Name != r.Name {
+			outgoing = slices.Concat(outgoing, other.Value.Slots, other.Value.Leaving)
+		}
+	}
+	placed, err := r.Grow(n, cs)
+	_, hosts := countSlots(outgoing)
+	if err != nil || len(placed.Slots) == len(r.Slots) || slices.ContainsFunc(placed.Slots, func(s Slot) bool { return hosts[s.Host] > 0 }) {
+		return placed, err
+	}
+	f, last := newHostFilter(r, cs), &placed.Slots[len(placed.Slots)-1]
+	for _, old := range outgoing {
+		h := cs.Hosts[old.Host]
+		if h.Reachable() && f.rejection(old.Host, 0) == "" && f.penalty(old.Host) <= max(f.penalty(last.Host), maxMinorPenalty) {
+			last.Host, last.Zone = old.Host, h.Zone
+			break
+		}
+	}
+	return placed, nil
+}
+
+// HandoverSlot returns the one of r's slots whose host should run the last of r's predecessors, and replace
+// them by itself. It prefers a host on which one is live. It returns the zero Slot if no host has both.
+func (r Revision) HandoverSlot(slots []Slot, cs *ClusterState) (slot Slot) {
+	live := map[string]bool{} // by host with predecessors
+	for _, i := range r.In(cs).Outgoing() {
+		if cs.Hosts[i.Host].Reachable() {
+			live[i.Host] = live[i.Host] || i.State == fleet.InstanceLive
+		}
+	}
+	for _, next := range slots {
+		if isLive, found := live[next.Host]; isLive {
+			return next
+		} else if found {
+			slot = next
+		}
+	}
+	return slot
+}
+
+// RestoredInstance returns the instance of the serving revision that a host has started again by itself, because
+// the current handover failed while the host had no leader. Its slot is still marked to stop. See [StopOnTrial].
+func (s *Snapshot) RestoredInstance(cluster func() *ClusterState) (_ fleet.Instance, ok bool) {
+	primary := s.Revision(Primary(s.Catalog.Value.Traffic)).Value
+	if len(primary.Slots) > 0 || len(primary.Leaving) == 0 {
+		return fleet.Instance{}, false
+	}
+	cs := cluster()
+	for _, slot := range primary.Leaving {
+		for _, i := range primary.Processes(slot.ID, cs) {
+			// The mark stays for the life of the slot, so it may be that of an earlier handover.
+			wasTried := func(r Doc[Revision]) bool {
+				return slices.ContainsFunc(r.Value.Slots, func(o Slot) bool { return o.ID == i.RestoredFrom && o.Host == i.Host })
+			}
+			if i.Host == slot.Host && i.State != fleet.InstanceDraining && slices.ContainsFunc(s.Revisions, wasTried) {
+				return i, true
+			}
+		}
+	}
+	return fleet.Instance{}, false
+}
+
+// TakeBack returns r with the leaving slot of instance i as a current slot again.
+func (r Revision) TakeBack(i fleet.Instance) Revision {
+	kept := filter(r.Leaving, func(s Slot) bool { return s.ID == i.Slot && s.Host == i.Host })
+	r.AwaitingReplacement = filter(r.AwaitingReplacement, func(id string) bool { return id != i.Slot })
+	r.Slots = slices.Concat(r.Slots, kept)
+	return r.RemoveLeaving(kept)
+}
+
+// CheckExclusive rejects a deploy that would stop a revision to which traffic or a tag is pinned.
+// This happens with [HandoverExclusive], which stops old revisions before it starts the new one.
+func (d Desired) CheckExclusive(c Catalog, revs []Revision) error {
+	primary, _ := findRevision(revs, Primary(c.Traffic))
+	if !d.rolloutPending(c, revs) || !d.Template.Exclusive() && !primary.Exclusive() {
+		return nil
+	}
+	for _, t := range d.Traffic {
+		r, pinned := findRevision(revs, t.Revision)
+		rollback := d.pinsAllTrafficTo(r.Name) && r.Force == d.Force && r.Template.Equal(d.Template)
+		if pinned && !rollback && (t.Percent > 0 || t.Tag != "") {
+			return naming.Invalidf("run `"+d.UnpinCommand()+"`, then deploy again without pinning traffic",
+				"traffic is pinned to %s, which must stop before the new revision starts%s; nothing was changed",
+				r.Name, cmp.Or(d.Template.exclusiveCause(), primary.Template.exclusiveCause(), " (handover: exclusive)"))
+		}
+	}
+	return nil
+}
+
+// UnpinCommand returns the command that makes all traffic and tags follow the latest revision.
+func (d Desired) UnpinCommand() string {
+	command := fmt.Sprintf("fairlead traffic %s %s=100", d.Service, LatestRevision)
+	for _, t := range d.Traffic {
+		if t.Revision != "" && t.Tag != "" {
+			command += fmt.Sprintf(" --tag %s=%s", t.Tag, LatestRevision)
+		}
+	}
+	return command
+}
+
+// planLostExclusive alerts the operator if an instance on an unreachable or revoked host cannot be
+// replaced. With [HandoverExclusive], a replacement must not start while the instance may still run.
+func (p planner) planLostExclusive() Work {
+	r := p.snapshot.Revision(Primary(p.snapshot.Catalog.Value.Traffic)).Value
+	if !r.Exclusive() {
+		return Work{}
+	}
+	for _, slot := range slices.Concat(r.Slots, r.Leaving) {
+		if p.cluster.Revoked[slot.Host] && !p.cluster.IsRetired(slot.Host) {
+			return Work{NeedsOperator: fmt.Sprintf(
+				"the exclusive instance %s may still run, so it is not replaced: %s",
+				slot.ID, RevokedHostAdvice(slot.Host))}
+		}
+		if local := r.Template.LocalVolumes(); len(local) > 0 && p.cluster.Expired[slot.Host] && !p.cluster.IsRetired(slot.Host) {
+			return Work{NeedsOperator: fmt.Sprintf(
+				"host %s is unreachable and has the data of volume %s, so instance %s is not replaced. Restore the host",
+				slot.Host, local[0], slot.ID)}
+		}
+		if p.cluster.Expired[slot.Host] && !p.cluster.IsRetired(slot.Host) {
+			return Work{NeedsOperator: fmt.Sprintf(
+				"host %s is unreachable and may still run the exclusive instance %s, so it is not "+
+					"replaced. Restore the host, or shut it down and run `fairlead cluster hosts retire %[1]s`",
+				slot.Host, slot.ID)}
+		}
+	}
+	return Work{}
+}
+
+// EffectQueueUntil is a key in saga.Record.Effects. It is set when gateways must queue requests while
+// the old instances stop. Its value is the deadline for that stop, in RFC 3339 format.
+const EffectQueueUntil = "queue until"
+
+// Process is an instance labeled with its revision.
+type Process struct {
+	fleet.Instance
+	// RevisionLabel is the revision's name, with a suffix if the name has since been reused.
+	RevisionLabel string
+}
+
+// OtherProcesses returns the processes that may be running and do not belong to the named revision.
+// Processes on retired hosts are assumed to have exited.
+func (s *Snapshot) OtherProcesses(name string, cs *ClusterState) []Process {
+	var out []Process
+	for _, i := range cs.InstancesOf(s.Service) {
+		if cs.IsRetired(i.Host) || i.State == fleet.InstanceExited {
+			continue
+		}
+		label := i.Revision
+		if r := s.Revision(label); r.Exists() && !r.Value.Owns(i) {
+			label += " (an older revision with the same name)" // will be stopped as a stray
+		}
+		if label != name {
+			out = append(out, Process{i, label})
+		}
+	}
+	return out
+}

@@ -1,0 +1,201 @@
+package service
+
+import (
+	"fmt"
+	"slices"
+
+	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
+	"github.com/fairlead-platform/fairlead/internal/schema/canary"
+	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
+	"github.com/fairlead-platform/fairlead/internal/schema/naming"
+)
+
+// Release failures are caused by the deployed program or its settings. They are not retried.
+const (
+	FailureCannotStart saga.Code = "CannotStart" // missing command, directory or user
+	FailureCrashLoop   saga.Code = "CrashLoop"   // an instance exited repeatedly
+	FailureNotReady    saga.Code = "NotReady"    // an instance missed the ready timeout
+
+	// The remaining codes are those of rollbacks.
+	FailureErrorRate    = saga.Code(canary.ErrorRate)
+	FailureLatency      = saga.Code(canary.Latency)
+	FailureUnresponsive = saga.Code(canary.Unresponsive)
+	FailureInconclusive = saga.Code(ReasonInconclusive)
+)
+
+// Platform failures, including [saga.CodePlatformError], are retried with the same revision.
+const (
+	FailureHostUnreachable saga.Code = "HostUnreachable"
+	FailureHostError       saga.Code = "HostError"          // for example, a full disk or no free port
+	FailureOverridden      saga.Code = "InstanceOverridden" // an exclusive drain or restart waits for an override to end
+	FailureVolumeInUse     saga.Code = "VolumeInUse"        // a host reports another writer of a volume
+	FailureTrafficConflict saga.Code = "TrafficConflict"    // traffic targets another revision, which cannot run
+	FailureVolumeMoved     saga.Code = "VolumeMoved"        // starting the revision would reverse a [VolumeMove]
+)
+
+// MaxRestartsInRollout is how often an instance may be restarted during a rollout. One more exit fails it.
+const MaxRestartsInRollout = 3
+
+// IsReleaseFailure reports whether code blames the program or its settings, not the platform.
+func IsReleaseFailure(code saga.Code) bool {
+	switch code {
+	case FailureCannotStart, FailureCrashLoop, FailureNotReady, FailureErrorRate, FailureLatency, FailureUnresponsive, FailureInconclusive:
+		return true
+	}
+	return false
+}
+
+// FailedReleaseHint tells the operator what to do after the deployed program failed with code.
+func FailedReleaseHint(service string, code saga.Code) string {
+	check := "`fairlead logs " + service + "`"
+	if code == FailureCannotStart { // nothing ran, so there are no logs
+		check = "the image or command, directory and user"
+	}
+	return fmt.Sprintf("The release is not retried automatically. Check %s, then "+
+		"deploy a fix, run `fairlead retry %s`, or discard it with `fairlead abort %[2]s`.", check, service)
+}
+
+// failedAndNotRetried reports whether saga r failed because of the deployed program or its settings,
+// and no deploy, rollback, retry or abort has been requested since.
+func (d Desired) failedAndNotRetried(r saga.Record) bool {
+	return r.State == saga.Failed && IsReleaseFailure(r.Code) && r.Generation >= d.RolloutGeneration()
+}
+
+// BlockedBy reports whether saga r is a failed rollout that the operator must retry, replace or
+// abort. Only failures caused by the deployed program or its settings count.
+func (d Desired) BlockedBy(r saga.Record) bool {
+	return d.failedAndNotRetried(r) && (r.Kind == WorkDeploy || r.Generation >= d.TrafficGeneration)
+}
+
+// Operations has the rules about the service's sagas: which are running, have failed, or must stop.
+type Operations struct{ *Snapshot }
+
+// Operations applies the [Operations] rules to s.
+func (s *Snapshot) Operations() Operations { return Operations{s} }
+
+// FailedRelease returns the failed deploy or traffic change that awaits an operator, if any.
+func (s Operations) FailedRelease() (saga.Record, bool) {
+	for _, r := range s.Sagas {
+		if s.Desired.Value.BlockedBy(r.Value) {
+			return r.Value, true
+		}
+	}
+	return saga.Record{}, false
+}
+
+// IsFailedRelease reports whether the named revision's deploy failed and awaits an operator.
+func (s Operations) IsFailedRelease(revision string) bool {
+	return slices.ContainsFunc(s.Sagas, func(r Doc[saga.Record]) bool {
+		return r.Value.Subject == revision && s.Desired.Value.BlockedBy(r.Value)
+	})
+}
+
+// failedGeneration returns the newest generation that failed because of the program or its settings,
+// or zero. It ignores failures from before the last deploy, rollback, retry or abort.
+func (s Operations) failedGeneration() (generation int32) {
+	for _, r := range s.Sagas {
+		if s.Desired.Value.failedAndNotRetried(r.Value) && !(r.Value.Kind == WorkTraffic && s.CurrentRollout().yieldsToFix()) {
+			generation = max(generation, r.Value.Generation)
+		}
+	}
+	return generation
+}
+
+// FailedTrafficChange returns the failed traffic change that awaits an operator, if any.
+func (s Operations) FailedTrafficChange() (Doc[saga.Record], bool) {
+	for _, r := range s.Sagas {
+		if r.Value.Kind == WorkTraffic && s.Desired.Value.BlockedBy(r.Value) {
+			return r, true
+		}
+	}
+	return Doc[saga.Record]{}, false
+}
+
+// FailedTrafficCommand returns the saga of an operator's rollback or traffic command that has failed, if any.
+func (s Operations) FailedTrafficCommand() (saga.Record, bool) {
+	failed, ok := s.FailedTrafficChange()
+	return failed.Value, ok && !s.CurrentRollout().startedTrafficChange()
+}
+
+// WithoutFailedCommand returns the snapshot that results from withdrawing a [Operations.FailedTrafficCommand]: its
+// desired state asks for the traffic split that is in effect. If there is no such command, it returns s.
+func (s *Snapshot) WithoutFailedCommand() *Snapshot {
+	if _, failed := s.Operations().FailedTrafficCommand(); !failed {
+		return s
+	}
+	out, c := *s, s.Catalog.Value
+	d := s.Desired.Value.nextGenerationSameRollout(Author{})
+	if latest := s.Revision(c.Latest).Value; s.EffectiveLatestRevision() != c.Latest {
+		d = d.LastSuccessful(c, []Revision{latest})
+		d.RequestedGeneration, d.TrafficGeneration, out.DesiredDigest = 0, 0, latest.Digest
+	} else {
+		d.TrafficGeneration = d.Generation
+	}
+	out.Desired.Value = d.withAppliedTraffic(c)
+	return &out
+}
+
+// WithoutFailedSplit returns d without a split that an operator requested and that has failed. A new deploy must
+// not inherit it, or the traffic would move once the failed revision recovers.
+func (d Desired) WithoutFailedSplit(c Catalog, revs []Revision, sagas []saga.Record) Desired {
+	gains := func(t Target) bool { return t.Revision != "" && t.Percent > PercentOf(c.Traffic, t.Revision) }
+	failed := func(r saga.Record) bool { return r.Kind == WorkTraffic && d.BlockedBy(r) }
+	if c.Rollout.SetsTraffic() || !slices.ContainsFunc(sagas, failed) || !slices.ContainsFunc(d.LastSuccessful(c, revs).Traffic, gains) {
+		return d
+	}
+	return d.withAppliedTraffic(c)
+}
+
+func (d Desired) withAppliedTraffic(c Catalog) Desired {
+	if d.Traffic = c.trafficTargets(); d.PreviousSettings != nil {
+		before := *d.PreviousSettings
+		before.Traffic, d.PreviousSettings = c.trafficTargets(), &before
+	}
+	return d
+}
+
+// RolloutIncomplete reports whether r was started by a deploy or traffic change that has not succeeded.
+func (s Releases) RolloutIncomplete(r Revision) bool {
+	return r.State == RevisionPending || r.State == RevisionFailed ||
+		s.Desired.Value.TargetsRevision(r.Name) && !s.Catalog.Value.KeepsRunning(r.Name)
+}
+
+// CrashingSlots returns the slots of r that have been restarted and have no live process.
+func (r RunningRevision) CrashingSlots() []Slot {
+	return slices.DeleteFunc(slices.Clone(r.Slots), func(s Slot) bool {
+		all := r.Processes(s.ID, r.cluster)
+		return slices.ContainsFunc(all, func(i fleet.Instance) bool { return i.State == fleet.InstanceLive }) ||
+			!slices.ContainsFunc(all, func(i fleet.Instance) bool { return i.Restarts > 0 })
+	})
+}
+
+// Retry returns a desired state that retries a failed deploy or traffic change. A rollout that is
+// waiting for an automatic retry skips the rest of its delay.
+func Retry(d Desired, sagas []saga.Record) (Desired, error) {
+	if err := d.checkExists(); err != nil {
+		return Desired{}, err
+	}
+	if !slices.ContainsFunc(sagas, func(r saga.Record) bool {
+		rollout := r.Kind == WorkDeploy || r.Kind == WorkTraffic
+		backingOff := r.Open() && !r.RetryAt.IsZero() && r.Generation > d.AbortedGeneration
+		return d.BlockedBy(r) || rollout && backingOff
+	}) {
+		return Desired{}, naming.Invalidf("run `fairlead status "+d.Service+"` to see its rollout",
+			"service %s has no failed deploy to retry", d.Service)
+	}
+	next := d.nextGeneration(Author{})
+	next.Paused, next.AbortedGeneration = false, 0
+	return next, nil
+}
+
+// LastSuccessful returns d without the changes of a deploy or rollback that has not succeeded. A
+// new deploy inherits from it. If no deploy has succeeded yet, it returns d.
+func (d Desired) LastSuccessful(c Catalog, revs []Revision) Desired {
+	if !d.rolloutPending(c, revs) {
+		return d
+	}
+	latest, _ := findRevision(revs, c.Latest)
+	d = d.withSettings(d.PreviousSettings)
+	d.Template, d.Force, d.PreviousSettings = latest.Template.clone(), latest.Force, nil
+	return d
+}

@@ -1,0 +1,210 @@
+package service
+
+import (
+	"maps"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/fairlead-platform/fairlead/internal/schema/alert"
+	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
+)
+
+const (
+	// FailureMemory is how long a host is avoided after a program last failed on it.
+	FailureMemory = 30 * time.Minute
+	// A host fails a program after this many failed tasks in a row. Tasks also fail because of their
+	// input, so it takes more on a host where one has succeeded.
+	failedTasksOnNewHost, failedTasksOnProvenHost = 3, 10
+)
+
+// ReasonHostUnhealthy is the reason of the alert for a host on which things fail that work on others.
+const ReasonHostUnhealthy alert.Reason = "HostUnhealthy"
+
+// FailureLog remembers on which hosts each program has recently failed and succeeded, to tell a bad host
+// from a bad program. A program is a workload's template, identified by [Revision.Digest]. The zero value
+// is ready to use, and a nil log remembers nothing. It is safe for concurrent use.
+type FailureLog struct {
+	mu        sync.Mutex
+	workloads map[string]map[string]*hostResults // by name and digest
+}
+
+// hostResults holds one program's results, by host. No host has both failed and succeeded.
+type hostResults struct {
+	failed      map[string]hostFailure
+	succeeded   map[string]bool // true if a task finished or a process became stable, false if one only started
+	failedTasks map[string]int  // since the last success
+	updated     time.Time
+}
+
+type hostFailure struct {
+	at    time.Time
+	cause string
+}
+
+// blamesHosts reports whether the failures are few enough to be the hosts' fault. Otherwise moving the
+// program would not help, and would pile its instances on the hosts where it has yet to fail.
+func (h *hostResults) blamesHosts() bool { return len(h.failed) <= len(h.succeeded)+1 }
+
+// confirmed reports whether the program works on some host, and fails on few others. A good start is not
+// enough, because a program may crash everywhere after a few seconds.
+func (h *hostResults) confirmed() bool {
+	return h.blamesHosts() && slices.Contains(slices.Collect(maps.Values(h.succeeded)), true)
+}
+
+func (h *hostResults) fail(host, cause string, now time.Time) {
+	h.failed[host] = hostFailure{now, cause}
+	delete(h.succeeded, host)
+}
+
+func (h *hostResults) succeed(host string, since time.Time, stable bool) {
+	if f, failed := h.failed[host]; failed && f.at.After(since) {
+		return
+	} else if failed { // the cause has passed, so it was probably not that of any one host
+		clear(h.failed)
+		clear(h.failedTasks)
+	}
+	h.succeeded[host] = h.succeeded[host] || stable
+	delete(h.failedTasks, host)
+}
+
+func (l *FailureLog) update(r Revision, now time.Time, change func(*hostResults)) {
+	if l == nil {
+		return
+	}
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if l.workloads == nil {
+		l.workloads = map[string]map[string]*hostResults{}
+	}
+	if l.workloads[r.Service] == nil {
+		l.workloads[r.Service] = map[string]*hostResults{}
+	}
+	h := l.workloads[r.Service][r.Digest]
+	if h == nil {
+		h = &hostResults{failed: map[string]hostFailure{}, succeeded: map[string]bool{}, failedTasks: map[string]int{}}
+		l.workloads[r.Service][r.Digest] = h
+	}
+	h.updated = now
+	change(h)
+}
+
+// Fail records that r cannot run on host.
+func (l *FailureLog) Fail(r Revision, host, cause string, now time.Time) {
+	l.update(r, now, func(h *hostResults) { h.fail(host, cause, now) })
+}
+
+// Succeed records that an instance of r has been healthy on host from since until now. That outweighs only
+// earlier failures.
+func (l *FailureLog) Succeed(r Revision, host string, since, now time.Time) {
+	l.update(r, now, func(h *hostResults) { h.succeed(host, since, now.Sub(since) >= fleet.StableAfter) })
+}
+
+// RecordTask records the result of an attempt at one of r's tasks.
+func (l *FailureLog) RecordTask(r Revision, host string, failed bool, now time.Time) {
+	l.update(r, now, func(h *hostResults) {
+		if !failed {
+			h.succeed(host, now, true)
+			return
+		}
+		h.failedTasks[host]++
+		if n := h.failedTasks[host]; n >= failedTasksOnProvenHost || n >= failedTasksOnNewHost && !h.succeeded[host] {
+			h.fail(host, "its tasks keep failing", now)
+		}
+	})
+}
+
+// Avoided returns the set of hosts that r should not run on if it has a choice: those that seem to fail
+// it, and those that are known to fail another program of its workload.
+func (l *FailureLog) Avoided(r Revision) (hosts map[string]bool) {
+	if l == nil {
+		return nil
+	}
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	for digest, h := range l.workloads[r.Service] {
+		if len(h.failed) == 0 || !h.confirmed() && (digest != r.Digest || !h.blamesHosts()) {
+			continue
+		}
+		if hosts == nil {
+			hosts = map[string]bool{}
+		}
+		for host := range h.failed {
+			hosts[host] = true
+		}
+	}
+	return hosts
+}
+
+// Blames reports whether r has failed on host, and on so few others that another host may do better.
+func (l *FailureLog) Blames(r Revision, host string) bool {
+	if l == nil {
+		return false
+	}
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	h := l.workloads[r.Service][r.Digest]
+	return h != nil && h.blamesHosts() && !h.failed[host].at.IsZero()
+}
+
+// Workloads returns the names of the workloads that have a failure.
+func (l *FailureLog) Workloads() (names []string) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	for name, programs := range l.workloads {
+		if slices.ContainsFunc(slices.Collect(maps.Values(programs)), func(h *hostResults) bool { return len(h.failed) > 0 }) {
+			names = append(names, name)
+		}
+	}
+	return names
+}
+
+// Alerts returns an alert for each host that fails a program that works elsewhere, ordered by host. It
+// considers only the named workload, or all if the name is empty.
+func (l *FailureLog) Alerts(workload string) (out alert.List) {
+	if l == nil {
+		return nil
+	}
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	causes := map[string]map[string]string{} // by host and workload
+	for name, programs := range l.workloads {
+		for _, digest := range slices.Sorted(maps.Keys(programs)) {
+			for host, f := range programs[digest].failed {
+				if workload != "" && name != workload || !programs[digest].confirmed() {
+					break
+				}
+				if causes[host] == nil {
+					causes[host] = map[string]string{}
+				}
+				causes[host][name] = f.cause
+			}
+		}
+	}
+	for _, host := range slices.Sorted(maps.Keys(causes)) {
+		names := slices.Sorted(maps.Keys(causes[host]))
+		out.Add(ReasonHostUnhealthy, "Host {host} fails workloads that succeed on other hosts: {workloads}. They avoid it for now. "+
+			"The symptom for {workload} is that {cause}. Check the host, or run `fairlead cluster hosts drain {host}`.", host, names[:min(len(names), maxListedHosts)], names[0], causes[host][names[0]])
+	}
+	return out
+}
+
+// Forget drops the failures that are older than [FailureMemory], and those for which obsolete is true.
+func (l *FailureLog) Forget(now time.Time, obsolete func(host string) bool) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	for name, programs := range l.workloads {
+		maps.DeleteFunc(programs, func(_ string, h *hostResults) bool {
+			for host, f := range h.failed {
+				if now.Sub(f.at) >= FailureMemory || obsolete(host) {
+					delete(h.failed, host)
+					delete(h.failedTasks, host)
+				}
+			}
+			return now.Sub(h.updated) >= FailureMemory
+		})
+		if len(programs) == 0 {
+			delete(l.workloads, name)
+		}
+	}
+}

@@ -1,0 +1,313 @@
+package service
+
+import (
+	"slices"
+	"time"
+
+	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
+)
+
+// HealthState is a service's ability to serve requests, independent of any rollout.
+type HealthState string
+
+const (
+	HealthUnknown  HealthState = "unknown"
+	HealthReady    HealthState = "ready"    // every desired instance is healthy
+	HealthDegraded HealthState = "degraded" // only some instances are healthy
+	HealthDown     HealthState = "down"     // no instance is healthy
+)
+
+// HealthReason is the main cause of a HealthState. Its values are part of the API.
+type HealthReason string
+
+const (
+	ReasonNotObserved         HealthReason = "NotObserved"
+	ReasonNoRevision          HealthReason = "NoRevision"
+	ReasonRestoring           HealthReason = "Restoring"
+	ReasonNoInstances         HealthReason = "NoInstances"
+	ReasonHostUnreachable     HealthReason = "HostUnreachable"
+	ReasonHostRevoked         HealthReason = "HostRevoked"
+	ReasonIdentityRevoked     HealthReason = "IdentityRevoked"
+	ReasonCrashLoop           HealthReason = "CrashLoop"
+	ReasonInstancesUnhealthy  HealthReason = "InstancesUnhealthy"
+	ReasonInstancesOverridden HealthReason = "InstancesOverridden"
+	ReasonInstancesNotRunning HealthReason = "InstancesNotRunning"
+	ReasonInstancesNotReady   HealthReason = "InstancesNotReady"
+	ReasonNoEvidence          HealthReason = "NoEvidence"
+	ReasonScaledToZero        HealthReason = "ScaledToZero"
+)
+
+// InstanceHealth classifies one desired instance. Higher values are better.
+type InstanceHealth int
+
+const (
+	InstancePending    InstanceHealth = iota // not running
+	InstanceStarting                         // running, but not ready yet
+	InstanceCrashing                         // in a crash loop
+	InstanceUnhealthy                        // failing its health checks
+	InstanceOverridden                       // taken out of rotation by an operator
+	InstanceStandby                          // not ready, in a service that follows readiness
+	InstanceUnknown                          // in rotation, without recent evidence that it can serve
+	InstanceHealthy
+)
+
+// Health summarizes a service's instances for status output. Each desired instance is in exactly one
+// of the six counts.
+type Health struct {
+	Healthy, Unhealthy, Overridden, Unreachable, Pending, Unknown int
+	// Starting counts the pending instances that are running.
+	Starting int
+	// Recovering counts the unhealthy instances that have stayed live since a crash loop, and so receive requests.
+	Recovering int
+	// Standby counts the instances that wait to become ready, as the policy allows. They are not desired
+	// instances.
+	Standby int
+	// Dormant counts the slots that wait for a request. They are not desired instances.
+	Dormant int
+	// UnreachableHosts are the hosts of the unreachable instances, sorted.
+	UnreachableHosts []string
+	// HostRevoked is true if a desired instance is on a revoked host. It counts as pending.
+	HostRevoked bool
+	// IdentityRevoked is true if clients refuse a desired instance, because it serves mutual TLS with a
+	// revoked identity. It counts as unhealthy.
+	IdentityRevoked bool
+	// CrashLoop is true if a desired instance is in a crash loop. It counts as unhealthy.
+	CrashLoop bool
+	// Observed is false if this control plane has no current information about the instances.
+	Observed bool
+	// Restoring is true after a restore from backup, until the restored routes are published. Clients
+	// may then be using instances other than the counted ones.
+	Restoring bool
+	// NoRevision is true if no revision has traffic yet.
+	NoRevision bool
+	// Stopped is true for a pool that has no instances on purpose.
+	Stopped bool
+	// NoneEligible is true if health results exist, and none of them shows a healthy instance.
+	NoneEligible bool
+}
+
+// Add counts one desired instance.
+func (h *Health) Add(i InstanceHealth) {
+	switch i {
+	case InstanceHealthy:
+		h.Healthy++
+	case InstanceUnhealthy, InstanceCrashing:
+		h.Unhealthy++
+		h.CrashLoop = h.CrashLoop || i == InstanceCrashing
+	case InstanceOverridden:
+		h.Overridden++
+	case InstanceUnknown:
+		h.Unknown++
+	case InstanceStandby:
+		h.Standby++
+	case InstanceStarting:
+		h.Pending++
+		h.Starting++
+	default:
+		h.Pending++
+	}
+}
+
+// Desired returns the number of instances that should be serving.
+func (h *Health) Desired() int {
+	return h.Healthy + h.Unhealthy + h.Overridden + h.Unreachable + h.Pending + h.Unknown
+}
+
+// State derives the state and its reason from the counts.
+func (h *Health) State() (HealthState, HealthReason) {
+	impaired := HealthDegraded
+	if h.Healthy+h.Unknown+h.Recovering == 0 {
+		impaired = HealthDown
+	}
+	switch {
+	case !h.Observed:
+		return HealthUnknown, ReasonNotObserved
+	case h.Restoring:
+		return HealthUnknown, ReasonRestoring
+	case h.NoRevision:
+		return HealthDown, ReasonNoRevision
+	case h.IdentityRevoked:
+		return impaired, ReasonIdentityRevoked
+	case h.Unreachable > 0 && h.Healthy == 0 && !h.NoneEligible:
+		// Instances outlive their host process, so they may still be serving.
+		return HealthUnknown, ReasonHostUnreachable
+	case h.HostRevoked:
+		return impaired, ReasonHostRevoked
+	case h.Unreachable > 0:
+		return impaired, ReasonHostUnreachable
+	case h.CrashLoop:
+		return impaired, ReasonCrashLoop
+	case h.Unhealthy > 0:
+		return impaired, ReasonInstancesUnhealthy
+	case h.Pending > h.Starting:
+		return impaired, ReasonInstancesNotRunning
+	case h.Pending > 0, h.Standby > 0 && h.Desired() == 0:
+		return impaired, ReasonInstancesNotReady
+	case h.Overridden > 0:
+		return impaired, ReasonInstancesOverridden
+	case h.Unknown > 0:
+		return HealthUnknown, ReasonNoEvidence
+	case h.Stopped:
+		return HealthReady, ReasonNoInstances
+	case h.Healthy == 0 && h.Dormant > 0:
+		return HealthReady, ReasonScaledToZero
+	case h.Healthy == 0:
+		return HealthDown, ReasonNoInstances
+	}
+	return HealthReady, ""
+}
+
+// recoveringAfter is how long a process must be live after a crash loop before its service no longer counts as down.
+const recoveringAfter = 5 * time.Second
+
+// DeployedHealth computes the health of the revisions that have traffic. Instances on hosts that have
+// not connected yet count as unreachable. verdicts is keyed by instance ID. A live instance without a
+// verdict counts as healthy. revoked is true if the service's identity is revoked.
+func DeployedHealth(c Catalog, revisions []Revision, cs *ClusterState, verdicts map[string]InstanceHealth, revoked bool) Health {
+	h := Health{Observed: true, NoRevision: true, NoneEligible: len(verdicts) > 0}
+	for _, v := range verdicts {
+		h.NoneEligible = h.NoneEligible && v < InstanceUnknown
+	}
+	recovering := func(i fleet.Instance) bool {
+		verdict, evaluated := verdicts[i.ID]
+		return i.State == fleet.InstanceLive && cs.LiveFor(i) >= recoveringAfter && (!evaluated || verdict >= InstanceUnknown)
+	}
+	for _, r := range revisions {
+		if !c.Serves(r.Name) {
+			continue
+		}
+		h.NoRevision = false
+		h.Stopped = r.Template.Kind == PoolWorkload && len(r.Slots) == 0 && (c.Instances == 0 || c.Autoscaling.ScalesToZero())
+		for _, slot := range r.Slots {
+			if revoked && r.Template.MTLS {
+				h.Unhealthy++
+				h.IdentityRevoked = true
+				continue
+			}
+			if cs.Revoked[slot.Host] && !cs.IsRetired(slot.Host) {
+				h.Pending++
+				h.HostRevoked = true
+				continue
+			}
+			if cs.HostUnreachable(slot.Host) {
+				h.Unreachable++
+				h.UnreachableHosts = append(h.UnreachableHosts, slot.Host)
+				continue
+			}
+			if health := r.In(cs).SlotHealth(slot, verdicts); health <= InstanceStarting && c.Sleep.Asleep() && len(r.Processes(slot.ID, cs)) > 0 {
+				h.Dormant++
+			} else if health <= InstanceStarting && cs.ReachableOnlyVia(slot.Host) != "" {
+				h.addUnreported(slot)
+			} else {
+				h.Add(health)
+				if health == InstanceCrashing && slices.ContainsFunc(r.Processes(slot.ID, cs), recovering) {
+					h.Recovering++
+				}
+			}
+		}
+	}
+	if h.Desired()+h.Dormant+h.Standby == 0 && !h.NoRevision && !h.Stopped {
+		h.addUnattendedHandover(revisions, cs)
+	}
+	slices.Sort(h.UnreachableHosts)
+	h.UnreachableHosts = slices.Compact(h.UnreachableHosts)
+	return h
+}
+
+// addUnattendedHandover counts the new instances of an exclusive handover whose hosts are out of contact. Such a
+// host completes or undoes the handover by itself, so one of the revisions may be serving.
+func (h *Health) addUnattendedHandover(revisions []Revision, cs *ClusterState) {
+	for _, r := range revisions {
+		for _, slot := range r.Slots {
+			if cs.HostUnreachable(slot.Host) || cs.ReachableOnlyVia(slot.Host) != "" {
+				h.addUnreported(slot)
+			}
+		}
+	}
+}
+
+// addUnreported counts an instance that its host may have started since its last report.
+func (h *Health) addUnreported(slot Slot) {
+	h.Unreachable, h.UnreachableHosts, h.NoneEligible = h.Unreachable+1, append(h.UnreachableHosts, slot.Host), false
+}
+
+// SlotHealth returns the health of one instance, given health check results by instance ID. During a
+// restart the slot has two processes, and the healthier one counts.
+func (r RunningRevision) SlotHealth(slot Slot, verdicts map[string]InstanceHealth) InstanceHealth {
+	best := InstancePending
+	for _, i := range r.Processes(slot.ID, r.cluster) {
+		verdict, evaluated := verdicts[i.ID]
+		if !evaluated {
+			verdict = InstanceHealthy
+		}
+		switch r.cluster.ProcessState(i, verdict) {
+		case fleet.InstanceLive:
+			best = max(best, verdict, InstanceStarting)
+		case fleet.InstanceStarting:
+			best = max(best, InstanceStarting)
+		case fleet.InstanceUnhealthy:
+			best = max(best, InstanceUnhealthy)
+		case InstanceOnStandby:
+			best = max(best, InstanceStandby)
+		case InstanceCrashLoop:
+			best = max(best, InstanceCrashing)
+		}
+	}
+	return best
+}
+
+// HostUnreachable reports whether a host that should be running is in contact with neither the
+// control plane nor a gateway.
+func (cs *ClusterState) HostUnreachable(host string) bool {
+	h := cs.Hosts[host]
+	return !h.Reachable() && !h.Left && !cs.IsRetired(host) && !cs.Revoked[host] && cs.ReachableOnlyVia(host) == ""
+}
+
+// States that ProcessState returns in addition to those that hosts report.
+const (
+	InstanceCrashLoop       fleet.InstanceState = "crash-loop"
+	InstanceOnStandby       fleet.InstanceState = "standby"
+	InstanceHostUnreachable fleet.InstanceState = "host-unreachable"
+	InstanceHostRetired     fleet.InstanceState = "host-retired"
+	InstanceHostRevoked     fleet.InstanceState = "host-revoked"
+)
+
+// ProcessState returns i's state for display, or its host's state if the report may be outdated.
+// verdict is discovery's assessment of the instance.
+func (cs *ClusterState) ProcessState(i fleet.Instance, verdict InstanceHealth) fleet.InstanceState {
+	switch {
+	case i.State == fleet.InstanceExited && !cs.crashLooping(i):
+	case cs.IsRetired(i.Host):
+		return InstanceHostRetired
+	case cs.Revoked[i.Host]:
+		return InstanceHostRevoked
+	case cs.HostUnreachable(i.Host):
+		return InstanceHostUnreachable
+	case i.State == fleet.InstanceDraining, i.State == fleet.InstanceDormant:
+	case cs.crashLooping(i):
+		return InstanceCrashLoop
+	case verdict == InstanceStandby && i.AwaitsReadiness:
+		return InstanceOnStandby
+	case verdict == InstanceUnhealthy:
+		return fleet.InstanceUnhealthy
+	}
+	return i.State
+}
+
+// States that RevisionState returns in place of [RevisionServing]. They are never stored.
+const (
+	RevisionActive  RevisionState = "active"  // has a share of the traffic or a tag
+	RevisionStandby RevisionState = "standby" // deployed, but receives no requests
+)
+
+// RevisionState returns r's state for display.
+func (c Catalog) RevisionState(r Revision) RevisionState {
+	routed := func(p TrafficShare) bool { return p.Revision == r.Name && (p.Percent > 0 || p.Tag != "") }
+	switch {
+	case r.State != RevisionServing:
+		return r.State
+	case slices.ContainsFunc(c.Traffic, routed):
+		return RevisionActive
+	}
+	return RevisionStandby
+}

@@ -1,0 +1,197 @@
+package service
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
+)
+
+// RunningRevision answers questions about the processes in the slots of a revision.
+type RunningRevision struct {
+	Revision
+	cluster *ClusterState
+}
+
+// In returns r with its processes as the cluster reports them.
+func (r Revision) In(cs *ClusterState) RunningRevision { return RunningRevision{r, cs} }
+
+// slotEjected reports whether the slot has running processes and all of them were taken out of
+// rotation, as unhealthy or by an override.
+func (r RunningRevision) slotEjected(s Slot) bool {
+	some := false
+	for _, i := range r.Processes(s.ID, r.cluster) {
+		if !i.State.HasProcess() {
+			continue
+		}
+		if some = true; !r.cluster.Ejected(i.Service, i.ID) {
+			return false
+		}
+	}
+	return some
+}
+
+// slotDown reports whether the slot's host is reachable and reports no live process in it.
+func (r RunningRevision) slotDown(s Slot) bool {
+	isLive := func(i fleet.Instance) bool { return i.State == fleet.InstanceLive }
+	return r.cluster.Hosts[s.Host].Reachable() && !slices.ContainsFunc(r.Processes(s.ID, r.cluster), isLive)
+}
+
+// isSilent reports whether the leader has lost contact with the host, and no gateway is connected to it.
+func (cs *ClusterState) isSilent(host string) bool {
+	h, known := cs.Hosts[host]
+	return known && !h.Reachable() && cs.ReachableOnlyVia(host) == ""
+}
+
+// ShrinkUnhealthyFirst marks instances to be stopped until n remain. It starts with those that are not
+// live, reachable or in rotation, newest first, and continues with those in evacuated zones. A
+// healthy instance in such a zone outlasts an unhealthy one elsewhere, because it can still serve.
+// [Revision.Shrink] chooses the rest, among the idle ones first.
+func (r Revision) ShrinkUnhealthyFirst(n int, cs *ClusterState) Revision {
+	if len(r.Slots) <= n {
+		return r.Shrink(n)
+	}
+	limits := cs.ZoneLimits
+	unhealthy := filter(r.Slots, func(s Slot) bool { return r.In(cs).slotDown(s) || r.In(cs).slotEjected(s) || cs.isSilent(s.Host) })
+	slices.Reverse(unhealthy)
+	slices.SortStableFunc(unhealthy, func(a, b Slot) int { return limits.withheld(b.Zone) - limits.withheld(a.Zone) })
+	unhealthy = unhealthy[:min(len(unhealthy), len(r.Slots)-n)]
+	r.Slots, r.Leaving = SlotsExcept(r.Slots, unhealthy), append(slices.Clip(r.Leaving), unhealthy...)
+	if busy := r.In(cs).BusySlots(); len(busy) > 0 && len(r.Slots) > n {
+		idle := SlotsExcept(surplusSlots(r.Slots, len(r.Slots), limits), busy)
+		r = r.evict(idle[:min(len(idle), len(r.Slots)-n)])
+	}
+	return r.shrink(n, limits)
+}
+
+// WorstFirst returns the slots in restart order: those with no process or an unhealthy one, then
+// those whose health is unconfirmed, then healthy ones. The sort is stable.
+func (r RunningRevision) WorstFirst(slots []Slot) []Slot {
+	var byRank [3][]Slot
+	for _, s := range slots {
+		rank := r.healthRank(s)
+		byRank[rank] = append(byRank[rank], s)
+	}
+	return slices.Concat(byRank[:]...)
+}
+
+// healthRank returns 0 for an empty or unhealthy slot, 1 if health is unconfirmed, or else 2.
+func (r RunningRevision) healthRank(s Slot) int {
+	running := slices.DeleteFunc(slices.Clone(r.Processes(s.ID, r.cluster)), func(i fleet.Instance) bool { return i.State == fleet.InstanceExited })
+	switch {
+	case len(running) == 0 || r.slotEjected(s):
+		return 0
+	case slices.ContainsFunc(running, func(i fleet.Instance) bool { return r.cluster.Unverified(i.Service, i.ID) }):
+		return 1
+	}
+	return 2
+}
+
+// minEjectedPerHost is how many instances must be unhealthy before their host is suspected.
+const minEjectedPerHost = 2
+
+// UnhealthyHosts returns an alert message for each suspect host, keyed by name. A host is suspect if
+// all of its live instances are ejected, although one of their services is healthy elsewhere.
+func (cs *ClusterState) UnhealthyHosts() map[string]string {
+	unhealthy := map[string]string{}
+	hasVerdict := func(i fleet.Instance) bool { return i.State == fleet.InstanceLive && i.Address != "" }
+	healthy := func(i fleet.Instance) bool { return hasVerdict(i) && !cs.Ejected(i.Service, i.ID) }
+	healthyServices := map[string]bool{}
+	isServiceHealthy := func(name string) bool {
+		if _, known := healthyServices[name]; !known {
+			healthyServices[name] = slices.ContainsFunc(cs.InstancesOf(name), healthy)
+		}
+		return healthyServices[name]
+	}
+	for host, h := range cs.Hosts {
+		if cs.Expired[host] || slices.ContainsFunc(h.Instances, healthy) { // usually needs only one verdict
+			continue
+		}
+		var services []string // of each ejected instance
+		for _, i := range h.Instances {
+			if hasVerdict(i) && !cs.Overridden(i.Service, i.ID) {
+				services = append(services, i.Service)
+			}
+		}
+		slices.Sort(services)
+		if elsewhere := slices.Compact(filter(services, isServiceHealthy)); len(services) >= minEjectedPerHost && len(elsewhere) > 0 {
+			unhealthy[host] = fmt.Sprintf("Host %s has no healthy instances (0/%d), although its services (%s) are "+
+				"healthy elsewhere. New instances avoid it. Run `fairlead cluster hosts drain %[1]s`.",
+				host, len(services), strings.Join(elsewhere, ", "))
+		}
+	}
+	return unhealthy
+}
+
+// Avoiding returns cs with placement using the given hosts only as a last resort.
+func (cs *ClusterState) Avoiding(hosts map[string]bool) *ClusterState {
+	next := *cs
+	next.avoided = hosts
+	return &next
+}
+
+// OtherHosts returns up to n hosts that can take another instance of r, and that it does not avoid.
+func (r Revision) OtherHosts(n int, cs *ClusterState) (names []string) {
+	f := newHostFilter(r, cs)
+	_, slots := countSlots(r.Slots)
+	for name, h := range cs.Hosts {
+		if len(names) < n && h.Reachable() && !cs.MassOutage && !f.avoids(name) && f.rejection(name, slots[name]) == "" {
+			names = append(names, name)
+		}
+	}
+	return names
+}
+
+// MoveFailed returns r with those of the slots whose hosts seem to be at fault marked to stop, and replaced
+// on other hosts. It also returns the slots that it moved. A slot stays if no better host has room.
+func (r Revision) MoveFailed(slots []Slot, cs *ClusterState) (_ Revision, moved []Slot) {
+	slots = filter(slots, func(s Slot) bool { return cs.Failures.Blames(r, s.Host) && slices.Contains(r.Slots, s) })
+	if len(slots) == 0 {
+		return r, nil
+	}
+	hosts := newPlacer(r.evict(slots), cs)
+	var added []Slot
+	for range slots {
+		h, err := hosts.next()
+		if err != nil || hosts.filter.avoids(h.Name) || hosts.filter.lacksRuntime(h.Name) {
+			break
+		}
+		added = append(added, Slot{ID: fleet.SlotID(r.Name, r.NextIndex), Host: h.Name, Zone: h.Zone})
+		r.NextIndex++
+	}
+	failed := map[string]time.Time{}
+	for host, at := range r.FailedHosts {
+		if cs.Now.Sub(at) < FailureMemory {
+			failed[host] = at
+		}
+	}
+	for _, s := range slots[:len(added)] {
+		failed[s.Host] = cs.Now
+	}
+	r = r.evict(slots[:len(added)])
+	r.FailedHosts = failed
+	r.Slots = append(r.Slots, added...)
+	return r, slots[:len(added)]
+}
+
+// MoveFailing applies [Revision.MoveFailed] to the slots that should have a live instance, and have none.
+func (r Revision) MoveFailing(cs *ClusterState) (_ Revision, moved []Slot) {
+	if len(cs.Failures.Avoided(r)) == 0 {
+		return r, nil // the common case, which must be cheap
+	}
+	return r.MoveFailed(filter(r.Slots, func(s Slot) bool {
+		return r.In(cs).slotDown(s) && slices.ContainsFunc(r.Processes(s.ID, cs), func(i fleet.Instance) bool { return !i.Sleep.Asleep() })
+	}), cs)
+}
+
+// planMoveFailing plans to move instances off a host on which they cannot run.
+func (p planner) planMoveFailing() Work {
+	for _, doc := range p.snapshot.ActiveRevisions() {
+		if _, moved := doc.Value.MoveFailing(p.cluster); len(moved) > 0 && !p.snapshot.Routes.Value.Withheld {
+			return Work{Kind: WorkMoveFailing, Revision: doc.Value.Name, Reason: fmt.Sprintf("%s keeps failing on host %s", moved[0].ID, moved[0].Host)}
+		}
+	}
+	return Work{}
+}

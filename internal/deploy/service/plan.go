@@ -1,0 +1,465 @@
+package service
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
+	"github.com/fairlead-platform/fairlead/internal/schema/alert"
+	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
+	"github.com/fairlead-platform/fairlead/internal/schema/routing"
+)
+
+// Values of Work.Kind. Work that runs as a saga uses the saga's kind.
+const (
+	WorkNone             = ""
+	WorkDeploy           = "deploy"
+	WorkTraffic          = "traffic"
+	WorkScale            = "scale"
+	WorkRestart          = "restart"
+	WorkDelete           = "delete"
+	WorkCollect          = "collect"        // stop unused instances and retire unused revisions
+	WorkRepairRoutes     = "repair-routes"  // republish the last successfully applied routes
+	WorkRepairSlots      = "repair-slots"   // reassign slots that are missing on their hosts
+	WorkRenumberSlots    = "renumber-slots" // give up slot IDs that a revision newer than the backup uses
+	WorkEndRestart       = "end-restart"    // stop the extra processes of an interrupted restart
+	WorkReplaceLost      = "replace-lost"   // replace some of the instances on lost hosts
+	WorkMoveFailing      = "move-failing"   // replace instances that fail because of their host
+	WorkMarkApplied      = "observe"        // mark the desired state as applied
+	WorkTrimHistory      = "trim"           // delete history beyond the retention limits
+	WorkDropRoutes       = "drop-routes"    // remove a deleted service's routes record
+	WorkReleaseHostNames = "claims"         // release unused host names
+	WorkRecordExits      = "record-exits"   // add events for unexpected exits
+	WorkStopStrays       = "stop-strays"    // stop processes that have no slot
+	WorkExpireWarm       = "expire-warm"    // stop keeping the previous revision for a rollback
+	WorkMoveWarm         = "move-warm"      // move the revision kept for a rollback to other hosts
+	WorkNeedsOperator    = "needs-operator" // set or clear Catalog.NeedsOperator
+	WorkSleep            = "sleep"          // stop the last instances of an idle service
+	WorkWake             = "wake"           // start them again, or record that a request did
+	WorkAdopt            = "adopt"          // move a waiting deploy to a newer generation
+)
+
+// Cleanup delays and history limits, per service.
+const (
+	CollectAfter        = 10 * time.Second // how long a revision must be unused before it is stopped
+	StrayGracePeriod    = time.Minute      // how long a process without a slot may keep running
+	maxCollectBacklog   = 10               // with more unused revisions, cleanup runs before deploys
+	MaxRetiredRevisions = 20
+	MaxFinishedSagas    = 20
+	MaxEvents           = 500
+	historySlack        = 5  // extra revisions or sagas allowed, so that deletes are batched
+	eventSlack          = 50 // extra events allowed, so that deletes are batched
+)
+
+// Work is the next action for a service's worker.
+type Work struct {
+	Kind string
+	// Saga is the saga to resume, if any.
+	Saga saga.Record
+	// SagaVersion is Saga's version in the store. Zero starts a new saga.
+	SagaVersion uint64
+	Revision    string
+	Reason      string
+	// Cause is Reason with its code. It is set only for WorkWake.
+	Cause alert.Alert
+	// NeedsOperator describes a problem that requires manual action. Work may proceed despite it.
+	NeedsOperator string
+}
+
+// Plan returns the next work for a service, based only on its arguments. The priority order is
+// deletion, open sagas, requested changes, repairs, and cleanup.
+func Plan(s *Snapshot, cs *ClusterState) Work {
+	p := planner{s, cs}
+	work := p.planSleep(p.nextWork())
+	if recorded := s.Catalog.Value.NeedsOperator; work.Kind == WorkNone && s.Catalog.Exists() && recorded != work.NeedsOperator {
+		work.Kind, work.Reason = WorkNeedsOperator, "a problem that needs an operator appeared, changed or was resolved"
+	}
+	return work
+}
+
+// planner holds the rules that choose a service's next work. Each plan method is one rule.
+type planner struct {
+	snapshot *Snapshot
+	cluster  *ClusterState
+}
+
+// nextWork returns the highest-priority action that the service needs, if any.
+func (p planner) nextWork() Work {
+	if reason := p.snapshot.corruptRecordMessage(); reason != "" {
+		return Work{NeedsOperator: reason}
+	}
+	if work, blocking := p.planDelete(); blocking {
+		return work
+	}
+	if !p.snapshot.Desired.Exists() {
+		return p.planLeftovers()
+	}
+	if work := p.planRenumberSlots(); work.Kind != WorkNone {
+		return work
+	}
+	if work, blocking := p.planResumeSaga(); blocking {
+		return work
+	}
+	if work, blocking := p.planOldVolume(); blocking {
+		return work
+	}
+	needs := ""
+	for _, next := range []func() Work{
+		p.planLostExclusive, p.planRollout, p.planDeployAfterCleanup, p.planTrafficChange, p.planScaleIfPossible,
+		p.planReplaceLost, p.planRestart, p.planMarkApplied, p.planRepairRoutes, p.planRejectedRoute,
+		p.planExpireWarm, p.planMoveFailing, p.planRepairSlots, p.planEndRestart, p.planExitEvents,
+		p.planMoveWarm, p.planRevisionCleanup, p.planStopStrays, p.planReleaseHostNames, p.planHistoryCleanup,
+	} {
+		work := next()
+		needs = cmp.Or(work.NeedsOperator, needs)
+		if work.Kind != WorkNone {
+			work.NeedsOperator = needs
+			return work
+		}
+	}
+	return Work{NeedsOperator: needs}
+}
+
+// corruptRecordMessage describes a corrupt record that prevents planning, or returns "". Corrupt
+// routes are ignored, because they can be republished.
+func (s *Snapshot) corruptRecordMessage() string {
+	for _, b := range s.Corrupt {
+		switch b.Kind {
+		case KindDesired.Name, KindCatalog.Name, KindRevision.Name, KindSaga.Name:
+			return fmt.Sprintf("cannot read %s record %s (version %d): %s; repair it or remove it from the store", b.Kind, b.Name, b.Version, b.Problem)
+		}
+	}
+	return ""
+}
+
+// planDelete starts or resumes the service's deletion. If blocking is true, nothing else may run.
+func (p planner) planDelete() (work Work, blocking bool) {
+	for _, r := range p.snapshot.Sagas {
+		if r.Value.Kind != WorkDelete || !r.Value.Open() {
+			continue
+		}
+		if reason := p.cluster.CannotResumeReason(r.Value); reason != "" {
+			return Work{NeedsOperator: reason}, true
+		}
+		newer := p.snapshot.Desired.Value.Generation > r.Value.Generation
+		if r.Value.State == saga.Running || newer || p.cluster.RetryDue(r.Value) {
+			return newResumeSagaWork(r, "the service is being deleted"), true
+		}
+		return Work{}, true
+	}
+	if p.snapshot.Desired.Exists() && p.snapshot.Desired.Value.Deleted {
+		return Work{Kind: WorkDelete, Reason: fmt.Sprintf("generation %d deletes the service", p.snapshot.Desired.Value.Generation)}, true
+	}
+	return Work{}, false
+}
+
+// planLeftovers cleans up after a service that has no desired state.
+func (p planner) planLeftovers() Work {
+	if len(p.snapshot.Revisions)+len(p.snapshot.Sagas) > 0 || p.snapshot.Catalog.Exists() {
+		return Work{NeedsOperator: "the service has stored records but no desired state; deploy it again, then delete it if it is not needed"}
+	}
+	if p.snapshot.Routes.Exists() && p.snapshot.Routes.Value.Current.Deleted && p.allGatewaysPersistedRoutes() {
+		return Work{Kind: WorkDropRoutes, Reason: "all gateways have persisted the service's deletion"}
+	}
+	return p.planStopStrays()
+}
+
+// allGatewaysPersistedRoutes reports whether every known gateway serves and has persisted the current
+// routes.
+func (p planner) allGatewaysPersistedRoutes() bool {
+	for _, g := range p.cluster.Gateways {
+		floor, unknown := g.oldestTableFor(p.snapshot.Service, p.cluster)
+		if unknown || floor < p.snapshot.Routes.Version {
+			return false
+		}
+	}
+	return true
+}
+
+// planResumeSaga selects an unfinished saga to resume. If blocking is true, nothing else may run.
+func (p planner) planResumeSaga() (work Work, blocking bool) {
+	for _, doc := range p.snapshot.Sagas {
+		r := doc.Value
+		if !r.Open() {
+			continue
+		}
+		if reason := p.cluster.CannotResumeReason(r); reason != "" {
+			return Work{NeedsOperator: reason}, true
+		}
+		cancelReason := cmp.Or(p.snapshot.Operations().AbortReason(r), p.snapshot.Operations().SupersededReason(r))
+		switch {
+		case cancelReason != "" && r.State != saga.Compensating:
+			return newResumeSagaWork(doc, cancelReason), true
+		case r.State != saga.Compensating && p.snapshot.Operations().PauseReason(r) != "" && p.snapshot.Routes.Value.Saga != r.ID:
+			continue // paused; maintenance of the serving revisions continues
+		case r.State != saga.Compensating && p.snapshot.Operations().PauseReason(r) != "":
+			return Work{}, true // paused after publishing routes, which must not be repaired
+		case p.snapshot.Operations().YieldsToRollout(r, p.cluster):
+			continue
+		case r.State == saga.Running:
+			return newResumeSagaWork(doc, "the operation is in progress"), true
+		case r.State == saga.Compensating:
+			if r.RetryAt.IsZero() || p.cluster.RetryDue(r) {
+				return newResumeSagaWork(doc, "a failed attempt must be undone"), true
+			}
+			needs := fmt.Sprintf("cleanup after attempt %d of operation %s failed: %s; retrying automatically", r.Attempt, r.ID, r.Effects["undo"])
+			return Work{NeedsOperator: needs}, true
+		case p.snapshot.Desired.Value.Generation > r.Generation && p.snapshot.Desired.Value.RolloutGeneration() <= r.Generation && r.Kind == WorkDeploy:
+			work := newResumeSagaWork(doc, fmt.Sprintf("generation %d does not affect the waiting deploy", p.snapshot.Desired.Value.Generation))
+			work.Kind = WorkAdopt
+			return work, true
+		case p.snapshot.Desired.Value.Generation > r.Generation:
+			return newResumeSagaWork(doc, fmt.Sprintf("generation %d requests a retry", p.snapshot.Desired.Value.Generation)), true
+		case p.cluster.RetryDue(r):
+			return newResumeSagaWork(doc, fmt.Sprintf("the retry delay after attempt %d has elapsed", r.Attempt)), true
+		}
+	}
+	return Work{}, false
+}
+
+// newResumeSagaWork returns a work item that makes the controller resume the stored saga.
+func newResumeSagaWork(doc Doc[saga.Record], reason string) Work {
+	return Work{Kind: doc.Value.Kind, Saga: doc.Value, SagaVersion: doc.Version, Revision: doc.Value.Subject, Reason: reason}
+}
+
+// AbortReason returns a message if an operator aborted the saga, or "" otherwise.
+func (s Operations) AbortReason(r saga.Record) string {
+	switch r.Kind {
+	case WorkDeploy, WorkTraffic, WorkScale, WorkRestart:
+		if d := s.Desired.Value; d.AbortedGeneration > 0 && r.Generation <= d.AbortedGeneration {
+			return fmt.Sprintf("requested by an operator in generation %d", d.AbortedGeneration+1)
+		}
+	}
+	return ""
+}
+
+// PauseReason returns a message if saga r must wait because an operator paused the rollout, or "".
+func (s Operations) PauseReason(r saga.Record) string {
+	if !s.Desired.Value.Paused || r.Kind != WorkDeploy && r.Kind != WorkTraffic {
+		return ""
+	}
+	switch at := r.CurrentStep(); {
+	case r.Kind == WorkTraffic && s.CurrentRollout().startedTrafficChange():
+		return "" // a pause holds the rollout's next step, and must not delay its rollback
+	case at == "finalize" || at == "record" || at == "", s.Routes.Value.Queueing():
+		// The final step only records the published routes, and queued requests must not wait.
+		return ""
+	default:
+		return fmt.Sprintf("paused before the %s step; to continue, run: fairlead rollout resume %s", at, s.Service)
+	}
+}
+
+// SupersededReason describes the newer request that replaces an open saga, or returns "".
+func (s Operations) SupersededReason(r saga.Record) string {
+	if r.Kind == WorkDelete || !s.Desired.Exists() {
+		return ""
+	}
+	d := s.Desired.Value
+	if d.Deleted {
+		return fmt.Sprintf("generation %d deletes the service", d.Generation)
+	}
+	switch r.Kind {
+	case WorkDeploy:
+		rev := s.Revision(r.Subject)
+		if rev.Exists() && !s.matchesDesired(rev.Value) {
+			return fmt.Sprintf("generation %d requests a different release", d.Generation)
+		}
+	case WorkTraffic:
+		// A newer generation with the same traffic does not supersede the saga.
+		if recorded := r.Effects[EffectDesiredTraffic]; recorded != "" && recorded != s.Routing().DesiredTrafficKey() {
+			return fmt.Sprintf("generation %d requests different traffic settings", d.Generation)
+		}
+		if s.CurrentRollout().overtakes(r) {
+			return fmt.Sprintf("generation %d does not wait for the rollback", d.Generation)
+		}
+	case WorkScale, WorkRestart:
+		if d.Generation > r.Generation {
+			return fmt.Sprintf("generation %d changed the service", d.Generation)
+		}
+	}
+	return ""
+}
+
+// matchesDesired reports whether r has the desired template, with no forced redeploy since.
+func (s *Snapshot) matchesDesired(r Revision) bool {
+	return r.Digest == s.DesiredDigest && r.Force == s.Desired.Value.Force
+}
+
+func (p planner) planDeploy() Work {
+	d := p.snapshot.Desired.Value
+	if latest := p.snapshot.Revision(p.snapshot.EffectiveLatestRevision()); latest.Exists() && p.snapshot.matchesDesired(latest.Value) {
+		return Work{}
+	}
+	if p.snapshot.Operations().failedGeneration() > 0 {
+		return Work{}
+	}
+	if r := p.snapshot.Catalog.Value.Rollout; p.snapshot.Releases().rollingBack() && p.snapshot.matchesDesired(p.snapshot.Revision(r.Baseline).Value) {
+		return Work{} // the rollback restores the requested release
+	}
+	for _, doc := range p.snapshot.Sagas {
+		r := doc.Value
+		if r.Kind != WorkDeploy {
+			continue
+		}
+		rev := p.snapshot.Revision(r.Subject)
+		same := rev.Exists() && p.snapshot.matchesDesired(rev.Value)
+		if same && (r.Open() || r.State == saga.Failed && r.Generation <= d.AbortedGeneration) {
+			return Work{} // awaiting a retry, or aborted
+		}
+	}
+	name := RevisionName(p.snapshot.Service, p.snapshot.NextRevisionNumber(p.cluster))
+	return Work{Kind: WorkDeploy, Revision: name, Reason: fmt.Sprintf("generation %d requires a new revision", d.Generation)}
+}
+
+// hasWaitingSaga reports whether a saga of the given kind is paused, or awaits a retry for the
+// current generation.
+func (p planner) hasWaitingSaga(kind string) bool {
+	return slices.ContainsFunc(p.snapshot.Sagas, func(d Doc[saga.Record]) bool {
+		return d.Value.Kind == kind && d.Value.Open() && (d.Value.Generation >= p.snapshot.Desired.Value.Generation ||
+			p.snapshot.Operations().PauseReason(d.Value) != "")
+	})
+}
+
+// planTrafficChange plans a saga to apply a changed traffic split, latest revision or list of host names.
+func (p planner) planTrafficChange() Work {
+	c := p.snapshot.Catalog.Value
+	if _, failed := p.snapshot.Operations().FailedTrafficChange(); failed || c.Latest == "" {
+		return Work{}
+	}
+	latest := p.snapshot.EffectiveLatestRevision()
+	parts, err := p.snapshot.Routing().DesiredShares(latest)
+	if err != nil {
+		return Work{NeedsOperator: err.Error()}
+	}
+	d := p.snapshot.DesiredFor(latest)
+	sameAccess := slices.Equal(d.AllHostNames(), c.HostNames) && d.ClusterLocal == c.ClusterLocal
+	if latest == c.Latest && slices.Equal(parts, c.Traffic) && sameAccess || p.hasWaitingSaga(WorkTraffic) {
+		return Work{}
+	}
+	if sameAccess && p.deployReplacesTrafficCommand() {
+		return Work{}
+	}
+	return Work{Kind: WorkTraffic, Reason: fmt.Sprintf("generation %d changes traffic, host names or visibility", p.snapshot.Desired.Value.Generation)}
+}
+
+// deployReplacesTrafficCommand reports whether a deploy that has yet to start was requested after the last
+// traffic command. It applies that command itself, whose failure would otherwise count as the deploy's.
+func (p planner) deployReplacesTrafficCommand() bool {
+	d := p.snapshot.Desired.Value
+	return d.TrafficGeneration < d.RolloutGeneration() && !p.snapshot.CurrentRollout().startedTrafficChange() && p.planDeploy().Kind == WorkDeploy
+}
+
+// ActiveRevisions returns the latest revision and those in the traffic split. If a revision is
+// configured to run alone ([HandoverExclusive]), the one with the most traffic wins any conflict.
+func (s *Snapshot) ActiveRevisions() []Doc[Revision] {
+	var out []Doc[Revision]
+	for _, r := range s.Revisions {
+		if s.Catalog.Value.Referenced(r.Value.Name) && !s.mustStayStopped(r.Value) {
+			out = append(out, r)
+		}
+	}
+	return out
+}
+
+func (p planner) planScale() Work {
+	for _, r := range p.snapshot.ActiveRevisions() {
+		if gone := r.Value.SlotsOnLostHosts(p.cluster); len(gone) > 0 && !p.hasWaitingSaga(WorkScale) {
+			return Work{Kind: WorkScale, Reason: fmt.Sprintf("host %s, which ran instance %s, is lost", gone[0].Host, gone[0].ID)}
+		}
+		if drains := r.Value.SlotsOnDrainingHosts(p.cluster); len(drains) > 0 && !p.hasWaitingSaga(WorkScale) {
+			return Work{Kind: WorkScale, Reason: fmt.Sprintf("instance %s must move off host %s (%s)",
+				drains[0].ID, drains[0].Host, p.cluster.DrainReason(drains[0].Host))}
+		}
+		if n := p.snapshot.Scaling().InstanceCount(r.Value); len(r.Value.Slots) != n && !p.hasWaitingSaga(WorkScale) {
+			return Work{Kind: WorkScale, Reason: fmt.Sprintf("%s has %d instances, but %d are desired", r.Value.Name, len(r.Value.Slots), n)}
+		}
+	}
+	return Work{}
+}
+
+// PendingRestart returns the generation of the restart that has yet to finish, or 0. A finished restart
+// does not apply to a revision that gets traffic later.
+func (s Operations) PendingRestart() int32 {
+	if requested := s.Desired.Value.RestartGeneration; requested > s.Catalog.Value.FinishedRestart {
+		return requested
+	}
+	return 0
+}
+
+func (p planner) planRestart() Work {
+	// A restart that a deploy overtook resumes only if the rollout fails. It may hang on the old revision.
+	if r := p.snapshot.Catalog.Value.Rollout; r.Phase == PhaseProgressing || r.Phase == PhaseConfirming {
+		if p.snapshot.Revision(r.Revision).Value.RestartGeneration >= p.snapshot.Desired.Value.RestartGeneration {
+			return Work{}
+		}
+	}
+	for _, r := range p.snapshot.ActiveRevisions() {
+		if r.Value.RestartGeneration < p.snapshot.Operations().PendingRestart() && !p.hasWaitingSaga(WorkRestart) {
+			return Work{Kind: WorkRestart, Reason: "a restart was requested"}
+		}
+	}
+	return Work{}
+}
+
+// planMarkApplied plans to mark the desired state as applied once it needs no further work.
+func (p planner) planMarkApplied() Work {
+	c, d := p.snapshot.Catalog.Value, p.snapshot.Desired.Value
+	if c.Latest == "" || c.ObservedGeneration >= d.Generation {
+		return Work{}
+	}
+	latest := p.snapshot.Revision(c.Latest)
+	met := latest.Exists() && p.snapshot.matchesDesired(latest.Value)
+	if failed := p.snapshot.Operations().failedGeneration(); failed > 0 {
+		met = d.Generation > failed // later edits apply to the serving revision
+	}
+	if !met || p.hasUnfinishedSaga() {
+		return Work{}
+	}
+	return Work{Kind: WorkMarkApplied, Reason: fmt.Sprintf("generation %d is applied", d.Generation)}
+}
+
+// hasUnfinishedSaga reports whether any saga other than revision cleanup is unfinished.
+func (p planner) hasUnfinishedSaga() bool {
+	return slices.ContainsFunc(p.snapshot.Sagas, func(d Doc[saga.Record]) bool { return d.Value.Open() && d.Value.Kind != WorkCollect })
+}
+
+// AtRest reports whether the service runs exactly its slots and waits for nothing. If [Plan] has no work
+// for such a service, the passage of time creates none, and restarts only add exits to record.
+func (s *Snapshot) AtRest(cs *ClusterState) bool {
+	c := &s.Catalog.Value
+	isOpen := func(d Doc[saga.Record]) bool { return d.Value.Open() }
+	if !s.Desired.Exists() || c.Warm != "" || c.Rollout.Active() || s.Scaling().MaySleep() || slices.ContainsFunc(s.Sagas, isOpen) {
+		return false
+	}
+	if !s.IsPool() && !routing.SameRouting(s.Routes.Value.Current, s.Routing().AppliedRoute()) {
+		return false
+	}
+	inSlots := 0
+	for i := range s.Revisions {
+		r := &s.Revisions[i].Value
+		unused := len(r.Slots) == 0 && (r.State == RevisionRetired || s.Operations().IsFailedRelease(r.Name))
+		if !unused && !c.Referenced(r.Name) || r.HasStoppableSlots(cs) {
+			return false
+		}
+		for k, slot := range slices.Concat(r.Slots, r.Leaving) {
+			processes := r.Processes(slot.ID, cs)
+			if k < len(r.Slots) && (len(processes) == 0 || cs.Lost(slot.Host) || cs.DrainReason(slot.Host) != "") {
+				return false
+			}
+			if slices.ContainsFunc(processes, func(i fleet.Instance) bool { return i.RestartGeneration != processes[0].RestartGeneration }) {
+				return false // an interrupted restart is ended once the host is reachable
+			}
+			for p := range processes {
+				if processes[p].State != fleet.InstanceLive && cs.Failures.Blames(*r, slot.Host) {
+					return false // it moves as soon as another host has room
+				}
+				if processes[p].Host == slot.Host {
+					inSlots++
+				}
+			}
+		}
+	}
+	return inSlots == len(cs.InstancesOf(s.Service))
+}

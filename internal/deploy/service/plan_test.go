@@ -1,0 +1,591 @@
+package service
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"pgregory.net/rapid"
+
+	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
+	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
+	"github.com/fairlead-platform/fairlead/internal/schema/routing"
+	"github.com/fairlead-platform/fairlead/view"
+)
+
+func versionAt(epoch, counter uint64) view.Version {
+	return view.Version{Incarnation: "i", Epoch: epoch, Counter: counter}
+}
+
+// gatewayAt returns a connected gateway with the given table counters. Zero means no table.
+func gatewayAt(name string, serves, persisted uint64) KnownGateway {
+	g := KnownGateway{Gateway: Gateway{Name: name}, State: &routing.GatewayState{Name: name, Connected: true}}
+	if serves > 0 {
+		g.State.Serving = versionAt(1, serves)
+	}
+	if persisted > 0 {
+		g.State.Persisted = versionAt(1, persisted)
+	}
+	return g
+}
+
+func routeTo(revision string) routing.Route {
+	return routing.Route{Service: "s", Splits: []routing.Split{{Revision: revision, Percent: 100, Group: revision, Allowed: []string{revision}}}}
+}
+
+// steadySnapshot returns a service whose first revision is serving on host a.
+func steadySnapshot() *Snapshot {
+	t := Template{Command: []string{"run"}}
+	d := Desired{Service: "s", Generation: 1, Template: t, Instances: 1}
+	s := &Snapshot{
+		Service: "s", DesiredDigest: t.Digest("k"),
+		Desired: Doc[Desired]{Value: d, Version: 1},
+		Catalog: Doc[Catalog]{Value: Catalog{
+			Service: "s", ObservedGeneration: 1, LastRevision: 1, Latest: "s-00001", HostNames: d.AllHostNames(),
+			Traffic: []TrafficShare{{Revision: "s-00001", Percent: 100, Group: "s-00001"}},
+		}, Version: 9},
+		Revisions: []Doc[Revision]{{Value: Revision{
+			Name: "s-00001", Service: "s", Number: 1, Digest: t.Digest("k"), State: RevisionServing, Template: t, NextIndex: 1,
+			Slots: []Slot{{ID: "s-00001.0", Host: "a", Zone: "z1"}},
+		}, Version: 9}},
+	}
+	s.Routes = Doc[Routes]{Value: Routes{Service: "s", Current: s.Routing().AppliedRoute()}, Version: 8}
+	return s
+}
+
+func healthyCluster(s *Snapshot) *ClusterState {
+	reports := NewReports(nil)
+	w := &ClusterState{
+		Observer: ReportsOnly{}, Hosts: map[string]fleet.HostState{"a": {Host: fleet.Host{Name: "a", Zone: "z1"}, Connected: true, Reported: true}, "b": {Host: fleet.Host{Name: "b", Zone: "z2"}, Connected: true, Reported: true}}, Expired: map[string]bool{}, Gateways: []KnownGateway{gatewayAt("g1", 8, 8)}, Incarnation: "i", Sequence: 100,
+	}
+	fake(w).reports = func(string) *Reports { return reports }
+	fake(w).retryDue = func(saga.Record) bool { return false }
+	fake(w).cannotResumeReason = func(saga.Record) string { return "" }
+	fake(w).unusedDuration = func(string) time.Duration { return time.Hour }
+	fake(w).strayDuration = func(string) time.Duration { return time.Hour }
+	fake(w).exitsToRecord = func(_ string, all int) int { return all }
+	fake(w).warmExpired = func(string) bool { return false }
+	for _, r := range s.Revisions {
+		for _, slot := range r.Value.Slots {
+			i := fleet.Instance{ID: "i" + slot.ID, Slot: slot.ID, Service: "s", Revision: r.Value.Name, Host: slot.Host, State: fleet.InstanceLive}
+			w.Reports("s").BySlot[slot.ID] = append(w.Reports("s").BySlot[slot.ID], i)
+			w.Reports("s").All = append(w.Reports("s").All, i)
+		}
+	}
+	return w
+}
+
+// setRevisionUID sets the UID of the first revision, its instance and its route.
+func setRevisionUID(s *Snapshot, w *ClusterState, uid string) {
+	w.Reports("s").BySlot["s-00001.0"][0].RevisionUID, w.Reports("s").All[0].RevisionUID = uid, uid
+	s.Revisions[0].Value.UID = uid
+	s.Routes.Value.Current = s.Routing().AppliedRoute()
+}
+
+// addSecondRevision adds a revision that is not in the catalog and, optionally, its deploy saga.
+func addSecondRevision(s *Snapshot, state RevisionState, deploy saga.State) {
+	s.Catalog.Value.LastRevision = 2
+	t := Template{Command: []string{"two"}}
+	s.Revisions = append(s.Revisions, Doc[Revision]{Value: Revision{
+		Name: "s-00002", Service: "s", Number: 2, Digest: t.Digest("k"), State: state, Template: t,
+		Slots: []Slot{{ID: "s-00002.0", Host: "b", Zone: "z2"}},
+	}, Version: 12})
+	if deploy != "" {
+		s.Sagas = append(s.Sagas, Doc[saga.Record]{Value: saga.Record{ID: "s.deploy.s-00002.m", Kind: WorkDeploy, Owner: "s", Subject: "s-00002", Generation: 2, Attempt: 1, State: deploy}, Version: 12})
+	}
+}
+
+// addUnreferenced adds n unreferenced revisions.
+func addUnreferenced(s *Snapshot, n int) {
+	for i := range n {
+		r := Revision{Name: fmt.Sprintf("s-%05d", 101+i), Service: "s", Number: int32(101 + i), State: RevisionServing, Slots: []Slot{{ID: "x", Host: "b"}}}
+		s.Revisions = append(s.Revisions, Doc[Revision]{Value: r, Version: 12})
+		s.Catalog.Value.LastRevision = r.Number
+	}
+}
+
+// desireSecond sets the desired template to that of the second revision.
+func desireSecond(s *Snapshot) {
+	s.Desired.Value.Generation, s.Desired.Value.Template = 2, Template{Command: []string{"two"}}
+	s.DesiredDigest = s.Desired.Value.Template.Digest("k")
+}
+
+func TestPlan_ChoosesNextWork(t *testing.T) {
+	for name, c := range map[string]struct {
+		edit     func(s *Snapshot, w *ClusterState)
+		kind     string
+		revision string
+		needs    string
+	}{
+		"nothing": {edit: func(*Snapshot, *ClusterState) {}},
+		"a new service": {edit: func(s *Snapshot, w *ClusterState) {
+			*s = Snapshot{Service: "s", Desired: s.Desired, DesiredDigest: s.DesiredDigest}
+			w.Reports("s").All = nil
+		}, kind: WorkDeploy, revision: "s-00001"},
+		"recreated service with old instances still running": {edit: func(s *Snapshot, w *ClusterState) {
+			*s = Snapshot{Service: "s", Desired: s.Desired, DesiredDigest: s.DesiredDigest}
+			w.Reports("s").All = []fleet.Instance{{Service: "s", Revision: "s-00007"}, {Service: "s", Revision: "s-x"}}
+		}, kind: WorkDeploy, revision: "s-00008"},
+		"another template": {edit: func(s *Snapshot, _ *ClusterState) { desireSecond(s) }, kind: WorkDeploy, revision: "s-00002"},
+		"forced deploy of the same template": {edit: func(s *Snapshot, _ *ClusterState) {
+			s.Desired.Value.Generation, s.Desired.Value.Force = 2, "x"
+		}, kind: WorkDeploy, revision: "s-00002"},
+		"a deploy in flight": {edit: func(s *Snapshot, _ *ClusterState) {
+			desireSecond(s)
+			addSecondRevision(s, RevisionPending, saga.Running)
+		}, kind: WorkDeploy, revision: "s-00002"},
+		"unfinished deploy of a serving revision is resumed": {edit: func(s *Snapshot, _ *ClusterState) {
+			desireSecond(s)
+			addSecondRevision(s, RevisionServing, saga.Running)
+		}, kind: WorkDeploy, revision: "s-00002"},
+		"deploy in backoff": {edit: func(s *Snapshot, _ *ClusterState) {
+			desireSecond(s)
+			addSecondRevision(s, RevisionFailed, saga.Waiting)
+		}},
+		"deploy due for retry": {edit: func(s *Snapshot, w *ClusterState) {
+			desireSecond(s)
+			addSecondRevision(s, RevisionFailed, saga.Waiting)
+			fake(w).retryDue = func(saga.Record) bool { return true }
+		}, kind: WorkDeploy, revision: "s-00002"},
+		"deploy in backoff is requested again": {edit: func(s *Snapshot, _ *ClusterState) {
+			desireSecond(s)
+			s.Desired.Value.Generation = 3
+			addSecondRevision(s, RevisionFailed, saga.Waiting)
+		}, kind: WorkDeploy, revision: "s-00002"},
+		"unrelated change does not end backoff": {edit: func(s *Snapshot, _ *ClusterState) {
+			desireSecond(s)
+			s.Desired.Value.Generation, s.Desired.Value.RequestedGeneration = 3, 2
+			addSecondRevision(s, RevisionFailed, saga.Waiting)
+		}, kind: WorkAdopt, revision: "s-00002"},
+		"obsolete deploy in backoff is canceled": {edit: func(s *Snapshot, _ *ClusterState) {
+			s.Desired.Value.Generation = 3
+			addSecondRevision(s, RevisionFailed, saga.Waiting)
+		}, kind: WorkDeploy, revision: "s-00002"},
+		"aborted deploy is not retried": {edit: func(s *Snapshot, w *ClusterState) {
+			desireSecond(s)
+			s.Desired.Value.AbortedGeneration = 2
+			addSecondRevision(s, RevisionFailed, saga.Failed)
+		}, kind: WorkCollect, revision: "s-00002"},
+		"failed deploy is requested again": {edit: func(s *Snapshot, w *ClusterState) {
+			desireSecond(s)
+			addSecondRevision(s, RevisionFailed, saga.Failed)
+		}, kind: WorkDeploy, revision: "s-00003"},
+		"deploy aborted during backoff": {edit: func(s *Snapshot, w *ClusterState) {
+			desireSecond(s)
+			s.Desired.Value.Generation, s.Desired.Value.AbortedGeneration = 3, 2
+			addSecondRevision(s, RevisionFailed, saga.Waiting)
+		}, kind: WorkDeploy, revision: "s-00002"},
+		"paused deploy": {edit: func(s *Snapshot, w *ClusterState) {
+			desireSecond(s)
+			s.Desired.Value.Generation, s.Desired.Value.Paused = 3, true
+			addSecondRevision(s, RevisionPending, saga.Running)
+			s.Sagas[0].Value.Steps = []saga.Step{{Name: "queue", State: "done"}, {Name: "ready"}}
+		}},
+		"paused deploy is finalized once published": {edit: func(s *Snapshot, w *ClusterState) {
+			desireSecond(s)
+			s.Desired.Value.Generation, s.Desired.Value.Paused = 3, true
+			addSecondRevision(s, RevisionPending, saga.Running)
+			s.Sagas[0].Value.Steps = []saga.Step{{Name: "routes", State: "done"}, {Name: "finalize"}}
+		}, kind: WorkDeploy, revision: "s-00002"},
+		"rollback reuses the pinned revision": {edit: func(s *Snapshot, _ *ClusterState) {
+			addSecondRevision(s, RevisionServing, saga.Done)
+			s.Catalog.Value.Latest = "s-00002"
+			s.Catalog.Value.Traffic = []TrafficShare{{Revision: "s-00002", Percent: 100, Group: "s-00002"}}
+			s.Desired.Value.Generation, s.Desired.Value.Traffic = 3, []Target{{Revision: "s-00001", Percent: 100}}
+		}, kind: WorkTraffic},
+		"warm revision is not collected": {edit: func(s *Snapshot, w *ClusterState) {
+			addSecondRevision(s, RevisionServing, saga.Done)
+			s.Catalog.Value.Warm = "s-00002"
+			w.Reports("s").BySlot["s-00002.0"] = []fleet.Instance{{Slot: "s-00002.0", Host: "b", State: fleet.InstanceLive}}
+		}},
+		"serving instance crashed": {edit: func(_ *Snapshot, w *ClusterState) {
+			w.Reports("s").All[0].Restarts, w.Reports("s").BySlot["s-00001.0"][0].Restarts = 1, 1
+		}, kind: WorkRecordExits, revision: "s-00001"},
+		"exit in an older restart generation or on another host": {edit: func(_ *Snapshot, w *ClusterState) {
+			w.Reports("s").BySlot["s-00001.0"] = append(w.Reports("s").BySlot["s-00001.0"],
+				fleet.Instance{Slot: "s-00001.0", Revision: "s-00001", Host: "b", Restarts: 7, State: fleet.InstanceLive})
+			w.Reports("s").BySlot["s-00001.0"][0].RestartGeneration = 1
+			w.Reports("s").BySlot["s-00001.0"] = append(w.Reports("s").BySlot["s-00001.0"],
+				fleet.Instance{Slot: "s-00001.0", Revision: "s-00001", Host: "a", Restarts: 3, State: fleet.InstanceExited})
+			w.Reports("s").All = w.Reports("s").BySlot["s-00001.0"][:1:1]
+			w.Reports("s").All = append(w.Reports("s").All, w.Reports("s").BySlot["s-00001.0"][2])
+		}},
+		"warm revision has a missing slot": {edit: func(s *Snapshot, w *ClusterState) {
+			addSecondRevision(s, RevisionServing, saga.Done)
+			s.Catalog.Value.Warm = "s-00002"
+		}, kind: WorkRepairSlots, revision: "s-00002"},
+		"warm revision's host is lost": {edit: func(s *Snapshot, w *ClusterState) {
+			addSecondRevision(s, RevisionServing, saga.Done)
+			s.Catalog.Value.Warm = "s-00002"
+			w.Expired["b"], w.Hosts["b"] = true, fleet.HostState{}
+		}, kind: WorkMoveWarm, revision: "s-00002"},
+		"rollback window expired": {edit: func(s *Snapshot, w *ClusterState) {
+			addSecondRevision(s, RevisionServing, saga.Done)
+			s.Catalog.Value.Warm = "s-00002"
+			fake(w).warmExpired = func(string) bool { return true }
+			w.Reports("s").BySlot["s-00002.0"] = []fleet.Instance{{Slot: "s-00002.0", Host: "b", State: fleet.InstanceLive}}
+		}, kind: WorkExpireWarm, revision: "s-00002"},
+		"deploying A, B, A creates a third revision": {edit: func(s *Snapshot, _ *ClusterState) {
+			s.Desired.Value.Generation = 3
+			addSecondRevision(s, RevisionServing, saga.Done)
+			s.Catalog.Value.Latest = "s-00002"
+		}, kind: WorkDeploy, revision: "s-00003"},
+		"failed undo blocks other work": {edit: func(s *Snapshot, _ *ClusterState) {
+			desireSecond(s)
+			addSecondRevision(s, RevisionPending, saga.Compensating)
+			s.Sagas[0].Value.RetryAt, s.Sagas[0].Value.Effects = time.Unix(1, 0), map[string]string{"undo": "gateways are unreachable"}
+			s.Desired.Value.Instances = 5
+		}, kind: WorkNeedsOperator, needs: "gateways are unreachable"},
+		"deletion preempts a running deploy": {edit: func(s *Snapshot, _ *ClusterState) {
+			addSecondRevision(s, RevisionPending, saga.Running)
+			s.Desired.Value.Generation, s.Desired.Value.Deleted = 3, true
+		}, kind: WorkDelete},
+		"other host names":            {edit: func(s *Snapshot, _ *ClusterState) { s.Desired.Value.HostNames = []string{"x.example"} }, kind: WorkTraffic},
+		"more instances":              {edit: func(s *Snapshot, _ *ClusterState) { s.Desired.Value.Instances = 3 }, kind: WorkScale},
+		"lost host":                   {edit: func(s *Snapshot, w *ClusterState) { w.Expired["a"] = true }, kind: WorkScale},
+		"a restart":                   {edit: func(s *Snapshot, _ *ClusterState) { s.Desired.Value.RestartGeneration = 1 }, kind: WorkRestart},
+		"generation needs no changes": {edit: func(s *Snapshot, _ *ClusterState) { s.Desired.Value.Generation = 2 }, kind: WorkMarkApplied},
+		"traffic to an unknown revision": {edit: func(s *Snapshot, _ *ClusterState) {
+			s.Desired.Value.Traffic = []Target{{Revision: "s-00007", Percent: 100}}
+		}, kind: WorkNeedsOperator, needs: "s-00007"},
+		"routes that drifted":  {edit: func(s *Snapshot, _ *ClusterState) { s.Routes.Value.Current = routeTo("s-00009") }, kind: WorkRepairRoutes},
+		"routes that vanished": {edit: func(s *Snapshot, _ *ClusterState) { s.Routes = Doc[Routes]{} }, kind: WorkRepairRoutes},
+		"only the drifted routes have live instances": {edit: func(s *Snapshot, w *ClusterState) {
+			addSecondRevision(s, RevisionServing, saga.Done)
+			w.Reports("s").BySlot["s-00002.0"] = []fleet.Instance{{Slot: "s-00002.0", State: fleet.InstanceLive}}
+			w.Reports("s").BySlot["s-00001.0"] = []fleet.Instance{{Slot: "s-00001.0", State: fleet.InstanceStarting}}
+			s.Routes.Value.Current = routeTo("s-00002")
+		}, kind: WorkNeedsOperator, needs: "were left unchanged"},
+		"drifted routes before the catalog's host reports": {edit: func(s *Snapshot, w *ClusterState) {
+			addSecondRevision(s, RevisionServing, saga.Done)
+			w.Reports("s").BySlot["s-00002.0"] = []fleet.Instance{{Slot: "s-00002.0", State: fleet.InstanceLive}}
+			delete(w.Reports("s").BySlot, "s-00001.0")
+			delete(w.Hosts, "a")
+			s.Routes.Value.Current = routeTo("s-00002")
+		}},
+		"drifted routes before any host reports": {edit: func(s *Snapshot, w *ClusterState) {
+			addSecondRevision(s, RevisionServing, saga.Done)
+			clear(w.Reports("s").BySlot)
+			clear(w.Hosts)
+			s.Routes.Value.Current = routeTo("s-00002")
+			s.Catalog.Value.NeedsOperator = "existing alert" // must be preserved
+		}, needs: "existing alert"},
+		"drifted routes with all hosts lost": {edit: func(s *Snapshot, w *ClusterState) {
+			addSecondRevision(s, RevisionServing, saga.Done)
+			clear(w.Reports("s").BySlot)
+			clear(w.Hosts)
+			w.Expired = map[string]bool{"a": true, "b": true}
+			s.Routes.Value.Current = routeTo("s-00002")
+		}, kind: WorkRepairRoutes},
+		"operator alert is cleared": {edit: func(s *Snapshot, w *ClusterState) { s.Catalog.Value.NeedsOperator = "x" }, kind: WorkNeedsOperator},
+		"operator alert is recorded once": {edit: func(s *Snapshot, w *ClusterState) {
+			s.Desired.Value.Traffic = []Target{{Revision: "s-00007", Percent: 100}}
+			s.Catalog.Value.NeedsOperator = "cannot send traffic to revision s-00007: it does not exist"
+		}, needs: "s-00007"},
+		"missing slot": {edit: func(s *Snapshot, w *ClusterState) { delete(w.Reports("s").BySlot, "s-00001.0") }, kind: WorkRepairSlots, revision: "s-00001"},
+		"a slot of a host that has not reported": {edit: func(s *Snapshot, w *ClusterState) {
+			delete(w.Reports("s").BySlot, "s-00001.0")
+			w.Hosts["a"] = fleet.HostState{Host: fleet.Host{Name: "a"}, Connected: true}
+		}},
+		"unreferenced revision": {edit: func(s *Snapshot, _ *ClusterState) { addSecondRevision(s, RevisionServing, saga.Done) }, kind: WorkCollect, revision: "s-00002"},
+		"large collection backlog precedes a deploy": {edit: func(s *Snapshot, _ *ClusterState) {
+			desireSecond(s)
+			addUnreferenced(s, 11)
+		}, kind: WorkCollect, revision: "s-00101"},
+		"small collection backlog follows a deploy": {edit: func(s *Snapshot, _ *ClusterState) {
+			desireSecond(s)
+			addUnreferenced(s, 10)
+		}, kind: WorkDeploy, revision: "s-00111"},
+		"traffic change precedes collection": {edit: func(s *Snapshot, _ *ClusterState) {
+			addSecondRevision(s, RevisionServing, saga.Done)
+			addUnreferenced(s, 20)
+			s.Desired.Value.Generation, s.Desired.Value.Traffic = 2, []Target{{Revision: "s-00002", Percent: 100}}
+		}, kind: WorkTraffic},
+		"unreferenced revision in its grace period": {edit: func(s *Snapshot, w *ClusterState) {
+			addSecondRevision(s, RevisionServing, saga.Done)
+			fake(w).unusedDuration = func(string) time.Duration { return 9 * time.Second }
+		}},
+		"old revision still routable": {edit: func(s *Snapshot, w *ClusterState) {
+			addSecondRevision(s, RevisionServing, saga.Done)
+			s.Routes.Value.Earlier = []PublishedRoute{{Sequence: 5, Route: routeTo("s-00002")}}
+			w.Gateways = []KnownGateway{gatewayAt("g1", 8, 8), gatewayAt("g2", 8, 7)}
+		}},
+		"old revision no longer routable": {edit: func(s *Snapshot, w *ClusterState) {
+			addSecondRevision(s, RevisionServing, saga.Done)
+			s.Routes.Value.Earlier = []PublishedRoute{{Sequence: 5, Route: routeTo("s-00002")}}
+			w.Gateways = []KnownGateway{gatewayAt("g1", 8, 8), gatewayAt("g2", 9, 8)}
+		}, kind: WorkCollect, revision: "s-00002"},
+		"a superseded attempt": {edit: func(s *Snapshot, _ *ClusterState) { addSecondRevision(s, RevisionFailed, saga.Superseded) }, kind: WorkCollect, revision: "s-00002"},
+		"desired revision is not collected": {edit: func(s *Snapshot, _ *ClusterState) {
+			desireSecond(s)
+			addSecondRevision(s, RevisionFailed, saga.Waiting)
+		}},
+		"unassigned instance": {edit: func(s *Snapshot, w *ClusterState) {
+			w.Reports("s").All = append(w.Reports("s").All, fleet.Instance{Slot: "s-00001.7", Revision: "s-00001", Host: "b", State: fleet.InstanceLive})
+		}, kind: WorkStopStrays},
+		"instance with an old revision UID": {edit: func(s *Snapshot, w *ClusterState) {
+			setRevisionUID(s, w, "new")
+			w.Reports("s").All = append(w.Reports("s").All, fleet.Instance{Slot: "s-00001.0", Revision: "s-00001", RevisionUID: "old", Host: "a", State: fleet.InstanceLive})
+		}, kind: WorkStopStrays},
+		"routable instance with an old revision UID": {edit: func(s *Snapshot, w *ClusterState) {
+			setRevisionUID(s, w, "new")
+			w.Reports("s").All = append(w.Reports("s").All, fleet.Instance{Slot: "s-00001.0", Revision: "s-00001", RevisionUID: "old", Host: "a", State: fleet.InstanceLive})
+			old := routeTo("s-00001")
+			old.Splits[0].RevisionUIDs = []string{"old"}
+			s.Routes.Value.Earlier = []PublishedRoute{{Sequence: 5, Route: old}}
+			w.Gateways = []KnownGateway{gatewayAt("g1", 8, 7)}
+		}},
+		"a process with the revision's UID": {edit: func(s *Snapshot, w *ClusterState) { setRevisionUID(s, w, "new") }},
+		"slot runs only an old revision UID": {edit: func(s *Snapshot, w *ClusterState) {
+			setRevisionUID(s, w, "new")
+			w.Reports("s").BySlot["s-00001.0"][0].RevisionUID = "old"
+		}, kind: WorkRepairSlots, revision: "s-00001"},
+		"routes without a revision UID": {edit: func(s *Snapshot, w *ClusterState) {
+			old := s.Routes.Value.Current
+			setRevisionUID(s, w, "new")
+			s.Routes.Value.Current = old
+		}, kind: WorkRepairRoutes},
+		"unknown revision that a gateway may route to": {edit: func(s *Snapshot, w *ClusterState) {
+			w.Reports("s").All = append(w.Reports("s").All, fleet.Instance{Slot: "s-00009.0", Revision: "s-00009", Host: "b", State: fleet.InstanceLive})
+			w.Gateways = []KnownGateway{gatewayAt("g1", 200, 200)}
+		}},
+		"unused host name claim": {edit: func(s *Snapshot, _ *ClusterState) { s.Claims = []Doc[string]{{Value: "x.example", Version: 3}} }, kind: WorkReleaseHostNames},
+		"an unreadable saga": {edit: func(s *Snapshot, _ *ClusterState) {
+			s.Corrupt = []CorruptRecord{{Kind: KindSaga.Name, Name: "s.deploy.x.y", Problem: "bad"}}
+			desireSecond(s)
+		}, kind: WorkNeedsOperator, needs: "s.deploy.x.y"},
+		"saga from a newer version": {edit: func(s *Snapshot, w *ClusterState) {
+			desireSecond(s)
+			addSecondRevision(s, RevisionPending, saga.Running)
+			fake(w).cannotResumeReason = func(saga.Record) string { return "version 9" }
+		}, kind: WorkNeedsOperator, needs: "version 9"},
+		"route deletion persisted by all gateways": {edit: func(s *Snapshot, _ *ClusterState) {
+			*s = Snapshot{Service: "s", Routes: Doc[Routes]{Value: Routes{Current: routing.Route{Service: "s", Deleted: true}}, Version: 8}}
+		}, kind: WorkDropRoutes},
+		"route deletion not persisted by one gateway": {edit: func(s *Snapshot, w *ClusterState) {
+			*s = Snapshot{Service: "s", Routes: Doc[Routes]{Value: Routes{Current: routing.Route{Service: "s", Deleted: true}}, Version: 8}}
+			w.Gateways = append(w.Gateways, gatewayAt("g2", 8, 7))
+			w.Reports("s").All = nil
+		}},
+	} {
+		t.Run(name, func(t *testing.T) {
+			s := steadySnapshot()
+			w := healthyCluster(s)
+			c.edit(s, w)
+			got := Plan(s, w)
+			if got.Kind != c.kind || c.revision != "" && got.Revision != c.revision || !strings.Contains(got.NeedsOperator, c.needs) || c.needs == "" && got.NeedsOperator != "" {
+				t.Errorf("Plan: %q %s (%s), needs %q; want %q %s, needs %q", got.Kind, got.Revision, got.Reason, got.NeedsOperator, c.kind, c.revision, c.needs)
+			}
+			if got.Kind != WorkNone && got.Reason == "" {
+				t.Error("the work has no reason")
+			}
+		})
+	}
+}
+
+func TestCheckAcks_ClassifiesGateways(t *testing.T) {
+	behind := gatewayAt("b", 3, 3)
+	behind.SinceLastSeen = fleet.UnreachableAfter
+	unseen := KnownGateway{Gateway: Gateway{Name: "u", Serving: versionAt(1, 9), Persisted: versionAt(1, 9)}, SinceLastSeen: time.Second}
+	foreign := gatewayAt("f", 9, 9)
+	foreign.State.Serving.Incarnation = "another"
+	rejecting := gatewayAt("r", 9, 9)
+	rejecting.State.Rejected = map[string]string{"s": "bad"}
+	for name, c := range map[string]struct {
+		gateways []KnownGateway
+		done     bool
+		text     string
+	}{
+		"none":                {nil, false, "no gateways are registered"},
+		"all":                 {[]KnownGateway{gatewayAt("a", 5, 1), gatewayAt("b", 9, 1)}, true, "acknowledged by 2 of 2"},
+		"one pending":         {[]KnownGateway{gatewayAt("a", 5, 5), gatewayAt("b", 4, 4)}, false, "waiting for b"},
+		"one unreachable":     {[]KnownGateway{gatewayAt("a", 5, 5), behind}, true, "unreachable: b"},
+		"all unreachable":     {[]KnownGateway{behind}, false, "unreachable: b"},
+		"one not yet seen":    {[]KnownGateway{gatewayAt("a", 5, 5), unseen}, false, "waiting for u"},
+		"another incarnation": {[]KnownGateway{gatewayAt("a", 5, 5), foreign}, false, "waiting for f"},
+		"rejected":            {[]KnownGateway{rejecting}, true, "acknowledged by 1"},
+	} {
+		got := CheckAcks(c.gateways, versionAt(1, 5), "s")
+		if got.Done != c.done || !strings.Contains(got.Text(), c.text) || (name == "rejected") != (got.Rejected["r"] == "bad") {
+			t.Errorf("%s: %+v, %s", name, got, got.Text())
+		}
+	}
+	if CheckAcks([]KnownGateway{gatewayAt("a", 5, 5)}, versionAt(2, 5), "s").Done {
+		t.Error("a table from an earlier epoch counted as an acknowledgement")
+	}
+	if !CheckAcks([]KnownGateway{gatewayAt("a", 5, 5)}, versionAt(0, 50), "s").Done {
+		t.Error("a table from a later epoch did not count as an acknowledgement")
+	}
+}
+
+func TestReachability_CoversAllGatewayTables(t *testing.T) {
+	rapid.Check(t, func(t *rapid.T) {
+		// Publish a series of plans while gateways apply and persist them at random.
+		type truth struct{ serves, persisted int } // 1-based indexes into plans; 0 means none
+		var plans []routing.Route
+		var since []uint64
+		gateways := make([]truth, rapid.IntRange(1, 3).Draw(t, "gateways"))
+		s := &Snapshot{Service: "s"}
+		sequence := uint64(0)
+		world := func() *ClusterState {
+			w := &ClusterState{Observer: ReportsOnly{}, Incarnation: "i", Sequence: sequence + 2}
+			for k, g := range gateways {
+				m := gatewayAt(fmt.Sprintf("g%d", k), 0, 0)
+				if g.serves > 0 {
+					m.State.Serving = versionAt(1, since[g.serves-1]+uint64(rapid.IntRange(0, 1).Draw(t, "later")))
+				}
+				if g.persisted > 0 {
+					m.State.Persisted = versionAt(1, since[g.persisted-1])
+				}
+				w.Gateways = append(w.Gateways, m)
+			}
+			return w
+		}
+		for range rapid.IntRange(1, 20).Draw(t, "steps") {
+			if rapid.Bool().Draw(t, "publish") || len(plans) == 0 {
+				sequence += 3
+				plan := routeTo(fmt.Sprintf("s-%05d", rapid.IntRange(1, 4).Draw(t, "revision")))
+				s.Routes = Doc[Routes]{Value: s.Routing().NextRoutesRecord(plan, "", "", world()), Version: sequence}
+				plans, since = append(plans, plan), append(since, sequence)
+				continue
+			}
+			g := &gateways[rapid.IntRange(0, len(gateways)-1).Draw(t, "gateway")]
+			g.serves = rapid.IntRange(max(g.serves, 1), len(plans)).Draw(t, "serves")
+			if rapid.Bool().Draw(t, "kept") {
+				g.persisted = rapid.IntRange(max(g.persisted, 1), g.serves).Draw(t, "keeps")
+			}
+		}
+		reach := s.Routing().Reachability(world())
+		must := []routing.Route{s.Routes.Value.Current}
+		for _, g := range gateways {
+			for _, i := range []int{g.serves, g.persisted} {
+				if i > 0 {
+					must = append(must, plans[i-1])
+				}
+			}
+		}
+		for _, p := range must {
+			if _, reached := reach.MayRouteToRevision(p.Splits[0].Revision); !reached {
+				t.Fatalf("%s is routable but reported unreachable: %+v", p.Splits[0].Revision, gateways)
+			}
+		}
+		// Older plans are dropped once every gateway has the newest.
+		for k := range gateways {
+			gateways[k] = truth{serves: len(plans), persisted: len(plans)}
+		}
+		next := s.Routing().NextRoutesRecord(s.Routes.Value.Current, "", "", world())
+		if len(next.Earlier) != 1 {
+			t.Fatalf("%d earlier plans retained, want 1", len(next.Earlier))
+		}
+	})
+}
+
+func TestReachability_UnknownTableReachesEverything(t *testing.T) {
+	s := steadySnapshot()
+	for name, g := range map[string]KnownGateway{
+		"another incarnation":        {Gateway: Gateway{Name: "g", Serving: view.Version{Incarnation: "other", Epoch: 1, Counter: 1}}},
+		"counter ahead of the store": {Gateway: Gateway{Name: "g", Persisted: versionAt(1, 101), Serving: versionAt(1, 8)}},
+	} {
+		if _, reached := s.Routing().Reachability(&ClusterState{Observer: ReportsOnly{}, Incarnation: "i", Sequence: 100, Gateways: []KnownGateway{g}}).MayRouteToRevision("s-00077"); !reached {
+			t.Errorf("%s: the revision is reported unreachable", name)
+		}
+	}
+}
+
+func TestPlacement_SpreadsAcrossZonesThenHosts(t *testing.T) {
+	rapid.Check(t, func(t *rapid.T) {
+		load := map[string]int{}
+		w := &ClusterState{Observer: ReportsOnly{}, Hosts: map[string]fleet.HostState{}}
+		fake(w).assignedSlots = func() map[string]int { return load }
+		for i := range rapid.IntRange(1, 6).Draw(t, "hosts") {
+			name := fmt.Sprintf("h%d", i)
+			w.Hosts[name] = fleet.HostState{Host: fleet.Host{Name: name, Zone: fmt.Sprintf("z%d", rapid.IntRange(0, 2).Draw(t, "zone"))}, Connected: i == 0 || rapid.Bool().Draw(t, "connected")}
+			load[name] = rapid.IntRange(0, 3).Draw(t, "load")
+		}
+		n := rapid.IntRange(0, 9).Draw(t, "n")
+		r, err := Revision{Name: "r"}.Grow(n, w)
+		if err != nil || len(r.Slots) != n || r.NextIndex != n {
+			t.Fatalf("Grow: %v, %+v", err, r)
+		}
+		zones, hosts := countSlots(r.Slots)
+		inZone := map[string]bool{}
+		for _, h := range w.Hosts {
+			if h.Connected {
+				inZone[h.Zone] = true
+			} else if hosts[h.Name] > 0 {
+				t.Fatal("placed on a host that is not connected")
+			}
+		}
+		for a := range inZone {
+			for b := range inZone {
+				if zones[a]-zones[b] > 1 {
+					t.Fatalf("zones are uneven: %v", zones)
+				}
+			}
+		}
+		for a, x := range w.Hosts {
+			for b, y := range w.Hosts {
+				if x.Zone == y.Zone && x.Connected && y.Connected && hosts[a]-hosts[b] > 1 {
+					t.Fatalf("hosts of %s are uneven: %v", x.Zone, hosts)
+				}
+			}
+		}
+		more, err := r.Grow(n+2, w)
+		if err != nil || !slices.Equal(more.Slots[:n], r.Slots) {
+			t.Fatalf("Grow moved existing slots or failed: %v", err)
+		}
+		m := rapid.IntRange(0, n).Draw(t, "m")
+		less := r.Shrink(m)
+		if len(less.Slots) != m || len(less.Leaving) != n-m || len(r.Slots) != n {
+			t.Fatalf("Shrink: %+v", less)
+		}
+	})
+	if _, err := (Revision{Name: "r"}).Grow(1, &ClusterState{Observer: ReportsOnly{}}); err == nil {
+		t.Error("placed without a host")
+	}
+}
+
+func TestDesiredShares_ResolvesLatest(t *testing.T) {
+	s := steadySnapshot()
+	addSecondRevision(s, RevisionServing, saga.Done)
+	for name, c := range map[string]struct {
+		traffic []Target
+		want    string
+		fails   bool
+	}{
+		"all to the latest":  {nil, "[{s-00002 100  s-00002}]", false},
+		"pinned, with a tag": {[]Target{{Revision: "s-00001", Percent: 100}, {Tag: "new"}}, "[{s-00001 100  s-00001} {s-00002 0 new s-00002}]", false},
+		"duplicate revision": {[]Target{{Revision: "s-00002", Percent: 30}, {Percent: 70, Tag: "x"}}, "[{s-00002 100 x s-00002}]", false},
+		"unknown revision":   {[]Target{{Revision: "s-00005", Percent: 100}}, "[]", true},
+		"a split":            {[]Target{{Revision: "s-00001", Percent: 90}, {Percent: 10}}, "[{s-00001 90  s-00001} {s-00002 10  s-00002}]", false},
+	} {
+		s.Desired.Value.Traffic = c.traffic
+		parts, err := s.Routing().DesiredShares("s-00002")
+		if fmt.Sprint(parts) != c.want || (err != nil) != c.fails {
+			t.Errorf("%s: %v, %v", name, parts, err)
+		}
+		if err == nil {
+			if err := s.Routing().BuildRoute(parts, s.Desired.Value.AllHostNames()).Validate(); err != nil {
+				t.Errorf("%s: invalid route: %v", name, err)
+			}
+		}
+	}
+}
+
+func TestExcess_SelectsOldestRecords(t *testing.T) {
+	s := steadySnapshot()
+	for i := range 30 {
+		s.Revisions = append(s.Revisions, Doc[Revision]{Value: Revision{Name: RevisionName("s", int32(i+2)), Number: int32(i + 2), State: RevisionRetired}, Version: 1})
+		s.Sagas = append(s.Sagas, Doc[saga.Record]{Value: saga.Record{ID: fmt.Sprintf("s.collect.x.%02d", i), Kind: WorkCollect, State: saga.Done, Ended: time.Unix(int64(100-i), 0)}})
+	}
+	s.Sagas = append(s.Sagas, Doc[saga.Record]{Value: saga.Record{ID: "s.deploy.s-00001.m", Kind: WorkDeploy, State: saga.Done, Ended: time.Unix(1, 0)}})
+	e := s.ExcessHistory()
+	if len(e.Revisions) != 10 || e.Revisions[0].Value.Number != 2 || len(e.Sagas) != 10 || e.Sagas[0].Value.ID != "s.collect.x.29" {
+		t.Errorf("%d revisions, %d sagas: %+v", len(e.Revisions), len(e.Sagas), e.Sagas)
+	}
+	if Plan(s, healthyCluster(s)).Kind != WorkTrimHistory {
+		t.Error("Plan did not return WorkTrimHistory")
+	}
+}

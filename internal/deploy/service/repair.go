@@ -1,0 +1,460 @@
+package service
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
+	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
+	"github.com/fairlead-platform/fairlead/internal/schema/routing"
+)
+
+// planRepairRoutes plans to restore the last applied route if the published one differs. It alerts
+// the operator instead when that would replace a working route with one that has no live instances.
+func (p planner) planRepairRoutes() Work {
+	want, published := p.snapshot.Routing().AppliedRoute(), p.snapshot.Routes.Value.Current
+	switch routeCheck(p).comparePublishedToApplied() {
+	case routesKeepPublished:
+		return Work{NeedsOperator: p.routeMismatchMessage(published, want)}
+	case routesUnknown: // change nothing until the hosts report
+		return Work{NeedsOperator: p.snapshot.Catalog.Value.NeedsOperator}
+	case routesRepublish:
+		return Work{Kind: WorkRepairRoutes, Reason: fmt.Sprintf("the routes (%s) differ from the last successful rollout (%s)",
+			RouteText(published), RouteText(want))}
+	}
+	return Work{}
+}
+
+// routeComparison is the result of comparing the published route with the last applied one.
+type routeComparison int
+
+const (
+	routesAgree         routeComparison = iota // the published route matches the last applied one
+	routesKeepPublished                        // they differ, and only the published route has live instances
+	routesUnknown                              // they differ, and hosts have yet to report which has live instances
+	routesRepublish                            // they differ, and the last applied route must be republished
+)
+
+// routeCheck compares the published routes with the last applied state and the live instances.
+type routeCheck struct {
+	snapshot *Snapshot
+	cluster  *ClusterState
+}
+
+func (c routeCheck) comparePublishedToApplied() routeComparison {
+	if !c.snapshot.Catalog.Exists() || c.snapshot.IsPool() {
+		return routesAgree
+	}
+	want := c.snapshot.Routing().AppliedRoute()
+	published := c.snapshot.Routes.Value.Current
+	if c.snapshot.Routes.Exists() && routing.SameRouting(published, want) {
+		return routesAgree
+	}
+	if len(want.Splits) == 0 && (!c.snapshot.Routes.Exists() || len(published.Splits) == 0) && !c.snapshot.Routing().routesCorrupt() {
+		return routesAgree // never deployed
+	}
+	switch canServe := c.canServe(want); {
+	case !canServe && c.canServe(published) && !c.awaitingReports(want):
+		return routesKeepPublished
+	case !canServe && (c.canServe(published) || c.awaitingReports(published)):
+		return routesUnknown
+	}
+	if c.snapshot.Routes.Exists() && routing.SameRouting(published, c.snapshot.Routing().RepairedRoutes(c.cluster)) {
+		return routesAgree // requests are queued until an instance is live
+	}
+	return routesRepublish
+}
+
+// RoutesMayBeCorrupt reports whether the stored routes differ from the last applied ones, with no
+// running saga to explain it. It is also true if they are unreadable and have no fallback.
+func (s Routing) RoutesMayBeCorrupt(cs *ClusterState) bool {
+	if !s.Desired.Exists() || s.Desired.Value.Deleted || s.corruptRecordMessage() != "" {
+		return false
+	}
+	if _, known := s.FallbackRoute(); s.routesCorrupt() && !known {
+		return true
+	}
+	inFlight := func(d Doc[saga.Record]) bool {
+		return d.Value.Open() && d.Value.State != saga.Waiting && d.Value.Kind != WorkCollect
+	}
+	if slices.ContainsFunc(s.Sagas, inFlight) {
+		return false
+	}
+	c := routeCheck{s.Snapshot, cs}.comparePublishedToApplied()
+	return c == routesUnknown || c == routesRepublish
+}
+
+// RepairedRoutes returns the last successfully applied routes, set to queue requests if one of their
+// revisions has a share of the traffic and no live instance.
+func (s Routing) RepairedRoutes(cs *ClusterState) routing.Route {
+	want := s.AppliedRoute()
+	if s.UnavailableRevision(want, cs, s.Catalog.Value.Serves) != "" {
+		return WithQueueing(want)
+	}
+	return want
+}
+
+// UnavailableRevision returns a revision that r dispatches to but that has no live instance. It
+// considers those for which matters is true, and returns "" if there is none or if no instances are desired.
+func (s Routing) UnavailableRevision(r routing.Route, cs *ClusterState, matters func(revision string) bool) string {
+	if r.Deleted || s.Desired.Value.Instances == 0 {
+		return ""
+	}
+	for _, split := range r.Splits {
+		rev := s.Revision(split.Revision).Value
+		// Instances in an unknown state may be serving, so do not queue their requests.
+		if !split.Hold && matters(split.Revision) && !rev.In(cs).hasLiveInstance() &&
+			len(rev.SlotsOnPartitionedHosts(cs)) == 0 && !rev.In(cs).awaitingReports() {
+			return split.Revision
+		}
+	}
+	return ""
+}
+
+// routeMismatchMessage tells the operator that the published route was kept because the last applied
+// one has no live instances, and what to do about it.
+func (p planner) routeMismatchMessage(published, applied routing.Route) string {
+	move := "fairlead traffic " + p.snapshot.Service
+	for _, split := range published.Splits {
+		if split.Percent > 0 {
+			move += fmt.Sprintf(" %s=%d", split.Revision, split.Percent)
+		}
+	}
+	return fmt.Sprintf("the routes (%s) differ from the last successful rollout (%s) and were left unchanged "+
+		"because that rollout's revision has no live instances. "+
+		"Run `%s` to accept these routes, deploy a new release, or fix that revision",
+		RouteText(published), RouteText(applied), move)
+}
+
+// awaitingReports reports whether a host that route r relies on has yet to list its instances.
+func (c routeCheck) awaitingReports(r routing.Route) bool {
+	return slices.ContainsFunc(r.Splits, func(split routing.Split) bool {
+		return split.Percent > 0 && c.snapshot.Revision(split.Revision).Value.In(c.cluster).awaitingReports()
+	})
+}
+
+// awaitingReports reports whether any of the revision's hosts has yet to list its instances to this
+// leader. It ignores hosts that have been unreachable long enough to count as lost.
+func (r RunningRevision) awaitingReports() bool {
+	return slices.ContainsFunc(r.Slots, func(s Slot) bool { return !r.cluster.Hosts[s.Host].Reported && !r.cluster.Expired[s.Host] })
+}
+
+// planRejectedRoute raises an alert if a gateway rejected the route. Republishing would not help.
+func (p planner) planRejectedRoute() Work {
+	for _, g := range p.cluster.Gateways {
+		if g.State == nil || g.State.Rejected[p.snapshot.Service] == "" || g.HasOrphanedRoute(p.snapshot.Service) {
+			continue
+		}
+		return Work{NeedsOperator: fmt.Sprintf("gateway %s rejected the published route (%s) and still uses the previous one: "+
+			"%s; fix the error and deploy again",
+			g.Name, RouteText(p.snapshot.Routes.Value.Current), g.State.Rejected[p.snapshot.Service])}
+	}
+	return Work{}
+}
+
+// FallbackRoute returns the route to use while the routes record is corrupt: the last readable one,
+// or else the last applied one. ok is false if the record is intact or neither exists.
+func (s Routing) FallbackRoute() (r routing.Route, ok bool) {
+	switch {
+	case !s.routesCorrupt():
+		return routing.Route{}, false
+	case s.LastRoutes != nil:
+		return *s.LastRoutes, true
+	}
+	r = s.AppliedRoute()
+	return r, s.Catalog.Exists() && len(r.Splits) > 0
+}
+
+// CorruptRoutesMessage describes a corrupt routes record and its fallback, or returns "".
+func (s Routing) CorruptRoutesMessage() string {
+	for _, b := range s.Corrupt {
+		if b.Kind != KindRoutes.Name {
+			continue
+		}
+		fallback := "Clients use cached routes and endpoints"
+		if r, known := s.FallbackRoute(); known {
+			fallback = "Routing " + RouteText(r)
+		}
+		return fmt.Sprintf("The routes of %s (version %d) cannot be read: %s. %s until they are republished.",
+			s.Service, b.Version, b.Problem, fallback)
+	}
+	return ""
+}
+
+func (s Routing) routesCorrupt() bool {
+	return slices.ContainsFunc(s.Corrupt, func(b CorruptRecord) bool { return b.Kind == KindRoutes.Name })
+}
+
+// canServe reports whether r sends traffic somewhere, and only to revisions with a live instance.
+func (c routeCheck) canServe(r routing.Route) bool {
+	live := false
+	for _, split := range r.Splits {
+		if split.Percent == 0 {
+			continue
+		}
+		if live = c.snapshot.Revision(split.Revision).Value.In(c.cluster).hasLiveInstance(); !live {
+			return false
+		}
+	}
+	return live
+}
+
+// hasLiveInstance reports whether the revision can answer requests, if necessary by waking up.
+func (r RunningRevision) hasLiveInstance() bool {
+	isLive := func(i fleet.Instance) bool { return i.State == fleet.InstanceLive || i.Sleep.Asleep() }
+	return slices.ContainsFunc(r.Slots, func(s Slot) bool { return slices.ContainsFunc(r.Processes(s.ID, r.cluster), isLive) })
+}
+
+// planRepairSlots plans to restart instances that should run but are missing on their hosts.
+func (p planner) planRepairSlots() Work {
+	for _, r := range p.snapshot.Revisions {
+		if !p.snapshot.Catalog.Value.KeepsRunning(r.Value.Name) || p.snapshot.mustStayStopped(r.Value) {
+			continue
+		}
+		if p.snapshot.Restoration().UsesOldVolume(r.Value.Name, p.cluster) || p.snapshot.Restoration().startBlockedByRestore(r.Value, p.cluster) {
+			continue
+		}
+		if p.cluster.RecentlyScaled(r.Value.Name) {
+			continue
+		}
+		if lost := r.Value.In(p.cluster).MissingSlots(); len(lost) > 0 {
+			if err := p.snapshot.CheckVolumes(r.Value.Template, "", p.cluster); errors.Is(err, ErrHostsReconnecting) {
+				continue
+			} else if err != nil {
+				return Work{NeedsOperator: fmt.Sprintf("instance %s is not started: %v", lost[0].ID, err)}
+			}
+			return Work{
+				Kind: WorkRepairSlots, Revision: r.Value.Name,
+				Reason: fmt.Sprintf("%s is assigned to host %s but is not running there", lost[0].ID, lost[0].Host),
+			}
+		}
+	}
+	return Work{}
+}
+
+// MissingSlots returns the slots in which r should have an instance, but whose connected host reports
+// none. It ignores slots that are moving off draining hosts.
+func (r RunningRevision) MissingSlots() []Slot {
+	return filter(r.SlotsStayingInPlace(r.cluster), func(slot Slot) bool {
+		h := r.cluster.Hosts[slot.Host]
+		return h.Connected && h.Reported && len(r.Processes(slot.ID, r.cluster)) == 0
+	})
+}
+
+// planEndRestart plans to stop the extra processes that an aborted or superseded restart left behind.
+func (p planner) planEndRestart() Work {
+	if p.snapshot.Operations().HasOpenSaga(WorkRestart) {
+		return Work{}
+	}
+	for _, r := range p.snapshot.Revisions {
+		for _, slot := range r.Value.Slots {
+			if _, _, ok := r.Value.In(p.cluster).RestartingProcesses(slot); ok {
+				return Work{Kind: WorkEndRestart, Revision: r.Value.Name, Reason: "the restart of " + slot.ID + " was interrupted"}
+			}
+		}
+	}
+	return Work{}
+}
+
+// RestartingProcesses returns a slot's running process and its replacement, which may have exited and be
+// waiting to start again. ok is false unless the slot has both, and its host is reachable.
+func (r RunningRevision) RestartingProcesses(slot Slot) (old, next fleet.Instance, ok bool) {
+	all := r.Processes(slot.ID, r.cluster)
+	if len(all) < 2 || !r.cluster.Hosts[slot.Host].Reachable() {
+		return old, next, false
+	}
+	all = filter(all, func(i fleet.Instance) bool { return i.Host == slot.Host && i.State != fleet.InstanceDraining })
+	for _, old := range all {
+		for _, next := range all {
+			if old.State.HasProcess() && old.RestartGeneration < next.RestartGeneration {
+				return old, next, true
+			}
+		}
+	}
+	return old, next, false
+}
+
+// planDeployAfterCleanup plans a deploy, but runs overdue cleanup first, so that frequent deploys
+// cannot accumulate unused revisions and history without bound.
+func (p planner) planDeployAfterCleanup() Work {
+	work := p.planDeploy()
+	if work.Kind == WorkNone {
+		return work
+	}
+	if first, wait := p.planRoomForDeploy(); wait {
+		return first
+	}
+	if all := p.pendingCleanups(maxCollectBacklog + 1); len(all) > maxCollectBacklog {
+		return all[0]
+	}
+	if trim := p.planHistoryCleanup(); trim.Kind != WorkNone {
+		return trim
+	}
+	return work
+}
+
+// planRevisionCleanup plans to stop and retire a revision that nothing uses or routes to any more.
+func (p planner) planRevisionCleanup() Work {
+	for _, work := range p.pendingCleanups(1) {
+		return work
+	}
+	return Work{}
+}
+
+// pendingCleanups returns one Work per revision that has unused instances to stop, up to limit.
+func (p planner) pendingCleanups(limit int) (cleanups []Work) {
+	var reach *Reachability
+	for _, doc := range p.snapshot.Revisions {
+		if len(cleanups) == limit {
+			break
+		}
+		r := doc.Value
+		if p.snapshot.Catalog.Value.KeepsRunning(r.Name) {
+			if !p.hasUnfinishedSaga() && r.HasStoppableSlots(p.cluster) && !p.snapshot.Scaling().AutoscalerStops(r) {
+				cleanups = append(cleanups, Work{Kind: WorkCollect, Revision: r.Name, Reason: "surplus instances are still running"})
+			}
+			continue
+		}
+		done := r.State == RevisionRetired && len(r.Slots)+len(r.Leaving) == 0
+		if done || p.snapshot.RetentionReason(r) != "" || p.cluster.UnusedDuration(r.Name) < p.snapshot.CollectDelay() {
+			continue
+		}
+		if (r.State == RevisionRetired || p.snapshot.Operations().IsFailedRelease(r.Name)) && !r.HasStoppableSlots(p.cluster) && len(r.Slots) == 0 {
+			continue // its hosts are disconnected
+		}
+		if reach == nil {
+			reach = new(p.snapshot.Routing().Reachability(p.cluster))
+		}
+		if _, reached := reach.MayRouteToRevision(r.Name); reached {
+			continue
+		}
+		callers, limit := reach.StaleCallers(r.Name), CollectAfter+routing.AckGracePeriod
+		if callers.Reason == "" { // the view is published, so clients expire by their own deadlines
+			limit = routing.AckGracePeriod + routing.MaxGraceExtension
+		}
+		if !callers.Empty() && p.cluster.UnusedDuration(r.Name) < limit {
+			continue // avoid blocking the service's worker on these clients
+		}
+		cleanups = append(cleanups, Work{Kind: WorkCollect, Revision: r.Name, Reason: "the revision has been unused for " + p.snapshot.CollectDelay().String()})
+	}
+	return cleanups
+}
+
+// HasStoppableSlots reports whether a stop can complete now for any leaving slot. That requires a
+// connected host, or one that an operator has removed, whose processes are assumed to have exited.
+func (r Revision) HasStoppableSlots(cs *ClusterState) bool {
+	return slices.ContainsFunc(r.Leaving, func(s Slot) bool { return cs.Hosts[s.Host].Connected || cs.IsRetired(s.Host) })
+}
+
+// RetentionReason returns why the revision must not be stopped and retired yet, or "". It does not
+// consider gateways' cached routes.
+func (s *Snapshot) RetentionReason(r Revision) string {
+	if s.Catalog.Value.Referenced(r.Name) {
+		return "it is the latest revision or a traffic target"
+	}
+	if rollout := s.Catalog.Value.Rollout; rollout.SetsTraffic() && rollout.Baseline == r.Name {
+		return "it is the baseline of " + rollout.Revision
+	}
+	if s.Catalog.Value.Warm == r.Name {
+		return "it is kept warm for rollback until " + s.Catalog.Value.WarmUntil.UTC().Format(time.DateTime)
+	}
+	for _, doc := range s.Sagas {
+		if doc.Value.Subject == r.Name && doc.Value.Open() && doc.Value.Kind == WorkDeploy {
+			return "its deploy is in progress"
+		}
+		if doc.Value.Subject == r.Name && doc.Value.Open() && doc.Value.Kind == WorkCollect {
+			return "it is being cleaned up"
+		}
+		if doc.Value.Kind == WorkTraffic && doc.Value.Open() && s.Desired.Value.TargetsRevision(r.Name) {
+			return "traffic is being moved to it"
+		}
+	}
+	if len(r.Slots)+len(r.Leaving) == 0 && s.Operations().IsFailedRelease(r.Name) {
+		return "its deploy failed and can be retried"
+	}
+	pending := r.State == RevisionPending || r.State == RevisionFailed
+	if pending && s.matchesDesired(r) && r.Number == s.Catalog.Value.LastRevision && s.AbandonedReason(r) == "" {
+		return "it is the desired release"
+	}
+	return ""
+}
+
+// AbandonedReason returns the error of the revision's superseded, aborted or permanently failed
+// deploy, or "".
+func (s *Snapshot) AbandonedReason(r Revision) string {
+	for _, doc := range s.Sagas {
+		ended := doc.Value.State == saga.Superseded || doc.Value.State == saga.Failed
+		if doc.Value.Subject == r.Name && doc.Value.Kind == WorkDeploy && ended {
+			return cmp.Or(doc.Value.Error, "its deploy did not finish")
+		}
+	}
+	return ""
+}
+
+// planStopStrays plans to stop processes that have no slot in any revision. Typically, their host was
+// disconnected when the slot was removed.
+func (p planner) planStopStrays() Work {
+	if strays := p.snapshot.StraysToStop(p.cluster); len(strays) > 0 {
+		return Work{Kind: WorkStopStrays, Reason: fmt.Sprintf("instance %s is running on host %s but is no longer needed", strays[0].Slot, strays[0].Host)}
+	}
+	return Work{}
+}
+
+// StraysToStop returns the running or restarting processes that have no slot in any revision and are safe to stop.
+// A process is included only after a grace period.
+func (s *Snapshot) StraysToStop(cs *ClusterState) []fleet.Instance {
+	if s.Routes.Value.Withheld {
+		return nil
+	}
+	var out []fleet.Instance
+	var reach *Reachability
+	slots := s.SlotFinder()
+	for _, i := range cs.InstancesOf(s.Service) {
+		if i.Ended() || slots.HasSlot(i) || !cs.Hosts[i.Host].Connected ||
+			cs.StrayDuration(SlotKey(i.Slot, i.RevisionUID)) < (strayFinder{s, cs}).gracePeriod(i) {
+			continue
+		}
+		if s.Restoration().Orphaned(i, cs) {
+			continue
+		}
+		if reach == nil {
+			reach = new(s.Routing().Reachability(cs))
+		}
+		// A surplus slot of a routed revision can stop. A process of an unrecorded revision must keep
+		// running while a gateway may route to it.
+		if _, reached := reach.MayRouteToProcess(i); reached && (reach.All || !s.Revision(i.Revision).Value.Owns(i)) {
+			continue
+		}
+		out = append(out, i)
+	}
+	return out
+}
+
+// SlotKey joins a slot ID and its revision's UID into a key that is unique even if names are reused.
+func SlotKey(slot, uid string) string { return slot + " " + uid }
+
+// strayFinder identifies running instances that the service's records do not account for.
+type strayFinder struct {
+	snapshot *Snapshot
+	cluster  *ClusterState
+}
+
+// planReleaseHostNames plans to free the DNS names that the service has reserved but no longer uses.
+func (p planner) planReleaseHostNames() Work {
+	if len(p.snapshot.UnusedClaims()) == 0 {
+		return Work{}
+	}
+	return Work{Kind: WorkReleaseHostNames, Reason: "unused host names can be released"}
+}
+
+// UnusedClaims returns the DNS names that the service has reserved but that no longer appear in its
+// desired state, last applied state or published routes.
+func (s *Snapshot) UnusedClaims() []Doc[string] {
+	return filter(s.Claims, func(c Doc[string]) bool {
+		return !slices.Contains(s.Desired.Value.HostNames, c.Value) && !slices.Contains(s.Catalog.Value.HostNames, c.Value) &&
+			!slices.Contains(s.Routes.Value.Current.Hosts, c.Value)
+	})
+}

@@ -1,0 +1,62 @@
+package service
+
+import (
+	"errors"
+	"testing"
+
+	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
+)
+
+func TestGrow_PrefersCapableHosts(t *testing.T) {
+	cs := twoHosts()
+	a := cs.Hosts["a"]
+	a.NoLimitsReason, a.NoContainerRuntime = "permission denied", true
+	cs.Hosts["a"] = a
+	for name, c := range map[string]struct {
+		template Template
+		wantOnB  int
+	}{
+		"plain process": {Template{}, 1},
+		"limits":        {Template{Resources: Resources{MilliCPU: 500}}, 2},
+		"image":         {Template{Container: Container{Image: "web"}}, 2},
+	} {
+		r, err := Revision{Name: "web-00001", Template: c.template}.Grow(2, cs)
+		if _, hosts := countSlots(r.Slots); err != nil || hosts["b"] != c.wantOnB {
+			t.Errorf("%s: placement = %v, %v; want %d on b", name, hosts, err, c.wantOnB)
+		}
+		if got := LimitWarnings(r, cs); got != nil {
+			t.Errorf("%s: unexpected warnings %v", name, got)
+		}
+	}
+
+	delete(cs.Hosts, "b")
+	r, err := Revision{Template: Template{Resources: Resources{MaxProcesses: 9}}}.Grow(2, cs)
+	if got := LimitWarnings(r, cs); err != nil || len(got) != 1 || got[0].Reason != "LimitsNotEnforced" {
+		t.Errorf("warnings = %v, %v; want LimitsNotEnforced once", got, err)
+	}
+}
+
+func TestResources_RejectsInvalidLimits(t *testing.T) {
+	for _, r := range []Resources{
+		{MemoryBytes: 512}, // the unit was forgotten
+		{MemoryBytes: 1 << 62},
+		{MemoryBytes: 1 << 30, MemoryRequestBytes: 2 << 30},
+		{MemoryRequestBytes: -1},
+		{MilliCPU: -1},
+		{MaxProcesses: -1},
+	} {
+		if (Template{Command: []string{"web"}, Resources: r}).Validate() == nil {
+			t.Errorf("%+v was accepted", r)
+		}
+	}
+}
+
+func TestGrow_ServingContainerNeedsRuntime(t *testing.T) {
+	h := fleet.HostState{Connected: true, Reported: true}
+	h.Name, h.NoContainerRuntime = "a", true
+	cs := &ClusterState{Observer: ReportsOnly{}, Hosts: map[string]fleet.HostState{"a": h}}
+	r := Revision{State: RevisionServing, Template: Template{Container: Container{Image: "web"}}}
+	if _, err := r.Grow(1, cs); !errors.Is(err, ErrNoCapacity) {
+		t.Errorf("Grow = %v, want ErrNoCapacity", err)
+	}
+}

@@ -1,0 +1,269 @@
+package service
+
+import (
+	"fmt"
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
+	"github.com/fairlead-platform/fairlead/internal/schema/routing"
+	"github.com/fairlead-platform/fairlead/internal/base/kind"
+)
+
+// KindRestore and RestoreName are the key of the [LostPeriod] of the latest restore.
+var KindRestore, RestoreName = kind.New[LostPeriod]("restore"), "latest"
+
+// LostPeriod is the time from a backup until it was restored. The store lacks the changes of that
+// time. From and To are ULIDs, which sort by time as the UIDs of revisions and runs do. The zero value
+// is empty.
+type LostPeriod struct {
+	From string `json:"from"`
+	To   string `json:"to"`
+	// Jobs lists the jobs that the replaced store had and the backup lacks.
+	Jobs []string `json:"jobs,omitempty"`
+}
+
+// Created reports whether the revision or run with the given UID was created in the period.
+func (p LostPeriod) Created(uid string) bool { return p.From <= uid && uid < p.To }
+
+// Restoration has the rules about the differences between records that were restored from a backup and what
+// runs.
+type Restoration struct{ *Snapshot }
+
+// Restoration applies the [Restoration] rules to s.
+func (s *Snapshot) Restoration() Restoration { return Restoration{s} }
+
+// Orphaned reports whether instance i belongs to a workload that the store lacks only because it was
+// created after the restored backup. Such an instance runs until an operator decides otherwise.
+func (s Restoration) Orphaned(i fleet.Instance, cs *ClusterState) bool {
+	return !s.Desired.Exists() && !i.Ended() && cs.LostPeriod.Created(i.RevisionUID)
+}
+
+// ObsoleteSlot reports whether a host that has just started must give up a slot from its disk. i has
+// the slot's identity, and a state that tells whether it has a process. In doubt, the slot is kept.
+func (s Restoration) ObsoleteSlot(i fleet.Instance, cs *ClusterState) bool {
+	wanted := s.Desired.Exists() && !s.Desired.Value.Deleted
+	if len(s.Corrupt) > 0 || s.Routes.Value.Withheld || s.Orphaned(i, cs) {
+		return false
+	}
+	if i.State.HasProcess() && !s.Empty() {
+		return false // it may have clients, so it needs an ordinary stop
+	}
+	r := s.Revision(i.Revision).Value
+	if !r.Owns(i) { // deleted, or missing from a store that was replaced
+		_, routed := s.Routing().Reachability(cs).MayRouteToProcess(i)
+		return !routed
+	}
+	unused := !s.Catalog.Value.KeepsRunning(r.Name) && s.RetentionReason(r) == ""
+	return !wanted || unused || !slices.ContainsFunc(r.Slots, func(slot Slot) bool { return slot.ID == i.Slot && slot.Host == i.Host })
+}
+
+// UnrecordedInstances returns the running instances whose revision is not in the store. After a backup is
+// restored, these are the instances that were deployed since the backup.
+func (s Restoration) UnrecordedInstances(cs *ClusterState) []fleet.Instance {
+	return slices.DeleteFunc(strayFinder{s.Snapshot, cs}.unroutedInstances(), func(i fleet.Instance) bool {
+		return s.Revision(i.Revision).Value.Owns(i)
+	})
+}
+
+// unroutedInstances returns the running instances to which the stored routes send no requests.
+func (f strayFinder) unroutedInstances() []fleet.Instance {
+	slots := f.snapshot.SlotFinder()
+	return filter(f.cluster.InstancesOf(f.snapshot.Service), func(i fleet.Instance) bool {
+		routed := RoutesTo(f.snapshot.Routes.Value.Current, i.Revision) && slots.HasSlot(i)
+		return !routed && i.State != fleet.InstanceExited && !f.cluster.IsRetired(i.Host)
+	})
+}
+
+// yieldsSlotTo reports whether r must leave process i its slot, because a host replaces the process of
+// a slot that is assigned again. That is so if i is of a later revision with r's name: the service was
+// recreated after the restored backup, and i serves until r is ready. An exclusive r stops i first.
+func (r *Revision) yieldsSlotTo(i *fleet.Instance) bool {
+	return i.Revision == r.Name && i.RevisionUID > r.UID &&
+		i.State != fleet.InstanceExited && i.State != fleet.InstanceDraining && !r.Exclusive()
+}
+
+// SlotTaken reports whether assigning the slot would stop an instance that was deployed after the
+// restored backup. See [Revision.RenumberSlots].
+func (r Revision) SlotTaken(slot Slot, cs *ClusterState) bool {
+	return slices.ContainsFunc(cs.Reports(r.Service).BySlot[slot.ID], func(i fleet.Instance) bool {
+		return i.Host == slot.Host && r.yieldsSlotTo(&i)
+	})
+}
+
+// RenumberSlots returns r with new IDs for its taken slots, and with a NextIndex that keeps future slots
+// from being taken. The slots stay on their hosts. changed is false if r needs neither.
+func (r Revision) RenumberSlots(cs *ClusterState) (_ Revision, changed bool) {
+	before, shared, instances := r.NextIndex, false, cs.InstancesOf(r.Service)
+	for k := range instances {
+		if i := &instances[k]; r.yieldsSlotTo(i) {
+			index, _ := routing.SlotIndex(r.Name, i.Slot)
+			r.NextIndex, shared = max(r.NextIndex, index+1), true
+		}
+	}
+	if shared {
+		leaving := r.Leaving // r has no process to stop in a taken slot
+		r = r.ReplaceSlots(filter(r.Slots, func(s Slot) bool { return r.SlotTaken(s, cs) }))
+		r.Leaving = leaving
+	}
+	return r, r.NextIndex != before
+}
+
+// planRenumberSlots plans to make room for a restored revision beside a later one with the same name.
+// It precedes all work that assigns slots.
+func (p planner) planRenumberSlots() Work {
+	for _, doc := range p.snapshot.Revisions {
+		if _, changed := doc.Value.RenumberSlots(p.cluster); changed {
+			return Work{Kind: WorkRenumberSlots, Revision: doc.Value.Name, Reason: "instances that are newer than the backup use the name " + doc.Value.Name}
+		}
+	}
+	return Work{}
+}
+
+// RestoreProgress describes which hosts and instances are back after a restore from backup.
+type RestoreProgress struct {
+	// Elapsed is the time since the leader took over.
+	Elapsed time.Duration
+	// HostsReported is true once every host has reported its instances or is considered lost.
+	HostsReported bool
+	// Unreported lists the known hosts whose instances are unknown, including lost hosts.
+	Unreported []string
+	// Ready reports whether an instance can take traffic.
+	Ready func(fleet.Instance) bool
+}
+
+// RestorePending reports whether routes restored from a backup must still be held back, so that
+// clients keep using their cached ones. It waits for all instances of each routed revision to be
+// ready. After the revision's ready timeout, one ready instance is enough.
+func (s Restoration) RestorePending(cs *ClusterState, p RestoreProgress) bool {
+	for _, split := range s.Routes.Value.Current.Splits {
+		rev, ready := s.Revision(split.Revision).Value, 0
+		if s.UsesOldVolume(rev.Name, cs) {
+			return true
+		}
+		for _, slot := range rev.Slots {
+			if slices.ContainsFunc(rev.Processes(slot.ID, cs), p.Ready) {
+				ready++
+			}
+		}
+		if ready == len(rev.Slots) || ready > 0 && p.Elapsed > rev.Template.EffectiveReadyTimeout() {
+			continue
+		}
+		if rev.Exclusive() && len(p.Unreported) > 0 {
+			return true // any of these hosts may run an instance that the backup does not record
+		}
+		// An exclusive revision cannot become ready until the running one has stopped.
+		if !p.HostsReported || !rev.Exclusive() && len((strayFinder{s.Snapshot, cs}).unroutedInstances()) > 0 {
+			return true
+		}
+	}
+	return false
+}
+
+// VolumeMove records that a service moved to another volume after the restored backup. Its restored
+// configuration would return it to old data, so only a forced deploy may use that. The zero value is no move.
+type VolumeMove struct {
+	From string `json:"from"`
+	To   string `json:"to"`
+	Path string `json:"path"` // where the restored revision mounts From
+	// Force is the restored [Desired.Force]. A different value shows that the operator has forced a deploy since.
+	Force string `json:"force,omitempty"`
+}
+
+// reversedBy reports whether t writes to the old volume without using the newer one.
+func (m VolumeMove) reversedBy(t Template) bool {
+	return slices.ContainsFunc(t.Container.Volumes, func(v VolumeMount) bool { return v.Name == m.From && !v.ReadOnly }) &&
+		!slices.ContainsFunc(t.Container.Volumes, func(v VolumeMount) bool { return v.Name == m.To })
+}
+
+// Forbids reports whether d would return the service to the old volume without having been forced to.
+func (m VolumeMove) Forbids(d Desired) bool {
+	return !d.Deleted && d.Force == m.Force && m.reversedBy(d.Template)
+}
+
+// Advice describes the move of a service and the operator's choices.
+func (m VolumeMove) Advice(service string) string {
+	return fmt.Sprintf("%s has moved from volume %s to volume %s since the restored backup, which also lacks later changes to its "+
+		"image and settings. To keep the newer data, run `fairlead deploy %[1]s --volume %[3]s:%[4]s`. "+
+		"To return to the old data, run `fairlead deploy %[1]s --volume %[2]s:%[4]s --force`", service, m.From, m.To, m.Path)
+}
+
+// VolumeMove returns the recorded move, or else one that a running instance reveals.
+func (s Restoration) VolumeMove(cs *ClusterState) VolumeMove {
+	if m := s.Catalog.Value.VolumeMove; m.From != "" {
+		return m
+	}
+	r := s.Revision(s.Catalog.Value.Latest).Value
+	if r.UID >= cs.LostPeriod.From || len(r.Template.Container.Volumes) == 0 {
+		return VolumeMove{}
+	}
+	added := map[string]bool{}
+	for name, h := range cs.Hosts {
+		for _, w := range h.VolumeWriters {
+			if w.Service == r.Service && !w.Task && cs.LostPeriod.Created(w.RevisionUID) && !cs.IsRetired(name) {
+				added[w.Volume] = true
+			}
+		}
+	}
+	dropped := filter(r.Template.Container.Volumes, func(v VolumeMount) bool { return !v.ReadOnly && !added[v.Name] })
+	for _, v := range r.Template.Container.Volumes {
+		delete(added, v.Name)
+	}
+	if len(added) == 0 || len(dropped) == 0 {
+		return VolumeMove{}
+	}
+	return VolumeMove{dropped[0].Name, slices.Min(slices.Collect(maps.Keys(added))), dropped[0].Path, s.Desired.Value.Force}
+}
+
+// VolumeMoveToRecord returns the move that the catalog must hold: [Restoration.VolumeMove], or none if a revision
+// that was deployed after the restore uses the old volume again.
+func (s Restoration) VolumeMoveToRecord(cs *ClusterState) VolumeMove {
+	m, latest := s.VolumeMove(cs), s.Revision(s.Catalog.Value.Latest).Value
+	if latest.UID >= cs.LostPeriod.From && m.reversedBy(latest.Template) {
+		return VolumeMove{}
+	}
+	return m
+}
+
+// UsesOldVolume reports whether the named revision is from the restored backup and must not start, because
+// it would reverse the service's [VolumeMove].
+func (s Restoration) UsesOldVolume(revision string, cs *ClusterState) bool {
+	r := s.Revision(revision).Value
+	return r.UID < cs.LostPeriod.From && s.VolumeMove(cs).reversedBy(r.Template)
+}
+
+// planOldVolume blocks all work except a deploy that chooses a volume, while the latest revision must not
+// start. It records the move first, because the deploy stops the instance that reveals it.
+func (p planner) planOldVolume() (work Work, blocking bool) {
+	s := p.snapshot
+	if !s.Restoration().UsesOldVolume(s.Catalog.Value.Latest, p.cluster) {
+		return Work{}, false
+	}
+	switch m := s.Restoration().VolumeMove(p.cluster); {
+	case m != s.Catalog.Value.VolumeMove:
+		work = Work{Kind: WorkNeedsOperator, Reason: "the service has moved to another volume"}
+	case !m.Forbids(s.Desired.Value):
+		work = p.planDeployAfterCleanup()
+	}
+	work.NeedsOperator = s.Restoration().VolumeMove(p.cluster).Advice(s.Service)
+	return work, true
+}
+
+// guessCachedRoute returns the route that gateways are assumed to have after a restore from backup.
+// It includes every reported revision, so that none is stopped too early. It is never published.
+func (f cachedRouteFinder) guessCachedRoute() routing.Route {
+	plan := routing.Route{Service: f.snapshot.Service}
+	for _, i := range f.cluster.InstancesOf(f.snapshot.Service) {
+		if !RoutesTo(plan, i.Revision) {
+			plan.Splits = append(plan.Splits, routing.Split{Revision: i.Revision, Allowed: []string{i.Revision}})
+		}
+	}
+	return plan
+}
+
+// startBlockedByRestore reports whether r's missing instances must wait after a restore from backup.
+// They wait if r is configured to run alone and a revision newer than the backup may be running.
+func (s Restoration) startBlockedByRestore(r Revision, cs *ClusterState) bool {
+	return r.Exclusive() && len(r.In(cs).MissingSlots()) > 0 && (s.Routes.Value.Withheld || len(s.UnrecordedInstances(cs)) > 0)
+}

@@ -1,0 +1,115 @@
+package service
+
+import (
+	"time"
+
+	"github.com/fairlead-platform/fairlead/internal/schema/alert"
+	"github.com/fairlead-platform/fairlead/internal/schema/canary"
+)
+
+// Phase is the stage of a [Rollout].
+type Phase string
+
+const (
+	PhaseProgressing Phase = "Progressing" // traffic moves to the revision in steps
+	PhaseWatching    Phase = "Watching"    // the steps are done, and a rollback is still possible
+	PhaseConfirming  Phase = "Confirming"  // the baseline gets a small share, to check a suspected regression
+	PhaseRollingBack Phase = "RollingBack"
+	PhaseRolledBack  Phase = "RolledBack"
+	PhaseComplete    Phase = "Complete"
+	PhaseCanceled    Phase = "Canceled" // an operator rolled back, or replaced a rollback that failed by a deploy
+)
+
+// Reason codes of a rollout. A rollback may also have the code of a [canary.Regression] or of a release
+// failure, such as [FailureCrashLoop].
+const (
+	ReasonShifting          alert.Reason = "Shifting" // instances start or stop, or traffic moves
+	ReasonAnalyzing         alert.Reason = "Analyzing"
+	ReasonAwaitingPromotion alert.Reason = "AwaitingPromotion"
+	ReasonRolloutPaused     alert.Reason = "Paused"
+	ReasonInconclusive      alert.Reason = "Inconclusive"
+	ReasonBothFailing       alert.Reason = "BothRevisionsFailing"
+	ReasonWatching          alert.Reason = "Watching"
+	ReasonSuspected         alert.Reason = "RegressionSuspected" // but it cannot be confirmed
+	ReasonSlower            alert.Reason = "Slower"              // than its baseline, which is no reason for a rollback
+	ReasonNoTraffic         alert.Reason = "NoTraffic"
+	ReasonAborted           alert.Reason = "Aborted"
+	ReasonVerified          alert.Reason = "Verified"
+	ReasonNotVerified       alert.Reason = "NotVerified"
+)
+
+// Rollout records the progress of a revision from the end of its deploy until it is verified or rolled
+// back. It is part of the [Catalog]. Package rollout advances it, and ordinary traffic sagas apply Percent.
+type Rollout struct {
+	Revision string `json:"revision"`
+	// Latest names the latest revision if that is not Revision, which then has traffic because it is pinned.
+	Latest string `json:"latest,omitempty"`
+	// FormerBaseline is the first baseline, if the last verified revision replaced it during the steps.
+	FormerBaseline string `json:"formerBaseline,omitempty"`
+	// Baseline is the revision that Revision is compared with, and that a rollback restores. During steps, it
+	// has the rest of the traffic. Afterwards, it is a working predecessor or the last verified revision.
+	Baseline   string   `json:"baseline"`
+	Generation int32    `json:"generation"` // of the deploy
+	Strategy   Strategy `json:"strategy"`   // with defaults and slow start steps filled in
+	Phase      Phase    `json:"phase"`
+	// Step is the index of the current step in Strategy.Canary, or its length after the last one.
+	Step int `json:"step,omitempty"`
+	// Percent is the share that Revision should have now. With a surge limit, it approaches the current
+	// step's share gradually. It does not apply while watching.
+	Percent int `json:"percent"`
+	// Reason and Message explain the phase. They are stored only when the phase or step changes.
+	Reason  alert.Reason `json:"reason,omitempty"`
+	Message string       `json:"message,omitempty"`
+	// Since is when the phase or step began, for display only.
+	Since time.Time `json:"since,omitzero"`
+	// Analysis is the comparison that led to the last change.
+	Analysis canary.Result `json:"analysis,omitzero"`
+	// RolledBackAt is the share at which a rollback began, and Cause says why.
+	RolledBackAt int    `json:"rolledBackAt,omitempty"`
+	Cause        string `json:"cause,omitempty"`
+	// RollbackGeneration is the generation of the desired state when a rollback began.
+	RollbackGeneration int32 `json:"rollbackGeneration,omitempty"`
+	// EndGeneration is the generation of the desired state when a rollback finished.
+	EndGeneration int32 `json:"endGeneration,omitempty"`
+	// Checks counts the times that the rollout entered [PhaseConfirming], and CheckedAt is the share that
+	// Revision had before the last of them.
+	Checks    int `json:"checks,omitempty"`
+	CheckedAt int `json:"checkedAt,omitempty"`
+	// BaselineUnfit is set once a check has shown that the baseline cannot serve the current requests.
+	BaselineUnfit bool `json:"baselineUnfit,omitempty"`
+	// ExitsBefore holds the unexpected exits of each slot of both revisions when the rollout began.
+	ExitsBefore map[string]int `json:"exitsBefore,omitempty"`
+}
+
+// Active reports whether the rollout may still change the traffic.
+func (r Rollout) Active() bool {
+	return r.Phase == PhaseWatching || r.SetsTraffic()
+}
+
+// SetsTraffic reports whether Percent determines the traffic split.
+func (r Rollout) SetsTraffic() bool {
+	return r.Phase == PhaseProgressing || r.Phase == PhaseConfirming || r.Phase == PhaseRollingBack
+}
+
+// Unanswered reports whether r was rolled back automatically, and d has had no deploy or traffic command since.
+// It also covers a revision that was not the desired release, whose rollback leaves no failed release.
+func (r Rollout) Unanswered(d Desired) bool {
+	return r.Reason != ReasonAborted && r.Phase == PhaseRolledBack && max(d.RolloutGeneration(), d.TrafficGeneration) <= r.EndGeneration
+}
+
+// RolloutStatus is a [Rollout] with its current Reason, Message and Analysis.
+type RolloutStatus struct {
+	Rollout
+	Serving                  int  // the revision's current share of the traffic
+	Crashes, BaselineCrashes int  // unexpected exits since the rollout began
+	Waiting                  bool // the rollout waits for an operator to promote, abort or retry it
+	// WatchLeft is the remaining time in [PhaseWatching], if known.
+	WatchLeft time.Duration
+}
+
+// Promotion is an operator's approval for a canary to continue.
+type Promotion struct {
+	Revision string `json:"revision"`
+	// Percent is the share up to which the canary's steps are skipped, inclusive.
+	Percent int `json:"percent"`
+}

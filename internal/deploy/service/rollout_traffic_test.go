@@ -1,0 +1,75 @@
+package service
+
+import (
+	"fmt"
+	"testing"
+	"time"
+
+	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
+)
+
+// halfwaySnapshot returns a service of two instances with a surge of one. Each of its two revisions has
+// one instance and half of the traffic.
+func halfwaySnapshot(phase Phase) *Snapshot {
+	s := steadySnapshot()
+	addSecondRevision(s, RevisionServing, "")
+	desireSecond(s)
+	s.Desired.Value.Instances = 2
+	c := &s.Catalog.Value
+	c.Latest, c.ObservedGeneration, c.Instances = "s-00002", 2, 2
+	c.Traffic = []TrafficShare{{Revision: "s-00001", Percent: 50, Group: "s-00001"}, {Revision: "s-00002", Percent: 50, Group: "s-00002"}}
+	c.Rollout = Rollout{Revision: "s-00002", Baseline: "s-00001", Generation: 2, Phase: phase, Percent: 50, Strategy: Strategy{MaxSurge: "1"}.withDefaults(false)}
+	s.Routes.Value.Current = s.Routing().AppliedRoute()
+	return s
+}
+
+// A host acknowledges a stop before the process has exited, and the slot is then removed.
+func TestSurge_WaitsForStoppedProcessesToExit(t *testing.T) {
+	nextDeploy := steadySnapshot()
+	desireSecond(nextDeploy)
+	nextDeploy.Desired.Value.Strategy.MaxSurge = "1"
+	for _, step := range []struct {
+		name, stopped string
+		s             *Snapshot
+	}{
+		{"rollout", "s-00001", halfwaySnapshot(PhaseProgressing)},
+		{"rollback", "s-00002", halfwaySnapshot(PhaseRollingBack)},
+		{"deploy", "s-00001", nextDeploy},
+	} {
+		for _, tc := range []struct {
+			state    fleet.InstanceState
+			host     string
+			since    time.Duration
+			proceeds bool
+		}{
+			{fleet.InstanceDraining, "a", time.Second, false},
+			{fleet.InstanceLive, "a", 0, false}, // the host's report is late
+			{fleet.InstanceExited, "a", time.Second, true},
+			{fleet.InstanceDraining, "disconnected", time.Second, true},
+			{fleet.InstanceDraining, "a", time.Hour, true}, // it cannot be killed
+		} {
+			t.Run(fmt.Sprint(step.name, tc), func(t *testing.T) {
+				cs := healthyCluster(step.s)
+				fake(cs).strayDuration = func(string) time.Duration { return tc.since }
+				reports := cs.Reports("s")
+				reports.All = append(reports.All, fleet.Instance{ID: "x", Slot: step.stopped + ".9", Service: "s", Revision: step.stopped, Host: tc.host, State: tc.state})
+				proceeds := Plan(step.s, cs).Kind == WorkDeploy
+				if v := step.s.CurrentRollout(); v.Active() {
+					proceeds = v.Resized(cs)
+				}
+				if proceeds != tc.proceeds {
+					t.Errorf("proceeds = %v, want %v", proceeds, tc.proceeds)
+				}
+			})
+		}
+	}
+}
+
+func TestObservedTrafficSummary_DoesNotSayThatADeadRevisionServes(t *testing.T) {
+	c := Catalog{Traffic: []TrafficShare{{Revision: "web-00001", Percent: 100}}}
+	for _, live := range []bool{true, false} {
+		if got := c.ObservedTrafficSummary(map[string]bool{"web-00001": live}); (got == c.TrafficSummary()) != live {
+			t.Errorf("live = %v: %q", live, got)
+		}
+	}
+}

@@ -1,0 +1,185 @@
+package service
+
+import (
+	"slices"
+	"time"
+
+	"github.com/fairlead-platform/fairlead/internal/schema/alert"
+	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
+)
+
+// Reasons why a service that may scale to zero is asleep or awake.
+const (
+	ReasonAsleep          alert.Reason = "ScaledToZero"
+	ReasonGoingToSleep    alert.Reason = "ScalingToZero"
+	ReasonRequestArrived  alert.Reason = "RequestArrived"
+	ReasonNotIdle         alert.Reason = "NotIdle"
+	ReasonIdlenessUnknown alert.Reason = "ReportsMissing"
+	ReasonChangePending   alert.Reason = "ChangePending"
+	ReasonMinimumRaised   alert.Reason = "MinimumRaised"
+	ReasonScalingDown     alert.Reason = "ScalingDown"
+	ReasonNotLive         alert.Reason = "InstanceNotLive"
+	ReasonNoActivator     alert.Reason = "NoActivator"
+	ReasonStillDormant    alert.Reason = "StillDormant"
+)
+
+// MaySleep reports whether the service's settings let it scale to zero.
+func (s Scaling) MaySleep() bool { return s.EffectiveDesired().maySleep() }
+
+func (d Desired) maySleep() bool {
+	return d.Autoscaling.ScalesToZero() && d.Template.HasPort() && !d.Deleted
+}
+
+// SleepingInstances returns the instances that go to sleep and wake up with the service.
+func (s Scaling) SleepingInstances(cs *ClusterState) []fleet.Instance {
+	slots := s.SlotFinder()
+	return filter(cs.InstancesOf(s.Service), func(i fleet.Instance) bool {
+		return s.Catalog.Value.Referenced(i.Revision) && slots.IsCurrent(i)
+	})
+}
+
+// LatestSleepGeneration returns the highest generation that the leader or a host has reached.
+func (s Scaling) LatestSleepGeneration(cs *ClusterState) fleet.SleepGeneration {
+	latest := s.Catalog.Value.Sleep
+	for _, i := range s.SleepingInstances(cs) {
+		latest = max(latest, i.Sleep)
+	}
+	return latest
+}
+
+// planSleep returns the work that puts the service to sleep or wakes it, or else next. A service wakes
+// before any work that starts or moves instances, so that such work never meets a dormant slot.
+func (p planner) planSleep(next Work) Work {
+	s := p.snapshot
+	if !s.Catalog.Exists() || !s.Desired.Exists() || s.Desired.Value.Deleted || next.Kind == WorkDelete || s.corruptRecordMessage() != "" {
+		return next
+	}
+	if cause, ok := p.wakeCause(next); ok {
+		return Work{Kind: WorkWake, Reason: cause.Message, Cause: cause, NeedsOperator: next.NeedsOperator}
+	}
+	if next.Kind != WorkNone || !s.Scaling().MaySleep() {
+		return next
+	}
+	due := p.awaitsSleepCommand()
+	if !s.Catalog.Value.Sleep.Asleep() {
+		_, blocked := p.sleepBlocker()
+		due = !blocked
+	}
+	if due {
+		next.Kind, next.Reason = WorkSleep, "the service is idle"
+	}
+	return next
+}
+
+// compatibleWithSleep lists the kinds of work that need no running instance.
+var compatibleWithSleep = []string{
+	WorkNone, WorkCollect, WorkRepairRoutes, WorkMarkApplied, WorkTrimHistory, WorkReleaseHostNames, WorkRecordExits,
+	WorkStopStrays, WorkExpireWarm, WorkRenumberSlots,
+}
+
+// wakeCause returns why the service, or a slot that missed its wake-up, must be woken before next.
+func (p planner) wakeCause(next Work) (alert.Alert, bool) {
+	s, cs := p.snapshot, p.cluster
+	if !s.Catalog.Value.Sleep.Asleep() {
+		dormant := func(i fleet.Instance) bool { return i.Sleep.Asleep() && cs.Hosts[i.Host].Reachable() }
+		if slices.ContainsFunc(cs.InstancesOf(s.Service), dormant) && slices.ContainsFunc(s.Scaling().SleepingInstances(cs), dormant) {
+			return alert.New(ReasonStillDormant, "a host missed the last wake-up"), true
+		}
+		return alert.Alert{}, false
+	}
+	switch {
+	case s.Scaling().LatestSleepGeneration(cs) > s.Catalog.Value.Sleep, p.awaitsSleepCommand() && p.cluster.IdleFor(p.snapshot.Service) < p.idleTimeout():
+		return alert.New(ReasonRequestArrived, "a request arrived"), true
+	case !s.Scaling().MaySleep():
+		return alert.New(ReasonMinimumRaised, "its minimum is no longer zero"), true
+	case s.Routes.Value.Withheld:
+		return alert.New(ReasonChangePending, "it was restored from a backup"), true
+	case !slices.Contains(compatibleWithSleep, next.Kind):
+		return alert.New(ReasonChangePending, "{cause}", next.Reason), true
+	}
+	return p.cluster.ActivatorProblem(p.snapshot.Service)
+}
+
+// awaitsSleepCommand reports whether a reachable host has yet to be told that the service sleeps.
+func (p planner) awaitsSleepCommand() bool {
+	return slices.ContainsFunc(p.snapshot.Scaling().SleepingInstances(p.cluster), func(i fleet.Instance) bool {
+		return i.Sleep < p.snapshot.Catalog.Value.Sleep && p.cluster.Hosts[i.Host].Reachable()
+	})
+}
+
+func (p planner) idleTimeout() time.Duration {
+	return p.snapshot.EffectiveDesired().Autoscaling.EffectiveIdleTimeout()
+}
+
+// sleepBlocker returns why an awake service cannot go to sleep now. All revisions sleep together, so
+// that the traffic split holds.
+func (p planner) sleepBlocker() (alert.Alert, bool) {
+	s, cs := p.snapshot, p.cluster
+	if problem, ok := p.cluster.ActivatorProblem(p.snapshot.Service); ok {
+		return problem, true
+	}
+	if s.Catalog.Value.Latest == "" || p.hasUnfinishedSaga() || s.Routes.Value.Withheld || s.Routes.Value.Queueing() {
+		return alert.New(ReasonChangePending, "an operation is in progress"), true
+	}
+	idle, most := p.cluster.IdleFor(p.snapshot.Service), 0
+	for _, r := range s.ActiveRevisions() {
+		most = max(most, len(r.Value.Slots))
+		for _, slot := range r.Value.Slots {
+			list := r.Value.Processes(slot.ID, cs)
+			at := slices.IndexFunc(list, func(i fleet.Instance) bool { return i.State == fleet.InstanceLive })
+			if at < 0 || !cs.Hosts[slot.Host].Reachable() {
+				return alert.New(ReasonNotLive, "instance {slot} is not live", slot.ID), true
+			}
+			if cs.GatewayByHost[slot.Host] == "" {
+				return alert.New(ReasonNoActivator, "no gateway is connected to host {host}", slot.Host), true
+			}
+			idle = min(idle, cs.LiveFor(list[at]))
+		}
+	}
+	var missing []string
+	if idle < p.idleTimeout() {
+		missing = cs.Demand(s).Missing
+	}
+	switch {
+	case len(missing) > 0:
+		return alert.New(ReasonIdlenessUnknown, "no reports are arriving from {sources}", missing), true
+	case idle < p.idleTimeout():
+		return alert.New(ReasonNotIdle, "it is known to have been idle for {idle} of {idle_timeout}", idle.Truncate(time.Second), p.idleTimeout()), true
+	case most > 1:
+		return alert.New(ReasonScalingDown, "it has yet to scale down to one instance"), true
+	}
+	return alert.Alert{}, false
+}
+
+// SleepCondition describes why the service is asleep or awake. ok is false if it never sleeps.
+func (s Scaling) SleepCondition(cs *ClusterState) (condition alert.Alert, ok bool) {
+	p := planner{s.Snapshot, cs}
+	because := func(format string, cause alert.Alert) alert.Alert {
+		return alert.New(cause.Reason, format, cause.Message)
+	}
+	if !s.MaySleep() {
+		return alert.Alert{}, false
+	}
+	if s.Catalog.Value.Sleep.Asleep() {
+		if cause, waking := p.wakeCause(Work{}); waking {
+			return because("Waking up, because {cause}.", cause), true
+		}
+		if !p.awaitsSleepCommand() {
+			return alert.New(ReasonAsleep, "Scaled to zero after {idle_timeout} without requests. The next request starts an instance.", p.idleTimeout()), true
+		}
+	} else if cause, blocked := p.sleepBlocker(); blocked {
+		return because("Not scaled to zero: {cause}.", cause), true
+	}
+	return alert.New(ReasonGoingToSleep, "Scaling to zero after {idle_timeout} without requests, once clients have switched to gateways.", p.idleTimeout()), true
+}
+
+// SleepWarnings returns a warning if the service should scale to zero, but no gateway could wake it.
+func (d Desired) SleepWarnings(cs *ClusterState) (warnings alert.List) {
+	if !d.maySleep() {
+		return nil
+	}
+	if problem, ok := cs.ActivatorProblem(d.Service); ok {
+		warnings.Add(problem.Reason, "The service does not scale to zero: {cause}.", problem.Message)
+	}
+	return warnings
+}

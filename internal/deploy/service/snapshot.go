@@ -1,0 +1,167 @@
+package service
+
+import (
+	"fmt"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
+	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
+	"github.com/fairlead-platform/fairlead/internal/schema/routing"
+)
+
+// Doc is a record and its version in the store. Version is zero if the record does not exist.
+type Doc[T any] struct {
+	Value   T
+	Version uint64
+}
+
+// Exists reports whether the record is in the store.
+func (d Doc[T]) Exists() bool { return d.Version != 0 }
+
+// CorruptRecord describes a store record that cannot be decoded.
+type CorruptRecord struct {
+	Kind, Name string
+	Version    uint64
+	Problem    string
+}
+
+// Snapshot holds all records of one service as of a single store commit. Its slices are shared, so it
+// must not be modified.
+type Snapshot struct {
+	Service   string
+	Desired   Doc[Desired]
+	Catalog   Doc[Catalog] // the last successfully applied state
+	Routes    Doc[Routes]
+	Revisions []Doc[Revision]    // sorted by number
+	Sagas     []Doc[saga.Record] // sorted by ID
+	Events    []Doc[string]      // names of event records, oldest first
+	Claims    []Doc[string]      // claimed host names, sorted
+	Corrupt   []CorruptRecord
+	// LastRoutes is the last readable route, if known. It is set only while Routes is corrupt.
+	LastRoutes *routing.Route
+	// DesiredDigest is the digest of Desired.Template.
+	DesiredDigest string
+}
+
+// Revision returns the named revision, or the zero Doc.
+func (s *Snapshot) Revision(name string) Doc[Revision] {
+	for i := len(s.Revisions) - 1; i >= 0; i-- { // those in use are usually the newest
+		if s.Revisions[i].Value.Name == name {
+			return s.Revisions[i]
+		}
+	}
+	return Doc[Revision]{}
+}
+
+// Saga returns the saga with the given ID, or the zero Doc.
+func (s *Snapshot) Saga(id string) Doc[saga.Record] {
+	for _, r := range s.Sagas {
+		if r.Value.ID == id {
+			return r
+		}
+	}
+	return Doc[saga.Record]{}
+}
+
+// NextRevisionNumber returns the number for a new revision. It skips numbers that running processes
+// use, so that leftovers of a deleted service or replaced store are not mistaken for that revision.
+func (s *Snapshot) NextRevisionNumber(cs *ClusterState) int32 {
+	n := s.Catalog.Value.LastRevision
+	for _, r := range s.Revisions {
+		n = max(n, r.Value.Number)
+	}
+	for _, i := range cs.InstancesOf(s.Service) {
+		n = max(n, revisionNumber(s.Service, i.Revision))
+	}
+	// Rejected reports are untrusted, so they cannot raise the number; only their names are skipped.
+	taken := map[int32]bool{}
+	for _, h := range cs.Hosts {
+		for _, i := range h.Rejected {
+			taken[revisionNumber(s.Service, i.Revision)] = true
+		}
+	}
+	for taken[n+1] {
+		n++
+	}
+	return n + 1
+}
+
+// revisionNumber parses the number from a revision name. It returns zero if the name does not belong
+// to the service.
+func revisionNumber(service, revision string) int32 {
+	digits, ok := strings.CutPrefix(revision, service+"-")
+	n, err := strconv.ParseInt(digits, 10, 31) // 31 bits, so that n+1 cannot overflow
+	if !ok || err != nil || n < 0 || RevisionName(service, int32(n)) != revision {
+		return 0
+	}
+	return int32(n)
+}
+
+// Empty reports whether the service has no records.
+func (s *Snapshot) Empty() bool {
+	return !s.Desired.Exists() && !s.Catalog.Exists() && !s.Routes.Exists() &&
+		len(s.Revisions)+len(s.Sagas)+len(s.Events)+len(s.Claims)+len(s.Corrupt) == 0
+}
+
+// Referenced reports whether the revision is the latest one or a traffic target.
+func (c Catalog) Referenced(revision string) bool {
+	return c.Latest == revision ||
+		slices.ContainsFunc(c.Traffic, func(p TrafficShare) bool { return p.Revision == revision })
+}
+
+// KeepsRunning reports whether the revision is the latest, a traffic target or kept for rollback.
+func (c Catalog) KeepsRunning(revision string) bool {
+	return c.Referenced(revision) || revision != "" && c.Warm == revision
+}
+
+// RevisionName returns a name such as web-00001.
+func RevisionName(service string, number int32) string {
+	return fmt.Sprintf("%s-%05d", service, number)
+}
+
+// RequestGroup returns the name of the revision's request group: "SERVICE.GROUP" if the template sets
+// a group, or else the revision name. Two services therefore never share a request group.
+func (r Revision) RequestGroup() string {
+	if r.Template.Group != "" {
+		return r.Service + "." + r.Template.Group
+	}
+	return r.Name
+}
+
+// Assignment returns the command that makes a host run an instance of r in the given slot. minReady
+// is how long a new process must be live before it replaces an old one.
+func (r Revision) Assignment(slot string, minReady time.Duration) Assignment {
+	return Assignment{
+		Slot: slot, Service: r.Service, Revision: r.Name, RevisionUID: r.UID, Group: r.RequestGroup(),
+		Template: r.Template, UserNumber: r.UserNumber, RestartGeneration: r.RestartGeneration, MinReady: minReady,
+	}
+}
+
+// Owns reports whether the process has this revision's name and UID.
+func (r Revision) Owns(i fleet.Instance) bool {
+	return i.Revision == r.Name && i.RevisionUID == r.UID
+}
+
+// Processes returns this revision's processes in the given slot, as last reported by the hosts.
+func (r Revision) Processes(slot string, cs *ClusterState) []fleet.Instance {
+	list := cs.Reports(r.Service).BySlot[slot]
+	for i := range list {
+		if list[i].RevisionUID != r.UID {
+			return filter(list, func(i fleet.Instance) bool { return i.RevisionUID == r.UID })
+		}
+	}
+	return list
+}
+
+// filter returns a new slice with the elements that match, or nil if none does.
+func filter[T any](list []T, match func(T) bool) (out []T) {
+	for _, v := range list {
+		if match(v) {
+			out = append(out, v)
+		}
+	}
+	return out
+}

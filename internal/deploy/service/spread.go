@@ -1,0 +1,178 @@
+package service
+
+import (
+	"cmp"
+	"container/heap"
+	"slices"
+
+	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
+)
+
+// hostRank is a host's position in a choice of where to add or remove an instance. The lowest wins.
+type hostRank struct {
+	name, zone string
+	penalty    int
+	slots      int // of the revision; negative when removing, so that the fullest host wins
+	tieBreak   int
+}
+
+// hostHeap orders the hosts of one zone. It implements [heap.Interface].
+type hostHeap []hostRank
+
+func (h hostHeap) Len() int           { return len(h) }
+func (h hostHeap) Less(i, j int) bool { return compareRanks(&h[i], &h[j], 0) < 0 }
+func (h hostHeap) Swap(i, j int)      { h[i], h[j] = h[j], h[i] }
+func (h *hostHeap) Push(x any)        { *h = append(*h, x.(hostRank)) }
+
+func (h *hostHeap) Pop() any {
+	last := (*h)[len(*h)-1]
+	*h = (*h)[:len(*h)-1]
+	return last
+}
+
+// compareRanks orders two hosts. zoneOrder compares the numbers of slots in their zones.
+func compareRanks(a, b *hostRank, zoneOrder int) int {
+	if c := cmp.Or(cmp.Compare(a.penalty, b.penalty), zoneOrder, a.slots-b.slots, a.tieBreak-b.tieBreak); c != 0 {
+		return c
+	}
+	return cmp.Compare(a.name, b.name)
+}
+
+// spread ranks hosts while a revision grows or shrinks. Each step takes logarithmic time.
+type spread struct {
+	hosts []*hostHeap    // one per zone
+	zones map[string]int // slots by zone, with the sign of hostRank.slots
+}
+
+func newSpread(ranks []hostRank, zones map[string]int) spread {
+	s, byZone := spread{zones: zones}, map[string]*hostHeap{}
+	for _, r := range ranks {
+		if byZone[r.zone] == nil {
+			byZone[r.zone] = &hostHeap{}
+			s.hosts = append(s.hosts, byZone[r.zone])
+		}
+		*byZone[r.zone] = append(*byZone[r.zone], r)
+	}
+	for _, h := range s.hosts {
+		heap.Init(h)
+	}
+	return s
+}
+
+// step counts one more slot on the best host and returns that host, or false if none is left. update
+// may change the host's rank, and reports whether the host remains a candidate.
+func (s spread) step(update func(*hostRank) bool) (hostRank, bool) {
+	var best *hostRank
+	var zone *hostHeap
+	for _, h := range s.hosts {
+		if len(*h) == 0 {
+			continue
+		}
+		if top := &(*h)[0]; best == nil || compareRanks(top, best, s.zones[top.zone]-s.zones[best.zone]) < 0 {
+			best, zone = top, h
+		}
+	}
+	if best == nil {
+		return hostRank{}, false
+	}
+	best.slots++
+	s.zones[best.zone]++
+	chosen := *best
+	if update(best) {
+		heap.Fix(zone, 0)
+	} else {
+		heap.Pop(zone)
+	}
+	return chosen, true
+}
+
+// placer chooses the hosts for a revision's new slots.
+type placer struct {
+	filter      hostFilter
+	spread      spread
+	slotsByHost map[string]int
+}
+
+func newPlacer(r Revision, cs *ClusterState) *placer {
+	zones, hosts := countSlots(r.Slots)
+	p := &placer{filter: newHostFilter(r, cs), slotsByHost: hosts}
+	assigned := cs.AssignedSlots()
+	ranks := make([]hostRank, 0, len(cs.Hosts))
+	for name, h := range cs.Hosts {
+		if h.Reachable() && !cs.MassOutage && p.filter.rejection(name, hosts[name]) == "" {
+			load := max(len(h.Instances)+len(h.Tasks), assigned[name])
+			ranks = append(ranks, hostRank{name: name, zone: h.Zone, penalty: p.filter.penalty(name), slots: hosts[name], tieBreak: load})
+		}
+	}
+	p.spread = newSpread(ranks, zones)
+	return p
+}
+
+// next returns the best host for one more instance, and counts the instance.
+func (p *placer) next() (fleet.Host, error) {
+	best, ok := p.spread.step(func(h *hostRank) bool { return p.filter.memoryShortage(h.name, h.slots) == "" })
+	if !ok {
+		return fleet.Host{}, p.filter.placementError(p.slotsByHost)
+	}
+	p.slotsByHost[best.name]++
+	return fleet.Host{Name: best.name, Zone: best.zone}, nil
+}
+
+// surplusSlots returns the n slots to remove, in the order described at [Revision.Shrink].
+func surplusSlots(slots []Slot, n int, limits ZoneLimits) []Slot {
+	type location struct{ host, zone string }
+	zones, indexes := map[string]int{}, map[location][]int{}
+	for i, s := range slots {
+		zones[s.Zone]--
+		at := location{s.Host, s.Zone}
+		indexes[at] = append(indexes[at], i)
+	}
+	ranks := make([]hostRank, 0, len(indexes))
+	for at, list := range indexes {
+		ranks = append(ranks, hostRank{name: at.host, zone: at.zone, penalty: -limits.withheld(at.zone), slots: -len(list), tieBreak: -slices.Max(list)})
+	}
+	order, out := newSpread(ranks, zones), make([]Slot, n)
+	for i := range out {
+		fullest, _ := order.step(func(h *hostRank) bool {
+			if h.slots < 0 {
+				h.tieBreak = -indexes[location{h.name, h.zone}][-h.slots-1]
+			}
+			return h.slots < 0
+		})
+		out[i] = slots[-fullest.tieBreak]
+	}
+	return out
+}
+
+// SlotSet is a set of slots. It maps the ID of each to its host.
+type SlotSet map[string]string
+
+// NewSlotSet returns the set of the slots in lists.
+func NewSlotSet(lists ...[]Slot) SlotSet {
+	n := 0
+	for _, list := range lists {
+		n += len(list)
+	}
+	set := make(SlotSet, n)
+	for _, list := range lists {
+		for _, s := range list {
+			set[s.ID] = s.Host
+		}
+	}
+	return set
+}
+
+// Has reports whether the set contains the slot with this ID on this host.
+func (set SlotSet) Has(id, host string) bool {
+	h, ok := set[id]
+	return ok && h == host
+}
+
+// SlotsExcept returns the slots that are not in excluded. The result may be slots itself.
+func SlotsExcept(slots, excluded []Slot) []Slot {
+	if len(excluded) == 0 {
+		return slots
+	}
+	set := NewSlotSet(excluded)
+	return slices.DeleteFunc(slices.Clone(slots), func(s Slot) bool { return set.Has(s.ID, s.Host) })
+}

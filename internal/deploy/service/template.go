@@ -1,0 +1,358 @@
+package service
+
+import (
+	"bytes"
+	"cmp"
+	"crypto/hmac"
+	"crypto/sha256"
+	"encoding/hex"
+	"fmt"
+	"maps"
+	"path"
+	"path/filepath"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/fairlead-platform/fairlead/internal/base/canonical"
+	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
+	"github.com/fairlead-platform/fairlead/internal/schema/naming"
+	"github.com/fairlead-platform/fairlead/internal/schema/routing"
+	"github.com/fairlead-platform/fairlead/view"
+)
+
+// Template specifies how a revision's instances run. It excludes the instance count, host names, tags
+// and traffic, so changing those does not create a revision.
+type Template struct {
+	// Kind is the same for all revisions of a workload.
+	Kind WorkloadKind `json:"kind,omitempty"`
+	// Queue names the queue from which a pool's workers lease tasks. It is optional.
+	Queue string `json:"queue,omitempty"`
+	// Metadata is the revision's optional name, labels and annotations.
+	Metadata Metadata `json:"metadata,omitzero"`
+	// Command is the program and its arguments as given; $(VAR) is expanded by the host. In a container
+	// it is optional, and replaces the image's entrypoint and arguments.
+	Command []string `json:"command"`
+	// Artifact is the digest ("sha256:…") of the file that Command[0] named, when it was a local file.
+	Artifact string `json:"artifact,omitempty"`
+	// Source is the digest of an uploaded source directory, in a copy of which each instance runs.
+	Source string `json:"source,omitempty"`
+	// Container is set if instances run from a container image.
+	Container Container         `json:"container,omitzero"`
+	Env       map[string]string `json:"env,omitempty"`
+	Secrets   []SecretRef       `json:"secrets,omitempty"`
+	// Dir is the working directory. The default is the source directory, the image's working
+	// directory, or else an empty directory for each instance.
+	Dir string `json:"dir,omitempty"`
+	// User is the account that instances run as, in the form USER[:GROUP] for a container.
+	User      string        `json:"user,omitempty"`
+	Resources Resources     `json:"resources,omitzero"`
+	Protocol  view.Protocol `json:"protocol,omitempty"` // empty means HTTP/1.1
+	MTLS      bool          `json:"mtls,omitempty"`     // instances serve mutual TLS with the service's certificate
+	Probes    Probes        `json:"probes,omitzero"`
+	// Concurrency limits concurrent requests per instance. Zero means [DefaultConcurrency].
+	Concurrency    int           `json:"concurrency,omitempty"`
+	RequestTimeout time.Duration `json:"requestTimeout,omitempty"` // zero means 60 s
+	Drain          time.Duration `json:"drain,omitempty"`          // time to finish requests; zero means 30 s
+	GracePeriod    time.Duration `json:"gracePeriod,omitempty"`    // from SIGTERM to SIGKILL; zero means 10 s
+	ReadyTimeout   time.Duration `json:"readyTimeout,omitempty"`   // zero means 60 s
+	// Group names a request group to share with other revisions. If empty, the revision has its own.
+	Group string `json:"group,omitempty"`
+	// Handover is [HandoverExclusive], or empty for the default; see [Template.Exclusive].
+	Handover   string `json:"handover,omitempty"`
+	Idempotent bool   `json:"idempotent,omitempty"` // every HTTP method is safe to retry
+}
+
+// Metadata describes a revision. As in Knative, changing it creates a new revision.
+type Metadata struct {
+	// Name is an optional alias for the revision's generated name; see [ResolveAlias].
+	Name        string            `json:"name,omitempty"`
+	Labels      map[string]string `json:"labels,omitempty"`
+	Annotations map[string]string `json:"annotations,omitempty"`
+}
+
+// Container holds the settings that apply only to container images.
+type Container struct {
+	// Image is the image reference as the user wrote it.
+	Image string `json:"image,omitempty"`
+	// Digest pins Image. If it is empty in a deploy request, the control plane resolves it.
+	Digest string `json:"digest,omitempty"`
+	// PullSecret names a secret that holds registry credentials in Docker's config.json format.
+	PullSecret string `json:"pullSecret,omitempty"`
+	// Args replaces the arguments that the image passes to its entrypoint.
+	Args []string `json:"args,omitempty"`
+	// Port is the port that the program listens on inside the container, or zero if undeclared.
+	Port int `json:"port,omitempty"`
+	// EmptyDirs lists the absolute paths at which each instance gets an empty, writable directory.
+	EmptyDirs    []string `json:"emptyDirs,omitempty"`
+	ReadOnlyRoot bool     `json:"readOnlyRoot,omitempty"`
+	// RunAsNonRoot refuses to start the container as user 0.
+	RunAsNonRoot bool `json:"runAsNonRoot,omitempty"`
+	// DropCapabilities lists Linux capabilities to remove, such as "NET_RAW" or "ALL".
+	DropCapabilities []string `json:"dropCapabilities,omitempty"`
+	// ReadOnlyDirs lists the absolute paths of directories that hold only the secret files below them.
+	ReadOnlyDirs []string      `json:"readOnlyDirs,omitempty"`
+	Volumes      []VolumeMount `json:"volumes,omitempty"`
+}
+
+// SecretRef delivers a secret to instances: as a file if Path is set, and otherwise as an environment
+// variable. Each version of a secret holds one or more values, by key.
+type SecretRef struct {
+	Name string `json:"name"`
+	// Key selects one value. It may be empty if the secret has only one.
+	Key string `json:"key,omitempty"`
+	// AllKeys delivers every value under its key. Path is then a directory, and Env an optional prefix.
+	AllKeys bool `json:"allKeys,omitempty"`
+	// Version is the requested version. Zero means the latest at the time of the deploy.
+	Version int `json:"version,omitempty"`
+	// ResolvedVersion is the version that instances receive. The control plane sets it at each deploy.
+	ResolvedVersion int    `json:"resolvedVersion,omitempty"`
+	Env             string `json:"env,omitempty"`
+	Path            string `json:"path,omitempty"`
+	// Optional allows the deploy even if the secret or key does not exist.
+	Optional bool `json:"optional,omitempty"`
+}
+
+// Resources limits each instance. Zero fields mean no limit.
+type Resources struct {
+	MemoryBytes int64 `json:"memoryBytes,omitempty"`
+	// MemoryRequestBytes is the memory that placement reserves. The default is MemoryBytes.
+	MemoryRequestBytes int64 `json:"memoryRequestBytes,omitempty"`
+	MilliCPU           int64 `json:"milliCPU,omitempty"`     // thousandths of a core
+	MaxProcesses       int64 `json:"maxProcesses,omitempty"` // processes and threads
+}
+
+// Probes holds a revision's health checks. Each is optional.
+type Probes struct {
+	// Startup must pass once before the other probes begin. If it fails, the instance is restarted.
+	Startup fleet.Probe `json:"startup,omitzero"`
+	// Readiness decides whether the instance receives traffic. It never causes a restart.
+	Readiness fleet.Probe `json:"readiness,omitzero"`
+	// Liveness restarts the instance when it fails.
+	Liveness fleet.Probe `json:"liveness,omitzero"`
+}
+
+// Account returns the host's account that a process is set to run as. It is "" if the host chooses one, and for a
+// container, whose users exist only inside it.
+func (t Template) Account() string {
+	if t.IsContainer() {
+		return ""
+	}
+	return t.User
+}
+
+// IsContainer reports whether instances run from a container image.
+func (t Template) IsContainer() bool { return t.Container.Image != "" }
+
+// Exclusive reports whether old instances must exit before new ones start: either on request, or
+// because they are a volume's only writer.
+func (t Template) Exclusive() bool { return t.Handover == HandoverExclusive || t.SingleWriter() }
+
+// Digest hashes the template to "sha256:" and 64 hex digits. The hash is keyed, so that it cannot
+// confirm a guess at secret environment values.
+func (t Template) Digest(key string) string {
+	mac := hmac.New(sha256.New, []byte(key))
+	mac.Write(t.encode())
+	return "sha256:" + hex.EncodeToString(mac.Sum(nil))
+}
+
+// Equal reports whether two templates have the same settings. Nil and empty collections are equal.
+func (t Template) Equal(o Template) bool { return bytes.Equal(t.encode(), o.encode()) }
+
+// encode returns the canonical encoding of t, with the field numbers of template.proto.
+func (t Template) encode() canonical.Message {
+	var empty canonical.Message
+	r, md := t.Resources, t.Metadata
+	m := make(canonical.Message, 0, 256).List(1, t.Command).Text(2, t.Artifact).Map(3, t.Env).Text(4, t.Dir).
+		Text(5, t.Source).Text(6, t.User).Int(7, int64(t.Concurrency)).
+		Duration(8, t.RequestTimeout).Duration(9, t.Drain).Duration(10, t.ReadyTimeout).
+		Text(11, t.Group).Text(12, t.Handover).Bool(13, t.Idempotent).
+		Text(14, string(t.nonDefaultProtocol())).Duration(15, t.GracePeriod).
+		Optional(16, empty.Text(1, md.Name).Map(2, md.Labels).Map(3, md.Annotations)).
+		Optional(17, t.Container.encode()).
+		Optional(18, empty.Int(1, r.MemoryBytes).Int(2, r.MemoryRequestBytes).Int(3, r.MilliCPU).Int(4, r.MaxProcesses)).
+		Optional(19, encodeProbe(t.Probes.Startup)).
+		Optional(20, encodeProbe(t.Probes.Readiness)).
+		Optional(21, encodeProbe(t.Probes.Liveness))
+	for _, s := range t.Secrets {
+		m = m.Nested(22, empty.Text(1, s.Name).Text(2, s.Key).Bool(3, s.AllKeys).Int(4, int64(s.Version)).
+			Int(5, int64(s.ResolvedVersion)).Text(6, s.Env).Text(7, s.Path).Bool(8, s.Optional))
+	}
+	return m.Text(23, string(t.Kind)).Text(24, t.Queue).Bool(25, t.MTLS)
+}
+
+func (c Container) encode() canonical.Message {
+	var empty canonical.Message
+	m := empty.Text(1, c.Image).Text(2, c.Digest).Text(3, c.PullSecret).List(4, c.Args).
+		Int(5, int64(c.Port)).List(6, c.EmptyDirs).Bool(7, c.ReadOnlyRoot).Bool(8, c.RunAsNonRoot).
+		List(9, c.DropCapabilities).List(10, c.ReadOnlyDirs)
+	for _, v := range c.Volumes {
+		m = m.Nested(11, empty.Text(1, v.Name).Text(2, v.Path).Text(3, v.SubPath).Bool(4, v.ReadOnly).Bool(5, v.Shared))
+	}
+	return m
+}
+
+func encodeProbe(p fleet.Probe) canonical.Message {
+	return canonical.Message{}.Text(1, string(p.Type)).Text(2, p.Path).Map(3, p.Headers).Text(4, p.GRPCService).
+		List(5, p.Command).Duration(6, p.InitialDelay).Duration(7, p.Period).Duration(8, p.Timeout).
+		Int(9, int64(p.SuccessThreshold)).Int(10, int64(p.FailureThreshold))
+}
+
+// clone returns a copy of t in which Command, Env and Secrets can be modified. Its other collections
+// are shared, and must only be replaced.
+func (t Template) clone() Template {
+	t.Command, t.Env, t.Secrets = slices.Clone(t.Command), maps.Clone(t.Env), slices.Clone(t.Secrets)
+	return t
+}
+
+// EffectiveReadyTimeout returns how long instances may take to become ready. Unless ReadyTimeout is
+// set, that is a minute, or longer if the probes allow a slower start.
+func (t Template) EffectiveReadyTimeout() time.Duration {
+	const margin = 30 * time.Second // to launch the instance, and for it to stay live
+	return cmp.Or(max(t.ReadyTimeout, 0), max(time.Minute, t.Probes.timeToReady()+margin))
+}
+
+// MaxConcurrency returns Concurrency or its default.
+func (t Template) MaxConcurrency() int {
+	return cmp.Or(max(t.Concurrency, 0), DefaultConcurrency)
+}
+
+// DrainTime returns how long a stopping instance may take to finish its in-flight requests.
+func (t Template) DrainTime() time.Duration {
+	return cmp.Or(max(t.Drain, 0), routing.DefaultDrainTimeout)
+}
+
+// DefaultGracePeriod is the default time from SIGTERM to SIGKILL.
+const DefaultGracePeriod = 10 * time.Second
+
+// GracePeriodOrDefault returns the time that an instance has to exit after SIGTERM.
+func (t Template) GracePeriodOrDefault() time.Duration {
+	return cmp.Or(max(t.GracePeriod, 0), DefaultGracePeriod)
+}
+
+// StopTime returns the longest time that an instance may take to drain and then exit.
+func (t Template) StopTime() time.Duration { return t.DrainTime() + t.GracePeriodOrDefault() }
+
+// ScaleDownDrainTime returns the drain time of an instance that is stopped for lack of demand. Nothing
+// waits for such a stop, so it allows a request its whole timeout.
+func (t Template) ScaleDownDrainTime() time.Duration {
+	if !t.HasPort() {
+		return t.DrainTime()
+	}
+	return max(t.DrainTime(), t.EffectiveRequestTimeout())
+}
+
+// EffectiveRequestTimeout returns how long a request may wait for the first byte of its response.
+func (t Template) EffectiveRequestTimeout() time.Duration {
+	return cmp.Or(max(t.RequestTimeout, 0), routing.DefaultFirstByteTimeout)
+}
+
+// Attachment is an object outside a workload to which a template gives its instances access.
+type Attachment struct {
+	Kind string `json:"kind"`
+	Name string `json:"name"`
+	// Part describes the selected keys, version or path.
+	Part string `json:"part,omitempty"`
+}
+
+// Kinds of attachments.
+const (
+	AttachedSecret     = "secret"
+	AttachedPullSecret = "pull secret"
+	AttachedVolume     = "volume"
+	AttachedQueue      = "queue"
+)
+
+// Attachments lists the secrets, volumes and queue that t uses.
+func (t Template) Attachments() []Attachment {
+	var all []Attachment
+	for _, s := range t.Secrets {
+		all = append(all, Attachment{AttachedSecret, s.Name, fmt.Sprintf("key=%q allKeys=%t version=%d", s.Key, s.AllKeys, s.Version)})
+	}
+	if name := t.Container.PullSecret; name != "" {
+		all = append(all, Attachment{Kind: AttachedPullSecret, Name: name})
+	}
+	for _, v := range t.Container.Volumes {
+		all = append(all, Attachment{AttachedVolume, v.Name, fmt.Sprintf("subPath=%q readOnly=%t shared=%t", v.SubPath, v.ReadOnly, v.Shared)})
+	}
+	if t.Queue != "" {
+		all = append(all, Attachment{Kind: AttachedQueue, Name: t.Queue})
+	}
+	return all
+}
+
+// Artifacts returns the digests of the uploads that t needs: its executable and its source directory.
+func (t Template) Artifacts() []string {
+	return slices.DeleteFunc([]string{t.Artifact, t.Source}, func(d string) bool { return d == "" })
+}
+
+// SourceCommand returns the path of the program within the source directory, or "" if the program
+// comes from elsewhere.
+func (t Template) SourceCommand() string {
+	if t.Source == "" || t.Artifact != "" || len(t.Command) == 0 {
+		return ""
+	}
+	if program := t.Command[0]; strings.Contains(program, "/") && !path.IsAbs(program) {
+		return path.Join(t.Dir, program)
+	}
+	return ""
+}
+
+func (t Template) checkSource() error {
+	switch program := t.SourceCommand(); {
+	case t.Source == "":
+		return nil
+	case t.IsContainer():
+		return naming.Invalidf("use either --source or --image",
+			"a revision cannot have both a source directory and an image")
+	case t.Dir != "" && !filepath.IsLocal(t.Dir):
+		return naming.Invalidf("use a path relative to the source directory, or clear it with --dir ''",
+			"working directory %q is outside the source directory", t.Dir)
+	case program != "" && !filepath.IsLocal(program):
+		return naming.Invalidf("", "command %q is outside the source directory", t.Command[0])
+	}
+	return CheckDigest(t.Source)
+}
+
+// EffectiveProtocol returns Protocol or its default.
+func (t Template) EffectiveProtocol() view.Protocol { return cmp.Or(t.Protocol, view.HTTP) }
+
+// nonDefaultProtocol returns "" for HTTP/1.1, so that naming the default creates no revision.
+func (t Template) nonDefaultProtocol() view.Protocol {
+	if t.Protocol == view.HTTP {
+		return ""
+	}
+	return t.Protocol
+}
+
+func (t Template) checkProtocol() error {
+	switch t.EffectiveProtocol() {
+	case view.HTTP, view.HTTP2, view.GRPC, view.TCP:
+		return nil
+	}
+	return naming.Invalidf("use http, http2, grpc or tcp", "unknown protocol %q", t.Protocol)
+}
+
+// Protocol returns the protocol of the revision with the most published traffic, or else the
+// requested protocol.
+func (s *Snapshot) Protocol() view.Protocol {
+	t, highest := s.Desired.Value.Template, -1
+	for _, split := range s.Routes.Value.Current.Splits {
+		if r := s.Revision(split.Revision); r.Exists() && split.Percent > highest {
+			t, highest = r.Value.Template, split.Percent
+		}
+	}
+	return t.EffectiveProtocol()
+}
+
+// UsesMTLS reports whether the requested revision, or any that is routed, serves mutual TLS.
+func (s *Snapshot) UsesMTLS() bool {
+	for _, split := range s.Routes.Value.Current.Splits {
+		for _, name := range split.Allowed {
+			if s.Revision(name).Value.Template.MTLS {
+				return true
+			}
+		}
+	}
+	return s.Desired.Value.Template.MTLS
+}

@@ -1,0 +1,86 @@
+package service
+
+import (
+	"cmp"
+	"net"
+	"time"
+
+	"github.com/fairlead-platform/fairlead/internal/schema/alert"
+	"github.com/fairlead-platform/fairlead/internal/schema/routing"
+)
+
+// Deployed reports whether the service has a desired state or, if that is lost, any live route.
+func (s *Snapshot) Deployed() bool {
+	return s.Desired.Exists() || s.Catalog.Exists() || s.Routes.Exists() && !s.Routes.Value.Current.Deleted
+}
+
+// ClusterLocal reports whether the requested, applied or published state is cluster-local. A service
+// thus becomes private when that is requested, but public only when the deploy has succeeded.
+func (s *Snapshot) ClusterLocal() bool {
+	published := s.Routes.Value.Current
+	return s.EffectiveDesired().ClusterLocal || s.Catalog.Value.ClusterLocal ||
+		!published.Deleted && published.Visibility != routing.Public
+}
+
+// WithClusterLocal returns r, limited to the internal listener if clusterLocal is set.
+func WithClusterLocal(r routing.Route, clusterLocal bool) routing.Route {
+	if clusterLocal {
+		r.Visibility = routing.Internal
+	}
+	return r
+}
+
+// CheckRouteSettings applies the limits for deployed services to another service's route settings.
+func CheckRouteSettings(name string, hostNames []string, concurrency int, requestTimeout time.Duration) error {
+	return cmp.Or(
+		Desired{Service: name, HostNames: hostNames}.checkHostNames(),
+		Template{Concurrency: concurrency, RequestTimeout: requestTimeout}.checkConcurrencyAndTimeouts(),
+	)
+}
+
+// Reasons of the warnings from [Desired.ListenerWarnings].
+const (
+	ReasonListensOnAllAddresses = "ListensOnAllAddresses"
+	ReasonRedirectsToHTTPS      = "RedirectsToHTTPS"
+)
+
+// ListenerWarnings returns warnings about how the instances of serving revisions can be reached.
+func (d Desired) ListenerWarnings(c Catalog, cs *ClusterState) alert.List {
+	return append(d.wildcardWarning(c, cs), d.redirectWarning(c, cs)...)
+}
+
+// redirectWarning returns a warning if an instance redirects clients to HTTPS, but no gateway serves it.
+func (d Desired) redirectWarning(c Catalog, cs *ClusterState) (out alert.List) {
+	for _, g := range cs.Gateways {
+		if g.State != nil && g.State.HTTPS != nil {
+			return nil
+		}
+	}
+	for _, i := range cs.InstancesOf(d.Service) {
+		if i.RedirectsToHTTPS && i.State.HasProcess() && c.Serves(i.Revision) {
+			out.Add(ReasonRedirectsToHTTPS, "{revision} redirects HTTP requests to HTTPS, but no gateway serves HTTPS. Unless a proxy "+
+				"in front of the gateways does, start them with --https, or turn off the redirect.", i.Revision)
+			break
+		}
+	}
+	return out
+}
+
+// wildcardWarning returns a warning if d is a pool or is cluster-local, but a process accepts
+// connections on all of its host's addresses.
+func (d Desired) wildcardWarning(c Catalog, cs *ClusterState) (out alert.List) {
+	if !d.ClusterLocal && !d.IsPool() {
+		return nil
+	}
+	for _, i := range cs.InstancesOf(d.Service) {
+		if i.WildcardListener == "" || !i.State.HasProcess() || !c.Serves(i.Revision) {
+			continue
+		}
+		ip, _, _ := net.SplitHostPort(i.Address) // a pool's instances have none
+		out.Add(ReasonListensOnAllAddresses, "{revision} is not public, but listens on {listener}, so anyone who can reach host {host} "+
+			"can connect to it directly. Listen on {address} only, deploy it as an image, or use a firewall.",
+			i.Revision, i.WildcardListener, i.Host, cmp.Or(ip, "127.0.0.1"))
+		break
+	}
+	return out
+}

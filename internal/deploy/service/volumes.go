@@ -1,0 +1,285 @@
+package service
+
+import (
+	"errors"
+	"fmt"
+	"path"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+
+	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
+	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
+	"github.com/fairlead-platform/fairlead/internal/schema/naming"
+)
+
+// maxMounts limits the total number of volumes and empty directories in a container.
+const maxMounts = 64
+
+// VolumeMount gives a container a directory that its host declares as a volume.
+type VolumeMount struct {
+	Name string `json:"name"`
+	Path string `json:"path"` // absolute, in the container
+	// SubPath is an optional relative path in the volume, to mount instead of its root.
+	SubPath  string `json:"subPath,omitempty"`
+	ReadOnly bool   `json:"readOnly,omitempty"`
+	// Shared allows several writers at once. Without it, a writable mount has only one.
+	Shared bool `json:"shared,omitempty"`
+}
+
+// Volume is the record of a volume that a workload has asked to write. It outlives its workloads.
+type Volume struct {
+	// Host has the volume's data. It is set before the first single writer starts, except on network
+	// storage, and never changes. All instances that mount the volume are then placed there.
+	Host string `json:"host,omitempty"`
+}
+
+// SingleWriter reports whether nothing else may write to what v mounts.
+func (v VolumeMount) SingleWriter() bool { return !v.ReadOnly && !v.Shared }
+
+// OnNetwork reports whether every host that declares the volume sees the same data. The name of such
+// a volume has the form SERVER:PATH.
+func (v VolumeMount) OnNetwork() bool { return strings.Contains(v.Name, ":") }
+
+// ConflictsWith reports whether two instances cannot have these mounts at the same time.
+func (v VolumeMount) ConflictsWith(o VolumeMount) bool {
+	dir := func(m VolumeMount) string { return strings.TrimSuffix(path.Clean("/"+m.SubPath), "/") + "/" }
+	overlap := v.Name == o.Name && (strings.HasPrefix(dir(v), dir(o)) || strings.HasPrefix(dir(o), dir(v)))
+	return overlap && !v.ReadOnly && !o.ReadOnly && (!v.Shared || !o.Shared)
+}
+
+// SingleWriter reports whether t's instance must be the only writer of one of its volumes.
+func (t Template) SingleWriter() bool {
+	return slices.ContainsFunc(t.Container.Volumes, VolumeMount.SingleWriter)
+}
+
+// WritesNetworkVolume reports whether t's instance is the only writer of a volume that it could also
+// reach from another host. Its exit must then be confirmed, even if its host is lost.
+func (t Template) WritesNetworkVolume() bool {
+	return slices.ContainsFunc(t.Container.Volumes, func(v VolumeMount) bool { return v.SingleWriter() && v.OnNetwork() })
+}
+
+// LocalVolumes returns the names of the volumes that tie t's instance to one host.
+func (t Template) LocalVolumes() (names []string) {
+	for _, v := range t.Container.Volumes {
+		if v.SingleWriter() && !v.OnNetwork() && !slices.Contains(names, v.Name) {
+			names = append(names, v.Name)
+		}
+	}
+	return names
+}
+
+// SharingHint tells the user how to allow several writers.
+const SharingHint = "if several writers are safe, mount it with --volume NAME:PATH:shared, or list it in fairlead.sharedVolumes"
+
+// CheckWriters returns an error if t allows one writer, and a setting asks for n. setting describes it,
+// as in "3 instances", and fix is the change that makes it safe.
+func (t Template) CheckWriters(n int, setting, fix string) error {
+	i := slices.IndexFunc(t.Container.Volumes, VolumeMount.SingleWriter)
+	if n <= 1 || i < 0 {
+		return nil
+	}
+	return naming.Invalidf(fix+"; "+SharingHint, "cannot have %s: volume %s is writable, so it allows one writer", setting, t.Container.Volumes[i].Name)
+}
+
+// CheckInstanceCount returns an error if d's count or range is more than the volumes of t allow.
+func (d Desired) CheckInstanceCount(t Template) error {
+	if a := d.Autoscaling; a.Enabled() {
+		return t.CheckWriters(a.Max, fmt.Sprintf("up to %d instances", a.Max), "set the maximum to 1 instance")
+	}
+	return t.CheckWriters(d.Instances, fmt.Sprintf("%d instances", d.Instances), "use 1 instance")
+}
+
+// exclusiveCause returns a phrase that names the volume that makes t exclusive, or "" if none does.
+func (t Template) exclusiveCause() string {
+	if i := slices.IndexFunc(t.Container.Volumes, VolumeMount.SingleWriter); i >= 0 {
+		return " (volume " + t.Container.Volumes[i].Name + " allows one writer)"
+	}
+	return ""
+}
+
+// Source describes what is mounted, such as "media, path img, read-only".
+func (v VolumeMount) Source() string {
+	text := v.Name
+	if v.SubPath != "" {
+		text += ", path " + v.SubPath
+	}
+	if v.ReadOnly {
+		text += ", read-only"
+	}
+	if v.Shared {
+		text += ", shared"
+	}
+	return text
+}
+
+// volumeName matches the names of buckets and claims, and NFS exports in the form SERVER:PATH.
+var volumeName = regexp.MustCompile(`^\w[\w.:/-]*$`)
+
+// CheckVolumeName returns an error unless name can name a host volume.
+func CheckVolumeName(name string) error {
+	if len(name) > 253 || !volumeName.MatchString(name) {
+		return naming.Invalidf("use 1 to 253 letters, digits and characters from _.:/-", "invalid volume name %q", name)
+	}
+	if p := strings.TrimSuffix(name, ":/"); path.Clean(p) != p { // SERVER:/ is a whole NFS export
+		return naming.Invalidf("use the name that hosts declare with --volume; a manifest's subPath selects a directory in it",
+			"invalid volume name %q: it is not a path", name)
+	}
+	return nil
+}
+
+func (v VolumeMount) checkSource() error {
+	if p := v.SubPath; p != "" && (!filepath.IsLocal(p) || !isValidPath(p)) {
+		return naming.Invalidf("use a relative path inside the volume", "invalid path %q in volume %s", p, v.Name)
+	}
+	if v.ReadOnly && v.Shared {
+		return naming.Invalidf("choose one; any number of instances may read a volume", "volume %s is both read-only and shared", v.Name)
+	}
+	return CheckVolumeName(v.Name)
+}
+
+func isValidPath(p string) bool { return len(p) <= maxPathBytes && !strings.ContainsRune(p, 0) }
+
+// ReservedDirs lists the directories of a container that the runtime provides, and relies on to confine it.
+var ReservedDirs = []string{"/dev", "/proc", "/sys"}
+
+// IsReservedPath reports whether a mount at the clean, absolute target would interfere with
+// [ReservedDirs]. A larger /dev/shm is a common need, and harmless.
+func IsReservedPath(target string) bool {
+	within := func(dir string) bool { return strings.HasPrefix(target+"/", dir+"/") }
+	return slices.ContainsFunc(ReservedDirs, within) && !within("/dev/shm")
+}
+
+func reservedPathError(target string) error {
+	return naming.Invalidf("choose a path outside /dev, /proc and /sys; only /dev/shm may be replaced",
+		"cannot mount anything at %s, which the container runtime provides", target)
+}
+
+func (c Container) checkMounts() error {
+	targets := slices.Concat(c.EmptyDirs, c.ReadOnlyDirs)
+	for _, v := range c.Volumes {
+		if err := v.checkSource(); err != nil {
+			return err
+		}
+		targets = append(targets, v.Path)
+	}
+	if len(targets) > maxMounts {
+		return naming.Invalidf("", "too many mounts: %d (the limit is %d)", len(targets), maxMounts)
+	}
+	taken := map[string]bool{}
+	for _, target := range targets {
+		clean := path.Clean(target)
+		switch {
+		case !path.IsAbs(target) || clean == "/" || !isValidPath(target):
+			return naming.Invalidf("use an absolute path other than /", "invalid mount path %q", target)
+		case IsReservedPath(clean):
+			return reservedPathError(target)
+		case taken[clean]:
+			return naming.Invalidf("remove one of them", "two volumes are mounted at %s", clean)
+		}
+		taken[clean] = true
+	}
+	return nil
+}
+
+// RetiredVolumeHint tells the user what to do about a volume whose host was retired.
+const RetiredVolumeHint = "declare a volume with a new name, holding the restored data or empty to start afresh, and mount that"
+
+// missingVolume describes the first of the revision's volumes that a host lacks, or returns "".
+func (f hostFilter) missingVolume(host string) string {
+	for _, v := range f.template.Container.Volumes {
+		if home := f.cluster.HostOfVolume(v.Name); home != "" && home != host {
+			if f.cluster.IsRetired(home) {
+				return fmt.Sprintf("volume %s was on the retired host %s: %s", v.Name, home, RetiredVolumeHint)
+			}
+			return fmt.Sprintf("the data of volume %s is on host %s", v.Name, home)
+		}
+		if err := f.cluster.checkVolumeKnown(v); err != nil && !v.OnNetwork() {
+			return err.Error()
+		}
+		if !slices.Contains(f.cluster.Hosts[host].Volumes, v.Name) {
+			return fmt.Sprintf("missing volume: start the host with --volume %s=DIR", v.Name)
+		}
+	}
+	return ""
+}
+
+// ErrHostsReconnecting is the error of a check that must wait until hosts have had time to connect.
+var ErrHostsReconnecting = errors.New("hosts are still reconnecting")
+
+// checkVolumeKnown returns an error if v needs a single writer, and a host that has not reported may
+// write to the volume or have its data.
+func (cs *ClusterState) checkVolumeKnown(v VolumeMount) error {
+	if !v.SingleWriter() || !v.OnNetwork() && cs.HostOfVolume(v.Name) != "" {
+		return nil // the host that has the data admits one writer
+	}
+	if err := cs.CheckReconciled(); err != nil {
+		return fmt.Errorf("cannot write to volume %s yet: %w", v.Name, err)
+	}
+	if host := cs.DoubtfulVolumes()[v.Name]; host != "" {
+		return fmt.Errorf("volume %s may have been written on the retired host %s after the restored backup: %s", v.Name, host, RetiredVolumeHint)
+	}
+	return nil
+}
+
+// VolumeWriters returns what a host reports about the writable mounts of a slot with this assignment.
+func (a Assignment) VolumeWriters() (out []fleet.VolumeWriter) {
+	for _, v := range a.Template.Container.Volumes {
+		if !v.ReadOnly {
+			out = append(out, fleet.VolumeWriter{
+				Volume: v.Name, SubPath: v.SubPath, Shared: v.Shared,
+				Service: a.Service, Revision: a.Revision, RevisionUID: a.RevisionUID, Task: a.RunsTasks(),
+			})
+		}
+	}
+	return out
+}
+
+// CheckVolumes returns an error if an instance of t could give a volume a second writer, or miss its
+// data. It relies on hosts' reports, because a restored store does not know every writer. It disregards
+// the writers for which isOwn is true. Another writer is a [saga.Failure] with [FailureVolumeInUse].
+func (cs *ClusterState) CheckVolumes(t Template, isOwn func(host string, w fleet.VolumeWriter) bool) error {
+	for _, v := range t.Container.Volumes {
+		if err := cs.checkVolumeKnown(v); err != nil {
+			return err
+		}
+		host, other := "", fleet.VolumeWriter{}
+		for name, h := range cs.Hosts {
+			for _, w := range h.VolumeWriters {
+				// A host that has shut down resumes only the slots that the store cannot judge.
+				gone := cs.IsRetired(name) || h.Left && !cs.LostPeriod.Created(w.RevisionUID)
+				conflicts := v.ConflictsWith(VolumeMount{Name: w.Volume, SubPath: w.SubPath, Shared: w.Shared})
+				if conflicts && !gone && !isOwn(name, w) && (host == "" || name < host) {
+					host, other = name, w
+				}
+			}
+		}
+		if host != "" {
+			return cs.volumeInUseError(host, other)
+		}
+	}
+	return nil
+}
+
+func (cs *ClusterState) volumeInUseError(host string, w fleet.VolumeWriter) error {
+	advice := fmt.Sprintf("run `fairlead delete %s`, or keep it and delete this workload", w.Service)
+	if !cs.Hosts[host].Connected {
+		advice = fmt.Sprintf("reconnect the host, or shut it down and run `fairlead cluster hosts retire %s`", host)
+	} else if w.Task {
+		advice = "wait for its task to finish"
+	}
+	return &saga.Failure{
+		Code:   FailureVolumeInUse,
+		Reason: fmt.Sprintf("cannot write to volume %s: %s on host %s writes to it; %s", w.Volume, w.Revision, host, advice),
+	}
+}
+
+// CheckVolumes is [ClusterState.CheckVolumes] for an instance of the service that is to start on host
+// now. If host is "", the exclusive handover is still to come, and will stop the service's other writers.
+func (s *Snapshot) CheckVolumes(t Template, host string, cs *ClusterState) error {
+	return cs.CheckVolumes(t, func(writerHost string, w fleet.VolumeWriter) bool {
+		recorded := s.Revision(w.Revision).Value.UID == w.RevisionUID
+		return !w.Task && w.Service == s.Service && (recorded || t.Exclusive() && (host == "" || host == writerHost))
+	})
+}

@@ -1,0 +1,206 @@
+package state
+
+import (
+	"cmp"
+	"fmt"
+	"time"
+
+	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
+	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+)
+
+// Result describes how a change to a service, such as a deploy or rollback, finished.
+type Result struct {
+	Outcome  string // "done", "failed", "superseded" or "deleted"
+	Revision string
+	Reason   string
+	Hint     string
+	Serving  string // describes the current traffic split
+	Pool     bool   // the workload is a pool, which has no traffic
+	Deleted  bool   // the service is deleted or being deleted
+
+	// The remaining fields describe a failure.
+	ReasonCode string
+	Step       string
+	LastLines  []string
+	RetryAt    time.Time // zero if no retry is scheduled
+	Traffic    []service.TrafficShare
+}
+
+// result returns the result of the watched change, or nil if it is still in progress. If hasSaga is
+// true, r is the saga that applies the change.
+func (wt *watcher) result(r saga.Record, hasSaga bool) *Result {
+	d, c := wt.desired.value, wt.catalog.value
+	if wt.kind == kindAbort && wt.desired.exists && !d.Deleted && d.AbortedRollout != "" && d.AbortedRollout == c.Rollout.Revision {
+		switch stuck := r.State == saga.Parked || hasSaga && d.BlockedBy(r); {
+		case c.Rollout.Active() && !stuck:
+			return nil // traffic is still moving back
+		case c.Rollout.Phase == service.PhaseRolledBack && !r.Open():
+			return wt.newResult("done", saga.Record{Subject: c.Rollout.Revision}, "")
+		}
+	}
+	// A deploy that waits for a retry takes on the generation of later edits.
+	adopted := r.Kind == service.WorkDeploy && r.Generation == d.Generation && d.RolloutGeneration() < wt.generation
+	if adopted && r.State == saga.Waiting && r.Generation == wt.generation {
+		return wt.blockedResult(r)
+	}
+	if hasSaga && (r.Generation == wt.generation || wt.desired.exists && d.BlockedBy(r)) {
+		if e := wt.sagaResult(r); e != nil {
+			return e
+		}
+	}
+	if wt.desired.exists && c.Latest == "" && d.BlockedBy(wt.lastFailed) {
+		return wt.blockedResult(wt.lastFailed)
+	}
+	if affected, ok := wt.pausedOrAborted(); ok {
+		return wt.newResult("done", affected, affected.PauseReason)
+	}
+	switch {
+	case !wt.desired.exists:
+		return wt.deletedServiceResult("deleted", r, wt.service+" has been deleted")
+	case !d.Deleted && wt.isApplied(r, hasSaga):
+		r.Subject = c.Latest
+		return wt.newResult("done", r, "")
+	case d.Generation > wt.generation && !(hasSaga && isRunningOrUndoing(r)):
+		// An active saga is awaited instead, because a newer pause or scale does not replace it.
+		return wt.supersededResult(r)
+	}
+	return nil
+}
+
+func isRunningOrUndoing(r saga.Record) bool {
+	return r.State == saga.Running || r.State == saga.Compensating
+}
+
+// pausedOrAborted reports whether the watched pause or abort has taken effect, and returns the
+// affected saga.
+func (wt *watcher) pausedOrAborted() (saga.Record, bool) {
+	if !wt.desired.exists || wt.desired.value.Generation > wt.generation {
+		return saga.Record{}, false
+	}
+	newest := saga.Record{}
+	for _, h := range wt.sagas {
+		if wt.kind == kindPause && h.value.Open() && h.value.PauseReason != "" {
+			return h.value, true
+		}
+		if h.value.Generation < wt.generation && h.value.Open() {
+			return saga.Record{}, false
+		}
+		if newest.ID == "" || h.value.Compare(newest) > 0 {
+			newest = h.value
+		}
+	}
+	return newest, wt.kind == kindAbort
+}
+
+// isApplied reports whether the watched change has taken full effect. If hasSaga is true, r is the
+// saga that applies the change.
+func (wt *watcher) isApplied(r saga.Record, hasSaga bool) bool {
+	observed := wt.catalog.value.ObservedGeneration
+	if hasSaga && r.Open() {
+		return false
+	}
+	// Once a later change is applied, only a successful saga proves that this one was too.
+	return observed == wt.generation || observed > wt.generation && hasSaga && r.State == saga.Done
+}
+
+// sagaResult converts the saga's state to the change's result, or returns nil to keep waiting.
+func (wt *watcher) sagaResult(r saga.Record) *Result {
+	switch r.State {
+	case saga.Done:
+		if wt.kind == "" || r.Kind != wt.kind {
+			return nil // the generation may need more sagas
+		}
+		return wt.newResult("done", r, "")
+	case saga.Superseded:
+		return wt.supersededResult(r)
+	case saga.Failed:
+		if service.IsReleaseFailure(r.Code) {
+			return wt.failedResult(r, service.FailedReleaseHint(wt.service, r.Code))
+		}
+		return wt.failedResult(r, "the change will not be retried; fix the cause and deploy again")
+	case saga.Waiting:
+		if r.Kind == service.WorkDelete {
+			return nil // deletions are retried until they succeed
+		}
+		if wt.desired.exists && wt.desired.value.Generation > wt.generation {
+			return nil // reported as superseded instead
+		}
+		return wt.failedResult(r, "")
+	case saga.Parked:
+		return wt.failedResult(r, "operator action is required; see `fairlead status "+wt.service+"` and `fairlead events "+wt.service+"`")
+	}
+	return nil
+}
+
+func (wt *watcher) failedResult(r saga.Record, hint string) *Result {
+	e := wt.newResult("failed", r, r.Error)
+	e.Step, e.LastLines, e.Hint = CurrentStep(r), r.LastLines, hint
+	e.ReasonCode = string(r.Code)
+	if r.State == saga.Waiting {
+		e.RetryAt = NextRetry(r, wt.retries)
+	}
+	return e
+}
+
+// blockedResult returns the result of a change that has no effect because the earlier deploy r
+// failed.
+func (wt *watcher) blockedResult(r saga.Record) *Result {
+	e := wt.sagaResult(r)
+	e.Revision, e.Step, e.LastLines = "", "", nil
+	e.Reason = fmt.Sprintf("the change is saved but not applied, because the earlier deploy "+
+		"of %s failed (%s)", r.Subject, r.Code)
+	return e
+}
+
+// supersededResult returns the result of a change that a newer request or a deletion replaced.
+func (wt *watcher) supersededResult(r saga.Record) *Result {
+	d := wt.desired.value
+	author, generation := cmp.Or(d.By, "unknown"), "generation "+fmt.Sprint(d.Generation)
+	if !wt.desired.exists { // the author was deleted with the record
+		return wt.deletedServiceResult("superseded", r, "superseded by the deletion of "+wt.service)
+	}
+	if d.Deleted {
+		return wt.deletedServiceResult("superseded", r, fmt.Sprintf("superseded by the deletion of %s (%s), requested by %s", wt.service, generation, author))
+	}
+	return wt.newResult("superseded", r, fmt.Sprintf("superseded by %s, requested by %s", generation, author))
+}
+
+// deletedServiceResult returns the final result of a rollout whose service is deleted or being
+// deleted. outcome is "deleted" if the deletion itself was being watched, or else "superseded".
+func (wt *watcher) deletedServiceResult(outcome string, r saga.Record, reason string) *Result {
+	e := wt.newResult(outcome, r, reason)
+	e.Serving, e.Traffic, e.Deleted = "", nil, true
+	return e
+}
+
+func (wt *watcher) newResult(outcome string, r saga.Record, reason string) *Result {
+	c := wt.catalog.value
+	c.Service = wt.service
+	e := &Result{Outcome: outcome, Revision: r.Subject, Reason: reason, Serving: c.Summary(wt.desired.value.Template.Kind), Traffic: c.Traffic}
+	e.Pool = wt.isPool
+	if outcome == "done" {
+		e.Hint = wt.pinnedTrafficHint(r)
+	}
+	return e
+}
+
+// pinnedTrafficHint returns advice if the new revision did not get all traffic, because some of it is
+// assigned to other revisions by name. Otherwise it returns "".
+func (wt *watcher) pinnedTrafficHint(r saga.Record) string {
+	pinned := wt.desired.value.PinnedTrafficText()
+	if r.Kind != service.WorkDeploy || wt.watchesPauseResumeOrAbort() && wt.kind != kindResume {
+		return ""
+	}
+	if latest := wt.catalog.value.Latest; pinned == "" || wt.catalog.value.Serves(latest) {
+		for _, t := range wt.desired.value.Traffic {
+			if t.Percent > 0 && t.Revision != "" && t.Revision != latest {
+				return fmt.Sprintf("%d%% of the traffic stays pinned to %s; to send all traffic to the latest revision: fairlead traffic %s %s=100",
+					t.Percent, t.Revision, wt.service, service.LatestRevision)
+			}
+		}
+		return ""
+	}
+	return fmt.Sprintf("%s receives 0%% because traffic is pinned (%s); to send all traffic to the latest revision: fairlead traffic %s %s=100",
+		wt.catalog.value.Latest, pinned, wt.service, service.LatestRevision)
+}

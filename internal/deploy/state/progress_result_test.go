@@ -1,0 +1,26 @@
+package state
+
+import (
+	"testing"
+
+	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
+	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+)
+
+func TestWatch_EarlierFailureIsNotReportedAsOwn(t *testing.T) {
+	f := &watcher{
+		service: "web", generation: 3,
+		lastFailed: saga.Record{
+			Kind: service.WorkDeploy, Subject: "web-00002", Generation: 2,
+			State: saga.Failed, Code: service.FailureCrashLoop, FailedStep: "ready",
+		},
+	}
+	if end := f.result(saga.Record{}, false); end.Outcome != "deleted" {
+		t.Errorf("delete result = %v, want deleted", end)
+	}
+	f.desired = versioned[service.Desired]{value: service.Desired{Generation: 3, RequestedGeneration: 2}, exists: true}
+	end := f.result(saga.Record{}, false)
+	if end.Outcome != "failed" || end.Step != "" || end.Revision != "" {
+		t.Errorf("scale ended with %v, want a failure without the deploy's step and revision", end)
+	}
+}

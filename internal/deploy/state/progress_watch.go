@@ -1,0 +1,302 @@
+package state
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+
+	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
+	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/base/errcode"
+	"github.com/fairlead-platform/fairlead/internal/store"
+	"github.com/fairlead-platform/fairlead/internal/store/records"
+)
+
+// This file derives the progress and result of a change from the controller's records.
+
+// Target identifies the change to watch by the generation of the desired state that requested it.
+type Target struct {
+	Service    string
+	Generation int32
+	Kind       string // such as "deploy" or "pause"; empty waits for all of the generation's work
+}
+
+// Progress is one update from Watch.
+type Progress struct {
+	Revision string
+	Attempt  int32
+	Steps    []saga.Step // the steps that changed since the previous update
+	Result   *Result     // set in the last update
+}
+
+// Watch calls send as the controller records progress, until the change ends. It starts with an
+// empty update to confirm the watch, unless the service is already deleted.
+func Watch(ctx context.Context, st store.Store, retries RetrySchedule, t Target, send func(Progress) error) error {
+	if t.Generation < 1 {
+		return errcode.New(errcode.Invalid, "use the generation returned by the request that made the change", "invalid generation %d: must be at least 1", t.Generation)
+	}
+	d, _, found, err := records.Get(ctx, st, service.KindDesired, t.Service)
+	switch {
+	case err != nil:
+		return err
+	case !found:
+		return send(Progress{Result: &Result{Outcome: "deleted", Reason: t.Service + " has been deleted", Deleted: true}})
+	case d.Generation < t.Generation:
+		return errcode.New(errcode.NotFound, "", "generation %d of %s does not exist; the latest is %d", t.Generation, d.Service, d.Generation)
+	}
+	if err := send(Progress{}); err != nil {
+		return err
+	}
+	f := &watcher{
+		store: st, retries: retries, service: t.Service, generation: t.Generation, kind: t.Kind,
+		isPool: d.IsPool(), sentSteps: map[string]saga.Step{},
+	}
+	return f.run(ctx, send)
+}
+
+// watcher tracks the rollout of one generation of a service.
+type watcher struct {
+	store      store.Store
+	retries    RetrySchedule
+	service    string
+	generation int32
+	// kind is the kind of change to wait for, such as "deploy". Empty means all kinds.
+	kind   string
+	isPool bool
+
+	desired versioned[service.Desired]
+	catalog versioned[service.Catalog]
+	sagas   map[string]versioned[saga.Record] // keyed by saga ID
+	// lastFailed is the newest failed saga up to the watched generation.
+	lastFailed saga.Record
+	// sentSteps has the last reported state of each step, keyed by saga, attempt and step name.
+	sentSteps map[string]saga.Step
+}
+
+// versioned is a record with its store version. The zero value is a missing record.
+type versioned[T any] struct {
+	value   T
+	version uint64
+	exists  bool
+}
+
+// run reads a snapshot and then watches the store. It starts over if the watch falls behind.
+func (wt *watcher) run(ctx context.Context, send func(Progress) error) error {
+	for {
+		from, err := wt.loadSnapshot(ctx)
+		if err != nil {
+			return err
+		}
+		if finished, err := wt.sendProgress(send); finished || err != nil {
+			return err
+		}
+		finished, err := wt.watchCommits(ctx, from, send)
+		if finished || !errors.Is(err, store.ErrTooOld) {
+			return err
+		}
+	}
+}
+
+// watchCommits sends progress updates for the store commits that follow lastSequence. It returns true
+// once the watched change has finished.
+func (wt *watcher) watchCommits(ctx context.Context, lastSequence uint64, send func(Progress) error) (bool, error) {
+	w, err := wt.store.Watch(ctx, lastSequence)
+	if err != nil {
+		return false, err
+	}
+	defer w.Close()
+	for {
+		c, err := w.Next(ctx)
+		if err != nil {
+			return false, err
+		}
+		if !wt.applyCommit(c) {
+			continue
+		}
+		if finished, err := wt.sendProgress(send); finished || err != nil {
+			return finished, err
+		}
+	}
+}
+
+// loadSnapshot loads the service's records as of a single commit, and returns its sequence number. Mixing
+// commits could make the watcher report completion before it has reported the last steps.
+func (wt *watcher) loadSnapshot(ctx context.Context) (uint64, error) {
+	for {
+		sequence, err := wt.loadRecords(ctx)
+		if err != nil || wt.desired.version <= sequence && wt.catalog.version <= sequence {
+			return sequence, err
+		}
+	}
+}
+
+// loadRecords loads the service's sagas, desired state and applied state into wt. It returns the store
+// sequence number at which the sagas were read; the other two records may be newer.
+func (wt *watcher) loadRecords(ctx context.Context) (uint64, error) {
+	docs, seq, err := wt.store.List(ctx, store.Query{Kind: service.KindSaga.Name, Prefix: wt.service + "."})
+	if err != nil {
+		return 0, err
+	}
+	wt.sagas = map[string]versioned[saga.Record]{}
+	for _, d := range docs {
+		wt.applySaga(d)
+	}
+	if wt.desired.value, wt.desired.version, wt.desired.exists, err = records.Get(ctx, wt.store, service.KindDesired, wt.service); err != nil {
+		return 0, err
+	}
+	wt.catalog.value, wt.catalog.version, wt.catalog.exists, err = records.Get(ctx, wt.store, service.KindCatalog, wt.service)
+	return seq, err
+}
+
+// applyCommit applies a store commit and reports whether it changed any watched record.
+func (wt *watcher) applyCommit(c store.Commit) bool {
+	changed := false
+	for _, ch := range c.Changes {
+		switch {
+		case ch.Kind == service.KindDesired.Name && ch.Name == wt.service:
+			changed = applyChange(&wt.desired, ch, c.Sequence) || changed
+		case ch.Kind == service.KindCatalog.Name && ch.Name == wt.service:
+			changed = applyChange(&wt.catalog, ch, c.Sequence) || changed
+		case ch.Kind == service.KindSaga.Name && ch.Deleted:
+			// A saga's result is reported before its record is removed. The exception is a delete saga,
+			// which completes by being removed.
+			if wt.sagas[ch.Name].value.Kind == service.WorkDelete {
+				delete(wt.sagas, ch.Name)
+				changed = true
+			}
+		case ch.Kind == service.KindSaga.Name:
+			changed = wt.applySaga(ch.Document) || changed
+		}
+	}
+	return changed
+}
+
+// applyChange updates record from ch, a change in the commit with the given sequence number. It
+// returns false if the change is outdated or corrupt. The controller reports corrupt records.
+func applyChange[T any](record *versioned[T], ch store.Change, sequence uint64) bool {
+	if sequence <= record.version {
+		return false
+	}
+	if ch.Deleted {
+		*record = versioned[T]{version: sequence}
+		return true
+	}
+	var v T
+	if err := json.Unmarshal(ch.Body, &v); err != nil {
+		return false
+	}
+	*record = versioned[T]{value: v, version: sequence, exists: true}
+	return true
+}
+
+// applySaga updates the watcher from a stored saga record, if it concerns the watched change.
+func (wt *watcher) applySaga(d store.Document) (changed bool) {
+	if saga.OwnerOf(d.Name) != wt.service {
+		return false
+	}
+	var r saga.Record
+	if err := json.Unmarshal(d.Body, &r); err != nil {
+		return false
+	}
+	if r.State == saga.Failed && wt.lastFailed.Generation < r.Generation && r.Generation <= wt.generation {
+		wt.lastFailed, changed = r, true
+	}
+	known := wt.sagas[d.Name]
+	if r.Owner != wt.service || r.Kind == service.WorkCollect || known.version >= d.Version {
+		return false
+	}
+	if relevant := r.Generation == wt.generation || wt.affectsSaga(r, known.exists); !relevant {
+		return changed
+	}
+	wt.sagas[d.Name] = versioned[saga.Record]{value: r, version: d.Version, exists: true}
+	return true
+}
+
+// Kinds of change that act on a rollout started by an earlier generation.
+const (
+	kindPause  = "pause"
+	kindResume = "resume"
+	kindAbort  = "abort"
+)
+
+func (wt *watcher) watchesPauseResumeOrAbort() bool {
+	return wt.kind == kindPause || wt.kind == kindResume || wt.kind == kindAbort
+}
+
+// affectsSaga reports whether the watched change pauses, resumes or aborts saga r. It ignores a
+// finished saga unless alreadyTracked is true.
+func (wt *watcher) affectsSaga(r saga.Record, alreadyTracked bool) bool {
+	if !wt.watchesPauseResumeOrAbort() || r.Generation > wt.generation || !alreadyTracked && !r.Open() {
+		return false
+	}
+	switch r.Kind {
+	case service.WorkDeploy, service.WorkTraffic:
+		return true
+	case service.WorkScale, service.WorkRestart:
+		return wt.kind == kindAbort
+	}
+	return false
+}
+
+// currentSaga returns the newest saga that applies the watched change, if any.
+func (wt *watcher) currentSaga() (saga.Record, bool) {
+	var newest, matching versioned[saga.Record]
+	for _, h := range wt.sagas {
+		if !newest.exists || h.value.Compare(newest.value) > 0 {
+			newest = h
+		}
+		if h.value.Kind == wt.kind && (!matching.exists || h.value.Compare(matching.value) > 0) {
+			matching = h
+		}
+	}
+	// A service without traffic must finish its first deploy before any other kind of change.
+	if wt.kind == "" || wt.watchesPauseResumeOrAbort() || !matching.exists && len(wt.catalog.value.Traffic) == 0 {
+		return newest.value, newest.exists
+	}
+	return matching.value, matching.exists
+}
+
+// sendProgress sends any new progress and reports whether the change has finished.
+func (wt *watcher) sendProgress(send func(Progress) error) (bool, error) {
+	r, hasSaga := wt.currentSaga()
+	msg := Progress{Revision: r.Subject, Attempt: r.Attempt, Result: wt.result(r, hasSaga)}
+	if hasSaga {
+		msg.Steps = wt.changedSteps(r)
+	}
+	if len(msg.Steps) == 0 && msg.Result == nil {
+		return false, nil
+	}
+	return msg.Result != nil, send(msg)
+}
+
+// routeSteps are the saga steps that do nothing for a pool.
+var routeSteps = map[string]bool{"routes": true, "publish": true, "withdraw": true}
+
+// changedSteps returns the steps whose state or text changed since the last call, in order.
+func (wt *watcher) changedSteps(r saga.Record) []saga.Step {
+	var out []saga.Step
+	for _, s := range r.Steps {
+		key := fmt.Sprintf("%s/%d/%s", r.ID, r.Attempt, s.Name)
+		sent := wt.sentSteps[key]
+		if wt.isPool && routeSteps[s.Name] && s.State != "failed" {
+			continue
+		}
+		if s.State == "" || sent.State == s.State && sent.Text == s.Text {
+			continue
+		}
+		wt.sentSteps[key] = s
+		if s.State == "failed" && r.Kind == service.WorkDelete {
+			s.State, s.Text = "waiting", s.Text+"; retrying automatically"
+		}
+		out = append(out, s)
+	}
+	if r.PauseReason != "" && r.Open() {
+		paused := saga.Step{Name: r.CurrentStep(), State: "paused", Text: r.PauseReason}
+		if key := r.ID + "/paused"; wt.sentSteps[key].Text != paused.Text {
+			wt.sentSteps[key] = paused
+			out = append(out, paused)
+		}
+	}
+	return out
+}

@@ -1,0 +1,104 @@
+package state
+
+import (
+	"context"
+	"encoding/json"
+
+	"github.com/fairlead-platform/fairlead/internal/deploy/job"
+	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/store"
+	"github.com/fairlead-platform/fairlead/internal/store/records"
+)
+
+// This file lists the templates and placements of all workload kinds: services, worker pools
+// and jobs. Its subpackages define the kinds.
+
+// Definition is the template that a workload's next revision or run will use.
+type Definition struct {
+	Name     string
+	Template service.Template
+	Deleted  bool // the workload is being deleted
+}
+
+// References returns every record that refers to artifacts and secrets. Unfinished runs are included
+// as revisions. It fails if any record is unreadable.
+func References(ctx context.Context, st store.Store) ([]Definition, []service.Revision, error) {
+	// References move from definitions to revisions and runs, so reading in this order misses none.
+	desired, err := records.ListStrict(ctx, st, service.KindDesired)
+	if err != nil {
+		return nil, nil, err
+	}
+	jobs, err := records.ListStrict(ctx, st, job.KindJob)
+	if err != nil {
+		return nil, nil, err
+	}
+	var definitions []Definition
+	for _, d := range desired {
+		definitions = append(definitions, Definition{d.Service, d.Template, d.Deleted})
+	}
+	for _, j := range jobs {
+		definitions = append(definitions, Definition{j.Name, j.Spec.Template, j.Deleted})
+	}
+	revisions, err := records.ListStrict(ctx, st, service.KindRevision)
+	if err != nil {
+		return nil, nil, err
+	}
+	runs, err := records.ListStrict(ctx, st, job.KindRun)
+	return definitions, appendRuns(revisions, runs), err
+}
+
+// WorkloadRevisions returns the revisions and unfinished runs of the named workload, or of all workloads if
+// name is empty. It skips unreadable records.
+func WorkloadRevisions(ctx context.Context, st store.Store, name string) ([]service.Revision, error) {
+	revisionPrefix, runPrefix := "", ""
+	if name != "" {
+		revisionPrefix, runPrefix = name+"-", name+"/"
+	}
+	listed, err := records.List(ctx, st, service.KindRevision, revisionPrefix)
+	if err != nil {
+		return nil, err
+	}
+	var revisions []service.Revision
+	for _, r := range listed {
+		if name == "" || r.Service == name {
+			revisions = append(revisions, r)
+		}
+	}
+	runs, err := records.List(ctx, st, job.KindRun, runPrefix)
+	return appendRuns(revisions, runs), err
+}
+
+func appendRuns(revisions []service.Revision, runs []job.Run) []service.Revision {
+	for _, r := range runs {
+		if r.Phase != job.Finished {
+			revisions = append(revisions, r.Revision())
+		}
+	}
+	return revisions
+}
+
+// Artifacts returns the digests that one document contributes to [References]. It returns none for an
+// unreadable record.
+func Artifacts(d store.Document) []string {
+	switch d.Kind {
+	case service.KindDesired.Name:
+		return decodeWorkload[service.Desired](d).Template.Artifacts()
+	case service.KindRevision.Name:
+		return decodeWorkload[service.Revision](d).Template.Artifacts()
+	case job.KindJob.Name:
+		return decodeWorkload[job.Job](d).Spec.Template.Artifacts()
+	case job.KindRun.Name:
+		if run := decodeWorkload[job.Run](d); run.Phase != job.Finished {
+			return run.Revision().Template.Artifacts()
+		}
+	}
+	return nil
+}
+
+func decodeWorkload[T any](d store.Document) T {
+	var value, zero T
+	if json.Unmarshal(d.Body, &value) != nil {
+		return zero
+	}
+	return value
+}

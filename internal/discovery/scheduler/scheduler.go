@@ -1,0 +1,304 @@
+// Package scheduler assigns instances to probers, sets probe intervals and receives the results.
+package scheduler
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"fmt"
+	"log/slog"
+	"maps"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/fairlead-platform/fairlead/internal/discovery/evaluate"
+	"github.com/fairlead-platform/fairlead/internal/discovery/evidence"
+	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
+	"github.com/fairlead-platform/fairlead/internal/base/kind"
+	"github.com/fairlead-platform/fairlead/internal/base/notify"
+	"github.com/fairlead-platform/fairlead/internal/store"
+	"github.com/fairlead-platform/fairlead/view"
+)
+
+const (
+	// UnreachableAfter is how long a prober may send nothing before its targets are reassigned.
+	UnreachableAfter = 5 * time.Second
+	// heartbeatOverdue is the longest expected gap between messages from a healthy prober.
+	heartbeatOverdue = 2500 * time.Millisecond
+	// ReconnectGrace is how long a new leader waits for known probers to reconnect.
+	ReconnectGrace = 10 * time.Second
+	// ForgetAfter is how long an unreachable prober stays registered.
+	ForgetAfter = time.Hour
+	// HandoverTicks is how many seconds results from a target's previous probers are still accepted.
+	HandoverTicks = 10
+	// ResultTTLTicks is how many seconds a probe result stays valid: the longest probe interval.
+	ResultTTLTicks = 10
+)
+
+// ProberRecord is the stored identity and state of a prober. The assignment follows from the records of
+// all probers, so a change of targets needs no write.
+type ProberRecord struct {
+	Name      string `json:"name"`
+	Zone      string `json:"zone"`
+	NumericID uint32 `json:"handle"` // never reused
+	// Version is the assignment version that last changed the record.
+	Version uint64 `json:"version"`
+	// Inactive marks an unreachable prober whose targets went to others.
+	Inactive bool `json:"inactive,omitempty"`
+	// Expired marks a prober that was removed. Its record remains to reserve NumericID.
+	Expired bool `json:"expired,omitempty"`
+}
+
+// KindProber holds the registered probers, by name.
+var KindProber = kind.Define(kind.Of[ProberRecord]{Name: "prober", Uncached: true})
+
+// Config connects a Scheduler to the rest of discovery.
+type Config struct {
+	// Lock guards the Scheduler and Eval. It is held for all callbacks except Commit.
+	Lock   sync.Locker
+	Eval   *evaluate.Evaluator
+	Ingest *evidence.Collector
+	Log    *slog.Logger
+	Now    func() time.Time
+
+	Epoch          func() view.Epoch
+	Commit         func(context.Context, []store.Write) error
+	ReadinessCheck func(service, revision string) fleet.NetworkCheck
+
+	OnAssigned     func(id string)                      // called when an instance's probers change
+	OnAvailability func()                               // called when Scheduler.HasProbers changes
+	OnFailure      func(numericID uint32, at time.Time) // called when a probe of an instance fails
+	OnRefused      func()                               // called when a probe's connection is refused
+}
+
+// Scheduler assigns targets, the instances to probe, to probers while this replica leads. Callers
+// must hold Config.Lock, except for Run, Close and ProberStream's methods.
+type Scheduler struct {
+	cfg    Config
+	closed bool
+
+	probers            map[string]*registeredProber // by name
+	probersByNumericID map[uint32]*registeredProber
+	targets            map[string]*Target // by instance ID
+	inHandover         map[string]bool    // IDs of targets whose previous probers are still accepted
+	// pendingDeletes names the probers whose records must be deleted.
+	pendingDeletes       map[string]bool
+	version              uint64        // of the newest assignment
+	maxProberID          uint32        // highest numeric prober ID issued
+	probersChanged       bool          // the records or the assignment may be out of date
+	reassignPendingSince time.Time     // when a prober became unreachable; zero once reassigned
+	hasProbers           bool          // at least one prober has not expired
+	wake                 chan struct{} // wakes Run
+	noProberReachable    bool
+
+	targetsByNumericID evidence.IDMap[Target]
+	starting           map[uint32]bool // numeric IDs of targets probed at StartupInterval
+	activeProbers      []Node          // the probers that the current assignment uses, sorted
+	picker             picker          // assigns targets to activeProbers
+	waiting            map[string]bool // IDs of targets for which no prober had room
+	numProbed          int             // targets with a prober
+}
+
+type registeredProber struct {
+	ProberRecord
+	stored       bool          // the record is in the store
+	stream       *ProberStream // nil while disconnected
+	lastSeen     time.Time     // local clock; initially when this leader started
+	deadline     time.Time     // the prober is unreachable after this time
+	unreachable  bool          // its targets go to other probers
+	lastProbe    time.Time     // zero if no result has arrived
+	suspectSince time.Time     // zero unless most of its probes fail
+
+	targets   map[uint32]bool // by numeric ID; true if the target is in another zone
+	crossZone int             // number of true values in targets
+}
+
+// scheduleFullPlan makes Run store the probers and, if they differ, reassign all instances.
+func (sc *Scheduler) scheduleFullPlan() {
+	sc.probersChanged = true
+	notify.Signal(sc.wake)
+}
+
+// ProberName returns the name of the prober with the given numeric ID, or "" if it is unknown.
+func (sc *Scheduler) ProberName(numericID uint32) string {
+	if m := sc.probersByNumericID[numericID]; m != nil {
+		return m.Name
+	}
+	return ""
+}
+
+func (sc *Scheduler) addProber(m *registeredProber) {
+	sc.probers[m.Name], sc.probersByNumericID[m.NumericID] = m, m
+	sc.maxProberID = max(sc.maxProberID, m.NumericID)
+}
+
+func (sc *Scheduler) sortedProbers() []*registeredProber {
+	out := slices.Collect(maps.Values(sc.probers))
+	slices.SortFunc(out, func(a, b *registeredProber) int { return cmp.Compare(a.Name, b.Name) })
+	return out
+}
+
+// New returns a Scheduler that resumes from the documents of KindProber. Stored probers keep their
+// targets if they reconnect within ReconnectGrace.
+func New(cfg Config, docs []store.Document) *Scheduler {
+	now := time.Now()
+	sc := &Scheduler{
+		cfg: cfg, probers: map[string]*registeredProber{}, probersByNumericID: map[uint32]*registeredProber{},
+		targets: map[string]*Target{}, inHandover: map[string]bool{}, pendingDeletes: map[string]bool{},
+		wake: make(chan struct{}, 1), starting: map[uint32]bool{}, waiting: map[string]bool{},
+	}
+	for _, d := range docs {
+		var r ProberRecord
+		if err := json.Unmarshal(d.Body, &r); err != nil || r.Name != d.Name || r.NumericID == 0 {
+			sc.cfg.Log.Warn("skipping a corrupt prober record", "record", d.Key, "error", err)
+			continue
+		}
+		m := &registeredProber{ProberRecord: r, stored: true, lastSeen: now, unreachable: r.Expired || r.Inactive}
+		if !m.unreachable {
+			m.deadline = now.Add(ReconnectGrace)
+		}
+		sc.addProber(m)
+		sc.version = max(sc.version, r.Version)
+	}
+	sc.updateHasProbers()
+	sc.activeProbers = sc.reachableProbers()
+	sc.picker = newPicker(sc.activeProbers, MaxTargets)
+	return sc
+}
+
+// CheckProbers flags probers that are unreachable or whose probes mostly fail. Call it every tick.
+func (sc *Scheduler) CheckProbers() {
+	now := time.Now()
+	reachable, anyOverdue := 0, false
+	for _, m := range sc.sortedProbers() {
+		switch timedOut := now.After(m.deadline); {
+		case timedOut && !m.unreachable:
+			m.unreachable = true
+			if sc.reassignPendingSince.IsZero() {
+				sc.reassignPendingSince = now
+			}
+			sc.cfg.Log.Warn("alert: prober is unreachable; reassigning its targets", "prober", m.Name, "zone", m.Zone, "for",
+				now.Sub(m.lastSeen).Round(time.Second))
+		case !timedOut && m.unreachable:
+			m.unreachable = false
+			sc.scheduleFullPlan()
+			sc.cfg.Log.Info("prober is reachable again", "prober", m.Name, "zone", m.Zone)
+		case timedOut && !m.Expired && now.Sub(m.lastSeen) > ForgetAfter:
+			sc.expireProber(m)
+		}
+		if !m.unreachable {
+			reachable++
+			anyOverdue = anyOverdue || now.Sub(m.lastSeen) > heartbeatOverdue
+		}
+	}
+	// Delay reassignment while other probers are overdue, since they may be about to fail too.
+	if !sc.reassignPendingSince.IsZero() && (!anyOverdue || now.Sub(sc.reassignPendingSince) > UnreachableAfter) {
+		sc.reassignPendingSince = time.Time{}
+		sc.scheduleFullPlan()
+	}
+	sc.updateAllUnreachable(reachable)
+	sc.updateSuspects()
+}
+
+// expireProber removes a prober that has been unreachable for longer than ForgetAfter.
+func (sc *Scheduler) expireProber(m *registeredProber) {
+	m.Expired, m.stored = true, false
+	sc.cfg.Log.Info("removing a prober that has been unreachable for too long", "prober", m.Name, "zone", m.Zone)
+	if m.NumericID != sc.maxProberID { // keep the highest ID stored, so that IDs are not reused
+		delete(sc.probers, m.Name)
+		delete(sc.probersByNumericID, m.NumericID)
+		sc.pendingDeletes[m.Name] = true
+	}
+	sc.scheduleFullPlan()
+	if sc.updateHasProbers(); !sc.hasProbers {
+		sc.cfg.OnAvailability()
+	}
+}
+
+// updateHasProbers records whether any prober is registered and has not expired.
+func (sc *Scheduler) updateHasProbers() {
+	sc.hasProbers = false
+	for _, m := range sc.probers {
+		sc.hasProbers = sc.hasProbers || !m.Expired
+	}
+}
+
+// updateAllUnreachable recomputes the result of AllUnreachable and logs any change.
+func (sc *Scheduler) updateAllUnreachable(numReachable int) {
+	switch none := numReachable == 0 && sc.hasProbers; {
+	case none && !sc.noProberReachable:
+		sc.noProberReachable = true
+		sc.cfg.Log.Error("alert: all probers are unreachable; missing probe results do not eject instances", "probers",
+			slices.Sorted(maps.Keys(sc.probers)), "instances", len(sc.targets))
+	case !none && sc.noProberReachable:
+		sc.noProberReachable = false
+		sc.cfg.Log.Info("a prober is reachable again; probing has resumed")
+	}
+}
+
+// updateSuspects marks the probers whose probes mostly fail as suspect, and logs changes.
+func (sc *Scheduler) updateSuspects() {
+	suspects := sc.cfg.Ingest.SuspectProbers()
+	for _, m := range sc.sortedProbers() {
+		switch suspect := slices.Contains(suspects, m.NumericID); {
+		case suspect && m.suspectSince.IsZero():
+			m.suspectSince = sc.cfg.Now()
+			sc.cfg.Log.Error("alert: prober is suspect because most of its probes fail; its failures now require confirmation",
+				"prober", m.Name, "zone", m.Zone, "reason", sc.describeProbeFailures(m))
+		case !suspect && !m.suspectSince.IsZero():
+			sc.cfg.Log.Info("prober is no longer suspect", "prober", m.Name, "for", sc.cfg.Now().Sub(m.suspectSince).Round(time.Second))
+			m.suspectSince = time.Time{}
+		}
+	}
+}
+
+func (sc *Scheduler) describeProbeFailures(m *registeredProber) string {
+	failed, total := sc.cfg.Ingest.ProberCounts(m.NumericID)
+	return fmt.Sprintf("%d of %d recently probed targets failed", failed, total)
+}
+
+// ProberState describes a prober for operators.
+type ProberState struct {
+	Name, Zone        string
+	Connected         bool
+	SinceLastSeen     time.Duration
+	Unreachable       bool // its targets go to other probers
+	Targets           int
+	CrossZone         int       // number of targets in other zones
+	AssignmentVersion uint64    // increases whenever the set of probers changes
+	LastProbe         time.Time // zero if no result has arrived
+	SuspectSince      time.Time // zero unless most of its probes fail
+	SuspectReason     string
+}
+
+// Probers returns the probers, sorted by name, and the number of targets left without one.
+func (sc *Scheduler) Probers() (probers []ProberState, unassigned int) {
+	for _, m := range sc.sortedProbers() {
+		if m.Expired {
+			continue
+		}
+		s := ProberState{
+			Name: m.Name, Zone: m.Zone, Connected: m.stream != nil, SinceLastSeen: time.Since(m.lastSeen), Unreachable: m.unreachable,
+			Targets: len(m.targets), CrossZone: m.crossZone, AssignmentVersion: sc.version, LastProbe: m.lastProbe, SuspectSince: m.suspectSince,
+		}
+		if !m.suspectSince.IsZero() {
+			s.SuspectReason = sc.describeProbeFailures(m)
+		}
+		probers = append(probers, s)
+	}
+	if len(sc.activeProbers) > 0 {
+		unassigned = len(sc.waiting)
+	}
+	return probers, unassigned
+}
+
+// HasProbers reports whether any prober is registered, even if it is currently unreachable.
+func (sc *Scheduler) HasProbers() bool { return sc.hasProbers }
+
+// EverHadProbers reports whether a prober has ever joined the cluster. The record of the newest one
+// is kept even after it expires.
+func (sc *Scheduler) EverHadProbers() bool { return len(sc.probers) > 0 }
+
+// AllUnreachable reports whether there are probers and none of them is reachable.
+func (sc *Scheduler) AllUnreachable() bool { return sc.noProberReachable }

@@ -1,0 +1,123 @@
+//go:build integration
+
+package haproxy
+
+import (
+	"fmt"
+	"net/http"
+	"net/http/httptest"
+	"os"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/fairlead-platform/fairlead/internal/discovery/sink"
+	"github.com/fairlead-platform/fairlead/internal/discovery/sink/sinktest"
+	"github.com/fairlead-platform/fairlead/internal/base/remote"
+	"github.com/fairlead-platform/fairlead/internal/testutil/haproxytest"
+)
+
+func TestConformance_HAProxy(t *testing.T) {
+	h := haproxytest.Start(t)
+	sinktest.Run(t, "127.0.0.", sinktest.Destination{
+		Open: func(o sink.Owner, _ sink.Ledger) sink.Driver {
+			return &Driver{Address: "unix:" + h.Socket, Backend: haproxytest.Backend, Owner: o}
+		},
+		Addresses: h.Servers,
+		Break: func() (remote.Reason, func()) {
+			rename(t, h.Socket, h.Socket+".moved")
+			return remote.Unreachable, func() { rename(t, h.Socket+".moved", h.Socket) }
+		},
+	})
+}
+
+func TestDriver_DrainsAndRepairs(t *testing.T) {
+	h, leader := haproxytest.Start(t), sinktest.NewLeader()
+	arrived, release := make(chan struct{}), make(chan struct{})
+	slow := httptest.NewServer(http.HandlerFunc(func(http.ResponseWriter, *http.Request) {
+		close(arrived)
+		select {
+		case <-release:
+		case <-t.Context().Done():
+		}
+	}))
+	t.Cleanup(slow.Close)
+	other := httptest.NewServer(http.NotFoundHandler())
+	t.Cleanup(other.Close)
+	old, replacement := slow.Listener.Addr().String(), other.Listener.Addr().String()
+	await := func(want ...string) {
+		t.Helper()
+		sinktest.Eventually(t, func() string {
+			if got := h.Servers(); !slices.Equal(got, want) {
+				return fmt.Sprintf("servers = %v, want %v", got, want)
+			}
+			return ""
+		})
+	}
+	driver := &Driver{Address: h.API, Backend: haproxytest.Backend, ServerOptions: "check inter 1s", Owner: "test-"}
+	leader.Start(t, driver, sink.Config{Delay: time.Hour, Interval: 100 * time.Millisecond})
+	leader.Publish(sinktest.View(old))
+	await(old)
+
+	status := make(chan int, 1)
+	go func() {
+		defer close(status)
+		if resp, err := http.Get("http://" + h.Frontend); err == nil {
+			resp.Body.Close()
+			status <- resp.StatusCode
+		}
+	}()
+	<-arrived
+	leader.Publish(sinktest.View(replacement))
+	await(replacement)
+	time.Sleep(300 * time.Millisecond) // a chance to acknowledge too early
+	if leader.MayStop(old) {
+		t.Error("the instance may stop while it has a request")
+	}
+	close(release)
+	if got := <-status; got != http.StatusOK {
+		t.Errorf("the request in flight got status %d", got)
+	}
+	sinktest.Eventually(t, func() string {
+		if servers := h.Command("show servers state"); !leader.MayStop(old) || strings.Contains(servers, strings.Replace(old, ":", "-", 1)) {
+			return "the drained server is not acknowledged and deleted:\n" + servers
+		}
+		return ""
+	})
+
+	server := "set server web/test-" + strings.Replace(replacement, ":", "-", 1)
+	for _, disturb := range []func(){
+		func() { h.Command(server + " state maint") },
+		func() { h.Command(server + " addr 127.0.0.9") },
+		h.Reload,
+		func() { h.Kill(); h.Reload() },
+	} {
+		disturb()
+		await(replacement)
+	}
+}
+
+func TestDriver_Errors(t *testing.T) {
+	h := haproxytest.Start(t)
+	for want, d := range map[remote.Reason]*Driver{
+		remote.PermissionDenied: {Address: h.OperatorAPI, Backend: haproxytest.Backend},
+		remote.NotFound:         {Address: h.API, Backend: "missing"},
+		remote.Misconfigured:    {Address: h.API, Backend: haproxytest.Backend, ServerOptions: "nonsense"},
+		remote.Unreachable:      {Address: h.Frontend, Backend: haproxytest.Backend},
+	} {
+		_, err := d.Read(t.Context())
+		if err == nil {
+			err = d.Put(t.Context(), []sink.Entry{{Address: address, Weight: 1}})
+		}
+		if got, _ := remote.Describe(err); err == nil || got != want {
+			t.Errorf("got %v (%s), want %s", err, got, want)
+		}
+	}
+}
+
+func rename(t *testing.T, from, to string) {
+	if err := os.Rename(from, to); err != nil {
+		t.Fatal(err)
+	}
+}

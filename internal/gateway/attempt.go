@@ -1,0 +1,217 @@
+package gateway
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net/http"
+	"net/url"
+	"syscall"
+	"time"
+
+	"github.com/fairlead-platform/fairlead/internal/gateway/crossregion"
+	"github.com/fairlead-platform/fairlead/internal/gateway/headers"
+	"github.com/fairlead-platform/fairlead/internal/gateway/upstream"
+	"github.com/fairlead-platform/fairlead/internal/stream/outlier"
+	"github.com/fairlead-platform/fairlead/view"
+)
+
+// attempt is one try at sending a request to the instance that the queue assigned to it, or to another
+// region.
+type attempt struct {
+	exchange *exchange
+	backend  *backend // nil for another region
+	call     upstream.Call
+	url      url.URL
+	start    time.Time
+	// latency is the time from the end of the request to the final response header. It is zero if the
+	// response came first.
+	latency time.Duration
+	wait    outlier.Wait
+	// Counts of reads from the instance and responses in its request group, taken just before sending.
+	readsBefore, responsesBefore uint64
+
+	routeHeaders [2]string // storage for the values of Fairlead-Revision and Fairlead-Table
+	upgrading    bool      // the attempt counts towards the instance's upgrade limit
+	responded    bool      // the final response header arrived
+	refused      bool      // the instance refused the connection, or the region the request
+	released     bool      // the credit has been released
+}
+
+// runAttempt sends the request to its assigned instance and reports whether to retry it.
+func (x *exchange) runAttempt() (retry bool) {
+	a := &attempt{exchange: x, backend: x.entry.inst.UserData.(*backend), start: time.Now()}
+	x.g.router.active.begin(a.backend)
+	defer x.g.router.active.end(a.backend)
+	defer a.close()
+	x.entry.Avoid = a.backend.inst
+	if !a.selectProtocol() {
+		return false
+	}
+	if x.info.upgrade != "" && !a.call.HTTP2 {
+		if a.upgrading = a.backend.beginUpgrade(x.g.cfg.MaxUpgrades); !a.upgrading {
+			return a.handleUpgradeLimit()
+		}
+	}
+	if x.crossing != nil {
+		a.call.ConnectTimeout = crossregion.Timeout
+	}
+	err := a.roundTrip()
+	x.watchdog.clear(instanceTimeout)
+	a.refused = a.call.Delivery() == upstream.Unreachable && errors.Is(err, syscall.ECONNREFUSED)
+	x.trace.endAttempt(a, err == nil)
+	if x.crossing != nil {
+		x.crossing.observe(a)
+	}
+	return err != nil && a.handleError(err)
+}
+
+// close ends the request at the instance, and only then frees the credit.
+func (a *attempt) close() {
+	a.call.Close()
+	a.releaseCredit()
+	if a.upgrading {
+		a.backend.endUpgrade()
+	}
+}
+
+func (a *attempt) releaseCredit() {
+	if a.released || a.backend == nil {
+		return
+	}
+	a.released = true
+	a.backend.outcomes.timing.Record(0, time.Since(a.start))
+	if a.refused {
+		a.backend.releaseRefused()
+	} else {
+		a.backend.releaseCredit()
+	}
+}
+
+// selectProtocol chooses the HTTP version for the instance. If none can carry the request, it sends
+// an error response and returns false.
+func (a *attempt) selectProtocol() bool {
+	x, protocol := a.exchange, a.backend.currentProtocol()
+	var advice string
+	switch {
+	case protocol == view.HTTP2 || protocol == view.GRPC:
+		a.call.HTTP2 = true
+		return true
+	case protocol != view.HTTP:
+		advice = "which gateways do not proxy; run `fairlead resolve " + x.svc.name + "` to list its endpoints"
+	case x.info.grpc:
+		advice = "which cannot carry gRPC; deploy it with --protocol grpc"
+	default:
+		return true
+	}
+	x.fail(http.StatusNotImplemented, "unsupported-protocol",
+		fmt.Sprintf("service %s uses protocol %s, %s", x.svc.name, protocol, advice))
+	return false
+}
+
+// roundTrip sends the request and forwards the response.
+func (a *attempt) roundTrip() error {
+	x, b := a.exchange, a.backend
+	a.readsBefore, a.responsesBefore = b.pool.Reads(), b.queue.responses.Load()
+	a.call.VerifyIdle = !x.idempotent() || x.body.stream != nil || x.failures.total() > 0
+	a.call.OnInterim = x.interim.forward
+	var req http.Request
+	a.buildRequest(&req)
+	x.watchdog.set(instanceTimeout, x.deadline)
+	b.waits.Begin(&a.wait, &a.call)
+	resp, err := a.call.Do(x.ctx, b.pool, &req)
+	b.waits.End(&a.wait)
+	if err != nil {
+		return err
+	}
+	a.responded = true
+	b.waits.RecordResponse()
+	b.queue.responses.Add(1)
+	if at, sent := a.call.SentAt(); sent {
+		a.latency = time.Since(at)
+	}
+	return a.handleResponse(resp)
+}
+
+// handleResponse validates a response and sends it to the client.
+func (a *attempt) handleResponse(resp *http.Response) error {
+	switch err := headers.CheckResponse(resp.Header); {
+	case err != nil:
+		return fmt.Errorf("%w: %w", upstream.ErrMalformed, err)
+	case resp.StatusCode == http.StatusSwitchingProtocols:
+		return a.switchProtocols(resp)
+	case resp.StatusCode < http.StatusOK || resp.StatusCode > 999:
+		return fmt.Errorf("%w: status %d", upstream.ErrMalformed, resp.StatusCode)
+	}
+	return a.forwardResponse(resp)
+}
+
+// handleError reports whether the request should be retried. If not, it fails the request.
+func (a *attempt) handleError(err error) (retry bool) {
+	x := a.exchange
+	if d := x.info.callDeadline; !d.IsZero() && time.Until(d) <= 0 {
+		x.watchdog.cancel(callTimeout) // the instance may have noticed first
+	}
+	if x.ctx.Err() == nil {
+		a.recordHandshakeFailure(err)
+	}
+	switch cause := context.Cause(x.ctx); {
+	case errors.Is(cause, instanceTimeout):
+		text := " did not respond within "
+		if a.call.Responding() {
+			text = " did not finish sending response headers within "
+		}
+		x.fail(http.StatusGatewayTimeout, "deadline", a.describeTarget()+text+x.svc.firstByteTimeout().String())
+	case cause != nil:
+		a.recordAbandoned()
+		x.failCanceled(cause)
+		return false
+	case errors.Is(err, upstream.ErrMalformed):
+		x.fail(http.StatusBadGateway, "bad-response", a.describeTarget()+": "+err.Error())
+	case a.prepareRetry():
+		retry = true
+	default:
+		x.fail(http.StatusBadGateway, "instance-failed", a.describeTarget()+a.describeFailure(err))
+	}
+	if !retry || a.call.Delivery() != upstream.Declined { // healthy servers retire connections too
+		a.recordFailure(err)
+	}
+	return retry
+}
+
+// prepareRetry counts the failed attempt, and reports whether another one is safe and allowed.
+func (a *attempt) prepareRetry() bool {
+	x := a.exchange
+	nothingSent := a.call.Delivery() != upstream.Delivered
+	if nothingSent {
+		x.failures.unsent++
+	} else {
+		x.failures.recordDrop(a)
+	}
+	safe := nothingSent || x.idempotent()
+	responded := x.result.status != 0 || x.interim.hasForwarded()
+	return safe && !responded && x.failures.allowRetry() && time.Until(x.deadline) > 0 && x.body.rewind()
+}
+
+// describeFailure returns the part of an error message that follows the instance's name.
+func (a *attempt) describeFailure(err error) string {
+	text := " could not be reached"
+	switch {
+	case a.refused:
+		text = " refused the connection"
+	case errors.As(err, new(*upstream.HandshakeError)): // the cause could name another service
+		text = " failed the mTLS handshake (" + handshakeReason(err) + "); run `fairlead explain " + a.exchange.svc.name + "`"
+	case errors.Is(err, upstream.ErrNoHTTP2):
+		text = " does not accept HTTP/2; check the service's protocol"
+	case a.call.Delivery() == upstream.Delivered:
+		text = " closed the connection before completing a response; the request may have been processed"
+	}
+	if a.exchange.failures.total() > 1 {
+		text += "; earlier attempts also failed"
+	}
+	return text
+}
+
+func (a *attempt) describeTarget() string {
+	return a.exchange.describeTarget() + ", revision " + a.backend.inst.Revision + ": instance " + a.backend.inst.ID
+}

@@ -1,0 +1,150 @@
+package dispatch
+
+import (
+	"slices"
+	"time"
+
+	"github.com/fairlead-platform/fairlead/internal/stream/outlier"
+	"github.com/fairlead-platform/fairlead/view"
+)
+
+// Results counts one second of request results for one instance.
+type Results struct{ OK, Failed uint32 }
+
+// Ejection reports that this gateway temporarily stopped using an instance.
+type Ejection struct {
+	Instance string
+	Duration time.Duration
+}
+
+// requestHistory is an instance's recent request and ejection history.
+type requestHistory struct {
+	outlier.Counts
+	consecutive uint32 // failures since the last success
+	ejected     bool
+	ejections   outlier.Ejections
+}
+
+// failing reports whether the instance is a candidate for ejection.
+func (r *requestHistory) failing() bool {
+	return r.consecutive >= outlier.EjectConsecutiveFailures || r.Total() >= outlier.EjectMinRequests && r.FailureRate() >= outlier.EjectFailureRate
+}
+
+// histories holds the request histories of a queue's instances, by ID.
+type histories map[string]*requestHistory
+
+// EvaluateOutliers records one second of request results, keyed by instance ID, and ends expired
+// ejections. If the gateway is disconnected from the control plane, it also ejects failing instances.
+// The caller must execute the returned commands.
+func (q *Queue) EvaluateOutliers(results map[string]Results, disconnected bool, uptime time.Duration) (ejections []Ejection, commands []Command) {
+	q.resetCommands()
+	if len(results) == 0 && len(q.histories) == 0 {
+		return nil, nil
+	}
+	changed := q.histories.update(results, q.instances, uptime)
+	if disconnected { // otherwise the control plane decides, and needs the outcomes to do so
+		ejections = q.histories.ejectOutliers(q.ordered, q.rules, uptime)
+	}
+	if len(ejections) > 0 || changed {
+		q.updateSelectable()
+	}
+	return ejections, q.dispatch()
+}
+
+// update adds one second of request results to each instance's success and failure counts.
+// It also restores the instances whose ejection has expired, and reports whether there were any.
+func (h histories) update(results map[string]Results, instances map[string]*Instance, uptime time.Duration) (restored bool) {
+	for _, r := range h {
+		r.Counts = r.Decayed()
+	}
+	for id, s := range results {
+		if instances[id] == nil {
+			continue
+		}
+		r := h[id]
+		if r == nil {
+			r = &requestHistory{}
+			h[id] = r
+		}
+		r.Counts = r.Plus(outlier.Counts{OK: float64(s.OK), Failed: float64(s.Failed)})
+		if r.consecutive += s.Failed; s.OK > 0 {
+			r.consecutive = 0
+		}
+	}
+	for id, r := range h {
+		if r.ejected && uptime >= r.ejections.Until {
+			r.ejections.RestoredAt = uptime
+			*r = requestHistory{consecutive: outlier.EjectConsecutiveFailures - 1, ejections: r.ejections} // one more failure ejects it again
+			restored = true
+		}
+		expired := r.Total() < 0.5 && r.consecutive == 0 && r.ejections.Forgiven(uptime, outlier.BaseEjectionTime, outlier.MaxEjectionTime)
+		if instances[id] == nil || expired && !r.ejected {
+			delete(h, id)
+		}
+	}
+	return restored
+}
+
+// ejectOutliers ejects instances that fail more than their peers, worst first. At most half of the
+// queue's instances are ejected, and never the last one.
+func (h histories) ejectOutliers(instances []*Instance, rules *Rules, uptime time.Duration) (ejections []Ejection) {
+	active, ejected, sum := 0, 0, outlier.Counts{}
+	var candidates []string
+	for _, x := range instances {
+		r := h[x.ID]
+		switch {
+		case x.state != Live || rules == nil || !rules.AllowsRevision(x.Revision, x.RevisionUID):
+		case r != nil && r.ejected:
+			ejected++
+		case x.selectable:
+			active++
+			if r != nil {
+				sum = sum.Plus(r.Counts)
+				if r.failing() && !x.History.Penalized() { // a penalty keeps the trickle that shows recovery
+					candidates = append(candidates, x.ID)
+				}
+			}
+		}
+	}
+	slices.SortStableFunc(candidates, func(a, b string) int {
+		return int(1000 * (h[b].FailureRate() - h[a].FailureRate()))
+	})
+	maxEjected := max(1, int(outlier.EjectMaxFraction*float64(active+ejected)))
+	for _, id := range candidates {
+		r := h[id]
+		others := sum.Minus(r.Counts)
+		if active <= 1 || ejected >= maxEjected || !r.WorseThan(others, int(r.consecutive), r.ejections.Count) {
+			continue
+		}
+		r.ejected = true
+		r.ejections.Begin(uptime, outlier.BaseEjectionTime, outlier.MaxEjectionTime)
+		active, ejected, sum = active-1, ejected+1, others
+		ejections = append(ejections, Ejection{id, r.ejections.Until - uptime})
+	}
+	return ejections
+}
+
+// EvaluatePenalties decides which instances receive only a trickle of requests because they are slower
+// or fail more than the others of their revision and priority. d must have recorded the instances'
+// results. A penalty never makes a request wait, so there are no commands.
+func (q *Queue) EvaluatePenalties(d *outlier.Detector, slow view.SlowThreshold, uptime time.Duration) {
+	d.Evaluate(q.members, outlier.Policy{Slow: slow}, uptime)
+}
+
+// members yields the selectable instances and those that this gateway has ejected.
+func (q *Queue) members(yield func(outlier.Member) bool) {
+	member := func(inst *Instance) outlier.Member {
+		group := outlier.Group{Revision: inst.Revision, Tier: int(inst.priority)}
+		return outlier.Member{History: &inst.History, Group: group, Ejected: !inst.selectable}
+	}
+	for _, inst := range q.picker.members {
+		if !yield(member(inst)) {
+			return
+		}
+	}
+	for id, r := range q.histories {
+		if inst := q.instances[id]; r.ejected && inst != nil && !inst.selectable && !yield(member(inst)) {
+			return
+		}
+	}
+}

@@ -1,0 +1,64 @@
+package dispatch_test
+
+import (
+	"testing"
+	"time"
+
+	"github.com/fairlead-platform/fairlead/internal/gateway/dispatch"
+	"github.com/fairlead-platform/fairlead/view"
+)
+
+func TestOverride_NeverFailsOpen(t *testing.T) {
+	q := benchQueue(2, 10)
+	for _, inst := range q.Instances() {
+		inst.Slot = "slot"
+	}
+	setView := func(e view.Endpoint) []dispatch.Command {
+		return q.SetStatuses(dispatch.EndpointStatuses(&view.Service{Endpoints: []view.Endpoint{e}}, "", ""))
+	}
+	// The view does not list i001, which is the restarted process.
+	setView(view.Endpoint{ID: "i000", RemovalReason: view.RemovedByOverride})
+	q.Submit(&dispatch.Request{Deadline: time.Hour}, 0)
+	q.FailOpen(time.Minute)
+	q.SetStatuses(nil) // both are unlisted
+	if q.Waiting() != 1 {
+		t.Fatal("a request went to an overridden slot")
+	}
+	if setView(view.Endpoint{ID: "i001", Weight: 100}); q.Waiting() != 0 {
+		t.Error("the slot gets no requests after the override has ended")
+	}
+}
+
+func TestFailOpen_SkipsStandbyAndDeadEvacuatedInstances(t *testing.T) {
+	q := benchQueue(2, 10)
+	q.SetStatuses(dispatch.EndpointStatuses(&view.Service{Endpoints: []view.Endpoint{
+		{ID: "i000", Verdict: view.Ineligible, RemovalReason: view.RemovedAsStandby},
+		{ID: "i001", Verdict: view.Ineligible, RemovalReason: view.RemovedByEvacuation},
+	}}, "", ""))
+	q.Submit(&dispatch.Request{Deadline: time.Hour}, 0)
+	if q.FailOpen(time.Minute); q.Waiting() != 1 {
+		t.Error("the request was dispatched")
+	}
+}
+
+func TestUnlistedInstances_StayOutOfRotation(t *testing.T) {
+	// A host offers an instance before the view lists it, and after the view has dropped it for a planned stop.
+	for reason, want := range map[view.RemovalReason][2]bool{
+		view.RemovedByHealth: {false, true}, view.RemovedByOverride: {false, false}, view.RemovedByEvacuation: {false, false},
+	} {
+		q := benchQueue(3, 10)
+		instances := q.Instances()
+		old, replacement := instances[0], instances[1]
+		old.Slot, replacement.Slot = "slot", "slot"
+		other := view.Endpoint{ID: instances[2].ID, Weight: view.FullWeight}
+		q.SetView(&view.Service{Endpoints: []view.Endpoint{{ID: old.ID, RemovalReason: reason}, other}}, "", "")
+		q.SetView(&view.Service{Endpoints: []view.Endpoint{other}}, "", "")
+		if got := [2]bool{old.Selectable(), replacement.Selectable()}; got != want {
+			t.Errorf("%s: the old and the new process are selectable: %v, want %v", reason, got, want)
+		}
+		q.SetView(&view.Service{Endpoints: []view.Endpoint{{ID: replacement.ID, Weight: view.FullWeight}, other}}, "", "")
+		if old.Selectable() || !replacement.Selectable() {
+			t.Errorf("%s: once the new process is listed, selectable = %t and %t", reason, old.Selectable(), replacement.Selectable())
+		}
+	}
+}

@@ -1,0 +1,314 @@
+package gateway
+
+import (
+	"context"
+	"log/slog"
+	"math/rand/v2"
+	"net/http"
+	"time"
+
+	"google.golang.org/grpc/codes"
+
+	"github.com/fairlead-platform/fairlead/internal/gateway/crossregion"
+	"github.com/fairlead-platform/fairlead/internal/gateway/dispatch"
+	"github.com/fairlead-platform/fairlead/internal/gateway/headers"
+)
+
+// exchange is the state of one client request across all its attempts.
+type exchange struct {
+	g        *Gateway
+	w        http.ResponseWriter
+	r        *http.Request
+	ctx      context.Context // canceled by watchdog, or when the client disconnects
+	info     requestInfo
+	svc      *service
+	group    string      // name of the chosen request group
+	counted  *groupQueue // the queue toward whose concurrency the request counts
+	entry    queueEntry
+	start    time.Time
+	deadline time.Time // for the first response byte
+	watchdog watchdog
+	body     requestBody
+	interim  interimWriter
+	failures failureCounts
+	result   result
+	crossing *crossing     // nil unless the request may go to another region, or came from one
+	trace    *requestTrace // nil if tracing is off
+}
+
+// result is how a request ended.
+type result struct {
+	status     int // zero until the final response's header is written
+	grpcCode   codes.Code
+	bytes      int64  // of the instance's response body
+	errorCode  string // set if the gateway failed the request
+	unroutable bool   // no route or instance was available
+	aborted    bool   // the response is incomplete
+}
+
+// ServeHTTP proxies one request.
+func (g *Gateway) ServeHTTP(w http.ResponseWriter, r *http.Request) {
+	if crossregion.IsSignalRequest(r) {
+		g.regions.ServeSignal(w, r)
+		return
+	}
+	g.proxy(w, r, nil)
+}
+
+// proxy serves a request. fromPeer is nil unless it arrived on the peer listener.
+func (g *Gateway) proxy(w http.ResponseWriter, r *http.Request, fromPeer *crossing) {
+	if !g.inflight.TryRLock() { // a handler can start after the server has closed its connection
+		panic(http.ErrAbortHandler)
+	}
+	defer g.inflight.RUnlock()
+	if c, ok := r.Context().Value(clientConnKey{}).(*clientConn); ok && r.ProtoMajor == 2 {
+		c.streams.Add(1)
+		defer c.streams.Add(-1)
+	}
+	x := &exchange{g: g, w: w, r: r, start: time.Now()}
+	if fromPeer != nil {
+		x.crossing, fromPeer.x = fromPeer, x
+	}
+	x.body.x, x.interim.x, x.entry.UserData = x, x, &x.entry
+	x.info = inspectRequest(r, x.start)
+	x.trace = startTrace(x)
+	x.ctx = x.watchdog.start(w, r, x.start)
+	defer x.finish()
+	if x.serve(); x.result.aborted {
+		panic(http.ErrAbortHandler)
+	}
+}
+
+// finish stops all background work for the request, and records it.
+func (x *exchange) finish() {
+	x.body.stop()
+	x.watchdog.stop()
+	elapsed := time.Since(x.start)
+	x.stopCounting(x.start.Sub(x.g.start) + elapsed)
+	if x.r.ProtoMajor == 1 && !x.result.aborted { // limits the flush that follows the handler
+		_ = http.NewResponseController(x.w).SetWriteDeadline(x.start.Add(elapsed + clientIdleTimeout))
+	}
+	x.g.metrics.recordRequest(x, elapsed)
+	x.trace.end()
+	if l := x.g.cfg.AccessLog; l != nil {
+		x.logAccess(l, elapsed)
+	}
+}
+
+// serve routes the request, waits for an instance and proxies to it, retrying when that is safe.
+func (x *exchange) serve() {
+	if x.g.router.table.Load() == nil {
+		x.result.unroutable = true
+		x.fail(http.StatusServiceUnavailable, "no-table",
+			"the gateway has no route table: none was received from the control plane and no cached copy could be read")
+		return
+	}
+	if !x.route(x.g.router.index) || !x.prepareRequest() {
+		return
+	}
+	arrived := x.start
+	if x.body.buffered != nil {
+		arrived = time.Now() // upload time does not count towards the deadline
+	}
+	x.deadline = arrived.Add(x.svc.firstByteTimeout())
+	x.entry.Arrived = arrived.Sub(x.g.start)
+	x.entry.Deadline = x.deadline.Sub(x.g.start)
+	if x.crossing != nil {
+		x.crossing.serve()
+		return
+	}
+	for retry := false; x.acquireInstance(retry); retry = true {
+		if !x.runAttempt() || !x.awaitRetry() {
+			return
+		}
+	}
+}
+
+// route selects the request's service. On failure, it sends an error response and returns false.
+func (x *exchange) route(ix *routeIndex) bool {
+	if x.crossing != nil {
+		return x.crossing.routeGuest(ix)
+	}
+	to, ok := ix.find(x.r)
+	if !ok {
+		x.fail(http.StatusNotFound, "unknown-host", unknownHostMessage(ix, x.r))
+		return false
+	}
+	x.svc, x.entry.Tag = to.svc, to.tag
+	if p := x.g.regions.Policy(to.svc.name); p != nil && to.tag == "" {
+		x.crossing = &crossing{x: x, policy: p, trip: crossregion.NewTrip()}
+	}
+	return true
+}
+
+// acquireInstance waits until a queue assigns the request to an instance. On failure, it sends an
+// error response and returns false. A retry is exempt from the queue limit.
+func (x *exchange) acquireInstance(retry bool) bool {
+	for {
+		gq := x.chooseQueue()
+		if gq == nil {
+			return false
+		}
+		if !x.waitInQueue(gq, retry) {
+			return false
+		}
+		switch t := &x.entry; t.decision {
+		case dispatch.Grant:
+			return true
+		case dispatch.Reroute: // the route table changed
+			x.g.router.awaitTableUpdate()
+			retry = true
+		default:
+			x.failRejected(t.reason)
+			return false
+		}
+	}
+}
+
+// chooseQueue is like selectQueue, but sends an error response if there is no queue.
+func (x *exchange) chooseQueue() *groupQueue {
+	gq, deleted := x.selectQueue()
+	if deleted {
+		x.fail(http.StatusNotFound, "deleted", "service "+x.svc.name+" was deleted")
+	} else if gq == nil {
+		x.result.unroutable = true
+		x.fail(http.StatusServiceUnavailable, "no-traffic", "service "+x.svc.name+" does not route traffic to any revision")
+	}
+	return gq
+}
+
+// selectQueue selects the request's queue by the service's current traffic split, if there is one.
+func (x *exchange) selectQueue() (gq *groupQueue, deleted bool) {
+	svc := x.g.router.index.liveService(x.svc.name)
+	if svc == nil {
+		return nil, true
+	}
+	x.svc = svc
+	i := svc.chooser.Choose(x.entry.Tag, rand.Uint32())
+	if i < 0 {
+		return nil, false
+	}
+	x.group = svc.splits[i].Group
+	return svc.queues[i], false
+}
+
+// waitInQueue adds the request to gq and waits for a decision. It returns false if the request is
+// canceled first.
+func (x *exchange) waitInQueue(gq *groupQueue, retry bool) bool {
+	x.countIn(gq)
+	x.trace.startWait()
+	decided := gq.enqueue(&x.entry, time.Since(x.g.start), retry) || x.awaitDecision(gq)
+	x.trace.endWait(decided)
+	return decided
+}
+
+// awaitDecision blocks until the queue assigns, rejects or reroutes the request. It returns false if
+// the request is canceled first.
+func (x *exchange) awaitDecision(gq *groupQueue) (decided bool) {
+	t := &x.entry
+	timer := time.NewTimer(time.Until(x.deadline))
+	defer timer.Stop()
+	var recheck <-chan time.Time
+	if x.crossing != nil {
+		recheck = time.Tick(supplyInterval)
+	}
+	for {
+		select {
+		case <-recheck:
+			if gq.supply() != dispatch.Available && gq.cancel(t) { // another region may be able to serve it
+				t.decision = dispatch.Reroute
+				return true
+			}
+		case <-t.ready:
+			return true
+		case <-timer.C:
+			if gq.expire(t, time.Since(x.g.start)) {
+				return true
+			}
+			if time.Now().Before(x.deadline) { // not yet expired by the queue's clock
+				timer.Reset(time.Millisecond)
+			}
+		case <-x.ctx.Done():
+			x.leaveQueue(gq)
+			x.failCanceled(context.Cause(x.ctx))
+			return false
+		}
+	}
+}
+
+// leaveQueue dequeues a canceled request and frees any credit that it was just given.
+func (x *exchange) leaveQueue(gq *groupQueue) {
+	t := &x.entry
+	if !gq.cancel(t) {
+		<-t.ready
+		if t.decision == dispatch.Grant {
+			t.inst.UserData.(*backend).releaseCredit()
+		}
+	}
+}
+
+func (x *exchange) failRejected(reason dispatch.Reason) {
+	x.result.unroutable = true
+	if reason == dispatch.NoInstances {
+		x.fail(http.StatusServiceUnavailable, "no-instances", "service "+x.svc.name+" has no instance that accepts connections")
+		return
+	}
+	if reason == dispatch.Full {
+		x.finalHeader().Set("Retry-After", "1")
+		x.fail(http.StatusServiceUnavailable, "full", x.describeTarget()+": the request queue is full; retry in 1s")
+		return
+	}
+	x.fail(http.StatusGatewayTimeout, "deadline", x.describeTarget()+": no instance became available within "+x.svc.firstByteTimeout().String())
+}
+
+// describeTarget names the service and request group for error messages.
+func (x *exchange) describeTarget() string {
+	return "service " + x.svc.name + ", group " + x.group
+}
+
+// logAccess logs a finished request. It omits the query, which often contains credentials.
+func (x *exchange) logAccess(log *slog.Logger, elapsed time.Duration) {
+	r := x.r
+	attrs := append(make([]slog.Attr, 0, 20),
+		slog.Int("status", x.result.status),
+		slog.Int64("bytes", x.result.bytes),
+		slog.Float64("duration_ms", float64(elapsed.Microseconds())/1000),
+		slog.Int("failed_attempts", x.failedAttempts()),
+	)
+	add := func(key, value string) {
+		if value != "" {
+			attrs = append(attrs, slog.String(key, value))
+		}
+	}
+	add("client", headers.TrustedProxies(x.g.cfg.TrustedProxies).ClientIP(r))
+	add("protocol", r.Proto)
+	add("method", r.Method)
+	add("host", r.Host)
+	add("path", r.URL.Path)
+	add("user_agent", r.UserAgent())
+	add("id", x.info.id[0])
+	if t := x.trace; t != nil {
+		add("trace_id", t.server.SpanContext().TraceID().String())
+	} else {
+		add("trace_id", headers.TraceID(r.Header))
+	}
+	add("error", x.result.errorCode)
+	if x.info.grpc {
+		add("grpc_code", x.result.grpcCode.String())
+	}
+	if x.svc != nil {
+		add("service", x.svc.name)
+		add("group", x.group)
+	}
+	if c := x.crossing; c != nil && c.guest != nil {
+		add("from_region", c.guest.Region)
+	} else if c != nil {
+		add("region", c.region)
+	}
+	if inst := x.entry.inst; inst != nil {
+		add("revision", inst.Revision)
+		add("instance", inst.ID)
+		add("table", x.entry.table)
+	}
+	log.LogAttrs(x.ctx, slog.LevelInfo, "request", attrs...)
+}

@@ -1,0 +1,45 @@
+package gateway
+
+import (
+	"math/rand/v2"
+
+	"github.com/fairlead-platform/fairlead/internal/gateway/dispatch"
+	"github.com/fairlead-platform/fairlead/view"
+)
+
+// UseRepeatablePicks sends each group's first request to the instance with the lowest ID, and
+// makes later picks follow a fixed seed. Call it before Run.
+func (g *Gateway) UseRepeatablePicks() {
+	g.router.newQueue = func() *dispatch.Queue {
+		q := dispatch.NewQueue()
+		q.SetRandom(&firstThenSeeded{})
+		return q
+	}
+}
+
+type firstThenSeeded struct{ seeded *rand.PCG }
+
+func (s *firstThenSeeded) Uint64() uint64 {
+	if s.seeded == nil {
+		s.seeded = rand.NewPCG(1, 1)
+		return 1 << 32 // reduces to 0 for any small range
+	}
+	return s.seeded.Uint64()
+}
+
+// SkipStartup makes the gateway behave as if its hosts have had time to connect. Call it before Run.
+func (g *Gateway) SkipStartup() {
+	g.start = g.start.Add(-startupTime)
+	g.router.start = g.start
+}
+
+// PruneMetrics runs the periodic removal of obsolete series.
+func (g *Gateway) PruneMetrics() { g.pruneMetrics() }
+
+// TableVersion returns the version of the route table in use, or zero if there is none.
+func (g *Gateway) TableVersion() view.Version {
+	if t := g.router.table.Load(); t != nil {
+		return t.Version
+	}
+	return view.Version{}
+}

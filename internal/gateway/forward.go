@@ -1,0 +1,84 @@
+package gateway
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net/http"
+	"time"
+
+	"github.com/fairlead-platform/fairlead/internal/gateway/crossregion"
+	"github.com/fairlead-platform/fairlead/internal/gateway/upstream"
+)
+
+// forward sends the request to a gateway of another region, and reports whether to retry it.
+func (c *crossing) forward(to *crossregion.Gateway) (retry bool) {
+	x := c.x
+	c.region, x.entry.inst = to.Region(), nil
+	a := &attempt{exchange: x, start: time.Now(), upgrading: x.info.upgrade != ""}
+	a.call.HTTP2, a.call.VerifyIdle, a.call.OnInterim = !a.upgrading, true, x.interim.forward
+	var req http.Request
+	a.buildRequest(&req)
+	req.Header = crossregion.RequestHeader(req.Header, x.svc.name)
+	if n := req.ContentLength; !x.info.grpc && (n < 0 || n > uploadBufferSize) {
+		req.Header.Set("Expect", "100-continue") // keeps the body for another attempt until the peer accepts
+	}
+	x.watchdog.set(instanceTimeout, x.deadline)
+	defer x.watchdog.clear(instanceTimeout)
+	resp, done, err := to.Do(x.ctx, &a.call, &req)
+	defer done()
+	defer a.call.Close()
+	if err == nil {
+		if reason := crossregion.RefusalOf(resp); reason != "" {
+			a.refused = true
+			x.trace.endAttempt(a, false)
+			to.Refused(x.svc.name, reason)
+			c.trip.Refused(to, reason)
+			return c.retryOrFail(true, "refused the request: "+reason.Explain())
+		}
+		err = a.handleResponse(resp)
+	}
+	x.trace.endAttempt(a, err == nil)
+	return err != nil && c.handleForwardError(to, a.call.Delivery(), err)
+}
+
+// handleForwardError reports whether the request should be retried. If not, it fails the request.
+func (c *crossing) handleForwardError(to *crossregion.Gateway, delivery upstream.Delivery, err error) (retry bool) {
+	x := c.x
+	if d := x.info.callDeadline; !d.IsZero() && time.Until(d) <= 0 {
+		x.watchdog.cancel(callTimeout) // the peer may have noticed first
+	}
+	switch cause := context.Cause(x.ctx); {
+	case errors.Is(cause, instanceTimeout):
+		x.fail(http.StatusGatewayTimeout, "deadline",
+			fmt.Sprintf("service %s: region %s did not respond within %s", x.svc.name, c.region, x.svc.firstByteTimeout()))
+		return false
+	case cause != nil:
+		x.failCanceled(cause)
+		return false
+	}
+	unreachable := to.Failed(x.svc.name, delivery, err)
+	if delivery != upstream.Delivered {
+		return c.retryOrFail(true, "could not be reached")
+	}
+	if unreachable {
+		c.trip.Lost(to)
+	} else {
+		c.resets++
+	}
+	return c.retryOrFail(x.idempotent() && c.resets <= maxRetries, "did not complete its response; the request may have been processed")
+}
+
+// retryOrFail counts a failed attempt in another region. Those do not use up the request's local
+// retries, so that a partition cannot fail a request that local instances could serve.
+func (c *crossing) retryOrFail(safe bool, failure string) (retry bool) {
+	x := c.x
+	c.failedForwards++
+	responded := x.result.status != 0 || x.interim.hasForwarded()
+	if safe && !responded && c.failedForwards <= maxUnsentAttempts && time.Until(x.deadline) > 0 && x.body.rewind() {
+		x.g.metrics.retries.Inc()
+		return true
+	}
+	x.fail(http.StatusBadGateway, "region-failed", "service "+x.svc.name+": region "+c.region+" "+failure)
+	return false
+}

@@ -1,0 +1,311 @@
+package gateway
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"log/slog"
+	"net"
+	"net/http"
+	"os"
+	"path/filepath"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"golang.org/x/time/rate"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/keepalive"
+
+	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/gateway/crossregion"
+	"github.com/fairlead-platform/fairlead/internal/schema/routing"
+	"github.com/fairlead-platform/fairlead/internal/base/fsutil"
+)
+
+// Gateway is an HTTP reverse proxy. Create it with [New] and start it with [Gateway.Run].
+type Gateway struct {
+	cfg          Config
+	log          *slog.Logger
+	start        time.Time // origin of the queues' monotonic clock
+	router       *requestRouter
+	metrics      *metrics
+	handshakes   handshakeFailures
+	dirLock      *os.File
+	public       *Listeners
+	hostListener net.Listener
+	httpServer   *http.Server
+	grpc         *grpc.Server
+	regions      *crossregion.Regions
+	peerServer   *http.Server
+	traceLimit   *rate.Limiter
+
+	clientConns atomic.Int32 // open connections of httpServer
+	draining    atomic.Bool
+
+	inflight sync.RWMutex   // read-locked by each request, and locked for good by drain
+	closing  sync.WaitGroup // goroutines waiting for upstream connections to close
+	stopping chan struct{}
+	aborted  context.Context // done once the drain timeout has expired
+	abort    context.CancelFunc
+}
+
+// New locks the data directory and opens the listeners, but does not start serving.
+func New(cfg Config) (*Gateway, error) {
+	if err := cfg.validateAndSetDefaults(); err != nil {
+		return nil, err
+	}
+	m := newMetrics()
+	g := &Gateway{
+		cfg: cfg, log: cfg.Logger.With("gateway", cfg.Name), start: time.Now(),
+		metrics: m, router: newRequestRouter(cfg.Views, cfg.Zone), stopping: make(chan struct{}),
+		traceLimit: rate.NewLimiter(rate.Limit(cfg.TraceLimit), cfg.TraceLimit),
+	}
+	g.regions = crossregion.New(cfg.Regions)
+	g.router.handshaker, g.router.start, g.router.setFailover = cfg.MTLS, g.start, g.regions.SetFailover
+	if cfg.Metrics != nil {
+		if err := m.register(cfg.Metrics, g.router, g.regions.Collectors()...); err != nil {
+			return nil, fmt.Errorf("cannot register the gateway's metrics: %w", err)
+		}
+	}
+	var err error
+	if g.dirLock, err = lockDir(cfg.Dir); err != nil {
+		return nil, err
+	}
+	if g.public, err = OpenListeners(cfg.Public, cfg.Listeners, cfg.TrustedProxies); err != nil {
+		return nil, errors.Join(err, g.dirLock.Close())
+	}
+	if g.hostListener, err = listenForHosts(cfg.HostListen, cfg.Dir, g.log); err != nil {
+		return nil, errors.Join(err, g.public.Close(), g.dirLock.Close())
+	}
+	g.aborted, g.abort = context.WithCancel(context.Background())
+	g.httpServer, g.peerServer, g.grpc = g.newHTTPServer(), g.newPeerServer(), g.newCreditGRPCServer()
+	return g, nil
+}
+
+// PublicAddr returns the address that accepts client requests.
+func (g *Gateway) PublicAddr() net.Addr { return g.public.Addr(HTTPListener) }
+
+// Addr returns the address of a request listener, or nil if it is not enabled.
+func (g *Gateway) Addr(kind ListenerKind) net.Addr { return g.public.Addr(kind) }
+
+// HostAddr returns the address to which hosts connect to announce instances and grant credits.
+func (g *Gateway) HostAddr() net.Addr { return g.hostListener.Addr() }
+
+// ConnectedHosts returns the sorted names of the hosts with an open stream to this gateway.
+func (g *Gateway) ConnectedHosts() []string { return g.router.connectedHosts() }
+
+// Waiting returns the number of queued requests for each service that has any.
+func (g *Gateway) Waiting() map[string]int { return g.router.queuedRequestsByService() }
+
+// Close releases the resources of a gateway on which Run was never called.
+func (g *Gateway) Close() error {
+	return errors.Join(g.public.Close(), g.hostListener.Close(), g.dirLock.Close())
+}
+
+func (g *Gateway) newHTTPServer() *http.Server {
+	var protocols http.Protocols
+	protocols.SetHTTP1(true)
+	protocols.SetHTTP2(true)
+	protocols.SetUnencryptedHTTP2(true)
+	return &http.Server{
+		Protocols:                    &protocols,
+		Handler:                      g,
+		ReadHeaderTimeout:            headerTimeout,
+		IdleTimeout:                  clientIdleTimeout,
+		MaxHeaderBytes:               maxHeaderBytes,
+		DisableGeneralOptionsHandler: true,
+		ErrorLog:                     slog.NewLogLogger(g.log.Handler(), slog.LevelDebug),
+		ConnContext:                  withClientConn,
+		ConnState:                    g.countClientConns,
+		HTTP2: &http.HTTP2Config{
+			MaxConcurrentStreams:      maxStreams,
+			MaxReceiveBufferPerStream: streamWindow,
+			// Queued uploads are not read. If they could fill the connection's window, they would
+			// block the dispatched uploads that they are waiting for. Queue and concurrency limits
+			// bound the memory instead. net/http accepts this value although it documents a maximum
+			// of 4 MiB; TestHTTP2_QueuedUploadsDoNotBlockTheirConnection detects a change.
+			MaxReceiveBufferPerConnection: (maxStreams + 1) * streamWindow,
+			MaxReadFrameSize:              64 << 10, // the default exceeds the stream window
+			WriteByteTimeout:              routing.DefaultFirstByteTimeout,
+		},
+	}
+}
+
+func (g *Gateway) newCreditGRPCServer() *grpc.Server {
+	opts := []grpc.ServerOption{
+		grpc.WaitForHandlers(true), // so that nothing is added to g.closing after Stop
+		grpc.KeepaliveParams(keepalive.ServerParameters{Time: 10 * time.Second, Timeout: 5 * time.Second}),
+		grpc.KeepaliveEnforcementPolicy(keepalive.EnforcementPolicy{MinTime: time.Second, PermitWithoutStream: true}),
+		// With dynamic windows, gRPC answers each host's heartbeat with a ping to measure the bandwidth.
+		grpc.StaticStreamWindowSize(creditStreamWindow), grpc.StaticConnWindowSize(creditStreamWindow), grpc.ReadBufferSize(2 << 10),
+	}
+	if g.cfg.ServerCreds != nil {
+		opts = append(opts, grpc.Creds(g.cfg.ServerCreds))
+	}
+	s := grpc.NewServer(append(opts, g.cfg.ServerOptions...)...)
+	pb.RegisterCreditServiceServer(s, &creditServer{g: g})
+	return s
+}
+
+// Run serves until ctx is done, then drains and releases all resources. It starts with the cached
+// route table, regardless of its age.
+func (g *Gateway) Run(ctx context.Context) error {
+	g.regions.Start()
+	defer g.regions.Close()
+	// Load views first, so that no request reaches an ejected instance.
+	if v := g.cfg.Views; v != nil {
+		defer v.OnChange(g.router.applyView)()
+	}
+	// Subscribe before reading the table, so that no update is missed.
+	cancel := g.cfg.Tables.OnChange(g.router.applyTable)
+	defer cancel()
+	g.router.applyInitialTable(g.cfg.Tables.Table())
+	failed := make(chan error, 3)
+	var serving sync.WaitGroup
+	serving.Go(func() {
+		if err := g.servePeers(); err != nil {
+			failed <- err
+		}
+	})
+	serving.Go(func() {
+		if err := g.public.Serve(g.httpServer, g.wrapClientListener); !errors.Is(err, http.ErrServerClosed) {
+			failed <- fmt.Errorf("cannot serve requests: %w", err)
+		}
+	})
+	serving.Go(func() {
+		if err := g.grpc.Serve(g.cfg.WrapListener(g.hostListener, "hosts")); err != nil && !errors.Is(err, grpc.ErrServerStopped) {
+			failed <- fmt.Errorf("cannot serve hosts: %w", err)
+		}
+	})
+	background, stopBackground := context.WithCancel(context.Background())
+	serving.Go(func() { g.runMaintenance(background) })
+	serving.Go(func() { g.router.broadcastDemand(background) })
+	var err error
+	select {
+	case err = <-failed:
+	case <-ctx.Done():
+	}
+	g.drain()
+	stopBackground()
+	serving.Wait()
+	return errors.Join(err, g.dirLock.Close())
+}
+
+// drain stops accepting requests, waits for those in flight, and aborts any that exceed the drain
+// timeout.
+func (g *Gateway) drain() {
+	ctx, cancel := context.WithTimeout(context.Background(), g.cfg.Drain)
+	defer cancel()
+	g.regions.Drain()
+	g.draining.Store(true)
+	peersDrained := make(chan error, 1)
+	go func() { peersDrained <- g.peerServer.Shutdown(ctx) }()
+	g.awaitReconnects()
+	if err := cmp.Or(g.httpServer.Shutdown(ctx), <-peersDrained); err != nil {
+		g.abort()
+		g.log.Warn("drain timed out; aborting in-flight requests", "timeout", g.cfg.Drain, "error", err)
+		if err := errors.Join(g.httpServer.Close(), g.peerServer.Close()); err != nil {
+			g.log.Debug("cannot close the listener", "error", err)
+		}
+	}
+	defer context.AfterFunc(ctx, g.abort)() // Shutdown does not wait for tunnels
+	g.inflight.Lock()
+	if g.cfg.OnDrained != nil {
+		g.cfg.OnDrained()
+	}
+	close(g.stopping)
+	g.grpc.Stop()
+	g.router.closeUpstreamConns()
+	g.closing.Wait()
+}
+
+// awaitReconnects gives busy clients time to receive "Connection: close". HTTP/1 has no other way to
+// announce a close, and a request that crosses it fails: the client cannot know whether it was processed.
+func (g *Gateway) awaitReconnects() {
+	deadline := time.Now().Add(min(g.cfg.ReconnectPeriod, g.cfg.Drain/2))
+	for g.clientConns.Load() > 0 && time.Now().Before(deadline) {
+		time.Sleep(10 * time.Millisecond)
+	}
+}
+
+func (g *Gateway) countClientConns(_ net.Conn, state http.ConnState) {
+	switch state {
+	case http.StateNew:
+		g.clientConns.Add(1)
+	case http.StateClosed, http.StateHijacked:
+		g.clientConns.Add(-1)
+	}
+}
+
+func (g *Gateway) runMaintenance(ctx context.Context) {
+	tick := time.NewTicker(time.Second)
+	defer tick.Stop()
+	prune := time.NewTicker(metricsPruneInterval)
+	defer prune.Stop()
+	for {
+		select {
+		case <-ctx.Done():
+			return
+		case <-prune.C:
+			g.pruneMetrics()
+		case <-tick.C:
+			g.router.closeIdleConns()
+			g.router.maintainViewBackends()
+			g.router.updateHolds(g.cfg.Tables.Connected())
+			g.router.failOpen(time.Since(g.start))
+			g.router.updatePenalties(time.Now())
+		}
+	}
+}
+
+// lockDir creates dir and locks it until the returned file is closed.
+func lockDir(dir string) (*os.File, error) {
+	if err := os.MkdirAll(dir, 0o700); err != nil {
+		return nil, fmt.Errorf("cannot create the gateway directory: %w", err)
+	}
+	f, err := fsutil.OpenLocked(filepath.Join(dir, "gateway.lock"), fsutil.TryLock)
+	if err != nil {
+		return nil, fmt.Errorf("cannot lock the gateway directory %s: %w", dir, err)
+	}
+	return f, nil
+}
+
+// listenForHosts opens the host listener. An automatically chosen port is persisted in dir and reused
+// if it is still free. Hosts learn of a new port from the control plane.
+func listenForHosts(addr, dir string, log *slog.Logger) (net.Listener, error) {
+	host, port, err := net.SplitHostPort(addr)
+	if err != nil {
+		return nil, fmt.Errorf("cannot listen for hosts: %w", err)
+	}
+	if port != "0" && port != "" {
+		l, err := net.Listen("tcp", addr)
+		if err != nil {
+			return nil, fmt.Errorf("cannot listen for hosts: %w", err)
+		}
+		return l, nil
+	}
+	file := filepath.Join(dir, "host-listen.port")
+	saved, err := os.ReadFile(file)
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return nil, fmt.Errorf("cannot read the saved host listener port: %w", err)
+	}
+	if err == nil {
+		l, err := net.Listen("tcp", net.JoinHostPort(host, strings.TrimSpace(string(saved))))
+		if err == nil {
+			return l, nil
+		}
+		log.Warn("cannot reuse the saved host listener port; choosing another", "error", err)
+	}
+	l, err := net.Listen("tcp", net.JoinHostPort(host, "0"))
+	if err != nil {
+		return nil, fmt.Errorf("cannot listen for hosts: %w", err)
+	}
+	if err := fsutil.RewriteFile(file, fmt.Appendln(nil, l.Addr().(*net.TCPAddr).Port)); err != nil {
+		return nil, errors.Join(err, l.Close())
+	}
+	return l, nil
+}

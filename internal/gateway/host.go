@@ -1,0 +1,238 @@
+package gateway
+
+import (
+	"fmt"
+	"slices"
+	"sync"
+	"sync/atomic"
+
+	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/gateway/dispatch"
+	"github.com/fairlead-platform/fairlead/internal/gateway/upstream"
+	"github.com/fairlead-platform/fairlead/view"
+)
+
+// host is the gateway's state for one host. Its instances and credits outlive a disconnection.
+type host struct {
+	name   string
+	outbox atomic.Pointer[outbox] // messages to send to the host; nil while disconnected
+	// lostLeader is set while the host is connected, and reports that it cannot reach the leader.
+	lostLeader atomic.Bool
+
+	mu              sync.Mutex
+	announced       map[string]bool // IDs of the instances announced on the current stream
+	instances       map[string]bool // IDs of the host's entries in requestRouter.backends
+	rejectionLogged bool            // a rejected announcement was logged on the current stream
+}
+
+// send queues a command for the host, or drops it if the host is disconnected. That is safe because
+// each new stream starts with the gateway's current credit balances.
+func (h *host) send(c *dispatch.Command) {
+	if box := h.outbox.Load(); box != nil {
+		box.addCommand(c)
+	}
+}
+
+func (rt *requestRouter) connectedHosts() []string {
+	rt.mu.Lock()
+	defer rt.mu.Unlock()
+	var out []string
+	for name, h := range rt.hosts {
+		if h.outbox.Load() != nil {
+			out = append(out, name)
+		}
+	}
+	slices.Sort(out)
+	return out
+}
+
+func (rt *requestRouter) ensureHost(name string) *host {
+	rt.mu.Lock()
+	defer rt.mu.Unlock()
+	h := rt.hosts[name]
+	if h == nil {
+		h = &host{name: name, instances: map[string]bool{}}
+		rt.hosts[name] = h
+	}
+	return h
+}
+
+// attachHost registers a new stream from the named host, replacing any previous one. It adds the
+// gateway's credit balances to welcome, and queues welcome as the first message in the new outbox.
+func (rt *requestRouter) attachHost(name string, welcome *pb.CreditWelcome) (*host, *outbox) {
+	box, h := newOutbox(), rt.ensureHost(name)
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	rt.mu.Lock()
+	defer rt.mu.Unlock()
+	h.announced, h.rejectionLogged = map[string]bool{}, false
+	old := h.outbox.Swap(box)
+	if old != nil {
+		close(old.replaced)
+	}
+	rt.replaceOutboxLocked(old, box)
+	for id := range h.instances {
+		b := rt.backends[id]
+		b.queue.mu.Lock()
+		welcome.Balances = append(welcome.Balances, &pb.CreditBalance{Instance: id, Credits: int32(b.inst.Credits())})
+		box.dropCreditUpdates(id)
+		b.queue.mu.Unlock()
+	}
+	for _, gq := range rt.allQueuesLocked() {
+		gq.mu.Lock()
+		if n := gq.q.ReportedDemand(); n > 0 {
+			box.update(func() { box.demand[gq.key.Group] = int32(n) })
+		}
+		gq.mu.Unlock()
+	}
+	box.update(func() { box.welcome = welcome })
+	return h, box
+}
+
+// detachHost unregisters the outbox of a closed stream. A newer stream from h is unaffected.
+// Once it returns, no message from the closed stream is applied.
+func (rt *requestRouter) detachHost(h *host, box *outbox) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	rt.mu.Lock()
+	defer rt.mu.Unlock()
+	if h.outbox.CompareAndSwap(box, nil) {
+		h.lostLeader.Store(false)
+	}
+	rt.replaceOutboxLocked(box, nil)
+}
+
+// replaceOutboxLocked updates the list of connected hosts' outboxes. Either argument may be nil.
+func (rt *requestRouter) replaceOutboxLocked(removed, added *outbox) {
+	boxes := slices.DeleteFunc(slices.Clone(*rt.outboxes.Load()), func(o *outbox) bool { return o == removed })
+	if added != nil {
+		boxes = append(boxes, added)
+	}
+	rt.outboxes.Store(&boxes)
+}
+
+// applyOffer adds the credits that host h offers for an instance, registering the instance if new.
+func (rt *requestRouter) applyOffer(h *host, o *pb.InstanceOffer) error {
+	key := dispatch.Key{Service: o.GetService(), Group: o.GetGroup()}
+	if o.GetInstance() == "" || key.Service == "" || key.Group == "" || o.GetRevision() == "" || o.GetAddress() == "" {
+		return fmt.Errorf("cannot add instance %q from host %s: its ID, service, group, revision or address is missing", o.GetInstance(), h.name)
+	}
+	rt.mu.Lock()
+	defer rt.mu.Unlock()
+	b := rt.backends[o.GetInstance()]
+	if b == nil {
+		b = &backend{queue: rt.ensureQueueLocked(key), pool: upstream.NewPool(o.GetAddress()), host: h}
+		b.protocol = view.Protocol(o.GetProtocol())
+		b.setMTLS(o.GetMtls())
+		rt.backends[o.GetInstance()] = b
+	} else if b.host != h || b.queue.key != key || b.inst.Revision != o.GetRevision() ||
+		b.inst.RevisionUID != o.GetRevisionUid() || b.pool.Address() != o.GetAddress() {
+		return fmt.Errorf("cannot add instance %q from host %s: the ID is already registered with a different host, service, group, revision or address", o.GetInstance(), h.name)
+	}
+	b.queue.mu.Lock()
+	defer b.queue.mu.Unlock()
+	if b.inst == nil {
+		b.inst = &dispatch.Instance{
+			ID: o.GetInstance(), Revision: o.GetRevision(), RevisionUID: o.GetRevisionUid(), Slot: o.GetSlot(), UserData: b,
+		}
+		b.queue.q.Register(b.inst)
+	}
+	_, cs := b.queue.q.AddCredits(o.GetInstance(), o.GetRevision(), o.GetRevisionUid(), int(o.GetGrant()))
+	b.queue.executeLocked(cs, nil)
+	return nil
+}
+
+// backend returns the host's instance with the given ID, or nil.
+func (rt *requestRouter) backend(h *host, id string) *backend {
+	rt.mu.Lock()
+	defer rt.mu.Unlock()
+	if b := rt.backends[id]; b != nil && b.host == h {
+		return b
+	}
+	return nil
+}
+
+// withdrawInstance stops new requests to an instance. It confirms to h even if the ID is unknown.
+func (rt *requestRouter) withdrawInstance(h *host, id string) {
+	b := rt.backend(h, id)
+	if b == nil {
+		if box := h.outbox.Load(); box != nil {
+			box.update(func() { box.withdrawn[id] = struct{}{} })
+		}
+		return
+	}
+	b.pool.Drain()
+	b.queue.mu.Lock()
+	defer b.queue.mu.Unlock()
+	b.queue.executeLocked(b.queue.q.Terminate(id), nil)
+}
+
+// returnCredits gives n of an instance's credits back to host h, as soon as they are unused.
+func (rt *requestRouter) returnCredits(h *host, id string, n int) {
+	b := rt.backend(h, id)
+	if b == nil {
+		return
+	}
+	b.queue.mu.Lock()
+	defer b.queue.mu.Unlock()
+	b.queue.executeLocked(b.queue.q.ReturnCredits(id, n), nil)
+}
+
+// removeInstance deletes an instance and closes its connections. The returned channel is closed when
+// no connection remains.
+func (rt *requestRouter) removeInstance(h *host, id string) <-chan struct{} {
+	rt.mu.Lock()
+	b := rt.backends[id]
+	if b == nil || b.host != h {
+		rt.mu.Unlock()
+		none := make(chan struct{})
+		close(none)
+		return none
+	}
+	rt.forgetBackendLocked(b)
+	rt.mu.Unlock()
+	return b.pool.Close()
+}
+
+// forgetBackendLocked removes an instance from the router and its queue, keeping its last outcomes.
+func (rt *requestRouter) forgetBackendLocked(b *backend) {
+	id := b.inst.ID
+	delete(rt.backends, id)
+	if r := b.flushOutcomes(); r != nil && len(rt.finalOutcomes) < maxInstancesPerBatch {
+		rt.finalOutcomes = append(rt.finalOutcomes, r)
+	}
+	b.queue.mu.Lock()
+	b.queue.executeLocked(b.queue.q.Remove(id), nil)
+	rt.deleteIfIdleLocked(b.queue)
+	b.queue.mu.Unlock()
+}
+
+func (rt *requestRouter) closeIdleConns() {
+	for _, b := range rt.active.list() {
+		b.pool.CloseExpired()
+	}
+}
+
+func (rt *requestRouter) closeUpstreamConns() {
+	rt.mu.Lock()
+	defer rt.mu.Unlock()
+	for _, b := range rt.backends {
+		<-b.pool.Close()
+	}
+}
+
+// EvictHost ends a host's stream and stops routing to its instances. It is for revoked hosts: the
+// instances of a host that merely disconnects continue to serve. The caller must prevent the host
+// from reconnecting.
+func (g *Gateway) EvictHost(name string) {
+	h := g.router.ensureHost(name)
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	if box := h.outbox.Swap(nil); box != nil {
+		close(box.replaced)
+	}
+	for id := range h.instances {
+		g.router.removeInstance(h, id)
+	}
+	clear(h.instances)
+}

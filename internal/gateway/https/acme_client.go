@@ -1,0 +1,251 @@
+package https
+
+import (
+	"context"
+	"crypto/ecdsa"
+	"crypto/elliptic"
+	"crypto/rand"
+	"crypto/tls"
+	"crypto/x509"
+	"errors"
+	"fmt"
+	"log/slog"
+	"maps"
+	"net"
+	"net/http"
+	"net/mail"
+	"net/url"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+
+	"github.com/caddyserver/certmagic"
+	"github.com/mholt/acmez/v3"
+	rfc8555 "github.com/mholt/acmez/v3/acme"
+	"go.uber.org/zap"
+	"go.uber.org/zap/zapcore"
+	"golang.org/x/sync/semaphore"
+
+	"github.com/fairlead-platform/fairlead/internal/schema/naming"
+)
+
+// This file obtains and renews a gateway's certificates from an ACME certificate authority (CA).
+// Gateways share the account, challenges and certificates through the control plane, and each keeps
+// a copy of the certificates on disk.
+
+const maxConcurrentOrders = 8
+
+// ACMEConfig configures a [ACMEClient]. Only RootsFile is optional.
+type ACMEConfig struct {
+	Email     string // the account's contact address
+	CA        string // directory URL
+	RootsFile string // PEM roots that verify the CA's server; empty selects the system's
+	Dir       string // where certificates are cached
+	Storage   certmagic.Storage
+	Log       *slog.Logger
+}
+
+// ACMEClient maintains one certificate for each of a set of host names. After Start, it is safe for
+// concurrent use.
+type ACMEClient struct {
+	cfg      ACMEConfig
+	roots    *x509.CertPool
+	cache    *certmagic.Cache // required by certmagic, but always empty
+	magic    *certmagic.Config
+	issuer   *certmagic.ACMEIssuer
+	renewals *renewalEnv
+	running  sync.WaitGroup
+
+	mu    sync.Mutex                          // serializes SetNames
+	names atomic.Pointer[map[string]*renewer] // copied on write
+}
+
+// NewACMEClient validates cfg. It does not contact the CA.
+func NewACMEClient(cfg ACMEConfig) (*ACMEClient, error) {
+	if a, err := mail.ParseAddress(cfg.Email); err != nil || a.Address != cfg.Email {
+		return nil, fmt.Errorf("invalid ACME email address %q", cfg.Email)
+	}
+	if u, err := url.Parse(cfg.CA); err != nil || u.Scheme != "https" || u.Host == "" {
+		return nil, fmt.Errorf("the ACME directory %q is not an https URL", cfg.CA)
+	}
+	c := &ACMEClient{cfg: cfg}
+	if cfg.RootsFile != "" {
+		pem, err := os.ReadFile(cfg.RootsFile)
+		if err != nil {
+			return nil, fmt.Errorf("cannot read the ACME CA's roots: %w", err)
+		}
+		if c.roots = x509.NewCertPool(); !c.roots.AppendCertsFromPEM(pem) {
+			return nil, fmt.Errorf("%s contains no PEM certificate", cfg.RootsFile)
+		}
+	}
+	c.names.Store(&map[string]*renewer{})
+	return c, nil
+}
+
+// Start must be called first, with the address of the gateway's open HTTPS listener.
+func (c *ACMEClient) Start(addr *net.TCPAddr) {
+	log := zap.New(slogCore{c.cfg.Log})
+	c.cache = certmagic.NewCache(certmagic.CacheOptions{
+		GetConfigForCert: func(certmagic.Certificate) (*certmagic.Config, error) { return c.magic, nil },
+		Logger:           log,
+	})
+	c.magic = certmagic.New(c.cache, certmagic.Config{Storage: c.cfg.Storage, Logger: log})
+	c.issuer = certmagic.NewACMEIssuer(c.magic, certmagic.ACMEIssuer{
+		CA: c.cfg.CA, TrustedRoots: c.roots, Email: c.cfg.Email, Agreed: true, Logger: log,
+		// certmagic opens its own challenge listeners unless it finds their address in use.
+		ListenHost: addr.IP.String(), AltHTTPPort: addr.Port, AltTLSALPNPort: addr.Port,
+	})
+	c.magic.Issuers = []certmagic.Issuer{c.issuer}
+	// Certificates are kept per CA, so that those from a staging CA are not used in production.
+	ca := certmagic.StorageKeys.Safe(c.issuer.IssuerKey())
+	c.renewals = &renewalEnv{
+		issue: c.issue, storage: c.cfg.Storage, keyPrefix: "certificates/" + ca + "/",
+		disk: diskCache(filepath.Join(c.cfg.Dir, ca)), log: c.cfg.Log,
+		orders: semaphore.NewWeighted(maxConcurrentOrders),
+	}
+	if err := c.renewals.disk.deleteExpired(); err != nil {
+		c.cfg.Log.Warn("cannot delete expired certificates", "error", err)
+	}
+}
+
+// Stop cancels orders and renewals, and waits for them. SetNames must not be called afterwards.
+func (c *ACMEClient) Stop() {
+	for _, r := range *c.names.Load() {
+		r.cancel()
+	}
+	c.running.Wait()
+	c.cache.Stop()
+}
+
+// SetNames replaces the set of managed host names, ignoring wildcards and names under .localhost
+// and .fairlead.internal.
+// Cached certificates are available when it returns. Others are obtained in the background.
+func (c *ACMEClient) SetNames(hosts []string) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	old, next := *c.names.Load(), make(map[string]*renewer, len(hosts))
+	for _, host := range hosts {
+		if r := old[host]; r != nil {
+			next[host] = r
+		} else if eligible(host) {
+			next[host] = newRenewer(c.renewals, host)
+		}
+	}
+	c.names.Store(&next) // before any order starts, so that its challenge is answered
+	for host, r := range next {
+		if old[host] == nil {
+			var ctx context.Context
+			ctx, r.cancel = context.WithCancel(context.Background())
+			c.running.Go(func() { r.run(ctx) })
+		}
+	}
+	for host, r := range old {
+		if next[host] == nil {
+			r.cancel()
+		}
+	}
+}
+
+func eligible(host string) bool {
+	return !naming.IsLocalHost(host) && !naming.IsInternalHost(host) && !strings.Contains(host, "*")
+}
+
+// ACMEState is the state of one host name.
+type ACMEState struct {
+	Certificate *tls.Certificate // nil until one is obtained
+	Err         error            // why it could not be obtained, renewed or cached
+}
+
+// ACMEState returns the state of host, and whether the client manages it. It does not block.
+func (c *ACMEClient) State(host string) (state ACMEState, managed bool) {
+	if r := (*c.names.Load())[host]; r != nil {
+		return *r.state.Load(), true
+	}
+	return ACMEState{}, false
+}
+
+// Failures returns the number of failed attempts to obtain or cache a certificate.
+func (c *ACMEClient) Failures() uint64 { return c.renewals.failures.Load() }
+
+// ServeChallenge responds to r and returns true if r is a pending HTTP-01 challenge of any gateway.
+func (c *ACMEClient) ServeChallenge(w http.ResponseWriter, r *http.Request) bool {
+	if !certmagic.LooksLikeHTTPChallenge(r) {
+		return false
+	}
+	_, managed := c.State((&url.URL{Host: r.Host}).Hostname())
+	return managed && c.issuer.HandleHTTPChallenge(w, r)
+}
+
+// ChallengeConfig answers TLS-ALPN-01 challenges when used as [tls.Config.GetConfigForClient]. It
+// returns nil for other handshakes.
+func (c *ACMEClient) ChallengeConfig(hello *tls.ClientHelloInfo) (*tls.Config, error) {
+	_, managed := c.State(hello.ServerName)
+	if managed && slices.Equal(hello.SupportedProtos, []string{acmez.ACMETLS1Protocol}) {
+		return c.magic.TLSConfig(), nil
+	}
+	return nil, nil
+}
+
+// issue orders a certificate for host with a new key, and returns both in PEM format.
+func (c *ACMEClient) issue(ctx context.Context, host string) ([]byte, error) {
+	if err := c.issuer.PreCheck(ctx, []string{host}, false); err != nil {
+		return nil, err
+	}
+	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
+	if err != nil {
+		return nil, err
+	}
+	keyPEM, err := certmagic.PEMEncodePrivateKey(key)
+	if err != nil {
+		return nil, err
+	}
+	csr, err := acmez.NewCSR(key, []string{host})
+	if err != nil {
+		return nil, err
+	}
+	issued, err := c.issuer.Issue(ctx, csr)
+	if problem, ok := errors.AsType[rfc8555.Problem](err); ok {
+		return nil, fmt.Errorf("the CA reported %s: %s", problem.Type, problem.Detail)
+	}
+	if err != nil {
+		return nil, err
+	}
+	return append(keyPEM, issued.Certificate...), nil
+}
+
+// slogCore writes certmagic's zap logs to slog at debug level. The failures that matter are also
+// returned as errors, and anonymous clients can provoke the others.
+type slogCore struct{ log *slog.Logger }
+
+func (c slogCore) Enabled(zapcore.Level) bool {
+	return c.log.Enabled(context.Background(), slog.LevelDebug)
+}
+
+func (c slogCore) With(fields []zapcore.Field) zapcore.Core {
+	return slogCore{c.log.With(slogArgs(fields)...)}
+}
+
+func (c slogCore) Check(e zapcore.Entry, checked *zapcore.CheckedEntry) *zapcore.CheckedEntry {
+	return checked.AddCore(e, c)
+}
+
+func (c slogCore) Write(e zapcore.Entry, fields []zapcore.Field) error {
+	c.log.Debug(e.Message, slogArgs(fields)...)
+	return nil
+}
+
+func (slogCore) Sync() error { return nil }
+
+func slogArgs(fields []zapcore.Field) (args []any) {
+	enc := zapcore.NewMapObjectEncoder()
+	for _, f := range fields {
+		f.AddTo(enc)
+	}
+	for _, key := range slices.Sorted(maps.Keys(enc.Fields)) {
+		args = append(args, key, enc.Fields[key])
+	}
+	return args
+}

@@ -1,0 +1,279 @@
+package gateway
+
+import (
+	"cmp"
+	"maps"
+	"net/http"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/fairlead-platform/fairlead/internal/gateway/dispatch"
+	"github.com/fairlead-platform/fairlead/internal/schema/naming"
+	"github.com/fairlead-platform/fairlead/internal/schema/routing"
+)
+
+// routeIndex is a route table prepared for lookups. It is updated in place, one route at a time, and
+// is safe for concurrent use.
+type routeIndex struct {
+	mu       sync.RWMutex
+	services map[string]*service // keyed by service name
+	// Each kind of listener has its own host names, so a private route cannot affect public responses.
+	public, internal hostIndex
+}
+
+// target is the service and tag that a host name selects.
+type target struct {
+	svc *service
+	tag string
+}
+
+// service is a route prepared for serving requests. It is immutable.
+type service struct {
+	name       string
+	sequence   uint64 // of the route
+	hosts      []string
+	deleted    bool
+	visibility routing.Visibility
+	chooser    *dispatch.SplitChooser
+	splits     []routing.Split
+	queues     []*groupQueue // the request queue of each split
+	limits     routing.Limits
+}
+
+func (s *service) firstByteTimeout() time.Duration {
+	if s.limits.FirstByte > 0 {
+		return s.limits.FirstByte
+	}
+	return routing.DefaultFirstByteTimeout
+}
+
+// newService converts a route. The caller adds the queues.
+func newService(r routing.Route) *service {
+	return &service{
+		name: r.Service, sequence: r.Sequence, hosts: r.Hosts, deleted: r.Deleted, visibility: r.Visibility,
+		splits: r.Splits, limits: r.Limits, chooser: dispatch.NewSplitChooser(r.Splits),
+	}
+}
+
+func newRouteIndex() *routeIndex {
+	return &routeIndex{
+		services: map[string]*service{},
+		public:   hostIndex{limit: routing.Public, claims: map[string][]claim{}, wildcards: map[string][]claim{}},
+		internal: hostIndex{limit: routing.Internal, claims: map[string][]claim{}, wildcards: map[string][]claim{}},
+	}
+}
+
+// update adds or replaces the changed services and removes the dropped ones, in one step.
+func (ix *routeIndex) update(changed []*service, dropped []string) {
+	ix.mu.Lock()
+	defer ix.mu.Unlock()
+	remove := func(name string) {
+		if old := ix.services[name]; old != nil {
+			delete(ix.services, name)
+			ix.public.remove(old)
+			ix.internal.remove(old)
+		}
+	}
+	for _, name := range dropped {
+		remove(name)
+	}
+	for _, s := range changed {
+		remove(s.name)
+		ix.services[s.name] = s
+		ix.public.add(s)
+		ix.internal.add(s)
+	}
+}
+
+// liveService returns the named service, or nil if it is unknown or deleted.
+func (ix *routeIndex) liveService(name string) *service {
+	ix.mu.RLock()
+	defer ix.mu.RUnlock()
+	if s := ix.services[name]; s != nil && !s.deleted {
+		return s
+	}
+	return nil
+}
+
+// liveServices returns the services that are not deleted, in no order.
+func (ix *routeIndex) liveServices() []*service {
+	ix.mu.RLock()
+	defer ix.mu.RUnlock()
+	return slices.DeleteFunc(slices.Collect(maps.Values(ix.services)), func(s *service) bool { return s.deleted })
+}
+
+// hostsFor returns the host names that are served on the listener that received r.
+func (ix *routeIndex) hostsFor(r *http.Request) *hostIndex {
+	if isInternalRequest(r) {
+		return &ix.internal
+	}
+	return &ix.public
+}
+
+// find returns the target for a request's Host header.
+func (ix *routeIndex) find(r *http.Request) (target, bool) {
+	ix.mu.RLock()
+	defer ix.mu.RUnlock()
+	return ix.hostsFor(r).find(r.Host)
+}
+
+// knownHosts returns up to limit of the host names on the listener that received r, and their number.
+func (ix *routeIndex) knownHosts(r *http.Request, limit int) (first []string, total int) {
+	ix.mu.RLock()
+	defer ix.mu.RUnlock()
+	names := ix.hostsFor(r).names
+	return slices.Clone(names[:min(len(names), limit)]), len(names)
+}
+
+// hostIndex maps the host names of one kind of listener to services.
+type hostIndex struct {
+	limit routing.Visibility // routes that are more restricted are omitted
+	// claims lists the services that ask for each name. The first one serves it.
+	claims    map[string][]claim
+	wildcards map[string][]claim // keyed by the domain that follows "*."
+	// names lists the host names of live services, sorted. It omits NAME, NAME.fairlead.internal
+	// and the aliases for traffic tags.
+	names []string
+}
+
+// claim is a service's request for a host name.
+type claim struct {
+	svc  *service
+	kind claimKind
+}
+
+// claimKind is the reason for a claim. Lower values win.
+type claimKind uint8
+
+const (
+	internalName claimKind = iota // NAME.fairlead.internal
+	defaultName                   // NAME.localhost of a live service
+	bareName                      // NAME, which gRPC clients of xDS send to an activator
+	declaredName                  // listed in the route, or NAME.localhost of a deleted service
+)
+
+// compareClaims orders the claims on one name: by kind, then live services first, then older routes.
+func compareClaims(a, b claim) int {
+	if a.kind == b.kind && a.svc.deleted != b.svc.deleted {
+		if b.svc.deleted {
+			return -1
+		}
+		return 1
+	}
+	return cmp.Or(cmp.Compare(a.kind, b.kind), cmp.Compare(a.svc.sequence, b.svc.sequence), cmp.Compare(a.svc.name, b.svc.name))
+}
+
+// claims yields the host names that s asks for. A name can occur twice.
+func (s *service) claims(yield func(string, claimKind) bool) {
+	local := defaultName
+	if s.deleted {
+		local = declaredName
+	}
+	if !yield(naming.InternalHost(s.name), internalName) || !yield(naming.LocalHost(s.name), local) || !yield(s.name, bareName) {
+		return
+	}
+	for _, host := range s.hosts {
+		if !yield(host, declaredName) {
+			return
+		}
+	}
+}
+
+func (ix *hostIndex) add(s *service) {
+	if s.visibility > ix.limit {
+		return
+	}
+	for host, kind := range s.claims {
+		ix.edit(host, func(claims []claim) []claim {
+			i, _ := slices.BinarySearchFunc(claims, claim{s, kind}, compareClaims)
+			return slices.Insert(claims, i, claim{s, kind})
+		})
+	}
+}
+
+func (ix *hostIndex) remove(s *service) {
+	for host := range s.claims {
+		ix.edit(host, func(claims []claim) []claim {
+			return slices.DeleteFunc(claims, func(c claim) bool { return c.svc == s })
+		})
+	}
+}
+
+// table returns the map that holds the claims on host, and their key.
+func (ix *hostIndex) table(host string) (map[string][]claim, string) {
+	if domain, wildcard := strings.CutPrefix(host, naming.WildcardPrefix); wildcard {
+		return ix.wildcards, domain
+	}
+	return ix.claims, host
+}
+
+// edit changes the claims on host, and keeps names up to date.
+func (ix *hostIndex) edit(host string, change func([]claim) []claim) {
+	table, key := ix.table(host)
+	claims := change(table[key])
+	if table[key] = claims; len(claims) == 0 {
+		delete(table, key)
+	}
+	list := len(claims) > 0 && !claims[0].svc.deleted && (claims[0].kind == defaultName || claims[0].kind == declaredName)
+	switch i, listed := slices.BinarySearch(ix.names, host); {
+	case list && !listed:
+		ix.names = slices.Insert(ix.names, i, host)
+	case listed && !list:
+		ix.names = slices.Delete(ix.names, i, i+1)
+	}
+}
+
+// find returns the target for a Host header. An exact name wins over a wildcard, which matches one
+// label. TAG---HOST selects a tag of the service that HOST selects.
+func (ix *hostIndex) find(host string) (target, bool) {
+	tag, name, tagged := naming.CutTag(normalizeHostname(host))
+	claims := ix.claims[name]
+	if claims == nil {
+		if label, domain, _ := strings.Cut(name, "."); naming.IsDNSLabel(label) {
+			claims = ix.wildcards[domain]
+		}
+	}
+	if claims == nil {
+		return target{}, false
+	}
+	svc := claims[0].svc
+	if tagged && (tag == "" || svc.deleted || svc.chooser.Choose(tag, 0) < 0) {
+		return target{}, false
+	}
+	return target{svc: svc, tag: tag}, true
+}
+
+// PublicHosts maps each host name that the public listeners serve to its service. It omits
+// NAME.fairlead.internal and the aliases for traffic tags.
+func (g *Gateway) PublicHosts() map[string]string {
+	ix := g.router.index
+	ix.mu.RLock()
+	defer ix.mu.RUnlock()
+	hosts := make(map[string]string, len(ix.public.names))
+	for _, host := range ix.public.names {
+		table, key := ix.public.table(host)
+		hosts[host] = table[key][0].svc.name
+	}
+	return hosts
+}
+
+// normalizeHostname lowercases a Host header and removes its port and trailing dot. It allocates only
+// to change case.
+func normalizeHostname(h string) string {
+	if strings.HasPrefix(h, "[") { // an IPv6 literal
+		if i := strings.IndexByte(h, ']'); i > 0 {
+			h = h[:i+1]
+		}
+	} else if i := strings.LastIndexByte(h, ':'); i >= 0 {
+		h = h[:i]
+	}
+	h = strings.TrimSuffix(h, ".")
+	for i := range len(h) {
+		if c := h[i]; 'A' <= c && c <= 'Z' {
+			return strings.ToLower(h)
+		}
+	}
+	return h
+}

@@ -1,0 +1,234 @@
+package gateway
+
+import (
+	"context"
+	"crypto/tls"
+	"errors"
+	"fmt"
+	"net"
+	"net/http"
+	"net/netip"
+	"net/url"
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/pires/go-proxyproto"
+
+	"github.com/fairlead-platform/fairlead/internal/gateway/headers"
+	"github.com/fairlead-platform/fairlead/internal/schema/naming"
+)
+
+// This file opens the addresses on which a gateway accepts requests, and connects them to one
+// HTTPListener server. It terminates TLS and the PROXY protocol, and redirects HTTP to HTTPS.
+
+// ListenerKind identifies one of a gateway's listeners. It is used as a metric label.
+type ListenerKind string
+
+// The kinds of listener.
+const (
+	HTTPListener     ListenerKind = "requests"
+	HTTPSListener    ListenerKind = "https"
+	InternalListener ListenerKind = "internal"
+	PeerListener     ListenerKind = "peers"
+)
+
+// Certificates supplies the certificates of the HTTPS listener.
+type Certificates interface {
+	// Start is called with the listener's address before its first connection. The certificates are
+	// kept up to date until stop is called.
+	Start(addr *net.TCPAddr) (stop func())
+	TLSConfig() *tls.Config
+	// Covers reports whether there is an unexpired certificate for a host name.
+	Covers(host string) bool
+	// ServeChallenge responds to r and returns true if r is a pending ACME challenge.
+	ServeChallenge(w http.ResponseWriter, r *http.Request) bool
+}
+
+// ListenerConfig selects the optional listeners. Port 0 in an address picks a free port.
+type ListenerConfig struct {
+	// Internal, if set, is a plain-text address that also reaches services that are not public.
+	Internal string
+	// Peer, if set, is the address for the gateways of other regions. [Listeners.Serve] leaves it to the caller.
+	Peer string
+	// HTTPS, if set, is the TLS address. It requires Certificates.
+	HTTPS        string
+	Certificates Certificates
+	// Redirect sends public HTTP requests to HTTPS if their host name has a certificate.
+	Redirect bool
+	// ProxyProtocol lets trusted proxies send a PROXY header to the HTTP and HTTPS listeners.
+	ProxyProtocol bool
+}
+
+// Listeners is a gateway's open listeners.
+type Listeners struct {
+	cfg       ListenerConfig
+	trusted   networks
+	listeners map[ListenerKind]net.Listener
+}
+
+// OpenListeners listens for plain HTTP on httpAddr, and on the addresses in cfg.
+func OpenListeners(httpAddr string, cfg ListenerConfig, trustedProxies []netip.Prefix) (*Listeners, error) {
+	s := &Listeners{cfg: cfg, trusted: trustedProxies, listeners: map[ListenerKind]net.Listener{}}
+	for kind, addr := range map[ListenerKind]string{HTTPListener: httpAddr, HTTPSListener: cfg.HTTPS, InternalListener: cfg.Internal, PeerListener: cfg.Peer} {
+		if addr == "" && kind != HTTPListener {
+			continue
+		}
+		l, err := net.Listen("tcp", addr)
+		if err != nil {
+			return nil, errors.Join(fmt.Errorf("cannot listen for requests: %w", err), s.Close())
+		}
+		s.listeners[kind] = l
+	}
+	return s, nil
+}
+
+// Addr returns the address of a listener, or nil if it is not enabled.
+func (s *Listeners) Addr(kind ListenerKind) net.Addr {
+	if l := s.listeners[kind]; l != nil {
+		return l.Addr()
+	}
+	return nil
+}
+
+// Listener returns a listener, or nil if it is not enabled.
+func (s *Listeners) Listener(kind ListenerKind) net.Listener { return s.listeners[kind] }
+
+// Close closes a set on which Serve was never called.
+func (s *Listeners) Close() error {
+	var errs []error
+	for _, l := range s.listeners {
+		errs = append(errs, l.Close())
+	}
+	return errors.Join(errs...)
+}
+
+// Serve runs srv on every listener, and returns the first error from [http.Server.Serve]. It replaces
+// srv.BaseContext and wraps srv.Handler. The function wrap is applied to each TCP listener.
+//
+// A connection's address methods wait for its PROXY header, so srv must not call them from
+// ConnContext, or from ConnState for a new connection.
+func (s *Listeners) Serve(srv *http.Server, wrap func(l net.Listener, name string) net.Listener) error {
+	srv.BaseContext = func(l net.Listener) context.Context {
+		return context.WithValue(context.Background(), listenerKey{}, l)
+	}
+	if addr, ok := s.Addr(HTTPSListener).(*net.TCPAddr); ok {
+		stop := s.cfg.Certificates.Start(addr)
+		defer stop()
+		srv.Handler = s.interceptPlainHTTP(srv.Handler, addr.Port)
+	}
+	errs := make(chan error, len(s.listeners))
+	for kind, l := range s.listeners {
+		if kind == PeerListener {
+			continue
+		}
+		l = wrap(l, string(kind))
+		if s.cfg.ProxyProtocol && kind != InternalListener {
+			l = proxyListener{l, s.trusted}
+		}
+		if kind == HTTPSListener {
+			l = tls.NewListener(l, s.cfg.Certificates.TLSConfig())
+		}
+		go func() { errs <- srv.Serve(servedListener{l, kind, s.trusted}) }()
+	}
+	return <-errs
+}
+
+// servedListener is a listener with the properties that apply to its requests.
+type servedListener struct {
+	net.Listener
+	kind    ListenerKind
+	trusted networks
+}
+
+type listenerKey struct{}
+
+// listenerOf returns the listener that received r, or the zero value if no [Listeners] did.
+func listenerOf(r *http.Request) servedListener {
+	l, _ := r.Context().Value(listenerKey{}).(servedListener)
+	return l
+}
+
+// isInternalRequest reports whether r arrived on the internal listener.
+func isInternalRequest(r *http.Request) bool { return listenerOf(r).kind == InternalListener }
+
+// isLocalRequest reports whether r arrived on a listener that is bound to loopback, from a loopback address
+// that is not a trusted proxy. If there was a PROXY header, its source address counts.
+func isLocalRequest(r *http.Request) bool {
+	l := listenerOf(r)
+	return l.Listener != nil && loopback.contain(l.Addr().String()) &&
+		loopback.contain(r.RemoteAddr) && !l.trusted.contain(r.RemoteAddr)
+}
+
+var loopback = networks{netip.MustParsePrefix("127.0.0.0/8"), netip.MustParsePrefix("::1/128")}
+
+type networks []netip.Prefix
+
+// contain reports whether the IP:PORT address is in one of the networks.
+func (n networks) contain(address string) bool {
+	addr, err := netip.ParseAddrPort(address)
+	ip := addr.Addr().Unmap().WithZone("")
+	return err == nil && slices.ContainsFunc(n, func(p netip.Prefix) bool { return p.Contains(ip) })
+}
+
+// proxyListener accepts an optional PROXY header from trusted peers. A header from any other peer
+// reaches the HTTP or TLS parser, which rejects it.
+type proxyListener struct {
+	net.Listener
+	trusted networks
+}
+
+// Accept does not wait for the header, which is read on the connection's first use.
+func (l proxyListener) Accept() (net.Conn, error) {
+	c, err := l.Listener.Accept()
+	if err != nil || !l.trusted.contain(c.RemoteAddr().String()) {
+		return c, err
+	}
+	return proxyConn{proxyproto.NewConn(c, proxyproto.WithPolicy(proxyproto.USE))}, nil
+}
+
+type proxyConn struct{ *proxyproto.Conn }
+
+// CloseWrite half-closes the connection, which net/http and upgraded connections rely on.
+func (c proxyConn) CloseWrite() error {
+	if tcp, ok := c.Raw().(interface{ CloseWrite() error }); ok {
+		return tcp.CloseWrite()
+	}
+	return errors.ErrUnsupported
+}
+
+// interceptPlainHTTP answers ACME challenges and sends redirects on the public HTTP listener.
+func (s *Listeners) interceptPlainHTTP(next http.Handler, httpsPort int) http.Handler {
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if listenerOf(r).kind == HTTPListener {
+			if headers.AmbiguousFraming(r) {
+				w.Header().Set("Connection", "close")
+			}
+			if s.cfg.Certificates.ServeChallenge(w, r) || s.redirect(w, r, httpsPort) {
+				return
+			}
+			w.Header().Del("Connection") // next may send informational responses first
+		}
+		next.ServeHTTP(w, r)
+	})
+}
+
+// redirect responds with r's HTTPS URL and returns true, unless r should be served as it is.
+func (s *Listeners) redirect(w http.ResponseWriter, r *http.Request, port int) bool {
+	if !s.cfg.Redirect {
+		return false
+	}
+	if r.Header.Get("X-Forwarded-Proto") == "https" && s.trusted.contain(r.RemoteAddr) {
+		return false // the proxy terminated TLS, so a redirect would loop
+	}
+	host, target := (&url.URL{Host: r.Host}).Hostname(), r.URL.RequestURI()
+	if !strings.HasPrefix(target, "/") || !s.cfg.Certificates.Covers(host) {
+		return false
+	}
+	if naming.IsInternalHost(strings.TrimSuffix(strings.ToLower(host), ".")) {
+		return false // clients inside the cluster use these names, and may not trust the certificate
+	}
+	authority := strings.TrimSuffix(net.JoinHostPort(host, strconv.Itoa(port)), ":443")
+	http.Redirect(w, r, "https://"+authority+target, http.StatusPermanentRedirect)
+	return true
+}

@@ -1,0 +1,220 @@
+package gateway
+
+import (
+	"errors"
+	"net/http"
+	"sync"
+	"sync/atomic"
+	"syscall"
+	"time"
+
+	"google.golang.org/grpc/codes"
+
+	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/gateway/dispatch"
+	"github.com/fairlead-platform/fairlead/internal/schema/outcome"
+	"github.com/fairlead-platform/fairlead/view"
+)
+
+// outcomeCounters accumulates one instance's request results between flushes.
+type outcomeCounters struct {
+	ok, failed, refused, unanswered atomic.Uint32
+	timing                          outcome.Recorder
+}
+
+// recordResponse counts a complete response as a success or failure of the instance. The service's
+// health contract lists the statuses that are failures.
+func (a *attempt) recordResponse() {
+	if a.backend == nil {
+		return
+	}
+	b, r := a.backend, &a.exchange.result
+	switch failures := &b.queue.attributes().FailureCodes; {
+	case failures.HTTPFailure(r.status), a.exchange.info.grpc && failures.GRPCFailure(uint32(r.grpcCode)):
+		b.countFailure()
+	case r.grpcCode != codes.Canceled:
+		b.outcomes.ok.Add(1)
+		if outcome.IsClientError(r.status, uint32(r.grpcCode)) {
+			b.outcomes.timing.RecordClientErrors(1)
+		} else if !a.wait.Reported() {
+			b.outcomes.timing.Record(a.latency, 0)
+		}
+		if !a.wait.Sampled() && b.queue.detector.RecordSuccess(&b.inst.History, a.latency) {
+			b.queue.evaluatePenaltiesIfDue()
+		}
+	}
+}
+
+func (b *backend) countFailure() {
+	b.outcomes.failed.Add(1)
+	if b.queue.detector.RecordFailure(&b.inst.History) {
+		b.queue.evaluatePenaltiesIfDue()
+	}
+}
+
+// failed reports whether the result is a server error.
+func (r *result) failed() bool {
+	switch r.grpcCode {
+	case codes.Unavailable, codes.Internal, codes.Unknown, codes.DataLoss, codes.DeadlineExceeded:
+		return true
+	}
+	return r.status >= http.StatusInternalServerError
+}
+
+// recordFailure counts an error against the instance, unless the gateway ran out of resources.
+func (a *attempt) recordFailure(err error) {
+	if errors.Is(err, syscall.EMFILE) || errors.Is(err, syscall.ENFILE) || errors.Is(err, syscall.EADDRNOTAVAIL) {
+		return
+	}
+	if a.refused {
+		a.backend.outcomes.refused.Add(1)
+	}
+	a.backend.countFailure()
+}
+
+// recordAbandoned counts a request that the client gave up on. It is a failure only if the instance is
+// stalled. Otherwise a long wait for the response counts toward a penalty.
+func (a *attempt) recordAbandoned() {
+	b, now := a.backend, time.Now()
+	if a.abandonedDuringStall(now) {
+		a.exchange.g.metrics.unanswered.Inc()
+		b.outcomes.unanswered.Add(1)
+		b.countFailure()
+		return
+	}
+	sentAt, sent := a.call.SentAt()
+	if sent && !a.responded && b.queue.detector.RecordCanceled(&b.inst.History, &a.wait, now.Sub(sentAt)) {
+		b.queue.evaluatePenaltiesIfDue()
+	}
+}
+
+// flushOutcomes returns the instance's counts, or nil if there are none, and resets them.
+func (b *backend) flushOutcomes() *pb.InstanceOutcomes {
+	c, id := &b.outcomes, b.inst.ID
+	// Read the subsets of failed first, so that a concurrent update counts as a plain failure.
+	r := &pb.InstanceOutcomes{Instance: id, Refused: c.refused.Swap(0), Unanswered: c.unanswered.Swap(0), Ok: c.ok.Swap(0), Failed: c.failed.Swap(0)}
+	if r.Overdue = c.timing.FlushOverdue(); r.Ok == 0 && r.Failed == 0 && r.Overdue == 0 {
+		return nil
+	}
+	r.Refused, r.Unanswered, r.Bytes = min(r.Refused, r.Failed), min(r.Unanswered, r.Failed), b.pool.FlushBytes()
+	r.BusyMicros, r.Latency = c.timing.Flush()
+	r.ClientErrors = c.timing.FlushClientErrors()
+	return r
+}
+
+// flushOutcomes returns and resets the outcome counts of all instances. If the gateway is
+// disconnected from the control plane, it also ejects instances that fail more than their peers.
+func (rt *requestRouter) flushOutcomes(disconnected bool, uptime time.Duration) ([]*pb.InstanceOutcomes, []dispatch.Ejection) {
+	active := rt.active.listAndPrune()
+	rt.mu.Lock()
+	rows := rt.finalOutcomes
+	rt.finalOutcomes = nil
+	byQueue := map[*groupQueue]map[string]dispatch.Results{}
+	for _, m := range active {
+		id := m.inst.ID
+		if rt.backends[id] != m {
+			continue
+		}
+		r := m.flushOutcomes()
+		if r == nil {
+			continue
+		}
+		rows = append(rows, r)
+		if byQueue[m.queue] == nil {
+			byQueue[m.queue] = map[string]dispatch.Results{}
+		}
+		byQueue[m.queue][id] = dispatch.Results{OK: r.GetOk(), Failed: r.GetFailed()}
+	}
+	rt.mu.Unlock()
+	var ejections []dispatch.Ejection
+	for _, gq := range rt.allQueues() {
+		gq.mu.Lock()
+		out, cs := gq.q.EvaluateOutliers(byQueue[gq], disconnected, uptime)
+		gq.executeLocked(cs, nil)
+		gq.mu.Unlock()
+		ejections = append(ejections, out...)
+	}
+	return rows, ejections
+}
+
+var defaultAttributes view.Attributes
+
+// attributes returns the settings in the service's view, or the defaults if there is no view.
+func (gq *groupQueue) attributes() *view.Attributes {
+	if v := gq.view.Load(); v != nil {
+		return &v.Attributes
+	}
+	return &defaultAttributes
+}
+
+// updatePenalties runs once a second to count overdue requests, and to start and end penalties.
+func (rt *requestRouter) updatePenalties(now time.Time) {
+	queues := rt.allQueues()
+	for _, gq := range queues {
+		gq.detector.Tick()
+	}
+	for _, b := range rt.active.list() {
+		b.queue.detector.RecordOverdue(&b.inst.History, &b.waits, &b.outcomes.timing, now)
+	}
+	for _, gq := range queues {
+		gq.mu.Lock()
+		gq.q.EvaluatePenalties(&gq.detector, gq.attributes().Slow, now.Sub(rt.start))
+		gq.mu.Unlock()
+	}
+}
+
+// evaluatePenaltiesIfDue reacts to a result without waiting for the next call to updatePenalties.
+func (gq *groupQueue) evaluatePenaltiesIfDue() {
+	uptime := time.Since(gq.router.start)
+	if !gq.detector.Due(uptime) {
+		return
+	}
+	gq.mu.Lock()
+	defer gq.mu.Unlock()
+	if gq.detector.Due(uptime) {
+		gq.q.EvaluatePenalties(&gq.detector, gq.attributes().Slow, uptime)
+	}
+}
+
+// DefaultAbandonedAfter is how long an instance may be unresponsive before requests that clients
+// abandon count as its failures. It equals the default probe interval and exceeds typical GC pauses,
+// cold starts and disk stalls.
+const DefaultAbandonedAfter = 5 * time.Second
+
+// stallTracker measures how long clients waited for an instance before disconnecting. Any data from
+// the instance resets it.
+type stallTracker struct {
+	mu            sync.Mutex
+	reads         uint64        // number of reads from the instance before the stall
+	waited        time.Duration // total client wait; overlapping waits count once
+	lastAbandoned time.Time     // time of the latest disconnect
+}
+
+// recordAbandoned adds the wait of a client that gave up, and returns the total wait in this stall.
+// readCount is the number of reads from the instance so far. A changed count starts a new stall.
+func (s *stallTracker) recordAbandoned(readCount uint64, sentAt, now time.Time) time.Duration {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.reads != readCount {
+		s.reads, s.waited, s.lastAbandoned = readCount, 0, time.Time{}
+	}
+	own := now.Sub(sentAt)
+	s.waited = max(s.waited+min(own, now.Sub(s.lastAbandoned)), own)
+	s.lastAbandoned = now
+	return s.waited
+}
+
+// abandonedDuringStall reports whether the client gave up because the instance is stalled. An
+// instance is stalled if it keeps clients waiting for AbandonedAfter without sending any data, while
+// its peers respond.
+func (a *attempt) abandonedDuringStall(now time.Time) bool {
+	if a.exchange.g.aborted.Err() != nil {
+		return false
+	}
+	sentAt, sent := a.call.SentAt()
+	if !sent || a.backend.pool.Reads() != a.readsBefore {
+		return false
+	}
+	waited := a.backend.stall.recordAbandoned(a.readsBefore, sentAt, now)
+	return waited >= a.exchange.g.cfg.AbandonedAfter && a.backend.queue.responses.Load() != a.responsesBefore
+}

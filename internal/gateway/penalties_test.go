@@ -1,0 +1,68 @@
+package gateway_test
+
+import (
+	"net/http"
+	"strconv"
+	"sync"
+	"testing"
+
+	"github.com/fairlead-platform/fairlead/internal/gateway"
+	"github.com/fairlead-platform/fairlead/view"
+)
+
+func TestPenalty_RejectingInstanceIsAvoidedWithoutControlPlane(t *testing.T) {
+	r := newFixture(t)
+	h := r.host("h1")
+	h.offer(instance{ID: "good", Service: "hello", Revision: "hello-00001", Address: r.backend(named("good"))}, 4)
+	h.offer(instance{ID: "bad", Service: "hello", Revision: "hello-00001", Address: r.backend(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+		w.WriteHeader(http.StatusTooManyRequests)
+	}))}, 4)
+	r.tables.publish(1, route("hello", 1))
+	h.synced()
+	until(t, "the penalty", func() bool {
+		r.get("hello.localhost", "/")
+		return r.metric("fairlead_gateway_penalized_instances", "reason", "failing") == 1
+	})
+	if penalties, retries := r.metric("fairlead_gateway_penalties_total"), r.metric("fairlead_gateway_retries_total"); penalties == 0 || retries != 0 {
+		t.Errorf("%v penalties and %v retries, want a penalty and no retries", penalties, retries)
+	}
+}
+
+func TestOutcomes_FailureCodesAndOverdueRequests(t *testing.T) {
+	t.Parallel()
+	v := weightedView(1, map[string]int{"hello-a": 1000})
+	v.FailureCodes.HTTP = []uint32{404}
+	r := newFixture(t, func(c *gateway.Config) { c.Views = &fakeViews{cached: []*view.Service{v}} })
+	w := r.startReporting(sameAddress)
+	release := make(chan struct{})
+	r.serve("hello", 5, http.HandlerFunc(func(w http.ResponseWriter, q *http.Request) {
+		if status, err := strconv.Atoi(q.URL.Path[1:]); err == nil {
+			w.WriteHeader(status)
+			return
+		}
+		select {
+		case <-release:
+		case <-q.Context().Done():
+		}
+	}))
+	reported := func() (overdue uint32, latencies uint64) {
+		w.mu.Lock()
+		defer w.mu.Unlock()
+		for _, entry := range w.sums["hello-a"].GetLatency() {
+			latencies += entry / 32
+		}
+		return w.sums["hello-a"].GetOverdue(), latencies
+	}
+	var hanging sync.WaitGroup
+	hanging.Go(func() { r.get("hello.localhost", "/hang") })
+	until(t, "the report of an overdue request", func() bool { overdue, _ := reported(); return overdue == 1 })
+	close(release)
+	hanging.Wait()
+	for _, path := range []string{"/404", "/404", "/404", "/500"} {
+		r.get("hello.localhost", path)
+	}
+	until(t, "the report of 2 good and 3 failed", func() bool { return w.counts("hello-a") == [3]uint32{2, 3, 0} })
+	if overdue, latencies := reported(); overdue == 1 && latencies > 2 {
+		t.Errorf("%d latencies, of which %d overdue; want each request once", latencies, overdue)
+	}
+}

@@ -1,0 +1,103 @@
+package gateway
+
+import (
+	"crypto/rand"
+	"encoding/hex"
+	"maps"
+	"net/http"
+	"time"
+
+	"github.com/fairlead-platform/fairlead/internal/gateway/headers"
+)
+
+// requestInfo is what the gateway reads from a request's header before rewriting it.
+type requestInfo struct {
+	id           []string // the X-Request-Id field
+	proxied      bool     // the request claims to come through a proxy
+	upgrade      string   // requested protocols, if any
+	grpc         bool
+	callDeadline time.Time // from grpc-timeout; zero if there is none
+}
+
+func inspectRequest(r *http.Request, now time.Time) requestInfo {
+	info := requestInfo{
+		id: r.Header["X-Request-Id"], proxied: headers.Proxied(r.Header),
+		upgrade: headers.RequestedUpgrade(r), grpc: headers.IsGRPC(r),
+	}
+	if len(info.id) != 1 || info.id[0] == "" {
+		info.id = []string{newRequestID()}
+	}
+	if info.grpc {
+		if d, ok := headers.GRPCTimeout(r.Header); ok {
+			info.callDeadline = now.Add(d)
+		}
+	}
+	return info
+}
+
+func newRequestID() string {
+	var b [12]byte
+	rand.Read(b[:]) // never fails
+	return hex.EncodeToString(b[:])
+}
+
+// prepareRequest validates the request, sets up its body and rewrites its header in place. On
+// failure, it sends an error response and returns false.
+func (x *exchange) prepareRequest() bool {
+	r := x.r
+	if r.Method == http.MethodConnect {
+		x.fail(http.StatusMethodNotAllowed, "bad-request", "method CONNECT is not proxied")
+		return false
+	}
+	if err := headers.CheckRequest(r); err != nil {
+		x.fail(http.StatusBadRequest, "bad-request", err.Error())
+		return false
+	}
+	if x.info.grpc { // streams may be idle for any time before their own deadline
+		x.watchdog.disable(uploadTimeout)
+		x.watchdog.disable(instanceTimeout)
+		x.watchdog.set(callTimeout, x.info.callDeadline)
+	}
+	if err := x.body.prepare(); err != nil {
+		x.failCanceled(err)
+		return false
+	}
+	if x.crossing != nil && x.crossing.guest != nil {
+		headers.RewriteFromGateway(r.Header)
+	} else {
+		headers.TrustedProxies(x.g.cfg.TrustedProxies).Rewrite(r)
+	}
+	r.Header["X-Request-Id"] = x.info.id
+	x.trace.propagate(r.Header)
+	return true
+}
+
+// buildRequest fills in the request to send to the instance, and starts the attempt's span. Attempts
+// share the header, which net/http may still be reading, so it is copied before any change.
+func (a *attempt) buildRequest(out *http.Request) {
+	x, r := a.exchange, a.exchange.r
+	a.url = *r.URL
+	a.url.Scheme, a.url.Host, a.url.User = "http", r.Host, nil
+	headers.KeepPathEscaping(&a.url)
+	*out = http.Request{Method: r.Method, URL: &a.url, Header: r.Header, ProtoMajor: 1, ProtoMinor: 1}
+	x.body.attach(out)
+	switch {
+	case a.upgrading:
+		out.Header = maps.Clone(r.Header)
+		out.Header.Set("Connection", "Upgrade")
+		out.Header.Set("Upgrade", x.info.upgrade)
+	case !x.info.callDeadline.IsZero() && a.start.Sub(x.start) > time.Millisecond:
+		out.Header = maps.Clone(r.Header)
+		headers.SetGRPCTimeout(out.Header, x.info.callDeadline.Sub(a.start))
+	}
+	out.Header = x.trace.startAttempt(a, out.Header)
+}
+
+// idempotent reports whether the request is safe to execute twice.
+func (x *exchange) idempotent() bool {
+	switch x.r.Method {
+	case http.MethodGet, http.MethodHead, http.MethodOptions, http.MethodPut, http.MethodDelete:
+		return true
+	}
+	return x.svc.limits.Idempotent
+}

@@ -1,0 +1,104 @@
+package gateway
+
+import (
+	"context"
+	"net/http"
+	"slices"
+	"time"
+
+	"github.com/fairlead-platform/fairlead/internal/base/retry"
+)
+
+// failureCounts counts a request's failed attempts.
+type failureCounts struct {
+	unsent     int // certainly not processed
+	delivered  int // possibly processed
+	handshakes int // those of unsent in which mutual TLS failed
+	// droppedBy holds the IDs of the instances that received the request and did not answer it.
+	droppedBy []string
+	dropped   *attempt // the latest attempt, if it was dropped and has not been retried yet
+}
+
+func (f failureCounts) total() int { return f.unsent + f.delivered }
+
+// failedAttempts counts the request's failed attempts in all regions.
+func (x *exchange) failedAttempts() int {
+	if x.crossing != nil {
+		return x.failures.total() + x.crossing.failedForwards
+	}
+	return x.failures.total()
+}
+
+func (f failureCounts) allowRetry() bool {
+	return f.unsent <= maxUnsentAttempts && f.delivered <= maxRetries && f.handshakes < maxFailedHandshakes
+}
+
+// recordDrop counts an attempt that reached its instance and got no response.
+func (f *failureCounts) recordDrop(a *attempt) {
+	f.delivered++
+	f.dropped = a
+	if id := a.backend.inst.ID; !slices.Contains(f.droppedBy, id) {
+		f.droppedBy = append(f.droppedBy, id)
+	}
+}
+
+// awaitRetry waits until the request may be sent again. If it may not, awaitRetry fails it and returns
+// false.
+func (x *exchange) awaitRetry() bool {
+	f := &x.failures
+	if a := f.dropped; a != nil {
+		f.dropped = nil
+		if f.delivered == maxRetries {
+			x.pauseForExit()
+		}
+		if !x.awaitSpareInstance(a) {
+			x.fail(http.StatusBadGateway, "instance-failed", a.describeTarget()+
+				" is the second to exit while it handled the request; not retrying, to protect the remaining instances")
+			return false
+		}
+	}
+	x.g.metrics.retries.Inc()
+	return true
+}
+
+// pauseForExit gives a dying instance time to exit. The instance, or its port forwarder, accepts
+// connections for a moment after it drops its requests. It returns false if the request is canceled.
+func (x *exchange) pauseForExit() bool {
+	return retry.Sleep(x.ctx, min(exitDelay, time.Until(x.deadline)/2))
+}
+
+// awaitSpareInstance keeps a request that crashes instances away from a service's last one, and reports
+// whether to retry it.
+//
+// After one exit, the request is probably not the cause. It waits for the replacement, so that one
+// instance is left whatever happens, but not for longer than replacementWait. After two exits, it is
+// retried only if at least two other instances remain.
+func (x *exchange) awaitSpareInstance(dropped *attempt) bool {
+	ctx, cancel := context.WithTimeout(x.ctx, min(replacementWait, time.Until(x.deadline)/2))
+	defer cancel()
+	first := len(x.failures.droppedBy) == 1
+	for ctx.Err() == nil {
+		if n := x.otherInstances(); n >= 2 || n == 0 && first {
+			return true
+		}
+		if !x.pauseForExit() || dropped.backend.pool.Reachable(ctx, dropped.call.HTTP2) {
+			return true // the request was canceled, or only the connection failed
+		}
+		if !first {
+			return x.otherInstances() >= 2
+		}
+	}
+	return first || x.ctx.Err() != nil
+}
+
+// otherInstances counts the service's usable instances that have not dropped the request.
+func (x *exchange) otherInstances() (n int) {
+	for i, gq := range x.svc.queues {
+		if slices.Index(x.svc.queues, gq) == i { // splits can share a queue
+			gq.mu.Lock()
+			n += gq.q.SelectableExcept(x.failures.droppedBy)
+			gq.mu.Unlock()
+		}
+	}
+	return n
+}

@@ -1,0 +1,291 @@
+package upstream
+
+import (
+	"cmp"
+	"context"
+	"crypto/tls"
+	"crypto/x509"
+	"errors"
+	"io"
+	"net"
+	"net/http"
+	"net/url"
+	"path"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"syscall"
+	"time"
+
+	"github.com/fairlead-platform/fairlead/internal/base/credential"
+	"github.com/fairlead-platform/fairlead/internal/base/remote"
+)
+
+// ErrNoHTTP2 means that the instance accepted a connection but closed it during the HTTP/2 handshake.
+var ErrNoHTTP2 = errors.New("the HTTP/2 handshake failed")
+
+var http1Transport, http2Transport = newTransport(false), newTransport(true)
+
+var gatewayTransport = func() *http.Transport {
+	t := newTransport(true)
+	t.HTTP2.SendPingTimeout, t.HTTP2.PingTimeout = 400*time.Millisecond, 1600*time.Millisecond
+	t.ExpectContinueTimeout = time.Minute // a gateway always answers, and pings detect its loss
+	return t
+}()
+
+// connKey is the context key under which a transport finds the socket for its new connection.
+type connKey struct{}
+
+func newTransport(http2 bool) *http.Transport {
+	var protocols http.Protocols
+	protocols.SetHTTP1(!http2)
+	protocols.SetUnencryptedHTTP2(http2)
+	return &http.Transport{
+		Protocols:              &protocols,
+		DisableCompression:     true,
+		ExpectContinueTimeout:  time.Second,
+		MaxResponseHeaderBytes: 256 << 10,
+		// There are no pings, because gRPC servers disconnect clients that send them often.
+		HTTP2: &http.HTTP2Config{MaxReceiveBufferPerStream: 512 << 10, WriteByteTimeout: time.Minute},
+		DialContext: func(ctx context.Context, _, _ string) (net.Conn, error) {
+			return ctx.Value(connKey{}).(net.Conn), nil
+		},
+	}
+}
+
+// conn is the socket beneath an [http.ClientConn]. It observes what net/http reads and writes.
+type conn struct {
+	net.Conn // socket, or TLS over it
+	socket   *net.TCPConn
+	pool     *Pool
+	http2    bool
+	client   *http.ClientConn
+
+	mtls       *MTLS                          // nil unless the connection uses mutual TLS
+	releaseTLS func()                         // set with mtls
+	rejection  atomic.Pointer[HandshakeError] // set if the instance rejected the gateway's certificate
+
+	// Guarded by pool.mu.
+	streams  int
+	lastUsed time.Time
+
+	sent, received atomic.Int64 // bytes
+	readFailed     atomic.Bool
+	upgraded       atomic.Bool
+	body           atomic.Pointer[io.ReadCloser] // of the current HTTP/1.1 request
+
+	settleOnce, closeOnce sync.Once
+	settled               chan struct{} // closed once the server's HTTP/2 settings apply
+	closed                chan struct{}
+}
+
+func dialConn(ctx context.Context, p *Pool, http2 bool) (*conn, error) {
+	tcp, err := remote.Dialer{}.DialContext(ctx, "tcp", p.address)
+	if err != nil {
+		return nil, err
+	}
+	c := &conn{
+		socket: tcp.(*net.TCPConn), mtls: p.mtls.Load(),
+		pool: p, http2: http2, settled: make(chan struct{}), closed: make(chan struct{}),
+	}
+	if http2 {
+		remote.SetUserTimeout(c.socket)
+	}
+	if c.mtls != nil {
+		err = c.mtls.secure(ctx, c)
+	} else {
+		c.Conn, err = p.origin.secure(ctx, tcp, http2)
+	}
+	if err != nil {
+		return nil, err
+	}
+	return c, nil
+}
+
+// handshake starts HTTP on the socket. For HTTP/2, it waits for the server's stream limit.
+func (c *conn) handshake(ctx context.Context) (err error) {
+	transport := http1Transport
+	if c.http2 && c.pool.toGateway {
+		transport = gatewayTransport
+	} else if c.http2 {
+		transport = http2Transport
+	}
+	c.client, err = transport.NewClientConn(context.WithValue(ctx, connKey{}, c), "http", c.pool.address)
+	if err != nil || !c.http2 {
+		return err
+	}
+	select {
+	case <-c.settled:
+		return nil
+	case <-c.closed:
+		if rejection := c.rejection.Load(); rejection != nil {
+			return rejection
+		}
+		return ErrNoHTTP2
+	case <-ctx.Done():
+		return ctx.Err()
+	}
+}
+
+func (c *conn) Read(b []byte) (int, error) {
+	if c.http2 && c.received.Load() > 0 { // net/http has processed the first read
+		c.settleOnce.Do(func() { close(c.settled) })
+	}
+	n, err := c.Conn.Read(b)
+	if n > 0 {
+		c.received.Add(int64(n))
+		c.pool.bytes.Add(uint64(n))
+		if !c.http2 { // see http2Body
+			c.pool.reads.Add(1)
+		}
+	}
+	if err != nil {
+		c.readFailed.Store(true)
+		if c.mtls != nil && c.received.Load() == 0 && credential.IsRejection(err) {
+			c.rejection.Store(&HandshakeError{err})
+		}
+	}
+	return n, err
+}
+
+func (c *conn) Write(b []byte) (int, error) {
+	n, err := c.Conn.Write(b)
+	c.sent.Add(int64(n))
+	c.pool.bytes.Add(uint64(n))
+	if err != nil && !c.http2 && !c.upgraded.Load() {
+		// The instance may have responded and closed without reading the whole request. net/http
+		// would discard that response, so withhold the error until reading has ended too.
+		<-c.closed
+	}
+	return n, err
+}
+
+// CloseWrite half-closes an upgraded connection.
+func (c *conn) CloseWrite() error {
+	if secure, ok := c.Conn.(*tls.Conn); ok {
+		return errors.Join(secure.CloseWrite(), c.socket.CloseWrite())
+	}
+	return c.socket.CloseWrite()
+}
+
+// Close is idempotent and safe for concurrent use.
+func (c *conn) Close() (err error) {
+	c.closeOnce.Do(func() {
+		err = c.socket.Close() // closing the TLS layer could block
+		close(c.closed)
+		if c.releaseTLS != nil {
+			c.releaseTLS()
+		}
+		c.pool.forget(c)
+		// RoundTrip does not return while net/http is blocked reading the request body.
+		if body := c.body.Load(); body != nil {
+			(*body).Close()
+		}
+	})
+	return err
+}
+
+// quiet reports whether the instance has neither closed an idle connection nor written to it.
+func (c *conn) quiet() (ok bool) {
+	raw, err := c.socket.SyscallConn()
+	if err != nil {
+		return false
+	}
+	err = raw.Control(func(fd uintptr) {
+		var b [1]byte
+		_, _, err := syscall.Recvfrom(int(fd), b[:], syscall.MSG_PEEK|syscall.MSG_DONTWAIT)
+		ok = errors.Is(err, syscall.EAGAIN)
+	})
+	return err == nil && ok
+}
+
+// Handshaker establishes mutual TLS with an instance, and verifies that it belongs to service. The
+// caller calls release after closing the connection. See identity.ServiceClient.
+type Handshaker interface {
+	Handshake(ctx context.Context, socket net.Conn, service, protocol string) (_ *tls.Conn, release func(), _ error)
+}
+
+// MTLS holds the mutual TLS settings for one service's instances.
+type MTLS struct {
+	Service    string
+	Handshaker Handshaker // if nil, every connection fails
+}
+
+// HandshakeError means that mutual TLS could not be established. The instance processed no request.
+type HandshakeError struct{ Err error }
+
+func (e *HandshakeError) Error() string { return "mTLS handshake failed: " + e.Err.Error() }
+
+// Unwrap returns e.Err.
+func (e *HandshakeError) Unwrap() error { return e.Err }
+
+// SetMTLS makes later requests use mutual TLS, or stop using it if m is nil. Connections that were
+// opened with a different pointer are not used again.
+func (p *Pool) SetMTLS(m *MTLS) { p.mtls.Store(m) }
+
+// secure performs the handshake on c's socket, and closes the socket if that fails.
+func (m *MTLS) secure(ctx context.Context, c *conn) (err error) {
+	if m.Handshaker == nil {
+		err = errors.New("the gateway has no certificate")
+	} else {
+		c.Conn, c.releaseTLS, err = m.Handshaker.Handshake(ctx, c.socket, m.Service, alpn(c.http2))
+	}
+	if err != nil {
+		c.socket.Close()
+		return &HandshakeError{err}
+	}
+	return nil
+}
+
+func alpn(http2 bool) string {
+	if http2 {
+		return "h2"
+	}
+	return "http/1.1"
+}
+
+// origin is an instance whose address is a URL, such as a third party's API.
+type origin struct {
+	url   *url.URL
+	roots *x509.CertPool // nil means the system's
+}
+
+// parseAddress returns the HOST:PORT to dial. The origin is nil unless address is an HTTP(S) URL.
+func parseAddress(address string) (string, *origin) {
+	u, err := url.Parse(address)
+	if err != nil || u.Host == "" {
+		return address, nil
+	}
+	port := "80"
+	if u.Scheme == "https" {
+		port = "443"
+	}
+	return net.JoinHostPort(u.Hostname(), cmp.Or(u.Port(), port)), &origin{url: u}
+}
+
+// secure performs a TLS handshake if o is an https URL, and closes socket if that fails. o may be nil.
+func (o *origin) secure(ctx context.Context, socket net.Conn, http2 bool) (net.Conn, error) {
+	if o == nil || o.url.Scheme != "https" {
+		return socket, nil
+	}
+	c := tls.Client(socket, &tls.Config{ServerName: o.url.Hostname(), RootCAs: o.roots, NextProtos: []string{alpn(http2)}})
+	if err := c.HandshakeContext(ctx); err != nil {
+		socket.Close()
+		return nil, err
+	}
+	return c, nil
+}
+
+// resolve returns u with the origin's scheme, host and path prefix. Dot segments, even escaped ones,
+// cannot leave the prefix.
+func (o *origin) resolve(u url.URL) *url.URL {
+	u.Scheme, u.Host = o.url.Scheme, o.url.Host
+	if prefix := strings.TrimSuffix(o.url.Path, "/"); prefix != "" {
+		if strings.Contains(u.Path, "/..") || !strings.HasPrefix(u.Path, "/") {
+			u.Path, u.RawPath = path.Clean("/"+u.Path), ""
+		}
+		u.RawPath = strings.TrimSuffix(o.url.EscapedPath(), "/") + u.EscapedPath()
+		u.Path, u.Opaque = prefix+u.Path, ""
+	}
+	return &u
+}

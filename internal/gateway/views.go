@@ -1,0 +1,152 @@
+package gateway
+
+import (
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/fairlead-platform/fairlead/internal/gateway/dispatch"
+	"github.com/fairlead-platform/fairlead/internal/gateway/upstream"
+	"github.com/fairlead-platform/fairlead/view"
+)
+
+// applyView updates a service's instance health and weights. Once it returns, no request is
+// dispatched using an older view.
+func (rt *requestRouter) applyView(v *view.Service) {
+	rt.mu.Lock()
+	defer rt.mu.Unlock()
+	if rt.table.Load() != nil && rt.index.liveService(v.Name) == nil {
+		return // it was on its way when the subscription ended
+	}
+	rt.views[v.Name] = v
+	rt.setFailover(v.Name, v.Failover)
+	for _, gq := range rt.queues[v.Name] {
+		gq.view.Store(v)
+		gq.mu.Lock()
+		gq.executeLocked(gq.q.SetView(v, gq.key.Group, rt.zone), nil)
+		if gq.viewConcurrency > 0 {
+			rt.syncViewBackendsLocked(gq)
+		}
+		gq.mu.Unlock()
+	}
+}
+
+// setSubscriptionsLocked subscribes to the services of the first table, and drops other cached views.
+func (rt *requestRouter) setSubscriptionsLocked(services []string) {
+	if rt.viewSource == nil {
+		return
+	}
+	rt.viewSource.SetSubscriptions(services)
+	for name := range rt.views {
+		if rt.index.liveService(name) == nil {
+			rt.dropViewLocked(name)
+		}
+	}
+}
+
+func (rt *requestRouter) editSubscriptionsLocked(added, removed []string) {
+	if rt.viewSource == nil {
+		return
+	}
+	if len(added) > 0 {
+		rt.viewSource.Subscribe(added...)
+	}
+	if len(removed) > 0 {
+		rt.viewSource.Unsubscribe(removed...)
+	}
+	for _, name := range removed {
+		rt.dropViewLocked(name)
+	}
+}
+
+func (rt *requestRouter) dropViewLocked(service string) {
+	delete(rt.views, service)
+	rt.setFailover(service, view.Failover{})
+}
+
+// failOpen lets each queue use unhealthy instances if it has waited too long for a healthy one.
+func (rt *requestRouter) failOpen(uptime time.Duration) {
+	for _, gq := range rt.allQueues() {
+		gq.mu.Lock()
+		gq.executeLocked(gq.q.FailOpen(uptime), nil)
+		gq.mu.Unlock()
+	}
+}
+
+func (rt *requestRouter) currentViews() []*view.Service {
+	rt.mu.Lock()
+	defer rt.mu.Unlock()
+	return slices.Collect(maps.Values(rt.views))
+}
+
+// syncViewBackendsLocked makes the queue's instances match the service's view, if the route is
+// dispatched from the view. Instances that are no longer listed finish their requests and are then
+// removed. The caller holds rt.mu and gq.mu.
+func (rt *requestRouter) syncViewBackendsLocked(gq *groupQueue) {
+	v := gq.view.Load()
+	if v == nil || gq.viewConcurrency == 0 {
+		v = &view.Service{}
+	}
+	for _, e := range v.Endpoints {
+		b := rt.backends[e.ID]
+		if b == nil {
+			b = &backend{queue: gq, pool: upstream.NewPool(e.Address)}
+			b.inst = &dispatch.Instance{ID: e.ID, Revision: e.Revision, FromView: true, UserData: b}
+			rt.backends[e.ID] = b
+			gq.q.Register(b.inst)
+		}
+		if b.host == nil {
+			b.setMTLS(e.MTLS)
+		}
+	}
+	gq.executeLocked(gq.q.SetLimit(gq.viewConcurrency, func(id string) bool {
+		_, listed := v.Endpoint(id)
+		if !listed {
+			gq.markUnsettledLocked(rt.backends[id])
+		}
+		return listed
+	}), nil)
+}
+
+func (gq *groupQueue) markUnsettledLocked(b *backend) {
+	if gq.unsettled == nil {
+		gq.unsettled = map[*backend]struct{}{}
+	}
+	gq.unsettled[b] = struct{}{}
+}
+
+// maintainViewBackends does for instances from views what hosts do for theirs. It resumes those that
+// refused a connection, and removes those that have drained.
+func (rt *requestRouter) maintainViewBackends() {
+	rt.mu.Lock()
+	defer rt.mu.Unlock()
+	for _, gq := range rt.allQueuesLocked() {
+		for _, b := range rt.settleLocked(gq) {
+			rt.forgetBackendLocked(b)
+			b.pool.Close()
+		}
+	}
+}
+
+// settleLocked resumes gq's suspended instances, and returns those that have drained. The caller holds
+// rt.mu but not gq.mu.
+func (rt *requestRouter) settleLocked(gq *groupQueue) (drained []*backend) {
+	gq.mu.Lock()
+	defer gq.mu.Unlock()
+	for b := range gq.unsettled {
+		if b.inst.State() == dispatch.Refused {
+			rt.syncViewBackendsLocked(gq)
+			break
+		}
+	}
+	for b := range gq.unsettled {
+		if b.inst.State() == dispatch.Terminating {
+			if b.inst.InFlight()+b.inst.Upgrades() > 0 {
+				continue
+			}
+			drained = append(drained, b)
+		}
+		delete(gq.unsettled, b)
+	}
+	return drained
+}

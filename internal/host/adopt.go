@@ -1,0 +1,230 @@
+package host
+
+import (
+	"encoding/json"
+	"errors"
+	"fmt"
+	"maps"
+	"os"
+	"slices"
+
+	"github.com/fairlead-platform/fairlead/internal/host/driver"
+	"github.com/fairlead-platform/fairlead/internal/host/process"
+	"github.com/fairlead-platform/fairlead/internal/host/statedir"
+	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
+	"github.com/fairlead-platform/fairlead/internal/schema/naming"
+)
+
+// adoptInstances takes over the instances that a previous host process left running. It records those
+// that have exited, and stops those no longer assigned. It first rebuilds the records of the slots in
+// corruptSlots. It deletes nothing, because that can take long: the caller runs cleanUp in the background.
+func (sv *supervisor) adoptInstances(corruptSlots map[string]bool) (cleanUp func(), err error) {
+	found, err := sv.launcher.findInstances(sv.bootID)
+	if err != nil {
+		return nil, err
+	}
+	sv.files.addMissingSlots(inferSlots(found, corruptSlots, sv.cfg.Name))
+	sv.files.restoreWakeUps(found)
+	known := map[string]bool{} // instance IDs
+	var finished []*instance
+	for _, f := range found {
+		known[f.rec.ID] = true
+		if f.running() {
+			sv.adoptRunning(f)
+		} else if inst, err := sv.adoptExited(f); err != nil {
+			return nil, err
+		} else if inst != nil {
+			finished = append(finished, inst)
+		}
+	}
+	exited, _ := sv.credits.PendingExits()
+	for _, id := range exited {
+		known[id] = true
+	}
+	orphans, listErr := sv.launcher.orphanedFiles(known) // now, before new instances add theirs
+	return func() {
+		err := errors.Join(listErr, sv.ports.ReleaseUnknown(known))
+		for _, inst := range finished {
+			if sv.ctx.Err() == nil { // otherwise the next start continues
+				sv.removeInstanceFiles(inst)
+			}
+		}
+		for _, path := range orphans {
+			if sv.ctx.Err() == nil {
+				err = errors.Join(err, removeTree(path))
+			}
+		}
+		if err != nil {
+			sv.log.Error("cannot remove the files or release the ports of old instances", "error", err)
+		}
+	}, nil
+}
+
+// addMissingSlots restores the slots whose files are corrupt or missing.
+func (sf *slotFiles) addMissingSlots(records map[string]slotRecord) {
+	sf.table.mu.Lock()
+	defer sf.table.mu.Unlock()
+	for name, r := range records {
+		if sf.table.slots[name] != nil {
+			continue
+		}
+		sf.log.Warn("rebuilt a slot's record from its instances", "slot", name, "revision", r.Assignment.Revision)
+		if err := sf.dir.Write(slotFile(name), r); err != nil {
+			sf.log.Error("cannot save a rebuilt slot record", "slot", name, "error", err)
+		}
+		sf.table.slots[name] = newSlot(r)
+	}
+}
+
+// adoptRunning resumes supervising an instance. If it has no slot, it is drained and stopped.
+func (sv *supervisor) adoptRunning(f foundInstance) {
+	sv.table.mu.Lock()
+	defer sv.table.mu.Unlock()
+	r := &f.rec
+	r.Pid = f.proc.PID()
+	s := sv.table.slots[r.Assignment.Slot]
+	if s == nil {
+		sv.log.Warn("stopping an instance that has no slot", "instance", r.ID, "slot", r.Assignment.Slot)
+		r.Assignment.Slot = "stray-" + r.ID
+		stop := &service.Stop{Slot: r.Assignment.Slot, Reason: "the process belongs to no slot"}
+		s = newSlot(slotRecord{Assignment: r.Assignment, Stop: stop})
+		sv.table.slots[s.name] = s
+	} else if f.restored {
+		if err := sv.dir.Write(instanceFile(r.ID), r); err != nil { // the next start can restore it again
+			sv.log.Error("cannot save a restored instance record", "instance", r.ID, "error", err)
+		}
+	}
+	sv.log.Info("resumed supervising a running instance", "instance", r.ID, "slot", s.name, "pid", r.Pid)
+	sv.startMonitoring(sv.addAdoptedLocked(s, f))
+}
+
+// adoptExited handles an instance that ended while the host was down. If it should still be running,
+// it is reported and restarted like any other crash. Otherwise it is returned, to be cleaned up.
+func (sv *supervisor) adoptExited(f foundInstance) (finished *instance, err error) {
+	var exit driver.Exit
+	if f.proc != nil {
+		if exit, err = f.proc.Wait(sv.ctx); err != nil {
+			return nil, err
+		}
+	}
+	r := f.rec
+	sv.log.Info("instance exited while the host was down", "instance", r.ID, "slot", r.Assignment.Slot)
+	ranSinceBoot := f.proc != nil && (!exit.Unknown || r.Announced)
+	taskRan := r.Assignment.RunsTasks() && (r.Announced || r.Task.Result != nil)
+	if f.proc == nil {
+		exit = driver.Exit{Unknown: true, Detail: "the machine restarted"}
+	}
+	sv.table.mu.Lock()
+	s := sv.table.slots[r.Assignment.Slot]
+	if !ranSinceBoot && !taskRan || s == nil {
+		sv.credits.RecordExit(r.ID, r.Port, r.Announced)
+		sv.table.mu.Unlock()
+		inst := sv.launcher.newInstance(r)
+		inst.adopted = true
+		sv.launcher.queues.Add(inst.queueCaller())
+		sv.launcher.queues.Exited(r.ID, s == nil, "the worker exited while its host was down")
+		return inst, nil
+	}
+	inst := sv.addAdoptedLocked(s, f)
+	inst.stopping = !s.wantsLocked(r.Assignment)
+	sv.table.mu.Unlock()
+	sv.handleExit(inst, exit)
+	return nil, nil
+}
+
+func (sv *supervisor) addAdoptedLocked(s *slot, f foundInstance) *instance {
+	inst := sv.launcher.newInstance(f.rec)
+	inst.proc, inst.adopted = f.proc, true
+	inst.wasLive = f.rec.Announced
+	sv.table.renewTokenLocked(inst, s.rec.Assignment)
+	sv.launcher.queues.Add(inst.queueCaller())
+	sv.table.instances[f.rec.ID] = inst
+	s.instances = append(s.instances, inst)
+	if s.wantsLocked(f.rec.Assignment) {
+		s.rec.Restarts, s.rec.FailedLaunches = max(s.rec.Restarts, f.rec.Restarts), max(s.rec.FailedLaunches, f.rec.FailedLaunches)
+	}
+	return inst
+}
+
+// wantsLocked reports whether an instance that was started for a should still run in the slot.
+func (s *slot) wantsLocked(a service.Assignment) bool {
+	current := s.rec.Assignment
+	return s.rec.Stop == nil && !s.asleep() && a.RestartGeneration == current.RestartGeneration && sameRevisionUID(a, current)
+}
+
+// foundInstance is an instance that an earlier host process started.
+type foundInstance struct {
+	rec      instanceRecord
+	restored bool            // its record on disk is missing or corrupt
+	proc     driver.Instance // nil if the machine has restarted since
+}
+
+func (f foundInstance) running() bool { return f.proc != nil && f.proc.PID() != 0 }
+
+// findInstances returns the instances that have a record or a shim's directory, oldest first.
+func (l *launcher) findInstances(bootID string) ([]foundInstance, error) {
+	records, _, err := statedir.ReadAll[instanceRecord](l.dir, dirInstances)
+	if err != nil {
+		return nil, err
+	}
+	shims, err := os.ReadDir(l.dir.Path(dirShims))
+	if err != nil {
+		return nil, fmt.Errorf("cannot list the shims of instances: %w", err)
+	}
+	restored := map[string]bool{}
+	for _, e := range shims {
+		if id := e.Name(); records[id].ID == "" && e.IsDir() {
+			if records[id], err = l.restoreRecord(id, bootID); err != nil {
+				return nil, err
+			}
+			restored[id] = true
+		}
+	}
+	var found []foundInstance
+	for _, id := range slices.Sorted(maps.Keys(records)) { // IDs begin with the time
+		f := foundInstance{rec: records[id], restored: restored[id]}
+		if f.rec.Boot == bootID {
+			if f.proc, err = l.driverFor(f.rec.Assignment.Template).Adopt(l.ref(f.rec)); err != nil {
+				return nil, err
+			}
+		}
+		found = append(found, f)
+	}
+	return found, nil
+}
+
+// restoreRecord returns the copy of an instance's record that its shim holds. If the shim has exited,
+// the record has no assignment, and serves only to clean up.
+func (l *launcher) restoreRecord(id, bootID string) (instanceRecord, error) {
+	r := instanceRecord{ID: id, Boot: bootID}
+	b, err := process.ReadRecord(l.dir.Path(dirShims, id))
+	if err != nil || b == nil {
+		return r, err
+	}
+	if err := json.Unmarshal(b, &r); err != nil {
+		return r, fmt.Errorf("cannot restore the record of instance %s: %w", id, err)
+	}
+	r.Announced = true // the copy predates any offer to gateways
+	return r, nil
+}
+
+// inferSlots returns, by slot ID, the records that the slots' newest instances imply. An instance
+// shows that its slot is still assigned if the slot's record is corrupt, or if the instance is both
+// running and recorded. instances must be ordered oldest first.
+func inferSlots(instances []foundInstance, corruptSlots map[string]bool, host string) map[string]slotRecord {
+	slots := map[string]slotRecord{}
+	for _, f := range instances {
+		a := f.rec.Assignment
+		if !corruptSlots[a.Slot] && (f.restored || !f.running()) {
+			continue
+		}
+		if best := slots[a.Slot].Assignment; !sameRevisionUID(a, best) || a.RestartGeneration >= best.RestartGeneration {
+			slots[a.Slot] = slotRecord{
+				Assignment: a, Restarts: f.rec.Restarts, FailedLaunches: f.rec.FailedLaunches, Port: f.rec.Port,
+				Inheritable: len(f.rec.ID) == naming.InstanceIDLength && f.rec.ID == fleet.InheritableID(f.rec.ID, host, a.Service),
+			}
+		}
+	}
+	return slots
+}

@@ -1,0 +1,97 @@
+package host_test
+
+import (
+	"encoding/json"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"syscall"
+	"testing"
+
+	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/host"
+	"github.com/fairlead-platform/fairlead/internal/host/statedir"
+	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/base/fsutil"
+	"github.com/fairlead-platform/fairlead/internal/testutil/hosttest"
+)
+
+// PIDs are reused, with or without a reboot.
+func TestAdopt_IgnoresReusedPID(t *testing.T) {
+	for name, edit := range map[string]func(record map[string]any){
+		"same boot":      func(map[string]any) {},
+		"different boot": func(r map[string]any) { r["boot"] = "another" },
+	} {
+		t.Run(name, func(t *testing.T) {
+			dir, old := killedHost(t)
+			if err := syscall.Kill(int(old.GetPid()), syscall.SIGKILL); err != nil {
+				t.Fatal(err)
+			}
+			waitFor(t, "the instance exits", func() bool { return len(host.InstancePIDs(old.GetId())) == 0 })
+			other := exec.Command("sleep", "600")
+			if err := other.Start(); err != nil {
+				t.Fatal(err)
+			}
+			gone := make(chan struct{})
+			go func() { _ = other.Wait(); close(gone) }()
+			t.Cleanup(func() { _ = other.Process.Kill(); <-gone })
+
+			file := filepath.Join(dir, "instances", old.GetId()+".json")
+			b, err := os.ReadFile(file)
+			if err != nil {
+				t.Fatal(err)
+			}
+			record := map[string]any{}
+			if err := json.Unmarshal(b, &record); err != nil {
+				t.Fatal(err)
+			}
+			delete(record, "sum")
+			record["pid"] = other.Process.Pid
+			edit(record)
+			state := statedir.Dir{Root: filepath.Dir(file), WriteFile: fsutil.WriteFile}
+			if err := state.Write(filepath.Base(file), record); err != nil {
+				t.Fatal(err)
+			}
+
+			r := startHostIn(t, dir, nil)
+			r.await(t, "replacement instance", func(inst *pb.InstanceReport) bool {
+				return inst.GetState() == "live" && inst.GetSlot() == old.GetSlot() && inst.GetPid() != int32(other.Process.Pid)
+			})
+			for _, inst := range r.Reports() {
+				if inst.GetPid() == int32(other.Process.Pid) && inst.GetState() != "exited" {
+					t.Errorf("the unrelated process was adopted: %v", inst)
+				}
+			}
+			select {
+			case <-gone:
+				t.Error("the unrelated process was killed")
+			default:
+			}
+		})
+	}
+}
+
+func TestAdopt_ReportsExitDuringHostDowntime(t *testing.T) {
+	dir := filepath.Join(t.TempDir(), "host")
+	r := startHostIn(t, dir, func(c *host.Config) { c.KeepInstances = true })
+	server := hosttest.TemplateOf(hosttest.Serves).Command
+	r.assign(t, service.Template{Command: append([]string{"sh", "-c", `trap "echo fatal; exit 7" USR1; "$@" & wait`, "sh"}, server...)})
+	pid := int(r.awaitLive(t).GetPid())
+	shim := host.ShimOf(pid)
+	r.shutdown(t)
+	if err := syscall.Kill(pid, syscall.SIGUSR1); err != nil {
+		t.Fatal(err)
+	}
+	if _, err := syscall.Wait4(shim, nil, 0, nil); err != nil {
+		t.Fatal(err)
+	}
+	r = startHostIn(t, dir, nil)
+	if next := r.awaitLive(t); next.GetRestarts() != 1 || !strings.HasPrefix(next.GetPreviousExit(), "exit status 7") {
+		t.Errorf("successor = %v, want one restart after exit status 7", next)
+	}
+	lines, err := r.Logs(&pb.LogRequest{Service: "hello", Previous: true})
+	if err != nil || len(lines) == 0 || string(lines[0].GetText()) != "fatal" {
+		t.Errorf("previous log = %v, %v; want fatal", lines, err)
+	}
+}

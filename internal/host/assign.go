@@ -1,0 +1,178 @@
+package host
+
+import (
+	"errors"
+	"reflect"
+	"time"
+
+	"github.com/fairlead-platform/fairlead/internal/host/statedir"
+	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/base/errcode"
+)
+
+// assign saves the leader's order to run an instance in a slot, and starts or updates that slot.
+func (sv *supervisor) assign(a service.Assignment) error {
+	if !statedir.SafeName.MatchString(a.Slot) || a.Service == "" || a.Revision == "" {
+		return errcode.New(errcode.Invalid, "", "cannot assign slot %q of revision %q: missing or invalid slot, service or revision name", a.Slot, a.Revision)
+	}
+	if len(a.Replaces) == 0 && !a.Template.Exclusive() {
+		sv.handoverMu.RLock()
+		defer sv.handoverMu.RUnlock()
+	} else {
+		sv.handoverMu.Lock()
+		defer sv.handoverMu.Unlock()
+	}
+	switch successor := sv.table.successorOf(a); {
+	case successor == nil:
+		return sv.saveAssignment(a)
+	case a.Supersedes(*successor):
+		return errcode.New(errcode.Conflict, "", "instance %s did not become ready while the control plane was unreachable, "+
+			"so host %s started %s again", a.Slot, sv.cfg.Name, successor.Revision)
+	}
+	return nil // its successor's command overtook this one
+}
+
+// saveAssignment is the part of assign that needs handoverMu.
+func (sv *supervisor) saveAssignment(a service.Assignment) error {
+	initial := sv.table.inherit(a)
+	for _, st := range a.Replaces { // saved first, so that a reboot cannot start them beside their successor
+		if err := sv.files.saveStop(st); err != nil {
+			return err
+		}
+		sv.table.awaitLaunch(st.Slot)
+	}
+	defer sv.files.lock(a.Slot)()
+	next, unchanged, err := sv.slotRecordFor(initial)
+	if err != nil || unchanged {
+		return err
+	}
+	if err := sv.dir.Write(slotFile(a.Slot), next); err != nil {
+		return err
+	}
+	sv.table.mu.Lock()
+	defer sv.table.mu.Unlock()
+	s := sv.table.slots[a.Slot]
+	if s == nil {
+		s = newSlot(next)
+		sv.table.slots[a.Slot] = s
+		if isClosed(sv.started) && !sv.table.closing {
+			sv.slotWorkers.Go(func() { sv.supervise(s) })
+		}
+		return nil
+	}
+	if next.Restarts == 0 {
+		s.backoff, s.notBefore, s.earlyExits = 0, time.Time{}, 0
+	}
+	next.Restarts, next.FailedLaunches = min(next.Restarts, s.rec.Restarts), min(next.FailedLaunches, s.rec.FailedLaunches)
+	next.Assignment.Sleep = max(next.Assignment.Sleep, s.rec.Assignment.Sleep) // a request may just have woken it
+	s.rec = next
+	sv.updateSleepLocked(s)
+	for _, inst := range s.instances {
+		sv.table.renewTokenLocked(inst, next.Assignment)
+	}
+	s.wakeSupervisor()
+	return nil
+}
+
+// successorOf returns the assignment that has taken over from a's slot, or nil.
+func (t *slotTable) successorOf(a service.Assignment) *service.Assignment {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	for _, s := range t.slots {
+		if s.rec.Assignment.Supersedes(a) {
+			return new(s.rec.Assignment)
+		}
+	}
+	return nil
+}
+
+// slotRecordFor returns the record to save for an assignment, given the one for a slot that does not run it
+// yet. unchanged means that none is needed.
+func (sv *supervisor) slotRecordFor(initial slotRecord) (next slotRecord, unchanged bool, err error) {
+	a := initial.Assignment
+	sv.table.mu.Lock()
+	defer sv.table.mu.Unlock()
+	if sv.table.closing {
+		return next, false, errcode.New(errcode.Unavailable, "", "host %q is shutting down", sv.cfg.Name)
+	}
+	next = initial
+	s := sv.table.slots[a.Slot]
+	if s == nil || s.rec.Stop != nil || !sameRevisionUID(a, s.rec.Assignment) {
+		return next, false, nil
+	}
+	old := s.rec.Assignment
+	a.Sleep = max(a.Sleep, old.Sleep)
+	if len(a.Replaces) == 0 {
+		a.Replaces = old.Replaces // they may still be running
+	}
+	next.Assignment = a
+	if a.RestartGeneration < old.RestartGeneration && (a.Token != old.Token || a.Sleep != old.Sleep) {
+		next = s.rec
+		next.Assignment.Token, next.Assignment.Sleep = a.Token, a.Sleep // the rest predates the last requested restart
+		return next, false, nil
+	}
+	if a.RestartGeneration < s.rec.Assignment.RestartGeneration || equalAssignments(a, s.rec.Assignment) {
+		return next, true, nil
+	}
+	next.Port, next.Inheritable, next.Fallback = s.rec.Port, s.rec.Inheritable, s.rec.Fallback
+	if a.RestartGeneration == s.rec.Assignment.RestartGeneration {
+		next.Restarts, next.FailedLaunches = s.rec.Restarts, s.rec.FailedLaunches
+	}
+	return next, false, nil
+}
+
+// stopSlot saves a request to stop a slot's instances, without waiting for them to stop. It ignores a
+// request for an unknown slot or for a revision that the slot does not run.
+func (sv *supervisor) stopSlot(st service.Stop) error {
+	defer sv.table.awaitLaunch(st.Slot)
+	sv.handoverMu.RLock()
+	defer sv.handoverMu.RUnlock()
+	return errors.Join(sv.files.dropFallback(st), sv.files.saveStop(st))
+}
+
+// saveStop is the part of stopSlot that concerns the slot itself. It needs handoverMu.
+func (sf *slotFiles) saveStop(st service.Stop) error {
+	defer sf.lock(st.Slot)()
+	sf.table.mu.Lock()
+	s := sf.table.slots[st.Slot]
+	if s == nil || s.rec.Stop != nil || st.RevisionUID != s.rec.Assignment.RevisionUID {
+		sf.table.mu.Unlock()
+		return nil
+	}
+	next := s.rec
+	sf.table.mu.Unlock()
+	next.Stop = &st
+	if err := sf.dir.Write(slotFile(st.Slot), next); err != nil {
+		return err
+	}
+	sf.table.mu.Lock()
+	defer sf.table.mu.Unlock()
+	s.rec.Stop = &st
+	s.wakeSupervisor()
+	return nil
+}
+
+// stopAll saves a request to stop every slot, without waiting for the instances to stop.
+func (sv *supervisor) stopAll(reason string) {
+	sv.table.mu.Lock()
+	var stops []service.Stop
+	for id, s := range sv.table.slots {
+		stops = append(stops, service.Stop{Slot: id, RevisionUID: s.rec.Assignment.RevisionUID, Reason: reason})
+	}
+	sv.table.mu.Unlock()
+	for _, st := range stops {
+		if err := sv.stopSlot(st); err != nil {
+			sv.log.Error("cannot stop a slot", "slot", st.Slot, "error", err)
+		}
+	}
+}
+
+// sameRevisionUID reports whether two assignments are for the same revision. Names are not enough,
+// because a recreated service reuses them.
+func sameRevisionUID(a, b service.Assignment) bool { return a.RevisionUID == b.RevisionUID }
+
+func equalAssignments(a, b service.Assignment) bool {
+	sameTemplate := a.Template.Equal(b.Template)
+	a.Template = b.Template
+	return sameTemplate && reflect.DeepEqual(a, b)
+}

@@ -1,0 +1,56 @@
+package host_test
+
+import (
+	"context"
+	"errors"
+	"path/filepath"
+	"strings"
+	"syscall"
+	"testing"
+
+	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/host"
+	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/base/errcode"
+	"github.com/fairlead-platform/fairlead/internal/testutil/hosttest"
+)
+
+func TestBallast_AllowsRestartAndStopOnFullDisk(t *testing.T) {
+	h, err := host.New(config(filepath.Join(t.TempDir(), "host")))
+	if err != nil {
+		t.Fatal(err)
+	}
+	if err := h.Health(); err != nil || h.Ballast() < 1<<20 {
+		t.Fatalf("initial ballast = %d bytes, health = %v", h.Ballast(), err)
+	}
+	freeDisk := h.SimulateFullDisk()
+	ctx, cancel := context.WithCancel(t.Context())
+	r := &fixture{Host: h, cancel: cancel, done: make(chan error, 1)}
+	go func() { r.done <- h.Run(ctx) }()
+	t.Cleanup(func() { r.shutdown(t) })
+	waitFor(t, "the host runs", h.Running)
+
+	r.assign(t, hosttest.TemplateOf(hosttest.Serves))
+	first := r.awaitLive(t)
+	if err := syscall.Kill(int(first.GetPid()), syscall.SIGKILL); err != nil {
+		t.Fatal(err)
+	}
+	r.await(t, "a new process", func(inst *pb.InstanceReport) bool {
+		return inst.GetId() != first.GetId() && inst.GetState() == "live"
+	})
+	if err := h.Health(); !errors.Is(err, errcode.Exhausted) {
+		t.Errorf("Health = %v, want Exhausted", err)
+	}
+	if reason := h.UnschedulableReason(); !strings.Contains(reason, "full") {
+		t.Errorf("UnschedulableReason = %q, want a full disk", reason)
+	}
+	if err := r.Stop(service.Stop{Slot: first.GetSlot()}); err != nil {
+		t.Fatal(err)
+	}
+	waitFor(t, "no instance", func() bool { return len(r.Reports()) == 0 })
+	freeDisk()
+	waitFor(t, "the ballast is restored", func() bool { return h.Health() == nil && h.Ballast() >= 1<<20 })
+	if reason := h.UnschedulableReason(); reason != "" {
+		t.Errorf("UnschedulableReason = %q after freeing space, want none", reason)
+	}
+}

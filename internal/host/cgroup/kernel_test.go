@@ -1,0 +1,52 @@
+//go:build privileged
+
+package cgroup
+
+import (
+	"crypto/rand"
+	"os"
+	"os/exec"
+	"testing"
+
+	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+)
+
+// The test covers whichever cgroup version the machine uses.
+func TestGroup_KernelEnforcesLimits(t *testing.T) {
+	h, err := Detect()
+	if err != nil {
+		t.Fatal(err)
+	}
+	const (
+		join      = `for dir; do echo $$ >$dir/cgroup.procs || exit; done; `
+		allocate  = "dd if=/dev/zero of=/dev/null bs=64M count=1"
+		fork      = "(/bin/true; true); true | true"
+		throttled = `for i in $(seq 5000); do for dir; do grep -qs '^nr_throttled [1-9]' $dir/cpu.stat && exit; done; done`
+	)
+	for name, c := range map[string]struct {
+		limits      service.Resources
+		script      string
+		fails, ooms bool
+	}{
+		"within limits": {limits: service.Resources{MemoryBytes: 256 << 20, MaxProcesses: 9}, script: allocate + "&&" + fork},
+		"memory":        {limits: service.Resources{MemoryBytes: 16 << 20}, script: allocate, fails: true, ooms: true},
+		"processes":     {limits: service.Resources{MaxProcesses: 1}, script: fork, fails: true},
+		"survivor":      {script: "setsid env -i sleep 60 >/dev/null 2>&1 &"},
+		"cpu":           {limits: service.Resources{MilliCPU: 20}, script: throttled},
+	} {
+		g := h.Group(rand.Text())
+		if err := h.Create(g, c.limits); err != nil {
+			t.Errorf("%s: %v", name, err)
+		}
+		out, err := exec.Command("sh", append([]string{"-c", join + c.script, "sh"}, g...)...).CombinedOutput()
+		if (err != nil) != c.fails || g.OOMKilled() != c.ooms {
+			t.Errorf("%s: error = %v, out of memory = %v; output: %s", name, err, g.OOMKilled(), out)
+		}
+		if err := g.Remove(); err != nil {
+			t.Errorf("%s: %v", name, err)
+		}
+		if _, err := os.Stat(g[0]); err == nil {
+			t.Errorf("%s: %s was not removed", name, g[0])
+		}
+	}
+}

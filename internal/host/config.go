@@ -1,0 +1,166 @@
+package host
+
+import (
+	"cmp"
+	"fmt"
+	"log/slog"
+	"net/netip"
+	"os"
+	"path/filepath"
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus"
+	"google.golang.org/grpc"
+
+	"github.com/fairlead-platform/fairlead/internal/host/certs"
+	"github.com/fairlead-platform/fairlead/internal/host/container"
+	"github.com/fairlead-platform/fairlead/internal/host/container/userns"
+	"github.com/fairlead-platform/fairlead/internal/host/statedir"
+	"github.com/fairlead-platform/fairlead/internal/deploy/image"
+	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/base/errcode"
+)
+
+// Config configures a Host.
+type Config struct {
+	// Name must match the name in the host's certificate. It is required.
+	Name string
+	// Zone is the host's availability zone. The default is "default".
+	Zone string
+	// Dir is the state directory. It is required, created if missing, and locked while the host runs.
+	Dir string
+	// InstanceDir contains the files of instances that run as another user and so cannot access Dir.
+	// Each host uses a subdirectory named after its random ID. Only root may be able to write to it and
+	// its ancestors. The default is /var/lib/fairlead-instances.
+	InstanceDir string
+	// UIDFirst and UIDLast are the range from which each service gets its own user ID, which requires
+	// root. If they are zero, instances run as the host's user unless their template names another.
+	UIDFirst, UIDLast uint32
+	// MemoryBytes is the memory that instances may reserve in total. The default is all of the machine's.
+	MemoryBytes int64
+	// Volumes holds the existing directories that containers can mount, by volume name.
+	Volumes map[string]string
+
+	// Control lists control-plane addresses, tried in order. If empty, the host only runs its stored
+	// assignments.
+	Control []string
+	// DialControl has the dial options for the control plane, including credentials.
+	DialControl []grpc.DialOption
+	// DialGateway returns the dial options for each connection to a gateway. If nil, DialControl is
+	// used.
+	DialGateway func(gateway string) []grpc.DialOption
+	// Identities issues certificates for the services on this host.
+	Identities certs.Issuer
+	// ViewServers lists the control-plane addresses from which instances fetch views. It may be empty.
+	ViewServers []string
+	// Version is an optional software version, reported to the leader for display.
+	Version string
+
+	// Advertise is the IP address at which gateways reach instances. The default is 127.0.0.1.
+	Advertise netip.Addr
+	// PortFirst and PortLast are the range of instance ports. The default is 20000 to 31999.
+	PortFirst, PortLast int
+	// PortDir is the port registry shared by the hosts on the machine. The default is
+	// [DefaultPortDir].
+	PortDir string
+
+	// Path is the PATH for finding commands and for instances. The default is the host's PATH.
+	Path string
+	// MaxLogSize is the size in bytes at which an instance's log is rotated. The default is 8 MiB. One
+	// rotated file of about that size is retained.
+	MaxLogSize int64
+	Images     ImageConfig
+	// KeepInstances leaves instances running when Run returns, so that they can be adopted later.
+	KeepInstances bool
+	// LeaveTimeout limits how long shutdown waits for other hosts to take over. Zero disables waiting.
+	LeaveTimeout time.Duration
+	// Metrics is optional.
+	Metrics *prometheus.Registry
+	Timing  Timing
+	// Logger is optional.
+	Logger *slog.Logger
+	// Now is the clock for port reuse delays and generated IDs. The default is time.Now.
+	Now func() time.Time
+}
+
+// ImageConfig configures how a host downloads and stores container images.
+type ImageConfig struct {
+	Registry image.Client
+	// CacheBytes is the size above which unused images are deleted. The default is 10 GiB.
+	CacheBytes int64
+}
+
+// Timing holds the host's timeouts and intervals. Zero fields use the defaults in parentheses.
+type Timing struct {
+	InitialBackoff      time.Duration // first restart delay, doubled on each failure (100ms)
+	MaxBackoff          time.Duration // maximum restart delay (30s)
+	BackoffReset        time.Duration // uptime while ready that resets the restart delay (10s)
+	WithdrawTimeout     time.Duration // wait for gateways to stop routing to an instance (15s)
+	CheckInterval       time.Duration // between checks that an instance still listens (1s)
+	Redial              time.Duration // maximum delay before reconnecting (1s)
+	FirstContactTimeout time.Duration // wait for the leader before starting the slots on disk (5s)
+	NotListeningTimeout time.Duration // before replacing an instance that stopped listening (30s)
+	CertCheckInterval   time.Duration // between checks for certificates to renew (5s)
+}
+
+func (c Config) withDefaults() (Config, error) {
+	if !statedir.SafeName.MatchString(c.Name) {
+		return c, errcode.New(errcode.Invalid, "", "invalid host name %q: use only letters, digits, dots, dashes and underscores", c.Name)
+	}
+	if c.Dir == "" {
+		return c, errcode.New(errcode.Invalid, "", "cannot create host %q: a state directory is required", c.Name)
+	}
+	if c.UIDFirst != 0 && os.Geteuid() != 0 {
+		return c, errcode.New(errcode.Invalid, "run as root, or omit --isolate", "cannot run services as separate users without root")
+	}
+	if c.UIDFirst != 0 && c.UIDLast-c.UIDFirst < service.UserNumbers-1 {
+		return c, errcode.New(errcode.Invalid, "choose a larger --uid-range",
+			"the range of user IDs must have at least %d, one for each workload that a region can have", service.UserNumbers)
+	}
+	if c.UIDFirst <= userns.LastBlockID && c.UIDLast >= userns.FirstBlockID {
+		return c, errcode.New(errcode.Invalid, "choose another --uid-range",
+			"user IDs %d-%d are reserved for containers", userns.FirstBlockID, userns.LastBlockID)
+	}
+	var err error
+	if c.Dir, err = filepath.Abs(c.Dir); err != nil {
+		return c, fmt.Errorf("cannot create host %q: %w", c.Name, err)
+	}
+	if c.InstanceDir, err = filepath.Abs(cmp.Or(c.InstanceDir, "/var/lib/fairlead-instances")); err != nil {
+		return c, fmt.Errorf("cannot create host %q: %w", c.Name, err)
+	}
+	if c.Volumes, err = container.ResolveVolumes(c.Volumes, c.Dir, c.InstanceDir); err != nil {
+		return c, err
+	}
+	c.Zone = cmp.Or(c.Zone, "default")
+	c.Advertise = cmp.Or(c.Advertise, netip.MustParseAddr("127.0.0.1"))
+	c.PortFirst = cmp.Or(c.PortFirst, 20000)
+	c.PortLast = cmp.Or(c.PortLast, 31999)
+	c.PortDir = cmp.Or(c.PortDir, DefaultPortDir())
+	c.Path = cmp.Or(c.Path, os.Getenv("PATH"), "/usr/local/bin:/usr/bin:/bin")
+	c.MaxLogSize = cmp.Or(c.MaxLogSize, 8<<20)
+	c.Timing = c.Timing.withDefaults()
+	c.Logger = cmp.Or(c.Logger, slog.New(slog.DiscardHandler))
+	if c.Now == nil {
+		c.Now = time.Now
+	}
+	if c.DialGateway == nil {
+		c.DialGateway = func(string) []grpc.DialOption { return c.DialControl }
+	}
+	if c.PortFirst < 1 || c.PortLast > 65535 || c.PortFirst > c.PortLast {
+		return c, errcode.New(errcode.Invalid, "", "cannot create host %q: invalid port range %d-%d", c.Name, c.PortFirst, c.PortLast)
+	}
+	return c, nil
+}
+
+func (t Timing) withDefaults() Timing {
+	t.InitialBackoff = cmp.Or(t.InitialBackoff, 100*time.Millisecond)
+	t.MaxBackoff = cmp.Or(t.MaxBackoff, 30*time.Second)
+	t.BackoffReset = cmp.Or(t.BackoffReset, 10*time.Second)
+	t.WithdrawTimeout = cmp.Or(t.WithdrawTimeout, 15*time.Second)
+	t.CheckInterval = cmp.Or(t.CheckInterval, time.Second)
+	t.Redial = cmp.Or(t.Redial, time.Second)
+	t.FirstContactTimeout = cmp.Or(t.FirstContactTimeout, 5*time.Second)
+	t.NotListeningTimeout = cmp.Or(t.NotListeningTimeout, 30*time.Second)
+	t.CertCheckInterval = cmp.Or(t.CertCheckInterval, 5*time.Second)
+	return t
+}

@@ -1,0 +1,58 @@
+package container
+
+import (
+	"context"
+	"io"
+	"io/fs"
+	"os"
+	"path/filepath"
+
+	"github.com/opencontainers/runtime-spec/specs-go"
+
+	"github.com/fairlead-platform/fairlead/internal/host/container/userns"
+	"github.com/fairlead-platform/fairlead/internal/base/fsutil"
+)
+
+// fileOwnerIDs identifies the user that a container runs as.
+type fileOwnerIDs struct {
+	Block userns.Block
+	User  specs.User
+}
+
+type grantRequest struct {
+	Path  string
+	Owner fileOwnerIDs
+}
+
+var grant = userns.Func[grantRequest, struct{}]{
+	Name: "fairlead-container-grant",
+	Body: func(r grantRequest, _ io.Reader) (struct{}, error) { return struct{}{}, grantFiles(r.Path, r.Owner) },
+}
+
+func init() { grant.Serve() }
+
+// RefreshMount lets the container with the given state directory read the files that the host has
+// replaced under source, which must be the source of one of its mounts. It does nothing if the
+// instance is not a container.
+func (d *Driver) RefreshMount(ctx context.Context, stateDir, source string) error {
+	var owner fileOwnerIDs
+	if err := readJSON(bundlePath(stateDir, fileOwner), &owner); err != nil || owner.Block == 0 && owner.User.UID == 0 {
+		return fsutil.IgnoreNotExist(err)
+	}
+	_, err := grant.Call(ctx, d.IDs, grantRequest{source, owner}, userns.Stdio{})
+	return err
+}
+
+// grantFiles gives the files under root to owner. The host keeps the directories, so that it
+// can still replace and delete the files.
+func grantFiles(root string, owner fileOwnerIDs) error {
+	return filepath.WalkDir(root, func(path string, entry fs.DirEntry, err error) error {
+		switch {
+		case err != nil:
+			return err
+		case entry.IsDir():
+			return os.Chmod(path, 0o755)
+		}
+		return owner.Block.Chown(path, owner.User.UID, owner.User.GID)
+	})
+}

@@ -1,0 +1,123 @@
+package container
+
+import (
+	"cmp"
+	"context"
+	"crypto/rand"
+	"encoding/json"
+	"fmt"
+	"os"
+	"strconv"
+	"sync/atomic"
+	"syscall"
+	"time"
+
+	"github.com/opencontainers/runtime-spec/specs-go"
+
+	"github.com/fairlead-platform/fairlead/internal/host/driver"
+	"github.com/fairlead-platform/fairlead/internal/host/process"
+	"github.com/fairlead-platform/fairlead/internal/host/shim"
+	"github.com/fairlead-platform/fairlead/internal/base/retry"
+)
+
+// instance implements [driver.Instance] for a container.
+type instance struct {
+	*process.Instance
+	ref    driver.Ref
+	bundle bundle // empty if the container exited before it was adopted
+
+	terminated     atomic.Bool
+	killedToSignal atomic.Bool // SIGKILL was sent in place of the stop signal
+}
+
+// Terminate sends the image's stop signal. The kernel discards a signal that a container's first
+// process does not handle, so a lone process without a handler is killed, as it would be elsewhere.
+func (inst *instance) Terminate() error {
+	pid := inst.PID()
+	if inst.terminated.Swap(true) || pid == 0 || expectsSignal(pid, inst.bundle.StopSignal) || len(shim.Children(pid)) > 0 {
+		return inst.Instance.Terminate()
+	}
+	inst.killedToSignal.Store(true)
+	return inst.Kill()
+}
+
+// expectsSignal reports whether a process may catch, block, ignore or be waiting for sig.
+func expectsSignal(pid int, sig syscall.Signal) bool {
+	return shim.HandlesSignal(pid, sig) || shim.IgnoresSignal(pid, sig)
+}
+
+func (inst *instance) Wait(ctx context.Context) (driver.Exit, error) {
+	exit, err := inst.Instance.Wait(ctx)
+	if exit.Signal == syscall.SIGKILL && inst.killedToSignal.Load() {
+		exit.Signal = inst.bundle.StopSignal
+	}
+	if exit.Unknown { // the container may have outlived its shim
+		if err := deleteContainer(inst.ref); err != nil {
+			exit.Detail = err.Error()
+		}
+	}
+	return exit, err
+}
+
+// CheckListening checks the container's own socket, and never the port forwarder's.
+func (inst *instance) CheckListening(diagnose bool) driver.SocketState {
+	addr := inst.bundle.Network.address()
+	state := inst.CheckSocket(addr, diagnose)
+	if !state.Listening && inst.bundle.IDs.Rootless && inst.HasHiddenSocket(addr) {
+		return driver.SocketState{Listening: true}
+	}
+	if state.Listening {
+		return state
+	}
+	// The advice in state.Detail is meant for programs that run on the host.
+	switch network := inst.bundle.Network; {
+	case state.OtherListener.IsValid():
+		state.Detail = wrongPortMessage(state.OtherListener, int(addr.Port()))
+	case diagnose:
+		state.Detail = cmp.Or(network.diagnose(inst.NamespaceListeners()), state.Detail)
+	case !state.Unknown:
+		state.Detail = "" // the caller keeps the last diagnosis
+	}
+	return state
+}
+
+func (inst *instance) Exec(ctx context.Context, command []string) (_ driver.ExecResult, err error) {
+	if inst.PID() == 0 {
+		return driver.ExecResult{}, os.ErrProcessDone
+	}
+	var p specs.Process
+	if err := readJSON(bundlePath(inst.ref.StateDir, fileProcess), &p); err != nil {
+		return driver.ExecResult{}, err
+	}
+	p.Args, p.Env = command, inst.bundle.Spec.Process.Env
+	pidFile := bundlePath(inst.ref.StateDir, "exec-"+rand.Text())
+	defer os.Remove(pidFile)
+	args := runcCommand(inst.ref, "exec", "--process", fmt.Sprint("/proc/self/fd/", inputFD), "--pid-file", pidFile, inst.bundle.ID)
+	if inst.bundle.IDs.Rootless {
+		args = append(nsenterCommand(inst.bundle.IDs, strconv.Itoa(inst.PID())), args...)
+	}
+	cmd := hostCommand(inst.ref, args...)
+	if cmd.Input, err = json.Marshal(p); err != nil {
+		return driver.ExecResult{}, err
+	}
+	// Stopping runc would leave the command running, so ctx kills the command and runc exits by itself.
+	runcCtx, stopRunc := context.WithCancel(context.WithoutCancel(ctx))
+	defer stopRunc()
+	defer context.AfterFunc(ctx, func() {
+		time.AfterFunc(shim.KillTimeout, stopRunc)
+		killOnceStarted(runcCtx, pidFile)
+	})()
+	result, err := inst.Run(runcCtx, cmd)
+	return result, cmp.Or(ctx.Err(), err)
+}
+
+// killOnceStarted waits until pidFile exists, and then kills the group of the process that it names.
+func killOnceStarted(ctx context.Context, pidFile string) {
+	var pid int
+	for readJSON(pidFile, &pid) != nil || pid <= 1 {
+		if !retry.Sleep(ctx, 10*time.Millisecond) {
+			return
+		}
+	}
+	_ = syscall.Kill(-pid, syscall.SIGKILL) // it may have exited
+}

@@ -1,0 +1,189 @@
+package container
+
+import (
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"os"
+	"slices"
+	"sync/atomic"
+	"syscall"
+	"time"
+)
+
+// This file relays TCP connections from an address on the host into a container's network
+// namespace. The relay is a child process: it listens on the host and then enters the namespace with
+// that socket open, so both of its connections use the kernel's TCP stack.
+//
+// Like package shim, it runs during package initialization and has few imports, to save memory.
+
+// The first argument of each stage. nsenter cannot set the program name.
+const (
+	stageListen = "fairlead-port-listen"
+	stageRelay  = "fairlead-port-relay"
+)
+
+const (
+	readyFD    = 3
+	backlog    = 65535 // the kernel reduces it to its own limit
+	retryDelay = 50 * time.Millisecond
+)
+
+// forwarderArgs returns the arguments, including the name, with which this program relays connections from the
+// address listen to the address target. enter is the nsenter command for the target's namespace. The
+// process writes to file descriptor 3 when it is ready.
+func forwarderArgs(listen, target string, enter []string) []string {
+	return append([]string{"fairlead-port-forwarder", stageListen, listen, target}, enter...)
+}
+
+func init() {
+	var err error
+	switch args := os.Args; {
+	case len(args) > 4 && args[1] == stageListen:
+		err = listenAndEnter(args[2], args[3], args[4:])
+	case len(args) == 3 && args[1] == stageRelay:
+		err = serve(args[2])
+	default:
+		return
+	}
+	fmt.Fprintln(os.Stderr, "cannot forward the container's port:", err)
+	os.Exit(1)
+}
+
+// listenAndEnter replaces this process with the relay stage, whose standard input is the listener.
+func listenAndEnter(address, target string, enter []string) error {
+	ln, err := net.Listen("tcp", address)
+	if err != nil {
+		return err
+	}
+	socket, err := ln.(*net.TCPListener).File()
+	if err != nil {
+		return err
+	}
+	defer socket.Close()
+	if err := syscall.Dup3(int(socket.Fd()), syscall.Stdin, 0); err != nil {
+		return err
+	}
+	self, err := syscall.Open("/proc/self/exe", syscall.O_RDONLY, 0)
+	if err != nil {
+		return err
+	}
+	args := slices.Concat(enter, []string{fmt.Sprint("/proc/self/fd/", self), stageRelay, target})
+	return syscall.Exec(args[0], args, os.Environ())
+}
+
+func serve(target string) error {
+	ln, err := net.FileListener(os.Stdin)
+	if err != nil {
+		return err
+	}
+	if _, err := syscall.Write(readyFD, []byte{1}); err != nil {
+		return err
+	}
+	f := &forwarder{listener: ln.(*net.TCPListener), target: target}
+	return f.run()
+}
+
+// forwarder relays the connections of one listener. If the target stops listening, so does the
+// forwarder: a client may retry any request after a refused connection, but not after a reset.
+type forwarder struct {
+	listener *net.TCPListener // must be bound to an explicit port, which it then keeps while paused
+	target   string
+	reached  atomic.Bool // the target has accepted a connection, and so is no longer starting
+}
+
+// run accepts connections until the listener is closed or cannot be resumed.
+func (f *forwarder) run() error {
+	for {
+		conn, err := f.listener.AcceptTCP()
+		switch {
+		case err == nil:
+			go f.relay(conn)
+		case errors.Is(err, net.ErrClosed):
+			return err
+		case errors.Is(err, syscall.EINVAL): // paused
+			if err := f.resume(); err != nil {
+				return err
+			}
+		default: // out of file descriptors or memory
+			time.Sleep(retryDelay)
+		}
+	}
+}
+
+// pause makes the kernel refuse connections. The socket stays open, because this process cannot
+// create another in the host's namespace.
+func (f *forwarder) pause() {
+	_ = f.control(func(fd int) error { return syscall.Shutdown(fd, syscall.SHUT_RD) }) // it may be paused
+}
+
+// resume waits until the target accepts a connection, and then listens again.
+func (f *forwarder) resume() error {
+	for {
+		if conn, err := net.Dial("tcp", f.target); err == nil {
+			conn.Close()
+			return f.control(func(fd int) error { return syscall.Listen(fd, backlog) })
+		}
+		time.Sleep(retryDelay)
+	}
+}
+
+// control calls op with the listener's file descriptor.
+func (f *forwarder) control(op func(fd int) error) error {
+	raw, err := f.listener.SyscallConn()
+	if err != nil {
+		return err
+	}
+	var opErr error
+	err = raw.Control(func(fd uintptr) { opErr = op(int(fd)) })
+	return errors.Join(err, opErr)
+}
+
+// relay copies data in both directions, preserving half-closes and resets.
+func (f *forwarder) relay(client *net.TCPConn) {
+	defer client.Close()
+	conn, err := net.Dial("tcp", f.target)
+	if err != nil {
+		if errors.Is(err, syscall.ECONNREFUSED) && f.reached.Load() {
+			f.pause()
+		}
+		reset(client)
+		return
+	}
+	f.reached.Store(true)
+	server := conn.(*net.TCPConn)
+	defer server.Close()
+	uploaded := make(chan struct{})
+	go func() {
+		defer close(uploaded)
+		pipe(server, client)
+	}()
+	pipe(client, server)
+	<-uploaded
+}
+
+// pipe copies src to dst. If src fails, dst is reset, so that truncated data does not look complete.
+// If dst fails, the opposite direction still delivers what dst has sent, such as an early error response.
+func pipe(dst, src *net.TCPConn) {
+	buf := make([]byte, 32<<10)
+	for {
+		n, err := src.Read(buf)
+		if errors.Is(err, io.EOF) {
+			_ = dst.CloseWrite() // fails only if dst is gone
+			return
+		}
+		if err != nil {
+			reset(dst)
+			return
+		}
+		if _, err := dst.Write(buf[:n]); err != nil {
+			return
+		}
+	}
+}
+
+func reset(conn *net.TCPConn) {
+	_ = conn.SetLinger(0) // fails only if conn is closed
+	conn.Close()
+}

@@ -1,0 +1,147 @@
+// Package userns runs functions of this program in a child process that has the privileges to manage
+// containers: a private mount namespace and, unless the host runs as root, a user namespace in which
+// the host's user is root. A Go process cannot enter a user namespace itself, because it has threads.
+package userns
+
+import (
+	"bufio"
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"os/exec"
+	"syscall"
+
+	"github.com/fairlead-platform/fairlead/internal/base/errcode"
+)
+
+// resultFD is the descriptor on which the child process returns its result.
+const resultFD = 3
+
+// Func is a function that runs in a child process. Its argument and result are passed as JSON.
+type Func[Arg, Result any] struct {
+	// Name is the child's program name. It must be unique.
+	Name string
+	// Body reads [Stdio.In] from its second parameter.
+	Body func(Arg, io.Reader) (Result, error)
+}
+
+// Stdio holds the standard streams of the child process. Each is optional.
+type Stdio struct {
+	In       io.Reader
+	Out, Err io.Writer
+}
+
+type response[Result any] struct {
+	Result Result
+	Error  *errcode.Error
+}
+
+// Serve runs the function and exits if this process was started by [Func.Call], and otherwise returns.
+// The package that declares the function must call it from init.
+func (f Func[Arg, Result]) Serve() {
+	if os.Args[0] != f.Name {
+		return
+	}
+	syscall.CloseOnExec(resultFD)
+	syscall.Umask(0o022)
+	var arg Arg
+	var res response[Result]
+	in := json.NewDecoder(os.Stdin)
+	err := in.Decode(&arg) // blocks until the parent has mapped the IDs
+	if err == nil {
+		res.Result, err = f.Body(arg, bufio.NewReader(io.MultiReader(in.Buffered(), os.Stdin)))
+	}
+	if err != nil {
+		res.Error = &errcode.Error{
+			Code: errcode.CodeOf(err), Message: err.Error(), Hint: errcode.HintOf(err), Reason: errcode.ReasonOf(err),
+		}
+	}
+	if errors.Is(err, syscall.ENOSPC) || errors.Is(err, syscall.EDQUOT) {
+		res.Error.Code = errcode.Exhausted
+	}
+	_ = json.NewEncoder(os.NewFile(resultFD, "result")).Encode(res) // fails only if the parent is gone
+	syscall.Exit(0)                                                 // os.Exit sleeps under the race detector
+}
+
+// Call runs the function in a new process and returns its result. An error keeps its code, hint and
+// reason, and a full disk is [errcode.Exhausted].
+func (f Func[Arg, Result]) Call(ctx context.Context, ids Mapping, arg Arg, stdio Stdio) (Result, error) {
+	var res response[Result]
+	request, err := json.Marshal(arg)
+	if err != nil {
+		return res.Result, err
+	}
+	results, childEnd, err := os.Pipe()
+	if err != nil {
+		return res.Result, err
+	}
+	defer results.Close()
+	cmd := exec.CommandContext(ctx, "/proc/self/exe")
+	cmd.Args, cmd.Stdout, cmd.Stderr, cmd.ExtraFiles = []string{f.Name}, stdio.Out, stdio.Err, []*os.File{childEnd}
+	stdin, err := ids.start(cmd)
+	childEnd.Close()
+	if err != nil {
+		return res.Result, err
+	}
+	_, inputErr := stdin.Write(request)
+	if inputErr == nil && stdio.In != nil {
+		_, inputErr = io.Copy(stdin, stdio.In)
+	}
+	stdin.Close()
+	resultErr := json.NewDecoder(results).Decode(&res)
+	waitErr := cmd.Wait()
+	switch {
+	case inputErr != nil && !errors.Is(inputErr, syscall.EPIPE):
+		return res.Result, inputErr
+	case resultErr != nil:
+		return res.Result, fmt.Errorf("%s failed: %w", f.Name, cmp.Or(waitErr, resultErr))
+	case res.Error != nil:
+		return res.Result, res.Error
+	}
+	return res.Result, nil
+}
+
+var removeAll = Func[string, struct{}]{
+	Name: "fairlead-remove",
+	Body: func(path string, _ io.Reader) (struct{}, error) { return struct{}{}, os.RemoveAll(path) },
+}
+
+var probe = Func[struct{}, struct{}]{
+	Name: "fairlead-probe-namespaces",
+	Body: func(struct{}, io.Reader) (struct{}, error) { return struct{}{}, nil },
+}
+
+func init() {
+	removeAll.Serve()
+	probe.Serve()
+}
+
+// Check returns an error if this process cannot create the namespaces and map the IDs of m.
+func (m Mapping) Check(ctx context.Context) error {
+	_, err := probe.Call(ctx, m, struct{}{}, Stdio{})
+	if err != nil || m.Rootless {
+		return err
+	}
+	first, _, err := BlockRange()
+	if err != nil {
+		return err
+	}
+	shifter, err := Block(first).NewShifter()
+	if err == nil {
+		shifter.Close()
+	}
+	return err
+}
+
+// RemoveAll is like [os.RemoveAll], but also removes files that belong to subordinate IDs.
+func RemoveAll(path string) error {
+	err := os.RemoveAll(path)
+	if errors.Is(err, os.ErrPermission) {
+		_, err = removeAll.Call(context.Background(), Detect(), path, Stdio{})
+	}
+	return err
+}

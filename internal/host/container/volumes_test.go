@@ -1,0 +1,100 @@
+//go:build integration
+
+package container
+
+import (
+	"cmp"
+	"errors"
+	"os"
+	"testing"
+
+	"github.com/fairlead-platform/fairlead/internal/host/container/userns"
+	"github.com/fairlead-platform/fairlead/internal/host/driver"
+	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/base/errcode"
+	"github.com/fairlead-platform/fairlead/internal/testutil/imagetest"
+)
+
+func TestDriver_Volumes(t *testing.T) {
+	d, tmpl := newDriver(t, imagetest.Image(t, imagetest.Config{}, imagetest.Busybox(t)))
+	dir, secret := t.TempDir(), t.TempDir()+"/secret"
+	must(t, cmp.Or(os.WriteFile(dir+"/file", []byte("text"), 0o644), os.WriteFile(secret, []byte("key"), 0o444)))
+	d.Volumes = map[string]string{"data": dir}
+
+	c := newContainer(t, d, tmpl, httpd...)
+	c.spec.Template.Container.Volumes = []service.VolumeMount{
+		{Name: "data", Path: "/rw"},
+		{Name: "data", Path: "/ro", ReadOnly: true},
+		{Name: "data", Path: "/sub", SubPath: "a/b"},
+		{Name: "data", Path: "/file", SubPath: "file"},
+	}
+	c.spec.Template.Container.ReadOnlyDirs = []string{"/items"}
+	c.spec.Template.Secrets = []service.SecretRef{{Name: "s", AllKeys: true, Path: "/keys"}}
+	c.spec.Mounts = []driver.Mount{{Source: secret, Target: "/items/a/k"}, {Source: secret, Target: "/keys/k"}}
+	c.start().await(c.listening)
+	c.check("touch /sub/kept", "test -e /ro/a/b/kept", "! touch /ro/new", "grep text /file",
+		"ln -s / /rw/absolute", "ln -s .. /rw/relative", "ln -s a /rw/inside",
+		"grep key /items/a/k", "grep key /keys/k", "! touch /items/new", "! touch /keys/new")
+
+	for _, v := range []service.VolumeMount{
+		{Name: "data", Path: "/v", SubPath: "absolute"},
+		{Name: "data", Path: "/v", SubPath: "relative/new"},
+		{Name: "data", Path: "/v", SubPath: "absolute", ReadOnly: true},
+		{Name: "data", Path: "/v", SubPath: "inside"},
+		{Name: "data", Path: "/v", SubPath: "inside/b"},
+		{Name: "data", Path: "/v", SubPath: "missing", ReadOnly: true},
+		{Name: "undeclared", Path: "/v"},
+	} {
+		spec := newContainer(t, d, tmpl, httpd...).spec
+		spec.Template.Container.Volumes = []service.VolumeMount{v}
+		if _, err := d.Start(t.Context(), spec); !errors.Is(err, errcode.Invalid) { // anything else would be retried
+			t.Errorf("mounting %+v: error = %v, want Invalid", v, err)
+		}
+	}
+
+	reader := newContainer(t, d, tmpl, httpd...)
+	reader.spec.Template.Container.Volumes = []service.VolumeMount{{Name: "data", Path: "/v", SubPath: "inside", ReadOnly: true}}
+	reader.start().await(reader.listening)
+	reader.check("test -e /v/b/kept")
+
+	// The contents survive even if the mount point is deleted while the container runs.
+	must(t, cmp.Or(userns.RemoveAll(bundlePath(c.spec.StateDir, volumeMountPoint(0))), d.Cleanup(c.spec.Ref)))
+	_, err := os.Stat(dir + "/a/b/kept")
+	must(t, err)
+}
+
+func TestDriver_RejectsMountsRedirectedByOtherMounts(t *testing.T) {
+	d, tmpl := newDriver(t, imagetest.Image(t, imagetest.Config{}, imagetest.Busybox(t)))
+	dir := t.TempDir()
+	d.Volumes = map[string]string{"data": dir}
+	must(t, cmp.Or(os.MkdirAll(dir+"/fake/shm", 0o755), os.Mkdir(dir+"/fake/pts", 0o755), os.Symlink("/dev", dir+"/fake/shm/link")))
+	must(t, os.Symlink("/dev", dir+"/link"))
+	for _, parent := range []string{"/a", "/dev/shm"} { // mounted before and after /dev
+		spec := newContainer(t, d, tmpl, httpd...).spec
+		spec.Template.Container.Volumes = []service.VolumeMount{{Name: "data", Path: parent}, {Name: "data", Path: parent + "/link", SubPath: "fake"}}
+		if _, err := d.Start(t.Context(), spec); !errors.Is(err, errcode.Invalid) {
+			t.Errorf("through %s: error = %v, want Invalid", parent, err)
+		}
+	}
+}
+
+func TestDriver_MissingMountPointIsNotTheHostsFault(t *testing.T) {
+	d, tmpl := newDriver(t, imagetest.Image(t, imagetest.Config{}, imagetest.Busybox(t)))
+	d.Volumes = map[string]string{"data": t.TempDir()}
+	tmpl.Container.Volumes = []service.VolumeMount{{Name: "data", Path: "/data", ReadOnly: true}}
+	tmpl.Container.EmptyDirs = []string{"/data/missing"}
+	if _, err := d.Start(t.Context(), newContainer(t, d, tmpl, httpd...).spec); !errors.Is(err, errcode.Invalid) {
+		t.Errorf("error = %v, want Invalid", err)
+	}
+}
+
+func TestResolveVolumes_RejectsUnsafeDirectories(t *testing.T) {
+	parent := t.TempDir()
+	state := parent + "/state"
+	must(t, cmp.Or(os.MkdirAll(state+"/inner", 0o700), os.Symlink(state, parent+"/link")))
+	for _, dir := range []string{"", os.DevNull, parent + "/missing", parent, state, parent + "/link/inner"} {
+		if _, err := ResolveVolumes(map[string]string{"data": dir}, state); !errors.Is(err, errcode.Invalid) {
+			t.Errorf("%q: error = %v, want Invalid", dir, err)
+		}
+	}
+}

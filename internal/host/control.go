@@ -1,0 +1,268 @@
+package host
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"log/slog"
+	"os"
+	"sync/atomic"
+	"time"
+
+	"google.golang.org/grpc"
+
+	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/host/credits"
+	"github.com/fairlead-platform/fairlead/internal/host/logs"
+	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/deploy/workloadpb"
+	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
+	"github.com/fairlead-platform/fairlead/internal/schema/wire"
+	"github.com/fairlead-platform/fairlead/internal/base/errcode"
+	"github.com/fairlead-platform/fairlead/internal/base/logthrottle"
+	"github.com/fairlead-platform/fairlead/internal/base/reconnect"
+	"github.com/fairlead-platform/fairlead/internal/base/retry"
+)
+
+// controlClient keeps a session with the control-plane leader and passes its commands to the host's
+// other components. It rejects commands from former leaders.
+type controlClient struct {
+	cfg        Config
+	log        *slog.Logger
+	ctx        context.Context
+	sessionID  string // identifies this host process
+	fence      storedFence
+	leaderConn atomic.Pointer[grpc.ClientConn] // nil between sessions
+	shutdown   shutdownState
+	welcomed   bool // a leader has judged the slots from the disk; only run uses it
+
+	supervisor *supervisor
+	launcher   *launcher
+	credits    *credits.Broker
+	logs       logs.Sender
+}
+
+func (c *controlClient) connected() bool { return c.leaderConn.Load() != nil }
+
+var errNoLeader = errcode.New(errcode.Unavailable, "", "the host is not connected to the control plane")
+
+// applyGateways sets the gateways that the host connects to. It rejects a former leader's list.
+func (c *controlClient) applyGateways(list *pb.GatewayList) error {
+	if err := c.fence.acceptEpoch(wire.Epoch(list.GetEpoch())); err != nil {
+		return fmt.Errorf("cannot apply the gateway list: %w", err)
+	}
+	addresses := map[string]string{}
+	for _, g := range list.GetGateways() {
+		addresses[g.GetName()] = g.GetCreditAddress()
+	}
+	return c.credits.SetGateways(addresses)
+}
+
+// run maintains a session with the control plane until the host stops. Losing the session does not
+// affect instances.
+func (c *controlClient) run() {
+	defer close(c.shutdown.detached)
+	outage := logthrottle.Throttle{Grace: logthrottle.ReconnectGrace}
+	conns := &reconnect.ConnCache{Options: c.cfg.DialControl}
+	defer conns.Close()
+	defer c.supervisor.resume(nil)
+	for attempt := 0; c.ctx.Err() == nil && !isClosed(c.shutdown.stopped) && len(c.cfg.Control) > 0; attempt++ {
+		addr := c.cfg.Control[attempt%len(c.cfg.Control)]
+		err := conns.Use(c.ctx, addr, func(conn *grpc.ClientConn) error { return c.runSession(conn, &outage) })
+		if c.ctx.Err() != nil || isClosed(c.shutdown.stopped) {
+			return
+		}
+		if errcode.HasReason(err, errcode.ReasonRevoked) {
+			// The instances get no traffic any more, and may already have been replaced elsewhere.
+			c.log.Error("this host was retired or revoked; stopping its instances", "error", err)
+			c.supervisor.stopAll("the host was retired or revoked")
+			return
+		}
+		if now := time.Now(); outage.RecordFailure(now) {
+			c.log.Warn("control plane is unreachable; instances keep running", "address", addr, "error", err, "for", outage.Downtime(now).Round(time.Second))
+		}
+		wait := retry.FullJitter(c.cfg.Timing.Redial)
+		if attempt%len(c.cfg.Control) != len(c.cfg.Control)-1 {
+			wait = 0 // the next address may be the leader
+		} else {
+			c.supervisor.resume(nil) // no replica has answered, so the disk is all there is
+		}
+		retry.Sleep(c.ctx, wait)
+	}
+}
+
+// runSession opens a session on conn and serves it until it closes.
+func (c *controlClient) runSession(conn *grpc.ClientConn, outage *logthrottle.Throttle) error {
+	ctx, cancel := context.WithCancel(c.ctx)
+	defer cancel()
+	stream, err := pb.NewHostControlServiceClient(conn).Attach(ctx)
+	if err != nil {
+		return fmt.Errorf("cannot open a stream to the control plane: %w", err)
+	}
+	idleTimer := time.AfterFunc(sessionIdleTimeout, cancel)
+	defer idleTimer.Stop()
+	if err := c.handshake(stream); err != nil {
+		return err
+	}
+	defer conn.Close() // also ends other calls to this leader
+	c.leaderConn.Store(conn)
+	defer c.leaderConn.CompareAndSwap(conn, nil)
+	s := &session{client: c, conn: conn, ctx: ctx, cancel: cancel, stream: stream, queues: map[string][]*pb.HostCommand{}}
+	defer s.work.Wait()
+	defer cancel()
+	c.credits.SetHasLeader(true)
+	defer c.credits.SetHasLeader(false)
+	c.log.Info("connected to the control plane", "address", conn.Target(), "disconnected_for", outage.RecordSuccess(time.Now()).Round(time.Millisecond))
+	s.work.Go(s.sendLoop)
+	return s.receive(idleTimer)
+}
+
+// handshake identifies the host to the leader. It fails if the host already knows a newer leader.
+func (c *controlClient) handshake(stream controlStream) error {
+	var stored []*pb.StoredSlot
+	if !c.welcomed {
+		stored = c.supervisor.table.storedSlots()
+	}
+	err := stream.Send(&pb.AttachRequest{Message: &pb.AttachRequest_Hello{Hello: &pb.HostHello{
+		Name: c.cfg.Name, Zone: c.cfg.Zone, Session: c.sessionID, Epoch: wire.EpochProto(c.fence.lastAcceptedEpoch()),
+		RunsAsRoot: os.Geteuid() == 0, Library: c.cfg.Version, Leaving: isClosed(c.shutdown.leaving), Capacity: c.supervisor.capacity(),
+		Ip: c.cfg.Advertise.String(), StoredSlots: stored,
+	}}})
+	if err != nil && !errors.Is(err, io.EOF) {
+		return fmt.Errorf("cannot send the handshake to the control plane: %w", err)
+	}
+	m, err := stream.Recv()
+	if err != nil {
+		return fmt.Errorf("no handshake response from the control plane: %w", err)
+	}
+	if r := m.GetRejection(); r != nil {
+		return fmt.Errorf("the control plane rejected this host: %s", r.GetReason())
+	}
+	if m.GetWelcome() == nil {
+		return errors.New("unexpected handshake response from the control plane")
+	}
+	c.launcher.relays.update(m.GetWelcome().GetRelays())
+	if err := c.fence.acceptEpoch(wire.Epoch(m.GetWelcome().GetEpoch())); err != nil {
+		return fmt.Errorf("cannot accept the leader's epoch: %w", err)
+	}
+	c.welcomed = true
+	c.supervisor.resume(m.GetWelcome().GetObsoleteSlots())
+	return nil
+}
+
+// execute runs a command from the leader. If it returns nil, any change to stored state is on disk.
+func (c *controlClient) execute(ctx context.Context, cmd *pb.HostCommand) error {
+	if err := c.fence.acceptEpoch(wire.Epoch(cmd.GetEpoch())); err != nil {
+		return err
+	}
+	switch {
+	case cmd.GetPrepare() != nil:
+		return c.launcher.prepare(ctx, workloadpb.TemplateFromProto(cmd.GetPrepare().GetTemplate()))
+	case cmd.GetAssign() != nil:
+		return c.supervisor.assign(assignmentFromProto(cmd.GetAssign()))
+	case cmd.GetStop() != nil:
+		return c.supervisor.stopSlot(stopFromProto(cmd.GetStop()))
+	case cmd.GetRelease() != nil:
+		c.permitExit(service.ExitPermission{Empty: cmd.GetRelease().GetEmpty(), Reason: cmd.GetRelease().GetReason()})
+		return nil
+	default:
+		return errcode.New(errcode.Invalid, "", "unknown host command type")
+	}
+}
+
+func stopFromProto(s *pb.StopCommand) service.Stop {
+	return service.Stop{
+		Slot: s.GetSlot(), RevisionUID: s.GetRevisionUid(), Drain: s.GetDrain().AsDuration(), Reason: s.GetReason(),
+		KeepLogs: s.GetKeepLogs(),
+	}
+}
+
+func assignmentFromProto(a *pb.AssignCommand) service.Assignment {
+	var replaces []service.Stop
+	for _, s := range a.GetReplaces() {
+		replaces = append(replaces, stopFromProto(s))
+	}
+	return service.Assignment{
+		Slot: a.GetSlot(), Service: a.GetService(), Revision: a.GetRevision(), RevisionUID: a.GetRevisionUid(), Group: a.GetGroup(),
+		Template: workloadpb.TemplateFromProto(a.GetTemplate()), RestartGeneration: a.GetRestartGeneration(), MinReady: a.GetMinReady().AsDuration(),
+		Token: a.GetAssignmentToken(), ProbeHostNames: a.GetProbeHostNames(), Sleep: fleet.SleepGeneration(a.GetSleepGeneration()),
+		Replaces: replaces, KeepInstance: a.GetKeepInstance(),
+		UserNumber: service.UserNumber{Holder: a.GetUserHolder(), Index: a.GetUserNumber()},
+		Tasks: service.TaskSource{
+			Queue: a.GetTasks().GetQueue(), QueueID: a.GetTasks().GetQueueId(), Count: int(a.GetTasks().GetCount()),
+			Timeout: a.GetTasks().GetTimeout().AsDuration(), ScheduledTime: a.GetTasks().GetScheduledTime(),
+		},
+	}
+}
+
+// downloadStallTimeout ends a download that makes no progress. A slow one may take any time.
+const downloadStallTimeout = time.Minute
+
+// fetchArtifact downloads the artifact with the given digest from the leader into w.
+func (c *controlClient) fetchArtifact(ctx context.Context, digest string, w io.Writer) error {
+	conn := c.leaderConn.Load()
+	if conn == nil {
+		return errNoLeader
+	}
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	stalled := time.AfterFunc(downloadStallTimeout, cancel)
+	defer stalled.Stop()
+	stream, err := pb.NewHostControlServiceClient(conn).FetchArtifact(ctx, &pb.FetchArtifactRequest{Digest: digest})
+	if err != nil {
+		return err
+	}
+	for {
+		m, err := stream.Recv()
+		if !stalled.Reset(downloadStallTimeout) {
+			return errcode.New(errcode.Unavailable, "", "no data was received for %s", downloadStallTimeout)
+		}
+		if errors.Is(err, io.EOF) {
+			return nil
+		}
+		if err != nil {
+			return err
+		}
+		if _, err := w.Write(m.GetChunk()); err != nil {
+			return err
+		}
+	}
+}
+
+// fetchSecret reads values of a secret from the leader.
+func (c *controlClient) fetchSecret(ctx context.Context, sel service.SecretSelector) (service.SecretValues, error) {
+	conn := c.leaderConn.Load()
+	if conn == nil {
+		return nil, errNoLeader
+	}
+	req := &pb.FetchSecretRequest{Name: sel.Name, Version: int32(sel.Version), Key: sel.Key}
+	resp, err := pb.NewHostControlServiceClient(conn).FetchSecret(ctx, req)
+	return resp.GetValues(), errcode.FromGRPC(err)
+}
+
+// queueClient returns a client of the leader's queues, or nil between sessions.
+func (c *controlClient) queueClient() pb.QueueWorkerServiceClient {
+	if conn := c.leaderConn.Load(); conn != nil {
+		return pb.NewQueueWorkerServiceClient(conn)
+	}
+	return nil
+}
+
+// pullCredentials returns the Docker config.json file in the latest version of a pull secret.
+func (c *controlClient) pullCredentials(ctx context.Context, name string) ([]byte, error) {
+	values, err := c.fetchSecret(ctx, service.SecretSelector{Name: name})
+	if err != nil {
+		return nil, fmt.Errorf("cannot fetch pull secret %s: %w", name, err)
+	}
+	return values.RegistryCredentials(name)
+}
+
+func isClosed(c <-chan struct{}) bool {
+	select {
+	case <-c:
+		return true
+	default:
+		return false
+	}
+}

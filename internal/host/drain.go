@@ -1,0 +1,126 @@
+package host
+
+import (
+	"time"
+
+	"github.com/fairlead-platform/fairlead/internal/host/process"
+	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
+	"github.com/fairlead-platform/fairlead/internal/base/retry"
+)
+
+// withdrawLocked marks an instance as draining and asks all gateways to stop using it.
+func (sv *supervisor) withdrawLocked(inst *instance, drain time.Duration) {
+	inst.stopping, inst.state = true, fleet.InstanceDraining
+	sv.table.drainSeq++
+	inst.drainSeq = sv.table.drainSeq
+	if inst.failedCheck == "" {
+		inst.detail = ""
+	}
+	inst.liveSince = time.Time{}
+	if inst.hasPort() {
+		sv.credits.Withdraw(inst.rec.ID, drain)
+	}
+	sv.launcher.queues.Drain(inst.rec.ID)
+	sv.table.pending.markChangedLocked(inst)
+}
+
+// drainAndStop stops an instance after withdrawLocked. It waits for gateways to acknowledge, and up
+// to timeout for requests to finish. It then starts the instance's grace period.
+func (sv *supervisor) drainAndStop(inst *instance, timeout time.Duration, reason string) {
+	started := time.Now()
+	sv.log.Info("draining instance", "instance", inst.rec.ID, "slot", inst.slotID(), "drain", timeout, "reason", reason)
+	if !sv.credits.AwaitWithdrawn(inst.rec.ID, sv.cfg.Timing.WithdrawTimeout) {
+		sv.log.Warn("timed out waiting for gateways to acknowledge an instance's removal", "instance", inst.rec.ID, "waited", time.Since(started))
+	}
+	if !sv.awaitDrained(inst, started.Add(timeout)) {
+		sv.log.Warn("drain timed out; requests may still be in flight", "instance", inst.rec.ID, "drain", timeout)
+	} else if limit := inst.rec.Assignment.Template.ScaleDownDrainTime(); !sv.awaitConnectionsClosed(inst, reason, started.Add(limit)) {
+		sv.log.Warn("drain timed out; clients still have open connections", "instance", inst.rec.ID, "drain", limit)
+	}
+	if sv.ctx.Err() != nil {
+		return // the next host process resumes the stop
+	}
+	if err := inst.proc.Terminate(); err != nil {
+		sv.log.Error("cannot terminate an instance", "instance", inst.rec.ID, "error", err)
+	}
+}
+
+// awaitDrained waits until gateways have finished their requests to the instance, and returns false
+// at the deadline. It stops waiting early if only disconnected gateways remain and the instance has
+// no connections, or if too many revisions are draining.
+func (sv *supervisor) awaitDrained(inst *instance, deadline time.Time) bool {
+	for {
+		if sv.credits.AwaitDrained(inst.rec.ID, min(sv.cfg.Timing.CheckInterval, time.Until(deadline))) {
+			return true
+		}
+		if _, connected := sv.credits.OutstandingCredits(inst.rec.ID); !connected && !process.HasConnection(inst.addr) {
+			sv.log.Info("instance has no open connections; not waiting for disconnected gateways to finish draining it", "instance", inst.rec.ID)
+			return true
+		}
+		if sv.table.exceedsDrainLimit(inst) {
+			sv.log.Warn("stopping an instance early because too many newer revisions are draining", "instance", inst.rec.ID, "revisions", maxDrainingRevisions)
+			return true
+		}
+		if sv.table.drainsForSleep(inst) {
+			deadline = time.Now().Add(drainTimeout(inst))
+		}
+		if !time.Now().Before(deadline) {
+			return false
+		}
+	}
+}
+
+const connectionPollInterval = 250 * time.Millisecond
+
+// awaitConnectionsClosed waits for the requests that resolvers and xDS clients sent directly to an
+// instance, if it is being stopped for lack of demand. The host cannot see these requests, so it waits
+// for their connections. It returns false at the deadline.
+func (sv *supervisor) awaitConnectionsClosed(inst *instance, reason string, deadline time.Time) bool {
+	for sv.table.mayAwaitConnections(inst, reason) && process.HasConnection(inst.addr) && !sv.table.exceedsDrainLimit(inst) {
+		if !time.Now().Before(deadline) {
+			return false
+		}
+		if !retry.Sleep(sv.ctx, connectionPollInterval) {
+			break
+		}
+	}
+	return true
+}
+
+// mayAwaitConnections reports whether the instance is stopping for lack of demand, and neither the
+// host's shutdown, another stop nor the slot's next process is waiting for it to exit.
+func (t *slotTable) mayAwaitConnections(inst *instance, reason string) bool {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	s := t.slots[inst.slotID()]
+	switch {
+	case s == nil || t.closing || !inst.hasPort():
+		return false
+	case reason != reasonSleep:
+		return reason == service.StopScaledDown
+	}
+	exclusive := inst.rec.Assignment.Template.Exclusive()
+	return s.rec.Stop == nil && (s.asleep() || !exclusive && s.countStoppingLocked() == 1)
+}
+
+// maxDrainingRevisions limits how many revisions of a service can drain at once, for example because
+// of WebSocket connections. Beyond the limit, the oldest is stopped.
+const maxDrainingRevisions = 5
+
+// exceedsDrainLimit reports whether the instance should be stopped early, because at least
+// maxDrainingRevisions other revisions of its service began draining after it and are still running.
+func (t *slotTable) exceedsDrainLimit(inst *instance) bool {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	later := map[string]bool{} // revision names
+	for _, s := range t.slots {
+		for _, other := range s.instances {
+			a := other.rec.Assignment
+			if a.Service == inst.rec.Assignment.Service && a.Revision != inst.rec.Assignment.Revision && other.drainSeq > inst.drainSeq && other.running() {
+				later[a.Revision] = true
+			}
+		}
+	}
+	return len(later) >= maxDrainingRevisions
+}

@@ -1,0 +1,130 @@
+package host_test
+
+import (
+	"fmt"
+	"net"
+	"slices"
+	"testing"
+	"time"
+
+	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+)
+
+func TestDrain_LimitsDrainingRevisions(t *testing.T) {
+	g := startGateway(t, "one")
+	r := startHost(t)
+	r.setGateways(t, g)
+	running := func() map[string]string { // instance IDs by revision
+		out := map[string]string{}
+		for _, inst := range r.Reports() {
+			out[inst.GetRevision()] = inst.GetId()
+		}
+		return out
+	}
+	name := func(n int) string { return fmt.Sprintf("hello-%05d", n) }
+	defer func() { // close the connections even on failure, or shutdown waits for the one-hour drain
+		ids := running()
+		g.mu.Lock()
+		defer g.mu.Unlock()
+		for _, id := range ids {
+			if err := g.returnLocked(id, g.busy[id]); err != nil {
+				t.Error(err)
+			}
+			g.busy[id] = 0
+		}
+	}()
+	for n := 1; n <= 7; n++ { // each revision has a long-lived connection and is replaced by the next
+		a := assignment(tenCreditTemplate())
+		a.Slot, a.Revision, a.Group = name(n)+".0", name(n), name(n)
+		if err := r.Assign(a); err != nil {
+			t.Fatal(err)
+		}
+		waitFor(t, a.Revision+" has credits", func() bool { id := running()[a.Revision]; return id != "" && g.balance(id) == 10 })
+		g.mu.Lock()
+		g.busy[running()[a.Revision]] = 1
+		g.mu.Unlock()
+		if n == 7 {
+			break
+		}
+		if err := r.Stop(service.Stop{Slot: a.Slot, Drain: time.Hour}); err != nil {
+			t.Fatal(err)
+		}
+		waitFor(t, a.Revision+" drains", func() bool { return r.OutstandingCredits(running()[a.Revision]) == 1 || n == 6 })
+	}
+	waitFor(t, "the oldest revision exits", func() bool { return running()[name(1)] == "" })
+	for n := 2; n <= 7; n++ {
+		if running()[name(n)] == "" {
+			t.Errorf("%s was stopped too", name(n))
+		}
+	}
+}
+
+func TestDrain_StopForLackOfDemandWaitsForDirectConnections(t *testing.T) {
+	stop := func(reason string) func(*fixture, service.Assignment) error {
+		return func(r *fixture, a service.Assignment) error {
+			return r.Stop(service.Stop{Slot: a.Slot, Drain: a.Template.ScaleDownDrainTime(), Reason: reason})
+		}
+	}
+	sleep := func(r *fixture, a service.Assignment) error {
+		a.Sleep = a.Sleep.Sleep()
+		return r.Assign(a)
+	}
+	for _, tt := range []struct {
+		name    string
+		stop    func(*fixture, service.Assignment) error
+		timeout time.Duration
+		waits   bool
+	}{
+		{"scale-down", stop(service.StopScaledDown), time.Hour, true},
+		{"sleep", sleep, time.Hour, true},
+		{"scale-down past the deadline", stop(service.StopScaledDown), time.Millisecond, false},
+		{"sleep past the deadline", sleep, time.Millisecond, false},
+		{"other stop", stop("replaced"), time.Hour, false},
+	} {
+		t.Run(tt.name, func(t *testing.T) {
+			r, a := startHost(t), assignment(tenCreditTemplate())
+			a.Template.Drain, a.Template.RequestTimeout = time.Millisecond, tt.timeout
+			r.assign(t, a.Template)
+			address := r.awaitLive(t).GetAddress()
+			conn, err := net.Dial("tcp", address)
+			if err != nil {
+				t.Fatal(err)
+			}
+			defer conn.Close()
+			if err := tt.stop(r, a); err != nil {
+				t.Fatal(err)
+			}
+			if tt.waits {
+				time.Sleep(500 * time.Millisecond)
+				get(t, address, "/")
+				conn.Close()
+			}
+			waitFor(t, "the process exits", func() bool {
+				return !slices.ContainsFunc(r.Reports(), func(i *pb.InstanceReport) bool { return i.GetState() != "dormant" })
+			})
+		})
+	}
+}
+
+// An exclusive handover starts the next revision once a stopped slot reports no process.
+func TestStop_ReportsProcessThatWasBeingLaunched(t *testing.T) {
+	r := startHost(t)
+	for delay := range 12 {
+		a := assignment(service.Template{Command: []string{"sleep", "60"}})
+		if err := r.Assign(a); err != nil {
+			t.Fatal(err)
+		}
+		time.Sleep(time.Duration(delay) * time.Millisecond) // vary the stage of the launch
+		if err := r.Stop(service.Stop{Slot: a.Slot, RevisionUID: a.RevisionUID}); err != nil {
+			t.Fatal(err)
+		}
+		known := len(r.Reports())
+		for end := time.Now().Add(100 * time.Millisecond); known == 0 && time.Now().Before(end); time.Sleep(100 * time.Microsecond) {
+			if late := r.Reports(); len(late) > 0 {
+				t.Fatalf("instance %s appeared after its stop was acknowledged", late[0].GetId())
+			}
+		}
+		waitFor(t, "the instance stops", func() bool { return len(r.Reports()) == 0 })
+	}
+}

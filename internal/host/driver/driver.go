@@ -1,0 +1,181 @@
+// Package driver defines how a host runs instances. Packages process and container implement
+// [Driver], and package drivertest checks that they behave alike.
+package driver
+
+import (
+	"context"
+	"fmt"
+	"net/netip"
+	"strings"
+	"syscall"
+
+	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+)
+
+// Driver starts instances that outlive the host process. It is safe for concurrent use.
+//
+// Errors caused by the template, rather than by the host, have the code errcode.Invalid.
+type Driver interface {
+	// Prepare checks that the template can run on this host, and downloads what it needs.
+	Prepare(ctx context.Context, t service.Template) error
+	// Start starts an instance, whether or not Prepare was called. On error, nothing is left running.
+	// ctx does not limit the instance's lifetime.
+	Start(ctx context.Context, spec Spec) (Instance, error)
+	// Adopt returns an instance that an earlier host process started or tried to start. If it is no
+	// longer running, its PID is zero and Wait reports how it ended.
+	Adopt(ref Ref) (Instance, error)
+	// Cleanup releases what an exited instance or a failed Start left behind. It is idempotent. The
+	// caller then removes the directories in ref.
+	Cleanup(ref Ref) error
+}
+
+// Instance is a main process and its descendants. It is safe for concurrent use.
+type Instance interface {
+	// PID returns the ID of the main process in the host's PID namespace.
+	PID() int
+	// Wait blocks until all of the instance's processes have exited. It must be called exactly once.
+	// It fails only if ctx is done first, which leaves the instance running for a later Adopt.
+	Wait(ctx context.Context) (Exit, error)
+	// Terminate signals the application, even behind a shell. The instance is killed if it outlasts
+	// the template's grace period, even if the host is down by then. Further calls have no effect.
+	Terminate() error
+	// Kill sends SIGKILL to all of the instance's processes.
+	Kill() error
+	// CheckListening reports whether one of the instance's own processes listens on its port. With
+	// diagnose, it runs a slower search to explain a failure.
+	CheckListening(diagnose bool) SocketState
+	// Exec runs a command with the instance's user, environment, files and limits, and kills it when
+	// ctx is done. A nonzero exit code is not an error.
+	Exec(ctx context.Context, command []string) (ExecResult, error)
+}
+
+// Ref is the part of a [Spec] that the host stores, and so still has after a restart.
+type Ref struct {
+	ID       string
+	Template service.Template
+	// Addr is where clients reach the instance. Its port is zero if the instance serves nothing.
+	Addr netip.AddrPort
+	// Dir holds the instance's files. The host owns it, and other users can traverse it.
+	Dir string
+	// StateDir holds the driver's files for this instance. Only the host's user can access it.
+	StateDir string
+}
+
+// Spec describes an instance to start. The caller creates Dir and StateDir.
+type Spec struct {
+	Ref
+	// UserNumber selects a container's user IDs on a root host.
+	UserNumber service.UserNumber
+	// Env is the environment, including the template's. The driver adds defaults such as PATH and HOME,
+	// and expands $(VAR) in the command. Values may be secret and must not be written to disk.
+	Env map[string]string
+	// User is the host account to run as. Nil means the host's own.
+	User *User
+	// WorkDir is a directory on the host that replaces the template's working directory, if set.
+	WorkDir string
+	// Mounts lists host files that the instance needs. A driver whose instances share the host's file
+	// system leaves them at their source paths.
+	Mounts []Mount
+	// Cgroups lists the cgroup directories that the workload joins before it runs any of its own code.
+	Cgroups []string
+	// LogPath is the file for the instance's output. It is rotated at MaxLogSize bytes.
+	LogPath    string
+	MaxLogSize int64
+	// Record is opaque data that the instance's shim keeps in memory, as a backup for the host.
+	Record []byte
+}
+
+// EnvInstance is the environment variable that holds the instance's ID. [Spec.Env] must include it,
+// because it identifies the processes of an instance whose shim was killed.
+const EnvInstance = "FAIRLEAD_INSTANCE"
+
+// User is an account on the host.
+type User struct {
+	Name       string
+	Home       string // empty if the account has no home directory
+	Credential *syscall.Credential
+}
+
+// Mount exposes the host's file or directory Source at Target, read-only.
+type Mount struct{ Source, Target string }
+
+// SocketState describes whether an instance is listening on its assigned address.
+type SocketState struct {
+	Listening bool
+	Detail    string // why the instance cannot serve; may be empty if no diagnosis was requested
+	Unknown   bool   // the sockets could not be listed
+	Suspended bool   // the listening process is paused by SIGSTOP or a debugger
+	// OtherListener is an address on which the instance listens, if it uses only other ports.
+	OtherListener netip.AddrPort
+}
+
+// ExecResult is the result of [Instance.Exec].
+type ExecResult struct {
+	Code   int    // the exit code, or 128 plus the number of the fatal signal
+	Output []byte // the first 4 KiB of standard output and standard error
+}
+
+// Exit describes how an instance ended.
+type Exit struct {
+	Code   int            // the main process's exit code, if Signal is zero
+	Signal syscall.Signal // the signal that ended the main process
+	// GraceExpired is set if processes were killed because they outlasted the grace period.
+	GraceExpired bool
+	// OutOfMemory is set by the owner of the instance's cgroups if it exceeded its memory limit.
+	OutOfMemory bool
+	// Unknown is set if no status was recorded, because the shim was killed or the machine restarted.
+	Unknown bool
+	// Detail optionally explains the exit, for display.
+	Detail string
+}
+
+// String returns a short status such as "exit status 7".
+func (e Exit) String() string {
+	switch {
+	case e.OutOfMemory:
+		return "out of memory"
+	case e.Unknown:
+		return "unknown (the shim was killed)"
+	case e.GraceExpired:
+		return "killed after the grace period"
+	case e.Signal != 0:
+		return "signal: " + e.Signal.String()
+	default:
+		return fmt.Sprintf("exit status %d", e.Code)
+	}
+}
+
+// ExpandVars replaces $(VAR) with values from env, following the Kubernetes rules for container commands:
+// unknown variables are left unchanged, and $$ is a literal $.
+func ExpandVars(s string, env map[string]string) string {
+	var out strings.Builder
+	for i := 0; i < len(s); i++ {
+		if s[i] != '$' || i+1 == len(s) {
+			out.WriteByte(s[i])
+			continue
+		}
+		text, used := expandAfterDollar(s[i+1:], env)
+		out.WriteString(text)
+		i += used
+	}
+	return out.String()
+}
+
+// expandAfterDollar expands the text after a $ and returns the result and the number of bytes consumed.
+func expandAfterDollar(rest string, env map[string]string) (string, int) {
+	switch rest[0] {
+	case '$':
+		return "$", 1
+	case '(':
+		end := strings.IndexByte(rest, ')')
+		if end < 0 {
+			return "$(", 1
+		}
+		if value, ok := env[rest[1:end]]; ok {
+			return value, end + 1
+		}
+		return "$" + rest[:end+1], end + 1
+	default:
+		return "$" + rest[:1], 1
+	}
+}

@@ -1,0 +1,251 @@
+// Package host implements the host role. The supervisor keeps the assigned slots running, the
+// launcher starts their processes, and the control client exchanges commands and reports with the
+// leader. Assignments are on disk, so instances survive both a control-plane outage and a crash of
+// the host process. Start with [Host].
+package host
+
+import (
+	"cmp"
+	"context"
+	"hash/maphash"
+	"log/slog"
+	"path/filepath"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/host/certs"
+	"github.com/fairlead-platform/fairlead/internal/host/credits"
+	"github.com/fairlead-platform/fairlead/internal/host/instanceapi"
+	"github.com/fairlead-platform/fairlead/internal/host/logs"
+	"github.com/fairlead-platform/fairlead/internal/host/probes"
+	"github.com/fairlead-platform/fairlead/internal/host/process"
+	"github.com/fairlead-platform/fairlead/internal/host/statedir"
+	"github.com/fairlead-platform/fairlead/internal/host/users"
+	"github.com/fairlead-platform/fairlead/internal/base/fsutil"
+	"github.com/fairlead-platform/fairlead/internal/base/retry"
+)
+
+// diskCheckInterval is how often reserved disk space is replenished.
+const diskCheckInterval = time.Second
+
+// oomCheckInterval is how often running instances are checked for out-of-memory kills.
+const oomCheckInterval = 5 * time.Second
+
+// portReuseDelay is how long a released port is kept from other slots.
+const portReuseDelay = 10 * time.Minute
+
+// artifactRetention is how long unused artifacts are cached.
+const artifactRetention = 10 * time.Minute
+
+// Host connects the components of the host role, and starts and stops them in order.
+type Host struct {
+	cfg          Config
+	log          *slog.Logger
+	dir          *statedir.Dir
+	supervisor   *supervisor
+	launcher     *launcher
+	credits      *credits.Broker
+	control      *controlClient
+	corruptSlots map[string]bool // slots whose records were corrupt at startup
+
+	ctx     context.Context // outlives Run's context, to stay connected while instances drain
+	cancel  context.CancelFunc
+	workers sync.WaitGroup
+	keep    atomic.Bool // see KeepInstances
+}
+
+// New locks the host's directory and loads its assignments. It returns [errcode.Conflict] if
+// another process holds the lock.
+func New(cfg Config) (*Host, error) {
+	cfg, err := cfg.withDefaults()
+	if err != nil {
+		return nil, err
+	}
+	h := &Host{cfg: cfg, log: cfg.Logger.With("host", cfg.Name)}
+	if h.dir, err = openStateDir(cfg.Dir, h.log); err != nil {
+		return nil, err
+	}
+	h.ctx, h.cancel = context.WithCancel(context.Background())
+	if err := h.assemble(cfg); err != nil {
+		h.cancel()
+		h.dir.Close()
+		return nil, err
+	}
+	return h, nil
+}
+
+// assemble loads the stored state, and creates and connects the host's components.
+func (h *Host) assemble(cfg Config) error {
+	registry := &PortRegistry{
+		Dir: cfg.PortDir, Owner: cfg.Dir, First: cfg.PortFirst, Last: cfg.PortLast,
+		Now: cfg.Now, ReuseDelay: portReuseDelay,
+	}
+	boot, bootErr := process.BootID()
+	hostID, hostIDErr := loadHostID(h.dir)
+	fence, fenceErr := loadFence(h.dir)
+	slots, corrupt, err := statedir.ReadAll[slotRecord](h.dir, dirSlots)
+	if err := cmp.Or(bootErr, hostIDErr, registry.Init(), fenceErr, err); err != nil {
+		return err
+	}
+	userDir := users.InstancesDir(filepath.Join(cfg.InstanceDir, hostID))
+	if err := fsutil.IgnoreNotExist(userDir.Check()); err != nil && cfg.UIDFirst != 0 {
+		return err
+	}
+	for _, dir := range []string{h.dir.Path(dirUsers), h.dir.Path(dirImages, "users")} {
+		if err := (users.Allocator{Dir: dir, MachineDir: cfg.PortDir}).Announce(); err != nil {
+			return err
+		}
+	}
+	session := newID(cfg.Now())
+
+	l := &launcher{cfg: cfg, dir: h.dir, userDir: userDir, relays: &relayList{dir: h.dir, servers: cfg.ViewServers}}
+	l.relays.load()
+	l.sandbox = newSandbox(cfg, h.dir.Path(dirUsers))
+	table := &slotTable{slots: map[string]*slot{}, instances: map[string]*instance{}, pending: newPendingReport()}
+	sv := &supervisor{
+		cfg: cfg, log: h.log, dir: h.dir, ports: registry, launcher: l, bootID: boot, ctx: h.ctx,
+		table: table, files: &slotFiles{dir: h.dir, table: table, log: h.log, seed: maphash.MakeSeed()}, started: make(chan struct{}),
+		probeMetrics: probes.NewMetrics(cfg.Name, cfg.Metrics), wakeLatency: newWakeLatency(cfg.Name, cfg.Metrics),
+	}
+	for name, r := range slots {
+		sv.table.slots[name] = newSlot(r)
+	}
+	if err := sv.written.load(h.dir); err != nil {
+		return err
+	}
+	sv.credits, err = credits.Open(h.ctx, credits.Config{
+		Hello:       &pb.CreditHello{Host: cfg.Name, Zone: cfg.Zone, Session: session},
+		DialOptions: cfg.DialGateway, MaxRedialDelay: cfg.Timing.Redial, Dir: h.dir, Now: cfg.Now,
+		ReleasePort: registry.Release, OnChange: sv.table.markAllChanged, OnDemand: sv.wakeGroup,
+	})
+	if err != nil {
+		return err
+	}
+	sv.table.strandedCredits = sv.credits.StrandedCredits
+	if sv.taskLogs, err = logs.OpenTaskArchive(h.dir.Path(dirTaskLogs)); err != nil {
+		return err
+	}
+	h.supervisor, h.launcher, h.credits, h.corruptSlots = sv, l, sv.credits, corrupt
+	h.control = &controlClient{
+		cfg: cfg, log: h.log, ctx: h.ctx, sessionID: session,
+		fence: storedFence{dir: h.dir, fence: fence}, shutdown: newShutdownState(),
+		supervisor: sv, launcher: l, credits: h.credits,
+		logs: logs.Sender{CurrentLogs: sv.table.instanceLogs, Archive: logs.ArchiveDir(h.dir.Path(dirFailedLogs)), Tasks: sv.taskLogs},
+	}
+	sv.control = h.control
+	l.artifacts = newArtifactCache(h.dir.Path(dirArtifacts), h.control.fetchArtifact, h.log)
+	l.secrets = &secretCache{Dir: h.dir.Path(dirSecrets), Fetch: h.control.fetchSecret}
+	l.processes = &process.Driver{Path: cfg.Path, Isolated: cfg.UIDFirst != 0, Artifact: l.artifacts.get}
+	l.certs = &certs.Manager{Issuer: cfg.Identities, Dir: h.dir.Path(dirIdentities), Connected: h.control.connected, Renewed: l.certRenewed, Log: h.log}
+	if l.containers, err = h.newContainerDriver(); err != nil {
+		return err
+	}
+	if l.queues, err = instanceapi.OpenQueueProxy(h.ctx, h.dir, h.control.queueClient); err != nil {
+		return err
+	}
+	l.instanceAPI, err = instanceapi.Open(h.dir, sv.table, l.queues, cfg.Metrics) // last, because it opens a listener
+	return err
+}
+
+// Health returns [errcode.Exhausted] while the host's disk is full.
+func (h *Host) Health() error { return h.dir.Health() }
+
+// Connected reports whether the host has a session with the control-plane leader.
+func (h *Host) Connected() bool { return h.control.connected() }
+
+// KeepInstances has the effect of [Config.KeepInstances], if it is called before Run's context is done.
+func (h *Host) KeepInstances() { h.keep.Store(true) }
+
+// Run adopts running instances and supervises the assigned slots until ctx is done. It starts no
+// process before it has tried to ask the leader which slots are still assigned. Unless
+// KeepInstances is set, it then waits for other hosts to take over, and drains and stops the
+// remaining instances. Assignments stay on disk. Run may be called only once.
+func (h *Host) Run(ctx context.Context) error {
+	defer h.dir.Close()
+	defer h.launcher.userDir.RemoveIfEmpty()
+	defer h.launcher.sandbox.cgroups.RemoveIfEmpty()
+	defer h.launcher.instanceAPI.Close()
+	defer h.launcher.queues.Wait()
+	defer h.credits.Wait()
+	defer h.supervisor.workers.Wait()
+	defer h.workers.Wait()
+	defer h.cancel()
+	cleanUp, err := h.supervisor.adoptInstances(h.corruptSlots)
+	if err != nil {
+		return err
+	}
+	h.credits.Start()
+	h.workers.Go(h.control.run)
+	h.workers.Go(func() { h.launcher.instanceAPI.Serve(h.ctx) })
+	h.workers.Go(cleanUp)
+	h.workers.Go(h.launcher.containers.Images.CleanUp)
+	h.workers.Go(h.deleteExpiredTaskLogs) // also loads the archive
+	h.startMaintenance()
+	select {
+	case <-h.supervisor.started: // a leader has answered, or none can
+	case <-time.After(h.cfg.Timing.FirstContactTimeout):
+	case <-ctx.Done():
+	}
+	h.supervisor.startSupervising()
+	<-ctx.Done()
+	if !h.cfg.KeepInstances && !h.keep.Load() {
+		h.control.requestEvacuation()
+		h.supervisor.shutDown()
+		h.awaitExitsReported()
+		h.control.reportStopped()
+	}
+	h.cancel()
+	h.supervisor.slotWorkers.Wait()
+	return h.credits.SaveExits()
+}
+
+// awaitExitsReported waits up to a second for the leader and gateways to learn that the instances
+// have exited. Disconnected peers are notified when the host next starts.
+func (h *Host) awaitExitsReported() {
+	for deadline := time.Now().Add(time.Second); time.Now().Before(deadline); time.Sleep(reportBatchDelay) {
+		if _, awaited := h.credits.PendingExits(); !awaited && (!h.Connected() || h.supervisor.table.removalsReported() && h.launcher.queues.Delivered()) {
+			return
+		}
+	}
+}
+
+func (h *Host) deleteExpiredTaskLogs() {
+	if err := h.supervisor.taskLogs.DeleteExpired(time.Now()); err != nil {
+		h.log.Error("cannot delete the logs of old tasks", "error", err)
+	}
+}
+
+// startMaintenance starts periodic tasks such as certificate renewal.
+func (h *Host) startMaintenance() {
+	every := func(interval time.Duration, task func()) {
+		h.workers.Go(func() {
+			for retry.Sleep(h.ctx, interval) {
+				task()
+			}
+		})
+	}
+	every(oomCheckInterval, h.supervisor.killAfterOOM)
+	every(diskCheckInterval, h.dir.Ballast.Refill)
+	every(time.Minute, h.launcher.containers.Images.Trim)
+	every(time.Hour, h.deleteExpiredTaskLogs)
+	every(time.Minute, func() {
+		_, templates := h.supervisor.table.resourcesInUse()
+		// The delay covers the time between a revision's preparation and its assignment.
+		if err := h.launcher.secrets.DeleteUnused(templates, time.Now().Add(-time.Minute)); err != nil {
+			h.log.Error("cannot delete unused secrets", "error", err)
+		}
+		digests := digestsOf(templates)
+		if err := h.launcher.artifacts.deleteUnused(digests, time.Now().Add(-artifactRetention)); err != nil {
+			h.log.Error("cannot delete unused artifacts", "error", err)
+		}
+	})
+	if h.launcher.certs.Enabled() {
+		every(h.cfg.Timing.CertCheckInterval, func() {
+			services, _ := h.supervisor.table.resourcesInUse()
+			h.launcher.certs.Refresh(h.ctx, services)
+			h.launcher.certs.AdvanceRotation(h.ctx, services, h.supervisor.files)
+		})
+	}
+}

@@ -1,0 +1,111 @@
+package process
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"net"
+	"os"
+	"path/filepath"
+	"syscall"
+
+	"github.com/fairlead-platform/fairlead/internal/host/driver"
+	"github.com/fairlead-platform/fairlead/internal/host/shim"
+)
+
+// startShim starts a shim and returns its first connection. The socket is created before the process,
+// so whenever the host crashes, its successor can reach every shim that exists.
+func startShim(ref driver.Ref) (*os.Process, *shimConn, error) {
+	listener, err := withSocketPath(ref.StateDir, listenUnix)
+	if err != nil {
+		return nil, nil, err
+	}
+	defer listener.Close()
+	r, w, err := os.Pipe()
+	if err != nil {
+		return nil, nil, err
+	}
+	defer r.Close()
+	defer w.Close()
+	if err := w.Chmod(0o622); err != nil { // lets a workload of any user open /dev/stdout
+		return nil, nil, err
+	}
+	// Without this file, as on a full disk, killOrphans still has its other criteria.
+	_ = os.WriteFile(filepath.Join(ref.StateDir, filePipe), []byte(pipeID(os.Getpid(), w.Fd())), 0o600)
+	conn, err := dialShim(ref.StateDir)
+	if err != nil {
+		return nil, nil, err
+	}
+	child, err := os.StartProcess(shim.ThisProgram, []string{shim.Name, ref.ID}, &os.ProcAttr{
+		Dir: "/", Env: []string{"GOMAXPROCS=1", "GOGC=25"}, Files: []*os.File{r, w, w, listener},
+		Sys: &syscall.SysProcAttr{Setsid: true},
+	})
+	if err != nil {
+		conn.Close()
+		return nil, nil, cmp.Or(errors.Unwrap(err), err) // without the path, which means nothing to users
+	}
+	return child, conn, nil
+}
+
+// withSocketPath calls use with a path to a shim's socket that fits in a socket address, however
+// long stateDir is.
+func withSocketPath[T any](stateDir string, use func(path string) (T, error)) (zero T, _ error) {
+	dir, err := os.Open(stateDir)
+	if err != nil {
+		return zero, err
+	}
+	defer dir.Close()
+	return use(fmt.Sprintf("/proc/self/fd/%d/%s", dir.Fd(), fileSocket))
+}
+
+func listenUnix(path string) (*os.File, error) {
+	l, err := net.ListenUnix("unix", &net.UnixAddr{Name: path})
+	if err != nil {
+		return nil, err
+	}
+	l.SetUnlinkOnClose(false)
+	defer l.Close()
+	return l.File()
+}
+
+// shimConn is a connection to a shim. Methods that take a context close it when that is done.
+type shimConn struct {
+	net.Conn
+	replies *json.Decoder
+}
+
+func dialShim(stateDir string) (*shimConn, error) {
+	conn, err := withSocketPath(stateDir, func(path string) (net.Conn, error) { return net.Dial("unix", path) })
+	if err != nil {
+		return nil, err
+	}
+	return &shimConn{Conn: conn, replies: json.NewDecoder(conn)}, nil
+}
+
+func (c *shimConn) send(request any) error { return json.NewEncoder(c).Encode(request) }
+
+func (c *shimConn) receive(ctx context.Context, reply any) error {
+	stop := context.AfterFunc(ctx, func() { c.Close() })
+	err := c.replies.Decode(reply)
+	if !stop() {
+		return ctx.Err()
+	}
+	return err
+}
+
+func (c *shimConn) call(ctx context.Context, request, reply any) error {
+	stop := context.AfterFunc(ctx, func() { c.Close() })
+	err := c.send(request)
+	if !stop() || err != nil {
+		return cmp.Or(ctx.Err(), err)
+	}
+	return c.receive(ctx, reply)
+}
+
+// isShimGone reports whether an error from dialing or sending means that the shim has exited.
+func isShimGone(err error) bool {
+	return errors.Is(err, os.ErrNotExist) || errors.Is(err, net.ErrClosed) || errors.Is(err, syscall.EPIPE) ||
+		errors.Is(err, syscall.ECONNREFUSED) || errors.Is(err, syscall.ECONNRESET)
+}

@@ -1,0 +1,210 @@
+package host
+
+import (
+	"crypto/rand"
+	"errors"
+	"fmt"
+	"hash/maphash"
+	"log/slog"
+	"maps"
+	"path/filepath"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/oklog/ulid/v2"
+
+	"github.com/fairlead-platform/fairlead/internal/host/certs"
+	"github.com/fairlead-platform/fairlead/internal/host/cgroup"
+	"github.com/fairlead-platform/fairlead/internal/host/driver"
+	"github.com/fairlead-platform/fairlead/internal/host/instanceapi"
+	"github.com/fairlead-platform/fairlead/internal/host/statedir"
+	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
+)
+
+// Entries of the state directory that this package owns.
+const (
+	dirSlots      = "slots"
+	dirInstances  = "instances"
+	dirLogs       = "logs"
+	dirFailedLogs = "failed-logs"
+	dirTaskLogs   = "task-logs"
+	dirShims      = "shims"
+	dirWork       = "work"
+	dirArtifacts  = "artifacts"
+	dirSecrets    = "secrets"
+	dirUsers      = "users"
+	dirImages     = "containers"
+	dirIdentities = "identities"
+	fileFence     = "fence.json" // highest accepted leader epochs, for rejecting stale leaders
+	fileRelays    = "relays.json"
+	fileVolumes   = "volumes.json" // see writtenVolumes
+	fileHostID    = "marker.json"  // the state directory's random ID
+)
+
+func openStateDir(root string, log *slog.Logger) (*statedir.Dir, error) {
+	return statedir.Open(root, log, dirSlots, dirInstances, dirLogs, dirShims, dirWork, dirArtifacts, dirSecrets, instanceapi.QueueDir)
+}
+
+// slotFiles keeps the records of slots and instances on disk in step with the table.
+type slotFiles struct {
+	dir   *statedir.Dir
+	table *slotTable
+	log   *slog.Logger
+
+	locks [64]sync.Mutex // taken before table.mu
+	seed  maphash.Seed   // hashes slot IDs to locks
+}
+
+// lock orders the writes of a slot's and its instances' records, until unlock is called.
+func (sf *slotFiles) lock(slot string) (unlock func()) {
+	mu := &sf.locks[maphash.String(sf.seed, slot)%uint64(len(sf.locks))]
+	mu.Lock()
+	return mu.Unlock
+}
+
+// slotRecord is the state of a slot that is saved to disk.
+type slotRecord struct {
+	Assignment service.Assignment `json:"assignment"`
+	Stop       *service.Stop      `json:"stop,omitempty"` // non-nil if the slot is stopping
+	// Restarts counts the slot's earlier processes under this assignment.
+	Restarts int `json:"restarts"`
+	// FailedLaunches counts the Restarts that followed a launch that failed because of the host.
+	FailedLaunches int `json:"failedLaunches,omitempty"`
+	// Port is the port of the slot's latest process, which the next process reuses.
+	Port int `json:"port,omitempty"`
+	// Inheritable is set if the slot's processes have a [fleet.InheritableID].
+	Inheritable bool `json:"inheritable,omitempty"`
+	// Fallback is the replaced assignment, for as long as [service.StopOnTrial] allows its return.
+	Fallback *service.Assignment `json:"fallback,omitempty"`
+}
+
+// instanceID returns the ID for a process of the slot. See [fleet.InstanceID].
+func (r *slotRecord) instanceID(ulid, host string) string {
+	if r.Inheritable {
+		return fleet.InheritableID(ulid, host, r.Assignment.Service)
+	}
+	return fleet.InstanceID(ulid, host, r.Assignment.Slot, r.Assignment.RevisionUID)
+}
+
+// Check returns an error if the record does not match its file name.
+func (r slotRecord) Check(fileName string) error {
+	if r.Assignment.Slot != fileName {
+		return fmt.Errorf("record belongs to another slot, %q", r.Assignment.Slot)
+	}
+	return nil
+}
+
+// instanceRecord is the persisted state of an instance. It is written before the process starts, and
+// again when it first becomes ready. The instance's shim holds a copy.
+type instanceRecord struct {
+	ID         string             `json:"id"`
+	Assignment service.Assignment `json:"assignment"` // at the time of launch
+	Restarts   int                `json:"restarts"`
+	Port       int                `json:"port"`
+	Dir        string             `json:"dir,omitempty"`  // deleted with the instance
+	User       *driver.User       `json:"user,omitempty"` // nil means the host's user
+	Cgroup     cgroup.Group       `json:"cgroup,omitempty"`
+	Task       taskRecord         `json:"task,omitzero"`
+	// FailedLaunches is the value of [slotRecord.FailedLaunches] when this instance was launched.
+	FailedLaunches int `json:"failedLaunches,omitempty"`
+	// Announced is true if gateways may know about the instance or, for a task, once it has started.
+	Announced bool   `json:"offered,omitempty"`
+	Boot      string `json:"boot"`          // the machine's boot ID at launch
+	Pid       int    `json:"pid,omitempty"` // never signaled: it may have been reused
+}
+
+// Check returns an error if the record does not match its file name or has an invalid slot.
+func (r instanceRecord) Check(fileName string) error {
+	if r.ID != fileName || !statedir.SafeName.MatchString(r.Assignment.Slot) {
+		return fmt.Errorf("record has unexpected instance ID %q or invalid slot %q", r.ID, r.Assignment.Slot)
+	}
+	return nil
+}
+
+func slotFile(id string) string { return filepath.Join(dirSlots, id+".json") }
+
+func instanceFile(id string) string { return filepath.Join(dirInstances, id+".json") }
+
+// hostIDRecord stores the random ID of a state directory.
+type hostIDRecord struct {
+	HostID string `json:"marker"`
+}
+
+// loadHostID returns the random ID that distinguishes this host's resources from those of other hosts
+// on the machine. It generates one if there is none on disk.
+func loadHostID(dir *statedir.Dir) (string, error) {
+	m, err := statedir.ReadOrReset[hostIDRecord](dir, fileHostID)
+	if err != nil || statedir.SafeName.MatchString(m.HostID) {
+		return m.HostID, err
+	}
+	m.HostID = newID(time.Now())
+	return m.HostID, dir.WriteWithBackup(fileHostID, m)
+}
+
+func newID(now time.Time) string { return ulid.MustNew(ulid.Timestamp(now), rand.Reader).String() }
+
+func (r *instanceRecord) certRecipient() certs.Instance {
+	return certs.Instance{ID: r.ID, Holder: certHolder(r.Assignment), Dir: r.Dir, User: r.User, Serves: r.Port != 0}
+}
+
+func certHolder(a service.Assignment) certs.Holder {
+	return certs.Holder{Service: a.Service, RevisionUID: a.RevisionUID}
+}
+
+// Tokens returns the assignment tokens of all slots and instances, for a CA rotation to replace.
+func (sf *slotFiles) Tokens() []string {
+	sf.table.mu.Lock()
+	defer sf.table.mu.Unlock()
+	tokens := map[string]bool{}
+	for _, s := range sf.table.slots {
+		tokens[s.rec.Assignment.Token] = true
+		for _, inst := range s.instances {
+			tokens[inst.assignmentToken()] = true
+		}
+	}
+	return slices.Collect(maps.Keys(tokens))
+}
+
+// ReplaceTokens saves the renewed tokens, which are keyed by the old ones.
+func (sf *slotFiles) ReplaceTokens(renewed map[string]string) (err error) {
+	sf.table.mu.Lock()
+	names := slices.Collect(maps.Keys(sf.table.slots))
+	sf.table.mu.Unlock()
+	for _, name := range names {
+		err = errors.Join(err, sf.replaceTokensInSlot(name, renewed))
+	}
+	return err
+}
+
+func (sf *slotFiles) replaceTokensInSlot(name string, renewed map[string]string) error {
+	defer sf.lock(name)()
+	sf.table.mu.Lock()
+	s := sf.table.slots[name]
+	if s == nil {
+		sf.table.mu.Unlock()
+		return nil
+	}
+	rec := s.rec
+	sf.table.mu.Unlock()
+	token, replace := renewed[rec.Assignment.Token]
+	if replace {
+		rec.Assignment.Token = token
+		if err := sf.dir.Write(slotFile(name), rec); err != nil {
+			return err
+		}
+	}
+	sf.table.mu.Lock()
+	defer sf.table.mu.Unlock()
+	if replace {
+		s.rec.Assignment.Token = token
+	}
+	for _, inst := range s.instances {
+		if token, ok := renewed[inst.assignmentToken()]; ok {
+			inst.renewedToken.Store(&token)
+			sf.table.pending.markChangedLocked(inst)
+		}
+	}
+	return nil
+}

@@ -1,0 +1,120 @@
+package host_test
+
+import (
+	"context"
+	"net"
+	"os"
+	"path/filepath"
+	"testing"
+	"time"
+
+	"google.golang.org/grpc"
+
+	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/host"
+	"github.com/fairlead-platform/fairlead/internal/testutil/hosttest"
+)
+
+// judge is a control plane that answers a hello, or hangs if answer returns nil.
+type judge struct {
+	pb.UnimplementedHostControlServiceServer
+	answer func(*pb.HostHello) *pb.AttachResponse
+}
+
+func (j judge) Attach(stream grpc.BidiStreamingServer[pb.AttachRequest, pb.AttachResponse]) error {
+	m, err := stream.Recv()
+	if answer := j.answer(m.GetHello()); err == nil && answer != nil {
+		err = stream.Send(answer)
+	}
+	for err == nil {
+		_, err = stream.Recv()
+	}
+	return nil
+}
+
+func TestRun_AsksLeaderBeforeStartingStoredSlots(t *testing.T) {
+	welcome := func(obsolete bool) func(*pb.HostHello) *pb.AttachResponse {
+		return func(hello *pb.HostHello) *pb.AttachResponse {
+			w := &pb.HostWelcome{Epoch: &pb.Epoch{Incarnation: "i", Number: 1, Nonce: "n"}}
+			for _, s := range hello.GetStoredSlots() {
+				if obsolete && !s.GetRunning() {
+					w.ObsoleteSlots = append(w.ObsoleteSlots, s.GetSlot())
+				}
+			}
+			return &pb.AttachResponse{Message: &pb.AttachResponse_Welcome{Welcome: w}}
+		}
+	}
+	standby := func(*pb.HostHello) *pb.AttachResponse {
+		return &pb.AttachResponse{Message: &pb.AttachResponse_Rejection{Rejection: &pb.HostRejection{Reason: "standby"}}}
+	}
+	hangs := func(*pb.HostHello) *pb.AttachResponse { return nil }
+	for name, tc := range map[string]struct {
+		replicas []judge
+		timeout  time.Duration
+		starts   bool
+	}{
+		"still assigned":    {[]judge{{answer: welcome(false)}}, time.Hour, true},
+		"obsolete":          {[]judge{{answer: standby}, {answer: welcome(true)}}, time.Hour, false},
+		"no leader":         {[]judge{{answer: standby}}, time.Hour, true},
+		"the replica hangs": {[]judge{{answer: hangs}}, time.Millisecond, true},
+	} {
+		t.Run(name, func(t *testing.T) {
+			r := startHost(t)
+			r.assign(t, hosttest.TemplateOf(hosttest.Serves))
+			slot := r.awaitLive(t).GetSlot()
+			r.shutdown(t)
+			var addresses []string
+			for _, j := range tc.replicas {
+				l, err := net.Listen("tcp", "127.0.0.1:0")
+				if err != nil {
+					t.Fatal(err)
+				}
+				server := grpc.NewServer()
+				pb.RegisterHostControlServiceServer(server, j)
+				go func() { _ = server.Serve(l) }()
+				t.Cleanup(server.Stop)
+				addresses = append(addresses, l.Addr().String())
+			}
+			r = startHostIn(t, r.dir, func(c *host.Config) { c.Control, c.Timing.FirstContactTimeout = addresses, tc.timeout })
+			if tc.starts {
+				r.awaitLive(t)
+				return
+			}
+			waitFor(t, "the slot is deleted", func() bool {
+				if reports := r.Reports(); len(reports) > 0 {
+					t.Fatalf("the host started %v", reports)
+				}
+				_, err := os.Stat(filepath.Join(r.dir, "slots", slot+".json"))
+				return os.IsNotExist(err)
+			})
+		})
+	}
+}
+
+func TestAdopt_LeavesDeletionsToTheBackground(t *testing.T) {
+	r := startHost(t)
+	r.assign(t, hosttest.TemplateOf(hosttest.Serves))
+	r.awaitLive(t)
+	r.shutdown(t)
+	leftover := filepath.Join(r.dir, "work", "unknown")
+	if err := os.Mkdir(leftover, 0o700); err != nil {
+		t.Fatal(err)
+	}
+	h, err := host.New(config(r.dir))
+	if err != nil {
+		t.Fatal(err)
+	}
+	cleanUp, err := h.Adopt()
+	if _, statErr := os.Stat(leftover); err != nil || statErr != nil {
+		t.Fatalf("adoption: %v; the leftover: %v; want it to remain", err, statErr)
+	}
+	cleanUp()
+	if _, err := os.Stat(leftover); !os.IsNotExist(err) {
+		t.Errorf("the leftover remains after the cleanup: %v", err)
+	}
+	stopped, cancel := context.WithCancel(t.Context())
+	cancel()
+	if err := h.Run(stopped); err != nil { // releases the directory
+		t.Error(err)
+	}
+}

@@ -1,0 +1,129 @@
+package host
+
+import (
+	"cmp"
+	"fmt"
+	"maps"
+	"slices"
+
+	"github.com/prometheus/client_golang/prometheus"
+	"golang.org/x/sys/unix"
+
+	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/host/cgroup"
+	"github.com/fairlead-platform/fairlead/internal/host/container"
+	"github.com/fairlead-platform/fairlead/internal/host/driver"
+	"github.com/fairlead-platform/fairlead/internal/host/process"
+	"github.com/fairlead-platform/fairlead/internal/host/users"
+	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+)
+
+// sandbox chooses the user and the cgroup that confine each instance.
+type sandbox struct {
+	users          *users.Allocator  // nil if processes run as the host's user
+	cgroups        *cgroup.Hierarchy // nil if limits cannot be enforced
+	noLimitsReason string
+	memoryBytes    int64
+	runsContainers bool
+	volumes        []string
+	oomKills       prometheus.Counter
+}
+
+func newSandbox(cfg Config, usersDir string) *sandbox {
+	s := &sandbox{
+		memoryBytes:    cmp.Or(cfg.MemoryBytes, physicalMemory()),
+		volumes:        slices.Sorted(maps.Keys(cfg.Volumes)),
+		runsContainers: cmp.Or(container.CheckRuntime(), container.CheckNetwork()) == nil,
+		oomKills: prometheus.NewCounter(prometheus.CounterOpts{
+			Name:        "fairlead_host_oom_kills_total",
+			Help:        "Instances that were killed for exceeding their memory limit.",
+			ConstLabels: prometheus.Labels{"host": cfg.Name},
+		}),
+	}
+	if cfg.Metrics != nil {
+		cfg.Metrics.MustRegister(s.oomKills)
+	}
+	if cfg.UIDFirst != 0 {
+		s.users = &users.Allocator{Dir: usersDir, MachineDir: cfg.PortDir, First: cfg.UIDFirst, Last: cfg.UIDLast}
+	}
+	var err error
+	if s.cgroups, err = cgroup.Detect(); err != nil {
+		s.noLimitsReason = err.Error()
+	}
+	return s
+}
+
+// physicalMemory returns the size of the machine's memory in bytes, or zero if it is unknown.
+func physicalMemory() int64 {
+	var info unix.Sysinfo_t
+	_ = unix.Sysinfo(&info)
+	return int64(info.Totalram) * int64(info.Unit)
+}
+
+// describe adds the properties of the host that placement considers to c, and returns c.
+func (s *sandbox) describe(c *pb.HostCapacity) *pb.HostCapacity {
+	c.MemoryBytes, c.NoLimitsReason, c.NoContainerRuntime = s.memoryBytes, s.noLimitsReason, !s.runsContainers
+	c.Volumes = s.volumes
+	return c
+}
+
+// confine sets the user and the cgroup of a new instance.
+func (s *sandbox) confine(r *instanceRecord) (err error) {
+	t := r.Assignment.Template
+	if t.Resources.Limited() && s.cgroups != nil {
+		r.Cgroup = s.cgroups.Group(r.ID)
+	}
+	switch {
+	case t.IsContainer(): // the user is one of the image's accounts
+	case s.assignsUser(t):
+		r.User, err = s.users.ForService(r.Assignment.Service, r.Assignment.UserNumber)
+	default:
+		r.User, err = process.LookupUser(t.User)
+	}
+	return err
+}
+
+// assignsUser reports whether the processes of t run as their service's own user.
+func (s *sandbox) assignsUser(t service.Template) bool { return t.User == "" && s.users != nil }
+
+// createCgroup creates the cgroup that confine chose, if any.
+func (s *sandbox) createCgroup(r instanceRecord) error {
+	if r.Cgroup == nil {
+		return nil
+	}
+	return s.cgroups.Create(r.Cgroup, r.Assignment.Template.Resources)
+}
+
+// checkOOM marks exit as an out-of-memory kill if the instance's cgroup recorded one.
+func (s *sandbox) checkOOM(r *instanceRecord, exit driver.Exit) driver.Exit {
+	if !r.Cgroup.OOMKilled() {
+		return exit
+	}
+	s.oomKills.Inc()
+	exit.OutOfMemory, exit.Detail = true, ""
+	if limit := r.Assignment.Template.Resources.MemoryBytes; limit > 0 {
+		exit.Detail = fmt.Sprintf("out of memory (limit %s; raise it with --memory)", service.FormatMemory(limit))
+	}
+	return exit
+}
+
+// killAfterOOM kills each instance that has lost a process to the kernel's out-of-memory killer. With
+// cgroup v2, the kernel has already done so. With v1, the instance would go on without that process.
+func (sv *supervisor) killAfterOOM() {
+	sv.table.mu.Lock()
+	var limited []*instance
+	for _, inst := range sv.table.instances {
+		if inst.running() && inst.rec.Assignment.Template.Resources.MemoryBytes > 0 {
+			limited = append(limited, inst)
+		}
+	}
+	sv.table.mu.Unlock()
+	for _, inst := range limited {
+		if !inst.rec.Cgroup.OOMKilled() {
+			continue
+		}
+		if err := inst.proc.Kill(); err != nil && !isClosed(inst.done) {
+			sv.log.Error("cannot kill an instance that ran out of memory", "instance", inst.rec.ID, "error", err)
+		}
+	}
+}

@@ -1,0 +1,104 @@
+package host
+
+import (
+	"context"
+	"crypto/sha256"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"time"
+
+	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/base/fsutil"
+)
+
+// This file delivers secrets to a host's instances, and keeps them out of the host's reports.
+
+const fetchTimeout = 30 * time.Second
+
+// secretCache keeps the secrets that a host needs on its disk, so that instances can restart while the
+// control plane is down. It is safe for concurrent use.
+type secretCache struct {
+	// Dir is an existing directory that only the host's user can access.
+	Dir string
+	// Fetch reads values from the control plane.
+	Fetch func(context.Context, service.SecretSelector) (service.SecretValues, error)
+}
+
+func fileName(sel service.SecretSelector) string {
+	return fmt.Sprintf("%x", sha256.Sum256(fmt.Appendf(nil, "%q %d %q", sel.Name, sel.Version, sel.Key)))
+}
+
+// Prepare fetches t's secrets. It replaces cached values if it can, because a store that was restored
+// from a backup reuses version numbers.
+func (c *secretCache) Prepare(ctx context.Context, t service.Template) error {
+	for _, ref := range t.ResolvedSecrets() {
+		if _, err := c.download(ctx, ref.Selector()); err != nil && c.cached(ref.Selector()) == nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// Load returns the secrets for an instance of t. It fetches only those that are not cached.
+func (c *secretCache) Load(ctx context.Context, t service.Template) (service.InstanceSecrets, error) {
+	return t.ExpandSecrets(func(sel service.SecretSelector) (service.SecretValues, error) {
+		if values := c.cached(sel); values != nil {
+			return values, nil
+		}
+		return c.download(ctx, sel)
+	})
+}
+
+// redactor returns a redactor for those of t's secrets that are cached.
+func (c *secretCache) Redactor(t service.Template) (r redactor) {
+	for _, ref := range t.ResolvedSecrets() {
+		for _, value := range c.cached(ref.Selector()) {
+			r.add(string(value))
+		}
+	}
+	return r
+}
+
+// cached returns nil if the values are missing or damaged.
+func (c *secretCache) cached(sel service.SecretSelector) (values service.SecretValues) {
+	data, err := os.ReadFile(filepath.Join(c.Dir, fileName(sel)))
+	if err != nil || json.Unmarshal(data, &values) != nil {
+		return nil
+	}
+	return values
+}
+
+func (c *secretCache) download(ctx context.Context, sel service.SecretSelector) (service.SecretValues, error) {
+	ctx, cancel := context.WithTimeout(ctx, fetchTimeout)
+	defer cancel()
+	values, err := c.Fetch(ctx, sel)
+	if err != nil {
+		return nil, fmt.Errorf("cannot fetch secret %s: %w", sel.Name, err)
+	}
+	data, err := json.Marshal(values)
+	if err != nil {
+		return nil, err
+	}
+	return values, fsutil.WriteFile(filepath.Join(c.Dir, fileName(sel)), data)
+}
+
+// DeleteUnused deletes the values that were fetched before cutoff and that no template in use needs.
+func (c *secretCache) DeleteUnused(inUse []service.Template, cutoff time.Time) error {
+	needed := map[string]bool{}
+	for _, t := range inUse {
+		for _, ref := range t.ResolvedSecrets() {
+			needed[fileName(ref.Selector())] = true
+		}
+	}
+	entries, err := os.ReadDir(c.Dir)
+	errs := []error{fsutil.IgnoreNotExist(err)}
+	for _, e := range entries {
+		if info, err := e.Info(); err == nil && !needed[e.Name()] && !fsutil.ModifiedSince(info, cutoff) {
+			errs = append(errs, fsutil.IgnoreNotExist(os.Remove(filepath.Join(c.Dir, e.Name()))))
+		}
+	}
+	return errors.Join(errs...)
+}

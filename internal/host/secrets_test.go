@@ -1,0 +1,84 @@
+package host
+
+import (
+	"context"
+	"errors"
+	"os"
+	"testing"
+	"time"
+
+	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/base/errcode"
+)
+
+func TestRedactor(t *testing.T) {
+	var r redactor
+	for _, value := range []string{
+		"postgres://app:hunter2@db/shop\n", "first line\r\nsecond line\r\n", "on", "abcdef", "defghi",
+	} {
+		r.add(value)
+	}
+	for text, want := range map[string]string{
+		"url=postgres://app:hunter2@db/shop.": "url=[redacted].",
+		`password "hunter2" refused`:          `password "[redacted]" refused`,
+		"key: second line!":                   "key: [redacted]!",
+		"truncated: hunte":                    "truncated: [redacted]",
+		"postgres://app:hunt...":              "[redacted]...",
+		"<abcdefghi>":                         "<[redacted]>",
+		"postgres is on port 5432":            "postgres is on port 5432",
+	} {
+		if got := r.Redact(text); got != want {
+			t.Errorf("Redact(%q) = %q, want %q", text, got, want)
+		}
+	}
+}
+
+func TestCache_ServesDuringOutageUntilUnused(t *testing.T) {
+	value, outage := "before the restore", error(nil)
+	c := secretCache{Dir: t.TempDir(), Fetch: func(context.Context, service.SecretSelector) (service.SecretValues, error) {
+		return service.SecretValues{"value": []byte(value)}, outage
+	}}
+	template := service.Template{Secrets: []service.SecretRef{{Name: "db", ResolvedVersion: 1, Env: "DB"}}}
+	must(t, c.Prepare(t.Context(), template))
+	value = "after the restore"
+	must(t, c.Prepare(t.Context(), template))
+
+	outage = errcode.Unavailable
+	past, future := time.Now().Add(-time.Hour), time.Now().Add(time.Hour)
+	must(t, c.DeleteUnused([]service.Template{template}, future))
+	must(t, c.DeleteUnused(nil, past))
+	must(t, c.Prepare(t.Context(), template))
+	if got, err := c.Load(t.Context(), template); err != nil || got.Env["DB"] != value {
+		t.Errorf("Load during an outage = %v, %v; want DB=%s", got, err, value)
+	}
+	must(t, c.DeleteUnused(nil, future))
+	if _, err := c.Load(t.Context(), template); !errors.Is(err, errcode.Unavailable) {
+		t.Errorf("Load after the deletion = %v, want Unavailable", err)
+	}
+}
+
+func TestWriteFile_IsPrivateAndStaysInRoot(t *testing.T) {
+	outside := t.TempDir()
+	root, err := os.OpenRoot(t.TempDir())
+	must(t, err)
+	defer root.Close()
+	must(t, root.Symlink(outside, "dir-link"))
+	must(t, root.Symlink(outside+"/file", "file-link"))
+	for _, name := range []string{"new/dir/key", "file-link"} {
+		must(t, writeSecretFile(root, name, []byte("value"), -1, -1))
+		if info, err := root.Lstat(name); err != nil || info.Mode() != 0o400 {
+			t.Errorf("%s is %v, %v; want a file with mode 0400", name, info, err)
+		}
+	}
+	err = writeSecretFile(root, "dir-link/key", []byte("value"), -1, -1)
+	if leaked, _ := os.ReadDir(outside); err == nil || len(leaked) > 0 {
+		t.Errorf("writing through a link returned %v and created %v", err, leaked)
+	}
+}
+
+func must(t *testing.T, err error) {
+	t.Helper()
+	if err != nil {
+		t.Fatal(err)
+	}
+}

@@ -1,0 +1,209 @@
+package host
+
+import (
+	"context"
+	"fmt"
+	"sync"
+	"time"
+
+	"google.golang.org/grpc"
+	"google.golang.org/protobuf/types/known/timestamppb"
+
+	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/base/errcode"
+	"github.com/fairlead-platform/fairlead/internal/base/retry"
+)
+
+const (
+	heartbeatInterval = time.Second
+	// sessionIdleTimeout is how long the leader may be silent before the host disconnects.
+	sessionIdleTimeout = 5 * time.Second
+	// reportBatchDelay is how long changes accumulate between reports.
+	reportBatchDelay = 5 * time.Millisecond
+)
+
+type controlStream = grpc.BidiStreamingClient[pb.AttachRequest, pb.AttachResponse]
+
+// session is one stream to the control-plane leader.
+type session struct {
+	client      *controlClient
+	conn        *grpc.ClientConn
+	ctx         context.Context
+	cancel      context.CancelFunc
+	stream      controlStream
+	logRequests sync.Map // cancel functions by request ID
+	work        sync.WaitGroup
+
+	sendMu   sync.Mutex
+	reportMu sync.Mutex // keeps reports in order
+	sentFull bool       // the initial report of all instances was sent
+
+	queuesMu sync.Mutex
+	queues   map[string][]*pb.HostCommand // by commandTarget; a key is present while its worker runs
+}
+
+func (s *session) send(m *pb.AttachRequest) error {
+	s.sendMu.Lock()
+	defer s.sendMu.Unlock()
+	return s.stream.Send(m)
+}
+
+// flushReport sends the leader the state of all instances on the first call, and only changes on
+// later calls. It reports whether there was anything to send.
+func (s *session) flushReport() (sent bool, err error) {
+	s.reportMu.Lock()
+	defer s.reportMu.Unlock()
+	r := s.client.supervisor.table.fullReport
+	if s.sentFull {
+		r = s.client.supervisor.table.deltaReport
+	}
+	s.sentFull = true
+	m := r()
+	if m == nil {
+		return false, nil
+	}
+	return true, s.send(&pb.AttachRequest{Message: &pb.AttachRequest_Report{Report: m}})
+}
+
+// sendLoop sends reports, heartbeats and shutdown notices. After the final notice, it waits for the
+// control plane to close the stream.
+func (s *session) sendLoop() {
+	defer s.cancel()
+	heartbeat := time.NewTicker(heartbeatInterval)
+	defer heartbeat.Stop()
+	shuttingDown := s.client.shutdown.leaving
+	for {
+		if sent, err := s.flushReport(); err != nil || sent && !retry.Sleep(s.ctx, reportBatchDelay) {
+			return // receive returns the stream's error
+		}
+		select {
+		case <-s.client.supervisor.table.pending.ready:
+		case <-heartbeat.C:
+			beat := &pb.HostHeartbeat{Capacity: s.client.supervisor.capacity(), Time: timestamppb.Now()}
+			if s.send(&pb.AttachRequest{Message: &pb.AttachRequest_Heartbeat{Heartbeat: beat}}) != nil {
+				return
+			}
+		case <-shuttingDown:
+			shuttingDown = nil
+			if s.send(leavingMessage(false)) != nil {
+				return
+			}
+		case <-s.client.shutdown.stopped:
+			if s.send(leavingMessage(true)) == nil {
+				<-s.ctx.Done()
+			}
+			return
+		case <-s.ctx.Done():
+			return
+		}
+	}
+}
+
+// leavingMessage announces the host's shutdown, and whether all its instances have stopped.
+func leavingMessage(stopped bool) *pb.AttachRequest {
+	return &pb.AttachRequest{Message: &pb.AttachRequest_Leaving{Leaving: &pb.HostLeaving{Stopped: stopped}}}
+}
+
+// receive handles the leader's messages until the stream closes, resetting idleTimer on each.
+func (s *session) receive(idleTimer *time.Timer) error {
+	for {
+		m, err := s.stream.Recv()
+		if err != nil {
+			return fmt.Errorf("stream to the control plane closed: %w", err)
+		}
+		idleTimer.Reset(sessionIdleTimeout)
+		switch {
+		case m.GetCommand() != nil:
+			s.enqueueCommand(m.GetCommand())
+		case m.GetGateways() != nil:
+			if err := s.client.applyGateways(m.GetGateways()); err != nil {
+				return err
+			}
+		case m.GetHeartbeat() != nil:
+			s.client.launcher.relays.update(m.GetHeartbeat().GetRelays())
+		case m.GetLog() != nil:
+			s.handleLogRequest(m.GetLog())
+		case m.GetRejection() != nil:
+			return fmt.Errorf("the control plane closed the stream: %s", m.GetRejection().GetReason())
+		}
+	}
+}
+
+// enqueueCommand runs cmd in the background, after earlier commands with the same [commandTarget].
+func (s *session) enqueueCommand(cmd *pb.HostCommand) {
+	target := commandTarget(cmd)
+	s.queuesMu.Lock()
+	defer s.queuesMu.Unlock()
+	waiting, busy := s.queues[target]
+	if busy {
+		s.queues[target] = append(waiting, cmd)
+		return
+	}
+	s.queues[target] = nil
+	s.work.Go(func() { s.runQueue(target, cmd) })
+}
+
+// runQueue executes cmd and then the rest of target's queue, sending each result to the leader.
+func (s *session) runQueue(target string, cmd *pb.HostCommand) {
+	for cmd != nil {
+		err := s.client.execute(s.ctx, cmd)
+		res := &pb.CommandResult{Id: cmd.GetId()}
+		if err != nil {
+			res.Error, res.Code = err.Error(), string(errcode.CodeOf(err))
+			s.client.log.Warn("cannot prepare, start or stop instances on this host", "target", target, "error", err)
+		}
+		// Report first, so that the leader knows a slot's instances by the time its stop is acknowledged.
+		if _, err := s.flushReport(); err != nil || s.send(&pb.AttachRequest{Message: &pb.AttachRequest_Result{Result: res}}) != nil {
+			s.cancel()
+		}
+		cmd = s.dequeueCommand(target)
+	}
+}
+
+// dequeueCommand pops the next command for a [commandTarget]. If there is none, it deletes the
+// queue and returns nil.
+func (s *session) dequeueCommand(target string) *pb.HostCommand {
+	s.queuesMu.Lock()
+	defer s.queuesMu.Unlock()
+	waiting := s.queues[target]
+	if len(waiting) == 0 {
+		delete(s.queues, target)
+		return nil
+	}
+	s.queues[target] = waiting[1:]
+	return waiting[0]
+}
+
+// commandTarget names what cmd acts on, such as "slot web-00007.0". Each target has its own queue.
+func commandTarget(cmd *pb.HostCommand) string {
+	switch {
+	case cmd.GetAssign() != nil:
+		return "slot " + cmd.GetAssign().GetSlot()
+	case cmd.GetStop() != nil:
+		return "slot " + cmd.GetStop().GetSlot()
+	case cmd.GetRelease() != nil:
+		return "release"
+	default:
+		return "prepare " + cmd.GetPrepare().GetRevision()
+	}
+}
+
+// handleLogRequest starts answering a request, or cancels the one that has the same ID.
+func (s *session) handleLogRequest(req *pb.LogRequest) {
+	if cancel, ok := s.logRequests.Load(req.GetId()); ok {
+		cancel.(context.CancelFunc)()
+		return
+	}
+	if req.GetCancel() {
+		return
+	}
+	ctx, cancel := context.WithCancel(s.ctx)
+	s.logRequests.Store(req.GetId(), cancel)
+	s.work.Go(func() {
+		defer s.logRequests.Delete(req.GetId())
+		defer cancel()
+		if err := s.client.logs.Send(ctx, pb.NewHostControlServiceClient(s.conn), req); err != nil && ctx.Err() == nil {
+			s.client.log.Warn("cannot send logs", "service", req.GetService(), "error", err)
+		}
+	})
+}

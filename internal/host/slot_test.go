@@ -1,0 +1,36 @@
+package host
+
+import (
+	"testing"
+	"time"
+
+	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
+)
+
+func TestSlot_ExclusiveProcessThatStoppedListeningExitsBeforeItsReplacement(t *testing.T) {
+	a := service.Assignment{Template: service.Template{Handover: service.HandoverExclusive}}
+	old := &instance{rec: instanceRecord{Assignment: a}, state: fleet.InstanceDraining, failedCheck: fleet.ExitNotListening, stopping: true}
+	s := newSlot(slotRecord{Assignment: a})
+	s.instances = []*instance{old}
+	if s.nextActionLocked(false, time.Now()).start {
+		t.Error("the replacement starts while the old process is running")
+	}
+	old.state = fleet.InstanceExited
+	if !s.nextActionLocked(false, time.Now()).start {
+		t.Error("the replacement does not start after the old process exited")
+	}
+}
+
+func TestSlot_KeepsOnlyLatestFailedLaunch(t *testing.T) {
+	first, second := &instance{state: fleet.InstanceExited}, &instance{state: fleet.InstanceExited}
+	s := newSlot(slotRecord{})
+	s.instances = []*instance{first, second}
+	if got := s.nextActionLocked(false, time.Now()); got.remove != first {
+		t.Errorf("action = %+v, want removal of the older instance", got)
+	}
+	s.instances = []*instance{second}
+	if got := s.nextActionLocked(false, time.Now()); !got.start {
+		t.Errorf("action = %+v, want a start", got)
+	}
+}

@@ -1,0 +1,176 @@
+package host
+
+import (
+	"errors"
+	"net/netip"
+	"slices"
+	"time"
+
+	"github.com/fairlead-platform/fairlead/internal/host/process"
+	"github.com/fairlead-platform/fairlead/internal/host/statedir"
+	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
+	"github.com/fairlead-platform/fairlead/internal/base/errcode"
+)
+
+// startInstance launches a slot's next process. A failed launch is reported as an exited instance and retried
+// with backoff.
+func (sv *supervisor) startInstance(s *slot) {
+	sv.table.mu.Lock()
+	id := s.rec.instanceID(newID(sv.cfg.Now()), sv.cfg.Name)
+	r := instanceRecord{ID: id, Assignment: s.rec.Assignment, Restarts: s.rec.Restarts, FailedLaunches: s.rec.FailedLaunches, Boot: sv.bootID}
+	previous := lastFailedInstance(s)
+	sv.table.mu.Unlock()
+	launched := time.Now()
+	inst, err := sv.launch(s, r)
+	if statedir.IsDiskFull(err) {
+		sv.dir.Ballast.Shrink(err) // free space for the next attempt
+	}
+	if err != nil {
+		inst.state, inst.detail = fleet.InstanceExited, inst.redactor.Redact(err.Error())
+		inst.hostError = !errors.Is(err, errcode.Invalid)
+		inst.lastLines = inst.output.LastLines(reportedLogLines)
+	} else if previous != nil {
+		sv.inheritLog(inst, previous, launched)
+	}
+	sv.table.mu.Lock()
+	defer sv.table.mu.Unlock()
+	sv.table.listLocked(s, inst)
+	sv.table.renewTokenLocked(inst, s.rec.Assignment)
+	sv.table.pending.markChangedLocked(inst)
+	if err != nil {
+		sv.log.Error("cannot start an instance", "slot", s.name, "error", inst.detail)
+		close(inst.done)
+		sv.credits.RecordExit(r.ID, inst.rec.Port, false)
+		s.recordExitLocked(inst, 0, sv.cfg.Timing)
+		if errors.Is(err, errVolumeInUse) { // a crash loop would move the slot to a host that cannot refuse it
+			inst.exitReason, inst.earlyExits, s.earlyExits = fleet.ExitVolumeInUse, 0, 0
+		}
+		return
+	}
+	if inst.hasPort() {
+		inst.detail = process.NotListeningMessage(inst.rec.Port)
+	}
+	inst.earlyExits = s.earlyExits
+	if previous != nil {
+		inst.exitReason = previous.failedCheck
+		if !previous.running() {
+			inst.exitReason = previous.exitReason
+		}
+		inst.lastLines, inst.previousExit, inst.previousLines = previous.lastLines, previous.detail, previous.lastLines
+	}
+	sv.log.Info("instance started", "instance", r.ID, "slot", s.name, "revision", r.Assignment.Revision, "pid", inst.rec.Pid, "port", inst.rec.Port)
+	sv.startMonitoring(inst)
+}
+
+// inheritLog begins a new instance's log with the end of its failed predecessor's.
+func (sv *supervisor) inheritLog(inst, previous *instance, launched time.Time) {
+	sv.table.mu.Lock()
+	failure := previous.detail // it may still be stopping
+	sv.table.mu.Unlock()
+	if err := inst.output.Inherit(previous.output, failure, launched); err != nil {
+		sv.log.Warn("cannot preserve the previous process's log", "slot", inst.slotID(), "error", err)
+	}
+}
+
+// lastFailedInstance returns the latest instance of the slot's revision that crashed or failed a check, or
+// nil if there is none.
+func lastFailedInstance(s *slot) *instance {
+	for _, inst := range slices.Backward(s.instances) {
+		if (inst.failedCheck != "" || !inst.running() && !inst.stopping) && sameRevisionUID(inst.rec.Assignment, s.rec.Assignment) {
+			return inst
+		}
+	}
+	return nil
+}
+
+// launch allocates a port, records the instance and starts its process. It returns an instance even
+// on error, so that the failure can be reported.
+func (sv *supervisor) launch(s *slot, r instanceRecord) (*instance, error) {
+	t := r.Assignment.Template
+	failed := func(err error) (*instance, error) { return sv.launcher.newInstance(r), err }
+	if err := sv.launcher.checkTemplate(t); err != nil {
+		return failed(err)
+	}
+	if err := sv.claimVolumes(r); err != nil {
+		return failed(err)
+	}
+	if err := sv.written.add(sv.dir, t); err != nil {
+		return failed(err)
+	}
+	err := sv.launcher.sandbox.confine(&r)
+	if err != nil {
+		return failed(err)
+	}
+	if t.HasPort() {
+		if r.Port, err = sv.claimPort(s, r); err != nil {
+			return failed(err)
+		}
+	}
+	if r.Dir, err = sv.launcher.instanceDir(r.ID, r.User); err != nil {
+		return failed(err)
+	}
+	if err := sv.dir.Write(instanceFile(r.ID), r); err != nil {
+		return failed(err)
+	}
+	inst := sv.launcher.newInstance(r)
+	return inst, sv.launcher.start(sv.ctx, inst)
+}
+
+// claimPort claims the port for a slot's next process. It reuses the previous port if that is free,
+// so that clients' cached endpoints stay valid while the control plane is down.
+func (sv *supervisor) claimPort(s *slot, r instanceRecord) (int, error) {
+	sv.table.mu.Lock()
+	s.releaseReservedPortLocked()
+	previous := s.rec.Port
+	overlaps := slices.ContainsFunc(s.instances, func(inst *instance) bool {
+		return inst.running() && inst.failedCheck != fleet.ExitNotListening && inst.rec.Port == previous
+	})
+	sv.table.mu.Unlock()
+	if previous != 0 && !overlaps {
+		var predecessors []string
+		for _, st := range r.Assignment.Replaces {
+			predecessors = append(predecessors, fleet.InstanceID(r.ID, sv.cfg.Name, st.Slot, st.RevisionUID))
+		}
+		err := sv.ports.Reclaim(netip.AddrPortFrom(sv.cfg.Advertise, uint16(previous)), r.ID, predecessors...)
+		if err == nil {
+			return previous, nil
+		}
+		sv.log.Warn("cannot reuse the previous instance's port; choosing a new one",
+			"slot", r.Assignment.Slot, "port", previous, "error", err)
+	}
+	port, err := sv.ports.Claim(r.ID)
+	if err != nil {
+		return 0, err
+	}
+	return port, sv.files.savePort(s, r.Assignment, port)
+}
+
+// savePort saves the port for the slot's later processes to reuse. It ignores the port if the slot no
+// longer runs the assignment's revision.
+func (sf *slotFiles) savePort(s *slot, a service.Assignment, port int) error {
+	defer sf.lock(a.Slot)()
+	sf.table.mu.Lock()
+	if sameRevisionUID(a, s.rec.Assignment) {
+		s.rec.Port = port
+	}
+	rec := s.rec
+	sf.table.mu.Unlock()
+	return sf.dir.Write(slotFile(a.Slot), rec)
+}
+
+// reservePortLocked keeps other programs off a crashed instance's port until it is restarted.
+func (s *slot) reservePortLocked(crashed *instance) {
+	if !crashed.hasPort() || crashed.stopping && !crashed.failedProbe() || crashed.rec.Port != s.rec.Port {
+		return
+	}
+	s.releaseReservedPortLocked()
+	s.releasePort, _ = ReservePort(crashed.addr) // claimPort logs a port that is unavailable
+}
+
+func (s *slot) releaseReservedPortLocked() {
+	if s.releasePort != nil {
+		s.releasePort()
+		s.releasePort = nil
+	}
+}

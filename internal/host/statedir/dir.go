@@ -1,0 +1,88 @@
+// Package statedir stores a host's state as checksummed JSON records. It tolerates corrupt records
+// and keeps accepting writes for a while after the disk fills up.
+package statedir
+
+import (
+	"encoding/json"
+	"errors"
+	"fmt"
+	"log/slog"
+	"os"
+	"path/filepath"
+	"regexp"
+
+	"github.com/fairlead-platform/fairlead/internal/base/errcode"
+	"github.com/fairlead-platform/fairlead/internal/base/fsutil"
+)
+
+// SafeName matches names that are safe to use as file names.
+var SafeName = regexp.MustCompile(`^[a-zA-Z0-9][a-zA-Z0-9._-]{0,200}$`)
+
+// Dir is a host's locked state directory.
+type Dir struct {
+	Root    string
+	Log     *slog.Logger
+	Ballast *Ballast // reserved disk space, released when the disk is full
+	// WriteFile replaces a file atomically. Tests override it to simulate a full disk.
+	WriteFile func(path string, data []byte) error
+
+	lock *os.File
+}
+
+// Open creates and locks root, creates its subdirectories and removes temporary files left by a
+// crash. It returns [errcode.Conflict] if another process holds the lock.
+func Open(root string, log *slog.Logger, subdirs ...string) (*Dir, error) {
+	if err := os.MkdirAll(root, 0o700); err != nil {
+		return nil, fmt.Errorf("cannot create the host's directory: %w", err)
+	}
+	f := &Dir{Root: root, Log: log, WriteFile: fsutil.WriteFile}
+	var err error
+	if f.lock, err = fsutil.LockPIDFile(f.Path("lock")); errors.Is(err, fsutil.ErrLocked) {
+		return nil, errcode.New(errcode.Conflict, "stop the other process, or give this host another directory",
+			"cannot lock %s: %w", root, err)
+	} else if err != nil {
+		return nil, fmt.Errorf("cannot lock %s: %w", root, err)
+	}
+	for _, sub := range append([]string{""}, subdirs...) {
+		stale, globErr := filepath.Glob(f.Path(sub, fsutil.TempPattern))
+		err = errors.Join(err, globErr, os.MkdirAll(f.Path(sub), 0o700))
+		for _, name := range stale {
+			err = errors.Join(err, os.Remove(name))
+		}
+	}
+	if err != nil {
+		f.Close()
+		return nil, fmt.Errorf("cannot prepare the host's directory: %w", err)
+	}
+	f.Ballast = &Ballast{path: f.Path("ballast"), log: log, FreeSpace: freeDiskBytes}
+	f.Ballast.fillLocked()
+	return f, nil
+}
+
+// Close releases the lock.
+func (d *Dir) Close() { _ = d.lock.Close() }
+
+// Path returns a path within the directory.
+func (d *Dir) Path(parts ...string) string {
+	return filepath.Join(append([]string{d.Root}, parts...)...)
+}
+
+// Write atomically and durably replaces a record.
+func (d *Dir) Write(name string, v any) error {
+	b, err := json.Marshal(v)
+	if err != nil {
+		return fmt.Errorf("cannot write %s: %w", name, err)
+	}
+	if err := d.Ballast.retryWhileFull(func() error { return d.WriteFile(d.Path(name), addChecksum(b)) }); err != nil {
+		return errcode.Wrap(errcode.Exhausted, "", err)
+	}
+	return nil
+}
+
+// Remove deletes a record if it exists.
+func (d *Dir) Remove(name string) error {
+	if err := os.Remove(d.Path(name)); err != nil && !errors.Is(err, os.ErrNotExist) {
+		return fmt.Errorf("cannot remove %s: %w", name, err)
+	}
+	return fsutil.SyncDir(filepath.Dir(d.Path(name)))
+}

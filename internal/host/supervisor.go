@@ -1,0 +1,155 @@
+package host
+
+import (
+	"context"
+	"log/slog"
+	"slices"
+	"sync"
+
+	"github.com/prometheus/client_golang/prometheus"
+
+	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/host/certs"
+	"github.com/fairlead-platform/fairlead/internal/host/credits"
+	"github.com/fairlead-platform/fairlead/internal/host/logs"
+	"github.com/fairlead-platform/fairlead/internal/host/probes"
+	"github.com/fairlead-platform/fairlead/internal/host/statedir"
+	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+)
+
+// supervisor keeps one instance running in each slot that the leader assigns to this host. It calls
+// the credit broker with table.mu held, so that gateways see state changes in order.
+type supervisor struct {
+	cfg      Config
+	log      *slog.Logger
+	dir      *statedir.Dir
+	table    *slotTable
+	files    *slotFiles
+	ports    *PortRegistry
+	launcher *launcher
+	credits  *credits.Broker
+	control  *controlClient
+	taskLogs *logs.TaskArchive
+	bootID   string // the machine's boot ID
+	written  writtenVolumes
+
+	probeMetrics *probes.Metrics
+	wakeLatency  prometheus.Histogram
+
+	ctx         context.Context // cancelling it stops supervision and leaves the processes running
+	slotWorkers sync.WaitGroup  // one goroutine per slot
+	workers     sync.WaitGroup  // goroutines of instances
+
+	// handoverMu orders exclusive assignments, and the undoing of a handover, with all other commands.
+	handoverMu sync.RWMutex
+
+	started chan struct{} // closed, with table.mu held, when supervision starts
+}
+
+// slotTable is the state of the host's slots and instances in memory, and what the leader has yet to learn
+// of it. Its methods start nothing and write no files.
+type slotTable struct {
+	strandedCredits func(instance string) map[string]int // see [credits.Broker.StrandedCredits]
+
+	mu        sync.Mutex
+	closing   bool // the host is shutting down
+	slots     map[string]*slot
+	instances map[string]*instance
+	claims    []instanceRecord // instances with volumes that are being launched
+	drainSeq  uint64           // number of instances that have begun draining so far
+	pending   pendingReport
+}
+
+// storedSlots lists the slots for a leader to judge. A job's worker asks the leader for each task anyway.
+func (t *slotTable) storedSlots() (out []*pb.StoredSlot) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	for _, s := range t.slots {
+		if a := s.rec.Assignment; s.rec.Stop == nil && !a.RunsTasks() {
+			out = append(out, &pb.StoredSlot{
+				Slot: a.Slot, Service: a.Service, Revision: a.Revision, RevisionUid: a.RevisionUID,
+				Running: slices.ContainsFunc(s.instances, (*instance).running),
+			})
+		}
+	}
+	return out
+}
+
+// resume stops the slots with the given IDs, and then starts supervising. Until then, no process is started.
+func (sv *supervisor) resume(obsolete []string) {
+	for _, id := range obsolete {
+		stop := service.Stop{Slot: id, Reason: "the slot was given up while the host was down"}
+		sv.table.mu.Lock()
+		if s := sv.table.slots[id]; s != nil {
+			stop.RevisionUID = s.rec.Assignment.RevisionUID
+		}
+		sv.table.mu.Unlock()
+		sv.log.Info("giving up a slot that is no longer assigned", "slot", id)
+		if err := sv.stopSlot(stop); err != nil {
+			sv.log.Error("cannot stop a slot", "slot", id, "error", err)
+		}
+	}
+	sv.startSupervising()
+}
+
+// startSupervising starts a goroutine for each slot, which keeps the slot's instance running. Slots
+// that are assigned later get one too. Only the first call has an effect.
+func (sv *supervisor) startSupervising() {
+	sv.table.mu.Lock()
+	defer sv.table.mu.Unlock()
+	if isClosed(sv.started) {
+		return
+	}
+	close(sv.started)
+	for _, s := range sv.table.slots {
+		sv.updateSleepLocked(s) // so that the first report includes dormant slots
+		sv.slotWorkers.Go(func() { sv.supervise(s) })
+	}
+}
+
+// shutDown drains and stops all instances. Gateway streams must stay open until it returns, to
+// receive acknowledgements.
+func (sv *supervisor) shutDown() {
+	sv.table.mu.Lock()
+	sv.table.closing = true
+	for _, s := range sv.table.slots {
+		s.wakeSupervisor()
+	}
+	sv.table.mu.Unlock()
+	sv.slotWorkers.Wait()
+}
+
+func (t *slotTable) instanceLogs() map[string]logs.InstanceLog {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	sources := make(map[string]logs.InstanceLog, len(t.instances))
+	for id, inst := range t.instances {
+		log := inst.instanceLog()
+		log.Crashed = !inst.running() && !inst.stopping
+		sources[id] = log
+	}
+	return sources
+}
+
+// resourcesInUse returns the running instances by certificate, and the templates of all slots and
+// instances.
+func (t *slotTable) resourcesInUse() (services map[certs.Holder][]certs.Instance, templates []service.Template) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	services = map[certs.Holder][]certs.Instance{}
+	for _, s := range t.slots {
+		services[certHolder(s.rec.Assignment)] = nil
+		templates = append(templates, s.rec.Assignment.Template)
+		if a := s.rec.Fallback; a != nil {
+			services[certHolder(*a)], templates = nil, append(templates, a.Template)
+		}
+	}
+	for _, inst := range t.instances {
+		a := &inst.rec.Assignment
+		templates = append(templates, a.Template)
+		if inst.running() {
+			services[certHolder(*a)] = append(services[certHolder(*a)], inst.rec.certRecipient())
+		}
+	}
+	return services, templates
+}

@@ -1,0 +1,146 @@
+package host
+
+import (
+	"errors"
+	"fmt"
+	"maps"
+	"path/filepath"
+	"slices"
+	"sync"
+
+	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/host/statedir"
+	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+)
+
+var (
+	errVolumeInUse = errors.New("the volume allows one writer")
+	// errVolumeTaken is an errVolumeInUse that waiting does not resolve.
+	errVolumeTaken = fmt.Errorf("%w", errVolumeInUse)
+)
+
+// writtenVolumes remembers the local volumes whose data is on this host, because a store that is restored
+// from a backup may not. It is safe for concurrent use.
+type writtenVolumes struct {
+	mu    sync.Mutex
+	names []string
+}
+
+// volumesRecord is the saved form of [writtenVolumes].
+type volumesRecord struct {
+	Written []string `json:"written"`
+}
+
+// load reads the saved names. Call it before any other method.
+func (v *writtenVolumes) load(dir *statedir.Dir) error {
+	r, err := statedir.ReadOrReset[volumesRecord](dir, fileVolumes)
+	v.names = r.Written
+	return err
+}
+
+// add saves the names of t's local volumes. It must succeed before an instance of t starts.
+func (v *writtenVolumes) add(dir *statedir.Dir, t service.Template) error {
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	added := slices.DeleteFunc(t.LocalVolumes(), func(name string) bool { return slices.Contains(v.names, name) })
+	if len(added) == 0 {
+		return nil
+	}
+	names := slices.Concat(v.names, added)
+	if err := dir.WriteWithBackup(fileVolumes, volumesRecord{Written: names}); err != nil {
+		return err
+	}
+	v.names = names
+	return nil
+}
+
+// among returns the written volumes that are in declared.
+func (v *writtenVolumes) among(declared map[string]string) []string {
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	return slices.DeleteFunc(slices.Clone(v.names), func(name string) bool { return declared[name] == "" })
+}
+
+// capacity returns the launcher's capacity, with the host's use of volumes. It lists slots rather than
+// instances, since a slot between two processes starts the next without asking the leader.
+func (sv *supervisor) capacity() *pb.HostCapacity {
+	c := sv.launcher.capacity()
+	if len(sv.cfg.Volumes) == 0 {
+		return c
+	}
+	c.WrittenVolumes = sv.written.among(sv.cfg.Volumes)
+	add := func(a service.Assignment) {
+		for _, w := range a.VolumeWriters() {
+			c.VolumeWriters = append(c.VolumeWriters, &pb.VolumeWriter{
+				Volume: w.Volume, SubPath: w.SubPath, Shared: w.Shared,
+				Service: w.Service, Revision: w.Revision, RevisionUid: w.RevisionUID, Task: w.Task,
+			})
+		}
+	}
+	sv.table.mu.Lock()
+	defer sv.table.mu.Unlock()
+	for _, id := range slices.Sorted(maps.Keys(sv.table.slots)) {
+		s := sv.table.slots[id]
+		if s.rec.Stop == nil {
+			add(s.rec.Assignment)
+		}
+		for _, inst := range s.instances {
+			if inst.running() && (s.rec.Stop != nil || !sameRevisionUID(inst.rec.Assignment, s.rec.Assignment)) {
+				add(inst.rec.Assignment)
+			}
+		}
+	}
+	return c
+}
+
+// claimVolumes returns errVolumeInUse if the instance would write to a volume with another writer on this
+// host. The control plane avoids that too, but does not know when two names stand for one directory, and
+// its records can be outdated. The claim lasts until the instance is listed, and then while it runs.
+func (sv *supervisor) claimVolumes(r instanceRecord) error {
+	own := sv.hostMounts(r)
+	if len(own) == 0 {
+		return nil
+	}
+	sv.table.mu.Lock()
+	defer sv.table.mu.Unlock()
+	others := slices.Clone(sv.table.claims)
+	for _, inst := range sv.table.instances {
+		if inst.running() && len(inst.rec.Assignment.Template.Container.Volumes) > 0 {
+			others = append(others, inst.rec)
+		}
+	}
+	for _, other := range others {
+		for k, mount := range sv.hostMounts(other) {
+			i := slices.IndexFunc(own, mount.ConflictsWith)
+			if i < 0 {
+				continue
+			}
+			a, cause := other.Assignment, errVolumeInUse
+			if s := sv.table.slots[a.Slot]; s != nil && s.rec.Stop == nil && !a.RunsTasks() && a.Service != r.Assignment.Service {
+				cause = errVolumeTaken
+			}
+			return fmt.Errorf("cannot mount volume %s: instance %s writes to the same directory as volume %s, and %w",
+				r.Assignment.Template.Container.Volumes[i].Name, a.Slot, a.Template.Container.Volumes[k].Name, cause)
+		}
+	}
+	sv.table.claims = append(sv.table.claims, r)
+	return nil
+}
+
+// hostMounts returns an instance's mounts as paths in the host's file system, so that they can be
+// compared whatever their names.
+func (sv *supervisor) hostMounts(r instanceRecord) []service.VolumeMount {
+	mounts := slices.Clone(r.Assignment.Template.Container.Volumes)
+	for i, v := range mounts {
+		if dir, declared := sv.cfg.Volumes[v.Name]; declared {
+			mounts[i].Name, mounts[i].SubPath = "", filepath.Join(dir, v.SubPath)
+		}
+	}
+	return mounts
+}
+
+// listLocked adds a launched instance, or one that failed to launch, to its slot.
+func (t *slotTable) listLocked(s *slot, inst *instance) {
+	t.instances[inst.rec.ID], s.instances = inst, append(s.instances, inst)
+	t.claims = slices.DeleteFunc(t.claims, func(c instanceRecord) bool { return c.ID == inst.rec.ID })
+}

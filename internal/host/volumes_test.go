@@ -1,0 +1,96 @@
+package host
+
+import (
+	"errors"
+	"log/slog"
+	"slices"
+	"testing"
+
+	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
+)
+
+func TestClaimVolumes(t *testing.T) {
+	type mount = service.VolumeMount
+	record := func(id string, v mount) instanceRecord {
+		template := service.Template{Container: service.Container{Volumes: []mount{v}}}
+		return instanceRecord{ID: id, Assignment: service.Assignment{Template: template}}
+	}
+	for name, tc := range map[string]struct {
+		first, second mount
+		conflict      bool
+	}{
+		"same volume":       {mount{Name: "data"}, mount{Name: "data"}, true},
+		"another name":      {mount{Name: "data"}, mount{Name: "alias"}, true},
+		"nested volume":     {mount{Name: "inner"}, mount{Name: "data", SubPath: "a"}, true},
+		"only one shared":   {mount{Name: "data"}, mount{Name: "data", Shared: true}, true},
+		"both shared":       {mount{Name: "data", Shared: true}, mount{Name: "data", Shared: true}, false},
+		"reader":            {mount{Name: "data"}, mount{Name: "data", ReadOnly: true}, false},
+		"separate subpaths": {mount{Name: "data", SubPath: "a"}, mount{Name: "data", SubPath: "ab"}, false},
+	} {
+		t.Run(name, func(t *testing.T) {
+			sv := &supervisor{table: &slotTable{instances: map[string]*instance{}}}
+			sv.cfg.Volumes = map[string]string{"data": "/srv", "alias": "/srv", "inner": "/srv/a/b"}
+			first := &instance{rec: record("first", tc.first)}
+			if err := sv.claimVolumes(first.rec); err != nil {
+				t.Fatal(err)
+			}
+			for _, state := range []fleet.InstanceState{"", fleet.InstanceLive, fleet.InstanceDraining, fleet.InstanceExited} {
+				if first.state = state; state == fleet.InstanceLive { // until now, it was being launched
+					sv.table.listLocked(&slot{}, first)
+				}
+				second := &instance{rec: record("second", tc.second), state: fleet.InstanceExited}
+				if err := sv.claimVolumes(second.rec); (err != nil) != (tc.conflict && state != fleet.InstanceExited) {
+					t.Errorf("while the first is %q, the second claim returns %v", state, err)
+				}
+				sv.table.listLocked(&slot{}, second)
+			}
+		})
+	}
+}
+
+func TestClaimVolumes_TellsWhetherWaitingHelps(t *testing.T) {
+	assignment := func(workload, volume string) service.Assignment {
+		template := service.Template{Container: service.Container{Volumes: []service.VolumeMount{{Name: volume}}}}
+		return service.Assignment{Service: workload, Slot: workload + ".0", Template: template}
+	}
+	for name, tc := range map[string]struct {
+		edit  func(*slotRecord)
+		taken bool
+	}{
+		"service":          {func(*slotRecord) {}, true},
+		"stopping service": {func(r *slotRecord) { r.Stop = &service.Stop{} }, false},
+		"task":             {func(r *slotRecord) { r.Assignment.Tasks.QueueID = "q" }, false},
+	} {
+		writer := slotRecord{Assignment: assignment("db", "data")}
+		tc.edit(&writer)
+		sv := &supervisor{table: &slotTable{
+			slots: map[string]*slot{"db.0": newSlot(writer)}, claims: []instanceRecord{{Assignment: writer.Assignment}},
+		}}
+		sv.cfg.Volumes = map[string]string{"data": "/srv", "alias": "/srv"}
+		err := sv.claimVolumes(instanceRecord{Assignment: assignment("job", "alias")})
+		if !errors.Is(err, errVolumeInUse) || errors.Is(err, errVolumeTaken) != tc.taken {
+			t.Errorf("%s: error = %v, want a refusal with taken = %v", name, err, tc.taken)
+		}
+	}
+}
+
+func TestWrittenVolumes_SavesThoseWithALocalSingleWriter(t *testing.T) {
+	dir, err := openStateDir(t.TempDir(), slog.New(slog.DiscardHandler))
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer dir.Close()
+	var before, after writtenVolumes
+	for _, v := range []service.VolumeMount{
+		{Name: "data"}, {Name: "data"}, {Name: "removed"}, {Name: "nas:/a"}, {Name: "media", ReadOnly: true}, {Name: "media", Shared: true},
+	} {
+		if err := before.add(dir, service.Template{Container: service.Container{Volumes: []service.VolumeMount{v}}}); err != nil {
+			t.Fatal(err)
+		}
+	}
+	err = after.load(dir)
+	if got := after.among(map[string]string{"data": "/a", "nas:/a": "/b", "media": "/c"}); err != nil || !slices.Equal(got, []string{"data"}) {
+		t.Errorf("after a restart, the written volumes are %q (error: %v), want only data", got, err)
+	}
+}

@@ -1,7 +1,0 @@
-//go:build !linux
-
-package egress
-
-import "syscall"
-
-func setUserTimeout(syscall.RawConn) {}

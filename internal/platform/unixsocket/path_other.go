@@ -1,6 +1,0 @@
-//go:build !linux
-
-package unixsocket
-
-// ShortPath returns path unchanged, because only Linux can shorten it.
-func ShortPath(path string) (short string, release func(), err error) { return path, func() {}, nil }

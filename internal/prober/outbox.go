@@ -1,0 +1,133 @@
+package prober
+
+import (
+	"strings"
+	"sync"
+	"time"
+	"unicode/utf8"
+
+	"github.com/prometheus/client_golang/prometheus"
+
+	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
+	"github.com/fairlead-platform/fairlead/internal/base/notify"
+	"github.com/fairlead-platform/fairlead/internal/base/telemetry"
+)
+
+const (
+	// batchDelay is how long a batch waits for more results.
+	batchDelay = 20 * time.Millisecond
+	// maxQueuedResults limits the queue of a stalled stream. The oldest results are dropped.
+	maxQueuedResults = 20_000
+	maxBatchSize     = 5_000
+	maxDetailBytes   = 200
+)
+
+// outbox queues probe results for the control plane. It drops them while disconnected.
+type outbox struct {
+	ready chan struct{} // signals that results are queued
+
+	mu         sync.Mutex
+	numericIDs map[string]uint32 // by instance ID; nil while disconnected
+	queue      []queuedResult
+	dropped    uint64 // results never sent
+}
+
+type queuedResult struct {
+	Sample
+	at time.Time
+}
+
+func newOutbox() *outbox { return &outbox{ready: make(chan struct{}, 1)} }
+
+// setNumericIDs sets the numbers that identify instances on the current stream, by instance ID. A nil
+// map means that the stream has closed, and drops the queued results.
+func (o *outbox) setNumericIDs(numericIDs map[string]uint32) {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	if numericIDs == nil {
+		o.dropped += uint64(len(o.queue))
+		o.queue = nil
+	}
+	o.numericIDs = numericIDs
+}
+
+func (o *outbox) add(sample Sample) {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	if o.numericIDs == nil {
+		o.dropped++
+		return
+	}
+	if len(o.queue) >= maxQueuedResults {
+		o.dropped++
+		o.queue = o.queue[1:]
+	}
+	o.queue = append(o.queue, queuedResult{sample, time.Now()})
+	notify.Signal(o.ready)
+}
+
+func (o *outbox) nextBatch() (batch []*pb.ProbeSample) {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	now := time.Now()
+	for len(o.queue) > 0 && len(batch) < maxBatchSize {
+		w := o.queue[0]
+		o.queue = o.queue[1:]
+		numericID, named := o.numericIDs[w.ID]
+		if !named {
+			o.dropped++
+			continue
+		}
+		batch = append(batch, &pb.ProbeSample{
+			Instance: numericID, Result: resultProtos[w.Result], AgeMs: clampedMillis(now.Sub(w.at)), DurationMs: clampedMillis(w.Duration), Bytes: uint32(max(w.Bytes, 0)), Detail: truncateDetail(w.Detail),
+			Answered: w.Answered,
+		})
+	}
+	if len(o.queue) == 0 {
+		o.queue = nil
+	}
+	return batch
+}
+
+var resultProtos = [...]pb.ProbeResult{
+	eligibility.Good: pb.ProbeResult_PROBE_RESULT_GOOD, eligibility.Failed: pb.ProbeResult_PROBE_RESULT_FAILED,
+	eligibility.TimedOut: pb.ProbeResult_PROBE_RESULT_TIMED_OUT, eligibility.Refused: pb.ProbeResult_PROBE_RESULT_REFUSED,
+}
+
+func clampedMillis(d time.Duration) uint32 {
+	return uint32(min(max(d.Milliseconds(), 0), int64(time.Hour/time.Millisecond)))
+}
+
+// truncateDetail returns text as valid UTF-8 of at most maxDetailBytes.
+func truncateDetail(text string) string {
+	text = strings.ToValidUTF8(text, "?")
+	if len(text) <= maxDetailBytes {
+		return text
+	}
+	at := maxDetailBytes
+	for !utf8.RuneStart(text[at]) {
+		at--
+	}
+	return text[:at]
+}
+
+func (o *outbox) droppedCount() float64 {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	return float64(o.dropped)
+}
+
+// registerMetrics registers the prober's metrics, unless reg is nil, and returns the probe counter.
+func registerMetrics(proberName string, reg *prometheus.Registry, out *outbox) *prometheus.CounterVec {
+	label := prometheus.Labels{"prober": proberName}
+	probes := prometheus.NewCounterVec(prometheus.CounterOpts{
+		Name: "fairlead_prober_probes_total", Help: "Probes performed, by result.", ConstLabels: label,
+	}, []string{"result"})
+	if reg != nil {
+		reg.MustRegister(probes, telemetry.CounterFunc(prometheus.CounterOpts{
+			Name: "fairlead_prober_dropped_results_total", Help: "Probe results dropped without being sent to the control plane.", ConstLabels: label,
+		}, out.droppedCount))
+	}
+	return probes
+}

@@ -1,0 +1,89 @@
+package peering
+
+import (
+	"context"
+	"slices"
+	"time"
+
+	"github.com/fairlead-platform/fairlead/internal/control/table"
+	"github.com/fairlead-platform/fairlead/internal/base/kind"
+	"github.com/fairlead-platform/fairlead/internal/base/retry"
+	"github.com/fairlead-platform/fairlead/internal/store"
+	"github.com/fairlead-platform/fairlead/internal/store/records"
+)
+
+// Kinds of stored records. A corrupt peer or export has the zero value, so it grants nothing and can
+// still be deleted.
+var (
+	kindPeer    = kind.New[peerRecord]("peer")               // by region
+	kindState   = kind.New[stateRecord]("peer-state")        // by region
+	kindView    = kind.New[viewRecord]("peer-view")          // by REGION/SERVICE
+	kindToken   = kind.New[tokenRecord]("peer-token")        // by ID
+	kindReplica = kind.New[replicaRecord]("replica-address") // by address
+)
+
+// peerRecord is the part of a peer that only operators change.
+type peerRecord struct {
+	TrustDomain string `json:"trustDomain"`
+	// TokenID identifies the token that created the peering. SecretHash is set in the region that issued
+	// it, so that the peer can repeat its request.
+	TokenID    string `json:"tokenId"`
+	SecretHash string `json:"secretHash,omitempty"`
+	// Addresses, if set, is used instead of the addresses that the peer reports.
+	Addresses []string `json:"addresses,omitempty"`
+}
+
+// replicaRecord tells peers of a replica before it becomes the leader.
+type replicaRecord struct {
+	At time.Time `json:"at"`
+}
+
+const (
+	announceInterval = time.Hour
+	// replicaRetention is how long the address of a stopped replica is still given to peers.
+	replicaRetention = 7 * 24 * time.Hour
+)
+
+// Announce keeps this replica's address in the store until ctx is done, so that peers can reach it after
+// a change of leader. It returns at once if there can be no other replicas or no peers.
+func (m *Manager) Announce(ctx context.Context) {
+	for m.cfg.Region != "" && m.cfg.SharedStore {
+		delay := announceInterval
+		if err := announce(ctx, &m.cfg); err != nil {
+			m.cfg.Log.Debug("cannot record this replica's address for peers; will retry", "error", err)
+			delay = 5 * retryInterval
+		}
+		if !retry.Sleep(ctx, delay) {
+			return
+		}
+	}
+}
+
+func announce(ctx context.Context, cfg *Config) error {
+	docs, _, err := cfg.Store.List(ctx, store.Query{Kind: kindReplica.Name})
+	if err != nil {
+		return err
+	}
+	var tx records.Tx
+	records.Overwrite(&tx, kindReplica, cfg.Address, replicaRecord{time.Now()})
+	for _, d := range docs {
+		if r, _ := kindReplica.Decode(d.Body); d.Name != cfg.Address && time.Since(r.At).Abs() > replicaRetention {
+			tx.DeleteDocument(d)
+		}
+	}
+	return tx.Commit(ctx, cfg.Store)
+}
+
+// replicaAddresses returns the sorted addresses of the other replicas that ran most recently.
+func replicaAddresses(s *table.Snapshot, own string) (addresses []string) {
+	all := table.Map(s, kindReplica)
+	for address := range all {
+		if address != own && checkAddresses([]string{address}, 1) == nil {
+			addresses = append(addresses, address)
+		}
+	}
+	slices.SortFunc(addresses, func(a, b string) int { return all[b].Value.At.Compare(all[a].Value.At) })
+	addresses = addresses[:min(len(addresses), maxAddresses-1)]
+	slices.Sort(addresses)
+	return addresses
+}

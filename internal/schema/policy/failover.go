@@ -1,0 +1,64 @@
+package policy
+
+import (
+	"errors"
+	"fmt"
+	"slices"
+
+	"github.com/fairlead-platform/fairlead/internal/schema/naming"
+	"github.com/fairlead-platform/fairlead/view"
+)
+
+const maxFailoverRegions = 16
+
+// Failover lists the other regions that serve a service's requests when the local region cannot.
+type Failover struct {
+	Regions []string `json:"regions"` // in order of preference
+	// MaxSpillPercent limits the requests that leave the local region because its instances are
+	// unhealthy. Nil means 100.
+	MaxSpillPercent *int `json:"maxSpillPercent,omitempty"`
+}
+
+// SpillLimit returns MaxSpillPercent or its default.
+func (f *Failover) SpillLimit() int {
+	if f.MaxSpillPercent == nil {
+		return 100
+	}
+	return *f.MaxSpillPercent
+}
+
+// Validate returns an error that lists every invalid field, for a service with the given protocol. f
+// may be nil.
+func (f *Failover) Validate(protocol view.Protocol) error {
+	if f == nil {
+		return nil
+	}
+	var errs []error
+	rejectIf := func(bad bool, format string, a ...any) {
+		if bad {
+			errs = append(errs, fmt.Errorf(format, a...))
+		}
+	}
+	rejectIf(protocol == view.TCP, "failover needs protocol http, http2 or grpc, because gateways do not carry tcp")
+	n := len(f.Regions)
+	rejectIf(n == 0 || n > maxFailoverRegions, "failover.regions has %d entries: use 1 to %d", n, maxFailoverRegions)
+	for i, r := range f.Regions[:min(n, maxFailoverRegions)] {
+		rejectIf(!naming.IsDNSLabel(r), "failover.regions: %q is invalid: use up to 63 lowercase letters, digits and hyphens", r)
+		rejectIf(slices.Contains(f.Regions[:i], r), "failover.regions: %q is listed twice", r)
+	}
+	rejectIf(f.SpillLimit() < 1 || f.SpillLimit() > 100, "failover.maxSpillPercent is %d: use 1 to 100", f.SpillLimit())
+	return errors.Join(errs...)
+}
+
+// CheckRegion returns a [*naming.InputError] unless a cluster in the given region can use f, which may
+// be nil.
+func (f *Failover) CheckRegion(local string) error {
+	switch {
+	case f == nil:
+	case local == "":
+		return naming.Invalidf("create the cluster with --region; see docs/howto/failover.md", "cannot fail over: this cluster has no region")
+	case slices.Contains(f.Regions, local):
+		return naming.Invalidf("list only other regions; the local one always comes first", "cannot fail over to %s: it is the local region", local)
+	}
+	return nil
+}

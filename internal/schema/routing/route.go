@@ -1,0 +1,209 @@
+package routing
+
+import (
+	"cmp"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/fairlead-platform/fairlead/internal/base/canonical"
+	"github.com/fairlead-platform/fairlead/internal/schema/viewdiff"
+	"github.com/fairlead-platform/fairlead/view"
+)
+
+// SameRouting reports whether two routes direct traffic identically. It ignores their Sequence and
+// Revoked fields.
+func SameRouting(a, b Route) bool {
+	return a.Service == b.Service && a.Deleted == b.Deleted && a.Limits == b.Limits &&
+		a.Visibility == b.Visibility && a.ViewConcurrency == b.ViewConcurrency &&
+		slices.Equal(a.Hosts, b.Hosts) && slices.EqualFunc(a.Splits, b.Splits, equalSplits)
+}
+
+func equalSplits(a, b Split) bool {
+	return a.Revision == b.Revision && a.Percent == b.Percent && a.Group == b.Group && a.Tag == b.Tag &&
+		a.Hold == b.Hold && slices.Equal(a.Allowed, b.Allowed) && slices.Equal(a.RevisionUIDs, b.RevisionUIDs)
+}
+
+// DigestOf returns a hash of the route's content.
+func DigestOf(r Route) viewdiff.Digest {
+	buf := make(canonical.Message, 0, 256) // the field numbers below match common.proto
+	m := make(canonical.Message, 0, 512).
+		Text(1, r.Service).Int(2, int64(r.Sequence)).Bool(3, r.Deleted).List(4, r.Hosts)
+	for _, s := range r.Splits {
+		m = m.Nested(5, buf.Text(1, s.Revision).Int(2, int64(s.Percent)).Text(3, s.Group).
+			List(4, s.Allowed).Text(5, s.Tag).Bool(6, s.Hold).List(7, s.RevisionUIDs).Raw(s.Unrecognized))
+	}
+	if l := r.Limits; l != (Limits{}) {
+		m = m.Nested(6, buf.Int(1, int64(l.MaxWaiting)).Duration(2, l.FirstByte).Duration(3, l.Drain).
+			Bool(4, l.Idempotent).Raw(l.Unrecognized))
+	}
+	for _, s := range r.Revoked {
+		m = m.Nested(7, buf.Text(1, s.Revision).Int(2, int64(s.Start)).Int(3, int64(s.End)).Raw(s.Unrecognized))
+	}
+	return viewdiff.Hash(m.Int(8, int64(r.Visibility)).Int(9, int64(r.ViewConcurrency)).Raw(r.Unrecognized))
+}
+
+// Route is one service's entry in the route table.
+type Route struct {
+	Service string `json:"service"`
+	// Sequence is the number of the store commit that wrote the route. It grows with every change.
+	Sequence uint64 `json:"sequence"`
+	// Deleted marks the tombstone of a deleted service.
+	Deleted bool `json:"deleted,omitempty"`
+	// Hosts lists the service's host names, in lower case and without ports. A first label of "*"
+	// matches any one label.
+	Hosts []string `json:"hosts,omitempty"`
+	// Splits divides the traffic. Percentages add up to 100, or to 0 if the splits are reachable only
+	// by tag. Without splits, requests receive a 503.
+	Splits []Split `json:"splits,omitempty"`
+	Limits Limits  `json:"limits"`
+	// Revoked lists the slots that must no longer receive requests.
+	Revoked    []SlotRange `json:"revoked,omitempty"`
+	Visibility Visibility  `json:"visibility,omitempty"`
+	// ViewConcurrency, if positive, makes gateways take the instances from the service's view instead
+	// of from hosts. Each gateway sends each instance at most this many concurrent requests.
+	ViewConcurrency int            `json:"viewConcurrency,omitempty"`
+	Unrecognized    view.RawFields `json:"unrecognized,omitempty"`
+}
+
+// FromView reports whether gateways dispatch the route's requests from the service's view alone.
+func (r Route) FromView() bool { return r.ViewConcurrency > 0 }
+
+// Held reports whether the route makes gateways queue requests instead of forwarding them.
+func (r Route) Held() bool {
+	return slices.ContainsFunc(r.Splits, func(s Split) bool { return s.Hold })
+}
+
+// Released returns the route that a gateway follows in place of r while it has no leader, because only a
+// leader ends a hold. Each held split goes to the first of its allowed revisions that is running.
+// groupOf returns the request group of a revision's live instances, or "" if it has none.
+func (r Route) Released(groupOf func(revision string, s Split) string) Route {
+	r.Splits = slices.Clone(r.Splits)
+	for i, s := range r.Splits {
+		if !s.Hold {
+			continue
+		}
+		r.Splits[i].Hold = false
+		for _, revision := range s.Allowed {
+			if group := groupOf(revision, s); group != "" {
+				r.Splits[i].Group = group
+				break
+			}
+		}
+	}
+	return r
+}
+
+// Visibility selects the gateway listeners that serve a route. Greater values are more restrictive.
+type Visibility uint32
+
+const (
+	Public   Visibility = iota // every listener
+	Internal                   // only the internal listener
+	Hidden                     // no listener
+)
+
+func (v Visibility) String() string {
+	return [...]string{"public", "internal", "hidden"}[min(v, Hidden)]
+}
+
+// Split sends a percentage of a service's requests to one request group.
+type Split struct {
+	// Revision is the revision that the percentage was assigned to.
+	Revision string `json:"revision"`
+	// Percent is 0 to 100. A split with 0 is reachable only by tag.
+	Percent int `json:"percent"`
+	// Group names the request group in which the requests are queued.
+	Group string `json:"group"`
+	// Allowed lists all revisions whose instances may serve these requests. It is never empty.
+	Allowed []string `json:"allowed"`
+	// RevisionUIDs holds the UID of each revision in Allowed, because a recreated service reuses
+	// revision names. If it is empty, revisions match by name alone.
+	RevisionUIDs []string `json:"revisionUIDs,omitempty"`
+	// Tag, if set, gives the split its own host name, of the form TAG---HOST.
+	Tag string `json:"tag,omitempty"`
+	// Hold keeps all requests queued. It is set during a handover between revisions that cannot run
+	// concurrently, and Allowed then also lists the outgoing ones. See [Route.Released].
+	Hold         bool           `json:"hold,omitempty"`
+	Unrecognized view.RawFields `json:"unrecognized,omitempty"`
+}
+
+// AnyRevision stands for all instances in the Allowed list of a route that is dispatched from a view.
+const AnyRevision = "*"
+
+// Allows reports whether s.Allowed includes the revision with this name and UID.
+func (s Split) Allows(revision, uid string) bool {
+	for i, name := range s.Allowed {
+		if name == revision && (i >= len(s.RevisionUIDs) || s.RevisionUIDs[i] == uid) {
+			return true
+		}
+	}
+	return false
+}
+
+// Limits bounds a route's queue length and timeouts. Zero fields select the defaults.
+type Limits struct {
+	// MaxWaiting limits the queued requests per request group. The default is 1,000.
+	MaxWaiting int `json:"maxWaiting,omitempty"`
+	// FirstByte limits the time to the first response byte, including queueing. The default is 60s.
+	FirstByte time.Duration `json:"firstByte,omitempty"`
+	// Drain is how long requests in flight may continue after a revision switch. The default is 30s.
+	Drain time.Duration `json:"drain,omitempty"`
+	// Idempotent declares all of the service's requests safe to retry.
+	Idempotent   bool           `json:"idempotent,omitempty"`
+	Unrecognized view.RawFields `json:"unrecognized,omitempty"`
+}
+
+// Defaults for the zero fields of a route's Limits.
+const (
+	DefaultMaxQueuedRequests = 1000
+	DefaultFirstByteTimeout  = 60 * time.Second
+	DefaultDrainTimeout      = 30 * time.Second
+)
+
+// Shares returns the traffic share of each split, in order, or nil if there are none.
+func (r Route) Shares() (shares []view.Share) {
+	for _, s := range r.Splits {
+		shares = append(shares, view.Share{Percent: s.Percent, Revisions: slices.Sorted(slices.Values(s.Allowed))})
+	}
+	return shares
+}
+
+// SlotRange selects a revision's slots with Start <= index < End.
+type SlotRange struct {
+	Revision     string         `json:"revision"`
+	Start        int            `json:"start"`
+	End          int            `json:"end"`
+	Unrecognized view.RawFields `json:"unrecognized,omitempty"`
+}
+
+// SlotIndex returns the index in a slot ID of the form REVISION.INDEX.
+func SlotIndex(revision, slot string) (index int, ok bool) {
+	dot := strings.LastIndexByte(slot, '.')
+	if dot < 0 || slot[:dot] != revision {
+		return 0, false
+	}
+	index, err := strconv.Atoi(slot[dot+1:])
+	return index, err == nil
+}
+
+// IsRevoked reports whether the route forbids requests to a slot. A slot is revoked when the control
+// plane cancels its assignment to a host.
+func (r Route) IsRevoked(slot string) bool {
+	return slices.ContainsFunc(r.Revoked, func(s SlotRange) bool {
+		index, ok := SlotIndex(s.Revision, slot)
+		return ok && s.Start <= index && index < s.End
+	})
+}
+
+// Tags returns the tags of the route's splits sorted by name, or nil if there are none.
+func (r Route) Tags() (tags []view.Tag) {
+	for _, s := range r.Splits {
+		if s.Tag != "" {
+			tags = append(tags, view.Tag{Name: s.Tag, Revisions: slices.Sorted(slices.Values(s.Allowed))})
+		}
+	}
+	slices.SortFunc(tags, func(a, b view.Tag) int { return cmp.Compare(a.Name, b.Name) })
+	return tags
+}

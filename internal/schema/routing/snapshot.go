@@ -1,0 +1,97 @@
+package routing
+
+import (
+	"slices"
+
+	"github.com/fairlead-platform/fairlead/internal/schema/viewdiff"
+	"github.com/fairlead-platform/fairlead/view"
+)
+
+// TableSnapshot is the on-disk form of a Cache.
+type TableSnapshot struct {
+	Version view.Version `json:"version"`
+	Epoch   view.Epoch   `json:"epoch"`
+	// Routes holds the routes as received. Fallbacks holds the older routes that are served in place of
+	// invalid or missing ones.
+	Routes    []Route         `json:"routes"`
+	Fallbacks []FallbackRoute `json:"retained,omitempty"`
+	// HighWaterMarks has the highest epoch and version accepted from each store, most recent last.
+	HighWaterMarks []viewdiff.HighestEpoch `json:"marks"`
+}
+
+// FallbackRoute is an earlier route that is served in place of a rejected or missing one.
+type FallbackRoute struct {
+	Route Route `json:"route"`
+	// OrphanedAfter is set only if the service is missing from the received table. It is the last table
+	// version that included the service.
+	OrphanedAfter view.Version `json:"orphaned,omitzero"`
+}
+
+// TableSnapshot returns the cache's state for use with Restore.
+func (c *TableCache) Snapshot() TableSnapshot {
+	s, _ := c.SnapshotSince(nil)
+	return s
+}
+
+// SnapshotSince is like [TableCache.Snapshot], but omits the received routes that are the same in base,
+// which may be nil. It also returns the services that only base has.
+func (c *TableCache) SnapshotSince(base *Table) (s TableSnapshot, dropped []string) {
+	if c == nil {
+		return TableSnapshot{}, nil
+	}
+	s.HighWaterMarks = c.marks
+	s.Routes, dropped = c.received.Diff(base)
+	if c.received != nil {
+		s.Version, s.Epoch = c.received.Version, c.received.Epoch
+	}
+	for service := range c.rejected {
+		if r, ok := c.serving.Route(service); ok {
+			s.Fallbacks = append(s.Fallbacks, FallbackRoute{Route: r})
+		}
+	}
+	for service, v := range c.orphaned {
+		if r, ok := c.serving.Route(service); ok {
+			s.Fallbacks = append(s.Fallbacks, FallbackRoute{Route: r, OrphanedAfter: v})
+		}
+	}
+	slices.SortFunc(s.Fallbacks, func(a, b FallbackRoute) int { return compareByService(a.Route, b.Route) })
+	return s, dropped
+}
+
+// RestoreTable rebuilds a Cache from s. Routes that no longer pass validation are not served.
+func RestoreTable(s TableSnapshot, validate func(Route) error) *TableCache {
+	c := &TableCache{marks: s.HighWaterMarks}
+	if s.Version.IsZero() {
+		return c
+	}
+	c.received = NewTable(s.Version, s.Epoch, s.Routes)
+	w := servingBuilder{tableEditor: newEditor(nil)}
+	for i := range c.received.shards {
+		for _, e := range c.received.shards[i].entriesOrNil() {
+			w.add(e, validate)
+		}
+	}
+	for _, fallback := range s.Fallbacks {
+		w.restoreFallback(fallback, c.received, validate)
+	}
+	c.serving, c.rejected, c.orphaned = w.build(s.Version, s.Epoch), w.rejected, w.orphaned
+	return c
+}
+
+// restoreFallback resumes serving an older route that was saved to disk. It does nothing if that
+// route is invalid, or if receivedTable has a valid route for the same service.
+func (s *servingBuilder) restoreFallback(fallback FallbackRoute, receivedTable *Table, validate func(Route) error) {
+	service := fallback.Route.Service
+	_, replaces := s.rejected[service]
+	if (!replaces && receivedTable.entry(service) != nil) || validateRoute(fallback.Route, validate) != nil {
+		return
+	}
+	s.put(&entry{route: fallback.Route, digest: DigestOf(fallback.Route)})
+	if replaces {
+		return
+	}
+	if s.orphaned == nil {
+		s.orphaned = map[string]view.Version{}
+	}
+	s.orphaned[service] = fallback.OrphanedAfter
+}

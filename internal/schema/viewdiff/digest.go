@@ -1,0 +1,147 @@
+package viewdiff
+
+import (
+	"crypto/sha256"
+	"encoding/binary"
+	"encoding/hex"
+	"fmt"
+	"slices"
+	"strconv"
+
+	"github.com/fairlead-platform/fairlead/internal/base/canonical"
+	"github.com/fairlead-platform/fairlead/view"
+)
+
+// Digest identifies the content of a view or route table. It is the sum of the hashes of the
+// endpoints, routes and other entries, so it can be updated incrementally.
+type Digest [2]uint64
+
+// Hash returns the digest of one encoded item, such as an endpoint or a route.
+func Hash(m canonical.Message) Digest {
+	sum := sha256.Sum256(m)
+	return DigestFromBytes([16]byte(sum[:]))
+}
+
+// DigestFromBytes is the inverse of [Digest.Bytes].
+func DigestFromBytes(b [16]byte) Digest {
+	return Digest{binary.BigEndian.Uint64(b[:]), binary.BigEndian.Uint64(b[8:])}
+}
+
+// ParseDigest is the inverse of [Digest.String]. The empty string is the zero digest.
+func ParseDigest(s string) (Digest, error) {
+	if s == "" {
+		return Digest{}, nil
+	}
+	b, err := hex.DecodeString(s)
+	if err != nil || len(b) != 16 {
+		return Digest{}, fmt.Errorf("cannot read digest %q: expected 32 hexadecimal digits", s)
+	}
+	return DigestFromBytes([16]byte(b)), nil
+}
+
+// Bytes returns the digest in big-endian order.
+func (d Digest) Bytes() []byte {
+	return binary.BigEndian.AppendUint64(binary.BigEndian.AppendUint64(nil, d[0]), d[1])
+}
+
+func (d Digest) String() string { return hex.EncodeToString(d.Bytes()) }
+
+// Add returns the digest after adding an item, such as a route, whose hash is itemHash.
+func (d Digest) Add(itemHash Digest) Digest { return Digest{d[0] + itemHash[0], d[1] + itemHash[1]} }
+
+// Sub returns the digest after removing an item, such as a route, whose hash is itemHash.
+func (d Digest) Sub(itemHash Digest) Digest { return Digest{d[0] - itemHash[0], d[1] - itemHash[1]} }
+
+// DigestOf returns the hash of a view's content, excluding delivery metadata such as its version. It
+// reuses s.Sum if that is set.
+func DigestOf(s *view.Service) Digest {
+	if s.Sum != (Digest{}) {
+		return s.Sum
+	}
+	d := statusDigest(s).Add(attributesDigest(&s.Attributes))
+	for i := range s.Endpoints {
+		d = d.Add(endpointDigest(&s.Endpoints[i]))
+	}
+	return d
+}
+
+// StoreDigest computes newView's digest and saves it in newView.Sum. If oldView is not nil and has a
+// digest, only the differences are hashed.
+func StoreDigest(newView, oldView *view.Service) {
+	d := Between(oldView, newView)
+	d.StoreDigest()
+}
+
+// SetAttributes replaces the attributes of an unpublished view and updates its digest.
+func SetAttributes(s *view.Service, a view.Attributes) {
+	if !EqualAttributes(&s.Attributes, &a) {
+		s.Sum = DigestOf(s).Sub(attributesDigest(&s.Attributes)).Add(attributesDigest(&a))
+		s.Attributes = a
+	}
+}
+
+func endpointDigest(e *view.Endpoint) Digest {
+	return Hash(append(make(canonical.Message, 0, 256), 'e'). // type tag, then view.proto's fields
+									Text(1, e.ID).Text(2, e.Revision).Text(3, e.Address).Text(4, e.Zone).
+									Int(5, int64(e.Weight)).Int(6, int64(VerdictNumber(e.Verdict))).Bool(7, e.HealthUnknown).
+									Text(8, e.Region).Int(9, int64(e.RemovalReason)).Bool(10, e.MTLS).Bool(11, e.Capped).
+									Bool(12, e.Ephemeral).Bool(13, e.Stopped).Raw(e.Unrecognized))
+}
+
+// statusDigest hashes a view's name, Deleted and Empty flags, and zone statuses.
+func statusDigest(s *view.Service) Digest {
+	buf := make(canonical.Message, 0, 256)
+	d := Hash(append(buf, 's').Text(1, s.Name).Bool(5, s.Deleted).Bool(6, s.Empty))
+	for _, z := range s.Zones {
+		d = d.Add(Hash(append(buf, 'z').Text(1, z.Group).Text(2, z.Zone).Bool(3, z.DegradedConfidence).
+			Int(4, int64(z.Counted)).Int(5, int64(z.InRotation)).Raw(z.Unrecognized)))
+	}
+	return d
+}
+
+func attributesDigest(a *view.Attributes) Digest {
+	m := canonical.Message{'a'}.Text(1, string(a.Protocol)).Text(2, a.Owner).Map(3, a.Labels).
+		List(4, a.Callers).Bool(5, a.AnyZone).Int(6, int64(a.GuardFloor))
+	for _, t := range a.Tags {
+		m = m.Nested(7, canonical.Message{}.Text(1, t.Name).List(2, t.Revisions).Raw(t.Unrecognized))
+	}
+	for _, s := range a.Shares {
+		m = m.Nested(8, canonical.Message{}.Int(1, int64(s.Percent)).List(2, s.Revisions).Raw(s.Unrecognized))
+	}
+	m = m.Bool(9, a.Deployed).List(10, a.Gateways).Bool(11, a.ScaledToZero).List(12, a.Revoked)
+	codes, slow := &a.FailureCodes, &a.Slow
+	m = m.Optional(13, encodeFailover(&a.Failover)).
+		Optional(14, canonical.Message{}.Packed(1, codes.HTTP).Packed(2, codes.GRPC).Raw(codes.Unrecognized)).
+		Optional(15, canonical.Message{}.Bool(1, slow.Disabled).Int(2, int64(slow.RatioPercent)).
+			Int(3, int64(slow.FloorMillis)).Raw(slow.Unrecognized))
+	return Hash(m.Bool(16, a.Unconfirmed).Raw(a.Unrecognized))
+}
+
+func encodeFailover(f *view.Failover) (m canonical.Message) {
+	for _, r := range f.Regions {
+		m = m.Nested(1, canonical.Message{}.Text(1, r.Name).Int(2, int64(r.HealthyPercent)).
+			Int(3, int64(r.AdmitPercent)).Int(4, int64(r.SignalSequence)).Raw(r.Unrecognized))
+	}
+	return m.Int(2, int64(f.MaxSpillPercent)).List(3, f.Gateways).Raw(f.Unrecognized)
+}
+
+// verdictsByNumber is indexed by protobuf enum number, where 0 means unspecified.
+var verdictsByNumber = []view.Verdict{"", view.Eligible, view.Degraded, view.Ineligible, view.Unknown}
+
+// VerdictOf returns the health verdict with the given protobuf enum number. An unrecognized number is
+// preserved as its decimal text.
+func VerdictOf(n int32) view.Verdict {
+	if n >= 0 && int(n) < len(verdictsByNumber) {
+		return verdictsByNumber[n]
+	}
+	return view.Verdict(strconv.Itoa(int(n)))
+}
+
+// VerdictNumber returns the protobuf enum number of a health verdict.
+func VerdictNumber(v view.Verdict) int32 {
+	n := slices.Index(verdictsByNumber, v)
+	if n < 0 {
+		n, _ = strconv.Atoi(string(v)) // any other text is encoded as unspecified
+	}
+	return int32(n)
+}

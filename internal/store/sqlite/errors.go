@@ -1,0 +1,96 @@
+package sqlite
+
+import (
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"strings"
+	"syscall"
+
+	driver "modernc.org/sqlite"
+	codes "modernc.org/sqlite/lib"
+
+	"github.com/fairlead-platform/fairlead/internal/base/fsutil"
+	"github.com/fairlead-platform/fairlead/internal/store"
+)
+
+// primaryCode returns SQLite's primary result code in err, or zero.
+func primaryCode(err error) int {
+	if e, ok := errors.AsType[*driver.Error](err); ok {
+		return e.Code() & 0xff
+	}
+	return 0
+}
+
+// isCorrupt reports whether err indicates a corrupt database.
+func isCorrupt(err error) bool {
+	code := primaryCode(err)
+	return code == codes.SQLITE_CORRUPT || code == codes.SQLITE_NOTADB
+}
+
+// classifyError wraps err with store.ErrFull or store.ErrReadOnly, where applicable.
+func classifyError(err error) error {
+	switch {
+	case err == nil, errors.Is(err, store.ErrFull), errors.Is(err, store.ErrReadOnly):
+		return err
+	case primaryCode(err) == codes.SQLITE_FULL, errors.Is(err, syscall.ENOSPC), errors.Is(err, syscall.EDQUOT):
+		return fmt.Errorf("%w: %w", store.ErrFull, err)
+	case primaryCode(err) == codes.SQLITE_READONLY, errors.Is(err, syscall.EROFS), errors.Is(err, syscall.EACCES):
+		return fmt.Errorf("%w: %w", store.ErrReadOnly, err)
+	}
+	return err
+}
+
+// diagnoseError wraps err with store.ErrFull or store.ErrReadOnly, where applicable. For a generic
+// I/O error, it finds the cause by writing a test file next to the database at path.
+func diagnoseError(path string, err error) error {
+	err = classifyError(err)
+	if code := primaryCode(err); code != codes.SQLITE_IOERR && code != codes.SQLITE_CANTOPEN {
+		return err
+	}
+	if cause := classifyError(probeWrite(path)); errors.Is(cause, store.ErrFull) || errors.Is(cause, store.ErrReadOnly) {
+		return fmt.Errorf("%w (%w)", cause, err)
+	}
+	return err
+}
+
+// withAdvice prefixes cause with an explanation and next steps for the operator.
+func (s *Store) withAdvice(cause error) error {
+	dir := filepath.Dir(s.options.Path)
+	switch {
+	case errors.Is(cause, store.ErrGone), errors.Is(cause, store.ErrClosed):
+		return cause
+	case isCorrupt(cause):
+		return adviceError{cause, "the store file " + s.options.Path + " is corrupt: stop this process, restore the store directory from a backup or empty it, and restart; running services are not affected"}
+	case errors.Is(cause, store.ErrFull) && s.ReserveUsedUp():
+		return adviceError{cause, store.ErrFull.Error() + ": free disk space in " + dir + "; the store's reserve is used up"}
+	case errors.Is(cause, store.ErrFull):
+		return adviceError{cause, store.ErrFull.Error() + ": free disk space in " + dir + "; until then only deletes and essential writes are accepted"}
+	case errors.Is(cause, store.ErrReadOnly):
+		return adviceError{cause, store.ErrReadOnly.Error() + ": make " + dir + " writable by this user, and check that it is mounted read-write"}
+	}
+	return adviceError{cause, "the store's disk or database failed: check the disk that contains " + dir}
+}
+
+// adviceError prints advice for the operator before its cause.
+type adviceError struct {
+	cause error
+	text  string
+}
+
+func (e adviceError) Error() string {
+	if strings.HasPrefix(e.text, e.cause.Error()) {
+		return e.text
+	}
+	return e.text + " (" + e.cause.Error() + ")"
+}
+
+func (e adviceError) Unwrap() error { return e.cause }
+
+// probeWrite tests whether the disk accepts writes, using a temporary 8 KiB file next to path.
+func probeWrite(path string) error {
+	name := path + ".probe"
+	err := os.WriteFile(name, make([]byte, 8<<10), 0o600)
+	return errors.Join(err, fsutil.IgnoreNotExist(os.Remove(name)))
+}

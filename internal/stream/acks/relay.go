@@ -1,0 +1,242 @@
+package acks
+
+import (
+	"maps"
+	"slices"
+	"sort"
+	"time"
+
+	"github.com/fairlead-platform/fairlead/internal/schema/slo"
+)
+
+// SubscriberCounts holds the number of subscribers to a service, in total and by view version.
+type SubscriberCounts struct {
+	Subscribers int
+	// Versions counts subscribers by acknowledged version. It omits those that have no view.
+	Versions map[slo.VersionKey]int
+}
+
+// countAtLeast counts the subscribers that have acknowledged minVersion or a later version.
+func (c SubscriberCounts) countAtLeast(minVersion slo.VersionKey) (total int) {
+	for version, count := range c.Versions {
+		if !version.Before(minVersion) {
+			total += count
+		}
+	}
+	return total
+}
+
+// countAtLeastFunc returns a function that counts the subscribers that have acknowledged a given
+// version or a later one. The counts are precomputed.
+func (c SubscriberCounts) countAtLeastFunc() func(slo.VersionKey) int {
+	versions, sums := c.NewestFirst(), []int{0}
+	for i, v := range versions {
+		sums = append(sums, sums[i]+c.Versions[v])
+	}
+	return func(n slo.VersionKey) int {
+		return sums[sort.Search(len(versions), func(i int) bool { return versions[i].Before(n) })]
+	}
+}
+
+// NewestFirst returns the keys of Versions in descending order.
+func (c SubscriberCounts) NewestFirst() []slo.VersionKey {
+	return slices.SortedFunc(maps.Keys(c.Versions), func(a, b slo.VersionKey) int { return b.Compare(a) })
+}
+
+// RelayReport describes a relay's subscribers to one service, for the leader. It has their current
+// counts, and the connects and disconnects since the previous report.
+type RelayReport struct {
+	SubscriberCounts
+	Service                                  string
+	Subscribed, Unsubscribed, ConnectionLost []uint64 // IDs of sessions with that event
+}
+
+// relayState is what a relay has reported about its subscribers to one service.
+type relayState struct {
+	counts      SubscriberCounts
+	connections map[uint64]int // number of open connections, by client session ID
+}
+
+// RelayedCounts returns the client counts that the subscriber last reported, if it is a relay.
+func (s *Subscription) RelayedCounts() SubscriberCounts {
+	if s.relay == nil {
+		return SubscriberCounts{}
+	}
+	return s.relay.counts
+}
+
+// CountSubscribers counts a service's subscribers, replacing each relay by the clients behind it.
+func (t *Tracker) CountSubscribers(service string) SubscriberCounts {
+	t.mu.RLock()
+	defer t.mu.RUnlock()
+	if svc := t.services[service]; svc != nil {
+		return svc.countSubscribersByVersion()
+	}
+	return SubscriberCounts{}
+}
+
+func (svc *serviceState) countSubscribersByVersion() SubscriberCounts {
+	svc.mu.Lock()
+	defer svc.mu.Unlock()
+	return SubscriberCounts{Subscribers: svc.subscriberCount, Versions: svc.members.countByVersion()}
+}
+
+// ApplyReports applies the reports in one message from a relay to that relay's subscriptions.
+func (t *Tracker) ApplyReports(reports map[*Subscription]RelayReport) {
+	lost := map[uint64]bool{}
+	for _, r := range reports {
+		for _, id := range r.ConnectionLost {
+			lost[id] = true
+		}
+	}
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	now, group := t.Now(), t.joinReconnectGroupLocked(len(lost))
+	for s, r := range reports {
+		if svc := s.service; svc != nil {
+			before, missing := s.relay.counts, s.applyConnectionEvents(r, t.ensureSessionsLocked(svc.name), group, now)
+			svc.ackLatency.AcknowledgeTotals(before.countAtLeastFunc(), r.countAtLeastFunc(), max(0, before.Subscribers-r.Subscribers-missing), now)
+			svc.subscriberCount += r.Subscribers - before.Subscribers
+			s.relay.counts = r.SubscriberCounts
+		}
+	}
+}
+
+// newRelayClientDisconnection returns the state needed to wait for a client to reconnect to the relay
+// that s belongs to. group supplies the reconnect deadline. If group is nil, the result is nil.
+func (s *Subscription) newRelayClientDisconnection(group *reconnectGroup, uptime time.Duration) *disconnection {
+	if group == nil {
+		return nil
+	}
+	a, counts := &disconnection{name: "at " + s.sub.Identity(), disconnectedAt: uptime, group: group}, s.relay.counts
+	// Relays do not report versions per client, so assume the oldest.
+	if v := counts.NewestFirst(); len(v) > 0 && counts.countAtLeast(slo.VersionKey{}) == counts.Subscribers {
+		a.applied, a.lastMeasured = v[len(v)-1], v[len(v)-1]
+	}
+	return a
+}
+
+// maxRelayedSessions limits how many client processes are tracked per service and relay.
+const maxRelayedSessions = 1 << 18
+
+// applyConnectionEvents applies the connects and disconnects in a relay's report to sessions. It
+// returns how many clients lost their last connection. Those clients share group's reconnect
+// deadline.
+func (s *Subscription) applyConnectionEvents(r RelayReport, sessions *sessionSet, group *reconnectGroup, uptime time.Duration) (disconnected int) {
+	connections := s.relay.connections
+	remove := func(id uint64, a *disconnection) {
+		if connections[id]--; connections[id] == 0 {
+			delete(connections, id)
+		}
+		if sessions.disconnect(id, a) {
+			disconnected++
+		}
+	}
+	for _, id := range r.Unsubscribed {
+		if connections[id] > 0 {
+			remove(id, nil)
+		} else if lastMeasured, wasAwaited := sessions.stopAwaiting(id, true); wasAwaited { // closed while the relay was cut off
+			s.service.ackLatency.RecordDepartures(lastMeasured, 1, uptime)
+		}
+	}
+	for _, id := range r.Subscribed {
+		if len(connections) < maxRelayedSessions {
+			connections[id]++
+			sessions.connect(id, true, uptime)
+		}
+	}
+	a := s.newRelayClientDisconnection(group, uptime)
+	for _, id := range r.ConnectionLost {
+		if connections[id] > 0 {
+			remove(id, a)
+		}
+	}
+	return disconnected
+}
+
+// disconnectRelayClients records that all clients of a relay have gone. s is the relay's
+// subscription.
+func (s *Subscription) disconnectRelayClients(sessions *sessionSet, uptime time.Duration) {
+	a, missing := s.newRelayClientDisconnection(s.sub.reconnectGroup, uptime), 0
+	for id, connections := range s.relay.connections {
+		for range connections {
+			if sessions.disconnect(id, a) {
+				missing++
+			}
+		}
+	}
+	s.service.subscriberCount -= s.relay.counts.Subscribers
+	s.service.ackLatency.RecordDepartures(slo.VersionKey{}, max(0, s.relay.counts.Subscribers-missing), uptime)
+}
+
+// maxConnectionEvents limits the client connects and disconnects that a relay reports in one message,
+// to stay well below gRPC's size limit.
+const maxConnectionEvents = 50_000
+
+// HasNewSubscribers reports whether a client has subscribed since the last call to TakeReports.
+func (t *Tracker) HasNewSubscribers() bool { return t.joined.Load() }
+
+// TakeReports returns the per-service subscriber reports that this relay sends to the leader. Each
+// client connect or disconnect is returned only once.
+func (t *Tracker) TakeReports() (reports []RelayReport) {
+	t.joined.Store(false)
+	t.mu.RLock()
+	names := slices.Sorted(maps.Keys(t.services))
+	t.mu.RUnlock()
+	limit := maxConnectionEvents
+	for _, name := range names {
+		r := RelayReport{Service: name}
+		t.mu.RLock() // per service, so that publishing does not wait for the whole scan
+		if svc := t.services[name]; svc != nil {
+			r.SubscriberCounts = svc.countSubscribersByVersion()
+			limit -= svc.takeConnectionEvents(&r, limit)
+		}
+		t.mu.RUnlock()
+		reports = append(reports, r)
+	}
+	return reports
+}
+
+// takeConnectionEvents moves up to limit unreported client connects and disconnects into report. It
+// returns how many it moved.
+func (svc *serviceState) takeConnectionEvents(report *RelayReport, limit int) int {
+	svc.mu.Lock()
+	defer svc.mu.Unlock()
+	left := limit
+	take := func(ids *[]uint64) (taken []uint64) {
+		n := min(len(*ids), left)
+		taken, *ids, left = (*ids)[:n:n], (*ids)[n:], left-n
+		return taken
+	}
+	report.ConnectionLost, report.Unsubscribed = take(&svc.connectionLost), take(&svc.unsubscribed)
+	for i := len(svc.members.all) - 1; left > 0 && svc.unreported > 0; i-- { // new clients tend to be last
+		if s := svc.members.all[i]; s.isUnreported() {
+			s.sentToLeader, report.Subscribed = true, append(report.Subscribed, s.sub.Session)
+			left--
+			svc.unreported--
+		}
+	}
+	return limit - left
+}
+
+// isUnreported reports whether a relay has yet to report the subscription to the leader.
+func (s *Subscription) isUnreported() bool {
+	return !s.sentToLeader && s.sub.Role != RoleGateway && !s.sub.IsRelay()
+}
+
+// ResetReports makes TakeReports report every connected client again. A relay calls it after
+// reconnecting to the leader, which considers the relay's clients disconnected until they are
+// reported.
+func (t *Tracker) ResetReports() {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	for _, svc := range t.services {
+		svc.connectionLost = nil
+		for _, s := range svc.members.all {
+			if s.sentToLeader {
+				s.sentToLeader = false
+				svc.unreported++
+			}
+		}
+	}
+}

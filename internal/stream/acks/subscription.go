@@ -1,0 +1,169 @@
+package acks
+
+import (
+	"time"
+
+	"github.com/fairlead-platform/fairlead/internal/schema/slo"
+	"github.com/fairlead-platform/fairlead/view"
+)
+
+// Values of Subscriber.Role that the Tracker treats specially.
+const (
+	// RoleRelay forwards views to its own subscribers and reports their acknowledgements.
+	RoleRelay = "relay"
+	// RoleGateway sends requests only where route tables and hosts allow, so stopping an instance does
+	// not wait for it to acknowledge a view.
+	RoleGateway = "gateway"
+	// RoleSink runs on the leader, so no leader waits for it to reconnect.
+	RoleSink = "sink"
+)
+
+// Subscriber is a consumer of views: a client's connection, or an exporter such as a DNS server.
+type Subscriber struct {
+	Role, Name string
+	// Session is unique to the process, and stays the same when it reconnects.
+	Session uint64
+	// ExtraGrace is added to routing.AckGracePeriod, the time allowed to acknowledge an instance's
+	// removal before the instance is stopped. An example is a DNS TTL.
+	ExtraGrace time.Duration
+
+	reconnectGroup *reconnectGroup // set by ExpectReconnect
+}
+
+// Identity returns "role/name".
+func (s *Subscriber) Identity() string { return s.Role + "/" + s.Name }
+
+// IsRelay reports whether the subscriber serves views to others.
+func (s *Subscriber) IsRelay() bool { return s.Role == RoleRelay }
+
+// hasSession reports whether planned stops wait for the subscriber after it disconnects.
+func (s *Subscriber) hasSession() bool { return s.Role != RoleGateway && s.Role != RoleSink }
+
+// Subscription tracks the view version that one subscriber has acknowledged for one service. Pass a
+// zero value to [Tracker.Join]. It must not be copied or used concurrently.
+type Subscription struct {
+	sub          *Subscriber
+	service      *serviceState // nil before Join and after Leave
+	index        int32         // position in service.members.all
+	special      bool          // listed in service.members.special
+	sentToLeader bool          // relay processes only: included in a RelayReport
+	applied      view.Version
+	lastMeasured slo.VersionKey // newest view already counted in latency statistics
+	relay        *relayState    // nil unless the subscriber is a relay
+}
+
+// Applied returns the version that the subscriber is using, or zero if it has none.
+func (s *Subscription) Applied() view.Version { return s.applied }
+
+// Join subscribes subscriber to a service and initializes subscription. cachedVersion is the view
+// version that the subscriber already has, or zero. The subscription lasts until Leave is called or
+// this process stops publishing views.
+func (t *Tracker) Join(subscription *Subscription, subscriber *Subscriber, service string, cachedVersion view.Version) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if svc := subscription.service; svc != nil { // joining again only resets the version
+		svc.members.setApplied(subscription, cachedVersion)
+		return
+	}
+	svc := t.ensureServiceLocked(service)
+	*subscription = Subscription{sub: subscriber, service: svc, applied: cachedVersion}
+	if svc.members.add(subscription); subscription.isUnreported() {
+		svc.unreported++
+	}
+	svc.maxExtraGrace = max(svc.maxExtraGrace, subscriber.ExtraGrace)
+	if svc.newest != nil {
+		subscription.lastMeasured = slo.VersionKeyOf(svc.newest.Version)
+	}
+	if subscriber.IsRelay() {
+		subscription.relay = &relayState{connections: map[uint64]int{}}
+		return
+	}
+	svc.subscriberCount++
+	t.joined.Store(true)
+	if !t.cfg.Relay && subscriber.hasSession() {
+		if lastMeasured, wasAwaited := t.ensureSessionsLocked(service).connect(subscriber.Session, !cachedVersion.IsZero(), t.Now()); wasAwaited {
+			subscription.lastMeasured = lastMeasured
+		}
+	}
+}
+
+// Ack records that the subscriber is using view version v and no earlier one. The caller must have
+// checked that v was published.
+func (t *Tracker) Ack(s *Subscription, v view.Version) {
+	t.mu.RLock()
+	defer t.mu.RUnlock()
+	svc := s.service
+	if svc == nil {
+		s.applied = v
+		return
+	}
+	svc.mu.Lock()
+	defer svc.mu.Unlock()
+	t.recordLatencyLocked(s, v)
+	svc.members.setApplied(s, v)
+}
+
+// RecordLatency counts view version v as propagated to a subscriber that cannot acknowledge it yet,
+// because traffic under earlier views is still draining.
+func (t *Tracker) RecordLatency(s *Subscription, v view.Version) {
+	t.mu.RLock()
+	defer t.mu.RUnlock()
+	if svc := s.service; svc != nil {
+		svc.mu.Lock()
+		defer svc.mu.Unlock()
+		t.recordLatencyLocked(s, v)
+	}
+}
+
+func (t *Tracker) recordLatencyLocked(s *Subscription, v view.Version) {
+	if n := slo.VersionKeyOf(v); s.relay == nil && s.lastMeasured.Before(n) {
+		s.service.ackLatency.Acknowledge(s.lastMeasured, n, 1, t.Now())
+		s.lastMeasured = n
+	}
+}
+
+// Leave ends a subscription. The tracker then waits for the subscriber to reconnect if
+// ExpectReconnect was called and mayHaveView is true, meaning that it may still route from a cached
+// view.
+func (t *Tracker) Leave(s *Subscription, mayHaveView bool) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	svc := s.service
+	if svc == nil {
+		return
+	}
+	if s.relay != nil {
+		s.disconnectRelayClients(t.ensureSessionsLocked(svc.name), t.Now())
+	} else {
+		svc.subscriberCount--
+		if missing := t.disconnectLocked(s, mayHaveView && s.sub.reconnectGroup != nil); !missing {
+			svc.ackLatency.RecordDepartures(s.lastMeasured, 1, t.Now())
+		}
+	}
+	if svc.members.remove(s); s.isUnreported() {
+		svc.unreported--
+	}
+	s.service, s.relay = nil, nil
+	if len(svc.members.all) == 0 && svc.newest == nil {
+		delete(t.services, svc.name)
+	}
+}
+
+// disconnectLocked records that a directly connected subscriber unsubscribed or lost its connection.
+// It reports whether the tracker now waits for the subscriber to reconnect.
+func (t *Tracker) disconnectLocked(s *Subscription, connectionLost bool) bool {
+	switch sub, svc := s.sub, s.service; {
+	case !sub.hasSession():
+	case !t.cfg.Relay:
+		var a *disconnection
+		if connectionLost {
+			a = &disconnection{name: "of " + sub.Identity(), applied: slo.VersionKeyOf(s.applied), lastMeasured: s.lastMeasured, disconnectedAt: t.Now(), group: sub.reconnectGroup}
+		}
+		return t.ensureSessionsLocked(svc.name).disconnect(sub.Session, a)
+	case s.sentToLeader && connectionLost:
+		svc.connectionLost = append(svc.connectionLost, sub.Session)
+	case s.sentToLeader:
+		svc.unsubscribed = append(svc.unsubscribed, sub.Session)
+	}
+	return false
+}

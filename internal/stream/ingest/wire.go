@@ -1,0 +1,245 @@
+package ingest
+
+import (
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"strings"
+
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/encoding/protowire"
+	"google.golang.org/protobuf/proto"
+
+	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/schema/outcome"
+	"github.com/fairlead-platform/fairlead/internal/base/validate"
+)
+
+// A region reports over 100,000 rows of outcomes a second. Generated code allocates several objects for
+// each, and package validate then visits them by reflection, so rows are encoded and decoded by hand.
+// The other fields of a report use the generated code.
+
+// Protobuf wire types. A field's tag is its number<<3 | its wire type.
+const (
+	varint    = uint64(protowire.VarintType)
+	fixed64   = uint64(protowire.Fixed64Type)
+	delimited = uint64(protowire.BytesType)
+)
+
+// rowsTag is the tag of the rows in both kinds of report.
+const rowsTag = 2<<3 | delimited
+
+var errMalformed = errors.New("malformed protobuf message")
+
+// rawMessage makes gRPC pass the bytes of a received message to decode, which must not retain them. Its
+// methods are those by which the protobuf runtime recognizes a message that decodes itself.
+type rawMessage struct {
+	decode func([]byte) error
+	err    error // of decode; gRPC would report it as an internal error
+}
+
+func (*rawMessage) Reset()           {}
+func (*rawMessage) ProtoMessage()    {}
+func (*rawMessage) ValidatesItself() {}
+func (*rawMessage) String() string   { return "outcome report" }
+
+func (m *rawMessage) Unmarshal(b []byte) error {
+	m.err = m.decode(b)
+	return nil
+}
+
+// receive decodes the next message of a stream.
+func (m *rawMessage) receive(stream grpc.ServerStream) error {
+	if err := stream.RecvMsg(m); err != nil || m.err == nil {
+		return err
+	}
+	return status.Error(codes.InvalidArgument, m.err.Error())
+}
+
+// fieldReader iterates over the fields of a protobuf message.
+type fieldReader struct {
+	rest      []byte
+	tag       uint64
+	number    uint64 // the value of a varint or fixed64 field
+	bytes     []byte // the value of a delimited field
+	malformed bool
+}
+
+// next reads a field. It returns false at the end of the message, or if the message is malformed.
+func (r *fieldReader) next() bool {
+	b := r.rest
+	if len(b) == 0 {
+		return false
+	}
+	tag, n := uint64(b[0]), 1
+	if tag >= 0x80 {
+		tag, n = protowire.ConsumeVarint(b)
+	}
+	if n < 0 || tag>>3 == 0 || tag>>3 > uint64(protowire.MaxValidNumber) {
+		r.malformed = true
+		return false
+	}
+	switch r.tag, b = tag, b[n:]; {
+	case tag&7 == varint && len(b) > 0 && b[0] < 0x80:
+		r.number, n = uint64(b[0]), 1
+	case tag&7 == varint:
+		r.number, n = protowire.ConsumeVarint(b)
+	case tag&7 == fixed64:
+		r.number, n = protowire.ConsumeFixed64(b)
+	case tag&7 == delimited:
+		r.bytes, n = protowire.ConsumeBytes(b)
+	default:
+		n = protowire.ConsumeFieldValue(protowire.Number(tag>>3), protowire.Type(tag&7), b)
+	}
+	if n < 0 {
+		r.malformed = true
+		return false
+	}
+	r.rest = b[n:]
+	return true
+}
+
+// appendRepeated appends the values in the current field, a part of a repeated uint64, to list.
+func (r *fieldReader) appendRepeated(list []uint64) []uint64 {
+	if r.tag&7 == varint {
+		return append(list, r.number)
+	}
+	for b := r.bytes; len(b) > 0; {
+		v, n := protowire.ConsumeVarint(b)
+		if n < 0 {
+			r.malformed = true
+			break
+		}
+		list, b = append(list, v), b[n:]
+	}
+	return list
+}
+
+// decodeHeader decodes and validates all fields of a report except its rows, which it counts.
+func decodeHeader(report []byte, header proto.Message) (rows int, err error) {
+	var others []byte
+	r := fieldReader{rest: report}
+	for from := r.rest; r.next(); from = r.rest {
+		if r.tag == rowsTag {
+			rows++
+		} else {
+			others = append(others, from[:len(from)-len(r.rest)]...)
+		}
+	}
+	switch {
+	case r.malformed:
+		return 0, errMalformed
+	case rows > outcome.MaxRelayBatchInstances:
+		return 0, fmt.Errorf("report has more than %d rows", outcome.MaxRelayBatchInstances)
+	}
+	if err := proto.Unmarshal(others, header); err != nil {
+		return 0, err
+	}
+	return rows, validate.Request(header)
+}
+
+// idBuffer stores the instance IDs of one report in a single allocation. The IDs are not validated,
+// because they are only used to look up known instances.
+type idBuffer struct{ strings.Builder }
+
+const typicalIDLength = 26 // of a ULID
+
+func (b *idBuffer) add(id []byte) string {
+	b.Write(id)
+	return b.String()[b.Len()-len(id):]
+}
+
+// decodeClientReport decodes and validates a ReportOutcomesRequest.
+func decodeClientReport(report []byte) (*pb.ReportOutcomesRequest, error) {
+	m := &pb.ReportOutcomesRequest{}
+	n, err := decodeHeader(report, m)
+	if err != nil || n == 0 {
+		return m, err
+	}
+	var ids idBuffer
+	ids.Grow(n * typicalIDLength)
+	rows, latencies := make([]pb.InstanceOutcomes, n), make([]uint64, 0, 4*n)
+	m.Rows = make([]*pb.InstanceOutcomes, 0, n)
+	for fields := (fieldReader{rest: report}); fields.next(); {
+		if fields.tag != rowsTag {
+			continue
+		}
+		x, start, r := &rows[len(m.Rows)], len(latencies), fieldReader{rest: fields.bytes}
+		for r.next() {
+			switch r.tag {
+			case 1<<3 | delimited:
+				x.Instance = ids.add(r.bytes)
+			case 2<<3 | varint:
+				x.Ok = uint32(r.number)
+			case 3<<3 | varint:
+				x.Failed = uint32(r.number)
+			case 4<<3 | varint:
+				x.Refused = uint32(r.number)
+			case 5<<3 | varint:
+				x.Bytes = r.number
+			case 6<<3 | varint:
+				x.Unanswered = uint32(r.number)
+			case 7<<3 | varint:
+				x.BusyMicros = r.number
+			case 8<<3 | delimited, 8<<3 | varint:
+				latencies = r.appendRepeated(latencies)
+			case 9<<3 | varint:
+				x.Overdue = uint32(r.number)
+			case 10<<3 | varint:
+				x.ClientErrors = uint32(r.number)
+			}
+		}
+		if r.malformed {
+			return nil, errMalformed
+		}
+		x.Latency, m.Rows = tail(latencies, start), append(m.Rows, x)
+	}
+	return m, nil
+}
+
+// tail returns the elements of s from start on, without spare capacity, or nil if there are none.
+func tail[S ~[]T, T any](s S, start int) S {
+	if start == len(s) {
+		return nil
+	}
+	return s[start:len(s):len(s)]
+}
+
+// appendVarint appends a varint field, unless it is zero.
+func appendVarint[T uint8 | uint16 | uint32 | uint64](b []byte, number uint64, v T) []byte {
+	if v == 0 {
+		return b
+	}
+	return binary.AppendUvarint(binary.AppendUvarint(b, number<<3|varint), uint64(v))
+}
+
+// appendClientSet appends a fixed64 field, unless it is zero.
+func appendClientSet(b []byte, number uint64, v outcome.ClientSet) []byte {
+	if v == 0 {
+		return b
+	}
+	return binary.LittleEndian.AppendUint64(binary.AppendUvarint(b, number<<3|fixed64), uint64(v))
+}
+
+func appendString(b []byte, number uint64, s string) []byte {
+	return protowire.AppendString(binary.AppendUvarint(b, number<<3|delimited), s)
+}
+
+// beginField starts a delimited field. The caller appends its value and passes start to endField.
+func beginField(b []byte, number uint64) (_ []byte, start int) {
+	b = append(binary.AppendUvarint(b, number<<3|delimited), 0)
+	return b, len(b)
+}
+
+// endField fills in the length of a delimited field, for which beginField reserved one byte.
+func endField(b []byte, start int) []byte {
+	n := uint64(len(b) - start)
+	if extra := protowire.SizeVarint(n) - 1; extra > 0 {
+		b = append(b, make([]byte, extra)...)
+		copy(b[start+extra:], b[start:])
+	}
+	binary.PutUvarint(b[start-1:], n)
+	return b
+}

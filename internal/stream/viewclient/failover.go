@@ -1,0 +1,163 @@
+package viewclient
+
+import (
+	"context"
+	"log/slog"
+	"maps"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/fairlead-platform/fairlead/internal/schema/federation"
+	"github.com/fairlead-platform/fairlead/internal/schema/viewdiff"
+	"github.com/fairlead-platform/fairlead/internal/base/notify"
+	"github.com/fairlead-platform/fairlead/view"
+)
+
+// signalGrace is how long a client keeps following a gateway's signal after it reconnects. A new leader
+// may need that long to read the signal and publish views that reflect it.
+const signalGrace = 10 * time.Second
+
+// regionRouter applies [federation.Route] to a client's views. It is safe for concurrent use.
+type regionRouter struct {
+	wake chan struct{} // signaled when the first service is added, or the last one removed
+
+	mu     sync.Mutex
+	signal federation.Signal     // from a gateway; zero while the views are current
+	views  map[string]routedView // only those that list failover gateways
+}
+
+// routedView caches a result of [federation.Route], because consumers compare views by pointer.
+type routedView struct{ from, to *view.Service }
+
+// route returns the view to route by in place of v, which may be nil.
+func (r *regionRouter) route(service string, v *view.Service) *view.Service {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	cached, known := r.views[service]
+	if v == nil || len(v.Failover.Gateways) == 0 {
+		if delete(r.views, service); known && len(r.views) == 0 {
+			notify.Signal(r.wake)
+		}
+		return v
+	}
+	if len(r.views) == 0 {
+		notify.Signal(r.wake)
+	}
+	if cached.from != v || cached.to == nil {
+		cached = routedView{v, federation.Route(v, r.signal)}
+		r.views[service] = cached
+	}
+	return cached.to
+}
+
+// peek is like route, but records nothing, so it need not be ordered with deliveries.
+func (r *regionRouter) peek(service string, v *view.Service) *view.Service {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if cached := r.views[service]; cached.from == v && cached.to != nil {
+		return cached.to
+	}
+	return federation.Route(v, r.signal)
+}
+
+// setSignal returns the services whose views must be delivered again.
+func (r *regionRouter) setSignal(s federation.Signal) (services []string) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if s.Equal(r.signal) {
+		return nil
+	}
+	r.signal = s
+	for name, v := range r.views {
+		r.views[name] = routedView{from: v.from}
+	}
+	return slices.Sorted(maps.Keys(r.views))
+}
+
+// status reports whether any service can fail over, and whether a gateway's signal may affect it.
+func (r *regionRouter) status() (inUse, hasSignal bool) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return len(r.views) > 0, len(r.signal.Regions) > 0
+}
+
+func (r *regionRouter) gateways() (addresses []string) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	for _, v := range r.views {
+		addresses = append(addresses, v.from.Failover.Gateways...)
+	}
+	slices.Sort(addresses)
+	return slices.Compact(addresses)
+}
+
+// signalFollower gives a regionRouter the gateways' region signal whenever the views are stale.
+type signalFollower struct {
+	regions *regionRouter
+	conn    *connection
+	deliver func(service string, kind viewdiff.ChangeKind)
+	panics  *panicRecorder
+	log     *slog.Logger
+}
+
+func (f signalFollower) applySignal(s federation.Signal) {
+	for _, service := range f.regions.setSignal(s) {
+		f.deliver(service, viewdiff.Withdraws)
+	}
+}
+
+// run follows the signal until ctx is done.
+func (f signalFollower) run(ctx context.Context) {
+	for ctx.Err() == nil {
+		if inUse, _ := f.regions.status(); inUse && f.conn.stale() {
+			f.pollWhileStale(ctx)
+			continue
+		}
+		select {
+		case <-ctx.Done():
+		case <-f.regions.wake:
+		case <-f.conn.staleChanged:
+		}
+	}
+}
+
+func (f signalFollower) pollWhileStale(ctx context.Context) {
+	pollCtx, cancel := context.WithCancel(ctx)
+	var poller sync.WaitGroup
+	poller.Go(func() {
+		f.panics.RunWithRestart(pollCtx, "polling the region signal", func() {
+			signalPoller{Gateways: f.regions.gateways, OnSignal: f.applySignal, Log: f.log}.Run(pollCtx)
+		})
+	})
+	f.awaitCurrentViews(ctx)
+	cancel()
+	if poller.Wait(); ctx.Err() == nil { // a closed resolver keeps routing as it did
+		f.applySignal(federation.Signal{})
+	}
+}
+
+// awaitCurrentViews returns when a gateway's signal is no longer needed, or ctx is done.
+func (f signalFollower) awaitCurrentViews(ctx context.Context) {
+	var graceOver <-chan time.Time
+	for {
+		switch inUse, hasSignal := f.regions.status(); {
+		case !inUse:
+			return
+		case f.conn.stale():
+			graceOver = nil
+		case !hasSignal:
+			return
+		case graceOver == nil:
+			graceOver = time.After(signalGrace)
+		}
+		select {
+		case <-ctx.Done():
+			return
+		case <-graceOver:
+			return
+		case <-f.regions.wake:
+		case <-f.conn.staleChanged:
+		}
+	}
+}

@@ -1,0 +1,163 @@
+package viewclient
+
+import (
+	"cmp"
+	"hash/fnv"
+	"slices"
+	"sync"
+	"time"
+
+	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/base/reconnect"
+	"github.com/fairlead-platform/fairlead/internal/base/notify"
+)
+
+// RelayPolicy determines when a client connects to relays.
+type RelayPolicy int
+
+const (
+	// RelaysNever connects only to the control plane.
+	RelaysNever RelayPolicy = iota
+	// RelaysFirst prefers relays and falls back to the control plane.
+	RelaysFirst
+	// RelaysLast prefers the control plane and falls back to relays.
+	RelaysLast
+)
+
+// relayList holds the relay addresses and reconnect jitter that the server announced.
+type relayList struct {
+	Relays          []string      `json:"relays,omitempty"`
+	ReconnectJitter time.Duration `json:"spread,omitempty"`
+}
+
+const (
+	maxRelays          = 1000
+	maxReconnectJitter = time.Minute
+)
+
+// serverList chooses the servers to connect to, and persists the relays that they announce.
+type serverList struct {
+	cfg           *Config
+	persistNeeded chan struct{}
+
+	mu                   sync.Mutex
+	announced, persisted relayList
+	failed               map[string]bool // addresses that have failed since the last connection
+}
+
+// recordAttempt notes a failed connection to address, or clears all failures if it was accepted.
+func (l *serverList) recordAttempt(address string, accepted bool) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if l.failed[address] = true; accepted {
+		clear(l.failed)
+	}
+}
+
+// relaysFailed reports whether relays are disabled or all have failed. The control plane then serves
+// this client directly.
+func (l *serverList) relaysFailed() bool {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	untried := slices.ContainsFunc(l.announced.Relays, func(relay string) bool { return !l.failed[relay] })
+	return l.cfg.Relays == RelaysNever || len(l.announced.Relays) > 0 && !untried
+}
+
+// update records the relay list and reconnect jitter that a server announced. p may be nil.
+func (l *serverList) update(p *pb.AdmissionParams) {
+	if p == nil {
+		return
+	}
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.announced.ReconnectJitter = min(max(0, p.GetSpread().AsDuration()), maxReconnectJitter)
+	l.setRelaysLocked(p.GetRelays())
+}
+
+func (l *serverList) setRelaysLocked(relays []string) {
+	if relays = relays[:min(len(relays), maxRelays)]; len(relays) > 0 {
+		l.announced.Relays = slices.Clone(relays)
+	}
+	notify.Signal(l.persistNeeded)
+}
+
+// handleRejection records any alternative servers and returns the rejection as an error.
+func (l *serverList) handleRejection(p *pb.StreamRejection) error {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.setRelaysLocked(p.GetAlternatives())
+	r := reconnect.Rejection{Reason: p.GetReason(), Leader: p.GetLeader(), RetryAfter: min(max(0, p.GetRetry().AsDuration()), reconnect.MaxRetryAfter)}
+	if l.cfg.Relays != RelaysNever {
+		r.Alternatives = p.GetAlternatives()
+	}
+	return r
+}
+
+// redirectToLeader returns an error that redirects the client from a relay to the leader. It returns
+// nil if currentAddr is not a relay, or if no leader is reachable.
+func (l *serverList) redirectToLeader(currentAddr string) error {
+	if l.cfg.Leader == nil {
+		return nil
+	}
+	l.mu.Lock()
+	isRelay := slices.Contains(l.announced.Relays, currentAddr)
+	l.mu.Unlock()
+	if !isRelay {
+		return nil
+	}
+	if leader := l.cfg.Leader(); leader != "" {
+		return reconnect.Rejection{Reason: "the control plane is reachable again", Leader: leader, Alternatives: []string{leader}}
+	}
+	return nil
+}
+
+// addresses returns the servers in order of preference. Rendezvous hashing spreads subscribers across
+// the relays.
+func (l *serverList) addresses() []string {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	relays := l.relaysByPreferenceLocked()
+	switch l.cfg.Relays {
+	case RelaysFirst:
+		return append(relays, l.cfg.Servers...)
+	case RelaysLast:
+		return append(slices.Clone(l.cfg.Servers), relays...)
+	}
+	return l.cfg.Servers
+}
+
+func (l *serverList) relaysByPreferenceLocked() []string {
+	weight := func(relay string) uint64 {
+		x := fnv.New64a()
+		_, _ = x.Write([]byte(l.cfg.Name + "\x00" + l.cfg.Session + "\x00" + relay)) // hash writes cannot fail
+		n := x.Sum64()
+		n ^= n >> 33
+		n *= 0xff51afd7ed558ccd
+		return n ^ n>>33
+	}
+	out := slices.Clone(l.announced.Relays)
+	slices.SortFunc(out, func(a, b string) int { return cmp.Compare(weight(a), weight(b)) })
+	return slices.DeleteFunc(out, func(a string) bool { return slices.Contains(l.cfg.Servers, a) })
+}
+
+func (l *serverList) reconnectJitter() time.Duration {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.announced.ReconnectJitter
+}
+
+func (l *serverList) persist() error {
+	l.mu.Lock()
+	now, persisted := l.announced, l.persisted
+	l.mu.Unlock()
+	if now.ReconnectJitter == persisted.ReconnectJitter && slices.Equal(now.Relays, persisted.Relays) {
+		return nil
+	}
+	err := relaysFile.Save(l.cfg.Dir+"/"+relaysFileName, now)
+	if err == nil {
+		l.mu.Lock()
+		l.persisted = now
+		l.mu.Unlock()
+	}
+	return err
+}

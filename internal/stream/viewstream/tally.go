@@ -1,0 +1,55 @@
+package viewstream
+
+import (
+	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/stream/acks"
+	"github.com/fairlead-platform/fairlead/internal/schema/slo"
+)
+
+// Limits on the distinct view versions and the subscribers that a relay can report per service.
+const (
+	maxTallyVersions    = 64
+	maxRelaySubscribers = 1 << 24
+)
+
+// applyTallyLocked passes a relay's subscriber counts and acknowledged versions to tracker.
+func (sub *subscriber) applyTallyLocked(tracker *acks.Tracker, m *pb.RelayTally) {
+	reports := map[*acks.Subscription]acks.RelayReport{}
+	for _, x := range m.GetServices() {
+		if h := sub.subscriptions[x.GetService()]; h != nil { // relays are never denied
+			h.topic.subscriptions.setDeniedAtRelay(h, int32(min(x.GetDenied(), maxRelaySubscribers)))
+			reports[&h.progress] = acks.RelayReport{SubscriberCounts: subscriberCountsFromProto(x), Subscribed: x.GetJoined(), Unsubscribed: x.GetClosed(), ConnectionLost: x.GetLost()}
+		}
+	}
+	tracker.ApplyReports(reports)
+}
+
+func subscriberCountsFromProto(x *pb.SubscriberCounts) acks.SubscriberCounts {
+	left := int(min(x.GetSubscribers(), maxRelaySubscribers))
+	out := acks.SubscriberCounts{Subscribers: left, Versions: map[slo.VersionKey]int{}}
+	for _, v := range x.GetVersions()[:min(len(x.GetVersions()), maxTallyVersions)] {
+		n := min(int(min(v.GetSubscribers(), maxRelaySubscribers)), left)
+		left -= n
+		out.Versions[slo.VersionKey{Epoch: v.GetEpoch(), Counter: v.GetCounter()}] += n
+	}
+	return out
+}
+
+// TakeTallies returns a relay's subscriber counts and acknowledged view versions for each service. Each
+// client connect or disconnect is included in only one call's result.
+func (in *Inspector) TakeTallies() (out []*pb.SubscriberCounts) {
+	for _, r := range in.acks.TakeReports() {
+		m := &pb.SubscriberCounts{
+			Service: r.Service, Subscribers: uint32(r.Subscribers), Denied: uint32(in.DeniedCount(r.Service)),
+			Joined: r.Subscribed, Closed: r.Unsubscribed, Lost: r.ConnectionLost,
+		}
+		for i, n := range r.NewestFirst() {
+			if i < maxTallyVersions {
+				m.Versions = append(m.Versions, &pb.VersionTally{Epoch: n.Epoch, Counter: n.Counter})
+			}
+			m.Versions[len(m.Versions)-1].Subscribers += uint32(r.Versions[n])
+		}
+		out = append(out, m)
+	}
+	return out
+}
