@@ -15,32 +15,52 @@ import (
 
 const module = "github.com/fairlead-platform/fairlead/"
 
-// forbidden lists, for each subtree, the subtrees that its non-test code must not depend on,
-// directly or indirectly. The "internal/" prefix is omitted. Every subtree must have an entry.
-var forbidden = map[string]string{
-	"view":      "api platform model control dataplane resolver discovery deploy server daemon cli",
-	"platform":  "model control dataplane resolver discovery deploy server daemon cli",
-	"model":     "platform/store control dataplane resolver discovery deploy server daemon cli",
-	"control":   "dataplane resolver discovery deploy server daemon cli",
-	"dataplane": "platform/store control discovery deploy server daemon cli",
-	"resolver":  "platform/store control discovery deploy server daemon cli",
-	"mtls":      "platform/store model control dataplane resolver discovery deploy server daemon cli",
-	"discovery": "dataplane resolver deploy server daemon cli",
-	"deploy":    "dataplane resolver discovery server daemon cli",
-	"console":   "platform/store model control dataplane resolver discovery deploy server daemon cli",
-	"server":    "daemon cli",
-	"daemon":    "cli",
-	"cli":       "platform/store control server",
+// allowed lists, for each area, the subtrees that its non-test code may depend on, directly or indirectly,
+// besides itself and the public view and api packages. The "internal/" prefix is omitted.
+var allowed = map[string]string{
+	"view": "", "api/fairlead": "", "base": "", "mtls": "base", "console": "base", "schema": "base", "store": "base", "bucket": "base",
 
-	"api": "", "cmd": "", "e2e": "", "examples": "", "scripts": "", "testutil": "",
+	// The data plane. The region signal may be read from a bucket.
+	"stream":   "base schema bucket",
+	"resolver": "base schema stream",
+	"gateway":  "base schema stream",
+	"agent":    "base schema stream resolver",
+	"relay":    "base schema stream agent/downstream",
+	"prober":   "base schema discovery/eligibility",
+	"host":     "base schema prober/netprobe deploy/image deploy/sourcedir " + workloadTypes,
+
+	// The control plane.
+	"control":   "base schema store bucket",
+	"deploy":    framework,
+	"discovery": framework + " stream " + workloadTypes,
+	"region":    framework + " stream deploy",
+	"access":    framework + " stream deploy discovery",
+	"backup":    framework + " stream deploy discovery access region",
+	"api":       framework + " stream deploy discovery access region backup",
+	"daemon":    framework + " stream deploy discovery access region backup api console resolver gateway agent relay prober host",
+
+	"cli": "base schema bucket stream resolver agent host console backup/backupfile daemon/options " +
+		"deploy/manifest deploy/exposure deploy/image deploy/sourcedir " + workloadTypes,
+}
+
+const (
+	framework     = "base schema store bucket control"
+	workloadTypes = "deploy/service deploy/job deploy/workloadpb deploy/saga deploy/autoscale"
+)
+
+// unrestricted lists the areas that are not part of a role.
+var unrestricted = []string{"cmd", "e2e", "examples", "scripts", "testutil"}
+
+func within(name string, subtrees string) bool {
+	return slices.ContainsFunc(strings.Fields(subtrees), func(s string) bool { return strings.HasPrefix(name+"/", s+"/") })
 }
 
 // pure packages hold the core rules. They depend on no third-party module.
 var pure = []string{
-	"view", "model/routetable", "model/routing", "model/slo", "model/fleet", "model/policy",
-	"deploy/saga", "deploy/rollout", "deploy/workload/service", "deploy/explain", "deploy/exposure",
+	"view", "schema/routing", "schema/slo", "schema/fleet",
+	"deploy/saga", "deploy/rollout", "deploy/service", "deploy/explain",
 	"discovery/assemble", "discovery/eligibility", "discovery/registry",
-	"dataplane/admission", "dataplane/gateway/dispatch", "dataplane/outlier", "dataplane/viewcache",
+	"stream/admission", "stream/outlier", "gateway/dispatch", "schema/policy", "deploy/exposure",
 }
 
 type goPackage struct {
@@ -101,11 +121,14 @@ func TestImportRules(t *testing.T) {
 	for _, p := range listPackages(t) {
 		name := shortName(p.ImportPath)
 		area, _, _ := strings.Cut(name, "/")
-		rule, ok := forbidden[area]
-		if !ok {
+		if strings.HasPrefix(name, "api/fairlead") {
+			area = "api/fairlead"
+		}
+		rule, restricted := allowed[area]
+		if !restricted && !slices.Contains(unrestricted, area) {
 			t.Errorf("%s has no import rule", name)
 		}
-		if area != "testutil" && !strings.HasSuffix(name, "test") {
+		if area == "testutil" || strings.HasSuffix(name, "test") && path.Base(name) != "attest" {
 			rule += " testutil"
 		}
 		isPure := slices.Contains(pure, name)
@@ -120,10 +143,8 @@ func TestImportRules(t *testing.T) {
 				}
 				continue
 			}
-			for subtree := range strings.FieldsSeq(rule) {
-				if strings.HasPrefix(shortName(dep)+"/", subtree+"/") {
-					t.Errorf("%s must not depend on %s", name, shortName(dep))
-				}
+			if dep = shortName(dep); (restricted || within(dep, "testutil")) && !within(dep, area+" view api/fairlead "+rule) {
+				t.Errorf("%s must not depend on %s", name, dep)
 			}
 		}
 	}
@@ -158,7 +179,7 @@ func TestPackagesAreDocumented(t *testing.T) {
 	architecture := readFile(t, "ARCHITECTURE.md")
 	for _, p := range listPackages(t) {
 		name := shortName(p.ImportPath)
-		if strings.HasPrefix(name, "api/") || len(p.GoFiles) == 0 {
+		if strings.HasPrefix(name, "api/fairlead") || len(p.GoFiles) == 0 {
 			continue
 		}
 		if p.Doc == "" {

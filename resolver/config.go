@@ -15,9 +15,9 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/credentials"
 
+	"github.com/fairlead-platform/fairlead/internal/base/credential"
 	"github.com/fairlead-platform/fairlead/internal/base/reconnect"
 	"github.com/fairlead-platform/fairlead/internal/stream/viewclient"
-	"github.com/fairlead-platform/fairlead/internal/base/credential"
 )
 
 // Environment variables that supply defaults for [Config]. A Fairlead host sets them for every

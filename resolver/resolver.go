@@ -16,10 +16,10 @@ import (
 	"google.golang.org/grpc"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
-	"github.com/fairlead-platform/fairlead/internal/stream/viewclient"
-	"github.com/fairlead-platform/fairlead/internal/schema/viewdiff"
-	"github.com/fairlead-platform/fairlead/internal/stream/viewwatch"
 	"github.com/fairlead-platform/fairlead/internal/base/credential"
+	"github.com/fairlead-platform/fairlead/internal/schema/viewdiff"
+	"github.com/fairlead-platform/fairlead/internal/stream/viewclient"
+	"github.com/fairlead-platform/fairlead/internal/stream/viewwatch"
 	"github.com/fairlead-platform/fairlead/view"
 )
 

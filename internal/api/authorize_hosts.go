@@ -6,12 +6,12 @@ import (
 	"fmt"
 	"strings"
 
+	"github.com/fairlead-platform/fairlead/internal/access/users"
+	"github.com/fairlead-platform/fairlead/internal/base/authz/rbac"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/schema/naming"
-	"github.com/fairlead-platform/fairlead/internal/base/authz/rbac"
 	"github.com/fairlead-platform/fairlead/internal/store"
 	"github.com/fairlead-platform/fairlead/internal/store/records"
-	"github.com/fairlead-platform/fairlead/internal/access/users"
 )
 
 // checkHostNames authorizes the host names that a request adds to the named service. The service may

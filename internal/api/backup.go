@@ -9,8 +9,8 @@ import (
 	"filippo.io/age"
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
-	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 	"github.com/fairlead-platform/fairlead/internal/backup"
+	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 )
 
 // backupMessageBytes limits a message in a backup's stream. The data is encrypted, so the handler

@@ -6,9 +6,9 @@ import (
 	"time"
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 	"github.com/fairlead-platform/fairlead/internal/discovery/engine"
 	"github.com/fairlead-platform/fairlead/internal/schema/wire"
-	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 )
 
 func (a *discoveryAPI) GetEvidenceHistory(ctx context.Context, req *fairleadv1.GetEvidenceHistoryRequest) (*fairleadv1.GetEvidenceHistoryResponse, error) {

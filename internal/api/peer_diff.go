@@ -7,9 +7,9 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
-	"github.com/fairlead-platform/fairlead/internal/schema/policy"
 	"github.com/fairlead-platform/fairlead/internal/region/evacuation"
 	"github.com/fairlead-platform/fairlead/internal/region/peering"
+	"github.com/fairlead-platform/fairlead/internal/schema/policy"
 )
 
 // RegionEditor returns an editor that changes resources as the caller, with the checks of the resource API.

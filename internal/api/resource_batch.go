@@ -14,20 +14,20 @@ import (
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/api/fairlead/v1/fairleadv1connect"
-	"github.com/fairlead-platform/fairlead/internal/control/resource"
-	"github.com/fairlead-platform/fairlead/internal/control/table"
-	"github.com/fairlead-platform/fairlead/internal/deploy/desired"
-	"github.com/fairlead-platform/fairlead/internal/deploy/taskqueue"
-	"github.com/fairlead-platform/fairlead/internal/deploy/job"
-	"github.com/fairlead-platform/fairlead/internal/deploy/workloadpb"
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
-	"github.com/fairlead-platform/fairlead/internal/schema/alert"
-	"github.com/fairlead-platform/fairlead/internal/schema/apikind"
-	"github.com/fairlead-platform/fairlead/internal/control/audit"
 	"github.com/fairlead-platform/fairlead/internal/base/authz/rbac"
 	"github.com/fairlead-platform/fairlead/internal/base/authz/rpcauth"
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 	"github.com/fairlead-platform/fairlead/internal/base/identity"
+	"github.com/fairlead-platform/fairlead/internal/control/audit"
+	"github.com/fairlead-platform/fairlead/internal/control/resource"
+	"github.com/fairlead-platform/fairlead/internal/control/table"
+	"github.com/fairlead-platform/fairlead/internal/deploy/desired"
+	"github.com/fairlead-platform/fairlead/internal/deploy/job"
+	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/deploy/taskqueue"
+	"github.com/fairlead-platform/fairlead/internal/deploy/workloadpb"
+	"github.com/fairlead-platform/fairlead/internal/schema/alert"
+	"github.com/fairlead-platform/fairlead/internal/schema/apikind"
 	"github.com/fairlead-platform/fairlead/internal/store"
 	"github.com/fairlead-platform/fairlead/internal/store/records"
 )
@@ -385,6 +385,20 @@ func (b *batch) prune(set string, declared map[string]bool, force bool) (results
 	return results, nil
 }
 
+// dropFailover removes the failover of a service that is pruned, if a set of manifests created its settings.
+// They would otherwise outlive the service, and belong to no set.
+func (b *batch) dropFailover(name string) error {
+	r, err := b.registry.Kind(apikind.For(&pb.ServiceSettings{})).Get(b.ctx, name, false)
+	if errors.Is(err, errcode.NotFound) { // a pool has no settings
+		return nil
+	}
+	if p := r.GetService().GetPolicy(); p.GetFailover() != nil && r.GetSet() != "" {
+		p.Failover = nil
+		_, err = b.applyResource(r, resource.Options{Force: true})
+	}
+	return err
+}
+
 // pruneOne stages the deletion that r names, and completes r. hasData is set for a secret, and for a
 // workload that writes to a volume.
 func (b *batch) pruneOne(r *pb.ResourceResult, force bool) (hasData bool, err error) {
@@ -412,6 +426,9 @@ func (b *batch) pruneOne(r *pb.ResourceResult, force bool) (hasData bool, err er
 		d, _, err := b.services.state.Desired(b.ctx, r.Name)
 		if err != nil || d.Deleted {
 			return false, cmp.Or[error](err, errcode.NotFound)
+		}
+		if err := b.dropFailover(r.Name); err != nil {
+			return false, err
 		}
 		req := &pb.DeleteServiceRequest{Service: r.Name}
 		return writes(d.Template), b.change("service "+r.Name, fairleadv1connect.ServiceAPIServiceDeleteServiceProcedure, req, noDetails, func() error {

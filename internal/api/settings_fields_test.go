@@ -43,7 +43,7 @@ func TestSettings_FieldsMatch(t *testing.T) {
 	for stored, message := range map[reflect.Type]proto.Message{
 		reflect.TypeFor[eligibility.Contract](): &fairleadv1.HealthContract{},
 		reflect.TypeFor[policy.Policy]():        &fairleadv1.ServicePolicy{},
-		reflect.TypeFor[policy.Budget]():      &fairleadv1.DisruptionBudget{},
+		reflect.TypeFor[policy.Budget]():        &fairleadv1.DisruptionBudget{},
 	} {
 		check(stored, message.ProtoReflect().Descriptor())
 	}

@@ -10,10 +10,10 @@ import (
 	"io"
 	"sync/atomic"
 
-	"github.com/fairlead-platform/fairlead/internal/control/audit"
-	"github.com/fairlead-platform/fairlead/internal/bucket"
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 	"github.com/fairlead-platform/fairlead/internal/base/kind"
+	"github.com/fairlead-platform/fairlead/internal/bucket"
+	"github.com/fairlead-platform/fairlead/internal/control/audit"
 	"github.com/fairlead-platform/fairlead/internal/store"
 	"github.com/fairlead-platform/fairlead/internal/store/records"
 )
@@ -87,7 +87,9 @@ type ClaimedBucket struct {
 }
 
 // GuardBucket wraps b. It sends no request.
-func GuardBucket(b bucket.Bucket, c ClaimConfig) *ClaimedBucket { return &ClaimedBucket{cfg: c, inner: b} }
+func GuardBucket(b bucket.Bucket, c ClaimConfig) *ClaimedBucket {
+	return &ClaimedBucket{cfg: c, inner: b}
+}
 
 // Claim verifies that the bucket is this cluster's, and makes it so if it has no marker.
 func (b *ClaimedBucket) Claim(ctx context.Context) (err error) {

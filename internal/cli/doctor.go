@@ -5,8 +5,8 @@ import (
 	"fmt"
 	"net"
 
-	"github.com/fairlead-platform/fairlead/internal/cli/doctor"
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
+	"github.com/fairlead-platform/fairlead/internal/cli/doctor"
 )
 
 type doctorCmd struct {

@@ -88,7 +88,7 @@ func unknownWord(n *kong.Node, words []string) string {
 			return ""
 		case i >= 0:
 			n = n.Children[i]
-		case strings.HasPrefix(name, "--"):
+		case strings.HasPrefix(name, "--") && !strings.Contains(name, "{"):
 			flags := slices.Concat(cmp.Or(n.DefaultCmd, n).AllFlags(false)...)
 			if !slices.ContainsFunc(flags, func(f *kong.Flag) bool { return name == "--"+f.Name || name == "--no-"+f.Name }) {
 				return word

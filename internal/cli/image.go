@@ -3,9 +3,9 @@ package cli
 import (
 	"strings"
 
+	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 	"github.com/fairlead-platform/fairlead/internal/deploy/image"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
-	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 )
 
 type registryFlag struct {

@@ -15,10 +15,10 @@ import (
 	"testing"
 	"time"
 
+	"github.com/fairlead-platform/fairlead/internal/access/carotation"
+	"github.com/fairlead-platform/fairlead/internal/api"
 	"github.com/fairlead-platform/fairlead/internal/base/authz/rpcauth"
 	"github.com/fairlead-platform/fairlead/internal/base/identity"
-	"github.com/fairlead-platform/fairlead/internal/api"
-	"github.com/fairlead-platform/fairlead/internal/access/carotation"
 	"github.com/fairlead-platform/fairlead/internal/testutil/tlstest"
 )
 

@@ -10,9 +10,9 @@ import (
 	"strings"
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 	"github.com/fairlead-platform/fairlead/internal/deploy/manifest"
 	"github.com/fairlead-platform/fairlead/internal/schema/apikind"
-	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 )
 
 // manifestSet is a valid set of manifests together with the local programs that it refers to.

@@ -12,8 +12,8 @@ import (
 	"unicode/utf8"
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
-	"github.com/fairlead-platform/fairlead/internal/schema/tasklimit"
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
+	"github.com/fairlead-platform/fairlead/internal/schema/tasklimit"
 )
 
 type queueCmd struct {

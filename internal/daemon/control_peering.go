@@ -5,10 +5,10 @@ import (
 	"net"
 	"time"
 
-	"github.com/fairlead-platform/fairlead/internal/stream/viewwatch"
 	"github.com/fairlead-platform/fairlead/internal/base/identity"
 	"github.com/fairlead-platform/fairlead/internal/base/listen"
 	"github.com/fairlead-platform/fairlead/internal/region/peering"
+	"github.com/fairlead-platform/fairlead/internal/stream/viewwatch"
 )
 
 // wirePeering creates the component that connects this region to its peers.

@@ -24,7 +24,6 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/fairlead-platform/fairlead/internal/daemon/options"
 	"github.com/fairlead-platform/fairlead/internal/base/credential"
 	"github.com/fairlead-platform/fairlead/internal/base/dataformat"
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
@@ -32,6 +31,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/base/identity/attest"
 	"github.com/fairlead-platform/fairlead/internal/base/identity/enroll"
 	"github.com/fairlead-platform/fairlead/internal/base/telemetry"
+	"github.com/fairlead-platform/fairlead/internal/daemon/options"
 )
 
 // Roles has one method for each server command of the CLI, such as `fairlead gateway`.
@@ -41,7 +41,7 @@ type Roles struct{}
 type process struct {
 	options.Process
 	log    *slog.Logger
-	ops    *telemetry.Ops    // health and metrics server
+	ops    *telemetry.Ops // health and metrics server
 	traces *tracePipeline // nil if tracing is off
 
 	listenAddrs sync.Map    // set of HOST:PORT strings

@@ -9,10 +9,10 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/base/dataformat"
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 	"github.com/fairlead-platform/fairlead/internal/base/fsutil"
+	"github.com/fairlead-platform/fairlead/internal/control/standby"
 	"github.com/fairlead-platform/fairlead/internal/store"
 	"github.com/fairlead-platform/fairlead/internal/store/postgres"
 	"github.com/fairlead-platform/fairlead/internal/store/sqlite"
-	"github.com/fairlead-platform/fairlead/internal/control/standby"
 )
 
 // The control plane's files in the data directory. Other roles use a ROLE/NAME subdirectory.

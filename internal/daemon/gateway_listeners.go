@@ -7,11 +7,11 @@ import (
 
 	"github.com/caddyserver/certmagic"
 
-	"github.com/fairlead-platform/fairlead/internal/daemon/options"
-	"github.com/fairlead-platform/fairlead/internal/gateway/https"
-	"github.com/fairlead-platform/fairlead/internal/gateway"
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 	"github.com/fairlead-platform/fairlead/internal/base/validate"
+	"github.com/fairlead-platform/fairlead/internal/daemon/options"
+	"github.com/fairlead-platform/fairlead/internal/gateway"
+	"github.com/fairlead-platform/fairlead/internal/gateway/https"
 )
 
 // checkListeners validates the options, files and addresses of a gateway's optional listeners.

@@ -8,11 +8,11 @@ import (
 	"maps"
 	"time"
 
-	"github.com/fairlead-platform/fairlead/internal/stream/admission"
 	"github.com/fairlead-platform/fairlead/internal/base/kind"
 	"github.com/fairlead-platform/fairlead/internal/base/retry"
 	"github.com/fairlead-platform/fairlead/internal/store"
 	"github.com/fairlead-platform/fairlead/internal/store/records"
+	"github.com/fairlead-platform/fairlead/internal/stream/admission"
 )
 
 // This file stores how many clients subscribe to endpoint updates. When they all reconnect

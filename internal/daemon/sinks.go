@@ -11,13 +11,13 @@ import (
 	"github.com/aws/aws-sdk-go-v2/aws/arn"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/base/awsconfig"
+	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 	"github.com/fairlead-platform/fairlead/internal/discovery/sink"
 	"github.com/fairlead-platform/fairlead/internal/discovery/sink/cloudmap"
 	"github.com/fairlead-platform/fairlead/internal/discovery/sink/haproxy"
 	"github.com/fairlead-platform/fairlead/internal/discovery/sink/route53"
 	"github.com/fairlead-platform/fairlead/internal/discovery/sink/targetgroup"
-	"github.com/fairlead-platform/fairlead/internal/base/awsconfig"
-	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 	"github.com/fairlead-platform/fairlead/internal/discovery/sinks"
 )
 

@@ -4,11 +4,11 @@ import (
 	"log/slog"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 	"github.com/fairlead-platform/fairlead/internal/discovery/source/autoscaling"
 	"github.com/fairlead-platform/fairlead/internal/discovery/source/ecs"
 	"github.com/fairlead-platform/fairlead/internal/discovery/source/kubernetes"
 	"github.com/fairlead-platform/fairlead/internal/discovery/source/orchestrator"
-	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 )
 
 // newProvider returns the provider that reads a source.

@@ -4,9 +4,9 @@ import (
 	"slices"
 	"time"
 
+	"github.com/fairlead-platform/fairlead/internal/control/alerting"
 	"github.com/fairlead-platform/fairlead/internal/deploy/explain"
 	"github.com/fairlead-platform/fairlead/internal/schema/alert"
-	"github.com/fairlead-platform/fairlead/internal/control/alerting"
 )
 
 // Observe is the only source of alerts. It returns those of all services, with their owners, and those of

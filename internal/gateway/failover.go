@@ -6,10 +6,10 @@ import (
 	"net/http"
 	"time"
 
+	"github.com/fairlead-platform/fairlead/internal/base/retry"
 	"github.com/fairlead-platform/fairlead/internal/gateway/crossregion"
 	"github.com/fairlead-platform/fairlead/internal/gateway/dispatch"
 	"github.com/fairlead-platform/fairlead/internal/gateway/upstream"
-	"github.com/fairlead-platform/fairlead/internal/base/retry"
 )
 
 const (

@@ -21,9 +21,9 @@ import (
 	"google.golang.org/grpc/keepalive"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/base/fsutil"
 	"github.com/fairlead-platform/fairlead/internal/gateway/crossregion"
 	"github.com/fairlead-platform/fairlead/internal/schema/routing"
-	"github.com/fairlead-platform/fairlead/internal/base/fsutil"
 )
 
 // Gateway is an HTTP reverse proxy. Create it with [New] and start it with [Gateway.Run].

@@ -4,8 +4,8 @@ import (
 	"sync"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
-	"github.com/fairlead-platform/fairlead/internal/gateway/dispatch"
 	"github.com/fairlead-platform/fairlead/internal/base/notify"
+	"github.com/fairlead-platform/fairlead/internal/gateway/dispatch"
 )
 
 // outbox buffers the messages waiting to be sent to one host. Updates are merged, so its size is

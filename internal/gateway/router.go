@@ -10,8 +10,8 @@ import (
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/gateway/dispatch"
 	"github.com/fairlead-platform/fairlead/internal/gateway/upstream"
-	"github.com/fairlead-platform/fairlead/internal/stream/outlier"
 	"github.com/fairlead-platform/fairlead/internal/schema/routing"
+	"github.com/fairlead-platform/fairlead/internal/stream/outlier"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -20,17 +20,17 @@ import (
 // and demand come last.
 type requestRouter struct {
 	mu            sync.Mutex
-	queues        map[string][]*groupQueue    // keyed by service name
-	queueList     []*groupQueue               // immutable result of allQueues; nil after a change
-	backends      map[string]*backend         // keyed by instance ID
-	finalOutcomes []*pb.InstanceOutcomes      // from instances removed since the last flush
-	hosts         map[string]*host            // keyed by host name
-	views         map[string]*view.Service    // keyed by service name
+	queues        map[string][]*groupQueue // keyed by service name
+	queueList     []*groupQueue            // immutable result of allQueues; nil after a change
+	backends      map[string]*backend      // keyed by instance ID
+	finalOutcomes []*pb.InstanceOutcomes   // from instances removed since the last flush
+	hosts         map[string]*host         // keyed by host name
+	views         map[string]*view.Service // keyed by service name
 	holds         map[string]routing.Route // what the queues follow, for each service with a held route
-	viewSource    Views                       // may be nil
-	zone          string                      // preferred zone, if any
-	handshaker    upstream.Handshaker         // may be nil
-	start         time.Time                   // origin of the queues' monotonic clock
+	viewSource    Views                    // may be nil
+	zone          string                   // preferred zone, if any
+	handshaker    upstream.Handshaker      // may be nil
+	start         time.Time                // origin of the queues' monotonic clock
 	setFailover   func(service string, f view.Failover)
 
 	table    atomic.Pointer[appliedTable] // nil until there is one

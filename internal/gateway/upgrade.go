@@ -7,9 +7,9 @@ import (
 	"net/http"
 	"time"
 
+	"github.com/fairlead-platform/fairlead/internal/base/notify"
 	"github.com/fairlead-platform/fairlead/internal/gateway/headers"
 	"github.com/fairlead-platform/fairlead/internal/gateway/upstream"
-	"github.com/fairlead-platform/fairlead/internal/base/notify"
 )
 
 // beginUpgrade counts an upgraded connection to the instance, unless it already has limit of them.

@@ -18,9 +18,9 @@ import (
 
 	"golang.org/x/sync/singleflight"
 
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 	"github.com/fairlead-platform/fairlead/internal/base/fsutil"
+	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 )
 
 // errCorruptArtifact means that a cached file does not match its digest, or cannot be read.

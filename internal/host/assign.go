@@ -5,9 +5,9 @@ import (
 	"reflect"
 	"time"
 
-	"github.com/fairlead-platform/fairlead/internal/host/statedir"
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
+	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/host/statedir"
 )
 
 // assign saves the leader's order to run an instance in a slot, and starts or updates that slot.

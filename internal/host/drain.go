@@ -3,10 +3,10 @@ package host
 import (
 	"time"
 
-	"github.com/fairlead-platform/fairlead/internal/host/process"
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
-	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
 	"github.com/fairlead-platform/fairlead/internal/base/retry"
+	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/host/process"
+	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
 )
 
 // withdrawLocked marks an instance as draining and asks all gateways to stop using it.

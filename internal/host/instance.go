@@ -6,13 +6,13 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/fairlead-platform/fairlead/internal/base/notify"
+	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/host/credits"
 	"github.com/fairlead-platform/fairlead/internal/host/driver"
-	"github.com/fairlead-platform/fairlead/internal/host/logs"
 	"github.com/fairlead-platform/fairlead/internal/host/instanceapi"
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/host/logs"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
-	"github.com/fairlead-platform/fairlead/internal/base/notify"
 )
 
 // exitLogLines is the number of lines of its log that are reported when an instance exits.
@@ -28,11 +28,11 @@ type instance struct {
 	rec      instanceRecord
 	addr     netip.AddrPort
 	output   *logs.File
-	redactor redactor // applied to all output that is reported
-	adopted  bool             // started by an earlier host process
-	proc     driver.Instance  // nil if it never started
-	recheck  chan struct{}    // requests an immediate readiness check
-	done     chan struct{}    // closed when the process and its descendants have exited
+	redactor redactor        // applied to all output that is reported
+	adopted  bool            // started by an earlier host process
+	proc     driver.Instance // nil if it never started
+	recheck  chan struct{}   // requests an immediate readiness check
+	done     chan struct{}   // closed when the process and its descendants have exited
 
 	renewedToken atomic.Pointer[string] // if set, supersedes rec.Assignment.Token
 

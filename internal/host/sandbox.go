@@ -10,12 +10,12 @@ import (
 	"golang.org/x/sys/unix"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/host/cgroup"
 	"github.com/fairlead-platform/fairlead/internal/host/container"
 	"github.com/fairlead-platform/fairlead/internal/host/driver"
 	"github.com/fairlead-platform/fairlead/internal/host/process"
 	"github.com/fairlead-platform/fairlead/internal/host/users"
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 )
 
 // sandbox chooses the user and the cgroup that confine each instance.

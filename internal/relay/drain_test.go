@@ -16,9 +16,9 @@ import (
 	"google.golang.org/grpc/test/bufconn"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/schema/viewdiff"
 	"github.com/fairlead-platform/fairlead/internal/stream/admission"
 	"github.com/fairlead-platform/fairlead/internal/stream/viewclient"
-	"github.com/fairlead-platform/fairlead/internal/schema/viewdiff"
 )
 
 // monitoredClient tracks a client's connectivity while relays are replaced.

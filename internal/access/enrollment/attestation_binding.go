@@ -12,19 +12,19 @@ import (
 	"github.com/oklog/ulid/v2"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
-	"github.com/fairlead-platform/fairlead/internal/control/resource"
-	"github.com/fairlead-platform/fairlead/internal/schema/naming"
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 	"github.com/fairlead-platform/fairlead/internal/base/identity"
 	"github.com/fairlead-platform/fairlead/internal/base/kind"
 	"github.com/fairlead-platform/fairlead/internal/base/remote"
+	"github.com/fairlead-platform/fairlead/internal/control/resource"
+	"github.com/fairlead-platform/fairlead/internal/schema/naming"
 	"github.com/fairlead-platform/fairlead/internal/store"
 	"github.com/fairlead-platform/fairlead/internal/store/records"
 )
 
 // Kinds of stored records.
 var (
-	KindBinding        = resource.NewKind[*pb.BindingSpec]() // by name
+	KindBinding = resource.NewKind[*pb.BindingSpec]() // by name
 	kindAccount = kind.New[binding]("boundaccount")   // the bindings in effect, by account.key
 )
 

@@ -11,8 +11,8 @@ import (
 
 	"filippo.io/age"
 
-	"github.com/fairlead-platform/fairlead/internal/bucket"
 	"github.com/fairlead-platform/fairlead/internal/base/fsutil"
+	"github.com/fairlead-platform/fairlead/internal/bucket"
 )
 
 // maxScryptWorkFactor limits the memory that a file's header can demand to 1 GiB. age uses 18.

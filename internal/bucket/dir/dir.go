@@ -19,8 +19,8 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/fairlead-platform/fairlead/internal/bucket"
 	"github.com/fairlead-platform/fairlead/internal/base/fsutil"
+	"github.com/fairlead-platform/fairlead/internal/bucket"
 )
 
 // The blob named a/b is stored at blobs/+a/=b. Directories and files get different prefixes so that

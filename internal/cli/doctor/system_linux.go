@@ -11,12 +11,12 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/fairlead-platform/fairlead/internal/host/cgroup"
-	"github.com/fairlead-platform/fairlead/internal/host/container"
-	"github.com/fairlead-platform/fairlead/internal/host/container/userns"
 	"github.com/fairlead-platform/fairlead/internal/base/credential"
 	"github.com/fairlead-platform/fairlead/internal/base/dataformat"
 	"github.com/fairlead-platform/fairlead/internal/base/fsutil"
+	"github.com/fairlead-platform/fairlead/internal/host/cgroup"
+	"github.com/fairlead-platform/fairlead/internal/host/container"
+	"github.com/fairlead-platform/fairlead/internal/host/container/userns"
 )
 
 const (

@@ -49,7 +49,7 @@ func (s staticHosts) PermitExit(context.Context, view.Epoch, string, service.Exi
 
 type staticGateways struct{ *staticCluster }
 
-func (s staticGateways) Offer(*routing.Table)        {}
+func (s staticGateways) Offer(*routing.Table)           {}
 func (s staticGateways) States() []routing.GatewayState { return s.gateways }
 func (s staticGateways) Changed() <-chan struct{}       { return s.never }
 

@@ -23,8 +23,8 @@ type routeFeed struct {
 
 	mu              sync.Mutex
 	table           *routing.Table // the last one sent to gateways
-	resend          bool              // send the table even if it is unchanged
-	unverifiedSince time.Time         // when routes were loaded; zero once checked for corruption
+	resend          bool           // send the table even if it is unchanged
+	unverifiedSince time.Time      // when routes were loaded; zero once checked for corruption
 }
 
 // routeDrift tracks a gateway whose routes differed from the published table of the same version, for

@@ -6,15 +6,15 @@ import (
 	"strings"
 	"sync"
 
+	"github.com/fairlead-platform/fairlead/internal/base/authz"
+	"github.com/fairlead-platform/fairlead/internal/base/identity"
+	"github.com/fairlead-platform/fairlead/internal/base/notify"
 	"github.com/fairlead-platform/fairlead/internal/deploy/exposure"
 	"github.com/fairlead-platform/fairlead/internal/deploy/job"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
 	"github.com/fairlead-platform/fairlead/internal/schema/policy"
 	"github.com/fairlead-platform/fairlead/internal/schema/routing"
-	"github.com/fairlead-platform/fairlead/internal/base/authz"
-	"github.com/fairlead-platform/fairlead/internal/base/identity"
-	"github.com/fairlead-platform/fairlead/internal/base/notify"
 	"github.com/fairlead-platform/fairlead/internal/store"
 )
 
@@ -29,7 +29,7 @@ type storeCache struct {
 	routesSequence uint64
 	staleRoutes    staleRoutes
 	services       map[string]*service.Snapshot            // snapshots are replaced, never modified
-	revokedSlots   map[string][]routing.SlotRange       // slots barred from traffic, by service
+	revokedSlots   map[string][]routing.SlotRange          // slots barred from traffic, by service
 	gateways       map[string]service.Doc[service.Gateway] // by name
 	hosts          map[string]service.Doc[fleet.Host]      // by name
 	volumes        map[string]service.Doc[service.Volume]  // by name

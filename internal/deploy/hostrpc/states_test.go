@@ -5,8 +5,8 @@ import (
 	"testing"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
-	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
 	"github.com/fairlead-platform/fairlead/internal/deploy/hostrpc"
+	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
 )
 
 // Hosts coalesce reports, so the leader may see an instance removed without seeing it exit.

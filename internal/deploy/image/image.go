@@ -20,8 +20,8 @@ import (
 	"github.com/google/go-containerregistry/pkg/v1/remote"
 	"github.com/google/go-containerregistry/pkg/v1/remote/transport"
 
-	egress "github.com/fairlead-platform/fairlead/internal/base/remote"
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
+	egress "github.com/fairlead-platform/fairlead/internal/base/remote"
 )
 
 // Reasons of the errors that a [Client] returns.

@@ -5,8 +5,8 @@ import (
 	"strings"
 	"time"
 
-	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
 	"github.com/fairlead-platform/fairlead/internal/base/kind"
+	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
 )
 
 // DetailWithPreviousExit appends the previous process's exit status, if any, to a status text.

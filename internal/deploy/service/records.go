@@ -8,11 +8,11 @@ import (
 	"slices"
 	"time"
 
+	"github.com/fairlead-platform/fairlead/internal/base/kind"
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
 	"github.com/fairlead-platform/fairlead/internal/schema/naming"
 	"github.com/fairlead-platform/fairlead/internal/schema/routing"
-	"github.com/fairlead-platform/fairlead/internal/base/kind"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -194,7 +194,7 @@ func (r Routes) Queueing() bool { return r.Current.Held() }
 
 // PublishedRoute is a route and the sequence number of the store commit that published it.
 type PublishedRoute struct {
-	Sequence uint64           `json:"sequence"`
+	Sequence uint64        `json:"sequence"`
 	Route    routing.Route `json:"plan"`
 }
 

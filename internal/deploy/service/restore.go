@@ -6,9 +6,9 @@ import (
 	"slices"
 	"time"
 
+	"github.com/fairlead-platform/fairlead/internal/base/kind"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
 	"github.com/fairlead-platform/fairlead/internal/schema/routing"
-	"github.com/fairlead-platform/fairlead/internal/base/kind"
 )
 
 // KindRestore and RestoreName are the key of the [LostPeriod] of the latest restore.

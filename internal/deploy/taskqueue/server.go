@@ -9,9 +9,9 @@ import (
 	"google.golang.org/protobuf/types/known/durationpb"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
 	"github.com/fairlead-platform/fairlead/internal/schema/tasklimit"
-	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 )
 
 // This file is the leader's side of the worker API. It authorizes the instances for which hosts

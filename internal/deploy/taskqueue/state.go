@@ -11,8 +11,8 @@ import (
 	"strings"
 	"time"
 
-	"github.com/fairlead-platform/fairlead/internal/schema/tasklimit"
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
+	"github.com/fairlead-platform/fairlead/internal/schema/tasklimit"
 )
 
 // state is one queue in memory. Tasks from head.Next on have never been leased and exist only as part

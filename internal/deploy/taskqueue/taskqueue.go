@@ -12,9 +12,9 @@ import (
 	"strings"
 	"time"
 
+	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 	"github.com/fairlead-platform/fairlead/internal/schema/naming"
 	"github.com/fairlead-platform/fairlead/internal/schema/tasklimit"
-	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 )
 
 // Reasons of the errors that a Manager returns.

@@ -12,11 +12,11 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/fairlead-platform/fairlead/internal/control/leader"
-	"github.com/fairlead-platform/fairlead/internal/discovery/rebuild"
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 	"github.com/fairlead-platform/fairlead/internal/base/kind"
 	"github.com/fairlead-platform/fairlead/internal/base/notify"
+	"github.com/fairlead-platform/fairlead/internal/control/leader"
+	"github.com/fairlead-platform/fairlead/internal/discovery/rebuild"
 	"github.com/fairlead-platform/fairlead/internal/store"
 	"github.com/fairlead-platform/fairlead/internal/store/records"
 )
@@ -60,8 +60,8 @@ type RebuildState struct {
 	Since time.Time `json:"since"`
 	// Attempted is when a drill last started. It is stored first, so that a drill that crashes the
 	// leader is not repeated at once by the next.
-	Attempted time.Time `json:"attempted,omitzero"`
-	Reports   []RebuildReport  `json:"reports,omitempty"` // newest first
+	Attempted time.Time       `json:"attempted,omitzero"`
+	Reports   []RebuildReport `json:"reports,omitempty"` // newest first
 	// Conclusive is the latest report of a drill that passed or failed, or nil.
 	Conclusive *RebuildReport `json:"conclusive,omitempty"`
 }
@@ -114,7 +114,7 @@ type term struct {
 	rescheduled chan struct{} // capacity 1
 	running     atomic.Bool
 
-	updating sync.Mutex            // held while the stored state is read or written
+	updating sync.Mutex                   // held while the stored state is read or written
 	state    atomic.Pointer[RebuildState] // immutable; nil until it is first read
 }
 

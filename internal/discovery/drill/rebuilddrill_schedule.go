@@ -5,10 +5,10 @@ import (
 	"time"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 	"github.com/fairlead-platform/fairlead/internal/control/resource"
 	"github.com/fairlead-platform/fairlead/internal/control/table"
 	"github.com/fairlead-platform/fairlead/internal/schema/apikind"
-	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 )
 
 // KindSchedule holds the schedule, if it is not the default one.

@@ -19,6 +19,7 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
+	"github.com/fairlead-platform/fairlead/internal/bucket"
 	"github.com/fairlead-platform/fairlead/internal/control/leader"
 	"github.com/fairlead-platform/fairlead/internal/control/table"
 	"github.com/fairlead-platform/fairlead/internal/control/table/tabletest"
@@ -31,7 +32,6 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/schema/federation"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
 	"github.com/fairlead-platform/fairlead/internal/schema/routing"
-	"github.com/fairlead-platform/fairlead/internal/bucket"
 	"github.com/fairlead-platform/fairlead/internal/store"
 	"github.com/fairlead-platform/fairlead/internal/store/memory"
 	"github.com/fairlead-platform/fairlead/view"
@@ -150,7 +150,7 @@ var epochKey = store.Key{Kind: leader.Kind.Name, Name: "epoch"}
 type fakeLeader struct {
 	takenSequence atomic.Uint64
 	revoked       []routing.SlotRange // guarded by mu
-	evicted       bool                   // guarded by mu
+	evicted       bool                // guarded by mu
 	retired       bool
 	desired       int // instances of every revision; 0 if unknown
 

@@ -9,12 +9,12 @@ import (
 	"github.com/aws/aws-sdk-go-v2/aws"
 	r53 "github.com/aws/aws-sdk-go-v2/service/route53"
 
+	"github.com/fairlead-platform/fairlead/internal/base/remote"
 	"github.com/fairlead-platform/fairlead/internal/discovery/sink"
 	"github.com/fairlead-platform/fairlead/internal/discovery/sink/cloudmap"
 	"github.com/fairlead-platform/fairlead/internal/discovery/sink/route53"
 	"github.com/fairlead-platform/fairlead/internal/discovery/sink/sinktest"
 	"github.com/fairlead-platform/fairlead/internal/discovery/sink/targetgroup"
-	"github.com/fairlead-platform/fairlead/internal/base/remote"
 	"github.com/fairlead-platform/fairlead/internal/testutil/awstest"
 	"github.com/fairlead-platform/fairlead/internal/testutil/netns"
 )

@@ -17,8 +17,8 @@ import (
 
 	"golang.org/x/net/http2"
 
-	"github.com/fairlead-platform/fairlead/internal/gateway/upstream"
 	"github.com/fairlead-platform/fairlead/internal/base/retry"
+	"github.com/fairlead-platform/fairlead/internal/gateway/upstream"
 )
 
 const (

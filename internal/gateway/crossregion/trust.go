@@ -11,8 +11,8 @@ import (
 	"strings"
 	"time"
 
-	"github.com/fairlead-platform/fairlead/internal/schema/federation"
 	"github.com/fairlead-platform/fairlead/internal/base/credential"
+	"github.com/fairlead-platform/fairlead/internal/schema/federation"
 )
 
 var errUnknownPeer = errors.New("the certificate does not belong to a gateway of exactly one peer region")

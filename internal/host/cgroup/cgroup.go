@@ -17,8 +17,8 @@ import (
 	"github.com/opencontainers/cgroups/fscommon"
 	"golang.org/x/sys/unix"
 
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/base/fsutil"
+	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 )
 
 const (

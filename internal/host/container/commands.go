@@ -5,11 +5,11 @@ import (
 	"os"
 	"os/exec"
 
+	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 	"github.com/fairlead-platform/fairlead/internal/host/container/userns"
 	"github.com/fairlead-platform/fairlead/internal/host/driver"
 	"github.com/fairlead-platform/fairlead/internal/host/process"
 	"github.com/fairlead-platform/fairlead/internal/host/shim"
-	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 )
 
 // toolPath returns the path of a program on the host, or "" if it is not installed. Debian puts runc

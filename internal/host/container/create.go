@@ -17,11 +17,11 @@ import (
 	"github.com/opencontainers/runtime-spec/specs-go"
 	"golang.org/x/sys/unix"
 
-	"github.com/fairlead-platform/fairlead/internal/host/container/userns"
-	"github.com/fairlead-platform/fairlead/internal/host/driver"
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 	"github.com/fairlead-platform/fairlead/internal/base/fsutil"
+	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/host/container/userns"
+	"github.com/fairlead-platform/fairlead/internal/host/driver"
 )
 
 // The shim runs this program under creatorName, in the bundle directory, with a [bundle] at

@@ -8,8 +8,8 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/fairlead-platform/fairlead/internal/host/statedir"
 	"github.com/fairlead-platform/fairlead/internal/base/fsutil"
+	"github.com/fairlead-platform/fairlead/internal/host/statedir"
 )
 
 // Limits on archived logs. Together they use at most 64 MiB on a host.

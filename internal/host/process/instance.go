@@ -12,9 +12,9 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 	"github.com/fairlead-platform/fairlead/internal/host/driver"
 	"github.com/fairlead-platform/fairlead/internal/host/shim"
-	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 )
 
 // Files in an instance's state directory.

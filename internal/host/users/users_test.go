@@ -4,8 +4,8 @@ import (
 	"errors"
 	"testing"
 
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
+	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 )
 
 func TestFirstID_SameOnAllHostsAndNeverShared(t *testing.T) {

@@ -15,17 +15,17 @@ import (
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/api/fairlead/v1/fairleadv1connect"
+	"github.com/fairlead-platform/fairlead/internal/base/errcode"
+	"github.com/fairlead-platform/fairlead/internal/base/kind"
 	"github.com/fairlead-platform/fairlead/internal/control/leader"
 	"github.com/fairlead-platform/fairlead/internal/control/resource"
 	"github.com/fairlead-platform/fairlead/internal/control/table"
-	"github.com/fairlead-platform/fairlead/internal/stream/regionsignal"
 	"github.com/fairlead-platform/fairlead/internal/schema/alert"
 	"github.com/fairlead-platform/fairlead/internal/schema/apikind"
 	"github.com/fairlead-platform/fairlead/internal/schema/federation"
-	"github.com/fairlead-platform/fairlead/internal/base/errcode"
-	"github.com/fairlead-platform/fairlead/internal/base/kind"
 	"github.com/fairlead-platform/fairlead/internal/store"
 	"github.com/fairlead-platform/fairlead/internal/store/records"
+	"github.com/fairlead-platform/fairlead/internal/stream/regionsignal"
 )
 
 // This file stores where a region reads the region signal, and follows the signal on the leader.
@@ -157,7 +157,9 @@ func (a acceptor) Accept(ctx context.Context, from *federation.State, signal fed
 var KindSignal = resource.NewKind[*pb.SignalSourcesSpec]()
 
 // Names implements [resource.Loader].
-func (*SignalManager) Names(context.Context) ([]string, error) { return []string{apikind.Singleton}, nil }
+func (*SignalManager) Names(context.Context) ([]string, error) {
+	return []string{apikind.Singleton}, nil
+}
 
 // Load implements [resource.Loader].
 func (m *SignalManager) Load(ctx context.Context, _ string) (*pb.SignalSourcesSpec, error) {

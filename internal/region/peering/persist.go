@@ -11,12 +11,12 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/base/logthrottle"
+	"github.com/fairlead-platform/fairlead/internal/base/retry"
 	"github.com/fairlead-platform/fairlead/internal/control/table"
 	"github.com/fairlead-platform/fairlead/internal/schema/federation"
 	"github.com/fairlead-platform/fairlead/internal/schema/viewdiff"
 	"github.com/fairlead-platform/fairlead/internal/schema/wire"
-	"github.com/fairlead-platform/fairlead/internal/base/logthrottle"
-	"github.com/fairlead-platform/fairlead/internal/base/retry"
 	"github.com/fairlead-platform/fairlead/internal/store"
 	"github.com/fairlead-platform/fairlead/internal/store/records"
 	"github.com/fairlead-platform/fairlead/view"
@@ -35,12 +35,12 @@ const (
 
 // stateRecord is the stored form of a replica, except for its views.
 type stateRecord struct {
-	Summary      []byte              `json:"summary"`          // a PeerSummary
-	Declarations []byte              `json:"declarations"`     // a PeerDeclarationSet; null if none was received
-	Health       map[string]int      `json:"health,omitempty"` // by service
+	Summary      []byte                 `json:"summary"`          // a PeerSummary
+	Declarations []byte                 `json:"declarations"`     // a PeerDeclarationSet; null if none was received
+	Health       map[string]int         `json:"health,omitempty"` // by service
 	Epochs       viewdiff.HighestEpochs `json:"epochs,omitempty"`
-	UpdatedAt    time.Time           `json:"updatedAt,omitzero"`
-	Rejected     bool                `json:"rejected,omitempty"`
+	UpdatedAt    time.Time              `json:"updatedAt,omitzero"`
+	Rejected     bool                   `json:"rejected,omitempty"`
 }
 
 type viewRecord struct {

@@ -63,11 +63,7 @@ func (a Alert) Append(template string, values ...any) Alert {
 	}
 	a.Message += placeholder.ReplaceAllStringFunc(template, expand)
 	for _, m := range suggestion.FindAllStringSubmatch(template, -1) {
-		action := Action{m[1], strings.Fields(m[2])}
-		for i, word := range action.Arguments {
-			action.Arguments[i] = placeholder.ReplaceAllStringFunc(word, expand)
-		}
-		a.Actions = append(slices.Clip(a.Actions), action)
+		a.Actions = append(slices.Clip(a.Actions), Action{m[1], strings.Fields(placeholder.ReplaceAllStringFunc(m[2], expand))})
 	}
 	return a
 }

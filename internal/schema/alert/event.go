@@ -17,7 +17,7 @@ type Event struct {
 	Attempt    int32             `json:"attempt,omitempty"`
 	Kind       string            `json:"kind"` // e.g. "step", "routes", "instance", "needs-operator"
 	Text       string            `json:"text"` // for display only
-	Reason     Reason      `json:"reason"`
+	Reason     Reason            `json:"reason"`
 	Details    map[string]string `json:"details,omitempty"`
 }
 

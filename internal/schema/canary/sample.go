@@ -3,8 +3,8 @@ package canary
 import (
 	"time"
 
-	"github.com/fairlead-platform/fairlead/internal/schema/outcome"
 	"github.com/fairlead-platform/fairlead/internal/base/authz"
+	"github.com/fairlead-platform/fairlead/internal/schema/outcome"
 )
 
 // Group identifies reporters whose requests are evaluated together: all gateways, or all processes of

@@ -4,8 +4,8 @@ import (
 	"slices"
 	"time"
 
-	"github.com/fairlead-platform/fairlead/internal/schema/alert"
 	"github.com/fairlead-platform/fairlead/internal/base/kind"
+	"github.com/fairlead-platform/fairlead/internal/schema/alert"
 )
 
 // This file defines overrides, with which operators take instances out of rotation, and the
@@ -19,7 +19,7 @@ const (
 	MinOverrideDuration    = time.Second
 	MaxOverrideDuration    = 24 * time.Hour
 	MaxOverrideReasonBytes = 500
-	MaxOverridesPerService  = 1000
+	MaxOverridesPerService = 1000
 	// ApprovalTimeout is how long a request to exceed the budget waits for approval.
 	ApprovalTimeout = 15 * time.Minute
 	// An actor may store RateLimit overrides and requests per service in any RateWindow.
@@ -92,7 +92,9 @@ type OverrideRequest struct {
 }
 
 // expired is also true far in the future, where a request was stored while the clock was ahead.
-func (q OverrideRequest) expired(now time.Time) bool { return now.Sub(q.At).Abs() >= OverrideRateWindow }
+func (q OverrideRequest) expired(now time.Time) bool {
+	return now.Sub(q.At).Abs() >= OverrideRateWindow
+}
 
 // Current returns the active overrides and the requests that can still be approved.
 func (r OverrideRecord) Current(now time.Time) []Override {

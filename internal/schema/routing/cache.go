@@ -23,7 +23,7 @@ type TableCache struct {
 	serving  *Table
 	rejected map[string]string       // validation error, by service
 	orphaned map[string]view.Version // last table version that listed each orphan
-	marks    viewdiff.HighestEpochs     // highest epoch and version accepted per incarnation
+	marks    viewdiff.HighestEpochs  // highest epoch and version accepted per incarnation
 }
 
 // Received returns the table as sent, including rejected routes. Clients acknowledge its version and

@@ -3,8 +3,8 @@ package shiftback
 import (
 	"time"
 
-	"github.com/fairlead-platform/fairlead/internal/schema/alert"
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
+	"github.com/fairlead-platform/fairlead/internal/schema/alert"
 )
 
 // Reasons of events. ReasonPaused and ReasonUnconfirmed are also alerts.

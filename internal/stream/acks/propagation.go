@@ -7,9 +7,9 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
+	"github.com/fairlead-platform/fairlead/internal/base/telemetry"
 	"github.com/fairlead-platform/fairlead/internal/schema/routing"
 	"github.com/fairlead-platform/fairlead/internal/schema/slo"
-	"github.com/fairlead-platform/fairlead/internal/base/telemetry"
 )
 
 // Propagation reports how quickly a service's views reach subscribers. It returns false if no view of

@@ -3,8 +3,8 @@ package acks
 import (
 	"time"
 
-	"github.com/fairlead-platform/fairlead/internal/stream/admission"
 	"github.com/fairlead-platform/fairlead/internal/schema/routing"
+	"github.com/fairlead-platform/fairlead/internal/stream/admission"
 )
 
 func (t *Tracker) ensureSessionsLocked(service string) *sessionSet {

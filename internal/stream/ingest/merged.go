@@ -8,8 +8,8 @@ import (
 	"unicode/utf8"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
-	"github.com/fairlead-platform/fairlead/internal/schema/outcome"
 	"github.com/fairlead-platform/fairlead/internal/base/validate"
+	"github.com/fairlead-platform/fairlead/internal/schema/outcome"
 )
 
 // relayReportBytes is the size of the rows at which a relay starts another message. A second of a large

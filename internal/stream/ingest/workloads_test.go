@@ -9,8 +9,8 @@ import (
 	"time"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
-	"github.com/fairlead-platform/fairlead/internal/schema/outcome"
 	"github.com/fairlead-platform/fairlead/internal/base/authz"
+	"github.com/fairlead-platform/fairlead/internal/schema/outcome"
 )
 
 // newSplitter returns a function that sends a workload's batch and returns "REPORTER as CALLER" for

@@ -7,8 +7,8 @@ import (
 	"slices"
 	"time"
 
-	"github.com/fairlead-platform/fairlead/internal/stream/cachefile"
 	"github.com/fairlead-platform/fairlead/internal/schema/federation"
+	"github.com/fairlead-platform/fairlead/internal/stream/cachefile"
 )
 
 var signalFormat = cachefile.Format{Magic: "fairlead-signal", Description: "the region signal", Version: 1}

@@ -9,9 +9,9 @@ import (
 	"os"
 	"slices"
 
+	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 	"github.com/fairlead-platform/fairlead/internal/schema/federation"
 	"github.com/fairlead-platform/fairlead/internal/schema/naming"
-	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 )
 
 // PublicSuffix is appended to the name of a key file for the copy without secrets.

@@ -10,8 +10,8 @@ import (
 	"sync"
 	"testing"
 
-	"github.com/fairlead-platform/fairlead/internal/schema/federation"
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
+	"github.com/fairlead-platform/fairlead/internal/schema/federation"
 	"github.com/fairlead-platform/fairlead/internal/testutil/porttest"
 )
 

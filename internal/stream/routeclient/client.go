@@ -19,13 +19,13 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/peer"
 
-	"github.com/fairlead-platform/fairlead/internal/stream/cachefile"
-	"github.com/fairlead-platform/fairlead/internal/base/reconnect"
-	"github.com/fairlead-platform/fairlead/internal/schema/federation"
-	"github.com/fairlead-platform/fairlead/internal/schema/viewdiff"
-	"github.com/fairlead-platform/fairlead/internal/schema/routing"
 	"github.com/fairlead-platform/fairlead/internal/base/logthrottle"
 	"github.com/fairlead-platform/fairlead/internal/base/notify"
+	"github.com/fairlead-platform/fairlead/internal/base/reconnect"
+	"github.com/fairlead-platform/fairlead/internal/schema/federation"
+	"github.com/fairlead-platform/fairlead/internal/schema/routing"
+	"github.com/fairlead-platform/fairlead/internal/schema/viewdiff"
+	"github.com/fairlead-platform/fairlead/internal/stream/cachefile"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -93,9 +93,9 @@ type Client struct {
 	writes              int  // successful writes
 	writeAttempted      notify.Broadcast
 	hooks               []*func(*routing.Table) // registered by OnChange
-	needFullTable       bool                       // a delta did not match the cached table
-	rejectedIncarnation string                     // the last server's incarnation, if its epoch was rejected
-	serverAddr          string                     // empty while disconnected
+	needFullTable       bool                    // a delta did not match the cached table
+	rejectedIncarnation string                  // the last server's incarnation, if its epoch was rejected
+	serverAddr          string                  // empty while disconnected
 	lastSeen            time.Time
 	outageLog           logthrottle.Throttle
 	fromDisk            *routing.Table // the table loaded by Open

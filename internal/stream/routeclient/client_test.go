@@ -14,10 +14,10 @@ import (
 	"google.golang.org/grpc/credentials/insecure"
 	"google.golang.org/grpc/peer"
 
-	"github.com/fairlead-platform/fairlead/internal/stream/cachefile"
 	"github.com/fairlead-platform/fairlead/internal/base/reconnect"
-	"github.com/fairlead-platform/fairlead/internal/stream/routeclient"
 	"github.com/fairlead-platform/fairlead/internal/schema/routing"
+	"github.com/fairlead-platform/fairlead/internal/stream/cachefile"
+	"github.com/fairlead-platform/fairlead/internal/stream/routeclient"
 	"github.com/fairlead-platform/fairlead/view"
 )
 

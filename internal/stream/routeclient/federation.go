@@ -7,10 +7,10 @@ import (
 	"fmt"
 	"sync"
 
-	"github.com/fairlead-platform/fairlead/internal/stream/cachefile"
+	"github.com/fairlead-platform/fairlead/internal/base/notify"
 	"github.com/fairlead-platform/fairlead/internal/base/reconnect"
 	"github.com/fairlead-platform/fairlead/internal/schema/federation"
-	"github.com/fairlead-platform/fairlead/internal/base/notify"
+	"github.com/fairlead-platform/fairlead/internal/stream/cachefile"
 )
 
 var federationFile = cachefile.Format{Magic: "fairlead-federation", Description: "the peers and exports", Version: 1}

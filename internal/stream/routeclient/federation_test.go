@@ -5,8 +5,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/fairlead-platform/fairlead/internal/stream/routestream"
 	"github.com/fairlead-platform/fairlead/internal/schema/federation"
+	"github.com/fairlead-platform/fairlead/internal/stream/routestream"
 )
 
 func TestFederation_SurvivesARestartAndAnUnreadyLeader(t *testing.T) {

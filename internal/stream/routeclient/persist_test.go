@@ -15,9 +15,9 @@ import (
 	"github.com/google/go-cmp/cmp"
 	"go.uber.org/goleak"
 
-	"github.com/fairlead-platform/fairlead/internal/stream/cachefile"
-	"github.com/fairlead-platform/fairlead/internal/schema/routing"
 	"github.com/fairlead-platform/fairlead/internal/base/fsutil"
+	"github.com/fairlead-platform/fairlead/internal/schema/routing"
+	"github.com/fairlead-platform/fairlead/internal/stream/cachefile"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -36,8 +36,8 @@ func newTestCache(t testing.TB, counter uint64) *routing.TableCache {
 }
 
 func encode(s routing.TableSnapshot) ([]byte, error) { return tableFile.Encode(s) }
-func frame(body []byte) []byte                     { return tableFile.AddHeader(body) }
-func replace(path string, content []byte) error    { return fsutil.RewriteFile(path, content) }
+func frame(body []byte) []byte                       { return tableFile.AddHeader(body) }
+func replace(path string, content []byte) error      { return fsutil.RewriteFile(path, content) }
 func decode(b []byte) (routing.TableSnapshot, error) {
 	var s routing.TableSnapshot
 	err := tableFile.Decode(b, &s)

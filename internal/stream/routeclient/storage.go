@@ -10,10 +10,10 @@ import (
 	"strings"
 	"syscall"
 
-	"github.com/fairlead-platform/fairlead/internal/stream/cachefile"
 	"github.com/fairlead-platform/fairlead/internal/schema/routing"
 	"github.com/fairlead-platform/fairlead/internal/schema/viewdiff"
 	"github.com/fairlead-platform/fairlead/internal/schema/wire"
+	"github.com/fairlead-platform/fairlead/internal/stream/cachefile"
 )
 
 var (
@@ -40,7 +40,7 @@ type tableRecord struct {
 type tableStorage struct {
 	path string
 	base *routing.Table // on disk and synced; nil if there is none
-	tidy bool              // there are no other base files
+	tidy bool           // there are no other base files
 	// reserved is true once the reserve file has its full size.
 	reserved bool
 	diskFull bool // there is no space to give it that size

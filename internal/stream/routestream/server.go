@@ -17,9 +17,9 @@ import (
 	"google.golang.org/grpc/keepalive"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/base/notify"
 	"github.com/fairlead-platform/fairlead/internal/schema/federation"
 	"github.com/fairlead-platform/fairlead/internal/schema/routing"
-	"github.com/fairlead-platform/fairlead/internal/base/notify"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -52,7 +52,7 @@ type Server struct {
 	mu           sync.Mutex
 	newest       *routing.Table
 	recent       []*routing.Table // oldest first
-	tableChanged notify.Broadcast    // notified when there is a route table to send
+	tableChanged notify.Broadcast // notified when there is a route table to send
 	updateCache  map[updateKey]*encodedUpdate
 	streams      map[string]*gatewayStream // keyed by gateway name; includes streams awaiting admission
 	gateways     map[string]*gatewayRecord // keyed by gateway name

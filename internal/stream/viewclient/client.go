@@ -21,11 +21,11 @@ import (
 	"google.golang.org/grpc/peer"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/base/authz"
+	"github.com/fairlead-platform/fairlead/internal/base/notify"
 	"github.com/fairlead-platform/fairlead/internal/base/reconnect"
 	"github.com/fairlead-platform/fairlead/internal/schema/viewdiff"
 	"github.com/fairlead-platform/fairlead/internal/stream/viewwatch"
-	"github.com/fairlead-platform/fairlead/internal/base/authz"
-	"github.com/fairlead-platform/fairlead/internal/base/notify"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -131,10 +131,10 @@ type serviceState struct {
 	persisted     *CacheEntry
 	applied       *CacheEntry // processed by all consumers
 	acked         *CacheEntry // acknowledged on the current stream
-	fromDisk      bool             // current was read from disk
-	rejectReason  string           // set if the server rejected the subscription
-	limitExceeded bool             // the rejection was caused by a capacity limit
-	concealed     bool             // the rejection was caused by default deny; the view is then not kept on disk
+	fromDisk      bool        // current was read from disk
+	rejectReason  string      // set if the server rejected the subscription
+	limitExceeded bool        // the rejection was caused by a capacity limit
+	concealed     bool        // the rejection was caused by default deny; the view is then not kept on disk
 	distrust      distrust
 }
 

@@ -3,9 +3,9 @@ package viewclient
 import (
 	"sync"
 
+	"github.com/fairlead-platform/fairlead/internal/base/notify"
 	"github.com/fairlead-platform/fairlead/internal/base/reconnect"
 	"github.com/fairlead-platform/fairlead/internal/schema/viewdiff"
-	"github.com/fairlead-platform/fairlead/internal/base/notify"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -13,7 +13,7 @@ import (
 // reject old leaders. The region lets a relay serve from its cache.
 type leaderRecord struct {
 	viewdiff.HighestEpochs `json:"marks"`
-	Region              string `json:"region,omitempty"`
+	Region                 string `json:"region,omitempty"`
 }
 
 // leaderState fences off former leaders, also after a restart. It is safe for concurrent use.

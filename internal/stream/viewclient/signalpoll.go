@@ -11,8 +11,8 @@ import (
 	"net/http"
 	"time"
 
-	"github.com/fairlead-platform/fairlead/internal/schema/federation"
 	"github.com/fairlead-platform/fairlead/internal/base/retry"
+	"github.com/fairlead-platform/fairlead/internal/schema/federation"
 )
 
 // This file follows the region signal through the local gateways, for clients that cannot

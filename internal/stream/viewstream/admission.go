@@ -14,9 +14,9 @@ import (
 	"google.golang.org/protobuf/types/known/durationpb"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/schema/routing"
 	"github.com/fairlead-platform/fairlead/internal/stream/acks"
 	"github.com/fairlead-platform/fairlead/internal/stream/admission"
-	"github.com/fairlead-platform/fairlead/internal/schema/routing"
 )
 
 // AdmissionParams holds a region's relay list and its rate limits for new subscriber connections.

@@ -16,13 +16,13 @@ import (
 	"google.golang.org/protobuf/types/known/durationpb"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
-	"github.com/fairlead-platform/fairlead/internal/stream/acks"
-	"github.com/fairlead-platform/fairlead/internal/stream/admission"
-	"github.com/fairlead-platform/fairlead/internal/schema/viewdiff"
-	"github.com/fairlead-platform/fairlead/internal/stream/viewwatch"
 	"github.com/fairlead-platform/fairlead/internal/base/authz"
 	"github.com/fairlead-platform/fairlead/internal/base/retry"
 	"github.com/fairlead-platform/fairlead/internal/base/telemetry"
+	"github.com/fairlead-platform/fairlead/internal/schema/viewdiff"
+	"github.com/fairlead-platform/fairlead/internal/stream/acks"
+	"github.com/fairlead-platform/fairlead/internal/stream/admission"
+	"github.com/fairlead-platform/fairlead/internal/stream/viewwatch"
 	"github.com/fairlead-platform/fairlead/view"
 )
 

@@ -2,8 +2,8 @@ package viewstream
 
 import (
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
-	"github.com/fairlead-platform/fairlead/internal/stream/acks"
 	"github.com/fairlead-platform/fairlead/internal/schema/slo"
+	"github.com/fairlead-platform/fairlead/internal/stream/acks"
 )
 
 // Limits on the distinct view versions and the subscribers that a relay can report per service.

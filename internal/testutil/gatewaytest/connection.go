@@ -4,8 +4,8 @@ import (
 	"errors"
 	"time"
 
-	"github.com/fairlead-platform/fairlead/internal/schema/viewdiff"
 	"github.com/fairlead-platform/fairlead/internal/schema/routing"
+	"github.com/fairlead-platform/fairlead/internal/schema/viewdiff"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -22,12 +22,12 @@ type connection struct {
 	starts         int  // times the gateway had been started when it connected
 	partitions     int  // network partitions the gateway had been through when it connected
 	retryAt        time.Time
-	applyAt        time.Time         // when the pending table is applied; zero if there is none
-	applied        *routing.Table // last table applied; not resent unless published again
-	rejected       *routing.Table // last table rejected; not retried
+	applyAt        time.Time           // when the pending table is applied; zero if there is none
+	applied        *routing.Table      // last table applied; not resent unless published again
+	rejected       *routing.Table      // last table rejected; not retried
 	acked          *routing.TableCache // last acknowledged routes in memory
 	ackedPersisted *routing.TableCache // last acknowledged routes on disk
-	ackedErr       error             // last reported disk write error
+	ackedErr       error               // last reported disk write error
 }
 
 // run connects the gateway and delivers route tables to it until the publisher closes.

@@ -19,7 +19,7 @@ type Gateway struct {
 	// Guarded by the Sim's lock.
 	cache       *routing.TableCache // in memory
 	persisted   *routing.TableCache // on the simulated disk
-	starts      int               // number of times started
+	starts      int                 // number of times started
 	down        bool
 	partitioned bool
 	partitions  int           // healed partitions; each forces a reconnect

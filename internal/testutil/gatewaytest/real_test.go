@@ -18,9 +18,9 @@ import (
 	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/peer"
 
-	"github.com/fairlead-platform/fairlead/internal/stream/routestream"
-	"github.com/fairlead-platform/fairlead/internal/stream/routeclient"
 	"github.com/fairlead-platform/fairlead/internal/schema/routing"
+	"github.com/fairlead-platform/fairlead/internal/stream/routeclient"
+	"github.com/fairlead-platform/fairlead/internal/stream/routestream"
 	"github.com/fairlead-platform/fairlead/internal/testutil/gatewaytest"
 	"github.com/fairlead-platform/fairlead/internal/testutil/grpctest"
 )
@@ -179,7 +179,7 @@ func (g *realGateway) RejectRoutes(service, reason string) {
 	g.rejected[service] = reason
 }
 
-func (g *realGateway) Table() *routing.Table             { return g.client.Table() }
+func (g *realGateway) Table() *routing.Table                { return g.client.Table() }
 func (g *realGateway) Partition()                           { g.proxy.Cut() }
 func (g *realGateway) Heal()                                { g.proxy.Heal() }
 func (g *realGateway) Deregister(ctx context.Context) error { return g.client.Deregister(ctx) }

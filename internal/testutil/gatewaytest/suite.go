@@ -35,7 +35,7 @@ type GatewayUnderTest interface {
 	// Heal ends the network partition.
 	Heal()
 	CorruptRoute(service string, edit func(routing.Route) routing.Route) // the gateway must be stopped
-	FailPersist(err error)                                                     // makes disk writes fail; nil undoes this
+	FailPersist(err error)                                               // makes disk writes fail; nil undoes this
 	RejectRoutes(service, reason string)
 	Deregister(ctx context.Context) error
 }

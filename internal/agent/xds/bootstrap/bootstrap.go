@@ -15,8 +15,8 @@ import (
 	"strings"
 	"text/template"
 
-	"github.com/fairlead-platform/fairlead/internal/schema/naming"
 	"github.com/fairlead-platform/fairlead/internal/base/credential"
+	"github.com/fairlead-platform/fairlead/internal/schema/naming"
 )
 
 // MetadataKey is the key of Fairlead's entries in the metadata of nodes and endpoints.

@@ -15,9 +15,9 @@ import (
 	elb "github.com/aws/aws-sdk-go-v2/service/elasticloadbalancingv2"
 	"github.com/aws/aws-sdk-go-v2/service/elasticloadbalancingv2/types"
 
-	"github.com/fairlead-platform/fairlead/internal/discovery/sink"
 	"github.com/fairlead-platform/fairlead/internal/base/awsconfig"
 	"github.com/fairlead-platform/fairlead/internal/base/remote"
+	"github.com/fairlead-platform/fairlead/internal/discovery/sink"
 )
 
 const (

@@ -16,8 +16,8 @@ import (
 	"time"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
-	"github.com/fairlead-platform/fairlead/internal/discovery/source/awspoll/awspolltest"
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
+	"github.com/fairlead-platform/fairlead/internal/discovery/source/awspoll/awspolltest"
 	"github.com/fairlead-platform/fairlead/internal/testutil/awstest"
 )
 

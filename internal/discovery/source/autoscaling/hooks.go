@@ -11,10 +11,10 @@ import (
 	"github.com/aws/aws-sdk-go-v2/service/autoscaling"
 	"github.com/aws/smithy-go"
 
-	"github.com/fairlead-platform/fairlead/internal/discovery/source/awspoll"
-	"github.com/fairlead-platform/fairlead/internal/discovery/source/orchestrator"
 	"github.com/fairlead-platform/fairlead/internal/base/awsconfig"
 	"github.com/fairlead-platform/fairlead/internal/base/retry"
+	"github.com/fairlead-platform/fairlead/internal/discovery/source/awspoll"
+	"github.com/fairlead-platform/fairlead/internal/discovery/source/orchestrator"
 )
 
 const (

@@ -17,8 +17,8 @@ import (
 	"google.golang.org/protobuf/types/known/durationpb"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
-	"github.com/fairlead-platform/fairlead/internal/discovery/source/awspoll/awspolltest"
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
+	"github.com/fairlead-platform/fairlead/internal/discovery/source/awspoll/awspolltest"
 	"github.com/fairlead-platform/fairlead/internal/testutil/awstest"
 )
 

@@ -7,8 +7,8 @@ import (
 	"strings"
 	"sync"
 
-	"github.com/fairlead-platform/fairlead/internal/discovery/source/orchestrator"
 	"github.com/fairlead-platform/fairlead/internal/base/remote"
+	"github.com/fairlead-platform/fairlead/internal/discovery/source/orchestrator"
 )
 
 // recorder is a Reporter that keeps the reported state.

@@ -19,9 +19,9 @@ import (
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/base/authz/rbac"
-	"github.com/fairlead-platform/fairlead/internal/base/remote"
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 	"github.com/fairlead-platform/fairlead/internal/base/identity"
+	"github.com/fairlead-platform/fairlead/internal/base/remote"
 	"github.com/fairlead-platform/fairlead/internal/base/validate"
 )
 

@@ -14,8 +14,8 @@ import (
 
 	"github.com/opencontainers/umoci/oci/layer"
 
-	"github.com/fairlead-platform/fairlead/internal/host/container/userns"
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
+	"github.com/fairlead-platform/fairlead/internal/host/container/userns"
 )
 
 const (
