@@ -27,10 +27,10 @@ type agentCmd struct {
 	Tokens    string            `name:"tokens" placeholder:"FILE" help:"File of 'WORKLOAD TOKEN' lines that authenticate clients of --listen and --xds."`
 	Zone      string            `name:"zone" env:"FAIRLEAD_ZONE" placeholder:"ZONE" help:"Zone of the agent. Endpoints in the same zone are preferred."`
 	Ops       string            `name:"ops" placeholder:"ADDR" default:"127.0.0.1:7706" help:"Listen address for /healthz, /readyz and /metrics. Default: ${default}."`
-	attestFlags
-	outputFlags
+	Attest    options.Attest    `embed:""`
+	options.Outputs
 	XDSPlaintext bool `name:"xds-plaintext" help:"Allow --xds addresses other than loopback, such as a pod's. Tokens and endpoints are not encrypted, so use a private network."`
-	logFlags
+	options.Process
 }
 
 func (cmd *agentCmd) Run(c *invocation) error {
@@ -39,16 +39,17 @@ func (cmd *agentCmd) Run(c *invocation) error {
 		return err
 	}
 	join := options.Join{Name: cmd.Name, Control: cmd.Control, Token: cmd.Token, TokenFile: cmd.TokenFile}
-	if cmd.Attest != "" && cmd.Identity == "" {
-		join, err = cmd.joinOptions(c.ctx, joinFlags{Name: cmd.Name, Control: cmd.Control, Token: cmd.Token, TokenFile: cmd.TokenFile})
-		if err != nil {
+	if cmd.Identity != "" { // it takes precedence
+		cmd.Attest = options.Attest{}
+	} else if cmd.Attest.Method != "" {
+		if err := completeJoin(c.ctx, &join, cmd.Attest); err != nil {
 			return err
 		}
 	}
 	return wrapUnavailable(c.env.Roles.Agent(c.ctx, options.Agent{
-		Process: processOptions(c, cmd.logFlags), Join: join,
-		IdentityDir: cmd.Identity, Socket: cmp.Or(cmd.Socket, filepath.Join(c.opts.Data, AgentSocket)), Listen: cmd.Listen, Ops: cmd.Ops, Zone: cmd.Zone,
-		Workloads: workloads, AccessTokensFile: cmd.Tokens, Outputs: options.Outputs(cmd.outputFlags), XDSPlaintext: cmd.XDSPlaintext,
+		Process: processOptions(c, cmd.Process), Join: join, Attest: cmd.Attest, IdentityDir: cmd.Identity,
+		Socket: cmp.Or(cmd.Socket, filepath.Join(c.opts.Data, AgentSocket)), Listen: cmd.Listen, Ops: cmd.Ops, Zone: cmd.Zone,
+		Workloads: workloads, AccessTokensFile: cmd.Tokens, Outputs: cmd.Outputs, XDSPlaintext: cmd.XDSPlaintext,
 	}))
 }
 
@@ -67,7 +68,8 @@ func (cmd *agentCmd) workloadsByUID() (map[uint32]string, error) {
 		if err != nil {
 			u, uerr := user.Lookup(username)
 			if uerr != nil {
-				return nil, errcode.New(errcode.Invalid, "use a local user name or ID, such as --workload "+name+"=1000", "workload %s: user %q not found", name, username)
+				return nil, errcode.New(errcode.Invalid, "use a local user name or ID, such as --workload "+name+"=1000",
+					"workload %s: user %q not found", name, username)
 			}
 			if id, err = strconv.ParseUint(u.Uid, 10, 32); err != nil {
 				return nil, errcode.New(errcode.Invalid, "", "workload %s: user %q has no numeric ID: %w", name, username, err)

@@ -25,15 +25,13 @@ func (cmd *alertsListCmd) Run(c *invocation, cl *client) error {
 			c.out.line("No alerts.")
 			return
 		}
-		var rows [][]string
-		for _, a := range m.GetAlerts() {
+		printRows(c.out, "ALERT SERVICE OWNER SEVERITY AGE DELIVERY", m.GetAlerts(), func(a *fairleadv1.Alert) []string {
 			severity := a.GetSeverity()
 			if severity == "critical" {
 				severity = c.out.colorize(red, severity)
 			}
-			rows = append(rows, []string{a.GetReason(), orDash(a.GetService()), a.GetOwner(), severity, timeSinceText(a.GetSince()), deliveryText(a)})
-		}
-		c.out.printTable("ALERT SERVICE OWNER SEVERITY AGE DELIVERY", rows)
+			return []string{a.GetReason(), orDash(a.GetService()), a.GetOwner(), severity, timeSinceText(a.GetSince()), deliveryText(a)}
+		})
 		c.out.line("")
 		for _, a := range m.GetAlerts() {
 			c.out.line("%s: %s", cmp.Or(a.GetService(), "cluster"), a.GetMessage())
@@ -74,15 +72,13 @@ func (cmd *receiverTestCmd) Run(c *invocation, cl *client) error {
 	if err != nil {
 		return apiError(err)
 	}
-	err = printMessage(c.out, resp, func(m *fairleadv1.TestAlertReceiverResponse) {
+	rejected := false
+	for _, e := range resp.GetEndpoints() {
+		rejected = rejected || e.GetError() != ""
+	}
+	return printOutcome(c.out, resp, exitIf(rejected, ExitFailed), func(m *fairleadv1.TestAlertReceiverResponse) {
 		for _, e := range m.GetEndpoints() {
 			c.out.line("%s: %s", e.GetAddress(), cmp.Or(e.GetError(), "accepted"))
 		}
 	})
-	for _, e := range resp.GetEndpoints() {
-		if err == nil && e.GetError() != "" {
-			return exitError{ExitFailed}
-		}
-	}
-	return err
 }

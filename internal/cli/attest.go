@@ -24,39 +24,32 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
 )
 
-type attestFlags struct {
-	Attest          string `name:"attest" env:"FAIRLEAD_ATTEST" placeholder:"METHOD" help:"Obtain the identity from a binding, with kubernetes:SOURCE or aws. See 'fairlead get bindings'."`
-	AttestTokenFile string `name:"attest-token-file" env:"FAIRLEAD_ATTEST_TOKEN_FILE" placeholder:"FILE" default:"/var/run/secrets/fairlead/token" help:"Service-account token with the audience fairlead. It is reread on each attempt. Default: ${default}."`
-	CABundle        string `name:"ca-bundle" env:"FAIRLEAD_CA_BUNDLE" placeholder:"FILE" help:"The control plane's CA certificate (ca.crt in its data directory). Required with --attest."`
-}
-
-func (f attestFlags) config(servers []string) (attest.Config, error) {
-	cfg := attest.Config{Method: f.Attest, TokenFile: f.AttestTokenFile, CABundle: f.CABundle, Servers: servers}
+func attestConfig(a options.Attest, servers []string) (attest.Config, error) {
+	cfg := attest.Config{Method: a.Method, TokenFile: a.TokenFile, CABundle: a.CABundle, Servers: servers}
 	return cfg, cfg.Validate()
 }
 
-// joinOptions combines the two ways of joining. With --attest, the name defaults to the workload's.
-func (f attestFlags) joinOptions(ctx context.Context, j joinFlags) (options.Join, error) {
-	o := options.Join{Name: j.Name, Control: j.Control, Token: j.Token, TokenFile: j.TokenFile}
+// completeJoin checks that the flags select one way of joining. With --attest, it sets the default name,
+// which is the workload's.
+func completeJoin(ctx context.Context, j *options.Join, a options.Attest) error {
 	switch {
-	case f.Attest == "" && j.Name == "":
-		return o, errcode.New(errcode.Invalid, "set --name to a name that is unique in the cluster", "missing flag --name")
-	case f.Attest == "":
-		return o, nil
+	case a.Method == "" && j.Name == "":
+		return errcode.New(errcode.Invalid, "set --name to a name that is unique in the cluster", "missing flag --name")
+	case a.Method == "":
+		return nil
 	case j.Token != "" || j.TokenFile != "":
-		return o, errcode.New(errcode.Invalid, "set only one of them", "both --attest and a join token are set")
+		return errcode.New(errcode.Invalid, "set only one of them", "both --attest and a join token are set")
 	}
-	cfg, err := f.config(j.Control)
-	o.Attest = options.Attest{Method: cfg.Method, TokenFile: cfg.TokenFile, CABundle: cfg.CABundle}
-	if err == nil && o.Name == "" {
-		o.Name, err = cfg.WorkloadName(ctx)
+	cfg, err := attestConfig(a, j.Control)
+	if err == nil && j.Name == "" {
+		j.Name, err = cfg.WorkloadName(ctx)
 	}
-	return o, err
+	return err
 }
 
 type workloadFlags struct {
-	attestFlags
-	Control []string `name:"control" env:"FAIRLEAD_SERVERS" placeholder:"ADDR" default:"127.0.0.1:7700" help:"Addresses of the control-plane replicas. Default: ${default}."`
+	Attest  options.Attest `embed:""`
+	Control []string       `name:"control" env:"FAIRLEAD_SERVERS" placeholder:"ADDR" default:"127.0.0.1:7700" help:"Addresses of the control-plane replicas. Default: ${default}."`
 }
 
 type identityAttestCmd struct {
@@ -68,7 +61,7 @@ type identityAttestCmd struct {
 
 // Run obtains the identity of the pod, task or virtual machine in which it runs.
 func (cmd *identityAttestCmd) Run(c *invocation) error {
-	cfg, err := cmd.config(cmd.Control)
+	cfg, err := attestConfig(cmd.Attest, cmd.Control)
 	if err != nil {
 		return err
 	}
@@ -167,11 +160,11 @@ type prestopCmd struct {
 
 // Run withdraws the workload. An outage is not an error, because the workload must stop anyway.
 func (cmd *prestopCmd) Run(c *invocation) error {
-	cfg, err := cmd.config(cmd.Control)
+	cfg, err := attestConfig(cmd.Attest, cmd.Control)
 	switch {
-	case cmd.Attest == "" && cmd.Identity == "":
+	case cmd.Attest.Method == "" && cmd.Identity == "":
 		return errcode.New(errcode.Invalid, "set --identity or --attest", "the workload's identity is unknown")
-	case cmd.Attest != "" && err != nil:
+	case cmd.Attest.Method != "" && err != nil:
 		return err
 	case cmd.Timeout <= 0 || len(cmd.Control) == 0:
 		return errcode.New(errcode.Invalid, "", "--timeout must be positive, and --control must not be empty")
@@ -194,7 +187,7 @@ func (cmd *prestopCmd) withdraw(ctx context.Context, cfg attest.Config) error {
 	if cmd.Identity != "" {
 		creds, _ := credential.Open(cmd.Identity) // Withdraw reports the error
 		err := sidecar.NewClient(creds, cmd.Control).Withdraw(ctx)
-		if cmd.Attest == "" || !errors.Is(err, errcode.Invalid) && !errors.Is(err, errcode.Forbidden) {
+		if cmd.Attest.Method == "" || !errors.Is(err, errcode.Invalid) && !errors.Is(err, errcode.Forbidden) {
 			return err
 		}
 	}

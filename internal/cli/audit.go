@@ -55,12 +55,7 @@ func (cmd *auditListCmd) Run(c *invocation, cl *client) error {
 }
 
 func printAuditRecords(p *printer, records []*fairleadv1.AuditRecord) {
-	if len(records) == 0 {
-		p.line("No audit records match.")
-		return
-	}
-	var rows [][]string
-	for _, r := range records {
+	printList(p, "TIME ACTOR FROM ACTION OBJECT RESULT", "No audit records match.", records, func(r *fairleadv1.AuditRecord) []string {
 		result := r.GetResult()
 		if r.GetReason() != "" {
 			result += " (" + r.GetReason() + ")"
@@ -75,9 +70,8 @@ func printAuditRecords(p *printer, records []*fairleadv1.AuditRecord) {
 		if !strings.HasPrefix(object, r.GetService()+"/") && !strings.HasSuffix(object, "/"+r.GetService()) {
 			object = strings.Trim(r.GetService()+"/"+object, "/")
 		}
-		rows = append(rows, []string{formatTime(r.GetTime()), r.GetActor(), orDash(r.GetAddress()), r.GetAction(), orDash(object), result})
-	}
-	p.printTable("TIME ACTOR FROM ACTION OBJECT RESULT", rows)
+		return []string{formatTime(r.GetTime()), r.GetActor(), orDash(r.GetAddress()), r.GetAction(), orDash(object), result}
+	})
 }
 
 type auditVerifyCmd struct {
@@ -89,7 +83,7 @@ func (cmd *auditVerifyCmd) Run(c *invocation, cl *client) error {
 	if err != nil {
 		return apiError(err)
 	}
-	err = printMessage(c.out, resp, func(m *fairleadv1.VerifyAuditLogResponse) {
+	return printOutcome(c.out, resp, exitIf(len(resp.GetProblems()) > 0, ExitFailed), func(m *fairleadv1.VerifyAuditLogResponse) {
 		if len(m.GetProblems()) == 0 {
 			c.out.line("The audit log is intact.")
 		} else {
@@ -104,8 +98,4 @@ func (cmd *auditVerifyCmd) Run(c *invocation, cl *client) error {
 			c.out.line("Note: %s", n.GetMessage())
 		}
 	})
-	if err == nil && len(resp.GetProblems()) > 0 {
-		return exitError{ExitFailed}
-	}
-	return err
 }

@@ -78,7 +78,8 @@ func (cmd *backupCmd) recipients() (all []age.Recipient, err error) {
 			return nil, err
 		}
 		if len(passphrase) < minPassphraseBytes {
-			return nil, errcode.New(errcode.Invalid, "create one with `openssl rand -base64 24`", "the passphrase must have at least %d characters", minPassphraseBytes)
+			return nil, errcode.New(errcode.Invalid, "create one with `openssl rand -base64 24`",
+				"the passphrase must have at least %d characters", minPassphraseBytes)
 		}
 		recipient, err := age.NewScryptRecipient(passphrase)
 		return []age.Recipient{recipient}, err
@@ -86,7 +87,8 @@ func (cmd *backupCmd) recipients() (all []age.Recipient, err error) {
 	for i, text := range cmd.Recipient {
 		parsed, err := age.ParseRecipients(strings.NewReader(text))
 		if err != nil { // the value is not quoted, because it may be a private key
-			return nil, errcode.New(errcode.Invalid, "use the public key that age-keygen prints, which starts with age1", "recipient %d is not an age public key", i+1)
+			return nil, errcode.New(errcode.Invalid, "use the public key that age-keygen prints, which starts with age1",
+				"recipient %d is not an age public key", i+1)
 		}
 		all = append(all, parsed...)
 	}
@@ -171,7 +173,7 @@ func (cmd *restoreCmd) Run(c *invocation) error {
 		return err
 	}
 	summary, err := c.env.Roles.Restore(c.ctx, options.Restore{
-		Process: processOptions(c, logFlags{LogLevel: "warn", LogFormat: "text"}), File: file, DryRun: cmd.DryRun, Replace: cmd.Replace,
+		Process: processOptions(c, options.Process{LogLevel: "warn", LogFormat: "text"}), File: file, DryRun: cmd.DryRun, Replace: cmd.Replace,
 		ControlPlane: options.ControlPlane{
 			Store: cmd.Store, Bucket: cmd.Bucket, ReplaceBucket: cmd.ReplaceBucket, HistoryLock: cmd.HistoryLock,
 			CADir: cmd.CADir, SecretKey: options.SecretKey{File: cmd.SecretKeyFile}, Region: string(cmd.Region),
@@ -261,7 +263,7 @@ func printSuspendedWork(c *invocation, work []backupfile.SuspendedWork) {
 	}
 	var rows [][]string
 	for _, w := range work {
-		repeats, resume, drop := taskCount(int32(w.Count)), "queue requeue "+w.Name, "queue purge "+w.Name+" --failed"
+		repeats, resume, drop := countText(int32(w.Count), "task"), "queue requeue "+w.Name, "queue purge "+w.Name+" --failed"
 		switch w.Kind {
 		case backupfile.SuspendedSchedule:
 			repeats, resume, drop = fmt.Sprintf("past times: %d", w.Count), "job resume "+w.Name, "job suspend "+w.Name

@@ -20,12 +20,6 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/daemon/options"
 )
 
-// outputFlags are the flags with which a server serves xDS and DNS.
-type outputFlags struct {
-	XDS []string `name:"xds" placeholder:"ADDR" help:"Serve xDS to Envoy and gRPC clients. A relay uses mutual TLS on HOST:PORT; other roles take a loopback address or unix:PATH. May be repeated."`
-	DNS string   `name:"dns" placeholder:"ADDR" help:"Serve the DNS zone fairlead.internal on this UDP and TCP address."`
-}
-
 type bootstrapCmd struct {
 	Envoy bootstrapEnvoyCmd `cmd:"" help:"Print a configuration file for Envoy."`
 	GRPC  bootstrapGRPCCmd  `cmd:"" name:"grpc" help:"Print the file that gRPC clients read from GRPC_XDS_BOOTSTRAP."`

@@ -156,6 +156,14 @@ type exitError struct{ code int }
 
 func (e exitError) Error() string { return fmt.Sprintf("exit %d", e.code) }
 
+// exitIf returns an exitError with the code if cond holds, and otherwise nil.
+func exitIf(cond bool, code int) error {
+	if cond {
+		return exitError{code}
+	}
+	return nil
+}
+
 // Run executes the command in env.Args and returns its exit code.
 func Run(ctx context.Context, env Env) int {
 	if env.Stdin == nil {
@@ -165,7 +173,7 @@ func Run(ctx context.Context, env Env) int {
 	exited := -1
 	parser, err := kong.New(&opts,
 		kong.Name("fairlead"),
-		kong.Vars{"version": currentVersion().String()},
+		kong.Vars{"version": versionText()},
 		kong.Writers(env.Stdout, env.Stderr),
 		kong.Exit(func(code int) { exited = code }),
 		kong.ConfigureHelp(kong.HelpOptions{Compact: true}),

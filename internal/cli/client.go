@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"cmp"
 	"context"
 	"crypto/tls"
 	"errors"
@@ -138,7 +139,8 @@ func (inv *invocation) dialTLS(api string) (*client, error) {
 	}
 	cfg, err := identity.OperatorTLS(inv.opts.Data)
 	if err != nil {
-		return nil, &unreachableError{errcode.Wrap(errcode.Unauthenticated, "to connect as a user, set FAIRLEAD_TOKEN, or run `fairlead auth login` and omit --api", err)}
+		return nil, &unreachableError{errcode.Wrap(errcode.Unauthenticated,
+			"to connect as a user, set FAIRLEAD_TOKEN, or run `fairlead auth login` and omit --api", err)}
 	}
 	probe, err := (&tls.Dialer{NetDialer: &net.Dialer{Timeout: dialTimeout}, Config: cfg}).DialContext(inv.ctx, "tcp", address)
 	if err != nil {
@@ -246,6 +248,14 @@ func apiError(err error) error {
 	return errcode.FromConnect(err)
 }
 
+// ignoreNotFound is like apiError, but returns nil if the object does not exist.
+func ignoreNotFound(err error) error {
+	if err = apiError(err); !errors.Is(err, errcode.NotFound) {
+		return err
+	}
+	return nil
+}
+
 type unaryRPC[Req, Resp any] = func(context.Context, *Req) (*Resp, error)
 
 // callAndPrint calls a unary RPC and prints the response with printMessage.
@@ -269,6 +279,12 @@ func printMessage[M proto.Message](p *printer, m M, render func(M)) error {
 	sanitizeFields(m)
 	render(m)
 	return nil
+}
+
+// printOutcome is like printMessage, but returns outcome if m was printed. It is for commands whose exit
+// code depends on m.
+func printOutcome[M proto.Message](p *printer, m M, outcome error, render func(M)) error {
+	return cmp.Or(printMessage(p, m, render), outcome)
 }
 
 // submitAndWait calls the RPC that starts op, then prints the operation's progress until it finishes.

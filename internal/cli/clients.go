@@ -7,13 +7,13 @@ import (
 
 	"google.golang.org/protobuf/types/known/durationpb"
 
-	"github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 )
 
 type clientsListCmd struct {
-	Name     string `arg:"" noun:"service" help:"Name of the service."`
-	Versions bool   `name:"versions" help:"Show the number of clients per endpoint list version instead of listing them."`
-	Limit    int32  `name:"limit" placeholder:"N" default:"100" help:"Maximum number of clients to list, outdated ones first. Default: ${default}."`
+	serviceArg
+	Versions bool  `name:"versions" help:"Show the number of clients per endpoint list version instead of listing them."`
+	Limit    int32 `name:"limit" placeholder:"N" default:"100" help:"Maximum number of clients to list, outdated ones first. Default: ${default}."`
 }
 
 func (cmd *clientsListCmd) Run(c *invocation, cl *client) error {
@@ -21,7 +21,8 @@ func (cmd *clientsListCmd) Run(c *invocation, cl *client) error {
 	return callAndPrint(c, cl.ListSubscribers, req, func(m *fairleadv1.ListSubscribersResponse) {
 		c.out.line("%s: endpoint list %s, connected clients: %d", m.GetService(), cmp.Or(m.GetPublished(), "not published"), m.GetCallers())
 		if m.GetDenied() > 0 {
-			c.out.line("%s", c.out.colorize(red, fmt.Sprintf("clients denied by the service's policy: %d (they may still use cached endpoints)", m.GetDenied())))
+			c.out.line("%s", c.out.colorize(red,
+				fmt.Sprintf("clients denied by the service's policy: %d (they may still use cached endpoints)", m.GetDenied())))
 		}
 		if cmd.Versions {
 			printSubscribersPerVersion(c.out, m)
@@ -51,12 +52,7 @@ func printSubscribersPerVersion(p *printer, m *fairleadv1.ListSubscribersRespons
 }
 
 func printSubscribers(p *printer, subscribers []*fairleadv1.SubscriberStatus) {
-	var rows [][]string
-	for _, s := range subscribers {
-		name := s.GetRole() + "/" + s.GetName()
-		if s.GetVia() != "" {
-			name += " via " + s.GetVia()
-		}
+	printRows(p, "CLIENT VERSION LAG LAST-SEEN LIBRARY ROUTES NOTE", subscribers, func(s *fairleadv1.SubscriberStatus) []string {
 		var notes []string
 		if s.GetDeniedFor() != nil || !s.GetConnected() {
 			notes = append(notes, p.colorize(red, s.GetSummary()))
@@ -67,12 +63,19 @@ func printSubscribers(p *printer, subscribers []*fairleadv1.SubscriberStatus) {
 		if s.GetUntil() != "" {
 			notes = append(notes, "may use these endpoints until "+s.GetUntil())
 		}
-		rows = append(rows, []string{
-			name, cmp.Or(s.GetVersion(), "none yet"), lagText(s.GetBehind(), s.GetVersion() != ""), durationText(s.GetLastSeenAge()),
+		return []string{
+			clientName(s.GetRole(), s.GetName(), s.GetVia()), cmp.Or(s.GetVersion(), "none yet"),
+			lagText(s.GetBehind(), s.GetVersion() != ""), durationText(s.GetLastSeenAge()),
 			cmp.Or(s.GetLibrary(), "-"), cmp.Or(s.GetRoutes(), "-"), strings.Join(notes, "; "),
-		})
+		}
+	})
+}
+
+func clientName(role, name, via string) string {
+	if via != "" {
+		name += " via " + via
 	}
-	p.printTable("CLIENT VERSION LAG LAST-SEEN LIBRARY ROUTES NOTE", rows)
+	return role + "/" + name
 }
 
 // lagText formats how far a client's view is behind, or returns "-" if it has no view.
@@ -87,9 +90,7 @@ func lagText(lag *durationpb.Duration, hasView bool) string {
 }
 
 // clientsPropagationCmd shows how quickly a service's updates reach its clients.
-type clientsPropagationCmd struct {
-	Name string `arg:"" noun:"service" help:"Name of the service."`
-}
+type clientsPropagationCmd struct{ serviceArg }
 
 // Run prints how quickly updates reach clients. It exits with ExitFailed if a latency SLO is missed.
 func (cmd *clientsPropagationCmd) Run(c *invocation, cl *client) error {
@@ -97,15 +98,11 @@ func (cmd *clientsPropagationCmd) Run(c *invocation, cl *client) error {
 	if err != nil {
 		return apiError(err)
 	}
-	if err := printMessage(c.out, resp, withPrinter(c.out, printPropagation)); err != nil {
-		return err
-	}
+	missed := false
 	for _, p := range resp.GetObjectives() {
-		if p.GetMissed() {
-			return exitError{ExitFailed}
-		}
+		missed = missed || p.GetMissed()
 	}
-	return nil
+	return printOutcome(c.out, resp, exitIf(missed, ExitFailed), withPrinter(c.out, printPropagation))
 }
 
 func printPropagation(p *printer, m *fairleadv1.GetPropagationResponse) {
@@ -119,14 +116,11 @@ func printPropagation(p *printer, m *fairleadv1.GetPropagationResponse) {
 			"Disconnected clients: %d of %d. They count as stale until they reconnect, for up to %s.",
 			n, n+m.GetCallers(), durationText(m.GetExpectedWithin()))))
 	}
-	var rows [][]string
-	for _, l := range m.GetLatencies() {
-		rows = append(rows, []string{l.GetKind(), fmt.Sprint(l.GetAcknowledged()), upperBoundText(l.GetP50()), upperBoundText(l.GetP99()), upperBoundText(l.GetP999())})
-	}
-	p.printTable("CHANGE ACKNOWLEDGED P50 P99 P99.9", rows)
+	printRows(p, "CHANGE ACKNOWLEDGED P50 P99 P99.9", m.GetLatencies(), func(l *fairleadv1.PropagationLatency) []string {
+		return []string{l.GetKind(), fmt.Sprint(l.GetAcknowledged()), upperBoundText(l.GetP50()), upperBoundText(l.GetP99()), upperBoundText(l.GetP999())}
+	})
 	p.line("")
-	rows = nil
-	for _, o := range m.GetObjectives() {
+	printRows(p, "CHANGE OBJECTIVE ACTUAL", m.GetObjectives(), func(o *fairleadv1.PropagationObjective) []string {
 		actual := "no data"
 		if o.GetDue() > 0 {
 			actual = fmt.Sprintf("%.4g%% of %d", 100*float64(o.GetInTime())/float64(o.GetDue()), o.GetDue())
@@ -134,12 +128,12 @@ func printPropagation(p *printer, m *fairleadv1.GetPropagationResponse) {
 		if o.GetMissed() {
 			actual = p.colorize(red, "MISSED: "+actual)
 		}
-		rows = append(rows, []string{o.GetKind(), fmt.Sprintf("%g%% within %s", 100*o.GetTarget(), durationText(o.GetWithin())), actual})
-	}
-	p.printTable("CHANGE OBJECTIVE ACTUAL", rows)
+		return []string{o.GetKind(), fmt.Sprintf("%g%% within %s", 100*o.GetTarget(), durationText(o.GetWithin())), actual}
+	})
 	p.line("A withdrawal moves traffic off failing instances. A removal is a planned stop.")
 	if m.GetShedDelay() != nil {
-		p.line("%s", p.colorize(red, fmt.Sprintf("additions and planned removals are delayed by up to %s: %s", durationText(m.GetShedDelay()), m.GetShedReason())))
+		p.line("%s", p.colorize(red, fmt.Sprintf("additions and planned removals are delayed by up to %s: %s",
+			durationText(m.GetShedDelay()), m.GetShedReason())))
 	}
 	if len(m.GetBehind()) > 0 {
 		p.line("\nOutdated clients:")
@@ -156,8 +150,8 @@ func upperBoundText(d *durationpb.Duration) string {
 }
 
 type clientsRoutesCmd struct {
-	Name  string `arg:"" noun:"service" help:"Name of the service."`
-	Limit int32  `name:"limit" placeholder:"N" default:"100" help:"Maximum number of clients to list, outdated ones first. Default: ${default}."`
+	serviceArg
+	Limit int32 `name:"limit" placeholder:"N" default:"100" help:"Maximum number of clients to list, outdated ones first. Default: ${default}."`
 }
 
 func (cmd *clientsRoutesCmd) Run(c *invocation, cl *client) error {
@@ -167,12 +161,7 @@ func (cmd *clientsRoutesCmd) Run(c *invocation, cl *client) error {
 func printClientRoutes(p *printer, m *fairleadv1.ListRoutersResponse) {
 	p.line("%s: %s", m.GetService(), cmp.Or(m.GetPlan(), "no routes"))
 	p.line("route table %s; endpoint list %s, connected clients: %d", cmp.Or(m.GetRoutes(), "none"), cmp.Or(m.GetView(), "not published"), m.GetCallers())
-	var rows [][]string
-	for _, r := range m.GetRouters() {
-		name := r.GetRole() + "/" + r.GetName()
-		if r.GetVia() != "" {
-			name += " via " + r.GetVia()
-		}
+	printRows(p, "CLIENT ROUTES ROUTES-ON-DISK ENDPOINTS LAST-SEEN STATUS", m.GetRouters(), func(r *fairleadv1.Router) []string {
 		lastSeen := durationText(r.GetLastSeenAge())
 		status := r.GetSummary()
 		if len(r.GetMayRoute()) > 0 {
@@ -181,9 +170,11 @@ func printClientRoutes(p *printer, m *fairleadv1.ListRoutersResponse) {
 		if r.GetUntil() != "" {
 			status = fmt.Sprintf("%s until %s", status, r.GetUntil())
 		}
-		rows = append(rows, []string{name, cmp.Or(r.GetServing(), "-"), cmp.Or(r.GetPersisted(), "-"), cmp.Or(r.GetView(), "-"), lastSeen, status})
-	}
-	p.printTable("CLIENT ROUTES ROUTES-ON-DISK ENDPOINTS LAST-SEEN STATUS", rows)
+		return []string{
+			clientName(r.GetRole(), r.GetName(), r.GetVia()), cmp.Or(r.GetServing(), "-"),
+			cmp.Or(r.GetPersisted(), "-"), cmp.Or(r.GetView(), "-"), lastSeen, status,
+		}
+	})
 	if m.GetOmitted() > 0 {
 		p.line("%d more not shown; raise --limit to list them", m.GetOmitted())
 	}

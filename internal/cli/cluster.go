@@ -6,7 +6,7 @@ import (
 
 	"google.golang.org/protobuf/types/known/durationpb"
 
-	"github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 )
 
 type clusterInfoCmd struct{}
@@ -37,22 +37,22 @@ func (cmd *clusterProbersCmd) Run(c *invocation, cl *client) error {
 			c.out.line("No data yet: the control plane is still starting. Try again shortly.")
 			return
 		}
-		var rows [][]string
-		for _, p := range m.GetProbers() {
+		printRows(c.out, "PROBER ZONE CONNECTED LAST-SEEN LAST-PROBE TARGETS CROSS-ZONE SUSPECT", m.GetProbers(), func(p *fairleadv1.ProberStatus) []string {
 			suspect := "no"
 			if p.GetSuspect() {
 				suspect = "since " + formatTime(p.GetSuspectSince())
 			}
 			lastProbe := durationText(p.GetLastProbeAge())
-			rows = append(rows, []string{
-				p.GetName(), p.GetZone(), yesNo(p.GetConnected()), durationText(p.GetLastSeenAge()), lastProbe, fmt.Sprint(p.GetTargets()), fmt.Sprint(p.GetCrossZoneTargets()), suspect,
-			})
-		}
-		c.out.printTable("PROBER ZONE CONNECTED LAST-SEEN LAST-PROBE TARGETS CROSS-ZONE SUSPECT", rows)
+			return []string{
+				p.GetName(), p.GetZone(), yesNo(p.GetConnected()), durationText(p.GetLastSeenAge()), lastProbe,
+				fmt.Sprint(p.GetTargets()), fmt.Sprint(p.GetCrossZoneTargets()), suspect,
+			}
+		})
 		for _, p := range m.GetProbers() {
 			switch {
 			case p.GetSuspect():
-				c.out.line("prober %s is suspect: %s; failures that it reports count only if another prober or a client confirms them", p.GetName(), p.GetSuspectReason())
+				c.out.line("prober %s is suspect: %s; failures that it reports count only if another prober or a client confirms them",
+					p.GetName(), p.GetSuspectReason())
 			case p.GetExpired():
 				c.out.line("prober %s is unreachable; its targets are reassigned to any remaining probers", p.GetName())
 			}

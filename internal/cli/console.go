@@ -107,7 +107,3 @@ func (cmd *consoleCmd) serve(c *invocation, cl *client) error {
 
 // defaultConsoleAddress is fixed, so that links to pages work for every member of a team.
 const defaultConsoleAddress = "127.0.0.1:7710"
-
-type consoleURLFlag struct {
-	ConsoleURL string `name:"console-url" placeholder:"URL" help:"Address of an HTTPS reverse proxy that forwards /console/ to --ops. Without it, the web console answers only for loopback addresses."`
-}

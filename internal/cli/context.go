@@ -70,7 +70,8 @@ func readConfig(env Env) (*userConfig, error) {
 func updateConfig(env Env, change func(*userConfig) error) error {
 	path := configPath(env)
 	if path == "" {
-		return errcode.New(errcode.Invalid, "set HOME or FAIRLEAD_CONFIG, or use FAIRLEAD_TOKEN instead of logging in", "there is no directory for the configuration")
+		return errcode.New(errcode.Invalid, "set HOME or FAIRLEAD_CONFIG, or use FAIRLEAD_TOKEN instead of logging in",
+			"there is no directory for the configuration")
 	}
 	if err := os.MkdirAll(filepath.Dir(path), 0o700); err != nil {
 		return fmt.Errorf("cannot save the configuration: %w", err)
@@ -98,7 +99,8 @@ func (c *userConfig) find(name string) (*savedContext, error) {
 	if saved := c.Contexts[name]; saved != nil {
 		return saved, nil
 	}
-	return nil, errcode.New(errcode.NotFound, "run `fairlead auth context list`, or create it with `fairlead auth login URL --name "+name+"`", "context %s not found", name)
+	return nil, errcode.New(errcode.NotFound, "run `fairlead auth context list`, or create it with `fairlead auth login URL --name "+name+"`",
+		"context %s not found", name)
 }
 
 type contextCmd struct {
@@ -128,11 +130,9 @@ func (cmd *contextListCmd) Run(c *invocation) error {
 	if !c.out.isTable() {
 		return c.out.printValue(entries)
 	}
-	var rows [][]string
-	for _, e := range entries {
-		rows = append(rows, []string{e.Name, yesNo(e.Current), e.API, sanitize(e.User)})
-	}
-	c.out.printTable("NAME CURRENT API USER", rows)
+	printRows(c.out, "NAME CURRENT API USER", entries, func(e entry) []string {
+		return []string{e.Name, yesNo(e.Current), e.API, sanitize(e.User)}
+	})
 	return nil
 }
 

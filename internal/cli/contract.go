@@ -13,7 +13,7 @@ import (
 )
 
 type contractTestCmd struct {
-	Name  string    `arg:"" noun:"service" help:"Name of the service."`
+	serviceArg
 	File  string    `short:"f" name:"file" required:"" placeholder:"FILE|-" help:"YAML health contract, or - for standard input. Omitted fields use their defaults."`
 	Since sinceFlag `name:"since" default:"6h" placeholder:"TIME" help:"Replay the health history since this time: a duration such as 24h, or an RFC 3339 time. At most 7d. Default: ${default}."`
 
@@ -38,23 +38,18 @@ func (cmd *contractTestCmd) Run(c *invocation) error {
 	if err != nil {
 		return apiError(err)
 	}
-	if c.out.isTable() {
-		sanitizeFields(resp)
-		printContractTest(c.out, resp, cmd.AllowPartial)
-	} else if err := c.out.printProto(resp); err != nil {
-		return err
-	}
-	switch m := resp; {
-	case m.GetHasRegressions() || m.GetUnsafeReason() != "":
-		return exitError{ExitFailed}
-	case (m.GetInconclusive() != "" || m.GetFailureCodesChanged()) && !cmd.AllowPartial:
-		return exitError{ExitInconclusive}
-	}
-	return nil
+	outcome := cmp.Or(
+		exitIf(resp.GetHasRegressions() || resp.GetUnsafeReason() != "", ExitFailed),
+		exitIf((resp.GetInconclusive() != "" || resp.GetFailureCodesChanged()) && !cmd.AllowPartial, ExitInconclusive),
+	)
+	return printOutcome(c.out, resp, outcome, func(m *fairleadv1.TestContractResponse) {
+		printContractTest(c.out, m, cmd.AllowPartial)
+	})
 }
 
 func printContractTest(p *printer, m *fairleadv1.TestContractResponse, allowPartial bool) {
-	p.line("%s, %s to %s: %d s of health data, %d s missing", m.GetService(), formatTime(m.GetFrom()), formatTime(m.GetTo()), m.GetSeconds(), m.GetLostSeconds())
+	p.line("%s, %s to %s: %d s of health data, %d s missing", m.GetService(), formatTime(m.GetFrom()),
+		formatTime(m.GetTo()), m.GetSeconds(), m.GetLostSeconds())
 	p.line("Replaying the current contract reproduces %d of %d recorded health changes.", m.GetReproduced(), m.GetRecorded())
 	if m.GetFailureCodesChanged() {
 		p.line("\nThe change to failureCodes cannot be replayed, because clients report only whether each request failed.")
@@ -65,7 +60,10 @@ func printContractTest(p *printer, m *fairleadv1.TestContractResponse, allowPart
 	var rows [][]string
 	for _, t := range m.GetTrips() {
 		zone := cmp.Or(t.GetZone(), "(small zones combined)")
-		rows = append(rows, []string{formatTime(t.GetAt()), zone, t.GetGroup(), fmt.Sprintf("%d of %d", t.GetInRotation(), t.GetCounted()), p.yesOrRedNo(t.GetAlsoUnderCurrent())})
+		rows = append(rows, []string{
+			formatTime(t.GetAt()), zone, t.GetGroup(),
+			fmt.Sprintf("%d of %d", t.GetInRotation(), t.GetCounted()), p.yesOrRedNo(t.GetAlsoUnderCurrent()),
+		})
 	}
 	if len(rows) > 0 {
 		p.line("\nPeriods with too few healthy instances under the new contract:")

@@ -44,10 +44,7 @@ func (cmd *doctorCmd) Run(c *invocation) error {
 	} else if err := c.out.printValue(map[string]any{"findings": findings}); err != nil {
 		return err
 	}
-	if doctor.AnyFailed(findings) {
-		return exitError{ExitFailed}
-	}
-	return nil
+	return exitIf(doctor.AnyFailed(findings), ExitFailed)
 }
 
 func printFindings(p *printer, findings []doctor.Finding) {

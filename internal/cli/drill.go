@@ -57,13 +57,7 @@ func (cmd *drillControlPlaneCmd) Run(c *invocation, cl *client) error {
 	if err != nil {
 		return err
 	}
-	if err := printMessage(c.out, d, withPrinter(c.out, printDrill)); err != nil {
-		return err
-	}
-	if !d.GetVerdict().GetPassed() {
-		return exitError{ExitFailed}
-	}
-	return nil
+	return printOutcome(c.out, d, exitIf(!d.GetVerdict().GetPassed(), ExitFailed), withPrinter(c.out, printDrill))
 }
 
 // printDrillWarnings lists the gateways and clients that may misroute during the outage.
@@ -130,7 +124,8 @@ func waitForDrill(inv *invocation, cl *client) (*fairleadv1.Drill, error) {
 func printDrill(p *printer, d *fairleadv1.Drill) {
 	v := d.GetVerdict()
 	p.line("Reconnected: %d of %d, the last after %s", d.GetReconnected(), d.GetParticipants(), durationText(v.GetRecoveryTime()))
-	p.line("Requests during the outage: %d total, %d failed at an instance, %d unroutable; oldest cached endpoint list: %s", v.GetCalls(), v.GetFailed(), v.GetUnroutable(), durationText(v.GetMaxStaleness()))
+	p.line("Requests during the outage: %d total, %d failed at an instance, %d unroutable; oldest cached endpoint list: %s",
+		v.GetCalls(), v.GetFailed(), v.GetUnroutable(), durationText(v.GetMaxStaleness()))
 	p.line("Gateways and clients checked: %d; least recently seen: %s ago", v.GetRoutersChecked(), durationText(v.GetMaxLastSeenAge()))
 	printDrillClients(p, d.GetRouters())
 	for _, n := range v.GetNotes() {
@@ -150,21 +145,18 @@ func printDrill(p *printer, d *fairleadv1.Drill) {
 const maxDrillRows = 20
 
 func printDrillClients(p *printer, clients []*fairleadv1.DrillRouter) {
-	var rows [][]string
-	for _, r := range clients[:min(len(clients), maxDrillRows)] {
+	shown := clients[:min(len(clients), maxDrillRows)]
+	printList(p, "CLIENT RECONNECTED SERVICES ROUTES LAST-SEEN VIOLATIONS", "", shown, func(r *fairleadv1.DrillRouter) []string {
 		views := fmt.Sprintf("%d of %d current", r.GetCurrent(), r.GetServices())
 		if r.GetServices() == 0 {
 			views = "-"
 		}
-		rows = append(rows, []string{
+		return []string{
 			r.GetRole() + "/" + r.GetName(), fmt.Sprintf("%d of %d", r.GetAfter(), r.GetBefore()), views, cmp.Or(r.GetServing(), "-"),
 			durationText(r.GetLastSeenAge()), cmp.Or(joinConditionMessages(r.GetViolations()), "-"),
-		})
-	}
-	if len(rows) > 0 {
-		p.printTable("CLIENT RECONNECTED SERVICES ROUTES LAST-SEEN VIOLATIONS", rows)
-	}
-	if more := len(clients) - len(rows); more > 0 {
+		}
+	})
+	if more := len(clients) - len(shown); more > 0 {
 		p.line("%d more not shown; use -o json to list all", more)
 	}
 }

@@ -15,17 +15,9 @@ func (cmd *drillRebuildCmd) Run(c *invocation, cl *client) error {
 	if err != nil {
 		return apiError(err)
 	}
-	report := resp.GetReport()
-	if err := printMessage(c.out, report, withPrinter(c.out, printRebuildReport)); err != nil {
-		return err
-	}
-	switch report.GetResult() {
-	case "passed":
-		return nil
-	case "inconclusive":
-		return exitError{ExitInconclusive}
-	}
-	return exitError{ExitFailed}
+	result := resp.GetReport().GetResult()
+	outcome := cmp.Or(exitIf(result == "inconclusive", ExitInconclusive), exitIf(result != "passed", ExitFailed))
+	return printOutcome(c.out, resp.GetReport(), outcome, withPrinter(c.out, printRebuildReport))
 }
 
 var rebuildDrillReasons = map[string]string{

@@ -36,10 +36,8 @@ type eventsCmd struct {
 func (cmd *eventsCmd) Run(c *invocation, cl *client) error {
 	req := &fairleadv1.ListEventsRequest{Service: cmd.Name, Limit: cmd.Limit}
 	return callAndPrint(c, cl.ListEvents, req, func(m *fairleadv1.ListEventsResponse) {
-		var rows [][]string
-		for _, e := range m.GetEvents() {
-			rows = append(rows, []string{formatTime(e.GetAt()), fmt.Sprint(e.GetGeneration()), orDash(e.GetRevision()), e.GetKind(), e.GetText()})
-		}
-		c.out.printTable("TIME GENERATION REVISION KIND MESSAGE", rows)
+		printRows(c.out, "TIME GENERATION REVISION KIND MESSAGE", m.GetEvents(), func(e *fairleadv1.Event) []string {
+			return []string{formatTime(e.GetAt()), fmt.Sprint(e.GetGeneration()), orDash(e.GetRevision()), e.GetKind(), e.GetText()}
+		})
 	})
 }

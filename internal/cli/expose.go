@@ -2,7 +2,6 @@ package cli
 
 import (
 	"cmp"
-	"slices"
 	"time"
 
 	"google.golang.org/protobuf/proto"
@@ -14,7 +13,7 @@ import (
 )
 
 type exposeCmd struct {
-	Name           string         `arg:"" noun:"service" help:"Name of the service."`
+	serviceArg
 	Visibility     *string        `name:"visibility" enum:"public,cluster-local" placeholder:"MODE" help:"Either public, or cluster-local to use only the gateways' internal listener. Default: public."`
 	HostName       []string       `name:"host-name" sep:"none" placeholder:"NAME" help:"Additional host name, such as shop.example.com or *.example.com. May be repeated. Replaces the list; an empty value clears it."`
 	Concurrency    *int32         `name:"concurrency" placeholder:"N" help:"Concurrent requests from each gateway to each instance. Default: 100."`
@@ -27,7 +26,7 @@ func (cmd *exposeCmd) Run(c *invocation, cl *client) error {
 		s := spec.(*fairleadv1.ServiceSettings)
 		e := cmp.Or(s.Exposure, &fairleadv1.Exposure{})
 		if s.Exposure = e; cmd.HostName != nil {
-			e.HostNames = slices.DeleteFunc(cmd.HostName, func(name string) bool { return name == "" })
+			e.HostNames = nonEmpty(cmd.HostName)
 		}
 		if cmd.Visibility != nil {
 			e.ClusterLocal = *cmd.Visibility != "public"

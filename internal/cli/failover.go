@@ -45,7 +45,8 @@ type failoverStartCmd struct {
 func (cmd *failoverStartCmd) Run(c *invocation) error {
 	switch {
 	case cmd.SignalKey != "" && (cmd.DryRun || cmd.Force || cmd.Wait.set):
-		return errcode.New(errcode.Invalid, "to check the locations, run `fairlead region signal show KEY`", "--dry-run, --force and --wait do not apply to --signal-key")
+		return errcode.New(errcode.Invalid, "to check the locations, run `fairlead region signal show KEY`",
+			"--dry-run, --force and --wait do not apply to --signal-key")
 	case cmd.SignalKey != "":
 		return cmd.writeSignal(c, cmd.target(), federation.RegionSignal{Off: true, Automatic: cmd.Automatic, Reason: cmd.Reason})
 	case cmd.Automatic:
@@ -106,7 +107,8 @@ type failoverRestoreCmd struct {
 func (cmd *failoverRestoreCmd) Run(c *invocation) error {
 	switch {
 	case cmd.SignalKey != "" && (cmd.Steps != nil || cmd.StepInterval != nil || cmd.Force || cmd.Wait.set):
-		return errcode.New(errcode.Invalid, "omit them; the region's control plane sets the pace", "--steps, --step-interval, --force and --wait do not apply to --signal-key")
+		return errcode.New(errcode.Invalid, "omit them; the region's control plane sets the pace",
+			"--steps, --step-interval, --force and --wait do not apply to --signal-key")
 	case cmd.SignalKey != "":
 		return cmd.writeSignal(c, cmd.target(), federation.RegionSignal{})
 	}
@@ -139,7 +141,8 @@ func (cmd *failoverRestoreCmd) Run(c *invocation) error {
 		}
 		c.out.line("%s", evacuationProgress(e))
 		if !cmd.Wait.set {
-			c.out.line("Steps: %s, at least %s each. To follow them: fairlead region failover status", stepsText(e), shortDuration(e.GetStepInterval().AsDuration()))
+			c.out.line("Steps: %s, at least %s each. To follow them: fairlead region failover status",
+				stepsText(e), shortDuration(e.GetStepInterval().AsDuration()))
 		}
 	})
 }
@@ -174,7 +177,8 @@ func waitForEvacuation(c *invocation, cl *client, e *fairleadv1.EvacuationStatus
 			return e, err
 		}
 		if time.Now().After(deadline) || !retry.Sleep(c.ctx, 200*time.Millisecond) {
-			return e, errcode.New(errcode.Timeout, "it continues in the background; run `fairlead region failover status`", "stopped waiting: %s", evacuationProgress(e))
+			return e, errcode.New(errcode.Timeout, "it continues in the background; run `fairlead region failover status`",
+				"stopped waiting: %s", evacuationProgress(e))
 		}
 		resp, err := cl.GetFailoverStatus(c.ctx, &fairleadv1.GetFailoverStatusRequest{})
 		if isUnreachable(err) || errcode.CodeOf(err) == errcode.Unavailable {
@@ -220,9 +224,10 @@ func stepsText(e *fairleadv1.EvacuationStatus) (text string) {
 type failoverConfirmCmd struct{ failoverTargetFlags }
 
 func (cmd *failoverConfirmCmd) Run(c *invocation, cl *client) error {
-	return callAndPrint(c, cl.ConfirmFailover, &fairleadv1.ConfirmFailoverRequest{Zone: cmd.Zone, Region: cmd.Region}, func(m *fairleadv1.ConfirmFailoverResponse) {
-		c.out.line("The shift-back to %s is complete.", shiftback.Target{Zone: m.GetZone(), Region: m.GetRegion()})
-	})
+	return callAndPrint(c, cl.ConfirmFailover, &fairleadv1.ConfirmFailoverRequest{Zone: cmd.Zone, Region: cmd.Region},
+		func(m *fairleadv1.ConfirmFailoverResponse) {
+			c.out.line("The shift-back to %s is complete.", shiftback.Target{Zone: m.GetZone(), Region: m.GetRegion()})
+		})
 }
 
 type failoverStatusCmd struct{}
@@ -264,13 +269,11 @@ func printEvacuations(p *printer, all []*fairleadv1.EvacuationStatus) {
 		p.line("This region has no evacuations.")
 		return
 	}
-	var rows [][]string
-	for _, e := range all {
-		rows = append(rows, []string{
+	printRows(p, "TARGET PHASE ADMITS AGE BY REASON", all, func(e *fairleadv1.EvacuationStatus) []string {
+		return []string{
 			evacuationTarget(e).String(), e.GetPhase(), fmt.Sprintf("%d%%", e.GetAdmitPercent()), durationText(e.GetAge()), e.GetActor(), e.GetReason(),
-		})
-	}
-	p.printTable("TARGET PHASE ADMITS AGE BY REASON", rows)
+		}
+	})
 	p.line("")
 	for _, e := range all {
 		state := "is waiting for"
@@ -279,14 +282,4 @@ func printEvacuations(p *printer, all []*fairleadv1.EvacuationStatus) {
 		}
 		p.line("%s %s %s", evacuationTarget(e), state, e.GetWaitingFor().GetMessage())
 	}
-}
-
-// shiftBackFlags sets a region's default shift-back schedule.
-type shiftBackFlags struct {
-	ShiftBackSteps    []int         `name:"shift-back-steps" placeholder:"10,25,50" help:"Percentages in which traffic returns after a failover, unless 'failover restore' sets them. Default: 10,25,50."`
-	ShiftBackInterval time.Duration `name:"shift-back-interval" placeholder:"60s" help:"How long each of those steps must be healthy. Default: 60s."`
-}
-
-func (f shiftBackFlags) shiftBack() shiftback.Schedule {
-	return shiftback.Schedule{Steps: f.ShiftBackSteps, Interval: f.ShiftBackInterval}
 }

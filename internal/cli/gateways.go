@@ -15,11 +15,10 @@ type gatewaysListCmd struct{}
 func (cmd *gatewaysListCmd) Run(c *invocation, cl *client) error {
 	req := &fairleadv1.ListGatewaysRequest{}
 	return callAndPrint(c, cl.admin.ListGateways, req, func(m *fairleadv1.ListGatewaysResponse) {
-		var rows [][]string
-		for _, g := range m.GetGateways() {
-			rows = append(rows, []string{g.GetName(), yesNo(g.GetConnected()), lastSeenText(g.GetConnected(), g.GetLastSeenAge()), orDash(versionCounter(g.GetServing())), orDash(versionCounter(g.GetPersisted())), gatewayViewsText(g), orDash(g.GetPublicAddress()), orDash(g.GetCreditAddress())})
-		}
-		c.out.printTable("GATEWAY CONNECTED LAST-SEEN ROUTE-VERSION VERSION-ON-DISK SERVICES LISTEN HOST-LISTEN", rows)
+		printRows(c.out, "GATEWAY CONNECTED LAST-SEEN ROUTE-VERSION VERSION-ON-DISK SERVICES LISTEN HOST-LISTEN",
+			m.GetGateways(), func(g *fairleadv1.GatewayStatus) []string {
+				return []string{g.GetName(), yesNo(g.GetConnected()), lastSeenText(g.GetConnected(), g.GetLastSeenAge()), orDash(versionCounter(g.GetServing())), orDash(versionCounter(g.GetPersisted())), gatewayViewsText(g), orDash(g.GetPublicAddress()), orDash(g.GetCreditAddress())}
+			})
 		for _, g := range m.GetGateways() {
 			for _, r := range g.GetRejectedRoutes() {
 				c.out.line("gateway %s rejected an update: %s", g.GetName(), r)
@@ -61,9 +60,6 @@ func (cmd *gatewaysRetireCmd) Run(c *invocation, cl *client) error {
 
 // printRetired confirms that a host or gateway was retired.
 func printRetired(p *printer, role, name string) error {
-	if !p.isTable() {
-		return p.printValue(map[string]string{role: name, "state": "retired"})
-	}
-	p.line("%s %s is retired and its identity is revoked; a replacement needs a new name", role, name)
-	return nil
+	return p.printValueOrLine(map[string]string{role: name, "state": "retired"},
+		"%s %s is retired and its identity is revoked; a replacement needs a new name", role, name)
 }

@@ -5,7 +5,7 @@ import (
 	"fmt"
 	"strings"
 
-	"github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/schema/policy"
 )
@@ -90,7 +90,7 @@ type fractionGuardCmd struct {
 
 // ejectionFlags holds the arguments of `fairlead discovery guard accept` and `decline`.
 type ejectionFlags struct {
-	Name  string `arg:"" noun:"service" help:"Name of the service."`
+	serviceArg
 	Group string `name:"group" placeholder:"GROUP" help:"Apply only to this request group."`
 	Zone  string `name:"zone" placeholder:"ZONE" help:"Apply only to this zone."`
 }
@@ -142,7 +142,7 @@ func fractionGuardEffectText(serviceName string, g *fairleadv1.FractionGuardStat
 }
 
 type healthHistoryCmd struct {
-	Name     string `arg:"" noun:"service" help:"Name of the service."`
+	serviceArg
 	Instance string `name:"instance" placeholder:"ID" help:"Show only this instance."`
 	Limit    int32  `name:"limit" placeholder:"N" default:"100" help:"Number of recent changes to show. Default: ${default}."`
 }
@@ -193,9 +193,7 @@ func formatFieldChanges(p *fairleadv1.PolicyChange) (out []string) {
 }
 
 // healthFlapsCmd lists the instances that were quarantined because their health changed too often.
-type healthFlapsCmd struct {
-	Name string `arg:"" noun:"service" help:"Name of the service."`
-}
+type healthFlapsCmd struct{ serviceArg }
 
 // Run lists a service's quarantined instances and the health changes that caused each quarantine.
 func (cmd *healthFlapsCmd) Run(c *invocation, cl *client) error {

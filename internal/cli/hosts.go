@@ -13,9 +13,11 @@ type hostsCmd struct {
 	Retire  hostsRetireCmd  `cmd:"" help:"Remove a host and permanently revoke its name. Its instances move to other hosts."`
 }
 
-type hostsRetireCmd struct {
+type hostArg struct {
 	Name string `arg:"" noun:"host" help:"Name of the host."`
 }
+
+type hostsRetireCmd struct{ hostArg }
 
 func (cmd *hostsRetireCmd) Run(c *invocation, cl *client) error {
 	if _, err := cl.admin.RetireHost(c.ctx, &fairleadv1.RetireHostRequest{Name: cmd.Name}); err != nil {
@@ -24,9 +26,7 @@ func (cmd *hostsRetireCmd) Run(c *invocation, cl *client) error {
 	return printRetired(c.out, "host", cmd.Name)
 }
 
-type hostsDrainCmd struct {
-	Name string `arg:"" noun:"host" help:"Name of the host."`
-}
+type hostsDrainCmd struct{ hostArg }
 
 func (cmd *hostsDrainCmd) Run(c *invocation, cl *client) error {
 	resp, err := cl.admin.DrainHost(c.ctx, &fairleadv1.DrainHostRequest{Name: cmd.Name})
@@ -34,26 +34,19 @@ func (cmd *hostsDrainCmd) Run(c *invocation, cl *client) error {
 		return apiError(err)
 	}
 	sanitizeFields(resp)
-	if !c.out.isTable() {
-		return c.out.printValue(map[string]string{"host": cmd.Name, "state": "draining", "reason": resp.GetDetail().GetReason(), "detail": resp.GetDetail().GetMessage()})
-	}
-	c.out.line("host %s: %s", cmd.Name, resp.GetDetail().GetMessage())
-	return nil
+	d := resp.GetDetail()
+	value := map[string]string{"host": cmd.Name, "state": "draining", "reason": d.GetReason(), "detail": d.GetMessage()}
+	return c.out.printValueOrLine(value, "host %s: %s", cmd.Name, d.GetMessage())
 }
 
-type hostsUndrainCmd struct {
-	Name string `arg:"" noun:"host" help:"Name of the host."`
-}
+type hostsUndrainCmd struct{ hostArg }
 
 func (cmd *hostsUndrainCmd) Run(c *invocation, cl *client) error {
 	if _, err := cl.admin.UndrainHost(c.ctx, &fairleadv1.UndrainHostRequest{Name: cmd.Name}); err != nil {
 		return apiError(err)
 	}
-	if !c.out.isTable() {
-		return c.out.printValue(map[string]string{"host": cmd.Name, "state": "not draining"})
-	}
-	c.out.line("host %s accepts new instances again", cmd.Name)
-	return nil
+	value := map[string]string{"host": cmd.Name, "state": "not draining"}
+	return c.out.printValueOrLine(value, "host %s accepts new instances again", cmd.Name)
 }
 
 type hostsListCmd struct{}
@@ -61,15 +54,13 @@ type hostsListCmd struct{}
 func (cmd *hostsListCmd) Run(c *invocation, cl *client) error {
 	req := &fairleadv1.ListHostsRequest{}
 	return callAndPrint(c, cl.admin.ListHosts, req, func(m *fairleadv1.ListHostsResponse) {
-		var rows [][]string
-		for _, h := range m.GetHosts() {
-			rows = append(rows, []string{
+		printRows(c.out, "HOST ZONE CONNECTED LAST-SEEN INSTANCES STATE DISK-FREE MEMORY-RESERVED", m.GetHosts(), func(h *fairleadv1.HostStatus) []string {
+			return []string{
 				h.GetName(), h.GetZone(), yesNo(h.GetConnected()), lastSeenText(h.GetConnected(), h.GetLastSeenAge()), fmt.Sprint(h.GetInstances()),
 				orDash(h.GetState()), formatBytes(h.GetFreeBytes()),
 				service.FormatMemory(h.GetReservedMemoryBytes()) + "/" + service.FormatMemory(h.GetMemoryBytes()),
-			})
-		}
-		c.out.printTable("HOST ZONE CONNECTED LAST-SEEN INSTANCES STATE DISK-FREE MEMORY-RESERVED", rows)
+			}
+		})
 		for _, h := range m.GetHosts() {
 			if h.GetDetail().GetMessage() != "" {
 				c.out.line("%s: %s", h.GetName(), h.GetDetail().GetMessage())

@@ -65,7 +65,8 @@ func (cmd *identityCallerCmd) Run(c *invocation) error {
 		return err
 	}
 	defer cl.close()
-	resp, err := cl.identity.IssueCaller(c.ctx, &fairleadv1.IssueCallerRequest{Name: cmd.Name, CsrPem: csr, Reissue: cmd.Reissue || exists && containsCaller(dir, cmd.Name)})
+	resp, err := cl.identity.IssueCaller(c.ctx,
+		&fairleadv1.IssueCallerRequest{Name: cmd.Name, CsrPem: csr, Reissue: cmd.Reissue || exists && containsCaller(dir, cmd.Name)})
 	if err != nil {
 		return apiError(err)
 	}
@@ -148,7 +149,10 @@ func printIssuedIdentity(p *printer, dir string) error {
 // printIdentity prints an identity's name, expiry and revocation status.
 func printIdentity(p *printer, creds *credential.Dir, dir string, s revocationStatus) error {
 	if !p.isTable() {
-		all := map[string]any{"identity": creds.ID(), "directory": dir, "expires": creds.NotAfter(), "renewal": creds.RenewAt(), "managed": creds.Managed(), "revoked": s.revoked}
+		all := map[string]any{
+			"identity": creds.ID(), "directory": dir, "expires": creds.NotAfter(),
+			"renewal": creds.RenewAt(), "managed": creds.Managed(), "revoked": s.revoked,
+		}
 		if s.err != nil {
 			all["revoked"], all["revokedUnknown"] = nil, s.err.Error()
 		}
@@ -162,7 +166,8 @@ func printIdentity(p *printer, creds *credential.Dir, dir string, s revocationSt
 	case s.err != nil:
 		p.line("revoked  unknown, cannot query the control plane: %s; set its address with --api HOST:PORT", s.err)
 	case s.revoked:
-		p.line("%s  yes, permanently (checked with %s); issue an identity with a new name, and see `fairlead get identities` for details", p.colorize(red, "revoked"), s.server)
+		p.line("%s  yes, permanently (checked with %s); issue an identity with a new name, and see `fairlead get identities` for details",
+			p.colorize(red, "revoked"), s.server)
 	case s.server != "":
 		p.line("revoked  no (checked with %s)", s.server)
 	}
@@ -170,7 +175,8 @@ func printIdentity(p *printer, creds *credential.Dir, dir string, s revocationSt
 	if left > 0 {
 		p.line("expires  %s, in %s", creds.NotAfter().Local().Format("2006-01-02 15:04:05"), formatDuration(left))
 	} else {
-		p.line("expired  %s, %s ago; the certificate is now valid only for renewal", creds.NotAfter().Local().Format("2006-01-02 15:04:05"), formatDuration(-left))
+		p.line("expired  %s, %s ago; the certificate is now valid only for renewal",
+			creds.NotAfter().Local().Format("2006-01-02 15:04:05"), formatDuration(-left))
 	}
 	if s.revoked {
 		return nil // it cannot be renewed
@@ -178,7 +184,8 @@ func printIdentity(p *printer, creds *credential.Dir, dir string, s revocationSt
 	if creds.Managed() {
 		p.line("renewal  automatic, by the host or the `fairlead identity attest --watch` that manages this directory")
 	} else {
-		p.line("renewal  automatic from %s if a resolver or agent uses it; to renew now: fairlead identity renew %s", creds.RenewAt().Local().Format("2006-01-02"), dir)
+		p.line("renewal  automatic from %s if a resolver or agent uses it; to renew now: fairlead identity renew %s",
+			creds.RenewAt().Local().Format("2006-01-02"), dir)
 	}
 	return nil
 }
@@ -203,11 +210,8 @@ func (cmd *identityRenewCmd) Run(c *invocation) error {
 			return printIdentity(c.out, creds, cmd.Dir, status)
 		}
 	}
-	address, err := c.tlsAddress()
+	address, err := reachableAddress(c, creds)
 	if err != nil {
-		return err
-	}
-	if err := checkReachable(c, creds, address); err != nil {
 		return err
 	}
 	if err := credential.Renew(c.ctx, creds, renewFunc(creds, address)); err != nil {
@@ -225,11 +229,8 @@ func dialAs(inv *invocation, dir string) (*client, error) {
 	if err != nil {
 		return nil, errcode.Wrap(errcode.Invalid, "", err)
 	}
-	address, err := inv.tlsAddress()
+	address, err := reachableAddress(inv, creds)
 	if err != nil {
-		return nil, err
-	}
-	if err := checkReachable(inv, creds, address); err != nil {
 		return nil, err
 	}
 	return inv.newClient(&http.Transport{TLSClientConfig: creds.TLS("control")}, "https://"+address), nil
@@ -241,18 +242,23 @@ func (inv *invocation) tlsAddress() (string, error) {
 	local, _ := os.ReadFile(filepath.Join(inv.opts.Data, options.AddressFile))
 	api := cmp.Or(inv.opts.API, strings.TrimSpace(string(local)), DefaultAPI)
 	if path, ok := socketPath(api); ok {
-		return "", errcode.New(errcode.Invalid, "set the control-plane address with --api HOST:PORT", "cannot use socket %s: authenticating with an identity requires TLS", path)
+		return "", errcode.New(errcode.Invalid, "set the control-plane address with --api HOST:PORT",
+			"cannot use socket %s: authenticating with an identity requires TLS", path)
 	}
 	return apiAddress(api)
 }
 
-// checkReachable verifies that a TLS connection to the control plane can be established.
-func checkReachable(inv *invocation, creds *credential.Dir, address string) error {
+// reachableAddress returns the control plane's address, after verifying that it accepts a TLS connection.
+func reachableAddress(inv *invocation, creds *credential.Dir) (string, error) {
+	address, err := inv.tlsAddress()
+	if err != nil {
+		return "", err
+	}
 	probe, err := (&tls.Dialer{NetDialer: &net.Dialer{Timeout: dialTimeout}, Config: creds.TLS("control")}).DialContext(inv.ctx, "tcp", address)
 	if err != nil {
-		return &unreachableError{fmt.Errorf("cannot reach the control plane at %s: %w", address, err)}
+		return "", &unreachableError{fmt.Errorf("cannot reach the control plane at %s: %w", address, err)}
 	}
-	return probe.Close()
+	return address, probe.Close()
 }
 
 // renewFunc returns a function that renews creds through the control plane at address.
@@ -310,12 +316,8 @@ type identityListCmd struct{}
 func (cmd *identityListCmd) Run(c *invocation, cl *client) error {
 	req := &fairleadv1.ListIdentitiesRequest{}
 	return callAndPrint(c, cl.identity.ListIdentities, req, func(m *fairleadv1.ListIdentitiesResponse) {
-		if len(m.GetIdentities()) == 0 {
-			c.out.line("No identities have been issued or revoked.")
-			return
-		}
-		var rows [][]string
-		for _, x := range m.GetIdentities() {
+		ifEmpty := "No identities have been issued or revoked."
+		printList(c.out, "IDENTITY ISSUED ISSUED-BY STATE", ifEmpty, m.GetIdentities(), func(x *fairleadv1.IdentityRecord) []string {
 			state := "issued"
 			if x.GetIssueCount() > 1 {
 				state = fmt.Sprintf("issued %d times", x.GetIssueCount())
@@ -326,8 +328,7 @@ func (cmd *identityListCmd) Run(c *invocation, cl *client) error {
 					state += ": " + x.GetReason()
 				}
 			}
-			rows = append(rows, []string{x.GetRole() + "/" + x.GetName(), formatTimeToMinute(x.GetIssued()), cmp.Or(x.GetIssuedBy(), "-"), state})
-		}
-		c.out.printTable("IDENTITY ISSUED ISSUED-BY STATE", rows)
+			return []string{x.GetRole() + "/" + x.GetName(), formatTimeToMinute(x.GetIssued()), cmp.Or(x.GetIssuedBy(), "-"), state}
+		})
 	})
 }

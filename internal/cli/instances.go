@@ -1,7 +1,6 @@
 package cli
 
 import (
-	"cmp"
 	"fmt"
 	"slices"
 	"strings"
@@ -10,9 +9,11 @@ import (
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 )
 
-type instancesCmd struct {
+type serviceArg struct {
 	Name string `arg:"" noun:"service" help:"Name of the service."`
 }
+
+type instancesCmd struct{ serviceArg }
 
 func (cmd *instancesCmd) Run(c *invocation, cl *client) error {
 	req := &fairleadv1.ListInstancesRequest{Service: cmd.Name}
@@ -29,7 +30,8 @@ func (cmd *instancesCmd) Run(c *invocation, cl *client) error {
 			if discovered {
 				origin, row = "SOURCE NAME ADDRESS", []string{i.GetId(), i.GetSource(), i.GetName(), i.GetAddress()}
 			}
-			rows = append(rows, append(row, verdictText(i), formatPercent(i.GetWeight()), instanceZoneText(i), formatTime(i.GetSince()), signalsText(i.GetConfidence()), i.GetRule()))
+			rows = append(rows, append(row, verdictText(i), formatPercent(i.GetWeight()), instanceZoneText(i),
+				formatTime(i.GetSince()), signalsText(i.GetConfidence()), i.GetRule()))
 		}
 		if discovered { // their IDs are hashes
 			slices.SortFunc(rows, func(a, b []string) int { return slices.Compare(a[1:], b[1:]) })
@@ -37,7 +39,7 @@ func (cmd *instancesCmd) Run(c *invocation, cl *client) error {
 		c.out.printTable("INSTANCE "+origin+" VERDICT WEIGHT ZONE SINCE SIGNALS RULE", rows)
 		c.out.line("")
 		if len(m.GetTraffic()) > 0 {
-			c.out.printTable("REVISION REQUESTS/S ERRORS IN-FLIGHT", trafficRows(m.GetTraffic()))
+			printRows(c.out, "REVISION REQUESTS/S ERRORS IN-FLIGHT", m.GetTraffic(), trafficRow)
 			c.out.line("")
 		}
 		printHealth(c.out, m.GetHealth())
@@ -53,16 +55,13 @@ func instanceZoneText(i *fairleadv1.InstanceHealth) string {
 	return i.GetZone() + " (" + i.GetEvacuation() + ")"
 }
 
-// trafficRows formats each revision's request rate, error rate and requests in flight.
-func trafficRows(traffic []*fairleadv1.RevisionTraffic) (rows [][]string) {
-	for _, t := range traffic {
-		rate, failed := t.GetRequestsPerSecond(), "-"
-		if rate > 0 {
-			failed = fmt.Sprintf("%.1f%%", 100*t.GetErrorsPerSecond()/rate)
-		}
-		rows = append(rows, []string{cmp.Or(t.GetRevision(), "-"), fmt.Sprintf("%.1f", rate), failed, fmt.Sprintf("%.1f", t.GetInFlight())})
+// trafficRow formats a revision's request rate, error rate and requests in flight.
+func trafficRow(t *fairleadv1.RevisionTraffic) []string {
+	rate, failed := t.GetRequestsPerSecond(), "-"
+	if rate > 0 {
+		failed = fmt.Sprintf("%.1f%%", 100*t.GetErrorsPerSecond()/rate)
 	}
-	return rows
+	return []string{orDash(t.GetRevision()), fmt.Sprintf("%.1f", rate), failed, fmt.Sprintf("%.1f", t.GetInFlight())}
 }
 
 // signalsText formats the kinds of evidence that are arriving, such as "probes, requests (1s ago)".

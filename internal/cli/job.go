@@ -2,12 +2,10 @@ package cli
 
 import (
 	"cmp"
-	"errors"
 	"strings"
 	"time"
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
-	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 )
 
 type jobCmd struct {
@@ -95,12 +93,7 @@ func (cmd *deleteCmd) deleteJob(c *invocation, cl *client) error {
 // findJob returns the named job, or nil if there is none.
 func (inv *invocation) findJob(cl *client, name string) (*fairleadv1.Job, error) {
 	resp, err := cl.jobs.GetJob(inv.ctx, &fairleadv1.GetJobRequest{Job: name})
-	if err = apiError(err); errors.Is(err, errcode.NotFound) {
-		return nil, nil
-	} else if err != nil {
-		return nil, err
-	}
-	return resp.GetJob(), nil
+	return resp.GetJob(), ignoreNotFound(err)
 }
 
 // nextRunText returns the job's next scheduled time, or why it has none.

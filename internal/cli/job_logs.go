@@ -7,19 +7,18 @@ import (
 	"time"
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 )
 
-type jobLogsCmd struct {
-	Name       string `arg:"" name:"job|run" noun:"job" help:"Name of a run, or of a job to select its newest run."`
-	Task       *int32 `name:"task" placeholder:"INDEX" help:"Show only this task. The first is 0."`
-	Follow     bool   `short:"f" name:"follow" help:"Stream new output until the run is finished, reconnecting if the API becomes unavailable."`
-	Tail       int32  `name:"tail" placeholder:"N" help:"Number of recent lines to show per attempt. Default: 100."`
-	Timestamps bool   `name:"timestamps" help:"Begin each line with the time at which it was written."`
-}
-
-func (cmd *jobLogsCmd) Run(c *invocation, cl *client) error {
+// printRunLogs answers `fairlead logs` for a run, or for a job's newest run.
+func printRunLogs(c *invocation, cl *client, name string) error {
+	cmd := &c.opts.Logs
+	if cmd.Instance != "" || cmd.Revision != "" || cmd.Since.set || cmd.Previous {
+		return errcode.New(errcode.Invalid, "name a run, or select a task with --task",
+			"--instance, --revision, --since and --previous do not apply to jobs")
+	}
 	// A job's name could select a newer run after a reconnect.
-	resp, err := cl.jobs.GetRun(c.ctx, &fairleadv1.GetRunRequest{Run: cmd.Name})
+	resp, err := cl.jobs.GetRun(c.ctx, &fairleadv1.GetRunRequest{Run: name})
 	if err != nil {
 		return apiError(err)
 	}
@@ -44,7 +43,7 @@ type taskAttempt struct{ task, attempt int32 }
 // taskLogReader prints the lines of a run's tasks, and suppresses duplicates after a reconnect.
 type taskLogReader struct {
 	*invocation
-	cmd     *jobLogsCmd
+	cmd     *logsCmd
 	printed map[taskAttempt]time.Time // the time of the last printed line
 	attempt int32                     // of the last printed line
 }

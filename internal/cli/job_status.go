@@ -24,22 +24,17 @@ func (*jobListCmd) Run(c *invocation, cl *client) error {
 		redactSpec(job.GetSpec())
 	}
 	return printMessage(c.out, resp, func(m *fairleadv1.ListJobsResponse) {
-		if len(m.GetJobs()) == 0 {
-			c.out.line("No jobs found. Create one with `fairlead job deploy NAME -- COMMAND`.")
-			return
-		}
-		var rows [][]string
-		for _, job := range m.GetJobs() {
+		ifEmpty := "No jobs found. Create one with `fairlead job deploy NAME -- COMMAND`."
+		printList(c.out, "JOB TASKS SCHEDULE NEXT LATEST STATE", ifEmpty, m.GetJobs(), func(job *fairleadv1.Job) []string {
 			state := runStateText(job.GetLatestRun())
 			if job.GetDeleting() {
 				state = "deleting"
 			}
-			rows = append(rows, []string{
+			return []string{
 				job.GetName(), fmt.Sprint(max(job.GetSpec().GetTasks(), 1)), orDash(job.GetSpec().GetSchedule().GetCron()),
 				nextRunText(job), orDash(job.GetLatestRun().GetName()), state,
-			})
-		}
-		c.out.printTable("JOB TASKS SCHEDULE NEXT LATEST STATE", rows)
+			}
+		})
 	})
 }
 
@@ -47,36 +42,28 @@ type jobRunsCmd struct{ jobName }
 
 func (cmd *jobRunsCmd) Run(c *invocation, cl *client) error {
 	return callAndPrint(c, cl.jobs.ListRuns, &fairleadv1.ListRunsRequest{Job: cmd.Name}, func(m *fairleadv1.ListRunsResponse) {
-		if len(m.GetRuns()) == 0 {
-			c.out.line("No runs found. Start one with `fairlead job run %s`.", cmd.Name)
-			return
-		}
-		var rows [][]string
-		for _, run := range m.GetRuns() {
-			rows = append(rows, []string{
+		ifEmpty := "No runs found. Start one with `fairlead job run " + cmd.Name + "`."
+		printList(c.out, "RUN STATE SUCCEEDED FAILED CREATED DURATION BY", ifEmpty, m.GetRuns(), func(run *fairleadv1.Run) []string {
+			return []string{
 				run.GetName(), runStateText(run), fmt.Sprintf("%d/%d", run.GetCounts().GetSucceeded(), totalTasks(run)),
 				fmt.Sprint(run.GetCounts().GetFailed()), formatTime(run.GetCreatedAt()), orDash(runDurationText(run)),
 				cmp.Or(run.GetCreatedBy(), "schedule"),
-			})
-		}
-		c.out.printTable("RUN STATE SUCCEEDED FAILED CREATED DURATION BY", rows)
+			}
+		})
 	})
 }
 
-type jobStatusCmd struct {
-	Name string `arg:"" name:"job|run" noun:"job" help:"Name of a job or a run."`
-}
-
-func (cmd *jobStatusCmd) Run(c *invocation, cl *client) error {
+// showJobOrRun prints the status of the named job or run.
+func showJobOrRun(c *invocation, cl *client, name string) error {
 	// The run comes first because its name may be too long for a job.
-	resp, err := cl.jobs.GetRun(c.ctx, &fairleadv1.GetRunRequest{Run: cmd.Name})
-	if err = apiError(err); err == nil && resp.GetRun().GetName() == cmd.Name {
+	resp, err := cl.jobs.GetRun(c.ctx, &fairleadv1.GetRunRequest{Run: name})
+	if err = apiError(err); err == nil && resp.GetRun().GetName() == name {
 		redactSpec(resp.GetRun().GetSpec())
 		return printMessage(c.out, resp.GetRun(), withPrinter(c.out, printRun))
 	}
-	job, jobErr := c.findJob(cl, cmd.Name)
+	job, jobErr := c.findJob(cl, name)
 	if job == nil {
-		return cmp.Or[error](err, jobErr, errcode.New(errcode.NotFound, "run `fairlead get jobs`", "job %s does not exist", cmd.Name))
+		return cmp.Or[error](err, jobErr, errcode.New(errcode.NotFound, "run `fairlead get jobs`", "job %s does not exist", name))
 	}
 	return showJob(c, cl, job)
 }

@@ -91,7 +91,8 @@ func (cmd *loginCmd) target(c *invocation) (*target, error) {
 	} else if t.context = cmp.Or(t.context, config.Current); config.Contexts[t.context] != nil {
 		t.URL = config.Contexts[t.context].URL
 	} else {
-		return nil, errcode.New(errcode.Invalid, "run `fairlead auth login https://HOST:PORT`; a cluster on this machine needs no login", "the address of the API is required")
+		return nil, errcode.New(errcode.Invalid, "run `fairlead auth login https://HOST:PORT`; a cluster on this machine needs no login",
+			"the address of the API is required")
 	}
 	if t.context == localContext || identity.CheckName(t.context) != nil {
 		return nil, errcode.New(errcode.Invalid, "use --name with letters, digits, dots and dashes, other than \"local\"", "invalid context name %q", t.context)
@@ -104,7 +105,8 @@ func (cmd *loginCmd) target(c *invocation) (*target, error) {
 	}
 	if cmd.CAFingerprint != "" {
 		if !fingerprintPattern.MatchString(cmd.CAFingerprint) {
-			return nil, errcode.New(errcode.Invalid, "copy the 32 hexadecimal digits from `fairlead get oidc-provider`", "invalid --ca-fingerprint %q", cmd.CAFingerprint)
+			return nil, errcode.New(errcode.Invalid, "copy the 32 hexadecimal digits from `fairlead get oidc-provider`",
+				"invalid --ca-fingerprint %q", cmd.CAFingerprint)
 		}
 		t.serverTrust = serverTrust{CAFingerprints: []string{identity.ShortFingerprint(cmd.CAFingerprint)}}
 	}
@@ -151,11 +153,10 @@ func (cmd *loginCmd) loginWithOIDC(c *invocation, t *target) error {
 		return err
 	}
 	defer cl.close()
-	params, err := cl.login.GetLoginParameters(c.ctx, &pb.GetLoginParametersRequest{})
+	m, err := cl.login.GetLoginParameters(c.ctx, &pb.GetLoginParametersRequest{})
 	if err != nil {
 		return apiError(err)
 	}
-	m := params
 	provider := openid.Provider{Issuer: m.GetIssuer(), ClientID: m.GetClientId(), Scopes: m.GetScopes(), CA: m.GetCaPem()}
 	ctx, cancel := context.WithTimeout(c.ctx, loginTimeout)
 	defer cancel()

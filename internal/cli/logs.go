@@ -15,10 +15,7 @@ import (
 
 type logsCmd struct {
 	Name string `arg:"" noun:"service" help:"Name of a service, pool or run, or of a job to select its newest run."`
-	logQueryFlags
-}
 
-type logQueryFlags struct {
 	Follow     bool      `short:"f" name:"follow" help:"Stream new output, reconnecting if the API becomes unavailable."`
 	Instance   string    `name:"instance" placeholder:"ID" help:"Show only this instance."`
 	Revision   string    `name:"revision" placeholder:"REV" help:"Show only this revision. Logs of failed revisions remain available after they stop."`

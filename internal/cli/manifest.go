@@ -2,7 +2,6 @@ package cli
 
 import (
 	"cmp"
-	"errors"
 	"fmt"
 	"maps"
 	"path/filepath"
@@ -255,10 +254,5 @@ func (set *manifestSet) buildRequests(c *invocation, cl *client, force bool) err
 // findService returns the desired state of a service, or nil if there is no such service.
 func (inv *invocation) findService(cl *client, name string) (*fairleadv1.GetServiceResponse, error) {
 	resp, err := cl.GetService(inv.ctx, &fairleadv1.GetServiceRequest{Service: name})
-	if err = apiError(err); errors.Is(err, errcode.NotFound) {
-		return nil, nil
-	} else if err != nil {
-		return nil, err
-	}
-	return resp, nil
+	return resp, ignoreNotFound(err)
 }

@@ -44,18 +44,19 @@ func (cmd *overrideAddCmd) Run(c *invocation, cl *client) error {
 	if err != nil {
 		return apiError(err)
 	}
-	err = printMessage(c.out, resp, func(m *fairleadv1.AddOverrideResponse) { printOverride(c.out, m.GetOverride(), m.GetBudget()) })
-	if err == nil && resp.GetOverride().GetPending() {
-		return exitError{ExitInconclusive} // a script must not assume that the instance gets no requests
-	}
-	return err
+	// A script must not assume that the instance gets no requests while the override is pending.
+	outcome := exitIf(resp.GetOverride().GetPending(), ExitInconclusive)
+	return printOutcome(c.out, resp, outcome, func(m *fairleadv1.AddOverrideResponse) {
+		printOverride(c.out, m.GetOverride(), m.GetBudget())
+	})
 }
 
 func printOverride(p *printer, o *fairleadv1.Override, b *fairleadv1.DisruptionStatus) {
 	path := o.GetService() + "/" + o.GetTarget()
 	if o.GetPending() {
 		p.line("%s is still in rotation: the override needs approval.", path)
-		p.line("%d of %d instances would be unavailable; the disruption budget allows %d, and never the last one.", b.GetUnavailable(), b.GetInstances(), b.GetMaxUnavailable())
+		p.line("%d of %d instances would be unavailable; the disruption budget allows %d, and never the last one.",
+			b.GetUnavailable(), b.GetInstances(), b.GetMaxUnavailable())
 		p.line("Before %s, another user must run: fairlead discovery override approve %s/%s", formatTime(o.GetExpiresAt()), o.GetService(), o.GetId())
 		return
 	}
@@ -76,9 +77,10 @@ func (cmd *overrideApproveCmd) Run(c *invocation, cl *client) error {
 	if err != nil {
 		return err
 	}
-	return callAndPrint(c, cl.ApproveOverride, &fairleadv1.ApproveOverrideRequest{Service: service, Override: name}, func(m *fairleadv1.ApproveOverrideResponse) {
-		printOverride(c.out, m.GetOverride(), m.GetBudget())
-	})
+	return callAndPrint(c, cl.ApproveOverride, &fairleadv1.ApproveOverrideRequest{Service: service, Override: name},
+		func(m *fairleadv1.ApproveOverrideResponse) {
+			printOverride(c.out, m.GetOverride(), m.GetBudget())
+		})
 }
 
 type overrideRemoveCmd struct{ overrideArg }
@@ -105,20 +107,14 @@ type overrideListCmd struct {
 
 func (cmd *overrideListCmd) Run(c *invocation, cl *client) error {
 	return callAndPrint(c, cl.ListOverrides, &fairleadv1.ListOverridesRequest{Service: cmd.Name}, func(m *fairleadv1.ListOverridesResponse) {
-		if len(m.GetOverrides()) == 0 {
-			c.out.line("No overrides.")
-			return
-		}
-		var rows [][]string
-		for _, o := range m.GetOverrides() {
+		printList(c.out, "SERVICE INSTANCE ID STATE EXPIRES BY APPROVER REASON", "No overrides.", m.GetOverrides(), func(o *fairleadv1.Override) []string {
 			state := "active"
 			if o.GetPending() {
 				state = fmt.Sprintf("pending (for %s)", shortDuration(o.GetDuration().AsDuration()))
 			}
-			rows = append(rows, []string{
+			return []string{
 				o.GetService(), o.GetTarget(), o.GetId(), state, formatTime(o.GetExpiresAt()), o.GetRequestedBy(), orDash(o.GetApprovedBy()), o.GetReason(),
-			})
-		}
-		c.out.printTable("SERVICE INSTANCE ID STATE EXPIRES BY APPROVER REASON", rows)
+			}
+		})
 	})
 }

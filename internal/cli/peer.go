@@ -64,18 +64,13 @@ type peerListCmd struct{}
 
 func (*peerListCmd) Run(c *invocation, cl *client) error {
 	return callAndPrint(c, cl.peering.ListPeers, &fairleadv1.ListPeersRequest{}, func(m *fairleadv1.ListPeersResponse) {
-		if len(m.GetPeers()) == 0 {
-			c.out.line("This cluster has no peers. To add one, run `fairlead region peer token REGION`.")
-			return
-		}
-		var rows [][]string
-		for _, p := range m.GetPeers() {
-			rows = append(rows, []string{
+		ifEmpty := "This cluster has no peers. To add one, run `fairlead region peer token REGION`."
+		printList(c.out, "REGION STATE AGE IMPORTS EXPORTS GATEWAYS ADDRESSES LAST-ERROR", ifEmpty, m.GetPeers(), func(p *fairleadv1.PeerInfo) []string {
+			return []string{
 				p.GetName(), p.GetState(), durationText(p.GetAge()), fmt.Sprint(len(p.GetImportedServices())),
 				fmt.Sprint(len(p.GetExportedServices())), fmt.Sprint(len(p.GetGateways())), strings.Join(p.GetAddresses(), ","), orDash(p.GetLastError()),
-			})
-		}
-		c.out.printTable("REGION STATE AGE IMPORTS EXPORTS GATEWAYS ADDRESSES LAST-ERROR", rows)
+			}
+		})
 	})
 }
 

@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"cmp"
 	"slices"
 	"strings"
 
@@ -19,17 +20,11 @@ func (cmd *peerDiffCmd) Run(c *invocation, cl *client) error {
 		return apiError(err)
 	}
 	isOpen := func(d *fairleadv1.PeerDifference) bool { return d.GetKeptBy() == "" }
-	m := resp
-	m.Differences = slices.DeleteFunc(m.Differences, func(d *fairleadv1.PeerDifference) bool { return !cmd.All && !isOpen(d) })
-	switch err := printMessage(c.out, m, func(m *fairleadv1.DiffPeerResponse) { printPeerDiff(c.out, cmd.Region, m) }); {
-	case err != nil:
-		return err
-	case !m.GetConnected():
-		return exitError{ExitInconclusive}
-	case slices.ContainsFunc(m.Differences, isOpen):
-		return exitError{ExitFailed}
+	if !cmd.All {
+		resp.Differences = slices.DeleteFunc(resp.Differences, func(d *fairleadv1.PeerDifference) bool { return !isOpen(d) })
 	}
-	return nil
+	outcome := cmp.Or(exitIf(!resp.GetConnected(), ExitInconclusive), exitIf(slices.ContainsFunc(resp.Differences, isOpen), ExitFailed))
+	return printOutcome(c.out, resp, outcome, func(m *fairleadv1.DiffPeerResponse) { printPeerDiff(c.out, cmd.Region, m) })
 }
 
 func printPeerDiff(p *printer, peer string, m *fairleadv1.DiffPeerResponse) {
@@ -83,7 +78,8 @@ func (cmd *peerReconcileCmd) Run(c *invocation, cl *client) error {
 		return (&peerDiffCmd{Region: cmd.Region}).Run(c, cl)
 	}
 	if cmd.ID == "" || cmd.Keep == "" {
-		return errcode.New(errcode.Invalid, "to list the differences, run: fairlead region peer diff "+cmd.Region, "a choice needs the ID of a difference, and --keep local or --keep peer")
+		return errcode.New(errcode.Invalid, "to list the differences, run: fairlead region peer diff "+cmd.Region,
+			"a choice needs the ID of a difference, and --keep local or --keep peer")
 	}
 	resp, err := cl.ReconcilePeer(c.ctx, &fairleadv1.ReconcilePeerRequest{Name: cmd.Region, Id: cmd.ID, Keep: cmd.Keep, Reason: cmd.Reason})
 	if err != nil {

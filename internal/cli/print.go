@@ -66,6 +66,15 @@ func (p *printer) printValue(v any) error {
 	return err
 }
 
+// printValueOrLine writes v if the output is JSON or YAML, and otherwise a line of text.
+func (p *printer) printValueOrLine(v any, format string, args ...any) error {
+	if !p.isTable() {
+		return p.printValue(v)
+	}
+	p.line(format, args...)
+	return nil
+}
+
 // withPrinter adapts a function that prints a message for [printMessage].
 func withPrinter[M any](p *printer, render func(*printer, M)) func(M) {
 	return func(m M) { render(p, m) }
@@ -79,6 +88,25 @@ func (p *printer) printTable(heading string, rows [][]string) {
 		fmt.Fprintln(w, strings.Join(r, "\t"))
 	}
 	_ = w.Flush() // nowhere to report a write error
+}
+
+// printRows writes a table with one row for each item.
+func printRows[T any](p *printer, heading string, items []T, row func(T) []string) {
+	rows := make([][]string, len(items))
+	for i, item := range items {
+		rows[i] = row(item)
+	}
+	p.printTable(heading, rows)
+}
+
+// printList is like printRows, but prints the line ifEmpty, or nothing if that is "", in place of an
+// empty table.
+func printList[T any](p *printer, heading, ifEmpty string, items []T, row func(T) []string) {
+	if len(items) > 0 {
+		printRows(p, heading, items, row)
+	} else if ifEmpty != "" {
+		p.line("%s", ifEmpty)
+	}
 }
 
 // line prints formatted text followed by a newline.
@@ -184,3 +212,11 @@ func formatPercent(x float64) string { return fmt.Sprintf("%.3g%%", 100*x) }
 
 // shortDuration formats d as flags and manifests accept it, such as 2m.
 func shortDuration(d time.Duration) string { return manifest.FormatDuration(d) }
+
+// countText returns text such as "1 task" or "2 tasks".
+func countText[N int | int32](n N, noun string) string {
+	if n != 1 {
+		noun += "s"
+	}
+	return fmt.Sprintf("%d %s", n, noun)
+}

@@ -90,7 +90,8 @@ func (inv *invocation) waitFor(cl *client, op operation) error {
 		return fmt.Errorf("interrupted; the %s operation continues in the background (see `fairlead status %s`)", op.verb, op.service)
 	}
 	if connErr != nil {
-		return &unreachableError{fmt.Errorf("cannot reconnect to the API within %s, so the result of the %s operation is unknown: %w", op.wait.Wait.limit, op.verb, connErr)}
+		return &unreachableError{fmt.Errorf("cannot reconnect to the API within %s, so the result of the %s operation is unknown: %w",
+			op.wait.Wait.limit, op.verb, connErr)}
 	}
 	return waitTimeoutError(op, p.currentStep)
 }
@@ -110,14 +111,11 @@ func defaultWait(inv *invocation, cl *client, name string) time.Duration {
 
 // printAccepted confirms an operation submitted with --no-wait.
 func printAccepted(p *printer, op operation) error {
-	if !p.isTable() {
-		return p.printValue(struct {
-			Service    string `json:"service"`
-			Generation int32  `json:"generation"`
-		}{op.service, op.generation})
-	}
-	p.line("generation %d of %s submitted; run `fairlead status %s` to see its progress", op.generation, op.service, op.service)
-	return nil
+	value := struct {
+		Service    string `json:"service"`
+		Generation int32  `json:"generation"`
+	}{op.service, op.generation}
+	return p.printValueOrLine(value, "generation %d of %s submitted; run `fairlead status %[2]s` to see its progress", op.generation, op.service)
 }
 
 // waitTimeoutError returns the error for an operation that is still running when --wait expires.

@@ -114,7 +114,8 @@ func (cmd *queuePublishCmd) checkRoom(c *invocation, cl *client, batches [][]str
 	tasks := int64(limits.GetMaxTasks()) - q.GetReady() - q.GetLeased() - q.GetRetrying() - q.GetFailed()
 	if room := limits.GetMaxBytes() - q.GetPayloadBytes(); int64(len(payloads)) > tasks || size > room {
 		return errcode.New(errcode.Exhausted, "publish fewer tasks, or raise the limit with `fairlead set queue/"+cmd.Name+"`",
-			"queue %s has room for %d tasks and %s, but the input has %d tasks and %s", cmd.Name, max(tasks, 0), formatBytes(max(room, 0)), len(payloads), formatBytes(size))
+			"queue %s has room for %d tasks and %s, but the input has %d tasks and %s", cmd.Name, max(tasks,
+				0), formatBytes(max(room, 0)), len(payloads), formatBytes(size))
 	}
 	return nil
 }
@@ -131,7 +132,8 @@ func (cmd *queuePublishCmd) readBatches(stdin io.Reader) (batches [][]string, er
 		var buf bytes.Buffer
 		switch err := json.Compact(&buf, []byte(p)); {
 		case err != nil:
-			return nil, errcode.New(errcode.Invalid, `a payload is one JSON value, such as '{"id": 1}' or '"text"'`, "payload %d is not valid JSON: %w", i+1, err)
+			return nil, errcode.New(errcode.Invalid, `a payload is one JSON value, such as '{"id": 1}' or '"text"'`,
+				"payload %d is not valid JSON: %w", i+1, err)
 		case !utf8.ValidString(p):
 			return nil, errcode.New(errcode.Invalid, "", "payload %d is not valid UTF-8", i+1)
 		case buf.Len() > tasklimit.PayloadBytes:
@@ -216,7 +218,7 @@ type queueRequeueCmd struct {
 func (cmd *queueRequeueCmd) Run(c *invocation, cl *client) error {
 	req := &fairleadv1.RequeueTasksRequest{Queue: cmd.Name, Ids: cmd.Tasks}
 	return callAndPrint(c, cl.queues.RequeueTasks, req, func(m *fairleadv1.RequeueTasksResponse) {
-		c.out.line("requeued %s in %s", taskCount(m.GetCount()), cmd.Name)
+		c.out.line("requeued %s in %s", countText(m.GetCount(), "task"), cmd.Name)
 	})
 }
 
@@ -233,13 +235,6 @@ func (cmd *queuePurgeCmd) Run(c *invocation, cl *client) error {
 	}
 	req := &fairleadv1.PurgeQueueRequest{Queue: cmd.Name, All: cmd.All, Ids: cmd.Tasks}
 	return callAndPrint(c, cl.queues.PurgeQueue, req, func(m *fairleadv1.PurgeQueueResponse) {
-		c.out.line("deleted %s from %s", taskCount(m.GetCount()), cmd.Name)
+		c.out.line("deleted %s from %s", countText(m.GetCount(), "task"), cmd.Name)
 	})
-}
-
-func taskCount(n int32) string {
-	if n == 1 {
-		return "1 task"
-	}
-	return fmt.Sprintf("%d tasks", n)
 }

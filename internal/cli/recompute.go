@@ -54,11 +54,8 @@ func (cmd *recomputeCmd) Run(c *invocation, cl *client) error {
 	if err != nil {
 		return apiError(err)
 	}
-	err = printMessage(c.out, applied, func(m *fairleadv1.RecomputeResponse) { printRecomputed(c.out, preview, m.GetApplied()) })
-	if err == nil && applied.GetApplied().GetInconclusive() {
-		return exitError{ExitInconclusive}
-	}
-	return err
+	outcome := exitIf(applied.GetApplied().GetInconclusive(), ExitInconclusive)
+	return printOutcome(c.out, applied, outcome, func(m *fairleadv1.RecomputeResponse) { printRecomputed(c.out, preview, m.GetApplied()) })
 }
 
 const recomputeInconclusive = "Inconclusive: less than a minute of evidence follows the oldest instance's start or the last gap. Nothing was changed."
@@ -153,16 +150,12 @@ func printSkipped(p *printer, heading string, counts map[string]int32) {
 const maxDifferenceRows = 100
 
 func printVerdictDifferences(p *printer, list []*fairleadv1.VerdictDifference, total int) {
-	var rows [][]string
-	for _, d := range list[:min(len(list), maxDifferenceRows)] {
-		rows = append(rows, []string{
-			d.GetService(), d.GetInstance(), d.GetLiveVerdict() + " (" + d.GetLiveRule() + ")", d.GetRebuiltVerdict() + " (" + d.GetRebuiltRule() + ")", d.GetExplanation(),
-		})
-	}
-	if len(rows) > 0 {
-		p.printTable("SERVICE INSTANCE LIVE REBUILT REASON", rows)
-	}
-	if more := total - len(rows); more > 0 {
+	shown := list[:min(len(list), maxDifferenceRows)]
+	printList(p, "SERVICE INSTANCE LIVE REBUILT REASON", "", shown, func(d *fairleadv1.VerdictDifference) []string {
+		live, rebuilt := d.GetLiveVerdict()+" ("+d.GetLiveRule()+")", d.GetRebuiltVerdict()+" ("+d.GetRebuiltRule()+")"
+		return []string{d.GetService(), d.GetInstance(), live, rebuilt, d.GetExplanation()}
+	})
+	if more := total - len(shown); more > 0 {
 		p.line("%d more not shown; `fairlead discovery recompute --dry-run -o json` lists all changes", more)
 	}
 }

@@ -93,7 +93,7 @@ func redirectToJob(inv *invocation, cl *client, name, path string, err error) er
 	hint := "see `fairlead job --help`"
 	switch path {
 	case "status", "explain":
-		return (&jobStatusCmd{Name: name}).Run(inv, cl)
+		return showJobOrRun(inv, cl, name)
 	case "events":
 		return (&jobRunsCmd{jobName{name}}).Run(inv, cl)
 	case "logs":
@@ -113,7 +113,7 @@ func redirectToJob(inv *invocation, cl *client, name, path string, err error) er
 func redirectToRun(inv *invocation, cl *client, name, path string, err error) error {
 	switch path {
 	case "status", "explain", "events":
-		return (&jobStatusCmd{Name: name}).Run(inv, cl)
+		return showJobOrRun(inv, cl, name)
 	case "logs":
 		return printRunLogs(inv, cl, name)
 	case "restart":
@@ -125,23 +125,13 @@ func redirectToRun(inv *invocation, cl *client, name, path string, err error) er
 	return err
 }
 
-// printRunLogs answers `fairlead logs` for a run, or for a job's newest run.
-func printRunLogs(inv *invocation, cl *client, name string) error {
-	f := inv.opts.Logs.logQueryFlags
-	if f.Instance != "" || f.Revision != "" || f.Since.set || f.Previous {
-		return errcode.New(errcode.Invalid, "name a run, or select a task with --task",
-			"--instance, --revision, --since and --previous do not apply to jobs")
-	}
-	return (&jobLogsCmd{Name: name, Task: f.Task, Follow: f.Follow, Tail: f.Tail, Timestamps: f.Timestamps}).Run(inv, cl)
-}
-
 // redirectToDiscovered answers for a service that Fairlead does not deploy.
 func redirectToDiscovered(inv *invocation, cl *client, name, path string, err error) error {
 	switch path {
 	case "status":
 		return showDiscovered(inv, cl, name)
 	case "events":
-		return (&healthHistoryCmd{Name: name, Limit: inv.opts.Events.Limit}).Run(inv, cl)
+		return (&healthHistoryCmd{serviceArg: serviceArg{name}, Limit: inv.opts.Events.Limit}).Run(inv, cl)
 	case "logs":
 		return errcode.New(errcode.Invalid, "read them where it runs, for example with `kubectl logs`",
 			"Fairlead does not run %s, so it does not have its logs", name)
@@ -155,10 +145,10 @@ func redirectToDiscovered(inv *invocation, cl *client, name, path string, err er
 // showDiscovered prints the instances, health and alerts of a service that Fairlead does not deploy.
 func showDiscovered(inv *invocation, cl *client, name string) error {
 	if !inv.out.isTable() {
-		return (&instancesCmd{Name: name}).Run(inv, cl)
+		return (&instancesCmd{serviceArg{name}}).Run(inv, cl)
 	}
 	inv.out.line("%s  discovered service\n", name)
-	if err := (&instancesCmd{Name: name}).Run(inv, cl); err != nil {
+	if err := (&instancesCmd{serviceArg{name}}).Run(inv, cl); err != nil {
 		return err
 	}
 	return callAndPrint(inv, cl.alerts.ListAlerts, &fairleadv1.ListAlertsRequest{Service: name}, func(m *fairleadv1.ListAlertsResponse) {

@@ -16,7 +16,7 @@ import (
 )
 
 type resolveCmd struct {
-	Name   string   `arg:"" noun:"service" help:"Name of the service."`
+	serviceArg
 	Agent  string   `name:"agent" xor:"source" placeholder:"SOCKET" help:"Show the endpoints cached by the agent at this socket instead of querying the control plane."`
 	Region string   `name:"region" xor:"source" placeholder:"REGION" help:"Show the last endpoints received from this peer region, and their age."`
 	Wait   waitFlag `name:"wait" help:"With --agent, wait for endpoints if none are cached yet. A duration after the flag limits the wait. Default and maximum: 1s."`
@@ -76,7 +76,8 @@ func printView(p *printer, m *fairleadv1.ResolveResponse) {
 	}
 	for _, k := range m.GetZones() {
 		if k.GetDegradedConfidence() {
-			p.line("%s     ignoring health%s for %s: only %d of %d instances healthy", p.colorize(red, "guard"), zoneSuffix(k.GetZone()), k.GetGroup(), k.GetInRotation(), k.GetCounted())
+			p.line("%s     ignoring health%s for %s: only %d of %d instances healthy", p.colorize(red, "guard"),
+				zoneSuffix(k.GetZone()), k.GetGroup(), k.GetInRotation(), k.GetCounted())
 		}
 	}
 	if m.GetNackReason() != "" {
@@ -88,8 +89,7 @@ func printView(p *printer, m *fairleadv1.ResolveResponse) {
 	if slices.ContainsFunc(m.GetEndpoints(), (*fairleadv1.ResolvedEndpoint).GetStopped) {
 		p.line("%s  no instance is ready; clients keep the address of the stopped one, which its successor takes over", p.colorize(red, "handover"))
 	}
-	var rows [][]string
-	for _, e := range m.GetEndpoints() {
+	printRows(p, "INSTANCE ADDRESS ZONE VERDICT WEIGHT HEALTH-DATA REVISION", m.GetEndpoints(), func(e *fairleadv1.ResolvedEndpoint) []string {
 		verdict := e.GetVerdict()
 		if e.GetStopped() {
 			verdict = "stopped"
@@ -100,9 +100,8 @@ func printView(p *printer, m *fairleadv1.ResolveResponse) {
 		if e.GetMtls() {
 			address += " (mTLS)"
 		}
-		rows = append(rows, []string{e.GetInstance(), address, orDash(e.GetZone()), verdict, weightText(e), healthDataText(e), e.GetRevision()})
-	}
-	p.printTable("INSTANCE ADDRESS ZONE VERDICT WEIGHT HEALTH-DATA REVISION", rows)
+		return []string{e.GetInstance(), address, orDash(e.GetZone()), verdict, weightText(e), healthDataText(e), e.GetRevision()}
+	})
 }
 
 // viewOriginText describes where the endpoint list in m came from and how old it is.

@@ -13,6 +13,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 	"github.com/fairlead-platform/fairlead/internal/daemon/options"
 	"github.com/fairlead-platform/fairlead/internal/schema/naming"
+	"github.com/fairlead-platform/fairlead/internal/schema/shiftback"
 )
 
 // Roles runs the long-lived server processes. Each method blocks until ctx is done or the server
@@ -29,33 +30,10 @@ type Roles interface {
 	Restore(ctx context.Context, o options.Restore) (backupfile.Summary, error)
 }
 
-type logFlags struct {
-	LogLevel         string `name:"log-level" enum:"debug,info,warn,error" default:"info" help:"Minimum log level: ${enum}."`
-	LogFormat        string `name:"log-format" enum:"text,json" default:"text" help:"Format of logs on standard error: ${enum}."`
-	Pprof            bool   `name:"pprof" help:"Serve /debug/pprof/ to anyone who can reach --ops, including local instances."`
-	MetricsTokenFile string `name:"metrics-token-file" placeholder:"FILE" help:"Require the bearer token in this file for /metrics, which names services."`
-}
-
-func processOptions(inv *invocation, l logFlags) options.Process {
-	return options.Process{Data: inv.opts.Data, Stdout: inv.env.Stdout, Stderr: inv.env.Stderr, Version: version, LogLevel: l.LogLevel, LogFormat: l.LogFormat, Pprof: l.Pprof, MetricsTokenFile: l.MetricsTokenFile}
-}
-
-type tracingFlag struct {
-	OTLPEndpoint string `name:"otlp-endpoint" placeholder:"URL" help:"Send OpenTelemetry traces to this collector, such as http://127.0.0.1:4318. Default: OTEL_EXPORTER_OTLP_ENDPOINT, or no tracing."`
-}
-
-func (f tracingFlag) withTracing(p options.Process) options.Process {
-	p.OTLPEndpoint = f.OTLPEndpoint
+// processOptions completes the flags in p.
+func processOptions(inv *invocation, p options.Process) options.Process {
+	p.Data, p.Stdout, p.Stderr, p.Version = inv.opts.Data, inv.env.Stdout, inv.env.Stderr, version
 	return p
-}
-
-type deployTimingFlags struct {
-	MinReady       time.Duration `name:"min-ready" placeholder:"3s" default:"3s" help:"How long an instance must continuously pass its readiness check to count as ready. Lower values catch fewer early crashes. Default: ${default}."`
-	RollbackWindow time.Duration `name:"rollback-window" placeholder:"10m" default:"10m" help:"How long a replaced revision keeps running for a fast rollback, while the new one is watched for regressions. Default: ${default}."`
-}
-
-type regionFlag struct {
-	Region regionName `name:"region" placeholder:"NAME" help:"Region of this cluster, such as eu-west. It is stored at the first start and cannot be changed."`
 }
 
 type regionName string
@@ -68,18 +46,50 @@ func (r regionName) Validate() error {
 	return nil
 }
 
-type reconnectFlag struct {
+// controlPlaneFlags are the flags that `up` and `control` share.
+type controlPlaneFlags struct {
+	storeFlag
+	Bucket            string          `name:"bucket" placeholder:"DIR|URL" help:"Storage for artifacts, evidence and history, shared by all replicas: a directory or s3://NAME[/PREFIX]. Default: bucket/ in the data directory."`
+	ReplaceBucket     bool            `name:"new-bucket" help:"Use --bucket although the store records another S3 bucket, or another cluster has used this one. That cluster's artifacts are deleted. Pass it for one start only."`
+	HistoryLock       string          `name:"history-lock" enum:"auto,off,governance,compliance" default:"auto" help:"S3 Object Lock mode for history and the audit log: ${enum}. auto selects governance if the bucket has Object Lock. Nobody can remove a compliance lock."`
+	HistoryRetention  retentionPeriod `name:"history-retention" placeholder:"5y" default:"5y" help:"How long newly archived history is kept and locked, and new audit segments are locked. Default: ${default}."`
+	EvidenceRetention retentionPeriod `name:"evidence-retention" placeholder:"7d" default:"7d" help:"How long health evidence is kept. Default: ${default}."`
+	MaxEvidence       uint32          `name:"max-evidence" placeholder:"MIB" default:"1024" help:"Evidence storage limit in MiB. Above it, the oldest evidence is deleted early and an alert is raised. 0 means no limit. Default: ${default}."`
+
+	MinReady       time.Duration `name:"min-ready" placeholder:"3s" default:"3s" help:"How long an instance must continuously pass its readiness check to count as ready. Lower values catch fewer early crashes. Default: ${default}."`
+	RollbackWindow time.Duration `name:"rollback-window" placeholder:"10m" default:"10m" help:"How long a replaced revision keeps running for a fast rollback, while the new one is watched for regressions. Default: ${default}."`
+	MaxArtifacts   uint32        `name:"max-artifacts" placeholder:"MIB" default:"10240" help:"Artifact storage limit in MiB. Above it, unreferenced artifacts are deleted early, oldest first. 0 means no limit. Default: ${default}."`
+
+	registryFlag
+
+	SecretKeyFile  string `name:"secret-key-file" placeholder:"FILE" help:"Key that encrypts secrets in the store, created on first use. All replicas need the same key. Default: secret.key in the data directory."`
+	NewSecretKey   bool   `name:"new-secret-key" help:"Replace a lost secret key. Every secret must then be set again."`
 	ReconnectFloor uint32 `name:"reconnect-floor" placeholder:"N" default:"500" help:"Accept up to N new clients per 10 seconds, or 5% of all clients if that is more. 0 selects the default. Default: ${default}."`
+
+	ShiftBackSteps    []int         `name:"shift-back-steps" placeholder:"10,25,50" help:"Percentages in which traffic returns after a failover, unless 'failover restore' sets them. Default: 10,25,50."`
+	ShiftBackInterval time.Duration `name:"shift-back-interval" placeholder:"60s" help:"How long each of those steps must be healthy. Default: 60s."`
+
+	Region     regionName `name:"region" placeholder:"NAME" help:"Region of this cluster, such as eu-west. It is stored at the first start and cannot be changed."`
+	ConsoleURL string     `name:"console-url" placeholder:"URL" help:"Address of an HTTPS reverse proxy that forwards /console/ to --ops. Without it, the web console answers only for loopback addresses."`
 }
 
-type artifactsFlag struct {
-	MaxArtifacts uint32 `name:"max-artifacts" placeholder:"MIB" default:"10240" help:"Artifact storage limit in MiB. Above it, unreferenced artifacts are deleted early, oldest first. 0 means no limit. Default: ${default}."`
+func (f controlPlaneFlags) controlPlaneOptions() options.ControlPlane {
+	return options.ControlPlane{
+		Store: f.Store, Bucket: f.Bucket, ReplaceBucket: f.ReplaceBucket, HistoryLock: f.HistoryLock,
+		Retention: options.Retention{
+			History: time.Duration(f.HistoryRetention), Evidence: time.Duration(f.EvidenceRetention),
+			MaxEvidenceBytes: int64(f.MaxEvidence) << 20,
+		},
+		MinReady: f.MinReady, RollbackWindow: f.RollbackWindow, MaxArtifactBytes: int64(f.MaxArtifacts) << 20,
+		InsecureRegistries: f.InsecureRegistry, SharedLogins: f.SharedLogins,
+		SecretKey:      options.SecretKey{File: f.SecretKeyFile, Replace: f.NewSecretKey},
+		ShiftBack:      shiftback.Schedule{Steps: f.ShiftBackSteps, Interval: f.ShiftBackInterval},
+		ReconnectFloor: int(f.ReconnectFloor), Region: string(f.Region), ConsoleURL: f.ConsoleURL,
+	}
 }
-
-func (f artifactsFlag) limitBytes() int64 { return int64(f.MaxArtifacts) << 20 }
 
 // Validate rejects durations that are not positive.
-func (f deployTimingFlags) Validate() error {
+func (f controlPlaneFlags) Validate() error {
 	if f.MinReady <= 0 {
 		return errors.New("--min-ready must be positive")
 	}
@@ -101,23 +111,18 @@ func wrapUnavailable(err error) error {
 	return err
 }
 
+// proxyFlags is unexported so that the parser does not call its Validate method: `up` accepts a zero limit,
+// which selects the default.
+type proxyFlags = options.Proxy
+
 type upCmd struct {
 	configFlag
 	instanceFlags
-	storeFlag
-	bucketFlags
-	deployTimingFlags
-	artifactsFlag
-	registryFlag
-	secretKeyFlags
-	reconnectFlag
-	shiftBackFlags
-	regionFlag
-	consoleURLFlag
-	listenerFlags
+	controlPlaneFlags
+	options.Listeners
 	proxyFlags
-	tracingFlag
-	outputFlags
+	options.Tracing
+	options.Outputs
 	Gateway          string        `name:"gateway" placeholder:"ADDR" default:"127.0.0.1:8080" help:"Listen address for application traffic. Default: ${default}."`
 	HostListen       string        `name:"host-listen" placeholder:"ADDR" default:"127.0.0.1:7702" help:"Address on which the gateway accepts connections from hosts. Default: ${default}."`
 	Ops              string        `name:"ops" placeholder:"ADDR" default:"127.0.0.1:7701" help:"Listen address for /healthz, /readyz and /metrics. Default: ${default}."`
@@ -134,149 +139,99 @@ func (cmd *upCmd) Run(c *invocation) error {
 	if name, saved, _ := selectContext(c); saved != nil {
 		fmt.Fprintf(c.env.Stderr, "warning: commands go to context %s (%s); to use this cluster, run `fairlead auth context use local`\n", name, saved.URL)
 	}
+	process := options.Process{LogLevel: cmd.LogLevel, LogFormat: cmd.LogFormat, Pprof: cmd.Pprof, MetricsTokenFile: cmd.MetricsTokenFile}
 	return wrapUnavailable(c.env.Roles.Up(c.ctx, options.Up{
-		Instances: cmd.instanceOptions(false),
-		Outputs:   options.Outputs(cmd.outputFlags),
-		Listeners: options.Listeners(cmd.listenerFlags),
-		Process:   cmd.withTracing(processOptions(c, logFlags{cmd.LogLevel, cmd.LogFormat, cmd.Pprof, cmd.MetricsTokenFile})), ControlPlane: options.ControlPlane{ConsoleURL: cmd.ConsoleURL, Store: cmd.Store, Bucket: cmd.Bucket, ReplaceBucket: cmd.ReplaceBucket, HistoryLock: cmd.HistoryLock, Retention: cmd.retention(), Region: string(cmd.Region), MinReady: cmd.MinReady, RollbackWindow: cmd.RollbackWindow, MaxArtifactBytes: cmd.limitBytes(), InsecureRegistries: cmd.InsecureRegistry, SharedLogins: cmd.SharedLogins, SecretKey: cmd.secretKey(), ShiftBack: cmd.shiftBack(), ReconnectFloor: int(cmd.ReconnectFloor)}, API: cmp.Or(c.opts.API, DefaultAPI), Ops: cmd.Ops, Gateway: cmd.Gateway, HostListen: cmd.HostListen,
-		Zones: cmd.Zones, KeepInstances: cmd.KeepInstances, Drain: cmd.Drain, Proxy: options.Proxy(cmd.proxyFlags),
+		Process: processOptions(c, process), Tracing: cmd.Tracing, ControlPlane: cmd.controlPlaneOptions(),
+		Instances: cmd.instanceOptions(false), Listeners: cmd.Listeners, Proxy: cmd.proxyFlags, Outputs: cmd.Outputs,
+		API: cmp.Or(c.opts.API, DefaultAPI), Ops: cmd.Ops, Gateway: cmd.Gateway, HostListen: cmd.HostListen,
+		Zones: cmd.Zones, KeepInstances: cmd.KeepInstances, Drain: cmd.Drain,
 	}))
-}
-
-type secretKeyFlags struct {
-	SecretKeyFile string `name:"secret-key-file" placeholder:"FILE" help:"Key that encrypts secrets in the store, created on first use. All replicas need the same key. Default: secret.key in the data directory."`
-	NewSecretKey  bool   `name:"new-secret-key" help:"Replace a lost secret key. Every secret must then be set again."`
-}
-
-func (f secretKeyFlags) secretKey() options.SecretKey {
-	return options.SecretKey{File: f.SecretKeyFile, Replace: f.NewSecretKey}
 }
 
 type controlCmd struct {
 	configFlag
-	storeFlag
-	bucketFlags
-	deployTimingFlags
-	artifactsFlag
-	registryFlag
-	secretKeyFlags
-	reconnectFlag
-	shiftBackFlags
-	regionFlag
-	consoleURLFlag
-	tracingFlag
+	controlPlaneFlags
+	options.Tracing
 	CADir      string `name:"ca-dir" placeholder:"DIR" help:"Directory of the certificate authority (CA). All replicas need the same CA, shared or copied. Default: ca/ in the data directory."`
 	Advertise  string `name:"advertise" placeholder:"ADDR" help:"API address to advertise to other replicas and gateways, as HOST:PORT or IP. Default: the listen address."`
 	GatewayURL string `name:"gateway-url" placeholder:"URL" help:"Address of the load balancer in front of the gateways, for the commands that deploy and expose print. Default: the address of one gateway."`
 	ReplaceCA  bool   `name:"new-ca" help:"Replace the CA recorded in the store with this replica's CA. Hosts, gateways and all other roles must rejoin with new tokens."`
 	Ops        string `name:"ops" placeholder:"ADDR" default:"127.0.0.1:7701" help:"Listen address for /healthz, /readyz and /metrics. Default: ${default}."`
-	logFlags
+	options.Process
 }
 
 func (cmd *controlCmd) Run(c *invocation) error {
 	if u := cmd.GatewayURL; u != "" && !strings.HasPrefix(u, "http://") && !strings.HasPrefix(u, "https://") {
 		return errcode.New(errcode.Invalid, "use a URL such as http://gateway.example.com/", "invalid --gateway-url %q", u)
 	}
+	plane := cmd.controlPlaneOptions()
+	plane.GatewayURL, plane.CADir, plane.Advertise, plane.ReplaceCA = cmd.GatewayURL, cmd.CADir, cmd.Advertise, cmd.ReplaceCA
 	return wrapUnavailable(c.env.Roles.Control(c.ctx, options.Control{
-		Process: cmd.withTracing(processOptions(c, cmd.logFlags)), API: cmp.Or(c.opts.API, DefaultAPI), Ops: cmd.Ops,
-		ControlPlane: options.ControlPlane{ConsoleURL: cmd.ConsoleURL, Store: cmd.Store, Bucket: cmd.Bucket, ReplaceBucket: cmd.ReplaceBucket, HistoryLock: cmd.HistoryLock, Retention: cmd.retention(), Region: string(cmd.Region), GatewayURL: cmd.GatewayURL, CADir: cmd.CADir, Advertise: cmd.Advertise, ReplaceCA: cmd.ReplaceCA, MinReady: cmd.MinReady, RollbackWindow: cmd.RollbackWindow, MaxArtifactBytes: cmd.limitBytes(), InsecureRegistries: cmd.InsecureRegistry, SharedLogins: cmd.SharedLogins, SecretKey: cmd.secretKey(), ShiftBack: cmd.shiftBack(), ReconnectFloor: int(cmd.ReconnectFloor)},
+		Process: processOptions(c, cmd.Process), Tracing: cmd.Tracing, ControlPlane: plane,
+		API: cmp.Or(c.opts.API, DefaultAPI), Ops: cmd.Ops,
 	}))
-}
-
-type joinFlags struct {
-	Name      string   `name:"name" placeholder:"NAME" help:"Name that identifies this process in the cluster. Required, except with --attest, where it defaults to the pod name or AWS session name."`
-	Control   []string `name:"control" placeholder:"ADDR" default:"127.0.0.1:7700" help:"Addresses of the control-plane replicas. Default: ${default}."`
-	Token     string   `name:"token" env:"FAIRLEAD_TOKEN" placeholder:"TOKEN" help:"Join token. Needed only on first start."`
-	TokenFile string   `name:"token-file" placeholder:"FILE" help:"File containing the join token. It is reread on each attempt."`
 }
 
 type gatewayCmd struct {
 	configFlag
-	joinFlags
-	attestFlags
-	listenerFlags
-	proxyFlags
-	tracingFlag
-	Listen     string        `name:"listen" placeholder:"ADDR" default:"127.0.0.1:8080" help:"Listen address for application traffic. Default: ${default}."`
-	HostListen string        `name:"host-listen" placeholder:"ADDR" default:"127.0.0.1:7702" help:"Listen address for connections from hosts. Every host must be able to reach it. Default: ${default}."`
-	Ops        string        `name:"ops" placeholder:"ADDR" default:"127.0.0.1:7703" help:"Listen address for /healthz, /readyz and /metrics. Default: ${default}."`
-	Zone       string        `name:"zone" env:"FAIRLEAD_ZONE" placeholder:"ZONE" help:"Zone of the gateway. If set, instances in the same zone are preferred."`
-	Drain      time.Duration `name:"drain" default:"30s" help:"How long shutdown waits for in-flight requests."`
-	logFlags
+	options.Gateway
 }
 
 func (cmd *gatewayCmd) Run(c *invocation) error {
-	join, err := cmd.joinOptions(c.ctx, cmd.joinFlags)
-	if err != nil {
+	if err := completeJoin(c.ctx, &cmd.Join, cmd.Attest); err != nil {
 		return err
 	}
-	return c.env.Roles.Gateway(c.ctx, options.Gateway{
-		Listeners: options.Listeners(cmd.listenerFlags),
-		Process:   cmd.withTracing(processOptions(c, cmd.logFlags)), Join: join, Listen: cmd.Listen, HostListen: cmd.HostListen, Ops: cmd.Ops, Zone: cmd.Zone, Drain: cmd.Drain, Proxy: options.Proxy(cmd.proxyFlags),
-	})
+	cmd.Process = processOptions(c, cmd.Process)
+	return c.env.Roles.Gateway(c.ctx, cmd.Gateway)
 }
 
 type hostCmd struct {
 	configFlag
 	registryFlag
 	instanceFlags
-	joinFlags
+	options.Join
 	Zone          string        `name:"zone" default:"default" help:"Zone of the host."`
 	Advertise     string        `name:"advertise" placeholder:"IP" default:"127.0.0.1" help:"IP address at which gateways reach this host's instances. Default: ${default}."`
 	Ops           string        `name:"ops" placeholder:"ADDR" default:"127.0.0.1:7704" help:"Listen address for /healthz, /readyz and /metrics. Default: ${default}."`
 	KeepInstances bool          `name:"keep-instances" help:"Leave instances running on shutdown. They are adopted on the next start."`
 	DrainTimeout  time.Duration `name:"drain-timeout" default:"60s" help:"How long shutdown waits for instances to move to other hosts. 0 stops them immediately. Default: ${default}."`
-	logFlags
+	options.Process
 }
 
 func (cmd *hostCmd) Run(c *invocation) error {
-	join, err := attestFlags{}.joinOptions(c.ctx, cmd.joinFlags) // hosts cannot attest
-	if err != nil {
+	if err := completeJoin(c.ctx, &cmd.Join, options.Attest{}); err != nil { // hosts cannot attest
 		return err
 	}
 	return c.env.Roles.Host(c.ctx, options.Host{
 		Instances: cmd.instanceOptions(os.Geteuid() == 0),
-		Process:   processOptions(c, cmd.logFlags), Join: join, Zone: cmd.Zone, Advertise: cmd.Advertise, Ops: cmd.Ops, KeepInstances: cmd.KeepInstances,
+		Process:   processOptions(c, cmd.Process), Join: cmd.Join,
+		Zone: cmd.Zone, Advertise: cmd.Advertise, Ops: cmd.Ops, KeepInstances: cmd.KeepInstances,
 		DrainTimeout: cmd.DrainTimeout, InsecureRegistries: cmd.InsecureRegistry, SharedLogins: cmd.SharedLogins,
 	})
 }
 
 type proberCmd struct {
 	configFlag
-	joinFlags
-	attestFlags
-	Zone string `name:"zone" env:"FAIRLEAD_ZONE" placeholder:"ZONE" help:"Zone whose instances this prober checks. Default: the zone named default."`
-	Ops  string `name:"ops" placeholder:"ADDR" default:"127.0.0.1:7705" help:"Listen address for /healthz, /readyz and /metrics. Default: ${default}."`
-	logFlags
+	options.Prober
 }
 
 func (cmd *proberCmd) Run(c *invocation) error {
-	join, err := cmd.joinOptions(c.ctx, cmd.joinFlags)
-	if err != nil {
+	if err := completeJoin(c.ctx, &cmd.Join, cmd.Attest); err != nil {
 		return err
 	}
-	return c.env.Roles.Prober(c.ctx, options.Prober{Process: processOptions(c, cmd.logFlags), Join: join, Zone: cmp.Or(cmd.Zone, "default"), Ops: cmd.Ops})
+	cmd.Process, cmd.Zone = processOptions(c, cmd.Process), cmp.Or(cmd.Zone, "default")
+	return c.env.Roles.Prober(c.ctx, cmd.Prober)
 }
 
 type relayCmd struct {
 	configFlag
-	joinFlags
-	attestFlags
-	outputFlags
-	Listen    string        `name:"listen" placeholder:"ADDR" default:"127.0.0.1:7710" help:"Listen address for clients, which fetch endpoints and report request results. Default: ${default}."`
-	Advertise string        `name:"advertise" placeholder:"ADDR" help:"Address to advertise to clients. Default: the listen address."`
-	Ops       string        `name:"ops" placeholder:"ADDR" default:"127.0.0.1:7707" help:"Listen address for /healthz, /readyz and /metrics. Default: ${default}."`
-	Drain     time.Duration `name:"drain-timeout" default:"60s" help:"How long shutdown waits for clients to move to other relays. 0 disconnects them immediately. Default: ${default}."`
-	logFlags
+	options.Relay
 }
 
 func (cmd *relayCmd) Run(c *invocation) error {
-	join, err := cmd.joinOptions(c.ctx, cmd.joinFlags)
-	if err != nil {
+	if err := completeJoin(c.ctx, &cmd.Join, cmd.Attest); err != nil {
 		return err
 	}
-	return c.env.Roles.Relay(c.ctx, options.Relay{
-		Process: processOptions(c, cmd.logFlags), Join: join, Listen: cmd.Listen, Advertise: cmd.Advertise, Ops: cmd.Ops, Drain: cmd.Drain,
-		Outputs: options.Outputs(cmd.outputFlags),
-	})
+	cmd.Process = processOptions(c, cmd.Process)
+	return c.env.Roles.Relay(c.ctx, cmd.Relay)
 }

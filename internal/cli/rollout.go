@@ -5,8 +5,8 @@ import (
 )
 
 type promoteCmd struct {
-	Name string `arg:"" noun:"service" help:"Name of the service."`
-	Full bool   `name:"full" help:"Skip all remaining steps. The revision is still watched afterwards."`
+	serviceArg
+	Full bool `name:"full" help:"Skip all remaining steps. The revision is still watched afterwards."`
 	followFlags
 }
 
@@ -34,18 +34,17 @@ func (cmd *promoteCmd) Run(c *invocation, cl *client) error {
 }
 
 type rolloutStatusCmd struct {
-	Name   string   `arg:"" noun:"service" help:"Name of the service."`
+	serviceArg
 	Wait   waitFlag `name:"wait" help:"Wait for the rollout, as by default. A duration after the flag limits the wait. Default: as for deploy."`
 	Verify bool     `name:"verify" help:"Also wait until the rollback window ends. Exit with 4 if there were too few requests to verify the revision."`
 }
 
 // Run follows the service's latest change as the command that made it would have.
 func (cmd *rolloutStatusCmd) Run(c *invocation, cl *client) error {
-	resp, err := cl.GetStatus(c.ctx, &fairleadv1.GetStatusRequest{Service: cmd.Name})
+	s, err := cl.GetStatus(c.ctx, &fairleadv1.GetStatusRequest{Service: cmd.Name})
 	if err != nil {
 		return apiError(err)
 	}
-	s := resp
 	op := followFlags{Wait: cmd.Wait, Verify: cmd.Verify}.operation(cmd.Name, "rollout", s.GetGeneration())
 	r, failed := s.GetRollout(), s.GetFailedRelease()
 	settled := s.GetObservedGeneration() == s.GetGeneration()
@@ -59,7 +58,7 @@ func (cmd *rolloutStatusCmd) Run(c *invocation, cl *client) error {
 }
 
 type abortCmd struct {
-	Name string `arg:"" noun:"service" help:"Name of the service."`
+	serviceArg
 	waitFlags
 }
 
@@ -69,7 +68,7 @@ func (cmd *abortCmd) Run(c *invocation, cl *client) error {
 }
 
 type rolloutPauseCmd struct {
-	Name string `arg:"" noun:"service" help:"Name of the service."`
+	serviceArg
 	waitFlags
 }
 
@@ -79,7 +78,7 @@ func (cmd *rolloutPauseCmd) Run(c *invocation, cl *client) error {
 }
 
 type rolloutResumeCmd struct {
-	Name string `arg:"" noun:"service" help:"Name of the service."`
+	serviceArg
 	followFlags
 }
 
@@ -88,9 +87,7 @@ func (cmd *rolloutResumeCmd) Run(c *invocation, cl *client) error {
 	return submitAndWait(c, cl, cl.ResumeService, req, cmd.operation(cmd.Name, "resume", 0))
 }
 
-type rolloutHistoryCmd struct {
-	Name string `arg:"" noun:"service" help:"Name of the service."`
-}
+type rolloutHistoryCmd struct{ serviceArg }
 
 func (cmd *rolloutHistoryCmd) Run(c *invocation, cl *client) error {
 	req := &fairleadv1.ListRevisionsRequest{Service: cmd.Name}
@@ -100,7 +97,7 @@ func (cmd *rolloutHistoryCmd) Run(c *invocation, cl *client) error {
 }
 
 type retryCmd struct {
-	Name string `arg:"" noun:"service" help:"Name of the service."`
+	serviceArg
 	followFlags
 }
 

@@ -196,10 +196,7 @@ func getRollout(ctx context.Context, cl *client, name string) (*fairleadv1.Rollo
 	ctx, cancel := context.WithTimeout(ctx, rolloutPollTimeout)
 	defer cancel()
 	resp, err := cl.GetRollout(ctx, &fairleadv1.GetRolloutRequest{Service: name})
-	if err != nil {
-		return nil, err
-	}
-	return resp.GetRollout(), nil
+	return resp.GetRollout(), err
 }
 
 // readTraffic updates the traffic split in result. The rollout's outcome is already known, so a failure
@@ -252,8 +249,5 @@ func (f *rolloutFollower) report(result *fairleadv1.DeploymentResult, code int) 
 		}
 		printLines(result.GetReason(), result.GetHint())
 	}
-	if code != ExitOK {
-		return exitError{code}
-	}
-	return nil
+	return exitIf(code != ExitOK, code)
 }

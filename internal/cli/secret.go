@@ -130,19 +130,14 @@ type secretListCmd struct{}
 func (cmd *secretListCmd) Run(c *invocation, cl *client) error {
 	req := &fairleadv1.ListSecretsRequest{}
 	return callAndPrint(c, cl.secrets.ListSecrets, req, func(m *fairleadv1.ListSecretsResponse) {
-		if len(m.GetSecrets()) == 0 {
-			c.out.line("No secrets found. Create one with `fairlead secret set NAME`.")
-			return
-		}
-		var rows [][]string
-		for _, s := range m.GetSecrets() {
+		ifEmpty := "No secrets found. Create one with `fairlead secret set NAME`."
+		printList(c.out, "SECRET VERSION KEYS UPDATED USED-BY", ifEmpty, m.GetSecrets(), func(s *fairleadv1.Secret) []string {
 			v := latestSecretVersion(s)
-			rows = append(rows, []string{
+			return []string{
 				s.GetName(), fmt.Sprint(v.GetVersion()), fmt.Sprint(len(v.GetKeys())),
 				formatTime(v.GetCreatedAt()), orDash(strings.Join(activeServices(s.GetUsers()), ",")),
-			})
-		}
-		c.out.printTable("SECRET VERSION KEYS UPDATED USED-BY", rows)
+			}
+		})
 	})
 }
 

@@ -107,10 +107,7 @@ func fetchRegionSignal(c *invocation) (*fairleadv1.GetRegionSignalResponse, erro
 	}
 	defer cl.close()
 	resp, err := cl.signals.GetRegionSignal(c.ctx, &fairleadv1.GetRegionSignalRequest{})
-	if err != nil {
-		return nil, apiError(err)
-	}
-	return resp, nil
+	return resp, apiError(err)
 }
 
 type signalKeyFlag struct {
@@ -223,7 +220,8 @@ func (cmd *signalShowCmd) Run(c *invocation) error {
 	if err != nil {
 		return err
 	}
-	err = printMessage(c.out, m, func(m *fairleadv1.GetRegionSignalResponse) {
+	unusable := slices.ContainsFunc(m.GetLocations(), func(l *fairleadv1.SignalLocation) bool { return l.GetProblem() != "" })
+	return printOutcome(c.out, m, exitIf(unusable, ExitFailed), func(m *fairleadv1.GetRegionSignalResponse) {
 		off := offRegionsText(regionsignal.OffRegions(regionsignal.SignalFromProto(m)))
 		switch {
 		case m.GetSpec() == nil:
@@ -247,17 +245,14 @@ func (cmd *signalShowCmd) Run(c *invocation) error {
 		}
 		printSignalLocations(c.out, m.GetLocations())
 	})
-	if err == nil && slices.ContainsFunc(m.GetLocations(), func(l *fairleadv1.SignalLocation) bool { return l.GetProblem() != "" }) {
-		return exitError{ExitFailed}
-	}
-	return err
 }
 
 func (cmd *signalShowCmd) read(c *invocation) (*fairleadv1.GetRegionSignalResponse, error) {
 	if cmd.File == "" {
 		m, err := fetchRegionSignal(c)
 		if isUnreachable(err) {
-			err = &unreachableError{errcode.New(errcode.Unavailable, "to read the locations without a control plane, run `fairlead region signal show KEY.pub`", "%v", err)}
+			err = &unreachableError{errcode.New(errcode.Unavailable,
+				"to read the locations without a control plane, run `fairlead region signal show KEY.pub`", "%v", err)}
 		}
 		return m, err
 	}
@@ -270,8 +265,7 @@ func (cmd *signalShowCmd) read(c *invocation) (*fairleadv1.GetRegionSignalRespon
 }
 
 func printSignalLocations(p *printer, locations []*fairleadv1.SignalLocation) {
-	var rows [][]string
-	for _, l := range locations {
+	printList(p, "LOCATION SEQUENCE STATUS", "", locations, func(l *fairleadv1.SignalLocation) []string {
 		sequence, status := "-", "ok"
 		if l.GetSequence() > 0 {
 			sequence = fmt.Sprint(l.GetSequence())
@@ -279,9 +273,6 @@ func printSignalLocations(p *printer, locations []*fairleadv1.SignalLocation) {
 		if l.GetProblem() != "" {
 			status = l.GetProblem() + ": " + l.GetMessage()
 		}
-		rows = append(rows, []string{l.GetLocation(), sequence, status})
-	}
-	if len(rows) > 0 {
-		p.printTable("LOCATION SEQUENCE STATUS", rows)
-	}
+		return []string{l.GetLocation(), sequence, status}
+	})
 }

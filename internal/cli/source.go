@@ -4,7 +4,7 @@ import (
 	"fmt"
 	"slices"
 
-	"github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 )
 
 // sourceDiffCmd checks that discovery matches the deployed, self-registered and static instances.
@@ -17,18 +17,9 @@ func (cmd *sourceDiffCmd) Run(c *invocation, cl *client) error {
 	if err != nil {
 		return apiError(err)
 	}
-	if err := printMessage(c.out, resp, withPrinter(c.out, printSourceDiff)); err != nil {
-		return err
-	}
-	if !resp.GetObserving() || len(resp.GetDifferences()) > 0 {
-		return exitError{ExitFailed}
-	}
-	for _, s := range resp.GetSources() {
-		if !s.GetReachable() {
-			return exitError{ExitFailed}
-		}
-	}
-	return nil
+	unchecked := slices.ContainsFunc(resp.GetSources(), func(s *fairleadv1.RuntimeSource) bool { return !s.GetReachable() })
+	failed := unchecked || !resp.GetObserving() || len(resp.GetDifferences()) > 0
+	return printOutcome(c.out, resp, exitIf(failed, ExitFailed), withPrinter(c.out, printSourceDiff))
 }
 
 // printSourceDiff prints how the instances that each source reports differ from the registered ones.
@@ -37,15 +28,13 @@ func printSourceDiff(p *printer, m *fairleadv1.DiffRuntimeResponse) {
 		p.line("No data yet: the control plane is still starting. Try again shortly.")
 		return
 	}
-	var rows [][]string
-	for _, s := range m.GetSources() {
+	printRows(p, "SOURCE NAME REPORTED REGISTERED LAG REACHABLE", m.GetSources(), func(s *fairleadv1.RuntimeSource) []string {
 		lag := "unknown"
 		if s.GetLag() != nil {
 			lag = durationText(s.GetLag())
 		}
-		rows = append(rows, []string{s.GetSource(), s.GetName(), fmt.Sprint(s.GetListed()), fmt.Sprint(s.GetRegistered()), lag, p.yesOrRedNo(s.GetReachable())})
-	}
-	p.printTable("SOURCE NAME REPORTED REGISTERED LAG REACHABLE", rows)
+		return []string{s.GetSource(), s.GetName(), fmt.Sprint(s.GetListed()), fmt.Sprint(s.GetRegistered()), lag, p.yesOrRedNo(s.GetReachable())}
+	})
 	if slices.ContainsFunc(m.GetSources(), func(s *fairleadv1.RuntimeSource) bool { return s.GetSource() == "orchestrator" }) {
 		defer p.line("Sources that cannot be read and instances that are ignored are not compared. Run `fairlead get sources`.")
 	}
@@ -54,9 +43,7 @@ func printSourceDiff(p *printer, m *fairleadv1.DiffRuntimeResponse) {
 		return
 	}
 	p.line("")
-	rows = nil
-	for _, d := range m.GetDifferences() {
-		rows = append(rows, []string{d.GetSource(), d.GetName(), d.GetService(), d.GetInstance(), d.GetKind(), d.GetSourceValue(), d.GetRegistryValue()})
-	}
-	p.printTable("SOURCE NAME SERVICE INSTANCE DIFFERENCE IN-SOURCE IN-REGISTRY", rows)
+	printRows(p, "SOURCE NAME SERVICE INSTANCE DIFFERENCE IN-SOURCE IN-REGISTRY", m.GetDifferences(), func(d *fairleadv1.RuntimeDifference) []string {
+		return []string{d.GetSource(), d.GetName(), d.GetService(), d.GetInstance(), d.GetKind(), d.GetSourceValue(), d.GetRegistryValue()}
+	})
 }

@@ -81,7 +81,7 @@ func (inv *invocation) uploadSource(cl *client, src *sourceArchive) error {
 	header := &fairleadv1.ArtifactHeader{Digest: src.digest, Size: info.Size()}
 	return inv.uploadIfAbsent(cl, header, func(send func([]byte) error) error {
 		printSourceNotes(inv.env.Stderr, src.summary)
-		progress := newUploadProgress(inv.env.Stderr, src.summary.Files, info.Size())
+		progress := &uploadProgress{w: inv.env.Stderr, terminal: isTerminal(inv.env.Stderr), files: src.summary.Files, total: info.Size()}
 		defer progress.finish()
 		buf := make([]byte, uploadChunkBytes)
 		for sent := int64(0); sent < info.Size(); progress.update(sent) {
@@ -122,10 +122,6 @@ type uploadProgress struct {
 	printed  time.Time
 }
 
-func newUploadProgress(w io.Writer, files int, total int64) *uploadProgress {
-	return &uploadProgress{w: w, terminal: isTerminal(w), files: files, total: total}
-}
-
 func (p *uploadProgress) update(sent int64) {
 	interval, format := 5*time.Second, "%s\n"
 	if p.terminal {
@@ -135,14 +131,10 @@ func (p *uploadProgress) update(sent int64) {
 		return
 	}
 	p.printed = time.Now()
-	noun := "files"
-	if p.files == 1 {
-		noun = "file"
-	}
 	if p.terminal {
 		writeControl(p.w, "\r")
 	}
-	fmt.Fprintf(p.w, format, fmt.Sprintf("Uploading %d %s (%s): %d%%", p.files, noun, formatBytes(p.total), 100*sent/p.total))
+	fmt.Fprintf(p.w, format, fmt.Sprintf("Uploading %s (%s): %d%%", countText(p.files, "file"), formatBytes(p.total), 100*sent/p.total))
 }
 
 func (p *uploadProgress) finish() {

@@ -17,7 +17,7 @@ import (
 )
 
 type sourceRegisterCmd struct {
-	Name     string `arg:"" noun:"service" help:"Name of the service."`
+	serviceArg
 	Address  string `name:"address" required:"" placeholder:"HOST:PORT" help:"Address of the instance. Ownership is verified with an HTTP challenge."`
 	Zone     string `name:"zone" placeholder:"ZONE" help:"Zone of the instance."`
 	Revision string `name:"revision" placeholder:"NAME" help:"Revision name to record for the instance."`

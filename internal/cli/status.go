@@ -151,7 +151,8 @@ func printRoutes(p *printer, r *fairleadv1.RoutesStatus, service string) {
 		return
 	}
 	if r.GetQueuing() {
-		p.line("%s        since %s, %s; see `fairlead explain %s`", p.colorize(red, "queuing"), formatTime(r.GetQueuingSince()), waitingRequestsText(r.GetWaiting()), service)
+		p.line("%s        since %s, %s waiting; see `fairlead explain %s`", p.colorize(red, "queuing"),
+			formatTime(r.GetQueuingSince()), countText(r.GetWaiting(), "request"), service)
 	}
 	var out []string
 	for _, t := range r.GetTraffic() {
@@ -166,13 +167,6 @@ func printRoutes(p *printer, r *fairleadv1.RoutesStatus, service string) {
 		more += map[bool]string{true: "; unreachable: ", false: ", "}[i == 0] + unreachableGatewayText(g)
 	}
 	p.line("gateways       %d of %d up to date%s", r.GetAcknowledged(), r.GetGateways(), more)
-}
-
-func waitingRequestsText(count int32) string {
-	if count == 1 {
-		return "1 request waiting"
-	}
-	return fmt.Sprintf("%d requests waiting", count)
 }
 
 func unreachableGatewayText(g *fairleadv1.UnreachableGateway) string {
@@ -212,15 +206,9 @@ func printDeployment(p *printer, d *fairleadv1.DeploymentStatus) {
 		text += " at " + d.GetStep()
 	}
 	p.line("last change    %s", text)
-	if d.GetHeld() != "" {
-		p.line("blocked        %s", d.GetHeld())
-	}
-	if d.GetReasonCode() != "" {
-		p.line("reason         %s", d.GetReasonCode())
-	}
-	if d.GetError() != "" {
-		p.line("error          %s", d.GetError())
-	}
+	p.field("blocked", d.GetHeld())
+	p.field("reason", d.GetReasonCode())
+	p.field("error", d.GetError())
 	if d.GetRetryAt() != nil {
 		p.line("next retry     %s", formatTime(d.GetRetryAt()))
 	}

@@ -45,7 +45,7 @@ type agentRole struct {
 	tcpListener net.Listener // nil unless access tokens are configured
 	outputs     *outputs     // nil without --xds and --dns
 	localJoin   *localJoin
-	tasks       []*task
+	tasks       taskGroup
 	servers     []*http.Server
 }
 
@@ -86,7 +86,8 @@ func (a *agentRole) open() error {
 	}
 	// Load the persisted views without waiting for the control plane.
 	a.resolver, err = resolver.Open(context.Background(), resolver.Config{
-		StateDir: a.dir, Servers: a.opts.Control, Name: a.opts.Name, TLS: tlsConfig, Zone: a.opts.Zone, InitialFetchTimeout: -1, Log: a.p.log.With("component", "resolver"),
+		StateDir: a.dir, Servers: a.opts.Control, Name: a.opts.Name, TLS: tlsConfig, Zone: a.opts.Zone,
+		InitialFetchTimeout: -1, Log: a.p.log.With("component", "resolver"),
 	})
 	if err != nil {
 		return err
@@ -170,7 +171,8 @@ func (a *agentRole) loadIdentity() (identity.Role, *tls.Config, error) {
 			return "", nil, errcode.Wrap(errcode.Invalid, "", err)
 		}
 		if f.Name() != a.opts.Name {
-			return "", nil, errcode.New(errcode.Invalid, "omit --name, or set --identity to the matching directory", "the identity in %s is %s, which does not match --name %q", a.opts.IdentityDir, f.ID(), a.opts.Name)
+			return "", nil, errcode.New(errcode.Invalid, "omit --name, or set --identity to the matching directory",
+				"the identity in %s is %s, which does not match --name %q", a.opts.IdentityDir, f.ID(), a.opts.Name)
 		}
 		a.identityDir = f
 		a.p.ops.Registry().MustRegister(enroll.ExpiryCollector(f.Role(), f.Name(), f))
@@ -183,7 +185,7 @@ func (a *agentRole) loadIdentity() (identity.Role, *tls.Config, error) {
 	a.keys = keys
 	// This is called every second, and Resolver.Status would visit every endpoint.
 	connected := func() bool { return viewclient.ResolverInternals(a.resolver).Client.Connected() }
-	join := joinConfig(identity.Agent, a.opts.Join)
+	join := joinConfig(identity.Agent, a.opts.Join, a.opts.Attest)
 	if a.localJoin != nil {
 		join = a.localJoin.config
 	}
@@ -210,7 +212,7 @@ func (a *agentRole) serve(ctx context.Context) {
 		s.ReadHeaderTimeout, s.ReadTimeout, s.ErrorLog = 10*time.Second, rpcauth.ReadTimeout, errorLog
 		s.IdleTimeout = -1 // local clients keep their connections
 		a.servers = append(a.servers, s)
-		a.tasks = append(a.tasks, startTask(ctx, func(context.Context) error { return serveError("the agent", s.Serve(l)) }))
+		a.tasks.start(ctx, func(context.Context) error { return serveError("the agent", s.Serve(l)) })
 	}
 	protocols := new(http.Protocols)
 	protocols.SetHTTP1(true)
@@ -222,16 +224,16 @@ func (a *agentRole) serve(ctx context.Context) {
 		serveHTTP(&http.Server{Handler: a.agent.TokenHandler(), Protocols: protocols}, a.tcpListener)
 	}
 	a.outputs.serve(ctx)
-	a.tasks = append(a.tasks, startTask(ctx, a.agent.Run))
+	a.tasks.start(ctx, a.agent.Run)
 	if a.enroller != nil {
-		a.tasks = append(a.tasks, startTask(ctx, a.enroller.Run))
+		a.tasks.start(ctx, a.enroller.Run)
 		return
 	}
-	a.tasks = append(a.tasks, startTask(ctx, func(ctx context.Context) error {
+	a.tasks.start(ctx, func(ctx context.Context) error {
 		renew := credential.RenewVia(a.opts.Control, grpc.WithTransportCredentials(credentials.NewTLS(a.identityDir.TLS("control"))))
 		a.identityDir.Run(ctx, renew, func(err error) { a.p.log.Warn("cannot renew the agent's certificate; will retry", "error", err) })
 		return nil
-	}))
+	})
 }
 
 // stop releases all resources. It is safe to call after open has failed.
@@ -240,9 +242,7 @@ func (a *agentRole) stop() error {
 	for _, s := range a.servers {
 		errs = append(errs, s.Close())
 	}
-	for _, r := range a.tasks {
-		errs = append(errs, r.stop())
-	}
+	errs = append(errs, a.tasks.stop())
 	if len(a.servers) == 0 && a.socket != nil {
 		errs = append(errs, a.socket.Close())
 	}

@@ -223,7 +223,7 @@ func (Roles) Control(ctx context.Context, o options.Control) (err error) {
 	if err != nil {
 		return err
 	}
-	if err := p.openTraces("fairlead-control"); err != nil {
+	if err := p.openTraces("fairlead-control", o.Tracing); err != nil {
 		return err
 	}
 	defer p.traces.Close()

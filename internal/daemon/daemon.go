@@ -85,7 +85,8 @@ func newProcess(p options.Process) (*process, error) {
 		content, err := os.ReadFile(p.MetricsTokenFile)
 		token := strings.TrimSpace(string(content))
 		if token == "" {
-			return nil, errcode.New(errcode.Invalid, "write a random token to the file", "cannot use --metrics-token-file: %w", cmp.Or(err, errors.New("the file is empty")))
+			return nil, errcode.New(errcode.Invalid, "write a random token to the file",
+				"cannot use --metrics-token-file: %w", cmp.Or(err, errors.New("the file is empty")))
 		}
 		ops.RequireToken(token)
 	}
@@ -94,9 +95,9 @@ func newProcess(p options.Process) (*process, error) {
 
 // openTraces starts to export traces under the given service name, if a collector is configured. The
 // caller must close p.traces.
-func (p *process) openTraces(service string) (err error) {
+func (p *process) openTraces(service string, t options.Tracing) (err error) {
 	p.traces, err = openTracing(tracingConfig{
-		Endpoint: p.OTLPEndpoint, Service: service, Version: p.Version, Log: p.log.With("component", "tracing"), Metrics: p.ops.Registry(),
+		Endpoint: t.OTLPEndpoint, Service: service, Version: p.Version, Log: p.log.With("component", "tracing"), Metrics: p.ops.Registry(),
 	})
 	return err
 }
@@ -151,6 +152,22 @@ func (t *task) stop() error {
 	return t.err
 }
 
+// taskGroup is a list of tasks that stop in the order in which they were started.
+type taskGroup []*task
+
+func (g *taskGroup) start(ctx context.Context, functions ...func(context.Context) error) {
+	for _, f := range functions {
+		*g = append(*g, startTask(ctx, f))
+	}
+}
+
+func (g taskGroup) stop() (err error) {
+	for _, t := range g {
+		err = errors.Join(err, t.stop())
+	}
+	return err
+}
+
 // setCloseOnExec marks all file descriptors above stderr close-on-exec. Otherwise an instance could
 // inherit a pipe and keep its reader waiting indefinitely.
 func setCloseOnExec() error {
@@ -189,9 +206,9 @@ func setGCPercent(percent int) {
 func releaseStartupMemory() { debug.FreeOSMemory() }
 
 // joinConfig returns the join settings of a role that runs in its own process.
-func joinConfig(role identity.Role, j options.Join) enroll.Config {
+func joinConfig(role identity.Role, j options.Join, a options.Attest) enroll.Config {
 	cfg := enroll.Config{Role: role, Name: j.Name, Servers: j.Control, Token: j.Token, TokenFile: j.TokenFile}
-	if a := j.Attest; a.Method != "" {
+	if a.Method != "" {
 		proof := attest.Config{Method: a.Method, TokenFile: a.TokenFile, CABundle: a.CABundle, Servers: j.Control}
 		cfg.Attest = func(hostName string) credential.SignFunc {
 			return proof.Signer(attest.Request{Role: role, Name: j.Name, HostName: hostName})

@@ -42,17 +42,11 @@ type gatewayRole struct {
 
 	federation federation.Holder
 
-	viewTask     *task
-	routeTask    *task
 	serveTask    *task
-	renewTask    *task
-	reportTask   *task
+	tasks        taskGroup            // all others
 	reportConfig gateway.ReportConfig // for sending request outcomes to the leader
-
-	revocations    revocationWatcher
-	revocationTask *task
-	signalTask     *task
-	accessLog      accessLog
+	revocations  revocationWatcher
+	accessLog    accessLog
 
 	acmeConn    https.LeaderConn
 	httpsReport func() *routing.HTTPSReport // nil without HTTPS
@@ -60,20 +54,11 @@ type gatewayRole struct {
 	followSignal func(context.Context) error
 }
 
-type gatewayConfig struct {
-	enroll.Config
-	public, hostListen string        // listen addresses for application traffic and for hosts
-	drainTimeout       time.Duration // how long shutdown waits for in-flight requests
-	proxy              options.Proxy
-	zone               string // empty means no zone preference
-	// onDrained is called during shutdown, once no requests are in flight.
-	onDrained func()
-	listeners options.Listeners
-}
-
-func openGateway(p *process, cfg gatewayConfig) (_ *gatewayRole, err error) {
+// openGateway creates a gateway that joins with cfg, without starting it. onDrained, which may be nil, is
+// called during shutdown, once no requests are in flight.
+func openGateway(p *process, cfg enroll.Config, o options.Gateway, onDrained func()) (_ *gatewayRole, err error) {
 	g := &gatewayRole{p: p}
-	if g.accessLog, err = openAccessLog(cfg.proxy.AccessLog, p.Stdout); err != nil {
+	if g.accessLog, err = openAccessLog(o.Proxy.AccessLog, p.Stdout); err != nil {
 		return nil, errcode.Wrap(errcode.Invalid, "", err)
 	}
 	defer func() {
@@ -89,7 +74,7 @@ func openGateway(p *process, cfg gatewayConfig) (_ *gatewayRole, err error) {
 	if err != nil {
 		return nil, err
 	}
-	listeners, err := g.configureListeners(cfg, dir)
+	listeners, err := g.configureListeners(cfg, o.Listeners, dir)
 	if err != nil {
 		return nil, err
 	}
@@ -99,19 +84,19 @@ func openGateway(p *process, cfg gatewayConfig) (_ *gatewayRole, err error) {
 	// Creating the proxy locks the directory and opens the listeners.
 	session, guard := newSessionID(), rpcauth.Guard{Socket: rpcauth.SocketGatewayHost, Revoked: revoked}
 	g.gateway, err = gateway.New(gateway.Config{
-		Name: cfg.Name, Session: session, Public: cfg.public, HostListen: cfg.hostListen, Dir: dir, Tables: routes, Views: views,
+		Name: cfg.Name, Session: session, Public: o.Listen, HostListen: o.HostListen, Dir: dir, Tables: routes, Views: views,
 		Listeners:   listeners,
 		Regions:     crossregion.Config{State: &g.federation, Credential: g.keys},
 		MTLS:        identity.ServiceClient{Credential: g.keys, Revoked: revoked},
 		ServerCreds: rpcauth.LimitIncompleteMessages(g.keys.TLSServerCredentials(identity.ServerOptions{Revoked: revoked})),
 		ServerOptions: append(guard.ServerOptions(nil),
 			grpc.ChainUnaryInterceptor(validate.Unary), grpc.ChainStreamInterceptor(validate.Stream)),
-		BodyTimeout: cfg.proxy.BodyTimeout, TrustedProxies: cfg.proxy.TrustedProxies,
-		MaxUpgrades: cfg.proxy.MaxUpgrades, AccessLog: g.accessLog.logger,
-		Tracer: p.traces.Tracer(), TraceLimit: cfg.proxy.TraceLimit,
+		BodyTimeout: o.Proxy.BodyTimeout, TrustedProxies: o.Proxy.TrustedProxies,
+		MaxUpgrades: o.Proxy.MaxUpgrades, AccessLog: g.accessLog.logger,
+		Tracer: p.traces.Tracer(), TraceLimit: o.Proxy.TraceLimit,
 		VerifyAssignment: g.keys.VerifyAssignment,
-		PeerName:         peerName, Logger: p.log, Metrics: p.ops.Registry(), Zone: cfg.zone, WrapListener: p.ops.InstrumentListener,
-		Drain: cfg.drainTimeout, ReconnectPeriod: time.Second, OnDrained: cfg.onDrained,
+		PeerName:         peerName, Logger: p.log, Metrics: p.ops.Registry(), Zone: o.Zone, WrapListener: p.ops.InstrumentListener,
+		Drain: o.Drain, ReconnectPeriod: time.Second, OnDrained: onDrained,
 	})
 	if err != nil {
 		return nil, errcode.Wrap(errcode.Invalid, "", err)
@@ -124,7 +109,7 @@ func openGateway(p *process, cfg gatewayConfig) (_ *gatewayRole, err error) {
 	p.listenAddrs.Store(g.gateway.HostAddr().String(), nil)
 	var internalAddress, peerAddress string
 	if addr := g.gateway.Addr(gateway.PeerListener); addr != nil {
-		peerAddress = cmp.Or(cfg.listeners.PeerAdvertise, addr.String())
+		peerAddress = cmp.Or(o.Listeners.PeerAdvertise, addr.String())
 	}
 	if addr := g.gateway.Addr(gateway.InternalListener); addr != nil {
 		internalAddress = addr.String()
@@ -151,8 +136,8 @@ func openGateway(p *process, cfg gatewayConfig) (_ *gatewayRole, err error) {
 		return nil, errors.Join(err, g.gateway.Close())
 	}
 	views.Client = g.views
-	g.reportConfig = gateway.ReportConfig{Server: leader, Dial: controlDialOptions(g.keys, cfg.Servers), Disconnected: g.isIsolated, Zone: cfg.zone}
-	g.enroller = enroll.New(cfg.Config, g.keys, func() bool { return g.routes.Status().Connected }, p.log, p.ops)
+	g.reportConfig = gateway.ReportConfig{Server: leader, Dial: controlDialOptions(g.keys, cfg.Servers), Disconnected: g.isIsolated, Zone: o.Zone}
+	g.enroller = enroll.New(cfg, g.keys, func() bool { return g.routes.Status().Connected }, p.log, p.ops)
 	g.revocations = revocationWatcher{
 		list: revoked, keys: g.keys, servers: cfg.Servers, log: p.log, evictHost: g.gateway.EvictHost,
 	}
@@ -236,13 +221,9 @@ func dialOptions(keys *identity.Keystore, serverRoles ...identity.Role) []grpc.D
 
 // serve starts proxying from cached state and subscribes to updates.
 func (g *gatewayRole) serve(ctx context.Context) {
-	g.revocationTask = startTask(ctx, g.revocations.run)
-	g.signalTask = startTask(ctx, g.followSignal)
+	report := func(ctx context.Context) error { return g.gateway.Report(ctx, g.reportConfig) }
 	g.serveTask = startTask(ctx, g.gateway.Run)
-	g.routeTask = startTask(ctx, g.routes.Run)
-	g.viewTask = startTask(ctx, g.views.Run)
-	g.renewTask = startTask(ctx, g.enroller.Run)
-	g.reportTask = startTask(ctx, func(ctx context.Context) error { return g.gateway.Report(ctx, g.reportConfig) })
+	g.tasks.start(ctx, g.followSignal, report, g.routes.Run, g.views.Run, g.enroller.Run, g.revocations.run)
 }
 
 // stop drains the gateway and, if deregister is set, notifies the control plane that it no longer
@@ -261,7 +242,7 @@ func (g *gatewayRole) stop(deregister bool) error {
 			g.p.log.Warn("cannot notify the control plane that this gateway is stopping; if it will not be restarted, run `fairlead cluster gateways retire NAME`", "error", gerr)
 		}
 	}
-	return errors.Join(err, g.signalTask.stop(), g.reportTask.stop(), g.routeTask.stop(), g.viewTask.stop(), g.renewTask.stop(), g.revocationTask.stop())
+	return errors.Join(err, g.tasks.stop())
 }
 
 // Gateway runs a gateway until ctx is done.
@@ -270,7 +251,7 @@ func (Roles) Gateway(ctx context.Context, o options.Gateway) (err error) {
 	if err != nil {
 		return err
 	}
-	if err := p.openTraces("fairlead-gateway"); err != nil {
+	if err := p.openTraces("fairlead-gateway", o.Tracing); err != nil {
 		return err
 	}
 	defer p.traces.Close()
@@ -284,10 +265,7 @@ func (Roles) Gateway(ctx context.Context, o options.Gateway) (err error) {
 	if err := checkListeners(o.Listeners, o.Proxy); err != nil {
 		return err
 	}
-	g, err := openGateway(p, gatewayConfig{
-		Config: joinConfig(identity.Gateway, o.Join), listeners: o.Listeners,
-		public: o.Listen, hostListen: o.HostListen, drainTimeout: o.Drain, proxy: o.Proxy, zone: o.Zone,
-	})
+	g, err := openGateway(p, joinConfig(identity.Gateway, o.Join, o.Attest), o, nil)
 	if err != nil {
 		return err
 	}

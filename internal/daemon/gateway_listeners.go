@@ -8,6 +8,7 @@ import (
 	"github.com/caddyserver/certmagic"
 
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
+	"github.com/fairlead-platform/fairlead/internal/base/identity/enroll"
 	"github.com/fairlead-platform/fairlead/internal/base/validate"
 	"github.com/fairlead-platform/fairlead/internal/daemon/options"
 	"github.com/fairlead-platform/fairlead/internal/gateway"
@@ -50,8 +51,7 @@ func newCertificateManager(o options.Listeners, cfg https.Config, acmeCfg https.
 
 // configureListeners returns the configuration of the optional listeners. For HTTPS it also sets
 // g.httpsReport.
-func (g *gatewayRole) configureListeners(cfg gatewayConfig, dir string) (gateway.ListenerConfig, error) {
-	o := cfg.listeners
+func (g *gatewayRole) configureListeners(cfg enroll.Config, o options.Listeners, dir string) (gateway.ListenerConfig, error) {
 	out := gateway.ListenerConfig{
 		Internal: o.InternalListen, Peer: o.PeerListen, HTTPS: o.HTTPS, Redirect: o.HTTPSRedirect, ProxyProtocol: o.ProxyProtocol,
 	}

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"net/netip"
-	"time"
 
 	"google.golang.org/grpc"
 
@@ -20,30 +19,18 @@ import (
 
 // hostRole runs a host and renews its certificate.
 type hostRole struct {
-	p         *process
-	name      string
-	keys      *identity.Keystore
-	host      *host.Host
-	enroller  *enroll.Enroller
-	runTask   *task
-	renewTask *task
-
-	revocations    revocationWatcher
-	revocationTask *task
+	p           *process
+	name        string
+	keys        *identity.Keystore
+	host        *host.Host
+	enroller    *enroll.Enroller
+	runTask     *task
+	tasks       taskGroup // all others
+	revocations revocationWatcher
 }
 
-type hostConfig struct {
-	enroll.Config
-	options.Instances
-	zone               string
-	insecureRegistries []string
-	sharedLogins       []string
-	advertise          netip.Addr    // address at which gateways reach the instances
-	keepInstances      bool          // leave instances running on shutdown
-	drainTimeout       time.Duration // how long shutdown waits for instances to move
-}
-
-func openHost(p *process, cfg hostConfig) (*hostRole, error) {
+// openHost creates a host that joins with cfg, without starting it. Gateways reach its instances at advertise.
+func openHost(p *process, cfg enroll.Config, advertise netip.Addr, o options.Host) (*hostRole, error) {
 	h := &hostRole{p: p, name: cfg.Name}
 	dir := p.roleDir(cfg.Role, cfg.Name)
 	var err error
@@ -56,30 +43,30 @@ func openHost(p *process, cfg hostConfig) (*hostRole, error) {
 	}
 	h.revocations = revocationWatcher{list: issuer.Revoked, keys: h.keys, servers: cfg.Servers, log: p.log, quiet: true}
 	h.host, err = host.New(host.Config{
-		Name: cfg.Name, Zone: cfg.zone, Dir: dir, Control: cfg.Servers, DialControl: dialOptions(h.keys, identity.Control),
+		Name: cfg.Name, Zone: o.Zone, Dir: dir, Control: cfg.Servers, DialControl: dialOptions(h.keys, identity.Control),
 		Identities: issuer, ViewServers: cfg.Servers,
-		Images:   host.ImageConfig{Registry: image.Client{Insecure: cfg.insecureRegistries, SharedLogins: cfg.sharedLogins}, CacheBytes: cfg.ImageCacheBytes},
-		UIDFirst: cfg.UIDs.First, UIDLast: cfg.UIDs.Last, MemoryBytes: cfg.MemoryBytes, InstanceDir: cfg.InstanceDir,
-		PortFirst: int(cfg.Ports.First), PortLast: int(cfg.Ports.Last), Volumes: cfg.Volumes,
+		Images:   host.ImageConfig{Registry: image.Client{Insecure: o.InsecureRegistries, SharedLogins: o.SharedLogins}, CacheBytes: o.ImageCacheBytes},
+		UIDFirst: o.UIDs.First, UIDLast: o.UIDs.Last, MemoryBytes: o.MemoryBytes, InstanceDir: o.InstanceDir,
+		PortFirst: int(o.Ports.First), PortLast: int(o.Ports.Last), Volumes: o.Volumes,
 		DialGateway: func(name string) []grpc.DialOption {
 			named := identity.NamedClientCredentials(h.keys, identity.Gateway, name)
 			return append(dialOptions(h.keys, identity.Gateway), grpc.WithTransportCredentials(named))
 		},
-		Version: "fairlead host " + p.Version, Metrics: p.ops.Registry(), Advertise: cfg.advertise, KeepInstances: cfg.keepInstances, LeaveTimeout: cfg.drainTimeout, Logger: p.log,
+		Version: "fairlead host " + p.Version, Metrics: p.ops.Registry(), Advertise: advertise,
+		KeepInstances: o.KeepInstances, LeaveTimeout: o.DrainTimeout, Logger: p.log,
 	})
 	if err != nil {
 		return nil, err
 	}
 	p.ops.AddCheck("disk of host "+cfg.Name, h.host.Health)
-	h.enroller = enroll.New(cfg.Config, h.keys, h.host.Connected, p.log, p.ops)
+	h.enroller = enroll.New(cfg, h.keys, h.host.Connected, p.log, p.ops)
 	return h, nil
 }
 
 // serve starts the host, which takes over any instances that its previous process left running.
 func (h *hostRole) serve(ctx context.Context) {
 	h.runTask = startTask(ctx, h.host.Run)
-	h.renewTask = startTask(ctx, h.enroller.Run)
-	h.revocationTask = startTask(ctx, h.revocations.run)
+	h.tasks.start(ctx, h.enroller.Run, h.revocations.run)
 }
 
 // stop shuts down the host and, unless keepInstances is set or the process is restarting, its instances.
@@ -87,7 +74,7 @@ func (h *hostRole) stop() error {
 	if h.p.restarting.Load() {
 		h.host.KeepInstances()
 	}
-	return errors.Join(h.runTask.stop(), h.renewTask.stop(), h.revocationTask.stop())
+	return errors.Join(h.runTask.stop(), h.tasks.stop())
 }
 
 // Host runs a host until ctx is done.
@@ -112,10 +99,7 @@ func (Roles) Host(ctx context.Context, o options.Host) (err error) {
 	if err := checkListenable(listenFlag{"--ops", o.Ops}); err != nil {
 		return err
 	}
-	h, err := openHost(p, hostConfig{
-		Config: joinConfig(identity.Host, o.Join), insecureRegistries: o.InsecureRegistries, sharedLogins: o.SharedLogins, Instances: o.Instances,
-		zone: o.Zone, advertise: advertise, keepInstances: o.KeepInstances, drainTimeout: o.DrainTimeout,
-	})
+	h, err := openHost(p, joinConfig(identity.Host, o.Join, options.Attest{}), advertise, o)
 	if err != nil {
 		return err
 	}

@@ -29,7 +29,7 @@ type outputs struct {
 	xdsListeners []net.Listener
 	dns          *dns.Server // nil without --dns
 	addresses    []string    // for the startup message
-	tasks        []*task
+	tasks        taskGroup
 }
 
 // outputsConfig holds the parts of the xDS and DNS servers that differ between agents and relays.
@@ -132,13 +132,13 @@ func (o *outputs) serve(ctx context.Context) {
 	if o == nil {
 		return
 	}
-	o.tasks = append(o.tasks, startTask(ctx, o.hub.Run))
+	o.tasks.start(ctx, o.hub.Run)
 	for _, l := range o.xdsListeners {
-		o.tasks = append(o.tasks, startTask(ctx, func(context.Context) error { return serveError("xDS", o.grpc.Serve(l)) }))
+		o.tasks.start(ctx, func(context.Context) error { return serveError("xDS", o.grpc.Serve(l)) })
 	}
 	o.xdsListeners = nil // the server closes them
 	if o.dns != nil {
-		o.tasks = append(o.tasks, startTask(ctx, o.dns.Run))
+		o.tasks.start(ctx, o.dns.Run)
 	}
 }
 
@@ -162,8 +162,5 @@ func (o *outputs) stop() error {
 	if o.dns != nil {
 		errs = append(errs, o.dns.Close())
 	}
-	for _, t := range o.tasks {
-		errs = append(errs, t.stop())
-	}
-	return errors.Join(errs...)
+	return errors.Join(append(errs, o.tasks.stop())...)
 }

@@ -79,7 +79,7 @@ func (Roles) Prober(ctx context.Context, o options.Prober) (err error) {
 	if err := checkListenable(listenFlag{"--ops", o.Ops}); err != nil {
 		return err
 	}
-	r, err := openProber(p, joinConfig(identity.Prober, o.Join), o.Zone)
+	r, err := openProber(p, joinConfig(identity.Prober, o.Join, o.Attest), o.Zone)
 	if err != nil {
 		return err
 	}

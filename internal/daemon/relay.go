@@ -27,25 +27,23 @@ import (
 
 // relayRole runs a relay, which passes the control plane's endpoint updates on to clients.
 type relayRole struct {
-	p              *process
-	lock           *os.File
-	keys           *identity.Keystore
-	revoked        *identity.RevocationList
-	revocations    revocationWatcher
-	revocationTask *task
-	relay          *relay.Relay
-	enroller       *enroll.Enroller
-	listener       net.Listener
-	grpc           *grpc.Server
-	outputs        *outputs      // nil without --xds and --dns
-	drainTimeout   time.Duration // how long shutdown waits for subscribers to move
-	upstreamTask   *task
-	serveTask      *task
-	renewTask      *task
+	p            *process
+	lock         *os.File
+	keys         *identity.Keystore
+	revoked      *identity.RevocationList
+	revocations  revocationWatcher
+	relay        *relay.Relay
+	enroller     *enroll.Enroller
+	listener     net.Listener
+	grpc         *grpc.Server
+	outputs      *outputs      // nil without --xds and --dns
+	drainTimeout time.Duration // how long shutdown waits for subscribers to move
+	serveTask    *task
+	tasks        taskGroup // all others
 }
 
 func openRelay(p *process, o options.Relay) (*relayRole, error) {
-	cfg := joinConfig(identity.Relay, o.Join)
+	cfg := joinConfig(identity.Relay, o.Join, o.Attest)
 	dir := p.roleDir(cfg.Role, cfg.Name)
 	r := &relayRole{p: p, drainTimeout: o.Drain}
 	var err error
@@ -66,7 +64,8 @@ func openRelay(p *process, o options.Relay) (*relayRole, error) {
 	// The relay serves persisted views until it connects to the control plane.
 	r.relay, err = relay.Open(relay.Config{
 		Name: cfg.Name, Session: newSessionID(), Library: "fairlead relay " + p.Version, Address: advertiseAddr(o.Advertise, r.listener.Addr().String()),
-		Dir: dir, Servers: cfg.Servers, Dial: controlDialOptions(r.keys, cfg.Servers), Peer: peerRole, ReporterID: reporterID, Log: p.log.With("component", "relay"),
+		Dir: dir, Servers: cfg.Servers, Dial: controlDialOptions(r.keys, cfg.Servers), Peer: peerRole,
+		ReporterID: reporterID, Log: p.log.With("component", "relay"),
 		OldRootClients: r.keys.OldRootClients,
 	})
 	if err != nil {
@@ -123,26 +122,24 @@ func (r *relayRole) serve(ctx context.Context) {
 		grpc.ChainUnaryInterceptor(validate.Unary),
 		grpc.ChainStreamInterceptor(validate.Stream))...)
 	r.relay.Register(r.grpc)
-	r.revocationTask = startTask(ctx, r.revocations.run)
-	r.upstreamTask = startTask(ctx, r.relay.Run)
+	r.tasks.start(ctx, r.relay.Run, r.enroller.Run, r.revocations.run)
 	r.serveTask = startTask(ctx, func(context.Context) error {
 		return serveError("subscribers", r.grpc.Serve(r.p.ops.InstrumentListener(r.listener, "relay")))
 	})
-	r.renewTask = startTask(ctx, r.enroller.Run)
 	r.outputs.serve(ctx)
 }
 
 // stop shuts the relay down. It stays connected to the control plane while its clients move
 // elsewhere, so that the control plane learns of the shutdown.
 func (r *relayRole) stop() error {
-	if r.upstreamTask == nil {
+	if r.serveTask == nil {
 		return errors.Join(r.outputs.stop(), r.listener.Close(), r.lock.Close())
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), r.drainTimeout)
 	defer cancel()
 	r.relay.Drain(ctx)
 	r.grpc.Stop()
-	return errors.Join(r.outputs.stop(), r.serveTask.stop(), r.upstreamTask.stop(), r.renewTask.stop(), r.revocationTask.stop(), r.lock.Close())
+	return errors.Join(r.outputs.stop(), r.serveTask.stop(), r.tasks.stop(), r.lock.Close())
 }
 
 // Relay runs a relay, which passes endpoint updates on to clients, until ctx is done.

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"net/netip"
 	"os"
 	"slices"
 	"strings"
@@ -40,7 +41,7 @@ func (Roles) Up(ctx context.Context, o options.Up) (err error) {
 	if err != nil {
 		return err
 	}
-	if err := p.openTraces("fairlead"); err != nil {
+	if err := p.openTraces("fairlead", o.Tracing); err != nil {
 		return err
 	}
 	defer p.traces.Close()
@@ -120,7 +121,8 @@ func (lc *localCluster) checkOptions() error {
 	if err := checkOutputs(lc.opts.Outputs, xdsLocal); err != nil {
 		return err
 	}
-	return checkListenable(listenFlag{"--api", lc.opts.API}, listenFlag{"--ops", lc.opts.Ops}, listenFlag{"--gateway", lc.opts.Gateway}, listenFlag{"--host-listen", lc.opts.HostListen})
+	return checkListenable(listenFlag{"--api", lc.opts.API}, listenFlag{"--ops", lc.opts.Ops},
+		listenFlag{"--gateway", lc.opts.Gateway}, listenFlag{"--host-listen", lc.opts.HostListen})
 }
 
 func hostNameForZone(zone string) string { return "host-" + zone }
@@ -145,22 +147,19 @@ func (lc *localCluster) awaitLeadership(ctx context.Context) error {
 
 // open creates the gateway, hosts and probers without starting them.
 func (lc *localCluster) open() error {
+	o := lc.opts
+	gateway := options.Gateway{Listen: o.Gateway, HostListen: o.HostListen, Drain: o.Drain, Listeners: o.Listeners, Proxy: o.Proxy}
+	// Stop the hosts after requests have drained but while the gateway is still connected, because
+	// hosts wait for it to release their instances.
 	var err error
-	lc.gateway, err = openGateway(lc.p, gatewayConfig{
-		Config: lc.member(identity.Gateway, localGatewayName), listeners: lc.opts.Listeners,
-		public: lc.opts.Gateway, hostListen: lc.opts.HostListen, drainTimeout: lc.opts.Drain, proxy: lc.opts.Proxy,
-		// Stop the hosts after requests have drained but while the gateway is still connected, because
-		// hosts wait for it to release their instances.
-		onDrained: func() { lc.stopHosts() },
-	})
+	lc.gateway, err = openGateway(lc.p, lc.member(identity.Gateway, localGatewayName), gateway, func() { lc.stopHosts() })
 	if err != nil {
 		return err
 	}
 	for _, zone := range lc.opts.Zones {
-		h, err := openHost(lc.p, hostConfig{
-			insecureRegistries: lc.opts.InsecureRegistries, sharedLogins: lc.opts.SharedLogins,
-			Instances: lc.opts.Instances,
-			Config:    lc.member(identity.Host, hostNameForZone(zone)), zone: zone, keepInstances: lc.opts.KeepInstances,
+		h, err := openHost(lc.p, lc.member(identity.Host, hostNameForZone(zone)), netip.Addr{}, options.Host{
+			Instances: o.Instances, Zone: zone, KeepInstances: o.KeepInstances,
+			InsecureRegistries: o.InsecureRegistries, SharedLogins: o.SharedLogins,
 		})
 		if err != nil {
 			return err

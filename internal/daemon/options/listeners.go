@@ -4,16 +4,17 @@ import "errors"
 
 // Listeners configures a gateway's optional listeners.
 type Listeners struct {
-	InternalListen    string // listen address that also reaches cluster-local services
-	HTTPS             string // listen address for TLS
-	HTTPSRedirect     bool
-	TLSCerts, TLSKeys []string // PEM files, paired by position
-	ACMEEmail         string   // empty disables ACME
-	ACMECA            string   // directory URL; empty selects Let's Encrypt
-	ACMECARoot        string   // PEM file; empty selects the system's roots
-	ProxyProtocol     bool
-	PeerListen        string // listen address for the gateways of other regions
-	PeerAdvertise     string // the address that those gateways dial, if it differs
+	InternalListen string   `name:"internal-listen" placeholder:"ADDR" help:"Listen address that also reaches cluster-local services. Clients are not authenticated, so use a private network."`
+	HTTPS          string   `name:"https" placeholder:"ADDR" help:"Listen address for HTTPS, such as :443. Requires --tls-cert or --acme-email."`
+	HTTPSRedirect  bool     `name:"https-redirect" help:"Redirect HTTP requests to HTTPS if their host name has a certificate."`
+	TLSCerts       []string `name:"tls-cert" sep:"none" placeholder:"FILE" help:"PEM certificate chain, reloaded when it changes. May be repeated."`
+	TLSKeys        []string `name:"tls-key" sep:"none" placeholder:"FILE" help:"PEM private key for each --tls-cert, in the same order."`
+	ACMEEmail      string   `name:"acme-email" placeholder:"EMAIL" help:"Obtain certificates for public host names by ACME, with this contact address. This accepts the CA's terms of service."`
+	ACMECA         string   `name:"acme-ca" placeholder:"URL" help:"Directory URL of the ACME CA. Default: Let's Encrypt."`
+	ACMECARoot     string   `name:"acme-ca-root" placeholder:"FILE" help:"PEM root certificates with which to verify --acme-ca. Default: the system's."`
+	ProxyProtocol  bool     `name:"proxy-protocol" help:"Accept PROXY protocol headers (v1 and v2) from --trusted-proxy networks."`
+	PeerListen     string   `name:"peer-listen" placeholder:"ADDR" help:"Listen address for requests from the gateways of peer regions, which use mutual TLS."`
+	PeerAdvertise  string   `name:"peer-advertise" placeholder:"HOST:PORT" help:"Address at which peer regions reach --peer-listen. Default: that address, with this machine's IP in place of a wildcard."`
 }
 
 // Check returns an error if an option lacks another that it depends on.

@@ -1,5 +1,5 @@
 // Package options holds the settings that the command line passes to each daemon role, so that
-// neither package has to import the other.
+// neither package has to import the other. A field with a help tag is itself a flag.
 package options
 
 import (
@@ -30,16 +30,19 @@ func DefaultDataDir(getenv func(string) string, uid int) string {
 
 // Process contains the options common to all roles.
 type Process struct {
-	Data           string // data directory
-	Stdout, Stderr io.Writer
-	Version        string
-	LogLevel       string // debug, info, warn or error
-	LogFormat      string // text or json
-	Pprof          bool   // serve pprof on the metrics address
-	// MetricsTokenFile, if set, holds the bearer token that metrics and profiles require.
-	MetricsTokenFile string
-	// OTLPEndpoint is the URL of a trace collector. Only gateways and the control plane use it.
-	OTLPEndpoint string
+	Data           string    `kong:"-"` // data directory
+	Stdout, Stderr io.Writer `kong:"-"`
+	Version        string    `kong:"-"`
+
+	LogLevel         string `name:"log-level" enum:"debug,info,warn,error" default:"info" help:"Minimum log level: ${enum}."`
+	LogFormat        string `name:"log-format" enum:"text,json" default:"text" help:"Format of logs on standard error: ${enum}."`
+	Pprof            bool   `name:"pprof" help:"Serve /debug/pprof/ to anyone who can reach --ops, including local instances."`
+	MetricsTokenFile string `name:"metrics-token-file" placeholder:"FILE" help:"Require the bearer token in this file for /metrics, which names services."`
+}
+
+// Tracing selects the trace collector of a gateway or the control plane.
+type Tracing struct {
+	OTLPEndpoint string `name:"otlp-endpoint" placeholder:"URL" help:"Send OpenTelemetry traces to this collector, such as http://127.0.0.1:4318. Default: OTEL_EXPORTER_OTLP_ENDPOINT, or no tracing."`
 }
 
 // SecretKey selects the key that encrypts secrets in the store.
@@ -111,8 +114,8 @@ type Range struct{ First, Last uint32 }
 
 // Outputs holds the addresses on which an agent, a relay or `fairlead up` serves other protocols.
 type Outputs struct {
-	XDS []string // HOST:PORT or unix:PATH
-	DNS string   // HOST:PORT, for both UDP and TCP
+	XDS []string `name:"xds" placeholder:"ADDR" help:"Serve xDS to Envoy and gRPC clients. A relay uses mutual TLS on HOST:PORT; other roles take a loopback address or unix:PATH. May be repeated."`
+	DNS string   `name:"dns" placeholder:"ADDR" help:"Serve the DNS zone fairlead.internal on this UDP and TCP address."`
 }
 
 // Enabled reports whether any address is set.
@@ -121,6 +124,7 @@ func (o Outputs) Enabled() bool { return len(o.XDS) > 0 || o.DNS != "" }
 // Up configures `fairlead up`. Port 0 in an address selects a free port.
 type Up struct {
 	Process
+	Tracing
 	Instances
 	Listeners
 	ControlPlane
@@ -135,35 +139,39 @@ type Up struct {
 // Control configures `fairlead control`.
 type Control struct {
 	Process
+	Tracing
 	ControlPlane
 	API, Ops string // listen addresses for the API and for health checks and metrics
 }
 
 // Join contains the options that a process needs to join the cluster.
 type Join struct {
-	Name      string
-	Control   []string // addresses of the control-plane replicas
-	Token     string   // single-use join token
-	TokenFile string   // file that holds the token; reread on each attempt
-	Attest    Attest
+	Name      string   `name:"name" placeholder:"NAME" help:"Name that identifies this process in the cluster. Required, except with --attest, where it defaults to the pod name or AWS session name."`
+	Control   []string `name:"control" placeholder:"ADDR" default:"127.0.0.1:7700" help:"Addresses of the control-plane replicas. Default: ${default}."`
+	Token     string   `name:"token" env:"FAIRLEAD_TOKEN" placeholder:"TOKEN" help:"Join token. Needed only on first start."`
+	TokenFile string   `name:"token-file" placeholder:"FILE" help:"File containing the join token. It is reread on each attempt."`
 }
 
 // Attest selects joining through a binding instead of with a token.
 type Attest struct {
-	Method    string // "kubernetes:SOURCE" or "aws"; empty selects a join token
-	TokenFile string // the service-account token
-	CABundle  string // file with the control plane's CA certificate
+	Method    string `name:"attest" env:"FAIRLEAD_ATTEST" placeholder:"METHOD" help:"Obtain the identity from a binding, with kubernetes:SOURCE or aws. See 'fairlead get bindings'."`
+	TokenFile string `name:"attest-token-file" env:"FAIRLEAD_ATTEST_TOKEN_FILE" placeholder:"FILE" default:"/var/run/secrets/fairlead/token" help:"Service-account token with the audience fairlead. It is reread on each attempt. Default: ${default}."`
+	CABundle  string `name:"ca-bundle" env:"FAIRLEAD_CA_BUNDLE" placeholder:"FILE" help:"The control plane's CA certificate (ca.crt in its data directory). Required with --attest."`
 }
 
 // Gateway configures `fairlead gateway`.
 type Gateway struct {
-	Process
-	Listeners
 	Join
-	Listen, HostListen, Ops string        // listen addresses for traffic, hosts and metrics
-	Zone                    string        // empty means no zone preference
-	Drain                   time.Duration // shutdown grace period for requests
-	Proxy                   Proxy
+	Attest Attest `embed:""`
+	Listeners
+	Proxy
+	Tracing
+	Listen     string        `name:"listen" placeholder:"ADDR" default:"127.0.0.1:8080" help:"Listen address for application traffic. Default: ${default}."`
+	HostListen string        `name:"host-listen" placeholder:"ADDR" default:"127.0.0.1:7702" help:"Listen address for connections from hosts. Every host must be able to reach it. Default: ${default}."`
+	Ops        string        `name:"ops" placeholder:"ADDR" default:"127.0.0.1:7703" help:"Listen address for /healthz, /readyz and /metrics. Default: ${default}."`
+	Zone       string        `name:"zone" env:"FAIRLEAD_ZONE" placeholder:"ZONE" help:"Zone of the gateway. If set, instances in the same zone are preferred."`
+	Drain      time.Duration `name:"drain" default:"30s" help:"How long shutdown waits for in-flight requests."`
+	Process
 }
 
 // Host configures `fairlead host`.
@@ -185,10 +193,11 @@ type Host struct {
 
 // Prober configures `fairlead prober`.
 type Prober struct {
-	Process
 	Join
-	Zone string
-	Ops  string // listen address for health checks and metrics
+	Attest Attest `embed:""`
+	Zone   string `name:"zone" env:"FAIRLEAD_ZONE" placeholder:"ZONE" help:"Zone whose instances this prober checks. Default: the zone named default."`
+	Ops    string `name:"ops" placeholder:"ADDR" default:"127.0.0.1:7705" help:"Listen address for /healthz, /readyz and /metrics. Default: ${default}."`
+	Process
 }
 
 // Agent configures `fairlead agent`.
@@ -196,6 +205,7 @@ type Agent struct {
 	Process
 	XDSPlaintext bool // serve xDS without TLS on any address, not only to local clients
 	Join
+	Attest Attest
 	Outputs
 	// IdentityDir holds an existing certificate and key, which are used instead of a join token.
 	IdentityDir string
@@ -211,11 +221,14 @@ type Agent struct {
 
 // Relay configures `fairlead relay`.
 type Relay struct {
-	Process
 	Join
+	Attest Attest `embed:""`
 	Outputs
-	Listen, Advertise, Ops string        // addresses: to bind, to give to clients, and for metrics
-	Drain                  time.Duration // how long shutdown waits for subscribers to move
+	Listen    string        `name:"listen" placeholder:"ADDR" default:"127.0.0.1:7710" help:"Listen address for clients, which fetch endpoints and report request results. Default: ${default}."`
+	Advertise string        `name:"advertise" placeholder:"ADDR" help:"Address to advertise to clients. Default: the listen address."`
+	Ops       string        `name:"ops" placeholder:"ADDR" default:"127.0.0.1:7707" help:"Listen address for /healthz, /readyz and /metrics. Default: ${default}."`
+	Drain     time.Duration `name:"drain-timeout" default:"60s" help:"How long shutdown waits for clients to move to other relays. 0 disconnects them immediately. Default: ${default}."`
+	Process
 }
 
 // SocketName is the name of the API socket in the data directory.
