@@ -222,6 +222,8 @@ type Diagnostics interface {
 
 // API holds one handler per RPC service, and the components that the daemon also calls directly.
 type API struct {
+	// Queues must be run on the leader.
+	Queues        *taskqueue.Handler
 	Artifacts     *artifact.Store
 	Enrollment    *enrollment.Service
 	Registry      *RegistryAPI
@@ -277,12 +279,8 @@ func New(c Config) *API {
 		},
 	}
 	writer := &desired.Writer{Store: c.Store, State: reader, Artifacts: a.Artifacts, MinReady: c.MinReady, Secrets: c.Secrets, Registry: c.ImageRegistry}
-	writer.EnsureQueue = func(ctx context.Context, name string) error {
-		return c.Store.BeforeCommit(ctx, func(ctx context.Context) error {
-			_, err := c.Queues.Ensure(audit.Detach(ctx), taskqueue.Spec{Name: name})
-			return err
-		})
-	}
+	a.Queues = &taskqueue.Handler{Queues: c.Queues, DB: c.Store, IfUnused: writer.IfQueueUnused}
+	writer.EnsureQueue = a.Queues.Ensure
 	challenges := &lease.Verifier{AllowLoopback: c.AllowLoopback, IsOwnAddress: c.IsOwnAddress, Log: a.log}
 	health := &healthReader{state: reader, leader: c.Leader, discovery: c.Discovery}
 
@@ -327,7 +325,7 @@ func New(c Config) *API {
 		db: c.Store, state: reader, writer: writer, settings: stored, sources: c.Sources,
 		discovery: c.Discovery, views: c.Views, access: access, failover: failover,
 	})
-	resource.Register(a.Kinds, taskqueue.KindResource, taskqueue.Handler{Queues: c.Queues, DB: c.Store, IfUnused: writer.IfQueueUnused})
+	resource.Register(a.Kinds, taskqueue.KindResource, a.Queues)
 	resource.Register(a.Kinds, defaultaccess.Kind, a.DefaultAccess)
 	a.backups = c.Backups
 	a.identity = &identityAPI{enrollment: a.Enrollment}

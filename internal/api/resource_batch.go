@@ -204,26 +204,21 @@ func (b *batch) apply(req *pb.ApplyResourcesRequest) (*pb.ApplyResourcesResponse
 	return out, nil
 }
 
-// declaredIn returns KIND/NAME for everything in a request, or an error if one appears twice.
+// declaredIn returns KIND/NAME for everything that a request declares, or an error if one appears twice.
 func declaredIn(req *pb.ApplyResourcesRequest) (map[string]bool, error) {
-	var all []string
 	for _, r := range req.GetResources() {
-		k, _ := apikind.SpecOf(r)
-		if k == nil {
+		if k, _ := apikind.SpecOf(r); k == nil {
 			return nil, errcode.New(errcode.Invalid, "set one of the fields of spec", "the resource %.80q has no kind", r.GetName())
 		}
-		all = append(all, k.GetName()+"/"+resourceName(k, r.GetName()))
-	}
-	secrets := append(convertAll(req.GetSecrets(), (*pb.SetSecretRequest).GetName), req.GetKeptSecrets()...)
-	workloads := append(convertAll(req.GetJobs(), (*pb.DeployJobRequest).GetJob), convertAll(req.GetDeploys(), (*pb.DeployRequest).GetService)...)
-	for kind, names := range map[string][]string{resource.SecretMember: secrets, resource.WorkloadMember: workloads} {
-		all = append(all, convertAll(names, func(name string) string { return kind + "/" + name })...)
 	}
 	declared := map[string]bool{}
-	for _, key := range all {
+	for _, key := range apikind.Declared(req) {
 		if declared[key] {
 			return nil, errcode.New(errcode.Invalid, "", "%.160s is declared twice", key)
 		}
+		declared[key] = true
+	}
+	for _, key := range req.GetKeep() {
 		declared[key] = true
 	}
 	return declared, nil
@@ -361,11 +356,13 @@ func (b *batch) prune(set string, declared map[string]bool, force bool) (results
 			continue
 		case code == errcode.Conflict && (r.Kind == resource.SecretMember || r.Kind == "Queue") && !errcode.HasReason(err, taskqueue.ReasonQueueNotEmpty):
 			r.Action, r.Notes = pb.ResourceResult_ACTION_KEPT, conditionsProto(alert.List{alert.New("InUse", "{error}. Prune again later.", err)})
-		case code == errcode.Forbidden: // anyone can name any set, so the error does not name its members
-			return nil, &errcode.Error{
-				Code: code, Reason: errcode.ReasonPermissionDenied, Hint: "name another set with --set, or ask an administrator to prune this one",
-				Message: fmt.Sprintf("cannot prune the set %s: %s may not delete one of its objects of the kind %s", set, b.user.name, r.Kind),
-			}
+		case code == errcode.Forbidden: // anyone can name any set, so this must neither block it nor reveal the name
+			note := alert.New("NotPermitted", "The set has an object of this kind that {user} may not delete.", b.user.name)
+			results = append(results, &pb.ResourceResult{Kind: r.Kind, Action: pb.ResourceResult_ACTION_KEPT, Notes: conditionsProto(alert.List{note})})
+			continue
+		case !force && strings.Contains(errcode.HintOf(err), "--force"):
+			hint := fmt.Sprintf("to prune it anyway, add --yes; for other options, first run `fairlead delete %s/%s`", strings.ToLower(r.Kind), r.Name)
+			return nil, errcode.New(code, hint, "cannot prune %w", err).WithReason(errcode.ReasonOf(err))
 		case err != nil:
 			return nil, fmt.Errorf("cannot prune %w", err)
 		case hasData:

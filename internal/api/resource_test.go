@@ -348,6 +348,21 @@ func TestResources_MergeKeepsWhatOthersHaveSet(t *testing.T) {
 	}
 }
 
+func TestResources_MergeRemovesOnlyTheFieldsOfItsOwnSet(t *testing.T) {
+	w := newResourceFixture(t)
+	const health, callers = `"health": {"ramp": 120}`, `"policy": {"allowedCallers": ["service/web"]}`
+	for _, step := range []struct{ set, spec, want string }{
+		{"platform", callers, callers},
+		{"app", health, health + "," + callers},
+		{"app", "", callers},
+		{"", "", callers},
+		{"platform/file.yaml", health, health},
+	} {
+		w.mustApply(resources(`{"name": "pay", "service": {`+step.spec+`}}`), `"merge": true, "set": "`+step.set+`"`)
+		w.expectSpec("service/pay", "{"+step.want+"}")
+	}
+}
+
 func TestResources_RepairingOneSettingKeepsTheOthers(t *testing.T) {
 	w := newResourceFixture(t)
 	const health, others = `"health": {"ramp": 120}`, `"policy": {"allowedCallers": ["service/web"]}, "endpoints": [{"address": "a.example:1"}]`
@@ -410,8 +425,12 @@ func TestResources_PruneRefusals(t *testing.T) {
 			w.mustApply(`"set": "a"`, tc.created)
 			_, _ = w.config.Queues.Publish(w.ctx, taskqueue.Ref{Name: "mail"}, taskqueue.Batch{Payloads: []json.RawMessage{[]byte("1")}})
 			before, prune := w.state(), `"set": "a", "prune": true, `+resources(tc.declared)
-			_, err := w.as(tc.grant).apply(prune, fmt.Sprint(`"force": `, tc.want == errcode.Forbidden))
-			if errcode.CodeOf(err) != tc.want || strings.Contains(err.Error(), "classified") || w.state() != before {
+			if tc.want == errcode.Forbidden { // the rest is applied, or anyone could block a set by adding to it
+				got := w.as(tc.grant).mustApply(prune, `"force": true`)
+				if !strings.Contains(got, "kept") || strings.Contains(got, "classified") || strings.Contains(got, "delet") {
+					t.Errorf("results = %s, want an object kept, without its name", got)
+				}
+			} else if _, err := w.as(tc.grant).apply(prune); errcode.CodeOf(err) != tc.want || w.state() != before {
 				t.Errorf("error = %v, want %s and no change", err, tc.want)
 			}
 			if got := w.mustApply(prune, `"force": true`); !strings.Contains(got, " delet") {
@@ -565,4 +584,16 @@ func TestResources_ReadsOnTheLeaderDoNotReachTheStore(t *testing.T) {
 			t.Errorf("%s: read %q from the store; error %v", k, got, err)
 		}
 	}
+}
+
+func TestResources_PrivateRevisionStaysPrivateUntilItIsReplaced(t *testing.T) {
+	w := newResourceFixture(t)
+	w.mustApply(payDeploy, resources(`{"name": "pay-api", "service": {"policy": {"allowedCallers": ["service/web"]}}}`), `"merge": true`)
+	w.put(service.KindRevision.Name, "pay-api-00001", service.Revision{Name: "pay-api-00001", Service: "pay-api", Number: 1, Digest: "older"})
+	w.put(service.KindCatalog.Name, "pay-api", service.Catalog{Service: "pay-api", Latest: "pay-api-00001"})
+	open, before := resources(`{"name": "pay-api", "service": {}}`)+`, "merge": true`, w.state()
+	if _, err := w.apply(open); !errcode.HasReason(err, "ReleasePending") || w.state() != before {
+		t.Errorf("error = %v, want ReleasePending and no change", err)
+	}
+	w.expectApply("Service/pay-api updated", open, `"force": true`)
 }

@@ -207,6 +207,11 @@ func (h *serviceSettings) Apply(ctx context.Context, c *settingsChange) error {
 		return errcode.New(errcode.Invalid, "to keep it public, first run `fairlead expose "+c.Name+"`; to make it private, add --force",
 			"gateways would stop serving %s, because they cannot check allowed callers", c.Name)
 	}
+	if before.Visibility != routing.Public && after.Visibility == routing.Public && c.Merge && !c.Force {
+		if err := h.checkReleased(ctx, c.Name); err != nil {
+			return err
+		}
+	}
 	if before.Reason != after.Reason || !proto.Equal(c.Old.GetExposure(), c.New.GetExposure()) {
 		c.Add(after.Condition())
 		h.db.OnCommit(ctx, func() { h.awaitGateways(h.db.At(ctx, nil), c, owner != ownership.Host && after.Exposed) })
@@ -215,6 +220,20 @@ func (h *serviceSettings) Apply(ctx context.Context, c *settingsChange) error {
 		p, _, err := h.settings.Policy(ctx, c.Name)
 		c.Add(h.failover.describe(c.Name, p)...)
 		return err
+	}
+	return nil
+}
+
+// checkReleased returns an error if an older revision serves in place of the one that was last requested.
+// Settings take effect at once, and the older one may rely on being private.
+func (h *serviceSettings) checkReleased(ctx context.Context, name string) error {
+	s, _, err := h.state.AccessRecords(ctx, name)
+	if err != nil {
+		return err
+	}
+	if serving := s.Revision(s.Catalog.Value.Latest); serving.Exists() && serving.Value.Digest != s.DesiredDigest {
+		return errcode.New(errcode.Invalid, "deploy the release first and then change the settings, or add --force",
+			"this would make %s public while its release is unfinished, and %s still serves", name, serving.Value.Name).WithReason("ReleasePending")
 	}
 	return nil
 }
@@ -348,7 +367,9 @@ func (h *serviceSettings) Delete(ctx context.Context, c *settingsChange) error {
 			"%s is a %s service that still has instances", c.Name, ownership.DescribeSource(remains))
 	case remains != "":
 		c.Note("InstancesRemain", "Only its settings are deleted. Its instances remain, with the default settings.")
-		return nil
+		access, err := h.state.Access(ctx, c.Name)
+		c.Add(access.Condition())
+		return err
 	}
 	var tx records.Tx
 	tx.Add(records.Removal(ownership.KindDeclared, c.Name), records.Removal(policy.Kind, c.Name), records.Removal(engine.KindContract, c.Name),

@@ -15,6 +15,7 @@ import (
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
+	"github.com/fairlead-platform/fairlead/internal/schema/apikind"
 )
 
 // fileFlags select a set of manifests.
@@ -42,28 +43,43 @@ func (inv *invocation) readInput(name string) ([]byte, error) {
 	return text, err
 }
 
-// read returns the names and contents of the files. It skips the hidden files and directories in a directory.
+// read returns the names and contents of the files.
 func (f fileFlags) read(c *invocation) (names []string, texts [][]byte, err error) {
-	if info, _ := os.Stat(f.File); f.File == "-" || info == nil || !info.IsDir() {
-		names = []string{f.File}
-	} else {
-		err = fs.WalkDir(os.DirFS(f.File), ".", func(path string, d fs.DirEntry, err error) error {
-			switch hidden := path != "." && strings.HasPrefix(filepath.Base(path), "."); {
-			case err != nil:
-				return errcode.New(errcode.Invalid, "", "cannot read %s: %w", f.File, err)
-			case hidden && d.IsDir():
-				return fs.SkipDir
-			case !hidden && !d.IsDir() && slices.Contains([]string{".yaml", ".yml", ".json"}, filepath.Ext(path)):
-				names = append(names, filepath.Join(f.File, path))
-			}
-			return nil
-		})
+	names = []string{f.File}
+	if info, _ := os.Stat(f.File); f.File != "-" && info != nil && info.IsDir() {
+		if names, err = findManifests(f.File, map[string]bool{}); err != nil {
+			return nil, nil, errcode.New(errcode.Invalid, "", "cannot read %s: %w", f.File, err)
+		}
 	}
 	for _, name := range names {
 		text, readErr := c.readInput(name)
 		texts, err = append(texts, text), cmp.Or(err, readErr)
 	}
 	return names, texts, err
+}
+
+// findManifests returns the files below dir that are not hidden. It follows symbolic links, and fails on a
+// broken one, because a prune deletes whatever it misses.
+func findManifests(dir string, visited map[string]bool) (names []string, _ error) {
+	target, err := filepath.EvalSymlinks(dir)
+	if target, _ = filepath.Abs(target); err != nil || visited[target] {
+		return nil, err
+	}
+	visited[target] = true
+	entries, err := os.ReadDir(dir)
+	for _, e := range slices.DeleteFunc(entries, func(e fs.DirEntry) bool { return strings.HasPrefix(e.Name(), ".") }) {
+		name := filepath.Join(dir, e.Name())
+		info, statErr := os.Stat(name)
+		if statErr != nil {
+			return nil, statErr
+		} else if info.IsDir() {
+			below, belowErr := findManifests(name, visited)
+			names, err = append(names, below...), cmp.Or(err, belowErr)
+		} else if slices.Contains([]string{".yaml", ".yml", ".json"}, strings.ToLower(filepath.Ext(name))) {
+			names = append(names, name)
+		}
+	}
+	return names, err
 }
 
 // setName returns a name that is the same wherever a repository is checked out, and differs between
@@ -84,12 +100,17 @@ func (f fileFlags) setName(c *invocation) string {
 		host, _ := os.Hostname()
 		return host + ":" + filepath.ToSlash(path)
 	}
-	repository := repositoryPrefix.ReplaceAllString(strings.TrimSuffix(strings.TrimSpace(string(origin)), ".git"), "")
-	return strings.TrimSuffix(strings.Replace(repository, ":", "/", 1)+"/"+strings.TrimSpace(string(prefix))+base, "/")
+	return strings.TrimSuffix(repositoryName(string(origin))+"/"+strings.TrimSpace(string(prefix))+base, "/")
 }
 
-// repositoryPrefix matches the scheme and credentials in a Git URL.
-var repositoryPrefix = regexp.MustCompile(`^(\w+://)?([^/]*@)?`)
+// repositoryName returns HOST/PATH for a Git URL.
+func repositoryName(url string) string {
+	url = repositoryPrefix.ReplaceAllString(strings.TrimSuffix(strings.TrimSpace(url), ".git"), "$1$2")
+	return strings.Replace(url, ":", "/", 1)
+}
+
+// repositoryPrefix matches the start of a Git URL, and captures its host without the credentials and port.
+var repositoryPrefix = regexp.MustCompile(`^\w+://(?:[^/]*@)?([^/:]*)(?::\d+)?|^[^/]*@([^/:]*)`)
 
 const maxInputBytes = 8 << 20
 
@@ -161,9 +182,11 @@ func (set manifestSet) printDryRun(c *invocation, cl *client, complete, force bo
 // apply uploads the programs, stores everything and then waits for the rollouts.
 func (cmd *applyCmd) apply(c *invocation, cl *client, set manifestSet) error {
 	req := set.request(cmd.Yes || cmd.Force && !cmd.Prune)
-	if req.DryRun = true; slices.ContainsFunc(set.programs(), func(s *manifestService) bool { return s.digest != "" }) {
+	// What is pruned may be serving in place of a new service, so it stays until the rollouts have succeeded.
+	pruneLater := req.Prune && len(set.services) > 0 && !cmd.NoWait
+	if req.DryRun = true; pruneLater || slices.ContainsFunc(set.programs(), func(s *manifestService) bool { return s.digest != "" }) {
 		if _, err := cl.ApplyResources(c.ctx, req); err != nil { // an invalid set must not even upload
-			return apiError(err)
+			return applyError(err)
 		}
 	}
 	for _, s := range set.programs() {
@@ -171,10 +194,10 @@ func (cmd *applyCmd) apply(c *invocation, cl *client, set manifestSet) error {
 			return fmt.Errorf("%s: %w", s.Name, err)
 		}
 	}
-	req.DryRun = false
+	req.DryRun, req.Prune = false, req.Prune && !pruneLater
 	resp, err := cl.ApplyResources(c.ctx, req)
 	if err != nil {
-		return apiError(err)
+		return applyError(err)
 	}
 	var failed error
 	written := false
@@ -195,7 +218,33 @@ func (cmd *applyCmd) apply(c *invocation, cl *client, set manifestSet) error {
 	for i, d := range resp.GetDeploys() {
 		failed = cmp.Or(failed, cmd.waitFor(c, cl, applyResult{set.services[i].Name, d}))
 	}
+	if pruneLater && failed != nil {
+		fmt.Fprintln(c.env.Stderr, "Nothing was pruned, because a rollout did not succeed.")
+	} else if pruneLater {
+		failed = pruneRest(c, cl, req)
+	}
 	return c.applyExitError(written, failed)
+}
+
+// applyError is like apiError. What other commands confirm with --force, apply does with --yes.
+func applyError(err error) error {
+	err = apiError(err)
+	if e, ok := errors.AsType[*errcode.Error](err); ok {
+		e.Hint = strings.ReplaceAll(e.Hint, "--force", "--yes")
+	}
+	return err
+}
+
+// pruneRest deletes what the set of a request that has been applied no longer declares.
+func pruneRest(c *invocation, cl *client, applied *fairleadv1.ApplyResourcesRequest) error {
+	resp, err := cl.ApplyResources(c.ctx, &fairleadv1.ApplyResourcesRequest{
+		Set: applied.GetSet(), Prune: true, Force: applied.GetForce(), Keep: append(apikind.Declared(applied), applied.GetKeep()...),
+	})
+	err = applyError(err)
+	for _, r := range resp.GetResults() {
+		err = cmp.Or(err, changeFlags{}.print(c, r))
+	}
+	return err
 }
 
 // applyExitError returns the error that sets the exit code of `fairlead apply`. It replaces ExitInvalid

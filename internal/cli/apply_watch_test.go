@@ -40,3 +40,14 @@ func TestApplyOnChange(t *testing.T) {
 		}
 	})
 }
+
+func TestRepositoryName_IsTheSameForEveryProtocol(t *testing.T) {
+	for _, origin := range []string{
+		"https://git.example/org/infra\n", "https://ci:token@git.example:8443/org/infra.git", "git@git.example:org/infra.git",
+		"git.example:org/infra", "ssh://git@git.example:22/org/infra.git",
+	} {
+		if got := repositoryName(origin); got != "git.example/org/infra" {
+			t.Errorf("repositoryName(%q) = %s", origin, got)
+		}
+	}
+}

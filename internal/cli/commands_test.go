@@ -110,6 +110,8 @@ func TestRun_ExitCodes(t *testing.T) {
 		{"cluster gateways retire unknown", ExitInvalid},
 		{"cluster hosts retire unknown", ExitInvalid},
 		{"token create --role king", ExitInvalid},
+		{"up --min-ready 0s", ExitInvalid},
+		{"up --max-upgrades 0", ExitInvalid},
 		{"up", ExitFailed}, // noRoles returns an error
 		{"--api 127.0.0.1:1 get", ExitUnreachable},
 		{"--api /no/such.sock deploy hello -- python3", ExitUnreachable},

@@ -70,6 +70,7 @@ func (set manifestSet) dryRun(c *invocation, cl *client, complete, force bool) (
 			diffs = append(diffs, manifest.Difference{Service: name, Field: f.GetField(), Current: f.GetOld(), Desired: f.GetNew()})
 		}
 		switch action := r.GetAction(); {
+		case r.GetName() == "": // this user cannot prune it
 		case action >= fairleadv1.ResourceResult_ACTION_DELETED:
 			diffs = append(diffs, manifest.Difference{Service: name, Field: "pruned", Current: "no longer declared"})
 		case action != fairleadv1.ResourceResult_ACTION_UNCHANGED && len(r.GetChanges()) == 0:

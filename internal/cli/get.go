@@ -38,6 +38,7 @@ var listers = map[string]func(c *invocation, cl *client, name string) error{
 		return (&secretListCmd{}).Run(c, cl)
 	},
 	"overrides":  func(c *invocation, cl *client, name string) error { return (&overrideListCmd{Name: name}).Run(c, cl) },
+	"alerts":     func(c *invocation, cl *client, name string) error { return (&alertsListCmd{Service: name}).Run(c, cl) },
 	"jobs":       listOnly(&jobListCmd{}),
 	"hosts":      listOnly(&hostsListCmd{}),
 	"gateways":   listOnly(&gatewaysListCmd{}),
@@ -312,7 +313,7 @@ func settingsToShow(inv *invocation, resp *fairleadv1.GetServiceResponse, status
 	warn := func(format string, args ...any) { fmt.Fprintf(inv.env.Stderr, "warning: "+format+"\n", args...) }
 	switch last, failed := resp.GetLastSuccessful(), status.GetFailedRelease() != nil; {
 	case last != nil && failed:
-		warn("the last release of %s failed or was rolled back, so these are the settings from before it; see `fairlead status %[1]s`", s.GetService())
+		warn("the last release of %s failed or was rolled back, so this is the template from before it; see `fairlead status %[1]s`", s.GetService())
 		return last
 	case last != nil, failed:
 		warn("these settings of %s are requested, but are not in effect; see `fairlead status %[1]s`", s.GetService())

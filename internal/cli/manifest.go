@@ -22,6 +22,7 @@ type manifestSet struct {
 	jobs        []*manifestJob
 	secrets     map[string]manifest.Secret
 	keptSecrets []string // declared without their values
+	keep        []string // see ApplyResourcesRequest
 	resources   []*fairleadv1.Resource
 }
 
@@ -52,6 +53,7 @@ func (set manifestSet) deploys(r *fairleadv1.ResourceResult) bool {
 func (set manifestSet) request(force bool) *fairleadv1.ApplyResourcesRequest {
 	req := &fairleadv1.ApplyResourcesRequest{
 		Resources: slices.Clone(set.resources), KeptSecrets: set.keptSecrets, Merge: true, Set: set.name, Prune: set.prune, Force: force,
+		Keep: set.keep,
 	}
 	for _, name := range slices.Sorted(maps.Keys(set.secrets)) {
 		s := set.secrets[name]
@@ -118,7 +120,11 @@ func (f fileFlags) loadManifests(c *invocation) (set manifestSet, err error) {
 	case file.Empty() && !f.Prune:
 		return set, errcode.New(errcode.Invalid, hint, "%s contains no manifests", label(f.File))
 	}
-	set.resources = file.Resources
+	if set.resources = file.Resources; !file.Empty() {
+		for _, name := range file.Skipped {
+			set.keep = append(set.keep, "Service/"+name)
+		}
+	}
 	err = set.resolveReferences(c, file, dirs)
 	for _, s := range set.programs() {
 		if err != nil {
@@ -141,11 +147,15 @@ func (set *manifestSet) resolveReferences(c *invocation, file *manifest.File, di
 		var readErr error
 		switch scheme, name := manifest.ParseReference(value); scheme {
 		case "env":
+			if name == "FAIRLEAD_TOKEN" {
+				readErr = errcode.New(errcode.Invalid, "use another variable", "a manifest may not read the CLI's own token")
+			}
 			value = cmp.Or(c.env.Getenv(name), apikind.Hidden)
 		case "file":
 			if !filepath.IsAbs(name) {
 				name = filepath.Join(dir, name)
 			}
+			fmt.Fprintln(c.env.Stderr, "reading", sanitize(name))
 			if field != "" {
 				value, readErr = c.readValue(field, name, kubeContext)
 				break
@@ -234,6 +244,11 @@ func (set *manifestSet) buildRequests(c *invocation, cl *client, force bool) err
 		s.base = cmp.Or(deployed.GetLastSuccessful(), deployed.GetService())
 		if err := s.loadRevisionNames(c, cl); err != nil {
 			return err
+		}
+		pinned := func(t *fairleadv1.TrafficTarget) bool { return t.GetRevision() != "" && t.GetPercent() > 0 }
+		if len(s.Traffic) == 0 && slices.ContainsFunc(s.base.GetTraffic(), pinned) {
+			fmt.Fprintf(c.env.Stderr, "warning: the traffic of %s is pinned, so this manifest's template may not be what serves; "+
+				"to end that, run: fairlead traffic %[1]s LATEST=100\n", s.Name)
 		}
 		if s.base.GetClusterLocal() && !s.ClusterLocal {
 			fmt.Fprintf(c.env.Stderr, "warning: %s is cluster-local, and this manifest makes it public\n", s.Name)

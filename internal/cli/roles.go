@@ -111,16 +111,12 @@ func wrapUnavailable(err error) error {
 	return err
 }
 
-// proxyFlags is unexported so that the parser does not call its Validate method: `up` accepts a zero limit,
-// which selects the default.
-type proxyFlags = options.Proxy
-
 type upCmd struct {
 	configFlag
 	instanceFlags
 	controlPlaneFlags
 	options.Listeners
-	proxyFlags
+	options.Proxy
 	options.Tracing
 	options.Outputs
 	Gateway          string        `name:"gateway" placeholder:"ADDR" default:"127.0.0.1:8080" help:"Listen address for application traffic. Default: ${default}."`
@@ -135,6 +131,11 @@ type upCmd struct {
 	MetricsTokenFile string        `name:"metrics-token-file" placeholder:"FILE" help:"Require the bearer token in this file for /metrics, which names services."`
 }
 
+// Validate runs both embedded checks. The parser would find neither, because their names are ambiguous.
+func (cmd *upCmd) Validate() error {
+	return cmp.Or(cmd.controlPlaneFlags.Validate(), cmd.Proxy.Validate())
+}
+
 func (cmd *upCmd) Run(c *invocation) error {
 	if name, saved, _ := selectContext(c); saved != nil {
 		fmt.Fprintf(c.env.Stderr, "warning: commands go to context %s (%s); to use this cluster, run `fairlead auth context use local`\n", name, saved.URL)
@@ -142,7 +143,7 @@ func (cmd *upCmd) Run(c *invocation) error {
 	process := options.Process{LogLevel: cmd.LogLevel, LogFormat: cmd.LogFormat, Pprof: cmd.Pprof, MetricsTokenFile: cmd.MetricsTokenFile}
 	return wrapUnavailable(c.env.Roles.Up(c.ctx, options.Up{
 		Process: processOptions(c, process), Tracing: cmd.Tracing, ControlPlane: cmd.controlPlaneOptions(),
-		Instances: cmd.instanceOptions(false), Listeners: cmd.Listeners, Proxy: cmd.proxyFlags, Outputs: cmd.Outputs,
+		Instances: cmd.instanceOptions(false), Listeners: cmd.Listeners, Proxy: cmd.Proxy, Outputs: cmd.Outputs,
 		API: cmp.Or(c.opts.API, DefaultAPI), Ops: cmd.Ops, Gateway: cmd.Gateway, HostListen: cmd.HostListen,
 		Zones: cmd.Zones, KeepInstances: cmd.KeepInstances, Drain: cmd.Drain,
 	}))

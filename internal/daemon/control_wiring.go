@@ -215,7 +215,7 @@ func (c *controlRole) wireComponents() {
 	// The leader starts these in order. Evacuations, peers and sinks must precede discovery's first views.
 	c.components = leader.Components{Metrics: c.p.ops.Registry(), Log: c.p.log}
 	c.components.Add(
-		c.deploy, c.queues, c.jobs, c.auditLog.Sealer, regionSignal, evacuations, c.peering, sinkManager,
+		c.deploy, c.queues, c.api.Queues, c.jobs, c.auditLog.Sealer, regionSignal, evacuations, c.peering, sinkManager,
 		c.discovery, leader.Func(c.runDiscovery), sources, c.views, tracker, alerts, c.newRebuildDrills(), c.peerDiff, c.rotation,
 		c.api.Enrollment, c.api.Attestation, c.api.Users, c.api.Users.Authenticator, c.api.DefaultAccess, c.api.Overrides,
 		artifact.NewGarbageCollector(c.api.Artifacts, c.p.ops.Registry(), c.p.log), acmestore.New(c.store, c.keyring),
@@ -226,9 +226,12 @@ func (c *controlRole) wireComponents() {
 		TLS:       func() *tls.Config { return c.keys.ClientTLS(identity.Control) },
 	})
 	c.p.ops.AddCheck("control", func() error { return standby.Ready(c.elector) })
-	if st, ok := c.rawStore.(interface{ Health() error }); ok {
-		c.p.ops.AddCheck("store", func() error { return cmp.Or(st.Health(), c.storeOutage()) })
-	}
+	c.p.ops.AddCheck("store", func() error {
+		if st, ok := c.rawStore.(interface{ Health() error }); ok {
+			return st.Health()
+		}
+		return c.storeOutage()
+	})
 }
 
 // newRebuildDrills creates the component that runs rebuild drills.

@@ -28,10 +28,10 @@ const unreachableKubeconfig = "{current-context: c, contexts: [{name: c, context
 
 // everyKindEnv has the variables that testdata/every-kind.yaml and its export refer to.
 var everyKindEnv = map[string]string{
-	"FAIRLEAD_SECRET_DB_URL":               "postgres://shop:hunter2@db",
-	"FAIRLEAD_SOURCE_PROD_KUBECONFIG":      unreachableKubeconfig,
-	"FAIRLEAD_ALERT_RECEIVER_PAGER_URL":    "http://127.0.0.1:9/hunter2",
-	"FAIRLEAD_ALERT_RECEIVER_PAGER_SECRET": "whsec_" + strings.Repeat("hunter2A", 4),
+	"FAIRLEAD_SECRET_DB__URL":               "postgres://shop:hunter2@db",
+	"FAIRLEAD_SOURCE_PROD__KUBECONFIG":      unreachableKubeconfig,
+	"FAIRLEAD_ALERT_RECEIVER_PAGER__URL":    "http://127.0.0.1:9/hunter2",
+	"FAIRLEAD_ALERT_RECEIVER_PAGER__SECRET": "whsec_" + strings.Repeat("hunter2A", 4),
 }
 
 // serveOIDCMetadata starts a provider that serves only its configuration and signing key.

@@ -88,7 +88,7 @@ const (
 	ResourceResult_ACTION_UPDATED     ResourceResult_Action = 3
 	ResourceResult_ACTION_DELETED     ResourceResult_Action = 4
 	ResourceResult_ACTION_DELETING    ResourceResult_Action = 5 // The deletion continues in the background.
-	ResourceResult_ACTION_KEPT        ResourceResult_Action = 6 // It was to be pruned, but is still in use.
+	ResourceResult_ACTION_KEPT        ResourceResult_Action = 6 // It was to be pruned, but is in use, or the caller may not delete it.
 )
 
 // Enum value maps for ResourceResult_Action.
@@ -1275,8 +1275,8 @@ type ApplyResourcesRequest struct {
 	DryRun bool `protobuf:"varint,5,opt,name=dry_run,json=dryRun,proto3" json:"dry_run,omitempty"`
 	// Accepts changes that are refused as unsafe, and lets prune delete data.
 	Force bool `protobuf:"varint,6,opt,name=force,proto3" json:"force,omitempty"`
-	// Keeps the top-level fields that a spec omits, unless an earlier merge has set them. Otherwise each
-	// spec replaces the stored one.
+	// Keeps the top-level fields that a spec omits, unless an earlier merge of this set had them.
+	// Otherwise each spec replaces the stored one.
 	Merge bool `protobuf:"varint,7,opt,name=merge,proto3" json:"merge,omitempty"`
 	// Names the set of manifests that the request comes from, as a path. A set includes those below it.
 	Set string `protobuf:"bytes,8,opt,name=set,proto3" json:"set,omitempty"`
@@ -1285,7 +1285,10 @@ type ApplyResourcesRequest struct {
 	// Secrets that the set declares without their values. They must exist, and are not pruned.
 	KeptSecrets []string `protobuf:"bytes,10,rep,name=kept_secrets,json=keptSecrets,proto3" json:"kept_secrets,omitempty"`
 	// Writes only these top-level fields of each resource's spec, by their JSON names. It excludes merge.
-	Fields        []string `protobuf:"bytes,11,rep,name=fields,proto3" json:"fields,omitempty"`
+	Fields []string `protobuf:"bytes,11,rep,name=fields,proto3" json:"fields,omitempty"`
+	// What the set declares besides the contents of this request, and prune must therefore keep. Each is
+	// KIND/NAME, with a kind as in ResourceResult.
+	Keep          []string `protobuf:"bytes,12,rep,name=keep,proto3" json:"keep,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1393,6 +1396,13 @@ func (x *ApplyResourcesRequest) GetKeptSecrets() []string {
 func (x *ApplyResourcesRequest) GetFields() []string {
 	if x != nil {
 		return x.Fields
+	}
+	return nil
+}
+
+func (x *ApplyResourcesRequest) GetKeep() []string {
+	if x != nil {
+		return x.Keep
 	}
 	return nil
 }
@@ -1709,7 +1719,7 @@ const file_fairlead_v1_resource_proto_rawDesc = "" +
 	"\x04kind\x18\x01 \x01(\tR\x04kind\"g\n" +
 	"\x16WatchResourcesResponse\x123\n" +
 	"\tresources\x18\x01 \x03(\v2\x15.fairlead.v1.ResourceR\tresources\x12\x18\n" +
-	"\adeleted\x18\x02 \x03(\tR\adeleted\"\x96\x03\n" +
+	"\adeleted\x18\x02 \x03(\tR\adeleted\"\xaa\x03\n" +
 	"\x15ApplyResourcesRequest\x123\n" +
 	"\tresources\x18\x01 \x03(\v2\x15.fairlead.v1.ResourceR\tresources\x127\n" +
 	"\asecrets\x18\x02 \x03(\v2\x1d.fairlead.v1.SetSecretRequestR\asecrets\x121\n" +
@@ -1722,7 +1732,8 @@ const file_fairlead_v1_resource_proto_rawDesc = "" +
 	"\x05prune\x18\t \x01(\bR\x05prune\x12!\n" +
 	"\fkept_secrets\x18\n" +
 	" \x03(\tR\vkeptSecrets\x12\x16\n" +
-	"\x06fields\x18\v \x03(\tR\x06fields\"\xba\x01\n" +
+	"\x06fields\x18\v \x03(\tR\x06fields\x12\x12\n" +
+	"\x04keep\x18\f \x03(\tR\x04keep\"\xba\x01\n" +
 	"\x16ApplyResourcesResponse\x125\n" +
 	"\aresults\x18\x01 \x03(\v2\x1b.fairlead.v1.ResourceResultR\aresults\x122\n" +
 	"\x04jobs\x18\x02 \x03(\v2\x1e.fairlead.v1.DeployJobResponseR\x04jobs\x125\n" +

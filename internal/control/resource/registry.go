@@ -186,7 +186,12 @@ func (k *typedKind[S]) Apply(ctx context.Context, name string, spec proto.Messag
 			return nil, err
 		}
 	} else if opts.Merge {
-		next.Merged = merge(c.New.ProtoReflect(), c.Old.ProtoReflect(), o.Merged)
+		next.Merged = merge(c.New.ProtoReflect(), c.Old.ProtoReflect(), o.Merged, opts.Set)
+		for _, field := range slices.Sorted(maps.Keys(o.Merged)) {
+			if other := o.Merged[field]; other != "" && next.Merged[field] == opts.Set && !related(other, opts.Set) {
+				c.Note("DeclaredTwice", "The set {other_set} declares {field} too. Whichever is applied last takes effect.", other, field)
+			}
+		}
 	}
 	if err := cmp.Or(restoreCredentials(c.New, c.Old), c.authorize(ctx)); err != nil {
 		return nil, err
@@ -207,7 +212,7 @@ func (k *typedKind[S]) Apply(ctx context.Context, name string, spec proto.Messag
 		c.result.Action = pb.ResourceResult_ACTION_CREATED
 	}
 	next.Set = NextSet(o.Set, opts.Set, created)
-	if c.result.Action == pb.ResourceResult_ACTION_UNCHANGED && next.Set == o.Set && slices.Equal(next.Merged, o.Merged) {
+	if c.result.Action == pb.ResourceResult_ACTION_UNCHANGED && next.Set == o.Set && maps.Equal(next.Merged, o.Merged) {
 		return c.result, nil
 	}
 	if c.result.Version = 0; k.loader == nil {
@@ -267,19 +272,23 @@ func keepOtherFields(spec, old protoreflect.Message, opts Options) error {
 	return nil
 }
 
-// merge copies to spec the top-level fields of old that it omits, except those that an earlier merge set.
-// It returns the fields that spec had.
-func merge(spec, old protoreflect.Message, earlier []string) (merged []string) {
+// merge copies to spec the top-level fields of old that it omits, except those that an earlier merge of the
+// same set had. owners maps fields to their sets. merge returns their owners afterwards.
+func merge(spec, old protoreflect.Message, owners map[string]string, set string) map[string]string {
+	merged := map[string]string{}
 	for f := range spec.Range {
-		merged = append(merged, f.JSONName())
+		merged[f.JSONName()] = set
 	}
 	for f, v := range proto.Clone(old.Interface()).ProtoReflect().Range {
+		owner, owned := owners[f.JSONName()]
 		replaced := spec.Has(f) || f.ContainingOneof() != nil && spec.WhichOneof(f.ContainingOneof()) != nil
-		if !replaced && !slices.Contains(earlier, f.JSONName()) {
-			spec.Set(f, v)
+		if replaced || owned && related(owner, set) {
+			continue
+		}
+		if spec.Set(f, v); owned {
+			merged[f.JSONName()] = owner
 		}
 	}
-	slices.Sort(merged)
 	return merged
 }
 

@@ -35,3 +35,6 @@ func NextSet(current, applied string, created bool) string {
 	}
 	return ""
 }
+
+// related reports whether two sets can have a manifest in common.
+func related(a, b string) bool { return a == b || InSet(a, b) || InSet(b, a) }

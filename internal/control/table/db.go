@@ -37,7 +37,6 @@ type DB struct {
 	written  atomic.Uint64 // the newest commit that readers must see
 	current  atomic.Pointer[Snapshot]
 	advanced notify.Broadcast
-	effects  sync.Mutex // held by a Txn from its first BeforeCommit function until its commit
 
 	mu      sync.Mutex // held while the tables and indexes change
 	indexes []Index

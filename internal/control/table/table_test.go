@@ -351,10 +351,8 @@ func TestTxn_HasNoEffectOnceItConflicts(t *testing.T) {
 		ctx, txn := f.Begin(f.Context())
 		var tx records.Tx
 		records.Put(&tx, plain, "a", 0, 1)
-		if err := errors.Join(tx.Commit(ctx, f.DB), f.BeforeCommit(ctx, func(context.Context) error {
-			f.Error("the effect took place")
-			return nil
-		})); err != nil {
+		f.OnCommit(ctx, func() { f.Error("the effect took place") })
+		if err := tx.Commit(ctx, f.DB); err != nil {
 			f.Fatal(err)
 		}
 		f.put(plain, "a", 2)

@@ -27,7 +27,6 @@ type Txn struct {
 	staged    map[store.Key]stagedWrite
 	checked   map[store.Check]bool
 	commits   uint64 // staged so far
-	before    []func(context.Context) error
 	committed []func()
 }
 
@@ -43,19 +42,8 @@ func (db *DB) Begin(ctx context.Context) (context.Context, *Txn) {
 	return context.WithValue(ctx, db, scope{txn: t}), t
 }
 
-// BeforeCommit calls f, which has effects outside the store, unless the writes made with ctx turn out to
-// be a dry run. In a [Txn], that is just before the commit, which an error then prevents. Otherwise it is
-// at once. The context of f has no Txn.
-func (db *DB) BeforeCommit(ctx context.Context, f func(context.Context) error) error {
-	t := db.scope(ctx).txn
-	if t == nil {
-		return f(ctx)
-	}
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	t.before = append(t.before, f)
-	return nil
-}
+// InTxn reports whether ctx has a [Txn].
+func (db *DB) InTxn(ctx context.Context) bool { return db.scope(ctx).txn != nil }
 
 // OnCommit calls f once the writes that were made with ctx are stored: at once, unless ctx has a [Txn].
 func (db *DB) OnCommit(ctx context.Context, f func()) {
@@ -81,35 +69,16 @@ func (db *DB) Staged(ctx context.Context) uint64 {
 // It returns the commit's sequence, or zero if there are no writes. The Txn must not be used afterwards.
 func (t *Txn) Commit(ctx context.Context) (sequence uint64, err error) {
 	ctx = t.db.At(ctx, nil)
-	if err := t.store(ctx); err != nil {
-		return 0, err
+	if len(t.tx.Writes) > 0 {
+		if err := t.tx.Commit(ctx, t.db); err != nil {
+			return 0, err
+		}
 	}
 	_, _ = t.db.Sync(ctx) // the commit has succeeded even if the watch is stalled
 	for _, f := range t.committed {
 		f()
 	}
 	return t.tx.Sequence, nil
-}
-
-func (t *Txn) store(ctx context.Context) error {
-	if len(t.before) > 0 {
-		t.db.effects.Lock()
-		defer t.db.effects.Unlock()
-		// An effect cannot be undone, so a transaction that is already bound to conflict must have none.
-		conditions := records.Tx{Transaction: store.Transaction{Checks: t.tx.Checks}}
-		if err := conditions.Commit(ctx, t.db); err != nil {
-			return err
-		}
-	}
-	for _, f := range t.before {
-		if err := f(ctx); err != nil {
-			return err
-		}
-	}
-	if len(t.tx.Writes) == 0 {
-		return nil
-	}
-	return t.tx.Commit(ctx, t.db)
 }
 
 // Get implements [store.Reader].

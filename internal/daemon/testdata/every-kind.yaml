@@ -3,14 +3,14 @@ apiVersion: v1
 kind: Secret
 metadata: {name: db}
 stringData:
-  url: ${env:FAIRLEAD_SECRET_DB_URL}
+  url: ${env:FAIRLEAD_SECRET_DB__URL}
 ---
 apiVersion: fairlead.dev/v1
 kind: Source
 metadata: {name: prod}
 spec:
   kubernetes:
-    kubeconfig: ${env:FAIRLEAD_SOURCE_PROD_KUBECONFIG}
+    kubeconfig: ${env:FAIRLEAD_SOURCE_PROD__KUBECONFIG}
     namespaces: [shop, billing]
 ---
 apiVersion: fairlead.dev/v1
@@ -147,8 +147,8 @@ metadata: {name: pager}
 spec:
   owners: [sales]
   webhook:
-    url: ${env:FAIRLEAD_ALERT_RECEIVER_PAGER_URL}
-    secret: ${env:FAIRLEAD_ALERT_RECEIVER_PAGER_SECRET}
+    url: ${env:FAIRLEAD_ALERT_RECEIVER_PAGER__URL}
+    secret: ${env:FAIRLEAD_ALERT_RECEIVER_PAGER__SECRET}
 ---
 apiVersion: fairlead.dev/v1
 kind: RegionSignal

@@ -157,7 +157,19 @@ func TestExportSecret_NamesTheKeysOfTheNewestVersion(t *testing.T) {
 		t.Fatal(err)
 	}
 	s := mustParse(t, text.String()).Secrets["web-tls"]
-	if s.Namespace != "shop" || len(s.Values) != 1 || string(s.Values["tls.crt"]) != "${env:FAIRLEAD_SECRET_WEB_TLS_TLS_CRT}" {
+	if s.Namespace != "shop" || len(s.Values) != 1 || string(s.Values["tls.crt"]) != "${env:FAIRLEAD_SECRET_WEB_TLS__TLS_CRT_DD573A}" {
 		t.Errorf("unexpected export:\n%s", &text)
+	}
+}
+
+func TestVariableFor_DiffersForEveryValue(t *testing.T) {
+	seen := map[string]string{}
+	for _, value := range strings.Fields("pg-main/url pg/main-url pg/main_url pg/main.url pg/MAIN-URL pg--main/url pg/-main-url pg.main/url") {
+		name, key, _ := strings.Cut(value, "/")
+		variable := variableFor("secret", name, key)
+		if other, taken := seen[variable]; taken {
+			t.Errorf("%s and %s share %s", value, other, variable)
+		}
+		seen[variable] = value
 	}
 }

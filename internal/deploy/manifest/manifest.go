@@ -28,6 +28,8 @@ type File struct {
 	Resources []*pb.Resource
 	// Secrets holds the file's Secret and ConfigMap objects, by secret name.
 	Secrets map[string]Secret
+	// Skipped has the names of the Kubernetes Services that were ignored. One may be a mistyped manifest.
+	Skipped []string
 }
 
 // Secret is a Secret or ConfigMap object.
@@ -109,6 +111,7 @@ func (f *File) addDocument(n *yaml.Node) (reports []*report) {
 		APIVersion string      `yaml:"apiVersion"`
 		Kind       string      `yaml:"kind"`
 		Items      []yaml.Node `yaml:"items"`
+		Metadata   yaml.Node   `yaml:"metadata"`
 		Spec       yaml.Node   `yaml:"spec"`
 	}
 	err := n.Decode(&header)
@@ -133,6 +136,9 @@ func (f *File) addDocument(n *yaml.Node) (reports []*report) {
 	case hasWord(skippedKinds, kind):
 		r.add(NoEffect, "kind", "%s has no equivalent, and is skipped", kind)
 	case hasWord("Service DomainMapping ClusterDomainClaim Certificate ManagedCertificate", kind):
+		if meta := (struct{ Name string }{}); kind == "Service" && header.Metadata.Decode(&meta) == nil {
+			f.Skipped = append(f.Skipped, meta.Name)
+		}
 		r.add(NoEffect, "kind", "%s %s is skipped: services are reached through gateways; "+
 			"to add a domain, list it in fairlead.hostNames", header.APIVersion, kind)
 	case hasWord("PersistentVolumeClaim PersistentVolume StorageClass", kind):

@@ -2,6 +2,8 @@ package manifest
 
 import (
 	"cmp"
+	"crypto/sha256"
+	"fmt"
 	"io"
 	"reflect"
 	"regexp"
@@ -113,6 +115,7 @@ func (f *File) addSettings(r *report, doc serviceDocument) {
 
 var (
 	reference         = regexp.MustCompile(`^\$\{(env|file):(.+)\}$`)
+	plainWords        = regexp.MustCompile(`^[a-z0-9]+(-[a-z0-9]+)*$`)
 	notInVariableName = regexp.MustCompile(`[^A-Z0-9]+`)
 )
 
@@ -125,9 +128,17 @@ func ParseReference(value string) (scheme, name string) {
 	return "", ""
 }
 
-// variableFor returns a reference to the environment variable that is named after the given parts.
-func variableFor(parts ...string) string {
-	return "${env:FAIRLEAD_" + notInVariableName.ReplaceAllString(strings.ToUpper(strings.Join(parts, "_")), "_") + "}"
+// variableFor returns a reference to the environment variable for one value of an object. Different
+// values get different variables, so a part that capitals and underscores would make ambiguous gets a hash.
+func variableFor(kind, name, key string) string {
+	parts := []string{name, key}
+	for i, part := range parts {
+		if !plainWords.MatchString(part) {
+			parts[i] = fmt.Sprintf("%s-%.3x", part, sha256.Sum256([]byte(part)))
+		}
+		parts[i] = strings.Trim(notInVariableName.ReplaceAllString(strings.ToUpper(parts[i]), "_"), "_")
+	}
+	return fmt.Sprintf("${env:FAIRLEAD_%s_%s__%s}", strings.ToUpper(strings.ReplaceAll(kind, "-", "_")), parts[0], parts[1])
 }
 
 // ExportResource writes a manifest for r, with its version if it has one. Credentials appear as references
@@ -141,7 +152,7 @@ func ExportResource(w io.Writer, r *pb.Resource) error {
 		})
 	}
 	apikind.EditCredentials(spec, func(path, _ string) string {
-		return variableFor(k.String(), r.GetName(), path[strings.LastIndex(path, ".")+1:])
+		return variableFor(k.String(), r.GetName(), strings.ToLower(path[strings.LastIndex(path, ".")+1:]))
 	})
 	meta := resourceMeta{Name: r.GetName()}
 	if r.Version != nil {

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"sync"
 	"time"
 
 	"google.golang.org/protobuf/types/known/durationpb"
@@ -12,28 +13,116 @@ import (
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 	"github.com/fairlead-platform/fairlead/internal/base/kind"
+	"github.com/fairlead-platform/fairlead/internal/base/retry"
 	"github.com/fairlead-platform/fairlead/internal/control/audit"
+	"github.com/fairlead-platform/fairlead/internal/control/leader"
 	"github.com/fairlead-platform/fairlead/internal/control/resource"
 	"github.com/fairlead-platform/fairlead/internal/control/table"
 	"github.com/fairlead-platform/fairlead/internal/schema/apikind"
 	"github.com/fairlead-platform/fairlead/internal/schema/tasklimit"
+	"github.com/fairlead-platform/fairlead/internal/store"
+	"github.com/fairlead-platform/fairlead/internal/store/records"
 )
 
 // KindResource holds the metadata of the queues that users declare. Their settings are in their heads,
 // whose [Kind] has the name that [resource.NewKind] would choose.
 var KindResource = kind.New[resource.Record[*pb.QueueSettings]]("declared-queue")
 
-// Handler is the [resource.Handler] of the kind Queue. A queue changes through its own log, so it does so
-// just before the commit.
+// kindChange holds, by queue, the change that has been committed but is not yet in the queue's own log.
+var kindChange = kind.New[change]("queue-change")
+
+type change struct {
+	Spec     *Spec `json:"spec,omitempty"`     // nil deletes the queue
+	IfAbsent bool  `json:"ifAbsent,omitempty"` // an existing queue keeps its settings
+	Force    bool  `json:"force,omitempty"`    // a deletion discards tasks
+}
+
+// Handler is the [resource.Handler] of the kind Queue. A queue changes through its own log, which cannot be
+// part of a transaction. The transaction therefore stores the change, and the leader makes it afterwards.
 type Handler struct {
 	Queues *Manager
 	DB     *table.DB
 	// IfUnused calls remove unless a pool uses the queue.
 	IfUnused func(ctx context.Context, queue string, remove func() error) error
+
+	finishing sync.Mutex
+}
+
+// Lead implements [leader.Component]. It makes the changes that an earlier leader or a failure has left.
+func (h *Handler) Lead(t *leader.Term) {
+	t.Go(func(ctx context.Context) {
+		for retry.Sleep(ctx, time.Second) {
+			docs, _, _ := h.DB.List(h.DB.At(ctx, h.DB.Snapshot()), store.Query{Kind: kindChange.Name}) // from memory
+			for _, d := range docs {
+				if err := h.finish(ctx, d.Name); err != nil && ctx.Err() == nil {
+					h.Queues.cfg.Logger.Warn("cannot change a queue", "queue", d.Name, "error", err)
+					retry.Sleep(ctx, 10*time.Second)
+				}
+			}
+		}
+	})
+}
+
+// stage stores a change, and makes it once it is committed. failed may be nil.
+func (h *Handler) stage(ctx context.Context, name string, c change, failed func(error)) error {
+	var tx records.Tx
+	tx.Essential = c.Spec == nil
+	records.Overwrite(&tx, kindChange, name, c)
+	h.DB.OnCommit(ctx, func() {
+		if err := h.finish(audit.Detach(h.DB.At(ctx, nil)), name); err != nil && failed != nil {
+			failed(err)
+		}
+	})
+	return tx.Commit(ctx, h.DB)
+}
+
+// finish makes a stored change and removes it. It gives up a deletion if the queue has come into use.
+func (h *Handler) finish(ctx context.Context, name string) error {
+	h.finishing.Lock()
+	defer h.finishing.Unlock()
+	c, version, found, err := records.Get(ctx, h.DB, kindChange, name)
+	switch ref := (Ref{Name: name}); {
+	case err != nil || !found:
+		return err
+	case c.Spec != nil:
+		if _, err = h.Queues.Ensure(ctx, *c.Spec); err == nil && !c.IfAbsent {
+			_, err = h.Queues.Update(ctx, ref, func(s *Spec) { *s = *c.Spec })
+		}
+	case c.Force:
+		err = h.IfUnused(ctx, name, func() error { return h.Queues.Delete(ctx, ref) })
+	default:
+		err = h.IfUnused(ctx, name, func() error { return h.Queues.DeleteIfEmpty(ctx, ref) })
+	}
+	if errors.Is(err, errcode.NotFound) {
+		err = nil
+	} else if err != nil && !errors.Is(err, errcode.Conflict) {
+		return err
+	}
+	var tx records.Tx
+	tx.Add(store.Write{Key: records.Key(kindChange, name), Expect: version, Delete: true})
+	if removeErr := tx.Commit(ctx, h.DB); store.AsConflict(removeErr) == nil { // otherwise a newer change is stored
+		err = cmp.Or(err, removeErr)
+	}
+	return err
+}
+
+// Ensure creates a queue with the default settings, unless it exists. If ctx has a [table.Txn], that is
+// part of it.
+func (h *Handler) Ensure(ctx context.Context, name string) error {
+	spec, err := Spec{Name: name}.normalized()
+	if err == nil && !h.DB.InTxn(ctx) {
+		_, err = h.Queues.Ensure(audit.Detach(ctx), spec)
+		return err
+	}
+	pending, _, _, pendingErr := records.Get(ctx, h.DB, kindChange, name)
+	if err = cmp.Or(err, pendingErr); err != nil || pending.Spec != nil {
+		return err
+	}
+	return h.stage(ctx, name, change{Spec: &spec, IfAbsent: true}, nil)
 }
 
 // Names implements [resource.Loader].
-func (h Handler) Names(ctx context.Context) (names []string, _ error) {
+func (h *Handler) Names(ctx context.Context) (names []string, _ error) {
 	all, err := h.Queues.List(ctx)
 	for _, q := range all {
 		names = append(names, q.Name)
@@ -42,7 +131,7 @@ func (h Handler) Names(ctx context.Context) (names []string, _ error) {
 }
 
 // find returns the zero Info if there is no such queue.
-func (h Handler) find(ctx context.Context, name string) (Info, error) {
+func (h *Handler) find(ctx context.Context, name string) (Info, error) {
 	q, err := h.Queues.Get(audit.Detach(h.DB.At(ctx, nil)), Ref{Name: name})
 	if errors.Is(err, errcode.NotFound) {
 		return Info{}, nil
@@ -51,8 +140,13 @@ func (h Handler) find(ctx context.Context, name string) (Info, error) {
 }
 
 // Load implements [resource.Loader].
-func (h Handler) Load(ctx context.Context, name string) (*pb.QueueSettings, error) {
+func (h *Handler) Load(ctx context.Context, name string) (*pb.QueueSettings, error) {
 	q, err := h.find(ctx, name)
+	if c, _, pending, _ := records.Get(ctx, h.DB, kindChange, name); pending && c.Spec == nil {
+		return nil, nil
+	} else if pending && (!c.IfAbsent || q.Name == "") {
+		return settingsProto(*c.Spec), nil
+	}
 	if q.Name == "" {
 		return nil, err
 	}
@@ -67,7 +161,7 @@ func settingsProto(s Spec) *pb.QueueSettings {
 }
 
 // ReportStatus implements [resource.Reporter].
-func (h Handler) ReportStatus(ctx context.Context, _ *pb.QueueSettings, r *pb.Resource) error {
+func (h *Handler) ReportStatus(ctx context.Context, _ *pb.QueueSettings, r *pb.Resource) error {
 	q, err := h.find(ctx, r.GetName())
 	status := &pb.QueueStatus{
 		Job: q.Spec.Job, CreatedAt: timestamppb.New(q.CreatedAt), Published: q.Published, PayloadBytes: q.Bytes,
@@ -82,7 +176,7 @@ func (h Handler) ReportStatus(ctx context.Context, _ *pb.QueueSettings, r *pb.Re
 }
 
 // Apply implements [resource.Handler].
-func (h Handler) Apply(ctx context.Context, c *resource.Change[*pb.QueueSettings]) error {
+func (h *Handler) Apply(ctx context.Context, c *resource.Change[*pb.QueueSettings]) error {
 	p := c.New
 	if p.MaxAttempts != nil && p.GetMaxAttempts() == 0 || p.MaxTasks != nil && p.GetMaxTasks() == 0 ||
 		p.MaxBytes != nil && p.GetMaxBytes() == 0 || p.GetLeaseDuration() != nil && p.GetLeaseDuration().AsDuration() == 0 {
@@ -95,18 +189,13 @@ func (h Handler) Apply(ctx context.Context, c *resource.Change[*pb.QueueSettings
 	if c.New, err = settingsProto(spec), cmp.Or(tasklimit.CheckUserQueue(c.Name), err); err != nil || c.Same() {
 		return err
 	}
-	return h.DB.BeforeCommit(ctx, func(ctx context.Context) error {
-		ctx = audit.Detach(ctx)
-		if _, err := h.Queues.Ensure(ctx, spec); err != nil {
-			return err
-		}
-		_, err := h.Queues.Update(ctx, Ref{Name: c.Name}, func(s *Spec) { *s = spec })
-		return err
+	return h.stage(ctx, c.Name, change{Spec: &spec}, func(err error) {
+		c.Note("ChangePending", "The change is stored, but is not in effect yet: {error}.", err)
 	})
 }
 
 // Delete implements [resource.Deleter]. Unless it is forced, the queue must be empty.
-func (h Handler) Delete(ctx context.Context, c *resource.Change[*pb.QueueSettings]) error {
+func (h *Handler) Delete(ctx context.Context, c *resource.Change[*pb.QueueSettings]) error {
 	q, _ := h.find(ctx, c.Name) // a corrupt queue can be deleted
 	if err := cmp.Or(tasklimit.CheckUserQueue(c.Name), h.IfUnused(ctx, c.Name, func() error { return nil })); err != nil {
 		return err
@@ -114,13 +203,8 @@ func (h Handler) Delete(ctx context.Context, c *resource.Change[*pb.QueueSetting
 	if n := q.Ready + q.Leased + q.Retrying + q.Failed; n > 0 && !c.Force {
 		return errNotEmpty(c.Name, n)
 	}
-	return h.DB.BeforeCommit(ctx, func(ctx context.Context) error {
-		return h.IfUnused(ctx, c.Name, func() error {
-			if c.Force {
-				return h.Queues.Delete(audit.Detach(ctx), Ref{Name: c.Name})
-			}
-			return h.Queues.DeleteIfEmpty(audit.Detach(ctx), Ref{Name: c.Name})
-		})
+	return h.stage(ctx, c.Name, change{Force: c.Force}, func(err error) {
+		c.Note("QueueRemains", "The queue still exists: {error}.", err)
 	})
 }
 

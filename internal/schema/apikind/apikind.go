@@ -3,6 +3,7 @@
 package apikind
 
 import (
+	"cmp"
 	"encoding/json"
 	"regexp"
 	"slices"
@@ -179,4 +180,28 @@ func Fields(m proto.Message) map[string]string {
 		add("", root)
 	}
 	return all
+}
+
+// Declared returns KIND/NAME for each resource, secret and workload in req. Every resource must have a spec.
+func Declared(req *pb.ApplyResourcesRequest) (keys []string) {
+	for _, r := range req.GetResources() {
+		if k, _ := SpecOf(r); k.GetSingleton() {
+			keys = append(keys, k.GetName()+"/"+cmp.Or(r.GetName(), Singleton))
+		} else {
+			keys = append(keys, k.GetName()+"/"+r.GetName())
+		}
+	}
+	for _, s := range req.GetSecrets() {
+		keys = append(keys, "Secret/"+s.GetName())
+	}
+	for _, name := range req.GetKeptSecrets() {
+		keys = append(keys, "Secret/"+name)
+	}
+	for _, j := range req.GetJobs() {
+		keys = append(keys, "Workload/"+j.GetJob())
+	}
+	for _, d := range req.GetDeploys() {
+		keys = append(keys, "Workload/"+d.GetService())
+	}
+	return keys
 }
