@@ -355,6 +355,8 @@ func TestResources_MergeRemovesOnlyTheFieldsOfItsOwnSet(t *testing.T) {
 		{"platform", callers, callers},
 		{"app", health, health + "," + callers},
 		{"app", "", callers},
+		{"app", callers, callers},
+		{"app", "", callers}, // the other set still declares it
 		{"", "", callers},
 		{"platform/file.yaml", health, health},
 	} {

@@ -153,7 +153,7 @@ func enumText(value any) string {
 }
 
 func printResult(w io.Writer, r *pb.ResourceResult, dryRun bool) {
-	fmt.Fprintln(w, resultName(r), enumText(r.GetAction())+map[bool]string{true: " (dry run)"}[dryRun])
+	fmt.Fprintln(w, strings.TrimSuffix(resultName(r), "/"), enumText(r.GetAction())+map[bool]string{true: " (dry run)"}[dryRun])
 	for _, n := range r.GetNotes() {
 		fmt.Fprintln(w, " ", sanitize(n.GetMessage()))
 	}

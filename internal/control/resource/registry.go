@@ -187,9 +187,10 @@ func (k *typedKind[S]) Apply(ctx context.Context, name string, spec proto.Messag
 		}
 	} else if opts.Merge {
 		next.Merged = merge(c.New.ProtoReflect(), c.Old.ProtoReflect(), o.Merged, opts.Set)
-		for _, field := range slices.Sorted(maps.Keys(o.Merged)) {
-			if other := o.Merged[field]; other != "" && next.Merged[field] == opts.Set && !related(other, opts.Set) {
-				c.Note("DeclaredTwice", "The set {other_set} declares {field} too. Whichever is applied last takes effect.", other, field)
+		for _, field := range slices.Sorted(maps.Keys(next.Merged)) {
+			isOwn := func(set string) bool { return related(set, opts.Set) }
+			if sets := next.Merged[field]; len(sets) > 1 || slices.ContainsFunc(o.Merged[field], isOwn) && !isOwn(sets[0]) {
+				c.Note("DeclaredTwice", "{field} is declared by {sets}. The last value applied stays until none of them declares it.", field, sets)
 			}
 		}
 	}
@@ -212,7 +213,7 @@ func (k *typedKind[S]) Apply(ctx context.Context, name string, spec proto.Messag
 		c.result.Action = pb.ResourceResult_ACTION_CREATED
 	}
 	next.Set = NextSet(o.Set, opts.Set, created)
-	if c.result.Action == pb.ResourceResult_ACTION_UNCHANGED && next.Set == o.Set && maps.Equal(next.Merged, o.Merged) {
+	if c.result.Action == pb.ResourceResult_ACTION_UNCHANGED && next.Set == o.Set && maps.EqualFunc(next.Merged, o.Merged, slices.Equal) {
 		return c.result, nil
 	}
 	if c.result.Version = 0; k.loader == nil {
@@ -272,22 +273,26 @@ func keepOtherFields(spec, old protoreflect.Message, opts Options) error {
 	return nil
 }
 
-// merge copies to spec the top-level fields of old that it omits, except those that an earlier merge of the
-// same set had. owners maps fields to their sets. merge returns their owners afterwards.
-func merge(spec, old protoreflect.Message, owners map[string]string, set string) map[string]string {
-	merged := map[string]string{}
+// merge copies to spec the top-level fields of old that it omits, except those that its set, and no other,
+// has declared. owners maps fields to their sets. merge returns their sets afterwards.
+func merge(spec, old protoreflect.Message, owners map[string][]string, set string) map[string][]string {
+	merged := map[string][]string{}
+	others := func(f protoreflect.FieldDescriptor) []string {
+		return slices.DeleteFunc(slices.Clone(owners[f.JSONName()]), func(s string) bool { return related(s, set) || !old.Has(f) })
+	}
 	for f := range spec.Range {
-		merged[f.JSONName()] = set
+		merged[f.JSONName()] = slices.Sorted(slices.Values(append(others(f), set)))
 	}
 	for f, v := range proto.Clone(old.Interface()).ProtoReflect().Range {
-		owner, owned := owners[f.JSONName()]
-		replaced := spec.Has(f) || f.ContainingOneof() != nil && spec.WhichOneof(f.ContainingOneof()) != nil
-		if replaced || owned && related(owner, set) {
+		if spec.Has(f) || f.ContainingOneof() != nil && spec.WhichOneof(f.ContainingOneof()) != nil {
 			continue
 		}
-		if spec.Set(f, v); owned {
-			merged[f.JSONName()] = owner
+		if sets := others(f); len(sets) > 0 {
+			merged[f.JSONName()] = sets
+		} else if len(owners[f.JSONName()]) > 0 {
+			continue
 		}
+		spec.Set(f, v)
 	}
 	return merged
 }

@@ -28,9 +28,9 @@ type Meta struct {
 	By  string    `json:"by,omitempty"`
 	At  time.Time `json:"at,omitzero"`
 	Set string    `json:"set,omitempty"` // see [NextSet]
-	// Merged maps each top-level field that a merge has set to the set that may remove it again.
-	Merged   map[string]string `json:"mergedBy,omitempty"`
-	Deleting bool              `json:"deleting,omitempty"` // see [Change.Finalize]
+	// Merged maps each top-level field that a merge has set to the sets that declare it.
+	Merged   map[string][]string `json:"declaredBy,omitempty"`
+	Deleting bool                `json:"deleting,omitempty"` // see [Change.Finalize]
 }
 
 // Record is a stored resource.

@@ -123,11 +123,18 @@ func (h *Handler) Ensure(ctx context.Context, name string) error {
 
 // Names implements [resource.Loader].
 func (h *Handler) Names(ctx context.Context) (names []string, _ error) {
+	// A change is removed after it is made, so reading them first misses no queue.
+	pending, _, pendingErr := h.DB.List(ctx, store.Query{Kind: kindChange.Name})
+	for _, d := range pending {
+		if c, _ := kindChange.Decode(d.Body); c.Spec != nil {
+			names = append(names, d.Name)
+		}
+	}
 	all, err := h.Queues.List(ctx)
 	for _, q := range all {
 		names = append(names, q.Name)
 	}
-	return names, err
+	return names, cmp.Or(pendingErr, err)
 }
 
 // find returns the zero Info if there is no such queue.
@@ -141,8 +148,9 @@ func (h *Handler) find(ctx context.Context, name string) (Info, error) {
 
 // Load implements [resource.Loader].
 func (h *Handler) Load(ctx context.Context, name string) (*pb.QueueSettings, error) {
+	c, _, pending, _ := records.Get(ctx, h.DB, kindChange, name) // if it is corrupt, the queue is as it was
 	q, err := h.find(ctx, name)
-	if c, _, pending, _ := records.Get(ctx, h.DB, kindChange, name); pending && c.Spec == nil {
+	if pending && c.Spec == nil {
 		return nil, nil
 	} else if pending && (!c.IfAbsent || q.Name == "") {
 		return settingsProto(*c.Spec), nil
@@ -170,7 +178,10 @@ func (h *Handler) ReportStatus(ctx context.Context, _ *pb.QueueSettings, r *pb.R
 	if !q.Oldest.IsZero() {
 		status.OldestAge = durationpb.New(max(time.Since(q.Oldest), 0))
 	}
-	r.Managed = q.Spec.Job != ""
+	if r.Managed = q.Spec.Job != ""; q.Name == "" { // its creation is pending
+		r.State = pb.Resource_STATE_PROGRESSING
+		return err
+	}
 	apikind.SetStatus(r, status)
 	return err
 }

@@ -2,6 +2,7 @@ package taskqueue
 
 import (
 	"context"
+	"slices"
 	"strings"
 	"sync"
 	"testing"
@@ -52,6 +53,9 @@ func TestHandler_ChangesAQueueOnlyAfterTheCommit(t *testing.T) {
 			records.Overwrite(&tx, kindChange, "mail", step.change)
 			if err := tx.Commit(t.Context(), db); err != nil {
 				t.Fatal(err)
+			}
+			if names, err := h.Names(t.Context()); err != nil || step.Spec != nil && !slices.Contains(names, "mail") {
+				t.Errorf("while the change is pending, queues = %v, %v", names, err)
 			}
 			expect(step.want)
 		}
