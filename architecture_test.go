@@ -175,6 +175,26 @@ func TestClientIsPortable(t *testing.T) {
 	}
 }
 
+// TestFallbacksMatch finds a function that was renamed for Linux, but not in its x_other.go.
+func TestFallbacksMatch(t *testing.T) {
+	function := regexp.MustCompile(`(?m)^func \w+\(`)
+	for _, pattern := range []string{"internal/*/*_other.go", "internal/*/*/*_other.go"} {
+		fallbacks, _ := filepath.Glob(pattern)
+		for _, fallback := range fallbacks {
+			variants, _ := filepath.Glob(strings.TrimSuffix(fallback, "other.go") + "*.go")
+			var all string
+			for _, file := range variants {
+				all += readFile(t, file)
+			}
+			for _, declaration := range function.FindAllString(readFile(t, fallback), -1) {
+				if strings.Count(all, declaration) < 2 {
+					t.Errorf("%s has %s...), but no file for another system does", fallback, declaration)
+				}
+			}
+		}
+	}
+}
+
 func TestPackagesAreDocumented(t *testing.T) {
 	architecture := readFile(t, "ARCHITECTURE.md")
 	for _, p := range listPackages(t) {
