@@ -87,23 +87,16 @@ func (e *Error) Is(target error) bool {
 
 // CodeOf returns the code of the outermost [Error], [Code] or RPC status in err's chain. It returns
 // Timeout for context errors, Internal for all others, and "" for nil.
-func CodeOf(err error) Code {
-	if err == nil {
-		return ""
-	}
-	return asError(err).Code
-}
+func CodeOf(err error) Code { return asError(err).Code }
 
 // HintOf returns the hint of the outermost [Error] in err's chain, if any.
-func HintOf(err error) string {
-	if err == nil {
-		return ""
-	}
-	return asError(err).Hint
-}
+func HintOf(err error) string { return asError(err).Hint }
 
-// asError converts err to an Error, preserving its full message.
+// asError converts err to an Error, preserving its full message. It returns an empty Error for nil.
 func asError(err error) *Error {
+	if err == nil {
+		return &Error{}
+	}
 	if coded, ok := errors.AsType[*Error](err); ok {
 		return &Error{Code: coded.Code, Message: err.Error(), Hint: coded.Hint, Reason: coded.Reason, Details: coded.Details, cause: err}
 	}
@@ -135,9 +128,4 @@ const ReasonRateLimited = "RateLimited"
 func HasReason(err error, reason string) bool { return err != nil && asError(err).Reason == reason }
 
 // ReasonOf returns the Reason of a local or remote error, if any.
-func ReasonOf(err error) string {
-	if err == nil {
-		return ""
-	}
-	return asError(err).Reason
-}
+func ReasonOf(err error) string { return asError(err).Reason }

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"maps"
+	"slices"
 
 	"connectrpc.com/connect"
 	"google.golang.org/genproto/googleapis/rpc/errdetails"
@@ -66,66 +67,42 @@ func (e *Error) toErrorInfo() *errdetails.ErrorInfo {
 	return info
 }
 
-// wireCode returns the gRPC or Connect status for c. It uses err only to detect cancellation.
-func wireCode(err error, c Code) connect.Code {
-	if c == Timeout && errors.Is(err, context.Canceled) {
-		return connect.CodeCanceled
-	}
-	switch c {
-	case Invalid:
-		return connect.CodeInvalidArgument
-	case NotFound:
-		return connect.CodeNotFound
-	case Conflict:
-		return connect.CodeAborted
-	case Exists:
-		return connect.CodeAlreadyExists
-	case Unavailable:
-		return connect.CodeUnavailable
-	case Unknown:
-		return connect.CodeUnknown
-	case Forbidden:
-		return connect.CodePermissionDenied
-	case Unauthenticated:
-		return connect.CodeUnauthenticated
-	case Exhausted:
-		return connect.CodeResourceExhausted
-	case Timeout:
-		return connect.CodeDeadlineExceeded
-	case Superseded, NeedsOperator:
-		return connect.CodeFailedPrecondition
-	default:
-		return connect.CodeInternal
-	}
+// statuses lists the gRPC or Connect statuses of each Code. The first is the one that is sent.
+var statuses = map[Code][]connect.Code{
+	Invalid:         {connect.CodeInvalidArgument, connect.CodeOutOfRange, connect.CodeFailedPrecondition, connect.CodeUnimplemented},
+	NotFound:        {connect.CodeNotFound},
+	Conflict:        {connect.CodeAborted},
+	Exists:          {connect.CodeAlreadyExists},
+	Unavailable:     {connect.CodeUnavailable},
+	Unknown:         {connect.CodeUnknown, connect.CodeDataLoss},
+	Forbidden:       {connect.CodePermissionDenied},
+	Unauthenticated: {connect.CodeUnauthenticated},
+	Exhausted:       {connect.CodeResourceExhausted},
+	Timeout:         {connect.CodeDeadlineExceeded, connect.CodeCanceled},
+	Superseded:      {connect.CodeFailedPrecondition},
+	NeedsOperator:   {connect.CodeFailedPrecondition},
 }
 
-// codeFromWire returns the Code for an RPC status that has no Fairlead error detail.
+// wireCode returns the gRPC or Connect status for c. It uses err only to detect cancellation.
+func wireCode(err error, c Code) connect.Code {
+	switch {
+	case c == Timeout && errors.Is(err, context.Canceled):
+		return connect.CodeCanceled
+	case statuses[c] == nil:
+		return connect.CodeInternal
+	}
+	return statuses[c][0]
+}
+
+// codeFromWire returns the first Code that has an RPC status, for an error without a Fairlead detail.
 // FailedPrecondition becomes Invalid, because retrying the same request will not help.
 func codeFromWire(c connect.Code) Code {
-	switch c {
-	case connect.CodeInvalidArgument, connect.CodeOutOfRange, connect.CodeFailedPrecondition, connect.CodeUnimplemented:
-		return Invalid
-	case connect.CodeNotFound:
-		return NotFound
-	case connect.CodeAborted:
-		return Conflict
-	case connect.CodeAlreadyExists:
-		return Exists
-	case connect.CodeUnavailable:
-		return Unavailable
-	case connect.CodeUnknown, connect.CodeDataLoss:
-		return Unknown
-	case connect.CodePermissionDenied:
-		return Forbidden
-	case connect.CodeUnauthenticated:
-		return Unauthenticated
-	case connect.CodeResourceExhausted:
-		return Exhausted
-	case connect.CodeDeadlineExceeded, connect.CodeCanceled:
-		return Timeout
-	default:
-		return Internal
+	for _, code := range Codes() {
+		if slices.Contains(statuses[code], c) {
+			return code
+		}
 	}
+	return Internal
 }
 
 // fromWire decodes a Connect error or gRPC status. It returns nil if err is neither.
