@@ -42,31 +42,18 @@ type instrumentedListener struct {
 
 func (l *instrumentedListener) Accept() (net.Conn, error) {
 	c, err := l.Listener.Accept()
+	l.mu.Lock()
+	defer l.mu.Unlock()
 	switch {
-	case err == nil:
-		l.recordSuccess()
-	case !errors.Is(err, net.ErrClosed):
-		l.recordFailure(err)
+	case err == nil && !l.lastFailure.IsZero() && l.now().Sub(l.lastFailure) >= recoveryPeriod:
+		l.log.Info("accepting connections again", "downtime", l.throttle.RecordSuccess(l.lastFailure))
+		l.lastFailure = time.Time{}
+	case err != nil && !errors.Is(err, net.ErrClosed):
+		l.failures.Inc()
+		l.lastFailure = l.now()
+		if l.throttle.RecordFailure(l.lastFailure) {
+			l.log.Warn("cannot accept connections; retrying", "error", err, "downtime", l.throttle.Downtime(l.lastFailure))
+		}
 	}
 	return c, err
-}
-
-func (l *instrumentedListener) recordFailure(err error) {
-	l.failures.Inc()
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	l.lastFailure = l.now()
-	if l.throttle.RecordFailure(l.lastFailure) {
-		l.log.Warn("cannot accept connections; retrying", "error", err, "downtime", l.throttle.Downtime(l.lastFailure))
-	}
-}
-
-func (l *instrumentedListener) recordSuccess() {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	if l.lastFailure.IsZero() || l.now().Sub(l.lastFailure) < recoveryPeriod {
-		return
-	}
-	l.log.Info("accepting connections again", "downtime", l.throttle.RecordSuccess(l.lastFailure))
-	l.lastFailure = time.Time{}
 }

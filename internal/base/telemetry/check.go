@@ -1,7 +1,6 @@
 package telemetry
 
 import (
-	"context"
 	"errors"
 	"fmt"
 	"slices"
@@ -26,10 +25,15 @@ type readinessCheck struct {
 	name string
 	run  func() error
 
-	mu        sync.Mutex
-	pending   chan struct{} // closed when the current run finishes; nil if idle
-	startedAt time.Time     // of the latest run
-	lastErr   error         // result of the last finished run
+	mu      sync.Mutex
+	pending *checkRun // nil if idle
+}
+
+// checkRun is one run of a readiness check.
+type checkRun struct {
+	startedAt time.Time
+	done      chan struct{} // closed once err is set
+	err       error
 }
 
 func (o *Ops) runChecks() []checkResult {
@@ -37,66 +41,50 @@ func (o *Ops) runChecks() []checkResult {
 	checks := slices.Clone(o.checks)
 	o.mu.Unlock()
 	out := make([]checkResult, len(checks))
-	ctx, cancel := context.WithTimeout(context.Background(), checkTimeout)
-	defer cancel()
-	waits := make([]<-chan struct{}, len(checks))
+	var waiting sync.WaitGroup
 	for i, c := range checks {
-		waits[i] = c.start()
+		waiting.Go(func() {
+			out[i] = checkResult{name: c.name, err: c.start().wait()}
+			if errors.As(out[i].err, &out[i].note) {
+				out[i].err = nil
+			}
+		})
 	}
-	for i, c := range checks {
-		select {
-		case <-waits[i]:
-		case <-ctx.Done():
-		}
-		out[i] = checkResult{name: c.name, err: c.resultOrTimeout(waits[i])}
-		if errors.As(out[i].err, &out[i].note) {
-			out[i].err = nil
-		}
-	}
+	waiting.Wait()
 	return out
 }
 
-// start runs the readiness check in the background unless it is already running, and returns a
-// channel that is closed when that run finishes.
-func (c *readinessCheck) start() <-chan struct{} {
+// start runs the readiness check in the background unless it is already running, and returns that run.
+func (c *readinessCheck) start() *checkRun {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.pending != nil {
-		return c.pending
+	if c.pending == nil {
+		c.pending = &checkRun{startedAt: time.Now(), done: make(chan struct{})}
+		go c.complete(c.pending)
 	}
-	done := make(chan struct{})
-	c.pending, c.startedAt = done, time.Now()
-	go func() {
-		err := c.runRecovering()
-		c.mu.Lock()
-		c.lastErr, c.pending = err, nil
-		c.mu.Unlock()
-		close(done)
-	}()
-	return done
+	return c.pending
 }
 
-// runRecovering runs the check and converts a panic into an error.
-func (c *readinessCheck) runRecovering() (err error) {
+// complete runs the check and stores its result in r. A panic becomes an error.
+func (c *readinessCheck) complete(r *checkRun) {
 	defer func() {
 		if p := recover(); p != nil {
-			err = fmt.Errorf("the readiness check panicked: %v", p)
+			r.err = fmt.Errorf("the readiness check panicked: %v", p)
 		}
+		c.mu.Lock()
+		defer c.mu.Unlock()
+		c.pending = nil
+		close(r.done)
 	}()
-	if c.run == nil {
-		return errors.New("the readiness check has no function")
-	}
-	return c.run()
+	r.err = c.run()
 }
 
-// resultOrTimeout returns the readiness check's result if done is closed, and otherwise a timeout error.
-func (c *readinessCheck) resultOrTimeout(done <-chan struct{}) error {
-	c.mu.Lock()
-	defer c.mu.Unlock()
+// wait returns the run's result, or an error after checkTimeout.
+func (r *checkRun) wait() error {
 	select {
-	case <-done:
-		return c.lastErr
-	default:
-		return fmt.Errorf("the readiness check has not finished after %s", time.Since(c.startedAt).Round(time.Second))
+	case <-r.done:
+		return r.err
+	case <-time.After(checkTimeout):
+		return fmt.Errorf("the readiness check has not finished after %s", time.Since(r.startedAt).Round(time.Second))
 	}
 }

@@ -5,15 +5,16 @@ import "github.com/prometheus/client_golang/prometheus"
 // Collector is a prometheus.Collector for values that are read on each scrape. Scrape may hold locks,
 // because its samples are passed to the registry, which can block, only after it has returned.
 type Collector struct {
-	Prefix string        // prepended to each metric name
-	Scrape func(Samples) // reports the current values; may be called concurrently
+	Prefix string            // prepended to each metric name
+	Labels prometheus.Labels // added to each metric
+	Scrape func(Samples)     // reports the current values; may be called concurrently
 
 	descs []*prometheus.Desc
 }
 
 // Desc declares a metric. It must be called before the collector is registered.
 func (c *Collector) Desc(name, help string, labels ...string) *prometheus.Desc {
-	d := prometheus.NewDesc(c.Prefix+name, help, labels, nil)
+	d := prometheus.NewDesc(c.Prefix+name, help, labels, c.Labels)
 	c.descs = append(c.descs, d)
 	return d
 }

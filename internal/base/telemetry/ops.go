@@ -122,10 +122,10 @@ func (o *Ops) handler(servePprof bool) http.Handler {
 
 func (o *Ops) readyz(w http.ResponseWriter, _ *http.Request) {
 	var body strings.Builder
-	status := http.StatusOK
+	status, summary := http.StatusOK, "ready\n"
 	for _, r := range o.runChecks() {
 		if r.err != nil {
-			status = http.StatusServiceUnavailable
+			status, summary = http.StatusServiceUnavailable, "not ready\n"
 			fmt.Fprintf(&body, "%s: not ready: %s\n", r.name, oneLine(r.err.Error()))
 		} else if r.note != "" {
 			fmt.Fprintf(&body, "%s: ok, %s\n", r.name, oneLine(string(r.note)))
@@ -133,12 +133,7 @@ func (o *Ops) readyz(w http.ResponseWriter, _ *http.Request) {
 			fmt.Fprintf(&body, "%s: ok\n", r.name)
 		}
 	}
-	if status == http.StatusOK {
-		body.WriteString("ready\n")
-	} else {
-		body.WriteString("not ready\n")
-	}
-	writeText(w, status, body.String())
+	writeText(w, status, body.String()+summary)
 }
 
 func oneLine(s string) string { return strings.ReplaceAll(s, "\n", "; ") }
