@@ -3,7 +3,6 @@ package enrollment
 import (
 	"cmp"
 	"context"
-	"crypto/rand"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -30,7 +29,7 @@ func (s *Service) CreateToken(ctx context.Context, role identity.Role, name stri
 	if ttl < 0 || ttl > maxTokenTTL {
 		return "", expires, errcode.New(errcode.Invalid, "", "token lifetime %s is out of range: the maximum is %s", ttl, maxTokenTTL)
 	}
-	token, rec, err := identity.NewToken(role, name, s.CA.Fingerprint(), s.Now(), ttl, rand.Reader)
+	token, rec, err := identity.NewToken(role, name, s.CA.Fingerprint(), s.Now(), ttl)
 	if err != nil {
 		return "", expires, errcode.Wrap(errcode.Invalid, "", err)
 	}

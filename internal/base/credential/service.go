@@ -11,6 +11,7 @@ import (
 	"net"
 	"os"
 	"path/filepath"
+	"slices"
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/base/fsutil"
@@ -25,12 +26,7 @@ var ErrRevoked = errors.New("identity is revoked")
 func ServiceTLS(s Source, service string, check func(leaf *x509.Certificate) error) *tls.Config {
 	cfg := ClientTLS(s, time.Now, "service")
 	cfg.ServerName = service
-	verify := cfg.VerifyConnection
-	cfg.VerifyConnection = func(cs tls.ConnectionState) error {
-		if err := verify(cs); err != nil {
-			return err
-		}
-		leaf := cs.PeerCertificates[0]
+	return WithLeafCheck(cfg, func(leaf *x509.Certificate) error {
 		if subjectOf(leaf).name != service {
 			return fmt.Errorf("%w: expected service %s, got %s", ErrWrongRole, service, leaf.URIs[0])
 		}
@@ -38,8 +34,7 @@ func ServiceTLS(s Source, service string, check func(leaf *x509.Certificate) err
 			return nil
 		}
 		return check(leaf)
-	}
-	return cfg
+	})
 }
 
 // OIDUniqueID is the subject attribute (UID) in which a host-issued certificate carries its workload's
@@ -63,16 +58,10 @@ var certificateAlerts = []tls.AlertError{42, 43, 44, 45, 46, 48, 49, 116}
 // IsRejection reports whether err means that the server rejected this client's certificate, and so
 // processed no request. In TLS 1.3, the client learns that from its first read, after the handshake.
 func IsRejection(err error) bool {
-	var op *net.OpError
-	if !errors.As(err, &op) || op.Op != "remote error" {
-		return false
-	}
-	for _, alert := range certificateAlerts {
-		if op.Err.Error() == alert.Error() { // crypto/tls does not export the type of a received alert
-			return true
-		}
-	}
-	return false
+	op, ok := errors.AsType[*net.OpError](err)
+	return ok && op.Op == "remote error" && slices.ContainsFunc(certificateAlerts, func(alert tls.AlertError) bool {
+		return op.Err.Error() == alert.Error() // crypto/tls does not export the type of a received alert
+	})
 }
 
 // FileRevoked is where a host lists revocations in a service's credential directory; see [EncodeRevoked].

@@ -48,6 +48,18 @@ func ClientTLS(s Source, now func() time.Time, roles ...string) *tls.Config {
 	}
 }
 
+// WithLeafCheck makes a client also call check on the certificate of each server that cfg has verified.
+func WithLeafCheck(cfg *tls.Config, check func(leaf *x509.Certificate) error) *tls.Config {
+	verify := cfg.VerifyConnection
+	cfg.VerifyConnection = func(cs tls.ConnectionState) error {
+		if err := verify(cs); err != nil {
+			return err
+		}
+		return check(cs.PeerCertificates[0])
+	}
+	return cfg
+}
+
 // Verifier verifies the certificate chains of peers.
 type Verifier struct {
 	TrustDomain string // empty accepts any
@@ -92,8 +104,12 @@ func (v Verifier) VerifyChain(chain []*x509.Certificate) error {
 	if at.After(leaf.NotAfter) {
 		at = leaf.NotAfter
 	}
+	intermediates := x509.NewCertPool()
+	for _, c := range chain[1:] {
+		intermediates.AddCert(c)
+	}
 	_, err := leaf.Verify(x509.VerifyOptions{
-		Roots: newRootPool(v.Roots), Intermediates: newCertPool(chain[1:]), CurrentTime: at,
+		Roots: newRootPool(v.Roots), Intermediates: intermediates, CurrentTime: at,
 		KeyUsages: []x509.ExtKeyUsage{x509.ExtKeyUsageAny},
 	})
 	if errors.As(err, new(x509.UnknownAuthorityError)) {
@@ -112,14 +128,6 @@ func newRootPool(roots []*x509.Certificate) *x509.CertPool {
 		unlimited := *root
 		unlimited.MaxPathLen, unlimited.MaxPathLenZero = -1, false
 		p.AddCert(&unlimited)
-	}
-	return p
-}
-
-func newCertPool(certs []*x509.Certificate) *x509.CertPool {
-	p := x509.NewCertPool()
-	for _, c := range certs {
-		p.AddCert(c)
 	}
 	return p
 }

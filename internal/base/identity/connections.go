@@ -33,29 +33,14 @@ type peerConn struct {
 	thirdParty *Peer
 }
 
-// connSet holds the connections that were authenticated with one keystore.
-type connSet struct {
-	mu    sync.Mutex
-	conns map[*peerConn]bool
-}
-
 // track closes c when a CA rotation requires that, until untrack is called.
 func (k *Keystore) track(c *peerConn) (untrack func()) {
-	k.conns.mu.Lock()
-	if k.conns.conns == nil {
-		k.conns.conns = map[*peerConn]bool{}
-	}
-	k.conns.conns[c] = true
-	k.conns.mu.Unlock()
+	k.conns.Store(c, nil)
 	// A peer can prolong its handshake until after the sweep that would have closed it.
 	if own, err := k.Current(); err == nil && credential.CAVersion(own.Leaf) > 0 && !k.trusts(c.chain) {
 		_ = c.conn.Close()
 	}
-	return func() {
-		k.conns.mu.Lock()
-		defer k.conns.mu.Unlock()
-		delete(k.conns.conns, c)
-	}
+	return func() { k.conns.Delete(c) }
 }
 
 // MaxOldRootClients limits the lists of clients that are connected with the old root.
@@ -73,13 +58,11 @@ func (k *Keystore) OldRootClients() []string {
 		return nil
 	}
 	found := map[string]bool{}
-	k.conns.mu.Lock()
-	for c := range k.conns.conns {
-		if p := c.thirdParty; p != nil && p.CAVersion < roots.Version {
+	for c := range k.conns.Range {
+		if p := c.(*peerConn).thirdParty; p != nil && p.CAVersion < roots.Version {
 			found[string(p.ID.Role)+"/"+p.ID.Name] = true
 		}
 	}
-	k.conns.mu.Unlock()
 	return slices.Sorted(maps.Keys(found))[:min(len(found), MaxOldRootClients)]
 }
 
@@ -91,11 +74,9 @@ func (k *Keystore) trusts(chain []*x509.Certificate) bool {
 // sweep closes the connections of peers that are no longer trusted, and then those of clients that
 // must be notified of the CA version.
 func (k *Keystore) sweep(version uint64) {
-	k.conns.mu.Lock()
-	conns := slices.Collect(maps.Keys(k.conns.conns))
-	k.conns.mu.Unlock()
 	var outdated []io.Closer
-	for _, c := range conns {
+	for key := range k.conns.Range {
+		c := key.(*peerConn)
 		if !k.trusts(c.chain) {
 			go c.conn.Close() // closing a TLS connection blocks if the peer does not read
 		} else if c.notify && credential.CAVersion(c.chain[0]) < version {

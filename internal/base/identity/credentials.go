@@ -3,6 +3,7 @@ package identity
 import (
 	"context"
 	"crypto/tls"
+	"crypto/x509"
 	"errors"
 	"fmt"
 	"net"
@@ -23,17 +24,13 @@ func ClientCredentials(k *Keystore, expect ...Role) credentials.TransportCredent
 func NamedClientCredentials(k *Keystore, role Role, name string) credentials.TransportCredentials {
 	cfg := k.ClientTLS(role)
 	cfg.ClientSessionCache = nil // sessions are cached by IP address, which peers may share
-	verify := cfg.VerifyConnection
-	cfg.VerifyConnection = func(cs tls.ConnectionState) error {
-		if err := verify(cs); err != nil {
-			return err
-		}
-		p, err := PeerOf(cs)
+	cfg = credential.WithLeafCheck(cfg, func(leaf *x509.Certificate) error {
+		p, err := peerOfCert(leaf, time.Now())
 		if err == nil && p.ID.Name != name {
 			return fmt.Errorf("%w: expected %s %s, got %s", credential.ErrWrongRole, role, name, p.ID)
 		}
 		return err
-	}
+	})
 	return clientCreds{credentials.NewTLS(cfg), k}
 }
 

@@ -1,7 +1,6 @@
 package identity
 
 import (
-	"crypto/rand"
 	"crypto/tls"
 	"errors"
 	"io"
@@ -160,7 +159,7 @@ func answerOnce(conn net.Conn) error {
 
 func newToken(t *testing.T, a *CA) Token {
 	t.Helper()
-	token, _, err := NewToken(Host, "", a.Fingerprint(), time.Now(), 0, rand.Reader)
+	token, _, err := NewToken(Host, "", a.Fingerprint(), time.Now(), 0)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"crypto/sha256"
-	"encoding/hex"
 	"errors"
 	"fmt"
 	"time"
@@ -73,6 +72,14 @@ type JoinRequest struct {
 // public key in req.CSR: only a request with that key can redeem it again before it expires, for
 // example after a lost response.
 func Redeem(ctx context.Context, tokens TokenStore, req JoinRequest, trustDomain string, now time.Time) (ID, error) {
+	id, err := tryRedeem(ctx, tokens, req, trustDomain, now)
+	if errors.Is(err, ErrTokenRace) { // one retry is enough: the token is now marked as used
+		return tryRedeem(ctx, tokens, req, trustDomain, now)
+	}
+	return id, err
+}
+
+func tryRedeem(ctx context.Context, tokens TokenStore, req JoinRequest, trustDomain string, now time.Time) (ID, error) {
 	tok, err := ParseToken(req.Token)
 	if err != nil {
 		return ID{}, err
@@ -81,64 +88,35 @@ func Redeem(ctx context.Context, tokens TokenStore, req JoinRequest, trustDomain
 	if err != nil {
 		return ID{}, err
 	}
-	sum := sha256.Sum256(csr.RawSubjectPublicKeyInfo)
-	r := redemption{tok: tok, req: req, keyHash: hex.EncodeToString(sum[:]), trustDomain: trustDomain, now: now}
-	// One retry is enough: after a conflict, the token is already marked as used.
-	for range 2 {
-		var id ID
-		if id, err = r.tryRedeem(ctx, tokens); !errors.Is(err, ErrTokenRace) {
-			return id, err
-		}
-	}
-	return ID{}, err
-}
-
-// redemption is a parsed request to exchange a join token for an identity.
-type redemption struct {
-	tok         Token
-	req         JoinRequest
-	keyHash     string // SHA-256 of the requester's public key, in hex
-	trustDomain string
-	now         time.Time
-}
-
-// tryRedeem verifies the join token, marks it as used and returns the identity to issue.
-func (r redemption) tryRedeem(ctx context.Context, tokens TokenStore) (ID, error) {
-	rec, version, err := tokens.Token(ctx, r.tok.ID)
+	rec, version, err := tokens.Token(ctx, tok.ID)
 	if err != nil {
 		return ID{}, err
 	}
-	if err := r.tok.Verify(rec, r.now); err != nil {
+	if err := tok.Verify(rec, now); err != nil {
 		return ID{}, err
 	}
-	id, err := r.identityToIssue(rec)
-	if err != nil {
-		return ID{}, err
-	}
-	if rec.UsedKey != "" {
-		if rec.UsedKey == r.keyHash && rec.UsedBy == id.String() {
-			return id, nil
-		}
-		return ID{}, fmt.Errorf("%w by %s: run `fairlead token create` for a new one", ErrTokenUsed, rec.UsedBy)
-	}
-	rec.UsedKey, rec.UsedBy = r.keyHash, id.String()
-	if err := tokens.UseToken(ctx, rec, version); err != nil {
-		return ID{}, fmt.Errorf("cannot use join token: %w", err)
-	}
-	return id, nil
-}
 
-func (r redemption) identityToIssue(rec TokenRecord) (ID, error) {
-	if r.req.Role != "" && r.req.Role != rec.Role {
-		return ID{}, fmt.Errorf("%w for role %s: it was created for role %s", ErrTokenInvalid, r.req.Role, rec.Role)
+	id := ID{TrustDomain: trustDomain, Role: rec.Role, Name: cmp.Or(req.Name, rec.Name)}
+	if req.Role != "" && req.Role != rec.Role {
+		return ID{}, fmt.Errorf("%w for role %s: it was created for role %s", ErrTokenInvalid, req.Role, rec.Role)
 	}
-	name := cmp.Or(r.req.Name, rec.Name)
-	if rec.Name != "" && name != rec.Name {
-		return ID{}, fmt.Errorf("%w for the name %q: it was created for %q", ErrTokenInvalid, name, rec.Name)
+	if rec.Name != "" && id.Name != rec.Name {
+		return ID{}, fmt.Errorf("%w for the name %q: it was created for %q", ErrTokenInvalid, id.Name, rec.Name)
 	}
-	id := ID{TrustDomain: r.trustDomain, Role: rec.Role, Name: name}
 	if err := id.validate(); err != nil {
 		return ID{}, err
+	}
+
+	keyHash := fmt.Sprintf("%x", sha256.Sum256(csr.RawSubjectPublicKeyInfo))
+	if rec.UsedKey == keyHash && rec.UsedBy == id.String() {
+		return id, nil
+	}
+	if rec.UsedKey != "" {
+		return ID{}, fmt.Errorf("%w by %s: run `fairlead token create` for a new one", ErrTokenUsed, rec.UsedBy)
+	}
+	rec.UsedKey, rec.UsedBy = keyHash, id.String()
+	if err := tokens.UseToken(ctx, rec, version); err != nil {
+		return ID{}, fmt.Errorf("cannot use join token: %w", err)
 	}
 	return id, nil
 }

@@ -2,7 +2,6 @@ package identity
 
 import (
 	"context"
-	"crypto/rand"
 	"errors"
 	"net"
 	"net/http"
@@ -93,7 +92,7 @@ func startIssuer(t *testing.T, now func() time.Time) (*issuer, string) {
 
 func (i *issuer) token(t *testing.T, role Role, name string) string {
 	t.Helper()
-	token, rec, err := NewToken(role, name, i.ca.Fingerprint(), time.Now(), 0, rand.Reader)
+	token, rec, err := NewToken(role, name, i.ca.Fingerprint(), time.Now(), 0)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -129,7 +128,7 @@ func TestJoin_UsesTokenOnceThenRenews(t *testing.T) {
 
 func TestJoin_ExplainsFailures(t *testing.T) {
 	i, addr := startIssuer(t, time.Now)
-	elsewhere, _, err := NewToken(Host, "", newCA(t, time.Now).Fingerprint(), time.Now(), 0, rand.Reader)
+	elsewhere, _, err := NewToken(Host, "", newCA(t, time.Now).Fingerprint(), time.Now(), 0)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -56,7 +56,7 @@ type Keystore struct {
 	role      Role        // the role that certificates must have; empty accepts any
 	onCorrupt func(error) // if nil, corrupt files are an error
 	sessions  sessionCache
-	conns     connSet
+	conns     sync.Map // the keys are the *peerConns that were authenticated with this keystore
 
 	mu      sync.Mutex
 	key     credential.Key         // zero until the first NewCSR

@@ -94,26 +94,22 @@ func peerOfCert(leaf *x509.Certificate, now time.Time) (Peer, error) {
 	if err != nil {
 		return Peer{}, err
 	}
-	host := ""
-	if len(leaf.Subject.OrganizationalUnit) == 1 {
-		host = leaf.Subject.OrganizationalUnit[0]
-	}
-	var ahead time.Duration
-	if now.Before(leaf.NotBefore) {
-		ahead = leaf.NotBefore.Add(credential.Backdate).Sub(now)
-	}
-	return Peer{
-		ID:        id,
-		Host:      host,
-		Expired:   now.After(leaf.NotAfter) || now.Before(leaf.NotBefore),
-		UID:       credential.WorkloadUID(leaf),
-		NotAfter:  leaf.NotAfter,
-		CAVersion: credential.CAVersion(leaf),
-		Serial:    leaf.SerialNumber.Text(16),
-
-		IssuedAhead: ahead,
+	p := Peer{
+		ID:          id,
+		Expired:     now.After(leaf.NotAfter) || now.Before(leaf.NotBefore),
+		UID:         credential.WorkloadUID(leaf),
+		NotAfter:    leaf.NotAfter,
+		CAVersion:   credential.CAVersion(leaf),
+		Serial:      leaf.SerialNumber.Text(16),
 		Attestation: ParseAttestation(leaf.Subject.Organization),
-	}, nil
+	}
+	if len(leaf.Subject.OrganizationalUnit) == 1 {
+		p.Host = leaf.Subject.OrganizationalUnit[0]
+	}
+	if now.Before(leaf.NotBefore) {
+		p.IssuedAhead = leaf.NotBefore.Add(credential.Backdate).Sub(now)
+	}
+	return p, nil
 }
 
 type peerContextKey struct{}

@@ -35,28 +35,20 @@ func (k *Keystore) ClientTLS(expect ...Role) *tls.Config {
 	}
 	cfg := credential.ClientTLS(k, k.now, roles...)
 	cfg.ClientSessionCache = &k.sessions
-	return withLeafCheck(cfg)
+	return withValidLeaf(cfg)
 }
 
-// withLeafCheck makes a client also reject certificates that have a bad ID or are not yet valid.
-func withLeafCheck(cfg *tls.Config) *tls.Config {
-	verify := cfg.VerifyConnection
-	cfg.VerifyConnection = func(cs tls.ConnectionState) error {
-		if err := verify(cs); err != nil || len(cs.PeerCertificates) == 0 {
-			return err
+// withValidLeaf makes a client also reject a certificate that has an unknown role or invalid name, or is
+// not yet valid.
+func withValidLeaf(cfg *tls.Config) *tls.Config {
+	return credential.WithLeafCheck(cfg, func(leaf *x509.Certificate) error {
+		now := cfg.Time()
+		_, err := peerOfCert(leaf, now)
+		if err == nil && now.Before(leaf.NotBefore) {
+			return &credential.ClockError{Cert: leaf, Now: now}
 		}
-		return checkLeaf(cs.PeerCertificates[0], cfg.Time())
-	}
-	return cfg
-}
-
-// checkLeaf rejects a certificate that has an unknown role or invalid name, or is not yet valid.
-func checkLeaf(leaf *x509.Certificate, now time.Time) error {
-	_, err := peerOfCert(leaf, now)
-	if err == nil && now.Before(leaf.NotBefore) {
-		return &credential.ClockError{Cert: leaf, Now: now}
-	}
-	return err
+		return err
+	})
 }
 
 // ServerTLS returns a configuration that accepts clients with a trusted certificate, even if it has
@@ -130,7 +122,7 @@ func (k *Keystore) withVersionedTickets(cfg *tls.Config) *tls.Config {
 // bootstrapTLS returns the client configuration for joining. It presents no certificate, and trusts
 // the CA whose fingerprint is in the token.
 func bootstrapTLS(tok Token, now func() time.Time) *tls.Config {
-	return withLeafCheck(&tls.Config{
+	return withValidLeaf(&tls.Config{
 		MinVersion:         tls.VersionTLS13,
 		Time:               now,
 		InsecureSkipVerify: true,

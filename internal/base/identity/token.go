@@ -8,7 +8,6 @@ import (
 	"encoding/hex"
 	"errors"
 	"fmt"
-	"io"
 	"strings"
 	"time"
 
@@ -23,8 +22,9 @@ const (
 	tokenIDBytes      = 10
 	secretBytes       = 20
 	fingerprintHexLen = 32 // 128 bits of the fingerprint
-	tokenAlphabet     = "abcdefghijklmnopqrstuvwxyz234567"
 )
+
+var tokenEncoding = base32.NewEncoding("abcdefghijklmnopqrstuvwxyz234567").WithPadding(base32.NoPadding)
 
 // Errors from redeeming a join token.
 var (
@@ -55,9 +55,8 @@ type TokenRecord struct {
 }
 
 // NewToken returns a single-use join token for role, and the record to store for it. If name is set,
-// the token is valid only for that name. A zero ttl means DefaultTokenTTL. Outside tests, rand must
-// be crypto/rand.Reader.
-func NewToken(role Role, name, caFingerprint string, now time.Time, ttl time.Duration, rand io.Reader) (string, TokenRecord, error) {
+// the token is valid only for that name. A zero ttl means DefaultTokenTTL.
+func NewToken(role Role, name, caFingerprint string, now time.Time, ttl time.Duration) (string, TokenRecord, error) {
 	if !role.Known() || role == Operator {
 		return "", TokenRecord{}, fmt.Errorf("cannot create join token: role %q cannot join with a token", string(role))
 	}
@@ -69,16 +68,19 @@ func NewToken(role Role, name, caFingerprint string, now time.Time, ttl time.Dur
 	if len(caFingerprint) < fingerprintHexLen {
 		return "", TokenRecord{}, fmt.Errorf("cannot create join token: CA fingerprint %q is too short", caFingerprint)
 	}
-	random := make([]byte, tokenIDBytes+secretBytes)
-	if _, err := io.ReadFull(rand, random); err != nil {
-		return "", TokenRecord{}, fmt.Errorf("cannot create join token: %w", err)
-	}
 	if ttl <= 0 {
 		ttl = DefaultTokenTTL
 	}
-	t := Token{ID: encodeBase32(random[:tokenIDBytes]), secret: encodeBase32(random[tokenIDBytes:]), CAFingerprint: caFingerprint[:fingerprintHexLen]}
+	t := randomToken(caFingerprint)
 	rec := TokenRecord{ID: t.ID, Role: role, Name: name, SecretHash: t.secretHash(), CreatedAt: now, ExpiresAt: now.Add(ttl)}
 	return t.encodeWithSecret(), rec, nil
+}
+
+func randomToken(caFingerprint string) Token {
+	id, secret := make([]byte, tokenIDBytes), make([]byte, secretBytes)
+	rand.Read(id)
+	rand.Read(secret)
+	return Token{tokenEncoding.EncodeToString(id), tokenEncoding.EncodeToString(secret), ShortFingerprint(caFingerprint)}
 }
 
 // ParseToken parses "fl1.<id>.<secret>.<CA fingerprint>". Its errors never include the token.
@@ -104,10 +106,7 @@ func (t Token) encodeWithSecret() string {
 	return strings.Join([]string{tokenVersion, t.ID, t.secret, t.CAFingerprint}, ".")
 }
 
-func (t Token) secretHash() string {
-	sum := sha256.Sum256([]byte(t.secret))
-	return hex.EncodeToString(sum[:])
-}
+func (t Token) secretHash() string { return fmt.Sprintf("%x", sha256.Sum256([]byte(t.secret))) }
 
 // Verify returns an error if the token does not match rec or has expired. [Redeem] checks for reuse.
 func (t Token) Verify(rec TokenRecord, now time.Time) error {
@@ -121,13 +120,9 @@ func (t Token) Verify(rec TokenRecord, now time.Time) error {
 	return nil
 }
 
-func encodeBase32(b []byte) string {
-	return base32.NewEncoding(tokenAlphabet).WithPadding(base32.NoPadding).EncodeToString(b)
-}
-
 func isBase32(s string, decodedLen int) bool {
-	b, err := base32.NewEncoding(tokenAlphabet).WithPadding(base32.NoPadding).DecodeString(s)
-	return err == nil && len(b) == decodedLen && encodeBase32(b) == s
+	b, err := tokenEncoding.DecodeString(s)
+	return err == nil && len(b) == decodedLen && tokenEncoding.EncodeToString(b) == s
 }
 
 func isHex(s string, chars int) bool {
@@ -142,14 +137,7 @@ const userTokenVersion = "flu1"
 type UserToken struct{ token Token }
 
 // NewUserToken returns a random token for the cluster whose CA has the fingerprint.
-func NewUserToken(caFingerprint string) UserToken {
-	random := make([]byte, tokenIDBytes+secretBytes)
-	rand.Read(random)
-	return UserToken{Token{
-		ID: encodeBase32(random[:tokenIDBytes]), secret: encodeBase32(random[tokenIDBytes:]),
-		CAFingerprint: ShortFingerprint(caFingerprint),
-	}}
-}
+func NewUserToken(caFingerprint string) UserToken { return UserToken{randomToken(caFingerprint)} }
 
 // ShortFingerprint returns the part of a CA's fingerprint that tokens carry.
 func ShortFingerprint(fingerprint string) string {

@@ -2,7 +2,6 @@ package identity
 
 import (
 	"context"
-	"crypto/rand"
 	"errors"
 	"fmt"
 	"strings"
@@ -10,11 +9,6 @@ import (
 	"testing"
 	"time"
 )
-
-// zeroes is a deterministic replacement for rand.Reader.
-type zeroes struct{}
-
-func (zeroes) Read(p []byte) (int, error) { clear(p); return len(p), nil }
 
 // tokenMap is an in-memory token store with compare-and-swap.
 type tokenMap struct {
@@ -59,7 +53,7 @@ const someFingerprint = "00112233445566778899aabbccddeeff00112233445566778899aab
 
 func mustNewToken(t *testing.T, role Role, name string) (string, TokenRecord) {
 	t.Helper()
-	token, rec, err := NewToken(role, name, someFingerprint, time.Now(), 0, rand.Reader)
+	token, rec, err := NewToken(role, name, someFingerprint, time.Now(), 0)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -203,14 +197,14 @@ func TestNewToken_RejectsInvalidArguments(t *testing.T) {
 		role              Role
 		name, fingerprint string
 	}{{"king", "", someFingerprint}, {Operator, "", someFingerprint}, {Host, "../x", someFingerprint}, {Host, "", "00"}} {
-		if _, _, err := NewToken(c.role, c.name, c.fingerprint, time.Now(), 0, rand.Reader); err == nil {
+		if _, _, err := NewToken(c.role, c.name, c.fingerprint, time.Now(), 0); err == nil {
 			t.Errorf("NewToken accepted %+v", c)
 		}
 	}
 }
 
 func FuzzParseToken(f *testing.F) {
-	token, _, err := NewToken(Host, "", someFingerprint, time.Now(), 0, zeroes{})
+	token, _, err := NewToken(Host, "", someFingerprint, time.Now(), 0)
 	if err != nil {
 		f.Fatal(err)
 	}

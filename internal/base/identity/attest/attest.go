@@ -130,11 +130,7 @@ func (c Config) attest(ctx context.Context, server string, roots []*x509.Certifi
 	if err := c.addProof(ctx, client, isServerCA, req); err != nil {
 		return nil, err
 	}
-	resp, err := client.Attest(ctx, req)
-	if err != nil {
-		return nil, err
-	}
-	return resp, nil
+	return client.Attest(ctx, req)
 }
 
 // NewTransport returns a transport that gives up quickly on an unreachable replica.

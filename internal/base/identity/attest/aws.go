@@ -3,7 +3,6 @@ package attest
 import (
 	"context"
 	"crypto/sha256"
-	"encoding/hex"
 	"fmt"
 	"net/http"
 	"path"
@@ -87,7 +86,4 @@ func sessionName(ctx context.Context) (string, error) {
 	return path.Base(aws.ToString(caller.Arn)), nil
 }
 
-func hash(b []byte) string {
-	sum := sha256.Sum256(b)
-	return hex.EncodeToString(sum[:])
-}
+func hash(b []byte) string { return fmt.Sprintf("%x", sha256.Sum256(b)) }
