@@ -3,6 +3,7 @@ package authz
 import (
 	"maps"
 	"regexp"
+	"slices"
 	"strings"
 	"sync"
 	"time"
@@ -85,18 +86,14 @@ func (s *UseSet) Add(u Use) bool {
 }
 
 // TakeUnsent returns the uses that were added or refreshed since the previous call, or all if all is set.
-func (s *UseSet) TakeUnsent(all bool) (uses []Use) {
+func (s *UseSet) TakeUnsent(all bool) []Use {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	keys := maps.Keys(s.unsent)
+	defer clear(s.unsent)
 	if all {
-		keys = maps.Keys(s.seen)
+		return slices.Collect(maps.Keys(s.seen))
 	}
-	for u := range keys {
-		uses = append(uses, u)
-	}
-	clear(s.unsent)
-	return uses
+	return slices.Collect(maps.Keys(s.unsent))
 }
 
 // Snapshot returns when each use was last seen, to the minute. truncated is set if any was not recorded.

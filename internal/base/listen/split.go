@@ -111,9 +111,11 @@ func (d *dispatcher) acceptLoop() {
 		d.pending = append(d.pending, x)
 		d.mu.Unlock()
 		d.running.Go(func() {
-			defer func() { <-d.permits }()
-			defer d.removePending(x)
 			d.handshake(x)
+			d.mu.Lock()
+			d.pending = slices.DeleteFunc(d.pending, func(other *handshakeConn) bool { return other == x })
+			d.mu.Unlock()
+			<-d.permits
 		})
 	}
 }
@@ -158,12 +160,6 @@ func (d *dispatcher) evictIdle() time.Duration {
 		d.evictions, d.evictionsLoggedAt = 0, time.Now()
 	}
 	return helloTimeout
-}
-
-func (d *dispatcher) removePending(conn *handshakeConn) {
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	d.pending = slices.DeleteFunc(d.pending, func(y *handshakeConn) bool { return conn == y })
 }
 
 const (
@@ -301,8 +297,6 @@ func (l *subListener) deliver(conn *tls.Conn) {
 	case l.conns <- conn:
 	case <-l.done:
 		_ = conn.Close()
-	case <-l.parent.ctx.Done():
-		_ = conn.Close()
 	}
 }
 
@@ -337,7 +331,7 @@ const (
 // logLimiter rate-limits warnings about failed handshakes. The zero value is ready to use.
 type logLimiter struct {
 	mu       sync.Mutex
-	warnings map[string]*warningState // keyed by remote host and error
+	warnings map[string]warningState // keyed by remote host and error
 }
 
 // warningState counts the handshake warnings suppressed for one host and error since loggedAt.
@@ -361,25 +355,19 @@ func (l *logLimiter) allow(key string, now time.Time) (suppressed int, shouldLog
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.warnings == nil {
-		l.warnings = map[string]*warningState{}
+		l.warnings = map[string]warningState{}
 	}
-	if len(l.warnings) >= maxFailureKeys && l.warnings[key] == nil {
-		maps.DeleteFunc(l.warnings, func(_ string, s *warningState) bool {
-			return now.Sub(s.loggedAt) >= failureLogInterval
-		})
+	if _, known := l.warnings[key]; !known && len(l.warnings) >= maxFailureKeys {
+		maps.DeleteFunc(l.warnings, func(_ string, s warningState) bool { return now.Sub(s.loggedAt) >= failureLogInterval })
+		if len(l.warnings) >= maxFailureKeys {
+			key = ""
+		}
 	}
-	if len(l.warnings) >= maxFailureKeys && l.warnings[key] == nil {
-		key = ""
-	}
-	x := l.warnings[key]
-	switch {
-	case x == nil:
-		l.warnings[key] = &warningState{loggedAt: now}
-		return 0, true
-	case now.Sub(x.loggedAt) < failureLogInterval:
-		x.suppressed++
+	x, known := l.warnings[key]
+	if known && now.Sub(x.loggedAt) < failureLogInterval {
+		l.warnings[key] = warningState{x.loggedAt, x.suppressed + 1}
 		return 0, false
 	}
-	suppressed, x.loggedAt, x.suppressed = x.suppressed, now, 0
-	return suppressed, true
+	l.warnings[key] = warningState{loggedAt: now}
+	return x.suppressed, true
 }

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
+	"github.com/fairlead-platform/fairlead/internal/base/fsutil"
 )
 
 // This file listens on and dials Unix sockets, including those whose path is longer than the
@@ -59,9 +60,9 @@ type UnixListener struct {
 }
 
 // Unix creates a socket at path, replacing any existing file. The caller must ensure that the path
-// is unused, by holding the data directory's lock or calling CheckUnused.
+// is unused, by holding the data directory's lock or calling CheckSocketUnused.
 func Unix(path string) (*UnixListener, error) {
-	if err := os.Remove(path); err != nil && !errors.Is(err, fs.ErrNotExist) {
+	if err := os.Remove(path); fsutil.IgnoreNotExist(err) != nil {
 		return nil, fmt.Errorf("cannot replace socket %s: %w", path, err)
 	}
 	short, release, err := ShortSocketPath(path)
@@ -83,9 +84,5 @@ func Unix(path string) (*UnixListener, error) {
 }
 
 func (l *UnixListener) Close() error {
-	err := l.Listener.Close()
-	if rerr := os.Remove(l.Path); rerr != nil && !errors.Is(rerr, fs.ErrNotExist) {
-		err = errors.Join(err, rerr)
-	}
-	return err
+	return errors.Join(l.Listener.Close(), fsutil.IgnoreNotExist(os.Remove(l.Path)))
 }
