@@ -1,6 +1,7 @@
 package routing
 
 import (
+	"cmp"
 	"fmt"
 	"maps"
 	"slices"
@@ -26,44 +27,31 @@ type TableCache struct {
 	marks    viewdiff.HighestEpochs  // highest epoch and version accepted per incarnation
 }
 
+var emptyCache TableCache
+
+func (c *TableCache) orEmpty() *TableCache { return cmp.Or(c, &emptyCache) }
+
 // Received returns the table as sent, including rejected routes. Clients acknowledge its version and
 // digest, so that the control plane can compare them with its own.
-func (c *TableCache) Received() *Table {
-	if c == nil {
-		return nil
-	}
-	return c.received
-}
+func (c *TableCache) Received() *Table { return c.orEmpty().received }
 
 // Serving returns the table to use for routing. It equals the received table, except that a service
 // keeps its previous route if the new one is invalid or missing.
-func (c *TableCache) Serving() *Table {
-	if c == nil {
-		return nil
-	}
-	return c.serving
-}
+func (c *TableCache) Serving() *Table { return c.orEmpty().serving }
 
 // Epoch returns the epoch of the leader that the cache accepted most recently.
-func (c *TableCache) Epoch() view.Epoch {
-	return c.highWaterMarks().Last()
-}
+func (c *TableCache) Epoch() view.Epoch { return c.orEmpty().marks.Last() }
 
 // EpochOf returns the highest leader epoch accepted from a store incarnation, or zero.
 func (c *TableCache) EpochOf(incarnation string) view.Epoch {
-	if m := c.highWaterMarks().Find(incarnation); m != nil {
+	if m := c.orEmpty().marks.Find(incarnation); m != nil {
 		return m.Epoch
 	}
 	return view.Epoch{}
 }
 
 // Orphaned returns, sorted, the services still served although the received table omits them.
-func (c *TableCache) Orphaned() []string {
-	if c == nil {
-		return nil
-	}
-	return slices.Sorted(maps.Keys(c.orphaned))
-}
+func (c *TableCache) Orphaned() []string { return slices.Sorted(maps.Keys(c.orEmpty().orphaned)) }
 
 // ReasonOrphaned starts the message for a route that is still served although the table omits it.
 const ReasonOrphaned = "orphaned: "
@@ -80,14 +68,6 @@ func (c *TableCache) NackReasons() map[string]string {
 		out[s] = fmt.Sprintf("%sabsent without a tombstone; still served as of %s", ReasonOrphaned, v)
 	}
 	return out
-}
-
-// highWaterMarks returns the highest epoch and table version accepted from each store incarnation.
-func (c *TableCache) highWaterMarks() viewdiff.HighestEpochs {
-	if c == nil {
-		return nil
-	}
-	return c.marks
 }
 
 // ApplyOptions controls which updates a Cache accepts.
@@ -109,13 +89,13 @@ type ApplyResult struct {
 // ObserveEpoch returns a cache that has recorded the epoch that a leader announced. It returns c and
 // an error if that leader must be ignored, for example because a newer one has been seen.
 func (c *TableCache) ObserveEpoch(e view.Epoch, opts ApplyOptions) (*TableCache, ApplyResult, error) {
-	marks, foreign, err := c.highWaterMarks().ObserveEpoch(e, opts.Authenticated)
+	marks, foreign, err := c.orEmpty().marks.ObserveEpoch(e, opts.Authenticated)
 	if err != nil || c.Epoch() == e {
 		return c, ApplyResult{}, err
 	}
-	next := c.clone()
+	next := *c.orEmpty()
 	next.marks = marks
-	return next, ApplyResult{NewIncarnation: foreign}, nil
+	return &next, ApplyResult{NewIncarnation: foreign}, nil
 }
 
 // Apply returns the cache that results from d, following the rules on [TableCache]. On error it returns c
@@ -125,29 +105,31 @@ func (c *TableCache) Apply(d Delta, opts ApplyOptions) (*TableCache, ApplyResult
 	if err := validateDelta(d); err != nil {
 		return c, ApplyResult{}, err
 	}
-	foreign, err := c.highWaterMarks().Check(d.Epoch, opts.Authenticated)
+	foreign, err := c.orEmpty().marks.Check(d.Epoch, opts.Authenticated)
 	if err != nil {
 		return c, ApplyResult{}, err
 	}
-	if m := c.highWaterMarks().Find(d.To.Incarnation); m != nil && d.To.Compare(m.Version) == view.Older {
+	if m := c.orEmpty().marks.Find(d.To.Incarnation); m != nil && d.To.Compare(m.Version) == view.Older {
 		return c, ApplyResult{}, fmt.Errorf("cannot apply route table %s: %w (%s)", d.To, viewdiff.ErrOlderVersion, m.Version)
 	}
 	received, err := c.Received().Apply(d)
 	if err != nil {
 		return c, ApplyResult{}, err
 	}
-	next := c.clone()
-	next.received = received
-	next.marks = c.highWaterMarks().With(viewdiff.HighestEpoch{Epoch: d.Epoch, Version: d.To})
-	return next, ApplyResult{NewIncarnation: foreign, Orphaned: next.updateServing(d, c, opts.Validate)}, nil
-}
 
-func (c *TableCache) clone() *TableCache {
-	if c == nil {
-		return &TableCache{}
+	s := newServingBuilder(c.orEmpty())
+	for _, r := range d.Changed {
+		s.add(received.entry(r.Service), opts.Validate)
 	}
-	next := *c
-	return &next
+	gone := d.Dropped
+	if d.Full() {
+		_, gone = received.Diff(c.Serving())
+		maps.DeleteFunc(s.rejected, func(service, _ string) bool { return received.entry(service) == nil })
+	}
+	orphans := s.dropOrOrphan(gone, c.Received(), d.To)
+	s.releaseClaimedHosts(d.Changed)
+	marks := c.orEmpty().marks.With(viewdiff.HighestEpoch{Epoch: d.Epoch, Version: d.To})
+	return s.cache(received, marks), ApplyResult{NewIncarnation: foreign, Orphaned: orphans}, nil
 }
 
 func validateDelta(d Delta) error {
@@ -160,26 +142,4 @@ func validateDelta(d Delta) error {
 		return fmt.Errorf("cannot apply route table %s with base %s: %w", d.To, d.Base, viewdiff.ErrBase)
 	}
 	return nil
-}
-
-// updateServing sets the table that c routes requests with, by applying delta to oldCache.Serving().
-// It returns the services that vanished without being marked as deleted. They keep their old routes.
-func (c *TableCache) updateServing(delta Delta, oldCache *TableCache, validate func(Route) error) []string {
-	s := servingBuilder{
-		tableEditor: newEditor(oldCache.Serving()),
-		rejected:    maps.Clone(c.rejected),
-		orphaned:    maps.Clone(c.orphaned),
-	}
-	for _, r := range delta.Changed {
-		s.add(c.received.entry(r.Service), validate)
-	}
-	gone := delta.Dropped
-	if delta.Full() {
-		_, gone = c.received.Diff(oldCache.Serving())
-		s.pruneRejections(c.received)
-	}
-	orphans := s.dropOrOrphan(gone, oldCache.Received(), delta.To)
-	s.releaseClaimedHosts(delta.Changed)
-	c.serving, c.rejected, c.orphaned = s.build(delta.To, delta.Epoch), s.rejected, s.orphaned
-	return orphans
 }

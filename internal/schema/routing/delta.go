@@ -93,12 +93,7 @@ func (t *Table) DeltaFrom(oldTable *Table) Delta {
 // Diff returns the routes added or modified since oldTable, and the services dropped. Both results
 // are sorted by service. Either table may be nil.
 func (t *Table) Diff(oldTable *Table) (changed []Route, dropped []string) {
-	if t == nil {
-		t = &Table{}
-	}
-	if oldTable == nil {
-		oldTable = &Table{}
-	}
+	t, oldTable = t.orEmpty(), oldTable.orEmpty()
 	if t.Digest == oldTable.Digest {
 		return nil, nil
 	}

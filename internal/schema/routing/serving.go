@@ -5,6 +5,7 @@ import (
 	"maps"
 	"slices"
 
+	"github.com/fairlead-platform/fairlead/internal/schema/viewdiff"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -16,6 +17,19 @@ type servingBuilder struct {
 	orphaned map[string]view.Version // last table version that listed each missing service
 }
 
+// newServingBuilder returns a builder that starts from the routes that c serves.
+func newServingBuilder(c *TableCache) *servingBuilder {
+	s := &servingBuilder{newEditor(c.serving), map[string]string{}, map[string]view.Version{}}
+	maps.Copy(s.rejected, c.rejected)
+	maps.Copy(s.orphaned, c.orphaned)
+	return s
+}
+
+// cache returns the cache that serves the builder's routes in place of received.
+func (s *servingBuilder) cache(received *Table, marks viewdiff.HighestEpochs) *TableCache {
+	return &TableCache{received, s.build(received.Version, received.Epoch), s.rejected, s.orphaned, marks}
+}
+
 // add serves a received route if it is valid. Otherwise the service keeps its previous route.
 func (s *servingBuilder) add(e *entry, validate func(Route) error) {
 	if e == nil { // a drop overrides a change in the same delta
@@ -24,9 +38,6 @@ func (s *servingBuilder) add(e *entry, validate func(Route) error) {
 	service := e.route.Service
 	delete(s.orphaned, service)
 	if err := validateRoute(e.route, validate); err != nil {
-		if s.rejected == nil {
-			s.rejected = map[string]string{}
-		}
 		s.rejected[service] = err.Error()
 		s.restrict(service, e.route.Visibility)
 		return
@@ -37,8 +48,7 @@ func (s *servingBuilder) add(e *entry, validate func(Route) error) {
 
 // restrict makes the route that is served for a service no more visible than v.
 func (s *servingBuilder) restrict(service string, v Visibility) {
-	if e := s.t.entry(service); e != nil && e.route.Visibility < v {
-		r := e.route
+	if r, served := s.t.Route(service); served && r.Visibility < v {
 		r.Visibility = v
 		s.put(&entry{route: r, digest: DigestOf(r)})
 	}
@@ -56,11 +66,6 @@ func validateRoute(r Route, extraCheck func(Route) error) error {
 	return extraCheck(r)
 }
 
-// pruneRejections forgets the route validation errors of services that are not in the received table.
-func (s *servingBuilder) pruneRejections(received *Table) {
-	maps.DeleteFunc(s.rejected, func(service string, _ string) bool { return received.entry(service) == nil })
-}
-
 // dropOrOrphan handles services that have disappeared since oldTable. A service with a tombstone is
 // dropped, and so is one that is no longer exposed as of version. Any other becomes an orphan, which
 // keeps its old route. It returns the new orphans, sorted.
@@ -68,26 +73,14 @@ func (s *servingBuilder) dropOrOrphan(services []string, oldTable *Table, versio
 	var orphans []string
 	for _, service := range services {
 		delete(s.rejected, service)
-		existing := s.t.entry(service)
-		if existing == nil {
-			continue
-		}
-		if existing.route.Deleted {
+		_, isOrphan := s.orphaned[service]
+		switch r, served := s.t.Route(service); {
+		case r.Deleted, !isOrphan && r.FromView() && version.Incarnation == oldTable.Version.Incarnation:
 			s.drop(service)
-			continue
+		case served && !isOrphan:
+			s.orphaned[service] = oldTable.Version
+			orphans = append(orphans, service)
 		}
-		if _, known := s.orphaned[service]; known {
-			continue
-		}
-		if existing.route.FromView() && version.Incarnation == oldTable.Version.Incarnation {
-			s.drop(service)
-			continue
-		}
-		if s.orphaned == nil {
-			s.orphaned = map[string]view.Version{}
-		}
-		s.orphaned[service] = oldTable.Version
-		orphans = append(orphans, service)
 	}
 	slices.Sort(orphans)
 	return orphans
@@ -118,15 +111,9 @@ func (s *servingBuilder) releaseClaimedHosts(changedRoutes []Route) {
 
 // removeHosts strips from a service's route the host names that now belong to another service.
 func (s *servingBuilder) removeHosts(service string, serviceByHost map[string]string) {
-	existing := s.t.entry(service)
-	if existing == nil {
-		return
-	}
 	claimedByOther := func(h string) bool { owner, ok := serviceByHost[h]; return ok && owner != service }
-	if !slices.ContainsFunc(existing.route.Hosts, claimedByOther) {
-		return
+	if r, _ := s.t.Route(service); slices.ContainsFunc(r.Hosts, claimedByOther) {
+		r.Hosts = slices.DeleteFunc(slices.Clone(r.Hosts), claimedByOther)
+		s.put(&entry{route: r, digest: DigestOf(r)})
 	}
-	r := existing.route
-	r.Hosts = slices.DeleteFunc(slices.Clone(r.Hosts), claimedByOther)
-	s.put(&entry{route: r, digest: DigestOf(r)})
 }

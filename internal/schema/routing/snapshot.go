@@ -1,6 +1,7 @@
 package routing
 
 import (
+	"maps"
 	"slices"
 
 	"github.com/fairlead-platform/fairlead/internal/schema/viewdiff"
@@ -27,7 +28,7 @@ type FallbackRoute struct {
 	OrphanedAfter view.Version `json:"orphaned,omitzero"`
 }
 
-// TableSnapshot returns the cache's state for use with Restore.
+// Snapshot returns the cache's state for use with [RestoreTable].
 func (c *TableCache) Snapshot() TableSnapshot {
 	s, _ := c.SnapshotSince(nil)
 	return s
@@ -44,38 +45,29 @@ func (c *TableCache) SnapshotSince(base *Table) (s TableSnapshot, dropped []stri
 	if c.received != nil {
 		s.Version, s.Epoch = c.received.Version, c.received.Epoch
 	}
-	for service := range c.rejected {
+	for _, service := range slices.Sorted(maps.Keys(c.NackReasons())) {
 		if r, ok := c.serving.Route(service); ok {
-			s.Fallbacks = append(s.Fallbacks, FallbackRoute{Route: r})
+			s.Fallbacks = append(s.Fallbacks, FallbackRoute{Route: r, OrphanedAfter: c.orphaned[service]})
 		}
 	}
-	for service, v := range c.orphaned {
-		if r, ok := c.serving.Route(service); ok {
-			s.Fallbacks = append(s.Fallbacks, FallbackRoute{Route: r, OrphanedAfter: v})
-		}
-	}
-	slices.SortFunc(s.Fallbacks, func(a, b FallbackRoute) int { return compareByService(a.Route, b.Route) })
 	return s, dropped
 }
 
 // RestoreTable rebuilds a Cache from s. Routes that no longer pass validation are not served.
 func RestoreTable(s TableSnapshot, validate func(Route) error) *TableCache {
-	c := &TableCache{marks: s.HighWaterMarks}
 	if s.Version.IsZero() {
-		return c
+		return &TableCache{marks: s.HighWaterMarks}
 	}
-	c.received = NewTable(s.Version, s.Epoch, s.Routes)
-	w := servingBuilder{tableEditor: newEditor(nil)}
-	for i := range c.received.shards {
-		for _, e := range c.received.shards[i].entriesOrNil() {
+	received, w := NewTable(s.Version, s.Epoch, s.Routes), newServingBuilder(&emptyCache)
+	for _, shard := range &received.shards {
+		for _, e := range shard.entriesOrNil() {
 			w.add(e, validate)
 		}
 	}
 	for _, fallback := range s.Fallbacks {
-		w.restoreFallback(fallback, c.received, validate)
+		w.restoreFallback(fallback, received, validate)
 	}
-	c.serving, c.rejected, c.orphaned = w.build(s.Version, s.Epoch), w.rejected, w.orphaned
-	return c
+	return w.cache(received, s.HighWaterMarks)
 }
 
 // restoreFallback resumes serving an older route that was saved to disk. It does nothing if that
@@ -87,11 +79,7 @@ func (s *servingBuilder) restoreFallback(fallback FallbackRoute, receivedTable *
 		return
 	}
 	s.put(&entry{route: fallback.Route, digest: DigestOf(fallback.Route)})
-	if replaces {
-		return
+	if !replaces {
+		s.orphaned[service] = fallback.OrphanedAfter
 	}
-	if s.orphaned == nil {
-		s.orphaned = map[string]view.Version{}
-	}
-	s.orphaned[service] = fallback.OrphanedAfter
 }

@@ -1,6 +1,7 @@
 package routing
 
 import (
+	"cmp"
 	"maps"
 	"slices"
 	"strings"
@@ -26,6 +27,10 @@ type Table struct {
 	count  int
 }
 
+var emptyTable Table
+
+func (t *Table) orEmpty() *Table { return cmp.Or(t, &emptyTable) }
+
 // shardCount is the number of partitions in a route table. An update copies only the shards that it
 // changes, so its cost hardly grows with the number of services.
 const shardCount = 256
@@ -35,12 +40,7 @@ type shard struct {
 	entries map[string]*entry // keyed by service; includes tombstones
 }
 
-func (s *shard) get(service string) *entry {
-	if s == nil {
-		return nil
-	}
-	return s.entries[service]
-}
+func (s *shard) get(service string) *entry { return s.entriesOrNil()[service] }
 
 func (s *shard) entriesOrNil() map[string]*entry {
 	if s == nil {
@@ -74,10 +74,7 @@ func (t *Table) Route(service string) (Route, bool) {
 }
 
 func (t *Table) entry(service string) *entry {
-	if t == nil {
-		return nil
-	}
-	return t.shards[shardOf(service)].get(service)
+	return t.orEmpty().shards[shardOf(service)].get(service)
 }
 
 // Routes returns all routes, tombstones included, ordered by service.
@@ -98,12 +95,7 @@ func (t *Table) Routes() []Route {
 func compareByService(a, b Route) int { return strings.Compare(a.Service, b.Service) }
 
 // Len counts the routes, tombstones included.
-func (t *Table) Len() int {
-	if t == nil {
-		return 0
-	}
-	return t.count
-}
+func (t *Table) Len() int { return t.orEmpty().count }
 
 // shardOf returns the index of the shard that holds a service's route, using an FNV-1a hash.
 func shardOf(service string) int {
@@ -121,13 +113,7 @@ type tableEditor struct {
 }
 
 // newEditor returns a copy-on-write editor that starts from base, which may be nil.
-func newEditor(base *Table) *tableEditor {
-	b := &tableEditor{}
-	if base != nil {
-		b.t = *base
-	}
-	return b
-}
+func newEditor(base *Table) *tableEditor { return &tableEditor{t: *base.orEmpty()} }
 
 // mutableShard returns the entries of shard i, copying them on first use.
 func (te *tableEditor) mutableShard(i int) map[string]*entry {

@@ -91,12 +91,8 @@ func validateDNSLabel(s string) error {
 	if s == "" || len(s) > 63 {
 		return fmt.Errorf("label %.40q must have 1 to 63 bytes", s)
 	}
-	for i := range len(s) {
-		c := s[i]
-		letter := 'a' <= c && c <= 'z' || '0' <= c && c <= '9'
-		if !letter && (c != '-' || i == 0 || i == len(s)-1) {
-			return fmt.Errorf("DNS label %q may contain only a-z, 0-9 and hyphens, and must not start or end with a hyphen", s)
-		}
+	if !naming.IsDNSLabel(s) {
+		return fmt.Errorf("DNS label %q may contain only a-z, 0-9 and hyphens, and must not start or end with a hyphen", s)
 	}
 	return nil
 }

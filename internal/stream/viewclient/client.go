@@ -367,7 +367,7 @@ func (c *Client) Run(ctx context.Context) error {
 	start("persisting views", c.persistLoop)
 	start("following refused connections", c.followRefusals)
 	if c.cfg.Failover {
-		start("following the region signal", signalFollower{&c.regions, &c.conn, c.deliver, &c.Panics, c.cfg.Log}.run)
+		start("following the region signal", c.followSignal)
 	}
 	reconnect.Loop{
 		Addresses: c.servers.addresses, Jitter: c.cfg.Jitter, MaxBackoff: c.cfg.MaxBackoff,

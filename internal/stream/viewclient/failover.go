@@ -2,7 +2,6 @@ package viewclient
 
 import (
 	"context"
-	"log/slog"
 	"maps"
 	"slices"
 	"sync"
@@ -92,59 +91,50 @@ func (r *regionRouter) gateways() (addresses []string) {
 	return slices.Compact(addresses)
 }
 
-// signalFollower gives a regionRouter the gateways' region signal whenever the views are stale.
-type signalFollower struct {
-	regions *regionRouter
-	conn    *connection
-	deliver func(service string, kind viewdiff.ChangeKind)
-	panics  *panicRecorder
-	log     *slog.Logger
-}
-
-func (f signalFollower) applySignal(s federation.Signal) {
-	for _, service := range f.regions.setSignal(s) {
-		f.deliver(service, viewdiff.Withdraws)
+func (c *Client) applySignal(s federation.Signal) {
+	for _, service := range c.regions.setSignal(s) {
+		c.deliver(service, viewdiff.Withdraws)
 	}
 }
 
-// run follows the signal until ctx is done.
-func (f signalFollower) run(ctx context.Context) {
+// followSignal applies the gateways' region signal whenever the views are stale, until ctx is done.
+func (c *Client) followSignal(ctx context.Context) {
 	for ctx.Err() == nil {
-		if inUse, _ := f.regions.status(); inUse && f.conn.stale() {
-			f.pollWhileStale(ctx)
+		if inUse, _ := c.regions.status(); inUse && c.conn.stale() {
+			c.pollWhileStale(ctx)
 			continue
 		}
 		select {
 		case <-ctx.Done():
-		case <-f.regions.wake:
-		case <-f.conn.staleChanged:
+		case <-c.regions.wake:
+		case <-c.conn.staleChanged:
 		}
 	}
 }
 
-func (f signalFollower) pollWhileStale(ctx context.Context) {
+func (c *Client) pollWhileStale(ctx context.Context) {
 	pollCtx, cancel := context.WithCancel(ctx)
 	var poller sync.WaitGroup
 	poller.Go(func() {
-		f.panics.RunWithRestart(pollCtx, "polling the region signal", func() {
-			signalPoller{Gateways: f.regions.gateways, OnSignal: f.applySignal, Log: f.log}.Run(pollCtx)
+		c.Panics.RunWithRestart(pollCtx, "polling the region signal", func() {
+			signalPoller{Gateways: c.regions.gateways, OnSignal: c.applySignal, Log: c.cfg.Log}.Run(pollCtx)
 		})
 	})
-	f.awaitCurrentViews(ctx)
+	c.awaitCurrentViews(ctx)
 	cancel()
 	if poller.Wait(); ctx.Err() == nil { // a closed resolver keeps routing as it did
-		f.applySignal(federation.Signal{})
+		c.applySignal(federation.Signal{})
 	}
 }
 
 // awaitCurrentViews returns when a gateway's signal is no longer needed, or ctx is done.
-func (f signalFollower) awaitCurrentViews(ctx context.Context) {
+func (c *Client) awaitCurrentViews(ctx context.Context) {
 	var graceOver <-chan time.Time
 	for {
-		switch inUse, hasSignal := f.regions.status(); {
+		switch inUse, hasSignal := c.regions.status(); {
 		case !inUse:
 			return
-		case f.conn.stale():
+		case c.conn.stale():
 			graceOver = nil
 		case !hasSignal:
 			return
@@ -156,8 +146,8 @@ func (f signalFollower) awaitCurrentViews(ctx context.Context) {
 			return
 		case <-graceOver:
 			return
-		case <-f.regions.wake:
-		case <-f.conn.staleChanged:
+		case <-c.regions.wake:
+		case <-c.conn.staleChanged:
 		}
 	}
 }

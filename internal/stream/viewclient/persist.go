@@ -219,17 +219,14 @@ type dirLock struct{ file *os.File }
 
 const lockFileName = "lock"
 
-// errDirInUse means that another process has locked the cache directory. It is not fatal: views are
-// still cached in memory.
-var errDirInUse = errors.New("the directory is locked by another process; give each process its own")
-
+// acquire fails if another process has the lock. That is not fatal: views are still cached in memory.
 func (l *dirLock) acquire(dir string) error {
 	if l.file != nil {
 		return nil
 	}
 	f, err := fsutil.OpenLocked(filepath.Join(dir, lockFileName), fsutil.TryLock)
 	if errors.Is(err, fsutil.ErrLocked) {
-		err = errDirInUse
+		err = errors.New("the directory is locked by another process; give each process its own")
 	}
 	if err != nil {
 		return fmt.Errorf("cannot save the endpoint cache in %s: %w", dir, err)
@@ -245,7 +242,7 @@ func (l *dirLock) release() {
 	}
 }
 
-// marshalView encodes a viewcache.ServiceSnapshot as a length-prefixed JSON header followed by the
+// marshalView encodes a ServiceSnapshot as a length-prefixed JSON header followed by the
 // view as a full ViewChange. Because the view is stored in its wire format, an upgraded program
 // can read fields that the writer did not recognize.
 func marshalView(x any) ([]byte, error) {

@@ -40,9 +40,11 @@ type serverList struct {
 	cfg           *Config
 	persistNeeded chan struct{}
 
-	mu                   sync.Mutex
-	announced, persisted relayList
-	failed               map[string]bool // addresses that have failed since the last connection
+	persisted relayList // used only by persist
+
+	mu        sync.Mutex
+	announced relayList
+	failed    map[string]bool // addresses that have failed since the last connection
 }
 
 // recordAttempt notes a failed connection to address, or clears all failures if it was accepted.
@@ -148,16 +150,14 @@ func (l *serverList) reconnectJitter() time.Duration {
 
 func (l *serverList) persist() error {
 	l.mu.Lock()
-	now, persisted := l.announced, l.persisted
+	now := l.announced
 	l.mu.Unlock()
-	if now.ReconnectJitter == persisted.ReconnectJitter && slices.Equal(now.Relays, persisted.Relays) {
+	if now.ReconnectJitter == l.persisted.ReconnectJitter && slices.Equal(now.Relays, l.persisted.Relays) {
 		return nil
 	}
 	err := relaysFile.Save(l.cfg.Dir+"/"+relaysFileName, now)
 	if err == nil {
-		l.mu.Lock()
 		l.persisted = now
-		l.mu.Unlock()
 	}
 	return err
 }

@@ -1,6 +1,7 @@
 package viewclient
 
 import (
+	"cmp"
 	"fmt"
 	"maps"
 	"slices"
@@ -34,31 +35,20 @@ type CacheEntry struct {
 // removalLimitWindow is the sliding window in which a client caps removals of unhealthy endpoints.
 const removalLimitWindow = 10 * time.Minute
 
+var emptyEntry CacheEntry
+
+func (entry *CacheEntry) orEmpty() *CacheEntry { return cmp.Or(entry, &emptyEntry) }
+
 // Received returns the view as the server sent it, or nil.
-func (entry *CacheEntry) Received() *view.Service {
-	if entry == nil {
-		return nil
-	}
-	return entry.received
-}
+func (entry *CacheEntry) Received() *view.Service { return entry.orEmpty().received }
 
 // Serving returns the view to route by, or nil. It is normally the received view. If updates removed
 // too many endpoints too quickly, it still includes some of them; see [CacheEntry].
-func (entry *CacheEntry) Serving() *view.Service {
-	if entry == nil {
-		return nil
-	}
-	return entry.serving
-}
+func (entry *CacheEntry) Serving() *view.Service { return entry.orEmpty().serving }
 
 // NackReason explains why the client rejected (NACKed) the last update's endpoint removals. It is
 // empty if the update was applied in full.
-func (entry *CacheEntry) NackReason() string {
-	if entry == nil {
-		return ""
-	}
-	return entry.nackReason
-}
+func (entry *CacheEntry) NackReason() string { return entry.orEmpty().nackReason }
 
 // Apply returns the entry that results from change. It rejects older versions and other regions, but
 // the caller must reject outdated leaders.
@@ -72,8 +62,13 @@ func (entry *CacheEntry) Apply(change viewdiff.Change, uptime time.Duration) (*C
 	if received := entry.Received(); received != nil && received.Version.Region != "" && change.To.Region != received.Version.Region {
 		return entry, fmt.Errorf("cannot apply endpoint update %s of %s: %w (%s)", change.To, change.Service, viewdiff.ErrOtherRegion, received.Version.Region)
 	}
-	if top, known := entry.highestVersion(change.To.Incarnation); known && change.To.Compare(top) == view.Older {
-		return entry, fmt.Errorf("cannot apply endpoint update %s of %s: %w (%s)", change.To, change.Service, viewdiff.ErrOlderVersion, top)
+	var highest []view.Version // of other incarnations
+	for _, top := range entry.orEmpty().highestVersions {
+		if top.Incarnation != change.To.Incarnation {
+			highest = append(highest, top)
+		} else if change.To.Compare(top) == view.Older {
+			return entry, fmt.Errorf("cannot apply endpoint update %s of %s: %w (%s)", change.To, change.Service, viewdiff.ErrOlderVersion, top)
+		}
 	}
 	if !change.Full() && change.To.Compare(change.Base) == view.Incomparable {
 		return entry, fmt.Errorf("cannot apply endpoint update %s of %s to base version %s: %w", change.To, change.Service, change.Base, viewdiff.ErrBase)
@@ -82,7 +77,8 @@ func (entry *CacheEntry) Apply(change viewdiff.Change, uptime time.Duration) (*C
 	if err != nil {
 		return entry, err
 	}
-	next := &CacheEntry{received: received, highestVersions: entry.highestVersionsWith(change.To)}
+	highest = append(highest, change.To)
+	next := &CacheEntry{received: received, highestVersions: highest[max(0, len(highest)-viewdiff.MaxIncarnations):]}
 	next.limitEndpointRemovals(entry, &change, uptime)
 	return next, nil
 }
@@ -181,27 +177,6 @@ func (entry *CacheEntry) keepInRotation(retained []view.Endpoint) {
 	serving.Endpoints = viewdiff.MergeEndpoints(entry.received.Endpoints, retained, nil)
 	viewdiff.StoreDigest(&serving, entry.received)
 	entry.serving = &serving
-}
-
-// highestVersion returns the newest view version seen in the given incarnation, if any.
-func (entry *CacheEntry) highestVersion(incarnation string) (view.Version, bool) {
-	if entry == nil {
-		return view.Version{}, false
-	}
-	i := slices.IndexFunc(entry.highestVersions, func(v view.Version) bool { return v.Incarnation == incarnation })
-	if i < 0 {
-		return view.Version{}, false
-	}
-	return entry.highestVersions[i], true
-}
-
-// highestVersionsWith returns a copy of highestVersions with v as the entry for v's incarnation.
-func (entry *CacheEntry) highestVersionsWith(v view.Version) (out []view.Version) {
-	if entry != nil {
-		out = slices.DeleteFunc(slices.Clone(entry.highestVersions), func(t view.Version) bool { return t.Incarnation == v.Incarnation })
-	}
-	out = append(out, v)
-	return out[max(0, len(out)-viewdiff.MaxIncarnations):]
 }
 
 // ServiceSnapshot is the persisted form of an Entry.
