@@ -3,6 +3,7 @@
 package federation
 
 import (
+	"cmp"
 	"sync"
 	"time"
 
@@ -108,10 +109,7 @@ func (h *Holder) Get() (*State, <-chan struct{}) {
 func (h *Holder) Update(change func(*State)) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	var next State
-	if h.state != nil {
-		next = *h.state
-	}
+	next := *cmp.Or(h.state, &State{})
 	change(&next)
 	h.state = &next
 	h.changed.Notify()

@@ -51,13 +51,10 @@ func (h Histogram) Quantile(q float64) time.Duration {
 	}
 	rank *= q
 	for _, entry := range h {
-		i, n := entry%latencyBuckets, float64(entry/latencyBuckets)
+		n := float64(entry / latencyBuckets)
 		if rank <= n {
-			var lower time.Duration
-			if i > 0 {
-				lower = bucketBounds[i-1]
-			}
-			return lower + time.Duration(float64(bucketBounds[i]-lower)*rank/n)
+			lower, upper := bucketRange(uint8(entry % latencyBuckets))
+			return lower + time.Duration(float64(upper-lower)*rank/n)
 		}
 		rank -= n
 	}

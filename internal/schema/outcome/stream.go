@@ -3,9 +3,10 @@ package outcome
 // Stream is the state of a connection on which a client reports request results to a relay or server.
 type Stream struct {
 	identity     string
-	hash         uint64 // of identity
-	lastSequence uint64 // highest batch number seen
-	limiter      batchLimiter
+	hash         uint64       // of identity
+	lastSequence uint64       // highest batch number seen
+	tick         int64        // of the latest batch
+	batches      int          // number of batches in that tick
 	caller       callerLabels // the client's zone and revision
 }
 
@@ -29,7 +30,10 @@ func (s *Stream) Admit(sequence uint64, batchSize int, tick int64, discarded map
 		return false
 	}
 	s.lastSequence = sequence
-	if !s.limiter.allow(tick) {
+	if s.tick != tick {
+		s.tick, s.batches = tick, 0
+	}
+	if s.batches++; s.batches > MaxBatches {
 		discarded[TooMany] += uint64(batchSize)
 		return false
 	}
@@ -39,24 +43,9 @@ func (s *Stream) Admit(sequence uint64, batchSize int, tick int64, discarded map
 	return true
 }
 
-// batchLimiter limits the number of reports that a client may send per second.
-type batchLimiter struct {
-	tick  int64
-	count int
-}
-
 // MaxBatches limits the batches of request results accepted from a client per second. It allows for
 // two reporting intervals that arrive in the same second, each split into two batches.
 const MaxBatches = 4
-
-// allow counts a batch, and reports whether at most [MaxBatches] have arrived during this tick.
-func (b *batchLimiter) allow(tick int64) bool {
-	if b.tick != tick {
-		*b = batchLimiter{tick: tick}
-	}
-	b.count++
-	return b.count <= MaxBatches
-}
 
 // stableHash hashes text with FNV-1a, so that the result is the same on all machines.
 func stableHash(text string) uint64 {

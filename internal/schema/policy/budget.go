@@ -1,6 +1,7 @@
 package policy
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 )
@@ -33,10 +34,7 @@ func (b Budget) Limit(instances int) int {
 	if b.MaxUnavailable != nil {
 		return *b.MaxUnavailable
 	}
-	percent := DefaultBudgetPercent
-	if b.MaxUnavailablePercent != nil {
-		percent = *b.MaxUnavailablePercent
-	}
+	percent := *cmp.Or(b.MaxUnavailablePercent, new(DefaultBudgetPercent))
 	return max(instances*percent/100, 1)
 }
 

@@ -1,8 +1,8 @@
 package policy
 
 import (
+	"cmp"
 	"errors"
-	"fmt"
 	"slices"
 
 	"github.com/fairlead-platform/fairlead/internal/schema/naming"
@@ -20,12 +20,7 @@ type Failover struct {
 }
 
 // SpillLimit returns MaxSpillPercent or its default.
-func (f *Failover) SpillLimit() int {
-	if f.MaxSpillPercent == nil {
-		return 100
-	}
-	return *f.MaxSpillPercent
-}
+func (f *Failover) SpillLimit() int { return *cmp.Or(f.MaxSpillPercent, new(100)) }
 
 // Validate returns an error that lists every invalid field, for a service with the given protocol. f
 // may be nil.
@@ -33,20 +28,15 @@ func (f *Failover) Validate(protocol view.Protocol) error {
 	if f == nil {
 		return nil
 	}
-	var errs []error
-	rejectIf := func(bad bool, format string, a ...any) {
-		if bad {
-			errs = append(errs, fmt.Errorf(format, a...))
-		}
-	}
-	rejectIf(protocol == view.TCP, "failover needs protocol http, http2 or grpc, because gateways do not carry tcp")
+	var errs problems
+	errs.addIf(protocol == view.TCP, "failover needs protocol http, http2 or grpc, because gateways do not carry tcp")
 	n := len(f.Regions)
-	rejectIf(n == 0 || n > maxFailoverRegions, "failover.regions has %d entries: use 1 to %d", n, maxFailoverRegions)
+	errs.addIf(n == 0 || n > maxFailoverRegions, "failover.regions has %d entries: use 1 to %d", n, maxFailoverRegions)
 	for i, r := range f.Regions[:min(n, maxFailoverRegions)] {
-		rejectIf(!naming.IsDNSLabel(r), "failover.regions: %q is invalid: use up to 63 lowercase letters, digits and hyphens", r)
-		rejectIf(slices.Contains(f.Regions[:i], r), "failover.regions: %q is listed twice", r)
+		errs.addIf(!naming.IsDNSLabel(r), "failover.regions: %q is invalid: use up to 63 lowercase letters, digits and hyphens", r)
+		errs.addIf(slices.Contains(f.Regions[:i], r), "failover.regions: %q is listed twice", r)
 	}
-	rejectIf(f.SpillLimit() < 1 || f.SpillLimit() > 100, "failover.maxSpillPercent is %d: use 1 to 100", f.SpillLimit())
+	errs.addIf(f.SpillLimit() < 1 || f.SpillLimit() > 100, "failover.maxSpillPercent is %d: use 1 to 100", f.SpillLimit())
 	return errors.Join(errs...)
 }
 

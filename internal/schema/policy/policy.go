@@ -130,33 +130,37 @@ func CallerRoles() []string {
 	return []string{"service", "caller", "gateway", "agent", "relay", "sink"}
 }
 
+// problems collects the errors of a validation.
+type problems []error
+
+func (p *problems) addIf(bad bool, format string, a ...any) {
+	if bad {
+		*p = append(*p, fmt.Errorf(format, a...))
+	}
+}
+
 // Validate returns an error that lists every invalid field.
 func (p Policy) Validate() error {
-	var errs []error
-	rejectIf := func(bad bool, format string, a ...any) {
-		if bad {
-			errs = append(errs, fmt.Errorf(format, a...))
-		}
-	}
-	rejectIf(len(p.Owner) > maxOwnerBytes, "owner has %d bytes: use at most %d", len(p.Owner), maxOwnerBytes)
+	var errs problems
+	errs.addIf(len(p.Owner) > maxOwnerBytes, "owner has %d bytes: use at most %d", len(p.Owner), maxOwnerBytes)
 	errs = append(errs, naming.CheckLabels(p.Labels), p.DisruptionBudget.Validate(), p.Failover.Validate(p.Protocol))
-	rejectIf(!slices.Contains([]view.Protocol{view.HTTP, view.HTTP2, view.GRPC, view.TCP}, p.Protocol),
+	errs.addIf(!slices.Contains([]view.Protocol{view.HTTP, view.HTTP2, view.GRPC, view.TCP}, p.Protocol),
 		"unknown protocol %q: use http, http2, grpc or tcp", p.Protocol)
-	rejectIf(p.Zones != PreferZone && p.Zones != AnyZone, "unknown zonePolicy %q: use prefer or any", p.Zones)
-	rejectIf(!slices.Contains([]GuardMode{ServeAll, HoldForOperator, HonorVerdicts}, p.Guard.Mode), "unknown guard.mode %q: use serve-all, hold or honor", p.Guard.Mode)
-	rejectIf(!slices.Contains([]Readiness{"", ReadinessIsEvidence, FollowReadiness}, p.Readiness), "unknown readiness %q: use evidence or follow", p.Readiness)
-	rejectIf(p.Readiness == FollowReadiness && p.Ramp != nil && p.Ramp.Seconds != 0, "readiness follow gives a ready instance its full weight at once: remove ramp")
+	errs.addIf(p.Zones != PreferZone && p.Zones != AnyZone, "unknown zonePolicy %q: use prefer or any", p.Zones)
+	errs.addIf(!slices.Contains([]GuardMode{ServeAll, HoldForOperator, HonorVerdicts}, p.Guard.Mode), "unknown guard.mode %q: use serve-all, hold or honor", p.Guard.Mode)
+	errs.addIf(!slices.Contains([]Readiness{"", ReadinessIsEvidence, FollowReadiness}, p.Readiness), "unknown readiness %q: use evidence or follow", p.Readiness)
+	errs.addIf(p.Readiness == FollowReadiness && p.Ramp != nil && p.Ramp.Seconds != 0, "readiness follow gives a ready instance its full weight at once: remove ramp")
 	f := p.Guard.Fraction
-	rejectIf(!(f >= minFraction && f <= 1), "guard.fraction %v is out of range: use %v to 1, or set guard.mode to honor to always eject unhealthy instances", f, minFraction)
+	errs.addIf(!(f >= minFraction && f <= 1), "guard.fraction %v is out of range: use %v to 1, or set guard.mode to honor to always eject unhealthy instances", f, minFraction)
 	errs = append(errs, p.Ramp.validate()...)
-	rejectIf(len(p.AllowedCallers) > maxAllowedCallers, "allowedCallers has %d entries: use at most %d; ROLE/* allows a whole role", len(p.AllowedCallers), maxAllowedCallers)
+	errs.addIf(len(p.AllowedCallers) > maxAllowedCallers, "allowedCallers has %d entries: use at most %d; ROLE/* allows a whole role", len(p.AllowedCallers), maxAllowedCallers)
 	for i, c := range p.AllowedCallers {
 		role, name, ok := strings.Cut(c, "/")
 		if n, workload, has := strings.Cut(name, "/"); has && role == "agent" && validCallerName(workload) {
 			name = n // one workload of the agent's machine
 		}
-		rejectIf(c != authz.Everyone && (!ok || !slices.Contains(CallerRoles(), role) || !validCallerName(name)), "allowedCallers: %q is invalid: use ROLE/NAME, ROLE/* or agent/NAME/WORKLOAD, where ROLE is one of %s, or * for everyone", c, strings.Join(CallerRoles(), ", "))
-		rejectIf(slices.Contains(p.AllowedCallers[:i], c), "allowedCallers: %q is listed twice", c)
+		errs.addIf(c != authz.Everyone && (!ok || !slices.Contains(CallerRoles(), role) || !validCallerName(name)), "allowedCallers: %q is invalid: use ROLE/NAME, ROLE/* or agent/NAME/WORKLOAD, where ROLE is one of %s, or * for everyone", c, strings.Join(CallerRoles(), ", "))
+		errs.addIf(slices.Contains(p.AllowedCallers[:i], c), "allowedCallers: %q is listed twice", c)
 	}
 	return errors.Join(errs...)
 }
@@ -167,25 +171,20 @@ func validCallerName(name string) bool {
 	})
 }
 
-func (r *Ramp) validate() (errs []error) {
+func (r *Ramp) validate() (errs problems) {
 	if r == nil {
 		return nil
 	}
-	rejectIf := func(bad bool, format string, a ...any) {
-		if bad {
-			errs = append(errs, fmt.Errorf(format, a...))
-		}
-	}
-	rejectIf(r.Seconds != 0 && (r.Seconds < minRampSeconds || r.Seconds > maxRampSeconds), "ramp.seconds is %d: use 0 to disable slow start, or %d to %d", r.Seconds, minRampSeconds, maxRampSeconds)
+	errs.addIf(r.Seconds != 0 && (r.Seconds < minRampSeconds || r.Seconds > maxRampSeconds), "ramp.seconds is %d: use 0 to disable slow start, or %d to %d", r.Seconds, minRampSeconds, maxRampSeconds)
 	n := len(r.Steps)
 	if n == 0 {
 		return errs
 	}
-	rejectIf(n < 2 || n > maxRampSteps, "ramp.steps has %d steps: use 2 to %d", n, maxRampSteps)
-	rejectIf(!(r.Steps[0] >= 0.01 && r.Steps[0] <= maxFirstRampStep), "ramp.steps starts with %v: use 0.01 to %v, because ejected instances are retried at this weight", r.Steps[0], maxFirstRampStep)
-	rejectIf(r.Steps[n-1] != 1, "ramp.steps ends with %v: the last step must be 1 (full weight)", r.Steps[n-1])
+	errs.addIf(n < 2 || n > maxRampSteps, "ramp.steps has %d steps: use 2 to %d", n, maxRampSteps)
+	errs.addIf(!(r.Steps[0] >= 0.01 && r.Steps[0] <= maxFirstRampStep), "ramp.steps starts with %v: use 0.01 to %v, because ejected instances are retried at this weight", r.Steps[0], maxFirstRampStep)
+	errs.addIf(r.Steps[n-1] != 1, "ramp.steps ends with %v: the last step must be 1 (full weight)", r.Steps[n-1])
 	for i := 1; i < n; i++ {
-		rejectIf(!(r.Steps[i] > r.Steps[i-1]), "ramp.steps has %v after %v: steps must increase", r.Steps[i], r.Steps[i-1])
+		errs.addIf(!(r.Steps[i] > r.Steps[i-1]), "ramp.steps has %v after %v: steps must increase", r.Steps[i], r.Steps[i-1])
 	}
 	return errs
 }

@@ -3,6 +3,7 @@
 package shiftback
 
 import (
+	"cmp"
 	"slices"
 	"time"
 
@@ -60,9 +61,7 @@ func (s Schedule) Or(defaults Schedule) Schedule {
 	if len(s.Steps) == 0 {
 		s.Steps = defaults.Steps
 	}
-	if s.Interval == 0 {
-		s.Interval = defaults.Interval
-	}
+	s.Interval = cmp.Or(s.Interval, defaults.Interval)
 	return s
 }
 

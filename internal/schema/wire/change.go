@@ -19,8 +19,8 @@ func ChangeProto(c viewdiff.Change, handshakeEpoch view.Epoch) *pb.ViewChange {
 	p := &pb.ViewChange{
 		Service: c.Service, BaseEpoch: c.Base.Epoch, BaseCounter: c.Base.Counter, Counter: c.To.Counter,
 		Deleted: c.Deleted, Empty: c.Empty, Shed: c.Shed, Kind: uint32(c.Kind),
-		Put: mapSlice(c.Put, endpointProto), Removed: mapSlice(c.Removed, removalProto),
-		Zones: mapSlice(c.Zones, zoneStatusProto), ZonesUnchanged: c.SameZones, Digest: c.Digest.Bytes(),
+		Put: MapSlice(c.Put, endpointProto), Removed: MapSlice(c.Removed, removalProto),
+		Zones: MapSlice(c.Zones, zoneStatusProto), ZonesUnchanged: c.SameZones, Digest: c.Digest.Bytes(),
 	}
 	if c.Epoch != handshakeEpoch {
 		p.Epoch = EpochProto(c.Epoch)
@@ -29,7 +29,7 @@ func ChangeProto(c viewdiff.Change, handshakeEpoch view.Epoch) *pb.ViewChange {
 		p.Attributes = withUnknownFields(a.Unrecognized, &pb.ViewAttributes{
 			Protocol: string(a.Protocol), Owner: a.Owner, Labels: a.Labels,
 			AllowedCallers: a.Callers, AnyZone: a.AnyZone, GuardFloor: int32(a.GuardFloor),
-			Tags: mapSlice(a.Tags, tagProto), Shares: mapSlice(a.Shares, shareProto),
+			Tags: MapSlice(a.Tags, tagProto), Shares: MapSlice(a.Shares, shareProto),
 			Deployed: a.Deployed, Gateways: a.Gateways, ScaledToZero: a.ScaledToZero, Revoked: a.Revoked,
 			Failover: FailoverProto(&a.Failover), FailureCodes: failureCodesProto(a.FailureCodes), Slow: slowThresholdProto(a.Slow),
 			Unconfirmed: a.Unconfirmed,
@@ -50,8 +50,8 @@ func Change(p *pb.ViewChange, region string, e view.Epoch) (viewdiff.Change, err
 		Service: p.Service, Epoch: e, Digest: viewdiff.DigestFromBytes([16]byte(p.Digest)),
 		To:      view.Version{Region: region, Incarnation: e.Incarnation, Epoch: e.Number, Counter: p.Counter},
 		Deleted: p.Deleted, Empty: p.Empty, Shed: p.Shed, Kind: viewdiff.ChangeKind(p.Kind),
-		Put: decodeEndpoints(p.Put), Removed: mapSlice(p.Removed, decodeRemoval),
-		Zones: mapSlice(p.Zones, decodeZoneStatus), SameZones: p.ZonesUnchanged,
+		Put: decodeEndpoints(p.Put), Removed: MapSlice(p.Removed, decodeRemoval),
+		Zones: MapSlice(p.Zones, decodeZoneStatus), SameZones: p.ZonesUnchanged,
 	}
 	if p.BaseCounter != 0 {
 		c.Base = view.Version{Region: region, Incarnation: e.Incarnation, Epoch: p.BaseEpoch, Counter: p.BaseCounter}
@@ -60,7 +60,7 @@ func Change(p *pb.ViewChange, region string, e view.Epoch) (viewdiff.Change, err
 		c.Attributes = &view.Attributes{
 			Protocol: view.Protocol(a.Protocol), Owner: a.Owner, Labels: a.Labels,
 			Callers: a.AllowedCallers, AnyZone: a.AnyZone, GuardFloor: view.GuardFloor(a.GuardFloor),
-			Tags: mapSlice(a.Tags, decodeTag), Shares: mapSlice(a.Shares, decodeShare),
+			Tags: MapSlice(a.Tags, decodeTag), Shares: MapSlice(a.Shares, decodeShare),
 			Deployed: a.Deployed, Gateways: a.Gateways, ScaledToZero: a.ScaledToZero, Revoked: a.Revoked,
 			Failover:     Failover(a.Failover),
 			FailureCodes: decodeFailureCodes(a.FailureCodes), Slow: decodeSlowThreshold(a.Slow),
@@ -89,7 +89,7 @@ func decodeEndpoints(list []*pb.Endpoint) []view.Endpoint {
 		seen[s] = s
 		return s
 	}
-	return mapSlice(list, func(p *pb.Endpoint) view.Endpoint {
+	return MapSlice(list, func(p *pb.Endpoint) view.Endpoint {
 		e := decodeEndpoint(p)
 		e.Revision, e.Region, e.Zone = share(e.Revision), share(e.Region), share(e.Zone)
 		return e
@@ -150,7 +150,7 @@ func FailoverProto(f *view.Failover) *pb.ViewFailover {
 	}
 	return withUnknownFields(f.Unrecognized, &pb.ViewFailover{
 		MaxSpillPercent: clampUint32(f.MaxSpillPercent), Gateways: f.Gateways,
-		Regions: mapSlice(f.Regions, func(r view.RegionStatus) *pb.RegionStatus {
+		Regions: MapSlice(f.Regions, func(r view.RegionStatus) *pb.RegionStatus {
 			return withUnknownFields(r.Unrecognized, &pb.RegionStatus{
 				Name: r.Name, HealthyPercent: clampUint32(r.HealthyPercent), AdmitPercent: clampUint32(r.AdmitPercent),
 				SignalSequence: r.SignalSequence,
@@ -166,7 +166,7 @@ func Failover(p *pb.ViewFailover) view.Failover {
 	}
 	return view.Failover{
 		MaxSpillPercent: int(min(p.MaxSpillPercent, 100)), Gateways: p.Gateways, Unrecognized: unknownFields(p),
-		Regions: mapSlice(p.Regions, func(r *pb.RegionStatus) view.RegionStatus {
+		Regions: MapSlice(p.Regions, func(r *pb.RegionStatus) view.RegionStatus {
 			return view.RegionStatus{
 				Name: r.Name, HealthyPercent: int(min(r.HealthyPercent, 100)), AdmitPercent: int(min(r.AdmitPercent, 100)),
 				SignalSequence: r.SignalSequence, Unrecognized: unknownFields(r),
@@ -211,8 +211,8 @@ func withUnknownFields[M proto.Message](f view.RawFields, m M) M {
 	return m
 }
 
-// mapSlice applies f to each item. It returns nil if there are none.
-func mapSlice[A, B any](items []A, f func(A) B) []B {
+// MapSlice applies f to each item. It returns nil if there are none.
+func MapSlice[A, B any](items []A, f func(A) B) []B {
 	out := slices.Grow([]B(nil), len(items))
 	for i := range items {
 		out = append(out, f(items[i]))
@@ -227,8 +227,8 @@ func clampUint32(n int) uint32 { return uint32(max(0, min(math.MaxUint32, n))) }
 func ResolvedProto(v *view.Service) *pb.ResolveResponse {
 	m := &pb.ResolveResponse{
 		Service: v.Name, Version: VersionText(v.Version), Incarnation: v.Version.Incarnation,
-		Deleted: v.Deleted, Empty: v.Empty, Zones: mapSlice(v.Zones, zoneStatusProto), AllowedCallers: v.Callers, AnyZone: v.AnyZone,
-		Shares: mapSlice(v.Shares, shareProto), Tags: mapSlice(v.Tags, tagProto),
+		Deleted: v.Deleted, Empty: v.Empty, Zones: MapSlice(v.Zones, zoneStatusProto), AllowedCallers: v.Callers, AnyZone: v.AnyZone,
+		Shares: MapSlice(v.Shares, shareProto), Tags: MapSlice(v.Tags, tagProto),
 		Protocol: string(v.Protocol), Owner: v.Owner, Labels: v.Labels, Region: v.Version.Region,
 		FailureCodes: failureCodesProto(v.FailureCodes), Slow: slowThresholdProto(v.Slow),
 	}

@@ -3,8 +3,6 @@ package wire
 import (
 	"strings"
 
-	"google.golang.org/protobuf/types/known/timestamppb"
-
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/schema/routing"
 )
@@ -22,11 +20,9 @@ func HTTPSReportProto(r *routing.HTTPSReport) *pb.HTTPSReport {
 	}
 	out := &pb.HTTPSReport{Port: uint32(r.Port), Error: shorten(r.ReloadError)}
 	for _, c := range r.Certificates[:min(len(r.Certificates), maxReportedCertificates)] {
-		p := &pb.HostCertificate{Service: c.Service, Host: c.Host, Acme: c.ACME, Error: shorten(c.Error)}
-		if !c.NotAfter.IsZero() {
-			p.NotAfter = timestamppb.New(c.NotAfter)
-		}
-		out.Certificates = append(out.Certificates, p)
+		out.Certificates = append(out.Certificates, &pb.HostCertificate{
+			Service: c.Service, Host: c.Host, Acme: c.ACME, NotAfter: TimestampProto(c.NotAfter), Error: shorten(c.Error),
+		})
 	}
 	return out
 }

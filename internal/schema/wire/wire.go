@@ -127,7 +127,7 @@ func DeltaProto(d routing.Delta) *pb.RouteDelta {
 	return &pb.RouteDelta{
 		Base: VersionProto(d.Base), To: VersionProto(d.To), Epoch: EpochProto(d.Epoch),
 		Dropped: d.Dropped, Digest: d.Digest.String(),
-		Changed: mapSlice(d.Changed, RouteProto),
+		Changed: MapSlice(d.Changed, RouteProto),
 	}
 }
 
@@ -135,7 +135,7 @@ func DeltaProto(d routing.Delta) *pb.RouteDelta {
 func Delta(p *pb.RouteDelta) (routing.Delta, error) {
 	d := routing.Delta{
 		Base: Version(p.GetBase()), To: Version(p.GetTo()), Epoch: Epoch(p.GetEpoch()),
-		Dropped: NilIfEmpty(p.GetDropped()), Changed: mapSlice(p.GetChanged(), Route),
+		Dropped: NilIfEmpty(p.GetDropped()), Changed: MapSlice(p.GetChanged(), Route),
 	}
 	var err error
 	if d.Digest, err = viewdiff.ParseDigest(p.GetDigest()); err != nil {

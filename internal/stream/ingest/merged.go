@@ -10,6 +10,7 @@ import (
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/base/validate"
 	"github.com/fairlead-platform/fairlead/internal/schema/outcome"
+	"github.com/fairlead-platform/fairlead/internal/schema/wire"
 )
 
 // relayReportBytes is the size of the rows at which a relay starts another message. A second of a large
@@ -26,8 +27,8 @@ type RelayReport struct {
 // messages, which the caller must number. The first has everything that is not a row.
 func EncodeRelayBatch(s outcome.MergedBatch) (reports []RelayReport) {
 	m := &pb.ReportMergedRequest{
-		Callers: s.Labels, Groups: convertAll(s.ServiceSubtotals, serviceSubtotalToProto),
-		Loads: convertAll(s.Loads, loadToProto), Samples: convertAll(s.RevisionSamples, revisionSampleToProto),
+		Callers: s.Labels, Groups: wire.MapSlice(s.ServiceSubtotals, serviceSubtotalToProto),
+		Loads: wire.MapSlice(s.Loads, loadToProto), Samples: wire.MapSlice(s.RevisionSamples, revisionSampleToProto),
 	}
 	for rows := s.Instances; len(rows) > 0 || len(reports) == 0; m = new(pb.ReportMergedRequest) {
 		const typicalRowBytes = 128
@@ -128,8 +129,8 @@ func (d *RelayDecoder) Decode(report []byte) error {
 	clear(d.batch.Instances) // or the tail of a longer message would stay reachable
 	d.batch = outcome.MergedBatch{
 		Sequence: m.GetSequence(), Reports: int(m.GetReporters()), Labels: m.GetCallers(),
-		ServiceSubtotals: convertAll(m.GetGroups(), serviceSubtotalFromProto), Instances: slices.Grow(d.batch.Instances[:0], n),
-		Loads: DecodeLoads(m.GetLoads()), RevisionSamples: convertAll(m.GetSamples(), revisionSampleFromProto),
+		ServiceSubtotals: wire.MapSlice(m.GetGroups(), serviceSubtotalFromProto), Instances: slices.Grow(d.batch.Instances[:0], n),
+		Loads: DecodeLoads(m.GetLoads()), RevisionSamples: wire.MapSlice(m.GetSamples(), revisionSampleFromProto),
 	}
 	d.latencies, d.samples, d.err = d.latencies[:0], d.samples[:0], nil
 	d.ids.Reset()

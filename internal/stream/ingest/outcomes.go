@@ -10,6 +10,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/base/authz"
 	"github.com/fairlead-platform/fairlead/internal/base/identity"
 	"github.com/fairlead-platform/fairlead/internal/schema/outcome"
+	"github.com/fairlead-platform/fairlead/internal/schema/wire"
 )
 
 // A Sink receives the batches of request outcomes that one client reports.
@@ -73,7 +74,7 @@ func (d *RowDecoder) Decode(messages []*pb.InstanceOutcomes) (out []outcome.Obse
 
 // DecodeLoads decodes per-revision request counts.
 func DecodeLoads(messages []*pb.RevisionLoad) []outcome.Load {
-	return convertAll(messages, func(m *pb.RevisionLoad) outcome.Load {
+	return wire.MapSlice(messages, func(m *pb.RevisionLoad) outcome.Load {
 		return outcome.Load{
 			Service: m.GetService(), Revision: m.GetRevision(), OK: m.GetOk(), Failed: m.GetFailed(),
 			InFlight: m.GetInFlight(), MilliConcurrency: m.GetMilliConcurrency(), AvoidedInstance: m.GetAvoidedInstance(),
@@ -115,14 +116,6 @@ func serviceSubtotalFromProto(m *pb.ServiceSubtotal) outcome.ServiceSubtotal {
 		Service: m.GetService(), IsRevision: m.GetRevision(), LabelIndex: int(m.GetCaller()), Results: m.GetResults(), Failed: m.GetFailed(),
 		Reporters: outcome.ClientSet(m.GetReporters()), Failing: outcome.ClientSet(m.GetFailing()),
 	}
-}
-
-func convertAll[From, To any](values []From, convert func(From) To) (out []To) {
-	out = slices.Grow(out, len(values))
-	for _, v := range values {
-		out = append(out, convert(v))
-	}
-	return out
 }
 
 const (

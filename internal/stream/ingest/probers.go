@@ -67,12 +67,33 @@ func (s *probeServer) Probe(st probeStream) error {
 	defer p.Close()
 	// Calls to p can be slow on a busy leader. They have their own goroutines, which exit once this handler
 	// returns, so that neither side mistakes the delay for a dead connection.
-	received, updates := make(chan error, 1), make(chan []*pb.ProbeResponse)
+	received, pending := make(chan error, 1), make(chan []*pb.ProbeResponse)
 	idle := time.NewTimer(proberTimeout)
 	defer idle.Stop()
 	go func() { received <- receiveFromProber(st, p, idle) }()
-	go collectUpdates(st.Context(), p, updates)
-	return sendToProber(st, p, updates, received, idle.C)
+	go collectUpdates(st.Context(), p, pending)
+
+	heartbeat := time.NewTicker(heartbeatInterval)
+	defer heartbeat.Stop()
+	for {
+		var updates []*pb.ProbeResponse
+		select {
+		case updates = <-pending:
+		case <-heartbeat.C:
+			updates = []*pb.ProbeResponse{{Message: &pb.ProbeResponse_Heartbeat{Heartbeat: &pb.ProberHeartbeat{}}}}
+		case <-idle.C:
+			return status.Errorf(codes.Unavailable, "no heartbeat from the prober for %s", proberTimeout)
+		case err := <-received:
+			return err
+		case <-p.Done():
+			return status.Error(codes.Unavailable, "probe stream closed: this replica lost leadership or the prober reconnected")
+		}
+		for _, m := range updates {
+			if err := st.Send(m); err != nil {
+				return err
+			}
+		}
+	}
 }
 
 // readHello reads the first message and checks its name against the peer's identity.
@@ -107,31 +128,6 @@ func collectUpdates(ctx context.Context, p Prober, out chan<- []*pb.ProbeRespons
 		case out <- p.Updates():
 		case <-ctx.Done():
 			return
-		}
-	}
-}
-
-// sendToProber streams updates and heartbeats until the session closes, or recvErr or idle fires.
-func sendToProber(st probeStream, p Prober, pending <-chan []*pb.ProbeResponse, recvErr <-chan error, idle <-chan time.Time) error {
-	heartbeat := time.NewTicker(heartbeatInterval)
-	defer heartbeat.Stop()
-	for {
-		var updates []*pb.ProbeResponse
-		select {
-		case updates = <-pending:
-		case <-heartbeat.C:
-			updates = []*pb.ProbeResponse{{Message: &pb.ProbeResponse_Heartbeat{Heartbeat: &pb.ProberHeartbeat{}}}}
-		case <-idle:
-			return status.Errorf(codes.Unavailable, "no heartbeat from the prober for %s", proberTimeout)
-		case err := <-recvErr:
-			return err
-		case <-p.Done():
-			return status.Error(codes.Unavailable, "probe stream closed: this replica lost leadership or the prober reconnected")
-		}
-		for _, m := range updates {
-			if err := st.Send(m); err != nil {
-				return err
-			}
 		}
 	}
 }

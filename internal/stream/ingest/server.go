@@ -78,14 +78,14 @@ func (s *Server) ReportMerged(stream pb.EvidenceService_ReportMergedServer) erro
 // false. At the end of the stream, it sends the response.
 func receiveAll(stream grpc.ServerStream, decode func([]byte) error, submit func() bool, response any) error {
 	for m := (&rawMessage{decode: decode}); ; {
-		err := m.receive(stream)
-		if errors.Is(err, io.EOF) {
+		switch err := stream.RecvMsg(m); {
+		case errors.Is(err, io.EOF):
 			return stream.SendMsg(response)
-		}
-		if err != nil {
+		case err != nil:
 			return err
-		}
-		if !submit() {
+		case m.err != nil:
+			return status.Error(codes.InvalidArgument, m.err.Error())
+		case !submit():
 			return status.Error(codes.Unavailable, "cannot accept request outcomes: this replica is not the leader or is still starting")
 		}
 	}

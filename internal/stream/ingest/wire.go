@@ -6,9 +6,6 @@ import (
 	"fmt"
 	"strings"
 
-	"google.golang.org/grpc"
-	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/encoding/protowire"
 	"google.golang.org/protobuf/proto"
 
@@ -48,14 +45,6 @@ func (*rawMessage) String() string   { return "outcome report" }
 func (m *rawMessage) Unmarshal(b []byte) error {
 	m.err = m.decode(b)
 	return nil
-}
-
-// receive decodes the next message of a stream.
-func (m *rawMessage) receive(stream grpc.ServerStream) error {
-	if err := stream.RecvMsg(m); err != nil || m.err == nil {
-		return err
-	}
-	return status.Error(codes.InvalidArgument, m.err.Error())
 }
 
 // fieldReader iterates over the fields of a protobuf message.
