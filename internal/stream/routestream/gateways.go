@@ -32,7 +32,8 @@ func (s *Server) addGateway(gs *gatewayStream, g routing.GatewayState, epoch vie
 		g.Sent, g.Drifts = old.state.Sent, old.state.Drifts
 	}
 	s.checkDriftLocked(&g, false)
-	s.gateways[gs.name] = &gatewayRecord{state: g, stream: gs, lastSeen: s.cfg.Clock()}
+	gs.state, gs.lastSeen = g, s.cfg.Clock()
+	s.gateways[gs.name] = gs
 	s.cfg.Log.Info("gateway connected", "gateway", g.Name, "session", g.Session, "serving", g.Serving, "persisted", g.Persisted, "epoch", epoch)
 	s.changed.Notify()
 	return true
@@ -44,8 +45,8 @@ func (s *Server) markDisconnected(gs *gatewayStream) {
 	if s.streams[gs.name] == gs {
 		delete(s.streams, gs.name)
 	}
-	if m := s.gateways[gs.name]; m != nil && m.stream == gs && m.state.Connected {
-		m.state.Connected = false
+	if s.gateways[gs.name] == gs {
+		gs.state.Connected = false
 		s.cfg.Log.Info("gateway disconnected", "gateway", gs.name)
 		s.changed.Notify()
 	}
@@ -55,29 +56,22 @@ func (s *Server) markDisconnected(gs *gatewayStream) {
 func (s *Server) removeGateway(gs *gatewayStream) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if m := s.gateways[gs.name]; m != nil && m.stream == gs {
+	if s.gateways[gs.name] == gs {
 		delete(s.gateways, gs.name)
 		s.changed.Notify()
 	}
 }
 
-// markSeen updates the gateway's last-seen time, unless gs has been replaced.
 func (s *Server) markSeen(gs *gatewayStream) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if m := s.gateways[gs.name]; m != nil && m.stream == gs {
-		m.lastSeen = s.cfg.Clock()
-	}
+	gs.lastSeen = s.cfg.Clock()
 }
 
 func (s *Server) recordAck(gs *gatewayStream, a *pb.RouteAck, e view.Epoch) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	m := s.gateways[gs.name]
-	if m == nil || m.stream != gs {
-		return
-	}
-	g := &m.state
+	g := &gs.state
 	wasDrifted := g.Drifted
 	g.Serving, g.ServingDigest = wire.Version(a.GetServing().GetVersion()), a.GetServing().GetDigest()
 	s.checkDriftLocked(g, wasDrifted)
@@ -104,40 +98,28 @@ func (s *Server) recordAck(gs *gatewayStream, a *pb.RouteAck, e view.Epoch) {
 func (s *Server) handleHeartbeat(gs *gatewayStream, b *pb.Heartbeat) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	m := s.gateways[gs.name]
-	if m == nil || m.stream != gs {
-		return
-	}
+	g := &gs.state
 	if report := b.GetHttps(); report != nil {
-		m.state.HTTPS = wire.HTTPSReport(report)
+		g.HTTPS = wire.HTTPSReport(report)
 	}
-	m.state.Waiting, m.state.Saturated, m.state.HandshakeFailures = nil, nil, nil
-	m.state.RegionTraffic = nil
+	g.Waiting, g.Saturated = map[string]int{}, map[string]routing.Saturation{}
+	g.HandshakeFailures, g.RegionTraffic = map[string]routing.HandshakeFailure{}, nil
 	for _, x := range b.GetRegionTraffic() {
-		m.state.RegionTraffic = append(m.state.RegionTraffic, routing.RegionTraffic{
+		g.RegionTraffic = append(g.RegionTraffic, routing.RegionTraffic{
 			Service: x.GetService(), Region: x.GetRegion(), Requests: x.GetRequests(), Failures: x.GetFailures(),
 		})
 	}
 	for _, x := range b.GetHandshakeFailures() {
-		if m.state.HandshakeFailures == nil {
-			m.state.HandshakeFailures = map[string]routing.HandshakeFailure{}
-		}
-		m.state.HandshakeFailures[x.GetService()] = routing.HandshakeFailure{Instance: x.GetInstance(), Reason: x.GetReason(), Error: x.GetError()}
+		g.HandshakeFailures[x.GetService()] = routing.HandshakeFailure{Instance: x.GetInstance(), Reason: x.GetReason(), Error: x.GetError()}
 	}
 	for _, x := range b.GetSaturated() {
-		if m.state.Saturated == nil {
-			m.state.Saturated = map[string]routing.Saturation{}
-		}
-		m.state.Saturated[x.GetService()] = routing.Saturation{Requests: x.GetRequests(), Upgrades: x.GetUpgrades()}
+		g.Saturated[x.GetService()] = routing.Saturation{Requests: x.GetRequests(), Upgrades: x.GetUpgrades()}
 	}
 	for _, w := range b.GetWaiting() {
-		if m.state.Waiting == nil {
-			m.state.Waiting = map[string]int{}
-		}
-		m.state.Waiting[w.GetService()] += int(w.GetRequests())
+		g.Waiting[w.GetService()] += int(w.GetRequests())
 	}
-	if hosts := b.GetHosts(); !slices.Equal(m.state.ConnectedHosts, hosts) {
-		m.state.ConnectedHosts = slices.Clone(hosts)
+	if hosts := b.GetHosts(); !slices.Equal(g.ConnectedHosts, hosts) {
+		g.ConnectedHosts = slices.Clone(hosts)
 		s.changed.Notify()
 	}
 }
@@ -159,12 +141,4 @@ func (s *Server) checkDriftLocked(g *routing.GatewayState, wasDrifted bool) {
 		g.Drifts++
 		s.cfg.Log.Warn("gateway's routes differ from the published table of the same version", "gateway", g.Name, "table", g.Serving)
 	}
-}
-
-// hasDrifted reports whether the gateway's copy of a route table differs from the published one.
-func (s *Server) hasDrifted(gs *gatewayStream) bool {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	m := s.gateways[gs.name]
-	return m != nil && m.stream == gs && m.state.Drifted
 }

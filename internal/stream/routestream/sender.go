@@ -70,8 +70,8 @@ func (gs *gatewayStream) sendRejection() error {
 func (s *Server) tableToSend(gs *gatewayStream) (*routing.Table, <-chan struct{}) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if m := s.gateways[gs.name]; s.newest != nil && m != nil && m.stream == gs {
-		m.state.Sent = s.newest.Version
+	if s.newest != nil {
+		gs.state.Sent = s.newest.Version
 	}
 	return s.newest, s.tableChanged.Wait()
 }
@@ -83,20 +83,19 @@ type updateKey struct {
 	target     view.Version
 }
 
-// encodedUpdate is a route table update that is encoded once and shared between gateways' streams.
-type encodedUpdate struct {
-	once sync.Once
-	msg  grpc.PreparedMsg
-	err  error
-}
+// encodedUpdate returns a route table update that is encoded once and shared between gateways' streams.
+type encodedUpdate func() (*grpc.PreparedMsg, error)
 
 // encodeUpdate returns the message that brings a gateway to the target table. It is a delta from
 // lastSent or, if that is nil, from gatewayTable. A gateway with a corrupt copy gets a full table.
 func (s *Server) encodeUpdate(
 	gs *gatewayStream, lastSent *routing.Table, gatewayTable *pb.SnapshotRef, target *routing.Table,
 ) (*grpc.PreparedMsg, error) {
+	s.mu.Lock()
+	drifted := gs.state.Drifted
+	s.mu.Unlock()
 	switch {
-	case s.hasDrifted(gs):
+	case drifted:
 		lastSent, gatewayTable = nil, nil
 	case lastSent == nil:
 		lastSent = s.findBase(gatewayTable, target)
@@ -105,15 +104,15 @@ func (s *Server) encodeUpdate(
 	s.mu.Lock()
 	update := s.updateCache[key]
 	if update == nil {
-		update = &encodedUpdate{}
+		update = sync.OnceValues(func() (*grpc.PreparedMsg, error) {
+			m := &pb.WatchRoutesResponse{Message: &pb.WatchRoutesResponse_Routes{Routes: wire.DeltaProto(delta())}}
+			prepared := new(grpc.PreparedMsg)
+			return prepared, prepared.Encode(gs.stream, m)
+		})
 		s.updateCache[key] = update
 	}
 	s.mu.Unlock()
-	update.once.Do(func() {
-		m := &pb.WatchRoutesResponse{Message: &pb.WatchRoutesResponse_Routes{Routes: wire.DeltaProto(delta())}}
-		update.err = update.msg.Encode(gs.stream, m)
-	})
-	return &update.msg, update.err
+	return update()
 }
 
 // chooseDelta returns the cache key and builder of the smallest update from a gateway's table to

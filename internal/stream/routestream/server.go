@@ -53,18 +53,11 @@ type Server struct {
 	newest       *routing.Table
 	recent       []*routing.Table // oldest first
 	tableChanged notify.Broadcast // notified when there is a route table to send
-	updateCache  map[updateKey]*encodedUpdate
+	updateCache  map[updateKey]encodedUpdate
 	streams      map[string]*gatewayStream // keyed by gateway name; includes streams awaiting admission
-	gateways     map[string]*gatewayRecord // keyed by gateway name
+	gateways     map[string]*gatewayStream // each registered gateway's last admitted stream, which may be closed
 	changed      notify.Broadcast          // on each change of States
 	standby      bool                      // between StepDown and BecomeLeader
-}
-
-// gatewayRecord is the state of a registered gateway, whether or not it is still connected.
-type gatewayRecord struct {
-	state    routing.GatewayState
-	stream   *gatewayStream // the last admitted stream, which may be closed
-	lastSeen time.Time
 }
 
 // maxRecent limits the old route tables kept so that a reconnecting gateway can be sent only what
@@ -80,9 +73,9 @@ func New(cfg Config) *Server {
 	cfg.Log = cmp.Or(cfg.Log, slog.New(slog.DiscardHandler))
 	return &Server{
 		cfg:         cfg,
-		updateCache: map[updateKey]*encodedUpdate{},
+		updateCache: map[updateKey]encodedUpdate{},
 		streams:     map[string]*gatewayStream{},
-		gateways:    map[string]*gatewayRecord{},
+		gateways:    map[string]*gatewayStream{},
 	}
 }
 

@@ -31,6 +31,10 @@ type gatewayStream struct {
 	cancel   context.CancelFunc
 	incoming chan *pb.WatchRoutesRequest // closed by the reader
 
+	// Guarded by Server.mu. They are reported only while Server.gateways has this stream.
+	state    routing.GatewayState
+	lastSeen time.Time
+
 	abortOnce sync.Once
 	rejection *pb.StreamRejection // set by abort before cancel
 	readErr   error               // written before incoming is closed
@@ -145,38 +149,34 @@ const senderExitTimeout = 200 * time.Millisecond
 
 // serve runs until the gateway deregisters or the stream fails or is aborted.
 func (gs *gatewayStream) serve(epoch view.Epoch, gatewayTable *pb.SnapshotRef) error {
-	sendResult := make(chan error, 1)
-	go func() { sendResult <- gs.sendLoop(epoch, gatewayTable) }()
-	err, senderExited := gs.handleMessages(epoch, sendResult)
-	gs.cancel()
-	if !senderExited {
+	sendResult := make(chan error, 1) // closed when the sender has exited
+	go func() {
+		defer close(sendResult)
+		sendResult <- gs.sendLoop(epoch, gatewayTable)
+	}()
+	defer func() {
+		gs.cancel()
 		select {
 		case <-sendResult:
 		case <-time.After(senderExitTimeout):
 		}
-	}
-	return err
-}
-
-// handleMessages processes the gateway's messages until the stream ends. It also returns if the
-// sending goroutine exits, which that goroutine signals on sendResult.
-func (gs *gatewayStream) handleMessages(epoch view.Epoch, sendResult <-chan error) (err error, senderExited bool) {
+	}()
 	for {
 		select {
 		case m, ok := <-gs.incoming:
 			if !ok {
-				return gs.finalStatus(gs.readErr), false
+				return gs.finalStatus(gs.readErr)
 			}
 			if leaves, err := gs.handleMessage(m, epoch); leaves || err != nil {
-				return err, false
+				return err
 			}
 		case err := <-sendResult:
 			if gs.ctx.Err() != nil {
-				err = gs.finalStatus(nil)
+				return gs.finalStatus(nil)
 			}
-			return err, true
+			return err
 		case <-gs.ctx.Done():
-			return gs.finalStatus(nil), false
+			return gs.finalStatus(nil)
 		}
 	}
 }
