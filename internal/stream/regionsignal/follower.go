@@ -12,6 +12,7 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/base/logthrottle"
 	"github.com/fairlead-platform/fairlead/internal/base/retry"
+	"github.com/fairlead-platform/fairlead/internal/base/telemetry"
 	"github.com/fairlead-platform/fairlead/internal/schema/federation"
 )
 
@@ -42,13 +43,14 @@ func Advance(current federation.Signal, readings []Reading) federation.Signal {
 // Follower polls the sources in a Holder's state, each independently. It does nothing while there are
 // none. It is safe for concurrent use.
 type Follower struct {
+	prometheus.Collector
 	holder *federation.Holder
 	log    *slog.Logger
 	open   func(federation.SignalSources) []source
-	metrics
 
-	mu     sync.Mutex
-	status Status
+	mu       sync.Mutex
+	status   Status
+	problems map[Problem]uint64 // how often each has arisen
 }
 
 // Status is the result of a Follower's latest reads.
@@ -61,7 +63,9 @@ type Status struct {
 
 // NewFollower returns a Follower whose metrics have the given value for the label "reader".
 func NewFollower(holder *federation.Holder, reader string, log *slog.Logger) *Follower {
-	return &Follower{holder: holder, log: log, open: openSources, metrics: newMetrics(reader)}
+	f := &Follower{holder: holder, log: log, open: openSources, problems: map[Problem]uint64{}}
+	f.Collector = f.newCollector(reader)
+	return f
 }
 
 // Status returns the zero value unless Run is in progress.
@@ -71,16 +75,9 @@ func (f *Follower) Status() Status {
 	return f.status
 }
 
-func (f *Follower) setStatus(s Status) (previous Status) {
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	previous, f.status = f.status, s
-	return previous
-}
-
 // Run follows the signal until ctx is done.
 func (f *Follower) Run(ctx context.Context, acceptor Acceptor) {
-	defer f.setStatus(Status{})
+	defer f.report(Status{})
 	for ctx.Err() == nil {
 		state, _ := f.holder.Get()
 		f.follow(ctx, state.SignalSources, acceptor)
@@ -141,72 +138,55 @@ func (f *Follower) follow(ctx context.Context, config federation.SignalSources, 
 
 // report publishes a status, and counts and logs its new problems.
 func (f *Follower) report(s Status) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
 	before := map[string]Problem{}
-	for _, r := range f.setStatus(s).Readings {
+	for _, r := range f.status.Readings {
 		before[r.Location] = ProblemOf(r.Err)
 	}
+	f.status = s
 	for _, r := range s.Readings {
 		// After each change, the other locations are stale until they are next read.
 		if p := ProblemOf(r.Err); p != "" && p != Stale && p != before[r.Location] {
-			f.problems.WithLabelValues(string(p)).Inc()
+			f.problems[p]++
 			f.log.Warn("ignoring a location of the region signal", "location", r.Location, "reason", p, "error", r.Err)
 		}
 	}
 }
 
-type metrics struct {
-	problems                                *prometheus.CounterVec
-	sequence, off, usable, problem, unsaved *prometheus.Desc
-}
-
-func newMetrics(reader string) metrics {
-	labels := prometheus.Labels{"reader": reader}
-	desc := func(name, help string, variable ...string) *prometheus.Desc {
-		return prometheus.NewDesc("fairlead_signal_"+name, help, variable, labels)
-	}
-	return metrics{
-		problems: prometheus.NewCounterVec(prometheus.CounterOpts{
-			Name: "fairlead_signal_problems_total", ConstLabels: labels,
-			Help: "Times that a location of the region signal became unreadable or its content was rejected, by reason.",
-		}, []string{"reason"}),
-		sequence: desc("sequence", "Sequence of the region signal in effect."),
-		off:      desc("region_off", "1 if the signal turns the region off, and 0 if it has turned it on again.", "region"),
-		usable:   desc("usable_locations", "Locations whose latest read returned the signal in effect."),
-		problem:  desc("location_problem", "1 for a location whose latest read is ignored, with the reason.", "location", "reason"),
-		unsaved:  desc("unsaved", "1 while the latest signal cannot be stored."),
-	}
-}
-
-// Describe implements [prometheus.Collector].
-func (f *Follower) Describe(ch chan<- *prometheus.Desc) {
-	f.problems.Describe(ch)
-	for _, d := range []*prometheus.Desc{f.sequence, f.off, f.usable, f.problem, f.unsaved} {
-		ch <- d
-	}
-}
-
-// Collect implements [prometheus.Collector]. It reports no gauges on a standby or without sources.
-func (f *Follower) Collect(ch chan<- prometheus.Metric) {
-	f.problems.Collect(ch)
-	state, _ := f.holder.Get()
-	status := f.Status()
-	if !status.running || !state.SignalSources.Enabled() {
-		return
-	}
-	gauge := func(d *prometheus.Desc, value float64, labels ...string) {
-		ch <- prometheus.MustNewConstMetric(d, prometheus.GaugeValue, value, labels...)
-	}
-	number := map[bool]float64{true: 1}
-	gauge(f.sequence, float64(state.Signal.Sequence))
-	gauge(f.unsaved, number[status.AcceptErr != nil])
-	for name, r := range state.Signal.Regions {
-		gauge(f.off, number[r.Off], name)
-	}
-	var usable float64
-	for _, r := range status.Readings {
-		if usable += number[r.Err == nil]; r.Err != nil {
-			gauge(f.problem, 1, r.Location, string(ProblemOf(r.Err)))
+// newCollector returns the Follower's metrics. It reports no gauges on a standby or without sources.
+func (f *Follower) newCollector(reader string) prometheus.Collector {
+	c := &telemetry.Collector{Prefix: "fairlead_signal_", Labels: prometheus.Labels{"reader": reader}}
+	problems := c.Desc("problems_total",
+		"Times that a location of the region signal became unreadable or its content was rejected, by reason.", "reason")
+	sequence := c.Desc("sequence", "Sequence of the region signal in effect.")
+	off := c.Desc("region_off", "1 if the signal turns the region off, and 0 if it has turned it on again.", "region")
+	usable := c.Desc("usable_locations", "Locations whose latest read returned the signal in effect.")
+	problem := c.Desc("location_problem", "1 for a location whose latest read is ignored, with the reason.", "location", "reason")
+	unsaved := c.Desc("unsaved", "1 while the latest signal cannot be stored.")
+	c.Scrape = func(out telemetry.Samples) {
+		state, _ := f.holder.Get()
+		f.mu.Lock()
+		defer f.mu.Unlock()
+		for p, n := range f.problems {
+			out.Counter(problems, n, string(p))
 		}
+		if !f.status.running || !state.SignalSources.Enabled() {
+			return
+		}
+		number := map[bool]float64{true: 1}
+		out.Gauge(sequence, float64(state.Signal.Sequence))
+		out.Gauge(unsaved, number[f.status.AcceptErr != nil])
+		for name, r := range state.Signal.Regions {
+			out.Gauge(off, number[r.Off], name)
+		}
+		var count float64
+		for _, r := range f.status.Readings {
+			if count += number[r.Err == nil]; r.Err != nil {
+				out.Gauge(problem, 1, r.Location, string(ProblemOf(r.Err)))
+			}
+		}
+		out.Gauge(usable, count)
 	}
-	gauge(f.usable, usable)
+	return c
 }
