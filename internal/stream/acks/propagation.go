@@ -3,6 +3,7 @@ package acks
 import (
 	"fmt"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
@@ -112,13 +113,11 @@ func (t *Tracker) describeStaleLocked(svc *serviceState, uptime time.Duration) s
 		return "; all clients are now up to date or have left"
 	}
 	slices.SortFunc(all, func(a, b late) int { return int(b.since - a.since) })
-	text := fmt.Sprintf("; %d behind:", n)
-	for i, l := range all[:min(len(all), maxListedStale)] {
-		if i > 0 {
-			text += ","
-		}
-		text += fmt.Sprintf(" %s (%s)", l.name, l.since.Round(time.Second))
+	var names []string
+	for _, l := range all[:min(len(all), maxListedStale)] {
+		names = append(names, fmt.Sprintf("%s (%s)", l.name, l.since.Round(time.Second)))
 	}
+	text := fmt.Sprintf("; %d behind: %s", n, strings.Join(names, ", "))
 	if len(all) > maxListedStale {
 		text += " and more (run `fairlead discovery clients`)"
 	}
@@ -157,7 +156,11 @@ func (t *Tracker) Lag(service string, version slo.VersionKey) time.Duration {
 func (t *Tracker) ReconnectTimeLeft(service string, session uint64) time.Duration {
 	t.mu.RLock()
 	defer t.mu.RUnlock()
-	return t.sessions[service].reconnectTimeLeft(session, t.Now())
+	s := t.sessions[service]
+	if s == nil || s.awaited[session].group == nil {
+		return 0
+	}
+	return max(0, s.reconnectDeadline(s.awaited[session])-t.Now())
 }
 
 // AddLoadSampler registers a callback that measures the load on a server that sends views.

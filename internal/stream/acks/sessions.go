@@ -155,14 +155,6 @@ func (s *sessionSet) awaitedCallers(uptime time.Duration) (stale routing.StaleCa
 	return stale
 }
 
-// reconnectTimeLeft returns the time until a client's deadline, or zero. The receiver may be nil.
-func (s *sessionSet) reconnectTimeLeft(sessionID uint64, uptime time.Duration) time.Duration {
-	if s == nil || s.awaited[sessionID].group == nil {
-		return 0
-	}
-	return max(0, s.reconnectDeadline(s.awaited[sessionID])-uptime)
-}
-
 // expire marks sessions past their reconnect deadline as overdue. It returns how many it marked, by
 // disconnection.
 func (s *sessionSet) expire(uptime time.Duration) map[disconnection]int {

@@ -79,9 +79,6 @@ func LastResorts(v *view.Service, tag string) (targets []Target) {
 			targets = append(targets, Target{Endpoint: e, Standby: true, Share: 1})
 		}
 	}
-	if len(targets) == 0 {
-		return nil
-	}
 	return normalize(targets)
 }
 

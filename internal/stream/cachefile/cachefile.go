@@ -4,12 +4,12 @@ package cachefile
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"crypto/sha256"
 	"encoding/json"
 	"errors"
 	"fmt"
-	"io"
 	"io/fs"
 	"os"
 	"path/filepath"
@@ -94,7 +94,9 @@ type LoadResult struct {
 
 // Load decodes the file at path into dst. It renames a corrupt file and returns a warning.
 func (f Format) Load(path string, dst any) LoadResult {
-	b, modTime, err := readFile(path)
+	info, statErr := os.Stat(path)
+	b, err := os.ReadFile(path)
+	err = cmp.Or(err, statErr)
 	if errors.Is(err, fs.ErrNotExist) {
 		return LoadResult{}
 	}
@@ -104,25 +106,11 @@ func (f Format) Load(path string, dst any) LoadResult {
 	if err := f.Decode(b, dst); err != nil {
 		return LoadResult{Warnings: []string{MoveCorrupt(path, err)}}
 	}
+	modTime := info.ModTime()
 	if now := time.Now(); modTime.After(now) { // the clock was ahead; the content must still grow old
 		modTime = now
 	}
 	return LoadResult{Found: true, ModTime: modTime}
-}
-
-func readFile(path string) (content []byte, modTime time.Time, err error) {
-	f, err := os.Open(path)
-	if err != nil {
-		return nil, modTime, err
-	}
-	defer func() { err = errors.Join(err, f.Close()) }()
-	info, err := f.Stat()
-	if err != nil {
-		return nil, modTime, err
-	}
-	content = make([]byte, info.Size())
-	_, err = io.ReadFull(f, content)
-	return content, info.ModTime(), err
 }
 
 // MaxCorruptFiles is how many corrupt versions of a cache file MoveCorrupt keeps for inspection. At

@@ -64,7 +64,7 @@ type Config struct {
 	HandshakeFailures func() map[string]routing.HandshakeFailure
 	// HTTPS, if set, returns the state of the certificates, which is sent when the pointer changes.
 	HTTPS func() *routing.HTTPSReport
-	// Validate rejects routes that cannot be served. The default is routetable.Route.Validate.
+	// Validate rejects routes that cannot be served. The default is routing.Route.Validate.
 	Validate func(routing.Route) error
 	// Authenticated reports whether the server is trusted. The default is reconnect.IsSecure.
 	Authenticated func(*peer.Peer) bool
@@ -78,7 +78,7 @@ type Client struct {
 	table         atomic.Pointer[routing.Table]
 	persistNeeded chan struct{}
 	ackNeeded     chan struct{}
-	deregister    chan *deregistration
+	deregister    chan chan error // asks the open stream to deregister the gateway, and to send the result
 	running       atomic.Bool
 	federation    *federationCache
 	warnings      reconnect.Warnings
@@ -110,7 +110,7 @@ func Open(cfg Config) (*Client, error) {
 	cfg.setDefaults()
 	c := &Client{
 		cfg: cfg, storage: tableStorage{path: cfg.Path}, warnings: reconnect.Warnings{Log: cfg.Log.With("gateway", cfg.Name)},
-		persistNeeded: make(chan struct{}, 1), ackNeeded: make(chan struct{}, 1), deregister: make(chan *deregistration),
+		persistNeeded: make(chan struct{}, 1), ackNeeded: make(chan struct{}, 1), deregister: make(chan chan error),
 	}
 	if err := os.MkdirAll(filepath.Dir(cfg.Path), 0o700); err != nil {
 		c.warnings.Add("cannot create the route cache directory: " + err.Error())
@@ -170,7 +170,7 @@ func (c *Client) Run(ctx context.Context) error {
 	if !c.running.CompareAndSwap(false, true) {
 		return errors.New("the route client was already started")
 	}
-	c.activate(c.latestCache())
+	c.activate(c.latest) // only this goroutine changes it
 	flushCtx, stop := context.WithCancel(context.WithoutCancel(ctx))
 	var flusher sync.WaitGroup
 	flusher.Go(func() { cachefile.FlushLoop(flushCtx, c.persistNeeded, c.flush) })
@@ -180,12 +180,6 @@ func (c *Client) Run(ctx context.Context) error {
 	stop()
 	flusher.Wait()
 	return nil
-}
-
-func (c *Client) latestCache() *routing.TableCache {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	return c.latest
 }
 
 // OnChange calls f sequentially with each new table, before the table is acknowledged. If f is
@@ -344,8 +338,8 @@ func (c *Client) persist() bool {
 // epochPersistTimeout, so that a hung disk cannot block route updates.
 func (c *Client) awaitPersisted(ctx context.Context, cache *routing.TableCache) {
 	notify.Signal(c.persistNeeded)
-	timer := time.NewTimer(epochPersistTimeout)
-	defer timer.Stop()
+	ctx, cancel := context.WithTimeout(ctx, epochPersistTimeout)
+	defer cancel()
 	for {
 		c.mu.Lock()
 		done, attempted := c.persisted == cache || c.persistErr != nil, c.writeAttempted.Wait()
@@ -355,8 +349,6 @@ func (c *Client) awaitPersisted(ctx context.Context, cache *routing.TableCache) 
 		}
 		select {
 		case <-attempted:
-		case <-timer.C:
-			return
 		case <-ctx.Done():
 			return
 		}

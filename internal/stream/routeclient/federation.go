@@ -5,7 +5,7 @@ import (
 	"context"
 	"encoding/json"
 	"fmt"
-	"sync"
+	"sync/atomic"
 
 	"github.com/fairlead-platform/fairlead/internal/base/notify"
 	"github.com/fairlead-platform/fairlead/internal/base/reconnect"
@@ -23,10 +23,8 @@ type federationCache struct {
 	warnings *reconnect.Warnings
 	dirty    chan struct{}
 
+	latest    atomic.Pointer[json.RawMessage]
 	persisted json.RawMessage // used only by run
-
-	mu     sync.Mutex
-	latest json.RawMessage
 }
 
 // openFederationCache loads the file at path into holder.
@@ -40,15 +38,13 @@ func openFederationCache(holder *federation.Holder, path string, warnings *recon
 	return f
 }
 
-func (f *federationCache) apply(encoded []byte) error {
+func (f *federationCache) apply(encoded json.RawMessage) error {
 	var state federation.GatewayState
 	if err := json.Unmarshal(encoded, &state); err != nil {
 		return fmt.Errorf("cannot decode the peers and exports: %w", err)
 	}
 	f.holder.Update(state.ApplyTo)
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	f.latest = encoded
+	f.latest.Store(&encoded)
 	notify.Signal(f.dirty)
 	return nil
 }
@@ -67,15 +63,13 @@ func (f *federationCache) run(ctx context.Context) {
 }
 
 func (f *federationCache) persist() error {
-	f.mu.Lock()
-	latest := f.latest
-	f.mu.Unlock()
-	if latest == nil || bytes.Equal(latest, f.persisted) {
+	latest := f.latest.Load()
+	if latest == nil || bytes.Equal(*latest, f.persisted) {
 		return nil
 	}
-	if err := federationFile.Save(f.path, latest); err != nil {
+	if err := federationFile.Save(f.path, *latest); err != nil {
 		return err
 	}
-	f.persisted = latest
+	f.persisted = *latest
 	return nil
 }

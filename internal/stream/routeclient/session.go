@@ -23,20 +23,17 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/schema/wire"
 )
 
-// deregistration asks the open stream to deregister the gateway. done receives the result.
-type deregistration struct{ done chan error }
-
 // Deregister removes a gateway that has stopped serving from the cluster. It waits for the control
 // plane to confirm, after which Run returns.
 func (c *Client) Deregister(ctx context.Context) error {
-	g := &deregistration{done: make(chan error, 1)}
+	done := make(chan error, 1)
 	select {
-	case c.deregister <- g:
+	case c.deregister <- done:
 	case <-ctx.Done():
 		return fmt.Errorf("cannot deregister the gateway: not connected to the control plane: %w", ctx.Err())
 	}
 	select {
-	case err := <-g.done:
+	case err := <-done:
 		return err
 	case <-ctx.Done():
 		return fmt.Errorf("the control plane did not confirm the gateway's deregistration: %w", ctx.Err())
@@ -50,9 +47,9 @@ type session struct {
 	stream            pb.RouteService_WatchRoutesClient
 	idleTimer         *time.Timer // cancels an idle stream
 	opts              routing.ApplyOptions
-	applied           bool            // a table was applied on this stream
-	accepted          chan struct{}   // closed when the server accepts the stream
-	pendingDeregister *deregistration // written by the sender; read after it exits
+	applied           bool          // a table was applied on this stream
+	accepted          chan struct{} // closed when the server accepts the stream
+	pendingDeregister chan error    // written by the sender; read after it exits
 	sentHTTPS         *routing.HTTPSReport
 }
 
@@ -88,10 +85,10 @@ func (s *session) finishDeregister(err error) error {
 		return err
 	}
 	if errors.Is(err, io.EOF) {
-		s.pendingDeregister.done <- nil
+		s.pendingDeregister <- nil
 		return reconnect.ErrStop
 	}
-	s.pendingDeregister.done <- fmt.Errorf("cannot deregister the gateway: %w", err)
+	s.pendingDeregister <- fmt.Errorf("cannot deregister the gateway: %w", err)
 	return err
 }
 
@@ -102,7 +99,7 @@ func (s *session) sendLoop(ctx context.Context) {
 	}
 	heartbeat := time.NewTicker(reconnect.HeartbeatInterval)
 	defer heartbeat.Stop()
-	var goodbyes chan *deregistration // nil until welcomed
+	var goodbyes chan chan error // nil until welcomed
 	welcome := s.accepted
 	for {
 		var m *pb.WatchRoutesRequest
@@ -114,8 +111,8 @@ func (s *session) sendLoop(ctx context.Context) {
 			m = s.client.ackMessage()
 		case <-heartbeat.C:
 			m = s.client.heartbeatMessage()
-		case g := <-goodbyes:
-			s.pendingDeregister, goodbyes = g, nil
+		case s.pendingDeregister = <-goodbyes:
+			goodbyes = nil
 			m = &pb.WatchRoutesRequest{Message: &pb.WatchRoutesRequest_Goodbye{Goodbye: &pb.RouteGoodbye{}}}
 		case <-ctx.Done():
 			return

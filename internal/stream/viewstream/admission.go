@@ -103,12 +103,7 @@ func (a *Admission) SetParams(params AdmissionParams) {
 }
 
 // Params returns the current relay list and connection rate limits.
-func (a *Admission) Params() AdmissionParams {
-	if p := a.latest.Load(); p != nil {
-		return *p
-	}
-	return AdmissionParams{}
-}
+func (a *Admission) Params() AdmissionParams { return *cmp.Or(a.latest.Load(), &AdmissionParams{}) }
 
 // Restore adopts the subscriber counts that the previous leader saved.
 func (a *Admission) Restore(regionTotal int, countByService map[string]int) {

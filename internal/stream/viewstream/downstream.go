@@ -1,7 +1,6 @@
 package viewstream
 
 import (
-	"iter"
 	"strings"
 	"time"
 
@@ -143,33 +142,23 @@ func (d *downstreamSet) removeAll(tracker *acks.Tracker, mayReconnect bool) {
 	}
 }
 
-// downstreamLocked iterates over the status of the xDS and DNS clients that use a service.
-func (in *Inspector) downstreamLocked(service string, now time.Time) iter.Seq[routing.Subscription] {
-	t := in.index.topics[service]
-	sets := []*downstreamSet{&in.index.downstream}
-	for _, sub := range in.index.subscribers {
-		if len(sub.downstream.clients) > 0 {
-			sets = append(sets, &sub.downstream)
-		}
-	}
-	return func(yield func(routing.Subscription) bool) {
-		for _, d := range sets {
-			for _, c := range d.clients {
-				h := c.subscriptions[service]
-				if h == nil {
-					continue
-				}
+// downstreamLocked returns the status of the xDS and DNS clients that use a service.
+func (in *Inspector) downstreamLocked(service string, now time.Time) (all []routing.Subscription) {
+	add := func(d *downstreamSet, sinceLastSeen time.Duration) {
+		for _, c := range d.clients {
+			if h := c.subscriptions[service]; h != nil {
 				out := routing.Subscription{
 					Role: c.Role, Name: c.Name, Library: c.library, Session: c.Session, Connected: true,
-					Version: h.progress.Applied(), NackReason: h.nackReason,
+					Version: h.progress.Applied(), NackReason: h.nackReason, SinceLastSeen: sinceLastSeen,
 				}
-				if d.agent != nil {
-					out.SinceLastSeen = now.Sub(d.agent.lastSeen)
-				}
-				if in.setLag(&out, t); !yield(out) {
-					return
-				}
+				in.setLag(&out, in.index.topics[service])
+				all = append(all, out)
 			}
 		}
 	}
+	add(&in.index.downstream, 0)
+	for _, sub := range in.index.subscribers {
+		add(&sub.downstream, now.Sub(sub.lastSeen))
+	}
+	return all
 }

@@ -94,7 +94,7 @@ func (in *Inspector) ServiceSubscribers(service string) []routing.Subscription {
 			Current: t != nil && t.newest != nil && t.newest.Version == h.progress.Applied(),
 		})
 	}
-	out = slices.AppendSeq(out, in.downstreamLocked(service, in.clock()))
+	out = append(out, in.downstreamLocked(service, in.clock())...)
 	slices.SortFunc(out, func(a, b routing.Subscription) int {
 		return cmp.Or(cmp.Compare(a.Role, b.Role), cmp.Compare(a.Name, b.Name))
 	})

@@ -112,7 +112,7 @@ func (in *Inspector) directSubscriptionsLocked(service string, maxResults int) r
 			out.Subscribers = append(out.Subscribers, in.subscriptionStatusLocked(sub, t, h, at))
 		}
 	}
-	out.Subscribers = slices.AppendSeq(out.Subscribers, in.downstreamLocked(service, at))
+	out.Subscribers = append(out.Subscribers, in.downstreamLocked(service, at)...)
 	return mostOutdated(out, maxResults)
 }
 

@@ -88,7 +88,7 @@ type Server struct {
 
 	// Guarded by index.mu.
 	serving  bool
-	draining *drainState // set by Drain
+	draining *pb.StreamRejection // for new streams; set by Drain
 }
 
 // New returns a Server that is attached to cfg.Views.
@@ -242,22 +242,19 @@ func (s *Server) redirectionLocked(sub *subscriber, leader string) *pb.StreamRej
 	case !s.serving:
 		return &pb.StreamRejection{Reason: "this replica is not the leader, or is still starting", Leader: leader}
 	case s.draining != nil:
-		return &pb.StreamRejection{Reason: "this relay is shutting down", Alternatives: s.draining.alternateAddrs}
+		return s.draining
 	case s.cfg.Relay || isPriorityRole(sub.Role) || sub.hello.GetRelaysFailed() || len(s.index.params.Relays) == 0:
 		return nil
 	}
 	return &pb.StreamRejection{Reason: "redirected to a relay", Alternatives: s.index.params.Relays}
 }
 
-// drainState holds the addresses that a draining server redirects to.
-type drainState struct{ alternateAddrs []string }
-
 // Drain redirects the open streams to alternateAddrs, in random order over period. New streams are
 // redirected immediately. If ctx is done early, the remaining streams close at once, with staggered
 // retry delays.
 func (s *Server) Drain(ctx context.Context, period time.Duration, alternateAddrs []string) {
 	s.index.mu.Lock()
-	s.draining = &drainState{alternateAddrs: alternateAddrs}
+	s.draining = &pb.StreamRejection{Reason: "this relay is shutting down", Alternatives: alternateAddrs}
 	var all []*subscriber
 	for _, sub := range s.index.subscribers {
 		if sub.open {
