@@ -120,10 +120,14 @@ func (f *Feed) nextCachedCommit(afterSequence uint64) (store.Commit, <-chan stru
 	if afterSequence < f.evictedThrough {
 		return store.Commit{}, nil
 	}
-	c := f.commits[sort.Search(len(f.commits), func(i int) bool { return f.commits[i].Sequence > afterSequence })]
+	return Clone(f.commits[sort.Search(len(f.commits), func(i int) bool { return f.commits[i].Sequence > afterSequence })]), nil
+}
+
+// Clone returns a deep copy of c.
+func Clone(c store.Commit) store.Commit {
 	c.Changes = slices.Clone(c.Changes)
 	for i := range c.Changes {
 		c.Changes[i].Body = bytes.Clone(c.Changes[i].Body)
 	}
-	return c, nil
+	return c
 }

@@ -150,12 +150,17 @@ func (q *Queue) Len() int {
 func (q *Queue) Close() {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	q.closed = true
+	for _, r := range q.waiting {
+		if r.claimed.CompareAndSwap(false, true) {
+			r.Complete(store.Result{}, store.ErrClosed)
+		}
+	}
+	q.waiting, q.closed = nil, true
 	notify.Signal(q.wake)
 }
 
 // NextBatch waits for queued requests and takes a batch to commit. It returns an empty batch if the
-// idle timer fires first. After Close, it fails the remaining requests and reports closed.
+// idle timer fires first. After Close, it reports closed.
 func (q *Queue) NextBatch(idle <-chan time.Time) (batch []*Request, closed bool) {
 	for {
 		batch, closed := q.dequeue()
@@ -173,30 +178,14 @@ func (q *Queue) NextBatch(idle <-chan time.Time) (batch []*Request, closed bool)
 func (q *Queue) dequeue() (batch []*Request, closed bool) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	if q.closed {
-		for _, r := range q.waiting {
-			if r.claimed.CompareAndSwap(false, true) {
-				r.Complete(store.Result{}, store.ErrClosed)
-			}
-		}
-		q.waiting = nil
-		return nil, true
-	}
-	n, size := 0, 0
-	for n < len(q.waiting) && len(batch) < maxBatchRequests && size < maxBatchBytes {
-		r := q.waiting[n]
-		q.waiting[n] = nil
-		n++
-		if r.claimed.CompareAndSwap(false, true) {
+	for size := 0; len(q.waiting) > 0 && len(batch) < maxBatchRequests && size < maxBatchBytes; {
+		if r := q.waiting[0]; r.claimed.CompareAndSwap(false, true) {
 			batch = append(batch, r)
 			size += r.BodyBytes()
 		}
+		q.waiting[0], q.waiting = nil, q.waiting[1:]
 	}
-	q.waiting = q.waiting[n:]
-	if len(q.waiting) == 0 {
-		q.waiting = nil
-	}
-	return batch, false
+	return batch, q.closed
 }
 
 // maxInDoubt limits the size of an InDoubtSet. A failed retry of an evicted transaction may wrongly

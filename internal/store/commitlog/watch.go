@@ -20,7 +20,7 @@ func (f *Feed) Watch(ctx context.Context, afterSequence uint64) (store.Watcher, 
 	case err != nil:
 		return nil, fmt.Errorf("cannot watch from sequence %d: %w", afterSequence, err)
 	case afterSequence < prunedThrough:
-		return nil, prunedSequenceError(afterSequence, prunedThrough)
+		return nil, PrunedError(afterSequence, prunedThrough)
 	case afterSequence > newest:
 		return nil, fmt.Errorf("cannot watch from sequence %d: %w (the latest is %d)", afterSequence, store.ErrFuture, newest)
 	}
@@ -29,7 +29,8 @@ func (f *Feed) Watch(ctx context.Context, afterSequence uint64) (store.Watcher, 
 	return w, nil
 }
 
-func prunedSequenceError(requested, prunedThrough uint64) error {
+// PrunedError returns the store.ErrTooOld for a watcher whose next commit has been pruned.
+func PrunedError(requested, prunedThrough uint64) error {
 	return fmt.Errorf("cannot watch from sequence %d: %w (pruned through %d)", requested, store.ErrTooOld, prunedThrough)
 }
 
@@ -107,7 +108,7 @@ func ScanCommits(rows Rows, afterSequence uint64, byteLimit int) (commits []stor
 			return nil, 0, err
 		}
 		if afterSequence < prunedThrough {
-			return nil, 0, prunedSequenceError(afterSequence, prunedThrough)
+			return nil, 0, PrunedError(afterSequence, prunedThrough)
 		}
 		if n := len(commits); n == 0 || commits[n-1].Sequence != uint64(sequence.Int64) {
 			if !sequence.Valid || byteLimit < 0 {

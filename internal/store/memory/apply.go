@@ -25,10 +25,7 @@ func (s *Store) Get(ctx context.Context, key store.Key) (store.Document, error) 
 }
 
 func (s *Store) List(ctx context.Context, q store.Query) (_ []store.Document, commitSequence uint64, _ error) {
-	if err := q.Validate(); err != nil {
-		return nil, 0, err
-	}
-	if err := s.checkOpen(ctx); err != nil {
+	if err := cmp.Or(q.Validate(), s.checkOpen(ctx)); err != nil {
 		return nil, 0, err
 	}
 	b := s.backend
@@ -57,10 +54,7 @@ func (s *Store) List(ctx context.Context, q store.Query) (_ []store.Document, co
 
 // Apply commits txn. It never returns store.ErrUnknown.
 func (s *Store) Apply(ctx context.Context, txn store.Transaction) (store.Result, error) {
-	if err := s.checkOpen(ctx); err != nil {
-		return store.Result{}, err
-	}
-	if err := txn.Validate(); err != nil {
+	if err := cmp.Or(s.checkOpen(ctx), txn.Validate()); err != nil {
 		return store.Result{}, err
 	}
 	digest := txn.Digest()
@@ -70,9 +64,9 @@ func (s *Store) Apply(ctx context.Context, txn store.Transaction) (store.Result,
 	b.pruneLocked()
 	if earlier, ok := b.committed[txn.ID]; ok {
 		if earlier.digest != digest {
-			return store.Result{}, fmt.Errorf("%w: ID %s was already used with different content at sequence %d", store.ErrInvalid, txn.ID, earlier.sequence)
+			return store.Result{}, fmt.Errorf("%w: ID %s was already used with different content at sequence %d", store.ErrInvalid, txn.ID, earlier.Sequence)
 		}
-		return store.Result{Sequence: earlier.sequence, Repeated: true}, nil
+		return store.Result{Sequence: earlier.Sequence, Repeated: true}, nil
 	}
 	if err := txn.CheckVersions(b.lookupLocked); err != nil {
 		return store.Result{}, err
@@ -93,13 +87,12 @@ func (b *Backend) commitLocked(txn store.Transaction, digest store.Digest) {
 			c.Changes = append(c.Changes, change)
 		}
 	}
-	now := b.options.Now()
-	b.log = append(b.log, logEntry{commit: c, at: now})
-	record := committedTxn{id: txn.ID, digest: digest, sequence: b.sequence, at: now}
-	b.committed[txn.ID] = record
-	b.commitOrder = append(b.commitOrder, record)
+	entry := &logEntry{c, digest, b.options.Now()}
+	b.log, b.committed[txn.ID] = append(b.log, entry), entry
 	b.pruneLocked()
-	b.wake.Notify()
+	for feed := range b.feeds {
+		feed.Reset(b.sequence) // watchers read from the log, so nothing is cached
+	}
 }
 
 // writeLocked applies one write and reports whether it changed anything.
@@ -123,22 +116,12 @@ func (b *Backend) writeLocked(w store.Write) (store.Change, bool) {
 
 // pruneLocked forgets the commits and transaction IDs that are too old to be retained.
 func (b *Backend) pruneLocked() {
-	cutoff := b.options.Now().Add(-store.Retention)
-	n := 0
-	for n < len(b.log) && b.log[n].at.Before(cutoff) {
-		n++
+	for cutoff := b.options.Now().Add(-store.Retention); len(b.log) > 0 && b.log[0].at.Before(cutoff); {
+		delete(b.committed, b.log[0].TransactionID)
+		b.log[0], b.log = nil, b.log[1:]
 	}
-	if keep := b.options.KeepCommits; keep > 0 {
-		n = max(n, len(b.log)-keep)
-	}
-	b.log = slices.Delete(b.log, 0, n)
-	b.prunedThrough += uint64(n)
-	n = 0
-	for n < len(b.commitOrder) && b.commitOrder[n].at.Before(cutoff) {
-		delete(b.committed, b.commitOrder[n].id)
-		n++
-	}
-	b.commitOrder = slices.Delete(b.commitOrder, 0, n)
+	watchable := min(len(b.log), cmp.Or(b.options.KeepCommits, len(b.log)))
+	b.prunedThrough = b.sequence - uint64(watchable)
 }
 
 func clone(d store.Document) store.Document {

@@ -4,14 +4,15 @@
 package memory
 
 import (
+	"cmp"
 	"context"
 	"crypto/rand"
 	"encoding/hex"
 	"sync"
 	"time"
 
-	"github.com/fairlead-platform/fairlead/internal/base/notify"
 	"github.com/fairlead-platform/fairlead/internal/store"
+	"github.com/fairlead-platform/fairlead/internal/store/commitlog"
 )
 
 // Options configures a Backend. All fields are optional.
@@ -33,27 +34,17 @@ type Backend struct {
 	// documents is keyed by kind, then name.
 	documents map[string]map[string]store.Document
 	sequence  uint64
-	// log holds the commits whose sequence numbers are greater than prunedThrough.
-	log           []logEntry
+	// log holds the retained commits in order. Watchers can read only those after prunedThrough.
+	log           []*logEntry
 	prunedThrough uint64
-	// Committed transactions, by ID and in commit order.
-	committed   map[string]committedTxn
-	commitOrder []committedTxn
-	// wake is notified by each commit.
-	wake notify.Broadcast
+	committed     map[string]*logEntry     // by transaction ID, so that a retry is not committed again
+	feeds         map[*commitlog.Feed]bool // of the open Stores
 }
 
 type logEntry struct {
-	commit store.Commit
+	store.Commit
+	digest store.Digest
 	at     time.Time
-}
-
-// committedTxn remembers a committed transaction, so that a retry is not committed again.
-type committedTxn struct {
-	id       string
-	digest   store.Digest
-	sequence uint64
-	at       time.Time
 }
 
 // New returns an empty Backend.
@@ -69,13 +60,19 @@ func New(o Options) *Backend {
 	return &Backend{
 		options:   o,
 		documents: map[string]map[string]store.Document{},
-		committed: map[string]committedTxn{},
+		committed: map[string]*logEntry{},
+		feeds:     map[*commitlog.Feed]bool{},
 	}
 }
 
 // Open returns a new Store that shares b's data. Closing it stops only its own watchers.
 func (b *Backend) Open() *Store {
-	return &Store{backend: b, done: make(chan struct{})}
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	ctx, cancel := context.WithCancelCause(context.Background())
+	feed := commitlog.NewFeed(ctx, b.sequence, commitlog.Log{Bounds: b.logBounds, Read: b.readLog})
+	b.feeds[feed] = true
+	return &Store{backend: b, feed: feed, ctx: ctx, cancel: cancel}
 }
 
 // Open returns a new, empty in-memory store.
@@ -84,8 +81,9 @@ func Open(o Options) *Store { return New(o).Open() }
 // Store is a store.Store that simulates one process's connection to an in-memory Backend.
 type Store struct {
 	backend *Backend
-	once    sync.Once
-	done    chan struct{} // closed by Close
+	feed    *commitlog.Feed
+	ctx     context.Context // canceled by Close
+	cancel  context.CancelCauseFunc
 }
 
 var _ store.Store = (*Store)(nil)
@@ -98,16 +96,12 @@ func (s *Store) Durability() store.Durability {
 }
 
 func (s *Store) Close() error {
-	s.once.Do(func() { close(s.done) })
+	s.cancel(store.ErrClosed)
+	s.backend.mu.Lock()
+	defer s.backend.mu.Unlock()
+	delete(s.backend.feeds, s.feed)
 	return nil
 }
 
 // checkOpen returns an error if the store is closed or ctx is done.
-func (s *Store) checkOpen(ctx context.Context) error {
-	select {
-	case <-s.done:
-		return store.ErrClosed
-	default:
-		return ctx.Err()
-	}
-}
+func (s *Store) checkOpen(ctx context.Context) error { return cmp.Or(context.Cause(s.ctx), ctx.Err()) }
