@@ -50,7 +50,7 @@ func (s *Store) Scan(ctx context.Context, visit func(store.Document) error) (seq
 	if _, err := conn.Exec(ctx, "BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY"); err != nil {
 		return 0, err
 	}
-	meta, err := s.db.readMetadata(ctx, conn)
+	meta, err := s.db.verifyMetadata(ctx, conn)
 	if err != nil {
 		return 0, err
 	}
@@ -81,12 +81,12 @@ type Restorer struct {
 
 // OpenRestorer fails with store.ErrInUse while any process has the store open.
 func OpenRestorer(ctx context.Context, o Options) (*Restorer, error) {
-	o = o.withDefaults()
-	config, err := parseConfig(o)
+	db, err := newDatabase(o)
 	if err != nil {
 		return nil, fmt.Errorf("cannot open the store: %w", err)
 	}
-	r := &Restorer{db: &database{options: o, config: config, queries: queriesFor(o.Schema), storeCtx: ctx}, empty: true}
+	db.storeCtx = ctx
+	r := &Restorer{db: db, empty: true}
 	if r.conn, err = r.db.connectForBulk(ctx); err == nil {
 		if err = r.lockAndInspect(ctx); err != nil {
 			err = errors.Join(err, r.Close())
@@ -118,11 +118,7 @@ func (r *Restorer) lockAndInspect(ctx context.Context) (err error) {
 	if r.initialized, err = r.db.isInitialized(ctx, r.conn); err != nil || !r.initialized {
 		return err
 	}
-	meta, err := r.db.readMetadata(ctx, r.conn)
-	if err != nil {
-		return err
-	}
-	if err := r.db.checkMetadata(meta); err != nil {
+	if _, err := r.db.verifyMetadata(ctx, r.conn); err != nil {
 		return err
 	}
 	return r.conn.QueryRow(ctx, r.db.queries.isEmpty).Scan(&r.empty)

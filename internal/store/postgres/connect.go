@@ -35,7 +35,9 @@ type database struct {
 	warned      atomic.Bool // the server sent a warning during the current commit
 }
 
-func parseConfig(o Options) (*pgxpool.Config, error) {
+// newDatabase validates o. It does not connect.
+func newDatabase(o Options) (*database, error) {
+	o = o.withDefaults()
 	if o.URL == "" {
 		return nil, errors.New("no database URL is configured")
 	}
@@ -58,7 +60,7 @@ func parseConfig(o Options) (*pgxpool.Config, error) {
 			c.ValidateConnect = pgconn.ValidateConnectTargetSessionAttrsPrimary
 		}
 	}
-	return p, nil
+	return &database{options: o, config: p, queries: queriesFor(o.Schema)}, nil
 }
 
 // connect opens a dedicated connection and prepares its session.
@@ -71,14 +73,20 @@ func (db *database) connect(ctx context.Context) (*pgx.Conn, error) {
 			db.warned.Store(true)
 		}
 	}
-	forbidCancel := makeDialingRevocable(&c.Config)
+	// The driver dials again to cancel the query of an abandoned connection. That could interrupt a
+	// COMMIT that is waiting for its synchronous standby.
+	var connected atomic.Bool
+	c.DialFunc = func(ctx context.Context, network, address string) (net.Conn, error) {
+		if connected.Load() {
+			return nil, errors.New("query cancellation is disabled for this connection")
+		}
+		return db.config.ConnConfig.DialFunc(ctx, network, address)
+	}
 	conn, err := pgx.ConnectConfig(ctx, c)
 	if err != nil {
 		return nil, err
 	}
-	// The driver dials again to cancel the query of an abandoned connection. That could interrupt a
-	// COMMIT that is waiting for its synchronous standby.
-	forbidCancel()
+	connected.Store(true)
 	if err = db.prepareSession(ctx, conn); err == nil {
 		err = db.holdOpen(ctx, conn)
 	}
@@ -86,19 +94,6 @@ func (db *database) connect(ctx context.Context) (*pgx.Conn, error) {
 		return nil, errors.Join(err, closeNow(conn))
 	}
 	return conn, nil
-}
-
-// makeDialingRevocable wraps c's dialer and returns a function that makes all later dials fail.
-func makeDialingRevocable(c *pgconn.Config) (revoke func()) {
-	var forbidden atomic.Bool
-	dial := c.DialFunc
-	c.DialFunc = func(ctx context.Context, network, address string) (net.Conn, error) {
-		if forbidden.Load() {
-			return nil, errors.New("query cancellation is disabled for this connection")
-		}
-		return dial(ctx, network, address)
-	}
-	return func() { forbidden.Store(true) }
 }
 
 // newPool returns the connection pool for reads, which connects lazily.
@@ -132,11 +127,8 @@ func (db *database) prepareSession(ctx context.Context, conn *pgx.Conn) error {
 	if db.incarnation == "" {
 		return nil
 	}
-	meta, err := db.readMetadata(ctx, conn)
-	if err != nil {
-		return err
-	}
-	return db.checkMetadata(meta)
+	_, err := db.verifyMetadata(ctx, conn)
+	return err
 }
 
 // configureSession sets durability, timeout and planner options. The timeouts let the server abort a
@@ -155,41 +147,29 @@ func (db *database) configureSession(ctx context.Context, conn *pgx.Conn) error 
 		{"enable_mergejoin", "off"},
 		{"jit", "off"},
 	}
-	if serverVersion(conn) >= 170000 {
-		settings = append(settings, [2]string{"transaction_timeout", formatMilliseconds(l.lock + l.commit)})
-	}
 	var b pgx.Batch
 	b.Queue(`SELECT set_config('synchronous_commit', 'on', false) WHERE current_setting('synchronous_commit') <> 'remote_apply'`)
 	for _, x := range settings {
 		b.Queue(`SELECT set_config($1, $2, false)`, x[0], x[1])
 	}
+	// This setting exists from PostgreSQL 17 on.
+	b.Queue(`SELECT set_config(name, $1, false) FROM pg_settings WHERE name = 'transaction_timeout'`,
+		formatMilliseconds(l.lock+l.commit))
 	return conn.SendBatch(ctx, &b).Close()
 }
 
 func formatMilliseconds(d time.Duration) string { return fmt.Sprintf("%dms", max(d.Milliseconds(), 1)) }
 
-// serverVersion returns a number such as 150018, or zero if the version is unknown.
-func serverVersion(conn *pgx.Conn) int {
-	var major, minor int
-	if n, _ := fmt.Sscanf(conn.PgConn().ParameterStatus("server_version"), "%d.%d", &major, &minor); n < 1 {
-		return 0
-	}
-	return major*10000 + minor
-}
-
 // checkSettings rejects an unsupported server version or configuration, and updates db.durability.
 func (db *database) checkSettings(ctx context.Context, conn *pgx.Conn) error {
-	var commit, standbys, fsync, encoding, number string
+	var commit, standbys, fsync, encoding string
+	var version int
 	err := conn.QueryRow(ctx, `SELECT current_setting('synchronous_commit'), current_setting('synchronous_standby_names'),
-		current_setting('fsync'), current_setting('server_encoding'), current_setting('server_version_num')`).
-		Scan(&commit, &standbys, &fsync, &encoding, &number)
-	if err != nil {
-		return fmt.Errorf("cannot read the server's settings: %w", err)
-	}
-	version, err := strconv.Atoi(number)
+		current_setting('fsync'), current_setting('server_encoding'), current_setting('server_version_num')::integer`).
+		Scan(&commit, &standbys, &fsync, &encoding, &version)
 	switch {
 	case err != nil:
-		return fmt.Errorf("cannot read the server's version: %w", err)
+		return fmt.Errorf("cannot read the server's settings: %w", err)
 	case version < minServerVersion:
 		return fmt.Errorf("PostgreSQL 13 or newer is required, but the server runs %d.%d", version/10000, version%10000)
 	case encoding != "UTF8":

@@ -54,12 +54,8 @@ func isDataError(err error) bool {
 // isConnError reports whether a read may have failed because of its connection, so that a new
 // connection could succeed.
 func isConnError(err error) bool {
-	for _, known := range []error{pgx.ErrNoRows, store.ErrTooOld, dataformat.ErrIncompatible} {
-		if errors.Is(err, known) {
-			return false
-		}
-	}
-	return !isStatementRejected(err)
+	answered := errors.Is(err, pgx.ErrNoRows) || errors.Is(err, store.ErrTooOld) || errors.Is(err, dataformat.ErrIncompatible)
+	return !answered && !isStatementRejected(err)
 }
 
 // isStatementRejected reports whether the server returned a non-fatal error, which means that the statement
@@ -92,7 +88,6 @@ func CheckURL(rawURL string) error {
 
 // Diagnose adds an error code and a hint for the operator to an error from Open.
 func Diagnose(err error) error {
-	var pgErr *pgconn.PgError
 	switch {
 	case errors.Is(err, dataformat.ErrIncompatible):
 		return errcode.Wrap(errcode.Invalid, "to keep this data, run the Fairlead binary that wrote it; otherwise choose an empty database with --store", err)
@@ -104,20 +99,20 @@ func Diagnose(err error) error {
 		return errcode.Wrap(errcode.Unavailable, "wait until the restore has finished", err)
 	case errors.Is(err, store.ErrFull):
 		return errcode.Wrap(errcode.Exhausted, "free disk space on the PostgreSQL server", err)
-	case errors.As(err, &pgErr) && strings.HasPrefix(pgErr.Code, "28"):
+	case strings.HasPrefix(sqlState(err), "28"):
 		return errcode.Wrap(errcode.Invalid, "check the user, the password (in the URL, PGPASSWORD or ~/.pgpass) and the server's pg_hba.conf", err)
-	case errors.As(err, &pgErr) && pgErr.Code == "3D000":
+	case sqlState(err) == "3D000":
 		return errcode.Wrap(errcode.Invalid, "create the database with ENCODING 'UTF8', or choose another with --store", err)
-	case isUnavailable(err, pgErr):
+	case isUnavailable(err):
 		return errcode.Wrap(errcode.Unavailable, "start the PostgreSQL server, or choose another with --store; nothing was changed, and deployed services keep running", err)
 	}
 	return errcode.Wrap(errcode.Invalid, "", err)
 }
 
 // isUnavailable reports whether the server is unreachable, starting, shutting down or overloaded.
-func isUnavailable(err error, pgErr *pgconn.PgError) bool {
-	if pgErr != nil {
-		return strings.HasPrefix(pgErr.Code, "57P") || strings.HasPrefix(pgErr.Code, "53") || strings.HasPrefix(pgErr.Code, "08")
+func isUnavailable(err error) bool {
+	if code := sqlState(err); code != "" {
+		return strings.HasPrefix(code, "57P") || strings.HasPrefix(code, "53") || strings.HasPrefix(code, "08")
 	}
 	var connecting *pgconn.ConnectError
 	return errors.As(err, &connecting) || errors.Is(err, context.DeadlineExceeded) || pgconn.Timeout(err)

@@ -28,8 +28,6 @@ type Options struct {
 	URL string
 	// Schema contains the store's tables and is created if necessary. The default is "fairlead".
 	Schema string
-	// Retention is how long commits and transaction IDs are kept. The default is store.Retention.
-	Retention time.Duration
 	// MaxLogRows limits how many document changes are kept for watchers. The default is 500,000.
 	MaxLogRows int64
 	// Now is the clock for retention. The default is the server's clock, which all processes share.
@@ -62,7 +60,6 @@ type faults struct {
 
 func (o Options) withDefaults() Options {
 	o.Schema = cmp.Or(o.Schema, "fairlead")
-	o.Retention = cmp.Or(o.Retention, store.Retention)
 	o.MaxLogRows = cmp.Or(o.MaxLogRows, 500_000)
 	o.Log = cmp.Or(o.Log, slog.New(slog.DiscardHandler))
 	o.timeouts = o.timeouts.withDefaults()
@@ -101,12 +98,10 @@ var _ store.Store = (*Store)(nil)
 // Open opens or creates the store. Where applicable, errors wrap store.ErrReadOnly, store.ErrFull or
 // dataformat.ErrIncompatible. An incompatible store is not modified.
 func Open(ctx context.Context, o Options) (*Store, error) {
-	o = o.withDefaults()
-	config, err := parseConfig(o)
+	db, err := newDatabase(o)
 	if err != nil {
 		return nil, fmt.Errorf("cannot open the store: %w", err)
 	}
-	db := &database{options: o, config: config, queries: queriesFor(o.Schema)}
 	s := &Store{db: db, queue: commitlog.NewQueue("the PostgreSQL server")}
 	db.storeCtx, s.cancel = context.WithCancel(context.Background())
 	if err := s.start(ctx); err != nil {

@@ -6,13 +6,15 @@ import (
 	"time"
 
 	"github.com/jackc/pgx/v5"
+
+	"github.com/fairlead-platform/fairlead/internal/store"
 )
 
 const (
 	// pruneLimit is the maximum number of commits or changes selected for pruning per transaction.
 	pruneLimit = 4096
-	// prunesPerRetention is how many times the commit log is pruned in each Options.Retention.
-	prunesPerRetention = 64
+	// pruneInterval is how often the commit log is pruned.
+	pruneInterval = store.Retention / 64
 )
 
 // customTime returns the time of Options.Now, or nil if the server's clock applies.
@@ -26,7 +28,7 @@ func (w *writer) customTime() *time.Time {
 // pruneIfDue deletes a batch of old commits if it is time to, and reports whether more remain.
 func (w *writer) pruneIfDue() bool {
 	now := *cmp.Or(w.customTime(), new(time.Now()))
-	if w.conn == nil || w.db.isClosed() || now.Sub(w.prunedAt) < w.db.options.Retention/prunesPerRetention {
+	if w.conn == nil || w.db.isClosed() || now.Sub(w.prunedAt) < pruneInterval {
 		return false
 	}
 	ctx, cancel := context.WithTimeout(w.db.storeCtx, w.db.options.timeouts.commit)
@@ -54,7 +56,7 @@ func (w *writer) prune(ctx context.Context) (more bool, _ error) {
 	var b pgx.Batch
 	b.Queue(q.begin)
 	b.Queue(q.tryLock, q.pruneLockKey).QueryRow(func(row pgx.Row) error { return row.Scan(&locked) })
-	b.Queue(q.findPrunableByAge, w.customTime(), w.db.options.Retention, pruneLimit).
+	b.Queue(q.findPrunableByAge, w.customTime(), store.Retention, pruneLimit).
 		QueryRow(func(row pgx.Row) error { return row.Scan(&expired, &expiredCount) })
 	b.Queue(q.findPrunableBySize, w.db.options.MaxLogRows, pruneLimit).QueryRow(func(row pgx.Row) error { return row.Scan(&excess) })
 	if err := conn.SendBatch(ctx, &b).Close(); err != nil {

@@ -8,7 +8,6 @@ import (
 	"math"
 
 	"github.com/jackc/pgx/v5"
-	"github.com/jackc/pgx/v5/pgconn"
 
 	"github.com/fairlead-platform/fairlead/internal/base/dataformat"
 	"github.com/fairlead-platform/fairlead/internal/store"
@@ -46,8 +45,7 @@ func (s *Store) runRead(ctx context.Context, read func(context.Context) error) e
 		return ctx.Err()
 	case s.db.pooled && bounded.Err() != nil:
 		return fmt.Errorf("%w: %w; %w", store.ErrUnavailable, err, errPoolFull)
-	}
-	if pgErr, _ := errors.AsType[*pgconn.PgError](err); isUnavailable(err, pgErr) || errors.Is(err, io.ErrUnexpectedEOF) {
+	case isUnavailable(err), errors.Is(err, io.ErrUnexpectedEOF):
 		return fmt.Errorf("%w: %w", store.ErrUnavailable, err)
 	}
 	return err
@@ -70,34 +68,28 @@ func (s *Store) Get(ctx context.Context, key store.Key) (store.Document, error) 
 	return d, nil
 }
 
-func (s *Store) List(ctx context.Context, q store.Query) (_ []store.Document, commitSequence uint64, _ error) {
+func (s *Store) List(ctx context.Context, q store.Query) (list []store.Document, commitSequence uint64, _ error) {
 	if err := q.Validate(); err != nil {
 		return nil, 0, err
 	}
-	var list []store.Document
-	var sequence uint64
-	err := s.runRead(ctx, func(ctx context.Context) (err error) {
-		list, sequence, err = s.list(ctx, q)
-		return err
-	})
-	if err != nil {
-		return nil, 0, fmt.Errorf("cannot list %q: %w", q.Kind, err)
-	}
-	return list, sequence, nil
-}
-
-func (s *Store) list(ctx context.Context, q store.Query) (list []store.Document, commitSequence uint64, _ error) {
 	kind, from, to := q.Range()
 	query, args := s.db.queries.list, []any{kind, from, to, q.Limit}
 	if q.Kind == "" {
 		query, args = s.db.queries.listAll, nil
 	}
-	rows, err := s.pool.Query(ctx, query, args...)
+	err := s.runRead(ctx, func(ctx context.Context) error {
+		rows, err := s.pool.Query(ctx, query, args...)
+		if err != nil {
+			return err
+		}
+		defer rows.Close()
+		list, commitSequence, err = commitlog.ScanDocuments(rows)
+		return err
+	})
 	if err != nil {
-		return nil, 0, err
+		return nil, 0, fmt.Errorf("cannot list %q: %w", q.Kind, err)
 	}
-	defer rows.Close()
-	return commitlog.ScanDocuments(rows)
+	return list, commitSequence, nil
 }
 
 // maxReadCommits limits the number of commits in one read of the log.

@@ -4,7 +4,6 @@ import (
 	"context"
 	"crypto/rand"
 	"encoding/hex"
-	"errors"
 	"fmt"
 
 	"github.com/jackc/pgx/v5"
@@ -19,13 +18,14 @@ type metadata struct {
 	sequence      uint64 // sequence number of the newest commit
 }
 
-func (db *database) readMetadata(ctx context.Context, conn *pgx.Conn) (metadata, error) {
+// verifyMetadata reads the metadata and applies checkMetadata.
+func (db *database) verifyMetadata(ctx context.Context, conn *pgx.Conn) (metadata, error) {
 	var meta metadata
 	err := conn.QueryRow(ctx, db.queries.getMetadata).Scan(&meta.formatVersion, &meta.incarnation, &meta.sequence)
 	if err != nil {
 		return meta, fmt.Errorf("cannot read the metadata of schema %s: %w", db.queries.schema, err)
 	}
-	return meta, nil
+	return meta, db.checkMetadata(meta)
 }
 
 // checkMetadata fails if the data format is unsupported or the database was replaced since Open.
@@ -50,11 +50,7 @@ func (db *database) prepareSchema(ctx context.Context, conn *pgx.Conn) (metadata
 			return metadata{}, fmt.Errorf("cannot create the schema: %w", err)
 		}
 	}
-	meta, err := db.readMetadata(ctx, conn)
-	if err != nil {
-		return meta, err
-	}
-	return meta, db.checkMetadata(meta)
+	return db.verifyMetadata(ctx, conn)
 }
 
 // isInitialized reports whether the schema contains a store. It fails if the schema contains only
@@ -75,38 +71,29 @@ func (db *database) isInitialized(ctx context.Context, conn *pgx.Conn) (bool, er
 }
 
 // createSchema creates the schema and its tables, under a lock in case processes start together.
-func (db *database) createSchema(ctx context.Context, conn *pgx.Conn) (err error) {
-	tx, err := conn.BeginTx(ctx, pgx.TxOptions{IsoLevel: pgx.ReadCommitted})
-	if err != nil {
-		return err
-	}
-	defer func() {
-		if e := tx.Rollback(ctx); e != nil && !errors.Is(e, pgx.ErrTxClosed) {
-			err = errors.Join(err, e)
-		}
-	}()
-	if _, err := tx.Exec(ctx, db.queries.lock, db.queries.schemaLockKey); err != nil {
-		return err
-	}
-	if initialized, err := db.isInitialized(ctx, conn); err != nil || initialized {
-		return err
-	}
-	var exists bool
-	if err := tx.QueryRow(ctx, `SELECT EXISTS (SELECT FROM pg_namespace WHERE nspname = $1)`, db.queries.schema).Scan(&exists); err != nil {
-		return err
-	}
-	if !exists { // an operator may have created it for a user that lacks the CREATE privilege
-		if _, err := tx.Exec(ctx, "CREATE SCHEMA "+pgx.Identifier{db.queries.schema}.Sanitize()); err != nil {
+func (db *database) createSchema(ctx context.Context, conn *pgx.Conn) error {
+	return pgx.BeginTxFunc(ctx, conn, pgx.TxOptions{IsoLevel: pgx.ReadCommitted}, func(tx pgx.Tx) error {
+		if _, err := tx.Exec(ctx, db.queries.lock, db.queries.schemaLockKey); err != nil {
 			return err
 		}
-	}
-	if _, err := tx.Exec(ctx, db.queries.createTables); err != nil {
+		if initialized, err := db.isInitialized(ctx, conn); err != nil || initialized {
+			return err
+		}
+		var exists bool
+		if err := tx.QueryRow(ctx, `SELECT EXISTS (SELECT FROM pg_namespace WHERE nspname = $1)`, db.queries.schema).Scan(&exists); err != nil {
+			return err
+		}
+		if !exists { // an operator may have created it for a user that lacks the CREATE privilege
+			if _, err := tx.Exec(ctx, "CREATE SCHEMA "+pgx.Identifier{db.queries.schema}.Sanitize()); err != nil {
+				return err
+			}
+		}
+		if _, err := tx.Exec(ctx, db.queries.createTables); err != nil {
+			return err
+		}
+		var b [16]byte
+		rand.Read(b[:]) // never fails
+		_, err := tx.Exec(ctx, db.queries.insertMetadata, dataformat.Version, hex.EncodeToString(b[:]))
 		return err
-	}
-	var b [16]byte
-	rand.Read(b[:]) // never fails
-	if _, err := tx.Exec(ctx, db.queries.insertMetadata, dataformat.Version, hex.EncodeToString(b[:])); err != nil {
-		return err
-	}
-	return tx.Commit(ctx)
+	})
 }

@@ -41,12 +41,12 @@ CREATE TABLE {s}.changes (
 );
 `
 
-// queries holds the SQL statements for one schema. See the templates method for their text.
+// queries holds the SQL statements for one schema. See queriesFor for their text.
 type queries struct {
 	schema                                                            string
 	createTables, insertMetadata, getMetadata                         string
 	getDocument, list, listAll, listNames, getLogBounds, readLog      string
-	allocateSequences, findCommitted, getVersions, getBodies          string
+	allocateSequences, findCommitted, getVersions                     string
 	insertCommits, insertChanges, deleteDocuments, putDocuments       string
 	findPrunableByAge, findPrunableBySize, pruneChanges, pruneCommits string
 	setNewestSequence, setPrunedThrough, incrementRecoveries          string
@@ -59,10 +59,8 @@ type queries struct {
 }
 
 func queriesFor(schema string) queries {
-	fill := func(q string) string {
-		return strings.ReplaceAll(q, "{s}", pgx.Identifier{schema}.Sanitize())
-	}
-	q := queries{
+	qualify := strings.NewReplacer("{s}", pgx.Identifier{schema}.Sanitize()).Replace
+	return queries{
 		schema:        schema,
 		channel:       "fairlead_" + schema,
 		writeLockKey:  lockKey(schema, "commit"),
@@ -72,75 +70,64 @@ func queriesFor(schema string) queries {
 		begin:         `BEGIN ISOLATION LEVEL READ COMMITTED`,
 		lock:          `SELECT pg_advisory_xact_lock($1)`,
 		tryLock:       `SELECT pg_try_advisory_xact_lock($1)`,
-	}
-	for field, text := range q.templates() {
-		*field = fill(text)
-	}
-	return q
-}
 
-// templates maps each statement field to its SQL template.
-func (q *queries) templates() map[*string]string {
-	return map[*string]string{
-		&q.createTables:   schemaTables,
-		&q.insertMetadata: `INSERT INTO {s}.head VALUES (true, 'fairlead', $1, $2, 0, 0, 0, 0)`,
-		&q.getMetadata:    `SELECT schema_version, incarnation, sequence FROM {s}.head`,
+		createTables:   qualify(schemaTables),
+		insertMetadata: qualify(`INSERT INTO {s}.head VALUES (true, 'fairlead', $1, $2, 0, 0, 0, 0)`),
+		getMetadata:    qualify(`SELECT schema_version, incarnation, sequence FROM {s}.head`),
 
 		// Each read is a single statement, so that it sees a consistent snapshot.
-		&q.getDocument: `SELECT version, body FROM {s}.documents WHERE kind = $1 AND name = $2`,
-		&q.listNames:   `SELECT array_agg(name::text) FROM {s}.documents WHERE kind = $1`,
-		&q.list: `SELECT h.sequence, d.kind, d.name, d.version, d.body
+		getDocument: qualify(`SELECT version, body FROM {s}.documents WHERE kind = $1 AND name = $2`),
+		listNames:   qualify(`SELECT array_agg(name::text) FROM {s}.documents WHERE kind = $1`),
+		list: qualify(`SELECT h.sequence, d.kind, d.name, d.version, d.body
 			FROM {s}.head h LEFT JOIN (SELECT * FROM {s}.documents
 				WHERE kind = $1 AND name >= $2 AND name < $3 ORDER BY name LIMIT nullif($4::bigint, 0)
-			) d ON true ORDER BY d.name`,
-		&q.listAll: `SELECT h.sequence, d.kind, d.name, d.version, d.body
-			FROM {s}.head h LEFT JOIN {s}.documents d ON true ORDER BY d.kind, d.name`,
-		&q.getLogBounds: `SELECT sequence, floor FROM {s}.head`,
-		&q.readLog: `SELECT h.sequence, h.floor, c.sequence, c.apply_id, x.kind, x.name, x.body
+			) d ON true ORDER BY d.name`),
+		listAll: qualify(`SELECT h.sequence, d.kind, d.name, d.version, d.body
+			FROM {s}.head h LEFT JOIN {s}.documents d ON true ORDER BY d.kind, d.name`),
+		getLogBounds: qualify(`SELECT sequence, floor FROM {s}.head`),
+		readLog: qualify(`SELECT h.sequence, h.floor, c.sequence, c.apply_id, x.kind, x.name, x.body
 			FROM {s}.head h
 			LEFT JOIN (SELECT sequence, apply_id FROM {s}.commits WHERE sequence > $1 ORDER BY sequence LIMIT $2) c ON true
 			LEFT JOIN {s}.changes x ON x.sequence = c.sequence
-			ORDER BY c.sequence, x.position`,
+			ORDER BY c.sequence, x.position`),
 
 		// On a read-only server this returns no rows instead of failing.
-		&q.allocateSequences: `SELECT nextval('{s}.numbers'::regclass) FROM generate_series(1, $1::integer)
-			WHERE current_setting('transaction_read_only') = 'off'`,
-		&q.findCommitted: `SELECT apply_id, sequence, digest FROM {s}.commits WHERE apply_id = ANY($1::text[])`,
-		&q.getVersions: `SELECT d.kind, d.name, d.version FROM unnest($1::text[], $2::text[]) AS k(kind, name)
-			JOIN {s}.documents d ON d.kind = k.kind AND d.name = k.name`,
-		&q.getBodies: `SELECT d.kind, d.name, d.body FROM unnest($1::text[], $2::text[]) AS k(kind, name)
-			JOIN {s}.documents d ON d.kind = k.kind AND d.name = k.name`,
-		&q.insertCommits: `INSERT INTO {s}.commits (sequence, apply_id, digest, at)
+		allocateSequences: qualify(`SELECT nextval('{s}.numbers'::regclass) FROM generate_series(1, $1::integer)
+			WHERE current_setting('transaction_read_only') = 'off'`),
+		findCommitted: qualify(`SELECT apply_id, sequence, digest FROM {s}.commits WHERE apply_id = ANY($1::text[])`),
+		getVersions: qualify(`SELECT d.kind, d.name, d.version FROM unnest($1::text[], $2::text[]) AS k(kind, name)
+			JOIN {s}.documents d ON d.kind = k.kind AND d.name = k.name`),
+		insertCommits: qualify(`INSERT INTO {s}.commits (sequence, apply_id, digest, at)
 			SELECT n.sequence, n.apply_id, n.digest, coalesce($4::timestamptz, clock_timestamp())
-			FROM unnest($1::bigint[], $2::text[], $3::bytea[]) AS n(sequence, apply_id, digest)`,
-		&q.insertChanges: `INSERT INTO {s}.changes (sequence, position, kind, name, body)
+			FROM unnest($1::bigint[], $2::text[], $3::bytea[]) AS n(sequence, apply_id, digest)`),
+		insertChanges: qualify(`INSERT INTO {s}.changes (sequence, position, kind, name, body)
 			SELECT n.sequence, n.position, n.kind, n.name, n.body::json
-			FROM unnest($1::bigint[], $2::integer[], $3::text[], $4::text[], $5::text[]) AS n(sequence, position, kind, name, body)`,
-		&q.deleteDocuments: `DELETE FROM {s}.documents d USING unnest($1::text[], $2::text[]) AS n(kind, name)
-			WHERE d.kind = n.kind AND d.name = n.name`,
-		&q.putDocuments: `INSERT INTO {s}.documents (kind, name, version, body)
+			FROM unnest($1::bigint[], $2::integer[], $3::text[], $4::text[], $5::text[]) AS n(sequence, position, kind, name, body)`),
+		deleteDocuments: qualify(`DELETE FROM {s}.documents d USING unnest($1::text[], $2::text[]) AS n(kind, name)
+			WHERE d.kind = n.kind AND d.name = n.name`),
+		putDocuments: qualify(`INSERT INTO {s}.documents (kind, name, version, body)
 			SELECT x.kind, x.name, x.sequence, x.body
 			FROM unnest($1::bigint[], $2::integer[]) AS n(sequence, position)
 			JOIN {s}.changes x ON x.sequence = n.sequence AND x.position = n.position
-			ON CONFLICT (kind, name) DO UPDATE SET version = excluded.version, body = excluded.body`,
-		&q.setNewestSequence: `UPDATE {s}.head SET sequence = greatest(sequence, $1), log_rows = log_rows + $2`,
+			ON CONFLICT (kind, name) DO UPDATE SET version = excluded.version, body = excluded.body`),
+		setNewestSequence: qualify(`UPDATE {s}.head SET sequence = greatest(sequence, $1), log_rows = log_rows + $2`),
 
 		// Finds the expired prefix of the log, up to $3 commits.
-		&q.findPrunableByAge: `WITH oldest AS (SELECT sequence, at < coalesce($1::timestamptz, clock_timestamp()) - $2::interval AS past
+		findPrunableByAge: qualify(`WITH oldest AS (SELECT sequence, at < coalesce($1::timestamptz, clock_timestamp()) - $2::interval AS past
 				FROM {s}.commits ORDER BY sequence LIMIT $3)
 			SELECT coalesce(max(sequence) FILTER (WHERE past AND sequence < coalesce(
-				(SELECT min(sequence) FROM oldest WHERE NOT past), 9223372036854775807)), 0), count(*) FILTER (WHERE past) FROM oldest`,
-		&q.findPrunableBySize: `SELECT coalesce((SELECT x.sequence FROM {s}.head h, LATERAL (SELECT sequence FROM {s}.changes
-				ORDER BY sequence, position OFFSET least(h.log_rows - $1, $2) - 1 LIMIT 1) x WHERE h.log_rows > $1), 0)`,
-		&q.pruneChanges:        `DELETE FROM {s}.changes WHERE sequence <= $1`,
-		&q.pruneCommits:        `DELETE FROM {s}.commits WHERE sequence <= $1`,
-		&q.setPrunedThrough:    `UPDATE {s}.head SET floor = greatest(floor, $1), log_rows = log_rows - $2`,
-		&q.incrementRecoveries: `UPDATE {s}.head SET recoveries = recoveries + 1`,
+				(SELECT min(sequence) FROM oldest WHERE NOT past), 9223372036854775807)), 0), count(*) FILTER (WHERE past) FROM oldest`),
+		findPrunableBySize: qualify(`SELECT coalesce((SELECT x.sequence FROM {s}.head h, LATERAL (SELECT sequence FROM {s}.changes
+				ORDER BY sequence, position OFFSET least(h.log_rows - $1, $2) - 1 LIMIT 1) x WHERE h.log_rows > $1), 0)`),
+		pruneChanges:        qualify(`DELETE FROM {s}.changes WHERE sequence <= $1`),
+		pruneCommits:        qualify(`DELETE FROM {s}.commits WHERE sequence <= $1`),
+		setPrunedThrough:    qualify(`UPDATE {s}.head SET floor = greatest(floor, $1), log_rows = log_rows - $2`),
+		incrementRecoveries: qualify(`UPDATE {s}.head SET recoveries = recoveries + 1`),
 
-		&q.scan:          `SELECT kind, name, version, body FROM {s}.documents ORDER BY kind, name`,
-		&q.isEmpty:       `SELECT NOT EXISTS (SELECT FROM {s}.documents)`,
-		&q.reset:         `TRUNCATE {s}.documents, {s}.commits, {s}.changes; ALTER SEQUENCE {s}.numbers RESTART WITH %d`,
-		&q.resetMetadata: `UPDATE {s}.head SET incarnation = $1, sequence = $2, floor = $2, log_rows = 0`,
+		scan:          qualify(`SELECT kind, name, version, body FROM {s}.documents ORDER BY kind, name`),
+		isEmpty:       qualify(`SELECT NOT EXISTS (SELECT FROM {s}.documents)`),
+		reset:         qualify(`TRUNCATE {s}.documents, {s}.commits, {s}.changes; ALTER SEQUENCE {s}.numbers RESTART WITH %d`),
+		resetMetadata: qualify(`UPDATE {s}.head SET incarnation = $1, sequence = $2, floor = $2, log_rows = 0`),
 	}
 }
 

@@ -107,10 +107,13 @@ func (s *Store) readNextPage(conn *pgx.Conn) (more bool, _ error) {
 	defer cancel()
 	feedSequence := s.feed.NewestSequence() // read first, because the writer may append concurrently
 	commits, newest, err := s.readLog(ctx, conn, feedSequence)
-	if errors.Is(err, store.ErrTooOld) {
-		return true, s.skipPruned(ctx, conn)
-	}
 	switch {
+	case errors.Is(err, store.ErrTooOld): // skip the pruned commits; watchers that need one get this error
+		var prunedThrough uint64
+		if err = conn.QueryRow(ctx, s.db.queries.getLogBounds).Scan(nil, &prunedThrough); err == nil {
+			s.feed.Reset(prunedThrough)
+		}
+		return true, err
 	case err != nil:
 		return false, err
 	case newest < feedSequence:
@@ -125,14 +128,4 @@ func (s *Store) readNextPage(conn *pgx.Conn) (more bool, _ error) {
 		return true, nil // the writer appended first, but possibly not all of these commits
 	}
 	return commits[len(commits)-1].Sequence < newest, nil
-}
-
-// skipPruned advances the feed past the pruned commits. Watchers that need one get store.ErrTooOld.
-func (s *Store) skipPruned(ctx context.Context, conn *pgx.Conn) error {
-	var sequence, floor uint64
-	if err := conn.QueryRow(ctx, s.db.queries.getLogBounds).Scan(&sequence, &floor); err != nil {
-		return err
-	}
-	s.feed.Reset(floor)
-	return nil
 }

@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"errors"
 	"fmt"
-	"slices"
 	"strings"
 	"time"
 
@@ -74,42 +73,30 @@ func (t *batchTx) keys() (kinds, names []string) {
 	return kinds, names
 }
 
-func (t *batchTx) scanAllocatedSequences(rows pgx.Rows) error {
-	var err error
+func (t *batchTx) scanAllocatedSequences(rows pgx.Rows) (err error) {
 	t.freeSequences, err = pgx.CollectRows(rows, pgx.RowTo[uint64])
 	return err
 }
 
 // scanCommittedTxns reads rows of the commits table into t.committed, to detect retries.
 func (t *batchTx) scanCommittedTxns(rows pgx.Rows) error {
-	for rows.Next() {
-		var id string
-		var d committedTxn
-		if err := rows.Scan(&id, &d.sequence, &d.digest); err != nil {
-			return err
-		}
-		t.committed[unescapeTxnID(id)] = d
-	}
-	return rows.Err()
+	var id string
+	var d committedTxn
+	return forEachRow(rows, []any{&id, &d.sequence, &d.digest}, func() { t.committed[unescapeTxnID(id)] = d })
 }
 
 func (t *batchTx) scanDocumentVersions(rows pgx.Rows) error {
-	for rows.Next() {
-		var d store.Document
-		if err := rows.Scan(&d.Kind, &d.Name, &d.Version); err != nil {
-			return err
-		}
-		t.documents[d.Key] = d
-	}
-	return rows.Err()
+	var d store.Document
+	return forEachRow(rows, []any{&d.Kind, &d.Name, &d.Version}, func() { t.documents[d.Key] = d })
 }
 
-// evaluateAll applies each request of the batch in memory and records its response.
-func (t *batchTx) evaluateAll() {
-	t.responses = make([]commitlog.Response, len(t.batch))
-	for i, r := range t.batch {
-		t.responses[i].Result, t.responses[i].Err = t.evaluate(r)
-	}
+// forEachRow scans each row into dest and calls visit. It closes rows.
+func forEachRow(rows pgx.Rows, dest []any, visit func()) error {
+	_, err := pgx.ForEachRow(rows, dest, func() error {
+		visit()
+		return nil
+	})
+	return err
 }
 
 // evaluate applies one request in memory. An error affects only that request.
@@ -205,8 +192,7 @@ func (c *changeColumns) add(commitSequence uint64, indexInCommit int, change sto
 	c.kinds, c.names = append(c.kinds, change.Kind), append(c.names, change.Name)
 	var body *string
 	if !change.Deleted {
-		text := string(change.Body)
-		body = &text
+		body = new(string(change.Body))
 	}
 	c.bodies = append(c.bodies, body)
 	c.bytes += len(change.Body)
@@ -251,14 +237,3 @@ var (
 	idEscaper   = strings.NewReplacer(`\`, `\\`, "\x00", `\0`)
 	idUnescaper = strings.NewReplacer(`\\`, `\`, `\0`, "\x00")
 )
-
-// conflictsWithoutBody returns the conflict errors whose Current.Body has yet to be loaded.
-func (t *batchTx) conflictsWithoutBody() []*store.ConflictError {
-	var all []*store.ConflictError
-	for _, a := range t.responses {
-		if c := store.AsConflict(a.Err); c != nil && c.Current.Version != 0 && c.Current.Body == nil {
-			all = append(all, c)
-		}
-	}
-	return slices.Clip(all)
-}

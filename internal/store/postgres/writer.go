@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/jackc/pgx/v5"
@@ -27,7 +28,7 @@ type writer struct {
 // run commits batches and prunes the log until the queue is closed.
 func (w *writer) run() {
 	defer w.dropConnection()
-	idle := time.NewTicker(w.db.options.Retention / prunesPerRetention)
+	idle := time.NewTicker(pruneInterval)
 	defer idle.Stop()
 	for {
 		batch, closed := w.queue.NextBatch(idle.C)
@@ -172,7 +173,10 @@ func (w *writer) beginAndEvaluate(batch []*commitlog.Request) (*batchTx, error) 
 			delete(w.inDoubt, id) // with the lock held, absence is final
 		}
 	}
-	t.evaluateAll()
+	for _, r := range batch {
+		result, err := t.evaluate(r)
+		t.responses = append(t.responses, commitlog.Response{Result: result, Err: err})
+	}
 	if err := w.loadConflictBodies(ctx, t); err != nil {
 		return nil, err
 	}
@@ -229,32 +233,17 @@ func (w *writer) commit(t *batchTx) error {
 // loadConflictBodies loads the current bodies of conflicting documents. The write lock must be held, so
 // that they match the versions that were checked.
 func (w *writer) loadConflictBodies(ctx context.Context, t *batchTx) error {
-	conflicts := t.conflictsWithoutBody()
-	if len(conflicts) == 0 {
+	var b pgx.Batch
+	for _, r := range t.responses {
+		if c := store.AsConflict(r.Err); c != nil && c.Current.Version != 0 && c.Current.Body == nil {
+			b.Queue(w.db.queries.getDocument, c.Key.Kind, c.Key.Name).
+				QueryRow(func(row pgx.Row) error { return row.Scan(nil, &c.Current.Body) })
+		}
+	}
+	if b.Len() == 0 {
 		return nil
 	}
-	var kinds, names []string
-	for _, c := range conflicts {
-		kinds, names = append(kinds, c.Key.Kind), append(names, c.Key.Name)
-	}
-	rows, err := w.conn.Query(ctx, w.db.queries.getBodies, kinds, names)
-	if err != nil {
-		return err
-	}
-	defer rows.Close()
-	bodies := map[store.Key][]byte{}
-	for rows.Next() {
-		var k store.Key
-		var body []byte
-		if err := rows.Scan(&k.Kind, &k.Name, &body); err != nil {
-			return err
-		}
-		bodies[k] = body
-	}
-	for _, c := range conflicts {
-		c.Current.Body = bodies[c.Key]
-	}
-	return rows.Err()
+	return w.conn.SendBatch(ctx, &b).Close()
 }
 
 // writeQueries returns the statements that write t's changes, notify listeners and commit.
@@ -282,7 +271,9 @@ func (w *writer) resolveInDoubt(batch []*commitlog.Request, commitErr *inDoubtEr
 	if err != nil {
 		w.db.options.Log.Error("cannot determine whether a commit succeeded", "store", w.db.location(), "error", err)
 	}
-	committed := commitErr.wasCommitted(found)
+	committed := slices.ContainsFunc(commitErr.commits, func(c store.Commit) bool {
+		return found[c.TransactionID].sequence == c.Sequence
+	})
 	for i, r := range batch {
 		switch d, applied := found[r.Txn.ID]; {
 		case err != nil:
@@ -296,16 +287,6 @@ func (w *writer) resolveInDoubt(batch []*commitlog.Request, commitErr *inDoubtEr
 			r.Complete(store.Result{}, fmt.Errorf("cannot apply %s: %w: %w", r.Txn.ID, errNothingWritten, classifyError(commitErr.cause)))
 		}
 	}
-}
-
-// wasCommitted reports whether the COMMIT took effect, given the transactions in the database.
-func (e *inDoubtError) wasCommitted(storedByID map[string]committedTxn) bool {
-	for _, c := range e.commits {
-		if storedByID[c.TransactionID].sequence == c.Sequence {
-			return true
-		}
-	}
-	return false
 }
 
 // findCommittedWithRetry calls findCommitted until it succeeds, ctx is done or the store is closed.
