@@ -9,18 +9,13 @@ import (
 	"io/fs"
 	"os"
 
-	"github.com/fairlead-platform/fairlead/internal/base/dataformat"
 	"github.com/fairlead-platform/fairlead/internal/base/fsutil"
 	"github.com/fairlead-platform/fairlead/internal/store"
 )
 
-func openReadOnly(path string) (*sql.DB, error) {
-	return sql.Open("sqlite", dsn(path, "mode", "ro", "_pragma", "busy_timeout(5000)"))
-}
-
 // Scan implements [store.Scanner] on a connection of its own. The write-ahead log grows while it runs.
 func (s *Store) Scan(ctx context.Context, visit func(store.Document) error) (sequence uint64, err error) {
-	db, err := openReadOnly(s.options.Path)
+	db, err := openFile(s.options.Path, "ro")
 	if err != nil {
 		return 0, err
 	}
@@ -74,13 +69,13 @@ func OpenRestorer(ctx context.Context, path string) (*Restorer, error) {
 		return r, nil
 	}
 	if err == nil {
-		err = r.lock()
+		r.files, err = lockFiles(path)
 	}
 	if err == nil {
 		err = r.files.openAndLock()
 	}
 	if err == nil && st.Size() > 0 {
-		r.old, err = openReadOnly(path)
+		r.old, err = openFile(path, "ro")
 	}
 	if errors.Is(err, fsutil.ErrLocked) {
 		err = fmt.Errorf("%w: %w", store.ErrInUse, err)
@@ -93,17 +88,6 @@ func OpenRestorer(ctx context.Context, path string) (*Restorer, error) {
 		r.empty = r.empty && err == nil
 	}
 	return r, nil
-}
-
-func (r *Restorer) lock() error {
-	if err := prepareDir(r.path); err != nil {
-		return err
-	}
-	lock, err := fsutil.LockPIDFile(r.path + ".lock")
-	if err == nil {
-		r.files = &openFiles{path: r.path, lock: lock}
-	}
-	return err
 }
 
 func (r *Restorer) Empty() bool { return r.empty }
@@ -133,9 +117,9 @@ func (r *Restorer) Names(ctx context.Context, kind string) (names []string, err 
 }
 
 // Replace builds a new database and renames it into place.
-func (r *Restorer) Replace(ctx context.Context, s store.Snapshot) error {
+func (r *Restorer) Replace(ctx context.Context, s store.Snapshot) (err error) {
 	if r.files == nil {
-		if err := r.lock(); err != nil {
+		if r.files, err = lockFiles(r.path); err != nil {
 			return err
 		}
 		if _, err := os.Stat(r.path); err == nil {
@@ -183,7 +167,7 @@ func buildDatabase(ctx context.Context, path string, s store.Snapshot) error {
 	}
 	defer file.Close()
 	// No journal is needed, because an incomplete file is never used.
-	db, err := sql.Open("sqlite", dsn(path, "mode", "rw", "_pragma", "journal_mode(OFF)", "_pragma", "synchronous(OFF)"))
+	db, err := openFile(path, "rw", "journal_mode(OFF)", "synchronous(OFF)")
 	if err != nil {
 		return err
 	}
@@ -199,8 +183,7 @@ func fillDatabase(ctx context.Context, db *sql.DB, s store.Snapshot) error {
 		return err
 	}
 	defer func() { _ = tx.Rollback() }() // fails after a commit
-	pragmas := fmt.Sprintf("PRAGMA application_id = %d; PRAGMA user_version = %d;", applicationID, dataformat.Version)
-	if _, err := tx.ExecContext(ctx, pragmas+schema); err != nil {
+	if _, err := tx.ExecContext(ctx, schema); err != nil {
 		return err
 	}
 	if _, err := tx.ExecContext(ctx, "INSERT INTO head VALUES (1, ?1, ?2, ?2, 0, 0)", s.Incarnation, s.Sequence); err != nil {

@@ -3,7 +3,6 @@ package sqlite
 import (
 	"bufio"
 	"context"
-	"database/sql"
 	"errors"
 	"fmt"
 	"io"
@@ -86,7 +85,7 @@ func startChild(t *testing.T, c *exec.Cmd) (lines *bufio.Scanner, stdin io.Write
 
 // count prints the number of documents, reading the database directly.
 func count(path string) int {
-	db, err := sql.Open("sqlite", dsn(path, "mode", "ro"))
+	db, err := openFile(path, "ro")
 	if err == nil {
 		var n int
 		err = errors.Join(db.QueryRow("SELECT count(*) FROM documents").Scan(&n), db.Close())

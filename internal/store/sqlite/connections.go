@@ -5,11 +5,12 @@ import (
 	"crypto/rand"
 	"database/sql"
 	"encoding/binary"
-	"encoding/hex"
 	"errors"
 	"fmt"
+	"io"
 	"net/url"
 	"os"
+	"slices"
 
 	driver "modernc.org/sqlite"
 
@@ -19,7 +20,8 @@ import (
 // applicationID ("Fair" in ASCII) marks a SQLite file as Fairlead's, via PRAGMA application_id.
 const applicationID = 0x46616972
 
-const schema = `
+// schema marks the file and creates the tables.
+var schema = fmt.Sprintf("PRAGMA application_id = %d; PRAGMA user_version = %d;", applicationID, dataformat.Version) + `
 CREATE TABLE head (
 	one INTEGER PRIMARY KEY CHECK (one = 1),
 	incarnation TEXT NOT NULL,
@@ -55,18 +57,18 @@ type logState struct {
 	sequence, prunedThrough uint64 // sequence numbers of the newest and last pruned commits
 	logBytes                int64  // total size of the document bodies in the log
 	oldestMillis            int64  // Unix time of the oldest retained commit, or zero
+	dataVersion             int64  // PRAGMA data_version, which changes when another connection commits
 }
 
 // connections holds the SQLite connections: one for writes, two for reads and one for checkpoints.
 type connections struct {
-	writerPool   *sql.DB // owns writer
 	writer       *sql.Conn
 	readers      *sql.DB
 	checkpointer *sql.DB
 
 	get, list, listAll, readLog, logBounds *sql.Stmt   // prepared on readers
 	writeStmts                             statements  // prepared on writer
-	prepared                               []*sql.Stmt // all statements, for closing
+	opened                                 []io.Closer // all pools, connections and statements, in order of opening
 }
 
 // connect opens the connections and creates the schema if necessary. The file must exist, so that
@@ -97,15 +99,11 @@ func connect(o Options) (_ *connections, _ logState, err error) {
 	return c, p, err
 }
 
-// dsn returns the SQLite connection URL for path. settings alternates keys and values.
-func dsn(path string, settings ...string) string {
-	u := url.URL{Scheme: "file", OmitHost: true, Path: path}
-	q := url.Values{}
-	for i := 0; i < len(settings); i += 2 {
-		q.Add(settings[i], settings[i+1])
-	}
-	u.RawQuery = q.Encode()
-	return u.String()
+// openFile returns a connection pool for the database at path. mode is an SQLite access mode, such as "ro".
+func openFile(path, mode string, pragmas ...string) (*sql.DB, error) {
+	query := url.Values{"mode": {mode}, "_pragma": append([]string{"busy_timeout(5000)"}, pragmas...)}
+	u := url.URL{Scheme: "file", OmitHost: true, Path: path, RawQuery: query.Encode()}
+	return sql.Open("sqlite", u.String())
 }
 
 // CheckFormat returns an error if the file at path is a Fairlead database in an unsupported format.
@@ -128,11 +126,10 @@ func checkVersion(ctx context.Context, path string) error {
 	if st, err := os.Stat(path); err != nil || st.Size() == 0 {
 		return nil // a new database; any problem with the path is reported later
 	}
-	db, err := openReadOnly(path)
+	db, err := openFile(path, "ro")
 	if err != nil {
 		return err
 	}
-	db.SetMaxOpenConns(1)
 	var version, application, tables int
 	err = db.QueryRowContext(ctx, `SELECT user_version, application_id, (SELECT count(*) FROM sqlite_schema)
 		FROM pragma_user_version, pragma_application_id`).Scan(&version, &application, &tables)
@@ -148,25 +145,37 @@ func checkVersion(ctx context.Context, path string) error {
 	return dataformat.Check(version)
 }
 
+// openPool opens up to size connections to the database at path, which close closes.
+func (c *connections) openPool(path string, size int, pragmas ...string) (*sql.DB, error) {
+	db, err := openFile(path, "rw", pragmas...)
+	if err == nil {
+		db.SetMaxOpenConns(size)
+		c.opened = append(c.opened, db)
+	}
+	return db, err
+}
+
 func (c *connections) openWriter(ctx context.Context, o Options) error {
-	db, err := sql.Open("sqlite", dsn(o.Path, "mode", "rw",
-		"_pragma", "busy_timeout(5000)", "_pragma", "journal_mode(WAL)", "_pragma", "synchronous("+o.synchronous+")",
-		"_pragma", "cache_size(-2000)", "_pragma", "journal_size_limit(8388608)", "_pragma", "temp_store(MEMORY)",
-		"_pragma", fmt.Sprintf("wal_autocheckpoint(%d)", autoCheckpointFactor*o.checkpointPages)))
+	db, err := c.openPool(o.Path, 1, "journal_mode(WAL)", "synchronous("+o.synchronous+")", "cache_size(-2000)",
+		"journal_size_limit(8388608)", "temp_store(MEMORY)",
+		fmt.Sprintf("wal_autocheckpoint(%d)", autoCheckpointFactor*o.checkpointPages))
 	if err != nil {
 		return err
 	}
-	c.writerPool = db
-	db.SetMaxOpenConns(1)
 	if c.writer, err = db.Conn(ctx); err != nil {
 		return err
 	}
+	c.opened = append(c.opened, c.writer)
 	var version int
 	if err := c.writer.QueryRowContext(ctx, "PRAGMA user_version").Scan(&version); err != nil {
 		return err
 	}
 	if version == 0 {
-		if err := c.createSchema(ctx); err != nil {
+		var incarnation [16]byte
+		rand.Read(incarnation[:]) // never fails
+		script := fmt.Sprintf("BEGIN IMMEDIATE; %s INSERT INTO head VALUES (1, '%x', 0, 0, 0, 0); COMMIT", schema, incarnation)
+		if err := c.exec(ctx, script); err != nil {
+			c.rollback(ctx)
 			return fmt.Errorf("cannot create the schema: %w", err)
 		}
 		if err := syncDirs(o.Path); err != nil {
@@ -174,27 +183,6 @@ func (c *connections) openWriter(ctx context.Context, o Options) error {
 		}
 	}
 	return c.prepare(ctx, c.writer, c.writeStmts.queries())
-}
-
-func (c *connections) createSchema(ctx context.Context) error {
-	var b [16]byte
-	rand.Read(b[:]) // never fails
-	if err := c.exec(ctx, "BEGIN IMMEDIATE"); err != nil {
-		return err
-	}
-	for _, q := range []string{
-		schema,
-		fmt.Sprintf("INSERT INTO head VALUES (1, '%s', 0, 0, 0, 0)", hex.EncodeToString(b[:])),
-		fmt.Sprintf("PRAGMA application_id = %d", applicationID),
-		fmt.Sprintf("PRAGMA user_version = %d", dataformat.Version),
-		"COMMIT",
-	} {
-		if err := c.exec(ctx, q); err != nil {
-			c.rollback(ctx)
-			return err
-		}
-	}
-	return nil
 }
 
 func (c *connections) exec(ctx context.Context, query string, args ...any) error {
@@ -207,24 +195,17 @@ func (c *connections) rollback(ctx context.Context) {
 	_ = c.exec(ctx, "ROLLBACK")
 }
 
-func (c *connections) openReaders(ctx context.Context, o Options) error {
-	db, err := sql.Open("sqlite", dsn(o.Path, "mode", "rw",
-		"_pragma", "busy_timeout(5000)", "_pragma", "query_only(1)", "_pragma", "cache_size(-1000)", "_pragma", "temp_store(MEMORY)"))
-	if err != nil {
+func (c *connections) openReaders(ctx context.Context, o Options) (err error) {
+	if c.readers, err = c.openPool(o.Path, 2, "query_only(1)", "cache_size(-1000)", "temp_store(MEMORY)"); err != nil {
 		return err
 	}
-	c.readers = db
-	db.SetMaxOpenConns(2)
-	db.SetMaxIdleConns(2)
-	if c.checkpointer, err = sql.Open("sqlite", dsn(o.Path, "mode", "rw",
-		"_pragma", "busy_timeout(5000)", "_pragma", "query_only(1)", "_pragma", "cache_size(-100)", "_pragma", "synchronous("+o.synchronous+")")); err != nil {
+	if c.checkpointer, err = c.openPool(o.Path, 1, "query_only(1)", "cache_size(-100)", "synchronous("+o.synchronous+")"); err != nil {
 		return err
 	}
-	c.checkpointer.SetMaxOpenConns(1)
 	if err := c.checkpointer.PingContext(ctx); err != nil { // connect now, so that all connections use the same file
 		return err
 	}
-	return c.prepare(ctx, db, map[string]**sql.Stmt{
+	return c.prepare(ctx, c.readers, map[string]**sql.Stmt{
 		queryGet: &c.get, queryList: &c.list, queryListAll: &c.listAll, queryCommitRange: &c.readLog, queryLogBounds: &c.logBounds,
 	})
 }
@@ -240,43 +221,23 @@ func (c *connections) prepare(ctx context.Context, p preparer, targets map[strin
 		if *stmt, err = p.PrepareContext(ctx, query); err != nil {
 			return err
 		}
-		c.prepared = append(c.prepared, *stmt)
+		c.opened = append(c.opened, *stmt)
 	}
 	return nil
 }
 
-func (c *connections) readLogState(ctx context.Context) (logState, error) {
-	var p logState
-	err := c.writer.QueryRowContext(ctx, "SELECT incarnation, sequence, floor, log_bytes FROM head").
-		Scan(&p.incarnation, &p.sequence, &p.prunedThrough, &p.logBytes)
-	if err != nil {
-		return p, err
-	}
-	err = c.writer.QueryRowContext(ctx, "SELECT at FROM commits ORDER BY sequence LIMIT 1").Scan(&p.oldestMillis)
-	if errors.Is(err, sql.ErrNoRows) {
-		err = nil
-	}
+func (c *connections) readLogState(ctx context.Context) (p logState, err error) {
+	err = c.writer.QueryRowContext(ctx, `SELECT incarnation, sequence, floor, log_bytes,
+		coalesce((SELECT at FROM commits ORDER BY sequence LIMIT 1), 0), data_version FROM head, pragma_data_version`).
+		Scan(&p.incarnation, &p.sequence, &p.prunedThrough, &p.logBytes, &p.oldestMillis, &p.dataVersion)
 	return p, err
 }
 
-// close closes the statements, which would otherwise keep their connections open, and then the
-// connections. Closing the last one checkpoints the WAL.
-func (c *connections) close() error {
-	var errs []error
-	for _, stmt := range c.prepared {
-		errs = append(errs, stmt.Close())
+// close closes the statements before their connections, which they would otherwise keep open.
+// Closing the last connection checkpoints the WAL.
+func (c *connections) close() (err error) {
+	for _, x := range slices.Backward(c.opened) {
+		err = errors.Join(err, x.Close())
 	}
-	if c.readers != nil {
-		errs = append(errs, c.readers.Close())
-	}
-	if c.checkpointer != nil {
-		errs = append(errs, c.checkpointer.Close())
-	}
-	if c.writer != nil {
-		errs = append(errs, c.writer.Close())
-	}
-	if c.writerPool != nil {
-		errs = append(errs, c.writerPool.Close())
-	}
-	return errors.Join(errs...)
+	return err
 }

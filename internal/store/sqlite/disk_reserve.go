@@ -82,11 +82,6 @@ func (r *diskReserve) releaseAll() bool {
 	return r.allocatedBytes() > 0 && os.Remove(r.path) == nil
 }
 
-// restore tries to reserve disk space again after the disk was full, and reports whether it did.
-func (r *diskReserve) restore() bool {
-	return r.diskFull.Load() && r.allocate() == nil
-}
-
 // allocate grows the reserve to its full size, and sets diskFull according to whether that failed.
 func (r *diskReserve) allocate() error {
 	err := r.growFile()
@@ -108,8 +103,7 @@ func (r *diskReserve) growFile() error {
 	if r.size == 0 {
 		return nil
 	}
-	err := preallocate(r.path, r.size)
-	if err != nil {
+	if err := preallocate(r.path, r.size); err != nil {
 		return errors.Join(err, os.Truncate(r.path, allocated))
 	}
 	return nil

@@ -89,22 +89,15 @@ func (f *openFiles) trackWAL() error {
 // check returns an error wrapping store.ErrGone if any file was removed or replaced.
 func (f *openFiles) check() error {
 	for _, files := range []map[string]fs.FileInfo{f.locked, f.wal} {
-		for path, st := range files {
-			if err := checkFileNotReplaced(path, st); err != nil {
+		for path, want := range files {
+			got, err := os.Stat(path)
+			if err := missingFileError(path, err); err != nil {
 				return err
 			}
+			if err == nil && !os.SameFile(got, want) {
+				return fmt.Errorf("%w: %s is not the file that this process opened", store.ErrGone, path)
+			}
 		}
-	}
-	return nil
-}
-
-func checkFileNotReplaced(path string, want fs.FileInfo) error {
-	got, err := os.Stat(path)
-	if err != nil {
-		return missingFileError(path, err)
-	}
-	if !os.SameFile(got, want) {
-		return fmt.Errorf("%w: %s is not the file that this process opened", store.ErrGone, path)
 	}
 	return nil
 }
@@ -141,34 +134,27 @@ func (s *Store) checkFiles() error {
 	return s.checkFilesLocked()
 }
 
-// checkFilesLocked fails, and disables writes, if the database files were removed or replaced.
+// checkFilesLocked makes writes and watches fail permanently if the files were removed or replaced.
 func (s *Store) checkFilesLocked() error {
-	if err := s.files.check(); err != nil {
-		s.recordFilesGone(err)
-		return s.goneErr
+	err := s.files.check()
+	if err == nil {
+		return nil
 	}
-	return nil
-}
-
-// recordFilesGone makes writes and watches fail permanently after the files are removed or replaced.
-func (s *Store) recordFilesGone(cause error) {
-	s.goneOnce.Do(func() {
-		s.goneErr = fmt.Errorf("%w; writes are disabled, and existing data is readable only until this process exits: "+
-			"stop it, restore the store directory from a backup or empty it, and restart", cause)
-		s.options.Log.Error("the store's files were removed or replaced; writes are disabled", "path", s.options.Path, "error", s.goneErr)
-		close(s.gone)
-		s.cancelFeed(s.goneErr)
-	})
+	err = fmt.Errorf("%w; writes are disabled, and existing data is readable only until this process exits: "+
+		"stop it, restore the store directory from a backup or empty it, and restart", err)
+	if s.gone.CompareAndSwap(nil, &err) {
+		s.options.Log.Error("the store's files were removed or replaced; writes are disabled", "path", s.options.Path, "error", err)
+	}
+	s.cancelFeed(s.filesGoneError())
+	return s.filesGoneError()
 }
 
 // filesGoneError returns an error if the store's files are known to have been removed or replaced.
 func (s *Store) filesGoneError() error {
-	select {
-	case <-s.gone:
-		return s.goneErr
-	default:
-		return nil
+	if err := s.gone.Load(); err != nil {
+		return *err
 	}
+	return nil
 }
 
 // Health returns an error if the store's files were removed or replaced (store.ErrGone), a read found
@@ -189,20 +175,24 @@ func (s *Store) Health() error {
 	return s.checkFilesLocked()
 }
 
-// prepareDir creates the database's directory if necessary, and fails early if the directory or the
-// file is not writable.
-func prepareDir(path string) error {
+// lockFiles creates the database's directory if necessary, and takes its lock file. It fails early if
+// the directory or the database is not writable.
+func lockFiles(path string) (*openFiles, error) {
 	dir := filepath.Dir(path)
 	if err := os.MkdirAll(dir, 0o700); err != nil {
-		return classifyError(err)
+		return nil, classifyError(err)
 	}
 	for _, p := range []string{dir, path} {
 		err := unix.Access(p, unix.W_OK)
 		if errors.Is(err, unix.EROFS) || errors.Is(err, unix.EACCES) {
-			return fmt.Errorf("%s: %w: make it writable by this user, or choose another directory", p, store.ErrReadOnly)
+			return nil, fmt.Errorf("%s: %w: make it writable by this user, or choose another directory", p, store.ErrReadOnly)
 		}
 	}
-	return nil
+	lock, err := fsutil.LockPIDFile(path + ".lock")
+	if err != nil {
+		return nil, classifyError(err)
+	}
+	return &openFiles{path: path, lock: lock}, nil
 }
 
 // syncDirs makes the directory entries of a new database durable.
@@ -226,24 +216,11 @@ func (s *Store) detectExternalWrites() {
 	}
 	s.dataVersionCheckedAt = time.Now()
 	// Errors are ignored: the check repeats, and the next write reports any lasting problem.
-	ctx := context.Background()
-	var count int64
-	if err := s.conns.writer.QueryRowContext(ctx, "PRAGMA data_version").Scan(&count); err != nil || count == s.dataVersion {
+	p, err := s.conns.readLogState(context.Background())
+	if err != nil || p.dataVersion == s.state.dataVersion {
 		return
 	}
-	p, err := s.conns.readLogState(ctx)
-	if err != nil {
-		return
-	}
-	s.state, s.dataVersion = p, count
+	s.state = p
 	s.options.Log.Warn("another program modified the store; reloading its contents", "path", s.options.Path)
 	s.feed.Invalidate(p.sequence, fmt.Errorf("another program modified the store: %w", store.ErrTooOld))
-}
-
-// initDataVersion saves SQLite's data_version counter, to detect later writes by other programs.
-func (s *Store) initDataVersion(conns *connections) error {
-	if err := conns.writer.QueryRowContext(context.Background(), "PRAGMA data_version").Scan(&s.dataVersion); err != nil {
-		return fmt.Errorf("cannot read the SQLite data_version: %w", err)
-	}
-	return nil
 }

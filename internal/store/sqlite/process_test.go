@@ -134,7 +134,7 @@ func allStopped(t *testing.T, pid int) bool {
 // rawDB opens the database directly.
 func rawDB(t *testing.T, path string) *sql.DB {
 	t.Helper()
-	db, err := sql.Open("sqlite", dsn(path, "_pragma", "journal_mode(WAL)"))
+	db, err := openFile(path, "rwc", "journal_mode(WAL)")
 	if err != nil {
 		t.Fatal(err)
 	}

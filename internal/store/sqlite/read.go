@@ -38,24 +38,22 @@ func (s *Store) Get(ctx context.Context, key store.Key) (store.Document, error) 
 	return d, nil
 }
 
-func (s *Store) List(ctx context.Context, q store.Query) (_ []store.Document, commitSequence uint64, _ error) {
+func (s *Store) List(ctx context.Context, q store.Query) (list []store.Document, commitSequence uint64, _ error) {
 	if err := q.Validate(); err != nil {
 		return nil, 0, err
 	}
-	var list []store.Document
-	var sequence uint64
 	err := s.runRead(ctx, func(conns *connections) error {
 		rows, err := conns.queryList(ctx, q)
 		if err != nil {
 			return err
 		}
-		list, sequence, err = commitlog.ScanDocuments(rows)
+		list, commitSequence, err = commitlog.ScanDocuments(rows)
 		return errors.Join(err, rows.Close())
 	})
 	if err != nil {
 		return nil, 0, fmt.Errorf("cannot list %q: %w", q.Kind, err)
 	}
-	return list, sequence, nil
+	return list, commitSequence, nil
 }
 
 func (c *connections) queryList(ctx context.Context, q store.Query) (*sql.Rows, error) {

@@ -17,7 +17,6 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/fairlead-platform/fairlead/internal/base/fsutil"
 	"github.com/fairlead-platform/fairlead/internal/store"
 	"github.com/fairlead-platform/fairlead/internal/store/commitlog"
 )
@@ -28,8 +27,6 @@ type Options struct {
 	Path string
 	// ReserveBytes is the disk space set aside for deletes and essential writes on a full disk.
 	ReserveBytes int64
-	// Retention is how long commits and transaction IDs are kept. The default is store.Retention.
-	Retention time.Duration
 	// MaxLogBytes limits the size of the document changes kept for watchers. The default is 64 MiB.
 	MaxLogBytes int64
 	// Now is the clock for retention. The default is time.Now.
@@ -45,7 +42,6 @@ type Options struct {
 }
 
 func (o Options) withDefaults() Options {
-	o.Retention = cmp.Or(o.Retention, store.Retention)
 	o.MaxLogBytes = cmp.Or(o.MaxLogBytes, 64<<20)
 	if o.Now == nil {
 		o.Now = time.Now
@@ -71,17 +67,13 @@ type Store struct {
 	conns   *connections // nil while the database cannot be opened, and after Close
 
 	// Owned by the writer goroutine after Open.
-	state       logState // as of the last commit
-	needsReopen bool     // a COMMIT failed on the current connections
-	inDoubt     commitlog.InDoubtSet
-	walPages    int // estimated WAL growth since the last checkpoint request
-	// dataVersion is PRAGMA data_version, which changes when another connection commits.
-	dataVersion          int64
+	state                logState // as of the last commit
+	needsReopen          bool     // a COMMIT failed on the current connections
+	inDoubt              commitlog.InDoubtSet
+	walPages             int // estimated WAL growth since the last checkpoint request
 	dataVersionCheckedAt time.Time
 
-	gone       chan struct{} // closed when the files are found to be removed or replaced
-	goneErr    error         // valid once gone is closed
-	goneOnce   sync.Once
+	gone       atomic.Pointer[error] // set when the files are found to be removed or replaced
 	corruption atomic.Pointer[error] // the first corruption error from a read
 
 	checkpointDue chan struct{}
@@ -96,8 +88,7 @@ var _ store.Store = (*Store)(nil)
 // store.ErrReadOnly, store.ErrFull or dataformat.ErrIncompatible. An incompatible database is not
 // modified.
 func Open(o Options) (*Store, error) {
-	o = o.withDefaults()
-	s, err := open(o)
+	s, err := open(o.withDefaults())
 	if err != nil {
 		return nil, fmt.Errorf("cannot open the store %s: %w", o.Path, err)
 	}
@@ -105,23 +96,17 @@ func Open(o Options) (*Store, error) {
 }
 
 func open(o Options) (_ *Store, err error) {
-	path, err := filepath.Abs(o.Path)
-	if err != nil {
+	if o.Path, err = filepath.Abs(o.Path); err != nil {
 		return nil, err
 	}
-	o.Path = path
-	if err := prepareDir(o.Path); err != nil {
-		return nil, err
-	}
-	lock, err := fsutil.LockPIDFile(o.Path + ".lock")
+	files, err := lockFiles(o.Path)
 	if err != nil {
-		return nil, classifyError(err)
+		return nil, err
 	}
 	s := &Store{
-		options: o, files: &openFiles{path: o.Path, lock: lock},
+		options: o, files: files,
 		reserve: &diskReserve{path: o.Path + ".ballast", size: o.ReserveBytes},
 		queue:   commitlog.NewQueue("the disk"), inDoubt: commitlog.InDoubtSet{},
-		gone:          make(chan struct{}),
 		checkpointDue: make(chan struct{}, 1),
 		done:          make(chan struct{}),
 		writerDone:    make(chan struct{}),
@@ -136,9 +121,9 @@ func open(o Options) (_ *Store, err error) {
 
 // start opens the database and sets up watches. On a full disk it first frees the reserved space.
 func (s *Store) start() error {
-	conns, p, err := s.lockAndConnect()
+	conns, p, err := s.openConnections()
 	if errors.Is(err, store.ErrFull) && s.reserve.releaseAll() {
-		conns, p, err = s.lockAndConnect()
+		conns, p, err = s.openConnections()
 	}
 	if errors.Is(err, store.ErrFull) || isCorrupt(err) {
 		return s.withAdvice(err)
@@ -156,21 +141,17 @@ func (s *Store) start() error {
 	return nil
 }
 
-// lockAndConnect locks the database file, creating it if necessary, and connects to it.
-func (s *Store) lockAndConnect() (*connections, logState, error) {
+// openConnections creates and locks the database file unless that has been done, connects to it, and
+// remembers its write-ahead log files.
+func (s *Store) openConnections() (*connections, logState, error) {
 	if err := s.files.openAndLock(); err != nil {
 		return nil, logState{}, err
 	}
-	return s.openConnections()
-}
-
-// openConnections connects to the already locked database, and remembers its write-ahead log files.
-func (s *Store) openConnections() (*connections, logState, error) {
 	conns, p, err := connect(s.options)
 	if err != nil {
 		return nil, logState{}, diagnoseError(s.options.Path, err)
 	}
-	if err := errors.Join(s.files.trackWAL(), s.initDataVersion(conns)); err != nil {
+	if err := s.files.trackWAL(); err != nil {
 		return nil, logState{}, errors.Join(err, conns.close())
 	}
 	return conns, p, nil

@@ -125,7 +125,7 @@ func (t *batchTx) writeOne(c *store.Commit, w store.Write) error {
 
 // pruneAndSaveLogState prunes the commit log and stores the log's new bounds and size.
 func (t *batchTx) pruneAndSaveLogState(o Options) error {
-	if err := t.pruneByAge(o); err != nil {
+	if err := t.pruneByAge(); err != nil {
 		return err
 	}
 	if err := t.pruneBySize(o); err != nil {
@@ -138,9 +138,9 @@ func (t *batchTx) pruneAndSaveLogState(o Options) error {
 // pruneLimit is the maximum number of commits pruned per batch.
 const pruneLimit = 4096
 
-// pruneByAge deletes commits older than o.Retention from the commit log.
-func (t *batchTx) pruneByAge(o Options) error {
-	retention := o.Retention.Milliseconds()
+// pruneByAge deletes commits older than store.Retention from the commit log.
+func (t *batchTx) pruneByAge() error {
+	retention := store.Retention.Milliseconds()
 	if t.state.oldestMillis == 0 || t.state.oldestMillis >= t.nowMillis-retention-retention/64 { // the margin batches deletions
 		return nil
 	}

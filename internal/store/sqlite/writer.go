@@ -70,8 +70,9 @@ func (s *Store) writeBatch(batch []*commitlog.Request) {
 	}
 }
 
+// restoreReserve tries to reserve disk space again after the disk was full.
 func (s *Store) restoreReserve() {
-	if s.reserve.restore() {
+	if s.DiskFull() && s.reserve.allocate() == nil {
 		s.options.Log.Info("the store's disk has free space again", "path", s.options.Path)
 	}
 }
@@ -149,8 +150,12 @@ func (s *Store) transact(batch []*commitlog.Request) ([]commitlog.Response, erro
 		conns.rollback(ctx)
 		return responses, err
 	}
-	if err := s.commit(ctx, conns); err != nil {
-		return nil, err
+	if err := conns.exec(ctx, "COMMIT"); err != nil {
+		conns.rollback(ctx)
+		if err := classifyError(err); errors.Is(err, store.ErrFull) { // guarantees that nothing was written
+			return nil, err
+		}
+		return nil, &commitError{cause: err} // the WAL may contain the whole commit
 	}
 	s.state = t.state
 	s.reserve.usedUp.Store(false)
@@ -161,20 +166,6 @@ func (s *Store) transact(batch []*commitlog.Request) ([]commitlog.Response, erro
 		}
 	}
 	return responses, nil
-}
-
-// commit executes COMMIT. A full disk guarantees that nothing was written. Any other failure is a
-// commitError, because the WAL may contain the whole commit.
-func (s *Store) commit(ctx context.Context, conns *connections) error {
-	err := conns.exec(ctx, "COMMIT")
-	if err == nil {
-		return nil
-	}
-	conns.rollback(ctx)
-	if err := classifyError(err); errors.Is(err, store.ErrFull) {
-		return err
-	}
-	return &commitError{cause: err}
 }
 
 // applyAll applies each request within t. A conflict fails only its own request, but a database error
