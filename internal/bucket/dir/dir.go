@@ -127,13 +127,8 @@ func (b *Bucket) Close() error {
 
 // blobPath returns the file path of a blob, relative to the bucket's root.
 func blobPath(name string) string {
-	parts := strings.Split(name, "/")
-	for i := range parts {
-		parts[i] = dirPrefix + parts[i]
-	}
-	last := len(parts) - 1
-	parts[last] = filePrefix + strings.TrimPrefix(parts[last], dirPrefix)
-	return blobsDir + "/" + strings.Join(parts, "/")
+	dir, file := path.Split("/" + name)
+	return blobsDir + strings.ReplaceAll(strings.TrimSuffix(dir, "/"), "/", "/"+dirPrefix) + "/" + filePrefix + file
 }
 
 // blobName returns the name of the blob stored at filePath, or false if the file is not a blob.
@@ -159,7 +154,7 @@ func blobInfo(name string, st fs.FileInfo) bucket.Info {
 }
 
 func (b *Bucket) Open(ctx context.Context, name string) (io.ReadCloser, bucket.Info, error) {
-	if err := checkContextAndName(ctx, name); err != nil {
+	if err := cmp.Or(ctx.Err(), bucket.CheckName(name)); err != nil {
 		return nil, bucket.Info{}, err
 	}
 	root, err := b.currentRoot()
@@ -178,7 +173,7 @@ func (b *Bucket) Open(ctx context.Context, name string) (io.ReadCloser, bucket.I
 }
 
 func (b *Bucket) Stat(ctx context.Context, name string) (bucket.Info, error) {
-	if err := checkContextAndName(ctx, name); err != nil {
+	if err := cmp.Or(ctx.Err(), bucket.CheckName(name)); err != nil {
 		return bucket.Info{}, err
 	}
 	root, err := b.currentRoot()
@@ -190,13 +185,6 @@ func (b *Bucket) Stat(ctx context.Context, name string) (bucket.Info, error) {
 		return bucket.Info{}, wrapOpenError(name, err)
 	}
 	return blobInfo(name, st), nil
-}
-
-func checkContextAndName(ctx context.Context, name string) error {
-	if err := ctx.Err(); err != nil {
-		return err
-	}
-	return bucket.CheckName(name)
 }
 
 func wrapOpenError(name string, err error) error {
@@ -216,8 +204,8 @@ func wrapDiskFull(err error) error {
 // List returns the blobs with the prefix. It skips directories that cannot contain a match.
 func (b *Bucket) List(ctx context.Context, prefix, after string) ([]bucket.Info, error) {
 	start := blobsDir
-	for _, part := range parentDirs(prefix) {
-		start = path.Join(start, dirPrefix+part)
+	if i := strings.LastIndex(prefix, "/"); i >= 0 && bucket.CheckName(prefix[:i]) == nil {
+		start = path.Dir(blobPath(prefix))
 	}
 	root, err := b.currentRoot()
 	if err != nil {
@@ -243,11 +231,8 @@ func (b *Bucket) List(ctx context.Context, prefix, after string) ([]bucket.Info,
 			return nil
 		}
 		st, err := d.Info()
-		if errors.Is(err, fs.ErrNotExist) {
-			return nil // deleted concurrently
-		}
 		if err != nil {
-			return err
+			return fsutil.IgnoreNotExist(err) // it may have been deleted concurrently
 		}
 		found = append(found, blobInfo(n, st))
 		return nil
@@ -257,13 +242,4 @@ func (b *Bucket) List(ctx context.Context, prefix, after string) ([]bucket.Info,
 	}
 	slices.SortFunc(found, func(x, y bucket.Info) int { return cmp.Compare(x.Name, y.Name) })
 	return found, nil
-}
-
-// parentDirs returns the directories in a blob name prefix (a and b for "a/b/c"), or nil if invalid.
-func parentDirs(prefix string) []string {
-	i := strings.LastIndex(prefix, "/")
-	if i < 0 || bucket.CheckName(prefix[:i]) != nil {
-		return nil
-	}
-	return strings.Split(prefix[:i], "/")
 }

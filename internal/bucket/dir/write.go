@@ -1,6 +1,7 @@
 package dir
 
 import (
+	"cmp"
 	"context"
 	"crypto/rand"
 	"errors"
@@ -17,7 +18,7 @@ import (
 )
 
 func (b *Bucket) Put(ctx context.Context, name string, r io.Reader, ifAbsent bool) (bucket.Info, error) {
-	if err := checkContextAndName(ctx, name); err != nil {
+	if err := cmp.Or(ctx.Err(), bucket.CheckName(name)); err != nil {
 		return bucket.Info{}, err
 	}
 	root, err := b.writableRoot()
@@ -55,11 +56,7 @@ func writeBlob(ctx context.Context, root *os.Root, name string, r io.Reader, ifA
 	if err != nil {
 		return bucket.Info{}, err
 	}
-	defer func() {
-		if e := root.Remove(tmp); e != nil && !errors.Is(e, fs.ErrNotExist) {
-			err = errors.Join(err, e)
-		}
-	}()
+	defer func() { err = errors.Join(err, fsutil.IgnoreNotExist(root.Remove(tmp))) }()
 	st, err := copySyncAndClose(ctx, f, r)
 	if err != nil {
 		return bucket.Info{}, err
@@ -87,12 +84,11 @@ func moveIntoPlace(root *os.Root, tmp, filePath string, ifAbsent bool) error {
 	if err := mkdirAll(root, path.Dir(filePath)); err != nil {
 		return err
 	}
-	var err error
+	move := root.Rename
 	if ifAbsent { // unlike Rename, Link fails if the target exists
-		err = root.Link(tmp, filePath)
-	} else {
-		err = root.Rename(tmp, filePath)
+		move = root.Link
 	}
+	err := move(tmp, filePath)
 	if errors.Is(err, fs.ErrExist) {
 		return bucket.ErrExists
 	}
@@ -119,7 +115,7 @@ func mkdirAll(root *os.Root, dir string) error {
 
 // Delete removes a blob. It leaves empty directories, because a concurrent Put may need them.
 func (b *Bucket) Delete(ctx context.Context, name string) error {
-	if err := checkContextAndName(ctx, name); err != nil {
+	if err := cmp.Or(ctx.Err(), bucket.CheckName(name)); err != nil {
 		return err
 	}
 	if until, retained := bucket.RetainedUntil(name); retained && time.Now().Before(until) {

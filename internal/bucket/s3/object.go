@@ -28,7 +28,7 @@ var (
 type Object struct {
 	at     Location
 	key    string
-	client client // set by the first request
+	client *sdk.Client // set by the first request
 }
 
 // ParseObjectURL parses s3://NAME/KEY, which takes the same parameters as [ParseURL].
@@ -44,13 +44,9 @@ func ParseObjectURL(rawURL string) (*Object, error) {
 	return &Object{at: at, key: strings.TrimSuffix(at.Prefix, "/")}, nil
 }
 
-func (o *Object) connect(ctx context.Context) error {
-	if o.client.get != nil {
-		return nil
-	}
-	c, err := newClient(ctx, o.at)
-	if err == nil {
-		o.client = client{get: c.GetObject, put: c.PutObject}
+func (o *Object) connect(ctx context.Context) (err error) {
+	if o.client == nil {
+		o.client, err = newClient(ctx, o.at)
 	}
 	return err
 }
@@ -65,7 +61,7 @@ func (o *Object) Read(ctx context.Context, knownETag string, limit int64) (conte
 	if knownETag != "" {
 		in.IfNoneMatch = &knownETag
 	}
-	out, err := o.client.get(ctx, in)
+	out, err := o.client.GetObject(ctx, in)
 	switch {
 	case httpStatus(err) == http.StatusNotModified:
 		return nil, "", ErrNotModified
@@ -93,7 +89,7 @@ func (o *Object) Write(ctx context.Context, content []byte, etag string) error {
 	} else {
 		in.IfMatch = &etag
 	}
-	switch _, err := o.client.put(ctx, in); {
+	switch _, err := o.client.PutObject(ctx, in); {
 	case httpStatus(err) == http.StatusPreconditionFailed, isMissingObject(err):
 		return ErrModified
 	case err != nil:
