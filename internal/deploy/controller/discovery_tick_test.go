@@ -143,6 +143,8 @@ func newTickFleet(tb testing.TB, st store.Store, services, instances int) *tickF
 		f.must(st.Close())
 	})
 	hosts := hostrpc.New(hostrpc.Config{
+		Relays:        func() []string { return nil },
+		ObsoleteSlots: func(view.Epoch, []fleet.Instance) []string { return nil },
 		PeerName: func(ctx context.Context) (string, error) {
 			return fmt.Sprint(ctx.Value(tickHostKey{})), nil
 		},

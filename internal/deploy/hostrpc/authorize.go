@@ -142,9 +142,7 @@ func (s *Server) acceptInstanceLocked(entry *hostEntry, inst fleet.Instance, tok
 	if tokenErr == nil {
 		return true
 	}
-	if s.cfg.OnRejectedInstance != nil {
-		s.cfg.OnRejectedInstance(inst.Host)
-	}
+	s.cfg.OnRejectedInstance(inst.Host)
 	size := len(inst.ID) + len(inst.Service) + len(inst.Revision) + len(inst.RevisionUID) + len(inst.Slot)
 	if len(entry.rejected) < maxRejected && size <= maxRejectedBytes {
 		entry.rejected = append(entry.rejected, fleet.Instance{
@@ -224,9 +222,7 @@ type Secrets interface {
 func (s *Server) FetchSecret(ctx context.Context, r *pb.FetchSecretRequest) (*pb.FetchSecretResponse, error) {
 	sel := service.SecretSelector{Name: r.GetName(), Version: int(r.GetVersion()), Key: r.GetKey()}
 	values, err := s.readSecret(ctx, sel)
-	if s.cfg.OnSecretFetch != nil {
-		s.cfg.OnSecretFetch(err)
-	}
+	s.cfg.OnSecretFetch(err)
 	if err != nil {
 		return nil, errcode.ToGRPC(err)
 	}
@@ -237,9 +233,6 @@ func (s *Server) readSecret(ctx context.Context, sel service.SecretSelector) (se
 	host, err := s.cfg.PeerName(ctx)
 	if err != nil {
 		return nil, errcode.Wrap(errcode.Unauthenticated, "", err)
-	}
-	if s.cfg.Secrets == nil {
-		return nil, errcode.New(errcode.NotFound, "", "no secret store is configured")
 	}
 	needsSecret := func(t service.Template) bool { return slices.Contains(t.SecretSelectors(), sel) }
 	if !s.isPreparing(host, needsSecret) {

@@ -17,12 +17,8 @@ import (
 
 // Prepare asks a host to fetch a revision's artifact and check that its command can run.
 func (s *Server) Prepare(ctx context.Context, e view.Epoch, host, revision string, t service.Template) error {
-	return s.sendCommand(ctx, host, &pb.HostCommand{
-		Epoch: wire.EpochProto(e),
-		Command: &pb.HostCommand_Prepare{Prepare: &pb.PrepareCommand{
-			Revision: revision, Template: workloadpb.TemplateProto(t),
-		}},
-	})
+	prepare := &pb.PrepareCommand{Revision: revision, Template: workloadpb.TemplateProto(t)}
+	return s.sendCommand(ctx, e, host, &pb.HostCommand{Command: &pb.HostCommand_Prepare{Prepare: prepare}})
 }
 
 // Assign asks a host to start the instance that the assignment describes, and to keep it running.
@@ -35,8 +31,7 @@ func (s *Server) Assign(ctx context.Context, e view.Epoch, host string, a servic
 	for _, st := range a.Replaces {
 		replaces = append(replaces, stopProto(st))
 	}
-	return s.sendCommand(ctx, host, &pb.HostCommand{
-		Epoch: wire.EpochProto(e),
+	return s.sendCommand(ctx, e, host, &pb.HostCommand{
 		Command: &pb.HostCommand_Assign{Assign: &pb.AssignCommand{
 			Slot: a.Slot, Service: a.Service, Revision: a.Revision, RevisionUid: a.RevisionUID, Group: a.Group,
 			Template: workloadpb.TemplateProto(a.Template), RestartGeneration: a.RestartGeneration, MinReady: durationpb.New(a.MinReady),
@@ -48,7 +43,7 @@ func (s *Server) Assign(ctx context.Context, e view.Epoch, host string, a servic
 
 // Stop asks a host to drain and stop the instance that it runs for an earlier Assign.
 func (s *Server) Stop(ctx context.Context, e view.Epoch, host string, st service.Stop) error {
-	return s.sendCommand(ctx, host, &pb.HostCommand{Epoch: wire.EpochProto(e), Command: &pb.HostCommand_Stop{Stop: stopProto(st)}})
+	return s.sendCommand(ctx, e, host, &pb.HostCommand{Command: &pb.HostCommand_Stop{Stop: stopProto(st)}})
 }
 
 func stopProto(st service.Stop) *pb.StopCommand {
@@ -60,14 +55,12 @@ func stopProto(st service.Stop) *pb.StopCommand {
 
 // PermitExit tells a host that is waiting to shut down that it may now exit.
 func (s *Server) PermitExit(ctx context.Context, e view.Epoch, host string, r service.ExitPermission) error {
-	return s.sendCommand(ctx, host, &pb.HostCommand{
-		Epoch:   wire.EpochProto(e),
-		Command: &pb.HostCommand_Release{Release: &pb.ReleaseCommand{Empty: r.Empty, Reason: r.Reason}},
-	})
+	release := &pb.ReleaseCommand{Empty: r.Empty, Reason: r.Reason}
+	return s.sendCommand(ctx, e, host, &pb.HostCommand{Command: &pb.HostCommand_Release{Release: release}})
 }
 
 // sendCommand sends cmd to a host and waits for the result.
-func (s *Server) sendCommand(ctx context.Context, host string, cmd *pb.HostCommand) error {
+func (s *Server) sendCommand(ctx context.Context, e view.Epoch, host string, cmd *pb.HostCommand) error {
 	c := s.hostConn(host)
 	if c == nil {
 		return unreachableError(host, ErrNotConnected)
@@ -75,7 +68,7 @@ func (s *Server) sendCommand(ctx context.Context, host string, cmd *pb.HostComma
 	if err := ctx.Err(); err != nil {
 		return unreachableError(host, err)
 	}
-	cmd.Id = rand.Text()
+	cmd.Id, cmd.Epoch = rand.Text(), wire.EpochProto(e)
 	result := make(chan *pb.CommandResult, 1)
 	c.pendingCommands.Store(cmd.GetId(), pendingCommand{cmd.GetPrepare().GetTemplate(), result})
 	defer c.pendingCommands.Delete(cmd.GetId())

@@ -110,6 +110,10 @@ func newFixture(t *testing.T, artifacts map[string][]byte, edits ...func(*hostrp
 	p.admit = func(fleet.Host, view.Epoch) (view.Epoch, error) { return epoch, nil }
 	cfg := hostrpc.Config{
 		PeerName: peerName, Signer: hostrpc.PlainSigner{},
+		Relays:             func() []string { return nil },
+		ObsoleteSlots:      func(view.Epoch, []fleet.Instance) []string { return nil },
+		AuthorizeArtifact:  func(context.Context, string, string) error { return nil },
+		OnRejectedInstance: func(string) {}, OnForcedKill: func(fleet.Instance) {},
 		Admit: func(_ context.Context, h fleet.Host, persisted view.Epoch) (view.Epoch, error) {
 			p.mu.Lock()
 			defer p.mu.Unlock()

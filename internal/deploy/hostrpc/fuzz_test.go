@@ -63,6 +63,9 @@ func FuzzAttach(f *testing.F) {
 	f.Add(script(f, hello, &pb.AttachRequest{}, hello))
 	f.Fuzz(func(t *testing.T, in []byte) {
 		s := hostrpc.New(hostrpc.Config{
+			Relays:             func() []string { return nil },
+			ObsoleteSlots:      func(view.Epoch, []fleet.Instance) []string { return nil },
+			OnRejectedInstance: func(string) {}, OnForcedKill: func(fleet.Instance) {},
 			PeerName: func(context.Context) (string, error) { return "h", nil },
 			Admit: func(context.Context, fleet.Host, view.Epoch) (view.Epoch, error) {
 				return view.Epoch{Incarnation: "i", Number: 1, Nonce: "n"}, nil

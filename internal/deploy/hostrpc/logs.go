@@ -94,14 +94,6 @@ func (s *Server) startLogRequest(req *logRequest) (uploads []*logUpload) {
 	return uploads
 }
 
-// addHost asks a host that connected during `logs --follow` to stream its new log lines too. The
-// caller holds Server.mu.
-func (req *logRequest) addHost(c *conn) {
-	if req.query.Follow {
-		close(req.askLocked(c, -1).merged)
-	}
-}
-
 // askLocked asks the host on c for logs, starting with tailLines existing lines per instance (-1 for
 // none).
 func (req *logRequest) askLocked(c *conn, tailLines int) *logUpload {

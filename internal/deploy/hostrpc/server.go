@@ -29,38 +29,37 @@ var (
 	ErrNoResponse = errors.New("no response from the host")
 )
 
-// Config configures a Server.
+// Config configures a Server. Only Signer and Logger are optional.
 type Config struct {
-	// PeerName returns the authenticated name of the calling host. It is required.
+	// PeerName returns the authenticated name of the calling host.
 	PeerName func(ctx context.Context) (string, error)
 	// Admit decides whether a host may connect. hostEpoch is the highest epoch that the host has saved.
-	// It returns the leader's epoch, or an error to send to the host. It is required.
+	// It returns the leader's epoch, or an error to send to the host.
 	Admit func(ctx context.Context, h fleet.Host, hostEpoch view.Epoch) (view.Epoch, error)
 	// ObsoleteSlots returns the IDs of the slots that an admitted host must give up, of those that it
-	// found on its disk. If it is nil, hosts keep them all.
+	// found on its disk.
 	ObsoleteSlots func(hostEpoch view.Epoch, stored []fleet.Instance) []string
-	// OpenArtifact opens an artifact by digest. If it is nil, every fetch fails.
+	// OpenArtifact opens an artifact by digest.
 	OpenArtifact func(ctx context.Context, digest string) (io.ReadCloser, error)
 	// AuthorizeArtifact decides whether a host may download an artifact. It is skipped while the host
-	// is executing a Prepare command for that artifact. If it is nil, every download is allowed.
+	// is executing a Prepare command for that artifact.
 	AuthorizeArtifact func(ctx context.Context, host, digest string) error
-	// Secrets provides secrets to hosts. If it is nil, every fetch fails.
+	// Secrets provides secrets to hosts.
 	Secrets Secrets
-	// OnSecretFetch, if set, is called with the result of each request for a secret.
+	// OnSecretFetch is called with the result of each request for a secret.
 	OnSecretFetch func(err error)
-	// JobTasks returns the source of the tasks of jobs. If it is nil, no task can be leased.
+	// JobTasks returns the source of the tasks of jobs.
 	JobTasks func() JobTasks
-	// Relays, if set, returns the relay addresses that hosts pass to their instances.
+	// Relays returns the relay addresses that hosts pass to their instances.
 	Relays func() []string
 	// Signer proves which slots were assigned to a host. If it is nil, all host reports are trusted.
 	Signer Signer
-	// OnRejectedInstance, if set, is called when a host reports an instance that it may not run.
+	// OnRejectedInstance is called when a host reports an instance that it may not run.
 	OnRejectedInstance func(host string)
-	// OnForcedKill, if set, is called when a host removes an instance that outlasted its grace period.
+	// OnForcedKill is called when a host removes an instance that outlasted its grace period.
 	// It must not block.
 	OnForcedKill func(fleet.Instance)
-	// Logger may be nil.
-	Logger *slog.Logger
+	Logger       *slog.Logger
 }
 
 // Server manages the streams of connected hosts. Create one with [New].

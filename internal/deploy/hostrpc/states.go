@@ -92,7 +92,9 @@ func (s *Server) addConn(h fleet.Host, hello *pb.HostHello, stepDownCount int) *
 		c.sendQueue <- gatewaysMessage(s.gateways) // cannot block: the queue is empty
 	}
 	for _, o := range s.logRequests {
-		o.addHost(c)
+		if o.query.Follow { // the host adds only its new lines
+			close(o.askLocked(c, -1).merged)
+		}
 	}
 	s.markChangedLocked(a)
 	s.log.Info("host connected", "name", h.Name, "zone", h.Zone)
@@ -152,7 +154,7 @@ func (s *Server) applyReport(c *conn, r *pb.HostReport) {
 	c.contact.verifying.Store(true)
 	errs := s.verifyReport(c, r, c.instanceCount)
 	for i, m := range r.GetInstances() {
-		if m.GetGraceExpired() && !m.GetTask() && errs[i] == nil && s.cfg.OnForcedKill != nil {
+		if m.GetGraceExpired() && !m.GetTask() && errs[i] == nil {
 			s.cfg.OnForcedKill(instanceFromProto(m, fleet.Host{Name: c.name}))
 		}
 	}
@@ -270,17 +272,25 @@ func (s *Server) ChangesSince(version uint64) fleet.HostChanges {
 	return out
 }
 
-// summary returns the host's state without its instance lists.
-func (e *hostEntry) summary(now time.Time) fleet.HostState {
+func (e *hostEntry) state(now time.Time) fleet.HostState {
+	if e.snapshot == nil {
+		e.snapshot = e.takeSnapshot()
+	}
 	capacity := e.contact.capacity.Load()
-	return fleet.HostState{
+	st := fleet.HostState{
 		Host: e.host, Connected: e.conn != nil, SinceLastSeen: max(now.Sub(*e.contact.lastSeen.Load()), 0), Reported: e.reported,
 		Leaving: e.leaving, Left: e.left, FreeBytes: capacity.GetFreeBytes(), UnschedulableReason: capacity.GetUnschedulableReason(),
 		MemoryBytes: capacity.GetMemoryBytes(), NoLimitsReason: capacity.GetNoLimitsReason(),
 		NoContainerRuntime: capacity.GetNoContainerRuntime(), Volumes: capacity.GetVolumes(),
 		WrittenVolumes: capacity.GetWrittenVolumes(), VolumeWriters: volumeWriters(capacity),
 		FullReports: e.fullReports, ConnectedAt: e.connectedAt, ClockOffset: time.Duration(e.contact.clockOffset.Load()),
+		Instances: e.snapshot.instances, Tasks: e.snapshot.tasks, RecentlyExited: e.snapshot.exited,
+		Rejected: slices.Clone(e.rejected),
 	}
+	if e.conn != nil && e.contact.verifying.Load() {
+		st.SinceLastSeen = 0
+	}
+	return st
 }
 
 func volumeWriters(capacity *pb.HostCapacity) (out []fleet.VolumeWriter) {
@@ -291,18 +301,6 @@ func volumeWriters(capacity *pb.HostCapacity) (out []fleet.VolumeWriter) {
 		})
 	}
 	return out
-}
-
-func (e *hostEntry) state(now time.Time) fleet.HostState {
-	if e.snapshot == nil {
-		e.snapshot = e.takeSnapshot()
-	}
-	st := e.summary(now)
-	st.Instances, st.Tasks, st.RecentlyExited = e.snapshot.instances, e.snapshot.tasks, e.snapshot.exited
-	if st.Rejected = slices.Clone(e.rejected); e.conn != nil && e.contact.verifying.Load() {
-		st.SinceLastSeen = 0
-	}
-	return st
 }
 
 func (e *hostEntry) takeSnapshot() *instanceSnapshot {

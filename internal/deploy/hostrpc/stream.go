@@ -71,10 +71,8 @@ func (s *Server) Attach(st attachStream) error {
 		s.log.Log(st.Context(), level, "host rejected", "name", h.Name, "error", err)
 		return st.Send(rejectionMessage(err.Error()))
 	}
-	welcome := &pb.HostWelcome{Epoch: wire.EpochProto(epoch), Relays: s.relayAddresses()}
-	if s.cfg.ObsoleteSlots != nil {
-		welcome.ObsoleteSlots = s.cfg.ObsoleteSlots(hostEpoch, storedSlots(hello))
-	}
+	obsolete := s.cfg.ObsoleteSlots(hostEpoch, storedSlots(hello))
+	welcome := &pb.HostWelcome{Epoch: wire.EpochProto(epoch), Relays: s.cfg.Relays(), ObsoleteSlots: obsolete}
 	if err := st.Send(&pb.AttachResponse{Message: &pb.AttachResponse_Welcome{Welcome: welcome}}); err != nil {
 		return err
 	}
@@ -144,13 +142,6 @@ func (s *Server) admit(ctx context.Context, h fleet.Host, hostEpoch view.Epoch) 
 	return leaderEpoch, stepDownCount, err
 }
 
-func (s *Server) relayAddresses() []string {
-	if s.cfg.Relays == nil {
-		return nil
-	}
-	return s.cfg.Relays()
-}
-
 // sendLoop writes queued messages and heartbeats to a host until c closes or recvErr yields an error.
 func (s *Server) sendLoop(st attachStream, c *conn, recvErr <-chan error) error {
 	heartbeat := time.NewTicker(heartbeatInterval)
@@ -160,7 +151,7 @@ func (s *Server) sendLoop(st attachStream, c *conn, recvErr <-chan error) error 
 		select {
 		case m = <-c.sendQueue:
 		case <-heartbeat.C:
-			m = &pb.AttachResponse{Message: &pb.AttachResponse_Heartbeat{Heartbeat: &pb.HostHeartbeat{Relays: s.relayAddresses()}}}
+			m = &pb.AttachResponse{Message: &pb.AttachResponse_Heartbeat{Heartbeat: &pb.HostHeartbeat{Relays: s.cfg.Relays()}}}
 		case err := <-recvErr:
 			return err
 		case <-c.closed:
@@ -213,9 +204,6 @@ func (c *conn) enqueue(ctx context.Context, m *pb.AttachResponse) error {
 
 // FetchArtifact streams an artifact to an authorized host.
 func (s *Server) FetchArtifact(r *pb.FetchArtifactRequest, st grpc.ServerStreamingServer[pb.FetchArtifactResponse]) error {
-	if s.cfg.OpenArtifact == nil {
-		return errcode.ToGRPC(errcode.New(errcode.NotFound, "", "cannot find artifact %q: no artifact store is configured", r.GetDigest()))
-	}
 	if err := s.authorizeArtifact(st.Context(), r.GetDigest()); err != nil {
 		return errcode.ToGRPC(err)
 	}
@@ -243,9 +231,6 @@ func (s *Server) FetchArtifact(r *pb.FetchArtifactRequest, st grpc.ServerStreami
 
 // authorizeArtifact returns an error unless the calling host may download the artifact.
 func (s *Server) authorizeArtifact(ctx context.Context, digest string) error {
-	if s.cfg.AuthorizeArtifact == nil {
-		return nil
-	}
 	host, err := s.cfg.PeerName(ctx)
 	if err != nil {
 		return errcode.Wrap(errcode.Unauthenticated, "", err)

@@ -47,7 +47,7 @@ func (s *Server) verifyGrant(ctx context.Context, token string) (grant fleet.Pla
 	if err != nil {
 		return grant, errcode.Wrap(errcode.Unauthenticated, "", err)
 	}
-	if s.cfg.Signer == nil || s.cfg.JobTasks == nil {
+	if s.cfg.Signer == nil {
 		return grant, errcode.New(errcode.Unavailable, "", "this server does not run jobs")
 	}
 	if token == "" {
