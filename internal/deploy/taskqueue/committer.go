@@ -1,6 +1,7 @@
 package taskqueue
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"maps"
@@ -8,6 +9,8 @@ import (
 	"sync"
 	"sync/atomic"
 	"time"
+
+	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 	"github.com/fairlead-platform/fairlead/internal/base/logthrottle"
@@ -46,16 +49,21 @@ type committer struct {
 	name      string
 	pending   []operation
 	wake      chan struct{}
-	info      atomic.Pointer[Info]     // as last committed; nil if the queue does not exist
-	holders   atomic.Pointer[[]string] // of leases, as last committed
-	available notify.Broadcast         // tasks can be leased, or waiting for them is pointless
+	info      atomic.Pointer[status] // as last committed; nil if the queue does not exist
+	available notify.Broadcast       // tasks can be leased, or waiting for them is pointless
 
 	state    *state // nil if it must be loaded
 	failures logthrottle.Throttle
 }
 
+// status is what can be read about a queue without waiting for its committer.
+type status struct {
+	Info
+	holders []string // of leases
+}
+
 // committerLocked returns the committer for name, and starts it with info if necessary.
-func (s *session) committerLocked(name string, info *Info) *committer {
+func (s *session) committerLocked(name string, info *status) *committer {
 	c := s.committers[name]
 	if c == nil {
 		c = &committer{session: s, name: name, wake: make(chan struct{}, 1)}
@@ -194,7 +202,7 @@ func (c *committer) commit(ctx context.Context) error {
 	var version uint64
 	if err == nil {
 		// Only a publish adds much data. Everything else is needed to drain a full disk.
-		grows := c.state.head.Published > c.published()
+		grows := c.state.head.Published > cmp.Or(c.info.Load(), &status{}).Published
 		version, err = c.term.Apply(ctx, store.Transaction{Writes: writes, Essential: !grows})
 	}
 	if err != nil {
@@ -205,17 +213,13 @@ func (c *committer) commit(ctx context.Context) error {
 		}
 		return errcode.New(code, "", "cannot update queue %s: %w", c.name, err)
 	}
-	c.metrics.count(c.state.head.Spec, c.state.results)
+	if spec := c.state.head.Spec; spec.Job == "" && spec.Name != "" {
+		for result, n := range c.state.results {
+			c.attempts.WithLabelValues(spec.Name, result).Add(float64(n))
+		}
+	}
 	c.state.committed(version)
 	return nil
-}
-
-// published returns the number of tasks that the queue had at the last commit.
-func (c *committer) published() int64 {
-	if info := c.info.Load(); info != nil {
-		return info.Published
-	}
-	return 0
 }
 
 // publish makes the outcome of a round visible to List and to waiting workers.
@@ -233,12 +237,10 @@ func (c *committer) publish(err error) {
 		}
 		return
 	case c.state.exists():
-		info := c.state.info()
-		c.info.Store(&info)
-		c.holders.Store(new(slices.Collect(maps.Keys(c.state.held))))
+		c.info.Store(&status{c.state.info(), slices.Collect(maps.Keys(c.state.held))})
 	case last != nil:
 		c.info.Store(nil)
-		c.metrics.forget(last.Spec)
+		c.attempts.DeletePartialMatch(prometheus.Labels{"queue": last.Spec.Name})
 	}
 	c.failures.RecordSuccess(time.Now())
 	if c.state.available() > 0 || !c.state.exists() {

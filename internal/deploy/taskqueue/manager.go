@@ -41,20 +41,21 @@ type Config struct {
 // Its methods fail with errcode.Unavailable on a standby. After errcode.Unknown or a context's error,
 // the change may have been committed; any later call on the same queue sees whether it was.
 type Manager struct {
-	elector *leader.Elector
-	cfg     Config
-	metrics *metrics
-	current atomic.Pointer[session]
-	started notify.Broadcast // a session has started, or failed to
+	elector  *leader.Elector
+	cfg      Config
+	attempts *prometheus.CounterVec
+	current  atomic.Pointer[session]
+	started  notify.Broadcast // a session has started, or failed to
 }
 
 // New returns a Manager, which does nothing until elector runs it.
 func New(elector *leader.Elector, cfg Config) *Manager {
 	cfg.Logger = cmp.Or(cfg.Logger, slog.New(slog.DiscardHandler))
 	m := &Manager{elector: elector, cfg: cfg}
-	m.metrics = newMetrics(m.snapshot)
+	attempts, state := newMetrics(m.snapshot)
+	m.attempts = attempts
 	if cfg.Metrics != nil {
-		cfg.Metrics.MustRegister(m.metrics)
+		cfg.Metrics.MustRegister(attempts, state)
 	}
 	return m
 }
@@ -75,7 +76,7 @@ func (m *Manager) run(ctx context.Context, term *leader.Term) {
 	for _, doc := range heads {
 		info := restore(doc.Name, []store.Document{doc}, time.Now()).info()
 		info.Err = errcode.New(errcode.Unavailable, "", "queue %s is being loaded", doc.Name)
-		s.committerLocked(doc.Name, &info)
+		s.committerLocked(doc.Name, &status{Info: info})
 	}
 	s.mu.Unlock()
 	m.current.Store(s)
@@ -240,7 +241,7 @@ func (s *session) list() (queues []Info) {
 	s.mu.Lock()
 	for _, c := range s.committers {
 		if info := c.info.Load(); info != nil {
-			queues = append(queues, *info)
+			queues = append(queues, info.Info)
 		}
 	}
 	s.mu.Unlock()
@@ -248,37 +249,30 @@ func (s *session) list() (queues []Info) {
 	return queues
 }
 
+// status returns a queue as last committed, or the zero value if it does not exist.
+func (m *Manager) status(queue string) status {
+	if s := m.current.Load(); s != nil {
+		s.mu.Lock()
+		defer s.mu.Unlock()
+		if c := s.committers[queue]; c != nil {
+			return *cmp.Or(c.info.Load(), &status{})
+		}
+	}
+	return status{}
+}
+
 // Backlog returns the number of ready tasks, due retries and leased tasks. It does not block. ok is
 // false if the queue does not exist or its state is unknown.
 func (m *Manager) Backlog(queue string) (unfinished int, ok bool) {
-	s := m.current.Load()
-	if s == nil {
-		return 0, false
-	}
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if c := s.committers[queue]; c != nil {
-		if info := c.info.Load(); info != nil && info.Err == nil {
-			return info.Backlog, true
-		}
+	if q := m.status(queue); q.Name != "" && q.Err == nil {
+		return q.Backlog, true
 	}
 	return 0, false
 }
 
 // Holders returns the workers that hold a lease from the queue. It does not block. The result must not be
 // modified.
-func (m *Manager) Holders(queue string) []string {
-	s := m.current.Load()
-	if s == nil {
-		return nil
-	}
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if c := s.committers[queue]; c != nil && c.holders.Load() != nil {
-		return *c.holders.Load()
-	}
-	return nil
-}
+func (m *Manager) Holders(queue string) []string { return m.status(queue).holders }
 
 // Publish appends all of b's tasks or none. Payloads must be JSON, and are stored without whitespace.
 func (m *Manager) Publish(ctx context.Context, ref Ref, b Batch) (Receipt, error) {

@@ -99,7 +99,7 @@ func (h *Handler) finish(ctx context.Context, name string) error {
 		return err
 	}
 	var tx records.Tx
-	tx.Add(store.Write{Key: records.Key(kindChange, name), Expect: version, Delete: true})
+	tx.Delete(kindChange, name, version)
 	if removeErr := tx.Commit(ctx, h.DB); store.AsConflict(removeErr) == nil { // otherwise a newer change is stored
 		err = cmp.Or(err, removeErr)
 	}
