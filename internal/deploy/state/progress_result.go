@@ -30,8 +30,8 @@ type Result struct {
 // result returns the result of the watched change, or nil if it is still in progress. If hasSaga is
 // true, r is the saga that applies the change.
 func (wt *watcher) result(r saga.Record, hasSaga bool) *Result {
-	d, c := wt.desired.value, wt.catalog.value
-	if wt.kind == kindAbort && wt.desired.exists && !d.Deleted && d.AbortedRollout != "" && d.AbortedRollout == c.Rollout.Revision {
+	d, c := wt.desired.Value, wt.catalog.Value
+	if wt.kind == kindAbort && wt.desired.Exists() && !d.Deleted && d.AbortedRollout != "" && d.AbortedRollout == c.Rollout.Revision {
 		switch stuck := r.State == saga.Parked || hasSaga && d.BlockedBy(r); {
 		case c.Rollout.Active() && !stuck:
 			return nil // traffic is still moving back
@@ -44,50 +44,46 @@ func (wt *watcher) result(r saga.Record, hasSaga bool) *Result {
 	if adopted && r.State == saga.Waiting && r.Generation == wt.generation {
 		return wt.blockedResult(r)
 	}
-	if hasSaga && (r.Generation == wt.generation || wt.desired.exists && d.BlockedBy(r)) {
+	if hasSaga && (r.Generation == wt.generation || wt.desired.Exists() && d.BlockedBy(r)) {
 		if e := wt.sagaResult(r); e != nil {
 			return e
 		}
 	}
-	if wt.desired.exists && c.Latest == "" && d.BlockedBy(wt.lastFailed) {
+	if wt.desired.Exists() && c.Latest == "" && d.BlockedBy(wt.lastFailed) {
 		return wt.blockedResult(wt.lastFailed)
 	}
 	if affected, ok := wt.pausedOrAborted(); ok {
 		return wt.newResult("done", affected, affected.PauseReason)
 	}
 	switch {
-	case !wt.desired.exists:
+	case !wt.desired.Exists():
 		return wt.deletedServiceResult("deleted", r, wt.service+" has been deleted")
 	case !d.Deleted && wt.isApplied(r, hasSaga):
 		r.Subject = c.Latest
 		return wt.newResult("done", r, "")
-	case d.Generation > wt.generation && !(hasSaga && isRunningOrUndoing(r)):
+	case d.Generation > wt.generation && !(hasSaga && (r.State == saga.Running || r.State == saga.Compensating)):
 		// An active saga is awaited instead, because a newer pause or scale does not replace it.
 		return wt.supersededResult(r)
 	}
 	return nil
 }
 
-func isRunningOrUndoing(r saga.Record) bool {
-	return r.State == saga.Running || r.State == saga.Compensating
-}
-
 // pausedOrAborted reports whether the watched pause or abort has taken effect, and returns the
 // affected saga.
 func (wt *watcher) pausedOrAborted() (saga.Record, bool) {
-	if !wt.desired.exists || wt.desired.value.Generation > wt.generation {
+	if !wt.desired.Exists() || wt.desired.Value.Generation > wt.generation {
 		return saga.Record{}, false
 	}
 	newest := saga.Record{}
 	for _, h := range wt.sagas {
-		if wt.kind == kindPause && h.value.Open() && h.value.PauseReason != "" {
-			return h.value, true
+		if wt.kind == kindPause && h.Open() && h.PauseReason != "" {
+			return h, true
 		}
-		if h.value.Generation < wt.generation && h.value.Open() {
+		if h.Generation < wt.generation && h.Open() {
 			return saga.Record{}, false
 		}
-		if newest.ID == "" || h.value.Compare(newest) > 0 {
-			newest = h.value
+		if newest.ID == "" || h.Compare(newest) > 0 {
+			newest = h
 		}
 	}
 	return newest, wt.kind == kindAbort
@@ -96,7 +92,7 @@ func (wt *watcher) pausedOrAborted() (saga.Record, bool) {
 // isApplied reports whether the watched change has taken full effect. If hasSaga is true, r is the
 // saga that applies the change.
 func (wt *watcher) isApplied(r saga.Record, hasSaga bool) bool {
-	observed := wt.catalog.value.ObservedGeneration
+	observed := wt.catalog.Value.ObservedGeneration
 	if hasSaga && r.Open() {
 		return false
 	}
@@ -123,7 +119,7 @@ func (wt *watcher) sagaResult(r saga.Record) *Result {
 		if r.Kind == service.WorkDelete {
 			return nil // deletions are retried until they succeed
 		}
-		if wt.desired.exists && wt.desired.value.Generation > wt.generation {
+		if wt.desired.Exists() && wt.desired.Value.Generation > wt.generation {
 			return nil // reported as superseded instead
 		}
 		return wt.failedResult(r, "")
@@ -155,9 +151,9 @@ func (wt *watcher) blockedResult(r saga.Record) *Result {
 
 // supersededResult returns the result of a change that a newer request or a deletion replaced.
 func (wt *watcher) supersededResult(r saga.Record) *Result {
-	d := wt.desired.value
+	d := wt.desired.Value
 	author, generation := cmp.Or(d.By, "unknown"), "generation "+fmt.Sprint(d.Generation)
-	if !wt.desired.exists { // the author was deleted with the record
+	if !wt.desired.Exists() { // the author was deleted with the record
 		return wt.deletedServiceResult("superseded", r, "superseded by the deletion of "+wt.service)
 	}
 	if d.Deleted {
@@ -175,9 +171,9 @@ func (wt *watcher) deletedServiceResult(outcome string, r saga.Record, reason st
 }
 
 func (wt *watcher) newResult(outcome string, r saga.Record, reason string) *Result {
-	c := wt.catalog.value
+	c := wt.catalog.Value
 	c.Service = wt.service
-	e := &Result{Outcome: outcome, Revision: r.Subject, Reason: reason, Serving: c.Summary(wt.desired.value.Template.Kind), Traffic: c.Traffic}
+	e := &Result{Outcome: outcome, Revision: r.Subject, Reason: reason, Serving: c.Summary(wt.desired.Value.Template.Kind), Traffic: c.Traffic}
 	e.Pool = wt.isPool
 	if outcome == "done" {
 		e.Hint = wt.pinnedTrafficHint(r)
@@ -188,12 +184,12 @@ func (wt *watcher) newResult(outcome string, r saga.Record, reason string) *Resu
 // pinnedTrafficHint returns advice if the new revision did not get all traffic, because some of it is
 // assigned to other revisions by name. Otherwise it returns "".
 func (wt *watcher) pinnedTrafficHint(r saga.Record) string {
-	pinned := wt.desired.value.PinnedTrafficText()
+	pinned := wt.desired.Value.PinnedTrafficText()
 	if r.Kind != service.WorkDeploy || wt.watchesPauseResumeOrAbort() && wt.kind != kindResume {
 		return ""
 	}
-	if latest := wt.catalog.value.Latest; pinned == "" || wt.catalog.value.Serves(latest) {
-		for _, t := range wt.desired.value.Traffic {
+	if latest := wt.catalog.Value.Latest; pinned == "" || wt.catalog.Value.Serves(latest) {
+		for _, t := range wt.desired.Value.Traffic {
 			if t.Percent > 0 && t.Revision != "" && t.Revision != latest {
 				return fmt.Sprintf("%d%% of the traffic stays pinned to %s; to send all traffic to the latest revision: fairlead traffic %s %s=100",
 					t.Percent, t.Revision, wt.service, service.LatestRevision)
@@ -202,5 +198,5 @@ func (wt *watcher) pinnedTrafficHint(r saga.Record) string {
 		return ""
 	}
 	return fmt.Sprintf("%s receives 0%% because traffic is pinned (%s); to send all traffic to the latest revision: fairlead traffic %s %s=100",
-		wt.catalog.value.Latest, pinned, wt.service, service.LatestRevision)
+		wt.catalog.Value.Latest, pinned, wt.service, service.LatestRevision)
 }

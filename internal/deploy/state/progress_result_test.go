@@ -18,7 +18,7 @@ func TestWatch_EarlierFailureIsNotReportedAsOwn(t *testing.T) {
 	if end := f.result(saga.Record{}, false); end.Outcome != "deleted" {
 		t.Errorf("delete result = %v, want deleted", end)
 	}
-	f.desired = versioned[service.Desired]{value: service.Desired{Generation: 3, RequestedGeneration: 2}, exists: true}
+	f.desired = service.Doc[service.Desired]{Value: service.Desired{Generation: 3, RequestedGeneration: 2}, Version: 1}
 	end := f.result(saga.Record{}, false)
 	if end.Outcome != "failed" || end.Step != "" || end.Revision != "" {
 		t.Errorf("scale ended with %v, want a failure without the deploy's step and revision", end)

@@ -5,6 +5,8 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"maps"
+	"slices"
 
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
@@ -65,20 +67,13 @@ type watcher struct {
 	kind   string
 	isPool bool
 
-	desired versioned[service.Desired]
-	catalog versioned[service.Catalog]
-	sagas   map[string]versioned[saga.Record] // keyed by saga ID
+	desired service.Doc[service.Desired]
+	catalog service.Doc[service.Catalog]
+	sagas   map[string]saga.Record // keyed by saga ID
 	// lastFailed is the newest failed saga up to the watched generation.
 	lastFailed saga.Record
 	// sentSteps has the last reported state of each step, keyed by saga, attempt and step name.
 	sentSteps map[string]saga.Step
-}
-
-// versioned is a record with its store version. The zero value is a missing record.
-type versioned[T any] struct {
-	value   T
-	version uint64
-	exists  bool
 }
 
 // run reads a snapshot and then watches the store. It starts over if the watch falls behind.
@@ -124,29 +119,22 @@ func (wt *watcher) watchCommits(ctx context.Context, lastSequence uint64, send f
 // commits could make the watcher report completion before it has reported the last steps.
 func (wt *watcher) loadSnapshot(ctx context.Context) (uint64, error) {
 	for {
-		sequence, err := wt.loadRecords(ctx)
-		if err != nil || wt.desired.version <= sequence && wt.catalog.version <= sequence {
+		docs, sequence, err := wt.store.List(ctx, store.Query{Kind: service.KindSaga.Name, Prefix: wt.service + "."})
+		if err != nil {
+			return 0, err
+		}
+		wt.sagas = map[string]saga.Record{}
+		for _, d := range docs {
+			wt.applySaga(d)
+		}
+		if wt.desired.Value, wt.desired.Version, _, err = records.Get(ctx, wt.store, service.KindDesired, wt.service); err != nil {
+			return 0, err
+		}
+		wt.catalog.Value, wt.catalog.Version, _, err = records.Get(ctx, wt.store, service.KindCatalog, wt.service)
+		if err != nil || max(wt.desired.Version, wt.catalog.Version) <= sequence {
 			return sequence, err
 		}
 	}
-}
-
-// loadRecords loads the service's sagas, desired state and applied state into wt. It returns the store
-// sequence number at which the sagas were read; the other two records may be newer.
-func (wt *watcher) loadRecords(ctx context.Context) (uint64, error) {
-	docs, seq, err := wt.store.List(ctx, store.Query{Kind: service.KindSaga.Name, Prefix: wt.service + "."})
-	if err != nil {
-		return 0, err
-	}
-	wt.sagas = map[string]versioned[saga.Record]{}
-	for _, d := range docs {
-		wt.applySaga(d)
-	}
-	if wt.desired.value, wt.desired.version, wt.desired.exists, err = records.Get(ctx, wt.store, service.KindDesired, wt.service); err != nil {
-		return 0, err
-	}
-	wt.catalog.value, wt.catalog.version, wt.catalog.exists, err = records.Get(ctx, wt.store, service.KindCatalog, wt.service)
-	return seq, err
 }
 
 // applyCommit applies a store commit and reports whether it changed any watched record.
@@ -155,13 +143,13 @@ func (wt *watcher) applyCommit(c store.Commit) bool {
 	for _, ch := range c.Changes {
 		switch {
 		case ch.Kind == service.KindDesired.Name && ch.Name == wt.service:
-			changed = applyChange(&wt.desired, ch, c.Sequence) || changed
+			changed = applyChange(&wt.desired, ch) || changed
 		case ch.Kind == service.KindCatalog.Name && ch.Name == wt.service:
-			changed = applyChange(&wt.catalog, ch, c.Sequence) || changed
+			changed = applyChange(&wt.catalog, ch) || changed
 		case ch.Kind == service.KindSaga.Name && ch.Deleted:
 			// A saga's result is reported before its record is removed. The exception is a delete saga,
 			// which completes by being removed.
-			if wt.sagas[ch.Name].value.Kind == service.WorkDelete {
+			if wt.sagas[ch.Name].Kind == service.WorkDelete {
 				delete(wt.sagas, ch.Name)
 				changed = true
 			}
@@ -172,44 +160,35 @@ func (wt *watcher) applyCommit(c store.Commit) bool {
 	return changed
 }
 
-// applyChange updates record from ch, a change in the commit with the given sequence number. It
-// returns false if the change is outdated or corrupt. The controller reports corrupt records.
-func applyChange[T any](record *versioned[T], ch store.Change, sequence uint64) bool {
-	if sequence <= record.version {
-		return false
+// applyChange updates record from ch. It returns false if ch is corrupt, which the controller reports.
+func applyChange[T any](record *service.Doc[T], ch store.Change) bool {
+	var next service.Doc[T]
+	if !ch.Deleted {
+		if json.Unmarshal(ch.Body, &next.Value) != nil {
+			return false
+		}
+		next.Version = ch.Version
 	}
-	if ch.Deleted {
-		*record = versioned[T]{version: sequence}
-		return true
-	}
-	var v T
-	if err := json.Unmarshal(ch.Body, &v); err != nil {
-		return false
-	}
-	*record = versioned[T]{value: v, version: sequence, exists: true}
+	*record = next
 	return true
 }
 
 // applySaga updates the watcher from a stored saga record, if it concerns the watched change.
 func (wt *watcher) applySaga(d store.Document) (changed bool) {
-	if saga.OwnerOf(d.Name) != wt.service {
-		return false
-	}
 	var r saga.Record
-	if err := json.Unmarshal(d.Body, &r); err != nil {
+	if saga.OwnerOf(d.Name) != wt.service || json.Unmarshal(d.Body, &r) != nil {
 		return false
 	}
 	if r.State == saga.Failed && wt.lastFailed.Generation < r.Generation && r.Generation <= wt.generation {
 		wt.lastFailed, changed = r, true
 	}
-	known := wt.sagas[d.Name]
-	if r.Owner != wt.service || r.Kind == service.WorkCollect || known.version >= d.Version {
+	if r.Owner != wt.service || r.Kind == service.WorkCollect {
 		return false
 	}
-	if relevant := r.Generation == wt.generation || wt.affectsSaga(r, known.exists); !relevant {
+	if _, tracked := wt.sagas[d.Name]; r.Generation != wt.generation && !wt.affectsSaga(r, tracked) {
 		return changed
 	}
-	wt.sagas[d.Name] = versioned[saga.Record]{value: r, version: d.Version, exists: true}
+	wt.sagas[d.Name] = r
 	return true
 }
 
@@ -241,20 +220,16 @@ func (wt *watcher) affectsSaga(r saga.Record, alreadyTracked bool) bool {
 
 // currentSaga returns the newest saga that applies the watched change, if any.
 func (wt *watcher) currentSaga() (saga.Record, bool) {
-	var newest, matching versioned[saga.Record]
-	for _, h := range wt.sagas {
-		if !newest.exists || h.value.Compare(newest.value) > 0 {
-			newest = h
-		}
-		if h.value.Kind == wt.kind && (!matching.exists || h.value.Compare(matching.value) > 0) {
-			matching = h
-		}
-	}
+	all := slices.Collect(maps.Values(wt.sagas))
+	candidates := slices.DeleteFunc(slices.Clone(all), func(r saga.Record) bool { return r.Kind != wt.kind })
 	// A service without traffic must finish its first deploy before any other kind of change.
-	if wt.kind == "" || wt.watchesPauseResumeOrAbort() || !matching.exists && len(wt.catalog.value.Traffic) == 0 {
-		return newest.value, newest.exists
+	if wt.kind == "" || wt.watchesPauseResumeOrAbort() || len(candidates) == 0 && len(wt.catalog.Value.Traffic) == 0 {
+		candidates = all
 	}
-	return matching.value, matching.exists
+	if len(candidates) == 0 {
+		return saga.Record{}, false
+	}
+	return slices.MaxFunc(candidates, saga.Record.Compare), true
 }
 
 // sendProgress sends any new progress and reports whether the change has finished.

@@ -2,7 +2,7 @@ package state
 
 import (
 	"context"
-	"encoding/json"
+	"slices"
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/job"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
@@ -11,7 +11,7 @@ import (
 )
 
 // This file lists the templates and placements of all workload kinds: services, worker pools
-// and jobs. Its subpackages define the kinds.
+// and jobs.
 
 // Definition is the template that a workload's next revision or run will use.
 type Definition struct {
@@ -54,16 +54,11 @@ func WorkloadRevisions(ctx context.Context, st store.Store, name string) ([]serv
 	if name != "" {
 		revisionPrefix, runPrefix = name+"-", name+"/"
 	}
-	listed, err := records.List(ctx, st, service.KindRevision, revisionPrefix)
+	revisions, err := records.List(ctx, st, service.KindRevision, revisionPrefix)
 	if err != nil {
 		return nil, err
 	}
-	var revisions []service.Revision
-	for _, r := range listed {
-		if name == "" || r.Service == name {
-			revisions = append(revisions, r)
-		}
-	}
+	revisions = slices.DeleteFunc(revisions, func(r service.Revision) bool { return name != "" && r.Service != name })
 	runs, err := records.List(ctx, st, job.KindRun, runPrefix)
 	return appendRuns(revisions, runs), err
 }
@@ -82,23 +77,18 @@ func appendRuns(revisions []service.Revision, runs []job.Run) []service.Revision
 func Artifacts(d store.Document) []string {
 	switch d.Kind {
 	case service.KindDesired.Name:
-		return decodeWorkload[service.Desired](d).Template.Artifacts()
+		desired, _ := service.KindDesired.Decode(d.Body)
+		return desired.Template.Artifacts()
 	case service.KindRevision.Name:
-		return decodeWorkload[service.Revision](d).Template.Artifacts()
+		r, _ := service.KindRevision.Decode(d.Body)
+		return r.Template.Artifacts()
 	case job.KindJob.Name:
-		return decodeWorkload[job.Job](d).Spec.Template.Artifacts()
+		j, _ := job.KindJob.Decode(d.Body)
+		return j.Spec.Template.Artifacts()
 	case job.KindRun.Name:
-		if run := decodeWorkload[job.Run](d); run.Phase != job.Finished {
+		if run, _ := job.KindRun.Decode(d.Body); run.Phase != job.Finished {
 			return run.Revision().Template.Artifacts()
 		}
 	}
 	return nil
-}
-
-func decodeWorkload[T any](d store.Document) T {
-	var value, zero T
-	if json.Unmarshal(d.Body, &value) != nil {
-		return zero
-	}
-	return value
 }
