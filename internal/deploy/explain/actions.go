@@ -24,20 +24,20 @@ func (e *explainer) actions() (out alert.List) {
 			out = append(out, e.restartAdvice(rev.Value)...)
 		}
 	}
-	r, busy := e.currentSaga()
+	r := e.current
 	switch {
 	case d.Paused:
 		out.Add("Paused", "The rollout is paused. Run `fairlead rollout resume {service}` or `fairlead abort {service}`.", name)
-	case busy && r.State == saga.Compensating && r.Effects["undo"] != "":
+	case e.busy && r.State == saga.Compensating && r.Effects["undo"] != "":
 		out.Add("RollbackBlocked", "Cannot roll back: {error}. Instances that may receive requests keep running. "+
 			"Next retry: {retry_at}.", r.Effects["undo"], r.RetryAt)
-	case busy && r.State == saga.Waiting:
+	case e.busy && r.State == saga.Waiting:
 		out.Add("Retrying", "The operation is retried automatically. To stop it, run `fairlead abort {service}`.", name)
 	}
 	if release, failed := e.stored.Operations().FailedRelease(); failed {
 		out.Add("ReleaseFailed", service.FailedReleaseHint("{service}", release.Code), name)
 	}
-	if busy && r.FailedStep == "ready" {
+	if e.busy && r.FailedStep == "ready" {
 		out.Add("NotReady", "The instances did not become ready. Run `fairlead logs {service}`.", name)
 	}
 	for _, g := range e.cluster.Gateways {

@@ -14,14 +14,14 @@ import (
 
 // nextStepLines describes what the control plane will do next, if anything.
 func (e *explainer) nextStepLines() (out alert.List) {
-	r, busy := e.currentSaga()
+	r := e.current
 	switch {
-	case busy && r.State == saga.Running && r.PauseReason == "" && e.nextWork.Kind == r.Kind: // shown under "rollout"
+	case e.busy && r.State == saga.Running && r.PauseReason == "" && e.nextWork.Kind == r.Kind: // shown under "rollout"
 	case e.nextWork.Kind != service.WorkNone && e.nextWork.Kind != service.WorkNeedsOperator:
 		out.Add("NextOperation", "Next: {kind}, because {cause}.", e.nextWork.Kind, e.nextWork.Reason)
-	case busy && r.State == saga.Waiting:
+	case e.busy && r.State == saga.Waiting:
 		out.Add("NextRetry", "Next: retry {kind} at {retry_at}.", r.Kind, r.RetryAt)
-	case busy && r.PauseReason != "":
+	case e.busy && r.PauseReason != "":
 		out.Add("AwaitingResume", "Next: wait for the rollout to be resumed.")
 	case e.stored.Routes.Value.Withheld:
 		out.Add("AwaitingRestore", "Next: publish the restored routes when their instances are ready.")
@@ -77,14 +77,14 @@ func (e *explainer) routeDifferences() (out alert.List) {
 	differ := func(reason alert.Reason, effect string) {
 		out.Add(reason, "The routes ({routes}) differ from the last successful rollout ({catalog}). "+effect, service.RouteText(published), service.RouteText(want))
 	}
-	switch r, busy := e.currentSaga(); {
+	switch r := e.current; {
 	case e.stored.Routes.Value.Withheld:
 		out.Add("RestorePending", "The restored routes ({routes}) are not ready. Clients keep using the running instances. "+
 			"If this lasts, check `fairlead logs {service}` or deploy again.", service.RouteText(published), e.stored.Service)
 	case routing.SameRouting(published, want) || len(published.Splits)+len(want.Splits) == 0:
-	case busy && r.State == saga.Compensating:
+	case e.busy && r.State == saga.Compensating:
 		differ("RoutesRollingBack", "They will be reverted before the new instances stop.")
-	case busy && r.State != saga.Waiting:
+	case e.busy && r.State != saga.Waiting:
 		differ("RoutesChanging", "A rollout is in progress; they are reverted if it fails.")
 	case e.nextWork.Kind == service.WorkRepairRoutes:
 		differ("RoutesRepairPending", "That rollout's routes will be republished.")

@@ -70,6 +70,8 @@ type explainer struct {
 	nextWork        service.Work              // the controller's next action
 	reach           service.Reachability      // revisions that may still receive requests
 	openSagas       []saga.Record             // unfinished sagas
+	current         saga.Record               // the first of them that does not clean up revisions
+	busy            bool                      // current is set
 	strandedCredits []service.StrandedCredits // credits held by disconnected gateways
 	needsOperator   alert.List                // why no work can be planned, unless an alert says so
 	blockers        alert.List                // the problems that are not symptoms, or else needsOperator
@@ -89,6 +91,9 @@ func newExplainer(input Input) *explainer {
 			e.openSagas = append(e.openSagas, r.Value)
 		}
 	}
+	if i := slices.IndexFunc(e.openSagas, func(r saga.Record) bool { return r.Kind != service.WorkCollect }); i >= 0 {
+		e.current, e.busy = e.openSagas[i], true
+	}
 	revisions := make([]service.Revision, len(e.stored.Revisions))
 	for i, r := range e.stored.Revisions {
 		revisions[i] = r.Value
@@ -106,19 +111,8 @@ func newExplainer(input Input) *explainer {
 	return e
 }
 
-// currentSaga returns the service's unfinished saga, if any. It ignores sagas that clean up
-// revisions.
-func (e *explainer) currentSaga() (saga.Record, bool) {
-	i := slices.IndexFunc(e.openSagas, func(r saga.Record) bool { return r.Kind != service.WorkCollect })
-	if i < 0 {
-		return saga.Record{}, false
-	}
-	return e.openSagas[i], true
-}
-
 // summary returns the report's headline, which describes the service's most severe condition.
 func (e *explainer) summary() alert.Alert {
-	r, busy := e.currentSaga()
 	failed, blocked := e.stored.Operations().FailedRelease()
 	behind := slices.IndexFunc(e.cluster.Gateways, service.KnownGateway.Stale)
 	a := e.idleSummary()
@@ -135,8 +129,8 @@ func (e *explainer) summary() alert.Alert {
 		return alert.New("Restoring", "Restoring from a backup. Gateways and clients use cached routes and endpoints.")
 	case e.stored.Routes.Value.Queueing():
 		return e.describeRequestQueues()[0].Append(" {cause}", e.queueCauses()[0].Message)
-	case busy:
-		a = describeSagaState(r)
+	case e.busy:
+		a = describeSagaState(e.current)
 	case len(e.Problems) > 0:
 		return e.Problems[0]
 	case blocked:

@@ -36,8 +36,7 @@ func (e *explainer) queueCauses() (out alert.List) {
 		to = slices.MaxFunc(splits, func(a, b routing.Split) int { return a.Percent - b.Percent }).Revision
 	}
 	r := e.stored.Revision(to).Value
-	op, _ := e.currentSaga()
-	deadline, err := time.Parse(time.RFC3339, op.Effects[service.EffectQueueUntil])
+	deadline, err := time.Parse(time.RFC3339, e.current.Effects[service.EffectQueueUntil])
 	for _, p := range append(e.stored.OtherProcesses(to, e.cluster), e.displacedProcesses(r)...) {
 		a := alert.New("AwaitingExit", "Waiting for instance {slot} ({state}) on host {host} to exit.", p.Slot, p.State, p.Host)
 		switch h := e.cluster.Hosts[p.Host]; {

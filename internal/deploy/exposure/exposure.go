@@ -32,18 +32,6 @@ func Normalize(e policy.Exposure) (_ policy.Exposure, err error) {
 	return e, service.CheckRouteSettings(e.Service, e.HostNames, e.Concurrency, e.RequestTimeout)
 }
 
-// externalRoute returns the route of an external service. As in its view, the only request group is named
-// after the service.
-func externalRoute(e policy.Exposure) routing.Route {
-	return routing.Route{
-		Service:         e.Service,
-		Hosts:           append([]string{naming.LocalHost(e.Service)}, e.HostNames...),
-		Splits:          []routing.Split{{Percent: 100, Group: e.Service, Allowed: []string{routing.AnyRevision}}},
-		Limits:          routing.Limits{FirstByte: e.RequestTimeout, Idempotent: e.Idempotent},
-		ViewConcurrency: e.Concurrency,
-	}
-}
-
 // record is a decoded store record. If it is corrupt, only its version is known.
 type record[T any] struct {
 	service.Doc[T]
@@ -111,7 +99,12 @@ func (ix *Index) ExternalRoute(name string) (routing.Route, bool) {
 	if !e.Value.External {
 		return routing.Route{}, false
 	}
-	r := externalRoute(e.Value)
-	r.Service, r.Sequence, r.Visibility = name, e.Version, ix.Access(&service.Snapshot{Service: name}).Visibility
-	return r, true
+	return routing.Route{
+		Service: name, Sequence: e.Version, Visibility: ix.Access(&service.Snapshot{Service: name}).Visibility,
+		Hosts: append([]string{naming.LocalHost(e.Value.Service)}, e.Value.HostNames...),
+		// As in the service's view, the only request group is named after the service.
+		Splits:          []routing.Split{{Percent: 100, Group: e.Value.Service, Allowed: []string{routing.AnyRevision}}},
+		Limits:          routing.Limits{FirstByte: e.Value.RequestTimeout, Idempotent: e.Value.Idempotent},
+		ViewConcurrency: e.Value.Concurrency,
+	}, true
 }

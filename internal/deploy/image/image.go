@@ -177,49 +177,30 @@ func (t limitManifests) RoundTrip(req *http.Request) (*http.Response, error) {
 
 // classify adds a code, reason and hint to the error of a registry request.
 func classify(err error) error {
-	if _, ok := errors.AsType[*http.MaxBytesError](err); ok {
-		return &errcode.Error{
-			Code: errcode.Invalid, Reason: ReasonTooLarge, Message: fmt.Sprintf("its manifest is larger than %d MiB", maxManifestBytes>>20),
-		}
+	invalid := func(reason, hint, message string) error {
+		return &errcode.Error{Code: errcode.Invalid, Reason: reason, Hint: hint, Message: message}
 	}
-	if errors.Is(err, egress.ErrDenied) {
-		return &errcode.Error{
-			Code: errcode.Invalid, Reason: ReasonAddressDenied, Message: err.Error(),
-			Hint: "the registry, its redirects and its token server must have routable addresses, " +
-				"unless the control plane and hosts list them under --insecure-registry",
-		}
+	_, tooLarge := errors.AsType[*http.MaxBytesError](err)
+	_, untrusted := errors.AsType[*tls.CertificateVerificationError](err)
+	response, answered := errors.AsType[*transport.Error](err)
+	hint := "check the registry's address, and that it is running"
+	switch {
+	case tooLarge:
+		return invalid(ReasonTooLarge, "", fmt.Sprintf("its manifest is larger than %d MiB", maxManifestBytes>>20))
+	case errors.Is(err, egress.ErrDenied):
+		return invalid(ReasonAddressDenied, "the registry, its redirects and its token server must have routable addresses, "+
+			"unless the control plane and hosts list them under --insecure-registry", err.Error())
+	case answered && response.StatusCode == http.StatusNotFound:
+		return invalid(ReasonNotFound, "check the name and tag, and that the image was pushed", "the registry has no such image")
+	case answered && (response.StatusCode == http.StatusUnauthorized || response.StatusCode == http.StatusForbidden):
+		return invalid(ReasonAccessDenied, "--pull-secret must name a secret with this registry's address and a valid password; "+
+			"create or correct it with `fairlead secret set-registry NAME`; a machine's own login needs --share-registry-login",
+			"the registry denied access: the credentials are missing or wrong, or the image does not exist")
+	case untrusted: // a retry would not help
+		return invalid(ReasonUnreachable, "the registry's certificate must match its name, and its CA must be in the system's trust store; "+
+			"restart Fairlead after changing that store", err.Error())
+	case errors.Is(err, http.ErrSchemeMismatch), errors.Is(err, errPlainHTTP):
+		hint = "if the registry has no TLS, start the control plane and hosts with --insecure-registry"
 	}
-	status := 0
-	if response, ok := errors.AsType[*transport.Error](err); ok {
-		status = response.StatusCode
-	}
-	switch status {
-	case http.StatusNotFound:
-		return &errcode.Error{
-			Code: errcode.Invalid, Reason: ReasonNotFound, Message: "the registry has no such image",
-			Hint: "check the name and tag, and that the image was pushed",
-		}
-	case http.StatusUnauthorized, http.StatusForbidden:
-		return &errcode.Error{
-			Code: errcode.Invalid, Reason: ReasonAccessDenied,
-			Message: "the registry denied access: the credentials are missing or wrong, or the image does not exist",
-			Hint: "--pull-secret must name a secret with this registry's address and a valid password; " +
-				"create or correct it with `fairlead secret set-registry NAME`; a machine's own login needs --share-registry-login",
-		}
-	}
-	if _, ok := errors.AsType[*tls.CertificateVerificationError](err); ok { // a retry would not help
-		return &errcode.Error{
-			Code: errcode.Invalid, Reason: ReasonUnreachable, Message: err.Error(),
-			Hint: "the registry's certificate must match its name, and its CA must be in the system's trust store; " +
-				"restart Fairlead after changing that store",
-		}
-	}
-	return &errcode.Error{Code: errcode.Unavailable, Reason: ReasonUnreachable, Message: err.Error(), Hint: unreachableHint(err)}
-}
-
-func unreachableHint(err error) string {
-	if errors.Is(err, http.ErrSchemeMismatch) || errors.Is(err, errPlainHTTP) {
-		return "if the registry has no TLS, start the control plane and hosts with --insecure-registry"
-	}
-	return "check the registry's address, and that it is running"
+	return &errcode.Error{Code: errcode.Unavailable, Reason: ReasonUnreachable, Message: err.Error(), Hint: hint}
 }

@@ -129,9 +129,7 @@ func (m *workerManager) exitedSlots(r job.Run, hosts map[string]fleet.HostState)
 }
 
 func (m *workerManager) remove(ctx context.Context, r runDoc, leaving []service.Slot) error {
-	r.Value.Workers.Leaving = slices.DeleteFunc(slices.Clone(r.Value.Workers.Leaving), func(s service.Slot) bool {
-		return slices.Contains(leaving, s)
-	})
+	r.Value.Workers.Leaving = service.SlotsExcept(r.Value.Workers.Leaving, leaving)
 	return m.saveRun(ctx, r)
 }
 

@@ -114,10 +114,8 @@ func (r *report) decodeStruct(parent string, n *yaml.Node, v reflect.Value) {
 		r.lines[path] = value.Line
 		field := v.FieldByIndex(f.Index)
 		r.decode(path, &value, field)
-		if enum := f.Tag.Get("enum"); enum != "" && !field.IsZero() {
-			if text := fmt.Sprint(reflect.Indirect(field)); !hasWord(enum, text) {
-				r.add(Unsupported, path, "%q is not supported; use %s", text, strings.ReplaceAll(enum, " ", " or "))
-			}
+		if enum := f.Tag.Get("enum"); enum != "" && !field.IsZero() && !hasWord(enum, field.String()) {
+			r.add(Unsupported, path, "%q is not supported; use %s", field.String(), strings.ReplaceAll(enum, " ", " or "))
 		}
 	}
 	for name, value := range values {

@@ -236,11 +236,8 @@ func envText(env map[string]string) string {
 func trafficText(targets []*fairleadv1.TrafficTarget) string {
 	var out []string
 	for _, t := range targets {
-		text := fmt.Sprintf("%s %d%%", cmp.Or(t.GetRevision(), "latest"), t.GetPercent())
-		if t.GetTag() != "" {
-			text += " (tag " + t.GetTag() + ")"
-		}
-		out = append(out, text)
+		tag := emptyIf(" (tag "+t.GetTag()+")", t.GetTag() == "")
+		out = append(out, fmt.Sprintf("%s %d%%%s", cmp.Or(t.GetRevision(), "latest"), t.GetPercent(), tag))
 	}
 	return strings.Join(out, ", ")
 }

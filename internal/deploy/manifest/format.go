@@ -6,8 +6,8 @@ import (
 )
 
 // The types in this file define the manifest format. The decoder, the encoder and the JSON Schema
-// all derive from them. The tag "yaml" names a field, "doc" describes it, "enum" lists its allowed
-// values, "required" makes it mandatory, and "single" limits a list to one element in the schema.
+// all derive from them. The tag "yaml" names a field, "doc" describes it, "enum" lists the values that
+// a text may have, "required" makes it mandatory, and "single" limits a list to one element in the schema.
 
 // foreignFields lists, separated by spaces, the Kubernetes fields that a type does not implement.
 type foreignFields struct {

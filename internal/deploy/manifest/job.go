@@ -12,7 +12,6 @@ import (
 
 	"go.yaml.in/yaml/v3"
 	"google.golang.org/protobuf/proto"
-	"google.golang.org/protobuf/types/known/durationpb"
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
@@ -57,9 +56,7 @@ func (f *File) addJob(r *report, n *yaml.Node) {
 	if task.MaxRetries != nil {
 		spec.MaxRetries = new(wire.ClampInt32(*task.MaxRetries))
 	}
-	if task.Timeout != 0 {
-		spec.TaskTimeout = durationpb.New(task.Timeout.duration())
-	}
+	spec.TaskTimeout = wire.DurationProto(task.Timeout.duration())
 	checkSettings(r, executionPath, spec)
 	takeJobAnnotations(r, doc.Metadata.Annotations, spec)
 	checkSettings(r, "metadata.annotations", spec)

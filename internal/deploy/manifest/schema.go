@@ -52,9 +52,6 @@ func typeSchema(t reflect.Type, definitions schema) schema {
 		}
 		return typeSchema(t.Elem(), definitions)
 	case reflect.Struct:
-		if t.Name() == "" {
-			return objectSchema(t, definitions)
-		}
 		return define(t.Name(), objectSchema(t, definitions))
 	case reflect.Map:
 		return schema{"type": orNull("object"), "additionalProperties": typeSchema(t.Elem(), definitions)}
@@ -117,11 +114,7 @@ func objectSchema(t reflect.Type, definitions schema) schema {
 
 func enumValues(f reflect.StructField) (values []any) {
 	for word := range strings.FieldsSeq(f.Tag.Get("enum")) {
-		if f.Type.Kind() == reflect.String {
-			values = append(values, word)
-		} else {
-			values = append(values, json.RawMessage(word))
-		}
+		values = append(values, word)
 	}
 	if f.Tag.Get("required") == "" {
 		values = append(values, "", nil)

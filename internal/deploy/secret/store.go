@@ -28,7 +28,6 @@ var (
 	kindValues = kind.Define(kind.Of[valuesRecord]{Name: "secretvalue", Uncached: true}) // by NAME@VERSION
 )
 
-// Kinds of store records.
 // kindUse is an empty record, by name, that is rewritten whenever a service starts to use the
 // secret. Deletions are conditional on it. It is separate from the secret's own record so that
 // concurrent deploys do not conflict with each other.
@@ -247,7 +246,7 @@ func (s *Secret) deleteVersions(tx *records.Tx, match func(number int) bool) {
 	var kept []Version
 	for _, v := range s.Versions {
 		if match(v.Number) {
-			tx.Add(store.Write{Key: valuesKey(s.Name, v.Number), Delete: true, Unconditional: true})
+			tx.Add(records.Removal(kindValues, valuesKey(s.Name, v.Number).Name))
 		} else {
 			kept = append(kept, v)
 		}

@@ -1,10 +1,9 @@
 package workloadpb
 
 import (
-	"google.golang.org/protobuf/types/known/durationpb"
-
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/deploy/job"
+	"github.com/fairlead-platform/fairlead/internal/schema/wire"
 )
 
 // This file converts job definitions to and from protobuf messages.
@@ -32,10 +31,7 @@ func JobSpecProto(s job.Spec) *fairleadv1.JobSpec {
 	out := &fairleadv1.JobSpec{
 		Template: TemplateProto(s.Template), Tasks: int32(s.Tasks), Parallelism: int32(s.Parallelism),
 		MaxRetries: new(int32(s.MaxRetries)), QueueMode: string(s.QueueMode), HistoryLimit: int32(s.HistoryLimit),
-		Labels: s.Labels, Annotations: s.Annotations,
-	}
-	if s.TaskTimeout != 0 {
-		out.TaskTimeout = durationpb.New(s.TaskTimeout)
+		Labels: s.Labels, Annotations: s.Annotations, TaskTimeout: wire.DurationProto(s.TaskTimeout),
 	}
 	if c := s.Schedule; c.Cron != "" {
 		out.Schedule = &fairleadv1.JobSchedule{

@@ -13,6 +13,10 @@ import (
 // TemplateProto converts a template to its protobuf form.
 func TemplateProto(t service.Template) *pb.Template {
 	c, r, md := t.Container, t.Resources, t.Metadata
+	var volumes []*pb.VolumeMount
+	for _, v := range c.Volumes {
+		volumes = append(volumes, &pb.VolumeMount{Name: v.Name, Path: v.Path, SubPath: v.SubPath, ReadOnly: v.ReadOnly, Shared: v.Shared})
+	}
 	p := &pb.Template{
 		Kind: string(t.Kind), Queue: t.Queue,
 		Command: t.Command, Artifact: t.Artifact, Source: t.Source, Env: t.Env, Dir: t.Dir,
@@ -24,7 +28,7 @@ func TemplateProto(t service.Template) *pb.Template {
 		Container: omitEmpty(&pb.Container{
 			Image: c.Image, Digest: c.Digest, PullSecret: c.PullSecret, Args: c.Args, Port: wire.ClampInt32(c.Port),
 			EmptyDirs: c.EmptyDirs, ReadOnlyRoot: c.ReadOnlyRoot, RunAsNonRoot: c.RunAsNonRoot,
-			DropCapabilities: c.DropCapabilities, ReadOnlyDirs: c.ReadOnlyDirs, Volumes: volumesProto(c.Volumes),
+			DropCapabilities: c.DropCapabilities, ReadOnlyDirs: c.ReadOnlyDirs, Volumes: volumes,
 		}),
 		Resources: omitEmpty(&pb.Resources{
 			MemoryBytes: r.MemoryBytes, MemoryRequestBytes: r.MemoryRequestBytes,
@@ -66,7 +70,7 @@ func TemplateFromProto(p *pb.Template) service.Template {
 			Image: c.GetImage(), Digest: c.GetDigest(), PullSecret: c.GetPullSecret(), Args: c.GetArgs(),
 			Port: int(c.GetPort()), EmptyDirs: c.GetEmptyDirs(), ReadOnlyRoot: c.GetReadOnlyRoot(),
 			RunAsNonRoot: c.GetRunAsNonRoot(), DropCapabilities: c.GetDropCapabilities(),
-			ReadOnlyDirs: c.GetReadOnlyDirs(), Volumes: volumesFromProto(c.GetVolumes()),
+			ReadOnlyDirs: c.GetReadOnlyDirs(),
 		},
 		Resources: service.Resources{
 			MemoryBytes: r.GetMemoryBytes(), MemoryRequestBytes: r.GetMemoryRequestBytes(),
@@ -84,23 +88,12 @@ func TemplateFromProto(p *pb.Template) service.Template {
 			Optional: s.GetOptional(), Version: int(s.GetVersion()), ResolvedVersion: int(s.GetResolvedVersion()),
 		})
 	}
-	return t
-}
-
-func volumesProto(volumes []service.VolumeMount) (out []*pb.VolumeMount) {
-	for _, v := range volumes {
-		out = append(out, &pb.VolumeMount{Name: v.Name, Path: v.Path, SubPath: v.SubPath, ReadOnly: v.ReadOnly, Shared: v.Shared})
-	}
-	return out
-}
-
-func volumesFromProto(volumes []*pb.VolumeMount) (out []service.VolumeMount) {
-	for _, v := range volumes {
-		out = append(out, service.VolumeMount{
+	for _, v := range c.GetVolumes() {
+		t.Container.Volumes = append(t.Container.Volumes, service.VolumeMount{
 			Name: v.GetName(), Path: v.GetPath(), SubPath: v.GetSubPath(), ReadOnly: v.GetReadOnly(), Shared: v.GetShared(),
 		})
 	}
-	return out
+	return t
 }
 
 // AutoscalingProto converts autoscaling settings to their protobuf form. It returns nil for a fixed count.
