@@ -269,8 +269,11 @@ func (r *Run) SetEffect(name, value string) {
 	r.Record.Effects[name] = value
 }
 
-// Checkpoint commits the record and the staged writes in the middle of a step.
-func (r *Run) Checkpoint(ctx context.Context) error { return r.engine.save(ctx, r) }
+// Checkpoint commits the record, the staged writes and the given ones in the middle of a step.
+func (r *Run) Checkpoint(ctx context.Context, writes ...any) error {
+	r.Stage(writes...)
+	return r.engine.save(ctx, r)
+}
 
 // Interrupted returns an error wrapping ErrSuperseded or ErrAborted if the run must stop.
 func (r *Run) Interrupted() error {
