@@ -83,10 +83,7 @@ func (w *Writer) tryDeploy(ctx context.Context, r Request, d Deployment) (Result
 	if err := setTraffic(&c.newState, d, revisions); err != nil {
 		return Result{}, err
 	}
-	if err := c.newState.Template.CheckReadyTimeout(w.MinReady); err != nil {
-		return Result{}, err
-	}
-	if err := c.newState.CheckExclusive(catalog, revisions); err != nil {
+	if err := cmp.Or(c.newState.Template.CheckReadyTimeout(w.MinReady), c.newState.CheckExclusive(catalog, revisions)); err != nil {
 		return Result{}, err
 	}
 	if err := w.checkUploaded(ctx, r, c.newState.Template); err != nil {
@@ -138,7 +135,6 @@ func (w *Writer) startChange(ctx context.Context, name string, expectedGeneratio
 	if err != nil {
 		return change{}, err
 	}
-	hint := fmt.Sprintf("check `fairlead get %s`, then retry", name)
 	switch {
 	case !found && expectedGeneration != 0:
 		return change{}, conflictError(name, store.Document{})
@@ -147,7 +143,7 @@ func (w *Writer) startChange(ctx context.Context, name string, expectedGeneratio
 	case expectedGeneration == 0 && old.Deleted, expectedGeneration == old.Generation:
 		return change{oldState: &old, version: version}, nil
 	}
-	return change{}, generationConflictError(old, hint)
+	return change{}, generationConflictError(old, fmt.Sprintf("check `fairlead get %s`, then retry", name))
 }
 
 // setTraffic replaces the traffic split in newState if the deployment specifies one.

@@ -95,8 +95,8 @@ func (w *Writer) commit(ctx context.Context, c *change) error {
 	c.Essential = c.newState.Deleted || c.oldState != nil && !c.oldState.Deleted // any change may be a recovery
 	created := !c.newState.Deleted && (c.oldState == nil || c.oldState.Deleted)
 	var allocation records.Tx
+	var err error
 	if created {
-		var err error
 		if c.newState.UserNumber, err = w.allocateUserNumber(ctx, &allocation, name, c.newState.By); err != nil {
 			return err
 		}
@@ -105,7 +105,6 @@ func (w *Writer) commit(ctx context.Context, c *change) error {
 	}
 	records.Put(&c.Tx, service.KindDesired, name, c.version, c.newState) // first, so that its conflict is the one reported
 	c.Add(allocation.Writes...)
-	var err error
 	if created && c.oldState == nil {
 		err = ownership.Claim(ctx, w.Store, &c.Tx, name, ownership.Host)
 	} else if created {
@@ -114,17 +113,15 @@ func (w *Writer) commit(ctx context.Context, c *change) error {
 	if err != nil {
 		return err
 	}
-	if !c.newState.Deleted {
-		for _, host := range c.newState.HostNames {
-			if err := w.claimHostName(ctx, c, host); err != nil {
-				return err
-			}
-		}
-	}
-	reason := alert.Reason("ChangeRequested")
+	reason, hostNames := alert.Reason("ChangeRequested"), c.newState.HostNames
 	if c.newState.Deleted {
-		reason = "DeleteRequested"
+		reason, hostNames = "DeleteRequested", nil
 		c.Add(ownership.DeleteExport(name))
+	}
+	for _, host := range hostNames {
+		if err := w.claimHostName(ctx, c, host); err != nil {
+			return err
+		}
 	}
 	addEvent(&c.Tx, alert.Event{
 		Service: name, At: c.newState.At, Generation: c.newState.Generation,
@@ -222,14 +219,12 @@ func (w *Writer) commitWithQueue(ctx context.Context, c *change) error {
 	if err := w.claimVolumes(ctx, &c.Tx, c.newState.Service, before, c.newState.Template); err != nil {
 		return err
 	}
-	queue := c.newState.Template.Queue
-	if queue == "" || before.Queue == queue {
-		return w.commit(ctx, c)
-	}
-	w.queueUse.RLock()
-	defer w.queueUse.RUnlock()
-	if err := w.EnsureQueue(ctx, queue); err != nil {
-		return err
+	if queue := c.newState.Template.Queue; queue != "" && queue != before.Queue {
+		w.queueUse.RLock()
+		defer w.queueUse.RUnlock()
+		if err := w.EnsureQueue(ctx, queue); err != nil {
+			return err
+		}
 	}
 	return w.commit(ctx, c)
 }
