@@ -84,7 +84,7 @@ func (c *Controller) AllServiceAlerts(only string) (map[string][]alert.Alert, []
 				t.alertFree.add(s, w)
 			}
 		}
-		alerts = slices.Concat(alerts, c.scalingAlerts(s.Service), t.cluster.rollouts.alerts(s, func() *service.ClusterState { return w.ClusterState }))
+		alerts = slices.Concat(alerts, c.scalingAlerts(s.Service), t.cluster.rollouts.alerts(s, w.ClusterState))
 		if message := cmp.Or(c.NeedsOperator(s.Service), s.Catalog.Value.NeedsOperator); message != "" {
 			alerts = append(alerts, alert.Alert{Reason: ReasonNeedsOperator, Message: message, Details: details{"service": s.Service}})
 		}
@@ -194,7 +194,7 @@ func gatewayAlerts(cache *storeCache, w *service.ClusterState) (out alert.List) 
 // hostAlerts returns alerts for revoked, unreachable and partitioned hosts, and the number that are
 // unreachable. termAge is the time since this replica became the leader.
 func hostAlerts(cache *storeCache, w *service.ClusterState, termAge time.Duration) (out alert.List, unreachable int) {
-	for _, name := range cache.hostNames() {
+	for name := range cache.hostRecords() {
 		absent := termAge
 		if h, seen := w.Hosts[name]; seen {
 			absent = min(absent, h.SinceLastSeen)

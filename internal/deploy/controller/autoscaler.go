@@ -42,15 +42,8 @@ type scalingTask struct {
 }
 
 func (a *autoscaler) run(ctx context.Context) {
-	tick := time.NewTicker(autoscaleInterval)
-	defer tick.Stop()
-	for {
-		select {
-		case <-tick.C:
-			a.scaleAll(ctx)
-		case <-ctx.Done():
-			return
-		}
+	for retry.Sleep(ctx, autoscaleInterval) {
+		a.scaleAll(ctx)
 	}
 }
 
@@ -62,7 +55,7 @@ func (a *autoscaler) scaleAll(ctx context.Context) {
 		if !s.Scaling().Autoscaled() {
 			continue
 		}
-		demand := a.cluster.demand.measure(s)
+		demand := a.cluster.Demand(s)
 		a.cluster.idle.observe(s.Service, demand)
 		for _, rev := range s.ActiveRevisions() {
 			active[rev.Value.UID] = true
@@ -118,8 +111,8 @@ func (st *scalingStatus) applyLimits(s *service.Snapshot, rev service.Revision, 
 		if limit := max(rev.In(cs).GrowthLimit(), st.current); st.Count > limit {
 			st.Count, st.Reason = limit, reasonInstancesCrashing
 		}
-		if _, n, err := rev.ResizeToFit(st.Count, cs); err != nil {
-			st.Count, st.Reason, st.shortage = max(n, st.current), reasonNoCapacity, err
+		if placed, err := rev.Resize(st.Count, cs); err != nil {
+			st.Count, st.Reason, st.shortage = max(len(placed.SlotsStayingInPlace(cs)), st.current), reasonNoCapacity, err
 		}
 	}
 }
@@ -159,7 +152,7 @@ func awaitsReplacement(rev service.Revision, cs *service.ClusterState) bool {
 
 // needsResize reports whether rev can be brought closer to n instances on usable hosts.
 func needsResize(rev service.Revision, n int, cs *service.ClusterState) bool {
-	placed, _, _ := rev.ResizeToFit(n, cs)
+	placed, _ := rev.Resize(n, cs)
 	return placed.NextIndex > rev.NextIndex
 }
 
@@ -188,11 +181,9 @@ func (a *autoscaler) start(ctx context.Context, rev service.Revision, kind strin
 
 // report logs the error of a task, and reports whether it was an unexpected one.
 func (a *autoscaler) report(ctx context.Context, rev service.Revision, kind string, err error) bool {
-	if err == nil || ctx.Err() != nil || errors.Is(err, saga.ErrStale) || errors.Is(err, leader.ErrDeposed) {
-		return false
-	}
-	a.log.Warn("autoscaling failed", "service", rev.Service, "revision", rev.Name, "task", kind, "error", err)
-	return true
+	err = ignoreError(err, saga.ErrStale, leader.ErrDeposed)
+	a.warn(ctx, err, "autoscaling failed", "service", rev.Service, "revision", rev.Name, "task", kind)
+	return err != nil
 }
 
 // resizer carries out the autoscaler's decisions for one service.
@@ -204,19 +195,12 @@ func (r *resizer) resize(ctx context.Context, s *service.Snapshot, doc service.D
 	cs := r.op.clusterState()
 	doc.Value.AutoscaledCount = st.Count
 	if s.Scaling().AutoscalerPlaces(doc.Value) || st.Count == 0 { // otherwise a scale saga applies the count
-		doc.Value, _, _ = doc.Value.ResizeToFit(st.Count, cs)
+		doc.Value, _ = doc.Value.Resize(st.Count, cs) // as many as fit
 	}
-	staged := []any{
-		putRevision(doc), requireUnchanged(service.KindDesired, s.Service, s.Desired),
-		requireUnchanged(service.KindCatalog, s.Service, s.Catalog),
-	}
-	release, err := r.op.cluster.reserveMemory(ctx, s, staged)
-	if err != nil {
-		return doc.Value, err
-	}
-	defer release()
 	r.op.timers.markScaled(doc.Value.Name)
-	if err := r.op.commit(ctx, staged...); err != nil {
+	_, err := r.op.commitPlacement(ctx, s, putRevision(doc),
+		requireUnchanged(service.KindDesired, s.Service, s.Desired), requireUnchanged(service.KindCatalog, s.Service, s.Catalog))
+	if err != nil {
 		return doc.Value, err
 	}
 	if st.Count != st.current {

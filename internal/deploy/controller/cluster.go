@@ -12,8 +12,6 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
-	"github.com/fairlead-platform/fairlead/internal/schema/alert"
-	"github.com/fairlead-platform/fairlead/internal/schema/federation"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
 	"github.com/fairlead-platform/fairlead/internal/schema/routing"
 )
@@ -21,17 +19,17 @@ import (
 // cluster combines the stored lists of hosts and gateways with their live state and instance health.
 type cluster struct {
 	*shared
-	tracker    *hostTracker
-	demand     demandMeter
-	rollouts   *rolloutObserver
-	federation *federation.Holder
-	failures   service.FailureLog
+	tracker  *hostTracker
+	rollouts *rolloutObserver
+	failures service.FailureLog
 
 	termStart time.Time           // when this replica had loaded the store as the leader
 	placing   *semaphore.Weighted // held while committing a placement that reserves memory
-	kills     killCounters
 	commands  commandWindow
 	waits     waitPacer
+	// teardownKills counts, in an *atomic.Int64, the forced kills of each service that is being deleted,
+	// because its events are erased.
+	teardownKills sync.Map
 	// gatewaySeen is the time from termStart until a gateway was last seen to be reachable.
 	gatewaySeen atomic.Int64
 	idle        idleClocks
@@ -51,7 +49,7 @@ func (c *cluster) unhealthyHosts() map[string]string {
 
 func (c *cluster) newObserver() *observer {
 	sequence, table := c.cache.lastSequence(), c.tracker.current()
-	o := &observer{cluster: c, timers: c.timers, table: table, reports: c.tracker.index.stableReports()}
+	o := &observer{cluster: c, timers: c.timers, table: table, reports: map[string]*service.Reports{}}
 	o.state = service.ClusterState{
 		Observer: o, Now: time.Now(), Hosts: table.hosts, Expired: table.expired, Retired: table.retired, Draining: table.draining,
 		Revoked: table.revoked, MassOutage: table.massOutage, Gateways: c.knownGateways(), GatewayByHost: table.gatewayByHost,
@@ -61,75 +59,75 @@ func (c *cluster) newObserver() *observer {
 	o.assignedSlots, o.reservations = sync.OnceValue(c.cache.usage.assignedSlots), sync.OnceValue(c.cache.usage.copyReservations)
 	o.reconciled = sync.OnceValue(func() error { return c.checkReconciled(&o.state) })
 	o.doubtfulVolumes = sync.OnceValue(func() map[string]string { return c.volumesOfRetiredHosts(table.retired) })
-	o.activatorProblem = c.activatorCheck(o.state.Gateways)
+	if slices.ContainsFunc(o.state.Gateways, func(g service.KnownGateway) bool { return !g.Stale() }) {
+		c.gatewaySeen.Store(int64(o.state.Now.Sub(c.termStart)))
+	}
 	return o
 }
 
 // observer implements [service.Observer] for one state. Its functions remember their results.
 type observer struct {
 	*timers
-	cluster *cluster
-	table   *hostTable
-	state   service.ClusterState
+	*cluster
+	table *hostTable
+	state service.ClusterState
 
-	reports          func(service string) *service.Reports
-	assignedSlots    func() map[string]int
-	reservations     func() *service.Reservations
-	reconciled       func() error
-	doubtfulVolumes  func() map[string]string
-	activatorProblem func(service string) (alert.Alert, bool)
+	assignedSlots   func() map[string]int
+	reservations    func() *service.Reservations
+	reconciled      func() error
+	doubtfulVolumes func() map[string]string
+
+	reportsMu sync.Mutex
+	reports   map[string]*service.Reports // by service
 }
 
-func (o *observer) Reports(name string) *service.Reports { return o.reports(name) }
-func (o *observer) LatestReport(host string) fleet.HostState {
-	return o.cluster.tracker.index.host(host)
+func (o *observer) Reports(name string) *service.Reports {
+	o.reportsMu.Lock()
+	defer o.reportsMu.Unlock()
+	if o.reports[name] == nil {
+		o.reports[name] = o.tracker.index.reports(name)
+	}
+	return o.reports[name]
 }
-func (o *observer) AssignedSlots() map[string]int             { return o.assignedSlots() }
-func (o *observer) Reservations() *service.Reservations       { return o.reservations() }
-func (o *observer) CheckReconciled() error                    { return o.reconciled() }
-func (o *observer) DoubtfulVolumes() map[string]string        { return o.doubtfulVolumes() }
-func (o *observer) Demand(s *service.Snapshot) service.Demand { return o.cluster.demand.measure(s) }
 
-func (o *observer) Busy(r service.Revision) []string { return o.cluster.demand.busy(r) }
-
-func (o *observer) IdleFor(name string) time.Duration { return o.cluster.idleFor(name) }
-
-func (o *observer) ActivatorProblem(name string) (alert.Alert, bool) { return o.activatorProblem(name) }
-
-func (o *observer) CannotResumeReason(r saga.Record) string { return cannotResumeReason(r) }
+func (o *observer) LatestReport(host string) fleet.HostState { return o.tracker.index.host(host) }
+func (o *observer) AssignedSlots() map[string]int            { return o.assignedSlots() }
+func (o *observer) Reservations() *service.Reservations      { return o.reservations() }
+func (o *observer) CheckReconciled() error                   { return o.reconciled() }
+func (o *observer) DoubtfulVolumes() map[string]string       { return o.doubtfulVolumes() }
 
 func (o *observer) Ejected(name, instance string) bool {
-	v := o.cluster.verdicts.Lookup(name, instance)
+	v := o.verdicts.Lookup(name, instance)
 	return v.WasReady && !v.Ready && !v.Standby || v.Overridden
 }
 
 func (o *observer) Overridden(name, instance string) bool {
-	return o.cluster.verdicts.Lookup(name, instance).Overridden
+	return o.verdicts.Lookup(name, instance).Overridden
 }
 
 func (o *observer) Unverified(name, instance string) bool {
-	v := o.cluster.verdicts.Lookup(name, instance)
+	v := o.verdicts.Lookup(name, instance)
 	return !v.Ready || v.NoEvidence
 }
 
 func (o *observer) UnhealthyReason(host string) string {
-	return o.cluster.tracker.unhealthyHosts(o.table, &o.state)[host]
+	return o.tracker.unhealthyHosts(o.table, &o.state)[host]
 }
 
 func (o *observer) Shortage(name string) error {
-	return o.cluster.cache.snapshot(name).Scaling().Shortage(&o.state)
+	return o.cache.snapshot(name).Scaling().Shortage(&o.state)
 }
 
 func (o *observer) HostOfVolume(name string) string {
-	return cmp.Or(o.cluster.cache.volume(name).Value.Host, o.table.writtenOn[name])
+	return cmp.Or(o.cache.volume(name).Value.Host, o.table.writtenOn[name])
 }
 
 func (o *observer) StaleCallers(name string, instances []string) routing.StaleCallers {
-	return o.cluster.callers.StaleCallers(name, instances)
+	return o.callers.StaleCallers(name, instances)
 }
 
 func (o *observer) RetryDue(r saga.Record) bool {
-	s, unreachable := o.cluster.cache.snapshot(saga.OwnerOf(r.ID)), 0
+	s, unreachable := o.cache.snapshot(saga.OwnerOf(r.ID)), 0
 	for _, rev := range s.Revisions {
 		for _, slot := range slices.Concat(rev.Value.Slots, rev.Value.Leaving) {
 			if !o.table.hosts[slot.Host].Reachable() && !o.table.retired[slot.Host] {
@@ -141,16 +139,16 @@ func (o *observer) RetryDue(r saga.Record) bool {
 }
 
 func (o *observer) WarmExpired(revision string) bool {
-	return o.UnusedDuration(warmKeyPrefix+revision) >= o.cluster.rollbackWindow
+	return o.UnusedDuration(warmKeyPrefix+revision) >= o.rollbackWindow
 }
 
 func (o *observer) ExitsToRecord(slotKey string, total int) int {
-	return o.unrecordedExits(slotKey, total, o.cluster.tracker.arrivalTimeLeft() > 0)
+	return o.unrecordedExits(slotKey, total, o.tracker.arrivalTimeLeft() > 0)
 }
 
 // zoneLimits returns the zones that are evacuated or in a shift-back.
 func (c *cluster) zoneLimits() service.ZoneLimits {
-	state, _ := c.federation.Get()
+	state, _ := c.cfg.Federation.Get()
 	limits := service.ZoneLimits{}
 	for _, e := range state.Evacuations {
 		if e.Zone != "" {
@@ -168,7 +166,7 @@ func (c *cluster) knownGateways() []service.KnownGateway {
 // unreportedHosts returns the hosts that have not yet sent this leader their list of instances. It
 // considers every host known to the store or a gateway, unless it has shut down or is retired.
 func (c *cluster) unreportedHosts(w *service.ClusterState) []string {
-	names := slices.AppendSeq(c.cache.hostNames(), maps.Keys(w.GatewayByHost))
+	names := slices.AppendSeq(slices.Collect(maps.Keys(c.cache.hostRecords())), maps.Keys(w.GatewayByHost))
 	slices.Sort(names)
 	return slices.DeleteFunc(slices.Compact(names), func(name string) bool {
 		return w.Hosts[name].Reported || w.Hosts[name].Left || w.IsRetired(name)

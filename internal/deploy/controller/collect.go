@@ -24,7 +24,7 @@ func (c *revisionCleanupSaga) definition() saga.Definition {
 	}
 }
 
-func (c *revisionCleanupSaga) stopUnusedInstances(ctx context.Context, r *saga.Run) error {
+func (c *revisionCleanupSaga) stopUnusedInstances(ctx context.Context, r *saga.Run) (err error) {
 	s := c.op.snapshot()
 	name := r.Record.Subject
 	rev := s.Revision(name)
@@ -49,11 +49,9 @@ func (c *revisionCleanupSaga) stopUnusedInstances(ctx context.Context, r *saga.R
 		r.SetDetails(details{"collected": name})
 		return nil
 	}
-	left, err := c.stopper.withdrawAndStop(ctx, r, rev.Value, "instance no longer needed")
-	if err != nil {
+	if rev.Value, err = c.stopper.withdrawAndStop(ctx, r, rev.Value, "instance no longer needed"); err != nil {
 		return err
 	}
-	rev.Value = left
 	r.Stage(putRevision(rev))
 	r.SetText("surplus instances stopped")
 	return nil

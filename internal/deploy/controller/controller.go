@@ -164,13 +164,22 @@ func (c *Controller) Place(ctx context.Context, place func(*service.ClusterState
 	return place(t.cluster.clusterState())
 }
 
-// PendingStops lists the service's instances that will stop once clients no longer use them. It
-// returns nil if this replica is not the leader.
-func (c *Controller) PendingStops(name string) []service.PendingStop {
-	if t := c.term.Load(); t != nil {
-		return t.stops.list(name)
+// PendingStops lists the service's instances that will stop once clients no longer use them, earliest
+// deadline first. It returns nil if this replica is not the leader.
+func (c *Controller) PendingStops(name string) (out []service.PendingStop) {
+	t := c.term.Load()
+	if t == nil {
+		return nil
 	}
-	return nil
+	for key, stop := range t.stops.Range {
+		if key.(stopKey).service == name {
+			out = append(out, stop.(service.PendingStop))
+		}
+	}
+	slices.SortFunc(out, func(a, b service.PendingStop) int {
+		return cmp.Or(a.Until.Compare(b.Until), cmp.Compare(a.Instances[0], b.Instances[0]))
+	})
+	return out
 }
 
 // RoutingStatuses returns the routing status of all stored services and extraServices, sorted by

@@ -22,30 +22,25 @@ type Requests interface {
 	LastRequest(service string) time.Time
 }
 
-// demandMeter measures the demand for services and worker pools.
-type demandMeter struct {
-	cache *storeCache
-	cfg   *Config
-}
-
-// busy implements [service.TrafficObserver.Busy].
-func (m demandMeter) busy(r service.Revision) []string {
+// Busy implements [service.TrafficObserver].
+func (c *cluster) Busy(r service.Revision) []string {
 	switch {
 	case r.Template.HasPort():
-		return m.cfg.BusyInstances(r.Service)
+		return c.cfg.BusyInstances(r.Service)
 	case r.Template.Queue != "":
-		return m.cfg.BusyWorkers(r.Template.Queue)
+		return c.cfg.BusyWorkers(r.Template.Queue)
 	}
 	return nil
 }
 
-func (m demandMeter) measure(s *service.Snapshot) (d service.Demand) {
+// Demand implements [service.TrafficObserver].
+func (c *cluster) Demand(s *service.Snapshot) (d service.Demand) {
 	if !s.Desired.Value.Template.HasPort() {
-		return m.measureBacklog(s)
+		return c.measureBacklog(s)
 	}
-	d.ByRevision, d.Unconfirmed = m.cfg.Requests.Concurrency(s.Service)
-	for _, g := range m.cache.gatewayRecords() {
-		if !m.cfg.Requests.GatewayReporting(g.Name) {
+	d.ByRevision, d.Unconfirmed = c.cfg.Requests.Concurrency(s.Service)
+	for _, g := range c.cache.gatewayRecords() {
+		if !c.cfg.Requests.GatewayReporting(g.Name) {
 			d.Missing = append(d.Missing, "gateway "+g.Name)
 		}
 	}
@@ -53,11 +48,11 @@ func (m demandMeter) measure(s *service.Snapshot) (d service.Demand) {
 }
 
 // measureBacklog divides the unfinished tasks in a pool's queue among its revisions.
-func (m demandMeter) measureBacklog(s *service.Snapshot) service.Demand {
+func (c *cluster) measureBacklog(s *service.Snapshot) service.Demand {
 	d := service.Demand{ByRevision: map[string]float64{}}
 	for _, share := range s.Catalog.Value.Traffic {
 		queue := s.Revision(share.Revision).Value.Template.Queue
-		n, ok := m.cfg.Backlog(queue)
+		n, ok := c.cfg.Backlog(queue)
 		if !ok {
 			d.Missing = append(d.Missing, "queue "+queue)
 		}
@@ -96,8 +91,7 @@ func (ds *deploySaga) catchUp(ctx context.Context, r *saga.Run, skipsSteps bool)
 		return nil
 	}
 	doc.Value = placed.WithCount(d, len(placed.Slots))
-	r.Stage(putRevision(doc))
-	if err := r.Checkpoint(ctx); err != nil {
+	if err := r.Checkpoint(ctx, putRevision(doc)); err != nil {
 		return err
 	}
 	if err := ds.starter.pullAndAssign(ctx, r, placed, slotsAdded(before, placed)); err != nil {
@@ -123,8 +117,8 @@ func (o *operation) countForTraffic(rev service.Revision, percent int) int {
 	return n
 }
 
-// idleClocks tracks how long services have had no demand while all reports were arriving. The zero
-// value is ready to use, so a new leader starts every clock again.
+// idleClocks tracks how long services have had no demand while all reports were arriving. They are
+// kept only in memory, so a new leader starts every clock again.
 type idleClocks struct {
 	mu     sync.Mutex
 	clocks map[string]idleClock // by service
@@ -150,11 +144,11 @@ func (c *idleClocks) prune() {
 	maps.DeleteFunc(c.clocks, func(_ string, clock idleClock) bool { return time.Since(clock.observed) > resyncInterval })
 }
 
-// idleFor returns how long the service is known to have had no requests. Samples of demand show long
+// IdleFor returns how long the service is known to have had no requests. Samples of demand show long
 // requests, and the time of the last request covers those that ended between two samples.
-func (c *cluster) idleFor(name string) time.Duration {
+func (c *cluster) IdleFor(name string) time.Duration {
 	c.idle.mu.Lock()
 	clock := c.idle.clocks[name]
 	c.idle.mu.Unlock()
-	return min(clock.observed.Sub(clock.started), time.Since(c.demand.cfg.Requests.LastRequest(name)))
+	return min(clock.observed.Sub(clock.started), time.Since(c.cfg.Requests.LastRequest(name)))
 }

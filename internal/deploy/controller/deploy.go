@@ -28,8 +28,10 @@ func (ds *deploySaga) definition() saga.Definition {
 			{Name: "routes", Do: ds.publishRoutes, Verify: ds.verifyRoutes, Undo: ds.restorePreviousRoutes},
 			{Name: "finalize", Do: ds.finalize, NoUndoReason: "single atomic commit"},
 		},
+		CanContinue: func(ctx context.Context, r *saga.Run) (bool, error) {
+			return ds.handover.canContinue(ctx, r.Record.Subject)
+		},
 		Resume:             ds.resumeDeploy,
-		CanContinue:        ds.canContinue,
 		OnFailure:          ds.recordFailure,
 		IsPermanentFailure: service.IsReleaseFailure,
 	}
@@ -132,27 +134,12 @@ func (ds *deploySaga) placeAndPrepare(ctx context.Context, r *saga.Run, rev serv
 	}
 }
 
-// ignoreError returns nil if err matches expected, and err otherwise.
-func ignoreError(err, expected error) error {
-	if errors.Is(err, expected) {
+// ignoreError returns nil if err matches one of the expected errors, and err otherwise.
+func ignoreError(err error, expected ...error) error {
+	if slices.ContainsFunc(expected, func(e error) bool { return errors.Is(err, e) }) {
 		return nil
 	}
 	return err
-}
-
-// evictDisconnected returns rev with its instances on disconnected hosts marked for removal, so that
-// the rollout does not wait for them. They are stopped when the host reconnects.
-func evictDisconnected(rev service.Revision, w *service.ClusterState) service.Revision {
-	slots := rev.Slots
-	rev.Slots, rev.Leaving = nil, slices.Clone(rev.Leaving)
-	for _, s := range slots {
-		if w.Hosts[s.Host].Connected {
-			rev.Slots = append(rev.Slots, s)
-		} else {
-			rev.Leaving = append(rev.Leaving, s)
-		}
-	}
-	return rev
 }
 
 // placementText returns a summary such as "3 instances on 2 hosts".
@@ -170,11 +157,8 @@ func plural(n int, noun string) string {
 
 // verifyInstalled reports whether every requested instance is placed on a connected host.
 func (ds *deploySaga) verifyInstalled(_ context.Context, r *saga.Run) (bool, error) {
-	rev, w := ds.op.targetRevision(r), ds.op.clusterState()
-	if !ds.hasDeployCount(rev.Value) {
-		return false, nil
-	}
-	return !slices.ContainsFunc(rev.Value.Slots, func(s service.Slot) bool { return !w.Hosts[s.Host].Connected }), nil
+	rev, w := ds.op.targetRevision(r).Value, ds.op.clusterState()
+	return ds.hasDeployCount(rev) && !slices.ContainsFunc(rev.Slots, func(s service.Slot) bool { return !w.Hosts[s.Host].Connected }), nil
 }
 
 func (ds *deploySaga) startInstances(ctx context.Context, r *saga.Run) error {
@@ -269,10 +253,7 @@ func (ds *deploySaga) publishRoutes(ctx context.Context, r *saga.Run) error {
 		}
 		return err
 	}
-	if err := ds.publisher.publish(ctx, r, route); err != nil {
-		return err
-	}
-	acks, err := ds.publisher.awaitPropagation(ctx, r)
+	acks, err := ds.publisher.publishAndWait(ctx, r, route)
 	if err != nil || s.IsPool() {
 		return err
 	}
@@ -300,10 +281,7 @@ func (ds *deploySaga) finalize(ctx context.Context, r *saga.Run) error {
 		return err
 	}
 	if !s.Routing().Publishes(route) {
-		if err := ds.publisher.publish(ctx, r, route); err != nil {
-			return err
-		}
-		if _, err := ds.publisher.awaitPropagation(ctx, r); err != nil {
+		if _, err := ds.publisher.publishAndWait(ctx, r, route); err != nil {
 			return err
 		}
 		s = ds.op.snapshot()
@@ -352,10 +330,6 @@ func (ds *deploySaga) resumeDeploy(ctx context.Context, r *saga.Run) error {
 		return ds.starter.assign(ctx, r, rev.Value, lost)
 	}
 	return nil
-}
-
-func (ds *deploySaga) canContinue(ctx context.Context, r *saga.Run) (bool, error) {
-	return ds.handover.canContinue(ctx, r.Record.Subject)
 }
 
 // restorePreviousRoutes republishes the last successfully applied routes after a failed deploy, and

@@ -23,13 +23,7 @@ import (
 // handover replaces the instances of an exclusive service, whose old and new instances must never run
 // together. Every gateway first confirms that it queues requests, then the old instances stop, and
 // then the new ones start. A gateway that loses the leader meanwhile uses whichever are running.
-type handover struct {
-	op        *operation
-	readiness *readiness
-	publisher *publisher
-	stopper   *stopper
-	starter   *starter
-}
+type handover struct{ *actions }
 
 // checkConflicts fails if the named revision must run alone, but the traffic split in shares also
 // routes to another revision.
@@ -213,7 +207,9 @@ func (h *handover) awaitRestartedPrimary(ctx context.Context, r saga.Record, rev
 			_ = h.op.await(ctx, nil, forever, func() (bool, time.Duration, error) { return h.hasSuccessor(r), 0, nil })
 		}
 	})
-	return h.readiness.awaitReady(ctx, nil, rev.Slots, h.readiness.newRevertTracker(rev), rev.Template.EffectiveReadyTimeout()+revertHealthTimeout)
+	tracker := h.readiness.newHealthTracker(rev, 0, false)
+	tracker.healthTimeout = revertHealthTimeout
+	return h.readiness.awaitReady(ctx, nil, rev.Slots, tracker, rev.Template.EffectiveReadyTimeout()+revertHealthTimeout)
 }
 
 // restartPrimary makes gateways queue requests, stops all other revisions and starts primaryRevision
@@ -272,15 +268,14 @@ func (h *handover) beginReplacement(ctx context.Context, r *saga.Run, rev servic
 	if err := h.queueRequests(ctx, r, "", h.op.snapshot().Routing().AppliedRoute()); err != nil {
 		return err
 	}
-	r.Stage(append(extraWrites, putRevision(rev))...)
-	return r.Checkpoint(ctx)
+	return r.Checkpoint(ctx, append(extraWrites, putRevision(rev))...)
 }
 
 // requireNoOverrides fails if one of the slots is overridden. Otherwise it returns a precondition that
 // this is still so. Replacing exclusive instances interrupts the whole service, and so needs its whole
 // disruption budget. Other drains and restarts need none, because they start the replacement first.
 func (h *handover) requireNoOverrides(ctx context.Context, r *saga.Run, slots []service.Slot) (store.Check, error) {
-	record, version, _, err := records.Get(ctx, h.op.store, policy.KindOverride, h.op.service)
+	record, version, _, err := records.Get(ctx, h.op.cfg.Store, policy.KindOverride, h.op.service)
 	if err != nil {
 		return store.Check{}, err
 	}

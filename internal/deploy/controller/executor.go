@@ -25,21 +25,17 @@ func newActions(sh *shared, serviceName string) *actions {
 	op := &operation{shared: sh, service: serviceName, started: time.Now()}
 	a := &actions{op: op, readiness: &readiness{op}, publisher: &publisher{op}, stopper: &stopper{op: op}}
 	a.starter = &starter{op: op, stopper: a.stopper, fullHosts: map[string]string{}}
-	a.handover = &handover{op: op, readiness: a.readiness, publisher: a.publisher, stopper: a.stopper, starter: a.starter}
-	a.provisioner = &provisioner{op: op, readiness: a.readiness, starter: a.starter, handover: a.handover}
+	a.handover, a.provisioner = &handover{a}, &provisioner{a}
 	return a
 }
 
 // executor dispatches one operation to the type that implements its kind of work.
-type executor struct {
-	*actions
-	recovery *recovery
-}
+type executor struct{ *actions }
 
 // execute performs one unit of planned work.
 func (e *executor) execute(ctx context.Context, s *service.Snapshot, work service.Work) error {
 	e.op.log.Debug("starting work", "service", s.Service, "work", work.Kind, "revision", work.Revision, "reason", work.Reason)
-	repair, chores := &repairer{e.actions, e.recovery}, &housekeeper{e.op}
+	repair, chores := &repairer{e.actions}, &housekeeper{e.op}
 	switch work.Kind {
 	case service.WorkRepairRoutes:
 		return repair.repairRoutes(ctx, work)
@@ -67,7 +63,7 @@ func (e *executor) execute(ctx context.Context, s *service.Snapshot, work servic
 		return repair.moveRollbackRevision(ctx, work)
 	case service.WorkNeedsOperator:
 		if s := e.op.snapshot(); s.Restoration().UsesOldVolume(s.Catalog.Value.Latest, e.op.clusterState()) {
-			if err := e.recovery.withholdRestoredRoutes(ctx, s); err != nil {
+			if err := e.op.recovery.withholdRestoredRoutes(ctx, s); err != nil {
 				return err
 			}
 		}
@@ -126,7 +122,7 @@ func (e *executor) runSaga(ctx context.Context, s *service.Snapshot, work servic
 	}
 	ctx, stop := e.op.yieldToRollout(ctx, rec)
 	defer stop()
-	end, err := e.op.tracer.Drive(ctx, &engine, d, rec, work.SagaVersion)
+	end, err := e.op.cfg.Tracer.Drive(ctx, &engine, d, rec, work.SagaVersion)
 	if errors.Is(context.Cause(ctx), errYielded) {
 		return nil
 	}
@@ -164,8 +160,8 @@ func (e *executor) checkInterrupted(r saga.Record) error {
 	return nil
 }
 
-// cannotResumeReason returns why this build cannot run the saga, or "" if it can.
-func cannotResumeReason(r saga.Record) string {
+// CannotResumeReason returns why this build cannot run the saga, or "" if it can.
+func (*observer) CannotResumeReason(r saga.Record) string {
 	d, ok := new(executor).definition(r.Kind)
 	if !ok {
 		return fmt.Sprintf("operation %s has unsupported kind %q; upgrade the control plane to resume it", r.ID, r.Kind)

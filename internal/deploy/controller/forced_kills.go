@@ -3,7 +3,6 @@ package controller
 import (
 	"context"
 	"maps"
-	"sync"
 	"sync/atomic"
 	"time"
 
@@ -22,29 +21,13 @@ const maxQueuedKills = 256
 // At most one event is added for each revision and [service.ExitEventInterval].
 func (c *Controller) RecordForcedKill(i fleet.Instance) {
 	if t := c.term.Load(); t != nil {
-		t.cluster.kills.add(i.Service)
+		if kills, ok := t.cluster.teardownKills.Load(i.Service); ok {
+			kills.(*atomic.Int64).Add(1)
+		}
 		select {
 		case t.kills.queue <- i:
 		default: // the host has logged it
 		}
-	}
-}
-
-// killCounters counts the forced kills of services that are being deleted, whose events are erased.
-type killCounters struct {
-	byService sync.Map // of *atomic.Int64
-}
-
-// watch counts a service's forced kills until stop is called.
-func (k *killCounters) watch(name string) (count *atomic.Int64, stop func()) {
-	count = new(atomic.Int64)
-	k.byService.Store(name, count)
-	return count, func() { k.byService.Delete(name) }
-}
-
-func (k *killCounters) add(name string) {
-	if count, ok := k.byService.Load(name); ok {
-		count.(*atomic.Int64).Add(1)
 	}
 }
 

@@ -64,15 +64,10 @@ func (c *cluster) recordIfFailing(i fleet.Instance, downFor time.Duration, cs *s
 }
 
 // failsElsewhere reports whether rev has instances on other hosts than the given one, and none is live.
-func failsElsewhere(rev service.Revision, host string, cs *service.ClusterState) (fails bool) {
-	for _, i := range cs.InstancesOf(rev.Service) {
-		if i.Host != host && rev.Owns(i) && i.State.HasProcess() {
-			if fails = i.State != fleet.InstanceLive; !fails {
-				break
-			}
-		}
-	}
-	return fails
+func failsElsewhere(rev service.Revision, host string, cs *service.ClusterState) bool {
+	runs := func(i fleet.Instance) bool { return i.Host != host && rev.Owns(i) && i.State.HasProcess() }
+	isLive := func(i fleet.Instance) bool { return runs(i) && i.State == fleet.InstanceLive }
+	return !slices.ContainsFunc(cs.InstancesOf(rev.Service), isLive) && slices.ContainsFunc(cs.InstancesOf(rev.Service), runs)
 }
 
 // recallFailures adds to the failure log the hosts that earlier leaders moved instances off.
@@ -163,8 +158,8 @@ func (st *starter) retryElsewhere(ctx context.Context, r *saga.Run, revision str
 			return err
 		}
 		tried = append(tried, distinctHosts(moved)...)
-		r.Stage(putRevision(service.Doc[service.Revision]{Value: placed, Version: doc.Version}), st.op.eventWrite(r.Record, "step", movedEvent(err.Error())))
-		if err := r.Checkpoint(ctx); err != nil {
+		event := st.op.eventWrite(r.Record, "step", movedEvent(err.Error()))
+		if err := r.Checkpoint(ctx, putRevision(service.Doc[service.Revision]{Value: placed, Version: doc.Version}), event); err != nil {
 			return err
 		}
 		if err := st.pullAndAssign(ctx, r, placed, slotsAdded(doc.Value, placed)); err != nil {
@@ -186,7 +181,7 @@ func (rp *repairer) moveFailing(ctx context.Context, work service.Work) error {
 	if rev.Value, moved = rev.Value.MoveFailing(rp.op.clusterState()); len(moved) == 0 {
 		return nil
 	}
-	err := rp.op.commitPlacement(ctx, s, putRevision(rev), rp.op.serviceEventWrite("repair", movedEvent(work.Reason)))
+	_, err := rp.op.commitPlacement(ctx, s, putRevision(rev), rp.op.serviceEventWrite("repair", movedEvent(work.Reason)))
 	if err == nil {
 		rp.op.metrics.repairs.WithLabelValues("failing").Add(float64(len(moved)))
 	}

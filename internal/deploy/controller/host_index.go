@@ -197,22 +197,6 @@ func (x *hostIndex) reports(name string) *service.Reports {
 	return s.reports
 }
 
-// stableReports returns a function like reports whose result for each service never changes.
-func (x *hostIndex) stableReports() func(string) *service.Reports {
-	var mu sync.Mutex
-	seen := map[string]*service.Reports{}
-	return func(name string) *service.Reports {
-		mu.Lock()
-		defer mu.Unlock()
-		r := seen[name]
-		if r == nil {
-			r = x.reports(name)
-			seen[name] = r
-		}
-		return r
-	}
-}
-
 // serviceNames returns the services that have a process on any host.
 func (x *hostIndex) serviceNames() []string {
 	x.mu.Lock()

@@ -80,9 +80,7 @@ func (m *hostMonitor) permitExits(ctx context.Context, leaving []string) {
 		limited, cancel := context.WithTimeout(ctx, reportTimeout)
 		err := m.hosts.PermitExit(limited, m.leadership.Epoch(), h.Name, r)
 		cancel()
-		if err != nil && ctx.Err() == nil {
-			m.log.Warn("cannot notify a host that it may finish shutting down", "host", h.Name, "error", err)
-		}
+		m.warn(ctx, err, "cannot notify a host that it may finish shutting down", "host", h.Name)
 	}
 }
 
@@ -91,12 +89,7 @@ func (m *hostMonitor) mayExit(h fleet.HostState) (service.ExitPermission, bool) 
 	if !h.Reported || !h.Leaving {
 		return service.ExitPermission{}, false
 	}
-	running := 0
-	for _, i := range h.Instances {
-		if !hasExited(i) {
-			running++
-		}
-	}
+	running := len(h.Instances) - count(h.Instances, hasExited)
 	slots := m.cache.usage.storedSlotsOn(h.Name)
 	if slots == 0 && running == 0 {
 		return service.ExitPermission{Empty: true}, true

@@ -34,17 +34,12 @@ func (j *journal) Save(ctx context.Context, r saga.Record, expectedVersion uint6
 			return ok && w.Kind == alert.KindEvent.Name && !w.Delete
 		})
 	}
-	release, err := j.op.cluster.reserveMemory(ctx, j.op.snapshot(), staged)
-	if err != nil {
-		return 0, err
-	}
-	defer release()
-	return j.op.writer.apply(ctx, staged...)
+	return j.op.commitPlacement(ctx, j.op.snapshot(), staged...)
 }
 
 // Load reads a saga's record and its store version. The version is zero if there is no record.
 func (j *journal) Load(ctx context.Context, id string) (saga.Record, uint64, error) {
-	r, version, found, err := records.Get(ctx, j.op.store, service.KindSaga, id)
+	r, version, found, err := records.Get(ctx, j.op.cfg.Store, service.KindSaga, id)
 	if !found {
 		return r, 0, err
 	}

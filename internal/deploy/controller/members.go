@@ -11,7 +11,6 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 	"github.com/fairlead-platform/fairlead/internal/base/identity"
 	"github.com/fairlead-platform/fairlead/internal/base/retry"
-	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
 	"github.com/fairlead-platform/fairlead/internal/schema/routing"
@@ -23,8 +22,7 @@ import (
 // membership maintains the stored lists of gateways and hosts.
 type membership struct {
 	*shared
-	recovery *recovery
-	alerts   *alertSet
+	alerts *alertSet
 
 	// Used only by runPeriodicChecks.
 	unreachableFor map[string]time.Duration // how long each gateway has been unreachable
@@ -184,21 +182,18 @@ func (m *membership) readmitGateways(ctx context.Context) {
 }
 
 func (m *membership) removeGateway(ctx context.Context, name, reason string, extraWrites ...store.Write) error {
-	for {
+	return retryStale(func() error {
 		old := m.cache.gatewayRecord(name)
-		if old.Version == 0 {
+		if !old.Exists() {
 			return nil
 		}
-		err := m.writer.commit(ctx, deleteDoc(service.KindGateway, name, old.Version), extraWrites)
-		if err == nil {
-			m.log.Info("gateway removed", "gateway", name, "reason", reason)
-			m.alerts.resolveGateway(name)
-			return nil
-		}
-		if !errors.Is(err, saga.ErrStale) {
+		if err := m.writer.commit(ctx, deleteDoc(service.KindGateway, name, old.Version), extraWrites); err != nil {
 			return fmt.Errorf("cannot remove gateway %s: %w", name, err)
 		}
-	}
+		m.log.Info("gateway removed", "gateway", name, "reason", reason)
+		m.alerts.resolveGateway(name)
+		return nil
+	})
 }
 
 // runPeriodicChecks monitors hosts, gateways and any recovery from a backup until ctx is done.
@@ -229,12 +224,7 @@ func (m *membership) runPeriodicChecks(ctx context.Context) {
 // partitioned.
 func (m *membership) expireGateways(ctx context.Context, sinceLastCheck time.Duration) {
 	known := m.cluster.knownGateways()
-	reachable := 0
-	for _, g := range known {
-		if !g.Stale() {
-			reachable++
-		}
-	}
+	reachable := len(known) - count(known, service.KnownGateway.Stale)
 	for _, g := range known {
 		switch {
 		case !g.Stale():
@@ -247,9 +237,7 @@ func (m *membership) expireGateways(ctx context.Context, sinceLastCheck time.Dur
 			continue
 		}
 		if err := m.removeGateway(ctx, g.Name, "unreachable for an hour while other gateways were reachable"); err != nil {
-			if ctx.Err() == nil {
-				m.log.Warn("cannot remove unreachable gateway", "error", err)
-			}
+			m.warn(ctx, err, "cannot remove unreachable gateway")
 			continue
 		}
 		delete(m.unreachableFor, g.Name)
@@ -265,11 +253,9 @@ func (m *membership) persistAcks(ctx context.Context) {
 		}
 		next := old.Value
 		next.Serving, next.Persisted = g.State.Serving, g.State.Persisted
-		if next == old.Value {
-			continue
-		}
-		if err := m.writer.commit(ctx, put(service.KindGateway, g.Name, old.Version, next)); err != nil && ctx.Err() == nil {
-			m.log.Warn("cannot store the gateway's acknowledged route table version", "gateway", g.Name, "error", err)
+		if next != old.Value {
+			err := m.writer.commit(ctx, put(service.KindGateway, g.Name, old.Version, next))
+			m.warn(ctx, err, "cannot store the gateway's acknowledged route table version", "gateway", g.Name)
 		}
 	}
 }
@@ -313,7 +299,7 @@ func (c *Controller) RetireHost(ctx context.Context, name string, extraWrites ..
 		return fmt.Errorf("cannot retire host %s: %w", name, err)
 	}
 	revoked := err == nil
-	for {
+	return retryStale(func() error {
 		old := t.cache.hostRecord(name)
 		if old.Version == 0 || old.Value.Retired {
 			return errcode.New(errcode.NotFound, "to list hosts, run: fairlead get hosts", "host %q not found", name)
@@ -326,15 +312,12 @@ func (c *Controller) RetireHost(ctx context.Context, name string, extraWrites ..
 		if w := t.cluster.clusterState(); w.Hosts[name].Reported || !t.cluster.mayHaveLostVolumesOf(name, w) {
 			next.DeclaredVolumes = ""
 		}
-		err := t.writer.commit(ctx, put(service.KindHost, name, old.Version, next), extraWrites)
-		if err == nil {
-			c.cfg.Logger.Info("host retired", "host", name)
-			return nil
-		}
-		if !errors.Is(err, saga.ErrStale) {
+		if err := t.writer.commit(ctx, put(service.KindHost, name, old.Version, next), extraWrites); err != nil {
 			return fmt.Errorf("cannot retire host %s: %w", name, err)
 		}
-	}
+		c.cfg.Logger.Info("host retired", "host", name)
+		return nil
+	})
 }
 
 // DrainHost starts or cancels a drain. A draining host gets no new instances, and its existing ones
@@ -344,7 +327,7 @@ func (c *Controller) DrainHost(ctx context.Context, name string, drain bool) err
 	if err != nil {
 		return err
 	}
-	for {
+	return retryStale(func() error {
 		old := t.cache.hostRecord(name)
 		if old.Version == 0 || old.Value.Retired {
 			return errcode.New(errcode.NotFound, "to list hosts, run: fairlead get hosts", "host %q not found", name)
@@ -356,15 +339,12 @@ func (c *Controller) DrainHost(ctx context.Context, name string, drain bool) err
 		} else if old.Value.Draining {
 			return nil
 		}
-		err := t.writer.commit(ctx, put(service.KindHost, name, old.Version, next))
-		if err == nil {
-			c.cfg.Logger.Info("host drain state changed", "host", name, "drain", drain)
-			return nil
-		}
-		if !errors.Is(err, saga.ErrStale) {
+		if err := t.writer.commit(ctx, put(service.KindHost, name, old.Version, next)); err != nil {
 			return fmt.Errorf("cannot change the drain state of host %s: %w", name, err)
 		}
-	}
+		c.cfg.Logger.Info("host drain state changed", "host", name, "drain", drain)
+		return nil
+	})
 }
 
 // checkRetirable returns an error if the host is connected or its instances may still be serving.
@@ -376,7 +356,7 @@ func (m *membership) checkRetirable(name string) error {
 		}
 		if h.Connected {
 			return errcode.New(errcode.Conflict, "stop its `fairlead host` process first; its instances then move to other hosts",
-				"cannot retire host %s: it is connected and runs %s", name, plural(len(slices.DeleteFunc(slices.Clone(h.Instances), hasExited)), "instance"))
+				"cannot retire host %s: it is connected and runs %s", name, plural(len(h.Instances)-count(h.Instances, hasExited), "instance"))
 		}
 		if h.Left {
 			return nil

@@ -65,11 +65,9 @@ func newMetrics(r *prometheus.Registry) *metrics {
 }
 
 func (m *metrics) setLeader(isLeader bool) {
-	m.isLeader.Set(0)
-	m.failedReleases.Set(0)
-	m.unreachableHosts.Set(0)
-	m.crashingPools.Set(0)
-	m.sleepingServices.Set(0)
+	for _, g := range []prometheus.Gauge{m.isLeader, m.failedReleases, m.unreachableHosts, m.crashingPools, m.sleepingServices} {
+		g.Set(0)
+	}
 	if isLeader {
 		m.isLeader.Set(1)
 	}

@@ -93,12 +93,6 @@ func countSlots(s *service.Snapshot) (n int) {
 
 func (o *operation) snapshot() *service.Snapshot { return o.cache.snapshot(o.service) }
 
-// commit applies store writes and precondition checks in one transaction. Each item is
-// a store.Write, []store.Write or store.Check.
-func (o *operation) commit(ctx context.Context, items ...any) error {
-	return o.writer.commit(ctx, items...)
-}
-
 // eventWrite builds a store write that adds an event about saga r to the service's history.
 func (o *operation) eventWrite(r saga.Record, kind string, message alert.Alert) store.Write {
 	return o.writer.eventWrite(o.service, r, kind, message)
@@ -124,7 +118,9 @@ func (o *operation) isExclusive(revision string) bool {
 
 // place returns rev, which is about to start, with n slots on connected hosts.
 func (o *operation) place(rev service.Revision, n int, exclusive bool, w *service.ClusterState) (service.Revision, error) {
-	rev = evictDisconnected(rev, w).ShrinkUnhealthyFirst(n, w)
+	// The rollout must not wait for disconnected hosts. Their instances are stopped when they reconnect.
+	disconnected := slices.DeleteFunc(slices.Clone(rev.Slots), func(s service.Slot) bool { return w.Hosts[s.Host].Connected })
+	rev = rev.Evict(disconnected).ShrinkUnhealthyFirst(n, w)
 	if exclusive {
 		return o.snapshot().GrowBesidePredecessor(rev, n, w)
 	}
@@ -159,4 +155,14 @@ func (o *operation) awaitFirstReports(ctx context.Context, r *saga.Run, slots []
 		left := max(time.Until(deadline), o.cluster.tracker.arrivalTimeLeft())
 		return left <= 0 || !slices.ContainsFunc(slots, pending), left, nil
 	})
+}
+
+// count returns the number of elements that match.
+func count[T any](list []T, match func(T) bool) (n int) {
+	for _, v := range list {
+		if match(v) {
+			n++
+		}
+	}
+	return n
 }

@@ -68,9 +68,6 @@ type waitPacer struct {
 func (p *waitPacer) begin(serviceName string) (end func()) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if p.waits == nil {
-		p.waits = map[string]int{}
-	}
 	p.waits[serviceName]++
 	return func() {
 		p.mu.Lock()

@@ -1,6 +1,7 @@
 package controller
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -23,15 +24,11 @@ type publisher struct{ op *operation }
 // routesWrite builds the store write that publishes route. The write fails if the stored routes have
 // changed since the snapshot s was taken.
 func (p *publisher) routesWrite(s *service.Snapshot, route routing.Route, sagaID, reason string) store.Write {
-	version := s.Routes.Version
-	if !s.Routes.Exists() {
-		version = corruptRoutesVersion(s)
-	}
 	next := s.Routing().NextRoutesRecord(route, sagaID, reason, p.op.clusterState())
 	if next.At = time.Now(); next.Queueing() && next.QueuedAt.IsZero() {
 		next.QueuedAt = next.At
 	}
-	return put(service.KindRoutes, s.Service, version, next)
+	return put(service.KindRoutes, s.Service, cmp.Or(s.Routes.Version, s.Routing().CorruptRoutes().Version), next)
 }
 
 // publish commits route together with the saga's record, unless it is already published. It fails if
@@ -46,11 +43,8 @@ func (p *publisher) publish(ctx context.Context, r *saga.Run, route routing.Rout
 		return fmt.Errorf("cannot publish the routes: %s has no live instances", rev)
 	}
 	r.SetEffect("published", service.RouteText(route))
-	r.Stage(
-		p.routesWrite(s, route, r.Record.ID, r.Record.Kind+" operation, generation "+fmt.Sprint(r.Record.Generation)),
-		p.op.eventWrite(r.Record, "routes", routesPublishedEvent(route)),
-	)
-	if err := r.Checkpoint(ctx); err != nil {
+	write := p.routesWrite(s, route, r.Record.ID, r.Record.Kind+" operation, generation "+fmt.Sprint(r.Record.Generation))
+	if err := r.Checkpoint(ctx, write, p.op.eventWrite(r.Record, "routes", routesPublishedEvent(route))); err != nil {
 		return fmt.Errorf("cannot publish the routes: %w", err)
 	}
 	return nil
@@ -64,7 +58,7 @@ func (p *publisher) awaitAcks(ctx context.Context, r *saga.Run) (service.AckStat
 		return last, nil
 	}
 	err := p.op.await(ctx, r, publishTimeout, func() (bool, time.Duration, error) {
-		last = service.CheckAcks(p.op.cluster.knownGateways(), p.currentVersion(), p.op.service)
+		last = p.checkAcks()
 		if len(last.Rejected) > 0 {
 			return false, 0, fmt.Errorf("the routes were rejected by %s", formatRejections(last.Rejected))
 		}
@@ -84,8 +78,11 @@ func (p *publisher) awaitAcks(ctx context.Context, r *saga.Run) (service.AckStat
 	return last, err
 }
 
-// awaitPropagation waits until both the gateways and the service's view have the current routes.
-func (p *publisher) awaitPropagation(ctx context.Context, r *saga.Run) (service.AckStatus, error) {
+// publishAndWait publishes route, and waits until both the gateways and the service's view have it.
+func (p *publisher) publishAndWait(ctx context.Context, r *saga.Run, route routing.Route) (service.AckStatus, error) {
+	if err := p.publish(ctx, r, route); err != nil {
+		return service.AckStatus{}, err
+	}
 	acks, err := p.awaitAcks(ctx, r)
 	if err != nil || p.op.snapshot().IsPool() {
 		return acks, err
@@ -119,12 +116,10 @@ func (p *publisher) revert(ctx context.Context, reason string) error {
 		return nil
 	}
 	want := s.Routing().AppliedRoute()
-	published := s.Routes.Value.Current
-	if !s.Routes.Exists() {
-		if corruptRoutesVersion(s) == 0 && len(want.Splits) == 0 {
-			return nil // nothing was ever published
-		}
-	} else if routing.SameRouting(published, want) {
+	if !s.Routes.Exists() && s.Routing().CorruptRoutes().Version == 0 && len(want.Splits) == 0 {
+		return nil // nothing was ever published
+	}
+	if s.Routing().Publishes(want) {
 		return p.awaitReachableAcks(ctx)
 	}
 	staged := []any{p.routesWrite(s, want, "", reason)}
@@ -146,7 +141,7 @@ func (p *publisher) awaitReachableAcks(ctx context.Context) error {
 	}
 	var last service.AckStatus
 	err := p.op.await(ctx, nil, publishTimeout, func() (bool, time.Duration, error) {
-		last = service.CheckAcks(p.op.cluster.knownGateways(), p.currentVersion(), p.op.service)
+		last = p.checkAcks()
 		return len(last.Waiting) == 0, pollInterval, nil
 	})
 	if errors.Is(err, errWaitTimeout) {
@@ -155,10 +150,11 @@ func (p *publisher) awaitReachableAcks(ctx context.Context) error {
 	return err
 }
 
-// currentVersion returns the first route table version that contains the service's current routes.
-func (p *publisher) currentVersion() view.Version {
-	e := p.op.leadership.Epoch()
-	return view.Version{Incarnation: e.Incarnation, Epoch: e.Number, Counter: p.op.snapshot().Routes.Version}
+// checkAcks reports which gateways have a route table that contains the service's current routes.
+func (p *publisher) checkAcks() service.AckStatus {
+	gateways, e := p.op.cluster.knownGateways(), p.op.leadership.Epoch()
+	first := view.Version{Incarnation: e.Incarnation, Epoch: e.Number, Counter: p.op.snapshot().Routes.Version}
+	return service.CheckAcks(gateways, first, p.op.service)
 }
 
 // stopQueueing restores the service's normal routes if this saga made gateways queue requests.

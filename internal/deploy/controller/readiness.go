@@ -28,14 +28,13 @@ type readyTracker struct {
 	// lastOutput holds each slot's last reported log lines. They are kept because the latest report of
 	// a crash-looping process usually has none.
 	lastOutput map[string][]string
-	// isHealthy, if set, reports whether the instance passes its health checks.
-	isHealthy func(instance string) (ok bool, reason string)
+	// checksHealth is set if an instance must also pass its health checks. With acceptWasReady, having passed
+	// them earlier is enough.
+	checksHealth, acceptWasReady bool
 	// healthTimeout limits the wait for health checks after minReady has passed. The instance then
 	// counts as ready anyway. Zero means no limit.
 	healthTimeout    time.Duration
 	unhealthyReasons map[string]string // by slot
-	// isHealthUnknown reports whether the instance lacks health data. It is set with isHealthy.
-	isHealthUnknown func(instance string) bool
 	// unreachableHosts holds the hosts that were unreachable at any time during the wait.
 	unreachableHosts map[string]bool
 	// silent is set while one of them still is, and returnedAt is when that last ended.
@@ -72,32 +71,14 @@ func (rd *readiness) newReadyTracker(minReady time.Duration, rev service.Revisio
 // predate restart request number minRestartGen are ignored.
 func (rd *readiness) newHealthTracker(rev service.Revision, minRestartGen int32, acceptWasReady bool) *readyTracker {
 	w := rd.newReadyTracker(rd.op.minReady, rev, minRestartGen)
-	if !rev.Template.HasPort() {
-		return w // discovery does not track it, so its host's checks decide
-	}
-	w.unhealthyReasons = map[string]string{}
-	w.isHealthUnknown = func(instance string) bool {
-		v := rd.op.verdicts.Lookup(rev.Service, instance)
-		return !v.Ready && v.NoEvidence
-	}
-	w.isHealthy = func(instance string) (bool, string) {
-		v := rd.op.verdicts.Lookup(rev.Service, instance)
-		return v.Ready || v.Overridden || acceptWasReady && v.WasReady, v.Reason
-	}
+	// Discovery does not track an instance without a port, so its host's checks decide.
+	w.checksHealth, w.acceptWasReady, w.unhealthyReasons = rev.Template.HasPort(), acceptWasReady, map[string]string{}
 	return w
 }
 
 // revertHealthTimeout limits the wait for health checks when the old revision is restarted after a
 // failed deploy, because gateways queue requests meanwhile.
 const revertHealthTimeout = 15 * time.Second
-
-// newRevertTracker returns a tracker for an old revision that is restarted after a failed deploy. It
-// stops waiting for health checks after revertHealthTimeout.
-func (rd *readiness) newRevertTracker(rev service.Revision) *readyTracker {
-	w := rd.newHealthTracker(rev, 0, false)
-	w.healthTimeout = revertHealthTimeout
-	return w
-}
 
 // countReady returns the number of ready slots and the time until another may become ready.
 func (t *readyTracker) countReady(slots []service.Slot, cs *service.ClusterState) (n int, recheck time.Duration) {
@@ -160,18 +141,19 @@ func (t *readyTracker) awaitsReports() bool {
 
 // checkHealth reports whether the instance may receive traffic, and records the reason if not.
 func (t *readyTracker) checkHealth(s service.Slot, i fleet.Instance, cs *service.ClusterState) bool {
-	if t.isHealthy == nil {
+	if !t.checksHealth {
 		return true
 	}
-	ok, reason := t.isHealthy(i.ID)
+	v := t.verdicts.Lookup(t.rev.Service, i.ID)
+	ok := v.Ready || v.Overridden || t.acceptWasReady && v.WasReady
 	if !ok && isStandby(i, t.verdicts) {
 		ok = t.hasPrimary(cs)
 	}
 	if !ok && t.rev.Exclusive() && t.liveInstances[s.ID].unwatched {
 		// It may have been serving, and the outage may be what failed its probes. All requests wait for it.
-		ok = t.verdicts.Lookup(i.Service, i.ID).WasReady
+		ok = v.WasReady
 	}
-	t.unhealthyReasons[s.ID] = reason
+	t.unhealthyReasons[s.ID] = v.Reason
 	if ok {
 		delete(t.unhealthyReasons, s.ID)
 	}
@@ -250,10 +232,8 @@ func newFailure(code saga.Code, format string, args ...any) *saga.Failure {
 	return &saga.Failure{Code: code, Reason: fmt.Sprintf(format, args...)}
 }
 
-const maxRestarts = service.MaxRestartsInRollout
-
 // crashLoopDelay is how long an instance must stay exited to count as crash-looping. Hosts delay a
-// restart this long only after more than maxRestarts consecutive exits.
+// restart this long only after more than [service.MaxRestartsInRollout] consecutive exits.
 const crashLoopDelay = 3 * time.Second
 
 // checkFatal returns an error if waiting longer is pointless, because a host is lost or an instance
@@ -274,7 +254,7 @@ func (t *readyTracker) checkFatal(slots []service.Slot, cs *service.ClusterState
 	return nil
 }
 
-// checkCrashLoop returns a failure if the slot's process has exited more than maxRestarts times.
+// checkCrashLoop returns a failure if the slot's process has been restarted too often.
 func (t *readyTracker) checkCrashLoop(s service.Slot, cs *service.ClusterState) *saga.Failure {
 	replaced := func(i fleet.Instance) bool { return i.RestartGeneration < t.restartGeneration }
 	i, ok := newestInstance(slices.DeleteFunc(slices.Clone(t.rev.Processes(s.ID, cs)), replaced))
@@ -295,7 +275,7 @@ func (t *readyTracker) checkCrashLoop(s service.Slot, cs *service.ClusterState) 
 			exits = i.Restarts + 1
 		}
 	}
-	if exits <= maxRestarts {
+	if exits <= service.MaxRestartsInRollout {
 		return nil
 	}
 	return newFailure(service.FailureCrashLoop, "instance %s on host %s exited %d times: %s",
@@ -336,7 +316,7 @@ func (t *readyTracker) diagnoseSlot(s service.Slot, cs *service.ClusterState, me
 		if t.unhealthyReasons[s.ID] == "" {
 			return nil
 		}
-		if t.isHealthUnknown(seen.id) {
+		if v := t.verdicts.Lookup(t.rev.Service, seen.id); !v.Ready && v.NoEvidence {
 			code = saga.CodePlatformError
 		}
 		return newFailure(code, "%s: instance %s (%s) on host %s is live but not eligible for traffic: %s",

@@ -20,10 +20,8 @@ import (
 // reconciler plans the work of every service and runs at most one worker for each.
 type reconciler struct {
 	*shared
-	feed     *routeFeed
 	resting  *restingServices
 	rollouts *rolloutWriter
-	recovery *recovery
 
 	mu       sync.Mutex        // guards the maps, which are keyed by service
 	workers  map[string]bool   // true while the service's worker runs
@@ -64,7 +62,7 @@ func (r *reconciler) run(ctx context.Context) {
 // reconcileAll reconciles the complete list of services and exports their number as a metric.
 func (r *reconciler) reconcileAll(ctx context.Context, services []*service.Snapshot) {
 	r.metrics.services.Set(float64(len(services)))
-	r.metrics.sleepingServices.Set(float64(countSleeping(services)))
+	r.metrics.sleepingServices.Set(float64(count(services, func(s *service.Snapshot) bool { return s.Catalog.Value.Sleep.Asleep() })))
 	r.startWorkers(ctx, services)
 }
 
@@ -91,14 +89,10 @@ func (r *reconciler) startWorkers(ctx context.Context, services []*service.Snaps
 // allServices returns the services that are in the store or have a process on any host.
 func (r *reconciler) allServices() []*service.Snapshot {
 	list := r.cache.serviceSnapshots()
-	known := make(map[string]bool, len(list))
-	for _, s := range list {
-		known[s.Service] = true
-	}
 	r.cluster.tracker.current()
 	for _, name := range r.cluster.tracker.index.serviceNames() {
-		if !known[name] {
-			list = append(list, r.cache.snapshot(name))
+		if s := r.cache.snapshot(name); s.Empty() {
+			list = append(list, s)
 		}
 	}
 	return list
@@ -124,13 +118,11 @@ func (r *reconciler) planWork(s *service.Snapshot, w observation) service.Work {
 	}
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if old := r.problems[s.Service]; old != work.NeedsOperator {
-		if work.NeedsOperator == "" {
-			delete(r.problems, s.Service)
-		} else {
-			r.problems[s.Service] = work.NeedsOperator
-			r.log.Error("service requires manual action", "service", s.Service, "problem", work.NeedsOperator)
-		}
+	if work.NeedsOperator == "" {
+		delete(r.problems, s.Service)
+	} else if work.NeedsOperator != r.problems[s.Service] {
+		r.problems[s.Service] = work.NeedsOperator
+		r.log.Error("service requires manual action", "service", s.Service, "problem", work.NeedsOperator)
 	}
 	return work
 }
@@ -174,7 +166,7 @@ func (r *reconciler) runWorker(ctx context.Context, name string) *service.Snapsh
 			return s
 		}
 		last = work
-		err := (&executor{newActions(r.shared, name), r.recovery}).execute(ctx, s, work)
+		err := (&executor{newActions(r.shared, name)}).execute(ctx, s, work)
 		if errors.Is(err, saga.ErrStale) && conflicts < maxConflicts {
 			// Another writer, such as the rollout's, came first. That is no reason to delay the work.
 			conflicts, last = conflicts+1, service.Work{}

@@ -12,10 +12,7 @@ import (
 )
 
 // repairer corrects routes and instances that differ from the last successfully applied state.
-type repairer struct {
-	*actions
-	recovery *recovery
-}
+type repairer struct{ *actions }
 
 // repairRoutes republishes the service's last successfully applied routes.
 func (rp *repairer) repairRoutes(ctx context.Context, work service.Work) error {
@@ -39,7 +36,7 @@ func (rp *repairer) repairSlots(ctx context.Context, work service.Work) error {
 		retry.Sleep(ctx, wait) // gateways and hosts that have yet to connect may reveal a restore
 	}
 	if s := rp.op.snapshot(); len(s.Restoration().UnrecordedInstances(rp.op.clusterState())) > 0 {
-		if err := rp.recovery.withholdRestoredRoutes(ctx, s); err != nil {
+		if err := rp.op.recovery.withholdRestoredRoutes(ctx, s); err != nil {
 			return err
 		}
 	}
@@ -65,7 +62,7 @@ func (rp *repairer) repairSlots(ctx context.Context, work service.Work) error {
 // renumberSlots stores slot IDs for work.Revision that no running instance uses, so that it can start
 // beside the instances of a service that was recreated after the restored backup.
 func (rp *repairer) renumberSlots(ctx context.Context, work service.Work) error {
-	if err := rp.recovery.withholdRestoredRoutes(ctx, rp.op.snapshot()); err != nil {
+	if err := rp.op.recovery.withholdRestoredRoutes(ctx, rp.op.snapshot()); err != nil {
 		return err
 	}
 	rev, changed := rp.op.snapshot().Revision(work.Revision), false
@@ -129,5 +126,6 @@ func (rp *repairer) replaceLost(ctx context.Context, work service.Work) error {
 		return nil
 	}
 	replaced := alert.New("LostInstancesReplaced", "replacing instances because {cause}", work.Reason)
-	return rp.op.commitPlacement(ctx, s, putRevision(rev), rp.op.serviceEventWrite("repair", replaced))
+	_, err := rp.op.commitPlacement(ctx, s, putRevision(rev), rp.op.serviceEventWrite("repair", replaced))
+	return err
 }

@@ -97,8 +97,7 @@ func (rs *restartSaga) moveSlot(ctx context.Context, r *saga.Run, rev service.Do
 	}
 	added := placed.Slots[len(placed.Slots)-1]
 	placed.Slots = append(placed.Slots, oldSlot)
-	r.Stage(putRevision(service.Doc[service.Revision]{Value: placed, Version: rev.Version}))
-	if err := r.Checkpoint(ctx); err != nil {
+	if err := r.Checkpoint(ctx, putRevision(service.Doc[service.Revision]{Value: placed, Version: rev.Version})); err != nil {
 		return err
 	}
 	placed.RestartGeneration = restartGen
@@ -129,22 +128,17 @@ func (rs *restartSaga) startSlot(ctx context.Context, r *saga.Run, rev service.R
 }
 
 // removeSlot takes a slot out of the named revision, and stops its instance.
-func (rs *restartSaga) removeSlot(ctx context.Context, r *saga.Run, revision string, slot service.Slot, reason string) error {
+func (rs *restartSaga) removeSlot(ctx context.Context, r *saga.Run, revision string, slot service.Slot, reason string) (err error) {
 	rev := rs.op.snapshot().Revision(revision)
-	rev.Value.Slots = withoutSlot(rev.Value.Slots, slot)
-	rev.Value.Leaving = append(slices.Clone(rev.Value.Leaving), slot)
-	r.Stage(putRevision(rev))
-	if err := r.Checkpoint(ctx); err != nil {
+	rev.Value = rev.Value.Evict([]service.Slot{slot})
+	if err := r.Checkpoint(ctx, putRevision(rev)); err != nil {
 		return err
 	}
 	rev = rs.op.snapshot().Revision(revision)
-	left, err := rs.stopper.withdrawAndStop(ctx, r, rev.Value, reason)
-	if err != nil {
+	if rev.Value, err = rs.stopper.withdrawAndStop(ctx, r, rev.Value, reason); err != nil {
 		return err
 	}
-	rev.Value = left
-	r.Stage(putRevision(rev))
-	return r.Checkpoint(ctx)
+	return r.Checkpoint(ctx, putRevision(rev))
 }
 
 func withoutSlot(slots []service.Slot, slot service.Slot) []service.Slot {
@@ -251,13 +245,7 @@ func (rs *restartSaga) keepOneProcess(ctx context.Context, r *saga.Run, rev serv
 
 // atMostOneLive reports whether the slot's old and new processes no longer overlap.
 func (rs *restartSaga) atMostOneLive(rev service.Revision, slot service.Slot) bool {
-	n := 0
-	for _, i := range rev.Processes(slot.ID, rs.op.clusterState()) {
-		if i.State == fleet.InstanceLive {
-			n++
-		}
-	}
-	return n <= 1
+	return count(rev.Processes(slot.ID, rs.op.clusterState()), func(i fleet.Instance) bool { return i.State == fleet.InstanceLive }) <= 1
 }
 
 // restartExclusive stops all of rev's processes, then starts new ones on the same hosts. It first

@@ -2,8 +2,8 @@ package controller
 
 import (
 	"context"
-	"errors"
 	"fmt"
+	"maps"
 	"slices"
 	"time"
 
@@ -20,7 +20,6 @@ import (
 // from gateways until the revisions that they point to are running again.
 type recovery struct {
 	*shared
-	feed         *routeFeed
 	alerts       *alertSet
 	restoreAlert *alertSet
 }
@@ -84,9 +83,7 @@ func (r *recovery) releaseRestoredRoutes(ctx context.Context) {
 			r.writer.serviceEventWrite(s.Service, "repair", alert.New("RoutesRestored",
 				"published the restored routes: {routes}", service.RouteText(routes.Current))),
 		)
-		if err != nil && ctx.Err() == nil {
-			r.log.Warn("cannot publish restored routes", "service", s.Service, "error", err)
-		}
+		r.warn(ctx, err, "cannot publish restored routes", "service", s.Service)
 	}
 	if slices.Sort(pending); len(pending) > 0 {
 		d["services"], d["service"] = fmt.Sprint(len(pending)), pending[0]
@@ -151,13 +148,9 @@ func unreportedHostAdvice(host string) string {
 // lose contact with them or the leader changes, and an operator can retire them.
 func (r *recovery) recordHosts(ctx context.Context, names []string) {
 	for _, name := range names {
-		if r.cache.hostRecord(name).Version != 0 {
-			continue
-		}
-		host := fleet.Host{Name: name, Joined: time.Now()}
-		err := r.writer.commit(ctx, put(service.KindHost, name, 0, host))
-		if err != nil && !errors.Is(err, saga.ErrStale) && ctx.Err() == nil {
-			r.log.Warn("cannot record a host that joined after the backup", "host", name, "error", err)
+		if !r.cache.hostRecord(name).Exists() {
+			err := r.writer.commit(ctx, put(service.KindHost, name, 0, fleet.Host{Name: name, Joined: time.Now()}))
+			r.warn(ctx, ignoreError(err, saga.ErrStale), "cannot record a host that joined after the backup", "host", name)
 		}
 	}
 }
@@ -170,7 +163,7 @@ func (r *recovery) restoreProgress(w *service.ClusterState) service.RestoreProgr
 		Elapsed:    elapsed,
 		Unreported: r.cluster.unreportedHosts(w),
 		// Hosts that joined after the backup are not in the store, so allow them time to connect.
-		HostsReported: elapsed >= reportTimeout && !slices.ContainsFunc(r.cache.hostNames(), awaited),
+		HostsReported: elapsed >= reportTimeout && !slices.ContainsFunc(slices.Collect(maps.Keys(r.cache.hostRecords())), awaited),
 		Ready: func(i fleet.Instance) bool {
 			v := r.verdicts.Lookup(i.Service, i.ID)
 			return i.State == fleet.InstanceLive && w.LiveFor(i) >= r.minReady && (v.Ready || v.Overridden)
@@ -224,9 +217,8 @@ func (r *recovery) detectRestoreByTable(g routing.GatewayState) {
 // means that the store was restored from a backup.
 func (r *recovery) checkGatewayEpochs(ctx context.Context) {
 	for _, g := range r.gateways.States() {
-		if err := r.detectRestoreByEpoch(ctx, "gateway "+g.Name, g.Epoch); err != nil && ctx.Err() == nil {
-			r.log.Warn("gateway has seen a newer leader term, which suggests a store restore, but recovery failed", "gateway", g.Name, "error", err)
-		}
+		err := r.detectRestoreByEpoch(ctx, "gateway "+g.Name, g.Epoch)
+		r.warn(ctx, err, "gateway has seen a newer leader term, which suggests a store restore, but recovery failed", "gateway", g.Name)
 	}
 }
 
@@ -252,9 +244,7 @@ func (r *recovery) resolveRestoreAlert(ctx context.Context) {
 	}
 	for part := range slices.Chunk(staged, maxBatchSize) {
 		if err := r.writer.commit(ctx, part...); err != nil {
-			if ctx.Err() == nil {
-				r.log.Warn("cannot record store restore events", "error", err)
-			}
+			r.warn(ctx, err, "cannot record store restore events")
 			return
 		}
 	}

@@ -72,15 +72,11 @@ func (c *Controller) Rollout(name string) (_ service.RolloutStatus, ok bool) {
 		return service.RolloutStatus{}, false
 	}
 	s := t.cache.snapshot(name)
-	return t.cluster.rollouts.status(s, t.cluster.clusterState).RolloutStatus, s.Catalog.Value.Rollout.Revision != ""
+	return t.cluster.rollouts.status(s, t.cluster.clusterState()).RolloutStatus, s.Catalog.Value.Rollout.Revision != ""
 }
 
 // status returns the rollout's live status. A decision is reported only once it is stored.
-func (o *rolloutObserver) status(s *service.Snapshot, cluster func() *service.ClusterState) rollout.Decision {
-	var cs *service.ClusterState
-	if rollout.Unsettled(s) {
-		cs = cluster()
-	}
+func (o *rolloutObserver) status(s *service.Snapshot, cs *service.ClusterState) rollout.Decision {
 	d, c := rollout.Evaluate(s, cs, o), s.Catalog.Value
 	if stored := c.Rollout; d.Changed {
 		if d.Revision == stored.Revision {
@@ -93,11 +89,11 @@ func (o *rolloutObserver) status(s *service.Snapshot, cluster func() *service.Cl
 
 // alerts returns the alerts of the service's rollout, and of the outages that discovery cannot see: a wake-up that
 // fails, a dead revision beside a working one, and a handover that outlasts the requests that wait for it.
-func (o *rolloutObserver) alerts(s *service.Snapshot, cluster func() *service.ClusterState) []alert.Alert {
+func (o *rolloutObserver) alerts(s *service.Snapshot, cs *service.ClusterState) []alert.Alert {
 	if s.Desired.Value.Deleted {
 		return nil
 	}
-	out := alert.List(o.status(s, cluster).Alerts(s))
+	out := alert.List(o.status(s, cs).Alerts(s))
 	if failed, ok := s.Operations().FailedTrafficCommand(); ok {
 		out.Add("TrafficChangeFailed", "A rollback or traffic change failed, so {traffic}: "+
 			"{error}. Run `fairlead retry {service}` or `fairlead abort {service}`.",
@@ -105,7 +101,7 @@ func (o *rolloutObserver) alerts(s *service.Snapshot, cluster func() *service.Cl
 	}
 	traffic := s.Catalog.Value.Traffic
 	for _, p := range traffic {
-		if p.Percent > 0 && (p.Percent < 100 || s.Scaling().MaySleep()) && rollout.Overdue(s, p.Revision, cluster(), o) {
+		if p.Percent > 0 && (p.Percent < 100 || s.Scaling().MaySleep()) && rollout.Overdue(s, p.Revision, cs, o) {
 			out.Add("NoHealthyInstances", "No instance of {revision} has become ready since it was started. Run `fairlead instances {service}`.",
 				p.Revision, s.Service)
 			break
@@ -140,9 +136,7 @@ func (w *rolloutWriter) check(ctx context.Context, s *service.Snapshot, cs *serv
 		s := w.cache.snapshot(s.Service)
 		err := w.advance(ctx, s)
 		w.writing.Delete(s.Service)
-		if err != nil && ctx.Err() == nil && !errors.Is(err, saga.ErrStale) && !errors.Is(err, leader.ErrDeposed) {
-			w.log.Warn("cannot store the state of a rollout; retrying", "service", s.Service, "error", err)
-		}
+		w.warn(ctx, ignoreError(err, saga.ErrStale, leader.ErrDeposed), "cannot store the state of a rollout; retrying", "service", s.Service)
 		if w.cache.snapshot(s.Service) != s { // the check that the change caused may have found this one busy
 			w.cache.markDirty(s.Service)
 		}
@@ -254,6 +248,5 @@ func (ds *deploySaga) skipSteps(ctx context.Context, r *saga.Run) (reason string
 	if reason == "" {
 		return "", nil
 	}
-	r.Stage(putRevision(doc))
-	return reason, r.Checkpoint(ctx)
+	return reason, r.Checkpoint(ctx, putRevision(doc))
 }

@@ -2,7 +2,6 @@ package controller
 
 import (
 	"context"
-	"errors"
 	"slices"
 	"sync"
 	"time"
@@ -11,13 +10,11 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/schema/alert"
 	"github.com/fairlead-platform/fairlead/internal/schema/routing"
-	"github.com/fairlead-platform/fairlead/view"
 )
 
 // routeFeed sends the route table to gateways, and the list of gateways to hosts.
 type routeFeed struct {
 	*shared
-	setGateways func(view.Epoch, []service.Gateway)
 
 	drifts map[string]routeDrift // by gateway; used only by repairDrift
 
@@ -67,9 +64,7 @@ func (f *routeFeed) recordDrift(ctx context.Context, gateway string) {
 			continue
 		}
 		err := f.writer.commit(ctx, f.writer.serviceEventWrite(s.Service, "repair", a), requireUnchanged(service.KindDesired, s.Service, s.Desired))
-		if err != nil && !errors.Is(err, saga.ErrStale) && ctx.Err() == nil {
-			f.log.Warn("cannot record route drift event", "service", s.Service, "error", err)
-		}
+		f.warn(ctx, ignoreError(err, saga.ErrStale), "cannot record route drift event", "service", s.Service)
 	}
 }
 
@@ -127,5 +122,5 @@ func (f *routeFeed) resendTable() {
 func (f *routeFeed) notifyHosts() {
 	f.mu.Lock() // prevents an older list from overwriting a newer one
 	defer f.mu.Unlock()
-	f.setGateways(f.leadership.Epoch(), f.cache.gatewayRecords())
+	f.cfg.SetGateways(f.leadership.Epoch(), f.cache.gatewayRecords())
 }

@@ -34,8 +34,10 @@ func (sc *scaleSaga) place(ctx context.Context, r *saga.Run) error {
 	n, added, left := 0, 0, 0
 	gone, drains := map[string]bool{}, map[string]bool{} // sets of hosts
 	resized, err := s.Scaling().ResizeActive(w)
-	if err != nil {
-		return sc.reportPlacementError(ctx, r, err)
+	if errors.Is(err, service.ErrNoCapacity) && s.Catalog.Value.ObservedGeneration < r.Record.Generation {
+		return reportFailure(ctx, r, err) // to the operator who asked to scale
+	} else if err != nil {
+		return err // a saga that was never saved is simply retried at each reconciliation
 	}
 	for i, rev := range s.ActiveRevisions() {
 		for _, slot := range rev.Value.SlotsOnLostHosts(w) {
@@ -46,9 +48,7 @@ func (sc *scaleSaga) place(ctx context.Context, r *saga.Run) error {
 		}
 		placed, count := resized[i], s.Scaling().InstanceCount(rev.Value)
 		n = max(n, count)
-		for _, slot := range placed.Leaving[len(rev.Value.Leaving):] {
-			placed.AwaitingReplacement = append(slices.Clip(placed.AwaitingReplacement), slot.ID)
-		}
+		placed = placed.ServeUntilStopped(placed.Leaving[len(rev.Value.Leaving):])
 		before := len(rev.Value.EvictLost(w).SlotsStayingInPlace(w))
 		added += max(count-before, 0)
 		left += max(before-count, 0) + len(rev.Value.SlotsOnDrainingHosts(w))
@@ -90,17 +90,6 @@ func (sc *scaleSaga) beginExclusiveDrain(ctx context.Context, r *saga.Run, next 
 		return err
 	}
 	return sc.handover.beginReplacement(ctx, r, next, noOverrides)
-}
-
-// reportPlacementError makes a lack of host capacity visible to the operator who asked to scale, by
-// saving the saga. The returned error always includes cause.
-func (sc *scaleSaga) reportPlacementError(ctx context.Context, r *saga.Run, cause error) error {
-	requested := sc.op.snapshot().Catalog.Value.ObservedGeneration < r.Record.Generation
-	if r.Version() > 0 || !requested || !errors.Is(cause, service.ErrNoCapacity) {
-		// A saga that was never saved is simply retried at each reconciliation.
-		return cause
-	}
-	return errors.Join(r.Checkpoint(ctx), cause)
 }
 
 // verifyPlacement reports whether every serving revision has the desired number of instances placed

@@ -116,15 +116,6 @@ func (sl *sleeper) send(ctx context.Context, s *service.Snapshot, cs *service.Cl
 	})
 }
 
-func countSleeping(services []*service.Snapshot) (n int) {
-	for _, s := range services {
-		if s.Catalog.Value.Sleep.Asleep() {
-			n++
-		}
-	}
-	return n
-}
-
 // activators returns the gateway listeners that can wake a service. Internal listeners are preferred,
 // because public ones may expect a load balancer in front of them.
 func activators(v routing.Visibility, gateways routing.GatewayListeners) []string {
@@ -146,33 +137,27 @@ func (s State) Activators(service string, gateways routing.GatewayListeners) []s
 	return activators(s.cache.accessOf(snapshot).Visibility, gateways)
 }
 
-// activatorCheck returns the function for ClusterState.ActivatorProblem.
-func (c *cluster) activatorCheck(gateways []service.KnownGateway) func(string) (alert.Alert, bool) {
-	termAge := time.Since(c.termStart)
-	if slices.ContainsFunc(gateways, func(g service.KnownGateway) bool { return !g.Stale() }) {
-		c.gatewaySeen.Store(int64(termAge))
+// ActivatorProblem implements [service.TrafficObserver].
+func (o *observer) ActivatorProblem(name string) (alert.Alert, bool) {
+	problem := func(format string, args ...any) (alert.Alert, bool) {
+		return alert.New(service.ReasonNoActivator, format, args...), true
 	}
-	return func(name string) (alert.Alert, bool) {
-		problem := func(format string, args ...any) (alert.Alert, bool) {
-			return alert.New(service.ReasonNoActivator, format, args...), true
-		}
-		access := c.cache.accessOf(c.cache.snapshot(name))
-		switch {
-		case access.Reason == exposure.ReasonCallerRestricted:
-			return problem("its policy restricts callers, which gateways cannot enforce; "+
-				"to admit every client of a gateway, run `fairlead expose {service}`", name)
-		case access.Reason == exposure.ReasonDefaultDeny:
-			return problem("the region denies by default; to admit every client of an internal listener, "+
-				"run `fairlead expose {service} --visibility cluster-local`", name)
-		case access.Visibility == routing.Hidden:
-			return problem("gateways do not serve it")
-		case termAge-time.Duration(c.gatewaySeen.Load()) >= gatewayGracePeriod:
-			return problem("no gateway is reachable")
-		case len(gateways) == 0 || len(activators(access.Visibility, service.GatewayListeners(gateways))) > 0:
-			return alert.Alert{}, false
-		case access.Visibility == routing.Internal:
-			return problem("it is cluster-local, and no gateway has an --internal-listen address")
-		}
-		return problem("no gateway has an HTTP listener that clients can reach")
+	access, gateways := o.cache.accessOf(o.cache.snapshot(name)), o.state.Gateways
+	switch {
+	case access.Reason == exposure.ReasonCallerRestricted:
+		return problem("its policy restricts callers, which gateways cannot enforce; "+
+			"to admit every client of a gateway, run `fairlead expose {service}`", name)
+	case access.Reason == exposure.ReasonDefaultDeny:
+		return problem("the region denies by default; to admit every client of an internal listener, "+
+			"run `fairlead expose {service} --visibility cluster-local`", name)
+	case access.Visibility == routing.Hidden:
+		return problem("gateways do not serve it")
+	case o.state.Now.Sub(o.termStart)-time.Duration(o.gatewaySeen.Load()) >= gatewayGracePeriod:
+		return problem("no gateway is reachable")
+	case len(gateways) == 0 || len(activators(access.Visibility, service.GatewayListeners(gateways))) > 0:
+		return alert.Alert{}, false
+	case access.Visibility == routing.Internal:
+		return problem("it is cluster-local, and no gateway has an --internal-listen address")
 	}
+	return problem("no gateway has an HTTP listener that clients can reach")
 }

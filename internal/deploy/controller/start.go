@@ -302,12 +302,7 @@ func isRetryable(err error) bool {
 }
 
 // provisioner starts existing revisions that are about to receive traffic.
-type provisioner struct {
-	op        *operation
-	readiness *readiness
-	starter   *starter
-	handover  *handover
-}
+type provisioner struct{ *actions }
 
 // gaining returns the shares of the revisions to which a change to shares adds traffic.
 func (pr *provisioner) gaining(shares []service.TrafficShare) []service.TrafficShare {
@@ -367,10 +362,9 @@ func (pr *provisioner) restartRevision(ctx context.Context, r *saga.Run, name st
 		placed, _ = placed.MoveFailed(placed.Slots, pr.op.clusterState())
 		err = pr.starter.prepare(ctx, r, placed)
 	}
-	if err != nil {
-		if _, ok := errors.AsType[*saga.Failure](err); ok && r.Version() == 0 {
-			return errors.Join(err, r.Checkpoint(ctx)) // save the saga, so that the failure can be recorded
-		}
+	if _, ok := errors.AsType[*saga.Failure](err); ok {
+		return reportFailure(ctx, r, err)
+	} else if err != nil {
 		return err
 	}
 	if pr.op.isExclusive(name) {
@@ -387,9 +381,8 @@ func (pr *provisioner) restartRevision(ctx context.Context, r *saga.Run, name st
 		rev = pr.op.snapshot().Revision(name)
 	}
 	placed.State, placed.Reason = service.RevisionServing, ""
-	r.Stage(putRevision(service.Doc[service.Revision]{Value: placed, Version: rev.Version}))
 	r.SetText("starting %s for %s", placementText(placed.Slots), name)
-	if err := r.Checkpoint(ctx); err != nil {
+	if err := r.Checkpoint(ctx, putRevision(service.Doc[service.Revision]{Value: placed, Version: rev.Version})); err != nil {
 		return err
 	}
 	if err := pr.starter.assignAll(ctx, r, placed); err != nil {

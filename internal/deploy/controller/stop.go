@@ -1,11 +1,9 @@
 package controller
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
-	"maps"
 	"slices"
 	"sync"
 	"time"
@@ -57,7 +55,8 @@ func (st *stopper) withdraw(ctx context.Context, r *saga.Run, instances []fleet.
 		return nil
 	}
 	stop := service.PendingStop{Instances: ids, Reason: reason, Until: time.Now().Add(withdrawTimeout)}
-	defer st.op.stops.remove(st.op.service, stop)
+	key := stopKey{st.op.service, ids[0]}
+	defer st.op.stops.Delete(key)
 	allowed := routing.MaxGraceExtension - st.extensionUsed
 	if st.op.snapshot().Routes.Value.Queueing() {
 		allowed = 0 // gateways are queueing requests, so waiting would prolong an outage
@@ -92,7 +91,7 @@ func (st *stopper) withdraw(ctx context.Context, r *saga.Run, instances []fleet.
 		if stop.Callers.GraceExtended && stop.Until.After(deadline) {
 			stop.Until = deadline
 		}
-		st.op.stops.set(st.op.service, stop)
+		st.op.stops.Store(key, stop)
 		interval := withdrawPollInterval
 		if stop.Callers.Scanned > manyCallers {
 			interval *= 5
@@ -158,20 +157,16 @@ func (st *stopper) stopIfUnused(ctx context.Context, r *saga.Run, revision, reas
 		return nil
 	}
 	rev.Value = rev.Value.Shrink(0)
-	bound := []any{
-		putRevision(rev), requireUnchanged(service.KindCatalog, st.op.service, s.Catalog),
-		requireUnchanged(service.KindRoutes, st.op.service, s.Routes),
-	}
-	if err := st.op.commit(ctx, bound...); err != nil {
+	err := st.op.commit(ctx, putRevision(rev),
+		requireUnchanged(service.KindCatalog, st.op.service, s.Catalog), requireUnchanged(service.KindRoutes, st.op.service, s.Routes))
+	if err != nil {
 		return err
 	}
 	left, err := st.withdrawAndStop(ctx, r, st.op.snapshot().Revision(revision).Value, reason)
 	rev = st.op.snapshot().Revision(revision)
 	if len(left.Leaving) != len(rev.Value.Leaving) {
 		rev.Value = left
-		if saveErr := st.op.commit(ctx, putRevision(rev)); saveErr != nil {
-			return errors.Join(err, saveErr)
-		}
+		return errors.Join(err, st.op.commit(ctx, putRevision(rev)))
 	}
 	return err
 }
@@ -209,18 +204,16 @@ func (st *stopper) evictWhenUnrouted(ctx context.Context, r *saga.Run, revision 
 }
 
 // stopWhenUnrouted waits until no gateway may route to a deleted service's revision, then stops it.
-func (st *stopper) stopWhenUnrouted(ctx context.Context, r *saga.Run, revision, reason string) error {
+func (st *stopper) stopWhenUnrouted(ctx context.Context, r *saga.Run, revision, reason string) (err error) {
 	if err := st.evictWhenUnrouted(ctx, r, revision); err != nil {
 		return err
 	}
 	rev := st.op.snapshot().Revision(revision)
-	left, err := st.withdrawAndStop(ctx, r, rev.Value, reason)
-	if err != nil {
+	if rev.Value, err = st.withdrawAndStop(ctx, r, rev.Value, reason); err != nil {
 		return err
 	}
-	rev.Value = left
-	if !left.Template.WritesNetworkVolume() { // the volume's next writer needs the stop confirmed
-		rev.Value = st.forgetStopsOnLostHosts(left)
+	if !rev.Value.Template.WritesNetworkVolume() { // the volume's next writer needs the stop confirmed
+		rev.Value = st.forgetStopsOnLostHosts(rev.Value)
 	}
 	if err := st.op.commit(ctx, putRevision(rev)); err != nil {
 		return err
@@ -448,40 +441,8 @@ func unconfirmedStopError(host, slot string) error {
 			"run `fairlead cluster hosts retire %[1]s`", host, slot)
 }
 
-// pendingStops tracks, for status output, instances that cannot stop while clients may use them.
-type pendingStops struct {
-	mu        sync.Mutex
-	byService map[string]map[string]service.PendingStop // inner key: PendingStop.Instances[0]
-}
-
-func (s *pendingStops) set(serviceName string, stop service.PendingStop) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if s.byService == nil {
-		s.byService = map[string]map[string]service.PendingStop{}
-	}
-	if s.byService[serviceName] == nil {
-		s.byService[serviceName] = map[string]service.PendingStop{}
-	}
-	s.byService[serviceName][stop.Instances[0]] = stop
-}
-
-func (s *pendingStops) remove(serviceName string, stop service.PendingStop) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if delete(s.byService[serviceName], stop.Instances[0]); len(s.byService[serviceName]) == 0 {
-		delete(s.byService, serviceName)
-	}
-}
-
-// list returns a service's pending stops, earliest deadline first.
-func (s *pendingStops) list(serviceName string) []service.PendingStop {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	return slices.SortedFunc(maps.Values(s.byService[serviceName]), func(a, b service.PendingStop) int {
-		return cmp.Or(a.Until.Compare(b.Until), cmp.Compare(a.Instances[0], b.Instances[0]))
-	})
-}
+// stopKey identifies a [service.PendingStop] by its first instance.
+type stopKey struct{ service, instance string }
 
 // processIDs returns the IDs of the instances that have a process.
 func processIDs(instances []fleet.Instance) (ids []string) {

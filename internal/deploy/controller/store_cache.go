@@ -268,12 +268,6 @@ func (sc *storeCache) corruptRecords() map[store.Key]string {
 	return maps.Clone(sc.corrupt)
 }
 
-func (sc *storeCache) hostNames() []string {
-	sc.mu.Lock()
-	defer sc.mu.Unlock()
-	return slices.Collect(maps.Keys(sc.hosts))
-}
-
 // publishedRoute returns the service's route table entry. It returns false if the route is unknown,
 // or is being held back because the store was restored from a backup.
 func publishedRoute(s *service.Snapshot) (routing.Route, bool) {
@@ -283,19 +277,8 @@ func publishedRoute(s *service.Snapshot) (routing.Route, bool) {
 		return r, !s.Routes.Value.Withheld
 	}
 	r, known := s.Routing().FallbackRoute()
-	r.Sequence = corruptRoutesVersion(s)
+	r.Sequence = s.Routing().CorruptRoutes().Version
 	return r, known
-}
-
-// corruptRoutesVersion returns the store version of the service's corrupt routes record. It returns
-// zero if that record is intact or absent.
-func corruptRoutesVersion(s *service.Snapshot) uint64 {
-	for _, b := range s.Corrupt {
-		if b.Kind == service.KindRoutes.Name {
-			return b.Version
-		}
-	}
-	return 0
 }
 
 // markAllDirty queues every service for reconciliation.

@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"slices"
+	"sync/atomic"
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/control/ownership"
@@ -40,7 +41,7 @@ func (t *teardownSaga) definition() saga.Definition {
 func (t *teardownSaga) withdrawRoutes(ctx context.Context, r *saga.Run) error {
 	s := t.op.snapshot()
 	orphaned := slices.ContainsFunc(t.op.cluster.knownGateways(), func(g service.KnownGateway) bool { return g.HasOrphanedRoute(t.op.service) })
-	if !s.Routes.Exists() && corruptRoutesVersion(s) == 0 && !orphaned {
+	if !s.Routes.Exists() && s.Routing().CorruptRoutes().Version == 0 && !orphaned {
 		r.SetText("no routes to withdraw")
 		return nil
 	}
@@ -50,19 +51,20 @@ func (t *teardownSaga) withdrawRoutes(ctx context.Context, r *saga.Run) error {
 	if err := t.publisher.awaitReachableAcks(ctx); err != nil {
 		return err
 	}
-	r.SetText("routes withdrawn; %s", service.CheckAcks(t.op.cluster.knownGateways(), t.publisher.currentVersion(), t.op.service).Text())
+	r.SetText("routes withdrawn; %s", t.publisher.checkAcks().Text())
 	return nil
 }
 
 func (t *teardownSaga) verifyRoutesWithdrawn(context.Context, *saga.Run) (bool, error) {
 	s := t.op.snapshot()
-	return corruptRoutesVersion(s) == 0 && (!s.Routes.Exists() || s.Routes.Value.Current.Deleted), nil
+	return s.Routing().CorruptRoutes().Version == 0 && (!s.Routes.Exists() || s.Routes.Value.Current.Deleted), nil
 }
 
 // stopAll stops every slot of every revision and waits for the processes to exit.
 func (t *teardownSaga) stopAll(ctx context.Context, r *saga.Run) error {
-	kills, stopCounting := t.op.cluster.kills.watch(t.op.service)
-	defer stopCounting()
+	var kills atomic.Int64
+	t.op.cluster.teardownKills.Store(t.op.service, &kills)
+	defer t.op.cluster.teardownKills.Delete(t.op.service)
 	stopTime, n := time.Duration(0), 0
 	for _, doc := range t.op.snapshot().Revisions {
 		rev := doc.Value
@@ -127,11 +129,7 @@ func (t *teardownSaga) verifyAllSlotsStopped(context.Context, *saga.Run) (bool, 
 // deleteRecords deletes the service's events, sagas, revisions and finally its catalog, in batches.
 func (t *teardownSaga) deleteRecords(ctx context.Context, r *saga.Run) error {
 	n := 0
-	for {
-		deletes := t.pendingDeletes(r.Record.ID)
-		if len(deletes) == 0 {
-			break
-		}
+	for deletes := t.pendingDeletes(r.Record.ID); len(deletes) > 0; deletes = t.pendingDeletes(r.Record.ID) {
 		n += min(len(deletes), maxBatchSize)
 		if err := t.op.commit(ctx, deletes[:min(len(deletes), maxBatchSize)]...); err != nil {
 			return err
@@ -169,13 +167,11 @@ func (t *teardownSaga) pendingDeletes(keepSagaID string) []any {
 // removeTombstone revokes the service's certificates, deletes its overrides and tombstone, and frees
 // its host names. It keeps the last two if the service has been deployed again in the meantime.
 func (t *teardownSaga) removeTombstone(ctx context.Context, r *saga.Run) error {
-	revocation, err := ownership.RetireUID(ctx, t.op.store, t.op.service, time.Now())
+	revocation, err := ownership.RetireUID(ctx, t.op.cfg.Store, t.op.service, time.Now())
 	if err != nil {
 		return err
 	}
-	for _, w := range revocation {
-		r.Stage(w)
-	}
+	r.Stage(revocation)
 	s := t.op.snapshot()
 	// A later service with this name reuses the slot names, and must not inherit their overrides.
 	r.Stage(ownership.DeleteOverrides(t.op.service))
@@ -184,7 +180,7 @@ func (t *teardownSaga) removeTombstone(ctx context.Context, r *saga.Run) error {
 		return nil
 	}
 	if s.Desired.Exists() {
-		disown, err := ownership.DropPolicyOwner(ctx, t.op.store, t.op.service)
+		disown, err := ownership.DropPolicyOwner(ctx, t.op.cfg.Store, t.op.service)
 		if err != nil {
 			return err
 		}

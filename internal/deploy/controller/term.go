@@ -17,8 +17,6 @@ import (
 // leader. It implements table.Index to pass store changes on to them.
 type leaderTerm struct {
 	*shared
-	feed        *routeFeed
-	recovery    *recovery
 	members     *membership
 	hostMonitor *hostMonitor
 	kills       *killRecorder
@@ -33,13 +31,13 @@ type storeChanges struct{ reloaded, routes, gateways, hosts bool }
 
 // shared holds the dependencies that the components of a term have in common.
 type shared struct {
-	leadership               *leader.Term
-	store                    store.Store
-	cache                    *storeCache
-	writer                   *writer
+	*writer
+	cfg                      *Config
 	cluster                  *cluster
+	feed                     *routeFeed
+	recovery                 *recovery
 	timers                   *timers
-	stops                    pendingStops
+	stops                    sync.Map // service.PendingStop by stopKey, for status output
 	running                  sync.WaitGroup
 	hosts                    Hosts
 	gateways                 Gateways
@@ -47,32 +45,38 @@ type shared struct {
 	verdicts                 Verdicts
 	minReady, rollbackWindow time.Duration
 	metrics                  *metrics
-	tracer                   *Tracer
 	log                      *slog.Logger
+}
+
+// warn logs err with the given attributes, unless it is nil or the term is ending.
+func (sh *shared) warn(ctx context.Context, err error, message string, attrs ...any) {
+	if err != nil && ctx.Err() == nil {
+		sh.log.Warn(message, append(attrs, "error", err)...)
+	}
 }
 
 func (c *Controller) newTerm(leadership *leader.Term) *leaderTerm {
 	cfg, cache := &c.cfg, newStoreCache(c.cfg.Store.Incarnation())
 	sh := &shared{
-		leadership: leadership, store: cfg.Store, cache: cache, writer: &writer{leadership, cache, c.ids}, timers: new(newTimers()),
+		cfg: cfg, writer: &writer{leadership, cache, c.ids}, timers: new(newTimers()),
 		hosts: cfg.Hosts, gateways: cfg.Gateways, callers: cfg.Callers, verdicts: cfg.Verdicts,
-		minReady: cfg.MinReady, rollbackWindow: cfg.RollbackWindow, metrics: c.metrics, tracer: cfg.Tracer, log: cfg.Logger,
+		minReady: cfg.MinReady, rollbackWindow: cfg.RollbackWindow, metrics: c.metrics, log: cfg.Logger,
 	}
 	sh.cluster = &cluster{
 		shared: sh, commands: make(commandWindow, maxCommandsInFlight), placing: semaphore.NewWeighted(1),
-		demand: demandMeter{cache, cfg}, federation: cfg.Federation, idle: idleClocks{clocks: map[string]idleClock{}},
+		idle: idleClocks{clocks: map[string]idleClock{}}, waits: waitPacer{waits: map[string]int{}},
 		rollouts: &rolloutObserver{Analyzer: cfg.Analyzer, watchPeriod: cfg.RollbackWindow, stages: map[rolloutTimer]rolloutStage{}},
 	}
 	sh.cluster.tracker = newHostTracker(cfg.Hosts, sh.cluster)
 	newAlertSet := func() *alertSet { return &alertSet{log: cfg.Logger, done: leadership.Done()} }
 	t := &leaderTerm{shared: sh, alertFree: newRestingServices(sh.cluster.tracker.index)}
-	t.feed = &routeFeed{shared: sh, setGateways: cfg.SetGateways, drifts: map[string]routeDrift{}}
-	t.recovery = &recovery{shared: sh, feed: t.feed, alerts: newAlertSet(), restoreAlert: c.restoreAlert}
-	t.members = &membership{shared: sh, recovery: t.recovery, alerts: newAlertSet(), unreachableFor: map[string]time.Duration{}}
+	t.feed = &routeFeed{shared: sh, drifts: map[string]routeDrift{}}
+	t.recovery = &recovery{shared: sh, alerts: newAlertSet(), restoreAlert: c.restoreAlert}
+	t.members = &membership{shared: sh, alerts: newAlertSet(), unreachableFor: map[string]time.Duration{}}
 	t.hostMonitor = &hostMonitor{shared: sh, alerts: newAlertSet()}
 	t.kills = &killRecorder{shared: sh, queue: make(chan fleet.Instance, maxQueuedKills)}
 	t.reconciler = &reconciler{
-		shared: sh, feed: t.feed, recovery: t.recovery, resting: newRestingServices(sh.cluster.tracker.index),
+		shared: sh, resting: newRestingServices(sh.cluster.tracker.index),
 		rollouts: &rolloutWriter{shared: sh}, workers: map[string]bool{}, problems: map[string]string{},
 		backoffs: map[string]serviceBackoff{},
 	}

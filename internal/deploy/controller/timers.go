@@ -125,30 +125,29 @@ func (t *timers) StrayDuration(slotKey string) time.Duration {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	slot, uid, _ := strings.Cut(slotKey, " ")
-	if t.straySince[uid] == nil {
-		t.straySince[uid] = map[string]time.Time{}
-	}
-	return sinceFirstSeen(t.straySince[uid], slot)
+	return sinceFirstSeen(innerMap(t.straySince, uid), slot)
 }
 
 // endStrayGrace makes the processes of a slot count as unassigned for [service.StrayGracePeriod] already.
 func (t *timers) endStrayGrace(slot, revisionUID string) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if t.straySince[revisionUID] == nil {
-		t.straySince[revisionUID] = map[string]time.Time{}
-	}
-	t.straySince[revisionUID][slot] = time.Now().Add(-service.StrayGracePeriod)
+	innerMap(t.straySince, revisionUID)[slot] = time.Now().Add(-service.StrayGracePeriod)
 }
 
 // exitCountsLocked returns the exit counts of the slot's revision.
 func (t *timers) exitCountsLocked(slotKey string) map[string]exitCount {
 	slot, _, _ := strings.Cut(slotKey, " ")
 	revision := slot[:max(strings.LastIndexByte(slot, '.'), 0)]
-	if t.exitEvents[revision] == nil {
-		t.exitEvents[revision] = map[string]exitCount{}
+	return innerMap(t.exitEvents, revision)
+}
+
+// innerMap returns m[key], which it creates if necessary.
+func innerMap[V any](m map[string]map[string]V, key string) map[string]V {
+	if m[key] == nil {
+		m[key] = map[string]V{}
 	}
-	return t.exitEvents[revision]
+	return m[key]
 }
 
 // unrecordedExits returns how many of a slot's process exits should now be added to the event
@@ -279,7 +278,7 @@ func (o passiveObserver) RetryDue(r saga.Record) bool {
 }
 
 func (o passiveObserver) WarmExpired(revision string) bool {
-	return o.UnusedDuration(warmKeyPrefix+revision) >= o.cluster.rollbackWindow
+	return o.UnusedDuration(warmKeyPrefix+revision) >= o.rollbackWindow
 }
 
 func (o passiveObserver) UnusedDuration(revision string) time.Duration {

@@ -46,18 +46,16 @@ func (t *trafficSaga) ensureCapacity(ctx context.Context, r *saga.Run) error {
 	}
 	r.SetEffect(service.EffectDesiredTraffic, s.Routing().DesiredTrafficKey())
 	started, err := t.provisioner.ensureCapacity(ctx, r, shares)
-	if err != nil {
+	switch {
+	case err != nil:
 		return err
-	}
-	if s.IsPool() {
+	case s.IsPool():
 		r.SetText("%s is ready", s.EffectiveLatestRevision())
-		return nil
-	}
-	if started == 0 {
+	case started == 0:
 		r.SetText("the revisions that will receive traffic are already running")
-		return nil
+	default:
+		r.SetText("%s now ready for traffic", plural(started, "revision"))
 	}
-	r.SetText("%s now ready for traffic", plural(started, "revision"))
 	return nil
 }
 
@@ -74,10 +72,7 @@ func (t *trafficSaga) publishTraffic(ctx context.Context, r *saga.Run) error {
 	if err != nil {
 		return err
 	}
-	if err := t.publisher.publish(ctx, r, route); err != nil {
-		return err
-	}
-	acks, err := t.publisher.awaitPropagation(ctx, r)
+	acks, err := t.publisher.publishAndWait(ctx, r, route)
 	if err != nil || s.IsPool() {
 		return err
 	}

@@ -102,10 +102,10 @@ func (u *hostUsage) copyReservations() *service.Reservations {
 	return u.reservations.Clone()
 }
 
-// reserveMemory checks that the placements among the staged writes still fit on their hosts, and blocks
-// other such placements until release is called. Sagas choose hosts concurrently, so two can pick the
-// same memory. The second to commit gets [saga.ErrStale], and chooses again.
-func (c *cluster) reserveMemory(ctx context.Context, s *service.Snapshot, staged []any) (release func(), err error) {
+// commitPlacement is like [writer.apply], but first checks that the slots that the staged writes add to s
+// still fit on their hosts, and blocks other such placements meanwhile. Sagas choose hosts concurrently,
+// so two can pick the same memory. The second to commit gets [saga.ErrStale], and chooses again.
+func (o *operation) commitPlacement(ctx context.Context, s *service.Snapshot, staged ...any) (uint64, error) {
 	var placed []service.Revision
 	for _, item := range staged {
 		w, ok := item.(store.Write)
@@ -118,35 +118,24 @@ func (c *cluster) reserveMemory(ctx context.Context, s *service.Snapshot, staged
 		}
 		var r service.Revision
 		if err := json.Unmarshal(w.Body, &r); err != nil {
-			return nil, err
+			return 0, err
 		}
 		if !slices.Equal(r.Slots, before.Slots) {
 			placed = append(placed, r)
 		}
 	}
 	if len(placed) == 0 {
-		return func() {}, nil
+		return o.apply(ctx, staged...)
 	}
-	if err := c.placing.Acquire(ctx, 1); err != nil {
-		return nil, err
+	if err := o.cluster.placing.Acquire(ctx, 1); err != nil {
+		return 0, err
 	}
-	release = func() { c.placing.Release(1) }
-	state := c.clusterState()
+	defer o.cluster.placing.Release(1)
+	state := o.clusterState()
 	for _, r := range placed {
 		if !service.FitsInMemory(s.Revision(r.Name).Value, r, state) {
-			release()
-			return nil, fmt.Errorf("%w: the memory for %s was reserved by another service", saga.ErrStale, r.Name)
+			return 0, fmt.Errorf("%w: the memory for %s was reserved by another service", saga.ErrStale, r.Name)
 		}
 	}
-	return release, nil
-}
-
-// commitPlacement commits staged, provided that the slots that it adds to s still fit in memory.
-func (o *operation) commitPlacement(ctx context.Context, s *service.Snapshot, staged ...any) error {
-	release, err := o.cluster.reserveMemory(ctx, s, staged)
-	if err != nil {
-		return err
-	}
-	defer release()
-	return o.commit(ctx, staged...)
+	return o.apply(ctx, staged...)
 }

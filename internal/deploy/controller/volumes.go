@@ -151,7 +151,5 @@ func (r *recovery) recordVolumes(ctx context.Context) {
 		}
 	}
 	err := r.writer.commit(ctx, writes[:min(len(writes), maxBatchSize)]...) // the rest follows at the next check
-	if err != nil && !errors.Is(err, saga.ErrStale) && ctx.Err() == nil {
-		r.log.Warn("cannot record the volumes that hosts report", "error", err)
-	}
+	r.warn(ctx, ignoreError(err, saga.ErrStale), "cannot record the volumes that hosts report")
 }

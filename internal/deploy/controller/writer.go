@@ -72,11 +72,9 @@ func (w *writer) serviceEventWrite(serviceName, kind string, message alert.Alert
 // put returns a write that stores v as JSON if the record is still at expectedVersion. Zero requires
 // that the record does not exist.
 func put[T any](k kind.Of[T], name string, expectedVersion uint64, v T) store.Write {
-	var tx records.Tx
-	if records.Put(&tx, k, name, expectedVersion, v); tx.Err() != nil { // all record types are encodable
-		panic("controller: " + tx.Err().Error())
-	}
-	return tx.Writes[0]
+	w := records.Replacement(k, name, v)
+	w.Unconditional, w.Expect = false, expectedVersion
+	return w
 }
 
 // deleteDoc returns a write that deletes the record if it is still at expectedVersion.

@@ -240,7 +240,7 @@ func (e *explainer) describeRetention(r service.Revision) (out alert.List) {
 	if cause, reached := e.reach.MayRouteToRevision(r.Name); reached && (!published || e.reach.All || len(out) == 0) {
 		add("Routable", "cannot be stopped yet because {cause}.", cause)
 	}
-	if p := e.reach.StaleCallers(r.Name); !p.Empty() && !published {
+	if p := e.stored.Routing().StaleCallers(r.Name, e.cluster); !p.Empty() && !published {
 		add("InClientViews", "may still be used by {clients}.", p.Text())
 		out[len(out)-1] = out[len(out)-1].AppendIf(p.RemainingWait > 0, " The wait ends within {timeout}.", p.RemainingWait)
 	}

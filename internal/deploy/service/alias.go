@@ -20,7 +20,7 @@ func ResolveAlias(revs []Revision, name string) string {
 		return name
 	}
 	newest := slices.MaxFunc(named, func(a, b Revision) int { return cmp.Compare(a.Number, b.Number) })
-	return cmp.Or(newestRevisionInState(named, RevisionServing).Name, newest.Name)
+	return cmp.Or(newestDeployed(named).Name, newest.Name)
 }
 
 func (m Metadata) validate(service string) error {
@@ -119,7 +119,7 @@ func (d Desired) WithTraffic(targets []Target, revs []Revision) (_ Desired, err 
 	for i, t := range targets {
 		if t.Revision == d.Template.Metadata.Name {
 			targets[i].Revision, targets[i].Alias = "", t.Revision
-		} else if targets[i].Revision, err = d.trafficEditor(revs).resolveTargetName(t.Revision); err != nil {
+		} else if targets[i].Revision, err = d.resolveTargetName(t.Revision, revs); err != nil {
 			return Desired{}, err
 		}
 	}

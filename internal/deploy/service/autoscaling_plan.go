@@ -115,13 +115,6 @@ func (r Revision) WithCount(d Desired, n int) Revision {
 	return r
 }
 
-// ResizeToFit is like [Revision.Resize], but adds only as many instances as the hosts accept. It
-// returns the count that was reached, and why that is less than n.
-func (r Revision) ResizeToFit(n int, cs *ClusterState) (_ Revision, count int, shortage error) {
-	placed, err := r.Resize(n, cs)
-	return placed, len(placed.SlotsStayingInPlace(cs)), err
-}
-
 // crashLoopLimit is the count up to which a revision with mostly crashing instances may grow. A few
 // more instances help if overload is the cause.
 const crashLoopLimit = 3

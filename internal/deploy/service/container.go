@@ -67,9 +67,3 @@ func (c Container) checkImage() error {
 	}
 	return nil
 }
-
-// hasValidUser reports whether t.User is a user name or ID or, for a container, USER:GROUP.
-func (t Template) hasValidUser() bool {
-	user, group, hasGroup := strings.Cut(t.User, ":")
-	return isValidUserName(user) && (!hasGroup || t.IsContainer() && isValidUserName(group))
-}

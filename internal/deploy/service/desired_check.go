@@ -3,6 +3,7 @@ package service
 import (
 	"cmp"
 	"path"
+	"regexp"
 	"strings"
 	"time"
 
@@ -18,6 +19,11 @@ const (
 	maxDuration     = 24 * time.Hour
 	minReadyTimeout = time.Second
 	maxHostNames    = 100
+)
+
+var (
+	envName  = regexp.MustCompile(`^[A-Za-z_][\w.-]*$`)
+	userName = regexp.MustCompile(`^[\w.][\w.-]{0,31}$`)
 )
 
 // Validate returns an error if the desired state is invalid.
@@ -64,11 +70,8 @@ func (d Desired) checkHostNames() error {
 }
 
 func (d Desired) checkTrafficPercentsAndTags() error {
-	if len(d.Traffic) == 0 {
-		return nil
-	}
 	sum, tags := 0, map[string]bool{}
-	for _, t := range d.Traffic {
+	for _, t := range d.targets() {
 		if t.Percent < 0 || t.Percent > 100 {
 			return naming.Invalidf("", "invalid traffic percentage %d: must be between 0 and 100", t.Percent)
 		}
@@ -166,12 +169,8 @@ func CheckEnvName(name string) error {
 	if name == "" {
 		return naming.Invalidf(hint, "environment variable name is empty")
 	}
-	for i := range len(name) {
-		c := name[i]
-		letter := c == '_' || (c >= 'a' && c <= 'z') || (c >= 'A' && c <= 'Z')
-		if !letter && (i == 0 || strings.IndexByte("0123456789.-", c) < 0) {
-			return naming.Invalidf(hint, "invalid environment variable name %q", name)
-		}
+	if !envName.MatchString(name) {
+		return naming.Invalidf(hint, "invalid environment variable name %q", name)
 	}
 	if name == "PORT" || strings.HasPrefix(name, "FAIRLEAD_") {
 		return naming.Invalidf("use another name; to get the listen port, read $PORT or use $(PORT) in arguments", "environment variable %s is reserved", name)
@@ -183,14 +182,11 @@ func (t Template) checkPathsAndUser() error {
 	if t.Dir != "" && (!path.IsAbs(t.Dir) && t.Source == "" || strings.ContainsRune(t.Dir, 0)) {
 		return naming.Invalidf("use a path that starts with a slash", "working directory %q is not an absolute path", t.Dir)
 	}
-	if u := t.User; u != "" && !t.hasValidUser() {
-		return naming.Invalidf("use a user name or numeric ID", "invalid user %q", u)
+	user, group, hasGroup := strings.Cut(t.User, ":") // only a container's user may have a group
+	if t.User != "" && (!userName.MatchString(user) || hasGroup && !(t.IsContainer() && userName.MatchString(group))) {
+		return naming.Invalidf("use a user name or numeric ID", "invalid user %q", t.User)
 	}
 	return nil
-}
-
-func isValidUserName(u string) bool {
-	return u != "" && len(u) <= 32 && u[0] != '-' && strings.Trim(u, "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789._-") == ""
 }
 
 func (t Template) checkConcurrencyAndTimeouts() error {

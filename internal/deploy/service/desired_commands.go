@@ -28,7 +28,7 @@ func SetTraffic(d Desired, split []Target, tags map[string]string, revs []Revisi
 	if len(split)+len(tags) == 0 {
 		return Desired{}, naming.Invalidf("use REVISION=PERCENT, e.g. "+LatestRevision+"=100", "no traffic percentages or tags specified")
 	}
-	list, err := d.trafficEditor(revs).editedTraffic(split, tags)
+	list, err := d.editedTraffic(split, tags, revs)
 	if err != nil {
 		return Desired{}, err
 	}
@@ -44,7 +44,7 @@ func SetTraffic(d Desired, split []Target, tags map[string]string, revs []Revisi
 	if d.PreviousSettings != nil {
 		before := *d.PreviousSettings
 		// Removing a tag that only the pending deploy adds fails here, which is harmless.
-		if list, err := d.withSettings(&before).trafficEditor(revs).editedTraffic(split, tags); err == nil {
+		if list, err := d.withSettings(&before).editedTraffic(split, tags, revs); err == nil {
 			changes = changes || !slices.Equal(list, before.Traffic)
 			before.Traffic = list
 		}
@@ -56,25 +56,14 @@ func SetTraffic(d Desired, split []Target, tags map[string]string, revs []Revisi
 	return next, next.Validate()
 }
 
-// trafficEditor computes the traffic targets that result from a command.
-type trafficEditor struct {
-	service   string
-	current   []Target
-	revisions []Revision
-}
-
-func (d Desired) trafficEditor(revs []Revision) trafficEditor {
-	return trafficEditor{d.Service, d.Traffic, revs}
-}
-
 // editedTraffic returns the current targets with the new split and the tag changes applied.
-func (e trafficEditor) editedTraffic(split []Target, tags map[string]string) ([]Target, error) {
-	list, err := e.resolveTargets(split)
+func (d Desired) editedTraffic(split []Target, tags map[string]string, revs []Revision) ([]Target, error) {
+	list, err := d.resolveTargets(split, revs)
 	if err != nil {
 		return nil, err
 	}
 	for _, tag := range slices.Sorted(maps.Keys(tags)) {
-		if list, err = e.moveTag(list, tag, tags[tag]); err != nil {
+		if list, err = d.moveTag(list, tag, tags[tag], revs); err != nil {
 			return nil, err
 		}
 	}
@@ -91,18 +80,15 @@ func (d Desired) checkExists() error {
 
 // resolveTargets validates split against the service's revisions, and returns it with d's existing
 // tags added. If split is empty, it returns the current one.
-func (e trafficEditor) resolveTargets(split []Target) ([]Target, error) {
-	current := pinAliases(e.current, e.revisions)
-	if len(current) == 0 {
-		current = []Target{{Percent: 100}}
-	}
+func (d Desired) resolveTargets(split []Target, revs []Revision) ([]Target, error) {
+	current := pinAliases(d.targets(), revs)
 	if len(split) == 0 {
-		return slices.Clone(current), nil
+		return current, nil
 	}
 	var out []Target
 	sum := 0
 	for _, p := range split {
-		name, err := e.resolveTargetName(p.Revision)
+		name, err := d.resolveTargetName(p.Revision, revs)
 		if err != nil {
 			return nil, err
 		}
@@ -126,14 +112,14 @@ func (e trafficEditor) resolveTargets(split []Target) ([]Target, error) {
 
 // resolveTargetName checks that a revision can receive traffic and returns its Target.Revision value,
 // which is "" for the latest revision.
-func (e trafficEditor) resolveTargetName(name string) (string, error) {
+func (d Desired) resolveTargetName(name string, revs []Revision) (string, error) {
 	if name == "" || name == LatestRevision {
 		return "", nil
 	}
-	name = ResolveAlias(e.revisions, name)
-	r, ok := findRevision(e.revisions, name)
+	name = ResolveAlias(revs, name)
+	r, ok := findRevision(revs, name)
 	if !ok {
-		return "", naming.Invalidf("to list revisions, run: fairlead rollout history "+e.service, "revision %q not found", name)
+		return "", naming.Invalidf("to list revisions, run: fairlead rollout history "+d.Service, "revision %q not found", name)
 	}
 	switch r.State {
 	case RevisionFailed:
@@ -149,11 +135,7 @@ func (e trafficEditor) resolveTargetName(name string) (string, error) {
 }
 
 func findRevision(revs []Revision, name string) (Revision, bool) {
-	i := slices.IndexFunc(revs, func(r Revision) bool { return r.Name == name })
-	if i < 0 {
-		return Revision{}, false
-	}
-	return revs[i], true
+	return find(revs, func(r Revision) bool { return r.Name == name })
 }
 
 // addTag puts tag on the revision's entry in list, or appends a 0% entry if it has no untagged one.
@@ -171,24 +153,23 @@ func addTag(list []Target, tag, revision string) []Target {
 }
 
 // moveTag returns list with tag moved to revision, or removed if revision is "".
-func (e trafficEditor) moveTag(list []Target, tag, revision string) ([]Target, error) {
-	if err := naming.CheckTag(e.service, tag); err != nil {
+func (d Desired) moveTag(list []Target, tag, revision string, revs []Revision) ([]Target, error) {
+	if err := naming.CheckTag(d.Service, tag); err != nil {
 		return nil, err
 	}
-	exists := slices.ContainsFunc(list, func(t Target) bool { return t.Tag == tag })
-	if revision == "" && !exists {
-		return nil, naming.Invalidf("", "service %s has no tag %q to remove", e.service, tag)
-	}
-	list = slices.Clone(list)
+	list, exists := slices.Clone(list), false
 	for i := range list {
 		if list[i].Tag == tag {
-			list[i].Tag = ""
+			list[i].Tag, exists = "", true
 		}
+	}
+	if revision == "" && !exists {
+		return nil, naming.Invalidf("", "service %s has no tag %q to remove", d.Service, tag)
 	}
 	if revision == "" {
 		return list, nil
 	}
-	name, err := e.resolveTargetName(revision)
+	name, err := d.resolveTargetName(revision, revs)
 	if err != nil {
 		return nil, err
 	}
@@ -223,7 +204,7 @@ func (d Desired) checkRevisionConflicts(revs []Revision) error {
 		if r, ok := findRevision(revs, t.Revision); ok {
 			group = r.Template.Group
 		}
-		if t.Revision == newestRevisionInState(revs, RevisionServing).Name && t.Revision != "" && group == d.Template.Group {
+		if t.Revision == newestDeployed(revs).Name && t.Revision != "" && group == d.Template.Group {
 			name = LatestRevision
 		}
 		if alone.Exclusive() {
@@ -245,10 +226,15 @@ func (d Desired) checkRevisionConflicts(revs []Revision) error {
 	return nil
 }
 
-func newestRevisionInState(revs []Revision, state RevisionState) Revision {
-	var out Revision
+// newestDeployed returns the newest revision in [RevisionServing], or the zero value.
+func newestDeployed(revs []Revision) Revision {
+	return newestRevision(revs, func(r Revision) bool { return r.State == RevisionServing })
+}
+
+// newestRevision returns the newest revision that matches, or the zero value.
+func newestRevision(revs []Revision, match func(Revision) bool) (out Revision) {
 	for _, r := range revs {
-		if r.State == state && r.Number > out.Number {
+		if r.Number > out.Number && match(r) {
 			out = r
 		}
 	}
@@ -276,7 +262,7 @@ func ChooseRollback(d Desired, c Catalog, revs []Revision, target string) (Rollb
 		return chooseNamedRollback(d, c, revs, ResolveAlias(revs, target))
 	}
 	// Only revisions older than this one qualify, so repeated rollbacks keep moving backward.
-	current := c.newestServing(revs)
+	current := newestRevision(revs, func(r Revision) bool { return c.Serves(r.Name) })
 	if current.Name == "" {
 		return RollbackChoice{}, naming.Invalidf("", "cannot roll back %s: no revision is serving yet", d.Service)
 	}
@@ -346,17 +332,6 @@ func (c Catalog) busiestOlderRevision(current Revision, revs []Revision) (older 
 		}
 	}
 	return older, percent
-}
-
-// newestServing returns the newest revision that receives traffic.
-func (c Catalog) newestServing(revs []Revision) Revision {
-	var out Revision
-	for _, p := range c.Traffic {
-		if r, ok := findRevision(revs, p.Revision); ok && p.Percent > 0 && r.Number > out.Number {
-			out = r
-		}
-	}
-	return out
 }
 
 // Serves reports whether the revision receives traffic.
@@ -468,8 +443,7 @@ func Abort(d Desired, c Catalog, revs []Revision, sagas []saga.Record) (Desired,
 	next := d.nextGeneration(Author{})
 	next.AbortedGeneration, next.Paused = d.Generation, false
 	if latest, ok := findRevision(revs, c.Latest); ok && (kinds[WorkDeploy] || d.rolloutPending(c, revs)) {
-		next = next.withSettings(d.PreviousSettings)
-		next.Template, next.Force, next.PreviousSettings = latest.Template.clone(), latest.Force, nil
+		next = next.revertedTo(latest)
 	}
 	if kinds[WorkScale] && hadCount {
 		next.Instances, next.Autoscaling = c.Instances, c.Autoscaling

@@ -1,6 +1,7 @@
 package service
 
 import (
+	"cmp"
 	"maps"
 	"slices"
 	"strconv"
@@ -55,39 +56,28 @@ func sameIntent(a, b Desired) bool {
 }
 
 // TrafficSummary describes which revisions receive traffic, as in "web-00002 serves all traffic".
-func (c Catalog) TrafficSummary() string {
-	parts := filter(c.Traffic, func(p TrafficShare) bool { return p.Percent > 0 })
-	switch len(parts) {
-	case 0:
-		return "no revision is serving " + c.Service
-	case 1:
-		return parts[0].Revision + " serves all traffic"
-	}
-	var shares []string
-	for _, p := range parts {
-		shares = append(shares, p.Revision+" serves "+percentText(p.Percent))
-	}
-	return strings.Join(shares, ", ")
-}
+func (c Catalog) TrafficSummary() string { return c.summarizeTraffic(c.Serves) }
 
 // ObservedTrafficSummary is like [Catalog.TrafficSummary], but says which revisions cannot serve their share.
 // available has the revisions with an instance that is live or can be woken.
 func (c Catalog) ObservedTrafficSummary(available map[string]bool) string {
+	return c.summarizeTraffic(func(revision string) bool { return available[revision] })
+}
+
+func (c Catalog) summarizeTraffic(canServe func(revision string) bool) string {
 	var shares []string
-	down := false
-	for _, p := range c.Traffic {
+	parts := filter(c.Traffic, func(p TrafficShare) bool { return p.Percent > 0 })
+	for _, p := range parts {
 		switch {
-		case p.Percent == 0:
-		case available[p.Revision]:
-			shares = append(shares, p.Revision+" serves "+percentText(p.Percent))
+		case !canServe(p.Revision):
+			shares = append(shares, p.Revision+" has "+percentText(p.Percent)+" of the traffic but no live instance")
+		case len(parts) == 1:
+			return p.Revision + " serves all traffic"
 		default:
-			shares, down = append(shares, p.Revision+" has "+percentText(p.Percent)+" of the traffic but no live instance"), true
+			shares = append(shares, p.Revision+" serves "+percentText(p.Percent))
 		}
 	}
-	if !down {
-		return c.TrafficSummary()
-	}
-	return strings.Join(shares, ", ")
+	return cmp.Or(strings.Join(shares, ", "), "no revision is serving "+c.Service)
 }
 
 func percentText(n int) string { return strconv.Itoa(n) + "%" }

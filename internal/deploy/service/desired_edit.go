@@ -107,50 +107,39 @@ func (d *Desired) applyTrafficFlags(e DeployEdit, catalog Catalog) error {
 			HandoverExclusive, e.Template.exclusiveCause())
 	}
 	if e.NoTraffic {
-		pinned := pinnedTargets(catalog)
-		if len(pinned) == 0 {
+		if d.Traffic = pinnedTargets(catalog); len(d.Traffic) == 0 {
 			return naming.Invalidf("deploy it without --no-traffic first", "cannot use --no-traffic: service %s has no serving revision yet", d.Service)
 		}
-		d.Traffic = pinned
 	}
-	if e.Tag == "" {
-		if e.NoTraffic {
-			d.Traffic = append(d.Traffic, Target{})
-		}
-		return nil
+	if e.Tag != "" {
+		d.tagLatest(e.Tag)
+		return naming.CheckTag(d.Service, e.Tag)
 	}
-	if err := naming.CheckTag(d.Service, e.Tag); err != nil {
-		return err
+	if e.NoTraffic {
+		d.Traffic = append(d.Traffic, Target{})
 	}
-	d.tagLatest(e.Tag)
 	return nil
 }
 
 // pinnedTargets returns the current traffic split and tags with every revision named explicitly, so
 // that a new deploy does not move them. It returns nil if no revision has traffic.
 func pinnedTargets(c Catalog) []Target {
+	if Primary(c.Traffic) == "" {
+		return nil
+	}
 	var out []Target
-	sum := 0
 	for _, p := range c.Traffic {
 		if p.Percent > 0 || p.Tag != "" {
 			out = append(out, Target{Revision: p.Revision, Percent: p.Percent, Tag: p.Tag})
-			sum += p.Percent
 		}
-	}
-	if sum == 0 {
-		return nil
 	}
 	return out
 }
 
 // tagLatest moves the tag to the latest revision without changing its traffic share.
 func (d *Desired) tagLatest(tag string) {
-	if len(d.Traffic) == 0 {
-		d.Traffic = []Target{{Percent: 100, Tag: tag}}
-		return
-	}
 	targets, done := d.Traffic[:0:0], false
-	for _, t := range d.Traffic {
+	for _, t := range d.targets() {
 		switch {
 		case t.Revision == "" && !done:
 			t.Tag, done = tag, true

@@ -85,7 +85,8 @@ func (r Revision) SlotsStayingInPlace(cs *ClusterState) []Slot {
 }
 
 // Resize returns the revision scaled to n instances. Those on lost hosts are marked to stop. Those on
-// draining hosts do not count toward n, but keep serving until [Revision.EvictDraining].
+// draining hosts do not count toward n, but keep serving until [Revision.EvictDraining]. If the hosts lack
+// room, it returns the error together with the instances that did fit.
 func (r Revision) Resize(n int, cs *ClusterState) (Revision, error) {
 	r = r.EvictLost(cs)
 	drains := r.SlotsOnDrainingHosts(cs)
@@ -125,8 +126,8 @@ func (s Scaling) SlotsToAwait(r Revision, cs *ClusterState) []Slot {
 // EvictDraining marks instances on draining hosts to be stopped, if at least n others remain.
 func (r Revision) EvictDraining(n int, cs *ClusterState) Revision {
 	drains := r.SlotsOnDrainingHosts(cs)
-	if stay := SlotsExcept(r.Slots, drains); len(stay) >= n {
-		r.Slots, r.Leaving = stay, append(slices.Clone(r.Leaving), drains...)
+	if len(r.Slots)-len(drains) >= n {
+		return r.Evict(drains)
 	}
 	return r
 }

@@ -36,17 +36,17 @@ func (r RunningRevision) Outgoing() []fleet.Instance {
 // a stop command would override the drain timeout.
 const exclusiveStrayGracePeriod = 2 * time.Second
 
-// gracePeriod returns how long process i, which has no slot, may run before it is stopped.
-func (f strayFinder) gracePeriod(i fleet.Instance) time.Duration {
-	switch primary := f.snapshot.Revision(Primary(f.snapshot.Catalog.Value.Traffic)).Value; {
-	case f.snapshot.Restoration().startBlockedByRestore(primary, f.cluster):
+// strayGracePeriod returns how long process i, which has no slot, may run before it is stopped.
+func (s *Snapshot) strayGracePeriod(i fleet.Instance, cs *ClusterState) time.Duration {
+	switch primary := s.Revision(Primary(s.Catalog.Value.Traffic)).Value; {
+	case s.Restoration().startBlockedByRestore(primary, cs):
 		return 0 // requests are queued until the strays have stopped
-	case f.snapshot.Desired.Value.Deleted && f.cluster.LostPeriod.Created(i.RevisionUID):
+	case s.Desired.Value.Deleted && cs.LostPeriod.Created(i.RevisionUID):
 		return 0 // it would count as orphaned once the deletion has finished
-	case i.State != fleet.InstanceDraining && (primary.Exclusive() || primary.Name == "" && f.snapshot.Desired.Value.Template.Exclusive()):
+	case i.State != fleet.InstanceDraining && (primary.Exclusive() || primary.Name == "" && s.Desired.Value.Template.Exclusive()):
 		return exclusiveStrayGracePeriod
-	case i.State == fleet.InstanceDraining && f.snapshot.Scaling().Autoscaled(): // it may have been scaled down
-		t := f.snapshot.Revision(i.Revision).Value.Template
+	case i.State == fleet.InstanceDraining && s.Scaling().Autoscaled(): // it may have been scaled down
+		t := s.Revision(i.Revision).Value.Template
 		return max(StrayGracePeriod, t.ScaleDownDrainTime()+t.GracePeriodOrDefault())
 	}
 	return StrayGracePeriod
@@ -213,17 +213,16 @@ func (p planner) planLostExclusive() Work {
 		return Work{}
 	}
 	for _, slot := range slices.Concat(r.Slots, r.Leaving) {
-		if p.cluster.Revoked[slot.Host] && !p.cluster.IsRetired(slot.Host) {
+		switch local, expired := r.Template.LocalVolumes(), p.cluster.Expired[slot.Host]; {
+		case p.cluster.IsRetired(slot.Host):
+		case p.cluster.Revoked[slot.Host]:
 			return Work{NeedsOperator: fmt.Sprintf(
-				"the exclusive instance %s may still run, so it is not replaced: %s",
-				slot.ID, RevokedHostAdvice(slot.Host))}
-		}
-		if local := r.Template.LocalVolumes(); len(local) > 0 && p.cluster.Expired[slot.Host] && !p.cluster.IsRetired(slot.Host) {
+				"the exclusive instance %s may still run, so it is not replaced: %s", slot.ID, RevokedHostAdvice(slot.Host))}
+		case expired && len(local) > 0:
 			return Work{NeedsOperator: fmt.Sprintf(
 				"host %s is unreachable and has the data of volume %s, so instance %s is not replaced. Restore the host",
 				slot.Host, local[0], slot.ID)}
-		}
-		if p.cluster.Expired[slot.Host] && !p.cluster.IsRetired(slot.Host) {
+		case expired:
 			return Work{NeedsOperator: fmt.Sprintf(
 				"host %s is unreachable and may still run the exclusive instance %s, so it is not "+
 					"replaced. Restore the host, or shut it down and run `fairlead cluster hosts retire %[1]s`",

@@ -75,12 +75,8 @@ func (s *Snapshot) Operations() Operations { return Operations{s} }
 
 // FailedRelease returns the failed deploy or traffic change that awaits an operator, if any.
 func (s Operations) FailedRelease() (saga.Record, bool) {
-	for _, r := range s.Sagas {
-		if s.Desired.Value.BlockedBy(r.Value) {
-			return r.Value, true
-		}
-	}
-	return saga.Record{}, false
+	doc, ok := find(s.Sagas, func(d Doc[saga.Record]) bool { return s.Desired.Value.BlockedBy(d.Value) })
+	return doc.Value, ok
 }
 
 // IsFailedRelease reports whether the named revision's deploy failed and awaits an operator.
@@ -103,12 +99,9 @@ func (s Operations) failedGeneration() (generation int32) {
 
 // FailedTrafficChange returns the failed traffic change that awaits an operator, if any.
 func (s Operations) FailedTrafficChange() (Doc[saga.Record], bool) {
-	for _, r := range s.Sagas {
-		if r.Value.Kind == WorkTraffic && s.Desired.Value.BlockedBy(r.Value) {
-			return r, true
-		}
-	}
-	return Doc[saga.Record]{}, false
+	return find(s.Sagas, func(d Doc[saga.Record]) bool {
+		return d.Value.Kind == WorkTraffic && s.Desired.Value.BlockedBy(d.Value)
+	})
 }
 
 // FailedTrafficCommand returns the saga of an operator's rollback or traffic command that has failed, if any.
@@ -195,7 +188,12 @@ func (d Desired) LastSuccessful(c Catalog, revs []Revision) Desired {
 		return d
 	}
 	latest, _ := findRevision(revs, c.Latest)
+	return d.revertedTo(latest)
+}
+
+// revertedTo returns d with the release of r, and the settings from before the requested deploy.
+func (d Desired) revertedTo(r Revision) Desired {
 	d = d.withSettings(d.PreviousSettings)
-	d.Template, d.Force, d.PreviousSettings = latest.Template.clone(), latest.Force, nil
+	d.Template, d.Force, d.PreviousSettings = r.Template.clone(), r.Force, nil
 	return d
 }

@@ -52,10 +52,15 @@ func (r Revision) Grow(n int, cs *ClusterState) (Revision, error) {
 		if err != nil {
 			return r, fmt.Errorf("cannot place an instance of %s: %w", r.Name, err)
 		}
-		r.Slots = append(r.Slots, Slot{ID: fleet.SlotID(r.Name, r.NextIndex), Host: h.Name, Zone: h.Zone})
-		r.NextIndex++
+		r.addSlot(h)
 	}
 	return r, nil
+}
+
+// addSlot places a new instance on h. r.Slots must not be shared.
+func (r *Revision) addSlot(h fleet.Host) {
+	r.Slots = append(r.Slots, Slot{ID: fleet.SlotID(r.Name, r.NextIndex), Host: h.Name, Zone: h.Zone})
+	r.NextIndex++
 }
 
 // Shrink marks instances to be stopped until n remain. Each time, it takes the zone with the most
@@ -68,13 +73,13 @@ func (r Revision) shrink(n int, limits ZoneLimits) Revision {
 		r.AwaitingReplacement = nil
 	}
 	if len(r.Slots) <= n {
-		return r.evict(nil)
+		return r.Evict(nil)
 	}
-	return r.evict(surplusSlots(r.Slots, len(r.Slots)-n, limits))
+	return r.Evict(surplusSlots(r.Slots, len(r.Slots)-n, limits))
 }
 
-// evict returns a copy of r in which the slots are marked to stop.
-func (r Revision) evict(slots []Slot) Revision {
+// Evict returns a copy of r in which the slots are marked to stop.
+func (r Revision) Evict(slots []Slot) Revision {
 	r.Slots, r.Leaving = slices.Clone(SlotsExcept(r.Slots, slots)), append(slices.Clone(r.Leaving), slots...)
 	return r
 }
@@ -146,7 +151,7 @@ func (r Revision) SlotsOnPartitionedHosts(cs *ClusterState) []Slot {
 }
 
 // EvictLost marks r's instances on lost hosts for removal; they are stopped if the host returns.
-func (r Revision) EvictLost(cs *ClusterState) Revision { return r.evict(r.SlotsOnLostHosts(cs)) }
+func (r Revision) EvictLost(cs *ClusterState) Revision { return r.Evict(r.SlotsOnLostHosts(cs)) }
 
 // countSlots returns the number of slots per zone and per host.
 func countSlots(slots []Slot) (zones, hosts map[string]int) {
@@ -186,7 +191,7 @@ func (r Revision) NextMove(cs *ClusterState) (from Slot, to fleet.Host, ok bool)
 	}
 	surplus := surplusSlots(r.Slots, 1, nil)
 	from = surplus[0]
-	to, err := newPlacer(r.evict(surplus), cs).next()
+	to, err := newPlacer(r.Evict(surplus), cs).next()
 	return from, to, err == nil && r.improvesSpread(from, to) && cs.ZoneLimits.withheld(to.Zone) <= cs.ZoneLimits.withheld(from.Zone)
 }
 

@@ -21,16 +21,8 @@ func (r Revision) In(cs *ClusterState) RunningRevision { return RunningRevision{
 // slotEjected reports whether the slot has running processes and all of them were taken out of
 // rotation, as unhealthy or by an override.
 func (r RunningRevision) slotEjected(s Slot) bool {
-	some := false
-	for _, i := range r.Processes(s.ID, r.cluster) {
-		if !i.State.HasProcess() {
-			continue
-		}
-		if some = true; !r.cluster.Ejected(i.Service, i.ID) {
-			return false
-		}
-	}
-	return some
+	running := filter(r.Processes(s.ID, r.cluster), func(i fleet.Instance) bool { return i.State.HasProcess() })
+	return len(running) > 0 && !slices.ContainsFunc(running, func(i fleet.Instance) bool { return !r.cluster.Ejected(i.Service, i.ID) })
 }
 
 // slotDown reports whether the slot's host is reachable and reports no live process in it.
@@ -57,11 +49,10 @@ func (r Revision) ShrinkUnhealthyFirst(n int, cs *ClusterState) Revision {
 	unhealthy := filter(r.Slots, func(s Slot) bool { return r.In(cs).slotDown(s) || r.In(cs).slotEjected(s) || cs.isSilent(s.Host) })
 	slices.Reverse(unhealthy)
 	slices.SortStableFunc(unhealthy, func(a, b Slot) int { return limits.withheld(b.Zone) - limits.withheld(a.Zone) })
-	unhealthy = unhealthy[:min(len(unhealthy), len(r.Slots)-n)]
-	r.Slots, r.Leaving = SlotsExcept(r.Slots, unhealthy), append(slices.Clip(r.Leaving), unhealthy...)
+	r = r.Evict(unhealthy[:min(len(unhealthy), len(r.Slots)-n)])
 	if busy := r.In(cs).BusySlots(); len(busy) > 0 && len(r.Slots) > n {
 		idle := SlotsExcept(surplusSlots(r.Slots, len(r.Slots), limits), busy)
-		r = r.evict(idle[:min(len(idle), len(r.Slots)-n)])
+		r = r.Evict(idle[:min(len(idle), len(r.Slots)-n)])
 	}
 	return r.shrink(n, limits)
 }
@@ -151,29 +142,22 @@ func (r Revision) MoveFailed(slots []Slot, cs *ClusterState) (_ Revision, moved 
 	if len(slots) == 0 {
 		return r, nil
 	}
-	hosts := newPlacer(r.evict(slots), cs)
-	var added []Slot
-	for range slots {
-		h, err := hosts.next()
-		if err != nil || hosts.filter.avoids(h.Name) || hosts.filter.lacksRuntime(h.Name) {
-			break
-		}
-		added = append(added, Slot{ID: fleet.SlotID(r.Name, r.NextIndex), Host: h.Name, Zone: h.Zone})
-		r.NextIndex++
-	}
-	failed := map[string]time.Time{}
+	hosts, failed := newPlacer(r.Evict(slots), cs), map[string]time.Time{}
 	for host, at := range r.FailedHosts {
 		if cs.Now.Sub(at) < FailureMemory {
 			failed[host] = at
 		}
 	}
-	for _, s := range slots[:len(added)] {
-		failed[s.Host] = cs.Now
+	r.Slots, r.FailedHosts = slices.Clone(r.Slots), failed
+	for _, s := range slots {
+		h, err := hosts.next()
+		if err != nil || hosts.filter.avoids(h.Name) || hosts.filter.lacksRuntime(h.Name) {
+			break
+		}
+		r.addSlot(h)
+		moved, failed[s.Host] = append(moved, s), cs.Now
 	}
-	r = r.evict(slots[:len(added)])
-	r.FailedHosts = failed
-	r.Slots = append(r.Slots, added...)
-	return r, slots[:len(added)]
+	return r.Evict(moved), moved
 }
 
 // MoveFailing applies [Revision.MoveFailed] to the slots that should have a live instance, and have none.

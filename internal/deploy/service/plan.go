@@ -136,10 +136,7 @@ func (s *Snapshot) corruptRecordMessage() string {
 
 // planDelete starts or resumes the service's deletion. If blocking is true, nothing else may run.
 func (p planner) planDelete() (work Work, blocking bool) {
-	for _, r := range p.snapshot.Sagas {
-		if r.Value.Kind != WorkDelete || !r.Value.Open() {
-			continue
-		}
+	if r, ok := find(p.snapshot.Sagas, func(d Doc[saga.Record]) bool { return d.Value.Kind == WorkDelete && d.Value.Open() }); ok {
 		if reason := p.cluster.CannotResumeReason(r.Value); reason != "" {
 			return Work{NeedsOperator: reason}, true
 		}
@@ -160,22 +157,15 @@ func (p planner) planLeftovers() Work {
 	if len(p.snapshot.Revisions)+len(p.snapshot.Sagas) > 0 || p.snapshot.Catalog.Exists() {
 		return Work{NeedsOperator: "the service has stored records but no desired state; deploy it again, then delete it if it is not needed"}
 	}
-	if p.snapshot.Routes.Exists() && p.snapshot.Routes.Value.Current.Deleted && p.allGatewaysPersistedRoutes() {
+	routes := p.snapshot.Routes
+	behind := func(g KnownGateway) bool {
+		floor, unknown := g.oldestTableFor(p.snapshot.Service, p.cluster)
+		return unknown || floor < routes.Version
+	}
+	if routes.Exists() && routes.Value.Current.Deleted && !slices.ContainsFunc(p.cluster.Gateways, behind) {
 		return Work{Kind: WorkDropRoutes, Reason: "all gateways have persisted the service's deletion"}
 	}
 	return p.planStopStrays()
-}
-
-// allGatewaysPersistedRoutes reports whether every known gateway serves and has persisted the current
-// routes.
-func (p planner) allGatewaysPersistedRoutes() bool {
-	for _, g := range p.cluster.Gateways {
-		floor, unknown := g.oldestTableFor(p.snapshot.Service, p.cluster)
-		if unknown || floor < p.snapshot.Routes.Version {
-			return false
-		}
-	}
-	return true
 }
 
 // planResumeSaga selects an unfinished saga to resume. If blocking is true, nothing else may run.
@@ -354,13 +344,9 @@ func (p planner) deployReplacesTrafficCommand() bool {
 // ActiveRevisions returns the latest revision and those in the traffic split. If a revision is
 // configured to run alone ([HandoverExclusive]), the one with the most traffic wins any conflict.
 func (s *Snapshot) ActiveRevisions() []Doc[Revision] {
-	var out []Doc[Revision]
-	for _, r := range s.Revisions {
-		if s.Catalog.Value.Referenced(r.Value.Name) && !s.mustStayStopped(r.Value) {
-			out = append(out, r)
-		}
-	}
-	return out
+	return filter(s.Revisions, func(r Doc[Revision]) bool {
+		return s.Catalog.Value.Referenced(r.Value.Name) && !s.mustStayStopped(r.Value)
+	})
 }
 
 func (p planner) planScale() Work {

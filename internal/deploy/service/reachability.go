@@ -73,7 +73,7 @@ func (g KnownGateway) oldestTableFor(service string, cs *ClusterState) (counter 
 }
 
 // Reachability describes which revisions may still receive requests, given the routes that gateways
-// have cached and the endpoint lists that clients have cached.
+// have cached. See [Routing.StaleCallers] for the clients that bypass them.
 type Reachability struct {
 	// All is true if a gateway's routes are unknown, so every revision counts as reachable.
 	All bool
@@ -83,15 +83,6 @@ type Reachability struct {
 	splits            []routing.Split // traffic splits of all routes that may be in use
 	// unknownGateway is the gateway that caused All to be set.
 	unknownGateway string
-	callers        func(revision string) routing.StaleCallers // nil if there are no clients
-}
-
-// StaleCallers returns the clients whose cached endpoints may still include an instance of the revision.
-func (r Reachability) StaleCallers(revision string) routing.StaleCallers {
-	if r.callers == nil {
-		return routing.StaleCallers{}
-	}
-	return r.callers(revision)
 }
 
 // MayRouteToRevision reports whether a gateway may still route to the revision, and why.
@@ -126,26 +117,25 @@ func (r Reachability) MayRouteToProcess(i fleet.Instance) (reason string, mayRou
 }
 
 // Reachability determines which revisions may still receive requests. It considers the current
-// routes, older routes that gateways may have in memory or on disk, and clients' cached endpoints. It
-// may include too many revisions, because acknowledgements lag.
+// routes, and older ones that gateways may have in memory or on disk. It may include too many
+// revisions, because acknowledgements lag.
 func (s Routing) Reachability(cs *ClusterState) Reachability {
 	if s.IsPool() {
 		return Reachability{}
 	}
-	reach := Reachability{gatewayByRevision: map[string]string{}, callers: cachedRouteFinder{s.Snapshot, cs}.staleCallersFunc()}
-	reach.addRoute(s.Routes.Value.Current, "")
+	reach := reachOf([]routing.Route{s.Routes.Value.Current}, "")
 	if r, known := s.FallbackRoute(); known {
 		reach.addRoute(r, "")
 	}
 	if s.Routes.Value.Withheld {
-		reach.addRoute(cachedRouteFinder{s.Snapshot, cs}.guessCachedRoute(), "")
+		reach.addRoute(s.guessCachedRoute(cs), "")
 	}
 	for _, g := range cs.Gateways {
 		floor, unknown := g.oldestTableFor(s.Service, cs)
 		if unknown {
-			return Reachability{All: true, unknownGateway: g.Name, callers: cachedRouteFinder{s.Snapshot, cs}.staleCallersFunc()}
+			return Reachability{All: true, unknownGateway: g.Name}
 		}
-		for _, p := range (cachedRouteFinder{s.Snapshot, cs}).routesSince(floor) {
+		for _, p := range s.routesSince(floor) {
 			reach.addRoute(p, g.Name)
 		}
 	}
@@ -159,11 +149,8 @@ func (s Routing) CheckRoutesSaved(revision string, cs *ClusterState) error {
 		if g.State == nil || g.State.PersistError == "" || s.IsPool() {
 			continue
 		}
-		reach := Reachability{gatewayByRevision: map[string]string{}}
 		floor, unknown := g.oldestTableFor(s.Service, cs)
-		for _, route := range append(cachedRouteFinder{s.Snapshot, cs}.routesSince(floor), s.Routes.Value.Current) {
-			reach.addRoute(route, g.Name)
-		}
+		reach := reachOf(append(s.routesSince(floor), s.Routes.Value.Current), g.Name)
 		if _, reached := reach.MayRouteToRevision(revision); reached || unknown {
 			return fmt.Errorf("gateway %s cannot save its routes (%s) and would route to %s after a restart; "+
 				"repair its disk, or stop it and run `fairlead cluster gateways retire %[1]s`", g.Name, g.State.PersistError, revision)
@@ -191,26 +178,27 @@ func (r Revision) IgnoreUnsavedRoutesIfDead(cs *ClusterState) *ClusterState {
 	return &out
 }
 
-// cachedRouteFinder determines which earlier routes gateways and clients may still use.
-type cachedRouteFinder struct {
-	snapshot *Snapshot
-	cluster  *ClusterState
+// StaleCallers returns the clients whose cached endpoints may still include an instance of the revision.
+func (s Routing) StaleCallers(revision string, cs *ClusterState) routing.StaleCallers {
+	var ids []string
+	for _, i := range cs.InstancesOf(s.Service) {
+		if i.Revision == revision && i.State.HasProcess() {
+			ids = append(ids, i.ID)
+		}
+	}
+	if len(ids) == 0 || s.IsPool() {
+		return routing.StaleCallers{}
+	}
+	return cs.StaleCallers(s.Service, ids)
 }
 
-// staleCallersFunc returns a lookup for the clients that may still use a revision's instances.
-func (f cachedRouteFinder) staleCallersFunc() func(string) routing.StaleCallers {
-	return func(revision string) routing.StaleCallers {
-		var ids []string
-		for _, i := range f.cluster.InstancesOf(f.snapshot.Service) {
-			if i.Revision == revision && i.State.HasProcess() {
-				ids = append(ids, i.ID)
-			}
-		}
-		if len(ids) == 0 {
-			return routing.StaleCallers{}
-		}
-		return f.cluster.StaleCallers(f.snapshot.Service, ids)
+// reachOf returns the reachability that results from the given routes alone; see addRoute.
+func reachOf(routes []routing.Route, gateway string) Reachability {
+	reach := Reachability{gatewayByRevision: map[string]string{}}
+	for _, route := range routes {
+		reach.addRoute(route, gateway)
 	}
+	return reach
 }
 
 // addRoute records that the route's revisions may still receive requests. gateway names the
@@ -233,10 +221,10 @@ func (r *Reachability) addRoute(route routing.Route, gateway string) {
 }
 
 // routesSince returns the former routes that appear in route tables of minVersion or later.
-func (f cachedRouteFinder) routesSince(minVersion uint64) []routing.Route {
+func (s Routing) routesSince(minVersion uint64) []routing.Route {
 	var out []routing.Route
-	ended := f.snapshot.Routes.Version // the sequence at which the route was replaced
-	for _, p := range f.snapshot.Routes.Value.Earlier {
+	ended := s.Routes.Version // the sequence at which the route was replaced
+	for _, p := range s.Routes.Value.Earlier {
 		if ended <= minVersion {
 			break
 		}
@@ -255,42 +243,42 @@ func (s Routing) NextRoutesRecord(route routing.Route, sagaID, reason string, cs
 		next.QueuedAt = s.Routes.Value.QueuedAt
 	}
 	if !s.Routes.Exists() {
-		next.Earlier = cachedRouteFinder{s.Snapshot, cs}.worstCaseRoutes()
+		next.Earlier = s.worstCaseRoutes()
 		return next
 	}
 	current := PublishedRoute{Sequence: s.Routes.Version, Route: s.Routes.Value.Current}
 	if s.Routes.Value.Withheld {
-		current.Route = cachedRouteFinder{s.Snapshot, cs}.guessCachedRoute()
+		current.Route = s.guessCachedRoute(cs)
 		next.Withheld = sagaID == "" // a saga has checked readiness; a repair has not
 	}
-	next.Earlier = append([]PublishedRoute{current}, cachedRouteFinder{s.Snapshot, cs}.formerRoutesInUse()...)
+	next.Earlier = append([]PublishedRoute{current}, s.formerRoutesInUse(cs)...)
 	return next
 }
 
 // formerRoutesInUse returns the service's previously published routes that a gateway may still use.
-func (f cachedRouteFinder) formerRoutesInUse() []PublishedRoute {
+func (s Routing) formerRoutesInUse(cs *ClusterState) []PublishedRoute {
 	n := 0
-	for _, g := range f.cluster.Gateways {
-		floor, _ := g.oldestTableFor(f.snapshot.Service, f.cluster) // zero if unknown
-		n = max(n, len(f.routesSince(floor)))
+	for _, g := range cs.Gateways {
+		floor, _ := g.oldestTableFor(s.Service, cs) // zero if unknown
+		n = max(n, len(s.routesSince(floor)))
 	}
-	return slices.Clone(f.snapshot.Routes.Value.Earlier[:n])
+	return slices.Clone(s.Routes.Value.Earlier[:n])
 }
 
 // worstCaseRoutes returns the route history to assume if the routes record is missing or corrupt. In
 // it, gateways may route to any revision that is not retired.
-func (f cachedRouteFinder) worstCaseRoutes() []PublishedRoute {
+func (s Routing) worstCaseRoutes() []PublishedRoute {
 	var plan routing.Route
-	for _, r := range f.snapshot.Revisions {
+	for _, r := range s.Revisions {
 		if r.Value.State == RevisionRetired {
 			continue
 		}
 		plan.Splits = append(plan.Splits, routing.Split{Revision: r.Value.Name, Group: r.Value.RequestGroup(), Allowed: []string{r.Value.Name}})
 	}
-	if !f.snapshot.Catalog.Exists() || len(plan.Splits) == 0 || f.snapshot.Catalog.Value.Latest == "" {
+	if !s.Catalog.Exists() || len(plan.Splits) == 0 || s.Catalog.Value.Latest == "" {
 		return nil
 	}
-	plan.Service = f.snapshot.Service
+	plan.Service = s.Service
 	return []PublishedRoute{{Route: plan}}
 }
 

@@ -222,7 +222,8 @@ type Catalog struct {
 	Sleep fleet.SleepGeneration `json:"sleep,omitempty"`
 	// NeedsOperator describes a problem that requires manual action, if any.
 	NeedsOperator string `json:"needsOperator,omitempty"`
-	// VolumeMove is a change of volume that a restore from backup lost, if any.
+	// VolumeMove is set if the service switched volumes after the backup from which the store was restored. It is
+	// stored because the only other evidence is a running instance, which may stop.
 	VolumeMove VolumeMove `json:"volumeMove,omitzero"`
 	// PastPrimaries lists the revisions that used to have the most traffic, newest first.
 	PastPrimaries []PastPrimary `json:"earlier,omitempty"`

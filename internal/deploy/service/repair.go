@@ -16,7 +16,7 @@ import (
 // the operator instead when that would replace a working route with one that has no live instances.
 func (p planner) planRepairRoutes() Work {
 	want, published := p.snapshot.Routing().AppliedRoute(), p.snapshot.Routes.Value.Current
-	switch routeCheck(p).comparePublishedToApplied() {
+	switch p.snapshot.Routing().comparePublishedToApplied(p.cluster) {
 	case routesKeepPublished:
 		return Work{NeedsOperator: p.routeMismatchMessage(published, want)}
 	case routesUnknown: // change nothing until the hosts report
@@ -38,31 +38,25 @@ const (
 	routesRepublish                            // they differ, and the last applied route must be republished
 )
 
-// routeCheck compares the published routes with the last applied state and the live instances.
-type routeCheck struct {
-	snapshot *Snapshot
-	cluster  *ClusterState
-}
-
-func (c routeCheck) comparePublishedToApplied() routeComparison {
-	if !c.snapshot.Catalog.Exists() || c.snapshot.IsPool() {
+func (s Routing) comparePublishedToApplied(cs *ClusterState) routeComparison {
+	if !s.Catalog.Exists() || s.IsPool() {
 		return routesAgree
 	}
-	want := c.snapshot.Routing().AppliedRoute()
-	published := c.snapshot.Routes.Value.Current
-	if c.snapshot.Routes.Exists() && routing.SameRouting(published, want) {
+	want := s.AppliedRoute()
+	published := s.Routes.Value.Current
+	if s.Routes.Exists() && routing.SameRouting(published, want) {
 		return routesAgree
 	}
-	if len(want.Splits) == 0 && (!c.snapshot.Routes.Exists() || len(published.Splits) == 0) && !c.snapshot.Routing().routesCorrupt() {
+	if len(want.Splits) == 0 && (!s.Routes.Exists() || len(published.Splits) == 0) && !s.routesCorrupt() {
 		return routesAgree // never deployed
 	}
-	switch canServe := c.canServe(want); {
-	case !canServe && c.canServe(published) && !c.awaitingReports(want):
+	switch canServe := s.canServe(want, cs); {
+	case !canServe && s.canServe(published, cs) && !s.awaitingReports(want, cs):
 		return routesKeepPublished
-	case !canServe && (c.canServe(published) || c.awaitingReports(published)):
+	case !canServe && (s.canServe(published, cs) || s.awaitingReports(published, cs)):
 		return routesUnknown
 	}
-	if c.snapshot.Routes.Exists() && routing.SameRouting(published, c.snapshot.Routing().RepairedRoutes(c.cluster)) {
+	if s.Routes.Exists() && routing.SameRouting(published, s.RepairedRoutes(cs)) {
 		return routesAgree // requests are queued until an instance is live
 	}
 	return routesRepublish
@@ -83,7 +77,7 @@ func (s Routing) RoutesMayBeCorrupt(cs *ClusterState) bool {
 	if slices.ContainsFunc(s.Sagas, inFlight) {
 		return false
 	}
-	c := routeCheck{s.Snapshot, cs}.comparePublishedToApplied()
+	c := s.comparePublishedToApplied(cs)
 	return c == routesUnknown || c == routesRepublish
 }
 
@@ -130,9 +124,9 @@ func (p planner) routeMismatchMessage(published, applied routing.Route) string {
 }
 
 // awaitingReports reports whether a host that route r relies on has yet to list its instances.
-func (c routeCheck) awaitingReports(r routing.Route) bool {
+func (s Routing) awaitingReports(r routing.Route, cs *ClusterState) bool {
 	return slices.ContainsFunc(r.Splits, func(split routing.Split) bool {
-		return split.Percent > 0 && c.snapshot.Revision(split.Revision).Value.In(c.cluster).awaitingReports()
+		return split.Percent > 0 && s.Revision(split.Revision).Value.In(cs).awaitingReports()
 	})
 }
 
@@ -170,36 +164,30 @@ func (s Routing) FallbackRoute() (r routing.Route, ok bool) {
 
 // CorruptRoutesMessage describes a corrupt routes record and its fallback, or returns "".
 func (s Routing) CorruptRoutesMessage() string {
-	for _, b := range s.Corrupt {
-		if b.Kind != KindRoutes.Name {
-			continue
-		}
-		fallback := "Clients use cached routes and endpoints"
-		if r, known := s.FallbackRoute(); known {
-			fallback = "Routing " + RouteText(r)
-		}
-		return fmt.Sprintf("The routes of %s (version %d) cannot be read: %s. %s until they are republished.",
-			s.Service, b.Version, b.Problem, fallback)
+	if !s.routesCorrupt() {
+		return ""
 	}
-	return ""
+	b, fallback := s.CorruptRoutes(), "Clients use cached routes and endpoints"
+	if r, known := s.FallbackRoute(); known {
+		fallback = "Routing " + RouteText(r)
+	}
+	return fmt.Sprintf("The routes of %s (version %d) cannot be read: %s. %s until they are republished.",
+		s.Service, b.Version, b.Problem, fallback)
 }
 
-func (s Routing) routesCorrupt() bool {
-	return slices.ContainsFunc(s.Corrupt, func(b CorruptRecord) bool { return b.Kind == KindRoutes.Name })
+// CorruptRoutes returns the corrupt routes record. Its version is zero if the record is intact or absent.
+func (s Routing) CorruptRoutes() CorruptRecord {
+	b, _ := find(s.Corrupt, func(b CorruptRecord) bool { return b.Kind == KindRoutes.Name })
+	return b
 }
+
+func (s Routing) routesCorrupt() bool { return s.CorruptRoutes().Kind != "" }
 
 // canServe reports whether r sends traffic somewhere, and only to revisions with a live instance.
-func (c routeCheck) canServe(r routing.Route) bool {
-	live := false
-	for _, split := range r.Splits {
-		if split.Percent == 0 {
-			continue
-		}
-		if live = c.snapshot.Revision(split.Revision).Value.In(c.cluster).hasLiveInstance(); !live {
-			return false
-		}
-	}
-	return live
+func (s Routing) canServe(r routing.Route, cs *ClusterState) bool {
+	splits := filter(r.Splits, func(split routing.Split) bool { return split.Percent > 0 })
+	isDown := func(split routing.Split) bool { return !s.Revision(split.Revision).Value.In(cs).hasLiveInstance() }
+	return len(splits) > 0 && !slices.ContainsFunc(splits, isDown)
 }
 
 // hasLiveInstance reports whether the revision can answer requests, if necessary by waking up.
@@ -331,7 +319,7 @@ func (p planner) pendingCleanups(limit int) (cleanups []Work) {
 		if _, reached := reach.MayRouteToRevision(r.Name); reached {
 			continue
 		}
-		callers, limit := reach.StaleCallers(r.Name), CollectAfter+routing.AckGracePeriod
+		callers, limit := p.snapshot.Routing().StaleCallers(r.Name, p.cluster), CollectAfter+routing.AckGracePeriod
 		if callers.Reason == "" { // the view is published, so clients expire by their own deadlines
 			limit = routing.AckGracePeriod + routing.MaxGraceExtension
 		}
@@ -362,13 +350,13 @@ func (s *Snapshot) RetentionReason(r Revision) string {
 		return "it is kept warm for rollback until " + s.Catalog.Value.WarmUntil.UTC().Format(time.DateTime)
 	}
 	for _, doc := range s.Sagas {
-		if doc.Value.Subject == r.Name && doc.Value.Open() && doc.Value.Kind == WorkDeploy {
+		switch op := &doc.Value; {
+		case !op.Open():
+		case op.Kind == WorkDeploy && op.Subject == r.Name:
 			return "its deploy is in progress"
-		}
-		if doc.Value.Subject == r.Name && doc.Value.Open() && doc.Value.Kind == WorkCollect {
+		case op.Kind == WorkCollect && op.Subject == r.Name:
 			return "it is being cleaned up"
-		}
-		if doc.Value.Kind == WorkTraffic && doc.Value.Open() && s.Desired.Value.TargetsRevision(r.Name) {
+		case op.Kind == WorkTraffic && s.Desired.Value.TargetsRevision(r.Name):
 			return "traffic is being moved to it"
 		}
 	}
@@ -414,7 +402,7 @@ func (s *Snapshot) StraysToStop(cs *ClusterState) []fleet.Instance {
 	slots := s.SlotFinder()
 	for _, i := range cs.InstancesOf(s.Service) {
 		if i.Ended() || slots.HasSlot(i) || !cs.Hosts[i.Host].Connected ||
-			cs.StrayDuration(SlotKey(i.Slot, i.RevisionUID)) < (strayFinder{s, cs}).gracePeriod(i) {
+			cs.StrayDuration(SlotKey(i.Slot, i.RevisionUID)) < s.strayGracePeriod(i, cs) {
 			continue
 		}
 		if s.Restoration().Orphaned(i, cs) {
@@ -435,12 +423,6 @@ func (s *Snapshot) StraysToStop(cs *ClusterState) []fleet.Instance {
 
 // SlotKey joins a slot ID and its revision's UID into a key that is unique even if names are reused.
 func SlotKey(slot, uid string) string { return slot + " " + uid }
-
-// strayFinder identifies running instances that the service's records do not account for.
-type strayFinder struct {
-	snapshot *Snapshot
-	cluster  *ClusterState
-}
 
 // planReleaseHostNames plans to free the DNS names that the service has reserved but no longer uses.
 func (p planner) planReleaseHostNames() Work {

@@ -62,17 +62,17 @@ func (s Restoration) ObsoleteSlot(i fleet.Instance, cs *ClusterState) bool {
 // UnrecordedInstances returns the running instances whose revision is not in the store. After a backup is
 // restored, these are the instances that were deployed since the backup.
 func (s Restoration) UnrecordedInstances(cs *ClusterState) []fleet.Instance {
-	return slices.DeleteFunc(strayFinder{s.Snapshot, cs}.unroutedInstances(), func(i fleet.Instance) bool {
+	return slices.DeleteFunc(s.unroutedInstances(cs), func(i fleet.Instance) bool {
 		return s.Revision(i.Revision).Value.Owns(i)
 	})
 }
 
 // unroutedInstances returns the running instances to which the stored routes send no requests.
-func (f strayFinder) unroutedInstances() []fleet.Instance {
-	slots := f.snapshot.SlotFinder()
-	return filter(f.cluster.InstancesOf(f.snapshot.Service), func(i fleet.Instance) bool {
-		routed := RoutesTo(f.snapshot.Routes.Value.Current, i.Revision) && slots.HasSlot(i)
-		return !routed && i.State != fleet.InstanceExited && !f.cluster.IsRetired(i.Host)
+func (s Restoration) unroutedInstances(cs *ClusterState) []fleet.Instance {
+	slots := s.SlotFinder()
+	return filter(cs.InstancesOf(s.Service), func(i fleet.Instance) bool {
+		routed := RoutesTo(s.Routes.Value.Current, i.Revision) && slots.HasSlot(i)
+		return !routed && i.State != fleet.InstanceExited && !cs.IsRetired(i.Host)
 	})
 }
 
@@ -154,20 +154,25 @@ func (s Restoration) RestorePending(cs *ClusterState, p RestoreProgress) bool {
 			return true // any of these hosts may run an instance that the backup does not record
 		}
 		// An exclusive revision cannot become ready until the running one has stopped.
-		if !p.HostsReported || !rev.Exclusive() && len((strayFinder{s.Snapshot, cs}).unroutedInstances()) > 0 {
+		if !p.HostsReported || !rev.Exclusive() && len(s.unroutedInstances(cs)) > 0 {
 			return true
 		}
 	}
 	return false
 }
 
-// VolumeMove records that a service moved to another volume after the restored backup. Its restored
-// configuration would return it to old data, so only a forced deploy may use that. The zero value is no move.
+// VolumeMove protects a service's data after the store is restored from a backup. If the service was switched
+// from one volume to another after the backup was taken, the restored records still name the first volume.
+// Starting the service from them would silently give it outdated data. Fairlead therefore refuses, until an
+// operator deploys with the newer volume, or accepts the older one by deploying with --force.
+//
+// The zero value means that no such switch was detected.
 type VolumeMove struct {
-	From string `json:"from"`
-	To   string `json:"to"`
+	From string `json:"from"` // the older volume, which the restored records name
+	To   string `json:"to"`   // the newer volume, which a running instance was found to write to
 	Path string `json:"path"` // where the restored revision mounts From
-	// Force is the restored [Desired.Force]. A different value shows that the operator has forced a deploy since.
+	// Force is the value that [Desired.Force] had when the switch was detected. Every deploy with --force changes
+	// Desired.Force, so if the two differ, an operator has since forced a deploy, and From may be used again.
 	Force string `json:"force,omitempty"`
 }
 
@@ -189,7 +194,8 @@ func (m VolumeMove) Advice(service string) string {
 		"To return to the old data, run `fairlead deploy %[1]s --volume %[2]s:%[4]s --force`", service, m.From, m.To, m.Path)
 }
 
-// VolumeMove returns the recorded move, or else one that a running instance reveals.
+// VolumeMove returns the [VolumeMove] that is stored in the catalog. If there is none, it detects one: an instance
+// that was deployed after the backup writes to a volume that the restored revision lacks, instead of one that it has.
 func (s Restoration) VolumeMove(cs *ClusterState) VolumeMove {
 	if m := s.Catalog.Value.VolumeMove; m.From != "" {
 		return m
@@ -216,8 +222,9 @@ func (s Restoration) VolumeMove(cs *ClusterState) VolumeMove {
 	return VolumeMove{dropped[0].Name, slices.Min(slices.Collect(maps.Keys(added))), dropped[0].Path, s.Desired.Value.Force}
 }
 
-// VolumeMoveToRecord returns the move that the catalog must hold: [Restoration.VolumeMove], or none if a revision
-// that was deployed after the restore uses the old volume again.
+// VolumeMoveToRecord returns the value to store in [Catalog.VolumeMove]. That is normally the result of
+// [Restoration.VolumeMove]. Once an operator has deployed a new revision that uses the older volume, there is
+// nothing left to prevent, so it returns the zero value, which clears the stored one.
 func (s Restoration) VolumeMoveToRecord(cs *ClusterState) VolumeMove {
 	m, latest := s.VolumeMove(cs), s.Revision(s.Catalog.Value.Latest).Value
 	if latest.UID >= cs.LostPeriod.From && m.reversedBy(latest.Template) {
@@ -252,9 +259,9 @@ func (p planner) planOldVolume() (work Work, blocking bool) {
 
 // guessCachedRoute returns the route that gateways are assumed to have after a restore from backup.
 // It includes every reported revision, so that none is stopped too early. It is never published.
-func (f cachedRouteFinder) guessCachedRoute() routing.Route {
-	plan := routing.Route{Service: f.snapshot.Service}
-	for _, i := range f.cluster.InstancesOf(f.snapshot.Service) {
+func (s Routing) guessCachedRoute(cs *ClusterState) routing.Route {
+	plan := routing.Route{Service: s.Service}
+	for _, i := range cs.InstancesOf(s.Service) {
 		if !RoutesTo(plan, i.Revision) {
 			plan.Splits = append(plan.Splits, routing.Split{Revision: i.Revision, Allowed: []string{i.Revision}})
 		}

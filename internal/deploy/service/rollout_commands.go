@@ -53,7 +53,7 @@ func (d *Desired) applyStrategy(e DeployEdit, c Catalog, revs []Revision) error 
 	}
 	// Asking for a rollout releases the pin that a manual rollback left.
 	d.Traffic = unpinned(d.Traffic, baseline.Name)
-	if len(d.Traffic) > 0 && !slices.ContainsFunc(d.Traffic, func(t Target) bool { return t.Revision == "" && t.Percent == 100 }) {
+	if !slices.ContainsFunc(d.targets(), func(t Target) bool { return t.Revision == "" && t.Percent == 100 }) {
 		return naming.Invalidf("first run: fairlead traffic "+d.Service+" "+baseline.Name+"=100", "%s while traffic is split between revisions", cannotShift)
 	}
 	return nil
@@ -127,9 +127,8 @@ func (d Desired) abortRollout(c Catalog, revs []Revision) (_ Desired, ok bool, _
 	case d.rolloutPending(c, revs):
 		return Desired{}, false, nil
 	}
-	next := d.nextGeneration(Author{}).withSettings(d.PreviousSettings)
-	next.Traffic, next.PreviousSettings = slices.Clone(d.Traffic), nil
-	next.Template, next.Force = baseline.Template.clone(), baseline.Force
+	next := d.nextGeneration(Author{}).revertedTo(baseline)
+	next.Traffic = slices.Clone(d.Traffic)
 	next.AbortedGeneration, next.AbortedRollout, next.Paused = d.Generation, r.Revision, false
 	return next, true, next.Validate()
 }
@@ -138,10 +137,10 @@ func (d Desired) abortRollout(c Catalog, revs []Revision) (_ Desired, ok bool, _
 // finished. Otherwise the baseline's template, which the abort restored, would be deployed as a new revision.
 func (d *Desired) withdrawAbort(revs []Revision) {
 	aborted, ok := findRevision(revs, d.AbortedRollout)
-	kept := len(d.Traffic) == 0 || slices.ContainsFunc(d.Traffic, func(t Target) bool {
+	kept := slices.ContainsFunc(d.targets(), func(t Target) bool {
 		return t.Percent > 0 && cmp.Or(t.Revision, aborted.Name) == aborted.Name
 	})
-	if ok && kept && aborted.Name == newestRevisionInState(revs, RevisionServing).Name && slices.ContainsFunc(revs, func(r Revision) bool {
+	if ok && kept && aborted.Name == newestDeployed(revs).Name && slices.ContainsFunc(revs, func(r Revision) bool {
 		return r.Number < aborted.Number && r.Force == d.Force && r.Template.Equal(d.Template)
 	}) {
 		d.Template, d.Force, d.AbortedRollout = aborted.Template.clone(), aborted.Force, ""

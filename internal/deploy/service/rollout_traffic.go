@@ -164,12 +164,8 @@ func (r Revision) CanShareTraffic(other Revision) bool {
 // Requested returns the share that the desired state gives the revision.
 func (v RolloutView) Requested() int {
 	latest := cmp.Or(v.Latest, v.Revision)
-	targets := v.s.DesiredFor(latest).Traffic
-	if len(targets) == 0 {
-		targets = []Target{{Percent: 100}}
-	}
 	percent := 0
-	for _, t := range targets {
+	for _, t := range v.s.DesiredFor(latest).targets() {
 		if cmp.Or(t.Revision, latest) == v.Revision {
 			percent += t.Percent
 		}

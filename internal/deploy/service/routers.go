@@ -3,6 +3,7 @@ package service
 import (
 	"cmp"
 	"fmt"
+	"maps"
 	"net/netip"
 	"slices"
 	"time"
@@ -24,7 +25,7 @@ func (s Routing) Routers(cs *ClusterState, subs routing.Subscriptions) []routing
 	}
 	out := make([]routing.Router, 0, len(cs.Gateways)+len(subs.Subscribers))
 	for _, g := range cs.Gateways {
-		r := cachedRouteFinder{s.Snapshot, cs}.gatewayStatus(g)
+		r := s.gatewayStatus(g, cs)
 		r.View, r.Outage = views[g.Name].Version, views[g.Name].Outage
 		out = append(out, r)
 	}
@@ -52,31 +53,23 @@ func (s Routing) RoutingStatus(cs *ClusterState, subs routing.Subscriptions) rou
 }
 
 // gatewayStatus returns g's routing status, including the old revisions that it may still route to.
-func (f cachedRouteFinder) gatewayStatus(g KnownGateway) routing.Router {
+func (s Routing) gatewayStatus(g KnownGateway, cs *ClusterState) routing.Router {
 	r := routing.Router{Role: roleGateway, Name: g.Name}
-	r.State, r.StatusText = g.syncState(f.snapshot, f.cluster)
+	r.State, r.StatusText = g.syncState(s.Snapshot, cs)
 	r.Serving, r.Persisted = g.TableVersions()
 	if g.State != nil {
 		r.Connected, r.SinceLastSeen = g.State.Connected, g.State.SinceLastSeen
 	}
-	floor, unknown := g.oldestTableFor(f.snapshot.Service, f.cluster)
+	floor, unknown := g.oldestTableFor(s.Service, cs)
 	if unknown {
 		r.RoutesUnknown = true
 		r.StaleRevisions, r.WaitCondition = []string{"anything"}, "it applies and saves the current routes, or is retired"
 		return r
 	}
-	for _, p := range f.routesSince(floor) {
-		for _, split := range p.Splits {
-			for _, rev := range append([]string{split.Revision}, split.Allowed...) {
-				if !split.Hold && !RoutesTo(f.snapshot.Routes.Value.Current, rev) && !slices.Contains(r.StaleRevisions, rev) {
-					r.StaleRevisions = append(r.StaleRevisions, rev)
-				}
-			}
-		}
-	}
-	if len(r.StaleRevisions) > 0 {
-		slices.Sort(r.StaleRevisions)
-		r.WaitCondition = fmt.Sprintf("it applies and saves route version %d or later, or is retired", f.snapshot.Routes.Version)
+	reach := reachOf(s.routesSince(floor), g.Name)
+	isStale := func(revision string) bool { return !RoutesTo(s.Routes.Value.Current, revision) }
+	if r.StaleRevisions = filter(slices.Sorted(maps.Keys(reach.gatewayByRevision)), isStale); len(r.StaleRevisions) > 0 {
+		r.WaitCondition = fmt.Sprintf("it applies and saves route version %d or later, or is retired", s.Routes.Version)
 	}
 	return r
 }
@@ -119,11 +112,11 @@ func FindStrandedCredits(instances []fleet.Instance, revisions []Revision, cs *C
 		if i.State != fleet.InstanceLive || !cs.Hosts[i.Host].Reachable() {
 			continue
 		}
-		at := slices.IndexFunc(revisions, func(r Revision) bool { return r.Owns(i) })
-		if at < 0 {
+		rev, ok := find(revisions, func(r Revision) bool { return r.Owns(i) })
+		if !ok {
 			continue
 		}
-		total += revisions[at].Template.MaxConcurrency()
+		total += rev.Template.MaxConcurrency()
 		for gateway, n := range i.UnavailableCredits {
 			byGateway[gateway] += n
 		}

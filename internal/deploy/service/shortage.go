@@ -6,7 +6,6 @@ import (
 	"slices"
 
 	"github.com/fairlead-platform/fairlead/internal/schema/alert"
-	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
 )
 
 // ResizeActive applies [Revision.Resize] to all active revisions, so that no two use the same memory.
@@ -96,18 +95,16 @@ func (r Revision) ReplaceLost(cs *ClusterState) (Revision, int) {
 	if len(lost) == 0 {
 		return r, 0
 	}
-	hosts := newPlacer(r, cs)
-	var added []Slot
+	hosts, n := newPlacer(r, cs), 0
+	r.Slots = slices.Clone(r.Slots)
 	for _, slot := range lost {
 		hosts.spread.zones[slot.Zone]--
 		h, err := hosts.next()
 		if err != nil {
 			break
 		}
-		added = append(added, Slot{ID: fleet.SlotID(r.Name, r.NextIndex), Host: h.Name, Zone: h.Zone})
-		r.NextIndex++
+		r.addSlot(h)
+		n++
 	}
-	r = r.evict(lost[:len(added)])
-	r.Slots = append(r.Slots, added...)
-	return r, len(added)
+	return r.Evict(lost[:n]), n
 }

@@ -58,12 +58,8 @@ func (s *Snapshot) Revision(name string) Doc[Revision] {
 
 // Saga returns the saga with the given ID, or the zero Doc.
 func (s *Snapshot) Saga(id string) Doc[saga.Record] {
-	for _, r := range s.Sagas {
-		if r.Value.ID == id {
-			return r
-		}
-	}
-	return Doc[saga.Record]{}
+	doc, _ := find(s.Sagas, func(d Doc[saga.Record]) bool { return d.Value.ID == id })
+	return doc
 }
 
 // NextRevisionNumber returns the number for a new revision. It skips numbers that running processes
@@ -164,4 +160,12 @@ func filter[T any](list []T, match func(T) bool) (out []T) {
 		}
 	}
 	return out
+}
+
+// find returns the first element that matches.
+func find[T any](list []T, match func(T) bool) (zero T, ok bool) {
+	if i := slices.IndexFunc(list, match); i >= 0 {
+		return list[i], true
+	}
+	return zero, false
 }

@@ -147,17 +147,11 @@ func surplusSlots(slots []Slot, n int, limits ZoneLimits) []Slot {
 // SlotSet is a set of slots. It maps the ID of each to its host.
 type SlotSet map[string]string
 
-// NewSlotSet returns the set of the slots in lists.
-func NewSlotSet(lists ...[]Slot) SlotSet {
-	n := 0
-	for _, list := range lists {
-		n += len(list)
-	}
-	set := make(SlotSet, n)
-	for _, list := range lists {
-		for _, s := range list {
-			set[s.ID] = s.Host
-		}
+// NewSlotSet returns the set of the slots.
+func NewSlotSet(slots []Slot) SlotSet {
+	set := make(SlotSet, len(slots))
+	for _, s := range slots {
+		set[s.ID] = s.Host
 	}
 	return set
 }

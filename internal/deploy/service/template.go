@@ -302,9 +302,6 @@ func (t Template) checkSource() error {
 	switch program := t.SourceCommand(); {
 	case t.Source == "":
 		return nil
-	case t.IsContainer():
-		return naming.Invalidf("use either --source or --image",
-			"a revision cannot have both a source directory and an image")
 	case t.Dir != "" && !filepath.IsLocal(t.Dir):
 		return naming.Invalidf("use a path relative to the source directory, or clear it with --dir ''",
 			"working directory %q is outside the source directory", t.Dir)
@@ -347,12 +344,7 @@ func (s *Snapshot) Protocol() view.Protocol {
 
 // UsesMTLS reports whether the requested revision, or any that is routed, serves mutual TLS.
 func (s *Snapshot) UsesMTLS() bool {
-	for _, split := range s.Routes.Value.Current.Splits {
-		for _, name := range split.Allowed {
-			if s.Revision(name).Value.Template.MTLS {
-				return true
-			}
-		}
-	}
-	return s.Desired.Value.Template.MTLS
+	usesMTLS := func(revision string) bool { return s.Revision(revision).Value.Template.MTLS }
+	routed := func(split routing.Split) bool { return slices.ContainsFunc(split.Allowed, usesMTLS) }
+	return s.Desired.Value.Template.MTLS || slices.ContainsFunc(s.Routes.Value.Current.Splits, routed)
 }

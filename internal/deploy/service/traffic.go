@@ -16,15 +16,19 @@ type Routing struct{ *Snapshot }
 // Routing applies the [Routing] rules to s.
 func (s *Snapshot) Routing() Routing { return Routing{s} }
 
+// targets returns Traffic or its default.
+func (d Desired) targets() []Target {
+	if len(d.Traffic) == 0 {
+		return []Target{{Percent: 100}}
+	}
+	return d.Traffic
+}
+
 // DesiredShares returns the requested traffic split, with the "latest" alias resolved to
 // latestRevision and its rollout applied. Every other revision in the split must exist, but may be retired.
 func (s Routing) DesiredShares(latestRevision string) ([]TrafficShare, error) {
-	targets := s.DesiredFor(latestRevision).Traffic
-	if len(targets) == 0 {
-		targets = []Target{{Percent: 100}}
-	}
 	var shares []TrafficShare
-	for _, t := range targets {
+	for _, t := range s.DesiredFor(latestRevision).targets() {
 		name := cmp.Or(t.Revision, latestRevision)
 		if name == "" {
 			continue // no revision exists yet
@@ -33,10 +37,7 @@ func (s Routing) DesiredShares(latestRevision string) ([]TrafficShare, error) {
 		if name != latestRevision && !r.Exists() { // a retired revision is restarted before it gets traffic
 			return nil, fmt.Errorf("cannot send traffic to revision %s: it does not exist", name)
 		}
-		group := name
-		if r.Exists() {
-			group = r.Value.RequestGroup()
-		}
+		group := cmp.Or(r.Value.RequestGroup(), name)
 		shares = addShare(shares, TrafficShare{Revision: name, Percent: t.Percent, Tag: t.Tag, Group: group})
 	}
 	shares = s.RolloutOf(latestRevision).limit(shares)

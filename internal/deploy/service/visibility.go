@@ -3,9 +3,11 @@ package service
 import (
 	"cmp"
 	"net"
+	"slices"
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/schema/alert"
+	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
 	"github.com/fairlead-platform/fairlead/internal/schema/routing"
 )
 
@@ -51,17 +53,11 @@ func (d Desired) ListenerWarnings(c Catalog, cs *ClusterState) alert.List {
 
 // redirectWarning returns a warning if an instance redirects clients to HTTPS, but no gateway serves it.
 func (d Desired) redirectWarning(c Catalog, cs *ClusterState) (out alert.List) {
-	for _, g := range cs.Gateways {
-		if g.State != nil && g.State.HTTPS != nil {
-			return nil
-		}
-	}
-	for _, i := range cs.InstancesOf(d.Service) {
-		if i.RedirectsToHTTPS && i.State.HasProcess() && c.Serves(i.Revision) {
-			out.Add(ReasonRedirectsToHTTPS, "{revision} redirects HTTP requests to HTTPS, but no gateway serves HTTPS. Unless a proxy "+
-				"in front of the gateways does, start them with --https, or turn off the redirect.", i.Revision)
-			break
-		}
+	servesHTTPS := func(g KnownGateway) bool { return g.State != nil && g.State.HTTPS != nil }
+	redirects := func(i fleet.Instance) bool { return i.RedirectsToHTTPS && i.State.HasProcess() && c.Serves(i.Revision) }
+	if i, ok := find(cs.InstancesOf(d.Service), redirects); ok && !slices.ContainsFunc(cs.Gateways, servesHTTPS) {
+		out.Add(ReasonRedirectsToHTTPS, "{revision} redirects HTTP requests to HTTPS, but no gateway serves HTTPS. Unless a proxy "+
+			"in front of the gateways does, start them with --https, or turn off the redirect.", i.Revision)
 	}
 	return out
 }
@@ -72,15 +68,14 @@ func (d Desired) wildcardWarning(c Catalog, cs *ClusterState) (out alert.List) {
 	if !d.ClusterLocal && !d.IsPool() {
 		return nil
 	}
-	for _, i := range cs.InstancesOf(d.Service) {
-		if i.WildcardListener == "" || !i.State.HasProcess() || !c.Serves(i.Revision) {
-			continue
-		}
+	exposed := func(i fleet.Instance) bool {
+		return i.WildcardListener != "" && i.State.HasProcess() && c.Serves(i.Revision)
+	}
+	if i, ok := find(cs.InstancesOf(d.Service), exposed); ok {
 		ip, _, _ := net.SplitHostPort(i.Address) // a pool's instances have none
 		out.Add(ReasonListensOnAllAddresses, "{revision} is not public, but listens on {listener}, so anyone who can reach host {host} "+
 			"can connect to it directly. Listen on {address} only, deploy it as an image, or use a firewall.",
 			i.Revision, i.WildcardListener, i.Host, cmp.Or(ip, "127.0.0.1"))
-		break
 	}
 	return out
 }

@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
-	"slices"
 )
 
 // planExpireWarm plans to release the warm revision once its time is up or its memory is needed.
@@ -59,7 +58,5 @@ func (s *Snapshot) RelocateWarm(cs *ClusterState) (Revision, error) {
 	r := s.Revision(s.Catalog.Value.Warm).Value
 	n := len(r.Slots)
 	r = r.EvictLost(cs)
-	drains := s.drainableSlots(r, cs)
-	r.Slots, r.Leaving = SlotsExcept(r.Slots, drains), append(slices.Clone(r.Leaving), drains...)
-	return r.Grow(n, cs)
+	return r.Evict(s.drainableSlots(r, cs)).Grow(n, cs)
 }
