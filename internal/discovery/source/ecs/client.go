@@ -4,15 +4,14 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"maps"
 	"path"
 	"slices"
-	"sync"
 	"time"
 
 	"github.com/aws/aws-sdk-go-v2/aws"
 	"github.com/aws/aws-sdk-go-v2/service/ecs"
 	"github.com/aws/aws-sdk-go-v2/service/ecs/types"
+	"k8s.io/apimachinery/pkg/util/cache"
 
 	"github.com/fairlead-platform/fairlead/internal/base/awsconfig"
 	"github.com/fairlead-platform/fairlead/internal/discovery/source/awspoll"
@@ -30,8 +29,8 @@ type client struct {
 	cluster     string
 	ecs         operations
 	ec2         awspoll.EC2
-	definitions cache[definition] // by ARN
-	hostIPs     cache[string]     // by the ARN of a container instance
+	definitions *cache.Expiring // holds a definition by ARN
+	hostIPs     *cache.Expiring // holds a string by the ARN of a container instance
 }
 
 type operations struct {
@@ -43,9 +42,10 @@ type operations struct {
 
 func newClient(cfg aws.Config, cluster string) *client {
 	c := ecs.NewFromConfig(cfg)
-	return &client{cluster: cluster, ec2: awspoll.NewEC2(cfg), ecs: operations{
-		c.ListTasks, c.DescribeTasks, c.DescribeTaskDefinition, c.DescribeContainerInstances,
-	}}
+	return &client{
+		cluster: cluster, ec2: awspoll.NewEC2(cfg), definitions: cache.NewExpiring(), hostIPs: cache.NewExpiring(),
+		ecs: operations{c.ListTasks, c.DescribeTasks, c.DescribeTaskDefinition, c.DescribeContainerInstances},
+	}
 }
 
 // listTasks returns the IDs of the tasks whose desired status is RUNNING.
@@ -129,8 +129,8 @@ func (c *client) convert(ctx context.Context, described []types.Task) ([]task, e
 }
 
 func (c *client) definition(ctx context.Context, arn string) (definition, error) {
-	if def, ok := c.definitions.get(arn); ok {
-		return def, nil
+	if def, ok := c.definitions.Get(arn); ok {
+		return def.(definition), nil
 	}
 	out, err := c.ecs.DescribeTaskDefinition(ctx, &ecs.DescribeTaskDefinitionInput{
 		TaskDefinition: &arn, Include: []types.TaskDefinitionField{types.TaskDefinitionFieldTags},
@@ -142,15 +142,16 @@ func (c *client) definition(ctx context.Context, arn string) (definition, error)
 		return definition{}, awsconfig.Classify("ecs:DescribeTaskDefinition", err)
 	}
 	def := newDefinition(out.TaskDefinition, out.Tags)
-	c.definitions.set(arn, def)
+	c.definitions.Set(arn, def, cacheTTL)
 	return def, nil
 }
 
 // describeHosts returns the IP addresses of at most maxBatch container instances, by ARN.
 func (c *client) describeHosts(ctx context.Context, arns []string) (map[string]string, error) {
 	ips := map[string]string{}
-	arns = slices.DeleteFunc(unique(arns), func(arn string) (cached bool) {
-		ips[arn], cached = c.hostIPs.get(arn)
+	arns = slices.DeleteFunc(unique(arns), func(arn string) bool {
+		ip, cached := c.hostIPs.Get(arn)
+		ips[arn], _ = ip.(string)
 		return cached
 	})
 	if len(arns) == 0 {
@@ -175,49 +176,10 @@ func (c *client) describeHosts(ctx context.Context, arns []string) (map[string]s
 		if machine, ok := machines[aws.ToString(host.Ec2InstanceId)]; ok {
 			arn := aws.ToString(host.ContainerInstanceArn)
 			ips[arn] = machine.IP
-			c.hostIPs.set(arn, machine.IP)
+			c.hostIPs.Set(arn, machine.IP, cacheTTL)
 		}
 	}
 	return ips, nil
 }
 
-func (c *client) pruneCaches() {
-	c.definitions.prune()
-	c.hostIPs.prune()
-}
-
 func unique(s []string) []string { return slices.Compact(slices.Sorted(slices.Values(s))) }
-
-// cache holds values until they are pruned. The zero value is empty, and is safe for concurrent use.
-type cache[V any] struct {
-	mu      sync.Mutex
-	entries map[string]cacheEntry[V]
-}
-
-type cacheEntry[V any] struct {
-	value V
-	added time.Time
-}
-
-func (c *cache[V]) get(key string) (V, bool) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	e, ok := c.entries[key]
-	return e.value, ok
-}
-
-func (c *cache[V]) set(key string, value V) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	if c.entries == nil {
-		c.entries = map[string]cacheEntry[V]{}
-	}
-	c.entries[key] = cacheEntry[V]{value, time.Now()}
-}
-
-// prune removes the values that are older than cacheTTL.
-func (c *cache[V]) prune() {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	maps.DeleteFunc(c.entries, func(_ string, e cacheEntry[V]) bool { return time.Since(e.added) > cacheTTL })
-}

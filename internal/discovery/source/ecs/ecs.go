@@ -85,7 +85,6 @@ func (t *tracker) List(ctx context.Context) error {
 		return remote.Errorf(remote.Unreachable, "if this lasts, compare `aws ecs list-tasks` with `aws ecs describe-tasks` for the cluster",
 			"ecs:DescribeTasks reports all %d listed tasks as missing", len(listed))
 	}
-	t.client.pruneCaches()
 
 	t.mu.Lock()
 	defer t.mu.Unlock()
