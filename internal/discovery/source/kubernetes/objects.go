@@ -14,6 +14,7 @@ import (
 	"k8s.io/apimachinery/pkg/labels"
 	"k8s.io/apimachinery/pkg/runtime"
 	"k8s.io/apimachinery/pkg/types"
+	"k8s.io/utils/ptr"
 
 	"github.com/fairlead-platform/fairlead/internal/base/remote"
 	"github.com/fairlead-platform/fairlead/internal/schema/naming"
@@ -32,28 +33,20 @@ type change func(*cluster)
 func changeFor(object runtime.Object, deleted bool) change {
 	switch o := object.(type) {
 	case *corev1.Service:
-		key := types.NamespacedName{Namespace: o.Namespace, Name: o.Name}
-		var s *service
-		if !deleted {
-			s = trimService(o)
-		}
-		return func(c *cluster) { c.setService(key, s) }
+		return newChange((*cluster).setService, types.NamespacedName{Namespace: o.Namespace, Name: o.Name}, trimService(o), deleted)
 	case *discoveryv1.EndpointSlice:
-		key := types.NamespacedName{Namespace: o.Namespace, Name: o.Name}
-		var s *slice
-		if !deleted {
-			s = trimSlice(o)
-		}
-		return func(c *cluster) { c.setSlice(key, s) }
+		return newChange((*cluster).setSlice, types.NamespacedName{Namespace: o.Namespace, Name: o.Name}, trimSlice(o), deleted)
 	case *corev1.Pod:
-		uid := o.UID
-		var p *pod
-		if !deleted {
-			p = trimPod(o)
-		}
-		return func(c *cluster) { c.setPod(uid, p) }
+		return newChange((*cluster).setPod, o.UID, trimPod(o), deleted)
 	}
 	return func(*cluster) {}
+}
+
+func newChange[K, V any](set func(*cluster, K, *V), key K, value *V, deleted bool) change {
+	if deleted {
+		value = nil
+	}
+	return func(c *cluster) { set(c, key, value) }
 }
 
 // service is an annotated Kubernetes Service.
@@ -84,7 +77,7 @@ func trimService(o *corev1.Service) *service {
 	}
 	s.appProtocols = map[string]string{}
 	for _, p := range o.Spec.Ports {
-		s.appProtocols[p.Name] = valueOr(p.AppProtocol, "")
+		s.appProtocols[p.Name] = ptr.Deref(p.AppProtocol, "")
 	}
 	if len(o.Spec.IPFamilies) > 0 {
 		s.family = discoveryv1.AddressType(o.Spec.IPFamilies[0])
@@ -181,8 +174,8 @@ func trimSlice(o *discoveryv1.EndpointSlice) *slice {
 		endpoints: make([]endpoint, 0, len(o.Endpoints)),
 	}
 	for _, p := range o.Ports {
-		if number := valueOr(p.Port, 0); number > 0 && number < 1<<16 {
-			s.ports = append(s.ports, slicePort{valueOr(p.Name, ""), valueOr(p.AppProtocol, ""), uint16(number)})
+		if number := ptr.Deref(p.Port, 0); number > 0 && number < 1<<16 {
+			s.ports = append(s.ports, slicePort{ptr.Deref(p.Name, ""), ptr.Deref(p.AppProtocol, ""), uint16(number)})
 		}
 	}
 	for _, e := range o.Endpoints {
@@ -194,8 +187,8 @@ func trimSlice(o *discoveryv1.EndpointSlice) *slice {
 			continue
 		}
 		trimmed := endpoint{
-			ip: ip, zone: unique.Make(valueOr(e.Zone, "")),
-			ready: valueOr(e.Conditions.Ready, true), terminating: valueOr(e.Conditions.Terminating, false),
+			ip: ip, zone: unique.Make(ptr.Deref(e.Zone, "")),
+			ready: ptr.Deref(e.Conditions.Ready, true), terminating: ptr.Deref(e.Conditions.Terminating, false),
 		}
 		if ref := e.TargetRef; ref != nil && ref.Kind == "Pod" && ref.Namespace == o.Namespace {
 			trimmed.pod = ref.UID
@@ -203,13 +196,6 @@ func trimSlice(o *discoveryv1.EndpointSlice) *slice {
 		s.endpoints = append(s.endpoints, trimmed)
 	}
 	return s
-}
-
-func valueOr[T any](p *T, fallback T) T {
-	if p == nil {
-		return fallback
-	}
-	return *p
 }
 
 // pod is a Pod that has not finished.

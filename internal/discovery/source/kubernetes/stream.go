@@ -1,6 +1,7 @@
 package kubernetes
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -108,16 +109,13 @@ func (s *stream) list(ctx context.Context) (listing []change, err error) {
 		if err != nil {
 			return nil, err
 		}
-		err = meta.EachListItem(page, func(object runtime.Object) error {
-			listing = append(listing, changeFor(object, false))
-			return nil
-		})
-		if err != nil {
+		objects, err := meta.ExtractList(page)
+		list, listErr := meta.ListAccessor(page)
+		if err = cmp.Or(err, listErr); err != nil {
 			return nil, err
 		}
-		list, err := meta.ListAccessor(page)
-		if err != nil {
-			return nil, err
+		for _, object := range objects {
+			listing = append(listing, changeFor(object, false))
 		}
 		if s.version, next = list.GetResourceVersion(), list.GetContinue(); next == "" {
 			return listing, nil
