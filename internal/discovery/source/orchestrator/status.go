@@ -14,6 +14,7 @@ import (
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/base/remote"
+	"github.com/fairlead-platform/fairlead/internal/base/telemetry"
 	"github.com/fairlead-platform/fairlead/internal/control/ownership"
 	"github.com/fairlead-platform/fairlead/internal/schema/alert"
 	"github.com/fairlead-platform/fairlead/internal/schema/apikind"
@@ -79,17 +80,13 @@ func (m *Manager) ReportStatus(_ context.Context, spec *pb.SourceSpec, r *pb.Res
 	return nil
 }
 
-func (m *Manager) statuses() []Status {
+func (m *Manager) statuses() (out []Status) {
 	t := m.term.Load()
 	if t == nil {
 		return nil
 	}
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	return t.statuses()
-}
-
-func (t *term) statuses() (out []Status) {
 	for _, name := range slices.Sorted(maps.Keys(t.watchers)) {
 		w := t.watchers[name]
 		if w.record.Version == 0 {
@@ -190,35 +187,26 @@ func (m *Manager) ServiceAlerts(service string) (out []alert.Alert) {
 	return out
 }
 
-var (
-	syncedDesc    = prometheus.NewDesc("fairlead_source_synced", "Whether the source's data is current.", []string{"source", "type"}, nil)
-	lagDesc       = prometheus.NewDesc("fairlead_source_lag_seconds", "Time since the source's data was last known to be current.", []string{"source"}, nil)
-	instancesDesc = prometheus.NewDesc("fairlead_source_instances", "Instances that the source provides.", []string{"source"}, nil)
-	problemsDesc  = prometheus.NewDesc("fairlead_source_problems", "Current problems of the source, by reason.", []string{"source", "reason"}, nil)
-)
-
-// Describe implements prometheus.Collector.
-func (m *Manager) Describe(ch chan<- *prometheus.Desc) {
-	for _, d := range []*prometheus.Desc{syncedDesc, lagDesc, instancesDesc, problemsDesc} {
-		ch <- d
-	}
-}
-
-// Collect implements prometheus.Collector. Only the leader has samples.
-func (m *Manager) Collect(ch chan<- prometheus.Metric) {
-	gauge := func(d *prometheus.Desc, value float64, labels ...string) {
-		ch <- prometheus.MustNewConstMetric(d, prometheus.GaugeValue, value, labels...)
-	}
-	for _, s := range m.statuses() {
-		gauge(syncedDesc, map[bool]float64{true: 1}[s.Synced], s.Name, TypeOf(s.Spec))
-		gauge(lagDesc, s.Lag.Seconds(), s.Name)
-		gauge(instancesDesc, float64(s.Instances), s.Name)
-		counts := map[remote.Reason]float64{}
-		for _, p := range s.Problems {
-			counts[p.Reason]++
-		}
-		for reason, n := range counts {
-			gauge(problemsDesc, n, s.Name, string(reason))
+// Collector returns the metrics of the sources. Only the leader has samples.
+func (m *Manager) Collector() prometheus.Collector {
+	c := &telemetry.Collector{Prefix: "fairlead_source_"}
+	synced := c.Desc("synced", "Whether the source's data is current.", "source", "type")
+	lag := c.Desc("lag_seconds", "Time since the source's data was last known to be current.", "source")
+	instances := c.Desc("instances", "Instances that the source provides.", "source")
+	problems := c.Desc("problems", "Current problems of the source, by reason.", "source", "reason")
+	c.Scrape = func(out telemetry.Samples) {
+		for _, s := range m.statuses() {
+			out.Gauge(synced, map[bool]float64{true: 1}[s.Synced], s.Name, TypeOf(s.Spec))
+			out.Gauge(lag, s.Lag.Seconds(), s.Name)
+			out.Gauge(instances, float64(s.Instances), s.Name)
+			counts := map[remote.Reason]float64{}
+			for _, p := range s.Problems {
+				counts[p.Reason]++
+			}
+			for reason, n := range counts {
+				out.Gauge(problems, n, s.Name, string(reason))
+			}
 		}
 	}
+	return c
 }
