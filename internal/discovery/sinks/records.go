@@ -2,7 +2,6 @@ package sinks
 
 import (
 	"context"
-	"encoding/json"
 	"net/netip"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
@@ -46,13 +45,13 @@ func (l ledger) Load(ctx context.Context) ([]netip.AddrPort, error) {
 }
 
 func (l ledger) Save(ctx context.Context, claims []netip.AddrPort) error {
-	body, err := json.Marshal(append([]netip.AddrPort{}, claims...))
-	if err == nil && l.leader != nil {
-		_, err = l.leader.Apply(ctx, store.Transaction{
-			Checks: []store.Check{{Key: records.Key(Kind, l.sink.Name), Version: l.sink.Version}}, // claims must not outlive the sink
-			Writes: []store.Write{{Key: store.Key{Kind: KindClaims.Name, Name: l.sink.Name}, Unconditional: true, Body: body}},
-		})
+	if l.leader == nil {
+		return nil
 	}
+	var tx records.Tx
+	tx.RequireVersion(Kind, l.sink.Name, l.sink.Version) // claims must not outlive the sink
+	tx.Add(records.Replacement(KindClaims, l.sink.Name, append([]netip.AddrPort{}, claims...)))
+	_, err := l.leader.Apply(ctx, tx.Transaction)
 	return ledgerError(err)
 }
 
