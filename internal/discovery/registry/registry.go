@@ -289,5 +289,3 @@ func sortedCopy(group map[string]*Instance) []Instance {
 	}
 	return out
 }
-
-func compareID(a, b Instance) int { return cmp.Compare(a.ID, b.ID) }

@@ -1,6 +1,7 @@
 package registry
 
 import (
+	"cmp"
 	"slices"
 )
 
@@ -39,49 +40,33 @@ func (r *Registry) Sync(listing Listing, exitExpected func(Instance) bool) SyncR
 			out.Changed = append(out.Changed, row)
 		}
 	}
-	for _, group := range r.runningByService(listing) {
-		var missing []Instance
-		for _, x := range group {
-			if !listed[x.ID] {
-				missing = append(missing, *x)
+	var missing []Instance
+	running, unexplained := map[string]int{}, map[string]int{} // by service
+	for _, x := range r.byScope[listing.Source][listing.Scope] {
+		if x.Gone {
+			continue
+		}
+		if running[x.Service]++; !listed[x.ID] {
+			missing = append(missing, *x)
+			if !exitExpected(*x) {
+				unexplained[x.Service]++
 			}
 		}
-		unexplained := slices.DeleteFunc(slices.Clone(missing), exitExpected)
-		needsConfirmation := len(unexplained)*1000 > massRemovalPermille*len(group)
-		for _, x := range missing {
-			r.recordOmission(x, needsConfirmation && !exitExpected(x), listing.Repeated, &out)
+	}
+	slices.SortFunc(missing, func(a, b Instance) int { return cmp.Compare(a.ID, b.ID) })
+	for _, x := range missing {
+		needsConfirmation := unexplained[x.Service]*1000 > massRemovalPermille*running[x.Service] && !exitExpected(x)
+		if needsConfirmation && listing.Repeated && x.MissedListings > 0 {
+			continue
 		}
-	}
-	slices.SortFunc(out.Gone, compareID)
-	slices.SortFunc(out.Unconfirmed, compareID)
-	return out
-}
-
-// runningByService returns the running instances that have the same Source and Scope as listing.
-func (r *Registry) runningByService(listing Listing) map[string][]*Instance {
-	out := map[string][]*Instance{}
-	for _, x := range r.byScope[listing.Source][listing.Scope] {
-		if !x.Gone {
-			out[x.Service] = append(out[x.Service], x)
+		x.MissedListings++
+		if needsConfirmation && x.MissedListings < listingsToConfirm {
+			out.Unconfirmed = append(out.Unconfirmed, x)
+		} else {
+			x.Gone, x.MissedListings = true, 0
+			out.Gone = append(out.Gone, x)
 		}
-	}
-	return out
-}
-
-// recordOmission handles an instance that its source no longer reports, and adds it to result. The
-// instance is marked as gone at once, or after two reports if needsConfirmation is set.
-// duplicateReport is true if this report was already processed.
-func (r *Registry) recordOmission(x Instance, needsConfirmation, duplicateReport bool, result *SyncResult) {
-	if needsConfirmation && duplicateReport && x.MissedListings > 0 {
-		return
-	}
-	x.MissedListings++
-	if needsConfirmation && x.MissedListings < listingsToConfirm {
 		r.Put(x)
-		result.Unconfirmed = append(result.Unconfirmed, x)
-		return
 	}
-	x.Gone, x.MissedListings = true, 0
-	r.Put(x)
-	result.Gone = append(result.Gone, x)
+	return out
 }
