@@ -3,7 +3,6 @@ package drill
 import (
 	"cmp"
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -235,11 +234,7 @@ func (m *RebuildManager) update(ctx context.Context, t *term, change func(*Rebui
 		if s.Since = cmp.Or(s.Since, now); change != nil {
 			change(&s)
 		}
-		body, err := json.Marshal(s)
-		if err == nil {
-			err = t.Commit(ctx, []store.Write{{Key: stateKey, Unconditional: true, Body: body}})
-		}
-		if err != nil {
+		if err := t.Commit(ctx, []store.Write{records.Replacement(kindState, stateKey.Name, s)}); err != nil {
 			return nil, fmt.Errorf("cannot store the state of rebuild drills: %w", err)
 		}
 	}

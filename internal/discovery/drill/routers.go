@@ -139,8 +139,8 @@ func (d *Drill) CheckRouting(uptime time.Duration, statuses []routing.Status) {
 		return
 	}
 	d.checkedAt = uptime
-	d.compareWithBaseline(statuses)
-	d.markReconnectedViaRelay(uptime, statuses)
+	routers := d.compareWithBaseline(statuses)
+	d.markReconnectedViaRelay(uptime, statuses, routers)
 	recovered := d.allReconnected() && len(d.violations) == 0 && !slices.ContainsFunc(d.Routers, func(r RouterResult) bool { return len(r.Violations) > 0 })
 	if recovered || uptime-d.resumedAt >= recoveryTimeout {
 		d.State, d.finishedAt = Finished, uptime
@@ -149,7 +149,7 @@ func (d *Drill) CheckRouting(uptime time.Duration, statuses []routing.Status) {
 
 // markReconnectedViaRelay marks clients as reconnected if they came back through a relay instead of
 // directly, and records how many requests they made during the outage.
-func (d *Drill) markReconnectedViaRelay(uptime time.Duration, statuses []routing.Status) {
+func (d *Drill) markReconnectedViaRelay(uptime time.Duration, statuses []routing.Status, routers map[routerKey]*RouterResult) {
 	reports := map[routerKey][]*routing.OutageReport{}
 	for _, s := range statuses {
 		serviceReports := map[routerKey][]*routing.OutageReport{}
@@ -169,7 +169,7 @@ func (d *Drill) markReconnectedViaRelay(uptime time.Duration, statuses []routing
 	}
 	for i := range d.Participants {
 		p := &d.Participants[i]
-		r := d.findRouter(p.Role, p.Name)
+		r := routers[routerKey{p.Role, p.Name}]
 		if p.Reconnected || r == nil || r.ProcessesAfter < r.ProcessesBefore {
 			continue
 		}
@@ -180,18 +180,9 @@ func (d *Drill) markReconnectedViaRelay(uptime time.Duration, statuses []routing
 	}
 }
 
-func (d *Drill) findRouter(role, name string) *RouterResult {
-	for i := range d.Routers {
-		if d.Routers[i].Role == role && d.Routers[i].Name == name {
-			return &d.Routers[i]
-		}
-	}
-	return nil
-}
-
 // compareWithBaseline recomputes each gateway's and client's result, and the drill's violations, from
-// the routing changes since the drill started.
-func (d *Drill) compareWithBaseline(statuses []routing.Status) {
+// the routing changes since the drill started. It returns the results.
+func (d *Drill) compareWithBaseline(statuses []routing.Status) map[routerKey]*RouterResult {
 	byService := make(map[string]routing.Status, len(statuses))
 	for _, s := range statuses {
 		byService[s.Service] = s
@@ -210,6 +201,7 @@ func (d *Drill) compareWithBaseline(statuses []routing.Status) {
 		d.Routers = append(d.Routers, *r)
 	}
 	slices.SortFunc(d.Routers, func(a, b RouterResult) int { return cmp.Or(cmp.Compare(a.Role, b.Role), cmp.Compare(a.Name, b.Name)) })
+	return all
 }
 
 // compareService compares one service's routing state before and after the outage, and adds the

@@ -1,6 +1,7 @@
 package drill
 
 import (
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -65,7 +66,7 @@ func TestCheckRouting_ReportsMissingRouters(t *testing.T) {
 	if v := d.Result(); d.State != Finished || !v.Passed || v.RoutersChecked != 5 {
 		t.Errorf("all recovered: %s, %+v", d.State, v)
 	}
-	if r := d.findRouter("service", "job"); r.CachedServices != 1 || r.UpToDateServices != 0 || len(r.Violations) > 0 {
+	if r := routerOf(d, "service", "job"); r.CachedServices != 1 || r.UpToDateServices != 0 || len(r.Violations) > 0 {
 		t.Errorf("client with an unchanged view: %+v", r)
 	}
 
@@ -93,7 +94,7 @@ func TestCheckRouting_DetectsUnknownRoutes(t *testing.T) {
 	after := before
 	after.RoutesUnknown = true
 	d := checkedDrill(routingStatus(version(1, 5), before), routingStatus(version(1, 5), after))
-	if got := d.findRouter("gateway", "g").Violations; len(got) != 1 || got[0].Reason != "RouteTableDrifted" {
+	if got := routerOf(d, "gateway", "g").Violations; len(got) != 1 || got[0].Reason != "RouteTableDrifted" {
 		t.Errorf("violations = %v, want RouteTableDrifted", got)
 	}
 }
@@ -103,7 +104,7 @@ func TestCheckRouting_DetectsVersionRegression(t *testing.T) {
 	d := checkedDrill(before, routingStatus(version(4, 6), gateway("g", version(3, 3)), caller("web", version(3, 4))))
 	d.CheckRouting(time.Minute+recoveryTimeout, []routing.Status{routingStatus(version(4, 6), gateway("g", version(3, 3)), caller("web", version(3, 4)))})
 	v := d.Result()
-	if text := codes(d.findRouter("gateway", "g").Violations) + codes(d.findRouter("service", "web").Violations); v.Passed || !strings.Contains(text, "RouteTableRegressed[after:i/3/3") || !strings.Contains(text, "ViewRegressed[after:i/3/4") {
+	if text := codes(routerOf(d, "gateway", "g").Violations) + codes(routerOf(d, "service", "web").Violations); v.Passed || !strings.Contains(text, "RouteTableRegressed[after:i/3/3") || !strings.Contains(text, "ViewRegressed[after:i/3/4") {
 		t.Errorf("%+v", v)
 	}
 }
@@ -156,4 +157,8 @@ func TestVerdict_NotesRelayedAndSlowReconnects(t *testing.T) {
 	if d.State != Finished || !v.Passed || v.Calls != 9 {
 		t.Errorf("%s, %+v", d.State, v)
 	}
+}
+
+func routerOf(d *Drill, role, name string) RouterResult {
+	return d.Routers[slices.IndexFunc(d.Routers, func(r RouterResult) bool { return r.id() == role+"/"+name })]
 }

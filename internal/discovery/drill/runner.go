@@ -2,7 +2,6 @@ package drill
 
 import (
 	"context"
-	"encoding/json"
 	"fmt"
 	"log/slog"
 	"slices"
@@ -23,7 +22,7 @@ import (
 )
 
 // Kind holds the results of outage drills, by ULID.
-var Kind = kind.Define(kind.Of[json.RawMessage]{Name: "drill", Uncached: true})
+var Kind = kind.Define(kind.Of[drillRecord]{Name: "drill", Uncached: true})
 
 // storeTimeout limits the time spent writing a drill's result to the store.
 const storeTimeout = 2 * time.Second
@@ -60,9 +59,8 @@ type Runner struct {
 
 	mu        sync.Mutex
 	running   bool
-	last      *Drill        // nil before the first drill
-	startedAt time.Time     // of the last drill; for display only
-	abort     chan struct{} // closed by Stop
+	last      *Drill    // nil before the first drill
+	startedAt time.Time // of the last drill; for display only
 }
 
 // NewRunner returns an idle Runner.
@@ -162,21 +160,18 @@ func (rn *Runner) Start(ctx context.Context, duration time.Duration) error {
 	if err := rn.cfg.Leader.Suspend(duration); err != nil {
 		return err
 	}
-	rn.last, rn.startedAt, rn.running, rn.abort = next, at, true, make(chan struct{})
+	rn.last, rn.startedAt, rn.running = next, at, true
 	rn.cfg.Log.Warn("drill started; control plane suspended", "duration", duration, "id", next.ID)
-	rn.wg.Go(func() { rn.monitor(next, at, rn.abort) })
+	rn.wg.Go(func() { rn.monitor(next, at) })
 	return nil
 }
 
 // monitor polls a drill until it finishes or the Runner is closed.
-func (rn *Runner) monitor(drill *Drill, startedAt time.Time, abort <-chan struct{}) {
+func (rn *Runner) monitor(drill *Drill, startedAt time.Time) {
 	tick := time.NewTicker(100 * time.Millisecond)
 	defer tick.Stop()
 	for {
 		select {
-		case <-abort:
-			rn.cfg.Leader.Resume()
-			abort = nil
 		case <-tick.C:
 		case <-rn.closed:
 			return
@@ -205,9 +200,8 @@ func (rn *Runner) finish(drill *Drill, startedAt time.Time) {
 
 // poll advances the drill and reports whether it has finished.
 func (rn *Runner) poll() bool {
-	finished, checkDue := rn.pollConnections()
-	if !checkDue {
-		return finished
+	if !rn.pollConnections() {
+		return false
 	}
 	statuses := rn.routingStatus() // queries relays, so it must run without the lock
 	rn.mu.Lock()
@@ -217,8 +211,8 @@ func (rn *Runner) poll() bool {
 }
 
 // pollConnections records whether the outage is over and which participants have reconnected. It
-// reports whether the drill has finished, and whether CheckRouting should run now.
-func (rn *Runner) pollConnections() (finished, checkDue bool) {
+// reports whether CheckRouting should run now.
+func (rn *Runner) pollConnections() (checkDue bool) {
 	leading := rn.cfg.Leader.Leading()
 	rn.mu.Lock()
 	defer rn.mu.Unlock()
@@ -228,7 +222,7 @@ func (rn *Runner) pollConnections() (finished, checkDue bool) {
 	if rn.last.State == Recovery {
 		rn.last.ObserveConnections(rn.sinceCreated(), rn.connections())
 	}
-	return rn.last.State == Finished, rn.last.RoutingCheckDue(rn.sinceCreated())
+	return rn.last.RoutingCheckDue(rn.sinceCreated())
 }
 
 // Last returns a copy of the latest drill, or nil, with its start time and elapsed time.
@@ -250,10 +244,8 @@ func (rn *Runner) Stop() error {
 	if !rn.running || rn.last.State != Outage {
 		return errcode.New(errcode.NotFound, "", "no drill outage is in progress")
 	}
-	if !rn.last.Aborted {
-		rn.last.Aborted = true
-		close(rn.abort)
-	}
+	rn.last.Aborted = true
+	rn.cfg.Leader.Resume()
 	return nil
 }
 
@@ -280,17 +272,13 @@ func (rn *Runner) saveDrill(ctx context.Context, x *Drill, startedAt time.Time) 
 	if x.State == Finished {
 		r.Verdict = new(x.Result())
 	}
-	body, err := json.Marshal(r)
-	if err != nil {
-		return fmt.Errorf("cannot encode a drill: %w", err)
-	}
-	writes := []store.Write{{Key: store.Key{Kind: Kind.Name, Name: x.ID}, Unconditional: true, Body: body}}
+	writes := []store.Write{records.Replacement(Kind, x.ID, r)}
 	docs, _, err := rn.cfg.Store.List(ctx, store.Query{Kind: Kind.Name})
 	if err != nil {
 		return err
 	}
 	for i := 0; i < len(docs)-retainedDrills; i++ { // names are ULIDs, so the oldest come first
-		writes = append(writes, store.Write{Key: docs[i].Key, Unconditional: true, Delete: true})
+		writes = append(writes, records.Removal(Kind, docs[i].Name))
 	}
 	_, err = rn.cfg.Store.Apply(ctx, store.Transaction{ID: ulid.Make().String(), Writes: writes})
 	return err
