@@ -26,6 +26,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
 	"github.com/fairlead-platform/fairlead/internal/discovery/engine"
+	"github.com/fairlead-platform/fairlead/internal/discovery/evidence"
 	"github.com/fairlead-platform/fairlead/internal/discovery/scheduler"
 	"github.com/fairlead-platform/fairlead/internal/discovery/source"
 	hostsource "github.com/fairlead-platform/fairlead/internal/discovery/source/host"
@@ -317,7 +318,7 @@ func runTickProber(s *scheduler.ProberStream) {
 			return cmp.Compare(x.handle, h)
 		})
 	}
-	var results []scheduler.ProbeResult
+	var results []evidence.ProbeResult
 	clock := time.NewTicker(time.Second)
 	for second := uint32(1); ; {
 		select {
@@ -340,7 +341,7 @@ func runTickProber(s *scheduler.ProberStream) {
 			results = results[:0]
 			for _, x := range targets {
 				if (x.handle+second)%x.seconds == 0 {
-					results = append(results, scheduler.ProbeResult{Instance: x.handle})
+					results = append(results, evidence.ProbeResult{Instance: x.handle})
 				}
 			}
 			s.Submit(uint64(second), results)

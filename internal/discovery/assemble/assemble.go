@@ -6,6 +6,7 @@ import (
 	"cmp"
 	"slices"
 
+	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
 	"github.com/fairlead-platform/fairlead/internal/schema/policy"
 	"github.com/fairlead-platform/fairlead/internal/schema/routing"
 	"github.com/fairlead-platform/fairlead/internal/schema/viewdiff"
@@ -21,20 +22,9 @@ type Instance struct {
 	Terminating     bool // the instance is shutting down
 	Removed         bool // the instance's source no longer lists it
 	Overridden      bool // an operator has taken the instance out of rotation
-	// Unproven is set if the instance's source called it ready, but it has never passed a probe.
-	Unproven bool
-	// AwaitsProbe is set if its source calls it ready, and it has no verdict yet.
-	AwaitsProbe bool
-	// Standby is set if it is not ready, and the service follows readiness. That is not a failure.
-	Standby bool
 	// HalfOpen is set while it is tested after an ejection. SlowStartFactor then always applies.
 	HalfOpen bool
-	// Unconfirmed is set if no probe shows that it can be reached, whatever its verdict.
-	Unconfirmed bool
-	// SignalsAgainst counts the independent signals that say that it fails, from 0 to 3.
-	SignalsAgainst uint8
-	// RequestsSucceed is set if recent requests contradict those signals.
-	RequestsSucceed bool
+	eligibility.Standing
 }
 
 func (inst *Instance) endpointWithWeight(weight int) view.Endpoint {
@@ -67,8 +57,8 @@ func (inst *Instance) available() bool {
 // Result is a service's newly built view, with the health problems found while building it.
 type Result struct {
 	View view.Service
-	// The zones whose fraction guard activated or reset with this view.
-	ActivatedGuards, ResetGuards []view.ZoneStatus
+	// ActivatedGuards lists the zones whose fraction guard activated with this view.
+	ActivatedGuards []view.ZoneStatus
 	// NoneHealthy is true if the fraction guard counted some instances and none of them is healthy.
 	NoneHealthy bool
 	// Evacuating is true if some instance is in an evacuated zone.
@@ -80,7 +70,7 @@ type Result struct {
 
 // Assembler builds the successive views of one service.
 type Assembler struct {
-	Policy GuardPolicy
+	Policy policy.FractionGuard // an empty Mode means policy.ServeAll
 	// NoRecoveryMargin resets the fraction guard as soon as enough instances are healthy.
 	NoRecoveryMargin bool
 	guards           map[guardKey]guardState // fraction guard states as of the latest view
@@ -96,10 +86,7 @@ type guardKey struct{ group, zone string }
 // version, epoch and digest of Result.View are left unset.
 func (a *Assembler) Assemble(r routing.Route, instances []Instance) Result {
 	out := Result{View: view.Service{Name: r.Service, Deleted: r.Deleted}}
-	weights := make([]int, len(instances)) // per instance: published weight, or notInView
-	for i := range weights {
-		weights[i] = notInView
-	}
+	weights := slices.Repeat([]int{notInView}, len(instances)) // per instance: published weight, or notInView
 	states := map[guardKey]guardState{}
 	counted, healthy, usesUnprobed := 0, 0, false
 	cache := newViewCache(len(instances))
@@ -285,7 +272,7 @@ func (a *Assembler) GuardFloor() view.GuardFloor {
 			return view.NoFloor
 		}
 	}
-	return view.GuardFloor(a.Policy.Fraction)
+	return view.GuardFloor(a.minHealthy())
 }
 
 // ReplaceEndpoints makes the view list the given endpoints instead of the instances.

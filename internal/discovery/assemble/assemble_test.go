@@ -114,11 +114,11 @@ func TestGuard_ResetsWithMarginOrScaleDown(t *testing.T) {
 		t.Fatal("guard did not trip with 11 of 20 ejected")
 	}
 	instances = eject(healthyInstances("r", "a", 20), 9)
-	if out := a.Assemble(route("r"), instances); len(out.ResetGuards) != 0 || out.View.InRotation() != 20 {
+	if out := a.Assemble(route("r"), instances); len(a.ActiveGuards()) != 1 || out.View.InRotation() != 20 {
 		t.Error("guard reset within its margin, at 11 of 20 healthy")
 	}
 	instances = eject(healthyInstances("r", "a", 20), 8)
-	if out := a.Assemble(route("r"), instances); len(out.ResetGuards) != 1 || out.View.InRotation() != 12 {
+	if out := a.Assemble(route("r"), instances); len(a.ActiveGuards()) != 0 || out.View.InRotation() != 12 {
 		t.Error("guard did not reset at 12 of 20 healthy")
 	}
 	a.Assemble(route("r"), eject(healthyInstances("r", "a", 20), 15))
@@ -126,18 +126,18 @@ func TestGuard_ResetsWithMarginOrScaleDown(t *testing.T) {
 	for i := range 15 {
 		instances[i].Removed = true
 	}
-	if out := a.Assemble(route("r"), instances); len(out.ResetGuards) != 1 || out.View.InRotation() != 5 {
+	if out := a.Assemble(route("r"), instances); len(a.ActiveGuards()) != 0 || out.View.InRotation() != 5 {
 		t.Error("guard did not reset after the ejected instances were removed")
 	}
 }
 
 func TestGuard_HoldAndHonorModes(t *testing.T) {
-	hold := Assembler{Policy: GuardPolicy{Mode: policy.HoldForOperator}}
+	hold := Assembler{Policy: policy.FractionGuard{Mode: policy.HoldForOperator}}
 	hold.Assemble(route("r"), eject(healthyInstances("r", "a", 10), 2))
 	if out := hold.Assemble(route("r"), eject(healthyInstances("r", "a", 10), 7)); out.View.InRotation() != 8 {
 		t.Errorf("hold: %d endpoints; want the 8 that were in rotation before", out.View.InRotation())
 	}
-	honor := Assembler{Policy: GuardPolicy{Mode: policy.HonorVerdicts}}
+	honor := Assembler{Policy: policy.FractionGuard{Mode: policy.HonorVerdicts}}
 	if out := honor.Assemble(route("r"), eject(healthyInstances("r", "a", 10), 10)); out.View.InRotation() != 0 || len(out.ActivatedGuards) != 1 || !out.NoneHealthy {
 		t.Errorf("honor: %d in rotation, %d trips, NoneHealthy = %v; want 0, 1, true", out.View.InRotation(), len(out.ActivatedGuards), out.NoneHealthy)
 	}
@@ -323,7 +323,7 @@ func urgentView(published, target *view.Service, planned viewdiff.PlannedRemoval
 }
 
 func TestGuard_DecisionLastsForOneTrip(t *testing.T) {
-	a := Assembler{Policy: GuardPolicy{Mode: policy.HoldForOperator}}
+	a := Assembler{Policy: policy.FractionGuard{Mode: policy.HoldForOperator}}
 	a.Assemble(route("r"), eject(healthyInstances("r", "a", 10), 2))
 	if a.Decide("r", "a", Accepted) {
 		t.Error("Decide succeeded without a trip")
@@ -359,11 +359,11 @@ func TestGuard_DecisionLastsForOneTrip(t *testing.T) {
 }
 
 func TestGuard_HoldWithAndWithoutRestoredState(t *testing.T) {
-	a := Assembler{Policy: GuardPolicy{Mode: policy.HoldForOperator}}
+	a := Assembler{Policy: policy.FractionGuard{Mode: policy.HoldForOperator}}
 	if out := a.Assemble(route("r"), eject(healthyInstances("r", "a", 10), 7)); out.View.InRotation() != 10 {
 		t.Errorf("%d in rotation, want 10", out.View.InRotation())
 	}
-	b, stored := Assembler{Policy: GuardPolicy{Mode: policy.HoldForOperator}}, ActiveGuard{ZoneStatus: view.ZoneStatus{Group: "r", Zone: "a"}, KeptIDs: []string{"r-a-0000", "r-a-0009"}}
+	b, stored := Assembler{Policy: policy.FractionGuard{Mode: policy.HoldForOperator}}, ActiveGuard{ZoneStatus: view.ZoneStatus{Group: "r", Zone: "a"}, KeptIDs: []string{"r-a-0000", "r-a-0009"}}
 	b.Restore(stored)
 	if out := b.Assemble(route("r"), eject(healthyInstances("r", "a", 10), 9)); out.View.InRotation() != 2 || len(out.ActivatedGuards) != 0 {
 		t.Errorf("restored: %d in rotation, %d trips, want 2, 0", out.View.InRotation(), len(out.ActivatedGuards))
@@ -378,7 +378,7 @@ func TestGuard_HoldWithAndWithoutRestoredState(t *testing.T) {
 // Zones with fewer than three instances share one guard. Zone b crosses that limit in both
 // directions.
 func TestGuard_DecisionFollowsZoneThroughPool(t *testing.T) {
-	a := Assembler{Policy: GuardPolicy{Mode: policy.HoldForOperator}}
+	a := Assembler{Policy: policy.FractionGuard{Mode: policy.HoldForOperator}}
 	assemble := func(inB, outB, inC int) (served int, g []ActiveGuard) {
 		instances := append(eject(healthyInstances("r", "b", inB+outB), outB), healthyInstances("r", "c", inC)...)
 		out := a.Assemble(route("r"), append(healthyInstances("r", "a", 5), instances...))
@@ -406,7 +406,7 @@ func TestGuard_DecisionFollowsZoneThroughPool(t *testing.T) {
 }
 
 func TestGuard_InheritedDecisionIsScopedAndRestored(t *testing.T) {
-	a := Assembler{Policy: GuardPolicy{Mode: policy.HoldForOperator}}
+	a := Assembler{Policy: policy.FractionGuard{Mode: policy.HoldForOperator}}
 	instances := func(sickB, sickC int) []Instance {
 		return append(eject(healthyInstances("r", "b", 2), sickB), eject(healthyInstances("r", "c", 2), sickC)...)
 	}
@@ -418,14 +418,14 @@ func TestGuard_InheritedDecisionIsScopedAndRestored(t *testing.T) {
 	if g := a.ActiveGuards(); len(g) != 1 || g[0].Decision != Undecided || g[0].NumServing != 2 {
 		t.Errorf("guards = %+v, want one undecided that serves 2", g)
 	}
-	b := Assembler{Policy: GuardPolicy{Mode: policy.HoldForOperator}}
+	b := Assembler{Policy: policy.FractionGuard{Mode: policy.HoldForOperator}}
 	for _, g := range a.ActiveGuards() {
 		b.Restore(g)
 	}
 	if out := b.Assemble(route("r"), instances(2, 1)); out.View.InRotation() != 2 {
 		t.Errorf("restored: %d in rotation, want 2", out.View.InRotation())
 	}
-	c := Assembler{Policy: GuardPolicy{Mode: policy.HoldForOperator}} // fail over after the pool's trip was accepted
+	c := Assembler{Policy: policy.FractionGuard{Mode: policy.HoldForOperator}} // fail over after the pool's trip was accepted
 	c.Restore(ActiveGuard{ZoneStatus: view.ZoneStatus{Group: "r"}, Decision: Accepted, KeptIDs: []string{"r-c-0000", "r-c-0001"}, EjectableIDs: []string{"r-b-0000", "r-b-0001"}})
 	if out := c.Assemble(route("r"), instances(2, 0)); out.View.InRotation() != 2 {
 		t.Errorf("restored as accepted: %d are served", out.View.InRotation())

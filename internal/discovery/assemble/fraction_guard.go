@@ -10,18 +10,9 @@ import (
 	"github.com/fairlead-platform/fairlead/view"
 )
 
-// NewGuardPolicy converts a service's setting, whose minimum healthy fraction is not in thousandths.
-func NewGuardPolicy(g policy.FractionGuard) GuardPolicy {
-	return GuardPolicy{Fraction: int(math.Round(g.Fraction * 1000)), Mode: g.Mode}
-}
-
-// GuardPolicy configures when a service's fraction guard activates and what it then does.
-type GuardPolicy struct {
-	// Fraction is the minimum share of healthy instances per request group and zone, in thousandths.
-	// Zero means 500.
-	Fraction int              `json:"fraction,omitempty"`
-	Mode     policy.GuardMode `json:"mode,omitempty"` // empty means policy.ServeAll
-}
+// minHealthy returns the minimum share of healthy instances per request group and zone, in thousandths.
+// Zero means 500.
+func (a *Assembler) minHealthy() int { return int(math.Round(a.Policy.Fraction * 1000)) }
 
 const (
 	// recoveryMargin prevents flapping: an active fraction guard resets only when the healthy fraction
@@ -46,7 +37,7 @@ func (inst *Instance) guardedWeight() int {
 
 // applyGuard runs the fraction guard on one zone's instances and returns the status to publish. It
 // lists the instances that get traffic in set.serving, and saves the guard's state in newStates. Any
-// activation or reset is added to result.
+// activation is added to result.
 func (a *Assembler) applyGuard(set *zoneInstances, instances []Instance, result *Result, newStates map[guardKey]guardState) view.ZoneStatus {
 	status := view.ZoneStatus{Group: set.group, Zone: set.zone}
 	counted, healthy := make([]int32, 0, len(set.indexes)), make([]int32, 0, len(set.indexes))
@@ -64,9 +55,6 @@ func (a *Assembler) applyGuard(set *zoneInstances, instances []Instance, result 
 	set.serving = healthy
 	prev := a.previousGuardState(set, instances)
 	if !a.tooFewHealthy(len(healthy), len(counted), prev.active) {
-		if prev.active {
-			result.ResetGuards = append(result.ResetGuards, status)
-		}
 		newStates[set.guardKey] = a.inactiveGuardState(set, instances, healthy)
 		return status
 	}
@@ -125,7 +113,7 @@ func (a *Assembler) inactiveGuardState(set *zoneInstances, instances []Instance,
 // tooFewHealthy reports whether healthy/total is below the policy's minimum. If guardActive is true,
 // the minimum is raised by recoveryMargin.
 func (a *Assembler) tooFewHealthy(healthy, total int, guardActive bool) bool {
-	fraction := cmp.Or(a.Policy.Fraction, view.DefaultGuardFloor)
+	fraction := cmp.Or(a.minHealthy(), view.DefaultGuardFloor)
 	if guardActive && !a.NoRecoveryMargin {
 		fraction = min(fraction+recoveryMargin, 1000)
 	}
@@ -253,12 +241,10 @@ func (a *Assembler) combinedZones(set *zoneInstances, instances []Instance) map[
 
 // zonesRegrouped reports whether any zone in set was merged or split off since the previous view.
 func (a *Assembler) zonesRegrouped(set *zoneInstances, instances []Instance) bool {
-	for _, i := range set.indexes {
-		if _, key, found := a.lookupGuard(set.group, instances[i].Zone); found && key != set.guardKey {
-			return true
-		}
-	}
-	return false
+	return slices.ContainsFunc(set.indexes, func(i int32) bool {
+		_, key, found := a.lookupGuard(set.group, instances[i].Zone)
+		return found && key != set.guardKey
+	})
 }
 
 // inheritGuardState rebuilds the fraction guard's state after small zones were merged or split. An

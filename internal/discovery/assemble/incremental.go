@@ -50,11 +50,8 @@ func (inst *Instance) rotationFlags() (f instanceFlags) {
 }
 
 func newViewCache(numInstances int) *viewCache {
-	c := &viewCache{endpointIndex: make([]int32, numInstances), zoneIndex: make([]int32, numInstances), flags: make([]instanceFlags, numInstances)}
-	for i := range c.zoneIndex {
-		c.endpointIndex[i], c.zoneIndex[i] = notInView, notInView
-	}
-	return c
+	absent := slices.Repeat([]int32{notInView}, numInstances)
+	return &viewCache{endpointIndex: absent, zoneIndex: slices.Clone(absent), flags: make([]instanceFlags, numInstances)}
 }
 
 // addZone caches the counts and rotation state of a request group's instances in one zone. That

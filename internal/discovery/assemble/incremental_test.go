@@ -19,7 +19,7 @@ import (
 func TestAmend_EqualsAssemble(t *testing.T) {
 	amended := 0
 	rapid.Check(t, func(t *rapid.T) {
-		policy := GuardPolicy{Mode: rapid.SampledFrom([]policy.GuardMode{policy.ServeAll, policy.HoldForOperator, policy.HonorVerdicts}).Draw(t, "mode")}
+		policy := policy.FractionGuard{Mode: rapid.SampledFrom([]policy.GuardMode{policy.ServeAll, policy.HoldForOperator, policy.HonorVerdicts}).Draw(t, "mode")}
 		r := route("r")
 		if rapid.Bool().Draw(t, "two sets") {
 			r.Splits = append(r.Splits, routing.Split{Group: "s", Revision: "s", Allowed: []string{"s"}, Tag: "s"})

@@ -16,7 +16,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/discovery/evaluate"
 	"github.com/fairlead-platform/fairlead/internal/schema/alert"
 	"github.com/fairlead-platform/fairlead/internal/schema/policy"
-	"github.com/fairlead-platform/fairlead/internal/store"
+	"github.com/fairlead-platform/fairlead/internal/store/records"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -175,8 +175,7 @@ func (ls *leaderState) checkPropagation() {
 func (ls *leaderState) recordEvent(name string, a alert.Alert) {
 	if ls.leader.IsActive(name) {
 		e := alert.Event{Service: name, At: ls.engine.cfg.Now().UTC(), Kind: "alert"}.WithAlert(a)
-		key := store.Key{Kind: alert.KindEvent.Name, Name: name + "." + ulid.Make().String()}
-		ls.records.StageWrite(store.Write{Key: key, Unconditional: true, Body: mustMarshalJSON(e)})
+		ls.records.StageWrite(records.Replacement(alert.KindEvent, name+"."+ulid.Make().String(), e))
 	}
 }
 
@@ -184,15 +183,16 @@ func (ls *leaderState) recordEvent(name string, a alert.Alert) {
 func (e *Engine) Alerts() (out alert.List) {
 	e.withLeaderState(func(t *leaderState) {
 		out = t.proberAlerts()
+		archive := t.archiver.Evidence.Status()
 		if d, err := t.archiver.BucketOutage(); d >= time.Minute {
 			out = append(out, alert.New(ReasonBucketUnavailable,
 				"Writes to the storage bucket have failed for {duration}: {error}. {pending}s of health data is buffered, "+
 					"{dropped}s was dropped, and {transitions} health changes are waiting to be archived. "+
 					"To fix it, {remedy}.",
-				d, err, t.archiver.Evidence.PendingTicks(), t.archiver.Evidence.DroppedTicks(), t.records.StoredCount(),
+				d, err, archive.PendingTicks, archive.DroppedTicks, t.records.StoredCount(),
 				cmp.Or(errcode.HintOf(err), "check that the bucket is writable and has free space")))
 		}
-		if usage, _ := t.archiver.Evidence.Usage(); usage.Shortened {
+		if usage := archive.Usage; usage != nil && usage.Shortened {
 			out = append(out, alert.New(ReasonEvidenceLimitReached,
 				"Only {retained} of health data is kept instead of {configured}, because it reached the limit of {limit} MiB. "+
 					"Increase --max-evidence or reduce --evidence-retention.",

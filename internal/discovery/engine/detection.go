@@ -15,7 +15,7 @@ const failureRunGap = 30 * time.Second
 // ejectionLatencyTracker measures the latency from an instance's first failure to its ejection, and from
 // ejection to publication. Refused connections, which eject at once, are measured separately.
 type ejectionLatencyTracker struct {
-	histogram *prometheus.HistogramVec // nil disables measurement
+	histogram *prometheus.HistogramVec
 
 	// The fields below are guarded by leaderState.mu.
 	failing     map[uint32]failureSpan           // current run of failures, by numeric instance ID
@@ -30,19 +30,17 @@ type unpublishedEjection struct {
 	failureKind string // metric label: "hard" for refused connections, otherwise "soft"
 }
 
-func newEjectionLatencyHistogram(metrics *prometheus.Registry) *prometheus.HistogramVec {
-	v := prometheus.NewHistogramVec(prometheus.HistogramOpts{
+func newEjectionLatencyHistogram() *prometheus.HistogramVec {
+	return prometheus.NewHistogramVec(prometheus.HistogramOpts{
 		Name:    "fairlead_discovery_detection_seconds",
 		Help:    "Time from an instance's first failure to its ejection (stage=verdict), and from ejection to publication (stage=published). path is hard for refused connections, otherwise soft.",
 		Buckets: []float64{.005, .01, .025, .05, .1, .25, .5, 1, 2.5, 5, 10, 15, 30, 60},
 	}, []string{"service", "path", "stage"})
-	metrics.MustRegister(v)
-	return v
 }
 
 // recordFailure notes the time of an instance's failure, from which detection latency is measured.
 func (t *ejectionLatencyTracker) recordFailure(numericID uint32, at time.Time) {
-	if t.histogram == nil || numericID == 0 {
+	if numericID == 0 {
 		return
 	}
 	b, ok := t.failing[numericID]
@@ -59,7 +57,7 @@ func (t *ejectionLatencyTracker) recordFailure(numericID uint32, at time.Time) {
 // change that is not an ejection for poor health.
 func (t *ejectionLatencyTracker) recordEjection(service string, numericID uint32, c eligibility.Change, now time.Time) {
 	b, ok := t.failing[numericID]
-	if t.histogram == nil || !ok || c.To != eligibility.Ineligible || c.From == eligibility.Ineligible || !c.Rule.IsEvidenceBased() {
+	if !ok || c.To != eligibility.Ineligible || c.From == eligibility.Ineligible || !c.Rule.IsEvidenceBased() {
 		return
 	}
 	delete(t.failing, numericID)
@@ -83,9 +81,7 @@ func (t *ejectionLatencyTracker) recordPublished(service string, changed bool, n
 
 // forget drops a deleted service's metric series, to bound cardinality.
 func (t *ejectionLatencyTracker) forget(service string) {
-	if t.histogram != nil {
-		t.histogram.DeletePartialMatch(prometheus.Labels{"service": service})
-	}
+	t.histogram.DeletePartialMatch(prometheus.Labels{"service": service})
 	delete(t.unpublished, service)
 }
 

@@ -28,6 +28,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
 	"github.com/fairlead-platform/fairlead/internal/discovery/evaluate"
 	"github.com/fairlead-platform/fairlead/internal/discovery/history"
+	"github.com/fairlead-platform/fairlead/internal/discovery/inventory"
 	"github.com/fairlead-platform/fairlead/internal/discovery/source"
 	"github.com/fairlead-platform/fairlead/internal/schema/federation"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
@@ -49,13 +50,12 @@ type Term interface {
 
 // Deployments is the deployment state that the engine reads. It is safe for concurrent use.
 type Deployments interface {
+	inventory.Deployments
 	// TakeRouteChanges returns the routes of the services that may have changed since the last call, or
 	// every route if all is set.
 	TakeRouteChanges(all bool) routing.Changes
 	// RoutesChanged returns a channel that is closed when a route next changes.
 	RoutesChanged() <-chan struct{}
-	// HasService reports whether any record of the service exists.
-	HasService(service string) bool
 	// IsActive reports whether the service exists and is not being deleted.
 	IsActive(service string) bool
 	// IsExposed reports whether an operator has exposed the service.
@@ -72,12 +72,6 @@ type Deployments interface {
 	FailoverGateways(service string, gateways routing.GatewayListeners) (addresses []string, cause string)
 	// InstanceCounts implements [evaluate.InstanceCounts].
 	InstanceCounts(service, revision string) (desired, reached int, ok bool)
-	// StoppingSlots returns the service's slots that are recorded as about to stop.
-	StoppingSlots(service string) []string
-	// CurrentSlots returns the service's other slots.
-	CurrentSlots(service string) []string
-	// IsHostExcluded reports whether the host is revoked or retired.
-	IsHostExcluded(host string) bool
 	// HasInstancesOnExcludedHosts reports whether a routed revision still has an instance placed on a
 	// revoked or retired host. A change counts as a change of the route.
 	HasInstancesOnExcludedHosts(service string) bool
@@ -113,21 +107,7 @@ type AckTracker interface {
 	SetShedding(window time.Duration, reason string)
 }
 
-// noopPublisher is the Publisher and AckTracker for an engine without subscribers.
-type noopPublisher struct{}
-
-func (noopPublisher) BeginTerm(view.Epoch)                           {}
-func (noopPublisher) Publish(*view.Service, viewdiff.ChangeKind)     {}
-func (noopPublisher) Forget(string)                                  {}
-func (noopPublisher) SampleLoad() slo.Load                           { return slo.Load{} }
-func (noopPublisher) SetShedding(delay time.Duration, reason string) {}
-func (noopPublisher) StaleCallers(string, []string) routing.StaleCallers {
-	return routing.StaleCallers{}
-}
-func (noopPublisher) SlowPropagationByService() map[string]string { return nil }
-func (noopPublisher) EndTerm()                                    {}
-
-// Config configures an Engine. Store, Bucket and Sources are required.
+// Config configures an Engine. Store, Bucket, Sources, Publisher and Acks are required.
 type Config struct {
 	// OnUnlisted, if set, is called for the services to which a gateway sends requests in report mode.
 	OnUnlisted func(authz.Use)
@@ -142,9 +122,9 @@ type Config struct {
 	Retention history.Retention
 	// Sources returns the sources of instances for a leadership term.
 	Sources func(Leader) []source.Source
-	// Publisher sends views to subscribed clients. It may be nil.
+	// Publisher sends views to subscribed clients.
 	Publisher Publisher
-	// Acks tracks which views the clients have acknowledged. It may be nil.
+	// Acks tracks which views the clients have acknowledged.
 	Acks AckTracker
 	// Revocations returns the revoked identities, as sorted ROLE/NAME, and a channel that is closed when
 	// they next change. It may be nil.
@@ -174,7 +154,7 @@ type Engine struct {
 	state   *leaderState // nil until this replica is the leader and has loaded its state
 	changed notify.Broadcast
 
-	ejectionLatency *prometheus.HistogramVec // nil without Config.Metrics
+	ejectionLatency *prometheus.HistogramVec
 	tickDuration    prometheus.Histogram
 }
 
@@ -185,17 +165,10 @@ func New(cfg Config) *Engine {
 	}
 	cfg.Logger = cmp.Or(cfg.Logger, slog.New(slog.DiscardHandler))
 	cfg.Federation = cmp.Or(cfg.Federation, &federation.Holder{})
-	if cfg.Publisher == nil {
-		cfg.Publisher = noopPublisher{}
-	}
-	if cfg.Acks == nil {
-		cfg.Acks = noopPublisher{}
-	}
 	cfg.Bucket, cfg.Retention = bucket.Bounded(cfg.Bucket), cfg.Retention.WithDefaults()
-	e := &Engine{cfg: cfg, log: cfg.Logger, tickDuration: newTickHistogram()}
+	e := &Engine{cfg: cfg, log: cfg.Logger, tickDuration: newTickHistogram(), ejectionLatency: newEjectionLatencyHistogram()}
 	if cfg.Metrics != nil {
-		e.ejectionLatency = newEjectionLatencyHistogram(cfg.Metrics)
-		cfg.Metrics.MustRegister(e.tickDuration, newProberCollector(e), newCollector(e), newStateCollector(e))
+		cfg.Metrics.MustRegister(e.tickDuration, e.ejectionLatency, newProberCollector(e), newCollector(e), newStateCollector(e))
 	}
 	return e
 }
@@ -327,7 +300,7 @@ func (e *Engine) instanceStatuses(name string, explain bool) ([]InstanceStatus, 
 		return nil, false
 	}
 	t.mu.Lock()
-	published, zoneLimits, declared := t.eval.View(name), t.publisher.zoneLimits, t.settings.baseContract(name).Profile
+	published, zoneLimits, declared := cmp.Or(t.eval.View(name), &view.Service{}), t.publisher.zoneLimits, t.settings.baseContract(name).Profile
 	out := make([]InstanceStatus, 0, t.reg.CountInService(name))
 	for s := range t.eval.Health(name).Statuses(explain) {
 		out = append(out, InstanceStatus{InstanceStatus: s, EnabledSignals: declared})
@@ -347,12 +320,8 @@ func (e *Engine) instanceStatuses(name string, explain bool) ([]InstanceStatus, 
 		if s.ChangedAt = t.records.ChangedAt(name, s.ID); explain {
 			s.RequestStats = t.ingest.RecentStats(s.NumericID)
 		}
-		if published == nil {
-			continue
-		}
-		if e, in := published.Endpoint(s.ID); in {
-			s.PublishedWeight = e.Weight
-		}
+		endpoint, _ := published.Endpoint(s.ID)
+		s.PublishedWeight = endpoint.Weight
 	}
 	explainSkippedSlowStart(out, published)
 	explainEvacuation(out, published, zoneLimits)
@@ -375,9 +344,6 @@ func (ls *leaderState) describeVerdict(s evaluate.InstanceStatus) string {
 // explainSkippedSlowStart adds a note to each instance that gets more traffic than slow start would
 // allow. This happens, for example, when all instances are new.
 func explainSkippedSlowStart(statuses []InstanceStatus, published *view.Service) {
-	if published == nil {
-		return
-	}
 	inRotation := map[string]int{} // by revision
 	for _, s := range statuses {
 		if s.PublishedWeight > 0 {

@@ -102,7 +102,7 @@ func explainEvacuation(statuses []InstanceStatus, published *view.Service, limit
 	for i := range statuses {
 		s := &statuses[i]
 		percent, limited := limits[s.Zone]
-		if !limited || published == nil {
+		if !limited {
 			continue
 		}
 		var next string

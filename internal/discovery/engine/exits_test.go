@@ -10,7 +10,6 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
 	"github.com/fairlead-platform/fairlead/internal/discovery/registry"
 	"github.com/fairlead-platform/fairlead/internal/discovery/source"
-	"github.com/fairlead-platform/fairlead/internal/discovery/source/host"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
 	"github.com/fairlead-platform/fairlead/view"
 )
@@ -43,8 +42,8 @@ func TestPublish_ExitDoesNotWaitForTickOrStore(t *testing.T) {
 			withFixture(t, func(r *fixture) {
 				r.hosts.run(4)
 				client, leader := newFakeClient(r.t), &fakeLeader{store: r.tables, number: 1}
-				e := New(Config{Store: r.store, Bucket: r.bucket, Publisher: client, Sources: func(Leader) []source.Source {
-					return []source.Source{host.Source{Hosts: r.hosts}, stallingSource{}}
+				e := New(Config{Store: r.store, Bucket: r.bucket, Publisher: client, Acks: noopPublisher{}, Sources: func(Leader) []source.Source {
+					return []source.Source{hostSource(r.hosts), stallingSource{}}
 				}})
 				ctx, cancel := context.WithCancel(r.t.Context())
 				done := make(chan struct{})

@@ -2,6 +2,7 @@ package engine
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -32,6 +33,8 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/schema/federation"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
 	"github.com/fairlead-platform/fairlead/internal/schema/routing"
+	"github.com/fairlead-platform/fairlead/internal/schema/slo"
+	"github.com/fairlead-platform/fairlead/internal/schema/viewdiff"
 	"github.com/fairlead-platform/fairlead/internal/store"
 	"github.com/fairlead-platform/fairlead/internal/store/memory"
 	"github.com/fairlead-platform/fairlead/view"
@@ -50,7 +53,7 @@ type fixture struct {
 	hosts     *fakeHost
 	epoch     uint64
 
-	hostLister   host.Lister          // replaces hosts if set
+	hostLister   hostStates           // replaces hosts if set
 	logger       *slog.Logger         // nil discards logs
 	promRegistry *prometheus.Registry // metrics of the latest leader
 	replacements int
@@ -101,7 +104,7 @@ func (r *fixture) startLeader() *runningEngine {
 	ctx, end := context.WithCancel(r.t.Context())
 	r.promRegistry = prometheus.NewRegistry()
 	leases := lease.New(lease.Config{CheckPort: r.checkPort, Logger: r.logger, Metrics: r.promRegistry})
-	hosts := host.Source{Hosts: r.source()}
+	hosts := hostSource(r.source())
 	loadDelay := r.loadDelay
 	sources := func(l Leader) []source.Source {
 		time.Sleep(loadDelay)
@@ -112,7 +115,7 @@ func (r *fixture) startLeader() *runningEngine {
 		return all
 	}
 	l := &runningEngine{
-		Engine: New(Config{Store: r.store, Bucket: r.bucket, Retention: r.retention, Sources: sources, Logger: r.logger, Metrics: r.promRegistry, Publisher: r.views, Acks: r.views, Now: r.now, Region: r.region, Federation: &r.federation, Gateways: r.gatewayStates}),
+		Engine: New(Config{Store: r.store, Bucket: r.bucket, Retention: r.retention, Sources: sources, Logger: r.logger, Metrics: r.promRegistry, Publisher: orDiscard(r.views), Acks: orDiscard(r.views), Now: r.now, Region: r.region, Federation: &r.federation, Gateways: r.gatewayStates}),
 		Source: leases,
 		fake:   &fakeLeader{store: r.tables, number: r.epoch, version: res.Sequence, stopping: r.stopping, retired: r.retired, desired: r.desired}, cancel: end, done: make(chan struct{}),
 	}
@@ -123,7 +126,7 @@ func (r *fixture) startLeader() *runningEngine {
 	return l
 }
 
-func (r *fixture) source() host.Lister {
+func (r *fixture) source() hostStates {
 	if r.hostLister != nil {
 		return r.hostLister
 	}
@@ -492,11 +495,44 @@ func (b *fakeBucket) Delete(_ context.Context, name string) error {
 	return b.use(func() error { delete(b.objects, name); return nil })
 }
 
-func onlyHosts(h host.Lister) func(Leader) []source.Source {
-	return func(Leader) []source.Source { return []source.Source{host.Source{Hosts: h}} }
+func onlyHosts(h hostStates) func(Leader) []source.Source {
+	return func(Leader) []source.Source { return []source.Source{hostSource(h)} }
 }
 
 type output interface {
 	Publisher
 	AckTracker
 }
+
+// hostStates is a fake that lists every host.
+type hostStates interface {
+	States() []fleet.HostState
+	Changed() <-chan struct{}
+}
+
+type completeListings struct{ hostStates }
+
+func (h completeListings) ChangesSince(uint64) fleet.HostChanges {
+	return fleet.HostChanges{Hosts: h.States(), Complete: true}
+}
+
+func hostSource(h hostStates) host.Source {
+	if l, tracksChanges := h.(host.Lister); tracksChanges {
+		return host.Source{Hosts: l}
+	}
+	return host.Source{Hosts: completeListings{h}}
+}
+
+// noopPublisher is the output of an engine without subscribers.
+type noopPublisher struct{}
+
+func (noopPublisher) BeginTerm(view.Epoch)                                   {}
+func (noopPublisher) Publish(*view.Service, viewdiff.ChangeKind)             {}
+func (noopPublisher) Forget(string)                                          {}
+func (noopPublisher) EndTerm()                                               {}
+func (noopPublisher) SampleLoad() (_ slo.Load)                               { return }
+func (noopPublisher) SetShedding(time.Duration, string)                      {}
+func (noopPublisher) SlowPropagationByService() map[string]string            { return nil }
+func (noopPublisher) StaleCallers(string, []string) (_ routing.StaleCallers) { return }
+
+func orDiscard(o output) output { return cmp.Or(o, output(noopPublisher{})) }

@@ -102,11 +102,11 @@ func (gt *fractionGuardTracker) refresh(service string) []FractionGuardStatus {
 		return nil
 	}
 	var zones []guardedZone
-	for i, s := range states {
+	for i := range states {
+		s := &states[i]
 		if s.Since.IsZero() {
-			states[i].Since = gt.now().UTC()
+			s.Since = gt.now().UTC()
 		}
-		s = states[i]
 		pending := slices.ContainsFunc(old, func(x guardedZone) bool { return x.pending && x.Group == s.Group && x.Zone == s.Zone })
 		zones = append(zones, guardedZone{
 			Group: s.Group, Zone: s.Zone, Since: s.Since, KeptInstances: s.KeptIDs, Decision: s.Decision,
@@ -120,16 +120,13 @@ func (gt *fractionGuardTracker) refresh(service string) []FractionGuardStatus {
 // setZones replaces the in-memory list of zones in which the service's fraction guard is active. If
 // ejections need an operator's approval, it also persists the list.
 func (gt *fractionGuardTracker) setZones(service string, zones []guardedZone) {
-	stored := ""
+	write := records.Removal(KindGuard, service)
 	if len(zones) > 0 && gt.policy(service).Guard.Mode == policy.HoldForOperator {
-		stored = string(mustMarshalJSON(guardedZonesDocument{zones}))
+		write = records.Replacement(KindGuard, service, guardedZonesDocument{zones})
 	}
-	switch stored {
-	case gt.services[service].storedJSON:
-	case "":
-		gt.records.StageWrite(records.Removal(KindGuard, service))
-	default:
-		gt.records.StageWrite(store.Write{Key: records.Key(KindGuard, service), Unconditional: true, Body: []byte(stored)})
+	stored := string(write.Body)
+	if stored != gt.services[service].storedJSON {
+		gt.records.StageWrite(write)
 	}
 	if gt.services[service] = (serviceGuards{zones, stored}); len(zones) == 0 {
 		delete(gt.services, service)
@@ -202,7 +199,7 @@ func (e *Engine) DecideEjections(ctx context.Context, service string, d Ejection
 	if err != nil {
 		return nil, err
 	}
-	if written, queued := t.records.Queue(nil); queued {
+	if written, _ := t.records.Queue(nil); written != nil {
 		ctx, cancel := context.WithTimeout(ctx, ejectionApprovalWriteTimeout)
 		defer cancel()
 		select {

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
+	"github.com/fairlead-platform/fairlead/internal/discovery/evidence"
 	"github.com/fairlead-platform/fairlead/internal/discovery/scheduler"
 	"github.com/fairlead-platform/fairlead/internal/schema/outcome"
 )
@@ -32,13 +33,13 @@ func (w *fakeProber) reportAll(all eligibility.ProbeResult, except map[string]el
 	for _, x := range w.s.NextUpdate().Targets {
 		w.targets[x.ID] = x.NumericID
 	}
-	var results []scheduler.ProbeResult
+	var results []evidence.ProbeResult
 	for id, h := range w.targets {
 		result, ok := except[id]
 		if !ok {
 			result = all
 		}
-		results = append(results, scheduler.ProbeResult{Instance: h, Result: result})
+		results = append(results, evidence.ProbeResult{Instance: h, Result: result})
 	}
 	w.sequence++
 	w.s.Submit(w.sequence, results)
@@ -46,7 +47,7 @@ func (w *fakeProber) reportAll(all eligibility.ProbeResult, except map[string]el
 
 func (w *fakeProber) reportRefused(id string) {
 	w.sequence++
-	w.s.Submit(w.sequence, []scheduler.ProbeResult{{Instance: w.targets[id], Result: eligibility.Refused}})
+	w.s.Submit(w.sequence, []evidence.ProbeResult{{Instance: w.targets[id], Result: eligibility.Refused}})
 }
 
 func TestHardFailure_TwoProbersEjectUrgently(t *testing.T) {

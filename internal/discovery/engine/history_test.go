@@ -16,6 +16,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/discovery/registry"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
 	"github.com/fairlead-platform/fairlead/internal/store"
+	"github.com/fairlead-platform/fairlead/internal/store/records"
 )
 
 func always([]history.Record) bool { return true }
@@ -89,7 +90,7 @@ func TestHistory_DeduplicatesStoreAndArchive(t *testing.T) {
 		all := r.history()
 		var docs []history.ArchivedDocument
 		for _, x := range all {
-			docs = append(docs, history.ArchivedDocument{Kind: history.KindTransition.Name, Name: x.Key().Name, At: x.At, Body: mustMarshalJSON(x)})
+			docs = append(docs, history.ArchivedDocument{Kind: history.KindTransition.Name, Name: x.Key().Name, At: x.At, Body: records.Replacement(history.KindTransition, "", x).Body})
 		}
 		for range 2 { // archiving must be idempotent
 			if err := history.NewArchive(r.bucket).Write(context.Background(), "s", docs, time.Now().Add(history.DefaultHistoryRetention)); err != nil {

@@ -184,7 +184,7 @@ func TestLease_OnlyRegistrantCanModify(t *testing.T) {
 		if err := l.Deregister(eve, ids[0]); errcode.CodeOf(err) != errcode.Forbidden {
 			t.Errorf("Deregister by another identity = %v, want Forbidden", err)
 		}
-		if n := l.currentLeaderState().ingest.Discarded()[evidence.IdentityMismatch]; n != 2 {
+		if n := l.currentLeaderState().ingest.Counters().Discarded[evidence.IdentityMismatch]; n != 2 {
 			t.Errorf("%d identity mismatches, want 2", n)
 		}
 		if err := l.Renew(ann, ids[0], fleet.SelfReport{Unready: true}); err != nil {

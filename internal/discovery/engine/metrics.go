@@ -120,18 +120,19 @@ func newCollector(e *Engine) prometheus.Collector {
 		t.mu.Lock()
 		sealed, shedding, oldest := t.tickCount, t.publisher.pacer.OverloadCount(), t.publisher.pending.OldestAge(time.Since(t.publisher.startedAt))
 		t.mu.Unlock()
-		for reason, n := range t.ingest.Discarded() {
+		counters, archive := t.ingest.Counters(), t.archiver.Evidence.Status()
+		for reason, n := range counters.Discarded {
 			out.Counter(discardedDesc, n, string(reason))
 		}
 		late, lost := t.records.Counts()
 		out.Counter(sealedDesc, sealed)
-		out.Counter(rowsDesc, t.ingest.AcceptedRows())
-		out.Counter(archivedDesc, t.archiver.Evidence.WrittenBytes())
-		out.Counter(droppedDesc, t.archiver.Evidence.DroppedTicks())
+		out.Counter(rowsDesc, counters.AcceptedRows)
+		out.Counter(archivedDesc, archive.WrittenBytes)
+		out.Counter(droppedDesc, archive.DroppedTicks)
 		out.Counter(lateDesc, late)
 		out.Counter(lostDesc, lost)
 		out.Counter(shedsDesc, shedding)
-		out.Counter(overflowDesc, t.ingest.LabelOverflows())
+		out.Counter(overflowDesc, counters.LabelOverflows)
 		out.Gauge(deferredDesc, oldest.Seconds())
 		out.Gauge(suspectsDesc, float64(len(t.ingest.SuspectProbers())))
 	})
@@ -147,7 +148,7 @@ func newProberCollector(e *Engine) prometheus.Collector {
 		"Network bytes used by probes, by request result reports and by the requests themselves, since this replica became leader.",
 		"class")
 	c.Scrape = scrapeIfLeader(e, func(t *leaderState, out telemetry.Samples) {
-		bytes := t.ingest.ReceivedBytes()
+		bytes := t.ingest.Counters().ReceivedBytes
 		for _, class := range []string{scheduler.BytesMetricLabel, outcomeTraffic, requestTraffic} {
 			out.Counter(wireDesc, bytes[class], class)
 		}
@@ -209,8 +210,9 @@ func newStateCollector(e *Engine) prometheus.Collector {
 			out.Gauge(differencesDesc, float64(count[scope{string(s.Source), s.Scope}]), string(s.Source), s.Scope)
 		}
 		out.Gauge(unarchivedDesc, float64(t.records.StoredCount()))
-		out.Gauge(pendingTicksDesc, float64(t.archiver.Evidence.PendingTicks()))
-		if usage, known := t.archiver.Evidence.Usage(); known {
+		archive := t.archiver.Evidence.Status()
+		out.Gauge(pendingTicksDesc, float64(archive.PendingTicks))
+		if usage := archive.Usage; usage != nil {
 			shortened := 0.0
 			if usage.Shortened {
 				shortened = 1

@@ -21,8 +21,8 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/control/resource"
 	"github.com/fairlead-platform/fairlead/internal/control/table/tabletest"
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
+	"github.com/fairlead-platform/fairlead/internal/discovery/evidence"
 	"github.com/fairlead-platform/fairlead/internal/discovery/history"
-	"github.com/fairlead-platform/fairlead/internal/discovery/scheduler"
 	"github.com/fairlead-platform/fairlead/internal/discovery/source/lease"
 	"github.com/fairlead-platform/fairlead/internal/discovery/source/orchestrator"
 	"github.com/fairlead-platform/fairlead/internal/discovery/source/static"
@@ -228,9 +228,9 @@ func (f *clusterFixture) probe(result func(pod string) eligibility.ProbeResult) 
 			for _, id := range update.RemovedTargets {
 				delete(targets, id)
 			}
-			var results []scheduler.ProbeResult
+			var results []evidence.ProbeResult
 			for id, pod := range targets {
-				results = append(results, scheduler.ProbeResult{Instance: id, Result: result(pod), Detail: "injected"})
+				results = append(results, evidence.ProbeResult{Instance: id, Result: result(pod), Detail: "injected"})
 			}
 			stream.Submit(sequence, results)
 			select {
@@ -356,7 +356,7 @@ func TestOrchestrator(t *testing.T) {
 				p := policy.DefaultPolicy()
 				p.Protocol = protocol
 				var tx records.Tx
-				if tx.Add(store.Write{Key: store.Key{Kind: policy.Kind.Name, Name: "web"}, Unconditional: true, Body: mustMarshalJSON(p)}); tx.Commit(t.Context(), f.store) != nil {
+				if tx.Add(records.Replacement(policy.Kind, "web", p)); tx.Commit(t.Context(), f.store) != nil {
 					t.Fatal("cannot store the policy")
 				}
 				expect(map[view.Protocol]view.Protocol{view.TCP: view.TCP, view.HTTP: view.GRPC}[protocol])

@@ -17,14 +17,19 @@ func isFailing(succeeded, failed uint32) bool {
 	return failed > 0 && 6*uint64(failed) >= uint64(succeeded)
 }
 
+// receiver holds what the streams of outcomes from clients and from relays have in common.
+type receiver struct {
+	engine   *Engine
+	id       reporterID
+	sequence uint64 // the highest so far
+}
+
 // ClientReceiver receives the request outcomes that one client streams. Not safe for concurrent use.
 type ClientReceiver struct {
-	engine   *Engine
+	receiver
 	stream   *evidence.ClientStream
 	identity authz.Caller // checked against each service's allowed callers
-	id       reporterID
 	group    canary.Group
-	sequence uint64         // the highest so far
 	labels   outcome.Caller // the client's zone and revision
 
 	term        *leaderState             // the leadership term in which lookupCache was filled
@@ -70,7 +75,7 @@ func (e *Engine) NewClientReceiver(identity string) *ClientReceiver {
 	if caller.Role == "gateway" {
 		id = reporterID{gateway: caller.Name}
 	}
-	return &ClientReceiver{engine: e, stream: evidence.NewClientStream(identity), identity: caller, id: id, group: canary.GroupOf(caller)}
+	return &ClientReceiver{receiver: receiver{engine: e, id: id}, stream: evidence.NewClientStream(identity), identity: caller, group: canary.GroupOf(caller)}
 }
 
 // CountDiscarded counts n rows of outcomes that were rejected before they reached a receiver.
@@ -83,14 +88,9 @@ func (e *Engine) CountDiscarded(reason outcome.DiscardReason, n int) {
 // SetCaller sets the client zone and revision to which later reports are attributed.
 func (r *ClientReceiver) SetCaller(c outcome.Caller) { r.labels = c }
 
-// AddWireBytes adds the bytes of a report, and of the requests it covers, to the traffic metrics.
-func (r *ClientReceiver) AddWireBytes(reportBytes, requestBytes uint64) {
-	r.engine.addWireBytes(reportBytes, requestBytes)
-}
-
-// addWireBytes adds the bytes of outcome reports, and of the requests they describe, to the metrics.
-func (e *Engine) addWireBytes(reportBytes, requestBytes uint64) {
-	if t := e.currentLeaderState(); t != nil {
+// AddWireBytes adds the bytes of clients' reports, and of the requests they cover, to the traffic metrics.
+func (r *receiver) AddWireBytes(reportBytes, requestBytes uint64) {
+	if t := r.engine.currentLeaderState(); t != nil {
 		t.ingest.AddReceivedBytes(outcomeTraffic, reportBytes)
 		t.ingest.AddReceivedBytes(requestTraffic, requestBytes)
 	}
@@ -165,10 +165,8 @@ func (r *ClientReceiver) checkLoad(l *outcome.Load) outcome.DiscardReason {
 
 // RelayReceiver receives outcomes that a relay summed over its clients. Not safe for concurrent use.
 type RelayReceiver struct {
-	engine   *Engine
-	stream   evidence.RelayDeduplicator
-	id       reporterID
-	sequence uint64 // the highest so far
+	receiver
+	stream evidence.RelayDeduplicator
 
 	// Reused for each batch.
 	records   []*registry.Instance
@@ -178,13 +176,7 @@ type RelayReceiver struct {
 
 // NewRelayReceiver returns a receiver for the request outcomes that one relay forwards.
 func (e *Engine) NewRelayReceiver() *RelayReceiver {
-	return &RelayReceiver{engine: e, id: reporterID{stream: e.lastStream.Add(1)}}
-}
-
-// AddWireBytes adds the bytes of the reports that the relay received, and of the requests they cover,
-// to the traffic metrics.
-func (r *RelayReceiver) AddWireBytes(reportBytes, requestBytes uint64) {
-	r.engine.addWireBytes(reportBytes, requestBytes)
+	return &RelayReceiver{receiver: receiver{engine: e, id: reporterID{stream: e.lastStream.Add(1)}}}
 }
 
 // Submit ingests one message of merged outcomes. It returns false if this replica is not the leader.

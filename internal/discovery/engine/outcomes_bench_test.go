@@ -15,7 +15,7 @@ func BenchmarkOutcomesByIdentity(b *testing.B) {
 	const instances, perBatch = 60_000, 20
 	st := memory.Open(memory.Options{})
 	defer st.Close()
-	p := New(Config{Store: st, Bucket: &fakeBucket{objects: map[string][]byte{}}, Sources: onlyHosts(&fakeHost{changed: make(chan struct{})})})
+	p := New(Config{Publisher: noopPublisher{}, Acks: noopPublisher{}, Store: st, Bucket: &fakeBucket{objects: map[string][]byte{}}, Sources: onlyHosts(&fakeHost{changed: make(chan struct{})})})
 	t := p.startTerm(b.Context(), &fakeLeader{store: tabletest.Open(b, st), number: 1})
 	p.setLeaderState(t)
 	ids := make([]string, instances)

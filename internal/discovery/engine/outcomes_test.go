@@ -30,7 +30,7 @@ func TestPolicy_AllowedCallersArePublishedAndEnforced(t *testing.T) {
 		if v := l.View("s"); !slices.Equal(v.Callers, p.AllowedCallers) || v.Version == before {
 			t.Errorf("view allows %v at version %s, want the policy's callers at a version after %s", v.Callers, v.Version, before)
 		}
-		discarded := func() uint64 { return l.currentLeaderState().ingest.Discarded()[outcome.NotAllowed] }
+		discarded := func() uint64 { return l.currentLeaderState().ingest.Counters().Discarded[outcome.NotAllowed] }
 		seen := []outcome.Observation{{Instance: "i1", Failed: 3}, {Instance: "i2", OK: 3}}
 		for identity, allowed := range map[string]bool{
 			"service/web": true, "agent/m1": true, "gateway/gw": true, "relay/r1": true, "caller/batch": false, "service/job": false,

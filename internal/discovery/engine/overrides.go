@@ -148,7 +148,9 @@ func (set *overrideSet) sweep(ctx context.Context, tasks *sync.WaitGroup) {
 		if !changed {
 			continue
 		}
-		writes := []store.Write{{Key: records.Key(policy.KindOverride, name), Expect: s.version, Delete: rest.Empty(), Body: mustMarshalJSON(rest)}}
+		write := records.Replacement(policy.KindOverride, name, rest)
+		write.Unconditional, write.Expect, write.Delete = false, s.version, rest.Empty()
+		writes := []store.Write{write}
 		if set.leader.IsActive(name) {
 			for _, o := range ended {
 				writes = append(writes, expiryEventWrite(name, o, now))
@@ -175,5 +177,5 @@ func expiryEventWrite(service string, o policy.Override, now time.Time) store.Wr
 		text = "The request to override {target} expired at {expires_at} without approval."
 	}
 	e := alert.Event{Service: service, At: now, Kind: policy.OverrideEventKind}.WithAlert(alert.New(policy.ReasonExpired, text, o.Target, o.ExpiresAt))
-	return store.Write{Key: store.Key{Kind: alert.KindEvent.Name, Name: service + "." + ulid.Make().String()}, Body: mustMarshalJSON(e)}
+	return records.Replacement(alert.KindEvent, service+"."+ulid.Make().String(), e)
 }

@@ -298,13 +298,13 @@ func TestProbes_UnassignedResultsAreDiscarded(t *testing.T) {
 		f.advance(2 * time.Second)
 		victim := f.status("a1")
 		for number := range uint64(20) {
-			if !s.Submit(number+1, []scheduler.ProbeResult{{Instance: victim.NumericID, Result: eligibility.Refused}}) {
+			if !s.Submit(number+1, []evidence.ProbeResult{{Instance: victim.NumericID, Result: eligibility.Refused}}) {
 				t.Fatal("stream closed")
 			}
-			s.Submit(number+1, []scheduler.ProbeResult{{Instance: victim.NumericID, Result: eligibility.Refused}}) // duplicate
+			s.Submit(number+1, []evidence.ProbeResult{{Instance: victim.NumericID, Result: eligibility.Refused}}) // duplicate
 			f.advance(time.Second)
 		}
-		got := f.leader.currentLeaderState().ingest.Discarded()
+		got := f.leader.currentLeaderState().ingest.Counters().Discarded
 		if got[evidence.NotAssigned] != 20 || got[outcome.Repeated] != 20 {
 			t.Errorf("discarded = %v, want 20 unassigned and 20 repeated", got)
 		}
@@ -558,7 +558,7 @@ func TestAssignment_ReplacesUnreachableProber(t *testing.T) {
 		if back, _ := f.storedAssignment(); cmp.Diff(before, back) != "" {
 			t.Errorf("assignment was not restored:\n%s", cmp.Diff(before, back))
 		}
-		if got := f.leader.currentLeaderState().ingest.Discarded(); got[evidence.NotAssigned] != 0 {
+		if got := f.leader.currentLeaderState().ingest.Counters().Discarded; got[evidence.NotAssigned] != 0 {
 			t.Errorf("discarded = %v, want none", got)
 		}
 	})
@@ -584,7 +584,7 @@ func TestAssignment_SurvivesFailover(t *testing.T) {
 		if d := cmp.Diff(before, after); d != "" || again != version {
 			t.Errorf("version %d became %d:\n%s", version, again, d)
 		}
-		if got := f.leader.currentLeaderState().ingest.Discarded(); len(got) != 0 {
+		if got := f.leader.currentLeaderState().ingest.Counters().Discarded; len(got) != 0 {
 			t.Errorf("discarded = %v, want none", got)
 		}
 		all, _, _ := f.leader.Probers()
@@ -633,12 +633,12 @@ func TestAssignment_PreviousAcceptedDuringHandover(t *testing.T) {
 			f.advance(time.Second)
 		}
 		in.AddProbes(first, []evidence.ProbeResult{{Instance: numericID}})
-		if n := in.Discarded()[evidence.NotAssigned]; n != 0 {
+		if n := in.Counters().Discarded[evidence.NotAssigned]; n != 0 {
 			t.Errorf("result from the previous prober was discarded during handover")
 		}
 		f.advance((scheduler.HandoverTicks + 2) * time.Second)
 		in.AddProbes(first, []evidence.ProbeResult{{Instance: numericID}})
-		if n := in.Discarded()[evidence.NotAssigned]; n != 1 {
+		if n := in.Counters().Discarded[evidence.NotAssigned]; n != 1 {
 			t.Errorf("%d results discarded after handover, want 1", n)
 		}
 	})
@@ -731,7 +731,7 @@ func TestProbes_StopWhenInstanceDrains(t *testing.T) {
 		if s := f.status("a1"); s.Rule != eligibility.SelfReportedDraining {
 			t.Errorf("a1 is %v (%v), want self-reported-draining", s.Verdict, s.Rule)
 		}
-		if got := f.leader.currentLeaderState().ingest.Discarded(); len(got) != 0 {
+		if got := f.leader.currentLeaderState().ingest.Counters().Discarded; len(got) != 0 {
 			t.Errorf("discarded = %v, want none", got)
 		}
 	})
@@ -747,9 +747,9 @@ func TestProbes_UseUnderHalfPercentOfTraffic(t *testing.T) {
 			}
 		}
 		busy(30)
-		before := f.leader.currentLeaderState().ingest.ReceivedBytes()
+		before := f.leader.currentLeaderState().ingest.Counters().ReceivedBytes
 		busy(200)
-		after := f.leader.currentLeaderState().ingest.ReceivedBytes()
+		after := f.leader.currentLeaderState().ingest.Counters().ReceivedBytes
 		probes, calls := after[scheduler.BytesMetricLabel]-before[scheduler.BytesMetricLabel], after[requestTraffic]-before[requestTraffic]
 		if probes == 0 || 1000*probes >= 5*calls {
 			t.Errorf("%d probe bytes for %d request bytes (%.2f%%), want under 0.5%%", probes, calls, 100*float64(probes)/float64(calls))

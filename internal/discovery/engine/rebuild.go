@@ -15,7 +15,7 @@ func (e *Engine) Rebuilder() (*rebuild.Leader, error) {
 		return nil, errcode.New(errcode.Unavailable, "retry in a few seconds", "cannot rebuild verdicts: discovery is still starting")
 	}
 	return &rebuild.Leader{
-		Done: t.done, Store: e.cfg.Store, Commit: t.leader.Commit, Records: t.records, Evidence: t.archiver.Evidence,
+		Term: t.ctx, Store: e.cfg.Store, Commit: t.leader.Commit, Records: t.records, Evidence: t.archiver.Evidence,
 		Recomputing: &e.recomputing, Lock: &t.mu, Eval: t.eval,
 		FlushEvidence: func() { notify.Signal(t.archiveDue) },
 		OnReplace:     func(x evaluate.Transition) []history.Record { return t.applyTransition(x, e.cfg.Now().UTC()) },

@@ -16,6 +16,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/fairlead-platform/fairlead/internal/control/table/tabletest"
+	"github.com/fairlead-platform/fairlead/internal/discovery/evidence"
 	"github.com/fairlead-platform/fairlead/internal/discovery/scheduler"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
 	"github.com/fairlead-platform/fairlead/internal/schema/outcome"
@@ -41,7 +42,7 @@ func BenchmarkRegion(b *testing.B) {
 			b.ReportMetric(d.Seconds()*1000/float64(phase.seconds), phase.name+"-"+step+"-cpu-ms")
 		}
 	}
-	b.ReportMetric(float64(r.term.archiver.Evidence.WrittenBytes())/120, "evidence-B/s")
+	b.ReportMetric(float64(r.term.archiver.Evidence.Status().WrittenBytes)/120, "evidence-B/s")
 	r.stop()
 	withLeader := liveHeap()
 	r.engine, r.term, r.probers, r.relays = nil, nil, nil, nil
@@ -125,7 +126,7 @@ func (r *benchRegion) newID() string {
 func (r *benchRegion) lead() {
 	ctx, cancel := context.WithCancel(r.b.Context())
 	r.number++
-	r.engine = New(Config{Store: r.store, Bucket: r.bucket, Sources: onlyHosts(r)})
+	r.engine = New(Config{Store: r.store, Bucket: r.bucket, Sources: onlyHosts(r), Publisher: noopPublisher{}, Acks: noopPublisher{}})
 	t := r.engine.startTerm(ctx, r)
 	r.engine.setLeaderState(t)
 	var tasks sync.WaitGroup
@@ -222,7 +223,7 @@ func (r *benchRegion) restart(n int) {
 }
 
 func (r *benchRegion) probe() {
-	var results []scheduler.ProbeResult
+	var results []evidence.ProbeResult
 	for s, targets := range r.probers {
 		update := s.NextUpdate()
 		for _, x := range update.Targets {
@@ -234,7 +235,7 @@ func (r *benchRegion) probe() {
 		results = results[:0]
 		for id, interval := range targets {
 			if (uint64(id)+r.second)%max(uint64(interval/time.Second), 1) == 0 {
-				results = append(results, scheduler.ProbeResult{Instance: id})
+				results = append(results, evidence.ProbeResult{Instance: id})
 			}
 		}
 		s.Submit(r.second, results)

@@ -11,7 +11,6 @@ import (
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
-	"github.com/fairlead-platform/fairlead/internal/discovery/assemble"
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
 	"github.com/fairlead-platform/fairlead/internal/discovery/evaluate"
 	"github.com/fairlead-platform/fairlead/internal/discovery/evidence"
@@ -102,7 +101,7 @@ func (e *Engine) ReplayContract(ctx context.Context, service string, c eligibili
 		return ReplayResult{}, errcode.New(errcode.NotFound, "", "service %s has no recorded health data", service)
 	}
 	tickToTime := newTickToTime(records, input.LastTick, e.cfg.Now())
-	base, proposed := evaluate.Replay(input), evaluate.DryRun(input, c)
+	base, proposed := evaluate.Replay(input, nil), evaluate.Replay(input, &c)
 	from := min(replayStartTick(input, periodSeconds), input.FirstTick)
 	out := ReplayResult{From: tickToTime(from), To: tickToTime(input.LastTick), Seconds: int(input.LastTick - from + 1)}
 	out.FailureCodesChanged = !c.FailureCodes.Equal(input.Contract.FailureCodes)
@@ -157,7 +156,7 @@ func (l *replayLoader) load(ctx context.Context, service, instance string, perio
 	l.mu.Lock()
 	input := evaluate.History{
 		Service: service, Contract: l.settings.effectiveContract(service), LastTick: l.eval.Now(),
-		FractionGuard: assemble.NewGuardPolicy(l.settings.policy(service).Guard),
+		FractionGuard: l.settings.policy(service).Guard,
 	}
 	var registered []evaluate.InstanceHistory
 	for x := range l.eval.Health(service).Instances() {
@@ -165,11 +164,11 @@ func (l *replayLoader) load(ctx context.Context, service, instance string, perio
 	}
 	l.mu.Unlock()
 	input.FirstTick = max(input.LastTick-periodSeconds+1, 1)
-	retained, err := l.archiver.Evidence.LoadService(ctx, input.FirstTick-warmupTicks, service, instance)
-	if err != nil && len(retained.Ticks) == 0 {
+	var err error
+	input.Ticks, err = l.archiver.Evidence.LoadService(ctx, input.FirstTick-warmupTicks, service, instance)
+	if err != nil && len(input.Ticks) == 0 {
 		return input, nil, fmt.Errorf("cannot read the health data of service %s: %w", service, err)
 	}
-	input.Ticks = retained.Ticks
 	slices.SortFunc(input.Ticks, func(a, b evidence.Tick) int { return cmp.Compare(a.Number, b.Number) })
 	if len(input.Ticks) > 0 { // the window cannot start before the retained evidence
 		input.FirstTick = max(input.FirstTick, input.Ticks[0].Number)

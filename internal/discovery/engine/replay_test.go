@@ -12,6 +12,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
 	"github.com/fairlead-platform/fairlead/internal/schema/outcome"
 	"github.com/fairlead-platform/fairlead/internal/store"
+	"github.com/fairlead-platform/fairlead/internal/store/records"
 )
 
 // reportTraffic reports n seconds of traffic from three gateways. failing gives the failures per 20
@@ -200,10 +201,10 @@ func TestReplay_ReportsLostEvidence(t *testing.T) {
 func (r *fixture) replaceContract(old, next eligibility.Contract) {
 	r.t.Helper()
 	r.applied++
-	change := history.PolicyChange{Service: "s", At: time.Now(), Kind: "contract", OldContract: mustMarshalJSON(old)}
+	change := history.PolicyChange{Service: "s", At: time.Now(), Kind: "contract", OldContract: records.Replacement(KindContract, "s", old).Body}
 	_, err := r.store.Apply(context.Background(), store.Transaction{ID: fmt.Sprint("contract ", r.applied), Writes: []store.Write{
-		{Key: store.Key{Kind: KindContract.Name, Name: "s"}, Unconditional: true, Body: mustMarshalJSON(next)},
-		{Key: store.Key{Kind: history.KindPolicyChange.Name, Name: fmt.Sprint("s.", r.applied)}, Unconditional: true, Body: mustMarshalJSON(change)},
+		records.Replacement(KindContract, "s", next),
+		records.Replacement(history.KindPolicyChange, fmt.Sprint("s.", r.applied), change),
 	}})
 	if err != nil {
 		r.t.Fatal(err)

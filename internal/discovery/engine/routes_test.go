@@ -57,7 +57,7 @@ func (r *fixture) startUnrouted(views output) (*Engine, *routingLeader, func()) 
 
 func (r *fixture) run(l Leader, views output) (*Engine, func()) {
 	ctx, cancel := context.WithCancel(r.t.Context())
-	p, done := New(Config{Store: r.store, Bucket: r.bucket, Sources: onlyHosts(r.hosts), Publisher: views, Acks: views}), make(chan struct{})
+	p, done := New(Config{Store: r.store, Bucket: r.bucket, Sources: onlyHosts(r.hosts), Publisher: orDiscard(views), Acks: orDiscard(views)}), make(chan struct{})
 	go func() {
 		defer close(done)
 		p.Run(ctx, l, l)

@@ -6,7 +6,6 @@ import (
 	"slices"
 	"time"
 
-	"github.com/fairlead-platform/fairlead/internal/discovery/assemble"
 	"github.com/fairlead-platform/fairlead/internal/discovery/evaluate"
 	"github.com/fairlead-platform/fairlead/internal/discovery/registry"
 	"github.com/fairlead-platform/fairlead/internal/schema/canary"
@@ -48,7 +47,7 @@ func (m serviceMap) get(name string) *serviceState {
 func (ls *leaderState) applySettings(name string) {
 	ls.services[name] = ls.services.get(name)
 	ls.services[name].declared = ls.services.sourceSettings(name, ls.reg)
-	ls.eval.SetService(name, ls.settings.effectiveContract(name), assemble.NewGuardPolicy(ls.settings.policy(name).Guard))
+	ls.eval.SetService(name, ls.settings.effectiveContract(name), ls.settings.policy(name).Guard)
 	ls.eval.SetMTLSPolicy(name, ls.settings.policy(name).MTLS)
 	ls.applyAttributes(name)
 	ls.eval.MarkDirty(name)

@@ -3,7 +3,6 @@ package engine
 import (
 	"cmp"
 	"context"
-	"encoding/json"
 	"errors"
 	"log/slog"
 	"reflect"
@@ -126,14 +125,6 @@ func (s *settings) adjustContract(service string, c eligibility.Contract) eligib
 func (e *Engine) Policy(service string) (out policy.Policy, leading bool) {
 	leading = e.withLeaderState(func(t *leaderState) { out = t.settings.policy(service) })
 	return out, leading
-}
-
-func mustMarshalJSON(x any) []byte {
-	b, err := json.Marshal(x)
-	if err != nil { // unreachable: all stored types are encodable
-		panic("discovery: cannot encode a store document: " + err.Error())
-	}
-	return b
 }
 
 // protocol returns the protocol of a service that is not deployed. A policy that has the default, HTTP,

@@ -3,8 +3,6 @@ package engine
 import (
 	"cmp"
 	"context"
-	"encoding/json"
-	"errors"
 	"log/slog"
 	"maps"
 	"slices"
@@ -42,7 +40,7 @@ const (
 type leaderState struct {
 	engine       *Engine
 	leader       Leader
-	done         <-chan struct{} // closed when the term ends
+	ctx          context.Context // ends with the term
 	log          *slog.Logger
 	ingest       *evidence.Collector
 	records      *history.Writer
@@ -85,7 +83,7 @@ type leaderState struct {
 // store failures, and returns nil if ctx is done first.
 func (e *Engine) startTerm(ctx context.Context, l Leader) *leaderState {
 	t := &leaderState{
-		engine: e, leader: l, done: ctx.Done(), log: e.log, services: serviceMap{}, zoneOutcomes: zoneOutcomes{},
+		engine: e, leader: l, ctx: ctx, log: e.log, services: serviceMap{}, zoneOutcomes: zoneOutcomes{},
 		archiveDue: make(chan struct{}, 1), urgent: make(chan struct{}, 1), hostsChanged: make(chan struct{}, 1),
 	}
 	t.failover.ls, t.revocations.read = t, e.cfg.Revocations
@@ -95,32 +93,32 @@ func (e *Engine) startTerm(ctx context.Context, l Leader) *leaderState {
 	t.records = history.NewWriter(e.cfg.Store, l.Commit, e.log)
 	t.archiver = t.newArchiver()
 	for {
-		stored, ok := t.load(ctx)
-		if ok && t.rebuild(ctx, stored) {
-			t.publisher = &viewPublisher{
-				mu: &t.mu, views: e.cfg.Publisher, eval: t.eval, services: t.services, log: t.log, startedAt: time.Now(),
-				announceDelay: e.cfg.Acks.SetShedding, records: t.records,
-				gate: firstViewGate{
-					leader: l, reg: t.reg, eval: t.eval, inventory: t.inventory, services: t.services, failover: &t.failover,
-				},
-				retry: t.requestFlush, held: map[string]int{}, overdue: map[string]bool{},
-				onPublish: func(name string, v evaluate.PublishResult) {
-					t.latency.recordPublished(name, v.Changed, time.Now())
-					t.updateHealthAlerts(name, v)
-				},
-			}
-			t.inventory.Start(ctx, &t.tasks)
-			t.mu.Lock()
-			t.syncRoutes()
-			t.mu.Unlock()
-			e.cfg.Publisher.BeginTerm(t.eval.Epoch)
-			t.publisher.publish(true)
-			return t
+		if stored, ok := t.load(ctx); ok && t.rebuild(ctx, stored) {
+			break
 		}
 		if !retry.Sleep(ctx, time.Second) {
 			return nil
 		}
 	}
+	t.publisher = &viewPublisher{
+		mu: &t.mu, views: e.cfg.Publisher, eval: t.eval, services: t.services, log: t.log, startedAt: time.Now(),
+		announceDelay: e.cfg.Acks.SetShedding, records: t.records,
+		gate: firstViewGate{
+			leader: l, reg: t.reg, eval: t.eval, inventory: t.inventory, services: t.services, failover: &t.failover,
+		},
+		retry: t.requestFlush, held: map[string]int{}, overdue: map[string]bool{},
+		onPublish: func(name string, v evaluate.PublishResult) {
+			t.latency.recordPublished(name, v.Changed, time.Now())
+			t.updateHealthAlerts(name, v)
+		},
+	}
+	t.inventory.Start(ctx, &t.tasks)
+	t.mu.Lock()
+	t.syncRoutes()
+	t.mu.Unlock()
+	e.cfg.Publisher.BeginTerm(t.eval.Epoch)
+	t.publisher.publish(true)
+	return t
 }
 
 // newArchiver returns the archiver that moves old verdict changes and evidence to object storage.
@@ -335,13 +333,10 @@ type idReservation struct {
 }
 
 func (r *idReservation) load(ctx context.Context, st store.Store, log *slog.Logger) error {
-	*r = idReservation{}
-	d, err := st.Get(ctx, idReservationKey)
-	if errors.Is(err, store.ErrNotFound) {
-		return nil
-	}
-	if err == nil && json.Unmarshal(d.Body, r) != nil {
+	stored, version, _, err := records.Get(ctx, st, KindIDReservation, idReservationKey.Name)
+	if *r = stored; err != nil && version != 0 {
 		log.Warn("the stored instance counter is corrupt; continuing after the highest number on record")
+		return nil
 	}
 	return err
 }

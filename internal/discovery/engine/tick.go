@@ -37,7 +37,7 @@ func (ls *leaderState) tick(ctx context.Context) {
 	ls.mu.Unlock()
 	// 3. Collect this tick's evidence. This is most of the work, and needs no lock.
 	tick := ls.ingest.EndTick()
-	full := ls.archiveEvidence(tick)
+	full := ls.archiver.Evidence.Add(tick, ls.instanceRefs)
 	// 4. Compute verdicts.
 	ls.mu.Lock()
 	ls.checkAlerts()
@@ -150,20 +150,16 @@ func (ls *leaderState) evaluateRefused() (out []history.Record) {
 	return out
 }
 
-// archiveEvidence buffers a tick's evidence for the bucket, and reports whether a flush is due.
-func (ls *leaderState) archiveEvidence(tick evidence.Tick) bool {
-	unnamed, refs := ls.archiver.Evidence.RenewNames(tick), map[uint32]evidence.InstanceRef{}
+// instanceRefs names the registered instances among numericIDs, for the archive of evidence.
+func (ls *leaderState) instanceRefs(numericIDs []uint32) (refs []evidence.InstanceRef) {
 	ls.mu.Lock()
-	for _, id := range unnamed {
+	defer ls.mu.Unlock()
+	for _, id := range numericIDs {
 		if x, ok := ls.reg.ByNumericID(id); ok {
-			refs[id] = evidence.InstanceRef{NumericID: id, ID: x.ID, Service: x.Service}
+			refs = append(refs, evidence.InstanceRef{NumericID: id, ID: x.ID, Service: x.Service})
 		}
 	}
-	ls.mu.Unlock()
-	return ls.archiver.Evidence.Add(tick, func(id uint32) (evidence.InstanceRef, bool) {
-		ref, ok := refs[id]
-		return ref, ok
-	})
+	return refs
 }
 
 // reportExits asks for the exits that a source has reported to be published before the next tick.

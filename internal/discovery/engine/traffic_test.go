@@ -63,7 +63,7 @@ func TestTraffic_DiscardsBadLoads(t *testing.T) {
 		if got := append(l.Traffic("s"), l.Traffic("other")...); len(got) > 0 {
 			t.Errorf("traffic = %v, want none", got)
 		}
-		got := l.currentLeaderState().ingest.Discarded()
+		got := l.currentLeaderState().ingest.Counters().Discarded
 		for reason, want := range map[outcome.DiscardReason]uint64{
 			outcome.NotAllowed: 1, outcome.UnknownRevision: 2, outcome.OutOfRange: 1, outcome.TooLarge: outcome.MaxBatchInstances + 1,
 		} {

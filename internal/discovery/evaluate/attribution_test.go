@@ -1,13 +1,15 @@
 package evaluate
 
 import (
-	"bytes"
+	"errors"
 	"fmt"
+	"slices"
 	"strings"
 	"testing"
 
 	"github.com/google/go-cmp/cmp"
 
+	"github.com/fairlead-platform/fairlead/internal/bucket/dir"
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
 	"github.com/fairlead-platform/fairlead/internal/discovery/evidence"
 	"github.com/fairlead-platform/fairlead/internal/discovery/registry"
@@ -201,16 +203,24 @@ func TestAttribution_ReplaysExactly(t *testing.T) {
 	}
 }
 
-// roundTrip encodes ticks as a segment and decodes them.
+// roundTrip archives ticks and loads them again.
 func roundTrip(t *testing.T, ticks []evidence.Tick) []evidence.Tick {
 	t.Helper()
-	var b bytes.Buffer
-	if err := (&evidence.Segment{Incarnation: "i", Ticks: ticks}).Encode(&b); err != nil {
-		t.Fatal(err)
-	}
-	s, err := evidence.Decode(&b)
+	b, err := dir.Open(t.TempDir())
 	if err != nil {
 		t.Fatal(err)
 	}
-	return s.Ticks
+	archive := evidence.NewArchive(b, "i")
+	for _, tick := range ticks {
+		archive.Add(tick, func([]uint32) []evidence.InstanceRef { return nil })
+		if archive.Status().PendingTicks == evidence.TicksPerFlush {
+			err = errors.Join(err, archive.Flush(t.Context()))
+		}
+	}
+	err = errors.Join(err, archive.Flush(t.Context()))
+	loaded, loadErr := archive.Load(t.Context(), 0)
+	if err = errors.Join(err, loadErr); err != nil {
+		t.Fatal(err)
+	}
+	return slices.Collect(loaded.Ticks)
 }

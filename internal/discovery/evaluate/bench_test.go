@@ -9,11 +9,11 @@ import (
 	"testing"
 
 	"github.com/fairlead-platform/fairlead/internal/bucket/dir"
-	"github.com/fairlead-platform/fairlead/internal/discovery/assemble"
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
 	"github.com/fairlead-platform/fairlead/internal/discovery/evidence"
 	"github.com/fairlead-platform/fairlead/internal/discovery/registry"
 	"github.com/fairlead-platform/fairlead/internal/schema/outcome"
+	"github.com/fairlead-platform/fairlead/internal/schema/policy"
 	"github.com/fairlead-platform/fairlead/internal/schema/routing"
 	"github.com/fairlead-platform/fairlead/view"
 )
@@ -71,7 +71,7 @@ func newEmptyFleet() *Evaluator {
 	c.Dependencies = []eligibility.Dependency{{Name: "database"}}
 	for i := range 450 {
 		name := fmt.Sprintf("service-%03d", i)
-		e.SetService(name, c, assemble.GuardPolicy{})
+		e.SetService(name, c, policy.FractionGuard{})
 		e.SetRoute(routing.Route{Service: name, Splits: []routing.Split{{Percent: 100, Group: name + "-00001", Allowed: []string{name + "-00001"}}}})
 	}
 	return e
@@ -195,8 +195,11 @@ func BenchmarkRebuild(b *testing.B) {
 			k := evidence.NewArchive(store, "i")
 			for t := int64(1); t <= 600; t++ { // a healthy instance has one row per 10s
 				tick := newTick(t, n, 1+int(t%10), 10, 0)
-				if k.Add(tick, func(h uint32) (evidence.InstanceRef, bool) {
-					return evidence.InstanceRef{NumericID: h, ID: fmt.Sprint(h)}, true
+				if k.Add(tick, func(numericIDs []uint32) (refs []evidence.InstanceRef) {
+					for _, id := range numericIDs {
+						refs = append(refs, evidence.InstanceRef{NumericID: id, ID: fmt.Sprint(id)})
+					}
+					return refs
 				}) {
 					if err := k.Flush(b.Context()); err != nil {
 						b.Fatal(err)

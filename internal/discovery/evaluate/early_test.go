@@ -6,10 +6,10 @@ import (
 	"github.com/google/go-cmp/cmp"
 	"pgregory.net/rapid"
 
-	"github.com/fairlead-platform/fairlead/internal/discovery/assemble"
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
 	"github.com/fairlead-platform/fairlead/internal/discovery/evidence"
 	"github.com/fairlead-platform/fairlead/internal/schema/outcome"
+	"github.com/fairlead-platform/fairlead/internal/schema/policy"
 )
 
 // refuseProbes reports a refused connection from both probers.
@@ -85,7 +85,7 @@ func TestApplyEarly_EqualsWholeTicks(t *testing.T) {
 			}
 		}
 		whole := New(p.Version, p.Epoch, 0)
-		whole.SetService("s", contract, assemble.GuardPolicy{})
+		whole.SetService("s", contract, policy.FractionGuard{})
 		for _, row := range p.reg.ByService("s") {
 			row.EverReady = false
 			whole.SetInstance(row, nil)

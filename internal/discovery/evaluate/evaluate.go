@@ -16,6 +16,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
 	"github.com/fairlead-platform/fairlead/internal/discovery/evidence"
 	"github.com/fairlead-platform/fairlead/internal/discovery/registry"
+	"github.com/fairlead-platform/fairlead/internal/schema/policy"
 	"github.com/fairlead-platform/fairlead/internal/schema/routing"
 	"github.com/fairlead-platform/fairlead/internal/schema/viewdiff"
 	"github.com/fairlead-platform/fairlead/view"
@@ -95,7 +96,7 @@ func (t *Transition) Explain() eligibility.Explanation { return t.State.Explain(
 
 // SetService sets a service's health contract and fraction guard policy. Its instances are
 // reevaluated in the next tick.
-func (e *Evaluator) SetService(name string, c eligibility.Contract, g assemble.GuardPolicy) {
+func (e *Evaluator) SetService(name string, c eligibility.Contract, g policy.FractionGuard) {
 	s := e.service(name)
 	if s.signalsChangedAt != 0 && !reflect.DeepEqual(s.params.Contract, c) {
 		s.contractChangedAt = e.now
@@ -133,10 +134,7 @@ func (e *Evaluator) SetAttributes(name string, a view.Attributes) {
 
 // AllowedCallers returns the callers that a service's policy allows. An empty list allows all.
 func (e *Evaluator) AllowedCallers(name string) []string {
-	if s := e.services[name]; s != nil {
-		return s.policyAttrs.Callers
-	}
-	return nil
+	return e.Health(name).service.policyAttrs.Callers
 }
 
 // RemoveService deletes a service with its instances and view.
@@ -179,9 +177,14 @@ func (e *Evaluator) SetInstance(inst registry.Instance, savedState *eligibility.
 	x.record = inst
 	s.hadMTLSInstance = s.hadMTLSInstance || inst.MTLS
 	s.removalConfirmed = false
-	s.invalidate(x)
-	e.schedule(inst.NumericID, x, e.now+1)
-	e.dirty[inst.Service] = true
+	e.instanceChanged(x, e.now+1)
+}
+
+// instanceChanged makes the next view reflect a change to x, and schedules its next evaluation.
+func (e *Evaluator) instanceChanged(x *instance, dueTick int64) {
+	x.service.invalidate(x)
+	e.dirty[x.service.name] = true
+	e.schedule(x.record.NumericID, x, dueTick)
 }
 
 // ApplyExit ejects an exited instance without waiting for the next tick. It returns false if the
@@ -194,8 +197,7 @@ func (e *Evaluator) ApplyExit(inst registry.Instance) (t Transition, ok bool) {
 	e.SetInstance(inst, nil)
 	s, tick := x.service, max(e.now, x.state.Since+1) // the history holds one change per instance and tick
 	ch, _, due := x.state.Evaluate(s.params, x.forcedEjection(), tick)
-	s.invalidate(x)
-	e.schedule(inst.NumericID, x, due)
+	e.instanceChanged(x, due)
 	return x.transition(tick, ch), true
 }
 
@@ -215,9 +217,7 @@ func (e *Evaluator) EjectEarly(r evidence.InstanceEvidence) (t Transition, eject
 		return t, false
 	}
 	x.state = next
-	e.schedule(r.Instance, x, due)
-	s.invalidate(x)
-	e.dirty[s.name] = true
+	e.instanceChanged(x, due)
 	return x.transition(e.now+1, ch), true
 }
 
@@ -252,20 +252,6 @@ func (e *Evaluator) FailsWithoutProbers(numericID uint32) bool {
 	return x != nil && (x.record.Gone || x.record.Terminating || x.record.Expired || x.state.FailsWithoutProbers(x.service.params))
 }
 
-// RecentConnections reports whether an instance recently accepted or refused any connections.
-func (e *Evaluator) RecentConnections(numericID uint32) (accepted, refused bool) {
-	if x := e.instances.Get(numericID); x != nil {
-		return x.state.RecentConnections(e.now)
-	}
-	return false, false
-}
-
-// PortClosed reports whether an instance is ejected because its port is closed.
-func (e *Evaluator) PortClosed(numericID uint32) bool {
-	x := e.instances.Get(numericID)
-	return x != nil && x.state.PortClosed(e.now)
-}
-
 // ConfirmRemoval records that an instance of the service is verified to be gone. If no endpoint is
 // left, the view tells clients to drop their cached endpoints. The service's next SetInstance clears
 // the confirmation.
@@ -286,9 +272,7 @@ func (e *Evaluator) ServiceOf(numericID uint32) (string, bool) {
 func (e *Evaluator) SetOperatorEjected(numericID uint32, ejected bool) {
 	if x := e.instances.Get(numericID); x != nil && x.overridden != ejected {
 		x.overridden = ejected
-		x.service.invalidate(x)
-		e.dirty[x.service.name] = true
-		e.schedule(numericID, x, e.now+1)
+		e.instanceChanged(x, e.now+1)
 	}
 }
 

@@ -8,11 +8,11 @@ import (
 	"github.com/google/go-cmp/cmp"
 	"pgregory.net/rapid"
 
-	"github.com/fairlead-platform/fairlead/internal/discovery/assemble"
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
 	"github.com/fairlead-platform/fairlead/internal/discovery/evidence"
 	"github.com/fairlead-platform/fairlead/internal/discovery/registry"
 	"github.com/fairlead-platform/fairlead/internal/schema/outcome"
+	"github.com/fairlead-platform/fairlead/internal/schema/policy"
 	"github.com/fairlead-platform/fairlead/internal/schema/routing"
 	"github.com/fairlead-platform/fairlead/view"
 )
@@ -35,7 +35,7 @@ var contract = func() eligibility.Contract {
 // newPipeline creates service s with n instances per zone, assigned to probers 1 and 2.
 func newPipeline(n int, zones ...string) *pipeline {
 	p := &pipeline{reg: registry.New(0), ingest: evidence.New(0, 5), Evaluator: New(view.Version{Incarnation: "i", Epoch: 1}, view.Epoch{Incarnation: "i", Number: 1}, 0)}
-	p.SetService("s", contract, assemble.GuardPolicy{})
+	p.SetService("s", contract, policy.FractionGuard{})
 	p.SetRoute(routing.Route{Service: "s", Splits: []routing.Split{{Revision: "r", Percent: 100, Group: "r", Allowed: []string{"r"}}}})
 	for _, zone := range zones {
 		for i := range n {
@@ -293,7 +293,7 @@ func TestRebuild_RestoresVerdicts(t *testing.T) {
 			last[tr.NumericID] = &tr.State
 		}
 		rebuilt := New(p.Version, p.Epoch, 0)
-		rebuilt.SetService("s", contract, assemble.GuardPolicy{})
+		rebuilt.SetService("s", contract, policy.FractionGuard{})
 		Rebuild(rebuilt, p.reg.ByService("s"), last, slices.Values(p.ticks))
 		for live := range p.Health("s").Statuses(true) {
 			for again := range rebuilt.Health("s").Statuses(true) {
@@ -315,7 +315,7 @@ func TestAdvance_IsDeterministic(t *testing.T) {
 			rows[len(rows)-1-i].EverReady = false
 			other.SetInstance(rows[len(rows)-1-i], nil)
 		}
-		other.SetService("s", contract, assemble.GuardPolicy{})
+		other.SetService("s", contract, policy.FractionGuard{})
 		for _, tick := range p.ticks {
 			other.Advance(tick)
 		}

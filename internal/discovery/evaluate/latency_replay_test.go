@@ -60,7 +60,7 @@ func TestLatency_DryRunAppliesOtherThresholds(t *testing.T) {
 		proposed := contract
 		proposed.Latency = check
 		var got []uint32
-		for _, tr := range DryRun(past, proposed).Transitions {
+		for _, tr := range Replay(past, &proposed).Transitions {
 			if tr.To == eligibility.Ineligible && !slices.Contains(got, tr.NumericID) {
 				got = append(got, tr.NumericID)
 			}

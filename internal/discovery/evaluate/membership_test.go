@@ -7,10 +7,10 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 
-	"github.com/fairlead-platform/fairlead/internal/discovery/assemble"
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
 	"github.com/fairlead-platform/fairlead/internal/discovery/evidence"
 	"github.com/fairlead-platform/fairlead/internal/discovery/registry"
+	"github.com/fairlead-platform/fairlead/internal/schema/policy"
 	"github.com/fairlead-platform/fairlead/internal/schema/routing"
 	"github.com/fairlead-platform/fairlead/view"
 )
@@ -22,7 +22,7 @@ func TestPublish_IncrementalMembershipEqualsRebuild(t *testing.T) {
 	incremental, full := New(view.Version{}, view.Epoch{}, 0), New(view.Version{}, view.Epoch{}, 0)
 	both := func(f func(*Evaluator)) { f(incremental); f(full) }
 	both(func(e *Evaluator) {
-		e.SetService("s", contract, assemble.GuardPolicy{})
+		e.SetService("s", contract, policy.FractionGuard{})
 		e.SetRoute(routing.Route{Service: "s", Splits: []routing.Split{{Percent: 100, Group: "r", Allowed: []string{"r"}}}})
 	})
 	for step := range 5000 {

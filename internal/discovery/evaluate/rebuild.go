@@ -79,7 +79,5 @@ func (e *Evaluator) PlanReplacement(numericID uint32, rebuilt *eligibility.State
 func (e *Evaluator) Replace(t Transition) {
 	x := e.instances.Get(t.NumericID)
 	x.state = t.State
-	x.service.invalidate(x)
-	e.dirty[t.Service] = true
-	e.schedule(t.NumericID, x, e.now+1)
+	e.instanceChanged(x, e.now+1)
 }

@@ -5,10 +5,10 @@ import (
 	"iter"
 	"slices"
 
-	"github.com/fairlead-platform/fairlead/internal/discovery/assemble"
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
 	"github.com/fairlead-platform/fairlead/internal/discovery/evidence"
 	"github.com/fairlead-platform/fairlead/internal/discovery/registry"
+	"github.com/fairlead-platform/fairlead/internal/schema/policy"
 	"github.com/fairlead-platform/fairlead/internal/schema/routing"
 	"github.com/fairlead-platform/fairlead/view"
 )
@@ -20,7 +20,7 @@ type History struct {
 	Instances     []InstanceHistory
 	Contract      eligibility.Contract // health contract in effect at LastTick
 	PastContracts []PastContract       // oldest first
-	FractionGuard assemble.GuardPolicy
+	FractionGuard policy.FractionGuard
 	// FirstTick and LastTick bound the period for which results are reported, inclusively.
 	FirstTick, LastTick int64
 }
@@ -70,13 +70,16 @@ type GuardActivation struct {
 	view.ZoneStatus
 }
 
-// DryRun recomputes past verdicts as if the proposed health contract had applied from past.FirstTick.
-func DryRun(past History, proposed eligibility.Contract) ReplayResult {
-	return runReplay(replayer{History: past, proposed: &proposed})
+// Replay recomputes a service's past verdicts, using the health contracts in effect at the time. If
+// proposed is not nil, it is a dry run in which that contract applies from past.FirstTick.
+func Replay(past History, proposed *eligibility.Contract) ReplayResult {
+	r := replayer{History: past, proposed: proposed}
+	r.setUp()
+	for n := r.startTick; n <= r.LastTick; n++ {
+		r.step(n)
+	}
+	return r.result
 }
-
-// Replay recomputes a service's past verdicts, using the health contracts in effect at the time.
-func Replay(past History) ReplayResult { return runReplay(replayer{History: past}) }
 
 // Trace replays the history of a single instance. It yields the instance's evidence at every multiple of
 // step, at each change of its verdict, and at the last tick.
@@ -97,15 +100,6 @@ func Trace(past History, step int64) iter.Seq2[int64, eligibility.EvidenceSummar
 			}
 		}
 	}
-}
-
-// runReplay recomputes a service's past verdicts from the recorded evidence in r.
-func runReplay(r replayer) ReplayResult {
-	r.setUp()
-	for n := r.startTick; n <= r.LastTick; n++ {
-		r.step(n)
-	}
-	return r.result
 }
 
 // replayer runs a service's recorded evidence through a new Evaluator.
@@ -194,21 +188,16 @@ func (rp *replayer) step(tickNumber int64) {
 		tick = rp.reorderDependencies(tick)
 	}
 	changes := rp.eval.Advance(tick)
-	activations := rp.publishView(tickNumber)
+	var published PublishResult
+	if rp.eval.TakeIfDirty(rp.Service) {
+		published = rp.eval.Publish(rp.Service, true)
+	}
 	if tickNumber >= rp.FirstTick {
 		rp.result.Transitions = append(rp.result.Transitions, changes...)
-		rp.result.GuardActivations = append(rp.result.GuardActivations, activations...)
-	}
-}
-
-// publishView updates the view and returns the zones in which the fraction guard just became active.
-func (rp *replayer) publishView(tick int64) (out []GuardActivation) {
-	if rp.eval.TakeIfDirty(rp.Service) {
-		for _, m := range rp.eval.Publish(rp.Service, true).ActivatedGuards {
-			out = append(out, GuardActivation{tick, m})
+		for _, zone := range published.ActivatedGuards {
+			rp.result.GuardActivations = append(rp.result.GuardActivations, GuardActivation{tickNumber, zone})
 		}
 	}
-	return out
 }
 
 // reorderDependencies returns a copy of the evidence, adapted for a dry run. Self-reports list

@@ -4,11 +4,11 @@ import (
 	"fmt"
 	"testing"
 
-	"github.com/fairlead-platform/fairlead/internal/discovery/assemble"
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
 	"github.com/fairlead-platform/fairlead/internal/discovery/evidence"
 	"github.com/fairlead-platform/fairlead/internal/discovery/registry"
 	"github.com/fairlead-platform/fairlead/internal/schema/outcome"
+	"github.com/fairlead-platform/fairlead/internal/schema/policy"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -245,7 +245,7 @@ func TestStatic_EjectedOnlyByOutcomes(t *testing.T) {
 	p := newPipeline(0)
 	only := contract
 	only.Profile = eligibility.SignalSet{Outcomes: true}
-	p.SetService("s", only, assemble.GuardPolicy{})
+	p.SetService("s", only, policy.FractionGuard{})
 	for i := range 3 {
 		row, _ := p.reg.Put(registry.Instance{ID: fmt.Sprint("api-", i), Service: "s", Revision: "r", Address: "https://api.example", Source: registry.Static, EverReady: true})
 		p.SetInstance(row, nil)
@@ -272,7 +272,7 @@ func TestDependency_SharedOnlyLowersWeights(t *testing.T) {
 	p := newPipeline(3, "a", "b")
 	with := contract
 	with.Dependencies = []eligibility.Dependency{{Name: "db"}}
-	p.SetService("s", with, assemble.GuardPolicy{})
+	p.SetService("s", with, policy.FractionGuard{})
 	p.run(60, good)
 	for range 60 {
 		for _, x := range p.reg.ByService("s") {
@@ -292,7 +292,7 @@ func TestDependency_MisdeclaredCannotDrainService(t *testing.T) {
 	p := newPipeline(3, "a", "b")
 	no, with := false, contract
 	with.Dependencies = []eligibility.Dependency{{Name: "db", Effect: eligibility.EffectUnready, Shared: &no}}
-	p.SetService("s", with, assemble.GuardPolicy{})
+	p.SetService("s", with, policy.FractionGuard{})
 	p.run(60, good)
 	p.published(t)
 	for _, x := range p.reg.ByService("s") {

@@ -363,9 +363,7 @@ func (s *service) viewInput(x *instance) assemble.Instance {
 		},
 		SlowStartFactor: int(x.state.SlowStartWeight(s.params)), SlowStartDone: x.state.SlowStartDone(s.params),
 		EverReady: x.record.EverReady, Terminating: x.record.Terminating, Removed: x.record.Gone,
-		Unproven: x.standing.Unproven, AwaitsProbe: x.standing.AwaitsProbe, Standby: x.standing.Standby,
-		HalfOpen: x.state.Rule == eligibility.HalfOpen, Unconfirmed: x.standing.Unconfirmed,
-		SignalsAgainst: x.standing.SignalsAgainst, RequestsSucceed: x.standing.RequestsSucceed,
+		HalfOpen: x.state.Rule == eligibility.HalfOpen, Standing: x.standing,
 	}
 	// Neither the fraction guard nor a client's shrink cap may keep a distrusted address in rotation.
 	in.Removed = in.Removed || x.record.Distrusted
@@ -398,12 +396,7 @@ func (e *Evaluator) RestoreGuard(serviceName string, g assemble.ActiveGuard) {
 }
 
 // View returns a service's published view, or nil.
-func (e *Evaluator) View(name string) *view.Service {
-	if s := e.services[name]; s != nil {
-		return s.published
-	}
-	return nil
-}
+func (e *Evaluator) View(name string) *view.Service { return e.Health(name).service.published }
 
 // SetZoneLimits limits the traffic to evacuated zones in all views. It does not affect verdicts.
 func (e *Evaluator) SetZoneLimits(limits assemble.ZoneLimits) {

@@ -10,7 +10,6 @@ import (
 	"strconv"
 	"strings"
 	"sync"
-	"sync/atomic"
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
@@ -20,11 +19,10 @@ import (
 // Archive stores evidence in object storage, several ticks to a file, and reads it back. While
 // storage is unavailable, it buffers the newest ticks, up to maxPendingTicks and maxPendingBytes.
 type Archive struct {
-	bucket bucket.Bucket
-	prefix string
+	bucket  bucket.Bucket
+	storeID string
+	prefix  string
 
-	usage           atomic.Pointer[Usage]
-	writtenBytes    atomic.Uint64
 	lastDeletedTick int64  // used only by Trim
 	scratch         []byte // used only by Add
 
@@ -33,7 +31,7 @@ type Archive struct {
 	pendingBytes int
 	names        []*instanceName // the instances in the pending ticks and in the last file
 	namesByID    IDMap[instanceName]
-	droppedTicks uint64
+	status       ArchiveStatus
 	sinceFlush   int // ticks added since a flush was last due
 }
 
@@ -60,30 +58,26 @@ const (
 
 // NewArchive returns an Archive that keeps its files in b, under a prefix for the given store ID.
 func NewArchive(b bucket.Bucket, storeID string) *Archive {
-	return &Archive{bucket: b, prefix: "evidence/" + storeID + "/"}
+	return &Archive{bucket: b, storeID: storeID, prefix: "evidence/" + storeID + "/"}
 }
 
-// Add buffers one tick's evidence and reports whether Flush is due. lookup resolves numeric instance
-// IDs, and is called without a lock. Calls to Add must not overlap.
-func (a *Archive) Add(t Tick, lookup func(numericID uint32) (InstanceRef, bool)) bool {
-	var added []*instanceName
-	for _, id := range a.RenewNames(t) {
-		if ref, ok := lookup(id); ok {
-			added = append(added, &instanceName{ref, t.Number})
-		}
-	}
+// Add buffers one tick's evidence and reports whether Flush is due. lookup resolves the numeric
+// instance IDs that it knows, and is called once, without a lock. Calls to Add must not overlap.
+func (a *Archive) Add(t Tick, lookup func(numericIDs []uint32) []InstanceRef) bool {
+	added := lookup(a.renewNames(t))
 	a.scratch = appendTick(a.scratch[:0], t)
 	data := slices.Clone(a.scratch)
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	for _, n := range added {
+	for _, ref := range added {
+		n := &instanceName{ref, t.Number}
 		a.names = append(a.names, n)
 		a.namesByID.Set(n.NumericID, n)
 	}
 	a.pending, a.pendingBytes = append(a.pending, encodedTick{t.Number, data}), a.pendingBytes+len(data)
 	for len(a.pending) > maxPendingTicks || len(a.pending) > 1 && a.pendingBytes > maxPendingBytes {
 		a.removeOldest()
-		a.droppedTicks++
+		a.status.DroppedTicks++
 	}
 	if a.sinceFlush++; a.sinceFlush < TicksPerFlush {
 		return false
@@ -93,9 +87,8 @@ func (a *Archive) Add(t Tick, lookup func(numericID uint32) (InstanceRef, bool))
 	return true
 }
 
-// RenewNames keeps the names of the instances in t, and returns the instances that have none. Add will
-// look up only those.
-func (a *Archive) RenewNames(t Tick) (unnamed []uint32) {
+// renewNames keeps the names of the instances in t, and returns the instances that have none.
+func (a *Archive) renewNames(t Tick) (unnamed []uint32) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	for i := range t.Instances {
@@ -140,21 +133,20 @@ func (a *Archive) buffered() (ticks []encodedTick, instances []InstanceRef) {
 	return slices.Clone(a.pending), instances
 }
 
-// WrittenBytes returns the total size of the files that Flush has written.
-func (a *Archive) WrittenBytes() uint64 { return a.writtenBytes.Load() }
-
-// DroppedTicks returns how many ticks of evidence were lost because object storage was unavailable.
-func (a *Archive) DroppedTicks() uint64 {
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	return a.droppedTicks
+// ArchiveStatus describes an Archive's buffer and files.
+type ArchiveStatus struct {
+	PendingTicks int    // not written to object storage yet
+	DroppedTicks uint64 // lost because object storage was unavailable
+	WrittenBytes uint64 // total size of the files that Flush has written
+	Usage        *Usage // nil until Trim has succeeded
 }
 
-// PendingTicks returns how many ticks of evidence are not yet written to object storage.
-func (a *Archive) PendingTicks() int {
+// Status returns the current state of the archive.
+func (a *Archive) Status() ArchiveStatus {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	return len(a.pending)
+	a.status.PendingTicks = len(a.pending)
+	return a.status
 }
 
 // Flush writes the buffered evidence to object storage as one file. On error it remains buffered.
@@ -163,17 +155,17 @@ func (a *Archive) Flush(ctx context.Context) error {
 	if len(ticks) == 0 {
 		return nil
 	}
-	var b bytes.Buffer
-	if err := writeSegment(&b, strings.TrimSuffix(strings.TrimPrefix(a.prefix, "evidence/"), "/"), instances, ticks); err != nil {
-		return err
+	content, err := encodeSegment(a.storeID, instances, ticks)
+	if err != nil {
+		return fmt.Errorf("cannot compress health data: %w", err)
 	}
-	last, size := ticks[len(ticks)-1].number, b.Len()
-	if _, err := a.bucket.Put(ctx, archiveFileName(a.prefix, ticks[0].number, last), &b, false); err != nil {
+	last := ticks[len(ticks)-1].number
+	if _, err := a.bucket.Put(ctx, archiveFileName(a.prefix, ticks[0].number, last), bytes.NewReader(content), false); err != nil {
 		return fmt.Errorf("cannot store health data: %w", err)
 	}
-	a.writtenBytes.Add(uint64(size))
 	a.mu.Lock()
 	defer a.mu.Unlock()
+	a.status.WrittenBytes += uint64(len(content))
 	for len(a.pending) > 0 && a.pending[0].number <= last {
 		a.removeOldest()
 	}
@@ -190,13 +182,6 @@ func parseArchiveFileName(name, prefix string) (first, last int64, ok bool) {
 	first, errA := strconv.ParseInt(a, 10, 64)
 	last, errB := strconv.ParseInt(b, 10, 64)
 	return first, last, found && errA == nil && errB == nil && first <= last
-}
-
-// LoadResult is one service's evidence, read from an [Archive].
-type LoadResult struct {
-	Ticks     []Tick
-	Instances map[uint32]InstanceRef // the instances in Ticks, by numeric ID
-	LastTick  int64                  // the highest number in Ticks
 }
 
 // file is an archive file and the ticks that it covers.
@@ -324,13 +309,12 @@ func (a *Archive) Load(ctx context.Context, cutoffTick int64) (Replay, error) {
 	return r, err
 }
 
-func (a *Archive) read(ctx context.Context, name string) (*segmentReader, error) {
+func (a *Archive) read(ctx context.Context, name string) (s *segmentReader, _ error) {
 	r, _, err := a.bucket.Open(ctx, name)
-	if err != nil {
-		return nil, fmt.Errorf("cannot read health data file %s: %w", name, err)
+	if err == nil {
+		defer r.Close()
+		s, err = openSegment(r)
 	}
-	defer r.Close()
-	s, err := openSegment(r)
 	if err != nil {
 		return nil, fmt.Errorf("cannot read health data file %s: %w", name, err)
 	}
@@ -343,14 +327,6 @@ type Usage struct {
 	Ticks int64 // from the oldest stored tick to the newest
 	// Shortened reports that the size limit has deleted evidence that is within the retention period.
 	Shortened bool
-}
-
-// Usage returns the result of the last successful Trim, or false if there has been none.
-func (a *Archive) Usage() (Usage, bool) {
-	if u := a.usage.Load(); u != nil {
-		return *u, true
-	}
-	return Usage{}, false
 }
 
 // Trim deletes the files whose evidence is all older than cutoffTick. Unless maxBytes is zero, it then
@@ -374,23 +350,45 @@ func (a *Archive) Trim(ctx context.Context, cutoffTick, maxBytes int64) error {
 		u.Ticks = files[len(files)-1].lastTick - files[0].firstTick + 1
 	}
 	u.Shortened = a.lastDeletedTick > 0 && a.lastDeletedTick >= cutoffTick
-	a.usage.Store(&u)
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	a.status.Usage = &u
 	return nil
 }
 
 // LoadService returns one service's evidence that is newer than cutoffTick, whether stored or still
 // buffered. Unless instance is empty, it returns only that instance's. If some files are unreadable,
 // it returns the rest along with an error.
-func (a *Archive) LoadService(ctx context.Context, cutoffTick int64, service, instance string) (LoadResult, error) {
-	match := func(r InstanceRef) bool { return r.Service == service && (instance == "" || r.ID == instance) }
-	out := LoadResult{Instances: map[uint32]InstanceRef{}}
+func (a *Archive) LoadService(ctx context.Context, cutoffTick int64, service, instance string) (out []Tick, _ error) {
+	lastTick := cutoffTick
+	add := func(ticks iter.Seq[Tick], instances iter.Seq[InstanceRef]) {
+		selected := map[uint32]bool{}
+		for x := range instances {
+			if x.Service == service && (instance == "" || x.ID == instance) {
+				selected[x.NumericID] = true
+			}
+		}
+		for t := range ticks {
+			if t.Number <= cutoffTick {
+				continue
+			}
+			own := Tick{Number: t.Number, NewLeader: t.NewLeader}
+			for _, r := range t.Instances {
+				if selected[r.Instance] {
+					own.Instances = append(own.Instances, r)
+				}
+			}
+			// Keep empty ticks, so that a quiet second does not look like lost data.
+			out, lastTick = append(out, own), max(lastTick, t.Number)
+		}
+	}
 	waiting, instances := a.buffered()
 	files, err := a.filesAfter(ctx, cutoffTick)
-	err = errors.Join(err, a.readFiles(ctx, files, func(s *segmentReader) { out.appendTicks(s.ticks(), s.instances(), cutoffTick, match) }))
+	err = errors.Join(err, a.readFiles(ctx, files, func(s *segmentReader) { add(s.ticks(), s.instances()) }))
 	if ctx.Err() != nil {
 		return out, ctx.Err()
 	}
-	out.appendTicks(decodeAfter(waiting, cutoffTick), slices.Values(instances), max(cutoffTick, out.LastTick), match)
+	add(decodeAfter(waiting, lastTick), slices.Values(instances))
 	return out, err
 }
 
@@ -402,29 +400,6 @@ func decodeAfter(ticks []encodedTick, cutoffTick int64) iter.Seq[Tick] {
 				return
 			}
 		}
-	}
-}
-
-// appendTicks adds the evidence of the matching instances from the ticks newer than cutoffTick.
-func (lr *LoadResult) appendTicks(ticks iter.Seq[Tick], instances iter.Seq[InstanceRef], cutoffTick int64, match func(InstanceRef) bool) {
-	inService := map[uint32]bool{}
-	for n := range instances {
-		if match(n) {
-			inService[n.NumericID], lr.Instances[n.NumericID] = true, n
-		}
-	}
-	for t := range ticks {
-		if t.Number <= cutoffTick {
-			continue
-		}
-		own := Tick{Number: t.Number, NewLeader: t.NewLeader}
-		for _, r := range t.Instances {
-			if inService[r.Instance] {
-				own.Instances = append(own.Instances, r)
-			}
-		}
-		// Keep empty ticks, so that a quiet second does not look like lost data.
-		lr.Ticks, lr.LastTick = append(lr.Ticks, own), max(lr.LastTick, t.Number)
 	}
 }
 

@@ -24,16 +24,19 @@ func newTestArchive(t *testing.T) (*Archive, *dir.Bucket) {
 	return NewArchive(b, "i"), b
 }
 
-func lookupRef(h uint32) (InstanceRef, bool) {
-	return InstanceRef{NumericID: h, ID: "x", Service: "s"}, true
+func lookupRef(numericIDs []uint32) (refs []InstanceRef) {
+	for _, id := range numericIDs {
+		refs = append(refs, InstanceRef{NumericID: id, ID: "x", Service: "s"})
+	}
+	return refs
 }
 
-// fill adds the sample segment's ticks the given number of times, flushing when due.
+// fill adds the sample ticks the given number of times, flushing when due.
 func fill(t *testing.T, k *Archive, times int) (all []Tick) {
 	t.Helper()
 	number := int64(0)
 	for range times {
-		for _, tick := range sampleSegment().Ticks {
+		for _, tick := range sampleTicks() {
 			number++
 			tick.Number = number
 			all = append(all, tick)
@@ -47,10 +50,16 @@ func fill(t *testing.T, k *Archive, times int) (all []Tick) {
 	return all
 }
 
+type loadResult struct {
+	Ticks     []Tick
+	Instances map[uint32]InstanceRef
+	LastTick  int64
+}
+
 // load decodes the result of [Archive.Load].
-func load(t *testing.T, k *Archive, cutoffTick int64) (LoadResult, error) {
+func load(t *testing.T, k *Archive, cutoffTick int64) (loadResult, error) {
 	r, err := k.Load(t.Context(), cutoffTick)
-	out := LoadResult{Instances: map[uint32]InstanceRef{}}
+	out := loadResult{Instances: map[uint32]InstanceRef{}}
 	for x := range r.Instances {
 		out.Instances[x.NumericID] = x
 	}
@@ -94,8 +103,8 @@ func TestArchive_BufferIsLimitedInBytes(t *testing.T) {
 	for n := range uint32(ticks) {
 		k.Add(Tick{Number: int64(n + 1), Instances: []InstanceEvidence{{Instance: n + 1, Evidence: large}}}, lookupRef)
 	}
-	if pending, names := k.buffered(); k.pendingBytes > maxPendingBytes || len(pending)+int(k.DroppedTicks()) != ticks || len(names) != len(pending) {
-		t.Errorf("%d bytes, %d ticks and %d names are buffered, and %d ticks were dropped", k.pendingBytes, len(pending), len(names), k.DroppedTicks())
+	if pending, names := k.buffered(); k.pendingBytes > maxPendingBytes || len(pending)+int(k.Status().DroppedTicks) != ticks || len(names) != len(pending) {
+		t.Errorf("%d bytes, %d ticks and %d names are buffered, and %d ticks were dropped", k.pendingBytes, len(pending), len(names), k.Status().DroppedTicks)
 	}
 }
 
@@ -154,8 +163,8 @@ func TestArchive_DropsOldestDuringOutage(t *testing.T) {
 			}
 		}
 	}
-	if k.DroppedTicks() != 50 {
-		t.Errorf("DroppedTicks = %d, want 50", k.DroppedTicks())
+	if k.Status().DroppedTicks != 50 {
+		t.Errorf("DroppedTicks = %d, want 50", k.Status().DroppedTicks)
 	}
 	k.bucket = b
 	if err := k.Flush(t.Context()); err != nil {
@@ -243,5 +252,18 @@ func TestArchive_NewLeaderListsOnlyRecentFiles(t *testing.T) {
 	listed = 0
 	if got, err := load(t, k, newest-60); err != nil || len(got.Ticks) != 1 || listed != 1 {
 		t.Errorf("Load returned %d ticks, %v after listing %d files; want 1 and 1", len(got.Ticks), err, listed)
+	}
+}
+
+func TestArchive_LoadServiceJoinsFilesAndBuffer(t *testing.T) {
+	k, _ := newTestArchive(t)
+	all := append(fill(t, k, 1), Tick{Number: 31, Instances: []InstanceEvidence{{Instance: 1}}})
+	k.Add(all[30], lookupRef)
+	got, err := k.LoadService(t.Context(), 10, "s", "")
+	if d := cmp.Diff(all[10:], got); d != "" || err != nil {
+		t.Errorf("%v\n%s", err, d)
+	}
+	if got, err = k.LoadService(t.Context(), 30, "other", ""); err != nil || len(got) != 1 || got[0].Instances != nil {
+		t.Errorf("another service: %v, %v; want one empty tick", got, err)
 	}
 }

@@ -111,7 +111,7 @@ func (c *Collector) addTally(s *service, dim outcome.Dimension, t outcome.Tally)
 	}
 	at, overflow := outcome.FindOrInsert(&s.groups[dim], t.Caller, (*callerGroup).name, func() *callerGroup { return &callerGroup{caller: t.Caller} })
 	if overflow {
-		c.labelOverflows++
+		c.counters.LabelOverflows++
 	}
 	if at >= 0 {
 		s.groups[dim][at].countsAt(c.tick).Tally.Add(&t)
@@ -275,11 +275,4 @@ func (c *Collector) FaultyCallers() (out []FaultyCaller) {
 		return cmp.Or(cmp.Compare(a.Service, b.Service), cmp.Compare(a.Caller, b.Caller), cmp.Compare(a.Since, b.Since))
 	})
 	return out
-}
-
-// LabelOverflows returns how often a service had too many client zones or revisions to track.
-func (c *Collector) LabelOverflows() uint64 {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	return c.labelOverflows
 }

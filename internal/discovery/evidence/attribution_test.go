@@ -1,7 +1,6 @@
 package evidence
 
 import (
-	"bytes"
 	"fmt"
 	"strings"
 	"testing"
@@ -79,13 +78,13 @@ func TestAttribution_BoundsLabelCardinality(t *testing.T) {
 			}
 		}
 	}
-	if n := in.LabelOverflows(); n < 10_000 {
+	if n := in.Counters().LabelOverflows; n < 10_000 {
 		t.Errorf("LabelOverflows = %d, want at least 10000", n)
 	}
 	for i, name := range []string{strings.Repeat("x", outcome.MaxLabelLength+1), "a\nb", "\xff"} {
 		in.AddOutcomes(r, Batch{Sequence: uint64(i + 1), Caller: outcome.Caller{Zone: name}, Instances: []outcome.InstanceCounts{{Instance: 1, OK: 1, Failed: 0, Refused: 0}}})
 	}
-	if n := in.Discarded()[outcome.Misnamed]; n != 3 {
+	if n := in.Counters().Discarded[outcome.Misnamed]; n != 3 {
 		t.Errorf("%d invalid labels counted, want 3", n)
 	}
 	if n := outcome.Total(in.instances.Get(1).outcomes, &in.instances.Get(1).breakdown).OK; n != 3 {
@@ -95,21 +94,9 @@ func TestAttribution_BoundsLabelCardinality(t *testing.T) {
 
 func TestSegment_RoundTripsCallerFaults(t *testing.T) {
 	in := newIngest(3)
-	s := &Segment{Incarnation: "i", Ticks: reportFromZones(in, 3, 1, 10, "", "a", "b", "c")}
-	for range 2 {
-		var b bytes.Buffer
-		if err := s.Encode(&b); err != nil {
-			t.Fatal(err)
-		}
-		back, err := Decode(&b)
-		if err != nil {
-			t.Fatal(err)
-		}
-		if d := cmp.Diff(s, back); d != "" {
-			t.Error(d)
-		}
-		s.Ticks = append(s.Ticks, reportFromZones(in, 3, 11, 3, "b", "a", "b", "c")...)
-	}
+	ticks := reportFromZones(in, 3, 1, 10, "", "a", "b", "c")
+	checkRoundTrip(t, ticks)
+	checkRoundTrip(t, append(ticks, reportFromZones(in, 3, 11, 3, "b", "a", "b", "c")...))
 }
 
 func TestSegment_RoundTripsUnansweredRequests(t *testing.T) {
@@ -123,18 +110,7 @@ func TestSegment_RoundTripsUnansweredRequests(t *testing.T) {
 	if o := ticks[0].Instances[0].Outcomes[0]; o.Failed != 3 || o.Unanswered != 2 {
 		t.Fatalf("outcomes = %+v, want 3 failed and 2 unanswered", o)
 	}
-	s := &Segment{Incarnation: "i", Ticks: ticks}
-	var b bytes.Buffer
-	if err := s.Encode(&b); err != nil {
-		t.Fatal(err)
-	}
-	back, err := Decode(&b)
-	if err != nil {
-		t.Fatal(err)
-	}
-	if d := cmp.Diff(s, back); d != "" {
-		t.Error(d)
-	}
+	checkRoundTrip(t, ticks)
 }
 
 func TestAddMerged_DiscardsInconsistentPartition(t *testing.T) {
@@ -155,14 +131,14 @@ func TestAddMerged_DiscardsInconsistentPartition(t *testing.T) {
 		in := newIngest(1)
 		partition := outcome.Partition{Zones: parts, Revisions: []outcome.Subtotal{part(1, x)}}
 		in.AddMerged(&RelayDeduplicator{}, MergedBatch{Sequence: 1, Reports: 2, Labels: []string{"a", "b"}, Instances: []MergedOutcomes{{Instance: 1, Outcomes: x, Partition: partition}}})
-		if rows := in.EndTick().Instances; len(rows) > 0 || in.Discarded()[outcome.OutOfRange] != 1 {
-			t.Errorf("%s: %+v is sealed, discarded %v", name, rows, in.Discarded())
+		if rows := in.EndTick().Instances; len(rows) > 0 || in.Counters().Discarded[outcome.OutOfRange] != 1 {
+			t.Errorf("%s: %+v is sealed, discarded %v", name, rows, in.Counters().Discarded)
 		}
 	}
 	in := newIngest(1) // an invalid label and an out-of-range label index
 	in.AddMerged(&RelayDeduplicator{}, MergedBatch{Sequence: 1, Reports: 2, Labels: []string{"a\x00"}, Instances: []MergedOutcomes{{Instance: 1, Outcomes: x, Partition: outcome.Partition{Zones: []outcome.Subtotal{part(1, x)}, Revisions: []outcome.Subtotal{part(77, x)}}}}})
-	if e, ok := in.EndTick().row(1); !ok || e.Outcomes[0].Failed != 1 || in.Discarded()[outcome.Misnamed] != 1 {
-		t.Errorf("sealed %+v, discarded %v, want one failure and one invalid label", e, in.Discarded())
+	if e, ok := in.EndTick().row(1); !ok || e.Outcomes[0].Failed != 1 || in.Counters().Discarded[outcome.Misnamed] != 1 {
+		t.Errorf("sealed %+v, discarded %v, want one failure and one invalid label", e, in.Counters().Discarded)
 	}
 }
 

@@ -33,23 +33,28 @@ type Collector struct {
 	// other. Other callers wait only for mu, which EndTick releases between services. Lock it first.
 	sealing sync.Mutex
 
-	mu             sync.Mutex
-	instances      IDMap[instanceBuffer]
-	services       map[string]*service                  // keyed by name; only services with instances
-	refused        []*instanceBuffer                    // instances with refused connections, queued for EmitEarly
-	early          []InstanceEvidence                   // evidence that EmitEarly emitted in this tick
-	proberHealth   map[uint32]*eligibility.ProberHealth // by numeric prober ID
-	identities     outcome.IdentityTracker
-	probeInterval  int // seconds
-	tick           int64
-	firstTick      int64
-	scanID         uint64         // identifies the current scan of a client's report, to detect repeated instances
-	lastTickSize   int            // number of instances with evidence in the previous tick
-	scratch        []cappedCounts // reused by AddOutcomes and AddMerged
-	labelOverflows uint64
-	acceptedRows   uint64
-	discarded      map[outcome.DiscardReason]uint64
-	receivedBytes  map[string]uint64 // by type of report
+	mu            sync.Mutex
+	instances     IDMap[instanceBuffer]
+	services      map[string]*service                  // keyed by name; only services with instances
+	refused       []*instanceBuffer                    // instances with refused connections, queued for EmitEarly
+	early         []InstanceEvidence                   // evidence that EmitEarly emitted in this tick
+	proberHealth  map[uint32]*eligibility.ProberHealth // by numeric prober ID
+	identities    outcome.IdentityTracker
+	probeInterval int // seconds
+	tick          int64
+	firstTick     int64
+	scanID        uint64         // identifies the current scan of a client's report, to detect repeated instances
+	lastTickSize  int            // number of instances with evidence in the previous tick
+	scratch       []cappedCounts // reused by AddOutcomes and AddMerged
+	counters      Counters
+}
+
+// Counters holds the totals since a Collector was created.
+type Counters struct {
+	AcceptedRows   uint64                           // rows of outcomes from clients and relays
+	LabelOverflows uint64                           // times that a service had too many client zones or revisions to track
+	Discarded      map[outcome.DiscardReason]uint64 // health reports
+	ReceivedBytes  map[string]uint64                // by type of report
 }
 
 // instanceBuffer holds an instance's evidence until it is emitted in a [Tick].
@@ -116,7 +121,7 @@ type service struct {
 func New(lastTick int64, probeInterval int) *Collector {
 	return &Collector{
 		services: map[string]*service{}, proberHealth: map[uint32]*eligibility.ProberHealth{}, identities: outcome.IdentityTracker{}, probeInterval: probeInterval, tick: lastTick + 1, firstTick: lastTick + 1,
-		discarded: map[outcome.DiscardReason]uint64{}, receivedBytes: map[string]uint64{},
+		counters: Counters{Discarded: map[outcome.DiscardReason]uint64{}, ReceivedBytes: map[string]uint64{}},
 	}
 }
 
@@ -191,39 +196,27 @@ const (
 	TooOld           outcome.DiscardReason = "too-old"           // the probe result is stale
 )
 
-// Discarded returns the number of discarded health reports by reason.
-func (c *Collector) Discarded() map[outcome.DiscardReason]uint64 {
+// Counters returns a copy of the current totals.
+func (c *Collector) Counters() Counters {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return maps.Clone(c.discarded)
-}
-
-// AcceptedRows returns the number of rows of outcomes that were accepted from clients and relays.
-func (c *Collector) AcceptedRows() uint64 {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	return c.acceptedRows
+	out := c.counters
+	out.Discarded, out.ReceivedBytes = maps.Clone(out.Discarded), maps.Clone(out.ReceivedBytes)
+	return out
 }
 
 // CountDiscarded counts n health reports that were rejected before they reached the Collector.
 func (c *Collector) CountDiscarded(reason outcome.DiscardReason, n int) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.discarded[reason] += uint64(max(n, 0))
-}
-
-// ReceivedBytes returns the total size of the health reports received, by type of report.
-func (c *Collector) ReceivedBytes() map[string]uint64 {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	return maps.Clone(c.receivedBytes)
+	c.counters.Discarded[reason] += uint64(max(n, 0))
 }
 
 // AddReceivedBytes adds to the total size of the health reports of one type.
 func (c *Collector) AddReceivedBytes(reportType string, bytes uint64) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.receivedBytes[reportType] += bytes
+	c.counters.ReceivedBytes[reportType] += bytes
 }
 
 // DisabledSignals returns the kinds of evidence that a service sent in the last windowTicks although

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"errors"
 	"fmt"
+	"slices"
 	"testing"
 
 	"github.com/google/go-cmp/cmp"
@@ -86,7 +87,7 @@ func TestIngest_DiscardsAndCountsInvalidEvidence(t *testing.T) {
 	in.AddSelfReport(2, 2, eligibility.SelfReport{Dependencies: []eligibility.Permille{2000}})
 	in.AddSelfReport(3, 3, eligibility.SelfReport{})
 	want := map[outcome.DiscardReason]uint64{outcome.UnknownInstance: 1, outcome.OutOfRange: 4, outcome.Repeated: 1, outcome.TooLarge: outcome.MaxBatchInstances + 1, NotAssigned: 1, outcome.Undeclared: 2, IdentityMismatch: 1}
-	if d := cmp.Diff(want, in.Discarded()); d != "" {
+	if d := cmp.Diff(want, in.Counters().Discarded); d != "" {
 		t.Errorf("discarded: %s", d)
 	}
 	if tick := in.EndTick(); len(tick.Instances) != 0 {
@@ -182,58 +183,83 @@ func TestSeal_SkipsRemovedInstance(t *testing.T) {
 	}
 }
 
-func sampleSegment() *Segment {
+func sampleTicks() (ticks []Tick) {
 	in := newIngest(3)
-	s := &Segment{Incarnation: "i", Instances: []InstanceRef{{1, "i1", "s"}, {2, "i2", "s"}, {3, "i3", "s"}}}
 	r := NewClientStream("r")
 	for i := range 30 {
 		in.AddOutcomes(r, Batch{Sequence: uint64(i + 1), Instances: []outcome.InstanceCounts{{Instance: 1, OK: 9, Failed: uint32(i % 2), Refused: uint32(i % 2)}, {Instance: 2, OK: 3}}})
 		in.AddProbes(1, []ProbeResult{{Instance: uint32(i%3 + 1), Result: eligibility.ProbeResult(i % 4)}})
 		in.AddSelfReport(3, 3, eligibility.SelfReport{Ready: i%5 > 0, Dependencies: []eligibility.Permille{eligibility.Permille(i)}})
-		s.Ticks = append(s.Ticks, in.EndTick())
+		ticks = append(ticks, in.EndTick())
 	}
-	return s
+	return ticks
+}
+
+var sampleRefs = []InstanceRef{{1, "i1", "s"}, {2, "i2", "s"}, {3, "i3", "s"}}
+
+func fileOf(tb testing.TB, ticks []Tick) []byte {
+	var encoded []encodedTick
+	for _, t := range ticks {
+		encoded = append(encoded, encodedTick{t.Number, appendTick(nil, t)})
+	}
+	content, err := encodeSegment("i", sampleRefs, encoded)
+	if err != nil {
+		tb.Fatal(err)
+	}
+	return content
+}
+
+func ticksIn(content []byte) ([]Tick, error) {
+	s, err := openSegment(bytes.NewReader(content))
+	if err != nil {
+		return nil, err
+	}
+	ticks := slices.Collect(s.ticks())
+	return ticks, s.err
+}
+
+// checkRoundTrip checks that an archive file preserves the ticks.
+func checkRoundTrip(t *testing.T, ticks []Tick) {
+	t.Helper()
+	back, err := ticksIn(fileOf(t, ticks))
+	if d := cmp.Diff(ticks, back); d != "" || err != nil {
+		t.Errorf("%v\n%s", err, d)
+	}
 }
 
 func TestSegment_RoundTripsAndDetectsCorruption(t *testing.T) {
-	s := sampleSegment()
-	var b bytes.Buffer
-	if err := s.Encode(&b); err != nil {
-		t.Fatal(err)
-	}
-	back, err := Decode(bytes.NewReader(b.Bytes()))
+	ticks := sampleTicks()
+	checkRoundTrip(t, ticks)
+	content := fileOf(t, ticks)
+	s, err := openSegment(bytes.NewReader(content))
 	if err != nil {
 		t.Fatal(err)
 	}
-	if d := cmp.Diff(s, back); d != "" {
-		t.Error(d)
+	if refs := slices.Collect(s.instances()); s.Incarnation != "i" || !slices.Equal(refs, sampleRefs) {
+		t.Errorf("incarnation %q, instances %v", s.Incarnation, refs)
 	}
-	for at := range b.Len() {
-		if _, err := Decode(bytes.NewReader(b.Bytes()[:at])); !errors.Is(err, ErrInvalidFile) {
-			t.Fatalf("truncated at byte %d of %d: got %v, want ErrInvalidFile", at, b.Len(), err)
+	for at := range content {
+		if _, err := ticksIn(content[:at]); !errors.Is(err, ErrInvalidFile) {
+			t.Fatalf("truncated at byte %d of %d: got %v, want ErrInvalidFile", at, len(content), err)
 		}
 	}
-	for at := range b.Len() {
-		bad := bytes.Clone(b.Bytes())
+	for at := range content {
+		bad := bytes.Clone(content)
 		bad[at] ^= 0x40
-		if back, err := Decode(bytes.NewReader(bad)); err == nil && !cmp.Equal(s.Ticks, back.Ticks) {
+		if back, err := ticksIn(bad); err == nil && !cmp.Equal(ticks, back) {
 			t.Fatalf("bit flip in byte %d was not detected", at)
 		}
 	}
 }
 
 func FuzzDecode(f *testing.F) {
-	var b bytes.Buffer
-	if err := sampleSegment().Encode(&b); err != nil {
-		f.Fatal(err)
-	}
-	f.Add(b.Bytes())
-	f.Fuzz(func(t *testing.T, text []byte) {
-		if s, err := Decode(bytes.NewReader(text)); err == nil {
-			var again bytes.Buffer
-			if err := s.Encode(&again); err != nil {
-				t.Fatal(err)
-			}
+	f.Add(fileOf(f, sampleTicks()))
+	f.Fuzz(func(t *testing.T, content []byte) {
+		if s, err := openSegment(bytes.NewReader(content)); err == nil {
+			_ = slices.Collect(s.instances())
+		}
+		if ticks, err := ticksIn(content); err == nil {
+			fileOf(t, ticks)
 		}
 	})
 }

@@ -35,10 +35,10 @@ func (c *Collector) AddMerged(r *RelayDeduplicator, b MergedBatch) (admitted boo
 	defer c.mu.Unlock()
 	switch {
 	case len(b.Instances) > outcome.MaxRelayBatchInstances || len(b.Subtotals) > outcome.MaxRelayBatchInstances || len(b.Labels) > outcome.MaxBatchLabels:
-		c.discarded[outcome.TooLarge] += uint64(len(b.Instances))
+		c.counters.Discarded[outcome.TooLarge] += uint64(len(b.Instances))
 		return false
 	case b.Sequence <= r.lastSequence:
-		c.discarded[outcome.Repeated] += uint64(len(b.Instances))
+		c.counters.Discarded[outcome.Repeated] += uint64(len(b.Instances))
 		return false
 	}
 	r.lastSequence, b.Reports = b.Sequence, min(b.Reports, maxMergedReports)
@@ -59,9 +59,9 @@ func (c *Collector) AddMerged(r *RelayDeduplicator, b MergedBatch) (admitted boo
 		case o == nil:
 			c.discardReport(&outcome.InstanceCounts{Instance: b.Instances[i].Instance})
 		case !outcome.Plausible(x, b.Reports) || !b.Instances[i].Partition.SumsTo(x):
-			c.discarded[outcome.OutOfRange]++
+			c.counters.Discarded[outcome.OutOfRange]++
 		default:
-			c.acceptedRows++
+			c.counters.AcceptedRows++
 			o.stats.Add(&b.Instances[i].Stats)
 			if o.samples.AddMerged(b.Instances[i].Samples, b.Reports); len(o.samples) > 0 {
 				c.markDirty(o)
@@ -89,7 +89,7 @@ func (c *Collector) parseLabels(texts []string) []outcome.Label {
 	for i, text := range texts {
 		ok := false
 		if out[i+1], ok = outcome.ParseLabel(text); !ok {
-			c.discarded[outcome.Misnamed]++
+			c.counters.Discarded[outcome.Misnamed]++
 		}
 	}
 	return out
@@ -107,7 +107,7 @@ func (c *Collector) addSubtotal(g *outcome.ServiceSubtotal, reports uint32, labe
 	case s == nil: // the service has no instances
 		return
 	case g.Failed > g.Results, g.Results > outcome.MaxResultsPerClient*outcome.MaxBatchInstances*uint64(reports), g.Failing&^g.Reporters != 0, uint64(g.Reporters.Count()) > uint64(reports):
-		c.discarded[outcome.OutOfRange]++
+		c.counters.Discarded[outcome.OutOfRange]++
 		return
 	}
 	k := outcome.ByZone

@@ -153,21 +153,21 @@ func TestAddMerged_DiscardsInconsistentRows(t *testing.T) {
 	} {
 		in := newIngest(1)
 		in.AddMerged(&RelayDeduplicator{}, MergedBatch{Sequence: 1, Reports: 2, Instances: []MergedOutcomes{{Instance: 1, Outcomes: x}}})
-		if rows := in.EndTick().Instances; len(rows) > 0 || in.Discarded()[outcome.OutOfRange] != 1 {
-			t.Errorf("%s: %+v is sealed, discarded %v", name, rows, in.Discarded())
+		if rows := in.EndTick().Instances; len(rows) > 0 || in.Counters().Discarded[outcome.OutOfRange] != 1 {
+			t.Errorf("%s: %+v is sealed, discarded %v", name, rows, in.Counters().Discarded)
 		}
 	}
 	lying := newIngest(1)
 	lying.AddMerged(&RelayDeduplicator{}, MergedBatch{Sequence: 1, Reports: 1<<32 - 1, Instances: []MergedOutcomes{{Instance: 1, Outcomes: outcome.Outcomes{OK: 1<<32 - 1, Failed: 7, Reporters: one}}}})
-	if rows := lying.EndTick().Instances; len(rows) > 0 || lying.Discarded()[outcome.OutOfRange] != 1 {
-		t.Errorf("impossible report count: sealed %+v, discarded %v", rows, lying.Discarded())
+	if rows := lying.EndTick().Instances; len(rows) > 0 || lying.Counters().Discarded[outcome.OutOfRange] != 1 {
+		t.Errorf("impossible report count: sealed %+v, discarded %v", rows, lying.Counters().Discarded)
 	}
 	in, r := newIngest(1), &RelayDeduplicator{}
 	good := []MergedOutcomes{{Instance: 1, Outcomes: outcome.Outcomes{Failed: 1, Reporters: one, Failing: one}}, {Instance: 9, Outcomes: outcome.Outcomes{OK: 1, Reporters: one}}}
 	in.AddMerged(r, MergedBatch{Sequence: 7, Reports: 1, Instances: good})
 	in.AddMerged(r, MergedBatch{Sequence: 7, Reports: 1, Instances: good})
 	in.AddMerged(r, MergedBatch{Sequence: 8, Reports: 1, Instances: make([]MergedOutcomes, outcome.MaxRelayBatchInstances+1)})
-	if d := in.Discarded(); d[outcome.UnknownInstance] != 1 || d[outcome.Repeated] != 2 || d[outcome.TooLarge] != outcome.MaxRelayBatchInstances+1 {
+	if d := in.Counters().Discarded; d[outcome.UnknownInstance] != 1 || d[outcome.Repeated] != 2 || d[outcome.TooLarge] != outcome.MaxRelayBatchInstances+1 {
 		t.Errorf("discarded: %v", d)
 	}
 	if e, ok := in.EndTick().row(1); !ok || e.Outcomes[0].Failed != 1 {

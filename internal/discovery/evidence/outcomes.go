@@ -32,7 +32,7 @@ func (c *Collector) AddOutcomes(r *ClientStream, b Batch) (admitted bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	r.SetCaller(b.Caller)
-	if !r.Admit(b.Sequence, len(b.Instances), c.tick, c.discarded) {
+	if !r.Admit(b.Sequence, len(b.Instances), c.tick, c.counters.Discarded) {
 		return false
 	}
 	shared := c.identities.RecordReport(&r.Stream, c.tick)
@@ -74,12 +74,12 @@ func (c *Collector) AddOutcomes(r *ClientStream, b Batch) (admitted bool) {
 		case x.buffer == nil:
 			c.discardReport(&b.Instances[i])
 		case !x.buffer.firstInScan(c.scanID + 1):
-			c.discarded[outcome.TooMany]++
+			c.counters.Discarded[outcome.TooMany]++
 		default:
 			if x.buffer.service != current {
 				current, total = x.buffer.service, r.batchTotals[x.buffer.service]
 			}
-			c.acceptedRows++
+			c.counters.AcceptedRows++
 			c.addInstanceOutcomes(r, shared, x, total, &b.Instances[i])
 		}
 	}
@@ -115,12 +115,12 @@ func (c *Collector) lookUpCounts(report *outcome.InstanceCounts) (buf *instanceB
 func (c *Collector) discardReport(report *outcome.InstanceCounts) {
 	switch o := c.instances.Get(report.Instance); {
 	case o == nil:
-		c.discarded[outcome.UnknownInstance]++
+		c.counters.Discarded[outcome.UnknownInstance]++
 	case !o.Profile.Outcomes:
-		c.discarded[outcome.Undeclared]++
+		c.counters.Discarded[outcome.Undeclared]++
 		o.service.lastDroppedTick.outcomes = c.tick
 	default:
-		c.discarded[outcome.OutOfRange]++
+		c.counters.Discarded[outcome.OutOfRange]++
 	}
 }
 

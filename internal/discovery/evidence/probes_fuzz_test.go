@@ -40,7 +40,7 @@ func FuzzProbes(f *testing.F) {
 			}
 		}
 		discarded := 0
-		for _, n := range in.Discarded() {
+		for _, n := range in.Counters().Discarded {
 			discarded += int(n)
 		}
 		if sealed+discarded != len(probes) {
@@ -56,7 +56,7 @@ func TestAddProbes_RejectsOversizedBatch(t *testing.T) {
 		probes[i].Instance = 1
 	}
 	in.AddProbes(1, probes)
-	if n := in.Discarded()[outcome.TooLarge]; n != outcome.MaxBatchInstances+1 {
+	if n := in.Counters().Discarded[outcome.TooLarge]; n != outcome.MaxBatchInstances+1 {
 		t.Errorf("%d discarded, want the whole batch", n)
 	}
 	for range successBatchTicks {

@@ -64,7 +64,7 @@ func TestAddProbes_DiscardsInvalidResults(t *testing.T) {
 	}
 	want := map[outcome.DiscardReason]uint64{TooOld: 1, outcome.OutOfRange: 2, outcome.UnknownInstance: 1, NotAssigned: 1, outcome.TooMany: 2 * maxProbesPerTick}
 	for reason, n := range want {
-		if got := in.Discarded()[reason]; got != n {
+		if got := in.Counters().Discarded[reason]; got != n {
 			t.Errorf("Discarded[%s] = %d, want %d", reason, got, n)
 		}
 	}

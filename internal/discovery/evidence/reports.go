@@ -17,6 +17,8 @@ type ProbeResult struct {
 	// Answered is set if the instance responded with a failing status. KnownDown is set if another signal
 	// shows that it fails. Either way, the failure casts no doubt on the prober.
 	Answered, KnownDown bool
+	Bytes               int    // approximate network usage
+	Detail              string // for display
 }
 
 func (r ProbeResult) targetOutcome() eligibility.TargetOutcome {
@@ -42,7 +44,7 @@ func (c *Collector) AddProbes(prober uint32, results []ProbeResult) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if len(results) > outcome.MaxBatchInstances {
-		c.discarded[outcome.TooLarge] += uint64(len(results))
+		c.counters.Discarded[outcome.TooLarge] += uint64(len(results))
 		return
 	}
 	w := c.proberHealth[prober]
@@ -54,17 +56,17 @@ func (c *Collector) AddProbes(prober uint32, results []ProbeResult) {
 		o := c.instances.Get(l.Instance)
 		switch {
 		case o == nil:
-			c.discarded[outcome.UnknownInstance]++
+			c.counters.Discarded[outcome.UnknownInstance]++
 		case !o.Profile.Probe:
-			c.discarded[outcome.Undeclared]++
+			c.counters.Discarded[outcome.Undeclared]++
 		case !slices.Contains(o.Probers, prober) && !slices.Contains(o.PreviousProbers, prober):
-			c.discarded[NotAssigned]++
+			c.counters.Discarded[NotAssigned]++
 		case l.Result > eligibility.Refused || l.Age < 0:
-			c.discarded[outcome.OutOfRange]++
+			c.counters.Discarded[outcome.OutOfRange]++
 		case l.Age > maxProbeAge:
-			c.discarded[TooOld]++
+			c.counters.Discarded[TooOld]++
 		case o.probeCount(prober) >= maxProbesPerTick:
-			c.discarded[outcome.TooMany]++
+			c.counters.Discarded[outcome.TooMany]++
 		default:
 			w.Observe(l.Instance, l.targetOutcome(), c.tick)
 			c.markDirty(o)
@@ -141,15 +143,15 @@ func (c *Collector) addSelfReport(reporterID, instanceID uint32, s *eligibility.
 	o := c.instances.Get(instanceID)
 	switch {
 	case o == nil:
-		c.discarded[outcome.UnknownInstance]++
+		c.counters.Discarded[outcome.UnknownInstance]++
 	case reporterID != instanceID:
-		c.discarded[IdentityMismatch]++
+		c.counters.Discarded[IdentityMismatch]++
 	case !o.Profile.Self:
-		c.discarded[outcome.Undeclared]++
+		c.counters.Discarded[outcome.Undeclared]++
 		o.service.lastDroppedTick.self = c.tick
 	case o.selfReport == s: // already recorded and not emitted yet
 	case len(s.Dependencies) > maxDependencies || slices.ContainsFunc(s.Dependencies, func(p eligibility.Permille) bool { return p > 1000 }):
-		c.discarded[outcome.OutOfRange]++
+		c.counters.Discarded[outcome.OutOfRange]++
 	default:
 		c.markDirty(o)
 		o.selfReport, o.selfChanged = s, o.lastSelfReportTick == 0 || !equalSelfReports(*s, o.lastSelfReport)

@@ -2,6 +2,7 @@ package evidence
 
 import (
 	"bytes"
+	"cmp"
 	"encoding/binary"
 	"encoding/json"
 	"errors"
@@ -15,14 +16,6 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
 	"github.com/fairlead-platform/fairlead/internal/schema/outcome"
 )
-
-// Segment is the content of one archive file of evidence. It is stored as a JSON header line followed
-// by the instances and the ticks, compressed and checksummed with zstd.
-type Segment struct {
-	Incarnation string
-	Instances   []InstanceRef
-	Ticks       []Tick
-}
 
 // InstanceRef names the instance behind a numeric ID in archived health evidence.
 type InstanceRef struct {
@@ -56,29 +49,14 @@ type encodedTick struct {
 
 func (t encodedTick) decode() Tick { return (&decoder{b: t.data}).readTick() }
 
-// Encode writes s to w as an archive file. s.Ticks must not be empty.
-func (s *Segment) Encode(w io.Writer) error {
-	ticks := make([]encodedTick, len(s.Ticks))
-	for i, t := range s.Ticks {
-		ticks[i] = encodedTick{t.Number, appendTick(nil, t)}
-	}
-	return writeSegment(w, s.Incarnation, s.Instances, ticks)
-}
-
-func writeSegment(w io.Writer, incarnation string, instances []InstanceRef, ticks []encodedTick) error {
-	if len(ticks) == 0 {
-		return errors.New("cannot encode an empty health data file")
-	}
-	h, err := json.Marshal(segmentHeader{fileFormat, incarnation, ticks[0].number, ticks[len(ticks)-1].number})
-	if err != nil {
-		return fmt.Errorf("cannot encode health data header: %w", err)
-	}
-	if _, err := w.Write(append(h, '\n')); err != nil {
-		return fmt.Errorf("cannot write health data: %w", err)
-	}
-	z, err := zstd.NewWriter(nil, zstd.WithEncoderCRC(true), zstd.WithEncoderConcurrency(1), zstd.WithEncoderLevel(zstd.SpeedFastest))
-	if err != nil {
-		return fmt.Errorf("cannot compress health data: %w", err)
+// encodeSegment returns an archive file of evidence: a JSON header line followed by the instances and
+// the ticks, compressed and checksummed with zstd. ticks must not be empty.
+func encodeSegment(incarnation string, instances []InstanceRef, ticks []encodedTick) ([]byte, error) {
+	var b bytes.Buffer
+	err := json.NewEncoder(&b).Encode(segmentHeader{fileFormat, incarnation, ticks[0].number, ticks[len(ticks)-1].number})
+	z, zstdErr := zstd.NewWriter(nil, zstd.WithEncoderCRC(true), zstd.WithEncoderConcurrency(1), zstd.WithEncoderLevel(zstd.SpeedFastest))
+	if err = cmp.Or(err, zstdErr); err != nil {
+		return nil, err
 	}
 	names := binary.AppendUvarint(nil, uint64(len(instances)))
 	for _, x := range instances {
@@ -88,28 +66,13 @@ func writeSegment(w io.Writer, incarnation string, instances []InstanceRef, tick
 	for _, t := range ticks {
 		size += len(t.data)
 	}
-	z.ResetContentSize(w, int64(size)) // lets a reader allocate once
+	z.ResetContentSize(&b, int64(size)) // lets a reader allocate once
 	_, err = z.Write(names)
 	for i := 0; i < len(ticks) && err == nil; i++ {
 		_, err = z.Write(ticks[i].data)
 	}
-	if err = errors.Join(err, z.Close()); err != nil {
-		return fmt.Errorf("cannot write health data: %w", err)
-	}
-	return nil
-}
-
-// Decode parses an archive file of evidence. For invalid content, the error wraps [ErrInvalidFile].
-func Decode(r io.Reader) (*Segment, error) {
-	f, err := openSegment(r)
-	if err != nil {
-		return nil, err
-	}
-	s := &Segment{Incarnation: f.Incarnation, Instances: slices.Collect(f.instances()), Ticks: slices.Collect(f.ticks())}
-	if f.err != nil {
-		return nil, f.err
-	}
-	return s, nil
+	err = errors.Join(err, z.Close())
+	return b.Bytes(), err
 }
 
 // segmentReader decodes an archive file, whose checksum is verified, one tick at a time.
@@ -215,10 +178,17 @@ func appendTick(b []byte, t Tick) []byte {
 				b = binary.LittleEndian.AppendUint64(b, uint64(s))
 			}
 			b = appendUvarints(b, o.Unanswered, o.PeerResults, o.PeerFailed)
-			b = appendClientFailures(b, o.TopFailingClients)
+			b = binary.AppendUvarint(b, uint64(len(o.TopFailingClients)))
+			for _, s := range o.TopFailingClients {
+				b = appendUvarints(appendText(b, s.Identity), s.Results, s.Failed, s.Compared, s.ExpectedMilliFailures)
+			}
 		}
 		b = appendLatency(b, r.Latency)
-		b = appendCallerFault(b, r.CallerFault)
+		b = append(b, boolByte(r.CallerFault != nil))
+		if c := r.CallerFault; c != nil {
+			b = append(b, boolByte(c.Revision))
+			b = appendUvarints(appendText(b, c.Caller), c.Results, c.Failed)
+		}
 		b = append(b, boolByte(r.Stats != nil))
 		if s := r.Stats; s != nil {
 			b = appendUvarints(b, uint64(s.Requests), uint64(s.Errors), s.BusyMicros, uint64(s.Overdue), uint64(s.ClientErrors), uint64(len(s.Latency)))
@@ -235,16 +205,6 @@ func appendUvarints[T uint32 | uint64](b []byte, numbers ...T) []byte {
 	return b
 }
 
-// appendClientFailures appends the binary encoding of each client identity's failure counts to b.
-func appendClientFailures(b []byte, failures outcome.FailuresByClient) []byte {
-	b = binary.AppendUvarint(b, uint64(len(failures)))
-	for _, s := range failures {
-		b = appendText(b, s.Identity)
-		b = appendUvarints(b, s.Results, s.Failed, s.Compared, s.ExpectedMilliFailures)
-	}
-	return b
-}
-
 func appendLatency(b []byte, records []outcome.Latency) []byte {
 	b = binary.AppendUvarint(b, uint64(len(records)))
 	for _, x := range records {
@@ -256,16 +216,6 @@ func appendLatency(b []byte, records []outcome.Latency) []byte {
 		b = appendUvarints(binary.AppendUvarint(b, uint64(len(x.Peers))), x.Peers...)
 	}
 	return b
-}
-
-// appendCallerFault appends the encoding of c, the failures blamed on callers, to b. c may be nil.
-func appendCallerFault(b []byte, c *eligibility.CallerFault) []byte {
-	if b = append(b, boolByte(c != nil)); c == nil {
-		return b
-	}
-	b = append(b, boolByte(c.Revision))
-	b = appendText(b, c.Caller)
-	return appendUvarints(b, c.Results, c.Failed)
 }
 
 func boolByte(on bool) byte {

@@ -1,7 +1,6 @@
 package evidence
 
 import (
-	"bytes"
 	"testing"
 
 	"github.com/google/go-cmp/cmp"
@@ -17,15 +16,11 @@ func TestSegment_DistinguishesErrorRatesThatAreCappedAlike(t *testing.T) {
 		in, _, _ := newIngestWithServices(1, "a")
 		row := outcome.InstanceCounts{Instance: 1, OK: 1000 - failed, Failed: failed, Timing: &timing}
 		in.AddOutcomes(NewClientStream("gateway/g"), Batch{Sequence: 1, Instances: []outcome.InstanceCounts{row}})
-		var b bytes.Buffer
-		if err := (&Segment{Ticks: []Tick{in.EndTick()}}).Encode(&b); err != nil {
-			t.Fatal(err)
-		}
-		s, err := Decode(&b)
+		ticks, err := ticksIn(fileOf(t, []Tick{in.EndTick()}))
 		if err != nil {
 			t.Fatal(err)
 		}
-		got := s.Ticks[0].Instances[0]
+		got := ticks[0].Instances[0]
 		if d := cmp.Diff(&outcome.Stats{Requests: 1000, Errors: failed, Timing: timing}, got.Stats); d != "" {
 			t.Error(d)
 		}

@@ -44,7 +44,8 @@ type ArchivedDocument struct {
 	Body        json.RawMessage `json:"body"`
 }
 
-// archiveHeader is the first line of a history file in the bucket.
+// archiveHeader is the first line of a history file in the bucket. The documents follow as compressed
+// lines of JSON.
 type archiveHeader struct {
 	Format      string    `json:"format"`
 	Service     string    `json:"service"`
@@ -69,10 +70,13 @@ func (a Archive) Write(ctx context.Context, service string, docs []ArchivedDocum
 			return fmt.Errorf("cannot encode history: %w", err)
 		}
 	}
-	body, err := encodeFile(h, lines.Bytes())
-	if err != nil {
-		return err
+	head, err := json.Marshal(h)
+	z, zstdErr := zstd.NewWriter(nil, zstd.WithEncoderCRC(true), zstd.WithEncoderConcurrency(1))
+	if err = cmp.Or(err, zstdErr); err != nil {
+		return fmt.Errorf("cannot encode history: %w", err)
 	}
+	defer z.Close()
+	body := z.EncodeAll(lines.Bytes(), append(head, '\n'))
 	sum := sha256.Sum256(lines.Bytes())
 	fileName := fmt.Sprintf("%s%s/%012d-%012d-%s", ArchivePrefix, service, h.From.Unix(), h.To.Unix(), hex.EncodeToString(sum[:8]))
 	_, err = a.bucket.Put(ctx, bucket.WithRetention(fileName, h.RetainUntil), bytes.NewReader(body), true)
@@ -80,19 +84,6 @@ func (a Archive) Write(ctx context.Context, service string, docs []ArchivedDocum
 		return fmt.Errorf("cannot archive history: %w", err)
 	}
 	return nil
-}
-
-// encodeFile builds an archive file: the header as one line of JSON, then jsonLines compressed.
-func encodeFile(header archiveHeader, jsonLines []byte) ([]byte, error) {
-	head, err := json.Marshal(header)
-	if err != nil {
-		return nil, fmt.Errorf("cannot encode history: %w", err)
-	}
-	z, err := zstd.NewWriter(nil, zstd.WithEncoderCRC(true), zstd.WithEncoderConcurrency(1))
-	if err != nil {
-		return nil, fmt.Errorf("cannot compress history: %w", err)
-	}
-	return z.EncodeAll(jsonLines, append(head, '\n')), z.Close()
 }
 
 // Read calls visit with the documents in each of a service's archive files, newest file first, until

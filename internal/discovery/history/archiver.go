@@ -132,7 +132,10 @@ func (a *Archiver) cleanUpOrphans(ctx context.Context, previousOrphans map[strin
 		if owner, err := ownership.Owner(ctx, a.Store, name); err != nil || owner == ownership.Orchestrator || owner == ownership.Static {
 			continue
 		}
-		err := a.archiveAll(ctx, name)
+		policies, err := a.policyChanges(ctx)
+		if err == nil {
+			err = a.archive(ctx, name, append(a.Writer.recordRefs(name), policies[name]...))
+		}
 		if err == nil {
 			err = a.deleteSettings(ctx, name, deletes)
 		}
@@ -174,12 +177,7 @@ func (a *Archiver) archiveExcess(ctx context.Context) error {
 	now := a.Tick()
 	var errs []error
 	for _, name := range a.Writer.servicesWithRecords() {
-		for batch := range slices.Chunk(a.Writer.archivable(name, now, a.Registered), maxWritesPerCommit) {
-			if err := a.archive(ctx, name, batch); err != nil {
-				errs = append(errs, err)
-				break
-			}
-		}
+		errs = append(errs, a.archive(ctx, name, a.Writer.archivable(name, now, a.Registered)))
 	}
 	policies, err := a.policyChanges(ctx)
 	errs = append(errs, err)
@@ -207,6 +205,16 @@ func (a *Archiver) policyChanges(ctx context.Context) (map[string][]recordRef, e
 
 // archive copies a service's records to the bucket and then deletes them from the store.
 func (a *Archiver) archive(ctx context.Context, service string, refs []recordRef) error {
+	for batch := range slices.Chunk(refs, maxWritesPerCommit) {
+		if err := a.moveBatch(ctx, service, batch); err != nil {
+			return err
+		}
+		a.Writer.removeFromIndex(service, batch)
+	}
+	return nil
+}
+
+func (a *Archiver) moveBatch(ctx context.Context, service string, refs []recordRef) error {
 	docs := make([]ArchivedDocument, 0, len(refs))
 	writes := make([]store.Write, 0, len(refs))
 	for _, e := range refs {
@@ -227,7 +235,6 @@ func (a *Archiver) archive(ctx context.Context, service string, refs []recordRef
 		writes = append(writes, store.Write{Key: d.Key, Expect: d.Version, Delete: true})
 	}
 	if len(docs) == 0 {
-		a.Writer.removeFromIndex(service, refs)
 		return nil
 	}
 	if err := a.Writer.commit(ctx, nil); err != nil { // verifies leadership
@@ -238,23 +245,6 @@ func (a *Archiver) archive(ctx context.Context, service string, refs []recordRef
 	}
 	if err := a.Writer.commit(ctx, writes); err != nil {
 		return fmt.Errorf("cannot delete archived records from the store: %w", err)
-	}
-	a.Writer.removeFromIndex(service, refs)
-	return nil
-}
-
-// archiveAll archives every record of a deleted service.
-func (a *Archiver) archiveAll(ctx context.Context, service string) error {
-	all := a.Writer.recordRefs(service)
-	policies, err := a.policyChanges(ctx)
-	if err != nil {
-		return err
-	}
-	all = append(all, policies[service]...)
-	for batch := range slices.Chunk(all, maxWritesPerCommit) {
-		if err := a.archive(ctx, service, batch); err != nil {
-			return err
-		}
 	}
 	return nil
 }

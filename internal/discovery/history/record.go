@@ -12,7 +12,6 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/discovery/evaluate"
 	"github.com/fairlead-platform/fairlead/internal/discovery/registry"
 	"github.com/fairlead-platform/fairlead/internal/store"
-	"github.com/fairlead-platform/fairlead/internal/store/records"
 )
 
 // Record is a stored change of an instance's health verdict. It includes an explanation for operators
@@ -71,10 +70,6 @@ func (r Record) Cause() string {
 // because an instance's verdict changes at most once per second.
 func (r Record) Key() store.Key {
 	return store.Key{Kind: KindTransition.Name, Name: fmt.Sprintf("%s.%012d.%d", r.Service, r.Tick, r.Registration.NumericID)}
-}
-
-func (r Record) toStoreWrite() store.Write {
-	return records.Replacement(KindTransition, r.Key().Name, r)
 }
 
 // PolicyChange is the audit record of a change to a service's health contract or policy. With Kind

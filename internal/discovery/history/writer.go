@@ -53,21 +53,21 @@ type Writer struct {
 	log      *slog.Logger
 
 	mu                sync.Mutex
-	pendingRecords    []*pendingRecord                 // verdict changes waiting to be stored
-	pendingInstances  map[string]instanceWrite         // instances waiting to be stored, by ID
-	instancesInFlight map[string]instanceWrite         // being committed, by instance ID
-	pendingDocs       []store.Write                    // other documents waiting to be stored
-	docsInFlight      int                              // how many of pendingDocs are being committed
-	needsCommit       bool                             // instances or documents were added since a commit was last requested
-	instances         map[string]uint64                // hash of the latest stored or staged value, by instance ID
-	recordsInFlight   int                              // how many of pendingRecords are being committed
-	written           chan struct{}                    // closed when nothing is pending
-	wake              chan struct{}                    // capacity 1
-	storedRecords     map[string][]recordRef           // by service, oldest first
-	lastChanges       map[string]map[string]lastChange // by service, then by instance ID
-	queuedCount       uint64                           // number of the latest record
-	dropped           uint64                           // records lost because the queue was full
-	lateCount         uint64                           // records that took effect before they were stored
+	pendingRecords    []*pendingRecord         // verdict changes waiting to be stored
+	pendingInstances  map[string]instanceWrite // instances waiting to be stored, by ID
+	instancesInFlight map[string]instanceWrite // being committed, by instance ID
+	pendingDocs       []store.Write            // other documents waiting to be stored
+	docsInFlight      int                      // how many of pendingDocs are being committed
+	needsCommit       bool                     // instances or documents were added since a commit was last requested
+	instances         map[string]uint64        // hash of the latest stored or staged value, by instance ID
+	recordsInFlight   int                      // how many of pendingRecords are being committed
+	written           chan struct{}            // closed when nothing is pending
+	wake              chan struct{}            // capacity 1
+	storedRecords     map[string][]recordRef   // by service, oldest first
+	lastChanges       map[instanceKey]lastChange
+	queuedCount       uint64 // number of the latest record
+	dropped           uint64 // records lost because the queue was full
+	lateCount         uint64 // records that took effect before they were stored
 }
 
 // pendingRecord is a verdict change that is waiting to be stored.
@@ -76,6 +76,8 @@ type pendingRecord struct {
 	number        uint64 // position among all queued records
 	writtenAsLate bool   // the last write marked the change as stored only after it took effect
 }
+
+type instanceKey struct{ service, id string }
 
 // lastChange identifies an instance's latest stored verdict change.
 type lastChange struct {
@@ -96,7 +98,7 @@ func NewWriter(st store.Store, commit func(context.Context, []store.Write) error
 	names := ownership.NewTracker(st, commit)
 	r := &Writer{
 		names: names, commit: names.Commit, log: log, wake: make(chan struct{}, 1), written: make(chan struct{}),
-		storedRecords: map[string][]recordRef{}, lastChanges: map[string]map[string]lastChange{}, pendingInstances: map[string]instanceWrite{},
+		storedRecords: map[string][]recordRef{}, lastChanges: map[instanceKey]lastChange{}, pendingInstances: map[string]instanceWrite{},
 		instances: map[string]uint64{},
 	}
 	disk, ok := st.(interface{ DiskFull() bool })
@@ -111,11 +113,8 @@ func (wr *Writer) addToIndex(x Record) {
 	if i, found := slices.BinarySearchFunc(list, e, func(a, b recordRef) int { return strings.Compare(a.key.Name, b.key.Name) }); !found {
 		wr.storedRecords[x.Service] = slices.Insert(list, i, e)
 	}
-	if wr.lastChanges[x.Service] == nil {
-		wr.lastChanges[x.Service] = map[string]lastChange{}
-	}
-	if old := wr.lastChanges[x.Service][x.Instance]; old.tick <= x.Tick {
-		wr.lastChanges[x.Service][x.Instance] = lastChange{x.Tick, x.At, e.key.Name}
+	if key := (instanceKey{x.Service, x.Instance}); wr.lastChanges[key].tick <= x.Tick {
+		wr.lastChanges[key] = lastChange{x.Tick, x.At, e.key.Name}
 	}
 }
 
@@ -123,12 +122,12 @@ func (wr *Writer) addToIndex(x Record) {
 func (wr *Writer) ChangedAt(service, instance string) time.Time {
 	wr.mu.Lock()
 	defer wr.mu.Unlock()
-	return wr.lastChanges[service][instance].at
+	return wr.lastChanges[instanceKey{service, instance}].at
 }
 
 // QueueAndWait calls Queue and waits up to maxCommitWait for the writes to be stored.
 func (wr *Writer) QueueAndWait(ctx context.Context, records []Record) {
-	written, last := wr.queue(records)
+	written, last := wr.Queue(records)
 	if written == nil {
 		return
 	}
@@ -141,14 +140,8 @@ func (wr *Writer) QueueAndWait(ctx context.Context, records []Record) {
 }
 
 // Queue starts storing the records and all staged writes. It returns a channel that is closed once
-// they are stored, or nil and false if there is nothing new to store.
-func (wr *Writer) Queue(records []Record) (written <-chan struct{}, queued bool) {
-	written, _ = wr.queue(records)
-	return written, written != nil
-}
-
-// queue implements Queue, and also returns the number of the latest record.
-func (wr *Writer) queue(records []Record) (written <-chan struct{}, last uint64) {
+// they are stored, or nil if there is nothing new to store, and the number of the latest record.
+func (wr *Writer) Queue(records []Record) (written <-chan struct{}, last uint64) {
 	wr.mu.Lock()
 	defer wr.mu.Unlock()
 	if len(records) == 0 && !wr.needsCommit {
@@ -229,9 +222,9 @@ func (wr *Writer) commitNextBatch(ctx context.Context) (morePending bool) {
 
 // nextBatch encodes the next writes. It does so without the lock, for which the engine would wait.
 func (wr *Writer) nextBatch() (writes []store.Write) {
-	records, docs, instances := wr.startBatch()
-	for i := range records {
-		writes = append(writes, records[i].toStoreWrite())
+	changes, docs, instances := wr.startBatch()
+	for _, r := range changes {
+		writes = append(writes, records.Replacement(KindTransition, r.Key().Name, r))
 	}
 	writes = append(writes, docs...)
 	for id, w := range instances {
@@ -405,16 +398,13 @@ func (wr *Writer) removeFromIndex(service string, deleted []recordRef) {
 	gone := map[string]bool{} // by record name
 	for _, e := range deleted {
 		gone[e.key.Name] = true
-	}
-	wr.storedRecords[service] = slices.DeleteFunc(wr.storedRecords[service], func(e recordRef) bool { return gone[e.key.Name] })
-	for _, e := range deleted {
-		if wr.lastChanges[service][e.instance].recordName == e.key.Name {
-			delete(wr.lastChanges[service], e.instance)
+		if key := (instanceKey{service, e.instance}); wr.lastChanges[key].recordName == e.key.Name {
+			delete(wr.lastChanges, key)
 		}
 	}
+	wr.storedRecords[service] = slices.DeleteFunc(wr.storedRecords[service], func(e recordRef) bool { return gone[e.key.Name] })
 	if len(wr.storedRecords[service]) == 0 {
 		delete(wr.storedRecords, service)
-		delete(wr.lastChanges, service)
 	}
 }
 

@@ -31,10 +31,10 @@ const (
 
 // Deployments is the controller state needed to track the instances that Fairlead deploys.
 type Deployments interface {
-	HasService(service string) bool
-	StoppingSlots(service string) (slots []string)
-	CurrentSlots(service string) (slots []string)
-	IsHostExcluded(host string) bool // whether the host is revoked or retired
+	HasService(service string) bool        // whether any record of the service exists
+	StoppingSlots(service string) []string // those that are recorded as about to stop
+	CurrentSlots(service string) []string  // the service's other slots
+	IsHostExcluded(host string) bool       // whether the host is revoked or retired
 }
 
 // Config connects an Inventory to the rest of discovery. All fields are required.
@@ -63,6 +63,7 @@ type Inventory struct {
 	cfg                 Config
 	reg                 *registry.Registry
 	sinks               []*sourceSink // one per source
+	orchestrators       []*sourceSink // those of sinks whose sources are orchestrators
 	instances           instanceStates
 	readiness           readinessFeed
 	plannedStops        map[string]plannedStop // by instance ID
@@ -104,10 +105,11 @@ func New(cfg Config, numericIDs map[string]uint32) *Inventory {
 		inv.instances.ensure(id).numericID = numericID
 	}
 	for _, s := range cfg.Sources {
-		inv.sinks = append(inv.sinks, &sourceSink{
-			inv: inv, name: s.Name(), traits: s.Traits(),
-			scopes: map[string]*scope{}, started: make(chan struct{}),
-		})
+		sink := &sourceSink{inv: inv, name: s.Name(), traits: s.Traits(), scopes: map[string]*scope{}, started: make(chan struct{})}
+		inv.sinks = append(inv.sinks, sink)
+		if sink.traits.Orchestrated() {
+			inv.orchestrators = append(inv.orchestrators, sink)
+		}
 	}
 	return inv
 }
@@ -234,10 +236,7 @@ func (inv *Inventory) endPlannedStops(nowTick int64) {
 // ApplyOrchestratorListings applies orchestrators' changed lists without waiting for the next tick,
 // because an orchestrator does not wait for clients before it stops an instance.
 func (inv *Inventory) ApplyOrchestratorListings() {
-	for _, s := range inv.sinks {
-		if !s.traits.Orchestrated() {
-			continue
-		}
+	for _, s := range inv.orchestrators {
 		for _, sc := range s.scopes {
 			if !sc.isSynced() && !sc.listing.Partial {
 				inv.applyListing(sc, inv.cfg.Eval.Now()+1)
@@ -252,10 +251,7 @@ func (inv *Inventory) ApplyOrchestratorListings() {
 func (inv *Inventory) DistrustClosedPorts() (unconfirmed map[string]bool) {
 	unconfirmed = map[string]bool{}
 	var closed []registry.Instance
-	for _, s := range inv.sinks {
-		if !s.traits.Orchestrated() {
-			continue
-		}
+	for _, s := range inv.orchestrators {
 		for name := range inv.reg.Scopes(s.name) {
 			if sc := s.scopes[name]; sc != nil && sc.listing.ReadinessCurrent {
 				continue
@@ -264,7 +260,8 @@ func (inv *Inventory) DistrustClosedPorts() (unconfirmed map[string]bool) {
 				if !x.Ephemeral || x.Gone {
 					continue
 				}
-				if unconfirmed[x.Service] = true; !x.Distrusted && inv.cfg.Eval.PortClosed(x.NumericID) {
+				unconfirmed[x.Service] = true
+				if state := inv.cfg.Eval.State(x.NumericID); state != nil && !x.Distrusted && state.PortClosed(inv.cfg.Eval.Now()) {
 					closed = append(closed, x)
 				}
 			}
@@ -362,13 +359,6 @@ func (inv *Inventory) NewlyExited() (out []registry.Instance) {
 	return out
 }
 
-// listChanged records that a scope's instance list differs from the last one.
-func (inv *Inventory) listChanged(sc *scope) {
-	if sc.changed = true; !sc.unchecked {
-		sc.unchecked, inv.unchecked = true, append(inv.unchecked, sc)
-	}
-}
-
 // PlanStop marks an instance as terminating before it is stopped. After PlannedStopTicks, the state
 // reported by its source applies again. It returns false if the instance is unknown, has exited or is
 // already terminating.
@@ -441,19 +431,14 @@ func (inv *Inventory) OutcomesOnly(service string) bool {
 
 // Orchestrated reports whether a service's instances come from an orchestrator.
 func (inv *Inventory) Orchestrated(service string) bool {
-	return slices.ContainsFunc(inv.sinks, func(s *sourceSink) bool {
-		return s.traits.Orchestrated() && inv.reg.AnyFromSource(service, s.name)
-	})
+	return slices.ContainsFunc(inv.orchestrators, func(s *sourceSink) bool { return inv.reg.AnyFromSource(service, s.name) })
 }
 
 // EmptyServices returns the services that some orchestrator lists without instances. A value is true if
 // all of those have scaled the service to zero on purpose.
 func (inv *Inventory) EmptyServices() (scaledToZero map[string]bool) {
 	scaledToZero = map[string]bool{}
-	for _, s := range inv.sinks {
-		if !s.traits.Orchestrated() {
-			continue
-		}
+	for _, s := range inv.orchestrators {
 		for name, sc := range s.scopes {
 			if _, service, ok := strings.Cut(name, "/"); ok && len(sc.instances()) == 0 {
 				others, seen := scaledToZero[service]

@@ -80,7 +80,10 @@ func (s *sourceSink) SetListings(listings ...source.Listing) {
 			sc.summary = nil
 		}
 		if !sameSlice(sc.listing.Instances, l.Instances) {
-			s.inv.listChanged(sc)
+			sc.changed = true
+			if !sc.unchecked {
+				sc.unchecked, s.inv.unchecked = true, append(s.inv.unchecked, sc)
+			}
 		}
 		sc.listing, sc.pendingUpdates, sc.failingSince = l, nil, time.Time{}
 	}
@@ -131,7 +134,10 @@ func (s *sourceSink) Forget(scope string) {
 func (s *sourceSink) PortEvidence(id string) (reached, refused bool) {
 	defer s.lock().Unlock()
 	numericID, _ := s.inv.reg.NumericID(id)
-	return s.inv.cfg.Eval.RecentConnections(numericID)
+	if state := s.inv.cfg.Eval.State(numericID); state != nil {
+		return state.RecentConnections(s.inv.cfg.Eval.Now())
+	}
+	return false, false
 }
 
 // Create adds an instance to the registry and waits until it is stored.

@@ -16,12 +16,12 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 	"github.com/fairlead-platform/fairlead/internal/base/retry"
-	"github.com/fairlead-platform/fairlead/internal/discovery/assemble"
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
 	"github.com/fairlead-platform/fairlead/internal/discovery/evaluate"
 	"github.com/fairlead-platform/fairlead/internal/discovery/evidence"
 	"github.com/fairlead-platform/fairlead/internal/discovery/history"
 	"github.com/fairlead-platform/fairlead/internal/discovery/registry"
+	"github.com/fairlead-platform/fairlead/internal/schema/policy"
 	"github.com/fairlead-platform/fairlead/internal/store"
 	"github.com/fairlead-platform/fairlead/view"
 )
@@ -52,7 +52,7 @@ func Checkpoints(instances []registry.Instance, latest map[string]history.Record
 
 // Leader is the part of a leader's state that a rebuild works with. All fields are required.
 type Leader struct {
-	Done     <-chan struct{} // closed when leadership ends
+	Term     context.Context // ends with leadership
 	Store    store.Store
 	Commit   func(context.Context, []store.Write) error // fails unless this replica leads
 	Records  *history.Writer
@@ -75,14 +75,11 @@ var errLeadershipLost = errcode.New(errcode.Unavailable, "retry in a few seconds
 // whileLeading returns a context that also ends with leadership.
 func (l *Leader) whileLeading(ctx context.Context) (context.Context, func()) {
 	ctx, cancel := context.WithCancelCause(ctx)
-	go func() {
-		select {
-		case <-l.Done:
-			cancel(errLeadershipLost)
-		case <-ctx.Done():
-		}
-	}()
-	return ctx, func() { cancel(nil) }
+	stop := context.AfterFunc(l.Term, func() { cancel(errLeadershipLost) })
+	return ctx, func() {
+		stop()
+		cancel(nil)
+	}
 }
 
 func (l *Leader) now() int64 {
@@ -94,9 +91,11 @@ func (l *Leader) now() int64 {
 // waitStored reports whether the verdict changes up to the given tick were stored in time.
 func (l *Leader) waitStored(ctx context.Context, tick int64) bool {
 	// A tick's changes are queued before the next tick starts.
-	if !waitUntil(ctx, func() bool { return l.now() > tick }) {
-		return false
-	}
+	return waitUntil(ctx, func() bool { return l.now() > tick }) && l.waitQueued(ctx)
+}
+
+// waitQueued reports whether the verdict changes that are queued now were stored in time.
+func (l *Leader) waitQueued(ctx context.Context) bool {
 	select {
 	case <-l.Records.Stored():
 		return true
@@ -159,7 +158,7 @@ func (l *Leader) snapshot(service string) snapshot {
 func (s snapshot) newEvaluator(after int64) *evaluate.Evaluator {
 	e := evaluate.New(view.Version{}, view.Epoch{}, after)
 	for name, c := range s.contracts {
-		e.SetService(name, c.Contract, assemble.GuardPolicy{})
+		e.SetService(name, c.Contract, policy.FractionGuard{})
 	}
 	return e
 }

@@ -12,13 +12,13 @@ import (
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/bucket/dir"
-	"github.com/fairlead-platform/fairlead/internal/discovery/assemble"
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
 	"github.com/fairlead-platform/fairlead/internal/discovery/evaluate"
 	"github.com/fairlead-platform/fairlead/internal/discovery/evidence"
 	"github.com/fairlead-platform/fairlead/internal/discovery/history"
 	"github.com/fairlead-platform/fairlead/internal/discovery/registry"
 	"github.com/fairlead-platform/fairlead/internal/schema/outcome"
+	"github.com/fairlead-platform/fairlead/internal/schema/policy"
 	"github.com/fairlead-platform/fairlead/internal/store"
 	"github.com/fairlead-platform/fairlead/internal/store/memory"
 	"github.com/fairlead-platform/fairlead/view"
@@ -38,11 +38,11 @@ func newLeader(tb testing.TB, instances int, after, last int64, evidenceAt func(
 	tb.Cleanup(func() { st.Close() })
 	commit := func(context.Context, []store.Write) error { return nil }
 	l := &Leader{
-		Store: st, Commit: commit, Records: history.NewWriter(st, commit, slog.Default()), Evidence: evidence.NewArchive(b, "i"),
+		Term: tb.Context(), Store: st, Commit: commit, Records: history.NewWriter(st, commit, slog.Default()), Evidence: evidence.NewArchive(b, "i"),
 		Publish: func() {}, Recomputing: new(sync.Mutex), Lock: new(sync.Mutex), Eval: evaluate.New(view.Version{}, view.Epoch{}, last),
 	}
 	for i := range min(instances, 450) {
-		l.Eval.SetService(fmt.Sprint("s", i), eligibility.DefaultContract(), assemble.GuardPolicy{})
+		l.Eval.SetService(fmt.Sprint("s", i), eligibility.DefaultContract(), policy.FractionGuard{})
 	}
 	var writes []store.Write
 	put := func(key store.Key, value any) {
@@ -65,7 +65,12 @@ func newLeader(tb testing.TB, instances int, after, last int64, evidenceAt func(
 		}
 	}
 	for n := after + 1; n <= last; n++ {
-		due := l.Evidence.Add(evidence.Tick{Number: n, Instances: evidenceAt(n)}, func(id uint32) (evidence.InstanceRef, bool) { return refs[id], true })
+		due := l.Evidence.Add(evidence.Tick{Number: n, Instances: evidenceAt(n)}, func(ids []uint32) (out []evidence.InstanceRef) {
+			for _, id := range ids {
+				out = append(out, refs[id])
+			}
+			return out
+		})
 		if due && (instances > 1 || n%600 == 0) || n == last {
 			check(l.Evidence.Flush(tb.Context()))
 		}
@@ -95,7 +100,7 @@ func TestRecompute_SkipsInstancesWithoutEvidence(t *testing.T) {
 	l := newLeader(t, 1, 0, 200, func(int64) []evidence.InstanceEvidence { return nil })
 	c := eligibility.DefaultContract()
 	c.FailWhenStale = true
-	l.Eval.SetService("s0", c, assemble.GuardPolicy{})
+	l.Eval.SetService("s0", c, policy.FractionGuard{})
 	got, err := l.Recompute(t.Context(), Request{Apply: true})
 	if err != nil || len(got.Changes) != 0 || got.Skipped[NoRecentEvidence] != 1 {
 		t.Errorf("Recompute = %+v, %v; want the instance to be skipped", got, err)

@@ -134,17 +134,15 @@ func (r *recomputer) run(ctx context.Context) error {
 		}
 		r.leader.Records.QueueAndWait(ctx, records)
 		r.leader.Publish()
-		if len(records) == 0 {
-			idle++
-		}
-		if len(records) == 0 && r.out.Skipped[ChangedMeanwhile] == 0 {
-			break
-		}
-		if !r.leader.waitStored(ctx, r.rebuilt.Now()) {
+		done := r.out.Skipped[ChangedMeanwhile] == 0
+		if (len(records) > 0 || !done) && !r.leader.waitStored(ctx, r.rebuilt.Now()) {
 			return errStoreSlow
 		}
-		if r.out.Skipped[ChangedMeanwhile] == 0 {
+		if done {
 			break
+		}
+		if len(records) == 0 {
+			idle++
 		}
 	}
 	return nil
@@ -156,12 +154,8 @@ var errStoreSlow = errcode.New(errcode.Unavailable, "check that the store is rea
 func (r *recomputer) replayWindow(ctx context.Context) error {
 	end := r.live.tick
 	r.start = max(end-int64(r.req.Window/time.Second), r.live.firstTick-1)
-	select {
-	case <-r.leader.Records.Stored():
-	case <-time.After(writeTimeout):
-		return errStoreSlow
-	case <-ctx.Done():
-		return ctx.Err()
+	if !r.leader.waitQueued(ctx) {
+		return errStoreSlow // Recompute reports the cause if ctx has ended
 	}
 	gaps, err := r.replay(ctx, max(r.start-leadInTicks, r.live.firstTick-1))
 	r.out.Coverage = gaps.Coverage

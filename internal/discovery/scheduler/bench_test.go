@@ -22,9 +22,8 @@ func BenchmarkProbers(b *testing.B) {
 		Commit: func(context.Context, []store.Write) error { return nil },
 	}, nil)
 	for i := range 90 {
-		t.probers[fmt.Sprint("p", i)] = &registeredProber{ProberRecord: ProberRecord{Name: fmt.Sprint("p", i), Zone: string(rune('a' + i%3))}}
+		t.probers[fmt.Sprint("p", i)] = &registeredProber{ProberRecord: ProberRecord{Name: fmt.Sprint("p", i), Zone: string(rune('a' + i%3))}, targets: map[uint32]bool{}}
 	}
-	t.updateHasProbers()
 	t.scheduleFullPlan()
 	for i := range 60_000 {
 		x := registry.Instance{ID: fmt.Sprintf("01M8N67BYMY78NVWWS0%06d", i), Service: fmt.Sprint("s", i%450), Zone: string(rune('a' + i%3)), Address: "127.0.0.1:1", Listening: true}

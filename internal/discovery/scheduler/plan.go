@@ -16,7 +16,8 @@ type plan struct {
 	probers        []Node // the reachable ones, sorted
 	version        uint64
 	changedRecords []ProberRecord
-	deletedRecords []string // prober names
+	deletedRecords []string      // prober names
+	writes         []store.Write // for both
 }
 
 // Run reassigns the targets whenever the probers change, until ctx ends. A set of probers is used only
@@ -57,7 +58,7 @@ func (sc *Scheduler) updateAssignments(ctx context.Context) (ok bool) {
 	if p == nil {
 		return true
 	}
-	for part := range slices.Chunk(p.writes(), maxProbersPerCommit) {
+	for part := range slices.Chunk(p.writes, maxProbersPerCommit) {
 		if err := sc.cfg.Commit(ctx, part); err != nil {
 			if ctx.Err() == nil {
 				sc.cfg.Log.Warn("cannot store the probe assignment; keeping the previous one", "error", err)
@@ -105,6 +106,9 @@ func (sc *Scheduler) newPlan() *plan {
 	}
 	sc.probersChanged = false
 	p := &plan{probers: sc.reachableProbers(), version: sc.version + 1, deletedRecords: slices.Sorted(maps.Keys(sc.pendingDeletes))}
+	for _, name := range p.deletedRecords {
+		p.writes = append(p.writes, records.Removal(KindProber, name))
+	}
 	for _, m := range sc.sortedProbers() {
 		if m.NumericID == 0 {
 			m.NumericID = sc.maxProberID + 1
@@ -117,19 +121,10 @@ func (sc *Scheduler) newPlan() *plan {
 		if !m.stored || r != m.ProberRecord {
 			r.Version = p.version
 			p.changedRecords = append(p.changedRecords, r)
+			p.writes = append(p.writes, records.Replacement(KindProber, r.Name, r))
 		}
 	}
 	return p
-}
-
-func (p *plan) writes() (writes []store.Write) {
-	for _, name := range p.deletedRecords {
-		writes = append(writes, records.Removal(KindProber, name))
-	}
-	for _, r := range p.changedRecords {
-		writes = append(writes, records.Replacement(KindProber, r.Name, r))
-	}
-	return writes
 }
 
 // applyPlan makes new targets use a stored set of probers. It returns the IDs of the existing targets if

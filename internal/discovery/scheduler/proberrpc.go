@@ -8,6 +8,7 @@ import (
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/base/validate"
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
+	"github.com/fairlead-platform/fairlead/internal/discovery/evidence"
 	"github.com/fairlead-platform/fairlead/internal/schema/wire"
 )
 
@@ -37,9 +38,9 @@ func (s RPCStream) Updates() (out []*pb.ProbeResponse) {
 
 // Receive passes a batch of probe results to the scheduler. It returns false if the stream is closed.
 func (s RPCStream) Receive(m *pb.ProbeBatch) bool {
-	samples := make([]ProbeResult, len(m.GetSamples()))
+	samples := make([]evidence.ProbeResult, len(m.GetSamples()))
 	for i, l := range m.GetSamples() {
-		samples[i] = ProbeResult{
+		samples[i] = evidence.ProbeResult{
 			Instance: l.GetInstance(), Result: resultFromProto(l.GetResult()), Age: time.Duration(l.GetAgeMs()) * time.Millisecond,
 			Bytes: int(l.GetBytes()), Detail: validate.Detail(l.GetDetail()), Answered: l.GetAnswered(),
 		}

@@ -88,7 +88,6 @@ type Scheduler struct {
 	maxProberID          uint32        // highest numeric prober ID issued
 	probersChanged       bool          // the records or the assignment may be out of date
 	reassignPendingSince time.Time     // when a prober became unreachable; zero once reassigned
-	hasProbers           bool          // at least one prober has not expired
 	wake                 chan struct{} // wakes Run
 	noProberReachable    bool
 
@@ -134,9 +133,7 @@ func (sc *Scheduler) addProber(m *registeredProber) {
 }
 
 func (sc *Scheduler) sortedProbers() []*registeredProber {
-	out := slices.Collect(maps.Values(sc.probers))
-	slices.SortFunc(out, func(a, b *registeredProber) int { return cmp.Compare(a.Name, b.Name) })
-	return out
+	return slices.SortedFunc(maps.Values(sc.probers), func(a, b *registeredProber) int { return cmp.Compare(a.Name, b.Name) })
 }
 
 // New returns a Scheduler that resumes from the documents of KindProber. Stored probers keep their
@@ -154,14 +151,13 @@ func New(cfg Config, docs []store.Document) *Scheduler {
 			sc.cfg.Log.Warn("skipping a corrupt prober record", "record", d.Key, "error", err)
 			continue
 		}
-		m := &registeredProber{ProberRecord: r, stored: true, lastSeen: now, unreachable: r.Expired || r.Inactive}
+		m := &registeredProber{ProberRecord: r, stored: true, lastSeen: now, unreachable: r.Expired || r.Inactive, targets: map[uint32]bool{}}
 		if !m.unreachable {
 			m.deadline = now.Add(ReconnectGrace)
 		}
 		sc.addProber(m)
 		sc.version = max(sc.version, r.Version)
 	}
-	sc.updateHasProbers()
 	sc.activeProbers = sc.reachableProbers()
 	sc.picker = newPicker(sc.activeProbers, MaxTargets)
 	return sc
@@ -211,22 +207,14 @@ func (sc *Scheduler) expireProber(m *registeredProber) {
 		sc.pendingDeletes[m.Name] = true
 	}
 	sc.scheduleFullPlan()
-	if sc.updateHasProbers(); !sc.hasProbers {
+	if !sc.HasProbers() {
 		sc.cfg.OnAvailability()
-	}
-}
-
-// updateHasProbers records whether any prober is registered and has not expired.
-func (sc *Scheduler) updateHasProbers() {
-	sc.hasProbers = false
-	for _, m := range sc.probers {
-		sc.hasProbers = sc.hasProbers || !m.Expired
 	}
 }
 
 // updateAllUnreachable recomputes the result of AllUnreachable and logs any change.
 func (sc *Scheduler) updateAllUnreachable(numReachable int) {
-	switch none := numReachable == 0 && sc.hasProbers; {
+	switch none := numReachable == 0 && sc.HasProbers(); {
 	case none && !sc.noProberReachable:
 		sc.noProberReachable = true
 		sc.cfg.Log.Error("alert: all probers are unreachable; missing probe results do not eject instances", "probers",
@@ -294,7 +282,14 @@ func (sc *Scheduler) Probers() (probers []ProberState, unassigned int) {
 }
 
 // HasProbers reports whether any prober is registered, even if it is currently unreachable.
-func (sc *Scheduler) HasProbers() bool { return sc.hasProbers }
+func (sc *Scheduler) HasProbers() bool {
+	for _, m := range sc.probers {
+		if !m.Expired {
+			return true
+		}
+	}
+	return false
+}
 
 // EverHadProbers reports whether a prober has ever joined the cluster. The record of the newest one
 // is kept even after it expires.

@@ -31,7 +31,7 @@ type ProberStream struct {
 	probeNow     []uint32               // numeric IDs of instances to probe immediately
 	lastSequence uint64                 // of the last batch of results
 
-	pending map[uint32]bool // numeric IDs of instances that may need an update
+	pending map[uint32]bool // the keys are the numeric IDs of instances that may need an update
 }
 
 // ProbeTarget tells a prober how to probe one instance.
@@ -56,27 +56,17 @@ type ProberUpdate struct {
 	ProbeNow             []uint32 // numeric IDs of instances to probe immediately
 }
 
-// ProbeResult is one result reported by a prober.
-type ProbeResult struct {
-	Instance uint32 // numeric ID
-	Result   eligibility.ProbeResult
-	Age      time.Duration
-	Bytes    int    // approximate network usage
-	Detail   string // for display
-	Answered bool   // the instance responded with a failing status
-}
-
 // Connect opens a prober's stream and closes its previous one. It returns nil after Close.
 func (sc *Scheduler) Connect(name, zone string) *ProberStream {
 	if sc.closed {
 		return nil
 	}
 	s := &ProberStream{sc: sc, wake: make(chan struct{}, 1), done: make(chan struct{}), sent: map[uint32]ProbeTarget{}}
-	first := !sc.hasProbers
+	first := !sc.HasProbers()
 	delete(sc.pendingDeletes, name)
 	m := sc.probers[name]
 	if m == nil {
-		m = &registeredProber{ProberRecord: ProberRecord{Name: name}}
+		m = &registeredProber{ProberRecord: ProberRecord{Name: name}, targets: map[uint32]bool{}}
 		sc.probers[name] = m
 		sc.cfg.Log.Info("prober joined", "prober", name, "zone", zone)
 	}
@@ -87,17 +77,14 @@ func (sc *Scheduler) Connect(name, zone string) *ProberStream {
 		m.Zone, m.stored = zone, false
 	}
 	s.prober, m.stream = m, s
-	s.pending = map[uint32]bool{}
-	for numericID := range m.targets {
-		s.pending[numericID] = true
-	}
+	s.pending = maps.Clone(m.targets)
 	s.markSeen()
 	if m.NumericID == 0 || !m.stored || m.unreachable {
 		m.stored = m.stored && !m.Expired
 		m.unreachable, m.Expired = false, false
 		sc.scheduleFullPlan()
 	}
-	if sc.updateHasProbers(); first {
+	if first {
 		sc.cfg.OnAvailability()
 	}
 	s.wakeUp()
@@ -186,8 +173,8 @@ func (s *ProberStream) NextUpdate() (n ProberUpdate) {
 	return n
 }
 
-// Submit ingests a batch of probe results. It returns false if the stream is closed.
-func (s *ProberStream) Submit(sequence uint64, results []ProbeResult) bool {
+// Submit ingests a batch of probe results, and sets their KnownDown. It returns false if the stream is closed.
+func (s *ProberStream) Submit(sequence uint64, results []evidence.ProbeResult) bool {
 	sc := s.sc
 	sc.cfg.Lock.Lock()
 	defer sc.cfg.Lock.Unlock()
@@ -201,10 +188,8 @@ func (s *ProberStream) Submit(sequence uint64, results []ProbeResult) bool {
 	}
 	s.lastSequence = sequence
 	bytes := uint64(0)
-	batch := make([]evidence.ProbeResult, len(results))
 	for i, r := range results {
-		batch[i] = evidence.ProbeResult{Instance: r.Instance, Result: r.Result, Age: r.Age, Answered: r.Answered}
-		batch[i].KnownDown = r.Result != eligibility.Good && sc.cfg.Eval.FailsWithoutProbers(r.Instance)
+		results[i].KnownDown = r.Result != eligibility.Good && sc.cfg.Eval.FailsWithoutProbers(r.Instance)
 		bytes += uint64(max(r.Bytes, 0))
 	}
 	sc.cfg.Ingest.AddReceivedBytes(BytesMetricLabel, bytes)
@@ -212,8 +197,8 @@ func (s *ProberStream) Submit(sequence uint64, results []ProbeResult) bool {
 		sc.cfg.Ingest.CountDiscarded(evidence.NotAssigned, len(results))
 		return true
 	}
-	sc.cfg.Ingest.AddProbes(s.prober.NumericID, batch)
-	if slices.ContainsFunc(results, func(r ProbeResult) bool { return r.Result == eligibility.Refused }) {
+	sc.cfg.Ingest.AddProbes(s.prober.NumericID, results)
+	if slices.ContainsFunc(results, func(r evidence.ProbeResult) bool { return r.Result == eligibility.Refused }) {
 		sc.cfg.OnRefused()
 	}
 	s.prober.lastProbe = sc.cfg.Now()
@@ -230,7 +215,7 @@ func (s *ProberStream) Submit(sequence uint64, results []ProbeResult) bool {
 
 // isRoutineSuccess reports whether r is not worth saving for display: it is a success without
 // details, and there is no saved result to replace.
-func (t *Target) isRoutineSuccess(r ProbeResult) bool {
+func (t *Target) isRoutineSuccess(r evidence.ProbeResult) bool {
 	return r.Result == eligibility.Good && r.Detail == "" && len(t.Results) == 0
 }
 
@@ -239,7 +224,7 @@ const maxDetailBytes = 200
 
 // recordResult saves a result for display. On a newly refused connection it asks the target's other
 // probers to probe immediately, to distinguish a closed port from a network fault.
-func (sc *Scheduler) recordResult(x *Target, m *registeredProber, r ProbeResult) {
+func (sc *Scheduler) recordResult(x *Target, m *registeredProber, r evidence.ProbeResult) {
 	i := slices.IndexFunc(x.Results, func(s LastResult) bool { return s.Prober == m.NumericID })
 	if i < 0 {
 		x.Results = append(slices.DeleteFunc(x.Results, func(s LastResult) bool { return !slices.Contains(x.Probers, s.Prober) }), LastResult{Prober: m.NumericID})

@@ -193,9 +193,6 @@ func (sc *Scheduler) addToProbers(x *Target) {
 	sc.numProbed += min(len(x.Probers), 1)
 	for _, h := range x.Probers {
 		if m := sc.probersByNumericID[h]; m != nil {
-			if m.targets == nil {
-				m.targets = map[uint32]bool{}
-			}
 			if m.targets[x.numericID] = x.crossZone; x.crossZone {
 				m.crossZone++
 			}

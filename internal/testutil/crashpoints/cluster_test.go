@@ -387,8 +387,11 @@ func (w *cluster) dump() string {
 // hostLister shows discovery the same reports, with the same faults, as the controller.
 type hostLister struct{ hosts controller.Hosts }
 
-func (l hostLister) States() []fleet.HostState { return l.hosts.ChangesSince(0).Hosts }
-func (l hostLister) Changed() <-chan struct{}  { return l.hosts.Changed() }
+func (l hostLister) ChangesSince(uint64) fleet.HostChanges {
+	return fleet.HostChanges{Hosts: l.hosts.ChangesSince(0).Hosts, Complete: true}
+}
+
+func (l hostLister) Changed() <-chan struct{} { return l.hosts.Changed() }
 
 // allReady stands in for discovery's verdicts.
 type allReady struct{}

@@ -18,17 +18,12 @@ const maxHeartbeatAge = 3 * time.Second
 
 // Lister lists hosts and the instances they report.
 type Lister interface {
-	// States returns every host seen since the leader started. The result must not be modified
-	// afterwards. For speed, an unchanged host should keep the same Instances slice.
-	States() []fleet.HostState
-	// Changed is closed at the next change of States.
-	Changed() <-chan struct{}
-}
-
-// ChangeLister is a Lister that can also list only the hosts that changed, which makes an exit cheap to
-// find in a large region.
-type ChangeLister interface {
+	// ChangesSince returns the hosts that changed after version, which makes an exit cheap to find in a
+	// large region. For version zero, it returns every host seen since the leader started. The result
+	// must not be modified afterwards. For speed, an unchanged host should keep the same Instances slice.
 	ChangesSince(version uint64) fleet.HostChanges
+	// Changed is closed at the next change of a host.
+	Changed() <-chan struct{}
 }
 
 // Source discovers the instances that run on Fairlead hosts, from the hosts' own reports.
@@ -74,26 +69,15 @@ type cachedReport struct {
 	present   bool // the host appeared in the current call to sendListings
 }
 
-// list returns every host for a tick, which needs their heartbeats, and otherwise those that changed.
-func (f *forwarder) list(isTick bool) fleet.HostChanges {
-	hosts, ok := f.hosts.(ChangeLister)
-	if !ok {
-		return fleet.HostChanges{Hosts: f.hosts.States(), Complete: true}
-	}
-	if isTick {
-		f.version = 0
-	}
-	changes := hosts.ChangesSince(f.version)
-	f.version = changes.Version
-	return changes
-}
-
 // sendListings sends hosts' instance lists to discovery, and drops hosts that are gone.
 func (f *forwarder) sendListings(isTick bool) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	changes := f.list(isTick)
-	f.listings = f.listings[:0]
+	if isTick { // a tick needs every host's heartbeat
+		f.version = 0
+	}
+	changes := f.hosts.ChangesSince(f.version)
+	f.version, f.listings = changes.Version, f.listings[:0]
 	for i := range changes.Hosts {
 		h := &changes.Hosts[i]
 		c := f.reports[h.Name]

@@ -9,8 +9,11 @@ import (
 
 type oneHost struct{ state fleet.HostState }
 
-func (h *oneHost) States() []fleet.HostState { return []fleet.HostState{h.state} }
-func (*oneHost) Changed() <-chan struct{}    { return nil }
+func (h *oneHost) ChangesSince(uint64) fleet.HostChanges {
+	return fleet.HostChanges{Hosts: []fleet.HostState{h.state}, Complete: true}
+}
+
+func (*oneHost) Changed() <-chan struct{} { return nil }
 
 func TestConformance(t *testing.T) {
 	sourcetest.Run(t, func(t *testing.T) sourcetest.Fixture {
