@@ -27,9 +27,6 @@ func (a *activeBackends) begin(b *backend) {
 	}
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	if a.members == nil {
-		a.members = map[*backend]struct{}{}
-	}
 	a.members[b] = struct{}{}
 	b.activity.listed.Store(true)
 }

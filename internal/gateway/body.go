@@ -18,7 +18,7 @@ import (
 var errBadBody = errors.New("cannot read request body")
 
 // requestBody supplies a request's body to each attempt. A small body of known length is read before
-// an instance is assigned, and any other is streamed. It implements [uploadObserver].
+// an instance is assigned, and any other is streamed.
 type requestBody struct {
 	x        *exchange
 	buffered []byte
@@ -70,17 +70,18 @@ func (b *requestBody) buffer() error {
 	return nil
 }
 
-// Starting asks a waiting client for the body.
+// Starting asks a waiting client for the body, before the stream's first read.
 func (b *requestBody) Starting() {
 	if b.awaitsContinue {
 		b.x.interim.sendContinue()
 	}
 }
 
-// Reading limits the wait for the client.
+// Reading limits the wait for the client, before each read.
 func (b *requestBody) Reading(deadline time.Time) { b.x.watchdog.set(uploadTimeout, deadline) }
 
-// Received keeps upload time from counting against the instance, and cancels a failed upload.
+// Received keeps upload time from counting against the instance, and cancels a failed upload. It is
+// called after each read, before the attempt gets the result.
 func (b *requestBody) Received(err error) {
 	d := &b.x.watchdog
 	d.postpone(instanceTimeout, time.Now().Add(b.requestTimeout))

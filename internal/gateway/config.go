@@ -6,7 +6,6 @@ import (
 	"errors"
 	"log/slog"
 	"net"
-	"net/netip"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
@@ -15,6 +14,7 @@ import (
 	"google.golang.org/grpc/credentials"
 
 	"github.com/fairlead-platform/fairlead/internal/gateway/crossregion"
+	"github.com/fairlead-platform/fairlead/internal/gateway/headers"
 	"github.com/fairlead-platform/fairlead/internal/gateway/upstream"
 	"github.com/fairlead-platform/fairlead/internal/schema/routing"
 	"github.com/fairlead-platform/fairlead/view"
@@ -62,7 +62,7 @@ type Config struct {
 	Dir string
 	// Tables supplies the routes. It is required.
 	Tables Tables
-	// Views supplies instance health and weights. If nil, all instances have full weight.
+	// Views supplies instance health and weights. It is required.
 	Views Views
 	// MTLS secures connections to instances that serve mutual TLS. If nil, requests to those fail.
 	MTLS upstream.Handshaker
@@ -102,7 +102,7 @@ type Config struct {
 	// 20s.
 	BodyTimeout time.Duration
 	// TrustedProxies lists the networks whose forwarding headers are accepted.
-	TrustedProxies []netip.Prefix
+	TrustedProxies headers.TrustedProxies
 	// MaxUpgrades limits the upgraded connections, such as WebSockets, to each instance. The default
 	// is 1000.
 	MaxUpgrades int
@@ -118,36 +118,19 @@ type Config struct {
 }
 
 func (c *Config) validateAndSetDefaults() error {
-	switch {
-	case c.Name == "":
-		return errors.New("cannot create gateway: Name is required")
-	case c.Session == "":
-		return errors.New("cannot create gateway: Session is required")
-	case c.Dir == "":
-		return errors.New("cannot create gateway: Dir is required")
-	case c.Tables == nil:
-		return errors.New("cannot create gateway: Tables is required")
+	if c.Name == "" || c.Session == "" || c.Dir == "" || c.Tables == nil || c.Views == nil {
+		return errors.New("cannot create gateway: Name, Session, Dir, Tables and Views are required")
 	}
 	c.Logger = cmp.Or(c.Logger, slog.New(slog.DiscardHandler))
 	c.Regions.Log = cmp.Or(c.Regions.Log, c.Logger)
 	if c.WrapListener == nil {
 		c.WrapListener = func(l net.Listener, _ string) net.Listener { return l }
 	}
-	if c.Drain <= 0 {
-		c.Drain = routing.DefaultDrainTimeout
-	}
-	if c.AbandonedAfter <= 0 {
-		c.AbandonedAfter = DefaultAbandonedAfter
-	}
-	if c.MaxUpgrades <= 0 {
-		c.MaxUpgrades = DefaultMaxUpgrades
-	}
-	if c.TraceLimit <= 0 {
-		c.TraceLimit = defaultTraceLimit
-	}
-	if c.BodyTimeout <= 0 {
-		c.BodyTimeout = DefaultBodyTimeout
-	}
+	c.Drain = cmp.Or(max(c.Drain, 0), routing.DefaultDrainTimeout)
+	c.AbandonedAfter = cmp.Or(max(c.AbandonedAfter, 0), DefaultAbandonedAfter)
+	c.MaxUpgrades = cmp.Or(max(c.MaxUpgrades, 0), DefaultMaxUpgrades)
+	c.TraceLimit = cmp.Or(max(c.TraceLimit, 0), defaultTraceLimit)
+	c.BodyTimeout = cmp.Or(max(c.BodyTimeout, 0), DefaultBodyTimeout)
 	return nil
 }
 

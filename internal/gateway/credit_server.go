@@ -11,6 +11,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/gateway/dispatch"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
 	"github.com/fairlead-platform/fairlead/internal/schema/naming"
 )
@@ -116,12 +117,11 @@ func (s *creditServer) handleMessage(h *host, box *outbox, m *pb.ExchangeRequest
 	case *pb.ExchangeRequest_LeaderContact:
 		h.lostLeader.Store(m.LeaderContact.GetLost())
 	case *pb.ExchangeRequest_Synced:
-		for id := range h.instances {
-			if h.announced[id] {
-				continue
+		for id, announced := range h.instances {
+			if !announced {
+				s.g.log.Info("removing an instance that its host no longer reports", "host", h.name, "instance", id)
+				s.removeInstance(h, id)
 			}
-			s.g.log.Info("removing an instance that its host no longer reports", "host", h.name, "instance", id)
-			s.removeInstance(h, id)
 		}
 	}
 	return true
@@ -129,14 +129,11 @@ func (s *creditServer) handleMessage(h *host, box *outbox, m *pb.ExchangeRequest
 
 // removeInstance closes the connections to an exited instance and then notifies its host.
 func (s *creditServer) removeInstance(h *host, id string) {
-	delete(h.announced, id)
 	delete(h.instances, id)
 	done := s.g.router.removeInstance(h, id)
 	s.g.closing.Go(func() {
 		<-done
-		if box := h.outbox.Load(); box != nil {
-			box.update(func() { box.exited[id] = struct{}{} })
-		}
+		h.send(dispatch.Close, id, 0)
 	})
 }
 
@@ -149,7 +146,7 @@ func (s *creditServer) handleOffer(h *host, box *outbox, o *pb.InstanceOffer) {
 		err = s.g.router.applyOffer(h, o)
 	}
 	if err == nil {
-		h.announced[id], h.instances[id] = true, true
+		h.instances[id] = true
 		return
 	}
 	s.g.metrics.rejectedOffers.WithLabelValues(h.name).Inc()
@@ -192,12 +189,9 @@ func (s *creditServer) authorizeOffer(h *host, o *pb.InstanceOffer) error {
 // thisProcess identifies the gateway process, so that a host on the same machine can reliably detect
 // its exit. It returns nil if /proc is unavailable.
 func thisProcess() *pb.GatewayProcess {
-	boot, err := os.ReadFile("/proc/sys/kernel/random/boot_id")
-	if err != nil {
-		return nil
-	}
+	boot, bootErr := os.ReadFile("/proc/sys/kernel/random/boot_id")
 	namespace, err := os.Readlink("/proc/self/ns/pid")
-	if err != nil {
+	if bootErr != nil || err != nil {
 		return nil
 	}
 	return &pb.GatewayProcess{Boot: strings.TrimSpace(string(boot)), Namespace: namespace, Pid: int32(os.Getpid())}

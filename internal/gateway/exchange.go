@@ -145,11 +145,15 @@ func (x *exchange) route(ix *routeIndex) bool {
 // error response and returns false. A retry is exempt from the queue limit.
 func (x *exchange) acquireInstance(retry bool) bool {
 	for {
-		gq := x.chooseQueue()
-		if gq == nil {
+		switch gq, deleted := x.selectQueue(); {
+		case deleted:
+			x.fail(http.StatusNotFound, "deleted", "service "+x.svc.name+" was deleted")
 			return false
-		}
-		if !x.waitInQueue(gq, retry) {
+		case gq == nil:
+			x.result.unroutable = true
+			x.fail(http.StatusServiceUnavailable, "no-traffic", "service "+x.svc.name+" does not route traffic to any revision")
+			return false
+		case !x.waitInQueue(gq, retry):
 			return false
 		}
 		switch t := &x.entry; t.decision {
@@ -163,18 +167,6 @@ func (x *exchange) acquireInstance(retry bool) bool {
 			return false
 		}
 	}
-}
-
-// chooseQueue is like selectQueue, but sends an error response if there is no queue.
-func (x *exchange) chooseQueue() *groupQueue {
-	gq, deleted := x.selectQueue()
-	if deleted {
-		x.fail(http.StatusNotFound, "deleted", "service "+x.svc.name+" was deleted")
-	} else if gq == nil {
-		x.result.unroutable = true
-		x.fail(http.StatusServiceUnavailable, "no-traffic", "service "+x.svc.name+" does not route traffic to any revision")
-	}
-	return gq
 }
 
 // selectQueue selects the request's queue by the service's current traffic split, if there is one.
@@ -229,36 +221,29 @@ func (x *exchange) awaitDecision(gq *groupQueue) (decided bool) {
 				timer.Reset(time.Millisecond)
 			}
 		case <-x.ctx.Done():
-			x.leaveQueue(gq)
+			if !gq.cancel(t) { // free any credit that the request was just given
+				<-t.ready
+				if t.decision == dispatch.Grant {
+					t.inst.UserData.(*backend).releaseCredit()
+				}
+			}
 			x.failCanceled(context.Cause(x.ctx))
 			return false
 		}
 	}
 }
 
-// leaveQueue dequeues a canceled request and frees any credit that it was just given.
-func (x *exchange) leaveQueue(gq *groupQueue) {
-	t := &x.entry
-	if !gq.cancel(t) {
-		<-t.ready
-		if t.decision == dispatch.Grant {
-			t.inst.UserData.(*backend).releaseCredit()
-		}
-	}
-}
-
 func (x *exchange) failRejected(reason dispatch.Reason) {
 	x.result.unroutable = true
-	if reason == dispatch.NoInstances {
+	switch reason {
+	case dispatch.NoInstances:
 		x.fail(http.StatusServiceUnavailable, "no-instances", "service "+x.svc.name+" has no instance that accepts connections")
-		return
-	}
-	if reason == dispatch.Full {
+	case dispatch.Full:
 		x.finalHeader().Set("Retry-After", "1")
 		x.fail(http.StatusServiceUnavailable, "full", x.describeTarget()+": the request queue is full; retry in 1s")
-		return
+	default:
+		x.fail(http.StatusGatewayTimeout, "deadline", x.describeTarget()+": no instance became available within "+x.svc.firstByteTimeout().String())
 	}
-	x.fail(http.StatusGatewayTimeout, "deadline", x.describeTarget()+": no instance became available within "+x.svc.firstByteTimeout().String())
 }
 
 // describeTarget names the service and request group for error messages.
@@ -280,7 +265,7 @@ func (x *exchange) logAccess(log *slog.Logger, elapsed time.Duration) {
 			attrs = append(attrs, slog.String(key, value))
 		}
 	}
-	add("client", headers.TrustedProxies(x.g.cfg.TrustedProxies).ClientIP(r))
+	add("client", x.g.cfg.TrustedProxies.ClientIP(r))
 	add("protocol", r.Proto)
 	add("method", r.Method)
 	add("host", r.Host)

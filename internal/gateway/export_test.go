@@ -43,3 +43,12 @@ func (g *Gateway) TableVersion() view.Version {
 	}
 	return view.Version{}
 }
+
+// noViews is a source of views that has none.
+type noViews struct{}
+
+func (noViews) SetSubscriptions([]string)           {}
+func (noViews) Subscribe(...string)                 {}
+func (noViews) Unsubscribe(...string)               {}
+func (noViews) OnChange(func(*view.Service)) func() { return func() {} }
+func (noViews) ReportRefused(string, string)        {}

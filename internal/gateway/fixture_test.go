@@ -140,7 +140,7 @@ func startPreparedFixture(t testing.TB, prepare func(*gateway.Gateway), change .
 	r := &fixture{t: t, tables: &fakeTables{}, dir: t.TempDir(), reg: prometheus.NewRegistry(), logs: &logBuffer{}}
 	cfg := gateway.Config{
 		Name: "g1", Session: "s1", Public: "127.0.0.1:0", HostListen: "127.0.0.1:0", Dir: r.dir,
-		Tables: r.tables, Metrics: r.reg, Drain: 2 * time.Second,
+		Tables: r.tables, Views: &fakeViews{}, Metrics: r.reg, Drain: 2 * time.Second,
 		Logger: slog.New(slog.NewTextHandler(r.logs, nil)),
 	}
 	for _, f := range change {

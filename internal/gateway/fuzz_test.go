@@ -51,7 +51,7 @@ func FuzzCreditMessages(f *testing.F) {
 	add(&pb.ExchangeRequest{Message: &pb.ExchangeRequest_Offer{Offer: &pb.InstanceOffer{}}})
 	add(offer, &pb.ExchangeRequest{Message: &pb.ExchangeRequest_Synced{Synced: &pb.Synced{}}})
 	f.Fuzz(func(t *testing.T, b []byte) {
-		g := &Gateway{log: slog.New(slog.DiscardHandler), metrics: newMetrics(), router: newRequestRouter(nil, "")}
+		g := &Gateway{log: slog.New(slog.DiscardHandler), metrics: newMetrics(nil), router: newRequestRouter(noViews{}, "")}
 		g.router.applyTable(routing.NewTable(view.Version{Incarnation: "7f"}, view.Epoch{}, []routing.Route{
 			{Service: "s", Splits: []routing.Split{{Revision: "r", Percent: 100, Group: "g", Allowed: []string{"r"}}}},
 		}))
@@ -64,9 +64,9 @@ func FuzzCreditMessages(f *testing.F) {
 				t.Fatal("the stream was treated as superseded")
 			}
 			b = b[1+n:]
-			for _, s := range g.router.queueStats() {
-				if s.credits < 0 || s.inFlight != 0 {
-					t.Fatalf("%+v", s)
+			for id, b := range g.router.backends {
+				if b.inst.Credits() < 0 || b.inst.InFlight() != 0 {
+					t.Fatalf("instance %q has %d credits and %d requests", id, b.inst.Credits(), b.inst.InFlight())
 				}
 			}
 		}

@@ -58,18 +58,15 @@ func New(cfg Config) (*Gateway, error) {
 	if err := cfg.validateAndSetDefaults(); err != nil {
 		return nil, err
 	}
-	m := newMetrics()
 	g := &Gateway{
 		cfg: cfg, log: cfg.Logger.With("gateway", cfg.Name), start: time.Now(),
-		metrics: m, router: newRequestRouter(cfg.Views, cfg.Zone), stopping: make(chan struct{}),
+		metrics: newMetrics(cfg.Metrics), router: newRequestRouter(cfg.Views, cfg.Zone), stopping: make(chan struct{}),
 		traceLimit: rate.NewLimiter(rate.Limit(cfg.TraceLimit), cfg.TraceLimit),
 	}
 	g.regions = crossregion.New(cfg.Regions)
 	g.router.handshaker, g.router.start, g.router.setFailover = cfg.MTLS, g.start, g.regions.SetFailover
 	if cfg.Metrics != nil {
-		if err := m.register(cfg.Metrics, g.router, g.regions.Collectors()...); err != nil {
-			return nil, fmt.Errorf("cannot register the gateway's metrics: %w", err)
-		}
+		cfg.Metrics.MustRegister(append(g.regions.Collectors(), newGauges(g.router))...)
 	}
 	var err error
 	if g.dirLock, err = lockDir(cfg.Dir); err != nil {
@@ -79,7 +76,7 @@ func New(cfg Config) (*Gateway, error) {
 		return nil, errors.Join(err, g.dirLock.Close())
 	}
 	if g.hostListener, err = listenForHosts(cfg.HostListen, cfg.Dir, g.log); err != nil {
-		return nil, errors.Join(err, g.public.Close(), g.dirLock.Close())
+		return nil, errors.Join(fmt.Errorf("cannot listen for hosts: %w", err), g.public.Close(), g.dirLock.Close())
 	}
 	g.aborted, g.abort = context.WithCancel(context.Background())
 	g.httpServer, g.peerServer, g.grpc = g.newHTTPServer(), g.newPeerServer(), g.newCreditGRPCServer()
@@ -94,12 +91,6 @@ func (g *Gateway) Addr(kind ListenerKind) net.Addr { return g.public.Addr(kind) 
 
 // HostAddr returns the address to which hosts connect to announce instances and grant credits.
 func (g *Gateway) HostAddr() net.Addr { return g.hostListener.Addr() }
-
-// ConnectedHosts returns the sorted names of the hosts with an open stream to this gateway.
-func (g *Gateway) ConnectedHosts() []string { return g.router.connectedHosts() }
-
-// Waiting returns the number of queued requests for each service that has any.
-func (g *Gateway) Waiting() map[string]int { return g.router.queuedRequestsByService() }
 
 // Close releases the resources of a gateway on which Run was never called.
 func (g *Gateway) Close() error {
@@ -157,30 +148,22 @@ func (g *Gateway) Run(ctx context.Context) error {
 	g.regions.Start()
 	defer g.regions.Close()
 	// Load views first, so that no request reaches an ejected instance.
-	if v := g.cfg.Views; v != nil {
-		defer v.OnChange(g.router.applyView)()
-	}
+	defer g.cfg.Views.OnChange(g.router.applyView)()
 	// Subscribe before reading the table, so that no update is missed.
-	cancel := g.cfg.Tables.OnChange(g.router.applyTable)
-	defer cancel()
+	defer g.cfg.Tables.OnChange(g.router.applyTable)()
 	g.router.applyInitialTable(g.cfg.Tables.Table())
 	failed := make(chan error, 3)
 	var serving sync.WaitGroup
-	serving.Go(func() {
-		if err := g.servePeers(); err != nil {
-			failed <- err
-		}
-	})
-	serving.Go(func() {
-		if err := g.public.Serve(g.httpServer, g.wrapClientListener); !errors.Is(err, http.ErrServerClosed) {
-			failed <- fmt.Errorf("cannot serve requests: %w", err)
-		}
-	})
-	serving.Go(func() {
-		if err := g.grpc.Serve(g.cfg.WrapListener(g.hostListener, "hosts")); err != nil && !errors.Is(err, grpc.ErrServerStopped) {
-			failed <- fmt.Errorf("cannot serve hosts: %w", err)
-		}
-	})
+	serve := func(clients string, run func() error) {
+		serving.Go(func() {
+			if err := run(); err != nil && !errors.Is(err, http.ErrServerClosed) && !errors.Is(err, grpc.ErrServerStopped) {
+				failed <- fmt.Errorf("cannot serve %s: %w", clients, err)
+			}
+		})
+	}
+	serve("other regions", g.servePeers)
+	serve("requests", func() error { return g.public.Serve(g.httpServer, g.wrapClientListener) })
+	serve("hosts", func() error { return g.grpc.Serve(g.cfg.WrapListener(g.hostListener, "hosts")) })
 	background, stopBackground := context.WithCancel(context.Background())
 	serving.Go(func() { g.runMaintenance(background) })
 	serving.Go(func() { g.router.broadcastDemand(background) })
@@ -242,17 +225,14 @@ func (g *Gateway) countClientConns(_ net.Conn, state http.ConnState) {
 }
 
 func (g *Gateway) runMaintenance(ctx context.Context) {
-	tick := time.NewTicker(time.Second)
-	defer tick.Stop()
-	prune := time.NewTicker(metricsPruneInterval)
-	defer prune.Stop()
+	tick, prune := time.Tick(time.Second), time.Tick(metricsPruneInterval)
 	for {
 		select {
 		case <-ctx.Done():
 			return
-		case <-prune.C:
+		case <-prune:
 			g.pruneMetrics()
-		case <-tick.C:
+		case <-tick:
 			g.router.closeIdleConns()
 			g.router.maintainViewBackends()
 			g.router.updateHolds(g.cfg.Tables.Connected())
@@ -279,30 +259,24 @@ func lockDir(dir string) (*os.File, error) {
 func listenForHosts(addr, dir string, log *slog.Logger) (net.Listener, error) {
 	host, port, err := net.SplitHostPort(addr)
 	if err != nil {
-		return nil, fmt.Errorf("cannot listen for hosts: %w", err)
+		return nil, err
 	}
 	if port != "0" && port != "" {
-		l, err := net.Listen("tcp", addr)
-		if err != nil {
-			return nil, fmt.Errorf("cannot listen for hosts: %w", err)
-		}
-		return l, nil
+		return net.Listen("tcp", addr)
 	}
 	file := filepath.Join(dir, "host-listen.port")
-	saved, err := os.ReadFile(file)
-	if err != nil && !errors.Is(err, fs.ErrNotExist) {
-		return nil, fmt.Errorf("cannot read the saved host listener port: %w", err)
-	}
-	if err == nil {
+	if saved, err := os.ReadFile(file); err == nil {
 		l, err := net.Listen("tcp", net.JoinHostPort(host, strings.TrimSpace(string(saved))))
 		if err == nil {
 			return l, nil
 		}
 		log.Warn("cannot reuse the saved host listener port; choosing another", "error", err)
+	} else if !errors.Is(err, fs.ErrNotExist) {
+		return nil, fmt.Errorf("cannot read the saved host listener port: %w", err)
 	}
 	l, err := net.Listen("tcp", net.JoinHostPort(host, "0"))
 	if err != nil {
-		return nil, fmt.Errorf("cannot listen for hosts: %w", err)
+		return nil, err
 	}
 	if err := fsutil.RewriteFile(file, fmt.Appendln(nil, l.Addr().(*net.TCPAddr).Port)); err != nil {
 		return nil, errors.Join(err, l.Close())

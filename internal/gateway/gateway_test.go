@@ -43,7 +43,7 @@ func TestRestart_KeepsHostPort(t *testing.T) {
 func TestNew_RejectsLockedDirectory(t *testing.T) {
 	r := newFixture(t)
 	_, err := gateway.New(gateway.Config{
-		Name: "g2", Session: "s2", Dir: r.dir, Tables: &fakeTables{}, Public: "127.0.0.1:0", HostListen: "127.0.0.1:0",
+		Name: "g2", Session: "s2", Dir: r.dir, Tables: &fakeTables{}, Views: &fakeViews{}, Public: "127.0.0.1:0", HostListen: "127.0.0.1:0",
 	})
 	if !errors.Is(err, fsutil.ErrLocked) {
 		t.Errorf("New = %v, want ErrLocked", err)
@@ -227,7 +227,7 @@ func tagged(tags ...string) []routing.Split {
 func TestRun_ReturnsIfAlreadyCanceled(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
-	g, err := gateway.New(gateway.Config{Name: "g", Session: "s", Dir: t.TempDir(), Tables: &fakeTables{}, Public: "127.0.0.1:0", HostListen: "127.0.0.1:0"})
+	g, err := gateway.New(gateway.Config{Name: "g", Session: "s", Dir: t.TempDir(), Tables: &fakeTables{}, Views: &fakeViews{}, Public: "127.0.0.1:0", HostListen: "127.0.0.1:0"})
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -20,24 +20,36 @@ type host struct {
 	lostLeader atomic.Bool
 
 	mu              sync.Mutex
-	announced       map[string]bool // IDs of the instances announced on the current stream
-	instances       map[string]bool // IDs of the host's entries in requestRouter.backends
+	instances       map[string]bool // IDs of the host's backends; true if announced on the current stream
 	rejectionLogged bool            // a rejected announcement was logged on the current stream
 }
 
-// send queues a command for the host, or drops it if the host is disconnected. That is safe because
-// each new stream starts with the gateway's current credit balances.
-func (h *host) send(c *dispatch.Command) {
-	if box := h.outbox.Load(); box != nil {
-		box.addCommand(c)
+// send queues the message for a command that concerns n credits of an instance, or drops it if the host is
+// disconnected. That is safe because each new stream starts with the gateway's current credit balances.
+func (h *host) send(verb dispatch.Verb, id string, n int) {
+	box := h.outbox.Load()
+	if box == nil {
+		return
 	}
+	box.update(func() {
+		switch verb {
+		case dispatch.ReturnCredits:
+			box.returnedCredits[id] += int32(n)
+		case dispatch.ReportRefused:
+			box.discardedCredits[id] += int32(n)
+		case dispatch.Withdraw:
+			box.withdrawn[id] = struct{}{}
+		case dispatch.Close:
+			box.exited[id] = struct{}{}
+		}
+	})
 }
 
-func (rt *requestRouter) connectedHosts() []string {
-	rt.mu.Lock()
-	defer rt.mu.Unlock()
-	var out []string
-	for name, h := range rt.hosts {
+// ConnectedHosts returns the sorted names of the hosts with an open stream to this gateway.
+func (g *Gateway) ConnectedHosts() (out []string) {
+	g.router.mu.Lock()
+	defer g.router.mu.Unlock()
+	for name, h := range g.router.hosts {
 		if h.outbox.Load() != nil {
 			out = append(out, name)
 		}
@@ -65,17 +77,21 @@ func (rt *requestRouter) attachHost(name string, welcome *pb.CreditWelcome) (*ho
 	defer h.mu.Unlock()
 	rt.mu.Lock()
 	defer rt.mu.Unlock()
-	h.announced, h.rejectionLogged = map[string]bool{}, false
+	h.rejectionLogged = false
 	old := h.outbox.Swap(box)
 	if old != nil {
 		close(old.replaced)
 	}
 	rt.replaceOutboxLocked(old, box)
 	for id := range h.instances {
+		h.instances[id] = false
 		b := rt.backends[id]
 		b.queue.mu.Lock()
 		welcome.Balances = append(welcome.Balances, &pb.CreditBalance{Instance: id, Credits: int32(b.inst.Credits())})
-		box.dropCreditUpdates(id)
+		box.update(func() { // the balance includes the unsent changes
+			delete(box.returnedCredits, id)
+			delete(box.discardedCredits, id)
+		})
 		b.queue.mu.Unlock()
 	}
 	for _, gq := range rt.allQueuesLocked() {
@@ -156,9 +172,7 @@ func (rt *requestRouter) backend(h *host, id string) *backend {
 func (rt *requestRouter) withdrawInstance(h *host, id string) {
 	b := rt.backend(h, id)
 	if b == nil {
-		if box := h.outbox.Load(); box != nil {
-			box.update(func() { box.withdrawn[id] = struct{}{} })
-		}
+		h.send(dispatch.Withdraw, id, 0)
 		return
 	}
 	b.pool.Drain()
@@ -169,13 +183,11 @@ func (rt *requestRouter) withdrawInstance(h *host, id string) {
 
 // returnCredits gives n of an instance's credits back to host h, as soon as they are unused.
 func (rt *requestRouter) returnCredits(h *host, id string, n int) {
-	b := rt.backend(h, id)
-	if b == nil {
-		return
+	if b := rt.backend(h, id); b != nil {
+		b.queue.mu.Lock()
+		defer b.queue.mu.Unlock()
+		b.queue.executeLocked(b.queue.q.ReturnCredits(id, n), nil)
 	}
-	b.queue.mu.Lock()
-	defer b.queue.mu.Unlock()
-	b.queue.executeLocked(b.queue.q.ReturnCredits(id, n), nil)
 }
 
 // removeInstance deletes an instance and closes its connections. The returned channel is closed when

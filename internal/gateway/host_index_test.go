@@ -21,7 +21,7 @@ func TestHostIndex_VisibilityWildcardsAndTags(t *testing.T) {
 		{Service: "future", Visibility: routing.Hidden + 1},
 		{Service: "gone", Deleted: true, Visibility: routing.Internal},
 	})
-	rt := newRequestRouter(nil, "")
+	rt := newRequestRouter(noViews{}, "")
 	rt.applyTable(table)
 	ix := rt.index
 	for host, want := range map[string][2]string{ // on public and internal listeners
@@ -82,7 +82,7 @@ func describeRouter(rt *requestRouter, hosts []string) (out []string) {
 
 func TestApplyTable_MatchesFullBuild(t *testing.T) {
 	hosts := []string{"a.test", "b.test", "*.test", "s0", "s1.localhost", "s2.fairlead.internal"}
-	random, rt := rand.New(rand.NewPCG(1, 1)), newRequestRouter(nil, "")
+	random, rt := rand.New(rand.NewPCG(1, 1)), newRequestRouter(noViews{}, "")
 	var table *routing.Table
 	for sequence := uint64(1); sequence <= 1000; sequence++ {
 		changes := routing.Changes{Sequence: sequence}
@@ -97,7 +97,7 @@ func TestApplyTable_MatchesFullBuild(t *testing.T) {
 			changes.Add(r.Service, r, random.IntN(4) > 0)
 		}
 		table = table.With(view.Epoch{Incarnation: "7f", Number: 1}, changes)
-		fresh := newRequestRouter(nil, "")
+		fresh := newRequestRouter(noViews{}, "")
 		rt.applyTable(table)
 		fresh.applyTable(table)
 		if got, want := describeRouter(rt, hosts), describeRouter(fresh, hosts); !slices.Equal(got, want) {
@@ -107,7 +107,7 @@ func TestApplyTable_MatchesFullBuild(t *testing.T) {
 }
 
 func TestHostIndex_ContestedNames(t *testing.T) {
-	rt := newRequestRouter(nil, "")
+	rt := newRequestRouter(noViews{}, "")
 	rt.applyTable(routing.NewTable(view.Version{}, view.Epoch{}, []routing.Route{
 		{Service: "gone", Sequence: 1, Deleted: true, Hosts: []string{"a.test"}},
 		{Service: "old", Sequence: 2, Hosts: []string{"a.test", "new.localhost", "gone.localhost", "new"}},
@@ -129,7 +129,7 @@ func TestApplyTable_CostDoesNotGrowWithRoutes(t *testing.T) {
 		for i := range routes {
 			all.Routes = append(all.Routes, route(i, 1))
 		}
-		rt, table, sequence := newRequestRouter(nil, ""), new(routing.Table).With(view.Epoch{}, all), uint64(1)
+		rt, table, sequence := newRequestRouter(noViews{}, ""), new(routing.Table).With(view.Epoch{}, all), uint64(1)
 		rt.applyTable(table)
 		return testing.AllocsPerRun(10, func() {
 			sequence++

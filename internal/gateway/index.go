@@ -269,11 +269,5 @@ func normalizeHostname(h string) string {
 	} else if i := strings.LastIndexByte(h, ':'); i >= 0 {
 		h = h[:i]
 	}
-	h = strings.TrimSuffix(h, ".")
-	for i := range len(h) {
-		if c := h[i]; 'A' <= c && c <= 'Z' {
-			return strings.ToLower(h)
-		}
-	}
-	return h
+	return strings.ToLower(strings.TrimSuffix(h, "."))
 }

@@ -9,7 +9,6 @@ import (
 	"net/http"
 	"net/netip"
 	"net/url"
-	"slices"
 	"strconv"
 	"strings"
 
@@ -63,7 +62,7 @@ type ListenerConfig struct {
 // Listeners is a gateway's open listeners.
 type Listeners struct {
 	cfg       ListenerConfig
-	trusted   networks
+	trusted   headers.TrustedProxies
 	listeners map[ListenerKind]net.Listener
 }
 
@@ -90,9 +89,6 @@ func (s *Listeners) Addr(kind ListenerKind) net.Addr {
 	}
 	return nil
 }
-
-// Listener returns a listener, or nil if it is not enabled.
-func (s *Listeners) Listener(kind ListenerKind) net.Listener { return s.listeners[kind] }
 
 // Close closes a set on which Serve was never called.
 func (s *Listeners) Close() error {
@@ -138,7 +134,7 @@ func (s *Listeners) Serve(srv *http.Server, wrap func(l net.Listener, name strin
 type servedListener struct {
 	net.Listener
 	kind    ListenerKind
-	trusted networks
+	trusted headers.TrustedProxies
 }
 
 type listenerKey struct{}
@@ -156,32 +152,24 @@ func isInternalRequest(r *http.Request) bool { return listenerOf(r).kind == Inte
 // that is not a trusted proxy. If there was a PROXY header, its source address counts.
 func isLocalRequest(r *http.Request) bool {
 	l := listenerOf(r)
-	return l.Listener != nil && loopback.contain(l.Addr().String()) &&
-		loopback.contain(r.RemoteAddr) && !l.trusted.contain(r.RemoteAddr)
-}
-
-var loopback = networks{netip.MustParsePrefix("127.0.0.0/8"), netip.MustParsePrefix("::1/128")}
-
-type networks []netip.Prefix
-
-// contain reports whether the IP:PORT address is in one of the networks.
-func (n networks) contain(address string) bool {
-	addr, err := netip.ParseAddrPort(address)
-	ip := addr.Addr().Unmap().WithZone("")
-	return err == nil && slices.ContainsFunc(n, func(p netip.Prefix) bool { return p.Contains(ip) })
+	isLoopback := func(address string) bool {
+		a, err := netip.ParseAddrPort(address)
+		return err == nil && a.Addr().IsLoopback()
+	}
+	return l.Listener != nil && isLoopback(l.Addr().String()) && isLoopback(r.RemoteAddr) && !l.trusted.ContainsPeer(r.RemoteAddr)
 }
 
 // proxyListener accepts an optional PROXY header from trusted peers. A header from any other peer
 // reaches the HTTP or TLS parser, which rejects it.
 type proxyListener struct {
 	net.Listener
-	trusted networks
+	trusted headers.TrustedProxies
 }
 
 // Accept does not wait for the header, which is read on the connection's first use.
 func (l proxyListener) Accept() (net.Conn, error) {
 	c, err := l.Listener.Accept()
-	if err != nil || !l.trusted.contain(c.RemoteAddr().String()) {
+	if err != nil || !l.trusted.ContainsPeer(c.RemoteAddr().String()) {
 		return c, err
 	}
 	return proxyConn{proxyproto.NewConn(c, proxyproto.WithPolicy(proxyproto.USE))}, nil
@@ -218,7 +206,7 @@ func (s *Listeners) redirect(w http.ResponseWriter, r *http.Request, port int) b
 	if !s.cfg.Redirect {
 		return false
 	}
-	if r.Header.Get("X-Forwarded-Proto") == "https" && s.trusted.contain(r.RemoteAddr) {
+	if r.Header.Get("X-Forwarded-Proto") == "https" && s.trusted.ContainsPeer(r.RemoteAddr) {
 		return false // the proxy terminated TLS, so a redirect would loop
 	}
 	host, target := (&url.URL{Host: r.Host}).Hostname(), r.URL.RequestURI()

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
+	"github.com/prometheus/client_golang/prometheus/promauto"
 
 	"github.com/fairlead-platform/fairlead/internal/base/telemetry"
 	"github.com/fairlead-platform/fairlead/internal/stream/outlier"
@@ -13,49 +14,53 @@ import (
 
 // metrics contains the gateway's Prometheus metrics.
 type metrics struct {
-	byRevision      *requestMetrics
+	byRevision      requestMetrics
 	retries         prometheus.Counter
 	droppedOutcomes prometheus.Counter // per-instance outcome summaries that could not be sent
 	ejections       prometheus.Counter
 	unanswered      prometheus.Counter // requests abandoned at an unresponsive instance
 	tracesLimited   prometheus.Counter
-	totals          requestTotals
+	totals          struct{ all, failed, unroutable atomic.Uint64 } // see Gateway.RequestTotals
 
 	rejectedOffers    *prometheus.CounterVec // invalid or unauthorized instance announcements, by host
 	handshakeFailures *prometheus.CounterVec // by service and reason
 }
 
-func newMetrics() *metrics {
-	return &metrics{
-		byRevision: newRequestMetrics(),
-		retries: prometheus.NewCounter(prometheus.CounterOpts{
-			Name: "fairlead_gateway_retries_total", Help: "Request attempts that failed and were retried.",
-		}),
-		droppedOutcomes: prometheus.NewCounter(prometheus.CounterOpts{
-			Name: "fairlead_gateway_dropped_outcomes_total",
-			Help: "Request result summaries (one per instance per second) that could not be sent to the control plane.",
-		}),
-		ejections: prometheus.NewCounter(prometheus.CounterOpts{
-			Name: "fairlead_gateway_ejections_total", Help: "Instances ejected by this gateway while the control plane was unreachable.",
-		}),
-		unanswered: prometheus.NewCounter(prometheus.CounterOpts{
-			Name: "fairlead_gateway_unanswered_total", Help: "Requests that clients abandoned while the instance was unresponsive.",
-		}),
-		tracesLimited: prometheus.NewCounter(prometheus.CounterOpts{
-			Name: "fairlead_gateway_traces_limited_total", Help: "Sampled requests that were not traced because of --trace-limit.",
-		}),
-		rejectedOffers: prometheus.NewCounterVec(prometheus.CounterOpts{
-			Name: "fairlead_gateway_rejected_offers_total",
-			Help: "Instances announced by a host and rejected, usually because they are not assigned to that host.",
-		}, []string{"host"}),
-		handshakeFailures: prometheus.NewCounterVec(prometheus.CounterOpts{
-			Name: "fairlead_gateway_mtls_failures_total", Help: "Request attempts for which mutual TLS with the instance could not be established.",
-		}, []string{"service", "reason"}),
+// newMetrics registers the metrics with r, unless it is nil.
+func newMetrics(r prometheus.Registerer) *metrics {
+	counter := func(name, help string, labels ...string) *prometheus.CounterVec {
+		return promauto.With(r).NewCounterVec(prometheus.CounterOpts{Name: name, Help: help}, labels)
 	}
+	single := func(name, help string) prometheus.Counter { return counter(name, help).WithLabelValues() }
+	m := &metrics{
+		byRevision: requestMetrics{
+			requests: counter("fairlead_gateway_requests_total",
+				"Completed requests, by service, revision and HTTP status class.", "service", "revision", "code"),
+			calls: counter("fairlead_gateway_grpc_calls_total",
+				"Completed gRPC calls, by service, revision and gRPC status.", "service", "revision", "grpc_code"),
+			latency: promauto.With(r).NewHistogramVec(prometheus.HistogramOpts{
+				Name: "fairlead_gateway_request_seconds", Help: "Request duration in seconds, including time in the queue.",
+				Buckets: []float64{.001, .0025, .005, .01, .025, .05, .1, .25, .5, 1, 2.5, 5, 10, 30, 60},
+			}, []string{"service", "revision"}),
+			series: map[seriesKey]series{},
+		},
+		retries: single("fairlead_gateway_retries_total", "Request attempts that failed and were retried."),
+		droppedOutcomes: single("fairlead_gateway_dropped_outcomes_total",
+			"Request result summaries (one per instance per second) that could not be sent to the control plane."),
+		ejections: single("fairlead_gateway_ejections_total",
+			"Instances ejected by this gateway while the control plane was unreachable."),
+		unanswered: single("fairlead_gateway_unanswered_total",
+			"Requests that clients abandoned while the instance was unresponsive."),
+		tracesLimited: single("fairlead_gateway_traces_limited_total",
+			"Sampled requests that were not traced because of --trace-limit."),
+		rejectedOffers: counter("fairlead_gateway_rejected_offers_total",
+			"Instances announced by a host and rejected, usually because they are not assigned to that host.", "host"),
+		handshakeFailures: counter("fairlead_gateway_mtls_failures_total",
+			"Request attempts for which mutual TLS with the instance could not be established.", "service", "reason"),
+	}
+	m.byRevision.create(seriesKey{class: 4, grpcCode: "Unimplemented"}) // export every metric from the start
+	return m
 }
-
-// requestTotals holds the counters that [Gateway.RequestTotals] returns.
-type requestTotals struct{ all, failed, unroutable atomic.Uint64 }
 
 // RequestTotals counts the requests since startup, except those for unknown host names. unroutable
 // counts those with no route or available instance. failed counts the other server errors.
@@ -104,15 +109,29 @@ func newGauges(rt *requestRouter) prometheus.Collector {
 	served := c.Desc("table", "Version counter of the route table in use.", "incarnation", "epoch")
 	routes := c.Desc("route_info", "Always 1. The visibility label is public, internal or hidden.", "service", "visibility")
 	c.Scrape = func(out telemetry.Samples) {
-		for _, s := range rt.queueStats() {
-			out.Gauge(waiting, float64(s.waiting), s.service, s.group)
-			out.Gauge(permits, float64(s.inFlight), s.service, s.group)
-			out.Gauge(upgrades, float64(s.upgrades), s.service, s.group)
-			out.Gauge(credits, float64(s.credits), s.service, s.group)
-			for _, reason := range []outlier.Penalty{outlier.Failing, outlier.Slow} {
-				out.Gauge(penalized, float64(s.penalized[reason]), s.service, s.group, reason.String())
+		for _, gq := range rt.allQueues() {
+			var inFlight, upgraded, allowed int
+			var byPenalty [outlier.Slow + 1]int
+			gq.mu.Lock()
+			queued := gq.q.Waiting()
+			for _, in := range gq.q.Instances() {
+				inFlight += in.InFlight()
+				upgraded += in.Upgrades()
+				allowed += in.Credits()
+				if in.Selectable() {
+					byPenalty[in.History.Penalty()]++
+				}
 			}
-			out.Counter(penalties, s.penalties, s.service, s.group)
+			gq.mu.Unlock()
+			service, group := gq.key.Service, gq.key.Group
+			out.Gauge(waiting, float64(queued), service, group)
+			out.Gauge(permits, float64(inFlight), service, group)
+			out.Gauge(upgrades, float64(upgraded), service, group)
+			out.Gauge(credits, float64(allowed), service, group)
+			for _, reason := range []outlier.Penalty{outlier.Failing, outlier.Slow} {
+				out.Gauge(penalized, float64(byPenalty[reason]), service, group, reason.String())
+			}
+			out.Counter(penalties, gq.detector.Penalties(), service, group)
 		}
 		for _, s := range rt.currentViews() {
 			v := s.Version
@@ -127,45 +146,4 @@ func newGauges(rt *requestRouter) prometheus.Collector {
 		}
 	}
 	return c
-}
-
-func (m *metrics) register(r prometheus.Registerer, rt *requestRouter, others ...prometheus.Collector) error {
-	for _, c := range append(others,
-		m.byRevision.requests, m.byRevision.calls, m.byRevision.latency,
-		m.retries, m.droppedOutcomes, m.ejections, m.unanswered, m.tracesLimited, m.rejectedOffers, m.handshakeFailures, newGauges(rt),
-	) {
-		if err := r.Register(c); err != nil {
-			return err
-		}
-	}
-	return nil
-}
-
-// queueStats is a snapshot of one request queue, for metrics.
-type queueStats struct {
-	service, group             string
-	waiting, inFlight, credits int // requests queued, in flight, and allowed in flight
-	upgrades                   int
-	penalized                  [outlier.Slow + 1]int // selectable instances, by penalty
-	penalties                  uint64
-}
-
-func (rt *requestRouter) queueStats() []queueStats {
-	queues := rt.allQueues()
-	out := make([]queueStats, 0, len(queues))
-	for _, gq := range queues {
-		gq.mu.Lock()
-		s := queueStats{service: gq.key.Service, group: gq.key.Group, waiting: gq.q.Waiting(), penalties: gq.detector.Penalties()}
-		for _, in := range gq.q.Instances() {
-			s.inFlight += in.InFlight()
-			s.upgrades += in.Upgrades()
-			s.credits += in.Credits()
-			if in.Selectable() {
-				s.penalized[in.History.Penalty()]++
-			}
-		}
-		gq.mu.Unlock()
-		out = append(out, s)
-	}
-	return out
 }

@@ -62,8 +62,8 @@ func (g *Gateway) HandshakeFailures() map[string]routing.HandshakeFailure {
 
 // recordHandshakeFailure counts and reports err if it is a failure of mutual TLS.
 func (a *attempt) recordHandshakeFailure(err error) {
-	var failure *upstream.HandshakeError
-	if !errors.As(err, &failure) {
+	failure, ok := errors.AsType[*upstream.HandshakeError](err)
+	if !ok {
 		return
 	}
 	x := a.exchange

@@ -5,7 +5,6 @@ import (
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/base/notify"
-	"github.com/fairlead-platform/fairlead/internal/gateway/dispatch"
 )
 
 // outbox buffers the messages waiting to be sent to one host. Updates are merged, so its size is
@@ -36,29 +35,6 @@ func (o *outbox) update(f func()) {
 	f()
 	o.mu.Unlock()
 	notify.Signal(o.wake)
-}
-
-// addCommand queues the message that notifies the host of c.
-func (o *outbox) addCommand(c *dispatch.Command) {
-	o.update(func() {
-		id := c.Instance.ID
-		switch c.Verb {
-		case dispatch.ReturnCredits:
-			o.returnedCredits[id] += int32(c.N)
-		case dispatch.ReportRefused:
-			o.discardedCredits[id] += int32(c.N)
-		case dispatch.Withdraw:
-			o.withdrawn[id] = struct{}{}
-		}
-	})
-}
-
-// dropCreditUpdates deletes the unsent messages that report changes to an instance's credits.
-func (o *outbox) dropCreditUpdates(instance string) {
-	o.mu.Lock()
-	defer o.mu.Unlock()
-	delete(o.returnedCredits, instance)
-	delete(o.discardedCredits, instance)
 }
 
 // flush empties the outbox and returns its messages in protocol order.

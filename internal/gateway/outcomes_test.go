@@ -93,7 +93,6 @@ func (r *fixture) startReporting(control func(address string) string) *fakeInges
 		Server:       func() string { return control(l.Addr().String()) },
 		Dial:         []grpc.DialOption{grpc.WithTransportCredentials(insecure.NewCredentials())},
 		Disconnected: func() bool { return control("") == "" },
-		Zone:         "north",
 	}
 	go func() { ended <- r.g.Report(ctx, to) }()
 	r.t.Cleanup(func() {
@@ -110,7 +109,7 @@ func (r *fixture) startReporting(control func(address string) string) *fakeInges
 func sameAddress(address string) string { return address }
 
 func TestOutcomes_ReportedPerInstance(t *testing.T) {
-	r := newFixture(t)
+	r := newFixture(t, func(c *gateway.Config) { c.Zone = "north" })
 	w := r.startReporting(sameAddress)
 	r.serve("hello", 5, http.HandlerFunc(func(w http.ResponseWriter, q *http.Request) {
 		switch q.URL.Path {

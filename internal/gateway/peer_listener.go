@@ -4,8 +4,6 @@ import (
 	"cmp"
 	"context"
 	"crypto/tls"
-	"errors"
-	"fmt"
 	"net"
 	"net/http"
 	"time"
@@ -43,15 +41,11 @@ func (g *Gateway) newPeerServer() *http.Server {
 
 // servePeers serves the peer listener, if there is one, until the gateway drains.
 func (g *Gateway) servePeers() error {
-	l := g.public.Listener(PeerListener)
+	l := g.public.listeners[PeerListener]
 	if l == nil {
 		return nil
 	}
-	l = tls.NewListener(g.wrapClientListener(l, string(PeerListener)), g.regions.ServerTLS())
-	if err := g.peerServer.Serve(l); !errors.Is(err, http.ErrServerClosed) {
-		return fmt.Errorf("cannot serve other regions: %w", err)
-	}
-	return nil
+	return g.peerServer.Serve(tls.NewListener(g.wrapClientListener(l, string(PeerListener)), g.regions.ServerTLS()))
 }
 
 // routeGuest selects the service of a request from a peer. It refuses the request before its body is

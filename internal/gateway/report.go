@@ -2,7 +2,7 @@ package gateway
 
 import (
 	"context"
-	"fmt"
+	"errors"
 	"sync"
 	"time"
 
@@ -26,11 +26,9 @@ type ReportConfig struct {
 	Server func() string
 	// Dial contains the dial options, including credentials.
 	Dial []grpc.DialOption
-	// Disconnected, if set, reports whether the control plane has been unreachable long enough for
+	// Disconnected reports whether the control plane has been unreachable long enough for
 	// views to be stale. The gateway then ejects failing instances by itself.
 	Disconnected func() bool
-	// Zone is the gateway's zone, if known.
-	Zone string
 }
 
 // Report sends request outcomes to the control plane every second until ctx is done. It never blocks
@@ -40,16 +38,15 @@ func (g *Gateway) Report(ctx context.Context, cfg ReportConfig) error {
 	var sender sync.WaitGroup
 	defer sender.Wait()
 	sender.Go(func() { g.sendReports(ctx, cfg, batches) })
-	tick := time.NewTicker(reportInterval)
-	defer tick.Stop()
+	tick := time.Tick(reportInterval)
 	flushed := time.Since(g.start)
 	for number := uint64(1); ; {
 		select {
 		case <-ctx.Done():
 			return nil
-		case <-tick.C:
+		case <-tick:
 		}
-		rows, ejections := g.router.flushOutcomes(cfg.Disconnected != nil && cfg.Disconnected(), time.Since(g.start))
+		rows, ejections := g.router.flushOutcomes(cfg.Disconnected(), time.Since(g.start))
 		for _, a := range ejections {
 			g.metrics.ejections.Inc()
 			g.log.Warn("ejected a failing instance locally while the control plane is unreachable", "instance", a.Instance, "duration", a.Duration)
@@ -63,7 +60,7 @@ func (g *Gateway) Report(ctx context.Context, cfg ReportConfig) error {
 			batch := rows[:min(len(rows), maxInstancesPerBatch)]
 			rows = rows[len(batch):]
 			select {
-			case batches <- &pb.ReportOutcomesRequest{Sequence: number, Rows: batch, Loads: loads, Zone: cfg.Zone}:
+			case batches <- &pb.ReportOutcomesRequest{Sequence: number, Rows: batch, Loads: loads, Zone: g.cfg.Zone}:
 			default:
 				g.metrics.droppedOutcomes.Add(float64(len(batch)))
 			}
@@ -74,32 +71,18 @@ func (g *Gateway) Report(ctx context.Context, cfg ReportConfig) error {
 
 // sendReports sends batches of request outcomes to the control plane, dropping any that fail.
 func (g *Gateway) sendReports(ctx context.Context, cfg ReportConfig, batches <-chan *pb.ReportOutcomesRequest) {
-	var s *reportStream
-	defer func() { s.close() }()
+	var s reportStream
+	defer s.close()
 	for {
-		var b *pb.ReportOutcomesRequest
 		select {
 		case <-ctx.Done():
 			return
-		case b = <-batches:
-		}
-		address := cfg.Server()
-		if s != nil && s.address != address {
-			s.close()
-			s = nil
-		}
-		var err error
-		if s == nil && address != "" {
-			s, err = openReportStream(ctx, address, cfg.Dial)
-		}
-		if s != nil {
-			err = s.stream.Send(b)
-		}
-		if s == nil || err != nil {
-			g.metrics.droppedOutcomes.Add(float64(len(b.GetRows())))
-			g.log.Debug("cannot send request results to the control plane; dropping the batch", "server", address, "error", err)
-			s.close()
-			s = nil
+		case b := <-batches:
+			if err := s.send(ctx, cfg, b); err != nil {
+				g.metrics.droppedOutcomes.Add(float64(len(b.GetRows())))
+				g.log.Debug("cannot send request results to the control plane; dropping the batch", "server", s.address, "error", err)
+				s.close()
+			}
 		}
 	}
 }
@@ -107,29 +90,31 @@ func (g *Gateway) sendReports(ctx context.Context, cfg ReportConfig, batches <-c
 // reportStream is a gRPC stream that sends request outcomes to one control-plane server.
 type reportStream struct {
 	address string
-	conn    *grpc.ClientConn
+	conn    *grpc.ClientConn // nil while the stream is closed
 	stream  pb.EvidenceService_ReportOutcomesClient
-	cancel  context.CancelFunc
 }
 
-func openReportStream(ctx context.Context, address string, dial []grpc.DialOption) (*reportStream, error) {
-	conn, err := grpc.NewClient(reconnect.DialTarget(address), dial...)
-	if err != nil {
-		return nil, fmt.Errorf("cannot connect to the control plane at %s: %w", address, err)
-	}
-	ctx, cancel := context.WithCancel(ctx)
-	s := &reportStream{address: address, conn: conn, cancel: cancel}
-	if s.stream, err = pb.NewEvidenceServiceClient(conn).ReportOutcomes(ctx); err != nil {
+// send sends b to the current server, on a new stream if necessary. After an error, call close.
+func (s *reportStream) send(ctx context.Context, cfg ReportConfig, b *pb.ReportOutcomesRequest) (err error) {
+	if address := cfg.Server(); s.conn == nil || address != s.address {
 		s.close()
-		return nil, fmt.Errorf("cannot open an outcome stream to %s: %w", address, err)
+		if s.address = address; address == "" {
+			return errors.New("not connected")
+		}
+		if s.conn, err = grpc.NewClient(reconnect.DialTarget(address), cfg.Dial...); err != nil {
+			return err
+		}
+		if s.stream, err = pb.NewEvidenceServiceClient(s.conn).ReportOutcomes(ctx); err != nil {
+			return err
+		}
 	}
-	return s, nil
+	return s.stream.Send(b)
 }
 
 func (s *reportStream) close() {
-	if s != nil {
-		s.cancel()
-		_ = s.conn.Close() // fails only if already closed
+	if s.conn != nil {
+		_ = s.conn.Close() // also ends the stream; fails only if already closed
+		s.conn = nil
 	}
 }
 

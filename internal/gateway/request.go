@@ -65,7 +65,7 @@ func (x *exchange) prepareRequest() bool {
 	if x.crossing != nil && x.crossing.guest != nil {
 		headers.RewriteFromGateway(r.Header)
 	} else {
-		headers.TrustedProxies(x.g.cfg.TrustedProxies).Rewrite(r)
+		x.g.cfg.TrustedProxies.Rewrite(r)
 	}
 	r.Header["X-Request-Id"] = x.info.id
 	x.trace.propagate(r.Header)

@@ -32,24 +32,6 @@ type requestMetrics struct {
 	series map[seriesKey]series
 }
 
-func newRequestMetrics() *requestMetrics {
-	m := &requestMetrics{
-		requests: prometheus.NewCounterVec(prometheus.CounterOpts{
-			Name: "fairlead_gateway_requests_total", Help: "Completed requests, by service, revision and HTTP status class.",
-		}, []string{"service", "revision", "code"}),
-		calls: prometheus.NewCounterVec(prometheus.CounterOpts{
-			Name: "fairlead_gateway_grpc_calls_total", Help: "Completed gRPC calls, by service, revision and gRPC status.",
-		}, []string{"service", "revision", "grpc_code"}),
-		latency: prometheus.NewHistogramVec(prometheus.HistogramOpts{
-			Name: "fairlead_gateway_request_seconds", Help: "Request duration in seconds, including time in the queue.",
-			Buckets: []float64{.001, .0025, .005, .01, .025, .05, .1, .25, .5, 1, 2.5, 5, 10, 30, 60},
-		}, []string{"service", "revision"}),
-		series: map[seriesKey]series{},
-	}
-	m.create(seriesKey{class: 4, grpcCode: "Unimplemented"}) // export every metric from the start
-	return m
-}
-
 func (m *requestMetrics) record(k seriesKey, elapsed time.Duration) {
 	m.mu.RLock()
 	s, ok := m.series[k]

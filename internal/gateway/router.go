@@ -27,10 +27,10 @@ type requestRouter struct {
 	hosts         map[string]*host         // keyed by host name
 	views         map[string]*view.Service // keyed by service name
 	holds         map[string]routing.Route // what the queues follow, for each service with a held route
-	viewSource    Views                    // may be nil
-	zone          string                   // preferred zone, if any
-	handshaker    upstream.Handshaker      // may be nil
-	start         time.Time                // origin of the queues' monotonic clock
+	viewSource    Views
+	zone          string              // preferred zone, if any
+	handshaker    upstream.Handshaker // may be nil
+	start         time.Time           // origin of the queues' monotonic clock
 	setFailover   func(service string, f view.Failover)
 
 	table    atomic.Pointer[appliedTable] // nil until there is one
@@ -112,7 +112,7 @@ func newRequestRouter(views Views, zone string) *requestRouter {
 		index: newRouteIndex(), demand: demandReports{wake: make(chan struct{}, 1)},
 		queues: map[string][]*groupQueue{}, backends: map[string]*backend{},
 		hosts: map[string]*host{}, views: map[string]*view.Service{}, viewSource: views, zone: zone,
-		holds: map[string]routing.Route{},
+		holds: map[string]routing.Route{}, active: activeBackends{members: map[*backend]struct{}{}},
 	}
 	rt.outboxes.Store(new([]*outbox))
 	return rt
@@ -168,11 +168,7 @@ func (rt *requestRouter) applyTableLocked(t *routing.Table) {
 	}
 	rt.index.update(services, dropped)
 	rt.table.Store(next)
-	if previous.Table == nil {
-		rt.setSubscriptionsLocked(added)
-	} else {
-		rt.editSubscriptionsLocked(added, removed)
-	}
+	rt.updateSubscriptionsLocked(previous.Table == nil, added, removed)
 }
 
 // applyRouteLocked makes a service's queues follow r, and returns the service for the index. It deletes
@@ -226,6 +222,7 @@ func (rt *requestRouter) ensureQueueLocked(k dispatch.Key) *groupQueue {
 		}
 	}
 	gq := &groupQueue{key: k, q: rt.newQueue(), router: rt, mtls: upstream.MTLS{Service: k.Service, Handshaker: rt.handshaker}}
+	gq.unsettled = map[*backend]struct{}{}
 	gq.q.SetView(rt.views[k.Service], k.Group, rt.zone)
 	gq.view.Store(rt.views[k.Service])
 	rt.queues[k.Service], rt.queueList = append(rt.queues[k.Service], gq), nil
@@ -260,9 +257,10 @@ func (rt *requestRouter) allQueuesLocked() []*groupQueue {
 	return rt.queueList
 }
 
-func (rt *requestRouter) queuedRequestsByService() map[string]int {
+// Waiting returns the number of queued requests for each service that has any.
+func (g *Gateway) Waiting() map[string]int {
 	out := map[string]int{}
-	for _, gq := range rt.allQueues() {
+	for _, gq := range g.router.allQueues() {
 		gq.mu.Lock()
 		if n := gq.q.Waiting(); n > 0 {
 			out[gq.key.Service] += n
@@ -291,7 +289,7 @@ func (gq *groupQueue) executeLocked(commands []dispatch.Command, ownEntry *queue
 		case dispatch.Close: // done by removeInstance, outside the lock
 		default:
 			if h := c.Instance.UserData.(*backend).host; h != nil {
-				h.send(c)
+				h.send(c.Verb, c.Instance.ID, c.N)
 			}
 		}
 	}
@@ -339,13 +337,11 @@ func (b *backend) releaseCredit() {
 
 // releaseRefused ends an attempt whose connection was refused, and suspends the instance.
 func (b *backend) releaseRefused() {
-	if views := b.queue.router.viewSource; views != nil {
-		views.ReportRefused(b.queue.key.Service, b.inst.ID)
-	}
+	b.queue.router.viewSource.ReportRefused(b.queue.key.Service, b.inst.ID)
 	b.queue.mu.Lock()
 	b.queue.executeLocked(b.queue.q.ReleaseRefused(b.inst), nil)
 	if b.host == nil {
-		b.queue.markUnsettledLocked(b)
+		b.queue.unsettled[b] = struct{}{}
 	}
 	b.queue.mu.Unlock()
 }

@@ -13,21 +13,11 @@ const uploadBufferSize = 64 << 10
 
 var buffers = sync.Pool{New: func() any { return new([uploadBufferSize]byte) }}
 
-// An Observer follows a [uploadStream]. Its methods are called from the stream's goroutine.
-type uploadObserver interface {
-	// Starting is called before the first read from the client.
-	Starting()
-	// Reading is called before each read, with the time by which it should return.
-	Reading(deadline time.Time)
-	// Received is called after each read with its error, before readers get the result.
-	Received(err error)
-}
-
 // uploadStream reads a body on its own goroutine, so that an attempt can end while the client is idle and
 // the next one loses no data. It is safe for concurrent use.
 type uploadStream struct {
 	src      io.Reader
-	observer uploadObserver
+	observer *requestBody // called from the stream's goroutine
 	timer    uploadTimer
 	running  sync.WaitGroup
 
@@ -43,7 +33,7 @@ type uploadStream struct {
 
 // newUploadStream returns a stream of src, in which the client may pause for timeout. Reading begins with
 // Start or the first Read. The caller must call Stop.
-func newUploadStream(src io.Reader, timeout time.Duration, o uploadObserver) *uploadStream {
+func newUploadStream(src io.Reader, timeout time.Duration, o *requestBody) *uploadStream {
 	s := &uploadStream{src: src, observer: o, timer: uploadTimer{timeout: timeout}}
 	s.buf, s.changed.L = buffers.Get().(*[uploadBufferSize]byte), &s.mu
 	return s

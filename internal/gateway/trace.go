@@ -139,7 +139,7 @@ func (t *requestTrace) end() {
 		attribute.String("url.scheme", scheme),
 		clientAttribute("url.path", r.URL.EscapedPath()),
 		clientAttribute("server.address", r.Host),
-		clientAttribute("client.address", headers.TrustedProxies(x.g.cfg.TrustedProxies).ClientIP(r)),
+		clientAttribute("client.address", x.g.cfg.TrustedProxies.ClientIP(r)),
 		clientAttribute("fairlead.request_id", x.info.id[0]),
 	)
 	if x.svc != nil {

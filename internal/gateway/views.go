@@ -31,37 +31,25 @@ func (rt *requestRouter) applyView(v *view.Service) {
 	}
 }
 
-// setSubscriptionsLocked subscribes to the services of the first table, and drops other cached views.
-func (rt *requestRouter) setSubscriptionsLocked(services []string) {
-	if rt.viewSource == nil {
-		return
-	}
-	rt.viewSource.SetSubscriptions(services)
-	for name := range rt.views {
-		if rt.index.liveService(name) == nil {
-			rt.dropViewLocked(name)
-		}
-	}
-}
-
-func (rt *requestRouter) editSubscriptionsLocked(added, removed []string) {
-	if rt.viewSource == nil {
-		return
-	}
-	if len(added) > 0 {
+// updateSubscriptionsLocked follows a change in the live services, and drops the views of the others. The
+// first table replaces the cached subscriptions.
+func (rt *requestRouter) updateSubscriptionsLocked(first bool, added, removed []string) {
+	unused := removed
+	if first {
+		rt.viewSource.SetSubscriptions(added)
+		unused = slices.Collect(maps.Keys(rt.views))
+	} else if len(added) > 0 {
 		rt.viewSource.Subscribe(added...)
 	}
 	if len(removed) > 0 {
 		rt.viewSource.Unsubscribe(removed...)
 	}
-	for _, name := range removed {
-		rt.dropViewLocked(name)
+	for _, name := range unused {
+		if rt.index.liveService(name) == nil {
+			delete(rt.views, name)
+			rt.setFailover(name, view.Failover{})
+		}
 	}
-}
-
-func (rt *requestRouter) dropViewLocked(service string) {
-	delete(rt.views, service)
-	rt.setFailover(service, view.Failover{})
 }
 
 // failOpen lets each queue use unhealthy instances if it has waited too long for a healthy one.
@@ -102,17 +90,10 @@ func (rt *requestRouter) syncViewBackendsLocked(gq *groupQueue) {
 	gq.executeLocked(gq.q.SetLimit(gq.viewConcurrency, func(id string) bool {
 		_, listed := v.Endpoint(id)
 		if !listed {
-			gq.markUnsettledLocked(rt.backends[id])
+			gq.unsettled[rt.backends[id]] = struct{}{}
 		}
 		return listed
 	}), nil)
-}
-
-func (gq *groupQueue) markUnsettledLocked(b *backend) {
-	if gq.unsettled == nil {
-		gq.unsettled = map[*backend]struct{}{}
-	}
-	gq.unsettled[b] = struct{}{}
 }
 
 // maintainViewBackends does for instances from views what hosts do for theirs. It resumes those that

@@ -59,7 +59,7 @@ func (r *Regions) Handler(serve func(http.ResponseWriter, *http.Request, *Guest)
 		case guest.Region == "":
 			w.Header().Set("Connection", "close") // a new connection may have a renewed certificate
 			refuse(w, RefusedUnknownPeer)
-		case r.isDraining():
+		case r.draining.Err() != nil:
 			w.Header().Set("Connection", "close")
 			refuse(w, RefusedRestarting)
 		case guest.Service == "":
@@ -85,13 +85,4 @@ func (r *Regions) Handler(serve func(http.ResponseWriter, *http.Request, *Guest)
 func refuse(w http.ResponseWriter, reason Refusal) {
 	reason.Mark(w.Header())
 	w.WriteHeader(http.StatusServiceUnavailable)
-}
-
-func (r *Regions) isDraining() bool {
-	select {
-	case <-r.draining:
-		return true
-	default:
-		return false
-	}
 }

@@ -34,15 +34,6 @@ func (m *metrics) recordGuest(g *Guest, reason Refusal) {
 	m.guests.WithLabelValues(g.Service, g.Region, cmp.Or(string(reason), "accepted")).Inc()
 }
 
-func (m *metrics) forgetExport(service string) {
-	m.guests.DeletePartialMatch(prometheus.Labels{"service": service})
-}
-
-func (m *metrics) forgetPolicy(service string) {
-	m.requests.DeletePartialMatch(prometheus.Labels{"service": service})
-	m.failedAttempts.DeletePartialMatch(prometheus.Labels{"service": service})
-}
-
 // Collectors returns the metrics to register.
 func (r *Regions) Collectors() []prometheus.Collector {
 	c := &telemetry.Collector{Prefix: "fairlead_gateway_"}

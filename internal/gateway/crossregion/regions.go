@@ -13,6 +13,8 @@ import (
 	"sync"
 	"sync/atomic"
 
+	"github.com/prometheus/client_golang/prometheus"
+
 	"github.com/fairlead-platform/fairlead/internal/base/credential"
 	"github.com/fairlead-platform/fairlead/internal/schema/federation"
 	"github.com/fairlead-platform/fairlead/view"
@@ -32,7 +34,8 @@ type Config struct {
 type Regions struct {
 	cfg      Config
 	metrics  *metrics
-	draining chan struct{} // closed by Drain
+	draining context.Context // canceled by Drain
+	drain    context.CancelFunc
 	ctx      context.Context
 	cancel   context.CancelFunc
 	checkers sync.WaitGroup
@@ -56,7 +59,8 @@ type snapshot struct {
 func New(cfg Config) *Regions {
 	cfg.State = cmp.Or(cfg.State, &federation.Holder{})
 	cfg.Log = cmp.Or(cfg.Log, slog.New(slog.DiscardHandler))
-	r := &Regions{cfg: cfg, metrics: newMetrics(), draining: make(chan struct{}), peers: map[string]*peer{}}
+	r := &Regions{cfg: cfg, metrics: newMetrics(), peers: map[string]*peer{}}
+	r.draining, r.drain = context.WithCancel(context.Background())
 	r.ctx, r.cancel = context.WithCancel(context.Background())
 	r.state.Store(&snapshot{State: &federation.State{}})
 	r.policies.Store(&map[string]*Policy{})
@@ -78,8 +82,8 @@ func (r *Regions) Start() {
 	})
 }
 
-// Drain refuses further requests from peers, and ends the waits at the signal endpoint. Call it once.
-func (r *Regions) Drain() { close(r.draining) }
+// Drain refuses further requests from peers, and ends the waits at the signal endpoint.
+func (r *Regions) Drain() { r.drain() }
 
 // Close closes all connections to peers.
 func (r *Regions) Close() {
@@ -103,7 +107,7 @@ func (r *Regions) refresh() (changed <-chan struct{}) {
 	}
 	for service := range old.Exports {
 		if next.inFlight[service] == nil {
-			r.metrics.forgetExport(service)
+			r.metrics.guests.DeletePartialMatch(prometheus.Labels{"service": service})
 		}
 	}
 	r.state.Store(next)
@@ -130,7 +134,8 @@ func (r *Regions) SetFailover(service string, f view.Failover) {
 	switch {
 	case !f.Enabled():
 		delete(policies, service)
-		r.metrics.forgetPolicy(service)
+		r.metrics.requests.DeletePartialMatch(prometheus.Labels{"service": service})
+		r.metrics.failedAttempts.DeletePartialMatch(prometheus.Labels{"service": service})
 	case old == nil:
 		policies[service] = r.newPolicyLocked(service, f, &traffic{})
 	default:

@@ -1,6 +1,7 @@
 package crossregion
 
 import (
+	"context"
 	"encoding/json"
 	"net/http"
 	"strconv"
@@ -32,15 +33,12 @@ func (r *Regions) ServeSignal(w http.ResponseWriter, req *http.Request) {
 			http.Error(w, "after must be a sequence number", http.StatusBadRequest)
 			return
 		}
-		timer := time.NewTimer(signalWait)
-		defer timer.Stop()
-		for waiting := true; waiting && state.Signal.Sequence == after; state, changed = r.cfg.State.Get() {
+		wait, cancel := context.WithTimeout(r.draining, signalWait)
+		defer cancel()
+		for ; wait.Err() == nil && state.Signal.Sequence == after; state, changed = r.cfg.State.Get() {
 			select {
 			case <-changed:
-			case <-timer.C:
-				waiting = false
-			case <-r.draining:
-				waiting = false
+			case <-wait.Done():
 			case <-req.Context().Done():
 				return
 			}

@@ -21,9 +21,12 @@ func (t TrustedProxies) contains(ip string) bool {
 	return err == nil && slices.ContainsFunc(t, func(p netip.Prefix) bool { return p.Contains(addr) })
 }
 
+// ContainsPeer reports whether the IP:PORT address is in one of the networks.
+func (t TrustedProxies) ContainsPeer(address string) bool { return t.contains(peerIP(address)) }
+
 // ClientIP returns the nearest address in r's chain of proxies that is not a trusted proxy.
 func (t TrustedProxies) ClientIP(r *http.Request) string {
-	ip := peerIP(r)
+	ip := peerIP(r.RemoteAddr)
 	for _, previous := range slices.Backward(slices.Collect(elements(r.Header["X-Forwarded-For"]))) {
 		if _, err := netip.ParseAddr(previous); err != nil || !t.contains(ip) {
 			break
@@ -36,7 +39,7 @@ func (t TrustedProxies) ClientIP(r *http.Request) string {
 // Rewrite turns r.Header into the header to send to an instance. It removes hop-by-hop fields and
 // invalid trace context. It extends the forwarding fields of a trusted peer, and replaces any other's.
 func (t TrustedProxies) Rewrite(r *http.Request) {
-	h, peer := r.Header, peerIP(r)
+	h, peer := r.Header, peerIP(r.RemoteAddr)
 	trusted := t.contains(peer)
 	clean(h, trusted)
 	addForwarded(r, peer, trusted)
@@ -114,9 +117,9 @@ func Proxied(h http.Header) bool {
 	return h["Forwarded"] != nil || h["X-Forwarded-For"] != nil || h["X-Real-Ip"] != nil || h["Via"] != nil
 }
 
-func peerIP(r *http.Request) string {
-	if i := strings.LastIndexByte(r.RemoteAddr, ':'); i >= 0 {
-		return strings.Trim(r.RemoteAddr[:i], "[]")
+func peerIP(address string) string {
+	if i := strings.LastIndexByte(address, ':'); i >= 0 {
+		return strings.Trim(address[:i], "[]")
 	}
-	return r.RemoteAddr
+	return address
 }

@@ -50,22 +50,6 @@ func (f *fileCertificate) load() error {
 	return nil
 }
 
-// reload calls load and updates f.problem. It reports whether the certificate or the problem changed,
-// and returns the problem.
-func (f *fileCertificate) reload() (changed bool, problem error) {
-	before := f.cert.Load()
-	err := f.load()
-	if err == nil {
-		f.failures = 0
-		return f.problem.Swap(nil) != nil || f.cert.Load() != before, nil
-	}
-	if f.failures++; f.failures <= toleratedFailures {
-		return false, nil
-	}
-	old := f.problem.Swap(&err)
-	return old == nil || (*old).Error() != err.Error(), err
-}
-
 func parseKeyPair(certPEM, keyPEM []byte) (*tls.Certificate, error) {
 	cert, err := tls.X509KeyPair(certPEM, keyPEM)
 	switch now := time.Now(); {

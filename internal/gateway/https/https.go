@@ -15,9 +15,8 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/prometheus/client_golang/prometheus"
-
 	"github.com/fairlead-platform/fairlead/internal/base/retry"
+	"github.com/fairlead-platform/fairlead/internal/base/telemetry"
 	"github.com/fairlead-platform/fairlead/internal/schema/naming"
 	"github.com/fairlead-platform/fairlead/internal/schema/routing"
 )
@@ -38,6 +37,7 @@ type Config struct {
 // Manager holds the certificates of an HTTPS listener. It is safe for concurrent use, and is a
 // Prometheus collector.
 type Manager struct {
+	telemetry.Collector
 	cfg            Config
 	files          fileCertificates
 	reloadFailures atomic.Uint64
@@ -51,6 +51,7 @@ type Manager struct {
 // does not match its key.
 func New(cfg Config) (*Manager, error) {
 	m := &Manager{cfg: cfg}
+	m.declareMetrics()
 	for _, pair := range cfg.Files {
 		f := &fileCertificate{KeyPair: pair}
 		if err := f.load(); err != nil {
@@ -93,15 +94,20 @@ func (m *Manager) setPort(port uint16) {
 	m.port = port
 }
 
+// reloadFiles loads the files again, and logs each new certificate and each change in a lasting problem.
 func (m *Manager) reloadFiles() {
 	for _, f := range m.files {
-		switch changed, err := f.reload(); {
-		case !changed:
-		case err == nil:
-			m.cfg.Log.Info("loaded a TLS certificate", "file", f.CertFile, "expires", f.cert.Load().Leaf.NotAfter)
-		default:
-			m.reloadFailures.Add(1)
-			m.cfg.Log.Error("keeping the previous TLS certificate", "error", err)
+		before := f.cert.Load()
+		if err := f.load(); err == nil {
+			f.failures = 0
+			if f.problem.Swap(nil) != nil || f.cert.Load() != before {
+				m.cfg.Log.Info("loaded a TLS certificate", "file", f.CertFile, "expires", f.cert.Load().Leaf.NotAfter)
+			}
+		} else if f.failures++; f.failures > toleratedFailures {
+			if old := f.problem.Swap(&err); old == nil || (*old).Error() != err.Error() {
+				m.reloadFailures.Add(1)
+				m.cfg.Log.Error("keeping the previous TLS certificate", "error", err)
+			}
 		}
 	}
 }
@@ -192,43 +198,28 @@ func (m *Manager) certificate(hello *tls.ClientHelloInfo) (*tls.Certificate, err
 	return cert, nil
 }
 
-var (
-	expiryDesc = prometheus.NewDesc("fairlead_gateway_certificate_expiry_timestamp_seconds",
-		"Unix time at which a certificate expires, by file or ACME host name. 0 if not yet obtained.",
-		[]string{"source", "name"}, nil)
-	failuresDesc = prometheus.NewDesc("fairlead_gateway_certificate_failures_total",
-		"Failures to reload a certificate file, or to obtain or save an ACME certificate.",
-		[]string{"source"}, nil)
-)
-
-// Describe implements [prometheus.Collector].
-func (m *Manager) Describe(ch chan<- *prometheus.Desc) {
-	ch <- expiryDesc
-	ch <- failuresDesc
-}
-
-// Collect implements [prometheus.Collector].
-func (m *Manager) Collect(ch chan<- prometheus.Metric) {
-	files := map[string]time.Time{}
-	for _, f := range m.files {
-		files[strings.ToValidUTF8(f.CertFile, "?")] = f.cert.Load().Leaf.NotAfter
-	}
-	collectSource(ch, "file", files, m.reloadFailures.Load())
-	if report := m.Refresh(); report != nil && m.cfg.ACME != nil {
-		hosts := map[string]time.Time{}
-		for _, c := range report.Certificates {
-			if c.ACME {
-				hosts[c.Host] = c.NotAfter
-			}
+// declareMetrics prepares the embedded collector.
+func (m *Manager) declareMetrics() {
+	expiry := m.Desc("fairlead_gateway_certificate_expiry_timestamp_seconds",
+		"Unix time at which a certificate expires, by file or ACME host name. 0 if not yet obtained.", "source", "name")
+	failures := m.Desc("fairlead_gateway_certificate_failures_total",
+		"Failures to reload a certificate file, or to obtain or save an ACME certificate.", "source")
+	m.Scrape = func(out telemetry.Samples) {
+		files := map[string]time.Time{} // a file can be listed twice
+		for _, f := range m.files {
+			files[strings.ToValidUTF8(f.CertFile, "?")] = f.cert.Load().Leaf.NotAfter
 		}
-		collectSource(ch, "acme", hosts, m.cfg.ACME.Failures())
-	}
-}
-
-func collectSource(ch chan<- prometheus.Metric, source string, expiry map[string]time.Time, failures uint64) {
-	ch <- prometheus.MustNewConstMetric(failuresDesc, prometheus.CounterValue, float64(failures), source)
-	for name, t := range expiry {
-		seconds := float64(max(t.Unix(), 0))
-		ch <- prometheus.MustNewConstMetric(expiryDesc, prometheus.GaugeValue, seconds, source, name)
+		for name, notAfter := range files {
+			out.Gauge(expiry, float64(notAfter.Unix()), "file", name)
+		}
+		out.Counter(failures, m.reloadFailures.Load(), "file")
+		if report := m.Refresh(); report != nil && m.cfg.ACME != nil {
+			for _, c := range report.Certificates {
+				if c.ACME {
+					out.Gauge(expiry, float64(max(c.NotAfter.Unix(), 0)), "acme", c.Host)
+				}
+			}
+			out.Counter(failures, m.cfg.ACME.Failures(), "acme")
+		}
 	}
 }

@@ -143,8 +143,7 @@ func (b http2Body) Read(p []byte) (int, error) {
 
 // streamDeclined reports whether an HTTP/2 server guarantees that it did not process a request.
 func streamDeclined(err error) bool {
-	var reset http2.StreamError
-	if errors.As(err, &reset) {
+	if reset, ok := errors.AsType[http2.StreamError](err); ok {
 		return reset.Code == http2.ErrCodeRefusedStream
 	}
 	// net/http exports no value or type for a stream above the last ID of a GOAWAY frame. If this
