@@ -14,8 +14,10 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
+	"github.com/fairlead-platform/fairlead/internal/agent/downstream"
 	"github.com/fairlead-platform/fairlead/internal/base/authz"
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
+	"github.com/fairlead-platform/fairlead/internal/base/retry"
 	"github.com/fairlead-platform/fairlead/internal/base/telemetry"
 	"github.com/fairlead-platform/fairlead/internal/schema/naming"
 	"github.com/fairlead-platform/fairlead/internal/stream/viewclient"
@@ -40,8 +42,6 @@ type Config struct {
 	MaxConcurrent int
 	// Metrics, if set, receives the agent's metrics.
 	Metrics *prometheus.Registry
-	// Now must be monotonic; nil means time.Now.
-	Now func() time.Time
 	// Log may be nil.
 	Log *slog.Logger
 }
@@ -59,8 +59,8 @@ type Agent struct {
 	internals viewclient.Internals
 	picks     *inFlightRequests
 	metrics   metrics
-	limiter   limiter
-	denied    atomic.Uint64 // requests denied by a caller policy
+	active    downstream.Shared[string, struct{}] // counts the requests in progress, by workload
+	denied    atomic.Uint64                       // requests denied by a caller policy
 
 	mu         sync.Mutex
 	subscribed map[string]bool // keyed by service
@@ -70,19 +70,15 @@ type Agent struct {
 
 // New returns an Agent that is subscribed to the services persisted by an earlier run.
 func New(cfg Config) (*Agent, error) {
-	if cfg.Now == nil {
-		cfg.Now = time.Now
-	}
+	cfg.MaxConcurrent = cmp.Or(cfg.MaxConcurrent, defaultMaxConcurrent)
 	cfg.Log = cmp.Or(cfg.Log, slog.New(slog.DiscardHandler))
 	if cfg.Identity == nil {
 		cfg.Identity = func() string { return "" }
 	}
 	a := &Agent{
-		cfg: cfg, subscribed: map[string]bool{},
-		retained: map[string]bool{}, limiter: limiter{limit: cmp.Or(cfg.MaxConcurrent, defaultMaxConcurrent), active: map[string]int{}},
+		cfg: cfg, internals: viewclient.ResolverInternals(cfg.Resolver), picks: newInFlightRequests(),
+		subscribed: map[string]bool{}, retained: map[string]bool{},
 	}
-	a.internals = viewclient.ResolverInternals(cfg.Resolver)
-	a.picks = newInFlightRequests(cfg.Now)
 	a.metrics = newMetrics(a, cfg.Metrics)
 	before := cfg.Resolver.PersistedServices()
 	for _, s := range before {
@@ -93,17 +89,11 @@ func New(cfg Config) (*Agent, error) {
 
 // Run expires the results of [Agent.Pick] whose outcome is never reported, until ctx is done.
 func (a *Agent) Run(ctx context.Context) error {
-	tick := time.NewTicker(time.Second)
-	defer tick.Stop()
-	for {
-		select {
-		case <-tick.C:
-			a.picks.dropOlderThan(pickTTL)
-		case <-ctx.Done():
-			a.picks.dropAll()
-			return nil
-		}
+	for retry.Sleep(ctx, time.Second) {
+		a.picks.dropOlderThan(pickTTL)
 	}
+	a.picks.dropAll()
+	return nil
 }
 
 // subscribe subscribes to a service on first use.

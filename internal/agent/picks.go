@@ -20,8 +20,6 @@ const (
 // inFlightRequests tracks requests from the time an endpoint is picked until the outcome is reported.
 // Each has an unguessable pick ID that only the requesting program (workload) can use.
 type inFlightRequests struct {
-	now func() time.Time
-
 	mu         sync.Mutex
 	open       map[string]*list.Element // keyed by pick ID; elements hold *inFlightRequest
 	byWorkload map[string]*list.List    // oldest first
@@ -34,8 +32,8 @@ type inFlightRequest struct {
 	pickedAt              time.Time
 }
 
-func newInFlightRequests(now func() time.Time) *inFlightRequests {
-	return &inFlightRequests{now: now, open: map[string]*list.Element{}, byWorkload: map[string]*list.List{}}
+func newInFlightRequests() *inFlightRequests {
+	return &inFlightRequests{open: map[string]*list.Element{}, byWorkload: map[string]*list.List{}}
 }
 
 // add records an endpoint chosen for workload, and returns an ID for reporting the outcome.
@@ -46,7 +44,7 @@ func (r *inFlightRequests) add(workload, service string, pick resolver.Pick) str
 	if r.byWorkload[workload] == nil {
 		r.byWorkload[workload] = list.New()
 	}
-	r.open[id] = r.byWorkload[workload].PushBack(&inFlightRequest{id: id, workload: workload, service: service, pick: pick, pickedAt: r.now()})
+	r.open[id] = r.byWorkload[workload].PushBack(&inFlightRequest{id: id, workload: workload, service: service, pick: pick, pickedAt: time.Now()})
 	if len(r.open) > maxInFlightRequests {
 		// A program that never reports outcomes must not evict the picks of others.
 		r.dropLocked(r.largestBacklogLocked().Front())
@@ -93,7 +91,7 @@ func (r *inFlightRequests) dropOlderThan(maxAge time.Duration) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	for _, l := range r.byWorkload {
-		for e := l.Front(); e != nil && r.now().Sub(e.Value.(*inFlightRequest).pickedAt) > maxAge; e = l.Front() {
+		for e := l.Front(); e != nil && time.Since(e.Value.(*inFlightRequest).pickedAt) > maxAge; e = l.Front() {
 			r.dropLocked(e)
 		}
 	}

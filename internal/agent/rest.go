@@ -3,6 +3,7 @@ package agent
 import (
 	"cmp"
 	"encoding/json"
+	"io"
 	"net/http"
 	"net/url"
 	"regexp"
@@ -23,36 +24,26 @@ import (
 // getResolve handles GET /v1/resolve/SERVICE?wait=D.
 func (a *Agent) getResolve(r *http.Request) (proto.Message, error) {
 	q, err := parseQuery(r, "wait")
-	m := &fairleadv1.ResolveRequest{Service: r.PathValue("service")}
-	if err == nil {
-		m.Wait, err = parseWait(q)
-	}
-	if err != nil {
+	wait, waitErr := parseWait(q)
+	if err := cmp.Or(err, waitErr); err != nil {
 		return nil, err
 	}
-	return a.Resolve(r.Context(), m)
+	return a.Resolve(r.Context(), &fairleadv1.ResolveRequest{Service: r.PathValue("service"), Wait: wait})
 }
 
 // getPick handles GET /v1/pick/SERVICE.
 func (a *Agent) getPick(r *http.Request) (proto.Message, error) {
 	q, err := parseQuery(r, "wait", "exclude", "revision", "tag", "verified", "retry", "mtls")
-	m := &fairleadv1.PickRequest{
-		Service: r.PathValue("service"), Exclude: q["exclude"], Revision: q.Get("revision"),
-		Tag: q.Get("tag"), Verified: q.Get("verified"),
-	}
-	if err == nil {
-		m.Wait, err = parseWait(q)
-	}
-	if err == nil {
-		m.Retry, err = parseBool(q, "retry")
-	}
-	if err == nil {
-		m.Mtls, err = parseBool(q, "mtls")
-	}
-	if err != nil {
+	wait, waitErr := parseWait(q)
+	retry, retryErr := parseBool(q, "retry")
+	mtls, mtlsErr := parseBool(q, "mtls")
+	if err := cmp.Or(err, waitErr, retryErr, mtlsErr); err != nil {
 		return nil, err
 	}
-	return a.Pick(r.Context(), m)
+	return a.Pick(r.Context(), &fairleadv1.PickRequest{
+		Service: r.PathValue("service"), Exclude: q["exclude"], Revision: q.Get("revision"),
+		Tag: q.Get("tag"), Verified: q.Get("verified"), Wait: wait, Retry: retry, Mtls: mtls,
+	})
 }
 
 // parseBool returns the value of a query parameter, which is false if it is omitted.
@@ -66,15 +57,16 @@ func parseBool(q url.Values, name string) (bool, error) {
 
 // postOutcomes handles POST /v1/outcomes, whose body is a JSON ReportRequest.
 func (a *Agent) postOutcomes(r *http.Request) (proto.Message, error) {
-	m := &fairleadv1.ReportRequest{}
-	body, err := readLimitedBody(r)
-	if err == nil {
-		if err = protojson.Unmarshal(body, m); err != nil {
-			err = errcode.New(errcode.Invalid, `send {"outcomes":[{"pick":"…","outcome":"good"}]}`, "invalid JSON in the request body: %w", err)
-		}
+	body, err := io.ReadAll(io.LimitReader(r.Body, maxBodyBytes+1))
+	switch {
+	case err != nil:
+		return nil, errcode.New(errcode.Invalid, "", "cannot read the report: %w", err)
+	case len(body) > maxBodyBytes:
+		return nil, errcode.New(errcode.Invalid, "split the report into smaller batches", "the report is longer than %d bytes", maxBodyBytes)
 	}
-	if err != nil {
-		return nil, err
+	m := &fairleadv1.ReportRequest{}
+	if err := protojson.Unmarshal(body, m); err != nil {
+		return nil, errcode.New(errcode.Invalid, `send {"outcomes":[{"pick":"…","outcome":"good"}]}`, "invalid JSON in the request body: %w", err)
 	}
 	return a.Report(r.Context(), m)
 }

@@ -53,10 +53,12 @@ func (a *Agent) Pick(ctx context.Context, req *fairleadv1.PickRequest) (*fairlea
 		return nil, err
 	}
 	p, err := a.cfg.Resolver.Pick(req.GetService(), options...)
-	if err != nil {
-		return nil, pickError(err)
-	}
-	if p.MTLS() && !req.GetMtls() {
+	switch {
+	case errors.Is(err, resolver.ErrRetryBudget):
+		return nil, errcode.New(errcode.Exhausted, "fail the request instead of retrying it", "%w", err)
+	case err != nil:
+		return nil, errcode.New(errcode.Unavailable, "", "%w", err)
+	case p.MTLS() && !req.GetMtls():
 		p.Done(resolver.Unknown)
 		return nil, errcode.New(errcode.Invalid, "pick with mtls=true, and use mutual TLS for each endpoint that has mtls set",
 			"service %s requires mTLS", req.GetService())
@@ -92,14 +94,6 @@ func pickOptions(m *fairleadv1.PickRequest) (options []resolver.Option, err erro
 		options = append(options, resolver.Retry())
 	}
 	return options, nil
-}
-
-// pickError adds an error code to a resolver error.
-func pickError(err error) error {
-	if errors.Is(err, resolver.ErrRetryBudget) {
-		return errcode.New(errcode.Exhausted, "fail the request instead of retrying it", "%w", err)
-	}
-	return errcode.New(errcode.Unavailable, "", "%w", err)
 }
 
 // maxOutcomes limits the outcomes in one report.

@@ -4,11 +4,9 @@ import (
 	"context"
 	"encoding/json"
 	"fmt"
-	"io"
 	"net"
 	"net/http"
 	"strings"
-	"sync"
 
 	"connectrpc.com/connect"
 	"google.golang.org/protobuf/encoding/protojson"
@@ -43,10 +41,8 @@ func (a *Agent) SocketContext(ctx context.Context, c net.Conn) context.Context {
 
 // peerWorkload names the program at the other end of Unix socket c, based on its user ID.
 func (a *Agent) peerWorkload(c net.Conn) (string, error) {
-	sc, ok := c.(interface{ NetConn() net.Conn }) // listeners may wrap the connection
-	for ok {
-		c = sc.NetConn()
-		sc, ok = c.(interface{ NetConn() net.Conn })
+	if wrapper, ok := c.(interface{ NetConn() net.Conn }); ok { // listeners may wrap the connection
+		return a.peerWorkload(wrapper.NetConn())
 	}
 	u, ok := c.(*net.UnixConn)
 	if !ok {
@@ -112,12 +108,14 @@ func (a *Agent) handler(authenticate func(*http.Request) (string, error)) http.H
 			writeError(w, r, err)
 			return
 		}
-		if err := a.limiter.acquire(workload); err != nil {
+		if a.active.Acquire(workload, a.cfg.MaxConcurrent) == nil { // no program may monopolize the agent
+			err := errcode.New(errcode.Exhausted, "reduce concurrency, or briefly cache the result of /v1/resolve",
+				"workload %s has reached the limit of %d concurrent requests", workload, a.cfg.MaxConcurrent)
 			a.countRequest("any", err)
 			writeError(w, r, err)
 			return
 		}
-		defer a.limiter.release(workload)
+		defer a.active.Release(workload)
 		mux.ServeHTTP(w, r.WithContext(context.WithValue(r.Context(), workloadContextKey{}, workload)))
 	})
 }
@@ -188,45 +186,7 @@ func writeJSONError(w http.ResponseWriter, err error) {
 	_, _ = w.Write(append(body, '\n'))
 }
 
-const maxBodyBytes = 4 << 20
-
-func readLimitedBody(r *http.Request) ([]byte, error) {
-	body, err := io.ReadAll(io.LimitReader(r.Body, maxBodyBytes+1))
-	switch {
-	case err != nil:
-		return nil, errcode.New(errcode.Invalid, "", "cannot read the report: %w", err)
-	case len(body) > maxBodyBytes:
-		return nil, errcode.New(errcode.Invalid, "split the report into smaller batches", "the report is longer than %d bytes", maxBodyBytes)
-	}
-	return body, nil
-}
-
-const defaultMaxConcurrent = 256
-
-// limiter caps each local program's concurrent requests, so that none can monopolize the agent.
-type limiter struct {
-	limit int
-
-	mu     sync.Mutex
-	active map[string]int // requests in progress, keyed by workload
-}
-
-// acquire admits a request. On success, the caller must call release.
-func (l *limiter) acquire(workload string) error {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	if l.active[workload] >= l.limit {
-		return errcode.New(errcode.Exhausted, "reduce concurrency, or briefly cache the result of /v1/resolve",
-			"workload %[2]s has reached the limit of %[1]d concurrent requests", l.limit, workload)
-	}
-	l.active[workload]++
-	return nil
-}
-
-func (l *limiter) release(workload string) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	if l.active[workload]--; l.active[workload] == 0 {
-		delete(l.active, workload)
-	}
-}
+const (
+	maxBodyBytes         = 4 << 20
+	defaultMaxConcurrent = 256
+)

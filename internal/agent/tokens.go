@@ -1,7 +1,6 @@
 package agent
 
 import (
-	"bufio"
 	"crypto/rand"
 	"crypto/sha256"
 	"crypto/subtle"
@@ -31,25 +30,20 @@ func ReadTokens(path string) (map[string]string, error) {
 	if fsutil.OpenToOthers(info.Mode()) && !fsutil.OnReadOnlyMount(path) {
 		return nil, invalid("the file is accessible to other users (mode %04o)", info.Mode().Perm())
 	}
-	f, err := os.Open(path)
+	text, err := os.ReadFile(path)
 	if err != nil {
 		return nil, invalid("%w", err)
 	}
-	defer f.Close()
 	tokens := map[string]string{}
-	lines := bufio.NewScanner(f)
-	for n := 1; lines.Scan(); n++ {
-		fields := strings.Fields(lines.Text())
+	for i, line := range strings.Split(string(text), "\n") {
+		fields := strings.Fields(line)
 		if len(fields) == 0 || strings.HasPrefix(fields[0], "#") {
 			continue
 		}
 		if len(fields) != 2 || CheckWorkloadName(fields[0]) != nil || len(fields[1]) < 16 || tokens[fields[1]] != "" {
-			return nil, invalid("line %d: expected a workload name and a unique token of at least 16 characters", n)
+			return nil, invalid("line %d: expected a workload name and a unique token of at least 16 characters", i+1)
 		}
 		tokens[fields[1]] = fields[0]
-	}
-	if err := lines.Err(); err != nil {
-		return nil, invalid("%w", err)
 	}
 	return tokens, nil
 }

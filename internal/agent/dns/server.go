@@ -18,6 +18,7 @@ import (
 
 	"github.com/miekg/dns"
 	"github.com/prometheus/client_golang/prometheus"
+	"github.com/prometheus/client_golang/prometheus/promauto"
 
 	"github.com/fairlead-platform/fairlead/internal/agent/downstream"
 )
@@ -30,7 +31,7 @@ type Config struct {
 	// Zone is the availability zone of the server's clients. If it is empty, no zone is preferred.
 	Zone string
 	// Metrics and Log may be nil.
-	Metrics *prometheus.Registry
+	Metrics prometheus.Registerer
 	Log     *slog.Logger
 }
 
@@ -55,7 +56,7 @@ func Listen(address string, cfg Config) (*Server, error) {
 	}
 	r := newResponder(cfg, self)
 	return &Server{
-		responder: r, udp: newUDPServer(r, conn, wildcard), tcp: newTCPServer(r, listener),
+		responder: r, udp: newUDPServer(r, conn, wildcard), tcp: &tcpServer{responder: r, listener: listener},
 		close: sync.OnceValue(func() error {
 			defer r.subs.close()
 			return errors.Join(listener.Close(), conn.Close())
@@ -91,6 +92,7 @@ const maxReaders = 4
 func (s *Server) Run(ctx context.Context) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
+	defer s.udp.waiting.Wait()
 	var wg sync.WaitGroup
 	defer wg.Wait()
 	wg.Go(func() { s.responder.subs.run(ctx) })
@@ -114,28 +116,22 @@ type metrics struct {
 	timedOut, evicted    prometheus.Counter // TCP connections
 }
 
-func newMetrics(r *prometheus.Registry) *metrics {
-	queries := prometheus.NewCounterVec(prometheus.CounterOpts{
-		Name: "fairlead_dns_queries_total", Help: "DNS queries answered, by response code.",
-	}, []string{"rcode"})
-	dropped := prometheus.NewCounterVec(prometheus.CounterOpts{
-		Name: "fairlead_dns_dropped_connections_total", Help: "TCP connections that the DNS server closed, by reason: timeout or limit.",
-	}, []string{"reason"})
+func newMetrics(r prometheus.Registerer) *metrics {
+	counter := func(name, help string, labels ...string) *prometheus.CounterVec {
+		return promauto.With(r).NewCounterVec(prometheus.CounterOpts{Name: name, Help: help}, labels)
+	}
+	queries := counter("fairlead_dns_queries_total", "DNS queries answered, by response code.", "rcode")
+	dropped := counter("fairlead_dns_dropped_connections_total",
+		"TCP connections that the DNS server closed, by reason: timeout or limit.", "reason")
 	m := &metrics{
-		queries: map[int]prometheus.Counter{dns.RcodeBadVers: queries.WithLabelValues("BADVERS")},
-		malformed: prometheus.NewCounter(prometheus.CounterOpts{
-			Name: "fairlead_dns_malformed_total", Help: "Packets that were not well-formed DNS queries.",
-		}),
-		truncated: prometheus.NewCounter(prometheus.CounterOpts{
-			Name: "fairlead_dns_truncated_total", Help: "DNS responses that were truncated to the client's size limit.",
-		}),
+		queries:   map[int]prometheus.Counter{dns.RcodeBadVers: queries.WithLabelValues("BADVERS")},
+		malformed: counter("fairlead_dns_malformed_total", "Packets that were not well-formed DNS queries.").WithLabelValues(),
+		truncated: counter("fairlead_dns_truncated_total",
+			"DNS responses that were truncated to the client's size limit.").WithLabelValues(),
 		timedOut: dropped.WithLabelValues("timeout"), evicted: dropped.WithLabelValues("limit"),
 	}
 	for rcode := dns.RcodeSuccess; rcode <= dns.RcodeRefused; rcode++ {
 		m.queries[rcode] = queries.WithLabelValues(dns.RcodeToString[rcode])
-	}
-	if r != nil {
-		r.MustRegister(queries, dropped, m.malformed, m.truncated)
 	}
 	return m
 }

@@ -92,7 +92,7 @@ func TestTCP_SlowClientsAreBounded(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newFixture(t, largeService("web", 1))
 		l := pipeListener{ctx: t.Context(), conns: make(chan net.Conn)}
-		s := newTCPServer(f.responder, l)
+		s := &tcpServer{responder: f.responder, listener: l}
 		background(t, s.serve)
 		dial := func() *dns.Conn {
 			client, server := net.Pipe()

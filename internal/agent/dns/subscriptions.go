@@ -109,8 +109,7 @@ func (c *subscriptions) refreshLocked(s *service) {
 // run applies view changes, sends delayed acknowledgements and removes idle subscriptions until ctx is
 // done.
 func (c *subscriptions) run(ctx context.Context) {
-	sweep := time.NewTicker(sweepInterval)
-	defer sweep.Stop()
+	sweep := time.Tick(sweepInterval)
 	for {
 		select {
 		case <-ctx.Done():
@@ -119,7 +118,7 @@ func (c *subscriptions) run(ctx context.Context) {
 			c.applyChanges()
 		case <-c.ackTimer.C:
 			c.sendDelayedAcks()
-		case <-sweep.C:
+		case <-sweep:
 			c.removeIdle()
 		}
 	}

@@ -31,10 +31,6 @@ type tcpServer struct {
 	conns []net.Conn // least recently used first
 }
 
-func newTCPServer(r *responder, l net.Listener) *tcpServer {
-	return &tcpServer{responder: r, listener: l}
-}
-
 // serve accepts connections until the listener is closed, and serves them until ctx is done.
 func (s *tcpServer) serve(ctx context.Context) {
 	var wg sync.WaitGroup

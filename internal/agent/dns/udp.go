@@ -5,11 +5,11 @@ import (
 	"errors"
 	"net"
 	"net/netip"
-	"sync"
 
 	"github.com/miekg/dns"
 	"golang.org/x/net/ipv4"
 	"golang.org/x/net/ipv6"
+	"golang.org/x/sync/errgroup"
 )
 
 // maxWaitingQueries limits the UDP queries that wait for a view. Further ones get SERVFAIL.
@@ -18,8 +18,8 @@ const maxWaitingQueries = 512
 type udpServer struct {
 	responder *responder
 	conn      *net.UDPConn
-	wildcard  bool          // each reply needs the source address to which the query was sent
-	waiting   chan struct{} // semaphore
+	wildcard  bool           // each reply needs the source address to which the query was sent
+	waiting   errgroup.Group // the queries that wait for a view
 }
 
 // udpClient is where to send a reply. session is set on a wildcard address, and addr otherwise.
@@ -33,13 +33,13 @@ func newUDPServer(r *responder, conn *net.UDPConn, wildcard bool) *udpServer {
 		_ = ipv4.NewPacketConn(conn).SetControlMessage(ipv4.FlagDst, true)
 		_ = ipv6.NewPacketConn(conn).SetControlMessage(ipv6.FlagDst, true)
 	}
-	return &udpServer{responder: r, conn: conn, wildcard: wildcard, waiting: make(chan struct{}, maxWaitingQueries)}
+	s := &udpServer{responder: r, conn: conn, wildcard: wildcard}
+	s.waiting.SetLimit(maxWaitingQueries)
+	return s
 }
 
 // serve answers queries until the socket is closed. Only a query that must wait gets its own goroutine.
 func (s *udpServer) serve(ctx context.Context) {
-	var wg sync.WaitGroup
-	defer wg.Wait()
 	in, out := make([]byte, maxPacketSize), make([]byte, maxPacketSize)
 	for {
 		n, client, err := s.read(in)
@@ -49,26 +49,19 @@ func (s *udpServer) serve(ctx context.Context) {
 			continue
 		}
 		q, ok := s.responder.parse(in[:n], true)
-		if ok && !(s.responder.mustLoad(&q) && s.replyLater(ctx, &wg, &q, client)) {
+		if ok && !(s.responder.mustLoad(&q) && s.replyLater(ctx, q, client)) {
 			s.reply(&q, client, out)
 		}
 	}
 }
 
 // replyLater replies once the service has loaded. It returns false if too many queries are waiting.
-func (s *udpServer) replyLater(ctx context.Context, wg *sync.WaitGroup, q *query, client udpClient) bool {
-	select {
-	case s.waiting <- struct{}{}:
-	default:
-		return false
-	}
-	saved := *q
-	wg.Go(func() {
-		defer func() { <-s.waiting }()
-		s.responder.load(ctx, saved.name.service)
-		s.reply(&saved, client, nil)
+func (s *udpServer) replyLater(ctx context.Context, q query, client udpClient) bool {
+	return s.waiting.TryGo(func() error {
+		s.responder.load(ctx, q.name.service)
+		s.reply(&q, client, nil)
+		return nil
 	})
-	return true
 }
 
 func (s *udpServer) read(buf []byte) (n int, client udpClient, err error) {

@@ -150,8 +150,7 @@ const (
 
 // Run updates the states of services and forwards request outcomes until ctx is done.
 func (h *Hub) Run(ctx context.Context) error {
-	tick := time.NewTicker(tickInterval)
-	defer tick.Stop()
+	tick := time.Tick(tickInterval)
 	var recheck <-chan time.Time
 	for {
 		wake := h.wake
@@ -161,7 +160,7 @@ func (h *Hub) Run(ctx context.Context) error {
 		select {
 		case <-ctx.Done():
 			return nil
-		case <-tick.C:
+		case <-tick:
 			h.outcomes.flush(h.cfg.Upstream)
 		case <-wake:
 		case <-recheck:

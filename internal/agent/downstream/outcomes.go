@@ -44,22 +44,7 @@ func (h *Hub) View(id Identity, service string) *view.Service {
 
 // Report queues a client's request counts for the control plane. Those of an anonymous client count only
 // as demand. The services must come from [Hub.View].
-func (h *Hub) Report(id Identity, zone string, loads []Load) {
-	if id.Anonymous {
-		loads = demandOnly(loads)
-	}
-	h.outcomes.add(id.Caller, zone, loads)
-}
-
-// demandOnly returns loads without what could be evidence of health: instances, failures and latency.
-func demandOnly(loads []Load) []Load {
-	out := make([]Load, len(loads))
-	for i, l := range loads {
-		requests := min(l.OK, outcome.MaxCount) + min(l.Failed, outcome.MaxCount)
-		out[i] = Load{Service: l.Service, Revision: l.Revision, Counts: Counts{OK: requests, InFlight: l.InFlight}}
-	}
-	return out
-}
+func (h *Hub) Report(id Identity, zone string, loads []Load) { h.outcomes.add(id, zone, loads) }
 
 // outcomeBuffer sums request counts by caller, so that each caller sends one batch per second.
 type outcomeBuffer struct {
@@ -108,18 +93,22 @@ func (o *instanceOutcomes) row(instance string) *pb.InstanceOutcomes {
 // maxIdleTicks is how many seconds a caller's reporter is kept without outcomes.
 const maxIdleTicks = 60
 
-func (b *outcomeBuffer) add(caller authz.Caller, zone string, loads []Load) {
+func (b *outcomeBuffer) add(id Identity, zone string, loads []Load) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	c := b.callers[caller]
+	c := b.callers[id.Caller]
 	if c == nil {
 		c = &callerOutcomes{instances: map[string]*instanceOutcomes{}, revisions: map[[2]string]*pb.RevisionLoad{}}
-		b.callers[caller] = c
+		b.callers[id.Caller] = c
 	}
 	c.zone = zone
 	for _, l := range loads {
 		if len(c.instances)+len(c.revisions) >= outcome.MaxBatchInstances {
 			return
+		}
+		if id.Anonymous { // omit what could be evidence of health: instances, failures and latency
+			requests := min(l.OK, outcome.MaxCount) + min(l.Failed, outcome.MaxCount)
+			l = Load{Service: l.Service, Revision: l.Revision, Counts: Counts{OK: requests, InFlight: l.InFlight}}
 		}
 		if l.Instance != "" {
 			findOrAdd(c.instances, l.Instance).add(&l)

@@ -10,6 +10,7 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 	"github.com/fairlead-platform/fairlead/internal/base/logthrottle"
+	"github.com/fairlead-platform/fairlead/internal/base/notify"
 	"github.com/fairlead-platform/fairlead/internal/base/retry"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
 )
@@ -51,10 +52,7 @@ func (f *Forwarder) Handler() http.Handler {
 			http.Error(w, "a workload can report only on itself; omit the instance", http.StatusForbidden)
 		default:
 			if !f.latest.Swap(&report).Equal(report) {
-				select {
-				case f.changed <- struct{}{}:
-				default:
-				}
+				notify.Signal(f.changed)
 			}
 			w.WriteHeader(http.StatusNoContent)
 		}

@@ -132,7 +132,7 @@ type attemptLog struct {
 
 func (l *attemptLog) close() {
 	for service := range l.endpoints {
-		l.server.endpoints.release(service)
+		l.server.endpoints.Release(service)
 	}
 }
 
@@ -187,7 +187,7 @@ func (l *attemptLog) decode(encoded []byte, views map[string]*view.Service) (loa
 		return load, false
 	}
 	if l.endpoints[v.Name] == nil {
-		l.endpoints[v.Name] = l.server.endpoints.acquire(v.Name)
+		l.endpoints[v.Name] = l.server.endpoints.Acquire(v.Name, 0)
 	}
 	e := l.endpoints[v.Name].instanceAt(v, parseAddress(entry.GetCommonProperties().GetUpstreamRemoteAddress()))
 	load = outcomeOf(entry, &v.Attributes)

@@ -180,41 +180,15 @@ func addressProto(a netip.AddrPort) *corev3.Address {
 	}}}
 }
 
-// endpointCache holds encoded endpoint lists, so that each is built once for all streams.
-type endpointCache struct {
-	mu       sync.Mutex
-	services map[string]*serviceEndpoints
-}
-
-// serviceEndpoints holds the endpoint lists that were built from one view of a service.
+// serviceEndpoints holds the encoded endpoint lists of one view of a service, so that each is built once
+// for all streams.
 type serviceEndpoints struct {
-	streams int // guarded by endpointCache.mu
-
 	mu        sync.Mutex
 	view      *view.Service
 	zones     map[string]bool
 	resources map[[2]string]*resource // by tag and client zone
 	indexed   *view.Service           // the view of instances, which may differ from that of resources
 	instances map[netip.AddrPort]*view.Endpoint
-}
-
-// acquire returns a service's cache, which is kept until each caller has called release.
-func (c *endpointCache) acquire(service string) *serviceEndpoints {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	if c.services[service] == nil {
-		c.services[service] = &serviceEndpoints{}
-	}
-	c.services[service].streams++
-	return c.services[service]
-}
-
-func (c *endpointCache) release(service string) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	if c.services[service].streams--; c.services[service].streams == 0 {
-		delete(c.services, service)
-	}
 }
 
 // get returns the encoded result of loadAssignment.

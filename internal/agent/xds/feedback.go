@@ -29,7 +29,6 @@ const (
 // proxy links the access log streams of one Envoy to its discovery stream. What an Envoy logs changes
 // only its own endpoint lists, so it needs no corroboration, and even an anonymous one is believed.
 type proxy struct {
-	streams int // guarded by proxies.mu
 	changed notify.Broadcast
 
 	mu       sync.Mutex
@@ -39,31 +38,6 @@ type proxy struct {
 type proxyKey struct {
 	identity      downstream.Identity
 	session, zone string
-}
-
-// proxies holds the state of each Envoy that has an open stream.
-type proxies struct {
-	mu    sync.Mutex
-	byKey map[proxyKey]*proxy
-}
-
-// acquire returns the state of n, which is kept until each caller has called release.
-func (all *proxies) acquire(n *node) (p *proxy, release func()) {
-	key := proxyKey{n.identity, n.session, n.zone}
-	all.mu.Lock()
-	defer all.mu.Unlock()
-	if p = all.byKey[key]; p == nil {
-		p = &proxy{services: map[string]*feedback{}}
-		all.byKey[key] = p
-	}
-	p.streams++
-	return p, func() {
-		all.mu.Lock()
-		defer all.mu.Unlock()
-		if p.streams--; p.streams == 0 {
-			delete(all.byKey, key)
-		}
-	}
 }
 
 // feedback is what one Envoy's attempts have shown about the instances of one service.
@@ -104,6 +78,9 @@ func (a *adjustment) equal(b *adjustment) bool {
 func (p *proxy) record(v *view.Service, load *downstream.Load) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
+	if p.services == nil {
+		p.services = map[string]*feedback{}
+	}
 	f := p.services[v.Name]
 	if f == nil {
 		f = &feedback{started: time.Now(), instances: map[string]*instanceResults{}}

@@ -93,10 +93,7 @@ func messageFields(m []byte, field protowire.Number) iter.Seq[[]byte] {
 func (s *Server) report(n *node, clusters []*endpointv3.ClusterStats) {
 	var loads []downstream.Load
 	for _, c := range clusters[:min(len(clusters), maxNames)] {
-		if c.GetLoadReportInterval().AsDuration() > maxReportAge {
-			continue
-		}
-		if t, ok := parseTarget(c.GetClusterName()); ok {
+		if t, ok := parseTarget(c.GetClusterName()); ok && c.GetLoadReportInterval().AsDuration() <= maxReportAge {
 			loads = append(loads, loadsOf(s.cfg.Hub.View(n.identity, t.service), c, n.reportsFromLog(t.service))...)
 		}
 	}

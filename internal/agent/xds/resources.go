@@ -108,7 +108,11 @@ func cluster(t target, protocol view.Protocol, failures view.FailureCodes) *clus
 		EdsClusterConfig:     &clusterv3.Cluster_EdsClusterConfig{EdsConfig: adsSource()},
 		ConnectTimeout:       durationpb.New(2 * time.Second),
 		CommonLbConfig: &clusterv3.Cluster_CommonLbConfig{
-			// Envoy ignores its own ejections if they leave nothing, as they can after the view removes the other instances.
+			// Envoy enters panic mode when the percentage of healthy endpoints falls below this threshold, and
+			// then sends requests to all endpoints, including those that its outlier detection has ejected.
+			// At 1% instead of the default 50%, that happens only if almost none is left. It must not be 0,
+			// which disables panic mode: a new view can remove every endpoint except the ejected ones, and
+			// Envoy would then fail all requests.
 			HealthyPanicThreshold: &typev3.Percent{Value: 1},
 			UpdateMergeWindow:     durationpb.New(0), // otherwise new weights apply up to a second after the ACK
 		},

@@ -12,7 +12,6 @@ import (
 	"maps"
 	"slices"
 	"strconv"
-	"sync"
 	"time"
 
 	corev3 "github.com/envoyproxy/go-control-plane/envoy/config/core/v3"
@@ -65,22 +64,16 @@ const (
 // Server implements the discovery, load reporting and access log services.
 type Server struct {
 	cfg       Config
-	endpoints endpointCache
-	proxies   proxies
+	endpoints downstream.Shared[string, serviceEndpoints] // by service
+	proxies   downstream.Shared[proxyKey, proxy]          // the Envoys that have an open stream
+	streams   downstream.Shared[string, struct{}]         // counts the open streams, by identity
 	metrics   metrics
-
-	mu      sync.Mutex
-	streams map[string]int // open streams by identity
 }
 
 // New returns a Server. Call Register to expose it.
 func New(cfg Config) *Server {
 	cfg.Log = cmp.Or(cfg.Log, slog.New(slog.DiscardHandler))
-	return &Server{
-		cfg: cfg, metrics: newMetrics(cfg.Metrics), streams: map[string]int{},
-		endpoints: endpointCache{services: map[string]*serviceEndpoints{}},
-		proxies:   proxies{byKey: map[proxyKey]*proxy{}},
-	}
+	return &Server{cfg: cfg, metrics: newMetrics(cfg.Metrics)}
 }
 
 // ServerOptions returns the limits and keepalive settings for a gRPC server that serves xDS.
@@ -229,33 +222,20 @@ func open[M any](ctx context.Context, s *Server, receive func() (M, *corev3.Node
 		s.metrics.refused.WithLabelValues("no-request").Inc()
 		return first, nil, nil, r.err
 	}
-	if n, err = s.identify(ctx, r.node); err == nil {
-		release, err = s.countStream(n.identity.String())
+	n, err = s.identify(ctx, r.node)
+	if limit := s.cfg.MaxStreamsPerIdentity; err == nil && s.streams.Acquire(n.identity.String(), limit) == nil {
+		err = errcode.New(errcode.Exhausted, "", "%s has reached the limit of %d xDS streams", n.identity.String(), limit)
 	}
 	if err != nil {
 		s.metrics.refused.WithLabelValues(string(errcode.CodeOf(err))).Inc()
 		s.cfg.Log.Info("refused an xDS stream", "error", err)
 		return first, nil, nil, errcode.ToGRPC(err)
 	}
-	releaseStream := release
-	proxy, releaseProxy := s.proxies.acquire(n)
-	n.proxy = proxy
-	return r.message, n, func() { releaseProxy(); releaseStream() }, nil
-}
-
-func (s *Server) countStream(identity string) (release func(), err error) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if limit := s.cfg.MaxStreamsPerIdentity; limit > 0 && s.streams[identity] >= limit {
-		return nil, errcode.New(errcode.Exhausted, "", "%s has reached the limit of %d xDS streams", identity, limit)
-	}
-	s.streams[identity]++
-	return func() {
-		s.mu.Lock()
-		defer s.mu.Unlock()
-		if s.streams[identity]--; s.streams[identity] == 0 {
-			delete(s.streams, identity)
-		}
+	key := proxyKey{n.identity, n.session, n.zone}
+	n.proxy = s.proxies.Acquire(key, 0)
+	return r.message, n, func() {
+		s.proxies.Release(key)
+		s.streams.Release(n.identity.String())
 	}, nil
 }
 

@@ -36,18 +36,12 @@ func (s *service) known() bool {
 	return s != nil && (s.state == downstream.Ready || s.state == downstream.Denied)
 }
 
-func (s *service) protocol() view.Protocol {
+// attributes returns the settings in the service's view, or the defaults if there is no view.
+func (s *service) attributes() *view.Attributes {
 	if s.view == nil {
-		return ""
+		return &view.Attributes{}
 	}
-	return s.view.Protocol
-}
-
-func (s *service) failureCodes() view.FailureCodes {
-	if s.view == nil {
-		return view.FailureCodes{}
-	}
-	return s.view.FailureCodes
+	return &s.view.Attributes
 }
 
 // sameRoutes reports whether two views result in the same listeners, routes and clusters.
@@ -102,7 +96,7 @@ func (s *snapshot) listeners(w *watch) map[string]*resource {
 		switch {
 		case dedicated && (svc.view == nil || svc.view.Deleted) && w.sent[l.name()] != nil:
 			out[l.name()] = nil // the protocol is unknown
-		case dedicated && svc.protocol() == view.TCP:
+		case dedicated && svc.attributes().Protocol == view.TCP:
 			out[l.name()] = newResource(l.tcp(), l.services()...)
 		default:
 			out[l.name()] = newResource(l.http(), l.services()...)
@@ -138,7 +132,7 @@ func (s *snapshot) virtualHosts(l proxyListener) (hosts []*routev3.VirtualHost) 
 		routes := s.proxyRoutes(t, l.name())
 		if i == 0 && len(l.targets) == 1 { // clients can simply connect to the port
 			aliases = []string{"localhost", "127.0.0.1", "[::1]", l.address.Addr().String()}
-		} else if s.services[t.service].protocol() == view.TCP {
+		} else if s.services[t.service].attributes().Protocol == view.TCP {
 			routes = reject(http.StatusBadGateway, "%s is a TCP service and needs its own port; use `fairlead discovery bootstrap envoy --service %s=IP:PORT`", t.service, t)
 		}
 		hosts = append(hosts, virtualHost(t, routes, aliases...))
@@ -164,7 +158,7 @@ func (s *snapshot) clusters(w, routes *watch) map[string]*resource {
 	out := map[string]*resource{}
 	add := func(t target) {
 		if svc := s.services[t.service]; svc.known() {
-			out[t.String()] = newResource(cluster(t, svc.protocol(), svc.failureCodes()), t.service)
+			out[t.String()] = newResource(cluster(t, svc.attributes().Protocol, svc.attributes().FailureCodes), t.service)
 		} else if svc != nil {
 			out[t.String()] = nil
 		}

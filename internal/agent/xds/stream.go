@@ -62,7 +62,7 @@ func (s *stream) close(mayReconnect bool) {
 	s.stalled.Stop()
 	s.client.Close(mayReconnect)
 	for name := range s.services {
-		s.server.endpoints.release(name)
+		s.server.endpoints.Release(name)
 	}
 }
 
@@ -158,13 +158,13 @@ func (s *stream) trackServices() {
 	for name := range s.services {
 		if !needed[name] {
 			s.client.Unsubscribe(name)
-			s.server.endpoints.release(name)
+			s.server.endpoints.Release(name)
 			delete(s.services, name)
 		}
 	}
 	for name := range needed {
 		if s.services[name] == nil {
-			s.services[name] = &service{state: downstream.Unavailable, endpoints: s.server.endpoints.acquire(name)}
+			s.services[name] = &service{state: downstream.Unavailable, endpoints: s.server.endpoints.Acquire(name, 0)}
 		}
 	}
 	s.routesChanged = true
