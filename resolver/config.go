@@ -131,29 +131,24 @@ func (c *Config) hasCustomCredentials() bool {
 	return c.TLS != nil || c.IdentityDir == "" && len(c.Dial) > 0
 }
 
-// dialOptions returns the options for connecting with custom credentials.
-func (c *Config) dialOptions() []grpc.DialOption {
-	if c.TLS == nil {
-		return c.Dial
-	}
-	return append([]grpc.DialOption{grpc.WithTransportCredentials(credentials.NewTLS(c.TLS))}, c.Dial...)
-}
-
 // loadIdentity loads the credentials for connecting to the control plane. The returned clientConfig
 // has only the name and dial options set. certDir is nil if cfg has custom credentials.
 func loadIdentity(cfg *Config) (clientConfig viewclient.Config, certDir *credential.Dir, err error) {
-	if cfg.hasCustomCredentials() {
-		return viewclient.Config{Name: cfg.Name, Dial: cfg.dialOptions()}, nil, nil
+	clientConfig, tlsConfig := viewclient.Config{Name: cfg.Name, Dial: cfg.Dial}, cfg.TLS
+	if !cfg.hasCustomCredentials() {
+		if _, err := os.Stat(cfg.IdentityDir); err != nil {
+			return clientConfig, nil, fmt.Errorf("%w: cannot access the identity directory: %w", ErrConfig, err)
+		}
+		certDir, err = credential.Open(cfg.IdentityDir) // may be empty until the host writes the certificate
+		if err != nil && !errors.Is(err, credential.ErrNotFound) {
+			return clientConfig, nil, fmt.Errorf("%w: %w", ErrConfig, err)
+		}
+		clientConfig.Name, clientConfig.NameFunc, tlsConfig = "by identity", certDir.Name, certDir.TLS()
 	}
-	if _, err := os.Stat(cfg.IdentityDir); err != nil {
-		return clientConfig, nil, fmt.Errorf("%w: cannot access the identity directory: %w", ErrConfig, err)
+	if tlsConfig != nil {
+		clientConfig.Dial = append([]grpc.DialOption{grpc.WithTransportCredentials(credentials.NewTLS(tlsConfig))}, cfg.Dial...)
 	}
-	certDir, err = credential.Open(cfg.IdentityDir) // may be empty until the host writes the certificate
-	if err != nil && !errors.Is(err, credential.ErrNotFound) {
-		return clientConfig, nil, fmt.Errorf("%w: %w", ErrConfig, err)
-	}
-	dial := append([]grpc.DialOption{grpc.WithTransportCredentials(credentials.NewTLS(certDir.TLS()))}, cfg.Dial...)
-	return viewclient.Config{Name: "by identity", NameFunc: certDir.Name, Dial: dial}, certDir, nil
+	return clientConfig, certDir, nil
 }
 
 // newRenewCall returns a function that tries each server in turn to renew the certificate.

@@ -3,7 +3,6 @@ package resolver
 import (
 	"cmp"
 	"fmt"
-	"slices"
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/stream/outlier"
@@ -237,6 +236,5 @@ func (sb *serviceBalancer) ejectedEndpoints() []EjectedEndpoint {
 			out = append(out, EjectedEndpoint{m.ID, m.Address, m.ejectReason, max(0, m.ejections.Until-now)})
 		}
 	}
-	slices.SortFunc(out, func(a, b EjectedEndpoint) int { return cmp.Compare(a.ID, b.ID) })
 	return out
 }

@@ -58,9 +58,6 @@ func (r *Resolver) emit(e Event) {
 
 // runObserver passes queued events to Config.Observer until ctx is done.
 func (r *Resolver) runObserver(ctx context.Context) {
-	if r.cfg.Observer == nil {
-		return
-	}
 	for {
 		select {
 		case e := <-r.events:

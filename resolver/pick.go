@@ -305,7 +305,7 @@ func (sb *serviceBalancer) pickWithOptions(t *pickTable, options []Option) (*lbE
 		case optTag: // multiple tags must all match
 			named := t.view.TaggedRevisions(options[i].value)
 			if f.byTag {
-				named = intersect(f.taggedRevisions, named)
+				named = slices.DeleteFunc(slices.Clone(named), func(r string) bool { return !slices.Contains(f.taggedRevisions, r) })
 			}
 			f.taggedRevisions, f.byTag, f.ignoreTrafficSplit = named, true, true
 		case optRetry:
@@ -324,10 +324,6 @@ func (sb *serviceBalancer) pickWithOptions(t *pickTable, options []Option) (*lbE
 		return nil, sb.errs.retryBudget
 	}
 	return m, nil
-}
-
-func intersect(a, b []string) []string {
-	return slices.DeleteFunc(slices.Clone(a), func(s string) bool { return !slices.Contains(b, s) })
 }
 
 // find returns the endpoint with the given instance ID, or nil if the table does not have it.

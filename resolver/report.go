@@ -1,6 +1,7 @@
 package resolver
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"io"
@@ -67,20 +68,14 @@ func (r *Resolver) reportOutcomes(ctx context.Context, conn grpc.ClientConnInter
 		}
 		r.countDropped(len(b.GetRows()))
 		if ctx.Err() == nil {
-			r.warnReportFailed(stream, err)
+			if errors.Is(err, io.EOF) && stream != nil {
+				_, reason := stream.CloseAndRecv() // does not block, because the stream is closed
+				err = cmp.Or(reason, err)
+			}
+			r.viewClient.Warn("cannot report request results to the control plane: " + err.Error())
 		}
 		stream = nil
 	}
-}
-
-// warnReportFailed records a warning that request outcomes could not be sent to the control plane.
-func (r *Resolver) warnReportFailed(stream pb.EvidenceService_ReportOutcomesClient, err error) {
-	if errors.Is(err, io.EOF) && stream != nil {
-		if _, reason := stream.CloseAndRecv(); reason != nil { // does not block, because the stream is closed
-			err = reason
-		}
-	}
-	r.viewClient.Warn("cannot report request results to the control plane: " + err.Error())
 }
 
 // countDropped records that n per-endpoint request summaries could not be sent to the control plane.
@@ -169,15 +164,14 @@ func (r *Resolver) applyView(v *view.Service) {
 // runMaintenance does the resolver's background work until ctx is done. Every second it queues
 // request outcomes for the control plane. After an ejection it rebuilds the load-balancing tables.
 func (r *Resolver) runMaintenance(ctx context.Context) {
-	tick := time.NewTicker(tickInterval)
-	defer tick.Stop()
+	tick := time.Tick(tickInterval)
 	for {
 		select {
 		case <-r.rebuild:
 			for _, p := range *r.balancers.Load() {
 				p.rebuildIfDirty()
 			}
-		case <-tick.C:
+		case <-tick:
 			r.enqueueOutcomes(r.tick(), r.sampleLoads())
 		case <-ctx.Done():
 			return

@@ -114,18 +114,16 @@ func (r *Resolver) start(dial []grpc.DialOption) {
 		panics.Catch("applying a view", func() { r.applyView(v) })
 	}})
 	r.running.Go(func() { panics.Catch("loading views", r.viewClient.PublishAllCached) }) // picks load views on demand in the meantime
-	r.running.Go(func() { panics.RunWithRestart(ctx, "watching views", func() { _ = r.viewClient.Run(ctx) }) })
-	r.running.Go(func() { panics.RunWithRestart(ctx, "calling the observer", func() { r.runObserver(ctx) }) })
-	r.running.Go(func() { panics.RunWithRestart(ctx, "collecting outcomes", func() { r.runMaintenance(ctx) }) })
-	if r.identity != nil {
-		r.running.Go(func() {
-			panics.RunWithRestart(ctx, "renewing the identity", func() { r.identity.Run(ctx, newRenewCall(r.cfg.Servers, dial), r.warnRenewalFailed) })
-		})
+	run := func(task string, f func()) { r.running.Go(func() { panics.RunWithRestart(ctx, task, f) }) }
+	run("watching views", func() { _ = r.viewClient.Run(ctx) })
+	run("collecting outcomes", func() { r.runMaintenance(ctx) })
+	if r.cfg.Observer != nil {
+		run("calling the observer", func() { r.runObserver(ctx) })
 	}
-}
-
-func (r *Resolver) warnRenewalFailed(err error) {
-	r.viewClient.Warn("cannot renew the client certificate: " + err.Error())
+	if r.identity != nil {
+		warn := func(err error) { r.viewClient.Warn("cannot renew the client certificate: " + err.Error()) }
+		run("renewing the identity", func() { r.identity.Run(ctx, newRenewCall(r.cfg.Servers, dial), warn) })
+	}
 }
 
 // Close stops the resolver and waits for its cache to be written to disk. Pick keeps working from the

@@ -76,10 +76,9 @@ func newServiceBalancer(
 func (sb *serviceBalancer) setView(v *view.Service) {
 	sb.mu.Lock()
 	defer sb.mu.Unlock()
-	if v == sb.view {
-		return
+	if v != sb.view {
+		sb.setViewLocked(v)
 	}
-	sb.setViewLocked(v)
 }
 
 func (sb *serviceBalancer) setViewLocked(v *view.Service) {
@@ -167,8 +166,11 @@ func (sb *serviceBalancer) buildEndpointsLocked(v *view.Service) []*lbEndpoint {
 		} else if fresh != nil {
 			m.endpointStats = &fresh[len(out)]
 			m.endpointStats.id = e.ID
+		} else if removed, ok := sb.removedStats[e.ID]; ok {
+			m.endpointStats = removed.endpointStats
+			delete(sb.removedStats, e.ID)
 		} else {
-			m.endpointStats = sb.restoreOrCreateStats(e.ID)
+			m.endpointStats = &endpointStats{id: e.ID}
 		}
 		out = append(out, m)
 	}
@@ -177,15 +179,6 @@ func (sb *serviceBalancer) buildEndpointsLocked(v *view.Service) []*lbEndpoint {
 	}
 	setEffectiveWeights(v, out)
 	return out
-}
-
-// restoreOrCreateStats returns the statistics saved when the instance was removed, or new ones.
-func (sb *serviceBalancer) restoreOrCreateStats(id string) *endpointStats {
-	if n, ok := sb.removedStats[id]; ok {
-		delete(sb.removedStats, id)
-		return n.endpointStats
-	}
-	return &endpointStats{id: id}
 }
 
 // saveRemovedStats keeps the statistics of an endpoint that left the rotation. This lets its last

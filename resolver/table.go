@@ -55,12 +55,7 @@ func newZonedTable(v *view.Service, endpoints []*lbEndpoint, zone string) *pickT
 
 // withoutEjected filters out ejected endpoints, unless that would leave none.
 func withoutEjected(endpoints []*lbEndpoint) []*lbEndpoint {
-	out := make([]*lbEndpoint, 0, len(endpoints))
-	for _, m := range endpoints {
-		if !m.ejected.Load() {
-			out = append(out, m)
-		}
-	}
+	out := slices.DeleteFunc(slices.Clone(endpoints), func(m *lbEndpoint) bool { return m.ejected.Load() })
 	if len(out) == 0 {
 		return endpoints
 	}

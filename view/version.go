@@ -42,10 +42,8 @@ func (e Epoch) Compare(other Epoch) Order {
 	switch {
 	case e.Incarnation != other.Incarnation:
 		return Incomparable
-	case e.Number < other.Number:
-		return Older
-	case e.Number > other.Number:
-		return Newer
+	case e.Number != other.Number:
+		return Order(cmp.Compare(e.Number, other.Number))
 	case e.Nonce != other.Nonce:
 		return Conflicting
 	default:

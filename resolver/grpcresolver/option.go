@@ -76,9 +76,6 @@ type endpointKey struct {
 	mtls                 bool
 }
 
-// Equal is used by grpc-go to compare attributes.
-func (k endpointKey) Equal(o any) bool { return k == o }
-
 // serviceWatcher is a gRPC resolver that sends each change to a service's endpoints to a ClientConn.
 type serviceWatcher struct {
 	builder   *resolverBuilder

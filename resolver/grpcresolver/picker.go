@@ -123,27 +123,19 @@ func (p *picker) pickForRetry(attempts *rpcAttempts, unary bool, options []resol
 		c.sub.Connect()
 	}
 	pick.Done(resolver.Unknown)
-	if r, ok := p.pickUntried(attempts, unary); ok {
-		return r, nil
-	}
-	return balancer.PickResult{}, status.Errorf(codes.Unavailable, "cannot retry the failed call: no other instance of %s is connected", p.target.service)
-}
-
-// pickUntried returns a connected endpoint on which the RPC has not yet failed, if it finds one.
-func (p *picker) pickUntried(attempts *rpcAttempts, unary bool) (balancer.PickResult, bool) {
-	tried := attempts.retryOptions()[1:] // skip the Retry option: the budget is already charged
+	options = slices.Concat(p.target.options, attempts.retryOptions()[1:]) // skip Retry: the budget is already charged
 	for range maxCandidates {
-		pick, err := p.target.r.Pick(p.target.service, append(slices.Clip(p.target.options), tried...)...)
+		pick, err := p.target.r.Pick(p.target.service, options...)
 		if err != nil {
-			return balancer.PickResult{}, false
+			break
 		}
 		if c := p.conns[p.target.endpointKeyOf(&pick)]; c != nil && c.loadState() == connectivity.Ready {
-			return newPickResult(c, pick, attempts, unary), true
+			return newPickResult(c, pick, attempts, unary), nil
 		}
-		tried = append(tried, pick.Exclude())
+		options = append(options, pick.Exclude())
 		pick.Done(resolver.Unknown)
 	}
-	return balancer.PickResult{}, false
+	return balancer.PickResult{}, status.Errorf(codes.Unavailable, "cannot retry the failed call: no other instance of %s is connected", p.target.service)
 }
 
 // newPickResult tells gRPC to send an RPC over c and then report its outcome to pick. A failure is

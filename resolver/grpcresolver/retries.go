@@ -42,33 +42,18 @@ func WithRetries(r *resolver.Resolver, retries Retries, options ...resolver.Opti
 
 // serviceConfig returns the gRPC service config with the balancer and retry policy.
 func (r Retries) serviceConfig() string {
-	type name struct {
-		Service string `json:"service"`
-		Method  string `json:"method,omitempty"`
-	}
-	type policy struct {
-		MaxAttempts          int      `json:"maxAttempts"`
-		InitialBackoff       string   `json:"initialBackoff"`
-		MaxBackoff           string   `json:"maxBackoff"`
-		BackoffMultiplier    float64  `json:"backoffMultiplier"`
-		RetryableStatusCodes []string `json:"retryableStatusCodes"`
-	}
-	type method struct {
-		Name        []name `json:"name"`
-		RetryPolicy policy `json:"retryPolicy"`
-	}
-	config := struct {
-		LoadBalancing []map[string]struct{} `json:"loadBalancingConfig"`
-		Methods       []method              `json:"methodConfig,omitempty"`
-	}{LoadBalancing: []map[string]struct{}{{balancerName: {}}}}
-	attempts := cmp.Or(r.Attempts, 2)
-	m := method{RetryPolicy: policy{min(max(attempts, 2), 5), "0.01s", "0.1s", 2, []string{"UNAVAILABLE"}}}
+	type object = map[string]any
+	config := object{"loadBalancingConfig": []object{{balancerName: object{}}}}
+	var names []object
 	for _, full := range r.Idempotent {
-		s, one, _ := strings.Cut(strings.TrimPrefix(full, "/"), "/")
-		m.Name = append(m.Name, name{s, one})
+		service, method, _ := strings.Cut(strings.TrimPrefix(full, "/"), "/")
+		names = append(names, object{"service": service, "method": method}) // an empty method selects all
 	}
-	if len(m.Name) > 0 && attempts > 1 {
-		config.Methods = []method{m}
+	if attempts := cmp.Or(r.Attempts, 2); len(names) > 0 && attempts > 1 {
+		config["methodConfig"] = []object{{"name": names, "retryPolicy": object{
+			"maxAttempts": min(attempts, 5), "retryableStatusCodes": []string{"UNAVAILABLE"},
+			"initialBackoff": "0.01s", "maxBackoff": "0.1s", "backoffMultiplier": 2,
+		}}}
 	}
 	b, _ := json.Marshal(config) // every field is encodable
 	return string(b)

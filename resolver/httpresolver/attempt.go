@@ -173,7 +173,10 @@ func (a *attempt) deliver() (*http.Response, error) {
 	}
 	a.resp.Body = b
 	if w, ok := b.ReadCloser.(io.Writer); ok { // an upgraded connection
-		a.resp.Body = &upgradedBody{b, w}
+		a.resp.Body = struct {
+			io.ReadCloser
+			io.Writer
+		}{b, w}
 	}
 	return a.resp, nil
 }

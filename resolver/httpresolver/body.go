@@ -3,50 +3,28 @@ package httpresolver
 import (
 	"errors"
 	"io"
-	"net/http"
 	"sync"
 	"sync/atomic"
 
 	"github.com/fairlead-platform/fairlead/resolver"
 )
 
-// replayableBody supplies the request body for each attempt.
-type replayableBody struct {
-	req      *http.Request
-	original *requestBody // nil if there is no body
-}
-
-func newReplayableBody(req *http.Request) *replayableBody {
-	b := &replayableBody{req: req}
-	if req.Body != nil && req.Body != http.NoBody {
-		b.original = &requestBody{ReadCloser: req.Body}
-	}
-	return b
-}
-
 // canReplay reports whether the request body can be sent again in a retry.
-func (b *replayableBody) canReplay() bool {
-	return b.original == nil || !b.original.read.Load() || b.req.GetBody != nil
+func (x *exchange) canReplay() bool {
+	return x.body == nil || !x.body.read.Load() || x.req.GetBody != nil
 }
 
-// next returns the body for the next attempt.
-func (b *replayableBody) next() (io.ReadCloser, error) {
+// nextBody returns the request body for the next attempt.
+func (x *exchange) nextBody() (io.ReadCloser, error) {
 	switch {
-	case b.original == nil:
-		return b.req.Body, nil
-	case !b.original.read.Load():
-		return b.original.markSending(), nil
-	case b.req.GetBody == nil:
+	case x.body == nil:
+		return x.req.Body, nil
+	case !x.body.read.Load():
+		return x.body.markSending(), nil
+	case x.req.GetBody == nil:
 		return nil, errors.New("the body was already read and Request.GetBody is nil")
 	}
-	return b.req.GetBody()
-}
-
-// release closes the original body after the last attempt, once no transport is still sending it.
-func (b *replayableBody) release() {
-	if b.original != nil {
-		b.original.release()
-	}
+	return x.req.GetBody()
 }
 
 // requestBody defers closing the caller's body while a retry may still need it.
@@ -127,11 +105,3 @@ func (b *responseBody) finish(o resolver.Outcome) {
 		b.attempt.reportOutcome(o, b.bytes.Load()+uint64(max(0, b.attempt.exchange.req.ContentLength)))
 	})
 }
-
-// upgradedBody is the writable body of a 101 Switching Protocols response.
-type upgradedBody struct {
-	*responseBody
-	w io.Writer
-}
-
-func (u *upgradedBody) Write(p []byte) (int, error) { return u.w.Write(p) }

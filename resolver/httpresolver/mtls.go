@@ -2,17 +2,13 @@ package httpresolver
 
 import (
 	"net/http"
-	"sync"
 	"time"
 )
 
-// mtlsTransports holds a transport for each service with mTLS endpoints, so that a connection is used
-// only for the service whose identity it verified.
-type mtlsTransports struct{ byService sync.Map }
-
-// mtlsTransport returns the transport for the mTLS endpoints of a service.
+// mtlsTransport returns the transport for the mTLS endpoints of a service. Each service has its own, so that
+// a connection is used only for the service whose identity it verified.
 func (t *Transport) mtlsTransport(service string) *http.Transport {
-	if cached, ok := t.mtls.byService.Load(service); ok {
+	if cached, ok := t.mtls.Load(service); ok {
 		return cached.(*http.Transport)
 	}
 	base, ok := t.base.(*http.Transport)
@@ -30,12 +26,6 @@ func (t *Transport) mtlsTransport(service string) *http.Transport {
 	if c.HTTP2 == nil { // requests share the connection, so it must not stay stalled after a partition
 		c.HTTP2 = &http.HTTP2Config{SendPingTimeout: 10 * time.Second, PingTimeout: 10 * time.Second}
 	}
-	cached, _ := t.mtls.byService.LoadOrStore(service, c)
+	cached, _ := t.mtls.LoadOrStore(service, c)
 	return cached.(*http.Transport)
-}
-
-func (m *mtlsTransports) closeIdleConnections() {
-	for _, t := range m.byService.Range {
-		t.(*http.Transport).CloseIdleConnections()
-	}
 }

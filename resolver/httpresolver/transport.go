@@ -13,6 +13,7 @@ import (
 	"fmt"
 	"net/http"
 	"slices"
+	"sync"
 	"time"
 
 	"github.com/fairlead-platform/fairlead/resolver"
@@ -39,7 +40,7 @@ var ErrStale = errors.New("the address now belongs to a different instance")
 type Transport struct {
 	r              *resolver.Resolver
 	base           http.RoundTripper
-	mtls           mtlsTransports
+	mtls           sync.Map // *http.Transport by service; see mtlsTransport
 	maxAttempts    int
 	attemptTimeout time.Duration // 0 means no timeout
 	pickOptions    []resolver.Option
@@ -109,7 +110,9 @@ func defaultBaseTransport() *http.Transport {
 
 // CloseIdleConnections closes the idle connections of the underlying transport.
 func (t *Transport) CloseIdleConnections() {
-	t.mtls.closeIdleConnections()
+	for _, c := range t.mtls.Range {
+		c.(*http.Transport).CloseIdleConnections()
+	}
 	if c, ok := t.base.(interface{ CloseIdleConnections() }); ok {
 		c.CloseIdleConnections()
 	}
@@ -125,8 +128,11 @@ func isIdempotent(r *http.Request) bool {
 
 // RoundTrip sends req to an instance of the service named by the URL's host.
 func (t *Transport) RoundTrip(req *http.Request) (*http.Response, error) {
-	x := &exchange{transport: t, req: req, service: req.URL.Hostname(), body: newReplayableBody(req)}
-	defer x.body.release()
+	x := &exchange{transport: t, req: req, service: req.URL.Hostname()}
+	if req.Body != nil && req.Body != http.NoBody {
+		x.body = &requestBody{ReadCloser: req.Body}
+		defer x.body.release()
+	}
 	if x.service == "" {
 		return nil, errors.New("cannot send the request: the URL has no host to use as the service name")
 	}
@@ -142,7 +148,7 @@ type exchange struct {
 	transport       *Transport
 	req             *http.Request
 	service         string
-	body            *replayableBody
+	body            *requestBody      // nil if there is none
 	exclusions      []resolver.Option // excludes the instances already tried
 	countedAttempts int               // attempts that count toward the transport's maxAttempts
 	droppedBy       []string          // IDs of the instances that closed the connection instead of responding
@@ -168,7 +174,7 @@ func (x *exchange) run(pick resolver.Pick) (*http.Response, error) {
 func (x *exchange) pickRetry(failed *attempt) (resolver.Pick, bool) {
 	free := failed.outcome == resolver.Refused || failed.outcome == resolver.Stale || failed.unsent
 	retryable := failed.unsent || x.transport.idempotent(x.req)
-	if !retryable || !x.body.canReplay() || x.req.Context().Err() != nil || len(x.exclusions) >= maxCandidates || !free && x.countedAttempts >= x.transport.maxAttempts {
+	if !retryable || !x.canReplay() || x.req.Context().Err() != nil || len(x.exclusions) >= maxCandidates || !free && x.countedAttempts >= x.transport.maxAttempts {
 		return resolver.Pick{}, false
 	}
 	if failed.dropped() {
@@ -194,7 +200,7 @@ func (x *exchange) attempt(pick resolver.Pick) *attempt {
 		return a
 	}
 	out.Host = cmp.Or(pick.Host(), out.Host)
-	body, err := x.body.next()
+	body, err := x.nextBody()
 	if err != nil {
 		a.err = fmt.Errorf("cannot replay the request body: %w", err)
 		return a

@@ -7,24 +7,17 @@ import (
 	"github.com/fairlead-platform/fairlead/resolver"
 )
 
-// resolverMetric is a metric with a single series.
-type resolverMetric struct {
+// metric has one series for each status of type S.
+type metric[S any] struct {
 	desc  *prometheus.Desc
 	kind  prometheus.ValueType
-	value func(*resolver.Status) float64
-}
-
-// serviceMetric is a metric with one series per service.
-type serviceMetric struct {
-	desc  *prometheus.Desc
-	kind  prometheus.ValueType
-	value func(*resolver.ServiceStatus) float64
+	value func(*S) float64
 }
 
 type collector struct {
 	r        *resolver.Resolver
-	global   []resolverMetric
-	services []serviceMetric
+	global   []metric[resolver.Status]
+	services []metric[resolver.ServiceStatus]
 }
 
 // New returns a collector that reads r's status on each scrape. Metric names start with
@@ -59,11 +52,11 @@ func newMetricDesc(name, help string, labels ...string) *prometheus.Desc {
 }
 
 func (c *collector) addGlobalMetric(name, help string, kind prometheus.ValueType, value func(*resolver.Status) float64) {
-	c.global = append(c.global, resolverMetric{newMetricDesc(name, help), kind, value})
+	c.global = append(c.global, metric[resolver.Status]{newMetricDesc(name, help), kind, value})
 }
 
 func (c *collector) addServiceMetric(name, help string, kind prometheus.ValueType, value func(*resolver.ServiceStatus) float64) {
-	c.services = append(c.services, serviceMetric{newMetricDesc(name, help, "service"), kind, value})
+	c.services = append(c.services, metric[resolver.ServiceStatus]{newMetricDesc(name, help, "service"), kind, value})
 }
 
 func boolToFloat(b bool) float64 {
