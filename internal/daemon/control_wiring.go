@@ -287,13 +287,6 @@ func (c *controlRole) newClientOutcomeHandler(ctx context.Context) (func(*pb.Rep
 	return ingest.SplitByWorkload(peer.String(), peer, newHandler, c.discovery.CountDiscarded), nil
 }
 
-// reporterID returns "ROLE/NAME" for the client that is reporting outcomes. All instances of a
-// calling service share this ID, so they count as one reporter.
-func reporterID(ctx context.Context) (string, error) {
-	role, name, err := peerRole(ctx)
-	return role + "/" + name, err
-}
-
 // newRelaySink returns a receiver that passes one relay's merged outcome reports to discovery.
 func (c *controlRole) newRelaySink(context.Context) ingest.MergedSink {
 	return c.discovery.NewRelayReceiver()

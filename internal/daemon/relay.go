@@ -65,7 +65,7 @@ func openRelay(p *process, o options.Relay) (*relayRole, error) {
 	r.relay, err = relay.Open(relay.Config{
 		Name: cfg.Name, Session: newSessionID(), Library: "fairlead relay " + p.Version, Address: advertiseAddr(o.Advertise, r.listener.Addr().String()),
 		Dir: dir, Servers: cfg.Servers, Dial: controlDialOptions(r.keys, cfg.Servers), Peer: peerRole,
-		ReporterID: reporterID, Log: p.log.With("component", "relay"),
+		Log:            p.log.With("component", "relay"),
 		OldRootClients: r.keys.OldRootClients,
 	})
 	if err != nil {

@@ -13,7 +13,8 @@ func TestReporting_ServiceIsOneIdentityAcrossHosts(t *testing.T) {
 				ID:   identity.ID{TrustDomain: "test", Role: identity.Service, Name: name},
 				Host: host, Serial: name + host,
 			}
-			got, err := reporterID(identity.ContextWithPeer(t.Context(), peer))
+			role, caller, err := peerRole(identity.ContextWithPeer(t.Context(), peer))
+			got := role + "/" + caller
 			if want := "service/" + name; got != want || err != nil {
 				t.Errorf("on host %q: identity is %q (%v), want %q", host, got, err, want)
 			}

@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"io"
-	"iter"
 	"log/slog"
 	"maps"
 	"slices"
@@ -33,7 +32,7 @@ type aggregator struct {
 	merger            *outcome.Merger
 	serviceByInstance map[string]string
 	views             map[string]*view.Service         // keyed by service
-	revisions         map[serviceRevision]bool         // those of the endpoints in views
+	revisions         map[string]map[string]bool       // by service, those of the endpoints in its view
 	loads             map[serviceRevision]outcome.Load // sums since the last flush
 	mixed             map[string]bool                  // deployed services with endpoints of several revisions
 	samples           canary.Collector                 // requests to the mixed services since the last flush
@@ -52,7 +51,7 @@ type serviceRevision struct{ service, revision string }
 func newAggregator(log *slog.Logger) *aggregator {
 	f := &aggregator{
 		log: log, serviceByInstance: map[string]string{}, views: map[string]*view.Service{},
-		revisions: map[serviceRevision]bool{}, loads: map[serviceRevision]outcome.Load{}, mixed: map[string]bool{},
+		revisions: map[string]map[string]bool{}, loads: map[serviceRevision]outcome.Load{}, mixed: map[string]bool{},
 	}
 	f.merger = outcome.NewMerger(func(instance string) (string, bool) {
 		s, ok := f.serviceByInstance[instance]
@@ -66,16 +65,16 @@ func (a *aggregator) indexView(v *view.Service) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	old := cmp.Or(a.views[v.Name], &view.Service{})
-	a.views[v.Name] = v
-	for revision := range revisionsOf(old) {
-		delete(a.revisions, revision)
-	}
-	delete(a.mixed, v.Name)
-	for revision := range revisionsOf(v) {
-		a.revisions[revision] = true
-		if v.Deployed && revision.revision != v.Endpoints[0].Revision {
-			a.mixed[v.Name] = true
+	revisions := map[string]bool{}
+	for i := range v.Endpoints {
+		if revision := v.Endpoints[i].Revision; i == 0 || revision != v.Endpoints[i-1].Revision {
+			revisions[revision] = true
 		}
+	}
+	a.views[v.Name], a.revisions[v.Name] = v, revisions
+	delete(a.mixed, v.Name)
+	if v.Deployed && len(revisions) > 1 {
+		a.mixed[v.Name] = true
 	}
 	for before, after := range viewdiff.ChangedEndpoints(old.Endpoints, v.Endpoints) {
 		if before == nil {
@@ -92,27 +91,15 @@ func (a *aggregator) forgetInstance(id string) {
 	a.merger.Forget(id)
 }
 
-// revisionsOf iterates over the revisions of v's endpoints. It may repeat a revision.
-func revisionsOf(v *view.Service) iter.Seq[serviceRevision] {
-	return func(yield func(serviceRevision) bool) {
-		for i := range v.Endpoints {
-			revision := v.Endpoints[i].Revision
-			if (i == 0 || revision != v.Endpoints[i-1].Revision) && !yield(serviceRevision{v.Name, revision}) {
-				return
-			}
-		}
-	}
-}
-
 func (a *aggregator) forgetService(service string) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	if v := a.views[service]; v != nil {
 		for _, e := range v.Endpoints {
 			a.forgetInstance(e.ID)
-			delete(a.revisions, serviceRevision{service, e.Revision})
 		}
 		delete(a.views, service)
+		delete(a.revisions, service)
 		delete(a.mixed, service)
 	}
 }
@@ -186,7 +173,7 @@ func (a *aggregator) addLoads(caller authz.Caller, loads []outcome.Load) {
 		key := serviceRevision{l.Service, l.Revision}
 		sum, found := a.loads[key]
 		switch {
-		case !a.revisions[key] || !l.Valid() || !found && len(a.loads) == outcome.MaxRelayBatchInstances:
+		case !a.revisions[l.Service][l.Revision] || !l.Valid() || !found && len(a.loads) == outcome.MaxRelayBatchInstances:
 			a.dropped++
 		case authz.Check(caller, l.Service, a.views[l.Service].Callers) != nil:
 			a.forbidden++
@@ -229,14 +216,13 @@ func (a *aggregator) sendLoop(ctx context.Context, conn grpc.ClientConnInterface
 	var stream pb.EvidenceService_ReportMergedClient
 	closeStream := func() {}
 	defer func() { closeStream() }()
-	tick := time.NewTicker(flushInterval)
-	defer tick.Stop()
+	tick := time.Tick(flushInterval)
 	var sequence uint64
 	for {
 		select {
 		case <-ctx.Done():
 			return
-		case <-tick.C:
+		case <-tick:
 		}
 		reports := a.flush()
 		var err error

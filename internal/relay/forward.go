@@ -41,11 +41,9 @@ func (r *Relay) OnWelcome(e view.Epoch, region string) {
 }
 
 // OnView publishes a received view to subscribers.
-func (r *Relay) OnView(v *view.Service, c viewdiff.Change) { r.indexAndPublishView(v, c.Kind) }
-
-func (r *Relay) indexAndPublishView(v *view.Service, kind viewdiff.ChangeKind) {
+func (r *Relay) OnView(v *view.Service, c viewdiff.Change) {
 	r.outcomes.indexView(v)
-	r.server.Views.Publish(v, kind)
+	r.server.Views.Publish(v, c.Kind)
 }
 
 // OnMessage handles the control plane's connection rate limits and requests for subscriber lists.
@@ -96,7 +94,7 @@ func (r *Relay) Next(newStream bool) (m *pb.SubscribeRequest) {
 			notify.Signal(r.sendReady) // there may be more
 		}
 	}()
-	request, draining := r.takeRosterRequest(newStream)
+	request := r.takeRosterRequest(newStream)
 	if newStream {
 		r.reported, r.lastReportAt = reportedState{tallies: map[string]*pb.SubscriberCounts{}}, time.Time{}
 		r.server.Acks.ResetReports()
@@ -109,14 +107,14 @@ func (r *Relay) Next(newStream bool) (m *pb.SubscribeRequest) {
 	if r.cfg.OldRootClients != nil {
 		now.OldRootClients = r.cfg.OldRootClients()
 	}
-	if draining {
+	if r.draining.Load() {
 		now.Address = ""
 	}
 	if r.reported.relay == nil || !proto.Equal(r.reported.relay, now) {
 		r.reported.relay = now
 		return &pb.SubscribeRequest{Message: &pb.SubscribeRequest_Relay{Relay: now}}
 	}
-	if r.cfg.Clock().Sub(r.lastReportAt) < reportInterval {
+	if time.Since(r.lastReportAt) < reportInterval {
 		return nil
 	}
 	return r.nextTally()
@@ -131,9 +129,9 @@ func (r *Relay) BeforeAcks() *pb.SubscribeRequest {
 	return r.nextTally()
 }
 
-// takeRosterRequest dequeues the leader's next request for a subscriber list, or nil. It also reports
-// whether the relay is draining. If newStream is set, it discards the queued requests.
-func (r *Relay) takeRosterRequest(newStream bool) (request *pb.RosterRequest, draining bool) {
+// takeRosterRequest dequeues the leader's next request for a subscriber list, or nil. If newStream is
+// set, it discards the queued requests.
+func (r *Relay) takeRosterRequest(newStream bool) (request *pb.RosterRequest) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if newStream {
@@ -142,12 +140,12 @@ func (r *Relay) takeRosterRequest(newStream bool) (request *pb.RosterRequest, dr
 	if len(r.rosterRequests) > 0 {
 		request, r.rosterRequests = r.rosterRequests[0], r.rosterRequests[1:]
 	}
-	return request, r.draining
+	return request
 }
 
 // nextTally returns a report of changes in subscribers and their acknowledged versions, or nil.
 func (r *Relay) nextTally() *pb.SubscribeRequest {
-	now := r.cfg.Clock()
+	now := time.Now()
 	r.lastReportAt = now
 	m := &pb.RelayTally{}
 	for _, t := range r.server.Inspector.TakeTallies() {

@@ -15,6 +15,7 @@ import (
 	"path/filepath"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
@@ -50,13 +51,8 @@ type Config struct {
 	Authenticated func(*peer.Peer) bool
 	// Peer returns the identity in a stream's client certificate.
 	Peer func(ctx context.Context) (role, name string, err error)
-	// ReporterID returns the ID to which a client's outcomes are attributed. The default is
-	// "role/name".
-	ReporterID func(ctx context.Context) (string, error)
 	// OldRootClients, if set, lists the xDS clients that retiring the CA's old root would disconnect.
 	OldRootClients func() []string
-	// Clock must be monotonic; nil means time.Now.
-	Clock func() time.Time
 	// Log may be nil.
 	Log *slog.Logger
 }
@@ -73,6 +69,7 @@ type Relay struct {
 	hub       *downstream.Hub // nil without xDS and DNS
 	sendReady chan struct{}   // signaled when a message for the control plane may be ready
 	resync    chan struct{}   // signaled when subscriptions may have changed
+	draining  atomic.Bool
 
 	reported     reportedState // already sent to the control plane; used only by Next and BeforeAcks
 	lastReportAt time.Time
@@ -82,7 +79,6 @@ type Relay struct {
 	abandoned      map[string]bool      // services in lastUsed with no subscriber and no view
 	retained       map[string]bool      // services that xDS or DNS clients use
 	rosterRequests []*pb.RosterRequest  // the leader's pending requests for subscriber lists
-	draining       bool
 }
 
 // Open returns a Relay that serves its persisted views immediately, even during a control-plane
@@ -91,21 +87,21 @@ func Open(cfg Config) (*Relay, error) {
 	if cfg.Name == "" || cfg.Dir == "" || len(cfg.Servers) == 0 || cfg.Peer == nil {
 		return nil, errors.New("cannot open a relay: Name, Dir, Servers and Peer are required")
 	}
-	cfg.setDefaults()
+	cfg.Log = cmp.Or(cfg.Log, slog.New(slog.DiscardHandler))
 	r := &Relay{
 		cfg: cfg, sendReady: make(chan struct{}, 1), resync: make(chan struct{}, 1),
 		lastUsed: map[string]time.Time{}, abandoned: map[string]bool{}, retained: map[string]bool{},
 	}
 	r.outcomes = newAggregator(cfg.Log)
 	r.server = viewstream.New(viewstream.Config{
-		Peer: cfg.Peer, Reserve: r.reserveService, Release: r.releaseService, Clock: cfg.Clock, Log: cfg.Log, Relay: true,
+		Peer: cfg.Peer, Reserve: r.reserveService, Release: r.releaseService, Log: cfg.Log, Relay: true,
 		OnUnlisted:      func(u authz.Use) { r.client.RecordUnlisted(u) },
 		DisconnectedFor: func() time.Duration { return r.client.DisconnectedFor() },
 	})
 	var err error
 	r.client, err = viewclient.Open(viewclient.Config{
 		Name: cfg.Name, Session: cfg.Session, Library: cfg.Library, Dir: filepath.Join(cfg.Dir, "views"), Servers: cfg.Servers,
-		Dial: cfg.Dial, Authenticated: cfg.Authenticated, Clock: cfg.Clock, Log: cfg.Log, Forwarder: r,
+		Dial: cfg.Dial, Authenticated: cfg.Authenticated, Log: cfg.Log, Forwarder: r,
 		Failover: true, // for its xDS and DNS clients
 	})
 	if err != nil {
@@ -113,20 +109,6 @@ func Open(cfg Config) (*Relay, error) {
 	}
 	r.serveFromDisk()
 	return r, nil
-}
-
-func (c *Config) setDefaults() {
-	if c.ReporterID == nil {
-		peer := c.Peer
-		c.ReporterID = func(ctx context.Context) (string, error) {
-			role, name, err := peer(ctx)
-			return role + "/" + name, err
-		}
-	}
-	if c.Clock == nil {
-		c.Clock = time.Now
-	}
-	c.Log = cmp.Or(c.Log, slog.New(slog.DiscardHandler))
 }
 
 // serveFromDisk offers subscribers the views cached on disk, under the saved connection rate limit.
@@ -137,11 +119,11 @@ func (r *Relay) serveFromDisk() {
 		return
 	}
 	r.OnWelcome(e, r.client.Region())
-	now := r.cfg.Clock()
+	now := time.Now()
 	for _, v := range r.client.Status().Views {
 		r.lastUsed[v.Service] = now
 		if received := r.client.Received(v.Service); received != nil {
-			r.indexAndPublishView(received, viewdiff.Adds)
+			r.OnView(received, viewdiff.Change{Kind: viewdiff.Adds})
 		}
 	}
 	notify.Signal(r.resync)
@@ -155,13 +137,13 @@ func (r *Relay) Register(s grpc.ServiceRegistrar) {
 }
 
 // newReportHandler authenticates a client, and returns a handler for the outcomes that it reports.
+// All instances of a calling service have the same role and name, so they count as one reporter.
 func (r *Relay) newReportHandler(ctx context.Context) (func(*pb.ReportOutcomesRequest) bool, error) {
-	id, err := r.cfg.ReporterID(ctx)
+	role, name, err := r.cfg.Peer(ctx)
 	if err != nil {
 		return nil, err
 	}
-	role, name, err := r.cfg.Peer(ctx)
-	return r.outcomes.newStreamHandler(id, authz.Caller{Role: role, Name: name}), err
+	return r.outcomes.newStreamHandler(role+"/"+name, authz.Caller{Role: role, Name: name}), nil
 }
 
 // Connected reports whether the relay is connected to the control plane.
@@ -190,19 +172,16 @@ func (r *Relay) Run(ctx context.Context) error {
 // runBackgroundTasks syncs upstream subscriptions, schedules the relay's status reports to the
 // control plane, and evicts unused views, until ctx is done.
 func (r *Relay) runBackgroundTasks(ctx context.Context) {
-	tick := time.NewTicker(reportInterval)
-	defer tick.Stop()
-	linger := time.NewTicker(evictInterval)
-	defer linger.Stop()
+	report, evict := time.Tick(reportInterval), time.Tick(evictInterval)
 	for {
 		select {
 		case <-ctx.Done():
 			return
 		case <-r.resync:
 			r.syncSubscriptions()
-		case <-tick.C:
+		case <-report:
 			notify.Signal(r.sendReady)
-		case <-linger.C:
+		case <-evict:
 			r.evictIdle()
 		}
 	}
@@ -218,7 +197,7 @@ func (r *Relay) reserveService(service string) error {
 		return errors.New("the relay has reached its limit on cached services")
 	}
 	delete(r.abandoned, service)
-	if r.lastUsed[service] = r.cfg.Clock(); !active {
+	if r.lastUsed[service] = time.Now(); !active {
 		notify.Signal(r.resync)
 	}
 	return nil
@@ -230,7 +209,7 @@ func (r *Relay) releaseService(service string) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if !r.retained[service] {
-		r.lastUsed[service], r.abandoned[service] = r.cfg.Clock(), true
+		r.lastUsed[service], r.abandoned[service] = time.Now(), true
 		notify.Signal(r.resync)
 	}
 }
@@ -238,19 +217,14 @@ func (r *Relay) releaseService(service string) {
 // syncSubscriptions subscribes upstream to the services that clients use or recently used.
 func (r *Relay) syncSubscriptions() {
 	r.dropAbandoned()
-	now, subscribed := r.cfg.Clock(), r.server.SubscribedServices()
+	now, subscribed := time.Now(), r.server.SubscribedServices()
 	r.mu.Lock()
 	for _, s := range slices.AppendSeq(subscribed, maps.Keys(r.retained)) {
 		if !r.abandoned[s] { // it may have just been abandoned
 			r.lastUsed[s] = now
 		}
 	}
-	all := make([]string, 0, len(r.lastUsed))
-	for s := range r.lastUsed {
-		if !r.abandoned[s] {
-			all = append(all, s)
-		}
-	}
+	all := slices.DeleteFunc(slices.Collect(maps.Keys(r.lastUsed)), func(s string) bool { return r.abandoned[s] })
 	r.mu.Unlock()
 	r.client.Subscribe(all...)
 }
@@ -279,7 +253,7 @@ func (r *Relay) dropAbandoned() {
 // evictIdle drops views that have had no subscriber for idleTTL.
 func (r *Relay) evictIdle() {
 	r.syncSubscriptions()
-	now := r.cfg.Clock()
+	now := time.Now()
 	var gone []string
 	r.mu.Lock()
 	for s, at := range r.lastUsed {
@@ -305,14 +279,16 @@ const (
 // Drain stops accepting subscribers and redirects the connected ones, at a rate that the other
 // servers can admit, within ctx's deadline.
 func (r *Relay) Drain(ctx context.Context) {
-	r.mu.Lock()
-	r.draining = true
-	r.mu.Unlock()
+	r.draining.Store(true)
 	notify.Signal(r.sendReady) // so that the control plane stops advertising this relay
 	d := r.server.Admission.Params()
 	others := slices.DeleteFunc(slices.Clone(d.Relays), func(a string) bool { return a == r.cfg.Address })
 	n := r.server.SubscriberCount()
-	period := drainTime(n, d.Share, len(others), timeLeft(ctx))
+	timeLeft := time.Duration(math.MaxInt64)
+	if end, bounded := ctx.Deadline(); bounded {
+		timeLeft = time.Until(end)
+	}
+	period := drainTime(n, d.Share, len(others), timeLeft)
 	r.cfg.Log.Info("disconnecting clients before the relay shuts down", "subscribers", n, "period", period, "alternatives", others)
 	r.server.Drain(ctx, period, others)
 	for end := time.Now().Add(drainGrace); !r.server.Drained() && time.Now().Before(end); {
@@ -327,14 +303,6 @@ func drainTime(subscribers, perServerLimit, otherServers int, timeAvailable time
 	shortest := admission.TimeToAdmit(subscribers, rate)
 	// If time allows, use only half of the rate, to avoid rejections.
 	return max(minDrainTime, shortest, min(2*shortest, timeAvailable))
-}
-
-// timeLeft returns the time until ctx's deadline, or the maximum duration if it has none.
-func timeLeft(ctx context.Context) time.Duration {
-	if end, bounded := ctx.Deadline(); bounded {
-		return time.Until(end)
-	}
-	return math.MaxInt64
 }
 
 // NewMetrics returns a collector of the relay's metrics.
