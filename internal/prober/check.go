@@ -20,9 +20,17 @@ func runCheck(ctx context.Context, dial netprobe.Dial, t *netprobe.Target, check
 	start := time.Now()
 	ctx, cancel := context.WithTimeout(ctx, cmp.Or(check.Timeout, time.Second))
 	defer cancel()
-	dialer := &byteCountingDialer{dial: dial}
-	err := t.Check(ctx, dialer.Dial, check)
-	sample := Sample{ID: t.ID, Duration: time.Since(start), Bytes: int(dialer.bytes.Load())}
+	var bytes atomic.Int64
+	countingDial := func(ctx context.Context, network, address string) (net.Conn, error) {
+		bytes.Add(connectBytes)
+		c, err := dial(ctx, network, address)
+		if err != nil {
+			return nil, err
+		}
+		return &byteCountingConn{c, &bytes}, nil
+	}
+	err := t.Check(ctx, countingDial, check)
+	sample := Sample{ID: t.ID, Duration: time.Since(start), Bytes: int(bytes.Load())}
 	sample.Result, sample.Detail = classifyError(err)
 	sample.Answered = errors.As(err, new(netprobe.StatusError))
 	sample.connected = !errors.Is(err, netprobe.ErrConnect)
@@ -50,38 +58,23 @@ func (r *failureRun) tolerate(s Sample, p fleet.Probe, now time.Time) bool {
 	return s.connected && (r.count <= tolerated || now.Sub(r.since) < time.Duration(tolerated)*p.Period)
 }
 
-// byteCountingDialer counts the bytes transferred on the connections that it opens.
-type byteCountingDialer struct {
-	dial  netprobe.Dial
-	bytes atomic.Int64
-}
-
 // connectBytes estimates the cost of opening and closing a connection: seven empty packets.
 const connectBytes = 7 * 52
 
-func (d *byteCountingDialer) Dial(ctx context.Context, network, address string) (net.Conn, error) {
-	d.bytes.Add(connectBytes)
-	c, err := d.dial(ctx, network, address)
-	if err != nil {
-		return nil, err
-	}
-	return &byteCountingConn{c, d}, nil
-}
-
 type byteCountingConn struct {
 	net.Conn
-	dialer *byteCountingDialer
+	bytes *atomic.Int64
 }
 
 func (c *byteCountingConn) Read(b []byte) (int, error) {
 	n, err := c.Conn.Read(b)
-	c.dialer.bytes.Add(int64(n))
+	c.bytes.Add(int64(n))
 	return n, err
 }
 
 func (c *byteCountingConn) Write(b []byte) (int, error) {
 	n, err := c.Conn.Write(b)
-	c.dialer.bytes.Add(int64(n))
+	c.bytes.Add(int64(n))
 	return n, err
 }
 

@@ -4,7 +4,6 @@ import (
 	"strings"
 	"sync"
 	"time"
-	"unicode/utf8"
 
 	"github.com/prometheus/client_golang/prometheus"
 
@@ -102,14 +101,7 @@ func clampedMillis(d time.Duration) uint32 {
 // truncateDetail returns text as valid UTF-8 of at most maxDetailBytes.
 func truncateDetail(text string) string {
 	text = strings.ToValidUTF8(text, "?")
-	if len(text) <= maxDetailBytes {
-		return text
-	}
-	at := maxDetailBytes
-	for !utf8.RuneStart(text[at]) {
-		at--
-	}
-	return text[:at]
+	return strings.ToValidUTF8(text[:min(len(text), maxDetailBytes)], "") // drops a character that was cut
 }
 
 func (o *outbox) droppedCount() float64 {

@@ -114,9 +114,7 @@ func (p *Prober) Assign(targets []Target) {
 // prober's name, to spread probes over time.
 func (p *Prober) offset(t Target) time.Duration {
 	h := fnv.New64a()
-	h.Write([]byte(p.cfg.Name))
-	h.Write([]byte{0})
-	h.Write([]byte(t.ID))
+	h.Write([]byte(p.cfg.Name + "\x00" + t.ID))
 	x := h.Sum64()
 	x = (x ^ x>>31) * 0x9e3779b97f4a7c15 // IDs mostly differ only in their last bytes
 	return time.Duration(x>>44) * t.Interval >> 20
@@ -232,32 +230,19 @@ const (
 func (p *Prober) checkOwnNetwork(ctx context.Context, refusedTarget *targetState) {
 	var probing sync.WaitGroup
 	defer probing.Wait()
-	for _, state := range p.pickNetworkCheckTargets(refusedTarget) {
-		probing.Go(func() {
-			p.mu.Lock()
-			t := state.Target
-			p.mu.Unlock()
-			p.report(ctx, state, runCheck(ctx, p.cfg.Dial, state.endpoint, t.Check))
-		})
-	}
-}
-
-// pickNetworkCheckTargets picks a few targets other than refusedTarget, to test the prober's own
-// network. It returns nil if the last test was less than networkCheckInterval ago.
-func (p *Prober) pickNetworkCheckTargets(refusedTarget *targetState) (others []*targetState) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	now := time.Now()
-	if !p.lastNetworkCheck.IsZero() && now.Sub(p.lastNetworkCheck) < networkCheckInterval {
-		return nil
+	if time.Since(p.lastNetworkCheck) < networkCheckInterval {
+		return
 	}
-	p.lastNetworkCheck = now
+	p.lastNetworkCheck = time.Now()
+	started := 0
 	for _, state := range p.targets { // any targets will do
-		if state != refusedTarget && len(others) < networkCheckSize {
-			others = append(others, state)
+		if check := state.Check; state != refusedTarget && started < networkCheckSize {
+			started++
+			probing.Go(func() { p.report(ctx, state, runCheck(ctx, p.cfg.Dial, state.endpoint, check)) })
 		}
 	}
-	return others
 }
 
 // report delivers a result unless the probe was canceled, its target was unassigned, or it is a

@@ -97,7 +97,9 @@ func (r *Role) Run(ctx context.Context) error {
 	outage := logthrottle.Throttle{Grace: logthrottle.ReconnectGrace}
 	for attempt := 0; ctx.Err() == nil && len(r.cfg.Servers) > 0; attempt++ {
 		address := r.cfg.Servers[attempt%len(r.cfg.Servers)]
-		err := r.runStream(ctx, address, &outage)
+		streamCtx, cancel := context.WithCancel(ctx)
+		err := r.cfg.Connect(streamCtx, address, func(s Stream) error { return r.serve(streamCtx, cancel, s, address, &outage) })
+		cancel()
 		if ctx.Err() != nil {
 			return nil
 		}
@@ -122,13 +124,6 @@ func GRPCConnector(conns *reconnect.ConnCache) func(context.Context, string, fun
 			return serve(s)
 		})
 	}
-}
-
-// runStream connects to a replica and handles its messages until the stream fails.
-func (r *Role) runStream(ctx context.Context, address string, outage *logthrottle.Throttle) error {
-	ctx, cancel := context.WithCancel(ctx)
-	defer cancel()
-	return r.cfg.Connect(ctx, address, func(s Stream) error { return r.serve(ctx, cancel, s, address, outage) })
 }
 
 // serve handles the messages of s, which cancel closes.
@@ -229,13 +224,12 @@ func (r *Role) markDisconnected() {
 
 // sendLoop sends results and heartbeats. Nothing else may send on s while it runs.
 func (r *Role) sendLoop(ctx context.Context, s Stream) {
-	heartbeat := time.NewTicker(heartbeatInterval)
-	defer heartbeat.Stop()
+	heartbeat := time.Tick(heartbeatInterval)
 	for number := uint64(1); ; {
 		select {
 		case <-ctx.Done():
 			return
-		case <-heartbeat.C:
+		case <-heartbeat:
 			if s.Send(&pb.ProbeRequest{Message: &pb.ProbeRequest_Heartbeat{Heartbeat: &pb.ProberHeartbeat{}}}) != nil {
 				return // Recv reports the error
 			}

@@ -266,16 +266,14 @@ func (t *Target) checkGRPC(ctx context.Context, conn net.Conn, c fleet.NetworkCh
 	}
 	defer client.Close()
 	resp, err := health.NewHealthClient(client).Check(ctx, &health.HealthCheckRequest{Service: c.GRPCService})
-	if status.Code(err) == codes.NotFound {
+	switch {
+	case status.Code(err) == codes.NotFound:
 		return statusErrorf("the gRPC health server does not know the service %q", c.GRPCService)
-	}
-	if status.Code(err) == codes.Unimplemented {
+	case status.Code(err) == codes.Unimplemented:
 		return statusErrorf("%v", err)
-	}
-	if err != nil {
+	case err != nil:
 		return cmp.Or(ctx.Err(), err)
-	}
-	if resp.GetStatus() != health.HealthCheckResponse_SERVING {
+	case resp.GetStatus() != health.HealthCheckResponse_SERVING:
 		return statusErrorf("gRPC health status is %s", resp.GetStatus())
 	}
 	return nil
