@@ -42,19 +42,11 @@ func newArtifactCache(dir string, fetch func(context.Context, string, io.Writer)
 	return &artifactCache{dir: dir, fetch: fetch, log: log, verified: map[string]os.FileInfo{}}
 }
 
-// checkDigest requires "sha256:" and 64 lower-case hex digits, which are safe to use as a file name.
-func checkDigest(digest string) error {
-	if service.CheckDigest(digest) != nil {
-		return errcode.New(errcode.Invalid, "", "invalid artifact %q: not a sha256 digest", digest)
-	}
-	return nil
-}
-
 // get returns the path of an artifact, downloading it if it is missing or corrupt. It hashes a cached
 // file only at its first use by this process, and after its size or modification time has changed.
 func (a *artifactCache) get(ctx context.Context, digest string) (string, error) {
-	if err := checkDigest(digest); err != nil {
-		return "", err
+	if service.CheckDigest(digest) != nil { // a valid digest is safe to use as a file name
+		return "", errcode.New(errcode.Invalid, "", "invalid artifact %q: not a sha256 digest", digest)
 	}
 	path := filepath.Join(a.dir, strings.TrimPrefix(digest, "sha256:"))
 	_, err, _ := a.downloads.Do(digest, func() (any, error) {
@@ -170,10 +162,7 @@ func digestsOf(templates []service.Template) map[string]bool {
 // deleteUnused deletes the artifacts last used before cutoff, unless inUse contains their digest.
 func (a *artifactCache) deleteUnused(inUse map[string]bool, cutoff time.Time) error {
 	entries, err := os.ReadDir(a.dir)
-	if err != nil {
-		return fsutil.IgnoreNotExist(err)
-	}
-	var errs []error
+	errs := []error{fsutil.IgnoreNotExist(err)}
 	for _, e := range entries {
 		st, err := e.Info()
 		if err != nil || e.IsDir() || inUse["sha256:"+e.Name()] || fsutil.ModifiedSince(st, cutoff) {

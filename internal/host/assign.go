@@ -132,37 +132,19 @@ func (sv *supervisor) stopSlot(st service.Stop) error {
 
 // saveStop is the part of stopSlot that concerns the slot itself. It needs handoverMu.
 func (sf *slotFiles) saveStop(st service.Stop) error {
-	defer sf.lock(st.Slot)()
-	sf.table.mu.Lock()
-	s := sf.table.slots[st.Slot]
-	if s == nil || s.rec.Stop != nil || st.RevisionUID != s.rec.Assignment.RevisionUID {
-		sf.table.mu.Unlock()
-		return nil
-	}
-	next := s.rec
-	sf.table.mu.Unlock()
-	next.Stop = &st
-	if err := sf.dir.Write(slotFile(st.Slot), next); err != nil {
-		return err
-	}
-	sf.table.mu.Lock()
-	defer sf.table.mu.Unlock()
-	s.rec.Stop = &st
-	s.wakeSupervisor()
-	return nil
+	return sf.update(st.Slot, func(r *slotRecord) bool {
+		applies := r.Stop == nil && st.RevisionUID == r.Assignment.RevisionUID
+		r.Stop = &st
+		return applies
+	})
 }
 
-// stopAll saves a request to stop every slot, without waiting for the instances to stop.
-func (sv *supervisor) stopAll(reason string) {
-	sv.table.mu.Lock()
-	var stops []service.Stop
-	for id, s := range sv.table.slots {
-		stops = append(stops, service.Stop{Slot: id, RevisionUID: s.rec.Assignment.RevisionUID, Reason: reason})
-	}
-	sv.table.mu.Unlock()
-	for _, st := range stops {
-		if err := sv.stopSlot(st); err != nil {
-			sv.log.Error("cannot stop a slot", "slot", st.Slot, "error", err)
+// stopSlots saves a request to stop each of the slots, whatever it runs, without waiting for the instances.
+func (sv *supervisor) stopSlots(ids []string, reason string) {
+	for _, id := range ids {
+		_, r := sv.table.lookup(id)
+		if err := sv.stopSlot(service.Stop{Slot: id, RevisionUID: r.Assignment.RevisionUID, Reason: reason}); err != nil {
+			sv.log.Error("cannot stop a slot", "slot", id, "error", err)
 		}
 	}
 }

@@ -79,8 +79,6 @@ type Config struct {
 	Timing  Timing
 	// Logger is optional.
 	Logger *slog.Logger
-	// Now is the clock for port reuse delays and generated IDs. The default is time.Now.
-	Now func() time.Time
 }
 
 // ImageConfig configures how a host downloads and stores container images.
@@ -140,9 +138,7 @@ func (c Config) withDefaults() (Config, error) {
 	c.MaxLogSize = cmp.Or(c.MaxLogSize, 8<<20)
 	c.Timing = c.Timing.withDefaults()
 	c.Logger = cmp.Or(c.Logger, slog.New(slog.DiscardHandler))
-	if c.Now == nil {
-		c.Now = time.Now
-	}
+	c.Metrics = cmp.Or(c.Metrics, prometheus.NewRegistry())
 	if c.DialGateway == nil {
 		c.DialGateway = func(string) []grpc.DialOption { return c.DialControl }
 	}

@@ -28,14 +28,14 @@ import (
 // controlClient keeps a session with the control-plane leader and passes its commands to the host's
 // other components. It rejects commands from former leaders.
 type controlClient struct {
-	cfg        Config
-	log        *slog.Logger
-	ctx        context.Context
-	sessionID  string // identifies this host process
-	fence      storedFence
-	leaderConn atomic.Pointer[grpc.ClientConn] // nil between sessions
-	shutdown   shutdownState
-	welcomed   bool // a leader has judged the slots from the disk; only run uses it
+	cfg       Config
+	log       *slog.Logger
+	ctx       context.Context
+	sessionID string // identifies this host process
+	fence     storedFence
+	leader    leaderConn
+	shutdown  shutdownState
+	welcomed  bool // a leader has judged the slots from the disk; only run uses it
 
 	supervisor *supervisor
 	launcher   *launcher
@@ -43,9 +43,29 @@ type controlClient struct {
 	logs       logs.Sender
 }
 
-func (c *controlClient) connected() bool { return c.leaderConn.Load() != nil }
+func (c *controlClient) connected() bool { return c.leader.Load() != nil }
+
+// leaderConn passes calls to the connection of the current session. Between sessions, they fail with
+// errNoLeader.
+type leaderConn struct {
+	atomic.Pointer[grpc.ClientConn]
+}
 
 var errNoLeader = errcode.New(errcode.Unavailable, "", "the host is not connected to the control plane")
+
+func (l *leaderConn) Invoke(ctx context.Context, method string, req, resp any, opts ...grpc.CallOption) error {
+	if conn := l.Load(); conn != nil {
+		return conn.Invoke(ctx, method, req, resp, opts...)
+	}
+	return errNoLeader
+}
+
+func (l *leaderConn) NewStream(ctx context.Context, desc *grpc.StreamDesc, method string, opts ...grpc.CallOption) (grpc.ClientStream, error) {
+	if conn := l.Load(); conn != nil {
+		return conn.NewStream(ctx, desc, method, opts...)
+	}
+	return nil, errNoLeader
+}
 
 // applyGateways sets the gateways that the host connects to. It rejects a former leader's list.
 func (c *controlClient) applyGateways(list *pb.GatewayList) error {
@@ -76,7 +96,7 @@ func (c *controlClient) run() {
 		if errcode.HasReason(err, errcode.ReasonRevoked) {
 			// The instances get no traffic any more, and may already have been replaced elsewhere.
 			c.log.Error("this host was retired or revoked; stopping its instances", "error", err)
-			c.supervisor.stopAll("the host was retired or revoked")
+			c.supervisor.stopSlots(c.supervisor.table.slotNames(), "the host was retired or revoked")
 			return
 		}
 		if now := time.Now(); outage.RecordFailure(now) {
@@ -106,9 +126,9 @@ func (c *controlClient) runSession(conn *grpc.ClientConn, outage *logthrottle.Th
 		return err
 	}
 	defer conn.Close() // also ends other calls to this leader
-	c.leaderConn.Store(conn)
-	defer c.leaderConn.CompareAndSwap(conn, nil)
-	s := &session{client: c, conn: conn, ctx: ctx, cancel: cancel, stream: stream, queues: map[string][]*pb.HostCommand{}}
+	c.leader.Store(conn)
+	defer c.leader.CompareAndSwap(conn, nil)
+	s := &session{client: c, conn: conn, ctx: ctx, cancel: cancel, stream: stream}
 	defer s.work.Wait()
 	defer cancel()
 	c.credits.SetHasLeader(true)
@@ -201,15 +221,11 @@ const downloadStallTimeout = time.Minute
 
 // fetchArtifact downloads the artifact with the given digest from the leader into w.
 func (c *controlClient) fetchArtifact(ctx context.Context, digest string, w io.Writer) error {
-	conn := c.leaderConn.Load()
-	if conn == nil {
-		return errNoLeader
-	}
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	stalled := time.AfterFunc(downloadStallTimeout, cancel)
 	defer stalled.Stop()
-	stream, err := pb.NewHostControlServiceClient(conn).FetchArtifact(ctx, &pb.FetchArtifactRequest{Digest: digest})
+	stream, err := pb.NewHostControlServiceClient(&c.leader).FetchArtifact(ctx, &pb.FetchArtifactRequest{Digest: digest})
 	if err != nil {
 		return err
 	}
@@ -232,21 +248,9 @@ func (c *controlClient) fetchArtifact(ctx context.Context, digest string, w io.W
 
 // fetchSecret reads values of a secret from the leader.
 func (c *controlClient) fetchSecret(ctx context.Context, sel service.SecretSelector) (service.SecretValues, error) {
-	conn := c.leaderConn.Load()
-	if conn == nil {
-		return nil, errNoLeader
-	}
 	req := &pb.FetchSecretRequest{Name: sel.Name, Version: int32(sel.Version), Key: sel.Key}
-	resp, err := pb.NewHostControlServiceClient(conn).FetchSecret(ctx, req)
+	resp, err := pb.NewHostControlServiceClient(&c.leader).FetchSecret(ctx, req)
 	return resp.GetValues(), errcode.FromGRPC(err)
-}
-
-// queueClient returns a client of the leader's queues, or nil between sessions.
-func (c *controlClient) queueClient() pb.QueueWorkerServiceClient {
-	if conn := c.leaderConn.Load(); conn != nil {
-		return pb.NewQueueWorkerServiceClient(conn)
-	}
-	return nil
 }
 
 // pullCredentials returns the Docker config.json file in the latest version of a pull secret.

@@ -28,7 +28,9 @@ import (
 
 func (h *Host) Assign(a service.Assignment) error { return h.supervisor.assign(a) }
 func (h *Host) Stop(s service.Stop) error         { return h.supervisor.stopSlot(s) }
-func (h *Host) Reports() []*pb.InstanceReport     { return h.supervisor.table.fullReport().GetInstances() }
+func (h *Host) Reports() []*pb.InstanceReport {
+	return h.supervisor.table.takeReport(true).GetInstances()
+}
 
 func (h *Host) Adopt() (cleanUp func(), err error) { return h.supervisor.adoptInstances(nil) }
 
@@ -39,9 +41,9 @@ func (h *Host) ApplyGateways(l *pb.GatewayList) error {
 // Execute runs the commands in one session and returns the messages that the host sends.
 func (h *Host) Execute(commands ...*pb.HostCommand) []*pb.AttachRequest {
 	sent := &recordingStream{}
-	s := &session{client: h.control, ctx: h.ctx, cancel: func() {}, stream: sent, queues: map[string][]*pb.HostCommand{}}
+	s := &session{client: h.control, ctx: h.ctx, cancel: func() {}, stream: sent}
 	for _, c := range commands {
-		s.runQueue(commandTarget(c), c)
+		s.runCommand(commandTarget(c), c)
 	}
 	return sent.all
 }

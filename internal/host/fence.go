@@ -21,54 +21,28 @@ type Fence struct {
 	Earlier []view.Epoch `json:"earlier,omitempty"`
 }
 
-// FenceResult describes how accepting a leader changes the host's record of leader epochs.
-type FenceResult struct {
-	Fence          Fence // the updated record
-	Changed        bool  // the record must be saved before the host obeys this leader
-	NewIncarnation bool  // the store was replaced; restoring a backup keeps the incarnation
-}
-
 // Evaluate decides whether to obey the leader with epoch e. It returns [errcode.Superseded] if a
 // newer leader is known, and [errcode.Conflict] if another leader used the same epoch number.
-func (f Fence) Evaluate(e view.Epoch) (FenceResult, error) {
+func (f Fence) Evaluate(e view.Epoch) (Fence, error) {
 	if e.Incarnation == "" {
-		return FenceResult{}, errcode.New(errcode.Invalid, "", "the command has no leader epoch")
+		return f, errcode.New(errcode.Invalid, "", "the command has no leader epoch")
 	}
-	if err := rejectStaleEpoch(e, f.highestEpoch(e.Incarnation)); err != nil {
-		return FenceResult{}, err
-	}
-	if e == f.Current {
-		return FenceResult{Fence: f}, nil
-	}
-	v := FenceResult{Fence: Fence{Current: e}, Changed: true}
-	v.NewIncarnation = !f.Current.IsZero() && f.Current.Incarnation != e.Incarnation
+	next := Fence{Current: e}
 	for _, old := range append([]view.Epoch{f.Current}, f.Earlier...) {
-		if !old.IsZero() && old.Incarnation != e.Incarnation && len(v.Fence.Earlier) < maxEarlierIncarnations {
-			v.Fence.Earlier = append(v.Fence.Earlier, old)
+		switch {
+		case old.Incarnation != e.Incarnation:
+			if !old.IsZero() && len(next.Earlier) < maxEarlierIncarnations {
+				next.Earlier = append(next.Earlier, old)
+			}
+		case e.Compare(old) == view.Older:
+			return f, errcode.New(errcode.Superseded, "",
+				"the command is from a former leader: its epoch %s is older than the accepted epoch %s", e, old)
+		case e.Compare(old) == view.Conflicting:
+			return f, errcode.New(errcode.Conflict, "",
+				"leader epoch %s conflicts with the accepted epoch %s: two leaders have the same epoch number", e, old)
 		}
 	}
-	return v, nil
-}
-
-// highestEpoch returns the highest epoch accepted for an incarnation, or zero if there is none.
-func (f Fence) highestEpoch(incarnation string) view.Epoch {
-	for _, e := range append([]view.Epoch{f.Current}, f.Earlier...) {
-		if e.Incarnation == incarnation {
-			return e
-		}
-	}
-	return view.Epoch{}
-}
-
-func rejectStaleEpoch(e, highest view.Epoch) error {
-	switch e.Compare(highest) {
-	case view.Older:
-		return errcode.New(errcode.Superseded, "", "the command is from a former leader: its epoch %s is older than the accepted epoch %s", e, highest)
-	case view.Conflicting:
-		return errcode.New(errcode.Conflict, "", "leader epoch %s conflicts with the accepted epoch %s: two leaders have the same epoch number", e, highest)
-	default:
-		return nil
-	}
+	return next, nil
 }
 
 // loadFence reads the leader epochs that the host has accepted. It uses the newer of two checksummed
@@ -100,17 +74,17 @@ type storedFence struct {
 func (f *storedFence) acceptEpoch(e view.Epoch) error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	v, err := f.fence.Evaluate(e)
-	if err != nil || !v.Changed {
+	next, err := f.fence.Evaluate(e)
+	if err != nil || e == f.fence.Current {
 		return err
 	}
-	if err := f.dir.WriteWithBackup(fileFence, v.Fence); err != nil {
+	if err := f.dir.WriteWithBackup(fileFence, next); err != nil {
 		return err
 	}
-	if v.NewIncarnation {
-		f.dir.Log.Warn("the control plane's database was replaced; accepting its new leader", "old_epoch", f.fence.Current.String(), "new_epoch", e.String())
+	if old := f.fence.Current; !old.IsZero() && old.Incarnation != e.Incarnation { // restoring a backup keeps it
+		f.dir.Log.Warn("the control plane's database was replaced; accepting its new leader", "old_epoch", old.String(), "new_epoch", e.String())
 	}
-	f.fence = v.Fence
+	f.fence = next
 	return nil
 }
 

@@ -2,6 +2,7 @@ package host
 
 import (
 	"errors"
+	"slices"
 	"testing"
 
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
@@ -38,9 +39,9 @@ func TestFence_RejectsStaleEpoch(t *testing.T) {
 		if err != nil {
 			continue
 		}
-		if v.NewIncarnation != c.foreign || v.Changed != (c.e != f.Current) || v.Fence.Current != c.e {
+		if replaced := !f.Current.IsZero() && slices.Contains(v.Earlier, f.Current); replaced != c.foreign || v.Current != c.e {
 			t.Fatalf("step %d, %v: %+v", i, c.e, v)
 		}
-		f = v.Fence
+		f = v
 	}
 }

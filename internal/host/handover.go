@@ -3,6 +3,7 @@ package host
 import (
 	"time"
 
+	"github.com/fairlead-platform/fairlead/internal/base/retry"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 )
 
@@ -43,12 +44,7 @@ func (t *slotTable) inherit(a service.Assignment) slotRecord {
 // leader. It returns when the slot no longer has one.
 func (sv *supervisor) watchTrial(s *slot) {
 	var started time.Time
-	for {
-		select {
-		case <-time.After(trialInterval):
-		case <-sv.ctx.Done():
-			return
-		}
+	for retry.Sleep(sv.ctx, trialInterval) {
 		sv.table.mu.Lock()
 		r, passed := s.rec, s.asleep()
 		for _, inst := range s.instances {
@@ -80,9 +76,7 @@ func (sv *supervisor) watchTrial(s *slot) {
 func (sv *supervisor) undoHandover(s *slot) error {
 	sv.handoverMu.Lock()
 	defer sv.handoverMu.Unlock()
-	sv.table.mu.Lock()
-	r := s.rec
-	sv.table.mu.Unlock()
+	r := sv.table.record(s)
 	if r.Fallback == nil || r.Stop != nil {
 		return nil
 	}
@@ -109,9 +103,7 @@ func (sf *slotFiles) dropFallback(st service.Stop) error {
 		return nil
 	}
 	defer sf.lock(heir.name)()
-	sf.table.mu.Lock()
-	next := heir.rec
-	sf.table.mu.Unlock()
+	next := sf.table.record(heir)
 	if next.Fallback = nil; next.Stop == nil { // otherwise its file may already have been removed
 		if err := sf.dir.Write(slotFile(heir.name), next); err != nil {
 			return err

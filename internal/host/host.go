@@ -14,6 +14,9 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/prometheus/client_golang/prometheus"
+	"github.com/prometheus/client_golang/prometheus/promauto"
+
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/base/fsutil"
 	"github.com/fairlead-platform/fairlead/internal/base/retry"
@@ -80,7 +83,7 @@ func New(cfg Config) (*Host, error) {
 func (h *Host) assemble(cfg Config) error {
 	registry := &PortRegistry{
 		Dir: cfg.PortDir, Owner: cfg.Dir, First: cfg.PortFirst, Last: cfg.PortLast,
-		Now: cfg.Now, ReuseDelay: portReuseDelay,
+		Now: time.Now, ReuseDelay: portReuseDelay,
 	}
 	boot, bootErr := process.BootID()
 	hostID, hostIDErr := loadHostID(h.dir)
@@ -98,16 +101,17 @@ func (h *Host) assemble(cfg Config) error {
 			return err
 		}
 	}
-	session := newID(cfg.Now())
+	session := newID()
+	metrics := promauto.With(prometheus.WrapRegistererWith(prometheus.Labels{"host": cfg.Name}, cfg.Metrics))
 
 	l := &launcher{cfg: cfg, dir: h.dir, userDir: userDir, relays: &relayList{dir: h.dir, servers: cfg.ViewServers}}
 	l.relays.load()
-	l.sandbox = newSandbox(cfg, h.dir.Path(dirUsers))
+	l.sandbox = newSandbox(cfg, h.dir.Path(dirUsers), metrics)
 	table := &slotTable{slots: map[string]*slot{}, instances: map[string]*instance{}, pending: newPendingReport()}
 	sv := &supervisor{
 		cfg: cfg, log: h.log, dir: h.dir, ports: registry, launcher: l, bootID: boot, ctx: h.ctx,
 		table: table, files: &slotFiles{dir: h.dir, table: table, log: h.log, seed: maphash.MakeSeed()}, started: make(chan struct{}),
-		probeMetrics: probes.NewMetrics(cfg.Name, cfg.Metrics), wakeLatency: newWakeLatency(cfg.Name, cfg.Metrics),
+		probeMetrics: probes.NewMetrics(metrics), wakeLatency: metrics.NewHistogram(wakeLatencyOpts),
 	}
 	for name, r := range slots {
 		sv.table.slots[name] = newSlot(r)
@@ -117,7 +121,7 @@ func (h *Host) assemble(cfg Config) error {
 	}
 	sv.credits, err = credits.Open(h.ctx, credits.Config{
 		Hello:       &pb.CreditHello{Host: cfg.Name, Zone: cfg.Zone, Session: session},
-		DialOptions: cfg.DialGateway, MaxRedialDelay: cfg.Timing.Redial, Dir: h.dir, Now: cfg.Now,
+		DialOptions: cfg.DialGateway, MaxRedialDelay: cfg.Timing.Redial, Dir: h.dir,
 		ReleasePort: registry.Release, OnChange: sv.table.markAllChanged, OnDemand: sv.wakeGroup,
 	})
 	if err != nil {
@@ -139,10 +143,8 @@ func (h *Host) assemble(cfg Config) error {
 	l.secrets = &secretCache{Dir: h.dir.Path(dirSecrets), Fetch: h.control.fetchSecret}
 	l.processes = &process.Driver{Path: cfg.Path, Isolated: cfg.UIDFirst != 0, Artifact: l.artifacts.get}
 	l.certs = &certs.Manager{Issuer: cfg.Identities, Dir: h.dir.Path(dirIdentities), Connected: h.control.connected, Renewed: l.certRenewed, Log: h.log}
-	if l.containers, err = h.newContainerDriver(); err != nil {
-		return err
-	}
-	if l.queues, err = instanceapi.OpenQueueProxy(h.ctx, h.dir, h.control.queueClient); err != nil {
+	l.containers = h.newContainerDriver(metrics)
+	if l.queues, err = instanceapi.OpenQueueProxy(h.ctx, h.dir, pb.NewQueueWorkerServiceClient(&h.control.leader)); err != nil {
 		return err
 	}
 	l.instanceAPI, err = instanceapi.Open(h.dir, sv.table, l.queues, cfg.Metrics) // last, because it opens a listener

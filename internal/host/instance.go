@@ -78,25 +78,18 @@ func (sv *supervisor) startMonitoring(inst *instance) {
 			Token: inst.assignmentToken, Recheck: func() { notify.Signal(inst.recheck) },
 		}, inst.wasLive)
 	}
+	ctx, cancel := context.WithCancel(sv.ctx)
 	if inst.rec.Assignment.RunsTasks() {
 		inst.state = fleet.InstanceLive
-		sv.workers.Go(func() { sv.awaitExit(inst) })
-		return
+	} else {
+		sv.workers.Go(func() { sv.runProbes(ctx, inst) })
 	}
-	ctx, cancel := context.WithCancel(sv.ctx)
 	sv.workers.Go(func() {
 		defer cancel()
-		sv.awaitExit(inst)
+		if exit, err := inst.proc.Wait(sv.ctx); err == nil { // if the host stops first, the instance is left running
+			sv.handleExit(inst, exit)
+		}
 	})
-	sv.workers.Go(func() { sv.runProbes(ctx, inst) })
-}
-
-// awaitExit waits for the instance to exit and records that. If the host stops first, the instance is
-// left running.
-func (sv *supervisor) awaitExit(inst *instance) {
-	if exit, err := inst.proc.Wait(sv.ctx); err == nil {
-		sv.handleExit(inst, exit)
-	}
 }
 
 // handleExit records an instance's exit and notifies the gateways, the leader and the slot.

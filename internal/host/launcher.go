@@ -14,7 +14,7 @@ import (
 	"strings"
 	"syscall"
 
-	"github.com/prometheus/client_golang/prometheus"
+	"github.com/prometheus/client_golang/prometheus/promauto"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
@@ -211,10 +211,7 @@ func (l *launcher) orphanedFiles(knownIDs map[string]bool) (paths []string, _ er
 	var errs []error
 	for _, dir := range dirs {
 		entries, err := os.ReadDir(dir)
-		if err != nil {
-			errs = append(errs, fsutil.IgnoreNotExist(err))
-			continue
-		}
+		errs = append(errs, fsutil.IgnoreNotExist(err))
 		for _, e := range entries {
 			if id, _, _ := strings.Cut(e.Name(), "."); !knownIDs[id] {
 				paths = append(paths, filepath.Join(dir, e.Name()))
@@ -243,24 +240,21 @@ func removeTree(dir string) error {
 // containerIdentityDir is where a container finds its service's certificate.
 const containerIdentityDir = "/run/fairlead/identity"
 
-func (h *Host) newContainerDriver() (*container.Driver, error) {
+func (h *Host) newContainerDriver(metrics promauto.Factory) *container.Driver {
 	ids := userns.Detect()
 	images := imagecache.Open(h.ctx, imagecache.Config{
-		Dir: h.dir.Path(dirImages), MaxBytes: h.cfg.Images.CacheBytes, Registry: h.cfg.Images.Registry, IDs: ids, Log: h.log,
+		Dir: h.dir.Path(dirImages), MaxBytes: h.cfg.Images.CacheBytes, Registry: h.cfg.Images.Registry, IDs: ids,
+		Log: h.log, Metrics: metrics,
 		MinFreeBytes: 4 * minFreeBytes, // evict before the host has to refuse instances
 		InUse: func() map[string]bool {
 			_, templates := h.supervisor.table.resourcesInUse()
 			return digestsOf(templates)
 		},
 	})
-	d := &container.Driver{
+	return &container.Driver{
 		Images: images, IDs: ids, BlockDir: h.dir.Path(dirImages, "users"), MachineDir: h.cfg.PortDir,
 		PullSecret: h.control.pullCredentials, Volumes: h.cfg.Volumes,
 	}
-	if h.cfg.Metrics == nil {
-		return d, nil
-	}
-	return d, images.Register(prometheus.WrapRegistererWith(prometheus.Labels{"host": h.cfg.Name}, h.cfg.Metrics))
 }
 
 // identityDir returns the path at which the instance sees its service's certificate.
@@ -278,8 +272,6 @@ func (l *launcher) certRenewed(ctx context.Context, inst certs.Instance) error {
 
 // minFreeBytes is the free disk space that a host needs to accept new instances.
 const minFreeBytes = 16 << 20
-
-func (l *launcher) capacity() *pb.HostCapacity { return l.sandbox.describe(l.diskCapacity()) }
 
 // diskCapacity returns the free space on the fullest disk that the host uses, and any reason why it
 // cannot accept new instances.

@@ -29,7 +29,10 @@ func (sv *supervisor) runProbes(ctx context.Context, inst *instance) {
 		SocketInterval: sv.cfg.Timing.CheckInterval, NotListeningTimeout: sv.cfg.Timing.NotListeningTimeout,
 		Urgent: sv.table.isWaking(inst), Recheck: inst.recheck, Dial: netprobe.DefaultDial, Metrics: sv.probeMetrics,
 		Service: inst.rec.Assignment.Service, Credential: sv.cfg.Identities.Credential,
-		HostNames: func() []string { return sv.table.probeHostNames(inst) },
+		HostNames: func() []string {
+			_, latest := sv.table.lookup(inst.slotID())
+			return latest.Assignment.ProbeHostNames
+		},
 		Report: func(status probes.Status, requested bool) {
 			var lines []string
 			if status.Ready {
@@ -80,16 +83,6 @@ func (t *slotTable) checkListeners(inst *instance, check *listenerCheck) {
 		inst.wildcardListener = found
 		t.pending.markChangedLocked(inst)
 	}
-}
-
-// probeHostNames returns the host names from the latest assignment of the instance's slot.
-func (t *slotTable) probeHostNames(inst *instance) []string {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	if s := t.slots[inst.slotID()]; s != nil {
-		return s.rec.Assignment.ProbeHostNames
-	}
-	return nil
 }
 
 // recordAnnounced saves that gateways may know about the instance, before any can hold its credits.

@@ -10,7 +10,6 @@ import (
 	"path/filepath"
 	"slices"
 	"sync"
-	"time"
 
 	"github.com/oklog/ulid/v2"
 
@@ -64,6 +63,24 @@ func (sf *slotFiles) lock(slot string) (unlock func()) {
 	return mu.Unlock
 }
 
+// update calls change on a copy of a slot's record. If that returns true, update saves the copy, and only
+// then repeats the change in memory. change may depend only on fields that are set under the slot's lock.
+func (sf *slotFiles) update(name string, change func(*slotRecord) bool) error {
+	defer sf.lock(name)()
+	s, next := sf.table.lookup(name)
+	if s == nil || !change(&next) {
+		return nil
+	}
+	if err := sf.dir.Write(slotFile(name), next); err != nil {
+		return err
+	}
+	sf.table.mu.Lock()
+	defer sf.table.mu.Unlock()
+	change(&s.rec)
+	s.wakeSupervisor()
+	return nil
+}
+
 // slotRecord is the state of a slot that is saved to disk.
 type slotRecord struct {
 	Assignment service.Assignment `json:"assignment"`
@@ -80,12 +97,13 @@ type slotRecord struct {
 	Fallback *service.Assignment `json:"fallback,omitempty"`
 }
 
-// instanceID returns the ID for a process of the slot. See [fleet.InstanceID].
-func (r *slotRecord) instanceID(ulid, host string) string {
+// nextInstance returns the initial record of the slot's next process. For its ID, see [fleet.InstanceID].
+func (r *slotRecord) nextInstance(host, bootID string) instanceRecord {
+	id := fleet.InstanceID(newID(), host, r.Assignment.Slot, r.Assignment.RevisionUID)
 	if r.Inheritable {
-		return fleet.InheritableID(ulid, host, r.Assignment.Service)
+		id = fleet.InheritableID(newID(), host, r.Assignment.Service)
 	}
-	return fleet.InstanceID(ulid, host, r.Assignment.Slot, r.Assignment.RevisionUID)
+	return instanceRecord{ID: id, Assignment: r.Assignment, Restarts: r.Restarts, FailedLaunches: r.FailedLaunches, Boot: bootID}
 }
 
 // Check returns an error if the record does not match its file name.
@@ -139,11 +157,11 @@ func loadHostID(dir *statedir.Dir) (string, error) {
 	if err != nil || statedir.SafeName.MatchString(m.HostID) {
 		return m.HostID, err
 	}
-	m.HostID = newID(time.Now())
+	m.HostID = newID()
 	return m.HostID, dir.WriteWithBackup(fileHostID, m)
 }
 
-func newID(now time.Time) string { return ulid.MustNew(ulid.Timestamp(now), rand.Reader).String() }
+func newID() string { return ulid.MustNew(ulid.Now(), rand.Reader).String() }
 
 func (r *instanceRecord) certRecipient() certs.Instance {
 	return certs.Instance{ID: r.ID, Holder: certHolder(r.Assignment), Dir: r.Dir, User: r.User, Serves: r.Port != 0}
@@ -169,42 +187,19 @@ func (sf *slotFiles) Tokens() []string {
 
 // ReplaceTokens saves the renewed tokens, which are keyed by the old ones.
 func (sf *slotFiles) ReplaceTokens(renewed map[string]string) (err error) {
-	sf.table.mu.Lock()
-	names := slices.Collect(maps.Keys(sf.table.slots))
-	sf.table.mu.Unlock()
-	for _, name := range names {
-		err = errors.Join(err, sf.replaceTokensInSlot(name, renewed))
-	}
-	return err
-}
-
-func (sf *slotFiles) replaceTokensInSlot(name string, renewed map[string]string) error {
-	defer sf.lock(name)()
-	sf.table.mu.Lock()
-	s := sf.table.slots[name]
-	if s == nil {
-		sf.table.mu.Unlock()
-		return nil
-	}
-	rec := s.rec
-	sf.table.mu.Unlock()
-	token, replace := renewed[rec.Assignment.Token]
-	if replace {
-		rec.Assignment.Token = token
-		if err := sf.dir.Write(slotFile(name), rec); err != nil {
-			return err
-		}
+	for _, name := range sf.table.slotNames() {
+		err = errors.Join(err, sf.update(name, func(r *slotRecord) (replaced bool) {
+			r.Assignment.Token, replaced = renewed[r.Assignment.Token]
+			return replaced
+		}))
 	}
 	sf.table.mu.Lock()
 	defer sf.table.mu.Unlock()
-	if replace {
-		s.rec.Assignment.Token = token
-	}
-	for _, inst := range s.instances {
+	for _, inst := range sf.table.instances {
 		if token, ok := renewed[inst.assignmentToken()]; ok {
 			inst.renewedToken.Store(&token)
 			sf.table.pending.markChangedLocked(inst)
 		}
 	}
-	return nil
+	return err
 }

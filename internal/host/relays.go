@@ -13,7 +13,7 @@ import (
 type relayList struct {
 	dir     *statedir.Dir
 	servers []string                 // control-plane addresses for instances
-	relays  atomic.Pointer[[]string] // nil until known
+	relays  atomic.Pointer[[]string] // set by load
 }
 
 type relaysRecord struct {
@@ -29,10 +29,7 @@ func (l *relayList) viewServers(instance string) []string {
 	if len(l.servers) == 0 {
 		return nil
 	}
-	var relays []string
-	if known := l.relays.Load(); known != nil {
-		relays = slices.Clone(*known)
-	}
+	relays := slices.Clone(*l.relays.Load())
 	slices.SortFunc(relays, func(a, b string) int {
 		return cmp.Compare(relayRank(instance, a), relayRank(instance, b))
 	})
@@ -49,6 +46,7 @@ func relayRank(instance, relay string) uint64 {
 
 // load reads the persisted relay list. A failure is not fatal: instances use the control plane.
 func (l *relayList) load() {
+	l.relays.Store(new([]string))
 	copies, err := statedir.ReadBothCopies[relaysRecord](l.dir, fileRelays)
 	switch {
 	case err != nil:
@@ -62,7 +60,7 @@ func (l *relayList) load() {
 // reconnected to a restarted control plane.
 func (l *relayList) update(relays []string) {
 	slices.Sort(relays)
-	if known := l.relays.Load(); len(relays) == 0 || known != nil && slices.Equal(*known, relays) {
+	if len(relays) == 0 || slices.Equal(*l.relays.Load(), relays) {
 		return
 	}
 	l.relays.Store(&relays)

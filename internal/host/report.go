@@ -46,30 +46,22 @@ func (r *pendingReport) markRemovedLocked(inst *instance) {
 	notify.Signal(r.ready)
 }
 
-// fullReport returns the state of all slots and instances for the leader, and clears unsent changes.
-func (t *slotTable) fullReport() *pb.HostReport {
+// takeReport returns the changes since the last report, or nil if there are none. With full, it returns
+// the state of all slots and instances instead.
+func (t *slotTable) takeReport(full bool) *pb.HostReport {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	clear(t.pending.changed)
-	clear(t.pending.removed)
-	r := &pb.HostReport{Full: true, Slots: slices.Sorted(maps.Keys(t.slots))}
-	for _, id := range slices.Sorted(maps.Keys(t.instances)) {
-		r.Instances = append(r.Instances, instanceReport(t.instances[id], t.strandedCredits(id)))
-	}
-	return r
-}
-
-// deltaReport returns the changes since the last report, or nil if there are none.
-func (t *slotTable) deltaReport() *pb.HostReport {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	if len(t.pending.changed)+len(t.pending.removed)+len(t.pending.killed) == 0 {
+	r, ids := &pb.HostReport{Full: full}, maps.Keys(t.pending.changed)
+	switch {
+	case full:
+		r.Slots, ids = slices.Sorted(maps.Keys(t.slots)), maps.Keys(t.instances)
+	case len(t.pending.changed)+len(t.pending.removed)+len(t.pending.killed) == 0:
 		return nil
+	default:
+		r.Removed, r.Instances = slices.Sorted(maps.Keys(t.pending.removed)), slices.Collect(maps.Values(t.pending.killed))
+		clear(t.pending.killed)
 	}
-	r := &pb.HostReport{Removed: slices.Sorted(maps.Keys(t.pending.removed))}
-	r.Instances = slices.Collect(maps.Values(t.pending.killed))
-	clear(t.pending.killed)
-	for _, id := range slices.Sorted(maps.Keys(t.pending.changed)) {
+	for _, id := range slices.Sorted(ids) {
 		if inst := t.instances[id]; inst != nil {
 			r.Instances = append(r.Instances, instanceReport(inst, t.strandedCredits(id)))
 		}

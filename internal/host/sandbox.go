@@ -3,13 +3,11 @@ package host
 import (
 	"cmp"
 	"fmt"
-	"maps"
-	"slices"
 
 	"github.com/prometheus/client_golang/prometheus"
+	"github.com/prometheus/client_golang/prometheus/promauto"
 	"golang.org/x/sys/unix"
 
-	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/host/cgroup"
 	"github.com/fairlead-platform/fairlead/internal/host/container"
@@ -25,23 +23,17 @@ type sandbox struct {
 	noLimitsReason string
 	memoryBytes    int64
 	runsContainers bool
-	volumes        []string
 	oomKills       prometheus.Counter
 }
 
-func newSandbox(cfg Config, usersDir string) *sandbox {
+func newSandbox(cfg Config, usersDir string, metrics promauto.Factory) *sandbox {
 	s := &sandbox{
 		memoryBytes:    cmp.Or(cfg.MemoryBytes, physicalMemory()),
-		volumes:        slices.Sorted(maps.Keys(cfg.Volumes)),
 		runsContainers: cmp.Or(container.CheckRuntime(), container.CheckNetwork()) == nil,
-		oomKills: prometheus.NewCounter(prometheus.CounterOpts{
-			Name:        "fairlead_host_oom_kills_total",
-			Help:        "Instances that were killed for exceeding their memory limit.",
-			ConstLabels: prometheus.Labels{"host": cfg.Name},
+		oomKills: metrics.NewCounter(prometheus.CounterOpts{
+			Name: "fairlead_host_oom_kills_total",
+			Help: "Instances that were killed for exceeding their memory limit.",
 		}),
-	}
-	if cfg.Metrics != nil {
-		cfg.Metrics.MustRegister(s.oomKills)
 	}
 	if cfg.UIDFirst != 0 {
 		s.users = &users.Allocator{Dir: usersDir, MachineDir: cfg.PortDir, First: cfg.UIDFirst, Last: cfg.UIDLast}
@@ -58,13 +50,6 @@ func physicalMemory() int64 {
 	var info unix.Sysinfo_t
 	_ = unix.Sysinfo(&info)
 	return int64(info.Totalram) * int64(info.Unit)
-}
-
-// describe adds the properties of the host that placement considers to c, and returns c.
-func (s *sandbox) describe(c *pb.HostCapacity) *pb.HostCapacity {
-	c.MemoryBytes, c.NoLimitsReason, c.NoContainerRuntime = s.memoryBytes, s.noLimitsReason, !s.runsContainers
-	c.Volumes = s.volumes
-	return c
 }
 
 // confine sets the user and the cgroup of a new instance.

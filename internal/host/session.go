@@ -26,20 +26,18 @@ type controlStream = grpc.BidiStreamingClient[pb.AttachRequest, pb.AttachRespons
 
 // session is one stream to the control-plane leader.
 type session struct {
-	client      *controlClient
-	conn        *grpc.ClientConn
-	ctx         context.Context
-	cancel      context.CancelFunc
-	stream      controlStream
-	logRequests sync.Map // cancel functions by request ID
-	work        sync.WaitGroup
+	client       *controlClient
+	conn         *grpc.ClientConn
+	ctx          context.Context
+	cancel       context.CancelFunc
+	stream       controlStream
+	logRequests  sync.Map // cancel functions by request ID
+	lastCommands sync.Map // by commandTarget, a channel that is closed when its latest command has run
+	work         sync.WaitGroup
 
 	sendMu   sync.Mutex
 	reportMu sync.Mutex // keeps reports in order
 	sentFull bool       // the initial report of all instances was sent
-
-	queuesMu sync.Mutex
-	queues   map[string][]*pb.HostCommand // by commandTarget; a key is present while its worker runs
 }
 
 func (s *session) send(m *pb.AttachRequest) error {
@@ -53,12 +51,8 @@ func (s *session) send(m *pb.AttachRequest) error {
 func (s *session) flushReport() (sent bool, err error) {
 	s.reportMu.Lock()
 	defer s.reportMu.Unlock()
-	r := s.client.supervisor.table.fullReport
-	if s.sentFull {
-		r = s.client.supervisor.table.deltaReport
-	}
+	m := s.client.supervisor.table.takeReport(!s.sentFull)
 	s.sentFull = true
-	m := r()
 	if m == nil {
 		return false, nil
 	}
@@ -69,8 +63,7 @@ func (s *session) flushReport() (sent bool, err error) {
 // control plane to close the stream.
 func (s *session) sendLoop() {
 	defer s.cancel()
-	heartbeat := time.NewTicker(heartbeatInterval)
-	defer heartbeat.Stop()
+	heartbeat := time.Tick(heartbeatInterval)
 	shuttingDown := s.client.shutdown.leaving
 	for {
 		if sent, err := s.flushReport(); err != nil || sent && !retry.Sleep(s.ctx, reportBatchDelay) {
@@ -78,7 +71,7 @@ func (s *session) sendLoop() {
 		}
 		select {
 		case <-s.client.supervisor.table.pending.ready:
-		case <-heartbeat.C:
+		case <-heartbeat:
 			beat := &pb.HostHeartbeat{Capacity: s.client.supervisor.capacity(), Time: timestamppb.Now()}
 			if s.send(&pb.AttachRequest{Message: &pb.AttachRequest_Heartbeat{Heartbeat: beat}}) != nil {
 				return
@@ -131,47 +124,29 @@ func (s *session) receive(idleTimer *time.Timer) error {
 
 // enqueueCommand runs cmd in the background, after earlier commands with the same [commandTarget].
 func (s *session) enqueueCommand(cmd *pb.HostCommand) {
-	target := commandTarget(cmd)
-	s.queuesMu.Lock()
-	defer s.queuesMu.Unlock()
-	waiting, busy := s.queues[target]
-	if busy {
-		s.queues[target] = append(waiting, cmd)
-		return
-	}
-	s.queues[target] = nil
-	s.work.Go(func() { s.runQueue(target, cmd) })
+	target, done := commandTarget(cmd), make(chan struct{})
+	previous, busy := s.lastCommands.Swap(target, done)
+	s.work.Go(func() {
+		if busy {
+			<-previous.(chan struct{})
+		}
+		s.runCommand(target, cmd)
+		s.lastCommands.CompareAndDelete(target, done)
+		close(done)
+	})
 }
 
-// runQueue executes cmd and then the rest of target's queue, sending each result to the leader.
-func (s *session) runQueue(target string, cmd *pb.HostCommand) {
-	for cmd != nil {
-		err := s.client.execute(s.ctx, cmd)
-		res := &pb.CommandResult{Id: cmd.GetId()}
-		if err != nil {
-			res.Error, res.Code = err.Error(), string(errcode.CodeOf(err))
-			s.client.log.Warn("cannot prepare, start or stop instances on this host", "target", target, "error", err)
-		}
-		// Report first, so that the leader knows a slot's instances by the time its stop is acknowledged.
-		if _, err := s.flushReport(); err != nil || s.send(&pb.AttachRequest{Message: &pb.AttachRequest_Result{Result: res}}) != nil {
-			s.cancel()
-		}
-		cmd = s.dequeueCommand(target)
+// runCommand executes cmd and sends its result to the leader.
+func (s *session) runCommand(target string, cmd *pb.HostCommand) {
+	res := &pb.CommandResult{Id: cmd.GetId()}
+	if err := s.client.execute(s.ctx, cmd); err != nil {
+		res.Error, res.Code = err.Error(), string(errcode.CodeOf(err))
+		s.client.log.Warn("cannot prepare, start or stop instances on this host", "target", target, "error", err)
 	}
-}
-
-// dequeueCommand pops the next command for a [commandTarget]. If there is none, it deletes the
-// queue and returns nil.
-func (s *session) dequeueCommand(target string) *pb.HostCommand {
-	s.queuesMu.Lock()
-	defer s.queuesMu.Unlock()
-	waiting := s.queues[target]
-	if len(waiting) == 0 {
-		delete(s.queues, target)
-		return nil
+	// Report first, so that the leader knows a slot's instances by the time its stop is acknowledged.
+	if _, err := s.flushReport(); err != nil || s.send(&pb.AttachRequest{Message: &pb.AttachRequest_Result{Result: res}}) != nil {
+		s.cancel()
 	}
-	s.queues[target] = waiting[1:]
-	return waiting[0]
 }
 
 // commandTarget names what cmd acts on, such as "slot web-00007.0". Each target has its own queue.

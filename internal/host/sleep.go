@@ -15,16 +15,10 @@ import (
 // reasonSleep is the reason for stopping the instances of a sleeping slot.
 const reasonSleep = "scaled to zero"
 
-func newWakeLatency(host string, r *prometheus.Registry) prometheus.Histogram {
-	h := prometheus.NewHistogram(prometheus.HistogramOpts{
-		Name: "fairlead_host_wake_seconds", ConstLabels: prometheus.Labels{"host": host},
-		Help:    "Time from a request for a dormant slot until its instance is offered to gateways.",
-		Buckets: prometheus.ExponentialBuckets(0.01, 2, 13),
-	})
-	if r != nil {
-		r.MustRegister(h)
-	}
-	return h
+var wakeLatencyOpts = prometheus.HistogramOpts{
+	Name:    "fairlead_host_wake_seconds",
+	Help:    "Time from a request for a dormant slot until its instance is offered to gateways.",
+	Buckets: prometheus.ExponentialBuckets(0.01, 2, 13),
 }
 
 func (s *slot) asleep() bool { return s.rec.Assignment.Sleep.Asleep() }
@@ -68,12 +62,10 @@ func (sv *supervisor) updateSleepLocked(s *slot) {
 // markDormantLocked makes the slot's last instance stand for the slot, which keeps its log readable.
 // If there is none, as after a reboot, it adds one that never had a process.
 func (sv *supervisor) markDormantLocked(s *slot) {
-	a := s.rec.Assignment
-	if n := len(s.instances); n == 0 || !sameRevisionUID(a, s.instances[n-1].rec.Assignment) {
-		id := s.rec.instanceID(newID(sv.cfg.Now()), sv.cfg.Name)
-		inst := sv.launcher.newInstance(instanceRecord{ID: id, Assignment: a, Restarts: s.rec.Restarts, FailedLaunches: s.rec.FailedLaunches, Boot: sv.bootID})
+	if n := len(s.instances); n == 0 || !sameRevisionUID(s.rec.Assignment, s.instances[n-1].rec.Assignment) {
+		inst := sv.launcher.newInstance(s.rec.nextInstance(sv.cfg.Name, sv.bootID))
 		close(inst.done)
-		sv.table.instances[id], s.instances = inst, append(s.instances, inst)
+		sv.table.instances[inst.rec.ID], s.instances = inst, append(s.instances, inst)
 	}
 	inst := s.instances[len(s.instances)-1]
 	inst.state, inst.stopping, inst.failedCheck = fleet.InstanceDormant, true, ""

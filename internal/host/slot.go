@@ -213,13 +213,11 @@ func drainTimeoutOrDefault(d time.Duration) time.Duration { return cmp.Or(max(d,
 
 // supervise starts, restarts and stops a slot's instances until it is deleted or the host stops.
 func (sv *supervisor) supervise(s *slot) {
-	sv.table.mu.Lock()
-	runsTasks, onTrial := s.rec.Assignment.RunsTasks(), s.rec.Fallback != nil
-	sv.table.mu.Unlock()
-	if onTrial {
+	initial := sv.table.record(s)
+	if initial.Fallback != nil {
 		sv.workers.Go(func() { sv.watchTrial(s) })
 	}
-	if runsTasks {
+	if initial.Assignment.RunsTasks() {
 		(&taskWorker{supervisor: sv, slot: s}).run()
 		return
 	}
@@ -285,10 +283,7 @@ func (s *slot) wait(ctx context.Context, timeout time.Duration) bool {
 // removeInstance removes an exited instance and its files. It keeps a copy of the log if the control
 // plane asked for that when it stopped the slot.
 func (sv *supervisor) removeInstance(s *slot, inst *instance) {
-	sv.table.mu.Lock()
-	keepLogs := s.rec.Stop != nil && s.rec.Stop.KeepLogs
-	sv.table.mu.Unlock()
-	if keepLogs {
+	if stop := sv.table.record(s).Stop; stop != nil && stop.KeepLogs {
 		if err := logs.ArchiveDir(sv.dir.Path(dirFailedLogs)).Add(inst.instanceLog()); err != nil {
 			sv.log.Warn("cannot retain the logs of a failed instance", "instance", inst.rec.ID, "error", err)
 		}

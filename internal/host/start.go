@@ -17,30 +17,20 @@ import (
 // with backoff.
 func (sv *supervisor) startInstance(s *slot) {
 	sv.table.mu.Lock()
-	id := s.rec.instanceID(newID(sv.cfg.Now()), sv.cfg.Name)
-	r := instanceRecord{ID: id, Assignment: s.rec.Assignment, Restarts: s.rec.Restarts, FailedLaunches: s.rec.FailedLaunches, Boot: sv.bootID}
-	previous := lastFailedInstance(s)
+	r, previous := s.rec.nextInstance(sv.cfg.Name, sv.bootID), lastFailedInstance(s)
 	sv.table.mu.Unlock()
 	launched := time.Now()
 	inst, err := sv.launch(s, r)
-	if statedir.IsDiskFull(err) {
-		sv.dir.Ballast.Shrink(err) // free space for the next attempt
-	}
 	if err != nil {
-		inst.state, inst.detail = fleet.InstanceExited, inst.redactor.Redact(err.Error())
-		inst.hostError = !errors.Is(err, errcode.Invalid)
-		inst.lastLines = inst.output.LastLines(reportedLogLines)
+		inst.detail, inst.lastLines = inst.redactor.Redact(err.Error()), inst.output.LastLines(reportedLogLines)
 	} else if previous != nil {
 		sv.inheritLog(inst, previous, launched)
 	}
 	sv.table.mu.Lock()
 	defer sv.table.mu.Unlock()
 	sv.table.listLocked(s, inst)
-	sv.table.renewTokenLocked(inst, s.rec.Assignment)
-	sv.table.pending.markChangedLocked(inst)
 	if err != nil {
 		sv.log.Error("cannot start an instance", "slot", s.name, "error", inst.detail)
-		close(inst.done)
 		sv.credits.RecordExit(r.ID, inst.rec.Port, false)
 		s.recordExitLocked(inst, 0, sv.cfg.Timing)
 		if errors.Is(err, errVolumeInUse) { // a crash loop would move the slot to a host that cannot refuse it
@@ -84,37 +74,48 @@ func lastFailedInstance(s *slot) *instance {
 	return nil
 }
 
-// launch allocates a port, records the instance and starts its process. It returns an instance even
-// on error, so that the failure can be reported.
+// launch records an instance and starts its process. On error it returns an exited instance, so that the
+// failure can be reported.
 func (sv *supervisor) launch(s *slot, r instanceRecord) (*instance, error) {
-	t := r.Assignment.Template
-	failed := func(err error) (*instance, error) { return sv.launcher.newInstance(r), err }
-	if err := sv.launcher.checkTemplate(t); err != nil {
-		return failed(err)
+	err := sv.allocate(s, &r)
+	inst := sv.launcher.newInstance(r)
+	if err == nil {
+		err = sv.launcher.start(sv.ctx, inst)
 	}
-	if err := sv.claimVolumes(r); err != nil {
-		return failed(err)
+	if statedir.IsDiskFull(err) {
+		sv.dir.Ballast.Shrink(err) // free space for the next attempt
+	}
+	if err != nil {
+		inst.state, inst.hostError = fleet.InstanceExited, !errors.Is(err, errcode.Invalid)
+		close(inst.done)
+	}
+	return inst, err
+}
+
+// allocate gives a new instance its volumes, user, port and directory, and saves its record.
+func (sv *supervisor) allocate(s *slot, r *instanceRecord) (err error) {
+	t := r.Assignment.Template
+	if err := sv.launcher.checkTemplate(t); err != nil {
+		return err
+	}
+	if err := sv.claimVolumes(*r); err != nil {
+		return err
 	}
 	if err := sv.written.add(sv.dir, t); err != nil {
-		return failed(err)
+		return err
 	}
-	err := sv.launcher.sandbox.confine(&r)
-	if err != nil {
-		return failed(err)
+	if err := sv.launcher.sandbox.confine(r); err != nil {
+		return err
 	}
 	if t.HasPort() {
-		if r.Port, err = sv.claimPort(s, r); err != nil {
-			return failed(err)
+		if r.Port, err = sv.claimPort(s, *r); err != nil {
+			return err
 		}
 	}
 	if r.Dir, err = sv.launcher.instanceDir(r.ID, r.User); err != nil {
-		return failed(err)
+		return err
 	}
-	if err := sv.dir.Write(instanceFile(r.ID), r); err != nil {
-		return failed(err)
-	}
-	inst := sv.launcher.newInstance(r)
-	return inst, sv.launcher.start(sv.ctx, inst)
+	return sv.dir.Write(instanceFile(r.ID), r)
 }
 
 // claimPort claims the port for a slot's next process. It reuses the previous port if that is free,

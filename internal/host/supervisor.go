@@ -3,6 +3,7 @@ package host
 import (
 	"context"
 	"log/slog"
+	"maps"
 	"slices"
 	"sync"
 
@@ -60,6 +61,29 @@ type slotTable struct {
 	pending   pendingReport
 }
 
+// lookup returns a slot and a copy of its record, or zero values if there is no such slot.
+func (t *slotTable) lookup(name string) (s *slot, rec slotRecord) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if s = t.slots[name]; s != nil {
+		rec = s.rec
+	}
+	return s, rec
+}
+
+// record returns a copy of the slot's record.
+func (t *slotTable) record(s *slot) slotRecord {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return s.rec
+}
+
+func (t *slotTable) slotNames() []string {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return slices.Collect(maps.Keys(t.slots))
+}
+
 // storedSlots lists the slots for a leader to judge. A job's worker asks the leader for each task anyway.
 func (t *slotTable) storedSlots() (out []*pb.StoredSlot) {
 	t.mu.Lock()
@@ -78,17 +102,9 @@ func (t *slotTable) storedSlots() (out []*pb.StoredSlot) {
 // resume stops the slots with the given IDs, and then starts supervising. Until then, no process is started.
 func (sv *supervisor) resume(obsolete []string) {
 	for _, id := range obsolete {
-		stop := service.Stop{Slot: id, Reason: "the slot was given up while the host was down"}
-		sv.table.mu.Lock()
-		if s := sv.table.slots[id]; s != nil {
-			stop.RevisionUID = s.rec.Assignment.RevisionUID
-		}
-		sv.table.mu.Unlock()
 		sv.log.Info("giving up a slot that is no longer assigned", "slot", id)
-		if err := sv.stopSlot(stop); err != nil {
-			sv.log.Error("cannot stop a slot", "slot", id, "error", err)
-		}
 	}
+	sv.stopSlots(obsolete, "the slot was given up while the host was down")
 	sv.startSupervising()
 }
 

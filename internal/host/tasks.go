@@ -14,7 +14,6 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 	"github.com/fairlead-platform/fairlead/internal/base/retry"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
-	"github.com/fairlead-platform/fairlead/internal/host/statedir"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
 )
 
@@ -76,9 +75,7 @@ func (w *taskWorker) stoppingLocked() bool { return w.table.closing || w.slot.re
 
 // startNext leases a task and launches it. It returns early if the slot changes.
 func (w *taskWorker) startNext() {
-	w.table.mu.Lock()
-	a := w.slot.rec.Assignment
-	w.table.mu.Unlock()
+	a := w.table.record(w.slot).Assignment
 	ctx, cancel := context.WithTimeout(w.ctx, taskCallTimeout)
 	defer cancel()
 	var attempt *service.TaskAttempt
@@ -126,31 +123,24 @@ func (w *taskWorker) launchTask(attempt service.TaskAttempt) {
 		return
 	}
 	inst, err := w.launch(s, instanceRecord{
-		ID: fleet.InstanceID(newID(w.cfg.Now()), w.cfg.Name, a.Slot, a.RevisionUID), Assignment: a, Boot: w.bootID,
+		ID: fleet.InstanceID(newID(), w.cfg.Name, a.Slot, a.RevisionUID), Assignment: a, Boot: w.bootID,
 		Task: taskRecord{TaskAttempt: attempt, Started: time.Now()},
 	})
-	if statedir.IsDiskFull(err) {
-		w.dir.Ballast.Shrink(err) // free space for the next attempt
-	}
 	if err == nil {
 		w.launchBackoff = 0
 		w.files.recordAnnounced(inst) // from here on, the attempt counts even if its exit status is lost
 	} else {
-		inst.state, inst.detail = fleet.InstanceExited, "cannot start: "+err.Error()
-		inst.exit.Unknown, inst.hostError = true, !errors.Is(err, errcode.Invalid)
+		inst.detail, inst.exit.Unknown = "cannot start: "+err.Error(), true
 		if errors.Is(err, errVolumeTaken) {
 			inst.exitReason = fleet.ExitVolumeTaken
 		} else if errors.Is(err, errVolumeInUse) {
 			inst.exitReason = fleet.ExitVolumeInUse
 		}
-		close(inst.done)
 		w.log.Error("cannot start a task", "run", a.Revision, "task", attempt.Index, "error", inst.redactor.Redact(err.Error()))
 	}
 	w.table.mu.Lock()
 	defer w.table.mu.Unlock()
 	w.table.listLocked(s, inst)
-	w.table.renewTokenLocked(inst, s.rec.Assignment)
-	w.table.pending.markChangedLocked(inst)
 	if err == nil {
 		w.startMonitoring(inst)
 	}
@@ -270,10 +260,7 @@ func (w *taskWorker) deliver(inst *instance, result taskResult) bool {
 // awaitLaunch waits until a process that is being launched in the slot is among the reported instances.
 // Otherwise the leader could take an acknowledged stop to mean that nothing is running.
 func (t *slotTable) awaitLaunch(slotID string) {
-	t.mu.Lock()
-	s := t.slots[slotID]
-	t.mu.Unlock()
-	if s != nil {
+	if s, _ := t.lookup(slotID); s != nil {
 		s.launching.Lock()
 		defer s.launching.Unlock()
 	}
@@ -295,11 +282,7 @@ func setTaskEnv(env map[string]string, r instanceRecord) {
 // leaseTask returns nil if no task is ready. It returns the same attempt until that has a result. token is
 // the slot's assignment token, which names the run's queue.
 func (c *controlClient) leaseTask(ctx context.Context, token string) (*service.TaskAttempt, error) {
-	conn := c.leaderConn.Load()
-	if conn == nil {
-		return nil, errNoLeader
-	}
-	resp, err := pb.NewHostControlServiceClient(conn).LeaseJobTask(ctx, &pb.LeaseJobTaskRequest{AssignmentToken: token})
+	resp, err := pb.NewHostControlServiceClient(&c.leader).LeaseJobTask(ctx, &pb.LeaseJobTaskRequest{AssignmentToken: token})
 	if resp.GetLease() == "" {
 		return nil, errcode.FromGRPC(err)
 	}
@@ -307,10 +290,6 @@ func (c *controlClient) leaseTask(ctx context.Context, token string) (*service.T
 }
 
 func (c *controlClient) finishTask(ctx context.Context, token, lease, failure string) error {
-	conn := c.leaderConn.Load()
-	if conn == nil {
-		return errNoLeader
-	}
-	_, err := pb.NewHostControlServiceClient(conn).FinishJobTask(ctx, &pb.FinishJobTaskRequest{AssignmentToken: token, Lease: lease, Error: failure})
+	_, err := pb.NewHostControlServiceClient(&c.leader).FinishJobTask(ctx, &pb.FinishJobTaskRequest{AssignmentToken: token, Lease: lease, Error: failure})
 	return errcode.FromGRPC(err)
 }

@@ -61,10 +61,12 @@ func (v *writtenVolumes) among(declared map[string]string) []string {
 	return slices.DeleteFunc(slices.Clone(v.names), func(name string) bool { return declared[name] == "" })
 }
 
-// capacity returns the launcher's capacity, with the host's use of volumes. It lists slots rather than
-// instances, since a slot between two processes starts the next without asking the leader.
+// capacity returns the properties of the host that placement considers. As writers of volumes, it lists
+// slots, not instances, since a slot between two processes starts the next without asking the leader.
 func (sv *supervisor) capacity() *pb.HostCapacity {
-	c := sv.launcher.capacity()
+	c, box := sv.launcher.diskCapacity(), sv.launcher.sandbox
+	c.MemoryBytes, c.NoLimitsReason, c.NoContainerRuntime = box.memoryBytes, box.noLimitsReason, !box.runsContainers
+	c.Volumes = slices.Sorted(maps.Keys(sv.cfg.Volumes))
 	if len(sv.cfg.Volumes) == 0 {
 		return c
 	}
@@ -143,4 +145,6 @@ func (sv *supervisor) hostMounts(r instanceRecord) []service.VolumeMount {
 func (t *slotTable) listLocked(s *slot, inst *instance) {
 	t.instances[inst.rec.ID], s.instances = inst, append(s.instances, inst)
 	t.claims = slices.DeleteFunc(t.claims, func(c instanceRecord) bool { return c.ID == inst.rec.ID })
+	t.renewTokenLocked(inst, s.rec.Assignment)
+	t.pending.markChangedLocked(inst)
 }

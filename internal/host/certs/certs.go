@@ -288,26 +288,33 @@ func (m *Manager) issue(ctx context.Context, holder Holder) error {
 
 // RemoteIssuer requests certificates from the first control-plane replica that answers.
 func RemoteIssuer(keys *identity.Keystore, servers []string) Issuer {
-	return Issuer{Bundle: keys.Bundle, Credential: keys, Rotation: remoteRotation(keys, servers), Issue: func(ctx context.Context, holder Holder, csr []byte) (cert, bundle []byte, err error) {
-		for _, address := range servers {
-			if cert, bundle, err = issueAt(ctx, keys, address, holder, csr); err == nil || errors.Is(err, errcode.Forbidden) {
-				return cert, bundle, err
-			}
-		}
-		return nil, nil, err
-	}}
+	issue := func(ctx context.Context, holder Holder, csr []byte) (cert, bundle []byte, err error) {
+		req := &pb.IssueServiceRequest{Service: holder.Service, RevisionUid: holder.RevisionUID, CsrPem: csr}
+		resp, err := tryReplicas(keys, servers, errcode.Forbidden, func(c pb.IdentityServiceClient) (*pb.IssueServiceResponse, error) {
+			return c.IssueService(ctx, req)
+		})
+		return resp.GetCertificatePem(), resp.GetBundlePem(), err
+	}
+	renew := func(ctx context.Context, req *pb.RenewAssignmentsRequest) (*pb.RenewAssignmentsResponse, error) {
+		return tryReplicas(keys, servers, nil, func(c pb.IdentityServiceClient) (*pb.RenewAssignmentsResponse, error) {
+			return c.RenewAssignments(ctx, req)
+		})
+	}
+	return Issuer{Issue: issue, Bundle: keys.Bundle, Credential: keys, Rotation: &Rotation{Keys: keys, Renew: renew}}
 }
 
-// issueAt asks the control-plane replica at address to sign a service's certificate request.
-func issueAt(ctx context.Context, keys *identity.Keystore, address string, holder Holder, csr []byte) (cert, bundle []byte, err error) {
-	conn, err := grpc.NewClient(address, grpc.WithTransportCredentials(identity.ClientCredentials(keys, identity.Control)))
-	if err != nil {
-		return nil, nil, fmt.Errorf("cannot connect to the control plane: %w", err)
+// tryReplicas makes a call to each replica in turn, until it succeeds or fails with final, which may be nil.
+func tryReplicas[T any](keys *identity.Keystore, servers []string, final error, call func(pb.IdentityServiceClient) (T, error)) (resp T, err error) {
+	for _, address := range servers {
+		conn, dialErr := grpc.NewClient(address, grpc.WithTransportCredentials(identity.ClientCredentials(keys, identity.Control)))
+		if dialErr != nil {
+			err = fmt.Errorf("cannot connect to the control plane: %w", dialErr)
+			continue
+		}
+		resp, err = call(pb.NewIdentityServiceClient(conn))
+		if err = errors.Join(errcode.FromGRPC(err), conn.Close()); err == nil || errors.Is(err, final) {
+			break
+		}
 	}
-	defer func() { err = errors.Join(err, conn.Close()) }()
-	m, err := pb.NewIdentityServiceClient(conn).IssueService(ctx, &pb.IssueServiceRequest{Service: holder.Service, RevisionUid: holder.RevisionUID, CsrPem: csr})
-	if err != nil {
-		return nil, nil, errcode.FromGRPC(err)
-	}
-	return m.GetCertificatePem(), m.GetBundlePem(), nil
+	return resp, err
 }

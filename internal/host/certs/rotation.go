@@ -2,14 +2,10 @@ package certs
 
 import (
 	"context"
-	"errors"
 	"slices"
-
-	"google.golang.org/grpc"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/base/credential"
-	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 	"github.com/fairlead-platform/fairlead/internal/base/identity"
 )
 
@@ -67,22 +63,4 @@ func (r *Rotation) Advance(ctx context.Context, assignments Assignments, certsCu
 	}
 	r.reported = version
 	return nil
-}
-
-// remoteRotation returns a Rotation that calls the first control-plane replica that answers.
-func remoteRotation(keys *identity.Keystore, servers []string) *Rotation {
-	renew := func(ctx context.Context, req *pb.RenewAssignmentsRequest) (resp *pb.RenewAssignmentsResponse, err error) {
-		for _, address := range servers {
-			var conn *grpc.ClientConn
-			if conn, err = grpc.NewClient(address, grpc.WithTransportCredentials(identity.ClientCredentials(keys, identity.Control))); err != nil {
-				continue
-			}
-			resp, err = pb.NewIdentityServiceClient(conn).RenewAssignments(ctx, req)
-			if err = errors.Join(errcode.FromGRPC(err), conn.Close()); err == nil {
-				break
-			}
-		}
-		return resp, err
-	}
-	return &Rotation{Keys: keys, Renew: renew}
 }

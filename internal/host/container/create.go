@@ -54,13 +54,9 @@ type bundle struct {
 	shifter *userns.Shifter // set by mountRoot if Block is not zero
 }
 
-var create = userns.Func[bundle, struct{}]{
-	Name: "fairlead-container-create",
-	Body: func(b bundle, _ io.Reader) (struct{}, error) { return struct{}{}, b.create() },
-}
+var create = userns.DefineAction("fairlead-container-create", (*bundle).create)
 
 func init() {
-	create.Serve()
 	if os.Args[0] == creatorName {
 		syscall.Exit(runCreator()) // os.Exit sleeps under the race detector
 	}
@@ -73,7 +69,7 @@ func runCreator() int {
 	input := os.NewFile(inputFD, "bundle")
 	err := cmp.Or(json.NewDecoder(input).Decode(&b), input.Close())
 	if err == nil {
-		_, err = create.Call(context.Background(), b.IDs, b, userns.Stdio{Out: os.Stdout, Err: os.Stderr})
+		_, err = create.Call(context.Background(), b.IDs, &b, userns.Stdio{Out: os.Stdout, Err: os.Stderr})
 	}
 	if err == nil {
 		return 0

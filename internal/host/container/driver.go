@@ -10,7 +10,6 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
-	"io"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -230,21 +229,16 @@ type mountCheck struct {
 	IDs userns.Mapping
 }
 
-var checkMounts = userns.Func[mountCheck, struct{}]{
-	Name: "fairlead-container-check",
-	Body: func(c mountCheck, _ io.Reader) (struct{}, error) {
-		b := bundle{IDs: c.IDs, Layers: []string{"layer"}}
-		if !c.IDs.Rootless {
-			b.Block = userns.FirstBlockID
-		}
-		if err := cmp.Or(os.Chdir(c.Dir), os.Mkdir("layer", 0o755)); err != nil {
-			return struct{}{}, err
-		}
-		return struct{}{}, b.mountRoot()
-	},
-}
-
-func init() { checkMounts.Serve() }
+var checkMounts = userns.DefineAction("fairlead-container-check", func(c mountCheck) error {
+	b := bundle{IDs: c.IDs, Layers: []string{"layer"}}
+	if !c.IDs.Rootless {
+		b.Block = userns.FirstBlockID
+	}
+	if err := cmp.Or(os.Chdir(c.Dir), os.Mkdir("layer", 0o755)); err != nil {
+		return err
+	}
+	return b.mountRoot()
+})
 
 // CheckMounts returns an error if this user cannot mount images that are stored in the existing
 // directory dir. It tries that in a temporary subdirectory.

@@ -45,7 +45,7 @@ func newDriver(t *testing.T, img imagetest.Manifest) (*Driver, service.Template)
 	dir, registry := t.TempDir(), imagetest.StartRegistry(t)
 	defer registry.Stop()
 	t.Cleanup(func() { must(t, userns.RemoveAll(dir)) })
-	d := &Driver{IDs: userns.Detect(), BlockDir: dir + "/users", Images: imagecache.Open(t.Context(), imagecache.Config{
+	d := &Driver{IDs: userns.Detect(), BlockDir: dir + "/users", MachineDir: t.TempDir(), Images: imagecache.Open(t.Context(), imagecache.Config{
 		Dir: dir, IDs: userns.Detect(), InUse: func() map[string]bool { return nil }, Log: slog.New(slog.DiscardHandler),
 	})}
 	tmpl := service.Template{Container: registry.Push(t, "app:1", img), GracePeriod: time.Minute}

@@ -2,7 +2,6 @@ package container
 
 import (
 	"context"
-	"io"
 	"io/fs"
 	"os"
 	"path/filepath"
@@ -24,12 +23,7 @@ type grantRequest struct {
 	Owner fileOwnerIDs
 }
 
-var grant = userns.Func[grantRequest, struct{}]{
-	Name: "fairlead-container-grant",
-	Body: func(r grantRequest, _ io.Reader) (struct{}, error) { return struct{}{}, grantFiles(r.Path, r.Owner) },
-}
-
-func init() { grant.Serve() }
+var grant = userns.DefineAction("fairlead-container-grant", func(r grantRequest) error { return grantFiles(r.Path, r.Owner) })
 
 // RefreshMount lets the container with the given state directory read the files that the host has
 // replaced under source, which must be the source of one of its mounts. It does nothing if the

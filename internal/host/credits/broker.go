@@ -35,7 +35,6 @@ type Config struct {
 	DialOptions    func(gateway string) []grpc.DialOption
 	MaxRedialDelay time.Duration
 	Dir            *statedir.Dir
-	Now            func() time.Time
 	// ReleasePort is called once no gateway can have a connection to an exited instance.
 	ReleasePort func(port int, instance string, exited time.Time) error
 	// OnChange signals that the credits of disconnected gateways may have changed. No lock is held.

@@ -27,7 +27,7 @@ func (b *Broker) RecordExit(id string, port int, announced bool) {
 	if port == 0 {
 		return
 	}
-	e := &pendingExit{Port: port, Exited: b.cfg.Now()}
+	e := &pendingExit{Port: port, Exited: time.Now()}
 	if announced {
 		e.Waiting = slices.Sorted(maps.Keys(b.ledger.gateways))
 		for _, l := range b.links {

@@ -214,12 +214,8 @@ func (r *request) exchange(b batchRequest) (resp *pb.SettleAndLeaseResponse, def
 		retry.Sleep(ctx, min(req.GetWait().AsDuration(), drainingWait))
 		return nil, false, nil
 	}
-	client, err := r.client()
-	if err == nil {
-		resp, err = client.SettleAndLease(ctx, req)
-		err = errcode.FromGRPC(err)
-	}
-	switch {
+	resp, err = r.leader.SettleAndLease(ctx, req)
+	switch err = errcode.FromGRPC(err); {
 	case !mayRetry(err):
 		return resp, false, err
 	case len(req.GetSettlements()) == 0 && r.worker.leasing.Err() != nil:
@@ -347,13 +343,9 @@ func (r *request) publish(payloads [][]byte, describe func(first int64, out map[
 	if err := validate.Identifier(key); err != nil || strings.ToValidUTF8(key, "") != key {
 		return errcode.New(errcode.Invalid, "use a short, printable key", "invalid Idempotency-Key")
 	}
-	client, err := r.client()
-	if err != nil {
-		return err
-	}
 	ctx, cancel := context.WithTimeout(r.http.Context(), callTimeout)
 	defer cancel()
-	resp, err := client.Enqueue(ctx, &pb.EnqueueRequest{Caller: r.caller(), Payloads: payloads, IdempotencyKey: key})
+	resp, err := r.leader.Enqueue(ctx, &pb.EnqueueRequest{Caller: r.caller(), Payloads: payloads, IdempotencyKey: key})
 	if err != nil {
 		return errcode.FromGRPC(err)
 	}

@@ -44,7 +44,7 @@ type QueueInstance struct {
 type QueueProxy struct {
 	ctx    context.Context
 	dir    *statedir.Dir
-	leader func() pb.QueueWorkerServiceClient // returns nil while the host is disconnected
+	leader pb.QueueWorkerServiceClient
 
 	deliveries sync.WaitGroup
 	mu         sync.Mutex
@@ -101,20 +101,19 @@ func (r record) Check(fileName string) error {
 
 func (r record) file() string { return filepath.Join(QueueDir, r.Instance+".json") }
 
-// OpenQueueProxy loads the undelivered results and delivers them until ctx is done. leader returns nil while the
-// host has no connection to the leader.
-func OpenQueueProxy(ctx context.Context, dir *statedir.Dir, leader func() pb.QueueWorkerServiceClient) (*QueueProxy, error) {
+// OpenQueueProxy loads the undelivered results and delivers them until ctx is done. Calls to leader
+// must fail with [errcode.Unavailable] while the host is disconnected.
+func OpenQueueProxy(ctx context.Context, dir *statedir.Dir, leader pb.QueueWorkerServiceClient) (*QueueProxy, error) {
 	records, _, err := statedir.ReadAll[record](dir, QueueDir) // the leases in a corrupt record expire
 	if err != nil {
 		return nil, err
 	}
 	p := &QueueProxy{ctx: ctx, dir: dir, leader: leader, workers: map[string]*worker{}, outboxes: map[string]*outbox{}}
-	for id, r := range records {
-		p.outboxes[id] = &outbox{record: r, stored: true, delivering: true}
-	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	for _, o := range p.outboxes {
+	for id, r := range records {
+		o := &outbox{record: r, stored: true, delivering: true}
+		p.outboxes[id] = o
 		p.deliveries.Go(func() { p.deliver(o) })
 	}
 	return p, nil
@@ -295,29 +294,18 @@ func (p *QueueProxy) finishLocked(o *outbox) {
 
 // send delivers a batch of r's results, or else its exit.
 func (p *QueueProxy) send(r record, batch []result) error {
-	client, err := p.client()
-	if err != nil {
-		return err
-	}
 	ctx, cancel := context.WithTimeout(p.ctx, callTimeout)
 	defer cancel()
 	caller := &pb.QueueCaller{Instance: r.Instance, AssignmentToken: r.Token, Queue: r.Queue}
 	if len(batch) == 0 {
-		_, err := client.ReleaseLeases(ctx, &pb.ReleaseLeasesRequest{Caller: caller, Refund: r.Exit.Planned, Error: r.Exit.Message})
+		_, err := p.leader.ReleaseLeases(ctx, &pb.ReleaseLeasesRequest{Caller: caller, Refund: r.Exit.Planned, Error: r.Exit.Message})
 		return errcode.FromGRPC(err)
 	}
-	resp, err := client.SettleAndLease(ctx, &pb.SettleAndLeaseRequest{Caller: caller, Settlements: settlements(batch)})
+	resp, err := p.leader.SettleAndLease(ctx, &pb.SettleAndLeaseRequest{Caller: caller, Settlements: settlements(batch)})
 	if n := len(resp.GetRejected()); n > 0 {
 		p.dir.Log.Info("some delayed results had already been received, or their leases had expired", "instance", r.Instance, "results", n)
 	}
 	return errcode.FromGRPC(err)
-}
-
-func (p *QueueProxy) client() (pb.QueueWorkerServiceClient, error) {
-	if client := p.leader(); client != nil {
-		return client, nil
-	}
-	return nil, errcode.New(errcode.Unavailable, "", "the host is not connected to the control plane")
 }
 
 // mayRetry reports whether err is anything but a definite answer from the leader.

@@ -78,7 +78,10 @@ func Open(dir *statedir.Dir, instances Instances, queues *QueueProxy, metrics *p
 	for _, reason := range []string{reasonUnknownToken, reasonWrongInstance, reasonOutOfRange} {
 		w.discarded.WithLabelValues(reason)
 	}
-	if err := w.registerMetric(metrics); err != nil {
+	err := metrics.Register(w.discarded)
+	if other, ok := errors.AsType[prometheus.AlreadyRegisteredError](err); ok { // by another host in this process
+		w.discarded = other.ExistingCollector.(*prometheus.CounterVec)
+	} else if err != nil {
 		return nil, err
 	}
 	r, err := statedir.ReadOrReset[persistedState](dir, stateFileName)
@@ -90,23 +93,6 @@ func Open(dir *statedir.Dir, instances Instances, queues *QueueProxy, metrics *p
 		_, _ = rand.Read(w.signingKey) // never fails
 	}
 	return w, w.listen(dir, r)
-}
-
-// registerMetric registers the server's metric, sharing it with other hosts in the same process.
-func (sv *Server) registerMetric(r *prometheus.Registry) error {
-	if r == nil {
-		return nil
-	}
-	var other prometheus.AlreadyRegisteredError
-	err := r.Register(sv.discarded)
-	if !errors.As(err, &other) {
-		return err
-	}
-	var same bool
-	if sv.discarded, same = other.ExistingCollector.(*prometheus.CounterVec); !same {
-		return err
-	}
-	return nil
 }
 
 // listen opens the stored port, or else a free one. It saves the port and key in dir if they changed.
@@ -152,7 +138,7 @@ func (sv *Server) Token(id string) string {
 
 // Close closes the listener.
 func (sv *Server) Close() {
-	if sv != nil && sv.ln != nil {
+	if sv.ln != nil {
 		_ = sv.ln.Close() // Serve may have closed it already
 	}
 }
@@ -163,8 +149,8 @@ func (sv *Server) Serve(ctx context.Context) {
 		return
 	}
 	mux := http.NewServeMux()
-	mux.Handle("PUT "+fleet.SelfReportPath, http.TimeoutHandler(http.HandlerFunc(sv.handlePut), requestTimeout, ""))
-	mux.Handle("GET "+fleet.SelfReportPath, http.TimeoutHandler(http.HandlerFunc(sv.handleGet), requestTimeout, ""))
+	mux.Handle("PUT "+fleet.SelfReportPath, sv.authenticated(sv.handlePut))
+	mux.Handle("GET "+fleet.SelfReportPath, sv.authenticated(sv.handleGet))
 	mux.HandleFunc(QueuePath+"/", func(rw http.ResponseWriter, r *http.Request) { sv.queues.Serve(rw, r, sv.caller(r)) })
 	srv := &http.Server{
 		Handler: mux, ReadTimeout: requestTimeout, WriteTimeout: requestTimeout + time.Second, IdleTimeout: idleTimeout, MaxHeaderBytes: 16 << 10,
@@ -178,11 +164,7 @@ func (sv *Server) Serve(ctx context.Context) {
 }
 
 // handlePut replaces the calling instance's self-report.
-func (sv *Server) handlePut(rw http.ResponseWriter, r *http.Request) {
-	id, ok := sv.authenticate(rw, r)
-	if !ok {
-		return
-	}
+func (sv *Server) handlePut(rw http.ResponseWriter, r *http.Request, id string) {
 	report, instance, err := fleet.ReadSelfReport(r.Body)
 	switch {
 	case err != nil:
@@ -197,11 +179,7 @@ func (sv *Server) handlePut(rw http.ResponseWriter, r *http.Request) {
 }
 
 // handleGet responds with the calling instance's latest self-report.
-func (sv *Server) handleGet(rw http.ResponseWriter, r *http.Request) {
-	id, ok := sv.authenticate(rw, r)
-	if !ok {
-		return
-	}
+func (sv *Server) handleGet(rw http.ResponseWriter, _ *http.Request, id string) {
 	rw.Header().Set("Content-Type", "application/json")
 	if err := json.NewEncoder(rw).Encode(sv.instances.SelfReport(id).Document(id)); err != nil {
 		sv.log.Debug("cannot write a self-report response", "instance", id, "error", err)
@@ -218,13 +196,15 @@ func (sv *Server) caller(r *http.Request) string {
 	return id
 }
 
-// authenticate returns the calling instance's ID, or responds with 401.
-func (sv *Server) authenticate(rw http.ResponseWriter, r *http.Request) (id string, ok bool) {
-	if id = sv.caller(r); id == "" {
+// authenticated returns a handler that passes the calling instance's ID to handle, or responds with 401.
+func (sv *Server) authenticated(handle func(http.ResponseWriter, *http.Request, string)) http.Handler {
+	return http.TimeoutHandler(http.HandlerFunc(func(rw http.ResponseWriter, r *http.Request) {
+		if id := sv.caller(r); id != "" {
+			handle(rw, r, id)
+			return
+		}
 		sv.reject(rw, reasonUnknownToken, http.StatusUnauthorized, "missing or invalid token; send the header Authorization: Bearer $"+EnvToken)
-		return "", false
-	}
-	return id, true
+	}), requestTimeout, "")
 }
 
 func (sv *Server) reject(rw http.ResponseWriter, reason string, status int, text string) {

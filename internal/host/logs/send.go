@@ -40,7 +40,7 @@ type Sender struct {
 	// CurrentLogs returns a new map with the logs of the host's instances, by instance ID.
 	CurrentLogs func() map[string]InstanceLog
 	Archive     ArchiveDir   // logs of removed instances of failed revisions
-	Tasks       *TaskArchive // logs of finished tasks; may be nil
+	Tasks       *TaskArchive // logs of finished tasks
 }
 
 // Send streams the logs that req selects to the control plane, merged in time order. If req asks to
@@ -79,10 +79,7 @@ func (s Sender) matchingLogs(req *pb.LogRequest) ([]InstanceLog, error) {
 		if err != nil {
 			return nil, fmt.Errorf("cannot list retained logs: %w", err)
 		}
-		if s.Tasks != nil {
-			retained = append(retained, s.Tasks.list(req.GetRetained())...)
-		}
-		for _, log := range retained {
+		for _, log := range append(retained, s.Tasks.list(req.GetRetained())...) {
 			if slices.Contains(req.GetRetained(), log.RevisionUID) {
 				all[log.ID] = log
 			}

@@ -147,7 +147,7 @@ func TestTaskArchive_FollowerSeesEachLineOnce(t *testing.T) {
 func TestSender_OmitsTasksOfAnotherRunWithTheSameName(t *testing.T) {
 	own, other := newTaskLog(t, "a1"), newTaskLog(t, "a2")
 	own.IsTask, other.IsTask, other.RevisionUID = true, true, "from before a restore"
-	sender := Sender{Archive: ArchiveDir(t.TempDir()), CurrentLogs: func() map[string]InstanceLog {
+	sender := Sender{Archive: ArchiveDir(t.TempDir()), Tasks: &TaskArchive{dir: t.TempDir()}, CurrentLogs: func() map[string]InstanceLog {
 		return map[string]InstanceLog{own.ID: own, other.ID: other}
 	}}
 	logs, err := sender.matchingLogs(&pb.LogRequest{Service: own.Service, Revision: own.Revision, Retained: testRun})

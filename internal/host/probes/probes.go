@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
+	"github.com/prometheus/client_golang/prometheus/promauto"
 
 	"github.com/fairlead-platform/fairlead/internal/base/credential"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
@@ -177,20 +178,15 @@ func (m *monitor) exec(ctx context.Context, command []string) error {
 // Metrics counts a host's probes and the restarts that they cause.
 type Metrics struct{ probes, restarts *prometheus.CounterVec }
 
-// NewMetrics returns the named host's metrics, and registers them unless reg is nil.
-func NewMetrics(host string, reg *prometheus.Registry) *Metrics {
+// NewMetrics creates a host's metrics with f.
+func NewMetrics(f promauto.Factory) *Metrics {
 	counter := func(name, help string, labels ...string) *prometheus.CounterVec {
-		opts := prometheus.CounterOpts{Name: name, Help: help, ConstLabels: prometheus.Labels{"host": host}}
-		return prometheus.NewCounterVec(opts, labels)
+		return f.NewCounterVec(prometheus.CounterOpts{Name: name, Help: help}, labels)
 	}
-	m := &Metrics{
+	return &Metrics{
 		probes:   counter("fairlead_host_probes_total", "Startup, readiness and liveness probes, by result.", "probe", "result"),
 		restarts: counter("fairlead_host_probe_restarts_total", "Instances restarted for failing a check, by reason code.", "reason"),
 	}
-	if reg != nil {
-		reg.MustRegister(m.probes, m.restarts)
-	}
-	return m
 }
 
 func (m *Metrics) countProbe(probe string, err error) {

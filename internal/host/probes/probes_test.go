@@ -9,6 +9,8 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/prometheus/client_golang/prometheus/promauto"
+
 	"github.com/fairlead-platform/fairlead/internal/base/retry"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/host/driver"
@@ -68,7 +70,7 @@ func observe(t *testing.T, p program, probes service.Probes, adopted bool) (chan
 	Run(ctx, Config{
 		Instance: p, Template: service.Template{Probes: probes}, WasReady: adopted,
 		SocketInterval: time.Second, NotListeningTimeout: 30 * time.Second,
-		HostNames: func() []string { return nil }, Dial: dialForwarder, Metrics: NewMetrics("h", nil),
+		HostNames: func() []string { return nil }, Dial: dialForwarder, Metrics: NewMetrics(promauto.With(nil)),
 		Report: func(s Status, _ bool) {
 			now := cmp.Or(string(s.Restart), "unready")
 			if s.Ready {

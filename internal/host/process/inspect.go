@@ -55,7 +55,7 @@ func isSuspended(pid int) bool {
 
 // NamespaceListeners returns the addresses of all listeners in the workload's network namespace.
 func (inst *Instance) NamespaceListeners() (addrs []netip.AddrPort) {
-	listeners, _ := readListeners(inst.PID()) // fails once the process has exited
+	listeners, _ := readSockets(inst.PID(), tcpListen) // fails once the process has exited
 	for _, l := range listeners {
 		addrs = append(addrs, l.addr)
 	}
@@ -69,12 +69,12 @@ func (inst *Instance) WildcardListener() string {
 	if len(own) == 0 {
 		return ""
 	}
-	listeners, _ := readListeners(inst.PID()) // fails once the process has exited
-	listeners = slices.DeleteFunc(listeners, func(l listener) bool { return own[l.inode] == "" || !l.addr.Addr().IsUnspecified() })
+	listeners, _ := readSockets(inst.PID(), tcpListen) // fails once the process has exited
+	listeners = slices.DeleteFunc(listeners, func(l tcpSocket) bool { return own[l.inode] == "" || !l.addr.Addr().IsUnspecified() })
 	if len(listeners) == 0 {
 		return ""
 	}
-	return slices.MinFunc(listeners, func(a, b listener) int { return a.addr.Compare(b.addr) }).addr.String()
+	return slices.MinFunc(listeners, func(a, b tcpSocket) int { return a.addr.Compare(b.addr) }).addr.String()
 }
 
 // HasHiddenSocket reports whether something listens on addr while the workload has a process whose
@@ -128,7 +128,7 @@ func (inst *Instance) findSocket(addr netip.AddrPort, diagnose bool) (socketMatc
 	if len(own) == 0 {
 		return socketMatch{detail: NotListeningMessage(int(addr.Port()))}, nil
 	}
-	all, err := readListeners(inst.PID())
+	all, err := readSockets(inst.PID(), tcpListen)
 	return matchSockets(all, own, addr, accepts), err
 }
 
@@ -157,7 +157,7 @@ func sharesNetwork(pid int) bool {
 // matchSockets finds the instance's socket that listens on wantAddr, or describes the mismatch.
 // fdPaths maps the instance's socket inodes to /proc paths. accepts tests whether a socket bound to
 // [::] also serves an IPv4 address.
-func matchSockets(listeners []listener, fdPaths map[uint64]string, wantAddr netip.AddrPort, accepts func(netip.AddrPort) bool) socketMatch {
+func matchSockets(listeners []tcpSocket, fdPaths map[uint64]string, wantAddr netip.AddrPort, accepts func(netip.AddrPort) bool) socketMatch {
 	var addrs []netip.AddrPort
 	socket := &instanceSocket{}
 	for _, l := range listeners {

@@ -11,28 +11,27 @@ import (
 	"strings"
 )
 
-type listener struct {
-	addr  netip.AddrPort
+type tcpSocket struct {
+	addr  netip.AddrPort // local
 	inode uint64
 }
 
-// parseListeners parses /proc/net/tcp or tcp6, skipping malformed lines. The kernel lists listening
-// sockets first, so parsing stops before the potentially long list of connections.
-func parseListeners(r io.Reader) ([]listener, error) {
-	var out []listener
+// parseSockets returns the sockets in /proc/net/tcp or tcp6 that are in a state, skipping malformed lines.
+func parseSockets(r io.Reader, hexState string) ([]tcpSocket, error) {
+	var out []tcpSocket
 	lines := bufio.NewScanner(r)
 	for first := true; lines.Scan(); first = false {
 		f := strings.Fields(lines.Text())
 		if first || len(f) < 10 {
 			continue
 		}
-		if f[3] != "0A" {
-			break
+		if f[3] != hexState && hexState == tcpListen {
+			break // listening sockets precede the potentially long list of connections
 		}
 		addr, ok := parseHexAddr(f[1])
 		inode, err := strconv.ParseUint(f[9], 10, 64)
-		if ok && err == nil {
-			out = append(out, listener{addr, inode})
+		if ok && err == nil && f[3] == hexState {
+			out = append(out, tcpSocket{addr, inode})
 		}
 	}
 	return out, lines.Err()

@@ -3,6 +3,7 @@ package process
 import (
 	"bytes"
 	"net/netip"
+	"slices"
 	"strings"
 	"testing"
 )
@@ -50,7 +51,7 @@ func TestParseListeners_IPv4AndIPv6(t *testing.T) {
 		{procNetTCP, "127.0.0.1:8080=4711 0.0.0.0:20001=4712"},
 		{procNetTCP6, "[::1]:20001=4714 127.0.0.1:20002=4715"},
 	} {
-		got, err := parseListeners(strings.NewReader(c.text))
+		got, err := parseSockets(strings.NewReader(c.text), tcpListen)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -66,7 +67,8 @@ func TestParseListeners_IPv4AndIPv6(t *testing.T) {
 
 func TestHasConnection_MatchesLocalAddress(t *testing.T) {
 	for addr, want := range map[string]bool{"127.0.0.1:20001": true, "127.0.0.1:8080": false, "127.0.0.1:50000": false} {
-		if got := tableHasConnection(procNetTCP, netip.MustParseAddrPort(addr), tcpEstablished); got != want {
+		sockets, _ := parseSockets(strings.NewReader(procNetTCP), tcpEstablished)
+		if got := slices.ContainsFunc(sockets, func(s tcpSocket) bool { return s.addr.String() == addr }); got != want {
 			t.Errorf("a connection to %s: %v, want %v", addr, got, want)
 		}
 	}
@@ -84,7 +86,7 @@ func FuzzParseListeners(f *testing.F) {
 	f.Add([]byte(procNetTCP))
 	f.Add([]byte(procNetTCP6))
 	f.Fuzz(func(t *testing.T, b []byte) {
-		got, err := parseListeners(bytes.NewReader(b))
+		got, err := parseSockets(bytes.NewReader(b), tcpListen)
 		for _, l := range got {
 			if err == nil && !l.addr.IsValid() {
 				t.Errorf("an invalid address was read from %q", b)
@@ -112,7 +114,7 @@ func FuzzParseStat(f *testing.F) {
 
 func TestMatchSockets_RequiresOwnSocket(t *testing.T) {
 	at := netip.MustParseAddrPort("127.0.0.1:20001")
-	all := []listener{{addr: at, inode: 7}}
+	all := []tcpSocket{{addr: at, inode: 7}}
 	if s := matchSockets(all, map[uint64]string{8: "its own"}, at, canDial); s.socket != nil || !strings.Contains(s.detail, "does not listen") {
 		t.Errorf("matched another process's socket: %+v", s)
 	}

@@ -24,7 +24,7 @@ func (inst *Instance) killOrphans() error {
 			return fmt.Errorf("%s (pid %d) is still running after SIGKILL", orphans[0].Name, orphans[0].PID)
 		}
 		for _, p := range orphans {
-			_ = p.Kill(deadline) // the next scan finds survivors
+			p.kill(deadline) // the next scan finds survivors
 		}
 	}
 }

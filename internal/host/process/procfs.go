@@ -6,6 +6,7 @@ import (
 	"net/netip"
 	"os"
 	"path/filepath"
+	"slices"
 	"strconv"
 	"strings"
 	"syscall"
@@ -45,21 +46,15 @@ func Stat(pid int) (Info, error) {
 // character, parentheses and spaces included.
 func parseStat(s string) (Info, error) {
 	open, end := strings.IndexByte(s, '('), strings.LastIndexByte(s, ')')
-	if open < 0 || end < open {
-		return Info{}, fmt.Errorf("cannot parse process status %q: missing command name", s)
+	f := strings.Fields(s[end+1:]) // f[0] is the third field
+	if open < 0 || end < open || len(f) < 20 {
+		return Info{}, fmt.Errorf("cannot parse process status %q: missing fields", s)
 	}
 	pid, err := strconv.Atoi(strings.TrimSpace(s[:open]))
-	if err != nil {
-		return Info{}, fmt.Errorf("cannot parse process status %q: %w", s, err)
-	}
-	f := strings.Fields(s[end+1:]) // f[0] is the third field
-	if len(f) < 20 {
-		return Info{}, fmt.Errorf("cannot parse process status %q: only %d fields", s, len(f)+2)
-	}
 	parent, perr := strconv.Atoi(f[1])
 	session, serr := strconv.Atoi(f[3])
 	start, terr := strconv.ParseUint(f[19], 10, 64)
-	if err := errors.Join(perr, serr, terr); err != nil {
+	if err := errors.Join(err, perr, serr, terr); err != nil {
 		return Info{}, fmt.Errorf("cannot parse process status %q: %w", s, err)
 	}
 	return Info{PID: pid, Name: s[open+1 : end], State: f[0][0], Parent: parent, session: session, Start: start}, nil
@@ -67,13 +62,13 @@ func parseStat(s string) (Info, error) {
 
 // List returns all visible processes, omitting those that exit during the scan.
 func List() ([]Info, error) {
-	names, err := readDirNames("/proc")
+	entries, err := os.ReadDir("/proc")
 	if err != nil {
 		return nil, fmt.Errorf("cannot list processes: %w", err)
 	}
 	var out []Info
-	for _, name := range names {
-		pid, err := strconv.Atoi(name)
+	for _, e := range entries {
+		pid, err := strconv.Atoi(e.Name())
 		if err != nil {
 			continue
 		}
@@ -87,10 +82,10 @@ func List() ([]Info, error) {
 // openSockets returns the /proc/PID/fd paths of a process's sockets, keyed by inode.
 func openSockets(pid int) map[uint64]string {
 	dir := "/proc/" + strconv.Itoa(pid) + "/fd"
-	names, _ := readDirNames(dir) // the process may have exited
+	entries, _ := os.ReadDir(dir) // the process may have exited
 	out := map[uint64]string{}
-	for _, n := range names {
-		link := filepath.Join(dir, n)
+	for _, e := range entries {
+		link := filepath.Join(dir, e.Name())
 		if inode, ok := socketInode(link); ok {
 			out[inode] = link
 		}
@@ -108,9 +103,9 @@ func socketInode(fdPath string) (uint64, bool) {
 	return inode, err == nil
 }
 
-// readListeners returns all listening TCP sockets in a process's network namespace.
-func readListeners(pid int) ([]listener, error) {
-	var out []listener
+// readSockets returns the TCP sockets in a process's network namespace that are in a state such as tcpListen.
+func readSockets(pid int, hexState string) ([]tcpSocket, error) {
+	var out []tcpSocket
 	for _, table := range []string{"tcp", "tcp6"} {
 		name := fmt.Sprintf("/proc/%d/net/%s", pid, table)
 		f, err := os.Open(name)
@@ -120,7 +115,7 @@ func readListeners(pid int) ([]listener, error) {
 		if err != nil {
 			return nil, fmt.Errorf("cannot list listening sockets: %w", err)
 		}
-		l, err := parseListeners(f)
+		l, err := parseSockets(f, hexState)
 		f.Close()
 		if err != nil {
 			return nil, fmt.Errorf("cannot read listening sockets from %s: %w", name, err)
@@ -134,6 +129,7 @@ func readListeners(pid int) ([]listener, error) {
 const (
 	tcpEstablished = "01"
 	tcpCloseWait   = "08" // closed by the peer but not locally
+	tcpListen      = "0A"
 )
 
 // HasConnection reports whether the local address has an established connection. It returns true on
@@ -151,29 +147,8 @@ func HasHalfClosedConnection(localAddr netip.AddrPort) bool {
 // hasConnectionInState reports whether localAddr has a TCP connection in a state such as
 // tcpEstablished. It returns true on error.
 func hasConnectionInState(localAddr netip.AddrPort, hexState string) bool {
-	for _, name := range []string{"/proc/net/tcp", "/proc/net/tcp6"} {
-		b, err := os.ReadFile(name)
-		if errors.Is(err, os.ErrNotExist) {
-			continue
-		}
-		if err != nil || tableHasConnection(string(b), localAddr, hexState) {
-			return true
-		}
-	}
-	return false
-}
-
-func tableHasConnection(procNetTCP string, localAddr netip.AddrPort, hexState string) bool {
-	for line := range strings.Lines(procNetTCP) {
-		f := strings.Fields(line)
-		if len(f) < 4 || f[3] != hexState {
-			continue
-		}
-		if a, ok := parseHexAddr(f[1]); ok && a == localAddr {
-			return true
-		}
-	}
-	return false
+	sockets, err := readSockets(os.Getpid(), hexState)
+	return err != nil || slices.ContainsFunc(sockets, func(s tcpSocket) bool { return s.addr == localAddr })
 }
 
 // BootID returns an ID that changes whenever the machine boots.
@@ -183,13 +158,4 @@ func BootID() (string, error) {
 		return "", fmt.Errorf("cannot read the boot ID: %w", err)
 	}
 	return strings.TrimSpace(string(b)), nil
-}
-
-func readDirNames(dir string) ([]string, error) {
-	d, err := os.Open(dir)
-	if err != nil {
-		return nil, err
-	}
-	defer d.Close()
-	return d.Readdirnames(-1)
 }

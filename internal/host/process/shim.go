@@ -5,12 +5,12 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
-	"fmt"
 	"net"
 	"os"
 	"path/filepath"
 	"syscall"
 
+	"github.com/fairlead-platform/fairlead/internal/base/listen"
 	"github.com/fairlead-platform/fairlead/internal/host/driver"
 	"github.com/fairlead-platform/fairlead/internal/host/shim"
 )
@@ -18,7 +18,7 @@ import (
 // startShim starts a shim and returns its first connection. The socket is created before the process,
 // so whenever the host crashes, its successor can reach every shim that exists.
 func startShim(ref driver.Ref) (*os.Process, *shimConn, error) {
-	listener, err := withSocketPath(ref.StateDir, listenUnix)
+	listener, err := listenForShim(ref.StateDir)
 	if err != nil {
 		return nil, nil, err
 	}
@@ -49,18 +49,12 @@ func startShim(ref driver.Ref) (*os.Process, *shimConn, error) {
 	return child, conn, nil
 }
 
-// withSocketPath calls use with a path to a shim's socket that fits in a socket address, however
-// long stateDir is.
-func withSocketPath[T any](stateDir string, use func(path string) (T, error)) (zero T, _ error) {
-	dir, err := os.Open(stateDir)
+func listenForShim(stateDir string) (*os.File, error) {
+	path, release, err := listen.ShortSocketPath(filepath.Join(stateDir, fileSocket))
 	if err != nil {
-		return zero, err
+		return nil, err
 	}
-	defer dir.Close()
-	return use(fmt.Sprintf("/proc/self/fd/%d/%s", dir.Fd(), fileSocket))
-}
-
-func listenUnix(path string) (*os.File, error) {
+	defer release()
 	l, err := net.ListenUnix("unix", &net.UnixAddr{Name: path})
 	if err != nil {
 		return nil, err
@@ -77,7 +71,7 @@ type shimConn struct {
 }
 
 func dialShim(stateDir string) (*shimConn, error) {
-	conn, err := withSocketPath(stateDir, func(path string) (net.Conn, error) { return net.Dial("unix", path) })
+	conn, err := listen.DialUnix(context.Background(), filepath.Join(stateDir, fileSocket))
 	if err != nil {
 		return nil, err
 	}

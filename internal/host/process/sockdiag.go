@@ -33,7 +33,7 @@ type diagReply struct {
 
 // queryListeners returns the TCP sockets that listen on a port in the host's network namespace. The
 // kernel filters them, which is far cheaper than formatting and parsing /proc/net/tcp.
-func queryListeners(port uint16) ([]listener, error) {
+func queryListeners(port uint16) ([]tcpSocket, error) {
 	fd, err := unix.Socket(unix.AF_NETLINK, unix.SOCK_RAW|unix.SOCK_CLOEXEC, unix.NETLINK_SOCK_DIAG)
 	if err != nil {
 		return nil, err
@@ -44,7 +44,7 @@ func queryListeners(port uint16) ([]listener, error) {
 		Len: uint32(binary.Size(req)), Type: unix.SOCK_DIAG_BY_FAMILY, Flags: unix.NLM_F_REQUEST | unix.NLM_F_DUMP,
 	}
 	binary.BigEndian.PutUint16(req.ID.Port[:], port)
-	var found []listener
+	var found []tcpSocket
 	for _, req.Family = range []uint8{unix.AF_INET, unix.AF_INET6} {
 		b, _ := binary.Append(nil, binary.NativeEndian, req) // cannot fail for a type of fixed size
 		if _, err := unix.Write(fd, b); err != nil {
@@ -57,7 +57,7 @@ func queryListeners(port uint16) ([]listener, error) {
 	return found, nil
 }
 
-func appendDiagReplies(found []listener, fd int) ([]listener, error) {
+func appendDiagReplies(found []tcpSocket, fd int) ([]tcpSocket, error) {
 	buf := make([]byte, 8<<10)
 	for {
 		n, err := unix.Read(fd, buf)
@@ -84,10 +84,10 @@ func appendDiagReplies(found []listener, fd int) ([]listener, error) {
 	}
 }
 
-func (r diagReply) listener() listener {
+func (r diagReply) listener() tcpSocket {
 	addr := netip.AddrFrom16(r.ID.Addr).Unmap()
 	if r.Family == unix.AF_INET {
 		addr = netip.AddrFrom4([4]byte(r.ID.Addr[:]))
 	}
-	return listener{netip.AddrPortFrom(addr, binary.BigEndian.Uint16(r.ID.Port[:])), uint64(r.Inode)}
+	return tcpSocket{netip.AddrPortFrom(addr, binary.BigEndian.Uint16(r.ID.Port[:])), uint64(r.Inode)}
 }

@@ -53,13 +53,46 @@ func (s *shim) start() error {
 	return nil
 }
 
-// runStep starts a step, and returns the process to which its role applies.
+// runStep starts a step and waits until it is ready. It returns the process to which its role applies.
 func (s *shim) runStep(step Step, deadline time.Time) (int, <-chan syscall.WaitStatus, error) {
-	if step.PIDFile == "" {
-		return s.spawnStep(step, deadline)
+	if step.PIDFile == "" && !step.AwaitReady {
+		return s.spawnWithOutput(step, closedFD)
 	}
-	if err := s.runParent(step, deadline); err != nil {
+	r, w, err := os.Pipe() // unlike a file, it also passes a report on a full disk
+	if err != nil {
 		return 0, nil, err
+	}
+	defer r.Close()
+	command := step
+	if step.PIDFile != "" {
+		command.Cgroups = nil
+	}
+	pid, exited, err := s.spawnWithOutput(command, w.Fd())
+	w.Close()
+	if err != nil {
+		return 0, nil, err
+	}
+	_ = r.SetReadDeadline(deadline) // pipes support deadlines
+	if step.PIDFile != "" {
+		return s.followDescendant(step, exited, r, deadline)
+	}
+	if _, err := r.Read(make([]byte, 1)); err != nil {
+		return 0, nil, fmt.Errorf("%s did not become ready: %w", step.Args[0], err)
+	}
+	return pid, exited, nil
+}
+
+// followDescendant waits for the command of a step that has a PIDFile, and returns the process that it names.
+func (s *shim) followDescendant(step Step, done <-chan syscall.WaitStatus, pipe io.Reader, deadline time.Time) (int, <-chan syscall.WaitStatus, error) {
+	report := make(chan []byte, 1)
+	go func() {
+		data, _ := io.ReadAll(pipe) // the report is optional
+		report <- data
+	}()
+	if err := awaitSuccess(step, done, deadline); err != nil {
+		failure := asFailure(err)
+		failure.Report = <-report
+		return 0, nil, failure
 	}
 	text, err := os.ReadFile(step.PIDFile)
 	if err != nil {
@@ -73,34 +106,6 @@ func (s *shim) runStep(step Step, deadline time.Time) (int, <-chan syscall.WaitS
 	return pid, exited, joinCgroups(pid, step.Cgroups)
 }
 
-// runParent runs the command of a step that has a PIDFile. Its report is passed through a pipe, which
-// also works on a full disk.
-func (s *shim) runParent(step Step, deadline time.Time) error {
-	r, w, err := os.Pipe()
-	if err != nil {
-		return err
-	}
-	defer r.Close()
-	step.Cgroups = nil
-	_, exited, err := s.spawnWithOutput(step, w.Fd())
-	w.Close()
-	if err != nil {
-		return err
-	}
-	_ = r.SetReadDeadline(deadline) // pipes support deadlines
-	report := make(chan []byte, 1)
-	go func() {
-		data, _ := io.ReadAll(r) // the report is optional
-		report <- data
-	}()
-	if err := awaitSuccess(step, exited, deadline); err != nil {
-		failure := asFailure(err)
-		failure.Report = <-report
-		return failure
-	}
-	return nil
-}
-
 // spawnWithOutput starts a step's command with extraFD as its file descriptor 3.
 func (s *shim) spawnWithOutput(step Step, extraFD uintptr) (int, <-chan syscall.WaitStatus, error) {
 	if step.OutputPath == "" {
@@ -112,28 +117,6 @@ func (s *shim) spawnWithOutput(step Step, extraFD uintptr) (int, <-chan syscall.
 	}
 	defer f.Close()
 	return s.children.spawn(step.Command, f.Fd(), extraFD)
-}
-
-// spawnStep starts a step's command with its extra file descriptors, and waits until it is ready.
-func (s *shim) spawnStep(step Step, deadline time.Time) (int, <-chan syscall.WaitStatus, error) {
-	if !step.AwaitReady {
-		return s.spawnWithOutput(step, closedFD)
-	}
-	ready, w, err := os.Pipe()
-	if err != nil {
-		return 0, nil, err
-	}
-	defer ready.Close()
-	pid, exited, err := s.spawnWithOutput(step, w.Fd())
-	w.Close()
-	if err != nil {
-		return 0, nil, err
-	}
-	_ = ready.SetReadDeadline(deadline) // pipes support deadlines
-	if _, err := ready.Read(make([]byte, 1)); err != nil {
-		return 0, nil, fmt.Errorf("%s did not become ready: %w", step.Args[0], err)
-	}
-	return pid, exited, nil
 }
 
 func awaitSuccess(step Step, exited <-chan syscall.WaitStatus, deadline time.Time) error {

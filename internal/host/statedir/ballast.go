@@ -54,9 +54,6 @@ func (b *Ballast) retryWhileFull(write func() error) error {
 
 // Shrink frees some reserved disk space and reports whether it did. cause is the disk-full error.
 func (b *Ballast) Shrink(cause error) bool {
-	if b == nil {
-		return false
-	}
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	if b.fillErr == nil {

@@ -32,7 +32,7 @@ type Allocator struct {
 	// Dir records each assigned ID as a symbolic link to its holder.
 	Dir string
 	// MachineDir is shared by the hosts of one machine, which also share its IDs. It has a link to the
-	// Dir of each. If it is empty, other hosts are ignored.
+	// Dir of each.
 	MachineDir string
 	// First and Last are the inclusive bounds of the range.
 	First, Last uint32
@@ -114,7 +114,7 @@ const linkPrefix = "users-"
 // Announce makes the IDs that are already assigned known to the machine's other hosts. A host calls it
 // when it starts, because MachineDir does not survive a reboot.
 func (a Allocator) Announce() error {
-	if _, err := os.Stat(a.Dir); err != nil || a.MachineDir == "" {
+	if _, err := os.Stat(a.Dir); err != nil {
 		return fsutil.IgnoreNotExist(err)
 	}
 	name := fmt.Sprintf("%s%x", linkPrefix, sha256.Sum256([]byte(a.Dir)))
@@ -126,9 +126,6 @@ func (a Allocator) Announce() error {
 
 // lockMachine stops the machine's other hosts from assigning IDs, and returns the directories of all hosts.
 func (a Allocator) lockMachine() (dirs []string, unlock func(), err error) {
-	if a.MachineDir == "" {
-		return nil, func() {}, nil
-	}
 	f, err := os.Open(a.MachineDir)
 	if err != nil {
 		return nil, nil, err

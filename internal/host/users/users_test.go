@@ -34,7 +34,7 @@ func TestFirstID_SameOnAllHostsAndNeverShared(t *testing.T) {
 		{remote, "b", 8, first + 8*size + spare, nil},   // a restore has lost the first holder
 		{one, "", 0, 0, errcode.Invalid},
 		{one, "a", service.UserNumbers, 0, errcode.Invalid},
-		{Allocator{Dir: t.TempDir()}, "a", 0, 0, errcode.Exhausted}, // root's account
+		{Allocator{Dir: t.TempDir(), MachineDir: t.TempDir()}, "a", 0, 0, errcode.Exhausted}, // root's account
 	} {
 		if got, err := tc.host.FirstID(service.UserNumber{Holder: tc.holder, Index: tc.index}); got != tc.want || !errors.Is(err, tc.err) {
 			t.Errorf("case %d: FirstID = %d, %v; want %d, %v", i, got, err, tc.want, tc.err)

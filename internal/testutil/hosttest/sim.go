@@ -125,7 +125,7 @@ func (s *Sim) AnnounceLeader(epoch view.Epoch) {
 			continue
 		}
 		if v, err := h.fence.Evaluate(epoch); err == nil {
-			h.fence = v.Fence
+			h.fence = v
 		}
 	}
 }
@@ -290,9 +290,9 @@ func (s *Sim) executeLocked(h *simHost, cmd Command, assignment service.Assignme
 	if !h.running {
 		return errcode.New(errcode.Unknown, "", "result of the command to host %q is unknown: the host stopped", h.Name)
 	}
-	verdict, err := h.fence.Evaluate(cmd.Epoch)
+	fence, err := h.fence.Evaluate(cmd.Epoch)
 	if err == nil {
-		h.fence = verdict.Fence
+		h.fence = fence
 		if b := s.behaviourFor(h.Name, assignment); b.RejectReason != "" && (cmd.Kind == "prepare" || cmd.Kind == "assign") {
 			err = errcode.New(cmp.Or(b.RejectCode, errcode.Invalid), "", "%s", b.RejectReason)
 		}

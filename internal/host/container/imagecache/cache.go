@@ -15,7 +15,6 @@ import (
 	"context"
 	"crypto/sha256"
 	"encoding/json"
-	"errors"
 	"fmt"
 	"log/slog"
 	"os"
@@ -27,6 +26,7 @@ import (
 
 	v1 "github.com/google/go-containerregistry/pkg/v1"
 	"github.com/prometheus/client_golang/prometheus"
+	"github.com/prometheus/client_golang/prometheus/promauto"
 	"golang.org/x/sync/singleflight"
 
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
@@ -60,8 +60,9 @@ type Config struct {
 	Registry     image.Client
 	IDs          userns.Mapping
 	// InUse returns the digests of the images that must not be deleted.
-	InUse func() map[string]bool
-	Log   *slog.Logger
+	InUse   func() map[string]bool
+	Log     *slog.Logger
+	Metrics promauto.Factory // optional
 }
 
 // Cache is a host's image store. It is safe for concurrent use.
@@ -99,9 +100,9 @@ type record struct {
 // Open returns the cache in cfg.Dir. Downloads stop when ctx is done.
 func Open(ctx context.Context, cfg Config) *Cache {
 	cfg.MaxBytes = cmp.Or(cfg.MaxBytes, DefaultMaxBytes)
-	c := &Cache{cfg: cfg, ctx: ctx, metrics: newMetrics(), syncFS: syncFS, pulling: map[*record]bool{}}
+	c := &Cache{cfg: cfg, ctx: ctx, metrics: newMetrics(cfg.Metrics), syncFS: syncFS, pulling: map[*record]bool{}}
 	c.leftovers, _ = os.ReadDir(c.path(dirTemp)) // absent until the first download
-	if e := c.newEviction(); e.load(nil) == nil {
+	if e := (eviction{cache: c}); e.load(nil) == nil {
 		c.metrics.bytes.Set(float64(e.total))
 	}
 	return c
@@ -225,23 +226,18 @@ type metrics struct {
 	evictions prometheus.Counter
 }
 
-func newMetrics() metrics {
+func newMetrics(f promauto.Factory) metrics {
 	return metrics{
-		pulls: prometheus.NewHistogramVec(prometheus.HistogramOpts{
+		pulls: f.NewHistogramVec(prometheus.HistogramOpts{
 			Name:    "fairlead_host_image_pull_seconds",
 			Help:    "Time to download and unpack an image, by result: ok or an error code.",
 			Buckets: prometheus.ExponentialBuckets(0.25, 4, 7),
 		}, []string{"result"}),
-		bytes: prometheus.NewGauge(prometheus.GaugeOpts{
+		bytes: f.NewGauge(prometheus.GaugeOpts{
 			Name: "fairlead_host_image_cache_bytes", Help: "Disk space used by unpacked image layers.",
 		}),
-		evictions: prometheus.NewCounter(prometheus.CounterOpts{
+		evictions: f.NewCounter(prometheus.CounterOpts{
 			Name: "fairlead_host_image_evictions_total", Help: "Unused images that were deleted to free disk space.",
 		}),
 	}
-}
-
-// Register adds the cache's metrics to r.
-func (c *Cache) Register(r prometheus.Registerer) error {
-	return errors.Join(r.Register(c.metrics.pulls), r.Register(c.metrics.bytes), r.Register(c.metrics.evictions))
 }

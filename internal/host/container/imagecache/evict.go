@@ -35,10 +35,13 @@ func (c *Cache) Trim() { c.trimTo(c.cfg.MaxBytes) }
 func (c *Cache) trimTo(limit int64) int {
 	inUse := c.cfg.InUse()
 	c.mu.Lock()
-	e := c.newEviction()
+	e := &eviction{cache: c}
 	err := e.load(inUse)
 	if err == nil {
-		err = e.run(min(limit, e.total-c.shortfall()))
+		if free, err := c.freeBytes(); err == nil {
+			limit = min(limit, e.total+free-c.cfg.MinFreeBytes)
+		}
+		err = e.run(limit)
 		c.metrics.bytes.Set(float64(e.total))
 	}
 	c.mu.Unlock()
@@ -53,15 +56,6 @@ func (c *Cache) trimTo(limit int64) int {
 	}
 	c.metrics.evictions.Add(float64(e.evicted))
 	return e.evicted
-}
-
-// shortfall returns the number of bytes to delete so that [Config.MinFreeBytes] are free.
-func (c *Cache) shortfall() int64 {
-	free, err := c.freeBytes()
-	if err != nil {
-		return 0
-	}
-	return max(0, c.cfg.MinFreeBytes-free)
 }
 
 func (c *Cache) freeBytes() (int64, error) {
@@ -87,12 +81,9 @@ type unusedImage struct {
 	lastUsed time.Time
 }
 
-func (c *Cache) newEviction() *eviction {
-	return &eviction{cache: c, references: map[string]int{}, sizes: map[string]int64{}}
-}
-
 func (e *eviction) load(inUse map[string]bool) error {
 	c := e.cache
+	e.references, e.sizes = map[string]int{}, map[string]int64{}
 	images, imagesErr := os.ReadDir(c.path(dirImages))
 	layers, err := os.ReadDir(c.path(dirLayers))
 	if err := cmp.Or(imagesErr, err); err != nil {

@@ -43,9 +43,7 @@ type layerInfo struct {
 	ImplicitDirs []string `json:"implicit_dirs,omitempty"`
 }
 
-var unpack = userns.Func[unpackRequest, layerInfo]{Name: "fairlead-unpack", Body: unpackLayer}
-
-func init() { unpack.Serve() }
+var unpack = userns.Define("fairlead-unpack", unpackLayer)
 
 // unpackLayer extracts a tar archive into a new directory, in the format of an overlayfs layer.
 func unpackLayer(req unpackRequest, archive io.Reader) (info layerInfo, err error) {

@@ -72,7 +72,7 @@ func (b Block) NewShifter() (*Shifter, error) {
 	defer hold.Close()
 	// Only a process can create a user namespace. This one waits for its input.
 	ids := []syscall.SysProcIDMap{{HostID: int(b), Size: BlockSize}}
-	p, err := os.StartProcess("/proc/self/exe", []string{probe.Name}, &os.ProcAttr{
+	p, err := os.StartProcess("/proc/self/exe", []string{probe.name}, &os.ProcAttr{
 		Files: []*os.File{input}, Sys: &syscall.SysProcAttr{Cloneflags: unix.CLONE_NEWUSER, UidMappings: ids, GidMappings: ids},
 	})
 	if err != nil {

@@ -22,12 +22,7 @@ import (
 const resultFD = 3
 
 // Func is a function that runs in a child process. Its argument and result are passed as JSON.
-type Func[Arg, Result any] struct {
-	// Name is the child's program name. It must be unique.
-	Name string
-	// Body reads [Stdio.In] from its second parameter.
-	Body func(Arg, io.Reader) (Result, error)
-}
+type Func[Arg, Result any] struct{ name string }
 
 // Stdio holds the standard streams of the child process. Each is optional.
 type Stdio struct {
@@ -40,12 +35,22 @@ type response[Result any] struct {
 	Error  *errcode.Error
 }
 
-// Serve runs the function and exits if this process was started by [Func.Call], and otherwise returns.
-// The package that declares the function must call it from init.
-func (f Func[Arg, Result]) Serve() {
-	if os.Args[0] != f.Name {
-		return
+// Define declares a function under a unique name, which is the child's program name. body reads [Stdio.In]
+// from its second parameter. The result must initialize a package-level variable, because in the child,
+// Define runs body and exits.
+func Define[Arg, Result any](name string, body func(Arg, io.Reader) (Result, error)) Func[Arg, Result] {
+	if os.Args[0] == name {
+		serve(body)
 	}
+	return Func[Arg, Result]{name}
+}
+
+// DefineAction is [Define] for a function without input or result.
+func DefineAction[Arg any](name string, body func(Arg) error) Func[Arg, struct{}] {
+	return Define(name, func(arg Arg, _ io.Reader) (struct{}, error) { return struct{}{}, body(arg) })
+}
+
+func serve[Arg, Result any](body func(Arg, io.Reader) (Result, error)) {
 	syscall.CloseOnExec(resultFD)
 	syscall.Umask(0o022)
 	var arg Arg
@@ -53,7 +58,7 @@ func (f Func[Arg, Result]) Serve() {
 	in := json.NewDecoder(os.Stdin)
 	err := in.Decode(&arg) // blocks until the parent has mapped the IDs
 	if err == nil {
-		res.Result, err = f.Body(arg, bufio.NewReader(io.MultiReader(in.Buffered(), os.Stdin)))
+		res.Result, err = body(arg, bufio.NewReader(io.MultiReader(in.Buffered(), os.Stdin)))
 	}
 	if err != nil {
 		res.Error = &errcode.Error{
@@ -81,7 +86,7 @@ func (f Func[Arg, Result]) Call(ctx context.Context, ids Mapping, arg Arg, stdio
 	}
 	defer results.Close()
 	cmd := exec.CommandContext(ctx, "/proc/self/exe")
-	cmd.Args, cmd.Stdout, cmd.Stderr, cmd.ExtraFiles = []string{f.Name}, stdio.Out, stdio.Err, []*os.File{childEnd}
+	cmd.Args, cmd.Stdout, cmd.Stderr, cmd.ExtraFiles = []string{f.name}, stdio.Out, stdio.Err, []*os.File{childEnd}
 	stdin, err := ids.start(cmd)
 	childEnd.Close()
 	if err != nil {
@@ -98,27 +103,17 @@ func (f Func[Arg, Result]) Call(ctx context.Context, ids Mapping, arg Arg, stdio
 	case inputErr != nil && !errors.Is(inputErr, syscall.EPIPE):
 		return res.Result, inputErr
 	case resultErr != nil:
-		return res.Result, fmt.Errorf("%s failed: %w", f.Name, cmp.Or(waitErr, resultErr))
+		return res.Result, fmt.Errorf("%s failed: %w", f.name, cmp.Or(waitErr, resultErr))
 	case res.Error != nil:
 		return res.Result, res.Error
 	}
 	return res.Result, nil
 }
 
-var removeAll = Func[string, struct{}]{
-	Name: "fairlead-remove",
-	Body: func(path string, _ io.Reader) (struct{}, error) { return struct{}{}, os.RemoveAll(path) },
-}
-
-var probe = Func[struct{}, struct{}]{
-	Name: "fairlead-probe-namespaces",
-	Body: func(struct{}, io.Reader) (struct{}, error) { return struct{}{}, nil },
-}
-
-func init() {
-	removeAll.Serve()
-	probe.Serve()
-}
+var (
+	removeAll = DefineAction("fairlead-remove", os.RemoveAll)
+	probe     = DefineAction("fairlead-probe-namespaces", func(struct{}) error { return nil })
+)
 
 // Check returns an error if this process cannot create the namespaces and map the IDs of m.
 func (m Mapping) Check(ctx context.Context) error {
