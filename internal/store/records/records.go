@@ -145,3 +145,10 @@ func (t *Tx) Commit(ctx context.Context, st store.Store) (err error) {
 	}
 	return err
 }
+
+// Save commits one [Put].
+func Save[T any](ctx context.Context, st store.Store, k kind.Of[T], name string, expectedVersion uint64, value T) error {
+	var tx Tx
+	Put(&tx, k, name, expectedVersion, value)
+	return tx.Commit(ctx, st)
+}
