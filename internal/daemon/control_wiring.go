@@ -76,7 +76,6 @@ func (c *controlRole) wireComponents() {
 	c.auditLog = auditlog.New(auditlog.Config{
 		Store: c.store, Bucket: c.bucket, Recorder: c.audit, Retention: c.opts.Retention.History, Logger: c.p.log.With("component", "audit"),
 	})
-	c.p.ops.Registry().MustRegister(c.auditLog.Collectors()...)
 	secrets := &secret.Store{Records: c.store, Keyring: c.keyring}
 	c.hosts = hostrpc.New(hostrpc.Config{
 		Secrets: secrets, OnSecretFetch: newSecretFetchCounter(c.p.ops.Registry()),

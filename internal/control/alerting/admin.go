@@ -49,7 +49,11 @@ func (m *Manager) ReportStatus(_ context.Context, spec *pb.AlertReceiverSpec, r 
 			if s.Name != r.GetName() {
 				break
 			}
-			if status.Endpoints = append(status.Endpoints, e.Proto()); e.Error != "" {
+			status.Endpoints = append(status.Endpoints, &pb.AlertEndpoint{
+				Address: e.Address, Error: e.Error, Queued: wire.ClampInt32(e.Queued),
+				FailingSince: wire.TimestampProto(e.FailingSince), LastSuccess: wire.TimestampProto(e.LastSuccess),
+			})
+			if e.Error != "" {
 				r.State = pb.Resource_STATE_FAILING
 				r.Problems = append(r.Problems, &pb.IntegrationProblem{
 					Reason: string(ReasonReceiverFailing), Subject: e.Address, Message: e.Error, Since: wire.TimestampProto(e.FailingSince),
@@ -60,32 +64,18 @@ func (m *Manager) ReportStatus(_ context.Context, spec *pb.AlertReceiverSpec, r 
 	return nil
 }
 
-// Proto converts e to its API form.
-func (e EndpointStatus) Proto() *pb.AlertEndpoint {
-	return &pb.AlertEndpoint{
-		Address: e.Address, Error: e.Error, Queued: wire.ClampInt32(e.Queued),
-		FailingSince: wire.TimestampProto(e.FailingSince), LastSuccess: wire.TimestampProto(e.LastSuccess),
-	}
-}
-
-func (m *Manager) getReceiver(ctx context.Context, name string) (*receiver, error) {
+// TestAlertReceiver sends an informational alert to each of a receiver's endpoints, once.
+func (m *Manager) TestAlertReceiver(ctx context.Context, req *pb.TestAlertReceiverRequest) (*pb.TestAlertReceiverResponse, error) {
+	name := req.GetName()
 	t, err := m.leading(ctx)
 	if err != nil {
 		return nil, err
 	}
-	if r := table.Get(t.leader.Snapshot(), KindReceiver, name); r.Exists() {
-		return newReceiver(m.cfg, r), nil
+	row := table.Get(t.leader.Snapshot(), KindReceiver, name)
+	if !row.Exists() {
+		return nil, resource.NotFound[*pb.AlertReceiverSpec](name)
 	}
-	return nil, resource.NotFound[*pb.AlertReceiverSpec](name)
-}
-
-// TestAlertReceiver sends an informational alert to each of a receiver's endpoints, once.
-func (m *Manager) TestAlertReceiver(ctx context.Context, req *pb.TestAlertReceiverRequest) (*pb.TestAlertReceiverResponse, error) {
-	name := req.GetName()
-	r, err := m.getReceiver(ctx, name)
-	if err != nil {
-		return nil, err
-	}
+	r := newReceiver(m.cfg, row)
 	defer r.closeConnections()
 	a := Alert{Alert: alert.New(reasonTest, "This is a test of receiver {receiver}.", name), Owner: DefaultOwner}
 	if a.Since = time.Now(); len(r.Owners) > 0 {
@@ -138,13 +128,11 @@ func (a API) ListAlerts(ctx context.Context, req *pb.ListAlertsRequest) (*pb.Lis
 func alertProto(s Status) *pb.Alert {
 	out := &pb.Alert{
 		Id: s.ID(), Reason: string(s.Reason), Service: s.Service, Owner: s.Owner, Severity: string(s.Severity()), State: "pending",
-		Since: wire.TimestampProto(s.Since), Message: s.Message, Details: s.Details, History: s.History, Actions: wire.ActionsProto(s.Alert.Alert),
+		Since: wire.TimestampProto(s.Since), Message: s.Message, Details: s.Details, History: s.History,
+		Actions: wire.ActionsProto(s.Alert.Alert), Deliveries: s.Deliveries,
 	}
 	if s.Firing {
 		out.State = "firing"
-	}
-	for _, d := range s.Deliveries {
-		out.Deliveries = append(out.Deliveries, &pb.AlertDelivery{Receiver: d.Receiver, State: d.State})
 	}
 	return out
 }

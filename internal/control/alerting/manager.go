@@ -13,6 +13,7 @@ import (
 	"sync"
 	"time"
 
+	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 	"github.com/fairlead-platform/fairlead/internal/base/notify"
 	"github.com/fairlead-platform/fairlead/internal/base/retry"
@@ -21,6 +22,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/control/table"
 	"github.com/fairlead-platform/fairlead/internal/schema/alert"
 	"github.com/fairlead-platform/fairlead/internal/store"
+	"github.com/fairlead-platform/fairlead/internal/store/records"
 )
 
 // ReasonReceiverFailing is raised when requests to one of a receiver's URLs have failed for failingAfter.
@@ -300,7 +302,7 @@ func (t *term) storeEpisodes() error {
 		pending = append(pending, o.unstored()...)
 	}
 	for _, name := range t.obsolete {
-		pending = append(pending, pendingWrite{episodeDelete(name), func() { t.obsolete = t.obsolete[1:] }})
+		pending = append(pending, pendingWrite{records.Removal(KindEpisode, name), func() { t.obsolete = t.obsolete[1:] }})
 	}
 	if len(pending) == 0 {
 		return nil
@@ -353,7 +355,7 @@ func (t *term) statuses(current tracker, service string) ([]Status, bool) {
 			current[key] = x
 		}
 	}
-	deliveries := map[string][]Delivery{}
+	deliveries := map[string][]*pb.AlertDelivery{}
 	for _, name := range slices.Sorted(maps.Keys(t.outboxes)) {
 		t.outboxes[name].addDeliveries(deliveries)
 	}

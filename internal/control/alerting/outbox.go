@@ -12,9 +12,11 @@ import (
 
 	"github.com/oklog/ulid/v2"
 
+	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/base/notify"
 	"github.com/fairlead-platform/fairlead/internal/base/retry"
 	"github.com/fairlead-platform/fairlead/internal/store"
+	"github.com/fairlead-platform/fairlead/internal/store/records"
 )
 
 const (
@@ -61,10 +63,6 @@ func (e *episode) phase() phase {
 		return phaseResolved
 	}
 	return phaseFiring
-}
-
-func episodeDelete(name string) store.Write {
-	return store.Write{Key: store.Key{Kind: KindEpisode.Name, Name: name}, Unconditional: true, Delete: true}
 }
 
 // outbox delivers one receiver's alerts. It holds their latest state instead of a queue of messages,
@@ -174,7 +172,7 @@ func (o *outbox) unstored() (out []pendingWrite) {
 	for _, e := range o.episodes {
 		if changes := e.changes; changes != e.stored {
 			body, _ := json.Marshal(e) // strings and times always encode
-			w := store.Write{Key: store.Key{Kind: KindEpisode.Name, Name: e.name}, Unconditional: true, Body: body}
+			w := store.Write{Key: records.Key(KindEpisode, e.name), Unconditional: true, Body: body}
 			out = append(out, pendingWrite{w, func() {
 				o.mu.Lock()
 				defer o.mu.Unlock()
@@ -290,10 +288,10 @@ func (o *outbox) recordResult(endpoint int, batch []notification, err error) {
 	}
 }
 
-// ReceiverStatus is a receiver's state, and the part of its configuration that is not secret.
+// ReceiverStatus is a receiver's state.
 type ReceiverStatus struct {
-	Name, Type string
-	Endpoints  []EndpointStatus
+	Name      string
+	Endpoints []EndpointStatus
 
 	sent, failed, dropped uint64
 }
@@ -301,8 +299,7 @@ type ReceiverStatus struct {
 func (o *outbox) status() ReceiverStatus {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	r := o.receiver
-	s := ReceiverStatus{r.name, r.Type, slices.Clone(o.endpoints), o.sent, o.failed, o.dropped}
+	s := ReceiverStatus{o.receiver.name, slices.Clone(o.endpoints), o.sent, o.failed, o.dropped}
 	for _, e := range o.episodes {
 		for i, sent := range e.Sent {
 			if sent != e.phase() {
@@ -313,20 +310,14 @@ func (o *outbox) status() ReceiverStatus {
 	return s
 }
 
-// Delivery is the state of an alert at one receiver.
-type Delivery struct {
-	Receiver string
-	State    string // sending, delivered or failing
-}
-
 // addDeliveries adds the state of each firing alert to byAlertID. One endpoint's acceptance is enough,
 // because Alertmanager's replicas are equivalent.
-func (o *outbox) addDeliveries(byAlertID map[string][]Delivery) {
+func (o *outbox) addDeliveries(byAlertID map[string][]*pb.AlertDelivery) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	failing := !slices.ContainsFunc(o.endpoints, func(s EndpointStatus) bool { return s.Error == "" })
 	for _, e := range o.episodes {
-		d := Delivery{o.receiver.name, "sending"}
+		d := &pb.AlertDelivery{Receiver: o.receiver.name, State: "sending"}
 		switch {
 		case e.resolved():
 			continue

@@ -9,6 +9,7 @@ import (
 	"strings"
 	"time"
 
+	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/schema/alert"
 )
 
@@ -112,7 +113,7 @@ func (t tracker) deliverable() map[string]Alert {
 type Status struct {
 	Alert
 	Firing     bool // otherwise pending
-	Deliveries []Delivery
+	Deliveries []*pb.AlertDelivery
 }
 
 // statuses returns the alerts, most severe first. Within a service, those with a shorter delay come first.

@@ -41,16 +41,19 @@ type Config struct {
 // Log is the audit log of a cluster. Any replica can read it. It is safe for concurrent use.
 type Log struct {
 	*Sealer
-	cfg    Config
 	bucket bucket.Bucket // not shared with the Sealer, which hung reads must not delay
 }
 
-// New returns a Log. The caller must give [Sealer.Task] to the elector.
+// New returns a Log. The caller must give its [Sealer] to the elector.
 func New(cfg Config) *Log {
 	cfg.Retention = cmp.Or(cfg.Retention, defaultRetention)
 	cfg.Logger = cmp.Or(cfg.Logger, slog.New(slog.DiscardHandler))
 	cfg.Recorder = cmp.Or(cfg.Recorder, audit.NewRecorder(cfg.Store, cfg.Logger))
-	return &Log{Sealer: newSealer(cfg), cfg: cfg, bucket: bucket.Bounded(cfg.Bucket)}
+	sealer := &Sealer{
+		cfg: cfg, bucket: bucket.Bounded(cfg.Bucket), requests: make(chan chan error),
+		backlog: &backlog{changed: make(chan struct{}, 1)},
+	}
+	return &Log{Sealer: sealer, bucket: bucket.Bounded(cfg.Bucket)}
 }
 
 // head is the stored end of the chain.

@@ -8,6 +8,7 @@ import (
 	"errors"
 	"fmt"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/oklog/ulid/v2"
@@ -42,22 +43,12 @@ type Sealer struct {
 	bucket   bucket.Bucket
 	backlog  *backlog
 	requests chan chan error
-	sealed   prometheus.Counter
+	sealed   atomic.Uint64 // segments written
 
 	mu      sync.Mutex
 	leading bool
 	since   time.Time // when the current attempts began; zero if there are none
 	lastErr error
-}
-
-func newSealer(cfg Config) *Sealer {
-	return &Sealer{
-		cfg: cfg, bucket: bucket.Bounded(cfg.Bucket), requests: make(chan chan error),
-		backlog: &backlog{changed: make(chan struct{}, 1)},
-		sealed: prometheus.NewCounter(prometheus.CounterOpts{
-			Name: "fairlead_audit_segments_total", Help: "Audit segments that this replica wrote to the bucket.",
-		}),
-	}
 }
 
 // Index implements [leader.Indexer].
@@ -116,12 +107,15 @@ func (s *Sealer) setStatus(leading bool, since time.Time, err error) {
 	s.leading, s.since, s.lastErr = leading, since, err
 }
 
+func (s *Sealer) status() (leading bool, since time.Time, _ error) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.leading, s.since, s.lastErr
+}
+
 // Flush seals one segment now, if this replica is the leader and sealing is not failing.
 func (s *Sealer) Flush(ctx context.Context) error {
-	s.mu.Lock()
-	leading, err := s.leading, s.lastErr
-	s.mu.Unlock()
-	if !leading || err != nil {
+	if leading, _, err := s.status(); !leading || err != nil {
 		return err
 	}
 	reply := make(chan error, 1)
@@ -224,7 +218,7 @@ func (s *Sealer) writeUnwritten(ctx context.Context, term *leader.Term) (head, e
 	if err := commitHead(ctx, term, h.version, head{Segment: h.Segment}, nil); err != nil {
 		return h, err
 	}
-	s.sealed.Inc()
+	s.sealed.Add(1)
 	return readHead(ctx, s.cfg.Store)
 }
 
@@ -245,10 +239,7 @@ func commitHead(ctx context.Context, term *leader.Term, version uint64, next hea
 
 // Alerts reports whether sealing is failing, and whether this replica has lost records.
 func (s *Sealer) Alerts() (out alert.List) {
-	s.mu.Lock()
-	since, err := s.since, s.lastErr
-	s.mu.Unlock()
-	if !since.IsZero() && time.Since(since) >= alertDelay {
+	if _, since, err := s.status(); !since.IsZero() && time.Since(since) >= alertDelay {
 		count, _ := s.backlog.size()
 		out.Add("AuditSealingFailed", "Audit records cannot be moved to the bucket, and {records} are waiting in the store: {error}. Operations are unaffected. Check the bucket.",
 			count, cmp.Or(err, errors.New("no response")))
@@ -260,27 +251,23 @@ func (s *Sealer) Alerts() (out alert.List) {
 	return out
 }
 
-// Collectors returns the audit log's metrics.
-func (s *Sealer) Collectors() []prometheus.Collector {
-	return []prometheus.Collector{
-		s.sealed,
-		telemetry.GaugeFunc(prometheus.GaugeOpts{
-			Name: "fairlead_audit_backlog_records", Help: "Audit records in the store that wait to be sealed. Zero on a standby.",
-		}, func() float64 { count, _ := s.backlog.size(); return float64(count) }),
-		telemetry.GaugeFunc(prometheus.GaugeOpts{
-			Name: "fairlead_audit_sealing_stalled_seconds", Help: "How long the leader has been trying to write an audit segment.",
-		}, func() float64 {
-			s.mu.Lock()
-			defer s.mu.Unlock()
-			if s.since.IsZero() {
-				return 0
-			}
-			return time.Since(s.since).Seconds()
-		}),
-		telemetry.CounterFunc(prometheus.CounterOpts{
-			Name: "fairlead_audit_dropped_records_total", Help: "Audit records that were lost because the store failed for too long.",
-		}, func() float64 { return float64(s.cfg.Recorder.Dropped()) }),
+// Collector returns the audit log's metrics.
+func (s *Sealer) Collector() prometheus.Collector {
+	c := &telemetry.Collector{Prefix: "fairlead_audit_"}
+	segments := c.Desc("segments_total", "Audit segments that this replica wrote to the bucket.")
+	waiting := c.Desc("backlog_records", "Audit records in the store that wait to be sealed. Zero on a standby.")
+	stalled := c.Desc("sealing_stalled_seconds", "How long the leader has been trying to write an audit segment.")
+	dropped := c.Desc("dropped_records_total", "Audit records that were lost because the store failed for too long.")
+	c.Scrape = func(out telemetry.Samples) {
+		count, _ := s.backlog.size()
+		_, since, _ := s.status()
+		now := time.Now()
+		out.Counter(segments, s.sealed.Load())
+		out.Gauge(waiting, float64(count))
+		out.Gauge(stalled, now.Sub(cmp.Or(since, now)).Seconds())
+		out.Counter(dropped, uint64(s.cfg.Recorder.Dropped()))
 	}
+	return c
 }
 
 // backlog is an index of the names of unsealed records.

@@ -132,9 +132,7 @@ func (k *Keyring) register(ctx context.Context, version uint64) (record, error) 
 	if err != nil {
 		return record{}, err
 	}
-	var tx records.Tx
-	records.Put(&tx, recordKind, recordName, version, record{ID: id})
-	return record{ID: id}, tx.Commit(audit.Detach(ctx), k.Store)
+	return record{ID: id}, records.Save(audit.Detach(ctx), k.Store, recordKind, recordName, version, record{ID: id})
 }
 
 // cipherFor returns the key file's cipher if the key has the given ID.

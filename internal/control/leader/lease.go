@@ -14,6 +14,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/base/kind"
 	"github.com/fairlead-platform/fairlead/internal/base/retry"
 	"github.com/fairlead-platform/fairlead/internal/store"
+	"github.com/fairlead-platform/fairlead/internal/store/records"
 )
 
 // Kind holds the epoch, and the heartbeat that renews its lease.
@@ -157,12 +158,9 @@ func (t *Term) keepAlive(ctx context.Context) {
 // writeHeartbeat renews the leader lease, or gives it up if release is set. It does not retry.
 func (t *Term) writeHeartbeat(ctx context.Context, release bool) error {
 	fence := t.epochCheck()
-	body, err := json.Marshal(heartbeatRecord{Nonce: t.Epoch().Nonce, At: time.Now(), Released: release})
-	if err != nil {
-		return err
-	}
-	writes := []store.Write{{Key: heartbeatKey, Unconditional: true, Body: body}}
-	_, err = t.cfg.Store.Apply(ctx, store.Transaction{ID: newID(), Checks: []store.Check{fence}, Writes: writes, Essential: true})
+	beat := heartbeatRecord{Nonce: t.Epoch().Nonce, At: time.Now(), Released: release}
+	writes := []store.Write{records.Replacement(kind.InCluster[heartbeatRecord](), heartbeatKey.Name, beat)}
+	_, err := t.cfg.Store.Apply(ctx, store.Transaction{ID: newID(), Checks: []store.Check{fence}, Writes: writes, Essential: true})
 	if conflict := store.AsConflict(err); conflict != nil {
 		return cmp.Or(t.resolveEpochConflict(conflict), err)
 	}

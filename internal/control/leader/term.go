@@ -11,6 +11,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/base/retry"
 	"github.com/fairlead-platform/fairlead/internal/control/table"
 	"github.com/fairlead-platform/fairlead/internal/store"
+	"github.com/fairlead-platform/fairlead/internal/store/records"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -165,12 +166,9 @@ func (t *Term) writeEpoch(ctx context.Context, epochFloor uint64, checks ...stor
 	next.Number = max(epochFloor, t.epoch.Number) + 1
 	t.nonces[next.Nonce] = true
 	t.mu.Unlock()
-	body, err := json.Marshal(next)
-	if err != nil {
-		return err
-	}
-	writes := []store.Write{{Key: epochKey, Expect: version, Body: body}}
-	sequence, err := t.applyWithRetry(ctx, store.Transaction{Checks: checks, Writes: writes, Essential: true})
+	tx := records.Tx{Transaction: store.Transaction{Checks: checks, Essential: true}}
+	records.Put(&tx, Kind, epochKey.Name, version, next)
+	sequence, err := t.applyWithRetry(ctx, tx.Transaction)
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if err == nil && sequence > t.epochVersion {

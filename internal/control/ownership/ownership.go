@@ -56,9 +56,7 @@ func Owner(ctx context.Context, st store.Store, service string) (string, error) 
 
 // Release returns an unconditional store write that frees a service name for reuse. Commit it
 // together with a version-checked deletion of the service's last record.
-func Release(service string) store.Write {
-	return store.Write{Key: ownerKey(service), Unconditional: true, Delete: true}
-}
+func Release(service string) store.Write { return records.Removal(Kind, service) }
 
 // DeleteExport returns an unconditional store write that ends a service's export, if it has one. Commit
 // it together with the deletion of the service.
@@ -82,5 +80,3 @@ func RegisteredSettingsKey(service string) store.Key {
 func DescribeSource(source string) string {
 	return cmp.Or(map[string]string{Host: "deployed", Lease: "registered", Orchestrator: "discovered"}[source], source)
 }
-
-func ownerKey(service string) store.Key { return store.Key{Kind: Kind.Name, Name: service} }

@@ -82,7 +82,7 @@ func (t *Tracker) Commit(ctx context.Context, writes []store.Write) error {
 		// Check again, because the version may be that of a concurrent Create. A later Create
 		// rewrites the record, so either it or this release conflicts.
 		if stored == owner && t.unclaimEmptiedServices(writes)[owner] {
-			all = append(all, store.Write{Key: ownerKey(owner.Service), Expect: version, Delete: true})
+			all = append(all, store.Write{Key: records.Key(Kind, owner.Service), Expect: version, Delete: true})
 		}
 	}
 	if err := t.commit(ctx, all); isOwnershipConflict(err) {

@@ -2,7 +2,6 @@ package ownership
 
 import (
 	"context"
-	"encoding/json"
 	"errors"
 	"time"
 
@@ -29,17 +28,15 @@ type UID struct {
 // any. Commit them after its last assignment has been removed, and no later than the release of its name.
 func RetireUID(ctx context.Context, st store.Store, name string, now time.Time) ([]store.Write, error) {
 	uid, version, found, err := records.Get(ctx, st, KindUID, name)
-	key := store.Key{Kind: KindUID.Name, Name: name}
 	if errors.Is(err, errcode.NeedsOperator) { // a corrupt record must not prevent the deletion
-		return []store.Write{{Key: key, Unconditional: true, Delete: true}}, nil
+		return []store.Write{records.Removal(KindUID, name)}, nil
 	}
 	if err != nil || !found {
 		return nil, err
 	}
 	uid.DeletedAt = now
-	body, err := json.Marshal(uid)
 	return []store.Write{
-		{Key: key, Expect: version, Delete: true},
-		{Key: store.Key{Kind: KindDeletedUID.Name, Name: name + "." + uid.Value}, Unconditional: true, Body: body},
-	}, err
+		{Key: records.Key(KindUID, name), Expect: version, Delete: true},
+		records.Replacement(KindDeletedUID, name+"."+uid.Value, uid),
+	}, nil
 }
