@@ -74,11 +74,6 @@ type Manager struct {
 	Log            *slog.Logger
 
 	renewalAlerts atomic.Pointer[alert.List]
-	// distributing is the latest version that Run has seen in that phase, and when it first did.
-	distributing struct {
-		version uint64
-		seenAt  time.Time
-	}
 }
 
 // Sync adopts the stored state if it is newer than this replica's.
@@ -116,7 +111,7 @@ func (m *Manager) adopt(roots *identity.Roots) error {
 // Discard deletes the stored state, so that this replica's CA directory replaces it.
 func (m *Manager) Discard(ctx context.Context) error {
 	var tx records.Tx
-	tx.Add(store.Write{Key: store.Key{Kind: kindRoots.Name, Name: nameRoots}, Unconditional: true, Delete: true})
+	tx.Add(records.Removal(kindRoots, nameRoots))
 	return tx.Commit(ctx, m.Store)
 }
 
@@ -220,6 +215,9 @@ type poller struct {
 	reported  replicaRecord // the latest report
 	readable  uint64        // store version of the record that was last decrypted
 	checkedAt time.Time     // when renewals were last checked
+
+	distributing uint64    // the latest version that was seen in that phase
+	seenAt       time.Time // when it was first seen
 }
 
 func (p *poller) poll(ctx context.Context) error {
@@ -264,15 +262,15 @@ func (p *poller) needsRepair(rec rootsRecord, version uint64, local *identity.Ro
 }
 
 // activateIfReady makes the new root the signer once it is distributed.
-func (m *Manager) activateIfReady(ctx context.Context, roots *identity.Roots) error {
-	if m.distributing.version != roots.Version {
-		m.distributing.version, m.distributing.seenAt = roots.Version, time.Now()
+func (p *poller) activateIfReady(ctx context.Context, roots *identity.Roots) error {
+	if p.distributing != roots.Version {
+		p.distributing, p.seenAt = roots.Version, time.Now()
 	}
-	elapsed := max(time.Since(roots.Since), time.Since(m.distributing.seenAt)) // the clock may have been ahead
+	elapsed := max(time.Since(roots.Since), time.Since(p.seenAt)) // the clock may have been ahead
 	if elapsed < minDistribution {
 		return nil
 	}
-	dependents, err := m.dependents(ctx, roots)
+	dependents, err := p.dependents(ctx, roots)
 	if err != nil {
 		return err
 	}
@@ -282,7 +280,7 @@ func (m *Manager) activateIfReady(ctx context.Context, roots *identity.Roots) er
 			return nil
 		}
 	}
-	return ignoreConflict(m.step(ctx, func(current *identity.Roots) error {
+	return ignoreConflict(p.step(ctx, func(current *identity.Roots) error {
 		if current.Version != roots.Version {
 			return errcode.Conflict
 		}

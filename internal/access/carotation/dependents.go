@@ -2,7 +2,6 @@ package carotation
 
 import (
 	"context"
-	"encoding/json"
 	"fmt"
 	"reflect"
 	"slices"
@@ -160,9 +159,8 @@ func (p *poller) report(ctx context.Context, cause error) error {
 		return nil
 	}
 	rec.At = time.Now()
-	body, _ := json.Marshal(rec) // cannot fail
 	tx := records.Tx{Transaction: store.Transaction{Essential: true}}
-	tx.Add(store.Write{Key: store.Key{Kind: kindReplica.Name, Name: p.Replica}, Unconditional: true, Body: body})
+	records.Overwrite(&tx, kindReplica, p.Replica, rec)
 	if err := tx.Commit(ctx, p.Store); err != nil {
 		return err
 	}
@@ -195,8 +193,7 @@ func (m *Manager) deleteStaleReplicas(ctx context.Context) error {
 	}
 	var tx records.Tx
 	for _, d := range docs {
-		var r replicaRecord
-		if json.Unmarshal(d.Body, &r) != nil || time.Since(r.At).Abs() > replicaTimeout {
+		if r, err := kindReplica.Decode(d.Body); err != nil || time.Since(r.At).Abs() > replicaTimeout {
 			tx.DeleteDocument(d)
 		}
 	}

@@ -13,12 +13,16 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/base/kind"
 	"github.com/fairlead-platform/fairlead/internal/base/retry"
 	"github.com/fairlead-platform/fairlead/internal/store"
+	"github.com/fairlead-platform/fairlead/internal/store/records"
 )
 
 // This file ensures that control-plane replicas that share a store use the same certificate
 // authority. Otherwise each would reject the certificates that the others issue.
 
-var recordKey = store.Key{Kind: kind.Cluster, Name: "ca"}
+var (
+	kindCA    = kind.InCluster[caRecord]()
+	recordKey = records.Key(kindCA, "ca")
+)
 
 // caRecord identifies the CA that all replicas sharing a store must use, and when it was chosen.
 type caRecord struct {
@@ -69,21 +73,17 @@ func (r caRecord) caMismatchError(problem string) error {
 
 // recordCAFingerprint saves which CA all replicas must use. It fails if another replica has saved a
 // different CA since the caller read the record at expectedVersion.
-func recordCAFingerprint(ctx context.Context, s store.Store, fingerprint string, expectedVersion uint64) error {
-	body, err := json.Marshal(caRecord{Fingerprint: fingerprint, Since: time.Now()})
-	if err != nil {
-		return err
-	}
-	apply := store.Transaction{ID: rand.Text(), Writes: []store.Write{{Key: recordKey, Expect: expectedVersion, Body: body}}}
+func recordCAFingerprint(ctx context.Context, s store.Store, fingerprint string, expectedVersion uint64) (err error) {
+	tx := records.Tx{Transaction: store.Transaction{ID: rand.Text()}}
+	records.Put(&tx, kindCA, recordKey.Name, expectedVersion, caRecord{Fingerprint: fingerprint, Since: time.Now()})
 	for {
-		_, err = s.Apply(ctx, apply)
+		_, err = s.Apply(ctx, tx.Transaction)
 		if !errors.Is(err, store.ErrUnknown) || errors.Is(err, store.ErrGone) || !retry.Sleep(ctx, 100*time.Millisecond) {
 			break
 		}
 	}
 	if conflict := store.AsConflict(err); conflict != nil {
-		var other caRecord
-		if json.Unmarshal(conflict.Current.Body, &other) == nil && other.Fingerprint == fingerprint {
+		if other, _ := kindCA.Decode(conflict.Current.Body); other.Fingerprint == fingerprint {
 			return nil
 		}
 		return errcode.New(errcode.Conflict, copyCAHint, "another replica recorded a different CA first")
@@ -96,21 +96,15 @@ func recordCAFingerprint(ctx context.Context, s store.Store, fingerprint string,
 
 // RecordedCA returns the fingerprint of the CA that a store records, or "" if it records none.
 func RecordedCA(ctx context.Context, s store.Getter) (string, error) {
-	var recorded caRecord
-	doc, err := s.Get(ctx, recordKey)
-	if err == nil {
-		err = json.Unmarshal(doc.Body, &recorded)
-	} else if errors.Is(err, store.ErrNotFound) {
-		err = nil
-	}
+	recorded, _, _, err := records.Get(ctx, s, kindCA, recordKey.Name)
 	return recorded.Fingerprint, err
 }
 
 // RecordCA makes the CA with this fingerprint the one that all replicas must use.
 func RecordCA(ctx context.Context, s store.Store, fingerprint string) error {
-	doc, err := s.Get(ctx, recordKey)
-	if err != nil && !errors.Is(err, store.ErrNotFound) {
+	_, version, _, err := records.Get(ctx, s, kindCA, recordKey.Name)
+	if records.IgnoreCorrupt(err) != nil {
 		return err
 	}
-	return recordCAFingerprint(ctx, s, fingerprint, doc.Version)
+	return recordCAFingerprint(ctx, s, fingerprint, version)
 }

@@ -58,47 +58,29 @@ type Manager struct {
 
 // Status is the mode and, unless it is Allow, the callers that Deny rejects or would reject.
 type Status struct {
-	Mode          authz.Mode
-	Services      []AffectedService // sorted by name
-	ObservedSince time.Time
-	Truncated     bool // some callers were not recorded
-}
-
-// AffectedService is a service with unlisted callers, and the changes that would allow them.
-type AffectedService struct {
-	Service string
-	Callers []Caller // sorted
-	// Allow holds the entries to add to the policy. They must be added together, because a list is
-	// enforced in every mode as soon as it has one entry. They do not cover anonymous DNS and xDS
-	// clients, because anyone can cause such a use.
-	Allow []string
-	// Expose, if set, is the visibility with which to expose the service first.
-	Expose string
-}
-
-// Caller is an unlisted caller of a service. LastSeen is zero for a sink.
-type Caller struct {
-	authz.Use
-	LastSeen time.Time
+	Mode                    authz.Mode
+	*pb.DefaultAccessStatus // its services and their callers are sorted
 }
 
 // Status returns the mode and the affected callers. If service is set, it omits all other services.
 func (m *Manager) Status(ctx context.Context, service string) (s Status, err error) {
+	s.DefaultAccessStatus = &pb.DefaultAccessStatus{}
 	if s.Mode, _, err = engine.LoadDefaultAccess(ctx, m.Store); err != nil || s.Mode == authz.Allow {
 		return s, err
 	}
 	seen, truncated := m.Observer.uses.Snapshot()
 	if s.Truncated = truncated; m.Observer.since.Load() != nil {
-		s.ObservedSince = *m.Observer.since.Load()
+		s.ObservedSince = wire.TimestampProto(*m.Observer.since.Load())
 	}
 	sinks, err := m.Sinks()
 	if err != nil {
 		return s, err
 	}
-	byService := map[string][]Caller{}
+	byService := map[string][]*pb.UnlistedCaller{}
 	for _, u := range slices.AppendSeq(sinks, maps.Keys(seen)) {
 		if service == "" || u.Service == service {
-			byService[u.Service] = append(byService[u.Service], Caller{u, seen[u]})
+			c := &pb.UnlistedCaller{Caller: u.Caller, Anonymous: u.Anonymous, LastSeen: wire.TimestampProto(seen[u])}
+			byService[u.Service] = append(byService[u.Service], c)
 		}
 	}
 	for _, name := range slices.Sorted(maps.Keys(byService)) {
@@ -117,14 +99,16 @@ func (m *Manager) Status(ctx context.Context, service string) (s Status, err err
 	return s, nil
 }
 
-// affected selects the callers that Deny rejects under the service's current policy.
-func affected(mode authz.Mode, access exposure.Access, callers []Caller) AffectedService {
-	a := AffectedService{Service: access.Service}
+// affected selects the callers that Deny rejects under the service's current policy, and the changes that
+// would allow them. The entries of Allow must be added together, because a list is enforced in every mode as
+// soon as it has one entry. They do not cover anonymous DNS and xDS clients, because anyone can cause such a use.
+func affected(mode authz.Mode, access exposure.Access, callers []*pb.UnlistedCaller) *pb.AffectedService {
+	a := &pb.AffectedService{Service: access.Service}
 	list := authz.Deny.Publish(access.Callers)
 	if authz.IsOpen(list) || mode == authz.Report && access.Restricted {
 		return a // the mode makes no difference
 	}
-	slices.SortFunc(callers, func(x, y Caller) int { return cmp.Compare(x.Caller, y.Caller) })
+	slices.SortFunc(callers, func(x, y *pb.UnlistedCaller) int { return cmp.Compare(x.Caller, y.Caller) })
 	for _, c := range callers {
 		switch caller := authz.ParseCaller(c.Caller); {
 		case caller.Role == "gateway":
@@ -165,15 +149,7 @@ func (m *Manager) Load(ctx context.Context, _ string) (*pb.DefaultAccessSpec, er
 // ReportStatus implements [resource.Reporter].
 func (m *Manager) ReportStatus(ctx context.Context, _ *pb.DefaultAccessSpec, r *pb.Resource) error {
 	s, err := m.Status(ctx, "")
-	status := &pb.DefaultAccessStatus{ObservedSince: wire.TimestampProto(s.ObservedSince), Truncated: s.Truncated}
-	for _, x := range s.Services {
-		affected := &pb.AffectedService{Service: x.Service, Allow: x.Allow, Expose: x.Expose}
-		for _, c := range x.Callers {
-			affected.Callers = append(affected.Callers, &pb.UnlistedCaller{Caller: c.Caller, Anonymous: c.Anonymous, LastSeen: wire.TimestampProto(c.LastSeen)})
-		}
-		status.Services = append(status.Services, affected)
-	}
-	apikind.SetStatus(r, status)
+	apikind.SetStatus(r, s.DefaultAccessStatus)
 	return err
 }
 

@@ -3,11 +3,8 @@ package enrollment
 import (
 	"cmp"
 	"context"
-	"errors"
 	"log/slog"
 	"net/netip"
-	"slices"
-	"strings"
 	"sync"
 	"time"
 
@@ -18,7 +15,6 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 	"github.com/fairlead-platform/fairlead/internal/base/identity"
 	"github.com/fairlead-platform/fairlead/internal/base/remote"
-	"github.com/fairlead-platform/fairlead/internal/control/audit"
 )
 
 // This file stores bindings, and issues certificates to the Kubernetes service accounts and
@@ -72,9 +68,11 @@ type workload struct {
 
 // Attest verifies the proof that a client sent, and returns a certificate.
 func (s *Attestor) Attest(ctx context.Context, req *pb.AttestRequest) (_ *pb.AttestResponse, err error) {
-	defer func() { s.results.WithLabelValues(resultOf(err)).Inc() }()
+	defer func() {
+		s.results.WithLabelValues(cmp.Or(errcode.ReasonOf(err), string(errcode.CodeOf(err)), "ok")).Inc()
+	}()
 	from := clientAddress(ctx)
-	if !s.limiter.allowClient(from) {
+	if !s.limiter.clients.Allow(from) {
 		return nil, errRateLimited()
 	}
 	if _, err := credential.ParseCSR(req.GetCsrPem()); err != nil {
@@ -90,14 +88,14 @@ func (s *Attestor) Attest(ctx context.Context, req *pb.AttestRequest) (_ *pb.Att
 		err = errcode.New(errcode.Invalid, "set kubernetes or aws", "the request has no proof")
 	}
 	if errcode.HasReason(err, ReasonProofRejected) {
-		s.limiter.penalize(from)
+		s.limiter.clients.Penalize(from)
 	}
 	if err != nil {
 		return nil, err
 	}
 	b, err := s.bindingFor(ctx, w.account)
 	if errcode.HasReason(err, ReasonNotBound) {
-		s.limiter.penalize(from) // anyone can sign a request with an AWS account of their own
+		s.limiter.clients.Penalize(from) // anyone can sign a request with an AWS account of their own
 	}
 	if err != nil {
 		return nil, err
@@ -109,40 +107,6 @@ func (s *Attestor) Attest(ctx context.Context, req *pb.AttestRequest) (_ *pb.Att
 func clientAddress(ctx context.Context) netip.Addr {
 	address, _ := netip.ParseAddrPort(identity.PeerFromContext(ctx).Address) // anonymous clients always use TCP
 	return address.Addr()
-}
-
-func (s *Attestor) issue(ctx context.Context, b binding, w workload, req *pb.AttestRequest) ([]byte, error) {
-	grant := Grant{
-		Role: b.Role, Names: []string{b.Identity}, Name: b.Identity, CSR: req.GetCsrPem(), HostName: req.GetHostName(),
-		Attestation: identity.Attestation{Binding: b.ID, Source: w.source, Workload: w.id},
-	}
-	wantRole := ""
-	if b.Identity == "" { // each member of the cluster has its own name
-		wantRole = string(b.Role)
-		grant.Name, grant.Names, grant.Owner = req.GetName(), []string{w.name}, w.account.key()+"/"+w.name
-		if w.source != "" {
-			grant.Names = append(grant.Names, w.name+"."+w.source)
-		}
-	}
-	if req.GetRole() != wantRole {
-		return nil, refuse(errcode.Forbidden, ReasonWrongIdentity, "use another account, or check `fairlead get bindings`",
-			"%s is bound to the role %s, not to %s", w.account, b.Role, cmp.Or(req.GetRole(), "a service or caller"))
-	}
-	if !slices.Contains(grant.Names, grant.Name) {
-		return nil, refuse(errcode.Forbidden, ReasonWrongIdentity, "omit --name, or set it to "+strings.Join(grant.Names, " or "),
-			"workload %s cannot join as %q", w.name, grant.Name)
-	}
-	audit.Annotate(ctx, func(r *audit.Record) {
-		r.Actor, r.Credential, r.Object = audit.Actor(grant.Role, grant.Name), "binding/"+b.Name, w.name
-		if grant.Role == identity.Service {
-			r.Service = grant.Name
-		}
-	})
-	cert, err := s.enrollment.IssueAttested(ctx, grant)
-	if err == nil {
-		s.log.Info("certificate issued by attestation", "role", grant.Role, "name", grant.Name, "binding", b.Name, "workload", w.name)
-	}
-	return cert, err
 }
 
 // callVerifier runs call, a request to a Kubernetes API server or to STS. Failures of that API are
@@ -174,11 +138,4 @@ func refuse(code errcode.Code, reason, hint, format string, args ...any) error {
 
 func errRateLimited() error {
 	return refuse(errcode.Exhausted, ReasonRateLimited, "retry in a few seconds", "too many attestation requests")
-}
-
-func resultOf(err error) string {
-	if e, ok := errors.AsType[*errcode.Error](err); ok && e.Reason != "" {
-		return e.Reason
-	}
-	return cmp.Or(string(errcode.CodeOf(err)), "ok")
 }

@@ -57,7 +57,7 @@ func loadSTSEndpoint() (stsEndpoint, error) {
 
 // GetSTSParameters returns what a client needs to sign its proof.
 func (s *Attestor) GetSTSParameters(ctx context.Context, _ *pb.GetSTSParametersRequest) (*pb.GetSTSParametersResponse, error) {
-	if !s.limiter.allowClient(clientAddress(ctx)) {
+	if !s.limiter.clients.Allow(clientAddress(ctx)) {
 		return nil, errRateLimited()
 	}
 	params, _, err := s.stsParameters(ctx)

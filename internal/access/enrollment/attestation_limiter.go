@@ -1,7 +1,6 @@
 package enrollment
 
 import (
-	"net/netip"
 	"sync"
 
 	"golang.org/x/time/rate"
@@ -24,19 +23,12 @@ type limiter struct {
 }
 
 func newLimiter() *limiter {
-	return &limiter{clients: rpcauth.AddressLimiter{Rate: clientRate, Burst: clientBurst}}
+	return &limiter{clients: rpcauth.AddressLimiter{Rate: clientRate, Burst: clientBurst}, verifiers: map[string]*rate.Limiter{}}
 }
-
-func (l *limiter) allowClient(addr netip.Addr) bool { return l.clients.Allow(addr) }
-
-func (l *limiter) penalize(addr netip.Addr) { l.clients.Penalize(addr) }
 
 func (l *limiter) allowVerifier(name string) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if l.verifiers == nil {
-		l.verifiers = map[string]*rate.Limiter{}
-	}
 	if l.verifiers[name] == nil {
 		l.verifiers[name] = rate.NewLimiter(verifierRate, verifierBurst)
 	}

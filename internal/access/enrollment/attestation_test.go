@@ -1,6 +1,7 @@
 package enrollment
 
 import (
+	"cmp"
 	"context"
 	"crypto/sha256"
 	"crypto/tls"
@@ -341,17 +342,17 @@ func TestLimiter_OneClientCannotExhaustAVerifier(t *testing.T) {
 		reviews := 0
 		for range 60_000 {
 			time.Sleep(time.Millisecond)
-			if flooder := netip.MustParseAddr("2001:db8::1"); l.allowClient(flooder) && l.allowVerifier("prod") {
+			if flooder := netip.MustParseAddr("2001:db8::1"); l.clients.Allow(flooder) && l.allowVerifier("prod") {
 				reviews++
-				l.penalize(flooder)
+				l.clients.Penalize(flooder)
 			}
 		}
-		if reviews > 70 || l.allowClient(netip.MustParseAddr("2001:db8::2")) {
+		if reviews > 70 || l.clients.Allow(netip.MustParseAddr("2001:db8::2")) {
 			t.Errorf("one subnet caused %d reviews in a minute, or is not limited", reviews)
 		}
 		allowed := 0
 		for i := range 1000 {
-			if l.allowClient(netip.AddrFrom4([4]byte{10, 0, byte(i >> 8), byte(i)})) && l.allowVerifier("prod") {
+			if l.clients.Allow(netip.AddrFrom4([4]byte{10, 0, byte(i >> 8), byte(i)})) && l.allowVerifier("prod") {
 				allowed++
 			}
 		}
@@ -364,4 +365,8 @@ func TestLimiter_OneClientCannotExhaustAVerifier(t *testing.T) {
 // from returns the context of an anonymous call from an address.
 func (f *fixture) from(address netip.Addr) context.Context {
 	return identity.ContextWithPeer(f.t.Context(), identity.Peer{Address: netip.AddrPortFrom(address, 1).String()})
+}
+
+func resultOf(err error) string {
+	return cmp.Or(errcode.ReasonOf(err), string(errcode.CodeOf(err)), "ok")
 }

@@ -1,73 +1,82 @@
 package enrollment
 
 import (
+	"cmp"
 	"context"
-	"encoding/json"
 	"errors"
+	"slices"
+	"strings"
 	"time"
 
+	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/base/credential"
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 	"github.com/fairlead-platform/fairlead/internal/base/identity"
+	"github.com/fairlead-platform/fairlead/internal/control/audit"
 	"github.com/fairlead-platform/fairlead/internal/store"
 	"github.com/fairlead-platform/fairlead/internal/store/records"
 )
 
-// Grant describes the certificate that a binding gives to a verified workload.
-type Grant struct {
-	Role identity.Role
-	Name string
-	// Names lists every name that the workload may use. Revoking any of them locks it out.
-	Names []string
-	// Owner identifies the workload, if it must be the only one with this name.
-	Owner       string
-	Attestation identity.Attestation
-	CSR         []byte
-	HostName    string // optional, as in Renew
-}
+// issue signs the short-lived certificate that b gives to a verified workload. [Service.Renew] does not renew it.
+func (s *Attestor) issue(ctx context.Context, b binding, w workload, req *pb.AttestRequest) ([]byte, error) {
+	id := identity.ID{TrustDomain: s.enrollment.CA.TrustDomain(), Role: b.Role, Name: b.Identity}
+	names := []string{b.Identity} // that the workload may use
+	var wantRole, owner string
+	if b.Identity == "" { // each member of the cluster has its own name
+		id.Name, names = req.GetName(), []string{w.name}
+		wantRole, owner = string(b.Role), w.account.key()+"/"+w.name
+		if w.source != "" {
+			names = append(names, w.name+"."+w.source)
+		}
+	}
+	if req.GetRole() != wantRole {
+		return nil, refuse(errcode.Forbidden, ReasonWrongIdentity, "use another account, or check `fairlead get bindings`",
+			"%s is bound to the role %s, not to %s", w.account, b.Role, cmp.Or(req.GetRole(), "a service or caller"))
+	}
+	if !slices.Contains(names, id.Name) {
+		return nil, refuse(errcode.Forbidden, ReasonWrongIdentity, "omit --name, or set it to "+strings.Join(names, " or "),
+			"workload %s cannot join as %q", w.name, id.Name)
+	}
+	audit.Annotate(ctx, func(r *audit.Record) {
+		r.Actor, r.Credential, r.Object = audit.Actor(id.Role, id.Name), "binding/"+b.Name, w.name
+		if id.Role == identity.Service {
+			r.Service = id.Name
+		}
+	})
+	for _, name := range names { // revoking any of them locks the workload out
+		if err := s.enrollment.checkNotRevoked(ctx, id.Role, name); err != nil {
+			return nil, err
+		}
+	}
 
-// IssueAttested issues a short-lived certificate, which [Service.Renew] does not renew.
-func (s *Service) IssueAttested(ctx context.Context, g Grant) ([]byte, error) {
-	for _, name := range g.Names {
-		if err := s.checkNotRevoked(ctx, g.Role, name); err != nil {
-			return nil, err
-		}
-	}
-	opts := []identity.SignOption{identity.Attested(g.Attestation)}
-	if g.HostName != "" {
-		if err := s.checkHostName(g.Role, g.HostName); err != nil {
-			return nil, err
-		}
-		opts = append(opts, identity.WithAltNames(g.HostName))
-	}
-	cert, leaf, err := s.sign(ctx, g.CSR, identity.ID{TrustDomain: s.CA.TrustDomain(), Role: g.Role, Name: g.Name}, opts...)
+	attested := identity.Attested(identity.Attestation{Binding: b.ID, Source: w.source, Workload: w.id})
+	cert, leaf, err := s.enrollment.signForHost(ctx, req.GetCsrPem(), id, req.GetHostName(), attested)
 	if err != nil {
 		return nil, err
 	}
-	if g.Owner != "" {
-		if err := s.claimForOwner(ctx, g, credential.CAVersion(leaf)); err != nil {
+	if owner != "" {
+		if err := s.enrollment.claimForOwner(ctx, id, owner, credential.CAVersion(leaf)); err != nil {
 			return nil, err
 		}
 	}
+	s.log.Info("certificate issued by attestation", "role", id.Role, "name", id.Name, "binding", b.Name, "workload", w.name)
 	return cert, nil
 }
 
 // claimForOwner reserves a name for a workload, unless a join token or another workload has used it.
-func (s *Service) claimForOwner(ctx context.Context, g Grant, caVersion uint64) error {
-	key := issuedRecordKey(g.Role, g.Name)
-	rec, version, found, err := records.Get(ctx, s.Store, KindIdentity, key.Name)
+func (s *Service) claimForOwner(ctx context.Context, id identity.ID, owner string, caVersion uint64) error {
+	key := recordName(id.Role, id.Name)
+	rec, version, found, err := records.Get(ctx, s.Store, KindIdentity, key)
 	if err == nil && !found {
-		err = s.checkNameUnused(ctx, g.Role, g.Name)
+		err = s.checkNameUnused(ctx, id.Role, id.Name)
 	}
-	if errors.Is(err, errcode.Exists) || err == nil && found && rec.Owner != g.Owner {
-		return errcode.New(errcode.Exists, "rename the pod, or set --name to POD.SOURCE", "%s %q already exists, and belongs to another workload", g.Role, g.Name)
+	if errors.Is(err, errcode.Exists) || err == nil && found && rec.Owner != owner {
+		return errcode.New(errcode.Exists, "rename the pod, or set --name to POD.SOURCE", "%s %q already exists, and belongs to another workload", id.Role, id.Name)
 	}
 	if err != nil {
 		return err
 	}
-	var tx records.Tx
-	records.Put(&tx, KindIdentity, key.Name, version, IssuedIdentity{Role: g.Role, Name: g.Name, At: s.Now(), By: "attestation", Owner: g.Owner, Count: 1, CAVersion: caVersion})
-	return tx.Commit(ctx, s.Store)
+	return records.Save(ctx, s.Store, KindIdentity, key, version, IssuedIdentity{Role: id.Role, Name: id.Name, At: s.Now(), By: "attestation", Owner: owner, Count: 1, CAVersion: caVersion})
 }
 
 // Reserve prepares to bind the name of a service or caller. It adds a write to tx if one is needed to
@@ -76,10 +85,10 @@ func (s *Service) Reserve(ctx context.Context, tx *records.Tx, role identity.Rol
 	if err := s.checkNotRevoked(ctx, role, name); err != nil || role != identity.Caller {
 		return err
 	}
-	key := issuedRecordKey(role, name)
-	_, err := s.Store.Get(ctx, key)
+	key := recordName(role, name)
+	_, err := s.Store.Get(ctx, records.Key(KindIdentity, key))
 	if errors.Is(err, store.ErrNotFound) {
-		records.Put(tx, KindIdentity, key.Name, 0, IssuedIdentity{Role: role, Name: name, At: s.Now(), By: peerName(ctx), Count: 1})
+		records.Put(tx, KindIdentity, key, 0, IssuedIdentity{Role: role, Name: name, At: s.Now(), By: peerName(ctx), Count: 1})
 		return nil
 	}
 	return err
@@ -88,22 +97,12 @@ func (s *Service) Reserve(ctx context.Context, tx *records.Tx, role identity.Rol
 // ReleaseExpiredNames frees up to 100 names whose workloads have not attested for a day, so that
 // replaced pods do not accumulate. A gateway or prober keeps its name while it is a member.
 func (s *Service) ReleaseExpiredNames(ctx context.Context) error {
-	docs, _, err := s.Store.List(ctx, store.Query{Kind: KindIdentity.Name})
-	if err != nil {
-		return err
-	}
-	var tx records.Tx
-	for _, d := range docs {
-		var rec IssuedIdentity
-		if json.Unmarshal(d.Body, &rec) != nil || rec.Owner == "" || s.Now().Sub(rec.At) < 24*time.Hour || len(tx.Writes) == 100 {
-			continue
+	return prune(ctx, s.Store, KindIdentity, func(rec IssuedIdentity) bool {
+		expired := rec.Owner != "" && s.Now().Sub(rec.At) >= 24*time.Hour
+		if kind := recordKindByRole[rec.Role]; expired && kind != "" {
+			_, err := s.Store.Get(ctx, store.Key{Kind: kind, Name: rec.Name})
+			return errors.Is(err, store.ErrNotFound)
 		}
-		if kind := recordKindByRole[rec.Role]; kind != "" {
-			if _, err := s.Store.Get(ctx, store.Key{Kind: kind, Name: rec.Name}); !errors.Is(err, store.ErrNotFound) {
-				continue
-			}
-		}
-		tx.DeleteDocument(d)
-	}
-	return tx.Commit(ctx, s.Store)
+		return expired
+	})
 }

@@ -82,14 +82,7 @@ func (s *Service) Renew(ctx context.Context, csr []byte, hostName string) ([]byt
 	if p.ID.Role == identity.Service {
 		return nil, errcode.New(errcode.Forbidden, "read the renewed files in $FAIRLEAD_IDENTITY", "the certificate of %s is renewed only by its host", p.ID)
 	}
-	var opts []identity.SignOption
-	if hostName != "" {
-		if err := s.checkHostName(p.ID.Role, hostName); err != nil {
-			return nil, err
-		}
-		opts = append(opts, identity.WithAltNames(hostName))
-	}
-	cert, leaf, err := s.sign(ctx, csr, p.ID, opts...)
+	cert, leaf, err := s.signForHost(ctx, csr, p.ID, hostName)
 	if err != nil {
 		return nil, err
 	}
@@ -106,21 +99,21 @@ func (s *Service) Renew(ctx context.Context, csr []byte, hostName string) ([]byt
 	return cert, nil
 }
 
-// checkHostName returns an error unless a certificate for the role may include host. Clients such as
-// curl check only the host name, so the control plane's names are refused. Loopback names are allowed,
-// because the roles on a single machine share them.
-func (s *Service) checkHostName(role identity.Role, host string) error {
-	if role != identity.Relay {
-		return errcode.New(errcode.Forbidden, "", "only relays can request a host name")
+// signForHost is like sign, and adds host to the certificate if it is set and the role may have it. Clients
+// such as curl check only the host name, so the control plane's names are refused. Loopback names are
+// allowed, because the roles on a single machine share them.
+func (s *Service) signForHost(ctx context.Context, csr []byte, id identity.ID, host string, opts ...identity.SignOption) ([]byte, *x509.Certificate, error) {
+	switch ip := net.ParseIP(host); {
+	case host == "":
+		return s.sign(ctx, csr, id, opts...)
+	case id.Role != identity.Relay:
+		return nil, nil, errcode.New(errcode.Forbidden, "", "only relays can request a host name")
+	case validate.Address(net.JoinHostPort(host, "1")) != nil || ip.IsUnspecified() || ip.IsMulticast():
+		return nil, nil, errcode.New(errcode.Invalid, "check the relay's --advertise", "%q is not the DNS name or IP address of a machine", host)
+	case host != "localhost" && !ip.IsLoopback() && s.IsControlPlaneHost != nil && s.IsControlPlaneHost(host):
+		return nil, nil, errcode.New(errcode.Forbidden, "set the relay's --advertise to a DNS name of its own", "%s is a name of the control plane", host)
 	}
-	ip := net.ParseIP(host)
-	if validate.Address(net.JoinHostPort(host, "1")) != nil || ip.IsUnspecified() || ip.IsMulticast() {
-		return errcode.New(errcode.Invalid, "check the relay's --advertise", "%q is not the DNS name or IP address of a machine", host)
-	}
-	if host != "localhost" && !ip.IsLoopback() && s.IsControlPlaneHost != nil && s.IsControlPlaneHost(host) {
-		return errcode.New(errcode.Forbidden, "set the relay's --advertise to a DNS name of its own", "%s is a name of the control plane", host)
-	}
-	return nil
+	return s.sign(ctx, csr, id, append(opts, identity.WithAltNames(host))...)
 }
 
 // IssueCaller issues a certificate for a client that does not run on a Fairlead host. If the name is
@@ -184,9 +177,8 @@ type IssuedIdentity struct {
 	CAVersion uint64    `json:"caVersion,omitempty"`
 }
 
-func issuedRecordKey(role identity.Role, name string) store.Key {
-	return store.Key{Kind: KindIdentity.Name, Name: string(role) + "." + name}
-}
+// recordName names an identity's records of kinds KindIdentity and identity.KindRevocation.
+func recordName(role identity.Role, name string) string { return string(role) + "." + name }
 
 // claimName reserves an identity's name in the store. Of several concurrent claims, only one
 // succeeds. A name that is already in use is an error unless reissue is set. tokenID is the join
@@ -195,8 +187,8 @@ func (s *Service) claimName(ctx context.Context, id identity.ID, leaf *x509.Cert
 	if err := s.checkNotRevoked(ctx, id.Role, id.Name); err != nil {
 		return err
 	}
-	key := issuedRecordKey(id.Role, id.Name)
-	rec, version, found, err := records.Get(ctx, s.Store, KindIdentity, key.Name)
+	key := recordName(id.Role, id.Name)
+	rec, version, found, err := records.Get(ctx, s.Store, KindIdentity, key)
 	switch {
 	case err != nil:
 		return err
@@ -214,8 +206,8 @@ func (s *Service) claimName(ctx context.Context, id identity.ID, leaf *x509.Cert
 			"the identity of caller %s was already issued on %s by %s", id.Name, rec.At.UTC().Format("2006-01-02 15:04 UTC"), cmp.Or(rec.By, "an unknown user"))
 	}
 	var tx records.Tx
-	tx.RequireVersion(identity.KindRevocation, key.Name, 0)
-	records.Put(&tx, KindIdentity, key.Name, version, IssuedIdentity{
+	tx.RequireVersion(identity.KindRevocation, key, 0)
+	records.Put(&tx, KindIdentity, key, version, IssuedIdentity{
 		Role: id.Role, Name: id.Name, At: s.Now(), By: peerName(ctx), Token: tokenID, Count: rec.Count + 1,
 		Expires: leaf.NotAfter, CAVersion: credential.CAVersion(leaf),
 	})
@@ -229,8 +221,7 @@ func (s *Service) claimName(ctx context.Context, id identity.ID, leaf *x509.Cert
 
 // IsAttested reports whether a name belongs to a workload that joined by attestation.
 func (s *Service) IsAttested(ctx context.Context, role identity.Role, name string) (bool, error) {
-	key := issuedRecordKey(role, name)
-	rec, _, _, err := records.Get(ctx, s.Store, KindIdentity, key.Name)
+	rec, _, _, err := records.Get(ctx, s.Store, KindIdentity, recordName(role, name))
 	return rec.Owner != "", err
 }
 
@@ -248,4 +239,16 @@ func (s *Service) List(ctx context.Context) ([]IssuedIdentity, []identity.Revoca
 // stopped workloads.
 func (s *Service) Maintain(ctx context.Context) error {
 	return errors.Join(s.DeleteExpiredTokens(ctx), s.ForgetDeletedWorkloads(ctx), s.ReleaseExpiredNames(ctx))
+}
+
+// prune deletes up to 100 obsolete records of a kind. It keeps corrupt ones.
+func prune[T any](ctx context.Context, st store.Store, k kind.Of[T], obsolete func(T) bool) error {
+	docs, _, err := st.List(ctx, store.Query{Kind: k.Name})
+	var tx records.Tx
+	for _, d := range docs {
+		if v, corrupt := k.Decode(d.Body); corrupt == nil && len(tx.Writes) < 100 && obsolete(v) {
+			tx.DeleteDocument(d)
+		}
+	}
+	return cmp.Or(err, tx.Commit(ctx, st))
 }

@@ -68,9 +68,9 @@ func (s *Service) recordRenewal(ctx context.Context, p identity.Peer, leaf *x509
 
 // updateRecord changes the record of an identity. It recreates one that the store has lost.
 func (s *Service) updateRecord(ctx context.Context, id identity.ID, change func(*IssuedIdentity)) (err error) {
-	key := issuedRecordKey(id.Role, id.Name)
+	key := recordName(id.Role, id.Name)
 	for range 3 {
-		old, version, found, getErr := records.Get(ctx, s.Store, KindIdentity, key.Name)
+		old, version, found, getErr := records.Get(ctx, s.Store, KindIdentity, key)
 		if getErr != nil {
 			return getErr
 		}
@@ -81,9 +81,7 @@ func (s *Service) updateRecord(ctx context.Context, id identity.ID, change func(
 		if change(&rec); rec == old {
 			return nil
 		}
-		var tx records.Tx
-		records.Put(&tx, KindIdentity, key.Name, version, rec)
-		if err = tx.Commit(ctx, s.Store); store.AsConflict(err) == nil {
+		if err = records.Save(ctx, s.Store, KindIdentity, key, version, rec); store.AsConflict(err) == nil {
 			break
 		}
 	}

@@ -3,7 +3,6 @@ package enrollment
 import (
 	"cmp"
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"maps"
@@ -17,13 +16,9 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/store/records"
 )
 
-func revocationRecordKey(role identity.Role, name string) store.Key {
-	return store.Key{Kind: identity.KindRevocation.Name, Name: string(role) + "." + name}
-}
-
 // checkNotRevoked returns a Forbidden error if the store has a revocation for the identity.
 func (s *Service) checkNotRevoked(ctx context.Context, role identity.Role, name string) error {
-	rec, _, found, err := records.Get(ctx, s.Store, identity.KindRevocation, revocationRecordKey(role, name).Name)
+	rec, _, found, err := records.Get(ctx, s.Store, identity.KindRevocation, recordName(role, name))
 	if err != nil || !found {
 		return err
 	}
@@ -51,18 +46,14 @@ func (s *Service) Revoke(ctx context.Context, subject, reason string) (identity.
 func (s *Service) RevokeInTransaction(
 	ctx context.Context, role identity.Role, name, reason string, commit func(...store.Write) error,
 ) error {
-	key := revocationRecordKey(role, name)
+	key := records.Key(identity.KindRevocation, recordName(role, name))
 	if _, err := s.Store.Get(ctx, key); err == nil {
 		return commit()
 	} else if !errors.Is(err, store.ErrNotFound) {
 		return err
 	}
 	rec := identity.Revocation{Role: role, Name: name, At: s.Now(), By: peerName(ctx), Reason: reason}
-	body, err := json.Marshal(rec)
-	if err != nil {
-		return fmt.Errorf("cannot encode a revocation: %w", err)
-	}
-	if err := commit(store.Write{Key: key, Unconditional: true, Body: body}); err != nil {
+	if err := commit(records.Replacement(identity.KindRevocation, key.Name, rec)); err != nil {
 		return err
 	}
 	s.Store.OnCommit(ctx, func() {

@@ -3,7 +3,6 @@ package enrollment
 import (
 	"cmp"
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"slices"
@@ -36,26 +35,13 @@ func (s *Service) CreateToken(ctx context.Context, role identity.Role, name stri
 	if err := s.checkNotRevoked(ctx, role, name); err != nil {
 		return "", expires, err
 	}
-	var tx records.Tx
-	records.Put(&tx, KindToken, rec.ID, 0, rec)
 	audit.Annotate(ctx, func(r *audit.Record) { r.Object = "join-token/" + rec.ID })
-	return token, rec.ExpiresAt, tx.Commit(ctx, s.Store)
+	return token, rec.ExpiresAt, records.Save(ctx, s.Store, KindToken, rec.ID, 0, rec)
 }
 
 // DeleteExpiredTokens deletes up to 100 tokens that expired more than a day ago.
 func (s *Service) DeleteExpiredTokens(ctx context.Context) error {
-	docs, _, err := s.Store.List(ctx, store.Query{Kind: KindToken.Name})
-	if err != nil {
-		return err
-	}
-	var tx records.Tx
-	for _, d := range docs {
-		var rec identity.TokenRecord
-		if json.Unmarshal(d.Body, &rec) == nil && s.Now().After(rec.ExpiresAt.Add(24*time.Hour)) && len(tx.Writes) < 100 {
-			tx.DeleteDocument(d)
-		}
-	}
-	return tx.Commit(ctx, s.Store)
+	return prune(ctx, s.Store, KindToken, func(t identity.TokenRecord) bool { return s.Now().Sub(t.ExpiresAt) > 24*time.Hour })
 }
 
 // Join exchanges a token for a certificate.
@@ -109,7 +95,7 @@ func (s *Service) checkNameUnused(ctx context.Context, role identity.Role, name 
 	if s.Subscribed(role, name) {
 		return nameInUseError(role, name)
 	}
-	keys := []store.Key{issuedRecordKey(role, name)}
+	keys := []store.Key{records.Key(KindIdentity, recordName(role, name))}
 	if kind := recordKindByRole[role]; kind != "" {
 		keys = append(keys, store.Key{Kind: kind, Name: name})
 	}
@@ -171,9 +157,7 @@ func (t tokenStore) Token(ctx context.Context, id string) (rec identity.TokenRec
 }
 
 func (t tokenStore) UseToken(ctx context.Context, rec identity.TokenRecord, version uint64) error {
-	var tx records.Tx
-	records.Put(&tx, KindToken, rec.ID, version, rec)
-	switch err := tx.Commit(ctx, t.store); {
+	switch err := records.Save(ctx, t.store, KindToken, rec.ID, version, rec); {
 	case store.AsConflict(err) != nil:
 		return fmt.Errorf("%w: %w", identity.ErrTokenRace, err)
 	case err != nil:

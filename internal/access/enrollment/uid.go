@@ -2,8 +2,6 @@ package enrollment
 
 import (
 	"context"
-	"encoding/json"
-	"errors"
 	"strings"
 
 	"github.com/oklog/ulid/v2"
@@ -18,17 +16,16 @@ import (
 // restore has brought back a workload whose ID is revoked.
 func (s *Service) workloadUID(ctx context.Context, name string) (_ string, err error) {
 	for range 3 {
-		doc, getErr := s.Store.Get(ctx, store.Key{Kind: ownership.KindUID.Name, Name: name})
-		if getErr != nil && !errors.Is(getErr, store.ErrNotFound) {
+		uid, version, _, getErr := records.Get(ctx, s.Store, ownership.KindUID, name)
+		if records.IgnoreCorrupt(getErr) != nil {
 			return "", getErr
 		}
-		var uid ownership.UID
-		if json.Unmarshal(doc.Body, &uid) == nil && uid.Value != "" && !s.Revocations.Contains(identity.DeletedID(name, uid.Value)) {
+		if uid.Value != "" && !s.Revocations.Contains(identity.DeletedID(name, uid.Value)) {
 			return uid.Value, nil
 		}
 		uid = ownership.UID{Value: strings.ToLower(ulid.Make().String())}
 		tx := records.Tx{Transaction: store.Transaction{Essential: true}}
-		records.Put(&tx, ownership.KindUID, name, doc.Version, uid)
+		records.Put(&tx, ownership.KindUID, name, version, uid)
 		if err = tx.Commit(ctx, s.Store); store.AsConflict(err) == nil {
 			return uid.Value, err
 		}
@@ -47,16 +44,7 @@ func (s *Service) deletedSubjects(ctx context.Context) (subjects []string, _ err
 
 // ForgetDeletedWorkloads removes up to 100 records of deleted workloads whose certificates have expired.
 func (s *Service) ForgetDeletedWorkloads(ctx context.Context) error {
-	docs, _, err := s.Store.List(ctx, store.Query{Kind: ownership.KindDeletedUID.Name})
-	if err != nil {
-		return err
-	}
-	var tx records.Tx
-	for _, d := range docs {
-		var uid ownership.UID
-		if json.Unmarshal(d.Body, &uid) == nil && s.Now().Sub(uid.DeletedAt) > identity.DeletedRetention && len(tx.Writes) < 100 {
-			tx.DeleteDocument(d)
-		}
-	}
-	return tx.Commit(ctx, s.Store)
+	return prune(ctx, s.Store, ownership.KindDeletedUID, func(uid ownership.UID) bool {
+		return s.Now().Sub(uid.DeletedAt) > identity.DeletedRetention
+	})
 }

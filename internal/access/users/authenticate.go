@@ -3,7 +3,6 @@ package users
 import (
 	"cmp"
 	"context"
-	"errors"
 	"log/slog"
 	"slices"
 	"sync"
@@ -36,13 +35,8 @@ const (
 	loginHint    = "run `fairlead auth login` again"
 )
 
-func withReason(reason string, err *errcode.Error) error {
-	err.Reason = reason
-	return err
-}
-
 func deny(reason, hint, format string, args ...any) error {
-	return withReason(reason, errcode.New(errcode.Unauthenticated, hint, format, args...))
+	return errcode.New(errcode.Unauthenticated, hint, format, args...).WithReason(reason)
 }
 
 // Authenticator verifies bearer tokens, and ends the calls of tokens that are no longer valid. It is
@@ -77,14 +71,7 @@ func newAuthenticator(db *table.DB, ca CA, log *slog.Logger) *Authenticator {
 func (a *Authenticator) Collector() prometheus.Collector { return a.attempts }
 
 func (a *Authenticator) count(method string, err error) {
-	result := "ok"
-	if err != nil {
-		result = string(errcode.CodeOf(err))
-	}
-	if coded, ok := errors.AsType[*errcode.Error](err); ok {
-		result = cmp.Or(coded.Reason, result)
-	}
-	a.attempts.WithLabelValues(method, result).Inc()
+	a.attempts.WithLabelValues(method, cmp.Or(errcode.ReasonOf(err), string(errcode.CodeOf(err)), "ok")).Inc()
 }
 
 // Run ends calls as their tokens become invalid, until ctx is done. Known tokens stay valid while the

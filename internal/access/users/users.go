@@ -158,15 +158,16 @@ func (s *Service) CreateToken(ctx context.Context, name, description string, ttl
 		return Issued{}, errcode.New(errcode.Invalid, "create a user for the automated system with `fairlead auth add-user`",
 			"%s logs in with OIDC and cannot have other tokens", name)
 	}
-	if err := checkTTL(ttl); err != nil {
-		return Issued{}, err
+	if ttl < 0 || ttl > maxTokenTTL {
+		return Issued{}, errcode.New(errcode.Invalid, "use a value such as --ttl 90d", "a token's lifetime must be positive and at most 366 days")
 	}
 	issued := s.newToken(ctx, name, cmp.Or(ttl, defaultTokenTTL))
 	issued.Description = description
 	audit.Annotate(ctx, func(r *audit.Record) { r.Object = name + "/" + issued.ID })
 	if caller := identity.PeerFromContext(ctx); caller.User != nil && caller.ID.Name == name && issued.ExpiresAt.After(caller.NotAfter) {
-		return Issued{}, withReason(ReasonLifetimeExceeded, errcode.New(errcode.Forbidden, "use a shorter --ttl, or ask another admin",
-			"a token that you create for yourself cannot outlive your current one, which expires at %s", formatTime(caller.NotAfter)))
+		return Issued{}, errcode.New(errcode.Forbidden, "use a shorter --ttl, or ask another admin",
+			"a token that you create for yourself cannot outlive your current one, which expires at %s", formatTime(caller.NotAfter)).
+			WithReason(ReasonLifetimeExceeded)
 	}
 	return issued, s.updateUser(ctx, name, func(u *User) error {
 		if len(u.activeTokens(issued.CreatedAt)) >= maxActiveTokens {
@@ -228,7 +229,7 @@ func (u *User) addToken(t Token) {
 func (s *Service) updateUser(ctx context.Context, name string, change func(*User) error) error {
 	return update(ctx, s, kindUser, name, func(u *User) (*User, error) {
 		if u == nil {
-			return nil, userNotFound(name)
+			return nil, errcode.New(errcode.NotFound, "run `fairlead get users` to see all users", "user %s not found", name)
 		}
 		return u, change(u)
 	})
@@ -304,17 +305,6 @@ func checkGrants(grants rbac.Grants) error {
 		return errcode.New(errcode.Invalid, "use a pattern such as payments-*, or an owner", "%d scopes exceed the limit of %d", scopes, maxGrantScopes)
 	}
 	return nil
-}
-
-func checkTTL(ttl time.Duration) error {
-	if ttl < 0 || ttl > maxTokenTTL {
-		return errcode.New(errcode.Invalid, "use a value such as --ttl 90d", "a token's lifetime must be positive and at most 366 days")
-	}
-	return nil
-}
-
-func userNotFound(name string) error {
-	return errcode.New(errcode.NotFound, "run `fairlead get users` to see all users", "user %s not found", name)
 }
 
 func formatTime(t time.Time) string { return t.UTC().Format(time.RFC3339) }
