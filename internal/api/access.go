@@ -3,6 +3,8 @@ package api
 import (
 	"cmp"
 	"context"
+	"net"
+	"strconv"
 	"time"
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
@@ -42,11 +44,26 @@ func (a *accessReader) https(service string) explain.HTTPS {
 	return explain.DescribeHTTPS(service, a.gateways.States(), time.Now())
 }
 
-// httpsSections returns the section that explains a service's certificates, if it has any.
-func (a *accessReader) httpsSections(service string) []*fairleadv1.ExplainSection {
-	https := a.https(service)
-	if lines := conditionsProto(https.Alerts, https.States); len(lines) > 0 {
-		return []*fairleadv1.ExplainSection{{Title: "https", Lines: lines}}
+// publicURL returns the URL at which clients reach hostName through a gateway. The port is that of a
+// gateway, preferably a connected one. It is omitted if no gateway is known.
+func (a *accessReader) publicURL(hostName string) string {
+	address := ""
+	for _, g := range a.gateways.States() {
+		if g.PublicAddress != "" && (address == "" || g.Connected) {
+			address = g.PublicAddress
+			if g.Connected {
+				break
+			}
+		}
 	}
-	return nil
+	return naming.URL(hostName, portOf(address))
+}
+
+func portOf(address string) uint16 {
+	_, port, _ := net.SplitHostPort(address) // empty on error
+	n, err := strconv.ParseUint(port, 10, 16)
+	if err != nil {
+		return 0
+	}
+	return uint16(n)
 }

@@ -11,10 +11,8 @@ import (
 	"google.golang.org/protobuf/types/known/durationpb"
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
-	"github.com/fairlead-platform/fairlead/internal/access/enrollment"
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 	"github.com/fairlead-platform/fairlead/internal/base/identity"
-	"github.com/fairlead-platform/fairlead/internal/control/table"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/deploy/state"
 	"github.com/fairlead-platform/fairlead/internal/schema/alert"
@@ -26,18 +24,7 @@ import (
 )
 
 // adminAPI serves cluster administration RPCs: join tokens, hosts, gateways and cluster information.
-type adminAPI struct {
-	store      *table.DB
-	state      *state.Reader
-	gateways   state.GatewayLister
-	leader     Leader
-	views      Views
-	enrollment *enrollment.Service
-	version    string
-	region     string
-
-	loadBalancerURL string // may be empty
-}
+type adminAPI struct{ *deps }
 
 func (a *adminAPI) CreateToken(ctx context.Context, req *fairleadv1.CreateTokenRequest) (*fairleadv1.CreateTokenResponse, error) {
 	token, expires, err := a.enrollment.CreateToken(ctx, identity.Role(req.GetRole()), req.GetName(), req.GetTtl().AsDuration())
@@ -46,15 +33,15 @@ func (a *adminAPI) CreateToken(ctx context.Context, req *fairleadv1.CreateTokenR
 
 // ListGateways returns the registered gateways and their live state, sorted by name.
 func (a *adminAPI) ListGateways(ctx context.Context, _ *fairleadv1.ListGatewaysRequest) (*fairleadv1.ListGatewaysResponse, error) {
-	known, err := records.List(ctx, a.store, service.KindGateway, "")
+	known, err := records.List(ctx, a.Store, service.KindGateway, "")
 	if err != nil {
 		return nil, err
 	}
 	live := map[string]routing.GatewayState{}
-	for _, s := range a.gateways.States() {
+	for _, s := range a.Gateways.States() {
 		live[s.Name] = s
 	}
-	subscribers := subscribersByName(a.views, identity.Gateway)
+	subscribers := subscribersByName(a.Views, identity.Gateway)
 	out := &fairleadv1.ListGatewaysResponse{}
 	for _, g := range known {
 		s, ok := live[g.Name]
@@ -83,7 +70,7 @@ func gatewayProto(s routing.GatewayState) *fairleadv1.GatewayStatus {
 // RetireGateway removes a gateway from the cluster and, if it joined with a token, revokes its identity.
 func (a *adminAPI) RetireGateway(ctx context.Context, req *fairleadv1.RetireGatewayRequest) (*fairleadv1.RetireGatewayResponse, error) {
 	name := req.GetName()
-	known, err := records.List(ctx, a.store, service.KindGateway, "")
+	known, err := records.List(ctx, a.Store, service.KindGateway, "")
 	if err != nil {
 		return nil, err
 	}
@@ -96,9 +83,9 @@ func (a *adminAPI) RetireGateway(ctx context.Context, req *fairleadv1.RetireGate
 		return nil, err
 	}
 	if attested { // a StatefulSet gives the replacement the same name
-		return &fairleadv1.RetireGatewayResponse{NameReusable: true}, a.leader.RetireGateway(ctx, name)
+		return &fairleadv1.RetireGatewayResponse{NameReusable: true}, a.Leader.RetireGateway(ctx, name)
 	}
-	retire := func(w ...store.Write) error { return a.leader.RetireGateway(ctx, name, w...) }
+	retire := func(w ...store.Write) error { return a.Leader.RetireGateway(ctx, name, w...) }
 	return &fairleadv1.RetireGatewayResponse{}, a.enrollment.RevokeInTransaction(ctx, identity.Gateway, name, "retired", retire)
 }
 
@@ -115,13 +102,13 @@ func checkKnownName(role, name string, knownNames []string) error {
 }
 
 func (a *adminAPI) GetInfo(ctx context.Context, _ *fairleadv1.GetInfoRequest) (*fairleadv1.GetInfoResponse, error) {
-	g, epoch := a.store.Durability(), ""
-	if e := a.leader.Epoch(); !e.IsZero() { // a standby has none
+	g, epoch := a.Store.Durability(), ""
+	if e := a.Leader.Epoch(); !e.IsZero() { // a standby has none
 		epoch = e.String()
 	}
 	return &fairleadv1.GetInfoResponse{
-		Version: a.version, Region: a.region, Incarnation: a.store.Incarnation(), Epoch: epoch, Leading: a.leader.Leading(),
-		Store: g.Engine, Guarantee: g.Description, Alerts: conditionsProto(a.probeStore(ctx), a.leader.Alerts()), GatewayUrl: cmp.Or(a.loadBalancerURL, a.gatewayURL()),
+		Version: a.Version, Region: a.Region, Incarnation: a.Store.Incarnation(), Epoch: epoch, Leading: a.Leader.Leading(),
+		Store: g.Engine, Guarantee: g.Description, Alerts: conditionsProto(a.probeStore(ctx), a.Leader.Alerts()), GatewayUrl: cmp.Or(a.GatewayURL, a.gatewayURL()),
 	}, nil
 }
 
@@ -129,7 +116,7 @@ func (a *adminAPI) GetInfo(ctx context.Context, _ *fairleadv1.GetInfoRequest) (*
 func (a *adminAPI) probeStore(ctx context.Context) (out alert.List) {
 	ctx, cancel := context.WithTimeout(ctx, 3*time.Second)
 	defer cancel()
-	if _, _, err := a.store.Store.List(ctx, store.Query{Kind: service.KindGateway.Name, Limit: 1}); err != nil {
+	if _, _, err := a.Store.Store.List(ctx, store.Query{Kind: service.KindGateway.Name, Limit: 1}); err != nil {
 		out.Add("StoreUnreachable", "The store is unreachable, so nothing can be changed: {error}", err)
 	}
 	return out
@@ -138,7 +125,7 @@ func (a *adminAPI) probeStore(ctx context.Context) (out alert.List) {
 // gatewayURL returns the URL of any one gateway, or "" if none is known. Users need it on machines
 // where SERVICE.localhost does not resolve.
 func (a *adminAPI) gatewayURL() string {
-	for _, g := range a.gateways.States() {
+	for _, g := range a.Gateways.States() {
 		if g.PublicAddress != "" {
 			return "http://" + replaceWildcard(g.PublicAddress, cmp.Or(g.PeerIP, "127.0.0.1")) + "/"
 		}
@@ -185,7 +172,7 @@ func (a *adminAPI) RetireHost(ctx context.Context, req *fairleadv1.RetireHostReq
 	if err := a.checkHostExists(ctx, name); err != nil {
 		return nil, err
 	}
-	retire := func(w ...store.Write) error { return a.leader.RetireHost(ctx, name, w...) }
+	retire := func(w ...store.Write) error { return a.Leader.RetireHost(ctx, name, w...) }
 	return &fairleadv1.RetireHostResponse{}, a.enrollment.RevokeInTransaction(ctx, identity.Host, name, "retired", retire)
 }
 
@@ -195,7 +182,7 @@ func (a *adminAPI) DrainHost(ctx context.Context, req *fairleadv1.DrainHostReque
 	if err := a.checkHostExists(ctx, name); err != nil {
 		return nil, err
 	}
-	if err := a.leader.DrainHost(ctx, name, true); err != nil {
+	if err := a.Leader.DrainHost(ctx, name, true); err != nil {
 		return nil, err
 	}
 	w, err := a.state.ClusterState(ctx)
@@ -211,7 +198,7 @@ func (a *adminAPI) UndrainHost(ctx context.Context, req *fairleadv1.UndrainHostR
 	if err := a.checkHostExists(ctx, name); err != nil {
 		return nil, err
 	}
-	return &fairleadv1.UndrainHostResponse{}, a.leader.DrainHost(ctx, name, false)
+	return &fairleadv1.UndrainHostResponse{}, a.Leader.DrainHost(ctx, name, false)
 }
 
 // ListHosts returns the active hosts, sorted by name.
@@ -225,11 +212,11 @@ func (a *adminAPI) ListHosts(ctx context.Context, _ *fairleadv1.ListHostsRequest
 		return nil, err
 	}
 	out := &fairleadv1.ListHostsResponse{}
-	catalogs, err := records.List(ctx, a.store, service.KindCatalog, "")
+	catalogs, err := records.List(ctx, a.Store, service.KindCatalog, "")
 	if err != nil {
 		return nil, err
 	}
-	revisions, err := state.WorkloadRevisions(ctx, a.store, "")
+	revisions, err := state.WorkloadRevisions(ctx, a.Store, "")
 	if err != nil {
 		return nil, err
 	}

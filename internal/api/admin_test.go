@@ -214,8 +214,8 @@ func (standbyLeader) Epoch() view.Epoch { return view.Epoch{} }
 
 func TestGetInfo_StandbyHasNoEpoch(t *testing.T) {
 	eachStore(t, func(t *testing.T, w *fixture) {
-		a := *w.api.admin
-		a.leader = standbyLeader{a.leader}
+		w.configure(func(c *Config) { c.Leader = standbyLeader{c.Leader} })
+		a := &adminAPI{w.api.deps}
 		if info, err := a.GetInfo(w.ctx, nil); err != nil || info.GetEpoch() != "" {
 			t.Errorf("GetInfo = %v, %v; want no epoch", info, err)
 		}

@@ -220,151 +220,132 @@ type Diagnostics interface {
 	RequestRates() map[string]engine.RequestRates
 }
 
-// API holds one handler per RPC service, and the components that the daemon also calls directly.
+// API holds the handlers, and the components that the daemon also calls directly.
 type API struct {
 	// Queues must be run on the leader.
 	Queues        *taskqueue.Handler
 	Artifacts     *artifact.Store
 	Enrollment    *enrollment.Service
 	Registry      *RegistryAPI
-	Resolver      *ResolveAPI
 	Attestation   *enrollment.Attestor
-	Workloads     *WorkloadAPI
 	Users         *users.Service
 	DefaultAccess *defaultaccess.Manager
 	Overrides     *overrides.Manager
 	// Kinds has the kinds that this package assembles. Register the others before serving.
 	Kinds *resource.Registry
 
-	services   *serviceAPI
-	resources  *resourceAPI
-	jobs       *jobAPI
-	secrets    *secretAPI
-	queues     *queueAPI
-	alerts     alerting.API
-	admin      *adminAPI
-	discovery  *discoveryAPI
-	identity   *identityAPI
-	users      users.API
-	log        *slog.Logger
-	db         *table.DB
-	authorizer authorizer
-	auditor    Auditor
-	audit      *auditAPI
-	backups    *backup.Source
+	deps      *deps
+	resources *resourceAPI
+	identity  *identityAPI
+	users     users.API
 }
 
-// New builds the handlers.
-func New(c Config) *API {
+// deps is what the handlers share: the configuration, and the components that [New] builds from it.
+type deps struct {
+	Config
+	authorizer authorizer
+	auditor    Auditor
+	state      *state.Reader
+	writer     *desired.Writer
+	artifacts  *artifact.Store
+	enrollment *enrollment.Service
+	defaults   *defaultaccess.Manager
+	health     *healthReader
+	access     *accessReader
+	settings   *settingsStore
+	failover   failoverPolicies
+}
+
+// newDeps applies the defaults of c, and builds the shared components.
+func newDeps(c Config) *deps {
+	c.Log = cmp.Or(c.Log, slog.New(slog.DiscardHandler))
 	c.Revocations = cmp.Or(c.Revocations, &identity.RevocationList{})
-	if c.OnDenied == nil {
-		c.OnDenied = func(error) {}
+	c.Unlisted = cmp.Or(c.Unlisted, &defaultaccess.Observer{})
+	if c.AuditLog == nil {
+		c.AuditLog = auditlog.New(auditlog.Config{Store: c.Store, Bucket: c.Bucket, Recorder: c.Audit})
 	}
-	a := &API{db: c.Store, authorizer: authorizer{c.Store, c.ImageRegistry}, log: cmp.Or(c.Log, slog.New(slog.DiscardHandler))}
-	reader := &state.Reader{
-		Store: c.Store, Hosts: c.Hosts, Gateways: c.Gateways, Revocations: c.Revocations,
-		Leader:  c.Leader,
+	d := &deps{Config: c, authorizer: authorizer{c.Store, c.ImageRegistry}, auditor: Auditor{c.Audit, c.Store}}
+	d.state = &state.Reader{
+		Store: c.Store, Hosts: c.Hosts, Gateways: c.Gateways, Revocations: c.Revocations, Leader: c.Leader,
 		Standby: func() bool { return !c.Leader.Leading() },
 	}
-	a.Artifacts = &artifact.Store{
+	d.artifacts = &artifact.Store{
 		Records: c.Store, Bucket: c.Bucket, Now: time.Now,
 		MaxSize: cmp.Or(c.MaxArtifactSize, 4<<30), MaxTotalSize: c.MaxArtifactsTotal,
 	}
-	a.Enrollment = &enrollment.Service{
-		Store: c.Store, CA: c.CA, Revocations: c.Revocations, Now: time.Now, Log: a.log,
-		CheckAssigned: reader.CheckAssigned, IsControlPlaneHost: c.IsControlPlaneHost,
+	d.enrollment = &enrollment.Service{
+		Store: c.Store, CA: c.CA, Revocations: c.Revocations, Now: time.Now, Log: c.Log,
+		CheckAssigned: d.state.CheckAssigned, IsControlPlaneHost: c.IsControlPlaneHost,
 		Subscribed: func(role identity.Role, name string) bool {
 			_, ok := subscribersByName(c.Views, role)[name]
 			return ok
 		},
 	}
-	writer := &desired.Writer{Store: c.Store, State: reader, Artifacts: a.Artifacts, MinReady: c.MinReady, Secrets: c.Secrets, Registry: c.ImageRegistry}
-	a.Queues = &taskqueue.Handler{Queues: c.Queues, DB: c.Store, IfUnused: writer.IfQueueUnused}
-	writer.EnsureQueue = a.Queues.Ensure
-	challenges := &lease.Verifier{AllowLoopback: c.AllowLoopback, IsOwnAddress: c.IsOwnAddress, Log: a.log}
-	health := &healthReader{state: reader, leader: c.Leader, discovery: c.Discovery}
-
-	stored := &settingsStore{Records: c.Store, Bucket: c.Bucket}
-	failover := failoverPolicies{region: c.Region, settings: stored, describe: c.DescribeFailover}
-	access := &accessReader{state: reader, gateways: c.Gateways}
-	c.Unlisted = cmp.Or(c.Unlisted, &defaultaccess.Observer{})
-	a.DefaultAccess = &defaultaccess.Manager{
-		Store: c.Store, Observer: c.Unlisted, Access: reader.Access, Exists: health.checkServiceExists,
+	d.writer = &desired.Writer{Store: c.Store, State: d.state, Artifacts: d.artifacts, MinReady: c.MinReady, Secrets: c.Secrets, Registry: c.ImageRegistry}
+	d.health = &healthReader{state: d.state, leader: c.Leader, discovery: c.Discovery}
+	d.access = &accessReader{state: d.state, gateways: c.Gateways}
+	d.settings = &settingsStore{Records: c.Store, Bucket: c.Bucket}
+	d.failover = failoverPolicies{region: c.Region, settings: d.settings, describe: c.DescribeFailover}
+	d.defaults = &defaultaccess.Manager{
+		Store: c.Store, Observer: c.Unlisted, Access: d.state.Access, Exists: d.health.checkServiceExists,
 		Sinks: func() ([]authz.Use, error) { return sinkUses(c.Sinks) },
 	}
-	a.Overrides = overrides.New(c.Store, reader, c.Discovery)
-	a.alerts = alerting.API{Manager: c.Alerts, CheckService: health.checkServiceExists}
-	if c.AuditLog == nil {
-		c.AuditLog = auditlog.New(auditlog.Config{Store: c.Store, Bucket: c.Bucket, Recorder: c.Audit})
+	return d
+}
+
+// New builds the handlers.
+func New(c Config) *API {
+	d := newDeps(c)
+	a := &API{
+		Queues:        &taskqueue.Handler{Queues: c.Queues, DB: c.Store, IfUnused: d.writer.IfQueueUnused},
+		Artifacts:     d.artifacts,
+		Enrollment:    d.enrollment,
+		Attestation:   enrollment.NewAttestor(d.enrollment, c.SourceSpec),
+		Users:         users.New(c.Store, c.CA, d.Log),
+		DefaultAccess: d.defaults,
+		Overrides:     overrides.New(c.Store, d.state, c.Discovery),
+		Kinds:         &resource.Registry{DB: c.Store, Keyring: c.Keyring},
+		deps:          d,
 	}
-	a.auditor, a.audit = Auditor{c.Audit, c.Store}, &auditAPI{log: c.AuditLog}
-	a.services = &serviceAPI{
-		store: c.Store, state: reader, writer: writer, artifacts: a.Artifacts, secrets: c.Secrets,
-		gateways: c.Gateways, logs: c.Logs, leader: c.Leader, discovery: c.Discovery,
-		views: c.Views, health: health, access: access, sinks: c.Sinks, defaults: a.DefaultAccess,
-		alerts: c.Alerts, failover: failover, diagnostics: c.Diagnostics, cachedServices: c.CachedServices,
-	}
-	a.jobs = &jobAPI{jobs: c.Jobs, writer: writer, secrets: c.Secrets, logs: c.Logs}
-	a.secrets = &secretAPI{secrets: c.Secrets, log: a.log}
-	a.queues = &queueAPI{queues: c.Queues, log: a.log}
-	a.admin = &adminAPI{
-		store: c.Store, state: reader, gateways: c.Gateways, leader: c.Leader,
-		views: c.Views, enrollment: a.Enrollment, version: c.Version, region: c.Region, loadBalancerURL: c.GatewayURL,
-	}
-	a.discovery = &discoveryAPI{
-		store: c.Store, state: reader, gateways: c.Gateways, leader: c.Leader,
-		discovery: c.Discovery, views: c.Views, health: health,
-		settings: stored, bucket: c.Bucket,
-		diagnostics: c.Diagnostics, drills: c.Drills,
-	}
-	a.Kinds = &resource.Registry{DB: c.Store, Keyring: c.Keyring}
-	a.resources = &resourceAPI{
-		registry: a.Kinds, db: c.Store, authorizer: a.authorizer, auditor: a.auditor, services: a.services, jobs: a.jobs, secrets: a.secrets,
-	}
-	resource.Register(a.Kinds, ownership.KindSettings, &serviceSettings{
-		db: c.Store, state: reader, writer: writer, settings: stored, sources: c.Sources,
-		discovery: c.Discovery, views: c.Views, access: access, failover: failover,
-	})
-	resource.Register(a.Kinds, taskqueue.KindResource, a.Queues)
-	resource.Register(a.Kinds, defaultaccess.Kind, a.DefaultAccess)
-	a.backups = c.Backups
-	a.identity = &identityAPI{enrollment: a.Enrollment}
-	a.Attestation = enrollment.NewAttestor(a.Enrollment, c.SourceSpec)
-	a.Users = users.New(c.Store, c.CA, a.log)
+	d.writer.EnsureQueue = a.Queues.Ensure
+	a.resources = &resourceAPI{deps: d, registry: a.Kinds, services: &serviceAPI{deps: d}}
+	a.identity = &identityAPI{enrollment: d.enrollment}
 	a.users = users.API{Users: a.Users, URL: "https://" + c.Address, ConsoleLink: c.ConsoleLink}
-	a.Users.Register(a.Kinds, a.users.URL)
+	a.Registry = &RegistryAPI{deps: d, challenges: &lease.Verifier{AllowLoopback: c.AllowLoopback, IsOwnAddress: c.IsOwnAddress, Log: d.Log}}
+
+	resource.Register(a.Kinds, ownership.KindSettings, &serviceSettings{d})
+	resource.Register(a.Kinds, taskqueue.KindResource, a.Queues)
+	resource.Register(a.Kinds, defaultaccess.Kind, d.defaults)
 	resource.Register(a.Kinds, enrollment.KindBinding, a.Attestation)
-	a.Workloads = &WorkloadAPI{sources: c.Sources}
-	a.Registry = &RegistryAPI{store: c.Store, registry: c.Registry, challenges: challenges}
-	a.Resolver = &ResolveAPI{views: c.Views, health: health, onDenied: c.OnDenied, unlisted: c.Unlisted, allowedCallers: c.AllowedCallers}
+	a.Users.Register(a.Kinds, a.users.URL)
 	return a
 }
 
 // Handler serves the services that [New] assembles and those of features, all behind the same gate and
 // interceptors. The caller must wrap it in an rpcauth.Limiter and an rpcauth.Guard.
 func (a *API) Handler(features ...leader.RPCServer) http.Handler {
-	mux := http.NewServeMux()
-	opts := []connect.HandlerOption{newGate(a.auditor).options(), connect.WithInterceptors(a.auditor, interceptor{log: a.log, db: a.db, leader: a.admin.leader}, a.authorizer)}
-	mux.Handle(fairleadv1connect.NewServiceAPIServiceHandler(a.services, opts...))
+	d, mux := a.deps, http.NewServeMux()
+	opts := []connect.HandlerOption{newGate(d.auditor).options(), connect.WithInterceptors(d.auditor, interceptor{d}, d.authorizer)}
+	mux.Handle(fairleadv1connect.NewServiceAPIServiceHandler(a.resources.services, opts...))
 	mux.Handle(fairleadv1connect.NewResourceServiceHandler(a.resources, opts...))
-	mux.Handle(fairleadv1connect.NewJobAPIServiceHandler(a.jobs, opts...))
-	mux.Handle(fairleadv1connect.NewSecretAPIServiceHandler(a.secrets, opts...))
-	mux.Handle(fairleadv1connect.NewQueueAPIServiceHandler(a.queues, opts...))
-	mux.Handle(fairleadv1connect.NewAdminAPIServiceHandler(a.admin, opts...))
-	mux.Handle(fairleadv1connect.NewDiscoveryAPIServiceHandler(a.discovery, opts...))
+	mux.Handle(fairleadv1connect.NewJobAPIServiceHandler(&jobAPI{d}, opts...))
+	mux.Handle(fairleadv1connect.NewSecretAPIServiceHandler(&secretAPI{d}, opts...))
+	mux.Handle(fairleadv1connect.NewQueueAPIServiceHandler(&queueAPI{d}, opts...))
+	mux.Handle(fairleadv1connect.NewAdminAPIServiceHandler(&adminAPI{d}, opts...))
+	mux.Handle(fairleadv1connect.NewDiscoveryAPIServiceHandler(&discoveryAPI{d}, opts...))
 	mux.Handle(fairleadv1connect.NewOverrideAPIServiceHandler(a.Overrides, opts...))
-	mux.Handle(fairleadv1connect.NewAuditAPIServiceHandler(a.audit, opts...))
-	mux.Handle(fairleadv1connect.NewAlertAPIServiceHandler(a.alerts, opts...))
+	mux.Handle(fairleadv1connect.NewAuditAPIServiceHandler(&auditAPI{d.AuditLog}, opts...))
+	mux.Handle(fairleadv1connect.NewAlertAPIServiceHandler(alerting.API{Manager: d.Alerts, CheckService: d.health.checkServiceExists}, opts...))
 	mux.Handle(fairleadv1connect.NewRegistryServiceHandler(a.Registry, opts...))
-	mux.Handle(fairleadv1connect.NewResolveServiceHandler(a.Resolver, opts...))
+	mux.Handle(fairleadv1connect.NewResolveServiceHandler(&ResolveAPI{deps: d}, opts...))
 	mux.Handle(fairleadv1connect.NewIdentityServiceHandler(identityConnect{a.identity}, opts...))
-	if a.backups != nil {
-		mux.Handle(fairleadv1connect.NewBackupAPIServiceHandler(backupAPI{a.backups}, append(opts, connect.WithCompressMinBytes(2*backupMessageBytes))...))
+	if d.Backups != nil {
+		mux.Handle(fairleadv1connect.NewBackupAPIServiceHandler(backupAPI{d.Backups}, append(opts, connect.WithCompressMinBytes(2*backupMessageBytes))...))
 	}
 	mux.Handle(fairleadv1connect.NewAttestationServiceHandler(a.Attestation, opts...))
 	mux.Handle(fairleadv1connect.NewUserAPIServiceHandler(a.users, opts...))
 	mux.Handle(fairleadv1connect.NewLoginServiceHandler(a.users, opts...))
-	mux.Handle(fairleadv1connect.NewWorkloadServiceHandler(a.Workloads, opts...))
+	mux.Handle(fairleadv1connect.NewWorkloadServiceHandler(&WorkloadAPI{deps: d}, opts...))
 	for _, f := range features {
 		mux.Handle(f.Routes(opts...))
 	}
@@ -375,6 +356,6 @@ func (a *API) Handler(features ...leader.RPCServer) http.Handler {
 func (a *API) Register(s grpc.ServiceRegistrar) {
 	fairleadv1.RegisterIdentityServiceServer(s, a.identity)
 	fairleadv1.RegisterRegistryServiceServer(s, a.Registry)
-	fairleadv1.RegisterResolveServiceServer(s, a.Resolver)
-	fairleadv1.RegisterWorkloadServiceServer(s, a.Workloads)
+	fairleadv1.RegisterResolveServiceServer(s, &ResolveAPI{deps: a.deps})
+	fairleadv1.RegisterWorkloadServiceServer(s, &WorkloadAPI{deps: a.deps})
 }

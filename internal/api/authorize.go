@@ -213,9 +213,8 @@ func (p *permissions) denied(permission rbac.Permission, scope string) *errcode.
 	if p.grants.AllowAny(permission) {
 		hint = fmt.Sprintf("ask an administrator to extend the scope of your role; you have: %s", p.grants)
 	}
-	err := errcode.New(errcode.Forbidden, hint, "%s does not have the permission %s %s", p.name, permission, scope)
-	err.Reason = errcode.ReasonPermissionDenied
-	return err
+	return errcode.New(errcode.Forbidden, hint, "%s does not have the permission %s %s", p.name, permission, scope).
+		WithReason(errcode.ReasonPermissionDenied)
 }
 
 // filter removes from the lists in response the items that the caller may not see. An item belongs to

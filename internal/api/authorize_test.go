@@ -239,7 +239,7 @@ func TestAuthorize_UserCannotReachOtherObjects(t *testing.T) {
 	} {
 		rule, request := parseRequest(t, tc.method, tc.request)
 		ctx := asUser(w.ctx, tc.grant)
-		err := w.api.authorizer.permissions(ctx).authorize(ctx, rule, request)
+		err := w.api.deps.authorizer.permissions(ctx).authorize(ctx, rule, request)
 		switch m := request.(type) { // these are authorized as they are handled
 		case *fairleadv1.GetResourceRequest:
 			_, _, err = w.api.resources.open(ctx, m.Kind, m.Name, (*fairleadv1.KindRule).GetRead)
@@ -283,10 +283,10 @@ func TestDeploy_RecordsAttachmentsAndDropsFormerOwner(t *testing.T) {
 		Command: []string{"sleep"}, Secrets: []*fairleadv1.SecretRef{{Name: "db", Env: "DB", Optional: true}},
 	}})
 	ctx := asUser(w.ctx, searchDeployer)
-	if allowed, err := w.api.authorizer.permissions(ctx).allows(ctx, rbac.ReadServices, "index"); allowed || err != nil {
+	if allowed, err := w.api.deps.authorizer.permissions(ctx).allows(ctx, rbac.ReadServices, "index"); allowed || err != nil {
 		t.Errorf("access of the former owner: %v, %v", allowed, err)
 	}
-	if d, _, err := w.api.services.state.Desired(w.ctx, "index"); err != nil || len(d.Attachments) != 1 {
+	if d, _, err := w.api.deps.state.Desired(w.ctx, "index"); err != nil || len(d.Attachments) != 1 {
 		t.Errorf("attachments: %v, %v", d.Attachments, err)
 	}
 }
@@ -295,8 +295,8 @@ func TestDeployJob_RefusesTheNameOfARun(t *testing.T) {
 	w := newFixture(t, memory.Open(memory.Options{}))
 	spec := job.Spec{Template: service.Template{Command: []string{"true"}}}
 	for name, want := range map[string]string{"dev-00002": "", "dev-20260102t030405": "", "dev-2": ownership.Job} {
-		_, _, err := w.api.jobs.writer.DeployJob(w.ctx, desired.Request{Service: name}, spec)
-		if source, _ := ownership.Owner(w.ctx, w.api.authorizer.store, name); (errcode.CodeOf(err) == errcode.Invalid) != (want == "") || source != want {
+		_, _, err := w.api.deps.writer.DeployJob(w.ctx, desired.Request{Service: name}, spec)
+		if source, _ := ownership.Owner(w.ctx, w.api.deps.authorizer.store, name); (errcode.CodeOf(err) == errcode.Invalid) != (want == "") || source != want {
 			t.Errorf("%s: error %v, and the name belongs to %q", name, err, source)
 		}
 	}
@@ -349,7 +349,7 @@ func TestAuthorize_ScopeAppliesToLeasesAndSuggestions(t *testing.T) {
 		}
 	}
 	w.mustDeploy(&fairleadv1.DeployRequest{Service: "reports"})
-	if _, _, err := w.api.services.state.Desired(ctx, "report"); strings.Contains(errcode.HintOf(err), "reports") {
+	if _, _, err := w.api.deps.state.Desired(ctx, "report"); strings.Contains(errcode.HintOf(err), "reports") {
 		t.Errorf("the hint names a service outside the scope: %s", errcode.HintOf(err))
 	}
 }

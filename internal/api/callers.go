@@ -23,12 +23,11 @@ func sinkUses(m *sinks.Manager) (uses []authz.Use, err error) {
 	return uses, err
 }
 
-// callerSections returns the section that explains who may resolve a service, unless that is everyone
-// by default. It is only informative, so it is omitted if the store fails.
-func callerSections(ctx context.Context, m *defaultaccess.Manager, service string) []*fairleadv1.ExplainSection {
+// explainCallers explains who may resolve a service, unless that is everyone by default. The result is
+// only informative, so it is empty if the store fails.
+func explainCallers(ctx context.Context, m *defaultaccess.Manager, service string) (lines alert.List) {
 	s, err := m.Status(ctx, service)
 	access, accessErr := m.Access(ctx, service)
-	var lines alert.List
 	switch {
 	case err != nil || accessErr != nil || access.Reason == exposure.ReasonPool || s.Mode == authz.Allow && len(access.Callers) == 0:
 		return nil
@@ -42,8 +41,8 @@ func callerSections(ctx context.Context, m *defaultaccess.Manager, service strin
 		lines.Add("DefaultDeny", "No workload may resolve the service, because the region denies by default. Run `fairlead set {service} policy.allowedCallers+=CALLER`.", service)
 	}
 	for _, x := range s.Services {
-		names := convertAll(x.Callers[:min(len(x.Callers), maxListedClients)], func(c defaultaccess.Caller) string { return c.Caller })
+		names := convertAll(x.Callers[:min(len(x.Callers), maxListedClients)], (*fairleadv1.UnlistedCaller).GetCaller)
 		lines.Add("UnlistedCallers", "Default deny affects {count} of its callers: {callers}. Run `fairlead status default-access`.", len(x.Callers), names)
 	}
-	return []*fairleadv1.ExplainSection{{Title: "callers", Lines: conditionsProto(lines)}}
+	return lines
 }

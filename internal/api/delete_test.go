@@ -114,7 +114,7 @@ func TestDeleteRevision_RemovesUnreferenced(t *testing.T) {
 		if err := w.deleteRevision("hello-00001"); err != nil {
 			t.Fatal(err)
 		}
-		all, err := w.api.services.state.Revisions(w.ctx, "hello")
+		all, err := w.api.deps.state.Revisions(w.ctx, "hello")
 		if err != nil || len(all) != 1 || !strings.Contains(w.history(), "revision hello-00001 deleted by ann") {
 			t.Errorf("%d revisions, %v; history\n%s", len(all), err, w.history())
 		}

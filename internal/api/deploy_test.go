@@ -165,7 +165,7 @@ func TestDeploy_ContinuesGenerationAfterDelete(t *testing.T) {
 		if r := w.mustDeploy(&fairleadv1.DeployRequest{Service: "hello"}); r.Generation != 3 {
 			t.Errorf("got %v", r)
 		}
-		d, _, err := w.api.services.state.Desired(w.ctx, "hello")
+		d, _, err := w.api.deps.state.Desired(w.ctx, "hello")
 		if err != nil || d.Deleted || d.Instances != 1 {
 			t.Errorf("got %+v, %v", d, err)
 		}
@@ -210,7 +210,7 @@ func TestScaleAndRestart_IncrementGeneration(t *testing.T) {
 		if _, err := w.services.ScaleService(w.ctx, &fairleadv1.ScaleServiceRequest{Service: "hello", Instances: -4}); !errors.Is(errcode.FromConnect(err), errcode.Invalid) {
 			t.Errorf("got %v", err)
 		}
-		d, _, err := w.api.services.state.Desired(w.ctx, "hello")
+		d, _, err := w.api.deps.state.Desired(w.ctx, "hello")
 		if err != nil || d.RestartGeneration != 5 || d.Instances != 4 {
 			t.Errorf("got %+v, %v", d, err)
 		}

@@ -11,9 +11,7 @@ import (
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
-	"github.com/fairlead-platform/fairlead/internal/bucket"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
-	"github.com/fairlead-platform/fairlead/internal/deploy/state"
 	"github.com/fairlead-platform/fairlead/internal/discovery/assemble"
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
 	"github.com/fairlead-platform/fairlead/internal/discovery/engine"
@@ -22,25 +20,12 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/discovery/source/orchestrator"
 	"github.com/fairlead-platform/fairlead/internal/schema/outcome"
 	"github.com/fairlead-platform/fairlead/internal/schema/wire"
-	"github.com/fairlead-platform/fairlead/internal/store"
 	"github.com/fairlead-platform/fairlead/internal/store/records"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
 // discoveryAPI serves operator RPCs for instance health, service settings, clients and outage drills.
-type discoveryAPI struct {
-	store       store.Store
-	state       *state.Reader
-	gateways    state.GatewayLister
-	leader      Leader
-	discovery   Discovery
-	views       Views
-	health      *healthReader
-	settings    *settingsStore
-	bucket      bucket.Bucket
-	diagnostics Diagnostics
-	drills      Drills
-}
+type discoveryAPI struct{ *deps }
 
 func (a *discoveryAPI) ListInstances(ctx context.Context, req *fairleadv1.ListInstancesRequest) (*fairleadv1.ListInstancesResponse, error) {
 	name := req.GetService()
@@ -60,8 +45,8 @@ func (a *discoveryAPI) ListInstances(ctx context.Context, req *fairleadv1.ListIn
 		out.Instances = append(out.Instances, instanceHealthProto(*s, w))
 	}
 	out.Omitted, out.Zones = int32(omitted), countByZone(all)
-	out.Guards = convertAll(a.discovery.FractionGuards(name), fractionGuardProto)
-	out.Traffic = convertAll(a.discovery.Traffic(name), revisionTrafficProto)
+	out.Guards = convertAll(a.Discovery.FractionGuards(name), fractionGuardProto)
+	out.Traffic = convertAll(a.Discovery.Traffic(name), revisionTrafficProto)
 	return out, nil
 }
 
@@ -101,7 +86,7 @@ func (a *discoveryAPI) ExplainInstance(ctx context.Context, req *fairleadv1.Expl
 	if err := a.health.checkServiceExists(ctx, name); err != nil {
 		return nil, err
 	}
-	all, observing := a.discovery.InstanceStatuses(name)
+	all, observing := a.Discovery.InstanceStatuses(name)
 	if !observing {
 		return nil, errcode.New(errcode.Unavailable, "retry in a few seconds", "instance health is not available yet: the control plane is still starting")
 	}
@@ -125,8 +110,8 @@ func (a *discoveryAPI) ExplainInstance(ctx context.Context, req *fairleadv1.Expl
 		RequestStats: requestStatsProto(s.RequestStats), EvidenceSummary: evidenceSummaryProto(s.Explanation.Summary),
 		EjectionBlocker: string(s.Explanation.Blocker),
 	}
-	out.View, out.Subscribers = viewSubscribers(a.views, name)
-	out.Guards = convertAll(a.discovery.FractionGuards(name), fractionGuardProto)
+	out.View, out.Subscribers = viewSubscribers(a.Views, name)
+	out.Guards = convertAll(a.Discovery.FractionGuards(name), fractionGuardProto)
 	return out, nil
 }
 
@@ -187,7 +172,7 @@ func (a *discoveryAPI) DecideGuard(ctx context.Context, req *fairleadv1.DecideGu
 	if req.GetAccept() {
 		d.Decision = assemble.Accepted
 	}
-	all, err := a.discovery.DecideEjections(ctx, req.GetService(), d)
+	all, err := a.Discovery.DecideEjections(ctx, req.GetService(), d)
 	return &fairleadv1.DecideGuardResponse{Decided: convertAll(all, fractionGuardProto)}, err
 }
 
@@ -200,7 +185,7 @@ func fractionGuardProto(g engine.FractionGuardStatus) *fairleadv1.FractionGuardS
 
 func (a *discoveryAPI) ListProbers(context.Context, *fairleadv1.ListProbersRequest) (*fairleadv1.ListProbersResponse, error) {
 	out := &fairleadv1.ListProbersResponse{}
-	all, unprobed, observing := a.discovery.Probers()
+	all, unprobed, observing := a.Discovery.Probers()
 	out.Observing, out.Unprobed = observing, int32(unprobed)
 	for _, p := range all {
 		m := &fairleadv1.ProberStatus{
@@ -221,7 +206,7 @@ const flapLookback = 24 * time.Hour
 // DiffRuntime compares the instances that each source reports with those that discovery knows.
 func (a *discoveryAPI) DiffRuntime(context.Context, *fairleadv1.DiffRuntimeRequest) (*fairleadv1.DiffRuntimeResponse, error) {
 	out := &fairleadv1.DiffRuntimeResponse{}
-	sources, differences, observing := a.diagnostics.DiffSources()
+	sources, differences, observing := a.Diagnostics.DiffSources()
 	out.Observing = observing
 	for _, s := range sources {
 		m := &fairleadv1.RuntimeSource{
@@ -272,11 +257,11 @@ func (a *discoveryAPI) ListFlaps(ctx context.Context, req *fairleadv1.ListFlapsR
 // archived records for as long as needMore returns true. archiveError is set if the archive cannot be
 // read.
 func (a *discoveryAPI) loadTransitions(ctx context.Context, serviceName string, needMore func([]history.Record) bool) (transitions []history.Record, archiveError string, err error) {
-	transitions, err = records.List(ctx, a.store, history.KindTransition, serviceName+".")
+	transitions, err = records.List(ctx, a.Store, history.KindTransition, serviceName+".")
 	if err != nil {
 		return nil, "", err
 	}
-	transitions, err = history.NewArchive(a.bucket).AppendTransitions(ctx, serviceName, transitions, needMore)
+	transitions, err = history.NewArchive(a.Bucket).AppendTransitions(ctx, serviceName, transitions, needMore)
 	if err != nil {
 		archiveError = err.Error()
 	}

@@ -38,12 +38,12 @@ func drillDurationOrDefault(d *durationpb.Duration) time.Duration {
 // PrepareDrill checks that a drill can start, and warns of clients that may misroute during it.
 func (a *discoveryAPI) PrepareDrill(_ context.Context, req *fairleadv1.PrepareDrillRequest) (*fairleadv1.PrepareDrillResponse, error) {
 	duration := drillDurationOrDefault(req.GetDuration())
-	participants, warnings, err := a.drills.Prepare(duration)
+	participants, warnings, err := a.Drills.Prepare(duration)
 	return &fairleadv1.PrepareDrillResponse{Duration: durationpb.New(duration), Participants: int32(participants), Warnings: conditionsProto(warnings)}, err
 }
 
 func (a *discoveryAPI) StartDrill(ctx context.Context, req *fairleadv1.StartDrillRequest) (*fairleadv1.StartDrillResponse, error) {
-	if err := a.drills.Start(ctx, drillDurationOrDefault(req.GetDuration())); err != nil {
+	if err := a.Drills.Start(ctx, drillDurationOrDefault(req.GetDuration())); err != nil {
 		return nil, err
 	}
 	return &fairleadv1.StartDrillResponse{Drill: a.lastDrill()}, nil
@@ -59,14 +59,14 @@ func (a *discoveryAPI) GetDrill(context.Context, *fairleadv1.GetDrillRequest) (*
 
 // StopDrill ends the current simulated control-plane outage early.
 func (a *discoveryAPI) StopDrill(context.Context, *fairleadv1.StopDrillRequest) (*fairleadv1.StopDrillResponse, error) {
-	return &fairleadv1.StopDrillResponse{}, a.drills.Stop()
+	return &fairleadv1.StopDrillResponse{}, a.Drills.Stop()
 }
 
 // maxDrillEntries limits the length of each list of processes in the report of an outage drill.
 const maxDrillEntries = 1000
 
 func (a *discoveryAPI) lastDrill() *fairleadv1.Drill {
-	d, at, elapsed := a.drills.Last()
+	d, at, elapsed := a.Drills.Last()
 	if d == nil {
 		return nil
 	}

@@ -19,14 +19,14 @@ func (a *discoveryAPI) GetEvidenceHistory(ctx context.Context, req *fairleadv1.G
 	if err := a.health.checkServiceExists(ctx, req.GetService()); err != nil {
 		return nil, err
 	}
-	samples, err := a.diagnostics.EvidenceHistory(ctx, req.GetService(), req.GetInstance(), period)
+	samples, err := a.Diagnostics.EvidenceHistory(ctx, req.GetService(), req.GetInstance(), period)
 	return &fairleadv1.GetEvidenceHistoryResponse{Samples: convertAll(samples, func(s engine.EvidenceSample) *fairleadv1.EvidenceSample {
 		return &fairleadv1.EvidenceSample{At: wire.TimestampProto(s.At), Evidence: evidenceSummaryProto(s.EvidenceSummary)}
 	})}, err
 }
 
 func (a *discoveryAPI) GetTrafficHistory(ctx context.Context, req *fairleadv1.GetTrafficHistoryRequest) (*fairleadv1.GetTrafficHistoryResponse, error) {
-	samples := a.diagnostics.TrafficHistory(req.GetService())
+	samples := a.Diagnostics.TrafficHistory(req.GetService())
 	if len(samples) == 0 {
 		if err := a.health.checkServiceExists(ctx, req.GetService()); err != nil {
 			return nil, err

@@ -50,7 +50,7 @@ func (a *discoveryAPI) TestContract(ctx context.Context, req *fairleadv1.TestCon
 	if since < time.Second || since > maxReplayWindow {
 		return nil, errcode.New(errcode.Invalid, "use a duration between 1s and 168h", "replay window %s is out of range", since)
 	}
-	replay, err := a.diagnostics.ReplayContract(ctx, name, c, since)
+	replay, err := a.Diagnostics.ReplayContract(ctx, name, c, since)
 	if err != nil {
 		return nil, err
 	}

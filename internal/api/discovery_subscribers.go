@@ -19,7 +19,7 @@ import (
 func (a *discoveryAPI) ListSubscribers(ctx context.Context, req *fairleadv1.ListSubscribersRequest) (*fairleadv1.ListSubscribersResponse, error) {
 	name := req.GetService()
 	out := &fairleadv1.ListSubscribersResponse{Service: name}
-	h := a.views.Subscriptions(ctx, name, int(req.GetLimit()))
+	h := a.Views.Subscriptions(ctx, name, int(req.GetLimit()))
 	if h.Published.IsZero() && len(h.Subscribers) == 0 {
 		if err := a.health.checkServiceExists(ctx, name); err != nil {
 			return nil, err
@@ -30,7 +30,10 @@ func (a *discoveryAPI) ListSubscribers(ctx context.Context, req *fairleadv1.List
 	for _, v := range h.Versions {
 		out.Versions = append(out.Versions, &fairleadv1.AcknowledgedVersion{Version: v.Version.String(), Subscribers: int32(v.Subscribers), Behind: wire.DurationProto(v.Behind)})
 	}
-	tables := a.routeVersions()
+	tables := map[string]string{} // active route table versions, by gateway
+	for _, g := range a.Gateways.States() {
+		tables[g.Name] = g.Serving.String()
+	}
 	for _, r := range h.Subscribers {
 		row := subscriberProto(r)
 		if r.Role == string(identity.Gateway) {
@@ -39,15 +42,6 @@ func (a *discoveryAPI) ListSubscribers(ctx context.Context, req *fairleadv1.List
 		out.Subscribers = append(out.Subscribers, row)
 	}
 	return out, nil
-}
-
-// routeVersions returns the active route table versions, keyed by gateway name.
-func (a *discoveryAPI) routeVersions() map[string]string {
-	out := map[string]string{}
-	for _, g := range a.gateways.States() {
-		out[g.Name] = g.Serving.String()
-	}
-	return out
 }
 
 func subscriberProto(r routing.Subscription) *fairleadv1.SubscriberStatus {
@@ -67,7 +61,7 @@ const maxListedClients = 10
 func (a *discoveryAPI) GetPropagation(ctx context.Context, req *fairleadv1.GetPropagationRequest) (*fairleadv1.GetPropagationResponse, error) {
 	name := req.GetService()
 	out := &fairleadv1.GetPropagationResponse{Service: name}
-	r, published := a.views.Propagation(name)
+	r, published := a.Views.Propagation(name)
 	if !published {
 		return out, a.health.checkServiceExists(ctx, name)
 	}
@@ -81,9 +75,9 @@ func (a *discoveryAPI) GetPropagation(ctx context.Context, req *fairleadv1.GetPr
 			Kind: p.Kind.String(), Within: durationpb.New(p.Within), Target: p.Fraction, Due: int64(p.Total), InTime: int64(p.InTime), Missed: p.Missed(),
 		})
 	}
-	h := a.views.Subscriptions(ctx, name, maxListedClients)
+	h := a.Views.Subscriptions(ctx, name, maxListedClients)
 	out.Behind = convertAll(slices.DeleteFunc(h.Subscribers, func(r routing.Subscription) bool { return r.Current || r.DeniedFor > 0 }), subscriberProto)
-	window, reason := a.views.ShedDelay()
+	window, reason := a.Views.ShedDelay()
 	out.ShedDelay, out.ShedReason = wire.DurationProto(window), reason
 	return out, nil
 }
@@ -103,16 +97,16 @@ func (a *discoveryAPI) ListRouters(ctx context.Context, req *fairleadv1.ListRout
 	if err != nil {
 		return nil, err
 	}
-	h := a.views.Subscriptions(ctx, name, int(req.GetLimit()))
+	h := a.Views.Subscriptions(ctx, name, int(req.GetLimit()))
 	if s.Empty() && h.Published.IsZero() && len(h.Subscribers) == 0 && a.state.GatewayWithOrphanedRoute(name) == "" {
 		return nil, a.state.NotFound(ctx, name)
 	}
 	out := &fairleadv1.ListRoutersResponse{
-		Service: name, View: h.Published.String(), Callers: int32(h.Callers), Omitted: int32(h.Omitted), UnreachableRelays: h.UnreachableRelays, Stops: pendingStops(a.leader, name),
+		Service: name, View: h.Published.String(), Callers: int32(h.Callers), Omitted: int32(h.Omitted), UnreachableRelays: h.UnreachableRelays, Stops: pendingStops(a.Leader, name),
 	}
 	if s.Routes.Exists() {
 		out.Plan = service.RouteText(s.Routes.Value.Current)
-		out.Routes = view.Version{Incarnation: w.Incarnation, Epoch: a.leader.Epoch().Number, Counter: s.Routes.Version}.String()
+		out.Routes = view.Version{Incarnation: w.Incarnation, Epoch: a.Leader.Epoch().Number, Counter: s.Routes.Version}.String()
 	}
 	out.Routers = convertAll(s.Routing().Routers(w, h), routerProto)
 	return out, nil

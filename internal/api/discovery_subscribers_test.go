@@ -40,7 +40,7 @@ func TestListRouters_IncludesOutdatedGateways(t *testing.T) {
 			Service: "hello", Current: plan("hello-00002"), Earlier: []service.PublishedRoute{{Sequence: 1, Route: plan("hello-00001")}},
 		})
 		w.gateways = []routing.GatewayState{w.gatewayAt("gw", 1)}
-		resp, err := w.api.discovery.ListRouters(w.ctx, &fairleadv1.ListRoutersRequest{Service: "hello"})
+		resp, err := (&discoveryAPI{w.api.deps}).ListRouters(w.ctx, &fairleadv1.ListRoutersRequest{Service: "hello"})
 		if err != nil {
 			t.Fatal(err)
 		}

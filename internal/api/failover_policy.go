@@ -3,7 +3,6 @@ package api
 import (
 	"context"
 
-	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 	"github.com/fairlead-platform/fairlead/internal/schema/alert"
 	"github.com/fairlead-platform/fairlead/internal/schema/policy"
@@ -25,20 +24,13 @@ func (fp failoverPolicies) check(f *policy.Failover, protocol view.Protocol) err
 }
 
 // conditions returns how a service's requests are divided between regions under its stored policy.
-func (fp failoverPolicies) conditions(ctx context.Context, name string) []*fairleadv1.Condition {
+func (fp failoverPolicies) conditions(ctx context.Context, name string) []alert.Alert {
 	if fp.describe == nil || fp.region == "" {
 		return nil
 	}
-	p, _, err := fp.settings.Policy(ctx, name)
+	p, err := fp.settings.Policy(ctx, name)
 	if err != nil { // the access condition reports a corrupt policy
 		return nil
 	}
-	return conditionsProto(fp.describe(name, p))
-}
-
-func (fp failoverPolicies) sections(ctx context.Context, name string) []*fairleadv1.ExplainSection {
-	if lines := fp.conditions(ctx, name); len(lines) > 0 {
-		return []*fairleadv1.ExplainSection{{Title: "regions", Lines: lines}}
-	}
-	return nil
+	return fp.describe(name, p)
 }

@@ -7,6 +7,7 @@ import (
 	"net/http"
 
 	"connectrpc.com/connect"
+	"google.golang.org/protobuf/encoding/protojson"
 	"google.golang.org/protobuf/proto"
 
 	"github.com/fairlead-platform/fairlead/internal/base/authz/rbac"
@@ -38,9 +39,9 @@ func (g gate) options() connect.HandlerOption {
 		connect.WithConditionalHandlerOptions(func(spec connect.Spec) []connect.HandlerOption {
 			return []connect.HandlerOption{connect.WithReadMaxBytes(rpcauth.MaxRequestBytes(spec.Procedure))}
 		}),
-		connect.WithCodec(boundedProto{}),
-		connect.WithCodec(strictJSON{"json"}),
-		connect.WithCodec(strictJSON{"json; charset=utf-8"}),
+		connect.WithCodec(codec{"proto", proto.Marshal, unmarshalProto}),
+		connect.WithCodec(codec{"json", protojson.Marshal, unmarshalJSON}),
+		connect.WithCodec(codec{"json; charset=utf-8", protojson.Marshal, unmarshalJSON}),
 	)
 }
 
@@ -95,26 +96,44 @@ func userRule(p identity.Peer, procedure string) (rule rpcauth.MethodRule, isUse
 	return rule, p.User != nil, nil
 }
 
-// boundedProto is the protobuf codec, with a limit on the number of elements in a request.
-type boundedProto struct{}
-
-func (boundedProto) Name() string { return "proto" }
-
-func (boundedProto) Marshal(message any) ([]byte, error) {
-	m, ok := message.(proto.Message)
-	if !ok {
-		return nil, fmt.Errorf("cannot encode %T", message)
-	}
-	return proto.Marshal(m)
+// codec implements [connect.Codec] for protobuf messages.
+type codec struct {
+	name      string
+	marshal   func(proto.Message) ([]byte, error)
+	unmarshal func([]byte, proto.Message) error
 }
 
-func (boundedProto) Unmarshal(data []byte, message any) error {
-	m, ok := message.(proto.Message)
-	if !ok {
-		return fmt.Errorf("cannot decode into %T", message)
+func (c codec) Name() string { return c.name }
+
+func (c codec) Marshal(message any) ([]byte, error) {
+	if m, ok := message.(proto.Message); ok {
+		return c.marshal(m)
 	}
+	return nil, fmt.Errorf("cannot encode %T", message)
+}
+
+func (c codec) Unmarshal(data []byte, message any) error {
+	if m, ok := message.(proto.Message); ok {
+		return c.unmarshal(data, m)
+	}
+	return fmt.Errorf("cannot decode into %T", message)
+}
+
+// unmarshalProto limits the number of elements in a request.
+func unmarshalProto(data []byte, m proto.Message) error {
 	if err := validate.WireElements(data, m.ProtoReflect().Descriptor(), rpcauth.MaxElements); err != nil {
 		return err
 	}
 	return proto.Unmarshal(data, m)
+}
+
+// unmarshalJSON also rejects unknown fields, so that typos are not silently ignored.
+func unmarshalJSON(text []byte, m proto.Message) error {
+	if len(text) == 0 {
+		return errors.New("request body is empty; send {} for a request with no fields")
+	}
+	if err := validate.JSONElements(text, rpcauth.MaxElements); err != nil {
+		return err
+	}
+	return protojson.Unmarshal(text, m)
 }

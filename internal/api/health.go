@@ -31,31 +31,19 @@ func (hr *healthReader) deployedHealth(c service.Catalog, routes service.Routes,
 		return service.Health{}
 	}
 	revoked := hr.state.Revocations.Contains(identity.ID{Role: identity.Service, Name: c.Service})
-	h := service.DeployedHealth(c, revisions, cluster, hr.verdicts(c.Service), revoked)
+	h := service.DeployedHealth(c, revisions, cluster, byInstance(hr, c.Service, instanceHealth), revoked)
 	h.Restoring = routes.Withheld
 	return h
 }
 
-// verdicts returns discovery's assessment of a service's instances, by instance ID.
-func (hr *healthReader) verdicts(name string) map[string]service.InstanceHealth {
+// byInstance returns what describe derives from the verdict of each of a service's instances, by instance ID.
+func byInstance[T any](hr *healthReader, name string, describe func(engine.InstanceStatus) T) map[string]T {
 	all, _ := hr.discovery.InstanceVerdicts(name)
-	verdicts := make(map[string]service.InstanceHealth, len(all))
+	out := make(map[string]T, len(all))
 	for _, s := range all {
-		verdicts[s.ID] = instanceHealth(s)
+		out[s.ID] = describe(s)
 	}
-	return verdicts
-}
-
-// ejectedAsSlow returns the IDs of a service's instances that were ejected for their latency.
-func (hr *healthReader) ejectedAsSlow(name string) map[string]bool {
-	all, _ := hr.discovery.InstanceVerdicts(name)
-	slow := map[string]bool{}
-	for _, s := range all {
-		if s.Rule == eligibility.PersistentlySlow {
-			slow[s.ID] = true
-		}
-	}
-	return slow
+	return out
 }
 
 // registeredHealth returns the health of a service with self-registered or static instances.
@@ -75,10 +63,7 @@ func (hr *healthReader) snapshotHealth(s *service.Snapshot, cluster *service.Clu
 	if s.Empty() {
 		return hr.registeredHealth(s.Service)
 	}
-	revisions := make([]service.Revision, len(s.Revisions))
-	for i, r := range s.Revisions {
-		revisions[i] = r.Value
-	}
+	revisions := convertAll(s.Revisions, func(r service.Doc[service.Revision]) service.Revision { return r.Value })
 	return hr.deployedHealth(s.Catalog.Value, s.Routes.Value, revisions, cluster)
 }
 

@@ -27,18 +27,12 @@ func (a *identityAPI) Join(ctx context.Context, m *fairleadv1.JoinRequest) (*fai
 	cert, err := a.enrollment.Join(ctx, identity.JoinRequest{
 		Token: m.GetToken(), Role: identity.Role(m.GetRole()), Name: m.GetName(), CSR: m.GetCsrPem(),
 	})
-	if err != nil {
-		return nil, err
-	}
-	return &fairleadv1.JoinResponse{CertificatePem: cert, BundlePem: a.enrollment.CA.Bundle()}, nil
+	return &fairleadv1.JoinResponse{CertificatePem: cert, BundlePem: a.enrollment.CA.Bundle()}, err
 }
 
 func (a *identityAPI) Renew(ctx context.Context, m *fairleadv1.RenewRequest) (*fairleadv1.RenewResponse, error) {
 	cert, err := a.enrollment.Renew(ctx, m.GetCsrPem(), m.GetHostName())
-	if err != nil {
-		return nil, err
-	}
-	return &fairleadv1.RenewResponse{CertificatePem: cert, BundlePem: a.enrollment.CA.Bundle()}, nil
+	return &fairleadv1.RenewResponse{CertificatePem: cert, BundlePem: a.enrollment.CA.Bundle()}, err
 }
 
 // IssueCaller signs a certificate for a client program that Fairlead does not run.
@@ -50,10 +44,7 @@ func (a *identityAPI) IssueCaller(ctx context.Context, req *fairleadv1.IssueCall
 // IssueService signs a service's certificate for a host that runs the service.
 func (a *identityAPI) IssueService(ctx context.Context, m *fairleadv1.IssueServiceRequest) (*fairleadv1.IssueServiceResponse, error) {
 	cert, err := a.enrollment.IssueService(ctx, m.GetService(), m.GetRevisionUid(), m.GetCsrPem())
-	if err != nil {
-		return nil, err
-	}
-	return &fairleadv1.IssueServiceResponse{CertificatePem: cert, BundlePem: a.enrollment.CA.Bundle()}, nil
+	return &fairleadv1.IssueServiceResponse{CertificatePem: cert, BundlePem: a.enrollment.CA.Bundle()}, err
 }
 
 // identityConnect serves identityAPI over Connect, to operators and to clients without a valid certificate.

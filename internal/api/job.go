@@ -16,7 +16,6 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/desired"
 	"github.com/fairlead-platform/fairlead/internal/deploy/job"
 	"github.com/fairlead-platform/fairlead/internal/deploy/jobcontroller"
-	"github.com/fairlead-platform/fairlead/internal/deploy/secret"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workloadpb"
 )
@@ -25,30 +24,25 @@ import (
 const runPollInterval = 200 * time.Millisecond
 
 // jobAPI implements JobAPIService.
-type jobAPI struct {
-	jobs    *jobcontroller.Controller
-	writer  *desired.Writer
-	secrets *secret.Store
-	logs    Logs
-}
+type jobAPI struct{ *deps }
 
 func authorOf(ctx context.Context) service.Author {
 	return service.Author{By: authenticatedName(ctx), At: time.Now()}
 }
 
 func (a *jobAPI) describe(ctx context.Context, name string) (*fairleadv1.Job, error) {
-	j, err := a.jobs.GetJob(ctx, name)
+	j, err := a.Jobs.GetJob(ctx, name)
 	if err != nil {
 		return nil, err
 	}
-	j.Conditions = append(j.Conditions, a.secrets.Alerts(ctx, service.Desired{Service: name, Template: j.Spec.Template})...)
+	j.Conditions = append(j.Conditions, a.Secrets.Alerts(ctx, service.Desired{Service: name, Template: j.Spec.Template})...)
 	return jobProto(j), nil
 }
 
 // DeployJob creates or replaces a job.
 func (a *jobAPI) DeployJob(ctx context.Context, req *fairleadv1.DeployJobRequest) (*fairleadv1.DeployJobResponse, error) {
 	r := desired.Request{Service: req.GetJob(), Author: authorOf(ctx), ExpectedGeneration: req.GetExpectedGeneration()}
-	if err := a.jobs.Sync(ctx, 0); err != nil { // a standby must change nothing
+	if err := a.Jobs.Sync(ctx, 0); err != nil { // a standby must change nothing
 		return nil, err
 	}
 	version, changed, err := a.writer.DeployJob(ctx, r, workloadpb.JobSpecFromProto(req.GetSpec()))
@@ -56,7 +50,7 @@ func (a *jobAPI) DeployJob(ctx context.Context, req *fairleadv1.DeployJobRequest
 		return nil, err
 	}
 	var j *fairleadv1.Job
-	if err = a.jobs.Sync(ctx, version); err == nil {
+	if err = a.Jobs.Sync(ctx, version); err == nil {
 		j, err = a.describe(ctx, req.GetJob())
 	}
 	err = errcode.Wrap(errcode.Unknown, "the job was stored; check `fairlead status "+req.GetJob()+"`", err)
@@ -71,13 +65,13 @@ func (a *jobAPI) GetJob(ctx context.Context, req *fairleadv1.GetJobRequest) (*fa
 
 // ListJobs describes all jobs.
 func (a *jobAPI) ListJobs(ctx context.Context, _ *fairleadv1.ListJobsRequest) (*fairleadv1.ListJobsResponse, error) {
-	jobs, err := a.jobs.ListJobs(ctx)
+	jobs, err := a.Jobs.ListJobs(ctx)
 	return &fairleadv1.ListJobsResponse{Jobs: convertAll(jobs, jobProto)}, err
 }
 
 // SuspendJob suspends or resumes a job's schedule.
 func (a *jobAPI) SuspendJob(ctx context.Context, req *fairleadv1.SuspendJobRequest) (*fairleadv1.SuspendJobResponse, error) {
-	if err := a.jobs.Suspend(ctx, req.GetJob(), req.GetSuspend(), authorOf(ctx)); err != nil {
+	if err := a.Jobs.Suspend(ctx, req.GetJob(), req.GetSuspend(), authorOf(ctx)); err != nil {
 		return nil, err
 	}
 	j, err := a.describe(ctx, req.GetJob())
@@ -86,12 +80,12 @@ func (a *jobAPI) SuspendJob(ctx context.Context, req *fairleadv1.SuspendJobReque
 
 // DeleteJob marks a job for deletion.
 func (a *jobAPI) DeleteJob(ctx context.Context, req *fairleadv1.DeleteJobRequest) (*fairleadv1.DeleteJobResponse, error) {
-	return &fairleadv1.DeleteJobResponse{}, a.jobs.Delete(ctx, req.GetJob(), authorOf(ctx))
+	return &fairleadv1.DeleteJobResponse{}, a.Jobs.Delete(ctx, req.GetJob(), authorOf(ctx))
 }
 
 // RunJob creates a run.
 func (a *jobAPI) RunJob(ctx context.Context, req *fairleadv1.RunJobRequest) (*fairleadv1.RunJobResponse, error) {
-	r, err := a.jobs.Run(ctx, req.GetJob(), jobcontroller.RunRequest{ID: req.GetRequestId(), Author: authorOf(ctx), Overrides: job.Overrides{
+	r, err := a.Jobs.Run(ctx, req.GetJob(), jobcontroller.RunRequest{ID: req.GetRequestId(), Author: authorOf(ctx), Overrides: job.Overrides{
 		Tasks: int(req.GetTasks()), Parallelism: int(req.GetParallelism()), TaskTimeout: req.GetTaskTimeout().AsDuration(), Env: req.GetEnv(),
 	}})
 	return &fairleadv1.RunJobResponse{Run: runProto(r)}, err
@@ -99,25 +93,25 @@ func (a *jobAPI) RunJob(ctx context.Context, req *fairleadv1.RunJobRequest) (*fa
 
 // GetRun describes a run and its unsuccessful tasks.
 func (a *jobAPI) GetRun(ctx context.Context, req *fairleadv1.GetRunRequest) (*fairleadv1.GetRunResponse, error) {
-	r, err := a.jobs.GetRun(ctx, req.GetRun())
+	r, err := a.Jobs.GetRun(ctx, req.GetRun())
 	return &fairleadv1.GetRunResponse{Run: runProto(r)}, err
 }
 
 // ListRuns summarizes a job's runs.
 func (a *jobAPI) ListRuns(ctx context.Context, req *fairleadv1.ListRunsRequest) (*fairleadv1.ListRunsResponse, error) {
-	runs, err := a.jobs.ListRuns(ctx, req.GetJob())
+	runs, err := a.Jobs.ListRuns(ctx, req.GetJob())
 	return &fairleadv1.ListRunsResponse{Runs: convertAll(runs, runSummaryProto)}, err
 }
 
 // CancelRun cancels one or all runs of a job.
 func (a *jobAPI) CancelRun(ctx context.Context, req *fairleadv1.CancelRunRequest) (*fairleadv1.CancelRunResponse, error) {
-	runs, err := a.jobs.Cancel(ctx, req.GetRun(), authorOf(ctx))
+	runs, err := a.Jobs.Cancel(ctx, req.GetRun(), authorOf(ctx))
 	return &fairleadv1.CancelRunResponse{Runs: runs}, err
 }
 
 // StreamRunLogs sends the output of a run's tasks.
 func (a *jobAPI) StreamRunLogs(ctx context.Context, req *fairleadv1.StreamRunLogsRequest, stream *connect.ServerStream[fairleadv1.StreamRunLogsResponse]) error {
-	r, err := a.jobs.GetRun(ctx, req.GetRun())
+	r, err := a.Jobs.GetRun(ctx, req.GetRun())
 	switch {
 	case err != nil:
 		return err
@@ -152,7 +146,7 @@ func (a *jobAPI) StreamRunLogs(ctx context.Context, req *fairleadv1.StreamRunLog
 		}
 		q.Tail = math.MaxInt32 // read again, for the lines that were still on their way
 	}
-	return a.logs.Logs(ctx, q, send)
+	return a.Logs.Logs(ctx, q, send)
 }
 
 // followLogs sends a run's log lines until the run has finished.
@@ -161,13 +155,13 @@ func (a *jobAPI) followLogs(parent context.Context, q service.LogQuery, send fun
 	defer cancel()
 	go func() {
 		for retry.Sleep(ctx, runPollInterval) {
-			if r, err := a.jobs.GetRun(ctx, q.Revision); r.Phase == job.Finished || errcode.CodeOf(err) == errcode.NotFound {
+			if r, err := a.Jobs.GetRun(ctx, q.Revision); r.Phase == job.Finished || errcode.CodeOf(err) == errcode.NotFound {
 				cancel()
 			}
 		}
 	}()
 	q.Follow = true
-	if err := a.logs.Logs(ctx, q, send); ctx.Err() == nil {
+	if err := a.Logs.Logs(ctx, q, send); ctx.Err() == nil {
 		return err
 	}
 	return parent.Err()

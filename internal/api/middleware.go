@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"log/slog"
 	"maps"
 	"net/http"
 	"net/url"
@@ -17,8 +16,6 @@ import (
 	"connectrpc.com/connect"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/status"
-	"google.golang.org/protobuf/encoding/protojson"
-	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/reflect/protoreflect"
 	"google.golang.org/protobuf/reflect/protoregistry"
 
@@ -27,7 +24,6 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/base/validate"
 	"github.com/fairlead-platform/fairlead/internal/bucket"
 	"github.com/fairlead-platform/fairlead/internal/control/standby"
-	"github.com/fairlead-platform/fairlead/internal/control/table"
 	"github.com/fairlead-platform/fairlead/internal/schema/naming"
 	"github.com/fairlead-platform/fairlead/internal/store"
 )
@@ -72,33 +68,6 @@ func methodPaths(mux *http.ServeMux) map[string]bool {
 	return out
 }
 
-// strictJSON is a JSON codec that rejects unknown fields, so that typos are not silently ignored.
-type strictJSON struct{ name string }
-
-func (s strictJSON) Name() string { return s.name }
-
-func (s strictJSON) Marshal(message any) ([]byte, error) {
-	m, ok := message.(proto.Message)
-	if !ok {
-		return nil, fmt.Errorf("cannot encode %T", message)
-	}
-	return protojson.Marshal(m)
-}
-
-func (s strictJSON) Unmarshal(text []byte, message any) error {
-	m, ok := message.(proto.Message)
-	if !ok {
-		return fmt.Errorf("cannot decode into %T", message)
-	}
-	if len(text) == 0 {
-		return errors.New("request body is empty; send {} for a request with no fields")
-	}
-	if err := validate.JSONElements(text, rpcauth.MaxElements); err != nil {
-		return err
-	}
-	return protojson.Unmarshal(text, m)
-}
-
 type validatingStream struct{ connect.StreamingHandlerConn }
 
 func (s validatingStream) Receive(m any) error {
@@ -110,21 +79,17 @@ func (s validatingStream) Receive(m any) error {
 
 // interceptor validates requests, answers read-only calls from memory and converts errors to Connect
 // errors.
-type interceptor struct {
-	log    *slog.Logger
-	db     *table.DB
-	leader Leader
-}
+type interceptor struct{ *deps }
 
 // readContext returns the context for a call's reads. A standby reads the store, because it has no
 // writes of its own by which to notice that its tables are stale. So does a call that waits, because
 // it compares the records with state that changes meanwhile.
 func (i interceptor) readContext(ctx context.Context, procedure string, h http.Header) context.Context {
-	if rule, _ := rpcauth.RuleFor(procedure); !rule.ReadOnly || rule.Waits || !i.leader.Leading() {
+	if rule, _ := rpcauth.RuleFor(procedure); !rule.ReadOnly || rule.Waits || !i.Leader.Leading() {
 		return ctx
 	}
 	sequence, _ := strconv.ParseUint(h.Get(standby.SequenceHeader), 10, 64)
-	return i.db.ReadOnly(ctx, sequence)
+	return i.Store.ReadOnly(ctx, sequence)
 }
 
 func (i interceptor) WrapUnary(next connect.UnaryFunc) connect.UnaryFunc {
@@ -160,7 +125,7 @@ func (i interceptor) WrapStreamingClient(next connect.StreamingClientFunc) conne
 func (i interceptor) toConnectError(procedure string, err error) error {
 	err = WithErrorCode(err)
 	if errcode.CodeOf(err) == errcode.Internal {
-		i.log.Error("request failed", "procedure", procedure, "error", err)
+		i.Log.Error("request failed", "procedure", procedure, "error", err)
 	}
 	return errcode.ToConnect(err)
 }

@@ -37,7 +37,7 @@ type nameFixture struct {
 
 func newNameFixture(t *testing.T) nameFixture {
 	w := newFixture(t, memory.Open(memory.Options{}))
-	return nameFixture{w, w.api.jobs.writer, desired.Request{Service: reusedName}}
+	return nameFixture{w, w.api.deps.writer, desired.Request{Service: reusedName}}
 }
 
 func (w nameFixture) must(err error) {
@@ -51,7 +51,7 @@ func (w nameFixture) create(source string) (err error) {
 	template := service.Template{Command: []string{"true"}}
 	switch source {
 	case ownership.Host:
-		_, err = w.api.services.Deploy(w.ctx, &fairleadv1.DeployRequest{
+		_, err = w.api.resources.services.Deploy(w.ctx, &fairleadv1.DeployRequest{
 			Service: reusedName, Template: &fairleadv1.Template{Command: template.Command},
 		})
 	case ownership.Job:
@@ -94,8 +94,7 @@ func (w nameFixture) configure(failover *policy.Failover) {
 	w.must(s.SetPolicy(w.ctx, r, p, false))
 	c := eligibility.DefaultContract()
 	c.Ramp *= 2 // the default is not stored
-	_, err := s.SetContract(w.ctx, r, c, false)
-	w.must(err)
+	w.must(s.SetContract(w.ctx, r, c, false))
 }
 
 func (w nameFixture) expose(hosts ...string) {

@@ -22,7 +22,7 @@ func TestScale_RecordsAuthenticatedPrincipal(t *testing.T) {
 				t.Fatal(err)
 			}
 			resp.Body.Close()
-			desired, _, err := w.api.services.state.Desired(w.ctx, "hello")
+			desired, _, err := w.api.deps.state.Desired(w.ctx, "hello")
 			if err != nil || resp.StatusCode != want || desired.By != "ann" {
 				t.Errorf("%s: status %d, author %q, error %v", body, resp.StatusCode, desired.By, err)
 			}

@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"encoding/json"
-	"log/slog"
 	"slices"
 
 	"google.golang.org/protobuf/types/known/timestamppb"
@@ -13,13 +12,11 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 	"github.com/fairlead-platform/fairlead/internal/deploy/taskqueue"
 	"github.com/fairlead-platform/fairlead/internal/schema/tasklimit"
+	"github.com/fairlead-platform/fairlead/internal/schema/wire"
 )
 
 // queueAPI implements QueueAPIService.
-type queueAPI struct {
-	queues *taskqueue.Manager
-	log    *slog.Logger
-}
+type queueAPI struct{ *deps }
 
 // PublishTasks appends tasks to a user's queue.
 func (a *queueAPI) PublishTasks(ctx context.Context, req *fairleadv1.PublishTasksRequest) (*fairleadv1.PublishTasksResponse, error) {
@@ -30,7 +27,7 @@ func (a *queueAPI) PublishTasks(ctx context.Context, req *fairleadv1.PublishTask
 	for _, p := range req.GetPayloads() {
 		batch.Payloads = append(batch.Payloads, json.RawMessage(p))
 	}
-	r, err := a.queues.Publish(ctx, taskqueue.Ref{Name: req.GetQueue()}, batch)
+	r, err := a.Queues.Publish(ctx, taskqueue.Ref{Name: req.GetQueue()}, batch)
 	return &fairleadv1.PublishTasksResponse{FirstId: r.First, Count: int32(r.Count), Duplicate: r.Duplicate}, err
 }
 
@@ -43,15 +40,12 @@ func (a *queueAPI) ListQueueTasks(ctx context.Context, req *fairleadv1.ListQueue
 	if req.GetLimit() < 0 {
 		return nil, errcode.New(errcode.Invalid, "", "the limit cannot be negative")
 	}
-	tasks, more, err := a.queues.Tasks(ctx, taskqueue.Ref{Name: req.GetQueue()}, state, req.GetFromId(), cmp.Or(int(req.GetLimit()), 100))
+	tasks, more, err := a.Queues.Tasks(ctx, taskqueue.Ref{Name: req.GetQueue()}, state, req.GetFromId(), cmp.Or(int(req.GetLimit()), 100))
 	out := &fairleadv1.ListQueueTasksResponse{}
 	for _, t := range tasks {
 		p := &fairleadv1.QueueTask{
 			Id: t.ID, State: string(t.State), Attempts: int32(t.Attempts), Payload: string(t.Data),
-			LastError: t.LastError, Worker: t.Holder, PublishedAt: timestamppb.New(t.PublishedAt),
-		}
-		if !t.RetryAt.IsZero() {
-			p.RetryAt = timestamppb.New(t.RetryAt)
+			LastError: t.LastError, Worker: t.Holder, PublishedAt: timestamppb.New(t.PublishedAt), RetryAt: wire.TimestampProto(t.RetryAt),
 		}
 		if out.Tasks = append(out.Tasks, p); more {
 			out.NextId = t.ID + 1
@@ -65,7 +59,7 @@ func (a *queueAPI) RequeueTasks(ctx context.Context, req *fairleadv1.RequeueTask
 	if err := tasklimit.CheckUserQueue(req.GetQueue()); err != nil {
 		return nil, err
 	}
-	n, err := a.queues.Requeue(ctx, taskqueue.Ref{Name: req.GetQueue()}, req.GetIds())
+	n, err := a.Queues.Requeue(ctx, taskqueue.Ref{Name: req.GetQueue()}, req.GetIds())
 	return &fairleadv1.RequeueTasksResponse{Count: int32(n)}, err
 }
 
@@ -78,12 +72,12 @@ func (a *queueAPI) PurgeQueue(ctx context.Context, req *fairleadv1.PurgeQueueReq
 	case req.GetAll() && len(req.GetIds()) > 0:
 		err = errcode.New(errcode.Invalid, "", "cannot purge all tasks and specific tasks at once")
 	case req.GetAll():
-		n, err = a.queues.Purge(ctx, ref)
+		n, err = a.Queues.Purge(ctx, ref)
 	default:
-		n, err = a.queues.PurgeFailed(ctx, ref, req.GetIds())
+		n, err = a.Queues.PurgeFailed(ctx, ref, req.GetIds())
 	}
 	if err == nil {
-		a.log.Info("purged tasks", "queue", ref.Name, "tasks", n, "by", authenticatedName(ctx))
+		a.Log.Info("purged tasks", "queue", ref.Name, "tasks", n, "by", authenticatedName(ctx))
 	}
 	return &fairleadv1.PurgeQueueResponse{Count: int32(n)}, err
 }

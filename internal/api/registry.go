@@ -16,15 +16,13 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
 	"github.com/fairlead-platform/fairlead/internal/schema/naming"
 	"github.com/fairlead-platform/fairlead/internal/schema/wire"
-	"github.com/fairlead-platform/fairlead/internal/store"
 	"github.com/fairlead-platform/fairlead/internal/store/records"
 )
 
 // RegistryAPI serves the RPCs by which instances register themselves and renew their leases.
 type RegistryAPI struct {
 	fairleadv1.UnimplementedRegistryServiceServer
-	store      store.Store
-	registry   Registry
+	*deps
 	challenges *lease.Verifier
 }
 
@@ -55,14 +53,14 @@ func (a *RegistryAPI) Register(ctx context.Context, req *fairleadv1.RegisterRequ
 	if err := a.challenges.CheckAddress(peer, r.Address); err != nil {
 		return nil, errcode.Wrap(errcode.Invalid, "use the HOST:PORT at which clients reach the instance", err)
 	}
-	if err := a.registry.CheckRegistration(r); err != nil {
+	if err := a.Registry.CheckRegistration(r); err != nil {
 		return nil, err
 	}
 	if id := a.resume(ctx, r); id != "" {
 		return &fairleadv1.RegisterResponse{Instance: id, Lease: durationpb.New(lease.TTL)}, nil
 	}
 	// Fail before the challenge if the name is taken. The registry commits the actual claim.
-	if err := ownership.Claim(ctx, a.store, &records.Tx{}, r.Service, ownership.Lease); err != nil {
+	if err := ownership.Claim(ctx, a.Store, &records.Tx{}, r.Service, ownership.Lease); err != nil {
 		return nil, err
 	}
 	if req.GetChallenge() == "" {
@@ -74,10 +72,10 @@ func (a *RegistryAPI) Register(ctx context.Context, req *fairleadv1.RegisterRequ
 	if r.Address, err = a.challenges.Verify(ctx, peer, req.GetChallenge(), r); err != nil {
 		return nil, err
 	}
-	if err := a.registry.CheckRegistration(r); err != nil { // again, now that a DNS name is resolved
+	if err := a.Registry.CheckRegistration(r); err != nil { // again, now that a DNS name is resolved
 		return nil, err
 	}
-	id, err := a.registry.Register(ctx, r)
+	id, err := a.Registry.Register(ctx, r)
 	return &fairleadv1.RegisterResponse{Instance: id, Lease: durationpb.New(lease.TTL)}, err
 }
 
@@ -87,7 +85,7 @@ func (a *RegistryAPI) resume(ctx context.Context, r lease.Registration) (id stri
 	ips, _ := net.DefaultResolver.LookupNetIP(ctx, "ip", host) // the challenge reports a failure
 	for _, ip := range ips {
 		r.Address = net.JoinHostPort(ip.Unmap().String(), port)
-		if id := a.registry.Resume(r); id != "" {
+		if id := a.Registry.Resume(r); id != "" {
 			return id
 		}
 	}
@@ -106,18 +104,18 @@ func allowedService(id identity.ID) string {
 func (a *RegistryAPI) RenewLease(ctx context.Context, req *fairleadv1.RenewLeaseRequest) (*fairleadv1.RenewLeaseResponse, error) {
 	peer := identity.PeerFromContext(ctx)
 	if peer.User != nil { // the user's scope, or the service's owner, may have changed
-		if name := a.registry.ServiceOf(req.GetInstance()); name != "" {
-			if err := (authorizer{store: a.store}).permissions(ctx).check(ctx, rbac.DeployServices, name); err != nil {
+		if name := a.Registry.ServiceOf(req.GetInstance()); name != "" {
+			if err := a.authorizer.permissions(ctx).check(ctx, rbac.DeployServices, name); err != nil {
 				return nil, err
 			}
 		}
 	}
-	err := a.registry.Renew(peer.ID.String(), req.GetInstance(), wire.SelfReport(req.GetSelfReport()))
+	err := a.Registry.Renew(peer.ID.String(), req.GetInstance(), wire.SelfReport(req.GetSelfReport()))
 	return &fairleadv1.RenewLeaseResponse{Lease: durationpb.New(lease.TTL)}, err
 }
 
 // Deregister releases a lease and removes its instance gracefully.
 func (a *RegistryAPI) Deregister(ctx context.Context, req *fairleadv1.DeregisterRequest) (*fairleadv1.DeregisterResponse, error) {
 	caller := identity.PeerFromContext(ctx).ID
-	return &fairleadv1.DeregisterResponse{}, a.registry.Deregister(caller.String(), req.GetInstance())
+	return &fairleadv1.DeregisterResponse{}, a.Registry.Deregister(caller.String(), req.GetInstance())
 }

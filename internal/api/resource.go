@@ -26,13 +26,9 @@ const maxPageSize = 500
 
 // resourceAPI implements ResourceService.
 type resourceAPI struct {
-	registry   *resource.Registry
-	db         *table.DB
-	authorizer authorizer
-	auditor    Auditor
-	services   *serviceAPI
-	jobs       *jobAPI
-	secrets    *secretAPI
+	*deps
+	registry *resource.Registry
+	services *serviceAPI
 }
 
 // open returns the kind with a name or alias, if the caller has the permission that it selects for the
@@ -110,11 +106,11 @@ const watchInterval = 250 * time.Millisecond
 
 func (a *resourceAPI) WatchResources(ctx context.Context, req *pb.WatchResourcesRequest, stream *connect.ServerStream[pb.WatchResourcesResponse]) error {
 	var sent map[string]*pb.Resource
-	for s, err := a.db.Sync(ctx); ; s, err = a.db.Await(ctx, func(next *table.Snapshot) bool { return next != s }) {
+	for s, err := a.Store.Sync(ctx); ; s, err = a.Store.Await(ctx, func(next *table.Snapshot) bool { return next != s }) {
 		if err != nil {
 			return err
 		}
-		list, err := a.list(a.db.At(ctx, s), req.GetKind(), "", math.MaxInt, false)
+		list, err := a.list(a.Store.At(ctx, s), req.GetKind(), "", math.MaxInt, false)
 		if err != nil {
 			return err
 		}
@@ -148,7 +144,7 @@ func (a *resourceAPI) ApplyResources(ctx context.Context, req *pb.ApplyResources
 		return nil, errcode.New(errcode.Invalid, "name the set with --set", "only a set of manifests can be pruned")
 	}
 	if len(req.GetJobs()) > 0 {
-		if err := a.jobs.jobs.Sync(ctx, 0); err != nil { // a standby must change nothing
+		if err := a.Jobs.Sync(ctx, 0); err != nil { // a standby must change nothing
 			return nil, err
 		}
 	}
@@ -160,7 +156,7 @@ func (a *resourceAPI) ApplyResources(ctx context.Context, req *pb.ApplyResources
 		return out, err
 	}
 	for i, j := range out.GetJobs() {
-		if j.Job, err = a.jobs.describe(ctx, req.GetJobs()[i].GetJob()); err != nil {
+		if j.Job, err = (&jobAPI{a.deps}).describe(ctx, req.GetJobs()[i].GetJob()); err != nil {
 			return nil, errcode.Wrap(errcode.Unknown, "everything was stored; check `fairlead status "+req.GetJobs()[i].GetJob()+"`", err)
 		}
 	}

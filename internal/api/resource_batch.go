@@ -53,7 +53,7 @@ type batch struct {
 // transact commits what stage adds to a batch, and repeats it after a conflict with another writer.
 func (a *resourceAPI) transact(ctx context.Context, dryRun bool, stage func(*batch) error) (err error) {
 	for range maxBatchAttempts {
-		staging, txn := a.db.Begin(ctx)
+		staging, txn := a.Store.Begin(ctx)
 		b := &batch{resourceAPI: a, ctx: staging, dryRun: dryRun, user: a.authorizer.permissions(ctx)}
 		if err = stage(b); err == nil && !dryRun {
 			err = b.commit(ctx, txn)
@@ -66,9 +66,9 @@ func (a *resourceAPI) transact(ctx context.Context, dryRun bool, stage func(*bat
 }
 
 func (b *batch) commit(ctx context.Context, txn *table.Txn) error {
-	defer b.services.artifacts.PauseGC()()
+	defer b.artifacts.PauseGC()()
 	for _, t := range b.templates {
-		if err := b.services.artifacts.CheckUploaded(ctx, t); err != nil {
+		if err := b.artifacts.CheckUploaded(ctx, t); err != nil {
 			return err
 		}
 	}
@@ -98,7 +98,7 @@ func (b *batch) commit(ctx context.Context, txn *table.Txn) error {
 // change an audit record if it writes anything, and says in an error what it concerns.
 func (b *batch) change(subject, procedure string, request proto.Message, describe func(*audit.Record), stage func() error) error {
 	rule, _ := rpcauth.RuleFor(procedure)
-	commits := b.db.Staged(b.ctx)
+	commits := b.Store.Staged(b.ctx)
 	err := b.user.authorize(b.ctx, rule, request)
 	if err == nil {
 		err = stage()
@@ -106,12 +106,12 @@ func (b *batch) change(subject, procedure string, request proto.Message, describ
 	if err != nil {
 		// The service's users may read the call's record, so it must not show the rest of the batch.
 		audit.Annotate(b.ctx, func(r *audit.Record) { r.Object = "" })
-		b.auditor.describeRequest(b.db.At(b.ctx, nil), rule, request)
+		b.auditor.describeRequest(b.Store.At(b.ctx, nil), rule, request)
 		audit.Annotate(b.ctx, describe)
 		return fmt.Errorf("%s: %w", subject, WithErrorCode(err))
 	}
-	if b.auditor.Recorder != nil && !b.dryRun && commits != b.db.Staged(b.ctx) {
-		ctx, end := b.auditor.Recorder.Begin(b.db.At(b.ctx, nil), audit.NewRecord(identity.PeerFromContext(b.ctx), path.Base(procedure)), false)
+	if b.auditor.Recorder != nil && !b.dryRun && commits != b.Store.Staged(b.ctx) {
+		ctx, end := b.auditor.Recorder.Begin(b.Store.At(b.ctx, nil), audit.NewRecord(identity.PeerFromContext(b.ctx), path.Base(procedure)), false)
 		b.auditor.describeRequest(ctx, rule, request)
 		audit.Annotate(ctx, describe)
 		b.audited, b.ends = append(b.audited, ctx), append(b.ends, end)
@@ -132,7 +132,7 @@ func (b *batch) changeResource(kindName, name, procedure string, request proto.M
 	describe := func(r *audit.Record) {
 		if r.Object = k.Ref(name); k.GetScoped() {
 			r.Service = name
-			r.Owner, _ = policyOwner(b.db.At(b.ctx, nil), b.db, name) // without it, fewer users may read the record
+			r.Owner, _ = policyOwner(b.Store.At(b.ctx, nil), b.Store, name) // without it, fewer users may read the record
 		}
 	}
 	err = b.change(k.Ref(name), procedure, request, describe, func() error {
@@ -148,12 +148,12 @@ func (b *batch) changeResource(kindName, name, procedure string, request proto.M
 func (b *batch) applyResource(r *pb.Resource, o resource.Options) (*pb.ResourceResult, error) {
 	k, spec := apikind.SpecOf(r)
 	o.Version = r.Version
-	commits := b.db.Staged(b.ctx)
+	commits := b.Store.Staged(b.ctx)
 	result, err := b.changeResource(k.GetName(), r.GetName(), fairleadv1connect.ResourceServiceApplyResourcesProcedure, r, o,
 		func(k resource.Kind, name string, o resource.Options) (*pb.ResourceResult, error) {
 			return k.Apply(b.ctx, name, spec, o)
 		})
-	if err == nil && commits != b.db.Staged(b.ctx) {
+	if err == nil && commits != b.Store.Staged(b.ctx) {
 		b.written = append(b.written, result)
 	}
 	return result, err
@@ -194,7 +194,7 @@ func (b *batch) apply(req *pb.ApplyResourcesRequest) (*pb.ApplyResourcesResponse
 		}
 	}
 	for i, d := range out.GetDeploys() { // the settings decide this too
-		d.Url, d.Access = b.services.access.lookup(b.ctx, req.GetDeploys()[i].GetService())
+		d.Url, d.Access = b.access.lookup(b.ctx, req.GetDeploys()[i].GetService())
 	}
 	if req.GetPrune() {
 		pruned, err := b.prune(req.GetSet(), declared, req.GetForce())
@@ -230,7 +230,7 @@ func (b *batch) applySecrets(req *pb.ApplyResourcesRequest) (results []*pb.Resou
 	for _, name := range req.GetKeptSecrets() {
 		err := b.user.check(b.ctx, rbac.ListSecrets, name)
 		if err == nil {
-			_, err = b.secrets.secrets.Get(b.ctx, name)
+			_, err = b.Secrets.Get(b.ctx, name)
 		}
 		if errors.Is(err, errcode.NotFound) {
 			err = errcode.New(errcode.Invalid, "set the variables that its manifest names, or first run: fairlead secret set "+name,
@@ -246,8 +246,8 @@ func (b *batch) applySecrets(req *pb.ApplyResourcesRequest) (results []*pb.Resou
 	for _, s := range req.GetSecrets() {
 		result := &pb.ResourceResult{Kind: resource.SecretMember, Name: s.GetName(), Action: pb.ResourceResult_ACTION_UPDATED}
 		err := b.change("secret/"+s.GetName(), fairleadv1connect.SecretAPIServiceSetSecretProcedure, s, noDetails, func() error {
-			_, absent := b.secrets.secrets.Get(b.ctx, s.GetName())
-			resp, err := b.secrets.SetSecret(b.ctx, s)
+			_, absent := b.Secrets.Get(b.ctx, s.GetName())
+			resp, err := (&secretAPI{b.deps}).SetSecret(b.ctx, s)
 			if resp.GetUnchanged() {
 				result.Action = pb.ResourceResult_ACTION_UNCHANGED
 			} else if errors.Is(absent, errcode.NotFound) {
@@ -269,7 +269,7 @@ func (b *batch) applyWorkloads(req *pb.ApplyResourcesRequest, out *pb.ApplyResou
 	for _, j := range req.GetJobs() {
 		err := b.change("job "+j.GetJob(), fairleadv1connect.JobAPIServiceDeployJobProcedure, j, noDetails, func() error {
 			spec := workloadpb.JobSpecFromProto(j.GetSpec())
-			_, changed, err := b.jobs.writer.DeployJob(b.ctx, request(j.GetJob(), j.GetExpectedGeneration()), spec)
+			_, changed, err := b.writer.DeployJob(b.ctx, request(j.GetJob(), j.GetExpectedGeneration()), spec)
 			if b.templates = append(b.templates, spec.Template); err != nil {
 				return err
 			}
@@ -300,17 +300,17 @@ func (b *batch) applyWorkloads(req *pb.ApplyResourcesRequest, out *pb.ApplyResou
 // join records the set that may prune a workload or secret.
 func (b *batch) join(kind, name, set string, created bool) error {
 	var tx records.Tx
-	current, version, _, err := records.Get(b.ctx, b.db, resource.KindMember, kind+"/"+name)
+	current, version, _, err := records.Get(b.ctx, b.Store, resource.KindMember, kind+"/"+name)
 	if next := resource.NextSet(current, set, created); next != current {
 		tx.Essential = true
 		records.Put(&tx, resource.KindMember, kind+"/"+name, version, next)
 	}
-	return cmp.Or(records.IgnoreCorrupt(err), tx.Commit(b.ctx, b.db))
+	return cmp.Or(records.IgnoreCorrupt(err), tx.Commit(b.ctx, b.Store))
 }
 
 // obsolete returns what a set has created and no longer declares, in the order in which to delete it.
 func (b *batch) obsolete(set string, declared map[string]bool) (out []*pb.ResourceResult, _ error) {
-	members, _, err := b.db.List(b.ctx, store.Query{Kind: resource.KindMember.Name})
+	members, _, err := b.Store.List(b.ctx, store.Query{Kind: resource.KindMember.Name})
 	add := func(kind, name string) {
 		// A service's manifest may have gained or lost its template.
 		isService := kind == resource.WorkloadMember || kind == "Service"
@@ -407,20 +407,20 @@ func (b *batch) pruneOne(r *pb.ResourceResult, force bool) (hasData bool, err er
 		req := &pb.DeleteSecretRequest{Name: r.Name}
 		r.Action = pb.ResourceResult_ACTION_DELETED
 		return true, b.change("secret/"+r.Name, fairleadv1connect.SecretAPIServiceDeleteSecretProcedure, req, noDetails, func() error {
-			_, err := b.secrets.secrets.Delete(b.ctx, r.Name)
+			_, err := b.Secrets.Delete(b.ctx, r.Name)
 			return err
 		})
 	case resource.WorkloadMember:
-		if j, _, isJob, err := records.Get(b.ctx, b.db, job.KindJob, r.Name); err != nil || isJob {
+		if j, _, isJob, err := records.Get(b.ctx, b.Store, job.KindJob, r.Name); err != nil || isJob {
 			if err != nil || j.Deleted {
 				return false, cmp.Or[error](err, errcode.NotFound)
 			}
 			req := &pb.DeleteJobRequest{Job: r.Name}
 			return writes(j.Spec.Template), b.change("job "+r.Name, fairleadv1connect.JobAPIServiceDeleteJobProcedure, req, noDetails, func() error {
-				return b.jobs.jobs.Delete(b.ctx, r.Name, authorOf(b.ctx))
+				return b.Jobs.Delete(b.ctx, r.Name, authorOf(b.ctx))
 			})
 		}
-		d, _, err := b.services.state.Desired(b.ctx, r.Name)
+		d, _, err := b.state.Desired(b.ctx, r.Name)
 		if err != nil || d.Deleted {
 			return false, cmp.Or[error](err, errcode.NotFound)
 		}

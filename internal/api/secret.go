@@ -2,55 +2,47 @@ package api
 
 import (
 	"context"
-	"log/slog"
 	"slices"
-	"time"
 
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/deploy/secret"
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 )
 
 // secretAPI implements SecretAPIService.
-type secretAPI struct {
-	secrets *secret.Store
-	log     *slog.Logger
-}
+type secretAPI struct{ *deps }
 
 // SetSecret adds a version to a secret.
 func (a *secretAPI) SetSecret(ctx context.Context, req *fairleadv1.SetSecretRequest) (*fairleadv1.SetSecretResponse, error) {
-	author := service.Author{By: authenticatedName(ctx), At: time.Now()}
-	s, added, err := a.secrets.Set(ctx, req.GetNamespace(), req.GetName(), req.GetValues(), author)
+	s, added, err := a.Secrets.Set(ctx, req.GetNamespace(), req.GetName(), req.GetValues(), authorOf(ctx))
 	if err != nil {
 		return nil, err
 	}
-	users, err := a.secrets.Users(ctx)
+	users, err := a.Secrets.Users(ctx)
 	if err != nil { // the version is stored, so the request has succeeded
-		a.log.Warn("cannot list the users of a secret", "secret", s.Name, "error", err)
+		a.Log.Warn("cannot list the users of a secret", "secret", s.Name, "error", err)
 	}
-	out := &fairleadv1.SetSecretResponse{Secret: secretProto(s, users[s.Name]), Unchanged: !added}
-	return out, nil
+	return &fairleadv1.SetSecretResponse{Secret: secretProto(s, users[s.Name]), Unchanged: !added}, nil
 }
 
 // GetSecret describes a secret's versions and users.
 func (a *secretAPI) GetSecret(ctx context.Context, req *fairleadv1.GetSecretRequest) (*fairleadv1.GetSecretResponse, error) {
-	s, err := a.secrets.Get(ctx, req.GetName())
+	s, err := a.Secrets.Get(ctx, req.GetName())
 	if err != nil {
 		return nil, err
 	}
-	users, err := a.secrets.Users(ctx)
+	users, err := a.Secrets.Users(ctx)
 	return &fairleadv1.GetSecretResponse{Secret: secretProto(s, users[s.Name])}, err
 }
 
 // ListSecrets describes all secrets.
 func (a *secretAPI) ListSecrets(ctx context.Context, _ *fairleadv1.ListSecretsRequest) (*fairleadv1.ListSecretsResponse, error) {
-	all, err := a.secrets.List(ctx)
+	all, err := a.Secrets.List(ctx)
 	if err != nil {
 		return nil, err
 	}
-	users, err := a.secrets.Users(ctx)
+	users, err := a.Secrets.Users(ctx)
 	out := &fairleadv1.ListSecretsResponse{}
 	for _, s := range all {
 		out.Secrets = append(out.Secrets, secretProto(s, users[s.Name]))
@@ -60,15 +52,12 @@ func (a *secretAPI) ListSecrets(ctx context.Context, _ *fairleadv1.ListSecretsRe
 
 // DeleteSecret deletes a secret that is not in use.
 func (a *secretAPI) DeleteSecret(ctx context.Context, req *fairleadv1.DeleteSecretRequest) (*fairleadv1.DeleteSecretResponse, error) {
-	stopped, err := a.secrets.Delete(ctx, req.GetName())
+	stopped, err := a.Secrets.Delete(ctx, req.GetName())
 	if err != nil {
 		return nil, err
 	}
-	a.log.Info("deleted a secret", "secret", req.GetName(), "by", authenticatedName(ctx))
-	var revisions []string
-	for _, u := range stopped {
-		revisions = append(revisions, u.Revision)
-	}
+	a.Log.Info("deleted a secret", "secret", req.GetName(), "by", authenticatedName(ctx))
+	revisions := convertAll(stopped, func(u secret.User) string { return u.Revision })
 	return &fairleadv1.DeleteSecretResponse{AffectedRevisions: slices.Compact(revisions)}, nil
 }
 

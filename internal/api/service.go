@@ -5,9 +5,7 @@ import (
 	"context"
 	"maps"
 	"math"
-	"net"
 	"slices"
-	"strconv"
 	"strings"
 	"time"
 
@@ -16,21 +14,14 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
-	"github.com/fairlead-platform/fairlead/internal/access/defaultaccess"
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
-	"github.com/fairlead-platform/fairlead/internal/control/alerting"
 	"github.com/fairlead-platform/fairlead/internal/control/ownership"
-	"github.com/fairlead-platform/fairlead/internal/deploy/artifact"
-	"github.com/fairlead-platform/fairlead/internal/deploy/desired"
 	"github.com/fairlead-platform/fairlead/internal/deploy/exposure"
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
-	"github.com/fairlead-platform/fairlead/internal/deploy/secret"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/deploy/state"
-	"github.com/fairlead-platform/fairlead/internal/discovery/sinks"
 	"github.com/fairlead-platform/fairlead/internal/schema/alert"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
-	"github.com/fairlead-platform/fairlead/internal/schema/naming"
 	"github.com/fairlead-platform/fairlead/internal/schema/wire"
 	"github.com/fairlead-platform/fairlead/internal/store"
 	"github.com/fairlead-platform/fairlead/internal/store/records"
@@ -38,39 +29,23 @@ import (
 
 // serviceAPI serves the RPCs that deploy, change and inspect services.
 type serviceAPI struct {
-	diagnostics    Diagnostics
-	cachedServices func() map[string]*service.Snapshot // may be nil
-	listCache      serviceListCache
+	*deps
+	listCache serviceListCache
+}
 
-	failover  failoverPolicies
-	defaults  *defaultaccess.Manager
-	store     store.Store
-	state     *state.Reader
-	writer    *desired.Writer
-	artifacts *artifact.Store
-	secrets   *secret.Store
-	gateways  state.GatewayLister
-	logs      Logs
-	leader    Leader
-	discovery Discovery
-	views     Views
-	health    *healthReader
-	access    *accessReader
-	sinks     *sinks.Manager
-	alerts    *alerting.Manager
+// readService returns the records of a deployed service, or an error if there is no such service.
+func (a *serviceAPI) readService(ctx context.Context, name string) (d service.Desired, c service.Catalog, revisions []service.Revision, err error) {
+	if d, _, err = a.state.Desired(ctx, name); err != nil {
+		return d, c, nil, err
+	}
+	c, _, _, catalogErr := records.Get(ctx, a.Store, service.KindCatalog, name)
+	revisions, err = a.state.Revisions(ctx, name)
+	return d, c, revisions, cmp.Or(catalogErr, err)
 }
 
 // GetService returns a service's desired state, even if the service is being deleted.
 func (a *serviceAPI) GetService(ctx context.Context, req *fairleadv1.GetServiceRequest) (*fairleadv1.GetServiceResponse, error) {
-	d, _, err := a.state.Desired(ctx, req.GetService())
-	if err != nil {
-		return nil, err
-	}
-	catalog, _, _, err := records.Get(ctx, a.store, service.KindCatalog, d.Service)
-	if err != nil {
-		return nil, err
-	}
-	revisions, err := a.state.Revisions(ctx, d.Service)
+	d, catalog, revisions, err := a.readService(ctx, req.GetService())
 	if err != nil {
 		return nil, err
 	}
@@ -83,8 +58,8 @@ func (a *serviceAPI) GetService(ctx context.Context, req *fairleadv1.GetServiceR
 
 // ListServices summarizes all deployed, self-registered and static services, sorted by name.
 func (a *serviceAPI) ListServices(ctx context.Context, req *fairleadv1.ListServicesRequest) (*fairleadv1.ListServicesResponse, error) {
-	if req.GetAllowStale() && a.cachedServices != nil {
-		return a.listCache.get(func() ([]*fairleadv1.ServiceSummary, error) { return a.summarize(ctx, a.cachedServices()) })
+	if req.GetAllowStale() && a.CachedServices != nil {
+		return a.listCache.get(func() ([]*fairleadv1.ServiceSummary, error) { return a.summarize(ctx, a.CachedServices()) })
 	}
 	services, err := a.summarize(ctx, nil)
 	return &fairleadv1.ListServicesResponse{Services: services}, err
@@ -101,7 +76,7 @@ func (a *serviceAPI) summarize(ctx context.Context, deployed map[string]*service
 	if err != nil {
 		return nil, err
 	}
-	owners, err := records.List(ctx, a.store, ownership.Kind, "")
+	owners, err := records.List(ctx, a.Store, ownership.Kind, "")
 	if err != nil {
 		return nil, err
 	}
@@ -110,7 +85,7 @@ func (a *serviceAPI) summarize(ctx context.Context, deployed map[string]*service
 		return nil, err
 	}
 	sources := map[string]string{} // by service
-	declared, _, err := a.store.List(ctx, store.Query{Kind: ownership.KindDeclared.Name})
+	declared, _, err := a.Store.List(ctx, store.Query{Kind: ownership.KindDeclared.Name})
 	if err != nil {
 		return nil, err
 	}
@@ -125,7 +100,7 @@ func (a *serviceAPI) summarize(ctx context.Context, deployed map[string]*service
 	for name := range deployed {
 		sources[name] = ownership.Host
 	}
-	rates := a.diagnostics.RequestRates()
+	rates := a.Diagnostics.RequestRates()
 	for _, name := range slices.Sorted(maps.Keys(sources)) {
 		s := cmp.Or(deployed[name], &service.Snapshot{Service: name})
 		summary := a.summaryProto(s, sources[name], ix, w)
@@ -152,21 +127,14 @@ func (a *serviceAPI) summaryProto(s *service.Snapshot, source string, ix *exposu
 
 // ListRevisions returns a service's revisions, ordered by name.
 func (a *serviceAPI) ListRevisions(ctx context.Context, req *fairleadv1.ListRevisionsRequest) (*fairleadv1.ListRevisionsResponse, error) {
-	if _, _, err := a.state.Desired(ctx, req.GetService()); err != nil {
-		return nil, err
-	}
-	catalog, _, _, err := records.Get(ctx, a.store, service.KindCatalog, req.GetService())
-	if err != nil {
-		return nil, err
-	}
-	all, err := a.state.Revisions(ctx, req.GetService())
+	_, catalog, all, err := a.readService(ctx, req.GetService())
 	return &fairleadv1.ListRevisionsResponse{Revisions: revisionsProto(all, catalog)}, err
 }
 
 // ListEvents returns a service's most recent events, oldest first.
 func (a *serviceAPI) ListEvents(ctx context.Context, req *fairleadv1.ListEventsRequest) (*fairleadv1.ListEventsResponse, error) {
 	name := req.GetService()
-	events, err := records.List(ctx, a.store, alert.KindEvent, name+".")
+	events, err := records.List(ctx, a.Store, alert.KindEvent, name+".")
 	if err != nil {
 		return nil, err
 	}
@@ -185,30 +153,6 @@ func (a *serviceAPI) ListEvents(ctx context.Context, req *fairleadv1.ListEventsR
 		})
 	}
 	return out, nil
-}
-
-// publicURL returns the URL at which clients reach hostName through a gateway. The port is that of a
-// gateway, preferably a connected one. It is omitted if no gateway is known.
-func (a *accessReader) publicURL(hostName string) string {
-	address := ""
-	for _, g := range a.gateways.States() {
-		if g.PublicAddress != "" && (address == "" || g.Connected) {
-			address = g.PublicAddress
-			if g.Connected {
-				break
-			}
-		}
-	}
-	return naming.URL(hostName, portOf(address))
-}
-
-func portOf(address string) uint16 {
-	_, port, _ := net.SplitHostPort(address) // empty on error
-	n, err := strconv.ParseUint(port, 10, 16)
-	if err != nil {
-		return 0
-	}
-	return uint16(n)
 }
 
 func (a *serviceAPI) StreamLogs(ctx context.Context, req *fairleadv1.StreamLogsRequest, stream *connect.ServerStream[fairleadv1.StreamLogsResponse]) error {
@@ -239,7 +183,7 @@ func (a *serviceAPI) StreamLogs(ctx context.Context, req *fairleadv1.StreamLogsR
 	if err := stream.Send(&fairleadv1.StreamLogsResponse{}); err != nil {
 		return err
 	}
-	return a.logs.Logs(ctx, q, func(batch service.LogBatch) error {
+	return a.Logs.Logs(ctx, q, func(batch service.LogBatch) error {
 		out := &fairleadv1.StreamLogsResponse{SkippedHosts: batch.SkippedHosts}
 		for _, l := range batch.Lines {
 			out.Entries = append(out.Entries, &fairleadv1.LogEntry{
@@ -263,7 +207,7 @@ func (a *serviceAPI) checkLogInstance(ctx context.Context, q service.LogQuery) e
 	// Only hosts know which removed instances have retained logs.
 	q.Follow, q.Previous, q.Since, q.Tail = false, false, time.Time{}, 1
 	mayExist := false
-	err = a.logs.Logs(ctx, q, func(batch service.LogBatch) error {
+	err = a.Logs.Logs(ctx, q, func(batch service.LogBatch) error {
 		mayExist = mayExist || len(batch.Lines)+len(batch.SkippedHosts) > 0
 		return nil
 	})

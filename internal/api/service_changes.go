@@ -2,7 +2,6 @@ package api
 
 import (
 	"context"
-	"time"
 
 	"connectrpc.com/connect"
 	"github.com/oklog/ulid/v2"
@@ -47,7 +46,7 @@ func (a *serviceAPI) deploy(ctx context.Context, request desired.Request, req *f
 // desiredStateRequest extracts from an RPC what every change to a service needs: the service's name,
 // the authenticated author and, optionally, the generation that the service must still be at.
 func desiredStateRequest(ctx context.Context, m interface{ GetService() string }) desired.Request {
-	r := desired.Request{Service: m.GetService(), Author: service.Author{By: authenticatedName(ctx), At: time.Now()}}
+	r := desired.Request{Service: m.GetService(), Author: authorOf(ctx)}
 	if m, ok := m.(interface{ GetExpectedGeneration() int32 }); ok {
 		r.ExpectedGeneration = m.GetExpectedGeneration()
 	}
@@ -57,7 +56,7 @@ func desiredStateRequest(ctx context.Context, m interface{ GetService() string }
 // WatchDeployment streams the progress and result of rolling out one generation of a service.
 func (a *serviceAPI) WatchDeployment(ctx context.Context, req *fairleadv1.WatchDeploymentRequest, stream *connect.ServerStream[fairleadv1.WatchDeploymentResponse]) error {
 	target := state.Target{Service: req.GetService(), Generation: req.GetGeneration(), Kind: req.GetKind()}
-	return state.Watch(ctx, a.store, a.leader, target, func(p state.Progress) error {
+	return state.Watch(ctx, a.Store, a.Leader, target, func(p state.Progress) error {
 		out := &fairleadv1.WatchDeploymentResponse{}
 		for _, s := range p.Steps {
 			out.Steps = append(out.Steps, &fairleadv1.StepProgress{

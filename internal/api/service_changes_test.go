@@ -176,7 +176,7 @@ func TestAbort_RetriesAfterConcurrentChange(t *testing.T) {
 				}
 			}}, slog.New(slog.DiscardHandler))
 		})
-		_, err := w.api.services.writer.Abort(w.ctx, desired.Request{Service: "hello"})
+		_, err := w.api.deps.writer.Abort(w.ctx, desired.Request{Service: "hello"})
 		var input *naming.InputError
 		if times != 2 || !errors.As(err, &input) || !strings.Contains(err.Error(), "no operation in progress") {
 			t.Errorf("%d attempts, error %v", times, err)

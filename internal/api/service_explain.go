@@ -5,6 +5,7 @@ import (
 	"context"
 	"fmt"
 	"math"
+	"slices"
 	"time"
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
@@ -12,7 +13,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/deploy/state"
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
-	"github.com/fairlead-platform/fairlead/internal/discovery/sinks"
+	"github.com/fairlead-platform/fairlead/internal/discovery/engine"
 	"github.com/fairlead-platform/fairlead/internal/schema/alert"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
 	"github.com/fairlead-platform/fairlead/internal/schema/routing"
@@ -31,33 +32,28 @@ func (a *serviceAPI) ExplainService(ctx context.Context, req *fairleadv1.Explain
 		return a.explainExternal(ctx, name)
 	}
 	for i := range s.Sagas {
-		s.Sagas[i].Value.RetryAt = state.NextRetry(s.Sagas[i].Value, a.leader)
+		s.Sagas[i].Value.RetryAt = state.NextRetry(s.Sagas[i].Value, a.Leader)
 	}
 	health := a.health.snapshotHealth(s, w)
-	release := rolloutStatus(a.leader, name, s.Catalog.Value)
+	release := rolloutStatus(a.Leader, name, s.Catalog.Value)
 	alerts, problems := a.alertsOf(name)
 	r := explain.Explain(explain.Input{
-		Snapshot: s, Cluster: w, Health: health, IsLeader: a.leader.Leading(), PendingStops: a.leader.PendingStops(name), Now: time.Now(),
-		Verdicts: a.health.verdicts(name),
-		Slow:     a.health.ejectedAsSlow(name),
+		Snapshot: s, Cluster: w, Health: health, IsLeader: a.Leader.Leading(), PendingStops: a.Leader.PendingStops(name), Now: time.Now(),
+		Verdicts: byInstance(a.health, name, instanceHealth),
+		Slow:     byInstance(a.health, name, func(s engine.InstanceStatus) bool { return s.Rule == eligibility.PersistentlySlow }),
 		Rollout:  release,
-		Scaling:  a.leader.ScalingReasons(name),
+		Scaling:  a.Leader.ScalingReasons(name),
 		Alerts:   alerts, Problems: problems, ClientAlerts: a.clientAlerts(ctx, name),
-		Advice: append(a.healthFindings(name, w.InstancesOf(name)), a.secrets.Alerts(ctx, s.Desired.Value)...),
+		Advice: append(a.healthFindings(name, w.InstancesOf(name)), a.Secrets.Alerts(ctx, s.Desired.Value)...),
 	})
 	out := &fairleadv1.ExplainServiceResponse{Service: r.Service, Summary: wire.ConditionProto(r.Summary), Health: healthProto(health)}
-	if lines := explain.Release(release); lines != nil {
-		out.Sections = append(out.Sections, &fairleadv1.ExplainSection{Title: "release", Lines: conditionsProto(lines)})
-	}
+	out.Sections = section("release", explain.Release(release))
 	if _, access := a.access.lookup(ctx, name); access != nil && s.Deployed() && !s.IsPool() {
 		out.Sections = append(out.Sections, &fairleadv1.ExplainSection{Title: "access", Lines: []*fairleadv1.Condition{access}})
 	}
-	out.Sections = append(out.Sections, a.failover.sections(ctx, name)...)
-	out.Sections = append(out.Sections, callerSections(ctx, a.defaults, name)...)
-	out.Sections = append(out.Sections, a.access.httpsSections(name)...)
-	out.Sections = append(out.Sections, sinkSections(a.sinks, name)...)
-	for _, section := range r.Sections {
-		out.Sections = append(out.Sections, &fairleadv1.ExplainSection{Title: section.Title, Lines: conditionsProto(section.Lines)})
+	out.Sections = append(out.Sections, a.commonSections(ctx, name)...)
+	for _, s := range r.Sections {
+		out.Sections = append(out.Sections, &fairleadv1.ExplainSection{Title: s.Title, Lines: conditionsProto(s.Lines)})
 	}
 	return out, nil
 }
@@ -78,21 +74,33 @@ func (a *serviceAPI) explainExternal(ctx context.Context, name string) (*fairlea
 		summary = problems[0]
 	}
 	out := &fairleadv1.ExplainServiceResponse{Service: name, Summary: wire.ConditionProto(summary), Health: healthProto(health)}
-	for _, s := range []explain.Section{
-		{Title: "alerts", Lines: alerts},
-		{Title: "instances", Lines: a.healthFindings(name, nil)},
-		{Title: "clients", Lines: a.clientAlerts(ctx, name)},
-		{Title: "access", Lines: alert.List{access.Condition()}},
-	} {
-		if len(s.Lines) > 0 {
-			out.Sections = append(out.Sections, &fairleadv1.ExplainSection{Title: s.Title, Lines: conditionsProto(s.Lines)})
-		}
-	}
-	out.Sections = append(out.Sections, a.failover.sections(ctx, name)...)
-	out.Sections = append(out.Sections, callerSections(ctx, a.defaults, name)...)
-	out.Sections = append(out.Sections, a.access.httpsSections(name)...)
-	out.Sections = append(out.Sections, sinkSections(a.sinks, name)...)
+	out.Sections = slices.Concat(
+		section("alerts", alerts),
+		section("instances", a.healthFindings(name, nil)),
+		section("clients", a.clientAlerts(ctx, name)),
+		section("access", alert.List{access.Condition()}),
+		a.commonSections(ctx, name),
+	)
 	return out, nil
+}
+
+// commonSections returns the sections that a service has whatever the source of its instances.
+func (a *serviceAPI) commonSections(ctx context.Context, name string) []*fairleadv1.ExplainSection {
+	https := a.access.https(name)
+	return slices.Concat(
+		section("regions", a.failover.conditions(ctx, name)),
+		section("callers", explainCallers(ctx, a.defaults, name)),
+		section("https", slices.Concat(https.Alerts, https.States)),
+		section("sinks", a.Sinks.Explain(name)),
+	)
+}
+
+// section returns one section, or none if there are no lines.
+func section(title string, lines alert.List) []*fairleadv1.ExplainSection {
+	if len(lines) == 0 {
+		return nil
+	}
+	return []*fairleadv1.ExplainSection{{Title: title, Lines: conditionsProto(lines)}}
 }
 
 // describeExternalHealth returns the headline for a service that Fairlead does not deploy, and that has
@@ -111,10 +119,10 @@ func describeExternalHealth(h service.Health) alert.Alert {
 // healthFindings returns findings for a service's failing instances, for failures that identify no
 // instance, and for evidence that does not match its health contract.
 func (a *serviceAPI) healthFindings(name string, processes []fleet.Instance) (lines alert.List) {
-	for _, m := range a.discovery.SignalMismatches(name) {
+	for _, m := range a.Discovery.SignalMismatches(name) {
 		lines.Add("CapabilityMismatch", "The {class} health data does not match the service's health-check settings: {cause}", m.Signal, m.Text)
 	}
-	for _, t := range a.discovery.Traffic(name) {
+	for _, t := range a.Discovery.Traffic(name) {
 		if t.HasUnattributedErrors() {
 			lines.Add("UnattributedErrors", "{percent}% of the requests to {revision} from clients such as proxyless gRPC are failing. "+
 				"Their reports do not identify instances, so no instance is ejected because of them. Run `fairlead instances {service}`.",
@@ -128,7 +136,7 @@ func (a *serviceAPI) healthFindings(name string, processes []fleet.Instance) (li
 // that did not apply its latest view.
 func (a *serviceAPI) clientAlerts(ctx context.Context, name string) alert.List {
 	var denied, rejecting alert.List
-	all := a.views.Subscriptions(ctx, name, 0)
+	all := a.Views.Subscriptions(ctx, name, 0)
 	for _, r := range all.Subscribers {
 		switch state := r.State(); {
 		case state == routing.SyncDenied && r.Connected && len(denied) < maxListedClients:
@@ -150,7 +158,7 @@ const maxInstanceFindings = 10
 
 // instanceFindings gives the cause for each instance that has a problem, whether ejected or not.
 func (a *serviceAPI) instanceFindings(service string, processes []fleet.Instance) (lines alert.List) {
-	instances, _ := a.discovery.InstanceStatuses(service)
+	instances, _ := a.Discovery.InstanceStatuses(service)
 	running := make(map[string]bool, len(processes))
 	for _, p := range processes {
 		running[p.ID] = p.State.HasProcess()
@@ -191,12 +199,4 @@ func (a *serviceAPI) instanceFindings(service string, processes []fleet.Instance
 		lines.Add("InstancesOnStandby", "Standby instances: {count}. The policy follows readiness, so they get traffic as soon as they are ready.", standby)
 	}
 	return lines
-}
-
-// sinkSections returns the part of `fairlead explain` about a service's sinks, if it has any.
-func sinkSections(m *sinks.Manager, service string) []*fairleadv1.ExplainSection {
-	if lines := m.Explain(service); len(lines) > 0 {
-		return []*fairleadv1.ExplainSection{{Title: "sinks", Lines: conditionsProto(lines)}}
-	}
-	return nil
 }

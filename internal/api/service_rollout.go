@@ -28,8 +28,8 @@ func (a *serviceAPI) PromoteService(ctx context.Context, req *fairleadv1.Promote
 }
 
 func (a *serviceAPI) readRollout(ctx context.Context, name string) (*fairleadv1.Rollout, error) {
-	catalog, _, _, err := records.Get(ctx, a.store, service.KindCatalog, name)
-	return rolloutProto(a.leader, name, catalog), err
+	catalog, _, _, err := records.Get(ctx, a.Store, service.KindCatalog, name)
+	return rolloutProto(a.Leader, name, catalog), err
 }
 
 // rolloutStatus returns the rollout in c with the leader's live status. That is left out if it belongs to

@@ -19,9 +19,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/desired"
 	"github.com/fairlead-platform/fairlead/internal/deploy/exposure"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
-	"github.com/fairlead-platform/fairlead/internal/deploy/state"
 	"github.com/fairlead-platform/fairlead/internal/discovery/engine"
-	"github.com/fairlead-platform/fairlead/internal/discovery/source/orchestrator"
 	"github.com/fairlead-platform/fairlead/internal/discovery/source/static"
 	"github.com/fairlead-platform/fairlead/internal/schema/apikind"
 	"github.com/fairlead-platform/fairlead/internal/schema/naming"
@@ -41,23 +39,13 @@ const (
 
 // serviceSettings is the handler of the kind Service. Each of its fields is stored by the feature that
 // acts on it.
-type serviceSettings struct {
-	db        *table.DB
-	state     *state.Reader
-	writer    *desired.Writer
-	settings  *settingsStore
-	sources   *orchestrator.Manager
-	discovery Discovery
-	views     Views
-	access    *accessReader
-	failover  failoverPolicies
-}
+type serviceSettings struct{ *deps }
 
 // Names returns the services that have settings, or are declared without any.
 func (h *serviceSettings) Names(ctx context.Context) (names []string, _ error) {
 	candidates := map[string]bool{} // true if declared
 	for _, k := range []kind.Any{ownership.Kind, policy.Kind, policy.KindExposure, engine.KindContract, ownership.KindDeclared} {
-		docs, _, err := h.db.List(ctx, store.Query{Kind: k.String()})
+		docs, _, err := h.Store.List(ctx, store.Query{Kind: k.String()})
 		if err != nil {
 			return nil, err
 		}
@@ -75,14 +63,14 @@ func (h *serviceSettings) Names(ctx context.Context) (names []string, _ error) {
 
 // exists reports whether a name is a service's, or has settings for one. owner is its source, or "".
 func (h *serviceSettings) exists(ctx context.Context, name string) (exists bool, owner string, _ error) {
-	owner, err := ownership.Owner(ctx, h.db, name)
+	owner, err := ownership.Owner(ctx, h.Store, name)
 	switch {
 	case err != nil:
 	case owner == "":
-		exists, err = ownership.HasSettings(ctx, h.db, name)
+		exists, err = ownership.HasSettings(ctx, h.Store, name)
 	case owner == ownership.Host:
 		var d service.Desired
-		d, _, _, err = records.Get(ctx, h.db, service.KindDesired, name)
+		d, _, _, err = records.Get(ctx, h.Store, service.KindDesired, name)
 		exists = !d.Deleted && !d.IsPool()
 	default:
 		exists = owner != ownership.Job
@@ -97,10 +85,10 @@ func (h *serviceSettings) Load(ctx context.Context, name string) (*pb.ServiceSet
 	}
 	contract, _, contractErr := h.settings.Contract(ctx, name)
 	defaults, defaultsErr := h.settings.DefaultContract(ctx, name)
-	p, _, policyErr := h.settings.Policy(ctx, name)
-	e, _, exposed, exposureErr := records.Get(ctx, h.db, policy.KindExposure, name)
-	endpoints, _, _, staticErr := records.Get(ctx, h.db, static.Kind, name)
-	sources, _, sourcesErr := h.sources.ServiceSources(ctx, name)
+	p, policyErr := h.settings.Policy(ctx, name)
+	e, _, exposed, exposureErr := records.Get(ctx, h.Store, policy.KindExposure, name)
+	endpoints, _, _, staticErr := records.Get(ctx, h.Store, static.Kind, name)
+	sources, _, sourcesErr := h.Sources.ServiceSources(ctx, name)
 	out := &pb.ServiceSettings{
 		Health:           withoutDefaults(contractProto(contract), contractProto(defaults)),
 		Policy:           withoutDefaults(policyProto(p), policyProto(policy.DefaultPolicy())),
@@ -146,11 +134,11 @@ func exposureProto(e policy.Exposure) *pb.Exposure {
 func (h *serviceSettings) ReportStatus(ctx context.Context, _ *pb.ServiceSettings, r *pb.Resource) error {
 	name := r.GetName()
 	contract, _, contractErr := h.settings.Contract(ctx, name)
-	p, _, policyErr := h.settings.Policy(ctx, name)
+	p, policyErr := h.settings.Policy(ctx, name)
 	p, _, err := h.withDeployedFields(ctx, name, p)
-	_, bound, sourcesErr := h.sources.ServiceSources(ctx, name)
+	_, bound, sourcesErr := h.Sources.ServiceSources(ctx, name)
 	status := &pb.ServiceSettingsStatus{
-		Health: contractProto(contract), Policy: policyProto(p), Regions: h.failover.conditions(ctx, name), BoundSources: bound,
+		Health: contractProto(contract), Policy: policyProto(p), Regions: conditionsProto(h.failover.conditions(ctx, name)), BoundSources: bound,
 	}
 	status.Url, status.Access = h.access.lookup(ctx, name)
 	apikind.SetStatus(r, status)
@@ -162,7 +150,7 @@ func (h *serviceSettings) ReportStatus(ctx context.Context, _ *pb.ServiceSetting
 func (h *serviceSettings) withDeployedFields(ctx context.Context, name string, p policy.Policy) (_ policy.Policy, deployed bool, err error) {
 	s, ix, err := h.state.AccessRecords(ctx, name)
 	if err != nil || !s.Deployed() {
-		declared := h.discovery.SourceSettings(name)
+		declared := h.Discovery.SourceSettings(name)
 		if p.Protocol == view.HTTP {
 			p.Protocol = cmp.Or(declared.Protocol, p.Protocol)
 		}
@@ -214,10 +202,10 @@ func (h *serviceSettings) Apply(ctx context.Context, c *settingsChange) error {
 	}
 	if before.Reason != after.Reason || !proto.Equal(c.Old.GetExposure(), c.New.GetExposure()) {
 		c.Add(after.Condition())
-		h.db.OnCommit(ctx, func() { h.awaitGateways(h.db.At(ctx, nil), c, owner != ownership.Host && after.Exposed) })
+		h.Store.OnCommit(ctx, func() { h.awaitGateways(h.Store.At(ctx, nil), c, owner != ownership.Host && after.Exposed) })
 	}
 	if !proto.Equal(c.Old.GetPolicy().GetFailover(), c.New.GetPolicy().GetFailover()) && h.failover.describe != nil {
-		p, _, err := h.settings.Policy(ctx, c.Name)
+		p, err := h.settings.Policy(ctx, c.Name)
 		c.Add(h.failover.describe(c.Name, p)...)
 		return err
 	}
@@ -243,17 +231,17 @@ func (h *serviceSettings) declare(ctx context.Context, name string) error {
 	var tx records.Tx
 	records.Overwrite(&tx, ownership.KindDeclared, name, struct{}{})
 	tx.RequireVersion(ownership.Kind, name, 0)
-	e, version, _, err := records.Get(ctx, h.db, policy.KindExposure, name)
+	e, version, _, err := records.Get(ctx, h.Store, policy.KindExposure, name)
 	if e.Source != "" { // its source has just been removed, and the exposure was declared again
 		e.Source = ""
 		records.Put(&tx, policy.KindExposure, name, version, e)
 	}
-	return cmp.Or(records.IgnoreCorrupt(err), tx.Commit(ctx, h.db))
+	return cmp.Or(records.IgnoreCorrupt(err), tx.Commit(ctx, h.Store))
 }
 
 // store writes the fields of spec that differ from the stored ones. owner is the service's current source.
 func (h *serviceSettings) store(ctx context.Context, c *settingsChange, spec *pb.ServiceSettings, owner string) error {
-	_, version, _, err := records.Get(ctx, h.db, service.KindDesired, c.Name)
+	_, version, _, err := records.Get(ctx, h.Store, service.KindDesired, c.Name)
 	change := settingsWrite{
 		Service: c.Name, Author: c.By, Precondition: store.Check{Key: records.Key(service.KindDesired, c.Name), Version: version},
 	}
@@ -290,19 +278,19 @@ func (h *serviceSettings) storeInstances(ctx context.Context, c *settingsChange,
 	}
 	deleting := spec == nil
 	if owner == ownership.Static && endpoints == nil {
-		_, err = static.Declare(ctx, h.db, c.Name, nil)
+		_, err = static.Declare(ctx, h.Store, c.Name, nil)
 	} else if len(spec.GetSources()) == 0 && (len(c.Old.GetSources()) > 0 || deleting) {
-		err = h.sources.SetServiceSources(ctx, c.Name, nil)
+		err = h.Sources.SetServiceSources(ctx, c.Name, nil)
 	}
-	if now, ownerErr := ownership.Owner(ctx, h.db, c.Name); err == nil && owner != "" && now == "" && !deleting {
+	if now, ownerErr := ownership.Owner(ctx, h.Store, c.Name); err == nil && owner != "" && now == "" && !deleting {
 		err = cmp.Or(ownerErr, h.declare(ctx, c.Name))
 	}
 	switch {
 	case err != nil:
 	case endpoints != nil:
-		_, err = static.Declare(ctx, h.db, c.Name, endpoints)
+		_, err = static.Declare(ctx, h.Store, c.Name, endpoints)
 	case len(spec.GetSources()) > 0 && !slices.Equal(spec.GetSources(), c.Old.GetSources()):
-		err = h.sources.SetServiceSources(ctx, c.Name, spec.GetSources())
+		err = h.Sources.SetServiceSources(ctx, c.Name, spec.GetSources())
 	}
 	return err
 }
@@ -315,8 +303,7 @@ func (h *serviceSettings) storeContract(ctx context.Context, r settingsWrite, m 
 	if err != nil {
 		return errcode.New(errcode.Invalid, contractHint, "invalid health contract: %w", err)
 	}
-	_, err = h.settings.SetContract(ctx, r, contract, m.GetProfile() != nil)
-	return err
+	return h.settings.SetContract(ctx, r, contract, m.GetProfile() != nil)
 }
 
 func (h *serviceSettings) storePolicy(ctx context.Context, r settingsWrite, spec *pb.ServiceSettings, force bool) error {
@@ -358,7 +345,7 @@ func (h *serviceSettings) Delete(ctx context.Context, c *settingsChange) error {
 	if err == nil {
 		err = h.store(ctx, c, nil, owner)
 	}
-	remains, ownerErr := ownership.Owner(ctx, h.db, c.Name)
+	remains, ownerErr := ownership.Owner(ctx, h.Store, c.Name)
 	switch err = cmp.Or(err, ownerErr); {
 	case err != nil:
 		return err
@@ -374,14 +361,14 @@ func (h *serviceSettings) Delete(ctx context.Context, c *settingsChange) error {
 	var tx records.Tx
 	tx.Add(records.Removal(ownership.KindDeclared, c.Name), records.Removal(policy.Kind, c.Name), records.Removal(engine.KindContract, c.Name),
 		store.Write{Key: ownership.RegisteredSettingsKey(c.Name), Unconditional: true, Delete: true}, ownership.DeleteExport(c.Name))
-	return tx.Commit(ctx, h.db)
+	return tx.Commit(ctx, h.Store)
 }
 
 // awaitGateways waits briefly until the gateways have a service's new route and, if asked, its view.
 func (h *serviceSettings) awaitGateways(ctx context.Context, c *settingsChange, needsView bool) {
-	s := h.db.Snapshot()
+	s := h.Store.Snapshot()
 	sequence := table.Get(s, ownership.KindSettings, c.Name).Version // that of the commit
-	if pending, _ := h.state.AwaitGateways(h.db.At(ctx, s), sequence, routeAckTimeout); len(pending) > 0 {
+	if pending, _ := h.state.AwaitGateways(h.Store.At(ctx, s), sequence, routeAckTimeout); len(pending) > 0 {
 		c.Note("GatewaysPending", "These gateways may still use the previous routes: {gateways}.", pending)
 	}
 	if needsView {
@@ -395,7 +382,7 @@ func (h *serviceSettings) awaitView(ctx context.Context, name string) {
 	ctx, cancel := context.WithTimeout(ctx, viewAckTimeout)
 	defer cancel()
 	lacksView := func(g routing.GatewayState) bool {
-		return g.Connected && !slices.ContainsFunc(h.views.ServiceSubscribers(name), func(s routing.Subscription) bool {
+		return g.Connected && !slices.ContainsFunc(h.Views.ServiceSubscribers(name), func(s routing.Subscription) bool {
 			return s.Role == string(identity.Gateway) && s.Name == g.Name && s.Current && !s.Version.IsZero()
 		})
 	}

@@ -25,11 +25,7 @@ import (
 
 func (a *serviceAPI) GetStatus(ctx context.Context, req *fairleadv1.GetStatusRequest) (*fairleadv1.GetStatusResponse, error) {
 	name := req.GetService()
-	d, _, err := a.state.Desired(ctx, name)
-	if err != nil {
-		return nil, err
-	}
-	catalog, _, _, err := records.Get(ctx, a.store, service.KindCatalog, name)
+	d, catalog, revisions, err := a.readService(ctx, name)
 	if err != nil {
 		return nil, err
 	}
@@ -46,20 +42,16 @@ func (a *serviceAPI) GetStatus(ctx context.Context, req *fairleadv1.GetStatusReq
 		Warm:               catalog.Warm,
 		WarmUntil:          wire.TimestampProto(catalog.WarmUntil),
 		Traffic:            convertAll(catalog.Traffic, trafficShareProto),
-		Rollout:            rolloutProto(a.leader, name, catalog),
+		Rollout:            rolloutProto(a.Leader, name, catalog),
 	}
-	out.Autoscaling, out.Scaling = workloadpb.AutoscalingProto(d.Autoscaling), conditionsProto(a.leader.ScalingReasons(name))
+	out.Autoscaling, out.Scaling = workloadpb.AutoscalingProto(d.Autoscaling), conditionsProto(a.Leader.ScalingReasons(name))
 	out.Url, out.Access = a.access.lookup(ctx, name)
-	out.Regions = a.failover.conditions(ctx, name)
+	out.Regions = conditionsProto(a.failover.conditions(ctx, name))
 	cluster, err := a.state.ClusterState(ctx)
 	if err != nil {
 		return nil, err
 	}
-	revisions, err := a.state.Revisions(ctx, name)
-	if err != nil {
-		return nil, err
-	}
-	routes, routesVersion, _, err := records.Get(ctx, a.store, service.KindRoutes, name)
+	routes, routesVersion, _, err := records.Get(ctx, a.Store, service.KindRoutes, name)
 	if err != nil {
 		return nil, err
 	}
@@ -84,14 +76,14 @@ func (a *serviceAPI) GetStatus(ctx context.Context, req *fairleadv1.GetStatusReq
 		out.Instances = a.instanceStatuses(name, revisions, cluster)
 	}
 	out.MissingCredits = convertAll(service.FindStrandedCredits(cluster.InstancesOf(name), revisions, cluster), strandedCreditsProto)
-	out.View, out.Subscribers = viewSubscribers(a.views, name)
-	out.Stops, out.Denied = pendingStops(a.leader, name), int32(a.views.DeniedCount(name))
+	out.View, out.Subscribers = viewSubscribers(a.Views, name)
+	out.Stops, out.Denied = pendingStops(a.Leader, name), int32(a.Views.DeniedCount(name))
 	sagas, err := a.state.Sagas(ctx, name)
 	if err != nil {
 		return nil, err
 	}
 	for i := range sagas {
-		sagas[i].RetryAt = state.NextRetry(sagas[i], a.leader)
+		sagas[i].RetryAt = state.NextRetry(sagas[i], a.Leader)
 	}
 	out.Deployment = deploymentProto(sagas)
 	if kinds := d.PendingChanges(catalog, revisions, sagas); len(kinds) > 0 { // waiting for its first attempt
@@ -112,7 +104,7 @@ func strandedCreditsProto(m service.StrandedCredits) *fairleadv1.StrandedCredits
 // alertsOf returns what `fairlead alerts` lists for a service. problems has those of them that are the
 // service's own, or about its source, and are not merely informational.
 func (a *serviceAPI) alertsOf(name string) (all, problems alert.List) {
-	current, _ := a.alerts.Current(name)
+	current, _ := a.Alerts.Current(name)
 	for _, s := range current {
 		all = append(all, s.Alert.Alert)
 		if (s.Service == name || s.Details["source"] != "") && s.Severity() != alerting.Info {
@@ -167,17 +159,16 @@ func deploymentState(s saga.State) string {
 func (a *serviceAPI) routesStatus(serviceName string, routes service.Routes, storeVersion uint64, cluster *service.ClusterState) *fairleadv1.RoutesStatus {
 	out := &fairleadv1.RoutesStatus{Gateways: int32(len(cluster.Gateways))}
 	for _, g := range cluster.Gateways {
-		if !g.Reachable() {
-			out.Unreachable = append(out.Unreachable, unreachableGatewayProto(g))
-		}
 		if g.Reachable() {
 			out.Waiting += int32(g.State.Waiting[serviceName])
+		} else {
+			out.Unreachable = append(out.Unreachable, unreachableGatewayProto(g))
 		}
 	}
 	if storeVersion == 0 {
 		return out
 	}
-	v := view.Version{Incarnation: cluster.Incarnation, Epoch: a.leader.Epoch().Number, Counter: storeVersion}
+	v := view.Version{Incarnation: cluster.Incarnation, Epoch: a.Leader.Epoch().Number, Counter: storeVersion}
 	out.Version = v.String()
 	for _, s := range routes.Current.Splits {
 		out.Traffic = append(out.Traffic, &fairleadv1.RouteTraffic{Revision: s.Revision, Percent: int32(s.Percent), RequestGroup: s.Group, Tag: s.Tag})
@@ -210,7 +201,7 @@ func unreachableGatewayProto(g service.KnownGateway) *fairleadv1.UnreachableGate
 // instanceStatuses returns a service's instances on all hosts, sorted by revision and slot.
 func (a *serviceAPI) instanceStatuses(name string, revisions []service.Revision, cluster *service.ClusterState) []*fairleadv1.InstanceStatus {
 	var out []*fairleadv1.InstanceStatus
-	verdicts, slots := a.verdictsByInstanceID(name), service.NewSlotFinder(revisions...)
+	verdicts, slots := byInstance(a.health, name, func(s engine.InstanceStatus) engine.InstanceStatus { return s }), service.NewSlotFinder(revisions...)
 	for _, i := range cluster.InstancesOf(name) {
 		s := instanceProto(i, verdicts[i.ID], cluster)
 		s.SlotState = slotState(i, slots)
@@ -256,15 +247,6 @@ func slotState(i fleet.Instance, slots service.SlotFinder) string {
 		return ""
 	}
 	return "stray"
-}
-
-func (a *serviceAPI) verdictsByInstanceID(serviceName string) map[string]engine.InstanceStatus {
-	out := map[string]engine.InstanceStatus{}
-	all, _ := a.discovery.InstanceVerdicts(serviceName)
-	for _, s := range all {
-		out[s.ID] = s
-	}
-	return out
 }
 
 func trafficShareProto(p service.TrafficShare) *fairleadv1.TrafficShare {

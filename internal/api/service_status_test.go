@@ -231,7 +231,7 @@ func TestSnapshot_ExcludesServicesWithSamePrefix(t *testing.T) {
 	eachStore(t, func(t *testing.T, w *fixture) {
 		w.mustDeploy(&fairleadv1.DeployRequest{Service: "web-2"})
 		w.put(service.KindRevision.Name, "web-2-00001", service.Revision{Name: "web-2-00001", Service: "web-2"})
-		if s, _, err := w.api.services.state.Snapshot(w.ctx, "web"); err != nil || !s.Empty() {
+		if s, _, err := w.api.deps.state.Snapshot(w.ctx, "web"); err != nil || !s.Empty() {
 			t.Errorf("Snapshot = %+v, %v; want an empty one", s, err)
 		}
 	})

@@ -5,7 +5,6 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
-	"fmt"
 	"maps"
 	"reflect"
 	"slices"
@@ -67,18 +66,18 @@ func (s *settingsStore) DefaultContract(ctx context.Context, name string) (eligi
 }
 
 // Policy returns a service's policy, or the default if none is declared.
-func (s *settingsStore) Policy(ctx context.Context, name string) (p policy.Policy, declared bool, err error) {
-	p, _, declared, err = records.Get(ctx, s.Records, policy.Kind, name)
+func (s *settingsStore) Policy(ctx context.Context, name string) (policy.Policy, error) {
+	p, _, _, err := records.Get(ctx, s.Records, policy.Kind, name)
 	p.Leftover = false
-	return p, declared, err
+	return p, err
 }
 
-// SetContract validates, stores and returns a health contract. explicitSignals is true if the user
+// SetContract validates and stores a health contract. explicitSignals is true if the user
 // chose the health signals in c.Profile. For static endpoints, the default is request outcomes only.
-func (s *settingsStore) SetContract(ctx context.Context, r settingsWrite, c eligibility.Contract, explicitSignals bool) (eligibility.Contract, error) {
+func (s *settingsStore) SetContract(ctx context.Context, r settingsWrite, c eligibility.Contract, explicitSignals bool) error {
 	owner, err := ownership.Owner(ctx, s.Records, r.Service)
 	if err != nil {
-		return c, err
+		return err
 	}
 	if owner == ownership.Static {
 		if !explicitSignals {
@@ -88,9 +87,9 @@ func (s *settingsStore) SetContract(ctx context.Context, r settingsWrite, c elig
 		}
 	}
 	if err := cmp.Or(err, c.Validate()); err != nil {
-		return c, errcode.New(errcode.Invalid, contractHint, "invalid health contract: %w", err)
+		return errcode.New(errcode.Invalid, contractHint, "invalid health contract: %w", err)
 	}
-	return c, putWithAudit(ctx, s.Records, r, engine.KindContract, c)
+	return putWithAudit(ctx, s.Records, r, engine.KindContract, c)
 }
 
 // SetPolicy validates and stores a policy. A newly dangerous policy requires force.
@@ -106,7 +105,7 @@ func (s *settingsStore) SetPolicy(ctx context.Context, r settingsWrite, p policy
 				"invalid policy: static endpoints report no readiness to follow")
 		}
 	}
-	old, _, _ := s.Policy(ctx, r.Service) // a corrupt one is replaced
+	old, _ := s.Policy(ctx, r.Service) // a corrupt one is replaced
 	if d := slices.DeleteFunc(p.Risks(), func(risk string) bool { return slices.Contains(old.Risks(), risk) }); len(d) > 0 && !force {
 		return errcode.New(errcode.Invalid, "use --force to apply it anyway; "+policyHint,
 			"unsafe policy: %s", strings.Join(d, "\n"))
@@ -132,13 +131,9 @@ func putWithAudit[T any](ctx context.Context, st store.Store, r settingsWrite, k
 		return nil
 	}
 	change := history.PolicyChange{Service: r.Service, At: time.Now().UTC(), By: r.Author, Kind: k.Name}
-	if change.Changes, err = settingsChanges(oldValue, newValue); err != nil {
-		return err
-	}
+	change.Changes = settingsChanges(oldValue, newValue)
 	if k.Name == engine.KindContract.Name {
-		if change.OldContract, err = json.Marshal(oldValue); err != nil {
-			return fmt.Errorf("cannot encode a contract: %w", err)
-		}
+		change.OldContract, _ = json.Marshal(oldValue) // cannot fail
 	}
 	tx := records.Tx{Transaction: store.Transaction{Checks: []store.Check{r.Precondition}}}
 	records.Put(&tx, k, r.Service, version, newValue)
@@ -173,30 +168,19 @@ func (s *settingsStore) Changes(ctx context.Context, name string, limit int) ([]
 	return all[max(0, len(all)-limit):], nil
 }
 
-func settingsChanges(oldValue, newValue any) ([]history.FieldChange, error) {
-	fields := func(c any) (out map[string]json.RawMessage, err error) {
-		raw, err := json.Marshal(c)
-		if err == nil {
-			err = json.Unmarshal(raw, &out)
-		}
-		return out, err
+func settingsChanges(oldValue, newValue any) (out []history.FieldChange) {
+	fields := func(v any) (byName map[string]json.RawMessage) {
+		body, _ := json.Marshal(v) // neither step can fail for these types
+		_ = json.Unmarshal(body, &byName)
+		return byName
 	}
-	before, err := fields(oldValue)
-	if err != nil {
-		return nil, fmt.Errorf("cannot encode the old settings: %w", err)
-	}
-	after, err := fields(newValue)
-	if err != nil {
-		return nil, fmt.Errorf("cannot encode the new settings: %w", err)
-	}
+	before, after := fields(oldValue), fields(newValue)
 	both := maps.Clone(before)
 	maps.Copy(both, after)
-	var out []history.FieldChange
 	for _, field := range slices.Sorted(maps.Keys(both)) {
-		x, y := string(before[field]), string(after[field])
-		if x != y {
+		if x, y := string(before[field]), string(after[field]); x != y {
 			out = append(out, history.FieldChange{Field: field, Old: x, New: y})
 		}
 	}
-	return out, nil
+	return out
 }

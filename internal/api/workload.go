@@ -13,7 +13,7 @@ import (
 // WorkloadAPI serves the RPCs by which a pod, task or virtual machine acts on its own instances.
 type WorkloadAPI struct {
 	fairleadv1.UnimplementedWorkloadServiceServer
-	sources *orchestrator.Manager
+	*deps
 }
 
 // ReportSelf records the health that the calling workload reports for itself.
@@ -22,7 +22,7 @@ func (a *WorkloadAPI) ReportSelf(ctx context.Context, req *fairleadv1.ReportSelf
 	if err != nil {
 		return nil, err
 	}
-	return &fairleadv1.ReportSelfResponse{}, a.sources.SelfReport(w, wire.SelfReport(req.GetReport()))
+	return &fairleadv1.ReportSelfResponse{}, a.Sources.SelfReport(w, wire.SelfReport(req.GetReport()))
 }
 
 // WithdrawSelf takes the calling workload out of rotation, and waits for clients to acknowledge that.
@@ -31,7 +31,7 @@ func (a *WorkloadAPI) WithdrawSelf(ctx context.Context, _ *fairleadv1.WithdrawSe
 	if err != nil {
 		return nil, err
 	}
-	return &fairleadv1.WithdrawSelfResponse{}, a.sources.Withdraw(ctx, w)
+	return &fairleadv1.WithdrawSelfResponse{}, a.Sources.Withdraw(ctx, w)
 }
 
 // callingWorkload returns the workload in the caller's certificate. Requests cannot name another.
