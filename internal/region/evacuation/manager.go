@@ -33,7 +33,7 @@ type Config struct {
 	Acks       Acks
 	// Defaults overrides parts of shiftback.DefaultSchedule.
 	Defaults shiftback.Schedule
-	// Audit, if set, records the changes that the region signal causes.
+	// Audit records the changes that the region signal causes.
 	Audit *audit.Recorder
 	Log   *slog.Logger // optional
 }

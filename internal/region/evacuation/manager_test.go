@@ -13,6 +13,7 @@ import (
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/base/identity"
+	"github.com/fairlead-platform/fairlead/internal/control/audit"
 	"github.com/fairlead-platform/fairlead/internal/control/leader/leadertest"
 	"github.com/fairlead-platform/fairlead/internal/schema/federation"
 	"github.com/fairlead-platform/fairlead/internal/schema/routing"
@@ -52,7 +53,7 @@ func run(t *testing.T, test func(*fixture)) {
 func (f *fixture) elect() {
 	f.resign()
 	f.holder = &federation.Holder{}
-	f.Manager = New(Config{Store: f.store, Region: "eu", Federation: f.holder, Discovery: f, Acks: f})
+	f.Manager = New(Config{Store: f.store, Region: "eu", Federation: f.holder, Discovery: f, Acks: f, Audit: audit.NewRecorder(f.store, nil)})
 	_, f.resign = leadertest.Start(f.t, faultyStore{f.store, f}, f.Manager)
 }
 

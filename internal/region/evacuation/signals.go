@@ -2,8 +2,6 @@ package evacuation
 
 import (
 	"context"
-	"encoding/json"
-	"errors"
 	"log/slog"
 	"net/http"
 	"reflect"
@@ -63,7 +61,7 @@ func NewSignalManager(cfg SignalConfig) *SignalManager {
 }
 
 // Index implements [leader.Indexer]. It fills the Holder before any component starts.
-func (m *SignalManager) Index(*leader.Term) table.Index { return &index{cfg: m.cfg} }
+func (m *SignalManager) Index(t *leader.Term) table.Index { return &index{cfg: m.cfg, term: t} }
 
 // Lead implements [leader.Component].
 func (m *SignalManager) Lead(t *leader.Term) {
@@ -75,39 +73,24 @@ func (m *SignalManager) Collector() prometheus.Collector { return m.Follower }
 
 // index copies the record to the Holder.
 type index struct {
-	cfg     SignalConfig
-	pending *record
+	cfg    SignalConfig
+	term   *leader.Term
+	copied *table.Snapshot
 }
 
-func (x *index) Load(documents []store.Document, _ uint64) {
-	x.pending = &record{}
-	for _, d := range documents {
-		x.decode(d)
-	}
-}
-
-func (x *index) Apply(c store.Commit) {
-	for _, change := range c.Changes {
-		x.decode(change.Document)
-	}
-}
-
-func (x *index) decode(d store.Document) {
-	if d.Key != recordKey {
-		return
-	}
-	x.pending = &record{}
-	if err := json.Unmarshal(d.Body, x.pending); err != nil && d.Body != nil {
-		x.cfg.Log.Error("cannot read the stored region signal; run `fairlead region signal configure` again", "error", err)
-		x.pending = &record{}
-	}
-}
+func (*index) Load([]store.Document, uint64) {}
+func (*index) Apply(store.Commit)            {}
 
 func (x *index) Updated() {
-	if r := x.pending; r != nil {
-		x.pending = nil
-		x.cfg.Holder.Update(func(s *federation.State) { s.SignalSources, s.Signal = r.Sources, r.Signal })
+	tables := x.term.Snapshot()
+	if tables.ChangedSince(x.copied, kindSignal) {
+		r := table.Get(tables, kindSignal, recordKey.Name)
+		if r.Err != nil {
+			x.cfg.Log.Error("cannot read the stored region signal; run `fairlead region signal configure` again", "error", r.Err)
+		}
+		x.cfg.Holder.Update(func(s *federation.State) { s.SignalSources, s.Signal = r.Value.Sources, r.Value.Signal })
 	}
+	x.copied = tables
 }
 
 // errSuperseded means that the record changed after the caller read it.
@@ -115,16 +98,15 @@ var errSuperseded = errcode.New(errcode.Conflict, "repeat the command", "the sig
 
 // replace commits next if the stored record is still the one in from, and waits until the Holder has it.
 func (m *SignalManager) replace(ctx context.Context, term *leader.Term, from *federation.State, next record) error {
-	d, err := m.cfg.Store.Get(ctx, recordKey)
-	if err != nil && !errors.Is(err, store.ErrNotFound) {
+	current, version, found, err := records.Get(ctx, m.cfg.Store, kindSignal, recordKey.Name)
+	if records.IgnoreCorrupt(err) != nil {
 		return err
 	}
-	var current record
-	if json.Unmarshal(d.Body, &current) == nil && !(current.Signal.Equal(from.Signal) && reflect.DeepEqual(current.Sources, from.SignalSources)) {
+	if found && !(current.Signal.Equal(from.Signal) && reflect.DeepEqual(current.Sources, from.SignalSources)) {
 		return errSuperseded
 	}
 	var tx records.Tx
-	if records.Put(&tx, kindSignal, recordKey.Name, d.Version, next); tx.Err() != nil {
+	if records.Put(&tx, kindSignal, recordKey.Name, version, next); tx.Err() != nil {
 		return tx.Err()
 	}
 	sequence, err := term.Apply(ctx, tx.Transaction)

@@ -3,7 +3,6 @@ package evacuation
 import (
 	"context"
 	"encoding/json"
-	"errors"
 	"fmt"
 	"slices"
 	"sync"
@@ -17,6 +16,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/schema/federation"
 	"github.com/fairlead-platform/fairlead/internal/schema/shiftback"
 	"github.com/fairlead-platform/fairlead/internal/store"
+	"github.com/fairlead-platform/fairlead/internal/store/records"
 )
 
 var ledgerKey = store.Key{Kind: Kind.Name, Name: "all"}
@@ -47,20 +47,15 @@ type snapshot struct {
 // load reads and publishes the stored ledger. A corrupt one must not keep discovery from starting, so
 // it counts as empty.
 func (t *term) load(ctx context.Context, from store.Reader) error {
-	d, err := from.Get(ctx, ledgerKey)
-	if err != nil && !errors.Is(err, store.ErrNotFound) {
+	l, version, _, err := records.Get(ctx, from, Kind, ledgerKey.Name)
+	if records.IgnoreCorrupt(err) != nil {
 		return err
-	}
-	l := &shiftback.Ledger{}
-	unreadable := err == nil && json.Unmarshal(d.Body, l) != nil
-	if unreadable {
-		l = &shiftback.Ledger{}
 	}
 	for i := range l.Records {
 		l.Records[i].StepStarted = time.Now()
 	}
-	t.version = d.Version
-	t.publish(l, unreadable)
+	t.version = version
+	t.publish(&l, err != nil)
 	return nil
 }
 
@@ -196,12 +191,10 @@ func (t *term) reconcile(ctx context.Context) error {
 }
 
 // commitSignal commits the effect of a region signal together with an audit record.
-func (t *term) commitSignal(ctx context.Context, l *shiftback.Ledger) (err error) {
-	if t.cfg.Audit != nil {
-		var end func(error)
-		request := fmt.Appendf(nil, `{"sequence":%d,"admitPercent":%d}`, l.SignalSequence, l.AdmitPercent(shiftback.Target{Region: t.cfg.Region}))
-		ctx, end = t.cfg.Audit.Begin(ctx, audit.Record{Actor: "control/signal", Action: "ApplyRegionSignal", Object: t.cfg.Region, Request: request}, false)
-		defer func() { end(err) }()
-	}
-	return t.commit(ctx, l)
+func (t *term) commitSignal(ctx context.Context, l *shiftback.Ledger) error {
+	request := fmt.Appendf(nil, `{"sequence":%d,"admitPercent":%d}`, l.SignalSequence, l.AdmitPercent(shiftback.Target{Region: t.cfg.Region}))
+	ctx, end := t.cfg.Audit.Begin(ctx, audit.Record{Actor: "control/signal", Action: "ApplyRegionSignal", Object: t.cfg.Region, Request: request}, false)
+	err := t.commit(ctx, l)
+	end(err)
+	return err
 }

@@ -18,6 +18,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 	"github.com/fairlead-platform/fairlead/internal/base/identity"
 	"github.com/fairlead-platform/fairlead/internal/base/listen"
+	"github.com/fairlead-platform/fairlead/internal/control/audit"
 	"github.com/fairlead-platform/fairlead/internal/control/leader"
 	"github.com/fairlead-platform/fairlead/internal/control/ownership"
 	"github.com/fairlead-platform/fairlead/internal/control/resource"
@@ -150,7 +151,7 @@ func (r *node) start(lead bool) {
 	r.state, r.views = &federation.Holder{}, &viewwatch.Watch{}
 	m := New(Config{
 		Store: r.store, SharedStore: true, Region: r.region, Address: r.address, Credential: r, Revoked: &r.revoked,
-		State: r.state, Views: r.views, Dial: r.network.dial,
+		State: r.state, Views: r.views, Dial: r.network.dial, Audit: audit.NewRecorder(r.store, nil),
 		HealthyPercent: func(string) int { return int(r.health.Load()) },
 		Hidden:         func(string) bool { return r.hidden.Load() },
 		Gateways:       func() []string { return []string{"gateway." + r.region + ":7443"} },

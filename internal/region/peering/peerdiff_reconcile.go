@@ -42,7 +42,7 @@ const (
 	ActionRestore            ReconcileAction = "restore"
 )
 
-// ReconcileAction returns the change that adopts the peer's side.
+// Action returns the change that adopts the peer's side.
 func (d Difference) Action() ReconcileAction {
 	switch {
 	case d.Kind == "export":
@@ -59,12 +59,12 @@ func (d Difference) Action() ReconcileAction {
 
 // Editor changes the local region, with the same checks as the corresponding commands.
 type Editor interface {
-	// ActionExport adds a region to a service's export.
+	// Export adds a region to a service's export.
 	Export(ctx context.Context, service, region string) error
 	// EditPolicy stores a service's policy as edit leaves it.
 	EditPolicy(ctx context.Context, service string, edit func(*policy.Policy) error) error
 	Evacuate(ctx context.Context, region, reason string) error
-	// ActionRestore begins a region's shift-back.
+	// Restore begins a region's shift-back.
 	Restore(ctx context.Context, region string) error
 }
 
@@ -200,9 +200,7 @@ func (r *Reconciler) storeChoices(ctx context.Context, peer string, all []DiffSt
 			kept[s.ID()] = s.KeptBy
 		}
 	}
-	var tx records.Tx
-	records.Put(&tx, DifferenceKind, peer, version, kept)
-	return tx.Commit(ctx, r.Store)
+	return records.Save(ctx, r.Store, DifferenceKind, peer, version, kept)
 }
 
 func adopt(ctx context.Context, e Editor, c *pb.ReconcilePeerRequest, d Difference) error {

@@ -51,11 +51,11 @@ type Config struct {
 	Hidden func(service string) bool
 	// Gateways returns the gateways' listeners for other regions. It is called only on the leader.
 	Gateways func() []string
-	// Declarations, if set, returns the configuration to share with a peer. The map must not be modified
+	// Declarations returns the configuration to share with a peer. The map must not be modified
 	// afterwards. A nil map means that it is not known yet, so the peer keeps its last copy.
 	Declarations func(peer string) map[string]string
-	Audit        *audit.Recorder // optional
-	Log          *slog.Logger    // optional
+	Audit        *audit.Recorder
+	Log          *slog.Logger // optional
 	// Dial opens a TCP connection. It is optional.
 	Dial func(ctx context.Context, network, address string) (net.Conn, error)
 }
@@ -184,12 +184,10 @@ func (t *term) reloadLocked() {
 			p.link = before.link
 		} else {
 			p.link = t.loadLink(s, region, rec.Value)
+			p.ctx, p.remove = context.WithCancel(t.ctx)
 			added = append(added, p.link)
 		}
 		next.peers[region] = p
-	}
-	for _, l := range added {
-		l.ctx, l.remove = context.WithCancel(t.ctx)
 	}
 	t.config.Store(next)
 	t.loaded = s

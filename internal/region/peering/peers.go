@@ -20,14 +20,11 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/store/records"
 )
 
-// Result is the effect of a request that can be repeated.
-type Result string
-
-// The results.
+// The results of AddPeer, which can be repeated.
 const (
-	Created   Result = "created"
-	Updated   Result = "updated"
-	Unchanged Result = "unchanged"
+	resultCreated   = "created"
+	resultUpdated   = "updated"
+	resultUnchanged = "unchanged"
 )
 
 const (
@@ -49,7 +46,7 @@ func (m *Manager) AddPeer(ctx context.Context, req *pb.AddPeerRequest) (*pb.AddP
 	}
 	ctx, cancel := context.WithTimeout(ctx, connectTimeout)
 	defer cancel()
-	out := &pb.AddPeerResponse{Result: string(result)}
+	out := &pb.AddPeerResponse{Result: result}
 	for {
 		list, _ := m.ListPeers(ctx, nil) // the status is optional
 		for _, p := range list.GetPeers() {
@@ -65,7 +62,7 @@ func (m *Manager) AddPeer(ctx context.Context, req *pb.AddPeerRequest) (*pb.AddP
 
 // storePeer redeems a token at the region that created it, and stores that region. After any failure,
 // it can be repeated with the same token. The token may be empty in order to change only the addresses.
-func (m *Manager) storePeer(ctx context.Context, r *pb.AddPeerRequest) (Result, error) {
+func (m *Manager) storePeer(ctx context.Context, r *pb.AddPeerRequest) (string, error) {
 	t, err := m.leading()
 	if err = cmp.Or(err, checkRegion(r.Name), checkAddresses(r.Addresses, maxAddresses), checkAddresses(r.Advertise, maxAddresses)); err != nil {
 		return "", err
@@ -105,7 +102,7 @@ func (m *Manager) storePeer(ctx context.Context, r *pb.AddPeerRequest) (Result, 
 	if err != nil {
 		return "", err
 	}
-	return Created, t.change(ctx, func(c *config, tx *records.Tx) error {
+	return resultCreated, t.change(ctx, func(c *config, tx *records.Tx) error {
 		if p := c.peers[r.Name]; p != nil && p.Value.TokenID == tok.ID { // a concurrent request was first
 			return nil
 		}
@@ -114,15 +111,15 @@ func (m *Manager) storePeer(ctx context.Context, r *pb.AddPeerRequest) (Result, 
 }
 
 // readdress changes the address override of an existing peer, if the request has one.
-func (t *term) readdress(ctx context.Context, r *pb.AddPeerRequest) (result Result, _ error) {
+func (t *term) readdress(ctx context.Context, r *pb.AddPeerRequest) (result string, _ error) {
 	err := t.change(ctx, func(c *config, tx *records.Tx) error {
 		p := c.peers[r.Name]
 		if p == nil {
 			return errNoPeer(r.Name)
 		}
-		if result = Unchanged; len(r.Addresses) > 0 && !slices.Equal(r.Addresses, p.Value.Addresses) {
+		if result = resultUnchanged; len(r.Addresses) > 0 && !slices.Equal(r.Addresses, p.Value.Addresses) {
 			rec := p.Value
-			rec.Addresses, result = r.Addresses, Updated
+			rec.Addresses, result = r.Addresses, resultUpdated
 			records.Put(tx, kindPeer, r.Name, p.Version, rec)
 		}
 		return nil

@@ -185,7 +185,7 @@ func (s *sender) addSummary(m *pb.WatchPeerResponse, admitPercent uint32, signal
 }
 
 func (s *sender) sendDeclarations(ctx context.Context) error {
-	if s.term.cfg.Declarations == nil || time.Since(s.declarationsAt) < declarationsInterval {
+	if time.Since(s.declarationsAt) < declarationsInterval {
 		return nil
 	}
 	s.declarationsAt = time.Now()

@@ -84,7 +84,7 @@ type handler struct {
 
 // deny counts a denied call in the audit log, and returns its status.
 func (h handler) deny(ctx context.Context, err error) error {
-	if procedure, _ := grpc.Method(ctx); h.manager.cfg.Audit != nil && audit.IsDenial(err) {
+	if procedure, _ := grpc.Method(ctx); audit.IsDenial(err) {
 		h.manager.cfg.Audit.Deny(callerOf(ctx).auditRecord(procedure), err)
 	}
 	return errcode.ToGRPC(err)
@@ -103,12 +103,9 @@ func (h handler) RedeemPeerToken(ctx context.Context, req *pb.RedeemPeerTokenReq
 	if err := t.checkToken(ctx, req, from); err != nil {
 		return nil, h.deny(ctx, err)
 	}
-	end := func(error) {}
-	if t.cfg.Audit != nil {
-		r := from.auditRecord(pb.PeerReplicationService_RedeemPeerToken_FullMethodName)
-		r.Actor, r.Object, r.Credential = "peer/"+id.GetRegion(), id.GetRegion(), "peer-token/"+req.GetTokenId()
-		ctx, end = t.cfg.Audit.Begin(ctx, r, true)
-	}
+	r := from.auditRecord(pb.PeerReplicationService_RedeemPeerToken_FullMethodName)
+	r.Actor, r.Object, r.Credential = "peer/"+id.GetRegion(), id.GetRegion(), "peer-token/"+req.GetTokenId()
+	ctx, end := t.cfg.Audit.Begin(ctx, r, true)
 	err = t.change(ctx, func(c *config, tx *records.Tx) error {
 		if err := t.checkToken(ctx, req, from); err != nil {
 			return err

@@ -36,6 +36,7 @@ type Status struct {
 	State     State
 	LastError string
 	downSince time.Time
+	age       *durationpb.Duration // since the last update; nil if there has been none
 }
 
 func (l *link) status() Status {
@@ -51,15 +52,10 @@ func (l *link) status() Status {
 	case r.UpdatedAt.IsZero():
 		s.State = Connecting
 	}
-	return s
-}
-
-// age returns the time since the last update, or nil if there has been none.
-func (s Status) age() *durationpb.Duration {
-	if s.UpdatedAt.IsZero() {
-		return nil
+	if !r.UpdatedAt.IsZero() {
+		s.age = durationpb.New(max(time.Since(r.UpdatedAt), 0))
 	}
-	return durationpb.New(max(time.Since(s.UpdatedAt), 0))
+	return s
 }
 
 // ListPeers returns all peers, sorted by region.
@@ -76,7 +72,7 @@ func (m *Manager) ListPeers(context.Context, *pb.ListPeersRequest) (*pb.ListPeer
 	for _, p := range c.sortedPeers() {
 		s := p.status()
 		out.Peers = append(out.Peers, &pb.PeerInfo{
-			Name: s.Region, TrustDomain: s.TrustDomain, State: string(s.State), Age: s.age(), LastError: s.LastError,
+			Name: s.Region, TrustDomain: s.TrustDomain, State: string(s.State), Age: s.age, LastError: s.LastError,
 			Addresses: p.addresses(), Gateways: s.Gateways, AdmitPercent: wire.ClampInt32(s.AdmitPercent),
 			ImportedServices: slices.Sorted(maps.Keys(s.Services)), ExportedServices: c.exportedTo(p.region),
 		})
@@ -98,7 +94,7 @@ func (m *Manager) ResolvePeerService(_ context.Context, req *pb.ResolvePeerServi
 	s := p.status()
 	if imported, ok := s.Services[service]; ok {
 		v := wire.ResolvedProto(imported.View)
-		v.Source, v.Connected, v.Age = "peer", s.Connected, s.age()
+		v.Source, v.Connected, v.Age = "peer", s.Connected, s.age
 		return &pb.ResolvePeerServiceResponse{View: v}, nil
 	}
 	if s.State != Connected {
@@ -111,10 +107,8 @@ func (m *Manager) ResolvePeerService(_ context.Context, req *pb.ResolvePeerServi
 
 // currentPeers returns nothing unless this replica leads.
 func (m *Manager) currentPeers() []*peer {
-	if m != nil {
-		if t := m.term.Load(); t != nil {
-			return t.config.Load().sortedPeers()
-		}
+	if t := m.term.Load(); t != nil {
+		return t.config.Load().sortedPeers()
 	}
 	return nil
 }
@@ -164,10 +158,10 @@ func (m *Manager) Collector() prometheus.Collector {
 	bytes := c.Desc("replication_bytes_total", "Size of the messages exchanged with the peer region, by direction: sent or received.", "peer", "direction")
 	c.Scrape = func(out telemetry.Samples) {
 		for _, p := range m.currentPeers() {
-			r := p.snapshot()
+			r := p.status()
 			out.Gauge(connected, map[bool]float64{true: 1}[r.Connected], p.region)
-			if !r.UpdatedAt.IsZero() {
-				out.Gauge(age, max(time.Since(r.UpdatedAt), 0).Seconds(), p.region)
+			if r.age != nil {
+				out.Gauge(age, r.age.AsDuration().Seconds(), p.region)
 			}
 			out.Gauge(services, float64(len(r.Services)), p.region)
 			out.Counter(connects, p.connects.Load(), p.region)
