@@ -73,9 +73,7 @@ func (c ClaimConfig) readRecord(ctx context.Context) (claimRecord, uint64, error
 }
 
 func (c ClaimConfig) writeRecord(ctx context.Context, r claimRecord, version uint64) error {
-	var tx records.Tx
-	records.Put(&tx, kindClaim, recordName, version, r)
-	return tx.Commit(audit.Detach(ctx), c.Store)
+	return records.Save(audit.Detach(ctx), c.Store, kindClaim, recordName, version, r)
 }
 
 // ClaimedBucket is a bucket whose methods fail until [ClaimedBucket.Claim] has succeeded, which they attempt

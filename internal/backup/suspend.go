@@ -28,18 +28,15 @@ func (s *suspender) add(d store.Document) {
 	switch d.Kind {
 	case job.KindJob.Name:
 		s.jobNames[d.Name] = true
-		var j job.Job
-		if json.Unmarshal(d.Body, &j) == nil && !j.Deleted && j.Spec.Schedule.Cron != "" && (!j.Spec.Schedule.Suspended || j.SuspendedByRestore) {
+		if j, err := job.KindJob.Decode(d.Body); err == nil && !j.Deleted && j.Spec.Schedule.Cron != "" && (!j.Spec.Schedule.Suspended || j.SuspendedByRestore) {
 			s.jobs = append(s.jobs, j)
 		}
 	case job.KindStatus.Name:
-		var status job.Status
-		if json.Unmarshal(d.Body, &status) == nil {
+		if status, err := job.KindStatus.Decode(d.Body); err == nil {
 			s.statuses[d.Name] = status
 		}
 	case job.KindRun.Name:
-		var r job.Run
-		if json.Unmarshal(d.Body, &r) == nil && r.Open() {
+		if r, err := job.KindRun.Decode(d.Body); err == nil && r.Open() {
 			s.runs = append(s.runs, r)
 		}
 	default:
