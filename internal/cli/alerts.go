@@ -50,10 +50,7 @@ func timeSinceText(t *timestamppb.Timestamp) string {
 }
 
 func deliveryText(a *fairleadv1.Alert) string {
-	var states []string
-	for _, d := range a.GetDeliveries() {
-		states = append(states, d.GetReceiver()+": "+d.GetState())
-	}
+	states := textsOf(a.GetDeliveries(), func(d *fairleadv1.AlertDelivery) string { return d.GetReceiver() + ": " + d.GetState() })
 	switch {
 	case a.GetSeverity() == "info":
 		return "-"

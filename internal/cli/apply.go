@@ -216,7 +216,7 @@ func (cmd *applyCmd) apply(c *invocation, cl *client, set manifestSet) error {
 		}
 	}
 	for i, d := range resp.GetDeploys() {
-		failed = cmp.Or(failed, cmd.waitFor(c, cl, applyResult{set.services[i].Name, d}))
+		failed = cmp.Or(failed, cmd.waitFor(c, cl, set.services[i].Name, d))
 	}
 	if pruneLater && failed != nil {
 		fmt.Fprintln(c.env.Stderr, "Nothing was pruned, because a rollout did not succeed.")
@@ -257,17 +257,11 @@ func (inv *invocation) applyExitError(written bool, err error) error {
 	return exitError{ExitFailed}
 }
 
-// applyResult is the API's response to one manifest.
-type applyResult struct {
-	service string
-	*fairleadv1.DeployResponse
-}
-
-func (cmd *applyCmd) waitFor(c *invocation, cl *client, result applyResult) error {
-	op := cmd.operation(result.service, "deploy", result.GetGeneration())
+func (cmd *applyCmd) waitFor(c *invocation, cl *client, name string, result *fairleadv1.DeployResponse) error {
+	op := cmd.operation(name, "deploy", result.GetGeneration())
 	op.follow = !cmd.watching
 	if result.GetUnchanged() && !result.GetInProgress() {
-		return c.reportUnchanged(cl, op, result.DeployResponse)
+		return c.reportUnchanged(cl, op, result)
 	}
 	return c.waitFor(cl, op)
 }

@@ -56,10 +56,7 @@ func (cmd *auditListCmd) Run(c *invocation, cl *client) error {
 
 func printAuditRecords(p *printer, records []*fairleadv1.AuditRecord) {
 	printList(p, "TIME ACTOR FROM ACTION OBJECT RESULT", "No audit records match.", records, func(r *fairleadv1.AuditRecord) []string {
-		result := r.GetResult()
-		if r.GetReason() != "" {
-			result += " (" + r.GetReason() + ")"
-		}
+		result := r.GetResult() + formatIfSet(" (%s)", r.GetReason())
 		if r.GetCommitted() && r.GetResult() != "ok" {
 			result += ", after a change"
 		}
@@ -94,8 +91,6 @@ func (cmd *auditVerifyCmd) Run(c *invocation, cl *client) error {
 		}
 		c.out.line("Segments verified: %d\nRecords verified:  %d\nNot yet sealed:    %d\nHead:              %s",
 			m.GetSegments(), m.GetRecords(), m.GetUnsealedRecords(), orDash(m.GetHead()))
-		for _, n := range m.GetNotes() {
-			c.out.line("Note: %s", n.GetMessage())
-		}
+		printMessages(c.out, "Note: ", m.GetNotes())
 	})
 }

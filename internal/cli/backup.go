@@ -139,18 +139,18 @@ func (r *backupReader) Read(p []byte) (int, error) {
 }
 
 type restoreCmd struct {
-	File           string `arg:"" help:"File that 'fairlead cluster backup' wrote."`
-	IdentityFile   string `name:"identity-file" placeholder:"FILE" help:"Decrypt with the age private key in this file."`
-	PassphraseFile string `name:"passphrase-file" placeholder:"FILE" help:"Decrypt with the passphrase in this file instead."`
-	DryRun         bool   `name:"dry-run" help:"Only verify and describe the file. The control plane may be running."`
-	Replace        bool   `name:"replace" help:"Replace a store that is not empty. Every change since the backup is lost."`
-	storeFlag
-	Bucket        string     `name:"bucket" placeholder:"DIR|URL" help:"The control plane's bucket: a directory or s3://NAME[/PREFIX]. Default: bucket/ in the data directory."`
-	ReplaceBucket bool       `name:"new-bucket" help:"Use --bucket although the backup records another S3 bucket, or another cluster has used this one. That cluster's artifacts will be deleted."`
-	HistoryLock   string     `name:"history-lock" enum:"auto,off,governance,compliance" default:"auto" help:"S3 Object Lock mode for the restored audit log: ${enum}."`
-	CADir         string     `name:"ca-dir" placeholder:"DIR" help:"Directory of the certificate authority (CA). Default: ca/ in the data directory."`
-	SecretKeyFile string     `name:"secret-key-file" placeholder:"FILE" help:"Key that encrypts secrets in the store. Default: secret.key in the data directory."`
-	Region        regionName `name:"region" placeholder:"NAME" help:"Refuse a backup of any other region."`
+	File           string             `arg:"" help:"File that 'fairlead cluster backup' wrote."`
+	IdentityFile   string             `name:"identity-file" placeholder:"FILE" help:"Decrypt with the age private key in this file."`
+	PassphraseFile string             `name:"passphrase-file" placeholder:"FILE" help:"Decrypt with the passphrase in this file instead."`
+	DryRun         bool               `name:"dry-run" help:"Only verify and describe the file. The control plane may be running."`
+	Replace        bool               `name:"replace" help:"Replace a store that is not empty. Every change since the backup is lost."`
+	Store          string             `name:"store" env:"FAIRLEAD_STORE" placeholder:"URL" help:"PostgreSQL database for cluster state, as postgres://USER@HOST/DATABASE. Default: SQLite in the data directory."`
+	Bucket         string             `name:"bucket" placeholder:"DIR|URL" help:"The control plane's bucket: a directory or s3://NAME[/PREFIX]. Default: bucket/ in the data directory."`
+	ReplaceBucket  bool               `name:"new-bucket" help:"Use --bucket although the backup records another S3 bucket, or another cluster has used this one. That cluster's artifacts will be deleted."`
+	HistoryLock    string             `name:"history-lock" enum:"auto,off,governance,compliance" default:"auto" help:"S3 Object Lock mode for the restored audit log: ${enum}."`
+	CADir          string             `name:"ca-dir" placeholder:"DIR" help:"Directory of the certificate authority (CA). Default: ca/ in the data directory."`
+	SecretKeyFile  string             `name:"secret-key-file" placeholder:"FILE" help:"Key that encrypts secrets in the store. Default: secret.key in the data directory."`
+	Region         options.RegionName `name:"region" placeholder:"NAME" help:"Refuse a backup of any other region."`
 }
 
 func (cmd *restoreCmd) Run(c *invocation) error {
@@ -176,7 +176,7 @@ func (cmd *restoreCmd) Run(c *invocation) error {
 		Process: processOptions(c, options.Process{LogLevel: "warn", LogFormat: "text"}), File: file, DryRun: cmd.DryRun, Replace: cmd.Replace,
 		ControlPlane: options.ControlPlane{
 			Store: cmd.Store, Bucket: cmd.Bucket, ReplaceBucket: cmd.ReplaceBucket, HistoryLock: cmd.HistoryLock,
-			CADir: cmd.CADir, SecretKey: options.SecretKey{File: cmd.SecretKeyFile}, Region: string(cmd.Region),
+			CADir: cmd.CADir, SecretKeyFile: cmd.SecretKeyFile, Region: cmd.Region,
 		},
 	})
 	if err != nil {
@@ -250,9 +250,7 @@ func printBackup(c *invocation, s backupfile.Summary, heading, next string) erro
 			c.out.line("  %-12s%s", row[0]+":", row[1])
 		}
 		printSuspendedWork(c, s.Suspended)
-		if next != "" {
-			c.out.line("%s", next)
-		}
+		printIfSet(c.out, "%s", next)
 	})
 }
 

@@ -79,9 +79,7 @@ func printCAStatus(out *printer, s *pb.CAStatus) {
 		}
 		out.line("")
 		out.printTable("IDENTITY STATE", rows)
-		if more := int(s.GetDependentCount()) - len(rows); more > 0 {
-			out.line("... and %d more", more)
-		}
+		printIfSet(out, "... and %d more", int(s.GetDependentCount())-len(rows))
 	}
 	switch {
 	case phase == identity.Distributing:

@@ -305,10 +305,7 @@ func usageHint(err error, args []string) string {
 		if node != nil {
 			help = node.FullPath()
 			if len(node.Children) > 0 && strings.HasPrefix(err.Error(), "unexpected argument") {
-				var names []string
-				for _, child := range node.Children {
-					names = append(names, child.Name)
-				}
+				names := textsOf(node.Children, func(n *kong.Node) string { return n.Name })
 				return fmt.Sprintf("Available subcommands: %s. Try `%s --help`.", strings.Join(names, ", "), help)
 			}
 		}

@@ -3,6 +3,7 @@ package cli
 import (
 	"cmp"
 	"fmt"
+	"slices"
 	"strings"
 
 	"google.golang.org/protobuf/types/known/durationpb"
@@ -28,13 +29,9 @@ func (cmd *clientsListCmd) Run(c *invocation, cl *client) error {
 			printSubscribersPerVersion(c.out, m)
 		} else {
 			printSubscribers(c.out, m.GetSubscribers())
-			if m.GetOmitted() > 0 {
-				c.out.line("%d more not shown; raise --limit, or use --versions for a summary", m.GetOmitted())
-			}
+			printIfSet(c.out, "%d more not shown; raise --limit, or use --versions for a summary", m.GetOmitted())
 		}
-		if len(m.GetUnreachableRelays()) > 0 {
-			c.out.line("%s", c.out.colorize(red, "the client list is incomplete; no response from: "+strings.Join(m.GetUnreachableRelays(), ", ")))
-		}
+		printUnreachableRelays(c.out, m.GetUnreachableRelays())
 	})
 }
 
@@ -72,10 +69,7 @@ func printSubscribers(p *printer, subscribers []*fairleadv1.SubscriberStatus) {
 }
 
 func clientName(role, name, via string) string {
-	if via != "" {
-		name += " via " + via
-	}
-	return role + "/" + name
+	return role + "/" + name + formatIfSet(" via %s", via)
 }
 
 // lagText formats how far a client's view is behind, or returns "-" if it has no view.
@@ -98,10 +92,7 @@ func (cmd *clientsPropagationCmd) Run(c *invocation, cl *client) error {
 	if err != nil {
 		return apiError(err)
 	}
-	missed := false
-	for _, p := range resp.GetObjectives() {
-		missed = missed || p.GetMissed()
-	}
+	missed := slices.ContainsFunc(resp.GetObjectives(), (*fairleadv1.PropagationObjective).GetMissed)
 	return printOutcome(c.out, resp, exitIf(missed, ExitFailed), withPrinter(c.out, printPropagation))
 }
 
@@ -164,24 +155,18 @@ func printClientRoutes(p *printer, m *fairleadv1.ListRoutersResponse) {
 	printRows(p, "CLIENT ROUTES ROUTES-ON-DISK ENDPOINTS LAST-SEEN STATUS", m.GetRouters(), func(r *fairleadv1.Router) []string {
 		lastSeen := durationText(r.GetLastSeenAge())
 		status := r.GetSummary()
-		if len(r.GetMayRoute()) > 0 {
-			status += "; may route to " + strings.Join(r.GetMayRoute(), ", ")
-		}
-		if r.GetUntil() != "" {
-			status = fmt.Sprintf("%s until %s", status, r.GetUntil())
-		}
+		status += formatIfSet("; may route to %s", strings.Join(r.GetMayRoute(), ", "))
+		status += formatIfSet(" until %s", r.GetUntil())
 		return []string{
 			clientName(r.GetRole(), r.GetName(), r.GetVia()), cmp.Or(r.GetServing(), "-"),
 			cmp.Or(r.GetPersisted(), "-"), cmp.Or(r.GetView(), "-"), lastSeen, status,
 		}
 	})
-	if m.GetOmitted() > 0 {
-		p.line("%d more not shown; raise --limit to list them", m.GetOmitted())
-	}
-	if len(m.GetUnreachableRelays()) > 0 {
-		p.line("%s", p.colorize(red, "the client list is incomplete; no response from: "+strings.Join(m.GetUnreachableRelays(), ", ")))
-	}
-	for _, w := range m.GetStops() {
-		p.line("pending stop: %s", w.GetMessage())
-	}
+	printIfSet(p, "%d more not shown; raise --limit to list them", m.GetOmitted())
+	printUnreachableRelays(p, m.GetUnreachableRelays())
+	printMessages(p, "pending stop: ", m.GetStops())
+}
+
+func printUnreachableRelays(p *printer, names []string) {
+	printIfSet(p, p.colorize(red, "the client list is incomplete; no response from: %s"), strings.Join(names, ", "))
 }

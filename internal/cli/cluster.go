@@ -28,9 +28,7 @@ func (cmd *clusterInfoCmd) Run(c *invocation, cl *client) error {
 	})
 }
 
-type clusterProbersCmd struct{}
-
-func (cmd *clusterProbersCmd) Run(c *invocation, cl *client) error {
+func listProbers(c *invocation, cl *client) error {
 	req := &fairleadv1.ListProbersRequest{}
 	return callAndPrint(c, cl.ListProbers, req, func(m *fairleadv1.ListProbersResponse) {
 		if !m.GetObserving() {
@@ -57,9 +55,7 @@ func (cmd *clusterProbersCmd) Run(c *invocation, cl *client) error {
 				c.out.line("prober %s is unreachable; its targets are reassigned to any remaining probers", p.GetName())
 			}
 		}
-		if n := m.GetUnprobed(); n > 0 {
-			c.out.line("instances not probed: %d; all probers are at capacity, so start more probers", n)
-		}
+		printIfSet(c.out, "instances not probed: %d; all probers are at capacity, so start more probers", m.GetUnprobed())
 	})
 }
 

@@ -209,23 +209,16 @@ func (l *partialLine) listNames(inv invocation, kind string) []string {
 	switch singular := strings.TrimSuffix(kind, "s"); {
 	case singular == "job":
 		resp, _ := cl.jobs.ListJobs(ctx, &fairleadv1.ListJobsRequest{})
-		return namesOf(resp.GetJobs(), (*fairleadv1.Job).GetName)
+		return textsOf(resp.GetJobs(), (*fairleadv1.Job).GetName)
 	case singular == "secret":
 		resp, _ := cl.secrets.ListSecrets(ctx, &fairleadv1.ListSecretsRequest{})
-		return namesOf(resp.GetSecrets(), (*fairleadv1.Secret).GetName)
+		return textsOf(resp.GetSecrets(), (*fairleadv1.Secret).GetName)
 	case singular == "service" || singular == "pool":
 		resp, _ := cl.ListServices(ctx, &fairleadv1.ListServicesRequest{})
-		return namesOf(resp.GetServices(), (*fairleadv1.ServiceSummary).GetService)
+		return textsOf(resp.GetServices(), (*fairleadv1.ServiceSummary).GetService)
 	case apikind.Lookup(kind) != nil:
 		all, _ := inv.listResources(cl, ref{kind: apikind.Lookup(kind)})
-		return namesOf(all, (*fairleadv1.Resource).GetName)
+		return textsOf(all, (*fairleadv1.Resource).GetName)
 	}
 	return nil
-}
-
-func namesOf[T any](all []T, name func(T) string) (names []string) {
-	for _, x := range all {
-		names = append(names, name(x))
-	}
-	return names
 }

@@ -69,13 +69,9 @@ func printContractTest(p *printer, m *fairleadv1.TestContractResponse, allowPart
 		p.line("\nPeriods with too few healthy instances under the new contract:")
 		p.printTable("TIME ZONE GROUP IN-ROTATION UNDER-BOTH-CONTRACTS", rows)
 	}
-	if m.GetUnsafeReason() != "" {
-		p.line("\nThe contract would be rejected as unsafe: %s", m.GetUnsafeReason())
-	}
+	printIfSet(p, "\nThe contract would be rejected as unsafe: %s", m.GetUnsafeReason())
 	verdict := p.colorize(green, "No regressions: the new contract causes no additional removals or periods with too few healthy instances.")
-	if m.GetInconclusive() != "" {
-		p.line("\nNot enough health data: %s", m.GetInconclusive())
-	}
+	printIfSet(p, "\nNot enough health data: %s", m.GetInconclusive())
 	switch {
 	case m.GetHasRegressions():
 		verdict = p.colorize(red, "Regressions found: the new contract would have removed additional instances or left too few healthy ones.")

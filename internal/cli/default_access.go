@@ -62,9 +62,7 @@ func printDefaultAccess(p *printer, mode authz.Mode, m *fairleadv1.DefaultAccess
 		}
 	}
 	p.printTable("CALLER SERVICE LAST-SEEN", rows)
-	if len(commands) > 0 {
-		p.line("\nTo allow them, except DNS and xDS clients without an identity:\n  %s", strings.Join(commands, "\n  "))
-	}
+	printIfSet(p, "\nTo allow them, except DNS and xDS clients without an identity:\n  %s", strings.Join(commands, "\n  "))
 	if len(anonymous) > 0 {
 		p.line("\nWarning: clients without an identity looked up %s. Anyone who can reach a DNS or xDS\n"+
 			"listener can do that, so check that they are real callers. Any list of callers denies them, even in\n"+

@@ -33,7 +33,7 @@ func (cmd *deleteCmd) Run(c *invocation, cl *client) error {
 	case isSecret && cmd.Revision != "":
 		return errNoRevisions
 	case isSecret:
-		return (&secretDeleteCmd{Name: secret}).Run(c, cl)
+		return deleteSecret(c, cl, secret)
 	}
 	if cmd.Revision != "" {
 		req := &pb.DeleteRevisionRequest{Service: cmd.Name, Revision: cmd.Revision}

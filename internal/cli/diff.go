@@ -39,10 +39,7 @@ func (cmd *diffCmd) Run(c *invocation) error {
 		return err
 	}
 	changed, err := set.printDifferences(c, cl, cmd.ShowEnv, complete, true)
-	if err == nil && changed {
-		return exitError{ExitFailed}
-	}
-	return err
+	return cmp.Or(err, exitIf(changed, ExitFailed))
 }
 
 // dryRun has the control plane validate the set, and returns what would change besides the workloads. Unless

@@ -13,6 +13,7 @@ import (
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
+	"github.com/fairlead-platform/fairlead/internal/base/retry"
 )
 
 type drillCmd struct {
@@ -84,25 +85,12 @@ func (inv *invocation) confirm(question string) bool {
 
 // waitForDrill polls until the drill finishes. If the command is interrupted, it stops the drill.
 func waitForDrill(inv *invocation, cl *client) (*fairleadv1.Drill, error) {
-	tick := time.NewTicker(time.Second)
-	defer tick.Stop()
 	state := ""
-	for {
-		select {
-		case <-inv.ctx.Done():
-			ctx, cancel := context.WithTimeout(context.WithoutCancel(inv.ctx), 5*time.Second)
-			defer cancel()
-			if _, err := cl.StopDrill(ctx, &fairleadv1.StopDrillRequest{}); err != nil {
-				return nil, fmt.Errorf("interrupted, but cannot stop the drill; it will run for its full duration: %w", apiError(err))
-			}
-			return nil, fmt.Errorf("drill interrupted; the control plane has resumed: %w", inv.ctx.Err())
-		case <-tick.C:
-		}
+	for retry.Sleep(inv.ctx, time.Second) {
 		resp, err := cl.GetDrill(inv.ctx, &fairleadv1.GetDrillRequest{})
-		if err != nil {
-			if inv.ctx.Err() != nil {
-				continue
-			}
+		if err != nil && inv.ctx.Err() != nil {
+			break
+		} else if err != nil {
 			return nil, fmt.Errorf("cannot get the drill's status (the drill continues and its result will be recorded): %w", apiError(err))
 		}
 		d := resp.GetDrill()
@@ -119,6 +107,12 @@ func waitForDrill(inv *invocation, cl *client) (*fairleadv1.Drill, error) {
 			return d, nil
 		}
 	}
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(inv.ctx), 5*time.Second)
+	defer cancel()
+	if _, err := cl.StopDrill(ctx, &fairleadv1.StopDrillRequest{}); err != nil {
+		return nil, fmt.Errorf("interrupted, but cannot stop the drill; it will run for its full duration: %w", apiError(err))
+	}
+	return nil, fmt.Errorf("drill interrupted; the control plane has resumed: %w", inv.ctx.Err())
 }
 
 func printDrill(p *printer, d *fairleadv1.Drill) {
@@ -151,14 +145,13 @@ func printDrillClients(p *printer, clients []*fairleadv1.DrillRouter) {
 		if r.GetServices() == 0 {
 			views = "-"
 		}
+		violations := textsOf(r.GetViolations(), (*fairleadv1.Condition).GetMessage)
 		return []string{
 			r.GetRole() + "/" + r.GetName(), fmt.Sprintf("%d of %d", r.GetAfter(), r.GetBefore()), views, cmp.Or(r.GetServing(), "-"),
-			durationText(r.GetLastSeenAge()), cmp.Or(joinConditionMessages(r.GetViolations()), "-"),
+			durationText(r.GetLastSeenAge()), orDash(strings.Join(violations, " ")),
 		}
 	})
-	if more := len(clients) - len(shown); more > 0 {
-		p.line("%d more not shown; use -o json to list all", more)
-	}
+	printIfSet(p, "%d more not shown; use -o json to list all", len(clients)-len(shown))
 }
 
 type drillEndCmd struct{}
@@ -171,11 +164,4 @@ func (cmd *drillEndCmd) Run(c *invocation, cl *client) error {
 		c.out.line("Control plane resumed.")
 	}
 	return nil
-}
-
-func joinConditionMessages(conditions []*fairleadv1.Condition) (text string) {
-	for _, c := range conditions {
-		text += " " + c.GetMessage()
-	}
-	return strings.TrimSpace(text)
 }

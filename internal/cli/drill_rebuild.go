@@ -48,21 +48,17 @@ type drillListCmd struct{}
 func (cmd *drillListCmd) Run(c *invocation, cl *client) error {
 	return callAndPrint(c, cl.rebuild.ListRebuildDrills, &fairleadv1.ListRebuildDrillsRequest{}, func(m *fairleadv1.ListRebuildDrillsResponse) {
 		printDrillSchedule(c.out, m.GetSchedule())
-		var rows [][]string
-		for _, r := range m.GetReports() {
-			rows = append(rows, []string{
+		const heading = "STARTED BY RESULT DURATION COMPARED DIFFERENCES EVIDENCE REASON"
+		const ifEmpty = "No rebuild drill has finished yet. To run one now: fairlead cluster drill rebuild"
+		printList(c.out, heading, ifEmpty, m.GetReports(), func(r *fairleadv1.RebuildDrillReport) []string {
+			return []string{
 				formatTime(r.GetStartedAt()), cmp.Or(r.GetRequestedBy(), "(schedule)"), r.GetResult(), durationText(r.GetDuration()),
 				fmt.Sprint(r.GetCompared()), fmt.Sprint(r.GetDifferenceCount()), coverageText(r.GetCoverage()), orDash(r.GetReason()),
-			})
-		}
-		if len(rows) == 0 {
-			c.out.line("No rebuild drill has finished yet. To run one now: fairlead cluster drill rebuild")
-			return
-		}
-		c.out.printTable("STARTED BY RESULT DURATION COMPARED DIFFERENCES EVIDENCE REASON", rows)
-		if latest := m.GetReports()[0]; latest.GetResult() != "passed" {
+			}
+		})
+		if all := m.GetReports(); len(all) > 0 && all[0].GetResult() != "passed" {
 			c.out.line("\nLatest drill:")
-			printRebuildReport(c.out, latest)
+			printRebuildReport(c.out, all[0])
 		}
 	})
 }

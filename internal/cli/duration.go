@@ -3,18 +3,19 @@ package cli
 import (
 	"fmt"
 	"reflect"
-	"strconv"
 	"strings"
 	"time"
 
 	"github.com/alecthomas/kong"
 	"google.golang.org/protobuf/types/known/timestamppb"
+
+	"github.com/fairlead-platform/fairlead/internal/daemon/options"
 )
 
 // parseDuration is like time.ParseDuration, but also accepts whole days and years, such as 7d.
 func parseDuration(text string) (time.Duration, error) {
 	d, err := time.ParseDuration(text)
-	if err != nil && (*retentionPeriod)(&d).UnmarshalText([]byte(text)) != nil {
+	if err != nil && (*options.Period)(&d).UnmarshalText([]byte(text)) != nil {
 		return 0, fmt.Errorf("invalid duration %q: use a number with a unit, such as 30s, 10m, 24h or 7d", text)
 	}
 	return d, nil
@@ -106,19 +107,3 @@ func (w *waitFlag) Decode(ctx *kong.DecodeContext) error {
 
 // expired reports whether a wait that began at start has reached the limit, if there is one.
 func (w waitFlag) expired(start time.Time) bool { return w.limit > 0 && time.Since(start) > w.limit }
-
-// retentionPeriod is a whole number of hours, days or years, such as 36h, 90d or 5y.
-type retentionPeriod time.Duration
-
-// UnmarshalText parses a period. Years are rounded up to include leap days.
-func (p *retentionPeriod) UnmarshalText(text []byte) error {
-	const maxHours = 100 * 366 * 24
-	split := max(len(text)-1, 0)
-	n, err := strconv.ParseUint(string(text[:split]), 10, 32)
-	hours := map[string]uint64{"h": n, "d": n * 24, "y": (n*365 + (n+3)/4) * 24}[string(text[split:])]
-	if err != nil || hours == 0 || hours > maxHours {
-		return fmt.Errorf("invalid period %q: use hours, days or years between 1h and 100y, such as 36h, 90d or 5y", text)
-	}
-	*p = retentionPeriod(time.Duration(hours) * time.Hour)
-	return nil
-}

@@ -21,9 +21,7 @@ func (cmd *explainCmd) Run(c *invocation, cl *client) error {
 		printHealth(c.out, m.GetHealth())
 		for _, s := range m.GetSections() {
 			c.out.line("\n%s", c.out.colorize(bold, s.GetTitle()))
-			for _, l := range s.GetLines() {
-				c.out.line("  %s", l.GetMessage())
-			}
+			printMessages(c.out, "  ", s.GetLines())
 		}
 	})
 }

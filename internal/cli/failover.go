@@ -86,9 +86,7 @@ func (cmd *failoverStartCmd) Run(c *invocation) error {
 		if len(m.GetStaying()) > 0 {
 			c.out.line("These services do not move:")
 		}
-		for _, s := range m.GetStaying() {
-			c.out.line("  %s", s.GetMessage())
-		}
+		printMessages(c.out, "  ", m.GetStaying())
 		if !cmd.DryRun {
 			c.out.line("To return its traffic: fairlead region failover restore %s", cmd.target().Flag())
 		}

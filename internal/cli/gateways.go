@@ -10,9 +10,7 @@ type gatewaysCmd struct {
 	Retire gatewaysRetireCmd `cmd:"" help:"Remove a gateway. If it joined with a token, its name is permanently revoked."`
 }
 
-type gatewaysListCmd struct{}
-
-func (cmd *gatewaysListCmd) Run(c *invocation, cl *client) error {
+func listGateways(c *invocation, cl *client) error {
 	req := &fairleadv1.ListGatewaysRequest{}
 	return callAndPrint(c, cl.admin.ListGateways, req, func(m *fairleadv1.ListGatewaysResponse) {
 		printRows(c.out, "GATEWAY CONNECTED LAST-SEEN ROUTE-VERSION VERSION-ON-DISK SERVICES LISTEN HOST-LISTEN",
@@ -32,10 +30,7 @@ func (cmd *gatewaysListCmd) Run(c *invocation, cl *client) error {
 
 // gatewayViewsText formats the number of views that g has cached, such as "12" or "12 (3 outdated)".
 func gatewayViewsText(g *fairleadv1.GatewayStatus) string {
-	out := fmt.Sprint(g.GetViews())
-	if n := g.GetViewsBehind(); n > 0 {
-		out += fmt.Sprintf(" (%d outdated)", n)
-	}
+	out := fmt.Sprint(g.GetViews()) + formatIfSet(" (%d outdated)", g.GetViewsBehind())
 	if g.GetConnected() && !g.GetViewsConnected() {
 		out += ", not receiving endpoint updates"
 	}

@@ -33,29 +33,26 @@ type getCmd struct {
 var listers = map[string]func(c *invocation, cl *client, name string) error{
 	"secrets": func(c *invocation, cl *client, name string) error {
 		if name != "" {
-			return (&secretDescribeCmd{Name: name}).Run(c, cl)
+			return describeSecret(c, cl, name)
 		}
-		return (&secretListCmd{}).Run(c, cl)
+		return listSecrets(c, cl)
 	},
-	"overrides":  func(c *invocation, cl *client, name string) error { return (&overrideListCmd{Name: name}).Run(c, cl) },
+	"overrides":  listOverrides,
 	"alerts":     func(c *invocation, cl *client, name string) error { return (&alertsListCmd{Service: name}).Run(c, cl) },
-	"jobs":       listOnly(&jobListCmd{}),
-	"hosts":      listOnly(&hostsListCmd{}),
-	"gateways":   listOnly(&gatewaysListCmd{}),
-	"probers":    listOnly(&clusterProbersCmd{}),
-	"peers":      listOnly(&peerListCmd{}),
-	"identities": listOnly(&identityListCmd{}),
+	"jobs":       listOnly(listJobs),
+	"hosts":      listOnly(listHosts),
+	"gateways":   listOnly(listGateways),
+	"probers":    listOnly(listProbers),
+	"peers":      listOnly(listPeers),
+	"identities": listOnly(listIdentities),
 }
 
-func listOnly(cmd interface {
-	Run(*invocation, *client) error
-},
-) func(*invocation, *client, string) error {
+func listOnly(list func(*invocation, *client) error) func(*invocation, *client, string) error {
 	return func(c *invocation, cl *client, name string) error {
 		if name != "" {
 			return errcode.New(errcode.Invalid, "omit the name", "this kind can only be listed")
 		}
-		return cmd.Run(c, cl)
+		return list(c, cl)
 	}
 }
 
@@ -252,8 +249,8 @@ func (cmd *getCmd) showWorkload(c *invocation, cl *client, name string) error {
 	if errors.Is(settingsErr, errcode.NotFound) { // a pool has none
 		settingsErr = err
 	}
-	if !cmd.ShowEnv && s != nil {
-		s = redactEnv(s)
+	if !cmd.ShowEnv {
+		redactEnv(s.GetTemplate())
 	}
 	switch {
 	case settingsErr != nil:
@@ -300,9 +297,7 @@ func (cmd *getCmd) printSettings(p *printer, r *fairleadv1.Resource) error {
 	}
 	p.line("")
 	err := manifest.WriteMessage(p, s)
-	for _, region := range status.GetRegions() {
-		p.line("# %s", region.GetMessage())
-	}
+	printMessages(p, "# ", status.GetRegions())
 	return err
 }
 
@@ -323,13 +318,11 @@ func settingsToShow(inv *invocation, resp *fairleadv1.GetServiceResponse, status
 	return s
 }
 
-// redactEnv returns a copy of s with the values of environment variables redacted.
-func redactEnv(s *fairleadv1.Service) *fairleadv1.Service {
-	out := proto.CloneOf(s)
-	for k := range out.GetTemplate().GetEnv() {
-		out.Template.Env[k] = manifest.Redacted
+// redactEnv hides the values of environment variables in t, which may be nil.
+func redactEnv(t *fairleadv1.Template) {
+	for name := range t.GetEnv() {
+		t.Env[name] = manifest.Redacted
 	}
-	return out
 }
 
 func listServices(inv *invocation, cl *client, terms []string, onlyPools bool) error {
@@ -345,42 +338,24 @@ func listServices(inv *invocation, cl *client, terms []string, onlyPools bool) e
 		return !selector.Matches(s.GetLabels()) || onlyPools && s.GetKind() != string(service.PoolWorkload)
 	})
 	return printMessage(inv.out, resp, func(m *fairleadv1.ListServicesResponse) {
-		if len(m.GetServices()) == 0 && len(selector) > 0 {
-			inv.out.line("No services match the selector.")
-			return
-		}
+		heading, ifEmpty := "SERVICE HEALTH REVISION HEALTHY ROLLOUT SOURCE URL",
+			"No services found. Create one with `fairlead deploy NAME -- COMMAND`."
 		if onlyPools {
-			printPools(inv.out, m.GetServices())
-			return
+			heading, ifEmpty = "POOL HEALTH REVISION HEALTHY ROLLOUT QUEUE",
+				"No pools found. Create one with `fairlead deploy NAME --pool -- COMMAND`."
 		}
-		if len(m.GetServices()) == 0 {
-			inv.out.line("No services found. Create one with `fairlead deploy NAME -- COMMAND`.")
-			return
+		if len(selector) > 0 {
+			ifEmpty = "No services match the selector."
 		}
-		var rows [][]string
-		for _, s := range m.GetServices() {
-			rows = append(rows, []string{
-				s.GetService(), healthStateText(s.GetHealth()), orDash(s.GetRevision()), healthyCountText(s.GetHealth()),
-				orDash(s.GetRollout()), orDash(s.GetSource()), urlText(s),
-			})
-		}
-		inv.out.printTable("SERVICE HEALTH REVISION HEALTHY ROLLOUT SOURCE URL", rows)
-	})
-}
-
-func printPools(p *printer, pools []*fairleadv1.ServiceSummary) {
-	if len(pools) == 0 {
-		p.line("No pools found. Create one with `fairlead deploy NAME --pool -- COMMAND`.")
-		return
-	}
-	var rows [][]string
-	for _, s := range pools {
-		rows = append(rows, []string{
-			s.GetService(), healthStateText(s.GetHealth()), orDash(s.GetRevision()), healthyCountText(s.GetHealth()),
-			orDash(s.GetRollout()), orDash(s.GetQueue()),
+		printList(inv.out, heading, ifEmpty, m.GetServices(), func(s *fairleadv1.ServiceSummary) []string {
+			h := s.GetHealth()
+			row := []string{s.GetService(), healthStateText(h), orDash(s.GetRevision()), healthyCountText(h), orDash(s.GetRollout())}
+			if onlyPools {
+				return append(row, orDash(s.GetQueue()))
+			}
+			return append(row, orDash(s.GetSource()), urlText(s))
 		})
-	}
-	p.printTable("POOL HEALTH REVISION HEALTHY ROLLOUT QUEUE", rows)
+	})
 }
 
 // printService prints a service's desired state.

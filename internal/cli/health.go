@@ -5,6 +5,8 @@ import (
 	"fmt"
 	"strings"
 
+	"github.com/alecthomas/kong"
+
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/schema/policy"
@@ -46,18 +48,10 @@ func healthText(h *fairleadv1.ServiceHealth) string {
 	if h.GetReasonCode() == string(service.ReasonScaledToZero) {
 		text = healthStateText(h) + ", idle until the next request"
 	}
-	if n := h.GetUnknown(); n > 0 {
-		text += fmt.Sprintf(", %d unknown", n)
-	}
-	if n := h.GetStandby(); n > 0 {
-		text += fmt.Sprintf(", %d on standby", n)
-	}
-	if n := h.GetOverridden(); n > 0 {
-		text += fmt.Sprintf(", %d overridden", n)
-	}
-	if hosts := h.GetUnreachableHosts(); len(hosts) > 0 {
-		text += "; no contact with " + strings.Join(hosts, ", ")
-	}
+	text += formatIfSet(", %d unknown", h.GetUnknown())
+	text += formatIfSet(", %d on standby", h.GetStandby())
+	text += formatIfSet(", %d overridden", h.GetOverridden())
+	text += formatIfSet("; no contact with %s", strings.Join(h.GetUnreachableHosts(), ", "))
 	return text
 }
 
@@ -84,37 +78,21 @@ func verdictText(i *fairleadv1.InstanceHealth) string {
 // fractionGuardCmd lets an operator decide whether to eject the unhealthy instances that the fraction
 // guard keeps in rotation.
 type fractionGuardCmd struct {
-	Accept  acceptEjectionsCmd  `cmd:"" help:"Remove the unhealthy instances from rotation."`
-	Decline declineEjectionsCmd `cmd:"" help:"Keep the unhealthy instances in rotation."`
+	Accept  guardDecisionCmd `cmd:"" help:"Remove the unhealthy instances from rotation."`
+	Decline guardDecisionCmd `cmd:"" help:"Keep the unhealthy instances in rotation."`
 }
 
-// ejectionFlags holds the arguments of `fairlead discovery guard accept` and `decline`.
-type ejectionFlags struct {
+// guardDecisionCmd is both `fairlead discovery guard accept` and `decline`.
+type guardDecisionCmd struct {
 	serviceArg
 	Group string `name:"group" placeholder:"GROUP" help:"Apply only to this request group."`
 	Zone  string `name:"zone" placeholder:"ZONE" help:"Apply only to this zone."`
 }
 
-// acceptEjectionsCmd ejects the unhealthy instances that the fraction guard has kept in rotation.
-type acceptEjectionsCmd struct{ ejectionFlags }
-
-func (cmd *acceptEjectionsCmd) Run(c *invocation, cl *client) error {
-	return decideEjections(c, cl, cmd.ejectionFlags, true)
-}
-
-// declineEjectionsCmd confirms that the fraction guard should keep unhealthy instances in rotation.
-type declineEjectionsCmd struct{ ejectionFlags }
-
-func (cmd *declineEjectionsCmd) Run(c *invocation, cl *client) error {
-	return decideEjections(c, cl, cmd.ejectionFlags, false)
-}
-
-// decideEjections submits an operator's decision on the unhealthy instances that the fraction guard
-// keeps in rotation. If accept is set, they are ejected.
-func decideEjections(inv *invocation, cl *client, f ejectionFlags, accept bool) error {
-	req := &fairleadv1.DecideGuardRequest{Service: f.Name, Group: f.Group, Zone: f.Zone, Accept: accept}
-	return callAndPrint(inv, cl.DecideGuard, req, func(m *fairleadv1.DecideGuardResponse) {
-		printFractionGuards(inv.out, f.Name, m.GetDecided())
+func (cmd *guardDecisionCmd) Run(c *invocation, cl *client, k *kong.Context) error {
+	req := &fairleadv1.DecideGuardRequest{Service: cmd.Name, Group: cmd.Group, Zone: cmd.Zone, Accept: k.Selected().Name == "accept"}
+	return callAndPrint(c, cl.DecideGuard, req, func(m *fairleadv1.DecideGuardResponse) {
+		printFractionGuards(c.out, cmd.Name, m.GetDecided())
 	})
 }
 
@@ -122,7 +100,7 @@ func decideEjections(inv *invocation, cl *client, f ejectionFlags, accept bool) 
 func printFractionGuards(p *printer, serviceName string, guards []*fairleadv1.FractionGuardStatus) {
 	for _, g := range guards {
 		p.line("guard     Only %d of %d instances of %s%s are healthy. %s. (since %s)", g.GetInRotation(), g.GetCounted(),
-			g.GetGroup(), zoneSuffix(g.GetZone()), fractionGuardEffectText(serviceName, g), formatTime(g.GetSince()))
+			g.GetGroup(), formatIfSet(" in zone %s", g.GetZone()), fractionGuardEffectText(serviceName, g), formatTime(g.GetSince()))
 	}
 }
 
@@ -151,9 +129,7 @@ func (cmd *healthHistoryCmd) Run(c *invocation, cl *client) error {
 	req := &fairleadv1.ListTransitionsRequest{Service: cmd.Name, Instance: cmd.Instance, Limit: cmd.Limit}
 	return callAndPrint(c, cl.ListTransitions, req, func(m *fairleadv1.ListTransitionsResponse) {
 		c.out.printTable("TIME INSTANCE FROM TO RULE REASON", historyRows(m))
-		if m.GetIncompleteReason() != "" {
-			c.out.line("warning: the history is incomplete: %s", m.GetIncompleteReason())
-		}
+		printIfSet(c.out, "warning: the history is incomplete: %s", m.GetIncompleteReason())
 	})
 }
 
@@ -164,10 +140,7 @@ func historyRows(m *fairleadv1.ListTransitionsResponse) (rows [][]string) {
 		for len(policies) > 0 && !policies[0].GetAt().AsTime().After(t.GetAt().AsTime()) {
 			rows, policies = append(rows, policyChangeRow(policies[0])), policies[1:]
 		}
-		reason := t.GetExplanation()
-		if t.GetCause() != "" {
-			reason = t.GetCause() + ": " + reason
-		}
+		reason := formatIfSet("%s: ", t.GetCause()) + t.GetExplanation()
 		rows = append(rows, []string{formatTime(t.GetAt()), t.GetInstance(), t.GetFrom(), t.GetTo(), t.GetRule(), reason})
 	}
 	for _, p := range policies {
@@ -180,16 +153,12 @@ func policyChangeRow(p *fairleadv1.PolicyChange) []string {
 	if changes := p.GetChanges(); p.GetKind() == policy.OverrideEventKind && len(changes) == 1 {
 		return []string{formatTime(p.GetAt()), "-", "-", "-", p.GetKind(), changes[0].GetNew()}
 	}
-	author := cmp.Or(p.GetAuthor(), "unknown")
-	changes := cmp.Or(strings.Join(formatFieldChanges(p), ", "), "no settings changed")
-	return []string{formatTime(p.GetAt()), "-", "-", "-", p.GetKind(), "set by " + author + ": " + changes}
-}
-
-func formatFieldChanges(p *fairleadv1.PolicyChange) (out []string) {
+	var fields []string
 	for _, f := range p.GetChanges() {
-		out = append(out, fmt.Sprintf("%s %s → %s", f.GetField(), cmp.Or(f.GetOld(), "none"), cmp.Or(f.GetNew(), "none")))
+		fields = append(fields, fmt.Sprintf("%s %s → %s", f.GetField(), cmp.Or(f.GetOld(), "none"), cmp.Or(f.GetNew(), "none")))
 	}
-	return out
+	author, changes := cmp.Or(p.GetAuthor(), "unknown"), cmp.Or(strings.Join(fields, ", "), "no settings changed")
+	return []string{formatTime(p.GetAt()), "-", "-", "-", p.GetKind(), "set by " + author + ": " + changes}
 }
 
 // healthFlapsCmd lists the instances that were quarantined because their health changed too often.
@@ -211,11 +180,9 @@ func (cmd *healthFlapsCmd) Run(c *invocation, cl *client) error {
 				state = c.out.colorize(red, "active")
 			}
 			c.out.line("\n%s  quarantined %s for %s, %s", c.out.colorize(bold, q.GetInstance()), formatTime(q.GetAt()), durationText(q.GetDuration()), state)
-			var rows [][]string
-			for _, t := range q.GetCausedBy() {
-				rows = append(rows, []string{"", formatTime(t.GetAt()), t.GetFrom(), t.GetTo(), t.GetRule(), t.GetExplanation()})
-			}
-			c.out.printTable("· TIME FROM TO RULE REASON", rows)
+			printRows(c.out, "· TIME FROM TO RULE REASON", q.GetCausedBy(), func(t *fairleadv1.Transition) []string {
+				return []string{"", formatTime(t.GetAt()), t.GetFrom(), t.GetTo(), t.GetRule(), t.GetExplanation()}
+			})
 		}
 	})
 }

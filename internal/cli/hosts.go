@@ -49,9 +49,7 @@ func (cmd *hostsUndrainCmd) Run(c *invocation, cl *client) error {
 	return c.out.printValueOrLine(value, "host %s accepts new instances again", cmd.Name)
 }
 
-type hostsListCmd struct{}
-
-func (cmd *hostsListCmd) Run(c *invocation, cl *client) error {
+func listHosts(c *invocation, cl *client) error {
 	req := &fairleadv1.ListHostsRequest{}
 	return callAndPrint(c, cl.admin.ListHosts, req, func(m *fairleadv1.ListHostsResponse) {
 		printRows(c.out, "HOST ZONE CONNECTED LAST-SEEN INSTANCES STATE DISK-FREE MEMORY-RESERVED", m.GetHosts(), func(h *fairleadv1.HostStatus) []string {
@@ -69,8 +67,6 @@ func (cmd *hostsListCmd) Run(c *invocation, cl *client) error {
 				c.out.line("%s is not accepting new instances: %s", h.GetName(), h.GetUnschedulableReason())
 			}
 		}
-		for _, n := range m.GetNotes() {
-			c.out.line("%s", n.GetMessage())
-		}
+		printMessages(c.out, "", m.GetNotes())
 	})
 }

@@ -311,9 +311,7 @@ func (cmd *identityRevokeCmd) Run(c *invocation, cl *client) error {
 	return nil
 }
 
-type identityListCmd struct{}
-
-func (cmd *identityListCmd) Run(c *invocation, cl *client) error {
+func listIdentities(c *invocation, cl *client) error {
 	req := &fairleadv1.ListIdentitiesRequest{}
 	return callAndPrint(c, cl.identity.ListIdentities, req, func(m *fairleadv1.ListIdentitiesResponse) {
 		ifEmpty := "No identities have been issued or revoked."
@@ -324,9 +322,7 @@ func (cmd *identityListCmd) Run(c *invocation, cl *client) error {
 			}
 			if x.GetRevoked() != nil {
 				state = "revoked " + formatTimeToMinute(x.GetRevoked()) + " by " + cmp.Or(x.GetRevokedBy(), "unknown")
-				if x.GetReason() != "" {
-					state += ": " + x.GetReason()
-				}
+				state += formatIfSet(": %s", x.GetReason())
 			}
 			return []string{x.GetRole() + "/" + x.GetName(), formatTimeToMinute(x.GetIssued()), cmp.Or(x.GetIssuedBy(), "-"), state}
 		})

@@ -8,22 +8,6 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 )
 
-type registryFlag struct {
-	InsecureRegistry []string     `name:"insecure-registry" placeholder:"HOST[:PORT]" help:"Allow plain HTTP to these image registries. Loopback addresses are always allowed."`
-	SharedLogins     registryList `name:"share-registry-login" placeholder:"HOST[:PORT]" help:"Let every deployer pull from these registries with this user's Docker login, without a pull secret."`
-}
-
-type registryList []string
-
-func (l registryList) Validate() error {
-	for _, server := range l {
-		if err := image.CheckRegistry(server); err != nil {
-			return err
-		}
-	}
-	return nil
-}
-
 type secretSetRegistryCmd struct {
 	Name          string `arg:"" help:"Name of the secret."`
 	Server        string `name:"server" required:"" placeholder:"HOST[:PORT]" help:"The registry, such as ghcr.io or docker.io."`

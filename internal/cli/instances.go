@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 	"strings"
@@ -30,7 +31,8 @@ func (cmd *instancesCmd) Run(c *invocation, cl *client) error {
 			if discovered {
 				origin, row = "SOURCE NAME ADDRESS", []string{i.GetId(), i.GetSource(), i.GetName(), i.GetAddress()}
 			}
-			rows = append(rows, append(row, verdictText(i), formatPercent(i.GetWeight()), instanceZoneText(i),
+			zone := i.GetZone() + formatIfSet(" (%s)", i.GetEvacuation())
+			rows = append(rows, append(row, verdictText(i), formatPercent(i.GetWeight()), zone,
 				formatTime(i.GetSince()), signalsText(i.GetConfidence()), i.GetRule()))
 		}
 		if discovered { // their IDs are hashes
@@ -45,14 +47,6 @@ func (cmd *instancesCmd) Run(c *invocation, cl *client) error {
 		printHealth(c.out, m.GetHealth())
 		printFractionGuards(c.out, cmd.Name, m.GetGuards())
 	})
-}
-
-// instanceZoneText returns text such as "a" or "a (evacuated)".
-func instanceZoneText(i *fairleadv1.InstanceHealth) string {
-	if i.GetEvacuation() == "" {
-		return i.GetZone()
-	}
-	return i.GetZone() + " (" + i.GetEvacuation() + ")"
 }
 
 // trafficRow formats a revision's request rate, error rate and requests in flight.
@@ -129,9 +123,7 @@ func viewSubscribersText(subscribers []*fairleadv1.ViewSubscriber) string {
 		if !h.GetConnected() {
 			text += " (not connected)"
 		}
-		if h.GetNackReason() != "" {
-			text += " (not fully applied: " + h.GetNackReason() + ")"
-		}
+		text += formatIfSet(" (not fully applied: %s)", h.GetNackReason())
 		switch {
 		case h.GetDeniedFor() != nil:
 			denied = append(denied, fmt.Sprintf("%s at %s", text, versionCounter(h.GetVersion())))
@@ -143,16 +135,9 @@ func viewSubscribersText(subscribers []*fairleadv1.ViewSubscriber) string {
 			outdated = append(outdated, text+" at "+versionCounter(h.GetVersion()))
 		}
 	}
-	out := "not used by any client"
-	if len(current) > 0 {
-		out = "used by: " + strings.Join(current, ", ")
-	}
-	if len(outdated) > 0 {
-		out += "; outdated: " + strings.Join(outdated, ", ")
-	}
-	if len(denied) > 0 {
-		out += "; denied by policy but may use cached endpoints: " + strings.Join(denied, ", ")
-	}
+	out := cmp.Or(formatIfSet("used by: %s", strings.Join(current, ", ")), "not used by any client")
+	out += formatIfSet("; outdated: %s", strings.Join(outdated, ", "))
+	out += formatIfSet("; denied by policy but may use cached endpoints: %s", strings.Join(denied, ", "))
 	return out
 }
 

@@ -160,7 +160,7 @@ func (f scheduleFlags) apply(spec *fairleadv1.JobSpec) error {
 }
 
 func printDeployedJob(inv *invocation, resp *fairleadv1.DeployJobResponse) error {
-	redactSpec(resp.GetJob().GetSpec())
+	redactEnv(resp.GetJob().GetSpec().GetTemplate())
 	return printMessage(inv.out, resp, func(m *fairleadv1.DeployJobResponse) {
 		inv.out.line("%s", deployedJobText(m))
 		switch job := m.GetJob(); {

@@ -68,7 +68,7 @@ func (cmd *jobRunCmd) Run(c *invocation, cl *client) error {
 	}
 	name := run.GetName()
 	if !cmd.Wait.set {
-		redactSpec(run.GetSpec())
+		redactEnv(run.GetSpec().GetTemplate())
 		return printMessage(c.out, run, func(*fairleadv1.Run) {
 			c.out.line("run %s created; to see its progress: fairlead status %s", name, name)
 		})
@@ -84,16 +84,14 @@ func (cmd *jobRunCmd) Run(c *invocation, cl *client) error {
 
 // reportRun prints a finished run, and returns an exitError unless it succeeded.
 func reportRun(inv *invocation, run *fairleadv1.Run) error {
-	redactSpec(run.GetSpec())
+	redactEnv(run.GetSpec().GetTemplate())
 	err := printMessage(inv.out, run, func(*fairleadv1.Run) { inv.out.line("%s", runSummary(run)) })
 	if err != nil || run.GetState() == fairleadv1.RunState_RUN_STATE_SUCCEEDED {
 		return err
 	}
 	sanitizeFields(run)
 	stderr := &printer{Writer: inv.env.Stderr}
-	for _, c := range run.GetConditions() {
-		stderr.line("%s", c.GetMessage())
-	}
+	printMessages(stderr, "", run.GetConditions())
 	printTasks(stderr, run)
 	return exitError{ExitFailed}
 }

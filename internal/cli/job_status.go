@@ -13,15 +13,13 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/workloadpb"
 )
 
-type jobListCmd struct{}
-
-func (*jobListCmd) Run(c *invocation, cl *client) error {
+func listJobs(c *invocation, cl *client) error {
 	resp, err := cl.jobs.ListJobs(c.ctx, &fairleadv1.ListJobsRequest{})
 	if err != nil {
 		return apiError(err)
 	}
 	for _, job := range resp.GetJobs() {
-		redactSpec(job.GetSpec())
+		redactEnv(job.GetSpec().GetTemplate())
 	}
 	return printMessage(c.out, resp, func(m *fairleadv1.ListJobsResponse) {
 		ifEmpty := "No jobs found. Create one with `fairlead job deploy NAME -- COMMAND`."
@@ -58,7 +56,7 @@ func showJobOrRun(c *invocation, cl *client, name string) error {
 	// The run comes first because its name may be too long for a job.
 	resp, err := cl.jobs.GetRun(c.ctx, &fairleadv1.GetRunRequest{Run: name})
 	if err = apiError(err); err == nil && resp.GetRun().GetName() == name {
-		redactSpec(resp.GetRun().GetSpec())
+		redactEnv(resp.GetRun().GetSpec().GetTemplate())
 		return printMessage(c.out, resp.GetRun(), withPrinter(c.out, printRun))
 	}
 	job, jobErr := c.findJob(cl, name)
@@ -78,16 +76,9 @@ func showJob(inv *invocation, cl *client, job *fairleadv1.Job) error {
 			return err
 		}
 	}
-	redactSpec(job.GetSpec())
-	redactSpec(job.GetLatestRun().GetSpec())
+	redactEnv(job.GetSpec().GetTemplate())
+	redactEnv(job.GetLatestRun().GetSpec().GetTemplate())
 	return printMessage(inv.out, job, withPrinter(inv.out, printJob))
-}
-
-// redactSpec hides the values of environment variables in spec, which may be nil.
-func redactSpec(spec *fairleadv1.JobSpec) {
-	for name := range spec.GetTemplate().GetEnv() {
-		spec.Template.Env[name] = manifest.Redacted
-	}
 }
 
 func printJob(p *printer, job *fairleadv1.Job) {
@@ -107,9 +98,7 @@ func printJob(p *printer, job *fairleadv1.Job) {
 	if n := job.GetUnfinishedRuns(); n > 1 {
 		p.field("unfinished", fmt.Sprintf("%d runs; see `fairlead job runs %s`", n, job.GetName()))
 	}
-	for _, c := range job.GetConditions() {
-		p.field("note", c.GetMessage())
-	}
+	printMessages(p, "note           ", job.GetConditions())
 	if job.GetLatestRun() == nil {
 		p.field("run", "none yet; to start one: fairlead job run "+job.GetName())
 		return
@@ -134,9 +123,7 @@ func printRun(p *printer, run *fairleadv1.Run) {
 	p.field("tasks", taskCountsText(run))
 	p.field("settings", fmt.Sprintf("parallelism %d, max retries %d, timeout %s, %s queue",
 		spec.GetParallelism(), spec.GetMaxRetries(), shortDuration(spec.GetTaskTimeout().AsDuration()), spec.GetQueueMode()))
-	for _, c := range run.GetConditions() {
-		p.field("note", c.GetMessage())
-	}
+	printMessages(p, "note           ", run.GetConditions())
 	printTasks(p, run)
 }
 
@@ -161,17 +148,15 @@ func printTasks(p *printer, run *fairleadv1.Run) {
 	p.line("")
 	p.printTable("TASK STATE ATTEMPTS HOST ERROR", rows)
 	c := run.GetCounts()
-	if more := int(c.GetFailed()+c.GetRunning()+c.GetRetrying()) - len(rows); more > 0 {
-		p.line("and %d more", more)
-	}
+	printIfSet(p, "and %d more", int(c.GetFailed()+c.GetRunning()+c.GetRetrying())-len(rows))
 	p.line("To see a task's output: fairlead logs %s --task %d", run.GetName(), tasks[0].GetIndex())
 }
 
 // printJobSpec prints a job's definition. In YAML, that is its manifest.
 func printJobSpec(inv *invocation, job *fairleadv1.Job, showEnv bool) error {
-	redactSpec(job.GetLatestRun().GetSpec())
+	redactEnv(job.GetLatestRun().GetSpec().GetTemplate())
 	if !showEnv {
-		redactSpec(job.GetSpec())
+		redactEnv(job.GetSpec().GetTemplate())
 	}
 	if inv.out.format == "yaml" {
 		return manifest.ExportJob(inv.out, job)
@@ -206,10 +191,7 @@ func runDurationText(run *fairleadv1.Run) string {
 
 // runSummary describes a finished run in one line.
 func runSummary(run *fairleadv1.Run) string {
-	text := run.GetName() + " " + runStateText(run)
-	if took := runDurationText(run); took != "" {
-		text += " after " + took
-	}
+	text := run.GetName() + " " + runStateText(run) + formatIfSet(" after %s", runDurationText(run))
 	return text + ": " + taskCountsText(run)
 }
 
@@ -221,16 +203,11 @@ func totalTasks(run *fairleadv1.Run) int32 {
 func taskCountsText(run *fairleadv1.Run) string {
 	c := run.GetCounts()
 	text := fmt.Sprintf("%d/%d tasks succeeded", c.GetSucceeded(), totalTasks(run))
-	add := func(n int32, state string) {
-		if n > 0 {
-			text += fmt.Sprintf(", %d %s", n, state)
-		}
-	}
-	add(c.GetFailed(), "failed")
-	add(c.GetRunning(), "running")
-	add(c.GetRetrying(), "retrying")
+	text += formatIfSet(", %d failed", c.GetFailed())
+	text += formatIfSet(", %d running", c.GetRunning())
+	text += formatIfSet(", %d retrying", c.GetRetrying())
 	if isFinished(run) {
-		add(c.GetPending(), "cancelled")
+		text += formatIfSet(", %d cancelled", c.GetPending())
 	}
 	return text
 }

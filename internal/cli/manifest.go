@@ -195,9 +195,7 @@ func (set *manifestSet) resolveReferences(c *invocation, file *manifest.File, di
 
 func (set manifestSet) close() {
 	for _, s := range set.programs() {
-		if s.source != nil {
-			s.source.close()
-		}
+		s.source.close()
 	}
 }
 

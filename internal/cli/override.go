@@ -101,12 +101,9 @@ func (cmd *overrideRemoveCmd) Run(c *invocation, cl *client) error {
 	})
 }
 
-type overrideListCmd struct {
-	Name string `arg:"" optional:"" noun:"service" help:"Name of the service. Omit it to list the overrides of all services."`
-}
-
-func (cmd *overrideListCmd) Run(c *invocation, cl *client) error {
-	return callAndPrint(c, cl.ListOverrides, &fairleadv1.ListOverridesRequest{Service: cmd.Name}, func(m *fairleadv1.ListOverridesResponse) {
+// listOverrides lists the overrides of the named service, or of all if name is empty.
+func listOverrides(c *invocation, cl *client, name string) error {
+	return callAndPrint(c, cl.ListOverrides, &fairleadv1.ListOverridesRequest{Service: name}, func(m *fairleadv1.ListOverridesResponse) {
 		printList(c.out, "SERVICE INSTANCE ID STATE EXPIRES BY APPROVER REASON", "No overrides.", m.GetOverrides(), func(o *fairleadv1.Override) []string {
 			state := "active"
 			if o.GetPending() {

@@ -60,9 +60,7 @@ func (cmd *peerAddCmd) Run(c *invocation, cl *client) error {
 	})
 }
 
-type peerListCmd struct{}
-
-func (*peerListCmd) Run(c *invocation, cl *client) error {
+func listPeers(c *invocation, cl *client) error {
 	return callAndPrint(c, cl.peering.ListPeers, &fairleadv1.ListPeersRequest{}, func(m *fairleadv1.ListPeersResponse) {
 		ifEmpty := "This cluster has no peers. To add one, run `fairlead region peer token REGION`."
 		printList(c.out, "REGION STATE AGE IMPORTS EXPORTS GATEWAYS ADDRESSES LAST-ERROR", ifEmpty, m.GetPeers(), func(p *fairleadv1.PeerInfo) []string {
@@ -81,9 +79,7 @@ type peerRemoveCmd struct {
 func (cmd *peerRemoveCmd) Run(c *invocation, cl *client) error {
 	return callAndPrint(c, cl.peering.RemovePeer, &fairleadv1.RemovePeerRequest{Name: cmd.Region}, func(m *fairleadv1.RemovePeerResponse) {
 		c.out.line("Removed peer %s.", cmd.Region)
-		if services := m.GetUnexportedServices(); len(services) > 0 {
-			c.out.line("No longer exported to it: %s.", strings.Join(services, ", "))
-		}
+		printIfSet(c.out, "No longer exported to it: %s.", strings.Join(m.GetUnexportedServices(), ", "))
 	})
 }
 
@@ -93,9 +89,5 @@ func resolveInPeer(inv *invocation, cl *client, service, region string) error {
 	if err != nil {
 		return apiError(err)
 	}
-	if !inv.out.isTable() {
-		return inv.out.printProto(resp.GetView())
-	}
-	printView(inv.out, resp.GetView())
-	return nil
+	return printMessage(inv.out, resp.GetView(), withPrinter(inv.out, printView))
 }

@@ -40,9 +40,7 @@ func printPeerDiff(p *printer, peer string, m *fairleadv1.DiffPeerResponse) {
 		p.line("  local (%s): %s", m.GetRegion(), d.GetLocal())
 		p.line("  peer (%s):  %s", peer, d.GetPeer())
 		p.line("  --keep peer will %s.", describePeerAction(d, peer))
-		if d.GetKeptBy() != "" {
-			p.line("  %s chose to keep the local value.", d.GetKeptBy())
-		}
+		printIfSet(p, "  %s chose to keep the local value.", d.GetKeptBy())
 	}
 	p.line("\nTo resolve one: fairlead region peer reconcile %s ID --keep local|peer --reason TEXT", peer)
 }
@@ -50,20 +48,14 @@ func printPeerDiff(p *printer, peer string, m *fairleadv1.DiffPeerResponse) {
 // describePeerAction returns what adopting the peer's side does, as an imperative phrase.
 func describePeerAction(d *fairleadv1.PeerDifference, peer string) string {
 	_, name, _ := strings.Cut(d.GetItem(), "/")
-	switch d.GetAction() {
-	case "export":
-		return "export " + name + " to " + peer
-	case "remove-from-failover":
-		return "remove " + peer + " from the failover regions of " + name
-	case "set-policy":
-		service, field, _ := strings.Cut(name, "/")
-		return "copy " + field + " into the policy of " + service
-	case "evacuate":
-		return "evacuate region " + name
-	case "restore":
-		return "begin the shift-back to region " + name
-	}
-	return d.GetAction()
+	service, field, _ := strings.Cut(name, "/")
+	return cmp.Or(map[string]string{
+		"export":               "export " + name + " to " + peer,
+		"remove-from-failover": "remove " + peer + " from the failover regions of " + name,
+		"set-policy":           "copy " + field + " into the policy of " + service,
+		"evacuate":             "evacuate region " + name,
+		"restore":              "begin the shift-back to region " + name,
+	}[d.GetAction()], d.GetAction())
 }
 
 type peerReconcileCmd struct {
@@ -81,11 +73,8 @@ func (cmd *peerReconcileCmd) Run(c *invocation, cl *client) error {
 		return errcode.New(errcode.Invalid, "to list the differences, run: fairlead region peer diff "+cmd.Region,
 			"a choice needs the ID of a difference, and --keep local or --keep peer")
 	}
-	resp, err := cl.ReconcilePeer(c.ctx, &fairleadv1.ReconcilePeerRequest{Name: cmd.Region, Id: cmd.ID, Keep: cmd.Keep, Reason: cmd.Reason})
-	if err != nil {
-		return apiError(err)
-	}
-	return printMessage(c.out, resp, func(m *fairleadv1.ReconcilePeerResponse) {
+	req := &fairleadv1.ReconcilePeerRequest{Name: cmd.Region, Id: cmd.ID, Keep: cmd.Keep, Reason: cmd.Reason}
+	return callAndPrint(c, cl.ReconcilePeer, req, func(m *fairleadv1.ReconcilePeerResponse) {
 		if d := m.GetDifference(); d.GetKeptBy() != "" {
 			c.out.line("Kept the local value of %s. Region %s is unchanged, and lists the difference until it is resolved there.", d.GetItem(), cmd.Region)
 		} else {

@@ -104,8 +104,8 @@ func printRows[T any](p *printer, heading string, items []T, row func(T) []strin
 func printList[T any](p *printer, heading, ifEmpty string, items []T, row func(T) []string) {
 	if len(items) > 0 {
 		printRows(p, heading, items, row)
-	} else if ifEmpty != "" {
-		p.line("%s", ifEmpty)
+	} else {
+		printIfSet(p, "%s", ifEmpty)
 	}
 }
 
@@ -116,6 +116,26 @@ func (p *printer) line(format string, args ...any) { fmt.Fprintf(p, format+"\n",
 func (p *printer) field(name, value string) {
 	if value != "" {
 		p.line("%-14s %s", name, value)
+	}
+}
+
+// formatIfSet formats a value, or returns "" if it is empty or not positive.
+func formatIfSet[T cmp.Ordered](format string, value T) string {
+	if value <= *new(T) {
+		return ""
+	}
+	return fmt.Sprintf(format, value)
+}
+
+// printIfSet prints a line with a value, unless that is empty or not positive.
+func printIfSet[T cmp.Ordered](p *printer, format string, value T) {
+	fmt.Fprint(p, formatIfSet(format+"\n", value))
+}
+
+// printMessages prints a line with each item's message, after a prefix.
+func printMessages[M interface{ GetMessage() string }](p *printer, prefix string, items []M) {
+	for _, item := range items {
+		p.line("%s%s", prefix, item.GetMessage())
 	}
 }
 
@@ -219,4 +239,12 @@ func countText[N int | int32](n N, noun string) string {
 		noun += "s"
 	}
 	return fmt.Sprintf("%d %s", n, noun)
+}
+
+// textsOf returns the text of each item.
+func textsOf[T any](items []T, text func(T) string) (texts []string) {
+	for _, item := range items {
+		texts = append(texts, text(item))
+	}
+	return texts
 }

@@ -120,9 +120,7 @@ func printAccepted(p *printer, op operation) error {
 
 // waitTimeoutError returns the error for an operation that is still running when --wait expires.
 func waitTimeoutError(op operation, step string) error {
-	if step != "" {
-		step = ", at step " + step
-	}
+	step = formatIfSet(", at step %s", step)
 	hint := fmt.Sprintf("check progress with `fairlead status %s` or `fairlead events %s`", op.service, op.service)
 	if op.verb != "abort" && op.verb != "delete" {
 		hint += fmt.Sprintf("; cancel with `fairlead abort %s`", op.service)
@@ -279,9 +277,7 @@ func printOperationSuccess(inv *invocation, cl *client, op operation, result *fa
 	if op.verb == "deploy" {
 		inv.printURL(cl, op, result)
 	}
-	if result.GetHint() != "" {
-		inv.out.line("%s", result.GetHint())
-	}
+	printIfSet(inv.out, "%s", result.GetHint())
 	return nil
 }
 
@@ -349,10 +345,7 @@ func isRemoteURL(text string) bool {
 // printFailure explains a failed operation on standard error.
 func printFailure(inv *invocation, op operation, result *fairleadv1.DeploymentResult) {
 	err := &printer{Writer: inv.env.Stderr}
-	subject := op.verb + " of " + op.service
-	if result.GetRevision() != "" {
-		subject += " (" + result.GetRevision() + ")"
-	}
+	subject := op.verb + " of " + op.service + formatIfSet(" (%s)", result.GetRevision())
 	switch {
 	case result.GetOutcome() == "deleted":
 		err.line("%s was cancelled: the service was deleted", subject)
@@ -363,21 +356,15 @@ func printFailure(inv *invocation, op operation, result *fairleadv1.DeploymentRe
 	default:
 		err.line("%s failed: %s", subject, result.GetReason())
 	}
-	if len(result.GetLastLines()) > 0 {
-		err.line("Last output:\n  | %s", strings.Join(result.GetLastLines(), "\n  | "))
-	}
-	if result.GetServing() != "" {
-		err.line("%s", result.GetServing())
-	}
+	printIfSet(err, "Last output:\n  | %s", strings.Join(result.GetLastLines(), "\n  | "))
+	printIfSet(err, "%s", result.GetServing())
 	switch {
 	case result.GetRetryAt() != nil:
 		err.line("Next retry: %s", formatTime(result.GetRetryAt()))
 	case result.GetOutcome() == "failed" && result.GetHint() == "":
 		err.line("The operation will not be retried automatically.")
 	}
-	if result.GetHint() != "" {
-		err.line("%s", result.GetHint())
-	}
+	printIfSet(err, "%s", result.GetHint())
 }
 
 // warnOfListeners warns if a workload that is not public can be reached directly, or if it redirects

@@ -33,9 +33,7 @@ func (cmd *recomputeCmd) Run(c *invocation, cl *client) error {
 	}
 	preview := resp.GetPreview()
 	req := &fairleadv1.RecomputeRequest{Service: cmd.Name, Window: window}
-	for _, x := range preview.GetChanges() {
-		req.Instances = append(req.Instances, x.GetInstance())
-	}
+	req.Instances = textsOf(preview.GetChanges(), (*fairleadv1.VerdictDifference).GetInstance)
 	apply := !cmd.DryRun && len(req.Instances) > 0
 	if c.out.isTable() || !apply || !cmd.Yes { // JSON and YAML output is one document
 		if err := printMessage(c.out, resp, func(*fairleadv1.PrepareRecomputeResponse) { printRecomputePreview(c.out, preview) }); err != nil {
@@ -74,9 +72,7 @@ func printRecomputePreview(p *printer, r *fairleadv1.Recomputation) {
 		p.line("Only the last %s, after the last gap, is used.", secondsText(r.GetReplayedSeconds()))
 	}
 	printSkipped(p, "Not recomputed", r.GetSkipped())
-	if n := r.GetOlderQuarantines(); n > 0 {
-		p.line("Quarantines that continue because they began before the window: %d. A longer --window reassesses them.", n)
-	}
+	printIfSet(p, "Quarantines that continue because they began before the window: %d. A longer --window reassesses them.", r.GetOlderQuarantines())
 	if len(r.GetChanges()) == 0 {
 		p.line("No verdict would change. Instances: %d.", r.GetInstances())
 		return
@@ -155,7 +151,5 @@ func printVerdictDifferences(p *printer, list []*fairleadv1.VerdictDifference, t
 		live, rebuilt := d.GetLiveVerdict()+" ("+d.GetLiveRule()+")", d.GetRebuiltVerdict()+" ("+d.GetRebuiltRule()+")"
 		return []string{d.GetService(), d.GetInstance(), live, rebuilt, d.GetExplanation()}
 	})
-	if more := total - len(shown); more > 0 {
-		p.line("%d more not shown; `fairlead discovery recompute --dry-run -o json` lists all changes", more)
-	}
+	printIfSet(p, "%d more not shown; `fairlead discovery recompute --dry-run -o json` lists all changes", total-len(shown))
 }

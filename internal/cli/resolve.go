@@ -45,11 +45,9 @@ func (cmd *resolveCmd) Run(c *invocation) error {
 // printView prints a service's endpoints and routing settings.
 func printView(p *printer, m *fairleadv1.ResolveResponse) {
 	p.line("%s at version %s, %s", p.colorize(bold, m.GetService()), versionCounter(m.GetVersion()), viewOriginText(m))
-	for _, f := range [][2]string{{"protocol", m.GetProtocol()}, {"region", m.GetRegion()}, {"owner", m.GetOwner()}} {
-		if f[1] != "" {
-			p.line("%-9s %s", f[0], f[1])
-		}
-	}
+	printIfSet(p, "protocol  %s", m.GetProtocol())
+	printIfSet(p, "region    %s", m.GetRegion())
+	printIfSet(p, "owner     %s", m.GetOwner())
 	for _, k := range slices.Sorted(maps.Keys(m.GetLabels())) {
 		p.line("label     %s=%s", k, m.GetLabels()[k])
 	}
@@ -77,15 +75,11 @@ func printView(p *printer, m *fairleadv1.ResolveResponse) {
 	for _, k := range m.GetZones() {
 		if k.GetDegradedConfidence() {
 			p.line("%s     ignoring health%s for %s: only %d of %d instances healthy", p.colorize(red, "guard"),
-				zoneSuffix(k.GetZone()), k.GetGroup(), k.GetInRotation(), k.GetCounted())
+				formatIfSet(" in zone %s", k.GetZone()), k.GetGroup(), k.GetInRotation(), k.GetCounted())
 		}
 	}
-	if m.GetNackReason() != "" {
-		p.line("warning   endpoint update not fully applied: %s", m.GetNackReason())
-	}
-	if m.GetRejection() != "" {
-		p.line("denied    %s", m.GetRejection())
-	}
+	printIfSet(p, "warning   endpoint update not fully applied: %s", m.GetNackReason())
+	printIfSet(p, "denied    %s", m.GetRejection())
 	if slices.ContainsFunc(m.GetEndpoints(), (*fairleadv1.ResolvedEndpoint).GetStopped) {
 		p.line("%s  no instance is ready; clients keep the address of the stopped one, which its successor takes over", p.colorize(red, "handover"))
 	}
@@ -118,13 +112,6 @@ func viewOriginText(m *fairleadv1.ResolveResponse) string {
 		return fmt.Sprintf("from %s; control plane last seen %s ago", m.GetSource(), age)
 	}
 	return fmt.Sprintf("from %s; control plane unreachable for %s", m.GetSource(), age)
-}
-
-func zoneSuffix(zone string) string {
-	if zone == "" {
-		return ""
-	}
-	return " in zone " + zone
 }
 
 // weightText formats an endpoint's weight as a percentage, or the reason that it gets no traffic.

@@ -124,15 +124,6 @@ func (f changeFlags) edit(c *invocation, cl *client, r ref, create bool, change 
 	}
 }
 
-// write replaces a resource, and prints the result.
-func (f changeFlags) write(c *invocation, cl *client, r *pb.Resource) error {
-	resp, err := cl.ApplyResources(c.ctx, &pb.ApplyResourcesRequest{Resources: []*pb.Resource{r}, DryRun: f.DryRun, Force: f.Force})
-	if err != nil {
-		return apiError(err)
-	}
-	return f.print(c, resp.GetResults()[0])
-}
-
 func (f changeFlags) print(c *invocation, result *pb.ResourceResult) error {
 	return printMessage(c.out, result, func(r *pb.ResourceResult) { printResult(c.out, r, f.DryRun) })
 }

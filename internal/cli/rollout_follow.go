@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"strings"
 	"time"
 
 	"connectrpc.com/connect"
@@ -235,11 +236,7 @@ func (f *rolloutFollower) report(result *fairleadv1.DeploymentResult, code int) 
 		out = &printer{Writer: f.inv.env.Stderr}
 	}
 	sanitizeFields(result)
-	printLines := func(lines ...string) {
-		for _, text := range nonEmpty(lines) {
-			out.line("%s", text)
-		}
-	}
+	printLines := func(lines ...string) { printIfSet(out, "%s", strings.Join(nonEmpty(lines), "\n")) }
 	if result.GetOutcome() != "done" {
 		printLines(result.GetReason(), result.GetServing(), result.GetHint())
 	} else {

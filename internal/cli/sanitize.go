@@ -93,38 +93,26 @@ func writeControl(w io.Writer, sequence string) {
 // sanitizeFields escapes the control characters in the string fields of msg, in place.
 func sanitizeFields(msg proto.Message) {
 	m := msg.ProtoReflect()
-	m.Range(func(f protoreflect.FieldDescriptor, v protoreflect.Value) bool {
-		switch {
-		case f.IsList():
-			for i := range v.List().Len() {
-				if p, changed := sanitizeValue(f, v.List().Get(i)); changed {
-					v.List().Set(i, p)
-				}
-			}
-		case f.IsMap():
-			v.Map().Range(func(k protoreflect.MapKey, x protoreflect.Value) bool {
-				if p, changed := sanitizeValue(f.MapValue(), x); changed {
-					v.Map().Set(k, p)
-				}
-				return true
-			})
-		default:
-			if p, changed := sanitizeValue(f, v); changed {
-				m.Set(f, p)
-			}
-		}
-		return true
-	})
+	for f, v := range m.Range {
+		m.Set(f, sanitizeValue(v))
+	}
 }
 
-// sanitizeValue escapes the control characters in v, a value of field f. A string is returned as an
-// escaped copy. A nested message is modified in place.
-func sanitizeValue(f protoreflect.FieldDescriptor, v protoreflect.Value) (escaped protoreflect.Value, isString bool) {
-	switch f.Kind() {
-	case protoreflect.StringKind:
-		return protoreflect.ValueOfString(sanitize(v.String())), true
-	case protoreflect.MessageKind:
-		sanitizeFields(v.Message().Interface())
+// sanitizeValue returns an escaped copy of a string. It modifies a message, list or map in place.
+func sanitizeValue(v protoreflect.Value) protoreflect.Value {
+	switch x := v.Interface().(type) {
+	case string:
+		return protoreflect.ValueOfString(sanitize(x))
+	case protoreflect.Message:
+		sanitizeFields(x.Interface())
+	case protoreflect.List:
+		for i := range x.Len() {
+			x.Set(i, sanitizeValue(x.Get(i)))
+		}
+	case protoreflect.Map:
+		for key, value := range x.Range {
+			x.Set(key, sanitizeValue(value))
+		}
 	}
-	return v, false
+	return v
 }

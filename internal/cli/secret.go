@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"cmp"
 	"fmt"
 	"io"
 	"os"
@@ -125,9 +126,7 @@ func readSecretFile(name string, stdin io.Reader) ([]byte, error) {
 	return data, nil
 }
 
-type secretListCmd struct{}
-
-func (cmd *secretListCmd) Run(c *invocation, cl *client) error {
+func listSecrets(c *invocation, cl *client) error {
 	req := &fairleadv1.ListSecretsRequest{}
 	return callAndPrint(c, cl.secrets.ListSecrets, req, func(m *fairleadv1.ListSecretsResponse) {
 		ifEmpty := "No secrets found. Create one with `fairlead secret set NAME`."
@@ -141,12 +140,8 @@ func (cmd *secretListCmd) Run(c *invocation, cl *client) error {
 	})
 }
 
-type secretDescribeCmd struct {
-	Name string `arg:"" help:"Name of the secret."`
-}
-
-func (cmd *secretDescribeCmd) Run(c *invocation, cl *client) error {
-	req := &fairleadv1.GetSecretRequest{Name: cmd.Name}
+func describeSecret(c *invocation, cl *client, name string) error {
+	req := &fairleadv1.GetSecretRequest{Name: name}
 	return callAndPrint(c, cl.secrets.GetSecret, req, func(m *fairleadv1.GetSecretResponse) {
 		var versions, users [][]string
 		for _, v := range slices.Backward(m.GetSecret().GetVersions()) {
@@ -157,10 +152,7 @@ func (cmd *secretDescribeCmd) Run(c *invocation, cl *client) error {
 		}
 		c.out.printTable("VERSION CREATED BY KEYS", versions)
 		for _, u := range m.GetSecret().GetUsers() {
-			version := "latest"
-			if u.GetVersion() > 0 {
-				version = fmt.Sprint(u.GetVersion())
-			}
+			version := cmp.Or(formatIfSet("%d", u.GetVersion()), "latest")
 			users = append(users, []string{u.GetService(), orDash(u.GetRevision()), version, yesNo(u.GetActive())})
 		}
 		if len(users) > 0 {
@@ -170,17 +162,11 @@ func (cmd *secretDescribeCmd) Run(c *invocation, cl *client) error {
 	})
 }
 
-type secretDeleteCmd struct {
-	Name string `arg:"" help:"Name of the secret."`
-}
-
-func (cmd *secretDeleteCmd) Run(c *invocation, cl *client) error {
-	req := &fairleadv1.DeleteSecretRequest{Name: cmd.Name}
+func deleteSecret(c *invocation, cl *client, name string) error {
+	req := &fairleadv1.DeleteSecretRequest{Name: name}
 	return callAndPrint(c, cl.secrets.DeleteSecret, req, func(m *fairleadv1.DeleteSecretResponse) {
-		c.out.line("secret %s deleted", cmd.Name)
-		if revisions := m.GetAffectedRevisions(); len(revisions) > 0 {
-			c.out.line("You can no longer roll back to %s.", strings.Join(revisions, ", "))
-		}
+		c.out.line("secret %s deleted", name)
+		printIfSet(c.out, "You can no longer roll back to %s.", strings.Join(m.GetAffectedRevisions(), ", "))
 	})
 }
 

@@ -55,7 +55,7 @@ trusted-proxy: [10.0.0.0/8]
 volume: {media: /srv/media}
 `, "--ops", "flag:1", "--xds", "flag:2", "--keep-instances=false")
 	got := []any{
-		o.Data, o.Store, o.Gateway, o.Ops, o.Region, o.Drain, o.UIDs.First != 0, o.KeepInstances, o.Proxy.MaxUpgrades,
+		o.Data, o.Store, o.Gateway, o.Ops, string(o.Region), o.Drain, o.UIDs().First != 0, o.KeepInstances, o.Proxy.MaxUpgrades,
 		o.Zones, o.XDS, o.TLSCerts, o.Proxy.TrustedProxies, o.Volumes, o.HostListen,
 	}
 	want := []any{

@@ -192,10 +192,7 @@ func printSignalWrite(c *invocation, r regionsignal.Result, err error) error {
 }
 
 func offRegionsText(off []string) string {
-	if len(off) == 0 {
-		return "Every region is on."
-	}
-	return "Off: " + sanitize(strings.Join(off, ", ")) + "."
+	return cmp.Or(formatIfSet("Off: %s.", sanitize(strings.Join(off, ", "))), "Every region is on.")
 }
 
 type signalConfigureCmd struct {
@@ -208,7 +205,12 @@ func (cmd *signalConfigureCmd) Run(c *invocation, cl *client) error {
 	if err != nil {
 		return err
 	}
-	return cmd.write(c, cl, apikind.New(apikind.Singleton, regionsignal.SourcesProto(key.SignalSources)))
+	sources := []*fairleadv1.Resource{apikind.New(apikind.Singleton, regionsignal.SourcesProto(key.SignalSources))}
+	resp, err := cl.ApplyResources(c.ctx, &fairleadv1.ApplyResourcesRequest{Resources: sources, DryRun: cmd.DryRun, Force: cmd.Force})
+	if err != nil {
+		return apiError(err)
+	}
+	return cmd.print(c, resp.GetResults()[0])
 }
 
 type signalShowCmd struct {
@@ -266,10 +268,7 @@ func (cmd *signalShowCmd) read(c *invocation) (*fairleadv1.GetRegionSignalRespon
 
 func printSignalLocations(p *printer, locations []*fairleadv1.SignalLocation) {
 	printList(p, "LOCATION SEQUENCE STATUS", "", locations, func(l *fairleadv1.SignalLocation) []string {
-		sequence, status := "-", "ok"
-		if l.GetSequence() > 0 {
-			sequence = fmt.Sprint(l.GetSequence())
-		}
+		sequence, status := orDash(formatIfSet("%d", l.GetSequence())), "ok"
 		if l.GetProblem() != "" {
 			status = l.GetProblem() + ": " + l.GetMessage()
 		}

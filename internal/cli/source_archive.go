@@ -81,10 +81,15 @@ func (inv *invocation) uploadSource(cl *client, src *sourceArchive) error {
 	header := &fairleadv1.ArtifactHeader{Digest: src.digest, Size: info.Size()}
 	return inv.uploadIfAbsent(cl, header, func(send func([]byte) error) error {
 		printSourceNotes(inv.env.Stderr, src.summary)
-		progress := &uploadProgress{w: inv.env.Stderr, terminal: isTerminal(inv.env.Stderr), files: src.summary.Files, total: info.Size()}
-		defer progress.finish()
+		w, interval, start, end := inv.env.Stderr, 5*time.Second, "", "\n"
+		if isTerminal(w) { // rewrite one line
+			interval, start, end = 100*time.Millisecond, "\r", ""
+			defer fmt.Fprintln(w)
+		}
+		subject := fmt.Sprintf("%s (%s)", countText(src.summary.Files, "file"), formatBytes(info.Size()))
 		buf := make([]byte, uploadChunkBytes)
-		for sent := int64(0); sent < info.Size(); progress.update(sent) {
+		var printed time.Time
+		for sent := int64(0); sent < info.Size(); {
 			n, err := src.file.ReadAt(buf[:min(uploadChunkBytes, info.Size()-sent)], sent)
 			if err != nil {
 				return err
@@ -92,7 +97,11 @@ func (inv *invocation) uploadSource(cl *client, src *sourceArchive) error {
 			if err := send(buf[:n]); err != nil {
 				return err
 			}
-			sent += int64(n)
+			if sent += int64(n); sent == info.Size() || time.Since(printed) >= interval {
+				printed = time.Now()
+				writeControl(w, start)
+				fmt.Fprintf(w, "Uploading %s: %d%%%s", subject, 100*sent/info.Size(), end)
+			}
 		}
 		return nil
 	})
@@ -101,44 +110,12 @@ func (inv *invocation) uploadSource(cl *client, src *sourceArchive) error {
 // printSourceNotes points out the files that will not be the same on a host.
 func printSourceNotes(w io.Writer, s sourcedir.Summary) {
 	note := func(text string, paths []string) {
-		if len(paths) > 1 {
-			fmt.Fprintf(w, "note: %s: %q and %d more\n", text, paths[0], len(paths)-1)
-		} else if len(paths) == 1 {
-			fmt.Fprintf(w, "note: %s: %q\n", text, paths[0])
+		if len(paths) > 0 {
+			fmt.Fprintf(w, "note: %s: %q%s\n", text, paths[0], formatIfSet(" and %d more", len(paths)-1))
 		}
 	}
 	note("special files and Fairlead data directories are not uploaded", s.Skipped)
 	note("the targets of absolute symbolic links must exist on each host", s.HostLinks)
 	note("uploads are not encrypted, so list files with credentials in "+sourcedir.IgnoreFile, s.EnvFiles)
 	note("a virtualenv's scripts refer to this machine, so use its `bin/python -m MODULE`", s.Virtualenvs)
-}
-
-// uploadProgress shows how much of an upload has been sent. On a terminal it rewrites one line.
-type uploadProgress struct {
-	w        io.Writer
-	terminal bool
-	files    int
-	total    int64 // bytes
-	printed  time.Time
-}
-
-func (p *uploadProgress) update(sent int64) {
-	interval, format := 5*time.Second, "%s\n"
-	if p.terminal {
-		interval, format = 100*time.Millisecond, "%s"
-	}
-	if sent < p.total && time.Since(p.printed) < interval {
-		return
-	}
-	p.printed = time.Now()
-	if p.terminal {
-		writeControl(p.w, "\r")
-	}
-	fmt.Fprintf(p.w, format, fmt.Sprintf("Uploading %s (%s): %d%%", countText(p.files, "file"), formatBytes(p.total), 100*sent/p.total))
-}
-
-func (p *uploadProgress) finish() {
-	if p.terminal {
-		fmt.Fprintln(p.w)
-	}
 }

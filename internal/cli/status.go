@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"fmt"
 	"slices"
-	"strconv"
 	"strings"
 
 	"google.golang.org/protobuf/proto"
@@ -20,7 +19,7 @@ type statusCmd struct {
 
 func (cmd *statusCmd) Run(c *invocation, cl *client) error {
 	if name, ok := cutKind(cmd.Name, "secret"); ok {
-		return (&secretDescribeCmd{Name: name}).Run(c, cl)
+		return describeSecret(c, cl, name)
 	} else if r, bare, err := parseRef(cmd.Name); err != nil {
 		return err
 	} else if !bare {
@@ -39,14 +38,9 @@ func printStatus(p *printer, s *fairleadv1.GetStatusResponse) {
 	if len(s.GetHostNames()) > 1 {
 		p.line("aliases        %s", strings.Join(s.GetHostNames()[1:], " "))
 	}
-	for _, c := range s.GetCertificates() {
-		p.line("certificate    %s", c.GetMessage())
-	}
+	printMessages(p, "certificate    ", s.GetCertificates())
 	printHealth(p, s.GetHealth())
-	applied := "none"
-	if n := s.GetObservedGeneration(); n > 0 {
-		applied = strconv.Itoa(int(n))
-	}
+	applied := cmp.Or(formatIfSet("%d", s.GetObservedGeneration()), "none")
 	p.line("generation     %d desired, %s applied", s.GetGeneration(), applied)
 	if s.GetDeleting() {
 		p.line("deleting       in progress")
@@ -75,12 +69,8 @@ func printStatus(p *printer, s *fairleadv1.GetStatusResponse) {
 			cmp.Or(failed.GetRevision(), "traffic change"), failed.GetReasonCode(), failed.GetError())
 		p.line("               %s", service.FailedReleaseHint(s.GetService(), saga.Code(failed.GetReasonCode())))
 	}
-	for _, w := range s.GetStops() {
-		p.line("pending stop   %s", w.GetMessage())
-	}
-	for _, n := range s.GetNotes() {
-		p.line("note           %s", n.GetMessage())
-	}
+	printMessages(p, "pending stop   ", s.GetStops())
+	printMessages(p, "note           ", s.GetNotes())
 	for _, a := range s.GetAlerts() {
 		p.line("%s          %s", p.colorize(red, "alert"), alertText(a))
 	}
@@ -104,9 +94,7 @@ func printTraffic(p *printer, s *fairleadv1.GetStatusResponse) {
 		}
 	}
 	p.line("traffic        %s", traffic)
-	for _, c := range s.GetRegions() {
-		p.line("regions        %s", c.GetMessage())
-	}
+	printMessages(p, "regions        ", s.GetRegions())
 	if s.GetPinned() {
 		p.line("pinned         New revisions get no traffic. To send 100%% to the latest revision: fairlead traffic %s LATEST=100", s.GetService())
 	}
@@ -125,9 +113,7 @@ func printTraffic(p *printer, s *fairleadv1.GetStatusResponse) {
 
 // printScaling shows the reason for each autoscaled count, or only the range until there is one.
 func printScaling(p *printer, s *fairleadv1.GetStatusResponse) {
-	for _, c := range s.GetScaling() {
-		p.line("autoscaling    %s", c.GetMessage())
-	}
+	printMessages(p, "autoscaling    ", s.GetScaling())
 	if a := s.GetAutoscaling(); a != nil && len(s.GetScaling()) == 0 {
 		p.line("autoscaling    range %d-%d", a.GetMinInstances(), a.GetMaxInstances())
 	}
@@ -137,9 +123,7 @@ func trafficText(shares []*fairleadv1.TrafficShare) string {
 	var out []string
 	for _, t := range shares {
 		text := fmt.Sprintf("%s %d%%", t.GetRevision(), t.GetPercent())
-		if t.GetTag() != "" {
-			text += " (tag " + t.GetTag() + ")"
-		}
+		text += formatIfSet(" (tag %s)", t.GetTag())
 		out = append(out, text)
 	}
 	return strings.Join(out, ", ")
@@ -159,13 +143,8 @@ func printRoutes(p *printer, r *fairleadv1.RoutesStatus, service string) {
 		out = append(out, fmt.Sprintf("%s %d%%", t.GetRevision(), t.GetPercent()))
 	}
 	p.line("routes         %s  version %s", orDash(strings.Join(out, ", ")), versionCounter(r.GetVersion()))
-	more := ""
-	if len(r.GetBehind()) > 0 {
-		more = "; outdated: " + strings.Join(r.GetBehind(), ", ")
-	}
-	for i, g := range r.GetUnreachable() {
-		more += map[bool]string{true: "; unreachable: ", false: ", "}[i == 0] + unreachableGatewayText(g)
-	}
+	more := formatIfSet("; outdated: %s", strings.Join(r.GetBehind(), ", "))
+	more += formatIfSet("; unreachable: %s", strings.Join(textsOf(r.GetUnreachable(), unreachableGatewayText), ", "))
 	p.line("gateways       %d of %d up to date%s", r.GetAcknowledged(), r.GetGateways(), more)
 }
 
@@ -193,18 +172,13 @@ func printDeployment(p *printer, d *fairleadv1.DeploymentStatus) {
 	if d == nil {
 		return
 	}
-	text := d.GetKind()
-	if d.GetRevision() != "" {
-		text += " of " + d.GetRevision()
-	}
+	text := d.GetKind() + formatIfSet(" of %s", d.GetRevision())
 	if d.GetAttempt() == 0 && d.GetState() == "waiting" {
 		text += fmt.Sprintf(" of generation %d: pending", d.GetGeneration())
 	} else {
 		text += fmt.Sprintf(", attempt %d: %s", d.GetAttempt(), d.GetState())
 	}
-	if d.GetStep() != "" {
-		text += " at " + d.GetStep()
-	}
+	text += formatIfSet(" at %s", d.GetStep())
 	p.line("last change    %s", text)
 	p.field("blocked", d.GetHeld())
 	p.field("reason", d.GetReasonCode())
@@ -217,10 +191,7 @@ func printDeployment(p *printer, d *fairleadv1.DeploymentStatus) {
 func printRevisions(p *printer, revisions []*fairleadv1.RevisionStatus) {
 	var rows [][]string
 	for _, r := range revisions {
-		name := r.GetName()
-		if r.GetAlias() != "" {
-			name += " (" + r.GetAlias() + ")"
-		}
+		name := r.GetName() + formatIfSet(" (%s)", r.GetAlias())
 		rows = append(rows, []string{name, r.GetState(), formatTime(r.GetCreatedAt()), shortDigest(r.GetDigest()), r.GetReason()})
 	}
 	header := "REVISION STATE CREATED DIGEST REASON"
@@ -249,8 +220,9 @@ func printInstances(p *printer, instances []*fairleadv1.InstanceStatus, withVerd
 		if !strings.Contains(detail, i.GetExitStatus()) {
 			detail = strings.TrimPrefix(detail+"; "+i.GetExitStatus(), "; ")
 		}
+		pid := orDash(formatIfSet("%d", i.GetPid())) // kill would take 0 to mean its caller's process group
 		rows = append(rows, []string{
-			i.GetId(), i.GetSlot(), strings.TrimSuffix(i.GetState()+","+i.GetSlotState(), ","), formatPID(int(i.GetPid())), fmt.Sprint(i.GetRestarts()),
+			i.GetId(), i.GetSlot(), strings.TrimSuffix(i.GetState()+","+i.GetSlotState(), ","), pid, fmt.Sprint(i.GetRestarts()),
 			i.GetHost() + "/" + i.GetZone(), i.GetEligibility(), detail,
 		})
 	}
@@ -270,14 +242,6 @@ func alertText(a *fairleadv1.Condition) string {
 		text += " (since " + formatTime(a.GetSince()) + ")"
 	}
 	return text
-}
-
-// formatPID never returns "0", which kill would take to mean its caller's process group.
-func formatPID(pid int) string {
-	if pid == 0 {
-		return "-"
-	}
-	return strconv.Itoa(pid)
 }
 
 // printRegionShares prints the lines of `resolve` on the division of requests between regions.

@@ -174,10 +174,7 @@ func saveCurrentRoots(inv *invocation, cl *client, t *target) error {
 	if err != nil {
 		return err
 	}
-	trust := serverTrust{CAVersion: resp.GetVersion()}
-	for _, root := range roots {
-		trust.CAFingerprints = append(trust.CAFingerprints, shortFingerprint(root))
-	}
+	trust := serverTrust{CAVersion: resp.GetVersion(), CAFingerprints: textsOf(roots, shortFingerprint)}
 	return updateConfig(inv.env, func(config *userConfig) error {
 		if saved := config.Contexts[t.context]; saved != nil && saved.Token == t.Token && saved.CAVersion < trust.CAVersion {
 			saved.serverTrust = trust
@@ -230,10 +227,7 @@ func (t serverTrust) verify(chain []*x509.Certificate, host string) error {
 	}
 	// The cluster's CA also certifies workloads, so a host name would not prove that this is the
 	// control plane.
-	pinned := slices.Clone(t.CAFingerprints)
-	for _, root := range roots {
-		pinned = append(pinned, shortFingerprint(root))
-	}
+	pinned := slices.Concat(t.CAFingerprints, textsOf(roots, shortFingerprint))
 	presented := "unknown"
 	for _, c := range slices.Backward(chain[1:]) {
 		if presented = shortFingerprint(c); c.IsCA && slices.Contains(pinned, presented) {

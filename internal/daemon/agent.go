@@ -44,28 +44,22 @@ type agentRole struct {
 	socket      *listen.UnixListener
 	tcpListener net.Listener // nil unless access tokens are configured
 	outputs     *outputs     // nil without --xds and --dns
-	localJoin   *localJoin
+	join        enroll.Config
 	tasks       taskGroup
 	servers     []*http.Server
 }
 
-// localJoin lets an agent join a control plane in the same process, without a token.
-type localJoin struct {
-	config enroll.Config
-	join   func(*enroll.Enroller) error
-}
-
-// openAgent creates an agent without starting it. localJoin is nil unless the control plane runs in this
-// process.
-func openAgent(p *process, o options.Agent, localJoin *localJoin) (*agentRole, error) {
-	a := &agentRole{p: p, opts: o, dir: p.roleDir(identity.Agent, o.Name), localJoin: localJoin}
-	if err := a.open(); err != nil {
+// openAgent creates an agent that joins with cfg, without starting it. joinLocally is nil unless the control
+// plane runs in this process.
+func openAgent(p *process, cfg enroll.Config, o options.Agent, joinLocally func(*enroll.Enroller) error) (*agentRole, error) {
+	a := &agentRole{p: p, opts: o, dir: p.roleDir(identity.Agent, o.Name), join: cfg}
+	if err := a.open(joinLocally); err != nil {
 		return nil, errors.Join(err, a.stop())
 	}
 	return a, nil
 }
 
-func (a *agentRole) open() error {
+func (a *agentRole) open(joinLocally func(*enroll.Enroller) error) error {
 	// Read the tokens first, so that a bad file is rejected before anything is created.
 	tokens, err := agent.ReadTokens(a.opts.AccessTokensFile)
 	if err != nil {
@@ -75,8 +69,8 @@ func (a *agentRole) open() error {
 	if err != nil {
 		return err
 	}
-	if a.localJoin != nil { // join first, because the resolver starts connecting at once
-		if err := a.localJoin.join(a.enroller); err != nil {
+	if joinLocally != nil { // join first, because the resolver starts connecting at once
+		if err := joinLocally(a.enroller); err != nil {
 			return err
 		}
 	}
@@ -178,18 +172,14 @@ func (a *agentRole) loadIdentity() (identity.Role, *tls.Config, error) {
 		a.p.ops.Registry().MustRegister(enroll.ExpiryCollector(f.Role(), f.Name(), f))
 		return identity.Role(f.Role()), f.TLS(), nil
 	}
-	keys, err := openKeys(a.p, a.dir, identity.Agent, a.localJoin != nil)
+	keys, err := openKeys(a.p, a.dir, identity.Agent, a.join.CreateToken != nil)
 	if err != nil {
 		return "", nil, err
 	}
 	a.keys = keys
 	// This is called every second, and Resolver.Status would visit every endpoint.
 	connected := func() bool { return viewclient.ResolverInternals(a.resolver).Client.Connected() }
-	join := joinConfig(identity.Agent, a.opts.Join, a.opts.Attest)
-	if a.localJoin != nil {
-		join = a.localJoin.config
-	}
-	a.enroller = enroll.New(join, keys, connected, a.p.log, a.p.ops)
+	a.enroller = enroll.New(a.join, keys, connected, a.p.log, a.p.ops)
 	return identity.Agent, keys.ClientTLS(identity.Control, identity.Relay), nil
 }
 
@@ -288,7 +278,7 @@ func (Roles) Agent(ctx context.Context, o options.Agent) (err error) {
 	if err := checkOutputs(o.Outputs, transport); err != nil {
 		return err
 	}
-	a, err := openAgent(p, o, nil)
+	a, err := openAgent(p, joinConfig(identity.Agent, o.Join, o.Attest), o, nil)
 	if err != nil {
 		return err
 	}

@@ -125,7 +125,7 @@ func (w auditWatcher) postAsUser(token, method, request string) (from string) {
 func TestAudit_TwoReplicas(t *testing.T) {
 	t.Parallel()
 	opts := options.ControlPlane{Store: postgrestest.Start(t).URL, CADir: tempDataDir(t), Bucket: tempDataDir(t), MinReady: 100 * time.Millisecond}
-	opts.SecretKey.File = filepath.Join(t.TempDir(), "secret.key")
+	opts.SecretKeyFile = filepath.Join(t.TempDir(), "secret.key")
 	c := &authzCluster{t: t, data: tempDataDir(t), address: map[string]string{}}
 	leader := run(t, controlRunner(opts), tempDataDir(t))
 	c.address["leader"] = leader.waitFor(controlLine)[1]

@@ -21,7 +21,7 @@ func restoreMarker(dataDir string) string { return filepath.Join(dataDir, dirCon
 func (c *controlRole) newBackupSource() *backup.Source {
 	source := &backup.Source{
 		Store: c.store, Scanner: c.rawStore.(store.Scanner), Bucket: c.bucket,
-		CA: c.ca, Keyring: c.keyring, Region: c.opts.Region, Version: c.p.Version,
+		CA: c.ca, Keyring: c.keyring, Region: c.region, Version: c.p.Version,
 	}
 	c.p.ops.Registry().MustRegister(source.Collector())
 	return source
@@ -40,7 +40,7 @@ func (Roles) Restore(ctx context.Context, o options.Restore) (backupfile.Summary
 	if err != nil {
 		return backupfile.Summary{}, err
 	}
-	c := &controlRole{p: p, opts: o.ControlPlane, store: r.Staged}
+	c := &controlRole{p: p, opts: o.ControlPlane, region: string(o.Region), store: r.Staged}
 	err = errors.Join(c.restore(ctx, r, o.Replace), c.runClosers())
 	if errors.Is(err, store.ErrInUse) || errors.Is(err, fsutil.ErrLocked) {
 		err = backup.Refuse(backup.ReasonInUse, "stop every control-plane replica first, and leave the other roles running",
@@ -61,12 +61,12 @@ func (c *controlRole) restore(ctx context.Context, r *backup.Restore, replace bo
 	c.closers = append(c.closers, restorer.Close)
 	target := backup.Target{
 		Store: restorer, Shared: c.hasSharedStore(), CADir: c.caDir(), SecretKeyFile: c.secretKeyFile(),
-		MarkerFile: restoreMarker(c.p.Data), Region: c.opts.Region, Replace: replace, Operator: operatorName(),
+		MarkerFile: restoreMarker(c.p.Data), Region: c.region, Replace: replace, Operator: operatorName(),
 	}
 	if err := r.Check(ctx, target); err != nil {
 		return err
 	}
-	c.opts.Region = r.Region
+	c.region = r.Region
 	if err := c.openS3Bucket(ctx); err != nil {
 		return err
 	}

@@ -58,7 +58,7 @@ func (c *controlRole) openS3Bucket(ctx context.Context) error {
 // claimBucket refuses a bucket that is not this cluster's. During an S3 outage, part of the check is left
 // to the bucket's first use.
 func (c *controlRole) claimBucket(ctx context.Context, caOrigin string) error {
-	cfg := backup.ClaimConfig{Store: c.store, CAFingerprint: caOrigin, Region: c.opts.Region, Replace: c.opts.ReplaceBucket}
+	cfg := backup.ClaimConfig{Store: c.store, CAFingerprint: caOrigin, Region: c.region, Replace: c.opts.ReplaceBucket}
 	b, inS3 := c.bucket.(*s3.Bucket)
 	if !inS3 {
 		return backup.CheckBucketLocation(ctx, cfg)

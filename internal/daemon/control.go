@@ -57,6 +57,7 @@ type controlRole struct {
 
 	p          *process
 	opts       options.ControlPlane
+	region     string // from the store, once that is open
 	ca         *identity.CA
 	rotation   *carotation.Manager
 	keys       *identity.Keystore
@@ -92,12 +93,8 @@ type controlRole struct {
 	grpc                 *grpc.Server
 	tlsServer            *http.Server
 	socketServer         *http.Server
-	serveTask            *task
-	rotationTask         *task
-	electionTask         *task
-	maintenanceTask      *task
-	revocationTask       *task
-	auditTask            *task
+	leaderTasks          taskGroup      // stop when the replica resigns
+	serveTasks           taskGroup      // the servers, and then the audit recorder
 	closers              []func() error // run in reverse order
 
 	clockRefusals clockRefusals
@@ -105,14 +102,14 @@ type controlRole struct {
 
 // openControl opens a replica's store, CA and artifact storage. It does not start serving.
 func openControl(ctx context.Context, p *process, opts options.ControlPlane, apiAddr string) (*controlRole, error) {
-	if err := opts.ShiftBack.Validate(); err != nil {
+	if err := opts.ShiftBack().Validate(); err != nil {
 		return nil, err
 	}
 	consoleURL, err := console.ParseURL(opts.ConsoleURL)
 	if err != nil {
 		return nil, err
 	}
-	c := &controlRole{p: p, opts: opts, console: console.New(consoleURL)}
+	c := &controlRole{p: p, opts: opts, region: string(opts.Region), console: console.New(consoleURL)}
 	if err := c.open(ctx, apiAddr); err != nil {
 		return nil, errors.Join(err, c.runClosers())
 	}
@@ -145,7 +142,7 @@ func (c *controlRole) open(ctx context.Context, apiAddr string) error {
 		return err
 	}
 	c.closers = append(c.closers, c.ca.Close)
-	if c.opts.Region, err = peering.EnsureRegion(ctx, c.store, c.opts.Region); err != nil {
+	if c.region, err = peering.EnsureRegion(ctx, c.store, c.region); err != nil {
 		return err
 	}
 	if err := c.claimBucket(ctx, c.ca.Origin()); err != nil {
@@ -169,13 +166,13 @@ func (c *controlRole) hasSharedStore() bool { return c.opts.Store != "" }
 func (c *controlRole) caDir() string { return cmp.Or(c.opts.CADir, filepath.Join(c.p.Data, dirCA)) }
 
 func (c *controlRole) secretKeyFile() string {
-	return cmp.Or(c.opts.SecretKey.File, filepath.Join(c.p.Data, fileSecretKey))
+	return cmp.Or(c.opts.SecretKeyFile, filepath.Join(c.p.Data, fileSecretKey))
 }
 
 // openKeyring only logs a missing or different key, because services without secrets do not need it.
 func (c *controlRole) openKeyring(ctx context.Context) error {
 	c.keyring = &keyring.Keyring{Path: c.secretKeyFile(), Store: c.store}
-	if c.opts.SecretKey.Replace {
+	if c.opts.NewSecretKey {
 		return c.keyring.Replace(ctx)
 	}
 	c.logKeyError(ctx)
@@ -190,9 +187,7 @@ func (c *controlRole) logKeyError(ctx context.Context) {
 
 // resign gives up leadership but keeps serving. The next leader resumes unfinished operations. It is
 // idempotent.
-func (c *controlRole) resign() error {
-	return errors.Join(c.maintenanceTask.stop(), c.revocationTask.stop(), c.rotationTask.stop(), c.electionTask.stop())
-}
+func (c *controlRole) resign() error { return c.leaderTasks.stop() }
 
 // close gives up leadership, stops the servers and releases all resources, in that order.
 func (c *controlRole) close() error {
@@ -200,9 +195,9 @@ func (c *controlRole) close() error {
 	if c.drills != nil {
 		c.drills.Close()
 	}
-	if c.serveTask != nil {
+	if c.serveTasks != nil {
 		c.grpc.Stop()
-		errs = append(errs, c.tlsServer.Close(), c.socketServer.Close(), c.serveTask.stop(), c.auditTask.stop())
+		errs = append(errs, c.tlsServer.Close(), c.socketServer.Close(), c.serveTasks.stop())
 		c.leaderProxy.Close()
 	}
 	return errors.Join(append(errs, c.runClosers())...)
@@ -282,7 +277,7 @@ func (c *controlRole) onLeadershipChange(isLeader bool) {
 
 func (c *controlRole) openCA(ctx context.Context) error {
 	dir := c.caDir()
-	trustDomain, err := peering.TrustDomain(ctx, c.store, c.opts.Region)
+	trustDomain, err := peering.TrustDomain(ctx, c.store, c.region)
 	if err != nil {
 		return err
 	}
@@ -304,8 +299,8 @@ func (c *controlRole) loadRotatedCA(ctx context.Context) error {
 	return c.rotation.Sync(ctx)
 }
 
-// startRotation lets this replica follow and advance CA rotations, and exports the expiry metrics.
-func (c *controlRole) startRotation(ctx context.Context) {
+// wireRotation lets this replica follow and advance CA rotations, and exports the expiry metrics.
+func (c *controlRole) wireRotation() {
 	host, _, _ := strings.Cut(processName(), "/")
 	_, port, _ := net.SplitHostPort(c.listenAddr)
 	c.rotation.Replica = host + ":" + port // unlike the process name, it survives a restart
@@ -316,7 +311,6 @@ func (c *controlRole) startRotation(ctx context.Context) {
 		return credential.CAVersion(own.Leaf)
 	}
 	c.p.ops.Registry().MustRegister(enroll.ExpiryCollector(string(identity.Control), "control", c.keys))
-	c.rotationTask = startTask(ctx, c.rotation.Run)
 }
 
 // openIdentity loads the replica's keystore and revocation list, and refreshes its credentials.

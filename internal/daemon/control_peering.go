@@ -13,13 +13,13 @@ import (
 
 // wirePeering creates the component that connects this region to its peers.
 func (c *controlRole) wirePeering(views *viewwatch.Watch) {
-	c.peerDiff = &peering.Reconciler{Region: c.opts.Region, Store: c.store, State: &c.federation}
+	c.peerDiff = &peering.Reconciler{Region: c.region, Store: c.store, State: &c.federation}
 	c.peerDiff.CheckLeading = func(ctx context.Context) error {
 		_, err := c.peering.ListPeers(ctx, nil)
 		return err
 	}
 	c.peering = peering.New(peering.Config{
-		Store: c.store, SharedStore: c.hasSharedStore(), Region: c.opts.Region, Address: advertiseAddr(c.opts.Advertise, c.listenAddr),
+		Store: c.store, SharedStore: c.hasSharedStore(), Region: c.region, Address: advertiseAddr(c.opts.Advertise, c.listenAddr),
 		Credential: c.keys, Revoked: c.revoked, State: &c.federation, Views: views,
 		HealthyPercent: func(service string) int { return c.discovery.HealthyPercent(service) },
 		Hidden:         func(service string) bool { return c.deploy.State().IsHidden(service) },
@@ -39,7 +39,7 @@ func (c *controlRole) wirePeering(views *viewwatch.Watch) {
 func (c *controlRole) splitAPIPort(ctx context.Context, ln net.Listener) (roles, others net.Listener) {
 	splitter := listen.Splitter{Match: identity.MayUseInternalGRPC, Log: c.p.log}
 	ln, local := c.p.ops.InstrumentListener(ln, "control"), c.keys.ServerTLS(identity.ServerOptions{})
-	if c.opts.Region == "" {
+	if c.region == "" {
 		return splitter.Split(ln, local)
 	}
 	server := peering.NewServer(c.peering)

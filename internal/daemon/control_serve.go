@@ -85,17 +85,20 @@ func (c *controlRole) serve(ctx context.Context, apiAddr string) error {
 	c.actAs = func(p identity.Peer, h http.Header) http.Handler { return guard.OnBehalfOf(p, h, handler) }
 	c.tlsServer = c.newAPIServer(guard.HTTP(handler))
 	c.tlsServer.ConnState = c.keys.HTTPConnState()
-	c.startRotation(ctx)
+	c.wireRotation()
 	c.socketServer = c.newAPIServer(rpcauth.LocalMiddleware(c.ca.TrustDomain(), operatorName(), handler))
-	c.auditTask = startTask(ctx, c.audit.Run)
-	c.serveTask = startTask(ctx, func(context.Context) error { return serveAll(c, roles, others) })
+	local := c.p.ops.InstrumentListener(c.socket, "socket")
+	c.serveTasks.start(ctx,
+		func(context.Context) error { return serveError("streams", c.grpc.Serve(roles)) },
+		func(context.Context) error { return serveError("the API", c.tlsServer.Serve(others)) },
+		func(context.Context) error { return serveError("the local API", c.socketServer.Serve(local)) },
+		c.audit.Run)
 	// Start the election last, so that everything is ready when hosts and gateways connect.
-	c.electionTask = startTask(ctx, func(ctx context.Context) error {
+	maintain := func(ctx context.Context) error { return c.runMaintenance(ctx, apiAddr) }
+	c.leaderTasks.start(ctx, maintain, c.syncRevocations, c.rotation.Run, func(ctx context.Context) error {
 		c.elector.Run(ctx, c.components.Leaders()...)
 		return nil
 	})
-	c.maintenanceTask = startTask(ctx, func(ctx context.Context) error { return c.runMaintenance(ctx, apiAddr) })
-	c.revocationTask = startTask(ctx, c.syncRevocations)
 	return nil
 }
 
@@ -178,17 +181,6 @@ func (c *controlRole) runMaintenance(ctx context.Context, apiAddr string) error 
 		}
 		c.logKeyError(ctx) // another replica may have created the key since startup
 	}
-}
-
-// serveAll serves internal gRPC, the TLS API and the local socket. It returns once all have stopped.
-func serveAll(c *controlRole, grpcListener, apiListener net.Listener) error {
-	errs := make(chan error, 3)
-	go func() { errs <- serveError("streams", c.grpc.Serve(grpcListener)) }()
-	go func() { errs <- serveError("the API", c.tlsServer.Serve(apiListener)) }()
-	go func() {
-		errs <- serveError("the local API", c.socketServer.Serve(c.p.ops.InstrumentListener(c.socket, "socket")))
-	}()
-	return errors.Join(<-errs, <-errs, <-errs)
 }
 
 // serveError wraps an error from a Serve method. It returns nil for a normal shutdown.

@@ -15,6 +15,7 @@ import (
 
 	"github.com/oklog/ulid/v2"
 	"github.com/prometheus/client_golang/prometheus"
+	"github.com/prometheus/client_golang/prometheus/promauto"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/access/acmestore"
@@ -65,20 +66,32 @@ import (
 
 // wireComponents creates the control plane's components and connects them.
 func (c *controlRole) wireComponents() {
-	rejected := prometheus.NewCounterVec(prometheus.CounterOpts{
+	metrics := promauto.With(c.p.ops.Registry())
+	rejected := metrics.NewCounterVec(prometheus.CounterOpts{
 		Name: "fairlead_control_rejected_reports_total", Help: "Status reports rejected because the instance is not assigned to the reporting host.",
 	}, []string{"host"})
-	kills := prometheus.NewCounter(prometheus.CounterOpts{
+	kills := metrics.NewCounter(prometheus.CounterOpts{
 		Name: "fairlead_control_forced_kills_total", Help: "Instances killed because they were still running after their grace period.",
 	})
-	c.p.ops.Registry().MustRegister(rejected, kills)
+	fetches := metrics.NewCounterVec(prometheus.CounterOpts{
+		Name: "fairlead_control_secret_fetches_total", Help: "Requests for secrets by hosts, by result: ok or an error code.",
+	}, []string{"result"})
+	denials := metrics.NewCounterVec(prometheus.CounterOpts{
+		Name: "fairlead_authz_denied_total", Help: "Endpoint subscriptions and lookups denied by a service's access policy, by operation.",
+	}, []string{"operation"})
+	deniedSubscriptions, deniedQueries := denials.WithLabelValues("subscription"), denials.WithLabelValues("query")
+	retention := history.Retention{
+		History: time.Duration(c.opts.HistoryRetention), Evidence: time.Duration(c.opts.EvidenceRetention),
+		MaxEvidenceBytes: int64(c.opts.MaxEvidence) << 20,
+	}
 	c.audit = audit.NewRecorder(c.store, c.p.log.With("component", "audit"))
 	c.auditLog = auditlog.New(auditlog.Config{
-		Store: c.store, Bucket: c.bucket, Recorder: c.audit, Retention: c.opts.Retention.History, Logger: c.p.log.With("component", "audit"),
+		Store: c.store, Bucket: c.bucket, Recorder: c.audit, Retention: retention.History, Logger: c.p.log.With("component", "audit"),
 	})
 	secrets := &secret.Store{Records: c.store, Keyring: c.keyring}
 	c.hosts = hostrpc.New(hostrpc.Config{
-		Secrets: secrets, OnSecretFetch: newSecretFetchCounter(c.p.ops.Registry()),
+		Secrets:       secrets,
+		OnSecretFetch: func(err error) { fetches.WithLabelValues(cmp.Or(string(errcode.CodeOf(err)), "ok")).Inc() },
 		OnForcedKill: func(i fleet.Instance) {
 			kills.Inc()
 			c.deploy.RecordForcedKill(i)
@@ -105,23 +118,22 @@ func (c *controlRole) wireComponents() {
 		Deregister: func(ctx context.Context, name string) error { return c.deploy.DeregisterGateway(ctx, name) },
 		Federation: &c.federation, FederationLoaded: func() bool { return c.discovery.Publishing() },
 	})
-	denials := newDenialCounter(c.p.ops.Registry())
 	watch := &viewwatch.Watch{Log: c.p.log.With("component", "views")}
 	tracker := acks.New(watch, acks.Config{})
 	c.views = viewstream.New(viewstream.Config{
 		Views: watch, Acks: tracker, OnUnlisted: c.unlisted.Record,
 		AllowedCallers: func(service string) ([]string, bool) { return c.discovery.AllowedCallers(service) },
 		OnDenied: func(err error) {
-			denials.WithLabelValues("subscription").Inc()
+			deniedSubscriptions.Inc()
 			api.Auditor{Recorder: c.audit}.OnSubscriptionDenied(err)
 		},
 		MinRateLimit: admission.MinLimit(c.opts.ReconnectFloor),
 		Peer:         peerRole, Log: c.p.log.With("component", "views"), Leader: func() string { return c.elector.Leader().Address },
 	})
-	c.views.SetRegion(c.opts.Region)
+	c.views.SetRegion(c.region)
 	c.wirePeering(watch)
 	sinkManager := sinks.New(sinks.Config{
-		Store: c.db, SharedStore: c.hasSharedStore(), Region: c.opts.Region, Feed: sink.NewFeed(watch), Acks: tracker,
+		Store: c.db, SharedStore: c.hasSharedStore(), Region: c.region, Feed: sink.NewFeed(watch), Acks: tracker,
 		NewDestination: newSinkDestination, Log: c.p.log.With("component", "sinks"),
 	})
 	leases := lease.New(lease.Config{
@@ -132,7 +144,7 @@ func (c *controlRole) wireComponents() {
 		StaleCallers: tracker.StaleCallers, Log: c.p.log.With("component", "sources"),
 	})
 	c.discovery = engine.New(engine.Config{
-		Region: c.opts.Region, Retention: history.Retention(c.opts.Retention), OnUnlisted: c.unlisted.Record,
+		Region: c.region, Retention: retention, OnUnlisted: c.unlisted.Record,
 		Store: diskReportingStore{c.store, c.rawStore}, Bucket: c.bucket,
 		Publisher: watch, Acks: tracker, Logger: c.p.log.With("component", "discovery"), Metrics: c.p.ops.Registry(),
 		Revocations: c.revoked.List, Federation: &c.federation, Gateways: c.gateways.States, OnDeadlock: c.handleDeadlock,
@@ -146,10 +158,13 @@ func (c *controlRole) wireComponents() {
 		},
 	})
 	evacuations := evacuation.New(evacuation.Config{
-		Store: c.store, Region: c.opts.Region, Federation: &c.federation, Discovery: c.discovery, Acks: tracker,
-		Defaults: c.opts.ShiftBack, Audit: c.audit, Log: c.p.log.With("component", "evacuation"),
+		Store: c.store, Region: c.region, Federation: &c.federation, Discovery: c.discovery, Acks: tracker,
+		Defaults: c.opts.ShiftBack(), Audit: c.audit, Log: c.p.log.With("component", "evacuation"),
 	})
-	c.ingest = ingest.New(ingest.Config{PeerName: peerName, NewClientHandler: c.newClientOutcomeHandler, NewRelaySink: c.newRelaySink, Probing: c.proberHooks()})
+	c.ingest = ingest.New(ingest.Config{
+		PeerName: peerName, NewClientHandler: c.newClientOutcomeHandler, Probing: c.proberHooks(),
+		NewRelaySink: func(context.Context) ingest.MergedSink { return c.discovery.NewRelayReceiver() },
+	})
 	deploy := withCrashPoints(controller.Config{
 		Store: c.store, Hosts: c.hosts, Gateways: c.gateways, Verdicts: verdictAdapter{c.discovery}, Callers: c.discovery,
 		SetGateways: c.hosts.SetGateways,
@@ -164,7 +179,7 @@ func (c *controlRole) wireComponents() {
 		ExclusiveStore: !c.hasSharedStore(), OnChange: c.onLeadershipChange, Logger: deploy.Logger,
 	})
 	regionSignal := evacuation.NewSignalManager(evacuation.SignalConfig{
-		Store: c.store, Elector: c.elector, Holder: &c.federation, Region: c.opts.Region, Log: c.p.log.With("component", "signal"),
+		Store: c.store, Elector: c.elector, Holder: &c.federation, Region: c.region, Log: c.p.log.With("component", "signal"),
 	})
 	c.queues = taskqueue.New(c.elector, taskqueue.Config{Store: deploy.Store, Logger: c.p.log.With("component", "queues"), Metrics: c.p.ops.Registry()})
 	deploy.Backlog, deploy.BusyWorkers, deploy.BusyInstances = c.queues.Backlog, c.queues.Holders, c.discovery.BusyInstances
@@ -177,27 +192,26 @@ func (c *controlRole) wireComponents() {
 		Leader: c.elector, Store: c.store, Views: c.views, Gateways: c.gateways.States, Hosts: c.hosts.States,
 		RoutingStatus: c.deploy.RoutingStatuses, Log: c.p.log,
 	})
-	gateways := gatewayLister{Leading: c.elector.Leading, LiveStates: c.gateways.States, Store: c.store, Log: c.p.log}
 	leaderStatus := statusReader{
 		Elector: c.elector, Controller: c.deploy, Store: c.rawStore, Discovery: c.discovery, Sources: sources, Sinks: sinkManager,
 		Components: &c.components, ClockRefusals: &c.clockRefusals, GatewayStates: c.gateways.States,
 	}
 	alerts := alerting.New(alerting.Config{
-		Store: c.store, Keyring: c.keyring, Region: c.opts.Region, Log: c.p.log.With("component", "alerts"),
+		Store: c.store, Keyring: c.keyring, Region: c.region, Log: c.p.log.With("component", "alerts"),
 		Observe: leaderStatus.Observe,
 	})
 	c.api = api.New(api.Config{
 		Audit: c.audit, AuditLog: c.auditLog, Backups: c.newBackupSource(),
 		Drills: c.drills, MinReady: c.opts.MinReady, Secrets: secrets, Queues: c.queues,
-		Store: c.db, Keyring: c.keyring, Bucket: c.bucket, Hosts: c.hosts, Gateways: gateways, Logs: c.hosts, Jobs: c.jobs,
+		Store: c.db, Keyring: c.keyring, Bucket: c.bucket, Hosts: c.hosts, Gateways: gatewayLister{c}, Logs: c.hosts, Jobs: c.jobs,
 		Leader:    leaderStatus,
 		Discovery: c.discovery, Views: subscriberStatus{c.views.Inspector, c.views.Acks}, Diagnostics: c.discovery, Registry: leases,
 		CachedServices: c.deploy.Services, ConsoleLink: c.consoleLink, GatewayURL: c.opts.GatewayURL,
 		Alerts: alerts, Sources: sources, Sinks: sinkManager, Address: advertiseAddr(c.opts.Advertise, c.listenAddr),
 		Unlisted: &c.unlisted, AllowedCallers: c.discovery.AllowedCallers, DescribeFailover: c.discovery.DescribeFailover,
 		ImageRegistry: image.Client{Insecure: c.opts.InsecureRegistries, SharedLogins: c.opts.SharedLogins},
-		CA:            c.ca, MaxArtifactsTotal: c.opts.MaxArtifactBytes, Version: c.p.Version, Region: c.opts.Region, Log: c.p.log.With("component", "api"),
-		OnDenied: func(error) { denials.WithLabelValues("query").Inc() }, Revocations: c.revoked,
+		CA:            c.ca, MaxArtifactsTotal: int64(c.opts.MaxArtifacts) << 20, Version: c.p.Version, Region: c.region, Log: c.p.log.With("component", "api"),
+		OnDenied: func(error) { deniedQueries.Inc() }, Revocations: c.revoked,
 		AllowLoopback: netip.MustParseAddrPort(c.listenAddr).Addr().IsLoopback(), IsOwnAddress: c.p.listensOn,
 		IsControlPlaneHost: c.certificateCovers, SourceSpec: orchestrator.Records{Store: c.db, Keyring: c.keyring}.Get,
 	})
@@ -284,11 +298,6 @@ func (c *controlRole) newClientOutcomeHandler(ctx context.Context) (func(*pb.Rep
 	}
 	peer := authz.Caller{Role: role, Name: name}
 	return ingest.SplitByWorkload(peer.String(), peer, newHandler, c.discovery.CountDiscarded), nil
-}
-
-// newRelaySink returns a receiver that passes one relay's merged outcome reports to discovery.
-func (c *controlRole) newRelaySink(context.Context) ingest.MergedSink {
-	return c.discovery.NewRelayReceiver()
 }
 
 func newSessionID() string { return ulid.Make().String() }
@@ -396,28 +405,4 @@ type verdictAdapter struct{ *engine.Engine }
 func (v verdictAdapter) Lookup(service, instance string) controller.Verdict {
 	r := v.Readiness(service, instance)
 	return controller.Verdict{Ready: r.Ready, WasReady: r.EverReady, NoEvidence: r.HealthUnknown, Overridden: r.Overridden, Standby: r.Standby, Reason: r.Reason}
-}
-
-// newSecretFetchCounter registers the metric for hosts' requests for secrets, and returns a function
-// that counts one.
-func newSecretFetchCounter(r *prometheus.Registry) func(error) {
-	fetches := prometheus.NewCounterVec(prometheus.CounterOpts{
-		Name: "fairlead_control_secret_fetches_total",
-		Help: "Requests for secrets by hosts, by result: ok or an error code.",
-	}, []string{"result"})
-	r.MustRegister(fetches)
-	return func(err error) { fetches.WithLabelValues(cmp.Or(string(errcode.CodeOf(err)), "ok")).Inc() }
-}
-
-// newDenialCounter registers the metric for requests that a service's access policy denies.
-func newDenialCounter(r *prometheus.Registry) *prometheus.CounterVec {
-	denials := prometheus.NewCounterVec(prometheus.CounterOpts{
-		Namespace: "fairlead", Subsystem: "authz", Name: "denied_total",
-		Help: "Endpoint subscriptions and lookups denied by a service's access policy, by operation.",
-	}, []string{"operation"})
-	for _, operation := range []string{"subscription", "query"} {
-		denials.WithLabelValues(operation)
-	}
-	r.MustRegister(denials)
-	return denials
 }

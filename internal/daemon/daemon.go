@@ -8,7 +8,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io"
 	"log/slog"
 	"net/netip"
 	"os"
@@ -31,6 +30,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/base/identity/attest"
 	"github.com/fairlead-platform/fairlead/internal/base/identity/enroll"
 	"github.com/fairlead-platform/fairlead/internal/base/telemetry"
+	"github.com/fairlead-platform/fairlead/internal/base/validate"
 	"github.com/fairlead-platform/fairlead/internal/daemon/options"
 )
 
@@ -71,8 +71,6 @@ func newProcess(p options.Process) (*process, error) {
 	if err := setCloseOnExec(); err != nil {
 		return nil, err
 	}
-	p.Stdout = cmp.Or(p.Stdout, io.Discard)
-	p.Stderr = cmp.Or(p.Stderr, io.Discard)
 	log, err := telemetry.NewLogger(p.Stderr, p.LogFormat, p.LogLevel)
 	if err != nil {
 		return nil, err
@@ -91,15 +89,6 @@ func newProcess(p options.Process) (*process, error) {
 		ops.RequireToken(token)
 	}
 	return &process{Process: p, log: log, ops: ops}, nil
-}
-
-// openTraces starts to export traces under the given service name, if a collector is configured. The
-// caller must close p.traces.
-func (p *process) openTraces(service string, t options.Tracing) (err error) {
-	p.traces, err = openTracing(tracingConfig{
-		Endpoint: t.OTLPEndpoint, Service: service, Version: p.Version, Log: p.log.With("component", "tracing"), Metrics: p.ops.Registry(),
-	})
-	return err
 }
 
 // serveOps starts the health and metrics server and returns its address.
@@ -204,6 +193,15 @@ func setGCPercent(percent int) {
 }
 
 func releaseStartupMemory() { debug.FreeOSMemory() }
+
+func checkName(name string) error { return errcode.Wrap(errcode.Invalid, "", identity.CheckName(name)) }
+
+func checkZone(zone string) error {
+	if err := validate.Label(zone); err != nil {
+		return errcode.New(errcode.Invalid, "", "invalid --zone: %w", err)
+	}
+	return nil
+}
 
 // joinConfig returns the join settings of a role that runs in its own process.
 func joinConfig(role identity.Role, j options.Join, a options.Attest) enroll.Config {

@@ -76,9 +76,6 @@ func openStore(ctx context.Context, p *process, url string) (store.Store, error)
 		}
 		return s, nil
 	}
-	if err := postgres.CheckURL(url); err != nil {
-		return nil, err
-	}
 	s, err := postgres.Open(ctx, postgres.Options{URL: url, Log: p.log.With("component", "store")})
 	if err != nil {
 		return nil, postgres.Diagnose(err)

@@ -5,6 +5,8 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"log/slog"
+	"os"
 	"path/filepath"
 	"time"
 
@@ -46,7 +48,7 @@ type gatewayRole struct {
 	tasks        taskGroup            // all others
 	reportConfig gateway.ReportConfig // for sending request outcomes to the leader
 	revocations  revocationWatcher
-	accessLog    accessLog
+	accessLog    *os.File // nil unless --access-log names a file; writes are unbuffered
 
 	acmeConn    https.LeaderConn
 	httpsReport func() *routing.HTTPSReport // nil without HTTPS
@@ -58,12 +60,18 @@ type gatewayRole struct {
 // called during shutdown, once no requests are in flight.
 func openGateway(p *process, cfg enroll.Config, o options.Gateway, onDrained func()) (_ *gatewayRole, err error) {
 	g := &gatewayRole{p: p}
-	if g.accessLog, err = openAccessLog(o.Proxy.AccessLog, p.Stdout); err != nil {
-		return nil, errcode.Wrap(errcode.Invalid, "", err)
+	var accessLog *slog.Logger
+	if path := o.Proxy.AccessLog; path == "-" {
+		accessLog = slog.New(slog.NewJSONHandler(p.Stdout, nil))
+	} else if path != "" {
+		if g.accessLog, err = os.OpenFile(path, os.O_WRONLY|os.O_CREATE|os.O_APPEND, 0o640); err != nil {
+			return nil, errcode.New(errcode.Invalid, "", "cannot open --access-log: %w", err)
+		}
+		accessLog = slog.New(slog.NewJSONHandler(g.accessLog, nil))
 	}
 	defer func() {
 		if err != nil {
-			g.accessLog.close()
+			_ = g.accessLog.Close()
 		}
 	}()
 	dir := p.roleDir(cfg.Role, cfg.Name)
@@ -92,7 +100,7 @@ func openGateway(p *process, cfg enroll.Config, o options.Gateway, onDrained fun
 		ServerOptions: append(guard.ServerOptions(nil),
 			grpc.ChainUnaryInterceptor(validate.Unary), grpc.ChainStreamInterceptor(validate.Stream)),
 		BodyTimeout: o.Proxy.BodyTimeout, TrustedProxies: o.Proxy.TrustedProxies,
-		MaxUpgrades: o.Proxy.MaxUpgrades, AccessLog: g.accessLog.logger,
+		MaxUpgrades: o.Proxy.MaxUpgrades, AccessLog: accessLog,
 		Tracer: p.traces.Tracer(), TraceLimit: o.Proxy.TraceLimit,
 		VerifyAssignment: g.keys.VerifyAssignment,
 		PeerName:         peerName, Logger: p.log, Metrics: p.ops.Registry(), Zone: o.Zone, WrapListener: p.ops.InstrumentListener,
@@ -229,7 +237,7 @@ func (g *gatewayRole) serve(ctx context.Context) {
 // stop drains the gateway and, if deregister is set, notifies the control plane that it no longer
 // serves traffic.
 func (g *gatewayRole) stop(deregister bool) error {
-	defer g.accessLog.close()
+	defer g.accessLog.Close()
 	if g.serveTask == nil {
 		return g.gateway.Close()
 	}
@@ -256,13 +264,10 @@ func (Roles) Gateway(ctx context.Context, o options.Gateway) (err error) {
 	}
 	defer p.traces.Close()
 	// Validate the options before creating anything.
-	if err := identity.CheckName(o.Name); err != nil {
-		return errcode.Wrap(errcode.Invalid, "", err)
-	}
-	if err := checkListenable(listenFlag{"--listen", o.Listen}, listenFlag{"--host-listen", o.HostListen}, listenFlag{"--ops", o.Ops}); err != nil {
-		return err
-	}
-	if err := checkListeners(o.Listeners, o.Proxy); err != nil {
+	err = cmp.Or(checkName(o.Name),
+		checkListenable(listenFlag{"--listen", o.Listen}, listenFlag{"--host-listen", o.HostListen}, listenFlag{"--ops", o.Ops}),
+		checkListeners(o.Listeners, o.Proxy))
+	if err != nil {
 		return err
 	}
 	g, err := openGateway(p, joinConfig(identity.Gateway, o.Join, o.Attest), o, nil)

@@ -1,6 +1,7 @@
 package daemon
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"net/netip"
@@ -10,7 +11,6 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 	"github.com/fairlead-platform/fairlead/internal/base/identity"
 	"github.com/fairlead-platform/fairlead/internal/base/identity/enroll"
-	"github.com/fairlead-platform/fairlead/internal/base/validate"
 	"github.com/fairlead-platform/fairlead/internal/daemon/options"
 	"github.com/fairlead-platform/fairlead/internal/deploy/image"
 	"github.com/fairlead-platform/fairlead/internal/host"
@@ -45,9 +45,9 @@ func openHost(p *process, cfg enroll.Config, advertise netip.Addr, o options.Hos
 	h.host, err = host.New(host.Config{
 		Name: cfg.Name, Zone: o.Zone, Dir: dir, Control: cfg.Servers, DialControl: dialOptions(h.keys, identity.Control),
 		Identities: issuer, ViewServers: cfg.Servers,
-		Images:   host.ImageConfig{Registry: image.Client{Insecure: o.InsecureRegistries, SharedLogins: o.SharedLogins}, CacheBytes: o.ImageCacheBytes},
-		UIDFirst: o.UIDs.First, UIDLast: o.UIDs.Last, MemoryBytes: o.MemoryBytes, InstanceDir: o.InstanceDir,
-		PortFirst: int(o.Ports.First), PortLast: int(o.Ports.Last), Volumes: o.Volumes,
+		Images:   host.ImageConfig{Registry: image.Client{Insecure: o.InsecureRegistries, SharedLogins: o.SharedLogins}, CacheBytes: int64(o.ImageCache)},
+		UIDFirst: o.UIDs().First, UIDLast: o.UIDs().Last, MemoryBytes: int64(o.Memory), InstanceDir: o.InstanceDir,
+		PortFirst: int(o.PortRange.First), PortLast: int(o.PortRange.Last), Volumes: o.Volumes,
 		DialGateway: func(name string) []grpc.DialOption {
 			named := identity.NamedClientCredentials(h.keys, identity.Gateway, name)
 			return append(dialOptions(h.keys, identity.Gateway), grpc.WithTransportCredentials(named))
@@ -86,17 +86,11 @@ func (Roles) Host(ctx context.Context, o options.Host) (err error) {
 	ctx, cancel := p.cancelOnRestartSignal(ctx)
 	defer cancel()
 	// Validate the options before creating anything.
-	if err := identity.CheckName(o.Name); err != nil {
-		return errcode.Wrap(errcode.Invalid, "", err)
-	}
 	advertise, err := netip.ParseAddr(o.Advertise)
 	if err != nil {
-		return errcode.New(errcode.Invalid, "use the IP address at which gateways reach this machine", "invalid --advertise address %q: %w", o.Advertise, err)
+		err = errcode.New(errcode.Invalid, "use the IP address at which gateways reach this machine", "invalid --advertise address %q: %w", o.Advertise, err)
 	}
-	if err := validate.Label(o.Zone); err != nil {
-		return errcode.New(errcode.Invalid, "", "invalid --zone: %w", err)
-	}
-	if err := checkListenable(listenFlag{"--ops", o.Ops}); err != nil {
+	if err := cmp.Or(checkName(o.Name), err, checkZone(o.Zone), checkListenable(listenFlag{"--ops", o.Ops})); err != nil {
 		return err
 	}
 	h, err := openHost(p, joinConfig(identity.Host, o.Join, options.Attest{}), advertise, o)

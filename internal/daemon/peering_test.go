@@ -19,7 +19,7 @@ import (
 func newRegionControl(t *testing.T, region string) *authzCluster {
 	c := &authzCluster{t: t, data: tempDataDir(t)}
 	c.control = run(t, func(ctx context.Context, p options.Process) error {
-		return Roles{}.Control(ctx, options.Control{Process: p, API: anyPort, Ops: anyPort, ControlPlane: options.ControlPlane{Region: region}})
+		return Roles{}.Control(ctx, options.Control{Process: p, API: anyPort, Ops: anyPort, ControlPlane: options.ControlPlane{Region: options.RegionName(region)}})
 	}, c.data)
 	c.address = map[string]string{"control": c.control.waitFor(`control is up: API ([0-9.:]+)`)[1]}
 	dir := filepath.Join(t.TempDir(), "ca") // the control plane locks the original

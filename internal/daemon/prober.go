@@ -1,15 +1,14 @@
 package daemon
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"os"
 
-	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 	"github.com/fairlead-platform/fairlead/internal/base/identity"
 	"github.com/fairlead-platform/fairlead/internal/base/identity/enroll"
 	"github.com/fairlead-platform/fairlead/internal/base/reconnect"
-	"github.com/fairlead-platform/fairlead/internal/base/validate"
 	"github.com/fairlead-platform/fairlead/internal/daemon/options"
 	"github.com/fairlead-platform/fairlead/internal/prober"
 )
@@ -70,13 +69,7 @@ func (Roles) Prober(ctx context.Context, o options.Prober) (err error) {
 		return err
 	}
 	// Validate the options before creating anything.
-	if err := identity.CheckName(o.Name); err != nil {
-		return errcode.Wrap(errcode.Invalid, "", err)
-	}
-	if err := validate.Label(o.Zone); err != nil {
-		return errcode.New(errcode.Invalid, "", "invalid --zone: %w", err)
-	}
-	if err := checkListenable(listenFlag{"--ops", o.Ops}); err != nil {
+	if err := cmp.Or(checkName(o.Name), checkZone(o.Zone), checkListenable(listenFlag{"--ops", o.Ops})); err != nil {
 		return err
 	}
 	r, err := openProber(p, joinConfig(identity.Prober, o.Join, o.Attest), o.Zone)

@@ -1,6 +1,7 @@
 package daemon
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"net"
@@ -149,16 +150,14 @@ func (Roles) Relay(ctx context.Context, o options.Relay) (err error) {
 		return err
 	}
 	// Validate the options before creating anything.
-	if err := identity.CheckName(o.Name); err != nil {
-		return errcode.Wrap(errcode.Invalid, "", err)
+	if err := checkName(o.Name); err != nil {
+		return err
 	}
 	if err := validate.Address(strings.ToLower(o.Advertise)); o.Advertise != "" && err != nil {
 		return errcode.New(errcode.Invalid, "", "invalid --advertise: %w", err)
 	}
-	if err := checkListenable(listenFlag{"--listen", o.Listen}, listenFlag{"--ops", o.Ops}); err != nil {
-		return err
-	}
-	if err := checkOutputs(o.Outputs, xdsMutualTLS); err != nil {
+	err = cmp.Or(checkListenable(listenFlag{"--listen", o.Listen}, listenFlag{"--ops", o.Ops}), checkOutputs(o.Outputs, xdsMutualTLS))
+	if err != nil {
 		return err
 	}
 	r, err := openRelay(p, o)

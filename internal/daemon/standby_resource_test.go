@@ -23,7 +23,7 @@ func newReplicatedRegion(t *testing.T) (c *authzCluster, leader *role) {
 	opts := options.ControlPlane{
 		Store: postgrestest.Start(t).URL, CADir: tempDataDir(t), Bucket: tempDataDir(t), Region: "eu", MinReady: 100 * time.Millisecond,
 	}
-	opts.SecretKey.File = t.TempDir() + "/secret.key"
+	opts.SecretKeyFile = t.TempDir() + "/secret.key"
 	c = &authzCluster{t: t, data: tempDataDir(t), address: map[string]string{}}
 	leader = run(t, controlRunner(opts), tempDataDir(t))
 	c.address["control"] = leader.waitFor(controlLine)[1]

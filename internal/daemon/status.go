@@ -2,7 +2,6 @@ package daemon
 
 import (
 	"context"
-	"log/slog"
 	"slices"
 	"time"
 
@@ -65,24 +64,19 @@ func (r statusReader) replicaAlerts() []alert.Alert {
 }
 
 // gatewayLister lists the cluster's gateways: from memory on the leader, and from the store on a standby.
-type gatewayLister struct {
-	Leading    func() bool
-	LiveStates func() []routing.GatewayState
-	Store      store.Store
-	Log        *slog.Logger
-}
+type gatewayLister struct{ c *controlRole }
 
 // States returns each gateway's live state if this replica is the leader. Otherwise it reads the
 // gateways from the store and reports them as disconnected.
 func (g gatewayLister) States() []routing.GatewayState {
-	if g.Leading() {
-		return g.LiveStates()
+	if g.c.elector.Leading() {
+		return g.c.gateways.States()
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), 2*time.Second)
 	defer cancel()
-	stored, err := records.List(ctx, g.Store, service.KindGateway, "")
+	stored, err := records.List(ctx, g.c.store, service.KindGateway, "")
 	if err != nil {
-		g.Log.Warn("cannot list the gateways", "error", err)
+		g.c.p.log.Warn("cannot list the gateways", "error", err)
 	}
 	out := make([]routing.GatewayState, 0, len(stored))
 	for _, known := range stored {

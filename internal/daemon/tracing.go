@@ -19,6 +19,7 @@ import (
 	"go.opentelemetry.io/otel/trace"
 
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
+	"github.com/fairlead-platform/fairlead/internal/daemon/options"
 )
 
 // This file exports OpenTelemetry spans to a collector over OTLP. The SDK reads the standard
@@ -28,16 +29,6 @@ import (
 // flushTimeout limits how long shutdown waits for the collector.
 const flushTimeout = 2 * time.Second
 
-// tracingConfig configures a [tracePipeline]. Only Endpoint is optional.
-type tracingConfig struct {
-	// Endpoint is the collector's base URL. It overrides the endpoint in the environment.
-	Endpoint string
-	// Service and Version are the defaults of the resource attributes service.name and service.version.
-	Service, Version string
-	Log              *slog.Logger
-	Metrics          prometheus.Registerer
-}
-
 // tracePipeline batches the spans of a process and exports them in the background. A nil Pipeline means
 // that tracing is off.
 type tracePipeline struct {
@@ -46,29 +37,31 @@ type tracePipeline struct {
 	exporter  *exporter
 }
 
-// openTracing returns nil unless cfg or the environment names a collector. It does not contact the collector.
-func openTracing(cfg tracingConfig) (*tracePipeline, error) {
-	endpoint := cmp.Or(cfg.Endpoint, os.Getenv("OTEL_EXPORTER_OTLP_TRACES_ENDPOINT"), os.Getenv("OTEL_EXPORTER_OTLP_ENDPOINT"))
+// openTraces starts to export traces under the given default service name, if t or the environment names
+// a collector. It does not contact the collector. The caller must close p.traces.
+func (p *process) openTraces(service string, t options.Tracing) error {
+	endpoint := cmp.Or(t.OTLPEndpoint, os.Getenv("OTEL_EXPORTER_OTLP_TRACES_ENDPOINT"), os.Getenv("OTEL_EXPORTER_OTLP_ENDPOINT"))
 	if endpoint == "" || strings.EqualFold(os.Getenv("OTEL_SDK_DISABLED"), "true") || os.Getenv("OTEL_TRACES_EXPORTER") == "none" {
-		return nil, nil
+		return nil
 	}
 	// The SDK ignores an invalid URL and uses localhost. The URL is not quoted, as it may hold a password.
 	u, err := url.Parse(endpoint)
 	if err != nil || u.Scheme != "http" && u.Scheme != "https" || u.Host == "" || u.User != nil || u.RawQuery != "" {
-		return nil, errcode.New(errcode.Invalid, "use a URL such as http://collector:4318, and put credentials in OTEL_EXPORTER_OTLP_HEADERS",
+		return errcode.New(errcode.Invalid, "use a URL such as http://collector:4318, and put credentials in OTEL_EXPORTER_OTLP_HEADERS",
 			"invalid --otlp-endpoint or OTEL_EXPORTER_OTLP_ENDPOINT: expected an http or https URL without a user or query")
 	}
 	res, err := resource.New(context.Background(),
-		resource.WithAttributes(attribute.String("service.name", cfg.Service), attribute.String("service.version", cfg.Version)),
+		resource.WithAttributes(attribute.String("service.name", service), attribute.String("service.version", p.Version)),
 		resource.WithHost(), resource.WithTelemetrySDK(), resource.WithFromEnv())
 	if err != nil {
-		return nil, errcode.New(errcode.Invalid, "use KEY=VALUE,KEY=VALUE", "cannot use OTEL_RESOURCE_ATTRIBUTES: %w", err)
+		return errcode.New(errcode.Invalid, "use KEY=VALUE,KEY=VALUE", "cannot use OTEL_RESOURCE_ATTRIBUTES: %w", err)
 	}
-	otlp, err := newOTLPExporter(cfg.Endpoint)
+	otlp, err := newOTLPExporter(t.OTLPEndpoint)
 	if err != nil {
-		return nil, err
+		return err
 	}
-	return newPipeline(otlp, res, cfg.Log.With("collector", u.Host), cfg.Metrics), nil
+	p.traces = newPipeline(otlp, res, p.log.With("component", "tracing", "collector", u.Host), p.ops.Registry())
+	return nil
 }
 
 func newPipeline(otlp sdktrace.SpanExporter, res *resource.Resource, log *slog.Logger, metrics prometheus.Registerer) *tracePipeline {

@@ -15,6 +15,8 @@ import (
 	sdktrace "go.opentelemetry.io/otel/sdk/trace"
 
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
+	"github.com/fairlead-platform/fairlead/internal/base/telemetry"
+	"github.com/fairlead-platform/fairlead/internal/daemon/options"
 	"github.com/fairlead-platform/fairlead/internal/testutil/otlptest"
 )
 
@@ -29,7 +31,10 @@ func open(t *testing.T, endpoint, env string) (*tracePipeline, error) {
 		name, value, _ := strings.Cut(v, "=")
 		t.Setenv("OTEL_"+name, value)
 	}
-	return openTracing(tracingConfig{Endpoint: endpoint, Service: "default", Log: slog.New(slog.DiscardHandler), Metrics: prometheus.NewRegistry()})
+	log := slog.New(slog.DiscardHandler)
+	p := &process{log: log, ops: telemetry.NewOps(log)}
+	err := p.openTraces("default", options.Tracing{OTLPEndpoint: endpoint})
+	return p.traces, err
 }
 
 func TestOpen_ExportsAsConfigured(t *testing.T) {

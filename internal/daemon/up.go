@@ -1,6 +1,7 @@
 package daemon
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -112,17 +113,13 @@ func (lc *localCluster) checkOptions() error {
 		seen[z] = true
 	}
 	// Check the directory before the ports, so that a second `up` reports the running process.
-	if err := checkControlData(lc.opts.Data, lc.opts.Store); err != nil {
+	o := lc.opts
+	if err := checkControlData(o.Data, o.Store); err != nil {
 		return err
 	}
-	if err := checkListeners(lc.opts.Listeners, lc.opts.Proxy); err != nil {
-		return err
-	}
-	if err := checkOutputs(lc.opts.Outputs, xdsLocal); err != nil {
-		return err
-	}
-	return checkListenable(listenFlag{"--api", lc.opts.API}, listenFlag{"--ops", lc.opts.Ops},
-		listenFlag{"--gateway", lc.opts.Gateway}, listenFlag{"--host-listen", lc.opts.HostListen})
+	return cmp.Or(checkListeners(o.Listeners, o.Proxy), checkOutputs(o.Outputs, xdsLocal),
+		checkListenable(listenFlag{"--api", o.API}, listenFlag{"--ops", o.Ops},
+			listenFlag{"--gateway", o.Gateway}, listenFlag{"--host-listen", o.HostListen}))
 }
 
 func hostNameForZone(zone string) string { return "host-" + zone }
@@ -158,8 +155,7 @@ func (lc *localCluster) open() error {
 	}
 	for _, zone := range lc.opts.Zones {
 		h, err := openHost(lc.p, lc.member(identity.Host, hostNameForZone(zone)), netip.Addr{}, options.Host{
-			Instances: o.Instances, Zone: zone, KeepInstances: o.KeepInstances,
-			InsecureRegistries: o.InsecureRegistries, SharedLogins: o.SharedLogins,
+			Instances: o.Instances, Registries: o.Registries, Zone: zone, KeepInstances: o.KeepInstances,
 		})
 		if err != nil {
 			return err
@@ -190,7 +186,7 @@ func (lc *localCluster) openAgent(ctx context.Context) (err error) {
 	if lc.opts.Enabled() {
 		m := lc.member(identity.Agent, localAgentName)
 		o := options.Agent{Join: options.Join{Name: m.Name, Control: m.Servers}, Outputs: lc.opts.Outputs}
-		lc.agent, err = openAgent(lc.p, o, &localJoin{m, func(e *enroll.Enroller) error { return lc.joinIfNeeded(ctx, e) }})
+		lc.agent, err = openAgent(lc.p, m, o, func(e *enroll.Enroller) error { return lc.joinIfNeeded(ctx, e) })
 	}
 	return err
 }
@@ -251,7 +247,7 @@ func (lc *localCluster) printBanner() {
 		lc.p.printLine("to use the CLI in another terminal, run:\n  export FAIRLEAD_DATA=%s", lc.p.Data)
 	}
 	switch {
-	case lc.opts.UIDs.First != 0: // services are isolated
+	case lc.opts.UIDs().First != 0: // services are isolated
 	case os.Geteuid() == 0:
 		lc.p.printLine("note: deployed programs run as root by default, so they can take control of this cluster using the admin credential and API socket in %s. To prevent this, start with --isolate.", lc.p.Data)
 	default:

@@ -3,11 +3,13 @@
 package options
 
 import (
+	"errors"
 	"io"
 	"path/filepath"
 	"runtime"
 	"time"
 
+	"github.com/fairlead-platform/fairlead/internal/deploy/image"
 	"github.com/fairlead-platform/fairlead/internal/schema/shiftback"
 )
 
@@ -45,72 +47,89 @@ type Tracing struct {
 	OTLPEndpoint string `name:"otlp-endpoint" placeholder:"URL" help:"Send OpenTelemetry traces to this collector, such as http://127.0.0.1:4318. Default: OTEL_EXPORTER_OTLP_ENDPOINT, or no tracing."`
 }
 
-// SecretKey selects the key that encrypts secrets in the store.
-type SecretKey struct {
-	File    string // empty selects a file in the data directory
-	Replace bool   // use File even if the store records another key
-}
-
-// Retention limits the history and evidence in the bucket.
-type Retention struct {
-	History          time.Duration // zero means five years
-	Evidence         time.Duration // zero means seven days
-	MaxEvidenceBytes int64         // zero means no limit
-}
-
 // ControlPlane contains the options shared by `fairlead up` and `fairlead control`.
 type ControlPlane struct {
-	// ConsoleURL is the https:// address of a reverse proxy in front of the web console. It may be empty.
-	ConsoleURL string
-	// GatewayURL is the address of a load balancer in front of the gateways. It may be empty.
-	GatewayURL string
+	Store             string `name:"store" env:"FAIRLEAD_STORE" placeholder:"URL" help:"PostgreSQL database for cluster state, as postgres://USER@HOST/DATABASE. Default: SQLite in the data directory."`
+	Bucket            string `name:"bucket" placeholder:"DIR|URL" help:"Storage for artifacts, evidence and history, shared by all replicas: a directory or s3://NAME[/PREFIX]. Default: bucket/ in the data directory."`
+	ReplaceBucket     bool   `name:"new-bucket" help:"Use --bucket although the store records another S3 bucket, or another cluster has used this one. That cluster's artifacts are deleted. Pass it for one start only."`
+	HistoryLock       string `name:"history-lock" enum:"auto,off,governance,compliance" default:"auto" help:"S3 Object Lock mode for history and the audit log: ${enum}. auto selects governance if the bucket has Object Lock. Nobody can remove a compliance lock."`
+	HistoryRetention  Period `name:"history-retention" placeholder:"5y" default:"5y" help:"How long newly archived history is kept and locked, and new audit segments are locked. Default: ${default}."`
+	EvidenceRetention Period `name:"evidence-retention" placeholder:"7d" default:"7d" help:"How long health evidence is kept. Default: ${default}."`
+	MaxEvidence       uint32 `name:"max-evidence" placeholder:"MIB" default:"1024" help:"Evidence storage limit in MiB. Above it, the oldest evidence is deleted early and an alert is raised. 0 means no limit. Default: ${default}."`
 
-	Store  string // PostgreSQL URL; empty selects SQLite
-	CADir  string // empty selects a subdirectory of the data directory
-	Bucket string // a directory or an s3:// URL; empty selects a subdirectory of the data directory
-	// ReplaceBucket allows Bucket to differ from the recorded one, or to be another cluster's.
-	ReplaceBucket bool
-	// HistoryLock is the S3 Object Lock mode: auto (the default), off, governance or compliance.
-	HistoryLock string
-	Retention   Retention
-	// Advertise is the API address given to other processes. It defaults to the listen address.
-	Advertise string
-	// ReplaceCA allows this replica's CA to replace the one recorded in the store.
-	ReplaceCA bool
-	SecretKey SecretKey
-	// MinReady is how long an instance must stay live to count as ready; zero means 3 s.
-	MinReady time.Duration
-	// RollbackWindow is how long a replaced revision keeps running; zero means 10 minutes.
-	RollbackWindow time.Duration
-	// MaxArtifactBytes is the total size above which unreferenced artifacts are deleted early. Zero
-	// means no limit.
-	MaxArtifactBytes int64
-	// InsecureRegistries lists the image registries that may use plain HTTP.
-	InsecureRegistries []string
-	// SharedLogins lists the image registries for which every deployer may use this user's login.
-	SharedLogins []string
-	// Region names the region of a new cluster. Empty accepts the stored region.
-	Region string
-	// ShiftBack overrides parts of the default schedule by which traffic returns after a failover.
-	ShiftBack shiftback.Schedule
-	// ReconnectFloor is how many clients may connect per 10 s; zero means 500. The limit rises to 5% of
-	// all clients if that is more.
-	ReconnectFloor int
+	MinReady       time.Duration `name:"min-ready" placeholder:"3s" default:"3s" help:"How long an instance must continuously pass its readiness check to count as ready. Lower values catch fewer early crashes. Default: ${default}."`
+	RollbackWindow time.Duration `name:"rollback-window" placeholder:"10m" default:"10m" help:"How long a replaced revision keeps running for a fast rollback, while the new one is watched for regressions. Default: ${default}."`
+	MaxArtifacts   uint32        `name:"max-artifacts" placeholder:"MIB" default:"10240" help:"Artifact storage limit in MiB. Above it, unreferenced artifacts are deleted early, oldest first. 0 means no limit. Default: ${default}."`
+
+	Registries
+
+	SecretKeyFile  string `name:"secret-key-file" placeholder:"FILE" help:"Key that encrypts secrets in the store, created on first use. All replicas need the same key. Default: secret.key in the data directory."`
+	NewSecretKey   bool   `name:"new-secret-key" help:"Replace a lost secret key. Every secret must then be set again."`
+	ReconnectFloor uint32 `name:"reconnect-floor" placeholder:"N" default:"500" help:"Accept up to N new clients per 10 seconds, or 5% of all clients if that is more. 0 selects the default. Default: ${default}."`
+
+	ShiftBackSteps    []int         `name:"shift-back-steps" placeholder:"10,25,50" help:"Percentages in which traffic returns after a failover, unless 'failover restore' sets them. Default: 10,25,50."`
+	ShiftBackInterval time.Duration `name:"shift-back-interval" placeholder:"60s" help:"How long each of those steps must be healthy. Default: 60s."`
+
+	Region     RegionName `name:"region" placeholder:"NAME" help:"Region of this cluster, such as eu-west. It is stored at the first start and cannot be changed."`
+	ConsoleURL string     `name:"console-url" placeholder:"URL" help:"Address of an HTTPS reverse proxy that forwards /console/ to --ops. Without it, the web console answers only for loopback addresses."`
+
+	// Only `fairlead control` has flags for these.
+	CADir, Advertise, GatewayURL string `kong:"-"`
+	ReplaceCA                    bool   `kong:"-"`
+}
+
+// Validate rejects durations that are not positive.
+func (o ControlPlane) Validate() error {
+	if o.MinReady <= 0 {
+		return errors.New("--min-ready must be positive")
+	}
+	if o.RollbackWindow <= 0 {
+		return errors.New("--rollback-window must be positive")
+	}
+	return nil
+}
+
+// ShiftBack returns the parts of the default shift-back schedule that the flags override.
+func (o ControlPlane) ShiftBack() shiftback.Schedule {
+	return shiftback.Schedule{Steps: o.ShiftBackSteps, Interval: o.ShiftBackInterval}
+}
+
+// Registries configures access to image registries.
+type Registries struct {
+	InsecureRegistries []string     `name:"insecure-registry" placeholder:"HOST[:PORT]" help:"Allow plain HTTP to these image registries. Loopback addresses are always allowed."`
+	SharedLogins       registryList `name:"share-registry-login" placeholder:"HOST[:PORT]" help:"Let every deployer pull from these registries with this user's Docker login, without a pull secret."`
+}
+
+type registryList []string
+
+func (l registryList) Validate() error {
+	for _, server := range l {
+		if err := image.CheckRegistry(server); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // Instances contains the options shared by `fairlead up` and `fairlead host`.
 type Instances struct {
-	UIDs            Range  // user IDs to give to services; if zero, they run as the host's user
-	InstanceDir     string // for the files of instances that run as other users; empty selects the default
-	Ports           Range  // zero selects the default
-	MemoryBytes     int64  // the total that instances may reserve; zero means all of the machine's memory
-	ImageCacheBytes int64  // disk space for container images; zero means 10 GiB
-	// Volumes holds the directories that containers can mount, by volume name.
-	Volumes map[string]string
+	Isolate     *bool  `name:"isolate" negatable:"" help:"Run each service as its own unprivileged user. Needs root. Default: on for 'fairlead host' run as root, otherwise off."`
+	UIDRange    Range  `name:"uid-range" placeholder:"FIRST-LAST" default:"1900000000-1999999999" help:"User IDs for --isolate. Default: ${default}."`
+	InstanceDir string `name:"instance-dir" placeholder:"DIR" help:"Directory for the source copies and secret files of services that run as other users. Only root may be able to write to it and its parents. Default: /var/lib/fairlead-instances."`
+	PortRange   Range  `name:"port-range" placeholder:"FIRST-LAST" default:"20000-31999" help:"Ports to give to instances. A released port is not reused for 10 minutes, because callers may have cached it, so allow for every instance started in that time. Default: ${default}."`
+	Memory      Bytes  `name:"allocatable-memory" placeholder:"SIZE" help:"Memory that instances may reserve in total, such as 14Gi. Default: all of the machine's memory."`
+	ImageCache  Bytes  `name:"image-cache-size" placeholder:"SIZE" default:"10Gi" help:"Disk space for container images on each host. Above it, the least recently used images that no instance needs are deleted. 0 selects the default. Default: ${default}."`
+
+	Volumes map[string]string `name:"volume" mapsep:"none" placeholder:"NAME=DIR" help:"Let containers mount an existing directory as the volume NAME. May be repeated."`
 }
 
-// Range is an inclusive range of IDs or ports.
-type Range struct{ First, Last uint32 }
+// UIDs returns the user IDs to give to services. If it is zero, they run as the host's user.
+func (o Instances) UIDs() Range {
+	if o.Isolate == nil || !*o.Isolate {
+		return Range{}
+	}
+	return o.UIDRange
+}
 
 // Outputs holds the addresses on which an agent, a relay or `fairlead up` serves other protocols.
 type Outputs struct {
@@ -123,17 +142,21 @@ func (o Outputs) Enabled() bool { return len(o.XDS) > 0 || o.DNS != "" }
 
 // Up configures `fairlead up`. Port 0 in an address selects a free port.
 type Up struct {
-	Process
-	Tracing
+	Process `kong:"-"` // its flags have other defaults here
 	Instances
-	Listeners
 	ControlPlane
+	Listeners
+	Proxy
+	Tracing
 	Outputs
-	API, Ops, Gateway, HostListen string   // listen addresses: API, metrics, traffic, hosts
-	Zones                         []string // one host per zone; empty means a single host
-	KeepInstances                 bool
-	Drain                         time.Duration // shutdown grace period for requests; zero means 30 s
-	Proxy                         Proxy
+
+	API           string        `kong:"-"` // listen address
+	Gateway       string        `name:"gateway" placeholder:"ADDR" default:"127.0.0.1:8080" help:"Listen address for application traffic. Default: ${default}."`
+	HostListen    string        `name:"host-listen" placeholder:"ADDR" default:"127.0.0.1:7702" help:"Address on which the gateway accepts connections from hosts. Default: ${default}."`
+	Ops           string        `name:"ops" placeholder:"ADDR" default:"127.0.0.1:7701" help:"Listen address for /healthz, /readyz and /metrics. Default: ${default}."`
+	Zones         []string      `name:"zones" placeholder:"a,b,c" help:"Run a host and a prober in each of these zones."`
+	KeepInstances bool          `name:"keep-instances" help:"Leave instances running on shutdown. They are adopted on the next start."`
+	Drain         time.Duration `name:"drain" default:"30s" help:"How long shutdown waits for in-flight requests."`
 }
 
 // Control configures `fairlead control`.
@@ -176,19 +199,15 @@ type Gateway struct {
 
 // Host configures `fairlead host`.
 type Host struct {
-	Process
+	Registries
 	Instances
 	Join
-	Zone          string
-	Ops           string // listen address for health checks and metrics
-	Advertise     string // IP address at which gateways reach the instances
-	KeepInstances bool   // leave instances running on shutdown
-	// DrainTimeout limits how long shutdown waits for instances to move to other hosts.
-	DrainTimeout time.Duration
-	// InsecureRegistries lists the image registries that may use plain HTTP.
-	InsecureRegistries []string
-	// SharedLogins lists the image registries for which every deployer may use this user's login.
-	SharedLogins []string
+	Zone          string        `name:"zone" default:"default" help:"Zone of the host."`
+	Advertise     string        `name:"advertise" placeholder:"IP" default:"127.0.0.1" help:"IP address at which gateways reach this host's instances. Default: ${default}."`
+	Ops           string        `name:"ops" placeholder:"ADDR" default:"127.0.0.1:7704" help:"Listen address for /healthz, /readyz and /metrics. Default: ${default}."`
+	KeepInstances bool          `name:"keep-instances" help:"Leave instances running on shutdown. They are adopted on the next start."`
+	DrainTimeout  time.Duration `name:"drain-timeout" default:"60s" help:"How long shutdown waits for instances to move to other hosts. 0 stops them immediately. Default: ${default}."`
+	Process
 }
 
 // Prober configures `fairlead prober`.
