@@ -111,8 +111,6 @@ type Config struct {
 	AbandonedAfter time.Duration
 	// WrapListener, if set, wraps each listener before the gateway accepts from it.
 	WrapListener func(l net.Listener, name string) net.Listener
-	// HideRouteHeaders omits the Fairlead-Revision and Fairlead-Table response headers.
-	HideRouteHeaders bool
 	// OnDrained, if set, is called during shutdown after all requests have finished.
 	OnDrained func()
 }

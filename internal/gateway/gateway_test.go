@@ -163,15 +163,9 @@ func TestMetrics_CountByServiceAndStatusClass(t *testing.T) {
 
 func TestAccessLog_IncludesRoute(t *testing.T) {
 	var log logBuffer
-	r := newFixture(t, func(c *gateway.Config) {
-		c.AccessLog = slog.New(slog.NewTextHandler(&log, nil))
-		c.HideRouteHeaders = true
-	})
+	r := newFixture(t, func(c *gateway.Config) { c.AccessLog = slog.New(slog.NewTextHandler(&log, nil)) })
 	r.serve("hello", 1, respondWith("ok"))
-	resp, _ := r.get("hello.localhost", "/path")
-	if resp.Header.Get("Fairlead-Revision") != "" {
-		t.Error("Fairlead-Revision is set despite HideRouteHeaders")
-	}
+	r.get("hello.localhost", "/path")
 	until(t, "the line is written", func() bool { return strings.Contains(log.String(), "revision=hello-00001") })
 	for _, s := range []string{"method=GET", "host=hello.localhost", "path=/path", "status=200", "service=hello", "table=7f/1/1"} {
 		if !strings.Contains(log.String(), s) {

@@ -93,8 +93,8 @@ func (a *attempt) writeHeader(resp *http.Response) {
 	headers.CopyResponse(h, resp.Header)
 	h["X-Request-Id"] = x.info.id
 	if a.backend == nil {
-		crossregion.CopyResponseHeader(h, resp.Header, x.crossing.region, !x.g.cfg.HideRouteHeaders)
-	} else if !x.g.cfg.HideRouteHeaders {
+		crossregion.CopyResponseHeader(h, resp.Header, x.crossing.region)
+	} else {
 		a.routeHeaders = [2]string{a.backend.inst.Revision, x.entry.table}
 		h["Fairlead-Revision"], h["Fairlead-Table"] = a.routeHeaders[0:1:1], a.routeHeaders[1:2:2]
 	}

@@ -10,8 +10,6 @@ import (
 	"strings"
 	"testing"
 	"time"
-
-	"github.com/fairlead-platform/fairlead/internal/gateway"
 )
 
 // serveText offers one instance that responds with text and then stalls or closes the connection.
@@ -209,20 +207,16 @@ func TestTrailers_UndeclaredAfterShortBody(t *testing.T) {
 }
 
 func TestResponse_InstanceCannotForgeGatewayHeaders(t *testing.T) {
-	for name, hide := range map[string]bool{"route headers shown": false, "route headers hidden": true} {
-		t.Run(name, func(t *testing.T) {
-			r := newFixture(t, func(c *gateway.Config) { c.HideRouteHeaders = hide })
-			r.serve("hello", 1, http.HandlerFunc(func(w http.ResponseWriter, q *http.Request) {
-				for _, k := range []string{"Fairlead-Error", "Fairlead-Revision", "Fairlead-Table"} {
-					w.Header().Set(k, "forged")
-				}
-			}))
-			resp, _ := r.get("hello.localhost", "/")
-			for k, vs := range resp.Header {
-				if vs[0] == "forged" {
-					t.Errorf("forged header %s was forwarded", k)
-				}
-			}
-		})
+	r := newFixture(t)
+	r.serve("hello", 1, http.HandlerFunc(func(w http.ResponseWriter, q *http.Request) {
+		for _, k := range []string{"Fairlead-Error", "Fairlead-Revision", "Fairlead-Table"} {
+			w.Header().Set(k, "forged")
+		}
+	}))
+	resp, _ := r.get("hello.localhost", "/")
+	for k, vs := range resp.Header {
+		if vs[0] == "forged" {
+			t.Errorf("forged header %s was forwarded", k)
+		}
 	}
 }

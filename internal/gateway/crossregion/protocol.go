@@ -61,12 +61,12 @@ func RequestHeader(h http.Header, service string) http.Header {
 }
 
 // CopyResponseHeader adds to dst the peer gateway's own fields that clients may see.
-func CopyResponseHeader(dst, src http.Header, region string, withRevision bool) {
+func CopyResponseHeader(dst, src http.Header, region string) {
 	dst.Set(RegionHeader, region)
 	if v := src["Fairlead-Error"]; v != nil {
 		dst["Fairlead-Error"] = v
 	}
-	if v := src["Fairlead-Revision"]; v != nil && withRevision {
+	if v := src["Fairlead-Revision"]; v != nil {
 		dst["Fairlead-Revision"] = v
 	}
 }
