@@ -119,7 +119,7 @@ func (d Desired) WithTraffic(targets []Target, revs []Revision) (_ Desired, err 
 	for i, t := range targets {
 		if t.Revision == d.Template.Metadata.Name {
 			targets[i].Revision, targets[i].Alias = "", t.Revision
-		} else if targets[i].Revision, err = d.resolveTargetName(t.Revision, revs); err != nil {
+		} else if targets[i].Revision, err = newTrafficEditor(d, revs).resolveTargetName(t.Revision); err != nil {
 			return Desired{}, err
 		}
 	}

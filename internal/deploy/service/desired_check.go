@@ -71,7 +71,7 @@ func (d Desired) checkHostNames() error {
 
 func (d Desired) checkTrafficPercentsAndTags() error {
 	sum, tags := 0, map[string]bool{}
-	for _, t := range d.targets() {
+	for _, t := range targetsOrLatest(d.Traffic) {
 		if t.Percent < 0 || t.Percent > 100 {
 			return naming.Invalidf("", "invalid traffic percentage %d: must be between 0 and 100", t.Percent)
 		}

@@ -28,7 +28,7 @@ func SetTraffic(d Desired, split []Target, tags map[string]string, revs []Revisi
 	if len(split)+len(tags) == 0 {
 		return Desired{}, naming.Invalidf("use REVISION=PERCENT, e.g. "+LatestRevision+"=100", "no traffic percentages or tags specified")
 	}
-	list, err := d.editedTraffic(split, tags, revs)
+	list, err := newTrafficEditor(d, revs).editedTraffic(split, tags)
 	if err != nil {
 		return Desired{}, err
 	}
@@ -44,7 +44,7 @@ func SetTraffic(d Desired, split []Target, tags map[string]string, revs []Revisi
 	if d.PreviousSettings != nil {
 		before := *d.PreviousSettings
 		// Removing a tag that only the pending deploy adds fails here, which is harmless.
-		if list, err := d.withSettings(&before).editedTraffic(split, tags, revs); err == nil {
+		if list, err := newTrafficEditor(d.withSettings(&before), revs).editedTraffic(split, tags); err == nil {
 			changes = changes || !slices.Equal(list, before.Traffic)
 			before.Traffic = list
 		}
@@ -56,14 +56,25 @@ func SetTraffic(d Desired, split []Target, tags map[string]string, revs []Revisi
 	return next, next.Validate()
 }
 
+// trafficEditor computes the traffic targets that result from a command.
+type trafficEditor struct {
+	service   string
+	current   []Target
+	revisions []Revision
+}
+
+func newTrafficEditor(d Desired, revs []Revision) trafficEditor {
+	return trafficEditor{d.Service, targetsOrLatest(d.Traffic), revs}
+}
+
 // editedTraffic returns the current targets with the new split and the tag changes applied.
-func (d Desired) editedTraffic(split []Target, tags map[string]string, revs []Revision) ([]Target, error) {
-	list, err := d.resolveTargets(split, revs)
+func (e trafficEditor) editedTraffic(split []Target, tags map[string]string) ([]Target, error) {
+	list, err := e.resolveTargets(split)
 	if err != nil {
 		return nil, err
 	}
 	for _, tag := range slices.Sorted(maps.Keys(tags)) {
-		if list, err = d.moveTag(list, tag, tags[tag], revs); err != nil {
+		if list, err = e.moveTag(list, tag, tags[tag]); err != nil {
 			return nil, err
 		}
 	}
@@ -78,17 +89,17 @@ func (d Desired) checkExists() error {
 	return nil
 }
 
-// resolveTargets validates split against the service's revisions, and returns it with d's existing
+// resolveTargets validates split against the service's revisions, and returns it with the existing
 // tags added. If split is empty, it returns the current one.
-func (d Desired) resolveTargets(split []Target, revs []Revision) ([]Target, error) {
-	current := pinAliases(d.targets(), revs)
+func (e trafficEditor) resolveTargets(split []Target) ([]Target, error) {
+	current := pinAliases(e.current, e.revisions)
 	if len(split) == 0 {
 		return current, nil
 	}
 	var out []Target
 	sum := 0
 	for _, p := range split {
-		name, err := d.resolveTargetName(p.Revision, revs)
+		name, err := e.resolveTargetName(p.Revision)
 		if err != nil {
 			return nil, err
 		}
@@ -112,14 +123,14 @@ func (d Desired) resolveTargets(split []Target, revs []Revision) ([]Target, erro
 
 // resolveTargetName checks that a revision can receive traffic and returns its Target.Revision value,
 // which is "" for the latest revision.
-func (d Desired) resolveTargetName(name string, revs []Revision) (string, error) {
+func (e trafficEditor) resolveTargetName(name string) (string, error) {
 	if name == "" || name == LatestRevision {
 		return "", nil
 	}
-	name = ResolveAlias(revs, name)
-	r, ok := findRevision(revs, name)
+	name = ResolveAlias(e.revisions, name)
+	r, ok := findRevision(e.revisions, name)
 	if !ok {
-		return "", naming.Invalidf("to list revisions, run: fairlead rollout history "+d.Service, "revision %q not found", name)
+		return "", naming.Invalidf("to list revisions, run: fairlead rollout history "+e.service, "revision %q not found", name)
 	}
 	switch r.State {
 	case RevisionFailed:
@@ -153,8 +164,8 @@ func addTag(list []Target, tag, revision string) []Target {
 }
 
 // moveTag returns list with tag moved to revision, or removed if revision is "".
-func (d Desired) moveTag(list []Target, tag, revision string, revs []Revision) ([]Target, error) {
-	if err := naming.CheckTag(d.Service, tag); err != nil {
+func (e trafficEditor) moveTag(list []Target, tag, revision string) ([]Target, error) {
+	if err := naming.CheckTag(e.service, tag); err != nil {
 		return nil, err
 	}
 	list, exists := slices.Clone(list), false
@@ -164,12 +175,12 @@ func (d Desired) moveTag(list []Target, tag, revision string, revs []Revision) (
 		}
 	}
 	if revision == "" && !exists {
-		return nil, naming.Invalidf("", "service %s has no tag %q to remove", d.Service, tag)
+		return nil, naming.Invalidf("", "service %s has no tag %q to remove", e.service, tag)
 	}
 	if revision == "" {
 		return list, nil
 	}
-	name, err := d.resolveTargetName(revision, revs)
+	name, err := e.resolveTargetName(revision)
 	if err != nil {
 		return nil, err
 	}

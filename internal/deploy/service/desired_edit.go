@@ -139,7 +139,7 @@ func pinnedTargets(c Catalog) []Target {
 // tagLatest moves the tag to the latest revision without changing its traffic share.
 func (d *Desired) tagLatest(tag string) {
 	targets, done := d.Traffic[:0:0], false
-	for _, t := range d.targets() {
+	for _, t := range targetsOrLatest(d.Traffic) {
 		switch {
 		case t.Revision == "" && !done:
 			t.Tag, done = tag, true

@@ -53,7 +53,7 @@ func (d *Desired) applyStrategy(e DeployEdit, c Catalog, revs []Revision) error 
 	}
 	// Asking for a rollout releases the pin that a manual rollback left.
 	d.Traffic = unpinned(d.Traffic, baseline.Name)
-	if !slices.ContainsFunc(d.targets(), func(t Target) bool { return t.Revision == "" && t.Percent == 100 }) {
+	if !slices.ContainsFunc(targetsOrLatest(d.Traffic), func(t Target) bool { return t.Revision == "" && t.Percent == 100 }) {
 		return naming.Invalidf("first run: fairlead traffic "+d.Service+" "+baseline.Name+"=100", "%s while traffic is split between revisions", cannotShift)
 	}
 	return nil
@@ -137,7 +137,7 @@ func (d Desired) abortRollout(c Catalog, revs []Revision) (_ Desired, ok bool, _
 // finished. Otherwise the baseline's template, which the abort restored, would be deployed as a new revision.
 func (d *Desired) withdrawAbort(revs []Revision) {
 	aborted, ok := findRevision(revs, d.AbortedRollout)
-	kept := slices.ContainsFunc(d.targets(), func(t Target) bool {
+	kept := slices.ContainsFunc(targetsOrLatest(d.Traffic), func(t Target) bool {
 		return t.Percent > 0 && cmp.Or(t.Revision, aborted.Name) == aborted.Name
 	})
 	if ok && kept && aborted.Name == newestDeployed(revs).Name && slices.ContainsFunc(revs, func(r Revision) bool {

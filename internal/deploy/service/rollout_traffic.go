@@ -165,7 +165,7 @@ func (r Revision) CanShareTraffic(other Revision) bool {
 func (v RolloutView) Requested() int {
 	latest := cmp.Or(v.Latest, v.Revision)
 	percent := 0
-	for _, t := range v.s.DesiredFor(latest).targets() {
+	for _, t := range targetsOrLatest(v.s.DesiredFor(latest).Traffic) {
 		if cmp.Or(t.Revision, latest) == v.Revision {
 			percent += t.Percent
 		}

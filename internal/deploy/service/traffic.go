@@ -16,19 +16,19 @@ type Routing struct{ *Snapshot }
 // Routing applies the [Routing] rules to s.
 func (s *Snapshot) Routing() Routing { return Routing{s} }
 
-// targets returns Traffic or its default.
-func (d Desired) targets() []Target {
-	if len(d.Traffic) == 0 {
+// targetsOrLatest returns list or, if it is empty, one target that gives all traffic to the latest revision.
+func targetsOrLatest(list []Target) []Target {
+	if len(list) == 0 {
 		return []Target{{Percent: 100}}
 	}
-	return d.Traffic
+	return list
 }
 
 // DesiredShares returns the requested traffic split, with the "latest" alias resolved to
 // latestRevision and its rollout applied. Every other revision in the split must exist, but may be retired.
 func (s Routing) DesiredShares(latestRevision string) ([]TrafficShare, error) {
 	var shares []TrafficShare
-	for _, t := range s.DesiredFor(latestRevision).targets() {
+	for _, t := range targetsOrLatest(s.DesiredFor(latestRevision).Traffic) {
 		name := cmp.Or(t.Revision, latestRevision)
 		if name == "" {
 			continue // no revision exists yet
