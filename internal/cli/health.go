@@ -82,7 +82,7 @@ type fractionGuardCmd struct {
 	Decline guardDecisionCmd `cmd:"" help:"Keep the unhealthy instances in rotation."`
 }
 
-// guardDecisionCmd is both `fairlead discovery guard accept` and `decline`.
+// guardDecisionCmd is both `fairlead discovery guard accept` and `decline`, which it tells apart by name.
 type guardDecisionCmd struct {
 	serviceArg
 	Group string `name:"group" placeholder:"GROUP" help:"Apply only to this request group."`

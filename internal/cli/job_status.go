@@ -98,7 +98,9 @@ func printJob(p *printer, job *fairleadv1.Job) {
 	if n := job.GetUnfinishedRuns(); n > 1 {
 		p.field("unfinished", fmt.Sprintf("%d runs; see `fairlead job runs %s`", n, job.GetName()))
 	}
-	printMessages(p, "note           ", job.GetConditions())
+	for _, c := range job.GetConditions() {
+		p.field("note", c.GetMessage())
+	}
 	if job.GetLatestRun() == nil {
 		p.field("run", "none yet; to start one: fairlead job run "+job.GetName())
 		return
@@ -123,7 +125,9 @@ func printRun(p *printer, run *fairleadv1.Run) {
 	p.field("tasks", taskCountsText(run))
 	p.field("settings", fmt.Sprintf("parallelism %d, max retries %d, timeout %s, %s queue",
 		spec.GetParallelism(), spec.GetMaxRetries(), shortDuration(spec.GetTaskTimeout().AsDuration()), spec.GetQueueMode()))
-	printMessages(p, "note           ", run.GetConditions())
+	for _, c := range run.GetConditions() {
+		p.field("note", c.GetMessage())
+	}
 	printTasks(p, run)
 }
 

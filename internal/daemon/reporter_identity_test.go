@@ -3,6 +3,7 @@ package daemon
 import (
 	"testing"
 
+	"github.com/fairlead-platform/fairlead/internal/base/authz"
 	"github.com/fairlead-platform/fairlead/internal/base/identity"
 )
 
@@ -14,7 +15,7 @@ func TestReporting_ServiceIsOneIdentityAcrossHosts(t *testing.T) {
 				Host: host, Serial: name + host,
 			}
 			role, caller, err := peerRole(identity.ContextWithPeer(t.Context(), peer))
-			got := role + "/" + caller
+			got := authz.Caller{Role: role, Name: caller}.String()
 			if want := "service/" + name; got != want || err != nil {
 				t.Errorf("on host %q: identity is %q (%v), want %q", host, got, err, want)
 			}

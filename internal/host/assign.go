@@ -133,9 +133,11 @@ func (sv *supervisor) stopSlot(st service.Stop) error {
 // saveStop is the part of stopSlot that concerns the slot itself. It needs handoverMu.
 func (sf *slotFiles) saveStop(st service.Stop) error {
 	return sf.update(st.Slot, func(r *slotRecord) bool {
-		applies := r.Stop == nil && st.RevisionUID == r.Assignment.RevisionUID
+		if r.Stop != nil || st.RevisionUID != r.Assignment.RevisionUID {
+			return false
+		}
 		r.Stop = &st
-		return applies
+		return true
 	})
 }
 

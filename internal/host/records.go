@@ -65,6 +65,7 @@ func (sf *slotFiles) lock(slot string) (unlock func()) {
 
 // update calls change on a copy of a slot's record. If that returns true, update saves the copy, and only
 // then repeats the change in memory. change may depend only on fields that are set under the slot's lock.
+// The slot's supervisor is woken if it has to stop.
 func (sf *slotFiles) update(name string, change func(*slotRecord) bool) error {
 	defer sf.lock(name)()
 	s, next := sf.table.lookup(name)
@@ -76,8 +77,9 @@ func (sf *slotFiles) update(name string, change func(*slotRecord) bool) error {
 	}
 	sf.table.mu.Lock()
 	defer sf.table.mu.Unlock()
-	change(&s.rec)
-	s.wakeSupervisor()
+	if change(&s.rec); s.rec.Stop != nil {
+		s.wakeSupervisor()
+	}
 	return nil
 }
 
@@ -185,13 +187,20 @@ func (sf *slotFiles) Tokens() []string {
 	return slices.Collect(maps.Keys(tokens))
 }
 
-// ReplaceTokens saves the renewed tokens, which are keyed by the old ones.
+// ReplaceTokens saves the renewed tokens, which are keyed by the old ones. Instances get theirs only after
+// every slot's is saved.
 func (sf *slotFiles) ReplaceTokens(renewed map[string]string) (err error) {
 	for _, name := range sf.table.slotNames() {
-		err = errors.Join(err, sf.update(name, func(r *slotRecord) (replaced bool) {
-			r.Assignment.Token, replaced = renewed[r.Assignment.Token]
-			return replaced
+		err = errors.Join(err, sf.update(name, func(r *slotRecord) bool {
+			token, ok := renewed[r.Assignment.Token]
+			if ok {
+				r.Assignment.Token = token
+			}
+			return ok
 		}))
+	}
+	if err != nil {
+		return err
 	}
 	sf.table.mu.Lock()
 	defer sf.table.mu.Unlock()
@@ -201,5 +210,5 @@ func (sf *slotFiles) ReplaceTokens(renewed map[string]string) (err error) {
 			sf.table.pending.markChangedLocked(inst)
 		}
 	}
-	return err
+	return nil
 }

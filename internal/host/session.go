@@ -149,7 +149,7 @@ func (s *session) runCommand(target string, cmd *pb.HostCommand) {
 	}
 }
 
-// commandTarget names what cmd acts on, such as "slot web-00007.0". Each target has its own queue.
+// commandTarget names what cmd acts on, such as "slot web-00007.0". Commands with one target run in order.
 func commandTarget(cmd *pb.HostCommand) string {
 	switch {
 	case cmd.GetAssign() != nil:

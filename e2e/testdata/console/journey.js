@@ -167,6 +167,7 @@ async function incident(page) {
 }
 
 async function otherActions(page) {
+  await fairlead("deploy", "flaky", "--pool", "--", "sh", "-c", "echo giving up; sleep 5; exit 1");
   await fairlead("deploy", "shop", "--env", "BANNER=canary", "--canary", "25,50", "--step-duration", "1h", "--no-wait");
   await visit(page, "services/shop", "canary", "has 25% of the traffic", "baseline");
   await act(page, "Promote", "Promote");
@@ -189,6 +190,11 @@ async function otherActions(page) {
   await visit(page, "regions", "regions", "Confirm shift-back", markup);
   await act(page, "Confirm shift-back to zone a", "Confirm");
   await page.getByText("Nothing is evacuated").waitFor();
+
+  await visit(page, "", "suggestion", "keep exiting");
+  await page.getByRole("row", { name: "CrashLoop" }).getByRole("link", { name: "Logs" }).click();
+  await page.locator(".log").getByText("giving up").first().waitFor();
+  await fairlead("delete", "flaky", "--yes");
 }
 
 async function viewer(browser) {

@@ -68,9 +68,7 @@ type workload struct {
 
 // Attest verifies the proof that a client sent, and returns a certificate.
 func (s *Attestor) Attest(ctx context.Context, req *pb.AttestRequest) (_ *pb.AttestResponse, err error) {
-	defer func() {
-		s.results.WithLabelValues(cmp.Or(errcode.ReasonOf(err), string(errcode.CodeOf(err)), "ok")).Inc()
-	}()
+	defer func() { s.results.WithLabelValues(resultOf(err)).Inc() }()
 	from := clientAddress(ctx)
 	if !s.limiter.clients.Allow(from) {
 		return nil, errRateLimited()
@@ -138,4 +136,8 @@ func refuse(code errcode.Code, reason, hint, format string, args ...any) error {
 
 func errRateLimited() error {
 	return refuse(errcode.Exhausted, ReasonRateLimited, "retry in a few seconds", "too many attestation requests")
+}
+
+func resultOf(err error) string {
+	return cmp.Or(errcode.ReasonOf(err), string(errcode.CodeOf(err)), "ok")
 }

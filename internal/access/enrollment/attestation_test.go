@@ -1,7 +1,6 @@
 package enrollment
 
 import (
-	"cmp"
 	"context"
 	"crypto/sha256"
 	"crypto/tls"
@@ -365,8 +364,4 @@ func TestLimiter_OneClientCannotExhaustAVerifier(t *testing.T) {
 // from returns the context of an anonymous call from an address.
 func (f *fixture) from(address netip.Addr) context.Context {
 	return identity.ContextWithPeer(f.t.Context(), identity.Peer{Address: netip.AddrPortFrom(address, 1).String()})
-}
-
-func resultOf(err error) string {
-	return cmp.Or(errcode.ReasonOf(err), string(errcode.CodeOf(err)), "ok")
 }

@@ -92,10 +92,13 @@ func CodeOf(err error) Code { return asError(err).Code }
 // HintOf returns the hint of the outermost [Error] in err's chain, if any.
 func HintOf(err error) string { return asError(err).Hint }
 
+// noError is shared, so that inspecting a nil error allocates nothing.
+var noError Error
+
 // asError converts err to an Error, preserving its full message. It returns an empty Error for nil.
 func asError(err error) *Error {
 	if err == nil {
-		return &Error{}
+		return &noError
 	}
 	if coded, ok := errors.AsType[*Error](err); ok {
 		return &Error{Code: coded.Code, Message: err.Error(), Hint: coded.Hint, Reason: coded.Reason, Details: coded.Details, cause: err}

@@ -194,7 +194,7 @@ func gatewayAlerts(cache *storeCache, w *service.ClusterState) (out alert.List) 
 // hostAlerts returns alerts for revoked, unreachable and partitioned hosts, and the number that are
 // unreachable. termAge is the time since this replica became the leader.
 func hostAlerts(cache *storeCache, w *service.ClusterState, termAge time.Duration) (out alert.List, unreachable int) {
-	for name := range cache.hostRecords() {
+	for _, name := range cache.hostNames() {
 		absent := termAge
 		if h, seen := w.Hosts[name]; seen {
 			absent = min(absent, h.SinceLastSeen)

@@ -42,8 +42,15 @@ type scalingTask struct {
 }
 
 func (a *autoscaler) run(ctx context.Context) {
-	for retry.Sleep(ctx, autoscaleInterval) {
-		a.scaleAll(ctx)
+	tick := time.NewTicker(autoscaleInterval)
+	defer tick.Stop()
+	for {
+		select {
+		case <-tick.C:
+			a.scaleAll(ctx)
+		case <-ctx.Done():
+			return
+		}
 	}
 }
 

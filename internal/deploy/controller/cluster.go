@@ -166,7 +166,7 @@ func (c *cluster) knownGateways() []service.KnownGateway {
 // unreportedHosts returns the hosts that have not yet sent this leader their list of instances. It
 // considers every host known to the store or a gateway, unless it has shut down or is retired.
 func (c *cluster) unreportedHosts(w *service.ClusterState) []string {
-	names := slices.AppendSeq(slices.Collect(maps.Keys(c.cache.hostRecords())), maps.Keys(w.GatewayByHost))
+	names := slices.AppendSeq(c.cache.hostNames(), maps.Keys(w.GatewayByHost))
 	slices.Sort(names)
 	return slices.DeleteFunc(slices.Compact(names), func(name string) bool {
 		return w.Hosts[name].Reported || w.Hosts[name].Left || w.IsRetired(name)

@@ -3,7 +3,6 @@ package controller
 import (
 	"context"
 	"fmt"
-	"maps"
 	"slices"
 	"time"
 
@@ -163,7 +162,7 @@ func (r *recovery) restoreProgress(w *service.ClusterState) service.RestoreProgr
 		Elapsed:    elapsed,
 		Unreported: r.cluster.unreportedHosts(w),
 		// Hosts that joined after the backup are not in the store, so allow them time to connect.
-		HostsReported: elapsed >= reportTimeout && !slices.ContainsFunc(slices.Collect(maps.Keys(r.cache.hostRecords())), awaited),
+		HostsReported: elapsed >= reportTimeout && !slices.ContainsFunc(r.cache.hostNames(), awaited),
 		Ready: func(i fleet.Instance) bool {
 			v := r.verdicts.Lookup(i.Service, i.ID)
 			return i.State == fleet.InstanceLive && w.LiveFor(i) >= r.minReady && (v.Ready || v.Overridden)

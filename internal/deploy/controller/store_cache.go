@@ -268,6 +268,12 @@ func (sc *storeCache) corruptRecords() map[store.Key]string {
 	return maps.Clone(sc.corrupt)
 }
 
+func (sc *storeCache) hostNames() []string {
+	sc.mu.Lock()
+	defer sc.mu.Unlock()
+	return slices.Collect(maps.Keys(sc.hosts))
+}
+
 // publishedRoute returns the service's route table entry. It returns false if the route is unknown,
 // or is being held back because the store was restored from a backup.
 func publishedRoute(s *service.Snapshot) (routing.Route, bool) {

@@ -148,9 +148,8 @@ func (set *overrideSet) sweep(ctx context.Context, tasks *sync.WaitGroup) {
 		if !changed {
 			continue
 		}
-		write := records.Replacement(policy.KindOverride, name, rest)
-		write.Unconditional, write.Expect, write.Delete = false, s.version, rest.Empty()
-		writes := []store.Write{write}
+		replace := records.Replacement(policy.KindOverride, name, rest)
+		writes := []store.Write{{Key: replace.Key, Body: replace.Body, Expect: s.version, Delete: rest.Empty()}}
 		if set.leader.IsActive(name) {
 			for _, o := range ended {
 				writes = append(writes, expiryEventWrite(name, o, now))

@@ -118,12 +118,8 @@ func (h *Hierarchy) Create(g Group, limits service.Resources) error {
 		settings = settingsV2
 	}
 	for _, s := range settings(g, limits) {
-		if !s.needed {
-			continue
-		}
-		// The files for swap exist only if the kernel accounts for it.
-		optional := s.file == "memory.memsw.limit_in_bytes" || s.file == "memory.swap.max"
-		if err := cgroups.WriteFile(s.dir, s.file, s.value); err != nil && !(optional && errors.Is(err, fs.ErrNotExist)) {
+		err := cgroups.WriteFile(s.dir, s.file, s.value)
+		if err != nil && !(s.optional && errors.Is(err, fs.ErrNotExist)) {
 			return fmt.Errorf("cannot set a resource limit: %w", err)
 		}
 	}
@@ -132,33 +128,48 @@ func (h *Hierarchy) Create(g Group, limits service.Resources) error {
 
 // setting is a value to write to a cgroup file.
 type setting struct {
-	needed           bool
 	dir, file, value string
+	optional         bool // the file exists only if the kernel accounts for swap
 }
 
-func settingsV1(g Group, limits service.Resources) []setting {
+func settingsV1(g Group, limits service.Resources) (out []setting) {
 	memory, cpu, pids := g[0], g[1], g[2]
-	return []setting{
-		{limits.MemoryBytes > 0, memory, "memory.limit_in_bytes", decimal(limits.MemoryBytes)},
-		{limits.MemoryBytes > 0, memory, "memory.memsw.limit_in_bytes", decimal(limits.MemoryBytes)},
-		{limits.MilliCPU > 0, cpu, "cpu.cfs_period_us", decimal(cpuPeriod)},
-		{limits.MilliCPU > 0, cpu, "cpu.cfs_quota_us", cpuQuota(limits.MilliCPU)},
-		{limits.MaxProcesses > 0, pids, "pids.max", decimal(limits.MaxProcesses)},
+	if n := limits.MemoryBytes; n > 0 {
+		out = append(out,
+			setting{dir: memory, file: "memory.limit_in_bytes", value: decimal(n)},
+			setting{dir: memory, file: "memory.memsw.limit_in_bytes", value: decimal(n), optional: true})
 	}
+	if n := limits.MilliCPU; n > 0 {
+		out = append(out,
+			setting{dir: cpu, file: "cpu.cfs_period_us", value: decimal(cpuPeriod)},
+			setting{dir: cpu, file: "cpu.cfs_quota_us", value: cpuQuota(n)})
+	}
+	if n := limits.MaxProcesses; n > 0 {
+		out = append(out, setting{dir: pids, file: "pids.max", value: decimal(n)})
+	}
+	return out
 }
 
 func settingsV2(g Group, limits service.Resources) []setting {
 	dir, parent := g[0], filepath.Dir(g[0])
 	enable := "+" + strings.Join(controllers, " +")
-	return []setting{
-		{true, filepath.Dir(parent), "cgroup.subtree_control", enable},
-		{true, parent, "cgroup.subtree_control", enable},
-		{limits.MemoryBytes > 0, dir, "memory.max", decimal(limits.MemoryBytes)},
-		{limits.MemoryBytes > 0, dir, "memory.swap.max", "0"},
-		{limits.MemoryBytes > 0, dir, "memory.oom.group", "1"},
-		{limits.MilliCPU > 0, dir, "cpu.max", cpuQuota(limits.MilliCPU) + " " + decimal(cpuPeriod)},
-		{limits.MaxProcesses > 0, dir, "pids.max", decimal(limits.MaxProcesses)},
+	out := []setting{
+		{dir: filepath.Dir(parent), file: "cgroup.subtree_control", value: enable},
+		{dir: parent, file: "cgroup.subtree_control", value: enable},
 	}
+	if n := limits.MemoryBytes; n > 0 {
+		out = append(out,
+			setting{dir: dir, file: "memory.max", value: decimal(n)},
+			setting{dir: dir, file: "memory.swap.max", value: "0", optional: true},
+			setting{dir: dir, file: "memory.oom.group", value: "1"})
+	}
+	if n := limits.MilliCPU; n > 0 {
+		out = append(out, setting{dir: dir, file: "cpu.max", value: cpuQuota(n) + " " + decimal(cpuPeriod)})
+	}
+	if n := limits.MaxProcesses; n > 0 {
+		out = append(out, setting{dir: dir, file: "pids.max", value: decimal(n)})
+	}
+	return out
 }
 
 // cpuQuota returns the CPU time per period, in microseconds. The kernel's minimum is 1 ms.

@@ -183,7 +183,8 @@ func (q *Queue) dequeue() (batch []*Request, closed bool) {
 			batch = append(batch, r)
 			size += r.BodyBytes()
 		}
-		q.waiting[0], q.waiting = nil, q.waiting[1:]
+		q.waiting[0] = nil
+		q.waiting = q.waiting[1:]
 	}
 	return batch, q.closed
 }

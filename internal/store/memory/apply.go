@@ -118,7 +118,8 @@ func (b *Backend) writeLocked(w store.Write) (store.Change, bool) {
 func (b *Backend) pruneLocked() {
 	for cutoff := b.options.Now().Add(-store.Retention); len(b.log) > 0 && b.log[0].at.Before(cutoff); {
 		delete(b.committed, b.log[0].TransactionID)
-		b.log[0], b.log = nil, b.log[1:]
+		b.log[0] = nil
+		b.log = b.log[1:]
 	}
 	watchable := min(len(b.log), cmp.Or(b.options.KeepCommits, len(b.log)))
 	b.prunedThrough = b.sequence - uint64(watchable)

@@ -139,18 +139,22 @@ func (f *Follower) follow(ctx context.Context, config federation.SignalSources, 
 // report publishes a status, and counts and logs its new problems.
 func (f *Follower) report(s Status) {
 	f.mu.Lock()
-	defer f.mu.Unlock()
 	before := map[string]Problem{}
 	for _, r := range f.status.Readings {
 		before[r.Location] = ProblemOf(r.Err)
 	}
 	f.status = s
+	var ignored []Reading
 	for _, r := range s.Readings {
 		// After each change, the other locations are stale until they are next read.
 		if p := ProblemOf(r.Err); p != "" && p != Stale && p != before[r.Location] {
 			f.problems[p]++
-			f.log.Warn("ignoring a location of the region signal", "location", r.Location, "reason", p, "error", r.Err)
+			ignored = append(ignored, r)
 		}
+	}
+	f.mu.Unlock()
+	for _, r := range ignored {
+		f.log.Warn("ignoring a location of the region signal", "location", r.Location, "reason", ProblemOf(r.Err), "error", r.Err)
 	}
 }
 
