@@ -194,7 +194,7 @@ async function otherActions(page) {
   await visit(page, "", "suggestion", "keep exiting");
   await page.getByRole("row", { name: "CrashLoop" }).getByRole("link", { name: "Logs" }).click();
   await page.locator(".log").getByText("giving up").first().waitFor();
-  await fairlead("delete", "flaky", "--yes");
+  await fairlead("delete", "flaky");
 }
 
 async function viewer(browser) {

@@ -203,7 +203,11 @@ func (f *fixture) expectList(want string) {
 	all, err := f.List(f.t.Context(), "")
 	var got []string
 	for _, s := range all {
-		got = append(got, fmt.Sprintf("%s %s %t %v", s.Reason, s.Severity(), s.Firing, s.Deliveries))
+		var deliveries []string
+		for _, d := range s.Deliveries {
+			deliveries = append(deliveries, "{"+d.GetReceiver()+" "+d.GetState()+"}")
+		}
+		got = append(got, fmt.Sprintf("%s %s %t %v", s.Reason, s.Severity(), s.Firing, deliveries))
 	}
 	if err != nil || strings.Join(got, "; ") != want {
 		f.t.Errorf("List = %q, %v; want %q", got, err, want)
