@@ -148,7 +148,9 @@ func (b *bench) startMutationTarget(ctx context.Context, program string, asUser 
 	if err != nil {
 		return nil, err
 	}
+	createQueue := []string{"queue", "create", "bench-queue"} // the baseline's command
 	if asUser {
+		createQueue = []string{"set", "queue/bench-queue"}
 		token, err := t.runCLI(ctx, "auth", "add-user", "bench-user", "--role", "deployer", "--service", "bench-*", "--quiet")
 		if err != nil {
 			return nil, err
@@ -156,7 +158,7 @@ func (b *bench) startMutationTarget(ctx context.Context, program string, asUser 
 		t.authorization = "Bearer " + strings.TrimSpace(token)
 	}
 	t.http = &http.Client{Transport: &http.Transport{TLSClientConfig: config}}
-	_, err = t.runCLI(ctx, "set", "queue/bench-queue")
+	_, err = t.runCLI(ctx, createQueue...)
 	return t, err
 }
 

@@ -84,7 +84,8 @@ func (w auditWatcher) next(action string) (r audit.Record, kinds []string) {
 	w.t.Helper()
 	for start := time.Now(); r.Action != action; {
 		commit, err := w.commits.Next(w.t.Context())
-		if w.check(err); time.Since(start) > time.Minute { // the leader's lease causes a commit every second
+		// The leader's lease causes a commit every second. Denials are recorded at the end of their minute.
+		if w.check(err); time.Since(start) > 3*time.Minute {
 			w.t.Fatalf("%s was not recorded", action)
 		}
 		kinds = nil

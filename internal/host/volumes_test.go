@@ -29,7 +29,7 @@ func TestClaimVolumes(t *testing.T) {
 		"separate subpaths": {mount{Name: "data", SubPath: "a"}, mount{Name: "data", SubPath: "ab"}, false},
 	} {
 		t.Run(name, func(t *testing.T) {
-			sv := &supervisor{table: &slotTable{instances: map[string]*instance{}}}
+			sv := &supervisor{table: &slotTable{instances: map[string]*instance{}, pending: newPendingReport()}}
 			sv.cfg.Volumes = map[string]string{"data": "/srv", "alias": "/srv", "inner": "/srv/a/b"}
 			first := &instance{rec: record("first", tc.first)}
 			if err := sv.claimVolumes(first.rec); err != nil {
