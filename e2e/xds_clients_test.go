@@ -66,7 +66,7 @@ func (c *xdsCluster) writeTemp(name, content string) string {
 
 func (c *xdsCluster) setPolicy(service, policy string) {
 	c.t.Helper()
-	c.must("set", service, "policy=@"+c.writeTemp("policy.yaml", policy))
+	c.must("set", service, "policy=@"+c.writeTemp("policy.yaml", policy), "--force")
 }
 
 // startAgent starts or restarts the agent a1, and makes later clients use it. It shares the cluster's
