@@ -209,7 +209,7 @@ func (m *machine) configure(role string, settings ...string) {
 // They run outside the machine, where they are fast and their results survive a power cut.
 func (m *machine) login(cli string) {
 	m.t.Helper()
-	token := m.shell(cli + " user add tester --role admin --quiet")
+	token := m.shell(cli + " auth add-user tester --role admin --quiet")
 	m.enter = []string{"env", "FAIRLEAD_API=https://127.0.0.1:7700", "FAIRLEAD_TOKEN=" + token}
 }
 
