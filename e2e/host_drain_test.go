@@ -124,7 +124,9 @@ func TestHost_ShutdownStopsUnmovableInstances(t *testing.T) {
 	if err := f.host.wait(); err != nil {
 		t.Errorf("without a control plane, the host exited with %v", err)
 	}
-	if out := f.host.out.String(); !strings.Contains(out, "control plane is unreachable; stopping instances") {
+	// The signal may arrive before the host has noticed that its connection ended.
+	if out := f.host.out.String(); !strings.Contains(out, "control plane is unreachable; stopping instances") &&
+		!strings.Contains(out, "lost the connection to the control plane during shutdown") {
 		t.Errorf("the host did not log that the control plane is unreachable:\n%s", f.host.out.tail(20))
 	}
 }
