@@ -275,8 +275,10 @@ func (in inspection) checkProcesses() (Rule, string) {
 // checkStatus compares the status with the processes and the responses.
 func (in inspection) checkStatus() (Rule, string) {
 	w, s := in.world, in.service
+	// A rollback skips a release that never got requests, so clients may call an endpoint that is gone.
+	lacksEndpoint := slices.ContainsFunc(in.sample(), func(r response) bool { return r.by != nil && r.feature > r.by.release.features })
 	for _, a := range s.status.GetAlerts() {
-		if !slices.Contains(backgroundAlerts, a.GetReason()) {
+		if !slices.Contains(backgroundAlerts, a.GetReason()) && !(lacksEndpoint && a.GetReason() == "RegressionSuspected") {
 			return RuleStatus, fmt.Sprintf("the alert %s does not clear: %s", a.GetReason(), a.GetMessage())
 		}
 	}

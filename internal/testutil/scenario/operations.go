@@ -439,6 +439,11 @@ const (
 // applyAndPrune applies a directory with a queue, a service that has no instances, and the owner of a service
 // that is in use. It then removes all three from the directory, and applies it again.
 func (c call) applyAndPrune() {
+	release := c.claim("manifests")
+	if release == nil {
+		return
+	}
+	defer release()
 	names, dir, start := c.Plan.services(), c.path("manifests"), c.now()
 	name := names[int(c.At/time.Second)%len(names)]
 	recreated := func() bool { return c.during(span{start, c.now()}, 0, absent, name) }

@@ -17,6 +17,9 @@ import (
 // hangTimeout ends a wait that would otherwise never return.
 const hangTimeout = 3 * time.Minute
 
+// comparisonTimeout is how long an undecided comparison with the baseline may last. See docs/howto/canary.md.
+const comparisonTimeout = 10 * time.Minute
+
 // Config configures a run.
 type Config struct {
 	// Binary is the fairlead binary, and App the program in app.
@@ -193,7 +196,13 @@ func (w *world) afterRound(f func() (problem string)) { w.followUps = append(w.f
 func (w *world) settle() {
 	var problems []Violation
 	w.sleep(sampleTime)
-	for deadline, logged := w.now()+hangTimeout, w.now(); ; w.sleep(time.Second) {
+	start := w.now()
+	for deadline, logged := start+hangTimeout, start; ; w.sleep(time.Second) {
+		for _, s := range w.services {
+			if s.rolloutIs("Confirming") && w.now() < start+comparisonTimeout {
+				deadline = w.now() + hangTimeout
+			}
+		}
 		if problems = w.findProblems(); len(problems) == 0 || w.now() > deadline {
 			break
 		}
