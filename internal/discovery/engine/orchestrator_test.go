@@ -562,6 +562,7 @@ func TestOrchestrator(t *testing.T) {
 		},
 		"ReadyPodsThatFailTheCheckAreTriedBesideTheLastHealthyOnes": func(t *testing.T, f *clusterFixture, a *fakeCluster) {
 			a.event(pods("a1- a2- b1 b2"), "a3", "a4")
+			time.Sleep(instant) // or the old pods might fail one probe before they are known to be terminating
 			f.probe(func(string) eligibility.ProbeResult { return eligibility.Failed })
 			f.expect(time.Minute, "a1 a2 b1 b2") // a client needs an alternative when the old pods exit
 		},
