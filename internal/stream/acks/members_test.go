@@ -154,3 +154,27 @@ func TestRotationLog_FirstWithout(t *testing.T) {
 		}
 	}
 }
+
+func TestPropagation_CountsAClientOfAFrozenRelayOnce(t *testing.T) {
+	var views viewwatch.Watch
+	tracker := New(&views, Config{})
+	views.BeginTerm(testEpoch)
+	views.Publish(viewOf(1, "i"), viewdiff.Adds)
+	want := func(callers int) {
+		t.Helper()
+		if report, _ := tracker.Propagation("a"); report.Callers != callers || report.Disconnected != 0 {
+			t.Errorf("%d callers and %d disconnected, want %d and 0", report.Callers, report.Disconnected, callers)
+		}
+	}
+	var frozen, other, direct Subscription
+	report := func(relay *Subscription, name string, sessions ...uint64) {
+		tracker.Join(relay, &Subscriber{Role: RoleRelay, Name: name}, "a", version(1))
+		tracker.ApplyReports(map[*Subscription]RelayReport{relay: {SubscriberCounts: SubscriberCounts{Subscribers: len(sessions)}, Subscribed: sessions}})
+	}
+	report(&frozen, "frozen", 1, 2, 3)
+	report(&other, "other", 1)
+	tracker.Join(&direct, &Subscriber{Role: "caller", Session: 2}, "a", version(1))
+	want(3)
+	tracker.Leave(&frozen, true)
+	want(2)
+}
