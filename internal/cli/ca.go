@@ -96,7 +96,9 @@ func describeCADependent(phase identity.Phase, d *pb.CADependent) string {
 	case "OldCertificate":
 		return "uses the old root"
 	case "OldConnection":
-		return "an xDS client is connected with the old root; renew its identity, then restart it"
+		return "an xDS client has connected with the old root; renew its identity, then restart it"
+	case "RelayDisconnected":
+		return "is not connected, so its xDS clients are unknown; start or revoke it"
 	case "OldBundle":
 		if phase == identity.Stable {
 			return "still trusts the retired root"

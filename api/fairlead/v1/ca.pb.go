@@ -514,7 +514,8 @@ type CADependent struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Role  string                 `protobuf:"bytes,1,opt,name=role,proto3" json:"role,omitempty"`
 	Name  string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
-	// One of OldCertificate, OldConnection, OldBundle, AttestedCertificates, ReplicaBehind and LockedOut.
+	// One of OldCertificate, OldConnection, RelayDisconnected, OldBundle, AttestedCertificates,
+	// ReplicaBehind and LockedOut.
 	Reason string `protobuf:"bytes,3,opt,name=reason,proto3" json:"reason,omitempty"`
 	// For AttestedCertificates, when the last certificate from the old root expires.
 	Until *timestamppb.Timestamp `protobuf:"bytes,4,opt,name=until,proto3" json:"until,omitempty"`

@@ -68,9 +68,9 @@ type Manager struct {
 	OwnVersion func() uint64
 	// Bound lists the services and callers that obtain certificates by attestation.
 	Bound func(context.Context) ([]identity.ID, error)
-	// OldRootClients lists the xDS clients (ROLE/NAME) that are connected with a certificate from the old
-	// root. Only the leader knows them, so they are part of its report in the store.
-	OldRootClients func() []string
+	// OldRootClients lists the connected relays, and their xDS clients (ROLE/NAME) that use a certificate from
+	// the old root. Only the leader knows them, so they are part of its report in the store.
+	OldRootClients func() (relays, clients []string)
 	Log            *slog.Logger
 
 	renewalAlerts atomic.Pointer[alert.List]

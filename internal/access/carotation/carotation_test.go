@@ -74,7 +74,7 @@ func (c *cluster) open(name, caDir string) *Manager {
 		Store: c.store, Keyring: &keyring.Keyring{Path: c.keyFile, Store: c.store}, CA: ca, Replica: name,
 		OwnVersion: func() uint64 { return ca.Roots().Version }, Log: slog.New(slog.DiscardHandler),
 		Bound:          func(context.Context) ([]identity.ID, error) { return c.bound, nil },
-		OldRootClients: func() []string { return nil },
+		OldRootClients: func() (_, _ []string) { return nil, nil },
 	}
 }
 
@@ -180,13 +180,17 @@ func TestRetire_RefusedWhileXDSClientUsesOldRoot(t *testing.T) {
 	runCluster(t, func(c *cluster) {
 		leader, standby := c.open("a", c.copyCA()), c.open("b", c.copyCA())
 		c.rotate(leader)
-		clients := []string{"caller/envoy"}
-		leader.OldRootClients = func() []string { return clients }
+		relays, clients := []string{"r"}, []string{"caller/envoy"}
+		leader.OldRootClients = func() (_, _ []string) { return relays, clients }
 		c.run(maxDistribution, leader, standby)
 		c.renew(leader, "caller/envoy")
+		c.renew(leader, "relay/r")
 		c.want(standby, "reissuing envoy:OldConnection")
 		c.wantRefusal(standby.Retire(c.Context(), false), ReasonRootInUse)
-		clients = nil
+		relays, clients = nil, nil
+		c.run(2*pollInterval, leader)
+		c.want(standby, "reissuing r:RelayDisconnected")
+		relays = []string{"r"}
 		c.run(2*pollInterval, leader)
 		c.check(standby.Retire(c.Context(), false))
 	})

@@ -33,6 +33,8 @@ const (
 	// OldConnection means that an xDS client is connected with a certificate from the old root, even if the
 	// identity has been renewed.
 	OldConnection Reason = "OldConnection"
+	// RelayDisconnected means that a relay cannot report which root its xDS clients use.
+	RelayDisconnected Reason = "RelayDisconnected"
 	// AttestedCertificates means that the old root may have signed certificates for a binding. Those are
 	// not recorded, so they count until they have expired.
 	AttestedCertificates Reason = "AttestedCertificates"
@@ -65,7 +67,7 @@ func (m *Manager) dependents(ctx context.Context, roots *identity.Roots) ([]Depe
 	if roots.Version == 0 {
 		return nil, nil
 	}
-	out, err := m.reportedDependents(ctx, roots)
+	out, relays, err := m.reportedDependents(ctx, roots)
 	if err != nil {
 		return nil, err
 	}
@@ -94,6 +96,9 @@ func (m *Manager) dependents(ctx context.Context, roots *identity.Roots) ([]Depe
 		// An identity that an earlier rotation locked out does not delay this one.
 		if rec.CAVersion < roots.Version && !reserved && (reason != LockedOut || roots.Phase() == identity.Stable) {
 			out = append(out, Dependent{Role: rec.Role, Name: rec.Name, Reason: reason})
+		} else if rec.Role == identity.Relay && rec.CAVersion == roots.Version && roots.Phase() == identity.Reissuing &&
+			!slices.Contains(relays, rec.Name) {
+			out = append(out, Dependent{Role: rec.Role, Name: rec.Name, Reason: RelayDisconnected})
 		}
 	}
 	return out, err
@@ -143,6 +148,7 @@ type replicaRecord struct {
 	Version        uint64    `json:"version"`
 	Error          string    `json:"error,omitempty"`
 	At             time.Time `json:"at"`
+	Relays         []string  `json:"relays,omitempty"`
 	OldRootClients []string  `json:"oldRootClients,omitempty"`
 }
 
@@ -152,8 +158,8 @@ func (p *poller) report(ctx context.Context, cause error) error {
 	if cause != nil {
 		rec.Error = cause.Error()
 	}
-	if clients := p.OldRootClients(); len(clients) > 0 {
-		rec.OldRootClients = clients[:min(len(clients), identity.MaxOldRootClients)]
+	if relays, clients := p.OldRootClients(); len(relays) > 0 {
+		rec.Relays, rec.OldRootClients = relays, clients[:min(len(clients), identity.MaxOldRootClients)]
 	}
 	if reflect.DeepEqual(rec, p.reported) && time.Since(rec.At) < reportInterval {
 		return nil
@@ -168,8 +174,9 @@ func (p *poller) report(ctx context.Context, cause error) error {
 	return nil
 }
 
-// reportedDependents returns the replicas that are behind, and the clients that replicas report.
-func (m *Manager) reportedDependents(ctx context.Context, roots *identity.Roots) (out []Dependent, _ error) {
+// reportedDependents returns the replicas that are behind and the clients that replicas report, and the
+// relays that the reports cover.
+func (m *Manager) reportedDependents(ctx context.Context, roots *identity.Roots) (out []Dependent, relays []string, _ error) {
 	replicas, err := records.List(ctx, m.Store, kindReplica, "")
 	for _, r := range replicas {
 		// A replica stops reporting when it has applied the retirement, so only an error counts then.
@@ -177,13 +184,14 @@ func (m *Manager) reportedDependents(ctx context.Context, roots *identity.Roots)
 			out = append(out, Dependent{Role: identity.Control, Name: r.Name, Reason: ReplicaBehind, Error: r.Error})
 		}
 		if roots.Phase() == identity.Reissuing && time.Since(r.At).Abs() < replicaTimeout {
+			relays = append(relays, r.Relays...)
 			for _, client := range r.OldRootClients {
 				role, name, _ := strings.Cut(client, "/")
 				out = append(out, Dependent{Role: identity.Role(role), Name: name, Reason: OldConnection})
 			}
 		}
 	}
-	return out, err
+	return out, relays, err
 }
 
 func (m *Manager) deleteStaleReplicas(ctx context.Context) error {

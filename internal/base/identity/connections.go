@@ -20,6 +20,8 @@ const (
 	// Outdated clients are disconnected one per reconnectSpacing, but all within reconnectWindow.
 	reconnectSpacing = 5 * time.Millisecond
 	reconnectWindow  = time.Minute
+	// reconnectWait exceeds the longest reconnection backoff of Envoy and gRPC.
+	reconnectWait = 3 * time.Minute
 )
 
 // peerConn is an open connection whose peer presented a certificate.
@@ -40,14 +42,20 @@ func (k *Keystore) track(c *peerConn) (untrack func()) {
 	if own, err := k.Current(); err == nil && credential.CAVersion(own.Leaf) > 0 && !k.trusts(c.chain) {
 		_ = c.conn.Close()
 	}
-	return func() { k.conns.Delete(c) }
+	return func() {
+		if _, open := k.conns.LoadAndDelete(c); open && c.thirdParty != nil {
+			k.departed.Store(c.thirdParty, nil)
+			time.AfterFunc(reconnectWait, func() { k.departed.Delete(c.thirdParty) })
+		}
+	}
 }
 
 // MaxOldRootClients limits the lists of clients that are connected with the old root.
 const MaxOldRootClients = 100
 
-// OldRootClients lists the third-party clients that are connected with a certificate from the old root,
-// as sorted ROLE/NAME. It is empty unless k's own certificate was issued in the phase [Reissuing].
+// OldRootClients lists the third-party clients that are connected with a certificate from the old root, or
+// recently were and have not returned with a new one, as sorted ROLE/NAME. It is empty
+// unless k's own certificate was issued in the phase [Reissuing].
 func (k *Keystore) OldRootClients() []string {
 	own, err := k.Current()
 	if err != nil {
@@ -57,9 +65,16 @@ func (k *Keystore) OldRootClients() []string {
 	if roots.Phase() != Reissuing {
 		return nil
 	}
-	found := map[string]bool{}
+	found, renewed := map[string]bool{}, map[ID]bool{}
 	for c := range k.conns.Range {
 		if p := c.(*peerConn).thirdParty; p != nil && p.CAVersion < roots.Version {
+			found[string(p.ID.Role)+"/"+p.ID.Name] = true
+		} else if p != nil {
+			renewed[p.ID] = true
+		}
+	}
+	for key := range k.departed.Range {
+		if p := key.(*Peer); p.CAVersion < roots.Version && !renewed[p.ID] {
 			found[string(p.ID.Role)+"/"+p.ID.Name] = true
 		}
 	}

@@ -57,6 +57,7 @@ type Keystore struct {
 	onCorrupt func(error) // if nil, corrupt files are an error
 	sessions  sessionCache
 	conns     sync.Map // the keys are the *peerConns that were authenticated with this keystore
+	departed  sync.Map // the keys are the *Peers of third-party connections that closed within reconnectWait
 
 	mu      sync.Mutex
 	key     credential.Key         // zero until the first NewCSR

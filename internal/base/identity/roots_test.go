@@ -204,6 +204,11 @@ func TestRotation_ListsThirdPartyClientsWithOldRoot(t *testing.T) {
 		envoy := connect(old, true)
 		want("caller/envoy")
 		envoy.Close()
+		want("caller/envoy") // it may be reconnecting
+		time.Sleep(reconnectWait + time.Second)
+		want()
+		connect(old, true).Close()
+		connect(newRole(t, ca, Caller, "envoy", time.Now), true)
 		want()
 	})
 }

@@ -3,6 +3,7 @@ package viewstream
 import (
 	"cmp"
 	"fmt"
+	"maps"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -222,16 +223,17 @@ func (a *Admission) EstimateSubscribers() int {
 	return a.subscriberEstimate.Size()
 }
 
-// OldRootClients returns the xDS clients that connected relays report as using the CA's old root, as
-// sorted ROLE/NAME.
-func (a *Admission) OldRootClients() (all []string) {
+// OldRootClients returns the names of the connected relays, and the xDS clients (ROLE/NAME) that they report
+// as using the CA's old root. Both are sorted.
+func (a *Admission) OldRootClients() (relays, all []string) {
 	a.index.mu.Lock()
+	relays = slices.Sorted(maps.Keys(a.relays))
 	for _, sub := range a.relays {
 		all = append(all, sub.relayState.GetOldRootClients()...)
 	}
 	a.index.mu.Unlock()
 	slices.Sort(all)
-	return slices.Compact(all)
+	return relays, slices.Compact(all)
 }
 
 // setRelayStateLocked records a relay's address and subscriber count.
