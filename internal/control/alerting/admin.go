@@ -26,6 +26,11 @@ const (
 
 // Apply implements [resource.Handler]. It does not contact the receiver.
 func (m *Manager) Apply(ctx context.Context, c *resource.Change[*pb.AlertReceiverSpec]) error {
+	isNew := func(url string) bool { return !slices.Contains(c.Old.GetAlertmanager().GetUrls(), url) }
+	if c.KeepsCredential && slices.ContainsFunc(c.New.GetAlertmanager().GetUrls(), isNew) {
+		return errcode.New(errcode.Invalid, "give the password or bearer token again",
+			"a stored credential cannot be sent to a new URL").WithReason(resource.ReasonCredentialMissing)
+	}
 	return cmp.Or(c.CheckDNSLabel(), validate(c.New), m.Delete(ctx, c))
 }
 

@@ -194,7 +194,7 @@ func (k *typedKind[S]) Apply(ctx context.Context, name string, spec proto.Messag
 			}
 		}
 	}
-	if err := cmp.Or(restoreCredentials(c.New, c.Old), c.authorize(ctx)); err != nil {
+	if err := cmp.Or(c.restoreCredentials(), c.authorize(ctx)); err != nil {
 		return nil, err
 	}
 	commits := k.DB.Staged(ctx)
@@ -300,16 +300,17 @@ func merge(spec, old protoreflect.Message, owners map[string][]string, set strin
 // ReasonCredentialMissing is the reason of the error for a hidden credential that has no stored value.
 const ReasonCredentialMissing = "CredentialMissing"
 
-// restoreCredentials replaces the hidden credentials in spec with those of old.
-func restoreCredentials(spec, old proto.Message) (err error) {
-	stored := apikind.Credentials(old)
-	apikind.EditCredentials(spec, func(path, value string) string {
+// restoreCredentials replaces the hidden credentials in c.New with those of c.Old.
+func (c *Change[S]) restoreCredentials() (err error) {
+	stored := apikind.Credentials(c.Old)
+	apikind.EditCredentials(c.New, func(path, value string) string {
 		if value == apikind.Hidden && stored[path] == "" {
 			err = &errcode.Error{
 				Code: errcode.Invalid, Reason: ReasonCredentialMissing, Hint: "give its value, or set the variable that the manifest names",
 				Message: "the credential " + path + " has no stored value to keep",
 			}
 		} else if value == apikind.Hidden {
+			c.KeepsCredential = true
 			return stored[path]
 		}
 		return value

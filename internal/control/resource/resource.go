@@ -162,6 +162,8 @@ type Change[S proto.Message] struct {
 	// resource exists and is readable.
 	Old, New S
 	Exists   bool
+	// KeepsCredential means that New has a stored credential, which the caller may not know.
+	KeepsCredential bool
 	// Deleting means that an earlier deletion is unfinished. Applying the resource cancels it.
 	Deleting bool
 	// Finalize, if a [Deleter] sets it, keeps the record with Meta.Deleting. The feature must then delete it.
