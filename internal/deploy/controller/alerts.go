@@ -86,7 +86,8 @@ func (c *Controller) AllServiceAlerts(only string) (map[string][]alert.Alert, []
 		}
 		alerts = slices.Concat(alerts, c.scalingAlerts(s.Service), t.cluster.rollouts.alerts(s, w.ClusterState))
 		if message := cmp.Or(c.NeedsOperator(s.Service), s.Catalog.Value.NeedsOperator); message != "" {
-			alerts = append(alerts, alert.Alert{Reason: ReasonNeedsOperator, Message: message, Details: details{"service": s.Service}})
+			a := alert.Alert{Reason: ReasonNeedsOperator, Message: message, Details: details{"service": s.Service}}
+			alerts = append(alerts, a.Suggest(s.Service, "explain", "events"))
 		}
 		out[s.Service] = alerts
 	}

@@ -210,8 +210,11 @@ func (r *rolloutFixture) awaitRollback(limit time.Duration, reason alert.Reason,
 
 func (r *rolloutFixture) wantAlert(reason alert.Reason, want bool) {
 	r.t.Helper()
-	if got := slices.ContainsFunc(r.leader.ServiceAlerts("hello"), func(a alert.Alert) bool { return a.Reason == reason }); got != want {
-		r.t.Errorf("alert %s is active = %v, want %v", reason, got, want)
+	alerts := r.leader.ServiceAlerts("hello")
+	if i := slices.IndexFunc(alerts, func(a alert.Alert) bool { return a.Reason == reason }); i >= 0 != want {
+		r.t.Errorf("alert %s is active = %v, want %v", reason, !want, want)
+	} else if want && len(alerts[i].Actions) == 0 {
+		r.t.Errorf("alert %s suggests no action", reason)
 	}
 }
 

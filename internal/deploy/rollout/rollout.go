@@ -140,24 +140,31 @@ func Start(s *service.Snapshot, c service.Catalog, revision string, cs *service.
 // the window ended is reported for as long as the revision's requests show it.
 func (d Decision) Alerts(s *service.Snapshot) []alert.Alert {
 	var reason alert.Reason
+	commands := []string{"logs"}
 	switch {
 	case d.Phase == service.PhaseComplete && !d.Suspected:
 		return nil
 	case awaitsAttention(s, d.Rollout), d.Phase == service.PhaseRollingBack && (d.Reason != service.ReasonAborted || d.Waiting):
-		reason = "ReleaseRolledBack"
+		if reason = "ReleaseRolledBack"; d.Waiting || s.Operations().IsFailedRelease(d.Revision) {
+			commands = append(commands, "retry")
+		}
 	case d.Reason == service.ReasonBothFailing, d.Reason == service.ReasonSuspected:
 		reason = d.Reason
 	case d.Phase == service.PhaseConfirming, d.Reason == service.ReasonSlower:
 		reason = service.ReasonSuspected
 	case d.Waiting && d.Reason == service.ReasonInconclusive:
-		reason = "CanaryInconclusive"
+		reason, commands = "CanaryInconclusive", []string{"promote", "abort"}
 	default:
 		return nil
 	}
-	return []alert.Alert{{
+	if reason == service.ReasonSuspected && d.Phase != service.PhaseConfirming {
+		commands = append(commands, "rollback")
+	}
+	a := alert.Alert{
 		Reason: reason, Message: d.Message, Since: d.Since,
 		Details: map[string]string{"revision": d.Revision, "baseline": d.Baseline, "cause": string(d.Reason)},
-	}}
+	}
+	return []alert.Alert{a.Suggest(s.Service, commands...)}
 }
 
 // awaitsAttention reports whether r was rolled back automatically, and no operator has reacted.

@@ -68,6 +68,15 @@ func (a Alert) Append(template string, values ...any) Alert {
 	return a
 }
 
+// Suggest returns a copy of the alert with an action for each of the commands, which take one argument. It is
+// for alerts whose message does not come from a template.
+func (a Alert) Suggest(argument string, commands ...string) Alert {
+	for _, name := range commands {
+		a.Actions = append(slices.Clip(a.Actions), Action{name, []string{argument}})
+	}
+	return a
+}
+
 // AppendIf returns the alert with the expanded template added to its message if condition is true.
 func (a Alert) AppendIf(condition bool, template string, values ...any) Alert {
 	if !condition {
