@@ -1,6 +1,7 @@
 package scenario
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -445,7 +446,9 @@ func (c call) applyAndPrune() {
 	}
 	defer release()
 	names, dir, start := c.Plan.services(), c.path("manifests"), c.now()
-	name := names[int(c.At/time.Second)%len(names)]
+	// The service stays the same, because pruning the settings of one that is in use needs a confirmation.
+	c.applied = cmp.Or(c.applied, names[int(c.At/time.Second)%len(names)])
+	name := c.applied
 	recreated := func() bool { return c.during(span{start, c.now()}, 0, absent, name) }
 	c.check(os.MkdirAll(dir, 0o700))
 	write := func(file, kind, name, body string) {

@@ -54,6 +54,7 @@ type world struct {
 	history
 	modes      map[*process]func(mode string) // changes the behavior of a running process
 	badHosts   []string
+	applied    string          // the service whose settings the apply operation declares
 	busy       map[string]bool // the subjects of faults and operations that must not overlap
 	services   map[string]*service
 	roundStart time.Duration
