@@ -74,7 +74,7 @@ func (a *adminAPI) RetireGateway(ctx context.Context, req *fairleadv1.RetireGate
 	if err != nil {
 		return nil, err
 	}
-	names := convertAll(known, func(g service.Gateway) string { return g.Name })
+	names := wire.MapSlice(known, func(g service.Gateway) string { return g.Name })
 	if err := checkKnownName("gateway", name, names); err != nil {
 		return nil, err
 	}
@@ -162,7 +162,7 @@ func (a *adminAPI) checkHostExists(ctx context.Context, name string) error {
 	if err != nil {
 		return err
 	}
-	names := convertAll(known, func(h fleet.Host) string { return h.Name })
+	names := wire.MapSlice(known, func(h fleet.Host) string { return h.Name })
 	return checkKnownName("host", name, names)
 }
 

@@ -18,6 +18,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workloadpb"
 	"github.com/fairlead-platform/fairlead/internal/schema/naming"
+	"github.com/fairlead-platform/fairlead/internal/schema/wire"
 	"github.com/fairlead-platform/fairlead/internal/store/records"
 )
 
@@ -198,7 +199,7 @@ func (p *permissions) checkAccount(t service.Template) error {
 const anyRevision = "*"
 
 func revisionNames(traffic []*fairleadv1.TrafficTarget) []string {
-	return convertAll(traffic, (*fairleadv1.TrafficTarget).GetRevision)
+	return wire.MapSlice(traffic, (*fairleadv1.TrafficTarget).GetRevision)
 }
 
 // checkInterruption checks the revisions that a deploy, pause or abort may keep in service or give traffic back to:

@@ -9,6 +9,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/exposure"
 	"github.com/fairlead-platform/fairlead/internal/discovery/sinks"
 	"github.com/fairlead-platform/fairlead/internal/schema/alert"
+	"github.com/fairlead-platform/fairlead/internal/schema/wire"
 )
 
 // sinkUses returns a use for each sink. m may be nil.
@@ -41,7 +42,7 @@ func explainCallers(ctx context.Context, m *defaultaccess.Manager, service strin
 		lines.Add("DefaultDeny", "No workload may resolve the service, because the region denies by default. Run `fairlead set {service} policy.allowedCallers+=CALLER`.", service)
 	}
 	for _, x := range s.Services {
-		names := convertAll(x.Callers[:min(len(x.Callers), maxListedClients)], (*fairleadv1.UnlistedCaller).GetCaller)
+		names := wire.MapSlice(x.Callers[:min(len(x.Callers), maxListedClients)], (*fairleadv1.UnlistedCaller).GetCaller)
 		lines.Add("UnlistedCallers", "Default deny affects {count} of its callers: {callers}. Run `fairlead status default-access`.", len(x.Callers), names)
 	}
 	return lines

@@ -32,7 +32,7 @@ func serviceProto(d service.Desired) *fairleadv1.Service {
 		UpdatedBy:         d.By,
 		UpdatedAt:         wire.TimestampProto(d.At),
 		Paused:            d.Paused,
-		Traffic:           convertAll(d.Traffic, trafficTargetProto),
+		Traffic:           wire.MapSlice(d.Traffic, trafficTargetProto),
 	}
 }
 
@@ -78,13 +78,5 @@ func pendingStops(leader Leader, serviceName string) (out []*fairleadv1.PendingS
 }
 
 func conditionsProto(lists ...[]alert.Alert) []*fairleadv1.Condition {
-	return convertAll(slices.Concat(lists...), wire.ConditionProto)
-}
-
-// convertAll applies convert to each element. It returns nil for an empty list.
-func convertAll[From, To any](list []From, convert func(From) To) (out []To) {
-	for _, v := range list {
-		out = append(out, convert(v))
-	}
-	return out
+	return wire.MapSlice(slices.Concat(lists...), wire.ConditionProto)
 }

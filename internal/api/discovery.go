@@ -45,8 +45,8 @@ func (a *discoveryAPI) ListInstances(ctx context.Context, req *fairleadv1.ListIn
 		out.Instances = append(out.Instances, instanceHealthProto(*s, w))
 	}
 	out.Omitted, out.Zones = int32(omitted), countByZone(all)
-	out.Guards = convertAll(a.Discovery.FractionGuards(name), fractionGuardProto)
-	out.Traffic = convertAll(a.Discovery.Traffic(name), revisionTrafficProto)
+	out.Guards = wire.MapSlice(a.Discovery.FractionGuards(name), fractionGuardProto)
+	out.Traffic = wire.MapSlice(a.Discovery.Traffic(name), revisionTrafficProto)
 	return out, nil
 }
 
@@ -111,7 +111,7 @@ func (a *discoveryAPI) ExplainInstance(ctx context.Context, req *fairleadv1.Expl
 		EjectionBlocker: string(s.Explanation.Blocker),
 	}
 	out.View, out.Subscribers = viewSubscribers(a.Views, name)
-	out.Guards = convertAll(a.Discovery.FractionGuards(name), fractionGuardProto)
+	out.Guards = wire.MapSlice(a.Discovery.FractionGuards(name), fractionGuardProto)
 	return out, nil
 }
 
@@ -130,7 +130,7 @@ func (a *discoveryAPI) ListTransitions(ctx context.Context, req *fairleadv1.List
 	}
 	all = slices.DeleteFunc(all, other)
 	out := &fairleadv1.ListTransitionsResponse{IncompleteReason: incomplete}
-	out.Transitions = convertAll(all[max(0, len(all)-limit):], transitionProto)
+	out.Transitions = wire.MapSlice(all[max(0, len(all)-limit):], transitionProto)
 	if instance == "" {
 		changes, err := a.settings.Changes(ctx, name, limit)
 		if err != nil {
@@ -173,7 +173,7 @@ func (a *discoveryAPI) DecideGuard(ctx context.Context, req *fairleadv1.DecideGu
 		d.Decision = assemble.Accepted
 	}
 	all, err := a.Discovery.DecideEjections(ctx, req.GetService(), d)
-	return &fairleadv1.DecideGuardResponse{Decided: convertAll(all, fractionGuardProto)}, err
+	return &fairleadv1.DecideGuardResponse{Decided: wire.MapSlice(all, fractionGuardProto)}, err
 }
 
 func fractionGuardProto(g engine.FractionGuardStatus) *fairleadv1.FractionGuardStatus {
@@ -247,7 +247,7 @@ func (a *discoveryAPI) ListFlaps(ctx context.Context, req *fairleadv1.ListFlapsR
 			Instance: q.Instance, At: wire.TimestampProto(q.At), Duration: durationpb.New(time.Duration(q.Seconds) * time.Second),
 			Active: until[q.Instance] != 0 && until[q.Instance] == q.State.Quarantine.Until,
 		}
-		m.CausedBy = convertAll(q.Causes, transitionProto)
+		m.CausedBy = wire.MapSlice(q.Causes, transitionProto)
 		out.Quarantines = append(out.Quarantines, m)
 	}
 	return out, nil

@@ -20,7 +20,7 @@ func (a *discoveryAPI) GetEvidenceHistory(ctx context.Context, req *fairleadv1.G
 		return nil, err
 	}
 	samples, err := a.Diagnostics.EvidenceHistory(ctx, req.GetService(), req.GetInstance(), period)
-	return &fairleadv1.GetEvidenceHistoryResponse{Samples: convertAll(samples, func(s engine.EvidenceSample) *fairleadv1.EvidenceSample {
+	return &fairleadv1.GetEvidenceHistoryResponse{Samples: wire.MapSlice(samples, func(s engine.EvidenceSample) *fairleadv1.EvidenceSample {
 		return &fairleadv1.EvidenceSample{At: wire.TimestampProto(s.At), Evidence: evidenceSummaryProto(s.EvidenceSummary)}
 	})}, err
 }
@@ -32,7 +32,7 @@ func (a *discoveryAPI) GetTrafficHistory(ctx context.Context, req *fairleadv1.Ge
 			return nil, err
 		}
 	}
-	return &fairleadv1.GetTrafficHistoryResponse{Samples: convertAll(samples, func(s engine.TrafficSample) *fairleadv1.TrafficSample {
+	return &fairleadv1.GetTrafficHistoryResponse{Samples: wire.MapSlice(samples, func(s engine.TrafficSample) *fairleadv1.TrafficSample {
 		return &fairleadv1.TrafficSample{At: wire.TimestampProto(time.Unix(s.UnixTime, 0)), Revision: s.Revision, Requests: requestRatesProto(s.RequestRates)}
 	})}, nil
 }

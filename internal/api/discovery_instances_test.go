@@ -9,6 +9,7 @@ import (
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
 	"github.com/fairlead-platform/fairlead/internal/discovery/engine"
+	"github.com/fairlead-platform/fairlead/internal/schema/wire"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -34,7 +35,7 @@ func TestSelectInstances_LeastHealthyFirst(t *testing.T) {
 		{"b", 0, "[gone] 0"}, // a zone, although other fields contain the letter
 	} {
 		selected, omitted := selectInstances(all, tc.search, tc.limit)
-		if got := fmt.Sprint(convertAll(selected, func(s *engine.InstanceStatus) string { return s.ID }), omitted); got != tc.want {
+		if got := fmt.Sprint(wire.MapSlice(selected, func(s *engine.InstanceStatus) string { return s.ID }), omitted); got != tc.want {
 			t.Errorf("search %q, limit %d: %s, want %s", tc.search, tc.limit, got, tc.want)
 		}
 	}

@@ -66,7 +66,7 @@ func contractReplayProto(t engine.ReplayResult) *fairleadv1.TestContractResponse
 	out := &fairleadv1.TestContractResponse{
 		HasRegressions: t.HasRegressions(), From: wire.TimestampProto(t.From), To: wire.TimestampProto(t.To), Seconds: int32(t.Seconds), LostSeconds: int32(t.MissingSeconds),
 		FailureCodesChanged: t.FailureCodesChanged,
-		Inconclusive:        t.Inconclusive(), Recorded: int32(t.RecordedChanges), Reproduced: int32(t.ReproducedChanges), Removals: convertAll(t.Ejections, replayedEjectionProto), AvoidedRemovals: convertAll(t.AvoidedEjections, replayedEjectionProto),
+		Inconclusive:        t.Inconclusive(), Recorded: int32(t.RecordedChanges), Reproduced: int32(t.ReproducedChanges), Removals: wire.MapSlice(t.Ejections, replayedEjectionProto), AvoidedRemovals: wire.MapSlice(t.AvoidedEjections, replayedEjectionProto),
 	}
 	for _, x := range t.GuardActivations {
 		out.Trips = append(out.Trips, &fairleadv1.GuardActivation{

@@ -76,7 +76,7 @@ func (a *discoveryAPI) GetPropagation(ctx context.Context, req *fairleadv1.GetPr
 		})
 	}
 	h := a.Views.Subscriptions(ctx, name, maxListedClients)
-	out.Behind = convertAll(slices.DeleteFunc(h.Subscribers, func(r routing.Subscription) bool { return r.Current || r.DeniedFor > 0 }), subscriberProto)
+	out.Behind = wire.MapSlice(slices.DeleteFunc(h.Subscribers, func(r routing.Subscription) bool { return r.Current || r.DeniedFor > 0 }), subscriberProto)
 	window, reason := a.Views.ShedDelay()
 	out.ShedDelay, out.ShedReason = wire.DurationProto(window), reason
 	return out, nil
@@ -108,7 +108,7 @@ func (a *discoveryAPI) ListRouters(ctx context.Context, req *fairleadv1.ListRout
 		out.Plan = service.RouteText(s.Routes.Value.Current)
 		out.Routes = view.Version{Incarnation: w.Incarnation, Epoch: a.Leader.Epoch().Number, Counter: s.Routes.Version}.String()
 	}
-	out.Routers = convertAll(s.Routing().Routers(w, h), routerProto)
+	out.Routers = wire.MapSlice(s.Routing().Routers(w, h), routerProto)
 	return out, nil
 }
 

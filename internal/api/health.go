@@ -13,6 +13,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
 	"github.com/fairlead-platform/fairlead/internal/discovery/engine"
 	"github.com/fairlead-platform/fairlead/internal/schema/policy"
+	"github.com/fairlead-platform/fairlead/internal/schema/wire"
 	"github.com/fairlead-platform/fairlead/internal/store"
 	"github.com/fairlead-platform/fairlead/internal/store/records"
 	"github.com/fairlead-platform/fairlead/view"
@@ -63,7 +64,7 @@ func (hr *healthReader) snapshotHealth(s *service.Snapshot, cluster *service.Clu
 	if s.Empty() {
 		return hr.registeredHealth(s.Service)
 	}
-	revisions := convertAll(s.Revisions, func(r service.Doc[service.Revision]) service.Revision { return r.Value })
+	revisions := wire.MapSlice(s.Revisions, func(r service.Doc[service.Revision]) service.Revision { return r.Value })
 	return hr.deployedHealth(s.Catalog.Value, s.Routes.Value, revisions, cluster)
 }
 

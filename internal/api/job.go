@@ -18,6 +18,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/jobcontroller"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workloadpb"
+	"github.com/fairlead-platform/fairlead/internal/schema/wire"
 )
 
 // runPollInterval is how often a request that follows logs checks whether the run has finished.
@@ -66,7 +67,7 @@ func (a *jobAPI) GetJob(ctx context.Context, req *fairleadv1.GetJobRequest) (*fa
 // ListJobs describes all jobs.
 func (a *jobAPI) ListJobs(ctx context.Context, _ *fairleadv1.ListJobsRequest) (*fairleadv1.ListJobsResponse, error) {
 	jobs, err := a.Jobs.ListJobs(ctx)
-	return &fairleadv1.ListJobsResponse{Jobs: convertAll(jobs, jobProto)}, err
+	return &fairleadv1.ListJobsResponse{Jobs: wire.MapSlice(jobs, jobProto)}, err
 }
 
 // SuspendJob suspends or resumes a job's schedule.
@@ -100,7 +101,7 @@ func (a *jobAPI) GetRun(ctx context.Context, req *fairleadv1.GetRunRequest) (*fa
 // ListRuns summarizes a job's runs.
 func (a *jobAPI) ListRuns(ctx context.Context, req *fairleadv1.ListRunsRequest) (*fairleadv1.ListRunsResponse, error) {
 	runs, err := a.Jobs.ListRuns(ctx, req.GetJob())
-	return &fairleadv1.ListRunsResponse{Runs: convertAll(runs, runSummaryProto)}, err
+	return &fairleadv1.ListRunsResponse{Runs: wire.MapSlice(runs, runSummaryProto)}, err
 }
 
 // CancelRun cancels one or all runs of a job.

@@ -11,7 +11,7 @@ import (
 func jobProto(j jobcontroller.JobStatus) *fairleadv1.Job {
 	out := &fairleadv1.Job{
 		Name: j.Name, Generation: j.Generation, Spec: workloadpb.JobSpecProto(j.Spec), Deleting: j.Deleted,
-		UpdatedBy: j.By, UpdatedAt: wire.TimestampProto(j.At), NextRunTimes: convertAll(j.NextTimes, wire.TimestampProto),
+		UpdatedBy: j.By, UpdatedAt: wire.TimestampProto(j.At), NextRunTimes: wire.MapSlice(j.NextTimes, wire.TimestampProto),
 		UnfinishedRuns: int32(j.UnfinishedRuns), Conditions: conditionsProto(j.Conditions),
 	}
 	if j.LatestRun != nil {

@@ -29,6 +29,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/schema/apikind"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
 	"github.com/fairlead-platform/fairlead/internal/schema/policy"
+	"github.com/fairlead-platform/fairlead/internal/schema/wire"
 	"github.com/fairlead-platform/fairlead/internal/store"
 	"github.com/fairlead-platform/fairlead/internal/store/memory"
 	"github.com/fairlead-platform/fairlead/internal/store/records"
@@ -113,7 +114,7 @@ func (w resourceFixture) mustApply(fields ...string) string {
 	if err != nil {
 		w.t.Fatalf("%s: %v", fields, err)
 	}
-	return strings.Join(convertAll(resp.GetResults(), func(r *pb.ResourceResult) string {
+	return strings.Join(wire.MapSlice(resp.GetResults(), func(r *pb.ResourceResult) string {
 		return r.Kind + "/" + r.Name + " " + strings.ToLower(strings.TrimPrefix(r.Action.String(), "ACTION_"))
 	}), ", ")
 }
@@ -150,7 +151,7 @@ func (w resourceFixture) takeAudit() []audit.Record {
 	if err != nil {
 		w.t.Fatal(err)
 	}
-	return convertAll(docs, func(d store.Document) audit.Record {
+	return wire.MapSlice(docs, func(d store.Document) audit.Record {
 		w.erase(d.Kind, d.Name)
 		r, _ := audit.Kind.Decode(d.Body)
 		return r
@@ -283,7 +284,7 @@ func TestResources_PagesHaveOnlyWhatTheCallerMayRead(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			pages, req.PageToken = append(pages, convertAll(page.Resources, (*pb.Resource).GetName)), page.NextPageToken
+			pages, req.PageToken = append(pages, wire.MapSlice(page.Resources, (*pb.Resource).GetName)), page.NextPageToken
 		}
 		if got := fmt.Sprint(pages); got != tc.want {
 			t.Errorf("%s, size %d: pages = %s, want %s", tc.grant, tc.size, got, tc.want)
@@ -322,7 +323,7 @@ func TestResources_WatchSendsChangesInScope(t *testing.T) {
 			if !stream.Receive() {
 				t.Fatalf("waiting for %s: %v", step.want, stream.Err())
 			}
-			if got = fmt.Sprint(convertAll(stream.Msg().Resources, (*pb.Resource).GetName), stream.Msg().Deleted); !strings.Contains(got, "pay-") ||
+			if got = fmt.Sprint(wire.MapSlice(stream.Msg().Resources, (*pb.Resource).GetName), stream.Msg().Deleted); !strings.Contains(got, "pay-") ||
 				strings.Contains(got, "mail") || strings.Contains(got, "other") {
 				t.Fatalf("received %s, want %s", got, step.want)
 			}
@@ -398,7 +399,7 @@ func TestResources_PruneRemovesOnlyWhatTheSetCreated(t *testing.T) {
 		`"set": "a", "prune": true`, resources(queue("kept")))
 	w.expectApply("Queue/kept unchanged", `"set": "a", "prune": true`, resources(queue("kept")))
 	left, err := w.client.ListResources(w.ctx, &pb.ListResourcesRequest{Kind: "queue"})
-	if got := fmt.Sprint(convertAll(left.GetResources(), (*pb.Resource).GetName)); got != "[adopted by-hand kept recreated shared sibling]" {
+	if got := fmt.Sprint(wire.MapSlice(left.GetResources(), (*pb.Resource).GetName)); got != "[adopted by-hand kept recreated shared sibling]" {
 		t.Errorf("queues = %s, %v", got, err)
 	}
 }
@@ -549,6 +550,10 @@ func TestResources_CredentialsStayHidden(t *testing.T) {
 			t.Errorf("password %s: %v, %v; want %s", step.password, resp, err, step.want)
 		}
 		seen = append(seen, resp)
+	}
+	_, err := w.apply(paySecret, resources(strings.Replace(receiver(apikind.Hidden), ":1", ":2", 1)))
+	if !errcode.HasReason(errcode.FromConnect(err), resource.ReasonCredentialMissing) {
+		t.Errorf("sending the stored password to another URL: %v, want it refused", err)
 	}
 	_, rejected := w.apply(paySecret, resources(strings.Replace(receiver("hunter4"), "http:", "ftp:", 1)))
 	list, err := w.client.ListResources(w.ctx, &pb.ListResourcesRequest{Kind: "receiver"})

@@ -8,6 +8,7 @@ import (
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/deploy/secret"
+	"github.com/fairlead-platform/fairlead/internal/schema/wire"
 )
 
 // secretAPI implements SecretAPIService.
@@ -57,7 +58,7 @@ func (a *secretAPI) DeleteSecret(ctx context.Context, req *fairleadv1.DeleteSecr
 		return nil, err
 	}
 	a.Log.Info("deleted a secret", "secret", req.GetName(), "by", authenticatedName(ctx))
-	revisions := convertAll(stopped, func(u secret.User) string { return u.Revision })
+	revisions := wire.MapSlice(stopped, func(u secret.User) string { return u.Revision })
 	return &fairleadv1.DeleteSecretResponse{AffectedRevisions: slices.Compact(revisions)}, nil
 }
 

@@ -89,7 +89,7 @@ func (a *serviceAPI) summarize(ctx context.Context, deployed map[string]*service
 	if err != nil {
 		return nil, err
 	}
-	for _, name := range append(ix.Exposed(), convertAll(declared, func(d store.Document) string { return d.Name })...) {
+	for _, name := range append(ix.Exposed(), wire.MapSlice(declared, func(d store.Document) string { return d.Name })...) {
 		sources[name] = "" // unknown while the service has no instances
 	}
 	for _, o := range owners {
@@ -120,7 +120,7 @@ func (a *serviceAPI) summaryProto(s *service.Snapshot, source string, ix *exposu
 	out.Kind, out.Queue = string(d.Template.Kind), s.Revision(out.Revision).Value.Template.Queue
 	out.Url, out.Access = a.access.describe(ix.Access(s))
 	if s.Desired.Exists() {
-		out.Rollout = state.ProgressState(d, c, convertAll(s.Sagas, func(r service.Doc[saga.Record]) saga.Record { return r.Value }))
+		out.Rollout = state.ProgressState(d, c, wire.MapSlice(s.Sagas, func(r service.Doc[saga.Record]) saga.Record { return r.Value }))
 	}
 	return out
 }

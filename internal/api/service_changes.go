@@ -30,7 +30,7 @@ func (a *serviceAPI) deploy(ctx context.Context, request desired.Request, req *f
 			Autoscaling: workloadpb.AutoscalingFromProto(req.GetAutoscaling()), ZeroInstances: req.GetZeroInstances(),
 			Strategy: workloadpb.StrategyFromProto(req.GetStrategy()), StrategyOverride: workloadpb.StrategyFromProto(req.GetStrategyOverride()),
 		},
-		SetTraffic: req.GetSetTraffic(), Traffic: convertAll(req.GetTraffic(), targetFromProto),
+		SetTraffic: req.GetSetTraffic(), Traffic: wire.MapSlice(req.GetTraffic(), targetFromProto),
 	}
 	if req.GetForce() {
 		d.Force = ulid.Make().String()
@@ -67,7 +67,7 @@ func (a *serviceAPI) WatchDeployment(ctx context.Context, req *fairleadv1.WatchD
 		if e := p.Result; e != nil {
 			out.Result = &fairleadv1.DeploymentResult{
 				Outcome: e.Outcome, Revision: e.Revision, Reason: e.Reason, ReasonCode: e.ReasonCode,
-				Hint: e.Hint, Serving: e.Serving, Traffic: convertAll(e.Traffic, trafficShareProto), Step: e.Step, LastLines: e.LastLines,
+				Hint: e.Hint, Serving: e.Serving, Traffic: wire.MapSlice(e.Traffic, trafficShareProto), Step: e.Step, LastLines: e.LastLines,
 				RetryAt: wire.TimestampProto(e.RetryAt),
 			}
 			if (e.Outcome != "done" || req.GetKind() == "abort") && len(e.Traffic) > 0 && !e.Pool {
@@ -98,7 +98,7 @@ func (a *serviceAPI) RestartService(ctx context.Context, req *fairleadv1.Restart
 
 func (a *serviceAPI) SetTraffic(ctx context.Context, req *fairleadv1.SetTrafficRequest) (*fairleadv1.SetTrafficResponse, error) {
 	generation, err := a.writer.SetTraffic(ctx, desiredStateRequest(ctx, req),
-		convertAll(req.GetTraffic(), targetFromProto), req.GetTags())
+		wire.MapSlice(req.GetTraffic(), targetFromProto), req.GetTags())
 	return &fairleadv1.SetTrafficResponse{Generation: generation}, err
 }
 

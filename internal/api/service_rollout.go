@@ -5,6 +5,7 @@ import (
 	"time"
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/deploy/desired"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workloadpb"
 	"github.com/fairlead-platform/fairlead/internal/schema/canary"
@@ -23,7 +24,9 @@ func (a *serviceAPI) GetRollout(ctx context.Context, req *fairleadv1.GetRolloutR
 
 // PromoteService ends the current step of a rollout, or all of its steps.
 func (a *serviceAPI) PromoteService(ctx context.Context, req *fairleadv1.PromoteServiceRequest) (*fairleadv1.PromoteServiceResponse, error) {
-	generation, revision, percent, err := a.writer.Promote(ctx, desiredStateRequest(ctx, req), req.GetFull())
+	generation, revision, percent, err := a.writer.Promote(ctx, desiredStateRequest(ctx, req), desired.PromoteOptions{
+		Full: req.GetFull(), ExpectedRevision: req.GetExpectedRevision(), ExpectedStep: int(req.GetExpectedStep()),
+	})
 	return &fairleadv1.PromoteServiceResponse{Generation: generation, Revision: revision, Percent: int32(percent)}, err
 }
 

@@ -37,11 +37,11 @@ func (a *serviceAPI) GetStatus(ctx context.Context, req *fairleadv1.GetStatusReq
 		Deleting:           d.Deleted,
 		HostNames:          d.AllHostNames(),
 		Paused:             d.Paused,
-		DesiredTraffic:     convertAll(d.Traffic, trafficTargetProto),
+		DesiredTraffic:     wire.MapSlice(d.Traffic, trafficTargetProto),
 		Pinned:             d.PinnedTrafficText() != "" && !d.IsPool(),
 		Warm:               catalog.Warm,
 		WarmUntil:          wire.TimestampProto(catalog.WarmUntil),
-		Traffic:            convertAll(catalog.Traffic, trafficShareProto),
+		Traffic:            wire.MapSlice(catalog.Traffic, trafficShareProto),
 		Rollout:            rolloutProto(a.Leader, name, catalog),
 	}
 	out.Autoscaling, out.Scaling = workloadpb.AutoscalingProto(d.Autoscaling), conditionsProto(a.Leader.ScalingReasons(name))
@@ -75,7 +75,7 @@ func (a *serviceAPI) GetStatus(ctx context.Context, req *fairleadv1.GetStatusReq
 	if !req.GetOmitInstances() {
 		out.Instances = a.instanceStatuses(name, revisions, cluster)
 	}
-	out.MissingCredits = convertAll(service.FindStrandedCredits(cluster.InstancesOf(name), revisions, cluster), strandedCreditsProto)
+	out.MissingCredits = wire.MapSlice(service.FindStrandedCredits(cluster.InstancesOf(name), revisions, cluster), strandedCreditsProto)
 	out.View, out.Subscribers = viewSubscribers(a.Views, name)
 	out.Stops, out.Denied = pendingStops(a.Leader, name), int32(a.Views.DeniedCount(name))
 	sagas, err := a.state.Sagas(ctx, name)
@@ -115,7 +115,7 @@ func (a *serviceAPI) alertsOf(name string) (all, problems alert.List) {
 }
 
 func revisionsProto(revisions []service.Revision, c service.Catalog) []*fairleadv1.RevisionStatus {
-	return convertAll(revisions, func(r service.Revision) *fairleadv1.RevisionStatus {
+	return wire.MapSlice(revisions, func(r service.Revision) *fairleadv1.RevisionStatus {
 		return &fairleadv1.RevisionStatus{
 			Name: r.Name, State: string(c.RevisionState(r)), Digest: r.Digest, CreatedAt: wire.TimestampProto(r.CreatedAt),
 			Reason: r.Reason, ReasonCode: r.Code, Alias: r.Template.Metadata.Name,

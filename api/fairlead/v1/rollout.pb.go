@@ -530,9 +530,13 @@ type PromoteServiceRequest struct {
 	state   protoimpl.MessageState `protogen:"open.v1"`
 	Service string                 `protobuf:"bytes,1,opt,name=service,proto3" json:"service,omitempty"`
 	// Skips all remaining steps instead of only the current one.
-	Full          bool `protobuf:"varint,2,opt,name=full,proto3" json:"full,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Full bool `protobuf:"varint,2,opt,name=full,proto3" json:"full,omitempty"`
+	// If set, the request fails with a conflict unless this revision is being rolled out, and is at
+	// expected_step (see the rollout's step).
+	ExpectedRevision string `protobuf:"bytes,3,opt,name=expected_revision,json=expectedRevision,proto3" json:"expected_revision,omitempty"`
+	ExpectedStep     int32  `protobuf:"varint,4,opt,name=expected_step,json=expectedStep,proto3" json:"expected_step,omitempty"`
+	unknownFields    protoimpl.UnknownFields
+	sizeCache        protoimpl.SizeCache
 }
 
 func (x *PromoteServiceRequest) Reset() {
@@ -577,6 +581,20 @@ func (x *PromoteServiceRequest) GetFull() bool {
 		return x.Full
 	}
 	return false
+}
+
+func (x *PromoteServiceRequest) GetExpectedRevision() string {
+	if x != nil {
+		return x.ExpectedRevision
+	}
+	return ""
+}
+
+func (x *PromoteServiceRequest) GetExpectedStep() int32 {
+	if x != nil {
+		return x.ExpectedStep
+	}
+	return 0
 }
 
 type PromoteServiceResponse struct {
@@ -693,10 +711,12 @@ const file_fairlead_v1_rollout_proto_rawDesc = "" +
 	"\x11GetRolloutRequest\x12\x18\n" +
 	"\aservice\x18\x01 \x01(\tR\aservice\"D\n" +
 	"\x12GetRolloutResponse\x12.\n" +
-	"\arollout\x18\x01 \x01(\v2\x14.fairlead.v1.RolloutR\arollout\"E\n" +
+	"\arollout\x18\x01 \x01(\v2\x14.fairlead.v1.RolloutR\arollout\"\x97\x01\n" +
 	"\x15PromoteServiceRequest\x12\x18\n" +
 	"\aservice\x18\x01 \x01(\tR\aservice\x12\x12\n" +
-	"\x04full\x18\x02 \x01(\bR\x04full\"n\n" +
+	"\x04full\x18\x02 \x01(\bR\x04full\x12+\n" +
+	"\x11expected_revision\x18\x03 \x01(\tR\x10expectedRevision\x12#\n" +
+	"\rexpected_step\x18\x04 \x01(\x05R\fexpectedStep\"n\n" +
 	"\x16PromoteServiceResponse\x12\x1e\n" +
 	"\n" +
 	"generation\x18\x01 \x01(\x05R\n" +

@@ -90,9 +90,7 @@ export const promote = ({ service, rollout }) => ({
   fields: [{ name: "full", label: "Skip all remaining steps", type: "checkbox", initial: false }],
   command: ({ full }) => command("promote", service, full && "--full"),
   async run({ full }) {
-    const latest = (await call("ServiceAPIService/GetStatus", { service, omitInstances: true })).rollout;
-    if (latest?.revision !== rollout.revision || latest.step !== rollout.step) throw new Error("the rollout has moved on: cancel, and review its current step");
-    const next = await call("ServiceAPIService/PromoteService", { service, full });
+    const next = await call("ServiceAPIService/PromoteService", { service, full, expectedRevision: rollout.revision, expectedStep: rollout.step });
     return `Moving ${next.percent}% of the traffic to ${next.revision}.`;
   },
 });

@@ -90,12 +90,24 @@ func (w *Writer) Abort(ctx context.Context, r Request) (int32, error) {
 	})
 }
 
-// Promote ends the current step of the service's canary or slow start, or all steps if full is set. It
-// returns the new generation, the promoted revision and its next share.
-func (w *Writer) Promote(ctx context.Context, r Request, full bool) (generation int32, revision string, percent int, err error) {
+// PromoteOptions is the input of Promote.
+type PromoteOptions struct {
+	Full bool // end all steps
+	// If ExpectedRevision is set, Promote fails unless the rollout has that revision and is at ExpectedStep.
+	ExpectedRevision string
+	ExpectedStep     int
+}
+
+// Promote ends the current step of the service's canary or slow start. It returns the new generation, the
+// promoted revision and its next share.
+func (w *Writer) Promote(ctx context.Context, r Request, o PromoteOptions) (generation int32, revision string, percent int, err error) {
 	generation, err = w.updateRollout(ctx, r, "promote", func(c *change, s rolloutState) (next service.Desired, err error) {
-		next, percent, err = service.Promote(*c.oldState, s.catalog, s.revisions, s.sagas, full)
 		revision = s.catalog.Rollout.Revision
+		if o.ExpectedRevision != "" && (revision != o.ExpectedRevision || s.catalog.Rollout.Step != o.ExpectedStep) {
+			return next, errcode.New(errcode.Conflict, "review its current step, then promote it again",
+				"the rollout of %s has advanced or was replaced; nothing was changed", r.Service)
+		}
+		next, percent, err = service.Promote(*c.oldState, s.catalog, s.revisions, s.sagas, o.Full)
 		c.action += fmt.Sprintf(" %s to %d%%", revision, percent)
 		return next, err
 	})

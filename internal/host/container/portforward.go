@@ -16,7 +16,8 @@ import (
 // namespace. The relay is a child process: it listens on the host and then enters the namespace with
 // that socket open, so both of its connections use the kernel's TCP stack.
 //
-// Like package shim, it runs during package initialization and has few imports, to save memory.
+// The child is this same program. It runs from an init function, and the package has few imports, so that
+// the rest of the program is never initialized and the child needs little memory.
 
 // The first argument of each stage. nsenter cannot set the program name.
 const (

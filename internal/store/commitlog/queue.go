@@ -38,7 +38,8 @@ type Request struct {
 	err    error
 }
 
-// Response is the outcome of a request, which the writer holds until its batch is committed.
+// Response is the outcome of one request within a database transaction. The store engine passes it to
+// [Request.Complete] only after that transaction has been committed.
 type Response struct {
 	Result store.Result
 	Err    error
