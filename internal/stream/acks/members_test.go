@@ -157,7 +157,8 @@ func TestRotationLog_FirstWithout(t *testing.T) {
 
 func TestPropagation_CountsAClientOfAFrozenRelayOnce(t *testing.T) {
 	var views viewwatch.Watch
-	tracker := New(&views, Config{})
+	now := time.Now()
+	tracker := New(&views, Config{Clock: func() time.Time { return now }})
 	views.BeginTerm(testEpoch)
 	views.Publish(viewOf(1, "i"), viewdiff.Adds)
 	want := func(callers int) {
@@ -165,15 +166,23 @@ func TestPropagation_CountsAClientOfAFrozenRelayOnce(t *testing.T) {
 		if report, _ := tracker.Propagation("a"); report.Callers != callers || report.Disconnected != 0 {
 			t.Errorf("%d callers and %d disconnected, want %d and 0", report.Callers, report.Disconnected, callers)
 		}
+		if got := tracker.CountSubscribers("a").countAtLeast(slo.VersionKey{}); got != callers {
+			t.Errorf("%d callers have a view, want %d", got, callers)
+		}
 	}
 	var frozen, other, direct Subscription
 	report := func(relay *Subscription, name string, sessions ...uint64) {
 		tracker.Join(relay, &Subscriber{Role: RoleRelay, Name: name}, "a", version(1))
-		tracker.ApplyReports(map[*Subscription]RelayReport{relay: {SubscriberCounts: SubscriberCounts{Subscribers: len(sessions)}, Subscribed: sessions}})
+		counts := SubscriberCounts{len(sessions), map[slo.VersionKey]int{slo.VersionKeyOf(version(1)): len(sessions)}}
+		tracker.ApplyReports(map[*Subscription]RelayReport{relay: {SubscriberCounts: counts, Subscribed: sessions}})
+		tracker.RecordMessage(relay.sub)
 	}
 	report(&frozen, "frozen", 1, 2, 3)
 	report(&other, "other", 1)
 	tracker.Join(&direct, &Subscriber{Role: "caller", Session: 2}, "a", version(1))
+	want(5) // they may be different clients with the same node ID
+	now = now.Add(relaySilence)
+	tracker.RecordMessage(other.sub)
 	want(3)
 	tracker.Leave(&frozen, true)
 	want(2)

@@ -32,19 +32,10 @@ func (t *Tracker) Propagation(service string) (slo.Report, bool) {
 func (t *Tracker) propagationReportLocked(service string, svc *serviceState) slo.Report {
 	missing := t.sessions[service].awaitedCallers(t.Now())
 	return slo.Report{
-		Service: service, Published: svc.newest.Version, Callers: t.clientCountLocked(svc),
+		Service: service, Published: svc.newest.Version, Callers: t.countLocked(svc).Subscribers,
 		Disconnected: missing.Callers, ExpectedWithin: missing.RemainingWait,
 		Latency: slices.Clone(svc.ackLatency.Latency[:]), Objectives: svc.ackLatency.Evaluate(t.Now()),
 	}
-}
-
-// clientCountLocked counts the service's connected clients. One that has left an unresponsive relay, which
-// still reports it, counts once.
-func (t *Tracker) clientCountLocked(svc *serviceState) int {
-	if sessions := t.sessions[svc.name]; sessions != nil {
-		return max(0, svc.subscriberCount-sessions.overlapping)
-	}
-	return svc.subscriberCount
 }
 
 // Propagations returns the [Tracker.Propagation] report of every published service, unsorted.
@@ -213,8 +204,8 @@ func (t *Tracker) Collector() prometheus.Collector {
 				continue
 			}
 			out.Gauge(disconnected, float64(t.sessions[name].disconnectedCount()), name)
-			counts := svc.countSubscribersByVersion()
-			out.Gauge(callers, float64(t.clientCountLocked(svc)), name)
+			counts := t.countLocked(svc)
+			out.Gauge(callers, float64(counts.Subscribers), name)
 			out.Gauge(behind, float64(counts.Subscribers-counts.countAtLeast(slo.VersionKeyOf(svc.newest.Version))), name)
 		}
 		for _, k := range slo.Kinds() {

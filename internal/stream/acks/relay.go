@@ -70,15 +70,42 @@ func (t *Tracker) CountSubscribers(service string) SubscriberCounts {
 	t.mu.RLock()
 	defer t.mu.RUnlock()
 	if svc := t.services[service]; svc != nil {
-		return svc.countSubscribersByVersion()
+		svc.mu.Lock()
+		defer svc.mu.Unlock()
+		return t.countLocked(svc)
 	}
 	return SubscriberCounts{}
 }
 
-func (svc *serviceState) countSubscribersByVersion() SubscriberCounts {
-	svc.mu.Lock()
-	defer svc.mu.Unlock()
-	return SubscriberCounts{Subscribers: svc.subscriberCount, Versions: svc.members.countByVersion()}
+// countLocked counts the service's subscribers. A client that has moved away from an unresponsive relay is
+// not counted at that relay. Elsewhere, equal session IDs can be those of different xDS clients.
+func (t *Tracker) countLocked(svc *serviceState) SubscriberCounts {
+	counts := SubscriberCounts{Subscribers: svc.subscriberCount, Versions: svc.members.countByVersion()}
+	for _, s := range svc.members.special {
+		if s.relay == nil || t.Now() < s.sub.responsiveUntil.load() {
+			continue
+		}
+		moved := 0
+		for id, here := range s.relay.connections {
+			moved += min(here, t.sessions[svc.name].connections[id]-here)
+		}
+		counts.Subscribers -= min(moved, s.relay.counts.Subscribers)
+		for version, n := range s.relay.counts.Versions {
+			n = min(n, moved)
+			if counts.Versions[version], moved = counts.Versions[version]-n, moved-n; counts.Versions[version] == 0 {
+				delete(counts.Versions, version)
+			}
+		}
+	}
+	return counts
+}
+
+// relaySilence is shorter than the time after which clients leave a server that sends nothing.
+const relaySilence = 2 * time.Second
+
+// RecordMessage records that a relay has sent a message, and is therefore responsive.
+func (t *Tracker) RecordMessage(relay *Subscriber) {
+	relay.responsiveUntil.extend(t.Now(), relaySilence)
 }
 
 // ApplyReports applies the reports in one message from a relay to that relay's subscriptions.
@@ -188,7 +215,9 @@ func (t *Tracker) TakeReports() (reports []RelayReport) {
 		r := RelayReport{Service: name}
 		t.mu.RLock() // per service, so that publishing does not wait for the whole scan
 		if svc := t.services[name]; svc != nil {
-			r.SubscriberCounts = svc.countSubscribersByVersion()
+			svc.mu.Lock()
+			r.SubscriberCounts = t.countLocked(svc)
+			svc.mu.Unlock()
 			limit -= svc.takeConnectionEvents(&r, limit)
 		}
 		t.mu.RUnlock()

@@ -15,7 +15,6 @@ import (
 type sessionSet struct {
 	// connections counts open connections by session ID. An old and a new one can overlap.
 	connections map[uint64]int
-	overlapping int                      // connections beyond each session's first
 	awaited     map[uint64]disconnection // sessions expected to reconnect, by ID
 	// The previous leader's sessions that have not reconnected are known only as a count, so they share
 	// one disconnection record.
@@ -73,7 +72,6 @@ type reconnectGroup struct {
 func (s *sessionSet) connect(sessionID uint64, hasCachedView bool, uptime time.Duration) (lastMeasured slo.VersionKey, wasAwaited bool) {
 	s.connections[sessionID]++
 	if s.connections[sessionID] > 1 {
-		s.overlapping++
 		return lastMeasured, false
 	}
 	_, overdue := s.overdue[sessionID]
@@ -110,7 +108,6 @@ func (s *sessionSet) stopAwaiting(sessionID uint64, hasCachedView bool) (lastMea
 // record describes the connection loss. Pass nil if the client unsubscribed deliberately.
 func (s *sessionSet) disconnect(sessionID uint64, record *disconnection) bool {
 	if s.connections[sessionID]--; s.connections[sessionID] > 0 {
-		s.overlapping--
 		return false
 	}
 	delete(s.connections, sessionID)

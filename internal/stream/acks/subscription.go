@@ -27,7 +27,8 @@ type Subscriber struct {
 	// removal before the instance is stopped. An example is a DNS TTL.
 	ExtraGrace time.Duration
 
-	reconnectGroup *reconnectGroup // set by ExpectReconnect
+	reconnectGroup  *reconnectGroup // set by ExpectReconnect
+	responsiveUntil atomicDeadline  // set by RecordMessage
 }
 
 // Identity returns "role/name".

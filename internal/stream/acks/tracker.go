@@ -100,7 +100,7 @@ func (t *Tracker) setNewestLocked(svc *serviceState, v *view.Service, kind viewd
 	now := t.Now()
 	svc.rotation.add(svc.newest, v, now)
 	svc.newest = v
-	svc.ackLatency.RecordPublication(slo.VersionKeyOf(v.Version), kind, t.clientCountLocked(svc)+t.sessions[v.Name].disconnectedCount(), now)
+	svc.ackLatency.RecordPublication(slo.VersionKeyOf(v.Version), kind, svc.subscriberCount+t.sessions[v.Name].disconnectedCount(), now)
 }
 
 func (t *Tracker) forgetViews(service string) {

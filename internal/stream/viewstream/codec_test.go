@@ -61,7 +61,7 @@ func TestCodec_AcknowledgementDoesNotAllocate(t *testing.T) {
 		if err := c.Unmarshal(data, r); err != nil {
 			t.Fatal(err)
 		}
-		s.handlePlainAcks(x, r.acks)
+		s.handleDecodedAcks(x, r.acks)
 	})
 	if got := x.subscriptions["a"].progress.Applied().Counter; got != 2 || allocations > 0 {
 		t.Errorf("acknowledged version %d with %v allocations, want version 2 with none", got, allocations)

@@ -181,8 +181,11 @@ func (sub *subscriber) receiveLoop(stream pb.SubscriptionService_SubscribeServer
 			sub.closing.Store(errors.Is(err, io.EOF))
 			return err
 		}
+		if sub.IsRelay() {
+			sub.server.Acks.RecordMessage(&sub.Subscriber)
+		}
 		if len(m.acks) > 0 {
-			sub.server.handlePlainAcks(sub, m.acks)
+			sub.server.handleDecodedAcks(sub, m.acks)
 		} else if err := sub.server.handleRequest(sub, &m.SubscribeRequest); err != nil {
 			return err
 		}
@@ -351,8 +354,8 @@ func (s *Server) handleAcks(sub *subscriber, applied []*pb.AppliedView) {
 	}
 }
 
-// handlePlainAcks is like handleAcks for acknowledgements that the codec has decoded.
-func (s *Server) handlePlainAcks(sub *subscriber, applied []plainAck) {
+// handleDecodedAcks records acknowledgements that the codec decoded without allocating.
+func (s *Server) handleDecodedAcks(sub *subscriber, applied []plainAck) {
 	s.index.mu.RLock()
 	defer s.index.mu.RUnlock()
 	if !sub.open {
