@@ -186,7 +186,7 @@ func (m *Manager) Retire(ctx context.Context, force bool) error {
 		dependents, err := m.dependents(ctx, r)
 		if err == nil && len(dependents) > 0 {
 			return refuse(ReasonRootInUse, "`fairlead cluster ca status` lists them; renew, restart or revoke them, or add --force to lock them out",
-				"cannot retire the old root: it is still used by %s", summarize(dependents))
+				"cannot retire the old root: it may still be used by %s", summarize(dependents))
 		}
 		return err
 	})

@@ -97,7 +97,7 @@ func (m *Manager) dependents(ctx context.Context, roots *identity.Roots) ([]Depe
 		if rec.CAVersion < roots.Version && !reserved && (reason != LockedOut || roots.Phase() == identity.Stable) {
 			out = append(out, Dependent{Role: rec.Role, Name: rec.Name, Reason: reason})
 		} else if rec.Role == identity.Relay && rec.CAVersion == roots.Version && roots.Phase() == identity.Reissuing &&
-			!slices.Contains(relays, rec.Name) {
+			rec.Owner == "" && !slices.Contains(relays, rec.Name) { // an attested relay is a pod, which was probably replaced
 			out = append(out, Dependent{Role: rec.Role, Name: rec.Name, Reason: RelayDisconnected})
 		}
 	}
