@@ -65,7 +65,7 @@ func TestStandby_EveryKindRoundTrips(t *testing.T) {
 	})
 }
 
-func TestStandby_ServesResourceWritesAndWatches(t *testing.T) {
+func TestStandby_ForwardsResourceWritesAndWatches(t *testing.T) {
 	t.Parallel()
 	c, leader := newReplicatedRegion(t)
 	ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
@@ -73,9 +73,13 @@ func TestStandby_ServesResourceWritesAndWatches(t *testing.T) {
 	transport := &http.Transport{TLSClientConfig: c.client("operator/ann").tls}
 	t.Cleanup(transport.CloseIdleConnections)
 	api := fairleadv1connect.NewResourceServiceClient(&http.Client{Transport: transport}, "https://"+c.address["standby"])
-	stream, err := api.WatchResources(ctx, &pb.WatchResourcesRequest{Kind: "Queue"})
-	c.check(err)
-	t.Cleanup(func() { _ = stream.Close() })
+	watch := func() *connect.ServerStreamForClient[pb.WatchResourcesResponse] {
+		stream, err := api.WatchResources(ctx, &pb.WatchResourcesRequest{Kind: "Queue"})
+		c.check(err)
+		t.Cleanup(func() { _ = stream.Close() })
+		return stream
+	}
+	stream := watch()
 	// want checks the next message. A deleted resource appears as -NAME.
 	want := func(names ...string) {
 		t.Helper()
@@ -109,15 +113,20 @@ func TestStandby_ServesResourceWritesAndWatches(t *testing.T) {
 	want("-c")
 	c.cli("set", "queue/a", "maxAttempts=3")
 	want("a")
-	_, err = api.ApplyResources(ctx, &pb.ApplyResourcesRequest{Resources: []*pb.Resource{stale}})
+	_, err := api.ApplyResources(ctx, &pb.ApplyResourcesRequest{Resources: []*pb.Resource{stale}})
 	if connect.CodeOf(err) != connect.CodeAborted {
 		t.Errorf("a write with a stale version = %v, want Aborted", err)
 	}
 	wantErrorContains(t, err, operatorName())
 
-	// The watch outlives the leader.
+	// The watch must not outlive its leader silently.
 	stopRoles(t, leader)
+	if stream.Receive() || stream.Err() == nil || ctx.Err() != nil {
+		t.Errorf("after the leader stopped, the watch ended with %v, want a failure", stream.Err())
+	}
 	c.control.waitFor("this replica is now the leader")
+	stream = watch()
+	want("a", "d")
 	c.cli("delete", "queue/a")
 	want("-a")
 }

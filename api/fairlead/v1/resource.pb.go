@@ -1748,14 +1748,14 @@ const file_fairlead_v1_resource_proto_rawDesc = "" +
 	"\n" +
 	"\b_version\"M\n" +
 	"\x16DeleteResourceResponse\x123\n" +
-	"\x06result\x18\x01 \x01(\v2\x1b.fairlead.v1.ResourceResultR\x06result2\xd1\x04\n" +
+	"\x06result\x18\x01 \x01(\v2\x1b.fairlead.v1.ResourceResultR\x06result2\xcf\x04\n" +
 	"\x0fResourceService\x12i\n" +
 	"\vGetResource\x12\x1f.fairlead.v1.GetResourceRequest\x1a .fairlead.v1.GetResourceResponse\"\x17\xea\xe0\x18\x13\n" +
 	"\rservices.read\x18\x03(\x01\x12o\n" +
 	"\rListResources\x12!.fairlead.v1.ListResourcesRequest\x1a\".fairlead.v1.ListResourcesResponse\"\x17\xea\xe0\x18\x13\n" +
-	"\rservices.read\x18\x03(\x01\x12v\n" +
-	"\x0eWatchResources\x12\".fairlead.v1.WatchResourcesRequest\x1a#.fairlead.v1.WatchResourcesResponse\"\x19\xea\xe0\x18\x15\n" +
-	"\rservices.read\x18\x03(\x010\x010\x01\x12t\n" +
+	"\rservices.read\x18\x03(\x01\x12t\n" +
+	"\x0eWatchResources\x12\".fairlead.v1.WatchResourcesRequest\x1a#.fairlead.v1.WatchResourcesResponse\"\x17\xea\xe0\x18\x13\n" +
+	"\rservices.read\x18\x03(\x010\x01\x12t\n" +
 	"\x0eApplyResources\x12\".fairlead.v1.ApplyResourcesRequest\x1a#.fairlead.v1.ApplyResourcesResponse\"\x19\xea\xe0\x18\x15\n" +
 	"\x0fservices.deploy\x18\x038\x01\x12t\n" +
 	"\x0eDeleteResource\x12\".fairlead.v1.DeleteResourceRequest\x1a#.fairlead.v1.DeleteResourceResponse\"\x19\xea\xe0\x18\x15\n" +

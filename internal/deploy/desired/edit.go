@@ -93,7 +93,7 @@ func (w *Writer) Abort(ctx context.Context, r Request) (int32, error) {
 // PromoteOptions is the input of Promote.
 type PromoteOptions struct {
 	Full bool // end all steps
-	// If ExpectedRevision is set, Promote fails unless the rollout has that revision and is at ExpectedStep.
+	// If ExpectedRevision is set, Promote fails unless that revision is progressing and is at ExpectedStep.
 	ExpectedRevision string
 	ExpectedStep     int
 }
@@ -102,10 +102,11 @@ type PromoteOptions struct {
 // promoted revision and its next share.
 func (w *Writer) Promote(ctx context.Context, r Request, o PromoteOptions) (generation int32, revision string, percent int, err error) {
 	generation, err = w.updateRollout(ctx, r, "promote", func(c *change, s rolloutState) (next service.Desired, err error) {
-		revision = s.catalog.Rollout.Revision
-		if o.ExpectedRevision != "" && (revision != o.ExpectedRevision || s.catalog.Rollout.Step != o.ExpectedStep) {
+		now := s.catalog.Rollout
+		expected := now.Phase == service.PhaseProgressing && now.Revision == o.ExpectedRevision && now.Step == o.ExpectedStep
+		if revision = now.Revision; o.ExpectedRevision != "" && !expected {
 			return next, errcode.New(errcode.Conflict, "review its current step, then promote it again",
-				"the rollout of %s has advanced or was replaced; nothing was changed", r.Service)
+				"the rollout of %s is no longer at that step; nothing was changed", r.Service)
 		}
 		next, percent, err = service.Promote(*c.oldState, s.catalog, s.revisions, s.sagas, o.Full)
 		c.action += fmt.Sprintf(" %s to %d%%", revision, percent)

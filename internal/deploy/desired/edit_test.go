@@ -76,20 +76,22 @@ func TestRestart_ExceedsTheRestartsThatARestoreLost(t *testing.T) {
 
 func TestPromote_RequiresTheExpectedStep(t *testing.T) {
 	for _, tc := range []struct {
+		phase   service.Phase
 		options PromoteOptions
 		want    error
 	}{
-		{PromoteOptions{}, nil},
-		{PromoteOptions{ExpectedRevision: "web-00002", ExpectedStep: 1}, nil},
-		{PromoteOptions{ExpectedRevision: "web-00002"}, errcode.Conflict},
-		{PromoteOptions{ExpectedRevision: "web-00001", ExpectedStep: 1}, errcode.Conflict},
+		{service.PhaseProgressing, PromoteOptions{}, nil},
+		{service.PhaseProgressing, PromoteOptions{ExpectedRevision: "web-00002", ExpectedStep: 1}, nil},
+		{service.PhaseProgressing, PromoteOptions{ExpectedRevision: "web-00002"}, errcode.Conflict},
+		{service.PhaseProgressing, PromoteOptions{ExpectedRevision: "web-00001", ExpectedStep: 1}, errcode.Conflict},
+		{service.PhaseRollingBack, PromoteOptions{ExpectedRevision: "web-00002", ExpectedStep: 1}, errcode.Conflict},
 	} {
 		st := memory.Open(memory.Options{})
 		defer st.Close()
 		var tx records.Tx
 		records.Put(&tx, service.KindDesired, "web", 0, service.Desired{Service: "web", Generation: 2})
 		records.Put(&tx, service.KindCatalog, "web", 0, service.Catalog{Rollout: service.Rollout{
-			Phase: service.PhaseProgressing, Revision: "web-00002", Step: 1, Strategy: service.Strategy{Canary: []int{10, 50}},
+			Phase: tc.phase, Revision: "web-00002", Step: 1, Strategy: service.Strategy{Canary: []int{10, 50}},
 		}})
 		if err := tx.Commit(t.Context(), st); err != nil {
 			t.Fatal(err)
