@@ -69,6 +69,43 @@ func TestRollout_CanaryAndAutomaticRollback(t *testing.T) {
 	expect("deploy web --env V=6", 0, "Watching", "Watching", "web-00006", 100)
 }
 
+func TestRollout_PruneWaitsForTheRelease(t *testing.T) {
+	t.Parallel()
+	w, dir := newFixture(t), t.TempDir()
+	w.up("--min-ready", "500ms")
+	apply := func(version int, others string) {
+		t.Helper()
+		text := fmt.Sprintf(`apiVersion: fairlead.dev/v1
+kind: Service
+metadata: {name: web}
+spec: {template: {spec: {containers: [{command: [%q], env: [{name: V, value: "%d"}]}]}}}
+fairlead: {rollout: {canary: [50], pauseAt: [50], stepDuration: 5s, stepTimeout: 2m, minRequests: 20}}
+%s`, testapp, version, others)
+		if err := os.WriteFile(filepath.Join(dir, "all.yaml"), []byte(text), 0o600); err != nil {
+			t.Fatal(err)
+		}
+		w.must("apply", "-f", dir, "--prune")
+	}
+	wantQueue := func(exists bool, when string) {
+		t.Helper()
+		if r := w.run("get", "queue/legacy"); (r.code == 0) != exists {
+			t.Fatalf("%s, the queue exists = %t, want %t: %s", when, !exists, exists, r.all())
+		}
+	}
+	apply(1, "---\n{apiVersion: fairlead.dev/v1, kind: Queue, metadata: {name: legacy}, spec: {}}")
+	w.startLoad("web", "/", 4)
+	apply(2, "")
+	wantQueue(true, "while the canary waits for approval")
+	w.must("promote", "web")
+	w.must("rollback", "web")
+	apply(2, "")
+	wantQueue(true, "while a rollback pins the traffic")
+	w.must("traffic", "web", "LATEST=100")
+	w.run("promote", "web", "--full") // refused if the revision needs no canary
+	apply(2, "")
+	wantQueue(false, "after the release")
+}
+
 // releasedService is one service of a shared cluster, with its own requests.
 type releasedService struct {
 	*fixture

@@ -3,6 +3,7 @@ package api
 import (
 	"cmp"
 	"context"
+	"crypto/rand"
 	"errors"
 	"fmt"
 	"path"
@@ -23,11 +24,13 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/control/table"
 	"github.com/fairlead-platform/fairlead/internal/deploy/desired"
 	"github.com/fairlead-platform/fairlead/internal/deploy/job"
+	"github.com/fairlead-platform/fairlead/internal/deploy/jobcontroller"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/deploy/taskqueue"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workloadpb"
 	"github.com/fairlead-platform/fairlead/internal/schema/alert"
 	"github.com/fairlead-platform/fairlead/internal/schema/apikind"
+	"github.com/fairlead-platform/fairlead/internal/schema/wire"
 	"github.com/fairlead-platform/fairlead/internal/store"
 	"github.com/fairlead-platform/fairlead/internal/store/records"
 )
@@ -191,17 +194,54 @@ func (b *batch) apply(req *pb.ApplyResourcesRequest) (*pb.ApplyResourcesResponse
 			if out.Results = append(out.Results, result); err != nil {
 				return nil, err
 			}
+			if k.GetName() == "Service" && !declared[resource.WorkloadMember+"/"+r.GetName()] {
+				b.noteOmittedTemplate(req.GetSet(), result)
+			}
 		}
 	}
 	for i, d := range out.GetDeploys() { // the settings decide this too
 		d.Url, d.Access = b.access.lookup(b.ctx, req.GetDeploys()[i].GetService())
 	}
-	if req.GetPrune() {
-		pruned, err := b.prune(req.GetSet(), declared, req.GetForce())
-		out.Results = append(out.Results, pruned...)
+	deferred, err := resource.CancelPrunes(b.ctx, b.Store, req.GetSet(), req.GetPruneToken())
+	if err != nil || !req.GetPrune() {
 		return out, err
 	}
-	return out, nil
+	obsolete, err := b.obsolete(req.GetSet(), declared)
+	switch {
+	case err != nil:
+		return nil, err
+	case req.GetDeferPrune():
+		out.PruneToken, err = b.deferPrune(req.GetSet(), obsolete)
+		return out, err
+	case req.GetPruneToken() != "" && deferred == nil:
+		return nil, errcode.New(errcode.Conflict, "apply the newest manifests with --prune",
+			"nothing was pruned, because the set has been applied again").WithReason(apikind.ReasonSetReapplied)
+	case deferred != nil:
+		obsolete = slices.DeleteFunc(obsolete, func(r *pb.ResourceResult) bool { return !slices.Contains(deferred.Obsolete, resultKey(r)) })
+	}
+	pruned, err := b.prune(obsolete, len(declared) == 0, req.GetForce())
+	out.Results = append(out.Results, pruned...)
+	return out, err
+}
+
+func resultKey(r *pb.ResourceResult) string { return r.GetKind() + "/" + r.GetName() }
+
+// deferPrune records what a later request may prune, and returns the token for it.
+func (b *batch) deferPrune(set string, obsolete []*pb.ResourceResult) (token string, _ error) {
+	if len(obsolete) == 0 {
+		return "", nil
+	}
+	token, tx := rand.Text(), records.Tx{Transaction: store.Transaction{Essential: true}}
+	records.Put(&tx, resource.KindDeferredPrune, token, 0, resource.DeferredPrune{Set: set, Obsolete: wire.MapSlice(obsolete, resultKey)})
+	return token, tx.Commit(b.ctx, b.Store)
+}
+
+// noteOmittedTemplate warns if the set deployed a service whose manifest now has only settings.
+func (b *batch) noteOmittedTemplate(set string, r *pb.ResourceResult) {
+	if owner, _, _, _ := records.Get(b.ctx, b.Store, resource.KindMember, resource.WorkloadMember+"/"+r.GetName()); resource.InSet(owner, set) {
+		r.Notes = append(r.Notes, wire.ConditionProto(alert.New("TemplateOmitted",
+			"Its manifest no longer has a template, so its revisions keep running. To stop them, run `fairlead delete {service}`.", r.GetName())))
+	}
 }
 
 // declaredIn returns KIND/NAME for everything that a request declares, or an error if one appears twice.
@@ -342,12 +382,8 @@ func (b *batch) obsolete(set string, declared map[string]bool) (out []*pb.Resour
 	return out, err
 }
 
-// prune deletes what a set has created and no longer declares. Unless force is set, it must lose no data.
-func (b *batch) prune(set string, declared map[string]bool, force bool) (results []*pb.ResourceResult, _ error) {
-	obsolete, err := b.obsolete(set, declared)
-	if err != nil {
-		return nil, err
-	}
+// prune deletes the obsolete objects of a set. Unless force is set, it loses no data, and refuses an empty set.
+func (b *batch) prune(obsolete []*pb.ResourceResult, emptySet, force bool) (results []*pb.ResourceResult, _ error) {
 	var names, withData []string
 	for _, r := range obsolete {
 		hasData, err := b.pruneOne(r, force)
@@ -373,10 +409,10 @@ func (b *batch) prune(set string, declared map[string]bool, force bool) (results
 	const hint = "nothing was changed; to delete them, add --yes"
 	switch {
 	case force || len(names) == 0:
-	case len(declared) == 0:
+	case emptySet:
 		return nil, errcode.New(errcode.Invalid, hint, "there are no manifests, so pruning would delete %s", strings.Join(names, ", "))
 	case len(withData) > 0:
-		return nil, errcode.New(errcode.Invalid, hint, "pruning would delete %s, which includes the data of %s",
+		return nil, errcode.New(errcode.Invalid, hint, "pruning would delete %s, which includes the data or unfinished runs of %s",
 			strings.Join(names, ", "), strings.Join(withData, ", "))
 	}
 	return results, nil
@@ -396,8 +432,8 @@ func (b *batch) dropFailover(name string) error {
 	return err
 }
 
-// pruneOne stages the deletion that r names, and completes r. hasData is set for a secret, and for a
-// workload that writes to a volume.
+// pruneOne stages the deletion that r names, and completes r. hasData is set for a secret, a workload
+// that writes to a volume, and a job with unfinished runs.
 func (b *batch) pruneOne(r *pb.ResourceResult, force bool) (hasData bool, err error) {
 	writes := func(t service.Template) bool {
 		return slices.ContainsFunc(t.Container.Volumes, func(v service.VolumeMount) bool { return !v.ReadOnly })
@@ -415,8 +451,12 @@ func (b *batch) pruneOne(r *pb.ResourceResult, force bool) (hasData bool, err er
 			if err != nil || j.Deleted {
 				return false, cmp.Or[error](err, errcode.NotFound)
 			}
+			runs, err := b.Jobs.ListRuns(b.ctx, r.Name)
+			if err != nil {
+				return false, err
+			}
 			req := &pb.DeleteJobRequest{Job: r.Name}
-			return writes(j.Spec.Template), b.change("job "+r.Name, fairleadv1connect.JobAPIServiceDeleteJobProcedure, req, noDetails, func() error {
+			return writes(j.Spec.Template) || slices.ContainsFunc(runs, jobcontroller.RunStatus.Open), b.change("job "+r.Name, fairleadv1connect.JobAPIServiceDeleteJobProcedure, req, noDetails, func() error {
 				return b.Jobs.Delete(b.ctx, r.Name, authorOf(b.ctx))
 			})
 		}

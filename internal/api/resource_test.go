@@ -404,6 +404,47 @@ func TestResources_PruneRemovesOnlyWhatTheSetCreated(t *testing.T) {
 	}
 }
 
+func TestResources_LaterApplyCancelsDeferredPrune(t *testing.T) {
+	queue := func(name string) string { return `{"name": "` + name + `", "queue": {}}` }
+	for name, tc := range map[string]struct{ set, declares, want string }{
+		"unrelated set":         {"b", queue("new"), "Queue/dropped deleted"},
+		"adds a queue":          {"a/sub", queue("new"), ""},
+		"restores the manifest": {"a", queue("dropped"), ""},
+	} {
+		t.Run(name, func(t *testing.T) {
+			w := newResourceFixture(t)
+			w.mustApply(`"set": "a"`, resources(queue("kept"), queue("dropped")))
+			deferred, err := w.apply(`"set": "a", "prune": true, "deferPrune": true`, resources(queue("kept")))
+			if err != nil || len(deferred.GetResults()) != 1 {
+				t.Fatalf("deferring the prune: %v, %v", deferred, err)
+			}
+			w.mustApply(`"set": "`+tc.set+`"`, resources(tc.declares))
+			before, prune := w.state(), `"set": "a", "prune": true, "force": true, "keep": ["Queue/kept"], "pruneToken": "`+deferred.GetPruneToken()+`"`
+			if tc.want != "" {
+				w.expectApply(tc.want, prune)
+			} else if _, err := w.apply(prune); !errcode.HasReason(err, apikind.ReasonSetReapplied) || w.state() != before {
+				t.Errorf("error = %v, want SetReapplied and no change", err)
+			}
+		})
+	}
+}
+
+func TestResources_PruneSparesWhatIsRunning(t *testing.T) {
+	w := newResourceFixture(t)
+	w.mustApply(`"set": "a"`, payJob, payDeploy)
+	if _, err := w.config.Jobs.Run(w.ctx, "pay-job", jobcontroller.RunRequest{}); err != nil {
+		t.Fatal(err)
+	}
+	prune := `"set": "a", "prune": true, ` + resources(`{"name": "pay-api", "service": {}}`)
+	if _, err := w.apply(prune); errcode.CodeOf(err) != errcode.Invalid {
+		t.Errorf("pruning a job with an unfinished run: %v, want it refused", err)
+	}
+	resp, err := w.apply(prune, `"force": true`)
+	if results := resp.GetResults(); len(results) != 2 || len(results[0].Notes) != 1 || results[0].Notes[0].Reason != "TemplateOmitted" {
+		t.Errorf("results = %v, %v; want the job pruned, and a note that the service keeps running", results, err)
+	}
+}
+
 func TestResources_PruneRefusals(t *testing.T) {
 	volume := `{"container": {"image": "a", "digest": "sha256:` + strings.Repeat("a", 64) + `", "volumes": [{"name": "v", "path": "/v"}]}}`
 	admin := rbac.Grant{Role: rbac.Admin}

@@ -15,6 +15,7 @@ import (
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
+	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/schema/apikind"
 )
 
@@ -194,7 +195,7 @@ func (cmd *applyCmd) apply(c *invocation, cl *client, set manifestSet) error {
 			return fmt.Errorf("%s: %w", s.Name, err)
 		}
 	}
-	req.DryRun, req.Prune = false, req.Prune && !pruneLater
+	req.DryRun, req.DeferPrune = false, pruneLater
 	resp, err := cl.ApplyResources(c.ctx, req)
 	if err != nil {
 		return applyError(err)
@@ -218,10 +219,10 @@ func (cmd *applyCmd) apply(c *invocation, cl *client, set manifestSet) error {
 	for i, d := range resp.GetDeploys() {
 		failed = cmp.Or(failed, cmd.waitFor(c, cl, set.services[i].Name, d))
 	}
-	if pruneLater && failed != nil {
+	if token := resp.GetPruneToken(); token != "" && failed != nil {
 		fmt.Fprintln(c.env.Stderr, "Nothing was pruned, because a rollout did not succeed.")
-	} else if pruneLater {
-		failed = pruneRest(c, cl, req)
+	} else if token != "" {
+		failed = pruneRest(c, cl, req, token)
 	}
 	return c.applyExitError(written, failed)
 }
@@ -235,12 +236,28 @@ func applyError(err error) error {
 	return err
 }
 
-// pruneRest deletes what the set of a request that has been applied no longer declares.
-func pruneRest(c *invocation, cl *client, applied *fairleadv1.ApplyResourcesRequest) error {
+// pruneRest completes the prune that a request has deferred. It does not while an earlier revision serves in
+// place of one that the request deployed, because that revision may need what would be deleted.
+func pruneRest(c *invocation, cl *client, applied *fairleadv1.ApplyResourcesRequest, token string) error {
+	for _, d := range applied.GetDeploys() {
+		s, err := cl.GetStatus(c.ctx, &fairleadv1.GetStatusRequest{Service: d.GetService(), OmitInstances: true})
+		if err != nil {
+			return apiError(err)
+		}
+		phase := phaseOf(s.GetRollout())
+		if phase == service.PhaseProgressing || phase == service.PhaseRollingBack || s.GetPinned() && len(d.GetTraffic()) == 0 {
+			fmt.Fprintf(c.env.Stderr, "Nothing was pruned, because the release of %s is unfinished. Apply again once it has all traffic.\n", d.GetService())
+			return nil
+		}
+	}
 	resp, err := cl.ApplyResources(c.ctx, &fairleadv1.ApplyResourcesRequest{
-		Set: applied.GetSet(), Prune: true, Force: applied.GetForce(), Keep: append(apikind.Declared(applied), applied.GetKeep()...),
+		Set: applied.GetSet(), Prune: true, PruneToken: token, Force: applied.GetForce(),
+		Keep: append(apikind.Declared(applied), applied.GetKeep()...),
 	})
-	err = applyError(err)
+	if err = applyError(err); errcode.HasReason(err, apikind.ReasonSetReapplied) {
+		fmt.Fprintln(c.env.Stderr, "Nothing was pruned, because the set has been applied again.")
+		return nil
+	}
 	for _, r := range resp.GetResults() {
 		err = cmp.Or(err, changeFlags{}.print(c, r))
 	}

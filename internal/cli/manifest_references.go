@@ -39,7 +39,11 @@ func (set manifestSet) checkReferences(c *invocation, cl *client) (complete bool
 				warn("uses secret %s of another namespace, %s", ref.Name, namespace)
 			}
 			if part := missingPart(ref, stored[ref.Name], set.secrets[ref.Name].Values); part != "" && !ref.Optional {
-				warn("needs %s; create it first with `fairlead secret set`", part)
+				if slices.Contains(set.keptSecrets, ref.Name) {
+					warn("needs %s; set the variables that the secret's manifest names", part)
+				} else {
+					warn("needs %s; create it first with `fairlead secret set`", part)
+				}
 				complete = false
 			}
 		}

@@ -1288,7 +1288,12 @@ type ApplyResourcesRequest struct {
 	Fields []string `protobuf:"bytes,11,rep,name=fields,proto3" json:"fields,omitempty"`
 	// What the set declares besides the contents of this request, and prune must therefore keep. Each is
 	// KIND/NAME, with a kind as in ResourceResult.
-	Keep          []string `protobuf:"bytes,12,rep,name=keep,proto3" json:"keep,omitempty"`
+	Keep []string `protobuf:"bytes,12,rep,name=keep,proto3" json:"keep,omitempty"`
+	// With prune, deletes nothing yet, but returns a prune_token if there is something to delete.
+	DeferPrune bool `protobuf:"varint,13,opt,name=defer_prune,json=deferPrune,proto3" json:"defer_prune,omitempty"`
+	// With prune, completes a deferred one. It deletes only what was obsolete then, and fails with the
+	// reason SetReapplied if the set, or one above or below it, has been applied since.
+	PruneToken    string `protobuf:"bytes,14,opt,name=prune_token,json=pruneToken,proto3" json:"prune_token,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1407,13 +1412,29 @@ func (x *ApplyResourcesRequest) GetKeep() []string {
 	return nil
 }
 
+func (x *ApplyResourcesRequest) GetDeferPrune() bool {
+	if x != nil {
+		return x.DeferPrune
+	}
+	return false
+}
+
+func (x *ApplyResourcesRequest) GetPruneToken() string {
+	if x != nil {
+		return x.PruneToken
+	}
+	return ""
+}
+
 type ApplyResourcesResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// For the resources and secrets, and for everything that is pruned.
 	Results []*ResourceResult `protobuf:"bytes,1,rep,name=results,proto3" json:"results,omitempty"`
 	// In the order of the request. After a dry run, jobs is empty.
-	Jobs          []*DeployJobResponse `protobuf:"bytes,2,rep,name=jobs,proto3" json:"jobs,omitempty"`
-	Deploys       []*DeployResponse    `protobuf:"bytes,3,rep,name=deploys,proto3" json:"deploys,omitempty"`
+	Jobs    []*DeployJobResponse `protobuf:"bytes,2,rep,name=jobs,proto3" json:"jobs,omitempty"`
+	Deploys []*DeployResponse    `protobuf:"bytes,3,rep,name=deploys,proto3" json:"deploys,omitempty"`
+	// See defer_prune.
+	PruneToken    string `protobuf:"bytes,4,opt,name=prune_token,json=pruneToken,proto3" json:"prune_token,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1467,6 +1488,13 @@ func (x *ApplyResourcesResponse) GetDeploys() []*DeployResponse {
 		return x.Deploys
 	}
 	return nil
+}
+
+func (x *ApplyResourcesResponse) GetPruneToken() string {
+	if x != nil {
+		return x.PruneToken
+	}
+	return ""
 }
 
 type DeleteResourceRequest struct {
@@ -1719,7 +1747,7 @@ const file_fairlead_v1_resource_proto_rawDesc = "" +
 	"\x04kind\x18\x01 \x01(\tR\x04kind\"g\n" +
 	"\x16WatchResourcesResponse\x123\n" +
 	"\tresources\x18\x01 \x03(\v2\x15.fairlead.v1.ResourceR\tresources\x12\x18\n" +
-	"\adeleted\x18\x02 \x03(\tR\adeleted\"\xaa\x03\n" +
+	"\adeleted\x18\x02 \x03(\tR\adeleted\"\xec\x03\n" +
 	"\x15ApplyResourcesRequest\x123\n" +
 	"\tresources\x18\x01 \x03(\v2\x15.fairlead.v1.ResourceR\tresources\x127\n" +
 	"\asecrets\x18\x02 \x03(\v2\x1d.fairlead.v1.SetSecretRequestR\asecrets\x121\n" +
@@ -1733,11 +1761,17 @@ const file_fairlead_v1_resource_proto_rawDesc = "" +
 	"\fkept_secrets\x18\n" +
 	" \x03(\tR\vkeptSecrets\x12\x16\n" +
 	"\x06fields\x18\v \x03(\tR\x06fields\x12\x12\n" +
-	"\x04keep\x18\f \x03(\tR\x04keep\"\xba\x01\n" +
+	"\x04keep\x18\f \x03(\tR\x04keep\x12\x1f\n" +
+	"\vdefer_prune\x18\r \x01(\bR\n" +
+	"deferPrune\x12\x1f\n" +
+	"\vprune_token\x18\x0e \x01(\tR\n" +
+	"pruneToken\"\xdb\x01\n" +
 	"\x16ApplyResourcesResponse\x125\n" +
 	"\aresults\x18\x01 \x03(\v2\x1b.fairlead.v1.ResourceResultR\aresults\x122\n" +
 	"\x04jobs\x18\x02 \x03(\v2\x1e.fairlead.v1.DeployJobResponseR\x04jobs\x125\n" +
-	"\adeploys\x18\x03 \x03(\v2\x1b.fairlead.v1.DeployResponseR\adeploys\"\xb1\x01\n" +
+	"\adeploys\x18\x03 \x03(\v2\x1b.fairlead.v1.DeployResponseR\adeploys\x12\x1f\n" +
+	"\vprune_token\x18\x04 \x01(\tR\n" +
+	"pruneToken\"\xb1\x01\n" +
 	"\x15DeleteResourceRequest\x12\x12\n" +
 	"\x04kind\x18\x01 \x01(\tR\x04kind\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x1d\n" +

@@ -1,6 +1,7 @@
 package resource
 
 import (
+	"context"
 	"strings"
 
 	"github.com/fairlead-platform/fairlead/internal/base/kind"
@@ -20,6 +21,33 @@ const (
 
 // Forget returns the write that takes a workload or secret out of its set. Commit it with its deletion.
 func Forget(kind, name string) store.Write { return records.Removal(KindMember, kind+"/"+name) }
+
+// DeferredPrune is a prune that waits for the rollouts of its apply.
+type DeferredPrune struct {
+	Set      string   `json:"set"`
+	Obsolete []string `json:"obsolete"` // KIND/NAME
+}
+
+// KindDeferredPrune holds deferred prunes by token.
+var KindDeferredPrune = kind.New[DeferredPrune]("deferred-prune")
+
+// CancelPrunes deletes the deferred prunes that an apply of set makes obsolete. It returns the one with the
+// given token, or nil if it is not among them.
+func CancelPrunes(ctx context.Context, s store.Store, set, token string) (found *DeferredPrune, _ error) {
+	docs, _, err := s.List(ctx, store.Query{Kind: KindDeferredPrune.Name})
+	var tx records.Tx
+	for _, d := range docs {
+		if p, err := KindDeferredPrune.Decode(d.Body); err != nil || related(p.Set, set) {
+			if tx.DeleteDocument(d); err == nil && d.Name == token {
+				found = &p
+			}
+		}
+	}
+	if err != nil || len(tx.Writes) == 0 {
+		return nil, err
+	}
+	return found, tx.Commit(ctx, s)
+}
 
 // InSet reports whether the set named member, which is a path, is set or is below it.
 func InSet(member, set string) bool { return set != "" && strings.HasPrefix(member+"/", set+"/") }

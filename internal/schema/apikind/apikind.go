@@ -27,6 +27,9 @@ const Hidden = "(hidden)"
 // ReasonStaleVersion is the reason of the conflict that a write with an old version causes.
 const ReasonStaleVersion = "StaleVersion"
 
+// ReasonSetReapplied is the reason of the conflict for a deferred prune that a later apply has canceled.
+const ReasonSetReapplied = "SetReapplied"
+
 // Kind is one kind of resource.
 type Kind struct {
 	*pb.KindRule
