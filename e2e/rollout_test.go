@@ -106,6 +106,41 @@ fairlead: {rollout: {canary: [50], pauseAt: [50], stepDuration: 5s, stepTimeout:
 	wantQueue(false, "after the release")
 }
 
+func TestRollout_PruneNoticesARollbackWhileItWaits(t *testing.T) {
+	t.Parallel()
+	w, dir := newFixture(t), t.TempDir()
+	w.up("--min-ready", "500ms")
+	write := func(version int, env, others string) {
+		const format = `---
+apiVersion: fairlead.dev/v1
+kind: Service
+metadata: {name: %s}
+spec: {template: {spec: {containers: [{command: [%q], env: [{name: %s, value: "%d"}]}]}}}
+`
+		text := fmt.Sprintf(format, "api", testapp, env, 1) + fmt.Sprintf(format, "web", testapp, "V", version) +
+			"fairlead: {rollout: {canary: [50], stepDuration: 1h, stepTimeout: 2h}}\n" + others
+		if err := os.WriteFile(filepath.Join(dir, "all.yaml"), []byte(text), 0o600); err != nil {
+			t.Fatal(err)
+		}
+	}
+	write(1, "V", "---\n{apiVersion: fairlead.dev/v1, kind: Queue, metadata: {name: legacy}, spec: {}}")
+	w.must("apply", "-f", dir)
+	write(2, "FAIL_EVERY", "")
+	done := make(chan int, 1)
+	go func() { done <- w.run("apply", "-f", dir, "--prune").code }()
+	for service, reason := range map[string]string{"api": `"Watching"`, "web": `"Analyzing"`} {
+		eventually(t, service+" is released", func() bool { return strings.Contains(w.must("status", service, "-o", "json").stdout, reason) })
+	}
+	api := &releasedService{fixture: w, service: "api"}
+	api.request("/")
+	api.await("RolledBack", "ErrorRateRegression", 1)
+	w.must("promote", "web", "--full")
+	if code := <-done; code != 1 {
+		t.Errorf("apply exited with %d, want 1", code)
+	}
+	w.must("get", "queue/legacy")
+}
+
 // releasedService is one service of a shared cluster, with its own requests.
 type releasedService struct {
 	*fixture

@@ -219,10 +219,10 @@ func (cmd *applyCmd) apply(c *invocation, cl *client, set manifestSet) error {
 	for i, d := range resp.GetDeploys() {
 		failed = cmp.Or(failed, cmd.waitFor(c, cl, set.services[i].Name, d))
 	}
-	if token := resp.GetPruneToken(); token != "" && failed != nil {
+	if pruneLater = resp.GetPruneToken() != ""; pruneLater && failed != nil {
 		fmt.Fprintln(c.env.Stderr, "Nothing was pruned, because a rollout did not succeed.")
-	} else if token != "" {
-		failed = pruneRest(c, cl, req, token)
+	} else if pruneLater {
+		failed = pruneRest(c, cl, req, resp)
 	}
 	return c.applyExitError(written, failed)
 }
@@ -238,20 +238,25 @@ func applyError(err error) error {
 
 // pruneRest completes the prune that a request has deferred. It does not while an earlier revision serves in
 // place of one that the request deployed, because that revision may need what would be deleted.
-func pruneRest(c *invocation, cl *client, applied *fairleadv1.ApplyResourcesRequest, token string) error {
-	for _, d := range applied.GetDeploys() {
+func pruneRest(c *invocation, cl *client, applied *fairleadv1.ApplyResourcesRequest, result *fairleadv1.ApplyResourcesResponse) error {
+	for i, d := range applied.GetDeploys() {
 		s, err := cl.GetStatus(c.ctx, &fairleadv1.GetStatusRequest{Service: d.GetService(), OmitInstances: true})
 		if err != nil {
 			return apiError(err)
 		}
-		phase := phaseOf(s.GetRollout())
-		if phase == service.PhaseProgressing || phase == service.PhaseRollingBack || s.GetPinned() && len(d.GetTraffic()) == 0 {
+		r := s.GetRollout()
+		switch phase := phaseOf(r); {
+		case s.GetFailedRelease() != nil, phase == service.PhaseRollingBack,
+			phase == service.PhaseRolledBack && r.GetGeneration() >= result.GetDeploys()[i].GetGeneration():
+			fmt.Fprintf(c.env.Stderr, "Nothing was pruned, because the release of %s has failed or was aborted. See `fairlead status %[1]s`.\n", d.GetService())
+			return exitError{ExitFailed}
+		case isActive(r) && phase != service.PhaseWatching, s.GetPinned() && len(d.GetTraffic()) == 0:
 			fmt.Fprintf(c.env.Stderr, "Nothing was pruned, because the release of %s is unfinished. Apply again once it has all traffic.\n", d.GetService())
 			return nil
 		}
 	}
 	resp, err := cl.ApplyResources(c.ctx, &fairleadv1.ApplyResourcesRequest{
-		Set: applied.GetSet(), Prune: true, PruneToken: token, Force: applied.GetForce(),
+		Set: applied.GetSet(), Prune: true, PruneToken: result.GetPruneToken(), Force: applied.GetForce(),
 		Keep: append(apikind.Declared(applied), applied.GetKeep()...),
 	})
 	if err = applyError(err); errcode.HasReason(err, apikind.ReasonSetReapplied) {
