@@ -31,6 +31,7 @@ var notSensitive = []string{
 	"OIDCProviderStatus.api_url", "ServiceSettingsStatus.url",
 	"PublishTasksRequest.idempotency_key", "KubernetesSource.kubeconfig_path", "ECSSource.queue_url", "AutoScalingSource.queue_url",
 	"AlertReceiverSpec.runbook_url", "SignalSourcesSpec.public_keys",
+	"ApplyResourcesRequest.prune_token",  // only narrows a prune that the caller may make without it
 	"google.protobuf.Value.string_value", // a health contract's HTTP failure codes
 }
 
