@@ -59,7 +59,8 @@ func hostClaims(t *testing.T, ca *identity.CA) []hostClaim {
 	}
 	add("assigned", 0, func(c *hostClaim) { c.valid = true })
 	add("replacement", 0, func(c *hostClaim) { c.valid = true })
-	add("third process in a slot", 0, func(*hostClaim) {})
+	add("second replacement", 0, func(c *hostClaim) { c.valid = true })
+	add("fourth process in a slot", 0, func(*hostClaim) {})
 	add("no token", 1, func(c *hostClaim) { c.token = "" })
 	add("other CA", 2, func(c *hostClaim) { c.token = sign(foreign, "h1", c.Slot) })
 	add("other host's token", 3, func(c *hostClaim) { c.token = sign(ca, "h2", c.Slot) })

@@ -22,7 +22,7 @@ type slot struct {
 	name string // the slot's ID; immutable
 	rec  slotRecord
 	wake chan struct{}
-	// instances is ordered oldest first. At most two are running. One that failed stays listed until a
+	// instances is ordered oldest first. At most three are running. One that failed stays listed until a
 	// successor is running.
 	instances []*instance
 	backoff   time.Duration // current restart delay
@@ -94,6 +94,7 @@ func (s *slot) nextActionLocked(hostStopping bool, now time.Time) slotAction {
 		return s.sleepActionLocked()
 	}
 	var current, old *instance
+	limit := 2 // of running processes: one and its replacement
 	kept := s.keptInstanceLocked()
 	running, portBusy := 0, false // a process that failed a probe must free its port for the next
 	exclusive := s.rec.Assignment.Template.Exclusive()
@@ -115,7 +116,9 @@ func (s *slot) nextActionLocked(hostStopping bool, now time.Time) slotAction {
 			return slotAction{stop: inst, drain: drainTimeout(inst), reason: "the restart was interrupted"}
 		case inst == kept, inst.rec.Assignment.RestartGeneration == s.rec.Assignment.RestartGeneration:
 			current = inst
-		case old != nil: // two earlier processes leave no room for the next
+		case old != nil && limit < fleet.MaxProcessesPerSlot && old.state == fleet.InstanceLive && inst.state == fleet.InstanceLive:
+			limit++ // a delayed command has arrived, and clients may be using both
+		case old != nil: // the earlier processes leave no room for the next
 			if old.state != fleet.InstanceLive {
 				inst = old
 			}
@@ -133,7 +136,7 @@ func (s *slot) nextActionLocked(hostStopping bool, now time.Time) slotAction {
 		return slotAction{stop: old, drain: drainTimeout(old), reason: "replaced"}
 	case (exclusive || portBusy) && current == nil && running > 0:
 		return slotAction{} // wait for the old processes to exit
-	case current == nil && running < 2:
+	case current == nil && running < limit:
 		if wait := s.notBefore.Sub(now); wait > 0 {
 			return slotAction{wait: wait}
 		}

@@ -215,16 +215,19 @@ func (rs *restartSaga) endInterrupted(ctx context.Context, revision string) (err
 // ready, or is running while the old process cannot serve. Otherwise it keeps the old process. r may be nil.
 func (rs *restartSaga) keepOneProcess(ctx context.Context, r *saga.Run, rev service.Revision, slot service.Slot) error {
 	one, w := []service.Slot{slot}, rs.op.clusterState()
-	keep, stop, ok := rev.In(w).RestartingProcesses(slot)
+	keep, next, ok := rev.In(w).RestartingProcesses(slot)
 	if !ok {
 		return nil
 	}
-	rev.RestartGeneration = stop.RestartGeneration // the host ignores a lower one
+	rev.RestartGeneration = next.RestartGeneration // the host ignores a lower one
 	ready, _ := rs.readiness.newHealthTracker(rev, rev.RestartGeneration, true).countReady(one, w)
-	if ready == 1 || keep.State != fleet.InstanceLive && stop.State.HasProcess() {
-		keep, stop = stop, keep
+	if ready == 1 || keep.State != fleet.InstanceLive && next.State.HasProcess() {
+		keep = next
 	}
-	if err := rs.stopper.withdraw(ctx, r, []fleet.Instance{stop}, "the restart was interrupted"); err != nil {
+	others := slices.DeleteFunc(slices.Clone(rev.Processes(slot.ID, w)), func(i fleet.Instance) bool {
+		return i.ID == keep.ID || i.Host != slot.Host || i.State == fleet.InstanceDraining
+	})
+	if err := rs.stopper.withdraw(ctx, r, others, "the restart was interrupted"); err != nil {
 		return err
 	}
 	if err := rs.starter.sendAssignments(ctx, r, rev, one, func(a *service.Assignment) { a.KeepInstance = keep.ID }); err != nil {

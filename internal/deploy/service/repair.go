@@ -247,7 +247,7 @@ func (p planner) planEndRestart() Work {
 	return Work{}
 }
 
-// RestartingProcesses returns a slot's running process and its replacement, which may have exited and be
+// RestartingProcesses returns a slot's running process and its newest replacement, which may have exited and be
 // waiting to start again. ok is false unless the slot has both, and its host is reachable.
 func (r RunningRevision) RestartingProcesses(slot Slot) (old, next fleet.Instance, ok bool) {
 	all := r.Processes(slot.ID, r.cluster)
@@ -255,11 +255,14 @@ func (r RunningRevision) RestartingProcesses(slot Slot) (old, next fleet.Instanc
 		return old, next, false
 	}
 	all = filter(all, func(i fleet.Instance) bool { return i.Host == slot.Host && i.State != fleet.InstanceDraining })
+	for _, i := range all {
+		if i.RestartGeneration > next.RestartGeneration {
+			next = i
+		}
+	}
 	for _, old := range all {
-		for _, next := range all {
-			if old.State.HasProcess() && old.RestartGeneration < next.RestartGeneration {
-				return old, next, true
-			}
+		if old.State.HasProcess() && old.RestartGeneration < next.RestartGeneration {
+			return old, next, true
 		}
 	}
 	return old, next, false

@@ -8,8 +8,9 @@ import (
 	"regexp"
 )
 
-// MaxProcessesPerSlot allows for a process and its replacement during a rolling restart.
-const MaxProcessesPerSlot = 2
+// MaxProcessesPerSlot allows for a process and its replacement during a rolling restart, and for
+// one more if a second restart reaches the host while both are live.
+const MaxProcessesPerSlot = 3
 
 // Placement is the content of an assignment token: the control plane's signed statement that it
 // assigned a slot to a host. See docs/adr/0028.

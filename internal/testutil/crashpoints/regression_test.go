@@ -37,3 +37,7 @@ func TestDeploy_RetriesIfDiscoveryStartsLate(t *testing.T) {
 func TestAutoscale_ReplacesInstancesOfLostHostBeforeStoppingThem(t *testing.T) {
 	run(t, parseCase(t, "autoscale during a deploy | 0:report of host a#2 = late | 0:report of host b#9 = late"), inMemory)
 }
+
+func TestRestart_DelayedCommandStopsNoLiveProcess(t *testing.T) {
+	run(t, parseCase(t, "restart overtaken by another | 0:assign hello-00001.0#1 = late | 0:assign hello-00001.0#2 = late"), inMemory)
+}

@@ -112,7 +112,7 @@ func (s *Sim) reconcileLocked(h *simHost, slot *simSlot) {
 		return
 	}
 	var current, old *simProc
-	alive, keep := 0, slot.assignment.KeepInstance
+	alive, limit, keep := 0, 2, slot.assignment.KeepInstance
 	if slices.ContainsFunc(slot.procs, func(p *simProc) bool { return p.inst.ID == keep && p.running() && !p.draining }) {
 		slot.procs = slices.DeleteFunc(slot.procs, func(p *simProc) bool { return !p.running() })
 	} else {
@@ -131,7 +131,9 @@ func (s *Sim) reconcileLocked(h *simHost, slot *simSlot) {
 			s.startDrainLocked(h, slot, p, drainTimeout(p.template))
 		case p.inst.RestartGeneration == slot.assignment.RestartGeneration:
 			current = p
-		case old != nil: // two earlier processes leave no room for the next
+		case old != nil && limit < fleet.MaxProcessesPerSlot && old.inst.State == fleet.InstanceLive && p.inst.State == fleet.InstanceLive:
+			limit++
+		case old != nil: // the earlier processes leave no room for the next
 			if old.inst.State != fleet.InstanceLive {
 				old, p = p, old
 			}
@@ -144,7 +146,7 @@ func (s *Sim) reconcileLocked(h *simHost, slot *simSlot) {
 	if exclusive && current == nil && alive > 0 || h.awaitsPredecessor(slot) {
 		return
 	}
-	if current == nil && alive < 2 && slot.restartTimer == nil {
+	if current == nil && alive < limit && slot.restartTimer == nil {
 		s.startProcessLocked(h, slot)
 		return
 	}
@@ -156,6 +158,9 @@ func (s *Sim) reconcileLocked(h *simHost, slot *simSlot) {
 		return
 	}
 	s.startDrainLocked(h, slot, old, drainTimeout(slot.assignment.Template))
+	if limit > 2 {
+		s.reconcileLocked(h, slot)
+	}
 }
 
 // awaitsPredecessor reports whether a slot that slot replaces is still stopping.

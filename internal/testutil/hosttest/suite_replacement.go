@@ -1,6 +1,7 @@
 package hosttest
 
 import (
+	"fmt"
 	"slices"
 	"testing"
 	"time"
@@ -94,15 +95,30 @@ func (f *fixture) beginRestart(t *testing.T, slot string, p Program) (service.As
 }
 
 func testRestartOvertakesUnfinishedRestart(t *testing.T, f *fixture) {
-	for i, p := range []Program{Serves, NeverListens} {
-		a, first := f.beginRestart(t, fleet.SlotID("hello-00001", i), p)
+	for i, tc := range []struct {
+		program Program
+		live    []int32 // the restart generations of the live processes before the second restart
+	}{{Serves, []int32{0, 1}}, {NeverListens, []int32{0}}} {
+		a, _ := f.beginRestart(t, fleet.SlotID("hello-00001", i), tc.program)
+		awaitLive := func(total int, want ...int32) {
+			f.await(t, a.Slot, fmt.Sprint("live processes of the restarts ", want), func(list []fleet.Instance) bool {
+				var live []int32
+				for _, i := range list {
+					if i.State == fleet.InstanceLive {
+						live = append(live, i.RestartGeneration)
+					}
+				}
+				slices.Sort(live)
+				return len(list) == total && slices.Equal(live, want)
+			})
+		}
+		awaitLive(2, tc.live...)
 		a.Template, a.RestartGeneration = f.Template(Serves), 2
 		f.assign(t, a)
-		f.await(t, a.Slot, "the first process beside the second replacement", func(list []fleet.Instance) bool {
-			return len(list) == 2 && !slices.ContainsFunc(list, func(i fleet.Instance) bool {
-				return i.State != fleet.InstanceLive || i.ID != first.ID && i.RestartGeneration != 2
-			})
-		})
+		awaitLive(len(tc.live)+1, append(tc.live, 2)...) // only the controller knows when clients have left a live one
+		a.MinReady = time.Millisecond
+		f.assign(t, a)
+		awaitLive(1, 2)
 	}
 }
 
