@@ -95,11 +95,11 @@ func (px *Proxy) Wrap(localHandler http.Handler) http.Handler {
 			defer cancel()
 			r = r.WithContext(ctx)
 		}
-		px.reverseProxyTo(leader.Address).ServeHTTP(rw, r)
+		px.reverseProxyTo(leader.Address, r).ServeHTTP(rw, r)
 	})
 }
 
-func (px *Proxy) reverseProxyTo(address string) *httputil.ReverseProxy {
+func (px *Proxy) reverseProxyTo(address string, in *http.Request) *httputil.ReverseProxy {
 	return &httputil.ReverseProxy{
 		Rewrite: func(p *httputil.ProxyRequest) {
 			p.SetURL(&url.URL{Scheme: "https", Host: address})
@@ -108,6 +108,12 @@ func (px *Proxy) reverseProxyTo(address string) *httputil.ReverseProxy {
 			rpcauth.SetPrincipal(p.Out.Header, p.In.Header, identity.PeerFromContext(p.In.Context()))
 		},
 		Transport: px.transport, FlushInterval: -1,
+		ModifyResponse: func(resp *http.Response) error {
+			reportBrokenStream(resp, func(rw http.ResponseWriter, err error) {
+				px.writeLeaderRequiredError(rw, in, fmt.Errorf("lost the connection to the leader at %s: %w", address, err))
+			})
+			return nil
+		},
 		ErrorHandler: func(rw http.ResponseWriter, r *http.Request, err error) {
 			if refused, ok := errors.AsType[*connect.Error](err); ok { // the body exceeded a limit
 				_ = px.errorWriter.Write(rw, r, refused) // fails only if the client has disconnected
