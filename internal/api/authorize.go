@@ -157,7 +157,7 @@ func (p *permissions) allows(ctx context.Context, permission rbac.Permission, na
 	if !p.grants.AllowByOwner(permission) {
 		return false, nil
 	}
-	owner, err := p.owner(ctx, name)
+	owner, err := p.owner(ctx, strings.TrimPrefix(name, rbac.ConfigMapPrefix))
 	return err == nil && p.grants.Allow(permission, rbac.Object{Name: name, Owner: owner}), err
 }
 

@@ -115,6 +115,8 @@ func TestAuthorize_UserCannotReachOtherObjects(t *testing.T) {
 	}{
 		{payDeployer, "Deploy", deploy("pay-new", "0", `{"secrets": [{"name": "pay-key"}], "queue": "pay-q"}`), allowed},
 		{payDeployer, "Deploy", deploy("pay-new", "0", `{"secrets": [{"name": "db", "key": "user"}]}`), denied},
+		{payDeployer, "Deploy", deploy("pay-new", "0", `{"secrets": [{"name": "configmap.pay-key"}]}`), allowed},
+		{payDeployer, "Deploy", deploy("pay-new", "0", `{"secrets": [{"name": "configmap.db"}]}`), denied},
 		{payDeployer, "Deploy", deploy("pay-new", "0", `{"container": {"image": "a", "pullSecret": "registry"}}`), denied},
 		{payDeployer, "Deploy", deploy("pay-new", "0", `{"container": {"image": "a", "volumes": [{"name": "media"}]}}`), denied},
 		{payDeployer, "Deploy", deploy("pay-pods", "0", `{}`), denied},
@@ -308,6 +310,7 @@ func TestAuthorize_ListsAreFiltered(t *testing.T) {
 		w.mustDeploy(&fairleadv1.DeployRequest{Service: name})
 		w.put("secret", name, secret.Secret{Name: name, Versions: []secret.Version{{Number: 1}}})
 	}
+	w.put("secret", "configmap.index", secret.Secret{Name: "configmap.index", Versions: []secret.Version{{Number: 1}}})
 	w.setOwner("index", "search")
 	w.setOwner("web", "frontend")
 	names := regexp.MustCompile(`"(?:service|name|reason)": ?"([^"]*)"`)
@@ -317,8 +320,8 @@ func TestAuthorize_ListsAreFiltered(t *testing.T) {
 	}{
 		{rbac.Grants{payDeployer}, fairleadv1connect.ServiceAPIServiceListServicesProcedure, "pay-api pay-web"},
 		{rbac.Grants{searchDeployer}, fairleadv1connect.ServiceAPIServiceListServicesProcedure, "index"},
-		{rbac.Grants{payDeployer, searchDeployer}, fairleadv1connect.SecretAPIServiceListSecretsProcedure, "index pay-api pay-web"},
-		{rbac.Grants{{Role: rbac.Viewer}}, fairleadv1connect.SecretAPIServiceListSecretsProcedure, "index pay-api pay-web web"},
+		{rbac.Grants{payDeployer, searchDeployer}, fairleadv1connect.SecretAPIServiceListSecretsProcedure, "configmap.index index pay-api pay-web"},
+		{rbac.Grants{{Role: rbac.Viewer}}, fairleadv1connect.SecretAPIServiceListSecretsProcedure, "configmap.index index pay-api pay-web web"},
 		{rbac.Grants{payDeployer}, fairleadv1connect.AdminAPIServiceGetInfoProcedure, ""},
 		{rbac.Grants{{Role: rbac.Viewer}}, fairleadv1connect.AdminAPIServiceGetInfoProcedure, "StoreFull"},
 	} {

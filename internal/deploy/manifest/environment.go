@@ -7,6 +7,7 @@ import (
 	"strconv"
 	"strings"
 
+	"github.com/fairlead-platform/fairlead/internal/base/authz/rbac"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 )
 
@@ -127,7 +128,7 @@ func (k keyRef) secretRef(isConfigMap bool) service.SecretRef {
 func (c converter) addSecretRef(at string, isConfigMap bool, ref service.SecretRef) {
 	c.check(at, service.CheckSecretName(ref.Name))
 	if isConfigMap {
-		ref.Name = configMapPrefix + ref.Name
+		ref.Name = rbac.ConfigMapPrefix + ref.Name
 		c.configMapUses = append(c.configMapUses, configMapUse{at, ref.Name})
 	}
 	c.t.Secrets = append(c.t.Secrets, ref)

@@ -16,6 +16,7 @@ import (
 	"go.yaml.in/yaml/v3"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/base/authz/rbac"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/schema/apikind"
 )
@@ -189,9 +190,6 @@ func (f *File) checkName(r *report, name string) {
 	}
 }
 
-// configMapPrefix turns the name of a ConfigMap into the name of the secret that stores it.
-const configMapPrefix = "configmap."
-
 func (f *File) addSecret(r *report, n *yaml.Node, isConfigMap bool) {
 	var doc dataDocument
 	if r.decode("", n, reflect.ValueOf(&doc).Elem()); r.failed() {
@@ -215,7 +213,7 @@ func (f *File) addSecret(r *report, n *yaml.Node, isConfigMap bool) {
 	name := doc.Metadata.Name
 	r.check("metadata.name", service.CheckSecretName(name))
 	if isConfigMap {
-		name = configMapPrefix + name
+		name = rbac.ConfigMapPrefix + name
 	}
 	if _, duplicate := f.Secrets[name]; duplicate {
 		r.add(Invalid, "metadata.name", "duplicate secret %s; names must be unique across namespaces", name)

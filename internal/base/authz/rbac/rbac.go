@@ -145,10 +145,15 @@ func (g Grant) String() string {
 // Object is a service, job, queue, secret or volume. The zero Object is the cluster as a whole.
 type Object struct{ Name, Owner string }
 
+// ConfigMapPrefix turns the name of a ConfigMap into the name of the secret that stores it. Grants apply to
+// the name without it.
+const ConfigMapPrefix = "configmap."
+
 func (g Grant) covers(o Object) bool {
 	if !g.Scoped() {
 		return true
 	}
+	o.Name = strings.TrimPrefix(o.Name, ConfigMapPrefix)
 	return o.Name != "" && (slices.Contains(g.Owners, o.Owner) || slices.ContainsFunc(g.Services, func(pattern string) bool {
 		matched, _ := path.Match(pattern, o.Name) // Validate rejects malformed patterns
 		return matched

@@ -25,6 +25,8 @@ func TestGrants_Allow(t *testing.T) {
 		{DeployServices, Object{Name: "repay-api"}, false},
 		{DeployServices, Object{Name: "index", Owner: "search"}, true},
 		{DeployServices, Object{}, false},
+		{WriteSecrets, Object{Name: "configmap.pay-api"}, true},
+		{WriteSecrets, Object{Name: "configmap.other"}, false},
 		{OperateServices, Object{Name: "index", Owner: "search"}, true},
 		{OperateServices, Object{Name: "pay-api"}, false}, // the role of one grant with the scope of another
 		{OperateCluster, Object{Owner: "search"}, false},
@@ -33,6 +35,9 @@ func TestGrants_Allow(t *testing.T) {
 		if got := grants.Allow(tc.permission, tc.object); got != tc.want {
 			t.Errorf("Allow(%s, %+v) = %v, want %v", tc.permission, tc.object, got, tc.want)
 		}
+	}
+	if (Grants{{Role: Deployer, Services: []string{"config*"}}}).Allow(WriteSecrets, Object{Name: "configmap.pay-api"}) {
+		t.Error("a pattern that matches only the prefix covers another team's ConfigMap")
 	}
 	if (Grants{{Role: Operator, Services: []string{"*"}}}).Allow(OperateCluster, Object{}) {
 		t.Error("a grant for all services covers the cluster")
