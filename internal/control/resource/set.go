@@ -22,13 +22,15 @@ const (
 // Forget returns the write that takes a workload or secret out of its set. Commit it with its deletion.
 func Forget(kind, name string) store.Write { return records.Removal(KindMember, kind+"/"+name) }
 
-// DeferredPrune is a prune that waits for the rollouts of its apply.
+// DeferredPrune records what `apply --prune` found to be no longer declared. Those objects are deleted by a
+// second request, after the apply's rollouts have succeeded, because the old revisions may still need them.
 type DeferredPrune struct {
 	Set      string   `json:"set"`
 	Obsolete []string `json:"obsolete"` // KIND/NAME
 }
 
-// KindDeferredPrune holds deferred prunes by token.
+// KindDeferredPrune holds deferred prunes under the random token that the first request returns and the
+// second presents. A later apply of the set deletes the record, which cancels the prune.
 var KindDeferredPrune = kind.New[DeferredPrune]("deferred-prune")
 
 // CancelPrunes deletes the deferred prunes that an apply of set makes obsolete. It returns the one with the

@@ -132,11 +132,11 @@ func (rd *Reader) NotFound(ctx context.Context, name string) error {
 			names = append(names, d.Name)
 		}
 	}
-	hint := "run `fairlead deploy` to create it"
+	hint := "run `fairlead deploy` to create it; for another kind, use KIND/NAME"
 	if near := naming.Closest(name, names); near != "" {
 		hint = "did you mean " + near + "?"
 	} else if len(names) > 0 {
-		hint = "run `fairlead get` to list services"
+		hint = "run `fairlead get` to list services; for another kind, use KIND/NAME"
 	}
 	return errcode.New(errcode.NotFound, hint, "service %q not found", name)
 }
