@@ -184,7 +184,7 @@ func (set manifestSet) printDryRun(c *invocation, cl *client, complete, force bo
 func (cmd *applyCmd) apply(c *invocation, cl *client, set manifestSet) error {
 	req := set.request(cmd.Yes || cmd.Force && !cmd.Prune)
 	// What is pruned may be serving in place of a new service, so it stays until the rollouts have succeeded.
-	pruneLater := req.Prune && len(set.services) > 0 && !cmd.NoWait
+	pruneLater := req.Prune && len(set.services) > 0
 	if req.DryRun = true; pruneLater || slices.ContainsFunc(set.programs(), func(s *manifestService) bool { return s.digest != "" }) {
 		if _, err := cl.ApplyResources(c.ctx, req); err != nil { // an invalid set must not even upload
 			return applyError(err)
@@ -222,7 +222,7 @@ func (cmd *applyCmd) apply(c *invocation, cl *client, set manifestSet) error {
 	if pruneLater = resp.GetPruneToken() != ""; pruneLater && failed != nil {
 		fmt.Fprintln(c.env.Stderr, "Nothing was pruned, because a rollout did not succeed.")
 	} else if pruneLater {
-		failed = pruneRest(c, cl, req, resp)
+		failed = cmd.pruneRest(c, cl, req, resp)
 	}
 	return c.applyExitError(written, failed)
 }
@@ -238,19 +238,20 @@ func applyError(err error) error {
 
 // pruneRest completes the prune that a request has deferred. It does not while an earlier revision serves in
 // place of one that the request deployed, because that revision may need what would be deleted.
-func pruneRest(c *invocation, cl *client, applied *fairleadv1.ApplyResourcesRequest, result *fairleadv1.ApplyResourcesResponse) error {
+func (cmd *applyCmd) pruneRest(c *invocation, cl *client, applied *fairleadv1.ApplyResourcesRequest, result *fairleadv1.ApplyResourcesResponse) error {
 	for i, d := range applied.GetDeploys() {
 		s, err := cl.GetStatus(c.ctx, &fairleadv1.GetStatusRequest{Service: d.GetService(), OmitInstances: true})
 		if err != nil {
 			return apiError(err)
 		}
-		r := s.GetRollout()
+		r, deployed := s.GetRollout(), result.GetDeploys()[i]
+		deploying := cmd.NoWait && (!deployed.GetUnchanged() || deployed.GetInProgress())
 		switch phase := phaseOf(r); {
-		case s.GetFailedRelease() != nil, phase == service.PhaseRollingBack,
-			phase == service.PhaseRolledBack && r.GetGeneration() >= result.GetDeploys()[i].GetGeneration():
+		case !deploying && (s.GetFailedRelease() != nil || phase == service.PhaseRollingBack),
+			phase == service.PhaseRolledBack && r.GetGeneration() >= deployed.GetGeneration():
 			fmt.Fprintf(c.env.Stderr, "Nothing was pruned, because the release of %s has failed or was aborted. See `fairlead status %[1]s`.\n", d.GetService())
 			return exitError{ExitFailed}
-		case isActive(r) && phase != service.PhaseWatching, s.GetPinned() && len(d.GetTraffic()) == 0:
+		case deploying, isActive(r) && phase != service.PhaseWatching, s.GetPinned() && len(d.GetTraffic()) == 0:
 			fmt.Fprintf(c.env.Stderr, "Nothing was pruned, because the release of %s is unfinished. Apply again once it has all traffic.\n", d.GetService())
 			return nil
 		}

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
 
 	"google.golang.org/protobuf/proto"
 
@@ -62,6 +63,9 @@ func (set manifestSet) dryRun(c *invocation, cl *client, complete, force bool) (
 		name := resultName(r)
 		if set.deploys(r) {
 			name = r.GetName()
+		}
+		for _, n := range r.GetNotes() {
+			fmt.Fprintf(c.env.Stderr, "%s: %s\n", strings.TrimSuffix(name, "/"), sanitize(n.GetMessage()))
 		}
 		for _, f := range r.GetChanges() {
 			diffs = append(diffs, manifest.Difference{Service: name, Field: f.GetField(), Current: f.GetOld(), Desired: f.GetNew()})

@@ -8,6 +8,8 @@ import (
 	"slices"
 	"strings"
 
+	"google.golang.org/protobuf/proto"
+
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 	"github.com/fairlead-platform/fairlead/internal/deploy/manifest"
@@ -140,43 +142,51 @@ func (f fileFlags) loadManifests(c *invocation) (set manifestSet, err error) {
 	return set, err
 }
 
-// resolveReferences replaces the references in credentials and secrets with their values. If a variable is
-// not set, the stored value is kept.
-func (set *manifestSet) resolveReferences(c *invocation, file *manifest.File, dirs map[any]string) (err error) {
-	resolve := func(dir, field, value, kubeContext string) string {
-		var readErr error
-		switch scheme, name := manifest.ParseReference(value); scheme {
-		case "env":
-			if name == "FAIRLEAD_TOKEN" {
-				readErr = errcode.New(errcode.Invalid, "use another variable", "a manifest may not read the CLI's own token")
-			}
-			value = cmp.Or(c.env.Getenv(name), apikind.Hidden)
-		case "file":
-			if !filepath.IsAbs(name) {
-				name = filepath.Join(dir, name)
-			}
-			fmt.Fprintln(c.env.Stderr, "reading", sanitize(name))
-			if field != "" {
-				value, readErr = c.readValue(field, name, kubeContext)
-				break
-			}
-			var text []byte // a secret's value is used as it is
-			text, readErr = c.readInput(name)
-			value = string(text)
+// resolveReference returns what a value such as ${env:NAME} stands for, or [apikind.Hidden] to keep the stored
+// value if the variable is not set. Paths are relative to dir. field is empty for the value of a secret.
+func (inv *invocation) resolveReference(dir, field, value, kubeContext string) (string, error) {
+	switch scheme, name := manifest.ParseReference(value); scheme {
+	case "env":
+		if name == "FAIRLEAD_TOKEN" {
+			return "", errcode.New(errcode.Invalid, "use another variable", "a reference may not read the CLI's own token")
 		}
+		return cmp.Or(inv.env.Getenv(name), apikind.Hidden), nil
+	case "file":
+		if !filepath.IsAbs(name) {
+			name = filepath.Join(dir, name)
+		}
+		fmt.Fprintln(inv.env.Stderr, "reading", sanitize(name))
+		if field != "" {
+			return inv.readValue(field, name, kubeContext)
+		}
+		text, err := inv.readInput(name) // a secret's value is used as it is
+		return string(text), err
+	}
+	return value, nil
+}
+
+// resolveCredentials resolves the references in the credentials of spec.
+func (inv *invocation) resolveCredentials(dir string, spec proto.Message) (err error) {
+	source, _ := spec.(*fairleadv1.SourceSpec)
+	apikind.EditCredentials(spec, func(path, value string) string {
+		value, readErr := inv.resolveReference(dir, path, value, source.GetKubernetes().GetContext())
 		err = cmp.Or(err, readErr)
 		return value
-	}
+	})
+	return err
+}
+
+// resolveReferences replaces the references in credentials and secrets with their values.
+func (set *manifestSet) resolveReferences(c *invocation, file *manifest.File, dirs map[any]string) (err error) {
 	for _, r := range file.Resources {
 		_, spec := apikind.SpecOf(r)
-		apikind.EditCredentials(spec, func(path, value string) string {
-			return resolve(dirs[r], path, value, r.GetSource().GetKubernetes().GetContext())
-		})
+		err = cmp.Or(err, c.resolveCredentials(dirs[r], spec))
 	}
 	for _, name := range slices.Sorted(maps.Keys(file.Secrets)) {
 		s, unset := file.Secrets[name], []string(nil)
 		for key, reference := range s.Values {
-			if s.Values[key] = []byte(resolve(dirs[name], "", string(reference), "")); string(s.Values[key]) == apikind.Hidden {
+			value, readErr := c.resolveReference(dirs[name], "", string(reference), "")
+			if s.Values[key], err = []byte(value), cmp.Or(err, readErr); value == apikind.Hidden {
 				unset = append(unset, string(reference))
 			}
 		}

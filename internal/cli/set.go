@@ -46,7 +46,7 @@ func (cmd *setCmd) Run(c *invocation, cl *client) error {
 		for _, a := range assignments {
 			err = cmp.Or(err, a.Apply(spec))
 		}
-		return err
+		return cmp.Or(err, c.resolveCredentials("", spec))
 	})
 	if bare && !create && errors.Is(err, errcode.NotFound) {
 		return errcode.New(errcode.NotFound, "to declare it before it has instances, use service/"+r.name, "service %q not found", r.name)
