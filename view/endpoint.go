@@ -5,9 +5,11 @@ import "strings"
 // Endpoint is an instance as its clients see it.
 type Endpoint struct {
 	// ID identifies one process and is never reused.
-	ID       string `json:"id"`
+	ID string `json:"id"`
+	// Revision is SOURCE or SOURCE/REVISION for an instance of a source that the service lists, unless it
+	// is deployed.
 	Revision string `json:"revision,omitempty"`
-	// Address is host:port or a URL.
+	// Address is host:port or a URL. See also [Endpoint.Origin].
 	Address string `json:"address"`
 	Region  string `json:"region,omitempty"`
 	Zone    string `json:"zone,omitempty"`
@@ -33,6 +35,8 @@ type Endpoint struct {
 	// Stopped is set if the instance is stopping or has exited during an exclusive handover. The endpoint
 	// keeps its weight, because the successor takes over Address. Its Verdict is Unknown.
 	Stopped bool `json:"stopped,omitempty"`
+	// Metadata holds the DNS name, further ports and tags, if the endpoint has any.
+	Metadata EncodedMetadata `json:"metadata,omitempty"`
 
 	Unrecognized RawFields `json:"unrecognized,omitempty"` // fields added by a newer server
 }

@@ -1,9 +1,11 @@
 package view
 
 import (
+	"cmp"
 	"encoding/hex"
 	"slices"
 	"strings"
+	"time"
 )
 
 // Service is a view: a versioned snapshot of what clients need in order to call one service. It lists
@@ -64,6 +66,19 @@ type Attributes struct {
 	// Unconfirmed is set while the source of some [Endpoint.Ephemeral] endpoints cannot be read, so
 	// that the view may list instances that no longer exist.
 	Unconfirmed bool `json:"unconfirmed,omitempty"`
+	// Ports lists the declared ports. The first is the one at the endpoints' addresses; for the others,
+	// see [Service.ForPort].
+	Ports []Port `json:"ports,omitempty"`
+	// Aliases lists other DNS names of the service, sorted.
+	Aliases []string `json:"aliases,omitempty"`
+	// ConsulTags are reported for every endpoint by the Consul API.
+	ConsulTags []string `json:"consulTags,omitempty"`
+	// Protocols lists the revisions whose protocol differs from Protocol; see [Attributes.ProtocolOf].
+	Protocols []RevisionProtocol `json:"protocols,omitempty"`
+	// DrainSeconds is zero for the default; see [Attributes.Drain].
+	DrainSeconds int `json:"drainSeconds,omitempty"`
+	// Directory is set only in the view named [DirectoryName]. It is sorted by name.
+	Directory []DirectoryEntry `json:"directory,omitempty"`
 
 	Unrecognized RawFields `json:"unrecognized,omitempty"` // fields added by a newer server
 }
@@ -78,6 +93,42 @@ const (
 	TCP   Protocol = "tcp"
 )
 
+// RevisionProtocol is the protocol of one revision's first port.
+type RevisionProtocol struct {
+	Revision     string    `json:"revision"`
+	Protocol     Protocol  `json:"protocol"`
+	Unrecognized RawFields `json:"unrecognized,omitempty"` // fields added by a newer server
+}
+
+// ProtocolOf returns the protocol of a revision's endpoints. It is never empty.
+func (a *Attributes) ProtocolOf(revision string) Protocol {
+	for _, p := range a.Protocols {
+		if p.Revision == revision {
+			return p.Protocol
+		}
+	}
+	return cmp.Or(a.Protocol, HTTP)
+}
+
+// Drain returns how long TCP connections to an endpoint may stay open after it has left rotation.
+func (a *Attributes) Drain() time.Duration {
+	return time.Duration(cmp.Or(a.DrainSeconds, 30)) * time.Second
+}
+
+// DirectoryName names a view without endpoints that lists the region's services, in
+// [Attributes.Directory]. Only agents, relays and gateways may subscribe to it.
+const DirectoryName = "_directory"
+
+// DirectoryEntry describes a service to clients that have not subscribed to it.
+type DirectoryEntry struct {
+	Name    string   `json:"name"`
+	Aliases []string `json:"aliases,omitempty"`
+	// Tags has the Consul tags of the service and its endpoints, and its traffic tags. It is sorted.
+	Tags         []string  `json:"tags,omitempty"`
+	Callers      []string  `json:"callers,omitempty"`      // see [Attributes.Callers]
+	Unrecognized RawFields `json:"unrecognized,omitempty"` // fields added by a newer server
+}
+
 // Tag is a name by which clients can select some of a service's revisions.
 type Tag struct {
 	Name         string    `json:"name"`
@@ -89,7 +140,8 @@ type Tag struct {
 // receives only requests that select its tag or revision.
 type Share struct {
 	Percent      int       `json:"percent"`
-	Revisions    []string  `json:"revisions"`              // sorted
+	Revisions    []string  `json:"revisions"`              // sorted; empty if a source has no instances
+	Source       string    `json:"source,omitempty"`       // the weighted source that has it; empty if deployed
 	Unrecognized RawFields `json:"unrecognized,omitempty"` // fields added by a newer server
 }
 

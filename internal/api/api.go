@@ -36,6 +36,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/desired"
 	"github.com/fairlead-platform/fairlead/internal/deploy/image"
 	"github.com/fairlead-platform/fairlead/internal/deploy/jobcontroller"
+	"github.com/fairlead-platform/fairlead/internal/deploy/rollout"
 	"github.com/fairlead-platform/fairlead/internal/deploy/secret"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/deploy/state"
@@ -80,6 +81,8 @@ type Leader interface {
 	ScalingReasons(service string) []alert.Alert
 	// Rollout returns the live status of a service's rollout, or false if there is none.
 	Rollout(service string) (service.RolloutStatus, bool)
+	// Move returns the live status of the move between a service's sources, if the leader has judged that version.
+	Move(service string, version uint64) (rollout.MoveDecision, bool)
 	// RetireGateway removes a gateway and commits writes in the same transaction.
 	RetireGateway(ctx context.Context, name string, writes ...store.Write) error
 	// RetireHost removes a host and commits writes in the same transaction.
@@ -170,6 +173,8 @@ type Discovery interface {
 	SignalMismatches(service string) []engine.SignalMismatch
 	// SourceSettings returns what the sources of a service's instances declare about it.
 	SourceSettings(service string) engine.SourceSettings
+	// SourceHealth returns the health of a service's sources by name, or nil if it is not known.
+	SourceHealth(service string) map[string]policy.SourceHealth
 	// Traffic returns the recent traffic of a service's revisions.
 	Traffic(service string) []engine.RevisionTraffic
 	// Probers returns all probers, and the number of instances that no prober checks. observing is

@@ -75,14 +75,18 @@ func (p *permissions) checkSettings(ctx context.Context, name string, oldSpec, n
 	}
 	owner, err := ownership.Owner(ctx, p.store, name)
 	// Static endpoints can be any address, including those of other teams' instances.
-	sameEndpoint := func(a, b *fairleadv1.StaticEndpoint) bool { return proto.Equal(a, b) }
-	if !slices.EqualFunc(old.GetEndpoints(), spec.GetEndpoints(), sameEndpoint) || spec == nil && owner == ownership.Static {
+	if !sameSelections(old, spec, false) || spec == nil && owner == ownership.Static {
 		if err := p.check(ctx, rbac.OperateCluster, ""); err != nil {
 			return fmt.Errorf("cannot change its endpoints: %w", err)
 		}
 	}
-	sorted := func(s *fairleadv1.ServiceSettings) []string { return slices.Sorted(slices.Values(s.GetSources())) }
-	if !slices.Equal(sorted(old), sorted(spec)) || spec == nil && owner == ownership.Orchestrator {
+	// An alias can be any name, including one by which programs call another service.
+	if slices.ContainsFunc(spec.GetAliases(), func(alias string) bool { return !slices.Contains(old.GetAliases(), alias) }) {
+		if err := p.check(ctx, rbac.OperateCluster, ""); err != nil {
+			return fmt.Errorf("cannot add an alias: %w", err)
+		}
+	}
+	if !sameSelections(old, spec, true) || spec == nil && (owner == ownership.Orchestrator || old == nil && owner == ownership.Sources) {
 		if err := p.check(ctx, rbac.ConfigureCluster, ""); err != nil {
 			return fmt.Errorf("cannot change its sources: %w", err)
 		}

@@ -34,15 +34,16 @@ import (
 
 // fakeDiscovery returns fixed discovery state for the service hello.
 type fakeDiscovery struct {
-	observing   bool
-	statuses    []engine.InstanceStatus
-	mismatches  []engine.SignalMismatch
-	guards      []engine.FractionGuardStatus
-	traffic     []engine.RevisionTraffic
-	probers     []scheduler.ProberState
-	sources     []inventory.ScopeStatus
-	differences []inventory.Difference
-	decided     engine.EjectionDecision
+	sourceHealth map[string]policy.SourceHealth
+	observing    bool
+	statuses     []engine.InstanceStatus
+	mismatches   []engine.SignalMismatch
+	guards       []engine.FractionGuardStatus
+	traffic      []engine.RevisionTraffic
+	probers      []scheduler.ProberState
+	sources      []inventory.ScopeStatus
+	differences  []inventory.Difference
+	decided      engine.EjectionDecision
 }
 
 func (b *fakeDiscovery) InstanceStatuses(name string) ([]engine.InstanceStatus, bool) {
@@ -56,6 +57,7 @@ func (b *fakeDiscovery) Probers() ([]scheduler.ProberState, int, bool) {
 	return b.probers, 4, b.observing
 }
 
+func (b *fakeDiscovery) SourceHealth(string) map[string]policy.SourceHealth { return b.sourceHealth }
 func (b *fakeDiscovery) SourceSettings(string) engine.SourceSettings        { return engine.SourceSettings{} }
 func (b *fakeDiscovery) SignalMismatches(string) []engine.SignalMismatch    { return b.mismatches }
 func (b *fakeDiscovery) OverridesChanged()                                  {}

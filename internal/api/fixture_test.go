@@ -29,6 +29,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/control/ownership"
 	"github.com/fairlead-platform/fairlead/internal/control/table"
 	"github.com/fairlead-platform/fairlead/internal/control/table/tabletest"
+	"github.com/fairlead-platform/fairlead/internal/deploy/rollout"
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/secret"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
@@ -150,6 +151,10 @@ func (w *fixture) Leading() bool                       { return true }
 func (w *fixture) Epoch() view.Epoch                   { return view.Epoch{Incarnation: w.st.Incarnation(), Number: 3} }
 func (w *fixture) RetryAt(string) time.Time            { return w.retryAt }
 func (w *fixture) ScalingReasons(string) []alert.Alert { return nil }
+
+func (w *fixture) Move(string, uint64) (rollout.MoveDecision, bool) {
+	return rollout.MoveDecision{}, false
+}
 
 func (w *fixture) Rollout(string) (service.RolloutStatus, bool) {
 	return w.rollout, w.rollout.Revision != ""

@@ -120,7 +120,7 @@ func (hr *healthReader) checkServiceExists(ctx context.Context, name string) err
 	}
 	// Discovery sees a source's instances only after its next tick.
 	if owner, err := ownership.Owner(ctx, hr.state.Store, name); err != nil ||
-		owner == ownership.Orchestrator || owner == ownership.Static || owner == ownership.Lease {
+		owner != "" && owner != ownership.Host && owner != ownership.Job {
 		return err
 	}
 	return cmp.Or(err, d.RequirePort("endpoints, clients or health checks in discovery"))

@@ -13,7 +13,6 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
 	"github.com/fairlead-platform/fairlead/internal/discovery/engine"
-	"github.com/fairlead-platform/fairlead/internal/discovery/source/static"
 	"github.com/fairlead-platform/fairlead/internal/schema/naming"
 	"github.com/fairlead-platform/fairlead/internal/schema/policy"
 	"github.com/fairlead-platform/fairlead/internal/store"
@@ -57,7 +56,10 @@ func (w nameFixture) create(source string) (err error) {
 	case ownership.Job:
 		_, _, err = w.writer.DeployJob(w.ctx, w.request, job.Spec{Template: template})
 	case ownership.Static:
-		_, err = static.Declare(w.ctx, w.st, reusedName, []static.Endpoint{{Address: "192.0.2.1:80"}})
+		var tx records.Tx
+		if err = ownership.SetSources(w.ctx, w.st, &tx, reusedName, staticSources("192.0.2.1:80")); err == nil {
+			err = tx.Commit(w.ctx, w.st)
+		}
 	default:
 		var tx records.Tx
 		if err = ownership.Claim(w.ctx, w.st, &tx, reusedName, source); err == nil {
@@ -70,8 +72,9 @@ func (w nameFixture) create(source string) (err error) {
 // end frees the name as the source does when its service is deleted or, if registered, has no instances.
 func (w nameFixture) end(source string) {
 	if source == ownership.Static {
-		_, err := static.Declare(w.ctx, w.st, reusedName, nil)
-		w.must(err)
+		var tx records.Tx
+		w.must(ownership.RemoveSources(w.ctx, w.st, &tx, reusedName, ""))
+		w.must(tx.Commit(w.ctx, w.st))
 		return
 	}
 	var tx records.Tx

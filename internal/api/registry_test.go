@@ -19,8 +19,8 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/discovery/history"
 	"github.com/fairlead-platform/fairlead/internal/discovery/registry"
 	"github.com/fairlead-platform/fairlead/internal/discovery/source/lease"
-	"github.com/fairlead-platform/fairlead/internal/discovery/source/static"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
+	"github.com/fairlead-platform/fairlead/internal/schema/policy"
 	"github.com/fairlead-platform/fairlead/internal/store/records"
 )
 
@@ -128,7 +128,7 @@ func TestRegister_RequiresChallenge(t *testing.T) {
 
 func TestStaticService_KeepsEndpointIDs(t *testing.T) {
 	eachStore(t, func(t *testing.T, w *fixture) {
-		set := func(name string, addresses ...string) ([]static.Endpoint, error) {
+		set := func(name string, addresses ...string) ([]policy.Endpoint, error) {
 			spec := &fairleadv1.ServiceSettings{}
 			for _, a := range addresses {
 				spec.Endpoints = append(spec.Endpoints, &fairleadv1.StaticEndpoint{Address: a})
@@ -136,8 +136,8 @@ func TestStaticService_KeepsEndpointIDs(t *testing.T) {
 			if err := w.set(name, spec); err != nil {
 				return nil, err
 			}
-			stored, _, _, err := records.Get(w.ctx, w.st, static.Kind, name)
-			return stored.Endpoints, err
+			stored, _, _, err := records.Get(w.ctx, w.st, policy.KindSources, name)
+			return stored.List[0].Endpoints, err
 		}
 		first, err := set("pay", "a.example:443", "https://b.example/v1")
 		if err != nil {
@@ -164,7 +164,7 @@ func TestStaticService_KeepsEndpointIDs(t *testing.T) {
 		if err := w.remove("service/pay"); err != nil {
 			t.Fatal(err)
 		}
-		if all, err := records.List(w.ctx, w.st, static.Kind, ""); err != nil || len(all) != 0 {
+		if all, err := records.List(w.ctx, w.st, policy.KindSources, ""); err != nil || len(all) != 0 {
 			t.Errorf("static services after deletion = %v, %v", all, err)
 		}
 		if err := w.remove("service/pay"); errcode.CodeOf(err) != errcode.NotFound {
@@ -177,7 +177,7 @@ var oneEndpoint = []*fairleadv1.StaticEndpoint{{Address: "a.example:443"}}
 
 func TestStaticService_RejectsUnsupportedContract(t *testing.T) {
 	eachStore(t, func(t *testing.T, w *fixture) {
-		w.put(static.Kind.Name, "pay", static.Service{Service: "pay", Endpoints: []static.Endpoint{{ID: "e1", Address: "a.example:443"}}})
+		w.put(policy.KindSources.Name, "pay", staticSources("a.example:443"))
 		w.setSource("pay", ownership.Static)
 		w.configure(func(c *Config) { c.Discovery = singleInstance{c.Discovery} })
 		set := func(c *fairleadv1.HealthContract) error {
@@ -256,7 +256,7 @@ func TestListServices_IncludesAllSources(t *testing.T) {
 		w.put(history.KindInstance.Name, "i1", leasedInstance("i1", "batch"))
 		w.setSource("batch", ownership.Lease)
 		w.put(history.KindInstance.Name, "i2", leasedInstance("i2", "batch"))
-		w.put(static.Kind.Name, "pay", static.Service{Service: "pay", Endpoints: []static.Endpoint{{ID: "e1", Address: "127.0.0.1:9"}}})
+		w.put(policy.KindSources.Name, "pay", staticSources("127.0.0.1:9"))
 		w.setSource("pay", ownership.Static)
 		r, err := w.services.ListServices(w.ctx, &fairleadv1.ListServicesRequest{})
 		if err != nil {
@@ -328,4 +328,9 @@ func TestRegister_ChallengeDoesNotRevealPortState(t *testing.T) {
 			t.Errorf("open port: %v; closed port: %v", open, closed)
 		}
 	})
+}
+
+// staticSources returns the sources of a service that declares only one endpoint.
+func staticSources(address string) policy.Sources {
+	return policy.Sources{List: []policy.Source{{Type: policy.StaticSource, Endpoints: []policy.Endpoint{{ID: "e1", Address: address}}}}}
 }

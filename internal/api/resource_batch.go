@@ -180,23 +180,33 @@ func (b *batch) apply(req *pb.ApplyResourcesRequest) (*pb.ApplyResourcesResponse
 	if out.Results, err = b.applySecrets(req); err != nil {
 		return nil, err
 	}
-	for _, k := range apikind.All() {
-		if k == apikind.For(&pb.ServiceSettings{}) {
-			if err := b.applyWorkloads(req, out); err != nil {
-				return nil, err
-			}
-		}
+	applyAll := func(k *apikind.Kind, listingDeployed bool) error {
 		for _, r := range req.GetResources() {
-			if kind, _ := apikind.SpecOf(r); kind != k {
+			if kind, _ := apikind.SpecOf(r); kind != k || listsDeployed(r) != listingDeployed {
 				continue
 			}
 			result, err := b.applyResource(r, resource.Options{Force: req.GetForce(), Merge: req.GetMerge(), Fields: req.GetFields(), Set: req.GetSet()})
 			if out.Results = append(out.Results, result); err != nil {
-				return nil, err
+				return err
 			}
 			if k.GetName() == "Service" && !declared[resource.WorkloadMember+"/"+r.GetName()] {
 				b.noteOmittedTemplate(req.GetSet(), result)
 			}
+		}
+		return nil
+	}
+	for _, k := range apikind.All() {
+		if k == apikind.For(&pb.ServiceSettings{}) {
+			// A service must list its deployment as a source before that can join its others.
+			if err = applyAll(k, true); err == nil {
+				err = b.applyWorkloads(req, out)
+			}
+		}
+		if err == nil {
+			err = applyAll(k, false)
+		}
+		if err != nil {
+			return nil, err
 		}
 	}
 	for i, d := range out.GetDeploys() { // the settings decide this too

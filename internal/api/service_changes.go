@@ -5,8 +5,10 @@ import (
 
 	"connectrpc.com/connect"
 	"github.com/oklog/ulid/v2"
+	"google.golang.org/protobuf/proto"
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 	"github.com/fairlead-platform/fairlead/internal/deploy/desired"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/deploy/state"
@@ -97,12 +99,23 @@ func (a *serviceAPI) RestartService(ctx context.Context, req *fairleadv1.Restart
 }
 
 func (a *serviceAPI) SetTraffic(ctx context.Context, req *fairleadv1.SetTrafficRequest) (*fairleadv1.SetTrafficResponse, error) {
+	if handled, err := a.setSourceTraffic(ctx, req); handled {
+		return &fairleadv1.SetTrafficResponse{}, err
+	}
+	if proto.Size(req.GetStrategy()) > 0 {
+		return nil, errcode.New(errcode.Invalid, "for a canary of a new revision, run: fairlead deploy "+req.GetService()+" --canary STEPS",
+			"canary and rollback settings apply only to a move between sources")
+	}
 	generation, err := a.writer.SetTraffic(ctx, desiredStateRequest(ctx, req),
 		wire.MapSlice(req.GetTraffic(), targetFromProto), req.GetTags())
 	return &fairleadv1.SetTrafficResponse{Generation: generation}, err
 }
 
 func (a *serviceAPI) RollbackService(ctx context.Context, req *fairleadv1.RollbackServiceRequest) (*fairleadv1.RollbackServiceResponse, error) {
+	moved := &fairleadv1.RollbackServiceResponse{}
+	if handled, err := a.rollBackMove(ctx, req, moved); handled {
+		return moved, err
+	}
 	generation, choice, err := a.writer.Rollback(ctx, desiredStateRequest(ctx, req), desired.RollbackOptions{
 		To: req.GetTo(), ExpectedRevision: req.GetExpectedRevision(), DryRun: req.GetDryRun(),
 	})
@@ -113,12 +126,18 @@ func (a *serviceAPI) RollbackService(ctx context.Context, req *fairleadv1.Rollba
 
 // AbortService cancels and undoes a service's rollout, or discards a failed release.
 func (a *serviceAPI) AbortService(ctx context.Context, req *fairleadv1.AbortServiceRequest) (*fairleadv1.AbortServiceResponse, error) {
+	if handled, err := a.abortMove(ctx, req.GetService()); handled {
+		return &fairleadv1.AbortServiceResponse{}, err
+	}
 	generation, err := a.writer.Abort(ctx, desiredStateRequest(ctx, req))
 	return &fairleadv1.AbortServiceResponse{Generation: generation}, err
 }
 
 // RetryService retries a failed deploy, rollback or traffic change.
 func (a *serviceAPI) RetryService(ctx context.Context, req *fairleadv1.RetryServiceRequest) (*fairleadv1.RetryServiceResponse, error) {
+	if handled, err := a.retryMove(ctx, req.GetService()); handled {
+		return &fairleadv1.RetryServiceResponse{}, err
+	}
 	generation, err := a.writer.Retry(ctx, desiredStateRequest(ctx, req))
 	return &fairleadv1.RetryServiceResponse{Generation: generation}, err
 }

@@ -1,6 +1,7 @@
 package api
 
 import (
+	"cmp"
 	"context"
 	"time"
 
@@ -15,15 +16,20 @@ import (
 
 // GetRollout returns the progress of a service's latest revision.
 func (a *serviceAPI) GetRollout(ctx context.Context, req *fairleadv1.GetRolloutRequest) (*fairleadv1.GetRolloutResponse, error) {
-	if _, _, err := a.state.Desired(ctx, req.GetService()); err != nil {
+	sources, sourcesErr := a.sourceTraffic(ctx, req.GetService())
+	if _, _, err := a.state.Desired(ctx, req.GetService()); err != nil && sources == nil {
 		return nil, err
 	}
 	r, err := a.readRollout(ctx, req.GetService())
-	return &fairleadv1.GetRolloutResponse{Rollout: r}, err
+	return &fairleadv1.GetRolloutResponse{Rollout: r, SourceTraffic: sources}, cmp.Or(sourcesErr, err)
 }
 
 // PromoteService ends the current step of a rollout, or all of its steps.
 func (a *serviceAPI) PromoteService(ctx context.Context, req *fairleadv1.PromoteServiceRequest) (*fairleadv1.PromoteServiceResponse, error) {
+	moved := &fairleadv1.PromoteServiceResponse{}
+	if handled, err := a.promoteMove(ctx, req, moved); handled {
+		return moved, err
+	}
 	generation, revision, percent, err := a.writer.Promote(ctx, desiredStateRequest(ctx, req), desired.PromoteOptions{
 		Full: req.GetFull(), ExpectedRevision: req.GetExpectedRevision(), ExpectedStep: int(req.GetExpectedStep()),
 	})
@@ -48,14 +54,22 @@ func rolloutStatus(leader Leader, name string, c service.Catalog) service.Rollou
 
 // rolloutProto returns nil if c has no rollout.
 func rolloutProto(leader Leader, name string, c service.Catalog) *fairleadv1.Rollout {
-	if c.Rollout.Revision == "" {
+	out := rolloutStatusProto(rolloutStatus(leader, name, c))
+	if out != nil {
+		out.LastVerified = c.Verified
+	}
+	return out
+}
+
+// rolloutStatusProto returns nil for a zero rollout.
+func rolloutStatusProto(r service.RolloutStatus) *fairleadv1.Rollout {
+	if r.Revision == "" {
 		return nil
 	}
-	r := rolloutStatus(leader, name, c)
 	out := &fairleadv1.Rollout{
 		Revision: r.Revision, Baseline: r.Baseline, Generation: r.Generation, Strategy: workloadpb.StrategyProto(r.Strategy),
 		Phase: string(r.Phase), ReasonCode: string(r.Reason), Message: r.Message, Since: wire.TimestampProto(r.Since),
-		Step: int32(r.Step), Percent: int32(r.Serving), Waiting: r.Waiting, LastVerified: c.Verified,
+		Step: int32(r.Step), Percent: int32(r.Serving), Waiting: r.Waiting,
 		RevisionSample: sampleProto(r.Analysis.Revision, r.Crashes),
 		BaselineSample: sampleProto(r.Analysis.Baseline, r.BaselineCrashes),
 	}

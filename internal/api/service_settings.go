@@ -19,8 +19,8 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/desired"
 	"github.com/fairlead-platform/fairlead/internal/deploy/exposure"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/deploy/workloadpb"
 	"github.com/fairlead-platform/fairlead/internal/discovery/engine"
-	"github.com/fairlead-platform/fairlead/internal/discovery/source/static"
 	"github.com/fairlead-platform/fairlead/internal/schema/apikind"
 	"github.com/fairlead-platform/fairlead/internal/schema/naming"
 	"github.com/fairlead-platform/fairlead/internal/schema/policy"
@@ -28,7 +28,6 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/schema/wire"
 	"github.com/fairlead-platform/fairlead/internal/store"
 	"github.com/fairlead-platform/fairlead/internal/store/records"
-	"github.com/fairlead-platform/fairlead/view"
 )
 
 // Limits on how long a change of exposure waits to take effect. The change is stored regardless.
@@ -87,21 +86,22 @@ func (h *serviceSettings) Load(ctx context.Context, name string) (*pb.ServiceSet
 	defaults, defaultsErr := h.settings.DefaultContract(ctx, name)
 	p, policyErr := h.settings.Policy(ctx, name)
 	e, _, exposed, exposureErr := records.Get(ctx, h.Store, policy.KindExposure, name)
-	endpoints, _, _, staticErr := records.Get(ctx, h.Store, static.Kind, name)
-	sources, _, sourcesErr := h.Sources.ServiceSources(ctx, name)
+	sources, sourcesErr := h.readSources(ctx, name)
 	out := &pb.ServiceSettings{
 		Health:           withoutDefaults(contractProto(contract), contractProto(defaults)),
 		Policy:           withoutDefaults(policyProto(p), policyProto(policy.DefaultPolicy())),
 		DisruptionBudget: withoutDefaults(jsonProto(p.DisruptionBudget, &pb.DisruptionBudget{}), nil),
-		Sources:          sources,
+		Aliases:          p.Aliases, ConsulTags: p.ConsulTags,
+		SourceRollout: workloadpb.StrategyProto(sources.move.Declared),
 	}
 	if exposed {
 		out.Exposure = exposureProto(e)
 	}
-	for _, x := range endpoints.Endpoints {
-		out.Endpoints = append(out.Endpoints, &pb.StaticEndpoint{Address: x.Address, Zone: x.Zone})
+	for _, port := range p.Ports {
+		out.Ports = append(out.Ports, &pb.ServicePort{Name: port.Name, Port: wire.ClampInt32(port.Number), Protocol: string(port.Protocol)})
 	}
-	return out, cmp.Or(contractErr, defaultsErr, policyErr, exposureErr, staticErr, sourcesErr)
+	setSources(out, sources.sources)
+	return out, cmp.Or(contractErr, defaultsErr, policyErr, exposureErr, sourcesErr)
 }
 
 // withoutDefaults clears the fields of m that defaults has too. It returns nil if none remain.
@@ -118,7 +118,7 @@ func withoutDefaults[M proto.Message](m, defaults M) (none M) {
 }
 
 func policyProto(p policy.Policy) *pb.ServicePolicy {
-	p.DisruptionBudget = policy.Budget{}
+	p.DisruptionBudget, p.Ports, p.Aliases, p.ConsulTags = policy.Budget{}, nil, nil, nil
 	return jsonProto(p, &pb.ServicePolicy{})
 }
 
@@ -141,19 +141,19 @@ func (h *serviceSettings) ReportStatus(ctx context.Context, _ *pb.ServiceSetting
 		Health: contractProto(contract), Policy: policyProto(p), Regions: conditionsProto(h.failover.conditions(ctx, name)), BoundSources: bound,
 	}
 	status.Url, status.Access = h.access.lookup(ctx, name)
+	traffic, trafficErr := h.sourceTraffic(ctx, name)
+	status.SourceTraffic = traffic
 	apikind.SetStatus(r, status)
-	return cmp.Or(contractErr, policyErr, err, sourcesErr)
+	return cmp.Or(contractErr, policyErr, err, sourcesErr, trafficErr)
 }
 
-// withDeployedFields returns p with the protocol, labels and mTLS setting of the service, if it is deployed.
+// withDeployedFields returns p with the protocol, labels and mTLS setting of the service, if it is only deployed.
 // Otherwise it fills in the settings that p leaves to the sources.
 func (h *serviceSettings) withDeployedFields(ctx context.Context, name string, p policy.Policy) (_ policy.Policy, deployed bool, err error) {
 	s, ix, err := h.state.AccessRecords(ctx, name)
-	if err != nil || !s.Deployed() {
+	if err != nil || !s.Deployed() || ix.Access(s).HasOtherSources {
 		declared := h.Discovery.SourceSettings(name)
-		if p.Protocol == view.HTTP {
-			p.Protocol = cmp.Or(declared.Protocol, p.Protocol)
-		}
+		p.Protocol = cmp.Or(p.DeclaredProtocol(), declared.Protocol, p.Protocol)
 		if declared.FollowReadiness {
 			p.Readiness = cmp.Or(p.Readiness, policy.FollowReadiness)
 		}
@@ -194,6 +194,14 @@ func (h *serviceSettings) Apply(ctx context.Context, c *settingsChange) error {
 	if before.Reason == exposure.ReasonPublic && after.Reason == exposure.ReasonCallerRestricted && !c.Force && !c.Merge {
 		return errcode.New(errcode.Invalid, "to keep it public, first run `fairlead expose "+c.Name+"`; to make it private, add --force",
 			"gateways would stop serving %s, because they cannot check allowed callers", c.Name)
+	}
+	if before.Visibility != routing.Hidden && after.Reason == exposure.ReasonNotExposed && len(c.New.GetSources()) > 0 && !before.Exposed && !c.Force {
+		return errcode.New(errcode.Invalid, "to keep serving it, add `exposure: {}`, or first run `fairlead expose "+c.Name+"`; otherwise add --force",
+			"gateways would stop serving %s, because a service that lists its sources needs an exposure", c.Name).WithReason(string(exposure.ReasonNotExposed))
+	}
+	if before.Reason == exposure.ReasonNotExposed && len(c.Old.GetSources()) > 0 && after.Reason == exposure.ReasonPublic && !c.Force {
+		return errcode.New(errcode.Invalid, "keep its deployed source in the list, or deploy it with --visibility cluster-local; otherwise add --force",
+			"without a list of sources, %s would become public", c.Name).WithReason(string(exposure.ReasonPublic))
 	}
 	if before.Visibility != routing.Public && after.Visibility == routing.Public && c.Merge && !c.Force {
 		if err := h.checkReleased(ctx, c.Name); err != nil {
@@ -246,14 +254,15 @@ func (h *serviceSettings) store(ctx context.Context, c *settingsChange, spec *pb
 		Service: c.Name, Author: c.By, Precondition: store.Check{Key: records.Key(service.KindDesired, c.Name), Version: version},
 	}
 	steps := []func() error{
-		func() error { return h.storeInstances(ctx, c, spec, owner) },
+		func() error { return h.storeSources(ctx, c, spec, owner) },
 		func() error { return h.storeContract(ctx, change, spec.GetHealth()) },
 		func() error { return h.storePolicy(ctx, change, spec, c.Force) },
 		func() error { return h.storeExposure(ctx, c, spec.GetExposure()) },
 	}
 	if c.Exists && c.Old == nil && spec != nil {
 		// The caller could not see the stored settings, so it did not mean to remove those that it omits.
-		for i, given := range []bool{len(spec.Endpoints)+len(spec.Sources) > 0, spec.Health != nil, spec.Policy != nil, spec.Exposure != nil} {
+		hasPolicy := spec.Policy != nil || len(spec.Ports)+len(spec.Aliases)+len(spec.ConsulTags) > 0
+		for i, given := range []bool{len(spec.Endpoints)+len(spec.Sources) > 0, spec.Health != nil, hasPolicy, spec.Exposure != nil} {
 			if !given {
 				steps[i] = nil
 			}
@@ -266,31 +275,6 @@ func (h *serviceSettings) store(ctx context.Context, c *settingsChange, spec *pb
 		if err == nil && step != nil {
 			err = step()
 		}
-	}
-	return err
-}
-
-// storeInstances stores the static endpoints or the sources.
-func (h *serviceSettings) storeInstances(ctx context.Context, c *settingsChange, spec *pb.ServiceSettings, owner string) (err error) {
-	var endpoints []static.Endpoint
-	for _, e := range spec.GetEndpoints() {
-		endpoints = append(endpoints, static.Endpoint{Address: e.GetAddress(), Zone: e.GetZone()})
-	}
-	deleting := spec == nil
-	if owner == ownership.Static && endpoints == nil {
-		_, err = static.Declare(ctx, h.Store, c.Name, nil)
-	} else if len(spec.GetSources()) == 0 && (len(c.Old.GetSources()) > 0 || deleting) {
-		err = h.Sources.SetServiceSources(ctx, c.Name, nil)
-	}
-	if now, ownerErr := ownership.Owner(ctx, h.Store, c.Name); err == nil && owner != "" && now == "" && !deleting {
-		err = cmp.Or(ownerErr, h.declare(ctx, c.Name))
-	}
-	switch {
-	case err != nil:
-	case endpoints != nil:
-		_, err = static.Declare(ctx, h.Store, c.Name, endpoints)
-	case len(spec.GetSources()) > 0 && !slices.Equal(spec.GetSources(), c.Old.GetSources()):
-		err = h.Sources.SetServiceSources(ctx, c.Name, spec.GetSources())
 	}
 	return err
 }
@@ -310,6 +294,11 @@ func (h *serviceSettings) storePolicy(ctx context.Context, r settingsWrite, spec
 	p := policy.DefaultPolicy()
 	if err := cmp.Or(protoToStruct(spec.GetPolicy(), &p), protoToStruct(spec.GetDisruptionBudget(), &p.DisruptionBudget)); err != nil {
 		return errcode.New(errcode.Invalid, policyHint, "invalid policy: %w", err)
+	}
+	old, _ := h.settings.Policy(ctx, r.Service) // a corrupt one is replaced
+	aliases, err := h.storeAliases(ctx, r.Service, spec.GetAliases(), old.Aliases)
+	if p.Ports, p.Aliases, p.ConsulTags = portsOf(spec), aliases, spec.GetConsulTags(); err != nil {
+		return err
 	}
 	effective, deployed, err := h.withDeployedFields(ctx, r.Service, p)
 	if err = cmp.Or(err, h.failover.check(p.Failover, effective.Protocol)); err == nil && deployed {

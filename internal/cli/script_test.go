@@ -40,6 +40,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/control/table"
 	"github.com/fairlead-platform/fairlead/internal/daemon/options"
 	"github.com/fairlead-platform/fairlead/internal/deploy/jobcontroller"
+	"github.com/fairlead-platform/fairlead/internal/deploy/rollout"
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/secret"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
@@ -344,6 +345,12 @@ func (p *fakeServer) InstanceStatuses(name string) (out []engine.InstanceStatus,
 		}
 	}
 	return out, true
+}
+
+func (p *fakeServer) SourceHealth(string) map[string]policy.SourceHealth { return nil }
+
+func (p *fakeServer) Move(string, uint64) (rollout.MoveDecision, bool) {
+	return rollout.MoveDecision{}, false
 }
 
 func (p *fakeServer) SourceSettings(string) engine.SourceSettings { return engine.SourceSettings{} }

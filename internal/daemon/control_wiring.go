@@ -152,7 +152,7 @@ func (c *controlRole) wireComponents() {
 			return []source.Source{
 				host.Source{Hosts: c.hosts.CachedLister()},
 				leases,
-				static.Source{Tables: l},
+				static.Source{},
 				sources.Source(l),
 			}
 		},
@@ -184,6 +184,7 @@ func (c *controlRole) wireComponents() {
 	c.queues = taskqueue.New(c.elector, taskqueue.Config{Store: deploy.Store, Logger: c.p.log.With("component", "queues"), Metrics: c.p.ops.Registry()})
 	deploy.Backlog, deploy.BusyWorkers, deploy.BusyInstances = c.queues.Backlog, c.queues.Holders, c.discovery.BusyInstances
 	c.deploy = controller.New(c.elector, deploy)
+	moves := &controller.Moves{Controller: c.deploy, Analyzer: c.discovery}
 	c.jobs = jobcontroller.New(c.elector, jobcontroller.Config{
 		Queues: c.queues, Hosts: deploy.Hosts, HostStates: c.hosts.CachedLister().States, Placer: c.deploy,
 		Logger: c.p.log.With("component", "jobs"), Metrics: c.p.ops.Registry(),
@@ -193,7 +194,7 @@ func (c *controlRole) wireComponents() {
 		RoutingStatus: c.deploy.RoutingStatuses, Log: c.p.log,
 	})
 	leaderStatus := statusReader{
-		Elector: c.elector, Controller: c.deploy, Store: c.rawStore, Discovery: c.discovery, Sources: sources, Sinks: sinkManager,
+		Elector: c.elector, Controller: c.deploy, Moves: moves, Store: c.rawStore, Discovery: c.discovery, Sources: sources, Sinks: sinkManager,
 		Components: &c.components, ClockRefusals: &c.clockRefusals, GatewayStates: c.gateways.States,
 	}
 	alerts := alerting.New(alerting.Config{
@@ -229,7 +230,7 @@ func (c *controlRole) wireComponents() {
 	c.components = leader.Components{Metrics: c.p.ops.Registry(), Log: c.p.log}
 	c.components.Add(
 		c.deploy, c.queues, c.api.Queues, c.jobs, c.auditLog.Sealer, regionSignal, evacuations, c.peering, sinkManager,
-		c.discovery, leader.Func(c.runDiscovery), sources, c.views, tracker, alerts, c.newRebuildDrills(), c.peerDiff, c.rotation,
+		c.discovery, leader.Func(c.runDiscovery), moves, sources, c.views, tracker, alerts, c.newRebuildDrills(), c.peerDiff, c.rotation,
 		c.api.Enrollment, c.api.Attestation, c.api.Users, c.api.Users.Authenticator, c.api.DefaultAccess, c.api.Overrides,
 		artifact.NewGarbageCollector(c.api.Artifacts, c.p.ops.Registry(), c.p.log), acmestore.New(c.store, c.keyring),
 	)

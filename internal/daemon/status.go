@@ -25,6 +25,7 @@ import (
 type statusReader struct {
 	*leader.Elector
 	*controller.Controller
+	*controller.Moves
 	Store         store.Store
 	Discovery     *engine.Engine
 	Sources       *orchestrator.Manager

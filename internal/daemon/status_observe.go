@@ -25,6 +25,9 @@ func (r statusReader) Observe(only string) (out []alerting.Alert, ok bool) {
 	for name, alerts := range deployed {
 		add(name, alerts...)
 	}
+	for name, alerts := range r.MoveAlerts() {
+		add(name, alerts...)
+	}
 	for name, alerts := range r.Discovery.OverrideAlerts() {
 		add(name, alerts...)
 	}

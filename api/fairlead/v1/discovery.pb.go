@@ -867,6 +867,8 @@ type InstanceHealth struct {
 	// The Kubernetes or AWS source that reports the instance, and its name for it, such as NAMESPACE/POD.
 	Source string `protobuf:"bytes,15,opt,name=source,proto3" json:"source,omitempty"`
 	Name   string `protobuf:"bytes,16,opt,name=name,proto3" json:"name,omitempty"`
+	// The DNS name that resolved to the address, if any.
+	HostName string `protobuf:"bytes,17,opt,name=host_name,json=hostName,proto3" json:"host_name,omitempty"`
 	// Set in an evacuated zone: evacuated, restoring, or last-resort if the instance receives its usual
 	// traffic because no other zone has a healthy one.
 	Evacuation    string `protobuf:"bytes,170,opt,name=evacuation,proto3" json:"evacuation,omitempty"`
@@ -1012,6 +1014,13 @@ func (x *InstanceHealth) GetSource() string {
 func (x *InstanceHealth) GetName() string {
 	if x != nil {
 		return x.Name
+	}
+	return ""
+}
+
+func (x *InstanceHealth) GetHostName() string {
+	if x != nil {
+		return x.HostName
 	}
 	return ""
 }
@@ -5238,7 +5247,10 @@ type ServicePolicy struct {
 	Failover *FailoverPolicy `protobuf:"bytes,160,opt,name=failover,proto3" json:"failover,omitempty"`
 	// Either evidence (the default: readiness is one health signal among others) or follow (an
 	// instance gets traffic only while its source calls it ready, and is otherwise a standby).
-	Readiness     string `protobuf:"bytes,170,opt,name=readiness,proto3" json:"readiness,omitempty"`
+	Readiness string `protobuf:"bytes,170,opt,name=readiness,proto3" json:"readiness,omitempty"`
+	// How long a proxy keeps TCP connections to an instance that has left rotation. The default is 30. A
+	// deployed service that lists no other source has its template's drain time.
+	DrainSeconds  int32 `protobuf:"varint,8,opt,name=drain_seconds,json=drainSeconds,proto3" json:"drain_seconds,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -5341,6 +5353,13 @@ func (x *ServicePolicy) GetReadiness() string {
 		return x.Readiness
 	}
 	return ""
+}
+
+func (x *ServicePolicy) GetDrainSeconds() int32 {
+	if x != nil {
+		return x.DrainSeconds
+	}
+	return 0
 }
 
 // FailoverPolicy lists the other regions that serve a service's requests when this region cannot.
@@ -5946,7 +5965,7 @@ const file_fairlead_v1_discovery_proto_rawDesc = "" +
 	"\bdecision\x18\a \x01(\tR\bdecision\x12\x1d\n" +
 	"\n" +
 	"decided_by\x18\b \x01(\tR\tdecidedBy\x120\n" +
-	"\x05since\x18\t \x01(\v2\x1a.google.protobuf.TimestampR\x05since\"\xf7\x03\n" +
+	"\x05since\x18\t \x01(\v2\x1a.google.protobuf.TimestampR\x05since\"\x94\x04\n" +
 	"\x0eInstanceHealth\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x1a\n" +
 	"\brevision\x18\x02 \x01(\tR\brevision\x12\x12\n" +
@@ -5966,7 +5985,8 @@ const file_fairlead_v1_discovery_proto_rawDesc = "" +
 	"confidence\x12)\n" +
 	"\x10host_unreachable\x18\x0e \x01(\bR\x0fhostUnreachable\x12\x16\n" +
 	"\x06source\x18\x0f \x01(\tR\x06source\x12\x12\n" +
-	"\x04name\x18\x10 \x01(\tR\x04name\x12\x1f\n" +
+	"\x04name\x18\x10 \x01(\tR\x04name\x12\x1b\n" +
+	"\thost_name\x18\x11 \x01(\tR\bhostName\x12\x1f\n" +
 	"\n" +
 	"evacuation\x18\xaa\x01 \x01(\tR\n" +
 	"evacuation\"z\n" +
@@ -6346,7 +6366,7 @@ const file_fairlead_v1_discovery_proto_rawDesc = "" +
 	"\x12also_under_current\x18\x06 \x01(\bR\x10alsoUnderCurrent\">\n" +
 	"\x0eStaticEndpoint\x12\x18\n" +
 	"\aaddress\x18\x01 \x01(\tR\aaddress\x12\x12\n" +
-	"\x04zone\x18\x02 \x01(\tR\x04zone\"\xd1\x03\n" +
+	"\x04zone\x18\x02 \x01(\tR\x04zone\"\xf6\x03\n" +
 	"\rServicePolicy\x12\x14\n" +
 	"\x05owner\x18\x01 \x01(\tR\x05owner\x12\x1f\n" +
 	"\vzone_policy\x18\x02 \x01(\tR\n" +
@@ -6358,7 +6378,8 @@ const file_fairlead_v1_discovery_proto_rawDesc = "" +
 	"\x06labels\x18\a \x03(\v2&.fairlead.v1.ServicePolicy.LabelsEntryR\x06labels\x12\x13\n" +
 	"\x04mtls\x18\x82\x01 \x01(\bR\x04mtls\x128\n" +
 	"\bfailover\x18\xa0\x01 \x01(\v2\x1b.fairlead.v1.FailoverPolicyR\bfailover\x12\x1d\n" +
-	"\treadiness\x18\xaa\x01 \x01(\tR\treadiness\x1a9\n" +
+	"\treadiness\x18\xaa\x01 \x01(\tR\treadiness\x12#\n" +
+	"\rdrain_seconds\x18\b \x01(\x05R\fdrainSeconds\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"q\n" +

@@ -1272,7 +1272,8 @@ type ServiceSummary struct {
 	// The state of the latest change: complete, deploying, failed, deleting or needs-operator.
 	// Empty for a service that is not deployed here.
 	Rollout string `protobuf:"bytes,11,opt,name=rollout,proto3" json:"rollout,omitempty"`
-	// The source of its instances: host (deployed by Fairlead), lease (registered) or static.
+	// The source of its instances: host (deployed by Fairlead), lease (registered), static, orchestrator, or
+	// sources if it lists several kinds.
 	Source string            `protobuf:"bytes,9,opt,name=source,proto3" json:"source,omitempty"`
 	Labels map[string]string `protobuf:"bytes,12,rep,name=labels,proto3" json:"labels,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	Access *Condition        `protobuf:"bytes,13,opt,name=access,proto3" json:"access,omitempty"` // How the service can be reached through gateways.
@@ -1823,6 +1824,8 @@ type GetStatusResponse struct {
 	Autoscaling *Autoscaling `protobuf:"bytes,55,opt,name=autoscaling,proto3" json:"autoscaling,omitempty"`
 	// The reason for the instance count of each autoscaled revision.
 	Scaling []*Condition `protobuf:"bytes,56,rep,name=scaling,proto3" json:"scaling,omitempty"`
+	// Unset unless the service lists sources.
+	SourceTraffic *SourceTraffic `protobuf:"bytes,57,opt,name=source_traffic,json=sourceTraffic,proto3" json:"source_traffic,omitempty"`
 	// The division of requests between regions, if the service's policy lists other regions.
 	Regions []*Condition `protobuf:"bytes,160,rep,name=regions,proto3" json:"regions,omitempty"`
 	// Unset if the latest revision replaced no other.
@@ -2074,6 +2077,13 @@ func (x *GetStatusResponse) GetAutoscaling() *Autoscaling {
 func (x *GetStatusResponse) GetScaling() []*Condition {
 	if x != nil {
 		return x.Scaling
+	}
+	return nil
+}
+
+func (x *GetStatusResponse) GetSourceTraffic() *SourceTraffic {
+	if x != nil {
+		return x.SourceTraffic
 	}
 	return nil
 }
@@ -3396,7 +3406,12 @@ type SetTrafficRequest struct {
 	// Percentages must sum to 100. An empty list keeps the current split.
 	Traffic []*TrafficTarget `protobuf:"bytes,3,rep,name=traffic,proto3" json:"traffic,omitempty"`
 	// Maps tags to revisions. An empty revision removes the tag. Other tags are unchanged.
-	Tags          map[string]string `protobuf:"bytes,4,rep,name=tags,proto3" json:"tags,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	Tags map[string]string `protobuf:"bytes,4,rep,name=tags,proto3" json:"tags,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	// Only for a move between sources, in which traffic and tags name sources instead of revisions.
+	// It overrides fields of the service's source_rollout.
+	Strategy *RolloutStrategy `protobuf:"bytes,5,opt,name=strategy,proto3" json:"strategy,omitempty"`
+	// Lets a source get traffic although it has no healthy instance.
+	Force         bool `protobuf:"varint,6,opt,name=force,proto3" json:"force,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3459,9 +3474,25 @@ func (x *SetTrafficRequest) GetTags() map[string]string {
 	return nil
 }
 
+func (x *SetTrafficRequest) GetStrategy() *RolloutStrategy {
+	if x != nil {
+		return x.Strategy
+	}
+	return nil
+}
+
+func (x *SetTrafficRequest) GetForce() bool {
+	if x != nil {
+		return x.Force
+	}
+	return false
+}
+
 type SetTrafficResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Generation    int32                  `protobuf:"varint,1,opt,name=generation,proto3" json:"generation,omitempty"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Zero for a move between sources, which GetRollout describes. The same applies to the responses to a
+	// promotion, abort, retry or rollback.
+	Generation    int32 `protobuf:"varint,1,opt,name=generation,proto3" json:"generation,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -6210,7 +6241,7 @@ const file_fairlead_v1_operator_proto_rawDesc = "" +
 	"\x03tag\x18\x03 \x01(\tR\x03tag\"S\n" +
 	"\x10GetStatusRequest\x12\x18\n" +
 	"\aservice\x18\x01 \x01(\tR\aservice\x12%\n" +
-	"\x0eomit_instances\x18\x02 \x01(\bR\romitInstances\"\xcd\v\n" +
+	"\x0eomit_instances\x18\x02 \x01(\bR\romitInstances\"\x90\f\n" +
 	"\x11GetStatusResponse\x12\x18\n" +
 	"\aservice\x18\x01 \x01(\tR\aservice\x12\x1e\n" +
 	"\n" +
@@ -6249,7 +6280,8 @@ const file_fairlead_v1_operator_proto_rawDesc = "" +
 	"\x06health\x18\x19 \x01(\v2\x1a.fairlead.v1.ServiceHealthR\x06health\x12:\n" +
 	"\fcertificates\x18( \x03(\v2\x16.fairlead.v1.ConditionR\fcertificates\x12:\n" +
 	"\vautoscaling\x187 \x01(\v2\x18.fairlead.v1.AutoscalingR\vautoscaling\x120\n" +
-	"\ascaling\x188 \x03(\v2\x16.fairlead.v1.ConditionR\ascaling\x121\n" +
+	"\ascaling\x188 \x03(\v2\x16.fairlead.v1.ConditionR\ascaling\x12A\n" +
+	"\x0esource_traffic\x189 \x01(\v2\x1a.fairlead.v1.SourceTrafficR\rsourceTraffic\x121\n" +
 	"\aregions\x18\xa0\x01 \x03(\v2\x16.fairlead.v1.ConditionR\aregions\x12.\n" +
 	"\arollout\x18< \x01(\v2\x14.fairlead.v1.RolloutR\arollout\"\xdd\x01\n" +
 	"\x0eViewSubscriber\x12\x1e\n" +
@@ -6366,12 +6398,14 @@ const file_fairlead_v1_operator_proto_rawDesc = "" +
 	"\x15DeleteServiceResponse\x12\x1e\n" +
 	"\n" +
 	"generation\x18\x01 \x01(\x05R\n" +
-	"generation\"\x8b\x02\n" +
+	"generation\"\xdb\x02\n" +
 	"\x11SetTrafficRequest\x12\x18\n" +
 	"\aservice\x18\x01 \x01(\tR\aservice\x12/\n" +
 	"\x13expected_generation\x18\x02 \x01(\x05R\x12expectedGeneration\x124\n" +
 	"\atraffic\x18\x03 \x03(\v2\x1a.fairlead.v1.TrafficTargetR\atraffic\x12<\n" +
-	"\x04tags\x18\x04 \x03(\v2(.fairlead.v1.SetTrafficRequest.TagsEntryR\x04tags\x1a7\n" +
+	"\x04tags\x18\x04 \x03(\v2(.fairlead.v1.SetTrafficRequest.TagsEntryR\x04tags\x128\n" +
+	"\bstrategy\x18\x05 \x01(\v2\x1c.fairlead.v1.RolloutStrategyR\bstrategy\x12\x14\n" +
+	"\x05force\x18\x06 \x01(\bR\x05force\x1a7\n" +
 	"\tTagsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"4\n" +
@@ -6746,10 +6780,11 @@ var file_fairlead_v1_operator_proto_goTypes = []any{
 	(*RolloutStrategy)(nil),         // 95: fairlead.v1.RolloutStrategy
 	(*durationpb.Duration)(nil),     // 96: google.protobuf.Duration
 	(*Rollout)(nil),                 // 97: fairlead.v1.Rollout
-	(*PromoteServiceRequest)(nil),   // 98: fairlead.v1.PromoteServiceRequest
-	(*GetRolloutRequest)(nil),       // 99: fairlead.v1.GetRolloutRequest
-	(*PromoteServiceResponse)(nil),  // 100: fairlead.v1.PromoteServiceResponse
-	(*GetRolloutResponse)(nil),      // 101: fairlead.v1.GetRolloutResponse
+	(*SourceTraffic)(nil),           // 98: fairlead.v1.SourceTraffic
+	(*PromoteServiceRequest)(nil),   // 99: fairlead.v1.PromoteServiceRequest
+	(*GetRolloutRequest)(nil),       // 100: fairlead.v1.GetRolloutRequest
+	(*PromoteServiceResponse)(nil),  // 101: fairlead.v1.PromoteServiceResponse
+	(*GetRolloutResponse)(nil),      // 102: fairlead.v1.GetRolloutResponse
 }
 var file_fairlead_v1_operator_proto_depIdxs = []int32{
 	85,  // 0: fairlead.v1.Condition.details:type_name -> fairlead.v1.Condition.DetailsEntry
@@ -6808,108 +6843,110 @@ var file_fairlead_v1_operator_proto_depIdxs = []int32{
 	1,   // 53: fairlead.v1.GetStatusResponse.certificates:type_name -> fairlead.v1.Condition
 	33,  // 54: fairlead.v1.GetStatusResponse.autoscaling:type_name -> fairlead.v1.Autoscaling
 	1,   // 55: fairlead.v1.GetStatusResponse.scaling:type_name -> fairlead.v1.Condition
-	1,   // 56: fairlead.v1.GetStatusResponse.regions:type_name -> fairlead.v1.Condition
-	97,  // 57: fairlead.v1.GetStatusResponse.rollout:type_name -> fairlead.v1.Rollout
-	96,  // 58: fairlead.v1.ViewSubscriber.denied_for:type_name -> google.protobuf.Duration
-	26,  // 59: fairlead.v1.RoutesStatus.traffic:type_name -> fairlead.v1.RouteTraffic
-	25,  // 60: fairlead.v1.RoutesStatus.unreachable:type_name -> fairlead.v1.UnreachableGateway
-	93,  // 61: fairlead.v1.RoutesStatus.queuing_since:type_name -> google.protobuf.Timestamp
-	96,  // 62: fairlead.v1.UnreachableGateway.last_seen_age:type_name -> google.protobuf.Duration
-	93,  // 63: fairlead.v1.RevisionStatus.created_at:type_name -> google.protobuf.Timestamp
-	93,  // 64: fairlead.v1.DeploymentStatus.retry_at:type_name -> google.protobuf.Timestamp
-	27,  // 65: fairlead.v1.ListRevisionsResponse.revisions:type_name -> fairlead.v1.RevisionStatus
-	33,  // 66: fairlead.v1.ScaleServiceRequest.autoscaling:type_name -> fairlead.v1.Autoscaling
-	96,  // 67: fairlead.v1.Autoscaling.idle_timeout:type_name -> google.protobuf.Duration
-	18,  // 68: fairlead.v1.SetTrafficRequest.traffic:type_name -> fairlead.v1.TrafficTarget
-	91,  // 69: fairlead.v1.SetTrafficRequest.tags:type_name -> fairlead.v1.SetTrafficRequest.TagsEntry
-	1,   // 70: fairlead.v1.ExplainServiceResponse.summary:type_name -> fairlead.v1.Condition
-	55,  // 71: fairlead.v1.ExplainServiceResponse.sections:type_name -> fairlead.v1.ExplainSection
-	14,  // 72: fairlead.v1.ExplainServiceResponse.health:type_name -> fairlead.v1.ServiceHealth
-	1,   // 73: fairlead.v1.ExplainSection.lines:type_name -> fairlead.v1.Condition
-	58,  // 74: fairlead.v1.ListEventsResponse.events:type_name -> fairlead.v1.Event
-	93,  // 75: fairlead.v1.Event.at:type_name -> google.protobuf.Timestamp
-	92,  // 76: fairlead.v1.Event.details:type_name -> fairlead.v1.Event.DetailsEntry
-	93,  // 77: fairlead.v1.StreamLogsRequest.since:type_name -> google.protobuf.Timestamp
-	61,  // 78: fairlead.v1.StreamLogsResponse.entries:type_name -> fairlead.v1.LogEntry
-	93,  // 79: fairlead.v1.LogEntry.time:type_name -> google.protobuf.Timestamp
-	63,  // 80: fairlead.v1.UploadArtifactRequest.header:type_name -> fairlead.v1.ArtifactHeader
-	96,  // 81: fairlead.v1.CreateTokenRequest.ttl:type_name -> google.protobuf.Duration
-	93,  // 82: fairlead.v1.CreateTokenResponse.expires_at:type_name -> google.protobuf.Timestamp
-	71,  // 83: fairlead.v1.ListGatewaysResponse.gateways:type_name -> fairlead.v1.GatewayStatus
-	96,  // 84: fairlead.v1.GatewayStatus.last_seen_age:type_name -> google.protobuf.Duration
-	1,   // 85: fairlead.v1.DrainHostResponse.detail:type_name -> fairlead.v1.Condition
-	82,  // 86: fairlead.v1.ListHostsResponse.hosts:type_name -> fairlead.v1.HostStatus
-	1,   // 87: fairlead.v1.ListHostsResponse.notes:type_name -> fairlead.v1.Condition
-	96,  // 88: fairlead.v1.HostStatus.last_seen_age:type_name -> google.protobuf.Duration
-	1,   // 89: fairlead.v1.HostStatus.detail:type_name -> fairlead.v1.Condition
-	1,   // 90: fairlead.v1.GetInfoResponse.alerts:type_name -> fairlead.v1.Condition
-	4,   // 91: fairlead.v1.ServiceAPIService.Deploy:input_type -> fairlead.v1.DeployRequest
-	6,   // 92: fairlead.v1.ServiceAPIService.WatchDeployment:input_type -> fairlead.v1.WatchDeploymentRequest
-	10,  // 93: fairlead.v1.ServiceAPIService.GetService:input_type -> fairlead.v1.GetServiceRequest
-	12,  // 94: fairlead.v1.ServiceAPIService.ListServices:input_type -> fairlead.v1.ListServicesRequest
-	19,  // 95: fairlead.v1.ServiceAPIService.GetStatus:input_type -> fairlead.v1.GetStatusRequest
-	30,  // 96: fairlead.v1.ServiceAPIService.ListRevisions:input_type -> fairlead.v1.ListRevisionsRequest
-	32,  // 97: fairlead.v1.ServiceAPIService.ScaleService:input_type -> fairlead.v1.ScaleServiceRequest
-	35,  // 98: fairlead.v1.ServiceAPIService.RestartService:input_type -> fairlead.v1.RestartServiceRequest
-	37,  // 99: fairlead.v1.ServiceAPIService.DeleteService:input_type -> fairlead.v1.DeleteServiceRequest
-	39,  // 100: fairlead.v1.ServiceAPIService.SetTraffic:input_type -> fairlead.v1.SetTrafficRequest
-	41,  // 101: fairlead.v1.ServiceAPIService.RollbackService:input_type -> fairlead.v1.RollbackServiceRequest
-	43,  // 102: fairlead.v1.ServiceAPIService.AbortService:input_type -> fairlead.v1.AbortServiceRequest
-	98,  // 103: fairlead.v1.ServiceAPIService.PromoteService:input_type -> fairlead.v1.PromoteServiceRequest
-	99,  // 104: fairlead.v1.ServiceAPIService.GetRollout:input_type -> fairlead.v1.GetRolloutRequest
-	45,  // 105: fairlead.v1.ServiceAPIService.RetryService:input_type -> fairlead.v1.RetryServiceRequest
-	47,  // 106: fairlead.v1.ServiceAPIService.PauseService:input_type -> fairlead.v1.PauseServiceRequest
-	49,  // 107: fairlead.v1.ServiceAPIService.ResumeService:input_type -> fairlead.v1.ResumeServiceRequest
-	51,  // 108: fairlead.v1.ServiceAPIService.DeleteRevision:input_type -> fairlead.v1.DeleteRevisionRequest
-	53,  // 109: fairlead.v1.ServiceAPIService.ExplainService:input_type -> fairlead.v1.ExplainServiceRequest
-	56,  // 110: fairlead.v1.ServiceAPIService.ListEvents:input_type -> fairlead.v1.ListEventsRequest
-	59,  // 111: fairlead.v1.ServiceAPIService.StreamLogs:input_type -> fairlead.v1.StreamLogsRequest
-	62,  // 112: fairlead.v1.ServiceAPIService.UploadArtifact:input_type -> fairlead.v1.UploadArtifactRequest
-	65,  // 113: fairlead.v1.ServiceAPIService.HasArtifact:input_type -> fairlead.v1.HasArtifactRequest
-	67,  // 114: fairlead.v1.AdminAPIService.CreateToken:input_type -> fairlead.v1.CreateTokenRequest
-	69,  // 115: fairlead.v1.AdminAPIService.ListGateways:input_type -> fairlead.v1.ListGatewaysRequest
-	72,  // 116: fairlead.v1.AdminAPIService.RetireGateway:input_type -> fairlead.v1.RetireGatewayRequest
-	80,  // 117: fairlead.v1.AdminAPIService.ListHosts:input_type -> fairlead.v1.ListHostsRequest
-	74,  // 118: fairlead.v1.AdminAPIService.RetireHost:input_type -> fairlead.v1.RetireHostRequest
-	76,  // 119: fairlead.v1.AdminAPIService.DrainHost:input_type -> fairlead.v1.DrainHostRequest
-	78,  // 120: fairlead.v1.AdminAPIService.UndrainHost:input_type -> fairlead.v1.UndrainHostRequest
-	83,  // 121: fairlead.v1.AdminAPIService.GetInfo:input_type -> fairlead.v1.GetInfoRequest
-	5,   // 122: fairlead.v1.ServiceAPIService.Deploy:output_type -> fairlead.v1.DeployResponse
-	7,   // 123: fairlead.v1.ServiceAPIService.WatchDeployment:output_type -> fairlead.v1.WatchDeploymentResponse
-	11,  // 124: fairlead.v1.ServiceAPIService.GetService:output_type -> fairlead.v1.GetServiceResponse
-	13,  // 125: fairlead.v1.ServiceAPIService.ListServices:output_type -> fairlead.v1.ListServicesResponse
-	20,  // 126: fairlead.v1.ServiceAPIService.GetStatus:output_type -> fairlead.v1.GetStatusResponse
-	31,  // 127: fairlead.v1.ServiceAPIService.ListRevisions:output_type -> fairlead.v1.ListRevisionsResponse
-	34,  // 128: fairlead.v1.ServiceAPIService.ScaleService:output_type -> fairlead.v1.ScaleServiceResponse
-	36,  // 129: fairlead.v1.ServiceAPIService.RestartService:output_type -> fairlead.v1.RestartServiceResponse
-	38,  // 130: fairlead.v1.ServiceAPIService.DeleteService:output_type -> fairlead.v1.DeleteServiceResponse
-	40,  // 131: fairlead.v1.ServiceAPIService.SetTraffic:output_type -> fairlead.v1.SetTrafficResponse
-	42,  // 132: fairlead.v1.ServiceAPIService.RollbackService:output_type -> fairlead.v1.RollbackServiceResponse
-	44,  // 133: fairlead.v1.ServiceAPIService.AbortService:output_type -> fairlead.v1.AbortServiceResponse
-	100, // 134: fairlead.v1.ServiceAPIService.PromoteService:output_type -> fairlead.v1.PromoteServiceResponse
-	101, // 135: fairlead.v1.ServiceAPIService.GetRollout:output_type -> fairlead.v1.GetRolloutResponse
-	46,  // 136: fairlead.v1.ServiceAPIService.RetryService:output_type -> fairlead.v1.RetryServiceResponse
-	48,  // 137: fairlead.v1.ServiceAPIService.PauseService:output_type -> fairlead.v1.PauseServiceResponse
-	50,  // 138: fairlead.v1.ServiceAPIService.ResumeService:output_type -> fairlead.v1.ResumeServiceResponse
-	52,  // 139: fairlead.v1.ServiceAPIService.DeleteRevision:output_type -> fairlead.v1.DeleteRevisionResponse
-	54,  // 140: fairlead.v1.ServiceAPIService.ExplainService:output_type -> fairlead.v1.ExplainServiceResponse
-	57,  // 141: fairlead.v1.ServiceAPIService.ListEvents:output_type -> fairlead.v1.ListEventsResponse
-	60,  // 142: fairlead.v1.ServiceAPIService.StreamLogs:output_type -> fairlead.v1.StreamLogsResponse
-	64,  // 143: fairlead.v1.ServiceAPIService.UploadArtifact:output_type -> fairlead.v1.UploadArtifactResponse
-	66,  // 144: fairlead.v1.ServiceAPIService.HasArtifact:output_type -> fairlead.v1.HasArtifactResponse
-	68,  // 145: fairlead.v1.AdminAPIService.CreateToken:output_type -> fairlead.v1.CreateTokenResponse
-	70,  // 146: fairlead.v1.AdminAPIService.ListGateways:output_type -> fairlead.v1.ListGatewaysResponse
-	73,  // 147: fairlead.v1.AdminAPIService.RetireGateway:output_type -> fairlead.v1.RetireGatewayResponse
-	81,  // 148: fairlead.v1.AdminAPIService.ListHosts:output_type -> fairlead.v1.ListHostsResponse
-	75,  // 149: fairlead.v1.AdminAPIService.RetireHost:output_type -> fairlead.v1.RetireHostResponse
-	77,  // 150: fairlead.v1.AdminAPIService.DrainHost:output_type -> fairlead.v1.DrainHostResponse
-	79,  // 151: fairlead.v1.AdminAPIService.UndrainHost:output_type -> fairlead.v1.UndrainHostResponse
-	84,  // 152: fairlead.v1.AdminAPIService.GetInfo:output_type -> fairlead.v1.GetInfoResponse
-	122, // [122:153] is the sub-list for method output_type
-	91,  // [91:122] is the sub-list for method input_type
-	91,  // [91:91] is the sub-list for extension type_name
-	91,  // [91:91] is the sub-list for extension extendee
-	0,   // [0:91] is the sub-list for field type_name
+	98,  // 56: fairlead.v1.GetStatusResponse.source_traffic:type_name -> fairlead.v1.SourceTraffic
+	1,   // 57: fairlead.v1.GetStatusResponse.regions:type_name -> fairlead.v1.Condition
+	97,  // 58: fairlead.v1.GetStatusResponse.rollout:type_name -> fairlead.v1.Rollout
+	96,  // 59: fairlead.v1.ViewSubscriber.denied_for:type_name -> google.protobuf.Duration
+	26,  // 60: fairlead.v1.RoutesStatus.traffic:type_name -> fairlead.v1.RouteTraffic
+	25,  // 61: fairlead.v1.RoutesStatus.unreachable:type_name -> fairlead.v1.UnreachableGateway
+	93,  // 62: fairlead.v1.RoutesStatus.queuing_since:type_name -> google.protobuf.Timestamp
+	96,  // 63: fairlead.v1.UnreachableGateway.last_seen_age:type_name -> google.protobuf.Duration
+	93,  // 64: fairlead.v1.RevisionStatus.created_at:type_name -> google.protobuf.Timestamp
+	93,  // 65: fairlead.v1.DeploymentStatus.retry_at:type_name -> google.protobuf.Timestamp
+	27,  // 66: fairlead.v1.ListRevisionsResponse.revisions:type_name -> fairlead.v1.RevisionStatus
+	33,  // 67: fairlead.v1.ScaleServiceRequest.autoscaling:type_name -> fairlead.v1.Autoscaling
+	96,  // 68: fairlead.v1.Autoscaling.idle_timeout:type_name -> google.protobuf.Duration
+	18,  // 69: fairlead.v1.SetTrafficRequest.traffic:type_name -> fairlead.v1.TrafficTarget
+	91,  // 70: fairlead.v1.SetTrafficRequest.tags:type_name -> fairlead.v1.SetTrafficRequest.TagsEntry
+	95,  // 71: fairlead.v1.SetTrafficRequest.strategy:type_name -> fairlead.v1.RolloutStrategy
+	1,   // 72: fairlead.v1.ExplainServiceResponse.summary:type_name -> fairlead.v1.Condition
+	55,  // 73: fairlead.v1.ExplainServiceResponse.sections:type_name -> fairlead.v1.ExplainSection
+	14,  // 74: fairlead.v1.ExplainServiceResponse.health:type_name -> fairlead.v1.ServiceHealth
+	1,   // 75: fairlead.v1.ExplainSection.lines:type_name -> fairlead.v1.Condition
+	58,  // 76: fairlead.v1.ListEventsResponse.events:type_name -> fairlead.v1.Event
+	93,  // 77: fairlead.v1.Event.at:type_name -> google.protobuf.Timestamp
+	92,  // 78: fairlead.v1.Event.details:type_name -> fairlead.v1.Event.DetailsEntry
+	93,  // 79: fairlead.v1.StreamLogsRequest.since:type_name -> google.protobuf.Timestamp
+	61,  // 80: fairlead.v1.StreamLogsResponse.entries:type_name -> fairlead.v1.LogEntry
+	93,  // 81: fairlead.v1.LogEntry.time:type_name -> google.protobuf.Timestamp
+	63,  // 82: fairlead.v1.UploadArtifactRequest.header:type_name -> fairlead.v1.ArtifactHeader
+	96,  // 83: fairlead.v1.CreateTokenRequest.ttl:type_name -> google.protobuf.Duration
+	93,  // 84: fairlead.v1.CreateTokenResponse.expires_at:type_name -> google.protobuf.Timestamp
+	71,  // 85: fairlead.v1.ListGatewaysResponse.gateways:type_name -> fairlead.v1.GatewayStatus
+	96,  // 86: fairlead.v1.GatewayStatus.last_seen_age:type_name -> google.protobuf.Duration
+	1,   // 87: fairlead.v1.DrainHostResponse.detail:type_name -> fairlead.v1.Condition
+	82,  // 88: fairlead.v1.ListHostsResponse.hosts:type_name -> fairlead.v1.HostStatus
+	1,   // 89: fairlead.v1.ListHostsResponse.notes:type_name -> fairlead.v1.Condition
+	96,  // 90: fairlead.v1.HostStatus.last_seen_age:type_name -> google.protobuf.Duration
+	1,   // 91: fairlead.v1.HostStatus.detail:type_name -> fairlead.v1.Condition
+	1,   // 92: fairlead.v1.GetInfoResponse.alerts:type_name -> fairlead.v1.Condition
+	4,   // 93: fairlead.v1.ServiceAPIService.Deploy:input_type -> fairlead.v1.DeployRequest
+	6,   // 94: fairlead.v1.ServiceAPIService.WatchDeployment:input_type -> fairlead.v1.WatchDeploymentRequest
+	10,  // 95: fairlead.v1.ServiceAPIService.GetService:input_type -> fairlead.v1.GetServiceRequest
+	12,  // 96: fairlead.v1.ServiceAPIService.ListServices:input_type -> fairlead.v1.ListServicesRequest
+	19,  // 97: fairlead.v1.ServiceAPIService.GetStatus:input_type -> fairlead.v1.GetStatusRequest
+	30,  // 98: fairlead.v1.ServiceAPIService.ListRevisions:input_type -> fairlead.v1.ListRevisionsRequest
+	32,  // 99: fairlead.v1.ServiceAPIService.ScaleService:input_type -> fairlead.v1.ScaleServiceRequest
+	35,  // 100: fairlead.v1.ServiceAPIService.RestartService:input_type -> fairlead.v1.RestartServiceRequest
+	37,  // 101: fairlead.v1.ServiceAPIService.DeleteService:input_type -> fairlead.v1.DeleteServiceRequest
+	39,  // 102: fairlead.v1.ServiceAPIService.SetTraffic:input_type -> fairlead.v1.SetTrafficRequest
+	41,  // 103: fairlead.v1.ServiceAPIService.RollbackService:input_type -> fairlead.v1.RollbackServiceRequest
+	43,  // 104: fairlead.v1.ServiceAPIService.AbortService:input_type -> fairlead.v1.AbortServiceRequest
+	99,  // 105: fairlead.v1.ServiceAPIService.PromoteService:input_type -> fairlead.v1.PromoteServiceRequest
+	100, // 106: fairlead.v1.ServiceAPIService.GetRollout:input_type -> fairlead.v1.GetRolloutRequest
+	45,  // 107: fairlead.v1.ServiceAPIService.RetryService:input_type -> fairlead.v1.RetryServiceRequest
+	47,  // 108: fairlead.v1.ServiceAPIService.PauseService:input_type -> fairlead.v1.PauseServiceRequest
+	49,  // 109: fairlead.v1.ServiceAPIService.ResumeService:input_type -> fairlead.v1.ResumeServiceRequest
+	51,  // 110: fairlead.v1.ServiceAPIService.DeleteRevision:input_type -> fairlead.v1.DeleteRevisionRequest
+	53,  // 111: fairlead.v1.ServiceAPIService.ExplainService:input_type -> fairlead.v1.ExplainServiceRequest
+	56,  // 112: fairlead.v1.ServiceAPIService.ListEvents:input_type -> fairlead.v1.ListEventsRequest
+	59,  // 113: fairlead.v1.ServiceAPIService.StreamLogs:input_type -> fairlead.v1.StreamLogsRequest
+	62,  // 114: fairlead.v1.ServiceAPIService.UploadArtifact:input_type -> fairlead.v1.UploadArtifactRequest
+	65,  // 115: fairlead.v1.ServiceAPIService.HasArtifact:input_type -> fairlead.v1.HasArtifactRequest
+	67,  // 116: fairlead.v1.AdminAPIService.CreateToken:input_type -> fairlead.v1.CreateTokenRequest
+	69,  // 117: fairlead.v1.AdminAPIService.ListGateways:input_type -> fairlead.v1.ListGatewaysRequest
+	72,  // 118: fairlead.v1.AdminAPIService.RetireGateway:input_type -> fairlead.v1.RetireGatewayRequest
+	80,  // 119: fairlead.v1.AdminAPIService.ListHosts:input_type -> fairlead.v1.ListHostsRequest
+	74,  // 120: fairlead.v1.AdminAPIService.RetireHost:input_type -> fairlead.v1.RetireHostRequest
+	76,  // 121: fairlead.v1.AdminAPIService.DrainHost:input_type -> fairlead.v1.DrainHostRequest
+	78,  // 122: fairlead.v1.AdminAPIService.UndrainHost:input_type -> fairlead.v1.UndrainHostRequest
+	83,  // 123: fairlead.v1.AdminAPIService.GetInfo:input_type -> fairlead.v1.GetInfoRequest
+	5,   // 124: fairlead.v1.ServiceAPIService.Deploy:output_type -> fairlead.v1.DeployResponse
+	7,   // 125: fairlead.v1.ServiceAPIService.WatchDeployment:output_type -> fairlead.v1.WatchDeploymentResponse
+	11,  // 126: fairlead.v1.ServiceAPIService.GetService:output_type -> fairlead.v1.GetServiceResponse
+	13,  // 127: fairlead.v1.ServiceAPIService.ListServices:output_type -> fairlead.v1.ListServicesResponse
+	20,  // 128: fairlead.v1.ServiceAPIService.GetStatus:output_type -> fairlead.v1.GetStatusResponse
+	31,  // 129: fairlead.v1.ServiceAPIService.ListRevisions:output_type -> fairlead.v1.ListRevisionsResponse
+	34,  // 130: fairlead.v1.ServiceAPIService.ScaleService:output_type -> fairlead.v1.ScaleServiceResponse
+	36,  // 131: fairlead.v1.ServiceAPIService.RestartService:output_type -> fairlead.v1.RestartServiceResponse
+	38,  // 132: fairlead.v1.ServiceAPIService.DeleteService:output_type -> fairlead.v1.DeleteServiceResponse
+	40,  // 133: fairlead.v1.ServiceAPIService.SetTraffic:output_type -> fairlead.v1.SetTrafficResponse
+	42,  // 134: fairlead.v1.ServiceAPIService.RollbackService:output_type -> fairlead.v1.RollbackServiceResponse
+	44,  // 135: fairlead.v1.ServiceAPIService.AbortService:output_type -> fairlead.v1.AbortServiceResponse
+	101, // 136: fairlead.v1.ServiceAPIService.PromoteService:output_type -> fairlead.v1.PromoteServiceResponse
+	102, // 137: fairlead.v1.ServiceAPIService.GetRollout:output_type -> fairlead.v1.GetRolloutResponse
+	46,  // 138: fairlead.v1.ServiceAPIService.RetryService:output_type -> fairlead.v1.RetryServiceResponse
+	48,  // 139: fairlead.v1.ServiceAPIService.PauseService:output_type -> fairlead.v1.PauseServiceResponse
+	50,  // 140: fairlead.v1.ServiceAPIService.ResumeService:output_type -> fairlead.v1.ResumeServiceResponse
+	52,  // 141: fairlead.v1.ServiceAPIService.DeleteRevision:output_type -> fairlead.v1.DeleteRevisionResponse
+	54,  // 142: fairlead.v1.ServiceAPIService.ExplainService:output_type -> fairlead.v1.ExplainServiceResponse
+	57,  // 143: fairlead.v1.ServiceAPIService.ListEvents:output_type -> fairlead.v1.ListEventsResponse
+	60,  // 144: fairlead.v1.ServiceAPIService.StreamLogs:output_type -> fairlead.v1.StreamLogsResponse
+	64,  // 145: fairlead.v1.ServiceAPIService.UploadArtifact:output_type -> fairlead.v1.UploadArtifactResponse
+	66,  // 146: fairlead.v1.ServiceAPIService.HasArtifact:output_type -> fairlead.v1.HasArtifactResponse
+	68,  // 147: fairlead.v1.AdminAPIService.CreateToken:output_type -> fairlead.v1.CreateTokenResponse
+	70,  // 148: fairlead.v1.AdminAPIService.ListGateways:output_type -> fairlead.v1.ListGatewaysResponse
+	73,  // 149: fairlead.v1.AdminAPIService.RetireGateway:output_type -> fairlead.v1.RetireGatewayResponse
+	81,  // 150: fairlead.v1.AdminAPIService.ListHosts:output_type -> fairlead.v1.ListHostsResponse
+	75,  // 151: fairlead.v1.AdminAPIService.RetireHost:output_type -> fairlead.v1.RetireHostResponse
+	77,  // 152: fairlead.v1.AdminAPIService.DrainHost:output_type -> fairlead.v1.DrainHostResponse
+	79,  // 153: fairlead.v1.AdminAPIService.UndrainHost:output_type -> fairlead.v1.UndrainHostResponse
+	84,  // 154: fairlead.v1.AdminAPIService.GetInfo:output_type -> fairlead.v1.GetInfoResponse
+	124, // [124:155] is the sub-list for method output_type
+	93,  // [93:124] is the sub-list for method input_type
+	93,  // [93:93] is the sub-list for extension type_name
+	93,  // [93:93] is the sub-list for extension extendee
+	0,   // [0:93] is the sub-list for field type_name
 }
 
 func init() { file_fairlead_v1_operator_proto_init() }

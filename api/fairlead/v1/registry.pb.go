@@ -30,7 +30,18 @@ type RegisterRequest struct {
 	Zone     string `protobuf:"bytes,3,opt,name=zone,proto3" json:"zone,omitempty"`
 	Revision string `protobuf:"bytes,4,opt,name=revision,proto3" json:"revision,omitempty"`
 	// The challenge from the first response, once the address serves it.
-	Challenge     string `protobuf:"bytes,5,opt,name=challenge,proto3" json:"challenge,omitempty"`
+	Challenge string `protobuf:"bytes,5,opt,name=challenge,proto3" json:"challenge,omitempty"`
+	// The registrant's own ID for the instance, and the name of its machine. Consul clients see them.
+	Name   string            `protobuf:"bytes,6,opt,name=name,proto3" json:"name,omitempty"`
+	Node   string            `protobuf:"bytes,7,opt,name=node,proto3" json:"node,omitempty"`
+	Tags   []string          `protobuf:"bytes,8,rep,name=tags,proto3" json:"tags,omitempty"`
+	Labels map[string]string `protobuf:"bytes,9,rep,name=labels,proto3" json:"labels,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	// The numbers of the instance's further ports, by name.
+	Ports map[string]int32 `protobuf:"bytes,10,rep,name=ports,proto3" json:"ports,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"varint,2,opt,name=value"`
+	// One of http, http2, grpc and tcp. Empty leaves it to the service.
+	Protocol string `protobuf:"bytes,11,opt,name=protocol,proto3" json:"protocol,omitempty"`
+	// The instance's initial state. Unset means healthy.
+	SelfReport    *SelfReport `protobuf:"bytes,12,opt,name=self_report,json=selfReport,proto3" json:"self_report,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -100,6 +111,55 @@ func (x *RegisterRequest) GetChallenge() string {
 	return ""
 }
 
+func (x *RegisterRequest) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *RegisterRequest) GetNode() string {
+	if x != nil {
+		return x.Node
+	}
+	return ""
+}
+
+func (x *RegisterRequest) GetTags() []string {
+	if x != nil {
+		return x.Tags
+	}
+	return nil
+}
+
+func (x *RegisterRequest) GetLabels() map[string]string {
+	if x != nil {
+		return x.Labels
+	}
+	return nil
+}
+
+func (x *RegisterRequest) GetPorts() map[string]int32 {
+	if x != nil {
+		return x.Ports
+	}
+	return nil
+}
+
+func (x *RegisterRequest) GetProtocol() string {
+	if x != nil {
+		return x.Protocol
+	}
+	return ""
+}
+
+func (x *RegisterRequest) GetSelfReport() *SelfReport {
+	if x != nil {
+		return x.SelfReport
+	}
+	return nil
+}
+
 type RegisterResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The ID of the registered instance. Empty until the challenge is verified. A caller that already
@@ -108,9 +168,11 @@ type RegisterResponse struct {
 	// The time within which the lease must be renewed.
 	Lease *durationpb.Duration `protobuf:"bytes,2,opt,name=lease,proto3" json:"lease,omitempty"`
 	// To pass the challenge, the address must respond to an HTTP GET of path with content.
-	Challenge     string `protobuf:"bytes,3,opt,name=challenge,proto3" json:"challenge,omitempty"`
-	Path          string `protobuf:"bytes,4,opt,name=path,proto3" json:"path,omitempty"`
-	Content       string `protobuf:"bytes,5,opt,name=content,proto3" json:"content,omitempty"`
+	Challenge string `protobuf:"bytes,3,opt,name=challenge,proto3" json:"challenge,omitempty"`
+	Path      string `protobuf:"bytes,4,opt,name=path,proto3" json:"path,omitempty"`
+	Content   string `protobuf:"bytes,5,opt,name=content,proto3" json:"content,omitempty"`
+	// The IP address and port at which the instance is registered.
+	Address       string `protobuf:"bytes,6,opt,name=address,proto3" json:"address,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -176,6 +238,13 @@ func (x *RegisterResponse) GetPath() string {
 func (x *RegisterResponse) GetContent() string {
 	if x != nil {
 		return x.Content
+	}
+	return ""
+}
+
+func (x *RegisterResponse) GetAddress() string {
+	if x != nil {
+		return x.Address
 	}
 	return ""
 }
@@ -361,19 +430,36 @@ var File_fairlead_v1_registry_proto protoreflect.FileDescriptor
 
 const file_fairlead_v1_registry_proto_rawDesc = "" +
 	"\n" +
-	"\x1afairlead/v1/registry.proto\x12\vfairlead.v1\x1a\x16fairlead/v1/host.proto\x1a\x19fairlead/v1/options.proto\x1a\x1egoogle/protobuf/duration.proto\"\x98\x01\n" +
+	"\x1afairlead/v1/registry.proto\x12\vfairlead.v1\x1a\x16fairlead/v1/host.proto\x1a\x19fairlead/v1/options.proto\x1a\x1egoogle/protobuf/duration.proto\"\xa0\x04\n" +
 	"\x0fRegisterRequest\x12\x18\n" +
 	"\aservice\x18\x01 \x01(\tR\aservice\x12\x18\n" +
 	"\aaddress\x18\x02 \x01(\tR\aaddress\x12\x12\n" +
 	"\x04zone\x18\x03 \x01(\tR\x04zone\x12\x1a\n" +
 	"\brevision\x18\x04 \x01(\tR\brevision\x12!\n" +
-	"\tchallenge\x18\x05 \x01(\tB\x03\x80\x01\x01R\tchallenge\"\xab\x01\n" +
+	"\tchallenge\x18\x05 \x01(\tB\x03\x80\x01\x01R\tchallenge\x12\x12\n" +
+	"\x04name\x18\x06 \x01(\tR\x04name\x12\x12\n" +
+	"\x04node\x18\a \x01(\tR\x04node\x12\x12\n" +
+	"\x04tags\x18\b \x03(\tR\x04tags\x12@\n" +
+	"\x06labels\x18\t \x03(\v2(.fairlead.v1.RegisterRequest.LabelsEntryR\x06labels\x12=\n" +
+	"\x05ports\x18\n" +
+	" \x03(\v2'.fairlead.v1.RegisterRequest.PortsEntryR\x05ports\x12\x1a\n" +
+	"\bprotocol\x18\v \x01(\tR\bprotocol\x128\n" +
+	"\vself_report\x18\f \x01(\v2\x17.fairlead.v1.SelfReportR\n" +
+	"selfReport\x1a9\n" +
+	"\vLabelsEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\x1a8\n" +
+	"\n" +
+	"PortsEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\x05R\x05value:\x028\x01\"\xc5\x01\n" +
 	"\x10RegisterResponse\x12\x1a\n" +
 	"\binstance\x18\x01 \x01(\tR\binstance\x12/\n" +
 	"\x05lease\x18\x02 \x01(\v2\x19.google.protobuf.DurationR\x05lease\x12\x1c\n" +
 	"\tchallenge\x18\x03 \x01(\tR\tchallenge\x12\x12\n" +
 	"\x04path\x18\x04 \x01(\tR\x04path\x12\x18\n" +
-	"\acontent\x18\x05 \x01(\tR\acontent\"i\n" +
+	"\acontent\x18\x05 \x01(\tR\acontent\x12\x18\n" +
+	"\aaddress\x18\x06 \x01(\tR\aaddress\"i\n" +
 	"\x11RenewLeaseRequest\x12\x1a\n" +
 	"\binstance\x18\x01 \x01(\tR\binstance\x128\n" +
 	"\vself_report\x18\x02 \x01(\v2\x17.fairlead.v1.SelfReportR\n" +
@@ -405,7 +491,7 @@ func file_fairlead_v1_registry_proto_rawDescGZIP() []byte {
 	return file_fairlead_v1_registry_proto_rawDescData
 }
 
-var file_fairlead_v1_registry_proto_msgTypes = make([]protoimpl.MessageInfo, 6)
+var file_fairlead_v1_registry_proto_msgTypes = make([]protoimpl.MessageInfo, 8)
 var file_fairlead_v1_registry_proto_goTypes = []any{
 	(*RegisterRequest)(nil),     // 0: fairlead.v1.RegisterRequest
 	(*RegisterResponse)(nil),    // 1: fairlead.v1.RegisterResponse
@@ -413,24 +499,29 @@ var file_fairlead_v1_registry_proto_goTypes = []any{
 	(*RenewLeaseResponse)(nil),  // 3: fairlead.v1.RenewLeaseResponse
 	(*DeregisterRequest)(nil),   // 4: fairlead.v1.DeregisterRequest
 	(*DeregisterResponse)(nil),  // 5: fairlead.v1.DeregisterResponse
-	(*durationpb.Duration)(nil), // 6: google.protobuf.Duration
-	(*SelfReport)(nil),          // 7: fairlead.v1.SelfReport
+	nil,                         // 6: fairlead.v1.RegisterRequest.LabelsEntry
+	nil,                         // 7: fairlead.v1.RegisterRequest.PortsEntry
+	(*SelfReport)(nil),          // 8: fairlead.v1.SelfReport
+	(*durationpb.Duration)(nil), // 9: google.protobuf.Duration
 }
 var file_fairlead_v1_registry_proto_depIdxs = []int32{
-	6, // 0: fairlead.v1.RegisterResponse.lease:type_name -> google.protobuf.Duration
-	7, // 1: fairlead.v1.RenewLeaseRequest.self_report:type_name -> fairlead.v1.SelfReport
-	6, // 2: fairlead.v1.RenewLeaseResponse.lease:type_name -> google.protobuf.Duration
-	0, // 3: fairlead.v1.RegistryService.Register:input_type -> fairlead.v1.RegisterRequest
-	2, // 4: fairlead.v1.RegistryService.RenewLease:input_type -> fairlead.v1.RenewLeaseRequest
-	4, // 5: fairlead.v1.RegistryService.Deregister:input_type -> fairlead.v1.DeregisterRequest
-	1, // 6: fairlead.v1.RegistryService.Register:output_type -> fairlead.v1.RegisterResponse
-	3, // 7: fairlead.v1.RegistryService.RenewLease:output_type -> fairlead.v1.RenewLeaseResponse
-	5, // 8: fairlead.v1.RegistryService.Deregister:output_type -> fairlead.v1.DeregisterResponse
-	6, // [6:9] is the sub-list for method output_type
-	3, // [3:6] is the sub-list for method input_type
-	3, // [3:3] is the sub-list for extension type_name
-	3, // [3:3] is the sub-list for extension extendee
-	0, // [0:3] is the sub-list for field type_name
+	6, // 0: fairlead.v1.RegisterRequest.labels:type_name -> fairlead.v1.RegisterRequest.LabelsEntry
+	7, // 1: fairlead.v1.RegisterRequest.ports:type_name -> fairlead.v1.RegisterRequest.PortsEntry
+	8, // 2: fairlead.v1.RegisterRequest.self_report:type_name -> fairlead.v1.SelfReport
+	9, // 3: fairlead.v1.RegisterResponse.lease:type_name -> google.protobuf.Duration
+	8, // 4: fairlead.v1.RenewLeaseRequest.self_report:type_name -> fairlead.v1.SelfReport
+	9, // 5: fairlead.v1.RenewLeaseResponse.lease:type_name -> google.protobuf.Duration
+	0, // 6: fairlead.v1.RegistryService.Register:input_type -> fairlead.v1.RegisterRequest
+	2, // 7: fairlead.v1.RegistryService.RenewLease:input_type -> fairlead.v1.RenewLeaseRequest
+	4, // 8: fairlead.v1.RegistryService.Deregister:input_type -> fairlead.v1.DeregisterRequest
+	1, // 9: fairlead.v1.RegistryService.Register:output_type -> fairlead.v1.RegisterResponse
+	3, // 10: fairlead.v1.RegistryService.RenewLease:output_type -> fairlead.v1.RenewLeaseResponse
+	5, // 11: fairlead.v1.RegistryService.Deregister:output_type -> fairlead.v1.DeregisterResponse
+	9, // [9:12] is the sub-list for method output_type
+	6, // [6:9] is the sub-list for method input_type
+	6, // [6:6] is the sub-list for extension type_name
+	6, // [6:6] is the sub-list for extension extendee
+	0, // [0:6] is the sub-list for field type_name
 }
 
 func init() { file_fairlead_v1_registry_proto_init() }
@@ -446,7 +537,7 @@ func file_fairlead_v1_registry_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_fairlead_v1_registry_proto_rawDesc), len(file_fairlead_v1_registry_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   6,
+			NumMessages:   8,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -112,7 +112,9 @@ type ResolveResponse struct {
 	Labels   map[string]string `protobuf:"bytes,19,rep,name=labels,proto3" json:"labels,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	Region   string            `protobuf:"bytes,20,opt,name=region,proto3" json:"region,omitempty"`
 	// The subscription was rejected because of a capacity limit, not by policy.
-	OverCapacity bool `protobuf:"varint,21,opt,name=over_capacity,json=overCapacity,proto3" json:"over_capacity,omitempty"`
+	OverCapacity bool        `protobuf:"varint,21,opt,name=over_capacity,json=overCapacity,proto3" json:"over_capacity,omitempty"`
+	Ports        []*ViewPort `protobuf:"bytes,22,rep,name=ports,proto3" json:"ports,omitempty"`
+	Aliases      []string    `protobuf:"bytes,23,rep,name=aliases,proto3" json:"aliases,omitempty"`
 	// The division of requests between regions, starting with the local one. It is empty unless the
 	// service's policy lists other regions.
 	RegionShares []*RegionShare `protobuf:"bytes,160,rep,name=region_shares,json=regionShares,proto3" json:"region_shares,omitempty"`
@@ -302,6 +304,20 @@ func (x *ResolveResponse) GetOverCapacity() bool {
 	return false
 }
 
+func (x *ResolveResponse) GetPorts() []*ViewPort {
+	if x != nil {
+		return x.Ports
+	}
+	return nil
+}
+
+func (x *ResolveResponse) GetAliases() []string {
+	if x != nil {
+		return x.Aliases
+	}
+	return nil
+}
+
 func (x *ResolveResponse) GetRegionShares() []*RegionShare {
 	if x != nil {
 		return x.RegionShares
@@ -406,6 +422,12 @@ type ResolvedEndpoint struct {
 	Stopped bool `protobuf:"varint,11,opt,name=stopped,proto3" json:"stopped,omitempty"`
 	// The control plane removed the endpoint, but the agent keeps it; see nack_reason. Its verdict is unknown.
 	Kept bool `protobuf:"varint,12,opt,name=kept,proto3" json:"kept,omitempty"`
+	// The DNS name that resolved to the address. Use it for TLS, and as the Host of a URL.
+	HostName string `protobuf:"bytes,13,opt,name=host_name,json=hostName,proto3" json:"host_name,omitempty"`
+	// The numbers of the instance's further ports, by name.
+	Ports map[string]int32 `protobuf:"bytes,14,rep,name=ports,proto3" json:"ports,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"varint,2,opt,name=value"`
+	// Set if it differs from the service's.
+	Protocol string `protobuf:"bytes,15,opt,name=protocol,proto3" json:"protocol,omitempty"`
 	// Clients must use mutual TLS, and accept only spiffe://TRUST_DOMAIN/service/SERVICE.
 	Mtls bool `protobuf:"varint,130,opt,name=mtls,proto3" json:"mtls,omitempty"`
 	// Set on an agent while gateways choose the region. Use this instance only for a tag, or if no
@@ -529,6 +551,27 @@ func (x *ResolvedEndpoint) GetKept() bool {
 	return false
 }
 
+func (x *ResolvedEndpoint) GetHostName() string {
+	if x != nil {
+		return x.HostName
+	}
+	return ""
+}
+
+func (x *ResolvedEndpoint) GetPorts() map[string]int32 {
+	if x != nil {
+		return x.Ports
+	}
+	return nil
+}
+
+func (x *ResolvedEndpoint) GetProtocol() string {
+	if x != nil {
+		return x.Protocol
+	}
+	return ""
+}
+
 func (x *ResolvedEndpoint) GetMtls() bool {
 	if x != nil {
 		return x.Mtls
@@ -550,7 +593,7 @@ const file_fairlead_v1_resolve_proto_rawDesc = "" +
 	"\x19fairlead/v1/resolve.proto\x12\vfairlead.v1\x1a\x19fairlead/v1/options.proto\x1a\x16fairlead/v1/view.proto\x1a\x1egoogle/protobuf/duration.proto\"Y\n" +
 	"\x0eResolveRequest\x12\x18\n" +
 	"\aservice\x18\x01 \x01(\tR\aservice\x12-\n" +
-	"\x04wait\x18\x02 \x01(\v2\x19.google.protobuf.DurationR\x04wait\"\x99\b\n" +
+	"\x04wait\x18\x02 \x01(\v2\x19.google.protobuf.DurationR\x04wait\"\xe0\b\n" +
 	"\x0fResolveResponse\x12\x18\n" +
 	"\aservice\x18\x01 \x01(\tR\aservice\x12\x18\n" +
 	"\aversion\x18\x02 \x01(\tR\aversion\x12 \n" +
@@ -574,7 +617,9 @@ const file_fairlead_v1_resolve_proto_rawDesc = "" +
 	"\x05owner\x18\x12 \x01(\tR\x05owner\x12@\n" +
 	"\x06labels\x18\x13 \x03(\v2(.fairlead.v1.ResolveResponse.LabelsEntryR\x06labels\x12\x16\n" +
 	"\x06region\x18\x14 \x01(\tR\x06region\x12#\n" +
-	"\rover_capacity\x18\x15 \x01(\bR\foverCapacity\x12>\n" +
+	"\rover_capacity\x18\x15 \x01(\bR\foverCapacity\x12+\n" +
+	"\x05ports\x18\x16 \x03(\v2\x15.fairlead.v1.ViewPortR\x05ports\x12\x18\n" +
+	"\aaliases\x18\x17 \x03(\tR\aaliases\x12>\n" +
 	"\rregion_shares\x18\xa0\x01 \x03(\v2\x18.fairlead.v1.RegionShareR\fregionShares\x12,\n" +
 	"\x11failover_gateways\x18\xa1\x01 \x03(\tR\x10failoverGateways\x12C\n" +
 	"\rfailure_codes\x18\xfa\x01 \x01(\v2\x1d.fairlead.v1.ViewFailureCodesR\ffailureCodes\x123\n" +
@@ -584,7 +629,7 @@ const file_fairlead_v1_resolve_proto_rawDesc = "" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"V\n" +
 	"\vRegionShare\x121\n" +
 	"\x06region\x18\x01 \x01(\v2\x19.fairlead.v1.RegionStatusR\x06region\x12\x14\n" +
-	"\x05share\x18\x02 \x01(\x01R\x05share\"\x88\x03\n" +
+	"\x05share\x18\x02 \x01(\x01R\x05share\"\xbb\x04\n" +
 	"\x10ResolvedEndpoint\x12\x1a\n" +
 	"\binstance\x18\x01 \x01(\tR\binstance\x12\x18\n" +
 	"\aaddress\x18\x02 \x01(\tR\aaddress\x12\x12\n" +
@@ -598,9 +643,16 @@ const file_fairlead_v1_resolve_proto_rawDesc = "" +
 	"\x0eremoval_reason\x18\n" +
 	" \x01(\tR\rremovalReason\x12\x18\n" +
 	"\astopped\x18\v \x01(\bR\astopped\x12\x12\n" +
-	"\x04kept\x18\f \x01(\bR\x04kept\x12\x13\n" +
+	"\x04kept\x18\f \x01(\bR\x04kept\x12\x1b\n" +
+	"\thost_name\x18\r \x01(\tR\bhostName\x12>\n" +
+	"\x05ports\x18\x0e \x03(\v2(.fairlead.v1.ResolvedEndpoint.PortsEntryR\x05ports\x12\x1a\n" +
+	"\bprotocol\x18\x0f \x01(\tR\bprotocol\x12\x13\n" +
 	"\x04mtls\x18\x82\x01 \x01(\bR\x04mtls\x12\x19\n" +
-	"\astandby\x18\xa0\x01 \x01(\bR\astandby2v\n" +
+	"\astandby\x18\xa0\x01 \x01(\bR\astandby\x1a8\n" +
+	"\n" +
+	"PortsEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\x05R\x05value:\x028\x012v\n" +
 	"\x0eResolveService\x12d\n" +
 	"\aResolve\x12\x1b.fairlead.v1.ResolveRequest\x1a\x1c.fairlead.v1.ResolveResponse\"\x1e\xea\xe0\x18\x1a\n" +
 	"\rservices.read\x12\aservice(\x01BBZ@github.com/fairlead-platform/fairlead/api/fairlead/v1;fairleadv1b\x06proto3"
@@ -617,40 +669,44 @@ func file_fairlead_v1_resolve_proto_rawDescGZIP() []byte {
 	return file_fairlead_v1_resolve_proto_rawDescData
 }
 
-var file_fairlead_v1_resolve_proto_msgTypes = make([]protoimpl.MessageInfo, 5)
+var file_fairlead_v1_resolve_proto_msgTypes = make([]protoimpl.MessageInfo, 6)
 var file_fairlead_v1_resolve_proto_goTypes = []any{
 	(*ResolveRequest)(nil),      // 0: fairlead.v1.ResolveRequest
 	(*ResolveResponse)(nil),     // 1: fairlead.v1.ResolveResponse
 	(*RegionShare)(nil),         // 2: fairlead.v1.RegionShare
 	(*ResolvedEndpoint)(nil),    // 3: fairlead.v1.ResolvedEndpoint
 	nil,                         // 4: fairlead.v1.ResolveResponse.LabelsEntry
-	(*durationpb.Duration)(nil), // 5: google.protobuf.Duration
-	(*ZoneStatus)(nil),          // 6: fairlead.v1.ZoneStatus
-	(*RouteShare)(nil),          // 7: fairlead.v1.RouteShare
-	(*RouteTag)(nil),            // 8: fairlead.v1.RouteTag
-	(*ViewFailureCodes)(nil),    // 9: fairlead.v1.ViewFailureCodes
-	(*ViewSlowThreshold)(nil),   // 10: fairlead.v1.ViewSlowThreshold
-	(*RegionStatus)(nil),        // 11: fairlead.v1.RegionStatus
+	nil,                         // 5: fairlead.v1.ResolvedEndpoint.PortsEntry
+	(*durationpb.Duration)(nil), // 6: google.protobuf.Duration
+	(*ZoneStatus)(nil),          // 7: fairlead.v1.ZoneStatus
+	(*RouteShare)(nil),          // 8: fairlead.v1.RouteShare
+	(*RouteTag)(nil),            // 9: fairlead.v1.RouteTag
+	(*ViewPort)(nil),            // 10: fairlead.v1.ViewPort
+	(*ViewFailureCodes)(nil),    // 11: fairlead.v1.ViewFailureCodes
+	(*ViewSlowThreshold)(nil),   // 12: fairlead.v1.ViewSlowThreshold
+	(*RegionStatus)(nil),        // 13: fairlead.v1.RegionStatus
 }
 var file_fairlead_v1_resolve_proto_depIdxs = []int32{
-	5,  // 0: fairlead.v1.ResolveRequest.wait:type_name -> google.protobuf.Duration
-	5,  // 1: fairlead.v1.ResolveResponse.age:type_name -> google.protobuf.Duration
+	6,  // 0: fairlead.v1.ResolveRequest.wait:type_name -> google.protobuf.Duration
+	6,  // 1: fairlead.v1.ResolveResponse.age:type_name -> google.protobuf.Duration
 	3,  // 2: fairlead.v1.ResolveResponse.endpoints:type_name -> fairlead.v1.ResolvedEndpoint
-	6,  // 3: fairlead.v1.ResolveResponse.zones:type_name -> fairlead.v1.ZoneStatus
-	7,  // 4: fairlead.v1.ResolveResponse.shares:type_name -> fairlead.v1.RouteShare
-	8,  // 5: fairlead.v1.ResolveResponse.tags:type_name -> fairlead.v1.RouteTag
+	7,  // 3: fairlead.v1.ResolveResponse.zones:type_name -> fairlead.v1.ZoneStatus
+	8,  // 4: fairlead.v1.ResolveResponse.shares:type_name -> fairlead.v1.RouteShare
+	9,  // 5: fairlead.v1.ResolveResponse.tags:type_name -> fairlead.v1.RouteTag
 	4,  // 6: fairlead.v1.ResolveResponse.labels:type_name -> fairlead.v1.ResolveResponse.LabelsEntry
-	2,  // 7: fairlead.v1.ResolveResponse.region_shares:type_name -> fairlead.v1.RegionShare
-	9,  // 8: fairlead.v1.ResolveResponse.failure_codes:type_name -> fairlead.v1.ViewFailureCodes
-	10, // 9: fairlead.v1.ResolveResponse.slow:type_name -> fairlead.v1.ViewSlowThreshold
-	11, // 10: fairlead.v1.RegionShare.region:type_name -> fairlead.v1.RegionStatus
-	0,  // 11: fairlead.v1.ResolveService.Resolve:input_type -> fairlead.v1.ResolveRequest
-	1,  // 12: fairlead.v1.ResolveService.Resolve:output_type -> fairlead.v1.ResolveResponse
-	12, // [12:13] is the sub-list for method output_type
-	11, // [11:12] is the sub-list for method input_type
-	11, // [11:11] is the sub-list for extension type_name
-	11, // [11:11] is the sub-list for extension extendee
-	0,  // [0:11] is the sub-list for field type_name
+	10, // 7: fairlead.v1.ResolveResponse.ports:type_name -> fairlead.v1.ViewPort
+	2,  // 8: fairlead.v1.ResolveResponse.region_shares:type_name -> fairlead.v1.RegionShare
+	11, // 9: fairlead.v1.ResolveResponse.failure_codes:type_name -> fairlead.v1.ViewFailureCodes
+	12, // 10: fairlead.v1.ResolveResponse.slow:type_name -> fairlead.v1.ViewSlowThreshold
+	13, // 11: fairlead.v1.RegionShare.region:type_name -> fairlead.v1.RegionStatus
+	5,  // 12: fairlead.v1.ResolvedEndpoint.ports:type_name -> fairlead.v1.ResolvedEndpoint.PortsEntry
+	0,  // 13: fairlead.v1.ResolveService.Resolve:input_type -> fairlead.v1.ResolveRequest
+	1,  // 14: fairlead.v1.ResolveService.Resolve:output_type -> fairlead.v1.ResolveResponse
+	14, // [14:15] is the sub-list for method output_type
+	13, // [13:14] is the sub-list for method input_type
+	13, // [13:13] is the sub-list for extension type_name
+	13, // [13:13] is the sub-list for extension extendee
+	0,  // [0:13] is the sub-list for field type_name
 }
 
 func init() { file_fairlead_v1_resolve_proto_init() }
@@ -666,7 +722,7 @@ func file_fairlead_v1_resolve_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_fairlead_v1_resolve_proto_rawDesc), len(file_fairlead_v1_resolve_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   5,
+			NumMessages:   6,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

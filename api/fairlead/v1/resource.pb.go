@@ -137,7 +137,7 @@ func (x ResourceResult_Action) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use ResourceResult_Action.Descriptor instead.
 func (ResourceResult_Action) EnumDescriptor() ([]byte, []int) {
-	return file_fairlead_v1_resource_proto_rawDescGZIP(), []int{4, 0}
+	return file_fairlead_v1_resource_proto_rawDescGZIP(), []int{11, 0}
 }
 
 // Resource is a named piece of configuration. The field that is set in spec gives its kind.
@@ -623,11 +623,19 @@ type ServiceSettings struct {
 	Policy           *ServicePolicy         `protobuf:"bytes,2,opt,name=policy,proto3" json:"policy,omitempty"`
 	Exposure         *Exposure              `protobuf:"bytes,3,opt,name=exposure,proto3" json:"exposure,omitempty"`
 	DisruptionBudget *DisruptionBudget      `protobuf:"bytes,4,opt,name=disruption_budget,json=disruptionBudget,proto3" json:"disruption_budget,omitempty"`
-	// The instances of a static service.
+	// Short for one static source. It excludes sources.
 	Endpoints []*StaticEndpoint `protobuf:"bytes,5,rep,name=endpoints,proto3" json:"endpoints,omitempty"`
-	// The Kubernetes and AWS sources that may provide the instances, each as SOURCE or SOURCE/NAMESPACE.
-	// Without any, the name is bound to the first source and namespace that report it.
-	Sources       []string `protobuf:"bytes,6,rep,name=sources,proto3" json:"sources,omitempty"`
+	// Where the instances come from. Without any, the name belongs to whichever deploy, registration or
+	// orchestrator's namespace takes it first.
+	Sources []*ServiceSource `protobuf:"bytes,6,rep,name=sources,proto3" json:"sources,omitempty"`
+	// The first port is the one at the instances' addresses. It is probed, and gateways serve it.
+	Ports []*ServicePort `protobuf:"bytes,7,rep,name=ports,proto3" json:"ports,omitempty"`
+	// Other DNS names by which clients may call the service, such as ledger.books.svc.cluster.local.
+	Aliases []string `protobuf:"bytes,8,rep,name=aliases,proto3" json:"aliases,omitempty"`
+	// How traffic moves when the sources' weights change. It has no slow start or surge limit.
+	SourceRollout *RolloutStrategy `protobuf:"bytes,9,opt,name=source_rollout,json=sourceRollout,proto3" json:"source_rollout,omitempty"`
+	// Tags that the Consul API reports for every instance, such as traefik.enable=true.
+	ConsulTags    []string `protobuf:"bytes,10,rep,name=consul_tags,json=consulTags,proto3" json:"consul_tags,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -697,11 +705,547 @@ func (x *ServiceSettings) GetEndpoints() []*StaticEndpoint {
 	return nil
 }
 
-func (x *ServiceSettings) GetSources() []string {
+func (x *ServiceSettings) GetSources() []*ServiceSource {
 	if x != nil {
 		return x.Sources
 	}
 	return nil
+}
+
+func (x *ServiceSettings) GetPorts() []*ServicePort {
+	if x != nil {
+		return x.Ports
+	}
+	return nil
+}
+
+func (x *ServiceSettings) GetAliases() []string {
+	if x != nil {
+		return x.Aliases
+	}
+	return nil
+}
+
+func (x *ServiceSettings) GetSourceRollout() *RolloutStrategy {
+	if x != nil {
+		return x.SourceRollout
+	}
+	return nil
+}
+
+func (x *ServiceSettings) GetConsulTags() []string {
+	if x != nil {
+		return x.ConsulTags
+	}
+	return nil
+}
+
+// ServicePort is a port at which clients call a service.
+type ServicePort struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	// The number that clients use. Instances may listen on another.
+	Port int32 `protobuf:"varint,2,opt,name=port,proto3" json:"port,omitempty"`
+	// One of http, http2, grpc and tcp. The default is http or, for the first port, what the sources declare.
+	Protocol      string `protobuf:"bytes,3,opt,name=protocol,proto3" json:"protocol,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ServicePort) Reset() {
+	*x = ServicePort{}
+	mi := &file_fairlead_v1_resource_proto_msgTypes[2]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ServicePort) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ServicePort) ProtoMessage() {}
+
+func (x *ServicePort) ProtoReflect() protoreflect.Message {
+	mi := &file_fairlead_v1_resource_proto_msgTypes[2]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ServicePort.ProtoReflect.Descriptor instead.
+func (*ServicePort) Descriptor() ([]byte, []int) {
+	return file_fairlead_v1_resource_proto_rawDescGZIP(), []int{2}
+}
+
+func (x *ServicePort) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *ServicePort) GetPort() int32 {
+	if x != nil {
+		return x.Port
+	}
+	return 0
+}
+
+func (x *ServicePort) GetProtocol() string {
+	if x != nil {
+		return x.Protocol
+	}
+	return ""
+}
+
+// ServiceSource selects a group of instances. Weights, tags, the fraction guard and canary analysis
+// apply to it as they do to a revision.
+type ServiceSource struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// A DNS label. If no type is set, it is SOURCE or SOURCE/NAMESPACE, and selects what that Kubernetes
+	// or AWS source reports under the service's name.
+	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	// The relative share of the requests. If no source has a weight, all instances are used alike.
+	// Otherwise the default is 0.
+	Weight *int32 `protobuf:"varint,2,opt,name=weight,proto3,oneof" json:"weight,omitempty"`
+	// Makes the group reachable as TAG---SERVICE. It needs weights.
+	Tag string `protobuf:"bytes,3,opt,name=tag,proto3" json:"tag,omitempty"`
+	// Types that are valid to be assigned to Type:
+	//
+	//	*ServiceSource_Static
+	//	*ServiceSource_Kubernetes
+	//	*ServiceSource_Aws
+	//	*ServiceSource_Registered
+	//	*ServiceSource_Deployed
+	Type isServiceSource_Type `protobuf_oneof:"type"`
+	// Where the instances serve the service's further ports, by port name: a number, or the name of a
+	// Kubernetes Service's port. The default is the port of the same name, or else of the same number.
+	Ports         map[string]string `protobuf:"bytes,9,rep,name=ports,proto3" json:"ports,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ServiceSource) Reset() {
+	*x = ServiceSource{}
+	mi := &file_fairlead_v1_resource_proto_msgTypes[3]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ServiceSource) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ServiceSource) ProtoMessage() {}
+
+func (x *ServiceSource) ProtoReflect() protoreflect.Message {
+	mi := &file_fairlead_v1_resource_proto_msgTypes[3]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ServiceSource.ProtoReflect.Descriptor instead.
+func (*ServiceSource) Descriptor() ([]byte, []int) {
+	return file_fairlead_v1_resource_proto_rawDescGZIP(), []int{3}
+}
+
+func (x *ServiceSource) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *ServiceSource) GetWeight() int32 {
+	if x != nil && x.Weight != nil {
+		return *x.Weight
+	}
+	return 0
+}
+
+func (x *ServiceSource) GetTag() string {
+	if x != nil {
+		return x.Tag
+	}
+	return ""
+}
+
+func (x *ServiceSource) GetType() isServiceSource_Type {
+	if x != nil {
+		return x.Type
+	}
+	return nil
+}
+
+func (x *ServiceSource) GetStatic() *StaticInstances {
+	if x != nil {
+		if x, ok := x.Type.(*ServiceSource_Static); ok {
+			return x.Static
+		}
+	}
+	return nil
+}
+
+func (x *ServiceSource) GetKubernetes() *KubernetesInstances {
+	if x != nil {
+		if x, ok := x.Type.(*ServiceSource_Kubernetes); ok {
+			return x.Kubernetes
+		}
+	}
+	return nil
+}
+
+func (x *ServiceSource) GetAws() *AWSInstances {
+	if x != nil {
+		if x, ok := x.Type.(*ServiceSource_Aws); ok {
+			return x.Aws
+		}
+	}
+	return nil
+}
+
+func (x *ServiceSource) GetRegistered() *RegisteredInstances {
+	if x != nil {
+		if x, ok := x.Type.(*ServiceSource_Registered); ok {
+			return x.Registered
+		}
+	}
+	return nil
+}
+
+func (x *ServiceSource) GetDeployed() *DeployedInstances {
+	if x != nil {
+		if x, ok := x.Type.(*ServiceSource_Deployed); ok {
+			return x.Deployed
+		}
+	}
+	return nil
+}
+
+func (x *ServiceSource) GetPorts() map[string]string {
+	if x != nil {
+		return x.Ports
+	}
+	return nil
+}
+
+type isServiceSource_Type interface {
+	isServiceSource_Type()
+}
+
+type ServiceSource_Static struct {
+	Static *StaticInstances `protobuf:"bytes,4,opt,name=static,proto3,oneof"`
+}
+
+type ServiceSource_Kubernetes struct {
+	Kubernetes *KubernetesInstances `protobuf:"bytes,5,opt,name=kubernetes,proto3,oneof"`
+}
+
+type ServiceSource_Aws struct {
+	Aws *AWSInstances `protobuf:"bytes,6,opt,name=aws,proto3,oneof"`
+}
+
+type ServiceSource_Registered struct {
+	Registered *RegisteredInstances `protobuf:"bytes,7,opt,name=registered,proto3,oneof"`
+}
+
+type ServiceSource_Deployed struct {
+	Deployed *DeployedInstances `protobuf:"bytes,8,opt,name=deployed,proto3,oneof"`
+}
+
+func (*ServiceSource_Static) isServiceSource_Type() {}
+
+func (*ServiceSource_Kubernetes) isServiceSource_Type() {}
+
+func (*ServiceSource_Aws) isServiceSource_Type() {}
+
+func (*ServiceSource_Registered) isServiceSource_Type() {}
+
+func (*ServiceSource_Deployed) isServiceSource_Type() {}
+
+// StaticInstances lists addresses. A DNS name stands for each of its addresses.
+type StaticInstances struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Endpoints     []*StaticEndpoint      `protobuf:"bytes,1,rep,name=endpoints,proto3" json:"endpoints,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *StaticInstances) Reset() {
+	*x = StaticInstances{}
+	mi := &file_fairlead_v1_resource_proto_msgTypes[4]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *StaticInstances) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*StaticInstances) ProtoMessage() {}
+
+func (x *StaticInstances) ProtoReflect() protoreflect.Message {
+	mi := &file_fairlead_v1_resource_proto_msgTypes[4]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use StaticInstances.ProtoReflect.Descriptor instead.
+func (*StaticInstances) Descriptor() ([]byte, []int) {
+	return file_fairlead_v1_resource_proto_rawDescGZIP(), []int{4}
+}
+
+func (x *StaticInstances) GetEndpoints() []*StaticEndpoint {
+	if x != nil {
+		return x.Endpoints
+	}
+	return nil
+}
+
+// KubernetesInstances selects the endpoints of a Kubernetes Service.
+type KubernetesInstances struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The name of a Source.
+	Source string `protobuf:"bytes,1,opt,name=source,proto3" json:"source,omitempty"`
+	// Empty selects the first namespace that reports the service, and keeps it. It is required with service.
+	Namespace string `protobuf:"bytes,2,opt,name=namespace,proto3" json:"namespace,omitempty"`
+	// The name of the Kubernetes Service. Empty selects those that are annotated with the service's name.
+	Service string `protobuf:"bytes,3,opt,name=service,proto3" json:"service,omitempty"`
+	// The name or number of the Kubernetes Service's port that serves the first port.
+	Port string `protobuf:"bytes,4,opt,name=port,proto3" json:"port,omitempty"`
+	// Selects only the pods that have these labels, such as version: v2.
+	Labels        map[string]string `protobuf:"bytes,5,rep,name=labels,proto3" json:"labels,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *KubernetesInstances) Reset() {
+	*x = KubernetesInstances{}
+	mi := &file_fairlead_v1_resource_proto_msgTypes[5]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *KubernetesInstances) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*KubernetesInstances) ProtoMessage() {}
+
+func (x *KubernetesInstances) ProtoReflect() protoreflect.Message {
+	mi := &file_fairlead_v1_resource_proto_msgTypes[5]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use KubernetesInstances.ProtoReflect.Descriptor instead.
+func (*KubernetesInstances) Descriptor() ([]byte, []int) {
+	return file_fairlead_v1_resource_proto_rawDescGZIP(), []int{5}
+}
+
+func (x *KubernetesInstances) GetSource() string {
+	if x != nil {
+		return x.Source
+	}
+	return ""
+}
+
+func (x *KubernetesInstances) GetNamespace() string {
+	if x != nil {
+		return x.Namespace
+	}
+	return ""
+}
+
+func (x *KubernetesInstances) GetService() string {
+	if x != nil {
+		return x.Service
+	}
+	return ""
+}
+
+func (x *KubernetesInstances) GetPort() string {
+	if x != nil {
+		return x.Port
+	}
+	return ""
+}
+
+func (x *KubernetesInstances) GetLabels() map[string]string {
+	if x != nil {
+		return x.Labels
+	}
+	return nil
+}
+
+// AWSInstances selects the ECS tasks or EC2 instances that are tagged with the service's name.
+type AWSInstances struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The name of a Source.
+	Source string `protobuf:"bytes,1,opt,name=source,proto3" json:"source,omitempty"`
+	// Selects only those with this revision, such as a task definition.
+	Revision      string `protobuf:"bytes,2,opt,name=revision,proto3" json:"revision,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *AWSInstances) Reset() {
+	*x = AWSInstances{}
+	mi := &file_fairlead_v1_resource_proto_msgTypes[6]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *AWSInstances) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*AWSInstances) ProtoMessage() {}
+
+func (x *AWSInstances) ProtoReflect() protoreflect.Message {
+	mi := &file_fairlead_v1_resource_proto_msgTypes[6]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use AWSInstances.ProtoReflect.Descriptor instead.
+func (*AWSInstances) Descriptor() ([]byte, []int) {
+	return file_fairlead_v1_resource_proto_rawDescGZIP(), []int{6}
+}
+
+func (x *AWSInstances) GetSource() string {
+	if x != nil {
+		return x.Source
+	}
+	return ""
+}
+
+func (x *AWSInstances) GetRevision() string {
+	if x != nil {
+		return x.Revision
+	}
+	return ""
+}
+
+// RegisteredInstances selects the instances that register themselves, or that agents register.
+type RegisteredInstances struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Selects only those that register with this revision.
+	Revision string `protobuf:"bytes,1,opt,name=revision,proto3" json:"revision,omitempty"`
+	// The names of the agents that may register instances. A name may end with *. The default is all agents.
+	Agents        []string `protobuf:"bytes,2,rep,name=agents,proto3" json:"agents,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RegisteredInstances) Reset() {
+	*x = RegisteredInstances{}
+	mi := &file_fairlead_v1_resource_proto_msgTypes[7]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RegisteredInstances) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RegisteredInstances) ProtoMessage() {}
+
+func (x *RegisteredInstances) ProtoReflect() protoreflect.Message {
+	mi := &file_fairlead_v1_resource_proto_msgTypes[7]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RegisteredInstances.ProtoReflect.Descriptor instead.
+func (*RegisteredInstances) Descriptor() ([]byte, []int) {
+	return file_fairlead_v1_resource_proto_rawDescGZIP(), []int{7}
+}
+
+func (x *RegisteredInstances) GetRevision() string {
+	if x != nil {
+		return x.Revision
+	}
+	return ""
+}
+
+func (x *RegisteredInstances) GetAgents() []string {
+	if x != nil {
+		return x.Agents
+	}
+	return nil
+}
+
+// DeployedInstances selects the revisions that Fairlead deploys.
+type DeployedInstances struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DeployedInstances) Reset() {
+	*x = DeployedInstances{}
+	mi := &file_fairlead_v1_resource_proto_msgTypes[8]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DeployedInstances) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DeployedInstances) ProtoMessage() {}
+
+func (x *DeployedInstances) ProtoReflect() protoreflect.Message {
+	mi := &file_fairlead_v1_resource_proto_msgTypes[8]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DeployedInstances.ProtoReflect.Descriptor instead.
+func (*DeployedInstances) Descriptor() ([]byte, []int) {
+	return file_fairlead_v1_resource_proto_rawDescGZIP(), []int{8}
 }
 
 // Exposure routes gateway traffic to a service that gets none by default: one that Fairlead does not
@@ -719,7 +1263,7 @@ type Exposure struct {
 
 func (x *Exposure) Reset() {
 	*x = Exposure{}
-	mi := &file_fairlead_v1_resource_proto_msgTypes[2]
+	mi := &file_fairlead_v1_resource_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -731,7 +1275,7 @@ func (x *Exposure) String() string {
 func (*Exposure) ProtoMessage() {}
 
 func (x *Exposure) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_resource_proto_msgTypes[2]
+	mi := &file_fairlead_v1_resource_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -744,7 +1288,7 @@ func (x *Exposure) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Exposure.ProtoReflect.Descriptor instead.
 func (*Exposure) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_resource_proto_rawDescGZIP(), []int{2}
+	return file_fairlead_v1_resource_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *Exposure) GetHostNames() []string {
@@ -787,17 +1331,18 @@ type ServiceSettingsStatus struct {
 	// The contract and policy in effect, with their defaults and what the deployment or sources supply.
 	Health        *HealthContract `protobuf:"bytes,1,opt,name=health,proto3" json:"health,omitempty"`
 	Policy        *ServicePolicy  `protobuf:"bytes,2,opt,name=policy,proto3" json:"policy,omitempty"`
-	Url           string          `protobuf:"bytes,3,opt,name=url,proto3" json:"url,omitempty"`                                       // Empty unless public listeners serve the service.
-	Access        *Condition      `protobuf:"bytes,4,opt,name=access,proto3" json:"access,omitempty"`                                 // How the service can be reached through gateways.
-	Regions       []*Condition    `protobuf:"bytes,5,rep,name=regions,proto3" json:"regions,omitempty"`                               // How its requests are divided between regions.
-	BoundSources  []string        `protobuf:"bytes,6,rep,name=bound_sources,json=boundSources,proto3" json:"bound_sources,omitempty"` // The sources and namespaces to which its name is bound.
+	Url           string          `protobuf:"bytes,3,opt,name=url,proto3" json:"url,omitempty"`                                          // Empty unless public listeners serve the service.
+	Access        *Condition      `protobuf:"bytes,4,opt,name=access,proto3" json:"access,omitempty"`                                    // How the service can be reached through gateways.
+	Regions       []*Condition    `protobuf:"bytes,5,rep,name=regions,proto3" json:"regions,omitempty"`                                  // How its requests are divided between regions.
+	BoundSources  []string        `protobuf:"bytes,6,rep,name=bound_sources,json=boundSources,proto3" json:"bound_sources,omitempty"`    // The sources and namespaces to which its name is bound.
+	SourceTraffic *SourceTraffic  `protobuf:"bytes,7,opt,name=source_traffic,json=sourceTraffic,proto3" json:"source_traffic,omitempty"` // Unset unless the service lists sources.
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *ServiceSettingsStatus) Reset() {
 	*x = ServiceSettingsStatus{}
-	mi := &file_fairlead_v1_resource_proto_msgTypes[3]
+	mi := &file_fairlead_v1_resource_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -809,7 +1354,7 @@ func (x *ServiceSettingsStatus) String() string {
 func (*ServiceSettingsStatus) ProtoMessage() {}
 
 func (x *ServiceSettingsStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_resource_proto_msgTypes[3]
+	mi := &file_fairlead_v1_resource_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -822,7 +1367,7 @@ func (x *ServiceSettingsStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ServiceSettingsStatus.ProtoReflect.Descriptor instead.
 func (*ServiceSettingsStatus) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_resource_proto_rawDescGZIP(), []int{3}
+	return file_fairlead_v1_resource_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *ServiceSettingsStatus) GetHealth() *HealthContract {
@@ -867,6 +1412,13 @@ func (x *ServiceSettingsStatus) GetBoundSources() []string {
 	return nil
 }
 
+func (x *ServiceSettingsStatus) GetSourceTraffic() *SourceTraffic {
+	if x != nil {
+		return x.SourceTraffic
+	}
+	return nil
+}
+
 // ResourceResult describes the effect of a request on one resource, secret or workload.
 type ResourceResult struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -886,7 +1438,7 @@ type ResourceResult struct {
 
 func (x *ResourceResult) Reset() {
 	*x = ResourceResult{}
-	mi := &file_fairlead_v1_resource_proto_msgTypes[4]
+	mi := &file_fairlead_v1_resource_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -898,7 +1450,7 @@ func (x *ResourceResult) String() string {
 func (*ResourceResult) ProtoMessage() {}
 
 func (x *ResourceResult) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_resource_proto_msgTypes[4]
+	mi := &file_fairlead_v1_resource_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -911,7 +1463,7 @@ func (x *ResourceResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResourceResult.ProtoReflect.Descriptor instead.
 func (*ResourceResult) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_resource_proto_rawDescGZIP(), []int{4}
+	return file_fairlead_v1_resource_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *ResourceResult) GetKind() string {
@@ -966,7 +1518,7 @@ type GetResourceRequest struct {
 
 func (x *GetResourceRequest) Reset() {
 	*x = GetResourceRequest{}
-	mi := &file_fairlead_v1_resource_proto_msgTypes[5]
+	mi := &file_fairlead_v1_resource_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -978,7 +1530,7 @@ func (x *GetResourceRequest) String() string {
 func (*GetResourceRequest) ProtoMessage() {}
 
 func (x *GetResourceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_resource_proto_msgTypes[5]
+	mi := &file_fairlead_v1_resource_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -991,7 +1543,7 @@ func (x *GetResourceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetResourceRequest.ProtoReflect.Descriptor instead.
 func (*GetResourceRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_resource_proto_rawDescGZIP(), []int{5}
+	return file_fairlead_v1_resource_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *GetResourceRequest) GetKind() string {
@@ -1017,7 +1569,7 @@ type GetResourceResponse struct {
 
 func (x *GetResourceResponse) Reset() {
 	*x = GetResourceResponse{}
-	mi := &file_fairlead_v1_resource_proto_msgTypes[6]
+	mi := &file_fairlead_v1_resource_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1029,7 +1581,7 @@ func (x *GetResourceResponse) String() string {
 func (*GetResourceResponse) ProtoMessage() {}
 
 func (x *GetResourceResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_resource_proto_msgTypes[6]
+	mi := &file_fairlead_v1_resource_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1042,7 +1594,7 @@ func (x *GetResourceResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetResourceResponse.ProtoReflect.Descriptor instead.
 func (*GetResourceResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_resource_proto_rawDescGZIP(), []int{6}
+	return file_fairlead_v1_resource_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *GetResourceResponse) GetResource() *Resource {
@@ -1065,7 +1617,7 @@ type ListResourcesRequest struct {
 
 func (x *ListResourcesRequest) Reset() {
 	*x = ListResourcesRequest{}
-	mi := &file_fairlead_v1_resource_proto_msgTypes[7]
+	mi := &file_fairlead_v1_resource_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1077,7 +1629,7 @@ func (x *ListResourcesRequest) String() string {
 func (*ListResourcesRequest) ProtoMessage() {}
 
 func (x *ListResourcesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_resource_proto_msgTypes[7]
+	mi := &file_fairlead_v1_resource_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1090,7 +1642,7 @@ func (x *ListResourcesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListResourcesRequest.ProtoReflect.Descriptor instead.
 func (*ListResourcesRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_resource_proto_rawDescGZIP(), []int{7}
+	return file_fairlead_v1_resource_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *ListResourcesRequest) GetKind() string {
@@ -1125,7 +1677,7 @@ type ListResourcesResponse struct {
 
 func (x *ListResourcesResponse) Reset() {
 	*x = ListResourcesResponse{}
-	mi := &file_fairlead_v1_resource_proto_msgTypes[8]
+	mi := &file_fairlead_v1_resource_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1137,7 +1689,7 @@ func (x *ListResourcesResponse) String() string {
 func (*ListResourcesResponse) ProtoMessage() {}
 
 func (x *ListResourcesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_resource_proto_msgTypes[8]
+	mi := &file_fairlead_v1_resource_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1150,7 +1702,7 @@ func (x *ListResourcesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListResourcesResponse.ProtoReflect.Descriptor instead.
 func (*ListResourcesResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_resource_proto_rawDescGZIP(), []int{8}
+	return file_fairlead_v1_resource_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *ListResourcesResponse) GetResources() []*Resource {
@@ -1176,7 +1728,7 @@ type WatchResourcesRequest struct {
 
 func (x *WatchResourcesRequest) Reset() {
 	*x = WatchResourcesRequest{}
-	mi := &file_fairlead_v1_resource_proto_msgTypes[9]
+	mi := &file_fairlead_v1_resource_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1188,7 +1740,7 @@ func (x *WatchResourcesRequest) String() string {
 func (*WatchResourcesRequest) ProtoMessage() {}
 
 func (x *WatchResourcesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_resource_proto_msgTypes[9]
+	mi := &file_fairlead_v1_resource_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1201,7 +1753,7 @@ func (x *WatchResourcesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchResourcesRequest.ProtoReflect.Descriptor instead.
 func (*WatchResourcesRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_resource_proto_rawDescGZIP(), []int{9}
+	return file_fairlead_v1_resource_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *WatchResourcesRequest) GetKind() string {
@@ -1222,7 +1774,7 @@ type WatchResourcesResponse struct {
 
 func (x *WatchResourcesResponse) Reset() {
 	*x = WatchResourcesResponse{}
-	mi := &file_fairlead_v1_resource_proto_msgTypes[10]
+	mi := &file_fairlead_v1_resource_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1234,7 +1786,7 @@ func (x *WatchResourcesResponse) String() string {
 func (*WatchResourcesResponse) ProtoMessage() {}
 
 func (x *WatchResourcesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_resource_proto_msgTypes[10]
+	mi := &file_fairlead_v1_resource_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1247,7 +1799,7 @@ func (x *WatchResourcesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchResourcesResponse.ProtoReflect.Descriptor instead.
 func (*WatchResourcesResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_resource_proto_rawDescGZIP(), []int{10}
+	return file_fairlead_v1_resource_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *WatchResourcesResponse) GetResources() []*Resource {
@@ -1300,7 +1852,7 @@ type ApplyResourcesRequest struct {
 
 func (x *ApplyResourcesRequest) Reset() {
 	*x = ApplyResourcesRequest{}
-	mi := &file_fairlead_v1_resource_proto_msgTypes[11]
+	mi := &file_fairlead_v1_resource_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1312,7 +1864,7 @@ func (x *ApplyResourcesRequest) String() string {
 func (*ApplyResourcesRequest) ProtoMessage() {}
 
 func (x *ApplyResourcesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_resource_proto_msgTypes[11]
+	mi := &file_fairlead_v1_resource_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1325,7 +1877,7 @@ func (x *ApplyResourcesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ApplyResourcesRequest.ProtoReflect.Descriptor instead.
 func (*ApplyResourcesRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_resource_proto_rawDescGZIP(), []int{11}
+	return file_fairlead_v1_resource_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *ApplyResourcesRequest) GetResources() []*Resource {
@@ -1441,7 +1993,7 @@ type ApplyResourcesResponse struct {
 
 func (x *ApplyResourcesResponse) Reset() {
 	*x = ApplyResourcesResponse{}
-	mi := &file_fairlead_v1_resource_proto_msgTypes[12]
+	mi := &file_fairlead_v1_resource_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1453,7 +2005,7 @@ func (x *ApplyResourcesResponse) String() string {
 func (*ApplyResourcesResponse) ProtoMessage() {}
 
 func (x *ApplyResourcesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_resource_proto_msgTypes[12]
+	mi := &file_fairlead_v1_resource_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1466,7 +2018,7 @@ func (x *ApplyResourcesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ApplyResourcesResponse.ProtoReflect.Descriptor instead.
 func (*ApplyResourcesResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_resource_proto_rawDescGZIP(), []int{12}
+	return file_fairlead_v1_resource_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *ApplyResourcesResponse) GetResults() []*ResourceResult {
@@ -1514,7 +2066,7 @@ type DeleteResourceRequest struct {
 
 func (x *DeleteResourceRequest) Reset() {
 	*x = DeleteResourceRequest{}
-	mi := &file_fairlead_v1_resource_proto_msgTypes[13]
+	mi := &file_fairlead_v1_resource_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1526,7 +2078,7 @@ func (x *DeleteResourceRequest) String() string {
 func (*DeleteResourceRequest) ProtoMessage() {}
 
 func (x *DeleteResourceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_resource_proto_msgTypes[13]
+	mi := &file_fairlead_v1_resource_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1539,7 +2091,7 @@ func (x *DeleteResourceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteResourceRequest.ProtoReflect.Descriptor instead.
 func (*DeleteResourceRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_resource_proto_rawDescGZIP(), []int{13}
+	return file_fairlead_v1_resource_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *DeleteResourceRequest) GetKind() string {
@@ -1593,7 +2145,7 @@ type DeleteResourceResponse struct {
 
 func (x *DeleteResourceResponse) Reset() {
 	*x = DeleteResourceResponse{}
-	mi := &file_fairlead_v1_resource_proto_msgTypes[14]
+	mi := &file_fairlead_v1_resource_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1605,7 +2157,7 @@ func (x *DeleteResourceResponse) String() string {
 func (*DeleteResourceResponse) ProtoMessage() {}
 
 func (x *DeleteResourceResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_resource_proto_msgTypes[14]
+	mi := &file_fairlead_v1_resource_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1618,7 +2170,7 @@ func (x *DeleteResourceResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteResourceResponse.ProtoReflect.Descriptor instead.
 func (*DeleteResourceResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_resource_proto_rawDescGZIP(), []int{14}
+	return file_fairlead_v1_resource_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *DeleteResourceResponse) GetResult() *ResourceResult {
@@ -1632,7 +2184,7 @@ var File_fairlead_v1_resource_proto protoreflect.FileDescriptor
 
 const file_fairlead_v1_resource_proto_rawDesc = "" +
 	"\n" +
-	"\x1afairlead/v1/resource.proto\x12\vfairlead.v1\x1a\x17fairlead/v1/alert.proto\x1a\x18fairlead/v1/attest.proto\x1a\x19fairlead/v1/callers.proto\x1a\x1bfairlead/v1/discovery.proto\x1a\x15fairlead/v1/job.proto\x1a\x1afairlead/v1/operator.proto\x1a\x19fairlead/v1/options.proto\x1a\x19fairlead/v1/peering.proto\x1a\x17fairlead/v1/queue.proto\x1a\x19fairlead/v1/rebuild.proto\x1a\x18fairlead/v1/secret.proto\x1a\x18fairlead/v1/signal.proto\x1a\x16fairlead/v1/sink.proto\x1a\x18fairlead/v1/source.proto\x1a\x16fairlead/v1/user.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xfb\x1a\n" +
+	"\x1afairlead/v1/resource.proto\x12\vfairlead.v1\x1a\x17fairlead/v1/alert.proto\x1a\x18fairlead/v1/attest.proto\x1a\x19fairlead/v1/callers.proto\x1a\x1bfairlead/v1/discovery.proto\x1a\x15fairlead/v1/job.proto\x1a\x1afairlead/v1/operator.proto\x1a\x19fairlead/v1/options.proto\x1a\x19fairlead/v1/peering.proto\x1a\x17fairlead/v1/queue.proto\x1a\x19fairlead/v1/rebuild.proto\x1a\x19fairlead/v1/rollout.proto\x1a\x18fairlead/v1/secret.proto\x1a\x18fairlead/v1/signal.proto\x1a\x16fairlead/v1/sink.proto\x1a\x18fairlead/v1/source.proto\x1a\x16fairlead/v1/user.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xfb\x1a\n" +
 	"\bResource\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1d\n" +
 	"\aversion\x18\x02 \x01(\x04H\x02R\aversion\x88\x01\x01\x12\x1d\n" +
@@ -1691,14 +2243,62 @@ const file_fairlead_v1_resource_proto_rawDesc = "" +
 	"\x04specB\b\n" +
 	"\x06statusB\n" +
 	"\n" +
-	"\b_version\"\xce\x02\n" +
+	"\b_version\"\x9a\x04\n" +
 	"\x0fServiceSettings\x123\n" +
 	"\x06health\x18\x01 \x01(\v2\x1b.fairlead.v1.HealthContractR\x06health\x122\n" +
 	"\x06policy\x18\x02 \x01(\v2\x1a.fairlead.v1.ServicePolicyR\x06policy\x121\n" +
 	"\bexposure\x18\x03 \x01(\v2\x15.fairlead.v1.ExposureR\bexposure\x12J\n" +
 	"\x11disruption_budget\x18\x04 \x01(\v2\x1d.fairlead.v1.DisruptionBudgetR\x10disruptionBudget\x129\n" +
-	"\tendpoints\x18\x05 \x03(\v2\x1b.fairlead.v1.StaticEndpointR\tendpoints\x12\x18\n" +
-	"\asources\x18\x06 \x03(\tR\asources\"\xd4\x01\n" +
+	"\tendpoints\x18\x05 \x03(\v2\x1b.fairlead.v1.StaticEndpointR\tendpoints\x124\n" +
+	"\asources\x18\x06 \x03(\v2\x1a.fairlead.v1.ServiceSourceR\asources\x12.\n" +
+	"\x05ports\x18\a \x03(\v2\x18.fairlead.v1.ServicePortR\x05ports\x12\x18\n" +
+	"\aaliases\x18\b \x03(\tR\aaliases\x12C\n" +
+	"\x0esource_rollout\x18\t \x01(\v2\x1c.fairlead.v1.RolloutStrategyR\rsourceRollout\x12\x1f\n" +
+	"\vconsul_tags\x18\n" +
+	" \x03(\tR\n" +
+	"consulTags\"Q\n" +
+	"\vServicePort\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x12\n" +
+	"\x04port\x18\x02 \x01(\x05R\x04port\x12\x1a\n" +
+	"\bprotocol\x18\x03 \x01(\tR\bprotocol\"\x89\x04\n" +
+	"\rServiceSource\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1b\n" +
+	"\x06weight\x18\x02 \x01(\x05H\x01R\x06weight\x88\x01\x01\x12\x10\n" +
+	"\x03tag\x18\x03 \x01(\tR\x03tag\x126\n" +
+	"\x06static\x18\x04 \x01(\v2\x1c.fairlead.v1.StaticInstancesH\x00R\x06static\x12B\n" +
+	"\n" +
+	"kubernetes\x18\x05 \x01(\v2 .fairlead.v1.KubernetesInstancesH\x00R\n" +
+	"kubernetes\x12-\n" +
+	"\x03aws\x18\x06 \x01(\v2\x19.fairlead.v1.AWSInstancesH\x00R\x03aws\x12B\n" +
+	"\n" +
+	"registered\x18\a \x01(\v2 .fairlead.v1.RegisteredInstancesH\x00R\n" +
+	"registered\x12<\n" +
+	"\bdeployed\x18\b \x01(\v2\x1e.fairlead.v1.DeployedInstancesH\x00R\bdeployed\x12;\n" +
+	"\x05ports\x18\t \x03(\v2%.fairlead.v1.ServiceSource.PortsEntryR\x05ports\x1a8\n" +
+	"\n" +
+	"PortsEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01B\x06\n" +
+	"\x04typeB\t\n" +
+	"\a_weight\"L\n" +
+	"\x0fStaticInstances\x129\n" +
+	"\tendpoints\x18\x01 \x03(\v2\x1b.fairlead.v1.StaticEndpointR\tendpoints\"\xfa\x01\n" +
+	"\x13KubernetesInstances\x12\x16\n" +
+	"\x06source\x18\x01 \x01(\tR\x06source\x12\x1c\n" +
+	"\tnamespace\x18\x02 \x01(\tR\tnamespace\x12\x18\n" +
+	"\aservice\x18\x03 \x01(\tR\aservice\x12\x12\n" +
+	"\x04port\x18\x04 \x01(\tR\x04port\x12D\n" +
+	"\x06labels\x18\x05 \x03(\v2,.fairlead.v1.KubernetesInstances.LabelsEntryR\x06labels\x1a9\n" +
+	"\vLabelsEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"B\n" +
+	"\fAWSInstances\x12\x16\n" +
+	"\x06source\x18\x01 \x01(\tR\x06source\x12\x1a\n" +
+	"\brevision\x18\x02 \x01(\tR\brevision\"I\n" +
+	"\x13RegisteredInstances\x12\x1a\n" +
+	"\brevision\x18\x01 \x01(\tR\brevision\x12\x16\n" +
+	"\x06agents\x18\x02 \x03(\tR\x06agents\"\x13\n" +
+	"\x11DeployedInstances\"\xd4\x01\n" +
 	"\bExposure\x12\x1d\n" +
 	"\n" +
 	"host_names\x18\x01 \x03(\tR\thostNames\x12#\n" +
@@ -1707,14 +2307,15 @@ const file_fairlead_v1_resource_proto_rawDesc = "" +
 	"\x0frequest_timeout\x18\x04 \x01(\v2\x19.google.protobuf.DurationR\x0erequestTimeout\x12\x1e\n" +
 	"\n" +
 	"idempotent\x18\x05 \x01(\bR\n" +
-	"idempotent\"\x99\x02\n" +
+	"idempotent\"\xdc\x02\n" +
 	"\x15ServiceSettingsStatus\x123\n" +
 	"\x06health\x18\x01 \x01(\v2\x1b.fairlead.v1.HealthContractR\x06health\x122\n" +
 	"\x06policy\x18\x02 \x01(\v2\x1a.fairlead.v1.ServicePolicyR\x06policy\x12\x10\n" +
 	"\x03url\x18\x03 \x01(\tR\x03url\x12.\n" +
 	"\x06access\x18\x04 \x01(\v2\x16.fairlead.v1.ConditionR\x06access\x120\n" +
 	"\aregions\x18\x05 \x03(\v2\x16.fairlead.v1.ConditionR\aregions\x12#\n" +
-	"\rbound_sources\x18\x06 \x03(\tR\fboundSources\"\x8b\x03\n" +
+	"\rbound_sources\x18\x06 \x03(\tR\fboundSources\x12A\n" +
+	"\x0esource_traffic\x18\a \x01(\v2\x1a.fairlead.v1.SourceTrafficR\rsourceTraffic\"\x8b\x03\n" +
 	"\x0eResourceResult\x12\x12\n" +
 	"\x04kind\x18\x01 \x01(\tR\x04kind\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12:\n" +
@@ -1808,123 +2409,146 @@ func file_fairlead_v1_resource_proto_rawDescGZIP() []byte {
 }
 
 var file_fairlead_v1_resource_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
-var file_fairlead_v1_resource_proto_msgTypes = make([]protoimpl.MessageInfo, 15)
+var file_fairlead_v1_resource_proto_msgTypes = make([]protoimpl.MessageInfo, 24)
 var file_fairlead_v1_resource_proto_goTypes = []any{
 	(Resource_State)(0),            // 0: fairlead.v1.Resource.State
 	(ResourceResult_Action)(0),     // 1: fairlead.v1.ResourceResult.Action
 	(*Resource)(nil),               // 2: fairlead.v1.Resource
 	(*ServiceSettings)(nil),        // 3: fairlead.v1.ServiceSettings
-	(*Exposure)(nil),               // 4: fairlead.v1.Exposure
-	(*ServiceSettingsStatus)(nil),  // 5: fairlead.v1.ServiceSettingsStatus
-	(*ResourceResult)(nil),         // 6: fairlead.v1.ResourceResult
-	(*GetResourceRequest)(nil),     // 7: fairlead.v1.GetResourceRequest
-	(*GetResourceResponse)(nil),    // 8: fairlead.v1.GetResourceResponse
-	(*ListResourcesRequest)(nil),   // 9: fairlead.v1.ListResourcesRequest
-	(*ListResourcesResponse)(nil),  // 10: fairlead.v1.ListResourcesResponse
-	(*WatchResourcesRequest)(nil),  // 11: fairlead.v1.WatchResourcesRequest
-	(*WatchResourcesResponse)(nil), // 12: fairlead.v1.WatchResourcesResponse
-	(*ApplyResourcesRequest)(nil),  // 13: fairlead.v1.ApplyResourcesRequest
-	(*ApplyResourcesResponse)(nil), // 14: fairlead.v1.ApplyResourcesResponse
-	(*DeleteResourceRequest)(nil),  // 15: fairlead.v1.DeleteResourceRequest
-	(*DeleteResourceResponse)(nil), // 16: fairlead.v1.DeleteResourceResponse
-	(*timestamppb.Timestamp)(nil),  // 17: google.protobuf.Timestamp
-	(*IntegrationProblem)(nil),     // 18: fairlead.v1.IntegrationProblem
-	(*SourceSpec)(nil),             // 19: fairlead.v1.SourceSpec
-	(*UserSpec)(nil),               // 20: fairlead.v1.UserSpec
-	(*OIDCProvider)(nil),           // 21: fairlead.v1.OIDCProvider
-	(*OIDCGroupSpec)(nil),          // 22: fairlead.v1.OIDCGroupSpec
-	(*QueueSettings)(nil),          // 23: fairlead.v1.QueueSettings
-	(*BindingSpec)(nil),            // 24: fairlead.v1.BindingSpec
-	(*ExportSpec)(nil),             // 25: fairlead.v1.ExportSpec
-	(*SinkSpec)(nil),               // 26: fairlead.v1.SinkSpec
-	(*AlertReceiverSpec)(nil),      // 27: fairlead.v1.AlertReceiverSpec
-	(*SignalSourcesSpec)(nil),      // 28: fairlead.v1.SignalSourcesSpec
-	(*DrillScheduleSpec)(nil),      // 29: fairlead.v1.DrillScheduleSpec
-	(*DefaultAccessSpec)(nil),      // 30: fairlead.v1.DefaultAccessSpec
-	(*SourceStatus)(nil),           // 31: fairlead.v1.SourceStatus
-	(*UserStatus)(nil),             // 32: fairlead.v1.UserStatus
-	(*OIDCProviderStatus)(nil),     // 33: fairlead.v1.OIDCProviderStatus
-	(*QueueStatus)(nil),            // 34: fairlead.v1.QueueStatus
-	(*SinkStatus)(nil),             // 35: fairlead.v1.SinkStatus
-	(*AlertReceiverStatus)(nil),    // 36: fairlead.v1.AlertReceiverStatus
-	(*DefaultAccessStatus)(nil),    // 37: fairlead.v1.DefaultAccessStatus
-	(*HealthContract)(nil),         // 38: fairlead.v1.HealthContract
-	(*ServicePolicy)(nil),          // 39: fairlead.v1.ServicePolicy
-	(*DisruptionBudget)(nil),       // 40: fairlead.v1.DisruptionBudget
-	(*StaticEndpoint)(nil),         // 41: fairlead.v1.StaticEndpoint
-	(*durationpb.Duration)(nil),    // 42: google.protobuf.Duration
-	(*Condition)(nil),              // 43: fairlead.v1.Condition
-	(*FieldChange)(nil),            // 44: fairlead.v1.FieldChange
-	(*SetSecretRequest)(nil),       // 45: fairlead.v1.SetSecretRequest
-	(*DeployJobRequest)(nil),       // 46: fairlead.v1.DeployJobRequest
-	(*DeployRequest)(nil),          // 47: fairlead.v1.DeployRequest
-	(*DeployJobResponse)(nil),      // 48: fairlead.v1.DeployJobResponse
-	(*DeployResponse)(nil),         // 49: fairlead.v1.DeployResponse
+	(*ServicePort)(nil),            // 4: fairlead.v1.ServicePort
+	(*ServiceSource)(nil),          // 5: fairlead.v1.ServiceSource
+	(*StaticInstances)(nil),        // 6: fairlead.v1.StaticInstances
+	(*KubernetesInstances)(nil),    // 7: fairlead.v1.KubernetesInstances
+	(*AWSInstances)(nil),           // 8: fairlead.v1.AWSInstances
+	(*RegisteredInstances)(nil),    // 9: fairlead.v1.RegisteredInstances
+	(*DeployedInstances)(nil),      // 10: fairlead.v1.DeployedInstances
+	(*Exposure)(nil),               // 11: fairlead.v1.Exposure
+	(*ServiceSettingsStatus)(nil),  // 12: fairlead.v1.ServiceSettingsStatus
+	(*ResourceResult)(nil),         // 13: fairlead.v1.ResourceResult
+	(*GetResourceRequest)(nil),     // 14: fairlead.v1.GetResourceRequest
+	(*GetResourceResponse)(nil),    // 15: fairlead.v1.GetResourceResponse
+	(*ListResourcesRequest)(nil),   // 16: fairlead.v1.ListResourcesRequest
+	(*ListResourcesResponse)(nil),  // 17: fairlead.v1.ListResourcesResponse
+	(*WatchResourcesRequest)(nil),  // 18: fairlead.v1.WatchResourcesRequest
+	(*WatchResourcesResponse)(nil), // 19: fairlead.v1.WatchResourcesResponse
+	(*ApplyResourcesRequest)(nil),  // 20: fairlead.v1.ApplyResourcesRequest
+	(*ApplyResourcesResponse)(nil), // 21: fairlead.v1.ApplyResourcesResponse
+	(*DeleteResourceRequest)(nil),  // 22: fairlead.v1.DeleteResourceRequest
+	(*DeleteResourceResponse)(nil), // 23: fairlead.v1.DeleteResourceResponse
+	nil,                            // 24: fairlead.v1.ServiceSource.PortsEntry
+	nil,                            // 25: fairlead.v1.KubernetesInstances.LabelsEntry
+	(*timestamppb.Timestamp)(nil),  // 26: google.protobuf.Timestamp
+	(*IntegrationProblem)(nil),     // 27: fairlead.v1.IntegrationProblem
+	(*SourceSpec)(nil),             // 28: fairlead.v1.SourceSpec
+	(*UserSpec)(nil),               // 29: fairlead.v1.UserSpec
+	(*OIDCProvider)(nil),           // 30: fairlead.v1.OIDCProvider
+	(*OIDCGroupSpec)(nil),          // 31: fairlead.v1.OIDCGroupSpec
+	(*QueueSettings)(nil),          // 32: fairlead.v1.QueueSettings
+	(*BindingSpec)(nil),            // 33: fairlead.v1.BindingSpec
+	(*ExportSpec)(nil),             // 34: fairlead.v1.ExportSpec
+	(*SinkSpec)(nil),               // 35: fairlead.v1.SinkSpec
+	(*AlertReceiverSpec)(nil),      // 36: fairlead.v1.AlertReceiverSpec
+	(*SignalSourcesSpec)(nil),      // 37: fairlead.v1.SignalSourcesSpec
+	(*DrillScheduleSpec)(nil),      // 38: fairlead.v1.DrillScheduleSpec
+	(*DefaultAccessSpec)(nil),      // 39: fairlead.v1.DefaultAccessSpec
+	(*SourceStatus)(nil),           // 40: fairlead.v1.SourceStatus
+	(*UserStatus)(nil),             // 41: fairlead.v1.UserStatus
+	(*OIDCProviderStatus)(nil),     // 42: fairlead.v1.OIDCProviderStatus
+	(*QueueStatus)(nil),            // 43: fairlead.v1.QueueStatus
+	(*SinkStatus)(nil),             // 44: fairlead.v1.SinkStatus
+	(*AlertReceiverStatus)(nil),    // 45: fairlead.v1.AlertReceiverStatus
+	(*DefaultAccessStatus)(nil),    // 46: fairlead.v1.DefaultAccessStatus
+	(*HealthContract)(nil),         // 47: fairlead.v1.HealthContract
+	(*ServicePolicy)(nil),          // 48: fairlead.v1.ServicePolicy
+	(*DisruptionBudget)(nil),       // 49: fairlead.v1.DisruptionBudget
+	(*StaticEndpoint)(nil),         // 50: fairlead.v1.StaticEndpoint
+	(*RolloutStrategy)(nil),        // 51: fairlead.v1.RolloutStrategy
+	(*durationpb.Duration)(nil),    // 52: google.protobuf.Duration
+	(*Condition)(nil),              // 53: fairlead.v1.Condition
+	(*SourceTraffic)(nil),          // 54: fairlead.v1.SourceTraffic
+	(*FieldChange)(nil),            // 55: fairlead.v1.FieldChange
+	(*SetSecretRequest)(nil),       // 56: fairlead.v1.SetSecretRequest
+	(*DeployJobRequest)(nil),       // 57: fairlead.v1.DeployJobRequest
+	(*DeployRequest)(nil),          // 58: fairlead.v1.DeployRequest
+	(*DeployJobResponse)(nil),      // 59: fairlead.v1.DeployJobResponse
+	(*DeployResponse)(nil),         // 60: fairlead.v1.DeployResponse
 }
 var file_fairlead_v1_resource_proto_depIdxs = []int32{
-	17, // 0: fairlead.v1.Resource.updated_at:type_name -> google.protobuf.Timestamp
+	26, // 0: fairlead.v1.Resource.updated_at:type_name -> google.protobuf.Timestamp
 	0,  // 1: fairlead.v1.Resource.state:type_name -> fairlead.v1.Resource.State
-	18, // 2: fairlead.v1.Resource.problems:type_name -> fairlead.v1.IntegrationProblem
-	19, // 3: fairlead.v1.Resource.source:type_name -> fairlead.v1.SourceSpec
-	20, // 4: fairlead.v1.Resource.user:type_name -> fairlead.v1.UserSpec
-	21, // 5: fairlead.v1.Resource.oidc_provider:type_name -> fairlead.v1.OIDCProvider
-	22, // 6: fairlead.v1.Resource.oidc_group:type_name -> fairlead.v1.OIDCGroupSpec
-	23, // 7: fairlead.v1.Resource.queue:type_name -> fairlead.v1.QueueSettings
+	27, // 2: fairlead.v1.Resource.problems:type_name -> fairlead.v1.IntegrationProblem
+	28, // 3: fairlead.v1.Resource.source:type_name -> fairlead.v1.SourceSpec
+	29, // 4: fairlead.v1.Resource.user:type_name -> fairlead.v1.UserSpec
+	30, // 5: fairlead.v1.Resource.oidc_provider:type_name -> fairlead.v1.OIDCProvider
+	31, // 6: fairlead.v1.Resource.oidc_group:type_name -> fairlead.v1.OIDCGroupSpec
+	32, // 7: fairlead.v1.Resource.queue:type_name -> fairlead.v1.QueueSettings
 	3,  // 8: fairlead.v1.Resource.service:type_name -> fairlead.v1.ServiceSettings
-	24, // 9: fairlead.v1.Resource.binding:type_name -> fairlead.v1.BindingSpec
-	25, // 10: fairlead.v1.Resource.export:type_name -> fairlead.v1.ExportSpec
-	26, // 11: fairlead.v1.Resource.sink:type_name -> fairlead.v1.SinkSpec
-	27, // 12: fairlead.v1.Resource.alert_receiver:type_name -> fairlead.v1.AlertReceiverSpec
-	28, // 13: fairlead.v1.Resource.region_signal:type_name -> fairlead.v1.SignalSourcesSpec
-	29, // 14: fairlead.v1.Resource.drill_schedule:type_name -> fairlead.v1.DrillScheduleSpec
-	30, // 15: fairlead.v1.Resource.default_access:type_name -> fairlead.v1.DefaultAccessSpec
-	31, // 16: fairlead.v1.Resource.source_status:type_name -> fairlead.v1.SourceStatus
-	32, // 17: fairlead.v1.Resource.user_status:type_name -> fairlead.v1.UserStatus
-	33, // 18: fairlead.v1.Resource.oidc_provider_status:type_name -> fairlead.v1.OIDCProviderStatus
-	34, // 19: fairlead.v1.Resource.queue_status:type_name -> fairlead.v1.QueueStatus
-	5,  // 20: fairlead.v1.Resource.service_status:type_name -> fairlead.v1.ServiceSettingsStatus
-	35, // 21: fairlead.v1.Resource.sink_status:type_name -> fairlead.v1.SinkStatus
-	36, // 22: fairlead.v1.Resource.alert_receiver_status:type_name -> fairlead.v1.AlertReceiverStatus
-	37, // 23: fairlead.v1.Resource.default_access_status:type_name -> fairlead.v1.DefaultAccessStatus
-	38, // 24: fairlead.v1.ServiceSettings.health:type_name -> fairlead.v1.HealthContract
-	39, // 25: fairlead.v1.ServiceSettings.policy:type_name -> fairlead.v1.ServicePolicy
-	4,  // 26: fairlead.v1.ServiceSettings.exposure:type_name -> fairlead.v1.Exposure
-	40, // 27: fairlead.v1.ServiceSettings.disruption_budget:type_name -> fairlead.v1.DisruptionBudget
-	41, // 28: fairlead.v1.ServiceSettings.endpoints:type_name -> fairlead.v1.StaticEndpoint
-	42, // 29: fairlead.v1.Exposure.request_timeout:type_name -> google.protobuf.Duration
-	38, // 30: fairlead.v1.ServiceSettingsStatus.health:type_name -> fairlead.v1.HealthContract
-	39, // 31: fairlead.v1.ServiceSettingsStatus.policy:type_name -> fairlead.v1.ServicePolicy
-	43, // 32: fairlead.v1.ServiceSettingsStatus.access:type_name -> fairlead.v1.Condition
-	43, // 33: fairlead.v1.ServiceSettingsStatus.regions:type_name -> fairlead.v1.Condition
-	1,  // 34: fairlead.v1.ResourceResult.action:type_name -> fairlead.v1.ResourceResult.Action
-	44, // 35: fairlead.v1.ResourceResult.changes:type_name -> fairlead.v1.FieldChange
-	43, // 36: fairlead.v1.ResourceResult.notes:type_name -> fairlead.v1.Condition
-	2,  // 37: fairlead.v1.GetResourceResponse.resource:type_name -> fairlead.v1.Resource
-	2,  // 38: fairlead.v1.ListResourcesResponse.resources:type_name -> fairlead.v1.Resource
-	2,  // 39: fairlead.v1.WatchResourcesResponse.resources:type_name -> fairlead.v1.Resource
-	2,  // 40: fairlead.v1.ApplyResourcesRequest.resources:type_name -> fairlead.v1.Resource
-	45, // 41: fairlead.v1.ApplyResourcesRequest.secrets:type_name -> fairlead.v1.SetSecretRequest
-	46, // 42: fairlead.v1.ApplyResourcesRequest.jobs:type_name -> fairlead.v1.DeployJobRequest
-	47, // 43: fairlead.v1.ApplyResourcesRequest.deploys:type_name -> fairlead.v1.DeployRequest
-	6,  // 44: fairlead.v1.ApplyResourcesResponse.results:type_name -> fairlead.v1.ResourceResult
-	48, // 45: fairlead.v1.ApplyResourcesResponse.jobs:type_name -> fairlead.v1.DeployJobResponse
-	49, // 46: fairlead.v1.ApplyResourcesResponse.deploys:type_name -> fairlead.v1.DeployResponse
-	6,  // 47: fairlead.v1.DeleteResourceResponse.result:type_name -> fairlead.v1.ResourceResult
-	7,  // 48: fairlead.v1.ResourceService.GetResource:input_type -> fairlead.v1.GetResourceRequest
-	9,  // 49: fairlead.v1.ResourceService.ListResources:input_type -> fairlead.v1.ListResourcesRequest
-	11, // 50: fairlead.v1.ResourceService.WatchResources:input_type -> fairlead.v1.WatchResourcesRequest
-	13, // 51: fairlead.v1.ResourceService.ApplyResources:input_type -> fairlead.v1.ApplyResourcesRequest
-	15, // 52: fairlead.v1.ResourceService.DeleteResource:input_type -> fairlead.v1.DeleteResourceRequest
-	8,  // 53: fairlead.v1.ResourceService.GetResource:output_type -> fairlead.v1.GetResourceResponse
-	10, // 54: fairlead.v1.ResourceService.ListResources:output_type -> fairlead.v1.ListResourcesResponse
-	12, // 55: fairlead.v1.ResourceService.WatchResources:output_type -> fairlead.v1.WatchResourcesResponse
-	14, // 56: fairlead.v1.ResourceService.ApplyResources:output_type -> fairlead.v1.ApplyResourcesResponse
-	16, // 57: fairlead.v1.ResourceService.DeleteResource:output_type -> fairlead.v1.DeleteResourceResponse
-	53, // [53:58] is the sub-list for method output_type
-	48, // [48:53] is the sub-list for method input_type
-	48, // [48:48] is the sub-list for extension type_name
-	48, // [48:48] is the sub-list for extension extendee
-	0,  // [0:48] is the sub-list for field type_name
+	33, // 9: fairlead.v1.Resource.binding:type_name -> fairlead.v1.BindingSpec
+	34, // 10: fairlead.v1.Resource.export:type_name -> fairlead.v1.ExportSpec
+	35, // 11: fairlead.v1.Resource.sink:type_name -> fairlead.v1.SinkSpec
+	36, // 12: fairlead.v1.Resource.alert_receiver:type_name -> fairlead.v1.AlertReceiverSpec
+	37, // 13: fairlead.v1.Resource.region_signal:type_name -> fairlead.v1.SignalSourcesSpec
+	38, // 14: fairlead.v1.Resource.drill_schedule:type_name -> fairlead.v1.DrillScheduleSpec
+	39, // 15: fairlead.v1.Resource.default_access:type_name -> fairlead.v1.DefaultAccessSpec
+	40, // 16: fairlead.v1.Resource.source_status:type_name -> fairlead.v1.SourceStatus
+	41, // 17: fairlead.v1.Resource.user_status:type_name -> fairlead.v1.UserStatus
+	42, // 18: fairlead.v1.Resource.oidc_provider_status:type_name -> fairlead.v1.OIDCProviderStatus
+	43, // 19: fairlead.v1.Resource.queue_status:type_name -> fairlead.v1.QueueStatus
+	12, // 20: fairlead.v1.Resource.service_status:type_name -> fairlead.v1.ServiceSettingsStatus
+	44, // 21: fairlead.v1.Resource.sink_status:type_name -> fairlead.v1.SinkStatus
+	45, // 22: fairlead.v1.Resource.alert_receiver_status:type_name -> fairlead.v1.AlertReceiverStatus
+	46, // 23: fairlead.v1.Resource.default_access_status:type_name -> fairlead.v1.DefaultAccessStatus
+	47, // 24: fairlead.v1.ServiceSettings.health:type_name -> fairlead.v1.HealthContract
+	48, // 25: fairlead.v1.ServiceSettings.policy:type_name -> fairlead.v1.ServicePolicy
+	11, // 26: fairlead.v1.ServiceSettings.exposure:type_name -> fairlead.v1.Exposure
+	49, // 27: fairlead.v1.ServiceSettings.disruption_budget:type_name -> fairlead.v1.DisruptionBudget
+	50, // 28: fairlead.v1.ServiceSettings.endpoints:type_name -> fairlead.v1.StaticEndpoint
+	5,  // 29: fairlead.v1.ServiceSettings.sources:type_name -> fairlead.v1.ServiceSource
+	4,  // 30: fairlead.v1.ServiceSettings.ports:type_name -> fairlead.v1.ServicePort
+	51, // 31: fairlead.v1.ServiceSettings.source_rollout:type_name -> fairlead.v1.RolloutStrategy
+	6,  // 32: fairlead.v1.ServiceSource.static:type_name -> fairlead.v1.StaticInstances
+	7,  // 33: fairlead.v1.ServiceSource.kubernetes:type_name -> fairlead.v1.KubernetesInstances
+	8,  // 34: fairlead.v1.ServiceSource.aws:type_name -> fairlead.v1.AWSInstances
+	9,  // 35: fairlead.v1.ServiceSource.registered:type_name -> fairlead.v1.RegisteredInstances
+	10, // 36: fairlead.v1.ServiceSource.deployed:type_name -> fairlead.v1.DeployedInstances
+	24, // 37: fairlead.v1.ServiceSource.ports:type_name -> fairlead.v1.ServiceSource.PortsEntry
+	50, // 38: fairlead.v1.StaticInstances.endpoints:type_name -> fairlead.v1.StaticEndpoint
+	25, // 39: fairlead.v1.KubernetesInstances.labels:type_name -> fairlead.v1.KubernetesInstances.LabelsEntry
+	52, // 40: fairlead.v1.Exposure.request_timeout:type_name -> google.protobuf.Duration
+	47, // 41: fairlead.v1.ServiceSettingsStatus.health:type_name -> fairlead.v1.HealthContract
+	48, // 42: fairlead.v1.ServiceSettingsStatus.policy:type_name -> fairlead.v1.ServicePolicy
+	53, // 43: fairlead.v1.ServiceSettingsStatus.access:type_name -> fairlead.v1.Condition
+	53, // 44: fairlead.v1.ServiceSettingsStatus.regions:type_name -> fairlead.v1.Condition
+	54, // 45: fairlead.v1.ServiceSettingsStatus.source_traffic:type_name -> fairlead.v1.SourceTraffic
+	1,  // 46: fairlead.v1.ResourceResult.action:type_name -> fairlead.v1.ResourceResult.Action
+	55, // 47: fairlead.v1.ResourceResult.changes:type_name -> fairlead.v1.FieldChange
+	53, // 48: fairlead.v1.ResourceResult.notes:type_name -> fairlead.v1.Condition
+	2,  // 49: fairlead.v1.GetResourceResponse.resource:type_name -> fairlead.v1.Resource
+	2,  // 50: fairlead.v1.ListResourcesResponse.resources:type_name -> fairlead.v1.Resource
+	2,  // 51: fairlead.v1.WatchResourcesResponse.resources:type_name -> fairlead.v1.Resource
+	2,  // 52: fairlead.v1.ApplyResourcesRequest.resources:type_name -> fairlead.v1.Resource
+	56, // 53: fairlead.v1.ApplyResourcesRequest.secrets:type_name -> fairlead.v1.SetSecretRequest
+	57, // 54: fairlead.v1.ApplyResourcesRequest.jobs:type_name -> fairlead.v1.DeployJobRequest
+	58, // 55: fairlead.v1.ApplyResourcesRequest.deploys:type_name -> fairlead.v1.DeployRequest
+	13, // 56: fairlead.v1.ApplyResourcesResponse.results:type_name -> fairlead.v1.ResourceResult
+	59, // 57: fairlead.v1.ApplyResourcesResponse.jobs:type_name -> fairlead.v1.DeployJobResponse
+	60, // 58: fairlead.v1.ApplyResourcesResponse.deploys:type_name -> fairlead.v1.DeployResponse
+	13, // 59: fairlead.v1.DeleteResourceResponse.result:type_name -> fairlead.v1.ResourceResult
+	14, // 60: fairlead.v1.ResourceService.GetResource:input_type -> fairlead.v1.GetResourceRequest
+	16, // 61: fairlead.v1.ResourceService.ListResources:input_type -> fairlead.v1.ListResourcesRequest
+	18, // 62: fairlead.v1.ResourceService.WatchResources:input_type -> fairlead.v1.WatchResourcesRequest
+	20, // 63: fairlead.v1.ResourceService.ApplyResources:input_type -> fairlead.v1.ApplyResourcesRequest
+	22, // 64: fairlead.v1.ResourceService.DeleteResource:input_type -> fairlead.v1.DeleteResourceRequest
+	15, // 65: fairlead.v1.ResourceService.GetResource:output_type -> fairlead.v1.GetResourceResponse
+	17, // 66: fairlead.v1.ResourceService.ListResources:output_type -> fairlead.v1.ListResourcesResponse
+	19, // 67: fairlead.v1.ResourceService.WatchResources:output_type -> fairlead.v1.WatchResourcesResponse
+	21, // 68: fairlead.v1.ResourceService.ApplyResources:output_type -> fairlead.v1.ApplyResourcesResponse
+	23, // 69: fairlead.v1.ResourceService.DeleteResource:output_type -> fairlead.v1.DeleteResourceResponse
+	65, // [65:70] is the sub-list for method output_type
+	60, // [60:65] is the sub-list for method input_type
+	60, // [60:60] is the sub-list for extension type_name
+	60, // [60:60] is the sub-list for extension extendee
+	0,  // [0:60] is the sub-list for field type_name
 }
 
 func init() { file_fairlead_v1_resource_proto_init() }
@@ -1942,6 +2566,7 @@ func file_fairlead_v1_resource_proto_init() {
 	file_fairlead_v1_peering_proto_init()
 	file_fairlead_v1_queue_proto_init()
 	file_fairlead_v1_rebuild_proto_init()
+	file_fairlead_v1_rollout_proto_init()
 	file_fairlead_v1_secret_proto_init()
 	file_fairlead_v1_signal_proto_init()
 	file_fairlead_v1_sink_proto_init()
@@ -1970,14 +2595,21 @@ func file_fairlead_v1_resource_proto_init() {
 		(*Resource_AlertReceiverStatus)(nil),
 		(*Resource_DefaultAccessStatus)(nil),
 	}
-	file_fairlead_v1_resource_proto_msgTypes[13].OneofWrappers = []any{}
+	file_fairlead_v1_resource_proto_msgTypes[3].OneofWrappers = []any{
+		(*ServiceSource_Static)(nil),
+		(*ServiceSource_Kubernetes)(nil),
+		(*ServiceSource_Aws)(nil),
+		(*ServiceSource_Registered)(nil),
+		(*ServiceSource_Deployed)(nil),
+	}
+	file_fairlead_v1_resource_proto_msgTypes[20].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_fairlead_v1_resource_proto_rawDesc), len(file_fairlead_v1_resource_proto_rawDesc)),
 			NumEnums:      2,
-			NumMessages:   15,
+			NumMessages:   24,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

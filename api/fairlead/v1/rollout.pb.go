@@ -349,6 +349,167 @@ func (x *Rollout) GetLastVerified() string {
 	return ""
 }
 
+// SourceTraffic describes how a service's requests are divided between its sources.
+type SourceTraffic struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// In the order of their declaration.
+	Sources []*SourceShare `protobuf:"bytes,1,rep,name=sources,proto3" json:"sources,omitempty"`
+	// False if the sources have no weights, and all instances are used alike.
+	Weighted bool `protobuf:"varint,2,opt,name=weighted,proto3" json:"weighted,omitempty"`
+	// The latest change of weights, if it moved traffic. Its revision and baseline are names of sources.
+	Rollout       *Rollout `protobuf:"bytes,3,opt,name=rollout,proto3" json:"rollout,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SourceTraffic) Reset() {
+	*x = SourceTraffic{}
+	mi := &file_fairlead_v1_rollout_proto_msgTypes[2]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SourceTraffic) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SourceTraffic) ProtoMessage() {}
+
+func (x *SourceTraffic) ProtoReflect() protoreflect.Message {
+	mi := &file_fairlead_v1_rollout_proto_msgTypes[2]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SourceTraffic.ProtoReflect.Descriptor instead.
+func (*SourceTraffic) Descriptor() ([]byte, []int) {
+	return file_fairlead_v1_rollout_proto_rawDescGZIP(), []int{2}
+}
+
+func (x *SourceTraffic) GetSources() []*SourceShare {
+	if x != nil {
+		return x.Sources
+	}
+	return nil
+}
+
+func (x *SourceTraffic) GetWeighted() bool {
+	if x != nil {
+		return x.Weighted
+	}
+	return false
+}
+
+func (x *SourceTraffic) GetRollout() *Rollout {
+	if x != nil {
+		return x.Rollout
+	}
+	return nil
+}
+
+// SourceShare is the traffic and health of one of a service's sources.
+type SourceShare struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	// One of static, kubernetes, aws, registered and deployed.
+	Type string `protobuf:"bytes,2,opt,name=type,proto3" json:"type,omitempty"`
+	// The share that it has now, and the one that its weight asks for. They differ during a rollout, and
+	// after a rollback.
+	Percent        int32  `protobuf:"varint,3,opt,name=percent,proto3" json:"percent,omitempty"`
+	DesiredPercent int32  `protobuf:"varint,4,opt,name=desired_percent,json=desiredPercent,proto3" json:"desired_percent,omitempty"`
+	Tag            string `protobuf:"bytes,5,opt,name=tag,proto3" json:"tag,omitempty"`
+	// The running instances, and those of them that may receive requests.
+	Instances     int32 `protobuf:"varint,6,opt,name=instances,proto3" json:"instances,omitempty"`
+	Healthy       int32 `protobuf:"varint,7,opt,name=healthy,proto3" json:"healthy,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SourceShare) Reset() {
+	*x = SourceShare{}
+	mi := &file_fairlead_v1_rollout_proto_msgTypes[3]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SourceShare) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SourceShare) ProtoMessage() {}
+
+func (x *SourceShare) ProtoReflect() protoreflect.Message {
+	mi := &file_fairlead_v1_rollout_proto_msgTypes[3]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SourceShare.ProtoReflect.Descriptor instead.
+func (*SourceShare) Descriptor() ([]byte, []int) {
+	return file_fairlead_v1_rollout_proto_rawDescGZIP(), []int{3}
+}
+
+func (x *SourceShare) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *SourceShare) GetType() string {
+	if x != nil {
+		return x.Type
+	}
+	return ""
+}
+
+func (x *SourceShare) GetPercent() int32 {
+	if x != nil {
+		return x.Percent
+	}
+	return 0
+}
+
+func (x *SourceShare) GetDesiredPercent() int32 {
+	if x != nil {
+		return x.DesiredPercent
+	}
+	return 0
+}
+
+func (x *SourceShare) GetTag() string {
+	if x != nil {
+		return x.Tag
+	}
+	return ""
+}
+
+func (x *SourceShare) GetInstances() int32 {
+	if x != nil {
+		return x.Instances
+	}
+	return 0
+}
+
+func (x *SourceShare) GetHealthy() int32 {
+	if x != nil {
+		return x.Healthy
+	}
+	return 0
+}
+
 // RevisionSample summarizes the requests that one revision served during a comparison.
 type RevisionSample struct {
 	state    protoimpl.MessageState `protogen:"open.v1"`
@@ -367,7 +528,7 @@ type RevisionSample struct {
 
 func (x *RevisionSample) Reset() {
 	*x = RevisionSample{}
-	mi := &file_fairlead_v1_rollout_proto_msgTypes[2]
+	mi := &file_fairlead_v1_rollout_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -379,7 +540,7 @@ func (x *RevisionSample) String() string {
 func (*RevisionSample) ProtoMessage() {}
 
 func (x *RevisionSample) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_rollout_proto_msgTypes[2]
+	mi := &file_fairlead_v1_rollout_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -392,7 +553,7 @@ func (x *RevisionSample) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevisionSample.ProtoReflect.Descriptor instead.
 func (*RevisionSample) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_rollout_proto_rawDescGZIP(), []int{2}
+	return file_fairlead_v1_rollout_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *RevisionSample) GetRequests() uint64 {
@@ -446,7 +607,7 @@ type GetRolloutRequest struct {
 
 func (x *GetRolloutRequest) Reset() {
 	*x = GetRolloutRequest{}
-	mi := &file_fairlead_v1_rollout_proto_msgTypes[3]
+	mi := &file_fairlead_v1_rollout_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -458,7 +619,7 @@ func (x *GetRolloutRequest) String() string {
 func (*GetRolloutRequest) ProtoMessage() {}
 
 func (x *GetRolloutRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_rollout_proto_msgTypes[3]
+	mi := &file_fairlead_v1_rollout_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -471,7 +632,7 @@ func (x *GetRolloutRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetRolloutRequest.ProtoReflect.Descriptor instead.
 func (*GetRolloutRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_rollout_proto_rawDescGZIP(), []int{3}
+	return file_fairlead_v1_rollout_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *GetRolloutRequest) GetService() string {
@@ -484,14 +645,16 @@ func (x *GetRolloutRequest) GetService() string {
 type GetRolloutResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Unset if the latest revision replaced no other.
-	Rollout       *Rollout `protobuf:"bytes,1,opt,name=rollout,proto3" json:"rollout,omitempty"`
+	Rollout *Rollout `protobuf:"bytes,1,opt,name=rollout,proto3" json:"rollout,omitempty"`
+	// Unset unless the service lists sources.
+	SourceTraffic *SourceTraffic `protobuf:"bytes,2,opt,name=source_traffic,json=sourceTraffic,proto3" json:"source_traffic,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *GetRolloutResponse) Reset() {
 	*x = GetRolloutResponse{}
-	mi := &file_fairlead_v1_rollout_proto_msgTypes[4]
+	mi := &file_fairlead_v1_rollout_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -503,7 +666,7 @@ func (x *GetRolloutResponse) String() string {
 func (*GetRolloutResponse) ProtoMessage() {}
 
 func (x *GetRolloutResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_rollout_proto_msgTypes[4]
+	mi := &file_fairlead_v1_rollout_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -516,12 +679,19 @@ func (x *GetRolloutResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetRolloutResponse.ProtoReflect.Descriptor instead.
 func (*GetRolloutResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_rollout_proto_rawDescGZIP(), []int{4}
+	return file_fairlead_v1_rollout_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *GetRolloutResponse) GetRollout() *Rollout {
 	if x != nil {
 		return x.Rollout
+	}
+	return nil
+}
+
+func (x *GetRolloutResponse) GetSourceTraffic() *SourceTraffic {
+	if x != nil {
+		return x.SourceTraffic
 	}
 	return nil
 }
@@ -541,7 +711,7 @@ type PromoteServiceRequest struct {
 
 func (x *PromoteServiceRequest) Reset() {
 	*x = PromoteServiceRequest{}
-	mi := &file_fairlead_v1_rollout_proto_msgTypes[5]
+	mi := &file_fairlead_v1_rollout_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -553,7 +723,7 @@ func (x *PromoteServiceRequest) String() string {
 func (*PromoteServiceRequest) ProtoMessage() {}
 
 func (x *PromoteServiceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_rollout_proto_msgTypes[5]
+	mi := &file_fairlead_v1_rollout_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -566,7 +736,7 @@ func (x *PromoteServiceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PromoteServiceRequest.ProtoReflect.Descriptor instead.
 func (*PromoteServiceRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_rollout_proto_rawDescGZIP(), []int{5}
+	return file_fairlead_v1_rollout_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *PromoteServiceRequest) GetService() string {
@@ -609,7 +779,7 @@ type PromoteServiceResponse struct {
 
 func (x *PromoteServiceResponse) Reset() {
 	*x = PromoteServiceResponse{}
-	mi := &file_fairlead_v1_rollout_proto_msgTypes[6]
+	mi := &file_fairlead_v1_rollout_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -621,7 +791,7 @@ func (x *PromoteServiceResponse) String() string {
 func (*PromoteServiceResponse) ProtoMessage() {}
 
 func (x *PromoteServiceResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_rollout_proto_msgTypes[6]
+	mi := &file_fairlead_v1_rollout_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -634,7 +804,7 @@ func (x *PromoteServiceResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PromoteServiceResponse.ProtoReflect.Descriptor instead.
 func (*PromoteServiceResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_rollout_proto_rawDescGZIP(), []int{6}
+	return file_fairlead_v1_rollout_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *PromoteServiceResponse) GetGeneration() int32 {
@@ -700,7 +870,19 @@ const file_fairlead_v1_rollout_proto_rawDesc = "" +
 	"\awaiting\x18\r \x01(\bR\awaiting\x12<\n" +
 	"\vwatch_until\x18\x84\x02 \x01(\v2\x1a.google.protobuf.TimestampR\n" +
 	"watchUntil\x12#\n" +
-	"\rlast_verified\x18\x0e \x01(\tR\flastVerified\"\xdd\x01\n" +
+	"\rlast_verified\x18\x0e \x01(\tR\flastVerified\"\x8f\x01\n" +
+	"\rSourceTraffic\x122\n" +
+	"\asources\x18\x01 \x03(\v2\x18.fairlead.v1.SourceShareR\asources\x12\x1a\n" +
+	"\bweighted\x18\x02 \x01(\bR\bweighted\x12.\n" +
+	"\arollout\x18\x03 \x01(\v2\x14.fairlead.v1.RolloutR\arollout\"\xc2\x01\n" +
+	"\vSourceShare\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x12\n" +
+	"\x04type\x18\x02 \x01(\tR\x04type\x12\x18\n" +
+	"\apercent\x18\x03 \x01(\x05R\apercent\x12'\n" +
+	"\x0fdesired_percent\x18\x04 \x01(\x05R\x0edesiredPercent\x12\x10\n" +
+	"\x03tag\x18\x05 \x01(\tR\x03tag\x12\x1c\n" +
+	"\tinstances\x18\x06 \x01(\x05R\tinstances\x12\x18\n" +
+	"\ahealthy\x18\a \x01(\x05R\ahealthy\"\xdd\x01\n" +
 	"\x0eRevisionSample\x12\x1a\n" +
 	"\brequests\x18\x01 \x01(\x04R\brequests\x12\x16\n" +
 	"\x06errors\x18\x02 \x01(\x04R\x06errors\x12+\n" +
@@ -709,9 +891,10 @@ const file_fairlead_v1_rollout_proto_rawDesc = "" +
 	"\acrashes\x18\x05 \x01(\x05R\acrashes\x12#\n" +
 	"\rclient_errors\x18\x06 \x01(\x04R\fclientErrors\"-\n" +
 	"\x11GetRolloutRequest\x12\x18\n" +
-	"\aservice\x18\x01 \x01(\tR\aservice\"D\n" +
+	"\aservice\x18\x01 \x01(\tR\aservice\"\x87\x01\n" +
 	"\x12GetRolloutResponse\x12.\n" +
-	"\arollout\x18\x01 \x01(\v2\x14.fairlead.v1.RolloutR\arollout\"\x97\x01\n" +
+	"\arollout\x18\x01 \x01(\v2\x14.fairlead.v1.RolloutR\arollout\x12A\n" +
+	"\x0esource_traffic\x18\x02 \x01(\v2\x1a.fairlead.v1.SourceTrafficR\rsourceTraffic\"\x97\x01\n" +
 	"\x15PromoteServiceRequest\x12\x18\n" +
 	"\aservice\x18\x01 \x01(\tR\aservice\x12\x12\n" +
 	"\x04full\x18\x02 \x01(\bR\x04full\x12+\n" +
@@ -736,35 +919,40 @@ func file_fairlead_v1_rollout_proto_rawDescGZIP() []byte {
 	return file_fairlead_v1_rollout_proto_rawDescData
 }
 
-var file_fairlead_v1_rollout_proto_msgTypes = make([]protoimpl.MessageInfo, 7)
+var file_fairlead_v1_rollout_proto_msgTypes = make([]protoimpl.MessageInfo, 9)
 var file_fairlead_v1_rollout_proto_goTypes = []any{
 	(*RolloutStrategy)(nil),        // 0: fairlead.v1.RolloutStrategy
 	(*Rollout)(nil),                // 1: fairlead.v1.Rollout
-	(*RevisionSample)(nil),         // 2: fairlead.v1.RevisionSample
-	(*GetRolloutRequest)(nil),      // 3: fairlead.v1.GetRolloutRequest
-	(*GetRolloutResponse)(nil),     // 4: fairlead.v1.GetRolloutResponse
-	(*PromoteServiceRequest)(nil),  // 5: fairlead.v1.PromoteServiceRequest
-	(*PromoteServiceResponse)(nil), // 6: fairlead.v1.PromoteServiceResponse
-	(*durationpb.Duration)(nil),    // 7: google.protobuf.Duration
-	(*timestamppb.Timestamp)(nil),  // 8: google.protobuf.Timestamp
+	(*SourceTraffic)(nil),          // 2: fairlead.v1.SourceTraffic
+	(*SourceShare)(nil),            // 3: fairlead.v1.SourceShare
+	(*RevisionSample)(nil),         // 4: fairlead.v1.RevisionSample
+	(*GetRolloutRequest)(nil),      // 5: fairlead.v1.GetRolloutRequest
+	(*GetRolloutResponse)(nil),     // 6: fairlead.v1.GetRolloutResponse
+	(*PromoteServiceRequest)(nil),  // 7: fairlead.v1.PromoteServiceRequest
+	(*PromoteServiceResponse)(nil), // 8: fairlead.v1.PromoteServiceResponse
+	(*durationpb.Duration)(nil),    // 9: google.protobuf.Duration
+	(*timestamppb.Timestamp)(nil),  // 10: google.protobuf.Timestamp
 }
 var file_fairlead_v1_rollout_proto_depIdxs = []int32{
-	7,  // 0: fairlead.v1.RolloutStrategy.step_duration:type_name -> google.protobuf.Duration
-	7,  // 1: fairlead.v1.RolloutStrategy.step_timeout:type_name -> google.protobuf.Duration
-	7,  // 2: fairlead.v1.RolloutStrategy.warm_up:type_name -> google.protobuf.Duration
+	9,  // 0: fairlead.v1.RolloutStrategy.step_duration:type_name -> google.protobuf.Duration
+	9,  // 1: fairlead.v1.RolloutStrategy.step_timeout:type_name -> google.protobuf.Duration
+	9,  // 2: fairlead.v1.RolloutStrategy.warm_up:type_name -> google.protobuf.Duration
 	0,  // 3: fairlead.v1.Rollout.strategy:type_name -> fairlead.v1.RolloutStrategy
-	2,  // 4: fairlead.v1.Rollout.revision_sample:type_name -> fairlead.v1.RevisionSample
-	2,  // 5: fairlead.v1.Rollout.baseline_sample:type_name -> fairlead.v1.RevisionSample
-	8,  // 6: fairlead.v1.Rollout.since:type_name -> google.protobuf.Timestamp
-	8,  // 7: fairlead.v1.Rollout.watch_until:type_name -> google.protobuf.Timestamp
-	7,  // 8: fairlead.v1.RevisionSample.p50:type_name -> google.protobuf.Duration
-	7,  // 9: fairlead.v1.RevisionSample.p95:type_name -> google.protobuf.Duration
-	1,  // 10: fairlead.v1.GetRolloutResponse.rollout:type_name -> fairlead.v1.Rollout
-	11, // [11:11] is the sub-list for method output_type
-	11, // [11:11] is the sub-list for method input_type
-	11, // [11:11] is the sub-list for extension type_name
-	11, // [11:11] is the sub-list for extension extendee
-	0,  // [0:11] is the sub-list for field type_name
+	4,  // 4: fairlead.v1.Rollout.revision_sample:type_name -> fairlead.v1.RevisionSample
+	4,  // 5: fairlead.v1.Rollout.baseline_sample:type_name -> fairlead.v1.RevisionSample
+	10, // 6: fairlead.v1.Rollout.since:type_name -> google.protobuf.Timestamp
+	10, // 7: fairlead.v1.Rollout.watch_until:type_name -> google.protobuf.Timestamp
+	3,  // 8: fairlead.v1.SourceTraffic.sources:type_name -> fairlead.v1.SourceShare
+	1,  // 9: fairlead.v1.SourceTraffic.rollout:type_name -> fairlead.v1.Rollout
+	9,  // 10: fairlead.v1.RevisionSample.p50:type_name -> google.protobuf.Duration
+	9,  // 11: fairlead.v1.RevisionSample.p95:type_name -> google.protobuf.Duration
+	1,  // 12: fairlead.v1.GetRolloutResponse.rollout:type_name -> fairlead.v1.Rollout
+	2,  // 13: fairlead.v1.GetRolloutResponse.source_traffic:type_name -> fairlead.v1.SourceTraffic
+	14, // [14:14] is the sub-list for method output_type
+	14, // [14:14] is the sub-list for method input_type
+	14, // [14:14] is the sub-list for extension type_name
+	14, // [14:14] is the sub-list for extension extendee
+	0,  // [0:14] is the sub-list for field type_name
 }
 
 func init() { file_fairlead_v1_rollout_proto_init() }
@@ -779,7 +967,7 @@ func file_fairlead_v1_rollout_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_fairlead_v1_rollout_proto_rawDesc), len(file_fairlead_v1_rollout_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   7,
+			NumMessages:   9,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

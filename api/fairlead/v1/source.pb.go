@@ -134,7 +134,10 @@ type KubernetesSource struct {
 	// The kubeconfig context. The default is the current one.
 	Context string `protobuf:"bytes,3,opt,name=context,proto3" json:"context,omitempty"`
 	// The namespaces to watch. Empty means all.
-	Namespaces    []string `protobuf:"bytes,4,rep,name=namespaces,proto3" json:"namespaces,omitempty"`
+	Namespaces []string `protobuf:"bytes,4,rep,name=namespaces,proto3" json:"namespaces,omitempty"`
+	// Forms a service's name from {name}, the value of the annotation, and {namespace}. With
+	// "{name}-{namespace}", one chart can be installed in several namespaces. The default is "{name}".
+	NameTemplate  string `protobuf:"bytes,5,opt,name=name_template,json=nameTemplate,proto3" json:"name_template,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -195,6 +198,13 @@ func (x *KubernetesSource) GetNamespaces() []string {
 		return x.Namespaces
 	}
 	return nil
+}
+
+func (x *KubernetesSource) GetNameTemplate() string {
+	if x != nil {
+		return x.NameTemplate
+	}
+	return ""
 }
 
 // ECSSource discovers the tasks of one ECS cluster.
@@ -514,7 +524,7 @@ const file_fairlead_v1_source_proto_rawDesc = "" +
 	"kubernetes\x12*\n" +
 	"\x03ecs\x18\x02 \x01(\v2\x16.fairlead.v1.ECSSourceH\x00R\x03ecs\x12B\n" +
 	"\vautoscaling\x18\x03 \x01(\v2\x1e.fairlead.v1.AutoScalingSourceH\x00R\vautoscalingB\x06\n" +
-	"\x04type\"\x9e\x01\n" +
+	"\x04type\"\xc3\x01\n" +
 	"\x10KubernetesSource\x12'\n" +
 	"\n" +
 	"kubeconfig\x18\x01 \x01(\tB\a\xf8\xe0\x18\x01\x80\x01\x01R\n" +
@@ -523,7 +533,8 @@ const file_fairlead_v1_source_proto_rawDesc = "" +
 	"\acontext\x18\x03 \x01(\tR\acontext\x12\x1e\n" +
 	"\n" +
 	"namespaces\x18\x04 \x03(\tR\n" +
-	"namespaces\"\xa3\x01\n" +
+	"namespaces\x12#\n" +
+	"\rname_template\x18\x05 \x01(\tR\fnameTemplate\"\xa3\x01\n" +
 	"\tECSSource\x12(\n" +
 	"\x03aws\x18\x01 \x01(\v2\x16.fairlead.v1.AWSAccessR\x03aws\x12\x18\n" +
 	"\acluster\x18\x02 \x01(\tR\acluster\x12\x1b\n" +

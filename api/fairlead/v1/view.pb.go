@@ -2912,7 +2912,18 @@ type ViewAttributes struct {
 	// Set if the service's health contract changes which instances count as slow.
 	Slow *ViewSlowThreshold `protobuf:"bytes,15,opt,name=slow,proto3" json:"slow,omitempty"`
 	// Set while the source of some ephemeral endpoints cannot be read.
-	Unconfirmed   bool `protobuf:"varint,16,opt,name=unconfirmed,proto3" json:"unconfirmed,omitempty"`
+	Unconfirmed bool `protobuf:"varint,16,opt,name=unconfirmed,proto3" json:"unconfirmed,omitempty"`
+	// The declared ports. The first is the one at the endpoints' addresses.
+	Ports []*ViewPort `protobuf:"bytes,17,rep,name=ports,proto3" json:"ports,omitempty"`
+	// Other DNS names of the service, sorted.
+	Aliases    []string `protobuf:"bytes,18,rep,name=aliases,proto3" json:"aliases,omitempty"`
+	ConsulTags []string `protobuf:"bytes,19,rep,name=consul_tags,json=consulTags,proto3" json:"consul_tags,omitempty"`
+	// The revisions whose protocol differs from the service's, sorted.
+	Protocols []*RevisionProtocol `protobuf:"bytes,20,rep,name=protocols,proto3" json:"protocols,omitempty"`
+	// How long TCP connections to an endpoint may stay open after it has left rotation. 0 means 30.
+	DrainSeconds uint32 `protobuf:"varint,21,opt,name=drain_seconds,json=drainSeconds,proto3" json:"drain_seconds,omitempty"`
+	// Set only in the view named _directory. Sorted by name.
+	Directory     []*DirectoryEntry `protobuf:"bytes,22,rep,name=directory,proto3" json:"directory,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3059,6 +3070,234 @@ func (x *ViewAttributes) GetUnconfirmed() bool {
 	return false
 }
 
+func (x *ViewAttributes) GetPorts() []*ViewPort {
+	if x != nil {
+		return x.Ports
+	}
+	return nil
+}
+
+func (x *ViewAttributes) GetAliases() []string {
+	if x != nil {
+		return x.Aliases
+	}
+	return nil
+}
+
+func (x *ViewAttributes) GetConsulTags() []string {
+	if x != nil {
+		return x.ConsulTags
+	}
+	return nil
+}
+
+func (x *ViewAttributes) GetProtocols() []*RevisionProtocol {
+	if x != nil {
+		return x.Protocols
+	}
+	return nil
+}
+
+func (x *ViewAttributes) GetDrainSeconds() uint32 {
+	if x != nil {
+		return x.DrainSeconds
+	}
+	return 0
+}
+
+func (x *ViewAttributes) GetDirectory() []*DirectoryEntry {
+	if x != nil {
+		return x.Directory
+	}
+	return nil
+}
+
+// ViewPort is a named port of a service.
+type ViewPort struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	// The number that clients use.
+	Number        uint32 `protobuf:"varint,2,opt,name=number,proto3" json:"number,omitempty"`
+	Protocol      string `protobuf:"bytes,3,opt,name=protocol,proto3" json:"protocol,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ViewPort) Reset() {
+	*x = ViewPort{}
+	mi := &file_fairlead_v1_view_proto_msgTypes[34]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ViewPort) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ViewPort) ProtoMessage() {}
+
+func (x *ViewPort) ProtoReflect() protoreflect.Message {
+	mi := &file_fairlead_v1_view_proto_msgTypes[34]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ViewPort.ProtoReflect.Descriptor instead.
+func (*ViewPort) Descriptor() ([]byte, []int) {
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{34}
+}
+
+func (x *ViewPort) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *ViewPort) GetNumber() uint32 {
+	if x != nil {
+		return x.Number
+	}
+	return 0
+}
+
+func (x *ViewPort) GetProtocol() string {
+	if x != nil {
+		return x.Protocol
+	}
+	return ""
+}
+
+// RevisionProtocol is the protocol of one revision's first port.
+type RevisionProtocol struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Revision      string                 `protobuf:"bytes,1,opt,name=revision,proto3" json:"revision,omitempty"`
+	Protocol      string                 `protobuf:"bytes,2,opt,name=protocol,proto3" json:"protocol,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RevisionProtocol) Reset() {
+	*x = RevisionProtocol{}
+	mi := &file_fairlead_v1_view_proto_msgTypes[35]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RevisionProtocol) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RevisionProtocol) ProtoMessage() {}
+
+func (x *RevisionProtocol) ProtoReflect() protoreflect.Message {
+	mi := &file_fairlead_v1_view_proto_msgTypes[35]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RevisionProtocol.ProtoReflect.Descriptor instead.
+func (*RevisionProtocol) Descriptor() ([]byte, []int) {
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{35}
+}
+
+func (x *RevisionProtocol) GetRevision() string {
+	if x != nil {
+		return x.Revision
+	}
+	return ""
+}
+
+func (x *RevisionProtocol) GetProtocol() string {
+	if x != nil {
+		return x.Protocol
+	}
+	return ""
+}
+
+// DirectoryEntry describes a service to clients that have not subscribed to it.
+type DirectoryEntry struct {
+	state   protoimpl.MessageState `protogen:"open.v1"`
+	Name    string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	Aliases []string               `protobuf:"bytes,2,rep,name=aliases,proto3" json:"aliases,omitempty"`
+	// The Consul tags of the service and its endpoints, and its traffic tags, sorted.
+	Tags []string `protobuf:"bytes,3,rep,name=tags,proto3" json:"tags,omitempty"`
+	// As in ViewAttributes.
+	AllowedCallers []string `protobuf:"bytes,4,rep,name=allowed_callers,json=allowedCallers,proto3" json:"allowed_callers,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
+}
+
+func (x *DirectoryEntry) Reset() {
+	*x = DirectoryEntry{}
+	mi := &file_fairlead_v1_view_proto_msgTypes[36]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DirectoryEntry) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DirectoryEntry) ProtoMessage() {}
+
+func (x *DirectoryEntry) ProtoReflect() protoreflect.Message {
+	mi := &file_fairlead_v1_view_proto_msgTypes[36]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DirectoryEntry.ProtoReflect.Descriptor instead.
+func (*DirectoryEntry) Descriptor() ([]byte, []int) {
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{36}
+}
+
+func (x *DirectoryEntry) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *DirectoryEntry) GetAliases() []string {
+	if x != nil {
+		return x.Aliases
+	}
+	return nil
+}
+
+func (x *DirectoryEntry) GetTags() []string {
+	if x != nil {
+		return x.Tags
+	}
+	return nil
+}
+
+func (x *DirectoryEntry) GetAllowedCallers() []string {
+	if x != nil {
+		return x.AllowedCallers
+	}
+	return nil
+}
+
 // ViewFailureCodes lists the responses that count as failures of the instance that sent them.
 type ViewFailureCodes struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -3073,7 +3312,7 @@ type ViewFailureCodes struct {
 
 func (x *ViewFailureCodes) Reset() {
 	*x = ViewFailureCodes{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[34]
+	mi := &file_fairlead_v1_view_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3085,7 +3324,7 @@ func (x *ViewFailureCodes) String() string {
 func (*ViewFailureCodes) ProtoMessage() {}
 
 func (x *ViewFailureCodes) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[34]
+	mi := &file_fairlead_v1_view_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3098,7 +3337,7 @@ func (x *ViewFailureCodes) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ViewFailureCodes.ProtoReflect.Descriptor instead.
 func (*ViewFailureCodes) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{34}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *ViewFailureCodes) GetHttp() []uint32 {
@@ -3130,7 +3369,7 @@ type ViewSlowThreshold struct {
 
 func (x *ViewSlowThreshold) Reset() {
 	*x = ViewSlowThreshold{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[35]
+	mi := &file_fairlead_v1_view_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3142,7 +3381,7 @@ func (x *ViewSlowThreshold) String() string {
 func (*ViewSlowThreshold) ProtoMessage() {}
 
 func (x *ViewSlowThreshold) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[35]
+	mi := &file_fairlead_v1_view_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3155,7 +3394,7 @@ func (x *ViewSlowThreshold) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ViewSlowThreshold.ProtoReflect.Descriptor instead.
 func (*ViewSlowThreshold) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{35}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *ViewSlowThreshold) GetDisabled() bool {
@@ -3194,7 +3433,7 @@ type ViewFailover struct {
 
 func (x *ViewFailover) Reset() {
 	*x = ViewFailover{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[36]
+	mi := &file_fairlead_v1_view_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3206,7 +3445,7 @@ func (x *ViewFailover) String() string {
 func (*ViewFailover) ProtoMessage() {}
 
 func (x *ViewFailover) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[36]
+	mi := &file_fairlead_v1_view_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3219,7 +3458,7 @@ func (x *ViewFailover) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ViewFailover.ProtoReflect.Descriptor instead.
 func (*ViewFailover) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{36}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *ViewFailover) GetRegions() []*RegionStatus {
@@ -3259,7 +3498,7 @@ type RegionStatus struct {
 
 func (x *RegionStatus) Reset() {
 	*x = RegionStatus{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[37]
+	mi := &file_fairlead_v1_view_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3271,7 +3510,7 @@ func (x *RegionStatus) String() string {
 func (*RegionStatus) ProtoMessage() {}
 
 func (x *RegionStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[37]
+	mi := &file_fairlead_v1_view_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3284,7 +3523,7 @@ func (x *RegionStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RegionStatus.ProtoReflect.Descriptor instead.
 func (*RegionStatus) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{37}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *RegionStatus) GetName() string {
@@ -3327,7 +3566,7 @@ type EndpointRemoval struct {
 
 func (x *EndpointRemoval) Reset() {
 	*x = EndpointRemoval{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[38]
+	mi := &file_fairlead_v1_view_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3339,7 +3578,7 @@ func (x *EndpointRemoval) String() string {
 func (*EndpointRemoval) ProtoMessage() {}
 
 func (x *EndpointRemoval) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[38]
+	mi := &file_fairlead_v1_view_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3352,7 +3591,7 @@ func (x *EndpointRemoval) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EndpointRemoval.ProtoReflect.Descriptor instead.
 func (*EndpointRemoval) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{38}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *EndpointRemoval) GetId() string {
@@ -3380,7 +3619,7 @@ type RouteTag struct {
 
 func (x *RouteTag) Reset() {
 	*x = RouteTag{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[39]
+	mi := &file_fairlead_v1_view_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3392,7 +3631,7 @@ func (x *RouteTag) String() string {
 func (*RouteTag) ProtoMessage() {}
 
 func (x *RouteTag) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[39]
+	mi := &file_fairlead_v1_view_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3405,7 +3644,7 @@ func (x *RouteTag) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RouteTag.ProtoReflect.Descriptor instead.
 func (*RouteTag) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{39}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *RouteTag) GetName() string {
@@ -3424,16 +3663,18 @@ func (x *RouteTag) GetRevisions() []string {
 
 // RouteShare assigns a percentage of a service's requests to a set of revisions.
 type RouteShare struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Percent       uint32                 `protobuf:"varint,1,opt,name=percent,proto3" json:"percent,omitempty"`
-	Revisions     []string               `protobuf:"bytes,2,rep,name=revisions,proto3" json:"revisions,omitempty"`
+	state     protoimpl.MessageState `protogen:"open.v1"`
+	Percent   uint32                 `protobuf:"varint,1,opt,name=percent,proto3" json:"percent,omitempty"`
+	Revisions []string               `protobuf:"bytes,2,rep,name=revisions,proto3" json:"revisions,omitempty"`
+	// The name of the weighted source that has the share. It is empty for deployed revisions.
+	Source        string `protobuf:"bytes,3,opt,name=source,proto3" json:"source,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *RouteShare) Reset() {
 	*x = RouteShare{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[40]
+	mi := &file_fairlead_v1_view_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3445,7 +3686,7 @@ func (x *RouteShare) String() string {
 func (*RouteShare) ProtoMessage() {}
 
 func (x *RouteShare) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[40]
+	mi := &file_fairlead_v1_view_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3458,7 +3699,7 @@ func (x *RouteShare) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RouteShare.ProtoReflect.Descriptor instead.
 func (*RouteShare) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{40}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *RouteShare) GetPercent() uint32 {
@@ -3475,6 +3716,13 @@ func (x *RouteShare) GetRevisions() []string {
 	return nil
 }
 
+func (x *RouteShare) GetSource() string {
+	if x != nil {
+		return x.Source
+	}
+	return ""
+}
+
 // RelayTally reports the versions that a relay's subscribers have acknowledged. It omits unchanged
 // services and is sent at most every 200ms.
 type RelayTally struct {
@@ -3489,7 +3737,7 @@ type RelayTally struct {
 
 func (x *RelayTally) Reset() {
 	*x = RelayTally{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[41]
+	mi := &file_fairlead_v1_view_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3501,7 +3749,7 @@ func (x *RelayTally) String() string {
 func (*RelayTally) ProtoMessage() {}
 
 func (x *RelayTally) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[41]
+	mi := &file_fairlead_v1_view_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3514,7 +3762,7 @@ func (x *RelayTally) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RelayTally.ProtoReflect.Descriptor instead.
 func (*RelayTally) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{41}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *RelayTally) GetServices() []*SubscriberCounts {
@@ -3553,7 +3801,7 @@ type SubscriberCounts struct {
 
 func (x *SubscriberCounts) Reset() {
 	*x = SubscriberCounts{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[42]
+	mi := &file_fairlead_v1_view_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3565,7 +3813,7 @@ func (x *SubscriberCounts) String() string {
 func (*SubscriberCounts) ProtoMessage() {}
 
 func (x *SubscriberCounts) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[42]
+	mi := &file_fairlead_v1_view_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3578,7 +3826,7 @@ func (x *SubscriberCounts) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SubscriberCounts.ProtoReflect.Descriptor instead.
 func (*SubscriberCounts) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{42}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *SubscriberCounts) GetService() string {
@@ -3642,7 +3890,7 @@ type VersionTally struct {
 
 func (x *VersionTally) Reset() {
 	*x = VersionTally{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[43]
+	mi := &file_fairlead_v1_view_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3654,7 +3902,7 @@ func (x *VersionTally) String() string {
 func (*VersionTally) ProtoMessage() {}
 
 func (x *VersionTally) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[43]
+	mi := &file_fairlead_v1_view_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3667,7 +3915,7 @@ func (x *VersionTally) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VersionTally.ProtoReflect.Descriptor instead.
 func (*VersionTally) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{43}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *VersionTally) GetEpoch() uint64 {
@@ -3705,7 +3953,7 @@ type RosterRequest struct {
 
 func (x *RosterRequest) Reset() {
 	*x = RosterRequest{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[44]
+	mi := &file_fairlead_v1_view_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3717,7 +3965,7 @@ func (x *RosterRequest) String() string {
 func (*RosterRequest) ProtoMessage() {}
 
 func (x *RosterRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[44]
+	mi := &file_fairlead_v1_view_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3730,7 +3978,7 @@ func (x *RosterRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RosterRequest.ProtoReflect.Descriptor instead.
 func (*RosterRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{44}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *RosterRequest) GetRequestId() uint64 {
@@ -3769,7 +4017,7 @@ type Roster struct {
 
 func (x *Roster) Reset() {
 	*x = Roster{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[45]
+	mi := &file_fairlead_v1_view_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3781,7 +4029,7 @@ func (x *Roster) String() string {
 func (*Roster) ProtoMessage() {}
 
 func (x *Roster) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[45]
+	mi := &file_fairlead_v1_view_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3794,7 +4042,7 @@ func (x *Roster) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Roster.ProtoReflect.Descriptor instead.
 func (*Roster) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{45}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *Roster) GetRequestId() uint64 {
@@ -3850,7 +4098,7 @@ type RosterEntry struct {
 
 func (x *RosterEntry) Reset() {
 	*x = RosterEntry{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[46]
+	mi := &file_fairlead_v1_view_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3862,7 +4110,7 @@ func (x *RosterEntry) String() string {
 func (*RosterEntry) ProtoMessage() {}
 
 func (x *RosterEntry) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[46]
+	mi := &file_fairlead_v1_view_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3875,7 +4123,7 @@ func (x *RosterEntry) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RosterEntry.ProtoReflect.Descriptor instead.
 func (*RosterEntry) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{46}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *RosterEntry) GetRole() string {
@@ -3985,14 +4233,17 @@ type Endpoint struct {
 	// The address passes to other workloads when the instance stops, as that of a pod does.
 	Ephemeral bool `protobuf:"varint,12,opt,name=ephemeral,proto3" json:"ephemeral,omitempty"`
 	// The instance is stopping or has exited, and its successor is to take over the address.
-	Stopped       bool `protobuf:"varint,13,opt,name=stopped,proto3" json:"stopped,omitempty"`
+	Stopped bool `protobuf:"varint,13,opt,name=stopped,proto3" json:"stopped,omitempty"`
+	// What few endpoints have, as a URL query with sorted keys: host (the DNS name that resolved to the
+	// address), name, node, tag (repeated), label.KEY and port.NAME.
+	Metadata      string `protobuf:"bytes,14,opt,name=metadata,proto3" json:"metadata,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Endpoint) Reset() {
 	*x = Endpoint{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[47]
+	mi := &file_fairlead_v1_view_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4004,7 +4255,7 @@ func (x *Endpoint) String() string {
 func (*Endpoint) ProtoMessage() {}
 
 func (x *Endpoint) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[47]
+	mi := &file_fairlead_v1_view_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4017,7 +4268,7 @@ func (x *Endpoint) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Endpoint.ProtoReflect.Descriptor instead.
 func (*Endpoint) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{47}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *Endpoint) GetId() string {
@@ -4111,6 +4362,13 @@ func (x *Endpoint) GetStopped() bool {
 	return false
 }
 
+func (x *Endpoint) GetMetadata() string {
+	if x != nil {
+		return x.Metadata
+	}
+	return ""
+}
+
 // ZoneStatus is the fraction guard status of one request group in one zone.
 type ZoneStatus struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -4127,7 +4385,7 @@ type ZoneStatus struct {
 
 func (x *ZoneStatus) Reset() {
 	*x = ZoneStatus{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[48]
+	mi := &file_fairlead_v1_view_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4139,7 +4397,7 @@ func (x *ZoneStatus) String() string {
 func (*ZoneStatus) ProtoMessage() {}
 
 func (x *ZoneStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[48]
+	mi := &file_fairlead_v1_view_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4152,7 +4410,7 @@ func (x *ZoneStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ZoneStatus.ProtoReflect.Descriptor instead.
 func (*ZoneStatus) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{48}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *ZoneStatus) GetGroup() string {
@@ -4404,7 +4662,7 @@ const file_fairlead_v1_view_proto_rawDesc = "" +
 	"\n" +
 	"attributes\x18\x0e \x01(\v2\x1b.fairlead.v1.ViewAttributesR\n" +
 	"attributes\x12(\n" +
-	"\x05epoch\x18\x0f \x01(\v2\x12.fairlead.v1.EpochR\x05epoch\"\xc8\x05\n" +
+	"\x05epoch\x18\x0f \x01(\v2\x12.fairlead.v1.EpochR\x05epoch\"\xcd\a\n" +
 	"\x0eViewAttributes\x12\x1a\n" +
 	"\bprotocol\x18\x01 \x01(\tR\bprotocol\x12\x14\n" +
 	"\x05owner\x18\x02 \x01(\tR\x05owner\x12?\n" +
@@ -4423,10 +4681,29 @@ const file_fairlead_v1_view_proto_rawDesc = "" +
 	"\bfailover\x18\r \x01(\v2\x19.fairlead.v1.ViewFailoverR\bfailover\x12B\n" +
 	"\rfailure_codes\x18\x0e \x01(\v2\x1d.fairlead.v1.ViewFailureCodesR\ffailureCodes\x122\n" +
 	"\x04slow\x18\x0f \x01(\v2\x1e.fairlead.v1.ViewSlowThresholdR\x04slow\x12 \n" +
-	"\vunconfirmed\x18\x10 \x01(\bR\vunconfirmed\x1a9\n" +
+	"\vunconfirmed\x18\x10 \x01(\bR\vunconfirmed\x12+\n" +
+	"\x05ports\x18\x11 \x03(\v2\x15.fairlead.v1.ViewPortR\x05ports\x12\x18\n" +
+	"\aaliases\x18\x12 \x03(\tR\aaliases\x12\x1f\n" +
+	"\vconsul_tags\x18\x13 \x03(\tR\n" +
+	"consulTags\x12;\n" +
+	"\tprotocols\x18\x14 \x03(\v2\x1d.fairlead.v1.RevisionProtocolR\tprotocols\x12#\n" +
+	"\rdrain_seconds\x18\x15 \x01(\rR\fdrainSeconds\x129\n" +
+	"\tdirectory\x18\x16 \x03(\v2\x1b.fairlead.v1.DirectoryEntryR\tdirectory\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\":\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"R\n" +
+	"\bViewPort\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x16\n" +
+	"\x06number\x18\x02 \x01(\rR\x06number\x12\x1a\n" +
+	"\bprotocol\x18\x03 \x01(\tR\bprotocol\"J\n" +
+	"\x10RevisionProtocol\x12\x1a\n" +
+	"\brevision\x18\x01 \x01(\tR\brevision\x12\x1a\n" +
+	"\bprotocol\x18\x02 \x01(\tR\bprotocol\"{\n" +
+	"\x0eDirectoryEntry\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x18\n" +
+	"\aaliases\x18\x02 \x03(\tR\aaliases\x12\x12\n" +
+	"\x04tags\x18\x03 \x03(\tR\x04tags\x12'\n" +
+	"\x0fallowed_callers\x18\x04 \x03(\tR\x0eallowedCallers\":\n" +
 	"\x10ViewFailureCodes\x12\x12\n" +
 	"\x04http\x18\x01 \x03(\rR\x04http\x12\x12\n" +
 	"\x04grpc\x18\x02 \x03(\rR\x04grpc\"w\n" +
@@ -4448,11 +4725,12 @@ const file_fairlead_v1_view_proto_rawDesc = "" +
 	"\x06reason\x18\x02 \x01(\x0e2\x1a.fairlead.v1.RemovalReasonR\x06reason\"<\n" +
 	"\bRouteTag\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1c\n" +
-	"\trevisions\x18\x02 \x03(\tR\trevisions\"D\n" +
+	"\trevisions\x18\x02 \x03(\tR\trevisions\"\\\n" +
 	"\n" +
 	"RouteShare\x12\x18\n" +
 	"\apercent\x18\x01 \x01(\rR\apercent\x12\x1c\n" +
-	"\trevisions\x18\x02 \x03(\tR\trevisions\"\x85\x01\n" +
+	"\trevisions\x18\x02 \x03(\tR\trevisions\x12\x16\n" +
+	"\x06source\x18\x03 \x01(\tR\x06source\"\x85\x01\n" +
 	"\n" +
 	"RelayTally\x129\n" +
 	"\bservices\x18\x01 \x03(\v2\x1d.fairlead.v1.SubscriberCountsR\bservices\x12<\n" +
@@ -4493,7 +4771,7 @@ const file_fairlead_v1_view_proto_rawDesc = "" +
 	"nackReason\x12\x1b\n" +
 	"\tdenied_ms\x18\v \x01(\x04R\bdeniedMs\x121\n" +
 	"\x06outage\x18\f \x01(\v2\x19.fairlead.v1.OutageReportR\x06outage\x12\x18\n" +
-	"\asession\x18\r \x01(\x06R\asession\"\x92\x03\n" +
+	"\asession\x18\r \x01(\x06R\asession\"\xae\x03\n" +
 	"\bEndpoint\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x1a\n" +
 	"\brevision\x18\x02 \x01(\tR\brevision\x12\x18\n" +
@@ -4508,7 +4786,8 @@ const file_fairlead_v1_view_proto_rawDesc = "" +
 	" \x01(\bR\x04mtls\x12\x16\n" +
 	"\x06capped\x18\v \x01(\bR\x06capped\x12\x1c\n" +
 	"\tephemeral\x18\f \x01(\bR\tephemeral\x12\x18\n" +
-	"\astopped\x18\r \x01(\bR\astopped\"\xa2\x01\n" +
+	"\astopped\x18\r \x01(\bR\astopped\x12\x1a\n" +
+	"\bmetadata\x18\x0e \x01(\tR\bmetadata\"\xa2\x01\n" +
 	"\n" +
 	"ZoneStatus\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\tR\x05group\x12\x12\n" +
@@ -4549,7 +4828,7 @@ func file_fairlead_v1_view_proto_rawDescGZIP() []byte {
 }
 
 var file_fairlead_v1_view_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
-var file_fairlead_v1_view_proto_msgTypes = make([]protoimpl.MessageInfo, 50)
+var file_fairlead_v1_view_proto_msgTypes = make([]protoimpl.MessageInfo, 53)
 var file_fairlead_v1_view_proto_goTypes = []any{
 	(RemovalReason)(0),            // 0: fairlead.v1.RemovalReason
 	(Verdict)(0),                  // 1: fairlead.v1.Verdict
@@ -4587,27 +4866,30 @@ var file_fairlead_v1_view_proto_goTypes = []any{
 	(*SubscriptionsRejected)(nil), // 33: fairlead.v1.SubscriptionsRejected
 	(*ViewChange)(nil),            // 34: fairlead.v1.ViewChange
 	(*ViewAttributes)(nil),        // 35: fairlead.v1.ViewAttributes
-	(*ViewFailureCodes)(nil),      // 36: fairlead.v1.ViewFailureCodes
-	(*ViewSlowThreshold)(nil),     // 37: fairlead.v1.ViewSlowThreshold
-	(*ViewFailover)(nil),          // 38: fairlead.v1.ViewFailover
-	(*RegionStatus)(nil),          // 39: fairlead.v1.RegionStatus
-	(*EndpointRemoval)(nil),       // 40: fairlead.v1.EndpointRemoval
-	(*RouteTag)(nil),              // 41: fairlead.v1.RouteTag
-	(*RouteShare)(nil),            // 42: fairlead.v1.RouteShare
-	(*RelayTally)(nil),            // 43: fairlead.v1.RelayTally
-	(*SubscriberCounts)(nil),      // 44: fairlead.v1.SubscriberCounts
-	(*VersionTally)(nil),          // 45: fairlead.v1.VersionTally
-	(*RosterRequest)(nil),         // 46: fairlead.v1.RosterRequest
-	(*Roster)(nil),                // 47: fairlead.v1.Roster
-	(*RosterEntry)(nil),           // 48: fairlead.v1.RosterEntry
-	(*Endpoint)(nil),              // 49: fairlead.v1.Endpoint
-	(*ZoneStatus)(nil),            // 50: fairlead.v1.ZoneStatus
-	nil,                           // 51: fairlead.v1.ViewAttributes.LabelsEntry
-	(*Epoch)(nil),                 // 52: fairlead.v1.Epoch
-	(*Version)(nil),               // 53: fairlead.v1.Version
-	(*durationpb.Duration)(nil),   // 54: google.protobuf.Duration
-	(*timestamppb.Timestamp)(nil), // 55: google.protobuf.Timestamp
-	(*Route)(nil),                 // 56: fairlead.v1.Route
+	(*ViewPort)(nil),              // 36: fairlead.v1.ViewPort
+	(*RevisionProtocol)(nil),      // 37: fairlead.v1.RevisionProtocol
+	(*DirectoryEntry)(nil),        // 38: fairlead.v1.DirectoryEntry
+	(*ViewFailureCodes)(nil),      // 39: fairlead.v1.ViewFailureCodes
+	(*ViewSlowThreshold)(nil),     // 40: fairlead.v1.ViewSlowThreshold
+	(*ViewFailover)(nil),          // 41: fairlead.v1.ViewFailover
+	(*RegionStatus)(nil),          // 42: fairlead.v1.RegionStatus
+	(*EndpointRemoval)(nil),       // 43: fairlead.v1.EndpointRemoval
+	(*RouteTag)(nil),              // 44: fairlead.v1.RouteTag
+	(*RouteShare)(nil),            // 45: fairlead.v1.RouteShare
+	(*RelayTally)(nil),            // 46: fairlead.v1.RelayTally
+	(*SubscriberCounts)(nil),      // 47: fairlead.v1.SubscriberCounts
+	(*VersionTally)(nil),          // 48: fairlead.v1.VersionTally
+	(*RosterRequest)(nil),         // 49: fairlead.v1.RosterRequest
+	(*Roster)(nil),                // 50: fairlead.v1.Roster
+	(*RosterEntry)(nil),           // 51: fairlead.v1.RosterEntry
+	(*Endpoint)(nil),              // 52: fairlead.v1.Endpoint
+	(*ZoneStatus)(nil),            // 53: fairlead.v1.ZoneStatus
+	nil,                           // 54: fairlead.v1.ViewAttributes.LabelsEntry
+	(*Epoch)(nil),                 // 55: fairlead.v1.Epoch
+	(*Version)(nil),               // 56: fairlead.v1.Version
+	(*durationpb.Duration)(nil),   // 57: google.protobuf.Duration
+	(*timestamppb.Timestamp)(nil), // 58: google.protobuf.Timestamp
+	(*Route)(nil),                 // 59: fairlead.v1.Route
 }
 var file_fairlead_v1_view_proto_depIdxs = []int32{
 	3,  // 0: fairlead.v1.WatchRoutesRequest.hello:type_name -> fairlead.v1.RouteHello
@@ -4616,36 +4898,36 @@ var file_fairlead_v1_view_proto_depIdxs = []int32{
 	14, // 3: fairlead.v1.WatchRoutesRequest.goodbye:type_name -> fairlead.v1.RouteGoodbye
 	4,  // 4: fairlead.v1.RouteHello.serving:type_name -> fairlead.v1.SnapshotRef
 	4,  // 5: fairlead.v1.RouteHello.persisted:type_name -> fairlead.v1.SnapshotRef
-	52, // 6: fairlead.v1.RouteHello.epoch:type_name -> fairlead.v1.Epoch
-	53, // 7: fairlead.v1.SnapshotRef.version:type_name -> fairlead.v1.Version
+	55, // 6: fairlead.v1.RouteHello.epoch:type_name -> fairlead.v1.Epoch
+	56, // 7: fairlead.v1.SnapshotRef.version:type_name -> fairlead.v1.Version
 	4,  // 8: fairlead.v1.RouteAck.serving:type_name -> fairlead.v1.SnapshotRef
 	4,  // 9: fairlead.v1.RouteAck.persisted:type_name -> fairlead.v1.SnapshotRef
 	6,  // 10: fairlead.v1.RouteAck.rejected:type_name -> fairlead.v1.ServiceRejection
-	54, // 11: fairlead.v1.ServiceRejection.retry:type_name -> google.protobuf.Duration
+	57, // 11: fairlead.v1.ServiceRejection.retry:type_name -> google.protobuf.Duration
 	13, // 12: fairlead.v1.Heartbeat.waiting:type_name -> fairlead.v1.WaitingRequests
-	54, // 13: fairlead.v1.Heartbeat.age:type_name -> google.protobuf.Duration
+	57, // 13: fairlead.v1.Heartbeat.age:type_name -> google.protobuf.Duration
 	9,  // 14: fairlead.v1.Heartbeat.https:type_name -> fairlead.v1.HTTPSReport
 	11, // 15: fairlead.v1.Heartbeat.saturated:type_name -> fairlead.v1.Saturation
 	12, // 16: fairlead.v1.Heartbeat.handshake_failures:type_name -> fairlead.v1.HandshakeFailure
 	8,  // 17: fairlead.v1.Heartbeat.region_traffic:type_name -> fairlead.v1.RegionTraffic
 	10, // 18: fairlead.v1.HTTPSReport.certificates:type_name -> fairlead.v1.HostCertificate
-	55, // 19: fairlead.v1.HostCertificate.not_after:type_name -> google.protobuf.Timestamp
+	58, // 19: fairlead.v1.HostCertificate.not_after:type_name -> google.protobuf.Timestamp
 	16, // 20: fairlead.v1.WatchRoutesResponse.welcome:type_name -> fairlead.v1.RouteWelcome
 	18, // 21: fairlead.v1.WatchRoutesResponse.routes:type_name -> fairlead.v1.RouteDelta
 	7,  // 22: fairlead.v1.WatchRoutesResponse.heartbeat:type_name -> fairlead.v1.Heartbeat
 	17, // 23: fairlead.v1.WatchRoutesResponse.rejection:type_name -> fairlead.v1.StreamRejection
-	52, // 24: fairlead.v1.RouteWelcome.epoch:type_name -> fairlead.v1.Epoch
-	54, // 25: fairlead.v1.StreamRejection.retry:type_name -> google.protobuf.Duration
-	53, // 26: fairlead.v1.RouteDelta.base:type_name -> fairlead.v1.Version
-	53, // 27: fairlead.v1.RouteDelta.to:type_name -> fairlead.v1.Version
-	52, // 28: fairlead.v1.RouteDelta.epoch:type_name -> fairlead.v1.Epoch
-	56, // 29: fairlead.v1.RouteDelta.changed:type_name -> fairlead.v1.Route
+	55, // 24: fairlead.v1.RouteWelcome.epoch:type_name -> fairlead.v1.Epoch
+	57, // 25: fairlead.v1.StreamRejection.retry:type_name -> google.protobuf.Duration
+	56, // 26: fairlead.v1.RouteDelta.base:type_name -> fairlead.v1.Version
+	56, // 27: fairlead.v1.RouteDelta.to:type_name -> fairlead.v1.Version
+	55, // 28: fairlead.v1.RouteDelta.epoch:type_name -> fairlead.v1.Epoch
+	59, // 29: fairlead.v1.RouteDelta.changed:type_name -> fairlead.v1.Route
 	21, // 30: fairlead.v1.SubscribeRequest.hello:type_name -> fairlead.v1.SubscribeHello
 	23, // 31: fairlead.v1.SubscribeRequest.edit:type_name -> fairlead.v1.SubscriptionEdit
 	25, // 32: fairlead.v1.SubscribeRequest.applied:type_name -> fairlead.v1.ViewsApplied
 	7,  // 33: fairlead.v1.SubscribeRequest.heartbeat:type_name -> fairlead.v1.Heartbeat
-	43, // 34: fairlead.v1.SubscribeRequest.tally:type_name -> fairlead.v1.RelayTally
-	47, // 35: fairlead.v1.SubscribeRequest.roster:type_name -> fairlead.v1.Roster
+	46, // 34: fairlead.v1.SubscribeRequest.tally:type_name -> fairlead.v1.RelayTally
+	50, // 35: fairlead.v1.SubscribeRequest.roster:type_name -> fairlead.v1.Roster
 	20, // 36: fairlead.v1.SubscribeRequest.relay:type_name -> fairlead.v1.RelayState
 	22, // 37: fairlead.v1.SubscribeHello.outage:type_name -> fairlead.v1.OutageReport
 	24, // 38: fairlead.v1.SubscriptionEdit.add:type_name -> fairlead.v1.Subscription
@@ -4659,44 +4941,47 @@ var file_fairlead_v1_view_proto_depIdxs = []int32{
 	33, // 46: fairlead.v1.SubscribeResponse.rejected:type_name -> fairlead.v1.SubscriptionsRejected
 	7,  // 47: fairlead.v1.SubscribeResponse.heartbeat:type_name -> fairlead.v1.Heartbeat
 	17, // 48: fairlead.v1.SubscribeResponse.rejection:type_name -> fairlead.v1.StreamRejection
-	46, // 49: fairlead.v1.SubscribeResponse.roster_request:type_name -> fairlead.v1.RosterRequest
+	49, // 49: fairlead.v1.SubscribeResponse.roster_request:type_name -> fairlead.v1.RosterRequest
 	31, // 50: fairlead.v1.SubscribeResponse.admission:type_name -> fairlead.v1.AdmissionParams
 	30, // 51: fairlead.v1.SubscribeResponse.changes:type_name -> fairlead.v1.ViewChanges
 	34, // 52: fairlead.v1.ViewChanges.changes:type_name -> fairlead.v1.ViewChange
-	54, // 53: fairlead.v1.AdmissionParams.spread:type_name -> google.protobuf.Duration
-	52, // 54: fairlead.v1.SubscribeWelcome.epoch:type_name -> fairlead.v1.Epoch
-	54, // 55: fairlead.v1.SubscribeWelcome.age:type_name -> google.protobuf.Duration
+	57, // 53: fairlead.v1.AdmissionParams.spread:type_name -> google.protobuf.Duration
+	55, // 54: fairlead.v1.SubscribeWelcome.epoch:type_name -> fairlead.v1.Epoch
+	57, // 55: fairlead.v1.SubscribeWelcome.age:type_name -> google.protobuf.Duration
 	31, // 56: fairlead.v1.SubscribeWelcome.admission:type_name -> fairlead.v1.AdmissionParams
 	6,  // 57: fairlead.v1.SubscriptionsRejected.services:type_name -> fairlead.v1.ServiceRejection
-	49, // 58: fairlead.v1.ViewChange.put:type_name -> fairlead.v1.Endpoint
-	40, // 59: fairlead.v1.ViewChange.removed:type_name -> fairlead.v1.EndpointRemoval
-	50, // 60: fairlead.v1.ViewChange.zones:type_name -> fairlead.v1.ZoneStatus
+	52, // 58: fairlead.v1.ViewChange.put:type_name -> fairlead.v1.Endpoint
+	43, // 59: fairlead.v1.ViewChange.removed:type_name -> fairlead.v1.EndpointRemoval
+	53, // 60: fairlead.v1.ViewChange.zones:type_name -> fairlead.v1.ZoneStatus
 	35, // 61: fairlead.v1.ViewChange.attributes:type_name -> fairlead.v1.ViewAttributes
-	52, // 62: fairlead.v1.ViewChange.epoch:type_name -> fairlead.v1.Epoch
-	51, // 63: fairlead.v1.ViewAttributes.labels:type_name -> fairlead.v1.ViewAttributes.LabelsEntry
-	41, // 64: fairlead.v1.ViewAttributes.tags:type_name -> fairlead.v1.RouteTag
-	42, // 65: fairlead.v1.ViewAttributes.shares:type_name -> fairlead.v1.RouteShare
-	38, // 66: fairlead.v1.ViewAttributes.failover:type_name -> fairlead.v1.ViewFailover
-	36, // 67: fairlead.v1.ViewAttributes.failure_codes:type_name -> fairlead.v1.ViewFailureCodes
-	37, // 68: fairlead.v1.ViewAttributes.slow:type_name -> fairlead.v1.ViewSlowThreshold
-	39, // 69: fairlead.v1.ViewFailover.regions:type_name -> fairlead.v1.RegionStatus
-	0,  // 70: fairlead.v1.EndpointRemoval.reason:type_name -> fairlead.v1.RemovalReason
-	44, // 71: fairlead.v1.RelayTally.services:type_name -> fairlead.v1.SubscriberCounts
-	54, // 72: fairlead.v1.RelayTally.deferred_for:type_name -> google.protobuf.Duration
-	45, // 73: fairlead.v1.SubscriberCounts.versions:type_name -> fairlead.v1.VersionTally
-	48, // 74: fairlead.v1.Roster.entries:type_name -> fairlead.v1.RosterEntry
-	22, // 75: fairlead.v1.RosterEntry.outage:type_name -> fairlead.v1.OutageReport
-	1,  // 76: fairlead.v1.Endpoint.verdict:type_name -> fairlead.v1.Verdict
-	0,  // 77: fairlead.v1.Endpoint.removal_reason:type_name -> fairlead.v1.RemovalReason
-	2,  // 78: fairlead.v1.RouteService.WatchRoutes:input_type -> fairlead.v1.WatchRoutesRequest
-	19, // 79: fairlead.v1.SubscriptionService.Subscribe:input_type -> fairlead.v1.SubscribeRequest
-	15, // 80: fairlead.v1.RouteService.WatchRoutes:output_type -> fairlead.v1.WatchRoutesResponse
-	29, // 81: fairlead.v1.SubscriptionService.Subscribe:output_type -> fairlead.v1.SubscribeResponse
-	80, // [80:82] is the sub-list for method output_type
-	78, // [78:80] is the sub-list for method input_type
-	78, // [78:78] is the sub-list for extension type_name
-	78, // [78:78] is the sub-list for extension extendee
-	0,  // [0:78] is the sub-list for field type_name
+	55, // 62: fairlead.v1.ViewChange.epoch:type_name -> fairlead.v1.Epoch
+	54, // 63: fairlead.v1.ViewAttributes.labels:type_name -> fairlead.v1.ViewAttributes.LabelsEntry
+	44, // 64: fairlead.v1.ViewAttributes.tags:type_name -> fairlead.v1.RouteTag
+	45, // 65: fairlead.v1.ViewAttributes.shares:type_name -> fairlead.v1.RouteShare
+	41, // 66: fairlead.v1.ViewAttributes.failover:type_name -> fairlead.v1.ViewFailover
+	39, // 67: fairlead.v1.ViewAttributes.failure_codes:type_name -> fairlead.v1.ViewFailureCodes
+	40, // 68: fairlead.v1.ViewAttributes.slow:type_name -> fairlead.v1.ViewSlowThreshold
+	36, // 69: fairlead.v1.ViewAttributes.ports:type_name -> fairlead.v1.ViewPort
+	37, // 70: fairlead.v1.ViewAttributes.protocols:type_name -> fairlead.v1.RevisionProtocol
+	38, // 71: fairlead.v1.ViewAttributes.directory:type_name -> fairlead.v1.DirectoryEntry
+	42, // 72: fairlead.v1.ViewFailover.regions:type_name -> fairlead.v1.RegionStatus
+	0,  // 73: fairlead.v1.EndpointRemoval.reason:type_name -> fairlead.v1.RemovalReason
+	47, // 74: fairlead.v1.RelayTally.services:type_name -> fairlead.v1.SubscriberCounts
+	57, // 75: fairlead.v1.RelayTally.deferred_for:type_name -> google.protobuf.Duration
+	48, // 76: fairlead.v1.SubscriberCounts.versions:type_name -> fairlead.v1.VersionTally
+	51, // 77: fairlead.v1.Roster.entries:type_name -> fairlead.v1.RosterEntry
+	22, // 78: fairlead.v1.RosterEntry.outage:type_name -> fairlead.v1.OutageReport
+	1,  // 79: fairlead.v1.Endpoint.verdict:type_name -> fairlead.v1.Verdict
+	0,  // 80: fairlead.v1.Endpoint.removal_reason:type_name -> fairlead.v1.RemovalReason
+	2,  // 81: fairlead.v1.RouteService.WatchRoutes:input_type -> fairlead.v1.WatchRoutesRequest
+	19, // 82: fairlead.v1.SubscriptionService.Subscribe:input_type -> fairlead.v1.SubscribeRequest
+	15, // 83: fairlead.v1.RouteService.WatchRoutes:output_type -> fairlead.v1.WatchRoutesResponse
+	29, // 84: fairlead.v1.SubscriptionService.Subscribe:output_type -> fairlead.v1.SubscribeResponse
+	83, // [83:85] is the sub-list for method output_type
+	81, // [81:83] is the sub-list for method input_type
+	81, // [81:81] is the sub-list for extension type_name
+	81, // [81:81] is the sub-list for extension extendee
+	0,  // [0:81] is the sub-list for field type_name
 }
 
 func init() { file_fairlead_v1_view_proto_init() }
@@ -4743,7 +5028,7 @@ func file_fairlead_v1_view_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_fairlead_v1_view_proto_rawDesc), len(file_fairlead_v1_view_proto_rawDesc)),
 			NumEnums:      2,
-			NumMessages:   50,
+			NumMessages:   53,
 			NumExtensions: 0,
 			NumServices:   2,
 		},

@@ -92,7 +92,7 @@ var ErrTooManyUnresolved = errors.New("too many subscriptions to unknown service
 // Subscribe starts tracking a service. It does nothing if the client is already subscribed. It fails if
 // the name is invalid or a limit is reached.
 func (c *Client) Subscribe(name string) error {
-	if err := naming.CheckServiceName(name); err != nil {
+	if err := naming.CheckServiceName(name); err != nil && name != view.DirectoryName {
 		return err
 	}
 	h := c.hub

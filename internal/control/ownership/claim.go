@@ -32,6 +32,14 @@ func Claim(ctx context.Context, st store.Store, tx *records.Tx, service, source 
 	if err != nil {
 		return err
 	}
+	listed, listedVersion, _, err := records.Get(ctx, st, policy.KindSources, service)
+	if err != nil {
+		return err
+	}
+	if listed.Declared() {
+		tx.RequireVersion(policy.KindSources, service, listedVersion)
+		return claimListed(tx, service, source, listed, r, version)
+	}
 	if found && r.Source != source {
 		return takenError(service, r.Source, source)
 	}
@@ -51,6 +59,9 @@ func Claim(ctx context.Context, st store.Store, tx *records.Tx, service, source 
 
 // Reclaim is like [Claim], for a deployed service that replaces one whose deletion is not finished.
 func Reclaim(ctx context.Context, st store.Store, tx *records.Tx, service string) error {
+	if listed, _, _, err := records.Get(ctx, st, policy.KindSources, service); err != nil || listed.Declared() {
+		return err // the list of sources, and the settings, were not deleted
+	}
 	s, err := readSettings(ctx, st, service)
 	if err == nil {
 		s.policy.Failover = nil // it is the deleted service's
@@ -209,8 +220,8 @@ func (s settings) handOver(tx *records.Tx, source string) {
 func DropPolicyOwner(ctx context.Context, st store.Store, service string) ([]store.Write, error) {
 	var tx records.Tx
 	p, version, _, err := records.Get(ctx, st, policy.Kind, service)
-	if p.Failover != nil || p.Owner != "" {
-		p.Owner, p.Leftover = "", p.Failover != nil
+	if p.Failover != nil || p.Owner != "" || len(p.Aliases) > 0 {
+		p.Owner, p.Aliases, p.Leftover = "", nil, p.Failover != nil
 		records.Put(&tx, policy.Kind, service, version, p)
 	}
 	tx.Add(records.Removal(KindSettings, service), resource.Forget(resource.WorkloadMember, service))

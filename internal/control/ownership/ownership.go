@@ -1,7 +1,7 @@
-// Package ownership ensures that a service gets its instances from only one source: deployment on
-// hosts, registration, a static list or orchestrators. A source claims the name in the commit that writes
-// its first record of the service, and releases the name when it deletes the last. Orchestrators keep a
-// name until an operator releases it.
+// Package ownership ensures that a service gets its instances only from the sources that it lists or, if it
+// lists none, from one kind of source: deployment on hosts, registration or an orchestrator. Such a source
+// claims the name in the commit that writes its first record of the service, and releases the name when it
+// deletes the last. Orchestrators keep a name until an operator releases it.
 package ownership
 
 import (
@@ -35,6 +35,8 @@ const (
 	Static = "static"
 	// Orchestrator owns a name on behalf of one or more Kubernetes or AWS sources.
 	Orchestrator = "orchestrator"
+	// Sources owns the name of a service that lists sources, unless all are static or it is deployed.
+	Sources = "sources"
 	// Job owns the name of a job, which has no instances but shares the names of services.
 	Job = "job"
 )
@@ -78,5 +80,5 @@ func RegisteredSettingsKey(service string) store.Key {
 
 // DescribeSource describes a source of instances in messages, such as "deployed" or "registered".
 func DescribeSource(source string) string {
-	return cmp.Or(map[string]string{Host: "deployed", Lease: "registered", Orchestrator: "discovered"}[source], source)
+	return cmp.Or(map[string]string{Host: "deployed", Lease: "registered", Orchestrator: "discovered", Sources: "declared"}[source], source)
 }

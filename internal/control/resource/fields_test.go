@@ -11,8 +11,8 @@ import (
 )
 
 func TestKeepOtherFields(t *testing.T) {
-	old := &pb.ServiceSettings{Policy: &pb.ServicePolicy{}, Sources: []string{"old"}, Exposure: &pb.Exposure{}}
-	spec := &pb.ServiceSettings{Health: &pb.HealthContract{}, Sources: []string{"new"}}
+	old := &pb.ServiceSettings{Policy: &pb.ServicePolicy{}, Sources: []*pb.ServiceSource{{Name: "old"}}, Exposure: &pb.Exposure{}}
+	spec := &pb.ServiceSettings{Health: &pb.HealthContract{}, Sources: []*pb.ServiceSource{{Name: "new"}}}
 	err := keepOtherFields(spec.ProtoReflect(), old.ProtoReflect(), Options{Fields: []string{"health", "exposure"}})
 	if want := (&pb.ServiceSettings{Health: &pb.HealthContract{}, Policy: old.Policy, Sources: old.Sources}); err != nil || !proto.Equal(spec, want) {
 		t.Errorf("got %v, %v; want %v", spec, err, want)

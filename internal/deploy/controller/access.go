@@ -1,7 +1,10 @@
 package controller
 
 import (
+	"cmp"
 	"maps"
+	"slices"
+	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/exposure"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
@@ -63,6 +66,17 @@ func (s State) ViewAttributes(service string, a view.Attributes, gateways routin
 		return a
 	}
 	a.Deployed, a.Protocol, a.Labels = true, snapshot.Protocol(), snapshot.EffectiveDesired().Labels
+	for _, split := range snapshot.Routes.Value.Current.Splits {
+		for _, name := range split.Allowed {
+			if r := snapshot.Revision(name); r.Exists() && r.Value.Template.EffectiveProtocol() != a.ProtocolOf(name) {
+				a.Protocols = append(a.Protocols, view.RevisionProtocol{Revision: name, Protocol: r.Value.Template.EffectiveProtocol()})
+			}
+		}
+	}
+	slices.SortFunc(a.Protocols, func(x, y view.RevisionProtocol) int { return cmp.Compare(x.Revision, y.Revision) })
+	if drain := snapshot.Routes.Value.Current.Limits.Drain; drain > 0 {
+		a.DrainSeconds = int((drain + time.Second - 1) / time.Second)
+	}
 	a.ScaledToZero = snapshot.Catalog.Value.Sleep.Asleep()
 	switch s.cache.accessOf(snapshot).Visibility {
 	case routing.Public:

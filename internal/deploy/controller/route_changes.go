@@ -46,7 +46,7 @@ func (r *staleRoutes) addAll() { *r = staleRoutes{} }
 // addRecord marks the services that depend on a record outside their own snapshots.
 func (r *staleRoutes) addRecord(k store.Key) {
 	switch k.Kind {
-	case policy.KindExposure.Name, policy.Kind.Name:
+	case policy.KindExposure.Name, policy.Kind.Name, policy.KindSources.Name:
 		r.add(k.Name)
 	case authz.KindMode.Name:
 		r.addAll()
@@ -64,12 +64,8 @@ func (sc *storeCache) takeGatewayRoutes() routing.Changes {
 	}
 	c := routing.Changes{Sequence: sc.routesSequence, Full: all}
 	for _, name := range names {
-		r, routed := sc.access.ExternalRoute(name) // replaces the tombstone of an earlier service
-		if !routed {
-			if r, routed = sc.routeLocked(name); routed && !r.Deleted {
-				r.Visibility = max(r.Visibility, sc.access.Access(sc.services[name]).Visibility)
-			}
-		}
+		r, routed := sc.routeLocked(name)
+		r, routed = sc.access.Route(sc.snapshotLocked(name), r, routed)
 		c.Add(name, r, routed)
 	}
 	return c

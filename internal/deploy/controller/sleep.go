@@ -131,10 +131,11 @@ func activators(v routing.Visibility, gateways routing.GatewayListeners) []strin
 // Activators returns those of the gateways' listeners that can wake the service.
 func (s State) Activators(service string, gateways routing.GatewayListeners) []string {
 	snapshot := s.cache.snapshot(service)
-	if snapshot.UsesMTLS() { // clients would call the activators in plaintext
+	access := s.cache.accessOf(snapshot)
+	if snapshot.UsesMTLS() || access.HasOtherSources { // clients would call them in plaintext, or instead of those sources
 		return nil
 	}
-	return activators(s.cache.accessOf(snapshot).Visibility, gateways)
+	return activators(access.Visibility, gateways)
 }
 
 // ActivatorProblem implements [service.TrafficObserver].
@@ -144,6 +145,8 @@ func (o *observer) ActivatorProblem(name string) (alert.Alert, bool) {
 	}
 	access, gateways := o.cache.accessOf(o.cache.snapshot(name)), o.state.Gateways
 	switch {
+	case access.HasOtherSources:
+		return problem("it shares its traffic with other sources")
 	case access.Reason == exposure.ReasonCallerRestricted:
 		return problem("its policy restricts callers, which gateways cannot enforce; "+
 			"to admit every client of a gateway, run `fairlead expose {service}`", name)

@@ -129,7 +129,7 @@ func (sc *storeCache) apply(commit store.Commit) (routes, gateways, hosts bool) 
 	u := &cacheUpdate{cache: sc, original: sc.services, edited: map[string]*service.Snapshot{}}
 	for _, change := range commit.Changes {
 		routes = routes || change.Kind == service.KindRoutes.Name || change.Kind == policy.KindExposure.Name ||
-			change.Kind == policy.Kind.Name || change.Kind == authz.KindMode.Name
+			change.Kind == policy.Kind.Name || change.Kind == policy.KindSources.Name || change.Kind == authz.KindMode.Name
 		gateways = gateways || change.Kind == service.KindGateway.Name
 		_, revoked := revokedHost(change.Key)
 		before := sc.hosts[change.Name].Value

@@ -13,7 +13,6 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/schema/alert"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
 	"github.com/fairlead-platform/fairlead/internal/schema/policy"
-	"github.com/fairlead-platform/fairlead/internal/store"
 )
 
 // removalTimeout limits the wait for hosts to remove exited instances, which is when they report
@@ -155,7 +154,7 @@ func (t *teardownSaga) pendingDeletes(keepSagaID string) []any {
 	for _, d := range s.Revisions {
 		out = append(out, deleteDoc(service.KindRevision, d.Value.Name, d.Version))
 	}
-	if e := t.op.cache.exposureRecord(t.op.service); e.Exists() {
+	if e := t.op.cache.exposureRecord(t.op.service); e.Exists() && !t.op.cache.accessOf(s).HasOtherSources {
 		out = append(out, deleteDoc(policy.KindExposure, t.op.service, e.Version))
 	}
 	if s.Catalog.Exists() {
@@ -174,18 +173,19 @@ func (t *teardownSaga) removeTombstone(ctx context.Context, r *saga.Run) error {
 	r.Stage(revocation)
 	s := t.op.snapshot()
 	// A later service with this name reuses the slot names, and must not inherit their overrides.
-	r.Stage(ownership.DeleteOverrides(t.op.service))
+	if !t.op.cache.accessOf(s).HasOtherSources {
+		r.Stage(ownership.DeleteOverrides(t.op.service))
+	}
 	if s.Desired.Exists() && !s.Desired.Value.Deleted {
 		r.SetText("keeping generation %d, which was deployed during the deletion", s.Desired.Value.Generation)
 		return nil
 	}
 	if s.Desired.Exists() {
-		disown, err := ownership.DropPolicyOwner(ctx, t.op.cfg.Store, t.op.service)
+		release, err := ownership.ReleaseDeployed(ctx, t.op.cfg.Store, t.op.service)
 		if err != nil {
 			return err
 		}
-		r.Stage(deleteDoc(service.KindDesired, t.op.service, s.Desired.Version), ownership.Release(t.op.service), disown)
-		r.Stage(store.Write{Key: ownership.RegisteredSettingsKey(t.op.service), Delete: true, Unconditional: true})
+		r.Stage(deleteDoc(service.KindDesired, t.op.service, s.Desired.Version), release)
 	}
 	for _, c := range s.Claims {
 		r.Stage(deleteDoc(service.KindHostName, c.Value, c.Version))

@@ -21,7 +21,7 @@ import (
 // the fields of e that identify the service and the author.
 func (w *Writer) Expose(ctx context.Context, r Request, e policy.Exposure) (uint64, error) {
 	return w.changeExposure(ctx, r, "expose", func(tx *records.Tx, s *service.Snapshot, ix *exposure.Index) (err error) {
-		e.Service, e.By, e.External = r.Service, r.Author.By, !s.Deployed()
+		e.Service, e.By, e.External = r.Service, r.Author.By, !s.Deployed() || ix.ListsSources(r.Service)
 		if e, err = exposure.Normalize(e); err != nil {
 			return err
 		}

@@ -116,6 +116,8 @@ func (w *Writer) commit(ctx context.Context, c *change) error {
 	reason, hostNames := alert.Reason("ChangeRequested"), c.newState.HostNames
 	if c.newState.Deleted {
 		reason, hostNames = "DeleteRequested", nil
+	}
+	if c.newState.Deleted && !ownership.Outlives(ctx, w.Store, name) {
 		c.Add(ownership.DeleteExport(name))
 	}
 	for _, host := range hostNames {

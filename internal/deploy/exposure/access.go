@@ -1,6 +1,8 @@
 package exposure
 
 import (
+	"slices"
+
 	"github.com/fairlead-platform/fairlead/internal/base/authz"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/schema/alert"
@@ -32,18 +34,23 @@ type Access struct {
 	Callers    []string
 	Restricted bool
 	Exposed    bool
+	// HasOtherSources is set if the service lists a source that Fairlead does not deploy.
+	HasOtherSources bool
 }
 
 // Access decides how the service can be reached. s is empty if the service is not deployed.
 func (ix *Index) Access(s *service.Snapshot) Access {
 	e, p := ix.exposures[s.Service], ix.policies[s.Service]
-	protocol, hosts, clusterLocal := p.Value.Protocol, e.Value.HostNames, e.Value.ClusterLocal
+	others := ix.sources[s.Service].Value.External() || ix.sources[s.Service].corrupt
+	protocol, hosts, clusterLocal := p.Value.DeclaredProtocol(), e.Value.HostNames, e.Value.ClusterLocal
 	if s.Deployed() {
-		protocol, hosts = s.Protocol(), s.EffectiveDesired().HostNames
-		clusterLocal = clusterLocal || s.ClusterLocal()
+		hosts, clusterLocal = slices.Concat(hosts, s.EffectiveDesired().HostNames), clusterLocal || s.ClusterLocal()
+	}
+	if s.Deployed() && !others {
+		protocol = s.Protocol()
 	}
 	a := Access{
-		Service: s.Service, Visibility: routing.Hidden, Exposed: e.Exists(),
+		Service: s.Service, Visibility: routing.Hidden, Exposed: e.Exists(), HasOtherSources: others,
 		Callers: p.Value.AllowedCallers, Restricted: authz.Restricts(p.Value.AllowedCallers),
 		HostNames: append([]string{naming.LocalHost(s.Service)}, hosts...),
 	}
@@ -54,7 +61,7 @@ func (ix *Index) Access(s *service.Snapshot) Access {
 		a.Reason = ReasonTCP
 	case e.corrupt, p.corrupt && !e.Exists():
 		a.Reason = ReasonCorrupt
-	case !s.Deployed() && !e.Value.External:
+	case !s.Deployed() && !e.Value.External && !(others && e.Exists()), ix.ListsSources(s.Service) && !e.Exists():
 		a.Reason = ReasonNotExposed
 	case a.Restricted && !e.Exists():
 		a.Reason = ReasonCallerRestricted

@@ -47,21 +47,26 @@ func decode[T any](k kind.Of[T], version uint64, body []byte) record[T] {
 type Index struct {
 	exposures map[string]record[policy.Exposure]
 	policies  map[string]record[policy.Policy]
+	sources   map[string]record[policy.Sources]
 	mode      authz.Mode
 }
 
 // NewIndex returns an empty index.
 func NewIndex() *Index {
-	return &Index{exposures: map[string]record[policy.Exposure]{}, policies: map[string]record[policy.Policy]{}}
+	return &Index{
+		exposures: map[string]record[policy.Exposure]{}, policies: map[string]record[policy.Policy]{}, sources: map[string]record[policy.Sources]{},
+	}
 }
 
-// Put adds a store record. It ignores kinds other than exposures, policies and the default access.
+// Put adds a store record. It ignores kinds other than exposures, policies, sources and the default access.
 func (ix *Index) Put(kind, name string, version uint64, body []byte) {
 	switch kind {
 	case policy.KindExposure.Name:
 		ix.exposures[name] = decode(policy.KindExposure, version, body)
 	case policy.Kind.Name:
 		ix.policies[name] = decode(policy.Kind, version, body)
+	case policy.KindSources.Name:
+		ix.sources[name] = decode(policy.KindSources, version, body)
 	case authz.KindMode.Name:
 		ix.mode = authz.DecodeMode(body)
 	}
@@ -74,6 +79,8 @@ func (ix *Index) Delete(kind, name string) {
 		delete(ix.exposures, name)
 	case policy.Kind.Name:
 		delete(ix.policies, name)
+	case policy.KindSources.Name:
+		delete(ix.sources, name)
 	case authz.KindMode.Name:
 		ix.mode = authz.Allow
 	}
@@ -81,6 +88,10 @@ func (ix *Index) Delete(kind, name string) {
 
 // Exposure returns a service's exposure. The value of a corrupt record is zero.
 func (ix *Index) Exposure(name string) service.Doc[policy.Exposure] { return ix.exposures[name].Doc }
+
+// ListsSources reports whether a service lists its sources. Gateways then serve it only if it is exposed, so
+// that a deploy cannot make its other instances public.
+func (ix *Index) ListsSources(name string) bool { return ix.sources[name].Exists() }
 
 // Exposed returns the sorted names of the services that have an exposure.
 func (ix *Index) Exposed() []string { return slices.Sorted(maps.Keys(ix.exposures)) }
@@ -93,18 +104,36 @@ func (ix *Index) Labels(s *service.Snapshot) map[string]string {
 	return ix.policies[s.Service].Value.Labels
 }
 
-// ExternalRoute returns the gateways' route for a service, if it is exposed and not deployed.
-func (ix *Index) ExternalRoute(name string) (routing.Route, bool) {
-	e := ix.exposures[name]
-	if !e.Value.External {
-		return routing.Route{}, false
+// Route returns the gateways' route for a service, and whether it has one. deployed is the route of its
+// revisions, if routed is set.
+func (ix *Index) Route(s *service.Snapshot, deployed routing.Route, routed bool) (routing.Route, bool) {
+	e, access := ix.exposures[s.Service], ix.Access(s)
+	live := routed && !deployed.Deleted
+	if !e.Value.External && !(access.HasOtherSources && e.Exists()) {
+		if live {
+			deployed.Visibility = max(deployed.Visibility, access.Visibility)
+		}
+		return deployed, routed
 	}
-	return routing.Route{
-		Service: name, Sequence: e.Version, Visibility: ix.Access(&service.Snapshot{Service: name}).Visibility,
-		Hosts: append([]string{naming.LocalHost(e.Value.Service)}, e.Value.HostNames...),
+	r := routing.Route{
+		Service: s.Service, Sequence: e.Version, Visibility: access.Visibility,
+		Hosts: append([]string{naming.LocalHost(s.Service)}, e.Value.HostNames...),
 		// As in the service's view, the only request group is named after the service.
-		Splits:          []routing.Split{{Percent: 100, Group: e.Value.Service, Allowed: []string{routing.AnyRevision}}},
+		Splits:          []routing.Split{{Percent: 100, Group: s.Service, Allowed: []string{routing.AnyRevision}}},
 		Limits:          routing.Limits{FirstByte: e.Value.RequestTimeout, Idempotent: e.Value.Idempotent},
-		ViewConcurrency: e.Value.Concurrency,
-	}, true
+		ViewConcurrency: cmp.Or(e.Value.Concurrency, service.DefaultConcurrency),
+	}
+	if !live { // it replaces any tombstone
+		return r, true
+	}
+	r.Sequence, r.Visibility, r.Revoked = max(r.Sequence, deployed.Sequence), max(r.Visibility, deployed.Visibility), deployed.Revoked
+	r.Hosts = append(r.Hosts, slices.DeleteFunc(slices.Clone(deployed.Hosts), func(h string) bool { return slices.Contains(r.Hosts, h) })...)
+	if len(deployed.Splits) > 0 {
+		r.Splits, r.Limits.Drain = deployed.Splits, deployed.Limits.Drain
+	}
+	if !access.HasOtherSources {
+		r.Splits, r.Limits, r.ViewConcurrency = deployed.Splits, deployed.Limits, 0
+		r.Limits.FirstByte = cmp.Or(r.Limits.FirstByte, e.Value.RequestTimeout)
+	}
+	return r, true
 }

@@ -174,8 +174,9 @@ func (f *File) addService(r *report, n *yaml.Node) {
 		f.addSettings(r, doc)
 		return
 	}
-	if s := doc.Fairlead.settingsSpec; len(s.Endpoints)+len(s.Sources) > 0 {
-		r.add(Invalid, "fairlead", "a service with a template cannot have endpoints or sources")
+	deployed := func(s *pb.ServiceSource) bool { return s.GetDeployed() != nil }
+	if s := doc.Fairlead.settingsSpec; len(s.Endpoints) > 0 || len(s.Sources) > 0 && !slices.ContainsFunc(s.Sources, deployed) {
+		r.add(Invalid, "fairlead", "a service with a template and other instances must list them all in sources, with {name: NAME, deployed: {}}")
 	}
 	if f.Services = append(f.Services, convert(r, doc)); !r.failed() {
 		f.addResource(r, resourceMeta{Name: doc.Metadata.Name}, doc.Fairlead.settingsSpec.proto())

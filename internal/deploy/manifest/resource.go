@@ -80,18 +80,26 @@ type settingsSpec struct {
 	Policy           *pb.ServicePolicy    `yaml:"policy" doc:"The owner, allowed callers, routing and failover. See service-policy.md."`
 	Exposure         *pb.Exposure         `yaml:"exposure" doc:"Lets gateways serve a service that is not deployed, or whose policy restricts callers."`
 	DisruptionBudget *pb.DisruptionBudget `yaml:"disruptionBudget" doc:"How many instances overrides may leave unavailable."`
-	Endpoints        []*pb.StaticEndpoint `yaml:"endpoints" doc:"The instances of a static service."`
-	Sources          []string             `yaml:"sources" doc:"The sources that provide the instances, each as SOURCE or SOURCE/NAMESPACE."`
+	Endpoints        []*pb.StaticEndpoint `yaml:"endpoints" doc:"Short for one static source."`
+	Sources          []*pb.ServiceSource  `yaml:"sources" doc:"Where the instances come from, with weights and tags. See service-sources.md."`
+	SourceRollout    *pb.RolloutStrategy  `yaml:"sourceRollout" doc:"How traffic moves when the sources' weights change."`
+	Ports            []*pb.ServicePort    `yaml:"ports" doc:"The ports at which clients call the service. The first is the one at the instances' addresses."`
+	Aliases          []string             `yaml:"aliases" doc:"Other DNS names by which clients may call the service."`
+	ConsulTags       []string             `yaml:"consulTags" doc:"Tags that the Consul API reports for every instance."`
 }
 
 func (s settingsSpec) proto() *pb.ServiceSettings {
 	return &pb.ServiceSettings{
-		Health: s.Health, Policy: s.Policy, Exposure: s.Exposure, DisruptionBudget: s.DisruptionBudget, Endpoints: s.Endpoints, Sources: s.Sources,
+		Health: s.Health, Policy: s.Policy, Exposure: s.Exposure, DisruptionBudget: s.DisruptionBudget, Endpoints: s.Endpoints,
+		Sources: s.Sources, SourceRollout: s.SourceRollout, Ports: s.Ports, Aliases: s.Aliases, ConsulTags: s.ConsulTags,
 	}
 }
 
 func exportSettings(s *pb.ServiceSettings) settingsSpec {
-	return settingsSpec{s.GetHealth(), s.GetPolicy(), s.GetExposure(), s.GetDisruptionBudget(), s.GetEndpoints(), s.GetSources()}
+	return settingsSpec{
+		s.GetHealth(), s.GetPolicy(), s.GetExposure(), s.GetDisruptionBudget(), s.GetEndpoints(),
+		s.GetSources(), s.GetSourceRollout(), s.GetPorts(), s.GetAliases(), s.GetConsulTags(),
+	}
 }
 
 // addSettings adds a Service that has no template.

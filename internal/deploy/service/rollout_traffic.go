@@ -80,7 +80,7 @@ func (s *Snapshot) RolloutOf(revision string) RolloutView {
 	old := s.Revision(baseline).Value
 	v := s.ViewRollout(Rollout{
 		Revision: revision, Baseline: s.Releases().Fallback(), Generation: rev.Generation, Phase: PhaseWatching,
-		Strategy: rev.Strategy.withDefaults(rev.Exclusive() || old.Exclusive()),
+		Strategy: rev.Strategy.WithDefaults(rev.Exclusive() || old.Exclusive()),
 	})
 	if v.Strategy.gradual() && v.Requested() == 100 && rev.CanShareTraffic(old) {
 		v.Phase, v.Baseline = PhaseProgressing, baseline
@@ -100,7 +100,7 @@ func (s Releases) NewWatch(revision string) Rollout {
 	rev, verified := s.Revision(revision).Value, s.Revision(s.Catalog.Value.Verified).Value
 	r := Rollout{
 		Revision: revision, Baseline: verified.Name, Generation: rev.Generation, Phase: PhaseWatching, Percent: 100,
-		Strategy: rev.Strategy.withDefaults(rev.Exclusive() || verified.Exclusive()), Step: len(rev.Strategy.Canary),
+		Strategy: rev.Strategy.WithDefaults(rev.Exclusive() || verified.Exclusive()), Step: len(rev.Strategy.Canary),
 	}
 	if latest := s.EffectiveLatestRevision(); latest != revision {
 		r.Latest = latest

@@ -18,7 +18,7 @@ func halfwaySnapshot(phase Phase) *Snapshot {
 	c := &s.Catalog.Value
 	c.Latest, c.ObservedGeneration, c.Instances = "s-00002", 2, 2
 	c.Traffic = []TrafficShare{{Revision: "s-00001", Percent: 50, Group: "s-00001"}, {Revision: "s-00002", Percent: 50, Group: "s-00002"}}
-	c.Rollout = Rollout{Revision: "s-00002", Baseline: "s-00001", Generation: 2, Phase: phase, Percent: 50, Strategy: Strategy{MaxSurge: "1"}.withDefaults(false)}
+	c.Rollout = Rollout{Revision: "s-00002", Baseline: "s-00001", Generation: 2, Phase: phase, Percent: 50, Strategy: Strategy{MaxSurge: "1"}.WithDefaults(false)}
 	s.Routes.Value.Current = s.Routing().AppliedRoute()
 	return s
 }

@@ -102,8 +102,8 @@ func (s Strategy) RollsBackOnLatency() bool {
 	return s.RollbackOnLatency != nil && *s.RollbackOnLatency
 }
 
-// withDefaults fills in the settings that a rollout needs.
-func (s Strategy) withDefaults(exclusive bool) Strategy {
+// WithDefaults fills in the settings that a rollout needs. exclusive is set for an exclusive handover.
+func (s Strategy) WithDefaults(exclusive bool) Strategy {
 	s.WarmUp = cmp.Or(s.WarmUp, DefaultWarmUp)
 	if s.AutoRollback == nil {
 		s.AutoRollback = new(!exclusive)
@@ -131,7 +131,7 @@ func (s Strategy) Validate() error {
 	}
 	tuned := len(s.PauseAt) > 0 || s.StepDuration != 0 || s.StepTimeout != 0 || s.MinRequests != 0 || s.OnInconclusive != ""
 	unknownPause := slices.IndexFunc(s.PauseAt, func(p int) bool { return !slices.Contains(s.Canary, p) })
-	full := s.withDefaults(false)
+	full := s.WithDefaults(false)
 	switch {
 	case s.Immediate:
 		return naming.Invalidf("remove the canary and slow start settings instead", "an immediate rollout applies only to a single deploy")

@@ -17,7 +17,10 @@ import (
 // AccessIndex reads the exposures and policies of the services whose names have the prefix.
 func (rd *Reader) AccessIndex(ctx context.Context, prefix string) (*exposure.Index, error) {
 	ix := exposure.NewIndex()
-	for _, q := range []store.Query{{Kind: policy.KindExposure.Name, Prefix: prefix}, {Kind: policy.Kind.Name, Prefix: prefix}, {Kind: authz.KindMode.Name}} {
+	for _, q := range []store.Query{
+		{Kind: policy.KindExposure.Name, Prefix: prefix}, {Kind: policy.Kind.Name, Prefix: prefix}, {Kind: policy.KindSources.Name, Prefix: prefix},
+		{Kind: authz.KindMode.Name},
+	} {
 		docs, _, err := rd.Store.List(ctx, q)
 		if err != nil {
 			return nil, err

@@ -109,7 +109,7 @@ func (rd *Reader) NotFound(ctx context.Context, name string) error {
 		return errcode.New(errcode.NotFound, "use the `fairlead job` commands, such as: fairlead status "+name, "%s is a job, not a service", name)
 	} else if owner != "" && owner != ownership.Host {
 		remove := "deregister its instances, wait until that command lists none, and run `fairlead delete " + name + "`"
-		if owner == ownership.Static {
+		if owner == ownership.Static || owner == ownership.Sources {
 			remove = "run `fairlead delete " + name + "`"
 		} else if owner == ownership.Orchestrator {
 			remove = "remove its fairlead.dev/service annotation or tag, and run `fairlead delete " + name + "`"

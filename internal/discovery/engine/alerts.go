@@ -23,8 +23,9 @@ import (
 // Reasons of alerts about a service.
 const (
 	ReasonNoHealthyInstances alert.Reason = "NoHealthyInstances"
-	ReasonNoInstances        alert.Reason = "NoInstances"  // a service that Fairlead does not deploy has none
-	ReasonGuardTripped       alert.Reason = "GuardTripped" // the fraction guard is active: too few healthy instances
+	ReasonNoInstances        alert.Reason = "NoInstances"       // a service that Fairlead does not deploy has none
+	ReasonSourceUnavailable  alert.Reason = "SourceUnavailable" // one of its weighted sources has no healthy instance
+	ReasonGuardTripped       alert.Reason = "GuardTripped"      // the fraction guard is active: too few healthy instances
 	ReasonHealthUnknown      alert.Reason = "HealthUnknown"
 	ReasonHighErrorRate      alert.Reason = "HighErrorRate"
 	ReasonClientsFailing     alert.Reason = "ClientsFailing"
@@ -35,7 +36,7 @@ const (
 
 // serviceAlertReasons is ordered by severity.
 var serviceAlertReasons = []alert.Reason{
-	ReasonNoHealthyInstances, ReasonGuardTripped, ReasonHealthUnknown, ReasonHighErrorRate,
+	ReasonNoHealthyInstances, ReasonSourceUnavailable, ReasonGuardTripped, ReasonHealthUnknown, ReasonHighErrorRate,
 	ReasonSpilling, ReasonClientsFailing, ReasonInstanceAvoided,
 	ReasonSlowInstance, ReasonRemovalUnconfirmed, ReasonSlowPropagation, ReasonFailoverUnavailable,
 }
@@ -138,6 +139,7 @@ func (ls *leaderState) checkAlerts() {
 	for name, s := range ls.services {
 		ls.checkEmptyView(name, s)
 		ls.checkAvoided(name, s)
+		ls.checkSourceShares(name, s)
 		if h, ok := unconfirmed[name]; ok {
 			ls.alerts.raise(name, alert.New(ReasonRemovalUnconfirmed,
 				"{missing} of {total} instances are no longer reported by {scopes}. They stay registered "+

@@ -108,7 +108,7 @@ func (r *fixture) startLeader() *runningEngine {
 	loadDelay := r.loadDelay
 	sources := func(l Leader) []source.Source {
 		time.Sleep(loadDelay)
-		all := []source.Source{hosts, leases, static.Source{Tables: l}}
+		all := []source.Source{hosts, leases, static.Source{}}
 		if r.orchestrators != nil {
 			all = append(all, r.orchestrators.Source(l))
 		}

@@ -19,9 +19,10 @@ func (ls *leaderState) newInventory(sources []source.Source, numericIDs map[stri
 	return inventory.New(inventory.Config{
 		Lock: &ls.mu, Sources: sources, Registry: ls.reg, Eval: ls.eval, Ingest: ls.ingest,
 		Deployments: ls.leader, Log: ls.log, Contract: ls.settings.effectiveContract, Wake: ls.reportExits,
-		Route:    func(name string) routing.Route { return ls.services.get(name).route },
-		Persist:  ls.records.CreateInstance,
-		OnChange: ls.updateInstance, OnRemove: ls.removeInstance, OnUnready: ls.latency.recordFailure,
+		Declarations: ls.settings.declared.Load,
+		Route:        func(name string) routing.Route { return ls.services.get(name).route },
+		Persist:      ls.records.CreateInstance,
+		OnChange:     ls.updateInstance, OnRemove: ls.removeInstance, OnUnready: ls.latency.recordFailure,
 	}, numericIDs)
 }
 

@@ -16,7 +16,6 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/discovery/evidence"
 	"github.com/fairlead-platform/fairlead/internal/discovery/history"
 	"github.com/fairlead-platform/fairlead/internal/discovery/source/lease"
-	"github.com/fairlead-platform/fairlead/internal/discovery/source/static"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
 	"github.com/fairlead-platform/fairlead/internal/schema/outcome"
 	"github.com/fairlead-platform/fairlead/internal/schema/policy"
@@ -208,7 +207,7 @@ func TestLease_RejectsConflictWithOtherSource(t *testing.T) {
 		if err := tx.Commit(context.Background(), r.store); err != nil {
 			t.Fatal(err)
 		}
-		r.declareStatic("pay", static.Endpoint{ID: "e1", Address: "pay.example:443"})
+		r.declareStatic("pay", policy.Endpoint{ID: "e1", Address: "pay.example:443"})
 		l := r.startLeader()
 		defer l.stop()
 		time.Sleep(3 * time.Second)
@@ -274,14 +273,14 @@ func TestLease_EndsWhenAHostReusesItsAddress(t *testing.T) {
 	})
 }
 
-func (r *fixture) declareStatic(name string, endpoints ...static.Endpoint) {
+func (r *fixture) declareStatic(name string, endpoints ...policy.Endpoint) {
 	r.t.Helper()
-	body, err := json.Marshal(static.Service{Service: name, Endpoints: endpoints})
+	body, err := json.Marshal(staticSources(endpoints...))
 	if err != nil {
 		r.t.Fatal(err)
 	}
 	r.applied++
-	w := store.Write{Key: store.Key{Kind: static.Kind.Name, Name: name}, Unconditional: true, Body: body}
+	w := store.Write{Key: store.Key{Kind: policy.KindSources.Name, Name: name}, Unconditional: true, Body: body}
 	if _, err := r.store.Apply(context.Background(), store.Transaction{ID: fmt.Sprint("static", r.applied), Writes: []store.Write{w}}); err != nil {
 		r.t.Fatal(err)
 	}
@@ -289,7 +288,7 @@ func (r *fixture) declareStatic(name string, endpoints ...static.Endpoint) {
 
 func TestStatic_EjectedOnlyByOutcomes(t *testing.T) {
 	withFixture(t, func(r *fixture) {
-		r.declareStatic("pay", static.Endpoint{ID: "e1", Address: "a.example:443"}, static.Endpoint{ID: "e2", Address: "b.example:443"}, static.Endpoint{ID: "e3", Address: "https://c.example/"})
+		r.declareStatic("pay", policy.Endpoint{ID: "e1", Address: "a.example:443"}, policy.Endpoint{ID: "e2", Address: "b.example:443"}, policy.Endpoint{ID: "e3", Address: "https://c.example/"})
 		l := r.startLeader()
 		defer l.stop()
 		time.Sleep(10 * time.Minute) // a lack of traffic does not make evidence stale
@@ -317,7 +316,7 @@ func TestStatic_EjectedOnlyByOutcomes(t *testing.T) {
 		if err != nil || len(replay.Ejections) != 1 || len(replay.AvoidedEjections) != 0 || replay.HasRegressions() {
 			t.Errorf("replay of the current contract = %+v, %v; want the same single ejection", replay, err)
 		}
-		r.declareStatic("pay", static.Endpoint{ID: "e2", Address: "b.example:443"})
+		r.declareStatic("pay", policy.Endpoint{ID: "e2", Address: "b.example:443"})
 		time.Sleep(10 * time.Second)
 		synctest.Wait()
 		if got := l.verdictsOf("pay"); got != "eligible serving" {
@@ -410,7 +409,7 @@ func TestLease_NameIsReleasedIfLastInstanceIsCorrupt(t *testing.T) {
 // Clients keep their last endpoints unless an empty view is marked as intended.
 func TestIntendedRemoval_EmptiesClientViews(t *testing.T) {
 	withFixture(t, func(r *fixture) {
-		r.declareStatic("pay", static.Endpoint{ID: "e1", Address: "a.example:443"})
+		r.declareStatic("pay", policy.Endpoint{ID: "e1", Address: "a.example:443"})
 		l := r.startLeader()
 		defer l.stop()
 		time.Sleep(time.Second)
@@ -474,4 +473,9 @@ func TestLease_PolicyOutlastsInstances(t *testing.T) {
 			t.Errorf("instances %q, policies %v, error %v; want no instances and the policy of m", l.verdictsOf("m"), kept, err)
 		}
 	})
+}
+
+// staticSources returns the sources of a service that declares only endpoints.
+func staticSources(endpoints ...policy.Endpoint) policy.Sources {
+	return policy.Sources{List: []policy.Source{{Type: policy.StaticSource, Endpoints: endpoints}}}
 }

@@ -25,7 +25,6 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/discovery/history"
 	"github.com/fairlead-platform/fairlead/internal/discovery/source/lease"
 	"github.com/fairlead-platform/fairlead/internal/discovery/source/orchestrator"
-	"github.com/fairlead-platform/fairlead/internal/discovery/source/static"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
 	"github.com/fairlead-platform/fairlead/internal/schema/outcome"
 	"github.com/fairlead-platform/fairlead/internal/schema/policy"
@@ -386,8 +385,11 @@ func TestOrchestrator(t *testing.T) {
 		},
 		"NameIsReservedUntilAnOperatorFreesIt": func(t *testing.T, f *clusterFixture, a *fakeCluster) {
 			declare := func() error {
-				_, err := static.Declare(t.Context(), f.store, "web", []static.Endpoint{{Address: "s1:80"}})
-				return err
+				var tx records.Tx
+				if err := ownership.SetSources(t.Context(), f.store, &tx, "web", staticSources(policy.Endpoint{ID: "s1", Address: "s1:80"})); err != nil {
+					return err
+				}
+				return tx.Commit(t.Context(), f.store)
 			}
 			if err := declare(); !errors.Is(err, ownership.ErrTaken) {
 				t.Fatalf("taking a discovered name: %v", err)
@@ -411,7 +413,8 @@ func TestOrchestrator(t *testing.T) {
 			f.expect(settle, "s1")
 			f.expectProblems("a:NameCollision")
 
-			if _, err := static.Declare(t.Context(), f.store, "web", nil); err != nil {
+			var tx records.Tx
+			if err := errors.Join(ownership.RemoveSources(t.Context(), f.store, &tx, "web", ""), tx.Commit(t.Context(), f.store)); err != nil {
 				t.Fatal(err)
 			}
 			f.restart()

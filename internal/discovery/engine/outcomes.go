@@ -33,6 +33,7 @@ type ClientReceiver struct {
 	labels   outcome.Caller // the client's zone and revision
 
 	term        *leaderState             // the leadership term in which lookupCache was filled
+	regroupings uint64                   // of that term, at the time
 	lookupCache []cachedInstance         // entry i is the registry lookup for the last report's i-th instance
 	rows        []outcome.InstanceCounts // reused buffer
 }
@@ -103,15 +104,15 @@ func (r *ClientReceiver) Submit(sequence uint64, observations []outcome.Observat
 	if t == nil {
 		return false
 	}
-	if r.term != t {
-		r.term, r.lookupCache = t, nil
-	}
 	r.rows = r.rows[:0]
 	forbidden, denied, last := 0, false, ""
 	fresh := sequence > r.sequence && len(observations) <= outcome.MaxBatchInstances
 	r.sequence = max(r.sequence, sequence)
 	var service *serviceState
 	t.mu.Lock()
+	if r.term != t || r.regroupings != t.regroupings {
+		r.term, r.regroupings, r.lookupCache = t, t.regroupings, nil
+	}
 	for i, o := range observations {
 		x := r.lookup(i, o.Instance)
 		if x.service != last {

@@ -14,6 +14,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/discovery/registry"
 	"github.com/fairlead-platform/fairlead/internal/schema/routing"
 	"github.com/fairlead-platform/fairlead/internal/schema/slo"
+	"github.com/fairlead-platform/fairlead/internal/schema/viewdiff"
 )
 
 // servicesPerLock is how many services a loop handles before it releases the lock. On a busy leader, taking
@@ -98,6 +99,19 @@ func (vp *viewPublisher) publish(onTick bool) (routesApplied bool) {
 	defer vp.mu.Unlock()
 	vp.zoneLimits = vp.eval.ZoneLimits()
 	return routesApplied
+}
+
+// publishDirectory sends the list of services if it has changed. A new leader first publishes the services,
+// so that the list omits none.
+func (vp *viewPublisher) publishDirectory() {
+	vp.mu.Lock()
+	defer vp.mu.Unlock()
+	if vp.isSettling() && len(vp.eval.Dirty()) > 0 {
+		return
+	}
+	if v := vp.eval.PublishDirectory(); v != nil {
+		vp.views.Publish(v, viewdiff.Adds)
+	}
 }
 
 // due reports whether a service's batched changes must be published now. Route changes wait only under
@@ -222,7 +236,8 @@ func (g firstViewGate) defers(name string, settling bool) bool {
 	if g.eval.View(name) != nil {
 		return false
 	}
-	if !g.services.get(name).routed && g.leader.HasService(name) {
+	s := g.services.get(name)
+	if s.awaitsSources || !s.routed && g.leader.HasService(name) && (settling || !s.sources.External()) {
 		return true // the controller has no route yet, or withholds it
 	}
 	if !settling {

@@ -8,6 +8,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/discovery/evaluate"
 	"github.com/fairlead-platform/fairlead/internal/schema/canary"
 	"github.com/fairlead-platform/fairlead/internal/schema/outcome"
+	"github.com/fairlead-platform/fairlead/internal/schema/routing"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -15,15 +16,23 @@ import (
 // ends the service's previous one. It is dropped after five minutes without a call, and a new leader
 // starts it afresh. The result is zero if this replica is not the leader.
 func (e *Engine) Compare(key canary.Key, o canary.Options) (r canary.Result) {
-	e.withLeaderState(func(t *leaderState) { r = t.services.get(key.Service).monitor.Compare(key, o) })
+	e.withLeaderState(func(t *leaderState) { r = t.services.get(key.Service).monitorOf(key.Revision).Compare(key, o) })
 	return r
 }
 
 // Suspect reports whether a revision that has all the traffic seems worse than its baseline was; see
 // [canary.Monitor.Suspect]. The result is zero if this replica is not the leader.
 func (e *Engine) Suspect(service, revision, baseline string, o canary.Options) (s canary.Suspicion) {
-	e.withLeaderState(func(t *leaderState) { s = t.services.get(service).monitor.Suspect(revision, baseline, o) })
+	e.withLeaderState(func(t *leaderState) { s = t.services.get(service).monitorOf(revision).Suspect(revision, baseline, o) })
 	return s
+}
+
+// monitorOf returns the monitor for a revision, or for the request group of a source.
+func (s *serviceState) monitorOf(revision string) *canary.Monitor {
+	if routing.SourceOfGroup(revision) != "" {
+		return &s.sourceMonitor
+	}
+	return &s.monitor
 }
 
 // SlowStart returns the steps of a service's slow start as ascending percentages below 100, and its
@@ -47,6 +56,9 @@ func (s *serviceState) recordRequests(revision string, g canary.Group, c canary.
 	if s.routed && g != "" {
 		s.monitor.Add(revision, g, c)
 	}
+	if source := s.analyzedAs[revision]; source != "" && g != "" {
+		s.sourceMonitor.Add(source, g, c)
+	}
 }
 
 // recordSamples passes a relay's per-group counts to the analysis of rollouts.
@@ -55,10 +67,12 @@ func (m serviceMap) recordSamples(samples []outcome.RevisionSample) {
 		return
 	}
 	for _, x := range samples {
-		if s := m.get(x.Service); s.routed && s.hasRevision(x.Revision) {
-			s.monitor.AddBreakdown(x.Revision, canary.Group(x.Group), canary.Counts{
-				Requests: x.Requests, Errors: x.Errors, ClientErrors: x.ClientErrors, Latency: x.Latency,
-			})
+		s, counts := m.get(x.Service), canary.Counts{Requests: x.Requests, Errors: x.Errors, ClientErrors: x.ClientErrors, Latency: x.Latency}
+		if s.routed && s.hasRevision(x.Revision) {
+			s.monitor.AddBreakdown(x.Revision, canary.Group(x.Group), counts)
+		}
+		if source := s.analyzedAs[x.Revision]; source != "" {
+			s.sourceMonitor.AddBreakdown(source, canary.Group(x.Group), counts)
 		}
 	}
 }
@@ -66,12 +80,14 @@ func (m serviceMap) recordSamples(samples []outcome.RevisionSample) {
 // analyzeRevisions evaluates this tick's requests for the services that have a rollout.
 func (m serviceMap) analyzeRevisions(eval *evaluate.Evaluator) {
 	for name, s := range m {
-		var slow view.SlowThreshold
-		if s.monitor.Active() {
-			if v := eval.View(name); v != nil {
-				slow, s.monitor.HTTP = v.Slow, v.Protocol != view.GRPC && v.Protocol != view.TCP
+		for _, monitor := range []*canary.Monitor{&s.monitor, &s.sourceMonitor} {
+			var slow view.SlowThreshold
+			if monitor.Active() {
+				if v := eval.View(name); v != nil {
+					slow, monitor.HTTP = v.Slow, v.Protocol != view.GRPC && v.Protocol != view.TCP
+				}
 			}
+			monitor.Tick(slow)
 		}
-		s.monitor.Tick(slow)
 	}
 }

@@ -9,6 +9,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/discovery/evaluate"
 	"github.com/fairlead-platform/fairlead/internal/discovery/registry"
 	"github.com/fairlead-platform/fairlead/internal/schema/canary"
+	"github.com/fairlead-platform/fairlead/internal/schema/policy"
 	"github.com/fairlead-platform/fairlead/internal/schema/routing"
 	"github.com/fairlead-platform/fairlead/internal/schema/viewdiff"
 	"github.com/fairlead-platform/fairlead/view"
@@ -17,20 +18,26 @@ import (
 // serviceState is what the engine tracks for a service that has a route or an instance.
 type serviceState struct {
 	route        routing.Route
-	routed       bool            // the controller publishes a route
-	routePending bool            // the view does not reflect the latest route or planned stop yet
-	revisions    []string        // revision labels of the instances; set only if Fairlead does not deploy them
-	source       registry.Source // of the latest instance
-	emptyTicks   int             // consecutive ticks in which it should have had an endpoint in rotation, but had none
-	unconfirmed  bool            // the source of some ephemeral instances cannot be read
-	declared     SourceSettings
-	errors       errorRate
-	avoided      map[string]avoidance // by instance ID
-	traffic      serviceTraffic
+	routed       bool     // the controller publishes a route
+	routePending bool     // the view does not reflect the latest route or planned stop yet
+	revisions    []string // those of the instances that Fairlead does not deploy
+	// sources is the list that the view reflects. awaitsSources is set until it first has their instances.
+	sources         policy.Sources
+	awaitsSources   bool
+	idleSourceTicks int               // consecutive ticks in which a source with traffic had no healthy instance
+	analyzedAs      map[string]string // the request group of each revision's source, if the sources have weights
+	source          registry.Source   // of the latest instance
+	emptyTicks      int               // consecutive ticks in which it should have had an endpoint in rotation, but had none
+	unconfirmed     bool              // the source of some ephemeral instances cannot be read
+	declared        SourceSettings
+	errors          errorRate
+	avoided         map[string]avoidance // by instance ID
+	traffic         serviceTraffic
 	// trafficHistory is sorted by time.
 	trafficHistory []TrafficSample
-	monitor        canary.Monitor
-	lastRequest    time.Time // when a client last reported a request
+	monitor        canary.Monitor // compares revisions
+	sourceMonitor  canary.Monitor // compares sources
+	lastRequest    time.Time      // when a client last reported a request
 }
 
 type serviceMap map[string]*serviceState
@@ -45,7 +52,14 @@ func (m serviceMap) get(name string) *serviceState {
 
 // applySettings passes a service's contract and policy to the evaluator.
 func (ls *leaderState) applySettings(name string) {
-	ls.services[name] = ls.services.get(name)
+	if ls.services[name] == nil {
+		sources := ls.settings.declared.Load().Sources[name]
+		ls.services[name] = &serviceState{sources: sources, awaitsSources: sources.External()}
+		if sources.Declared() {
+			ls.settings.redeclared[name] = true
+		}
+	}
+	ls.eval.SetPorts(name, defaultPorts(ls.services[name].sources, ls.settings.policy(name).Ports))
 	ls.services[name].declared = ls.services.sourceSettings(name, ls.reg)
 	ls.eval.SetService(name, ls.settings.effectiveContract(name), ls.settings.policy(name).Guard)
 	ls.eval.SetMTLSPolicy(name, ls.settings.policy(name).MTLS)
@@ -60,7 +74,13 @@ func (ls *leaderState) applyAttributes(name string) {
 	c := ls.settings.baseContract(name)
 	a.Slow, a.FailureCodes = c.Latency.Published(), c.FailureCodes.Published()
 	a.Protocol, a.Unconfirmed = ls.settings.protocol(name), ls.services.get(name).unconfirmed
-	a = ls.leader.ViewAttributes(name, a, ls.gateways)
+	a = ls.services.get(name).withDeployed(a, ls.leader.ViewAttributes(name, a, ls.gateways))
+	a.Ports = slices.Clone(a.Ports)
+	for i, p := range a.Ports {
+		if a.Ports[i].Protocol = cmp.Or(p.Protocol, view.HTTP); i == 0 {
+			a.Ports[i].Protocol = a.Protocol
+		}
+	}
 	a.Failover, _ = ls.failover.attribute(name, ls.settings.policy(name), a.Protocol)
 	ls.eval.SetAttributes(name, a)
 	ls.eval.SetActivators(name, ls.leader.Activators(name, ls.gateways))
@@ -147,8 +167,11 @@ func (ls *leaderState) syncRoutes() {
 	for _, name := range unrouted {
 		if s := ls.services[name]; s != nil {
 			s.route, s.routed = routing.Route{}, false
-			if ls.failover.services[name] { // its exposure or the gateways may have changed
+			if ls.failover.services[name] || s.sources.External() { // its exposure or the gateways may have changed
 				ls.applyAttributes(name)
+			}
+			if s.sources.External() {
+				ls.updateViewRoute(name)
 			}
 			ls.forgetIfUnused(name)
 		}
@@ -167,7 +190,9 @@ func (ls *leaderState) applyRoute(r routing.Route) {
 		return
 	}
 	s.route, s.routed, s.routePending = r, true, true
-	ls.eval.SetRoute(r)
+	if ls.updateViewRoute(r.Service); s.sources.External() {
+		ls.applyAttributes(r.Service) // they list the protocols of the routed revisions
+	}
 	ls.inventory.ApplyRoute(r)
 }
 
@@ -206,22 +231,6 @@ func (ls *leaderState) forgetIfUnused(name string) {
 		ls.publisher.pending.Done(name)
 		ls.latency.forget(name)
 		ls.guards.setZones(name, nil)
-	}
-}
-
-// routeExternalServices creates routes for services that Fairlead does not deploy, such as those with
-// self-registered or static endpoints. Each route covers all of the service's instances. It also adopts the
-// settings that they declare.
-func (ls *leaderState) routeExternalServices() {
-	for name, revisions := range ls.inventory.TakeExternalRevisions() {
-		if s := ls.services[name]; s != nil && s.declared != ls.services.sourceSettings(name, ls.reg) {
-			ls.reconfigure(name)
-		}
-		if s := ls.services[name]; s != nil && !slices.Equal(s.revisions, revisions) {
-			s.revisions = revisions
-			split := routing.Split{Percent: 100, Group: name, Allowed: revisions}
-			ls.eval.SetRoute(routing.Route{Service: name, Splits: []routing.Split{split}})
-		}
 	}
 }
 

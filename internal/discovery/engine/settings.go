@@ -5,7 +5,10 @@ import (
 	"context"
 	"errors"
 	"log/slog"
+	"maps"
 	"reflect"
+	"slices"
+	"sync/atomic"
 
 	"github.com/fairlead-platform/fairlead/internal/base/authz"
 	"github.com/fairlead-platform/fairlead/internal/base/kind"
@@ -13,6 +16,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
 	"github.com/fairlead-platform/fairlead/internal/discovery/inventory"
 	"github.com/fairlead-platform/fairlead/internal/discovery/scheduler"
+	"github.com/fairlead-platform/fairlead/internal/discovery/source"
 	"github.com/fairlead-platform/fairlead/internal/schema/policy"
 	"github.com/fairlead-platform/fairlead/internal/store"
 	"github.com/fairlead-platform/fairlead/view"
@@ -23,8 +27,11 @@ import (
 type settings struct {
 	contracts map[string]eligibility.Contract
 	policies  map[string]policy.Policy
-	mode      authz.Mode      // for policies that list no callers
-	snapshot  *table.Snapshot // from which the settings were read; only the tick loop uses it
+	declared  *atomic.Pointer[source.Declarations]
+	// redeclared has the services whose sources have changed since their views' routes were built.
+	redeclared map[string]bool
+	mode       authz.Mode      // for policies that list no callers
+	snapshot   *table.Snapshot // from which the settings were read; only the tick loop uses it
 
 	services  serviceMap
 	inventory *inventory.Inventory
@@ -35,15 +42,25 @@ type settings struct {
 // call it, because it reads ls.settings without the lock.
 func (ls *leaderState) reloadSettings() {
 	old, s := ls.settings, ls.leader.Snapshot()
-	if !s.ChangedSince(old.snapshot, KindContract, policy.Kind, authz.KindMode) {
+	if !s.ChangedSince(old.snapshot, KindContract, policy.Kind, policy.KindSources, authz.KindMode) {
 		ls.settings.snapshot = s
 		return
 	}
 	contracts, policies := settingsOfKind(s, KindContract, ls.log), settingsOfKind(s, policy.Kind, ls.log)
 	mode, _, _ := LoadDefaultAccess(context.Background(), s) // a snapshot cannot fail
 	ls.engine.callerRules.Store(&callerRules{mode, policies})
+	declared := &source.Declarations{Sources: map[string]policy.Sources{}, Policies: policies, Unreadable: map[string]bool{}}
+	for r := range table.All(s, policy.KindSources, "") {
+		declared.Sources[r.Name], declared.Unreadable[r.Name] = r.Value, r.Err != nil && !r.Value.Declared()
+	}
 	ls.mu.Lock()
 	defer ls.mu.Unlock()
+	before := ls.settings.declared.Swap(declared)
+	for _, name := range slices.AppendSeq(slices.Collect(maps.Keys(before.Sources)), maps.Keys(declared.Sources)) {
+		if !reflect.DeepEqual(before.Sources[name], declared.Sources[name]) {
+			ls.settings.redeclared[name] = true
+		}
+	}
 	ls.settings.mode = mode
 	ls.settings.contracts, ls.settings.policies, ls.settings.snapshot = contracts, policies, s
 	ls.failover.setPolicies(policies)
@@ -130,10 +147,7 @@ func (e *Engine) Policy(service string) (out policy.Policy, leading bool) {
 // protocol returns the protocol of a service that is not deployed. A policy that has the default, HTTP,
 // leaves the choice to the service's sources.
 func (s *settings) protocol(name string) view.Protocol {
-	if p := s.policy(name).Protocol; p != view.HTTP {
-		return p
-	}
-	return cmp.Or(s.services.get(name).declared.Protocol, view.HTTP)
+	return cmp.Or(s.policy(name).DeclaredProtocol(), s.services.get(name).declared.Protocol, view.HTTP)
 }
 
 // callerRules is an immutable copy of the settings that decide who may resolve each name.

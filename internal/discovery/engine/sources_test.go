@@ -13,8 +13,8 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/discovery/history"
 	"github.com/fairlead-platform/fairlead/internal/discovery/inventory"
 	"github.com/fairlead-platform/fairlead/internal/discovery/source/lease"
-	"github.com/fairlead-platform/fairlead/internal/discovery/source/static"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
+	"github.com/fairlead-platform/fairlead/internal/schema/policy"
 )
 
 // differences formats DiffSources with one line per source and per difference.
@@ -165,7 +165,7 @@ func TestMetrics_SourceLagDifferencesAndFlaps(t *testing.T) {
 func TestDiffSources_LeaseAndStatic(t *testing.T) {
 	withFixture(t, func(r *fixture) {
 		r.hosts.edit(func() { r.hosts.neverSeen = true })
-		r.declareStatic("pay", static.Endpoint{ID: "e1", Address: "a.example:443"}, static.Endpoint{ID: "e2", Address: "b.example:443"})
+		r.declareStatic("pay", policy.Endpoint{ID: "e1", Address: "a.example:443"}, policy.Endpoint{ID: "e2", Address: "b.example:443"})
 		l := r.startLeader()
 		defer l.stop()
 		time.Sleep(2500 * time.Millisecond) // avoid racing with a tick

@@ -7,6 +7,7 @@ import (
 	"maps"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/base/retry"
@@ -56,23 +57,24 @@ type leaderState struct {
 
 	// One lock guards the remaining components. It is held for one step of a tick, or for some services,
 	// and never while waiting for the store or the bucket.
-	mu        sync.Mutex
-	reg       *registry.Registry
-	inventory *inventory.Inventory
-	probes    *scheduler.Scheduler
-	eval      *evaluate.Evaluator
-	publisher *viewPublisher
-	guards    *fractionGuardTracker
-	alerts    *alertSet
-	settings  settings
-	overrides overrideSet
-	failover  failoverTracker
-	services  serviceMap
-	gateways  routing.GatewayListeners // as last published in views
-	latency   ejectionLatencyTracker
-	tickCount uint64
-	replays   *replayLoader
-	signals   signalRouter
+	mu          sync.Mutex
+	reg         *registry.Registry
+	inventory   *inventory.Inventory
+	probes      *scheduler.Scheduler
+	eval        *evaluate.Evaluator
+	publisher   *viewPublisher
+	guards      *fractionGuardTracker
+	alerts      *alertSet
+	settings    settings
+	overrides   overrideSet
+	failover    failoverTracker
+	services    serviceMap
+	gateways    routing.GatewayListeners // as last published in views
+	latency     ejectionLatencyTracker
+	tickCount   uint64
+	regroupings uint64 // increases when instances may have changed their revisions
+	replays     *replayLoader
+	signals     signalRouter
 
 	historyAlerts *historyAlerts
 	zoneOutcomes  zoneOutcomes
@@ -86,6 +88,8 @@ func (e *Engine) startTerm(ctx context.Context, l Leader) *leaderState {
 		engine: e, leader: l, ctx: ctx, log: e.log, services: serviceMap{}, zoneOutcomes: zoneOutcomes{},
 		archiveDue: make(chan struct{}, 1), urgent: make(chan struct{}, 1), hostsChanged: make(chan struct{}, 1),
 	}
+	t.settings.declared, t.settings.redeclared = new(atomic.Pointer[source.Declarations]), map[string]bool{}
+	t.settings.declared.Store(&source.Declarations{})
 	t.failover.ls, t.revocations.read = t, e.cfg.Revocations
 	t.overrides = overrideSet{mu: &t.mu, leader: l, now: e.cfg.Now, log: e.log}
 	t.alerts = &alertSet{active: map[alertKey]alert.Alert{}, now: e.cfg.Now, log: e.log, event: t.recordEvent}

@@ -38,6 +38,7 @@ type Evaluator struct {
 	MayHandOver func(registry.Instance) bool
 
 	zoneLimits assemble.ZoneLimits
+	directory  directory
 
 	instances       evidence.IDMap[instance]
 	services        map[string]*service // keyed by name
@@ -70,6 +71,7 @@ func New(version view.Version, epoch view.Epoch, lastTick int64) *Evaluator {
 	return &Evaluator{
 		Version: version, Epoch: epoch, now: lastTick,
 		services: map[string]*service{}, queue: map[int64][]uint32{}, dirty: map[string]bool{},
+		directory: directory{entries: map[string]view.DirectoryEntry{}, stale: map[string]bool{}},
 	}
 }
 
@@ -123,6 +125,19 @@ func (e *Evaluator) SetRoute(r routing.Route) {
 	e.dirty[r.Service] = true
 }
 
+// PublishTogether makes the service's next view include all changes, because its shares depend on them.
+func (e *Evaluator) PublishTogether(name string) {
+	e.service(name).publishTogether, e.dirty[name] = true, true
+}
+
+// SetPorts sets where a service's static and registered instances serve its further ports, unless they say
+// so themselves. ports has the numbers by group, and then by port name.
+func (e *Evaluator) SetPorts(name string, ports map[string]map[string]int) {
+	if s := e.service(name); !reflect.DeepEqual(s.defaultPorts, ports) {
+		s.defaultPorts, s.needsRebuild, e.dirty[name] = ports, true, true
+	}
+}
+
 // SetAttributes sets the policy settings that are published with a service's endpoints. The evaluator
 // adds the route's tags and traffic shares, the minimum healthy fraction and the local region's health.
 func (e *Evaluator) SetAttributes(name string, a view.Attributes) {
@@ -144,6 +159,7 @@ func (e *Evaluator) RemoveService(name string) {
 	}
 	delete(e.services, name)
 	delete(e.dirty, name)
+	e.directory.stale[name] = true
 }
 
 // service returns the state of the named service, creating it if needed.

@@ -49,7 +49,7 @@ func (e *Evaluator) HealthyPercent(name string) int {
 		expected[split.Group] = want
 		total += split.Percent
 		switch {
-		case split.Hold, want == 0 && s.keepsLastEndpoints: // a planned replacement
+		case split.Hold, want == 0 && len(s.keepsLastEndpoints) > 0: // a planned replacement
 			percent += float64(split.Percent)
 		case healthy > 0:
 			percent += float64(split.Percent) * min(1, float64(healthy)/float64(max(want, 1)))

@@ -19,26 +19,39 @@ const trialWeight = view.FullWeight / 10
 //
 // The check may also be wrong, and the old instances can exit at any moment. So replacements that have failed
 // it stay listed with a few requests, for clients to retry on. They take over if those succeed, or if the
-// old instances fail the check too.
+// old instances fail the check too. Each weighted source is considered by itself.
 func (s *service) keepLastEndpoints(r *assemble.Result) {
 	wasKeeping := s.keepsLastEndpoints
-	s.keepsLastEndpoints = false
+	s.keepsLastEndpoints = nil
+	for _, share := range s.shares {
+		if s.keepLastOf(share, r, slices.Contains(wasKeeping, share.Source)) {
+			s.keepsLastEndpoints = append(s.keepsLastEndpoints, share.Source)
+		}
+	}
+}
+
+func (s *service) keepLastOf(share view.Share, r *assemble.Result, wasKeeping bool) (keepsOld bool) {
+	inShare := func(revision string) bool { return slices.Contains(share.Revisions, revision) }
 	isReplacement := func(x *instance) bool {
-		return x.record.Source == registry.Orchestrator && !x.record.Terminating && !x.record.Gone && !x.record.EverReady && !x.overridden
+		return x.record.Source == registry.Orchestrator && !x.record.Terminating && !x.record.Gone && !x.record.EverReady && !x.overridden &&
+			inShare(x.record.Revision)
 	}
 	if s.published == nil || s.params.FollowReadiness || !slices.ContainsFunc(s.instances, isReplacement) {
-		return
+		return false
 	}
-	hasAlternative := r.View.InRotation() > 0
+	hasAlternative := slices.ContainsFunc(r.View.Endpoints, func(e view.Endpoint) bool { return e.InRotation() && inShare(e.Revision) })
 	var kept []view.Endpoint
-	keepsOld := false
 	for _, x := range s.instances {
 		before, _ := s.published.Endpoint(x.record.ID)
 		next, _ := r.View.Endpoint(x.record.ID)
 		onTrial := wasKeeping && before.Capped && !x.record.EverReady
 		switch {
+		case !inShare(x.record.Revision):
+			if next.ID != "" {
+				kept = append(kept, next)
+			}
 		case next.InRotation() && (x.record.EverReady || x.standing.RequestsSucceed || before.InRotation() && !onTrial):
-			return
+			return false
 		case next.InRotation() && x.standing.Unproven:
 			next.Weight, next.Capped = min(next.Weight, trialWeight), true
 			kept = append(kept, next)
@@ -47,9 +60,10 @@ func (s *service) keepLastEndpoints(r *assemble.Result) {
 			kept, keepsOld = append(kept, before), true
 		}
 	}
-	if s.keepsLastEndpoints = keepsOld; keepsOld {
+	if keepsOld {
 		r.ReplaceEndpoints(kept)
 	}
+	return keepsOld
 }
 
 // keepHandedOverEndpoints keeps the published endpoints in r while an exclusive handover leaves nothing in

@@ -6,6 +6,7 @@ import (
 	"slices"
 	"sort"
 	"strings"
+	"unique"
 
 	"github.com/fairlead-platform/fairlead/internal/discovery/assemble"
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
@@ -36,8 +37,8 @@ func (e *Evaluator) Publish(name string, includeNonUrgent bool) PublishResult {
 	}
 	s.assembler.SetZoneLimits(e.zoneLimits)
 	out := PublishResult{Result: s.assemble()}
-	if out.Evacuating {
-		includeNonUrgent = true // an ejection and the return to an evacuated zone must be published together
+	if out.Evacuating || s.publishTogether { // as must an ejection and the return to an evacuated zone
+		includeNonUrgent, s.publishTogether = true, false
 	}
 	s.keepLastEndpoints(&out.Result)
 	s.keepHandedOverEndpoints(&out.Result, e.MayHandOver)
@@ -145,10 +146,14 @@ func (s *service) removalReasons(removed []view.Endpoint) (out []view.Removal) {
 
 // setPublished assigns v the next version and makes it the service's published view.
 func (e *Evaluator) setPublished(s *service, v *view.Service) {
+	e.setVersion(v)
+	s.published, e.directory.stale[s.name] = v, true
+}
+
+func (e *Evaluator) setVersion(v *view.Service) {
 	v.Version, v.Epoch = e.Version, e.Epoch
 	e.viewCounter++
 	v.Version.Counter = e.viewCounter
-	s.published = v
 }
 
 // SetEpoch switches to a new leadership epoch. It returns every published view with a new version in
@@ -195,7 +200,7 @@ func (s *service) isRemovalPlanned(id string) bool {
 	row := &s.instances[i].record
 	routed := slices.ContainsFunc(s.route.Splits, func(p routing.Split) bool { return slices.Contains(p.Allowed, row.Revision) })
 	// An orchestrator does not wait for clients, so its terminations are urgent.
-	return row.Source != registry.Orchestrator && (row.Terminating || !routed)
+	return !routed || row.Terminating && row.Source != registry.Orchestrator
 }
 
 // deferRemovals records the planned endpoint removals that must wait for a non-urgent view update.
@@ -242,15 +247,19 @@ type service struct {
 	regrouped         bool                // an instance was added or removed, or changed its revision or zone
 	counts            healthCounts
 	routeChanged      bool
-	stale             []*instance // instances whose element of viewInputs is out of date
+	publishTogether   bool
+	defaultPorts      map[string]map[string]int // see [Evaluator.SetPorts]
+	stale             []*instance               // instances whose element of viewInputs is out of date
 	published         *view.Service
 	deferredIDs       map[string]bool // IDs of instances whose planned removal is not published yet
 
 	activators     []string // addresses of the gateways that can wake the service
 	usesActivators bool     // the view lists them instead of the instances
 
-	capacity           capacity
-	keepsLastEndpoints bool // the view lists terminating instances, whose replacements are not ready
+	capacity capacity
+	// keepsLastEndpoints has the sources whose terminating instances are listed, because their replacements
+	// are not ready. Without weights, the name is empty.
+	keepsLastEndpoints []string
 	// handedOver has, by ID, the stopped instances that the view lists during an exclusive handover.
 	handedOver map[string]registry.Instance
 
@@ -359,7 +368,7 @@ func (s *service) viewInput(x *instance) assemble.Instance {
 			ID: x.record.ID, Revision: x.record.Revision, Address: x.record.Address, Region: s.region, Zone: x.record.Zone,
 			Weight: int(x.state.Weight), Verdict: viewVerdicts[x.state.Verdict],
 			HealthUnknown: !s.params.Profile.Probe && !s.params.Profile.Self, MTLS: x.record.ServesMTLS(s.mtlsPolicy),
-			Ephemeral: x.record.Ephemeral,
+			Ephemeral: x.record.Ephemeral, Metadata: s.metadata(&x.record),
 		},
 		SlowStartFactor: int(x.state.SlowStartWeight(s.params)), SlowStartDone: x.state.SlowStartDone(s.params),
 		EverReady: x.record.EverReady, Terminating: x.record.Terminating, Removed: x.record.Gone,
@@ -372,6 +381,17 @@ func (s *service) viewInput(x *instance) assemble.Instance {
 		in.Overridden, in.Verdict = true, view.Ineligible
 	}
 	return in
+}
+
+// metadata returns an instance's metadata with its further ports.
+func (s *service) metadata(x *registry.Instance) view.EncodedMetadata {
+	if len(s.defaultPorts[x.Group]) == 0 || x.Source != registry.Static && x.Source != registry.Lease {
+		return x.Metadata
+	}
+	m, ports := x.Metadata.Decode(), maps.Clone(s.defaultPorts[x.Group])
+	maps.Copy(ports, m.Ports)
+	m.Ports = ports
+	return unique.Make(m.Encode()).Value()
 }
 
 var viewVerdicts = [...]view.Verdict{

@@ -129,7 +129,8 @@ func (a *Archiver) cleanUpOrphans(ctx context.Context, previousOrphans map[strin
 		}
 		// An orchestrator's service still exists while it is scaled to zero, and a static one may have
 		// just been declared again.
-		if owner, err := ownership.Owner(ctx, a.Store, name); err != nil || owner == ownership.Orchestrator || owner == ownership.Static {
+		if owner, err := ownership.Owner(ctx, a.Store, name); err != nil || owner == ownership.Orchestrator || owner == ownership.Static ||
+			owner == ownership.Sources {
 			continue
 		}
 		policies, err := a.policyChanges(ctx)

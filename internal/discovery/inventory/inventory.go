@@ -16,6 +16,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/discovery/evidence"
 	"github.com/fairlead-platform/fairlead/internal/discovery/registry"
 	"github.com/fairlead-platform/fairlead/internal/discovery/source"
+	"github.com/fairlead-platform/fairlead/internal/schema/policy"
 	"github.com/fairlead-platform/fairlead/internal/schema/routing"
 )
 
@@ -39,7 +40,8 @@ type Deployments interface {
 
 // Config connects an Inventory to the rest of discovery. All fields are required.
 type Config struct {
-	// Lock guards the Inventory, Registry and Eval. It is held for all callbacks except Persist and Wake.
+	// Lock guards the Inventory, Registry and Eval. It is held for all callbacks except Persist, Wake
+	// and Declarations.
 	Lock        sync.Locker
 	Sources     []source.Source
 	Registry    *registry.Registry
@@ -48,13 +50,14 @@ type Config struct {
 	Deployments Deployments
 	Log         *slog.Logger
 
-	Route     func(service string) routing.Route
-	Contract  func(service string) eligibility.Contract
-	Persist   func(context.Context, registry.Instance) error
-	Wake      func(deployed bool) // requests publication of a source's exits before the next tick
-	OnChange  func(registry.Instance)
-	OnRemove  func(registry.Instance)
-	OnUnready func(numericID uint32, at time.Time) // called when a previously ready instance reports unready or draining
+	Declarations func() *source.Declarations
+	Route        func(service string) routing.Route
+	Contract     func(service string) eligibility.Contract
+	Persist      func(context.Context, registry.Instance) error
+	Wake         func(deployed bool) // requests publication of a source's exits before the next tick
+	OnChange     func(registry.Instance)
+	OnRemove     func(registry.Instance)
+	OnUnready    func(numericID uint32, at time.Time) // called when a previously ready instance reports unready or draining
 }
 
 // Inventory keeps the leader's registry in line with the instances that hosts and other sources
@@ -462,11 +465,52 @@ func (inv *Inventory) TakeExternalRevisions() map[string][]string {
 		slices.Sort(out[name])
 		if out[name] = slices.Compact(out[name]); len(out[name]) == 0 {
 			delete(out, name)
-		} else if inv.cfg.Deployments.HasService(name) {
+		} else if inv.cfg.Deployments.HasService(name) && !inv.cfg.Declarations().Sources[name].External() {
 			delete(out, name)
 			continue // check again when the deployed service has been deleted
 		}
 		delete(inv.changedServices, name)
 	}
 	return out
+}
+
+// withGroup returns x in the group that its service's sources give it. Static sources and orchestrators
+// propose one. If that is no longer listed, because the orchestrator cannot be read, the instance stays in
+// use with the source of its kind that has the most traffic.
+func (inv *Inventory) withGroup(x registry.Instance) registry.Instance {
+	declared := inv.cfg.Declarations()
+	sources := declared.Sources[x.Service]
+	switch {
+	case x.Source == registry.Host, declared.Unreadable[x.Service]:
+		return x
+	case !sources.Declared():
+		return x.WithGroup("")
+	}
+	best, found := sources.Registered(x.WithGroup("").Revision)
+	if x.Source != registry.Lease {
+		orchestrator, _, _ := strings.Cut(x.Scope, "/")
+		found = false
+		for _, s := range sources.List {
+			fits := x.Source == registry.Static && s.Type == policy.StaticSource || x.Source == registry.Orchestrator && s.Orchestrator == orchestrator
+			if fits && s.Name == x.Group {
+				return x
+			} else if fits && (!found || s.Percent > best.Percent) {
+				best, found = s, true
+			}
+		}
+	}
+	if !found {
+		return x.WithGroup(registry.Unlisted)
+	}
+	return x.WithGroup(best.Name)
+}
+
+// Regroup applies a change of the sources that a service lists to its instances.
+func (inv *Inventory) Regroup(service string) {
+	inv.changedServices[service] = true
+	for _, x := range inv.reg.ByService(service) {
+		if next := inv.withGroup(x); next != x {
+			inv.put(next)
+		}
+	}
 }

@@ -279,7 +279,7 @@ func (inv *Inventory) toRegistryInstance(reporter scopeID, deployed bool, inst s
 	}
 	_, withdrawn := inv.plannedStops[x.ID]
 	x.Terminating = x.Terminating || withdrawn || deployed && barredByRoute(inv.cfg.Route(x.Service), inst)
-	return x
+	return inv.withGroup(x)
 }
 
 // barredByRoute reports whether route forbids traffic to inst.

@@ -57,6 +57,8 @@ func (s *sourceSink) Instances() (out []registry.Instance) {
 	return out
 }
 
+func (s *sourceSink) Declarations() *source.Declarations { return s.inv.cfg.Declarations() }
+
 func (s *sourceSink) Registered(scope string) int {
 	defer s.lock().Unlock()
 	return s.inv.reg.CountInScope(s.name, scope)
@@ -148,7 +150,7 @@ func (s *sourceSink) Create(ctx context.Context, x registry.Instance) error {
 		lock.Unlock()
 		return err
 	}
-	x, _ = s.inv.reg.Put(x) // assigns the numeric ID
+	x, _ = s.inv.reg.Put(s.inv.withGroup(x)) // assigns the numeric ID
 	s.inv.instances.ensure(x.ID).renewedAt = s.inv.cfg.Eval.Now()
 	lock.Unlock()
 	err := s.inv.cfg.Persist(ctx, x)

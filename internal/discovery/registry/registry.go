@@ -35,13 +35,18 @@ type Instance struct {
 	NumericID uint32 `json:"handle"` // compact ID used in health evidence; never reused within a store
 	Service   string `json:"service"`
 	Revision  string `json:"revision,omitempty"`
-	Name      string `json:"name,omitempty"` // the orchestrator's name for it, such as a pod's
-	Slot      string `json:"slot,omitempty"`
-	Host      string `json:"host,omitempty"`
-	Zone      string `json:"zone,omitempty"`
+	// Group names the source, among those that the service lists, that has the instance. It is empty if the
+	// service lists none, and for a deployed instance. Set it with [Instance.WithGroup].
+	Group string `json:"group,omitempty"`
+	Name  string `json:"name,omitempty"` // the orchestrator's name for it, such as a pod's
+	Slot  string `json:"slot,omitempty"`
+	Host  string `json:"host,omitempty"`
+	Zone  string `json:"zone,omitempty"`
 	// Address is host:port, or a URL.
 	Address string `json:"address"`
 	Source  Source `json:"source"`
+	// Metadata is published with the instance's endpoint.
+	Metadata view.EncodedMetadata `json:"metadata,omitempty"`
 	// Protocol is the one that its source declares, or empty.
 	Protocol view.Protocol `json:"protocol,omitempty"`
 	// FollowReadiness is true if its source declares that unready instances of the service are standbys.
@@ -67,6 +72,32 @@ type Instance struct {
 	Gone bool `json:"gone,omitempty"`
 	// MissedListings counts the consecutive instance lists from its source that omitted the instance.
 	MissedListings int `json:"missing,omitempty"`
+}
+
+// Unlisted is the group of an instance that none of its service's sources selects. It gets no traffic.
+const Unlisted = "_"
+
+// WithGroup returns x in another group, or in none. Its revision becomes GROUP or GROUP/REVISION, so that
+// views can tell the groups apart.
+func (x Instance) WithGroup(group string) Instance {
+	if group == x.Group {
+		return x
+	}
+	if x.Group != "" {
+		_, x.Revision, _ = strings.Cut(x.Revision, "/")
+	}
+	if x.Group = group; group != "" && x.Revision != "" {
+		x.Revision = group + "/" + x.Revision
+	} else if group != "" {
+		x.Revision = group
+	}
+	return x
+}
+
+// GroupOf returns the group of an instance that has one, given its revision.
+func GroupOf(revision string) string {
+	group, _, _ := strings.Cut(revision, "/")
+	return group
 }
 
 // StableName identifies the instance within its service by something that a restart does not change:

@@ -11,6 +11,7 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/discovery/registry"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
+	"github.com/fairlead-platform/fairlead/internal/schema/policy"
 )
 
 // Source reports instances to the leader.
@@ -48,6 +49,10 @@ type Sink interface {
 	Start(refresh func(isTick bool))
 	// Instances returns the source's running instances, including those from earlier leaders.
 	Instances() []registry.Instance
+	// Declarations returns what services declare about their sources. The pointer changes only just before a
+	// tick's call to refresh. A source must adopt a change in that call, and not earlier, so that one view
+	// has both its instances' new groups and their new shares.
+	Declarations() *Declarations
 	// Registered counts a scope's instances, including exited ones that are not removed yet.
 	Registered(scope string) int
 	// SetListings replaces the instance lists of some scopes, effective at the next tick.
@@ -65,6 +70,14 @@ type Sink interface {
 	Forget(scope string)
 
 	Registrar
+}
+
+// Declarations holds the services' sources and policies, by service. It is immutable.
+type Declarations struct {
+	Sources  map[string]policy.Sources
+	Policies map[string]policy.Policy // with the ports
+	// Unreadable has the services whose list of sources is corrupt. Their instances must stay as they are.
+	Unreadable map[string]bool
 }
 
 // Registrar is the part of Sink that serves instances that register themselves.

@@ -3,6 +3,7 @@
 package policy
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"maps"
@@ -55,6 +56,13 @@ type Policy struct {
 	DisruptionBudget Budget `json:"disruptionBudget,omitzero"`
 	// Failover, if set, lets other regions serve the service's requests.
 	Failover *Failover `json:"failover,omitempty"`
+	// DrainSeconds is how long proxies keep TCP connections to an instance that has left rotation. Zero
+	// selects the default.
+	DrainSeconds int `json:"drainSeconds,omitempty"`
+	// Ports, Aliases and ConsulTags are fields of the service itself, which are stored with its policy.
+	Ports      []view.Port `json:"ports,omitempty"`
+	Aliases    []string    `json:"aliases,omitempty"` // sorted
+	ConsulTags []string    `json:"consulTags,omitempty"`
 	// Leftover marks the policy of a deleted service, until someone sets the policy again.
 	Leftover bool `json:"leftover,omitempty"`
 }
@@ -93,8 +101,8 @@ func DefaultPolicy() Policy {
 // Attributes returns the parts of the policy that are published in the service's view.
 func (p Policy) Attributes() view.Attributes {
 	return view.Attributes{
-		Protocol: p.Protocol, Owner: p.Owner, Labels: p.Labels,
-		Callers: p.AllowedCallers, AnyZone: p.Zones == AnyZone,
+		Protocol: p.Protocol, Owner: p.Owner, Labels: p.Labels, Callers: p.AllowedCallers, AnyZone: p.Zones == AnyZone,
+		Ports: p.Ports, Aliases: p.Aliases, ConsulTags: p.ConsulTags, DrainSeconds: p.DrainSeconds,
 	}
 }
 
@@ -122,6 +130,7 @@ const (
 	maxRampSteps                     = 20
 	maxFirstRampStep                 = 0.5 // the first step is also the weight at which an ejected instance is retried
 	maxAllowedCallers                = 500
+	maxDrainSeconds                  = 24 * 3600
 	maxOwnerBytes                    = 200
 )
 
@@ -143,8 +152,10 @@ func (p *problems) addIf(bad bool, format string, a ...any) {
 func (p Policy) Validate() error {
 	var errs problems
 	errs.addIf(len(p.Owner) > maxOwnerBytes, "owner has %d bytes: use at most %d", len(p.Owner), maxOwnerBytes)
-	errs = append(errs, naming.CheckLabels(p.Labels), p.DisruptionBudget.Validate(), p.Failover.Validate(p.Protocol))
-	errs.addIf(!slices.Contains([]view.Protocol{view.HTTP, view.HTTP2, view.GRPC, view.TCP}, p.Protocol),
+	errs = append(errs, naming.CheckLabels(p.Labels), p.DisruptionBudget.Validate(), p.Failover.Validate(cmp.Or(p.DeclaredProtocol(), p.Protocol)))
+	errs = append(errs, p.validateNames()...)
+	errs.addIf(p.DrainSeconds < 0 || p.DrainSeconds > maxDrainSeconds, "drainSeconds is %d: use 1 to %d", p.DrainSeconds, maxDrainSeconds)
+	errs.addIf(!slices.Contains(protocols, p.Protocol),
 		"unknown protocol %q: use http, http2, grpc or tcp", p.Protocol)
 	errs.addIf(p.Zones != PreferZone && p.Zones != AnyZone, "unknown zonePolicy %q: use prefer or any", p.Zones)
 	errs.addIf(!slices.Contains([]GuardMode{ServeAll, HoldForOperator, HonorVerdicts}, p.Guard.Mode), "unknown guard.mode %q: use serve-all, hold or honor", p.Guard.Mode)

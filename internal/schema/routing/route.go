@@ -61,8 +61,10 @@ type Route struct {
 	// Revoked lists the slots that must no longer receive requests.
 	Revoked    []SlotRange `json:"revoked,omitempty"`
 	Visibility Visibility  `json:"visibility,omitempty"`
-	// ViewConcurrency, if positive, makes gateways take the instances from the service's view instead
-	// of from hosts. Each gateway sends each instance at most this many concurrent requests.
+	// ViewConcurrency, if positive, makes gateways take the instances that are not deployed from the
+	// service's view. Each gateway sends each of them at most this many concurrent requests. The view's
+	// shares then divide the requests between its sources and the deployed revisions in Splits. If there
+	// are none of those, the only split allows [AnyRevision].
 	ViewConcurrency int            `json:"viewConcurrency,omitempty"`
 	Unrecognized    view.RawFields `json:"unrecognized,omitempty"`
 }
@@ -129,6 +131,19 @@ type Split struct {
 	Unrecognized view.RawFields `json:"unrecognized,omitempty"`
 }
 
+// SourceGroup returns the request group of one of a service's weighted sources.
+func SourceGroup(source string) string { return sourceGroupPrefix + source }
+
+// SourceOfGroup is the inverse of [SourceGroup]. It returns "" for any other request group.
+func SourceOfGroup(group string) string {
+	if source, ok := strings.CutPrefix(group, sourceGroupPrefix); ok {
+		return source
+	}
+	return ""
+}
+
+const sourceGroupPrefix = "source/"
+
 // AnyRevision stands for all instances in the Allowed list of a route that is dispatched from a view.
 const AnyRevision = "*"
 
@@ -165,7 +180,7 @@ const (
 // Shares returns the traffic share of each split, in order, or nil if there are none.
 func (r Route) Shares() (shares []view.Share) {
 	for _, s := range r.Splits {
-		shares = append(shares, view.Share{Percent: s.Percent, Revisions: slices.Sorted(slices.Values(s.Allowed))})
+		shares = append(shares, view.Share{Percent: s.Percent, Revisions: slices.Sorted(slices.Values(s.Allowed)), Source: SourceOfGroup(s.Group)})
 	}
 	return shares
 }

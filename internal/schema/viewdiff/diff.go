@@ -124,7 +124,15 @@ func EqualAttributes(a, b *view.Attributes) bool {
 		a.Deployed == b.Deployed && a.ScaledToZero == b.ScaledToZero && slices.Equal(a.Gateways, b.Gateways) &&
 		slices.Equal(a.Revoked, b.Revoked) && EqualFailover(&a.Failover, &b.Failover) &&
 		EqualFailureCodes(&a.FailureCodes, &b.FailureCodes) && a.Slow == b.Slow &&
-		a.Unconfirmed == b.Unconfirmed && a.Unrecognized == b.Unrecognized
+		a.Unconfirmed == b.Unconfirmed && slices.Equal(a.Ports, b.Ports) && slices.Equal(a.Aliases, b.Aliases) &&
+		slices.Equal(a.ConsulTags, b.ConsulTags) && slices.Equal(a.Protocols, b.Protocols) && a.DrainSeconds == b.DrainSeconds &&
+		slices.EqualFunc(a.Directory, b.Directory, EqualDirectoryEntries) && a.Unrecognized == b.Unrecognized
+}
+
+// EqualDirectoryEntries reports whether a and b have the same content.
+func EqualDirectoryEntries(a, b view.DirectoryEntry) bool {
+	return a.Name == b.Name && slices.Equal(a.Aliases, b.Aliases) && slices.Equal(a.Tags, b.Tags) &&
+		slices.Equal(a.Callers, b.Callers) && a.Unrecognized == b.Unrecognized
 }
 
 // EqualFailureCodes reports whether a and b have the same content.
@@ -143,5 +151,5 @@ func equalTag(a, b view.Tag) bool {
 }
 
 func equalShare(a, b view.Share) bool {
-	return a.Percent == b.Percent && slices.Equal(a.Revisions, b.Revisions) && a.Unrecognized == b.Unrecognized
+	return a.Percent == b.Percent && a.Source == b.Source && slices.Equal(a.Revisions, b.Revisions) && a.Unrecognized == b.Unrecognized
 }

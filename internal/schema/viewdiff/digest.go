@@ -85,7 +85,7 @@ func endpointDigest(e *view.Endpoint) Digest {
 									Text(1, e.ID).Text(2, e.Revision).Text(3, e.Address).Text(4, e.Zone).
 									Int(5, int64(e.Weight)).Int(6, int64(VerdictNumber(e.Verdict))).Bool(7, e.HealthUnknown).
 									Text(8, e.Region).Int(9, int64(e.RemovalReason)).Bool(10, e.MTLS).Bool(11, e.Capped).
-									Bool(12, e.Ephemeral).Bool(13, e.Stopped).Raw(e.Unrecognized))
+									Bool(12, e.Ephemeral).Bool(13, e.Stopped).Text(14, string(e.Metadata)).Raw(e.Unrecognized))
 }
 
 // statusDigest hashes a view's name, Deleted and Empty flags, and zone statuses.
@@ -106,7 +106,7 @@ func attributesDigest(a *view.Attributes) Digest {
 		m = m.Nested(7, canonical.Message{}.Text(1, t.Name).List(2, t.Revisions).Raw(t.Unrecognized))
 	}
 	for _, s := range a.Shares {
-		m = m.Nested(8, canonical.Message{}.Int(1, int64(s.Percent)).List(2, s.Revisions).Raw(s.Unrecognized))
+		m = m.Nested(8, canonical.Message{}.Int(1, int64(s.Percent)).List(2, s.Revisions).Text(3, s.Source).Raw(s.Unrecognized))
 	}
 	m = m.Bool(9, a.Deployed).List(10, a.Gateways).Bool(11, a.ScaledToZero).List(12, a.Revoked)
 	codes, slow := &a.FailureCodes, &a.Slow
@@ -114,7 +114,19 @@ func attributesDigest(a *view.Attributes) Digest {
 		Optional(14, canonical.Message{}.Packed(1, codes.HTTP).Packed(2, codes.GRPC).Raw(codes.Unrecognized)).
 		Optional(15, canonical.Message{}.Bool(1, slow.Disabled).Int(2, int64(slow.RatioPercent)).
 			Int(3, int64(slow.FloorMillis)).Raw(slow.Unrecognized))
-	return Hash(m.Bool(16, a.Unconfirmed).Raw(a.Unrecognized))
+	m = m.Bool(16, a.Unconfirmed)
+	for _, p := range a.Ports {
+		m = m.Nested(17, canonical.Message{}.Text(1, p.Name).Int(2, int64(p.Number)).Text(3, string(p.Protocol)).Raw(p.Unrecognized))
+	}
+	m = m.List(18, a.Aliases).List(19, a.ConsulTags)
+	for _, p := range a.Protocols {
+		m = m.Nested(20, canonical.Message{}.Text(1, p.Revision).Text(2, string(p.Protocol)).Raw(p.Unrecognized))
+	}
+	m = m.Int(21, int64(a.DrainSeconds))
+	for _, e := range a.Directory {
+		m = m.Nested(22, canonical.Message{}.Text(1, e.Name).List(2, e.Aliases).List(3, e.Tags).List(4, e.Callers).Raw(e.Unrecognized))
+	}
+	return Hash(m.Raw(a.Unrecognized))
 }
 
 func encodeFailover(f *view.Failover) (m canonical.Message) {

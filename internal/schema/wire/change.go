@@ -32,7 +32,9 @@ func ChangeProto(c viewdiff.Change, handshakeEpoch view.Epoch) *pb.ViewChange {
 			Tags: MapSlice(a.Tags, tagProto), Shares: MapSlice(a.Shares, shareProto),
 			Deployed: a.Deployed, Gateways: a.Gateways, ScaledToZero: a.ScaledToZero, Revoked: a.Revoked,
 			Failover: FailoverProto(&a.Failover), FailureCodes: failureCodesProto(a.FailureCodes), Slow: slowThresholdProto(a.Slow),
-			Unconfirmed: a.Unconfirmed,
+			Unconfirmed: a.Unconfirmed, Ports: MapSlice(a.Ports, portProto), Aliases: a.Aliases, ConsulTags: a.ConsulTags,
+			Protocols: MapSlice(a.Protocols, revisionProtocolProto), DrainSeconds: clampUint32(a.DrainSeconds),
+			Directory: MapSlice(a.Directory, directoryEntryProto),
 		})
 	}
 	return p
@@ -64,7 +66,9 @@ func Change(p *pb.ViewChange, region string, e view.Epoch) (viewdiff.Change, err
 			Deployed: a.Deployed, Gateways: a.Gateways, ScaledToZero: a.ScaledToZero, Revoked: a.Revoked,
 			Failover:     Failover(a.Failover),
 			FailureCodes: decodeFailureCodes(a.FailureCodes), Slow: decodeSlowThreshold(a.Slow),
-			Unconfirmed: a.Unconfirmed, Unrecognized: unknownFields(a),
+			Unconfirmed: a.Unconfirmed, Ports: MapSlice(a.Ports, decodePort), Aliases: a.Aliases, ConsulTags: a.ConsulTags,
+			Protocols: MapSlice(a.Protocols, decodeRevisionProtocol), DrainSeconds: int(a.DrainSeconds),
+			Directory: MapSlice(a.Directory, decodeDirectoryEntry), Unrecognized: unknownFields(a),
 		}
 	}
 	return c, nil
@@ -75,7 +79,7 @@ func endpointProto(e view.Endpoint) *pb.Endpoint {
 		Id: e.ID, Revision: e.Revision, Address: e.Address, Region: e.Region, Zone: e.Zone,
 		Weight: clampUint32(e.Weight), Verdict: pb.Verdict(viewdiff.VerdictNumber(e.Verdict)),
 		HealthUnknown: e.HealthUnknown, RemovalReason: pb.RemovalReason(e.RemovalReason), Mtls: e.MTLS, Capped: e.Capped,
-		Ephemeral: e.Ephemeral, Stopped: e.Stopped,
+		Ephemeral: e.Ephemeral, Stopped: e.Stopped, Metadata: string(e.Metadata),
 	})
 }
 
@@ -92,6 +96,7 @@ func decodeEndpoints(list []*pb.Endpoint) []view.Endpoint {
 	return MapSlice(list, func(p *pb.Endpoint) view.Endpoint {
 		e := decodeEndpoint(p)
 		e.Revision, e.Region, e.Zone = share(e.Revision), share(e.Region), share(e.Zone)
+		e.Metadata = view.EncodedMetadata(share(p.Metadata))
 		return e
 	})
 }
@@ -101,7 +106,7 @@ func decodeEndpoint(p *pb.Endpoint) view.Endpoint {
 		ID: p.Id, Revision: p.Revision, Address: p.Address, Region: p.Region, Zone: p.Zone,
 		Weight: int(p.Weight), Verdict: viewdiff.VerdictOf(int32(p.Verdict)), Unrecognized: unknownFields(p),
 		HealthUnknown: p.HealthUnknown, RemovalReason: view.RemovalReason(p.RemovalReason), MTLS: p.Mtls, Capped: p.Capped,
-		Ephemeral: p.Ephemeral, Stopped: p.Stopped,
+		Ephemeral: p.Ephemeral, Stopped: p.Stopped, Metadata: view.EncodedMetadata(p.Metadata),
 	}
 }
 
@@ -136,11 +141,35 @@ func decodeTag(p *pb.RouteTag) view.Tag {
 }
 
 func shareProto(s view.Share) *pb.RouteShare {
-	return withUnknownFields(s.Unrecognized, &pb.RouteShare{Percent: clampUint32(s.Percent), Revisions: s.Revisions})
+	return withUnknownFields(s.Unrecognized, &pb.RouteShare{Percent: clampUint32(s.Percent), Revisions: s.Revisions, Source: s.Source})
 }
 
 func decodeShare(p *pb.RouteShare) view.Share {
-	return view.Share{Percent: int(min(p.Percent, 100)), Revisions: p.Revisions, Unrecognized: unknownFields(p)}
+	return view.Share{Percent: int(min(p.Percent, 100)), Revisions: p.Revisions, Source: p.Source, Unrecognized: unknownFields(p)}
+}
+
+func portProto(p view.Port) *pb.ViewPort {
+	return withUnknownFields(p.Unrecognized, &pb.ViewPort{Name: p.Name, Number: clampUint32(p.Number), Protocol: string(p.Protocol)})
+}
+
+func decodePort(p *pb.ViewPort) view.Port {
+	return view.Port{Name: p.Name, Number: int(p.Number), Protocol: view.Protocol(p.Protocol), Unrecognized: unknownFields(p)}
+}
+
+func revisionProtocolProto(p view.RevisionProtocol) *pb.RevisionProtocol {
+	return withUnknownFields(p.Unrecognized, &pb.RevisionProtocol{Revision: p.Revision, Protocol: string(p.Protocol)})
+}
+
+func decodeRevisionProtocol(p *pb.RevisionProtocol) view.RevisionProtocol {
+	return view.RevisionProtocol{Revision: p.Revision, Protocol: view.Protocol(p.Protocol), Unrecognized: unknownFields(p)}
+}
+
+func directoryEntryProto(e view.DirectoryEntry) *pb.DirectoryEntry {
+	return withUnknownFields(e.Unrecognized, &pb.DirectoryEntry{Name: e.Name, Aliases: e.Aliases, Tags: e.Tags, AllowedCallers: e.Callers})
+}
+
+func decodeDirectoryEntry(p *pb.DirectoryEntry) view.DirectoryEntry {
+	return view.DirectoryEntry{Name: p.Name, Aliases: p.Aliases, Tags: p.Tags, Callers: p.AllowedCallers, Unrecognized: unknownFields(p)}
 }
 
 // FailoverProto encodes f. It returns nil if failover is not enabled.
@@ -231,9 +260,13 @@ func ResolvedProto(v *view.Service) *pb.ResolveResponse {
 		Shares: MapSlice(v.Shares, shareProto), Tags: MapSlice(v.Tags, tagProto),
 		Protocol: string(v.Protocol), Owner: v.Owner, Labels: v.Labels, Region: v.Version.Region,
 		FailureCodes: failureCodesProto(v.FailureCodes), Slow: slowThresholdProto(v.Slow),
+		Ports: MapSlice(v.Ports, portProto), Aliases: v.Aliases,
 	}
 	for i := range v.Endpoints {
 		e := ResolvedEndpointProto(&v.Endpoints[i])
+		if p := v.ProtocolOf(e.Revision); p != v.ProtocolOf("") {
+			e.Protocol = string(p)
+		}
 		e.Standby = v.Standby != nil && !v.Endpoints[i].IsActivator()
 		m.Endpoints = append(m.Endpoints, e)
 	}
@@ -256,7 +289,12 @@ func VersionText(v view.Version) string {
 
 // ResolvedEndpointProto encodes an endpoint for the resolve and agent APIs.
 func ResolvedEndpointProto(e *view.Endpoint) *pb.ResolvedEndpoint {
+	metadata, ports := e.Metadata.Decode(), map[string]int32{}
+	for name, number := range metadata.Ports {
+		ports[name] = ClampInt32(number)
+	}
 	return &pb.ResolvedEndpoint{
+		HostName: metadata.HostName, Ports: ports,
 		Instance: e.ID, Address: e.Address, Zone: e.Zone, Revision: e.Revision, Weight: clampUint32(e.Weight),
 		Verdict: string(e.Verdict), HealthUnknown: e.HealthUnknown,
 		Region: e.Region, RemovalReason: e.RemovalReason.String(), Mtls: e.MTLS, Stopped: e.Stopped,

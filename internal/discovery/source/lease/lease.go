@@ -100,7 +100,7 @@ func (s *Source) Run(ctx context.Context, sink source.Sink) {
 	s.mu.Lock()
 	s.sink, s.leases = sink, map[string]*lease{}
 	for _, x := range sink.Instances() {
-		s.leases[x.ID] = &lease{Instance: x, renewedTick: s.tick + 1}
+		s.leases[x.ID] = &lease{Instance: x.WithGroup(""), renewedTick: s.tick + 1}
 	}
 	s.mu.Unlock()
 	sink.Start(s.expireLeases)

@@ -11,6 +11,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/control/ownership"
 	"github.com/fairlead-platform/fairlead/internal/control/resource"
 	"github.com/fairlead-platform/fairlead/internal/schema/naming"
+	"github.com/fairlead-platform/fairlead/internal/schema/policy"
 	"github.com/fairlead-platform/fairlead/internal/store/records"
 )
 
@@ -141,4 +142,35 @@ func (m *Manager) reloadOnCommit(ctx context.Context) {
 			}
 		}
 	})
+}
+
+// ResolveSource checks that a Kubernetes or AWS source refers to a Source of its type, and gives it a type
+// if it has none. The Source may be missing if old, the service's present list, has it too.
+func (m *Manager) ResolveSource(ctx context.Context, x policy.Source, old policy.Sources) (policy.Source, error) {
+	if x.Type != "" && x.Type != policy.KubernetesSource && x.Type != policy.AWSSource {
+		return x, nil
+	}
+	before, listed := old.Find(func(y policy.Source) bool { return y.Orchestrator == x.Orchestrator && y.Orchestrator != "" })
+	if err := m.checkOrigin(ctx, strings.TrimSuffix(x.Orchestrator+"/"+x.Namespace, "/"), listed); err != nil {
+		return x, err
+	}
+	rec, _, found, err := records.Get(ctx, m.cfg.Store, Kind, x.Orchestrator)
+	actual := before.Type
+	if found {
+		actual = map[bool]policy.SourceType{true: policy.KubernetesSource, false: policy.AWSSource}[rec.Spec.GetKubernetes() != nil]
+	}
+	if x.Type = cmp.Or(x.Type, actual); err == nil && x.Type != actual {
+		err = errcode.New(errcode.Invalid, "select it with "+string(actual)+" instead of "+string(x.Type), "source %s has another type", x.Orchestrator)
+	}
+	return x, err
+}
+
+// ChangeSources stages the change in the binding of a service's name when its list of sources changes.
+// If next is empty, kept reports whether the name stays bound to the origin of its instances. ctx must have
+// a transaction.
+func (m *Manager) ChangeSources(ctx context.Context, service string, old, next policy.Sources, force bool) (kept bool, _ error) {
+	if !old.Declared() && !next.Declared() {
+		return false, m.SetServiceSources(ctx, service, nil)
+	}
+	return false, nil
 }

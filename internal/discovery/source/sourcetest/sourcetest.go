@@ -6,6 +6,7 @@ import (
 	"log/slog"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -75,12 +76,17 @@ type Harness struct {
 	reg       *registry.Registry
 	eval      *evaluate.Evaluator
 	inventory *inventory.Inventory
+	declared  atomic.Pointer[source.Declarations]
 	mu        sync.Mutex
 }
+
+// Declare replaces what the services declare about their sources.
+func (h *Harness) Declare(d source.Declarations) { h.declared.Store(&d) }
 
 // NewHarness starts a simulated leader that runs s until the test ends.
 func NewHarness(t *testing.T, s source.Source) *Harness {
 	h := &Harness{t: t, source: s, stop: func() {}, reg: registry.New(0)}
+	h.Declare(source.Declarations{})
 	h.Restart()
 	t.Cleanup(func() { h.stop() })
 	return h
@@ -93,10 +99,11 @@ func (h *Harness) Restart() {
 	h.inventory = inventory.New(inventory.Config{
 		Lock: &h.mu, Sources: []source.Source{h.source}, Registry: h.reg, Eval: h.eval,
 		Ingest: evidence.New(1, 1), Deployments: noDeployments{}, Log: slog.New(slog.DiscardHandler),
-		Route:    func(string) routing.Route { return routing.Route{} },
-		Contract: func(string) eligibility.Contract { return eligibility.DefaultContract() },
-		Persist:  func(ctx context.Context, _ registry.Instance) error { return ctx.Err() },
-		OnChange: func(registry.Instance) {}, OnRemove: func(registry.Instance) {},
+		Declarations: h.declared.Load,
+		Route:        func(string) routing.Route { return routing.Route{} },
+		Contract:     func(string) eligibility.Contract { return eligibility.DefaultContract() },
+		Persist:      func(ctx context.Context, _ registry.Instance) error { return ctx.Err() },
+		OnChange:     func(registry.Instance) {}, OnRemove: func(registry.Instance) {},
 		OnUnready: func(uint32, time.Time) {}, Wake: func(bool) {},
 	}, nil)
 	for _, x := range h.reg.ByService("web") {

@@ -1,11 +1,10 @@
-// Package static is the source of endpoints that an operator declares, such as a third party's API.
+// Package static is the source of endpoints that an operator declares, such as VMs or a third party's API.
 // It reports one list of endpoints per service.
 package static
 
 import (
 	"cmp"
 	"context"
-	"fmt"
 	"net/netip"
 	"net/url"
 	"slices"
@@ -14,36 +13,15 @@ import (
 	"github.com/oklog/ulid/v2"
 
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
-	"github.com/fairlead-platform/fairlead/internal/base/kind"
 	"github.com/fairlead-platform/fairlead/internal/base/remote"
 	"github.com/fairlead-platform/fairlead/internal/base/validate"
-	"github.com/fairlead-platform/fairlead/internal/control/ownership"
-	"github.com/fairlead-platform/fairlead/internal/control/table"
 	"github.com/fairlead-platform/fairlead/internal/discovery/registry"
 	"github.com/fairlead-platform/fairlead/internal/discovery/source"
-	"github.com/fairlead-platform/fairlead/internal/schema/naming"
-	"github.com/fairlead-platform/fairlead/internal/store"
-	"github.com/fairlead-platform/fairlead/internal/store/records"
+	"github.com/fairlead-platform/fairlead/internal/schema/policy"
 )
 
-// Kind holds the endpoints of static services, by name.
-var Kind = kind.New[Service]("static")
-
-// Service is the stored list of endpoints that an operator declared for a service.
-type Service struct {
-	Service   string     `json:"service"`
-	Endpoints []Endpoint `json:"endpoints"`
-}
-
-// Endpoint is a declared address. It gets a new ID if it is removed and declared again.
-type Endpoint struct {
-	ID      string `json:"id"`
-	Address string `json:"address"` // host:port, or a URL
-	Zone    string `json:"zone,omitempty"`
-}
-
-// Source reports the static endpoints that operators have declared in the store.
-type Source struct{ Tables table.Tables }
+// Source reports the static endpoints that services list.
+type Source struct{}
 
 func (Source) Name() registry.Source { return registry.Static }
 
@@ -52,7 +30,7 @@ func (Source) Traits() source.Traits { return source.Traits{OutcomesOnly: true} 
 
 // Run reports the declared endpoints to the sink whenever they change, until ctx ends.
 func (s Source) Run(ctx context.Context, sink source.Sink) {
-	var read *table.Snapshot
+	var read *source.Declarations
 	var deleted []string // scopes that the previous tick emptied
 	sink.Start(func(tick bool) {
 		if !tick {
@@ -61,20 +39,13 @@ func (s Source) Run(ctx context.Context, sink source.Sink) {
 		for _, scope := range deleted {
 			sink.Forget(scope)
 		}
-		deleted = nil
-		snapshot := s.Tables.Snapshot()
-		if !snapshot.ChangedSince(read, Kind) {
-			read = snapshot
+		if deleted = nil; read == sink.Declarations() {
 			return
 		}
-		declared, err := readEndpoints(snapshot)
-		if err != nil {
-			sink.ReportError(source.AllScopes, err)
-			return
-		}
-		read = snapshot
+		read = sink.Declarations()
+		declared := instancesOf(read)
 		for _, x := range sink.Instances() {
-			if _, ok := declared[x.Scope]; !ok {
+			if _, ok := declared[x.Scope]; !ok && !read.Unreadable[x.Scope] {
 				declared[x.Scope], deleted = nil, append(deleted, x.Scope)
 			}
 		}
@@ -86,75 +57,49 @@ func (s Source) Run(ctx context.Context, sink source.Sink) {
 	<-ctx.Done()
 }
 
-// readEndpoints returns the declared endpoints by service.
-func readEndpoints(s *table.Snapshot) (map[string][]source.Instance, error) {
+// instancesOf returns the declared endpoints by service.
+func instancesOf(d *source.Declarations) map[string][]source.Instance {
 	out := map[string][]source.Instance{}
-	for r := range table.All(s, Kind, "") {
-		if r.Err != nil {
-			return nil, fmt.Errorf("cannot decode the endpoints of %s: %w", r.Name, r.Err)
-		}
-		for _, e := range r.Value.Endpoints {
-			out[r.Name] = append(out[r.Name], source.Instance{Instance: registry.Instance{
-				ID: e.ID, Service: r.Name, Address: e.Address, Zone: e.Zone, Listening: true,
-			}})
+	for name, sources := range d.Sources {
+		for _, s := range sources.List {
+			for _, e := range s.Endpoints {
+				x := registry.Instance{ID: e.ID, Service: name, Address: e.Address, Zone: e.Zone, Listening: true}
+				out[name] = append(out[name], source.Instance{Instance: x.WithGroup(s.Name)})
+			}
 		}
 	}
-	return out, nil
+	return out
 }
 
-// maxEndpoints limits the size of a static service.
+// maxEndpoints limits the static endpoints of a service.
 const maxEndpoints = 1000
 
-// Declare replaces the endpoints of a static service; an empty list deletes the service. Unchanged
-// endpoints keep their IDs.
-func Declare(ctx context.Context, st store.Store, name string, endpoints []Endpoint) (Service, error) {
-	next := Service{Service: name}
-	if err := naming.CheckServiceName(name); err != nil {
-		return next, err
-	}
-	var tx records.Tx
-	err := ownership.Claim(ctx, st, &tx, name, ownership.Static)
-	if err != nil {
-		return next, err
-	}
-	if n := len(endpoints); n > maxEndpoints {
-		return next, errcode.New(errcode.Invalid, "", "too many endpoints: %d exceeds the limit of %d", n, maxEndpoints)
-	}
-	old, version, found, err := records.Get(ctx, st, Kind, name)
-	if err != nil {
-		return next, err
-	}
-	for _, x := range endpoints {
-		if err := cmp.Or(checkEndpoint(x.Address), checkNotMetadata(x.Address)); err != nil {
-			return next, err
+// Prepare validates the static endpoints in next, and returns a copy in which they have IDs and no
+// duplicates. Those that old has too keep their IDs, even in another source.
+func Prepare(_ context.Context, old, next policy.Sources, _ bool) (policy.Sources, error) {
+	ids, n := map[policy.Endpoint]string{}, 0
+	for _, s := range old.List {
+		for _, e := range s.Endpoints {
+			ids[policy.Endpoint{Address: e.Address, Zone: e.Zone}] = e.ID
 		}
-		same := func(y Endpoint) bool { return x.Address == y.Address && x.Zone == y.Zone }
-		if slices.ContainsFunc(next.Endpoints, same) {
-			continue
-		}
-		if i := slices.IndexFunc(old.Endpoints, same); i >= 0 {
-			x.ID = old.Endpoints[i].ID
-		} else {
-			x.ID = ulid.Make().String()
-		}
-		next.Endpoints = append(next.Endpoints, x)
 	}
-	switch {
-	case slices.Equal(next.Endpoints, old.Endpoints):
-		return next, nil
-	case len(endpoints) > 0:
-		records.Put(&tx, Kind, name, version, next)
-	case found:
-		disown, err := ownership.DropPolicyOwner(ctx, st, name)
-		if err != nil {
-			return next, err
+	next.List = slices.Clone(next.List)
+	for i, s := range next.List {
+		if n += len(s.Endpoints); n > maxEndpoints {
+			return next, errcode.New(errcode.Invalid, "", "too many endpoints: %d exceeds the limit of %d", n, maxEndpoints)
 		}
-		tx = records.Tx{} // without the claim
-		tx.Delete(Kind, name, version)
-		tx.Add(disown...)
-		tx.Add(ownership.Release(name), ownership.DeleteExport(name), ownership.DeleteOverrides(name))
+		next.List[i].Endpoints = nil
+		for k, e := range s.Endpoints {
+			if err := cmp.Or(checkEndpoint(e.Address), checkNotMetadata(e.Address)); err != nil {
+				return next, err
+			}
+			if !slices.Contains(s.Endpoints[:k], e) {
+				e.ID = cmp.Or(ids[e], ulid.Make().String())
+				next.List[i].Endpoints = append(next.List[i].Endpoints, e)
+			}
+		}
 	}
-	return next, tx.Commit(ctx, st)
+	return next, nil
 }
 
 func checkEndpoint(address string) error {

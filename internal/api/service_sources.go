@@ -1,0 +1,350 @@
+package api
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"fmt"
+	"maps"
+	"reflect"
+	"slices"
+	"strings"
+	"time"
+
+	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/base/errcode"
+	"github.com/fairlead-platform/fairlead/internal/base/kind"
+	"github.com/fairlead-platform/fairlead/internal/control/ownership"
+	"github.com/fairlead-platform/fairlead/internal/deploy/rollout"
+	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/deploy/workloadpb"
+	"github.com/fairlead-platform/fairlead/internal/discovery/source/static"
+	"github.com/fairlead-platform/fairlead/internal/schema/apikind"
+	"github.com/fairlead-platform/fairlead/internal/schema/naming"
+	"github.com/fairlead-platform/fairlead/internal/schema/policy"
+	"github.com/fairlead-platform/fairlead/internal/schema/wire"
+	"github.com/fairlead-platform/fairlead/internal/store"
+	"github.com/fairlead-platform/fairlead/internal/store/records"
+	"github.com/fairlead-platform/fairlead/view"
+)
+
+// This file validates and stores the sources that services list, with their weights.
+
+const sourcesHint = "see docs/howto/service-sources.md"
+
+// sourcesOf converts the endpoints or sources in spec. A source that has only a name has no type yet.
+func sourcesOf(spec *pb.ServiceSettings) (s policy.Sources) {
+	endpoints := func(list []*pb.StaticEndpoint) []policy.Endpoint {
+		return wire.MapSlice(list, func(e *pb.StaticEndpoint) policy.Endpoint {
+			return policy.Endpoint{Address: e.GetAddress(), Zone: e.GetZone()}
+		})
+	}
+	if len(spec.GetEndpoints()) > 0 {
+		s.List = []policy.Source{{Type: policy.StaticSource, Endpoints: endpoints(spec.GetEndpoints())}}
+	}
+	for _, m := range spec.GetSources() {
+		x := policy.Source{Name: m.GetName(), Weight: int(m.GetWeight()), Tag: m.GetTag(), Ports: m.GetPorts()}
+		switch k := m.GetKubernetes(); {
+		case m.GetStatic() != nil:
+			x.Type, x.Endpoints = policy.StaticSource, endpoints(m.GetStatic().GetEndpoints())
+		case k != nil:
+			x.Type, x.Orchestrator = policy.KubernetesSource, k.GetSource()
+			x.Namespace, x.Service, x.Port, x.Labels = k.GetNamespace(), k.GetService(), k.GetPort(), k.GetLabels()
+		case m.GetAws() != nil:
+			x.Type, x.Orchestrator, x.Revision = policy.AWSSource, m.GetAws().GetSource(), m.GetAws().GetRevision()
+		case m.GetRegistered() != nil:
+			x.Type, x.Revision, x.Agents = policy.RegisteredSource, m.GetRegistered().GetRevision(), m.GetRegistered().GetAgents()
+		case m.GetDeployed() != nil:
+			x.Type = policy.DeployedSource
+		default:
+			x.Orchestrator, x.Namespace, _ = strings.Cut(x.Name, "/")
+			x.Name = strings.ReplaceAll(x.Name, "/", "-")
+		}
+		s.List, s.Weighted = append(s.List, x), s.Weighted || m.Weight != nil
+	}
+	return s
+}
+
+// setSources is the inverse of sourcesOf.
+func setSources(spec *pb.ServiceSettings, s policy.Sources) {
+	for _, x := range s.List {
+		endpoints := wire.MapSlice(x.Endpoints, func(e policy.Endpoint) *pb.StaticEndpoint {
+			return &pb.StaticEndpoint{Address: e.Address, Zone: e.Zone}
+		})
+		if s.OnlyEndpoints() {
+			spec.Endpoints = endpoints
+			return
+		}
+		m := &pb.ServiceSource{Name: x.Name, Tag: x.Tag, Ports: x.Ports}
+		if s.Weighted {
+			m.Weight = new(wire.ClampInt32(x.Weight))
+		}
+		switch x.Type {
+		case policy.StaticSource:
+			m.Type = &pb.ServiceSource_Static{Static: &pb.StaticInstances{Endpoints: endpoints}}
+		case policy.KubernetesSource:
+			m.Type = &pb.ServiceSource_Kubernetes{Kubernetes: &pb.KubernetesInstances{
+				Source: x.Orchestrator, Namespace: x.Namespace, Service: x.Service, Port: x.Port, Labels: x.Labels,
+			}}
+		case policy.AWSSource:
+			m.Type = &pb.ServiceSource_Aws{Aws: &pb.AWSInstances{Source: x.Orchestrator, Revision: x.Revision}}
+		case policy.RegisteredSource:
+			m.Type = &pb.ServiceSource_Registered{Registered: &pb.RegisteredInstances{Revision: x.Revision, Agents: x.Agents}}
+		case policy.DeployedSource:
+			m.Type = &pb.ServiceSource_Deployed{Deployed: &pb.DeployedInstances{}}
+		}
+		spec.Sources = append(spec.Sources, m)
+	}
+}
+
+// storedSources holds the records of a service's sources.
+type storedSources struct {
+	service                     string
+	sources                     policy.Sources
+	move                        rollout.Move
+	sourcesVersion, moveVersion uint64
+	serving                     bool // some instance is healthy; set by sourceHealth
+}
+
+// readSources returns a service's sources and latest move. A corrupt move counts as none.
+func (d *deps) readSources(ctx context.Context, name string) (s storedSources, err error) {
+	var moveErr error
+	s.service = name
+	s.sources, s.sourcesVersion, _, err = records.Get(ctx, d.Store, policy.KindSources, name)
+	s.move, s.moveVersion, _, moveErr = records.Get(ctx, d.Store, rollout.KindMove, name)
+	return s, cmp.Or(err, records.IgnoreCorrupt(moveErr))
+}
+
+// storeSources stores the endpoints or sources of spec, which is nil in a deletion. owner is the name's.
+func (h *serviceSettings) storeSources(ctx context.Context, c *settingsChange, spec *pb.ServiceSettings, owner string) error {
+	old, err := h.readSources(ctx, c.Name)
+	if err = records.IgnoreCorrupt(err); err != nil { // a corrupt list is replaced
+		return err
+	}
+	next, strategy := sourcesOf(spec), workloadpb.StrategyFromProto(spec.GetSourceRollout())
+	for i, x := range next.List {
+		if next.List[i], err = h.Sources.ResolveSource(ctx, x, old.sources); err != nil {
+			return err
+		}
+	}
+	if err := next.Validate(c.Name, portsOf(spec)); err != nil {
+		return errcode.New(errcode.Invalid, sourcesHint, "invalid sources: %w", err)
+	}
+	if next, err = static.Prepare(ctx, old.sources, next, c.Force); err != nil {
+		return err
+	}
+	if err := checkMoveStrategy(strategy, next); err != nil {
+		return err
+	}
+	if !next.Declared() {
+		return h.removeSources(ctx, c, old, owner, spec == nil)
+	}
+	health, move, desired := h.sourceHealth(&old, next, owner), old.move, next.DesiredPercents()
+	move.Declared = strategy
+	if maps.Equal(withoutZeros(desired), withoutZeros(old.sources.DesiredPercents())) && rollout.Retains(desired, move.From) {
+		next = next.WithPercents(old.sources.Percents())
+	} else {
+		next, move = startMove(old.sources, next, move, strategy, health)
+	}
+	if old.sourcesVersion != 0 && reflect.DeepEqual(normalized(policy.KindSources, next), old.sources) && move.Declared.Equal(old.move.Declared) {
+		return nil
+	}
+	if err := checkTraffic(old, next, health); err != nil && !c.Force {
+		return err
+	}
+	var tx records.Tx
+	if err := ownership.SetSources(ctx, h.Store, &tx, c.Name, next); err != nil {
+		return err
+	}
+	if _, err := h.Sources.ChangeSources(ctx, c.Name, old.sources, next, c.Force); err != nil {
+		return err
+	}
+	records.Put(&tx, rollout.KindMove, c.Name, old.moveVersion, move)
+	return tx.Commit(ctx, h.Store)
+}
+
+func withoutZeros(percents map[string]int) map[string]int {
+	out := maps.Clone(percents)
+	maps.DeleteFunc(out, func(_ string, percent int) bool { return percent == 0 })
+	return out
+}
+
+func checkMoveStrategy(s service.Strategy, sources policy.Sources) error {
+	switch {
+	case s.SlowStart || s.MaxSurge != "":
+		return errcode.New(errcode.Invalid, "use canary steps instead", "a move between sources has no slow start or surge limit")
+	case !s.IsZero() && !sources.Weighted:
+		return errcode.New(errcode.Invalid, "give the sources weights, or remove sourceRollout", "sourceRollout applies only to weighted sources")
+	}
+	return s.Validate()
+}
+
+// sourceHealth returns the present health of those of the next sources that the service already has, under
+// whichever name.
+func (d *deps) sourceHealth(old *storedSources, next policy.Sources, owner string) map[string]policy.SourceHealth {
+	current := d.Discovery.SourceHealth(old.service)
+	for _, h := range current {
+		old.serving = old.serving || h.Healthy > 0
+	}
+	before := old.sources.List
+	for _, t := range map[string][]policy.SourceType{
+		ownership.Host: {policy.DeployedSource}, ownership.Lease: {policy.RegisteredSource},
+		ownership.Orchestrator: {policy.KubernetesSource, policy.AWSSource},
+	}[owner] {
+		if !old.sources.Declared() {
+			before = append(before, policy.Source{Type: t})
+		}
+	}
+	out := map[string]policy.SourceHealth{}
+	for _, x := range next.List {
+		for _, y := range before {
+			implicit := !old.sources.Declared() && x.Type == y.Type
+			sameList := x.Type == policy.StaticSource && y.Type == x.Type && x.Name == y.Name
+			if h, seen := out[x.Name]; (implicit || sameList || x.Overlaps(y, old.service)) && (!seen || current[y.Name].Healthy > h.Healthy) {
+				out[x.Name] = current[y.Name]
+			}
+		}
+	}
+	return out
+}
+
+// startMove returns the next sources with their first shares, and the move that leads to the desired ones.
+func startMove(old, next policy.Sources, m rollout.Move, s service.Strategy, health map[string]policy.SourceHealth) (policy.Sources, rollout.Move) {
+	current := old.Percents()
+	if !old.Weighted { // the requests follow the instances
+		used := next.WithPercents(nil)
+		for i, x := range used.List {
+			used.List[i].Weight = health[x.Name].Healthy
+		}
+		current = used.DesiredPercents()
+	}
+	if m = m.Next(current, next.DesiredPercents(), s, time.Now()); m.Active() {
+		return next.WithPercents(m.Shares()), m
+	}
+	return next.WithPercents(next.DesiredPercents()), m
+}
+
+// checkTraffic refuses a change that would send requests to no healthy instance, or to a source whose move
+// has not succeeded. health is a result of sourceHealth.
+func checkTraffic(old storedSources, next policy.Sources, health map[string]policy.SourceHealth) error {
+	const anyway = "; to do it anyway, add --force"
+	wanted := old.sources.DesiredPercents()
+	for _, x := range old.sources.List {
+		if _, listed := next.Get(x.Name); !listed && x.Percent > wanted[x.Name] {
+			return errcode.New(errcode.Conflict, "first let the move finish, or give the source its weight back"+anyway,
+				"cannot remove source %s: it has %d%% of the traffic, because the move to %s is unfinished or was rolled back",
+				x.Name, x.Percent, old.move.Revision).WithReason("MoveUnfinished")
+		}
+	}
+	serves := func(x policy.Source) bool {
+		h, known := health[x.Name]
+		return (x.Percent > 0 || !next.Weighted) && (h.Healthy > 0 || !known && x.Type == policy.StaticSource)
+	}
+	desired := next.DesiredPercents()
+	for _, x := range next.List {
+		before, listed := old.sources.Get(x.Name)
+		if h, known := health[x.Name]; old.serving && (known && listed && h.Healthy == 0 && desired[x.Name] > max(before.Percent, wanted[x.Name]) ||
+			(x.Percent > 0 || !next.Weighted) && !slices.ContainsFunc(next.List, serves)) {
+			return errcode.New(errcode.Invalid, "add it with the weight 0, and wait until `fairlead status "+old.service+"` shows it healthy"+anyway,
+				"cannot send traffic to source %s: it has no healthy instance", x.Name).WithReason("NoHealthyInstances")
+		}
+	}
+	return nil
+}
+
+// removeSources stores that a service lists no sources. Its name then passes to the kind of source that
+// has its instances, if that needs no list. Otherwise the service ends, and only its settings remain.
+func (h *serviceSettings) removeSources(ctx context.Context, c *settingsChange, old storedSources, owner string, deleting bool) error {
+	if old.sourcesVersion == 0 && !deleting {
+		return nil
+	}
+	health := h.Discovery.SourceHealth(c.Name)
+	discovered, err := h.Sources.ChangeSources(ctx, c.Name, old.sources, policy.Sources{}, c.Force || deleting)
+	if err != nil || old.sourcesVersion == 0 {
+		return err
+	}
+	heir, types := "", []policy.SourceType(nil)
+	switch _, registered := old.sources.Find(func(x policy.Source) bool {
+		return x.Type == policy.RegisteredSource && health[x.Name].Instances > 0
+	}); {
+	case owner == ownership.Host:
+		heir, types = owner, []policy.SourceType{policy.DeployedSource}
+	case discovered:
+		heir, types = ownership.Orchestrator, []policy.SourceType{policy.KubernetesSource, policy.AWSSource}
+	case registered:
+		heir, types = ownership.Lease, []policy.SourceType{policy.RegisteredSource}
+	}
+	dropped, drops := old.sources.Find(func(x policy.Source) bool {
+		return (x.Percent > 0 || !old.sources.Weighted) && health[x.Name].Healthy > 0 && !slices.Contains(types, x.Type)
+	})
+	if drops && !c.Force && !old.sources.OnlyEndpoints() && (!deleting || heir != "" || dropped.Type != policy.StaticSource) {
+		return errcode.New(errcode.Conflict, "first move its traffic, with `fairlead traffic "+c.Name+" SOURCE=100`; to do it anyway, add --force",
+			"cannot remove source %s: it has healthy instances, and receives traffic", dropped.Name).WithReason("SourceInUse")
+	}
+	var tx records.Tx
+	if err := ownership.RemoveSources(ctx, h.Store, &tx, c.Name, heir); err != nil {
+		return err
+	}
+	if err := tx.Commit(ctx, h.Store); err != nil || heir != "" || deleting {
+		return err
+	}
+	return h.declare(ctx, c.Name)
+}
+
+func portsOf(spec *pb.ServiceSettings) []view.Port {
+	return wire.MapSlice(spec.GetPorts(), func(p *pb.ServicePort) view.Port {
+		return view.Port{Name: p.GetName(), Number: int(p.GetPort()), Protocol: view.Protocol(p.GetProtocol())}
+	})
+}
+
+// sameSelections reports whether either the orchestrated or the static sources of two specs select the same
+// instances, whatever their names, weights and tags.
+func sameSelections(a, b *pb.ServiceSettings, orchestrated bool) bool {
+	selections := func(spec *pb.ServiceSettings) (out []string) {
+		for _, x := range sourcesOf(spec).List {
+			if orchestrated && x.Orchestrator != "" || !orchestrated && x.Type == policy.StaticSource {
+				x.Name, x.Type, x.Weight, x.Tag = "", "", 0, ""
+				text, _ := json.Marshal(x) // cannot fail for this type
+				out = append(out, string(text))
+			}
+		}
+		return slices.Sorted(slices.Values(out))
+	}
+	return slices.Equal(selections(a), selections(b))
+}
+
+// listsDeployed reports whether r is the settings of a service that lists its deployment as a source.
+func listsDeployed(r *pb.Resource) bool { return sourcesOf(r.GetService()).Has(policy.DeployedSource) }
+
+// kindAliasChange has one record, which every new alias rewrites, so that two services cannot take it at once.
+var kindAliasChange = kind.New[struct{}]("alias-change")
+
+// storeAliases returns the canonical form of a service's aliases, and reserves those that are new.
+func (h *serviceSettings) storeAliases(ctx context.Context, name string, aliases, old []string) (out []string, _ error) {
+	for _, alias := range aliases {
+		n, err := naming.NormalizeHostName(name, alias)
+		if err == nil && (strings.HasPrefix(n, naming.WildcardPrefix) || naming.IsInternalHost(n) || naming.IsLocalHost(n) || strings.HasSuffix(n, ".consul")) {
+			err = naming.Invalidf("use a name such as "+name+".NAMESPACE.svc.cluster.local", "%q is a wildcard, or in a domain that Fairlead serves", alias)
+		}
+		if out = append(out, n); err != nil {
+			return nil, fmt.Errorf("invalid alias: %w", err)
+		}
+	}
+	if out = slices.Compact(slices.Sorted(slices.Values(out))); len(out) == 0 || slices.Equal(out, old) {
+		return out, nil
+	}
+	_, version, _, lockErr := records.Get(ctx, h.Store, kindAliasChange, apikind.Singleton)
+	docs, _, err := h.Store.List(ctx, store.Query{Kind: policy.Kind.Name})
+	if err = cmp.Or(lockErr, err); err != nil {
+		return nil, err
+	}
+	for _, d := range docs {
+		p, _ := policy.Kind.Decode(d.Body) // a corrupt policy has no aliases
+		if i := slices.IndexFunc(out, func(alias string) bool { return slices.Contains(p.Aliases, alias) }); i >= 0 && d.Name != name {
+			return nil, errcode.New(errcode.Invalid, "first remove it there", "%s is already an alias of service %s", out[i], d.Name)
+		}
+	}
+	var tx records.Tx
+	records.Put(&tx, kindAliasChange, apikind.Singleton, version, struct{}{})
+	return out, tx.Commit(ctx, h.Store)
+}

@@ -1,0 +1,220 @@
+package engine
+
+import (
+	"cmp"
+	"maps"
+	"slices"
+	"strconv"
+
+	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
+	"github.com/fairlead-platform/fairlead/internal/discovery/registry"
+	"github.com/fairlead-platform/fairlead/internal/schema/alert"
+	"github.com/fairlead-platform/fairlead/internal/schema/policy"
+	"github.com/fairlead-platform/fairlead/internal/schema/routing"
+	"github.com/fairlead-platform/fairlead/view"
+)
+
+// This file combines a service's deployed revisions and its other sources into the route of its view.
+
+// viewRoute returns the route from which the service's view is built. ok is false if there is none yet.
+func (s *serviceState) viewRoute(name string) (_ routing.Route, ok bool) {
+	if s.routed && !s.sources.External() {
+		return s.route, true
+	}
+	r := routing.Route{Service: name}
+	if !s.sources.Weighted {
+		allowed := slices.DeleteFunc(slices.Clone(s.revisions), func(revision string) bool {
+			_, listed := s.sources.Get(registry.GroupOf(revision))
+			return s.sources.Declared() && !listed
+		})
+		r.Splits = []routing.Split{{Percent: 100, Group: name, Allowed: allowed}}
+		return r, len(s.revisions) > 0
+	}
+	var weights []float64
+	for _, source := range s.sources.List {
+		if source.Type != policy.DeployedSource {
+			if source.Percent == 0 && source.Tag == "" {
+				continue // like a revision without traffic, it is not listed
+			}
+			allowed := slices.DeleteFunc(slices.Clone(s.revisions), func(revision string) bool { return registry.GroupOf(revision) != source.Name })
+			r.Splits = append(r.Splits, routing.Split{Revision: source.Name, Group: routing.SourceGroup(source.Name), Allowed: allowed, Tag: source.Tag})
+			weights = append(weights, float64(source.Percent*100))
+			continue
+		}
+		for _, split := range s.route.Splits {
+			if _, taken := s.sources.Find(func(x policy.Source) bool { return x.Tag == split.Tag }); taken {
+				split.Tag = ""
+			}
+			if source.Percent > 0 || split.Tag != "" {
+				r.Splits, weights = append(r.Splits, split), append(weights, float64(source.Percent*split.Percent))
+			}
+		}
+	}
+	for i, percent := range policy.Apportion(weights) {
+		r.Splits[i].Percent = percent
+	}
+	return r, true
+}
+
+// sourceOf returns the name of the listed source that has the revision, or "".
+func (s *serviceState) sourceOf(revision string) string {
+	if slices.Contains(s.revisions, revision) {
+		return registry.GroupOf(revision)
+	}
+	deployed, _ := s.sources.Deployed()
+	return deployed.Name
+}
+
+// updateViewRoute passes on the route of a service's view, after its sources, its deployed route or the
+// revisions of its instances have changed.
+func (ls *leaderState) updateViewRoute(name string) {
+	s := ls.services[name]
+	r, ok := s.viewRoute(name)
+	if !ok {
+		return
+	}
+	if s.analyzedAs = nil; s.sources.Weighted {
+		s.analyzedAs = map[string]string{}
+		for _, split := range r.Splits {
+			for _, revision := range split.Allowed {
+				s.analyzedAs[revision] = routing.SourceGroup(s.sourceOf(revision))
+			}
+		}
+	}
+	ls.eval.SetRoute(r)
+}
+
+// routeExternalServices follows the changes in the sources that services list, and in their instances that
+// Fairlead does not deploy. It also adopts the settings that those declare. It runs after the sources'
+// lists have been applied, so that one view has both the instances' new groups and the new shares.
+func (ls *leaderState) routeExternalServices() {
+	for name := range ls.settings.redeclared {
+		ls.inventory.Regroup(name)
+		ls.regroupings++
+	}
+	changed := ls.inventory.TakeExternalRevisions()
+	for name, s := range ls.services {
+		revisions, ok := changed[name]
+		redeclared := ls.settings.redeclared[name]
+		if !ok && !redeclared {
+			continue
+		}
+		reroute := redeclared || !slices.Equal(s.revisions, revisions)
+		if s.sources = ls.settings.declared.Load().Sources[name]; ok {
+			s.revisions = revisions
+		}
+		if redeclared || s.declared != ls.services.sourceSettings(name, ls.reg) {
+			ls.reconfigure(name)
+		}
+		if reroute {
+			ls.updateViewRoute(name)
+		}
+		if s.awaitsSources = false; redeclared {
+			ls.eval.PublishTogether(name)
+		}
+	}
+	clear(ls.settings.redeclared)
+}
+
+// defaultPorts returns the numbers of a service's further ports, by group and then by port name.
+func defaultPorts(sources policy.Sources, ports []view.Port) map[string]map[string]int {
+	if len(ports) < 2 {
+		return nil
+	}
+	out := map[string]map[string]int{}
+	for _, source := range append([]policy.Source{{}}, sources.List...) {
+		out[source.Name] = map[string]int{}
+		for _, p := range ports[1:] {
+			number, _ := strconv.Atoi(source.Ports[p.Name])
+			out[source.Name][p.Name] = cmp.Or(number, p.Number)
+		}
+	}
+	return out
+}
+
+// withDeployed returns the attributes of a service's view, given those from its settings and those that its
+// deployment, if any, has replaced.
+func (s *serviceState) withDeployed(own, deployed view.Attributes) view.Attributes {
+	if !s.sources.External() || !deployed.Deployed {
+		return deployed
+	}
+	source, _ := s.sources.Deployed()
+	a := deployed
+	a.Deployed, a.ScaledToZero, a.DrainSeconds = source.Percent > 0, false, own.DrainSeconds
+	a.Labels, a.Protocol, a.Protocols = maps.Collect(maps.All(deployed.Labels)), own.Protocol, nil
+	maps.Copy(a.Labels, own.Labels)
+	for _, split := range s.route.Splits {
+		for _, revision := range split.Allowed {
+			if p := deployed.ProtocolOf(revision); p != a.ProtocolOf(revision) {
+				a.Protocols = append(a.Protocols, view.RevisionProtocol{Revision: revision, Protocol: p})
+			}
+		}
+	}
+	slices.SortFunc(a.Protocols, func(x, y view.RevisionProtocol) int { return cmp.Compare(x.Revision, y.Revision) })
+	return a
+}
+
+// SourceHealth returns the health of the sources that a service lists, by name. If it lists none, its
+// instances count under the empty name. The result is nil unless this replica leads and has had time to
+// hear from the sources.
+func (e *Engine) SourceHealth(service string) (out map[string]policy.SourceHealth) {
+	e.withLeaderState(func(t *leaderState) {
+		if !t.publisher.isSettling() || t.eval.View(service) != nil {
+			out = t.sourceHealth(service)
+		}
+	})
+	return out
+}
+
+func (ls *leaderState) sourceHealth(service string) map[string]policy.SourceHealth {
+	s, out := ls.services.get(service), map[string]policy.SourceHealth{}
+	for _, source := range s.sources.List {
+		out[source.Name] = policy.SourceHealth{}
+	}
+	deployed, _ := s.sources.Deployed()
+	for instance := range ls.eval.Health(service).Instances() {
+		x, rule := instance.Record, instance.State.Rule
+		name := x.Group
+		if x.Source == registry.Host {
+			name = deployed.Name
+		}
+		if x.Gone || x.Terminating || name == registry.Unlisted {
+			continue
+		}
+		h := out[name]
+		switch h.Instances++; {
+		case instance.Overridden, rule == eligibility.Standby, rule == eligibility.Starting:
+		case instance.State.Verdict == eligibility.Ineligible:
+			h.Unhealthy++
+		default:
+			h.Healthy++
+		}
+		out[name] = h
+	}
+	return out
+}
+
+// idleSourceTicks allows for the start of a source's first instances.
+const idleSourceTicks = 15
+
+// checkSourceShares raises an alert while a source has a share of the traffic, but no healthy instance.
+func (ls *leaderState) checkSourceShares(name string, s *serviceState) {
+	var idle []string
+	if s.sources.Weighted && len(s.sources.List) > 1 {
+		health := ls.sourceHealth(name)
+		for _, source := range s.sources.List {
+			if source.Percent > 0 && health[source.Name].Healthy == 0 {
+				idle = append(idle, source.Name)
+			}
+		}
+	}
+	if s.idleSourceTicks++; len(idle) == 0 {
+		s.idleSourceTicks = 0
+	}
+	if s.idleSourceTicks < idleSourceTicks {
+		ls.alerts.resolve(name, ReasonSourceUnavailable)
+		return
+	}
+	ls.alerts.raise(name, alert.New(ReasonSourceUnavailable,
+		"These sources have a share of the traffic, but no healthy instance: {sources}. Run `fairlead instances {service}`.", idle, name))
+}
