@@ -90,6 +90,19 @@ func (a *Agent) Authenticate(ctx context.Context, token string) (downstream.Iden
 	return a.Anonymous(AnonymousWorkload), nil
 }
 
+// AuthenticateToken identifies a client of the Consul API. One without a token is anonymous.
+func (a *Agent) AuthenticateToken(token string) (downstream.Identity, error) {
+	if token == "" {
+		return a.Anonymous(AnonymousWorkload), nil
+	}
+	workload, found := findToken(a.cfg.Tokens, token)
+	if !found {
+		return downstream.Identity{}, errcode.New(errcode.Unauthenticated, "add it to the agent's --tokens file, or send no token",
+			"the token does not match any workload on this agent")
+	}
+	return downstream.Identity{Caller: a.caller(workload)}, nil
+}
+
 // xdsWorkload returns the workload that has the given token. It rereads the file of generated tokens, so
 // that new ones work without a restart.
 func (a *Agent) xdsWorkload(token string) (string, error) {

@@ -24,11 +24,12 @@ type agentCmd struct {
 	Socket    string            `name:"socket" placeholder:"PATH" help:"Unix socket to listen on. Clients are identified by their user ID. Default: agent.sock in the data directory."`
 	Listen    string            `name:"listen" placeholder:"ADDR" default:"127.0.0.1:7720" help:"Loopback address to listen on if --tokens is set. Default: ${default}."`
 	Workloads map[string]string `name:"workload" placeholder:"NAME=USER" help:"Identify processes of USER (name or ID) as workload NAME. May be repeated. Default: allow every local user."`
-	Tokens    string            `name:"tokens" placeholder:"FILE" help:"File of 'WORKLOAD TOKEN' lines that authenticate clients of --listen and --xds."`
+	Tokens    string            `name:"tokens" placeholder:"FILE" help:"File of 'WORKLOAD TOKEN' lines that authenticate clients of --listen, --xds and --consul-api."`
 	Zone      string            `name:"zone" env:"FAIRLEAD_ZONE" placeholder:"ZONE" help:"Zone of the agent. Endpoints in the same zone are preferred."`
 	Ops       string            `name:"ops" placeholder:"ADDR" default:"127.0.0.1:7706" help:"Listen address for /healthz, /readyz and /metrics. Default: ${default}."`
 	Attest    options.Attest    `embed:""`
 	options.Outputs
+	options.Consul
 	XDSPlaintext bool `name:"xds-plaintext" help:"Allow --xds addresses other than loopback, such as a pod's. Tokens and endpoints are not encrypted, so use a private network."`
 	options.Process
 }
@@ -49,7 +50,7 @@ func (cmd *agentCmd) Run(c *invocation) error {
 	return wrapUnavailable(c.env.Roles.Agent(c.ctx, options.Agent{
 		Process: processOptions(c, cmd.Process), Join: join, Attest: cmd.Attest, IdentityDir: cmd.Identity,
 		Socket: cmp.Or(cmd.Socket, filepath.Join(c.opts.Data, AgentSocket)), Listen: cmd.Listen, Ops: cmd.Ops, Zone: cmd.Zone,
-		Workloads: workloads, AccessTokensFile: cmd.Tokens, Outputs: cmd.Outputs, XDSPlaintext: cmd.XDSPlaintext,
+		Workloads: workloads, AccessTokensFile: cmd.Tokens, Outputs: cmd.Outputs, Consul: cmd.Consul, XDSPlaintext: cmd.XDSPlaintext,
 	}))
 }
 

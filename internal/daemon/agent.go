@@ -1,6 +1,7 @@
 package daemon
 
 import (
+	"cmp"
 	"context"
 	"crypto/tls"
 	"errors"
@@ -17,6 +18,7 @@ import (
 	"google.golang.org/grpc/credentials"
 
 	"github.com/fairlead-platform/fairlead/internal/agent"
+	"github.com/fairlead-platform/fairlead/internal/agent/consul"
 	"github.com/fairlead-platform/fairlead/internal/agent/xds"
 	"github.com/fairlead-platform/fairlead/internal/base/authz/rpcauth"
 	"github.com/fairlead-platform/fairlead/internal/base/credential"
@@ -43,7 +45,7 @@ type agentRole struct {
 	enroller    *enroll.Enroller // nil when started with --identity
 	socket      *listen.UnixListener
 	tcpListener net.Listener // nil unless access tokens are configured
-	outputs     *outputs     // nil without --xds and --dns
+	outputs     *outputs     // nil without --xds, --dns and --consul-api
 	join        enroll.Config
 	tasks       taskGroup
 	servers     []*http.Server
@@ -126,9 +128,9 @@ func (a *agentRole) generatedTokensFile() string {
 // maxStreamsPerWorkload allows for gRPC libraries that open two xDS streams for each service.
 const maxStreamsPerWorkload = 2000
 
-// openOutputs binds the agent's xDS and DNS listeners, if it has any.
+// openOutputs binds the agent's xDS, DNS and Consul listeners, if it has any.
 func (a *agentRole) openOutputs() (err error) {
-	if !a.opts.Enabled() {
+	if !a.opts.Enabled() && a.opts.ConsulAPI == "" {
 		return nil
 	}
 	if _, err := os.Stat(a.generatedTokensFile()); len(a.opts.XDS) > 0 && errors.Is(err, fs.ErrNotExist) {
@@ -140,6 +142,9 @@ func (a *agentRole) openOutputs() (err error) {
 	a.outputs, err = openOutputs(a.p, a.agent.NewHub(), outputsConfig{
 		Outputs: a.opts.Outputs, wrapSocket: a.agent.IdentifyPeers, dnsIdentity: a.agent.Anonymous(agent.DNSWorkload),
 		xds: xds.Config{Authenticate: a.agent.Authenticate, Zone: a.opts.Zone, MaxStreamsPerIdentity: maxStreamsPerWorkload},
+
+		consulAddress: a.opts.ConsulAPI,
+		consul:        consul.Config{Authenticate: a.agent.AuthenticateToken, Node: a.opts.Name, Zone: a.opts.Zone},
 	})
 	return err
 }
@@ -275,7 +280,7 @@ func (Roles) Agent(ctx context.Context, o options.Agent) (err error) {
 	if o.XDSPlaintext {
 		transport = xdsPlaintext
 	}
-	if err := checkOutputs(o.Outputs, transport); err != nil {
+	if err := cmp.Or(checkOutputs(o.Outputs, transport), checkConsulAPI(o.ConsulAPI)); err != nil {
 		return err
 	}
 	a, err := openAgent(p, joinConfig(identity.Agent, o.Join, o.Attest), o, nil)

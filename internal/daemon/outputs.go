@@ -11,6 +11,7 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/credentials/insecure"
 
+	"github.com/fairlead-platform/fairlead/internal/agent/consul"
 	"github.com/fairlead-platform/fairlead/internal/agent/dns"
 	"github.com/fairlead-platform/fairlead/internal/agent/downstream"
 	"github.com/fairlead-platform/fairlead/internal/agent/xds"
@@ -21,13 +22,14 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/daemon/options"
 )
 
-// outputs runs the xDS and DNS servers of an agent or relay. A nil *outputs does nothing.
+// outputs runs the xDS, DNS and Consul servers of an agent or relay. A nil *outputs does nothing.
 type outputs struct {
 	p            *process
 	hub          *downstream.Hub
 	grpc         *grpc.Server // nil without --xds
 	xdsListeners []net.Listener
 	dns          *dns.Server // nil without --dns
+	consul       *consulAPI  // nil without --consul-api
 	addresses    []string    // for the startup message
 	tasks        taskGroup
 }
@@ -39,6 +41,8 @@ type outputsConfig struct {
 	serverOptions []grpc.ServerOption
 	wrapSocket    func(net.Listener) net.Listener // nil on relays, which have no Unix sockets
 	dnsIdentity   downstream.Identity
+	consulAddress string // empty on relays
+	consul        consul.Config
 }
 
 // xdsTransport determines the addresses on which a role may serve xDS.
@@ -104,6 +108,14 @@ func openOutputs(p *process, hub *downstream.Hub, cfg outputsConfig) (*outputs, 
 		p.listenAddrs.Store(o.dns.Addr().String(), nil)
 		o.addresses = append(o.addresses, "DNS "+o.dns.Addr().String())
 	}
+	if cfg.consulAddress != "" {
+		var err error
+		cfg.consul.Hub = hub
+		if o.consul, err = openConsulAPI(p, cfg.consulAddress, cfg.consul); err != nil {
+			return o, err
+		}
+		o.addresses = append(o.addresses, "Consul API "+o.consul.listener.Addr().String())
+	}
 	return o, nil
 }
 
@@ -140,6 +152,7 @@ func (o *outputs) serve(ctx context.Context) {
 	if o.dns != nil {
 		o.tasks.start(ctx, o.dns.Run)
 	}
+	o.consul.serve(ctx, &o.tasks)
 }
 
 func (o *outputs) printAddresses() {
@@ -162,5 +175,5 @@ func (o *outputs) stop() error {
 	if o.dns != nil {
 		errs = append(errs, o.dns.Close())
 	}
-	return errors.Join(append(errs, o.tasks.stop())...)
+	return errors.Join(append(errs, o.consul.close(), o.tasks.stop())...)
 }

@@ -32,7 +32,7 @@ type localCluster struct {
 	gateway *gatewayRole
 	hosts   []*hostRole
 	probers []*proberRole
-	agent   *agentRole // serves xDS and DNS; nil if neither is enabled
+	agent   *agentRole // serves xDS, DNS and the Consul API; nil if none is enabled
 	opsAddr string     // address of the health and metrics server
 }
 
@@ -117,7 +117,7 @@ func (lc *localCluster) checkOptions() error {
 	if err := checkControlData(o.Data, o.Store); err != nil {
 		return err
 	}
-	return cmp.Or(checkListeners(o.Listeners, o.Proxy), checkOutputs(o.Outputs, xdsLocal),
+	return cmp.Or(checkListeners(o.Listeners, o.Proxy), checkOutputs(o.Outputs, xdsLocal), checkConsulAPI(o.ConsulAPI),
 		checkListenable(listenFlag{"--api", o.API}, listenFlag{"--ops", o.Ops},
 			listenFlag{"--gateway", o.Gateway}, listenFlag{"--host-listen", o.HostListen}))
 }
@@ -181,11 +181,11 @@ func (lc *localCluster) member(role identity.Role, name string) enroll.Config {
 	return enroll.Config{Role: role, Name: name, Servers: []string{lc.control.dialAddr}, CreateToken: createToken}
 }
 
-// openAgent creates the agent that serves xDS and DNS, if either is enabled.
+// openAgent creates the agent that serves xDS, DNS and the Consul API, if any is enabled.
 func (lc *localCluster) openAgent(ctx context.Context) (err error) {
-	if lc.opts.Enabled() {
+	if lc.opts.Enabled() || lc.opts.ConsulAPI != "" {
 		m := lc.member(identity.Agent, localAgentName)
-		o := options.Agent{Join: options.Join{Name: m.Name, Control: m.Servers}, Outputs: lc.opts.Outputs}
+		o := options.Agent{Join: options.Join{Name: m.Name, Control: m.Servers}, Outputs: lc.opts.Outputs, Consul: lc.opts.Consul}
 		lc.agent, err = openAgent(lc.p, m, o, func(e *enroll.Enroller) error { return lc.joinIfNeeded(ctx, e) })
 	}
 	return err

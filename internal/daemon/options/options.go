@@ -134,11 +134,16 @@ func (o Instances) UIDs() Range {
 // Outputs holds the addresses on which an agent, a relay or `fairlead up` serves other protocols.
 type Outputs struct {
 	XDS []string `name:"xds" placeholder:"ADDR" help:"Serve xDS to Envoy and gRPC clients. A relay uses mutual TLS on HOST:PORT; other roles take a loopback address or unix:PATH. May be repeated."`
-	DNS string   `name:"dns" placeholder:"ADDR" help:"Serve the DNS zone fairlead.internal on this UDP and TCP address."`
+	DNS string   `name:"dns" placeholder:"ADDR" help:"Serve fairlead.internal, service.consul and aliases by DNS on this UDP and TCP address."`
 }
 
 // Enabled reports whether any address is set.
 func (o Outputs) Enabled() bool { return len(o.XDS) > 0 || o.DNS != "" }
+
+// Consul holds the address on which an agent or `fairlead up` serves Consul's API.
+type Consul struct {
+	ConsulAPI string `name:"consul-api" placeholder:"ADDR" help:"Serve Consul's catalog, health and registration API on this address, such as 127.0.0.1:8500."`
+}
 
 // Up configures `fairlead up`. Port 0 in an address selects a free port.
 type Up struct {
@@ -149,6 +154,7 @@ type Up struct {
 	Proxy
 	Tracing
 	Outputs
+	Consul
 
 	API           string        `kong:"-"` // listen address
 	Gateway       string        `name:"gateway" placeholder:"ADDR" default:"127.0.0.1:8080" help:"Listen address for application traffic. Default: ${default}."`
@@ -226,6 +232,7 @@ type Agent struct {
 	Join
 	Attest Attest
 	Outputs
+	Consul
 	// IdentityDir holds an existing certificate and key, which are used instead of a join token.
 	IdentityDir string
 	// Socket and Listen are the Unix and TCP addresses of the agent's API. Listen is used only if
