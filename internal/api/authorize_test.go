@@ -233,7 +233,7 @@ func TestAuthorize_UserCannotReachOtherObjects(t *testing.T) {
 		{payDeployer, "DeleteResource", `{"kind": "service", "name": "pay-static", "force": true}`, denied},
 		{payDeployer, "DeleteResource", `{"kind": "service", "name": "pay-corrupt", "force": true}`, denied},
 		{rbac.Grant{Role: rbac.Operator}, "DeleteResource", `{"kind": "service", "name": "pay-static", "force": true}`, allowed},
-		{rbac.Grant{Role: rbac.Operator}, "ApplyResources", settings("pay-new", `{"sources": ["k8s"]}`), denied},
+		{rbac.Grant{Role: rbac.Operator}, "ApplyResources", settings("pay-new", `{"sources": [{"name": "k8s"}]}`), denied},
 		{rbac.Grant{Role: rbac.Operator}, "DeleteResource", `{"kind": "service", "name": "pay-pod", "force": true}`, denied},
 
 		{searchDeployer, "WatchDeployment", `{"service": "web"}`, denied},

@@ -8,10 +8,12 @@ import (
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/base/identity"
 	"github.com/fairlead-platform/fairlead/internal/control/ownership"
+	"github.com/fairlead-platform/fairlead/internal/control/table"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/deploy/state"
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
 	"github.com/fairlead-platform/fairlead/internal/discovery/engine"
+	"github.com/fairlead-platform/fairlead/internal/discovery/registry"
 	"github.com/fairlead-platform/fairlead/internal/schema/policy"
 	"github.com/fairlead-platform/fairlead/internal/schema/wire"
 	"github.com/fairlead-platform/fairlead/internal/store"
@@ -24,6 +26,7 @@ type healthReader struct {
 	state     *state.Reader
 	leader    Leader
 	discovery Discovery
+	tables    *table.DB
 }
 
 // deployedHealth returns the health of a service that Fairlead runs on its hosts.
@@ -50,13 +53,42 @@ func byInstance[T any](hr *healthReader, name string, describe func(engine.Insta
 // registeredHealth returns the health of a service with self-registered or static instances.
 func (hr *healthReader) registeredHealth(name string) service.Health {
 	all, observing := hr.discovery.InstanceVerdicts(name)
-	h := service.Health{Observed: observing}
+	return hr.addInstances(name, service.Health{Observed: observing}, all)
+}
+
+// addInstances counts the instances that are not deployed, except those of sources that have no traffic. A
+// source that has traffic but no instance counts as one that is pending.
+func (hr *healthReader) addInstances(name string, h service.Health, all []engine.InstanceStatus) service.Health {
+	sources, provided := table.Get(hr.tables.Snapshot(), policy.KindSources, name).Value, map[string]bool{}
 	for _, s := range all {
-		if !s.Gone && !s.Terminating {
+		source, listed := sources.Get(s.Group)
+		unused := sources.Weighted && source.Percent == 0 || !listed && s.Group != "" || sources.Declared() && s.Source == registry.Host
+		if !s.Gone && !s.Terminating && !unused {
 			h.Add(instanceHealth(s))
+			provided[s.Group] = true
+		}
+	}
+	for _, source := range sources.List {
+		if source.Percent > 0 && source.Type != policy.DeployedSource && !provided[source.Name] && h.Desired() > 0 {
+			h.Pending++
 		}
 	}
 	return h
+}
+
+// withOtherSources returns the health of a whole service, given that of its deployment.
+func (hr *healthReader) withOtherSources(name string, h service.Health) service.Health {
+	sources := table.Get(hr.tables.Snapshot(), policy.KindSources, name).Value
+	if !sources.External() {
+		return h
+	}
+	if deployed, _ := sources.Deployed(); deployed.Percent == 0 {
+		h = service.Health{Observed: h.Observed}
+	} else if h.NoRevision {
+		h = service.Health{Observed: h.Observed, Pending: 1}
+	}
+	all, _ := hr.discovery.InstanceVerdicts(name)
+	return hr.addInstances(name, h, all)
 }
 
 // snapshotHealth returns the health of the service in s, whether deployed, self-registered or static.
@@ -65,7 +97,7 @@ func (hr *healthReader) snapshotHealth(s *service.Snapshot, cluster *service.Clu
 		return hr.registeredHealth(s.Service)
 	}
 	revisions := wire.MapSlice(s.Revisions, func(r service.Doc[service.Revision]) service.Revision { return r.Value })
-	return hr.deployedHealth(s.Catalog.Value, s.Routes.Value, revisions, cluster)
+	return hr.withOtherSources(s.Service, hr.deployedHealth(s.Catalog.Value, s.Routes.Value, revisions, cluster))
 }
 
 func instanceHealth(s engine.InstanceStatus) service.InstanceHealth {

@@ -88,11 +88,30 @@ func (a *serviceAPI) explainExternal(ctx context.Context, name string) (*fairlea
 func (a *serviceAPI) commonSections(ctx context.Context, name string) []*fairleadv1.ExplainSection {
 	https := a.access.https(name)
 	return slices.Concat(
+		section("sources", a.explainSources(ctx, name)),
 		section("regions", a.failover.conditions(ctx, name)),
 		section("callers", explainCallers(ctx, a.defaults, name)),
 		section("https", slices.Concat(https.Alerts, https.States)),
 		section("sinks", a.Sinks.Explain(name)),
 	)
+}
+
+// explainSources describes the traffic and health of the sources that a service names, and its latest move.
+func (a *serviceAPI) explainSources(ctx context.Context, name string) (lines alert.List) {
+	t, err := a.sourceTraffic(ctx, name)
+	if err != nil {
+		lines.Add("SourcesUnreadable", "Its list of sources cannot be read: {error}. Apply its manifest again.", err)
+	}
+	for _, s := range t.GetSources() {
+		lines = append(lines, alert.New("SourceShare", "{name} ({type}): {healthy} of {total} instances are healthy.",
+			s.GetName(), s.GetType(), s.GetHealthy(), s.GetInstances()).
+			AppendIf(t.GetWeighted(), " It has {percent}% of the traffic.", s.GetPercent()).
+			AppendIf(s.GetPercent() != s.GetDesiredPercent(), " Its weight asks for {desired}%.", s.GetDesiredPercent()))
+	}
+	if r := t.GetRollout(); r != nil {
+		lines = append(lines, alert.Alert{Reason: alert.Reason(r.GetReasonCode()), Message: r.GetMessage()})
+	}
+	return lines
 }
 
 // section returns one section, or none if there are no lines.

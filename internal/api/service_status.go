@@ -48,8 +48,9 @@ func (a *serviceAPI) GetStatus(ctx context.Context, req *fairleadv1.GetStatusReq
 	out.Url, out.Access = a.access.lookup(ctx, name)
 	out.Regions = conditionsProto(a.failover.conditions(ctx, name))
 	cluster, err := a.state.ClusterState(ctx)
-	if err != nil {
-		return nil, err
+	sources, sourcesErr := a.sourceTraffic(ctx, name)
+	if out.SourceTraffic = sources; err != nil || sourcesErr != nil {
+		return nil, cmp.Or(err, sourcesErr)
 	}
 	routes, routesVersion, _, err := records.Get(ctx, a.Store, service.KindRoutes, name)
 	if err != nil {
@@ -58,7 +59,7 @@ func (a *serviceAPI) GetStatus(ctx context.Context, req *fairleadv1.GetStatusReq
 	if !d.IsPool() {
 		out.Routes = a.routesStatus(name, routes, routesVersion, cluster)
 	}
-	out.Health = healthProto(a.health.deployedHealth(catalog, routes, revisions, cluster))
+	out.Health = healthProto(a.health.withOtherSources(name, a.health.deployedHealth(catalog, routes, revisions, cluster)))
 	alerts, _ := a.alertsOf(name)
 	out.Alerts, out.Certificates = conditionsProto(alerts), conditionsProto(a.access.https(name).States)
 	out.Revisions = revisionsProto(revisions, catalog)

@@ -16,7 +16,9 @@ import (
 
 // Settings are converted through JSON, so the compiler does not notice a field that only one side has.
 func TestSettings_FieldsMatch(t *testing.T) {
-	onlyStored := []string{"ServicePolicy.disruptionBudget", "ServicePolicy.leftover"} // cleared before the conversion
+	onlyStored := []string{ // cleared before the conversion
+		"ServicePolicy.disruptionBudget", "ServicePolicy.leftover", "ServicePolicy.ports", "ServicePolicy.aliases", "ServicePolicy.consulTags",
+	}
 	var check func(reflect.Type, protoreflect.MessageDescriptor)
 	check = func(stored reflect.Type, message protoreflect.MessageDescriptor) {
 		for stored.Kind() == reflect.Pointer || stored.Kind() == reflect.Slice {

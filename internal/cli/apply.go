@@ -219,6 +219,7 @@ func (cmd *applyCmd) apply(c *invocation, cl *client, set manifestSet) error {
 	for i, d := range resp.GetDeploys() {
 		failed = cmp.Or(failed, cmd.waitFor(c, cl, set.services[i].Name, d))
 	}
+	failed = cmp.Or(failed, cmd.followAppliedMoves(c, cl, req, resp))
 	if pruneLater = resp.GetPruneToken() != ""; pruneLater && failed != nil {
 		fmt.Fprintln(c.env.Stderr, "Nothing was pruned, because a rollout did not succeed.")
 	} else if pruneLater {

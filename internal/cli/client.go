@@ -296,6 +296,8 @@ func submitAndWait[Req, Resp any, Msg interface {
 	if err != nil {
 		return apiError(err)
 	}
-	op.generation = Msg(resp).GetGeneration()
+	if op.generation = Msg(resp).GetGeneration(); op.generation == 0 {
+		return c.followMove(cl, op)
+	}
 	return c.waitFor(cl, op)
 }

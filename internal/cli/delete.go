@@ -2,6 +2,7 @@ package cli
 
 import (
 	"errors"
+	"fmt"
 	"time"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
@@ -41,7 +42,11 @@ func (cmd *deleteCmd) Run(c *invocation, cl *client) error {
 	}
 	resp, err := cl.DeleteService(c.ctx, &pb.DeleteServiceRequest{Service: cmd.Name})
 	if err = apiError(err); err == nil {
-		return c.waitFor(cl, operation{service: cmd.Name, verb: "delete", wait: cmd.waitFlags, generation: resp.GetGeneration()})
+		err = c.waitFor(cl, operation{service: cmd.Name, verb: "delete", wait: cmd.waitFlags, generation: resp.GetGeneration()})
+		if sources, _ := getSourceTraffic(c.ctx, cl, cmd.Name); len(sources.GetSources()) > 1 {
+			fmt.Fprintf(c.env.Stderr, "Only the deployment of %s is deleted. To delete its other sources and its settings, run this command again.\n", cmd.Name)
+		}
+		return err
 	}
 	switch identify(c, cl, cmd.Name) {
 	case "job":

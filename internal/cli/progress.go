@@ -33,6 +33,7 @@ type operation struct {
 	tag        string // if set, print the URL of the revision with this tag
 	wait       waitFlags
 	follow     bool // follow the rollout that continues after the deploy
+	move       bool // the rollout is a move between sources
 	verify     bool // follow it until the rollback window ends
 }
 
@@ -285,7 +286,7 @@ func printOperationSuccess(inv *invocation, cl *client, op operation, result *fa
 // earlier deploy if that is unfinished, so that repeating a command gives the same result.
 func (inv *invocation) reportUnchanged(cl *client, op operation, resp *fairleadv1.DeployResponse) error {
 	if op.follow && !op.wait.NoWait {
-		r, err := getRollout(inv.ctx, cl, op.service)
+		r, err := getRollout(inv.ctx, cl, op)
 		if err != nil {
 			return apiError(err)
 		}

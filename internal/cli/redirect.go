@@ -147,7 +147,10 @@ func showDiscovered(inv *invocation, cl *client, name string) error {
 	if !inv.out.isTable() {
 		return (&instancesCmd{serviceArg{name}}).Run(inv, cl)
 	}
-	inv.out.line("%s  discovered service\n", name)
+	inv.out.line("%s  discovered service", name)
+	sources, _ := getSourceTraffic(inv.ctx, cl, name) // it fails unless the service names sources
+	printSourceTraffic(inv.out, sources)
+	inv.out.line("")
 	if err := (&instancesCmd{serviceArg{name}}).Run(inv, cl); err != nil {
 		return err
 	}

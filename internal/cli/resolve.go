@@ -46,6 +46,10 @@ func (cmd *resolveCmd) Run(c *invocation) error {
 func printView(p *printer, m *fairleadv1.ResolveResponse) {
 	p.line("%s at version %s, %s", p.colorize(bold, m.GetService()), versionCounter(m.GetVersion()), viewOriginText(m))
 	printIfSet(p, "protocol  %s", m.GetProtocol())
+	for _, port := range m.GetPorts() {
+		p.line("port      %s %d (%s)", port.GetName(), port.GetNumber(), port.GetProtocol())
+	}
+	printIfSet(p, "aliases   %s", strings.Join(m.GetAliases(), " "))
 	printIfSet(p, "region    %s", m.GetRegion())
 	printIfSet(p, "owner     %s", m.GetOwner())
 	for _, k := range slices.Sorted(maps.Keys(m.GetLabels())) {
@@ -65,7 +69,7 @@ func printView(p *printer, m *fairleadv1.ResolveResponse) {
 	}
 	for _, s := range m.GetShares() {
 		if len(m.GetShares()) > 1 && !slices.Contains(m.GetShares()[0].GetRevisions(), view.FailoverRevision) {
-			p.line("share     %d%% to %s", s.GetPercent(), strings.Join(s.GetRevisions(), ", "))
+			p.line("share     %d%% to %s", s.GetPercent(), cmp.Or(s.GetSource(), strings.Join(s.GetRevisions(), ", ")))
 		}
 	}
 	printRegionShares(p, m)
@@ -90,7 +94,7 @@ func printView(p *printer, m *fairleadv1.ResolveResponse) {
 		} else if e.GetKept() {
 			verdict = "removed (kept)"
 		}
-		address := e.GetAddress()
+		address := e.GetAddress() + formatIfSet(" (%s)", e.GetHostName())
 		if e.GetMtls() {
 			address += " (mTLS)"
 		}

@@ -16,6 +16,9 @@ func (cmd *promoteCmd) Run(c *invocation, cl *client) error {
 		return apiError(err)
 	}
 	op := cmd.operation(cmd.Name, "promote", resp.GetGeneration())
+	if resp.GetGeneration() == 0 {
+		return c.followMove(cl, op)
+	}
 	if cmd.NoWait {
 		return printAccepted(c.out, op)
 	}
@@ -42,10 +45,17 @@ type rolloutStatusCmd struct {
 // Run follows the service's latest change as the command that made it would have.
 func (cmd *rolloutStatusCmd) Run(c *invocation, cl *client) error {
 	s, err := cl.GetStatus(c.ctx, &fairleadv1.GetStatusRequest{Service: cmd.Name})
+	op := followFlags{Wait: cmd.Wait, Verify: cmd.Verify}.operation(cmd.Name, "rollout", s.GetGeneration())
 	if err != nil {
+		if sources, _ := getSourceTraffic(c.ctx, cl, cmd.Name); sources != nil {
+			return c.followMove(cl, op)
+		}
 		return apiError(err)
 	}
-	op := followFlags{Wait: cmd.Wait, Verify: cmd.Verify}.operation(cmd.Name, "rollout", s.GetGeneration())
+	if move := s.GetSourceTraffic().GetRollout(); s.GetObservedGeneration() == s.GetGeneration() &&
+		move.GetSince().AsTime().After(s.GetRollout().GetSince().AsTime()) {
+		return c.followMove(cl, op)
+	}
 	r, failed := s.GetRollout(), s.GetFailedRelease()
 	settled := s.GetObservedGeneration() == s.GetGeneration()
 	if failed != nil {

@@ -107,7 +107,7 @@ func (f *rolloutFollower) follow(result *fairleadv1.DeploymentResult) error {
 	if f.op.verify && reasonOf(r) == service.ReasonNoTraffic {
 		result.Reason = r.GetRevision() + " cannot be verified, because it receives no traffic."
 	}
-	result.Hint = cmp.Or(rolloutHint(f.op.service, r), result.GetHint())
+	result.Hint = cmp.Or(rolloutHint(f.op, r), result.GetHint())
 	return f.report(result, end.code)
 }
 
@@ -166,7 +166,7 @@ func (f *rolloutFollower) poll(p *progressPrinter) (*fairleadv1.Rollout, error) 
 	}
 	var outage error
 	for (!f.deadline.IsZero() || time.Now().Before(giveUp)) && retry.Sleep(ctx, rolloutPollInterval) {
-		r, err := getRollout(ctx, f.cl, f.op.service)
+		r, err := getRollout(ctx, f.cl, f.op)
 		switch {
 		case err == nil:
 			return r, nil
@@ -193,17 +193,23 @@ func (f *rolloutFollower) poll(p *progressPrinter) (*fairleadv1.Rollout, error) 
 		shortDuration(f.op.wait.Wait.limit), f.op.service)
 }
 
-func getRollout(ctx context.Context, cl *client, name string) (*fairleadv1.Rollout, error) {
+func getRollout(ctx context.Context, cl *client, op operation) (*fairleadv1.Rollout, error) {
 	ctx, cancel := context.WithTimeout(ctx, rolloutPollTimeout)
 	defer cancel()
-	resp, err := cl.GetRollout(ctx, &fairleadv1.GetRolloutRequest{Service: name})
+	resp, err := cl.GetRollout(ctx, &fairleadv1.GetRolloutRequest{Service: op.service})
+	if op.move {
+		return resp.GetSourceTraffic().GetRollout(), err
+	}
 	return resp.GetRollout(), err
 }
 
 // readTraffic updates the traffic split in result. The rollout's outcome is already known, so a failure
 // only leaves the split out.
 func (f *rolloutFollower) readTraffic(result *fairleadv1.DeploymentResult) {
-	result.Serving, result.Traffic = "", nil
+	if result.Serving, result.Traffic = "", nil; f.op.move {
+		result.Serving = f.awaitShares()
+		return
+	}
 	ctx, cancel := context.WithTimeout(f.inv.ctx, rolloutPollTimeout)
 	defer cancel()
 	resp, err := f.cl.GetStatus(ctx, &fairleadv1.GetStatusRequest{Service: f.op.service})

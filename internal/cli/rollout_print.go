@@ -112,8 +112,10 @@ func comparisonText(r *fairleadv1.Rollout) string {
 }
 
 // rolloutHint returns the commands that can follow the state r, unless its message has them.
-func rolloutHint(name string, r *fairleadv1.Rollout) string {
-	switch {
+func rolloutHint(op operation, r *fairleadv1.Rollout) string {
+	switch name := op.service; {
+	case phaseOf(r) == service.PhaseRolledBack && op.move:
+		return "To try it again: fairlead retry " + name
 	case phaseOf(r) == service.PhaseRolledBack && reasonOf(r) != service.ReasonAborted:
 		return fmt.Sprintf("To see its output: fairlead logs %s --revision %s. To try it again: fairlead retry %[1]s", name, r.GetRevision())
 	case r.GetWaiting() && reasonOf(r) == service.ReasonBothFailing:

@@ -48,6 +48,7 @@ func printStatus(p *printer, s *fairleadv1.GetStatusResponse) {
 	if s.GetPaused() {
 		p.line("%s         to resume: fairlead rollout resume %s", p.colorize(red, "paused"), s.GetService())
 	}
+	printSourceTraffic(p, s.GetSourceTraffic())
 	if pool {
 		printPoolStatus(p, s)
 	} else {

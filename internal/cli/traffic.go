@@ -3,21 +3,33 @@ package cli
 import (
 	"strconv"
 	"strings"
+	"time"
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/deploy/workloadpb"
 )
 
 type trafficCmd struct {
 	Name   string   `arg:"" noun:"service" help:"Name of the service or pool."`
-	Shares []string `arg:"" optional:"" name:"revision=percent" help:"Percentage of traffic for each revision, totalling 100. LATEST is the revision that was last deployed or rolled back to, so LATEST=100 sends all traffic to each new deploy. Omit to keep the current split."`
-	Tag    []string `name:"tag" sep:"none" placeholder:"TAG=REV" help:"Route the host name TAG---NAME to a revision; TAG- removes the tag. May be repeated."`
-	waitFlags
+	Shares []string `arg:"" optional:"" name:"revision=percent" help:"Percentage of traffic for each revision, or for each of the service's sources, totalling 100. LATEST is the revision that was last deployed or rolled back to, so LATEST=100 sends all traffic to each new deploy. Omit to keep the current split."`
+	Tag    []string `name:"tag" sep:"none" placeholder:"TAG=REV" help:"Route the host name TAG---NAME to a revision or source; TAG- removes the tag. May be repeated."`
+	Force  bool     `name:"force" help:"Give traffic to a source although it has no healthy instance."`
+
+	Move moveFlags `embed:"" group:"Moving between sources"`
+	followFlags
 }
 
 func (cmd *trafficCmd) Run(c *invocation) error {
-	req := &fairleadv1.SetTrafficRequest{Service: cmd.Name, Tags: map[string]string{}}
+	req := &fairleadv1.SetTrafficRequest{Service: cmd.Name, Tags: map[string]string{}, Force: cmd.Force}
+	m := cmd.Move
+	strategy, err := strategyFlags{
+		Canary: m.Canary, PauseAt: m.PauseAt, StepDuration: m.StepDuration, MinRequests: m.MinRequests, NoCanary: m.NoCanary, AutoRollback: m.AutoRollback,
+	}.override()
+	if req.Strategy = workloadpb.StrategyProto(strategy); err != nil {
+		return err
+	}
 	for _, s := range cmd.Shares {
 		share, err := parseTrafficTarget(s)
 		if err != nil {
@@ -40,7 +52,19 @@ func (cmd *trafficCmd) Run(c *invocation) error {
 		return err
 	}
 	defer cl.close()
-	return submitAndWait(c, cl, cl.SetTraffic, req, operation{service: cmd.Name, verb: "traffic", wait: cmd.waitFlags})
+	op := cmd.operation(cmd.Name, "traffic", 0)
+	op.follow = cmd.Verify
+	return submitAndWait(c, cl, cl.SetTraffic, req, op)
+}
+
+// moveFlags override the service's sourceRollout for one move.
+type moveFlags struct {
+	Canary       *string        `name:"canary" placeholder:"5,25,50" help:"Give the source that gains traffic these percentages first, and roll back if it is worse than the one that loses it."`
+	PauseAt      *string        `name:"pause-at" placeholder:"25" help:"Canary steps that wait for 'fairlead promote' after they have passed."`
+	StepDuration *time.Duration `name:"step-duration" placeholder:"DURATION" help:"Minimum time at each canary step. Default: 1m."`
+	MinRequests  *int32         `name:"min-requests" placeholder:"N" help:"Requests that each source must serve for a canary step to pass. Default: 100."`
+	NoCanary     bool           `name:"no-canary" help:"Ignore the canary in the service's sourceRollout."`
+	AutoRollback *bool          `name:"auto-rollback" negatable:"" help:"Roll back if the source fails after the move. Default: on."`
 }
 
 // parseTrafficTarget parses REVISION=PERCENT, with an optional percent sign.
@@ -70,7 +94,7 @@ func (cmd *rollbackCmd) Run(c *invocation, cl *client) error {
 		return c.out.printProto(choice)
 	}
 	current, err := cl.GetService(c.ctx, &fairleadv1.GetServiceRequest{Service: cmd.Name})
-	if err != nil {
+	if err != nil && choice.GetGeneration() != 0 {
 		return apiError(err)
 	}
 	printRollbackPlan(c, cmd.Name, service.WorkloadKind(current.GetService().GetTemplate().GetKind()), choice)
@@ -90,7 +114,7 @@ func printRollbackPlan(inv *invocation, name string, kind service.WorkloadKind, 
 	if !out.isTable() { // keep stdout machine-readable
 		out = &printer{Writer: inv.env.Stderr}
 	}
-	if kind == service.PoolWorkload {
+	if kind == service.PoolWorkload || choice.GetGeneration() == 0 { // or a source
 		out.line("Rollback target for %s is %s: %s", name, choice.GetRevision(), choice.GetReason())
 		return
 	}

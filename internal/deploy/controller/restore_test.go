@@ -35,7 +35,11 @@ type cachingClient struct {
 	unacknowledged atomic.Bool
 }
 
-func (c *cachingClient) Publish(v *view.Service, _ viewdiff.ChangeKind) { c.cached.Store(v) }
+func (c *cachingClient) Publish(v *view.Service, _ viewdiff.ChangeKind) {
+	if v.Name != view.DirectoryName {
+		c.cached.Store(v)
+	}
+}
 
 func (c *cachingClient) StaleCallers(string, []string) routing.StaleCallers {
 	if c.unacknowledged.Load() {

@@ -27,7 +27,7 @@ func TestParse_Resources(t *testing.T) {
 	web := func(body string) string { return doc("Service", "name: web", body) }
 	const template = "spec: {template: {spec: {containers: [{command: [sh]}]}}}\n"
 	for _, c := range []struct{ text, want string }{
-		{web("fairlead: {sources: [a, b]}") + source("{kubernetes: {}}"), `{"name":"web","service":{"sources":["a","b"]}}{"name":"a","source":{"kubernetes":{}}}`},
+		{web("fairlead: {sources: [a, b]}") + source("{kubernetes: {}}"), `{"name":"web","service":{"sources":[{"name":"a"},{"name":"b"}]}}{"name":"a","source":{"kubernetes":{}}}`},
 		{source("{ecs: {aws: {roleArn: r}, interval: 1m}}"), `{"name":"a","source":{"ecs":{"aws":{"roleArn":"r"},"interval":"60s"}}}`},
 		{source("{ecs: {clustr: c}}"), "UnknownField:spec.ecs.clustr"},
 		{source("{ecs: {interval: 10}}"), "Invalid:spec.ecs.interval"},

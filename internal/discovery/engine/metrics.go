@@ -84,6 +84,8 @@ func newCollector(e *Engine) prometheus.Collector {
 		"Responses with a 4xx status that clients reported for a revision, averaged over 30 seconds.", "service", "revision")
 	inFlightDesc := c.Desc("revision_requests_in_flight",
 		"Concurrent requests that clients reported for a revision, averaged over 30 seconds.", "service", "revision")
+	sourceShareDesc := c.Desc("source_share", "Fraction of a service's requests that is planned for each of its weighted sources.", "service", "source")
+	sourceHealthyDesc := c.Desc("source_healthy_instances", "Healthy instances of each of a service's weighted sources.", "service", "source")
 	regionShareDesc := c.Desc("region_share",
 		"Fraction of a service's requests that is planned for each region, if its policy lists other regions.", "service",
 		"target_region")
@@ -103,6 +105,13 @@ func newCollector(e *Engine) prometheus.Collector {
 				out.Gauge(errorsDesc, r.Errors, name, r.Revision)
 				out.Gauge(clientErrorsDesc, r.ClientErrors, name, r.Revision)
 				out.Gauge(inFlightDesc, r.InFlight, name, r.Revision)
+			}
+			if s.sources.Weighted {
+				health := t.sourceHealth(name)
+				for _, source := range s.sources.List {
+					out.Gauge(sourceShareDesc, float64(source.Percent)/100, name, source.Name)
+					out.Gauge(sourceHealthyDesc, float64(health[source.Name].Healthy), name, source.Name)
+				}
 			}
 			counts := t.eval.Health(name).VerdictCounts()
 			for _, v := range []view.Verdict{view.Eligible, view.Degraded, view.Ineligible, view.Unknown} {

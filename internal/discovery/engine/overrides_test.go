@@ -40,6 +40,9 @@ type weightLog struct {
 }
 
 func (w *weightLog) Publish(v *view.Service, kind viewdiff.ChangeKind) {
+	if v.Name == view.DirectoryName {
+		return
+	}
 	var words []string
 	for _, e := range v.Endpoints {
 		if words = append(words, fmt.Sprint(e.Weight)); e.RemovalReason == view.RemovedByOverride && e.Weight == 0 {

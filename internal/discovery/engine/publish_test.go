@@ -58,6 +58,9 @@ func (f *recordingPublisher) SlowPropagationByService() map[string]string {
 }
 
 func (f *recordingPublisher) Publish(v *view.Service, kind viewdiff.ChangeKind) {
+	if v.Name == view.DirectoryName {
+		return
+	}
 	var ids []string
 	for _, e := range v.Endpoints {
 		ids = append(ids, e.ID)

@@ -79,6 +79,9 @@ func (c *fakeClient) SetShedding(window time.Duration, _ string) {
 }
 
 func (c *fakeClient) Publish(v *view.Service, _ viewdiff.ChangeKind) {
+	if v.Name == view.DirectoryName {
+		return
+	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	change := viewdiff.NewChange(c.last, v)

@@ -11,6 +11,7 @@ import (
 // directory holds the view that lists the region's services; see [view.DirectoryName].
 type directory struct {
 	published *view.Service
+	counter   uint64 // of published
 	entries   map[string]view.DirectoryEntry
 	stale     map[string]bool // the services whose views have changed since
 }
@@ -39,8 +40,9 @@ func (e *Evaluator) PublishDirectory() *view.Service {
 		v.Directory = append(v.Directory, d.entries[name])
 	}
 	viewdiff.StoreDigest(v, nil)
-	e.setVersion(v)
-	d.published = v
+	d.counter++
+	v.Version, v.Epoch = e.Version, e.Epoch
+	v.Version.Counter, d.published = d.counter, v
 	return v
 }
 

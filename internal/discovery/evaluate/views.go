@@ -146,14 +146,10 @@ func (s *service) removalReasons(removed []view.Endpoint) (out []view.Removal) {
 
 // setPublished assigns v the next version and makes it the service's published view.
 func (e *Evaluator) setPublished(s *service, v *view.Service) {
-	e.setVersion(v)
-	s.published, e.directory.stale[s.name] = v, true
-}
-
-func (e *Evaluator) setVersion(v *view.Service) {
 	v.Version, v.Epoch = e.Version, e.Epoch
 	e.viewCounter++
 	v.Version.Counter = e.viewCounter
+	s.published, e.directory.stale[s.name] = v, true
 }
 
 // SetEpoch switches to a new leadership epoch. It returns every published view with a new version in

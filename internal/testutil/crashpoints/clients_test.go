@@ -115,6 +115,9 @@ func (b *publisher) BeginTerm(view.Epoch) {
 }
 
 func (b *publisher) Publish(v *view.Service, _ viewdiff.ChangeKind) {
+	if v.Name == view.DirectoryName {
+		return
+	}
 	b.c.mu.Lock()
 	defer b.c.mu.Unlock()
 	if b.closed || v.Name != name {

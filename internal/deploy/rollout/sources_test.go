@@ -1,0 +1,178 @@
+package rollout
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/schema/canary"
+	"github.com/fairlead-platform/fairlead/internal/schema/policy"
+)
+
+// moveWorld drives a move between the sources vms and pods in virtual time.
+type moveWorld struct {
+	now        time.Duration
+	move       Move
+	health     map[string]policy.SourceHealth
+	comparison canary.Result
+	suspicion  canary.Suspicion
+	stages     map[string]moveStage
+	idle       bool // no requests arrive
+	log        []string
+	alert      string
+}
+
+type moveStage struct {
+	name     string
+	since    time.Duration
+	requests uint64
+}
+
+func (w *moveWorld) Compare(canary.Key, canary.Options) canary.Result {
+	r := w.comparison
+	if !w.idle {
+		r.Compared = uint64(w.now/time.Second) * 100
+		r.Revision.Requests, r.Baseline.Requests = r.Compared, r.Compared
+	}
+	return r
+}
+
+func (w *moveWorld) Suspect(string, string, string, canary.Options) canary.Suspicion {
+	s := w.suspicion
+	if !w.idle {
+		s.Revision.Requests += 1000
+	}
+	return s
+}
+
+func (w *moveWorld) WatchPeriod() time.Duration { return 10 * time.Minute }
+
+func (w *moveWorld) Progress(_, timer, stage string, requests uint64) (time.Duration, uint64) {
+	if w.stages[timer].name != stage {
+		w.stages[timer] = moveStage{stage, w.now, requests}
+	}
+	return w.now - w.stages[timer].since, requests - w.stages[timer].requests
+}
+
+func (w *moveWorld) shares() map[string]int {
+	if w.move.Revision == "" {
+		return map[string]int{"vms": 100, "pods": 0}
+	}
+	return w.move.Shares()
+}
+
+func (w *moveWorld) set(m Move) {
+	m.Since, w.move = time.Time{}.Add(w.now+1), m
+	if m.Revision == "" {
+		w.log = append(w.log, "none")
+		return
+	}
+	w.log = append(w.log, fmt.Sprintf("%s %d", m.Phase, m.Shares()["pods"]))
+}
+
+func (w *moveWorld) request(pods int, canary ...int) {
+	w.set(w.move.Next(w.shares(), map[string]int{"vms": 100 - pods, "pods": pods}, service.Strategy{Canary: canary}, time.Time{}))
+}
+
+func (w *moveWorld) run(d time.Duration) {
+	for end := w.now + d; w.now < end; w.now += time.Second {
+		decision := EvaluateMove("ledger", w.move, w.health, w)
+		if w.alert = ""; decision.Changed {
+			w.set(decision.Move)
+		}
+		for _, a := range decision.Alerts("ledger") {
+			w.alert = string(a.Reason)
+		}
+	}
+}
+
+func TestMove(t *testing.T) {
+	failing := canary.Result{Regression: canary.ErrorRate}
+	for name, tc := range map[string]struct {
+		script      func(*moveWorld)
+		want, alert string
+	}{
+		"a healthy canary": {
+			func(w *moveWorld) { w.request(100, 10, 50); w.run(time.Hour) },
+			"Progressing 10, Progressing 50, Watching 100, Complete 100", "",
+		},
+		"steps outside the change are skipped": {
+			func(w *moveWorld) { w.request(20); w.run(time.Hour); w.request(60, 10, 50, 80); w.run(2 * time.Minute) },
+			"Watching 20, Complete 20, Progressing 50, Watching 60", "",
+		},
+		"a failing canary": {
+			func(w *moveWorld) { w.request(100, 10, 50); w.run(70 * time.Second); w.comparison = failing; w.run(time.Hour) },
+			"Progressing 10, Progressing 50, RolledBack 0", "ReleaseRolledBack",
+		},
+		"a canary without requests": {
+			func(w *moveWorld) { w.idle = true; w.request(100, 10); w.run(time.Hour) },
+			"Progressing 10", "CanaryInconclusive",
+		},
+		"a canary without instances": {
+			func(w *moveWorld) { w.health["pods"] = policy.SourceHealth{}; w.request(100, 10); w.run(time.Hour) },
+			"Progressing 10", "",
+		},
+		"a split is compared directly": {
+			func(w *moveWorld) { w.request(30); w.comparison = failing; w.run(time.Second) },
+			"Watching 30, RolledBack 0", "ReleaseRolledBack",
+		},
+		"manual steps roll back to the last verified shares": {
+			func(w *moveWorld) { w.request(10); w.run(time.Minute); w.request(50); w.request(30); w.comparison = failing; w.run(time.Second) },
+			"Watching 10, Watching 50, Watching 30, RolledBack 0", "ReleaseRolledBack",
+		},
+		"a suspicion is confirmed": {
+			func(w *moveWorld) { w.request(100); w.suspicion.Kind, w.comparison = canary.ErrorRate, failing; w.run(time.Minute) },
+			"Watching 100, Confirming 90, RolledBack 0", "ReleaseRolledBack",
+		},
+		"a new leader checks a source that fails often": {
+			func(w *moveWorld) { w.request(100); w.suspicion.Revision.Errors, w.comparison = 900, failing; w.run(time.Minute) },
+			"Watching 100, Confirming 90, RolledBack 0", "ReleaseRolledBack",
+		},
+		"a shared outage rolls nothing back": {
+			func(w *moveWorld) {
+				w.request(100)
+				w.suspicion.Kind, w.comparison.BothFailing = canary.ErrorRate, true
+				w.run(90 * time.Second)
+			},
+			"Watching 100, Confirming 90, Watching 100", "BothRevisionsFailing",
+		},
+		"the target dies": {
+			func(w *moveWorld) { w.request(100); w.run(time.Minute); w.health["pods"] = policy.SourceHealth{}; w.run(10 * time.Second) },
+			"Watching 100, RolledBack 0", "ReleaseRolledBack",
+		},
+		"a stopped baseline gets no traffic": {
+			func(w *moveWorld) {
+				w.request(100)
+				w.health["vms"], w.suspicion.Kind, w.comparison = policy.SourceHealth{Instances: 2, Unhealthy: 2}, canary.ErrorRate, failing
+				w.run(time.Hour)
+			},
+			"Watching 100", "RegressionSuspected",
+		},
+		"an operator's return is not undone": {
+			func(w *moveWorld) { w.request(100); w.request(0, 10); w.comparison = failing; w.run(time.Hour) },
+			"Watching 100, none", "",
+		},
+		"an abort raises no alert": {
+			func(w *moveWorld) { w.request(100, 10); w.set(w.move.Aborted()); w.run(time.Minute) },
+			"Progressing 10, RolledBack 0", "",
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			healthy := policy.SourceHealth{Instances: 2, Healthy: 2}
+			w := &moveWorld{stages: map[string]moveStage{}, health: map[string]policy.SourceHealth{"vms": healthy, "pods": healthy}}
+			tc.script(w)
+			if got := strings.Join(w.log, ", "); got != tc.want || w.alert != tc.alert {
+				t.Errorf("got %s with the alert %q, want %s with %q", got, w.alert, tc.want, tc.alert)
+			}
+		})
+	}
+}
+
+func TestMove_SharesOfThreeSources(t *testing.T) {
+	m := Move{}.Next(map[string]int{"a": 60, "b": 40}, map[string]int{"a": 0, "b": 0, "c": 100}, service.Strategy{Canary: []int{25}}, time.Time{})
+	if got := fmt.Sprint(m.Revision, m.Baseline, m.Shares()); got != "camap[a:45 b:30 c:25]" {
+		t.Errorf("got %s", got)
+	}
+}
