@@ -60,9 +60,7 @@ func (x *exchange) runAttempt() (retry bool) {
 	x.watchdog.clear(instanceTimeout)
 	a.refused = a.call.Delivery() == upstream.Unreachable && errors.Is(err, syscall.ECONNREFUSED)
 	x.trace.endAttempt(a, err == nil)
-	if x.crossing != nil {
-		x.crossing.observe(a)
-	}
+	a.observeDelivery()
 	return err != nil && a.handleError(err)
 }
 
@@ -182,6 +180,7 @@ func (a *attempt) handleError(err error) (retry bool) {
 // prepareRetry counts the failed attempt, and reports whether another one is safe and allowed.
 func (a *attempt) prepareRetry() bool {
 	x := a.exchange
+	x.failures.queues = append(x.failures.queues, a.backend.queue)
 	nothingSent := a.call.Delivery() != upstream.Delivered
 	if nothingSent {
 		x.failures.unsent++

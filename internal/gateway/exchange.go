@@ -156,17 +156,25 @@ func (x *exchange) acquireInstance(retry bool) bool {
 		case !x.waitInQueue(gq, retry):
 			return false
 		}
-		switch t := &x.entry; t.decision {
-		case dispatch.Grant:
+		switch t := &x.entry; {
+		case t.decision == dispatch.Grant:
 			return true
-		case dispatch.Reroute: // the route table changed
+		case t.decision == dispatch.Reroute: // the route table or the view changed
 			x.g.router.awaitTableUpdate()
-			retry = true
+		case t.reason == dispatch.NoInstances && (x.serviceChanged() || x.anySourceAccepts()):
 		default:
 			x.failRejected(t.reason)
 			return false
 		}
+		retry = true
 	}
+}
+
+// serviceChanged reports whether the request's queue was selected by an outdated route or view. A queue
+// can lack instances in the middle of an update, so it waits for any that is in progress.
+func (x *exchange) serviceChanged() bool {
+	x.g.router.awaitTableUpdate()
+	return x.g.router.index.liveService(x.svc.name) != x.svc
 }
 
 // selectQueue selects the request's queue by the service's current traffic split, if there is one.
@@ -179,6 +187,11 @@ func (x *exchange) selectQueue() (gq *groupQueue, deleted bool) {
 	i := svc.chooser.Choose(x.entry.Tag, rand.Uint32())
 	if i < 0 {
 		return nil, false
+	}
+	if chosen := i; x.spills() {
+		if i = x.spill(chosen); i != chosen {
+			svc.queues[chosen].spilled.Add(1)
+		}
 	}
 	x.group = svc.splits[i].Group
 	return svc.queues[i], false
@@ -201,13 +214,14 @@ func (x *exchange) awaitDecision(gq *groupQueue) (decided bool) {
 	timer := time.NewTimer(time.Until(x.deadline))
 	defer timer.Stop()
 	var recheck <-chan time.Time
-	if x.crossing != nil {
+	if x.crossing != nil || x.spills() {
 		recheck = time.Tick(supplyInterval)
 	}
 	for {
 		select {
 		case <-recheck:
-			if gq.supply() != dispatch.Available && gq.cancel(t) { // another region may be able to serve it
+			// Another region or source may be able to serve it.
+			if (x.crossing != nil && gq.supply() != dispatch.Available || x.canSpill(gq)) && gq.cancel(t) {
 				t.decision = dispatch.Reroute
 				return true
 			}

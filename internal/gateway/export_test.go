@@ -52,3 +52,11 @@ func (noViews) Subscribe(...string)                 {}
 func (noViews) Unsubscribe(...string)               {}
 func (noViews) OnChange(func(*view.Service)) func() { return func() {} }
 func (noViews) ReportRefused(string, string)        {}
+
+// MaintainViewBackends runs the periodic removal of drained instances, and returns how many remain.
+func (g *Gateway) MaintainViewBackends() int {
+	g.router.maintainViewBackends()
+	g.router.mu.Lock()
+	defer g.router.mu.Unlock()
+	return len(g.router.viewBackends)
+}

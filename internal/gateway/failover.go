@@ -17,7 +17,7 @@ const (
 	supplyInterval = 100 * time.Millisecond
 	// strandedTimeout is how long a request that no region can serve waits for a local restart.
 	strandedTimeout = 2 * time.Second
-	// unreachableTime is how long other regions are preferred to an instance that could not be reached.
+	// unreachableTime is how long other sources and regions are preferred to an instance that could not be reached.
 	unreachableTime = 10 * time.Second
 )
 
@@ -43,8 +43,7 @@ type crossing struct {
 func (c *crossing) serve() {
 	x := c.x
 	for {
-		gq, _ := x.selectQueue()
-		supply := gq.supply()
+		gq, supply := x.selectSupply()
 		if c.guest != nil && supply != dispatch.Available {
 			c.refuseUnavailable(supply)
 			return
@@ -159,13 +158,15 @@ func (c *crossing) failStranded() {
 	x.fail(http.StatusServiceUnavailable, code, text)
 }
 
-// observe notes the result of an attempt on a local instance.
-func (c *crossing) observe(a *attempt) {
-	delivery := a.call.Delivery()
-	c.delivered = c.delivered || delivery == upstream.Delivered
+// observeDelivery notes how far an attempt on a local instance got.
+func (a *attempt) observeDelivery() {
+	x, delivery := a.exchange, a.call.Delivery()
+	if x.crossing != nil && delivery == upstream.Delivered {
+		x.crossing.delivered = true
+	}
 	switch until := &a.backend.unreachableUntil; {
-	case delivery == upstream.Unreachable && c.x.ctx.Err() == nil && !a.refused:
-		until.Store(int64(time.Since(c.x.g.start) + unreachableTime))
+	case delivery == upstream.Unreachable && x.ctx.Err() == nil && !a.refused:
+		until.Store(int64(time.Since(x.g.start) + unreachableTime))
 	case delivery != upstream.Unreachable && until.Load() != 0:
 		until.Store(0)
 	}
@@ -181,10 +182,23 @@ func (gq *groupQueue) supply() dispatch.Supply {
 	}
 	gq.mu.Lock()
 	defer gq.mu.Unlock()
-	return gq.q.Supply(func(inst *dispatch.Instance) bool {
-		until := inst.UserData.(*backend).unreachableUntil.Load()
-		return until == 0 || time.Duration(until) < time.Since(gq.router.start)
-	})
+	return gq.q.Supply(isReachable)
+}
+
+func isReachable(inst *dispatch.Instance) bool {
+	b := inst.UserData.(*backend)
+	until := b.unreachableUntil.Load()
+	return until == 0 || time.Duration(until) < time.Since(b.queue.router.start)
+}
+
+// selectSupply selects the request's queue, which may be nil, and reports whether it can serve requests.
+func (x *exchange) selectSupply() (*groupQueue, dispatch.Supply) {
+	for {
+		gq, deleted := x.selectQueue()
+		if supply := gq.supply(); supply == dispatch.Available || deleted || !x.serviceChanged() {
+			return gq, supply
+		}
+	}
 }
 
 func (gq *groupQueue) asleep() bool {

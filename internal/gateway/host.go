@@ -137,7 +137,11 @@ func (rt *requestRouter) applyOffer(h *host, o *pb.InstanceOffer) error {
 	defer rt.mu.Unlock()
 	b := rt.backends[o.GetInstance()]
 	if b == nil {
-		b = &backend{queue: rt.ensureQueueLocked(key), pool: upstream.NewPool(o.GetAddress()), host: h}
+		gq := rt.ensureQueueLocked(key)
+		if gq.q.Instance(o.GetInstance()) != nil { // instances are added and removed only under rt.mu
+			return fmt.Errorf("cannot add instance %q from host %s: the ID belongs to an instance that is not deployed", o.GetInstance(), h.name)
+		}
+		b = &backend{queue: gq, pool: upstream.NewPool(o.GetAddress()), host: h}
 		b.protocol = view.Protocol(o.GetProtocol())
 		b.setMTLS(o.GetMtls())
 		rt.backends[o.GetInstance()] = b
@@ -209,12 +213,16 @@ func (rt *requestRouter) removeInstance(h *host, id string) <-chan struct{} {
 // forgetBackendLocked removes an instance from the router and its queue, keeping its last outcomes.
 func (rt *requestRouter) forgetBackendLocked(b *backend) {
 	id := b.inst.ID
-	delete(rt.backends, id)
+	if delete(rt.viewBackends, b); b.host != nil {
+		delete(rt.backends, id)
+	}
 	if r := b.flushOutcomes(); r != nil && len(rt.finalOutcomes) < maxInstancesPerBatch {
 		rt.finalOutcomes = append(rt.finalOutcomes, r)
 	}
 	b.queue.mu.Lock()
-	b.queue.executeLocked(b.queue.q.Remove(id), nil)
+	if b.inst.State() != dispatch.Gone { // otherwise its ID belongs to a newer backend
+		b.queue.executeLocked(b.queue.q.Remove(id), nil)
+	}
 	rt.deleteIfIdleLocked(b.queue)
 	b.queue.mu.Unlock()
 }
@@ -228,7 +236,7 @@ func (rt *requestRouter) closeIdleConns() {
 func (rt *requestRouter) closeUpstreamConns() {
 	rt.mu.Lock()
 	defer rt.mu.Unlock()
-	for _, b := range rt.backends {
+	for b := range rt.allBackendsLocked {
 		<-b.pool.Close()
 	}
 }

@@ -12,6 +12,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/gateway/dispatch"
 	"github.com/fairlead-platform/fairlead/internal/schema/naming"
 	"github.com/fairlead-platform/fairlead/internal/schema/routing"
+	"github.com/fairlead-platform/fairlead/view"
 )
 
 // routeIndex is a route table prepared for lookups. It is updated in place, one route at a time, and
@@ -40,6 +41,9 @@ type service struct {
 	splits     []routing.Split
 	queues     []*groupQueue // the request queue of each split
 	limits     routing.Limits
+	route      routing.Route // before the view was applied to it
+	aliases    []string
+	hasSources bool // the splits include those of weighted sources
 }
 
 func (s *service) firstByteTimeout() time.Duration {
@@ -49,12 +53,18 @@ func (s *service) firstByteTimeout() time.Duration {
 	return routing.DefaultFirstByteTimeout
 }
 
-// newService converts a route. The caller adds the queues.
-func newService(r routing.Route) *service {
-	return &service{
+// newService converts a route, given the splits of its effective route and its view, which may be nil. The
+// caller adds the queues.
+func newService(r routing.Route, splits []routing.Split, v *view.Service) *service {
+	s := &service{
 		name: r.Service, sequence: r.Sequence, hosts: r.Hosts, deleted: r.Deleted, visibility: r.Visibility,
-		splits: r.Splits, limits: r.Limits, chooser: dispatch.NewSplitChooser(r.Splits),
+		splits: splits, limits: r.Limits, chooser: dispatch.NewSplitChooser(splits), route: r,
+		hasSources: slices.ContainsFunc(splits, func(s routing.Split) bool { return routing.SourceOfGroup(s.Group) != "" }),
 	}
+	if v != nil && !r.Deleted {
+		s.aliases = v.Aliases
+	}
+	return s
 }
 
 func newRouteIndex() *routeIndex {
@@ -152,6 +162,7 @@ const (
 	defaultName                   // NAME.localhost of a live service
 	bareName                      // NAME, which gRPC clients of xDS send to an activator
 	declaredName                  // listed in the route, or NAME.localhost of a deleted service
+	aliasName                     // listed in the view; only on the internal listener
 )
 
 // compareClaims orders the claims on one name: by kind, then live services first, then older routes.
@@ -179,6 +190,11 @@ func (s *service) claims(yield func(string, claimKind) bool) {
 			return
 		}
 	}
+	for _, host := range s.aliases {
+		if !yield(host, aliasName) {
+			return
+		}
+	}
 }
 
 func (ix *hostIndex) add(s *service) {
@@ -186,6 +202,9 @@ func (ix *hostIndex) add(s *service) {
 		return
 	}
 	for host, kind := range s.claims {
+		if kind == aliasName && ix.limit == routing.Public {
+			continue
+		}
 		ix.edit(host, func(claims []claim) []claim {
 			i, _ := slices.BinarySearchFunc(claims, claim{s, kind}, compareClaims)
 			return slices.Insert(claims, i, claim{s, kind})

@@ -105,6 +105,7 @@ func newGauges(rt *requestRouter) prometheus.Collector {
 	penalized := c.Desc("penalized_instances",
 		"Instances that receive only a trickle of requests from this gateway. The reason is slow or failing.", "service", "group", "reason")
 	penalties := c.Desc("penalties_total", "Times that this gateway started to avoid a slow or failing instance.", "service", "group")
+	spilled := c.Desc("spilled_total", "Request attempts that went to another source because the group had no healthy instance.", "service", "group")
 	views := c.Desc("view", "Version of the service's endpoint list that this gateway uses.", "service", "incarnation", "epoch")
 	served := c.Desc("table", "Version counter of the route table in use.", "incarnation", "epoch")
 	routes := c.Desc("route_info", "Always 1. The visibility label is public, internal or hidden.", "service", "visibility")
@@ -132,6 +133,7 @@ func newGauges(rt *requestRouter) prometheus.Collector {
 				out.Gauge(penalized, float64(byPenalty[reason]), service, group, reason.String())
 			}
 			out.Counter(penalties, gq.detector.Penalties(), service, group)
+			out.Counter(spilled, gq.spilled.Load(), service, group)
 		}
 		for _, s := range rt.currentViews() {
 			v := s.Version

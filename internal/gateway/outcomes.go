@@ -112,7 +112,7 @@ func (rt *requestRouter) flushOutcomes(disconnected bool, uptime time.Duration) 
 	byQueue := map[*groupQueue]map[string]dispatch.Results{}
 	for _, m := range active {
 		id := m.inst.ID
-		if rt.backends[id] != m {
+		if _, fromView := rt.viewBackends[m]; !fromView && rt.backends[id] != m {
 			continue
 		}
 		r := m.flushOutcomes()

@@ -58,8 +58,7 @@ func (c *crossing) routeGuest(ix *routeIndex) bool {
 		return false
 	}
 	c.x.svc = svc
-	gq, _ := c.x.selectQueue()
-	supply := gq.supply()
+	_, supply := c.x.selectSupply()
 	if supply != dispatch.Available {
 		c.refuseUnavailable(supply)
 	}

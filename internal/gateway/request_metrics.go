@@ -84,7 +84,7 @@ func (rt *requestRouter) liveRevisions() map[revisionKey]bool {
 	rt.mu.Lock()
 	defer rt.mu.Unlock()
 	live := map[revisionKey]bool{{}: true}
-	for _, b := range rt.backends {
+	for b := range rt.allBackendsLocked {
 		live[revisionKey{b.queue.key.Service, b.inst.Revision}] = true
 	}
 	for _, s := range rt.index.liveServices() {

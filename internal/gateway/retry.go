@@ -16,7 +16,8 @@ type failureCounts struct {
 	handshakes int // those of unsent in which mutual TLS failed
 	// droppedBy holds the IDs of the instances that received the request and did not answer it.
 	droppedBy []string
-	dropped   *attempt // the latest attempt, if it was dropped and has not been retried yet
+	queues    []*groupQueue // that of each failed attempt
+	dropped   *attempt      // the latest attempt, if it was dropped and has not been retried yet
 }
 
 func (f failureCounts) total() int { return f.unsent + f.delivered }

@@ -2,6 +2,7 @@ package gateway
 
 import (
 	"cmp"
+	"maps"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -22,7 +23,8 @@ type requestRouter struct {
 	mu            sync.Mutex
 	queues        map[string][]*groupQueue // keyed by service name
 	queueList     []*groupQueue            // immutable result of allQueues; nil after a change
-	backends      map[string]*backend      // keyed by instance ID
+	backends      map[string]*backend      // those that hosts offer, keyed by instance ID
+	viewBackends  map[*backend]struct{}    // those from views; an ID occurs twice while its group changes
 	finalOutcomes []*pb.InstanceOutcomes   // from instances removed since the last flush
 	hosts         map[string]*host         // keyed by host name
 	views         map[string]*view.Service // keyed by service name
@@ -61,6 +63,8 @@ type groupQueue struct {
 	unsettled map[*backend]struct{}
 	// responses counts the responses started by any instance in the group.
 	responses atomic.Uint64
+	// spilled counts the attempts that went to another source for want of a healthy instance.
+	spilled atomic.Uint64
 	// detector penalizes the group's slow and failing instances.
 	detector outlier.Detector
 	// concurrency measures the demand for the group, for autoscaling.
@@ -69,8 +73,11 @@ type groupQueue struct {
 	view   atomic.Pointer[view.Service]
 	router *requestRouter
 	mtls   upstream.MTLS // for the instances that serve mutual TLS; immutable
-	// viewConcurrency is the route's ViewConcurrency. It is guarded by requestRouter.mu.
+	// viewConcurrency is the route's ViewConcurrency, or zero if hosts serve the group. It is guarded by
+	// requestRouter.mu.
 	viewConcurrency int
+	// endpoints is the part of view that concerns the group. It is guarded by requestRouter.mu.
+	endpoints []view.Endpoint
 }
 
 // backend is the gateway's state for one instance.
@@ -79,21 +86,19 @@ type backend struct {
 	queue    *groupQueue
 	pool     *upstream.Pool
 	host     *host         // nil if the instance comes from the service's view
+	address  string        // as in the view; empty if it has a host
 	protocol view.Protocol // from the revision's template; may be empty
 	outcomes outcomeCounters
 	activity activity
 	stall    stallTracker
 	waits    outlier.Waits
-	// unreachableUntil is the uptime until which other regions are preferred to the instance, or zero.
+	// unreachableUntil is the uptime until which other sources and regions are preferred to the instance, or zero.
 	unreachableUntil atomic.Int64
 }
 
 // currentProtocol returns the protocol of the instance's revision, or else that of its service.
 func (b *backend) currentProtocol() view.Protocol {
-	if v := b.queue.view.Load(); v != nil {
-		return cmp.Or(b.protocol, v.Protocol, view.HTTP)
-	}
-	return cmp.Or(b.protocol, view.HTTP)
+	return cmp.Or(b.protocol, b.queue.attributes().ProtocolOf(b.inst.Revision))
 }
 
 // queueEntry is a request submitted to a queue, and the queue's decision on it.
@@ -110,7 +115,7 @@ func newRequestRouter(views Views, zone string) *requestRouter {
 	rt := &requestRouter{
 		newQueue: dispatch.NewQueue, setFailover: func(string, view.Failover) {},
 		index: newRouteIndex(), demand: demandReports{wake: make(chan struct{}, 1)},
-		queues: map[string][]*groupQueue{}, backends: map[string]*backend{},
+		queues: map[string][]*groupQueue{}, backends: map[string]*backend{}, viewBackends: map[*backend]struct{}{},
 		hosts: map[string]*host{}, views: map[string]*view.Service{}, viewSource: views, zone: zone,
 		holds: map[string]routing.Route{}, active: activeBackends{members: map[*backend]struct{}{}},
 	}
@@ -171,23 +176,25 @@ func (rt *requestRouter) applyTableLocked(t *routing.Table) {
 	rt.updateSubscriptionsLocked(previous.Table == nil, added, removed)
 }
 
-// applyRouteLocked makes a service's queues follow r, and returns the service for the index. It deletes
-// the queues that are left without a route, requests or instances. A request that still refers to one
-// is routed again.
+// applyRouteLocked makes a service's queues follow r and its view, and returns the service for the index.
+// It deletes the queues that are left without a route, requests or instances. A request that still refers
+// to one is routed again.
 func (rt *requestRouter) applyRouteLocked(t *appliedTable, r routing.Route) *service {
-	s, rules := newService(r), dispatch.RulesByGroup(t.Version, r)
-	for _, split := range r.Splits {
+	v := rt.views[r.Service]
+	effective := effectiveRoute(r, v)
+	s, rules := newService(r, effective.Splits, v), dispatch.RulesByGroup(t.Version, effective)
+	for _, split := range s.splits {
 		s.queues = append(s.queues, rt.ensureQueueLocked(dispatch.Key{Service: r.Service, Group: split.Group}))
 	}
 	for _, gq := range slices.Clone(rt.queues[r.Service]) {
 		limit := r.ViewConcurrency
-		if rules[gq.key.Group] == nil {
+		if own := rules[gq.key.Group]; own == nil || !own.FromView || own.Hold {
 			limit = 0
 		}
 		gq.mu.Lock()
 		gq.rulesTable = t.number
 		gq.executeLocked(gq.q.SetRules(rules[gq.key.Group]), nil)
-		if limit != gq.viewConcurrency {
+		if rt.followViewLocked(gq); limit > 0 || gq.viewConcurrency > 0 {
 			gq.viewConcurrency = limit
 			rt.syncViewBackendsLocked(gq)
 		}
@@ -223,8 +230,7 @@ func (rt *requestRouter) ensureQueueLocked(k dispatch.Key) *groupQueue {
 	}
 	gq := &groupQueue{key: k, q: rt.newQueue(), router: rt, mtls: upstream.MTLS{Service: k.Service, Handshaker: rt.handshaker}}
 	gq.unsettled = map[*backend]struct{}{}
-	gq.q.SetView(rt.views[k.Service], k.Group, rt.zone)
-	gq.view.Store(rt.views[k.Service])
+	rt.followViewLocked(gq) // nothing else has the queue yet
 	rt.queues[k.Service], rt.queueList = append(rt.queues[k.Service], gq), nil
 	return gq
 }
@@ -232,13 +238,23 @@ func (rt *requestRouter) ensureQueueLocked(k dispatch.Key) *groupQueue {
 // deleteIfIdleLocked deletes a queue that has no route, requests or instances. The caller holds rt.mu
 // and gq.mu.
 func (rt *requestRouter) deleteIfIdleLocked(gq *groupQueue) {
-	if !gq.q.Idle() {
+	if !gq.q.Idle() || len(gq.unsettled) > 0 {
 		return
 	}
 	rest := slices.DeleteFunc(rt.queues[gq.key.Service], func(other *groupQueue) bool { return other == gq })
 	if rt.queues[gq.key.Service], rt.queueList = rest, nil; len(rest) == 0 {
 		delete(rt.queues, gq.key.Service)
 	}
+}
+
+// allBackendsLocked yields every instance.
+func (rt *requestRouter) allBackendsLocked(yield func(*backend) bool) {
+	for _, b := range rt.backends {
+		if !yield(b) {
+			return
+		}
+	}
+	maps.Keys(rt.viewBackends)(yield)
 }
 
 // allQueues returns every queue, in no order. The result must not be modified.

@@ -10,7 +10,7 @@ import (
 	"github.com/fairlead-platform/fairlead/view"
 )
 
-// applyView updates a service's instance health and weights. Once it returns, no request is
+// applyView updates a service's instance health, weights and sources' shares. Once it returns, no request is
 // dispatched using an older view.
 func (rt *requestRouter) applyView(v *view.Service) {
 	rt.mu.Lock()
@@ -20,14 +20,23 @@ func (rt *requestRouter) applyView(v *view.Service) {
 	}
 	rt.views[v.Name] = v
 	rt.setFailover(v.Name, v.Failover)
+	if s := rt.index.liveService(v.Name); s != nil && (s.route.FromView() || !slices.Equal(s.aliases, v.Aliases)) {
+		rt.index.update([]*service{rt.applyRouteLocked(rt.table.Load(), s.route)}, nil)
+		return
+	}
 	for _, gq := range rt.queues[v.Name] {
-		gq.view.Store(v)
 		gq.mu.Lock()
-		gq.executeLocked(gq.q.SetView(v, gq.key.Group, rt.zone), nil)
-		if gq.viewConcurrency > 0 {
-			rt.syncViewBackendsLocked(gq)
-		}
+		rt.followViewLocked(gq)
 		gq.mu.Unlock()
+	}
+}
+
+// followViewLocked passes the service's view to a queue, unless it has it. The caller holds rt.mu and gq.mu.
+func (rt *requestRouter) followViewLocked(gq *groupQueue) {
+	if v := rt.views[gq.key.Service]; v != nil && gq.view.Swap(v) != v {
+		part := groupView(v, gq.key.Group)
+		gq.endpoints = part.Endpoints
+		gq.executeLocked(gq.q.SetView(part, gq.key.Group, rt.zone), nil)
 	}
 }
 
@@ -67,30 +76,38 @@ func (rt *requestRouter) currentViews() []*view.Service {
 	return slices.Collect(maps.Values(rt.views))
 }
 
-// syncViewBackendsLocked makes the queue's instances match the service's view, if the route is
+// syncViewBackendsLocked makes the queue's instances match its part of the service's view, if it is
 // dispatched from the view. Instances that are no longer listed finish their requests and are then
-// removed. The caller holds rt.mu and gq.mu.
+// removed. So do those whose group, revision or address has changed, which get a new backend. The caller
+// holds rt.mu and gq.mu.
 func (rt *requestRouter) syncViewBackendsLocked(gq *groupQueue) {
-	v := gq.view.Load()
-	if v == nil || gq.viewConcurrency == 0 {
-		v = &view.Service{}
+	var v view.Service
+	if gq.viewConcurrency > 0 {
+		v.Endpoints = gq.endpoints
 	}
 	for _, e := range v.Endpoints {
-		b := rt.backends[e.ID]
+		var b *backend
+		if inst := gq.q.Instance(e.ID); inst != nil {
+			if b = inst.UserData.(*backend); b.host != nil {
+				continue
+			}
+		}
+		if b != nil && (b.inst.Revision != e.Revision || b.address != e.Address) {
+			gq.executeLocked(gq.q.Remove(e.ID), nil)
+			gq.unsettled[b], b = struct{}{}, nil
+		}
 		if b == nil {
-			b = &backend{queue: gq, pool: upstream.NewPool(e.Address)}
+			b = &backend{queue: gq, pool: upstream.NewEndpointPool(e), address: e.Address}
 			b.inst = &dispatch.Instance{ID: e.ID, Revision: e.Revision, FromView: true, UserData: b}
-			rt.backends[e.ID] = b
+			rt.viewBackends[b] = struct{}{}
 			gq.q.Register(b.inst)
 		}
-		if b.host == nil {
-			b.setMTLS(e.MTLS)
-		}
+		b.setMTLS(e.MTLS)
 	}
 	gq.executeLocked(gq.q.SetLimit(gq.viewConcurrency, func(id string) bool {
 		_, listed := v.Endpoint(id)
 		if !listed {
-			gq.unsettled[rt.backends[id]] = struct{}{}
+			gq.unsettled[gq.q.Instance(id).UserData.(*backend)] = struct{}{}
 		}
 		return listed
 	}), nil)
@@ -121,7 +138,7 @@ func (rt *requestRouter) settleLocked(gq *groupQueue) (drained []*backend) {
 		}
 	}
 	for b := range gq.unsettled {
-		if b.inst.State() == dispatch.Terminating {
+		if b.inst.State() >= dispatch.Terminating {
 			if b.inst.InFlight()+b.inst.Upgrades() > 0 {
 				continue
 			}

@@ -145,7 +145,7 @@ func (q *Queue) SetLimit(n int, listed func(id string) bool) []Command {
 // rejectIfNoInstances fails the queued requests if no instance is usable. Nothing restarts instances
 // that have no host, so waiting would only delay the error.
 func (q *Queue) rejectIfNoInstances() []Command {
-	for len(q.picker.members) == 0 && q.waiting.n > 0 {
+	for len(q.picker.members) == 0 && q.waiting.n > 0 && !q.rules.Hold {
 		r := q.waiting.head
 		q.waiting.remove(r)
 		q.appendCommand(Command{Verb: Reject, Reason: NoInstances, Request: r})

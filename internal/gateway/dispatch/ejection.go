@@ -93,7 +93,7 @@ func (h histories) ejectOutliers(instances []*Instance, rules *Rules, uptime tim
 	for _, x := range instances {
 		r := h[x.ID]
 		switch {
-		case x.state != Live || rules == nil || !rules.AllowsRevision(x.Revision, x.RevisionUID):
+		case x.state != Live || rules == nil || !rules.allows(x):
 		case r != nil && r.ejected:
 			ejected++
 		case x.selectable:

@@ -255,6 +255,7 @@ func (q *Queue) updateSelectable() {
 	}
 	anyHealthy := healthy > 0 || q.expectsHealthyInstance()
 	q.failingOpen = q.failingOpen && anyHealthy && credits == 0
+	q.anyHealthy = healthy > 0 && !q.failingOpen
 	for _, inst := range q.ordered {
 		if !anyHealthy || q.failingOpen { // ignore health
 			inst.weight, inst.priority = view.FullWeight, 0

@@ -8,6 +8,3 @@ import "github.com/fairlead-platform/fairlead/view"
 func EndpointStatuses(s *view.Service, group, gatewayZone string) map[string]EndpointStatus {
 	return newViewContext(s, group, gatewayZone).statuses()
 }
-
-// Instance returns the instance with the given ID, or nil.
-func (q *Queue) Instance(id string) *Instance { return q.instances[id] }

@@ -18,6 +18,7 @@ type Queue struct {
 	viewed         viewContext               // the source of statuses
 	statuses       map[string]EndpointStatus // keyed by instance ID; empty without a view
 	failingOpen    bool                      // unhealthy instances are used as a last resort
+	anyHealthy     bool                      // the selectable instances, if there are any, are healthy
 	histories      histories
 	withdrawnSlots map[string]EndpointStatus // the status of unlisted instances, by slot
 	waiting        fifo
@@ -58,6 +59,9 @@ func (q *Queue) ReportedDemand() int { return q.reportedDemand }
 
 // Rules returns the queue's routing rules, or nil if the route table does not use this queue.
 func (q *Queue) Rules() *Rules { return q.rules }
+
+// Instance returns the instance with the given ID, or nil.
+func (q *Queue) Instance(id string) *Instance { return q.instances[id] }
 
 // Instances returns all instances, sorted by ID.
 func (q *Queue) Instances() []*Instance { return slices.Clone(q.ordered) }
@@ -228,6 +232,30 @@ func (q *Queue) Supply(reachable func(*Instance) bool) Supply {
 		return Expected
 	}
 	return NoSupply
+}
+
+// Prospect ranks the queues among which a request can choose, regardless of load. Higher values are better.
+type Prospect uint8
+
+const (
+	Rejects    Prospect = iota // there is no instance, and none is expected
+	Waits                      // there is no instance, but the request may wait for one
+	LastResort                 // all instances are unhealthy or suspect
+	Healthy                    // an instance is healthy and trusted
+)
+
+// Prospect reports what would become of a request that has reason to avoid the instances for which trusted
+// returns false.
+func (q *Queue) Prospect(trusted func(*Instance) bool) Prospect {
+	switch {
+	case q.anyHealthy && slices.ContainsFunc(q.picker.members, trusted):
+		return Healthy
+	case len(q.picker.members) > 0:
+		return LastResort
+	case q.rules != nil && q.rules.FromView && !q.rules.Hold:
+		return Rejects
+	}
+	return Waits
 }
 
 // Request is a queue entry. The caller allocates it and sets the exported fields. It may be reused

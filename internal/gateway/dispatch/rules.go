@@ -40,7 +40,7 @@ func (r *Rules) AllowsRevision(revision, revisionUID string) bool {
 
 // allows reports whether inst comes from the route's source and is of an allowed revision.
 func (r *Rules) allows(inst *Instance) bool {
-	return inst.FromView == r.FromView && (r.FromView || r.AllowsRevision(inst.Revision, inst.RevisionUID))
+	return inst.FromView == r.FromView && (r.FromView && !r.Hold || r.AllowsRevision(inst.Revision, inst.RevisionUID))
 }
 
 // routes reports whether inst may receive requests as far as r, which may be nil, is concerned.
@@ -66,6 +66,9 @@ func (r *Rules) AcceptsTag(tag string) bool {
 	return slices.Contains(r.Tags, tag)
 }
 
+// IsFromView reports whether a split is served by instances from the view instead of deployed revisions.
+func IsFromView(s routing.Split) bool { return slices.Contains(s.Allowed, routing.AnyRevision) }
+
 // RulesByGroup returns the rules for each of a route's request groups. A deleted route has none.
 func RulesByGroup(tableVersion view.Version, route routing.Route) map[string]*Rules {
 	out := map[string]*Rules{}
@@ -83,7 +86,7 @@ func RulesByGroup(tableVersion view.Version, route routing.Route) map[string]*Ru
 			out[s.Group] = r
 		}
 		r.Splits = append(r.Splits, s)
-		r.FromView = route.FromView()
+		r.FromView = route.FromView() && IsFromView(s)
 		r.Hold = r.Hold || s.Hold
 		r.Untagged = r.Untagged || s.Percent > 0
 		if s.Tag != "" {

@@ -19,6 +19,7 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/base/credential"
 	"github.com/fairlead-platform/fairlead/internal/base/remote"
+	"github.com/fairlead-platform/fairlead/internal/stream/balance"
 )
 
 // ErrNoHTTP2 means that the instance accepted a connection but closed it during the HTTP/2 handshake.
@@ -80,7 +81,7 @@ type conn struct {
 }
 
 func dialConn(ctx context.Context, p *Pool, http2 bool) (*conn, error) {
-	tcp, err := remote.Dialer{}.DialContext(ctx, "tcp", p.address)
+	tcp, err := balance.Dial(ctx, remote.Dialer{}.DialContext, p.address, p.named)
 	if err != nil {
 		return nil, err
 	}

@@ -11,6 +11,8 @@ import (
 	"sync"
 	"sync/atomic"
 	"time"
+
+	"github.com/fairlead-platform/fairlead/view"
 )
 
 // MaxIdle is how long an idle HTTP/1.1 connection remains usable. A request that crosses the
@@ -28,7 +30,8 @@ var errPoolClosed = errors.New("the instance has exited")
 // Pool owns the connections to one instance. They are never reused for another instance at the same
 // address. It is safe for concurrent use.
 type Pool struct {
-	address   string
+	address   string          // HOST:PORT
+	named     string          // address with the DNS name that resolved to it, if any
 	origin    *origin         // nil unless the address was given as a URL
 	toGateway bool            // see NewGatewayPool
 	ctx       context.Context // canceled by Close, with mu held
@@ -50,7 +53,16 @@ type Pool struct {
 func NewPool(address string) *Pool {
 	p := &Pool{open: map[*conn]struct{}{}, http2Dial: make(chan struct{}, 1)}
 	p.address, p.origin = parseAddress(address)
+	p.named = p.address
 	p.ctx, p.cancel = context.WithCancel(context.Background())
+	return p
+}
+
+// NewEndpointPool returns a pool that connects to e's address, but takes the TLS server name and the Host
+// of a URL from its origin.
+func NewEndpointPool(e view.Endpoint) *Pool {
+	p := NewPool(e.Origin())
+	p.address, _ = parseAddress(e.Address)
 	return p
 }
 
