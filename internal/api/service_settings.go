@@ -136,7 +136,7 @@ func (h *serviceSettings) ReportStatus(ctx context.Context, _ *pb.ServiceSetting
 	contract, _, contractErr := h.settings.Contract(ctx, name)
 	p, policyErr := h.settings.Policy(ctx, name)
 	p, _, err := h.withDeployedFields(ctx, name, p)
-	_, bound, sourcesErr := h.Sources.ServiceSources(ctx, name)
+	bound, sourcesErr := h.Sources.BoundOrigins(ctx, name)
 	status := &pb.ServiceSettingsStatus{
 		Health: contractProto(contract), Policy: policyProto(p), Regions: conditionsProto(h.failover.conditions(ctx, name)), BoundSources: bound,
 	}

@@ -46,7 +46,7 @@ var auditedCalls = []struct{ method, request, kind string }{
 	{"ApplyResources", `{"resources": [{"name": "edge", "sink": {"service": "pay", "haproxy": {"address": "127.0.0.1:9", "backend": "b"}}}]}`, "sink"},
 	{"DeleteResource", `{"kind": "Sink", "name": "edge", "orphan": true}`, "sink"},
 	{"ApplyResources", `{"force": true, "resources": [{"name": "k", "source": {"kubernetes": {"kubeconfig": "` + unreachableKubeconfig + `"}}}]}`, "source"},
-	{"ApplyResources", `{"resources": [{"name": "cart", "service": {"sources": ["k"]}}]}`, "servicesources"},
+	{"ApplyResources", `{"resources": [{"name": "cart", "service": {"sources": [{"name": "k"}]}}]}`, "servicesources"},
 	{"DeleteResource", `{"kind": "Source", "name": "k", "force": true}`, "source"},
 	{"DeployJob", `{"job": "report", "spec": {"template": {"command": ["sleep", "600"]}, "schedule": {"cron": "0 0 1 1 *"}}}`, "job"},
 	{"SuspendJob", `{"job": "report", "suspend": true}`, "job"},

@@ -8,6 +8,7 @@ import (
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/reflect/protoreflect"
 
+	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/schema/naming"
 )
 
@@ -71,7 +72,7 @@ func (a Assignment) apply(r *report, m protoreflect.Message, parent, path string
 func (a Assignment) editList(r *report, list, given protoreflect.List) {
 	for i := range given.Len() {
 		at := 0
-		for at < list.Len() && !list.Get(at).Equal(given.Get(i)) {
+		for at < list.Len() && !refersTo(given.Get(i), list.Get(at)) {
 			at++
 		}
 		switch found := at < list.Len(); {
@@ -86,6 +87,18 @@ func (a Assignment) editList(r *report, list, given protoreflect.List) {
 			list.Truncate(at)
 		}
 	}
+}
+
+// refersTo reports whether given is a list's element, or names it. A service's source that was given as
+// SOURCE/NAMESPACE is stored under the name SOURCE-NAMESPACE.
+func refersTo(given, element protoreflect.Value) bool {
+	if m, ok := given.Interface().(protoreflect.Message); ok {
+		if s, ok := m.Interface().(*pb.ServiceSource); ok && proto.Equal(s, &pb.ServiceSource{Name: s.GetName()}) {
+			name := element.Message().Interface().(*pb.ServiceSource).GetName()
+			return name == s.GetName() || name == strings.ReplaceAll(s.GetName(), "/", "-")
+		}
+	}
+	return given.Equal(element)
 }
 
 // node parses a's value for the field f.

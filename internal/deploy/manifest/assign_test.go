@@ -24,6 +24,7 @@ func TestAssignment(t *testing.T) {
 		{"Service", "exposure={}", `{"exposure":{}}`},
 		{"Service", "policy.labels.a.b/c=1;policy.labels.d=2;policy.labels.d-", `{"policy":{"labels":{"a.b/c":"1"}}}`},
 		{"Service", "sources=a,b;sources+=b,c;sources-=a", `{"sources":[{"name":"b"},{"name":"c"}]}`},
+		{"Service", "sources={name: k-ns, kubernetes: {source: k}};sources+=k/ns,b;sources-=k/ns", `{"sources":[{"name":"b"}]}`},
 		{"Service", "sources=a;sources=", `{}`},
 		{"Service", "sources=[a, 'b,c']", `{"sources":[{"name":"a"},{"name":"b,c"}]}`},
 		{"Service", "endpoints=a:1,[::1]:2;endpoints-=a:1", `{"endpoints":[{"address":"[::1]:2"}]}`},

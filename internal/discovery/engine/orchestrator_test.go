@@ -135,13 +135,76 @@ func (f *clusterFixture) add(name, podNames string) {
 	}
 }
 
-func (f *clusterFixture) share(sources ...string) error {
+// share lists sources that are written SOURCE or SOURCE/NAMESPACE.
+func (f *clusterFixture) share(origins ...string) error {
+	var next policy.Sources
+	for _, origin := range origins {
+		name, namespace, _ := strings.Cut(origin, "/")
+		next.List = append(next.List, policy.Source{Name: strings.ReplaceAll(origin, "/", "-"), Orchestrator: name, Namespace: namespace})
+	}
+	return f.list(next, false)
+}
+
+// list changes the sources of "web" as the API does. Without an old or a new list, it deletes the service.
+func (f *clusterFixture) list(next policy.Sources, force bool) error {
 	ctx, txn := f.tables.Begin(f.t.Context())
-	err := f.manager.SetServiceSources(ctx, "web", sources)
+	old, _, _, err := records.Get(ctx, f.tables, policy.KindSources, "web")
+	for i, x := range next.List {
+		if next.List[i], err = f.manager.ResolveSource(ctx, x, old); err != nil {
+			return err
+		}
+	}
+	var tx records.Tx
+	kept, err := f.manager.ChangeSources(ctx, "web", old, next, force)
+	switch {
+	case err != nil:
+	case next.Declared():
+		err = errcode.Wrap(errcode.Invalid, "", errors.Join(next.Validate("web", nil), ownership.SetSources(ctx, f.tables, &tx, "web", next)))
+	case old.Declared():
+		err = ownership.RemoveSources(ctx, f.tables, &tx, "web", map[bool]string{true: ownership.Orchestrator}[kept])
+	}
+	if err == nil {
+		err = tx.Commit(ctx, f.tables)
+	}
 	if err == nil {
 		_, err = txn.Commit(ctx)
 	}
 	return err
+}
+
+func (f *clusterFixture) mustList(sources ...policy.Source) {
+	f.t.Helper()
+	weighted := slices.ContainsFunc(sources, func(x policy.Source) bool { return x.Weight > 0 })
+	next := policy.Sources{List: sources, Weighted: weighted}
+	if err := f.list(next.WithPercents(next.DesiredPercents()), false); err != nil {
+		f.t.Fatal(err)
+	}
+}
+
+// expectSteady checks that the same instances stay in rotation for some ticks, and then have these revisions.
+func (f *clusterFixture) expectSteady(before *view.Service, revisions string) {
+	f.t.Helper()
+	describe := func(v *view.Service) (ids, revisions []string) {
+		for _, e := range v.Endpoints {
+			if e.InRotation() {
+				ids, revisions = append(ids, e.ID), append(revisions, e.Revision)
+			}
+		}
+		return slices.Sorted(slices.Values(ids)), slices.Compact(slices.Sorted(slices.Values(revisions)))
+	}
+	want, _ := describe(before)
+	for range 100 {
+		time.Sleep(50 * time.Millisecond)
+		synctest.Wait()
+		if v := f.leader.View("web"); v != nil {
+			if got, _ := describe(v); !slices.Equal(got, want) {
+				f.t.Fatalf("in rotation: %v, want %v", got, want)
+			}
+		}
+	}
+	if _, got := describe(f.leader.View("web")); strings.Join(got, " ") != revisions {
+		f.t.Fatalf("revisions = %q, want %s", got, revisions)
+	}
 }
 
 func (f *clusterFixture) mustShare(sources ...string) {
@@ -383,6 +446,79 @@ func TestOrchestrator(t *testing.T) {
 			f.expect(settle, "b1")
 			f.expectProblems("a:NameCollision")
 		},
+		"ListChangesNoInstance": func(t *testing.T, f *clusterFixture, a *fakeCluster) {
+			before := f.leader.View("web")
+			f.mustList(policy.Source{Name: "one", Orchestrator: "a"})
+			f.expectSteady(before, "one")
+			f.mustList(policy.Source{Name: "two", Orchestrator: "a", Weight: 1})
+			f.restart() // before the list is adopted
+			f.expectSteady(before, "two")
+			f.mustShare()
+			f.expectSteady(before, "")
+			a.set(true, nil)
+			f.restart()
+			f.expect(time.Minute, all)
+			f.mustList(policy.Source{Name: "three", Orchestrator: "a"})
+			f.expectSteady(before, "three")
+			f.mustList(policy.Source{Name: "four", Orchestrator: "a"})
+			f.expectSteady(before, "four")
+			f.mustShare()
+			f.expectSteady(before, "")
+		},
+		"RevisionsFormGroups": func(t *testing.T, f *clusterFixture, a *fakeCluster) {
+			list := pods(all)
+			for i := range list {
+				list[i].Revision = fmt.Sprint("r", i/2)
+			}
+			a.set(false, list)
+			a.event(list)
+			f.expect(settle, all)
+			typo := policy.Sources{List: []policy.Source{{Name: "old", Orchestrator: "a", Revision: "typo"}}}
+			if err := f.list(typo, false); !errors.Is(err, errcode.Invalid) {
+				t.Fatalf("a list that selects nothing: %v", err)
+			}
+			before := f.leader.View("web")
+			blue, green := policy.Source{Name: "blue", Orchestrator: "a", Revision: "r0", Weight: 1}, policy.Source{Name: "green", Orchestrator: "a", Revision: "r1", Weight: 1}
+			f.mustList(blue, green)
+			f.expectSteady(before, "blue/r0 green/r1")
+			a.set(true, nil)
+			f.restart()
+			f.expect(time.Minute, all)
+			f.mustList(green) // its instances must not join the other source
+			f.expect(settle, "a3 a4")
+		},
+		"FurtherPorts": func(t *testing.T, f *clusterFixture, a *fakeCluster) {
+			p := policy.DefaultPolicy()
+			p.Ports = []view.Port{{Name: "http", Number: 80}, {Name: "admin", Number: 90}}
+			if err := records.Save(t.Context(), f.store, policy.Kind, "web", 0, p); err != nil {
+				t.Fatal(err)
+			}
+			list := pods(all)
+			list[0].HostPorts = view.Metadata{Ports: map[string]int{"90": 32001}}.Encode()
+			list[1].HostPorts = view.Metadata{Ports: map[string]int{"80": 32002}}.Encode()
+			a.event(list)
+			f.expect(settle, all)
+			var got []string
+			for _, e := range f.leader.View("web").ForPort("admin").Endpoints {
+				got = append(got, e.Address)
+			}
+			if slices.Sort(got); !slices.Equal(got, []string{"a1:32001", "a3:90", "a4:90"}) {
+				t.Errorf("the port admin is at %v", got)
+			}
+		},
+		"RemovedListPassesTheNameToNobody": func(t *testing.T, f *clusterFixture, a *fakeCluster) {
+			f.add("0b", "b1")
+			f.mustShare("a", "0b")
+			f.expect(settle, all+" b1")
+			if err := f.share(); !errors.Is(err, errcode.Invalid) {
+				t.Fatalf("removing a list with two origins: %v", err)
+			}
+			if err := f.list(policy.Sources{}, true); err != nil {
+				t.Fatal(err)
+			}
+			f.expect(time.Minute, "")
+			f.expectProblems("0b:NameCollision a:NameCollision")
+		},
 		"NameIsReservedUntilAnOperatorFreesIt": func(t *testing.T, f *clusterFixture, a *fakeCluster) {
 			declare := func() error {
 				var tx records.Tx
@@ -454,7 +590,7 @@ func TestOrchestrator(t *testing.T) {
 			k.declare("s1.staging p2.prod")
 			f.expect(settle, "p2.prod")
 			f.expectProblems("k:NameCollision")
-			for _, origins := range [][]string{{"k/staging"}, {"k", "a/prod"}, {"k", "k/"}} {
+			for _, origins := range [][]string{{"k/staging"}, {"k", "a/prod"}, {"k", "k/prod"}, {"k", "/"}} {
 				if err := f.share(origins...); !errors.Is(err, errcode.Invalid) {
 					t.Errorf("declaring %v: %v", origins, err)
 				}

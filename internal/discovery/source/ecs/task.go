@@ -14,6 +14,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/base/remote"
 	"github.com/fairlead-platform/fairlead/internal/discovery/source/awspoll"
 	"github.com/fairlead-platform/fairlead/internal/discovery/source/orchestrator"
+	"github.com/fairlead-platform/fairlead/view"
 )
 
 // phase is a stage in the life of a task. It only increases.
@@ -125,6 +126,17 @@ func hostPort(t *types.Task, containerPort int32) int32 {
 	return 0
 }
 
+// hostPorts returns the value of [orchestrator.Instance.HostPorts] for a task in bridge mode.
+func hostPorts(t *types.Task) view.EncodedMetadata {
+	ports := map[string]int{}
+	for _, c := range t.Containers {
+		for _, b := range c.NetworkBindings {
+			ports[strconv.Itoa(int(aws.ToInt32(b.ContainerPort)))] = int(hostPort(t, aws.ToInt32(b.ContainerPort)))
+		}
+	}
+	return view.Metadata{Ports: ports}.Encode()
+}
+
 // newInstance converts a running task. hostIP is the address of its container instance, if known.
 // The instance lacks a key and an address if there is an error.
 func newInstance(t *types.Task, def definition, hostIP string) (orchestrator.Instance, error) {
@@ -149,7 +161,7 @@ func newInstance(t *types.Task, def definition, hostIP string) (orchestrator.Ins
 	ip, reachablePort := interfaceIP(t), port
 	if ip == "" {
 		if ip = hostIP; !def.hostNetwork {
-			reachablePort = hostPort(t, port)
+			reachablePort, instance.HostPorts = hostPort(t, port), hostPorts(t)
 		}
 	}
 	if ip == "" || reachablePort == 0 {

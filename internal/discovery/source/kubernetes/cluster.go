@@ -4,52 +4,79 @@ import (
 	"cmp"
 	"maps"
 	"net/netip"
+	"reflect"
 	"slices"
-	"strconv"
 	"strings"
 
 	"k8s.io/apimachinery/pkg/types"
 
+	"github.com/fairlead-platform/fairlead/internal/base/remote"
 	"github.com/fairlead-platform/fairlead/internal/discovery/source/orchestrator"
-	"github.com/fairlead-platform/fairlead/view"
+	"github.com/fairlead-platform/fairlead/internal/schema/policy"
 )
 
 // cluster turns a cluster's objects into reports. It is not safe for concurrent use.
 type cluster struct {
-	reporter orchestrator.Reporter
+	reporter     orchestrator.Reporter
+	nameTemplate string
+	selections   orchestrator.Selections
 
 	services map[types.NamespacedName]*service
 	slices   map[types.NamespacedName]*slice
-	pods     map[types.UID]*pod
+	pods     map[types.UID]*pod // nil before the first listing
 
-	slicesOf map[types.NamespacedName][]*slice // by Service
-	groupsOf map[types.UID][]*group            // by pod
-	groups   map[string]*group                 // by Fairlead service
-	dirty    map[*group]bool
-	listed   map[types.NamespacedName]bool // the Services seen while a listing is applied; otherwise nil
+	slicesOf   map[types.NamespacedName][]*slice // by Service
+	annotated  map[string][]*service             // by Fairlead service, oldest first
+	selectedBy map[types.NamespacedName][]string // the Fairlead services whose sources name a Service
+	groupsOf   map[types.UID][]*group            // by pod
+	groups     map[string]*group                 // by Fairlead service
+	dirty      map[string]bool                   // by Fairlead service
+	listed     map[types.NamespacedName]bool     // the Services seen while a listing is applied; otherwise nil
+	// inherited has the registered instances by service, while the first listing is applied.
+	inherited map[string][]orchestrator.Instance
 }
 
-// group holds the Services that are annotated with the same name.
+// group holds what was last reported for a Fairlead service.
 type group struct {
-	name     string
-	services []*service // oldest first
-	pods     []types.UID
-	stopped  []string               // pods deleted since the last report
-	members  map[types.UID][]member // as last reported, by Service
-}
-
-// member is an endpoint with its selected port.
-type member struct {
-	endpoint
-	port     uint16
-	protocol view.Protocol
+	name    string
+	feeds   []*feed
+	pods    []types.UID
+	stopped []string // pods deleted since the last report
 }
 
 func newCluster(r orchestrator.Reporter) *cluster {
 	return &cluster{
-		reporter: r, services: map[types.NamespacedName]*service{},
-		groupsOf: map[types.UID][]*group{}, groups: map[string]*group{}, dirty: map[*group]bool{},
+		reporter: r, services: map[types.NamespacedName]*service{}, annotated: map[string][]*service{},
+		groupsOf: map[types.UID][]*group{}, groups: map[string]*group{}, dirty: map[string]bool{},
 	}
+}
+
+// setSelections replaces what the services select, and reports the effects.
+func (c *cluster) setSelections(next orchestrator.Selections) {
+	old := c.selections
+	c.selections, c.selectedBy = next, map[types.NamespacedName][]string{}
+	for name, selection := range next {
+		for _, x := range selection.Sources {
+			if x.Service != "" {
+				c.selectedBy[keyOf(x)] = append(c.selectedBy[keyOf(x)], name)
+			}
+		}
+	}
+	for _, name := range slices.AppendSeq(slices.Collect(maps.Keys(old)), maps.Keys(next)) {
+		if !reflect.DeepEqual(old.Of(name), next.Of(name)) {
+			c.dirty[name] = true
+			for _, x := range slices.Concat(old[name].Sources, next[name].Sources) {
+				c.markDirty(keyOf(x)) // its annotation may begin or cease to collide
+			}
+		}
+	}
+	if c.pods != nil {
+		c.flush()
+	}
+}
+
+func keyOf(x policy.Source) types.NamespacedName {
+	return types.NamespacedName{Namespace: x.Namespace, Name: x.Service}
 }
 
 // replace applies and reports a complete listing.
@@ -69,52 +96,55 @@ func (c *cluster) replace(listing []change) {
 	if first {
 		c.resume(c.reporter.Registered())
 	}
-	clear(c.dirty)
-	all := make(map[string]orchestrator.Service, len(c.groups))
-	for name, g := range c.groups {
-		if s, exists := c.build(g); exists {
+	for name := range c.groups {
+		c.dirty[name] = true
+	}
+	all := make(map[string]orchestrator.Service, len(c.dirty))
+	for name := range c.dirty {
+		if s, exists := c.build(name); exists {
 			all[name] = s
 		}
 	}
+	clear(c.dirty)
+	c.inherited = nil
 	c.reporter.Replace(all)
 }
 
-// resume recovers an earlier leader's decisions from the instances that it registered: the last valid
-// annotations of Services whose annotations are invalid.
+// resume recovers an earlier leader's decisions from the instances that it registered: here the last valid
+// names of Services whose annotations are invalid, and in [cluster.inherit] the rest.
 func (c *cluster) resume(registered map[string][]orchestrator.Instance) {
-	type location struct{ namespace, address string }
-	names := map[location][]string{}
+	c.inherited = registered
+	names := map[location]string{}
 	for name, instances := range registered {
 		for _, in := range instances {
-			at := location{namespaceOf(in), in.Address}
-			names[at] = append(names[at], name)
+			if slices.ContainsFunc(c.selections.Of(name).Sources, func(x policy.Source) bool { return x.Service == "" }) {
+				names[location{namespaceOf(in), in.Address}] = name
+			}
 		}
 	}
-	lastValid := func(s *service) (name, port string) {
-		for _, sl := range c.slicesOf[s.key] {
-			for _, e := range sl.endpoints {
-				for _, p := range sl.ports {
-					for _, name := range names[location{s.key.Namespace, netip.AddrPortFrom(e.ip, p.number).String()}] {
-						if s.name == "" || s.name == name {
-							return name, p.name
-						}
-					}
+	for key, s := range c.services {
+		if s.annotated && s.name == "" {
+			if s.name, _ = c.locate(key, names); s.name != "" {
+				c.indexAnnotated(s)
+			}
+		}
+	}
+}
+
+type location struct{ namespace, address string }
+
+// locate returns the value of some endpoint of a Service, and the name of that endpoint's port.
+func (c *cluster) locate(key types.NamespacedName, values map[location]string) (value, port string) {
+	for _, sl := range c.slicesOf[key] {
+		for _, e := range sl.endpoints {
+			for _, p := range sl.ports {
+				if value, ok := values[location{key.Namespace, netip.AddrPortFrom(e.ip, p.number).String()}]; ok {
+					return value, p.name
 				}
 			}
 		}
-		return "", ""
 	}
-	for key, s := range c.services {
-		if s.problem == nil {
-			continue
-		}
-		if name, port := lastValid(s); name != "" {
-			resumed := *s
-			resumed.name, resumed.port = name, port
-			c.setService(key, nil)
-			c.setService(key, &resumed)
-		}
-	}
+	return "", noPort
 }
 
 func namespaceOf(in orchestrator.Instance) string {
@@ -124,53 +154,55 @@ func namespaceOf(in orchestrator.Instance) string {
 
 // flush reports the services that changes have affected.
 func (c *cluster) flush() {
-	dirty := c.dirty
-	c.dirty = map[*group]bool{}
-	for g := range dirty {
-		if s, exists := c.build(g); exists {
-			c.reporter.Update(g.name, s)
-		} else {
-			c.reporter.Delete(g.name)
+	for name := range c.dirty {
+		existed := c.groups[name] != nil
+		if s, exists := c.build(name); exists {
+			c.reporter.Update(name, s)
+		} else if existed {
+			c.reporter.Delete(name)
 		}
 	}
+	clear(c.dirty)
 }
 
 func (c *cluster) setService(key types.NamespacedName, s *service) {
-	old := c.services[key]
-	if old != nil && old.name != "" {
-		g := c.groups[old.name]
-		g.services = slices.DeleteFunc(g.services, func(other *service) bool { return other == old })
-		c.dirty[g] = true
+	old := cmp.Or(c.services[key], &service{})
+	c.markDirty(key)
+	if c.annotated[old.name] = slices.DeleteFunc(c.annotated[old.name], func(other *service) bool { return other == old }); len(c.annotated[old.name]) == 0 {
+		delete(c.annotated, old.name)
+	}
+	if old.annotated && (s == nil || !s.annotated) {
+		c.reporter.SetProblem(subject(key), nil)
 	}
 	if s == nil {
-		if old != nil {
-			delete(c.services, key)
-			c.reporter.SetProblem(subject(key), nil)
-		}
+		delete(c.services, key)
 		return
 	}
 	if c.listed != nil {
 		c.listed[key] = true
 	}
-	if s.problem != nil && old != nil && old.name != "" {
-		s.name, s.port, s.followReadiness = old.name, old.port, old.followReadiness // an invalid edit removes nothing
+	if s.problem != nil {
+		s.followReadiness = old.followReadiness
 	}
-	s.scaledToZero = old != nil && old.scaledToZero && maps.Equal(old.selector, s.selector)
-	c.services[key] = s
-	if s.name == "" {
-		c.reporter.SetProblem(subject(key), s.problem)
+	s.scaledToZero = old.scaledToZero && old.selector == s.selector
+	if c.services[key] = s; !s.annotated {
 		return
 	}
-	g := c.groups[s.name]
-	if g == nil {
-		g = &group{name: s.name}
-		c.groups[s.name] = g
+	var err error
+	if s.name, err = expandName(c.nameTemplate, s.name, key.Namespace); err != nil {
+		s.name = old.name // an invalid edit removes nothing
+		s.problem = remote.Errorf(remote.Misconfigured, annotateCommand(key, serviceAnnotation+"=NAME"), "invalid annotation %s: %w", serviceAnnotation, err)
 	}
-	g.services = append(g.services, s)
-	slices.SortFunc(g.services, func(a, b *service) int {
+	if c.reporter.SetProblem(subject(key), s.problem); s.name != "" {
+		c.indexAnnotated(s)
+	}
+}
+
+func (c *cluster) indexAnnotated(s *service) {
+	c.annotated[s.name], c.dirty[s.name] = append(c.annotated[s.name], s), true
+	slices.SortFunc(c.annotated[s.name], func(a, b *service) int {
 		return cmp.Or(a.created.Compare(b.created), strings.Compare(a.key.String(), b.key.String()))
 	})
-	c.dirty[g] = true
 }
 
 func subject(key types.NamespacedName) string { return "Service " + key.String() }
@@ -193,7 +225,10 @@ func (c *cluster) setSlice(key types.NamespacedName, s *slice) {
 
 func (c *cluster) markDirty(key types.NamespacedName) {
 	if s := c.services[key]; s != nil && s.name != "" {
-		c.dirty[c.groups[s.name]] = true
+		c.dirty[s.name] = true
+	}
+	for _, name := range c.selectedBy[key] {
+		c.dirty[name] = true
 	}
 }
 
@@ -208,106 +243,87 @@ func (c *cluster) setPod(uid types.UID, p *pod) {
 		c.pods[uid] = p
 	}
 	for _, g := range c.groupsOf[uid] {
-		c.dirty[g] = true
+		c.dirty[g.name] = true
 		if p == nil {
 			g.stopped = append(g.stopped, string(uid))
 		}
 	}
 }
 
-// build returns the group's instances and reports its problems. It deletes a group without Services.
-func (c *cluster) build(g *group) (result orchestrator.Service, exists bool) {
+// build returns a service's report. It does not exist if no Service is annotated with its name or selected.
+func (c *cluster) build(name string) (result orchestrator.Service, exists bool) {
+	g, selection := cmp.Or(c.groups[name], &group{name: name}), c.selections.Of(name)
 	for _, uid := range g.pods {
 		if c.groupsOf[uid] = slices.DeleteFunc(c.groupsOf[uid], func(other *group) bool { return other == g }); len(c.groupsOf[uid]) == 0 {
 			delete(c.groupsOf, uid)
 		}
 	}
-	if len(g.services) == 0 {
-		delete(c.groups, g.name)
+	result.Selection, result.Stopped = &selection, g.stopped
+	result.Namespaces, result.Selected = c.namespacesOf(name)
+	previous := g.feeds
+	g.feeds, g.pods, g.stopped = nil, g.pods[:0], nil
+	for _, x := range selection.Sources {
+		for _, key := range c.servicesOf(name, x) {
+			f, err := c.nextFeed(name, x, key, predecessor(previous, selection, x, key))
+			if g.feeds = append(g.feeds, f); err != nil {
+				result.Problems = append(result.Problems, orchestrator.SelectionProblem{Group: x.Name, Namespace: key.Namespace, Err: err})
+			}
+		}
+	}
+	if c.groups[name] = g; len(g.feeds)+len(result.Namespaces) == 0 {
+		delete(c.groups, name)
 		return result, false
 	}
-	previous := g.members
-	result.Stopped = g.stopped
-	g.members, g.pods, g.stopped = map[types.UID][]member{}, g.pods[:0], nil
-
-	instances := map[string]orchestrator.Instance{}
-	for _, s := range g.services {
-		if !slices.Contains(result.Namespaces, s.key.Namespace) {
-			result.Namespaces = append(result.Namespaces, s.key.Namespace)
-		}
-		c.reporter.SetProblem(subject(s.key), s.problem)
-		g.members[s.uid] = c.members(s, previous[s.uid])
-		s.scaledToZero = s.scaledToZero && !hasRunning(g.members[s.uid])
-		for _, m := range g.members[s.uid] {
+	type identity struct{ key, group string }
+	instances := map[identity]orchestrator.Instance{}
+	for _, f := range g.feeds {
+		f.service.scaledToZero = f.service.scaledToZero && !hasRunning(f.members)
+		for _, m := range f.members {
 			if m.pod != "" && !slices.Contains(c.groupsOf[m.pod], g) {
 				c.groupsOf[m.pod] = append(c.groupsOf[m.pod], g)
 				g.pods = append(g.pods, m.pod)
 			}
-			if in, ok := c.instance(s, m); ok {
+			if in, ok := c.instance(f, m); ok {
 				// An endpoint is listed twice while it moves between slices.
-				if other, duplicate := instances[in.Key]; duplicate {
+				if other, duplicate := instances[identity{in.Key, in.Group}]; duplicate {
 					in.Ready, in.Terminating = in.Ready || other.Ready, in.Terminating || other.Terminating
 				}
-				instances[in.Key] = in
+				instances[identity{in.Key, in.Group}] = in
 			}
 		}
 	}
-	result.ScaledToZero = !slices.ContainsFunc(g.services, func(s *service) bool { return !s.scaledToZero })
+	result.ScaledToZero = len(g.feeds) > 0 && !slices.ContainsFunc(g.feeds, func(f *feed) bool { return !f.service.scaledToZero })
 	result.Instances = slices.AppendSeq(make([]orchestrator.Instance, 0, len(instances)), maps.Values(instances))
-	slices.SortFunc(result.Instances, func(a, b orchestrator.Instance) int { return strings.Compare(a.Key, b.Key) })
+	slices.SortFunc(result.Instances, func(a, b orchestrator.Instance) int {
+		return cmp.Or(strings.Compare(a.Key, b.Key), strings.Compare(a.Group, b.Group))
+	})
 	return result, true
 }
 
-// members merges the slices of s. It keeps a previous member that no slice lists while s still selects
-// its pod, because the slice was deleted or the pod is moving to another.
-func (c *cluster) members(s *service, previous []member) []member {
-	all := c.slicesOf[s.key]
-	// A pod has an address in each family of a dual-stack Service. Only the primary one is used.
-	anyFamily := len(s.selector) == 0 && !slices.ContainsFunc(all, func(sl *slice) bool { return sl.family == s.family })
-	members := make([]member, 0, len(previous))
-	listed := make(map[types.UID]bool, len(previous))
-	for _, sl := range all {
-		i := slices.IndexFunc(sl.ports, func(p slicePort) bool { return p.name == s.port })
-		if i < 0 || sl.family != s.family && !anyFamily {
-			continue
-		}
-		protocol := orchestrator.ProtocolOf(cmp.Or(s.appProtocols[s.port], sl.ports[i].appProtocol), s.port)
-		for _, e := range sl.endpoints {
-			members = append(members, member{e, sl.ports[i].number, protocol})
-			listed[e.pod] = true
+// namespacesOf returns the namespaces that have a Service annotated with a name, oldest first. Those in
+// which sources name all such Services come last, and are also returned separately.
+func (c *cluster) namespacesOf(name string) (all, selected []string) {
+	for _, named := range []bool{false, true} {
+		for _, s := range c.annotated[name] {
+			if named == (len(c.selectedBy[s.key]) > 0) && !slices.Contains(all, s.key.Namespace) {
+				if all = append(all, s.key.Namespace); named {
+					selected = append(selected, s.key.Namespace)
+				}
+			}
 		}
 	}
-	if s.problem != nil && len(members) == 0 && len(s.selector) == 0 {
-		return previous // the selected port no longer exists
-	}
-	for _, m := range previous {
-		if p := c.pods[m.pod]; p != nil && !listed[m.pod] && s.selects(p) {
-			m.ready = true // only the pod's own readiness is current
-			members = append(members, m)
-		}
-	}
-	return members
+	return all, selected
 }
 
-// instance returns false if the member's pod is gone or has not been received yet.
-func (c *cluster) instance(s *service, m member) (orchestrator.Instance, bool) {
-	in := orchestrator.Instance{
-		Namespace: s.key.Namespace, Address: netip.AddrPortFrom(m.ip, m.port).String(), Protocol: m.protocol,
-		Zone: m.zone.Value(), Ready: m.ready, Terminating: m.terminating, FollowReadiness: s.followReadiness,
+// servicesOf returns the Services that a source of the named service selects. One that it names may not exist.
+func (c *cluster) servicesOf(name string, x policy.Source) (keys []types.NamespacedName) {
+	if x.Service != "" {
+		return []types.NamespacedName{keyOf(x)}
 	}
-	if m.pod == "" {
-		in.Key, in.Name = string(s.uid)+"/"+in.Address, s.key.Namespace+"/"+m.ip.String()
-		in.Workload = in.Key
-		return in, true
+	for _, s := range c.annotated[name] {
+		if x.Namespace == "" || x.Namespace == s.key.Namespace {
+			keys = append(keys, s.key)
+		}
 	}
-	p := c.pods[m.pod]
-	if p == nil {
-		return in, false
-	}
-	in.Key = string(m.pod) + "/" + strconv.Itoa(int(p.restartsOf(m.port))) + "/" + strconv.Itoa(int(m.port))
-	in.Workload, in.Name, in.Revision, in.Ephemeral = string(m.pod), p.name, p.revision.Value(), true
-	// The pod changes before its slice does.
-	in.Ready = in.Ready && (p.ready || s.publishUnready)
-	in.Terminating = in.Terminating || p.terminating
-	return in, true
+	return keys
 }

@@ -2,6 +2,7 @@ package kubernetes
 
 import (
 	"cmp"
+	"encoding/json"
 	"net/netip"
 	"strconv"
 	"strings"
@@ -27,6 +28,7 @@ const baseScript = `
 // TestCluster_Scripts runs one command per line. "KIND NAMESPACE/NAME OPTION..." stores an object (see
 // parseObject), "list" lists all objects again, "failover" does so under a new leader, and
 // "=> STATE" checks the reports (see recorder.String). "unwatched" changes an object without an event.
+// "select JSON" replaces the selections, and "template TEXT" sets the name template.
 func TestCluster_Scripts(t *testing.T) {
 	for name, script := range map[string]string{
 		"readiness": `
@@ -90,7 +92,7 @@ func TestCluster_Scripts(t *testing.T) {
 			=> web[shop.web/[fd00::1]:8080]
 			service shop/web name=web noSelector ports=renamed port=http
 			slice shop/web-1 endpoints=fd00::1 ipv6 ports=renamed
-			=> web[shop.web/[fd00::1]:8080] shop/web:Misconfigured
+			=> web[shop.web/[fd00::1]:8080 Misconfigured]
 			service shop/web name=web noSelector ports=renamed
 			slice shop/web-1 deleted
 			=> web[]`,
@@ -122,9 +124,9 @@ func TestCluster_Scripts(t *testing.T) {
 		"invalid edits remove nothing": `
 			service shop/web name=web ports=admin,http
 			slice shop/web-1 endpoints=a,b? ports=admin,http
-			=> web[a/0/8081 b/0/8081?] shop/web:Misconfigured
+			=> web[a/0/8081 b/0/8081? Misconfigured]
 			failover
-			=> web[a/0/8081 b/0/8081?] shop/web:Misconfigured
+			=> web[a/0/8081 b/0/8081? Misconfigured]
 			service shop/web name=Not_Valid
 			failover
 			=> web[a/0/8081 b/0/8081?] shop/web:Misconfigured
@@ -134,7 +136,7 @@ func TestCluster_Scripts(t *testing.T) {
 			service shop/db name=Not_Valid
 			service shop/api name=api port=missing
 			slice shop/api-1 endpoints=a ports=
-			=> api[] web[a/0/8080 b/0/8080] shop/api:Misconfigured shop/db:Misconfigured
+			=> api[Misconfigured] web[a/0/8080 b/0/8080] shop/db:Misconfigured
 			service shop/db deleted
 			service shop/api
 			=> web[a/0/8080 b/0/8080]`,
@@ -159,6 +161,75 @@ func TestCluster_Scripts(t *testing.T) {
 			namespaces shop other
 			service shop/web deleted
 			namespaces other`,
+		"labels split a Service": `
+			pod shop/b revision=v2
+			select {"web": {"sources": [{"name": "old", "labels": {"pod-template-hash": "v1"}}, {"name": "new", "labels": {"pod-template-hash": "v2"}}]}}
+			=> web[old:a/0/8080 new:b/0/8080]
+			pod shop/a revision=v2
+			pod shop/b revision=v3
+			=> web[new:a/0/8080]
+			select {}
+			=> web[a/0/8080 b/0/8080]`,
+		"a named Service needs no annotation, and may feed several services": `
+			select {"api": {"sources": [{"name": "p", "namespace": "shop", "service": "web"}]}}
+			=> api[p:a/0/8080 p:b/0/8080] web[a/0/8080 b/0/8080]
+			service shop/web
+			pod shop/a deleted
+			=> api[p:b/0/8080 -a]
+			select {}
+			=>`,
+		"a named Service is replaced": `
+			select {"web": {"sources": [{"name": "p", "namespace": "shop", "service": "web"}]}}
+			service shop/web deleted
+			slice shop/web-1 deleted
+			=> web[p:a/0/8080 p:b/0/8080 NotFound]
+			select {"web": {"sources": [{"name": "q", "namespace": "shop", "service": "web"}, {"name": "r", "namespace": "shop", "service": "typo"}]}}
+			failover
+			=> web[q:a/0/8080 q:b/0/8080 NotFound NotFound]
+			select {"web": {"sources": [{"name": "q", "namespace": "shop", "service": "web"}]}}
+			pod shop/b deleted
+			=> web[q:a/0/8080 -b NotFound]
+			service shop/web
+			=> web[q:a/0/8080]
+			pod shop/a ip=10.9.9.9
+			=> web[]`,
+		"a new leader does not inherit a reassigned address": `
+			select {"web": {"sources": [{"name": "p", "namespace": "shop", "service": "web"}]}}
+			service shop/web deleted
+			slice shop/web-1 deleted
+			unwatched pod shop/a ip=10.9.9.9
+			failover
+			=> web[p:b/0/8080 NotFound]`,
+		"declared ports": `
+			service shop/web name=web ports=http,admin,stats
+			slice shop/web-1 endpoints=a ports=http,admin,stats
+			pod shop/b deleted
+			select {"web": {"sources": [{}], "ports": [{"name": "admin", "port": 80}, {"name": "stats", "port": 80}, {"name": "x", "port": 80}]}}
+			=> web[a/0/8081,stats=8082&x=8080]
+			select {"web": {"sources": [{"ports": {"x": "admin"}}], "ports": [{"name": "main", "port": 82}, {"name": "x", "port": 80}]}}
+			=> web[a/0/8082,x=8081]
+			service shop/web name=web ports=http,admin,stats port=http
+			=> web[a/0/8080,x=8081]
+			select {"web": {"sources": [{"port": "stats", "ports": {"x": "admin"}}], "ports": [{"name": "main", "port": 82}, {"name": "x", "port": 80}]}}
+			=> web[a/0/8082,x=8081]
+			service shop/web name=web ports=http,one,two
+			slice shop/web-1 endpoints=a ports=http,one,two
+			failover
+			=> web[a/0/8082,x=8081 Misconfigured]`,
+		"named Services do not collide": `
+			service other/web name=web age=9
+			select {"api": {"sources": [{"name": "p", "namespace": "other", "service": "web"}]}}
+			namespaces shop other
+			selected other
+			select {}
+			namespaces other shop
+			selected`,
+		"name template": `
+			template {name}-{namespace}
+			service other/web name=web
+			service other/long name=a-name-that-is-valid-but-too-long-with-its-suffix
+			list
+			=> web-other[] web-shop[a/0/8080 b/0/8080] other/long:Misconfigured`,
 		"a listing confirms no exit": `
 			unwatched pod shop/a deleted
 			list
@@ -195,8 +266,22 @@ func runScript(t *testing.T, script string) (*cluster, *recorder) {
 			if got := strings.Join(r.services["web"].Namespaces, " "); got != rest {
 				t.Fatalf("got namespaces %s, want %s", got, rest)
 			}
+		case "selected":
+			if got := strings.Join(r.services["web"].Selected, " "); got != rest {
+				t.Fatalf("got selected namespaces %s, want %s", got, rest)
+			}
+		case "template":
+			c.nameTemplate = rest
+		case "select":
+			var selections orchestrator.Selections
+			if err := json.Unmarshal([]byte(rest), &selections); err != nil {
+				t.Fatal(err)
+			}
+			c.setSelections(selections)
 		case "failover":
+			selections := c.selections
 			c = newCluster(r)
+			c.setSelections(selections)
 			clear(r.problems)
 			fallthrough
 		case "list":
@@ -282,6 +367,7 @@ func parseObject(line string) runtime.Object {
 		return s
 	}
 	p := &corev1.Pod{ObjectMeta: meta}
+	p.Status.PodIP = cmp.Or(options["ip"], netip.AddrFrom4([4]byte{10, 0, 0, name[0]}).String())
 	p.Labels = map[string]string{"app": options["app"], "pod-template-hash": cmp.Or(options["revision"], "v1")}
 	p.Spec.Containers = []corev1.Container{{Name: "app", Ports: []corev1.ContainerPort{{ContainerPort: 8080}}}, {Name: "sidecar"}}
 	p.Status.ContainerStatuses = []corev1.ContainerStatus{{Name: "app", RestartCount: number("restarts")}, {Name: "sidecar", RestartCount: number("sidecarRestarts")}}
@@ -311,11 +397,11 @@ func TestCluster_EventsAffectOnlyTheirService(t *testing.T) {
 	if got := r.services["web"].Instances[0]; got != want {
 		t.Errorf("got %+v, want %+v", got, want)
 	}
-	for _, line := range []string{"service shop/web", "slice shop/web-1", "slice shop/plain-1", "pod shop/a", "pod shop/b"} {
+	for _, line := range []string{"service shop/web", "service shop/plain", "slice shop/web-1", "slice shop/plain-1", "pod shop/a", "pod shop/b"} {
 		changeFor(parseObject(line), true)(c)
 	}
 	c.flush()
-	if n := len(c.services) + len(c.slices) + len(c.pods) + len(c.slicesOf) + len(c.groupsOf) + len(c.groups); n != 0 {
+	if n := len(c.services) + len(c.slices) + len(c.pods) + len(c.slicesOf) + len(c.groupsOf) + len(c.groups) + len(c.annotated); n != 0 {
 		t.Errorf("%d entries remain after all objects were deleted: %+v", n, c)
 	}
 }

@@ -2,6 +2,7 @@ package kubernetes
 
 import (
 	"cmp"
+	"fmt"
 	"net/netip"
 	"slices"
 	"strconv"
@@ -18,6 +19,8 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/base/remote"
 	"github.com/fairlead-platform/fairlead/internal/schema/naming"
+	"github.com/fairlead-platform/fairlead/internal/schema/policy"
+	"github.com/fairlead-platform/fairlead/view"
 )
 
 const (
@@ -49,98 +52,147 @@ func newChange[K, V any](set func(*cluster, K, *V), key K, value *V, deleted boo
 	return func(c *cluster) { set(c, key, value) }
 }
 
-// service is an annotated Kubernetes Service.
+// service is a Kubernetes Service. All are kept, because a source may select any of them at any time.
 type service struct {
 	key             types.NamespacedName
 	uid             types.UID
 	created         time.Time
-	name            string            // the Fairlead service; empty if the annotation is invalid
-	port            string            // the name of the port, which may be empty
-	problem         error             // why the annotations cannot be used
-	appProtocols    map[string]string // by port name
+	name            string // the Fairlead service that it is annotated with; empty if there is no valid one
+	port            string // the value of portAnnotation
+	problem         error  // why an annotation is invalid
+	ports           []servicePort
 	family          discoveryv1.AddressType
-	selector        map[string]string
+	selector        string // in the form of pod.labels
+	annotated       bool
+	externalName    bool
 	publishUnready  bool
 	followReadiness bool
 	scaledToZero    bool // see findScaledToZero
 }
 
-// trimService returns nil if o has no annotation.
+// servicePort is a TCP port of a Service. The name of its only port may be empty.
+type servicePort struct {
+	name, appProtocol string
+	number            int32
+}
+
+// trimService leaves the name as it is in the annotation.
 func trimService(o *corev1.Service) *service {
-	name, ok := o.Annotations[serviceAnnotation]
-	if !ok {
-		return nil
-	}
 	s := &service{
 		key: types.NamespacedName{Namespace: o.Namespace, Name: o.Name}, uid: o.UID, created: o.CreationTimestamp.Time,
-		family: discoveryv1.AddressTypeIPv4, selector: o.Spec.Selector, publishUnready: o.Spec.PublishNotReadyAddresses,
+		family: discoveryv1.AddressTypeIPv4, selector: labels.Set(o.Spec.Selector).String(), publishUnready: o.Spec.PublishNotReadyAddresses,
+		port: o.Annotations[portAnnotation], externalName: o.Spec.Type == corev1.ServiceTypeExternalName,
 	}
-	s.appProtocols = map[string]string{}
+	s.name, s.annotated = o.Annotations[serviceAnnotation]
 	for _, p := range o.Spec.Ports {
-		s.appProtocols[p.Name] = ptr.Deref(p.AppProtocol, "")
+		if cmp.Or(p.Protocol, corev1.ProtocolTCP) == corev1.ProtocolTCP {
+			s.ports = append(s.ports, servicePort{p.Name, ptr.Deref(p.AppProtocol, ""), p.Port})
+		}
 	}
 	if len(o.Spec.IPFamilies) > 0 {
 		s.family = discoveryv1.AddressType(o.Spec.IPFamilies[0])
 	}
-	if err := naming.CheckServiceName(name); err != nil {
-		s.problem = remote.Errorf(remote.Misconfigured, annotateCommand(s.key, serviceAnnotation+"=NAME"), "invalid annotation %s: %w", serviceAnnotation, err)
-		return s
-	}
-	s.name = name
-	if s.port, s.problem = selectPort(o, s.key); s.problem != nil {
-		s.port = noPort
-	}
 	readiness := cmp.Or(o.Annotations[readinessAnnotation], "evidence")
-	if s.followReadiness = readiness == "follow"; !s.followReadiness && readiness != "evidence" && s.problem == nil {
+	if s.followReadiness = readiness == "follow"; !s.followReadiness && readiness != "evidence" {
 		s.problem = remote.Errorf(remote.Misconfigured, annotateCommand(s.key, readinessAnnotation+"=follow"),
 			"invalid annotation %s: %q is neither evidence nor follow", readinessAnnotation, readiness)
 	}
 	return s
 }
 
-func selectPort(o *corev1.Service, key types.NamespacedName) (string, error) {
+// expandName returns the name of the Fairlead service for the value of an annotation.
+func expandName(template, name, namespace string) (string, error) {
+	expanded := strings.NewReplacer("{name}", name, "{namespace}", namespace).Replace(cmp.Or(template, "{name}"))
+	if err := cmp.Or(naming.CheckServiceName(name), naming.CheckServiceName(expanded)); err != nil {
+		return "", err
+	}
+	return expanded, nil
+}
+
+// findPort returns the name of the port that has the first possible one of some names or numbers.
+func (s *service) findPort(wanted ...string) (name string, found bool) {
+	for _, want := range wanted {
+		for _, p := range s.ports {
+			if want != "" && p.name == want || strconv.Itoa(int(p.number)) == want {
+				return p.name, true
+			}
+		}
+	}
+	return noPort, false
+}
+
+func (s *service) describePorts() string {
 	var names []string
-	remedy := annotateCommand(key, portAnnotation+"=PORT")
-	if o.Spec.Type == corev1.ServiceTypeExternalName {
-		return "", remote.Errorf(remote.Misconfigured, "remove the annotation, and register the address as a static endpoint", "a Service of type ExternalName has no endpoints")
+	for _, p := range s.ports {
+		names = append(names, cmp.Or(p.name, strconv.Itoa(int(p.number))))
 	}
-	want, explicit := o.Annotations[portAnnotation]
-	for _, p := range o.Spec.Ports {
-		if cmp.Or(p.Protocol, corev1.ProtocolTCP) != corev1.ProtocolTCP {
-			continue
+	return strings.Join(names, ", ")
+}
+
+// firstPort returns the name of the port that gives the instances of x their addresses.
+func (s *service) firstPort(x policy.Source, declared []view.Port) (string, error) {
+	fail := func(remedy, format string, args ...any) (string, error) {
+		return noPort, remote.Errorf(remote.Misconfigured, remedy, "Service %s %s", s.key, fmt.Sprintf(format, args...))
+	}
+	remedy := annotateCommand(s.key, portAnnotation+"=PORT")
+	if x.Port != "" || x.Service != "" {
+		remedy = "set kubernetes.port of source " + x.Name + " to one of the Service's ports"
+	}
+	switch want := cmp.Or(x.Port, s.port); {
+	case s.externalName:
+		return fail("list its address as a static endpoint instead", "has the type ExternalName, and no endpoints")
+	case len(s.ports) == 0:
+		return fail("add a TCP port to the Service", "has no TCP port")
+	case want != "":
+		if name, found := s.findPort(want); found {
+			return name, nil
 		}
-		if explicit && (p.Name == want || strconv.Itoa(int(p.Port)) == want) {
-			return p.Name, nil
-		}
-		names = append(names, cmp.Or(p.Name, strconv.Itoa(int(p.Port))))
-		if !explicit {
-			want = p.Name
+		return fail(remedy, "has no TCP port %q (it has %s)", want, s.describePorts())
+	case len(s.ports) == 1:
+		return s.ports[0].name, nil
+	case len(declared) > 0:
+		if name, found := s.findPort(declared[0].Name, strconv.Itoa(declared[0].Number)); found {
+			return name, nil
 		}
 	}
-	switch {
-	case len(names) == 0:
-		return "", remote.Errorf(remote.Misconfigured, "add a TCP port to the Service", "the Service has no TCP port")
-	case explicit:
-		return "", remote.Errorf(remote.Misconfigured, remedy, "the Service has no TCP port %q (it has %s)", want, strings.Join(names, ", "))
-	case len(names) > 1:
-		return "", remote.Errorf(remote.Misconfigured, remedy, "the Service has several ports (%s), and none is selected", strings.Join(names, ", "))
+	return fail(remedy, "has several ports (%s), and none is selected", s.describePorts())
+}
+
+// furtherPorts returns the names of the ports that serve the declared ones after the first, by the names of
+// those. The value is noPort, and err is set, for one that is missing.
+func (s *service) furtherPorts(x policy.Source, declared []view.Port) (names map[string]string, err error) {
+	names = map[string]string{}
+	for _, p := range declared[min(1, len(declared)):] {
+		wanted := []string{p.Name, strconv.Itoa(p.Number)}
+		if given := x.Ports[p.Name]; given != "" {
+			wanted = []string{given}
+		}
+		var found bool
+		if names[p.Name], found = s.findPort(wanted...); !found {
+			err = remote.Errorf(remote.Misconfigured, "add the port to the Service, or set ports."+p.Name+" of the service's source to one that it has",
+				"Service %s has no TCP port %s (it has %s)", s.key, strings.Join(wanted, " or "), s.describePorts())
+		}
 	}
-	return want, nil
+	return names, err
 }
 
 func annotateCommand(key types.NamespacedName, annotation string) string {
 	return "kubectl annotate --overwrite -n " + key.Namespace + " service " + key.Name + " " + annotation
 }
 
-// selects reports whether the Service has a selector that matches p.
-func (s *service) selects(p *pod) bool {
-	all := "," + p.labels.Value() + ","
-	for key, value := range s.selector {
-		if !strings.Contains(all, ","+key+"="+value+",") {
+// selects reports whether the Service has a selector that matches a pod's labels.
+func (s *service) selects(podLabels string) bool {
+	return s.selector != "" && hasLabels(podLabels, s.selector)
+}
+
+// hasLabels reports whether all includes the wanted labels. Both are written KEY=VALUE,KEY=VALUE.
+func hasLabels(all, wanted string) bool {
+	for label := range strings.SplitSeq(wanted, ",") {
+		if label != "" && !strings.Contains(","+all+",", ","+label+",") {
 			return false
 		}
 	}
-	return len(s.selector) > 0
+	return true
 }
 
 // slice is an EndpointSlice.
@@ -200,7 +252,8 @@ func trimSlice(o *discoveryv1.EndpointSlice) *slice {
 
 // pod is a Pod that has not finished.
 type pod struct {
-	name               string // NAMESPACE/NAME
+	name               string     // NAMESPACE/NAME
+	ip                 netip.Addr // the primary one; invalid until it is assigned
 	labels, revision   unique.Handle[string]
 	restarts           int32          // of all containers
 	portRestarts       []portRestarts // set if the containers' counts differ from restarts
@@ -224,6 +277,7 @@ func trimPod(o *corev1.Pod) *pod {
 			return c.Type == corev1.PodReady && c.Status == corev1.ConditionTrue
 		}),
 	}
+	p.ip, _ = netip.ParseAddr(o.Status.PodIP)
 	for _, status := range o.Status.ContainerStatuses {
 		p.restarts += status.RestartCount
 	}
@@ -248,6 +302,9 @@ func (p *pod) restartsOf(port uint16) int32 {
 	return p.restarts
 }
 
+// hasLost reports whether the pod is known to have another address than ip.
+func (p *pod) hasLost(ip netip.Addr) bool { return p.ip.BitLen() == ip.BitLen() && p.ip != ip }
+
 func (p *pod) equal(q *pod) bool {
-	return p.labels == q.labels && p.restarts == q.restarts && p.ready == q.ready && p.terminating == q.terminating
+	return p.ip == q.ip && p.labels == q.labels && p.restarts == q.restarts && p.ready == q.ready && p.terminating == q.terminating
 }

@@ -1,5 +1,5 @@
 // Package kubernetes discovers the pods behind Kubernetes Services that have the annotation
-// fairlead.dev/service.
+// fairlead.dev/service, or that a service's sources name.
 //
 // It lists and watches Services, EndpointSlices and Pods itself. An informer cannot tell whether its
 // cache is current, and cannot be asked for a fresh listing (ADR 0054).
@@ -10,6 +10,7 @@ import (
 	"errors"
 	"log/slog"
 	"slices"
+	"strings"
 	"sync"
 	"time"
 
@@ -24,6 +25,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/base/retry"
 	"github.com/fairlead-platform/fairlead/internal/discovery/source/orchestrator"
 	"github.com/fairlead-platform/fairlead/internal/schema/naming"
+	"github.com/fairlead-platform/fairlead/internal/schema/policy"
 )
 
 const (
@@ -36,17 +38,51 @@ const (
 var errRelist = errors.New("a new listing was requested")
 
 type provider struct {
-	loadConfig func() (*rest.Config, error)
-	namespaces []string
-	log        *slog.Logger
+	loadConfig   func() (*rest.Config, error)
+	namespaces   []string
+	nameTemplate string
+	log          *slog.Logger
+
+	mu         sync.Mutex // guards the next fields and the contents of state; acquired before the reporter's lock
+	selections orchestrator.Selections
+	state      *cluster // nil until Run
+}
+
+// locked calls f with the state of a running provider.
+func (p *provider) locked(f func(*cluster)) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if p.state != nil {
+		f(p.state)
+	}
+}
+
+// Select implements [orchestrator.Selector].
+func (p *provider) Select(selections orchestrator.Selections) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if p.selections = selections; p.state != nil {
+		p.state.setSelections(selections)
+	}
+}
+
+// Preview implements [orchestrator.Selector].
+func (p *provider) Preview(service string, x policy.Source) (instances []orchestrator.Instance, err error) {
+	p.locked(func(c *cluster) { instances, err = c.preview(service, x) })
+	return instances, err
 }
 
 // New returns the provider of one cluster. It validates spec, but does not contact the cluster.
 func New(spec *pb.KubernetesSource, log *slog.Logger) (orchestrator.Provider, error) {
 	p := &provider{
-		loadConfig: func() (*rest.Config, error) { return kubeconfig.Load(spec) },
-		namespaces: slices.Compact(slices.Sorted(slices.Values(spec.GetNamespaces()))),
-		log:        log,
+		loadConfig:   func() (*rest.Config, error) { return kubeconfig.Load(spec) },
+		namespaces:   slices.Compact(slices.Sorted(slices.Values(spec.GetNamespaces()))),
+		nameTemplate: spec.GetNameTemplate(),
+		log:          log,
+	}
+	if _, err := expandName(p.nameTemplate, "a", "b"); err != nil || p.nameTemplate != "" && !strings.Contains(p.nameTemplate, "{name}") {
+		return nil, errcode.New(errcode.Invalid, "use {name}, with {namespace}, lower-case letters, digits and single dashes, such as {name}-{namespace}",
+			"invalid name template %q", p.nameTemplate)
 	}
 	for _, namespace := range p.namespaces {
 		if !naming.IsDNSLabel(namespace) {
@@ -69,12 +105,16 @@ func New(spec *pb.KubernetesSource, log *slog.Logger) (orchestrator.Provider, er
 func (p *provider) MaxLag() time.Duration { return pingInterval + requestTimeout }
 
 func (p *provider) Run(ctx context.Context, r orchestrator.Reporter) {
-	state := newCluster(r)
+	p.mu.Lock()
+	p.state = newCluster(r)
+	p.state.nameTemplate = p.nameTemplate
+	p.state.setSelections(p.selections)
+	p.mu.Unlock()
 	backoff := retry.Backoff{Initial: 200 * time.Millisecond, Max: maxRetryDelay}
 	reconnect := retry.Backoff{Initial: backoff.Initial, Max: maxReconnectDelay}
 	for {
 		start := time.Now()
-		err := p.listAndWatch(ctx, state, r, func() { backoff.Reset(); reconnect.Reset() })
+		err := p.listAndWatch(ctx, r, func() { backoff.Reset(); reconnect.Reset() })
 		if ctx.Err() != nil {
 			return
 		}
@@ -100,7 +140,7 @@ func (p *provider) Run(ctx context.Context, r orchestrator.Reporter) {
 
 // listAndWatch reports a complete listing, and then changes until something fails. It reads the
 // configuration again, so that replaced credentials take effect. It calls healthy with each heartbeat.
-func (p *provider) listAndWatch(ctx context.Context, state *cluster, r orchestrator.Reporter, healthy func()) error {
+func (p *provider) listAndWatch(ctx context.Context, r orchestrator.Reporter, healthy func()) error {
 	cfg, err := p.loadConfig()
 	if err != nil {
 		return remote.Errorf(remote.Misconfigured, remedyConfig, "%w", err)
@@ -131,7 +171,7 @@ func (p *provider) listAndWatch(ctx context.Context, state *cluster, r orchestra
 			return context.Cause(ctx)
 		}
 	}
-	state.replace(listing)
+	p.locked(func(c *cluster) { c.replace(listing) })
 
 	pings := make(chan error)
 	wg.Go(func() {
@@ -156,18 +196,21 @@ func (p *provider) listAndWatch(ctx context.Context, state *cluster, r orchestra
 	for {
 		select {
 		case apply := <-changes:
-			apply(state)
-			for range len(changes) {
-				(<-changes)(state)
-			}
-			state.flush()
+			p.locked(func(c *cluster) {
+				apply(c)
+				for range len(changes) {
+					(<-changes)(c)
+				}
+				c.flush()
+			})
 		case err := <-pings:
 			switch {
 			case ctx.Err() != nil:
 			case err == nil:
 				r.Heartbeat()
 				healthy()
-				if all := state.emptyServices(); len(all) > 0 {
+				var all map[string][]*service
+				if p.locked(func(c *cluster) { all = c.emptyServices() }); len(all) > 0 {
 					select {
 					case empty <- all:
 					default: // the last reading is recent

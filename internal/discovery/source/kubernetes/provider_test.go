@@ -196,10 +196,12 @@ func TestNew_Validates(t *testing.T) {
 	}
 	valid := config("server: 'https://127.0.0.1:1'")
 	for name, spec := range map[string]*pb.KubernetesSource{
-		"valid":             {Kubeconfig: valid, Namespaces: []string{"shop"}},
-		"invalid namespace": {Kubeconfig: valid, Namespaces: []string{"a/b"}},
-		"unknown context":   {Kubeconfig: valid, Context: "other"},
-		"invalid CA":        {Kubeconfig: config("server: 'https://127.0.0.1:1', certificate-authority-data: YWJj")},
+		"valid":               {Kubeconfig: valid, Namespaces: []string{"shop"}, NameTemplate: "{name}-{namespace}"},
+		"template lacks name": {Kubeconfig: valid, NameTemplate: "{namespace}"},
+		"unknown placeholder": {Kubeconfig: valid, NameTemplate: "{name}-{cluster}"},
+		"invalid namespace":   {Kubeconfig: valid, Namespaces: []string{"a/b"}},
+		"unknown context":     {Kubeconfig: valid, Context: "other"},
+		"invalid CA":          {Kubeconfig: config("server: 'https://127.0.0.1:1', certificate-authority-data: YWJj")},
 	} {
 		if _, err := New(spec, slog.New(slog.DiscardHandler)); (err == nil) != (name == "valid") {
 			t.Errorf("%s: got %v", name, err)

@@ -108,14 +108,20 @@ func (r *recorder) problem(subject string) remote.Reason {
 	return r.problems[subject]
 }
 
-// String describes the state as "SERVICE[KEY... -STOPPED...]... SUBJECT:REASON...". A key has the
-// suffix ? if the instance is not ready, and ! if it is terminating.
+// String describes the state as "SERVICE[KEY... -STOPPED... REASON...]... SUBJECT:REASON...". A key is
+// written [GROUP:]KEY[,PORTS], with the suffix ? if the instance is not ready, and ! if it is terminating.
 func (r *recorder) String() string {
 	defer r.lock().Unlock()
 	var parts []string
 	for _, name := range slices.Sorted(maps.Keys(r.services)) {
 		var keys []string
 		for _, in := range r.services[name].Instances {
+			if in.Group != "" {
+				in.Key = in.Group + ":" + in.Key
+			}
+			if in.Ports != "" {
+				in.Key += "," + strings.ReplaceAll(string(in.Ports), "port.", "")
+			}
 			switch {
 			case in.Terminating:
 				in.Key += "!"
@@ -126,6 +132,10 @@ func (r *recorder) String() string {
 		}
 		for _, workload := range r.services[name].Stopped {
 			keys = append(keys, "-"+workload)
+		}
+		for _, p := range r.services[name].Problems {
+			reason, _ := remote.Describe(p.Err)
+			keys = append(keys, string(reason))
 		}
 		parts = append(parts, fmt.Sprint(name, keys))
 	}

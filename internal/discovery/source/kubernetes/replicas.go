@@ -31,8 +31,8 @@ func hasRunning(members []member) bool {
 func (c *cluster) emptyServices() map[string][]*service {
 	out := map[string][]*service{}
 	for _, g := range c.groups {
-		for _, s := range g.services {
-			if len(s.selector) > 0 && !hasRunning(g.members[s.uid]) {
+		for _, f := range g.feeds {
+			if s := f.service; s.selector != "" && !hasRunning(f.members) {
 				out[s.key.Namespace] = append(out[s.key.Namespace], s)
 			}
 		}
@@ -56,7 +56,7 @@ func findScaledToZero(ctx context.Context, client *rest.RESTClient, namespace st
 		for _, s := range services {
 			selected, replicas := false, 0
 			for _, w := range workloads {
-				if labels.SelectorFromValidatedSet(s.selector).Matches(labels.Set(w.Spec.Template.Labels)) {
+				if s.selects(labels.Set(w.Spec.Template.Labels).String()) {
 					selected, replicas = true, replicas+w.Spec.Replicas
 				}
 			}

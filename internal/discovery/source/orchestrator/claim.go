@@ -3,51 +3,50 @@ package orchestrator
 import (
 	"errors"
 	"maps"
+	"reflect"
 	"slices"
 	"strings"
 
-	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 	"github.com/fairlead-platform/fairlead/internal/control/ownership"
 	"github.com/fairlead-platform/fairlead/internal/control/table"
+	"github.com/fairlead-platform/fairlead/internal/schema/policy"
 	"github.com/fairlead-platform/fairlead/internal/store/records"
 )
 
-// maxClaimsPerCommit limits how many service names one transaction claims or releases.
+// maxClaimsPerCommit limits how many service names one transaction claims.
 const maxClaimsPerCommit = 50
 
-// claim binds a service's name to the origins that may provide its instances. An origin is written
-// SOURCE or SOURCE/NAMESPACE. Only an operator changes a binding: an object that is missing may be
-// about to be recreated.
-//
-// A claim with Sources exists together with the ownership record that reserves the name. One with
-// neither Sources nor FormerOwner was released by an operator, and is deleted with the last instance.
+// claim binds a service's name to the first origin that reported it, where the service's list of sources
+// leaves that open. An origin is written SOURCE or SOURCE/NAMESPACE. Only an operator changes a binding:
+// an object that is missing may be about to be recreated.
 type claim struct {
-	Service string   `json:"service"`
-	Sources []string `json:"sources"` // origins, sorted
+	Service string `json:"service"`
+	// Source has the name of a service that lists no sources. The ownership record exists with it.
+	Source string `json:"source,omitempty"`
 	// Namespaces holds the bound namespaces, by source. A source that is listed without a namespace keeps
 	// those that it has, or gets the first one that declares the service.
 	Namespaces map[string][]string `json:"namespaces,omitempty"`
-	// Declared is true if an operator set Sources. Otherwise the only source was the first to report the name.
-	Declared bool `json:"declared,omitempty"`
 	// FormerOwner is the kind of workload, such as ownership.Lease, that has or had the name. No source
 	// inherits the name when that workload is gone.
 	FormerOwner string `json:"formerOwner,omitempty"`
 }
 
-func (c claim) isReleased() bool {
-	return c.Service != "" && len(c.Sources) == 0 && c.FormerOwner == ""
+// isVacant reports whether a claim keeps no source from the name.
+func isVacant(c table.Row[claim]) bool {
+	return c.Value.Source == "" && c.Value.FormerOwner == "" && c.Err == nil
 }
 
-// hasSource reports whether the name is bound to the source, in any namespace.
-func (c claim) hasSource(name string) bool {
-	return slices.ContainsFunc(c.Sources, func(origin string) bool { return sourceOfOrigin(origin) == name })
-}
-
-// origins returns the sorted origins to which the name is bound, with their namespaces.
-func (c claim) origins() (out []string) {
-	for _, origin := range c.Sources {
-		name := sourceOfOrigin(origin)
-		out = append(out, originsOf(name, c.Namespaces[name])...)
+// origins returns the sorted origins that may provide the instances of a service that has the given list.
+func (c claim) origins(listed policy.Sources) (out []string) {
+	if !listed.Declared() {
+		listed.List = []policy.Source{{Orchestrator: c.Source}}
+	}
+	for _, x := range listed.List {
+		if x.Namespace != "" {
+			out = append(out, x.Orchestrator+"/"+x.Namespace)
+		} else if x.Orchestrator != "" {
+			out = append(out, originsOf(x.Orchestrator, c.Namespaces[x.Orchestrator])...)
+		}
 	}
 	return sortedSet(out)
 }
@@ -59,6 +58,26 @@ func (c claim) withNamespaces(name string, namespaces []string) claim {
 	all[name], c.Namespaces = namespaces, all
 	return c
 }
+
+// withList returns the claim of a service that now has the given list. It remembers the namespaces that
+// the list names, so that a later list which omits them does not pass the name to another.
+func (c claim) withList(service string, next policy.Sources) claim {
+	if c.Service, c.Source = service, ""; isOrchestrated(next) {
+		c.FormerOwner = ""
+	}
+	named := map[string][]string{}
+	for _, x := range next.List {
+		named[x.Orchestrator] = append(named[x.Orchestrator], x.Namespace)
+	}
+	for name, namespaces := range named {
+		if !slices.Contains(namespaces, "") {
+			c = c.withNamespaces(name, sortedSet(namespaces))
+		}
+	}
+	return c
+}
+
+func isOrchestrated(s policy.Sources) bool { return s.Has(policy.KubernetesSource, policy.AWSSource) }
 
 func sourceOfOrigin(origin string) string {
 	name, _, _ := strings.Cut(origin, "/")
@@ -77,45 +96,7 @@ func originsOf(name string, namespaces []string) (out []string) {
 
 func sortedSet(s []string) []string { return slices.Compact(slices.Sorted(slices.Values(s))) }
 
-// redeclare returns the claim that replaces old. providers are the origins that have instances now.
-func redeclare(old claim, service string, origins, providers []string) (_ claim, changed bool, _ error) {
-	next := claim{Service: service, Sources: sortedSet(origins), Namespaces: old.Namespaces, Declared: len(origins) > 0}
-	if !next.Declared {
-		next.Sources = providers
-	}
-	named := map[string][]string{}
-	for _, origin := range next.Sources {
-		if name, namespace, ok := strings.Cut(origin, "/"); ok {
-			named[name] = append(named[name], namespace)
-		}
-	}
-	for name, namespaces := range named {
-		if slices.Contains(next.Sources, name) {
-			namespaces = append(namespaces, old.Namespaces[name]...)
-		}
-		next = next.withNamespaces(name, sortedSet(namespaces))
-	}
-	bound := next.origins()
-	remains := func(origin string) bool { return slices.Contains(bound, origin) }
-	switch {
-	case next.Declared && old.Declared && slices.Equal(old.Sources, next.Sources):
-		return old, false, nil
-	case !next.Declared && !old.Declared && (len(providers) > 0 || old.Service == "" || old.isReleased()):
-		return old, false, nil
-	case !next.Declared && len(providers) > 1:
-		return old, false, errcode.New(errcode.Invalid, "first keep only one, with: fairlead set "+service+" sources=SOURCE",
-			"%s has instances from several sources: %s", service, strings.Join(providers, ", "))
-	case !next.Declared:
-		return next, true, nil
-	case len(providers) > 0 && !slices.ContainsFunc(providers, remains):
-		return old, false, errcode.New(errcode.Invalid, "list both the old and the new sources until the new instances are healthy",
-			"cannot remove all instances of %s, which come from %s", service, strings.Join(providers, ", "))
-	}
-	return next, true, nil
-}
-
-// updateClaims binds the free names that sources report, and deletes the claims that operators have
-// released. It reports whether it committed anything.
+// updateClaims binds the free names that sources report. It reports whether it committed anything.
 func (t *term) updateClaims() bool {
 	t.storeMu.Lock()
 	defer t.storeMu.Unlock()
@@ -150,31 +131,32 @@ func (t *term) planClaims() (tx records.Tx, free []table.Row[claim]) {
 	if !t.loaded {
 		return tx, nil
 	}
-	used, planned := map[string]bool{}, map[string]bool{}
+	planned := map[string]bool{}
 	mayPlan := func(service string) bool { return !planned[service] && len(planned) < maxClaimsPerCommit }
-	put := func(c claim) {
-		planned[c.Service] = true
-		records.Put(&tx, kindClaim, c.Service, t.claims[c.Service].Version, c)
+	put := func(service string, c claim) {
+		planned[service], c.Service = true, service
+		records.Put(&tx, kindClaim, service, t.claims[service].Version, c)
 	}
 	for _, name := range slices.Sorted(maps.Keys(t.watchers)) {
-		for service, sc := range t.watchers[name].scopes {
-			used[service] = used[service] || sc.listed || sc.restored > 0
-			if !mayPlan(service) || !t.needsClaim(name, sc) {
+		w := t.watchers[name]
+		for service, sc := range w.scopes {
+			if !mayPlan(service) || !t.needsClaim(w, sc) {
 				continue
 			}
 			c := t.claims[service].Value
 			owner, owned := t.owners[service]
 			if !owned {
-				c = claim{Service: service, Sources: []string{name}}
-			} else if !c.hasSource(name) {
-				put(claim{Service: service, FormerOwner: owner.Value.Source})
+				c = claim{Service: service, Source: name}
+			} else if !t.allows(w, service) {
+				c.FormerOwner = owner.Value.Source
+				put(service, c)
 				continue
 			}
 			if namespaces := sc.report.Namespaces; len(namespaces) > 0 {
 				c = c.withNamespaces(name, namespaces[:1])
 			}
 			if owned {
-				put(c)
+				put(service, c)
 			} else {
 				planned[service] = true
 				free = append(free, table.Row[claim]{Value: c, Version: t.claims[service].Version})
@@ -183,28 +165,37 @@ func (t *term) planClaims() (tx records.Tx, free []table.Row[claim]) {
 	}
 	for service, owner := range t.owners {
 		// Nobody deletes a registered service. Its ownership record only lapses while it has no instances.
-		if _, claimed := t.claims[service]; !claimed && owner.Value.Source == ownership.Lease && mayPlan(service) {
-			put(claim{Service: service, FormerOwner: ownership.Lease})
-		}
-	}
-	for service, c := range t.claims {
-		if c.Value.isReleased() && !used[service] && mayPlan(service) {
-			planned[service] = true
-			tx.Delete(kindClaim, service, c.Version)
-			tx.Add(ownership.Release(service), ownership.DeleteExport(service), ownership.DeleteOverrides(service))
+		if owner.Value.Source == ownership.Lease && isVacant(t.claims[service]) && mayPlan(service) {
+			put(service, claim{FormerOwner: ownership.Lease})
 		}
 	}
 	return tx, free
 }
 
 // needsClaim reports whether a source declares a name that has no claim, or one that lacks a namespace.
-func (t *term) needsClaim(name string, sc *scope) bool {
-	c, claimed := t.claims[sc.service]
-	if !claimed {
-		return sc.declared
+func (t *term) needsClaim(w *watcher, sc *scope) bool {
+	c := t.claims[sc.service]
+	switch {
+	case !sc.isAnnotated() || !t.isAdopted(sc.service):
+		return false
+	case !t.allows(w, sc.service):
+		return isVacant(c) && !isOrchestrated(t.declared.Sources[sc.service])
 	}
-	return c.Value.hasSource(name) && len(sc.report.Namespaces) > 0 && len(c.Value.Namespaces[name]) == 0
+	open := slices.ContainsFunc(w.selections.Of(sc.service).Sources, func(x policy.Source) bool { return x.Namespace == "" })
+	return open && len(sc.report.Namespaces) > 0 && len(c.Value.Namespaces[w.name]) == 0
 }
 
 // allows reports whether a source may provide a service's instances.
-func (t *term) allows(name, service string) bool { return t.claims[service].Value.hasSource(name) }
+func (t *term) allows(w *watcher, service string) bool {
+	if t.declared.Sources[service].Declared() {
+		return len(w.selections[service].Sources) > 0
+	}
+	return t.claims[service].Value.Source == w.name
+}
+
+// isAdopted reports whether the term follows the stored list of a service's sources. Until the next tick
+// makes it do so, the service's claim belongs to another list, and must not be applied.
+func (t *term) isAdopted(service string) bool {
+	return t.loaded && !t.declared.Unreadable[service] &&
+		reflect.DeepEqual(table.Get(t.snapshot, policy.KindSources, service).Value, t.declared.Sources[service])
+}

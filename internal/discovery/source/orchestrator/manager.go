@@ -99,23 +99,33 @@ func (m *Manager) SelfReport(w Workload, r fleet.SelfReport) error {
 	if err != nil {
 		return err
 	}
-	_, err = t.editWorkload(w, func(sc *scope, i Instance) { sc.setSelfReport(t.sink, i, r) })
+	_, err = t.editWorkload(w, false, func(sc *scope, i Instance) { sc.setSelfReport(t.sink, i, r) })
 	return err
 }
 
-// Withdraw takes a workload's instances out of rotation because it is about to stop. It returns when
-// clients have acknowledged that, or have run out of time. The error is errcode.NotFound if the
-// workload has no instance in the service.
+// Withdraw takes a workload's instances out of rotation in every service, because it is about to stop. It
+// returns when clients have acknowledged that, or have run out of time. The error is errcode.NotFound if
+// the workload has no instance.
 func (m *Manager) Withdraw(ctx context.Context, w Workload) error {
 	t, err := m.leading()
 	if err != nil {
 		return err
 	}
-	ids, err := t.editWorkload(w, (*scope).withdraw)
+	ids, err := t.editWorkload(w, true, (*scope).withdraw)
 	if err != nil {
 		return err
 	}
-	return t.awaitWithdrawal(ctx, w.Service, ids)
+	return t.awaitWithdrawals(ctx, ids)
+}
+
+// awaitWithdrawals blocks until no client routes to the instances, which are given by service.
+func (t *term) awaitWithdrawals(ctx context.Context, byService map[string][]string) error {
+	for service, ids := range byService {
+		if err := t.awaitWithdrawal(ctx, service, ids); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // awaitWithdrawal blocks until no client routes to the instances.

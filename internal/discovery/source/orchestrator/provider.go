@@ -4,6 +4,7 @@ import (
 	"context"
 	"time"
 
+	"github.com/fairlead-platform/fairlead/internal/schema/policy"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -13,6 +14,15 @@ type Provider interface {
 	Run(ctx context.Context, r Reporter)
 	// MaxLag is the longest time between calls to Replace or Heartbeat while the provider works.
 	MaxLag() time.Duration
+}
+
+// Selector is a Provider that itself evaluates the Services, ports and labels that services select. Its
+// methods work from memory, and may be called concurrently with Run.
+type Selector interface {
+	// Select replaces the selections. After the first Replace, it reports the affected services before it returns.
+	Select(Selections)
+	// Preview returns the instances that a source would give a service, in all namespaces, or why it has none.
+	Preview(service string, x policy.Source) ([]Instance, error)
 }
 
 // Reporter receives one provider's reports. It is safe for concurrent use, keeps the slices and maps
@@ -33,8 +43,8 @@ type Reporter interface {
 	// SetProblem records a fault that affects only subject, such as a Service with an invalid
 	// annotation. A nil err clears it.
 	SetProblem(subject string, err error)
-	// Registered returns the Name and Address of the source's registered instances, by service. Before
-	// the first Replace, they are those that an earlier leader or provider reported.
+	// Registered returns the source's registered instances by service, without Key, Workload, Namespace,
+	// Revision and state. Before the first Replace, they are those that an earlier leader or provider reported.
 	Registered() map[string][]Instance
 	// RelistRequested receives a value when a mass removal needs confirmation. The provider should
 	// then fetch a new listing from the orchestrator, not from a cache, and call Replace.
@@ -47,15 +57,29 @@ type Reporter interface {
 // Service holds the instances that one provider has for a service. It may be empty.
 type Service struct {
 	Instances []Instance
-	// Namespaces lists those that declare the service, oldest declaration first. It is empty if the
-	// orchestrator has no namespaces. Only the instances of those that are bound to the name are used.
+	// Namespaces lists those that declare the service, in the order of their right to a free name. It is
+	// empty if the orchestrator has no namespaces. Only the instances of those that are bound to the name,
+	// or that the service's sources name, are used.
 	Namespaces []string
+	// Selected lists those of Namespaces whose declarations do not collide, because some service's source
+	// names each declaring object.
+	Selected []string
+	// Selection is the one that a [Selector] has evaluated. It is nil for other providers.
+	Selection *Selection
+	// Problems holds the reasons why sources cannot be evaluated in full.
+	Problems []SelectionProblem
 	// Stopped lists workloads that the orchestrator has confirmed to be stopped or deleted, for example
 	// by an event. Their omission from Instances needs no confirmation. So does that of an instance
 	// that was Terminating, or whose workload has a new instance.
 	Stopped []string
 	// ScaledToZero is set if the orchestrator is known to have been asked to run no instances.
 	ScaledToZero bool
+}
+
+// SelectionProblem is a fault in what one of a service's sources selects in one namespace.
+type SelectionProblem struct {
+	Group, Namespace string
+	Err              error // from package remote
 }
 
 // Instance is one port of a pod, task or virtual machine.
@@ -66,8 +90,15 @@ type Instance struct {
 	// Workload is what the instance's credentials attest to: a pod's UID, an ECS task's ID or an EC2
 	// instance's ID.
 	Workload string
-	// Namespace is one of Service.Namespaces, or empty if there are none.
+	// Namespace is empty if the orchestrator has none.
 	Namespace string
+	// Group is the name of the source for which a [Selector] reports the instance, and Ports has its further
+	// ports. Other providers set neither.
+	Group string
+	Ports view.EncodedMetadata
+	// HostPorts is set if the instance's ports are mapped to others of its host. It has those as Ports, by the
+	// numbers of the former.
+	HostPorts view.EncodedMetadata
 	// Name is shown to operators, such as "NAMESPACE/POD".
 	Name     string
 	Address  string // IP:PORT

@@ -19,12 +19,14 @@ const exitRetention = time.Minute
 
 // scope holds one source's instances of one service. The term's lock guards it.
 type scope struct {
-	service    string
-	declared   bool       // the orchestrator declares the service
-	report     Service    // the latest, for all namespaces
-	namespaces []string   // those that are bound to the name
-	instances  []Instance // those of report that are in a bound namespace
-	restored   int        // instances that earlier leaders registered; zero after the first listing
+	service   string
+	declared  bool       // the provider reports the service
+	report    Service    // the latest, for all namespaces
+	instances []Instance // those of report that the service selects
+	overlap   error      // set if several of its sources select one instance
+	restored  int        // instances that earlier leaders registered; zero after the first listing
+
+	binding
 
 	selfReports map[string]selfReport // by instance key
 	withdrawn   map[string]time.Time  // by instance key
@@ -35,6 +37,14 @@ type scope struct {
 	allowed bool // the listing includes the instances
 	dirty   bool // the listing is out of date
 	urgent  bool // an instance has begun to terminate or has exited
+}
+
+// binding says which of a source's instances a service may use.
+type binding struct {
+	known      bool // a claim has been applied
+	permitted  bool // the source may provide instances
+	selection  Selection
+	namespaces []string // those that are bound to the name
 }
 
 type selfReport struct {
@@ -65,6 +75,11 @@ func SourceOf(x registry.Instance) string {
 // count returns the number of instances that the scope provides.
 func (sc *scope) count() int { return max(sc.restored, len(sc.listing.Instances)) }
 
+// isAnnotated reports whether the orchestrator itself declares the service, with an annotation or a tag.
+func (sc *scope) isAnnotated() bool {
+	return sc.declared && (sc.report.Selection == nil || len(sc.report.Namespaces) > 0)
+}
+
 func (sc *scope) instancesOf(workload string) (out []Instance) {
 	for _, i := range sc.instances {
 		if i.Workload == workload && workload != "" {
@@ -74,50 +89,47 @@ func (sc *scope) instancesOf(workload string) (out []Instance) {
 	return out
 }
 
-// set replaces the instances, and notes the exits that need no confirmation.
+// set replaces the report.
 func (sc *scope) set(next Service, declared bool) {
-	sc.report = Service{Instances: next.Instances, Namespaces: next.Namespaces, ScaledToZero: next.ScaledToZero}
+	reselected := sc.report.Selection != nil && next.Selection != nil && !reflect.DeepEqual(sc.report.Selection, next.Selection)
+	stopped := next.Stopped
+	sc.report, sc.report.Stopped, sc.declared = next, nil, declared
 	sc.dirty = sc.dirty || sc.listing.ScaledToZero != next.ScaledToZero
-	if slices.ContainsFunc(next.Instances, sc.isUnbound) {
-		next.Instances = slices.DeleteFunc(slices.Clone(next.Instances), sc.isUnbound)
+	sc.reselect(stopped, reselected)
+}
+
+// bind changes which of the reported instances are used.
+func (sc *scope) bind(next binding) {
+	changed := !slices.Equal(sc.namespaces, next.namespaces) || !reflect.DeepEqual(sc.selection, next.selection)
+	if sc.binding = next; changed {
+		sc.reselect(nil, true)
 	}
-	if sc.declared = declared; slices.Equal(sc.instances, next.Instances) && len(next.Stopped) == 0 {
+}
+
+// reselect updates the instances, and notes the exits that need no confirmation: those of the stopped
+// workloads, or all if an operator's change causes them.
+func (sc *scope) reselect(stopped []string, intended bool) {
+	var next []Instance
+	if next, sc.overlap = sc.selectInstances(); slices.Equal(sc.instances, next) && len(stopped) == 0 {
+		sc.instances = next
 		return
 	}
-	byKey, accounted := make(map[string]*Instance, len(next.Instances)), make(map[string]bool, len(next.Instances))
-	for k, i := range next.Instances {
-		byKey[i.Key], accounted[i.Workload] = &next.Instances[k], true
+	byKey, accounted := make(map[string]*Instance, len(next)), make(map[string]bool, len(next))
+	for k, i := range next {
+		byKey[i.Key], accounted[i.Workload] = &next[k], true
 	}
-	for _, workload := range next.Stopped {
+	for _, workload := range stopped {
 		accounted[workload] = true
 	}
 	delete(accounted, "")
 	for _, old := range sc.instances {
 		now := byKey[old.Key]
-		if now == nil && (old.Terminating || accounted[old.Workload]) {
+		if now == nil && (intended || old.Terminating || accounted[old.Workload]) {
 			sc.exited[sc.id(old)] = time.Now()
 		}
 		sc.urgent = sc.urgent || now == nil || now.Terminating && !old.Terminating
 	}
-	sc.instances, sc.dirty = next.Instances, true
-}
-
-func (sc *scope) isUnbound(i Instance) bool {
-	return i.Namespace != "" && !slices.Contains(sc.namespaces, i.Namespace)
-}
-
-// bind selects the namespaces whose instances are used. The removal of others needs no confirmation.
-func (sc *scope) bind(namespaces []string) {
-	if slices.Equal(sc.namespaces, namespaces) {
-		return
-	}
-	sc.namespaces = namespaces
-	for _, i := range sc.instances {
-		if sc.isUnbound(i) {
-			sc.exited[sc.id(i)] = time.Now()
-		}
-	}
-	sc.set(sc.report, sc.declared)
+	sc.instances, sc.dirty = next, true
 }
 
 func (sc *scope) setSelfReport(sink source.Sink, i Instance, r fleet.SelfReport) {
@@ -167,8 +179,8 @@ func (sc *scope) update(allowed bool) (urgent bool) {
 		sc.listing.Instances[k] = source.Instance{Readiness: readiness, Instance: registry.Instance{
 			ID: sc.id(i), Service: sc.service, Name: i.Name, Revision: i.Revision, Zone: i.Zone, Address: i.Address,
 			Listening: readiness.State == fleet.InstanceLive, Terminating: terminating, Ephemeral: i.Ephemeral, Protocol: i.Protocol,
-			FollowReadiness: i.FollowReadiness,
-		}}
+			FollowReadiness: i.FollowReadiness, Metadata: i.Ports,
+		}.WithGroup(i.Group)}
 	}
 	return urgent
 }

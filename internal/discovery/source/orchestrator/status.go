@@ -18,6 +18,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/control/ownership"
 	"github.com/fairlead-platform/fairlead/internal/schema/alert"
 	"github.com/fairlead-platform/fairlead/internal/schema/apikind"
+	"github.com/fairlead-platform/fairlead/internal/schema/policy"
 	"github.com/fairlead-platform/fairlead/internal/schema/wire"
 )
 
@@ -99,30 +100,55 @@ func (m *Manager) statuses() (out []Status) {
 			s.Problems = append(s.Problems, Problem{Reason: reason, Remedy: remedy, Message: fmt.Sprintf("no response for %s", s.Lag.Round(time.Second))})
 		}
 		for service, sc := range w.scopes {
-			if t.allows(name, service) {
+			if t.allows(w, service) {
 				s.Services, s.Instances = append(s.Services, service), s.Instances+sc.count()
+				s.Problems = append(s.Problems, sc.problems()...)
 			}
-			if _, ignored := t.splitOrigins(name, sc); len(ignored) > 0 && !t.needsClaim(name, sc) && !t.claims[service].Value.isReleased() {
+			if _, ignored := sc.splitOrigins(name); len(ignored) > 0 && t.isAdopted(service) && !t.needsClaim(w, sc) {
 				s.Problems = append(s.Problems, t.collision(service, ignored))
 			}
 		}
-		slices.Sort(s.Services)
-		slices.SortFunc(s.Problems, func(a, b Problem) int { return cmp.Compare(a.Subject, b.Subject) })
+		for service := range w.selections { // they may have nothing yet
+			if t.allows(w, service) {
+				s.Services = append(s.Services, service)
+			}
+		}
+		s.Services = sortedSet(s.Services)
+		slices.SortStableFunc(s.Problems, func(a, b Problem) int { return cmp.Compare(a.Subject, b.Subject) })
 		out = append(out, s)
 	}
 	return out
 }
 
-// splitOrigins returns the origins in a source that declare a service, by whether they are bound to its name.
-func (t *term) splitOrigins(name string, sc *scope) (bound, ignored []string) {
-	if !sc.declared {
+// problems returns the faults in what the service selects.
+func (sc *scope) problems() (out []Problem) {
+	add := func(err error) {
+		reason, remedy := remote.Describe(err)
+		out = append(out, Problem{Reason: reason, Subject: sc.service, Message: err.Error(), Remedy: remedy})
+	}
+	for _, p := range sc.report.Problems {
+		if slices.ContainsFunc(sc.sources(), func(x policy.Source) bool { return x.Name == p.Group && covers(x, sc.namespaces, p.Namespace) }) {
+			add(p.Err)
+		}
+	}
+	if sc.overlap != nil {
+		add(sc.overlap)
+	}
+	return out
+}
+
+// splitOrigins returns the origins in the named source that declare a service: those that are bound to its
+// name, and those whose instances no service uses.
+func (sc *scope) splitOrigins(name string) (bound, ignored []string) {
+	if !sc.isAnnotated() {
 		return nil, nil
 	}
-	allowed := t.claims[sc.service].Value.origins()
 	for _, origin := range originsOf(name, sc.report.Namespaces) {
-		if slices.Contains(allowed, origin) {
+		_, namespace, _ := strings.Cut(origin, "/")
+		uses := func(x policy.Source) bool { return x.Service == "" && covers(x, sc.namespaces, namespace) }
+		if sc.permitted && slices.ContainsFunc(sc.selection.Sources, uses) {
 			bound = append(bound, origin)
-		} else {
+		} else if !slices.Contains(sc.report.Selected, namespace) {
 			ignored = append(ignored, origin)
 		}
 	}
@@ -133,7 +159,7 @@ func (t *term) splitOrigins(name string, sc *scope) (bound, ignored []string) {
 func (t *term) isReported(service string) bool {
 	for name, w := range t.watchers {
 		if sc := w.scopes[service]; sc != nil {
-			if bound, _ := t.splitOrigins(name, sc); len(bound) > 0 || sc.restored > 0 {
+			if bound, _ := sc.splitOrigins(name); len(bound) > 0 || sc.restored > 0 {
 				return true
 			}
 		}
@@ -144,24 +170,30 @@ func (t *term) isReported(service string) bool {
 // collision describes why some origins may not provide a service. It cannot know which one is meant to
 // have the name, so its remedy leads with the way to rebind it.
 func (t *term) collision(service string, ignored []string) Problem {
-	c, share := t.claims[service].Value, "fairlead set "+service+" sources="
-	bound, move := strings.Join(c.origins(), ","), "`"+share+ignored[0]+"`"
-	cause, remedy := "belongs to "+strings.Join(c.origins(), ", "), "run "+move
+	c, listed, set := t.claims[service].Value, t.declared.Sources[service], "fairlead set "+service+" sources"
+	bound, move := c.origins(listed), "`"+set+"="+ignored[0]+"`"
+	cause, remedy := "belongs to "+strings.Join(bound, ", "), "run "+move
 	switch owner, owned := t.owners[service]; {
 	case !owned:
 		cause = "was used by a " + ownership.DescribeSource(c.FormerOwner) + " workload"
+	case listed.Declared() && !listed.OnlyEndpoints():
+		cause, remedy = "belongs to a service whose sources do not select them", "add it with `"+set+"+="+ignored[0]+"`"
 	case owner.Value.Source != ownership.Orchestrator:
-		cause, remedy = "belongs to a "+ownership.DescribeSource(owner.Value.Source)+" workload", "remove that workload and run "+move
+		cause, remedy = "belongs to a "+ownership.DescribeSource(owner.Value.Source)+" workload", "list both as its sources (see docs/howto/service-sources.md)"
 	case t.isReported(service):
-		remedy = "run `" + share + bound + "," + ignored[0] + "` to use both, and then " + move + " to use only it"
+		remedy = "run `" + set + "=" + strings.Join(append(bound, ignored[0]), ",") + "` to use both, and then " + move + " to use only it"
 	default:
 		cause += ", which does not report it now"
+	}
+	otherwise := "change or remove its fairlead.dev/service tag"
+	if strings.Contains(ignored[0], "/") {
+		otherwise = "change its fairlead.dev/service annotation, select its Service in another service's sources, " +
+			"or set the source's kubernetes.nameTemplate to {name}-{namespace}"
 	}
 	return Problem{
 		Reason: remote.NameCollision, Subject: service,
 		Message: fmt.Sprintf("the instances in %s are ignored because the name %s", strings.Join(ignored, ", "), cause),
-		Remedy: fmt.Sprintf("if %s should serve %s, %s; if it should not, remove its fairlead.dev/service annotation or tag",
-			ignored[0], service, remedy),
+		Remedy:  fmt.Sprintf("if %s should serve %s, %s; if it should not, %s", ignored[0], service, remedy, otherwise),
 	}
 }
 

@@ -2,7 +2,9 @@ package orchestrator
 
 import (
 	"context"
+	"maps"
 	"slices"
+	"strings"
 	"sync"
 	"time"
 
@@ -12,6 +14,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/control/ownership"
 	"github.com/fairlead-platform/fairlead/internal/control/table"
 	"github.com/fairlead-platform/fairlead/internal/discovery/source"
+	"github.com/fairlead-platform/fairlead/internal/schema/policy"
 )
 
 // term runs the providers during one leadership term, and passes their instances to discovery.
@@ -23,12 +26,14 @@ type term struct {
 	wake    chan struct{} // signals a service name that may need a claim
 	running sync.WaitGroup
 
-	storeMu  sync.Mutex      // held while reading or writing claims; guards the next two fields
-	snapshot *table.Snapshot // that was last applied
+	storeMu  sync.Mutex // held while writing claims; guards throttle
 	throttle logthrottle.Throttle
+	selectMu sync.Mutex // orders the calls to Selector.Select; acquired before mu
 
 	mu       sync.Mutex // acquired before the sink's lock
 	loaded   bool
+	snapshot *table.Snapshot                        // that was last applied
+	declared *source.Declarations                   // changed only by adopt
 	watchers map[string]*watcher                    // by source name
 	claims   map[string]table.Row[claim]            // by service
 	owners   map[string]table.Row[ownership.Record] // by service
@@ -36,6 +41,7 @@ type term struct {
 
 func newTerm(ctx context.Context, cfg Config, l Leader, sink source.Sink) *term {
 	t := &term{ctx: ctx, cfg: cfg, leader: l, sink: sink, wake: make(chan struct{}, 1), watchers: map[string]*watcher{}}
+	t.declared = sink.Declarations()
 	for _, x := range sink.Instances() {
 		t.watcher(SourceOf(x)).scope(x.Service).restored++
 	}
@@ -44,7 +50,9 @@ func newTerm(ctx context.Context, cfg Config, l Leader, sink source.Sink) *term 
 
 func (t *term) watcher(name string) *watcher {
 	if t.watchers[name] == nil {
-		t.watchers[name] = &watcher{name: name, scopes: map[string]*scope{}, relist: make(chan struct{}, 1)}
+		t.watchers[name] = &watcher{
+			name: name, scopes: map[string]*scope{}, relist: make(chan struct{}, 1), selections: selectionsOf(t.declared, name),
+		}
 	}
 	return t.watchers[name]
 }
@@ -77,19 +85,14 @@ func (t *term) reload(ctx context.Context, ownWrites bool) {
 	if ownWrites {
 		_, _ = t.leader.Sync(ctx) // if the tables lag, a later call applies the writes
 	}
-	t.storeMu.Lock()
-	defer t.storeMu.Unlock()
+	t.mu.Lock()
+	defer t.mu.Unlock()
 	s := t.leader.Snapshot()
 	changed := s.ChangedSince(t.snapshot, Kind, kindClaim, ownership.Kind)
-	if t.snapshot = s; !changed {
+	if t.snapshot = s; !changed || t.ctx.Err() != nil {
 		return
 	}
 	sources := table.Map(s, Kind) // a corrupt record does not count as deleted
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	if t.ctx.Err() != nil {
-		return
-	}
 	t.loaded, t.claims, t.owners = true, table.Map(s, kindClaim), table.Map(s, ownership.Kind)
 	for name := range sources {
 		t.watcher(name)
@@ -112,13 +115,17 @@ func (t *term) logFailure(message string, err error) bool {
 
 // publish passes one source's instances of a service to discovery. The caller must hold mu.
 func (t *term) publish(w *watcher, sc *scope) {
-	allowed := !w.deleted && t.allows(w.name, sc.service)
-	sc.bind(t.claims[sc.service].Value.Namespaces[w.name])
-	if t.needsClaim(w.name, sc) {
+	b := sc.binding
+	if b.selection = w.selections.Of(sc.service); t.isAdopted(sc.service) {
+		b.known, b.permitted, b.namespaces = true, t.allows(w, sc.service), t.claims[sc.service].Value.Namespaces[w.name]
+	}
+	sc.bind(b)
+	allowed := !w.deleted && b.permitted
+	if t.needsClaim(w, sc) {
 		notify.Signal(t.wake)
 	}
 	switch {
-	case !t.loaded, allowed && !w.synced: // keep what earlier leaders registered
+	case !t.loaded, !b.known, allowed && !w.synced: // keep what earlier leaders registered
 		return
 	case !allowed && !sc.listed && sc.restored == 0:
 		return
@@ -133,10 +140,13 @@ func (t *term) publish(w *watcher, sc *scope) {
 	}
 }
 
-// refresh updates the age of all listings, expires self-reports and drops unused state.
+// refresh adopts the services' declarations, updates the age of all listings, expires self-reports and drops unused state.
 func (t *term) refresh(isTick bool) {
 	if !isTick {
 		return
+	}
+	if declared := t.sink.Declarations(); declared != t.declared {
+		t.adopt(declared)
 	}
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -160,44 +170,77 @@ func (t *term) refresh(isTick bool) {
 	}
 }
 
-// providers returns, by service, the sorted origins that provide instances.
-func (t *term) providers() map[string][]string {
+// provided is what one origin gives one of a service's sources.
+type provided struct{ origin, group string }
+
+// providers returns, by service, where its instances come from. Those that an earlier leader registered
+// count for every origin that could have them.
+func (t *term) providers() map[string][]provided {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	out := map[string][]string{}
+	out := map[string][]provided{}
+	add := func(service string, p provided) {
+		if !slices.Contains(out[service], p) {
+			out[service] = append(out[service], p)
+		}
+	}
 	for name, w := range t.watchers {
 		for service, sc := range w.scopes {
-			if sc.count() == 0 {
-				continue
+			switch {
+			case sc.restored > 0:
+				for _, x := range w.selections.Of(service).Sources {
+					x.Orchestrator = name
+					for _, origin := range t.claims[service].Value.origins(policy.Sources{List: []policy.Source{x}}) {
+						add(service, provided{origin, x.Name})
+					}
+				}
+			case sc.count() > 0:
+				for _, i := range sc.instances {
+					add(service, provided{strings.TrimSuffix(name+"/"+i.Namespace, "/"), i.Group})
+				}
 			}
-			namespaces := slices.DeleteFunc(slices.Clone(sc.namespaces), func(namespace string) bool {
-				return sc.restored == 0 && !slices.ContainsFunc(sc.instances, func(i Instance) bool { return i.Namespace == namespace })
-			})
-			out[service] = sortedSet(append(out[service], originsOf(name, namespaces)...))
 		}
 	}
 	return out
 }
 
-// editWorkload calls edit for each of a workload's instances, and returns their IDs.
-func (t *term) editWorkload(workload Workload, edit func(*scope, Instance)) (ids []string, _ error) {
+// isAnnotated reports whether any orchestrator declares a service.
+func (t *term) isAnnotated(service string) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	synced := t.loaded
+	for _, w := range t.watchers {
+		if sc := w.scopes[service]; sc != nil && sc.isAnnotated() {
+			return true
+		}
+	}
+	return false
+}
+
+// editWorkload calls edit for each of a workload's instances in its service, or in all services, and
+// returns their IDs by service.
+func (t *term) editWorkload(workload Workload, allServices bool, edit func(*scope, Instance)) (map[string][]string, error) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	ids, synced := map[string][]string{}, t.loaded
 	for name, w := range t.watchers {
 		if name != workload.Source && (workload.Source != "" || w.typ == "kubernetes") {
 			continue
 		}
-		synced = synced && (w.synced || !t.allows(name, workload.Service))
-		sc := w.scopes[workload.Service]
-		if sc == nil || !sc.allowed {
-			continue
+		synced = synced && (w.synced || !t.allows(w, workload.Service))
+		scopes := []*scope{w.scopes[workload.Service]}
+		if allServices {
+			scopes = slices.Collect(maps.Values(w.scopes))
 		}
-		for _, i := range sc.instancesOf(workload.ID) {
-			edit(sc, i)
-			ids = append(ids, sc.id(i))
+		for _, sc := range scopes {
+			if sc == nil || !sc.allowed {
+				continue
+			}
+			for _, i := range sc.instancesOf(workload.ID) {
+				edit(sc, i)
+				ids[sc.service] = append(ids[sc.service], sc.id(i))
+				t.publish(w, sc)
+			}
 		}
-		t.publish(w, sc)
 	}
 	switch {
 	case len(ids) > 0:

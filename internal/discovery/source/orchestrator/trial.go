@@ -34,6 +34,9 @@ func (t *term) checkUpdate(ctx context.Context, name string, p Provider) error {
 	defer cancel()
 	r := &trial{registered: t.registered(name)}
 	ctx, r.finish = context.WithCancelCause(ctx)
+	if selector, ok := p.(Selector); ok {
+		selector.Select(selectionsOf(t.sink.Declarations(), name))
+	}
 	p.Run(ctx, r)
 	if err := context.Cause(ctx); !errors.Is(err, errListed) {
 		reason, remedy := remote.Describe(err)

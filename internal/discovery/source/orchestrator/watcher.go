@@ -27,7 +27,11 @@ type watcher struct {
 	stop    context.CancelFunc // stops the provider
 	relist  chan struct{}
 
+	selections Selections
+	selector   Selector // the current provider, if it is one
+
 	scopes      map[string]*scope // by service
+	listed      bool              // the current provider has delivered a complete listing
 	synced      bool              // a provider has delivered a complete listing during this term
 	serial      uint64            // number of complete listings
 	started     time.Time         // when the current provider started
@@ -68,6 +72,7 @@ func (w *watcher) configure(t *term, record table.Row[sourceRecord]) {
 		w.stop()
 	}
 	w.record, w.deleted, w.started, w.problems = record, deleted, time.Now(), map[string]Problem{}
+	w.selector, w.listed = nil, false
 	if deleted {
 		w.synced = false
 		for _, sc := range w.scopes {
@@ -88,7 +93,6 @@ type reporter struct {
 	term    *term
 	watcher *watcher
 	log     *slog.Logger
-	listed  bool // Replace has been called
 }
 
 func (r *reporter) run(record table.Row[sourceRecord]) {
@@ -99,7 +103,7 @@ func (r *reporter) run(record table.Row[sourceRecord]) {
 			p, err = r.term.cfg.NewProvider(spec, r.log)
 		}
 		if err == nil {
-			r.locked(func(w *watcher) { w.maxLag = p.MaxLag() })
+			r.attach(p)
 			p.Run(r.ctx, r)
 			return
 		}
@@ -107,6 +111,18 @@ func (r *reporter) run(record table.Row[sourceRecord]) {
 		if !retry.Sleep(r.ctx, setupRetryInterval) {
 			return
 		}
+	}
+}
+
+// attach makes p the source's current provider, and gives it the selections.
+func (r *reporter) attach(p Provider) {
+	r.term.selectMu.Lock()
+	defer r.term.selectMu.Unlock()
+	selector, _ := p.(Selector)
+	var selections Selections
+	r.locked(func(w *watcher) { w.maxLag, w.selector, selections = p.MaxLag(), selector, w.selections })
+	if selector != nil {
+		selector.Select(selections)
 	}
 }
 
@@ -129,7 +145,7 @@ func (r *reporter) locked(f func(*watcher)) {
 
 func (r *reporter) Replace(services map[string]Service) {
 	r.locked(func(w *watcher) {
-		r.listed, w.synced, w.lastContact = true, true, time.Now()
+		w.listed, w.synced, w.lastContact = true, true, time.Now()
 		w.serial++
 		r.setProblem("", nil)
 		for name, sc := range w.scopes {
@@ -162,7 +178,7 @@ func (r *reporter) Delete(name string)                  { r.update(name, Service
 
 func (r *reporter) update(name string, service Service, declared bool) {
 	r.locked(func(w *watcher) {
-		if r.listed && r.isValidName(name) {
+		if w.listed && r.isValidName(name) {
 			w.scope(name).set(service, declared)
 			r.term.publish(w, w.scope(name))
 		}
@@ -171,7 +187,7 @@ func (r *reporter) update(name string, service Service, declared bool) {
 
 func (r *reporter) Heartbeat() {
 	r.locked(func(w *watcher) {
-		if r.listed {
+		if w.listed {
 			w.lastContact = time.Now()
 			r.setProblem("", nil)
 		}
@@ -201,12 +217,15 @@ func (r *reporter) setProblem(subject string, err error) {
 
 func (r *reporter) Registered() map[string][]Instance { return r.term.registered(r.watcher.name) }
 
-// registered returns the names and addresses of a source's registered instances, by service.
+// registered returns a source's registered instances, by service.
 func (t *term) registered(name string) map[string][]Instance {
 	byService := map[string][]Instance{}
 	for _, x := range t.sink.Instances() {
 		if SourceOf(x) == name {
-			byService[x.Service] = append(byService[x.Service], Instance{Name: x.Name, Address: x.Address})
+			byService[x.Service] = append(byService[x.Service], Instance{
+				Name: x.Name, Address: x.Address, Group: x.Group, Ports: x.Metadata, Zone: x.Zone, Protocol: x.Protocol,
+				FollowReadiness: x.FollowReadiness, Ephemeral: x.Ephemeral,
+			})
 		}
 	}
 	return byService
@@ -225,10 +244,5 @@ func (r *reporter) AwaitWithdrawal(ctx context.Context, workload string) error {
 			}
 		}
 	})
-	for service, ids := range byService {
-		if err := r.term.awaitWithdrawal(ctx, service, ids); err != nil {
-			return err
-		}
-	}
-	return r.ctx.Err()
+	return cmp.Or(r.term.awaitWithdrawals(ctx, byService), r.ctx.Err())
 }
