@@ -49,6 +49,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/discovery/sinks"
 	"github.com/fairlead-platform/fairlead/internal/discovery/source/lease"
 	"github.com/fairlead-platform/fairlead/internal/discovery/source/orchestrator"
+	"github.com/fairlead-platform/fairlead/internal/discovery/source/static"
 	"github.com/fairlead-platform/fairlead/internal/schema/alert"
 	"github.com/fairlead-platform/fairlead/internal/schema/policy"
 	"github.com/fairlead-platform/fairlead/internal/schema/routing"
@@ -124,6 +125,7 @@ type Config struct {
 	Diagnostics    Diagnostics
 	Registry       Registry
 	Sources        *orchestrator.Manager
+	Static         *static.Source
 	Sinks          *sinks.Manager
 	Alerts         *alerting.Manager
 	// SourceSpec reads the sources whose clusters verify service-account tokens.

@@ -60,7 +60,7 @@ func revisionTrafficProto(t engine.RevisionTraffic) *fairleadv1.RevisionTraffic 
 
 func instanceHealthProto(s engine.InstanceStatus, cluster *service.ClusterState) *fairleadv1.InstanceHealth {
 	return &fairleadv1.InstanceHealth{
-		Source: orchestrator.SourceOf(s.Instance), Name: s.Name,
+		Source: orchestrator.SourceOf(s.Instance), Name: s.Name, HostName: s.Metadata.Decode().HostName,
 		Id: s.ID, Revision: s.Revision, Slot: s.Slot, Host: s.Host, Zone: s.Zone, Address: s.Address,
 		Verdict: string(s.Verdict), Rule: s.Rule.String(), Weight: float64(s.PublishedWeight) / view.FullWeight,
 		Since: wire.TimestampProto(s.ChangedAt), Terminating: s.Terminating, Changes: int32(s.Flaps), Confidence: confidenceProto(s),

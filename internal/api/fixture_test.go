@@ -35,6 +35,8 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/discovery/engine"
 	"github.com/fairlead-platform/fairlead/internal/discovery/source/orchestrator"
+	"github.com/fairlead-platform/fairlead/internal/discovery/source/sourcetest"
+	"github.com/fairlead-platform/fairlead/internal/discovery/source/static"
 	"github.com/fairlead-platform/fairlead/internal/schema/alert"
 	"github.com/fairlead-platform/fairlead/internal/schema/apikind"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
@@ -97,6 +99,7 @@ func newFixture(t *testing.T, underlying store.Store) *fixture {
 	keys := &keyring.Keyring{Path: filepath.Join(t.TempDir(), "key"), Store: st}
 	w.config = Config{
 		Keyring: keys, Secrets: &secret.Store{Records: st, Keyring: keys},
+		Static:  static.New(new(sourcetest.DNS).Set("*.example", "192.0.2.1").Lookup),
 		Sources: orchestrator.New(orchestrator.Config{Records: orchestrator.Records{Store: st, Keyring: keys}}),
 		Store:   st, Bucket: w.bucket, Hosts: hostReader{w}, Gateways: gatewayReader{w}, Logs: w, Leader: w, CA: ca,
 		MaxArtifactSize: 1 << 20, Alerts: alerting.New(alerting.Config{Observe: w.observeAlerts}),

@@ -183,12 +183,17 @@ func TestStaticService_RejectsUnsupportedContract(t *testing.T) {
 		set := func(c *fairleadv1.HealthContract) error {
 			return w.set("pay", &fairleadv1.ServiceSettings{Endpoints: oneEndpoint, Health: c})
 		}
-		if err := set(&fairleadv1.HealthContract{Profile: &fairleadv1.HealthProfile{Probe: true, Outcomes: true}}); errcode.CodeOf(err) != errcode.Invalid || !strings.Contains(err.Error(), "supports only outcomes") {
-			t.Errorf("contract with probes: %v, want Invalid", err)
+		if err := set(&fairleadv1.HealthContract{Profile: &fairleadv1.HealthProfile{Self: true, Outcomes: true}}); errcode.CodeOf(err) != errcode.Invalid {
+			t.Errorf("contract with self-reports: %v, want Invalid", err)
 		}
-		ramp := int32(0)
-		if err := set(&fairleadv1.HealthContract{Ramp: &ramp}); err != nil {
-			t.Errorf("contract with the default profile: %v", err)
+		w.must(set(&fairleadv1.HealthContract{Profile: &fairleadv1.HealthProfile{Probe: true}}))
+		w.must(set(&fairleadv1.HealthContract{Ramp: new(int32(0))}))
+		// The stored profile must suit a source that is added later.
+		stored, _, _, err := records.Get(w.ctx, w.st, engine.KindContract, "pay")
+		w.must(err)
+		shown, err := (&settingsStore{Records: w.st}).EffectiveContract(w.ctx, "pay")
+		if err != nil || !stored.Profile.Self || shown.Profile.Self || !shown.Profile.Probe {
+			t.Errorf("stored profile = %+v, effective profile = %+v, %v; want self-reports only in the former", stored.Profile, shown.Profile, err)
 		}
 	})
 }

@@ -20,6 +20,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/exposure"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workloadpb"
+	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
 	"github.com/fairlead-platform/fairlead/internal/discovery/engine"
 	"github.com/fairlead-platform/fairlead/internal/schema/apikind"
 	"github.com/fairlead-platform/fairlead/internal/schema/naming"
@@ -83,12 +84,11 @@ func (h *serviceSettings) Load(ctx context.Context, name string) (*pb.ServiceSet
 		return nil, err
 	}
 	contract, _, contractErr := h.settings.Contract(ctx, name)
-	defaults, defaultsErr := h.settings.DefaultContract(ctx, name)
 	p, policyErr := h.settings.Policy(ctx, name)
 	e, _, exposed, exposureErr := records.Get(ctx, h.Store, policy.KindExposure, name)
 	sources, sourcesErr := h.readSources(ctx, name)
 	out := &pb.ServiceSettings{
-		Health:           withoutDefaults(contractProto(contract), contractProto(defaults)),
+		Health:           withoutDefaults(contractProto(contract), contractProto(eligibility.DefaultContract())),
 		Policy:           withoutDefaults(policyProto(p), policyProto(policy.DefaultPolicy())),
 		DisruptionBudget: withoutDefaults(jsonProto(p.DisruptionBudget, &pb.DisruptionBudget{}), nil),
 		Aliases:          p.Aliases, ConsulTags: p.ConsulTags,
@@ -101,7 +101,7 @@ func (h *serviceSettings) Load(ctx context.Context, name string) (*pb.ServiceSet
 		out.Ports = append(out.Ports, &pb.ServicePort{Name: port.Name, Port: wire.ClampInt32(port.Number), Protocol: string(port.Protocol)})
 	}
 	setSources(out, sources.sources)
-	return out, cmp.Or(contractErr, defaultsErr, policyErr, exposureErr, sourcesErr)
+	return out, cmp.Or(contractErr, policyErr, exposureErr, sourcesErr)
 }
 
 // withoutDefaults clears the fields of m that defaults has too. It returns nil if none remain.
@@ -133,7 +133,7 @@ func exposureProto(e policy.Exposure) *pb.Exposure {
 // ReportStatus implements [resource.Reporter].
 func (h *serviceSettings) ReportStatus(ctx context.Context, _ *pb.ServiceSettings, r *pb.Resource) error {
 	name := r.GetName()
-	contract, _, contractErr := h.settings.Contract(ctx, name)
+	contract, contractErr := h.settings.EffectiveContract(ctx, name)
 	p, policyErr := h.settings.Policy(ctx, name)
 	p, _, err := h.withDeployedFields(ctx, name, p)
 	bound, sourcesErr := h.Sources.BoundOrigins(ctx, name)

@@ -18,7 +18,6 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/rollout"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workloadpb"
-	"github.com/fairlead-platform/fairlead/internal/discovery/source/static"
 	"github.com/fairlead-platform/fairlead/internal/schema/apikind"
 	"github.com/fairlead-platform/fairlead/internal/schema/naming"
 	"github.com/fairlead-platform/fairlead/internal/schema/policy"
@@ -130,7 +129,7 @@ func (h *serviceSettings) storeSources(ctx context.Context, c *settingsChange, s
 	if err := next.Validate(c.Name, portsOf(spec)); err != nil {
 		return errcode.New(errcode.Invalid, sourcesHint, "invalid sources: %w", err)
 	}
-	if next, err = static.Prepare(ctx, old.sources, next, c.Force); err != nil {
+	if next, err = h.Static.Prepare(ctx, old.sources, next, c.Force); err != nil {
 		return err
 	}
 	if err := checkMoveStrategy(strategy, next); err != nil {

@@ -19,7 +19,9 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/control/ownership"
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
 	"github.com/fairlead-platform/fairlead/internal/discovery/engine"
+	"github.com/fairlead-platform/fairlead/internal/discovery/evaluate"
 	"github.com/fairlead-platform/fairlead/internal/discovery/history"
+	"github.com/fairlead-platform/fairlead/internal/discovery/registry"
 	"github.com/fairlead-platform/fairlead/internal/schema/policy"
 	"github.com/fairlead-platform/fairlead/internal/store"
 	"github.com/fairlead-platform/fairlead/internal/store/records"
@@ -51,18 +53,18 @@ func (s *settingsStore) Contract(ctx context.Context, name string) (c eligibilit
 	if c, _, declared, err = records.Get(ctx, s.Records, engine.KindContract, name); declared || err != nil {
 		return c, declared, err
 	}
-	c, err = s.DefaultContract(ctx, name)
-	return c, false, err
+	return eligibility.DefaultContract(), false, nil
 }
 
-// DefaultContract returns the health contract that a service has if none is declared.
-func (s *settingsStore) DefaultContract(ctx context.Context, name string) (eligibility.Contract, error) {
-	c := eligibility.DefaultContract()
-	owner, err := ownership.Owner(ctx, s.Records, name)
+// EffectiveContract is like Contract, but omits self-reports if the service has only static endpoints. The stored
+// contract keeps them, for any source that is added later.
+func (s *settingsStore) EffectiveContract(ctx context.Context, name string) (eligibility.Contract, error) {
+	c, _, err := s.Contract(ctx, name)
+	owner, ownerErr := ownership.Owner(ctx, s.Records, name)
 	if owner == ownership.Static {
-		c.Profile = eligibility.SignalSet{Outcomes: true}
+		c = evaluate.ContractFor(c, registry.Static)
 	}
-	return c, err
+	return c, cmp.Or(err, ownerErr)
 }
 
 // Policy returns a service's policy, or the default if none is declared.
@@ -73,18 +75,14 @@ func (s *settingsStore) Policy(ctx context.Context, name string) (policy.Policy,
 }
 
 // SetContract validates and stores a health contract. explicitSignals is true if the user
-// chose the health signals in c.Profile. For static endpoints, the default is request outcomes only.
+// chose the health signals in c.Profile.
 func (s *settingsStore) SetContract(ctx context.Context, r settingsWrite, c eligibility.Contract, explicitSignals bool) error {
 	owner, err := ownership.Owner(ctx, s.Records, r.Service)
 	if err != nil {
 		return err
 	}
-	if owner == ownership.Static {
-		if !explicitSignals {
-			c.Profile = eligibility.SignalSet{Outcomes: true}
-		} else if c.Profile.Probe || c.Profile.Self {
-			err = errors.New("profile: a static service supports only outcomes, not probes or self-reports")
-		}
+	if owner == ownership.Static && (explicitSignals && c.Profile.Self || len(c.Dependencies) > 0) {
+		err = errors.New("static endpoints send no self-reports: remove profile.self and dependencies")
 	}
 	if err := cmp.Or(err, c.Validate()); err != nil {
 		return errcode.New(errcode.Invalid, contractHint, "invalid health contract: %w", err)

@@ -26,10 +26,14 @@ func (cmd *instancesCmd) Run(c *invocation, cl *client) error {
 		var rows [][]string
 		origin := "SLOT"
 		discovered := slices.ContainsFunc(m.GetInstances(), func(i *fairleadv1.InstanceHealth) bool { return i.GetSource() != "" })
+		slotless := slices.ContainsFunc(m.GetInstances(), func(i *fairleadv1.InstanceHealth) bool { return i.GetSlot() == "" })
 		for _, i := range m.GetInstances() {
 			row := []string{i.GetId(), i.GetSlot()}
-			if discovered {
-				origin, row = "SOURCE NAME ADDRESS", []string{i.GetId(), i.GetSource(), i.GetName(), i.GetAddress()}
+			switch name := cmp.Or(i.GetName(), i.GetHostName(), i.GetSlot()); {
+			case discovered:
+				origin, row = "SOURCE NAME ADDRESS", []string{i.GetId(), orDash(i.GetSource()), orDash(name), i.GetAddress()}
+			case slotless:
+				origin, row = "NAME ADDRESS", []string{i.GetId(), orDash(name), i.GetAddress()}
 			}
 			zone := i.GetZone() + formatIfSet(" (%s)", i.GetEvacuation())
 			rows = append(rows, append(row, verdictText(i), formatPercent(i.GetWeight()), zone,
@@ -86,6 +90,8 @@ func explainInstance(inv *invocation, cl *client, service, instance string) erro
 		inv.out.line("%s/%s: %s; %s", m.GetService(), i.GetId(), state, traffic)
 		if i.GetSource() != "" {
 			inv.out.line("source    %s: %s at %s", i.GetSource(), i.GetName(), i.GetAddress())
+		} else if i.GetSlot() == "" && i.GetAddress() != "" {
+			inv.out.line("address   %s", i.GetAddress()+formatIfSet(" (%s)", i.GetHostName()))
 		}
 		serving := i.GetRule() == "serving" && m.GetEjectionBlocker() == ""
 		if i.GetHostUnreachable() {

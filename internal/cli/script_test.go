@@ -56,6 +56,8 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/discovery/scheduler"
 	"github.com/fairlead-platform/fairlead/internal/discovery/sinks"
 	"github.com/fairlead-platform/fairlead/internal/discovery/source/orchestrator"
+	"github.com/fairlead-platform/fairlead/internal/discovery/source/sourcetest"
+	"github.com/fairlead-platform/fairlead/internal/discovery/source/static"
 	"github.com/fairlead-platform/fairlead/internal/region/evacuation"
 	"github.com/fairlead-platform/fairlead/internal/region/peering"
 	"github.com/fairlead-platform/fairlead/internal/schema/alert"
@@ -203,7 +205,8 @@ func newFakeServer(work string) (*fakeServer, error) {
 	keys := &keyring.Keyring{Path: filepath.Join(p.data, "secret.key"), Store: p.store}
 	p.config = api.Config{
 		Keyring: keys, Secrets: &secret.Store{Records: p.store, Keyring: keys},
-		Store: p.store, Bucket: p.bucket, Hosts: fakeHosts{p}, Gateways: fakeGateways{}, Logs: p, Leader: p, CA: p.ca, Discovery: p, Diagnostics: p, Registry: p, Views: viewStatus{p.views.Inspector, p.views.Acks},
+		Static: static.New(new(sourcetest.DNS).Set("*.example", "192.0.2.1").Lookup),
+		Store:  p.store, Bucket: p.bucket, Hosts: fakeHosts{p}, Gateways: fakeGateways{}, Logs: p, Leader: p, CA: p.ca, Discovery: p, Diagnostics: p, Registry: p, Views: viewStatus{p.views.Inspector, p.views.Acks},
 	}
 	elector := leader.New(leader.Config{Store: p.store, Tables: p.store, ExclusiveStore: true})
 	p.config.Queues = taskqueue.New(elector, taskqueue.Config{Store: p.store})

@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"net"
 	"net/netip"
 	"os"
 	"runtime/pprof"
@@ -139,6 +140,7 @@ func (c *controlRole) wireComponents() {
 	leases := lease.New(lease.Config{
 		CheckPort: checkTCPConnect, Logger: c.p.log.With("component", "discovery"), Metrics: c.p.ops.Registry(),
 	})
+	endpoints := static.New(net.DefaultResolver.LookupNetIP)
 	sources := orchestrator.New(orchestrator.Config{
 		Records: orchestrator.Records{Store: c.db, Keyring: c.keyring}, NewProvider: newProvider,
 		StaleCallers: tracker.StaleCallers, Log: c.p.log.With("component", "sources"),
@@ -152,7 +154,7 @@ func (c *controlRole) wireComponents() {
 			return []source.Source{
 				host.Source{Hosts: c.hosts.CachedLister()},
 				leases,
-				static.Source{},
+				endpoints,
 				sources.Source(l),
 			}
 		},
@@ -208,7 +210,7 @@ func (c *controlRole) wireComponents() {
 		Leader:    leaderStatus,
 		Discovery: c.discovery, Views: subscriberStatus{c.views.Inspector, c.views.Acks}, Diagnostics: c.discovery, Registry: leases,
 		CachedServices: c.deploy.Services, ConsoleLink: c.consoleLink, GatewayURL: c.opts.GatewayURL,
-		Alerts: alerts, Sources: sources, Sinks: sinkManager, Address: advertiseAddr(c.opts.Advertise, c.listenAddr),
+		Alerts: alerts, Sources: sources, Static: endpoints, Sinks: sinkManager, Address: advertiseAddr(c.opts.Advertise, c.listenAddr),
 		Unlisted: &c.unlisted, AllowedCallers: c.discovery.AllowedCallers, DescribeFailover: c.discovery.DescribeFailover,
 		ImageRegistry: image.Client{Insecure: c.opts.InsecureRegistries, SharedLogins: c.opts.SharedLogins},
 		CA:            c.ca, MaxArtifactsTotal: int64(c.opts.MaxArtifacts) << 20, Version: c.p.Version, Region: c.region, Log: c.p.log.With("component", "api"),

@@ -73,6 +73,7 @@ var classes = map[alert.Reason]class{
 	"SlowPropagation":       {Warning, 0, "", "slow-propagation"},
 	"ViewUpdatesDelayed":    {Warning, 5 * time.Minute, "", "slow-propagation"},
 	"RemovalUnconfirmed":    {Warning, 2 * time.Minute, "", "source-failing"},
+	"NameNotResolved":       {Warning, 2 * time.Minute, "", "source-failing"},
 	"SourceFailing":         {Warning, time.Minute, "source", "source-failing"},
 	"SourceProblem":         {Warning, 5 * time.Minute, "source subject", "source-failing"},
 	"PeerDisconnected":      {Warning, time.Minute, "peer", "peer-region-disconnected"},

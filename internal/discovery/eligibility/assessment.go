@@ -108,6 +108,13 @@ func (s *State) probesOverruled() bool {
 	return s.Outcomes.LastHealthy != 0 && s.Probes.Last <= s.Outcomes.LastHealthy+2*windowSeconds
 }
 
+// staticUnreachable reports whether neither probes nor some recent requests got an answer from a static
+// instance. No source reports the loss of its machine, so that must not wait for earlier successes to expire.
+func (a *assessment) staticUnreachable(c *Params, s *State) bool {
+	return c.Static && a.unanswered > 0 && s.Outcomes.Last == s.Outcomes.LastFailure &&
+		slices.ContainsFunc(s.Probes.Slots[:], func(x LatestProbe) bool { return x.Result == TimedOut && s.Probes.isCurrent(c, x) })
+}
+
 // probeRefusalsJustifyEjection reports whether refused probe connections should eject the instance.
 // While client requests succeed, the probers' network is the likelier cause.
 func (s *State) probeRefusalsJustifyEjection() bool {

@@ -78,9 +78,12 @@ type Contract struct {
 	// not stored with the contract. Nil selects the default steps.
 	Steps        []Permille   `json:"-"`
 	Dependencies []Dependency `json:"dependencies,omitempty"`
-	// Orchestrated is true if an orchestrator replaces the instances without waiting for their verdicts.
-	// It comes from the service's source and is not stored with the contract.
-	Orchestrated bool `json:"-"`
+	// Orchestrated is true if an orchestrator replaces the instance without waiting for its verdict. Static is
+	// true if it is a declared address, for which nothing vouches. Both come from the instance's source, and are
+	// not stored with the contract.
+	Orchestrated, Static bool `json:"-"`
+	// NoProbers is true while the region has no prober. It is not stored with the contract.
+	NoProbers bool `json:"-"`
 	// FollowReadiness makes an unready instance a standby, which enters rotation as soon as it is ready.
 	// It comes from the service's policy and is not stored with the contract.
 	FollowReadiness bool `json:"-"`

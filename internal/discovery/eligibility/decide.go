@@ -185,7 +185,7 @@ func (a *assessment) ejectionRule(c *Params, s *State, nowTick int64) (Rule, boo
 		return DependencyDown, true
 	case a.ejectionBlocker(c) == NotBlocked:
 		return FailingRequests, true
-	case a.probesFailing(c, s) && !s.probesOverruled() && (c.probesCanEject() || a.outcomesConfirmFailure(c)):
+	case a.probesFailing(c, s) && (!s.probesOverruled() || a.staticUnreachable(c, s)) && (c.probesCanEject() || a.outcomesConfirmFailure(c)):
 		return FailingProbes, true
 	case a.failingWithoutProbes(c, s, nowTick):
 		return FailingWithoutProbes, true
@@ -212,7 +212,7 @@ func (s *State) decideStarting(c *Params, f ForcedEjection, a *assessment, faili
 		s.HealthySince = 0
 	}
 	overdue := s.probeOverdue(nowTick)
-	waited := overdue && c.Orchestrated || !c.Orchestrated && nowTick-s.RegisteredAt > int64(c.StaleAfter)
+	waited := overdue && c.replacedAtOnce() || !c.replacedAtOnce() && nowTick-s.RegisteredAt > int64(c.StaleAfter)
 	var passed bool
 	switch {
 	case failing:
@@ -220,8 +220,8 @@ func (s *State) decideStarting(c *Params, f ForcedEjection, a *assessment, faili
 		passed = !c.Profile.Self || !a.selfStale
 	case !a.probesStale:
 		passed = a.lastProbesPassed(s)
-	default: // rely on the self-report if no reliable prober has ever had a result
-		passed = s.Probes.At == 0 && waited && !a.selfStale
+	default: // rely on the self-report or the declaration if no reliable prober has ever had a result
+		passed = s.Probes.At == 0 && waited && (!a.selfStale || c.Static)
 	}
 	switch {
 	case passed:
@@ -236,6 +236,9 @@ func (s *State) decideStarting(c *Params, f ForcedEjection, a *assessment, faili
 	}
 	return Unknown, Starting, 0
 }
+
+// replacedAtOnce reports whether an instance's predecessor can be removed before the instance has a verdict.
+func (c *Contract) replacedAtOnce() bool { return c.Orchestrated || c.Static }
 
 // probeOverdue reports whether a starting instance has been ready for firstProbeWait, according to its source.
 func (s *State) probeOverdue(nowTick int64) bool {
@@ -284,8 +287,9 @@ func (s *State) ejectedByOutcomes() bool {
 
 // appearsHealthy reports whether fresh evidence shows that an ejected instance is healthy again.
 func (a *assessment) appearsHealthy(c *Params, s *State) bool {
-	// If probes are stale, a self-report can reverse an ejection that a self-report caused.
-	if c.Profile.Probe && !(a.probesStale && s.Rule.isSelfReported()) {
+	// If probes are stale, a self-report can reverse an ejection that a self-report caused. A static instance
+	// has only requests to reverse one with.
+	if c.Profile.Probe && !(a.probesStale && (s.Rule.isSelfReported() || c.Static && c.Profile.Outcomes && s.ejectedByOutcomes())) {
 		return !a.probesStale && a.probeFailureRate < c.RecoveryThreshold && a.lastProbesPassed(s)
 	}
 	if c.Profile.Self {
@@ -307,7 +311,7 @@ func (s *State) decideInRotation(c *Params, a *assessment, nowTick int64) (Verdi
 		dependencyWeight = max(1000-s.Self.Worst, minWeight)
 	}
 	switch {
-	case a.allStale && !s.Rule.IsStarting():
+	case a.allStale:
 		return Unknown, NoRecentEvidence, 1000
 	case a.shouldLowerWeight(c, s):
 		return Degraded, ElevatedErrors, min(max(roundWeight(1000-a.errorRate), c.MinWeightOnErrors), dependencyWeight)

@@ -36,8 +36,7 @@ func (s *State) Standing(c *Params) (st Standing) {
 		rule = s.Saved.Rule
 	}
 	st.Unproven, st.Standby = rule == NoProbePassed, rule == Standby
-	// An orchestrator does not wait for a verdict before it stops the previous instance.
-	st.AwaitsProbe = s.Rule == Starting && s.HealthySince != 0 && (c.Orchestrated || s.probeOverdue(s.EvaluatedAt))
+	st.AwaitsProbe = s.Rule == Starting && s.HealthySince != 0 && (c.replacedAtOnce() || s.probeOverdue(s.EvaluatedAt))
 	o := &s.Outcomes
 	st.ProbesFail, st.RequestsFail = probesFail, o.failing(c) || s.Rule == Slow || s.Rule == PersistentlySlow
 	st.RequestsSucceed = !st.RequestsFail && c.isFresh(o.Last, s.EvaluatedAt) && ratio(o.Failed, o.Results) < c.RecoveryThreshold
@@ -73,7 +72,7 @@ func (s *State) HealthUnknown(c *Params, nowTick int64) bool {
 		return false
 	case s.Verdict == Unknown:
 		return true
-	case !c.Profile.Probe && !c.Profile.Self:
+	case !c.Profile.Probe && !c.Profile.Self, c.Static && !c.isFresh(s.Probes.Last, nowTick):
 		return !c.isFresh(s.Outcomes.Last, nowTick) || s.Outcomes.failing(c)
 	}
 	return s.Outcomes.failing(c) && s.EjectionBlocker(c, nowTick) == SingleClient

@@ -100,7 +100,7 @@ var rules = [...]struct {
 	FailingWithoutProbes:    {"failing-without-probes", "requests are failing, and probe results are missing or unreliable", true},
 	FailWhenStale:           {"fail-when-stale", "no recent probes, self-reports or request results, and the health contract sets failWhenStale", true},
 	Quarantined:             {"quarantined", "the instance is flapping in and out of rotation", true},
-	NoProbePassed:           {"no-probe-passed", "the instance is running and its source calls it ready, but it has not passed a probe yet", false},
+	NoProbePassed:           {"no-probe-passed", "the instance is declared, or its source calls it ready, but it has not passed a probe yet", false},
 	Standby:                 {"standby", "the instance is not ready, and the service's policy follows readiness", false},
 }
 

@@ -31,6 +31,7 @@ const (
 	ReasonClientsFailing     alert.Reason = "ClientsFailing"
 	ReasonSlowInstance       alert.Reason = "SlowInstance"
 	ReasonRemovalUnconfirmed alert.Reason = "RemovalUnconfirmed" // instances vanished from their source
+	ReasonNameNotResolved    alert.Reason = "NameNotResolved"    // the DNS name of a static endpoint
 	ReasonSlowPropagation    alert.Reason = "SlowPropagation"
 )
 
@@ -38,7 +39,7 @@ const (
 var serviceAlertReasons = []alert.Reason{
 	ReasonNoHealthyInstances, ReasonSourceUnavailable, ReasonGuardTripped, ReasonHealthUnknown, ReasonHighErrorRate,
 	ReasonSpilling, ReasonClientsFailing, ReasonInstanceAvoided,
-	ReasonSlowInstance, ReasonRemovalUnconfirmed, ReasonSlowPropagation, ReasonFailoverUnavailable,
+	ReasonSlowInstance, ReasonRemovalUnconfirmed, ReasonNameNotResolved, ReasonSlowPropagation, ReasonFailoverUnavailable,
 }
 
 // Reasons of alerts about discovery as a whole.
@@ -129,7 +130,7 @@ func fractionGuardAlert(service string, guards []FractionGuardStatus) alert.Aler
 	return a
 }
 
-// checkAlerts updates the alerts for empty views, missing and avoided instances, and failing clients.
+// checkAlerts updates the alerts for empty views, missing and avoided instances, DNS names and failing clients.
 func (ls *leaderState) checkAlerts() {
 	unconfirmed, clients := ls.inventory.PendingRemovals(), map[string][]string{}
 	for _, c := range ls.ingest.FaultyCallers() {
@@ -147,6 +148,13 @@ func (ls *leaderState) checkAlerts() {
 				h.Missing, h.Total, h.Scopes))
 		} else {
 			ls.alerts.resolve(name, ReasonRemovalUnconfirmed)
+		}
+		if failed := ls.inventory.Unresolved(name); len(failed) > 0 {
+			ls.alerts.raise(name, alert.New(ReasonNameNotResolved,
+				"The control plane {cause}. Any addresses that it had stay in use. Names that fail: {count}. "+
+					"Check the DNS records, and the control plane's DNS servers.", failed[0].Error(), len(failed)))
+		} else {
+			ls.alerts.resolve(name, ReasonNameNotResolved)
 		}
 		if groups, ok := clients[name]; ok {
 			ls.alerts.raise(name, alert.New(ReasonClientsFailing,

@@ -272,7 +272,7 @@ type InstanceStatus struct {
 	SignalWarnings []string
 	// FailingCheck names the check and its result if a prober's latest probe failed.
 	FailingCheck string
-	// EnabledSignals comes from the service's health contract.
+	// EnabledSignals has those of the service's health contract that the instance's source can supply.
 	EnabledSignals eligibility.SignalSet
 	// PublishedWeight is the routing weight sent to clients, in thousandths; 0 if it is not listed.
 	PublishedWeight int
@@ -300,16 +300,16 @@ func (e *Engine) instanceStatuses(name string, explain bool) ([]InstanceStatus, 
 		return nil, false
 	}
 	t.mu.Lock()
-	published, zoneLimits, declared := cmp.Or(t.eval.View(name), &view.Service{}), t.publisher.zoneLimits, t.settings.baseContract(name).Profile
+	published, zoneLimits := cmp.Or(t.eval.View(name), &view.Service{}), t.publisher.zoneLimits
 	out := make([]InstanceStatus, 0, t.reg.CountInService(name))
 	for s := range t.eval.Health(name).Statuses(explain) {
-		out = append(out, InstanceStatus{InstanceStatus: s, EnabledSignals: declared})
+		out = append(out, InstanceStatus{InstanceStatus: s, EnabledSignals: t.settings.declaredSignals(name, s.Source)})
 	}
 	if explain {
 		dependencies, findings := t.settings.effectiveContract(name).Dependencies, t.signals.warnings(name)
 		for i := range out {
 			s := &out[i]
-			s.Explanation.Signals = t.signals.appendProberInfo(s.ID, name, s.Explanation.Signals)
+			s.Explanation.Signals = t.signals.appendProberInfo(s.Instance, s.Explanation.Signals)
 			s.Explanation.Reason, s.FailingCheck = t.describeVerdict(s.InstanceStatus), t.probes.FailingCheck(s.ID)
 			s.SelfReports, s.SignalWarnings = describeSelfReport(t.inventory.Readiness(s.ID), dependencies), findings
 		}

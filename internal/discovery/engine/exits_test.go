@@ -18,7 +18,7 @@ import (
 type stallingSource struct{}
 
 func (stallingSource) Name() registry.Source { return registry.Static }
-func (stallingSource) Traits() source.Traits { return source.Traits{OutcomesOnly: true} }
+func (stallingSource) Traits() source.Traits { return source.Traits{Declared: true} }
 
 func (stallingSource) Run(ctx context.Context, sink source.Sink) {
 	ticks := 0

@@ -29,6 +29,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/discovery/source/host"
 	"github.com/fairlead-platform/fairlead/internal/discovery/source/lease"
 	"github.com/fairlead-platform/fairlead/internal/discovery/source/orchestrator"
+	"github.com/fairlead-platform/fairlead/internal/discovery/source/sourcetest"
 	"github.com/fairlead-platform/fairlead/internal/discovery/source/static"
 	"github.com/fairlead-platform/fairlead/internal/schema/federation"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
@@ -51,6 +52,7 @@ type fixture struct {
 	bucket    *fakeBucket
 	retention history.Retention
 	hosts     *fakeHost
+	dns       sourcetest.DNS
 	epoch     uint64
 
 	hostLister   hostStates           // replaces hosts if set
@@ -108,7 +110,7 @@ func (r *fixture) startLeader() *runningEngine {
 	loadDelay := r.loadDelay
 	sources := func(l Leader) []source.Source {
 		time.Sleep(loadDelay)
-		all := []source.Source{hosts, leases, static.Source{}}
+		all := []source.Source{hosts, leases, static.New(r.dns.Lookup)}
 		if r.orchestrators != nil {
 			all = append(all, r.orchestrators.Source(l))
 		}

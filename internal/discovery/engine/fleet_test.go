@@ -197,7 +197,7 @@ func (p *pipe) queueUpdate() {
 // network simulates the probers' connectivity.
 type network struct {
 	mu          sync.Mutex
-	ports       map[string]string // by address: "open", "closed", "hangs" or "fails"
+	ports       map[string]string // by address: "open", "closed", "drops", "hangs" or "fails"
 	faults      map[string]string // by prober: "refuses" or "hangs" for all of its dials
 	partitioned map[string]bool   // probers that are cut off from the control plane
 	dials       map[string]int    // dial count by prober
@@ -232,7 +232,7 @@ func (n *network) dialer(name string) netprobe.Dial {
 		port, fault := n.ports[address], n.faults[name]
 		n.mu.Unlock()
 		switch {
-		case fault == "hangs":
+		case fault == "hangs" || port == "drops":
 			<-ctx.Done()
 			return nil, ctx.Err()
 		case fault == "refuses" || port == "closed" || port == "":

@@ -28,10 +28,8 @@ func (ls *leaderState) newInventory(sources []source.Source, numericIDs map[stri
 
 // updateInstance passes a new or changed instance on to health evaluation, probing and storage.
 func (ls *leaderState) updateInstance(x registry.Instance) {
-	// The usable health signals depend on the source, which changes if the name is reused.
-	if s := ls.services[x.Service]; s == nil || s.source != x.Source && !x.Gone {
+	if ls.services[x.Service] == nil {
 		ls.applySettings(x.Service)
-		ls.services[x.Service].source = x.Source
 	}
 	ls.eval.SetInstance(x, nil)
 	ls.overrides.applyTo(x, ls.eval)
@@ -71,13 +69,13 @@ func (sr signalRouter) track(x registry.Instance) {
 	if x.Source != registry.Host { // probes use the same protocol as requests
 		x.Protocol = sr.settings.protocol(x.Service)
 	}
-	sr.probes.Track(x, sr.settings.effectiveContract(x.Service))
+	sr.probes.Track(x, sr.settings.contractFor(x.Service, x.Source))
 	sr.acceptEvidenceFor(x)
 }
 
 // acceptEvidenceFor lets clients and the assigned probers report on the instance's health.
 func (sr signalRouter) acceptEvidenceFor(x registry.Instance) {
-	c := sr.settings.effectiveContract(x.Service)
+	c := sr.settings.contractFor(x.Service, x.Source)
 	in := evidence.Instance{
 		NumericID: x.NumericID, ID: x.ID, Service: x.Service, Profile: c.Profile,
 		Latency: c.Latency, Revision: x.Revision, Zone: x.Zone, Gone: x.Gone,
@@ -91,15 +89,15 @@ func (sr signalRouter) acceptEvidenceFor(x registry.Instance) {
 }
 
 // appendProberInfo adds the names of an instance's probers to the lines that explain its health.
-func (sr signalRouter) appendProberInfo(id, service string, lines []string) []string {
-	if !sr.settings.baseContract(service).Profile.Probe || len(lines) == 0 {
+func (sr signalRouter) appendProberInfo(x registry.Instance, lines []string) []string {
+	if !sr.settings.baseContract(x.Service).Profile.Probe || len(lines) == 0 {
 		return lines
 	}
-	if !sr.settings.effectiveContract(service).Profile.Probe {
+	if !sr.settings.contractFor(x.Service, x.Source).Profile.Probe {
 		lines[0] = "probes: no prober is running"
 		return lines
 	}
-	return append(lines, sr.probes.Describe(id))
+	return append(lines, sr.probes.Describe(x.ID))
 }
 
 // newScheduler returns a probe scheduler that resumes from the stored prober records.

@@ -288,7 +288,7 @@ func (r *fixture) declareStatic(name string, endpoints ...policy.Endpoint) {
 
 func TestStatic_EjectedOnlyByOutcomes(t *testing.T) {
 	withFixture(t, func(r *fixture) {
-		r.declareStatic("pay", policy.Endpoint{ID: "e1", Address: "a.example:443"}, policy.Endpoint{ID: "e2", Address: "b.example:443"}, policy.Endpoint{ID: "e3", Address: "https://c.example/"})
+		r.declareStatic("pay", policy.Endpoint{ID: "e1", Address: "192.0.2.1:443"}, policy.Endpoint{ID: "e2", Address: "192.0.2.2:443"}, policy.Endpoint{ID: "e3", Address: "https://192.0.2.3/"})
 		l := r.startLeader()
 		defer l.stop()
 		time.Sleep(10 * time.Minute) // a lack of traffic does not make evidence stale
@@ -316,7 +316,7 @@ func TestStatic_EjectedOnlyByOutcomes(t *testing.T) {
 		if err != nil || len(replay.Ejections) != 1 || len(replay.AvoidedEjections) != 0 || replay.HasRegressions() {
 			t.Errorf("replay of the current contract = %+v, %v; want the same single ejection", replay, err)
 		}
-		r.declareStatic("pay", policy.Endpoint{ID: "e2", Address: "b.example:443"})
+		r.declareStatic("pay", policy.Endpoint{ID: "e2", Address: "192.0.2.2:443"})
 		time.Sleep(10 * time.Second)
 		synctest.Wait()
 		if got := l.verdictsOf("pay"); got != "eligible serving" {
@@ -409,7 +409,7 @@ func TestLease_NameIsReleasedIfLastInstanceIsCorrupt(t *testing.T) {
 // Clients keep their last endpoints unless an empty view is marked as intended.
 func TestIntendedRemoval_EmptiesClientViews(t *testing.T) {
 	withFixture(t, func(r *fixture) {
-		r.declareStatic("pay", policy.Endpoint{ID: "e1", Address: "a.example:443"})
+		r.declareStatic("pay", policy.Endpoint{ID: "e1", Address: "192.0.2.1:443"})
 		l := r.startLeader()
 		defer l.stop()
 		time.Sleep(time.Second)

@@ -65,6 +65,7 @@ func newCollector(e *Engine) prometheus.Collector {
 	blockedDesc := c.Desc("blocked_ejections",
 		"Instances with failing requests that still receive traffic because a safety rule prevents their ejection.", "service", "rule")
 	slowDesc := c.Desc("slow_instances", "Instances that have a reduced weight, are ejected or are being tested because of their latency.", "service")
+	unresolvedDesc := c.Desc("unresolved_names", "DNS names of static endpoints whose last lookup failed.", "service")
 	discardedDesc := c.Desc("discarded_evidence_total", "Health reports discarded since this replica became leader, by reason.", "reason")
 	rowsDesc := c.Desc("outcome_rows_total", "Request result summaries accepted from clients and relays since this replica became leader.")
 	archivedDesc := c.Desc("archived_evidence_bytes_total", "Compressed health data written to the bucket since this replica became leader.")
@@ -120,6 +121,9 @@ func newCollector(e *Engine) prometheus.Collector {
 			out.Gauge(slowDesc, float64(len(t.eval.Health(name).SlowInstances())), name)
 			for rule, n := range t.eval.Health(name).BlockedEjections() {
 				out.Gauge(blockedDesc, float64(n), name, string(rule))
+			}
+			if s.sources.Has(policy.StaticSource) {
+				out.Gauge(unresolvedDesc, float64(len(t.inventory.Unresolved(name))), name)
 			}
 			mismatches, _ := t.signals.mismatches(name)
 			for _, m := range mismatches {

@@ -41,10 +41,12 @@ type serviceOverrides struct {
 	active  map[string]policy.Override // by target, as last passed to the evaluator
 }
 
-// lookup returns the override that applies to an instance.
+// lookup returns the override that applies to an instance, or to the DNS name that resolved to it.
 func (set *overrideSet) lookup(x registry.Instance) (o policy.Override, found bool) {
 	if active := set.services[x.Service].active; len(active) > 0 {
-		o, found = active[x.StableName()]
+		if o, found = active[x.StableName()]; !found {
+			o, found = active[x.DNSName()]
+		}
 	}
 	return o, found
 }

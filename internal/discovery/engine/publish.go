@@ -266,17 +266,25 @@ func (g firstViewGate) lacksInstances(name string) bool {
 }
 
 // awaitsFirstVerdict reports whether a service has a listening instance that has not been evaluated yet.
-// The previous leader may have put it in rotation without being able to store that.
+// The previous leader may have put it in rotation without being able to store that. Static instances
+// need no verdict while no other is ready, because they all serve until then.
 func (g firstViewGate) awaitsFirstVerdict(name string) bool {
+	anyReady, anyStatic := false, false
 	for x := range g.reg.InService(name) {
 		if !x.Listening || x.Gone || x.Terminating {
 			continue
 		}
-		if s := g.eval.State(x.NumericID); s != nil && !s.Ready && s.Verdict == eligibility.Unknown {
+		switch s := g.eval.State(x.NumericID); {
+		case s == nil:
+		case s.Ready || s.Verdict != eligibility.Unknown:
+			anyReady = anyReady || s.Ready
+		case x.Source == registry.Static && s.HealthySince != 0:
+			anyStatic = true
+		default:
 			return true
 		}
 	}
-	return false
+	return anyReady && anyStatic
 }
 
 // isSettling reports whether this leader is so new that sources may not have reported yet.

@@ -6,6 +6,7 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
 	"github.com/fairlead-platform/fairlead/internal/discovery/evaluate"
+	"github.com/fairlead-platform/fairlead/internal/discovery/registry"
 	"github.com/fairlead-platform/fairlead/internal/schema/canary"
 	"github.com/fairlead-platform/fairlead/internal/schema/outcome"
 	"github.com/fairlead-platform/fairlead/internal/schema/routing"
@@ -39,7 +40,7 @@ func (s *serviceState) monitorOf(revision string) *canary.Monitor {
 // length. It returns the defaults if slow start is disabled or this replica is not the leader.
 func (e *Engine) SlowStart(service string) (percents []int, total time.Duration) {
 	var c eligibility.Contract
-	e.withLeaderState(func(t *leaderState) { c = t.settings.effectiveContract(service) })
+	e.withLeaderState(func(t *leaderState) { c = t.settings.contractFor(service, registry.Host) })
 	if c.Ramp == 0 {
 		c = eligibility.DefaultContract()
 	}

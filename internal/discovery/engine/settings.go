@@ -14,7 +14,8 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/base/kind"
 	"github.com/fairlead-platform/fairlead/internal/control/table"
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
-	"github.com/fairlead-platform/fairlead/internal/discovery/inventory"
+	"github.com/fairlead-platform/fairlead/internal/discovery/evaluate"
+	"github.com/fairlead-platform/fairlead/internal/discovery/registry"
 	"github.com/fairlead-platform/fairlead/internal/discovery/scheduler"
 	"github.com/fairlead-platform/fairlead/internal/discovery/source"
 	"github.com/fairlead-platform/fairlead/internal/schema/policy"
@@ -33,9 +34,8 @@ type settings struct {
 	mode       authz.Mode      // for policies that list no callers
 	snapshot   *table.Snapshot // from which the settings were read; only the tick loop uses it
 
-	services  serviceMap
-	inventory *inventory.Inventory
-	probes    *scheduler.Scheduler
+	services serviceMap
+	probes   *scheduler.Scheduler
 }
 
 // reloadSettings reads the health contracts and policies if they have changed. Only the tick loop may
@@ -92,22 +92,17 @@ func (s *settings) policy(service string) policy.Policy {
 	return policy.DefaultPolicy()
 }
 
-// baseContract returns a service's stored health contract, or the default. For static endpoints, the
-// result enables only request outcomes.
+// baseContract returns a service's stored health contract, or the default.
 func (s *settings) baseContract(service string) eligibility.Contract {
-	c, ok := s.contracts[service]
-	if !ok {
-		c = eligibility.DefaultContract()
+	if c, ok := s.contracts[service]; ok {
+		return c
 	}
-	return s.withSupportedSignals(service, c)
+	return eligibility.DefaultContract()
 }
 
-// withSupportedSignals disables probes and self-reports in c if the service's source cannot supply them.
-func (s *settings) withSupportedSignals(service string, c eligibility.Contract) eligibility.Contract {
-	if s.inventory.OutcomesOnly(service) {
-		c.Profile = eligibility.SignalSet{Outcomes: true}
-	}
-	return c
+// declaredSignals returns the signals of a service's stored health contract that a source can supply.
+func (s *settings) declaredSignals(service string, source registry.Source) eligibility.SignalSet {
+	return evaluate.ContractFor(s.baseContract(service), source).Profile
 }
 
 // effectiveContract returns a service's health contract, adjusted for its policy and the available probers.
@@ -115,20 +110,18 @@ func (s *settings) effectiveContract(service string) eligibility.Contract {
 	return s.adjustContract(service, s.baseContract(service))
 }
 
-// adjustContract returns the contract with the slow start and readiness settings from the service's policy. It
-// disables probes if no prober is registered and self-reports can replace them.
+// contractFor returns the effective contract as it applies to the service's instances from one source.
+func (s *settings) contractFor(service string, source registry.Source) eligibility.Contract {
+	return evaluate.ContractFor(s.effectiveContract(service), source)
+}
+
+// adjustContract returns the contract with the slow start and readiness settings from the service's policy, and
+// with the availability of probers.
 func (s *settings) adjustContract(service string, c eligibility.Contract) eligibility.Contract {
-	c = s.withSupportedSignals(service, c)
-	c.Orchestrated = s.inventory.Orchestrated(service)
 	p := s.policy(service)
-	follow := p.Readiness == policy.FollowReadiness || p.Readiness == "" && s.services.get(service).declared.FollowReadiness
-	if follow && !s.inventory.OutcomesOnly(service) {
-		c.FollowReadiness, c.Profile.Self, c.Ramp = true, true, 0
-	}
-	if c.Profile.Self && !s.probes.HasProbers() {
-		c.Profile.Probe, c.Check = false, nil
-	}
-	if r := p.Ramp; r != nil && !c.FollowReadiness {
+	c.FollowReadiness = p.Readiness == policy.FollowReadiness || p.Readiness == "" && s.services.get(service).declared.FollowReadiness
+	c.NoProbers = !s.probes.HasProbers()
+	if r := p.Ramp; r != nil {
 		c.Ramp, c.Steps = r.Seconds, nil
 		for _, x := range r.Steps {
 			c.Steps = append(c.Steps, eligibility.Permille(x*1000+0.5))

@@ -41,14 +41,16 @@ func (sr signalRouter) mismatches(service string) (out []SignalMismatch, noOutco
 	for _, signal := range sr.ingest.DisabledSignals(service, unexpectedSignalWarningTicks).Without(declared).SignalNames() {
 		out = append(out, SignalMismatch{signal, undeclaredEvidenceText[signal]})
 	}
-	seen, longEnough := sr.eval.Health(service).ReceivedSignals()
-	if !longEnough {
-		return out, false
+	var missing eligibility.SignalSet
+	anyOutcomes := false // a source may have no share of the traffic
+	for kind, seen := range sr.eval.Health(service).ReceivedSignals() {
+		expected := sr.settings.declaredSignals(service, kind)
+		if !sr.probes.EverHadProbers() { // probers are optional where another signal replaces them
+			expected = sr.settings.contractFor(service, kind).Profile
+		}
+		missing, anyOutcomes = missing.With(expected.Without(seen)), anyOutcomes || seen.Outcomes
 	}
-	if !sr.probes.EverHadProbers() { // probers are optional where self-reports replace them
-		declared = sr.settings.effectiveContract(service).Profile
-	}
-	for _, signal := range declared.Without(seen).SignalNames() {
+	for _, signal := range missing.Without(eligibility.SignalSet{Outcomes: anyOutcomes}).SignalNames() {
 		if text := missingEvidenceText[signal]; text != "" {
 			out = append(out, SignalMismatch{signal, text})
 		} else {

@@ -165,7 +165,7 @@ func TestMetrics_SourceLagDifferencesAndFlaps(t *testing.T) {
 func TestDiffSources_LeaseAndStatic(t *testing.T) {
 	withFixture(t, func(r *fixture) {
 		r.hosts.edit(func() { r.hosts.neverSeen = true })
-		r.declareStatic("pay", policy.Endpoint{ID: "e1", Address: "a.example:443"}, policy.Endpoint{ID: "e2", Address: "b.example:443"})
+		r.declareStatic("pay", policy.Endpoint{ID: "e1", Address: "192.0.2.1:443"}, policy.Endpoint{ID: "e2", Address: "192.0.2.2:443"})
 		l := r.startLeader()
 		defer l.stop()
 		time.Sleep(2500 * time.Millisecond) // avoid racing with a tick
@@ -202,7 +202,7 @@ func TestDiffSources_LeaseAndStatic(t *testing.T) {
 			x.reg.Put(e1)
 			x.reg.Remove("e2")
 		})
-		if got := l.differences(); !strings.Contains(got, "static pay: 2 listed, 1 registered, reachable true") || !strings.Contains(got, "pay e1 address: a.example:443 elsewhere:443\npay e2 unregistered: b.example:443 -") {
+		if got := l.differences(); !strings.Contains(got, "static pay: 2 listed, 1 registered, reachable true") || !strings.Contains(got, "pay e1 address: 192.0.2.1:443 elsewhere:443\npay e2 unregistered: 192.0.2.2:443 -") {
 			t.Errorf("differences omit the modified static endpoints:\n%s", got)
 		}
 	})

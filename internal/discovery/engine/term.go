@@ -233,7 +233,7 @@ func (ls *leaderState) rebuild(ctx context.Context, stored storedState) bool {
 		return !ls.inventory.StopPlanned(x.ID) && !ls.leader.IsHostExcluded(x.Host)
 	}
 	ls.inventory = ls.newInventory(sources, stored.numericIDs)
-	ls.settings.services, ls.settings.inventory, ls.settings.probes = ls.services, ls.inventory, ls.probes
+	ls.settings.services, ls.settings.probes = ls.services, ls.probes
 	ls.guards = &fractionGuardTracker{
 		eval: ls.eval, policy: ls.settings.policy, records: ls.records, now: ls.engine.cfg.Now, log: ls.log,
 		services: map[string]serviceGuards{},

@@ -56,6 +56,7 @@ type Evaluator struct {
 type instance struct {
 	service    *service
 	record     registry.Instance
+	sourceKind uint8        // index into sourceKinds
 	overridden bool         // ejected by an operator
 	stale      bool         // its element of service.viewInputs is out of date
 	counted    healthCounts // its part of service.counts
@@ -100,16 +101,14 @@ func (t *Transition) Explain() eligibility.Explanation { return t.State.Explain(
 // reevaluated in the next tick.
 func (e *Evaluator) SetService(name string, c eligibility.Contract, g policy.FractionGuard) {
 	s := e.service(name)
-	if s.signalsChangedAt != 0 && !reflect.DeepEqual(s.params.Contract, c) {
+	if s.signalsChangedAt != 0 && !reflect.DeepEqual(s.contract, c) {
 		s.contractChangedAt = e.now
 	}
-	if s.signalsChangedAt == 0 || s.params.Profile != c.Profile {
+	if s.setContract(c, e) || s.signalsChangedAt == 0 {
 		s.signalsChangedAt = e.now
 	}
-	lastTraffic := s.params.LastTraffic
-	s.params, s.assembler.Policy = eligibility.NewParams(c), g
+	s.assembler.Policy = g
 	s.assembler.NoRecoveryMargin = c.FollowReadiness // a failed primary must not share its successor's traffic
-	s.params.ProberName, s.params.LeaderSince, s.params.LastTraffic = e.ProberName, e.resumeTick, lastTraffic
 	for _, x := range s.instances {
 		e.schedule(x.record.NumericID, x, e.now+1)
 	}
@@ -166,7 +165,8 @@ func (e *Evaluator) RemoveService(name string) {
 func (e *Evaluator) service(name string) *service {
 	s := e.services[name]
 	if s == nil {
-		s = &service{name: name, region: e.Version.Region, params: eligibility.NewParams(eligibility.DefaultContract())}
+		s = &service{name: name, region: e.Version.Region}
+		s.setContract(eligibility.DefaultContract(), e)
 		s.route.Service = name
 		e.services[name] = s
 	}
@@ -190,7 +190,7 @@ func (e *Evaluator) SetInstance(inst registry.Instance, savedState *eligibility.
 	inst.Service, inst.Revision = s.name, unique.Make(inst.Revision).Value()
 	inst.Host, inst.Zone = unique.Make(inst.Host).Value(), unique.Make(inst.Zone).Value()
 	s.regrouped = s.regrouped || inst.Revision != x.record.Revision || inst.Zone != x.record.Zone
-	x.record = inst
+	x.record, x.sourceKind = inst, uint8(max(slices.Index(sourceKinds[:], inst.Source), 0))
 	s.hadMTLSInstance = s.hadMTLSInstance || inst.MTLS
 	s.removalConfirmed = false
 	e.instanceChanged(x, e.now+1)
@@ -211,8 +211,8 @@ func (e *Evaluator) ApplyExit(inst registry.Instance) (t Transition, ok bool) {
 		return Transition{}, false
 	}
 	e.SetInstance(inst, nil)
-	s, tick := x.service, max(e.now, x.state.Since+1) // the history holds one change per instance and tick
-	ch, _, due := x.state.Evaluate(s.params, x.forcedEjection(), tick)
+	tick := max(e.now, x.state.Since+1) // the history holds one change per instance and tick
+	ch, _, due := x.state.Evaluate(x.params(), x.forcedEjection(), tick)
 	e.instanceChanged(x, due)
 	return x.transition(tick, ch), true
 }
@@ -227,8 +227,8 @@ func (e *Evaluator) EjectEarly(r evidence.InstanceEvidence) (t Transition, eject
 	if x == nil || x.state.EvaluatedAt > e.now || x.state.Verdict == eligibility.Ineligible || x.state.Rule == eligibility.Starting {
 		return t, false
 	}
-	s, next := x.service, x.state
-	ch, _, due := next.Advance(s.params, r.Evidence, x.forcedEjection(), e.now+1)
+	next := x.state
+	ch, _, due := next.Advance(x.params(), r.Evidence, x.forcedEjection(), e.now+1)
 	if ch.To != eligibility.Ineligible || !ch.Rule.IsHardFailure() && !ch.Quarantined {
 		return t, false
 	}
@@ -253,19 +253,21 @@ func (e *Evaluator) RemoveInstance(numericID uint32) {
 }
 
 // ProbeHints reports whether an instance is still starting, and whether it has enough traffic to be
-// evaluated without probes.
+// evaluated without probes. A static one never has, because no source reports the loss of its machine.
 func (e *Evaluator) ProbeHints(numericID uint32) (starting, enoughTraffic bool) {
 	x := e.instances.Get(numericID)
 	if x == nil {
 		return false, false
 	}
-	return x.state.Rule.IsStarting(), x.state.HasEnoughTraffic(x.service.params, e.now)
+	return x.state.Rule.IsStarting(), !x.params().Static && x.state.HasEnoughTraffic(x.params(), e.now)
 }
 
 // FailsWithoutProbers reports whether an instance's source or its clients confirm that it cannot serve.
+// A static address that has never served counts too: nothing says that probers should reach it.
 func (e *Evaluator) FailsWithoutProbers(numericID uint32) bool {
 	x := e.instances.Get(numericID)
-	return x != nil && (x.record.Gone || x.record.Terminating || x.record.Expired || x.state.FailsWithoutProbers(x.service.params))
+	return x != nil && (x.record.Gone || x.record.Terminating || x.record.Expired || x.params().Static && !x.state.Ready ||
+		x.state.FailsWithoutProbers(x.params()))
 }
 
 // ConfirmRemoval records that an instance of the service is verified to be gone. If no endpoint is
@@ -311,7 +313,9 @@ func (e *Evaluator) Advance(t evidence.Tick) (out []Transition) {
 	if t.NewLeader || t.Number > e.now+1 { // lost ticks must not make signals stale
 		e.resumeTick = t.Number
 		for _, s := range e.services {
-			s.params.LeaderSince = t.Number
+			for _, params := range s.params {
+				params.LeaderSince = t.Number
+			}
 		}
 	}
 	e.now = t.Number
@@ -322,8 +326,10 @@ func (e *Evaluator) Advance(t evidence.Tick) (out []Transition) {
 	for i := range t.Instances {
 		h := t.Instances[i].Instance
 		if x := e.instances.Get(h); x != nil {
-			if params := x.service.params; params.Profile.Outcomes && len(t.Instances[i].Outcomes) > 0 {
-				params.LastTraffic = t.Number
+			if own := x.params(); own.LastTraffic != t.Number && own.Profile.Outcomes && len(t.Instances[i].Outcomes) > 0 {
+				for _, params := range x.service.params {
+					params.LastTraffic = t.Number
+				}
 			}
 			out = e.evaluate(h, x, t.Instances[i].Evidence, out)
 		}
@@ -360,19 +366,19 @@ func (e *Evaluator) evaluate(numericID uint32, x *instance, ev eligibility.Evide
 	}
 	s := x.service
 	if e.isWarmingUp(&x.state) {
-		x.state.Observe(s.params, ev, e.now)
+		x.state.Observe(x.params(), ev, e.now)
 		e.schedule(numericID, x, e.rebuildTick+WarmupTicks)
 		return out
 	}
 	wasReady := x.state.Ready
-	ch, changed, due := x.state.Advance(s.params, ev, x.forcedEjection(), e.now)
+	ch, changed, due := x.state.Advance(x.params(), ev, x.forcedEjection(), e.now)
 	if x.dueTick <= e.now {
 		x.dueTick = 0
 	}
 	if due <= e.now+scheduleHorizon {
 		e.schedule(numericID, x, max(due, e.now+1))
 	}
-	if !changed && x.state.Standing(s.params) == x.standing {
+	if !changed && x.state.Standing(x.params()) == x.standing {
 		return out
 	}
 	ready := !wasReady && x.state.Ready
@@ -391,7 +397,7 @@ func (e *Evaluator) evaluate(numericID uint32, x *instance, ev eligibility.Evide
 func (inst *instance) transition(tick int64, ch eligibility.Change) Transition {
 	return Transition{
 		Service: inst.service.name, Instance: inst.record.ID, NumericID: inst.record.NumericID, Tick: tick,
-		Change: ch, State: inst.state, params: inst.service.params,
+		Change: ch, State: inst.state, params: inst.params(),
 	}
 }
 

@@ -96,7 +96,7 @@ func (s *latencySim) send(c timedClient) []outcome.InstanceCounts {
 	cumulative, total := make([]float64, size), 0.0
 	for i := range cumulative {
 		x := s.instances.Get(uint32(i + 1))
-		weight := float64(x.state.Weight) * float64(x.state.SlowStartWeight(x.service.params))
+		weight := float64(x.state.Weight) * float64(x.state.SlowStartWeight(x.params()))
 		if i == 0 && c.avoidance > 0 && s.elapsed >= c.avoidFrom {
 			weight = min(weight, 1e6*c.avoidance)
 		}

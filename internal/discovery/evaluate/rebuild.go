@@ -20,7 +20,7 @@ func Rebuild(e *Evaluator, instances []registry.Instance, savedStates map[uint32
 	for _, row := range instances {
 		e.SetInstance(row, savedStates[row.NumericID])
 		x := e.instances.Get(row.NumericID)
-		x.state.CatchUpSlowStart(x.service.params, e.now)
+		x.state.CatchUpSlowStart(x.params(), e.now)
 	}
 	for t := range ticks {
 		if e.rebuildTick == 0 {
@@ -46,7 +46,7 @@ type ServiceContract struct {
 func (e *Evaluator) Contracts() map[string]ServiceContract {
 	out := make(map[string]ServiceContract, len(e.services))
 	for name, s := range e.services {
-		out[name] = ServiceContract{s.params.Contract, s.contractChangedAt}
+		out[name] = ServiceContract{s.contract, s.contractChangedAt}
 	}
 	return out
 }
@@ -64,7 +64,7 @@ func (e *Evaluator) State(numericID uint32) *eligibility.State {
 func (e *Evaluator) PlanReplacement(numericID uint32, rebuilt *eligibility.State) (t Transition, ok bool) {
 	x := e.instances.Get(numericID)
 	old, s := &x.state, x.service
-	next, ok := old.Replacement(s.params, *rebuilt, e.now)
+	next, ok := old.Replacement(x.params(), *rebuilt, e.now)
 	if !ok {
 		return t, false
 	}
@@ -72,7 +72,7 @@ func (e *Evaluator) PlanReplacement(numericID uint32, rebuilt *eligibility.State
 		From: old.Verdict, FromRule: old.Rule, FromWeight: old.Weight, To: next.Verdict, Rule: next.Rule, Weight: next.Weight,
 		Quarantined: next.Rule == eligibility.Quarantined && next.Quarantine.Until > e.now,
 	}
-	return Transition{Service: s.name, Instance: x.record.ID, NumericID: numericID, Tick: e.now, Change: ch, State: next, params: s.params}, true
+	return Transition{Service: s.name, Instance: x.record.ID, NumericID: numericID, Tick: e.now, Change: ch, State: next, params: x.params()}, true
 }
 
 // Replace applies a transition that PlanReplacement has just returned.

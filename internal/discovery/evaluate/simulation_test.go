@@ -62,7 +62,7 @@ func (s *simulation) advance(seconds int) {
 		cumulative, total := make([]int, s.size), 0
 		for i := range cumulative {
 			x := s.instances.Get(uint32(i + 1))
-			total += int(x.state.Weight) * int(x.state.SlowStartWeight(x.service.params))
+			total += int(x.state.Weight) * int(x.state.SlowStartWeight(x.params()))
 			cumulative[i] = total
 		}
 		for client := range s.clients {

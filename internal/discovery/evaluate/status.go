@@ -36,14 +36,14 @@ func (e *Evaluator) Status(numericID uint32) (InstanceStatus, bool) {
 }
 
 func (inst *instance) status(now int64, explain bool) InstanceStatus {
-	s := inst.service
+	params := inst.params()
 	st := InstanceStatus{
 		Instance: inst.record, Verdict: viewVerdicts[inst.state.Verdict], Rule: inst.state.Rule,
-		Weight: int(inst.state.Weight), Ramp: int(inst.state.SlowStartWeight(s.params)), Flaps: inst.state.Flaps.Recent(now),
-		Freshness: inst.state.Freshness(s.params, now), HealthUnknown: inst.state.HealthUnknown(s.params, now),
+		Weight: int(inst.state.Weight), Ramp: int(inst.state.SlowStartWeight(params)), Flaps: inst.state.Flaps.Recent(now),
+		Freshness: inst.state.Freshness(params, now), HealthUnknown: inst.state.HealthUnknown(params, now),
 	}
 	if explain {
-		st.Explanation = inst.state.Explain(s.params, now)
+		st.Explanation = inst.state.Explain(params, now)
 	}
 	if inst.state.Quarantine.Until > now {
 		st.QuarantinedUntil = inst.state.Quarantine.Until
@@ -148,7 +148,7 @@ func (h ServiceHealth) ByZone() map[string]shiftback.Health {
 func (h ServiceHealth) BlockedEjections() map[eligibility.EjectionBlocker]int {
 	out := map[eligibility.EjectionBlocker]int{}
 	for _, x := range h.service.instances {
-		if b := x.state.EjectionBlocker(x.service.params, h.now); b != eligibility.NotBlocked {
+		if b := x.state.EjectionBlocker(x.params(), h.now); b != eligibility.NotBlocked {
 			out[b]++
 		}
 	}
@@ -176,16 +176,25 @@ func (h ServiceHealth) StaleCounts() (stale, inRotation int) {
 	return int(h.service.counts.stale), int(h.service.counts.inRotation)
 }
 
-// ReceivedSignals returns the health signals ever received for the service's instances. conclusive is
-// true if an instance has run long enough for every enabled signal to arrive.
-func (h ServiceHealth) ReceivedSignals() (p eligibility.SignalSet, conclusive bool) {
-	s := h.service
+// ReceivedSignals returns the health signals ever received for the service's instances, by kind of source.
+// It includes a kind only if one of its instances has run long enough for every enabled signal to arrive.
+func (h ServiceHealth) ReceivedSignals() map[registry.Source]eligibility.SignalSet {
+	s, out := h.service, map[registry.Source]eligibility.SignalSet{}
+	var received [len(sourceKinds)]eligibility.SignalSet
+	var conclusive [len(sourceKinds)]bool
 	for _, x := range s.instances {
-		p = p.With(x.state.ReceivedSignals())
+		received[x.sourceKind] = received[x.sourceKind].With(x.state.ReceivedSignals())
 		from := max(x.state.RegisteredAt, s.signalsChangedAt)
-		conclusive = conclusive || x.record.Listening && !x.record.Terminating && !x.record.Gone && h.now-from > int64(s.params.StaleAfter)
+		if x.record.Listening && !x.record.Terminating && !x.record.Gone && h.now-from > int64(s.contract.StaleAfter) {
+			conclusive[x.sourceKind] = true
+		}
 	}
-	return p, conclusive
+	for i, source := range sourceKinds {
+		if conclusive[i] {
+			out[source] = received[i]
+		}
+	}
+	return out
 }
 
 // Flapping returns how often health signals moved the service's instances in or out of rotation in the

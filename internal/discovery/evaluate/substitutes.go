@@ -36,7 +36,7 @@ func (s *service) keepLastOf(share view.Share, r *assemble.Result, wasKeeping bo
 		return x.record.Source == registry.Orchestrator && !x.record.Terminating && !x.record.Gone && !x.record.EverReady && !x.overridden &&
 			inShare(x.record.Revision)
 	}
-	if s.published == nil || s.params.FollowReadiness || !slices.ContainsFunc(s.instances, isReplacement) {
+	if s.published == nil || s.contract.FollowReadiness || !slices.ContainsFunc(s.instances, isReplacement) {
 		return false
 	}
 	hasAlternative := slices.ContainsFunc(r.View.Endpoints, func(e view.Endpoint) bool { return e.InRotation() && inShare(e.Revision) })

@@ -43,7 +43,7 @@ func (e *Evaluator) Publish(name string, includeNonUrgent bool) PublishResult {
 	s.keepLastEndpoints(&out.Result)
 	s.keepHandedOverEndpoints(&out.Result, e.MayHandOver)
 	target := &out.Result.View
-	if s.params.FollowReadiness {
+	if s.contract.FollowReadiness {
 		includeNonUrgent = true // a promotion is as urgent as a failure
 		target.Empty = target.Empty || s.published != nil && len(target.Endpoints) == 0 && !target.Deleted
 	}
@@ -227,9 +227,10 @@ func (s *service) exited(id string) bool {
 // service holds a service's instances, its settings and its published view.
 type service struct {
 	name              string
-	params            *eligibility.Params // thresholds from the health contract
-	signalsChangedAt  int64               // tick at which the set of enabled health signals last changed
-	contractChangedAt int64               // tick at which the contract was last replaced, or 0
+	contract          eligibility.Contract
+	params            [len(sourceKinds)]*eligibility.Params // the contract as it applies to each kind of source
+	signalsChangedAt  int64                                 // tick at which the set of enabled health signals last changed
+	contractChangedAt int64                                 // tick at which the contract was last replaced, or 0
 	assembler         assemble.Assembler
 	route             routing.Route
 	hasRoute          bool // SetRoute has been called
@@ -292,7 +293,7 @@ func (inst *instance) healthCounts() (c healthCounts) {
 // invalidate must be called after an instance has changed, so that the next view recomputes its endpoint.
 func (s *service) invalidate(x *instance) {
 	s.setCounted(x, x.healthCounts())
-	x.standing = x.state.Standing(s.params)
+	x.standing = x.state.Standing(x.params())
 	if !x.stale && !s.needsRebuild {
 		x.stale, s.stale = true, append(s.stale, x)
 	}
@@ -363,10 +364,10 @@ func (s *service) viewInput(x *instance) assemble.Instance {
 		Endpoint: view.Endpoint{
 			ID: x.record.ID, Revision: x.record.Revision, Address: x.record.Address, Region: s.region, Zone: x.record.Zone,
 			Weight: int(x.state.Weight), Verdict: viewVerdicts[x.state.Verdict],
-			HealthUnknown: !s.params.Profile.Probe && !s.params.Profile.Self, MTLS: x.record.ServesMTLS(s.mtlsPolicy),
+			HealthUnknown: !x.params().Profile.Probe && !x.params().Profile.Self, MTLS: x.record.ServesMTLS(s.mtlsPolicy),
 			Ephemeral: x.record.Ephemeral, Metadata: s.metadata(&x.record),
 		},
-		SlowStartFactor: int(x.state.SlowStartWeight(s.params)), SlowStartDone: x.state.SlowStartDone(s.params),
+		SlowStartFactor: int(x.state.SlowStartWeight(x.params())), SlowStartDone: x.state.SlowStartDone(x.params()),
 		EverReady: x.record.EverReady, Terminating: x.record.Terminating, Removed: x.record.Gone,
 		HalfOpen: x.state.Rule == eligibility.HalfOpen, Standing: x.standing,
 	}

@@ -326,7 +326,7 @@ func (w instanceWrite) toStoreWrite(instanceID string) store.Write {
 
 // withoutTransientFields clears the fields that a new leader recomputes instead of loading.
 func withoutTransientFields(x registry.Instance) registry.Instance {
-	x.Listening = x.Listening && x.Source == registry.Lease // only the registration reports it
+	x.Listening = x.Listening && (x.Source == registry.Lease || x.Source == registry.Static) // it cannot change for these
 	x.Expired, x.MissedListings = false, 0
 	return x
 }

@@ -424,17 +424,12 @@ func (inv *Inventory) AwaitsReports(service string) bool {
 	return false
 }
 
-// OutcomesOnly reports whether outcomes are a service's only possible evidence, because its source
-// supports neither probes nor self-reports.
-func (inv *Inventory) OutcomesOnly(service string) bool {
-	return slices.ContainsFunc(inv.sinks, func(s *sourceSink) bool {
-		return s.traits.OutcomesOnly && inv.reg.AllFromSource(service, s.name)
-	})
-}
-
-// Orchestrated reports whether a service's instances come from an orchestrator.
-func (inv *Inventory) Orchestrated(service string) bool {
-	return slices.ContainsFunc(inv.orchestrators, func(s *sourceSink) bool { return inv.reg.AnyFromSource(service, s.name) })
+// Unresolved returns an error for each DNS name among a service's static endpoints whose last lookup failed.
+func (inv *Inventory) Unresolved(service string) []error {
+	if sc := inv.sinkOf(registry.Instance{Source: registry.Static}).scopes[service]; sc != nil {
+		return sc.listing.Unresolved
+	}
+	return nil
 }
 
 // EmptyServices returns the services that some orchestrator lists without instances. A value is true if

@@ -14,11 +14,19 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/store/records"
 )
 
-func (c *change) findInstance(name string) (x registry.Instance, _ error) {
+// findTarget returns the target of an override that name asks for, and an instance that it covers. A static
+// endpoint's DNS name and port cover all of its addresses, including later ones.
+func (c *change) findTarget(name string) (target string, x registry.Instance, err error) {
 	if !c.observing {
-		return x, errcode.New(errcode.Unavailable, "retry in a few seconds", "instance health is not available yet: the control plane is still starting")
+		return "", x, errcode.New(errcode.Unavailable, "retry in a few seconds", "instance health is not available yet: the control plane is still starting")
 	}
-	return FindInstance(c.record.Service, c.instances, name)
+	for _, s := range c.instances {
+		if target = s.DNSName(); target != "" && !s.Gone && target == registry.HostPort(name) {
+			return target, s.Instance, nil
+		}
+	}
+	x, err = FindInstance(c.record.Service, c.instances, name)
+	return x.StableName(), x, err
 }
 
 // FindInstance returns the running instance of a service with the given ID, slot, name or address.
@@ -26,7 +34,7 @@ func (c *change) findInstance(name string) (x registry.Instance, _ error) {
 func FindInstance(serviceName string, instances []engine.InstanceStatus, name string) (x registry.Instance, _ error) {
 	hint := "run `fairlead instances " + serviceName + "`"
 	for _, s := range instances {
-		if name == "" || s.Gone || !slices.Contains([]string{s.ID, s.StableName(), s.Name, s.Address}, name) {
+		if name == "" || s.Gone || !slices.Contains([]string{s.ID, s.StableName(), s.Name, s.Address, s.DNSName()}, name) {
 			continue
 		}
 		if x.ID != "" && x.StableName() != s.StableName() {
@@ -42,10 +50,10 @@ func FindInstance(serviceName string, instances []engine.InstanceStatus, name st
 	return x, nil
 }
 
-// assess returns the effect of overriding x. It makes the commit conditional on the budget and the
-// placement that it used, so a drain, restart or scale operation cannot change them unnoticed.
-func (c *change) assess(ctx context.Context, x registry.Instance) (policy.Assessment, error) {
-	name, target := c.record.Service, x.StableName()
+// assess returns the effect of overriding target, which covers x. It makes the commit conditional on the budget
+// and the placement that it used, so a drain, restart or scale operation cannot change them unnoticed.
+func (c *change) assess(ctx context.Context, target string, x registry.Instance) (policy.Assessment, error) {
+	name := c.record.Service
 	p, version, _, err := records.Get(ctx, c.store, policy.Kind, name)
 	if err != nil {
 		return policy.Assessment{}, err
@@ -56,11 +64,18 @@ func (c *change) assess(ctx context.Context, x registry.Instance) (policy.Assess
 	if x.Source == registry.Host {
 		groups = c.revisionGroups(x.Revision, states)
 	}
-	if !slices.ContainsFunc(groups, func(g policy.BudgetGroup) bool { _, member := g.Targets[target]; return member }) {
+	if !slices.ContainsFunc(groups, func(g policy.BudgetGroup) bool { _, member := g.Targets[x.StableName()]; return member }) {
 		return policy.Assessment{}, errcode.New(errcode.Invalid, "run `fairlead status "+name+"`; to stop a rollout, run `fairlead abort "+name+"`",
 			"cannot override %s: it is stopping, or its revision is not serving", target)
 	}
-	return p.DisruptionBudget.Assess(groups, target), nil
+	a := p.DisruptionBudget.Assess(groups, x.StableName())
+	for _, s := range c.instances {
+		if !s.Gone && s.DNSName() == target { // its addresses leave one after another
+			next := p.DisruptionBudget.Assess(groups, s.StableName())
+			a.After, a.Last, states[s.StableName()] = next.After, a.Last || next.Last, policy.InstanceOverridden
+		}
+	}
+	return a, nil
 }
 
 // targetStates returns the availability of each target, without any current override of except.
@@ -71,12 +86,13 @@ func (c *change) targetStates(except string) map[string]policy.InstanceState {
 		if s.Gone || s.Terminating {
 			continue
 		}
-		target, state := s.StableName(), policy.InstanceAvailable
+		target, dnsName, state := s.StableName(), s.DNSName(), policy.InstanceAvailable
 		_, overridden := active[target]
+		_, byName := active[dnsName]
 		switch {
-		case target == except && (overridden || s.Rule == eligibility.OperatorEjected): // the override hides its health
-		case overridden:
+		case overridden && target != except, byName && dnsName != except:
 			state = policy.InstanceOverridden
+		case overridden, byName, (target == except || dnsName == except) && s.Rule == eligibility.OperatorEjected: // that hides its health
 		case !s.Verdict.InRotation():
 			state = policy.InstanceUnhealthy
 		case s.Rule == eligibility.Starting:

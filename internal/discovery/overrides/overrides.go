@@ -89,15 +89,15 @@ func (m *Manager) AddOverride(ctx context.Context, req *pb.AddOverrideRequest) (
 		if err := c.checkLimits(); err != nil {
 			return err
 		}
-		x, err := c.findInstance(req.GetInstance())
+		target, x, err := c.findTarget(req.GetInstance())
 		if err != nil {
 			return err
 		}
 		o := policy.Override{
-			ID: ulid.Make().String(), Instance: x.ID, Target: x.StableName(), Reason: req.GetReason(), Duration: duration,
+			ID: ulid.Make().String(), Instance: x.ID, Target: target, Reason: req.GetReason(), Duration: duration,
 			RequestedBy: c.actor, RequestedAt: c.now, ExpiresAt: c.now.Add(duration),
 		}
-		budget, err := c.assess(ctx, x)
+		budget, err := c.assess(ctx, o.Target, x)
 		if err != nil {
 			return err
 		}
@@ -133,11 +133,11 @@ func (m *Manager) ApproveOverride(ctx context.Context, req *pb.ApproveOverrideRe
 			return refusal(errcode.Forbidden, "ask another user with the operator role for "+serviceName,
 				alert.New(ReasonSelfApproval, "{actor} requested this override, and so cannot approve it", c.actor))
 		}
-		x, err := c.findInstance(o.Target)
+		_, x, err := c.findTarget(o.Target)
 		if err != nil {
 			return err
 		}
-		budget, err := c.assess(ctx, x)
+		budget, err := c.assess(ctx, o.Target, x)
 		if err != nil {
 			return err
 		}
@@ -291,8 +291,8 @@ func (c *change) checkLimits() error {
 // findOverrides returns the current overrides and requests that name refers to.
 func (c *change) findOverrides(name string) []policy.Override {
 	target := name
-	if x, err := c.findInstance(name); err == nil {
-		target = x.StableName()
+	if found, _, err := c.findTarget(name); err == nil {
+		target = found
 	}
 	return slices.DeleteFunc(c.record.Current(c.now), func(o policy.Override) bool {
 		return o.ID != name && o.Instance != name && o.Target != target

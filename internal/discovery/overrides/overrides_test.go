@@ -224,6 +224,27 @@ func TestAdd_WorksForEverySource(t *testing.T) {
 	}
 }
 
+func TestAdd_DNSNameCoversItsAddresses(t *testing.T) {
+	withService(t, 4, 1, func(f *fixture) {
+		for i := range f.instances {
+			x := &f.instances[i]
+			x.Source, x.Slot, x.Address = registry.Static, "", fmt.Sprintf("https://10.0.0.%d/v1", i)
+			x.Metadata = view.Metadata{HostName: []string{"a.example", "b.example"}[i/2]}.Encode()
+		}
+		f.want("ann add a.example:443", ReasonBudgetExceeded)
+		f.setBudget(2)
+		f.want("ann add https://a.example/v1", "ok")
+		f.want("ann add 10.0.0.2:443", ReasonBudgetExceeded)
+		f.setBudget(4)
+		f.want("ann add b.example:443", ReasonLastInstance)
+		f.want("bob add 10.0.0.2:443", "ok")
+		f.want("bob remove a.example:443", "ok")
+		if got := doc(f, policy.KindOverride, "web").Value.Overrides; len(got) != 1 || got[0].Target != "10.0.0.2:443" {
+			t.Errorf("overrides = %+v, want only that of the address", got)
+		}
+	})
+}
+
 func TestAdd_RejectsBadInput(t *testing.T) {
 	withService(t, 3, 3, func(f *fixture) {
 		f.instances[1].Terminating, f.instances[1].Slot = true, "leaving"

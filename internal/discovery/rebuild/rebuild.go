@@ -127,6 +127,7 @@ type snapshot struct {
 // liveInstance is small, because the leader's lock is held while all instances are copied.
 type liveInstance struct {
 	service, id string
+	source      registry.Source
 	numericID   uint32
 	eligibility.Decision
 	gone  bool
@@ -146,7 +147,7 @@ func (l *Leader) snapshot(service string) snapshot {
 		for x := range l.Eval.Health(name).Instances() {
 			s.firstTick = min(s.firstTick, x.State.RegisteredAt)
 			s.instances = append(s.instances, liveInstance{
-				service: name, id: x.Record.ID, numericID: x.Record.NumericID, gone: x.Record.Gone,
+				service: name, id: x.Record.ID, source: x.Record.Source, numericID: x.Record.NumericID, gone: x.Record.Gone,
 				Decision: eligibility.Decision{Verdict: x.State.Verdict, Rule: x.State.Rule}, ahead: x.State.EvaluatedAt > s.tick,
 			})
 		}

@@ -189,7 +189,7 @@ func (r *recomputer) replay(ctx context.Context, after int64) (gaps gapFinder, e
 	var instances []registry.Instance
 	for _, x := range r.live.instances {
 		if s := states[x.numericID]; s != nil && s.Rule.IsEvidenceBased() {
-			instances = append(instances, registry.Instance{ID: x.id, NumericID: x.numericID, Service: x.service})
+			instances = append(instances, registry.Instance{ID: x.id, NumericID: x.numericID, Service: x.service, Source: x.source})
 		}
 	}
 	r.rebuilt = r.live.newEvaluator(after)

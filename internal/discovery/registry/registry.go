@@ -110,11 +110,19 @@ func (x Instance) StableName() string {
 	if x.Slot != "" {
 		return x.Slot
 	}
-	return canonicalHostPort(x.Address)
+	return HostPort(x.Address)
 }
 
-// canonicalHostPort returns the same HOST:PORT for every spelling of an address or URL.
-func canonicalHostPort(address string) string {
+// DNSName returns the NAME:PORT that resolved to the instance's address, or "".
+func (x Instance) DNSName() string {
+	if x.Source != Static || x.Metadata == "" {
+		return ""
+	}
+	return HostPort(view.Endpoint{Address: x.Address, Metadata: x.Metadata}.Origin())
+}
+
+// HostPort returns the same HOST:PORT for every spelling of an address or URL.
+func HostPort(address string) string {
 	text := address
 	if !strings.Contains(text, "://") {
 		text = "//" + text
@@ -215,17 +223,6 @@ func (r *Registry) Gone() []Instance { return sortedCopy(r.gone) }
 
 // Scopes iterates over the distinct Scope values, such as host names, of a source's instances.
 func (r *Registry) Scopes(source Source) iter.Seq[string] { return maps.Keys(r.byScope[source]) }
-
-// AnyFromSource reports whether a service has an instance from the source.
-func (r *Registry) AnyFromSource(service string, source Source) bool {
-	return len(r.bySource[source][service]) > 0
-}
-
-// AllFromSource reports whether a service has instances and all of them come from the source.
-func (r *Registry) AllFromSource(service string, source Source) bool {
-	n := len(r.bySource[source][service])
-	return n > 0 && n == len(r.byService[service])
-}
 
 // Revisions iterates over the distinct revisions of a service's instances from the source.
 func (r *Registry) Revisions(service string, source Source) iter.Seq[string] {

@@ -126,21 +126,6 @@ func TestPut_PreservesEverReady(t *testing.T) {
 	}
 }
 
-func TestRegistry_AllFromSource(t *testing.T) {
-	r := New(0)
-	if r.AllFromSource("s", Static) {
-		t.Error("AllFromSource is true without instances")
-	}
-	r.Put(Instance{ID: "a", Service: "s", Source: Static})
-	if !r.AllFromSource("s", Static) || r.AllFromSource("s", Host) {
-		t.Error("AllFromSource must be true only for Static")
-	}
-	r.Put(Instance{ID: "b", Service: "s", Source: Lease})
-	if r.AllFromSource("s", Static) || r.AllFromSource("s", Lease) {
-		t.Error("AllFromSource is true for mixed sources")
-	}
-}
-
 func TestStableName_IgnoresSpellingOfAddress(t *testing.T) {
 	for want, addresses := range map[string][]string{
 		"10.0.2.1:9001":   {"10.0.2.1:9001", "http://10.0.2.1:9001", "https://10.0.2.1:09001/", "http://[::ffff:10.0.2.1]:9001"},

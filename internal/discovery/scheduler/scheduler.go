@@ -108,6 +108,7 @@ type registeredProber struct {
 	unreachable  bool          // its targets go to other probers
 	lastProbe    time.Time     // zero if no result has arrived
 	suspectSince time.Time     // zero unless most of its probes fail
+	newlySilent  int           // targets that have stopped answering it since any target last answered
 
 	targets   map[uint32]bool // by numeric ID; true if the target is in another zone
 	crossZone int             // number of true values in targets

@@ -202,6 +202,9 @@ func (s *ProberStream) Submit(sequence uint64, results []evidence.ProbeResult) b
 		sc.cfg.OnRefused()
 	}
 	s.prober.lastProbe = sc.cfg.Now()
+	if slices.ContainsFunc(results, func(r evidence.ProbeResult) bool { return r.Result == eligibility.Good || r.Answered }) {
+		s.prober.newlySilent = 0
+	}
 	for _, r := range results {
 		if x := sc.targetsByNumericID.Get(r.Instance); x != nil && !x.isRoutineSuccess(r) && x.assignedTo(s.prober.NumericID) {
 			if r.Result != eligibility.Good {
@@ -231,6 +234,7 @@ func (sc *Scheduler) recordResult(x *Target, m *registeredProber, r evidence.Pro
 		i = len(x.Results) - 1
 	}
 	x.Results[i].Result, x.Results[i].Detail = r.Result, strings.ToValidUTF8(r.Detail[:min(len(r.Detail), maxDetailBytes)], "")
+	m.followUp(x, &x.Results[i], r)
 	wasRefused := slices.Contains(x.refusedProbers, m.NumericID)
 	switch refused := r.Result == eligibility.Refused; {
 	case wasRefused && !refused:
@@ -244,6 +248,29 @@ func (sc *Scheduler) recordResult(x *Target, m *registeredProber, r evidence.Pro
 				other.stream.wakeUp()
 			}
 		}
+	}
+}
+
+// Limits on the probes that followUp asks for.
+const (
+	maxFollowUps   = 3
+	maxNewlySilent = 2
+)
+
+// followUp has a prober repeat an unanswered probe of a static instance at once. No source reports the loss of
+// such a machine, and scheduled probes alone would take over 10 s to eject it. A prober that gets no answers at
+// all keeps its schedule, so that it is suspected before it ejects many instances.
+func (m *registeredProber) followUp(x *Target, last *LastResult, r evidence.ProbeResult) {
+	if r.Result == eligibility.Good || r.Result == eligibility.Refused || r.Answered {
+		last.unanswered = 0
+		return
+	}
+	if last.unanswered++; last.unanswered == 1 && !r.KnownDown {
+		m.newlySilent++
+	}
+	if x.static && last.unanswered <= maxFollowUps && m.newlySilent <= maxNewlySilent {
+		m.stream.probeNow = append(m.stream.probeNow, x.numericID)
+		m.stream.wakeUp()
 	}
 }
 

@@ -3,8 +3,10 @@ package scheduler
 import (
 	"cmp"
 	"maps"
+	"net/url"
 	"reflect"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
@@ -31,6 +33,7 @@ type Target struct {
 	Check        *fleet.NetworkCheck // immutable
 	Interval     time.Duration       // baseInterval, shortened during startup or lengthened under traffic
 	baseInterval int                 // the health contract's probe interval, in seconds
+	static       bool                // see [registeredProber.followUp]
 	startTick    int64               // when probing started
 
 	Probers         []uint32     // numeric IDs of the assigned probers
@@ -49,6 +52,8 @@ type LastResult struct {
 	Prober uint32
 	Result eligibility.ProbeResult
 	Detail string
+
+	unanswered int // consecutive probes without any answer
 }
 
 func (t *Target) assignedTo(prober uint32) bool {
@@ -69,13 +74,16 @@ func (sc *Scheduler) Track(x registry.Instance, c eligibility.Contract) {
 	default:
 		return
 	}
-	check := sc.checkFor(x, c)
-	if old != nil && !old.stopped && old.address == x.Address && reflect.DeepEqual(old.Check, check) {
+	check, address := sc.checkFor(x, c), x.Address
+	if c.Static { // it may be a URL
+		address = registry.HostPort(address)
+	}
+	if old != nil && !old.stopped && old.address == address && reflect.DeepEqual(old.Check, check) {
 		sc.setInterval(old, c.ProbeInterval, sc.cfg.Eval.Now())
 		return
 	}
 	now := sc.cfg.Eval.Now()
-	next := &Target{id: x.ID, zone: x.Zone, numericID: x.NumericID, address: x.Address, Check: check, startTick: now}
+	next := &Target{id: x.ID, zone: x.Zone, numericID: x.NumericID, address: address, Check: check, static: c.Static, startTick: now}
 	if old != nil {
 		next.Probers, next.PreviousProbers, next.handoverEnd, next.crossZone, next.startTick = old.Probers, old.PreviousProbers, old.handoverEnd, old.crossZone, old.startTick
 		next.reserved = old.reserved
@@ -134,7 +142,10 @@ func (sc *Scheduler) assignWaiting() {
 // checkFor returns how to probe an instance. In order of preference, it uses the health contract's
 // check, the revision's readiness probe, or a TCP connection.
 func (sc *Scheduler) checkFor(x registry.Instance, c eligibility.Contract) *fleet.NetworkCheck {
-	check := sc.cfg.ReadinessCheck(x.Service, x.Revision)
+	var check fleet.NetworkCheck
+	if x.Source == registry.Host {
+		check = sc.cfg.ReadinessCheck(x.Service, x.Revision)
+	}
 	if c.Check != nil {
 		check.Type, check.Path, check.GRPCService = fleet.ProbeType(c.Check.Kind), c.Check.Path, ""
 		if check.Type == fleet.ProbeGRPC {
@@ -142,7 +153,10 @@ func (sc *Scheduler) checkFor(x registry.Instance, c eligibility.Contract) *flee
 		}
 		if check.TLS = c.Check.TLS; c.Check.Host != "" {
 			check.HostNames = []string{c.Check.Host}
+		} else if host := originHost(x); host != "" { // as a header, so that the address is not tried too
+			check.Headers = map[string]string{"Host": host}
 		}
+		check.TLS = check.TLS || check.Type != fleet.ProbeTCP && strings.HasPrefix(strings.ToLower(x.Address), "https://")
 	}
 	check.HTTP2 = check.HTTP2 || !check.TLS && (x.Protocol == view.HTTP2 || x.Protocol == view.GRPC)
 	if x.MTLS {
@@ -152,6 +166,15 @@ func (sc *Scheduler) checkFor(x registry.Instance, c eligibility.Contract) *flee
 		return &check
 	}
 	return tcpCheck
+}
+
+// originHost returns the HTTP host of an instance whose address comes from a DNS name or is a URL, or "".
+func originHost(x registry.Instance) string {
+	origin := view.Endpoint{Address: x.Address, Metadata: x.Metadata}.Origin()
+	if u, err := url.Parse(origin); err == nil && u.Host != "" {
+		return u.Host
+	}
+	return x.DNSName()
 }
 
 // tcpCheck is shared by all targets that need only accept a connection.

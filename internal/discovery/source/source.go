@@ -28,8 +28,8 @@ type Source interface {
 type Traits struct {
 	// Deployed means that Fairlead itself starts and stops the instances, on its own hosts.
 	Deployed bool
-	// OutcomesOnly means that the instances are not probed and send no self-reports.
-	OutcomesOnly bool
+	// Declared means that the instances are addresses that an operator lists.
+	Declared bool
 	// LeaseBased means that instances register and renew individually, through Sink.Create and
 	// Sink.ReportReadiness. The source never sends full instance lists.
 	LeaseBased bool
@@ -38,7 +38,7 @@ type Traits struct {
 }
 
 // Orchestrated reports whether another system starts and stops the instances, and lists them.
-func (t Traits) Orchestrated() bool { return !t.Deployed && !t.OutcomesOnly && !t.LeaseBased }
+func (t Traits) Orchestrated() bool { return !t.Deployed && !t.Declared && !t.LeaseBased }
 
 // Sink receives one source's reports of which instances exist. A scope is a group of instances that
 // are listed together, such as those on one host. A Sink is safe for concurrent use.
@@ -143,6 +143,8 @@ type Listing struct {
 	ReadinessCurrent bool
 	// Confirm, if not nil, is called when a removal needs a list with a new Serial. It must not block.
 	Confirm func()
+	// Unresolved has an error for each of the scope's DNS names whose last lookup failed.
+	Unresolved []error
 	// Age is the time since the source last had contact with the scope. MaxLag overrides Traits.MaxLag.
 	Age, MaxLag time.Duration
 }

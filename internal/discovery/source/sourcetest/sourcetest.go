@@ -28,6 +28,8 @@ type Fixture struct {
 	Set func(addresses ...string)
 	// Break makes the system unreadable or its listings incomplete, until the next Set.
 	Break func()
+	// Declared, if not nil, is what services declare after each call to Set or Break.
+	Declared *source.Declarations
 }
 
 // Run tests a source in virtual time, with a new fixture for each case.
@@ -43,9 +45,15 @@ func Run(t *testing.T, newFixture func(*testing.T) Fixture) {
 			synctest.Test(t, func(t *testing.T) {
 				f := newFixture(t)
 				h := NewHarness(t, f.Source)
+				declare := func() {
+					if f.Declared != nil {
+						h.Declare(*f.Declared)
+					}
+				}
 				converge := func(want []string) {
 					t.Helper()
 					f.Set(want...)
+					declare()
 					h.Tick(2 * source.ConfirmTicks)
 					h.Expect(want...)
 				}
@@ -53,6 +61,7 @@ func Run(t *testing.T, newFixture func(*testing.T) Fixture) {
 				converge(all)
 				next := h.reg.NextNumericID()
 				disturb(f, h)
+				declare()
 				for range 120 {
 					h.Tick(1)
 					h.Expect(all...)
