@@ -59,7 +59,7 @@ func createDNSRecords(ctx context.Context, c *cluster, corednsPort string) error
 	var zone strings.Builder
 	zone.WriteString("$ORIGIN fairlead.internal.\n$TTL 5\n@ SOA 127-0-0-1.ip hostmaster 1 3600 600 86400 5\n")
 	for i := range dnsServices {
-		args := []string{"set", fmt.Sprint("service-", i)}
+		args := []string{"set", fmt.Sprint("service-", i), "health.profile.outcomes=true"} // nothing listens
 		for j := range dnsEndpoints {
 			args = append(args, fmt.Sprintf("endpoints+=127.1.%d.%d:8080", i, j+1))
 			fmt.Fprintf(&zone, "service-%[1]d A 127.1.%[1]d.%[2]d\n"+

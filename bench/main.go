@@ -32,6 +32,7 @@ var benchmarks = []benchmark{
 	{"fault", "a region under faults", benchFault},
 	{"gateway", "gateway compared with Caddy, Traefik and HAProxy", benchGateway},
 	{"brownout", "avoidance of slow and failing instances compared with Envoy and HAProxy", benchBrownout},
+	{"blackhole", "removal of a black-holed static endpoint from every client", benchBlackHole},
 	{"deploy", "deploy time for a program that starts instantly", benchDeploy},
 	{"image", "deploy time for a cached container image", benchImage},
 	{"density", "CPU and memory cost of many instances", benchDensity},

@@ -34,7 +34,7 @@ func TestDNS_CoreDNSForwarder(t *testing.T) {
 	w.awaitRcode(forwarder, "later", "NXDOMAIN")
 	// The cached positive and negative answers both expire.
 	w.must("set", "db", "endpoints={address: 127.0.0.3:5432, zone: b}")
-	w.must("set", "later", "endpoints=127.0.0.4:80")
+	w.must("set", "later", "endpoints=127.0.0.4:80", noProbes)
 	w.awaitRecords(forwarder, "db", "A", "127.0.0.3")
 	w.awaitRecords(forwarder, "later", "A", "127.0.0.4")
 }

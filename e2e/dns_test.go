@@ -50,12 +50,12 @@ func (w *fixture) awaitRcode(server, name, want string) {
 
 // addStaticService creates the service db, at 127.0.0.2 in zone a and 127.0.0.3 in zone b.
 func (w *fixture) addStaticService() {
-	w.must("set", "db", "endpoints=[{address: 127.0.0.2:5432, zone: a}, {address: 127.0.0.3:5432, zone: b}]")
+	w.must("set", "db", "endpoints=[{address: 127.0.0.2:5432, zone: a}, {address: 127.0.0.3:5432, zone: b}]", noProbes)
 }
 
 // addLargeService creates the service big, whose answers do not fit into 512 bytes.
 func (w *fixture) addLargeService() (endpoints int) {
-	args := []string{"set", "big"}
+	args := []string{"set", "big", noProbes}
 	for endpoints < 50 {
 		endpoints++
 		args = append(args, fmt.Sprintf("endpoints+=127.0.1.%d:80", endpoints))

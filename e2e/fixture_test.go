@@ -323,6 +323,9 @@ func (w *fixture) env() []string {
 		"GORACE=atexit_sleep_ms=0 log_path="+filepath.Join(w.races, "race"))
 }
 
+// noProbes is the argument of `set` for static endpoints at which nothing listens.
+const noProbes = "health.profile.outcomes=true"
+
 // up starts everything in one process and waits until it is up.
 func (w *fixture) up(extra ...string) *process {
 	w.t.Helper()

@@ -35,7 +35,7 @@ func TestOverride_TwoReplicas(t *testing.T) {
 
 // addStaticInstances creates a service with n endpoints that get no traffic, and returns their IDs.
 func (r *haCluster) addStaticInstances(service string, n int) (ids []string) {
-	args := []string{"set", service}
+	args := []string{"set", service, noProbes}
 	for i := range n {
 		args = append(args, fmt.Sprintf("endpoints+=127.0.2.%d:80", i+1))
 	}

@@ -44,6 +44,6 @@ func TestSources_RegistrationAndStaticService(t *testing.T) {
 		t.Fatal(err)
 	}
 	eventually(t, "the instance is deregistered", func() bool { return w.run("instances", "legacy").code == 2 })
-	w.must("set", "pay", "endpoints={address: pay.example:443, zone: abroad}")
+	w.must("set", "pay", "endpoints={address: localhost:443, zone: abroad}")
 	eventually(t, "the static endpoint is listed", func() bool { return strings.Contains(w.run("instances", "pay").stdout, "abroad") })
 }

@@ -119,7 +119,7 @@ func TestSink_AWS(t *testing.T) {
 		})
 	}
 	up := w.up()
-	w.must("set", "web", "endpoints=10.200.0.1:80,10.200.0.2:80")
+	w.must("set", "web", "endpoints=10.200.0.1:80,10.200.0.2:80", noProbes)
 	m.EnforceIAM(t)
 	w.expectOutput("set sink/alb service=web interval=1s targetGroup.arn="+arn, 1, "PermissionDenied", "allow elasticloadbalancing:DescribeTargetGroups")
 	m.EnforceIAM(t, "../deploy/iam/target-group-sink.json", "../deploy/iam/cloud-map-sink.json", "../deploy/iam/route53-sink.json")

@@ -18,7 +18,7 @@ cloud=("${kubernetes[@]}" weed moto_server pgbouncer prometheus prometheus-alert
 case "${1:-}" in
   integration) need=("${integration[@]}") ;;
   smoke) need=("${integration[@]}" "${kubernetes[@]}" weed) ;;
-  all) need=("${integration[@]}" sqlite3 npm gunicorn django-admin caddy h2spec coredns "${cloud[@]}") ;;
+  all) need=("${integration[@]}" sqlite3 redis-server npm gunicorn django-admin caddy h2spec coredns "${cloud[@]}") ;;
   bench) need=(chromium node npm gcc postgres sqlite3 wrk h2load haproxy caddy traefik dnsperf coredns envoy ip etcd kube-apiserver kube-controller-manager "${containers[@]}") ;;
   scenarios) need=(postgres unshare ip nft etcd kube-apiserver kube-controller-manager) ;;
   faults) need=(postgres weed) ;;

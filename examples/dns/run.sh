@@ -22,7 +22,8 @@ until grep -q '^fairlead is up' "$log"; do
   sleep 0.1
 done
 
-run fairlead set db 'endpoints=[{address: 127.0.0.2:5432, zone: a}, {address: 127.0.0.3:5432, zone: b}]'
+# Nothing listens at these addresses, so the profile turns probes off.
+run fairlead set db 'endpoints=[{address: 127.0.0.2:5432, zone: a}, {address: 127.0.0.3:5432, zone: b}]' health.profile.outcomes=true
 run fairlead deploy hello --instances 2 -- "$FAIRLEAD_DATA/hello"
 until [[ $(lookup db.fairlead.internal SRV) == *5432* ]]; do sleep 0.1; done
 

@@ -132,7 +132,7 @@ func (ft *failoverTracker) updateAlerts(name string, f *view.Failover) {
 
 // runsLocally reports whether the service is deployed, or has had an instance during this term.
 func (ft *failoverTracker) runsLocally(name string) bool {
-	return ft.ls.leader.HasService(name) || ft.ls.services.get(name).source != "" || ft.ls.reg.CountInService(name) > 0
+	return ft.ls.leader.HasService(name) || ft.ls.services.get(name).hadInstance || ft.ls.reg.CountInService(name) > 0
 }
 
 // shares returns the fraction of requests that each of f.Regions gets, given the gateways' reports.

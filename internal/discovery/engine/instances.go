@@ -31,6 +31,7 @@ func (ls *leaderState) updateInstance(x registry.Instance) {
 	if ls.services[x.Service] == nil {
 		ls.applySettings(x.Service)
 	}
+	ls.services[x.Service].hadInstance = true
 	ls.eval.SetInstance(x, nil)
 	ls.overrides.applyTo(x, ls.eval)
 	ls.signals.track(x)

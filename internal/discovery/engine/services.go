@@ -26,6 +26,7 @@ type serviceState struct {
 	awaitsSources   bool
 	idleSourceTicks int               // consecutive ticks in which a source with traffic had no healthy instance
 	analyzedAs      map[string]string // the request group of each revision's source, if the sources have weights
+	hadInstance     bool              // an instance was added or changed during this term
 	emptyTicks      int               // consecutive ticks in which it should have had an endpoint in rotation, but had none
 	unconfirmed     bool              // the source of some ephemeral instances cannot be read
 	declared        SourceSettings

@@ -304,6 +304,7 @@ func TestStatic_FollowsDNSName(t *testing.T) {
 		f.keepsServing(10, "https://10.0.0.1/v1 https://10.0.0.2/v1")
 		wantAlert(true)
 		f.failOver()
+		f.advance(time.Second)
 		f.keepsServing(30, "https://10.0.0.1/v1 https://10.0.0.2/v1")
 		if wantAlert(true); !slices.Equal(ids(), first) {
 			t.Errorf("the new leader has the IDs %v, want %v", ids(), first)

@@ -30,7 +30,7 @@ func TestRegistry_IndexesEqualRebuild(t *testing.T) {
 		query := func(r *Registry) []any {
 			return []any{
 				r.Gone(), slices.Sorted(r.Scopes(Host)), slices.Sorted(maps.Keys(r.byService)), slices.Sorted(r.Revisions("a", Lease)),
-				r.ByService("a"), r.InScope(Host, "a"), slices.Sorted(r.Revisions("a", Lease)),
+				r.ByService("a"), r.InScope(Host, "a"),
 			}
 		}
 		if got, want := query(r), query(rebuilt); !reflect.DeepEqual(got, want) {
