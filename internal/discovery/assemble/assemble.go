@@ -22,6 +22,7 @@ type Instance struct {
 	Terminating     bool // the instance is shutting down
 	Removed         bool // the instance's source no longer lists it
 	Overridden      bool // an operator has taken the instance out of rotation
+	Static          bool // the instance is a declared address
 	// HalfOpen is set while it is tested after an ejection. SlowStartFactor then always applies.
 	HalfOpen bool
 	eligibility.Standing
@@ -88,13 +89,16 @@ func (a *Assembler) Assemble(r routing.Route, instances []Instance) Result {
 	out := Result{View: view.Service{Name: r.Service, Deleted: r.Deleted}}
 	weights := slices.Repeat([]int{notInView}, len(instances)) // per instance: published weight, or notInView
 	states := map[guardKey]guardState{}
-	counted, healthy, usesUnprobed := 0, 0, false
+	counted, healthy, uncacheable := 0, 0, false
 	cache := newViewCache(len(instances))
 	groups := requestGroups(r)
 	limits := a.zoneLimits.forInstances(groups, instances, a.Policy.Mode)
 	for _, group := range groups {
 		cache.warmCounts = append(cache.warmCounts, 0)
 		indexes := limits.withoutEvacuated(indexesForRevisions(instances, group.revisions), instances, weights)
+		if slices.ContainsFunc(indexes, func(i int32) bool { return instances[i].unreached() }) {
+			indexes, uncacheable = a.withoutUnreached(group.name, indexes, instances, weights), true
+		}
 		// Slow start applies only if some instance has finished it and can take the load.
 		anyWarm := slices.ContainsFunc(indexes, func(i int32) bool {
 			inst := &instances[i]
@@ -115,7 +119,7 @@ func (a *Assembler) Assemble(r routing.Route, instances []Instance) Result {
 			out.View.Zones = append(out.View.Zones, status)
 			cache.addZone(&set, status, instances, states[set.guardKey].active)
 		}
-		usesUnprobed = serveUnprobed(indexes, instances, weights) || usesUnprobed
+		uncacheable = serveUnprobed(indexes, instances, weights) || uncacheable
 	}
 	a.guards = states
 	out.NoneHealthy = counted > 0 && healthy == 0
@@ -126,7 +130,7 @@ func (a *Assembler) Assemble(r routing.Route, instances []Instance) Result {
 	})
 	v := out.View
 	cache.setView(&v)
-	if a.cache = cache; usesUnprobed {
+	if a.cache = cache; uncacheable {
 		a.cache = nil
 	}
 	if out.Evacuating = limits != nil; out.Evacuating {
@@ -134,6 +138,34 @@ func (a *Assembler) Assemble(r routing.Route, instances []Instance) Result {
 		a.cache = nil // a change to one instance can change every weight
 	}
 	return out
+}
+
+// unreached reports whether the instance is a declared address that has neither passed a probe nor served requests.
+func (inst *Instance) unreached() bool {
+	return inst.Static && inst.Unproven && !inst.EverReady && !inst.RequestsSucceed && inst.available()
+}
+
+// withoutUnreached removes the unreached instances from a request group's indexes and gives them weight 0, if
+// another static one passes the check. They have never been capacity, so they must not activate the fraction guard.
+// If that is active already, they may be what serves, and they stay.
+func (a *Assembler) withoutUnreached(group string, indexes []int32, instances []Instance, weights []int) []int32 {
+	for key, guard := range a.guards {
+		if key.group == group && guard.active {
+			return indexes
+		}
+	}
+	if !slices.ContainsFunc(indexes, func(i int32) bool {
+		inst := &instances[i]
+		return inst.Static && inst.countsForGuard() && inst.Verdict.InRotation() && !inst.Unconfirmed
+	}) {
+		return indexes
+	}
+	return slices.DeleteFunc(indexes, func(i int32) bool {
+		if instances[i].unreached() {
+			weights[i] = 0
+		}
+		return instances[i].unreached()
+	})
 }
 
 // serveUnprobed gives weights to a request group's instances that await their first probe, if the fraction

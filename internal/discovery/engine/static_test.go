@@ -119,13 +119,22 @@ func TestStatic_DeadEndpointGetsNoTraffic(t *testing.T) {
 		withFleet(t, []string{"a"}, 0, 1, func(f *simFleet) {
 			f.declareVMs("open", "open", "open")
 			f.advance(10 * time.Second)
-			f.declareVMs("open", "open", "open", state, state, state)
+			f.declareVMs("open", "open", "open", state, state, state, state, state, state, state)
 			f.keepsServing(90, "10.0.0.0:80 10.0.0.1:80 10.0.0.2:80")
 			f.net.set(vmAddress(3), "open")
 			f.advance(7 * time.Second)
 			f.keepsServing(1, "10.0.0.0:80 10.0.0.1:80 10.0.0.2:80 10.0.0.3:80")
 		})
 	}
+}
+
+func TestStatic_FirstPassedProbeDoesNotTakeAllTraffic(t *testing.T) {
+	withFleet(t, []string{"a"}, 0, 1, func(f *simFleet) {
+		f.declareVMs("drops", "drops", "drops")
+		f.advance(10 * time.Second)
+		f.net.set(vmAddress(0), "open") // a firewall is opened for the probers
+		f.keepsServing(10, "10.0.0.0:80 10.0.0.1:80 10.0.0.2:80")
+	})
 }
 
 func TestStatic_BlackHoleIsEjectedWithin10Seconds(t *testing.T) {

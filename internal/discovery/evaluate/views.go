@@ -369,7 +369,7 @@ func (s *service) viewInput(x *instance) assemble.Instance {
 		},
 		SlowStartFactor: int(x.state.SlowStartWeight(x.params())), SlowStartDone: x.state.SlowStartDone(x.params()),
 		EverReady: x.record.EverReady, Terminating: x.record.Terminating, Removed: x.record.Gone,
-		HalfOpen: x.state.Rule == eligibility.HalfOpen, Standing: x.standing,
+		HalfOpen: x.state.Rule == eligibility.HalfOpen, Standing: x.standing, Static: x.params().Static,
 	}
 	// Neither the fraction guard nor a client's shrink cap may keep a distrusted address in rotation.
 	in.Removed = in.Removed || x.record.Distrusted
