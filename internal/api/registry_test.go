@@ -186,11 +186,16 @@ func TestStaticService_RejectsUnsupportedContract(t *testing.T) {
 		if err := set(&fairleadv1.HealthContract{Profile: &fairleadv1.HealthProfile{Self: true, Outcomes: true}}); errcode.CodeOf(err) != errcode.Invalid {
 			t.Errorf("contract with self-reports: %v, want Invalid", err)
 		}
-		w.must(set(&fairleadv1.HealthContract{Profile: &fairleadv1.HealthProfile{Probe: true}}))
-		w.must(set(&fairleadv1.HealthContract{Ramp: new(int32(0))}))
+		for _, c := range []*fairleadv1.HealthContract{{Profile: &fairleadv1.HealthProfile{Probe: true}}, {Ramp: new(int32(0))}} {
+			if err := set(c); err != nil {
+				t.Fatalf("contract %v: %v", c, err)
+			}
+		}
 		// The stored profile must suit a source that is added later.
 		stored, _, _, err := records.Get(w.ctx, w.st, engine.KindContract, "pay")
-		w.must(err)
+		if err != nil {
+			t.Fatal(err)
+		}
 		shown, err := (&settingsStore{Records: w.st}).EffectiveContract(w.ctx, "pay")
 		if err != nil || !stored.Profile.Self || shown.Profile.Self || !shown.Profile.Probe {
 			t.Errorf("stored profile = %+v, effective profile = %+v, %v; want self-reports only in the former", stored.Profile, shown.Profile, err)
