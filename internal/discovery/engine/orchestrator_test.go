@@ -478,12 +478,16 @@ func TestOrchestrator(t *testing.T) {
 				t.Fatalf("a list that selects nothing: %v", err)
 			}
 			before := f.leader.View("web")
-			blue, green := policy.Source{Name: "blue", Orchestrator: "a", Revision: "r0", Weight: 1}, policy.Source{Name: "green", Orchestrator: "a", Revision: "r1", Weight: 1}
+			blue := policy.Source{Name: "blue", Orchestrator: "a", Revision: "r0", Weight: 1}
+			green := policy.Source{Name: "green", Orchestrator: "a", Revision: "r1", Weight: 1}
 			f.mustList(blue, green)
 			f.expectSteady(before, "blue/r0 green/r1")
 			a.set(true, nil)
 			f.restart()
 			f.expect(time.Minute, all)
+			blue.Name, green.Name = "old", "new"
+			f.mustList(blue, green)
+			f.expectSteady(before, "new/r1 old/r0")
 			f.mustList(green) // its instances must not join the other source
 			f.expect(settle, "a3 a4")
 		},

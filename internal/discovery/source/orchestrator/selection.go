@@ -73,6 +73,14 @@ func sameSelector(x, y policy.Source) bool {
 	return reflect.DeepEqual(x, y)
 }
 
+// nameOf returns the present name of an earlier source, or its old name if no source has its selector.
+func (s Selection) nameOf(x policy.Source) string {
+	if y, found := (policy.Sources{List: s.Sources}).Find(func(y policy.Source) bool { return sameSelector(x, y) }); found {
+		return y.Name
+	}
+	return x.Name
+}
+
 // covers reports whether x may use a namespace, given those that are bound to the name.
 func covers(x policy.Source, bound []string, namespace string) bool {
 	return namespace == "" || namespace == x.Namespace || x.Namespace == "" && slices.Contains(bound, namespace)
@@ -97,6 +105,7 @@ func (sc *scope) sources() []policy.Source {
 func (sc *scope) selectInstances() (out []Instance, overlap error) {
 	sources, groups := sc.sources(), map[string]string{}
 	for _, x := range sources {
+		group := sc.selection.nameOf(x)
 		ports := map[view.EncodedMetadata]view.EncodedMetadata{} // by HostPorts
 		for _, i := range sc.report.Instances {
 			if sc.report.Selection != nil && i.Group != x.Name || !admits(x, sc.namespaces, i) {
@@ -113,7 +122,7 @@ func (sc *scope) selectInstances() (out []Instance, overlap error) {
 				}
 				groups[identity] = x.Name
 			}
-			if i.Group = x.Name; sc.report.Selection == nil && len(sc.selection.Ports) > 1 {
+			if i.Group = group; sc.report.Selection == nil && len(sc.selection.Ports) > 1 {
 				if _, known := ports[i.HostPorts]; !known {
 					ports[i.HostPorts] = numberedPorts(x, sc.selection.Ports[1:], i.HostPorts)
 				}
@@ -161,7 +170,7 @@ func (t *term) adopt(declared *source.Declarations) {
 			changed[w.selector] = w.selections
 		}
 		if !w.synced {
-			t.dropRestored(w, old)
+			t.regroupRestored(w, old)
 		}
 	}
 	t.mu.Unlock()
@@ -170,12 +179,18 @@ func (t *term) adopt(declared *source.Declarations) {
 	}
 }
 
-// dropRestored removes the instances of the sources that services no longer list, although the
-// orchestrator has not been read in this term. Discovery would otherwise add them to another source.
-func (t *term) dropRestored(w *watcher, old Selections) {
+// regroupRestored follows the renaming and removal of sources, although the orchestrator has not been read
+// in this term. Discovery would otherwise add their instances to the source that has the most traffic.
+func (t *term) regroupRestored(w *watcher, old Selections) {
 	for _, x := range t.sink.Instances() {
 		before, now, sc := old.Of(x.Service), w.selections.Of(x.Service), w.scopes[x.Service]
-		if SourceOf(x) == w.name && sc != nil && sc.restored > 0 && before.Has(x.Group) && !now.Has(x.Group) && now.isWithin(before) {
+		listed, found := policy.Sources{List: before.Sources}.Get(x.Group)
+		if SourceOf(x) != w.name || sc == nil || sc.restored == 0 || !found {
+			continue
+		}
+		if name := now.nameOf(listed); name != x.Group {
+			t.sink.Update(source.Event{Instance: source.Instance{Instance: x.WithGroup(name)}})
+		} else if !now.Has(name) && now.isWithin(before) {
 			x.Gone = true
 			sc.restored--
 			t.sink.Update(source.Event{Instance: source.Instance{Instance: x}, Verified: true})
