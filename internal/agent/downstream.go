@@ -23,7 +23,7 @@ const (
 func (a *Agent) NewHub() *downstream.Hub {
 	u := upstream{a, a.internals}
 	h := downstream.New(downstream.Config{
-		Views: &u.Client.Watch, Status: u.Client.ServiceStatus, Upstream: u,
+		Views: &u.Client.Watch, Status: u.Client.ServiceStatus, Upstream: u, Region: u.Client.Region,
 		OnUnlisted: u.Client.RecordUnlisted, Log: a.cfg.Log,
 	})
 	u.Client.SetDownstream(h.TakeUpdates)

@@ -31,11 +31,11 @@ func openConsulAPI(p *process, address string, cfg consul.Config) (*consulAPI, e
 		return nil, listenError("--consul-api", address, err)
 	}
 	p.listenAddrs.Store(l.Addr().String(), nil)
-	cfg.Metrics, cfg.Log = p.ops.Registry(), p.log.With("component", "consul")
+	cfg.Metrics = p.ops.Registry()
 	c := &consulAPI{handler: consul.New(cfg), listener: p.ops.InstrumentListener(l, "consul")}
 	c.server = &http.Server{
-		Handler: c.handler, ReadHeaderTimeout: 10 * time.Second, IdleTimeout: 10 * time.Minute, MaxHeaderBytes: 64 << 10,
-		ErrorLog: slog.NewLogLogger(p.log.Handler(), slog.LevelDebug),
+		Handler: c.handler, ReadTimeout: 30 * time.Second, WriteTimeout: consul.MaxWait + time.Minute, IdleTimeout: consul.MaxWait,
+		MaxHeaderBytes: 64 << 10, ErrorLog: slog.NewLogLogger(p.log.Handler(), slog.LevelDebug),
 	}
 	return c, nil
 }

@@ -26,7 +26,7 @@ func TestDefaultDeny_DNSConcealsServices(t *testing.T) {
 					t.Fatal(err)
 				}
 				for i := range others {
-					f.subs.subscribe(fmt.Sprint("other-", i))
+					f.subs.Subscribe(fmt.Sprint("other-", i))
 				}
 				for range 2 {
 					start := time.Now()

@@ -69,7 +69,7 @@ func newHub(t testing.TB, views ...view.Service) *fixture {
 func newFixture(t testing.TB, views ...view.Service) *fixture {
 	f := newHub(t, views...)
 	f.responder = newResponder(Config{Hub: f.hub, Zone: "a"}, netip.MustParseAddr("127.0.0.1"))
-	background(t, f.subs.run)
+	background(t, f.subs.Run)
 	return f
 }
 
@@ -110,9 +110,7 @@ func (f *fixture) exchange(m *dns.Msg, udp bool) *dns.Msg {
 		f.t.Fatal(err)
 	}
 	q, _ := f.parse(packet, udp)
-	if f.mustLoad(&q) {
-		f.load(f.t.Context(), q.name.service)
-	}
+	f.loadAll(f.t.Context(), &q)
 	return checkedResponse(f.t, f.responder, &q)
 }
 
@@ -132,7 +130,7 @@ func checkedResponse(t testing.TB, r *responder, q *query) *dns.Msg {
 		!slices.Equal(m.Question, q.question) || (m.IsEdns0() != nil) != q.edns || negative && !m.Authoritative {
 		t.Errorf("bad response of %d bytes to %+v:\n%v", len(packet), q, m)
 	}
-	if negative && (len(m.Ns) != 1 || m.Ns[0].(*dns.SOA).Minttl != 5) {
+	if negative && (len(m.Ns) != 1 || m.Ns[0].(*dns.SOA).Minttl != 5 || !dns.IsSubDomain(m.Ns[0].Header().Name, q.question[0].Name)) {
 		t.Errorf("negative response lacks the SOA record:\n%v", m)
 	}
 	for _, rr := range m.Answer {

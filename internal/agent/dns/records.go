@@ -10,21 +10,26 @@ import (
 
 	"github.com/miekg/dns"
 
+	"github.com/fairlead-platform/fairlead/internal/agent/consul"
 	"github.com/fairlead-platform/fairlead/internal/stream/balance"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
 // recordKey selects the A, AAAA or SRV records of one of a service's names.
 type recordKey struct {
-	tag, zone string
-	qtype     uint16
+	tag, zone, port string
+	qtype           uint16
+	consul          bool // the name is in that zone
 }
 
 // recordSet is the immutable data from which answers are built. It is more compact than dns.RR values.
 type recordSet struct {
 	primary, standby recordList
 	namesInstances   bool
+	missing          bool // the name does not exist
 }
+
+func (s *recordSet) NamesInstances() bool { return s.namesInstances }
 
 // recordList is in random order, so that any range of it is a fair sample of revisions and zones.
 type recordList []record
@@ -36,18 +41,82 @@ type record struct {
 	share        float32    // in a recordList, the sum of this record's share and those before it
 }
 
+// recordsFor is like buildRecords, but also handles ports, the zone consul and names that select nothing.
+// keep is false for those, because a client can send any number of them.
+func recordsFor(v *view.Service, key recordKey, clientZone string) (_ *recordSet, keep bool) {
+	if key.consul {
+		set := buildConsulRecords(v, key)
+		return set, !set.missing
+	}
+	if v = v.ForPort(key.port); v == nil {
+		return &recordSet{missing: true}, false
+	}
+	if key.zone != "" && !slices.ContainsFunc(v.Endpoints, func(e view.Endpoint) bool { return strings.EqualFold(e.Zone, key.zone) }) {
+		return &recordSet{}, false
+	}
+	return buildRecords(v, key, clientZone), true
+}
+
+// buildConsulRecords names the instances that pass in the Consul API. As in Consul, the name exists only if
+// there are some.
+func buildConsulRecords(v *view.Service, key recordKey) *recordSet {
+	targets := consul.Targets(v, slices.DeleteFunc([]string{key.tag}, func(tag string) bool { return tag == "" })...)
+	if len(targets) == 0 {
+		return &recordSet{missing: true}
+	}
+	if key.qtype != dns.TypeSRV {
+		if fixed := withFixedPorts(v, targets); len(fixed) > 0 {
+			targets = fixed
+		}
+	}
+	var records []record
+	for _, t := range targets {
+		if r, ok := newRecord(t, key.qtype); ok {
+			if r.ip.IsValid() && key.qtype == dns.TypeSRV {
+				r.target = encodeConsulAddress(r.ip, consul.Datacenter(v.Version.Region))
+			}
+			records = append(records, r)
+		}
+	}
+	if key.qtype != dns.TypeSRV {
+		records = uniqueAddresses(records, key.qtype)
+	}
+	return &recordSet{primary: newRecordList(records), namesInstances: len(records) > 0}
+}
+
+// isDeployed reports whether Fairlead runs a revision's instances, whose ports are then dynamic.
+func isDeployed(v *view.Service, revision string) bool {
+	if !slices.ContainsFunc(v.Shares, func(s view.Share) bool { return s.Source != "" }) {
+		return v.Deployed
+	}
+	return slices.ContainsFunc(v.Shares, func(s view.Share) bool { return s.Source == "" && slices.Contains(s.Revisions, revision) })
+}
+
+// withFixedPorts returns the targets that a client can reach with only their IP address.
+func withFixedPorts(v *view.Service, targets []balance.Target) []balance.Target {
+	return slices.DeleteFunc(slices.Clone(targets), func(t balance.Target) bool { return isDeployed(v, t.Revision) })
+}
+
+// usesGateways reports whether address records name the gateways, given the targets that have fixed ports.
+// Clients call a port that they were configured with. So while traffic moves between a deployment and
+// another source, they stay with that source, unless the gateways listen on its port or the declared one.
+func usesGateways(v *view.Service, tag string, fixed []balance.Target) bool {
+	deployed := v.Deployed
+	if tag != "" {
+		deployed = slices.ContainsFunc(v.TaggedRevisions(tag), func(revision string) bool { return isDeployed(v, revision) })
+	}
+	if !deployed || len(fixed) == 0 {
+		return deployed
+	}
+	_, instancePort, _ := balance.HostPort(fixed[0].Address)
+	return len(v.Gateways) > 0 && !slices.ContainsFunc(v.Gateways, func(address string) bool {
+		_, port, _ := balance.HostPort(address)
+		return port != instancePort && (len(v.Ports) == 0 || int(port) != v.Ports[0].Number)
+	})
+}
+
 // buildRecords computes the records for clients in clientZone.
 func buildRecords(v *view.Service, key recordKey, clientZone string) *recordSet {
-	if key.qtype != dns.TypeSRV && v.Deployed {
-		var gateways []record
-		for _, address := range v.Gateways {
-			// A gateway cannot limit a request to one zone.
-			if a, err := netip.ParseAddrPort(address); err == nil && key.zone == "" {
-				gateways = append(gateways, record{ip: a.Addr(), share: 1})
-			}
-		}
-		return &recordSet{primary: newRecordList(uniqueAddresses(gateways, key.qtype))}
-	}
 	if key.zone != "" {
 		clientZone = ""
 	}
@@ -60,7 +129,11 @@ func buildRecords(v *view.Service, key recordKey, clientZone string) *recordSet 
 		targets = slices.DeleteFunc(targets, func(t balance.Target) bool { return !strings.EqualFold(t.Zone, key.zone) })
 	}
 	if key.qtype != dns.TypeSRV { // address records have no weights
-		targets = balance.WithoutCapped(targets)
+		targets = withFixedPorts(v, balance.WithoutCapped(targets))
+		// A gateway cannot limit a request to one zone.
+		if key.zone == "" && usesGateways(v, key.tag, targets) {
+			return gatewayRecords(v, key.qtype)
+		}
 	}
 	for _, t := range targets {
 		switch r, ok := newRecord(t, key.qtype); {
@@ -78,6 +151,16 @@ func buildRecords(v *view.Service, key recordKey, clientZone string) *recordSet 
 		primary, standby = uniqueAddresses(primary, key.qtype), nil
 	}
 	return &recordSet{primary: newRecordList(primary), standby: newRecordList(standby), namesInstances: len(primary) > 0}
+}
+
+func gatewayRecords(v *view.Service, qtype uint16) *recordSet {
+	var gateways []record
+	for _, address := range v.Gateways {
+		if a, err := netip.ParseAddrPort(address); err == nil {
+			gateways = append(gateways, record{ip: a.Addr(), share: 1})
+		}
+	}
+	return &recordSet{primary: newRecordList(uniqueAddresses(gateways, qtype))}
 }
 
 // gatewaysShareThePort reports whether a client that knows only the instances' port reaches the failover

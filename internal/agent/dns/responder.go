@@ -8,16 +8,20 @@ import (
 	"log/slog"
 	"net/netip"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/miekg/dns"
 
+	"github.com/fairlead-platform/fairlead/internal/agent/consul"
 	"github.com/fairlead-platform/fairlead/internal/agent/downstream"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
 const (
 	ttlSeconds = 5 // of all records, and of negative answers
+	// answerLifetime is how long clients may use an answer. It allows a second for delivery and rounding.
+	answerLifetime = ttlSeconds*time.Second + time.Second
 	// maxAnswers limits the records in an answer. A larger service is answered with a random sample.
 	maxAnswers = 256
 	// maxPacketSize limits queries and UDP responses.
@@ -31,7 +35,8 @@ const (
 
 // responder turns queries into responses, independently of the transport. It is safe for concurrent use.
 type responder struct {
-	subs    *subscriptions
+	hub     *downstream.Hub
+	subs    *downstream.Cache[recordKey, *recordSet]
 	zone    string
 	soa     *dns.SOA
 	metrics *metrics
@@ -43,7 +48,8 @@ func newResponder(cfg Config, self netip.Addr) *responder {
 	cfg.Identity.Anonymous = true
 	cfg.Log = cmp.Or(cfg.Log, slog.New(slog.DiscardHandler))
 	return &responder{
-		subs: newSubscriptions(cfg.Hub, cfg.Identity), zone: cfg.Zone, metrics: newMetrics(cfg.Metrics), log: cfg.Log,
+		hub: cfg.Hub, subs: downstream.NewCache[recordKey, *recordSet](cfg.Hub, cfg.Identity, "dns", 0),
+		zone: cfg.Zone, metrics: newMetrics(cfg.Metrics), log: cfg.Log,
 		soa: &dns.SOA{
 			Hdr: header(origin, dns.TypeSOA), Ns: encodeAddress(self), Mbox: "hostmaster." + origin,
 			Serial: 1, Refresh: 3600, Retry: 600, Expire: 86400, Minttl: ttlSeconds,
@@ -92,39 +98,64 @@ func (r *responder) parse(packet []byte, udp bool) (q query, ok bool) {
 		r.metrics.malformed.Inc()
 	case opt != nil && opt.Version() != 0:
 		q.rcode = dns.RcodeBadVers
-	case q.name.kind == outsideName, m.Question[0].Qclass != dns.ClassINET,
-		m.Question[0].Qtype == dns.TypeAXFR, m.Question[0].Qtype == dns.TypeIXFR:
+	case m.Question[0].Qclass != dns.ClassINET, m.Question[0].Qtype == dns.TypeAXFR, m.Question[0].Qtype == dns.TypeIXFR:
 		q.rcode = dns.RcodeRefused
 	}
 	return q, true
 }
 
-// mustLoad reports whether the response depends on a service whose state is not known yet.
-func (r *responder) mustLoad(q *query) bool {
-	if q.rcode != dns.RcodeSuccess || q.name.service == "" {
-		return false
+// mustLoad reports whether the response depends on a view whose state is not known yet.
+func (r *responder) mustLoad(q *query) bool { return r.nextToLoad(q) != "" }
+
+// nextToLoad names a view that q needs and whose state is not known yet, or returns "". It resolves an alias
+// once the directory is loaded.
+func (r *responder) nextToLoad(q *query) string {
+	if q.rcode != dns.RcodeSuccess {
+		return ""
 	}
-	s := r.subs.find(q.name.service)
+	if q.name.kind == outsideName {
+		if !r.isLoaded(view.DirectoryName) {
+			return view.DirectoryName
+		}
+		if d, _ := r.subs.Find(view.DirectoryName).Directory(); d != nil {
+			q.name = parseAlias(q.question[0].Name, d.Aliases)
+		}
+	}
+	if q.name.service == "" || r.isLoaded(q.name.service) {
+		return ""
+	}
+	return q.name.service
+}
+
+func (r *responder) isLoaded(name string) bool {
+	s := r.subs.Find(name)
 	if s == nil {
-		return true
+		return false
 	}
 	select {
-	case <-s.loaded:
-		return false
-	default:
+	case <-s.Loaded():
 		return true
+	default:
+		return false
+	}
+}
+
+// loadAll loads the views that q needs: for an alias, the directory and then the service.
+func (r *responder) loadAll(ctx context.Context, q *query) {
+	for last, name := "", r.nextToLoad(q); name != "" && name != last; last, name = name, r.nextToLoad(q) {
+		r.load(ctx, name)
 	}
 }
 
 // load subscribes to a service and waits for its state, for at most maxLoadWait.
 func (r *responder) load(ctx context.Context, name string) {
-	s, err := r.subs.subscribe(name)
+	s, err := r.subs.Subscribe(name)
 	if err != nil {
 		r.log.Debug("cannot subscribe to a service for a DNS query", "service", name, "error", err)
 		return
 	}
 	select {
-	case <-s.loaded:
+	case <-s.Loaded():
 	case <-time.After(maxLoadWait):
 	case <-ctx.Done():
 	}
@@ -139,10 +170,10 @@ func (r *responder) respond(q *query, buf []byte) ([]byte, error) {
 	}}
 	if q.rcode == dns.RcodeSuccess {
 		m.Rcode = r.answer(&m, q)
-		m.Authoritative = m.Rcode != dns.RcodeServerFailure
+		m.Authoritative = m.Rcode != dns.RcodeServerFailure && m.Rcode != dns.RcodeRefused
 	}
 	if m.Authoritative && len(m.Answer) == 0 {
-		m.Ns = []dns.RR{r.soa}
+		m.Ns = []dns.RR{r.soaOf(q.name.apex)}
 	}
 	if q.edns {
 		m.SetEdns0(maxPacketSize, q.dnssecOK)
@@ -157,18 +188,24 @@ func (r *responder) respond(q *query, buf []byte) ([]byte, error) {
 	return m.PackBuffer(buf)
 }
 
+func (r *responder) soaOf(apex string) *dns.SOA {
+	soa := *r.soa
+	soa.Hdr.Name = apex
+	return &soa
+}
+
 // answer adds the records for a valid query to m and returns the response code.
 func (r *responder) answer(m *dns.Msg, q *query) int {
 	question := q.question[0]
 	switch qtype := question.Qtype; q.name.kind {
+	case outsideName:
+		return dns.RcodeRefused
 	case invalidName:
 		return dns.RcodeNameError
 	case zoneName:
 	case apexName:
 		if qtype == dns.TypeSOA || qtype == dns.TypeANY {
-			soa := *r.soa
-			soa.Hdr.Name = question.Name
-			m.Answer = append(m.Answer, &soa)
+			m.Answer = append(m.Answer, r.soaOf(question.Name))
 		} else if qtype == dns.TypeNS {
 			m.Answer = append(m.Answer, &dns.NS{Hdr: header(question.Name, dns.TypeNS), Ns: r.soa.Ns})
 		}
@@ -187,16 +224,21 @@ func (r *responder) answer(m *dns.Msg, q *query) int {
 
 func (r *responder) answerService(m *dns.Msg, q *query) int {
 	name, question, now := &q.name, q.question[0], time.Now()
-	s := r.subs.find(name.service)
+	s := r.subs.Find(name.service)
 	if s == nil {
 		return dns.RcodeServerFailure
 	}
-	v, state := s.current(now)
+	v, state := s.Current(now)
+	key := recordKey{tag: name.tag, zone: name.zone, qtype: question.Qtype, consul: name.apex == consulOrigin}
 	switch {
 	case state == downstream.Loading, state == downstream.Unavailable:
 		return dns.RcodeServerFailure
-	case v == nil, v.Deleted, name.tag != "" && v.TaggedRevisions(name.tag) == nil:
+	case v == nil, v.Deleted, name.tag != "" && !key.consul && v.TaggedRevisions(name.tag) == nil:
 		return dns.RcodeNameError
+	case name.datacenter != "" && !strings.EqualFold(name.datacenter, consul.Datacenter(v.Version.Region)):
+		return dns.RcodeServerFailure // the service may exist there
+	case len(v.Ports) > 0: // otherwise any port name selects the only port
+		key.port = name.port
 	}
 	switch qtype := question.Qtype; {
 	case name.kind == protocolName:
@@ -204,7 +246,10 @@ func (r *responder) answerService(m *dns.Msg, q *query) int {
 		m.Answer = append(m.Answer, &dns.HINFO{Hdr: header(question.Name, dns.TypeHINFO), Cpu: "RFC8482"})
 	case qtype == dns.TypeSRV, name.kind == serviceName && (qtype == dns.TypeA || qtype == dns.TypeAAAA):
 		limit := min(maxAnswers, q.maxSize/minRecordSize) // more than can fit, unless it is maxAnswers
-		s.recordsFor(recordKey{name.tag, name.zone, qtype}, r.zone, now).addTo(m, question, limit)
+		set := s.Derive(key, now.Add(answerLifetime), func(v *view.Service) (*recordSet, bool) { return recordsFor(v, key, r.zone) })
+		if set.addTo(m, question, limit); set.missing {
+			return dns.RcodeNameError
+		}
 	case qtype == dns.TypeTXT && name.kind == serviceName:
 		// Each pair is its own record, because some resolvers concatenate the strings of one.
 		for _, pair := range r.describe(v) {
@@ -216,7 +261,7 @@ func (r *responder) answerService(m *dns.Msg, q *query) int {
 
 // describe returns the view's version, age and guard state as key=value pairs.
 func (r *responder) describe(v *view.Service) []string {
-	status, age, _ := r.subs.hub.Status(v.Name)
+	status, age, _ := r.hub.Status(v.Name)
 	guard := "none"
 	if status.NackReason != "" {
 		guard = "shrink-cap"

@@ -1,6 +1,6 @@
-// Package dns serves views as the authoritative DNS zone fairlead.internal. The server is one
-// subscriber on behalf of all its clients, and acknowledges the planned removal of an instance only
-// when the answers that named it have expired. See docs/howto/dns.md.
+// Package dns serves views as the authoritative DNS zones fairlead.internal and consul, and under the
+// aliases of services. The server is one subscriber on behalf of all its clients; see [downstream.Cache].
+// See docs/howto/dns.md.
 //
 // It uses github.com/miekg/dns for messages but has its own listeners, because that package's server
 // starts an unlimited number of goroutines.
@@ -58,7 +58,7 @@ func Listen(address string, cfg Config) (*Server, error) {
 	return &Server{
 		responder: r, udp: newUDPServer(r, conn, wildcard), tcp: &tcpServer{responder: r, listener: listener},
 		close: sync.OnceValue(func() error {
-			defer r.subs.close()
+			defer r.subs.Close()
 			return errors.Join(listener.Close(), conn.Close())
 		}),
 	}, nil
@@ -95,7 +95,7 @@ func (s *Server) Run(ctx context.Context) error {
 	defer s.udp.waiting.Wait()
 	var wg sync.WaitGroup
 	defer wg.Wait()
-	wg.Go(func() { s.responder.subs.run(ctx) })
+	wg.Go(func() { s.responder.subs.Run(ctx) })
 	wg.Go(func() { s.tcp.serve(ctx) })
 	for range min(runtime.GOMAXPROCS(0), maxReaders) {
 		wg.Go(func() {

@@ -102,9 +102,7 @@ func (s *tcpServer) serveConn(ctx context.Context, conn net.Conn) error {
 			return nil
 		}
 		s.markUsed(conn)
-		if r.mustLoad(&q) {
-			r.load(ctx, q.name.service)
-		}
+		r.loadAll(ctx, &q)
 		response, err := r.respond(&q, nil)
 		if err != nil {
 			return err

@@ -58,7 +58,7 @@ func (s *udpServer) serve(ctx context.Context) {
 // replyLater replies once the service has loaded. It returns false if too many queries are waiting.
 func (s *udpServer) replyLater(ctx context.Context, q query, client udpClient) bool {
 	return s.waiting.TryGo(func() error {
-		s.responder.load(ctx, q.name.service)
+		s.responder.loadAll(ctx, &q)
 		s.reply(&q, client, nil)
 		return nil
 	})

@@ -53,6 +53,8 @@ type Config struct {
 	// Status has the results of [viewclient.Client.ServiceStatus].
 	Status   func(service string) (v viewclient.ViewStatus, age time.Duration, connected bool)
 	Upstream Upstream
+	// Region, if set, has the result of [viewclient.Client.Region].
+	Region func() string
 	// OnUnlisted, if set, is called for each lookup that default deny affects. It must not call the Hub.
 	OnUnlisted func(authz.Use)
 	// Log may be nil.
@@ -232,6 +234,18 @@ func denialOf(s viewclient.ViewStatus) denial {
 // plane, and whether a server is connected.
 func (h *Hub) Status(service string) (v viewclient.ViewStatus, age time.Duration, connected bool) {
 	return h.cfg.Status(service)
+}
+
+// Region returns the name of the region, which may be empty. known is false until the control plane has
+// been reached, in this run or an earlier one.
+func (h *Hub) Region() (name string, known bool) {
+	if h.cfg.Region != nil {
+		name = h.cfg.Region()
+	}
+	_, _, connected := h.cfg.Status(view.DirectoryName)
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	return name, name != "" || connected || len(h.views) > 0
 }
 
 // Stale reports whether a service's view is not being updated.

@@ -18,6 +18,10 @@ const (
 	RoleSink = "sink"
 )
 
+// ConsulLibrary is the library under which an agent reports the clients of its Consul API. They may poll, so
+// they get ConsulGrace instead of routing.AckGracePeriod to acknowledge a removal.
+const ConsulLibrary, ConsulGrace = "consul", 20 * time.Second
+
 // Subscriber is a consumer of views: a client's connection, or an exporter such as a DNS server.
 type Subscriber struct {
 	Role, Name string

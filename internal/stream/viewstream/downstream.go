@@ -82,6 +82,9 @@ func (d *downstreamSet) add(m *pb.DownstreamClient) *downstreamClient {
 	} else {
 		c.Role, c.Name, _ = strings.Cut(m.GetName(), "/")
 	}
+	if c.library == acks.ConsulLibrary {
+		c.ExtraGrace = acks.ConsulGrace - routing.AckGracePeriod
+	}
 	c.Session = sessionID(c.Identity() + "/" + m.GetSession())
 	if d.clients == nil {
 		d.clients = map[uint64]*downstreamClient{}
