@@ -55,6 +55,7 @@ var benchmarks = []benchmark{
 	{"coldstart", "resolver startup from persisted views", benchResolverColdStart},
 	{"views", "view fan-out compared with go-control-plane's delta EDS", benchViews},
 	{"dns", "DNS throughput compared with CoreDNS", benchDNS},
+	{"consul", "1,000 blocking queries compared with Consul", benchConsul},
 	{"agent", "memory and idle CPU of an agent at regional scale", benchAgent},
 	{"xds", "withdrawal latency to Envoy through a relay and an agent", benchXDS},
 	{"regions", "evacuation, replication and the signal between two regions", benchRegions},

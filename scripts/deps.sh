@@ -15,11 +15,12 @@ kubernetes=(
   kube-scheduler kubelet kube-proxy cluster-dns containerd /usr/lib/cni/ptp nft mount
 )
 cloud=("${kubernetes[@]}" weed moto_server pgbouncer prometheus prometheus-alertmanager)
+consul=(consul traefik consul-prometheus consul-go-client)
 case "${1:-}" in
   integration) need=("${integration[@]}") ;;
   smoke) need=("${integration[@]}" "${kubernetes[@]}" weed) ;;
-  all) need=("${integration[@]}" sqlite3 redis-server npm gunicorn django-admin caddy h2spec coredns "${cloud[@]}") ;;
-  bench) need=(chromium node npm gcc postgres sqlite3 wrk h2load haproxy caddy traefik dnsperf coredns envoy ip etcd kube-apiserver kube-controller-manager "${containers[@]}") ;;
+  all) need=("${integration[@]}" sqlite3 redis-server npm gunicorn django-admin caddy h2spec coredns "${consul[@]}" "${cloud[@]}") ;;
+  bench) need=(chromium node npm gcc postgres sqlite3 wrk h2load haproxy caddy traefik consul dnsperf coredns envoy ip etcd kube-apiserver kube-controller-manager "${containers[@]}") ;;
   scenarios) need=(postgres unshare ip nft etcd kube-apiserver kube-controller-manager) ;;
   faults) need=(postgres weed) ;;
   upgrade) need=(postgres python3) ;;
@@ -31,7 +32,7 @@ esac
 installed_last=(envoy)
 [ "$1" != bench ] || installed_last+=(browser-node)
 if [ "$1" = all ]; then
-  need+=(qemu-system-x86_64 qemu-img qemu-execve-aarch64 mmdebstrap mke2fs chromium grpcurl javac mvn) installed_last+=(grpc-python grpc-node grpc-java oidc-node browser-node)
+  need+=(qemu-system-x86_64 qemu-img qemu-execve-aarch64 mmdebstrap mke2fs chromium grpcurl javac mvn) installed_last+=(grpc-python grpc-node grpc-java spring-java oidc-node browser-node)
 fi
 
 # A program that is not listed here comes from the Debian package of the same name.
@@ -46,13 +47,14 @@ declare -A conda_package=(
   [kube-apiserver]=kubernetes-server==1.34.3 [kube-controller-manager]=kubernetes-server==1.34.3
   [kubectl]=kubernetes-client==1.34.3 [helm]=kubernetes-helm==4.2.0 [weed]=seaweedfs==4.18
   [kube-scheduler]=kubernetes-server==1.34.3 [kubelet]=kubernetes-server==1.34.3 [kube-proxy]=kubernetes-server==1.34.3
-  [moto_server]=moto==5.1.22 [cluster-dns]=coredns==1.8.4
+  [moto_server]=moto==5.1.22 [cluster-dns]=coredns==1.8.4 [consul]=consul==1.7.3 [consul-prometheus]=prometheus==2.34.0
   # The emulator in Debian 12 lacks PR_SET_CHILD_SUBREAPER.
   [qemu-execve-aarch64]=qemu-execve-aarch64==10.2.2
 )
-# Unlike tools/coredns, this CoreDNS has the kubernetes plugin, so it is installed under another name.
-declare -A conda_program=([cluster-dns]=coredns)
-declare -A go_tool=([h2spec]=github.com/summerwind/h2spec/cmd/h2spec [coredns]=./tools/coredns)
+# Unlike tools/coredns, this CoreDNS has the kubernetes plugin, and unlike Debian's, this Prometheus has
+# Consul discovery. So they are installed under other names.
+declare -A conda_program=([cluster-dns]=coredns [consul-prometheus]=prometheus)
+declare -A go_tool=([h2spec]=github.com/summerwind/h2spec/cmd/h2spec [coredns]=./tools/coredns [consul-go-client]=./e2e/testdata/consul/client)
 
 cache=${XDG_CACHE_HOME:-${HOME:-}/.cache}/fairlead-dev
 export PATH="$PATH:/usr/sbin:/sbin:$cache/bin"
@@ -160,6 +162,13 @@ install_grpc-java() {
   local dir=$cache/grpc-java
   quietly mvn -B -f e2e/testdata/xds/pom.xml dependency:copy-dependencies -DoutputDirectory="$dir" &&
     write_launcher grpc-java "java -cp '$dir/*'"
+}
+
+# spring-java runs java with Spring Cloud Consul available.
+install_spring-java() {
+  local dir=$cache/spring-java
+  quietly mvn -B -f e2e/testdata/consul/pom.xml dependency:copy-dependencies -DoutputDirectory="$dir" &&
+    write_launcher spring-java "java -XX:TieredStopAtLevel=1 -cp '$dir/*'"
 }
 
 status=0 packages=()

@@ -190,7 +190,7 @@ func (a *Agent) GetAgent(ctx context.Context, _ *fairleadv1.GetAgentRequest) (*f
 	}
 	for _, v := range s.Services {
 		r, err := a.cfg.Resolver.Resolve(v.Service)
-		if v.Concealed || err != nil && v.RejectReason == "" || a.conceals(m.GetWorkload(), v.Service, r) {
+		if v.Service == view.DirectoryName || v.Concealed || err != nil && v.RejectReason == "" || a.conceals(m.GetWorkload(), v.Service, r) {
 			m.Notes = slices.DeleteFunc(m.Notes, func(note string) bool { return strings.Contains(note, v.Service) })
 			continue
 		}

@@ -9,5 +9,10 @@
       <artifactId>spring-cloud-starter-consul-discovery</artifactId>
       <version>5.1.1</version>
     </dependency>
+    <dependency>
+      <groupId>org.springframework.boot</groupId>
+      <artifactId>spring-boot-starter-webmvc</artifactId>
+      <version>4.2.1</version>
+    </dependency>
   </dependencies>
 </project>

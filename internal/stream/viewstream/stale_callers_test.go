@@ -7,6 +7,7 @@ import (
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/schema/routing"
 	"github.com/fairlead-platform/fairlead/internal/schema/viewdiff"
+	"github.com/fairlead-platform/fairlead/internal/stream/acks"
 	"github.com/fairlead-platform/fairlead/internal/stream/viewstream"
 )
 
@@ -49,6 +50,24 @@ func TestStaleCallers_CountUntilAckOrGracePeriod(t *testing.T) {
 	web.ack(two, "")
 	job.ack(four, "")
 	eventually(t, "acknowledging the earlier removal does not count", func() bool { return staleCallers(s) == "1 caller (service/web)" })
+}
+
+func TestStaleCallers_ConsulClientsGetMoreTime(t *testing.T) {
+	clock := newFakeClock()
+	s, _ := serve(t, viewstream.Config{Clock: clock.now})
+	s.Views.BeginTerm(first)
+	s.Views.Publish(published(first, "a", 1, 3), viewdiff.Adds)
+	views := []*pb.AppliedView{{Service: "a", Epoch: first.Number, Counter: 1}}
+	s.UpdateDownstream([]*pb.DownstreamClient{
+		{Id: 1, Name: "agent/dns", Library: "dns", Views: views}, {Id: 2, Name: "agent/proxy", Library: acks.ConsulLibrary, Views: views},
+	})
+	s.Views.Publish(published(first, "a", 2, 2), viewdiff.Removes)
+	if clock.advance(acks.ConsulGrace - time.Millisecond); staleCallers(s) != "1 caller (agent/proxy)" {
+		t.Errorf("just before the time is up: %s", staleCallers(s))
+	}
+	if clock.advance(time.Millisecond); staleCallers(s) != "no callers" {
+		t.Errorf("after that: %s", staleCallers(s))
+	}
 }
 
 func TestStaleCallers_IncludeDisconnectedClients(t *testing.T) {
