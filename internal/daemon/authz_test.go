@@ -68,7 +68,8 @@ var rpcAccess = []struct {
 	{methods: "Subscribe ReportOutcomes", control: subscriberRoles, relay: subscriberRoles},
 	{methods: "ReportMerged", control: "relay"},
 	{methods: "Resolve", control: "operator agent caller service"},
-	{methods: "Register RenewLease Deregister", control: "operator caller service"},
+	{methods: "Register Deregister", control: "operator agent caller service"},
+	{methods: "RenewLease", control: "operator caller service"},
 	{methods: "RedeemPeerToken WatchPeer"}, // only for the control planes of other regions
 	{methods: "Pick Report GetAgent"},      // only on the agent's local listeners
 }

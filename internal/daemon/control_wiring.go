@@ -29,8 +29,10 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/control/audit"
 	"github.com/fairlead-platform/fairlead/internal/control/auditlog"
 	"github.com/fairlead-platform/fairlead/internal/control/leader"
+	"github.com/fairlead-platform/fairlead/internal/control/ownership"
 	"github.com/fairlead-platform/fairlead/internal/control/resource"
 	"github.com/fairlead-platform/fairlead/internal/control/standby"
+	"github.com/fairlead-platform/fairlead/internal/control/table"
 	"github.com/fairlead-platform/fairlead/internal/deploy/artifact"
 	"github.com/fairlead-platform/fairlead/internal/deploy/controller"
 	"github.com/fairlead-platform/fairlead/internal/deploy/hostrpc"
@@ -138,6 +140,14 @@ func (c *controlRole) wireComponents() {
 		NewDestination: newSinkDestination, Log: c.p.log.With("component", "sinks"),
 	})
 	leases := lease.New(lease.Config{
+		Revoked: func(registrant string) bool {
+			id, err := identity.ParseID(registrant)
+			return err == nil && c.revoked.Contains(id)
+		},
+		HasOtherOwner: func(service string) bool {
+			owner := table.Get(c.db.Snapshot(), ownership.Kind, service).Value.Source
+			return owner == ownership.Host || owner == ownership.Orchestrator
+		},
 		CheckPort: checkTCPConnect, Logger: c.p.log.With("component", "discovery"), Metrics: c.p.ops.Registry(),
 	})
 	endpoints := static.New(net.DefaultResolver.LookupNetIP)

@@ -142,6 +142,17 @@ func (s *sourceSink) PortEvidence(id string) (reached, refused bool) {
 	return false, false
 }
 
+func (s *sourceSink) Serves(id string) bool {
+	defer s.lock().Unlock()
+	numericID, _ := s.inv.reg.NumericID(id)
+	state := s.inv.cfg.Eval.State(numericID)
+	if state == nil || !state.InRotation() {
+		return false
+	}
+	reached, _ := state.RecentConnections(s.inv.cfg.Eval.Now())
+	return reached
+}
+
 // Create adds an instance to the registry and waits until it is stored.
 func (s *sourceSink) Create(ctx context.Context, x registry.Instance) error {
 	x.Source = s.name

@@ -91,6 +91,8 @@ type Registrar interface {
 	Create(ctx context.Context, x registry.Instance) error
 	// PortEvidence reports whether probers and clients recently reached the instance or were refused.
 	PortEvidence(id string) (reached, refused bool)
+	// Serves reports whether the instance's verdict keeps it in rotation, and it was recently reached.
+	Serves(id string) bool
 	// CountUnauthorized counts a request that was made for another identity's instance.
 	CountUnauthorized()
 }

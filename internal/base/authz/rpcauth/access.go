@@ -80,6 +80,8 @@ func accessTable() []Rule {
 		{Subject(identity.Relay), SocketControl, []string{procSubscribe, procReport, procReportMerged, procRevocations, procRenew}},
 		{Subject(identity.Prober), SocketControl, []string{"fairlead.v1.ProbeService/*", procRenew}},
 		{Subject(identity.Agent), SocketControl, []string{procSubscribe, procReport, procResolve, procRenew}},
+		// An agent renews a lease by repeating its registration, which proves its address again.
+		{Subject(identity.Agent), SocketControl, []string{"fairlead.v1.RegistryService/Register", "fairlead.v1.RegistryService/Deregister"}},
 		{Subject(identity.Caller), SocketControl, []string{procSubscribe, procReport, procResolve, procRegister, procRenew}},
 		{Subject(identity.Service), SocketControl, []string{procSubscribe, procReport, procResolve, procRegister, procWorkload}},
 		{Subject(identity.Operator), SocketControl, []string{procRenew, UserAPI}},

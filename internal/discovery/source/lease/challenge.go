@@ -25,7 +25,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/base/validate"
 )
 
-// This file verifies over HTTP that a registrant controls the address that it registers.
+// This file verifies that a registrant controls the address that it registers.
 
 const (
 	challengePath = "/.well-known/fairlead/"
@@ -134,6 +134,19 @@ func (v *Verifier) CheckAddress(registrant identity.Peer, address string) error 
 		return v.dialer(registrant).Check(target)
 	}
 	return nil // a DNS name; the dialer checks the addresses that it resolves to
+}
+
+// CheckAgentAddress returns an error unless the agent's connection comes from the IP address in address.
+// That proves the address as a challenge would, because the TLS handshake needs a route back to it.
+func CheckAgentAddress(agent identity.Peer, address string) error {
+	from, _ := netip.ParseAddrPort(agent.Address) // the zero value matches no address
+	ip := from.Addr().Unmap().WithZone("")
+	if claimed, err := netip.ParseAddrPort(address); err == nil && claimed.Addr() == ip {
+		return nil
+	}
+	return errcode.New(errcode.Forbidden,
+		"use an address from which the agent can reach the control plane without a proxy; behind one-to-one NAT, pass the outer one to --advertise",
+		"agent %s cannot register %s: its connection comes from %s", agent.ID.Name, address, ip).WithReason(ReasonAddressUnproven)
 }
 
 func (v *Verifier) dialer(registrant identity.Peer) remote.Dialer {

@@ -29,6 +29,8 @@ func (s *Source) expireLeases(isTick bool) {
 	defer s.mu.Unlock()
 	s.tick++
 	s.dropDisplaced()
+	s.endUnlisted()
+	s.extendLeases()
 	balance := map[string]int{} // expired minus current leases, by service
 	for _, l := range s.leases {
 		if s.tick-l.renewedTick > TTLTicks {
@@ -53,6 +55,37 @@ func (s *Source) expireLeases(isTick bool) {
 			s.cfg.Logger.Info("lease expired", "service", l.Service, "instance", l.ID, "address", l.Address)
 		}
 	}
+}
+
+// extendLeases keeps the leases of silent agents from expiring, because the program may have outlived its
+// agent. An extension ends for good when the instance stops serving, because another machine may be the next
+// to answer at its address. It also ends if the agent renews only its other leases.
+func (s *Source) extendLeases() {
+	active, extended := map[string]bool{}, 0 // by registrant
+	var due []*lease
+	for _, l := range s.leases {
+		switch age := s.tick - l.renewedTick; {
+		case !l.byAgent || l.pending || l.Terminating || l.Expired:
+		case age > TTLTicks:
+			due = append(due, l)
+		case age <= TTLTicks/2:
+			active[l.Scope] = true
+		}
+	}
+	for _, l := range due {
+		if active[l.Scope] {
+			l.ignoredTicks++
+		}
+		if l.extendedTicks >= maxExtensionTicks || l.ignoredTicks > TTLTicks || s.cfg.Revoked(l.Scope) || !s.sink.Serves(l.ID) {
+			continue
+		}
+		if l.extendedTicks == 0 {
+			s.cfg.Logger.Warn("an agent has stopped renewing a lease; keeping the instance while it serves, for up to 24 hours",
+				"service", l.Service, "instance", l.ID, "address", l.Address, "registrant", l.Scope)
+		}
+		l.renewedTick, l.extendedTicks, extended = s.tick-TTLTicks, l.extendedTicks+1, extended+1
+	}
+	s.extended.Set(float64(extended))
 }
 
 // dropDisplaced ends the leases whose address now belongs to a deployed instance or a pod. Otherwise a

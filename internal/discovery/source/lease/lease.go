@@ -1,11 +1,13 @@
-// Package lease is the source of instances that register themselves and renew a lease. They are
-// grouped by the identity that registered them.
+// Package lease is the source of instances that register themselves, or that an agent registers, under a
+// lease. They are grouped by the identity that registered them.
 package lease
 
 import (
 	"cmp"
 	"context"
 	"log/slog"
+	"slices"
+	"strings"
 	"sync"
 	"time"
 
@@ -16,6 +18,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/discovery/registry"
 	"github.com/fairlead-platform/fairlead/internal/discovery/source"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
+	"github.com/fairlead-platform/fairlead/view"
 )
 
 // Leases age in ticks, which the leader counts once per second, so they do not expire while there is
@@ -31,8 +34,8 @@ const (
 	// fault and not stopped instances.
 	massGraceTicks = 3600
 	drainTicks     = 2 // from deregistration to removal
-
-	maxLeases = 5000 // per identity and service
+	// maxExtensionTicks is how long an instance that keeps serving outlasts the agent that registered it.
+	maxExtensionTicks = 24 * 3600
 )
 
 var errNotRunning = errcode.New(errcode.Unavailable, "retry in a few seconds",
@@ -43,6 +46,10 @@ type Registration struct {
 	Service, Address, Zone, Revision string
 	Registrant                       string // the registering identity; only it may renew the lease
 	AllowedService                   string // the only service that the identity may register; empty allows any
+	Protocol view.Protocol
+	Metadata view.EncodedMetadata
+	// Listed is set if the service lists sources. The caller must then have applied [CheckSources].
+	Listed bool
 }
 
 // Config configures a Source. All fields are optional.
@@ -50,6 +57,10 @@ type Config struct {
 	// CheckPort opens and closes a TCP connection to the address of an expired lease. If it is
 	// nil, expired leases are removed only by age.
 	CheckPort func(ctx context.Context, address string) error
+	// Revoked reports whether a registrant's identity is revoked. It must not block.
+	Revoked func(registrant string) bool
+	// HasOtherOwner reports whether a name belongs to a deployed or discovered service. It must not block.
+	HasOtherOwner func(service string) bool
 	Logger    *slog.Logger
 	Metrics   *prometheus.Registry
 }
@@ -59,11 +70,13 @@ type Config struct {
 type Source struct {
 	cfg          Config
 	removedTotal prometheus.Counter // expired leases removed because their port was closed
+	extended prometheus.Gauge
 
 	mu     sync.Mutex
 	sink   source.Sink       // nil unless this replica leads
 	tick   int64             // advances once per second
 	leases map[string]*lease // by instance ID
+	byAddress map[string][]*lease
 }
 
 // lease is a registration that must be renewed. The instance may still be serving after the lease
@@ -73,7 +86,18 @@ type lease struct {
 	renewedTick int64 // when the lease was last renewed
 	pending     bool  // not on disk yet
 	refusals    int   // consecutive refused port checks since it expired
+
+	admittedTick int64 // when it was created or last changed
+	checked *source.Declarations // the latest that admit it
+
+	byAgent bool
+	// extendedTicks counts the ticks by which it has outlasted its TTL because its instance serves, and
+	// ignoredTicks those of them in which its agent was renewing other leases.
+	extendedTicks, ignoredTicks int
 }
+
+// lapsed reports whether the registrant has stopped renewing the lease.
+func (l *lease) lapsed() bool { return l.Expired || l.extendedTicks > 0 }
 
 // New returns a Source that rejects registrations until Run is called.
 func New(cfg Config) *Source {
@@ -81,9 +105,18 @@ func New(cfg Config) *Source {
 	s := &Source{cfg: cfg, removedTotal: prometheus.NewCounter(prometheus.CounterOpts{
 		Name: "fairlead_discovery_refused_leases_removed_total",
 		Help: "Expired leases removed because their ports refused connections.",
+	}), extended: prometheus.NewGauge(prometheus.GaugeOpts{
+		Name: "fairlead_discovery_extended_leases",
+		Help: "Instances that stay in rotation because they serve, although their agents have stopped renewing their leases.",
 	})}
+	if cfg.Revoked == nil {
+		s.cfg.Revoked = func(string) bool { return false }
+	}
+	if cfg.HasOtherOwner == nil {
+		s.cfg.HasOtherOwner = func(string) bool { return false }
+	}
 	if cfg.Metrics != nil {
-		cfg.Metrics.MustRegister(s.removedTotal)
+		cfg.Metrics.MustRegister(s.removedTotal, s.extended)
 	}
 	return s
 }
@@ -98,9 +131,9 @@ func (*Source) Traits() source.Traits {
 // Run accepts registrations and renewals until ctx ends. Existing leases start with a full TTL.
 func (s *Source) Run(ctx context.Context, sink source.Sink) {
 	s.mu.Lock()
-	s.sink, s.leases = sink, map[string]*lease{}
+	s.sink, s.leases, s.byAddress = sink, map[string]*lease{}, map[string][]*lease{}
 	for _, x := range sink.Instances() {
-		s.leases[x.ID] = &lease{Instance: x.WithGroup(""), renewedTick: s.tick + 1}
+		s.add(&lease{Instance: x.WithGroup(""), renewedTick: s.tick + 1, admittedTick: s.tick - 1})
 	}
 	s.mu.Unlock()
 	sink.Start(s.expireLeases)
@@ -108,29 +141,24 @@ func (s *Source) Run(ctx context.Context, sink source.Sink) {
 	<-ctx.Done()
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.sink, s.leases = nil, nil
+	s.sink, s.leases, s.byAddress = nil, nil, nil
+	s.extended.Set(0)
 }
 
-// CheckRegistration returns an error if the identity may not register the service or the address.
-func (s *Source) CheckRegistration(r Registration) error {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if err := s.authorize(r); err != nil {
-		return err
-	}
-	return s.sink.Conflict(r.Address)
+func (s *Source) add(l *lease) {
+	l.byAgent = agentName(l.Scope) != ""
+	s.leases[l.ID], s.byAddress[l.Address] = l, append(s.byAddress[l.Address], l)
 }
 
-func (s *Source) authorize(r Registration) error {
-	if s.sink == nil {
-		return errNotRunning
+func (s *Source) remove(l *lease) {
+	if s.leases[l.ID] != l { // it is from an earlier term
+		return
 	}
-	if r.AllowedService == "" || r.AllowedService == r.Service {
-		return nil
+	delete(s.leases, l.ID)
+	s.byAddress[l.Address] = slices.DeleteFunc(s.byAddress[l.Address], func(x *lease) bool { return x == l })
+	if len(s.byAddress[l.Address]) == 0 {
+		delete(s.byAddress, l.Address)
 	}
-	s.sink.CountUnauthorized()
-	return errcode.New(errcode.Forbidden, "use an operator identity to register other services",
-		"%s may register instances of service %s only, not of %s", r.Registrant, r.AllowedService, r.Service)
 }
 
 // Resume renews the lease that the registrant holds for the same registration, and returns its instance ID,
@@ -138,13 +166,12 @@ func (s *Source) authorize(r Registration) error {
 func (s *Source) Resume(r Registration) (id string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	for _, l := range s.leases {
-		if l.isHeldAt(r) && l.Zone == r.Zone && l.Revision == r.Revision {
-			s.renew(l)
-			return l.ID
-		}
+	l := s.heldAt(r)
+	if l == nil || l.Zone != r.Zone || l.Revision != r.Revision || l.Protocol != r.Protocol || l.Metadata != r.Metadata {
+		return ""
 	}
-	return ""
+	s.renew(l)
+	return l.ID
 }
 
 // isHeldAt reports whether l is the registrant's lease on the service and address of r.
@@ -152,60 +179,65 @@ func (l *lease) isHeldAt(r Registration) bool {
 	return l.Scope == r.Registrant && l.Service == r.Service && l.Address == r.Address && !l.pending && !l.Terminating
 }
 
+func (s *Source) heldAt(r Registration) *lease {
+	for _, l := range s.byAddress[r.Address] {
+		if l.isHeldAt(r) {
+			return l
+		}
+	}
+	return nil
+}
+
 // Register adds an instance whose address has been verified. On success the instance is on disk, and
-// replaces the registrant's earlier one at the address.
+// replaces the registrant's earlier one at the address, and any there whose lease has lapsed.
+//
+// If only the earlier instance's description changes, it keeps its ID and its place in rotation. For an
+// agent that includes the zone and revision. Such a change is stored in the background.
 func (s *Source) Register(ctx context.Context, r Registration) (id string, err error) {
 	l, sink, err := s.reserve(r)
 	if err != nil {
 		return "", err
+	} else if sink == nil {
+		return l.ID, nil
 	}
 	err = sink.Create(ctx, l.Instance)
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if err != nil {
-		if s.leases[l.ID] == l { // a new term may have loaded it despite the error
-			delete(s.leases, l.ID)
-		}
+		s.remove(l)
 		return "", err
 	}
-	for _, old := range s.leases {
-		if old.isHeldAt(r) && old.ID != l.ID {
+	for _, old := range s.byAddress[r.Address] {
+		if old.ID != l.ID && (old.isHeldAt(r) || old.Scope != r.Registrant && old.lapsed() && !old.Terminating) {
 			s.terminate(old)
 		}
 	}
 	l.pending = false
 	s.cfg.Logger.Info("registered an instance",
-		"service", l.Service, "instance", l.ID, "address", l.Address, "registrant", r.Registrant)
+		"service", r.Service, "instance", l.ID, "address", r.Address, "registrant", r.Registrant)
 	return l.ID, nil
 }
 
-// reserve adds a pending lease, which blocks concurrent registrations of the same address.
+// reserve adds a pending lease, which blocks concurrent registrations of the same address. If it changes an
+// existing lease instead, the sink is nil.
 func (s *Source) reserve(r Registration) (*lease, source.Sink, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if err := s.authorize(r); err != nil {
+	if err := s.admit(r); err != nil {
 		return nil, nil, err
 	}
-	count := 0
-	for _, l := range s.leases {
-		switch {
-		case l.Service != r.Service:
-		case l.Address == r.Address && !l.Terminating && !l.Expired && !l.isHeldAt(r):
-			return nil, nil, errcode.New(errcode.Exists, "deregister it first, or let its lease expire",
-				"address %s is registered as instance %s of service %s", r.Address, l.ID, r.Service)
-		case l.Scope == r.Registrant:
-			count++
-		}
+	if l := s.heldAt(r); l != nil && (l.byAgent || l.Zone == r.Zone && l.Revision == r.Revision) {
+		l.Zone, l.Revision, l.Protocol, l.Metadata = r.Zone, r.Revision, r.Protocol, r.Metadata
+		l.admittedTick, l.checked = s.tick, nil
+		s.renew(l)
+		s.reportToSink(l)
+		return l, nil, nil
 	}
-	if count >= maxLeases {
-		return nil, nil, errcode.New(errcode.Invalid, "",
-			"%s has reached the limit of %d leases for service %s", r.Registrant, maxLeases, r.Service)
-	}
-	l := &lease{renewedTick: s.tick, pending: true, Instance: registry.Instance{
+	l := &lease{renewedTick: s.tick, admittedTick: s.tick, pending: true, Instance: registry.Instance{
 		ID: ulid.Make().String(), Service: r.Service, Revision: r.Revision, Zone: r.Zone,
-		Address: r.Address, Scope: r.Registrant, Listening: true,
+		Address: r.Address, Scope: r.Registrant, Listening: true, Protocol: r.Protocol, Metadata: r.Metadata,
 	}}
-	s.leases[l.ID] = l
+	s.add(l)
 	return l, s.sink, nil
 }
 
@@ -242,23 +274,31 @@ func (s *Source) Renew(registrant, id string, report fleet.SelfReport) error {
 	if err != nil {
 		return err
 	}
+	if l.Terminating {
+		return errcode.New(errcode.NotFound, "register it again", "the lease of instance %s has ended", id)
+	}
 	s.sink.ReportReadiness(registrant, id, source.Readiness{State: fleet.InstanceLive, SelfReport: report})
 	s.renew(l)
 	return nil
 }
 
 func (s *Source) renew(l *lease) {
-	l.renewedTick = s.tick
+	l.renewedTick, l.extendedTicks, l.ignoredTicks = s.tick, 0, 0
 	if l.Expired {
 		l.Expired, l.refusals = false, 0
 		s.reportToSink(l)
 	}
 }
 
-// Deregister starts the planned removal of an instance.
+// Deregister starts the planned removal of an instance. id may also be SERVICE/ADDRESS, for a registrant
+// that has not received the response to its registration.
 func (s *Source) Deregister(registrant, id string) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+	service, address, _ := strings.Cut(id, "/")
+	if l := s.heldAt(Registration{Service: service, Address: address, Registrant: registrant}); l != nil {
+		id = l.ID
+	}
 	l, err := s.ownedLease(registrant, id)
 	if err != nil {
 		return err
@@ -275,7 +315,7 @@ func (s *Source) terminate(l *lease) {
 // reportToSink sends the lease's instance to discovery. It drops the lease if the instance is gone.
 func (s *Source) reportToSink(l *lease) {
 	if l.Gone {
-		delete(s.leases, l.ID)
+		s.remove(l)
 	}
 	s.sink.Update(source.Event{
 		Instance: source.Instance{Instance: l.Instance}, Verified: l.refusals >= refusalsToRemove,
