@@ -1,6 +1,6 @@
 // Package agent exposes a resolver to local programs (workloads) in any language, over a Unix socket
 // or a loopback port. It identifies each workload by user ID or bearer token and enforces which
-// services it may call. Requests are served from cached views.
+// services it may call. Requests are served from cached views. A [Registrar] registers the machine's programs.
 package agent
 
 import (
@@ -38,6 +38,8 @@ type Config struct {
 	Tokens map[string]string
 	// GeneratedTokensFile, if set, holds more tokens for xDS clients; see [EnsureToken].
 	GeneratedTokensFile string
+	// Registrar registers the machine's programs. It is nil if the agent's identity cannot do that.
+	Registrar *Registrar
 	// MaxConcurrent limits concurrent requests per workload. The default is 256.
 	MaxConcurrent int
 	// Metrics, if set, receives the agent's metrics.

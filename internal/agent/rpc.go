@@ -199,5 +199,6 @@ func (a *Agent) GetAgent(ctx context.Context, _ *fairleadv1.GetAgentRequest) (*f
 			OverCapacity: v.LimitExceeded,
 		})
 	}
+	m.Notes = append(m.Notes, a.registrationNotes(m.GetWorkload())...)
 	return m, nil
 }

@@ -101,6 +101,7 @@ func (a *Agent) handler(authenticate func(*http.Request) (string, error)) http.H
 	mux.HandleFunc("GET /v1/pick/{service}", a.serveJSON("Pick", a.getPick))
 	mux.HandleFunc("POST /v1/outcomes", a.serveJSON("Report", a.postOutcomes))
 	mux.HandleFunc("GET /v1/prometheus/{service}", a.getPrometheusTargets)
+	mux.HandleFunc("GET /v1/registrations", a.getRegistrations)
 	mux.HandleFunc("GET /v1/status", a.serveJSON("GetAgent", a.getStatus))
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		workload, err := authenticate(r)

@@ -25,7 +25,9 @@ type agentCmd struct {
 	Listen    string            `name:"listen" placeholder:"ADDR" default:"127.0.0.1:7720" help:"Loopback address to listen on if --tokens is set. Default: ${default}."`
 	Workloads map[string]string `name:"workload" placeholder:"NAME=USER" help:"Identify processes of USER (name or ID) as workload NAME. May be repeated. Default: allow every local user."`
 	Tokens    string            `name:"tokens" placeholder:"FILE" help:"File of 'WORKLOAD TOKEN' lines that authenticate clients of --listen, --xds and --consul-api."`
-	Zone      string            `name:"zone" env:"FAIRLEAD_ZONE" placeholder:"ZONE" help:"Zone of the agent. Endpoints in the same zone are preferred."`
+	Zone      string            `name:"zone" env:"FAIRLEAD_ZONE" placeholder:"ZONE" help:"Zone of the agent. Endpoints in the same zone are preferred, and registered programs are in it."`
+	Register  string            `name:"register" placeholder:"FILE" help:"Register the programs that this YAML file lists, and follow its changes."`
+	Advertise string            `name:"advertise" placeholder:"IP" help:"Address of the registered programs that give none. Default: the one from which the agent reaches the control plane."`
 	Ops       string            `name:"ops" placeholder:"ADDR" default:"127.0.0.1:7706" help:"Listen address for /healthz, /readyz and /metrics. Default: ${default}."`
 	Attest    options.Attest    `embed:""`
 	options.Outputs
@@ -51,6 +53,7 @@ func (cmd *agentCmd) Run(c *invocation) error {
 		Process: processOptions(c, cmd.Process), Join: join, Attest: cmd.Attest, IdentityDir: cmd.Identity,
 		Socket: cmp.Or(cmd.Socket, filepath.Join(c.opts.Data, AgentSocket)), Listen: cmd.Listen, Ops: cmd.Ops, Zone: cmd.Zone,
 		Workloads: workloads, AccessTokensFile: cmd.Tokens, Outputs: cmd.Outputs, Consul: cmd.Consul, XDSPlaintext: cmd.XDSPlaintext,
+		Register: cmd.Register, Advertise: cmd.Advertise,
 	}))
 }
 

@@ -27,6 +27,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/base/identity"
 	"github.com/fairlead-platform/fairlead/internal/base/identity/enroll"
 	"github.com/fairlead-platform/fairlead/internal/base/listen"
+	"github.com/fairlead-platform/fairlead/internal/base/retry"
 	"github.com/fairlead-platform/fairlead/internal/daemon/options"
 	"github.com/fairlead-platform/fairlead/internal/stream/viewclient"
 	"github.com/fairlead-platform/fairlead/resolver"
@@ -42,6 +43,7 @@ type agentRole struct {
 	identityDir *credential.Dir    // set when started with --identity
 	resolver    *resolver.Resolver
 	agent       *agent.Agent
+	registrar   *agent.Registrar // nil unless the identity is an agent's
 	enroller    *enroll.Enroller // nil when started with --identity
 	socket      *listen.UnixListener
 	tcpListener net.Listener // nil unless access tokens are configured
@@ -80,6 +82,9 @@ func (a *agentRole) open(joinLocally func(*enroll.Enroller) error) error {
 	if a.lock, err = lockRoleDir(a.dir); err != nil {
 		return err
 	}
+	if err := a.openRegistrar(role); err != nil {
+		return err
+	}
 	// Load the persisted views without waiting for the control plane.
 	a.resolver, err = resolver.Open(context.Background(), resolver.Config{
 		StateDir: a.dir, Servers: a.opts.Control, Name: a.opts.Name, TLS: tlsConfig, Zone: a.opts.Zone,
@@ -90,7 +95,7 @@ func (a *agentRole) open(joinLocally func(*enroll.Enroller) error) error {
 	}
 	cfg := agent.Config{
 		Resolver: a.resolver, Role: string(role), Name: a.opts.Name, Identity: a.identity,
-		Workloads: a.opts.Workloads, Tokens: tokens, GeneratedTokensFile: a.generatedTokensFile(), Log: a.p.log,
+		Workloads: a.opts.Workloads, Tokens: tokens, GeneratedTokensFile: a.generatedTokensFile(), Registrar: a.registrar, Log: a.p.log,
 	}
 	if a.opts.Socket != "" { // the metrics describe the API, which `fairlead up` does not serve
 		cfg.Metrics = a.p.ops.Registry()
@@ -121,6 +126,27 @@ func (a *agentRole) open(joinLocally func(*enroll.Enroller) error) error {
 	return nil
 }
 
+func (a *agentRole) openRegistrar(role identity.Role) (err error) {
+	if role != identity.Agent && a.opts.Register != "" {
+		return errcode.New(errcode.Invalid, agent.JoinHint, "cannot use --register: this agent has the identity of a %s", role)
+	} else if role != identity.Agent {
+		return nil
+	}
+	cfg := agent.RegistrarConfig{
+		Dir: a.dir, File: a.opts.Register, Zone: a.opts.Zone, Metrics: a.p.ops.Registry(), Log: a.p.log.With("component", "registrar"),
+	}
+	if err := cfg.Advertise.UnmarshalText([]byte(a.opts.Advertise)); err != nil || cfg.Advertise.IsUnspecified() {
+		return errcode.New(errcode.Invalid, "use an IP address of this machine, without a port", "invalid --advertise %q", a.opts.Advertise)
+	}
+	if a.identityDir != nil {
+		cfg.Registry = agent.NewRegistry(a.opts.Control, a.identityDir.TLS("control"))
+	} else {
+		cfg.Registry = agent.NewRegistry(a.opts.Control, a.keys.ClientTLS(identity.Control))
+	}
+	a.registrar, err = agent.NewRegistrar(context.Background(), cfg)
+	return err
+}
+
 func (a *agentRole) generatedTokensFile() string {
 	return filepath.Join(a.p.Data, options.XDSTokensFile)
 }
@@ -144,7 +170,9 @@ func (a *agentRole) openOutputs() (err error) {
 		xds: xds.Config{Authenticate: a.agent.Authenticate, Zone: a.opts.Zone, MaxStreamsPerIdentity: maxStreamsPerWorkload},
 
 		consulAddress: a.opts.ConsulAPI,
-		consul:        consul.Config{Authenticate: a.agent.AuthenticateToken, Node: a.opts.Name, Zone: a.opts.Zone},
+		consul: consul.Config{
+			Authenticate: a.agent.AuthenticateToken, Node: a.opts.Name, Zone: a.opts.Zone, Registration: a.agent.ConsulHandler(!a.opts.Isolated),
+		},
 	})
 	return err
 }
@@ -220,6 +248,13 @@ func (a *agentRole) serve(ctx context.Context) {
 	}
 	a.outputs.serve(ctx)
 	a.tasks.start(ctx, a.agent.Run)
+	if a.registrar != nil {
+		a.tasks.start(ctx, func(ctx context.Context) error {
+			for a.keys != nil && !a.keys.Joined() && retry.Sleep(ctx, 50*time.Millisecond) { // calls need a certificate
+			}
+			return a.registrar.Run(ctx)
+		})
+	}
 	if a.enroller != nil {
 		a.tasks.start(ctx, a.enroller.Run)
 		return

@@ -181,11 +181,12 @@ func (lc *localCluster) member(role identity.Role, name string) enroll.Config {
 	return enroll.Config{Role: role, Name: name, Servers: []string{lc.control.dialAddr}, CreateToken: createToken}
 }
 
-// openAgent creates the agent that serves xDS, DNS and the Consul API, if any is enabled.
+// openAgent creates the agent that serves xDS, DNS and the Consul API and registers programs, if it is needed.
 func (lc *localCluster) openAgent(ctx context.Context) (err error) {
-	if lc.opts.Enabled() || lc.opts.ConsulAPI != "" {
+	if lc.opts.Enabled() || lc.opts.ConsulAPI != "" || lc.opts.Register != "" {
 		m := lc.member(identity.Agent, localAgentName)
 		o := options.Agent{Join: options.Join{Name: m.Name, Control: m.Servers}, Outputs: lc.opts.Outputs, Consul: lc.opts.Consul}
+		o.Register, o.Isolated = lc.opts.Register, lc.opts.UIDs().First != 0
 		lc.agent, err = openAgent(lc.p, m, o, func(e *enroll.Enroller) error { return lc.joinIfNeeded(ctx, e) })
 	}
 	return err

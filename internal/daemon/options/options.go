@@ -155,6 +155,7 @@ type Up struct {
 	Tracing
 	Outputs
 	Consul
+	Register string `name:"register" placeholder:"FILE" help:"Register the programs that this YAML file lists, and follow its changes."`
 
 	API           string        `kong:"-"` // listen address
 	Gateway       string        `name:"gateway" placeholder:"ADDR" default:"127.0.0.1:8080" help:"Listen address for application traffic. Default: ${default}."`
@@ -233,6 +234,10 @@ type Agent struct {
 	Attest Attest
 	Outputs
 	Consul
+	// Register is an optional file of programs to register. Advertise, if set, is their default IP address.
+	Register, Advertise string
+	// Isolated is set if the machine's programs do not trust each other, so that only those with a token may register.
+	Isolated bool
 	// IdentityDir holds an existing certificate and key, which are used instead of a join token.
 	IdentityDir string
 	// Socket and Listen are the Unix and TCP addresses of the agent's API. Listen is used only if

@@ -46,8 +46,8 @@ type Registration struct {
 	Service, Address, Zone, Revision string
 	Registrant                       string // the registering identity; only it may renew the lease
 	AllowedService                   string // the only service that the identity may register; empty allows any
-	Protocol view.Protocol
-	Metadata view.EncodedMetadata
+	Protocol                         view.Protocol
+	Metadata                         view.EncodedMetadata
 	// Listed is set if the service lists sources. The caller must then have applied [CheckSources].
 	Listed bool
 }
@@ -61,8 +61,8 @@ type Config struct {
 	Revoked func(registrant string) bool
 	// HasOtherOwner reports whether a name belongs to a deployed or discovered service. It must not block.
 	HasOtherOwner func(service string) bool
-	Logger    *slog.Logger
-	Metrics   *prometheus.Registry
+	Logger        *slog.Logger
+	Metrics       *prometheus.Registry
 }
 
 // Source tracks instances that register themselves and renew a lease. It accepts requests while Run
@@ -70,12 +70,12 @@ type Config struct {
 type Source struct {
 	cfg          Config
 	removedTotal prometheus.Counter // expired leases removed because their port was closed
-	extended prometheus.Gauge
+	extended     prometheus.Gauge
 
-	mu     sync.Mutex
-	sink   source.Sink       // nil unless this replica leads
-	tick   int64             // advances once per second
-	leases map[string]*lease // by instance ID
+	mu        sync.Mutex
+	sink      source.Sink       // nil unless this replica leads
+	tick      int64             // advances once per second
+	leases    map[string]*lease // by instance ID
 	byAddress map[string][]*lease
 }
 
@@ -87,8 +87,8 @@ type lease struct {
 	pending     bool  // not on disk yet
 	refusals    int   // consecutive refused port checks since it expired
 
-	admittedTick int64 // when it was created or last changed
-	checked *source.Declarations // the latest that admit it
+	admittedTick int64                // when it was created or last changed
+	checked      *source.Declarations // the latest that admit it
 
 	byAgent bool
 	// extendedTicks counts the ticks by which it has outlasted its TTL because its instance serves, and
