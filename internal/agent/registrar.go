@@ -143,7 +143,8 @@ type Registrar struct {
 
 	// The contents of the file when it was last read, and when it was last applied. Only Run uses them.
 	fileRead, fileApplied []byte
-	addressDue, endDue    time.Time // when to look up the default address, and to end leases
+	// When to read the file, to look up the default address, and to end leases.
+	fileDue, addressDue, endDue time.Time
 
 	mu sync.Mutex
 	registrarState
@@ -268,7 +269,8 @@ func (r *Registrar) Run(ctx context.Context) error {
 	defer tasks.Wait()
 	tasks.Go(func() {
 		for ok := true; ok; ok = r.pause(ctx, r.added) {
-			if r.cfg.File != "" {
+			if r.cfg.File != "" && !time.Now().Before(r.fileDue) {
+				r.fileDue = time.Now().Add(pollInterval)
 				r.followFile(ctx)
 			}
 			r.advanceChecks(ctx, &tasks)

@@ -97,6 +97,9 @@ func (s *Source) admit(r Registration) error {
 	byAgent := agentName(r.Registrant) != ""
 	for _, address := range r.Addresses() {
 		for _, l := range s.byAddress[address] {
+			if l.pending && l.Scope == r.Registrant && l.Service == r.Service && l.Address == r.Address {
+				return errcode.New(errcode.Unavailable, "retry in a few seconds", "an earlier registration of %s is still being stored", address)
+			}
 			// An agent proves only that it is on the machine, not that the program is its own.
 			rival := l.Service == r.Service && l.Address == r.Address || byAgent && l.Scope != r.Registrant
 			if rival && !l.Terminating && !l.lapsed() && !l.isHeldAt(r) {
