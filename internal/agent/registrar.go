@@ -430,8 +430,9 @@ func (r *Registrar) endLeases(ctx context.Context) {
 			return
 		}
 		delete(r.Leases, lease)
-		r.unsaved = true
-		r.cfg.Log.Info("deregistered a program", "lease", lease)
+		if r.unsaved = true; err == nil {
+			r.cfg.Log.Info("deregistered a program", "lease", lease)
+		}
 	}
 }
 
