@@ -22,7 +22,8 @@ import (
 //
 // Usually a failing endpoint is penalized first; see [PenalizedEndpoint]. It is then ejected only if it
 // refuses connections or is stale. The same holds for all endpoints while traffic is split between
-// revisions, so that each revision keeps its share.
+// revisions, so that each revision keeps its share. If the service has weighted sources, an endpoint that
+// cannot be reached is ejected too, so that the others take the share of a source that is cut off.
 //
 // A pod or task that refuses a connection while the control plane or its source is unavailable is not
 // merely ejected. Its address may pass to another application, so it is unused until they confirm it.
@@ -71,6 +72,7 @@ const (
 	EjectedConsecutive EjectionReason = "consecutive failures"
 	EjectedRate        EjectionReason = "failure rate"
 	EjectedRefused     EjectionReason = "connection refused"
+	EjectedUnreachable EjectionReason = "cannot connect"
 	EjectedUnanswered  EjectionReason = "no response after an ejection"
 	EjectedStale       EjectionReason = "another instance at its address"
 )
@@ -79,7 +81,9 @@ const (
 func (sb *serviceBalancer) recordOutcome(stats *endpointStats, o Outcome) {
 	switch o {
 	case Good:
-		stats.ok.Add(1)
+		if stats.ok.Add(1); sb.isFurtherPort {
+			stats.answered.Store(true)
+		}
 		if stats.failureStreak.Load() != 0 {
 			stats.failureStreak.Store(0)
 		}
@@ -87,7 +91,8 @@ func (sb *serviceBalancer) recordOutcome(stats *endpointStats, o Outcome) {
 		stats.failed.Add(1)
 		sb.recordFailure(stats, 1, EjectedConsecutive)
 	case Refused:
-		if sb.onRefused != nil {
+		// A further port that was never open says nothing about who has the address.
+		if sb.onRefused != nil && (!sb.isFurtherPort || stats.answered.Load()) {
 			sb.onRefused(sb.service, stats.id)
 		}
 		stats.refused.Add(1)

@@ -20,6 +20,7 @@ type endpointStats struct {
 	failureStreak atomic.Int32
 	// Request totals since the last call to flush.
 	ok, failed, refused atomic.Uint32
+	answered            atomic.Bool // a request has succeeded; set only for further ports
 	bytes               atomic.Uint64
 	history             outlier.History
 	waits               outlier.Waits

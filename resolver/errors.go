@@ -15,6 +15,8 @@ var (
 	ErrNoEndpoint = errors.New("no endpoint is in rotation")
 	// ErrNoMatch means that the service has endpoints, but none matches the options.
 	ErrNoMatch = errors.New("no endpoint matches the requested filters, such as tag, revision or excluded instances")
+	// ErrUnknownPort means that the service declares ports, but not the one that [Port] selects.
+	ErrUnknownPort = errors.New("the service has no such port")
 	// ErrRetryBudget means that a pick with the [Retry] option exceeded the service's [RetryBudget].
 	ErrRetryBudget = errors.New("retry budget exhausted")
 )
@@ -25,7 +27,8 @@ var ErrConfig = errors.New("invalid configuration")
 // PickError records why no endpoint of a service could be picked.
 type PickError struct {
 	Service string
-	// Err is ErrNotSubscribed, ErrNoView, ErrNoEndpoint, ErrNoMatch, ErrRetryBudget or ErrRevoked.
+	// Err is or wraps ErrNotSubscribed, ErrNoView, ErrNoEndpoint, ErrNoMatch, ErrUnknownPort, ErrRetryBudget
+	// or ErrRevoked.
 	Err error
 }
 

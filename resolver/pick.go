@@ -67,7 +67,8 @@ func (p *Pick) Matches(id string) bool {
 	return id == "" || p.ID() == "" || p.endpoint.IsActivator() || naming.SameSlot(id, p.ID())
 }
 
-// Address returns the endpoint's address, which is host:port or a URL.
+// Address returns the endpoint's address, which is host:port or a URL. If a DNS name resolved to it, take the
+// TLS server name from [view.Endpoint.Origin].
 func (p *Pick) Address() string {
 	if p.endpoint == nil {
 		return ""
@@ -115,6 +116,8 @@ type Measurement struct {
 	// ClientError marks a Good response that rejects the request: one with a 4xx status, or a gRPC status
 	// other than OK. It is counted separately, and its latency is not reported.
 	ClientError bool
+	// Unreachable marks a Failed attempt for which no connection could be made.
+	Unreachable bool
 }
 
 // DoneWith is like Done, and also reports the attempt's size and timing.
@@ -135,6 +138,9 @@ func (p *Pick) DoneWith(o Outcome, measured Measurement) {
 	}
 	p.balancer.recordResult(m.endpointStats, o, measured.Latency, wait) // first, because a penalty prevents ejection
 	p.balancer.recordOutcome(m.endpointStats, o)
+	if o == Failed && measured.Unreachable && p.balancer.table.Load().hasSources {
+		p.balancer.maybeEject(m.endpointStats, EjectedUnreachable)
+	}
 	if o == Good && measured.ClientError {
 		m.timing.RecordClientErrors(1)
 	}
@@ -149,7 +155,7 @@ func (p *Pick) DoneWith(o Outcome, measured Measurement) {
 // Option restricts or modifies a call to [Resolver.Pick].
 type Option struct {
 	kind  uint8  // one of the opt constants
-	value string // instance ID, address, revision or tag, depending on kind
+	value string // instance ID, address, revision, tag or port, depending on kind
 }
 
 const (
@@ -161,6 +167,7 @@ const (
 	optPreferVerified         // prefer endpoints whose health is confirmed
 	optRetry                  // charge the pick to the retry budget
 	optTag                    // pick only from revisions with the given tag
+	optPort                   // pick the address of the given port
 )
 
 // Exclude skips the instance with the given ID, typically because it was already tried.
@@ -206,6 +213,7 @@ type pickFilter struct {
 	ignoreTrafficSplit bool // set if an instance, revision or tag was requested
 	taggedRevisions    []string
 	byTag              bool // match only taggedRevisions
+	avoidedRevisions   []string
 }
 
 func (f *pickFilter) matches(m *lbEndpoint) bool {
@@ -216,7 +224,7 @@ func (f *pickFilter) matches(m *lbEndpoint) bool {
 			return false
 		}
 	}
-	if f.byTag && !slices.Contains(f.taggedRevisions, m.Revision) {
+	if f.byTag && !slices.Contains(f.taggedRevisions, m.Revision) || slices.Contains(f.avoidedRevisions, m.Revision) {
 		return false
 	}
 	return !f.verified || Verified(*m.Endpoint)
@@ -226,7 +234,7 @@ func (f *pickFilter) matches(m *lbEndpoint) bool {
 // call [Pick.Done] when the request finishes. Errors are of type [*PickError].
 //
 // Pick never waits for the control plane. It does not lock or allocate, except that a service's first
-// pick builds its load-balancing table, and may have to decode the persisted view.
+// pick builds its load-balancing table, and may have to decode the persisted view. So does a port's.
 func (r *Resolver) Pick(service string, options ...Option) (Pick, error) {
 	p := (*r.balancers.Load())[service]
 	if p == nil {
@@ -237,6 +245,15 @@ func (r *Resolver) Pick(service string, options ...Option) (Pick, error) {
 		if t = p.loadTable(); t == nil {
 			p.requests.unroutable.Add(1)
 			return Pick{}, p.errs.noView
+		}
+	}
+	if len(options) > 0 {
+		switch port := p.portBalancer(t.view, options); {
+		case port == nil:
+			p.requests.unroutable.Add(1)
+			return Pick{}, unknownPortError(t.view)
+		case port != p:
+			p, t = port, port.loadTable()
 		}
 	}
 	var m *lbEndpoint
@@ -312,7 +329,14 @@ func (sb *serviceBalancer) pickWithOptions(t *pickTable, options []Option) (*lbE
 			retry = true
 		}
 	}
+	if t.hasSources && !f.ignoreTrafficSplit {
+		f.avoidedRevisions = t.failingSources(options)
+	}
 	m := t.pickFiltered(&f, requested)
+	if m == nil && len(f.avoidedRevisions) > 0 {
+		f.avoidedRevisions = nil
+		m = t.pickFiltered(&f, requested)
+	}
 	if m == nil && f.verified && !required {
 		f.verified = false
 		m = t.pickFiltered(&f, requested)
@@ -324,6 +348,23 @@ func (sb *serviceBalancer) pickWithOptions(t *pickTable, options []Option) (*lbE
 		return nil, sb.errs.retryBudget
 	}
 	return m, nil
+}
+
+// failingSources returns the revisions of the shares in which options exclude two instances. A large source
+// that cannot be reached would otherwise use up all of a request's attempts.
+func (t *pickTable) failingSources(options []Option) (revisions []string) {
+	for _, share := range t.view.Shares {
+		excluded := 0
+		for _, o := range options {
+			if m := t.find(o.value); o.kind == optExclude && m != nil && slices.Contains(share.Revisions, m.Revision) {
+				excluded++
+			}
+		}
+		if excluded >= 2 {
+			revisions = append(revisions, share.Revisions...)
+		}
+	}
+	return revisions
 }
 
 // find returns the endpoint with the given instance ID, or nil if the table does not have it.

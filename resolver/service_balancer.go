@@ -16,6 +16,7 @@ import (
 // serviceBalancer holds the load-balancing state of one subscribed service.
 type serviceBalancer struct {
 	service        string
+	isFurtherPort  bool                 // it belongs to the service's own balancer; see ports
 	zone           string               // the client's zone
 	requireMTLS    bool                 // the service is in Config.RequireMTLS
 	clock          func() time.Duration // time since Open
@@ -33,7 +34,8 @@ type serviceBalancer struct {
 	load       func()                    // passes the persisted view to setInitialView; nil if there is none
 	ejections  atomic.Uint64
 	detector   outlier.Detector
-	dirty      atomic.Bool // endpoints were ejected since the table was built
+	dirty      atomic.Bool                                 // endpoints were ejected since the table was built
+	ports      atomic.Pointer[map[string]*serviceBalancer] // see furtherPorts; copy-on-write under mu
 
 	mu            sync.Mutex
 	view          *view.Service
@@ -82,8 +84,10 @@ func (sb *serviceBalancer) setView(v *view.Service) {
 }
 
 func (sb *serviceBalancer) setViewLocked(v *view.Service) {
+	sb.view = v
+	sb.updatePortsLocked()
 	// Tables and statistics take more memory than the view, and an agent picks from few of its services.
-	if sb.view = v; sb.table.Load() == nil {
+	if sb.table.Load() == nil {
 		sb.needsTable.Store(true)
 	} else {
 		sb.buildTableLocked()
@@ -194,6 +198,9 @@ func (sb *serviceBalancer) saveRemovedStats(m *lbEndpoint) {
 func (sb *serviceBalancer) tick(uptime time.Duration) (outcomes []*pb.InstanceOutcomes) {
 	sb.mu.Lock()
 	defer sb.mu.Unlock()
+	for _, port := range sb.furtherPorts() {
+		port.tick(uptime)
+	}
 	hung := sb.recordOverdueLocked(time.Now(), uptime)
 	var requests uint64
 	flush := func(n *endpointStats) (active bool) {
@@ -227,6 +234,9 @@ func (sb *serviceBalancer) tick(uptime time.Duration) (outcomes []*pb.InstanceOu
 
 // rebuildIfDirty recomputes the load-balancing table if an endpoint was ejected since it was built.
 func (sb *serviceBalancer) rebuildIfDirty() {
+	for _, port := range sb.furtherPorts() {
+		port.rebuildIfDirty()
+	}
 	if !sb.dirty.Swap(false) {
 		return
 	}

@@ -20,6 +20,7 @@ type pickTable struct {
 	spillover   aliasTable // zones with surplus weight
 	localChance uint32     // probability of using local, scaled to 2^32
 	revoked     bool       // the service's identity is revoked
+	hasSources  bool       // the traffic is divided between weighted sources
 	standby     *pickTable // the local instances, while gateways choose the region
 }
 
@@ -36,14 +37,14 @@ func newPickTable(v *view.Service, endpoints []*lbEndpoint, zone string) *pickTa
 }
 
 func newZonedTable(v *view.Service, endpoints []*lbEndpoint, zone string) *pickTable {
-	t := &pickTable{view: v, endpoints: endpoints, localChance: alwaysLocal}
+	t := &pickTable{view: v, endpoints: endpoints, localChance: alwaysLocal, hasSources: balance.HasSources(v)}
 	t.revoked = v != nil && slices.Contains(v.Revoked, "service/"+v.Name)
 	endpoints = withoutEjected(endpoints)
 	weights := make([]float64, len(endpoints))
 	for i, m := range endpoints {
 		weights[i] = float64(m.effectiveWeight)
 	}
-	weights, local := balance.PreferZone(v, weights, func(i int) string { return endpoints[i].Zone }, zone)
+	weights, local := balance.PreferZone(v, weights, func(i int) *view.Endpoint { return endpoints[i].Endpoint }, zone)
 	isLocal := func(i int) bool { return !local || endpoints[i].Zone == zone }
 	t.local = newAliasTable(endpoints, weights, isLocal)
 	if local {

@@ -1,6 +1,7 @@
 package agent
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"slices"
@@ -41,19 +42,26 @@ func (a *Agent) Resolve(ctx context.Context, req *fairleadv1.ResolveRequest) (*f
 	return m, nil
 }
 
-// Pick chooses an endpoint for one request and returns an ID for reporting its outcome.
+// Pick chooses an endpoint for one request and returns an ID for reporting its outcome. SERVICE:PORT selects
+// a declared port, by name or number.
 func (a *Agent) Pick(ctx context.Context, req *fairleadv1.PickRequest) (*fairleadv1.PickResponse, error) {
 	workload := workloadFromContext(ctx)
 	options, err := pickOptions(req)
 	if err != nil {
 		return nil, err
 	}
-	r, err := a.resolve(ctx, workload, req.GetService(), req.GetWait().AsDuration())
+	service, port, hasPort := strings.Cut(req.GetService(), ":")
+	if hasPort {
+		options = append(options, resolver.Port(port))
+	}
+	r, err := a.resolve(ctx, workload, service, req.GetWait().AsDuration())
 	if err != nil {
 		return nil, err
 	}
-	p, err := a.cfg.Resolver.Pick(req.GetService(), options...)
+	p, err := a.cfg.Resolver.Pick(service, options...)
 	switch {
+	case errors.Is(err, resolver.ErrUnknownPort):
+		return nil, errcode.New(errcode.Invalid, "", "%w", err)
 	case errors.Is(err, resolver.ErrRetryBudget):
 		return nil, errcode.New(errcode.Exhausted, "fail the request instead of retrying it", "%w", err)
 	case err != nil:
@@ -61,12 +69,15 @@ func (a *Agent) Pick(ctx context.Context, req *fairleadv1.PickRequest) (*fairlea
 	case p.MTLS() && !req.GetMtls():
 		p.Done(resolver.Unknown)
 		return nil, errcode.New(errcode.Invalid, "pick with mtls=true, and use mutual TLS for each endpoint that has mtls set",
-			"service %s requires mTLS", req.GetService())
+			"service %s requires mTLS", service)
 	}
 	e := p.Endpoint()
-	out := &fairleadv1.PickResponse{Endpoint: wire.ResolvedEndpointProto(&e), Host: p.Host(), Pick: a.picks.add(workload, req.GetService(), p)}
-	if r.View != nil {
-		out.Version, out.Protocol = wire.VersionText(r.View.Version), string(r.View.Protocol)
+	out := &fairleadv1.PickResponse{Endpoint: wire.ResolvedEndpointProto(&e), Host: p.Host(), Pick: a.picks.add(workload, service, p)}
+	if v := r.View; v != nil {
+		out.Version, out.Protocol = wire.VersionText(v.Version), string(v.ProtocolOf(e.Revision))
+		if declared, ok := v.Port(port); ok && declared != v.Ports[0] {
+			out.Protocol = string(cmp.Or(declared.Protocol, view.HTTP))
+		}
 	}
 	return out, nil
 }

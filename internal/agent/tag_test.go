@@ -31,3 +31,23 @@ func TestAgent_PicksByTag(t *testing.T) {
 		t.Errorf("pick by unknown tag = %v, want 503", a)
 	}
 }
+
+func TestAgent_PicksByPort(t *testing.T) {
+	p := resolvertest.New(t)
+	v := view.Service{Name: "payments", Endpoints: []view.Endpoint{resolvertest.Endpoint("i0", "127.0.0.1:9")}}
+	v.Ports = []view.Port{{Name: "http", Number: 80}, {Name: "admin", Number: 9100, Protocol: view.TCP}}
+	v.Protocols = []view.RevisionProtocol{{Revision: "r", Protocol: view.GRPC}}
+	v.Endpoints[0].Revision, v.Endpoints[0].Metadata = "r", view.Metadata{Ports: map[string]int{"admin": 10}}.Encode()
+	p.Publish(v)
+	l := start(t, p, t.TempDir(), agent.Config{})
+	l.awaitOK("/v1/resolve/payments")
+	for port, want := range map[string]string{"": "127.0.0.1:9 grpc", ":80": "127.0.0.1:9 grpc", ":admin": "127.0.0.1:10 tcp"} {
+		a := l.get("/v1/pick/payments" + port)
+		if e, _ := a.body["endpoint"].(map[string]any); fmt.Sprint(e["address"], " ", a.body["protocol"]) != want {
+			t.Errorf("pick of port %q = %v, want %s", port, a, want)
+		}
+	}
+	if a := l.get("/v1/pick/payments:81"); a.status != http.StatusBadRequest {
+		t.Errorf("pick of an unknown port = %v, want 400", a)
+	}
+}

@@ -3,10 +3,10 @@ package gateway
 import (
 	"math/rand/v2"
 	"slices"
-	"strings"
 
 	"github.com/fairlead-platform/fairlead/internal/gateway/dispatch"
 	"github.com/fairlead-platform/fairlead/internal/schema/routing"
+	"github.com/fairlead-platform/fairlead/internal/stream/balance"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -53,15 +53,20 @@ func viewSplit(group string, percent int) routing.Split {
 
 // isPooled reports whether all of v's endpoints are used alike, and none is deployed.
 func isPooled(r routing.Route, v *view.Service) bool {
-	for _, share := range v.Shares {
-		routed := func(s routing.Split) bool {
-			return slices.Contains(share.Revisions, s.Revision) && !dispatch.IsFromView(s)
-		}
-		if share.Source != "" || v.Deployed || slices.ContainsFunc(r.Splits, routed) {
-			return false
-		}
+	deployed := func(revision string) bool {
+		return slices.ContainsFunc(r.Splits, func(s routing.Split) bool { return slices.Contains(s.Allowed, revision) })
 	}
-	return true
+	switch {
+	case v.Deployed && len(v.Shares) > 0:
+		return false
+	case !balance.HasSources(v):
+		return !slices.ContainsFunc(v.Shares, func(s view.Share) bool { return slices.ContainsFunc(s.Revisions, deployed) })
+	}
+	// The endpoints from before the weights are kept while the new sources have none.
+	return len(v.Endpoints) > 0 && !slices.ContainsFunc(v.Endpoints, func(e view.Endpoint) bool {
+		return balance.SourceOf(v, e.Revision) != "" || deployed(e.Revision) ||
+			slices.ContainsFunc(v.Shares, func(s view.Share) bool { return slices.Contains(s.Revisions, e.Revision) })
+	})
 }
 
 // sourceSplits returns the share of the deployed revisions, and the splits of the other sources and their tags.
@@ -78,7 +83,7 @@ func sourceSplits(v *view.Service) (deployedPercent int, splits []routing.Split)
 			if len(tag.Revisions) == 0 { // any source without instances gives the same response
 				return s.Source != "" && len(s.Revisions) == 0
 			}
-			return s.Source != "" && s.Source == sourceOf(tag.Revisions[0])
+			return s.Source != "" && s.Source == balance.SourceOf(v, tag.Revisions[0])
 		})
 		if i >= 0 {
 			split := viewSplit(routing.SourceGroup(v.Shares[i].Source), 0)
@@ -89,24 +94,17 @@ func sourceSplits(v *view.Service) (deployedPercent int, splits []routing.Split)
 	return deployedPercent, splits
 }
 
-// sourceOf returns the name of the source that has a revision, unless that is deployed.
-func sourceOf(revision string) string {
-	source, _, _ := strings.Cut(revision, "/")
-	return source
-}
-
-// groupView returns v, which may be nil, with only the endpoints of the source that serves a request group.
+// groupView returns v with only the endpoints of the source that serves a request group.
 // Zone preference then depends on that source's own capacity.
 func groupView(v *view.Service, group string) *view.Service {
 	source := routing.SourceOfGroup(group)
-	if v == nil || source == "" && !slices.ContainsFunc(v.Shares, func(s view.Share) bool { return s.Source != "" }) {
+	if source == "" && !balance.HasSources(v) {
 		return v
 	}
 	part := *v
 	part.Endpoints = nil
 	for _, e := range v.Endpoints {
-		of := sourceOf(e.Revision)
-		if of == source || source == "" && !slices.ContainsFunc(v.Shares, func(s view.Share) bool { return s.Source == of }) {
+		if balance.SourceOf(v, e.Revision) == source {
 			part.Endpoints = append(part.Endpoints, e)
 		}
 	}

@@ -14,6 +14,7 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/gateway"
 	"github.com/fairlead-platform/fairlead/internal/schema/routing"
+	"github.com/fairlead-platform/fairlead/internal/testutil/porttest"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -79,14 +80,7 @@ func (m *mixed) wantShares(want map[string]int) {
 	}
 }
 
-func closedAddress(t *testing.T) string {
-	l, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer l.Close()
-	return l.Addr().String()
-}
+func closedAddress(t *testing.T) string { return porttest.Refusing(t).Address() }
 
 func TestSources_Shares(t *testing.T) {
 	type percents = map[string]int
@@ -102,6 +96,7 @@ func TestSources_Shares(t *testing.T) {
 	for name, c := range map[string]struct {
 		shares     percents
 		undeployed bool
+		untagged   bool
 		change     func(*mixed, *view.Service)
 		want       percents
 	}{
@@ -113,6 +108,10 @@ func TestSources_Shares(t *testing.T) {
 		"source refuses connections": {
 			shares: all, want: percents{"deployed": 50, "pods": 50},
 			change: replaceVMs(100, func(*mixed) string { return closedAddress(t) }),
+		},
+		"only endpoints from before the weights": {
+			shares: percents{"pods": 100}, want: percents{"vms": 100}, untagged: true,
+			change: func(m *mixed, v *view.Service) { v.Endpoints = m.view(nil).Endpoints },
 		},
 		"source is ejected": {
 			shares: percents{"deployed": 10, "pods": 0, "vms": 90}, want: percents{"deployed": 100},
@@ -139,7 +138,7 @@ func TestSources_Shares(t *testing.T) {
 			}
 			m.views.publish(v)
 			m.wantShares(c.want)
-			if _, body := m.get("pods---hello.localhost", "/"); c.shares != nil && body != "pods" {
+			if _, body := m.get("pods---hello.localhost", "/"); c.shares != nil && !c.untagged && body != "pods" {
 				t.Errorf("tag pods: response = %q", body)
 			}
 		})
@@ -251,6 +250,31 @@ func TestSources_NoRequestFailsDuringChanges(t *testing.T) {
 	}
 	m.wantShares(map[string]int{"pods": 50, "vms": 50})
 	until(t, "the replaced instances are forgotten", func() bool { return m.g.MaintainViewBackends() == 2 })
+}
+
+func TestSources_FailOverOnlyWhenAllAreLost(t *testing.T) {
+	eu, us := twoRegions(t)
+	weighted := func(r *region, podAddress string) {
+		m := &mixed{fixture: r.fixture, addresses: map[string]string{"vms": closedAddress(t), "pods": podAddress}}
+		v := m.view(map[string]int{"deployed": 45, "pods": 10, "vms": 45})
+		if v.Endpoints = v.Endpoints[1:]; r == eu {
+			v.Failover = view.Failover{MaxSpillPercent: 100, Regions: []view.RegionStatus{
+				{Name: "eu", HealthyPercent: 100, AdmitPercent: 100}, {Name: "us", HealthyPercent: 100, AdmitPercent: 100},
+			}}
+		}
+		m.publishRoute(true)
+		r.views.publish(v)
+	}
+	weighted(us, us.backend(named("us")))
+	for _, step := range []struct{ podAddress, want string }{{eu.backend(named("eu")), "eu"}, {closedAddress(t), "us"}} {
+		weighted(eu, step.podAddress)
+		if step.want == "us" {
+			eu.awaitServedBy("us")
+		}
+		if got := eu.countResponses(30); got[step.want] != 30 {
+			t.Errorf("responses = %v, want all from %s", got, step.want)
+		}
+	}
 }
 
 func TestSources_ProtocolAndHostName(t *testing.T) {

@@ -19,6 +19,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/schema/canary"
 	"github.com/fairlead-platform/fairlead/internal/schema/outcome"
 	"github.com/fairlead-platform/fairlead/internal/schema/viewdiff"
+	"github.com/fairlead-platform/fairlead/internal/stream/balance"
 	"github.com/fairlead-platform/fairlead/internal/stream/ingest"
 	"github.com/fairlead-platform/fairlead/view"
 )
@@ -73,7 +74,7 @@ func (a *aggregator) indexView(v *view.Service) {
 	}
 	a.views[v.Name], a.revisions[v.Name] = v, revisions
 	delete(a.mixed, v.Name)
-	if v.Deployed && len(revisions) > 1 {
+	if (v.Deployed || balance.HasSources(v)) && len(revisions) > 1 {
 		a.mixed[v.Name] = true
 	}
 	for before, after := range viewdiff.ChangedEndpoints(old.Endpoints, v.Endpoints) {

@@ -1,12 +1,16 @@
 package grpcresolver
 
 import (
+	"cmp"
+	"context"
 	"errors"
 	"fmt"
+	"net"
 	"net/url"
 	"strings"
 	"sync/atomic"
 	"syscall"
+	"time"
 
 	"google.golang.org/grpc/balancer"
 	"google.golang.org/grpc/balancer/base"
@@ -14,6 +18,7 @@ import (
 	"google.golang.org/grpc/credentials"
 	grpcresolver "google.golang.org/grpc/resolver"
 
+	"github.com/fairlead-platform/fairlead/internal/stream/balance"
 	"github.com/fairlead-platform/fairlead/resolver"
 )
 
@@ -44,6 +49,7 @@ type connection struct {
 	sub     balancer.SubConn
 	state   atomic.Int32 // a connectivity.State
 	failure atomic.Value // a connFailure: the cause of TransientFailure
+	moved   atomic.Bool  // it connects to the endpoint's DNS name instead of its address
 }
 
 type connFailure struct{ err error }
@@ -106,6 +112,9 @@ func (b *connBalancer) newConnection(addresses []grpcresolver.Address, mtls bool
 			c.failure.Store(connFailure{s.ConnectionError})
 		}
 		c.state.Store(int32(s.ConnectivityState))
+		if s.ConnectivityState == connectivity.Connecting && len(addresses) > 1 {
+			time.AfterFunc(balance.SlowConnect, func() { c.skipMovedAddress(addresses[0], addresses[1]) })
+		}
 		if s.ConnectivityState != connectivity.Shutdown {
 			b.updatePicker()
 		}
@@ -121,6 +130,16 @@ func (b *connBalancer) newConnection(addresses []grpcresolver.Address, mtls bool
 	//lint:ignore SA1019 only passing several addresses is deprecated
 	c.sub, err = b.cc.NewSubConn(addresses, options)
 	return c, err
+}
+
+// skipMovedAddress gives up a slow attempt to connect to an address if its DNS name has moved. grpc-go would
+// spend all of its connection timeout on that address.
+func (c *connection) skipMovedAddress(address, origin grpcresolver.Address) {
+	if c.loadState() == connectivity.Connecting && balance.Moved(context.Background(), address.Addr, origin.Addr) &&
+		c.loadState() == connectivity.Connecting && !c.moved.Swap(true) {
+		//lint:ignore SA1019 only the balancer's own goroutine could replace the SubConn
+		c.sub.UpdateAddresses([]grpcresolver.Address{{Addr: origin.Addr, Attributes: address.Attributes}})
+	}
 }
 
 // updatePicker installs a new picker, which makes grpc-go retry blocked picks.
@@ -185,7 +204,7 @@ func (t *serviceTarget) endpointKeyOf(p *resolver.Pick) endpointKey {
 // hostPort returns the host:port of an address that may be a URL.
 func hostPort(address string) string {
 	if u, err := url.Parse(address); err == nil && u.Host != "" {
-		return u.Host
+		return net.JoinHostPort(u.Hostname(), cmp.Or(u.Port(), map[string]string{"https": "443"}[u.Scheme], "80"))
 	}
 	return address
 }

@@ -11,6 +11,7 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/base/remote"
 	"github.com/fairlead-platform/fairlead/internal/schema/naming"
+	"github.com/fairlead-platform/fairlead/internal/stream/balance"
 )
 
 // Credentials wraps c to detect that another instance has taken over an endpoint's address. c must
@@ -61,7 +62,8 @@ func (b bundle) PerRPCCredentials() credentials.PerRPCCredentials { return b.per
 
 func (b bundle) NewWithMode(string) (credentials.Bundle, error) { return b, nil }
 
-// timeoutCredentials sets the connection's TCP user timeout. A balancer has no other access to the socket.
+// timeoutCredentials sets the connection's TCP user timeout, and refuses a connection to an endpoint's DNS
+// name while that still resolves to its address. A balancer has no other access to the socket.
 type timeoutCredentials struct {
 	credentials.TransportCredentials
 }
@@ -69,6 +71,11 @@ type timeoutCredentials struct {
 func (c timeoutCredentials) ClientHandshake(
 	ctx context.Context, authority string, raw net.Conn,
 ) (net.Conn, credentials.AuthInfo, error) {
+	a := credentials.ClientHandshakeInfoFromContext(ctx).Attributes
+	k, _ := a.Value(endpointAttrKey{}).(endpointKey)
+	if origin, ok := a.Value(originAttrKey{}).(string); ok && !balance.Moved(ctx, hostPort(k.address), origin) {
+		return nil, nil, fmt.Errorf("cannot connect to %s, which is still an address of %s", k.address, origin)
+	}
 	remote.SetUserTimeout(raw)
 	return c.TransportCredentials.ClientHandshake(ctx, authority, raw)
 }

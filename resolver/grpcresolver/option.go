@@ -4,9 +4,13 @@
 package grpcresolver
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
+	"slices"
+	"strconv"
+	"strings"
 	"sync"
 
 	"google.golang.org/grpc"
@@ -17,7 +21,8 @@ import (
 	"github.com/fairlead-platform/fairlead/view"
 )
 
-// Scheme is the URI scheme of Fairlead targets, as in fairlead:///SERVICE.
+// Scheme is the URI scheme of Fairlead targets, as in fairlead:///SERVICE or fairlead:///SERVICE:PORT. See
+// [resolver.Port] for the latter.
 const Scheme = "fairlead"
 
 // Option returns a dial option that resolves fairlead:/// targets with r, applying options to every
@@ -43,9 +48,12 @@ func (b *resolverBuilder) Scheme() string { return Scheme }
 
 // Build starts sending the target's endpoints to cc.
 func (b *resolverBuilder) Build(target grpcresolver.Target, cc grpcresolver.ClientConn, _ grpcresolver.BuildOptions) (grpcresolver.Resolver, error) {
-	service := target.Endpoint()
+	service, port, hasPort := strings.Cut(target.Endpoint(), ":")
 	if service == "" || target.URL.Host != "" {
 		return nil, fmt.Errorf("cannot resolve %q: expected fairlead:///SERVICE, with three slashes", target.URL.String())
+	}
+	if hasPort {
+		b = &resolverBuilder{b.r, append(slices.Clip(b.options), resolver.Port(port)), b.retries}
 	}
 	config := cc.ParseServiceConfig(b.retries.serviceConfig())
 	if config.Err != nil {
@@ -68,6 +76,7 @@ type serviceTarget struct {
 type (
 	targetAttrKey   struct{} // gRPC attribute key under which the *serviceTarget is stored
 	endpointAttrKey struct{} // gRPC attribute key under which an endpointKey is stored
+	originAttrKey   struct{} // gRPC attribute key under which an address that is a DNS name stores itself
 )
 
 // endpointKey identifies an endpoint. id is empty for a fallback address.
@@ -120,21 +129,53 @@ func (w *serviceWatcher) updateState(resolution resolver.Resolution, err error) 
 	}
 	s, requireMTLS := w.baseState, w.builder.r.RequiresMTLS(w.service)
 	for _, a := range resolution.Fallback {
-		s.Endpoints = append(s.Endpoints, toGRPCEndpoint(endpointKey{address: a, service: w.service, mtls: requireMTLS}))
+		s.Endpoints = append(s.Endpoints, toGRPCEndpoint(endpointKey{address: a, service: w.service, mtls: requireMTLS}, a))
 	}
-	if resolution.View != nil {
-		for _, e := range resolution.View.Endpoints {
-			if e.InRotation() {
-				s.Endpoints = append(s.Endpoints, toGRPCEndpoint(endpointKey{e.ID, resolver.DialAddress(e.Address), w.service, e.MTLS || requireMTLS}))
+	if v := w.builder.portView(resolution.View); v != nil {
+		for _, e := range v.Endpoints {
+			if e.InRotation() && w.builder.mayUse(v, e) {
+				k := endpointKey{e.ID, resolver.DialAddress(e.Address), w.service, e.MTLS || requireMTLS}
+				s.Endpoints = append(s.Endpoints, toGRPCEndpoint(k, resolver.DialAddress(e.Origin())))
 			}
 		}
 	}
 	_ = w.cc.UpdateState(s) // the error matters only to resolvers that poll
 }
 
-func toGRPCEndpoint(k endpointKey) grpcresolver.Endpoint {
-	return grpcresolver.Endpoint{
-		Addresses:  []grpcresolver.Address{{Addr: hostPort(k.address), Attributes: attributes.New(endpointAttrKey{}, k)}},
-		Attributes: attributes.New(endpointAttrKey{}, k),
+// portView returns v, which may be nil, for the port that the options select.
+func (b *resolverBuilder) portView(v *view.Service) *view.Service {
+	for i := len(b.options) - 1; v != nil && i >= 0; i-- {
+		for _, p := range v.Ports {
+			if o := b.options[i]; o == resolver.Port(p.Name) || o == resolver.Port(strconv.Itoa(p.Number)) {
+				return v.ForPort(p.Name)
+			}
+		}
 	}
+	return v
+}
+
+// mayUse reports whether e has a share of the traffic, or the options could select it. A call falls back on
+// any connection that is ready, so there must be none to a source or revision that has lost its share.
+func (b *resolverBuilder) mayUse(v *view.Service, e view.Endpoint) bool {
+	listed := false
+	for _, s := range cmp.Or(v.Standby, v).Shares {
+		if slices.Contains(s.Revisions, e.Revision) {
+			if listed = true; s.Percent > 0 {
+				return true
+			}
+		}
+	}
+	return !listed || slices.Contains(b.options, resolver.Instance(e.ID)) || slices.Contains(b.options, resolver.Revision(e.Revision)) ||
+		slices.ContainsFunc(v.Tags, func(t view.Tag) bool { return slices.Contains(b.options, resolver.Tag(t.Name)) })
+}
+
+// toGRPCEndpoint lists the endpoint's address and then, if it differs, its origin. grpc-go tries them in
+// turn, and [timeoutCredentials] refuses the origin unless its name has moved.
+func toGRPCEndpoint(k endpointKey, origin string) grpcresolver.Endpoint {
+	a := attributes.New(endpointAttrKey{}, k)
+	e := grpcresolver.Endpoint{Addresses: []grpcresolver.Address{{Addr: hostPort(k.address), Attributes: a}}, Attributes: a}
+	if origin != k.address {
+		e.Addresses = append(e.Addresses, grpcresolver.Address{Addr: hostPort(origin), Attributes: a.WithValue(originAttrKey{}, hostPort(origin))})
+	}
+	return e
 }

@@ -18,6 +18,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/base/credential"
 	"github.com/fairlead-platform/fairlead/internal/schema/naming"
 	"github.com/fairlead-platform/fairlead/internal/schema/outcome"
+	"github.com/fairlead-platform/fairlead/internal/stream/balance"
 	"github.com/fairlead-platform/fairlead/resolver"
 	"github.com/fairlead-platform/fairlead/view"
 )
@@ -32,7 +33,7 @@ type attempt struct {
 	unsent    bool             // no part of the request was sent
 	timedOut  bool             // the attempt timeout expired before the response header
 	cancel    context.CancelFunc
-	connected atomic.Bool // a verified connection was obtained; tracked only with mTLS
+	connected atomic.Bool // a verified connection was obtained
 	written   atomic.Bool // the request was written to some connection
 
 	start time.Time
@@ -41,7 +42,9 @@ type attempt struct {
 // reportOutcome gives the resolver the attempt's outcome, timing and size.
 func (a *attempt) reportOutcome(o resolver.Outcome, bodyBytes uint64) {
 	rejected := a.resp != nil && outcome.IsClientError(a.resp.StatusCode, 0)
-	a.pick.DoneWith(o, resolver.Measurement{Bytes: bodyBytes, Busy: time.Since(a.start), ClientError: rejected})
+	busy := time.Since(a.start)
+	unreachable := a.unsent || a.err != nil && !a.connected.Load() && busy > balance.SlowConnect // a deadline can come first
+	a.pick.DoneWith(o, resolver.Measurement{Bytes: bodyBytes, Busy: busy, ClientError: rejected, Unreachable: unreachable})
 }
 
 // send performs the round trip, subject to the attempt timeout.
@@ -61,10 +64,16 @@ func (a *attempt) send(out *http.Request) {
 		a.written.Store(true)
 		wait.Sent()
 	}}
+	trace.GotConn = func(httptrace.GotConnInfo) { a.connected.Store(true) }
 	transport := a.exchange.transport.base
 	if a.pick.MTLS() {
 		transport, out.URL.Scheme = a.exchange.transport.mtlsTransport(a.exchange.service), "https"
-		trace.GotConn = func(httptrace.GotConnInfo) { a.connected.Store(true) }
+	}
+	if name := a.pick.Endpoint().Metadata.Decode().HostName; name != "" {
+		if strings.Contains(a.pick.Address(), "://") {
+			out.Host = view.WithHost(out.Host, name)
+		}
+		transport = a.exchange.transport.forName(transport, out, name)
 	}
 	a.resp, a.err = transport.RoundTrip(out.WithContext(httptrace.WithClientTrace(ctx, trace)))
 	wait.End()

@@ -8,7 +8,7 @@ import (
 // mtlsTransport returns the transport for the mTLS endpoints of a service. Each service has its own, so that
 // a connection is used only for the service whose identity it verified.
 func (t *Transport) mtlsTransport(service string) *http.Transport {
-	if cached, ok := t.mtls.Load(service); ok {
+	if cached, ok := t.derived.Load(service); ok {
 		return cached.(*http.Transport)
 	}
 	base, ok := t.base.(*http.Transport)
@@ -26,6 +26,6 @@ func (t *Transport) mtlsTransport(service string) *http.Transport {
 	if c.HTTP2 == nil { // requests share the connection, so it must not stay stalled after a partition
 		c.HTTP2 = &http.HTTP2Config{SendPingTimeout: 10 * time.Second, PingTimeout: 10 * time.Second}
 	}
-	cached, _ := t.mtls.LoadOrStore(service, c)
+	cached, _ := t.derived.LoadOrStore(service, c)
 	return cached.(*http.Transport)
 }

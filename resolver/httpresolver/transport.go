@@ -1,6 +1,6 @@
 // Package httpresolver load-balances net/http requests with a Fairlead resolver. The host of a URL is
-// the service name. Outcomes are reported automatically, and failed requests are retried on another
-// instance when that is safe.
+// the service name, and its port, if any, is one that the service declares; see [resolver.Port].
+// Outcomes are reported automatically, and failed requests are retried on another instance when that is safe.
 //
 //	client := &http.Client{Transport: httpresolver.New(r)}
 //	resp, err := client.Get("http://payments/path")
@@ -40,7 +40,7 @@ var ErrStale = errors.New("the address now belongs to a different instance")
 type Transport struct {
 	r              *resolver.Resolver
 	base           http.RoundTripper
-	mtls           sync.Map // *http.Transport by service; see mtlsTransport
+	derived        sync.Map // *http.Transport by service or namedKey; see mtlsTransport and forName
 	maxAttempts    int
 	attemptTimeout time.Duration // 0 means no timeout
 	pickOptions    []resolver.Option
@@ -76,7 +76,8 @@ func Idempotent(f func(*http.Request) bool) Option { return func(x *Transport) {
 // New returns a Transport that picks instances with r. Pick errors, such as
 // [resolver.ErrNotSubscribed], can be matched with [errors.Is] on the client's error. Use http URLs
 // unless you set [Base]: with https, the default transport verifies the certificate against the
-// instance's address. Endpoints that require mutual TLS are called with it, whatever the scheme.
+// instance's address, or the DNS name that resolved to it. Endpoints that require mutual TLS are called
+// with it, whatever the scheme.
 //
 // After a transport error or status 502, 503 or 504, a request is retried if it is idempotent or was
 // never sent, its body can be replayed, its context is not done, and the retry budget allows it. It
@@ -110,7 +111,7 @@ func defaultBaseTransport() *http.Transport {
 
 // CloseIdleConnections closes the idle connections of the underlying transport.
 func (t *Transport) CloseIdleConnections() {
-	for _, c := range t.mtls.Range {
+	for _, c := range t.derived.Range {
 		c.(*http.Transport).CloseIdleConnections()
 	}
 	if c, ok := t.base.(interface{ CloseIdleConnections() }); ok {
@@ -128,7 +129,10 @@ func isIdempotent(r *http.Request) bool {
 
 // RoundTrip sends req to an instance of the service named by the URL's host.
 func (t *Transport) RoundTrip(req *http.Request) (*http.Response, error) {
-	x := &exchange{transport: t, req: req, service: req.URL.Hostname()}
+	x := &exchange{transport: t, req: req, service: req.URL.Hostname(), pickOptions: t.pickOptions}
+	if port := req.URL.Port(); port != "" {
+		x.pickOptions = append(slices.Clip(x.pickOptions), resolver.Port(port))
+	}
 	if req.Body != nil && req.Body != http.NoBody {
 		x.body = &requestBody{ReadCloser: req.Body}
 		defer x.body.release()
@@ -136,7 +140,7 @@ func (t *Transport) RoundTrip(req *http.Request) (*http.Response, error) {
 	if x.service == "" {
 		return nil, errors.New("cannot send the request: the URL has no host to use as the service name")
 	}
-	pick, err := t.r.Pick(x.service, t.pickOptions...)
+	pick, err := t.r.Pick(x.service, x.pickOptions...)
 	if err != nil {
 		return nil, err
 	}
@@ -148,6 +152,7 @@ type exchange struct {
 	transport       *Transport
 	req             *http.Request
 	service         string
+	pickOptions     []resolver.Option
 	body            *requestBody      // nil if there is none
 	exclusions      []resolver.Option // excludes the instances already tried
 	countedAttempts int               // attempts that count toward the transport's maxAttempts
@@ -182,7 +187,7 @@ func (x *exchange) pickRetry(failed *attempt) (resolver.Pick, bool) {
 			return resolver.Pick{}, false
 		}
 	}
-	options := slices.Concat(x.transport.pickOptions, x.exclusions)
+	options := slices.Concat(x.pickOptions, x.exclusions)
 	if !free { // only attempts that put load on the service use the budget
 		options = append(options, resolver.Retry())
 	}

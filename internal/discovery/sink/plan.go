@@ -8,6 +8,7 @@ import (
 	"math"
 	"net/netip"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/base/authz"
@@ -76,7 +77,7 @@ func desiredEntries(v *view.Service, t Traits) (weights, []Problem) {
 			Reason: ScaledToZero, Message: "the service is scaled to zero, and requests through a sink cannot wake it",
 			Remedy: "keep at least one instance running, or send the requests to a gateway",
 		}}
-	case v.Empty, v.InRotation() == 0 && slices.ContainsFunc(v.Endpoints, view.Endpoint.IsForbidden): // it must not keep its entry
+	case v.Empty, balance.CountUsable(v, "", 1) == 0 && slices.ContainsFunc(v.Endpoints, view.Endpoint.IsForbidden): // it must not keep its entry
 		return weights{}, nil
 	}
 	targets := slices.DeleteFunc(balance.Targets(v, "", ""), func(t balance.Target) bool { return t.Standby || t.IsActivator() })
@@ -103,17 +104,18 @@ func requiresMTLS(t balance.Target) bool { return t.MTLS }
 
 // entriesFor returns the entries for some of v's endpoints. targets must not be empty.
 func entriesFor(v *view.Service, targets []balance.Target, t Traits) (weights, []Problem) {
-	if t.FixedPort && v.Deployed {
-		return nil, []Problem{{
-			Reason: UnsupportedEndpoints, Message: "the instances have dynamic ports, which address records cannot hold",
+	var problems []Problem
+	if deployed := func(t balance.Target) bool { return balance.SourceOf(v, t.Revision) == "" }; t.FixedPort && v.Deployed {
+		targets, problems = slices.DeleteFunc(targets, deployed), []Problem{{
+			Reason: UnsupportedEndpoints, Message: "deployed instances have dynamic ports, which address records cannot hold",
 			Remedy: "use a destination that has ports, or point the name at the gateways",
 		}}
 	}
 	if t.MaxWeight == 0 {
 		targets = balance.WithoutCapped(targets)
 	}
-	shares, problems := representable(targets, t)
-	if len(shares) == 0 {
+	shares, unsupported := representable(targets, t)
+	if problems = append(problems, unsupported...); len(shares) == 0 {
 		return nil, problems
 	}
 	if t.MaxEntries > 0 && len(shares) > t.MaxEntries {
@@ -131,7 +133,7 @@ func entriesFor(v *view.Service, targets []balance.Target, t Traits) (weights, [
 	if t.MaxWeight == 0 && slices.ContainsFunc(v.Shares, func(s view.Share) bool { return s.Percent > 0 && s.Percent < 100 }) {
 		problems = append(problems, Problem{
 			Reason: SplitIgnored, Message: "the destination has no weights, so every instance in the traffic split gets an equal share",
-			Remedy: "set each revision's instance count in proportion to its share",
+			Remedy: "set the instance count of each revision or source in proportion to its share",
 		})
 	}
 	// Scaling to the largest share leaves the other weights unchanged when an equal endpoint is removed.
@@ -175,6 +177,9 @@ func representable(targets []balance.Target, t Traits) (map[netip.AddrPort]float
 	var commonPort uint16
 	for i, target := range targets {
 		a := parseAddress(target.Address)
+		if strings.Contains(target.Address, "://") { // a URL needs its name as the Host
+			a = parseAddress(target.Origin())
+		}
 		if !a.IsValid() || a.Addr().Is4() && t.NoIPv4 || a.Addr().Is6() && t.NoIPv6 {
 			continue
 		}

@@ -259,6 +259,28 @@ func TestPreview(t *testing.T) {
 		v.Endpoints[0].Revision = "new"
 		v.Shares = []view.Share{{Percent: 10, Revisions: []string{"new"}}, {Percent: 90, Revisions: []string{""}}}
 	})
+	mixed := func() *view.Service {
+		return edit(viewOf(1, 2, 3), func(v *view.Service) {
+			v.Deployed, v.Endpoints[0].Revision, v.Endpoints[1].Revision, v.Endpoints[2].Revision = true, "vms", "web-00001", "pods/v2"
+			v.Shares = []view.Share{
+				{Percent: 60, Source: "vms", Revisions: []string{"vms"}},
+				{Percent: 30, Revisions: []string{"web-00001"}},
+				{Percent: 10, Source: "empty"},
+				{Source: "pods", Revisions: []string{"pods/v2"}},
+			}
+			v.Zones = []view.ZoneStatus{{Group: "source/vms", Zone: "a", DegradedConfidence: true}}
+			v.Endpoints[0].Zone = "a"
+		})
+	}
+	overridden := edit(mixed(), func(v *view.Service) {
+		for i := range 2 {
+			v.Endpoints[i].Weight, v.Endpoints[i].RemovalReason = 0, view.RemovedByOverride
+		}
+	})
+	named := edit(sinktest.View("10.0.0.1:80", "http://10.0.0.2"), func(v *view.Service) {
+		v.Endpoints[0].Metadata = view.Metadata{HostName: "db.example"}.Encode()
+		v.Endpoints[1].Metadata = v.Endpoints[0].Metadata
+	})
 	for name, tc := range map[string]struct {
 		view   *view.Service
 		traits sink.Traits
@@ -266,6 +288,10 @@ func TestPreview(t *testing.T) {
 	}{
 		"traffic split":         {canary, weighted, "1:80=57 2:80=256 3:80=256"},
 		"split without weights": {canary, sink.Traits{}, "1:80=0 2:80=0 3:80=0 SplitIgnored"},
+		"sources":               {mixed(), weighted, "1:80=256 2:80=128"},
+		"sources in records":    {mixed(), records, "1=255 UnsupportedEndpoints"},
+		"only a source at 0%":   {overridden, weighted, ""},
+		"resolved names":        {named, weighted, "1:80=256 UnsupportedEndpoints"},
 		"smallest weight":       {edit(viewOf(1, 2), func(v *view.Service) { v.Endpoints[0].Weight = 1 }), weighted, "1:80=1 2:80=256"},
 		"ejected":               {edit(viewOf(1, 2), func(v *view.Service) { v.Endpoints[0].Weight = 0 }), weighted, "2:80=256"},
 		"URLs and host names":   {sinktest.View("http://10.0.0.1", "https://10.0.0.2", "db.example:80"), weighted, "1:80=256 UnsupportedEndpoints"},

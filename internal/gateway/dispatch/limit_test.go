@@ -4,6 +4,9 @@ import (
 	"slices"
 	"testing"
 	"time"
+
+	"github.com/fairlead-platform/fairlead/internal/schema/routing"
+	"github.com/fairlead-platform/fairlead/view"
 )
 
 func TestSetLimit(t *testing.T) {
@@ -42,5 +45,19 @@ func TestSetLimit(t *testing.T) {
 	check("no longer listed", q.SetLimit(1, none), Reject)
 	if q.Release(a); a.InFlight() != 0 || a.Credits() != 0 {
 		t.Errorf("the drained instance has %d requests and %d credits", a.InFlight(), a.Credits())
+	}
+}
+
+func TestEvaluateOutliers_EjectsInstanceFromView(t *testing.T) {
+	q := NewQueue()
+	split := routing.Split{Percent: 100, Group: "g", Allowed: []string{routing.AnyRevision}}
+	q.SetRules(RulesByGroup(view.Version{}, routing.Route{ViewConcurrency: 1, Splits: []routing.Split{split}})["g"])
+	for _, id := range []string{"a", "b"} {
+		q.Register(&Instance{ID: id, Revision: "vms", FromView: true})
+	}
+	q.SetLimit(1, func(string) bool { return true })
+	ejections, _ := q.EvaluateOutliers(map[string]Results{"a": {Failed: 50}, "b": {OK: 50}}, true, time.Second)
+	if len(ejections) != 1 || q.Instance("a").Selectable() {
+		t.Errorf("ejections = %v, want that of a", ejections)
 	}
 }

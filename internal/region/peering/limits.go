@@ -104,7 +104,7 @@ func viewSize(v *view.Service) int {
 	}
 	for i := range v.Endpoints {
 		e := &v.Endpoints[i]
-		add(e.ID, e.Revision, e.Address, e.Region, e.Zone, string(e.Verdict), string(e.Unrecognized))
+		add(e.ID, e.Revision, e.Address, e.Region, e.Zone, string(e.Verdict), string(e.Metadata), string(e.Unrecognized))
 	}
 	for _, z := range v.Zones {
 		add(z.Group, z.Zone, string(z.Unrecognized))
@@ -117,9 +117,18 @@ func viewSize(v *view.Service) int {
 		add(t.Revisions...)
 	}
 	for _, s := range v.Shares {
-		add(string(s.Unrecognized))
+		add(s.Source, string(s.Unrecognized))
 		add(s.Revisions...)
 	}
-	add(v.Callers...)
+	for _, p := range v.Ports {
+		add(p.Name, string(p.Protocol), string(p.Unrecognized))
+	}
+	for _, p := range v.Protocols {
+		add(p.Revision, string(p.Protocol), string(p.Unrecognized))
+	}
+	for _, d := range v.Directory {
+		add(slices.Concat(d.Aliases, d.Tags, d.Callers, []string{d.Name, string(d.Unrecognized)})...)
+	}
+	add(slices.Concat(v.Callers, v.Aliases, v.ConsulTags)...)
 	return size
 }

@@ -10,6 +10,7 @@ import (
 	"strconv"
 	"strings"
 
+	"github.com/fairlead-platform/fairlead/internal/schema/routing"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -35,7 +36,7 @@ func Targets(v *view.Service, tag, clientZone string) []Target {
 		preferred = weights
 	} else {
 		weights = SplitWeights(v)
-		preferred, _ = PreferZone(v, weights, func(i int) string { return v.Endpoints[i].Zone }, clientZone)
+		preferred, _ = PreferZone(v, weights, func(i int) *view.Endpoint { return &v.Endpoints[i] }, clientZone)
 	}
 	if v.Standby != nil && tag == "" {
 		local := SplitWeights(v.Standby)
@@ -114,13 +115,62 @@ func SplitWeights(v *view.Service) []float64 {
 	})
 }
 
+// HasSources reports whether v, which may be nil, divides its traffic between weighted sources.
+func HasSources(v *view.Service) bool {
+	return v != nil && slices.ContainsFunc(v.Shares, func(s view.Share) bool { return s.Source != "" })
+}
+
+// SourceOf returns the weighted source of v that has a revision, or "" if it is deployed or there is none.
+func SourceOf(v *view.Service, revision string) string {
+	source, _, _ := strings.Cut(revision, "/")
+	if slices.ContainsFunc(v.Shares, func(s view.Share) bool { return s.Source == source }) {
+		return source
+	}
+	return ""
+}
+
 // PreferZone redistributes the weights of v's endpoints for a client in clientZone, and reports whether
-// it prefers that zone. zoneOf returns the zone of the endpoint with weights[i]. v may be nil.
+// it prefers that zone. endpoint returns the one with weights[i]. v may be nil.
+//
+// Sources seldom have the same zones, so each one keeps its share and divides it by itself.
+func PreferZone(v *view.Service, weights []float64, endpoint func(i int) *view.Endpoint, clientZone string) (_ []float64, local bool) {
+	zoneOf := func(i int) string { return endpoint(i).Zone }
+	if !HasSources(v) {
+		return preferZone(v, weights, zoneOf, clientZone)
+	}
+	percents, parts := map[string]int{}, map[string][]float64{}
+	for _, s := range v.Shares {
+		percents[s.Source] += s.Percent
+	}
+	for i, w := range weights {
+		source := SourceOf(v, endpoint(i).Revision)
+		if parts[source] == nil {
+			parts[source] = make([]float64, len(weights))
+		}
+		parts[source][i] = w
+	}
+	out := make([]float64, len(weights))
+	for source, part := range parts {
+		own := view.Service{Attributes: v.Attributes}
+		own.Zones = slices.DeleteFunc(slices.Clone(v.Zones), func(z view.ZoneStatus) bool { return routing.SourceOfGroup(z.Group) != source })
+		part, prefers := preferZone(&own, part, zoneOf, clientZone)
+		total := sum(part)
+		for i, w := range part {
+			if w > 0 { // a source without a share has weights only if nothing else can serve
+				out[i] = w / total * float64(max(percents[source], 1))
+			}
+		}
+		local = local || prefers
+	}
+	return out, local
+}
+
+// preferZone is [PreferZone] for the endpoints of one source.
 //
 // It assumes that clients are spread evenly over the zones. A zone with at least the mean weight serves
 // all of its own clients. A smaller one serves a proportional part, and the rest goes to the other
 // zones in proportion to their surplus. This equalizes load with minimal cross-zone traffic.
-func PreferZone(v *view.Service, weights []float64, zoneOf func(i int) string, clientZone string) (_ []float64, local bool) {
+func preferZone(v *view.Service, weights []float64, zoneOf func(i int) string, clientZone string) (_ []float64, local bool) {
 	zones := usableZones(v, weights, zoneOf)
 	var total, surplus float64
 	for _, z := range zones {

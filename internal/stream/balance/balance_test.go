@@ -25,6 +25,14 @@ func TestTargets(t *testing.T) {
 	}
 	revisions := parseEndpoints("a a:1 r1 x 1000", "b b:1 r1 x 500", "c c:1 r2 x 1000", "d d:1 r3 y 1000", "e e:1 r1 x 0")
 	zones := parseEndpoints("a a:1 r1 x 1000", "b b:1 r1 y 1000", "c c:1 r1 y 1000", "d d:1 r1 y 1000")
+	sources := view.Service{Endpoints: parseEndpoints("a a:1 vms dc 1000", "b b:1 pods/1 x 1000", "c c:1 pods/2 y 1000", "d d:1 off x 1000")}
+	sources.Shares = []view.Share{
+		{Percent: 10, Source: "vms", Revisions: []string{"vms"}},
+		{Percent: 40, Source: "pods", Revisions: []string{"pods/1", "pods/2"}},
+		{Percent: 50, Source: "empty"},
+		{Source: "off", Revisions: []string{"off"}},
+	}
+	sources.Zones = []view.ZoneStatus{{Group: "source/pods", Counted: 2}, {Group: "source/vms", Zone: "dc", Counted: 1, DegradedConfidence: true}}
 	for _, tt := range []struct {
 		name      string
 		view      view.Service
@@ -32,6 +40,8 @@ func TestTargets(t *testing.T) {
 		want      string
 	}{
 		{"split and weights", view.Service{Attributes: split, Endpoints: revisions}, "", "", "a=0.60 b=0.30 c=0.10"},
+		{"sources", sources, "", "", "a=0.20 b=0.40 c=0.40"},
+		{"zone preference within each source", sources, "", "x", "a=0.20 b=0.80 (c=1.00)"},
 		{"tag", view.Service{Attributes: split, Endpoints: revisions}, "next", "x", "d=1.00"},
 		{"unknown tag", view.Service{Attributes: split, Endpoints: revisions}, "other", "", ""},
 		{"large zone", view.Service{Endpoints: zones}, "", "y", "(a=1.00) b=0.33 c=0.33 d=0.33"},

@@ -10,9 +10,9 @@ import (
 )
 
 const (
-	// slowConnect is how long a connection may take before its name is looked up. An address that has been
+	// SlowConnect is how long a connection may take before its name is looked up. An address that has been
 	// given up often drops packets instead of refusing them.
-	slowConnect   = 250 * time.Millisecond
+	SlowConnect   = 250 * time.Millisecond
 	lookupTimeout = time.Second
 )
 
@@ -25,27 +25,34 @@ var lookUp = net.DefaultResolver.LookupNetIP // replaced in tests
 // view.Endpoint.Origin. If address cannot be reached and the origin's name no longer resolves to it, Dial
 // connects to the name instead, because views do not follow the name while the control plane is down.
 func Dial(ctx context.Context, dial DialFunc, address, origin string) (net.Conn, error) {
-	listed, err := netip.ParseAddrPort(address)
-	name, _, nameErr := net.SplitHostPort(origin)
-	if address == origin || err != nil || nameErr != nil {
+	if address == origin {
 		return dial(ctx, "tcp", address)
 	}
 	first, cancel := context.WithCancel(ctx)
 	defer cancel()
-	moved := sync.OnceValue(func() bool {
-		ctx, cancel := context.WithTimeout(first, lookupTimeout)
-		defer cancel()
-		current, err := lookUp(ctx, "ip", name)
-		return err == nil && !slices.ContainsFunc(current, func(ip netip.Addr) bool { return ip.Unmap() == listed.Addr().Unmap() })
-	})
-	defer time.AfterFunc(slowConnect, func() {
+	moved := sync.OnceValue(func() bool { return Moved(first, address, origin) })
+	slow := time.AfterFunc(SlowConnect, func() {
 		if moved() {
 			cancel()
 		}
-	}).Stop()
+	})
 	conn, err := dial(first, "tcp", address)
-	if err == nil || ctx.Err() != nil || !moved() {
+	if slow.Stop(); err == nil || ctx.Err() != nil || !moved() {
 		return conn, err
 	}
 	return dial(ctx, "tcp", origin)
+}
+
+// Moved reports whether the name in origin now resolves only to other IP addresses than that in address. Both
+// are HOST:PORT. A failed lookup proves nothing.
+func Moved(ctx context.Context, address, origin string) bool {
+	listed, err := netip.ParseAddrPort(address)
+	name, _, nameErr := net.SplitHostPort(origin)
+	if err != nil || nameErr != nil {
+		return false
+	}
+	ctx, cancel := context.WithTimeout(ctx, lookupTimeout)
+	defer cancel()
+	current, err := lookUp(ctx, "ip", name)
+	return err == nil && !slices.ContainsFunc(current, func(ip netip.Addr) bool { return ip.Unmap() == listed.Addr().Unmap() })
 }

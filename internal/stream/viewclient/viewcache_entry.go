@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/schema/viewdiff"
+	"github.com/fairlead-platform/fairlead/internal/stream/balance"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -92,9 +93,9 @@ func (entry *CacheEntry) limitEndpointRemovals(oldEntry *CacheEntry, change *vie
 		return
 	}
 	entry.trackOrphans(oldEntry)
-	if len(entry.received.Endpoints) == 0 && old.InRotation() > 0 {
+	if last := lastKnownEndpoints(old, entry.received); len(last) > 0 {
 		entry.removedAt = oldEntry.removedAt
-		entry.keepInRotation(slices.DeleteFunc(slices.Clone(old.Endpoints), func(e view.Endpoint) bool { return !e.InRotation() }))
+		entry.keepInRotation(last)
 		entry.nackReason = "the control plane sent an empty endpoint list; keeping the last known endpoints as a precaution"
 		return
 	}
@@ -110,6 +111,9 @@ func (entry *CacheEntry) limitEndpointRemovals(oldEntry *CacheEntry, change *vie
 			floor = view.DefaultGuardFloor
 		}
 		if in+len(retained) < floor.MinEndpoints(in+len(entry.removedAt)) {
+			if listed, ok := entry.received.Endpoint(e.ID); ok { // it may have joined a source in the same update
+				e.Revision = listed.Revision
+			}
 			retained = append(retained, e)
 		}
 	}
@@ -120,6 +124,19 @@ func (entry *CacheEntry) limitEndpointRemovals(oldEntry *CacheEntry, change *vie
 			delete(entry.removedAt, e.ID)
 		}
 	}
+}
+
+// lastKnownEndpoints returns the endpoints of old to keep if received has none. A source that has lost its
+// share was left on purpose, so its endpoints are not kept.
+func lastKnownEndpoints(old, received *view.Service) []view.Endpoint {
+	if len(received.Endpoints) > 0 {
+		return nil
+	}
+	return slices.DeleteFunc(slices.Clone(old.Endpoints), func(e view.Endpoint) bool {
+		source := balance.SourceOf(old, e.Revision)
+		hasShare := slices.ContainsFunc(received.Shares, func(s view.Share) bool { return s.Source == source })
+		return !e.InRotation() || (source != "" || old.Deployed) && balance.HasSources(received) && !hasShare
+	})
 }
 
 // trackOrphans records which endpoints of oldEntry vanished when the control plane's database was

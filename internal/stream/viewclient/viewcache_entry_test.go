@@ -50,6 +50,53 @@ func applyViews(t *testing.T, h *CacheEntry, now time.Duration, views ...*view.S
 	return h
 }
 
+func TestEntry_FollowsMoves(t *testing.T) {
+	// Each source has the percentage 50. An endpoint is SOURCE, or -SOURCE if it is unhealthy.
+	type state struct{ sources, endpoints string }
+	for name, c := range map[string]struct {
+		before, after state
+		want          string
+	}{
+		"a large source leaves":      {state{"vms pods", "pods vms vms vms vms"}, state{"pods", "pods"}, "pods"},
+		"the target has no endpoint": {state{"vms", "vms vms"}, state{"pods", ""}, ""},
+		"both sources vanish":        {state{"vms pods", "pods vms"}, state{"pods", ""}, "pods"},
+		"weights before endpoints":   {state{"", "v1"}, state{"pods", ""}, "v1"},
+		"weights and ejections":      {state{"", "v1 v1 v1 v1"}, state{"vms", "vms -vms -vms -vms"}, "vms vms"},
+	} {
+		for _, full := range []bool{false, true} {
+			p := newPublisher("i", 1)
+			viewOf := func(s state) *view.Service {
+				v := p.view(len(strings.Fields(s.endpoints)), 0)
+				for i, text := range strings.Fields(s.endpoints) {
+					var unhealthy bool
+					if v.Endpoints[i].Revision, unhealthy = strings.CutPrefix(text, "-"); unhealthy {
+						v.Endpoints[i].Weight = 0
+					}
+				}
+				for source := range strings.FieldsSeq(s.sources) {
+					v.Shares = append(v.Shares, view.Share{Percent: 50, Source: source, Revisions: []string{source}})
+				}
+				return v
+			}
+			h := applyViews(t, nil, 0, viewOf(c.before))
+			base := h.Received()
+			if full {
+				base = nil
+			}
+			h, err := h.Apply(viewdiff.NewChange(base, viewOf(c.after)), 0)
+			var got []string
+			for _, e := range h.Serving().Endpoints {
+				if e.InRotation() {
+					got = append(got, e.Revision)
+				}
+			}
+			if err != nil || strings.Join(got, " ") != c.want {
+				t.Errorf("%s, full=%t: in rotation: %v, %v; want %q", name, full, got, err, c.want)
+			}
+		}
+	}
+}
+
 func TestEntry_EmptyViewMustBeExplicit(t *testing.T) {
 	p := newPublisher("i", 1)
 	h := applyViews(t, nil, 0, p.view(4, 0), p.view(0, 0))
