@@ -66,13 +66,16 @@ func benchBlackHole(ctx context.Context, b *bench) (*section, error) {
 	}
 	defer c.close()
 	args, listeners := []string{"set", "vms", "health.ramp=0"}, make([]*net.TCPListener, blackHoleEndpoints)
+	var config net.ListenConfig
+	config.SetMultipathTCP(false) // such sockets take no packet filter
 	for i := range listeners {
-		if listeners[i], err = net.ListenTCP("tcp", &net.TCPAddr{IP: net.IPv4(127, 0, 0, 1)}); err != nil {
+		l, err := config.Listen(ctx, "tcp", "127.0.0.1:0")
+		if err != nil {
 			return nil, err
 		}
-		defer listeners[i].Close()
-		go acceptAndClose(listeners[i])
-		args = append(args, "endpoints+="+listeners[i].Addr().String())
+		defer l.Close()
+		go acceptAndClose(l)
+		listeners[i], args = l.(*net.TCPListener), append(args, "endpoints+="+l.Addr().String())
 	}
 	if _, err := c.runCLI(ctx, args...); err != nil {
 		return nil, err
@@ -119,7 +122,7 @@ func (l *rotationLog) measure(ctx context.Context, c *cluster, listeners []*net.
 	for _, listener := range listeners {
 		failedAt[listener.Addr().String()] = time.Now()
 		if err := cmp.Or(dropPackets(listener), sleep(ctx, blackHoleGap)); err != nil {
-			return nil, err
+			return nil, fmt.Errorf("cannot drop an endpoint's packets: %w", err)
 		}
 	}
 	if err := c.await(ctx, "the ejections at every client", func() bool { return l.allHave(blackHoleEndpoints - len(listeners)) }); err != nil {
@@ -143,7 +146,7 @@ func acceptAndClose(l net.Listener) {
 	}
 }
 
-// dropPackets makes the kernel discard the packets for a listener. Unlike a firewall rule, it needs no privileges.
+// dropPackets makes the kernel discard the packets for a listener.
 func dropPackets(l *net.TCPListener) error {
 	raw, err := l.SyscallConn()
 	if err != nil {

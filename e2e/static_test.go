@@ -90,7 +90,7 @@ func TestStatic_NginxIsProbed(t *testing.T) {
 		writeTree(t, dir, map[string]string{"conf": `daemon off; master_process off; pid nginx.pid; error_log stderr; events {} http {
 			access_log off; client_body_temp_path b; proxy_temp_path p; fastcgi_temp_path f; uwsgi_temp_path u; scgi_temp_path s;
 			server { listen ` + address + `; location = /healthz { if ($host != ` + host + `) { return 404; } return 200; }
-				location / { return 200 "nginx"; } } }`})
+				location = / { return 200; } location / { return 404; } } }`})
 		return w.startCommand(exec.Command("nginx", "-e", "stderr", "-p", dir, "-c", "conf"))
 	}
 	a, b, c := porttest.Free(t), porttest.Free(t), porttest.Free(t)
@@ -117,8 +117,8 @@ func TestStatic_NginxIsProbed(t *testing.T) {
 	load.waitMore(20)
 	second.kill()
 	awaitHealthy(t, r, "web", a, c)
-	w.must("set", "web", "health.check.path=/healthz", "health.check.host=wrong.example")
-	eventually(t, "the check fails", func() bool { return strings.Contains(w.must("explain", "web/"+a).stdout, "404") })
+	w.must("set", "web", "health.check.path=/nope")
+	eventually(t, "the check fails", func() bool { return strings.Contains(w.must("explain", "web/"+a).stdout, "404 Not Found") })
 	load.waitMore(200)
 	load.finish()
 }

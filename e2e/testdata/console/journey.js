@@ -94,7 +94,7 @@ async function healthyCluster(page) {
   await Promise.all([
     fairlead("deploy", "shop", "--env", "BANNER=" + markup, "--no-auto-rollback"),
     fairlead("deploy", "mailer", "--pool", "--", "sleep", "10000"),
-    fairlead("set", "billing", "endpoints=127.0.0.1:9"),
+    fairlead("set", "billing", "endpoints=127.0.0.1:9", "health.profile.outcomes=true"),
     fairlead("job", "deploy", "report", "--tasks", "3", "--max-retries", "0", "--schedule", "0 0 29 2 *", "--", "sh", "-c", "echo done; test $FAIRLEAD_TASK_INDEX != 1"),
   ]);
   await fairlead("job", "run", "report");

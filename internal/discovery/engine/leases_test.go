@@ -288,7 +288,8 @@ func (r *fixture) declareStatic(name string, endpoints ...policy.Endpoint) {
 
 func TestStatic_EjectedOnlyByOutcomes(t *testing.T) {
 	withFixture(t, func(r *fixture) {
-		r.declareStatic("pay", policy.Endpoint{ID: "e1", Address: "192.0.2.1:443"}, policy.Endpoint{ID: "e2", Address: "192.0.2.2:443"}, policy.Endpoint{ID: "e3", Address: "https://192.0.2.3/"})
+		r.declareStatic("pay", policy.Endpoint{ID: "e1", Address: "192.0.2.1:443"}, policy.Endpoint{ID: "e2", Address: "192.0.2.2:443"},
+			policy.Endpoint{ID: "e3", Address: "https://192.0.2.3/"})
 		l := r.startLeader()
 		defer l.stop()
 		time.Sleep(10 * time.Minute) // a lack of traffic does not make evidence stale

@@ -202,7 +202,8 @@ func TestDiffSources_LeaseAndStatic(t *testing.T) {
 			x.reg.Put(e1)
 			x.reg.Remove("e2")
 		})
-		if got := l.differences(); !strings.Contains(got, "static pay: 2 listed, 1 registered, reachable true") || !strings.Contains(got, "pay e1 address: 192.0.2.1:443 elsewhere:443\npay e2 unregistered: 192.0.2.2:443 -") {
+		if got := l.differences(); !strings.Contains(got, "static pay: 2 listed, 1 registered, reachable true") ||
+			!strings.Contains(got, "pay e1 address: 192.0.2.1:443 elsewhere:443\npay e2 unregistered: 192.0.2.2:443 -") {
 			t.Errorf("differences omit the modified static endpoints:\n%s", got)
 		}
 	})

@@ -70,26 +70,27 @@ func httpCheck() eligibility.Contract {
 }
 
 func TestStatic_ServesWhateverProbersDo(t *testing.T) {
+	healthy, unhealthy := policy.SourceHealth{Instances: 6, Healthy: 6}, policy.SourceHealth{Instances: 6, Unhealthy: 6}
 	for name, c := range map[string]struct {
 		fault   func(*simFleet)
 		rule    eligibility.Rule
 		unknown bool // as published
 		health  policy.SourceHealth
 	}{
-		"probes pass":        {func(*simFleet) {}, eligibility.Serving, false, policy.SourceHealth{Instances: 6, Healthy: 6}},
-		"prober unreachable": {func(f *simFleet) { f.net.partition("p-a1", true) }, eligibility.NoRecentEvidence, false, policy.SourceHealth{Instances: 6, Healthy: 6}},
-		"firewall drops":     {func(f *simFleet) { f.net.setFault("p-a1", "hangs") }, eligibility.NoProbePassed, false, policy.SourceHealth{Instances: 6, Unhealthy: 6}},
-		"firewall rejects":   {func(f *simFleet) { f.net.setFault("p-a1", "refuses") }, eligibility.NoProbePassed, false, policy.SourceHealth{Instances: 6, Unhealthy: 6}},
+		"probes pass":        {func(*simFleet) {}, eligibility.Serving, false, healthy},
+		"prober unreachable": {func(f *simFleet) { f.net.partition("p-a1", true) }, eligibility.NoRecentEvidence, false, healthy},
+		"firewall drops":     {func(f *simFleet) { f.net.setFault("p-a1", "hangs") }, eligibility.NoProbePassed, false, unhealthy},
+		"firewall rejects":   {func(f *simFleet) { f.net.setFault("p-a1", "refuses") }, eligibility.NoProbePassed, false, unhealthy},
 		"wrong check": {
 			func(f *simFleet) { storeRecord(f.fixture, KindContract, "pay", httpCheck()) },
 			eligibility.NoProbePassed, false,
-			policy.SourceHealth{Instances: 6, Unhealthy: 6},
+			unhealthy,
 		},
 		"probes turned off": {func(f *simFleet) {
 			c := eligibility.DefaultContract()
 			c.Profile.Probe = false
 			storeRecord(f.fixture, KindContract, "pay", c)
-		}, eligibility.Serving, true, policy.SourceHealth{Instances: 6, Healthy: 6}},
+		}, eligibility.Serving, true, healthy},
 	} {
 		t.Run(name, func(t *testing.T) {
 			withFleet(t, []string{"a"}, 0, 1, func(f *simFleet) {
