@@ -125,7 +125,8 @@ func (b *bench) startConsul(ctx context.Context, suffix string, cleanup *cleanup
 	}
 	p, err := startProcess(nil, "consul", "agent", "-server", "-bootstrap", "-bind", "127.0.0.1", "-log-level", "err",
 		"-data-dir", filepath.Join(b.dir, "consul-"+portOf(free[0])), "-hcl", fmt.Sprintf(
-			"disable_update_check=true limits{http_max_conns_per_client=%d} performance{raft_multiplier=1} ports{http=%s server=%s serf_lan=%s serf_wan=-1 dns=-1}",
+			"disable_update_check=true limits{http_max_conns_per_client=%d} performance{raft_multiplier=1} "+
+				"ports{http=%s server=%s serf_lan=%s serf_wan=-1 dns=-1}",
 			2*consulWatchers, portOf(free[0]), portOf(free[1]), portOf(free[2])))
 	if err != nil {
 		return nil, err

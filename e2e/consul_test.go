@@ -117,7 +117,8 @@ func TestConsul_AnswersLikeConsul(t *testing.T) {
 		var values [2]any
 		theirCode, theirBody := theirs.get(path)
 		code, body := ours.get(path)
-		if code != theirCode || code == http.StatusOK && (json.Unmarshal([]byte(theirBody), &values[0]) != nil || json.Unmarshal([]byte(body), &values[1]) != nil) {
+		if code != theirCode || code == http.StatusOK &&
+			(json.Unmarshal([]byte(theirBody), &values[0]) != nil || json.Unmarshal([]byte(body), &values[1]) != nil) {
 			t.Errorf("%s: got %d %s, want %d %s", path, code, body, theirCode, theirBody)
 		}
 		for _, d := range differences("", values[0], values[1], sameValue) {
@@ -181,11 +182,12 @@ func TestConsul_TraefikLosesNoRequestInADeploy(t *testing.T) {
 			w, s, proxy := newFixture(t), newConsulServer(t), route{porttest.Free(t), "hello"}
 			w.up(append(s.flags(), "--min-ready", "200ms")...)
 			w.must("deploy", "hello", "--instances", "2", "--", testapp)
+			w.must("set", "hello", "consulTags+=traefik.enable=true")
 			s.awaitPassing(t, "hello", 2)
-			s.await(t, "catalog/services", http.StatusOK, 1, `"hello"`)
+			s.await(t, "catalog/services", http.StatusOK, 1, `"hello":["traefik.enable=true"]`)
 			w.startCommand(exec.Command("traefik", "--entrypoints.web.address="+proxy.address,
 				"--providers.consulcatalog.endpoint.address="+s.api, "--providers.consulcatalog.watch="+watch,
-				"--global.checknewversion=false", "--global.sendanonymoususage=false"))
+				"--providers.consulcatalog.exposedbydefault=false", "--global.checknewversion=false", "--global.sendanonymoususage=false"))
 			proxy.waitFor(t, http.StatusOK, rev1("hello"))
 			old, load := w.status("hello").Instances, proxy.startLoad(t)
 			w.must("deploy", "hello", "--", testapp2)

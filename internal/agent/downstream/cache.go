@@ -46,10 +46,14 @@ type Cache[K comparable, V Answer] struct {
 func NewCache[K comparable, V Answer](hub *Hub, id Identity, library string, ackDelay time.Duration) *Cache[K, V] {
 	lister := Identity{Caller: authz.Caller{Role: authz.RoleAgent, Name: id.Name, Workload: id.Workload}}
 	// The sessions are new on each start, because this process cannot know what its predecessor answered.
-	return &Cache[K, V]{
+	c := &Cache[K, V]{
 		hub: hub, client: hub.Connect(id, rand.Text(), library), lister: hub.Connect(lister, rand.Text(), library),
 		ackDelay: ackDelay, ackTimer: time.NewTimer(0), delayed: map[*Entry[K, V]]bool{},
 	}
+	hub.mu.Lock()
+	defer hub.mu.Unlock()
+	delete(hub.clients, c.lister) // the two count as one subscriber
+	return c
 }
 
 func (c *Cache[K, V]) clientFor(name string) *Client {
