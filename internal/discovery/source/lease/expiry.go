@@ -27,6 +27,9 @@ func (s *Source) expireLeases(isTick bool) {
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
+	if s.sink == nil { // the term ended during the tick
+		return
+	}
 	s.tick++
 	s.dropDisplaced()
 	s.endUnlisted()
