@@ -36,6 +36,7 @@ func main() {
 	ignoreTerm := flag.Bool("ignore-term", false, "ignore SIGTERM")
 	graceful := flag.Bool("graceful", false, "finish requests before exiting on SIGTERM")
 	httpsOnly := flag.Bool("https-only", false, "redirect requests unless X-Forwarded-Proto is https")
+	h2c := flag.Bool("h2c", false, "also accept unencrypted HTTP/2, and so gRPC")
 	flag.Parse()
 	fmt.Printf("testapp %s starting: revision %s instance %s on %s\n", version, os.Getenv("FAIRLEAD_REVISION"), os.Getenv("FAIRLEAD_INSTANCE"), *listen)
 	if *exitAfter > 0 {
@@ -59,7 +60,9 @@ func main() {
 		fmt.Println("cannot listen:", err)
 		os.Exit(1)
 	}
-	server := &http.Server{Handler: newHandler()}
+	server := &http.Server{Handler: newHandler(), Protocols: new(http.Protocols)}
+	server.Protocols.SetHTTP1(true)
+	server.Protocols.SetUnencryptedHTTP2(*h2c)
 	if *httpsOnly {
 		server.Handler = redirectToHTTPS(server.Handler)
 	}
@@ -138,6 +141,8 @@ func newHandler() http.Handler {
 	mux.HandleFunc("/", func(w http.ResponseWriter, r *http.Request) {
 		fmt.Fprintf(w, "%s %s %s\n", os.Getenv("FAIRLEAD_REVISION"), os.Getenv("FAIRLEAD_INSTANCE"), version)
 	})
+	mux.HandleFunc("/grpc.testing.TestService/UnaryCall", handleUnaryCall)
+	mux.HandleFunc("/check", newCheckHandler())
 	mux.HandleFunc("/new", newFeatureHandler())
 	mux.HandleFunc("/primary", newPrimaryHandler())
 	mux.HandleFunc("/pid", func(w http.ResponseWriter, r *http.Request) { fmt.Fprint(w, os.Getpid()) })
@@ -185,6 +190,30 @@ func newHandler() http.Handler {
 		}
 		mux.ServeHTTP(w, r)
 	})
+}
+
+// handleUnaryCall answers a gRPC call with the revision and instance as the server's ID.
+func handleUnaryCall(w http.ResponseWriter, r *http.Request) {
+	const serverIDTag = 4<<3 | 2
+	id := os.Getenv("FAIRLEAD_REVISION") + " " + os.Getenv("FAIRLEAD_INSTANCE")
+	io.Copy(io.Discard, r.Body)
+	w.Header().Set("Content-Type", "application/grpc")
+	w.Header().Set("Trailer", "Grpc-Status")
+	w.Write(append([]byte{0, 0, 0, 0, byte(len(id) + 2), serverIDTag, byte(len(id))}, id...))
+	w.Header().Set("Grpc-Status", "0")
+}
+
+// newCheckHandler returns a health check that fails once it has been called with ?fail.
+func newCheckHandler() http.HandlerFunc {
+	var failing atomic.Bool
+	return func(w http.ResponseWriter, r *http.Request) {
+		if r.URL.Query().Has("fail") {
+			failing.Store(true)
+		}
+		if failing.Load() {
+			w.WriteHeader(http.StatusServiceUnavailable)
+		}
+	}
 }
 
 // newPrimaryHandler returns an endpoint that succeeds only in the process that holds a lock on the file

@@ -58,6 +58,7 @@ func (b *fakeDiscovery) Probers() ([]scheduler.ProberState, int, bool) {
 }
 
 func (b *fakeDiscovery) SourceHealth(string) map[string]policy.SourceHealth { return b.sourceHealth }
+
 func (b *fakeDiscovery) SourceSettings(string) engine.SourceSettings        { return engine.SourceSettings{} }
 func (b *fakeDiscovery) SignalMismatches(string) []engine.SignalMismatch    { return b.mismatches }
 func (b *fakeDiscovery) OverridesChanged()                                  {}

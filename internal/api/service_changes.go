@@ -143,11 +143,17 @@ func (a *serviceAPI) RetryService(ctx context.Context, req *fairleadv1.RetryServ
 }
 
 func (a *serviceAPI) PauseService(ctx context.Context, req *fairleadv1.PauseServiceRequest) (*fairleadv1.PauseServiceResponse, error) {
+	if handled, err := a.pauseMove(ctx, req.GetService(), true); handled {
+		return &fairleadv1.PauseServiceResponse{}, err
+	}
 	generation, err := a.writer.Pause(ctx, desiredStateRequest(ctx, req))
 	return &fairleadv1.PauseServiceResponse{Generation: generation}, err
 }
 
 func (a *serviceAPI) ResumeService(ctx context.Context, req *fairleadv1.ResumeServiceRequest) (*fairleadv1.ResumeServiceResponse, error) {
+	if handled, err := a.pauseMove(ctx, req.GetService(), false); handled {
+		return &fairleadv1.ResumeServiceResponse{}, err
+	}
 	generation, err := a.writer.Resume(ctx, desiredStateRequest(ctx, req))
 	return &fairleadv1.ResumeServiceResponse{Generation: generation}, err
 }

@@ -56,6 +56,7 @@ func (d *deps) changeMove(ctx context.Context, name string, edit func(*storedSou
 type deployment struct {
 	exists    bool
 	busy      bool // a change is unfinished or has failed
+	paused    bool
 	changedAt time.Time
 }
 
@@ -63,7 +64,7 @@ func (d *deps) readDeployment(ctx context.Context, name string) (deployment, err
 	desired, _, found, err := records.Get(ctx, d.Store, service.KindDesired, name)
 	c, _, _, catalogErr := records.Get(ctx, d.Store, service.KindCatalog, name)
 	return deployment{
-		exists: found && !desired.Deleted, changedAt: desired.At,
+		exists: found && !desired.Deleted, changedAt: desired.At, paused: desired.Paused,
 		busy: found && !desired.Deleted && (c.ObservedGeneration < desired.Generation || c.Rollout.SetsTraffic()),
 	}, cmp.Or(err, catalogErr)
 }
@@ -175,6 +176,23 @@ func (d *deps) promoteMove(ctx context.Context, req *pb.PromoteServiceRequest, o
 		out.Revision, out.Percent = m.Revision, wire.ClampInt32(s.move.Percent)
 		return true, nil
 	})
+}
+
+// pauseMove holds a move at its canary step, or lets it continue. The command is not handled if it also
+// concerns the service's revisions.
+func (d *deps) pauseMove(ctx context.Context, name string, pause bool) (handled bool, _ error) {
+	alsoRevisions := false
+	handled, err := d.changeMove(ctx, name, func(s *storedSources, deployed deployment) (bool, error) {
+		if s.move.Phase != service.PhaseProgressing && deployed.exists {
+			return false, nil
+		}
+		if s.move.Phase != service.PhaseProgressing {
+			return true, noMove(name, "pause or resume")
+		}
+		s.move.Paused, alsoRevisions = pause, deployed.busy || deployed.paused
+		return true, nil
+	})
+	return handled && (err != nil || !alsoRevisions), err
 }
 
 // abortMove returns the traffic to where it was before an unverified move.

@@ -31,6 +31,8 @@ type Move struct {
 	To   map[string]int `json:"to,omitempty"`
 	// Started is when an operator requested the move.
 	Started time.Time `json:"started,omitzero"`
+	// Paused holds the canary at its step.
+	Paused bool `json:"paused,omitempty"`
 }
 
 // downAfter is how long a source may have no healthy instance before its move is rolled back.
@@ -233,6 +235,10 @@ func (j moveJudge) decide() (_ service.Rollout, passed bool) {
 	switch {
 	case j.target.Healthy == 0:
 		return j.explain(service.ReasonNoTraffic, "%s has %d%% of the traffic, but no healthy instance yet.", j.Revision, j.Percent), false
+	case j.inCanary() && j.move.Paused:
+		j.waiting = true
+		return j.explain(service.ReasonRolloutPaused, "The move to %s is paused at %d%%, and is still rolled back if it regresses. "+
+			"To continue, run `fairlead rollout resume %s`.", j.Revision, j.Percent, j.s.Service), false
 	case j.inCanary():
 		if j.Analysis.Regression != "" { // the baseline cannot take the traffic back
 			j.waiting = true

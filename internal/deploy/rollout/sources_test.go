@@ -103,8 +103,23 @@ func TestMove(t *testing.T) {
 			"Watching 20, Complete 20, Progressing 50, Watching 60", "",
 		},
 		"a failing canary": {
-			func(w *moveWorld) { w.request(100, 10, 50); w.run(70 * time.Second); w.comparison = failing; w.run(time.Hour) },
+			func(w *moveWorld) {
+				w.request(100, 10, 50)
+				w.run(70 * time.Second)
+				w.comparison = failing
+				w.run(time.Hour)
+			},
 			"Progressing 10, Progressing 50, RolledBack 0", "ReleaseRolledBack",
+		},
+		"a paused canary is still judged": {
+			func(w *moveWorld) {
+				w.request(100, 10, 50)
+				w.move.Paused = true
+				w.run(time.Hour)
+				w.comparison = failing
+				w.run(time.Second)
+			},
+			"Progressing 10, RolledBack 0", "ReleaseRolledBack",
 		},
 		"a canary without requests": {
 			func(w *moveWorld) { w.idle = true; w.request(100, 10); w.run(time.Hour) },
@@ -119,15 +134,30 @@ func TestMove(t *testing.T) {
 			"Watching 30, RolledBack 0", "ReleaseRolledBack",
 		},
 		"manual steps roll back to the last verified shares": {
-			func(w *moveWorld) { w.request(10); w.run(time.Minute); w.request(50); w.request(30); w.comparison = failing; w.run(time.Second) },
+			func(w *moveWorld) {
+				w.request(10)
+				w.run(time.Minute)
+				w.request(50)
+				w.request(30)
+				w.comparison = failing
+				w.run(time.Second)
+			},
 			"Watching 10, Watching 50, Watching 30, RolledBack 0", "ReleaseRolledBack",
 		},
 		"a suspicion is confirmed": {
-			func(w *moveWorld) { w.request(100); w.suspicion.Kind, w.comparison = canary.ErrorRate, failing; w.run(time.Minute) },
+			func(w *moveWorld) {
+				w.request(100)
+				w.suspicion.Kind, w.comparison = canary.ErrorRate, failing
+				w.run(time.Minute)
+			},
 			"Watching 100, Confirming 90, RolledBack 0", "ReleaseRolledBack",
 		},
 		"a new leader checks a source that fails often": {
-			func(w *moveWorld) { w.request(100); w.suspicion.Revision.Errors, w.comparison = 900, failing; w.run(time.Minute) },
+			func(w *moveWorld) {
+				w.request(100)
+				w.suspicion.Revision.Errors, w.comparison = 900, failing
+				w.run(time.Minute)
+			},
 			"Watching 100, Confirming 90, RolledBack 0", "ReleaseRolledBack",
 		},
 		"a shared outage rolls nothing back": {
@@ -139,7 +169,12 @@ func TestMove(t *testing.T) {
 			"Watching 100, Confirming 90, Watching 100", "BothRevisionsFailing",
 		},
 		"the target dies": {
-			func(w *moveWorld) { w.request(100); w.run(time.Minute); w.health["pods"] = policy.SourceHealth{}; w.run(10 * time.Second) },
+			func(w *moveWorld) {
+				w.request(100)
+				w.run(time.Minute)
+				w.health["pods"] = policy.SourceHealth{}
+				w.run(10 * time.Second)
+			},
 			"Watching 100, RolledBack 0", "ReleaseRolledBack",
 		},
 		"a stopped baseline gets no traffic": {

@@ -60,6 +60,7 @@ type service struct {
 	canSleep    bool
 	pods        []*pod
 	podCount    int
+	moves       int                   // between versions of the pods; it is the number of their release
 	status      *pb.GetStatusResponse // nil if the last call failed
 }
 

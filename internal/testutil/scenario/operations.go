@@ -65,6 +65,7 @@ var operations = []action{
 	{name: "contract", targets: anyService, variants: []string{"tcp", "strict"}, run: call.setContract},
 
 	{name: "rollout", targets: pods, weight: 3, run: call.rollOutPods},
+	{name: "move", targets: pods, variants: []string{"default", "canary"}, weight: 1, run: call.movePods},
 	{name: "scale", targets: pods, variants: []string{"3", "4", "6"}, run: call.scalePods},
 	{name: "replace", targets: pods, run: call.replaceKubernetesService},
 
@@ -350,6 +351,29 @@ func (c call) rollOutPods() {
 		c.replacePod(i)
 		c.sleep(500 * time.Millisecond)
 	}
+}
+
+// movePods starts a second version of the pods, and moves the traffic to it as to another source. It then
+// deletes the list of sources, and the old pods.
+func (c call) movePods() {
+	const format = "{name: %s, weight: %d, kubernetes: {source: prod, namespace: default, labels: {pod-template-hash: r%d}}}"
+	c.must("set", c.name, "sources=["+fmt.Sprintf(format, "old", 1, c.releases)+", "+fmt.Sprintf(format, "new", 0, c.releases+1)+"]")
+	old := c.pods
+	c.releases, c.moves, c.pods, c.Variant = c.releases+1, c.moves+1, nil, map[string]string{"canary": "--canary=50"}[c.Variant]
+	c.want = []release{{number: c.moves, behavior: good}}
+	for i := range old {
+		p := c.addPod("default", c.service, old[i].Zone)
+		c.pods = append(c.pods, p)
+	}
+	// A fault may delay the new pods, or cause a rollback. The list cannot be deleted before the move is over.
+	args := []string{"traffic", c.name, "new=100", "--step-duration=5s", "--min-requests=20", cmp.Or(c.Variant, "--no-canary")}
+	if !c.await(2*hangTimeout, func() bool { c.sleep(2 * time.Second); return c.try(args...).accepted }) {
+		c.violate(RuleProgress, c.name, "the traffic cannot be moved")
+	}
+	for _, p := range old {
+		c.deletePod(p)
+	}
+	c.must("set", c.name, "sources-")
 }
 
 func (c call) replacePod(i int) {

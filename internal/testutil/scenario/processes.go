@@ -136,11 +136,12 @@ func (w *world) addPod(namespace string, s *service, zone string) *pod {
 		Name: fmt.Sprint(s.name, "-", s.podCount), Namespace: namespace, App: s.name, Revision: fmt.Sprint("r", s.releases),
 		Zone: zone, Unready: true, NoServer: true,
 	})}
-	name := s.name
+	name, moves := s.name, s.moves
 	if namespace == staging {
 		name = staging
 	}
 	p.process, p.cmd = w.runAt(p.Address(), name, zone)
+	p.process.release.number = moves
 	p.SetReady(true)
 	return p
 }

@@ -1,0 +1,160 @@
+package api
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+
+	"google.golang.org/protobuf/encoding/protojson"
+
+	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/base/errcode"
+	"github.com/fairlead-platform/fairlead/internal/schema/policy"
+	"github.com/fairlead-platform/fairlead/internal/store/memory"
+)
+
+// sourcesFixture changes the sources of the service hello.
+type sourcesFixture struct {
+	*fixture
+	health map[string]policy.SourceHealth
+}
+
+func newSourcesFixture(t *testing.T) sourcesFixture {
+	w := sourcesFixture{newFixture(t, memory.Open(memory.Options{})), map[string]policy.SourceHealth{}}
+	w.configure(func(c *Config) { c.Discovery = &fakeDiscovery{sourceHealth: w.health} })
+	return w
+}
+
+// vm returns a static source as JSON.
+func vm(name string, weight int) string {
+	return fmt.Sprintf(`{"name": %q, "weight": %d, "static": {"endpoints": [{"address": "%s.example:80"}]}}`, name, weight, name)
+}
+
+func listing(sources ...string) string { return `"sources": [` + strings.Join(sources, ", ") + `]` }
+
+func (w sourcesFixture) declare(name, fields string) error {
+	spec := &pb.ServiceSettings{}
+	if err := protojson.Unmarshal([]byte("{"+fields+"}"), spec); err != nil {
+		w.t.Fatal(err)
+	}
+	return w.set(name, spec)
+}
+
+func (w sourcesFixture) healthy(names ...string) {
+	for _, name := range names {
+		w.health[name] = policy.SourceHealth{Instances: 1, Healthy: 1}
+	}
+}
+
+func (w sourcesFixture) move(name string, percent int32) error {
+	_, err := w.services.SetTraffic(w.ctx, &pb.SetTrafficRequest{Service: "hello", Traffic: []*pb.TrafficTarget{{Revision: name, Percent: percent}}})
+	return errcode.FromConnect(err)
+}
+
+// wantShares fails the test unless a step succeeded, and left the given shares and phase.
+func (w sourcesFixture) wantShares(step string, err error, want string) {
+	w.t.Helper()
+	if err != nil {
+		w.t.Fatalf("%s: %v", step, err)
+	}
+	r, err := w.services.GetRollout(w.ctx, &pb.GetRolloutRequest{Service: "hello"})
+	var got string
+	for _, s := range r.GetSourceTraffic().GetSources() {
+		got += fmt.Sprintf("%s=%d ", s.GetName(), s.GetPercent())
+	}
+	if got = strings.TrimSpace(got + r.GetSourceTraffic().GetRollout().GetPhase()); got != want || err != nil {
+		w.t.Fatalf("%s: got %s, %v; want %s", step, got, err, want)
+	}
+}
+
+func errorOf[T any](_ T, err error) error { return errcode.FromConnect(err) }
+
+func TestSources_BadInputChangesNothing(t *testing.T) {
+	w := newSourcesFixture(t)
+	w.wantShares("create", w.declare("hello", listing(vm("a", 1), vm("b", 0))), "a=100 b=0")
+	if err := w.declare("other", listing(vm("c", 1))+`, "aliases": ["Shop.Example.com"]`); err != nil {
+		t.Fatal(err)
+	}
+	w.healthy("a")
+	w.health["b"] = policy.SourceHealth{Instances: 1, Unhealthy: 1}
+	before, valid := w.dumpStore(), listing(vm("a", 1), vm("b", 0))
+	for name, fields := range map[string]string{
+		"overlap":              listing(vm("a", 1), strings.Replace(vm("a", 0), `"a"`, `"b"`, 1)),
+		"no weight":            listing(vm("a", 0), vm("b", 0)),
+		"unhealthy target":     listing(vm("a", 1), vm("b", 1)),
+		"empty target":         listing(vm("a", 0), `{"name": "r", "weight": 1, "registered": {}}`),
+		"unknown orchestrator": listing(vm("a", 1), `{"name": "pods", "kubernetes": {"source": "nowhere"}}`),
+		"unknown port":         listing(vm("a", 1), `{"name": "r", "registered": {}, "ports": {"admin": "81"}}`),
+		"also endpoints":       valid + `, "endpoints": [{"address": "x.example:80"}]`,
+		"taken alias":          valid + `, "aliases": ["shop.example.com"]`,
+		"reserved alias":       valid + `, "aliases": ["web.service.consul"]`,
+		"slow start":           valid + `, "sourceRollout": {"slowStart": true}`,
+		"repeated port":        valid + `, "ports": [{"name": "a", "port": 80}, {"name": "b", "port": 80}]`,
+	} {
+		if err := w.declare("hello", fields); err == nil || errcode.CodeOf(err) == errcode.Internal || w.dumpStore() != before {
+			t.Fatalf("%s: got %v, or the store changed", name, err)
+		}
+	}
+	for name, percent := range map[string]int32{"a": 90, "b": 100, "c": 100} {
+		if err := w.move(name, percent); errcode.CodeOf(err) != errcode.Invalid || w.dumpStore() != before {
+			t.Errorf("traffic %s=%d: got %v, or the store changed", name, percent, err)
+		}
+	}
+}
+
+func TestSources_MoveCommands(t *testing.T) {
+	w := newSourcesFixture(t)
+	const steps = `, "sourceRollout": {"canary": [10, 50]}`
+	w.wantShares("create", w.declare("hello", listing(vm("a", 1), vm("b", 0))+steps), "a=100 b=0")
+	w.healthy("a", "b")
+	target := listing(vm("a", 0), vm("b", 1)) + steps
+	w.wantShares("new weights", w.declare("hello", target), "a=90 b=10 Progressing")
+	w.wantShares("promote", errorOf(w.services.PromoteService(w.ctx, &pb.PromoteServiceRequest{Service: "hello"})), "a=50 b=50 Progressing")
+	w.wantShares("pause", errorOf(w.services.PauseService(w.ctx, &pb.PauseServiceRequest{Service: "hello"})), "a=50 b=50 Progressing")
+	if s, err := (&deps{Config: w.config}).readSources(w.ctx, "hello"); err != nil || !s.move.Paused {
+		t.Errorf("the move is not paused: %v", err)
+	}
+	w.wantShares("the same manifest", w.declare("hello", target), "a=50 b=50 Progressing")
+	if err := w.declare("hello", listing(vm("b", 1))); !errcode.HasReason(err, "MoveUnfinished") {
+		t.Errorf("removing the baseline: %v", err)
+	}
+	w.wantShares("abort", errorOf(w.services.AbortService(w.ctx, &pb.AbortServiceRequest{Service: "hello"})), "a=100 b=0 RolledBack")
+	w.wantShares("the same manifest after a rollback", w.declare("hello", target), "a=100 b=0 RolledBack")
+	w.wantShares("retry", errorOf(w.services.RetryService(w.ctx, &pb.RetryServiceRequest{Service: "hello"})), "a=90 b=10 Progressing")
+	w.wantShares("back to the baseline, at once", w.move("a", 100), "a=100 b=0")
+	w.wantShares("traffic", w.move("b", 100), "a=90 b=10 Progressing")
+	full := &pb.PromoteServiceRequest{Service: "hello", Full: true}
+	w.wantShares("promote fully", errorOf(w.services.PromoteService(w.ctx, full)), "a=0 b=100 Watching")
+	w.wantShares("rollback", errorOf(w.services.RollbackService(w.ctx, &pb.RollbackServiceRequest{Service: "hello"})), "a=100 b=0 RolledBack")
+}
+
+func TestSources_DeploymentJoinsOnlyIfListed(t *testing.T) {
+	w := newSourcesFixture(t)
+	w.wantShares("create", w.declare("hello", listing(vm("a", 1))), "a=100")
+	w.healthy("a")
+	if _, err := w.deploy(&pb.DeployRequest{Service: "hello"}); err == nil {
+		t.Fatal("a deploy took the name")
+	}
+	w.wantShares("list", w.declare("hello", listing(vm("a", 1), `{"name": "hosts", "weight": 0, "deployed": {}}`)), "a=100 hosts=0")
+	w.wantShares("deploy", errorOf(w.deploy(&pb.DeployRequest{Service: "hello"})), "a=100 hosts=0")
+	if err := w.declare("hello", listing(vm("a", 1))); errcode.CodeOf(err) != errcode.Invalid {
+		t.Errorf("omitting the deployment: %v", err)
+	}
+	if err := w.declare("hello", ""); !errcode.HasReason(err, "SourceInUse") {
+		t.Errorf("omitting the sources: %v", err)
+	}
+	w.wantShares("delete the deployment", errorOf(w.delete("hello")), "a=100 hosts=0")
+}
+
+func TestSources_ListingChangesNoAccessUnasked(t *testing.T) {
+	w, deployed := newSourcesFixture(t), `{"name": "hosts", "weight": 1, "deployed": {}}`
+	w.mustDeploy(&pb.DeployRequest{Service: "hello"})
+	if err := w.declare("hello", listing(deployed, vm("a", 0))); !errcode.HasReason(err, "NotExposed") {
+		t.Errorf("listing the sources of a public service: %v", err)
+	}
+	w.wantShares("with an exposure", w.declare("hello", listing(deployed, vm("a", 0))+`, "exposure": {}`), "hosts=100 a=0")
+	w.wantShares("without it", w.declare("hello", listing(deployed)), "hosts=100")
+	if err := w.declare("hello", ""); !errcode.HasReason(err, "Public") {
+		t.Errorf("deleting the list of a private service: %v", err)
+	}
+}
