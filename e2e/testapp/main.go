@@ -184,7 +184,7 @@ func newHandler() http.Handler {
 		if slow.Load() {
 			time.Sleep(2 * time.Second)
 		}
-		if failing.Load() && n%3 == 0 || failEvery > 0 && n%failEvery == 0 {
+		if r.URL.Path != "/check" && (failing.Load() && n%3 == 0 || failEvery > 0 && n%failEvery == 0) {
 			http.Error(w, "injected failure", http.StatusInternalServerError)
 			return
 		}
