@@ -11,6 +11,7 @@ import (
 	"net"
 	"net/http"
 	"net/http/httptest"
+	"net/netip"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -229,9 +230,9 @@ func (r *mixedRegion) namedSource() *testSource {
 
 // register replaces the agent's file with one that lists the addresses as instances of the service "registered".
 func (r *mixedRegion) register(addresses []string) {
-	services := []map[string]string{}
+	services := []map[string]any{}
 	for _, address := range addresses {
-		services = append(services, map[string]string{"name": "registered", "id": address, "address": address})
+		services = append(services, map[string]any{"name": "registered", "port": netip.MustParseAddrPort(address).Port()})
 	}
 	text, _ := json.Marshal(map[string]any{"services": services})
 	r.require(os.WriteFile(r.registrations+".new", text, 0o600))
@@ -239,7 +240,7 @@ func (r *mixedRegion) register(addresses []string) {
 }
 
 func (r *mixedRegion) registeredSource() *testSource {
-	s := r.newSource("Registered", "registered", addressesIn(3), func(s *testSource) { r.register(s.names()) })
+	s := r.newSource("Registered", "registered", func(int) (string, func()) { return porttest.Free(r.t), nil }, func(s *testSource) { r.register(s.names()) })
 	s.selector = func() string { return "registered: {}" }
 	return s
 }
@@ -287,7 +288,9 @@ func (r *mixedRegion) allClients(sources []*testSource) []testClient {
 	}
 }
 
-func (r *mixedRegion) gatewayClient() testClient { return listeningAt("Gateway", r.gateway, ".localhost") }
+func (r *mixedRegion) gatewayClient() testClient {
+	return listeningAt("Gateway", r.gateway, ".localhost")
+}
 
 func (r *mixedRegion) envoyClient(services ...string) testClient {
 	kind, flags := envoyDelta, []string(nil)

@@ -38,7 +38,9 @@ var gaps = []gap{
 // gapOf returns the index of the gap that has a cell, or -1.
 func gapOf(source, client, behavior string) int {
 	has := func(list []string, name string) bool { return len(list) == 0 || slices.Contains(list, name) }
-	return slices.IndexFunc(gaps, func(g gap) bool { return has(g.sources, source) && has(g.clients, client) && has(g.behaviors, behavior) })
+	return slices.IndexFunc(gaps, func(g gap) bool {
+		return has(g.sources, source) && has(g.clients, client) && has(g.behaviors, behavior)
+	})
 }
 
 // matrix has one service for each kind of source, and every kind of client.

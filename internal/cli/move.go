@@ -84,10 +84,8 @@ func reflectsShares(v *pb.ResolveResponse, t *pb.SourceTraffic) bool {
 		percents[share.GetSource()] += int32(share.GetPercent())
 	}
 	return !t.GetWeighted() || !slices.ContainsFunc(t.GetSources(), func(s *pb.SourceShare) bool {
-		if s.GetType() == "deployed" {
-			return s.GetPercent() == 0 && percents[""] > 0 || s.GetPercent() > 0 && s.GetInstances() > 0 && percents[""] == 0
-		}
-		return (s.GetPercent() > 0) != (percents[s.GetName()] > 0)
+		used := percents[s.GetName()] > 0 || s.GetType() == "deployed" && percents[""] > 0
+		return used && s.GetPercent() == 0 || !used && s.GetPercent() > 0 && s.GetHealthy() > 0
 	})
 }
 

@@ -129,7 +129,8 @@ func (ix *Index) Route(s *service.Snapshot, deployed routing.Route, routed bool)
 	r.Sequence, r.Visibility, r.Revoked = max(r.Sequence, deployed.Sequence), max(r.Visibility, deployed.Visibility), deployed.Revoked
 	r.Hosts = append(r.Hosts, slices.DeleteFunc(slices.Clone(deployed.Hosts), func(h string) bool { return slices.Contains(r.Hosts, h) })...)
 	if len(deployed.Splits) > 0 {
-		r.Splits, r.Limits.Drain = deployed.Splits, deployed.Limits.Drain
+		r.Splits, r.Limits.Drain, r.Limits.MaxWaiting = deployed.Splits, deployed.Limits.Drain, deployed.Limits.MaxWaiting
+		r.Limits.FirstByte = cmp.Or(r.Limits.FirstByte, deployed.Limits.FirstByte)
 	}
 	if !access.HasOtherSources {
 		r.Splits, r.Limits, r.ViewConcurrency = deployed.Splits, deployed.Limits, 0

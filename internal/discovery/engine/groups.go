@@ -32,13 +32,17 @@ func (s *serviceState) viewRoute(name string) (_ routing.Route, ok bool) {
 	}
 	var weights []float64
 	for _, source := range s.sources.List {
+		percent := source.Percent
+		if slices.Contains(s.failedSources, source.Name) {
+			percent = 0
+		}
 		if source.Type != policy.DeployedSource {
 			if source.Percent == 0 && source.Tag == "" {
 				continue // like a revision without traffic, it is not listed
 			}
 			allowed := slices.DeleteFunc(slices.Clone(s.revisions), func(revision string) bool { return registry.GroupOf(revision) != source.Name })
 			r.Splits = append(r.Splits, routing.Split{Revision: source.Name, Group: routing.SourceGroup(source.Name), Allowed: allowed, Tag: source.Tag})
-			weights = append(weights, float64(source.Percent*100))
+			weights = append(weights, float64(percent*100))
 			continue
 		}
 		for _, split := range s.route.Splits {
@@ -46,7 +50,7 @@ func (s *serviceState) viewRoute(name string) (_ routing.Route, ok bool) {
 				split.Tag = ""
 			}
 			if source.Percent > 0 || split.Tag != "" {
-				r.Splits, weights = append(r.Splits, split), append(weights, float64(source.Percent*split.Percent))
+				r.Splits, weights = append(r.Splits, split), append(weights, float64(percent*split.Percent))
 			}
 		}
 	}
@@ -102,6 +106,9 @@ func (ls *leaderState) routeExternalServices() {
 		reroute := redeclared || !slices.Equal(s.revisions, revisions)
 		if s.sources = ls.settings.declared.Load().Sources[name]; ok {
 			s.revisions = revisions
+		}
+		if redeclared {
+			_, s.failedSources = ls.idleSources(name, s)
 		}
 		if redeclared || s.declared != ls.services.sourceSettings(name, ls.reg) {
 			ls.reconfigure(name)
@@ -197,16 +204,38 @@ func (ls *leaderState) sourceHealth(service string) map[string]policy.SourceHeal
 // idleSourceTicks allows for the start of a source's first instances.
 const idleSourceTicks = 15
 
-// checkSourceShares raises an alert while a source has a share of the traffic, but no healthy instance.
-func (ls *leaderState) checkSourceShares(name string, s *serviceState) {
-	var idle []string
-	if s.sources.Weighted && len(s.sources.List) > 1 {
-		health := ls.sourceHealth(name)
-		for _, source := range s.sources.List {
-			if source.Percent > 0 && health[source.Name].Healthy == 0 {
-				idle = append(idle, source.Name)
-			}
+// idleSources returns the sources that have a share of the traffic, but no healthy instance. failed has those
+// whose share goes to the others, although the fraction guard would keep their instances in rotation.
+func (ls *leaderState) idleSources(name string, s *serviceState) (idle, failed []string) {
+	if !s.sources.Weighted || len(s.sources.List) < 2 {
+		return nil, nil
+	}
+	health, othersServe := ls.sourceHealth(name), false
+	for _, source := range s.sources.List {
+		switch h := health[source.Name]; {
+		case source.Percent == 0:
+		case h.Healthy > 0:
+			othersServe = true
+		case h.Unhealthy > 0:
+			failed = append(failed, source.Name)
+			fallthrough
+		default:
+			idle = append(idle, source.Name)
 		}
+	}
+	if !othersServe || ls.settings.policy(name).Guard.Mode == policy.HoldForOperator {
+		return idle, nil
+	}
+	return idle, failed
+}
+
+// checkSourceShares takes the traffic away from a service's failed sources, and raises an alert.
+func (ls *leaderState) checkSourceShares(name string, s *serviceState) {
+	idle, failed := ls.idleSources(name, s)
+	if !slices.Equal(failed, s.failedSources) {
+		s.failedSources = failed
+		ls.updateViewRoute(name)
+		ls.eval.PublishTogether(name)
 	}
 	if s.idleSourceTicks++; len(idle) == 0 {
 		s.idleSourceTicks = 0

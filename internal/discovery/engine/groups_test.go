@@ -8,6 +8,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
 	"github.com/fairlead-platform/fairlead/internal/schema/policy"
 	"github.com/fairlead-platform/fairlead/internal/schema/viewdiff"
 	"github.com/fairlead-platform/fairlead/internal/store/records"
@@ -128,5 +129,26 @@ func TestSources_EndpointsBecomeASource(t *testing.T) {
 				t.Error("a source without instances raises no alert")
 			}
 		})
+	})
+}
+
+func TestSources_FailedSourceLosesItsShare(t *testing.T) {
+	withFixture(t, func(r *fixture) {
+		log := &splitLog{}
+		r.views = log
+		r.hosts.run(1)
+		r.listSources("s", staticAt("vms", 10), policy.Source{Name: "hosts", Type: policy.DeployedSource, Percent: 90})
+		l := r.startLeader()
+		defer l.stop()
+		log.take()
+		r.hosts.set("i1", fleet.InstanceUnhealthy)
+		if got := log.take(); got != "[s-00001=90 vms=10] [vms=100]" && got != "[vms=100]" {
+			t.Errorf("after the failure, clients saw %s", got)
+		}
+		r.hosts.set("i1", fleet.InstanceLive)
+		time.Sleep(time.Minute)
+		if got := log.take(); !strings.HasSuffix(got, "[s-00001=90 vms=10]") {
+			t.Errorf("after the recovery, clients saw %s", got)
+		}
 	})
 }
