@@ -207,11 +207,12 @@ func TestLease_RejectsConflictWithOtherSource(t *testing.T) {
 		if err := tx.Commit(context.Background(), r.store); err != nil {
 			t.Fatal(err)
 		}
-		r.declareStatic("pay", policy.Endpoint{ID: "e1", Address: "pay.example:443"})
+		r.declareStatic("pay", policy.Endpoint{ID: "e1", Address: "https://10.0.0.9/v1"})
 		l := r.startLeader()
 		defer l.stop()
 		time.Sleep(3 * time.Second)
 		for _, c := range []struct{ service, address, source string }{
+			{"m", "10.0.0.9:443", "endpoint of a static service"},
 			{"s", "10.0.0.1:80", "deployed service"},
 			{"m", "127.0.0.1:1", "endpoint of a deployed service"}, // the address of a deployed instance
 			{"pay", "10.0.0.1:80", "static service"},

@@ -3,6 +3,7 @@ package inventory
 import (
 	"context"
 	"errors"
+	"strings"
 	"sync"
 	"time"
 
@@ -198,7 +199,8 @@ func (s *sourceSink) Deployed(addresses map[string]bool) map[string]bool {
 
 func (s *sourceSink) checkAddressConflictLocked(address string) error {
 	for x := range s.inv.reg.All() {
-		if x.Address == address && !x.Gone && x.Source != s.name {
+		same := x.Address == address || x.Source == registry.Static && strings.Contains(x.Address, "://") && registry.HostPort(x.Address) == address
+		if same && !x.Gone && x.Source != s.name {
 			// The registrant may not be allowed to know which service has the address.
 			return errcode.New(errcode.Invalid, "use another address",
 				"address %s is already an endpoint of a %s service", address, ownership.DescribeSource(string(x.Source)))
