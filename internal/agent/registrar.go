@@ -73,8 +73,8 @@ func (p program) request() *pb.RegisterRequest {
 
 // claim is a program with its address and its health.
 type claim struct {
-	Program           program
-	Unready, Draining bool
+	Program program
+	Unready bool
 }
 
 // registration is a program that should be registered. A change of the program replaces the registration.
@@ -102,10 +102,15 @@ func (e *registration) claim(defaultAddress netip.Addr) claim {
 	out := claim{Program: e.program}
 	out.Program.Address = cmp.Or(e.Address, defaultAddress)
 	for _, c := range e.Checks {
-		out.Draining = out.Draining || c.Type == checkMaintenance
 		out.Unready = out.Unready || c.Type != checkMaintenance && cmp.Or(c.Status, critical) == critical
 	}
 	return out
+}
+
+// inMaintenance reports whether the program has asked for no traffic. It then has no lease, because the
+// fraction guard could overrule a report of bad health.
+func (e *registration) inMaintenance() bool {
+	return slices.ContainsFunc(e.Checks, func(c *check) bool { return c.Type == checkMaintenance })
 }
 
 // inherit takes over the lease of an earlier registration and, if the program is the same, its health.
@@ -317,7 +322,9 @@ func (r *Registrar) round(ctx context.Context) {
 	for _, e := range r.Registrations {
 		// A program in the file may be in rotation already, so the absence of a result must not be reported.
 		awaitsCheck := e.Workload == "" && r.Address.IsValid() && slices.ContainsFunc(e.Checks, func(c *check) bool { return c.Status == "" })
-		if !awaitsCheck && !time.Now().Before(e.due) && slices.Contains(r.Registrations, e) && ctx.Err() == nil {
+		if e.inMaintenance() {
+			e.Accepted, e.instance, e.err = nil, "", nil
+		} else if !awaitsCheck && !time.Now().Before(e.due) && slices.Contains(r.Registrations, e) && ctx.Err() == nil {
 			r.renew(ctx, e, unreachable)
 		}
 	}
@@ -341,7 +348,7 @@ func (r *Registrar) renew(ctx context.Context, e *registration, unreachable map[
 	err := r.send(ctx, e, wanted, unreachable)
 	if old := e.Accepted; isRefusal(err) && old != nil {
 		if old.Program.lease() == wanted.Program.lease() {
-			old = &claim{old.Program, wanted.Unready, wanted.Draining}
+			old = &claim{old.Program, wanted.Unready}
 		}
 		if reflect.DeepEqual(*old, wanted) || isRefusal(r.send(ctx, e, *old, unreachable)) {
 			e.Accepted, e.instance, r.unsaved = nil, "", true
@@ -372,7 +379,7 @@ func (r *Registrar) send(ctx context.Context, e *registration, c claim, unreacha
 		_ = r.save() // it logs a failure; a full disk must not keep a program from being registered
 	}
 	req := p.request()
-	req.Zone, req.SelfReport = r.cfg.Zone, &pb.SelfReport{Unready: c.Unready, Draining: c.Draining}
+	req.Zone, req.SelfReport = r.cfg.Zone, &pb.SelfReport{Unready: c.Unready}
 	if p.Workload == AnonymousWorkload {
 		req.Labels = map[string]string{rpcauth.AnonymousLabel: describeMachine(p.Address)}
 		maps.Copy(req.Labels, p.Labels)
@@ -439,6 +446,9 @@ func (r *Registrar) endLeases(ctx context.Context) {
 func (r *Registrar) unneededLeases() []string {
 	unneeded := maps.Clone(r.Leases)
 	for _, e := range r.Registrations {
+		if e.inMaintenance() {
+			continue
+		}
 		if delete(unneeded, e.claim(r.Address).Program.lease()); e.Accepted != nil {
 			delete(unneeded, e.Accepted.Program.lease())
 		}

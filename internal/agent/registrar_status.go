@@ -16,7 +16,7 @@ import (
 )
 
 // The states of a registration. It is pending until the control plane has answered, and while that is unreachable.
-const stateRegistered, statePending, stateRefused = "registered", "pending", "refused"
+const stateRegistered, statePending, stateRefused, stateMaintenance = "registered", "pending", "refused", "maintenance"
 
 // registrationStatus is an element of the response to GET /v1/registrations.
 type registrationStatus struct {
@@ -52,13 +52,16 @@ func (r *Registrar) status(include func(workload string) bool) (out []registrati
 		if e.err != nil {
 			s.Reason, s.Error = cmp.Or(errcode.ReasonOf(e.err), string(errcode.CodeOf(e.err))), describe(e.err)
 		}
-		if isRefusal(e.err) {
+		switch {
+		case e.inMaintenance():
+			s.State = stateMaintenance
+		case isRefusal(e.err):
 			s.State = stateRefused
-		} else if e.err == nil && e.instance != "" {
+		case e.err == nil && e.instance != "":
 			s.State = stateRegistered
 		}
 		for _, c := range e.Checks {
-			if c.Status == critical {
+			if c.Status == critical && c.Type != checkMaintenance {
 				s.Failing[c.ID] = c.output
 			}
 		}
@@ -113,7 +116,7 @@ func (r *Registrar) registerMetrics() {
 			return float64(len(all) - len(slices.DeleteFunc(all, matches)))
 		}))
 	}
-	for _, state := range []string{stateRegistered, statePending, stateRefused} {
+	for _, state := range []string{stateRegistered, statePending, stateRefused, stateMaintenance} {
 		count(prometheus.GaugeOpts{
 			Name: "fairlead_agent_registrations", Help: "Local programs that the agent registers, by state.",
 			ConstLabels: prometheus.Labels{"state": state},

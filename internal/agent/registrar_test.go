@@ -105,7 +105,7 @@ func (m *machine) Register(_ context.Context, req *pb.RegisterRequest, _ ...grpc
 	}
 	key, words := req.GetService()+"/"+req.GetAddress(), slices.Clone(req.GetTags())
 	_, anonymous := req.GetLabels()[rpcauth.AnonymousLabel]
-	for word, set := range map[string]bool{"unready": req.GetSelfReport().GetUnready(), "draining": req.GetSelfReport().GetDraining(), "anonymous": anonymous} {
+	for word, set := range map[string]bool{"unready": req.GetSelfReport().GetUnready(), "anonymous": anonymous} {
 		if set {
 			words = append(words, word)
 		}
@@ -321,8 +321,10 @@ func TestConsulRegistration_Lifecycle(t *testing.T) {
 		m.expect(0, "app:80 anonymous")
 		m.call("", "PUT service/maintenance/app-1?enable=true", "", ok)
 		m.call("", "PUT service/register?replace-existing-checks=true", register, ok)
+		m.expect(0, "end app:80")
+		m.expectStatus("app-1 maintenance; problems: 0")
 		m.call("", "PUT service/maintenance/app-1?enable=false", "", ok)
-		m.expect(0, "app:80 anonymous draining", "app:80 anonymous")
+		m.expect(0, "app:80 anonymous")
 		m.call("", "PUT check/register", `{"Name": "disk", "ServiceID": "app-1", "TTL": "1h"}`, ok)
 		m.expect(0, "app:80 anonymous unready")
 		m.call("", "PUT check/deregister/disk", "", ok)

@@ -7,7 +7,7 @@ import (
 	"slices"
 	"strings"
 
-	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/access/enrollment"
 	"github.com/fairlead-platform/fairlead/internal/base/authz"
 	"github.com/fairlead-platform/fairlead/internal/base/authz/rpcauth"
@@ -29,7 +29,7 @@ import (
 var kindSelfRegistered = kind.New[struct{}]("self-registered")
 
 // registerForAgent adds, changes or renews an agent's lease. Only additions and changes are audited.
-func (a *RegistryAPI) registerForAgent(ctx context.Context, agent identity.Peer, r lease.Registration, req *fairleadv1.RegisterRequest) (*fairleadv1.RegisterResponse, error) {
+func (a *RegistryAPI) registerForAgent(ctx context.Context, agent identity.Peer, r lease.Registration, req *pb.RegisterRequest) (*pb.RegisterResponse, error) {
 	err := cmp.Or(lease.CheckAgentAddress(agent, r.Address),
 		a.checkAddresses(agent, r, "give the program an address, or the agent an --advertise address, that other machines can reach"))
 	if err == nil {
