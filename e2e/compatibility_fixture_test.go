@@ -77,7 +77,8 @@ func (r *mixedRegion) restartCaches() {
 func (r *mixedRegion) awaitHealthy(service, source string) {
 	r.t.Helper()
 	eventually(r.t, source+" of "+service+" is healthy", func() bool {
-		return slices.ContainsFunc(query[pb.GetStatusResponse](r.fixture, "status", service).GetSourceTraffic().GetSources(), func(s *pb.SourceShare) bool {
+		status := query[pb.Resource](r.fixture, "get", service, "--settings").GetServiceStatus()
+		return slices.ContainsFunc(status.GetSourceTraffic().GetSources(), func(s *pb.SourceShare) bool {
 			return s.GetName() == source && s.GetHealthy() > 0 && s.GetHealthy() == s.GetInstances()
 		})
 	})

@@ -6,6 +6,8 @@ import (
 	"fmt"
 	"maps"
 	"net/http"
+	"os"
+	"path/filepath"
 	"slices"
 	"strings"
 	"syscall"
@@ -40,7 +42,8 @@ func TestSources_MoveFromVMsToPodsToHosts(t *testing.T) {
 		}
 	}
 	apply := func(sources ...string) result {
-		file := (&xdsCluster{fixture: r.fixture}).writeTemp("ledger.yaml", ledgerManifest+"    - "+strings.Join(sources, "\n    - "))
+		file := filepath.Join(r.data, "ledger.yaml")
+		r.require(os.WriteFile(file, []byte(ledgerManifest+"    - "+strings.Join(sources, "\n    - ")), 0o600))
 		out := r.run("apply", "-f", file)
 		t.Logf("apply %v: exit %d\n%s", sources, out.code, out.all())
 		return out
