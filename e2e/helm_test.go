@@ -19,6 +19,7 @@ import (
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/testutil/imagetest"
+	"github.com/fairlead-platform/fairlead/internal/testutil/kubetest"
 	"github.com/fairlead-platform/fairlead/internal/testutil/netns"
 	"github.com/fairlead-platform/fairlead/internal/testutil/tlstest"
 )
@@ -38,6 +39,8 @@ func TestHelm_ChecksValues(t *testing.T) {
 		{"template", chartRequired + ",keys.existingSecret=keys,keys.caCertificate=junk", "only PEM certificates"},
 		{"template", chartRequired + ",keys.existingSecret=keys --set-file=keys.caCertificate=" + caFile, ""},
 		{"template", chartRequired + ",podSecurityContext.fsGroup=1", "remove podSecurityContext.fsGroup"},
+		{"template", chartRequired + ",agent.hostPath=relative", "/agent/hostPath"},
+		{"template", chartRequired + ",agent.upstreams={db}", "/agent/upstreams"},
 		{"template", chartRequired + " --name-template=1a", "not a valid Service name"},
 		{"template", chartRequired + " --name-template=a.b", "not a valid Service name"},
 		{"template", chartRequired + ",relay.enabled=false,gateway.enabled=false,agent.enabled=false,prober.enabled=false", ""},
@@ -62,6 +65,38 @@ func TestSmoke_Kubernetes(t *testing.T) {
 	r.cli("expose payments")
 	r.awaitPayments(r.gateway())
 	r.awaitDNS()
+}
+
+func TestHelm_AgentSurvivesReplacementDuringOutage(t *testing.T) {
+	if !netns.Enter(t) {
+		return
+	}
+	r := newHelmRelease(t)
+	r.Kubectl("label", "namespace", "fairlead", "pod-security.kubernetes.io/enforce-")
+	config := imagetest.Config{Entrypoint: []string{"fairlead"}}
+	r.Registry.Push(t, "test/fairlead:v1", imagetest.Image(t, config, imagetest.Program(t, fairlead, "/usr/local/bin/fairlead")))
+	r.startPayments()
+	state := t.TempDir()
+	r.deploy("install", "--set=control.replicas=1,relay.enabled=false,gateway.enabled=false,prober.enabled=false,agent.hostPath="+state)
+	r.awaitDNS()
+
+	r.step("the control plane stops, and the agent is replaced by a rolling update")
+	r.kubectl("scale", "statefulset/fairlead-control", "--replicas=0")
+	eventually(t, "only the agent is left", func() bool { return len(r.pods("fairlead")) == 1 })
+	lookups := r.startLookups()
+	r.kubectl("rollout", "restart", "daemonset/fairlead-agent")
+	r.awaitRollouts("fairlead")
+	lookups.finish()
+
+	r.step("the agent's pod is deleted, and an Envoy starts from the cache of the next")
+	r.kubectl("delete", "pods", "--selector=app.kubernetes.io/component=agent")
+	r.awaitRollouts("fairlead")
+	r.awaitDNS()
+	r.awaitPayments(r.startEnvoy())
+
+	r.step("the control plane returns")
+	r.kubectl("scale", "statefulset/fairlead-control", "--replicas=1")
+	r.cli("discovery clients payments", kubetest.NodeName+"/shop")
 }
 
 func TestHelm_RunsCluster(t *testing.T) {

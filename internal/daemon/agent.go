@@ -12,6 +12,7 @@ import (
 	"net/http"
 	"os"
 	"path/filepath"
+	"strings"
 	"time"
 
 	"google.golang.org/grpc"
@@ -78,8 +79,10 @@ func (a *agentRole) open(joinLocally func(*enroll.Enroller) error) error {
 			return err
 		}
 	}
-	// The lock stops two agents from writing to the same view cache.
-	if a.lock, err = lockRoleDir(a.dir); err != nil {
+	// The lock reveals two agents that share a directory by mistake. A pod that replaces another on its node
+	// does so on purpose. It can: they have the same key, and the view cache admits one writer at a time.
+	a.lock, err = lockRoleDir(a.dir)
+	if err != nil && (!errors.Is(err, fsutil.ErrLocked) || !strings.HasPrefix(a.opts.Attest.Method, "kubernetes:")) {
 		return err
 	}
 	if err := a.openRegistrar(role); err != nil {

@@ -103,6 +103,12 @@ agent:
   - operator: Exists
   # A Secret whose key "tokens" has lines of WORKLOAD TOKEN. xDS clients without a token are anonymous.
   tokensSecret: ""
+  # Lines of WORKLOAD SERVICE=IP:PORT, which add upstreams to running Envoys.
+  upstreams: []
+  # Agents keep their identity and cache below this directory of their node, so that a replaced pod works
+  # during a control-plane outage. They then run as root, without capabilities. It is not used if it is
+  # empty, or if the namespace's label enforces the baseline or restricted Pod Security Standard.
+  hostPath: /var/lib/fairlead-agent
   service:
     # A fixed address, for CoreDNS to forward to.
     clusterIP: ""

@@ -64,6 +64,7 @@ type workload struct {
 	source  string // empty for AWS
 	id      string // the pod's UID or the AWS session name
 	name    string // the pod's name or the AWS session name
+	node    string // the name of the pod's node, if known
 }
 
 // Attest verifies the proof that a client sent, and returns a certificate.

@@ -65,6 +65,9 @@ func (s *Attestor) verifyKubernetes(ctx context.Context, proof *pb.KubernetesPro
 			return refuse(errcode.Unauthenticated, ReasonProofRejected, attest.TokenHint, "the token does not belong to a pod with %s", w.account)
 		}
 		w.name, w.id = names[0], uids[0]
+		if nodes := status.User.Extra["authentication.kubernetes.io/node-name"]; len(nodes) == 1 {
+			w.node = nodes[0]
+		}
 		return nil
 	})
 	return w, err

@@ -83,6 +83,7 @@ func (f *fixture) reviewToken(w http.ResponseWriter, r *http.Request) {
 	status.User.Username = "system:serviceaccount:shop:" + claims.ServiceAccount.Name
 	status.User.Extra = map[string][]string{
 		"authentication.kubernetes.io/pod-name": {claims.Pod.Name}, "authentication.kubernetes.io/pod-uid": {"uid-" + claims.Pod.Name},
+		"authentication.kubernetes.io/node-name": {"node-" + claims.Pod.Name[:1]},
 	}
 	switch strings.Split(review.Spec.Token, ".")[2] {
 	case "forged":
@@ -245,6 +246,22 @@ func TestAttest_MembersKeepToTheirOwnNames(t *testing.T) {
 	if issued, _, _ := f.enrollment.List(t.Context()); len(issued) != 2 || issued[0].Name != "a" || issued[1].Name != "joined" {
 		t.Errorf("remaining names: %+v", issued)
 	}
+}
+
+func TestAttest_AgentsOfOneNodeShareItsName(t *testing.T) {
+	f := newFixture(t)
+	f.bind("agent", kubernetesSpec("prod", "agent", `"role": "agent"`))
+	f.bind("staging", kubernetesSpec("staging", "agent", `"role": "agent"`))
+	f.bind("relay", kubernetesSpec("prod", "relay", `"role": "relay"`))
+	f.want("prod agent a1 valid agent node-a", "agent/node-a prod/uid-a1")
+	f.want("prod agent a2 valid agent node-a", "agent/node-a prod/uid-a2")
+	f.want("prod agent b1 valid agent node-a", ReasonWrongIdentity)
+	f.want("prod agent node-a valid agent node-a", "exists") // a pod of that name, on another node
+	f.want("staging agent a1 valid agent node-a", "exists")
+	f.want("prod relay a1 valid relay node-a", ReasonWrongIdentity)
+	must(f.enrollment.Revoke(t.Context(), "agent/node-a", ""))
+	f.want("prod agent a3 valid agent node-a.prod", "forbidden")
+	f.want("prod agent a3 valid agent a3", "forbidden")
 }
 
 func TestBinding_ChangeRevokesCertificates(t *testing.T) {

@@ -21,12 +21,18 @@ import (
 func (s *Attestor) issue(ctx context.Context, b binding, w workload, req *pb.AttestRequest) ([]byte, error) {
 	id := identity.ID{TrustDomain: s.enrollment.CA.TrustDomain(), Role: b.Role, Name: b.Identity}
 	names := []string{b.Identity} // that the workload may use
+	related := names              // revoking any of these locks the workload out
 	var wantRole, owner string
 	if b.Identity == "" { // each member of the cluster has its own name
-		id.Name, names = req.GetName(), []string{w.name}
-		wantRole, owner = string(b.Role), w.account.key()+"/"+w.name
-		if w.source != "" {
-			names = append(names, w.name+"."+w.source)
+		id.Name, wantRole = req.GetName(), string(b.Role)
+		owner, names = w.account.key()+"/"+w.name, w.memberNames(w.name)
+		// An agent may take its node's name, so that the pods of a DaemonSet can pass on their state.
+		if b.Role == identity.Agent && w.node != "" && slices.Contains(w.memberNames(w.node), id.Name) {
+			owner, names = w.account.key()+"/node/"+w.node, w.memberNames(w.node)
+		}
+		related = w.memberNames(w.name)
+		if b.Role == identity.Agent && w.node != "" {
+			related = append(related, w.memberNames(w.node)...)
 		}
 	}
 	if req.GetRole() != wantRole {
@@ -43,7 +49,7 @@ func (s *Attestor) issue(ctx context.Context, b binding, w workload, req *pb.Att
 			r.Service = id.Name
 		}
 	})
-	for _, name := range names { // revoking any of them locks the workload out
+	for _, name := range related {
 		if err := s.enrollment.checkNotRevoked(ctx, id.Role, name); err != nil {
 			return nil, err
 		}
@@ -61,6 +67,14 @@ func (s *Attestor) issue(ctx context.Context, b binding, w workload, req *pb.Att
 	}
 	s.log.Info("certificate issued by attestation", "role", id.Role, "name", id.Name, "binding", b.Name, "workload", w.name)
 	return cert, nil
+}
+
+// memberNames returns the forms in which a workload may use a name.
+func (w workload) memberNames(name string) []string {
+	if w.source == "" {
+		return []string{name}
+	}
+	return []string{name, name + "." + w.source}
 }
 
 // claimForOwner reserves a name for a workload, unless a join token or another workload has used it.

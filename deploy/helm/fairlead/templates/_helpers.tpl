@@ -18,6 +18,14 @@
 {{- end -}}
 {{- end -}}
 
+{{/* The directory of each node in which its agent keeps its state. It is empty if the namespace forbids that. */}}
+{{- define "fairlead.agentHostPath" -}}
+{{- if .Values.agent.hostPath -}}
+{{- $level := lookup "v1" "Namespace" "" .Release.Namespace | dig "metadata" "labels" "pod-security.kubernetes.io/enforce" "privileged" -}}
+{{- if eq $level "privileged" }}{{ .Values.agent.hostPath | trimSuffix "/" }}/{{ .Release.Namespace }}/{{ include "fairlead.name" . }}{{ end -}}
+{{- end -}}
+{{- end -}}
+
 {{/* The templates below take a list of the root context and a component's name. */}}
 
 {{- define "fairlead.selector" -}}
@@ -55,7 +63,12 @@ annotations:
 serviceAccountName: {{ include "fairlead.name" $ }}-{{ $component }}
 automountServiceAccountToken: {{ eq $component "control" }}
 enableServiceLinks: false
+{{- if and (eq $component "agent") (include "fairlead.agentHostPath" $) }}
+{{- /* Only root can write to a directory that the kubelet creates. It needs no capability for that. */}}
+securityContext: {{ set (omit $.Values.podSecurityContext "runAsNonRoot") "runAsUser" 0 | toJson }}
+{{- else }}
 securityContext: {{ toJson $.Values.podSecurityContext }}
+{{- end }}
 {{- with $.Values.image.pullSecrets }}
 imagePullSecrets: {{ toJson . }}
 {{- end }}

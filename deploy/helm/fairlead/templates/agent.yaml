@@ -1,5 +1,13 @@
 {{- if .Values.agent.enabled }}
 {{- $this := list . "agent" }}
+{{- $hostPath := include "fairlead.agentHostPath" . }}
+apiVersion: v1
+kind: ConfigMap
+metadata:
+  {{- include "fairlead.metadata" (list . "agent" "upstreams") | nindent 2 }}
+data:
+  upstreams: {{ join "\n" .Values.agent.upstreams | quote }}
+---
 apiVersion: apps/v1
 kind: DaemonSet
 metadata:
@@ -15,6 +23,12 @@ spec:
       {{- include "fairlead.podMetadata" $this | nindent 6 }}
     spec:
       {{- include "fairlead.podSpec" $this | nindent 6 }}
+      - name: upstreams
+        configMap: {name: {{ include "fairlead.name" . }}-upstreams}
+      {{- with $hostPath }}
+      - name: state
+        hostPath: {path: {{ quote . }}, type: DirectoryOrCreate}
+      {{- end }}
       {{- with .Values.agent.tokensSecret }}
       - name: tokens
         secret: {secretName: {{ quote . }}, defaultMode: 0444}
@@ -23,17 +37,25 @@ spec:
       - {{ include "fairlead.container" $this | indent 8 | trim }}
         args:
         - agent
+        - --name=$(NODE_NAME)
         - --xds=[$(POD_IP)]:7730
         - --xds-plaintext
+        - --xds-upstreams=/etc/fairlead/upstreams/upstreams
         - --dns=[$(POD_IP)]:8600
         {{- if .Values.agent.tokensSecret }}
         - --tokens=/etc/fairlead/tokens/tokens
         {{- end }}
         {{- include "fairlead.args" $this | nindent 8 }}
         env:
+        - name: NODE_NAME
+          valueFrom: {fieldRef: {fieldPath: spec.nodeName}}
         {{- include "fairlead.env" $this | nindent 8 }}
         volumeMounts:
         {{- include "fairlead.volumeMounts" $this | nindent 8 }}
+        - {name: upstreams, mountPath: /etc/fairlead/upstreams, readOnly: true}
+        {{- if $hostPath }}
+        - {name: state, mountPath: /var/lib/fairlead/data/agent}
+        {{- end }}
         {{- if .Values.agent.tokensSecret }}
         - {name: tokens, mountPath: /etc/fairlead/tokens, readOnly: true}
         {{- end }}
