@@ -1,7 +1,9 @@
 package cli
 
 import (
+	"cmp"
 	"crypto/rand"
+	"crypto/x509"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -38,7 +40,8 @@ type bootstrapFlags struct {
 type bootstrapEnvoyCmd struct {
 	bootstrapFlags
 	Listen   string   `name:"listen" placeholder:"ADDR" default:"127.0.0.1:10000" help:"Address on which Envoy accepts requests. Default: ${default}."`
-	Services []string `name:"service" required:"" placeholder:"NAME[=ADDR]" help:"A service to route to, selected by the Host header. With =ADDR it has its own listen address, which a TCP service needs. May be repeated."`
+	Services []string `name:"service" required:"" placeholder:"NAME[:PORT][=ADDR]" help:"A service to route to, selected by the Host header, or '*' for all that the client may call. With =ADDR it has its own listen address, which a TCP service needs. May be repeated."`
+	CABundle string   `name:"upstream-ca" placeholder:"FILE" help:"PEM file of the roots with which Envoy verifies HTTPS endpoints. Default: those of this system."`
 	Protocol string   `name:"protocol" enum:"delta,sotw" default:"delta" help:"Variant of xDS: delta, or sotw (state of the world). Default: ${default}."`
 	Admin    string   `name:"admin" placeholder:"ADDR" help:"Address of Envoy's admin interface, which reveals the token. Default: none."`
 }
@@ -63,13 +66,29 @@ func (cmd *bootstrapEnvoyCmd) Run(c *invocation) (err error) {
 		if address == cfg.Admin {
 			return errcode.New(errcode.Invalid, "choose another port", "--admin and %s both use %s", flag, address)
 		}
-		i := slices.IndexFunc(cfg.Listeners, func(l bootstrap.Listener) bool { return l.Address == address })
-		if i < 0 {
-			i, cfg.Listeners = len(cfg.Listeners), append(cfg.Listeners, bootstrap.Listener{Address: address})
-		}
-		cfg.Listeners[i].Services = append(cfg.Listeners[i].Services, name)
+		cfg.Add(name, address)
+	}
+	if cfg.CABundle, err = upstreamCABundle(cmd.CABundle); err != nil {
+		return err
 	}
 	return cmd.print(c, cfg, envoyBootstrap)
+}
+
+// upstreamCABundle returns the absolute path of the given file or, if that is empty, of the system's roots.
+// Envoy may run in another container, so the file need not exist here.
+func upstreamCABundle(path string) (string, error) {
+	if path == "" {
+		candidates := append([]string{os.Getenv("SSL_CERT_FILE")}, bootstrap.SystemCABundles...)
+		i := slices.IndexFunc(candidates, func(path string) bool { _, err := os.Stat(path); return err == nil })
+		if i < 0 {
+			return "", nil
+		}
+		path = candidates[i]
+	} else if text, err := os.ReadFile(path); err == nil && !x509.NewCertPool().AppendCertsFromPEM(text) || err != nil && !filepath.IsAbs(path) {
+		const hint = "name a PEM file with CA certificates; use an absolute path if only Envoy can read it"
+		return "", errcode.New(errcode.Invalid, hint, "cannot use --upstream-ca %s: %w", path, cmp.Or(err, errors.New("it has no certificate")))
+	}
+	return filepath.Abs(path)
 }
 
 func parseListenAddress(flag, text string) (netip.AddrPort, error) {

@@ -1,10 +1,12 @@
 package daemon
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"net"
 	"os"
+	"path/filepath"
 	"slices"
 	"strings"
 
@@ -27,6 +29,7 @@ type outputs struct {
 	p            *process
 	hub          *downstream.Hub
 	grpc         *grpc.Server // nil without --xds
+	xds          *xds.Server
 	xdsListeners []net.Listener
 	dns          *dns.Server // nil without --dns
 	consul       *consulAPI  // nil without --consul-api
@@ -90,7 +93,12 @@ func openOutputs(p *process, hub *downstream.Hub, cfg outputsConfig) (*outputs, 
 		cfg.xds.Hub, cfg.xds.Metrics, cfg.xds.Log = hub, p.ops.Registry(), p.log.With("component", "xds")
 		limits := []grpc.ServerOption{rpcauth.RefuseCompression(), grpc.Creds(rpcauth.LimitIncompleteMessages(insecure.NewCredentials()))}
 		o.grpc = grpc.NewServer(slices.Concat(xds.ServerOptions(), limits, cfg.serverOptions)...)
-		xds.New(cfg.xds).Register(o.grpc)
+		cfg.xds.UpstreamsFile = cmp.Or(cfg.XDSUpstreams, filepath.Join(p.Data, options.XDSUpstreamsFile))
+		o.xds = xds.New(cfg.xds)
+		if err := o.xds.LoadUpstreams(); err != nil {
+			return o, err
+		}
+		o.xds.Register(o.grpc)
 	}
 	for _, address := range cfg.XDS {
 		if err := o.listenXDS(address, cfg.wrapSocket); err != nil {
@@ -144,7 +152,9 @@ func (o *outputs) serve(ctx context.Context) {
 	if o == nil {
 		return
 	}
-	o.tasks.start(ctx, o.hub.Run)
+	if o.tasks.start(ctx, o.hub.Run); o.xds != nil {
+		o.tasks.start(ctx, o.xds.Run)
+	}
 	for _, l := range o.xdsListeners {
 		o.tasks.start(ctx, func(context.Context) error { return serveError("xDS", o.grpc.Serve(l)) })
 	}
@@ -153,6 +163,14 @@ func (o *outputs) serve(ctx context.Context) {
 		o.tasks.start(ctx, o.dns.Run)
 	}
 	o.consul.serve(ctx, &o.tasks)
+}
+
+// refuseStreams closes the xDS listeners, and makes clients open any new stream at another server. Open
+// streams continue until stop is called.
+func (o *outputs) refuseStreams(ctx context.Context) {
+	if o != nil && o.grpc != nil {
+		o.tasks.start(ctx, func(context.Context) error { o.grpc.GracefulStop(); return nil })
+	}
 }
 
 func (o *outputs) printAddresses() {

@@ -138,6 +138,7 @@ func (r *relayRole) stop() error {
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), r.drainTimeout)
 	defer cancel()
+	r.outputs.refuseStreams(ctx)
 	r.relay.Drain(ctx)
 	r.grpc.Stop()
 	return errors.Join(r.outputs.stop(), r.serveTask.stop(), r.tasks.stop(), r.lock.Close())

@@ -276,20 +276,28 @@ const (
 	minDrainTime = time.Second
 )
 
-// Drain stops accepting subscribers and redirects the connected ones, at a rate that the other
-// servers can admit, within ctx's deadline.
+// Drain stops accepting subscribers and redirects the connected ones and the xDS clients, at a rate that
+// the other servers can admit, within ctx's deadline.
 func (r *Relay) Drain(ctx context.Context) {
 	r.draining.Store(true)
 	notify.Signal(r.sendReady) // so that the control plane stops advertising this relay
 	d := r.server.Admission.Params()
 	others := slices.DeleteFunc(slices.Clone(d.Relays), func(a string) bool { return a == r.cfg.Address })
 	n := r.server.SubscriberCount()
+	if r.hub != nil {
+		n += r.hub.NumClients()
+	}
 	timeLeft := time.Duration(math.MaxInt64)
 	if end, bounded := ctx.Deadline(); bounded {
 		timeLeft = time.Until(end)
 	}
 	period := drainTime(n, d.Share, len(others), timeLeft)
 	r.cfg.Log.Info("disconnecting clients before the relay shuts down", "subscribers", n, "period", period, "alternatives", others)
+	var draining sync.WaitGroup
+	defer draining.Wait()
+	if r.hub != nil {
+		draining.Go(func() { r.hub.Drain(ctx, period) })
+	}
 	r.server.Drain(ctx, period, others)
 	for end := time.Now().Add(drainGrace); !r.server.Drained() && time.Now().Before(end); {
 		time.Sleep(10 * time.Millisecond)

@@ -31,6 +31,11 @@ func (id Identity) mayCall(v *view.Service) bool {
 	return authz.Check(id.Caller, v.Name, v.Callers) == nil
 }
 
+// MayCall reports whether the client may call a service of the directory.
+func (id Identity) MayCall(e view.DirectoryEntry) bool {
+	return id.mayCall(&view.Service{Name: e.Name, Attributes: view.Attributes{Callers: e.Callers}})
+}
+
 // Client is one subscriber: an xDS stream, or a DNS server on behalf of all its clients. It is safe for
 // concurrent use.
 type Client struct {
@@ -38,7 +43,7 @@ type Client struct {
 	id               uint64
 	identity         Identity
 	session, library string
-	wake             chan struct{}
+	wake, evicted    chan struct{}
 
 	// Guarded by hub.mu.
 	subscriptions        map[string]*subscription
@@ -72,7 +77,8 @@ func (h *Hub) Connect(identity Identity, session, library string) *Client {
 	defer h.mu.Unlock()
 	h.lastID++
 	c := &Client{
-		hub: h, id: h.lastID, identity: identity, session: session, library: library, wake: make(chan struct{}, 1),
+		hub: h, id: h.lastID, identity: identity, session: session, library: library,
+		wake: make(chan struct{}, 1), evicted: make(chan struct{}, 1),
 		subscriptions: map[string]*subscription{}, changed: map[string]struct{}{}, unreported: map[string]struct{}{},
 	}
 	h.clients[c] = struct{}{}
@@ -241,7 +247,7 @@ func (c *Client) Lookup(name string) (*view.Service, State) {
 	if sub.state != Ready {
 		return nil, sub.state
 	}
-	if !sub.inUse {
+	if !sub.inUse && name != view.DirectoryName { // it has no instances
 		sub.inUse = true
 		c.reportLocked(name, sub)
 	}
@@ -250,6 +256,9 @@ func (c *Client) Lookup(name string) (*view.Service, State) {
 
 // Changed returns a channel that is signaled when TakeChanged may have a result.
 func (c *Client) Changed() <-chan struct{} { return c.wake }
+
+// Evicted returns a channel that is signaled when the client should move to another server; see [Hub.Drain].
+func (c *Client) Evicted() <-chan struct{} { return c.evicted }
 
 // TakeChanged returns the subscribed services whose view or state changed since the previous call.
 func (c *Client) TakeChanged() []string {

@@ -7,12 +7,15 @@ import (
 	"cmp"
 	"context"
 	"log/slog"
+	"maps"
+	"slices"
 	"sync"
 	"time"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/base/authz"
 	"github.com/fairlead-platform/fairlead/internal/base/notify"
+	"github.com/fairlead-platform/fairlead/internal/base/retry"
 	"github.com/fairlead-platform/fairlead/internal/schema/viewdiff"
 	"github.com/fairlead-platform/fairlead/internal/stream/viewclient"
 	"github.com/fairlead-platform/fairlead/internal/stream/viewwatch"
@@ -287,4 +290,20 @@ func (h *Hub) NumClients() int {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	return len(h.clients)
+}
+
+// Drain evicts the clients one at a time, spread over period or until ctx is done, so that they do not all
+// reach another server at once. The others keep receiving views meanwhile.
+func (h *Hub) Drain(ctx context.Context, period time.Duration) {
+	h.mu.Lock()
+	clients := slices.Collect(maps.Keys(h.clients))
+	h.mu.Unlock()
+	if deadline, bounded := ctx.Deadline(); bounded {
+		period = min(period, time.Until(deadline))
+	}
+	start := time.Now()
+	for i, c := range clients {
+		retry.Sleep(ctx, period*time.Duration(i)/time.Duration(len(clients))-time.Since(start))
+		notify.Signal(c.evicted)
+	}
 }

@@ -141,7 +141,7 @@ func (l *attemptLog) close() {
 func (l *attemptLog) report(batch []byte) (entries int) {
 	const httpLogsField, entryField = 2, 1
 	var loads []downstream.Load
-	views := map[string]*view.Service{} // by cluster
+	views := map[string]*view.Service{} // by service
 	for list := range messageFields(batch, httpLogsField) {
 		for encoded := range messageFields(list, entryField) {
 			if entries++; entries > maxBatchEntries || len(encoded) > maxEntryBytes {
@@ -178,10 +178,11 @@ func (l *attemptLog) decode(encoded []byte, views map[string]*view.Service) (loa
 		return load, false
 	}
 	cluster := entry.GetCommonProperties().GetUpstreamCluster()
-	v, cached := views[cluster]
+	t, _ := parseCluster(cluster)
+	v, cached := views[t.service]
 	if !cached {
-		v = l.viewOf(cluster)
-		views[cluster] = v
+		v = l.viewOf(t.service)
+		views[t.service] = v
 	}
 	if v == nil {
 		return load, false
@@ -189,7 +190,7 @@ func (l *attemptLog) decode(encoded []byte, views map[string]*view.Service) (loa
 	if l.endpoints[v.Name] == nil {
 		l.endpoints[v.Name] = l.server.endpoints.Acquire(v.Name, 0)
 	}
-	e := l.endpoints[v.Name].instanceAt(v, parseAddress(entry.GetCommonProperties().GetUpstreamRemoteAddress()))
+	e := l.endpoints[v.Name].instanceAt(v, t, cluster, parseAddress(entry.GetCommonProperties().GetUpstreamRemoteAddress()))
 	load = outcomeOf(entry, &v.Attributes)
 	if e == nil || load == (downstream.Load{}) {
 		return load, false
@@ -202,10 +203,10 @@ func (l *attemptLog) decode(encoded []byte, views map[string]*view.Service) (loa
 	return load, true
 }
 
-// viewOf returns the view of a cluster's service, or nil if the client may not log attempts for it.
-func (l *attemptLog) viewOf(cluster string) *view.Service {
-	if t, ok := parseTarget(cluster); ok && l.node.logged[t.service] {
-		return l.server.cfg.Hub.View(l.node.identity, t.service)
+// viewOf returns the view of a service, or nil if the client may not log attempts for it.
+func (l *attemptLog) viewOf(service string) *view.Service {
+	if l.node.logs(service) {
+		return l.server.cfg.Hub.View(l.node.identity, service)
 	}
 	return nil
 }

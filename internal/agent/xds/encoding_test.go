@@ -11,7 +11,7 @@ import (
 )
 
 func TestAppendEndpoint_MatchesGeneratedTypes(t *testing.T) {
-	state := endpointState{maxWeight, "eligible"}.encode()
+	state := endpointState{weight: maxWeight, verdict: "eligible"}.encode()
 	var encoded []byte
 	var got, want endpointv3.LocalityLbEndpoints
 	for _, text := range []string{"10.0.0.1:80", "[::1]:1", "[2001:db8:1111:2222:3333:4444:5555:6666]:65535"} {
@@ -21,7 +21,7 @@ func TestAppendEndpoint_MatchesGeneratedTypes(t *testing.T) {
 		}
 		e.HostIdentifier = &endpointv3.LbEndpoint_Endpoint{Endpoint: &endpointv3.Endpoint{Address: addressProto(address)}}
 		want.LbEndpoints = append(want.LbEndpoints, e)
-		encoded = appendEndpoint(encoded, address, "", state)
+		encoded = appendEndpoint(encoded, address, "", nil, state)
 	}
 	if err := proto.Unmarshal(encoded, &got); err != nil || !proto.Equal(&got, &want) {
 		t.Errorf("got %v, %v; want %v", &got, err, &want)

@@ -4,8 +4,10 @@ package xds_test
 
 import (
 	"context"
+	"crypto/rand"
 	"fmt"
 	"io"
+	"log/slog"
 	"net"
 	"net/http"
 	"net/http/httptest"
@@ -42,6 +44,9 @@ type realEnvoy struct {
 	server           *grpc.Server
 	views            viewwatch.Watch
 	view             *view.Service
+	hub              *downstream.Hub
+	address, dir     string // of the xDS server
+	counter          uint64 // the last version from publish
 
 	mu       sync.Mutex
 	reported map[string]*outcome.Accumulator // by instance
@@ -56,7 +61,7 @@ func (e *realEnvoy) NewReporter(authz.Caller) func(*pb.ReportOutcomesRequest) {
 		e.mu.Lock()
 		defer e.mu.Unlock()
 		for _, r := range m.GetRows() {
-			e.reported[r.GetInstance()].AddCounts(&outcome.InstanceCounts{
+			e.accumulator(r.GetInstance()).AddCounts(&outcome.InstanceCounts{
 				OK: r.GetOk(), Failed: r.GetFailed(), Timing: &outcome.Timing{Latency: r.GetLatency(), Overdue: r.GetOverdue()},
 			})
 		}
@@ -65,8 +70,7 @@ func (e *realEnvoy) NewReporter(authz.Caller) func(*pb.ReportOutcomesRequest) {
 
 // startRealEnvoy starts an instance for each handler. The address of a nil handler refuses connections.
 func startRealEnvoy(t *testing.T, attributes view.Attributes, instances map[string]http.HandlerFunc) *realEnvoy {
-	t.Parallel()
-	e := &realEnvoy{t: t, server: grpc.NewServer(xds.ServerOptions()...), reported: map[string]*outcome.Accumulator{}}
+	e := newRealEnvoy(t)
 	if attributes.Protocol == view.GRPC {
 		e.contentType = "application/grpc"
 	}
@@ -83,29 +87,57 @@ func startRealEnvoy(t *testing.T, attributes view.Attributes, instances map[stri
 			address = s.Listener.Addr().String()
 		}
 		v.Endpoints = append(v.Endpoints, view.Endpoint{ID: id, Revision: "r1", Address: address, Weight: view.FullWeight, Verdict: view.Eligible})
-		e.reported[id] = new(outcome.Accumulator)
 	}
-
 	e.view = v
-	hub := downstream.New(downstream.Config{Views: &e.views, Upstream: e, Status: func(string) (viewclient.ViewStatus, time.Duration, bool) {
+	e.views.Deliver(v, viewdiff.Adds, nil)
+	e.start(bootstrap.Config{}, "a")
+	return e
+}
+
+// newRealEnvoy starts only the xDS server.
+func newRealEnvoy(t *testing.T) *realEnvoy {
+	t.Parallel()
+	e := &realEnvoy{t: t, address: porttest.Free(t), dir: t.TempDir(), reported: map[string]*outcome.Accumulator{}}
+	e.hub = downstream.New(downstream.Config{Views: &e.views, Upstream: e, Status: func(string) (viewclient.ViewStatus, time.Duration, bool) {
 		return viewclient.ViewStatus{}, 0, true
 	}})
-	t.Cleanup(run(hub.Run))
-	e.views.Deliver(v, viewdiff.Adds, nil)
-	xds.New(xds.Config{Hub: hub, Authenticate: func(context.Context, string) (downstream.Identity, error) {
-		return downstream.Identity{Caller: authz.Caller{Role: "caller", Name: "shop"}}, nil
-	}}).Register(e.server)
-	l, err := net.Listen("tcp", "127.0.0.1:0")
+	t.Cleanup(run(e.hub.Run))
+	e.serve()
+	return e
+}
+
+func (e *realEnvoy) serve() {
+	s := xds.New(xds.Config{
+		Hub: e.hub, UpstreamsFile: filepath.Join(e.dir, "upstreams"), Log: slog.New(slog.NewTextHandler(e.t.Output(), nil)),
+		Authenticate: func(context.Context, string) (downstream.Identity, error) {
+			return downstream.Identity{Caller: authz.Caller{Role: "caller", Name: "shop"}}, nil
+		},
+	})
+	e.check(s.LoadUpstreams())
+	e.t.Cleanup(run(s.Run))
+	e.server = grpc.NewServer(xds.ServerOptions()...)
+	s.Register(e.server)
+	l, err := net.Listen("tcp", e.address)
 	e.check(err)
 	go e.server.Serve(l)
-	t.Cleanup(e.server.Stop)
+	e.t.Cleanup(e.server.Stop)
+}
 
-	server, err := bootstrap.ParseServer(l.Addr().String())
+func (e *realEnvoy) complete(c bootstrap.Config) bootstrap.Config {
+	server, err := bootstrap.ParseServer(e.address)
 	e.check(err)
-	listen, path := porttest.Free(t), filepath.Join(t.TempDir(), "envoy.yaml")
-	config, err := bootstrap.Envoy(bootstrap.Config{Servers: []bootstrap.Server{server}, NodeID: "n", Metadata: bootstrap.Metadata{
-		Listeners: []bootstrap.Listener{{Address: netip.MustParseAddrPort(listen), Services: []string{"a"}}},
-	}})
+	c.Servers, c.NodeID = []bootstrap.Server{server}, rand.Text()
+	return c
+}
+
+// start runs Envoy with a listener for the services at e.url, and with those in c.
+func (e *realEnvoy) start(c bootstrap.Config, services ...string) {
+	t := e.t
+	listen, path := porttest.Free(t), filepath.Join(e.dir, "envoy.yaml")
+	for _, service := range services {
+		c.Add(service, netip.MustParseAddrPort(listen))
+	}
+	config, err := bootstrap.Envoy(e.complete(c))
 	e.check(err)
 	e.check(os.WriteFile(path, config, 0o600))
 	cmd := exec.CommandContext(t.Context(), "envoy", "-c", path, "--disable-hot-restart", "--concurrency", "2", "--log-level", "error")
@@ -117,7 +149,6 @@ func startRealEnvoy(t *testing.T, attributes view.Attributes, instances map[stri
 		conn, err := net.Dial("tcp", listen)
 		return err == nil && conn.Close() == nil
 	})
-	return e
 }
 
 func (e *realEnvoy) check(err error) {
@@ -150,7 +181,14 @@ func (e *realEnvoy) send(path string) int {
 func (e *realEnvoy) stats(instance string) outcome.Stats {
 	e.mu.Lock()
 	defer e.mu.Unlock()
-	return e.reported[instance].Stats()
+	return e.accumulator(instance).Stats()
+}
+
+func (e *realEnvoy) accumulator(instance string) *outcome.Accumulator {
+	if e.reported[instance] == nil {
+		e.reported[instance] = new(outcome.Accumulator)
+	}
+	return e.reported[instance]
 }
 
 // expect waits for an instance's outcomes, and checks that no others follow.

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"maps"
 	"net"
+	"path/filepath"
 	"slices"
 	"strings"
 	"sync"
@@ -158,8 +159,14 @@ func (c *cluster) startAgent(dir, upstream string) {
 	hub := a.NewHub()
 	stopHub := run(hub.Run)
 	c.metrics = prometheus.NewRegistry()
-	s := xds.New(xds.Config{Hub: hub, Authenticate: a.Authenticate, Metrics: c.metrics, MaxStreamsPerIdentity: 10})
-	c.serve("agent", s.Register, func() { r.Close(); stopHub() })
+	s := xds.New(xds.Config{
+		Hub: hub, Authenticate: a.Authenticate, Metrics: c.metrics, MaxStreamsPerIdentity: 10, UpstreamsFile: filepath.Join(dir, "upstreams"),
+	})
+	if err := s.LoadUpstreams(); err != nil {
+		c.t.Fatal(err)
+	}
+	stopServer := run(s.Run)
+	c.serve("agent", s.Register, func() { r.Close(); stopHub(); stopServer() })
 	settle()
 }
 
@@ -202,7 +209,7 @@ func (c *cluster) publishNow(name string, a view.Attributes, endpoints ...view.E
 	c.counter++
 	c.leader.Views.Publish(&view.Service{
 		Name: name, Epoch: epoch, Version: view.Version{Incarnation: epoch.Incarnation, Epoch: epoch.Number, Counter: c.counter},
-		Attributes: a, Endpoints: endpoints,
+		Attributes: a, Endpoints: endpoints, Empty: name == view.DirectoryName,
 	}, viewdiff.Removes)
 }
 
@@ -339,7 +346,7 @@ func (u *update) add(t *testing.T, body *anypb.Any, version string) {
 		return
 	}
 	name := m.ProtoReflect().Get(m.ProtoReflect().Descriptor().Fields().ByNumber(1)).String()
-	if u.kind != "CDS" || name != listenerName { // the loop cluster is tested with a real Envoy
+	if u.kind != "CDS" || !strings.HasPrefix(name, "listener/") { // the loop cluster is tested with a real Envoy
 		u.resources[name], u.versions[name] = m, version
 	}
 }
@@ -412,7 +419,14 @@ func (x *client) accept(u *update) string {
 		delete(x.versions[u.kind], name)
 	}
 	if child := map[string]string{"CDS": "EDS", "LDS": "RDS"}[u.kind]; child != "" && x.names[u.kind] == nil {
-		x.subscribe(child, slices.Sorted(maps.Keys(x.resources[u.kind]))...)
+		var names []string
+		for name, m := range x.resources[u.kind] {
+			if c, ok := m.(*clusterv3.Cluster); !ok || c.GetEdsClusterConfig() != nil {
+				names = append(names, cmp.Or(c.GetEdsClusterConfig().GetServiceName(), name))
+			}
+		}
+		slices.Sort(names)
+		x.subscribe(child, names...)
 		synctest.Wait()
 	}
 	x.nonces[u.kind] = u.nonce

@@ -93,8 +93,12 @@ func messageFields(m []byte, field protowire.Number) iter.Seq[[]byte] {
 func (s *Server) report(n *node, clusters []*endpointv3.ClusterStats) {
 	var loads []downstream.Load
 	for _, c := range clusters[:min(len(clusters), maxNames)] {
-		if t, ok := parseTarget(c.GetClusterName()); ok && c.GetLoadReportInterval().AsDuration() <= maxReportAge {
-			loads = append(loads, loadsOf(s.cfg.Hub.View(n.identity, t.service), c, n.reportsFromLog(t.service))...)
+		if t, ok := parseCluster(c.GetClusterName()); ok && c.GetLoadReportInterval().AsDuration() <= maxReportAge {
+			v := portView(s.cfg.Hub.View(n.identity, t.service), t.port)
+			if n.isEnvoy {
+				v = layoutOf(v, t).find(c.GetClusterName()).subset(v)
+			}
+			loads = append(loads, loadsOf(v, c, n.reportsFromLog(t.service))...)
 		}
 	}
 	if len(loads) == 0 {
@@ -139,7 +143,7 @@ func loadsOf(v *view.Service, c *endpointv3.ClusterStats, logged bool) (loads []
 		if len(byAddress) == 0 || e.IsActivator() {
 			continue
 		}
-		address := socketAddress(e)
+		address := destinationOf(e).socket
 		if counts := byAddress[address]; counts != (downstream.Counts{}) {
 			loads = append(loads, downstream.Load{Service: v.Name, Revision: e.Revision, Instance: e.ID, Counts: counts})
 		}

@@ -3,8 +3,6 @@ package xds
 import (
 	"cmp"
 	"context"
-	"crypto/sha256"
-	"encoding/hex"
 	"encoding/json"
 	"fmt"
 	"slices"
@@ -27,14 +25,44 @@ type node struct {
 	library   string
 	zone      string
 	isEnvoy   bool
-	listeners []proxyListener
-	logged    map[string]bool // the services of the listeners, whose attempts Envoy logs
+	caBundle  string
+	listeners []proxyListener // from its bootstrap configuration
+	upstreams *upstreams
 	proxy     *proxy
+}
+
+// currentListeners returns Envoy's listeners with the additions from the upstreams file.
+func (n *node) currentListeners() []proxyListener {
+	all := slices.Clone(n.listeners)
+	for _, added := range n.added() {
+		i := slices.IndexFunc(all, func(l proxyListener) bool { return l.address == added.address })
+		if i < 0 {
+			all = append(all, added)
+		} else {
+			all[i].targets, all[i].all = slices.Concat(all[i].targets, added.targets), all[i].all || added.all
+		}
+	}
+	return all
+}
+
+func (n *node) added() []proxyListener {
+	if !n.isEnvoy {
+		return nil
+	}
+	return n.upstreams.of(n.identity)
+}
+
+// logs reports whether Envoy logs its attempts for a service, as it does for those of its listeners.
+func (n *node) logs(service string) bool {
+	serves := func(l proxyListener) bool {
+		return l.all || slices.ContainsFunc(l.targets, func(t target) bool { return t.service == service })
+	}
+	return slices.ContainsFunc(n.listeners, serves) || slices.ContainsFunc(n.added(), serves)
 }
 
 // reportsFromLog reports whether a service's outcomes come from Envoy's access log, and not from its load
 // reports. An anonymous client's log is not evidence.
-func (n *node) reportsFromLog(service string) bool { return n.logged[service] && !n.identity.Anonymous }
+func (n *node) reportsFromLog(service string) bool { return !n.identity.Anonymous && n.logs(service) }
 
 // identify authenticates the client that sent n in its first request.
 func (s *Server) identify(ctx context.Context, n *corev3.Node) (*node, error) {
@@ -46,25 +74,16 @@ func (s *Server) identify(ctx context.Context, n *corev3.Node) (*node, error) {
 	if err != nil {
 		return nil, errcode.New(errcode.Invalid, hint, "invalid node.metadata.%s: %w", bootstrap.MetadataKey, err)
 	}
-	sum := sha256.Sum256([]byte(n.GetId()))
 	out := &node{
-		session: hex.EncodeToString(sum[:8]), library: libraryOf(n), isEnvoy: n.GetUserAgentName() == "envoy",
-		zone: cmp.Or(n.GetLocality().GetZone(), s.cfg.Zone), logged: map[string]bool{},
+		session: shortHash(n.GetId()), library: libraryOf(n), isEnvoy: n.GetUserAgentName() == "envoy",
+		zone: cmp.Or(n.GetLocality().GetZone(), s.cfg.Zone), caBundle: cmp.Or(metadata.CABundle, bootstrap.SystemCABundles[0]),
+		listeners: listenersOf(metadata), upstreams: &s.upstreams,
 	}
 	if _, ok := outcome.ParseLabel(out.zone); !ok {
 		return nil, errcode.New(errcode.Invalid, "use the zone's name, as shown by `fairlead get hosts`", "invalid node.locality.zone")
 	}
 	if out.identity, err = s.cfg.Authenticate(ctx, metadata.Token); err != nil {
 		return nil, err
-	}
-	for _, l := range metadata.Listeners {
-		x := proxyListener{address: l.Address}
-		for _, name := range l.Services {
-			t, _ := parseTarget(name) // checked by parseMetadata
-			x.targets = append(x.targets, t)
-			out.logged[t.service] = true
-		}
-		out.listeners = append(out.listeners, x)
 	}
 	return out, nil
 }
@@ -94,14 +113,4 @@ func libraryOf(n *corev3.Node) string {
 func printable(text string, maxBytes int) string {
 	text = strings.ToValidUTF8(text[:min(len(text), maxBytes)], "")
 	return strings.Clone(strings.Join(strings.FieldsFunc(text, func(r rune) bool { return !unicode.IsPrint(r) || r == ' ' }), " "))
-}
-
-// findListener returns the listener whose route configuration has the given name.
-func (n *node) findListener(name string) (proxyListener, bool) {
-	if strings.Contains(name, "/") {
-		if i := slices.IndexFunc(n.listeners, func(l proxyListener) bool { return l.name() == name }); i >= 0 {
-			return n.listeners[i], true
-		}
-	}
-	return proxyListener{}, false
 }

@@ -18,7 +18,6 @@ import (
 	faultv3 "github.com/envoyproxy/go-control-plane/envoy/extensions/filters/http/fault/v3"
 	routerv3 "github.com/envoyproxy/go-control-plane/envoy/extensions/filters/http/router/v3"
 	hcmv3 "github.com/envoyproxy/go-control-plane/envoy/extensions/filters/network/http_connection_manager/v3"
-	tcpproxyv3 "github.com/envoyproxy/go-control-plane/envoy/extensions/filters/network/tcp_proxy/v3"
 	upstreamv3 "github.com/envoyproxy/go-control-plane/envoy/extensions/upstreams/http/v3"
 	typev3 "github.com/envoyproxy/go-control-plane/envoy/type/v3"
 	"google.golang.org/grpc/codes"
@@ -27,6 +26,7 @@ import (
 	"google.golang.org/protobuf/types/known/durationpb"
 	"google.golang.org/protobuf/types/known/wrapperspb"
 
+	"github.com/fairlead-platform/fairlead/internal/agent/xds/bootstrap"
 	"github.com/fairlead-platform/fairlead/internal/base/remote"
 	"github.com/fairlead-platform/fairlead/internal/schema/naming"
 	"github.com/fairlead-platform/fairlead/view"
@@ -37,6 +37,7 @@ type resource struct {
 	version  string     // a hash of body, so it is the same on every server
 	body     *anypb.Any // nil if the client received it on an earlier stream
 	services []string   // the services that it describes
+	list     string     // the name of a cluster's endpoint list
 	warning  string     // how it differs from the view, if it does
 }
 
@@ -54,27 +55,54 @@ func pack(m proto.Message) *anypb.Any {
 	return out
 }
 
-// target is a service, or one of its tags. Each target is one cluster, so deploys and traffic changes
-// alter only endpoint lists.
-type target struct{ service, tag string }
+// target is a service or one of its tags, and the name or number of a port, or "" for the first. A target is
+// normally one cluster, so deploys and traffic changes alter only endpoint lists; see layout.
+type target struct{ service, tag, port string }
 
-// parseTarget parses SERVICE or TAG---SERVICE.
+// parseTarget parses [TAG---]SERVICE[:PORT].
 func parseTarget(name string) (t target, ok bool) {
-	t.tag, t.service, ok = naming.CutTag(name)
-	return t, naming.CheckServiceName(t.service) == nil && (!ok || naming.CheckTag(t.service, t.tag) == nil)
+	var err error
+	t.service, t.tag, t.port, err = bootstrap.ParseService(name)
+	return t, err == nil
 }
 
-// parseAuthority parses the name in a gRPC target, which may have a port and Fairlead's DNS domain.
+// parseAuthority parses the name in a gRPC target, which may have Fairlead's DNS domain. For any other name
+// with a domain, the result's service is that alias.
 func parseAuthority(name string) (target, bool) {
-	name, _, _ = strings.Cut(name, ":")
-	return parseTarget(strings.TrimSuffix(name, "."+naming.InternalDomain))
+	host, port, _ := strings.Cut(strings.ToLower(name), ":")
+	host = strings.TrimSuffix(strings.TrimSuffix(host, "."), "."+naming.InternalDomain)
+	if !strings.Contains(host, ".") {
+		return parseTarget(strings.TrimSuffix(host+":"+port, ":"))
+	}
+	tag, alias, tagged := naming.CutTag(host)
+	_, err := naming.NormalizeHostName("", alias)
+	return target{alias, tag, port}, err == nil && (!tagged || naming.CheckTag("", tag) == nil) && (port == "" || naming.IsDNSLabel(port))
 }
 
-func (t target) String() string {
+func (t target) isAlias() bool { return strings.Contains(t.service, ".") }
+
+// host returns the target's name without its port.
+func (t target) host() string {
 	if t.tag == "" {
 		return t.service
 	}
 	return t.tag + naming.TagSeparator + t.service
+}
+
+func (t target) String() string {
+	if t.port == "" {
+		return t.host()
+	}
+	return t.host() + ":" + t.port
+}
+
+// declaredIn reports whether v has the target's tag and port. v may be nil.
+func (t target) declaredIn(v *view.Service) bool {
+	if v == nil || t.tag != "" && v.TaggedRevisions(t.tag) == nil {
+		return false
+	}
+	_, declared := v.Port(t.port)
+	return declared || t.port == ""
 }
 
 func adsSource() *corev3.ConfigSource {
@@ -99,11 +127,11 @@ func circuitBreakers() *clusterv3.CircuitBreakers {
 // value is below the common server timeout of 5 s, so that the two ends do not close at once.
 const upstreamIdleTimeout = 4 * time.Second
 
-// cluster returns a target's cluster. It keeps the default policy, weighted round robin: least-request
+// cluster returns a part's cluster. It keeps the default policy, weighted round robin: least-request
 // would send more requests to an instance that fails quickly, and would distort traffic splits.
-func cluster(t target, protocol view.Protocol, failures view.FailureCodes) *clusterv3.Cluster {
+func cluster(p part, service *view.Attributes, caBundle string) *clusterv3.Cluster {
 	c := &clusterv3.Cluster{
-		Name:                 t.String(),
+		Name:                 p.clusterName(),
 		ClusterDiscoveryType: &clusterv3.Cluster_Type{Type: clusterv3.Cluster_EDS},
 		EdsClusterConfig:     &clusterv3.Cluster_EdsClusterConfig{EdsConfig: adsSource()},
 		ConnectTimeout:       durationpb.New(2 * time.Second),
@@ -120,21 +148,27 @@ func cluster(t target, protocol view.Protocol, failures view.FailureCodes) *clus
 		CircuitBreakers:  circuitBreakers(),
 		LrsServer:        &corev3.ConfigSource{ConfigSourceSpecifier: &corev3.ConfigSource_Self{Self: &corev3.SelfConfigSource{}}},
 	}
-	if protocol == view.TCP {
+	if p.listName() != c.Name {
+		c.EdsClusterConfig.ServiceName = p.listName()
+	}
+	if p.draining {
+		drainByChecks(c)
+	}
+	if p.draining || service.Protocol == view.TCP {
 		return c
 	}
-	c.LbSubsetConfig = subsetConfig()
+	c.LbSubsetConfig, c.TransportSocketMatches = subsetConfig(), tlsMatches(p, caBundle)
 	version := &upstreamv3.HttpProtocolOptions_ExplicitHttpConfig{
 		ProtocolConfig: &upstreamv3.HttpProtocolOptions_ExplicitHttpConfig_HttpProtocolOptions{HttpProtocolOptions: &corev3.Http1ProtocolOptions{}},
 	}
-	if protocol == view.HTTP2 || protocol == view.GRPC {
+	if p.http2 {
 		version.ProtocolConfig = &upstreamv3.HttpProtocolOptions_ExplicitHttpConfig_Http2ProtocolOptions{Http2ProtocolOptions: &corev3.Http2ProtocolOptions{}}
 		c.UpstreamBindConfig = userTimeout()
 	}
 	options := &upstreamv3.HttpProtocolOptions{
 		CommonHttpProtocolOptions: &corev3.HttpProtocolOptions{IdleTimeout: durationpb.New(upstreamIdleTimeout)},
 		UpstreamProtocolOptions:   &upstreamv3.HttpProtocolOptions_ExplicitHttpConfig_{ExplicitHttpConfig: version},
-		OutlierDetection:          &upstreamv3.HttpProtocolOptions_OutlierDetection{ErrorMatcher: failureMatcher(&failures)},
+		OutlierDetection:          &upstreamv3.HttpProtocolOptions_OutlierDetection{ErrorMatcher: failureMatcher(&service.FailureCodes)},
 	}
 	c.TypedExtensionProtocolOptions = map[string]*anypb.Any{string(proto.MessageName(options)): pack(options)}
 	return c
@@ -182,10 +216,30 @@ func apiListener(name string, t target, denied bool) *listenerv3.Listener {
 type proxyListener struct {
 	address netip.AddrPort
 	targets []target
+	// dedicated is set if the port belongs to the first target, so that its clients need not name it.
+	dedicated bool
+	all       bool // it also serves every service that the client may call
 }
 
+// listenersOf returns the listeners in m, which must be valid.
+func listenersOf(m bootstrap.Metadata) (out []proxyListener) {
+	for _, l := range m.Listeners {
+		x := proxyListener{address: l.Address, all: slices.Contains(l.Services, bootstrap.AllServices)}
+		for _, name := range l.Services {
+			if t, ok := parseTarget(name); ok {
+				x.targets = append(x.targets, t)
+			}
+		}
+		x.dedicated = len(l.Services) == 1 && !x.all
+		out = append(out, x)
+	}
+	return out
+}
+
+const listenerPrefix = "listener/"
+
 // name returns the name of the listener, of its route configuration and of its loop cluster.
-func (l proxyListener) name() string { return "listener/" + l.address.String() }
+func (l proxyListener) name() string { return listenerPrefix + l.address.String() }
 
 func (l proxyListener) services() (names []string) {
 	for _, t := range l.targets {
@@ -194,45 +248,30 @@ func (l proxyListener) services() (names []string) {
 	return names
 }
 
-func (l proxyListener) withFilter(name string, config proto.Message) *listenerv3.Listener {
+func newListener(name string, address *corev3.Address, filter string, config proto.Message) *listenerv3.Listener {
 	return &listenerv3.Listener{
-		Name: l.name(), Address: addressProto(l.address),
+		Name: name, Address: address,
 		// With port reuse, a second Envoy on the same port would silently take half of the connections.
 		EnableReusePort: wrapperspb.Bool(false),
 		FilterChains: []*listenerv3.FilterChain{{Filters: []*listenerv3.Filter{
-			{Name: name, ConfigType: &listenerv3.Filter_TypedConfig{TypedConfig: pack(config)}},
+			{Name: filter, ConfigType: &listenerv3.Filter_TypedConfig{TypedConfig: pack(config)}},
 		}}},
 	}
 }
 
 func (l proxyListener) http() *listenerv3.Listener {
 	m := connectionManager(l.name(), loggingRouter())
-	m.StripPortMode = &hcmv3.HttpConnectionManager_StripAnyHostPort{StripAnyHostPort: true}
+	m.SchemeHeaderTransformation = &corev3.SchemeHeaderTransformation{MatchUpstream: true}
 	m.StripTrailingHostDot = true
 	m.LocalReplyConfig = markDrops()
 	m.HttpProtocolOptions = &corev3.Http1ProtocolOptions{AcceptHttp_10: true, DefaultHostForHttp_10: "localhost"} // nginx's default
 	m.StreamIdleTimeout = durationpb.New(0)                                                                       // streams may be idle indefinitely, as at the gateway
 	m.UpgradeConfigs = []*hcmv3.HttpConnectionManager_UpgradeConfig{{UpgradeType: "websocket"}}
-	return l.withFilter("envoy.filters.network.http_connection_manager", m)
+	return newListener(l.name(), addressProto(l.address), "envoy.filters.network.http_connection_manager", m)
 }
 
-// maxAttempts limits how often Envoy tries one request or connection.
+// maxAttempts limits how often Envoy tries one request.
 const maxAttempts = 3
-
-func (l proxyListener) tcp() *listenerv3.Listener {
-	return l.withFilter("envoy.filters.network.tcp_proxy", &tcpproxyv3.TcpProxy{
-		StatPrefix: "fairlead", ClusterSpecifier: &tcpproxyv3.TcpProxy_Cluster{Cluster: l.targets[0].String()},
-		MaxConnectAttempts: wrapperspb.UInt32(maxAttempts),
-	})
-}
-
-// virtualHost routes the host names of a target, and any aliases.
-func virtualHost(t target, routes []*routev3.Route, aliases ...string) *routev3.VirtualHost {
-	name := t.String()
-	domains := append([]string{name, naming.LocalHost(name), name + "." + naming.InternalDomain}, aliases...)
-	slices.Sort(domains)
-	return &routev3.VirtualHost{Name: name, Domains: slices.Compact(domains), Routes: routes}
-}
 
 func defaultHost(routes []*routev3.Route) *routev3.VirtualHost {
 	return &routev3.VirtualHost{Name: "*", Domains: []string{"*"}, Routes: routes}
@@ -249,10 +288,15 @@ func forward(t target) *routev3.Route {
 	}}}
 }
 
-// reject returns routes with which Envoy answers all requests itself.
+// reject returns routes with which Envoy answers all requests with an error.
 func reject(status int, format string, args ...any) []*routev3.Route {
-	text := fmt.Sprintf("%s: %s\n", http.StatusText(status), fmt.Sprintf(format, args...))
-	return []*routev3.Route{{Match: matchAll(), Action: &routev3.Route_DirectResponse{DirectResponse: &routev3.DirectResponseAction{
-		Status: uint32(status), Body: &corev3.DataSource{Specifier: &corev3.DataSource_InlineString{InlineString: text}},
-	}}}}
+	return respond(status, fmt.Sprintf("%s: %s\n", http.StatusText(status), fmt.Sprintf(format, args...)))
+}
+
+func respond(status int, body string) []*routev3.Route {
+	action := &routev3.DirectResponseAction{Status: uint32(status)}
+	if body != "" {
+		action.Body = &corev3.DataSource{Specifier: &corev3.DataSource_InlineString{InlineString: body}}
+	}
+	return []*routev3.Route{{Match: matchAll(), Action: &routev3.Route_DirectResponse{DirectResponse: action}}}
 }

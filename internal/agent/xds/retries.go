@@ -1,7 +1,9 @@
 package xds
 
 import (
+	"net/http"
 	"net/netip"
+	"slices"
 	"time"
 
 	accesslogv3 "github.com/envoyproxy/go-control-plane/envoy/config/accesslog/v3"
@@ -14,6 +16,7 @@ import (
 	previousprioritiesv3 "github.com/envoyproxy/go-control-plane/envoy/extensions/retry/priority/previous_priorities/v3"
 	upstreamv3 "github.com/envoyproxy/go-control-plane/envoy/extensions/upstreams/http/v3"
 	matcherv3 "github.com/envoyproxy/go-control-plane/envoy/type/matcher/v3"
+	typev3 "github.com/envoyproxy/go-control-plane/envoy/type/v3"
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/anypb"
 	"google.golang.org/protobuf/types/known/durationpb"
@@ -36,40 +39,58 @@ func countForRetries(v *view.Service, tag string) int {
 	return max(balance.CountUsable(v, tag, maxAttempts+1), maxAttempts-1)
 }
 
-// forwardWithRetries returns Envoy's routes to a target with the given number of instances. A request is
+// forwardWithRetries returns Envoy's routes to the clusters of a target. A request is
 // retried on another instance if it was never sent, or if it is safe to repeat and was dropped.
 //
 // A request may have crashed the instance that dropped it, so it must not reach them all. But a route has
 // one limit for both kinds of retry. In a small service, a safe request therefore passes through the listener
 // twice, by way of the cluster named loop. The second pass retries what was not sent, and the first repeats
 // the second once after a drop. loop is empty if the listener is the user's own.
-func forwardWithRetries(t target, instances int, loop string) []*routev3.Route {
-	unsent := forwardAndRetry(t, "reset-before-request", maxAttempts-1)
-	var safe *routev3.Route
-	switch {
-	case instances > maxAttempts:
-		safe = forwardAndRetry(t, "reset", maxAttempts-1)
-	case loop != "" && instances == maxAttempts:
-		safe = loopRoute(loop, exitPauseHeader)
-	case loop != "":
-		safe = loopRoute(loop, replacementPauseHeader)
-	case instances == maxAttempts:
-		safe = forwardAndRetry(t, "reset", 1)
-	default:
-		return []*routev3.Route{unsent}
+func forwardWithRetries(l layout, loop string) (routes []*routev3.Route) {
+	onlySafe := func(r *routev3.Route) *routev3.Route {
+		r.Match.Headers = append(r.Match.Headers, headerMatches(":method", "GET|HEAD|OPTIONS"))
+		return r
 	}
-	safe.Match.Headers = append(safe.Match.Headers, &routev3.HeaderMatcher{Name: ":method", HeaderMatchSpecifier: &routev3.HeaderMatcher_StringMatch{
-		StringMatch: &matcherv3.StringMatcher{MatchPattern: &matcherv3.StringMatcher_SafeRegex{SafeRegex: &matcherv3.RegexMatcher{Regex: "GET|HEAD|OPTIONS"}}},
-	}})
-	return []*routev3.Route{safe, unsent}
+	if slices.ContainsFunc(l.parts, func(p part) bool { return p.path != "" }) {
+		routes = reject(http.StatusBadRequest, "the path has a .. segment, which could leave the path of the service's URL")
+		routes[0].Match.Headers = []*routev3.HeaderMatcher{headerMatches(":path", `(?i)[^?]*(/|%2f)(\.|%2e){2}(([/?]|%2f).*)?`)}
+	}
+	var safeRetries uint32
+	switch {
+	case l.instances > maxAttempts:
+		safeRetries = maxAttempts - 1
+	case loop != "" && l.instances == maxAttempts:
+		routes = append(routes, onlySafe(loopRoute(loop, exitPauseHeader)))
+	case loop != "":
+		routes = append(routes, onlySafe(loopRoute(loop, replacementPauseHeader)))
+	case l.instances == maxAttempts:
+		safeRetries = 1
+	}
+	// Envoy compares the same random number with each route's fraction, so the fractions accumulate.
+	var upTo uint32
+	for i, p := range l.parts {
+		var fraction *corev3.RuntimeFractionalPercent
+		if upTo += p.weight; i < len(l.parts)-1 {
+			fraction = &corev3.RuntimeFractionalPercent{
+				DefaultValue: &typev3.FractionalPercent{Numerator: upTo, Denominator: typev3.FractionalPercent_TEN_THOUSAND},
+			}
+		}
+		if safeRetries > 0 {
+			routes = append(routes, onlySafe(forwardAndRetry(p, fraction, "reset", safeRetries)))
+		}
+		routes = append(routes, forwardAndRetry(p, fraction, "reset-before-request", maxAttempts-1))
+	}
+	return routes
 }
 
-// forwardAndRetry returns a route that retries failures to connect, and the condition retryOn.
-func forwardAndRetry(t target, retryOn string, retries uint32) *routev3.Route {
-	r := forward(t)
-	r.GetRoute().ClusterSpecifier = eitherSchedule(t)
+// forwardAndRetry returns a route that retries failures to connect, and the condition retryOn. fraction may
+// be nil.
+func forwardAndRetry(p part, fraction *corev3.RuntimeFractionalPercent, retryOn string, retries uint32) *routev3.Route {
+	r := forward(p.target)
+	r.Match.RuntimeFraction = fraction
+	r.GetRoute().ClusterSpecifier, r.GetRoute().PrefixRewrite = eitherSchedule(p.clusterName()), p.path
 	r.RequestHeadersToRemove = []string{loopHeader}
-	// This affects only activators, because no other endpoint has a host name.
+	// This affects only activators and URLs, because no other endpoint has a host name.
 	r.GetRoute().HostRewriteSpecifier = &routev3.RouteAction_AutoHostRewrite{AutoHostRewrite: wrapperspb.Bool(true)}
 	r.GetRoute().RetryPolicy = &routev3.RetryPolicy{
 		RetryOn: "connect-failure,refused-stream," + retryOn, NumRetries: wrapperspb.UInt32(retries),
@@ -145,6 +166,12 @@ func (l proxyListener) loopCluster() *clusterv3.Cluster {
 
 func hasHeader(name string, present bool) *routev3.HeaderMatcher {
 	return &routev3.HeaderMatcher{Name: name, HeaderMatchSpecifier: &routev3.HeaderMatcher_PresentMatch{PresentMatch: present}}
+}
+
+func headerMatches(name, pattern string) *routev3.HeaderMatcher {
+	return &routev3.HeaderMatcher{Name: name, HeaderMatchSpecifier: &routev3.HeaderMatcher_StringMatch{
+		StringMatch: &matcherv3.StringMatcher{MatchPattern: &matcherv3.StringMatcher_SafeRegex{SafeRegex: &matcherv3.RegexMatcher{Regex: pattern}}},
+	}}
 }
 
 func headerValue(name, value string) *corev3.HeaderValueOption {

@@ -30,12 +30,12 @@ func subsetConfig() *clusterv3.Cluster_LbSubsetConfig {
 	}
 }
 
-// eitherSchedule sends each request to one of the two schedules of a target's cluster.
-func eitherSchedule(t target) *routev3.RouteAction_WeightedClusters {
+// eitherSchedule sends each request to one of the two schedules of a cluster.
+func eitherSchedule(cluster string) *routev3.RouteAction_WeightedClusters {
 	return &routev3.RouteAction_WeightedClusters{WeightedClusters: &routev3.WeightedCluster{
 		Clusters: []*routev3.WeightedCluster_ClusterWeight{
-			{Name: t.String(), Weight: wrapperspb.UInt32(1)},
-			{Name: t.String(), Weight: wrapperspb.UInt32(1), MetadataMatch: subsetMetadata()},
+			{Name: cluster, Weight: wrapperspb.UInt32(1)},
+			{Name: cluster, Weight: wrapperspb.UInt32(1), MetadataMatch: subsetMetadata()},
 		},
 	}}
 }

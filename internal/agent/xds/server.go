@@ -46,6 +46,9 @@ type Config struct {
 	MaxStreamsPerIdentity int
 	// Zone is the zone of clients that declare none.
 	Zone string
+	// UpstreamsFile, if set, has lines of WORKLOAD SERVICE=IP:PORT, which add services and listeners to the
+	// Envoys of a workload; see [Server.LoadUpstreams] and [Server.Run].
+	UpstreamsFile string
 	// Metrics, if set, receives the server's metrics.
 	Metrics prometheus.Registerer
 	// Log may be nil.
@@ -67,6 +70,7 @@ type Server struct {
 	endpoints downstream.Shared[string, serviceEndpoints] // by service
 	proxies   downstream.Shared[proxyKey, proxy]          // the Envoys that have an open stream
 	streams   downstream.Shared[string, struct{}]         // counts the open streams, by identity
+	upstreams upstreams
 	metrics   metrics
 }
 
@@ -136,6 +140,8 @@ func newRequest(typeURL, nonceText string, nack *rpcstatus.Status) *request {
 	}
 	return r
 }
+
+var errShuttingDown = status.Error(codes.Unavailable, "this relay is shutting down")
 
 var errStalled = status.Errorf(codes.DeadlineExceeded, "the client has not acknowledged an update for %s", answerTimeout)
 
@@ -240,7 +246,7 @@ func open[M any](ctx context.Context, s *Server, receive func() (M, *corev3.Node
 }
 
 type metrics struct {
-	streams                                     prometheus.Gauge
+	streams, upstreamsInvalid                   prometheus.Gauge
 	responses, nacks, invalid, refused, reports *prometheus.CounterVec
 	penalties                                   prometheus.Counter
 	logEntries                                  *prometheus.CounterVec
@@ -254,6 +260,9 @@ func newMetrics(r prometheus.Registerer) metrics {
 	return metrics{
 		penalties: factory.NewCounter(prometheus.CounterOpts{
 			Name: "fairlead_xds_penalties_total", Help: "Times that an Envoy was told to avoid a failing or slow instance.",
+		}),
+		upstreamsInvalid: factory.NewGauge(prometheus.GaugeOpts{
+			Name: "fairlead_xds_upstreams_invalid", Help: "1 while the upstreams file is invalid, so that its changes do not apply.",
 		}),
 		streams:   factory.NewGauge(prometheus.GaugeOpts{Name: "fairlead_xds_streams", Help: "Open xDS discovery streams."}),
 		responses: counter("responses_total", "Updates sent to xDS clients, by resource type.", "type"),

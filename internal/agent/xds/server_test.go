@@ -68,7 +68,9 @@ func TestUpdates_EndpointsFollowChangedCluster(t *testing.T) {
 	eachVariant(t, func(t *testing.T, c *cluster, delta bool) {
 		x := startEnvoy(c, delta, t.TempDir())
 		c.publish("a", view.Attributes{Protocol: view.GRPC}, endpoint(1), endpoint(2))
-		x.expect("CDS a", "EDS a")
+		x.expect("CDS a", "EDS a@h2")
+		c.publish("a", view.Attributes{Protocol: view.GRPC, FailureCodes: view.FailureCodes{HTTP: []uint32{500}}}, endpoint(1), endpoint(2))
+		x.expect("CDS a", "EDS a@h2")
 		var options upstreamv3.HttpProtocolOptions
 		err := x.cluster("a").GetTypedExtensionProtocolOptions()["envoy.extensions.upstreams.http.v3.HttpProtocolOptions"].UnmarshalTo(&options)
 		if err != nil || options.GetExplicitHttpConfig().GetHttp2ProtocolOptions() == nil || options.GetCommonHttpProtocolOptions().GetIdleTimeout() == nil {

@@ -1,14 +1,20 @@
 package xds
 
 import (
+	"cmp"
+	"fmt"
+	"maps"
 	"net/http"
 	"slices"
+	"strconv"
+	"time"
 
 	routev3 "github.com/envoyproxy/go-control-plane/envoy/config/route/v3"
 
 	"github.com/fairlead-platform/fairlead/internal/agent/downstream"
+	"github.com/fairlead-platform/fairlead/internal/base/authz"
+	"github.com/fairlead-platform/fairlead/internal/schema/naming"
 	"github.com/fairlead-platform/fairlead/internal/schema/viewdiff"
-	"github.com/fairlead-platform/fairlead/internal/stream/viewclient"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -17,8 +23,15 @@ import (
 // Its methods return the resources that a watch should have, by name. A nil resource is withheld: the
 // client keeps the one that it has, if any.
 type snapshot struct {
-	node     *node
-	services map[string]*service
+	node      *node
+	services  map[string]*service   // may include the directory
+	directory []view.DirectoryEntry // from its latest view
+	opened    []proxyListener       // Envoy's listeners, each with all of its services
+	drains    map[target]*drain     // the targets of TCP listeners
+	// lists holds the clusters that Envoy should have, by the name of their endpoint lists. clustered holds
+	// their targets.
+	lists     map[string]part
+	clustered map[target]bool
 }
 
 // service is the state of a service that a stream needs.
@@ -27,6 +40,7 @@ type service struct {
 	state      downstream.State
 	subscribed bool // false while a limit prevents the subscription
 	endpoints  *serviceEndpoints
+	layouts    map[target]layout // those on which the current routes and clusters depend
 	adjustment *adjustment
 	applied    view.Version // the last view whose endpoints the client acknowledged
 }
@@ -36,22 +50,27 @@ func (s *service) known() bool {
 	return s != nil && (s.state == downstream.Ready || s.state == downstream.Denied)
 }
 
-// attributes returns the settings in the service's view, or the defaults if there is no view.
-func (s *service) attributes() *view.Attributes {
-	if s.view == nil {
-		return &view.Attributes{}
-	}
-	return &s.view.Attributes
+// resolve returns the view of a target's port, which may be nil, and the target's layout.
+func (s *service) resolve(t target) (*view.Service, layout) {
+	port, l := s.endpoints.layout(s.view, t)
+	s.layouts[t] = l
+	return port, l
 }
 
-// sameRoutes reports whether two views result in the same listeners, routes and clusters.
-func sameRoutes(a, b *view.Service) bool {
-	if a == nil || b == nil {
-		return a == b
+// setView replaces the view, and reports whether that changes listeners, routes or clusters.
+func (s *service) setView(v *view.Service) (changed bool) {
+	old := s.view
+	if s.view = v; old == nil || v == nil {
+		return old != v
 	}
-	sameRetries := func(tag string) bool { return countForRetries(a, tag) == countForRetries(b, tag) }
-	return a.Protocol == b.Protocol && a.Deleted == b.Deleted && viewdiff.EqualFailureCodes(&a.FailureCodes, &b.FailureCodes) &&
-		slices.EqualFunc(a.Tags, b.Tags, func(x, y view.Tag) bool { return x.Name == y.Name && sameRetries(x.Name) }) && sameRetries("")
+	for t, before := range s.layouts {
+		if _, l := s.endpoints.layout(v, t); !l.equal(before) {
+			return true
+		}
+	}
+	return old.Protocol != v.Protocol || old.Deleted != v.Deleted || !viewdiff.EqualFailureCodes(&old.FailureCodes, &v.FailureCodes) ||
+		!slices.Equal(old.Ports, v.Ports) || !slices.Equal(old.Aliases, v.Aliases) ||
+		!slices.EqualFunc(old.Tags, v.Tags, func(x, y view.Tag) bool { return x.Name == y.Name })
 }
 
 // anyIn reports whether some service is in the given state.
@@ -64,55 +83,141 @@ func (s *snapshot) anyIn(state downstream.State) bool {
 	return false
 }
 
-// withTags returns a listener's targets, followed by the tags of those that are whole services.
-func (s *snapshot) withTags(l proxyListener) []target {
-	all := slices.Clone(l.targets)
+// unalias replaces an alias in t with its service. The service is empty if the client must not know of one.
+func (s *snapshot) unalias(t target) target {
+	if !t.isAlias() {
+		return t
+	}
+	alias := t.service
+	t.service = ""
+	for _, e := range s.directory {
+		if slices.Contains(e.Aliases, alias) && (s.node.identity.MayCall(e) || !authz.IsConcealed(e.Callers)) {
+			t.service = e.Name
+		}
+	}
+	return t
+}
+
+// expand returns a listener's targets without repetitions, followed by the tags and further HTTP ports of
+// those that do not select one.
+func (s *snapshot) expand(l proxyListener) (all []target) {
+	seen := map[target]bool{}
+	add := func(t target) {
+		if !seen[t] {
+			all, seen[t] = append(all, t), true
+		}
+	}
 	for _, t := range l.targets {
-		if v := s.services[t.service].view; v != nil && t.tag == "" {
-			for _, tag := range v.Tags {
-				if x := (target{t.service, tag.Name}); !slices.Contains(l.targets, x) {
-					all = append(all, x)
-				}
+		add(t)
+	}
+	for i := 0; i < len(all); i++ {
+		t := all[i]
+		v := s.services[t.service].view
+		if v == nil || s.isTCP(l) && t == l.targets[0] {
+			continue
+		}
+		for _, tag := range v.Tags {
+			add(target{t.service, cmp.Or(t.tag, tag.Name), t.port})
+		}
+		for k, p := range v.Ports {
+			if k > 0 && p.Protocol != view.TCP {
+				add(target{t.service, t.tag, cmp.Or(t.port, strconv.Itoa(p.Number))})
 			}
 		}
 	}
 	return all
 }
 
+func (s *snapshot) isTCP(l proxyListener) bool { return l.dedicated && s.drains[l.targets[0]] != nil }
+
+// updateDrains makes s.drains hold the targets of TCP listeners, and returns the time at which the next
+// address has drained, or zero. A target without a view keeps its protocol.
+func (s *snapshot) updateDrains() (next time.Time) {
+	old := s.drains
+	s.drains = map[target]*drain{}
+	for _, l := range s.opened {
+		if !l.dedicated {
+			continue
+		}
+		t := l.targets[0]
+		svc, d := s.services[t.service], old[t]
+		v, _ := svc.resolve(t)
+		switch live := v != nil && !v.Deleted; {
+		case live && v.Protocol != view.TCP, !live && d == nil:
+			continue
+		case d == nil:
+			d = newDrain()
+		}
+		if s.drains[t] = d; !svc.known() {
+			continue
+		}
+		d.update(v, t)
+		for _, deadline := range d.deadlines {
+			if !deadline.IsZero() && (next.IsZero() || deadline.Before(next)) {
+				next = deadline
+			}
+		}
+	}
+	return next
+}
+
 func (s *snapshot) listeners(w *watch) map[string]*resource {
 	out := map[string]*resource{}
 	for name, t := range w.names {
-		if svc := s.services[t.service]; svc.known() {
-			out[name] = newResource(apiListener(name, t, svc.state == downstream.Denied), t.service)
-		} else {
-			out[name] = nil
+		t = s.unalias(t)
+		svc := s.services[t.service]
+		if out[name] = nil; !svc.known() {
+			continue
 		}
+		if t.port != "" && portView(svc.view, t.port) == svc.view { // share the first port's resources
+			t.port = ""
+		}
+		out[name] = newResource(apiListener(name, t, svc.state == downstream.Denied), t.service)
 	}
 	if !w.wildcard {
 		return out
 	}
-	for _, l := range s.node.listeners {
-		svc, dedicated := s.services[l.targets[0].service], len(l.targets) == 1
+	for _, l := range s.opened {
+		live := true
+		if l.dedicated {
+			v, _ := s.services[l.targets[0].service].resolve(l.targets[0])
+			live = v != nil && !v.Deleted
+		}
 		switch {
-		case dedicated && (svc.view == nil || svc.view.Deleted) && w.sent[l.name()] != nil:
+		case !live && w.sent[l.name()] != nil:
 			out[l.name()] = nil // the protocol is unknown
-		case dedicated && svc.attributes().Protocol == view.TCP:
+		case s.isTCP(l):
 			out[l.name()] = newResource(l.tcp(), l.services()...)
 		default:
 			out[l.name()] = newResource(l.http(), l.services()...)
 		}
 	}
+	if len(s.drains) > 0 || w.sent[drainListenerName] != nil {
+		out[drainListenerName] = newResource(s.node.drainListener(), s.drainedServices()...)
+	}
 	return out
+}
+
+func (s *snapshot) drainedServices() (names []string) {
+	for t := range s.drains {
+		names = append(names, t.service)
+	}
+	return names
 }
 
 func (s *snapshot) routes(w *watch) map[string]*resource {
 	out := map[string]*resource{}
 	for name, t := range w.names {
 		config := &routev3.RouteConfiguration{Name: name}
-		switch l, isListener := s.node.findListener(name); {
-		case isListener:
-			config.VirtualHosts = s.virtualHosts(l)
-			out[name] = newResource(config, l.services()...)
+		switch i := slices.IndexFunc(s.opened, func(l proxyListener) bool { return l.name() == name }); {
+		case i >= 0:
+			config.VirtualHosts, config.IgnorePortInHostMatching = s.virtualHosts(s.opened[i]), true
+			out[name] = newResource(config, s.opened[i].services()...)
+		case name == drainListenerName:
+			config.VirtualHosts = s.drainHosts()
+			out[name] = newResource(config, s.drainedServices()...)
+		case t == target{}: // the listener was removed
+			out[name] = nil
 		case s.node.isEnvoy:
 			config.VirtualHosts = append(config.VirtualHosts, defaultHost(s.proxyRoutes(t, "")))
 			out[name] = newResource(config, t.service)
@@ -126,74 +231,168 @@ func (s *snapshot) routes(w *watch) map[string]*resource {
 	return out
 }
 
-func (s *snapshot) virtualHosts(l proxyListener) (hosts []*routev3.VirtualHost) {
-	for i, t := range s.withTags(l) {
-		var aliases []string
-		routes := s.proxyRoutes(t, l.name())
-		if i == 0 && len(l.targets) == 1 { // clients can simply connect to the port
-			aliases = []string{"localhost", "127.0.0.1", "[::1]", l.address.Addr().String()}
-		} else if s.services[t.service].attributes().Protocol == view.TCP {
-			routes = reject(http.StatusBadGateway, "%s is a TCP service and needs its own port; use `fairlead discovery bootstrap envoy --service %s=IP:PORT`", t.service, t)
+// drainHosts returns the routes of the drain listener. They close nothing for a service without a view.
+func (s *snapshot) drainHosts() []*routev3.VirtualHost {
+	hosts := []*routev3.VirtualHost{defaultHost(respond(http.StatusOK, ""))}
+	for t, d := range s.drains {
+		if s.services[t.service].known() {
+			hosts = append(hosts, d.virtualHosts(t)...)
 		}
-		hosts = append(hosts, virtualHost(t, routes, aliases...))
+	}
+	slices.SortFunc(hosts, func(a, b *routev3.VirtualHost) int { return cmp.Compare(a.GetName(), b.GetName()) })
+	return hosts
+}
+
+func (s *snapshot) virtualHosts(l proxyListener) (hosts []*routev3.VirtualHost) {
+	taken := map[string]bool{} // Envoy rejects all routes if two have the same domain
+	add := func(name string, routes []*routev3.Route, domains ...string) {
+		host := &routev3.VirtualHost{Name: name, Routes: routes}
+		for _, domain := range domains {
+			if !taken[domain] {
+				host.Domains, taken[domain] = append(host.Domains, domain), true
+			}
+		}
+		hosts = append(hosts, host)
+	}
+	if l.dedicated { // clients can simply connect to the port
+		add("_port", s.proxyRoutes(l.targets[0], l.name()), "localhost", "127.0.0.1", "[::1]", l.address.Addr().String())
+	}
+	byHost := map[string][]target{}
+	for _, t := range s.expand(l) {
+		byHost[t.host()] = append(byHost[t.host()], t)
+	}
+	for _, name := range slices.Sorted(maps.Keys(byHost)) {
+		t := byHost[name][0]
+		domains := []string{name, naming.LocalHost(name), naming.InternalHost(name)}
+		if v := s.services[t.service].view; v != nil && !v.Deleted {
+			for _, alias := range v.Aliases {
+				domains = append(domains, target{service: alias, tag: t.tag}.host())
+			}
+		}
+		add(name, s.portRoutes(l, byHost[name]), domains...)
 	}
 	return append(hosts, defaultHost(reject(http.StatusNotFound, "the Host header does not name a service or tag of this listener")))
+}
+
+// portRoutes returns the routes for the targets of one host name. The port in the Host header selects one.
+func (s *snapshot) portRoutes(l proxyListener, targets []target) (routes []*routev3.Route) {
+	svc := s.services[targets[0].service]
+	routesOf := func(t target) []*routev3.Route {
+		if v, _ := svc.resolve(t); v != nil && v.Protocol == view.TCP && (!l.dedicated || t != l.targets[0]) {
+			return reject(http.StatusBadGateway, "%s is a TCP service and needs its own port; use `fairlead discovery bootstrap envoy --service %s=IP:PORT`", t, t)
+		}
+		return s.proxyRoutes(t, l.name())
+	}
+	fallback := targets[max(0, slices.IndexFunc(targets, func(t target) bool { return t.port == "" }))]
+	if svc.view == nil || len(svc.view.Ports) < 2 {
+		return routesOf(fallback)
+	}
+	numberOf := func(t target) int {
+		p, _ := svc.view.Port(cmp.Or(t.port, svc.view.Ports[0].Name))
+		return p.Number
+	}
+	for _, t := range targets {
+		if numberOf(t) == numberOf(fallback) {
+			continue
+		}
+		for _, r := range routesOf(t) {
+			r.Match.Headers = append(r.Match.Headers, headerMatches(":authority", fmt.Sprintf(".*:%d", numberOf(t))))
+			routes = append(routes, r)
+		}
+	}
+	usual := headerMatches(":authority", fmt.Sprintf("[^:]*(:%d|:%d)?", numberOf(fallback), l.address.Port()))
+	usual.InvertMatch = true
+	unknown := reject(http.StatusNotFound, "the Host header names a port of %s that this listener does not serve", fallback.service)
+	unknown[0].Match.Headers = []*routev3.HeaderMatcher{usual}
+	return slices.Concat(routes, unknown, routesOf(fallback))
 }
 
 // proxyRoutes returns Envoy's routes for a target. Without a view, they still lead to the cluster,
 // which Envoy may have from an earlier stream. See forwardWithRetries for loop.
 func (s *snapshot) proxyRoutes(t target, loop string) []*routev3.Route {
 	svc := s.services[t.service]
+	port, l := svc.resolve(t)
 	switch {
 	case svc.state == downstream.Denied:
 		return reject(http.StatusForbidden, "service %s does not allow %s; run `fairlead get %s --settings` to see the allowed callers", t.service, s.node.identity, t.service)
 	case svc.view != nil && svc.view.Deleted:
 		return reject(http.StatusNotFound, "service %s was deleted", t.service)
+	case svc.view != nil && port == nil:
+		return reject(http.StatusNotFound, "service %s has no port %s; run `fairlead get %s --settings` to see its ports", t.service, t.port, t.service)
 	}
-	return forwardWithRetries(t, countForRetries(svc.view, t.tag), loop)
+	return forwardWithRetries(l, loop)
 }
 
-// clusters returns the clusters that w names. A wildcard also covers those that routes can lead to.
+// clusters returns the clusters of the targets that w names. A wildcard also covers those that routes can
+// lead to. It updates s.lists.
 func (s *snapshot) clusters(w, routes *watch) map[string]*resource {
 	out := map[string]*resource{}
+	s.lists, s.clustered = map[string]part{}, map[target]bool{}
 	add := func(t target) {
-		if svc := s.services[t.service]; svc.known() {
-			out[t.String()] = newResource(cluster(t, svc.attributes().Protocol, svc.attributes().FailureCodes), t.service)
-		} else if svc != nil {
-			out[t.String()] = nil
+		if s.services[t.service].known() && !s.clustered[t] {
+			s.addClusters(out, t, w)
 		}
 	}
-	for _, t := range w.names {
+	for name, t := range w.names {
+		if _, added := out[name]; !added {
+			out[name] = nil
+		}
 		add(t)
 	}
 	if !w.wildcard {
+		maps.DeleteFunc(out, func(name string, _ *resource) bool { _, wanted := w.names[name]; return !wanted })
 		return out
 	}
 	for _, t := range routes.names {
 		add(t)
 	}
-	for _, l := range s.node.listeners {
+	for _, l := range s.opened {
 		out[l.name()] = newResource(l.loopCluster(), l.services()...)
-		for _, t := range s.withTags(l) {
+		for _, t := range s.expand(l) {
 			add(t)
 		}
 	}
-	for name := range w.sent { // without a view, the tags are unknown
-		if t, ok := parseTarget(name); ok && !s.services[t.service].known() {
-			add(t)
+	for name := range w.sent { // without a view, the service's clusters are unknown
+		if t, ok := parseCluster(name); ok && out[name] == nil && s.services[t.service] != nil && !s.services[t.service].known() {
+			out[name] = nil
 		}
 	}
 	return out
 }
 
-// endpoints returns the endpoint list of a target, or nil to withhold it.
-func (s *snapshot) endpoints(t target) *resource {
-	switch svc := s.services[t.service]; {
-	case !svc.known():
-		return nil
-	case svc.view != nil && svc.adjustment != nil:
-		return endpointsResource(viewclient.EntryWithout(svc.view, svc.adjustment.omitted), t, s.node.zone, svc.adjustment)
-	default:
-		return svc.endpoints.get(svc.view, t, s.node.zone)
+func (s *snapshot) addClusters(out map[string]*resource, t target, w *watch) {
+	v, l := s.services[t.service].resolve(t)
+	attributes := &cmp.Or(v, &view.Service{}).Attributes
+	switch s.clustered[t] = true; {
+	case !s.node.isEnvoy:
+		l.parts = []part{{target: t}}
+	case s.drains[t] != nil:
+		l.parts = []part{{target: t, draining: true}}
 	}
+	for _, p := range l.parts {
+		r := newResource(cluster(p, attributes, s.node.caBundle), t.service)
+		r.list, out[p.clusterName()], s.lists[p.listName()] = p.listName(), r, p
+		// Envoy rejects TLS settings if it cannot read the CA bundle, and keeps the cluster that had none.
+		if d := w.sent[p.clusterName()]; d != nil && d.nack != "" {
+			p.serverNames = ""
+			s.lists[p.listName()] = p
+		}
+	}
+}
+
+// endpoints returns an endpoint list of a target, or nil to withhold it. The list of a cluster that is being
+// replaced or removed is withheld, so that it serves until routes no longer lead to it.
+func (s *snapshot) endpoints(name string, t target) *resource {
+	svc := s.services[t.service]
+	p, current := s.lists[name]
+	switch {
+	case !svc.known(), !current && (s.clustered[t] || name != t.String()):
+		return nil
+	case !current:
+		p = part{target: t}
+	case p.draining:
+		v, _ := svc.resolve(t)
+		return s.node.tcpEndpoints(v, p, s.drains[t])
+	}
+	return svc.endpoints.get(svc.view, p, s.node.zone, svc.adjustment)
 }

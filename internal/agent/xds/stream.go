@@ -6,12 +6,14 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"slices"
+	"strings"
 	"time"
 
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
 	"github.com/fairlead-platform/fairlead/internal/agent/downstream"
+	"github.com/fairlead-platform/fairlead/view"
 )
 
 const (
@@ -39,6 +41,7 @@ type stream struct {
 	lastNonce     nonce
 	adjusted      <-chan struct{}  // closed when an adjustment has changed
 	readjust      <-chan time.Time // set while an adjustment can change by itself
+	drained       <-chan time.Time // set while some TCP connections are draining
 	loggedNACK    bool
 	stalled       *time.Timer // runs while the client has to answer a response
 	awaiting      bool        // stalled is running
@@ -46,7 +49,7 @@ type stream struct {
 
 func newStream(s *Server, n *node, delta bool, send func(*response) error, onStall func()) *stream {
 	st := &stream{
-		snapshot: snapshot{node: n, services: map[string]*service{}},
+		snapshot: snapshot{node: n, services: map[string]*service{}, drains: map[target]*drain{}},
 		server:   s, client: s.cfg.Hub.Connect(n.identity, n.session, n.library), send: send,
 		stalled:   time.AfterFunc(answerTimeout, onStall),
 		lastNonce: nonce(rand.Uint64N(1 << 50)), // a client may repeat a nonce from its previous stream
@@ -69,6 +72,7 @@ func (s *stream) close(mayReconnect bool) {
 // run serves requests and view changes until ctx is done or the client breaks a limit.
 func (s *stream) run(ctx context.Context, requests <-chan *request) error {
 	var retry, rebind <-chan time.Time
+	upstreamsChanged := s.server.upstreams.changed.Wait()
 	for {
 		select {
 		case r := <-requests:
@@ -86,6 +90,13 @@ func (s *stream) run(ctx context.Context, requests <-chan *request) error {
 			s.adjusted = nil
 		case <-s.readjust:
 			s.adjusted = nil
+		case <-s.drained:
+			s.routesChanged = true
+		case <-upstreamsChanged:
+			upstreamsChanged = s.server.upstreams.changed.Wait()
+			s.trackServices()
+		case <-s.client.Evicted():
+			return errShuttingDown
 		case <-retry:
 			retry = nil
 		case <-ctx.Done():
@@ -114,17 +125,20 @@ func (s *stream) handle(r *request) error {
 		if !s.loggedNACK { // a client can reject any number of updates
 			s.server.cfg.Log.Warn("an xDS client rejected an update", "client", s.node.identity.String(), "type", r.kind, "error", r.nack)
 		}
-		s.loggedNACK = true
+		s.loggedNACK, s.routesChanged = true, s.routesChanged || r.kind == cds
 	}
 	s.report() // before newer views replace the ones that were just acknowledged
 	var invalid float64
 	changed := w.update(r, func(name string) (t target, ok bool) {
-		if _, ok = s.node.findListener(name); ok && r.kind == rds {
+		switch {
+		case r.kind == rds && strings.HasPrefix(name, listenerPrefix):
 			return t, true
-		} else if r.kind == lds {
-			t, ok = parseAuthority(name)
-		} else {
+		case r.kind == rds:
 			t, ok = parseTarget(name)
+		case r.kind == lds:
+			t, ok = parseAuthority(name)
+		default:
+			t, ok = parseCluster(name)
 		}
 		if !ok {
 			invalid++
@@ -135,6 +149,12 @@ func (s *stream) handle(r *request) error {
 	if len(w.names) > maxNames || len(r.versions) > maxNames {
 		return status.Errorf(codes.ResourceExhausted, "cannot subscribe to more than %d %s resources on one stream", maxNames, r.kind)
 	}
+	for name, version := range r.versions {
+		if t, ok := parseCluster(name); ok && r.kind == eds && name == (part{target: t, draining: true}).listName() {
+			s.drains[t], s.routesChanged = cmp.Or(s.drains[t], newDrain()), true
+			s.drains[t].restore(version)
+		}
+	}
 	if changed {
 		s.trackServices()
 	}
@@ -144,17 +164,29 @@ func (s *stream) handle(r *request) error {
 // trackServices makes s.services hold the services that the client's subscriptions need.
 func (s *stream) trackServices() {
 	needed := map[string]bool{}
-	for _, l := range s.node.listeners {
+	s.opened = s.node.currentListeners()
+	for i := range s.opened {
+		l := &s.opened[i]
+		if l.all {
+			needed[view.DirectoryName], l.targets = true, slices.Clone(l.targets)
+			for _, e := range s.directory {
+				if s.node.identity.MayCall(e) {
+					l.targets = append(l.targets, target{service: e.Name})
+				}
+			}
+		}
 		for _, t := range l.targets {
 			needed[t.service] = true
 		}
 	}
 	for _, w := range s.watches {
 		for _, t := range w.names {
-			needed[t.service] = true
+			if needed[s.unalias(t).service] = true; t.isAlias() {
+				needed[view.DirectoryName] = true
+			}
 		}
 	}
-	delete(needed, "") // a listener's routes
+	delete(needed, "") // a listener's routes, or an unknown alias
 	for name := range s.services {
 		if !needed[name] {
 			s.client.Unsubscribe(name)
@@ -164,17 +196,16 @@ func (s *stream) trackServices() {
 	}
 	for name := range needed {
 		if s.services[name] == nil {
-			s.services[name] = &service{state: downstream.Unavailable, endpoints: s.server.endpoints.Acquire(name, 0)}
+			s.services[name] = &service{state: downstream.Unavailable, layouts: map[target]layout{}, endpoints: s.server.endpoints.Acquire(name, 0)}
 		}
 	}
 	s.routesChanged = true
 }
 
-// refresh updates the views and the desired resources. It returns false if a limit prevented some
-// subscription.
-func (s *stream) refresh() (complete bool) {
-	complete = true
-	changed := s.client.TakeChanged()
+// refreshViews updates the views, and returns the services whose view or state changed. complete is false if
+// a limit prevented some subscription.
+func (s *stream) refreshViews() (changed []string, complete bool) {
+	changed, complete = s.client.TakeChanged(), true
 	for name, svc := range s.services {
 		if svc.subscribed {
 			continue
@@ -188,14 +219,42 @@ func (s *stream) refresh() (complete bool) {
 	for _, name := range changed {
 		svc := s.services[name]
 		v, state := s.client.Lookup(name)
-		s.routesChanged = s.routesChanged || state != svc.state || !sameRoutes(v, svc.view)
-		svc.view, svc.state = v, state
+		if name == view.DirectoryName && state == downstream.NotFound {
+			state = downstream.Unavailable // a new leader has not published it yet
+		}
+		s.routesChanged = svc.setView(v) || state != svc.state || s.routesChanged
+		svc.state = state
+		for t, d := range s.drains {
+			if t.service == name && svc.known() && d.update(portView(v, t.port), t) {
+				s.routesChanged = true
+			}
+		}
+	}
+	return changed, complete
+}
+
+// refresh updates the views and the desired resources. It returns false if a limit prevented some
+// subscription.
+func (s *stream) refresh() (complete bool) {
+	changed, complete := s.refreshViews()
+	for slices.Contains(changed, view.DirectoryName) && s.services[view.DirectoryName].view != nil {
+		s.directory = s.services[view.DirectoryName].view.Directory
+		s.trackServices() // rebuilds all resources
+		changed, complete = s.refreshViews()
 	}
 	if s.adjusted == nil || s.routesChanged {
 		changed = append(changed, s.refreshAdjustments()...)
 	}
 	w := s.watches
 	if s.routesChanged {
+		for _, svc := range s.services {
+			clear(svc.layouts)
+		}
+		if next := s.updateDrains(); next.IsZero() {
+			s.drained = nil
+		} else {
+			s.drained = time.After(time.Until(next))
+		}
 		w[cds].desired, w[lds].desired, w[rds].desired = s.clusters(w[cds], w[rds]), s.listeners(w[lds]), s.routes(w[rds])
 		w[eds].desired = map[string]*resource{}
 	}
@@ -203,7 +262,7 @@ func (s *stream) refresh() (complete bool) {
 		slices.Sort(changed)
 		for name, t := range w[eds].names {
 			if _, found := slices.BinarySearch(changed, t.service); found || s.routesChanged {
-				w[eds].desired[name] = s.endpoints(t)
+				w[eds].desired[name] = s.endpoints(name, t)
 			}
 		}
 	}
@@ -214,9 +273,8 @@ func (s *stream) refresh() (complete bool) {
 // refreshAdjustments updates the services' adjustments, and returns the services for which they changed.
 func (s *stream) refreshAdjustments() (changed []string) {
 	s.adjusted, s.readjust = s.node.proxy.changed.Wait(), nil
-	for name := range s.node.logged {
-		svc := s.services[name]
-		if svc == nil || svc.view == nil {
+	for name, svc := range s.services {
+		if svc.view == nil {
 			continue
 		}
 		a, pending := s.server.adjust(s.node, svc.view)
@@ -279,7 +337,7 @@ func (s *stream) pushType(kind resourceType, remove bool) error {
 	s.lastNonce++
 	if kind == cds {
 		for _, name := range r.changed { // Envoy waits for a changed cluster's endpoints, even if it has them
-			delete(s.watches[eds].sent, name)
+			delete(s.watches[eds].sent, r.resources[name].list)
 		}
 	}
 	s.server.metrics.responses.WithLabelValues(kind.String()).Inc()

@@ -135,6 +135,8 @@ func (o Instances) UIDs() Range {
 type Outputs struct {
 	XDS []string `name:"xds" placeholder:"ADDR" help:"Serve xDS to Envoy and gRPC clients. A relay uses mutual TLS on HOST:PORT; other roles take a loopback address or unix:PATH. May be repeated."`
 	DNS string   `name:"dns" placeholder:"ADDR" help:"Serve fairlead.internal, service.consul and aliases by DNS on this UDP and TCP address."`
+
+	XDSUpstreams string `name:"xds-upstreams" placeholder:"FILE" help:"File of 'WORKLOAD SERVICE=IP:PORT' lines that add upstreams to running Envoys. Default: xds-upstreams in the data directory."`
 }
 
 // Enabled reports whether any address is set.
@@ -267,6 +269,9 @@ const SocketName = "api.sock"
 
 // XDSTokensFile is the file in the data directory that holds the tokens from `fairlead discovery bootstrap`.
 const XDSTokensFile = "xds-tokens"
+
+// XDSUpstreamsFile is the default of --xds-upstreams, in the data directory.
+const XDSUpstreamsFile = "xds-upstreams"
 
 // AddressFile is the file in the data directory that records the control plane's TLS address.
 const AddressFile = "api.address"

@@ -28,12 +28,42 @@ type Metadata struct {
 	Token string `json:"token,omitempty"`
 	// Listeners are the ports that Envoy should open.
 	Listeners []Listener `json:"listeners,omitempty"`
+	// CABundle is the file with which Envoy verifies HTTPS endpoints. The default is SystemCABundles[0].
+	CABundle string `json:"caBundle,omitempty"`
+}
+
+// SystemCABundles lists the files in which common systems keep their trusted roots.
+var SystemCABundles = []string{"/etc/ssl/certs/ca-certificates.crt", "/etc/pki/tls/certs/ca-bundle.crt", "/etc/ssl/ca-bundle.pem", "/etc/ssl/cert.pem"}
+
+// Add adds a service to the listener that has the address, which it creates if necessary.
+func (m *Metadata) Add(service string, address netip.AddrPort) {
+	i := slices.IndexFunc(m.Listeners, func(l Listener) bool { return l.Address == address })
+	if i < 0 {
+		i, m.Listeners = len(m.Listeners), append(m.Listeners, Listener{Address: address})
+	}
+	m.Listeners[i].Services = append(m.Listeners[i].Services, service)
+}
+
+// AllServices stands for every service that the client may call, including those that are created later.
+const AllServices = "*"
+
+// ParseService parses [TAG---]SERVICE[:PORT], where PORT is the name or number of a declared port.
+func ParseService(name string) (service, tag, port string, err error) {
+	host, port, hasPort := strings.Cut(name, ":")
+	tag, service, tagged := naming.CutTag(host)
+	if err = naming.CheckServiceName(service); err == nil && tagged {
+		err = naming.CheckTag(service, tag)
+	}
+	if err == nil && hasPort && !naming.IsDNSLabel(port) {
+		err = fmt.Errorf("invalid port in %q: use the name or number of one of the service's ports", name)
+	}
+	return service, tag, port, err
 }
 
 // Listener is a port on which Envoy accepts requests.
 type Listener struct {
 	Address netip.AddrPort `json:"address"`
-	// Services holds names of the form SERVICE or TAG---SERVICE. The Host header selects one. A TCP
+	// Services holds names for [ParseService], or AllServices. The Host header selects one. A TCP
 	// service must be the only one.
 	Services []string `json:"services"`
 }
@@ -57,11 +87,7 @@ func (m Metadata) Check() error {
 		}
 		addresses[l.Address] = true
 		for i, name := range l.Services {
-			tag, service, tagged := naming.CutTag(name)
-			if err := naming.CheckServiceName(service); err != nil {
-				return err
-			}
-			if err := naming.CheckTag(service, tag); tagged && err != nil {
+			if _, _, _, err := ParseService(name); err != nil && name != AllServices {
 				return err
 			}
 			if slices.Contains(l.Services[:i], name) {
@@ -188,6 +214,9 @@ const envoyTemplate = `node:
     fairlead:
 {{- if .Token}}
       token: {{json .Token}}
+{{- end}}
+{{- if .CABundle}}
+      caBundle: {{json .CABundle}}
 {{- end}}
       listeners:
 {{- range .Listeners}}
