@@ -128,11 +128,9 @@ func (s endpointState) encode() []byte {
 }
 
 func groupStateOf(v *view.Service, revision, zone string) groupState {
-	s, group := groupState{revision: revision}, revision
-	for _, share := range v.Shares {
-		if share.Source != "" && slices.Contains(share.Revisions, revision) {
-			s.source, group = share.Source, routing.SourceGroup(share.Source)
-		}
+	s, group := groupState{revision: revision, source: balance.SourceOf(v, revision)}, revision
+	if s.source != "" {
+		group = routing.SourceGroup(s.source)
 	}
 	// Other revisions are request groups of their own, or belong to one that is named after the service.
 	s.healthIgnored = slices.ContainsFunc(v.Zones, func(z view.ZoneStatus) bool {

@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"crypto/sha256"
 	"encoding/hex"
-	"maps"
 	"math"
 	"net/netip"
 	"net/url"
@@ -164,7 +163,7 @@ func (l layout) equal(o layout) bool {
 	return l.instances == o.instances && slices.Equal(l.parts, o.parts)
 }
 
-// find returns the part that has a cluster name, or else the target's default one.
+// find returns the part that has a cluster name, or else one with all of the target's endpoints.
 func (l layout) find(cluster string) part {
 	if i := slices.IndexFunc(l.parts, func(p part) bool { return p.clusterName() == cluster }); i >= 0 {
 		return l.parts[i]
@@ -197,7 +196,7 @@ func divide(v *view.Service, t target) (parts []part) {
 			names[variants[i]] = append(names[variants[i]], d.serverName)
 		}
 	}
-	for x := range maps.Keys(shares) {
+	for x := range shares {
 		p := part{target: t, variant: x, suffix: "/http1", selective: true, weight: uint32(max(1, math.Round(totalWeight*shares[x]/total)))}
 		if x.http2 {
 			p.suffix = "/http2"
