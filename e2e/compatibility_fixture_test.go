@@ -188,7 +188,7 @@ func (r *mixedRegion) staticSource() *testSource {
 		list, _ := json.Marshal((&testSource{backends: slices.Concat(s.ejected, s.backends)}).names())
 		return "endpoints: " + string(list)
 	}
-	s := r.newSource("Static", "static", addressesIn(1), func(s *testSource) { r.must("set", s.service, strings.Replace(endpoints(s), ": ", "=", 1)) })
+	s := r.newSource("Static", "static", addressesIn(1), func(s *testSource) { r.must("set", "service/"+s.service, strings.Replace(endpoints(s), ": ", "=", 1)) })
 	s.selector = func() string { return "static: {" + endpoints(s) + "}" }
 	return s
 }
@@ -223,7 +223,7 @@ func (r *mixedRegion) namedSource() *testSource {
 		mu.Lock()
 		addresses = s.names()
 		mu.Unlock()
-		r.must("set", s.service, "endpoints=vms.example.test:8000")
+		r.must("set", "service/"+s.service, "endpoints=vms.example.test:8000")
 	})
 	s.selector = func() string { return `static: {endpoints: ["vms.example.test:8000"]}` }
 	return s

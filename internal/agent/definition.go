@@ -20,7 +20,6 @@ import (
 
 	"sigs.k8s.io/yaml"
 
-	"github.com/fairlead-platform/fairlead/internal/base/authz/rpcauth"
 	"github.com/fairlead-platform/fairlead/internal/base/validate"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
 	"github.com/fairlead-platform/fairlead/internal/schema/naming"
@@ -172,7 +171,6 @@ func (d definition) registration(ctx context.Context) (_ *registration, err erro
 	if d.Labels == nil {
 		d.Labels = d.Meta
 	}
-	delete(d.Labels, rpcauth.AnonymousLabel)
 	e := &registration{program: program{
 		ID: cmp.Or(d.ID, d.Name), Service: strings.ToLower(d.Name), Port: d.Port, Labels: d.Labels, Ports: d.Ports,
 		Revision: cmp.Or(d.Revision, d.Meta["fairlead-revision"]), Protocol: cmp.Or(d.Protocol, d.Meta["fairlead-protocol"]),

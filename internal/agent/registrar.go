@@ -21,7 +21,6 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
-	"github.com/fairlead-platform/fairlead/internal/base/authz/rpcauth"
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 	"github.com/fairlead-platform/fairlead/internal/base/fsutil"
 	"github.com/fairlead-platform/fairlead/internal/base/notify"
@@ -381,8 +380,7 @@ func (r *Registrar) send(ctx context.Context, e *registration, c claim, unreacha
 	req := p.request()
 	req.Zone, req.SelfReport = r.cfg.Zone, &pb.SelfReport{Unready: c.Unready}
 	if p.Workload == AnonymousWorkload {
-		req.Labels = map[string]string{rpcauth.AnonymousLabel: describeMachine(p.Address)}
-		maps.Copy(req.Labels, p.Labels)
+		req.AnonymousFrom = describeMachine(p.Address)
 	}
 	var resp *pb.RegisterResponse
 	var err error
@@ -406,17 +404,16 @@ func (r *Registrar) send(ctx context.Context, e *registration, c claim, unreacha
 	return nil
 }
 
-// describeMachine lists as many of this machine's addresses as fit into a label, starting with first.
-func describeMachine(first netip.Addr) string {
-	const maxBytes = 512
-	var out string
-	ips := append([]netip.Addr{first}, slices.SortedFunc(slices.Values(machineAddresses()), netip.Addr.Compare)...)
-	for _, ip := range ips {
-		if text := ip.String() + " "; !ip.IsLoopback() && len(out)+len(text) <= maxBytes {
-			out += text
+// describeMachine lists some of this machine's addresses, starting with first.
+func describeMachine(first netip.Addr) []string {
+	const limit = 32
+	out := []string{first.String()}
+	for _, ip := range slices.SortedFunc(slices.Values(machineAddresses()), netip.Addr.Compare) {
+		if !ip.IsLoopback() && ip != first && len(out) < limit {
+			out = append(out, ip.String())
 		}
 	}
-	return strings.TrimSpace(out)
+	return out
 }
 
 // endLeases deregisters the leases that no registration needs.

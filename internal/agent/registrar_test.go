@@ -23,7 +23,6 @@ import (
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/agent/consul"
-	"github.com/fairlead-platform/fairlead/internal/base/authz/rpcauth"
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 )
 
@@ -104,7 +103,7 @@ func (m *machine) Register(_ context.Context, req *pb.RegisterRequest, _ ...grpc
 		return nil, errcode.New(errcode.Invalid, "", "no").WithReason("RevisionNotListed")
 	}
 	key, words := req.GetService()+"/"+req.GetAddress(), slices.Clone(req.GetTags())
-	_, anonymous := req.GetLabels()[rpcauth.AnonymousLabel]
+	anonymous := len(req.GetAnonymousFrom()) > 0
 	for word, set := range map[string]bool{"unready": req.GetSelfReport().GetUnready(), "anonymous": anonymous} {
 		if set {
 			words = append(words, word)

@@ -47,7 +47,8 @@ func (a *discoveryAPI) ListInstances(ctx context.Context, req *fairleadv1.ListIn
 	out.Omitted, out.Zones = int32(omitted), countByZone(all)
 	out.Guards = wire.MapSlice(a.Discovery.FractionGuards(name), fractionGuardProto)
 	out.Traffic = wire.MapSlice(a.Discovery.Traffic(name), revisionTrafficProto)
-	return out, nil
+	out.SourceTraffic, err = a.sourceTraffic(ctx, name)
+	return out, records.IgnoreCorrupt(err)
 }
 
 func revisionTrafficProto(t engine.RevisionTraffic) *fairleadv1.RevisionTraffic {

@@ -3,7 +3,6 @@ package api
 import (
 	"cmp"
 	"context"
-	"maps"
 	"math"
 	"net"
 	"slices"
@@ -12,7 +11,6 @@ import (
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/base/authz/rbac"
-	"github.com/fairlead-platform/fairlead/internal/base/authz/rpcauth"
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 	"github.com/fairlead-platform/fairlead/internal/base/identity"
 	"github.com/fairlead-platform/fairlead/internal/control/audit"
@@ -98,8 +96,8 @@ func registrationOf(caller identity.ID, req *fairleadv1.RegisterRequest) (r leas
 	if err := naming.CheckServiceName(req.GetService()); err != nil {
 		return r, err
 	}
-	m := view.Metadata{Name: req.GetName(), Node: req.GetNode(), Tags: req.GetTags(), Labels: maps.Clone(req.GetLabels()), Ports: map[string]int{}}
-	if delete(m.Labels, rpcauth.AnonymousLabel); caller.Role == identity.Agent {
+	m := view.Metadata{Name: req.GetName(), Node: req.GetNode(), Tags: req.GetTags(), Labels: req.GetLabels(), Ports: map[string]int{}}
+	if caller.Role == identity.Agent {
 		m.Node = caller.Name
 	}
 	invalid := func(format string, args ...any) error {

@@ -4,13 +4,12 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"net/netip"
 	"slices"
-	"strings"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/access/enrollment"
 	"github.com/fairlead-platform/fairlead/internal/base/authz"
-	"github.com/fairlead-platform/fairlead/internal/base/authz/rpcauth"
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 	"github.com/fairlead-platform/fairlead/internal/base/identity"
 	"github.com/fairlead-platform/fairlead/internal/base/kind"
@@ -37,7 +36,7 @@ func (a *RegistryAPI) registerForAgent(ctx context.Context, agent identity.Peer,
 			audit.Skip(ctx)
 			return a.grant(id, r, req)
 		}
-		err = a.admitAgent(ctx, &r, req.GetLabels())
+		err = a.admitAgent(ctx, &r, req.GetAnonymousFrom())
 	}
 	if err != nil {
 		audit.Skip(ctx) // the agent keeps asking; denials are still counted
@@ -50,11 +49,11 @@ func (a *RegistryAPI) registerForAgent(ctx context.Context, agent identity.Peer,
 	return a.grant(id, r, req)
 }
 
-func (a *RegistryAPI) admitAgent(ctx context.Context, r *lease.Registration, labels map[string]string) error {
+func (a *RegistryAPI) admitAgent(ctx context.Context, r *lease.Registration, anonymousFrom []string) error {
 	err := a.admit(ctx, r)
-	if addresses, anonymous := labels[rpcauth.AnonymousLabel]; anonymous && !errors.Is(err, errcode.Unavailable) {
+	if len(anonymousFrom) > 0 && !errors.Is(err, errcode.Unavailable) {
 		// This error takes precedence, because the others reveal that a concealed service exists.
-		err = cmp.Or(a.checkAnonymous(ctx, *r, strings.Fields(addresses)), err)
+		err = cmp.Or(a.checkAnonymous(ctx, *r, anonymousFrom), err)
 	}
 	if err != nil || r.Listed {
 		return err
@@ -83,7 +82,7 @@ func (a *RegistryAPI) admitAgent(ctx context.Context, r *lease.Registration, lab
 func (a *RegistryAPI) checkAnonymous(ctx context.Context, r lease.Registration, machine []string) error {
 	const hint = "give the program the token of a workload with the service's name"
 	for _, h := range a.Hosts.States() {
-		if slices.Contains(machine, h.IP) {
+		if ip, _ := netip.ParseAddr(h.IP); slices.Contains(machine, h.IP) && !ip.IsLoopback() {
 			return errcode.New(errcode.Forbidden, hint, "a program without a token cannot register %s: "+
 				"this machine is also a Fairlead host, so any workload there could do the same", r.Service).WithReason(lease.ReasonAnonymous)
 		}

@@ -10,7 +10,6 @@ import (
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/base/authz"
-	"github.com/fairlead-platform/fairlead/internal/base/authz/rpcauth"
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 	"github.com/fairlead-platform/fairlead/internal/base/identity"
 	"github.com/fairlead-platform/fairlead/internal/control/ownership"
@@ -59,7 +58,7 @@ func TestRegister_AgentRules(t *testing.T) {
 		}
 		return cmp.Or(errcode.ReasonOf(err), string(errcode.CodeOf(err))), err
 	}
-	anonymous := map[string]string{rpcauth.AnonymousLabel: "10.0.0.1"}
+	anonymous := []string{"10.0.0.1"}
 	const invalid = string(errcode.Invalid)
 	for i, tc := range []struct {
 		from string
@@ -87,22 +86,22 @@ func TestRegister_AgentRules(t *testing.T) {
 		{"", &pb.RegisterRequest{Service: "versioned"}, lease.ReasonRevisionNotListed},
 
 		{"", &pb.RegisterRequest{Service: "private"}, ""},
-		{"", &pb.RegisterRequest{Service: "private", Labels: anonymous}, lease.ReasonAnonymous},
-		{"", &pb.RegisterRequest{Service: "mine", Labels: anonymous}, ""},
-		{"", &pb.RegisterRequest{Service: "mine", Labels: map[string]string{rpcauth.AnonymousLabel: "10.0.0.1 10.1.0.9"}}, lease.ReasonAnonymous},
+		{"", &pb.RegisterRequest{Service: "private", AnonymousFrom: anonymous}, lease.ReasonAnonymous},
+		{"", &pb.RegisterRequest{Service: "mine", AnonymousFrom: anonymous}, ""},
+		{"", &pb.RegisterRequest{Service: "mine", AnonymousFrom: []string{"10.0.0.1", "10.1.0.9"}}, lease.ReasonAnonymous},
 
 		{"", &pb.RegisterRequest{Service: "vacant", Protocol: "udp"}, invalid},
 		{"", &pb.RegisterRequest{Service: "vacant", Ports: map[string]int32{"admin": 65536}}, invalid},
 		{"", &pb.RegisterRequest{Service: "vacant", Tags: slices.Repeat([]string{"a"}, maxTags+1)}, invalid},
 		{"", &pb.RegisterRequest{Service: "vacant", Tags: slices.Repeat([]string{strings.Repeat("a", 500)}, 20)}, invalid},
-		{"", &pb.RegisterRequest{Service: "vacant", Name: "one", Node: "vm-2", Tags: []string{"blue"}, Labels: anonymous}, ""},
+		{"", &pb.RegisterRequest{Service: "vacant", Name: "one", Node: "vm-2", Tags: []string{"blue"}, AnonymousFrom: anonymous}, ""},
 	} {
 		if got, err := register(tc.from, tc.req); got != tc.want {
 			t.Errorf("case %d, %v: got %q (%v), want %q", i, tc.req, got, err, tc.want)
 		}
 	}
 	if got := leases.registered[len(leases.registered)-1].Metadata; got != "name=one&node=vm-1&tag=blue" {
-		t.Errorf("metadata = %s, want the agent's own name as the node, and no label", got)
+		t.Errorf("metadata = %s, want the agent's own name as the node", got)
 	}
 	w.setSource("abandoned", ownership.Lease)
 	if _, err := register("", &pb.RegisterRequest{Service: "abandoned"}); err != nil {
@@ -112,7 +111,7 @@ func TestRegister_AgentRules(t *testing.T) {
 	w.put(authz.KindMode.Name, authz.ModeRecordName, authz.ModeRecord{Mode: authz.Deny})
 	answers := map[string]bool{}
 	for _, name := range []string{"unknown", "deployed", "theirs", "bound"} {
-		_, err := register("", &pb.RegisterRequest{Service: name, Labels: anonymous})
+		_, err := register("", &pb.RegisterRequest{Service: name, AnonymousFrom: anonymous})
 		answers[strings.ReplaceAll(fmt.Sprint(err), name, "NAME")] = true
 	}
 	if len(answers) != 1 {

@@ -142,7 +142,7 @@ func TestAuthorization_EveryKindAndUserRole(t *testing.T) {
 	apply := func(resource string) string { return `{"dryRun": true, "resources": [` + resource + `]}` }
 	checks := []check{
 		{"ApplyResources", apply(`{"name": "mine", "service": {"endpoints": [{"address": "127.0.0.1:9"}]}}`), "operator", "cluster"},
-		{"ApplyResources", apply(`{"name": "mine", "service": {"sources": ["prod"]}}`), "admin", "cluster"},
+		{"ApplyResources", apply(`{"name": "mine", "service": {"sources": [{"name": "prod"}]}}`), "admin", "cluster"},
 		// No service has the name. A deployer may expose its own.
 		{"ApplyResources", apply(`{"name": "mine", "service": {"exposure": {}}}`), "operator", "cluster"},
 	}

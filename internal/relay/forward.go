@@ -155,7 +155,7 @@ func (r *Relay) nextTally() *pb.SubscribeRequest {
 		}
 		// Session changes are not retained, so a tally that has any is always sent.
 		r.reported.tallies[t.GetService()] = &pb.SubscriberCounts{
-			Service: t.GetService(), Subscribers: t.GetSubscribers(), Versions: t.GetVersions(), Denied: t.GetDenied(),
+			Service: t.GetService(), Subscribers: t.GetSubscribers(), Versions: t.GetVersions(), Denied: t.GetDenied(), Polled: t.GetPolled(),
 		}
 		m.Services = append(m.Services, t)
 	}

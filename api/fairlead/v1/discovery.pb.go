@@ -536,7 +536,9 @@ type ListInstancesResponse struct {
 	// The number of matching instances that were omitted because of the limit.
 	Omitted int32 `protobuf:"varint,7,opt,name=omitted,proto3" json:"omitted,omitempty"`
 	// Covers all instances, whatever the limit and search. Sorted by zone and revision.
-	Zones         []*ZoneInstances `protobuf:"bytes,8,rep,name=zones,proto3" json:"zones,omitempty"`
+	Zones []*ZoneInstances `protobuf:"bytes,8,rep,name=zones,proto3" json:"zones,omitempty"`
+	// Unset unless the service lists sources.
+	SourceTraffic *SourceTraffic `protobuf:"bytes,9,opt,name=source_traffic,json=sourceTraffic,proto3" json:"source_traffic,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -623,6 +625,13 @@ func (x *ListInstancesResponse) GetOmitted() int32 {
 func (x *ListInstancesResponse) GetZones() []*ZoneInstances {
 	if x != nil {
 		return x.Zones
+	}
+	return nil
+}
+
+func (x *ListInstancesResponse) GetSourceTraffic() *SourceTraffic {
+	if x != nil {
+		return x.SourceTraffic
 	}
 	return nil
 }
@@ -5908,7 +5917,7 @@ var File_fairlead_v1_discovery_proto protoreflect.FileDescriptor
 
 const file_fairlead_v1_discovery_proto_rawDesc = "" +
 	"\n" +
-	"\x1bfairlead/v1/discovery.proto\x12\vfairlead.v1\x1a\x1afairlead/v1/operator.proto\x1a\x19fairlead/v1/options.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1cgoogle/protobuf/struct.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\x82\x01\n" +
+	"\x1bfairlead/v1/discovery.proto\x12\vfairlead.v1\x1a\x1afairlead/v1/operator.proto\x1a\x19fairlead/v1/options.proto\x1a\x19fairlead/v1/rollout.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1cgoogle/protobuf/struct.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\x82\x01\n" +
 	"\x19GetEvidenceHistoryRequest\x12\x18\n" +
 	"\aservice\x18\x01 \x01(\tR\aservice\x12\x1a\n" +
 	"\binstance\x18\x02 \x01(\tR\binstance\x12/\n" +
@@ -5936,7 +5945,7 @@ const file_fairlead_v1_discovery_proto_rawDesc = "" +
 	"\bverdicts\x18\x03 \x03(\v2(.fairlead.v1.ZoneInstances.VerdictsEntryR\bverdicts\x1a;\n" +
 	"\rVerdictsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\x05R\x05value:\x028\x01\"\xfc\x02\n" +
+	"\x05value\x18\x02 \x01(\x05R\x05value:\x028\x01\"\xbf\x03\n" +
 	"\x15ListInstancesResponse\x12\x18\n" +
 	"\aservice\x18\x01 \x01(\tR\aservice\x129\n" +
 	"\tinstances\x18\x02 \x03(\v2\x1b.fairlead.v1.InstanceHealthR\tinstances\x12\x1c\n" +
@@ -5945,7 +5954,8 @@ const file_fairlead_v1_discovery_proto_rawDesc = "" +
 	"\x06health\x18\x05 \x01(\v2\x1a.fairlead.v1.ServiceHealthR\x06health\x126\n" +
 	"\atraffic\x18\x06 \x03(\v2\x1c.fairlead.v1.RevisionTrafficR\atraffic\x12\x18\n" +
 	"\aomitted\x18\a \x01(\x05R\aomitted\x120\n" +
-	"\x05zones\x18\b \x03(\v2\x1a.fairlead.v1.ZoneInstancesR\x05zones\"\xed\x02\n" +
+	"\x05zones\x18\b \x03(\v2\x1a.fairlead.v1.ZoneInstancesR\x05zones\x12A\n" +
+	"\x0esource_traffic\x18\t \x01(\v2\x1a.fairlead.v1.SourceTrafficR\rsourceTraffic\"\xed\x02\n" +
 	"\x0fRevisionTraffic\x12\x1a\n" +
 	"\brevision\x18\x01 \x01(\tR\brevision\x12.\n" +
 	"\x13requests_per_second\x18\x02 \x01(\x01R\x11requestsPerSecond\x12*\n" +
@@ -6569,10 +6579,11 @@ var file_fairlead_v1_discovery_proto_goTypes = []any{
 	(*timestamppb.Timestamp)(nil),      // 77: google.protobuf.Timestamp
 	(*RequestRates)(nil),               // 78: fairlead.v1.RequestRates
 	(*ServiceHealth)(nil),              // 79: fairlead.v1.ServiceHealth
-	(*ViewSubscriber)(nil),             // 80: fairlead.v1.ViewSubscriber
-	(*structpb.Value)(nil),             // 81: google.protobuf.Value
-	(*Condition)(nil),                  // 82: fairlead.v1.Condition
-	(*PendingStop)(nil),                // 83: fairlead.v1.PendingStop
+	(*SourceTraffic)(nil),              // 80: fairlead.v1.SourceTraffic
+	(*ViewSubscriber)(nil),             // 81: fairlead.v1.ViewSubscriber
+	(*structpb.Value)(nil),             // 82: google.protobuf.Value
+	(*Condition)(nil),                  // 83: fairlead.v1.Condition
+	(*PendingStop)(nil),                // 84: fairlead.v1.PendingStop
 }
 var file_fairlead_v1_discovery_proto_depIdxs = []int32{
 	76,  // 0: fairlead.v1.GetEvidenceHistoryRequest.since:type_name -> google.protobuf.Duration
@@ -6588,140 +6599,141 @@ var file_fairlead_v1_discovery_proto_depIdxs = []int32{
 	79,  // 10: fairlead.v1.ListInstancesResponse.health:type_name -> fairlead.v1.ServiceHealth
 	10,  // 11: fairlead.v1.ListInstancesResponse.traffic:type_name -> fairlead.v1.RevisionTraffic
 	8,   // 12: fairlead.v1.ListInstancesResponse.zones:type_name -> fairlead.v1.ZoneInstances
-	77,  // 13: fairlead.v1.FractionGuardStatus.since:type_name -> google.protobuf.Timestamp
-	77,  // 14: fairlead.v1.InstanceHealth.since:type_name -> google.protobuf.Timestamp
-	13,  // 15: fairlead.v1.InstanceHealth.confidence:type_name -> fairlead.v1.Confidence
-	76,  // 16: fairlead.v1.Confidence.age:type_name -> google.protobuf.Duration
-	12,  // 17: fairlead.v1.ExplainInstanceResponse.instance:type_name -> fairlead.v1.InstanceHealth
-	80,  // 18: fairlead.v1.ExplainInstanceResponse.subscribers:type_name -> fairlead.v1.ViewSubscriber
-	11,  // 19: fairlead.v1.ExplainInstanceResponse.guards:type_name -> fairlead.v1.FractionGuardStatus
-	16,  // 20: fairlead.v1.ExplainInstanceResponse.request_stats:type_name -> fairlead.v1.RequestStats
-	73,  // 21: fairlead.v1.ExplainInstanceResponse.evidence_summary:type_name -> fairlead.v1.EvidenceSummary
-	76,  // 22: fairlead.v1.RequestStats.p50:type_name -> google.protobuf.Duration
-	76,  // 23: fairlead.v1.RequestStats.p99:type_name -> google.protobuf.Duration
-	76,  // 24: fairlead.v1.RequestStats.busy:type_name -> google.protobuf.Duration
-	20,  // 25: fairlead.v1.ListTransitionsResponse.transitions:type_name -> fairlead.v1.Transition
-	19,  // 26: fairlead.v1.ListTransitionsResponse.policies:type_name -> fairlead.v1.PolicyChange
-	77,  // 27: fairlead.v1.PolicyChange.at:type_name -> google.protobuf.Timestamp
-	72,  // 28: fairlead.v1.PolicyChange.changes:type_name -> fairlead.v1.FieldChange
-	77,  // 29: fairlead.v1.Transition.at:type_name -> google.protobuf.Timestamp
-	25,  // 30: fairlead.v1.HealthContract.profile:type_name -> fairlead.v1.HealthProfile
-	26,  // 31: fairlead.v1.HealthContract.dependencies:type_name -> fairlead.v1.HealthDependency
-	24,  // 32: fairlead.v1.HealthContract.check:type_name -> fairlead.v1.HealthCheck
-	22,  // 33: fairlead.v1.HealthContract.latency:type_name -> fairlead.v1.HealthLatency
-	23,  // 34: fairlead.v1.HealthContract.failure_codes:type_name -> fairlead.v1.HealthFailureCodes
-	81,  // 35: fairlead.v1.HealthFailureCodes.http:type_name -> google.protobuf.Value
-	29,  // 36: fairlead.v1.ListProbersResponse.probers:type_name -> fairlead.v1.ProberStatus
-	76,  // 37: fairlead.v1.ProberStatus.last_seen_age:type_name -> google.protobuf.Duration
-	76,  // 38: fairlead.v1.ProberStatus.last_probe_age:type_name -> google.protobuf.Duration
-	77,  // 39: fairlead.v1.ProberStatus.suspect_since:type_name -> google.protobuf.Timestamp
-	76,  // 40: fairlead.v1.PrepareDrillRequest.duration:type_name -> google.protobuf.Duration
-	76,  // 41: fairlead.v1.PrepareDrillResponse.duration:type_name -> google.protobuf.Duration
-	82,  // 42: fairlead.v1.PrepareDrillResponse.warnings:type_name -> fairlead.v1.Condition
-	76,  // 43: fairlead.v1.StartDrillRequest.duration:type_name -> google.protobuf.Duration
-	38,  // 44: fairlead.v1.StartDrillResponse.drill:type_name -> fairlead.v1.Drill
-	38,  // 45: fairlead.v1.GetDrillResponse.drill:type_name -> fairlead.v1.Drill
-	77,  // 46: fairlead.v1.Drill.at:type_name -> google.protobuf.Timestamp
-	76,  // 47: fairlead.v1.Drill.duration:type_name -> google.protobuf.Duration
-	76,  // 48: fairlead.v1.Drill.elapsed:type_name -> google.protobuf.Duration
-	40,  // 49: fairlead.v1.Drill.participant_details:type_name -> fairlead.v1.DrillParticipant
-	41,  // 50: fairlead.v1.Drill.verdict:type_name -> fairlead.v1.DrillVerdict
-	82,  // 51: fairlead.v1.Drill.warnings:type_name -> fairlead.v1.Condition
-	39,  // 52: fairlead.v1.Drill.routers:type_name -> fairlead.v1.DrillRouter
-	76,  // 53: fairlead.v1.DrillRouter.last_seen_age:type_name -> google.protobuf.Duration
-	82,  // 54: fairlead.v1.DrillRouter.violations:type_name -> fairlead.v1.Condition
-	76,  // 55: fairlead.v1.DrillParticipant.reconnected_after:type_name -> google.protobuf.Duration
-	76,  // 56: fairlead.v1.DrillParticipant.disconnected_for:type_name -> google.protobuf.Duration
-	82,  // 57: fairlead.v1.DrillVerdict.violations:type_name -> fairlead.v1.Condition
-	82,  // 58: fairlead.v1.DrillVerdict.notes:type_name -> fairlead.v1.Condition
-	76,  // 59: fairlead.v1.DrillVerdict.max_staleness:type_name -> google.protobuf.Duration
-	76,  // 60: fairlead.v1.DrillVerdict.recovery_time:type_name -> google.protobuf.Duration
-	76,  // 61: fairlead.v1.DrillVerdict.max_last_seen_age:type_name -> google.protobuf.Duration
-	44,  // 62: fairlead.v1.ListSubscribersResponse.versions:type_name -> fairlead.v1.AcknowledgedVersion
-	45,  // 63: fairlead.v1.ListSubscribersResponse.subscribers:type_name -> fairlead.v1.SubscriberStatus
-	76,  // 64: fairlead.v1.AcknowledgedVersion.behind:type_name -> google.protobuf.Duration
-	76,  // 65: fairlead.v1.SubscriberStatus.behind:type_name -> google.protobuf.Duration
-	76,  // 66: fairlead.v1.SubscriberStatus.last_seen_age:type_name -> google.protobuf.Duration
-	76,  // 67: fairlead.v1.SubscriberStatus.denied_for:type_name -> google.protobuf.Duration
-	0,   // 68: fairlead.v1.SubscriberStatus.state:type_name -> fairlead.v1.SyncState
-	48,  // 69: fairlead.v1.ListRoutersResponse.routers:type_name -> fairlead.v1.Router
-	83,  // 70: fairlead.v1.ListRoutersResponse.stops:type_name -> fairlead.v1.PendingStop
-	76,  // 71: fairlead.v1.Router.last_seen_age:type_name -> google.protobuf.Duration
-	0,   // 72: fairlead.v1.Router.state:type_name -> fairlead.v1.SyncState
-	51,  // 73: fairlead.v1.GetPropagationResponse.latencies:type_name -> fairlead.v1.PropagationLatency
-	52,  // 74: fairlead.v1.GetPropagationResponse.objectives:type_name -> fairlead.v1.PropagationObjective
-	45,  // 75: fairlead.v1.GetPropagationResponse.behind:type_name -> fairlead.v1.SubscriberStatus
-	76,  // 76: fairlead.v1.GetPropagationResponse.shed_delay:type_name -> google.protobuf.Duration
-	76,  // 77: fairlead.v1.GetPropagationResponse.expected_within:type_name -> google.protobuf.Duration
-	76,  // 78: fairlead.v1.PropagationLatency.p50:type_name -> google.protobuf.Duration
-	76,  // 79: fairlead.v1.PropagationLatency.p99:type_name -> google.protobuf.Duration
-	76,  // 80: fairlead.v1.PropagationLatency.p999:type_name -> google.protobuf.Duration
-	76,  // 81: fairlead.v1.PropagationObjective.within:type_name -> google.protobuf.Duration
-	55,  // 82: fairlead.v1.ListFlapsResponse.quarantines:type_name -> fairlead.v1.Quarantine
-	77,  // 83: fairlead.v1.Quarantine.at:type_name -> google.protobuf.Timestamp
-	76,  // 84: fairlead.v1.Quarantine.duration:type_name -> google.protobuf.Duration
-	20,  // 85: fairlead.v1.Quarantine.caused_by:type_name -> fairlead.v1.Transition
-	58,  // 86: fairlead.v1.DiffRuntimeResponse.sources:type_name -> fairlead.v1.RuntimeSource
-	59,  // 87: fairlead.v1.DiffRuntimeResponse.differences:type_name -> fairlead.v1.RuntimeDifference
-	76,  // 88: fairlead.v1.RuntimeSource.lag:type_name -> google.protobuf.Duration
-	21,  // 89: fairlead.v1.TestContractRequest.contract:type_name -> fairlead.v1.HealthContract
-	76,  // 90: fairlead.v1.TestContractRequest.since:type_name -> google.protobuf.Duration
-	77,  // 91: fairlead.v1.TestContractResponse.from:type_name -> google.protobuf.Timestamp
-	77,  // 92: fairlead.v1.TestContractResponse.to:type_name -> google.protobuf.Timestamp
-	62,  // 93: fairlead.v1.TestContractResponse.removals:type_name -> fairlead.v1.ReplayedEjection
-	62,  // 94: fairlead.v1.TestContractResponse.avoided_removals:type_name -> fairlead.v1.ReplayedEjection
-	63,  // 95: fairlead.v1.TestContractResponse.trips:type_name -> fairlead.v1.GuardActivation
-	77,  // 96: fairlead.v1.ReplayedEjection.at:type_name -> google.protobuf.Timestamp
-	77,  // 97: fairlead.v1.GuardActivation.at:type_name -> google.protobuf.Timestamp
-	68,  // 98: fairlead.v1.ServicePolicy.guard:type_name -> fairlead.v1.GuardPolicy
-	69,  // 99: fairlead.v1.ServicePolicy.ramp:type_name -> fairlead.v1.RampPolicy
-	75,  // 100: fairlead.v1.ServicePolicy.labels:type_name -> fairlead.v1.ServicePolicy.LabelsEntry
-	66,  // 101: fairlead.v1.ServicePolicy.failover:type_name -> fairlead.v1.FailoverPolicy
-	11,  // 102: fairlead.v1.DecideGuardResponse.decided:type_name -> fairlead.v1.FractionGuardStatus
-	76,  // 103: fairlead.v1.EvidenceSummary.probe_age:type_name -> google.protobuf.Duration
-	76,  // 104: fairlead.v1.EvidenceSummary.self_report_age:type_name -> google.protobuf.Duration
-	76,  // 105: fairlead.v1.EvidenceSummary.outcome_age:type_name -> google.protobuf.Duration
-	76,  // 106: fairlead.v1.EvidenceSummary.latency:type_name -> google.protobuf.Duration
-	76,  // 107: fairlead.v1.EvidenceSummary.peer_latency:type_name -> google.protobuf.Duration
-	7,   // 108: fairlead.v1.DiscoveryAPIService.ListInstances:input_type -> fairlead.v1.ListInstancesRequest
-	14,  // 109: fairlead.v1.DiscoveryAPIService.ExplainInstance:input_type -> fairlead.v1.ExplainInstanceRequest
-	1,   // 110: fairlead.v1.DiscoveryAPIService.GetEvidenceHistory:input_type -> fairlead.v1.GetEvidenceHistoryRequest
-	4,   // 111: fairlead.v1.DiscoveryAPIService.GetTrafficHistory:input_type -> fairlead.v1.GetTrafficHistoryRequest
-	17,  // 112: fairlead.v1.DiscoveryAPIService.ListTransitions:input_type -> fairlead.v1.ListTransitionsRequest
-	27,  // 113: fairlead.v1.DiscoveryAPIService.ListProbers:input_type -> fairlead.v1.ListProbersRequest
-	53,  // 114: fairlead.v1.DiscoveryAPIService.ListFlaps:input_type -> fairlead.v1.ListFlapsRequest
-	56,  // 115: fairlead.v1.DiscoveryAPIService.DiffRuntime:input_type -> fairlead.v1.DiffRuntimeRequest
-	60,  // 116: fairlead.v1.DiscoveryAPIService.TestContract:input_type -> fairlead.v1.TestContractRequest
-	70,  // 117: fairlead.v1.DiscoveryAPIService.DecideGuard:input_type -> fairlead.v1.DecideGuardRequest
-	42,  // 118: fairlead.v1.DiscoveryAPIService.ListSubscribers:input_type -> fairlead.v1.ListSubscribersRequest
-	46,  // 119: fairlead.v1.DiscoveryAPIService.ListRouters:input_type -> fairlead.v1.ListRoutersRequest
-	49,  // 120: fairlead.v1.DiscoveryAPIService.GetPropagation:input_type -> fairlead.v1.GetPropagationRequest
-	30,  // 121: fairlead.v1.DiscoveryAPIService.PrepareDrill:input_type -> fairlead.v1.PrepareDrillRequest
-	32,  // 122: fairlead.v1.DiscoveryAPIService.StartDrill:input_type -> fairlead.v1.StartDrillRequest
-	34,  // 123: fairlead.v1.DiscoveryAPIService.GetDrill:input_type -> fairlead.v1.GetDrillRequest
-	36,  // 124: fairlead.v1.DiscoveryAPIService.StopDrill:input_type -> fairlead.v1.StopDrillRequest
-	9,   // 125: fairlead.v1.DiscoveryAPIService.ListInstances:output_type -> fairlead.v1.ListInstancesResponse
-	15,  // 126: fairlead.v1.DiscoveryAPIService.ExplainInstance:output_type -> fairlead.v1.ExplainInstanceResponse
-	2,   // 127: fairlead.v1.DiscoveryAPIService.GetEvidenceHistory:output_type -> fairlead.v1.GetEvidenceHistoryResponse
-	5,   // 128: fairlead.v1.DiscoveryAPIService.GetTrafficHistory:output_type -> fairlead.v1.GetTrafficHistoryResponse
-	18,  // 129: fairlead.v1.DiscoveryAPIService.ListTransitions:output_type -> fairlead.v1.ListTransitionsResponse
-	28,  // 130: fairlead.v1.DiscoveryAPIService.ListProbers:output_type -> fairlead.v1.ListProbersResponse
-	54,  // 131: fairlead.v1.DiscoveryAPIService.ListFlaps:output_type -> fairlead.v1.ListFlapsResponse
-	57,  // 132: fairlead.v1.DiscoveryAPIService.DiffRuntime:output_type -> fairlead.v1.DiffRuntimeResponse
-	61,  // 133: fairlead.v1.DiscoveryAPIService.TestContract:output_type -> fairlead.v1.TestContractResponse
-	71,  // 134: fairlead.v1.DiscoveryAPIService.DecideGuard:output_type -> fairlead.v1.DecideGuardResponse
-	43,  // 135: fairlead.v1.DiscoveryAPIService.ListSubscribers:output_type -> fairlead.v1.ListSubscribersResponse
-	47,  // 136: fairlead.v1.DiscoveryAPIService.ListRouters:output_type -> fairlead.v1.ListRoutersResponse
-	50,  // 137: fairlead.v1.DiscoveryAPIService.GetPropagation:output_type -> fairlead.v1.GetPropagationResponse
-	31,  // 138: fairlead.v1.DiscoveryAPIService.PrepareDrill:output_type -> fairlead.v1.PrepareDrillResponse
-	33,  // 139: fairlead.v1.DiscoveryAPIService.StartDrill:output_type -> fairlead.v1.StartDrillResponse
-	35,  // 140: fairlead.v1.DiscoveryAPIService.GetDrill:output_type -> fairlead.v1.GetDrillResponse
-	37,  // 141: fairlead.v1.DiscoveryAPIService.StopDrill:output_type -> fairlead.v1.StopDrillResponse
-	125, // [125:142] is the sub-list for method output_type
-	108, // [108:125] is the sub-list for method input_type
-	108, // [108:108] is the sub-list for extension type_name
-	108, // [108:108] is the sub-list for extension extendee
-	0,   // [0:108] is the sub-list for field type_name
+	80,  // 13: fairlead.v1.ListInstancesResponse.source_traffic:type_name -> fairlead.v1.SourceTraffic
+	77,  // 14: fairlead.v1.FractionGuardStatus.since:type_name -> google.protobuf.Timestamp
+	77,  // 15: fairlead.v1.InstanceHealth.since:type_name -> google.protobuf.Timestamp
+	13,  // 16: fairlead.v1.InstanceHealth.confidence:type_name -> fairlead.v1.Confidence
+	76,  // 17: fairlead.v1.Confidence.age:type_name -> google.protobuf.Duration
+	12,  // 18: fairlead.v1.ExplainInstanceResponse.instance:type_name -> fairlead.v1.InstanceHealth
+	81,  // 19: fairlead.v1.ExplainInstanceResponse.subscribers:type_name -> fairlead.v1.ViewSubscriber
+	11,  // 20: fairlead.v1.ExplainInstanceResponse.guards:type_name -> fairlead.v1.FractionGuardStatus
+	16,  // 21: fairlead.v1.ExplainInstanceResponse.request_stats:type_name -> fairlead.v1.RequestStats
+	73,  // 22: fairlead.v1.ExplainInstanceResponse.evidence_summary:type_name -> fairlead.v1.EvidenceSummary
+	76,  // 23: fairlead.v1.RequestStats.p50:type_name -> google.protobuf.Duration
+	76,  // 24: fairlead.v1.RequestStats.p99:type_name -> google.protobuf.Duration
+	76,  // 25: fairlead.v1.RequestStats.busy:type_name -> google.protobuf.Duration
+	20,  // 26: fairlead.v1.ListTransitionsResponse.transitions:type_name -> fairlead.v1.Transition
+	19,  // 27: fairlead.v1.ListTransitionsResponse.policies:type_name -> fairlead.v1.PolicyChange
+	77,  // 28: fairlead.v1.PolicyChange.at:type_name -> google.protobuf.Timestamp
+	72,  // 29: fairlead.v1.PolicyChange.changes:type_name -> fairlead.v1.FieldChange
+	77,  // 30: fairlead.v1.Transition.at:type_name -> google.protobuf.Timestamp
+	25,  // 31: fairlead.v1.HealthContract.profile:type_name -> fairlead.v1.HealthProfile
+	26,  // 32: fairlead.v1.HealthContract.dependencies:type_name -> fairlead.v1.HealthDependency
+	24,  // 33: fairlead.v1.HealthContract.check:type_name -> fairlead.v1.HealthCheck
+	22,  // 34: fairlead.v1.HealthContract.latency:type_name -> fairlead.v1.HealthLatency
+	23,  // 35: fairlead.v1.HealthContract.failure_codes:type_name -> fairlead.v1.HealthFailureCodes
+	82,  // 36: fairlead.v1.HealthFailureCodes.http:type_name -> google.protobuf.Value
+	29,  // 37: fairlead.v1.ListProbersResponse.probers:type_name -> fairlead.v1.ProberStatus
+	76,  // 38: fairlead.v1.ProberStatus.last_seen_age:type_name -> google.protobuf.Duration
+	76,  // 39: fairlead.v1.ProberStatus.last_probe_age:type_name -> google.protobuf.Duration
+	77,  // 40: fairlead.v1.ProberStatus.suspect_since:type_name -> google.protobuf.Timestamp
+	76,  // 41: fairlead.v1.PrepareDrillRequest.duration:type_name -> google.protobuf.Duration
+	76,  // 42: fairlead.v1.PrepareDrillResponse.duration:type_name -> google.protobuf.Duration
+	83,  // 43: fairlead.v1.PrepareDrillResponse.warnings:type_name -> fairlead.v1.Condition
+	76,  // 44: fairlead.v1.StartDrillRequest.duration:type_name -> google.protobuf.Duration
+	38,  // 45: fairlead.v1.StartDrillResponse.drill:type_name -> fairlead.v1.Drill
+	38,  // 46: fairlead.v1.GetDrillResponse.drill:type_name -> fairlead.v1.Drill
+	77,  // 47: fairlead.v1.Drill.at:type_name -> google.protobuf.Timestamp
+	76,  // 48: fairlead.v1.Drill.duration:type_name -> google.protobuf.Duration
+	76,  // 49: fairlead.v1.Drill.elapsed:type_name -> google.protobuf.Duration
+	40,  // 50: fairlead.v1.Drill.participant_details:type_name -> fairlead.v1.DrillParticipant
+	41,  // 51: fairlead.v1.Drill.verdict:type_name -> fairlead.v1.DrillVerdict
+	83,  // 52: fairlead.v1.Drill.warnings:type_name -> fairlead.v1.Condition
+	39,  // 53: fairlead.v1.Drill.routers:type_name -> fairlead.v1.DrillRouter
+	76,  // 54: fairlead.v1.DrillRouter.last_seen_age:type_name -> google.protobuf.Duration
+	83,  // 55: fairlead.v1.DrillRouter.violations:type_name -> fairlead.v1.Condition
+	76,  // 56: fairlead.v1.DrillParticipant.reconnected_after:type_name -> google.protobuf.Duration
+	76,  // 57: fairlead.v1.DrillParticipant.disconnected_for:type_name -> google.protobuf.Duration
+	83,  // 58: fairlead.v1.DrillVerdict.violations:type_name -> fairlead.v1.Condition
+	83,  // 59: fairlead.v1.DrillVerdict.notes:type_name -> fairlead.v1.Condition
+	76,  // 60: fairlead.v1.DrillVerdict.max_staleness:type_name -> google.protobuf.Duration
+	76,  // 61: fairlead.v1.DrillVerdict.recovery_time:type_name -> google.protobuf.Duration
+	76,  // 62: fairlead.v1.DrillVerdict.max_last_seen_age:type_name -> google.protobuf.Duration
+	44,  // 63: fairlead.v1.ListSubscribersResponse.versions:type_name -> fairlead.v1.AcknowledgedVersion
+	45,  // 64: fairlead.v1.ListSubscribersResponse.subscribers:type_name -> fairlead.v1.SubscriberStatus
+	76,  // 65: fairlead.v1.AcknowledgedVersion.behind:type_name -> google.protobuf.Duration
+	76,  // 66: fairlead.v1.SubscriberStatus.behind:type_name -> google.protobuf.Duration
+	76,  // 67: fairlead.v1.SubscriberStatus.last_seen_age:type_name -> google.protobuf.Duration
+	76,  // 68: fairlead.v1.SubscriberStatus.denied_for:type_name -> google.protobuf.Duration
+	0,   // 69: fairlead.v1.SubscriberStatus.state:type_name -> fairlead.v1.SyncState
+	48,  // 70: fairlead.v1.ListRoutersResponse.routers:type_name -> fairlead.v1.Router
+	84,  // 71: fairlead.v1.ListRoutersResponse.stops:type_name -> fairlead.v1.PendingStop
+	76,  // 72: fairlead.v1.Router.last_seen_age:type_name -> google.protobuf.Duration
+	0,   // 73: fairlead.v1.Router.state:type_name -> fairlead.v1.SyncState
+	51,  // 74: fairlead.v1.GetPropagationResponse.latencies:type_name -> fairlead.v1.PropagationLatency
+	52,  // 75: fairlead.v1.GetPropagationResponse.objectives:type_name -> fairlead.v1.PropagationObjective
+	45,  // 76: fairlead.v1.GetPropagationResponse.behind:type_name -> fairlead.v1.SubscriberStatus
+	76,  // 77: fairlead.v1.GetPropagationResponse.shed_delay:type_name -> google.protobuf.Duration
+	76,  // 78: fairlead.v1.GetPropagationResponse.expected_within:type_name -> google.protobuf.Duration
+	76,  // 79: fairlead.v1.PropagationLatency.p50:type_name -> google.protobuf.Duration
+	76,  // 80: fairlead.v1.PropagationLatency.p99:type_name -> google.protobuf.Duration
+	76,  // 81: fairlead.v1.PropagationLatency.p999:type_name -> google.protobuf.Duration
+	76,  // 82: fairlead.v1.PropagationObjective.within:type_name -> google.protobuf.Duration
+	55,  // 83: fairlead.v1.ListFlapsResponse.quarantines:type_name -> fairlead.v1.Quarantine
+	77,  // 84: fairlead.v1.Quarantine.at:type_name -> google.protobuf.Timestamp
+	76,  // 85: fairlead.v1.Quarantine.duration:type_name -> google.protobuf.Duration
+	20,  // 86: fairlead.v1.Quarantine.caused_by:type_name -> fairlead.v1.Transition
+	58,  // 87: fairlead.v1.DiffRuntimeResponse.sources:type_name -> fairlead.v1.RuntimeSource
+	59,  // 88: fairlead.v1.DiffRuntimeResponse.differences:type_name -> fairlead.v1.RuntimeDifference
+	76,  // 89: fairlead.v1.RuntimeSource.lag:type_name -> google.protobuf.Duration
+	21,  // 90: fairlead.v1.TestContractRequest.contract:type_name -> fairlead.v1.HealthContract
+	76,  // 91: fairlead.v1.TestContractRequest.since:type_name -> google.protobuf.Duration
+	77,  // 92: fairlead.v1.TestContractResponse.from:type_name -> google.protobuf.Timestamp
+	77,  // 93: fairlead.v1.TestContractResponse.to:type_name -> google.protobuf.Timestamp
+	62,  // 94: fairlead.v1.TestContractResponse.removals:type_name -> fairlead.v1.ReplayedEjection
+	62,  // 95: fairlead.v1.TestContractResponse.avoided_removals:type_name -> fairlead.v1.ReplayedEjection
+	63,  // 96: fairlead.v1.TestContractResponse.trips:type_name -> fairlead.v1.GuardActivation
+	77,  // 97: fairlead.v1.ReplayedEjection.at:type_name -> google.protobuf.Timestamp
+	77,  // 98: fairlead.v1.GuardActivation.at:type_name -> google.protobuf.Timestamp
+	68,  // 99: fairlead.v1.ServicePolicy.guard:type_name -> fairlead.v1.GuardPolicy
+	69,  // 100: fairlead.v1.ServicePolicy.ramp:type_name -> fairlead.v1.RampPolicy
+	75,  // 101: fairlead.v1.ServicePolicy.labels:type_name -> fairlead.v1.ServicePolicy.LabelsEntry
+	66,  // 102: fairlead.v1.ServicePolicy.failover:type_name -> fairlead.v1.FailoverPolicy
+	11,  // 103: fairlead.v1.DecideGuardResponse.decided:type_name -> fairlead.v1.FractionGuardStatus
+	76,  // 104: fairlead.v1.EvidenceSummary.probe_age:type_name -> google.protobuf.Duration
+	76,  // 105: fairlead.v1.EvidenceSummary.self_report_age:type_name -> google.protobuf.Duration
+	76,  // 106: fairlead.v1.EvidenceSummary.outcome_age:type_name -> google.protobuf.Duration
+	76,  // 107: fairlead.v1.EvidenceSummary.latency:type_name -> google.protobuf.Duration
+	76,  // 108: fairlead.v1.EvidenceSummary.peer_latency:type_name -> google.protobuf.Duration
+	7,   // 109: fairlead.v1.DiscoveryAPIService.ListInstances:input_type -> fairlead.v1.ListInstancesRequest
+	14,  // 110: fairlead.v1.DiscoveryAPIService.ExplainInstance:input_type -> fairlead.v1.ExplainInstanceRequest
+	1,   // 111: fairlead.v1.DiscoveryAPIService.GetEvidenceHistory:input_type -> fairlead.v1.GetEvidenceHistoryRequest
+	4,   // 112: fairlead.v1.DiscoveryAPIService.GetTrafficHistory:input_type -> fairlead.v1.GetTrafficHistoryRequest
+	17,  // 113: fairlead.v1.DiscoveryAPIService.ListTransitions:input_type -> fairlead.v1.ListTransitionsRequest
+	27,  // 114: fairlead.v1.DiscoveryAPIService.ListProbers:input_type -> fairlead.v1.ListProbersRequest
+	53,  // 115: fairlead.v1.DiscoveryAPIService.ListFlaps:input_type -> fairlead.v1.ListFlapsRequest
+	56,  // 116: fairlead.v1.DiscoveryAPIService.DiffRuntime:input_type -> fairlead.v1.DiffRuntimeRequest
+	60,  // 117: fairlead.v1.DiscoveryAPIService.TestContract:input_type -> fairlead.v1.TestContractRequest
+	70,  // 118: fairlead.v1.DiscoveryAPIService.DecideGuard:input_type -> fairlead.v1.DecideGuardRequest
+	42,  // 119: fairlead.v1.DiscoveryAPIService.ListSubscribers:input_type -> fairlead.v1.ListSubscribersRequest
+	46,  // 120: fairlead.v1.DiscoveryAPIService.ListRouters:input_type -> fairlead.v1.ListRoutersRequest
+	49,  // 121: fairlead.v1.DiscoveryAPIService.GetPropagation:input_type -> fairlead.v1.GetPropagationRequest
+	30,  // 122: fairlead.v1.DiscoveryAPIService.PrepareDrill:input_type -> fairlead.v1.PrepareDrillRequest
+	32,  // 123: fairlead.v1.DiscoveryAPIService.StartDrill:input_type -> fairlead.v1.StartDrillRequest
+	34,  // 124: fairlead.v1.DiscoveryAPIService.GetDrill:input_type -> fairlead.v1.GetDrillRequest
+	36,  // 125: fairlead.v1.DiscoveryAPIService.StopDrill:input_type -> fairlead.v1.StopDrillRequest
+	9,   // 126: fairlead.v1.DiscoveryAPIService.ListInstances:output_type -> fairlead.v1.ListInstancesResponse
+	15,  // 127: fairlead.v1.DiscoveryAPIService.ExplainInstance:output_type -> fairlead.v1.ExplainInstanceResponse
+	2,   // 128: fairlead.v1.DiscoveryAPIService.GetEvidenceHistory:output_type -> fairlead.v1.GetEvidenceHistoryResponse
+	5,   // 129: fairlead.v1.DiscoveryAPIService.GetTrafficHistory:output_type -> fairlead.v1.GetTrafficHistoryResponse
+	18,  // 130: fairlead.v1.DiscoveryAPIService.ListTransitions:output_type -> fairlead.v1.ListTransitionsResponse
+	28,  // 131: fairlead.v1.DiscoveryAPIService.ListProbers:output_type -> fairlead.v1.ListProbersResponse
+	54,  // 132: fairlead.v1.DiscoveryAPIService.ListFlaps:output_type -> fairlead.v1.ListFlapsResponse
+	57,  // 133: fairlead.v1.DiscoveryAPIService.DiffRuntime:output_type -> fairlead.v1.DiffRuntimeResponse
+	61,  // 134: fairlead.v1.DiscoveryAPIService.TestContract:output_type -> fairlead.v1.TestContractResponse
+	71,  // 135: fairlead.v1.DiscoveryAPIService.DecideGuard:output_type -> fairlead.v1.DecideGuardResponse
+	43,  // 136: fairlead.v1.DiscoveryAPIService.ListSubscribers:output_type -> fairlead.v1.ListSubscribersResponse
+	47,  // 137: fairlead.v1.DiscoveryAPIService.ListRouters:output_type -> fairlead.v1.ListRoutersResponse
+	50,  // 138: fairlead.v1.DiscoveryAPIService.GetPropagation:output_type -> fairlead.v1.GetPropagationResponse
+	31,  // 139: fairlead.v1.DiscoveryAPIService.PrepareDrill:output_type -> fairlead.v1.PrepareDrillResponse
+	33,  // 140: fairlead.v1.DiscoveryAPIService.StartDrill:output_type -> fairlead.v1.StartDrillResponse
+	35,  // 141: fairlead.v1.DiscoveryAPIService.GetDrill:output_type -> fairlead.v1.GetDrillResponse
+	37,  // 142: fairlead.v1.DiscoveryAPIService.StopDrill:output_type -> fairlead.v1.StopDrillResponse
+	126, // [126:143] is the sub-list for method output_type
+	109, // [109:126] is the sub-list for method input_type
+	109, // [109:109] is the sub-list for extension type_name
+	109, // [109:109] is the sub-list for extension extendee
+	0,   // [0:109] is the sub-list for field type_name
 }
 
 func init() { file_fairlead_v1_discovery_proto_init() }
@@ -6731,6 +6743,7 @@ func file_fairlead_v1_discovery_proto_init() {
 	}
 	file_fairlead_v1_operator_proto_init()
 	file_fairlead_v1_options_proto_init()
+	file_fairlead_v1_rollout_proto_init()
 	file_fairlead_v1_discovery_proto_msgTypes[20].OneofWrappers = []any{}
 	file_fairlead_v1_discovery_proto_msgTypes[21].OneofWrappers = []any{}
 	file_fairlead_v1_discovery_proto_msgTypes[25].OneofWrappers = []any{}

@@ -41,7 +41,10 @@ type RegisterRequest struct {
 	// One of http, http2, grpc and tcp. Empty leaves it to the service.
 	Protocol string `protobuf:"bytes,11,opt,name=protocol,proto3" json:"protocol,omitempty"`
 	// The instance's initial state. Unset means healthy.
-	SelfReport    *SelfReport `protobuf:"bytes,12,opt,name=self_report,json=selfReport,proto3" json:"self_report,omitempty"`
+	SelfReport *SelfReport `protobuf:"bytes,12,opt,name=self_report,json=selfReport,proto3" json:"self_report,omitempty"`
+	// Set by an agent if a local program without an identity asked for the registration. It lists the
+	// machine's IP addresses.
+	AnonymousFrom []string `protobuf:"bytes,13,rep,name=anonymous_from,json=anonymousFrom,proto3" json:"anonymous_from,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -156,6 +159,13 @@ func (x *RegisterRequest) GetProtocol() string {
 func (x *RegisterRequest) GetSelfReport() *SelfReport {
 	if x != nil {
 		return x.SelfReport
+	}
+	return nil
+}
+
+func (x *RegisterRequest) GetAnonymousFrom() []string {
+	if x != nil {
+		return x.AnonymousFrom
 	}
 	return nil
 }
@@ -347,8 +357,9 @@ func (x *RenewLeaseResponse) GetLease() *durationpb.Duration {
 }
 
 type DeregisterRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Instance      string                 `protobuf:"bytes,1,opt,name=instance,proto3" json:"instance,omitempty"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The instance's ID, or SERVICE/ADDRESS.
+	Instance      string `protobuf:"bytes,1,opt,name=instance,proto3" json:"instance,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -430,7 +441,7 @@ var File_fairlead_v1_registry_proto protoreflect.FileDescriptor
 
 const file_fairlead_v1_registry_proto_rawDesc = "" +
 	"\n" +
-	"\x1afairlead/v1/registry.proto\x12\vfairlead.v1\x1a\x16fairlead/v1/host.proto\x1a\x19fairlead/v1/options.proto\x1a\x1egoogle/protobuf/duration.proto\"\xa0\x04\n" +
+	"\x1afairlead/v1/registry.proto\x12\vfairlead.v1\x1a\x16fairlead/v1/host.proto\x1a\x19fairlead/v1/options.proto\x1a\x1egoogle/protobuf/duration.proto\"\xc7\x04\n" +
 	"\x0fRegisterRequest\x12\x18\n" +
 	"\aservice\x18\x01 \x01(\tR\aservice\x12\x18\n" +
 	"\aaddress\x18\x02 \x01(\tR\aaddress\x12\x12\n" +
@@ -445,7 +456,8 @@ const file_fairlead_v1_registry_proto_rawDesc = "" +
 	" \x03(\v2'.fairlead.v1.RegisterRequest.PortsEntryR\x05ports\x12\x1a\n" +
 	"\bprotocol\x18\v \x01(\tR\bprotocol\x128\n" +
 	"\vself_report\x18\f \x01(\v2\x17.fairlead.v1.SelfReportR\n" +
-	"selfReport\x1a9\n" +
+	"selfReport\x12%\n" +
+	"\x0eanonymous_from\x18\r \x03(\tR\ranonymousFrom\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\x1a8\n" +

@@ -3792,9 +3792,11 @@ type SubscriberCounts struct {
 	Denied uint32 `protobuf:"varint,4,opt,name=denied,proto3" json:"denied,omitempty"`
 	// IDs of the sessions that subscribed, unsubscribed or lost their connection since the previous
 	// tally. On a new stream, all connected sessions are reported as joined.
-	Joined        []uint64 `protobuf:"fixed64,5,rep,packed,name=joined,proto3" json:"joined,omitempty"`
-	Closed        []uint64 `protobuf:"fixed64,6,rep,packed,name=closed,proto3" json:"closed,omitempty"`
-	Lost          []uint64 `protobuf:"fixed64,7,rep,packed,name=lost,proto3" json:"lost,omitempty"`
+	Joined []uint64 `protobuf:"fixed64,5,rep,packed,name=joined,proto3" json:"joined,omitempty"`
+	Closed []uint64 `protobuf:"fixed64,6,rep,packed,name=closed,proto3" json:"closed,omitempty"`
+	Lost   []uint64 `protobuf:"fixed64,7,rep,packed,name=lost,proto3" json:"lost,omitempty"`
+	// Some subscribers poll, and so need more time to apply a removal.
+	Polled        bool `protobuf:"varint,8,opt,name=polled,proto3" json:"polled,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3876,6 +3878,13 @@ func (x *SubscriberCounts) GetLost() []uint64 {
 		return x.Lost
 	}
 	return nil
+}
+
+func (x *SubscriberCounts) GetPolled() bool {
+	if x != nil {
+		return x.Polled
+	}
+	return false
 }
 
 type VersionTally struct {
@@ -4734,7 +4743,7 @@ const file_fairlead_v1_view_proto_rawDesc = "" +
 	"\n" +
 	"RelayTally\x129\n" +
 	"\bservices\x18\x01 \x03(\v2\x1d.fairlead.v1.SubscriberCountsR\bservices\x12<\n" +
-	"\fdeferred_for\x18\x02 \x01(\v2\x19.google.protobuf.DurationR\vdeferredFor\"\xe1\x01\n" +
+	"\fdeferred_for\x18\x02 \x01(\v2\x19.google.protobuf.DurationR\vdeferredFor\"\xf9\x01\n" +
 	"\x10SubscriberCounts\x12\x18\n" +
 	"\aservice\x18\x01 \x01(\tR\aservice\x12 \n" +
 	"\vsubscribers\x18\x02 \x01(\rR\vsubscribers\x125\n" +
@@ -4742,7 +4751,8 @@ const file_fairlead_v1_view_proto_rawDesc = "" +
 	"\x06denied\x18\x04 \x01(\rR\x06denied\x12\x16\n" +
 	"\x06joined\x18\x05 \x03(\x06R\x06joined\x12\x16\n" +
 	"\x06closed\x18\x06 \x03(\x06R\x06closed\x12\x12\n" +
-	"\x04lost\x18\a \x03(\x06R\x04lost\"`\n" +
+	"\x04lost\x18\a \x03(\x06R\x04lost\x12\x16\n" +
+	"\x06polled\x18\b \x01(\bR\x06polled\"`\n" +
 	"\fVersionTally\x12\x14\n" +
 	"\x05epoch\x18\x01 \x01(\x04R\x05epoch\x12\x18\n" +
 	"\acounter\x18\x02 \x01(\x04R\acounter\x12 \n" +

@@ -18,7 +18,9 @@ import (
 func (rd *Reader) AccessIndex(ctx context.Context, prefix string) (*exposure.Index, error) {
 	ix := exposure.NewIndex()
 	for _, q := range []store.Query{
-		{Kind: policy.KindExposure.Name, Prefix: prefix}, {Kind: policy.Kind.Name, Prefix: prefix}, {Kind: policy.KindSources.Name, Prefix: prefix},
+		{Kind: policy.KindExposure.Name, Prefix: prefix},
+		{Kind: policy.Kind.Name, Prefix: prefix},
+		{Kind: policy.KindSources.Name, Prefix: prefix},
 		{Kind: authz.KindMode.Name},
 	} {
 		docs, _, err := rd.Store.List(ctx, q)

@@ -153,7 +153,8 @@ func (sc *Scheduler) checkFor(x registry.Instance, c eligibility.Contract) *flee
 		}
 		if check.TLS = c.Check.TLS; c.Check.Host != "" {
 			check.HostNames = []string{c.Check.Host}
-		} else if host := originHost(x); host != "" { // as a header, so that the address is not tried too
+		}
+		if host := cmp.Or(c.Check.Host, originHost(x)); host != "" { // as a header, so that the address is not tried too
 			check.Headers = map[string]string{"Host": host}
 		}
 		check.TLS = check.TLS || check.Type != fleet.ProbeTCP && strings.HasPrefix(strings.ToLower(x.Address), "https://")

@@ -14,6 +14,8 @@ type SubscriberCounts struct {
 	Subscribers int
 	// Versions counts subscribers by acknowledged version. It omits those that have no view.
 	Versions map[slo.VersionKey]int
+	// Polled is set once a subscriber has needed PollerGrace.
+	Polled bool
 }
 
 // countAtLeast counts the subscribers that have acknowledged minVersion or a later version.
@@ -65,6 +67,14 @@ func (s *Subscription) RelayedCounts() SubscriberCounts {
 	return s.relay.counts
 }
 
+// extraGrace returns the additional time that the subscriber, or a client of it, has to acknowledge a removal.
+func (s *Subscription) extraGrace() time.Duration {
+	if s.RelayedCounts().Polled {
+		return PollerGrace
+	}
+	return s.sub.ExtraGrace
+}
+
 // CountSubscribers counts a service's subscribers, replacing each relay by the clients behind it.
 func (t *Tracker) CountSubscribers(service string) SubscriberCounts {
 	t.mu.RLock()
@@ -80,7 +90,7 @@ func (t *Tracker) CountSubscribers(service string) SubscriberCounts {
 // countLocked counts the service's subscribers. A client that has moved away from an unresponsive relay is
 // not counted at that relay. Elsewhere, equal session IDs can be those of different xDS clients.
 func (t *Tracker) countLocked(svc *serviceState) SubscriberCounts {
-	counts := SubscriberCounts{Subscribers: svc.subscriberCount, Versions: svc.members.countByVersion()}
+	counts := SubscriberCounts{Subscribers: svc.subscriberCount, Versions: svc.members.countByVersion(), Polled: svc.maxExtraGrace > 0}
 	for _, s := range svc.members.special {
 		if s.relay == nil || t.Now() < s.sub.responsiveUntil.load() {
 			continue
@@ -125,6 +135,7 @@ func (t *Tracker) ApplyReports(reports map[*Subscription]RelayReport) {
 			svc.ackLatency.AcknowledgeTotals(before.countAtLeastFunc(), r.countAtLeastFunc(), max(0, before.Subscribers-r.Subscribers-missing), now)
 			svc.subscriberCount += r.Subscribers - before.Subscribers
 			s.relay.counts = r.SubscriberCounts
+			svc.maxExtraGrace = max(svc.maxExtraGrace, s.extraGrace())
 		}
 	}
 }

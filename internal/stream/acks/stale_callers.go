@@ -74,13 +74,16 @@ func (svc *serviceState) staleCallersLocked(minVersion slo.VersionKey, graceLeft
 	stale.Scanned, stale.RemainingWait = len(svc.members.special), max(0, graceLeft)
 	for _, s := range svc.members.special {
 		switch before := slo.VersionKeyOf(s.applied).Before(minVersion); {
-		case s.sub.Role == RoleGateway, graceLeft+s.sub.ExtraGrace <= 0:
+		case s.sub.Role == RoleGateway, graceLeft+s.extraGrace() <= 0:
 		case s.sub.IsRelay():
 			if before && svc.newest != nil {
 				stale.Add(1, func() string { return s.sub.Identity() + " itself" })
 			}
 			behind := s.RelayedCounts().Subscribers - s.RelayedCounts().countAtLeast(minVersion)
 			stale.Add(behind, func() string { return fmt.Sprintf("%d at %s", behind, s.sub.Identity()) })
+			if behind > 0 {
+				stale.RemainingWait = max(stale.RemainingWait, graceLeft+s.extraGrace())
+			}
 		case before && (svc.newest != nil || !s.applied.IsZero()):
 			stale.Add(1, s.sub.Identity)
 			stale.RemainingWait = max(stale.RemainingWait, graceLeft+s.sub.ExtraGrace)

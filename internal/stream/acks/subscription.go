@@ -19,8 +19,8 @@ const (
 )
 
 // ConsulLibrary is the library under which an agent reports the clients of its Consul API. They may poll, so
-// they get ConsulGrace instead of routing.AckGracePeriod to acknowledge a removal.
-const ConsulLibrary, ConsulGrace = "consul", 20 * time.Second
+// they get PollerGrace in addition to routing.AckGracePeriod to acknowledge a removal.
+const ConsulLibrary, PollerGrace = "consul", 5 * time.Second
 
 // Subscriber is a consumer of views: a client's connection, or an exporter such as a DNS server.
 type Subscriber struct {

@@ -83,7 +83,7 @@ func (d *downstreamSet) add(m *pb.DownstreamClient) *downstreamClient {
 		c.Role, c.Name, _ = strings.Cut(m.GetName(), "/")
 	}
 	if c.library == acks.ConsulLibrary {
-		c.ExtraGrace = acks.ConsulGrace - routing.AckGracePeriod
+		c.ExtraGrace = acks.PollerGrace
 	}
 	c.Session = sessionID(c.Identity() + "/" + m.GetSession())
 	if d.clients == nil {

@@ -62,7 +62,7 @@ func TestStaleCallers_ConsulClientsGetMoreTime(t *testing.T) {
 		{Id: 1, Name: "agent/dns", Library: "dns", Views: views}, {Id: 2, Name: "agent/proxy", Library: acks.ConsulLibrary, Views: views},
 	})
 	s.Views.Publish(published(first, "a", 2, 2), viewdiff.Removes)
-	if clock.advance(acks.ConsulGrace - time.Millisecond); staleCallers(s) != "1 caller (agent/proxy)" {
+	if clock.advance(routing.AckGracePeriod + acks.PollerGrace - time.Millisecond); staleCallers(s) != "1 caller (agent/proxy)" {
 		t.Errorf("just before the time is up: %s", staleCallers(s))
 	}
 	if clock.advance(time.Millisecond); staleCallers(s) != "no callers" {

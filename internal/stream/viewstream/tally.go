@@ -26,7 +26,7 @@ func (sub *subscriber) applyTallyLocked(tracker *acks.Tracker, m *pb.RelayTally)
 
 func subscriberCountsFromProto(x *pb.SubscriberCounts) acks.SubscriberCounts {
 	left := int(min(x.GetSubscribers(), maxRelaySubscribers))
-	out := acks.SubscriberCounts{Subscribers: left, Versions: map[slo.VersionKey]int{}}
+	out := acks.SubscriberCounts{Subscribers: left, Versions: map[slo.VersionKey]int{}, Polled: x.GetPolled()}
 	for _, v := range x.GetVersions()[:min(len(x.GetVersions()), maxTallyVersions)] {
 		n := min(int(min(v.GetSubscribers(), maxRelaySubscribers)), left)
 		left -= n
@@ -41,7 +41,7 @@ func (in *Inspector) TakeTallies() (out []*pb.SubscriberCounts) {
 	for _, r := range in.acks.TakeReports() {
 		m := &pb.SubscriberCounts{
 			Service: r.Service, Subscribers: uint32(r.Subscribers), Denied: uint32(in.DeniedCount(r.Service)),
-			Joined: r.Subscribed, Closed: r.Unsubscribed, Lost: r.ConnectionLost,
+			Joined: r.Subscribed, Closed: r.Unsubscribed, Lost: r.ConnectionLost, Polled: r.Polled,
 		}
 		for i, n := range r.NewestFirst() {
 			if i < maxTallyVersions {

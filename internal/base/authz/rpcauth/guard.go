@@ -53,10 +53,6 @@ const PrincipalHeader = "Fairlead-Principal"
 // set it on the deploy of a pool with a queue, because only the leader can create the queue.
 const LeaderRequiredHeader = "Fairlead-Leader-Required"
 
-// AnonymousLabel marks a registration that an agent makes for a local program without an identity. Its value
-// lists the machine's IP addresses, separated by spaces. The label is not published.
-const AnonymousLabel = "fairlead.dev/anonymous"
-
 // attestationHeader accompanies PrincipalHeader, and carries the client's identity.Attestation.
 const attestationHeader = "Fairlead-Attestation"
 
