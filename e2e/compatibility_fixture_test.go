@@ -21,10 +21,12 @@ import (
 	"sync"
 	"syscall"
 	"testing"
+	"time"
 
 	"github.com/miekg/dns"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/stream/acks"
 	"github.com/fairlead-platform/fairlead/internal/testutil/awstest"
 	"github.com/fairlead-platform/fairlead/internal/testutil/awstest/ecstest"
 	"github.com/fairlead-platform/fairlead/internal/testutil/haproxytest"
@@ -98,7 +100,8 @@ func (r *mixedRegion) startBackend(revision, address string, env ...string) back
 	return b
 }
 
-// stopWhenUnused stops a backend once the service's view omits it, and all clients have that view.
+// stopWhenUnused stops a backend once the service's view omits it, all clients have that view, and cached
+// answers have expired. A pod's preStop hook waits for the same.
 func (r *mixedRegion) stopWhenUnused(service string, b backend) {
 	eventually(r.t, "no client uses "+b.name, func() bool {
 		return !slices.ContainsFunc(query[pb.ResolveResponse](r.fixture, "resolve", service).GetEndpoints(), func(e *pb.ResolvedEndpoint) bool {
@@ -107,6 +110,7 @@ func (r *mixedRegion) stopWhenUnused(service string, b backend) {
 			return s.GetState() == pb.SyncState_SYNC_STATE_BEHIND
 		})
 	})
+	time.Sleep(acks.ConsulCacheTime)
 	b.process.signal(syscall.SIGTERM)
 }
 

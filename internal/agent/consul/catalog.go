@@ -18,8 +18,8 @@ const (
 	// watchDelay is how long a client that watches gets to apply a removal. Traefik may hold it for 2 s.
 	watchDelay = 3 * time.Second
 	// pollLifetime is how long a client may use the answer to a query that does not block. Traefik polls
-	// every 15 s by default. It must be less than acks.ConsulGrace.
-	pollLifetime = 15*time.Second + watchDelay
+	// every 15 s by default.
+	pollLifetime = acks.ConsulCacheTime
 	// maxLoadWait limits how long a query that does not block waits for views.
 	maxLoadWait = 5 * downstream.LoadTimeout
 	// maxVersions limits the queries whose last answer is remembered.

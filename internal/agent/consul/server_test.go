@@ -13,6 +13,7 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/agent/downstream"
 	"github.com/fairlead-platform/fairlead/internal/base/authz"
+	"github.com/fairlead-platform/fairlead/internal/schema/routing"
 	"github.com/fairlead-platform/fairlead/internal/stream/acks"
 	"github.com/fairlead-platform/fairlead/view"
 )
@@ -252,8 +253,8 @@ func TestAllChecks_LoadsMoreServicesThanOneBatch(t *testing.T) {
 }
 
 func TestPlannedStop_WaitsForConsulClients(t *testing.T) {
-	if pollLifetime >= acks.ConsulGrace {
-		t.Errorf("the leader waits %s, which is too short for answers that last %s", acks.ConsulGrace, pollLifetime)
+	if pollLifetime >= routing.AckGracePeriod+acks.PollerGrace {
+		t.Errorf("the leader waits %s, which is too short for answers that last %s", routing.AckGracePeriod+acks.PollerGrace, pollLifetime)
 	}
 	for sincePoll, delay := range map[time.Duration]time.Duration{time.Second: pollLifetime - time.Second, time.Minute: watchDelay} {
 		synctest.Test(t, func(t *testing.T) {

@@ -15,13 +15,14 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/agent/consul"
 	"github.com/fairlead-platform/fairlead/internal/agent/downstream"
+	"github.com/fairlead-platform/fairlead/internal/stream/acks"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
 const (
 	ttlSeconds = 5 // of all records, and of negative answers
 	// answerLifetime is how long clients may use an answer. It allows a second for delivery and rounding.
-	answerLifetime = ttlSeconds*time.Second + time.Second
+	answerLifetime = acks.DNSCacheTime
 	// maxAnswers limits the records in an answer. A larger service is answered with a random sample.
 	maxAnswers = 256
 	// maxPacketSize limits queries and UDP responses.
@@ -48,7 +49,7 @@ func newResponder(cfg Config, self netip.Addr) *responder {
 	cfg.Identity.Anonymous = true
 	cfg.Log = cmp.Or(cfg.Log, slog.New(slog.DiscardHandler))
 	return &responder{
-		hub: cfg.Hub, subs: downstream.NewCache[recordKey, *recordSet](cfg.Hub, cfg.Identity, "dns", 0),
+		hub: cfg.Hub, subs: downstream.NewCache[recordKey, *recordSet](cfg.Hub, cfg.Identity, acks.DNSLibrary, 0),
 		zone: cfg.Zone, metrics: newMetrics(cfg.Metrics), log: cfg.Log,
 		soa: &dns.SOA{
 			Hdr: header(origin, dns.TypeSOA), Ns: encodeAddress(self), Mbox: "hostmaster." + origin,

@@ -83,7 +83,14 @@ apiVersion: fairlead.dev/v1
 kind: Service
 metadata: {name: cart}
 fairlead:
-  sources: [prod/shop]
+  ports: [{name: http, port: 80}, {name: admin, port: 9090, protocol: grpc}]
+  aliases: [cart.shop.svc.cluster.local]
+  consulTags: [traefik.enable=true]
+  sources:
+    - {name: pods, weight: 0, tag: next, kubernetes: {source: prod, namespace: shop, service: cart, labels: {version: v2}}}
+    - {name: vms, weight: 3, static: {endpoints: ["127.0.0.1:11"]}, ports: {admin: "12"}}
+    - {name: agents, weight: 0, registered: {agents: [cart-*]}}
+  sourceRollout: {canary: [10]}
   health: {ramp: 0}
 ---
 apiVersion: fairlead.dev/v1

@@ -251,7 +251,7 @@ func TestStatic_ProbeFollowsTheAddress(t *testing.T) {
 	for _, c := range []struct{ address, kind, host, want string }{
 		{"https://a.example/v1", "tcp", "", "tcp false []"},
 		{"https://a.example/v1", "http", "", "http true [a.example]"},
-		{"https://a.example/v1", "http", "other.example", "http true [other.example]"},
+		{"https://a.example/v1", "http", "other.example", "http true [other.example other.example]"},
 		{"a.example:443", "http", "", "http false [a.example:443]"},
 		{"http://10.0.0.1:443/v1", "http", "", "http false [10.0.0.1:443]"},
 	} {

@@ -173,7 +173,7 @@ func TestPropagation_CountsAClientOfAFrozenRelayOnce(t *testing.T) {
 	var frozen, other, direct Subscription
 	report := func(relay *Subscription, name string, sessions ...uint64) {
 		tracker.Join(relay, &Subscriber{Role: RoleRelay, Name: name}, "a", version(1))
-		counts := SubscriberCounts{len(sessions), map[slo.VersionKey]int{slo.VersionKeyOf(version(1)): len(sessions)}}
+		counts := SubscriberCounts{Subscribers: len(sessions), Versions: map[slo.VersionKey]int{slo.VersionKeyOf(version(1)): len(sessions)}}
 		tracker.ApplyReports(map[*Subscription]RelayReport{relay: {SubscriberCounts: counts, Subscribed: sessions}})
 		tracker.RecordMessage(relay.sub)
 	}

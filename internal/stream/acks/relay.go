@@ -14,7 +14,7 @@ type SubscriberCounts struct {
 	Subscribers int
 	// Versions counts subscribers by acknowledged version. It omits those that have no view.
 	Versions map[slo.VersionKey]int
-	// Polled is set once a subscriber has needed PollerGrace.
+	// Polled is set once a subscriber has had a CacheTime.
 	Polled bool
 }
 
@@ -90,7 +90,7 @@ func (t *Tracker) CountSubscribers(service string) SubscriberCounts {
 // countLocked counts the service's subscribers. A client that has moved away from an unresponsive relay is
 // not counted at that relay. Elsewhere, equal session IDs can be those of different xDS clients.
 func (t *Tracker) countLocked(svc *serviceState) SubscriberCounts {
-	counts := SubscriberCounts{Subscribers: svc.subscriberCount, Versions: svc.members.countByVersion(), Polled: svc.maxExtraGrace > 0}
+	counts := SubscriberCounts{Subscribers: svc.subscriberCount, Versions: svc.members.countByVersion(), Polled: svc.maxCacheTime > 0}
 	for _, s := range svc.members.special {
 		if s.relay == nil || t.Now() < s.sub.responsiveUntil.load() {
 			continue
@@ -135,7 +135,9 @@ func (t *Tracker) ApplyReports(reports map[*Subscription]RelayReport) {
 			svc.ackLatency.AcknowledgeTotals(before.countAtLeastFunc(), r.countAtLeastFunc(), max(0, before.Subscribers-r.Subscribers-missing), now)
 			svc.subscriberCount += r.Subscribers - before.Subscribers
 			s.relay.counts = r.SubscriberCounts
-			svc.maxExtraGrace = max(svc.maxExtraGrace, s.extraGrace())
+			if r.Polled {
+				svc.maxExtraGrace, svc.maxCacheTime = max(svc.maxExtraGrace, PollerGrace), ConsulCacheTime
+			}
 		}
 	}
 }

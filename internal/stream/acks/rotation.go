@@ -22,6 +22,9 @@ type rotationEntry struct {
 	version slo.VersionKey
 	at      time.Duration
 	left    []string // sorted IDs of the endpoints that were in use until this view
+	// unplanned is set if a source removed one of them. Subscribers acknowledge that without waiting for
+	// cached answers to expire.
+	unplanned bool
 }
 
 // add records that v replaced previous, which may be nil.
@@ -34,6 +37,7 @@ func (l *rotationLog) add(previous, v *view.Service, uptime time.Duration) {
 			}
 		}
 	}
+	e.unplanned = slices.ContainsFunc(v.Removed, func(r view.Removal) bool { return r.Reason == view.RemovedBySource })
 	if len(*l) == viewdiff.MaxHistoryViews {
 		*l = slices.Delete(*l, 0, 1)
 	}

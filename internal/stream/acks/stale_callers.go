@@ -40,6 +40,10 @@ func (t *Tracker) StaleCallers(service string, instances []string) (stale routin
 	if now < until+svc.maxExtraGrace {
 		stale = svc.staleCallersLocked(version, until-now)
 	}
+	if cached := since.at + svc.maxCacheTime - now; cached > 0 && since.unplanned && len(since.left) > 0 {
+		stale.Add(1, func() string { return "cached DNS or Consul answers" })
+		stale.RemainingWait = max(stale.RemainingWait, cached)
+	}
 	sessions.addStale(&stale, version, now)
 	stale.Scanned += sessions.disconnectedCount()
 	stale.GraceExtended = !stale.Empty() && now >= since.at+routing.AckGracePeriod

@@ -18,9 +18,12 @@ const (
 	RoleSink = "sink"
 )
 
-// ConsulLibrary is the library under which an agent reports the clients of its Consul API. They may poll, so
-// they get PollerGrace in addition to routing.AckGracePeriod to acknowledge a removal.
-const ConsulLibrary, PollerGrace = "consul", 5 * time.Second
+// The libraries under which an agent reports the clients of its Consul API and DNS server.
+const ConsulLibrary, DNSLibrary = "consul", "dns"
+
+// ConsulCacheTime and DNSCacheTime are how long those clients may use an answer. The former exceeds
+// routing.AckGracePeriod, so Consul's clients get PollerGrace in addition.
+const ConsulCacheTime, DNSCacheTime, PollerGrace = 18 * time.Second, 6 * time.Second, 5 * time.Second
 
 // Subscriber is a consumer of views: a client's connection, or an exporter such as a DNS server.
 type Subscriber struct {
@@ -30,6 +33,9 @@ type Subscriber struct {
 	// ExtraGrace is added to routing.AckGracePeriod, the time allowed to acknowledge an instance's
 	// removal before the instance is stopped. An example is a DNS TTL.
 	ExtraGrace time.Duration
+	// CacheTime is how long the subscriber's clients may use an endpoint after it has acknowledged that
+	// endpoint's withdrawal by its source. It delays only the acknowledgements of planned removals.
+	CacheTime time.Duration
 
 	reconnectGroup  *reconnectGroup // set by ExpectReconnect
 	responsiveUntil atomicDeadline  // set by RecordMessage
@@ -75,7 +81,7 @@ func (t *Tracker) Join(subscription *Subscription, subscriber *Subscriber, servi
 	if svc.members.add(subscription); subscription.isUnreported() {
 		svc.unreported++
 	}
-	svc.maxExtraGrace = max(svc.maxExtraGrace, subscriber.ExtraGrace)
+	svc.maxExtraGrace, svc.maxCacheTime = max(svc.maxExtraGrace, subscriber.ExtraGrace), max(svc.maxCacheTime, subscriber.CacheTime)
 	if svc.newest != nil {
 		subscription.lastMeasured = slo.VersionKeyOf(svc.newest.Version)
 	}

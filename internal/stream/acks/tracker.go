@@ -53,6 +53,7 @@ type serviceState struct {
 	name                         string
 	subscriberCount              int           // includes clients behind relays, but not the relays
 	maxExtraGrace                time.Duration // largest Subscriber.ExtraGrace so far
+	maxCacheTime                 time.Duration // largest Subscriber.CacheTime so far
 	unsubscribed, connectionLost []uint64      // session IDs that this relay has yet to report
 
 	// mu guards the following fields and the subscriptions' versions, unless Tracker.mu is write-locked.

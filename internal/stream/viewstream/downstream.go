@@ -82,8 +82,11 @@ func (d *downstreamSet) add(m *pb.DownstreamClient) *downstreamClient {
 	} else {
 		c.Role, c.Name, _ = strings.Cut(m.GetName(), "/")
 	}
-	if c.library == acks.ConsulLibrary {
-		c.ExtraGrace = acks.PollerGrace
+	switch c.library {
+	case acks.ConsulLibrary:
+		c.ExtraGrace, c.CacheTime = acks.PollerGrace, acks.ConsulCacheTime
+	case acks.DNSLibrary:
+		c.CacheTime = acks.DNSCacheTime
 	}
 	c.Session = sessionID(c.Identity() + "/" + m.GetSession())
 	if d.clients == nil {

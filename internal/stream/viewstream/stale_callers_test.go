@@ -9,6 +9,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/schema/viewdiff"
 	"github.com/fairlead-platform/fairlead/internal/stream/acks"
 	"github.com/fairlead-platform/fairlead/internal/stream/viewstream"
+	"github.com/fairlead-platform/fairlead/view"
 )
 
 // staleCallers describes the callers that may still pick the last of three instances.
@@ -67,6 +68,25 @@ func TestStaleCallers_ConsulClientsGetMoreTime(t *testing.T) {
 	}
 	if clock.advance(time.Millisecond); staleCallers(s) != "no callers" {
 		t.Errorf("after that: %s", staleCallers(s))
+	}
+}
+
+// A terminating pod is withdrawn, which DNS servers acknowledge at once. Its preStop hook must still wait.
+func TestStaleCallers_IncludeCachedAnswersAfterWithdrawal(t *testing.T) {
+	clock := newFakeClock()
+	s, _ := serve(t, viewstream.Config{Clock: clock.now})
+	s.Views.BeginTerm(first)
+	before, after := published(first, "a", 1, 3), published(first, "a", 2, 2)
+	s.Views.Publish(before, viewdiff.Adds)
+	after.Removed = []view.Removal{{ID: before.Endpoints[2].ID, Reason: view.RemovedBySource}}
+	s.Views.Publish(after, viewdiff.Withdraws)
+	views := []*pb.AppliedView{{Service: "a", Epoch: first.Number, Counter: 2}}
+	s.UpdateDownstream([]*pb.DownstreamClient{{Id: 1, Name: "agent/dns", Library: acks.DNSLibrary, Views: views}})
+	if clock.advance(acks.DNSCacheTime - time.Millisecond); staleCallers(s) == "no callers" {
+		t.Error("a stop does not wait for the TTL")
+	}
+	if clock.advance(time.Millisecond); staleCallers(s) != "no callers" {
+		t.Errorf("after the TTL: %s", staleCallers(s))
 	}
 }
 
