@@ -192,7 +192,7 @@ func (m *matrix) checkEjection() {
 func (m *matrix) checkWeights() {
 	peer := m.startBackend("peer", "10.9.0.1:8000")
 	for _, s := range m.sources {
-		m.must("set", s.service, fmt.Sprintf("sources=[{name: own, weight: 1, %s}, {name: peer, static: {endpoints: [%q]}}]", s.selector(), peer.address))
+		m.must("set", s.service, "endpoints-", fmt.Sprintf("sources=[{name: own, weight: 1, %s}, {name: peer, static: {endpoints: [%q]}}]", s.selector(), peer.address))
 	}
 	for _, s := range m.sources {
 		m.awaitHealthy(s.service, "peer")

@@ -102,7 +102,9 @@ func TestSources_MoveFromVMsToPodsToHosts(t *testing.T) {
 		stop("vms")
 		mustApply(pods("pods", 100), "{name: hosts, weight: 0, deployed: {}}")
 		r.must("deploy", "ledger", "--instances", "2", "--", testapp, "-graceful")
-		mustApply(pods("pods", 0), "{name: hosts, weight: 100, deployed: {}}")
+		if out := apply(pods("pods", 0), "{name: hosts, weight: 100, deployed: {}}"); out.code != 0 || !strings.Contains(out.stdout, "step 30%") {
+			t.Fatal("the move to the hosts failed, or had no canary")
+		}
 		stop("pods")
 		mustApply("{name: hosts, weight: 100, deployed: {}}")
 	}) {

@@ -209,7 +209,7 @@ func (d definition) registration(ctx context.Context) (_ *registration, err erro
 		if err != nil {
 			return nil, fmt.Errorf("invalid check: %w", err)
 		} else if c != nil {
-			e.Checks = append(e.Checks, c)
+			e.Checks, e.FollowReadiness = append(e.Checks, c), e.FollowReadiness || definition.Kind == ""
 		}
 	}
 	sample := e.request()
@@ -260,9 +260,18 @@ func machineAddresses() (out []netip.Addr) {
 	return out
 }
 
+// isLocal reports whether connections to ip stay on this machine. A route can make an address local that no
+// interface has; the kernel then also chooses it as the source.
 func isLocal(ip netip.Addr) bool {
-	ip = ip.Unmap()
-	return ip.IsLoopback() || ip.IsUnspecified() || slices.Contains(machineAddresses(), ip)
+	if ip = ip.Unmap(); ip.IsLoopback() || ip.IsUnspecified() || slices.Contains(machineAddresses(), ip) {
+		return true
+	}
+	conn, err := net.DialUDP("udp", nil, net.UDPAddrFromAddrPort(netip.AddrPortFrom(ip, 1))) // it sends nothing
+	if err != nil {
+		return false
+	}
+	defer conn.Close()
+	return conn.LocalAddr().(*net.UDPAddr).AddrPort().Addr().Unmap() == ip
 }
 
 // check validates and converts d, which belongs to p. It returns nil if d is empty.

@@ -56,6 +56,7 @@ type program struct {
 	Labels                          map[string]string
 	Ports                           map[string]int32
 	Workload                        string // the one that registered it; empty for the file
+	FollowReadiness                 bool   // it has a check in Consul's form, whose result no guard may overrule
 }
 
 // lease identifies the lease of a program whose address is set, in the form that Deregister accepts.
@@ -66,7 +67,7 @@ func (p program) lease() string {
 func (p program) request() *pb.RegisterRequest {
 	return &pb.RegisterRequest{
 		Service: p.Service, Address: netip.AddrPortFrom(p.Address, p.Port).String(), Revision: p.Revision, Protocol: p.Protocol,
-		Name: p.ID, Tags: p.Tags, Labels: p.Labels, Ports: p.Ports,
+		Name: p.ID, Tags: p.Tags, Labels: p.Labels, Ports: p.Ports, FollowReadiness: p.FollowReadiness,
 	}
 }
 

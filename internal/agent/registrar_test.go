@@ -402,6 +402,9 @@ func TestDefinition_AcceptsTheMachinesName(t *testing.T) {
 	if err != nil || e.Address.IsLoopback() || e.Address.IsValid() && !isLocal(e.Address) {
 		t.Fatalf("got %+v, %v; want the default address, or a routable one of this machine", e, err)
 	}
+	if !e.request().GetFollowReadiness() {
+		t.Error("the fraction guard can overrule a check in Consul's form")
+	}
 	r := &Registrar{dialCheck: localDialer.DialContext, cfg: RegistrarConfig{Log: slog.New(slog.DiscardHandler)}}
 	if r.probe(t.Context(), e, e.Checks[0], e.Address); e.Checks[0].Status != passing || <-paths != "k /health?full" {
 		t.Errorf("check = %+v", e.Checks[0])

@@ -110,7 +110,8 @@ func registrationOf(caller identity.ID, req *fairleadv1.RegisterRequest) (r leas
 	}
 	r = lease.Registration{
 		Service: req.GetService(), Address: req.GetAddress(), Zone: req.GetZone(), Revision: req.GetRevision(),
-		Protocol: view.Protocol(req.GetProtocol()), Metadata: m.Encode(), Registrant: caller.String(), AllowedService: allowedService(caller),
+		Protocol: view.Protocol(req.GetProtocol()), Metadata: m.Encode(), FollowReadiness: req.GetFollowReadiness(),
+		Registrant: caller.String(), AllowedService: allowedService(caller),
 	}
 	_, emptyKey := m.Labels[""]
 	switch {

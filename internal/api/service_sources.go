@@ -24,6 +24,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/schema/wire"
 	"github.com/fairlead-platform/fairlead/internal/store"
 	"github.com/fairlead-platform/fairlead/internal/store/records"
+	"github.com/fairlead-platform/fairlead/internal/stream/acks"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -148,7 +149,7 @@ func (h *serviceSettings) storeSources(ctx context.Context, c *settingsChange, s
 	if old.sourcesVersion != 0 && reflect.DeepEqual(normalized(policy.KindSources, next), old.sources) && move.Declared.Equal(old.move.Declared) {
 		return nil
 	}
-	if err := checkTraffic(old, next, health); err != nil && !c.Force {
+	if err := cmp.Or(checkTraffic(old, next, health), h.checkFixedPorts(old, next, portsOf(spec))); err != nil && !c.Force {
 		return err
 	}
 	var tx records.Tx
@@ -246,6 +247,30 @@ func checkTraffic(old storedSources, next policy.Sources, health map[string]poli
 			(x.Percent > 0 || !next.Weighted) && !slices.ContainsFunc(next.List, serves)) {
 			return errcode.New(errcode.Invalid, "add it with the weight 0, and wait until `fairlead status "+old.service+"` shows it healthy"+anyway,
 				"cannot send traffic to source %s: it has no healthy instance", x.Name).WithReason("NoHealthyInstances")
+		}
+	}
+	return nil
+}
+
+// checkFixedPorts refuses to give all traffic to deployed instances while clients may need what only the other
+// sources have. Neither a canary nor a rollback would notice that those clients fail.
+func (d *deps) checkFixedPorts(old storedSources, next policy.Sources, ports []view.Port) error {
+	const anyway = "; to do it anyway, add --force"
+	before, _ := old.sources.Deployed()
+	deployed, listed := next.Deployed()
+	if !listed || !old.sources.Declared() || next.DesiredPercents()[deployed.Name] < 100 ||
+		before.Name != "" && (before.Percent == 100 || old.sources.DesiredPercents()[before.Name] == 100) {
+		return nil
+	}
+	if len(ports) > 1 {
+		return errcode.New(errcode.Conflict, "first remove the further ports, or leave a share with another source"+anyway,
+			"cannot give all traffic to source %s: deployed instances do not serve port %s", deployed.Name, ports[1].Name).WithReason("FixedPortInUse")
+	}
+	for _, s := range d.Views.ServiceSubscribers(old.service) {
+		if s.Library == acks.DNSLibrary {
+			return errcode.New(errcode.Conflict, "first make sure that they use SRV records or a gateway"+anyway,
+				"cannot give all traffic to source %s: clients of %s find the service in DNS, and A records cannot carry the ports of deployed instances",
+				deployed.Name, s.Name).WithReason("FixedPortInUse")
 		}
 	}
 	return nil

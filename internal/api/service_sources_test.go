@@ -10,6 +10,7 @@ import (
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 	"github.com/fairlead-platform/fairlead/internal/schema/policy"
+	"github.com/fairlead-platform/fairlead/internal/schema/routing"
 	"github.com/fairlead-platform/fairlead/internal/store/memory"
 )
 
@@ -157,4 +158,28 @@ func TestSources_ListingChangesNoAccessUnasked(t *testing.T) {
 	if err := w.declare("hello", ""); !errcode.HasReason(err, "Public") {
 		t.Errorf("deleting the list of a private service: %v", err)
 	}
+}
+
+// dnsViews has one subscriber, a DNS server.
+type dnsViews struct{ noViews }
+
+func (dnsViews) ServiceSubscribers(string) []routing.Subscription {
+	return []routing.Subscription{{Role: "agent", Name: "a1/dns", Library: "dns"}}
+}
+
+func TestSources_MoveToHostsKeepsFixedPorts(t *testing.T) {
+	w := newSourcesFixture(t)
+	sources := listing(vm("a", 1), `{"name": "hosts", "weight": 0, "deployed": {}}`)
+	w.wantShares("create", w.declare("hello", sources+`, "ports": [{"name": "http", "port": 80}, {"name": "admin", "port": 81}]`), "a=100 hosts=0")
+	w.healthy("a", "hosts")
+	if err := w.move("hosts", 100); !errcode.HasReason(err, "FixedPortInUse") {
+		t.Errorf("with a further port: %v", err)
+	}
+	w.wantShares("one port", w.declare("hello", sources), "a=100 hosts=0")
+	w.configure(func(c *Config) { c.Views = dnsViews{} })
+	if err := w.declare("hello", listing(vm("a", 0), `{"name": "hosts", "weight": 1, "deployed": {}}`)); !errcode.HasReason(err, "FixedPortInUse") {
+		t.Errorf("with DNS clients: %v", err)
+	}
+	w.configure(func(c *Config) { c.Views = noViews{} })
+	w.wantShares("without either", w.move("hosts", 100), "a=0 hosts=100 Watching")
 }

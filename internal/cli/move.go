@@ -36,11 +36,20 @@ func (inv *invocation) followMove(cl *client, op operation) error {
 	case op.wait.NoWait:
 		result.Serving = sourceSharesText(traffic)
 	case result.Rollout != nil && !undone:
+		f.warnOfEqualShares(result.Rollout)
 		return f.follow(result)
 	default:
 		f.readTraffic(result)
 	}
 	return f.report(result, ExitOK)
+}
+
+// warnOfEqualShares warns if a canary may get far more than its share of some clients' requests.
+func (f *rolloutFollower) warnOfEqualShares(r *pb.Rollout) {
+	resp, _ := f.cl.ListSubscribers(f.inv.ctx, &pb.ListSubscribersRequest{Service: f.op.service}) // a failure only omits the warning
+	if phaseOf(r) == service.PhaseProgressing && slices.ContainsFunc(resp.GetSubscribers(), func(s *pb.SubscriberStatus) bool { return s.GetLibrary() == "consul" }) {
+		fmt.Fprintf(f.inv.env.Stderr, "warning: clients of the Consul API report no failures, and most ignore weights, so %s may get more than its share.\n", r.GetRevision())
+	}
 }
 
 // awaitShares waits until the clients use the sources' current shares, so that a source that has lost its

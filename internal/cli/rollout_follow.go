@@ -102,6 +102,13 @@ func (f *rolloutFollower) follow(result *fairleadv1.DeploymentResult) error {
 	if r != first || result.GetServing() == "" {
 		f.readTraffic(result)
 	}
+	if f.op.move && end.code == ExitOK { // it may have been rolled back during the wait for clients
+		traffic, _ := getSourceTraffic(f.inv.ctx, f.cl, f.op.service)
+		if now := traffic.GetRollout(); now.GetGeneration() == r.GetGeneration() && phaseOf(now) == service.PhaseRolledBack {
+			r, result.Serving = now, sourceSharesText(traffic)
+			end, _ = f.end(r)
+		}
+	}
 	result.Outcome, result.Revision, result.Rollout = end.outcome, r.GetRevision(), r
 	result.Reason, result.ReasonCode = r.GetMessage(), r.GetReasonCode()
 	if f.op.verify && reasonOf(r) == service.ReasonNoTraffic {

@@ -45,8 +45,10 @@ type RegisterRequest struct {
 	// Set by an agent if a local program without an identity asked for the registration. It lists the
 	// machine's IP addresses.
 	AnonymousFrom []string `protobuf:"bytes,13,rep,name=anonymous_from,json=anonymousFrom,proto3" json:"anonymous_from,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	// Makes the service's unready instances standbys, unless its policy sets readiness.
+	FollowReadiness bool `protobuf:"varint,14,opt,name=follow_readiness,json=followReadiness,proto3" json:"follow_readiness,omitempty"`
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
 }
 
 func (x *RegisterRequest) Reset() {
@@ -168,6 +170,13 @@ func (x *RegisterRequest) GetAnonymousFrom() []string {
 		return x.AnonymousFrom
 	}
 	return nil
+}
+
+func (x *RegisterRequest) GetFollowReadiness() bool {
+	if x != nil {
+		return x.FollowReadiness
+	}
+	return false
 }
 
 type RegisterResponse struct {
@@ -441,7 +450,7 @@ var File_fairlead_v1_registry_proto protoreflect.FileDescriptor
 
 const file_fairlead_v1_registry_proto_rawDesc = "" +
 	"\n" +
-	"\x1afairlead/v1/registry.proto\x12\vfairlead.v1\x1a\x16fairlead/v1/host.proto\x1a\x19fairlead/v1/options.proto\x1a\x1egoogle/protobuf/duration.proto\"\xc7\x04\n" +
+	"\x1afairlead/v1/registry.proto\x12\vfairlead.v1\x1a\x16fairlead/v1/host.proto\x1a\x19fairlead/v1/options.proto\x1a\x1egoogle/protobuf/duration.proto\"\xf2\x04\n" +
 	"\x0fRegisterRequest\x12\x18\n" +
 	"\aservice\x18\x01 \x01(\tR\aservice\x12\x18\n" +
 	"\aaddress\x18\x02 \x01(\tR\aaddress\x12\x12\n" +
@@ -457,7 +466,8 @@ const file_fairlead_v1_registry_proto_rawDesc = "" +
 	"\bprotocol\x18\v \x01(\tR\bprotocol\x128\n" +
 	"\vself_report\x18\f \x01(\v2\x17.fairlead.v1.SelfReportR\n" +
 	"selfReport\x12%\n" +
-	"\x0eanonymous_from\x18\r \x03(\tR\ranonymousFrom\x1a9\n" +
+	"\x0eanonymous_from\x18\r \x03(\tR\ranonymousFrom\x12)\n" +
+	"\x10follow_readiness\x18\x0e \x01(\bR\x0ffollowReadiness\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\x1a8\n" +

@@ -50,12 +50,17 @@ func (m Move) Next(current, desired map[string]int, strategy service.Strategy, n
 		}
 	}
 	unverified := m.Active() || m.Phase == service.PhaseRolledBack
-	undoes := unverified && next.Baseline == m.Revision && desired[m.Revision] <= m.From[m.Revision]
+	undoes := unverified && next.Baseline == m.Revision && next.Revision == m.Baseline && desired[m.Revision] <= m.From[m.Revision]
 	if next.Revision == "" || next.Baseline == "" || !Retains(desired, current) || undoes {
 		return Move{Declared: m.Declared, Rollout: service.Rollout{Generation: next.Generation}} // there is nothing to return to
 	}
-	if m.Active() && (next.Revision == m.Revision || next.Baseline == m.Revision) && Retains(desired, m.From) {
-		next.Revision, next.Baseline, next.From = m.Revision, m.Baseline, m.From // another share for a source that is still on trial
+	switch sameTrial := next.Revision == m.Revision || next.Baseline == m.Revision && next.Revision == m.Baseline; {
+	case !m.Active() || !Retains(desired, m.From):
+	case sameTrial: // another share for the same source
+		next.Revision, next.Baseline, next.From = m.Revision, m.Baseline, m.From
+	case m.Phase == service.PhaseProgressing: // a rollback must not return to an unfinished canary
+		m.Phase = ""
+		return m.Next(m.From, desired, strategy, now)
 	}
 	next.Strategy, next.Since = strategy.WithDefaults(false), now
 	next.Strategy.Canary = slices.DeleteFunc(slices.Clone(strategy.Canary), func(p int) bool {

@@ -2,6 +2,7 @@ package rollout
 
 import (
 	"fmt"
+	"maps"
 	"strings"
 	"testing"
 	"time"
@@ -209,5 +210,24 @@ func TestMove_SharesOfThreeSources(t *testing.T) {
 	m := Move{}.Next(map[string]int{"a": 60, "b": 40}, map[string]int{"a": 0, "b": 0, "c": 100}, service.Strategy{Canary: []int{25}}, time.Time{})
 	if got := fmt.Sprint(m.Revision, m.Baseline, m.Shares()); got != "camap[a:45 b:30 c:25]" {
 		t.Errorf("got %s", got)
+	}
+}
+
+func TestMove_ToAThirdSource(t *testing.T) {
+	shares := func(a, b, c int) map[string]int { return map[string]int{"a": a, "b": b, "c": c} }
+	steps := service.Strategy{Canary: []int{10}}
+	for name, tc := range map[string]struct {
+		first           service.Strategy
+		step, afterUndo map[string]int
+	}{
+		"while the second is watched":     {service.Strategy{}, shares(0, 90, 10), shares(0, 100, 0)},
+		"during the canary of the second": {steps, shares(90, 0, 10), shares(100, 0, 0)},
+	} {
+		m := Move{}.Next(shares(100, 0, 0), shares(0, 100, 0), tc.first, time.Time{})
+		if m = m.Next(m.Shares(), shares(0, 0, 100), steps, time.Time{}); m.Revision != "c" {
+			t.Errorf("%s: the move is to %q", name, m.Revision)
+		} else if !maps.Equal(m.Shares(), tc.step) || !maps.Equal(m.Aborted().Shares(), tc.afterUndo) {
+			t.Errorf("%s: the shares are %v, and after a rollback %v", name, m.Shares(), m.Aborted().Shares())
+		}
 	}
 }

@@ -138,6 +138,11 @@ func (s *service) firstPort(x policy.Source, declared []view.Port) (string, erro
 	if x.Port != "" || x.Service != "" {
 		remedy = "set kubernetes.port of source " + x.Name + " to one of the Service's ports"
 	}
+	if len(declared) > 0 && x.Port == "" && !s.externalName { // the annotation may name another declared port
+		if name, found := s.findPort(declared[0].Name, strconv.Itoa(declared[0].Number)); found {
+			return name, nil
+		}
+	}
 	switch want := cmp.Or(x.Port, s.port); {
 	case s.externalName:
 		return fail("list its address as a static endpoint instead", "has the type ExternalName, and no endpoints")
@@ -150,10 +155,6 @@ func (s *service) firstPort(x policy.Source, declared []view.Port) (string, erro
 		return fail(remedy, "has no TCP port %q (it has %s)", want, s.describePorts())
 	case len(s.ports) == 1:
 		return s.ports[0].name, nil
-	case len(declared) > 0:
-		if name, found := s.findPort(declared[0].Name, strconv.Itoa(declared[0].Number)); found {
-			return name, nil
-		}
 	}
 	return fail(remedy, "has several ports (%s), and none is selected", s.describePorts())
 }

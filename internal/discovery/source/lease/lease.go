@@ -48,6 +48,7 @@ type Registration struct {
 	AllowedService                   string // the only service that the identity may register; empty allows any
 	Protocol                         view.Protocol
 	Metadata                         view.EncodedMetadata
+	FollowReadiness                  bool
 	// Listed is set if the service lists sources. The caller must then have applied [CheckSources].
 	Listed bool
 }
@@ -167,7 +168,8 @@ func (s *Source) Resume(r Registration) (id string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	l := s.heldAt(r)
-	if l == nil || l.Zone != r.Zone || l.Revision != r.Revision || l.Protocol != r.Protocol || l.Metadata != r.Metadata {
+	if l == nil || l.Zone != r.Zone || l.Revision != r.Revision || l.Protocol != r.Protocol || l.Metadata != r.Metadata ||
+		l.FollowReadiness != r.FollowReadiness {
 		return ""
 	}
 	s.renew(l)
@@ -227,7 +229,7 @@ func (s *Source) reserve(r Registration) (*lease, source.Sink, error) {
 		return nil, nil, err
 	}
 	if l := s.heldAt(r); l != nil && (l.byAgent || l.Zone == r.Zone && l.Revision == r.Revision) {
-		l.Zone, l.Revision, l.Protocol, l.Metadata = r.Zone, r.Revision, r.Protocol, r.Metadata
+		l.Zone, l.Revision, l.Protocol, l.Metadata, l.FollowReadiness = r.Zone, r.Revision, r.Protocol, r.Metadata, r.FollowReadiness
 		l.admittedTick, l.checked = s.tick, nil
 		s.renew(l)
 		s.reportToSink(l)
@@ -235,7 +237,7 @@ func (s *Source) reserve(r Registration) (*lease, source.Sink, error) {
 	}
 	l := &lease{renewedTick: s.tick, admittedTick: s.tick, pending: true, Instance: registry.Instance{
 		ID: ulid.Make().String(), Service: r.Service, Revision: r.Revision, Zone: r.Zone,
-		Address: r.Address, Scope: r.Registrant, Listening: true, Protocol: r.Protocol, Metadata: r.Metadata,
+		Address: r.Address, Scope: r.Registrant, Listening: true, Protocol: r.Protocol, Metadata: r.Metadata, FollowReadiness: r.FollowReadiness,
 	}}
 	s.add(l)
 	return l, s.sink, nil
