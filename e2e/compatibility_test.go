@@ -125,8 +125,14 @@ func (r route) awaitSample(t *testing.T, n int, description string, ok func(map[
 			t.Logf("last responses: %v", last)
 		}
 	}()
-	once := func() bool { last = r.sample(n); return ok(last) }
-	eventually(t, description, func() bool { return once() && once() })
+	eventually(t, description, func() bool {
+		for range 2 {
+			if last = r.sample(n); !ok(last) {
+				return false
+			}
+		}
+		return true
+	})
 }
 
 func usesExactlyItsBackends(t *testing.T, s *testSource, r route) {

@@ -256,10 +256,13 @@ func checkTraffic(old storedSources, next policy.Sources, health map[string]poli
 // sources have. Neither a canary nor a rollback would notice that those clients fail.
 func (d *deps) checkFixedPorts(old storedSources, next policy.Sources, ports []view.Port) error {
 	const anyway = "; to do it anyway, add --force"
+	wantsAll := func(s policy.Sources) bool {
+		x, listed := s.Deployed()
+		return listed && (len(s.List) == 1 || s.DesiredPercents()[x.Name] == 100)
+	}
 	before, _ := old.sources.Deployed()
-	deployed, listed := next.Deployed()
-	if !listed || !old.sources.Declared() || next.DesiredPercents()[deployed.Name] < 100 ||
-		before.Name != "" && (before.Percent == 100 || old.sources.DesiredPercents()[before.Name] == 100) {
+	deployed, _ := next.Deployed()
+	if !old.sources.Declared() || !wantsAll(next) || before.Percent == 100 || wantsAll(old.sources) {
 		return nil
 	}
 	if len(ports) > 1 {

@@ -180,6 +180,9 @@ func TestSources_MoveToHostsKeepsFixedPorts(t *testing.T) {
 	if err := w.declare("hello", listing(vm("a", 0), `{"name": "hosts", "weight": 1, "deployed": {}}`)); !errcode.HasReason(err, "FixedPortInUse") {
 		t.Errorf("with DNS clients: %v", err)
 	}
+	if err := w.declare("hello", listing(`{"name": "hosts", "deployed": {}}`)); !errcode.HasReason(err, "FixedPortInUse") {
+		t.Errorf("without weights: %v", err)
+	}
 	w.configure(func(c *Config) { c.Views = noViews{} })
 	w.wantShares("without either", w.move("hosts", 100), "a=0 hosts=100 Watching")
 }

@@ -104,9 +104,15 @@ func (f *rolloutFollower) follow(result *fairleadv1.DeploymentResult) error {
 	}
 	if f.op.move && end.code == ExitOK { // it may have been rolled back during the wait for clients
 		traffic, _ := getSourceTraffic(f.inv.ctx, f.cl, f.op.service)
-		if now := traffic.GetRollout(); now.GetGeneration() == r.GetGeneration() && phaseOf(now) == service.PhaseRolledBack {
+		switch now := traffic.GetRollout(); {
+		case now == nil:
+		case now.GetGeneration() != r.GetGeneration():
+			return f.reportSuperseded(r.GetRevision(), now)
+		case phaseOf(now) == service.PhaseRolledBack:
 			r, result.Serving = now, sourceSharesText(traffic)
 			end, _ = f.end(r)
+		default:
+			r = now
 		}
 	}
 	result.Outcome, result.Revision, result.Rollout = end.outcome, r.GetRevision(), r

@@ -49,16 +49,16 @@ func (m Move) Next(current, desired map[string]int, strategy service.Strategy, n
 			next.Baseline = name
 		}
 	}
-	unverified := m.Active() || m.Phase == service.PhaseRolledBack
-	undoes := unverified && next.Baseline == m.Revision && next.Revision == m.Baseline && desired[m.Revision] <= m.From[m.Revision]
-	if next.Revision == "" || next.Baseline == "" || !Retains(desired, current) || undoes {
+	stepping, back := m.Phase == service.PhaseProgressing, next.Baseline == m.Revision && next.Revision == m.Baseline
+	undoes := back && desired[m.Revision] <= m.From[m.Revision]
+	if next.Revision == "" || next.Baseline == "" || !Retains(desired, current) || stepping && undoes {
 		return Move{Declared: m.Declared, Rollout: service.Rollout{Generation: next.Generation}} // there is nothing to return to
 	}
-	switch sameTrial := next.Revision == m.Revision || next.Baseline == m.Revision && next.Revision == m.Baseline; {
+	switch sameTrial := next.Revision == m.Revision || back && !undoes && (stepping || len(strategy.Canary) == 0); {
 	case !m.Active() || !Retains(desired, m.From):
 	case sameTrial: // another share for the same source
 		next.Revision, next.Baseline, next.From = m.Revision, m.Baseline, m.From
-	case m.Phase == service.PhaseProgressing: // a rollback must not return to an unfinished canary
+	case stepping: // a rollback must not return to an unfinished canary
 		m.Phase = ""
 		return m.Next(m.From, desired, strategy, now)
 	}

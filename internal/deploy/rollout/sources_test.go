@@ -231,3 +231,15 @@ func TestMove_ToAThirdSource(t *testing.T) {
 		}
 	}
 }
+
+// The earlier source may have broken since it lost its traffic.
+func TestMove_BackIsJudgedToo(t *testing.T) {
+	shares := func(a int) map[string]int { return map[string]int{"a": a, "b": 100 - a} }
+	watched := Move{}.Next(shares(100), shares(0), service.Strategy{}, time.Time{})
+	for _, a := range []int{100, 50} {
+		m := watched.Next(shares(0), shares(a), service.Strategy{Canary: []int{10}}, time.Time{})
+		if m.Revision != "a" || !maps.Equal(m.Shares(), shares(10)) || !maps.Equal(m.Aborted().Shares(), shares(0)) {
+			t.Errorf("back to %d%%: %+v", a, m)
+		}
+	}
+}

@@ -149,6 +149,9 @@ func (f *clusterFixture) share(origins ...string) error {
 func (f *clusterFixture) list(next policy.Sources, force bool) error {
 	ctx, txn := f.tables.Begin(f.t.Context())
 	old, _, _, err := records.Get(ctx, f.tables, policy.KindSources, "web")
+	if err != nil {
+		return err
+	}
 	for i, x := range next.List {
 		if next.List[i], err = f.manager.ResolveSource(ctx, x, old); err != nil {
 			return err
