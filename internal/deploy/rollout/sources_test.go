@@ -186,9 +186,9 @@ func TestMove(t *testing.T) {
 			},
 			"Watching 100", "RegressionSuspected",
 		},
-		"an operator's return is not undone": {
-			func(w *moveWorld) { w.request(100); w.request(0, 10); w.comparison = failing; w.run(time.Hour) },
-			"Watching 100, none", "",
+		"a return from a canary is not undone": {
+			func(w *moveWorld) { w.request(100, 10); w.request(0, 10); w.comparison = failing; w.run(time.Hour) },
+			"Progressing 10, none", "",
 		},
 		"an abort raises no alert": {
 			func(w *moveWorld) { w.request(100, 10); w.set(w.move.Aborted()); w.run(time.Minute) },

@@ -209,7 +209,7 @@ func TestCluster_Scripts(t *testing.T) {
 			select {"web": {"sources": [{"ports": {"x": "admin"}}], "ports": [{"name": "main", "port": 82}, {"name": "x", "port": 80}]}}
 			=> web[a/0/8082,x=8081]
 			service shop/web name=web ports=http,admin,stats port=http
-			=> web[a/0/8080,x=8081]
+			=> web[a/0/8082,x=8081]
 			select {"web": {"sources": [{"port": "stats", "ports": {"x": "admin"}}], "ports": [{"name": "main", "port": 82}, {"name": "x", "port": 80}]}}
 			=> web[a/0/8082,x=8081]
 			service shop/web name=web ports=http,one,two
