@@ -92,9 +92,10 @@ func TestSources_MoveFromVMsToPodsToHosts(t *testing.T) {
 
 	r.awaitHealthy("ledger", "faulty")
 	underLoad("vms", func() {
-		if out := apply(vms(0), pods("pods", 0), pods("faulty", 100)); out.code != 1 || !strings.Contains(r.must("alerts").stdout, "ReleaseRolledBack") {
+		if apply(vms(0), pods("pods", 0), pods("faulty", 100)).code != 1 {
 			t.Fatal("the move to the faulty pods was not rolled back")
 		}
+		r.awaitOutput("ReleaseRolledBack", "alerts")
 	})
 	r.awaitHealthy("ledger", "pods")
 	for _, l := range underLoad("ledger-00001", func() {
