@@ -359,14 +359,17 @@ func (c call) movePods() {
 	const format = "{name: %s, weight: %d, kubernetes: {source: prod, namespace: default, labels: {pod-template-hash: r%d}}}"
 	c.must("set", c.name, "sources=["+fmt.Sprintf(format, "old", 1, c.releases)+", "+fmt.Sprintf(format, "new", 0, c.releases+1)+"]")
 	old := c.pods
-	c.releases, c.moves, c.pods, c.Variant = c.releases+1, c.moves+1, nil, map[string]string{"canary": "--canary=50"}[c.Variant]
+	c.releases, c.moves, c.pods = c.releases+1, c.moves+1, nil
 	c.want = []release{{number: c.moves, behavior: good}}
 	for i := range old {
 		p := c.addPod("default", c.service, old[i].Zone)
 		c.pods = append(c.pods, p)
 	}
 	// A fault may delay the new pods, or cause a rollback. The list cannot be deleted before the move is over.
-	args := []string{"traffic", c.name, "new=100", "--step-duration=5s", "--min-requests=20", cmp.Or(c.Variant, "--no-canary")}
+	args := []string{"traffic", c.name, "new=100"}
+	if c.Variant == "canary" {
+		args = append(args, "--canary=50", "--step-duration=5s", "--min-requests=20")
+	}
 	if !c.await(2*hangTimeout, func() bool { c.sleep(2 * time.Second); return c.try(args...).accepted }) {
 		c.violate(RuleProgress, c.name, "the traffic cannot be moved")
 	}
