@@ -27,6 +27,9 @@ const (
 	// rebindInterval is the time after which Envoy is sent a rejected listener again. Envoy rejects one
 	// whose port is in use, for example by its predecessor, and does not retry by itself.
 	rebindInterval = 5 * time.Second
+	// maxEndpointsDelay limits how long a resumed stream's endpoints wait for its routes, which Envoy may not
+	// accept before it has the endpoints.
+	maxEndpointsDelay = time.Second
 )
 
 // stream is the state of one aggregated discovery (ADS) stream. It is used by one goroutine.
@@ -42,6 +45,7 @@ type stream struct {
 	adjusted      <-chan struct{}  // closed when an adjustment has changed
 	readjust      <-chan time.Time // set while an adjustment can change by itself
 	drained       <-chan time.Time // set while some TCP connections are draining
+	resumed       <-chan time.Time // set while the endpoints may wait for the first routes
 	loggedNACK    bool
 	stalled       *time.Timer // runs while the client has to answer a response
 	awaiting      bool        // stalled is running
@@ -92,6 +96,8 @@ func (s *stream) run(ctx context.Context, requests <-chan *request) error {
 			s.adjusted = nil
 		case <-s.drained:
 			s.routesChanged = true
+		case <-s.resumed:
+			s.resumed = nil
 		case <-upstreamsChanged:
 			upstreamsChanged = s.server.upstreams.changed.Wait()
 			s.trackServices()
@@ -153,6 +159,7 @@ func (s *stream) handle(r *request) error {
 		if t, ok := parseCluster(name); ok && r.kind == eds && name == (part{target: t, draining: true}).listName() {
 			s.drains[t], s.routesChanged = cmp.Or(s.drains[t], newDrain()), true
 			s.drains[t].restore(version)
+			s.resumed = time.After(maxEndpointsDelay)
 		}
 	}
 	if changed {
@@ -292,7 +299,15 @@ func (s *stream) refreshAdjustments() (changed []string) {
 // and clusters are removed last.
 func (s *stream) push() error {
 	w := s.watches
-	if err := cmp.Or(s.pushType(cds, false), s.pushType(eds, true)); err != nil {
+	err := s.pushType(cds, false)
+	// A new TCP endpoint fails its checks until the routes of the drain listener have its address.
+	if len(s.drains) > 0 && w[cds].awaited == 0 {
+		err = cmp.Or(err, s.pushType(rds, false))
+	}
+	if s.resumed == nil || w[rds].answered {
+		err = cmp.Or(err, s.pushType(eds, true))
+	}
+	if err != nil {
 		return err
 	}
 	// Envoy answers a cluster update once the cluster has its endpoints. gRPC needs no ordering, because
