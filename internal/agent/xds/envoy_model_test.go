@@ -210,6 +210,30 @@ func TestEnvoy_MovesBetweenKindsOfEndpointWithoutFailure(t *testing.T) {
 	})
 }
 
+func TestEnvoy_RetryAfterURLEndpointKeepsTheRequestsHost(t *testing.T) {
+	e := newRealEnvoy(t)
+	var dropped atomic.Int32
+	dropper := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if dropped.Add(1) == 1 {
+			panic(http.ErrAbortHandler)
+		}
+		fmt.Fprint(w, "url ", strings.Split(r.Host, ":")[0])
+	}))
+	defer dropper.Close()
+	endpoints := []view.Endpoint{instance("url", "", dropper.URL, "api.example")}
+	for i := range 4 {
+		endpoints = append(endpoints, instance(fmt.Sprint("vm", i), "", e.backend("vm", false, nil), ""))
+	}
+	e.publish("a", plain, endpoints...)
+	e.start(bootstrap.Config{}, "a")
+	e.await("a request has been dropped", func() bool {
+		if got := e.call("GET", "a", "/"); got != "vm a/" && got != "url api.example" {
+			t.Fatalf("got %q", got)
+		}
+		return dropped.Load() > 0
+	})
+}
+
 func TestEnvoy_VerifiesCertificates(t *testing.T) {
 	e := newRealEnvoy(t)
 	bundle := filepath.Join(e.dir, "ca.pem")
@@ -315,6 +339,7 @@ func TestEnvoy_ClosesTCPConnectionsAfterDrainTime(t *testing.T) {
 		"sotw":           {config: bootstrap.Config{StateOfTheWorld: true}},
 		"zone":           {config: bootstrap.Config{Zone: "a"}},
 		"server restart": {restart: true},
+		"sotw restart":   {config: bootstrap.Config{StateOfTheWorld: true}, restart: true},
 	} {
 		t.Run(name, func(t *testing.T) {
 			e, tcp := newRealEnvoy(t), view.Attributes{Protocol: view.TCP, DrainSeconds: 4}

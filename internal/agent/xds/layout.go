@@ -100,7 +100,7 @@ func (p part) clusterName() string { return p.target.String() + p.suffix }
 func (p part) listName() string {
 	name := p.clusterName()
 	if p.draining {
-		name += "@tcp"
+		name += drainingSuffix
 	}
 	if p.http2 {
 		name += "@h2"
@@ -157,10 +157,12 @@ func (p part) subset(v *view.Service) *view.Service {
 type layout struct {
 	parts     []part // at least one
 	instances int    // from countForRetries
+	// mixedHosts is set if some endpoints get their URL's Host, and others the request's.
+	mixedHosts bool
 }
 
 func (l layout) equal(o layout) bool {
-	return l.instances == o.instances && slices.Equal(l.parts, o.parts)
+	return l.instances == o.instances && l.mixedHosts == o.mixedHosts && slices.Equal(l.parts, o.parts)
 }
 
 // find returns the part that has a cluster name, or else one with all of the target's endpoints.
@@ -177,6 +179,7 @@ func layoutOf(v *view.Service, t target) layout {
 	l := layout{instances: countForRetries(v, t.tag)}
 	if v != nil && v.Protocol != view.TCP && (len(v.Protocols) > 0 || slices.ContainsFunc(v.Endpoints, isURL)) {
 		l.parts = divide(v, t)
+		l.mixedHosts = slices.ContainsFunc(v.Endpoints, isURL) && slices.ContainsFunc(v.Endpoints, func(e view.Endpoint) bool { return !isURL(e) })
 	}
 	if len(l.parts) == 0 {
 		l.parts = []part{{target: t, variant: variant{http2: v != nil && usesHTTP2(v.Protocol)}, weight: totalWeight}}

@@ -46,6 +46,8 @@ func countForRetries(v *view.Service, tag string) int {
 // one limit for both kinds of retry. In a small service, a safe request therefore passes through the listener
 // twice, by way of the cluster named loop. The second pass retries what was not sent, and the first repeats
 // the second once after a drop. loop is empty if the listener is the user's own.
+//
+// Envoy does not restore a Host that it has rewritten, so a layout with mixed hosts also needs the first pass.
 func forwardWithRetries(l layout, loop string) (routes []*routev3.Route) {
 	onlySafe := func(r *routev3.Route) *routev3.Route {
 		r.Match.Headers = append(r.Match.Headers, headerMatches(":method", "GET|HEAD|OPTIONS"))
@@ -57,13 +59,13 @@ func forwardWithRetries(l layout, loop string) (routes []*routev3.Route) {
 	}
 	var safeRetries uint32
 	switch {
-	case l.instances > maxAttempts:
+	case l.instances > maxAttempts && !l.mixedHosts:
 		safeRetries = maxAttempts - 1
-	case loop != "" && l.instances == maxAttempts:
+	case loop != "" && l.instances >= maxAttempts:
 		routes = append(routes, onlySafe(loopRoute(loop, exitPauseHeader)))
 	case loop != "":
 		routes = append(routes, onlySafe(loopRoute(loop, replacementPauseHeader)))
-	case l.instances == maxAttempts:
+	case l.instances == maxAttempts && !l.mixedHosts:
 		safeRetries = 1
 	}
 	// Envoy compares the same random number with each route's fraction, so the fractions accumulate.

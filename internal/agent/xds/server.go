@@ -101,11 +101,11 @@ func (s *Server) StreamAggregatedResources(st discoveryv3.AggregatedDiscoverySer
 	receive := func() (*request, *corev3.Node, error) {
 		m, err := st.Recv()
 		r := newRequest(m.GetTypeUrl(), m.GetResponseNonce(), m.GetErrorDetail())
-		r.subscribe, r.resuming = m.GetResourceNames(), m.GetVersionInfo() != ""
+		r.subscribe, r.resuming, r.drained = m.GetResourceNames(), m.GetVersionInfo() != "", m.GetVersionInfo()
 		return r, m.GetNode(), err
 	}
 	return s.serveDiscovery(st.Context(), false, receive, func(r *response) error {
-		m := &discoveryv3.DiscoveryResponse{TypeUrl: typeURLs[r.kind], Nonce: r.nonce.String(), VersionInfo: r.nonce.String()}
+		m := &discoveryv3.DiscoveryResponse{TypeUrl: typeURLs[r.kind], Nonce: r.nonce.String(), VersionInfo: r.nonce.String() + r.drained}
 		for _, name := range slices.Sorted(maps.Keys(r.resources)) {
 			m.Resources = append(m.Resources, r.resources[name].body)
 		}

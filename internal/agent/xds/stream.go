@@ -134,6 +134,10 @@ func (s *stream) handle(r *request) error {
 		s.loggedNACK, s.routesChanged = true, s.routesChanged || r.kind == cds
 	}
 	s.report() // before newer views replace the ones that were just acknowledged
+	versions := r.versions
+	if !w.delta && !w.requested {
+		versions = splitDrained(r.drained)
+	}
 	var invalid float64
 	changed := w.update(r, func(name string) (t target, ok bool) {
 		switch {
@@ -155,7 +159,7 @@ func (s *stream) handle(r *request) error {
 	if len(w.names) > maxNames || len(r.versions) > maxNames {
 		return status.Errorf(codes.ResourceExhausted, "cannot subscribe to more than %d %s resources on one stream", maxNames, r.kind)
 	}
-	for name, version := range r.versions {
+	for name, version := range versions {
 		if t, ok := parseCluster(name); ok && r.kind == eds && name == (part{target: t, draining: true}).listName() {
 			s.drains[t], s.routesChanged = cmp.Or(s.drains[t], newDrain()), true
 			s.drains[t].restore(version)

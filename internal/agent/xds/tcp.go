@@ -34,6 +34,7 @@ import (
 // many attempts instead. An attempt cannot prefer another priority, so other zones get otherZonesShare.
 const (
 	drainListenerName    = listenerPrefix + "drain"
+	drainingSuffix       = "@tcp" // of the names of their endpoint lists
 	drainCheckInterval   = time.Second
 	maxTCPAttempts       = 20
 	otherZonesShare      = 0.2
@@ -96,7 +97,7 @@ func (d *drain) addresses() []netip.AddrPort {
 	return slices.SortedFunc(maps.Keys(d.deadlines), netip.AddrPort.Compare)
 }
 
-// version returns a suffix for the version of the target's endpoint list. A delta client states its
+// version returns a suffix for the version of the target's endpoint list. A client states its
 // versions when it reconnects, so any server can continue to drain its connections.
 func (d *drain) version() string {
 	var text []byte
@@ -104,6 +105,29 @@ func (d *drain) version() string {
 		text = address.AppendTo(append(text, ' '))
 	}
 	return string(text)
+}
+
+// joinDrained returns the names and versions of the TCP listeners' endpoint lists. A state-of-the-world client
+// states only one version for all lists, so this is appended to that.
+func joinDrained(sent map[string]*delivery) string {
+	var text strings.Builder
+	for _, name := range slices.Sorted(maps.Keys(sent)) {
+		if strings.HasSuffix(name, drainingSuffix) {
+			text.WriteString(";" + name + "=" + sent[name].version)
+		}
+	}
+	return text.String()
+}
+
+// splitDrained returns the versions in a text that includes a result of joinDrained, by name.
+func splitDrained(text string) map[string]string {
+	versions := map[string]string{}
+	for list := range strings.SplitSeq(text, ";") {
+		if name, version, found := strings.Cut(list, "="); found && len(versions) < maxNames {
+			versions[name] = version
+		}
+	}
+	return versions
 }
 
 // restore adds the addresses in a version that an earlier stream sent.

@@ -86,8 +86,8 @@ func (s *Server) readUpstreams() (string, error) {
 	return string(text), fsutil.IgnoreNotExist(err)
 }
 
-// Run follows [Config.UpstreamsFile] until ctx is done. It applies a text that it has read twice in a row,
-// so that a file that is being rewritten removes no listener.
+// Run applies changes of [Config.UpstreamsFile] until ctx is done. It waits until two consecutive reads
+// agree, because a partially written file would remove listeners.
 func (s *Server) Run(ctx context.Context) error {
 	var previous, handled string
 	for retry.Sleep(ctx, upstreamsInterval) {

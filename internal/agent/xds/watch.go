@@ -46,6 +46,7 @@ type request struct {
 	// resuming is set if the client has resources of this type. A delta client lists their versions.
 	resuming bool
 	versions map[string]string
+	drained  string // from the last state-of-the-world response that the client accepted
 }
 
 // response is a discovery response of either protocol variant.
@@ -55,6 +56,7 @@ type response struct {
 	resources map[string]*resource
 	changed   []string // the keys of resources that are new to the client
 	removed   []string
+	drained   string // for a state-of-the-world client to repeat; see joinDrained
 }
 
 // watch tracks a stream's subscription to one resource type, and the resources that the client has.
@@ -175,6 +177,9 @@ func (w *watch) next(nonce nonce, remove bool) *response {
 			d.nack = old.nack // until the client answers again
 		}
 		w.sent[name] = d
+	}
+	if !w.delta && w.kind == eds {
+		r.drained = joinDrained(w.sent)
 	}
 	w.awaited, w.answered = nonce, true
 	return r
