@@ -187,3 +187,43 @@ func TestPropagation_CountsAClientOfAFrozenRelayOnce(t *testing.T) {
 	tracker.Leave(&frozen, true)
 	want(2)
 }
+
+func TestPropagation_WaitingForCachedAnswersIsNotSlow(t *testing.T) {
+	for name, tt := range map[string]struct {
+		removal          view.RemovalReason
+		ordinaryAcks, ok bool
+	}{
+		"planned stop":              {view.RemovedByPlan, true, true},
+		"another client is slow":    {view.RemovedByPlan, false, false},
+		"nothing explains the wait": {view.RemovedBySource, true, false},
+	} {
+		var views viewwatch.Watch
+		now := time.Now()
+		tracker := New(&views, Config{Clock: func() time.Time { return now }})
+		views.BeginTerm(testEpoch)
+		views.Publish(viewOf(1, "i", "j", "k"), viewdiff.Adds)
+		var ordinary, caching Subscription
+		tracker.Join(&ordinary, &Subscriber{Role: "agent", Session: 1}, "a", version(1))
+		tracker.Join(&caching, &Subscriber{Role: "agent", Session: 2, CacheTime: ConsulCacheTime}, "a", version(1))
+		stop := viewOf(2, "j", "k")
+		stop.Removed = []view.Removal{{ID: "i", Reason: tt.removal}}
+		views.Publish(stop, viewdiff.Removes)
+		views.Publish(viewOf(3, "k"), viewdiff.Withdraws)
+		if tt.ordinaryAcks {
+			tracker.Ack(&ordinary, version(3))
+		}
+		now = now.Add(ConsulCacheTime)
+		tracker.Ack(&caching, version(3))
+		if slow := tracker.SlowPropagationByService(); (len(slow) == 0) != tt.ok {
+			t.Errorf("%s: got %v", name, slow)
+		}
+	}
+}
+
+func TestPropagation_NewLeaderReportsAbsentClientsBeforeItsFirstView(t *testing.T) {
+	tracker := New(new(viewwatch.Watch), Config{})
+	tracker.InheritSessions(2, map[string]int{"a": 2})
+	if r, published := tracker.Propagation("a"); published || r.Disconnected != 2 {
+		t.Errorf("got %+v, %v", r, published)
+	}
+}

@@ -14,7 +14,7 @@ import (
 )
 
 // Propagation reports how quickly a service's views reach subscribers. It returns false if no view of
-// the service has been published.
+// the service has been published; the report then has only the number of disconnected clients.
 func (t *Tracker) Propagation(service string) (slo.Report, bool) {
 	t.mu.RLock()
 	defer t.mu.RUnlock()
@@ -24,7 +24,7 @@ func (t *Tracker) Propagation(service string) (slo.Report, bool) {
 		defer svc.mu.Unlock()
 	}
 	if svc == nil || svc.newest == nil {
-		return slo.Report{Service: service}, false
+		return slo.Report{Service: service, Disconnected: t.sessions[service].awaitedCallers(t.Now()).Callers}, false
 	}
 	return t.propagationReportLocked(service, svc), true
 }

@@ -89,7 +89,9 @@ func (t *Tracker) Join(subscription *Subscription, subscriber *Subscriber, servi
 		subscription.relay = &relayState{connections: map[uint64]int{}}
 		return
 	}
-	svc.subscriberCount++
+	if svc.subscriberCount++; subscriber.CacheTime > 0 {
+		svc.caching++
+	}
 	t.joined.Store(true)
 	if !t.cfg.Relay && subscriber.hasSession() {
 		if lastMeasured, wasAwaited := t.ensureSessionsLocked(service).connect(subscriber.Session, !cachedVersion.IsZero(), t.Now()); wasAwaited {
@@ -146,7 +148,9 @@ func (t *Tracker) Leave(s *Subscription, mayHaveView bool) {
 	if s.relay != nil {
 		s.disconnectRelayClients(t.ensureSessionsLocked(svc.name), t.Now())
 	} else {
-		svc.subscriberCount--
+		if svc.subscriberCount--; s.sub.CacheTime > 0 {
+			svc.caching--
+		}
 		if missing := t.disconnectLocked(s, mayHaveView && s.sub.reconnectGroup != nil); !missing {
 			svc.ackLatency.RecordDepartures(s.lastMeasured, 1, t.Now())
 		}

@@ -4,6 +4,7 @@
 package acks
 
 import (
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -54,6 +55,7 @@ type serviceState struct {
 	subscriberCount              int           // includes clients behind relays, but not the relays
 	maxExtraGrace                time.Duration // largest Subscriber.ExtraGrace so far
 	maxCacheTime                 time.Duration // largest Subscriber.CacheTime so far
+	caching                      int           // direct subscribers that have a CacheTime
 	unsubscribed, connectionLost []uint64      // session IDs that this relay has yet to report
 
 	// mu guards the following fields and the subscriptions' versions, unless Tracker.mu is write-locked.
@@ -62,7 +64,8 @@ type serviceState struct {
 	rotation   rotationLog
 	members    members
 	ackLatency slo.Tracker
-	unreported int // clients that this relay has yet to report to the leader
+	unreported int           // clients that this relay has yet to report to the leader
+	heldUntil  time.Duration // when the answers from before the latest planned removal expire
 }
 
 // New returns a Tracker for the views published to watch. Call it before attaching any server to
@@ -101,7 +104,27 @@ func (t *Tracker) setNewestLocked(svc *serviceState, v *view.Service, kind viewd
 	now := t.Now()
 	svc.rotation.add(svc.newest, v, now)
 	svc.newest = v
-	svc.ackLatency.RecordPublication(slo.VersionKeyOf(v.Version), kind, svc.subscriberCount+t.sessions[v.Name].disconnectedCount(), now)
+	if slices.ContainsFunc(v.Removed, func(r view.Removal) bool { return r.Reason != view.RemovedBySource }) {
+		svc.heldUntil = now + svc.maxCacheTime
+	}
+	expected := svc.subscriberCount + t.sessions[v.Name].disconnectedCount() - svc.holdingAcks(now)
+	svc.ackLatency.RecordPublication(slo.VersionKeyOf(v.Version), kind, expected, now)
+}
+
+// holdingAcks counts the subscribers that may be delaying their acknowledgements until cached answers expire.
+// They serve each new view at once, so that delay is not propagation time. A relay does not say which of its
+// clients have caches, so all of them count.
+func (svc *serviceState) holdingAcks(now time.Duration) int {
+	if now >= svc.heldUntil {
+		return 0
+	}
+	n := svc.caching
+	for _, s := range svc.members.special {
+		if counts := s.RelayedCounts(); counts.Polled {
+			n += counts.Subscribers
+		}
+	}
+	return n
 }
 
 func (t *Tracker) forgetViews(service string) {
