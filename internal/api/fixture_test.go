@@ -99,7 +99,7 @@ func newFixture(t *testing.T, underlying store.Store) *fixture {
 	keys := &keyring.Keyring{Path: filepath.Join(t.TempDir(), "key"), Store: st}
 	w.config = Config{
 		Keyring: keys, Secrets: &secret.Store{Records: st, Keyring: keys},
-		Static:  static.New(new(sourcetest.DNS).Set("*.example", "192.0.2.1").Lookup),
+		Static:  static.New(new(sourcetest.DNS).Set("*.example", "192.0.2.1").Set("b.example", "192.0.2.2").Set("c.example", "192.0.2.3").Lookup),
 		Sources: orchestrator.New(orchestrator.Config{Records: orchestrator.Records{Store: st, Keyring: keys}}),
 		Store:   st, Bucket: w.bucket, Hosts: hostReader{w}, Gateways: gatewayReader{w}, Logs: w, Leader: w, CA: ca,
 		MaxArtifactSize: 1 << 20, Alerts: alerting.New(alerting.Config{Observe: w.observeAlerts}),

@@ -18,6 +18,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/base/validate"
 	"github.com/fairlead-platform/fairlead/internal/discovery/registry"
 	"github.com/fairlead-platform/fairlead/internal/schema/policy"
+	"github.com/fairlead-platform/fairlead/view"
 )
 
 const (
@@ -28,7 +29,7 @@ const (
 
 // Prepare validates the static endpoints in next, and returns a copy in which they have IDs and no
 // duplicates. Those that old has too keep their IDs, even in another source. Unless force is set, it refuses
-// a DNS name that old lacks and that does not resolve.
+// a DNS name that old lacks and that does not resolve, and a new endpoint that leads to another source's address.
 func (s *Source) Prepare(ctx context.Context, old, next policy.Sources, force bool) (policy.Sources, error) {
 	ids, n := map[policy.Endpoint]string{}, 0
 	for _, x := range old.List {
@@ -63,7 +64,48 @@ func (s *Source) Prepare(ctx context.Context, old, next policy.Sources, force bo
 		return next, errcode.New(errcode.Invalid, "check the name and the control plane's DNS servers; to add it anyway, add --force",
 			"%v", err).WithReason("NameNotResolved")
 	}
-	return next, nil
+	if force || len(next.List) < 2 {
+		return next, nil
+	}
+	return next, s.checkOverlap(ctx, ids, next)
+}
+
+// checkOverlap returns an error if endpoints of two sources resolve to the same address and port, and one of
+// them is not in old. URLs do not overlap, because their names select virtual hosts.
+func (s *Source) checkOverlap(ctx context.Context, old map[policy.Endpoint]string, next policy.Sources) error {
+	type user struct {
+		source, address string
+		isNew           bool
+	}
+	var all []user
+	for _, x := range next.List {
+		for _, e := range x.Endpoints {
+			if !isURL(e.Address) {
+				all = append(all, user{x.Name, e.Address, old[policy.Endpoint{Address: e.Address, Zone: e.Zone}] == ""})
+			}
+		}
+	}
+	if !slices.ContainsFunc(all, func(u user) bool { return u.isNew }) {
+		return nil
+	}
+	unanswered := slices.DeleteFunc(namesIn(next), func(host string) bool { return !s.preparedAnswer(host).at.IsZero() })
+	_ = s.resolveAll(ctx, unanswered) // a name without addresses overlaps nothing
+	users := map[string]user{}
+	for _, u := range all {
+		ips := []string{hostOf(u.address)}
+		if host := dnsName(u.address); host != "" {
+			ips = s.preparedAnswer(host).addresses
+		}
+		for _, ip := range ips {
+			address := view.WithHost(u.address, ip)
+			if other, taken := users[spelling(address)]; taken && other.source != u.source && (u.isNew || other.isNew) {
+				return errcode.New(errcode.Invalid, "list it in one source; to do it anyway, add --force", "%s is in two sources: as %s in %s, and as %s in %s",
+					address, other.address, other.source, u.address, u.source).WithReason("DuplicateEndpoint")
+			}
+			users[spelling(address)] = u
+		}
+	}
+	return nil
 }
 
 // resolveAll adds the answers for some names to s.prepared, and returns the first error among them.

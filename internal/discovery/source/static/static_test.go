@@ -174,6 +174,9 @@ func TestPrepare(t *testing.T) {
 		"only refused address": {next: []string{"evil.example:80"}, reason: "NameNotResolved"},
 		"earlier name":         {next: []string{"old.example:81 10.0.0.1:80"}, endpoints: 2},
 		"spelled twice":        {next: []string{"a.example:80 A.example:80 http://a.example/ http://a.example/v1"}, endpoints: 2},
+		"name and its address": {next: []string{"a.example:80", "10.0.0.1:80"}, reason: "DuplicateEndpoint"},
+		"forced overlap":       {next: []string{"a.example:80", "10.0.0.1:80"}, force: true, endpoints: 1},
+		"on another port":      {next: []string{"a.example:80", "10.0.0.1:81"}, endpoints: 1},
 		"in two zones":         {next: []string{"10.0.0.1:80@a 10.0.0.1:80@b"}, reason: "DuplicateEndpoint"},
 		"in two sources":       {next: []string{"https://a.example", "https://a.example:443/"}, force: true, reason: "DuplicateEndpoint"},
 	} {
