@@ -149,7 +149,7 @@ func (h *serviceSettings) storeSources(ctx context.Context, c *settingsChange, s
 	if old.sourcesVersion != 0 && reflect.DeepEqual(normalized(policy.KindSources, next), old.sources) && move.Declared.Equal(old.move.Declared) {
 		return nil
 	}
-	if err := cmp.Or(checkTraffic(old, next, health), h.checkFixedPorts(old, next, portsOf(spec))); err != nil && !c.Force {
+	if err := cmp.Or(checkTraffic(old, next, health), h.checkFixedPorts(ctx, old, next, portsOf(spec))); err != nil && !c.Force {
 		return err
 	}
 	var tx records.Tx
@@ -254,7 +254,7 @@ func checkTraffic(old storedSources, next policy.Sources, health map[string]poli
 
 // checkFixedPorts refuses to give all traffic to deployed instances while clients may need what only the other
 // sources have. Neither a canary nor a rollback would notice that those clients fail.
-func (d *deps) checkFixedPorts(old storedSources, next policy.Sources, ports []view.Port) error {
+func (d *deps) checkFixedPorts(ctx context.Context, old storedSources, next policy.Sources, ports []view.Port) error {
 	const anyway = "; to do it anyway, add --force"
 	wantsAll := func(s policy.Sources) bool {
 		x, listed := s.Deployed()
@@ -269,12 +269,20 @@ func (d *deps) checkFixedPorts(old storedSources, next policy.Sources, ports []v
 		return errcode.New(errcode.Conflict, "first remove the further ports, or leave a share with another source"+anyway,
 			"cannot give all traffic to source %s: deployed instances do not serve port %s", deployed.Name, ports[1].Name).WithReason("FixedPortInUse")
 	}
-	for _, s := range d.Views.ServiceSubscribers(old.service) {
+	// Clients are counted before they are listed, so that one that reconnects in between is not missed.
+	absent, _ := d.Views.Propagation(old.service)
+	clients := d.Views.Subscriptions(ctx, old.service, 0)
+	for _, s := range clients.Subscribers {
 		if s.Library == acks.DNSLibrary {
 			return errcode.New(errcode.Conflict, "first make sure that they use SRV records or a gateway"+anyway,
 				"cannot give all traffic to source %s: clients of %s find the service in DNS, and A records cannot carry the ports of deployed instances",
 				deployed.Name, s.Name).WithReason("FixedPortInUse")
 		}
+	}
+	if absent.Disconnected+clients.Omitted+len(clients.UnreachableRelays) > 0 {
+		return errcode.New(errcode.Conflict, "retry in a minute, or make sure that none uses A records"+anyway,
+			"cannot give all traffic to source %s: A records cannot carry its ports, and clients that are reconnecting or cannot be listed may use them",
+			deployed.Name).WithReason("ClientsUnknown")
 	}
 	return nil
 }

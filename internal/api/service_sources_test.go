@@ -1,6 +1,7 @@
 package api
 
 import (
+	"context"
 	"fmt"
 	"strings"
 	"testing"
@@ -11,6 +12,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 	"github.com/fairlead-platform/fairlead/internal/schema/policy"
 	"github.com/fairlead-platform/fairlead/internal/schema/routing"
+	"github.com/fairlead-platform/fairlead/internal/schema/slo"
 	"github.com/fairlead-platform/fairlead/internal/store/memory"
 )
 
@@ -160,11 +162,19 @@ func TestSources_ListingChangesNoAccessUnasked(t *testing.T) {
 	}
 }
 
-// dnsViews has one subscriber, a DNS server.
-type dnsViews struct{ noViews }
+// fixedClients reports the same clients for every service.
+type fixedClients struct {
+	noViews
+	listed       routing.Subscriptions
+	disconnected int
+}
 
-func (dnsViews) ServiceSubscribers(string) []routing.Subscription {
-	return []routing.Subscription{{Role: "agent", Name: "a1/dns", Library: "dns"}}
+func (f fixedClients) Subscriptions(context.Context, string, int) routing.Subscriptions {
+	return f.listed
+}
+
+func (f fixedClients) Propagation(string) (slo.Report, bool) {
+	return slo.Report{Disconnected: f.disconnected}, false
 }
 
 func TestSources_MoveToHostsKeepsFixedPorts(t *testing.T) {
@@ -176,7 +186,18 @@ func TestSources_MoveToHostsKeepsFixedPorts(t *testing.T) {
 		t.Errorf("with a further port: %v", err)
 	}
 	w.wantShares("one port", w.declare("hello", sources), "a=100 hosts=0")
-	w.configure(func(c *Config) { c.Views = dnsViews{} })
+	for _, unknown := range []fixedClients{
+		{disconnected: 1}, {listed: routing.Subscriptions{Omitted: 1}}, {listed: routing.Subscriptions{UnreachableRelays: []string{"relay/r1"}}},
+	} {
+		w.configure(func(c *Config) { c.Views = unknown })
+		if err := w.move("hosts", 100); !errcode.HasReason(err, "ClientsUnknown") {
+			t.Errorf("with %+v: %v", unknown, err)
+		}
+	}
+	dns := routing.Subscription{Role: "agent", Name: "a1/dns", Via: "r1", Library: "dns"}
+	w.configure(func(c *Config) {
+		c.Views = fixedClients{listed: routing.Subscriptions{Subscribers: []routing.Subscription{dns}}}
+	})
 	if err := w.declare("hello", listing(vm("a", 0), `{"name": "hosts", "weight": 1, "deployed": {}}`)); !errcode.HasReason(err, "FixedPortInUse") {
 		t.Errorf("with DNS clients: %v", err)
 	}
