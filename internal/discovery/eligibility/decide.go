@@ -321,6 +321,8 @@ func (s *State) decideInRotation(c *Params, a *assessment, nowTick int64) (Verdi
 		return Degraded, FailingProbesOnly, min(max(roundWeight(1000-a.probeFailureRate), c.MinWeightOnProbeFailure), dependencyWeight)
 	case dependencyWeight < 1000:
 		return Degraded, DependencyDegraded, roundWeight(dependencyWeight)
+	case c.Profile.Probe && a.probesStale && a.selfStale && s.Outcomes.failing(c):
+		return Unknown, UnconfirmedFailures, 1000
 	case a.probesFailing(c, s), s.Probes.Refused != 0 && !a.probesStale:
 		return Eligible, ProbesOverruled, 1000
 	case a.probersDisagree(c, s):

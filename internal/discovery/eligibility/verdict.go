@@ -46,8 +46,9 @@ const (
 	ProbesOverruled // probes fail, but client requests succeed
 	ProbersDisagree // one prober succeeds and the other fails
 	NoRecentEvidence
-	ElevatedErrors // failing requests lower the weight
-	Slow           // high latency lowers the weight
+	UnconfirmedFailures // requests fail, but too few to eject, and probes are missing
+	ElevatedErrors      // failing requests lower the weight
+	Slow                // high latency lowers the weight
 	DependencyDegraded
 	HalfOpen          // limited traffic tests whether the instance has recovered
 	FailingProbesOnly // failing probes lower the weight; the health contract forbids ejection
@@ -80,6 +81,7 @@ var rules = [...]struct {
 	ProbesOverruled:         {"probes-overruled", "probes are failing, but the instance stays in rotation because client requests succeed", true},
 	ProbersDisagree:         {"probers-disagree", "probes fail from one prober and succeed from another, which suggests a network problem", true},
 	NoRecentEvidence:        {"no-recent-evidence", "health is unknown: no recent probes, self-reports or request results", true},
+	UnconfirmedFailures:     {"unconfirmed-failures", "health is unknown: requests are failing, and no recent probes or self-reports can confirm it", true},
 	ElevatedErrors:          {"elevated-errors", "weight reduced because requests fail more often than on the other instances", true},
 	Slow:                    {"slow", "weight reduced because the instance responds more slowly than the other instances of its revision", true},
 	DependencyDegraded:      {"dependency-degraded", "weight reduced because the instance reports a degraded dependency", true},
