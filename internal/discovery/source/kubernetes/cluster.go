@@ -7,6 +7,7 @@ import (
 	"reflect"
 	"slices"
 	"strings"
+	"time"
 
 	"k8s.io/apimachinery/pkg/types"
 
@@ -22,6 +23,7 @@ type cluster struct {
 	selections   orchestrator.Selections
 
 	services map[types.NamespacedName]*service
+	awaited  map[types.NamespacedName]*service // those of services that are deleted; see replacementWait
 	slices   map[types.NamespacedName]*slice
 	pods     map[types.UID]*pod // nil before the first listing
 
@@ -48,6 +50,7 @@ func newCluster(r orchestrator.Reporter) *cluster {
 	return &cluster{
 		reporter: r, services: map[types.NamespacedName]*service{}, annotated: map[string][]*service{},
 		groupsOf: map[types.UID][]*group{}, groups: map[string]*group{}, dirty: map[string]bool{},
+		awaited: map[types.NamespacedName]*service{},
 	}
 }
 
@@ -165,9 +168,42 @@ func (c *cluster) flush() {
 	clear(c.dirty)
 }
 
+// replacementWait is how long the pods of a deleted, annotated Service stay. Commands such as `kubectl replace
+// --force` delete a Service just before they create it again.
+const replacementWait = 10 * time.Second
+
+// watchService is like setService, but keeps an annotated Service for replacementWait after its deletion.
+func (c *cluster) watchService(key types.NamespacedName, s *service) {
+	if old := c.services[key]; s == nil && old != nil && old.name != "" {
+		old.deleted, c.awaited[key] = time.Now(), old
+		c.markDirty(key)
+		return
+	}
+	c.setService(key, s)
+}
+
+// expireDeleted removes and reports the deleted Services that were not replaced in time.
+func (c *cluster) expireDeleted(now time.Time) {
+	for key, s := range c.awaited {
+		if now.Sub(s.deleted) >= replacementWait {
+			c.setService(key, nil)
+		}
+	}
+	c.flush()
+}
+
+// live returns a Service, or nil if it is missing or deleted.
+func (c *cluster) live(key types.NamespacedName) *service {
+	if c.awaited[key] != nil {
+		return nil
+	}
+	return c.services[key]
+}
+
 func (c *cluster) setService(key types.NamespacedName, s *service) {
 	old := cmp.Or(c.services[key], &service{})
 	c.markDirty(key)
+	delete(c.awaited, key)
 	if c.annotated[old.name] = slices.DeleteFunc(c.annotated[old.name], func(other *service) bool { return other == old }); len(c.annotated[old.name]) == 0 {
 		delete(c.annotated, old.name)
 	}
@@ -321,7 +357,11 @@ func (c *cluster) servicesOf(name string, x policy.Source) (keys []types.Namespa
 		return []types.NamespacedName{keyOf(x)}
 	}
 	for _, s := range c.annotated[name] {
-		if x.Namespace == "" || x.Namespace == s.key.Namespace {
+		// A deleted Service is not needed while another in its namespace provides the name.
+		superseded := c.live(s.key) == nil && slices.ContainsFunc(c.annotated[name], func(other *service) bool {
+			return other.key.Namespace == s.key.Namespace && c.live(other.key) != nil
+		})
+		if !superseded && (x.Namespace == "" || x.Namespace == s.key.Namespace) {
 			keys = append(keys, s.key)
 		}
 	}

@@ -7,6 +7,7 @@ import (
 	"strconv"
 	"strings"
 	"testing"
+	"time"
 
 	corev1 "k8s.io/api/core/v1"
 	discoveryv1 "k8s.io/api/discovery/v1"
@@ -28,7 +29,8 @@ const baseScript = `
 // TestCluster_Scripts runs one command per line. "KIND NAMESPACE/NAME OPTION..." stores an object (see
 // parseObject), "list" lists all objects again, "failover" does so under a new leader, and
 // "=> STATE" checks the reports (see recorder.String). "unwatched" changes an object without an event.
-// "select JSON" replaces the selections, and "template TEXT" sets the name template.
+// "select JSON" replaces the selections, "template TEXT" sets the name template, and "wait" lets
+// replacementWait pass.
 func TestCluster_Scripts(t *testing.T) {
 	for name, script := range map[string]string{
 		"readiness": `
@@ -160,7 +162,32 @@ func TestCluster_Scripts(t *testing.T) {
 			failover
 			namespaces shop other
 			service shop/web deleted
+			wait
 			namespaces other`,
+		"an annotated Service is replaced": `
+			service shop/web deleted
+			slice shop/web-1 deleted
+			=> web[a/0/8080 b/0/8080 NotFound]
+			service shop/web name=web
+			wait
+			=> web[a/0/8080 b/0/8080]
+			service shop/web deleted
+			pod shop/a deleted
+			=> web[b/0/8080 -a NotFound]
+			wait
+			=>`,
+		"a deleted Service leaves at once if another has its name": `
+			pod shop/c app=canary
+			service shop/canary name=web app=canary
+			slice shop/canary-1 endpoints=c
+			service shop/canary deleted
+			=> web[a/0/8080 b/0/8080]`,
+		"the annotation stands in for an unknown declared port": `
+			service shop/web name=web ports=http,admin port=http
+			select {"web": {"sources": [{}], "ports": [{"name": "admn", "port": 9091}]}}
+			=> web[a/0/8080 b/0/8080 Misconfigured]
+			service shop/web name=web
+			=> web[a/0/8080 b/0/8080]`,
 		"labels split a Service": `
 			pod shop/b revision=v2
 			select {"web": {"sources": [{"name": "old", "labels": {"pod-template-hash": "v1"}}, {"name": "new", "labels": {"pod-template-hash": "v2"}}]}}
@@ -270,6 +297,8 @@ func runScript(t *testing.T, script string) (*cluster, *recorder) {
 			if got := strings.Join(r.services["web"].Selected, " "); got != rest {
 				t.Fatalf("got selected namespaces %s, want %s", got, rest)
 			}
+		case "wait":
+			c.expireDeleted(time.Now().Add(replacementWait))
 		case "template":
 			c.nameTemplate = rest
 		case "select":
@@ -400,8 +429,8 @@ func TestCluster_EventsAffectOnlyTheirService(t *testing.T) {
 	for _, line := range []string{"service shop/web", "service shop/plain", "slice shop/web-1", "slice shop/plain-1", "pod shop/a", "pod shop/b"} {
 		changeFor(parseObject(line), true)(c)
 	}
-	c.flush()
-	if n := len(c.services) + len(c.slices) + len(c.pods) + len(c.slicesOf) + len(c.groupsOf) + len(c.groups) + len(c.annotated); n != 0 {
+	c.expireDeleted(time.Now().Add(replacementWait))
+	if n := len(c.services) + len(c.awaited) + len(c.slices) + len(c.pods) + len(c.slicesOf) + len(c.groupsOf) + len(c.groups) + len(c.annotated); n != 0 {
 		t.Errorf("%d entries remain after all objects were deleted: %+v", n, c)
 	}
 }

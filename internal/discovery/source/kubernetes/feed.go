@@ -59,7 +59,7 @@ func (c *cluster) nextFeed(name string, x policy.Source, key types.NamespacedNam
 	f, declared := newFeed(x, cmp.Or(c.services[key], previous.service)), c.selections.Of(name).Ports
 	port, err := f.service.firstPort(x, declared)
 	further, furtherErr := f.service.furtherPorts(x, declared)
-	if c.services[key] == nil {
+	if c.live(key) == nil {
 		err = missingError(key)
 	}
 	if (err != nil || furtherErr != nil) && c.inherited != nil {
@@ -72,7 +72,7 @@ func (c *cluster) nextFeed(name string, x policy.Source, key types.NamespacedNam
 	if !f.service.annotated { // the problems of the others are reported regardless
 		furtherErr = cmp.Or(furtherErr, f.service.problem)
 	}
-	return f, cmp.Or(err, furtherErr)
+	return f, cmp.Or(err, furtherErr, f.service.checkGuessedPort(x, declared))
 }
 
 func missingError(key types.NamespacedName) error {
@@ -199,7 +199,7 @@ func (c *cluster) instance(f *feed, m member) (orchestrator.Instance, bool) {
 // ports may change together with its sources.
 func (c *cluster) preview(name string, x policy.Source) (out []orchestrator.Instance, err error) {
 	for _, key := range c.servicesOf(name, x) {
-		f := newFeed(x, c.services[key])
+		f := newFeed(x, c.live(key))
 		if f.service == nil {
 			return nil, missingError(key)
 		}

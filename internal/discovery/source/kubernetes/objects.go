@@ -36,7 +36,7 @@ type change func(*cluster)
 func changeFor(object runtime.Object, deleted bool) change {
 	switch o := object.(type) {
 	case *corev1.Service:
-		return newChange((*cluster).setService, types.NamespacedName{Namespace: o.Namespace, Name: o.Name}, trimService(o), deleted)
+		return newChange((*cluster).watchService, types.NamespacedName{Namespace: o.Namespace, Name: o.Name}, trimService(o), deleted)
 	case *discoveryv1.EndpointSlice:
 		return newChange((*cluster).setSlice, types.NamespacedName{Namespace: o.Namespace, Name: o.Name}, trimSlice(o), deleted)
 	case *corev1.Pod:
@@ -57,9 +57,10 @@ type service struct {
 	key             types.NamespacedName
 	uid             types.UID
 	created         time.Time
-	name            string // the Fairlead service that it is annotated with; empty if there is no valid one
-	port            string // the value of portAnnotation
-	problem         error  // why an annotation is invalid
+	deleted         time.Time // set while a deleted Service awaits its replacement
+	name            string    // the Fairlead service that it is annotated with; empty if there is no valid one
+	port            string    // the value of portAnnotation
+	problem         error     // why an annotation is invalid
 	ports           []servicePort
 	family          discoveryv1.AddressType
 	selector        string // in the form of pod.labels
@@ -157,6 +158,19 @@ func (s *service) firstPort(x policy.Source, declared []view.Port) (string, erro
 		return s.ports[0].name, nil
 	}
 	return fail(remedy, "has several ports (%s), and none is selected", s.describePorts())
+}
+
+// checkGuessedPort returns an error if the Service has several ports, and only its annotation says which is
+// the first declared one. That may be meant for another service, or the declaration may have a typing error.
+func (s *service) checkGuessedPort(x policy.Source, declared []view.Port) error {
+	if len(declared) == 0 || x.Port != "" || len(s.ports) < 2 {
+		return nil
+	}
+	if _, found := s.findPort(declared[0].Name, strconv.Itoa(declared[0].Number)); found {
+		return nil
+	}
+	return remote.Errorf(remote.Misconfigured, "give the service's first port the name or number of one of these, or set kubernetes.port of its source",
+		"Service %s has no TCP port %s or %d (it has %s), so the annotated port %s is used", s.key, declared[0].Name, declared[0].Number, s.describePorts(), s.port)
 }
 
 // furtherPorts returns the names of the ports that serve the declared ones after the first, by the names of

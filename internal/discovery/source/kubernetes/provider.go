@@ -210,7 +210,7 @@ func (p *provider) listAndWatch(ctx context.Context, r orchestrator.Reporter, he
 				r.Heartbeat()
 				healthy()
 				var all map[string][]*service
-				if p.locked(func(c *cluster) { all = c.emptyServices() }); len(all) > 0 {
+				if p.locked(func(c *cluster) { c.expireDeleted(time.Now()); all = c.emptyServices() }); len(all) > 0 {
 					select {
 					case empty <- all:
 					default: // the last reading is recent
