@@ -4,7 +4,9 @@ import (
 	"context"
 	"encoding/json"
 	"fmt"
+	"slices"
 	"strings"
+	"sync"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -19,6 +21,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
 	"github.com/fairlead-platform/fairlead/internal/schema/outcome"
 	"github.com/fairlead-platform/fairlead/internal/schema/policy"
+	"github.com/fairlead-platform/fairlead/internal/schema/viewdiff"
 	"github.com/fairlead-platform/fairlead/internal/store"
 	"github.com/fairlead-platform/fairlead/internal/store/records"
 	"github.com/fairlead-platform/fairlead/view"
@@ -439,6 +442,77 @@ func TestIntendedRemoval_EmptiesClientViews(t *testing.T) {
 			}
 		}
 	})
+}
+
+// latestViews keeps what a client that connects now would receive.
+type latestViews struct {
+	noopPublisher
+	sync.Map
+}
+
+func (l *latestViews) BeginTerm(view.Epoch)                           { l.Clear() }
+func (l *latestViews) Publish(v *view.Service, _ viewdiff.ChangeKind) { l.Store(v.Name, v) }
+func (l *latestViews) Forget(service string)                          { l.Delete(service) }
+
+func (l *latestViews) describe(service string) string {
+	if v, ok := l.Load(service); ok {
+		return fmt.Sprint(len(v.(*view.Service).Endpoints), " empty=", v.(*view.Service).Empty)
+	}
+	return "no view"
+}
+
+func TestIntendedRemoval_ReachesClientsThatReturnLater(t *testing.T) {
+	withFixture(t, func(r *fixture) {
+		views, skew := &latestViews{}, time.Duration(0)
+		r.views = views
+		var l *runningEngine
+		failOver := func() {
+			if l != nil {
+				l.stop()
+			}
+			offset := skew
+			r.now = func() time.Time { return time.Now().Add(offset) }
+			l = r.startLeader()
+		}
+		defer func() { l.stop() }()
+		want := func(when, description string) {
+			t.Helper()
+			time.Sleep(3 * time.Minute)
+			if got := views.describe("pay"); got != description {
+				t.Fatalf("%s: got %s, want %s", when, got, description)
+			}
+			directory, _ := views.Load(view.DirectoryName)
+			listed := slices.ContainsFunc(directory.(*view.Service).Directory, func(e view.DirectoryEntry) bool { return e.Name == "pay" })
+			if listed != strings.HasPrefix(description, "1") {
+				t.Errorf("%s: listed in the directory: %v", when, listed)
+			}
+		}
+		failOver()
+		for range 2 {
+			r.declareStatic("pay", policy.Endpoint{ID: fmt.Sprint("e", r.epoch), Address: "192.0.2.1:443"})
+			want("declared", "1 empty=false")
+			failOver()
+			want("declared, under a new leader", "1 empty=false")
+			r.declareStatic("pay")
+			want("removed", "0 empty=true")
+			failOver()
+			want("removed, under a new leader", "0 empty=true")
+		}
+		skew = tombstoneRetention
+		failOver()
+		want("expired", "no view")
+		if docs, _, err := r.store.List(t.Context(), store.Query{Kind: kindTombstone.Name}); len(docs) != 0 || err != nil {
+			t.Errorf("tombstones: %v, %v", docs, err)
+		}
+	})
+}
+
+func TestTombstone_DoesNotOutliveARestore(t *testing.T) {
+	body, _ := json.Marshal(tombstone{Since: time.Now(), Incarnation: "a"})
+	docs := []store.Document{{Key: store.Key{Name: "pay"}, Body: body}}
+	if decodeTombstones(docs, "a")["pay"].Since.IsZero() || !decodeTombstones(docs, "b")["pay"].Since.IsZero() {
+		t.Error("only a tombstone of the same incarnation may count")
+	}
 }
 
 func TestLease_StartingInstanceIsProbedAfterFailover(t *testing.T) {

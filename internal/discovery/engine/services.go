@@ -226,7 +226,9 @@ func (f *revocationFeed) sync(eval *evaluate.Evaluator) {
 func (ls *leaderState) forgetIfUnused(name string) {
 	if !ls.services[name].routed && ls.reg.CountInService(name) == 0 && !ls.leader.IsExposed(name) && !ls.failover.services[name] {
 		ls.eval.RemoveService(name)
-		ls.engine.cfg.Publisher.Forget(name)
+		if ls.tombstones[name].publishedIn != ls.eval.Epoch {
+			ls.engine.cfg.Publisher.Forget(name)
+		}
 		delete(ls.services, name)
 		ls.alerts.dropServiceAlerts(name)
 		ls.publisher.pending.Done(name)

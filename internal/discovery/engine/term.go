@@ -69,6 +69,7 @@ type leaderState struct {
 	overrides   overrideSet
 	failover    failoverTracker
 	services    serviceMap
+	tombstones  tombstones
 	gateways    routing.GatewayListeners // as last published in views
 	latency     ejectionLatencyTracker
 	tickCount   uint64
@@ -113,7 +114,9 @@ func (e *Engine) startTerm(ctx context.Context, l Leader) *leaderState {
 		retry: t.requestFlush, held: map[string]int{}, overdue: map[string]bool{},
 		onPublish: func(name string, v evaluate.PublishResult) {
 			t.latency.recordPublished(name, v.Changed, time.Now())
-			t.updateHealthAlerts(name, v)
+			if t.updateHealthAlerts(name, v); v.Changed {
+				t.trackTombstone(name, v.View)
+			}
 		},
 	}
 	t.inventory.Start(ctx, &t.tasks)
@@ -179,7 +182,9 @@ type storedState struct {
 // contracts, policies and overrides. ok is false if the store fails.
 func (ls *leaderState) load(ctx context.Context) (stored storedState, ok bool) {
 	docs := map[string][]store.Document{}
-	for _, kind := range []string{history.KindTransition.Name, KindGuard.Name, history.KindInstance.Name, scheduler.KindProber.Name, ownership.Kind.Name} {
+	for _, kind := range []string{
+		history.KindTransition.Name, KindGuard.Name, history.KindInstance.Name, scheduler.KindProber.Name, ownership.Kind.Name, kindTombstone.Name,
+	} {
 		var err error
 		if docs[kind], _, err = ls.engine.cfg.Store.List(ctx, store.Query{Kind: kind}); err != nil {
 			ls.log.Warn("cannot load discovery state", "kind", kind, "error", err)
@@ -190,7 +195,7 @@ func (ls *leaderState) load(ctx context.Context) (stored storedState, ok bool) {
 		guardedZones: docs[KindGuard.Name], probers: docs[scheduler.KindProber.Name], owners: docs[ownership.Kind.Name],
 		numericIDs: map[string]uint32{},
 	}
-	ls.historyAlerts = newHistoryAlerts()
+	ls.historyAlerts, ls.tombstones = newHistoryAlerts(), decodeTombstones(docs[kindTombstone.Name], ls.leader.Epoch().Incarnation)
 	stored.lastTransitions, stored.instances = ls.records.Load(docs[history.KindTransition.Name], docs[history.KindInstance.Name],
 		func(r history.Record) { ls.historyAlerts.add(r) })
 	ls.reloadSettings()

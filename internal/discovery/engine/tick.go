@@ -77,6 +77,7 @@ func (ls *leaderState) tick(ctx context.Context) {
 	if tick.Number%cleanupInterval == 0 {
 		ls.concurrency.prune(time.Now())
 		ls.mu.Lock()
+		ls.sweepTombstones()
 		for name := range ls.services {
 			ls.forgetIfUnused(name)
 		}
