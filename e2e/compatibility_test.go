@@ -30,7 +30,7 @@ type gap struct {
 
 var gaps = []gap{
 	{
-		clients: []string{"Traefik"}, behaviors: []string{"weights", "slow start"},
+		clients: []string{"Traefik"}, behaviors: []string{"weights", "slow start", "weights in an outage"},
 		reason: "Traefik ignores the weights in Consul's API. It gives equal shares to the instances of all sources that have traffic.",
 	},
 }
@@ -75,6 +75,7 @@ func TestCompatibility(t *testing.T) {
 	m.control.kill()
 	m.restartCaches()
 	m.check("outage", usesExactlyItsBackends)
+	m.check("weights in an outage", lastBackendGetsItsShare)
 	if !t.Failed() && !strings.Contains(flag.Lookup("test.run").Value.String(), "/") {
 		m.comparePage()
 	}
@@ -205,10 +206,13 @@ func (m *matrix) checkWeights() {
 		m.must("traffic", s.service, "own=30", "peer=70", "--no-wait")
 		s.backends = append(s.backends, peer)
 	}
-	m.check("weights", func(t *testing.T, s *testSource, r route) {
-		r.awaitSample(t, 300, "the peer gets 70%", func(counts map[string]int) bool {
-			return slices.Equal(slices.Sorted(maps.Keys(counts)), s.names()) && math.Abs(float64(counts[peer.name])/300-0.7) < 0.08
-		})
+	m.check("weights", lastBackendGetsItsShare)
+}
+
+func lastBackendGetsItsShare(t *testing.T, s *testSource, r route) {
+	peer := s.backends[len(s.backends)-1]
+	r.awaitSample(t, 300, "the peer gets 70%", func(counts map[string]int) bool {
+		return slices.Equal(slices.Sorted(maps.Keys(counts)), s.names()) && math.Abs(float64(counts[peer.name])/300-0.7) < 0.08
 	})
 }
 
