@@ -51,7 +51,8 @@ func (e *Entry[K, V]) Current(now time.Time) (*view.Service, State) {
 	return e.view, e.state
 }
 
-// Answer is a value from which answers are built.
+// Answer is the data that a [Cache] computes from a view to respond to one kind of query, such as a set of
+// DNS records.
 type Answer interface {
 	// NamesInstances reports whether clients may call an instance because of the answer.
 	NamesInstances() bool

@@ -35,8 +35,8 @@ type Instance struct {
 	NumericID uint32 `json:"handle"` // compact ID used in health evidence; never reused within a store
 	Service   string `json:"service"`
 	Revision  string `json:"revision,omitempty"`
-	// Group names the source, among those that the service lists, that has the instance. It is empty if the
-	// service lists none, and for a deployed instance. Set it with [Instance.WithGroup].
+	// Group is the name of the entry in the service's sources that selects this instance. It is empty for a
+	// deployed instance, and if the service has no such list. Set it with [Instance.WithGroup].
 	Group string `json:"group,omitempty"`
 	Name  string `json:"name,omitempty"` // the orchestrator's name for it, such as a pod's
 	Slot  string `json:"slot,omitempty"`

@@ -234,7 +234,8 @@ func (q *Queue) Supply(reachable func(*Instance) bool) Supply {
 	return NoSupply
 }
 
-// Prospect ranks the queues among which a request can choose, regardless of load. Higher values are better.
+// Prospect describes how well a queue could serve a request, ignoring load. When a service has several sources,
+// the gateway prefers the queues with the highest value.
 type Prospect uint8
 
 const (
