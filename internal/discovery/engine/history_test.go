@@ -11,10 +11,12 @@ import (
 	"github.com/google/go-cmp/cmp"
 
 	"github.com/fairlead-platform/fairlead/internal/bucket"
+	"github.com/fairlead-platform/fairlead/internal/control/ownership"
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
 	"github.com/fairlead-platform/fairlead/internal/discovery/history"
 	"github.com/fairlead-platform/fairlead/internal/discovery/registry"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
+	"github.com/fairlead-platform/fairlead/internal/schema/policy"
 	"github.com/fairlead-platform/fairlead/internal/store"
 	"github.com/fairlead-platform/fairlead/internal/store/records"
 )
@@ -333,5 +335,26 @@ func TestHandles_ReservedAhead(t *testing.T) {
 				t.Errorf("next handle is %d, but the reservation ends at %d", next, h.FirstUnreserved)
 			}
 		})
+	})
+}
+
+func TestCleanup_DeletesOnlyTheSettingsOfNamesThatAreNotInUse(t *testing.T) {
+	withFixture(t, func(r *fixture) {
+		for _, name := range []string{"gone", "declared", "job"} {
+			storeRecord(r, KindContract, name, eligibility.DefaultContract())
+			storeRecord(r, policy.Kind, name, policy.Kind.Default())
+		}
+		storeRecord(r, ownership.KindDeclared, "declared", struct{}{})
+		storeRecord(r, ownership.Kind, "job", ownership.Record{Service: "job", Source: ownership.Job})
+		l := r.startLeader()
+		defer l.stop()
+		time.Sleep(3 * history.IntervalsPerCleanup * history.ArchiveInterval)
+		for name, kept := range map[string]bool{"gone": false, "declared": true, "job": true} {
+			for _, kind := range []string{KindContract.Name, policy.Kind.Name} {
+				if _, err := r.store.Get(t.Context(), store.Key{Kind: kind, Name: name}); (err == nil) != kept {
+					t.Errorf("%s of %s: %v", kind, name, err)
+				}
+			}
+		}
 	})
 }

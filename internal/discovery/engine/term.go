@@ -162,7 +162,7 @@ func (ls *leaderState) orphanedSettingsDeletes(names []string) map[string][]stor
 	out := map[string][]store.Write{}
 	for _, name := range names {
 		if !ls.leader.HasService(name) && !ls.leader.IsExposed(name) && !ls.failover.services[name] && ls.reg.CountInService(name) == 0 {
-			out[name] = append(out[name], records.Removal(KindContract, name), records.Removal(policy.Kind, name))
+			out[name] = []store.Write{records.Removal(KindContract, name), records.Removal(policy.Kind, name)}
 		}
 	}
 	return out

@@ -292,11 +292,23 @@ func (a *Archiver) flushEvidence(ctx context.Context) {
 
 // deleteSettings commits deletes, unless the settings are kept for a service that has no instances now.
 func (a *Archiver) deleteSettings(ctx context.Context, name string, deletes []store.Write) error {
+	// The versions are read first, so that the settings of a service that takes the name meanwhile survive.
+	var writes []store.Write
+	for _, w := range deletes {
+		if d, err := a.Store.Get(ctx, w.Key); err == nil {
+			writes = append(writes, store.Write{Key: w.Key, Expect: d.Version, Delete: true})
+		} else if !errors.Is(err, store.ErrNotFound) {
+			return err
+		}
+	}
+	if owner, err := ownership.Owner(ctx, a.Store, name); err != nil || owner != "" && owner != ownership.Lease || len(writes) == 0 {
+		return err
+	}
 	declared := records.Key(ownership.KindDeclared, name)
 	for _, key := range []store.Key{ownership.RegisteredSettingsKey(name), declared} {
 		if _, err := a.Store.Get(ctx, key); !errors.Is(err, store.ErrNotFound) {
 			return err
 		}
 	}
-	return a.Writer.commit(ctx, deletes)
+	return a.Writer.commit(ctx, writes)
 }
