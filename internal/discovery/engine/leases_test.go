@@ -279,7 +279,12 @@ func TestLease_EndsWhenAHostReusesItsAddress(t *testing.T) {
 
 func (r *fixture) declareStatic(name string, endpoints ...policy.Endpoint) {
 	r.t.Helper()
-	body, err := json.Marshal(staticSources(endpoints...))
+	r.storeSources(name, staticSources(endpoints...))
+}
+
+func (r *fixture) storeSources(name string, sources policy.Sources) {
+	r.t.Helper()
+	body, err := json.Marshal(sources)
 	if err != nil {
 		r.t.Fatal(err)
 	}
@@ -505,6 +510,51 @@ func TestIntendedRemoval_ReachesClientsThatReturnLater(t *testing.T) {
 			t.Errorf("tombstones: %v, %v", docs, err)
 		}
 	})
+}
+
+func TestIntendedRemoval_EmptiesTheViewForEveryListOfSources(t *testing.T) {
+	endpoints := []policy.Endpoint{{ID: "e1", Address: "192.0.2.1:443"}}
+	vms := policy.Source{Name: "a", Type: policy.StaticSource, Endpoints: endpoints, Weight: 1, Percent: 100}
+	leased := policy.Source{Name: "a", Type: policy.RegisteredSource, Weight: 1, Percent: 100}
+	other := policy.Source{Name: "b", Type: policy.RegisteredSource, Revision: "none", Weight: 1, Percent: 100}
+	for name, change := range map[string][2][]policy.Source{
+		"deleted":                {{vms}, nil},
+		"changes its type":       {{vms}, {leased}},
+		"replaced":               {{vms}, {other}},
+		"registration unmatched": {{leased}, {other}},
+	} {
+		for _, weighted := range []bool{false, true} {
+			t.Run(fmt.Sprint(name, ", weighted ", weighted), func(t *testing.T) {
+				withFixture(t, func(r *fixture) {
+					views, id := &latestViews{}, ""
+					r.views = views
+					r.storeSources("pay", policy.Sources{List: change[0], Weighted: weighted})
+					l := r.startLeader()
+					defer func() { l.stop() }()
+					time.Sleep(time.Second)
+					if change[0][0].Type == policy.RegisteredSource {
+						id, _ = l.Register(t.Context(), lease.Registration{Service: "pay", Address: "10.0.0.1:80", Registrant: ann})
+					}
+					want := func(when string, seconds int, description string) {
+						t.Helper()
+						for range seconds {
+							time.Sleep(time.Second)
+							_ = l.Renew(ann, id, fleet.SelfReport{}) // there may be no lease
+						}
+						if got := views.describe("pay"); got != description {
+							t.Fatalf("%s: got %s, want %s", when, got, description)
+						}
+					}
+					want("declared", 40, "1 empty=false")
+					r.storeSources("pay", policy.Sources{List: change[1], Weighted: weighted && change[1] != nil})
+					want("changed", 3, "0 empty=true")
+					l.stop()
+					l = r.startLeader()
+					want("under a new leader", 100, "0 empty=true")
+				})
+			})
+		}
+	}
 }
 
 func TestTombstone_DoesNotOutliveARestore(t *testing.T) {

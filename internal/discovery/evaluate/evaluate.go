@@ -190,9 +190,11 @@ func (e *Evaluator) SetInstance(inst registry.Instance, savedState *eligibility.
 	inst.Service, inst.Revision = s.name, unique.Make(inst.Revision).Value()
 	inst.Host, inst.Zone = unique.Make(inst.Host).Value(), unique.Make(inst.Zone).Value()
 	s.regrouped = s.regrouped || inst.Revision != x.record.Revision || inst.Zone != x.record.Zone
+	// A discovered instance that has left can still change, for example when its source is deleted.
+	hadLeft := inst.Source != registry.Host && (x.record.Gone && inst.Gone || x.record.Terminating && inst.Terminating)
+	s.removalConfirmed = s.removalConfirmed && hadLeft
 	x.record, x.sourceKind = inst, uint8(max(slices.Index(sourceKinds[:], inst.Source), 0))
 	s.hadMTLSInstance = s.hadMTLSInstance || inst.MTLS
-	s.removalConfirmed = false
 	e.instanceChanged(x, e.now+1)
 }
 
@@ -271,7 +273,7 @@ func (e *Evaluator) FailsWithoutProbers(numericID uint32) bool {
 }
 
 // ConfirmRemoval records that an instance of the service is verified to be gone. If no endpoint is
-// left, the view tells clients to drop their cached endpoints. The service's next SetInstance clears
+// left, the view tells clients to drop their cached endpoints. A change in any other instance clears
 // the confirmation.
 func (e *Evaluator) ConfirmRemoval(serviceName string) {
 	e.service(serviceName).removalConfirmed = true

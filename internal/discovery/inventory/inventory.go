@@ -503,9 +503,14 @@ func (inv *Inventory) withGroup(x registry.Instance) registry.Instance {
 // Regroup applies a change of the sources that a service lists to its instances.
 func (inv *Inventory) Regroup(service string) {
 	inv.changedServices[service] = true
+	unlisted := false
 	for _, x := range inv.reg.ByService(service) {
 		if next := inv.withGroup(x); next != x {
 			inv.put(next)
+			unlisted = unlisted || next.Group == registry.Unlisted
 		}
+	}
+	if unlisted {
+		inv.cfg.Eval.ConfirmRemoval(service)
 	}
 }
