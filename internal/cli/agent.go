@@ -2,12 +2,15 @@ package cli
 
 import (
 	"cmp"
+	"os"
 	"os/user"
 	"path/filepath"
 	"strconv"
+	"strings"
 
 	"github.com/fairlead-platform/fairlead/internal/agent"
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
+	"github.com/fairlead-platform/fairlead/internal/base/identity"
 	"github.com/fairlead-platform/fairlead/internal/daemon/options"
 )
 
@@ -16,7 +19,7 @@ const AgentSocket = "agent.sock"
 
 type agentCmd struct {
 	configFlag
-	Name      string            `name:"name" placeholder:"NAME" help:"Name of the agent. Default: the name in its certificate, or with --attest the pod name or AWS session name."`
+	Name      string            `name:"name" placeholder:"NAME" help:"Name of the agent. Default: the host name, the name in --identity, or with --attest the pod name or AWS session name."`
 	Control   []string          `name:"control" aliases:"servers" env:"FAIRLEAD_SERVERS" placeholder:"ADDR" default:"127.0.0.1:7700" help:"Addresses of control-plane replicas or relays. Default: ${default}."`
 	Identity  string            `name:"identity" env:"FAIRLEAD_IDENTITY" placeholder:"DIR" help:"Identity directory created by 'fairlead identity caller'. It takes precedence over --token and --attest."`
 	Token     string            `name:"token" env:"FAIRLEAD_TOKEN" placeholder:"TOKEN" help:"Join token from 'fairlead token create --role agent'. Needed only on first start."`
@@ -47,6 +50,11 @@ func (cmd *agentCmd) Run(c *invocation) error {
 	} else if cmd.Attest.Method != "" {
 		if err := completeJoin(c.ctx, &join, cmd.Attest); err != nil {
 			return err
+		}
+	} else if join.Name == "" {
+		host, _ := os.Hostname()
+		if join.Name = strings.ToLower(host); identity.CheckName(join.Name) != nil {
+			return errcode.New(errcode.Invalid, "set --name to a name that is unique in the cluster", "cannot name the agent after its host, %q", host)
 		}
 	}
 	return wrapUnavailable(c.env.Roles.Agent(c.ctx, options.Agent{
