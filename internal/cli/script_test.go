@@ -215,7 +215,7 @@ func newFakeServer(work string) (*fakeServer, error) {
 	})
 	sources := orchestrator.Records{Store: p.store, Keyring: p.config.Keyring}
 	p.config.Sources, p.config.SourceSpec = orchestrator.New(orchestrator.Config{Records: sources}), sources.Get
-	p.config.Alerts = alerting.New(alerting.Config{Store: p.store, Observe: p.observeAlerts})
+	p.config.Alerts = alerting.New(alerting.Config{Store: p.store, Keyring: keys, Observe: p.observeAlerts})
 	a := api.New(p.config)
 	resource.Register(a.Kinds, orchestrator.Kind, inertHandler[*pb.SourceSpec]{})
 	resource.Register(a.Kinds, peering.KindExport, inertHandler[*pb.ExportSpec]{})

@@ -35,7 +35,7 @@ var auditedCalls = []struct{ method, request, kind string }{
 	{"Deploy", `{"service": "web", "instances": 1, "template": {"kind": "pool", "queue": "work", "command": ["sleep", "600"], "env": {"A": "hunter2"}, "secrets": [{"name": "db", "key": "pw", "env": "PW"}]}}`, "desired"},
 	{"ScaleService", `{"service": "web", "instances": 2}`, "desired"},
 	{"RestartService", `{"service": "web"}`, "desired"},
-	{"ApplyResources", `{"resources": [{"name": "pay", "service": {"endpoints": [{"address": "127.0.0.1:9"}]}}]}`, "static"},
+	{"ApplyResources", `{"resources": [{"name": "pay", "service": {"endpoints": [{"address": "127.0.0.1:9"}]}}]}`, "sources"},
 	{"Deploy", `{"service": "shop", "instances": 1, "template": {"command": ["sleep", "600"]}}`, "desired"},
 	{"PauseService", `{"service": "shop"}`, "desired"},
 	{"ResumeService", `{"service": "shop"}`, "desired"},
