@@ -517,13 +517,18 @@ func TestIntendedRemoval_EmptiesTheViewForEveryListOfSources(t *testing.T) {
 	vms := policy.Source{Name: "a", Type: policy.StaticSource, Endpoints: endpoints, Weight: 1, Percent: 100}
 	leased := policy.Source{Name: "a", Type: policy.RegisteredSource, Weight: 1, Percent: 100}
 	other := policy.Source{Name: "b", Type: policy.RegisteredSource, Revision: "none", Weight: 1, Percent: 100}
+	idle := policy.Source{Name: "c", Type: policy.StaticSource, Endpoints: []policy.Endpoint{{ID: "e2", Address: "192.0.2.2:443"}}}
 	for name, change := range map[string][2][]policy.Source{
+		"beside an idle source":  {{vms, idle}, {leased, idle}},
 		"deleted":                {{vms}, nil},
 		"changes its type":       {{vms}, {leased}},
 		"replaced":               {{vms}, {other}},
 		"registration unmatched": {{leased}, {other}},
 	} {
 		for _, weighted := range []bool{false, true} {
+			if len(change[0]) > 1 && !weighted {
+				continue
+			}
 			t.Run(fmt.Sprint(name, ", weighted ", weighted), func(t *testing.T) {
 				withFixture(t, func(r *fixture) {
 					views, id := &latestViews{}, ""
@@ -555,6 +560,25 @@ func TestIntendedRemoval_EmptiesTheViewForEveryListOfSources(t *testing.T) {
 			})
 		}
 	}
+}
+
+func TestTombstone_KeepsTheViewOfADeletedDeployment(t *testing.T) {
+	withFixture(t, func(r *fixture) {
+		views := &latestViews{}
+		r.views = views
+		storeRecord(r, kindTombstone, "old", tombstone{Since: time.Now(), Incarnation: r.tables.Incarnation(), Deleted: true})
+		l := r.startLeader()
+		defer l.stop()
+		time.Sleep(3 * time.Minute)
+		if v, ok := views.Load("old"); !ok || !v.(*view.Service).Deleted {
+			t.Fatalf("got the view %+v", v)
+		}
+		r.declareStatic("old", policy.Endpoint{ID: "e1", Address: "192.0.2.1:443"})
+		time.Sleep(time.Minute)
+		if got := views.describe("old"); got != "1 empty=false" {
+			t.Errorf("after the name was used again: %s", got)
+		}
+	})
 }
 
 func TestTombstone_DoesNotOutliveARestore(t *testing.T) {

@@ -17,12 +17,13 @@ const (
 	tombstoneDelay = 30
 )
 
-// tombstone records that a service that Fairlead does not deploy has lost its last instance. Its empty view
-// stays available, under later leaders too, to the clients that still have the earlier endpoints. The absence
-// of a service proves nothing by itself, because the store may have been restored.
+// tombstone records that a service's latest view was intentionally empty. That view stays available, under
+// later leaders too, to the clients that still have the earlier endpoints. The absence of instances proves
+// nothing by itself, because the store may have been restored.
 type tombstone struct {
 	Since       time.Time `json:"since"`
 	Incarnation string    `json:"incarnation"`
+	Deleted     bool      `json:"deleted,omitempty"`
 	publishedIn view.Epoch
 }
 
@@ -45,9 +46,9 @@ func decodeTombstones(docs []store.Document, incarnation string) tombstones {
 func (ls *leaderState) trackTombstone(name string, v *view.Service) {
 	t, exists := ls.tombstones[name]
 	switch {
-	case v.Empty && len(v.Endpoints) == 0 && !ls.services.get(name).routed:
-		if t.Since.IsZero() {
-			t = tombstone{Since: ls.engine.cfg.Now(), Incarnation: v.Epoch.Incarnation}
+	case (v.Empty || v.Deleted) && len(v.Endpoints) == 0:
+		if t.Since.IsZero() || t.Deleted != v.Deleted {
+			t = tombstone{Since: ls.engine.cfg.Now(), Incarnation: v.Epoch.Incarnation, Deleted: v.Deleted}
 			ls.records.StageWrite(records.Replacement(kindTombstone, name, t))
 		}
 		t.publishedIn = v.Epoch
@@ -67,14 +68,24 @@ func (ls *leaderState) sweepTombstones() {
 			delete(ls.tombstones, name)
 			ls.records.StageWrite(records.Removal(kindTombstone, name))
 			ls.engine.cfg.Publisher.Forget(name)
-		case t.publishedIn != ls.eval.Epoch && ls.tickCount >= tombstoneDelay && ls.reg.CountInService(name) == 0 && !ls.leader.HasService(name):
-			ls.applySettings(name)
-			ls.eval.SetRoute(routing.Route{Service: name})
-			ls.eval.ConfirmRemoval(name)
-			if p := ls.eval.Publish(name, true); p.Changed {
-				ls.engine.cfg.Publisher.Publish(p.View, p.Kind)
-				ls.trackTombstone(name, p.View)
-			}
+		case t.publishedIn != ls.eval.Epoch && ls.tickCount >= tombstoneDelay:
+			ls.publishTombstone(name, t)
 		}
 	}
+}
+
+// publishTombstone publishes a service's first view of this epoch, although it has no endpoints.
+func (ls *leaderState) publishTombstone(name string, t tombstone) {
+	if ls.services[name] == nil {
+		ls.applySettings(name)
+	}
+	if _, ok := ls.services[name].viewRoute(name); ok {
+		ls.updateViewRoute(name)
+	} else if !ls.leader.HasService(name) {
+		ls.eval.SetRoute(routing.Route{Service: name, Deleted: t.Deleted})
+	}
+	// The sources' instances have been reported by now.
+	ls.services[name].awaitsSources = false
+	ls.eval.ConfirmRemoval(name)
+	ls.publisher.publishService(name, true)
 }

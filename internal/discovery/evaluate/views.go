@@ -48,6 +48,9 @@ func (e *Evaluator) Publish(name string, includeNonUrgent bool) PublishResult {
 		target.Empty = target.Empty || s.published != nil && len(target.Endpoints) == 0 && !target.Deleted
 	}
 	target.Empty = target.Empty || len(target.Endpoints) == 0 && (s.removalConfirmed || s.awaitingReplacements || s.anyDistrusted())
+	if was := s.published; was != nil && (was.Empty || was.Deleted) && len(target.Endpoints) == 0 && !target.Deleted {
+		target.Empty = true // a client that missed the previous view must not keep its endpoints either
+	}
 	if s.substituteActivators(&out.Result) {
 		includeNonUrgent = true // the endpoints and the attribute must change together
 	}
