@@ -29,6 +29,9 @@ type Tables interface {
 	OnChange(f func(*routing.Table)) (cancel func())
 	// Connected reports whether a leader can send the next table.
 	Connected() bool
+	// ConfirmDeleted reports that a store incarnation has published a service's deletion in its view. A gateway
+	// that had deregistered can miss the deletion of the route.
+	ConfirmDeleted(service, incarnation string)
 }
 
 // Views supplies each routed service's view: its instances, with their health and weights.

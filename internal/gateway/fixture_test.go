@@ -34,6 +34,8 @@ type fakeTables struct {
 
 func (h *fakeTables) Connected() bool { return !h.lost.Load() }
 
+func (*fakeTables) ConfirmDeleted(string, string) {}
+
 func (h *fakeTables) Table() *routing.Table {
 	h.mu.Lock()
 	defer h.mu.Unlock()

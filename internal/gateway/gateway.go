@@ -238,6 +238,11 @@ func (g *Gateway) runMaintenance(ctx context.Context) {
 			g.router.updateHolds(g.cfg.Tables.Connected())
 			g.router.failOpen(time.Since(g.start))
 			g.router.updatePenalties(time.Now())
+			for _, v := range g.router.currentViews() {
+				if v.Deleted {
+					g.cfg.Tables.ConfirmDeleted(v.Name, v.Version.Incarnation)
+				}
+			}
 		}
 	}
 }

@@ -53,6 +53,18 @@ func (c *TableCache) EpochOf(incarnation string) view.Epoch {
 // Orphaned returns, sorted, the services still served although the received table omits them.
 func (c *TableCache) Orphaned() []string { return slices.Sorted(maps.Keys(c.orEmpty().orphaned)) }
 
+// DropOrphan returns a cache without a service's route, if that is an orphan from the given incarnation.
+// Otherwise it returns c.
+func (c *TableCache) DropOrphan(service, incarnation string) *TableCache {
+	if listed, orphaned := c.orEmpty().orphaned[service]; !orphaned || listed.Incarnation != incarnation {
+		return c
+	}
+	s := newServingBuilder(c)
+	s.drop(service)
+	delete(s.orphaned, service)
+	return s.cache(c.received, c.marks)
+}
+
 // ReasonOrphaned starts the message for a route that is still served although the table omits it.
 const ReasonOrphaned = "orphaned: "
 

@@ -84,6 +84,8 @@ type Client struct {
 	warnings      reconnect.Warnings
 	storage       tableStorage // used only by Open and flush
 
+	updateMu sync.Mutex // held while a table is changed and activated, so that hooks see tables in order
+
 	mu                  sync.Mutex
 	latest              *routing.TableCache
 	applied             *routing.TableCache // the newest state that all OnChange hooks have processed
@@ -170,7 +172,9 @@ func (c *Client) Run(ctx context.Context) error {
 	if !c.running.CompareAndSwap(false, true) {
 		return errors.New("the route client was already started")
 	}
-	c.activate(c.latest) // only this goroutine changes it
+	c.updateMu.Lock()
+	c.activate(c.latest)
+	c.updateMu.Unlock()
 	flushCtx, stop := context.WithCancel(context.WithoutCancel(ctx))
 	var flusher sync.WaitGroup
 	flusher.Go(func() { cachefile.FlushLoop(flushCtx, c.persistNeeded, c.flush) })
@@ -244,6 +248,8 @@ func (c *Client) onDisconnect(ctx context.Context, address string, err error) {
 // observeEpoch records the server's epoch, and fails if the server is an outdated leader. It waits
 // briefly for a new epoch to be written to disk.
 func (c *Client) observeEpoch(ctx context.Context, e view.Epoch, opts routing.ApplyOptions) error {
+	c.updateMu.Lock()
+	defer c.updateMu.Unlock()
 	c.mu.Lock()
 	before := c.latest
 	next, result, err := before.ObserveEpoch(e, opts)
@@ -267,6 +273,8 @@ func (c *Client) observeEpoch(ctx context.Context, e view.Epoch, opts routing.Ap
 
 // applyDelta updates the cache and activates the resulting table.
 func (c *Client) applyDelta(d routing.Delta, opts routing.ApplyOptions) error {
+	c.updateMu.Lock()
+	defer c.updateMu.Unlock()
 	c.mu.Lock()
 	next, result, err := c.latest.Apply(d, opts)
 	if err != nil {
@@ -278,6 +286,21 @@ func (c *Client) applyDelta(d routing.Delta, opts routing.ApplyOptions) error {
 	c.mu.Unlock()
 	c.activate(next)
 	return nil
+}
+
+// ConfirmDeleted drops a service's route if it is served only because the client missed its tombstone.
+// incarnation is that of the store that has deleted the service.
+func (c *Client) ConfirmDeleted(service, incarnation string) {
+	c.updateMu.Lock()
+	defer c.updateMu.Unlock()
+	c.mu.Lock()
+	before := c.latest
+	next := before.DropOrphan(service, incarnation)
+	c.latest = next
+	c.mu.Unlock()
+	if next != before {
+		c.activate(next)
+	}
 }
 
 // warnIfSuspiciousUpdate warns if the control plane's database was replaced, or if routes

@@ -227,6 +227,16 @@ func TestClient_AcceptsNewIncarnationWithWarning(t *testing.T) {
 	awaitState(t, c, func(g routing.GatewayState) bool {
 		return strings.HasPrefix(g.Rejected["b"], routing.ReasonOrphaned)
 	})
+
+	// Only the store that issued an orphaned route can confirm its deletion.
+	h.ConfirmDeleted("a", foreign.Incarnation)
+	if h.ConfirmDeleted("b", foreign.Incarnation); h.Table().Len() != 2 {
+		t.Errorf("serves %+v", h.Table().Routes())
+	}
+	if h.ConfirmDeleted("b", leader.Incarnation); h.Table().Len() != 1 {
+		t.Errorf("serves %+v", h.Table().Routes())
+	}
+	awaitState(t, c, func(g routing.GatewayState) bool { return len(g.Rejected) == 0 })
 }
 
 func TestClient_ResendsNacksAfterServerRestart(t *testing.T) {
