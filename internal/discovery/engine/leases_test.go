@@ -555,7 +555,7 @@ func TestIntendedRemoval_EmptiesTheViewForEveryListOfSources(t *testing.T) {
 					want("changed", 3, "0 empty=true")
 					l.stop()
 					l = r.startLeader()
-					want("under a new leader", 100, "0 empty=true")
+					want("under a new leader", tombstoneDelay+2, "0 empty=true")
 				})
 			})
 		}

@@ -74,7 +74,7 @@ func (ls *leaderState) tick(ctx context.Context) {
 	if routesApplied || len(transitions) > 0 {
 		ls.engine.changed.Notify()
 	}
-	if tick.Number%cleanupInterval == 0 {
+	if tick.Number%cleanupInterval == 0 || ls.tickCount == tombstoneDelay {
 		ls.concurrency.prune(time.Now())
 		ls.mu.Lock()
 		ls.sweepTombstones()
