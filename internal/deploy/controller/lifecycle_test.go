@@ -111,7 +111,8 @@ func (r *fixture) delete(name string) {
 func (r *fixture) recordCount(name string) (n int) {
 	docs, _, _ := r.store.List(r.t.Context(), store.Query{})
 	for _, d := range docs {
-		if d.Kind == service.KindRoutes.Name || d.Kind == leader.Kind.Name || d.Kind == service.KindGateway.Name || d.Kind == service.KindHost.Name {
+		const viewTombstone = "tombstone" // discovery keeps it for offline clients
+		if slices.Contains([]string{service.KindRoutes.Name, leader.Kind.Name, service.KindGateway.Name, service.KindHost.Name, viewTombstone}, d.Kind) {
 			continue
 		}
 		if d.Name == name || len(d.Name) > len(name) && d.Name[:len(name)] == name && (d.Name[len(name)] == '.' || d.Name[len(name)] == '-') {

@@ -562,14 +562,18 @@ func TestIntendedRemoval_EmptiesTheViewForEveryListOfSources(t *testing.T) {
 	}
 }
 
-func TestTombstone_KeepsTheViewOfADeletedDeployment(t *testing.T) {
+func TestTombstone_KeepsADeletedViewUntilARestoreOrReuse(t *testing.T) {
 	withFixture(t, func(r *fixture) {
 		views := &latestViews{}
 		r.views = views
 		storeRecord(r, kindTombstone, "old", tombstone{Since: time.Now(), Incarnation: r.tables.Incarnation(), Deleted: true})
+		storeRecord(r, kindTombstone, "restored", tombstone{Since: time.Now(), Incarnation: "another", Deleted: true})
 		l := r.startLeader()
 		defer l.stop()
 		time.Sleep(3 * time.Minute)
+		if got := views.describe("restored"); got != "no view" {
+			t.Errorf("a tombstone from before a restore was published: %s", got)
+		}
 		if v, ok := views.Load("old"); !ok || !v.(*view.Service).Deleted {
 			t.Fatalf("got the view %+v", v)
 		}
@@ -579,14 +583,6 @@ func TestTombstone_KeepsTheViewOfADeletedDeployment(t *testing.T) {
 			t.Errorf("after the name was used again: %s", got)
 		}
 	})
-}
-
-func TestTombstone_DoesNotOutliveARestore(t *testing.T) {
-	body, _ := json.Marshal(tombstone{Since: time.Now(), Incarnation: "a"})
-	docs := []store.Document{{Key: store.Key{Name: "pay"}, Body: body}}
-	if decodeTombstones(docs, "a")["pay"].Since.IsZero() || !decodeTombstones(docs, "b")["pay"].Since.IsZero() {
-		t.Error("only a tombstone of the same incarnation may count")
-	}
 }
 
 func TestLease_StartingInstanceIsProbedAfterFailover(t *testing.T) {

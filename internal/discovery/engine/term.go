@@ -195,7 +195,7 @@ func (ls *leaderState) load(ctx context.Context) (stored storedState, ok bool) {
 		guardedZones: docs[KindGuard.Name], probers: docs[scheduler.KindProber.Name], owners: docs[ownership.Kind.Name],
 		numericIDs: map[string]uint32{},
 	}
-	ls.historyAlerts, ls.tombstones = newHistoryAlerts(), decodeTombstones(docs[kindTombstone.Name], ls.leader.Epoch().Incarnation)
+	ls.historyAlerts, ls.tombstones = newHistoryAlerts(), decodeTombstones(docs[kindTombstone.Name])
 	stored.lastTransitions, stored.instances = ls.records.Load(docs[history.KindTransition.Name], docs[history.KindInstance.Name],
 		func(r history.Record) { ls.historyAlerts.add(r) })
 	ls.reloadSettings()

@@ -29,15 +29,10 @@ type tombstone struct {
 
 type tombstones map[string]tombstone // by service
 
-// decodeTombstones makes the records that are corrupt or from before a restore expire.
-func decodeTombstones(docs []store.Document, incarnation string) tombstones {
+func decodeTombstones(docs []store.Document) tombstones {
 	all := tombstones{}
 	for _, d := range docs {
-		t, err := kindTombstone.Decode(d.Body)
-		if err != nil || t.Incarnation != incarnation {
-			t = tombstone{}
-		}
-		all[d.Name] = t
+		all[d.Name], _ = kindTombstone.Decode(d.Body) // a corrupt one has no incarnation, and so is removed
 	}
 	return all
 }
@@ -47,7 +42,7 @@ func (ls *leaderState) trackTombstone(name string, v *view.Service) {
 	t, exists := ls.tombstones[name]
 	switch {
 	case (v.Empty || v.Deleted) && len(v.Endpoints) == 0:
-		if t.Since.IsZero() || t.Deleted != v.Deleted {
+		if t.Incarnation != v.Epoch.Incarnation || t.Deleted != v.Deleted {
 			t = tombstone{Since: ls.engine.cfg.Now(), Incarnation: v.Epoch.Incarnation, Deleted: v.Deleted}
 			ls.records.StageWrite(records.Replacement(kindTombstone, name, t))
 		}
@@ -59,12 +54,13 @@ func (ls *leaderState) trackTombstone(name string, v *view.Service) {
 	}
 }
 
-// sweepTombstones removes the expired tombstones, and publishes those that have no view in this epoch.
+// sweepTombstones removes the tombstones that have expired or predate a restore, which can be discovered in
+// the middle of a term. It publishes the others, unless they have a view in this epoch.
 func (ls *leaderState) sweepTombstones() {
 	for name, t := range ls.tombstones {
 		switch {
 		case ls.eval.View(name) != nil:
-		case ls.engine.cfg.Now().Sub(t.Since) > tombstoneRetention:
+		case ls.engine.cfg.Now().Sub(t.Since) > tombstoneRetention, t.Incarnation != ls.eval.Epoch.Incarnation:
 			delete(ls.tombstones, name)
 			ls.records.StageWrite(records.Removal(kindTombstone, name))
 			ls.engine.cfg.Publisher.Forget(name)

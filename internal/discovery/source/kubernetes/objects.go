@@ -170,7 +170,8 @@ func (s *service) checkGuessedPort(x policy.Source, declared []view.Port) error 
 		return nil
 	}
 	return remote.Errorf(remote.Misconfigured, "give the service's first port the name or number of one of these, or set kubernetes.port of its source",
-		"Service %s has no TCP port %s or %d (it has %s), so the annotated port %s is used", s.key, declared[0].Name, declared[0].Number, s.describePorts(), s.port)
+		"Service %s has no TCP port %s or %d (it has %s), so the annotated port %s is used",
+		s.key, declared[0].Name, declared[0].Number, s.describePorts(), s.port)
 }
 
 // furtherPorts returns the names of the ports that serve the declared ones after the first, by the names of

@@ -99,8 +99,9 @@ func (s *Source) checkOverlap(ctx context.Context, old map[policy.Endpoint]strin
 		for _, ip := range ips {
 			address := view.WithHost(u.address, ip)
 			if other, taken := users[spelling(address)]; taken && other.source != u.source && (u.isNew || other.isNew) {
-				return errcode.New(errcode.Invalid, "list it in one source; to do it anyway, add --force", "%s is in two sources: as %s in %s, and as %s in %s",
-					address, other.address, other.source, u.address, u.source).WithReason("DuplicateEndpoint")
+				return errcode.New(errcode.Invalid, "list it in one source; to do it anyway, add --force",
+					"%s is in two sources: as %s in %s, and as %s in %s", address, other.address, other.source, u.address, u.source).
+					WithReason("DuplicateEndpoint")
 			}
 			users[spelling(address)] = u
 		}
