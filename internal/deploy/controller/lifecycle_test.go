@@ -10,6 +10,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/control/leader"
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/discovery/engine"
 	"github.com/fairlead-platform/fairlead/internal/schema/alert"
 	"github.com/fairlead-platform/fairlead/internal/store"
 )
@@ -111,8 +112,7 @@ func (r *fixture) delete(name string) {
 func (r *fixture) recordCount(name string) (n int) {
 	docs, _, _ := r.store.List(r.t.Context(), store.Query{})
 	for _, d := range docs {
-		const viewTombstone = "tombstone" // discovery keeps it for offline clients
-		if slices.Contains([]string{service.KindRoutes.Name, leader.Kind.Name, service.KindGateway.Name, service.KindHost.Name, viewTombstone}, d.Kind) {
+		if slices.Contains([]string{service.KindRoutes.Name, leader.Kind.Name, service.KindGateway.Name, service.KindHost.Name, engine.KindTombstone.Name}, d.Kind) {
 			continue
 		}
 		if d.Name == name || len(d.Name) > len(name) && d.Name[:len(name)] == name && (d.Name[len(name)] == '.' || d.Name[len(name)] == '-') {

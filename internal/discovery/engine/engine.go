@@ -394,7 +394,7 @@ var (
 		Name: ownership.ContractKind, Default: eligibility.DefaultContract, Check: eligibility.Contract.Validate,
 	})
 	KindGuard         = kind.Define(kind.Of[guardedZonesDocument]{Name: "guard", Uncached: true}) // ejections that need approval, by service
-	kindTombstone     = kind.Define(kind.Of[tombstone]{Name: "tombstone", Uncached: true})        // by service
+	KindTombstone     = kind.Define(kind.Of[tombstone]{Name: "tombstone", Uncached: true})        // by service
 	KindIDReservation = kind.Define(kind.Of[idReservation]{Name: "handles", Uncached: true})      // the numeric instance IDs reserved so far
 )
 

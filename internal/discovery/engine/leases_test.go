@@ -506,7 +506,7 @@ func TestIntendedRemoval_ReachesClientsThatReturnLater(t *testing.T) {
 		skew = tombstoneRetention
 		failOver()
 		want("expired", "no view")
-		if docs, _, err := r.store.List(t.Context(), store.Query{Kind: kindTombstone.Name}); len(docs) != 0 || err != nil {
+		if docs, _, err := r.store.List(t.Context(), store.Query{Kind: KindTombstone.Name}); len(docs) != 0 || err != nil {
 			t.Errorf("tombstones: %v, %v", docs, err)
 		}
 	})
@@ -566,8 +566,8 @@ func TestTombstone_KeepsADeletedViewUntilARestoreOrReuse(t *testing.T) {
 	withFixture(t, func(r *fixture) {
 		views := &latestViews{}
 		r.views = views
-		storeRecord(r, kindTombstone, "old", tombstone{Since: time.Now(), Incarnation: r.tables.Incarnation(), Deleted: true})
-		storeRecord(r, kindTombstone, "restored", tombstone{Since: time.Now(), Incarnation: "another", Deleted: true})
+		storeRecord(r, KindTombstone, "old", tombstone{Since: time.Now(), Incarnation: r.tables.Incarnation(), Deleted: true})
+		storeRecord(r, KindTombstone, "restored", tombstone{Since: time.Now(), Incarnation: "another", Deleted: true})
 		l := r.startLeader()
 		defer l.stop()
 		time.Sleep(3 * time.Minute)

@@ -183,7 +183,7 @@ type storedState struct {
 func (ls *leaderState) load(ctx context.Context) (stored storedState, ok bool) {
 	docs := map[string][]store.Document{}
 	for _, kind := range []string{
-		history.KindTransition.Name, KindGuard.Name, history.KindInstance.Name, scheduler.KindProber.Name, ownership.Kind.Name, kindTombstone.Name,
+		history.KindTransition.Name, KindGuard.Name, history.KindInstance.Name, scheduler.KindProber.Name, ownership.Kind.Name, KindTombstone.Name,
 	} {
 		var err error
 		if docs[kind], _, err = ls.engine.cfg.Store.List(ctx, store.Query{Kind: kind}); err != nil {
@@ -195,7 +195,7 @@ func (ls *leaderState) load(ctx context.Context) (stored storedState, ok bool) {
 		guardedZones: docs[KindGuard.Name], probers: docs[scheduler.KindProber.Name], owners: docs[ownership.Kind.Name],
 		numericIDs: map[string]uint32{},
 	}
-	ls.historyAlerts, ls.tombstones = newHistoryAlerts(), decodeTombstones(docs[kindTombstone.Name])
+	ls.historyAlerts, ls.tombstones = newHistoryAlerts(), decodeTombstones(docs[KindTombstone.Name])
 	stored.lastTransitions, stored.instances = ls.records.Load(docs[history.KindTransition.Name], docs[history.KindInstance.Name],
 		func(r history.Record) { ls.historyAlerts.add(r) })
 	ls.reloadSettings()

@@ -32,7 +32,7 @@ type tombstones map[string]tombstone // by service
 func decodeTombstones(docs []store.Document) tombstones {
 	all := tombstones{}
 	for _, d := range docs {
-		all[d.Name], _ = kindTombstone.Decode(d.Body) // a corrupt one has no incarnation, and so is removed
+		all[d.Name], _ = KindTombstone.Decode(d.Body) // a corrupt one has no incarnation, and so is removed
 	}
 	return all
 }
@@ -44,13 +44,13 @@ func (ls *leaderState) trackTombstone(name string, v *view.Service) {
 	case (v.Empty || v.Deleted) && len(v.Endpoints) == 0:
 		if t.Incarnation != v.Epoch.Incarnation || t.Deleted != v.Deleted {
 			t = tombstone{Since: ls.engine.cfg.Now(), Incarnation: v.Epoch.Incarnation, Deleted: v.Deleted}
-			ls.records.StageWrite(records.Replacement(kindTombstone, name, t))
+			ls.records.StageWrite(records.Replacement(KindTombstone, name, t))
 		}
 		t.publishedIn = v.Epoch
 		ls.tombstones[name] = t
 	case exists:
 		delete(ls.tombstones, name)
-		ls.records.StageWrite(records.Removal(kindTombstone, name))
+		ls.records.StageWrite(records.Removal(KindTombstone, name))
 	}
 }
 
@@ -62,7 +62,7 @@ func (ls *leaderState) sweepTombstones() {
 		case ls.eval.View(name) != nil:
 		case ls.engine.cfg.Now().Sub(t.Since) > tombstoneRetention, t.Incarnation != ls.eval.Epoch.Incarnation:
 			delete(ls.tombstones, name)
-			ls.records.StageWrite(records.Removal(kindTombstone, name))
+			ls.records.StageWrite(records.Removal(KindTombstone, name))
 			ls.engine.cfg.Publisher.Forget(name)
 		case t.publishedIn != ls.eval.Epoch && ls.tickCount >= tombstoneDelay:
 			ls.publishTombstone(name, t)

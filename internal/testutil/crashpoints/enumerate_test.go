@@ -15,6 +15,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/fairlead-platform/fairlead/internal/discovery/engine"
 	"github.com/fairlead-platform/fairlead/internal/discovery/history"
 	"github.com/fairlead-platform/fairlead/internal/store"
 	"github.com/fairlead-platform/fairlead/internal/store/sqlite"
@@ -180,7 +181,8 @@ func runCase(t *testing.T, c testCase) result {
 // mayVary reports whether the number of such calls depends on batching, as it does for reports and
 // the discovery engine's writes.
 func mayVary(call string) bool {
-	return strings.HasPrefix(call, "report ") || strings.Contains(call, history.KindTransition.Name+" ") || strings.Contains(call, history.KindInstance.Name+" ")
+	return strings.HasPrefix(call, "report ") || strings.Contains(call, history.KindTransition.Name+" ") ||
+		strings.Contains(call, history.KindInstance.Name+" ") || strings.Contains(call, engine.KindTombstone.Name+" ")
 }
 
 func onDisk(t *testing.T) store.Store {
