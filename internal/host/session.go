@@ -122,18 +122,36 @@ func (s *session) receive(idleTimer *time.Timer) error {
 	}
 }
 
-// enqueueCommand runs cmd in the background, after earlier commands with the same [commandTarget].
+// enqueueCommand runs cmd in the background, after the earlier commands that it must not overtake.
 func (s *session) enqueueCommand(cmd *pb.HostCommand) {
-	target, done := commandTarget(cmd), make(chan struct{})
-	previous, busy := s.lastCommands.Swap(target, done)
+	earlier, finish := s.sequence(cmd)
 	s.work.Go(func() {
-		if busy {
-			<-previous.(chan struct{})
+		defer finish()
+		for _, previous := range earlier {
+			<-previous
 		}
-		s.runCommand(target, cmd)
-		s.lastCommands.CompareAndDelete(target, done)
-		close(done)
+		s.runCommand(commandTarget(cmd), cmd)
 	})
+}
+
+// sequence returns channels that are closed when the commands that precede cmd have finished. Those have the
+// same [commandTarget] or, because an assignment also stops the slots that it replaces, concern one of these.
+func (s *session) sequence(cmd *pb.HostCommand) (earlier []chan struct{}, finish func()) {
+	targets, done := []string{commandTarget(cmd)}, make(chan struct{})
+	for _, stop := range cmd.GetAssign().GetReplaces() {
+		targets = append(targets, "slot "+stop.GetSlot())
+	}
+	for _, target := range targets {
+		if previous, busy := s.lastCommands.Swap(target, done); busy && previous != done {
+			earlier = append(earlier, previous.(chan struct{}))
+		}
+	}
+	return earlier, func() {
+		for _, target := range targets {
+			s.lastCommands.CompareAndDelete(target, done)
+		}
+		close(done)
+	}
 }
 
 // runCommand executes cmd and sends its result to the leader.

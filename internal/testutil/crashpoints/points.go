@@ -179,18 +179,22 @@ type Process struct {
 	lastCommandDone map[string]chan struct{} // by slot; closed when its latest command completes
 }
 
-// enqueueCommand queues a host command behind earlier ones for the same slot. If previousDone is not
-// nil, the caller must wait for it to close. Calling done lets the next command proceed.
-func (p *Process) enqueueCommand(slot string) (previousDone <-chan struct{}, done func()) {
+// enqueueCommand queues a host command behind earlier ones for the same slots. The caller must wait
+// for the channels in earlier to close. Calling done lets the next command proceed.
+func (p *Process) enqueueCommand(slots []string) (earlier []chan struct{}, done func()) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.lastCommandDone == nil {
 		p.lastCommandDone = map[string]chan struct{}{}
 	}
-	previousDone = p.lastCommandDone[slot]
 	ch := make(chan struct{})
-	p.lastCommandDone[slot] = ch
-	return previousDone, sync.OnceFunc(func() { close(ch) })
+	for _, slot := range slots {
+		if previous := p.lastCommandDone[slot]; previous != nil && previous != ch {
+			earlier = append(earlier, previous)
+		}
+		p.lastCommandDone[slot] = ch
+	}
+	return earlier, sync.OnceFunc(func() { close(ch) })
 }
 
 // NewProcess returns a Process for one run of the controller. firstRun is false for a restart. kill

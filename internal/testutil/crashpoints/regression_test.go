@@ -41,3 +41,7 @@ func TestAutoscale_ReplacesInstancesOfLostHostBeforeStoppingThem(t *testing.T) {
 func TestRestart_DelayedCommandStopsNoLiveProcess(t *testing.T) {
 	run(t, parseCase(t, "restart overtaken by another | 0:assign hello-00001.0#1 = late | 0:assign hello-00001.0#2 = late"), inMemory)
 }
+
+func TestExclusiveHandover_UndoDoesNotOvertakeALateAssignment(t *testing.T) {
+	run(t, parseCase(t, "exclusive deploy that is never ready | 0:offer#2 = crash before | 1:assign hello-00002.1#1 = late"), inMemory)
+}

@@ -184,14 +184,17 @@ func (h *faultInjectingHosts) ChangesSince(version uint64) fleet.HostChanges {
 	return all
 }
 
-// runInSlotOrder waits for earlier commands to the same slot, and then runs fn with any fault planned
-// for callName. A delayed command takes effect even after ctx is done.
-func (h *faultInjectingHosts) runInSlotOrder(ctx context.Context, callName, slot string, fn func(context.Context) error) error {
-	errc := make(chan error, 1)
-	previous, done := h.process.enqueueCommand(slot)
+// runInSlotOrder waits for earlier commands to the same slots, as a host does, and then runs fn with any fault
+// planned for callName. A delayed command takes effect even after ctx is done.
+func (h *faultInjectingHosts) runInSlotOrder(ctx context.Context, callName, slot string, fn func(context.Context) error, replaced ...service.Stop) error {
+	errc, slots := make(chan error, 1), []string{slot}
+	for _, stop := range replaced {
+		slots = append(slots, stop.Slot)
+	}
+	earlier, done := h.process.enqueueCommand(slots)
 	go func() {
 		defer done()
-		if previous != nil {
+		for _, previous := range earlier {
 			<-previous
 		}
 		errc <- h.process.commandWithFault(callName, commandFaults, func() error { return fn(context.WithoutCancel(ctx)) }, done)
@@ -211,7 +214,8 @@ func (h *faultInjectingHosts) Prepare(ctx context.Context, e view.Epoch, host, r
 }
 
 func (h *faultInjectingHosts) Assign(ctx context.Context, e view.Epoch, host string, a service.Assignment) error {
-	return h.runInSlotOrder(ctx, "assign "+stripULIDs(a.Slot), a.Slot, func(ctx context.Context) error { return h.Hosts.Assign(ctx, e, host, a) })
+	assign := func(ctx context.Context) error { return h.Hosts.Assign(ctx, e, host, a) }
+	return h.runInSlotOrder(ctx, "assign "+stripULIDs(a.Slot), a.Slot, assign, a.Replaces...)
 }
 
 func (h *faultInjectingHosts) Stop(ctx context.Context, e view.Epoch, host string, s service.Stop) error {
