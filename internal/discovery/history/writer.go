@@ -226,7 +226,11 @@ func (wr *Writer) nextBatch() (writes []store.Write) {
 	for _, r := range changes {
 		writes = append(writes, records.Replacement(KindTransition, r.Key().Name, r))
 	}
-	writes = append(writes, docs...)
+	for i, w := range docs { // a transaction may write each key only once
+		if !slices.ContainsFunc(docs[i+1:], func(later store.Write) bool { return later.Key == w.Key }) {
+			writes = append(writes, w)
+		}
+	}
 	for id, w := range instances {
 		writes = append(writes, w.toStoreWrite(id))
 	}
@@ -301,7 +305,7 @@ func (wr *Writer) Counts() (late, dropped uint64) {
 	return wr.lateCount, wr.dropped
 }
 
-// StageWrite adds an arbitrary store write to the next batch.
+// StageWrite adds an unconditional store write to the next batch. It supersedes earlier ones to its key.
 func (wr *Writer) StageWrite(w store.Write) {
 	wr.mu.Lock()
 	defer wr.mu.Unlock()
