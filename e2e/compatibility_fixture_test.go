@@ -403,7 +403,8 @@ func (r *mixedRegion) consulClient() testClient {
 func (r *mixedRegion) traefikClient() testClient {
 	address := porttest.Free(r.t)
 	r.startCommand(exec.Command("traefik", "--entrypoints.web.address="+address, "--global.checknewversion=false", "--global.sendanonymoususage=false",
-		"--providers.consulcatalog.endpoint.address="+r.consul, "--providers.consulcatalog.watch=true"))
+		"--providers.consulcatalog.endpoint.address="+r.consul, "--providers.consulcatalog.watch=true",
+		"--log.level=DEBUG", "--log.nocolor")) // no other level shows the errors of its watches
 	return listeningAt("Traefik", address, "")
 }
 

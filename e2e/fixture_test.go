@@ -578,7 +578,8 @@ func (l *load) finish() map[string]int {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if n := len(l.failures); n > 0 {
-		l.t.Errorf("%d of %d requests failed, including:\n%s", n, n+int(l.succeeded.Load()), strings.Join(l.failures[:min(n, 5)], "\n"))
+		l.t.Errorf("%d of %d requests failed, including:\n%s\nThe last was %s", n, n+int(l.succeeded.Load()),
+			strings.Join(l.failures[:min(n, 5)], "\n"), l.failures[n-1])
 	}
 	if l.succeeded.Load() == 0 {
 		l.t.Error("no request succeeded")

@@ -191,8 +191,13 @@ func (c *catalog) listing(name string, tags []string, lifetime time.Duration, ch
 		var v *view.Service
 		if v, state = entry.Current(now); v != nil {
 			*changed, tags = own, trafficTags(v, tags)
-			return entry.Derive(strings.Join(tags, " "), now.Add(lifetime), func(v *view.Service) (*listing, bool) {
-				return newListing(v, tags), len(tags) <= 1 // there are too many combinations to keep
+			key := strings.Join(tags, " ")
+			return entry.Derive(key, now.Add(lifetime), func(v *view.Service) (*listing, bool) {
+				l := newListing(v, tags)
+				l.encodeChecks(func(states []byte) uint64 {
+					return c.indexOf(query{form: checkStates, service: name, tags: key}, states)
+				})
+				return l, len(tags) <= 1 // there are too many combinations to keep
 			}), nil
 		}
 	}

@@ -144,13 +144,30 @@ func newListing(v *view.Service, trafficTags []string) *listing {
 			}
 			// Traefik watches only the checks, so they must change with the address.
 			entry.Checks = []check{newCheck(&entry, status, e.Address+" "+output)}
-			l.instances = append(l.instances, instance{entry, encode(entry.Checks[0])})
+			l.instances = append(l.instances, instance{healthEntry: entry})
 		}
 	}
 	slices.SortFunc(l.instances, func(a, b instance) int {
 		return cmp.Or(cmp.Compare(a.Node.Node, b.Node.Node), cmp.Compare(a.Service.ID, b.Service.ID))
 	})
 	return l
+}
+
+// encodeChecks completes a new listing. indexOf returns the index at which its argument last changed.
+//
+// Traefik fetches the instances when the list of checks differs from the previous one. It may fetch a state
+// that is undone before its watch resumes, so the checks must differ even after a change that was undone.
+func (l *listing) encodeChecks(indexOf func([]byte) uint64) {
+	var states []byte
+	for i := range l.instances {
+		states = append(states, l.instances[i].Checks[0].Output...) // it has the address, and implies the status
+	}
+	index := indexOf(states)
+	for i := range l.instances {
+		c := l.instances[i].Checks[0]
+		c.ModifyIndex = index
+		l.instances[i].check = encode(c)
+	}
 }
 
 func addressOf(endpoint string) (address, bool) {

@@ -26,6 +26,7 @@ const (
 	catalogEntries
 	healthEntries
 	checks
+	checkStates // not a list that clients can ask for; see [listing.encodeChecks]
 )
 
 // query identifies an answer.

@@ -175,6 +175,20 @@ func TestBlocking_EndsOnlyWhenTheAnswerChanges(t *testing.T) {
 	}
 }
 
+func TestBlocking_ChecksShowAChangeThatWasUndone(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := newFixture(t, serviceOf("web", 1))
+		before := f.get("health/state/any")
+		f.publish(serviceOf("web", 2))
+		f.get("health/service/web") // the client now has the second instance
+		f.publish(serviceOf("web", 1))
+		after := f.get(fmt.Sprint("health/state/any?index=", before.index()))
+		if after.index() <= before.index() || after.Body.String() == before.Body.String() || after.summary() != before.summary() {
+			t.Errorf("%d %s became %d %s", before.index(), before.Body, after.index(), after.Body)
+		}
+	})
+}
+
 func TestBlocking_IndexOfAnotherProcess(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newFixture(t, serviceOf("web", 1))

@@ -10,8 +10,8 @@ import (
 
 const statusPassing, statusWarning, statusCritical = "passing", "warning", "critical"
 
-// indexes are constant, so that an answer changes only with its contents.
-type indexes struct{ CreateIndex, ModifyIndex int }
+// indexes are constant, so that an answer changes only with its contents, except in lists of checks.
+type indexes struct{ CreateIndex, ModifyIndex uint64 }
 
 var fixedIndexes = indexes{1, 1}
 
