@@ -12,6 +12,7 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/discovery/registry"
 	"github.com/fairlead-platform/fairlead/internal/store"
+	"github.com/fairlead-platform/fairlead/internal/store/records"
 )
 
 func TestWriter_ArchivesOldRecordsBelowSizeLimit(t *testing.T) {
@@ -52,5 +53,23 @@ func TestWriter_LeavesTheReserveOfAFullDiskAlone(t *testing.T) {
 		}
 		st.full.Store(false)
 		<-w.Stored()
+	})
+}
+
+func TestWriter_CommitsOnlyTheLastStagedWriteToAKey(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var got []store.Write
+		w := NewWriter(&fullStore{}, func(_ context.Context, writes []store.Write) error { got = append(got, writes...); return nil }, slog.Default())
+		want := []store.Write{records.Replacement(KindInstance, "b", registry.Instance{}), records.Removal(KindInstance, "a")}
+		w.StageWrite(records.Replacement(KindInstance, "a", registry.Instance{}))
+		for _, write := range want {
+			w.StageWrite(write)
+		}
+		go w.Run(t.Context())
+		w.Queue(nil)
+		<-w.Stored()
+		if d := cmp.Diff(want, got); d != "" {
+			t.Error(d)
+		}
 	})
 }
