@@ -36,6 +36,7 @@ func TestAssignment(t *testing.T) {
 
 		{"Service", "policy", "an argument assigns no field"},
 		{"Service", "policy.ownr=a", "policy.ownr: unknown field; did you mean owner?"},
+		{"Service", "protocol=tcp", "protocol: unknown field; it belongs under policy"},
 		{"Service", "policy.ownr-", "policy.ownr: unknown field"},
 		{"Service", "policy.owner+=a", "policy.owner: is not a list"},
 		{"Service", "policy.owner.name=a", "policy.owner: has no fields"},

@@ -119,11 +119,12 @@ func (r *report) decodeStruct(parent string, n *yaml.Node, v reflect.Value) {
 		}
 	}
 	for name, value := range values {
-		r.checkForeignField(parent, name, &value, foreignFieldsOf(v.Type()), known)
+		r.checkForeignField(parent, name, &value, foreignFieldsOf(v.Type()), known, usualParent(name))
 	}
 }
 
-func (r *report) checkForeignField(parent, name string, value *yaml.Node, f foreignFields, implemented []string) {
+// checkForeignField reports a field that is not implemented. home is where it probably belongs, or "".
+func (r *report) checkForeignField(parent, name string, value *yaml.Node, f foreignFields, implemented []string, home string) {
 	path := fieldPath(parent, name)
 	r.lines[path] = value.Line
 	known := slices.Concat(implemented, strings.Fields(f.descriptive+" "+f.ignored+" "+f.unsupported))
@@ -132,7 +133,7 @@ func (r *report) checkForeignField(parent, name string, value *yaml.Node, f fore
 		hint := "the supported fields here are " + cmp.Or(strings.Join(implemented, ", "), "none")
 		if suggestion := naming.Closest(name, known); suggestion != "" {
 			hint = "did you mean " + suggestion + "?"
-		} else if home := usualParent(name); home != "" {
+		} else if home != "" {
 			hint = "it belongs under " + home
 		}
 		r.add(UnknownField, path, "unknown field; %s", hint)

@@ -53,8 +53,18 @@ func (r *report) decodeMessage(parent string, n *yaml.Node, m protoreflect.Messa
 		r.decodeField(path, &value, m, f)
 	}
 	for name, value := range values {
-		r.checkForeignField(parent, name, &value, foreignFields{}, known)
+		r.checkForeignField(parent, name, &value, foreignFields{}, known, sectionWith(parent, name, fields))
 	}
+}
+
+// sectionWith returns the path of the first of the fields that has a field with the given name, or "".
+func sectionWith(parent, name string, fields protoreflect.FieldDescriptors) string {
+	for i := range fields.Len() {
+		if f := fields.Get(i); hasFields(f) && f.Cardinality() != protoreflect.Repeated && f.Message().Fields().ByJSONName(name) != nil {
+			return fieldPath(parent, f.JSONName())
+		}
+	}
+	return ""
 }
 
 // decodeField sets a field of m, or adds to it if it is a list or a map.
