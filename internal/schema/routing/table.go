@@ -185,11 +185,15 @@ func (t *Table) With(e view.Epoch, c Changes) *Table {
 	b := newEditor(t)
 	if c.Full {
 		b = newEditor(nil)
+		b.t.MinDeltaBase = c.Sequence // the routes that were dropped earlier are unknown
 	}
 	for _, r := range c.Routes {
 		b.put(&entry{route: r, digest: DigestOf(r)})
 	}
 	for _, service := range c.Unrouted {
+		if t.entry(service) != nil {
+			b.t.MinDeltaBase = c.Sequence
+		}
 		b.drop(service)
 	}
 	return b.build(view.Version{Incarnation: e.Incarnation, Epoch: e.Number, Counter: c.Sequence}, e)

@@ -319,3 +319,21 @@ func BenchmarkTake(b *testing.B) {
 		})
 	}
 }
+
+func TestDeltaSince_IsFullIfARouteMayHaveBeenDropped(t *testing.T) {
+	e, a, b := view.Epoch{Incarnation: "i", Number: 1}, routing.Route{Service: "a", Sequence: 1}, routing.Route{Service: "b", Sequence: 1}
+	base := (*routing.Table)(nil).With(e, routing.Changes{Sequence: 1, Full: true, Routes: []routing.Route{a, b}})
+	for name, c := range map[string]struct {
+		changes routing.Changes
+		full    bool
+	}{
+		"dropped":      {routing.Changes{Sequence: 2, Unrouted: []string{"b"}}, true},
+		"reloaded":     {routing.Changes{Sequence: 2, Full: true, Routes: []routing.Route{a}}, true},
+		"never routed": {routing.Changes{Sequence: 2, Unrouted: []string{"c"}}, false},
+	} {
+		next := base.With(e, c.changes).With(e, routing.Changes{Sequence: 3, Routes: []routing.Route{{Service: "d", Sequence: 3}}})
+		if d := next.DeltaSince(base.Version, true); d.Base.IsZero() != c.full {
+			t.Errorf("%s: got a delta from %v, want full = %t", name, d.Base, c.full)
+		}
+	}
+}
