@@ -171,6 +171,8 @@ type fakeLeader struct {
 	readyPath string        // for every revision
 	deleted   bool          // whether the service was deleted
 	blocked   chan struct{} // if set, commits wait until it is closed
+	// crashAfter, if set, selects a write after whose commit no other succeeds.
+	crashAfter func(store.Write) bool
 }
 
 // blockCommits blocks commits until unblock is called.
@@ -190,6 +192,9 @@ func (l *fakeLeader) Commit(ctx context.Context, writes []store.Write) error {
 	l.commits++
 	id := fmt.Sprintf("%d.%d", l.number, l.commits)
 	held := l.blocked
+	if held == nil && l.crashAfter != nil && slices.ContainsFunc(writes, l.crashAfter) {
+		l.blocked = make(chan struct{})
+	}
 	l.mu.Unlock()
 	if held != nil {
 		select {

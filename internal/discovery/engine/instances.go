@@ -35,7 +35,7 @@ func (ls *leaderState) updateInstance(x registry.Instance) {
 	ls.eval.SetInstance(x, nil)
 	ls.overrides.applyTo(x, ls.eval)
 	ls.signals.track(x)
-	ls.records.StageInstance(x)
+	ls.stageInstance(x)
 }
 
 func (ls *leaderState) removeInstance(x registry.Instance) {

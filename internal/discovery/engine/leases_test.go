@@ -625,3 +625,23 @@ func TestLease_PolicyOutlastsInstances(t *testing.T) {
 func staticSources(endpoints ...policy.Endpoint) policy.Sources {
 	return policy.Sources{List: []policy.Source{{Type: policy.StaticSource, Endpoints: endpoints}}}
 }
+
+func TestTombstone_IsStoredWithTheLastRemoval(t *testing.T) {
+	withFixture(t, func(r *fixture) {
+		r.declareStatic("pay", policy.Endpoint{ID: "e1", Address: "192.0.2.1:443"})
+		l := r.startLeader()
+		time.Sleep(time.Minute)
+		l.fake.mu.Lock()
+		l.fake.crashAfter = func(w store.Write) bool { return strings.Contains(string(w.Body), `"gone":true`) }
+		l.fake.mu.Unlock()
+		r.declareStatic("pay")
+		time.Sleep(time.Minute)
+		l.stop()
+		views := &latestViews{}
+		r.views = views
+		defer r.startLeader().stop()
+		if time.Sleep(time.Minute); views.describe("pay") != "0 empty=true" {
+			t.Errorf("got %s, want an empty view", views.describe("pay"))
+		}
+	})
+}

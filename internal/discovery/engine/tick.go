@@ -208,7 +208,7 @@ func (ls *leaderState) evaluateExited() (out []history.Record) {
 			row, _ = ls.reg.Put(row)
 			ls.inventory.Invalidate(row)
 			ls.signals.track(row)
-			ls.records.StageInstance(row)
+			ls.stageInstance(row)
 			out = append(out, ls.applyTransition(x, at)...)
 		}
 	}

@@ -3,6 +3,7 @@ package engine
 import (
 	"time"
 
+	"github.com/fairlead-platform/fairlead/internal/discovery/registry"
 	"github.com/fairlead-platform/fairlead/internal/schema/routing"
 	"github.com/fairlead-platform/fairlead/internal/store"
 	"github.com/fairlead-platform/fairlead/internal/store/records"
@@ -37,18 +38,49 @@ func decodeTombstones(docs []store.Document) tombstones {
 	return all
 }
 
+func (ls *leaderState) stageTombstone(name string, deleted bool) tombstone {
+	t := tombstone{Since: ls.engine.cfg.Now(), Incarnation: ls.eval.Epoch.Incarnation, Deleted: deleted}
+	ls.tombstones[name] = t
+	ls.records.StageWrite(records.Replacement(KindTombstone, name, t))
+	return t
+}
+
+// removedBySource reports whether an instance that Fairlead does not deploy was removed on purpose.
+func removedBySource(x registry.Instance) bool {
+	return x.Source != registry.Host && (x.Gone && !x.Expired || x.Group == registry.Unlisted)
+}
+
+// allRemoved reports whether a service has instances, all of which were removed on purpose.
+func (ls *leaderState) allRemoved(name string) bool {
+	for x := range ls.reg.InService(name) {
+		if !removedBySource(*x) {
+			return false
+		}
+	}
+	return ls.reg.CountInService(name) > 0
+}
+
+// stageInstance stages an instance of the registry for storage. The removal of a service's last instance is
+// stored no earlier than its tombstone, because the next leader could not tell that the service had ended.
+func (ls *leaderState) stageInstance(x registry.Instance) {
+	if removedBySource(x) && ls.tombstones[x.Service].Incarnation != ls.eval.Epoch.Incarnation && ls.allRemoved(x.Service) {
+		ls.stageTombstone(x.Service, false)
+	}
+	ls.records.StageInstance(x)
+}
+
 // trackTombstone creates or removes a service's tombstone after its view has been published.
 func (ls *leaderState) trackTombstone(name string, v *view.Service) {
 	t, exists := ls.tombstones[name]
 	switch {
 	case (v.Empty || v.Deleted) && len(v.Endpoints) == 0:
 		if t.Incarnation != v.Epoch.Incarnation || t.Deleted != v.Deleted {
-			t = tombstone{Since: ls.engine.cfg.Now(), Incarnation: v.Epoch.Incarnation, Deleted: v.Deleted}
-			ls.records.StageWrite(records.Replacement(KindTombstone, name, t))
+			t = ls.stageTombstone(name, v.Deleted)
+			ls.records.Queue(nil) // a deployment's records are about to be deleted
 		}
 		t.publishedIn = v.Epoch
 		ls.tombstones[name] = t
-	case exists:
+	case exists && !ls.allRemoved(name):
 		delete(ls.tombstones, name)
 		ls.records.StageWrite(records.Removal(KindTombstone, name))
 	}
