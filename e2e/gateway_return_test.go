@@ -5,7 +5,6 @@ package e2e
 import (
 	"net/http"
 	"strings"
-	"syscall"
 	"testing"
 )
 
@@ -14,10 +13,7 @@ func TestGateway_LearnsOfDeletionWhileItWasDeregistered(t *testing.T) {
 	t.Parallel()
 	f := newSmallCluster(t)
 	f.must("deploy", "hello", "--", testapp)
-	f.gw.signal(syscall.SIGTERM)
-	if err := f.gw.wait(); err != nil {
-		t.Fatal(err)
-	}
+	f.shutDownGateway()
 	f.must("delete", "hello")
 	f.gw = f.startGateway()
 	f.gw.waitFor("were not deleted")

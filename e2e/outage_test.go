@@ -57,15 +57,49 @@ func TestOutage_DeployResumes(t *testing.T) {
 
 func TestOutage_GatewayStartsFromPersistedRoutes(t *testing.T) {
 	t.Parallel()
+	for name, stop := range map[string]func(*smallCluster){
+		"killed":    func(f *smallCluster) { f.control.kill(); f.gw.kill() },
+		"shut down": func(f *smallCluster) { f.shutDownGateway(); f.control.kill() },
+		"host restarted too": func(f *smallCluster) {
+			f.shutDownGateway()
+			f.control.kill()
+			f.host.kill()
+			f.host = f.startHost()
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			f := newSmallCluster(t)
+			f.must("deploy", "hello", "--", testapp)
+			stop(f)
+			f.gw = f.startGateway()
+			eventually(t, "the gateway serves from its persisted routes", func() bool {
+				code, body, _, err := f.tryGet("hello", "/")
+				return err == nil && code == 200 && strings.HasPrefix(body, "hello-00001")
+			})
+			l := f.startLoad("hello", "/", 2)
+			f.control = f.startControl()
+			f.must("deploy", "hello", "--env", "A=1", "--", testapp)
+			l.waitMore(20)
+			l.finish()
+		})
+	}
+}
+
+func TestOutage_RevokedGatewayGetsNoCapacity(t *testing.T) {
+	t.Parallel()
 	f := newSmallCluster(t)
 	f.must("deploy", "hello", "--", testapp)
-	f.control.kill()
-	f.gw.kill()
-	f.gw = f.startGateway()
-	eventually(t, "the gateway serves from its persisted routes", func() bool {
-		code, body, _, err := f.tryGet("hello", "/")
-		return err == nil && code == 200 && strings.HasPrefix(body, "hello-00001")
+	f.shutDownGateway()
+	f.must("identity", "revoke", "gateway/gw")
+	eventually(t, "the host knows of the revocation", func() bool {
+		list, _ := os.ReadFile(filepath.Join(f.data, "host", "h1", "revoked.json"))
+		return strings.Contains(string(list), "gateway/gw")
 	})
+	f.control.kill()
+	f.gw = f.startGateway()
+	if _, code := f.getVia(f.gateway, "hello"); code == http.StatusOK {
+		t.Error("the host let a revoked gateway use its instance")
+	}
 }
 
 func TestHost_AdoptsInstancesAfterCrash(t *testing.T) {

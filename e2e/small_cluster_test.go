@@ -4,6 +4,7 @@ import (
 	"os"
 	"strconv"
 	"strings"
+	"syscall"
 	"testing"
 )
 
@@ -52,6 +53,15 @@ func newSmallCluster(t *testing.T) *smallCluster {
 	f.gw = w.startGateway("--token", w.token("gateway"))
 	f.host = w.startHost("--token", w.token("host"))
 	return f
+}
+
+// shutDownGateway lets the gateway deregister, and waits for the host to drop it.
+func (f *smallCluster) shutDownGateway() {
+	f.gw.signal(syscall.SIGTERM)
+	if err := f.gw.wait(); err != nil {
+		f.t.Fatal(err)
+	}
+	f.host.waitFor("no longer listed")
 }
 
 func (w *fixture) pidOf(service string) int {

@@ -23,6 +23,7 @@ import (
 
 const (
 	fileGateways = "gateways.json"
+	fileStopped  = "stopped-gateways.json"
 	fileExits    = "exits.json"
 
 	rebalanceInterval = 250 * time.Millisecond
@@ -65,15 +66,19 @@ type instance struct {
 // Add, Offer, ConfirmReady, Withdraw, RecordExit, HasDemand and StrandedCredits neither block nor
 // call OnChange, so the caller may hold its own lock.
 type Broker struct {
-	cfg           Config
-	log           *slog.Logger
-	ctx           context.Context
-	workers       sync.WaitGroup
-	savedGateways map[string]string // gateway addresses by name, as read by Open
-	exitsChanged  chan struct{}     // requests a call to releasePorts
-	unbalanced    chan struct{}     // schedules a call to rebalance
-	changed       notify.Broadcast  // wakes await
-	exitsMu       sync.Mutex        // orders writes of exits; acquired before mu
+	cfg          Config
+	log          *slog.Logger
+	ctx          context.Context
+	workers      sync.WaitGroup
+	exitsChanged chan struct{}    // requests a call to releasePorts
+	unbalanced   chan struct{}    // schedules a call to rebalance
+	changed      notify.Broadcast // wakes await
+	exitsMu      sync.Mutex       // orders writes of exits; acquired before mu
+
+	listMu        sync.Mutex                // acquired before mu
+	savedGateways map[string]string         // gateway addresses by name, as on disk
+	stopped       map[string]stoppedGateway // by name
+	searches      []*gatewayLink            // to the stopped gateways, while there is no leader
 
 	mu        sync.Mutex
 	ledger    *ledger
@@ -101,13 +106,19 @@ func Open(ctx context.Context, cfg Config) (*Broker, error) {
 		b.log.Error("cannot read the exits of earlier instances", "error", err)
 		b.exits = map[string]*pendingExit{}
 	}
+	if err := cfg.Dir.Read(fileStopped, &b.stopped); fsutil.IgnoreNotExist(err) != nil {
+		b.log.Warn("cannot read the addresses of stopped gateways", "error", err)
+	}
 	return b, nil
 }
 
 // Start connects to the gateways saved on disk. Call Add first for each instance that survived a host
 // restart, because gateways are notified that all other instances have exited.
 func (b *Broker) Start() {
+	b.listMu.Lock()
+	defer b.listMu.Unlock()
 	b.applyGateways(b.savedGateways)
+	b.searchStopped(true)
 	b.workers.Go(func() {
 		var due <-chan time.Time // nil while there is nothing to rebalance
 		for {
@@ -145,15 +156,31 @@ func (b *Broker) Wait() { b.workers.Wait() }
 
 // SetGateways saves the gateways' addresses by name, connects to new ones and drops the unlisted.
 func (b *Broker) SetGateways(addresses map[string]string) error {
+	b.listMu.Lock()
+	defer b.listMu.Unlock()
+	b.trackStopped(addresses)
+	return b.saveGateways(addresses)
+}
+
+// saveGateways stores and applies a list of gateways. b.listMu must be held.
+func (b *Broker) saveGateways(addresses map[string]string) error {
 	if err := b.cfg.Dir.WriteWithBackup(fileGateways, addresses); err != nil {
 		return err
 	}
+	b.savedGateways = addresses
 	b.applyGateways(addresses)
 	return nil
 }
 
 // SetHasLeader tells the gateways whether the host has a session with the leader. Initially it has none.
+// Without one, the host also connects to gateways that had recently stopped.
 func (b *Broker) SetHasLeader(hasLeader bool) {
+	b.listMu.Lock()
+	defer b.listMu.Unlock()
+	if !hasLeader {
+		b.trackStopped(b.savedGateways)
+	}
+	b.searchStopped(!hasLeader)
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	b.hasLeader = hasLeader
@@ -175,13 +202,14 @@ func (b *Broker) applyGateways(addresses map[string]string) {
 			b.ledger.disconnect(name)
 			delete(b.links, name)
 			if !ok {
+				b.log.Info("disconnected from a gateway that is no longer listed", "gateway", name)
 				b.unwatchGatewayLocked(name)
 			}
 		}
 	}
 	for _, name := range slices.Sorted(maps.Keys(addresses)) {
 		if b.links[name] == nil && b.ctx.Err() == nil {
-			b.links[name] = b.startLink(name, addresses[name])
+			b.links[name] = b.startLink(name, addresses[name], false)
 		}
 	}
 	b.sendLocked(b.ledger.setGateways(slices.Sorted(maps.Keys(addresses))))

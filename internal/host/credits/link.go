@@ -23,6 +23,7 @@ type gatewayLink struct {
 	out        *outbox
 	cancel     context.CancelFunc
 	connected  bool // the stream is open and past the handshake; guarded by Broker.mu
+	search     bool // the gateway has stopped, and the link only detects its return
 	outage     logthrottle.Throttle
 }
 
@@ -30,9 +31,9 @@ type gatewayLink struct {
 type creditStream = grpc.BidiStreamingClient[pb.ExchangeRequest, pb.ExchangeResponse]
 
 // startLink starts connecting to a gateway in the background. Call the link's cancel function to stop.
-func (b *Broker) startLink(name, addr string) *gatewayLink {
+func (b *Broker) startLink(name, addr string, search bool) *gatewayLink {
 	ctx, cancel := context.WithCancel(b.ctx)
-	l := &gatewayLink{name: name, addr: addr, out: newOutbox(), cancel: cancel, outage: logthrottle.Throttle{Grace: logthrottle.ReconnectGrace}}
+	l := &gatewayLink{name: name, addr: addr, out: newOutbox(), cancel: cancel, search: search, outage: logthrottle.Throttle{Grace: logthrottle.ReconnectGrace}}
 	b.workers.Go(func() { b.runLink(ctx, l) })
 	return l
 }
@@ -47,7 +48,7 @@ func (b *Broker) runLink(ctx context.Context, l *gatewayLink) {
 		if ctx.Err() != nil {
 			return
 		}
-		if now := time.Now(); l.outage.RecordFailure(now) {
+		if now := time.Now(); !l.search && l.outage.RecordFailure(now) {
 			b.log.Warn("gateway is unreachable; reconnecting (any request capacity still reserved for it on this host is unavailable to other gateways)", "gateway", l.name, "address", l.addr, "error", err, "for", l.outage.Downtime(now).Round(time.Second))
 		}
 		retry.Sleep(ctx, retry.FullJitter(b.cfg.MaxRedialDelay))
@@ -74,6 +75,9 @@ func (b *Broker) runStream(ctx context.Context, l *gatewayLink, conn *grpc.Clien
 	welcome := first.GetWelcome()
 	if welcome == nil || welcome.GetGateway() != l.name {
 		return fmt.Errorf("expected gateway %q, but the peer identified itself as %q", l.name, welcome.GetGateway())
+	}
+	if l.search {
+		return b.readmit(l)
 	}
 	p := welcome.GetProcess()
 	peer := process.OpenPeer(p.GetBoot(), p.GetNamespace(), int(p.GetPid()))
