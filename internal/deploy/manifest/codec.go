@@ -123,7 +123,7 @@ func (r *report) decodeStruct(parent string, n *yaml.Node, v reflect.Value) {
 	}
 }
 
-// checkForeignField reports a field that is not implemented. home is where it probably belongs, or "".
+// checkForeignField reports a field that Fairlead does not act on. home is where it probably belongs, or "".
 func (r *report) checkForeignField(parent, name string, value *yaml.Node, f foreignFields, implemented []string, home string) {
 	path := fieldPath(parent, name)
 	r.lines[path] = value.Line

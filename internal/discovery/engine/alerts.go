@@ -62,7 +62,7 @@ func (ls *leaderState) updateHealthAlerts(service string, v evaluate.PublishResu
 	if isServing(v.View) {
 		state.emptyTicks = 0
 	}
-	if o, found := ls.outageOverride(service, v); found {
+	if o, found := ls.overrides.outageOverride(ls.reg, service, v); found {
 		s.raise(service, alert.New(ReasonNoHealthyInstances,
 			"No healthy instances: {requested_by} took {target} out of rotation with an override ({cause}). "+
 				"To end it, run `fairlead discovery override remove {service}/{target}`.", o.RequestedBy, o.Target, o.Reason, service))
@@ -84,15 +84,15 @@ func (ls *leaderState) updateHealthAlerts(service string, v evaluate.PublishResu
 		s.resolve(service, ReasonHealthUnknown)
 	}
 	if slow := ls.eval.Health(service).SlowInstances(); len(slow) > 0 {
-		s.raise(service, ls.slowInstanceAlert(service, slow))
+		s.raise(service, slowInstanceAlert(ls.eval, service, slow))
 	} else {
 		s.resolve(service, ReasonSlowInstance)
 	}
 }
 
 // slowInstanceAlert returns the alert about a service's slow instances. It describes the first one.
-func (ls *leaderState) slowInstanceAlert(service string, slow []uint32) alert.Alert {
-	x, _ := ls.eval.Status(slow[0])
+func slowInstanceAlert(eval *evaluate.Evaluator, service string, slow []uint32) alert.Alert {
+	x, _ := eval.Status(slow[0])
 	effect := "has a reduced weight"
 	if x.Rule == eligibility.PersistentlySlow {
 		effect = "is ejected"

@@ -7,6 +7,7 @@ import (
 	"strconv"
 
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
+	"github.com/fairlead-platform/fairlead/internal/discovery/evaluate"
 	"github.com/fairlead-platform/fairlead/internal/discovery/registry"
 	"github.com/fairlead-platform/fairlead/internal/schema/alert"
 	"github.com/fairlead-platform/fairlead/internal/schema/policy"
@@ -71,8 +72,8 @@ func (s *serviceState) sourceOf(revision string) string {
 
 // updateViewRoute passes on the route of a service's view, after its sources, its deployed route or the
 // revisions of its instances have changed.
-func (ls *leaderState) updateViewRoute(name string) {
-	s := ls.services[name]
+func (m serviceMap) updateViewRoute(eval *evaluate.Evaluator, name string) {
+	s := m[name]
 	r, ok := s.viewRoute(name)
 	if !ok {
 		return
@@ -85,7 +86,7 @@ func (ls *leaderState) updateViewRoute(name string) {
 			}
 		}
 	}
-	ls.eval.SetRoute(r)
+	eval.SetRoute(r)
 }
 
 // routeExternalServices follows the changes in the sources that services list, and in their instances that
@@ -114,7 +115,7 @@ func (ls *leaderState) routeExternalServices() {
 			ls.reconfigure(name)
 		}
 		if reroute {
-			ls.updateViewRoute(name)
+			ls.services.updateViewRoute(ls.eval, name)
 		}
 		if s.awaitsSources = false; redeclared {
 			ls.eval.PublishTogether(name)
@@ -167,19 +168,19 @@ func (s *serviceState) withDeployed(own, deployed view.Attributes) view.Attribut
 func (e *Engine) SourceHealth(service string) (out map[string]policy.SourceHealth) {
 	e.withLeaderState(func(t *leaderState) {
 		if !t.publisher.isSettling() || t.eval.View(service) != nil {
-			out = t.sourceHealth(service)
+			out = t.services.sourceHealth(t.eval, service)
 		}
 	})
 	return out
 }
 
-func (ls *leaderState) sourceHealth(service string) map[string]policy.SourceHealth {
-	s, out := ls.services.get(service), map[string]policy.SourceHealth{}
+func (m serviceMap) sourceHealth(eval *evaluate.Evaluator, service string) map[string]policy.SourceHealth {
+	s, out := m.get(service), map[string]policy.SourceHealth{}
 	for _, source := range s.sources.List {
 		out[source.Name] = policy.SourceHealth{}
 	}
 	deployed, _ := s.sources.Deployed()
-	for instance := range ls.eval.Health(service).Instances() {
+	for instance := range eval.Health(service).Instances() {
 		x, rule := instance.Record, instance.State.Rule
 		name := x.Group
 		if x.Source == registry.Host {
@@ -210,7 +211,7 @@ func (ls *leaderState) idleSources(name string, s *serviceState) (idle, failed [
 	if !s.sources.Weighted || len(s.sources.List) < 2 {
 		return nil, nil
 	}
-	health, othersServe := ls.sourceHealth(name), false
+	health, othersServe := ls.services.sourceHealth(ls.eval, name), false
 	for _, source := range s.sources.List {
 		switch h := health[source.Name]; {
 		case source.Percent == 0:
@@ -234,7 +235,7 @@ func (ls *leaderState) checkSourceShares(name string, s *serviceState) {
 	idle, failed := ls.idleSources(name, s)
 	if !slices.Equal(failed, s.failedSources) {
 		s.failedSources = failed
-		ls.updateViewRoute(name)
+		ls.services.updateViewRoute(ls.eval, name)
 		ls.eval.PublishTogether(name)
 	}
 	if s.idleSourceTicks++; len(idle) == 0 {

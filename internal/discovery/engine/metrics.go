@@ -108,7 +108,7 @@ func newCollector(e *Engine) prometheus.Collector {
 				out.Gauge(inFlightDesc, r.InFlight, name, r.Revision)
 			}
 			if s.sources.Weighted {
-				health := t.sourceHealth(name)
+				health := t.services.sourceHealth(t.eval, name)
 				for _, source := range s.sources.List {
 					out.Gauge(sourceShareDesc, float64(source.Percent)/100, name, source.Name)
 					out.Gauge(sourceHealthyDesc, float64(health[source.Name].Healthy), name, source.Name)

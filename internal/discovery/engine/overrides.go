@@ -61,12 +61,12 @@ func (set *overrideSet) explain(x registry.Instance, rule eligibility.Rule, reas
 
 // outageOverride returns an override of one of a service's endpoints if no other endpoint is healthy.
 // The fraction guard does not count overridden instances, so NoneHealthy is false if all of them are.
-func (ls *leaderState) outageOverride(service string, v evaluate.PublishResult) (policy.Override, bool) {
+func (set *overrideSet) outageOverride(reg *registry.Registry, service string, v evaluate.PublishResult) (policy.Override, bool) {
 	serving := func(e view.Endpoint) bool { return e.Weight > 0 }
-	if len(ls.overrides.services[service].active) > 0 && (v.NoneHealthy || !slices.ContainsFunc(v.Result.View.Endpoints, serving)) {
+	if len(set.services[service].active) > 0 && (v.NoneHealthy || !slices.ContainsFunc(v.Result.View.Endpoints, serving)) {
 		for _, e := range v.Result.View.Endpoints {
-			x, _ := ls.reg.Get(e.ID)
-			if o, found := ls.overrides.lookup(x); found {
+			x, _ := reg.Get(e.ID)
+			if o, found := set.lookup(x); found {
 				return o, true
 			}
 		}

@@ -172,7 +172,7 @@ func (ls *leaderState) syncRoutes() {
 				ls.applyAttributes(name)
 			}
 			if s.sources.External() {
-				ls.updateViewRoute(name)
+				ls.services.updateViewRoute(ls.eval, name)
 			}
 			ls.forgetIfUnused(name)
 		}
@@ -191,7 +191,7 @@ func (ls *leaderState) applyRoute(r routing.Route) {
 		return
 	}
 	s.route, s.routed, s.routePending = r, true, true
-	if ls.updateViewRoute(r.Service); s.sources.External() {
+	if ls.services.updateViewRoute(ls.eval, r.Service); s.sources.External() {
 		ls.applyAttributes(r.Service) // they list the protocols of the routed revisions
 	}
 	ls.inventory.ApplyRoute(r)

@@ -51,19 +51,19 @@ func removedBySource(x registry.Instance) bool {
 }
 
 // allRemoved reports whether a service has instances, all of which were removed on purpose.
-func (ls *leaderState) allRemoved(name string) bool {
-	for x := range ls.reg.InService(name) {
+func allRemoved(reg *registry.Registry, name string) bool {
+	for x := range reg.InService(name) {
 		if !removedBySource(*x) {
 			return false
 		}
 	}
-	return ls.reg.CountInService(name) > 0
+	return reg.CountInService(name) > 0
 }
 
 // stageInstance stages an instance of the registry for storage. The removal of a service's last instance is
 // stored no earlier than its tombstone, because the next leader could not tell that the service had ended.
 func (ls *leaderState) stageInstance(x registry.Instance) {
-	if removedBySource(x) && ls.tombstones[x.Service].Incarnation != ls.eval.Epoch.Incarnation && ls.allRemoved(x.Service) {
+	if removedBySource(x) && ls.tombstones[x.Service].Incarnation != ls.eval.Epoch.Incarnation && allRemoved(ls.reg, x.Service) {
 		ls.stageTombstone(x.Service, false)
 	}
 	ls.records.StageInstance(x)
@@ -80,7 +80,7 @@ func (ls *leaderState) trackTombstone(name string, v *view.Service) {
 		}
 		t.publishedIn = v.Epoch
 		ls.tombstones[name] = t
-	case exists && !ls.allRemoved(name):
+	case exists && !allRemoved(ls.reg, name):
 		delete(ls.tombstones, name)
 		ls.records.StageWrite(records.Removal(KindTombstone, name))
 	}
@@ -108,7 +108,7 @@ func (ls *leaderState) publishTombstone(name string, t tombstone) {
 		ls.applySettings(name)
 	}
 	if _, ok := ls.services[name].viewRoute(name); ok {
-		ls.updateViewRoute(name)
+		ls.services.updateViewRoute(ls.eval, name)
 	} else if !ls.leader.HasService(name) {
 		ls.eval.SetRoute(routing.Route{Service: name, Deleted: t.Deleted})
 	}
