@@ -102,6 +102,21 @@ func TestOutage_RevokedGatewayGetsNoCapacity(t *testing.T) {
 	}
 }
 
+func TestOutage_GatewayRevokedWhileHostWasDownLosesCapacity(t *testing.T) {
+	t.Parallel()
+	f := newSmallCluster(t)
+	f.must("deploy", "hello", "--", testapp)
+	f.shutDownGateway()
+	f.host.kill()
+	f.must("identity", "revoke", "gateway/gw")
+	f.control.kill()
+	f.host, f.gw = f.startHost(), f.startGateway()
+	serves := func() bool { _, code := f.getVia(f.gateway, "hello"); return code == http.StatusOK }
+	eventually(t, "the gateway serves in the outage", serves)
+	f.control = f.startControl()
+	eventually(t, "the gateway loses its capacity", func() bool { return !serves() })
+}
+
 func TestHost_AdoptsInstancesAfterCrash(t *testing.T) {
 	t.Parallel()
 	f := newSmallCluster(t)

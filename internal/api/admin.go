@@ -75,8 +75,9 @@ func (a *adminAPI) RetireGateway(ctx context.Context, req *fairleadv1.RetireGate
 		return nil, err
 	}
 	names := wire.MapSlice(known, func(g service.Gateway) string { return g.Name })
-	if err := checkKnownName("gateway", name, names); err != nil {
-		return nil, err
+	if !slices.Contains(names, name) {
+		hint := "run `fairlead get gateways`; a gateway that shut down cleanly is already removed, and `fairlead identity revoke` locks it out"
+		return nil, errcode.New(errcode.NotFound, hint, "gateway %q not found", name)
 	}
 	attested, err := a.enrollment.IsAttested(ctx, identity.Gateway, name)
 	if err != nil {
@@ -87,18 +88,6 @@ func (a *adminAPI) RetireGateway(ctx context.Context, req *fairleadv1.RetireGate
 	}
 	retire := func(w ...store.Write) error { return a.Leader.RetireGateway(ctx, name, w...) }
 	return &fairleadv1.RetireGatewayResponse{}, a.enrollment.RevokeInTransaction(ctx, identity.Gateway, name, "retired", retire)
-}
-
-// checkKnownName returns an error such as `host "a" not found` unless knownNames contains name.
-func checkKnownName(role, name string, knownNames []string) error {
-	if slices.Contains(knownNames, name) {
-		return nil
-	}
-	hint := "no " + role + " has joined the cluster"
-	if len(knownNames) > 0 {
-		hint = "known names: " + strings.Join(knownNames, ", ")
-	}
-	return errcode.New(errcode.NotFound, hint, "%s %q not found", role, name)
 }
 
 func (a *adminAPI) GetInfo(ctx context.Context, _ *fairleadv1.GetInfoRequest) (*fairleadv1.GetInfoResponse, error) {
@@ -163,7 +152,14 @@ func (a *adminAPI) checkHostExists(ctx context.Context, name string) error {
 		return err
 	}
 	names := wire.MapSlice(known, func(h fleet.Host) string { return h.Name })
-	return checkKnownName("host", name, names)
+	if slices.Contains(names, name) {
+		return nil
+	}
+	hint := "no host has joined the cluster"
+	if len(names) > 0 {
+		hint = "known names: " + strings.Join(names, ", ")
+	}
+	return errcode.New(errcode.NotFound, hint, "host %q not found", name)
 }
 
 // RetireHost removes a host from the cluster and revokes its identity.

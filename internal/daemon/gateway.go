@@ -169,6 +169,8 @@ func (g *gatewayRole) openSignal(path string) {
 // checkReady succeeds if the gateway has a route table, which may be a cached one.
 func (g *gatewayRole) checkReady() error {
 	switch s := g.routes.Status(); {
+	case g.views.Status().Revoked:
+		return errors.New("this gateway's identity is revoked; join again under a new name")
 	case s.Connected && g.routes.Table() == nil:
 		return errors.New("waiting for the first route table")
 	case s.Connected:

@@ -50,8 +50,10 @@ func openHost(p *process, cfg enroll.Config, advertise netip.Addr, o options.Hos
 		PortFirst: int(o.PortRange.First), PortLast: int(o.PortRange.Last), Volumes: o.Volumes,
 		DialGateway: func(name string) []grpc.DialOption {
 			named := identity.NamedClientCredentials(h.keys, identity.Gateway, name)
-			return append(dialOptions(h.keys, identity.Gateway), grpc.WithTransportCredentials(named),
-				refuseRevoked(issuer.Revoked, identity.ID{Role: identity.Gateway, Name: name}))
+			return append(dialOptions(h.keys, identity.Gateway), grpc.WithTransportCredentials(named))
+		},
+		GatewayRevoked: func(name string) bool {
+			return issuer.Revoked.Contains(identity.ID{Role: identity.Gateway, Name: name})
 		},
 		Version: "fairlead host " + p.Version, Metrics: p.ops.Registry(), Advertise: advertise,
 		KeepInstances: o.KeepInstances, LeaveTimeout: o.DrainTimeout, Logger: p.log,

@@ -47,18 +47,6 @@ func (p *process) openRevocations(role identity.Role, dir string) (*identity.Rev
 	return list, nil
 }
 
-// refuseRevoked returns a dial option that opens no further stream to a peer once it is revoked.
-func refuseRevoked(list *identity.RevocationList, peer identity.ID) grpc.DialOption {
-	return grpc.WithChainStreamInterceptor(func(
-		ctx context.Context, desc *grpc.StreamDesc, conn *grpc.ClientConn, method string, open grpc.Streamer, options ...grpc.CallOption,
-	) (grpc.ClientStream, error) {
-		if list.Contains(peer) {
-			return nil, errcode.New(errcode.Forbidden, "", "%s %s is revoked", peer.Role, peer.Name)
-		}
-		return open(ctx, desc, conn, method, options...)
-	})
-}
-
 // revocationWatcher keeps the revocation list of a gateway, relay or host up to date.
 type revocationWatcher struct {
 	list    *identity.RevocationList

@@ -2,7 +2,9 @@ package gateway
 
 import (
 	"context"
+	"errors"
 	"fmt"
+	"io"
 	"os"
 	"strings"
 
@@ -88,7 +90,9 @@ func (s *creditServer) sendToHost(stream grpc.BidiStreamingServer[pb.ExchangeReq
 func (s *creditServer) receiveHostMessages(stream grpc.BidiStreamingServer[pb.ExchangeRequest, pb.ExchangeResponse], h *host, box *outbox) error {
 	for {
 		m, err := stream.Recv()
-		if err != nil {
+		if errors.Is(err, io.EOF) {
+			return nil
+		} else if err != nil {
 			return err
 		}
 		if !s.handleMessage(h, box, m) {

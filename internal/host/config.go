@@ -49,6 +49,8 @@ type Config struct {
 	// DialGateway returns the dial options for each connection to a gateway. If nil, DialControl is
 	// used.
 	DialGateway func(gateway string) []grpc.DialOption
+	// GatewayRevoked reports whether a gateway's identity is revoked. If nil, none is.
+	GatewayRevoked func(gateway string) bool
 	// Identities issues certificates for the services on this host.
 	Identities certs.Issuer
 	// ViewServers lists the control-plane addresses from which instances fetch views. It may be empty.
@@ -141,6 +143,9 @@ func (c Config) withDefaults() (Config, error) {
 	c.Metrics = cmp.Or(c.Metrics, prometheus.NewRegistry())
 	if c.DialGateway == nil {
 		c.DialGateway = func(string) []grpc.DialOption { return c.DialControl }
+	}
+	if c.GatewayRevoked == nil {
+		c.GatewayRevoked = func(string) bool { return false }
 	}
 	if c.PortFirst < 1 || c.PortLast > 65535 || c.PortFirst > c.PortLast {
 		return c, errcode.New(errcode.Invalid, "", "cannot create host %q: invalid port range %d-%d", c.Name, c.PortFirst, c.PortLast)

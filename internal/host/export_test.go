@@ -35,6 +35,7 @@ func (h *Host) Reports() []*pb.InstanceReport {
 func (h *Host) Adopt() (cleanUp func(), err error) { return h.supervisor.adoptInstances(nil) }
 
 func (h *Host) ApplyGateways(l *pb.GatewayList) error {
+	h.control.credits.SetHasLeader(true) // only a leader sends a list
 	return h.control.applyGateways(l)
 }
 

@@ -378,3 +378,25 @@ func TestCredits_AdoptedInstanceAwaitsAllBalances(t *testing.T) {
 	restarted.setGateways(t, two)
 	waitFor(t, "gateway two has all credits", func() bool { return two.balance(id) == 10 })
 }
+
+func TestCredits_SurviveHostRestartWithDeadGateway(t *testing.T) {
+	dir := filepath.Join(t.TempDir(), "host")
+	dead, live := startGateway(t, "dead"), startGateway(t, "live")
+	r := startHostIn(t, dir, nil)
+	r.setGateways(t, dead, live)
+	r.assign(t, tenCreditTemplate())
+	r.awaitLive(t)
+	r.shutdown(t)
+
+	first := startHostProcess(t, dir)
+	waitFor(t, "a process", func() bool { return len(host.InstanceRecords(dir)) == 1 })
+	id := host.InstanceRecords(dir)[0].ID
+	waitFor(t, "credits", func() bool { return dead.balance(id) == 5 && live.balance(id) == 5 })
+	kill(t, first)
+	dead.stop(t)
+	live.mu.Lock()
+	clear(live.balances) // as after a restart
+	live.mu.Unlock()
+	startHostIn(t, dir, nil)
+	waitFor(t, "the live gateway has its share again", func() bool { return live.balance(id) == 5 })
+}

@@ -121,7 +121,7 @@ func (h *Host) assemble(cfg Config) error {
 	}
 	sv.credits, err = credits.Open(h.ctx, credits.Config{
 		Hello:       &pb.CreditHello{Host: cfg.Name, Zone: cfg.Zone, Session: session},
-		DialOptions: cfg.DialGateway, MaxRedialDelay: cfg.Timing.Redial, Dir: h.dir,
+		DialOptions: cfg.DialGateway, Revoked: cfg.GatewayRevoked, MaxRedialDelay: cfg.Timing.Redial, Dir: h.dir,
 		ReleasePort: registry.Release, OnChange: sv.table.markAllChanged, OnDemand: sv.wakeGroup,
 	})
 	if err != nil {

@@ -8,16 +8,52 @@ import (
 
 // eligibleGateways returns the sorted names of the gateways that may be granted credits from p.
 func (l *ledger) eligibleGateways(p *instanceCredits) []string {
-	if p.withdrawn || len(p.unreported) > 0 {
+	if p.withdrawn || l.free(p) < 0 {
 		return nil
 	}
 	var out []string
 	for name, g := range l.gateways {
-		if g.connected && !p.suspended[name] {
+		if g.connected && !g.barred && !p.suspended[name] {
 			out = append(out, name)
 		}
 	}
 	slices.Sort(out)
+	return out
+}
+
+// redistribute returns the grants and recalls that even out the shares after the eligible gateways have changed.
+func (l *ledger) redistribute() []creditMessage {
+	var out []creditMessage
+	for _, instance := range slices.Sorted(maps.Keys(l.instances)) {
+		p := l.instances[instance]
+		out = append(out, l.recallExcess(instance, p)...)
+		out = append(out, l.grantFreeCredits(instance, p)...)
+		out = append(out, l.recallSurplus(instance, p)...)
+	}
+	return out
+}
+
+// recallExcess recalls all credits of barred gateways. If the other connected gateways exceed the instance's
+// capacity, it recalls the difference from those that own the most.
+func (l *ledger) recallExcess(instance string, p *instanceCredits) []creditMessage {
+	owners := slices.DeleteFunc(slices.Sorted(maps.Keys(p.owned)), func(name string) bool { return !l.gateways[name].connected })
+	kept, total := map[string]int{}, 0
+	for _, name := range owners {
+		if !l.gateways[name].barred {
+			kept[name] = p.owned[name]
+			total += kept[name]
+		}
+	}
+	for range total - p.capacity {
+		kept[slices.MaxFunc(owners, func(a, b string) int { return kept[a] - kept[b] })]--
+	}
+	var out []creditMessage
+	for _, name := range owners {
+		if n := p.owned[name] - kept[name]; n > 0 {
+			p.recalled[name] = n
+			out = append(out, creditMessage{gateway: name, instance: instance, recall: n})
+		}
+	}
 	return out
 }
 
@@ -38,9 +74,9 @@ func (l *ledger) grantFreeCredits(instance string, p *instanceCredits) []creditM
 		return nil
 	}
 	granted := map[string]int{} // keyed by gateway
-	for range p.free() {
+	for range l.free(p) {
 		name := slices.MinFunc(eligible, func(a, b string) int {
-			return cmp.Or(l.grantPriority(p, a)-l.grantPriority(p, b), cmp.Compare(p.lastReturn[a], p.lastReturn[b]))
+			return cmp.Or(l.grantPriority(p, a, granted[a])-l.grantPriority(p, b, granted[b]), cmp.Compare(p.lastReturn[a], p.lastReturn[b]))
 		})
 		p.owned[name]++
 		granted[name]++
@@ -55,9 +91,9 @@ func (l *ledger) grantFreeCredits(instance string, p *instanceCredits) []creditM
 }
 
 // grantPriority ranks a gateway for the next free credit; the lowest value wins. Gateways with queued
-// requests come first. Next, fewer credits beat more.
-func (l *ledger) grantPriority(p *instanceCredits, gateway string) int {
-	owned, hasQueue := p.owned[gateway], l.gateways[gateway].queueLengths[p.group] > 0
+// requests come first, until they have been granted one credit for each. Next, fewer credits beat more.
+func (l *ledger) grantPriority(p *instanceCredits, gateway string, granted int) int {
+	owned, hasQueue := p.owned[gateway], l.gateways[gateway].queueLengths[p.group] > granted
 	switch {
 	case !hasQueue:
 		return owned + p.capacity // after all gateways with queued requests

@@ -23,7 +23,6 @@ import (
 
 const (
 	fileGateways = "gateways.json"
-	fileStopped  = "stopped-gateways.json"
 	fileExits    = "exits.json"
 
 	rebalanceInterval = 250 * time.Millisecond
@@ -34,6 +33,7 @@ const (
 type Config struct {
 	Hello          *pb.CreditHello // identifies the host to gateways
 	DialOptions    func(gateway string) []grpc.DialOption
+	Revoked        func(gateway string) bool // must not block
 	MaxRedialDelay time.Duration
 	Dir            *statedir.Dir
 	// ReleasePort is called once no gateway can have a connection to an exited instance.
@@ -75,15 +75,15 @@ type Broker struct {
 	changed      notify.Broadcast // wakes await
 	exitsMu      sync.Mutex       // orders writes of exits; acquired before mu
 
-	listMu        sync.Mutex                // acquired before mu
-	savedGateways map[string]string         // gateway addresses by name, as on disk
-	stopped       map[string]stoppedGateway // by name
-	searches      []*gatewayLink            // to the stopped gateways, while there is no leader
+	listMu   sync.Mutex // orders changes of gateways; acquired before the other locks
+	balances balanceFile
 
 	mu        sync.Mutex
 	ledger    *ledger
 	instances map[string]*instance       // running instances by ID
 	exits     map[string]*pendingExit    // by instance ID
+	inherited balances                   // from the previous host process
+	gateways  map[string]knownGateway    // by name; replaced, never modified
 	links     map[string]*gatewayLink    // by gateway name
 	processes map[string]*process.Handle // local gateway processes, by name
 	hasLeader bool
@@ -92,12 +92,12 @@ type Broker struct {
 // Open returns a Broker that runs until ctx is done. It loads the saved gateway addresses and
 // instance exits from disk.
 func Open(ctx context.Context, cfg Config) (*Broker, error) {
-	stored, err := statedir.ReadOrReset[map[string]string](cfg.Dir, fileGateways)
+	stored, err := statedir.ReadOrReset[map[string]knownGateway](cfg.Dir, fileGateways)
 	if err != nil {
 		return nil, err
 	}
 	b := &Broker{
-		cfg: cfg, log: cfg.Dir.Log, ctx: ctx, savedGateways: stored, exitsChanged: make(chan struct{}, 1),
+		cfg: cfg, log: cfg.Dir.Log, ctx: ctx, gateways: stored, balances: balanceFile{dir: cfg.Dir}, exitsChanged: make(chan struct{}, 1),
 		ledger: newLedger(), instances: map[string]*instance{}, exits: map[string]*pendingExit{},
 		links: map[string]*gatewayLink{}, processes: map[string]*process.Handle{}, unbalanced: make(chan struct{}, 1),
 	}
@@ -106,8 +106,8 @@ func Open(ctx context.Context, cfg Config) (*Broker, error) {
 		b.log.Error("cannot read the exits of earlier instances", "error", err)
 		b.exits = map[string]*pendingExit{}
 	}
-	if err := cfg.Dir.Read(fileStopped, &b.stopped); fsutil.IgnoreNotExist(err) != nil {
-		b.log.Warn("cannot read the addresses of stopped gateways", "error", err)
+	if err := cfg.Dir.Read(fileBalances, &b.inherited); err != nil {
+		b.inherited = nil // Add assumes the worst
 	}
 	return b, nil
 }
@@ -115,14 +115,13 @@ func Open(ctx context.Context, cfg Config) (*Broker, error) {
 // Start connects to the gateways saved on disk. Call Add first for each instance that survived a host
 // restart, because gateways are notified that all other instances have exited.
 func (b *Broker) Start() {
-	b.listMu.Lock()
-	defer b.listMu.Unlock()
-	b.applyGateways(b.savedGateways)
-	b.searchStopped(true)
+	b.SetHasLeader(false)
 	b.workers.Go(func() {
 		var due <-chan time.Time // nil while there is nothing to rebalance
-		for {
+		for expiry := time.Tick(unlistedRetention / 4); ; {
 			select {
+			case <-expiry:
+				b.forgetExpiredGateways()
 			case <-b.exitsChanged:
 				b.releasePorts()
 			case <-b.unbalanced:
@@ -154,71 +153,6 @@ func (b *Broker) rebalance() {
 // Wait blocks until the broker's goroutines have returned.
 func (b *Broker) Wait() { b.workers.Wait() }
 
-// SetGateways saves the gateways' addresses by name, connects to new ones and drops the unlisted.
-func (b *Broker) SetGateways(addresses map[string]string) error {
-	b.listMu.Lock()
-	defer b.listMu.Unlock()
-	b.trackStopped(addresses)
-	return b.saveGateways(addresses)
-}
-
-// saveGateways stores and applies a list of gateways. b.listMu must be held.
-func (b *Broker) saveGateways(addresses map[string]string) error {
-	if err := b.cfg.Dir.WriteWithBackup(fileGateways, addresses); err != nil {
-		return err
-	}
-	b.savedGateways = addresses
-	b.applyGateways(addresses)
-	return nil
-}
-
-// SetHasLeader tells the gateways whether the host has a session with the leader. Initially it has none.
-// Without one, the host also connects to gateways that had recently stopped.
-func (b *Broker) SetHasLeader(hasLeader bool) {
-	b.listMu.Lock()
-	defer b.listMu.Unlock()
-	if !hasLeader {
-		b.trackStopped(b.savedGateways)
-	}
-	b.searchStopped(!hasLeader)
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	b.hasLeader = hasLeader
-	for _, l := range b.links {
-		l.out.queueLeaderContact(hasLeader)
-	}
-}
-
-// applyGateways connects to the given gateways, keyed by name. It drops all other gateways and
-// redistributes their credits.
-func (b *Broker) applyGateways(addresses map[string]string) {
-	defer b.notify()
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	for name, l := range b.links {
-		if addr, ok := addresses[name]; !ok || addr != l.addr {
-			l.cancel()
-			l.out.reset(false)
-			b.ledger.disconnect(name)
-			delete(b.links, name)
-			if !ok {
-				b.log.Info("disconnected from a gateway that is no longer listed", "gateway", name)
-				b.unwatchGatewayLocked(name)
-			}
-		}
-	}
-	for _, name := range slices.Sorted(maps.Keys(addresses)) {
-		if b.links[name] == nil && b.ctx.Err() == nil {
-			b.links[name] = b.startLink(name, addresses[name], false)
-		}
-	}
-	b.sendLocked(b.ledger.setGateways(slices.Sorted(maps.Keys(addresses))))
-	for _, e := range b.exits {
-		e.Waiting = slices.DeleteFunc(e.Waiting, func(n string) bool { _, ok := addresses[n]; return !ok })
-	}
-	notify.Signal(b.exitsChanged)
-}
-
 // sendLocked queues each credit grant or recall for delivery to its gateway.
 func (b *Broker) sendLocked(messages []creditMessage) {
 	for _, m := range messages {
@@ -237,19 +171,34 @@ func (b *Broker) sendLocked(messages []creditMessage) {
 
 // notify wakes waiters and calls OnChange after a gateway's state changed. b.mu must not be held.
 func (b *Broker) notify() {
+	b.balances.save(b.strictBalances)
 	b.changed.Notify()
 	b.cfg.OnChange()
 }
 
+func (b *Broker) strictBalances() balances {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	return b.ledger.strictBalances()
+}
+
 // Add registers a running instance. Set alreadyAnnounced if gateways learned of it before the
-// host restarted. No credits are then granted until all gateways have reported the ones they hold.
+// host restarted. If its balances were not saved, any gateway may hold all its credits until it reports otherwise.
 func (b *Broker) Add(inst Instance, alreadyAnnounced bool) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	b.instances[inst.ID] = &instance{Instance: inst, announced: alreadyAnnounced, withdrawalAcks: map[string]bool{}}
-	if alreadyAnnounced {
-		b.ledger.addInstance(inst.ID, inst.Assignment.Group, inst.Assignment.Template.MaxConcurrency(), true)
+	if !alreadyAnnounced {
+		return
 	}
+	owned, saved := b.inherited[inst.ID]
+	if !saved {
+		owned = map[string]int{}
+		for name := range b.gateways {
+			owned[name] = inst.Assignment.Template.MaxConcurrency()
+		}
+	}
+	b.ledger.addInstance(inst.ID, inst.Assignment.Group, inst.Assignment.Template.Concurrency, owned)
 }
 
 // Offer announces an instance to the gateways and divides its credits among them. It is idempotent.
@@ -258,7 +207,7 @@ func (b *Broker) Offer(id string) {
 	defer b.mu.Unlock()
 	if inst := b.instances[id]; !inst.announced {
 		inst.announced = true
-		messages := b.ledger.addInstance(id, inst.Assignment.Group, inst.Assignment.Template.MaxConcurrency(), false)
+		messages := b.ledger.addInstance(id, inst.Assignment.Group, inst.Assignment.Template.Concurrency, nil)
 		for _, l := range b.links {
 			l.out.queueOffer(inst, 0)
 		}

@@ -46,7 +46,7 @@ func FuzzGatewayMessages(f *testing.F) {
 		l := newLedger()
 		l.setGateways([]string{"gw"})
 		l.connect("gw", nil)
-		l.addInstance("i", "g", all, false)
+		l.addInstance("i", "g", all, nil)
 		forEachMessage(inst, func() *pb.ExchangeResponse { return &pb.ExchangeResponse{} }, func(m *pb.ExchangeResponse) {
 			switch {
 			case m.GetReturned() != nil:

@@ -3,10 +3,12 @@ package credits
 import (
 	"maps"
 	"slices"
+
+	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 )
 
-// ledger tracks which gateway owns each credit. An instance's owned and free credits always add up to
-// its concurrency limit. The ledger has no clock or I/O; its methods return the messages to send.
+// ledger tracks which gateway owns each credit. It never records fewer credits than a gateway holds. It has no
+// clock or I/O; its methods return the messages to send.
 type ledger struct {
 	instances map[string]*instanceCredits // keyed by instance ID
 	gateways  map[string]*gatewayState    // keyed by name
@@ -17,9 +19,8 @@ type instanceCredits struct {
 	group    string         // the instance's request group
 	capacity int            // total credits: the instance's concurrency
 	owned    map[string]int // positive credit counts, keyed by gateway
-	// unreported is the set of gateways that have not reported their credits since the host restarted.
-	// No credits are granted until it is empty.
-	unreported map[string]bool
+	// strict is set if the user chose the limit. The credits of a disconnected gateway then count against it.
+	strict bool
 	// suspended is the set of gateways whose connections the instance refused. They get no credits
 	// until it passes a readiness check.
 	suspended map[string]bool
@@ -34,6 +35,7 @@ type instanceCredits struct {
 // gatewayState records whether a gateway is connected and how many requests it has queued.
 type gatewayState struct {
 	connected    bool
+	barred       bool           // it gets no credits
 	queueLengths map[string]int // by request group; always positive
 }
 
@@ -56,8 +58,16 @@ func (c *instanceCredits) totalOwned() int {
 	return sum
 }
 
-// free returns the number of credits that no gateway holds.
-func (c *instanceCredits) free() int { return c.capacity - c.totalOwned() }
+// free returns the number of credits that can be granted. It is negative while gateways may hold too many.
+func (l *ledger) free(p *instanceCredits) int {
+	n := p.capacity
+	for name, owned := range p.owned {
+		if p.strict || l.gateways[name].connected {
+			n -= owned
+		}
+	}
+	return n
+}
 
 func (c *instanceCredits) setOwned(gateway string, credits int) {
 	if credits <= 0 {
@@ -67,13 +77,9 @@ func (c *instanceCredits) setOwned(gateway string, credits int) {
 	c.owned[gateway] = credits
 }
 
-// setGateways replaces the known gateways and redistributes the credits of removed ones.
-func (l *ledger) setGateways(names []string) []creditMessage {
-	for _, name := range names {
-		if l.gateways[name] == nil {
-			l.gateways[name] = &gatewayState{queueLengths: map[string]int{}}
-		}
-	}
+// setGateways replaces the known gateways and redistributes the credits of removed ones. Those that are also in
+// barred must return their credits.
+func (l *ledger) setGateways(names []string, barred ...string) []creditMessage {
 	for name := range l.gateways {
 		if slices.Contains(names, name) {
 			continue
@@ -83,31 +89,51 @@ func (l *ledger) setGateways(names []string) []creditMessage {
 			p.removeGateway(name)
 		}
 	}
+	changed := false
+	for _, name := range names {
+		if l.gateways[name] == nil {
+			l.gateways[name] = &gatewayState{queueLengths: map[string]int{}}
+		}
+		if g, bar := l.gateways[name], slices.Contains(barred, name); g.barred != bar {
+			g.barred, changed = bar, changed || g.connected
+		}
+	}
+	if changed {
+		return l.redistribute()
+	}
 	return l.grantAllFreeCredits()
 }
 
 func (c *instanceCredits) removeGateway(gateway string) {
 	delete(c.owned, gateway)
-	delete(c.unreported, gateway)
 	delete(c.suspended, gateway)
 	delete(c.recalled, gateway)
 	delete(c.lastReturn, gateway)
 }
 
-// addInstance creates an instance's credits and returns the grants to send. An instance adopted from
-// an earlier host process gets no grants until all gateways report the credits that they hold.
-func (l *ledger) addInstance(instance, requestGroup string, capacity int, adopted bool) []creditMessage {
+// addInstance creates an instance's credits and returns the grants to send. concurrency is the limit in the
+// instance's template, which may be zero. owned holds the credits that gateways got from an earlier host process.
+func (l *ledger) addInstance(instance, requestGroup string, concurrency int, owned map[string]int) []creditMessage {
 	p := &instanceCredits{
-		group: requestGroup, capacity: max(capacity, 1), owned: map[string]int{},
-		unreported: map[string]bool{}, suspended: map[string]bool{}, recalled: map[string]int{}, lastReturn: map[string]uint64{},
+		group: requestGroup, capacity: service.Template{Concurrency: concurrency}.MaxConcurrency(), strict: concurrency > 0,
+		owned: map[string]int{}, suspended: map[string]bool{}, recalled: map[string]int{}, lastReturn: map[string]uint64{},
 	}
 	l.instances[instance] = p
-	if adopted {
-		for name := range l.gateways {
-			p.unreported[name] = true
-		}
+	for name := range l.gateways {
+		p.setOwned(name, owned[name])
 	}
 	return l.grantFreeCredits(instance, p)
+}
+
+// strictBalances returns a copy of the credits that each gateway owns, by ID of each instance with a strict limit.
+func (l *ledger) strictBalances() balances {
+	out := balances{}
+	for instance, p := range l.instances {
+		if p.strict {
+			out[instance] = maps.Clone(p.owned)
+		}
+	}
+	return out
 }
 
 // withdraw stops granting an instance's credits. Gateways return theirs as requests finish.
@@ -119,42 +145,29 @@ func (l *ledger) withdraw(instance string) {
 
 func (l *ledger) removeInstance(instance string) { delete(l.instances, instance) }
 
-// outstandingCredits returns how many of an instance's credits gateways hold. It assumes one credit
-// for each gateway that has not reported since the host restarted.
+// outstandingCredits returns how many of an instance's credits gateways may hold.
 func (l *ledger) outstandingCredits(instance string) int {
 	p := l.instances[instance]
 	if p == nil {
 		return 0
 	}
-	return p.totalOwned() + len(p.unreported)
+	return p.totalOwned()
 }
 
-// mayOwnCredits reports whether the gateway holds credits for the instance, or has yet to report.
+// mayOwnCredits reports whether the gateway may hold credits for the instance.
 func (l *ledger) mayOwnCredits(gateway, instance string) bool {
 	p := l.instances[instance]
-	return p != nil && (p.owned[gateway] > 0 || p.unreported[gateway])
+	return p != nil && p.owned[gateway] > 0
 }
 
-// strandedCredits returns how many of an instance's credits each disconnected gateway may hold.
+// strandedCredits returns how many of an instance's credits are reserved for each disconnected gateway.
 func (l *ledger) strandedCredits(instance string) map[string]int {
 	p := l.instances[instance]
-	if p == nil {
+	if p == nil || !p.strict {
 		return nil
 	}
-	var out map[string]int
-	for name, g := range l.gateways {
-		n := p.owned[name]
-		if p.unreported[name] {
-			n = p.free()
-		}
-		if g.connected || n == 0 {
-			continue
-		}
-		if out == nil {
-			out = map[string]int{}
-		}
-		out[name] = n
-	}
+	out := maps.Clone(p.owned)
+	maps.DeleteFunc(out, func(name string, _ int) bool { return l.gateways[name].connected })
 	return out
 }
 
@@ -176,20 +189,11 @@ func (l *ledger) connect(gateway string, heldCredits map[string]int) []creditMes
 		return nil
 	}
 	g.connected, g.queueLengths = true, map[string]int{}
-	var out []creditMessage
-	for _, instance := range slices.Sorted(maps.Keys(l.instances)) {
-		p := l.instances[instance]
+	for instance, p := range l.instances {
 		p.removeGateway(gateway)
-		reported := max(heldCredits[instance], 0)
-		accepted := min(reported, p.free())
-		p.setOwned(gateway, accepted)
-		if reported > accepted { // the rest would exceed the instance's concurrency limit
-			out = append(out, creditMessage{gateway: gateway, instance: instance, recall: reported - accepted})
-		}
-		out = append(out, l.grantFreeCredits(instance, p)...)
-		out = append(out, l.recallSurplus(instance, p)...)
+		p.setOwned(gateway, min(heldCredits[instance], p.capacity))
 	}
-	return out
+	return l.redistribute()
 }
 
 // disconnect marks a gateway as disconnected. It may still be serving, so it keeps its credits.

@@ -31,7 +31,7 @@ func TestLedger_CreditHasOneOwner(t *testing.T) {
 		do   func() []creditMessage
 		want string
 	}{
-		{"an instance without gateways", func() []creditMessage { return l.addInstance("x", "g", 10, false) }, ""},
+		{"an instance without gateways", func() []creditMessage { return l.addInstance("x", "g", 10, nil) }, ""},
 		{"gateways registered but not connected", func() []creditMessage { return l.setGateways([]string{"g1", "g2"}) }, ""},
 		{"one gateway gets all", func() []creditMessage { return l.connect("g1", nil) }, "g1 +10 x"},
 		{"second gateway triggers a recall of half", func() []creditMessage { return l.connect("g2", nil) }, "g1 ?5 x"},
@@ -80,7 +80,7 @@ func TestLedger_SingleCreditFollowsDemand(t *testing.T) {
 	l.connect("g1", nil)
 	l.connect("g2", nil)
 	runSteps(t, []ledgerStep{
-		{"initial grant", func() []creditMessage { return l.addInstance("x", "g", 1, false) }, "g1 +1 x"},
+		{"initial grant", func() []creditMessage { return l.addInstance("x", "g", 1, nil) }, "g1 +1 x"},
 		{"g2 has demand", func() []creditMessage { return l.setQueueLength("g2", "g", 5) }, "g1 ?1 x"},
 		{"credit moves to g2", func() []creditMessage { return l.returnCredits("g1", "x", 1) }, "g2 +1 x"},
 		{"credit stays while g1 is idle", l.rebalance, ""},
@@ -95,7 +95,7 @@ func TestLedger_LastIdleCreditFollowsDemand(t *testing.T) {
 	l.connect("g1", nil)
 	l.connect("g2", nil)
 	runSteps(t, []ledgerStep{
-		{"each has half", func() []creditMessage { return l.addInstance("x", "g", 4, false) }, "g1 +2 x, g2 +2 x"},
+		{"each has half", func() []creditMessage { return l.addInstance("x", "g", 4, nil) }, "g1 +2 x, g2 +2 x"},
 		{"g2 has demand", func() []creditMessage { return l.setQueueLength("g2", "g", 9) }, "g1 ?1 x"},
 		{"half of the idle credits move", func() []creditMessage { return l.returnCredits("g1", "x", 1) }, "g2 +1 x"},
 		{"last idle credit is recalled", l.rebalance, "g1 ?1 x"},
@@ -113,7 +113,7 @@ func TestLedger_RotatesScarceCredits(t *testing.T) {
 		l.connect(g, nil)
 	}
 	runSteps(t, []ledgerStep{
-		{"one credit for three", func() []creditMessage { return l.addInstance("x", "g", 1, false) }, "g1 +1 x"},
+		{"one credit for three", func() []creditMessage { return l.addInstance("x", "g", 1, nil) }, "g1 +1 x"},
 		{"g1 has demand", func() []creditMessage { return l.setQueueLength("g1", "g", 9) }, ""},
 		{"g2 has demand", func() []creditMessage { return l.setQueueLength("g2", "g", 9) }, ""},
 		{"g3 has demand", func() []creditMessage { return l.setQueueLength("g3", "g", 9) }, ""},
@@ -133,8 +133,8 @@ func TestLedger_BalancesAcrossGroup(t *testing.T) {
 	l.connect("g2", nil)
 	l.setQueueLength("g1", "g", 9)
 	runSteps(t, []ledgerStep{
-		{"first instance goes to g1", func() []creditMessage { return l.addInstance("x", "g", 1, false) }, "g1 +1 x"},
-		{"second instance goes to g1", func() []creditMessage { return l.addInstance("y", "g", 1, false) }, "g1 +1 y"},
+		{"first instance goes to g1", func() []creditMessage { return l.addInstance("x", "g", 1, nil) }, "g1 +1 x"},
+		{"second instance goes to g1", func() []creditMessage { return l.addInstance("y", "g", 1, nil) }, "g1 +1 y"},
 		{"g2 has demand", func() []creditMessage { return l.setQueueLength("g2", "g", 9) }, ""},
 		{"half is recalled", l.rebalance, "g1 ?1 x"},
 		{"half moves to g2", func() []creditMessage { return l.returnCredits("g1", "x", 1) }, "g2 +1 x"},
@@ -142,31 +142,63 @@ func TestLedger_BalancesAcrossGroup(t *testing.T) {
 	})
 }
 
-func TestLedger_AdoptedInstanceAwaitsAllBalances(t *testing.T) {
+func TestLedger_DeadGatewayStrandsOnlyItsOwnCredits(t *testing.T) {
+	l := newLedger()
+	l.setGateways([]string{"dead", "g1"})
+	runSteps(t, []ledgerStep{
+		{"adopted", func() []creditMessage { return l.addInstance("x", "g", 10, map[string]int{"dead": 4, "g1": 6}) }, ""},
+		{"g1 has restarted too", func() []creditMessage { return l.connect("g1", nil) }, "g1 +6 x"},
+		{"the dead gateway is retired", func() []creditMessage { return l.setGateways([]string{"g1"}) }, "g1 +4 x"},
+	})
+}
+
+func TestLedger_UnknownBalancesFreezeCredits(t *testing.T) {
 	l := newLedger()
 	l.setGateways([]string{"g1", "g2", "g3"})
-	if got := formatTransfers(l.addInstance("x", "g", 10, true)); got != "" {
-		t.Fatalf("granted %q", got)
-	}
-	if got := formatTransfers(l.connect("g1", map[string]int{"x": 4})); got != "" {
-		t.Fatalf("granted %q before g2 and g3 reported their balances", got)
-	}
-	if got := formatTransfers(l.connect("g2", nil)); got != "" {
-		t.Fatalf("granted %q before g3 reported its balance", got)
-	}
-	if got := formatTransfers(l.setGateways([]string{"g1", "g2"})); got != "g2 +5 x, g1 +1 x" && got != "g1 +1 x, g2 +5 x" {
-		t.Fatalf("after g3 was dropped: %q", got)
+	l.addInstance("x", "g", 10, map[string]int{"g1": 10, "g2": 10, "g3": 10})
+	runSteps(t, []ledgerStep{
+		{"g1 reports", func() []creditMessage { return l.connect("g1", map[string]int{"x": 4}) }, ""},
+		{"g2 reports", func() []creditMessage { return l.connect("g2", nil) }, ""},
+		{"a returned credit could not be granted", func() []creditMessage { return l.setQueueLength("g2", "g", 1) }, ""},
+		{"g3 is dropped", func() []creditMessage { return l.setGateways([]string{"g1", "g2"}) }, "g1 +1 x, g2 +5 x"},
+	})
+}
+
+func TestLedger_DefaultLimitIgnoresDisconnectedGateways(t *testing.T) {
+	l := newLedger()
+	l.setGateways([]string{"g1", "g2"})
+	l.addInstance("x", "g", 0, map[string]int{"g1": 100})
+	runSteps(t, []ledgerStep{
+		{"g2 is not starved", func() []creditMessage { return l.connect("g2", nil) }, "g2 +100 x"},
+		{"g1 returns", func() []creditMessage { return l.connect("g1", map[string]int{"x": 100}) }, "g1 ?50 x, g2 ?50 x"},
+		{"the excess is not granted again", func() []creditMessage { return l.returnCredits("g1", "x", 50) }, ""},
+	})
+	if l.disconnect("g1"); len(l.strandedCredits("x")) > 0 || !l.mayOwnCredits("g1", "x") {
+		t.Errorf("stranded credits = %v; want none, but a drain that waits for g1", l.strandedCredits("x"))
 	}
 }
 
-func TestLedger_RecallsExcessBalance(t *testing.T) {
+func TestLedger_ColdStartLeavesCreditsForIdleGateways(t *testing.T) {
 	l := newLedger()
 	l.setGateways([]string{"g1", "g2"})
-	l.addInstance("x", "g", 10, true)
-	l.connect("g1", map[string]int{"x": 8})
-	if got := formatTransfers(l.connect("g2", map[string]int{"x": 5})); got != "g2 ?3 x, g1 ?3 x" {
-		t.Errorf("got %q", got)
-	}
+	l.connect("g1", nil)
+	l.connect("g2", nil)
+	l.setQueueLength("g1", "g", 7)
+	runSteps(t, []ledgerStep{{"grant", func() []creditMessage { return l.addInstance("x", "g", 10, nil) }, "g1 +7 x, g2 +3 x"}})
+}
+
+func TestLedger_BarredGatewayReturnsItsCredits(t *testing.T) {
+	l, both := newLedger(), []string{"g1", "g2"}
+	l.setGateways(both)
+	l.connect("g1", nil)
+	l.connect("g2", nil)
+	l.addInstance("x", "g", 4, nil)
+	runSteps(t, []ledgerStep{
+		{"barred", func() []creditMessage { return l.setGateways(both, "g1") }, "g1 ?2 x"},
+		{"its queue is ignored", func() []creditMessage { return l.setQueueLength("g1", "g", 1) }, ""},
+		{"credits move once returned", func() []creditMessage { return l.returnCredits("g1", "x", 2) }, "g2 +2 x"},
+		{"admitted again", func() []creditMessage { return l.setGateways(both) }, "g2 ?2 x"},
+	})
 }
 
 // Well-behaved gateways act in random order. Streams can break at any time and lose messages in
@@ -194,7 +226,7 @@ func TestLedger_CreditsSumToConcurrency(t *testing.T) {
 			"open": func(*rapid.T) {
 				id := fmt.Sprintf("i%d", len(sizes))
 				sizes[id] = rapid.IntRange(1, 12).Draw(t, "size")
-				deliver(l.addInstance(id, pick([]string{"a", "b"}, "group"), sizes[id], false))
+				deliver(l.addInstance(id, pick([]string{"a", "b"}, "group"), sizes[id], nil))
 			},
 			"register": func(*rapid.T) {
 				known = rapid.SliceOfNDistinct(rapid.SampledFrom(names), 0, 3, rapid.ID[string]).Draw(t, "known")
@@ -204,7 +236,7 @@ func TestLedger_CreditsSumToConcurrency(t *testing.T) {
 						delete(up, g)
 					}
 				}
-				deliver(l.setGateways(known))
+				deliver(l.setGateways(known, rapid.SliceOf(rapid.SampledFrom(names)).Draw(t, "barred")...))
 			},
 			"connect": func(*rapid.T) {
 				if len(known) == 0 {
@@ -239,6 +271,15 @@ func TestLedger_CreditsSumToConcurrency(t *testing.T) {
 				g := pick(names, "gateway")
 				deliver(l.setQueueLength(g, pick([]string{"a", "b"}, "group"), rapid.IntRange(0, 5).Draw(t, "waiting")))
 			},
+			"restart the host": func(*rapid.T) {
+				old, saved := l, l.strictBalances()
+				l = newLedger()
+				l.setGateways(known)
+				clear(up)
+				for id, p := range old.instances {
+					deliver(l.addInstance(id, p.group, sizes[id], saved[id]))
+				}
+			},
 			"rebalance": func(*rapid.T) { deliver(l.rebalance()) },
 			"withdraw": func(*rapid.T) {
 				if len(sizes) > 0 {
@@ -247,8 +288,8 @@ func TestLedger_CreditsSumToConcurrency(t *testing.T) {
 			},
 			"": func(*rapid.T) {
 				for id, p := range l.instances {
-					if p.totalOwned()+p.free() != sizes[id] || p.free() < 0 {
-						t.Fatalf("instance %s: %d outstanding and %d free of %d", id, p.totalOwned(), p.free(), sizes[id])
+					if p.totalOwned() > sizes[id] {
+						t.Fatalf("instance %s: %d outstanding of %d", id, p.totalOwned(), sizes[id])
 					}
 					actual := 0
 					for g := range balances {
@@ -283,7 +324,8 @@ func TestLedger_NoInstanceStarves(t *testing.T) {
 		}
 		apply(l.setGateways(gateways))
 		for _, x := range instances {
-			apply(l.addInstance(x, "g", rapid.IntRange(0, 3).Draw(t, "size of "+x), rapid.Bool().Draw(t, "adopted")))
+			assumed := rapid.MapOf(rapid.SampledFrom(gateways), rapid.IntRange(0, 3)).Draw(t, "inherited")
+			apply(l.addInstance(x, "g", rapid.IntRange(0, 3).Draw(t, "size of "+x), assumed))
 		}
 		for range rapid.IntRange(0, 40).Draw(t, "steps") {
 			g, x := rapid.SampledFrom(gateways).Draw(t, "gateway"), rapid.SampledFrom(instances).Draw(t, "instance")

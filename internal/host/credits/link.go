@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"sync/atomic"
 	"time"
 
 	"google.golang.org/grpc"
@@ -23,7 +24,8 @@ type gatewayLink struct {
 	out        *outbox
 	cancel     context.CancelFunc
 	connected  bool // the stream is open and past the handshake; guarded by Broker.mu
-	search     bool // the gateway has stopped, and the link only detects its return
+	retired    bool // the gateway is unlisted and revoked, so the link only makes it forget the instances
+	unlisted   atomic.Bool
 	outage     logthrottle.Throttle
 }
 
@@ -31,9 +33,10 @@ type gatewayLink struct {
 type creditStream = grpc.BidiStreamingClient[pb.ExchangeRequest, pb.ExchangeResponse]
 
 // startLink starts connecting to a gateway in the background. Call the link's cancel function to stop.
-func (b *Broker) startLink(name, addr string, search bool) *gatewayLink {
+func (b *Broker) startLink(name, addr string, retired bool) *gatewayLink {
 	ctx, cancel := context.WithCancel(b.ctx)
-	l := &gatewayLink{name: name, addr: addr, out: newOutbox(), cancel: cancel, search: search, outage: logthrottle.Throttle{Grace: logthrottle.ReconnectGrace}}
+	l := &gatewayLink{name: name, addr: addr, out: newOutbox(), cancel: cancel, retired: retired}
+	l.outage.Grace = logthrottle.ReconnectGrace
 	b.workers.Go(func() { b.runLink(ctx, l) })
 	return l
 }
@@ -48,7 +51,7 @@ func (b *Broker) runLink(ctx context.Context, l *gatewayLink) {
 		if ctx.Err() != nil {
 			return
 		}
-		if now := time.Now(); !l.search && l.outage.RecordFailure(now) {
+		if now := time.Now(); !l.unlisted.Load() && l.outage.RecordFailure(now) {
 			b.log.Warn("gateway is unreachable; reconnecting (any request capacity still reserved for it on this host is unavailable to other gateways)", "gateway", l.name, "address", l.addr, "error", err, "for", l.outage.Downtime(now).Round(time.Second))
 		}
 		retry.Sleep(ctx, retry.FullJitter(b.cfg.MaxRedialDelay))
@@ -76,8 +79,8 @@ func (b *Broker) runStream(ctx context.Context, l *gatewayLink, conn *grpc.Clien
 	if welcome == nil || welcome.GetGateway() != l.name {
 		return fmt.Errorf("expected gateway %q, but the peer identified itself as %q", l.name, welcome.GetGateway())
 	}
-	if l.search {
-		return b.readmit(l)
+	if l.retired {
+		return dismiss(l, stream)
 	}
 	p := welcome.GetProcess()
 	peer := process.OpenPeer(p.GetBoot(), p.GetNamespace(), int(p.GetPid()))
@@ -90,7 +93,7 @@ func (b *Broker) runStream(ctx context.Context, l *gatewayLink, conn *grpc.Clien
 	defer b.handleDisconnect(l)
 	sent := make(chan error, 1)
 	b.workers.Go(func() {
-		sent <- sendLoop(ctx, l.out, stream)
+		sent <- sendLoop(ctx, l.out, stream, func() { b.balances.save(b.strictBalances) })
 		cancel()
 	})
 	err = b.receive(l, stream)
@@ -101,12 +104,30 @@ func (b *Broker) runStream(ctx context.Context, l *gatewayLink, conn *grpc.Clien
 	return err
 }
 
+// dismiss tells a retired gateway that the host has no instances, and ends the link once it has seen that.
+func dismiss(l *gatewayLink, stream creditStream) error {
+	if err := errors.Join(stream.Send(&pb.ExchangeRequest{Message: &pb.ExchangeRequest_Synced{Synced: &pb.Synced{}}}), stream.CloseSend()); err != nil {
+		return err
+	}
+	for {
+		if _, err := stream.Recv(); errors.Is(err, io.EOF) {
+			l.cancel()
+			return nil
+		} else if err != nil {
+			return err
+		}
+	}
+}
+
 // sendLoop sends the outbox's messages. It is the stream's only sender. It sends no heartbeats, because
 // both sides detect a dead connection by gRPC keepalives.
-func sendLoop(ctx context.Context, out *outbox, stream creditStream) error {
+func sendLoop(ctx context.Context, out *outbox, stream creditStream, beforeGrant func()) error {
 	for {
 		batch := out.pop()
 		for _, m := range batch {
+			if m.GetOffer().GetGrant() > 0 {
+				beforeGrant()
+			}
 			if err := stream.Send(m); err != nil {
 				return err
 			}
@@ -132,15 +153,16 @@ func (b *Broker) handleWelcome(link *gatewayLink, w *pb.CreditWelcome, gatewayPr
 	if b.links[link.name] != link {
 		return false
 	}
-	balances := map[string]int{} // keyed by instance ID
+	held := map[string]int{} // keyed by instance ID
 	for _, h := range w.GetBalances() {
-		balances[h.GetInstance()] += int(h.GetCredits())
+		held[h.GetInstance()] += int(h.GetCredits())
 	}
 	link.connected = true
+	b.updateLedgerLocked()
 	b.watchGatewayLocked(link.name, gatewayProc)
 	link.out.reset(true)
 	link.out.queueLeaderContact(b.hasLeader)
-	messages := b.ledger.connect(link.name, balances)
+	messages := b.ledger.connect(link.name, held)
 	for _, inst := range b.instances {
 		if !inst.announced {
 			continue
@@ -151,7 +173,7 @@ func (b *Broker) handleWelcome(link *gatewayLink, w *pb.CreditWelcome, gatewayPr
 			link.out.queueWithdrawal(inst.ID, inst.Drain)
 		}
 	}
-	for id := range balances {
+	for id := range held {
 		if b.instances[id] == nil {
 			link.out.queueExitNotice(id)
 		}
@@ -173,6 +195,7 @@ func (b *Broker) handleDisconnect(l *gatewayLink) {
 	l.out.reset(false)
 	if b.links[l.name] == l {
 		b.ledger.disconnect(l.name)
+		b.updateLedgerLocked()
 	}
 }
 

@@ -79,6 +79,16 @@ func (d *Dir) Write(name string, v any) error {
 	return nil
 }
 
+// WriteUnsynced replaces a record without waiting for the disk. After a failure or a crash of the process, the
+// record is missing or corrupt rather than outdated.
+func (d *Dir) WriteUnsynced(name string, v any) error {
+	b, err := json.Marshal(v)
+	if err = errors.Join(err, fsutil.IgnoreNotExist(os.Remove(d.Path(name)))); err != nil {
+		return err
+	}
+	return os.WriteFile(d.Path(name), addChecksum(b), 0o600)
+}
+
 // Remove deletes a record if it exists.
 func (d *Dir) Remove(name string) error {
 	if err := os.Remove(d.Path(name)); err != nil && !errors.Is(err, os.ErrNotExist) {
