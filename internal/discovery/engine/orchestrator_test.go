@@ -834,7 +834,7 @@ func TestOrchestrator(t *testing.T) {
 			f.restart()
 			f.expect(time.Minute, "a1")
 		},
-		"PolicySurvivesScaleToZero": func(t *testing.T, f *clusterFixture, a *fakeCluster) {
+		"PolicyAndHistorySurviveScaleToZero": func(t *testing.T, f *clusterFixture, a *fakeCluster) {
 			var tx records.Tx
 			records.Put(&tx, policy.Kind, "web", 0, policy.DefaultPolicy())
 			if err := tx.Commit(t.Context(), f.store); err != nil {
@@ -844,6 +844,9 @@ func TestOrchestrator(t *testing.T) {
 			f.expect(3*history.IntervalsPerCleanup*history.ArchiveInterval, "")
 			if _, _, found, err := records.Get(t.Context(), f.store, policy.Kind, "web"); !found {
 				t.Errorf("the policy was deleted (error: %v)", err)
+			}
+			if docs, _, err := f.store.List(t.Context(), store.Query{Kind: history.KindTransition.Name}); len(docs) == 0 {
+				t.Errorf("the recent history left the store (error: %v)", err)
 			}
 		},
 		"SelfReportAffectsOnlyItsWorkload": func(t *testing.T, f *clusterFixture, a *fakeCluster) {
