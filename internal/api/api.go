@@ -177,6 +177,8 @@ type Discovery interface {
 	SourceSettings(service string) engine.SourceSettings
 	// SourceHealth returns the health of a service's sources by name, or nil if it is not known.
 	SourceHealth(service string) map[string]policy.SourceHealth
+	// AwaitSources waits briefly until SourceHealth reflects the last change of the service's sources.
+	AwaitSources(service string)
 	// Traffic returns the recent traffic of a service's revisions.
 	Traffic(service string) []engine.RevisionTraffic
 	// Probers returns all probers, and the number of instances that no prober checks. observing is

@@ -57,6 +57,8 @@ func (b *fakeDiscovery) Probers() ([]scheduler.ProberState, int, bool) {
 	return b.probers, 4, b.observing
 }
 
+func (b *fakeDiscovery) AwaitSources(string) {}
+
 func (b *fakeDiscovery) SourceHealth(string) map[string]policy.SourceHealth { return b.sourceHealth }
 
 func (b *fakeDiscovery) SourceSettings(string) engine.SourceSettings        { return engine.SourceSettings{} }

@@ -239,7 +239,7 @@ func (d *deps) rollBackMove(ctx context.Context, req *pb.RollbackServiceRequest,
 			return false, nil
 		case !undoable || expected != m.Baseline:
 			return true, noMove(s.service, "roll back")
-		case d.Discovery.SourceHealth(s.service)[m.Baseline].Healthy == 0:
+		case d.settledSourceHealth(s.service)[m.Baseline].Healthy == 0:
 			return true, errcode.New(errcode.Conflict, "to do it anyway, run: fairlead traffic "+s.service+" "+m.Baseline+"=100 --force",
 				"cannot return the traffic to source %s: it has no healthy instance", m.Baseline).WithReason("NoHealthyInstances")
 		}

@@ -179,10 +179,16 @@ func checkMoveStrategy(s service.Strategy, sources policy.Sources) error {
 	return s.Validate()
 }
 
+// settledSourceHealth returns the health of a service's stored sources by name, even if they have only just changed.
+func (d *deps) settledSourceHealth(service string) map[string]policy.SourceHealth {
+	d.Discovery.AwaitSources(service)
+	return d.Discovery.SourceHealth(service)
+}
+
 // sourceHealth returns the present health of those of the next sources that the service already has, under
 // whichever name.
 func (d *deps) sourceHealth(old *storedSources, next policy.Sources, owner string) map[string]policy.SourceHealth {
-	current := d.Discovery.SourceHealth(old.service)
+	current := d.settledSourceHealth(old.service)
 	for _, h := range current {
 		old.serving = old.serving || h.Healthy > 0
 	}
@@ -293,7 +299,7 @@ func (h *serviceSettings) removeSources(ctx context.Context, c *settingsChange, 
 	if old.sourcesVersion == 0 && !deleting {
 		return nil
 	}
-	health := h.Discovery.SourceHealth(c.Name)
+	health := h.settledSourceHealth(c.Name)
 	discovered, err := h.Sources.ChangeSources(ctx, c.Name, old.sources, policy.Sources{}, c.Force || deleting)
 	if err != nil || old.sourcesVersion == 0 {
 		return err

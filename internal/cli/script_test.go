@@ -350,6 +350,8 @@ func (p *fakeServer) InstanceStatuses(name string) (out []engine.InstanceStatus,
 	return out, true
 }
 
+func (p *fakeServer) AwaitSources(string) {}
+
 func (p *fakeServer) SourceHealth(string) map[string]policy.SourceHealth { return nil }
 
 func (p *fakeServer) Move(string, uint64) (rollout.MoveDecision, bool) {

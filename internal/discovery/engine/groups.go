@@ -3,9 +3,12 @@ package engine
 import (
 	"cmp"
 	"maps"
+	"reflect"
 	"slices"
 	"strconv"
+	"time"
 
+	"github.com/fairlead-platform/fairlead/internal/control/table"
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
 	"github.com/fairlead-platform/fairlead/internal/discovery/evaluate"
 	"github.com/fairlead-platform/fairlead/internal/discovery/registry"
@@ -172,6 +175,21 @@ func (e *Engine) SourceHealth(service string) (out map[string]policy.SourceHealt
 		}
 	})
 	return out
+}
+
+// AwaitSources waits, for a few seconds at most, until [Engine.SourceHealth] describes the service's stored sources.
+// The tick after a change adopts them. Until then, a name may stand for an earlier source.
+func (e *Engine) AwaitSources(service string) {
+	for deadline := time.Now().Add(3 * time.Second); time.Now().Before(deadline); time.Sleep(20 * time.Millisecond) {
+		behind := false
+		e.withLeaderState(func(t *leaderState) {
+			stored, s := table.Get(t.leader.Snapshot(), policy.KindSources, service).Value, t.services[service]
+			behind = s != nil && !reflect.DeepEqual(s.sources.WithPercents(nil), stored.WithPercents(nil))
+		})
+		if !behind {
+			return
+		}
+	}
 }
 
 func (m serviceMap) sourceHealth(eval *evaluate.Evaluator, service string) map[string]policy.SourceHealth {

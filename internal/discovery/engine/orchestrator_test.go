@@ -468,6 +468,19 @@ func TestOrchestrator(t *testing.T) {
 			f.mustShare()
 			f.expectSteady(before, "")
 		},
+		"HealthFollowsAChangedList": func(t *testing.T, f *clusterFixture, _ *fakeCluster) {
+			for _, name := range []string{"one", "two", ""} {
+				if name == "" {
+					f.mustShare()
+				} else {
+					f.mustList(policy.Source{Name: name, Orchestrator: "a"})
+				}
+				f.leader.AwaitSources("web")
+				if health := f.leader.SourceHealth("web"); len(health) != 1 || health[name].Healthy != 4 {
+					t.Errorf("health = %v, want 4 healthy instances in %q", health, name)
+				}
+			}
+		},
 		"RevisionsFormGroups": func(t *testing.T, f *clusterFixture, a *fakeCluster) {
 			list := pods(all)
 			for i := range list {
