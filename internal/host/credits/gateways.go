@@ -94,8 +94,8 @@ func (b *Broker) applyGateways(known map[string]knownGateway) {
 		if b.links[name] == nil && b.ctx.Err() == nil {
 			b.links[name] = b.startLink(name, g.Address, retired(name))
 		}
-		if l := b.links[name]; l != nil {
-			l.unlisted.Store(!g.Unlisted.IsZero())
+		if l, unlisted := b.links[name], !g.Unlisted.IsZero(); l != nil && !l.unlisted.Swap(unlisted) && unlisted {
+			b.log.Info("gateway is no longer listed", "gateway", name)
 		}
 	}
 	b.updateLedgerLocked()
