@@ -173,7 +173,7 @@ func (rs *restartSaga) replaceSlot(ctx context.Context, r *saga.Run, rev service
 		return nil
 	}
 	if _, next, ok := rev.In(rs.op.clusterState()).RestartingProcesses(slot); ok && next.RestartGeneration < rev.RestartGeneration {
-		if err := rs.keepOneProcess(ctx, r, rev, slot); err != nil {
+		if err := rs.keepOneProcess(ctx, rev, slot); err != nil {
 			return err
 		}
 	}
@@ -186,7 +186,7 @@ func (rs *restartSaga) replaceSlot(ctx context.Context, r *saga.Run, rev service
 		return err
 	}
 	if _, next, ok := rev.In(rs.op.clusterState()).RestartingProcesses(slot); ok && next.AwaitsReadiness {
-		return rs.keepOneProcess(ctx, r, rev, slot) // the host would wait for the standby to become live
+		return rs.keepOneProcess(ctx, rev, slot) // the host would wait for the standby to become live
 	}
 	outdated := outdatedProcesses(rev, slot, rs.op.clusterState())
 	if err := rs.stopper.withdraw(ctx, r, outdated, "restart requested"); err != nil {
@@ -206,14 +206,15 @@ func (rs *restartSaga) replaceSlot(ctx context.Context, r *saga.Run, rev service
 func (rs *restartSaga) endInterrupted(ctx context.Context, revision string) (err error) {
 	rev := rs.op.snapshot().Revision(revision).Value
 	for _, slot := range rev.Slots {
-		err = errors.Join(err, rs.keepOneProcess(ctx, nil, rev, slot))
+		err = errors.Join(err, rs.keepOneProcess(ctx, rev, slot))
 	}
 	return err
 }
 
 // keepOneProcess ends an interrupted restart of the slot, if any. It keeps the replacement if that is
-// ready, or is running while the old process cannot serve. Otherwise it keeps the old process. r may be nil.
-func (rs *restartSaga) keepOneProcess(ctx context.Context, r *saga.Run, rev service.Revision, slot service.Slot) error {
+// ready, or is running while the old process cannot serve. Otherwise it keeps the old process.
+// Newer work does not interrupt it, because that could then choose to keep a process that is already withdrawn.
+func (rs *restartSaga) keepOneProcess(ctx context.Context, rev service.Revision, slot service.Slot) error {
 	one, w := []service.Slot{slot}, rs.op.clusterState()
 	keep, next, ok := rev.In(w).RestartingProcesses(slot)
 	if !ok {
@@ -227,13 +228,13 @@ func (rs *restartSaga) keepOneProcess(ctx context.Context, r *saga.Run, rev serv
 	others := slices.DeleteFunc(slices.Clone(rev.Processes(slot.ID, w)), func(i fleet.Instance) bool {
 		return i.ID == keep.ID || i.Host != slot.Host || i.State == fleet.InstanceDraining
 	})
-	if err := rs.stopper.withdraw(ctx, r, others, "the restart was interrupted"); err != nil {
+	if err := rs.stopper.withdraw(ctx, nil, others, "the restart was interrupted"); err != nil {
 		return err
 	}
-	if err := rs.starter.sendAssignments(ctx, r, rev, one, func(a *service.Assignment) { a.KeepInstance = keep.ID }); err != nil {
+	if err := rs.starter.sendAssignments(ctx, nil, rev, one, func(a *service.Assignment) { a.KeepInstance = keep.ID }); err != nil {
 		return err
 	}
-	err := rs.op.await(ctx, r, reportTimeout, func() (bool, time.Duration, error) {
+	err := rs.op.await(ctx, nil, reportTimeout, func() (bool, time.Duration, error) {
 		_, _, restarting := rev.In(rs.op.clusterState()).RestartingProcesses(slot)
 		return !restarting, 0, nil
 	})

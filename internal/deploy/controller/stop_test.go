@@ -1,11 +1,13 @@
 package controller_test
 
 import (
+	"slices"
 	"sync"
 	"testing"
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
 	"github.com/fairlead-platform/fairlead/internal/schema/routing"
 	"github.com/fairlead-platform/fairlead/internal/schema/slo"
 )
@@ -140,6 +142,27 @@ func TestStop_InterruptedRestartReinstatesTheProcessThatItKeeps(t *testing.T) {
 		time.Sleep(time.Minute)
 		if got := r.hosts.Running(); len(got) != 1 || got[0].ID != old.ID || p.isWithdrawn(old.ID) {
 			t.Errorf("running: %+v, withdrawn: %v; want only %s, in the view", got, p.isWithdrawn(old.ID), old.ID)
+		}
+	})
+}
+
+func TestStop_RepeatedRestartsLeaveAProcessInTheView(t *testing.T) {
+	withCallers(t, 1, func(r *fixture, _ *replica, p *fakeCallers) {
+		old := r.live(rev1)[0]
+		restart := func() { r.write("hello", func(d *service.Desired) { d.RestartGeneration++ }) }
+		restart()
+		r.within(time.Minute, "a replacement runs", func() bool { return len(r.hosts.Running()) == 2 })
+		running := r.hosts.Running()
+		next := running[slices.IndexFunc(running, func(i fleet.Instance) bool { return i.ID != old.ID })]
+		restart()
+		r.within(time.Minute, "the replacement is withdrawn", func() bool { return p.isWithdrawn(next.ID) })
+		time.Sleep(3 * time.Second) // it becomes ready meanwhile
+		restart()
+		for range 1200 {
+			if !slices.ContainsFunc(r.live(rev1), func(i fleet.Instance) bool { return !p.isWithdrawn(i.ID) }) {
+				t.Fatalf("no process is in the view: %+v", r.live(rev1))
+			}
+			time.Sleep(50 * time.Millisecond)
 		}
 	})
 }
