@@ -73,12 +73,17 @@ func (c *authzCluster) cliWithCredentials(args ...string) string {
 	return out
 }
 
-// storedChanges returns the number of changes that the audit log records.
-func (c *authzCluster) storedChanges() (n int) {
-	var log struct{ Records []struct{ Committed bool } }
+// storedChanges returns the number of changes that the audit log records, with or without deploys.
+func (c *authzCluster) storedChanges(withDeploys bool) (n int) {
+	var log struct {
+		Records []struct {
+			Action    string
+			Committed bool
+		}
+	}
 	c.check(json.Unmarshal([]byte(c.cli("cluster", "audit", "list", "--limit", "0", "-o", "json")), &log))
 	for _, r := range log.Records {
-		if r.Committed {
+		if r.Committed && (withDeploys || r.Action != "Deploy") {
 			n++
 		}
 	}
@@ -110,11 +115,16 @@ func (c *authzCluster) wantEveryKind(export string) {
 }
 
 // testRoundTrip fills the empty cluster from with every kind, and copies it to the empty cluster to. Both
-// must be in the region eu and have the peer us.
-func testRoundTrip(t *testing.T, from, to *authzCluster, applyFlags ...string) {
+// must be in the region eu and have the peer us. Without hosts, a deploy fails after its ready timeout
+// and the next apply retries it, so only clusters with hosts show that a second apply deploys nothing.
+func testRoundTrip(t *testing.T, from, to *authzCluster, haveHosts bool) {
 	apply := func(c *authzCluster, file string) {
 		t.Helper()
-		c.cliWithCredentials(append([]string{"apply", "-f", file, "--set", "every-kind", "--prune"}, applyFlags...)...)
+		args := []string{"apply", "-f", file, "--set", "every-kind", "--prune"}
+		if !haveHosts {
+			args = append(args, "--no-wait")
+		}
+		c.cliWithCredentials(args...)
 	}
 	original := from.everyKindFile()
 	apply(from, original)
@@ -137,9 +147,9 @@ func testRoundTrip(t *testing.T, from, to *authzCluster, applyFlags ...string) {
 		}
 	}
 	for c, file := range map[*authzCluster]string{from: original, to: exported} {
-		before := c.storedChanges()
+		before := c.storedChanges(haveHosts)
 		apply(c, file)
-		if after := c.storedChanges(); after != before || before == 0 {
+		if after := c.storedChanges(haveHosts); after != before || before == 0 {
 			t.Errorf("a second apply took the number of changes from %d to %d:\n%s", before, after, c.cli("cluster", "audit", "list"))
 		}
 	}
@@ -148,5 +158,5 @@ func testRoundTrip(t *testing.T, from, to *authzCluster, applyFlags ...string) {
 func TestExport_EveryKindRoundTrips(t *testing.T) {
 	from, _ := newPeeredRegions(t)
 	to, _ := newPeeredRegions(t)
-	testRoundTrip(t, from, to, "--no-wait") // there are no hosts
+	testRoundTrip(t, from, to, false)
 }

@@ -51,7 +51,7 @@ func TestStandby_EveryKindRoundTrips(t *testing.T) {
 		run(t, gatewayRunner(joining("gateway")), tempDataDir(t)).waitFor("gateway is up")
 		run(t, hostRunner(joining("host")), tempDataDir(t)).waitFor("host is up")
 	}
-	testRoundTrip(t, from, to)
+	testRoundTrip(t, from, to, true)
 
 	// Everything can be pruned, although a secret or queue outlives the workloads that use it.
 	to.cli("delete", "sink/edge", "--orphan") // its destination is unreachable
