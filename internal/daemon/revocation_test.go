@@ -20,7 +20,7 @@ func TestRevoke_EveryRoleOnEveryListener(t *testing.T) {
 	c.startEdge()
 	// This deploy stays in progress because no host runs it.
 	c.client("operator/admin").call("control", "Deploy",
-		`{"service": "web", "instances": 1, "template": {"command": ["true"]}}`)
+		`{"service": "web", "instances": 1, "template": {"command": ["true"], "readyTimeout": "3600s"}}`)
 	cases := []struct{ subject, revoke, listener, method, request string }{
 		{"operator/a", "", "control", "WatchDeployment", `{"service": "web", "generation": 1}`},
 		{"host/a", "", "control", "Attach", ownHello},
