@@ -77,6 +77,14 @@ type Attributes struct {
 	Protocols []RevisionProtocol `json:"protocols,omitempty"`
 	// DrainSeconds is zero for the default; see [Attributes.Drain].
 	DrainSeconds int `json:"drainSeconds,omitempty"`
+	// ServicePort is the port on which programs call a deployed service by name, or zero if it has none.
+	ServicePort int `json:"servicePort,omitempty"`
+	// Concurrency limits the requests that one caller on one machine sends to an instance at a time, and
+	// TimeoutMillis the wait for a response. Node proxies enforce them. Zero means no limit.
+	Concurrency   int `json:"concurrency,omitempty"`
+	TimeoutMillis int `json:"timeoutMillis,omitempty"`
+	// Idempotent is set if requests with any HTTP method are safe to retry.
+	Idempotent bool `json:"idempotent,omitempty"`
 	// Directory is set only in the view named [DirectoryName]. It is sorted by name.
 	Directory []DirectoryEntry `json:"directory,omitempty"`
 

@@ -246,7 +246,8 @@ func (f limitFlags) apply(t *service.Template) error {
 
 type requestFlags struct {
 	Protocol       *view.Protocol `name:"protocol" placeholder:"PROTOCOL" help:"Protocol that the instances serve: http, http2, grpc or tcp. Default: http."`
-	MTLS           *bool          `name:"mtls" negatable:"" help:"The instances serve mutual TLS with the certificate in FAIRLEAD_IDENTITY. Gateways and resolvers then verify the service's identity."`
+	MTLS           *bool          `name:"mtls" negatable:"" help:"Encrypt and authenticate all connections to the instances. The program does not change."`
+	ServicePort    *int           `name:"service-port" placeholder:"PORT" help:"Port on which programs call the service by name. Default: --port if that is set, or else any port. HTTP and gRPC services also answer on 80."`
 	Concurrency    *int           `name:"concurrency" placeholder:"N" help:"Maximum concurrent requests per instance. Default: 100."`
 	RequestTimeout *time.Duration `name:"request-timeout" placeholder:"DURATION" help:"Maximum time to the first byte of a response, and maximum pause in its body. Default: 60s."`
 	RequestGroup   *string        `name:"request-group" placeholder:"GROUP" help:"Name of a group of revisions that share one request queue. Only one revision in a group serves requests at a time. Default (empty): a separate group per revision."`
@@ -255,6 +256,7 @@ type requestFlags struct {
 func (f requestFlags) apply(t *service.Template) {
 	setIfGiven(&t.Protocol, f.Protocol)
 	setIfGiven(&t.MTLS, f.MTLS)
+	setIfGiven(&t.ServicePort, f.ServicePort)
 	setIfGiven(&t.Concurrency, f.Concurrency)
 	setIfGiven(&t.RequestTimeout, f.RequestTimeout)
 	setIfGiven(&t.Group, f.RequestGroup)

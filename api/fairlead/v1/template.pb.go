@@ -48,9 +48,10 @@ type Template struct {
 	ReadinessProbe *Probe               `protobuf:"bytes,20,opt,name=readiness_probe,json=readinessProbe,proto3" json:"readiness_probe,omitempty"`
 	LivenessProbe  *Probe               `protobuf:"bytes,21,opt,name=liveness_probe,json=livenessProbe,proto3" json:"liveness_probe,omitempty"`
 	Secrets        []*SecretRef         `protobuf:"bytes,22,rep,name=secrets,proto3" json:"secrets,omitempty"`
-	Kind           string               `protobuf:"bytes,23,opt,name=kind,proto3" json:"kind,omitempty"`   // Either pool or job, or empty for a service.
-	Queue          string               `protobuf:"bytes,24,opt,name=queue,proto3" json:"queue,omitempty"` // The queue from which a pool's workers lease tasks, if any.
-	Mtls           bool                 `protobuf:"varint,25,opt,name=mtls,proto3" json:"mtls,omitempty"`  // Instances serve mutual TLS with the service's certificate.
+	Kind           string               `protobuf:"bytes,23,opt,name=kind,proto3" json:"kind,omitempty"`                                   // Either pool or job, or empty for a service.
+	Queue          string               `protobuf:"bytes,24,opt,name=queue,proto3" json:"queue,omitempty"`                                 // The queue from which a pool's workers lease tasks, if any.
+	Mtls           bool                 `protobuf:"varint,25,opt,name=mtls,proto3" json:"mtls,omitempty"`                                  // The host accepts only mutual TLS for the instances, with the service's certificate.
+	ServicePort    int32                `protobuf:"varint,26,opt,name=service_port,json=servicePort,proto3" json:"service_port,omitempty"` // The port on which programs call the service by name. 0 selects the default.
 	unknownFields  protoimpl.UnknownFields
 	sizeCache      protoimpl.SizeCache
 }
@@ -258,6 +259,13 @@ func (x *Template) GetMtls() bool {
 		return x.Mtls
 	}
 	return false
+}
+
+func (x *Template) GetServicePort() int32 {
+	if x != nil {
+		return x.ServicePort
+	}
+	return 0
 }
 
 // RevisionMetadata describes a revision. Changing it creates a new revision.
@@ -815,7 +823,7 @@ var File_fairlead_v1_template_proto protoreflect.FileDescriptor
 
 const file_fairlead_v1_template_proto_rawDesc = "" +
 	"\n" +
-	"\x1afairlead/v1/template.proto\x12\vfairlead.v1\x1a\x1egoogle/protobuf/duration.proto\"\xb8\b\n" +
+	"\x1afairlead/v1/template.proto\x12\vfairlead.v1\x1a\x1egoogle/protobuf/duration.proto\"\xdb\b\n" +
 	"\bTemplate\x12\x18\n" +
 	"\acommand\x18\x01 \x03(\tR\acommand\x12\x1a\n" +
 	"\bartifact\x18\x02 \x01(\tR\bartifact\x125\n" +
@@ -844,7 +852,8 @@ const file_fairlead_v1_template_proto_rawDesc = "" +
 	"\asecrets\x18\x16 \x03(\v2\x16.fairlead.v1.SecretRefR\asecrets\x12\x12\n" +
 	"\x04kind\x18\x17 \x01(\tR\x04kind\x12\x14\n" +
 	"\x05queue\x18\x18 \x01(\tR\x05queue\x12\x12\n" +
-	"\x04mtls\x18\x19 \x01(\bR\x04mtls\x1a6\n" +
+	"\x04mtls\x18\x19 \x01(\bR\x04mtls\x12!\n" +
+	"\fservice_port\x18\x1a \x01(\x05R\vservicePort\x1a6\n" +
 	"\bEnvEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xbb\x02\n" +

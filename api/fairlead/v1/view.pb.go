@@ -2923,7 +2923,14 @@ type ViewAttributes struct {
 	// How long TCP connections to an endpoint may stay open after it has left rotation. 0 means 30.
 	DrainSeconds uint32 `protobuf:"varint,21,opt,name=drain_seconds,json=drainSeconds,proto3" json:"drain_seconds,omitempty"`
 	// Set only in the view named _directory. Sorted by name.
-	Directory     []*DirectoryEntry `protobuf:"bytes,22,rep,name=directory,proto3" json:"directory,omitempty"`
+	Directory []*DirectoryEntry `protobuf:"bytes,22,rep,name=directory,proto3" json:"directory,omitempty"`
+	// The port on which programs call a deployed service by name. 0 means that it declares none.
+	ServicePort uint32 `protobuf:"varint,23,opt,name=service_port,json=servicePort,proto3" json:"service_port,omitempty"`
+	// What node proxies enforce for a deployed service. 0 means no limit.
+	Concurrency   uint32 `protobuf:"varint,24,opt,name=concurrency,proto3" json:"concurrency,omitempty"`
+	TimeoutMillis uint32 `protobuf:"varint,25,opt,name=timeout_millis,json=timeoutMillis,proto3" json:"timeout_millis,omitempty"`
+	// Set if requests with any HTTP method are safe to retry.
+	Idempotent    bool `protobuf:"varint,26,opt,name=idempotent,proto3" json:"idempotent,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3110,6 +3117,34 @@ func (x *ViewAttributes) GetDirectory() []*DirectoryEntry {
 		return x.Directory
 	}
 	return nil
+}
+
+func (x *ViewAttributes) GetServicePort() uint32 {
+	if x != nil {
+		return x.ServicePort
+	}
+	return 0
+}
+
+func (x *ViewAttributes) GetConcurrency() uint32 {
+	if x != nil {
+		return x.Concurrency
+	}
+	return 0
+}
+
+func (x *ViewAttributes) GetTimeoutMillis() uint32 {
+	if x != nil {
+		return x.TimeoutMillis
+	}
+	return 0
+}
+
+func (x *ViewAttributes) GetIdempotent() bool {
+	if x != nil {
+		return x.Idempotent
+	}
+	return false
 }
 
 // ViewPort is a named port of a service.
@@ -4671,7 +4706,7 @@ const file_fairlead_v1_view_proto_rawDesc = "" +
 	"\n" +
 	"attributes\x18\x0e \x01(\v2\x1b.fairlead.v1.ViewAttributesR\n" +
 	"attributes\x12(\n" +
-	"\x05epoch\x18\x0f \x01(\v2\x12.fairlead.v1.EpochR\x05epoch\"\xcd\a\n" +
+	"\x05epoch\x18\x0f \x01(\v2\x12.fairlead.v1.EpochR\x05epoch\"\xd9\b\n" +
 	"\x0eViewAttributes\x12\x1a\n" +
 	"\bprotocol\x18\x01 \x01(\tR\bprotocol\x12\x14\n" +
 	"\x05owner\x18\x02 \x01(\tR\x05owner\x12?\n" +
@@ -4697,7 +4732,13 @@ const file_fairlead_v1_view_proto_rawDesc = "" +
 	"consulTags\x12;\n" +
 	"\tprotocols\x18\x14 \x03(\v2\x1d.fairlead.v1.RevisionProtocolR\tprotocols\x12#\n" +
 	"\rdrain_seconds\x18\x15 \x01(\rR\fdrainSeconds\x129\n" +
-	"\tdirectory\x18\x16 \x03(\v2\x1b.fairlead.v1.DirectoryEntryR\tdirectory\x1a9\n" +
+	"\tdirectory\x18\x16 \x03(\v2\x1b.fairlead.v1.DirectoryEntryR\tdirectory\x12!\n" +
+	"\fservice_port\x18\x17 \x01(\rR\vservicePort\x12 \n" +
+	"\vconcurrency\x18\x18 \x01(\rR\vconcurrency\x12%\n" +
+	"\x0etimeout_millis\x18\x19 \x01(\rR\rtimeoutMillis\x12\x1e\n" +
+	"\n" +
+	"idempotent\x18\x1a \x01(\bR\n" +
+	"idempotent\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"R\n" +

@@ -65,7 +65,11 @@ func (s State) ViewAttributes(service string, a view.Attributes, gateways routin
 	if !snapshot.Deployed() {
 		return a
 	}
-	a.Deployed, a.Protocol, a.Labels = true, snapshot.Protocol(), snapshot.EffectiveDesired().Labels
+	t := snapshot.MainTemplate()
+	a.Deployed, a.Protocol, a.Labels = true, t.EffectiveProtocol(), snapshot.EffectiveDesired().Labels
+	limits := snapshot.Routes.Value.Current.Limits
+	a.ServicePort, a.Concurrency, a.Idempotent = cmp.Or(t.ServicePort, t.Container.Port), t.Concurrency, limits.Idempotent
+	a.TimeoutMillis = int(cmp.Or(limits.FirstByte, routing.DefaultFirstByteTimeout).Milliseconds())
 	for _, split := range snapshot.Routes.Value.Current.Splits {
 		for _, name := range split.Allowed {
 			if r := snapshot.Revision(name); r.Exists() && r.Value.Template.EffectiveProtocol() != a.ProtocolOf(name) {
@@ -74,7 +78,7 @@ func (s State) ViewAttributes(service string, a view.Attributes, gateways routin
 		}
 	}
 	slices.SortFunc(a.Protocols, func(x, y view.RevisionProtocol) int { return cmp.Compare(x.Revision, y.Revision) })
-	if drain := snapshot.Routes.Value.Current.Limits.Drain; drain > 0 {
+	if drain := limits.Drain; drain > 0 {
 		a.DrainSeconds = int((drain + time.Second - 1) / time.Second)
 	}
 	a.ScaledToZero = snapshot.Catalog.Value.Sleep.Asleep()

@@ -124,6 +124,7 @@ func Fields(s *fairleadv1.Service) [][2]string {
 		{"host names", strings.Join(s.GetHostNames(), " ")},
 		{"visibility", emptyIf(clusterLocal, !s.GetClusterLocal())},
 		{"protocol", emptyIf(string(t.Protocol), t.Protocol == view.HTTP)},
+		{"service port", textIfSet(t.ServicePort)},
 		{"mTLS", emptyIf("required", !t.MTLS)},
 		{"traffic", emptyIf(trafficText(s.GetTraffic()), !t.HasPort())},
 		{"queue", t.Queue},

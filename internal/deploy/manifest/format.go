@@ -359,7 +359,8 @@ type fairleadSpec struct {
 	Instances     int           `yaml:"instances" doc:"A fixed count, which overrides the autoscaling annotations. With neither, the current settings are kept."`
 	HostNames     []string      `yaml:"hostNames" doc:"Host names in addition to NAME.localhost."`
 	Protocol      string        `yaml:"protocol" enum:"http http2 grpc tcp"`
-	MTLS          bool          `yaml:"mtls" doc:"The instances serve mutual TLS with the service's certificate."`
+	MTLS          bool          `yaml:"mtls" doc:"Encrypt and authenticate all connections to the instances. The program does not change."`
+	ServicePort   int           `yaml:"servicePort" doc:"The port on which programs call the service by name. The default is the container's port."`
 	User          string        `yaml:"user" doc:"The user that runs the instances."`
 	MaxProcesses  int           `yaml:"maxProcesses" doc:"The limit on processes and threads per instance."`
 	Drain         time.Duration `yaml:"drain" doc:"Time for requests to finish on the old revision. Default: 30s."`

@@ -54,6 +54,7 @@ func (t Template) checkKind() error {
 	}{
 		{"a protocol", t.Protocol != ""},
 		{"mTLS", t.MTLS},
+		{"a service port", t.ServicePort != 0},
 		{"a container port", t.Container.Port != 0},
 		{"a concurrency limit", t.Concurrency != 0},
 		{"a request timeout", t.RequestTimeout != 0},

@@ -8,6 +8,7 @@ import (
 	"encoding/hex"
 	"fmt"
 	"maps"
+	"math"
 	"path"
 	"path/filepath"
 	"slices"
@@ -48,8 +49,10 @@ type Template struct {
 	User      string        `json:"user,omitempty"`
 	Resources Resources     `json:"resources,omitzero"`
 	Protocol  view.Protocol `json:"protocol,omitempty"` // empty means HTTP/1.1
-	MTLS      bool          `json:"mtls,omitempty"`     // instances serve mutual TLS with the service's certificate
+	MTLS      bool          `json:"mtls,omitempty"`     // the host accepts only mutual TLS for the instances
 	Probes    Probes        `json:"probes,omitzero"`
+	// ServicePort is the port on which programs call the service by name. Zero means Container.Port.
+	ServicePort int `json:"servicePort,omitempty"`
 	// Concurrency limits concurrent requests per instance. Zero means [DefaultConcurrency].
 	Concurrency    int           `json:"concurrency,omitempty"`
 	RequestTimeout time.Duration `json:"requestTimeout,omitempty"` // zero means 60 s
@@ -178,7 +181,7 @@ func (t Template) encode() canonical.Message {
 		m = m.Nested(22, empty.Text(1, s.Name).Text(2, s.Key).Bool(3, s.AllKeys).Int(4, int64(s.Version)).
 			Int(5, int64(s.ResolvedVersion)).Text(6, s.Env).Text(7, s.Path).Bool(8, s.Optional))
 	}
-	return m.Text(23, string(t.Kind)).Text(24, t.Queue).Bool(25, t.MTLS)
+	return m.Text(23, string(t.Kind)).Text(24, t.Queue).Bool(25, t.MTLS).Int(26, int64(t.ServicePort))
 }
 
 func (c Container) encode() canonical.Message {
@@ -323,6 +326,9 @@ func (t Template) nonDefaultProtocol() view.Protocol {
 }
 
 func (t Template) checkProtocol() error {
+	if t.ServicePort < 0 || t.ServicePort > math.MaxUint16 {
+		return naming.Invalidf("use a number from 1 to 65535", "invalid service port %d", t.ServicePort)
+	}
 	switch t.EffectiveProtocol() {
 	case view.HTTP, view.HTTP2, view.GRPC, view.TCP:
 		return nil
@@ -330,16 +336,19 @@ func (t Template) checkProtocol() error {
 	return naming.Invalidf("use http, http2, grpc or tcp", "unknown protocol %q", t.Protocol)
 }
 
-// Protocol returns the protocol of the revision with the most published traffic, or else the
-// requested protocol.
-func (s *Snapshot) Protocol() view.Protocol {
+// Protocol returns the protocol of [Snapshot.MainTemplate].
+func (s *Snapshot) Protocol() view.Protocol { return s.MainTemplate().EffectiveProtocol() }
+
+// MainTemplate returns the template of the revision with the most published traffic, or else the
+// requested one.
+func (s *Snapshot) MainTemplate() Template {
 	t, highest := s.Desired.Value.Template, -1
 	for _, split := range s.Routes.Value.Current.Splits {
 		if r := s.Revision(split.Revision); r.Exists() && split.Percent > highest {
 			t, highest = r.Value.Template, split.Percent
 		}
 	}
-	return t.EffectiveProtocol()
+	return t
 }
 
 // UsesMTLS reports whether the requested revision, or any that is routed, serves mutual TLS.

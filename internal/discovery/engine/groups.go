@@ -152,6 +152,7 @@ func (s *serviceState) withDeployed(own, deployed view.Attributes) view.Attribut
 	source, _ := s.sources.Deployed()
 	a := deployed
 	a.Deployed, a.ScaledToZero, a.DrainSeconds = source.Percent > 0, false, own.DrainSeconds
+	a.Concurrency, a.TimeoutMillis, a.Idempotent = 0, 0, false // they do not describe the other sources
 	a.Labels, a.Protocol, a.Protocols = maps.Collect(maps.All(deployed.Labels)), own.Protocol, nil
 	maps.Copy(a.Labels, own.Labels)
 	for _, split := range s.route.Splits {

@@ -126,6 +126,7 @@ func EqualAttributes(a, b *view.Attributes) bool {
 		EqualFailureCodes(&a.FailureCodes, &b.FailureCodes) && a.Slow == b.Slow &&
 		a.Unconfirmed == b.Unconfirmed && slices.Equal(a.Ports, b.Ports) && slices.Equal(a.Aliases, b.Aliases) &&
 		slices.Equal(a.ConsulTags, b.ConsulTags) && slices.Equal(a.Protocols, b.Protocols) && a.DrainSeconds == b.DrainSeconds &&
+		a.ServicePort == b.ServicePort && a.Concurrency == b.Concurrency && a.TimeoutMillis == b.TimeoutMillis && a.Idempotent == b.Idempotent &&
 		slices.EqualFunc(a.Directory, b.Directory, EqualDirectoryEntries) && a.Unrecognized == b.Unrecognized
 }
 

@@ -126,6 +126,7 @@ func attributesDigest(a *view.Attributes) Digest {
 	for _, e := range a.Directory {
 		m = m.Nested(22, canonical.Message{}.Text(1, e.Name).List(2, e.Aliases).List(3, e.Tags).List(4, e.Callers).Raw(e.Unrecognized))
 	}
+	m = m.Int(23, int64(a.ServicePort)).Int(24, int64(a.Concurrency)).Int(25, int64(a.TimeoutMillis)).Bool(26, a.Idempotent)
 	return Hash(m.Raw(a.Unrecognized))
 }
 

@@ -34,7 +34,8 @@ func ChangeProto(c viewdiff.Change, handshakeEpoch view.Epoch) *pb.ViewChange {
 			Failover: FailoverProto(&a.Failover), FailureCodes: failureCodesProto(a.FailureCodes), Slow: slowThresholdProto(a.Slow),
 			Unconfirmed: a.Unconfirmed, Ports: MapSlice(a.Ports, portProto), Aliases: a.Aliases, ConsulTags: a.ConsulTags,
 			Protocols: MapSlice(a.Protocols, revisionProtocolProto), DrainSeconds: clampUint32(a.DrainSeconds),
-			Directory: MapSlice(a.Directory, directoryEntryProto),
+			Directory: MapSlice(a.Directory, directoryEntryProto), ServicePort: clampUint32(a.ServicePort),
+			Concurrency: clampUint32(a.Concurrency), TimeoutMillis: clampUint32(a.TimeoutMillis), Idempotent: a.Idempotent,
 		})
 	}
 	return p
@@ -68,6 +69,7 @@ func Change(p *pb.ViewChange, region string, e view.Epoch) (viewdiff.Change, err
 			FailureCodes: decodeFailureCodes(a.FailureCodes), Slow: decodeSlowThreshold(a.Slow),
 			Unconfirmed: a.Unconfirmed, Ports: MapSlice(a.Ports, decodePort), Aliases: a.Aliases, ConsulTags: a.ConsulTags,
 			Protocols: MapSlice(a.Protocols, decodeRevisionProtocol), DrainSeconds: int(a.DrainSeconds),
+			ServicePort: int(a.ServicePort), Concurrency: int(a.Concurrency), TimeoutMillis: int(a.TimeoutMillis), Idempotent: a.Idempotent,
 			Directory: MapSlice(a.Directory, decodeDirectoryEntry), Unrecognized: unknownFields(a),
 		}
 	}
