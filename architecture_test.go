@@ -24,7 +24,7 @@ var allowed = map[string]string{
 	"stream":   "base schema bucket",
 	"resolver": "base schema stream",
 	"gateway":  "base schema stream",
-	"agent":    "base schema stream resolver prober/netprobe",
+	"agent":    "base schema stream prober/netprobe",
 	"relay":    "base schema stream agent/downstream",
 	"prober":   "base schema discovery/eligibility",
 	"host":     "base schema prober/netprobe deploy/image deploy/sourcedir " + workloadTypes,
@@ -37,9 +37,9 @@ var allowed = map[string]string{
 	"access":    framework + " stream deploy discovery",
 	"backup":    framework + " stream deploy discovery access region",
 	"api":       framework + " stream deploy discovery access region backup",
-	"daemon":    framework + " stream deploy discovery access region backup api console resolver gateway agent relay prober host",
+	"daemon":    framework + " stream deploy discovery access region backup api console gateway agent relay prober host",
 
-	"cli": "base schema bucket stream resolver agent host prober/netprobe console backup/backupfile daemon/options " +
+	"cli": "base schema bucket stream agent host prober/netprobe console backup/backupfile daemon/options " +
 		"deploy/manifest deploy/exposure deploy/image deploy/sourcedir " + workloadTypes,
 }
 

@@ -16,7 +16,7 @@ import (
 	"testing"
 )
 
-// agentCaller simulates a non-Go client. It picks endpoints over HTTP on the agent's socket.
+// agentCaller simulates a non-Go client. It looks up endpoints over HTTP on the agent's socket.
 type agentCaller struct {
 	t        *testing.T
 	service  string
@@ -49,52 +49,32 @@ func (c *agentCaller) get(path string) ([]byte, error) {
 	return body, err
 }
 
-// pick asks the agent for an endpoint that is not in tried.
-func (c *agentCaller) pick(tried []string) (pick, instance, address string, err error) {
-	path := "/v1/pick/" + c.service + "?wait=1s"
-	for _, id := range tried {
-		path += "&exclude=" + id
-	}
-	body, err := c.get(path)
+// call sends one request to each endpoint in rotation, until one succeeds.
+func (c *agentCaller) call() error {
+	body, err := c.get("/v1/resolve/" + c.service + "?wait=1s")
 	if err != nil {
-		return "", "", "", err
+		return err
 	}
 	var m struct {
-		Pick     string
-		Endpoint struct{ Instance, Address string }
-	}
-	err = json.Unmarshal(body, &m)
-	return m.Pick, m.Endpoint.Instance, m.Endpoint.Address, err
-}
-
-func (c *agentCaller) report(pick, outcome string) error {
-	resp, err := c.agent.Post("http://agent/v1/outcomes", "application/json", strings.NewReader(`{"outcomes":[{"pick":"`+pick+`","outcome":"`+outcome+`"}]}`))
-	if err == nil {
-		_ = resp.Body.Close()
-	}
-	return err
-}
-
-// call sends one request, retrying on other endpoints if it fails.
-func (c *agentCaller) call() error {
-	var tried []string
-	for {
-		pick, instance, address, err := c.pick(tried)
-		if err != nil {
-			return fmt.Errorf("cannot pick after trying %v: %w", tried, err)
+		Endpoints []struct {
+			Address string
+			Weight  int
 		}
-		resp, err := c.backends.Get("http://" + address + "/")
-		if err == nil {
-			_ = resp.Body.Close()
-			if resp.StatusCode == http.StatusOK {
-				return c.report(pick, "good")
+	}
+	if err := json.Unmarshal(body, &m); err != nil {
+		return err
+	}
+	for _, e := range m.Endpoints {
+		if e.Weight == 0 {
+			continue
+		}
+		if resp, err := c.backends.Get("http://" + e.Address + "/"); err == nil {
+			if _ = resp.Body.Close(); resp.StatusCode == http.StatusOK {
+				return nil
 			}
 		}
-		if terr := c.report(pick, "refused"); terr != nil {
-			return terr
-		}
-		tried = append(tried, instance)
 	}
+	return fmt.Errorf("none of %v responded", m.Endpoints)
 }
 
 // callN sends n requests and fails the test at the first error.

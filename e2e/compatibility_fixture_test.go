@@ -287,7 +287,7 @@ func (r *mixedRegion) allClients(sources []*testSource) []testClient {
 		services = append(services, s.service)
 	}
 	return []testClient{
-		r.gatewayClient(), r.resolverClient(services), r.pickClient(), r.envoyClient(services...),
+		r.gatewayClient(), r.resolverClient(services), r.envoyClient(services...),
 		listeningAt("gRPC with xDS", (&xdsCluster{fixture: r.fixture, xds: r.xds}).startClient(grpcGo).route.address, ""),
 		r.dnsClient(), r.consulClient(), r.traefikClient(), r.sinkClient(services),
 	}
@@ -342,26 +342,6 @@ func getJSON(client *http.Client, url string, out any) error {
 		return fmt.Errorf("%s: %s", url, resp.Status)
 	}
 	return json.NewDecoder(resp.Body).Decode(out)
-}
-
-func (r *mixedRegion) pickClient() testClient {
-	agent := &http.Client{Transport: &http.Transport{DialContext: func(context.Context, string, string) (net.Conn, error) { return net.Dial("unix", r.socket) }}}
-	return r.relayingClient("Pick API", func(service string) (*http.Response, error) {
-		var pick struct {
-			Pick     string
-			Endpoint struct{ Address string }
-		}
-		if err := getJSON(agent, "http://agent/v1/pick/"+service+"?wait=1s", &pick); err != nil {
-			return nil, err
-		}
-		resp, err := routeClient.Get("http://" + pick.Endpoint.Address)
-		outcome := fmt.Sprintf(`{"outcomes": [{"pick": %q, "outcome": %q}]}`, pick.Pick, map[bool]string{true: "good", false: "failed"}[err == nil])
-		if ack, err := agent.Post("http://agent/v1/outcomes", "application/json", strings.NewReader(outcome)); err == nil {
-			io.Copy(io.Discard, ack.Body)
-			ack.Body.Close()
-		}
-		return resp, err
-	})
 }
 
 // dnsClient uses the first SRV record, in the order that the standard library derives from their weights.

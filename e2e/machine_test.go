@@ -172,7 +172,7 @@ func (m *packageTest) checkSeparateRoles(upgrade string) {
 	m.deploy("process", a.asSource(), "--memory", "64Mi")
 	m.deploy("container", a.asImage(m.registry, m.registryAddress()))
 	services := []string{"process", "container"}
-	m.await("setpriv --reuid nobody curl -fsS --unix-socket /run/fairlead-agent/agent.sock http://agent/v1/pick/process")
+	m.await("setpriv --reuid nobody curl -fsS --unix-socket /run/fairlead-agent/agent.sock http://agent/v1/resolve/process")
 	m.shell("setpriv --reuid fairlead-gateway --regid fairlead-gateway --clear-groups test ! -r /var/lib/fairlead")
 
 	m.step("restart the host under load")

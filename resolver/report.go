@@ -1,87 +1,23 @@
 package resolver
 
 import (
-	"cmp"
 	"context"
-	"errors"
-	"io"
 	"slices"
 	"sync/atomic"
 	"time"
 
-	"google.golang.org/grpc"
-
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/base/notify"
 	"github.com/fairlead-platform/fairlead/internal/schema/outcome"
-	"github.com/fairlead-platform/fairlead/internal/stream/viewclient"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
-func init() {
-	viewclient.ResolverInternals = func(resolver any) viewclient.Internals {
-		r := resolver.(*Resolver)
-		return viewclient.Internals{Client: r.viewClient, Report: r.enqueueAgentBatch}
+// onOutcomesDropped records that per-endpoint request summaries could not be sent to the control plane.
+func (r *Resolver) onOutcomesDropped(rows int, err error) {
+	r.emit(Event{Kind: OutcomesDropped, Count: rows})
+	if err != nil {
+		r.viewClient.Warn(err.Error())
 	}
-}
-
-// agentQueueSize allows for one batch from each of an agent's workloads.
-const agentQueueSize = 256
-
-// enqueueAgentBatch queues the outcomes of an agent's workload, unless they would be sent late.
-func (r *Resolver) enqueueAgentBatch(b *pb.ReportOutcomesRequest) {
-	if r.viewClient.Connected() {
-		select {
-		case r.agentBatches <- b:
-			return
-		default:
-		}
-	}
-	r.countDropped(len(b.GetRows()))
-}
-
-// reportOutcomes sends queued request outcomes to the control plane over conn until ctx is done.
-func (r *Resolver) reportOutcomes(ctx context.Context, conn grpc.ClientConnInterface) {
-	client := pb.NewEvidenceServiceClient(conn)
-	var stream pb.EvidenceService_ReportOutcomesClient
-	for number := uint64(1); ; {
-		var b *pb.ReportOutcomesRequest
-		select {
-		case b = <-r.outcomeBatches:
-		case b = <-r.agentBatches:
-		case <-ctx.Done():
-			return
-		}
-		var err error
-		if stream == nil {
-			stream, err = client.ReportOutcomes(ctx)
-			number = 1
-		}
-		if err == nil {
-			b.Sequence = number
-			number++
-			err = stream.Send(b)
-		}
-		if err == nil {
-			r.reported.Add(uint64(len(b.GetRows())))
-			continue
-		}
-		r.countDropped(len(b.GetRows()))
-		if ctx.Err() == nil {
-			if errors.Is(err, io.EOF) && stream != nil {
-				_, reason := stream.CloseAndRecv() // does not block, because the stream is closed
-				err = cmp.Or(reason, err)
-			}
-			r.viewClient.Warn("cannot report request results to the control plane: " + err.Error())
-		}
-		stream = nil
-	}
-}
-
-// countDropped records that n per-endpoint request summaries could not be sent to the control plane.
-func (r *Resolver) countDropped(n int) {
-	r.dropped.Add(uint64(n))
-	r.emit(Event{Kind: OutcomesDropped, Count: n})
 }
 
 // requestCounters counts the application's requests since Open. good and failed are updated once a
@@ -188,16 +124,11 @@ func (r *Resolver) tick() (outcomes []*pb.InstanceOutcomes) {
 	return outcomes
 }
 
-// enqueueOutcomes queues per-endpoint request summaries for the control plane without blocking. Those
-// that do not fit in the queue are dropped and counted.
+// enqueueOutcomes queues per-endpoint request summaries for the control plane without blocking.
 func (r *Resolver) enqueueOutcomes(outcomes []*pb.InstanceOutcomes, loads []*pb.RevisionLoad) {
 	for ; len(outcomes)+len(loads) > 0; loads = nil {
 		batch := outcomes[:min(len(outcomes), maxEndpointsPerBatch)]
 		outcomes = outcomes[len(batch):]
-		select {
-		case r.outcomeBatches <- &pb.ReportOutcomesRequest{Rows: batch, Loads: loads, Zone: r.cfg.Zone, Revision: r.cfg.Revision}:
-		default:
-			r.countDropped(len(batch))
-		}
+		r.outcomes.Send(&pb.ReportOutcomesRequest{Rows: batch, Loads: loads, Zone: r.cfg.Zone, Revision: r.cfg.Revision})
 	}
 }

@@ -135,9 +135,10 @@ type ServiceStatus struct {
 func (r *Resolver) Status() Status {
 	v := r.viewClient.Status()
 	s := Status{
-		Connected: v.Connected, Revoked: v.Revoked, Server: v.Server, Age: v.Age, RejectedViews: v.RejectedViews, DroppedEvents: r.droppedEvents.Load(), PersistError: v.PersistError, Warnings: v.Warnings,
-		Reported: r.reported.Load(), Dropped: r.dropped.Load(), Panics: r.viewClient.Panics.Count(), LastPanic: r.viewClient.Panics.Last(),
+		Connected: v.Connected, Revoked: v.Revoked, Server: v.Server, Age: v.Age, RejectedViews: v.RejectedViews, DroppedEvents: r.droppedEvents.Load(),
+		PersistError: v.PersistError, Warnings: v.Warnings, Panics: r.viewClient.Panics.Count(), LastPanic: r.viewClient.Panics.Last(),
 	}
+	s.Reported, s.Dropped = r.outcomes.Counts()
 	if r.identity != nil {
 		s.Identity, s.IdentityExpiry = r.identity.ID(), r.identity.NotAfter()
 	}

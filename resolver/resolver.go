@@ -15,7 +15,6 @@ import (
 
 	"google.golang.org/grpc"
 
-	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/base/credential"
 	"github.com/fairlead-platform/fairlead/internal/schema/viewdiff"
 	"github.com/fairlead-platform/fairlead/internal/stream/viewclient"
@@ -27,20 +26,17 @@ import (
 // unavailable. It is safe for concurrent use. Only Open, Await and Close wait for the network. Panics
 // in its background goroutines are recovered and reported in [Status].
 type Resolver struct {
-	cfg            Config
-	identity       *credential.Dir // nil with custom credentials
-	viewClient     *viewclient.Client
-	startedAt      time.Time
-	rebuild        chan struct{} // signaled when the load-balancing tables are out of date
-	outcomeBatches chan *pb.ReportOutcomesRequest
-	agentBatches   chan *pb.ReportOutcomesRequest // outcomes from an agent's xDS clients
-	events         chan Event
-	cancel         context.CancelFunc
-	running        sync.WaitGroup
+	cfg        Config
+	identity   *credential.Dir // nil with custom credentials
+	viewClient *viewclient.Client
+	startedAt  time.Time
+	rebuild    chan struct{} // signaled when the load-balancing tables are out of date
+	outcomes   *viewclient.OutcomeSender
+	events     chan Event
+	cancel     context.CancelFunc
+	running    sync.WaitGroup
 
 	requests      requestCounters
-	dropped       atomic.Uint64 // per-endpoint request summaries that could not be sent
-	reported      atomic.Uint64 // per-endpoint request summaries sent to the control plane
 	droppedEvents atomic.Uint64
 
 	mu        sync.Mutex                                  // serializes updates to balancers
@@ -72,14 +68,11 @@ func open(ctx context.Context, cfg Config, clientConfig viewclient.Config, certD
 	clientConfig.Library, clientConfig.Dir, clientConfig.Servers = libraryVersion(), filepath.Join(cfg.StateDir, "fairlead", "views"), cfg.Servers
 	clientConfig.Relays, clientConfig.Failover = viewclient.RelaysFirst, true
 	clientConfig.Log, clientConfig.MaxBackoff = cfg.Log, cmp.Or(clientConfig.MaxBackoff, maxReconnectBackoff)
-	r := &Resolver{
-		cfg: cfg, identity: certDir, startedAt: time.Now(), rebuild: make(chan struct{}, 1),
-		outcomeBatches: make(chan *pb.ReportOutcomesRequest, batchQueueSize), events: make(chan Event, eventQueueSize),
-		agentBatches: make(chan *pb.ReportOutcomesRequest, agentQueueSize),
-	}
+	r := &Resolver{cfg: cfg, identity: certDir, startedAt: time.Now(), rebuild: make(chan struct{}, 1), events: make(chan Event, eventQueueSize)}
+	r.outcomes = viewclient.NewOutcomeSender(batchQueueSize, r.onOutcomesDropped)
 	r.balancers.Store(&map[string]*serviceBalancer{})
 	clientConfig.RequestCounts = r.requests.totals
-	clientConfig.OnConnect, clientConfig.OnEvent = r.reportOutcomes, r.onClientEvent
+	clientConfig.OnConnect, clientConfig.OnEvent = r.outcomes.Run, r.onClientEvent
 	var err error
 	if r.viewClient, err = viewclient.Open(clientConfig); err != nil {
 		return nil, fmt.Errorf("cannot open a resolver: %w", err)

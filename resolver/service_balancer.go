@@ -86,7 +86,7 @@ func (sb *serviceBalancer) setView(v *view.Service) {
 func (sb *serviceBalancer) setViewLocked(v *view.Service) {
 	sb.view = v
 	sb.updatePortsLocked()
-	// Tables and statistics take more memory than the view, and an agent picks from few of its services.
+	// Tables and statistics take more memory than the view, and a program may pick from few of its services.
 	if sb.table.Load() == nil {
 		sb.needsTable.Store(true)
 	} else {

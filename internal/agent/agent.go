@@ -1,12 +1,11 @@
-// Package agent exposes a resolver to local programs (workloads) in any language, over a Unix socket
+// Package agent shares cached views with local programs (workloads) in any language, over a Unix socket
 // or a loopback port. It identifies each workload by user ID or bearer token and enforces which
-// services it may call. Requests are served from cached views. A [Registrar] registers the machine's programs.
+// services it may call. A [Registrar] registers the machine's programs.
 package agent
 
 import (
 	"cmp"
 	"context"
-	"errors"
 	"log/slog"
 	"sync"
 	"sync/atomic"
@@ -17,16 +16,16 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/agent/downstream"
 	"github.com/fairlead-platform/fairlead/internal/base/authz"
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
-	"github.com/fairlead-platform/fairlead/internal/base/retry"
 	"github.com/fairlead-platform/fairlead/internal/base/telemetry"
 	"github.com/fairlead-platform/fairlead/internal/schema/naming"
 	"github.com/fairlead-platform/fairlead/internal/stream/viewclient"
-	"github.com/fairlead-platform/fairlead/resolver"
+	"github.com/fairlead-platform/fairlead/view"
 )
 
-// Config configures an Agent. Resolver, Role and Name are required.
+// Config configures an Agent. Views, Role and Name are required.
 type Config struct {
-	Resolver *resolver.Resolver
+	// Views configures the view client. The agent sets Relays, Failover, MaxBackoff and OnConnect.
+	Views viewclient.Config
 	// Role and Name identify the agent in each service's list of allowed callers.
 	Role, Name string
 	// Identity, if set, returns the agent's SPIFFE ID for status output.
@@ -53,16 +52,23 @@ const (
 	maxWait = time.Second
 	// maxUnresolved limits the subscriptions without a view, so that unknown names do not accumulate.
 	maxUnresolved = 200
+	// maxServices limits all subscriptions.
+	maxServices = 2000
+	// outcomeQueueSize allows for one batch from each workload.
+	outcomeQueueSize    = 256
+	maxReconnectBackoff = 5 * time.Second
 )
 
-// Agent serves endpoint lookups and load-balancing picks to programs on the same machine.
+// Agent serves endpoint lookups to programs on the same machine.
 type Agent struct {
-	cfg       Config
-	internals viewclient.Internals
-	picks     *inFlightRequests
-	metrics   metrics
-	active    downstream.Shared[string, struct{}] // counts the requests in progress, by workload
-	denied    atomic.Uint64                       // requests denied by a caller policy
+	cfg      Config
+	views    *viewclient.Client
+	outcomes *viewclient.OutcomeSender
+	cancel   context.CancelFunc
+	running  sync.WaitGroup
+	requests *prometheus.CounterVec
+	active   downstream.Shared[string, struct{}] // counts the requests in progress, by workload
+	denied   atomic.Uint64                       // requests denied by a caller policy
 
 	mu         sync.Mutex
 	subscribed map[string]bool // keyed by service
@@ -70,33 +76,49 @@ type Agent struct {
 	unresolved []string        // other subscriptions without a view, oldest first
 }
 
-// New returns an Agent that is subscribed to the services persisted by an earlier run.
+// New returns an Agent that serves the views persisted by an earlier run, and connects to the control plane
+// in the background. The caller must call Close.
 func New(cfg Config) (*Agent, error) {
 	cfg.MaxConcurrent = cmp.Or(cfg.MaxConcurrent, defaultMaxConcurrent)
 	cfg.Log = cmp.Or(cfg.Log, slog.New(slog.DiscardHandler))
 	if cfg.Identity == nil {
 		cfg.Identity = func() string { return "" }
 	}
-	a := &Agent{
-		cfg: cfg, internals: viewclient.ResolverInternals(cfg.Resolver), picks: newInFlightRequests(),
-		subscribed: map[string]bool{}, retained: map[string]bool{},
+	a := &Agent{cfg: cfg, subscribed: map[string]bool{}, retained: map[string]bool{}}
+	a.outcomes = viewclient.NewOutcomeSender(outcomeQueueSize, func(_ int, err error) {
+		if err != nil {
+			a.views.Warn(err.Error())
+		}
+	})
+	vc := cfg.Views
+	vc.Relays, vc.Failover, vc.MaxBackoff, vc.OnConnect = viewclient.RelaysFirst, true, maxReconnectBackoff, a.outcomes.Run
+	if vc.RequestCounts == nil { // an outage drill also needs the duration that is reported with them
+		vc.RequestCounts = func() (all, failed, unroutable uint64) { return 0, 0, 0 }
 	}
-	a.metrics = newMetrics(a, cfg.Metrics)
-	before := cfg.Resolver.PersistedServices()
-	for _, s := range before {
-		a.subscribed[s] = true
+	var err error
+	if a.views, err = viewclient.Open(vc); err != nil {
+		return nil, err
 	}
-	return a, cfg.Resolver.Subscribe(before...)
+	for _, v := range a.views.Status().Views {
+		a.subscribed[v.Service] = true
+		a.views.Subscribe(v.Service)
+	}
+	a.views.PublishAllCached()
+	a.registerMetrics()
+	ctx, cancel := context.WithCancel(context.Background())
+	a.cancel = cancel
+	a.running.Go(func() { a.views.Panics.RunWithRestart(ctx, "watching views", func() { _ = a.views.Run(ctx) }) })
+	return a, nil
 }
 
-// Run expires the results of [Agent.Pick] whose outcome is never reported, until ctx is done.
-func (a *Agent) Run(ctx context.Context) error {
-	for retry.Sleep(ctx, time.Second) {
-		a.picks.dropOlderThan(pickTTL)
-	}
-	a.picks.dropAll()
-	return nil
+// Close disconnects from the control plane, and waits for the cache to be written to disk.
+func (a *Agent) Close() {
+	a.cancel()
+	a.running.Wait()
 }
+
+// Views returns the agent's view client. The agent manages its subscriptions.
+func (a *Agent) Views() *viewclient.Client { return a.views }
 
 // subscribe subscribes to a service on first use.
 func (a *Agent) subscribe(service string) error {
@@ -122,23 +144,24 @@ func (a *Agent) subscribeLocked(service string) error {
 	if a.subscribed[service] {
 		return nil
 	}
-	if err := a.cfg.Resolver.Subscribe(service); err != nil {
-		return errcode.New(errcode.Exhausted, "", "the agent cannot add a subscription: %w", err)
+	if len(a.subscribed) >= maxServices {
+		return errcode.New(errcode.Exhausted, "", "the agent cannot subscribe to %s: it has reached the limit of %d services", service, maxServices)
 	}
 	a.subscribed[service] = true
+	a.views.Subscribe(service)
 	return nil
 }
 
 func (a *Agent) unsubscribeLocked(service string) {
 	delete(a.subscribed, service)
-	a.cfg.Resolver.Unsubscribe(service)
+	a.views.Unsubscribe(service)
 }
 
 // pruneUnresolvedLocked cancels the oldest subscriptions without a view, leaving maxUnresolved.
 func (a *Agent) pruneUnresolvedLocked() {
 	unresolved := a.unresolved[:0]
 	for _, service := range a.unresolved {
-		if _, err := a.cfg.Resolver.Resolve(service); errors.Is(err, resolver.ErrNoView) && !a.retained[service] {
+		if a.subscribed[service] && !a.views.Has(service) && !a.retained[service] {
 			unresolved = append(unresolved, service)
 		}
 	}
@@ -148,64 +171,46 @@ func (a *Agent) pruneUnresolvedLocked() {
 	a.unresolved = unresolved
 }
 
-// resolve returns a service's endpoints, if the calling program may use the service. If no view is
-// cached yet, it waits for up to timeout, capped at maxWait.
-func (a *Agent) resolve(ctx context.Context, caller, service string, timeout time.Duration) (resolver.Resolution, error) {
+// resolve returns a service's view, if the workload may use the service. If no view is cached yet, it
+// waits for up to timeout, capped at maxWait.
+func (a *Agent) resolve(ctx context.Context, workload, service string, timeout time.Duration) (*view.Service, error) {
 	if err := a.subscribe(service); err != nil {
-		return resolver.Resolution{}, err
+		return nil, err
 	}
-	r, found := a.lookup(caller, service)
-	if !found && timeout > 0 {
-		r, found = a.awaitView(ctx, caller, service, min(timeout, maxWait))
-	}
-	if !found {
-		return resolver.Resolution{}, a.noViewError(service)
-	}
-	var err error
-	switch {
-	case r.RejectReason != "" && !r.LimitExceeded: // any cached view predates the denial
-		err = a.recordDenial(service, r.RejectReason)
-	case r.View != nil:
-		err = a.authorize(caller, service, r.View.Callers)
-	}
-	return r, err
-}
-
-// lookup returns a service's cached endpoints. found is false if there are none, or if default deny
-// conceals them from the workload.
-func (a *Agent) lookup(workload, service string) (r resolver.Resolution, found bool) {
-	r, err := a.cfg.Resolver.Resolve(service)
-	if r.View != nil {
-		if use, ok := authz.Unlisted(a.caller(workload), false, service, r.View.Callers); ok {
-			a.internals.Client.RecordUnlisted(use)
-		}
-	}
-	return r, err == nil && !a.conceals(workload, service, r)
-}
-
-// conceals reports whether the workload must not learn that the service exists.
-func (a *Agent) conceals(workload, service string, r resolver.Resolution) bool {
-	if r.RejectReason != "" && !r.LimitExceeded {
-		status, _, _ := a.internals.Client.ServiceStatus(service)
-		return status.Concealed
-	}
-	return r.View != nil && authz.IsConcealed(r.View.Callers) && authz.Check(a.caller(workload), service, r.View.Callers) != nil
-}
-
-// awaitView repeats lookup until it succeeds or the timeout passes.
-func (a *Agent) awaitView(ctx context.Context, workload, service string, timeout time.Duration) (resolver.Resolution, bool) {
-	ctx, cancel := context.WithTimeout(ctx, timeout)
+	ctx, cancel := context.WithTimeout(ctx, min(timeout, maxWait))
 	defer cancel()
 	for {
-		changed := a.cfg.Resolver.Changed()
-		if r, found := a.lookup(workload, service); found || ctx.Err() != nil {
-			return r, found
+		changed, v := a.views.Changed(), a.views.View(service)
+		status, _, connected := a.views.ServiceStatus(service)
+		if v != nil {
+			if use, ok := authz.Unlisted(a.caller(workload), false, service, v.Callers); ok {
+				a.views.RecordUnlisted(use)
+			}
+		}
+		switch found := v != nil && !a.conceals(workload, v, status); {
+		case found && isDenied(status): // the cached view predates the denial
+			return nil, a.recordDenial(service, status.RejectReason)
+		case found:
+			return v, a.authorize(workload, service, v.Callers)
+		case ctx.Err() != nil:
+			return nil, a.noViewError(service, status, connected)
 		}
 		select {
 		case <-changed:
 		case <-ctx.Done():
 		}
 	}
+}
+
+// isDenied reports whether the service's policy denies the agent itself.
+func isDenied(s viewclient.ViewStatus) bool { return s.RejectReason != "" && !s.LimitExceeded }
+
+// conceals reports whether the workload must not learn that a service exists. v may be nil.
+func (a *Agent) conceals(workload string, v *view.Service, s viewclient.ViewStatus) bool {
+	if s.Concealed || isDenied(s) {
+		return s.Concealed
+	}
+	return v != nil && authz.IsConcealed(v.Callers) && authz.Check(a.caller(workload), v.Name, v.Callers) != nil
 }
 
 // recordDenial counts the control plane's denial of access to a service, and returns it as an error.
@@ -225,19 +230,14 @@ func (a *Agent) authorize(caller, service string, allowedCallers []string) error
 }
 
 // noViewError explains why the agent has no cached view of a service.
-func (a *Agent) noViewError(service string) error {
-	s := a.cfg.Resolver.Status()
-	for _, v := range s.Services {
-		switch {
-		case v.Service != service || v.RejectReason == "" || v.Concealed:
-		case v.LimitExceeded:
-			return errcode.New(errcode.Unavailable, "retry later; the agent resubscribes automatically",
-				"no cached endpoints for %s: %s", service, v.RejectReason)
-		default:
-			return a.recordDenial(service, v.RejectReason)
-		}
-	}
-	if !s.Connected {
+func (a *Agent) noViewError(service string, s viewclient.ViewStatus, connected bool) error {
+	switch {
+	case s.LimitExceeded && !s.Concealed:
+		return errcode.New(errcode.Unavailable, "retry later; the agent resubscribes automatically",
+			"no cached endpoints for %s: %s", service, s.RejectReason)
+	case isDenied(s) && !s.Concealed:
+		return a.recordDenial(service, s.RejectReason)
+	case !connected:
 		return errcode.New(errcode.Unavailable, "check the control plane and the network, then retry",
 			"no cached endpoints for %s, and the control plane is unreachable", service)
 	}
@@ -247,31 +247,14 @@ func (a *Agent) noViewError(service string) error {
 		"no cached endpoints for service %q: the control plane has not sent any", service)
 }
 
-type metrics struct {
-	requests *prometheus.CounterVec
-	outcomes *prometheus.CounterVec
-}
-
-func newMetrics(a *Agent, r *prometheus.Registry) metrics {
-	m := metrics{
-		requests: prometheus.NewCounterVec(prometheus.CounterOpts{
-			Name: "fairlead_agent_requests_total", Help: "Requests to the local API, by method and result code.",
-		}, []string{"method", "code"}),
-		outcomes: prometheus.NewCounterVec(prometheus.CounterOpts{
-			Name: "fairlead_agent_outcomes_total",
-			Help: "Request results reported by local programs: accepted, or discarded because they match no endpoint pick by that program.",
-		}, []string{"result"}),
+func (a *Agent) registerMetrics() {
+	a.requests = prometheus.NewCounterVec(prometheus.CounterOpts{
+		Name: "fairlead_agent_requests_total", Help: "Requests to the local API, by method and result code.",
+	}, []string{"method", "code"})
+	if a.cfg.Metrics == nil {
+		return
 	}
-	for _, result := range []string{"accepted", "discarded"} {
-		m.outcomes.WithLabelValues(result)
-	}
-	if r == nil {
-		return m
-	}
-	r.MustRegister(m.requests, m.outcomes,
-		telemetry.GaugeFunc(prometheus.GaugeOpts{
-			Name: "fairlead_agent_picks_open", Help: "Endpoints handed to local programs for which no request result has been reported yet.",
-		}, func() float64 { return float64(a.picks.len()) }),
+	a.cfg.Metrics.MustRegister(a.requests,
 		telemetry.CounterFunc(prometheus.CounterOpts{
 			Name: "fairlead_authz_denied_total", Help: "Requests denied by a service's caller policy.",
 			ConstLabels: prometheus.Labels{"operation": "query"},
@@ -279,6 +262,5 @@ func newMetrics(a *Agent, r *prometheus.Registry) metrics {
 		telemetry.GaugeFunc(prometheus.GaugeOpts{
 			Name: "fairlead_agent_age_seconds",
 			Help: "Seconds since the last message from the control plane or, before the first, since endpoints were last saved to disk.",
-		}, func() float64 { return a.cfg.Resolver.Status().Age.Seconds() }))
-	return m
+		}, func() float64 { return a.views.Status().Age.Seconds() }))
 }

@@ -3,6 +3,7 @@ package agent_test
 import (
 	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"io"
 	"maps"
@@ -12,13 +13,19 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 
 	"go.uber.org/goleak"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/credentials"
 
 	"github.com/fairlead-platform/fairlead/internal/agent"
-	"github.com/fairlead-platform/fairlead/resolver"
+	"github.com/fairlead-platform/fairlead/internal/agent/downstream"
+	"github.com/fairlead-platform/fairlead/internal/base/credential"
+	"github.com/fairlead-platform/fairlead/internal/base/errcode"
+	"github.com/fairlead-platform/fairlead/internal/stream/viewclient"
 	"github.com/fairlead-platform/fairlead/resolver/resolvertest"
 	"github.com/fairlead-platform/fairlead/view"
 )
@@ -30,25 +37,27 @@ type fixture struct {
 	t            *testing.T
 	socket, port *http.Client
 	address      string // TCP address
-	changed      func() <-chan struct{}
-	status       func() resolver.Status
+	agent        *agent.Agent
 	stop         func()
 }
 
 // start runs an agent with its state in dir until it is stopped or the test finishes.
 func start(t *testing.T, p *resolvertest.Server, dir string, cfg agent.Config) *fixture {
 	t.Helper()
-	return startWithResolver(t, p.Config(dir), cfg)
-}
-
-func startWithResolver(t *testing.T, rc resolver.Config, cfg agent.Config) *fixture {
-	t.Helper()
-	rc.InitialFetchTimeout = -1
-	r, err := resolver.Open(t.Context(), rc)
+	identity, err := credential.Open(p.IdentityDir())
 	if err != nil {
 		t.Fatal(err)
 	}
-	cfg.Resolver, cfg.Role, cfg.Name = r, "agent", "m1"
+	cfg.Views = viewclient.Config{
+		Name: identity.Name(), Dir: dir, Servers: []string{p.Address()},
+		Dial: []grpc.DialOption{grpc.WithTransportCredentials(credentials.NewTLS(identity.TLS()))},
+	}
+	return startWithViews(t, cfg)
+}
+
+func startWithViews(t *testing.T, cfg agent.Config) *fixture {
+	t.Helper()
+	cfg.Role, cfg.Name = "agent", "m1"
 	a, err := agent.New(cfg)
 	if err != nil {
 		t.Fatal(err)
@@ -64,32 +73,23 @@ func startWithResolver(t *testing.T, rc resolver.Config, cfg agent.Config) *fixt
 	}
 	byUser := &http.Server{Handler: a.SocketHandler(), ConnContext: a.SocketContext}
 	byToken := &http.Server{Handler: a.TokenHandler()}
-	ctx, cancel := context.WithCancel(context.Background())
-	ended := make(chan error, 3)
-	go func() { ended <- byUser.Serve(unix) }()
-	go func() { ended <- byToken.Serve(tcp) }()
-	go func() { ended <- a.Run(ctx) }()
+	var serving sync.WaitGroup
+	serving.Go(func() { byUser.Serve(unix) })
+	serving.Go(func() { byToken.Serve(tcp) })
 	dial := func(ctx context.Context, _, _ string) (net.Conn, error) {
 		return (&net.Dialer{}).DialContext(ctx, "unix", path)
 	}
-	l := &fixture{t: t, address: tcp.Addr().String(), changed: r.Changed, status: r.Status, socket: &http.Client{Transport: &http.Transport{DialContext: dial}}, port: &http.Client{Transport: &http.Transport{}}}
-	once := false
-	l.stop = func() {
-		if once {
-			return
-		}
-		once = true
-		cancel()
+	l := &fixture{
+		t: t, address: tcp.Addr().String(), agent: a,
+		socket: &http.Client{Transport: &http.Transport{DialContext: dial}}, port: &http.Client{Transport: &http.Transport{}},
+	}
+	l.stop = sync.OnceFunc(func() {
 		l.socket.CloseIdleConnections()
 		l.port.CloseIdleConnections()
 		_, _ = byUser.Close(), byToken.Close()
-		for range 3 {
-			<-ended
-		}
-		if err := r.Close(); err != nil {
-			t.Error(err)
-		}
-	}
+		serving.Wait()
+		a.Close()
+	})
 	t.Cleanup(l.stop)
 	return l
 }
@@ -102,9 +102,9 @@ type response struct {
 
 func (a response) text(key string) string { return fmt.Sprint(a.body[key]) }
 
-func (l *fixture) do(c *http.Client, method, url, token, body string) response {
+func (l *fixture) do(c *http.Client, url, token string) response {
 	l.t.Helper()
-	req, err := http.NewRequestWithContext(l.t.Context(), method, url, strings.NewReader(body))
+	req, err := http.NewRequestWithContext(l.t.Context(), http.MethodGet, url, nil)
 	if err != nil {
 		l.t.Fatal(err)
 	}
@@ -129,12 +129,12 @@ func (l *fixture) do(c *http.Client, method, url, token, body string) response {
 
 func (l *fixture) get(path string) response {
 	l.t.Helper()
-	return l.do(l.socket, http.MethodGet, "http://agent"+path, "", "")
+	return l.do(l.socket, "http://agent"+path, "")
 }
 
 func (l *fixture) getWithToken(token, path string) response {
 	l.t.Helper()
-	return l.do(l.port, http.MethodGet, "http://"+l.address+path, token, "")
+	return l.do(l.port, "http://"+l.address+path, token)
 }
 
 // awaitOK repeats a request until it returns 200, since views arrive asynchronously.
@@ -150,35 +150,28 @@ func (l *fixture) awaitOK(path string) response {
 	return a
 }
 
-func (l *fixture) report(outcomes string) response {
-	l.t.Helper()
-	return l.do(l.socket, http.MethodPost, "http://agent/v1/outcomes", "", `{"outcomes":[`+outcomes+`]}`)
-}
+// endpoint returns the first endpoint in a response to /v1/resolve.
+func (a response) endpoint() map[string]any { return a.body["endpoints"].([]any)[0].(map[string]any) }
 
 func TestAgent_ServesFromDiskAfterRestartInOutage(t *testing.T) {
 	p := resolvertest.New(t)
 	p.Set("payments", resolvertest.Endpoint("i1", "127.0.0.1:9"))
 	dir := t.TempDir()
 	first := start(t, p, dir, agent.Config{})
-	if e := first.awaitOK("/v1/pick/payments").body["endpoint"].(map[string]any); e["instance"] != "i1" || e["address"] != "127.0.0.1:9" {
-		t.Fatalf("picked %v", e)
+	if e := first.awaitOK("/v1/resolve/payments").endpoint(); e["instance"] != "i1" || e["address"] != "127.0.0.1:9" {
+		t.Fatalf("resolved %v", e)
 	}
-	awaitPersisted(t, dir)
 	first.stop()
 	p.Stop()
 	restarted := start(t, p, dir, agent.Config{})
-	a := restarted.get("/v1/pick/payments")
-	if a.status != http.StatusOK || a.body["endpoint"].(map[string]any)["instance"] != "i1" {
-		t.Errorf("after a restart in the outage: %v", a)
-	}
 	r := restarted.get("/v1/resolve/payments")
-	if r.status != http.StatusOK || r.text("source") != "disk" || r.text("connected") != "false" {
+	if r.status != http.StatusOK || r.text("source") != "disk" || r.text("connected") != "false" || r.endpoint()["instance"] != "i1" {
 		t.Errorf("resolve = %v, want a view from disk while disconnected", r)
 	}
 	if s := restarted.get("/v1/status"); s.text("connected") != "false" || len(s.body["views"].([]any)) != 1 {
 		t.Errorf("status = %v, want disconnected with one view", s)
 	}
-	if a := restarted.get("/v1/pick/other"); !strings.Contains(a.text("hint"), "check the control plane") {
+	if a := restarted.get("/v1/resolve/other"); !strings.Contains(a.text("hint"), "check the control plane") {
 		t.Errorf("uncached service: %v", a)
 	}
 }
@@ -187,30 +180,16 @@ func TestAgent_MarksTheLastKnownEndpoints(t *testing.T) {
 	p := resolvertest.New(t)
 	p.Set("payments", resolvertest.Endpoint("i1", "127.0.0.1:9"))
 	l := start(t, p, t.TempDir(), agent.Config{})
-	l.awaitOK("/v1/pick/payments")
+	l.awaitOK("/v1/resolve/payments")
 	p.Set("payments")
-	for changed := l.changed(); l.status().Services[0].NackReason == ""; changed = l.changed() {
+	views := l.agent.Views()
+	for changed := views.Changed(); views.Status().Views[0].NackReason == ""; changed = views.Changed() {
 		<-changed
 	}
-	e := l.get("/v1/resolve/payments").body["endpoints"].([]any)[0].(map[string]any)
+	e := l.get("/v1/resolve/payments").endpoint()
 	if e["kept"] != true || e["verdict"] != "unknown" {
 		t.Errorf("endpoint = %v, want it marked as kept, without a verdict", e)
 	}
-}
-
-// awaitPersisted polls until the payments view is on disk.
-func awaitPersisted(t *testing.T, dir string) {
-	t.Helper()
-	for end := time.Now().Add(20 * time.Second); time.Now().Before(end); time.Sleep(5 * time.Millisecond) {
-		found, err := filepath.Glob(filepath.Join(dir, "fairlead", "views", "*"))
-		if err != nil {
-			t.Fatal(err)
-		}
-		if slices.ContainsFunc(found, func(f string) bool { return strings.Contains(filepath.Base(f), "payments") }) {
-			return
-		}
-	}
-	t.Fatal("the view is not on disk")
 }
 
 func TestAgent_WaitsForViewOnlyOnRequest(t *testing.T) {
@@ -221,11 +200,11 @@ func TestAgent_WaitsForViewOnlyOnRequest(t *testing.T) {
 		a := l.get(path)
 		return time.Since(startTime), a
 	}
-	waited, a := took("/v1/pick/nowhere?wait=1h")
+	waited, a := took("/v1/resolve/nowhere?wait=1h")
 	if a.status != http.StatusServiceUnavailable || waited < time.Second {
 		t.Errorf("waited %s: %v", waited, a)
 	}
-	for _, path := range []string{"/v1/pick/unknown", "/v1/resolve/unknown", "/v1/pick/nowhere"} {
+	for _, path := range []string{"/v1/resolve/unknown", "/v1/resolve/nowhere"} {
 		at, a := took(path)
 		if a.status != http.StatusServiceUnavailable || !strings.Contains(a.text("error"), "no cached endpoints for ") || a.text("code") != "unavailable" {
 			t.Errorf("%s: %v", path, a)
@@ -239,9 +218,7 @@ func TestAgent_WaitsForViewOnlyOnRequest(t *testing.T) {
 		}
 	}
 	p.Set("late", resolvertest.Endpoint("i1", "127.0.0.1:9"))
-	if a := l.awaitOK("/v1/pick/late"); a.status != http.StatusOK {
-		t.Errorf("pick after publishing = %v, want 200", a)
-	}
+	l.awaitOK("/v1/resolve/late")
 }
 
 func TestAgent_EnforcesCallerPolicy(t *testing.T) {
@@ -252,24 +229,19 @@ func TestAgent_EnforcesCallerPolicy(t *testing.T) {
 	only()
 	l := start(t, p, t.TempDir(), agent.Config{Tokens: map[string]string{"token-of-the-web": "web", "token-of-the-job": "job"}})
 	l.awaitOK("/v1/resolve/payments")
-	pick := l.getWithToken("token-of-the-job", "/v1/pick/payments").text("pick")
 	// The test server identifies the agent as a caller, so caller/* lets it receive the view.
 	only("caller/*", "agent/m1/web")
-	pickAsJob := func() response { return l.getWithToken("token-of-the-job", "/v1/pick/payments") }
-	for end := time.Now().Add(20 * time.Second); pickAsJob().status == http.StatusOK && time.Now().Before(end); {
+	asJob := func() response { return l.getWithToken("token-of-the-job", "/v1/resolve/payments") }
+	for end := time.Now().Add(20 * time.Second); asJob().status == http.StatusOK && time.Now().Before(end); {
 		time.Sleep(5 * time.Millisecond)
 	}
-	for _, path := range []string{"/v1/pick/payments", "/v1/resolve/payments"} {
+	for _, path := range []string{"/v1/resolve/payments", "/v1/prometheus/payments"} {
 		if a := l.getWithToken("token-of-the-job", path); a.status != http.StatusForbidden || !strings.Contains(a.text("error"), "payments does not allow agent/m1/job") {
 			t.Errorf("%s as a denied workload = %v, want 403", path, a)
 		}
-		if a := l.getWithToken("token-of-the-web", path); a.status != http.StatusOK {
-			t.Errorf("%s as an allowed workload = %v, want 200", path, a)
-		}
 	}
-	a := l.do(l.port, http.MethodPost, "http://"+l.address+"/v1/outcomes", "token-of-the-job", `{"outcomes":[{"pick":"`+pick+`","outcome":"failed"}]}`)
-	if a.text("accepted") != "0" || a.text("discarded") != "1" {
-		t.Errorf("report from a denied workload = %v, want it discarded", a)
+	if a := l.getWithToken("token-of-the-web", "/v1/resolve/payments"); a.status != http.StatusOK {
+		t.Errorf("resolve as an allowed workload = %v, want 200", a)
 	}
 	if s := l.get("/v1/status"); s.body["denied"] == nil || s.text("denied") == "0" {
 		t.Errorf("denials are not counted: %v", s)
@@ -300,26 +272,32 @@ func TestAgent_IdentifiesWorkloadByUIDOrToken(t *testing.T) {
 	}
 }
 
-func TestAgent_AcceptsOutcomesOnlyForOwnPicks(t *testing.T) {
+func TestAgent_CountsReportedAndDroppedOutcomes(t *testing.T) {
 	p := resolvertest.New(t)
 	p.Set("payments", resolvertest.Endpoint("i1", "127.0.0.1:9"))
-	l := start(t, p, t.TempDir(), agent.Config{Tokens: map[string]string{"token-of-the-web": "web"}})
+	l := start(t, p, t.TempDir(), agent.Config{})
 	l.awaitOK("/v1/resolve/payments")
-	owned, theirs := l.get("/v1/pick/payments").text("pick"), l.getWithToken("token-of-the-web", "/v1/pick/payments").text("pick")
-	a := l.report(`{"pick":"` + owned + `","outcome":"good","bytes":"100","latency":"0.008s","busy":"2s"},{"pick":"` + theirs + `","outcome":"failed"},{"pick":"x","outcome":"failed"}`)
-	if a.text("accepted") != "1" || a.text("discarded") != "2" {
-		t.Errorf("report = %v, want 1 accepted and 2 discarded", a)
+	hub := l.agent.NewHub()
+	go hub.Run(t.Context())
+	for _, counter := range []string{"reported", "dropped"} {
+		hub.Report(downstream.Identity{}, "", []downstream.Load{{Service: "payments", Instance: "i1", Counts: downstream.Counts{OK: 1}}})
+		for end := time.Now().Add(20 * time.Second); l.get("/v1/status").text(counter) != "1"; time.Sleep(10 * time.Millisecond) {
+			if time.Now().After(end) {
+				t.Fatalf("status = %v, want one row %s", l.get("/v1/status"), counter)
+			}
+		}
+		p.Stop()
 	}
-	if a := l.report(`{"pick":"` + owned + `","outcome":"failed"}`); a.text("discarded") != "1" {
-		t.Errorf("duplicate report = %v, want it discarded", a)
-	}
-	ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
-	defer cancel()
-	err := p.AwaitOutcomes(ctx, func(o map[string]resolvertest.Outcomes) bool {
-		return o["i1"].OK == 1 && o["i1"].MaxLatency == 8*time.Millisecond && o["i1"].Busy == 2*time.Second
-	})
-	if o := p.Outcomes(); err != nil || o["i1"].Failed != 0 {
-		t.Errorf("reported %v: %v", o, err)
+}
+
+func TestAgent_ResolveIncludesHealthContract(t *testing.T) {
+	p := resolvertest.New(t)
+	p.Publish(view.Service{Name: "payments", Endpoints: []view.Endpoint{resolvertest.Endpoint("i1", "127.0.0.1:9")}, Attributes: view.Attributes{
+		FailureCodes: view.FailureCodes{HTTP: []uint32{404}, GRPC: []uint32{5}}, Slow: view.SlowThreshold{FloorMillis: 50},
+	}})
+	r := start(t, p, t.TempDir(), agent.Config{}).awaitOK("/v1/resolve/payments")
+	if r.text("failureCodes") != "map[grpc:[5] http:[404]]" || r.body["slow"].(map[string]any)["floorMillis"] != 50.0 {
+		t.Errorf("the view lacks the contract's settings: %v", r)
 	}
 }
 
@@ -329,25 +307,13 @@ func TestAgent_RejectsInvalidRequestsWithHint(t *testing.T) {
 	l := start(t, p, t.TempDir(), agent.Config{})
 	l.awaitOK("/v1/resolve/payments")
 	for path, want := range map[string]string{
-		"/v1/pick/payments?wait=soon":      "a duration such as 500ms",
-		"/v1/pick/payments?waits=1s":       `unknown query parameter "waits"`,
-		"/v1/pick/payments?verified=maybe": "verified=prefer",
-		"/v1/pick/payments?retry=perhaps":  "retry=true",
-		"/v1/pick/Not_A_Name":              "Not_A_Name",
+		"/v1/resolve/payments?wait=soon": "a duration such as 500ms",
+		"/v1/resolve/payments?waits=1s":  `unknown query parameter "waits"`,
+		"/v1/resolve/Not_A_Name":         "Not_A_Name",
 	} {
 		if a := l.get(path); a.status != http.StatusBadRequest || !strings.Contains(a.text("error")+a.text("hint"), want) {
 			t.Errorf("%s: %v", path, a)
 		}
-	}
-	pick := l.get("/v1/pick/payments").text("pick")
-	if a := l.report(`{"pick":"` + pick + `","outcome":"good"},{"pick":"x","outcome":"fine"}`); a.status != http.StatusBadRequest || !strings.Contains(a.text("error"), `outcome 2 has invalid value "fine"`) {
-		t.Errorf("report with an invalid outcome = %v, want 400", a)
-	}
-	if a := l.report(`{"pick":"` + pick + `","outcome":"good"}`); a.text("accepted") != "1" {
-		t.Errorf("the rejected report was partly applied: %v", a)
-	}
-	if a := l.get("/v1/pick/payments?exclude=i1"); a.status != http.StatusServiceUnavailable || !strings.Contains(a.text("error"), resolver.ErrNoMatch.Error()) {
-		t.Errorf("with all excluded: %v", a)
 	}
 }
 
@@ -360,10 +326,23 @@ func TestAgent_LimitsUnresolvedSubscriptions(t *testing.T) {
 		l.get(fmt.Sprint("/v1/resolve/unknown-", i))
 	}
 	views := map[string]bool{} // keyed by service
-	for _, v := range l.status().Services {
+	for _, v := range l.agent.Views().Status().Views {
 		views[v.Service] = true
 	}
 	if len(views) > 210 || !views["payments"] || !views["unknown-299"] || views["unknown-0"] {
 		t.Errorf("unexpected set of %d subscriptions: %v", len(views), slices.Sorted(maps.Keys(views)))
+	}
+}
+
+func TestAgent_LimitsAllSubscriptions(t *testing.T) {
+	p := resolvertest.New(t)
+	p.Stop()
+	l := start(t, p, t.TempDir(), agent.Config{})
+	hub := l.agent.NewHub()
+	for i := range 2001 {
+		id := l.agent.Anonymous(fmt.Sprint("workload-", i)) // each workload has a lower limit
+		if err := hub.Connect(id, "", "").Subscribe(fmt.Sprint("service-", i)); errors.Is(err, errcode.Exhausted) != (i == 2000) {
+			t.Fatalf("subscription %d: %v", i+1, err)
+		}
 	}
 }

@@ -20,7 +20,7 @@ func TestDefaultDeny_AgentConcealsServices(t *testing.T) {
 	l := start(t, p, t.TempDir(), agent.Config{Tokens: map[string]string{web: "web", job: "job"}})
 	for l.getWithToken(web, "/v1/resolve/secret?wait=1s").text("service") != "secret" {
 	}
-	for _, path := range []string{"/v1/resolve/NAME", "/v1/pick/NAME?wait=10ms", "/v1/prometheus/NAME"} {
+	for _, path := range []string{"/v1/resolve/NAME", "/v1/resolve/NAME?wait=10ms", "/v1/prometheus/NAME"} {
 		get := func(name string) string {
 			return strings.ReplaceAll(fmt.Sprint(l.getWithToken(job, strings.Replace(path, "NAME", name, 1))), name, "NAME")
 		}

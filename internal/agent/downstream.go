@@ -10,7 +10,6 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/agent/downstream"
 	"github.com/fairlead-platform/fairlead/internal/base/authz"
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
-	"github.com/fairlead-platform/fairlead/internal/stream/viewclient"
 )
 
 // Names under which clients without a workload name appear in status output.
@@ -21,20 +20,16 @@ const (
 
 // NewHub returns the hub through which xDS and DNS clients use the agent's views. Call it at most once.
 func (a *Agent) NewHub() *downstream.Hub {
-	u := upstream{a, a.internals}
 	h := downstream.New(downstream.Config{
-		Views: &u.Client.Watch, Status: u.Client.ServiceStatus, Upstream: u, Region: u.Client.Region,
-		OnUnlisted: u.Client.RecordUnlisted, Log: a.cfg.Log,
+		Views: &a.views.Watch, Status: a.views.ServiceStatus, Upstream: upstream{a}, Region: a.views.Region,
+		OnUnlisted: a.views.RecordUnlisted, Log: a.cfg.Log,
 	})
-	u.Client.SetDownstream(h.TakeUpdates)
+	a.views.SetDownstream(h.TakeUpdates)
 	return h
 }
 
 // upstream implements [downstream.Upstream].
-type upstream struct {
-	agent *Agent
-	viewclient.Internals
-}
+type upstream struct{ agent *Agent }
 
 func (u upstream) Retain(service string) error {
 	a := u.agent
@@ -52,17 +47,17 @@ func (u upstream) Release(service string) {
 	a := u.agent
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	if delete(a.retained, service); !u.Client.Has(service) {
+	if delete(a.retained, service); !a.views.Has(service) {
 		a.unsubscribeLocked(service)
 	}
 }
 
-func (u upstream) ClientsChanged() { u.Client.DownstreamChanged() }
+func (u upstream) ClientsChanged() { u.agent.views.DownstreamChanged() }
 
 func (u upstream) NewReporter(caller authz.Caller) func(*pb.ReportOutcomesRequest) {
 	return func(m *pb.ReportOutcomesRequest) {
 		m.Workload = caller.Workload
-		u.Report(m)
+		u.agent.outcomes.Send(m)
 	}
 }
 

@@ -23,7 +23,7 @@ func TestAgent_LimitsConcurrencyPerWorkload(t *testing.T) {
 	for range 2 { // each keeps one request waiting for a view
 		greedy.Go(func() {
 			for ctx.Err() == nil {
-				req, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://"+l.address+"/v1/pick/nowhere?wait=1s", nil)
+				req, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://"+l.address+"/v1/resolve/nowhere?wait=1s", nil)
 				if err != nil {
 					t.Error(err)
 					return

@@ -74,7 +74,8 @@ func (m *machine) restart() {
 		conn, _ := net.Pipe()
 		return conn, nil
 	}
-	m.agent = &Agent{cfg: Config{Registrar: r, Tokens: m.tokens}, metrics: newMetrics(nil, nil)}
+	m.agent = &Agent{cfg: Config{Registrar: r, Tokens: m.tokens}}
+	m.agent.registerMetrics()
 	var running sync.WaitGroup
 	running.Go(func() { _ = r.Run(ctx) })
 	m.stop = func() { cancel(); running.Wait() }

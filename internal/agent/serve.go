@@ -98,8 +98,6 @@ func (a *Agent) handler(authenticate func(*http.Request) (string, error)) http.H
 	mux.Handle(fairleadv1connect.NewAgentServiceHandler(a, opts...))
 	mux.Handle(fairleadv1connect.NewResolveServiceHandler(a, opts...))
 	mux.HandleFunc("GET /v1/resolve/{service}", a.serveJSON("Resolve", a.getResolve))
-	mux.HandleFunc("GET /v1/pick/{service}", a.serveJSON("Pick", a.getPick))
-	mux.HandleFunc("POST /v1/outcomes", a.serveJSON("Report", a.postOutcomes))
 	mux.HandleFunc("GET /v1/prometheus/{service}", a.getPrometheusTargets)
 	mux.HandleFunc("GET /v1/registrations", a.getRegistrations)
 	mux.HandleFunc("GET /v1/status", a.serveJSON("GetAgent", a.getStatus))
@@ -148,7 +146,7 @@ func (a *Agent) countRequest(method string, err error) {
 	if err != nil {
 		code = string(errcode.CodeOf(err))
 	}
-	a.metrics.requests.WithLabelValues(method, code).Inc()
+	a.requests.WithLabelValues(method, code).Inc()
 }
 
 // serveJSON returns the handler of a /v1/ request, which counts it and writes the result of call.

@@ -15,9 +15,9 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/agent"
 	"github.com/fairlead-platform/fairlead/internal/schema/viewdiff"
+	"github.com/fairlead-platform/fairlead/internal/stream/viewclient"
 	"github.com/fairlead-platform/fairlead/internal/stream/viewstream"
 	"github.com/fairlead-platform/fairlead/internal/testutil/grpctest"
-	"github.com/fairlead-platform/fairlead/resolver"
 	"github.com/fairlead-platform/fairlead/resolver/resolvertest"
 	"github.com/fairlead-platform/fairlead/view"
 )
@@ -60,17 +60,18 @@ func startLimitedServer(t *testing.T) (address string, full *atomic.Bool) {
 
 func TestAgent_ServesCachedViewWhenServerIsFull(t *testing.T) {
 	address, full := startLimitedServer(t)
-	rc := resolver.Config{StateDir: t.TempDir(), Servers: []string{address}, Name: "m1", Dial: []grpc.DialOption{grpc.WithTransportCredentials(insecure.NewCredentials())}}
-	before := startWithResolver(t, rc, agent.Config{})
-	before.awaitOK("/v1/pick/payments")
-	awaitPersisted(t, rc.StateDir)
+	cfg := agent.Config{Views: viewclient.Config{
+		Name: "m1", Dir: t.TempDir(), Servers: []string{address}, Dial: []grpc.DialOption{grpc.WithTransportCredentials(insecure.NewCredentials())},
+	}}
+	before := startWithViews(t, cfg)
+	before.awaitOK("/v1/resolve/payments")
 	before.stop()
 	full.Store(true)
-	l := startWithResolver(t, rc, agent.Config{})
+	l := startWithViews(t, cfg)
 	awaitRejection := func(service string) response {
 		t.Helper()
 		for {
-			changed := l.changed()
+			changed := l.agent.Views().Changed()
 			if a := l.get("/v1/resolve/" + service); strings.Contains(a.text("rejection")+a.text("error"), "subscription limit reached") {
 				return a
 			}
@@ -81,11 +82,8 @@ func TestAgent_ServesCachedViewWhenServerIsFull(t *testing.T) {
 			}
 		}
 	}
-	if a := awaitRejection("payments"); a.status != http.StatusOK {
-		t.Errorf("resolve of a cached service = %v, want 200", a)
-	}
-	if a := l.get("/v1/pick/payments"); a.status != http.StatusOK || a.body["endpoint"].(map[string]any)["instance"] != "i1" {
-		t.Errorf("pick = %v, want i1", a)
+	if a := awaitRejection("payments"); a.status != http.StatusOK || a.endpoint()["instance"] != "i1" {
+		t.Errorf("resolve of a cached service = %v, want i1", a)
 	}
 	if a := awaitRejection("nowhere"); a.status != http.StatusServiceUnavailable || a.text("code") != "unavailable" {
 		t.Errorf("resolve of an uncached service = %v, want 503", a)

@@ -121,8 +121,6 @@ func viewOriginText(m *fairleadv1.ResolveResponse) string {
 // weightText formats an endpoint's weight as a percentage, or the reason that it gets no traffic.
 func weightText(e *fairleadv1.ResolvedEndpoint) string {
 	switch {
-	case e.GetEjected():
-		return "ejected"
 	case e.GetStandby() && e.GetWeight() > 0:
 		return "standby"
 	case e.GetRemovalReason() != "":

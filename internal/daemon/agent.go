@@ -12,6 +12,7 @@ import (
 	"net/http"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"time"
 
@@ -31,7 +32,6 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/base/retry"
 	"github.com/fairlead-platform/fairlead/internal/daemon/options"
 	"github.com/fairlead-platform/fairlead/internal/stream/viewclient"
-	"github.com/fairlead-platform/fairlead/resolver"
 )
 
 // agentRole runs an agent, which looks up service endpoints for programs on the same machine.
@@ -42,7 +42,6 @@ type agentRole struct {
 	lock        *os.File
 	keys        *identity.Keystore // set when joining with a token
 	identityDir *credential.Dir    // set when started with --identity
-	resolver    *resolver.Resolver
 	agent       *agent.Agent
 	registrar   *agent.Registrar // nil unless the identity is an agent's
 	enroller    *enroll.Enroller // nil when started with --identity
@@ -74,7 +73,7 @@ func (a *agentRole) open(joinLocally func(*enroll.Enroller) error) error {
 	if err != nil {
 		return err
 	}
-	if joinLocally != nil { // join first, because the resolver starts connecting at once
+	if joinLocally != nil { // join first, because the agent starts connecting at once
 		if err := joinLocally(a.enroller); err != nil {
 			return err
 		}
@@ -88,16 +87,12 @@ func (a *agentRole) open(joinLocally func(*enroll.Enroller) error) error {
 	if err := a.openRegistrar(role); err != nil {
 		return err
 	}
-	// Load the persisted views without waiting for the control plane.
-	a.resolver, err = resolver.Open(context.Background(), resolver.Config{
-		StateDir: a.dir, Servers: a.opts.Control, Name: a.opts.Name, TLS: tlsConfig, Zone: a.opts.Zone,
-		InitialFetchTimeout: -1, Log: a.p.log.With("component", "resolver"),
-	})
-	if err != nil {
-		return err
-	}
 	cfg := agent.Config{
-		Resolver: a.resolver, Role: string(role), Name: a.opts.Name, Identity: a.identity,
+		Views: viewclient.Config{
+			Name: a.opts.Name, Library: "fairlead agent " + a.p.Version, Dir: filepath.Join(a.dir, "fairlead", "views"), Servers: a.opts.Control,
+			Dial: []grpc.DialOption{grpc.WithTransportCredentials(credentials.NewTLS(tlsConfig))}, Log: a.p.log.With("component", "views"),
+		},
+		Role: string(role), Name: a.opts.Name, Identity: a.identity,
 		Workloads: a.opts.Workloads, Tokens: tokens, GeneratedTokensFile: a.generatedTokensFile(), Registrar: a.registrar, Log: a.p.log,
 	}
 	if a.opts.Socket != "" { // the metrics describe the API, which `fairlead up` does not serve
@@ -183,11 +178,11 @@ func (a *agentRole) openOutputs() (err error) {
 // checkReady succeeds if the agent is connected to a server, or has endpoints cached on disk and is not
 // revoked.
 func (a *agentRole) checkReady() error {
-	s := a.resolver.Status()
+	s := a.agent.Views().Status()
 	if s.Revoked {
 		return errors.New("the agent's identity is revoked, so its endpoints and policies are out of date; join again under a new name")
 	}
-	if !s.Connected && len(a.resolver.PersistedServices()) == 0 {
+	if !s.Connected && !slices.ContainsFunc(s.Views, func(v viewclient.ViewStatus) bool { return !v.PersistedVersion.IsZero() }) {
 		return errors.New("no endpoints are cached, and the control plane is unreachable")
 	}
 	return nil
@@ -213,8 +208,7 @@ func (a *agentRole) loadIdentity() (identity.Role, *tls.Config, error) {
 		return "", nil, err
 	}
 	a.keys = keys
-	// This is called every second, and Resolver.Status would visit every endpoint.
-	connected := func() bool { return viewclient.ResolverInternals(a.resolver).Client.Connected() }
+	connected := func() bool { return a.agent.Views().Connected() }
 	a.enroller = enroll.New(a.join, keys, connected, a.p.log, a.p.ops)
 	return identity.Agent, keys.ClientTLS(identity.Control, identity.Relay), nil
 }
@@ -250,7 +244,6 @@ func (a *agentRole) serve(ctx context.Context) {
 		serveHTTP(&http.Server{Handler: a.agent.TokenHandler(), Protocols: protocols}, a.tcpListener)
 	}
 	a.outputs.serve(ctx)
-	a.tasks.start(ctx, a.agent.Run)
 	if a.registrar != nil {
 		a.tasks.start(ctx, func(ctx context.Context) error {
 			for a.keys != nil && !a.keys.Joined() && retry.Sleep(ctx, 50*time.Millisecond) { // calls need a certificate
@@ -282,10 +275,10 @@ func (a *agentRole) stop() error {
 	if len(a.servers) == 0 && a.tcpListener != nil {
 		errs = append(errs, a.tcpListener.Close())
 	}
-	if a.resolver != nil {
-		errs = append(errs, a.resolver.Close())
+	if a.agent != nil {
+		a.agent.Close()
 	}
-	// xDS clients are disconnected after the resolver, so that the control plane keeps waiting for them.
+	// xDS clients are disconnected after the view stream, so that the control plane keeps waiting for them.
 	errs = append(errs, a.outputs.stop())
 	if a.lock != nil {
 		errs = append(errs, a.lock.Close())

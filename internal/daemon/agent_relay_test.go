@@ -7,15 +7,13 @@ import (
 	"net/http"
 	"os"
 	"path/filepath"
-	"strings"
 	"testing"
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/daemon/options"
 )
 
-// An agent that starts during a control-plane outage can still get views from a relay and report
-// outcomes to it.
+// An agent that starts during a control-plane outage can still get views from a relay.
 func TestAgent_UsesRelayDuringOutage(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), 60*time.Second)
 	defer cancel()
@@ -42,11 +40,7 @@ func TestAgent_UsesRelayDuringOutage(t *testing.T) {
 		port := a.waitFor(`agent is up: ` + name + ` on \S+ and http://([0-9.:]+)/`)[1]
 		return func(path string) (int, map[string]any) {
 			t.Helper()
-			method, body := http.MethodGet, ""
-			if path, body, _ = strings.Cut(path, " "); body != "" {
-				method = http.MethodPost
-			}
-			req, err := http.NewRequestWithContext(ctx, method, "http://"+port+path, strings.NewReader(body))
+			req, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://"+port+path, nil)
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -67,37 +61,28 @@ func TestAgent_UsesRelayDuringOutage(t *testing.T) {
 			return resp.StatusCode, out
 		}
 	}
-	mustPick := func(call func(string) (int, map[string]any), service string) string {
+	mustResolve := func(call func(string) (int, map[string]any), service string) {
 		t.Helper()
 		var last map[string]any
 		if pollUntil(ctx, func() bool {
-			status, body := call("/v1/pick/" + service + "?wait=1s")
+			status, body := call("/v1/resolve/" + service + "?wait=1s")
 			last = body
 			return status == http.StatusOK
 		}) != nil {
-			t.Fatalf("cannot pick an instance of %s: %v", service, last)
+			t.Fatalf("cannot resolve %s: %v", service, last)
 		}
-		id, _ := last["pick"].(string)
-		return id
 	}
 	first := start("m1", issueCaller(t, data, "m1"))
-	mustPick(first, "pay")
+	mustResolve(first, "pay")
 	if _, s := first("/v1/status"); s["server"] != relayAddr || s["connected"] != true {
 		t.Errorf("status = %v, want connected to the relay", s)
 	}
-	mustPick(first, "mail") // makes the relay cache the view
+	mustResolve(first, "mail") // makes the relay cache the view
 	second := issueCaller(t, data, "m2")
 	stopRoles(t, control)
 	late := start("m2", second)
-	pick := mustPick(late, "mail")
+	mustResolve(late, "mail")
 	if _, s := late("/v1/status"); s["server"] != relayAddr || s["connected"] != true {
 		t.Errorf("status during the outage = %v, want connected to the relay", s)
-	}
-	if status, got := late(`/v1/outcomes {"outcomes":[{"pick":"` + pick + `","outcome":"good"}]}`); status != http.StatusOK || got["accepted"] != "1" && got["accepted"] != 1.0 {
-		t.Errorf("report response = %v, want 1 accepted", got)
-	}
-	if pollUntil(ctx, func() bool { _, s := late("/v1/status"); return s["reported"] != "0" }) != nil {
-		_, s := late("/v1/status")
-		t.Errorf("the agent did not forward the outcome: status = %v", s)
 	}
 }

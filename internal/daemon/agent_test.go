@@ -162,9 +162,9 @@ func TestAgent_ServesSocketAndPort(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer conn.Close()
-	picked, err := fairleadv1.NewAgentServiceClient(conn).Pick(t.Context(), &fairleadv1.PickRequest{Service: "pay"})
-	if err != nil || picked.GetEndpoint().GetAddress() != "127.0.0.1:9" {
-		t.Errorf("Pick over gRPC = %v, %v; want 127.0.0.1:9", picked, err)
+	resolved, err := fairleadv1.NewResolveServiceClient(conn).Resolve(t.Context(), &fairleadv1.ResolveRequest{Service: "pay"})
+	if err != nil || len(resolved.GetEndpoints()) != 1 {
+		t.Errorf("Resolve over gRPC = %v, %v; want one endpoint", resolved, err)
 	}
 	if err := a.stop(); err != nil {
 		t.Error(err)

@@ -71,7 +71,7 @@ var rpcAccess = []struct {
 	{methods: "Register Deregister", control: "operator agent caller service"},
 	{methods: "RenewLease", control: "operator caller service"},
 	{methods: "RedeemPeerToken WatchPeer"}, // only for the control planes of other regions
-	{methods: "Pick Report GetAgent"},      // only on the agent's local listeners
+	{methods: "GetAgent"},                  // only on the agent's local listeners
 }
 
 // deployWeb runs the service web on host h1.

@@ -221,7 +221,7 @@ func (lc *localCluster) isReady() bool {
 	if !lc.control.elector.Leading() || !lc.gateway.routes.Status().Connected || lc.gateway.checkReady() != nil {
 		return false
 	}
-	if lc.agent != nil && !lc.agent.resolver.Status().Connected {
+	if lc.agent != nil && !lc.agent.agent.Views().Connected() {
 		return false
 	}
 	attached := 0

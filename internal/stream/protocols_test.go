@@ -19,13 +19,18 @@ import (
 	discoveryv3 "github.com/envoyproxy/go-control-plane/envoy/service/discovery/v3"
 	mdns "github.com/miekg/dns"
 	"google.golang.org/grpc"
+	"google.golang.org/grpc/credentials"
 	"google.golang.org/grpc/credentials/insecure"
 	"google.golang.org/protobuf/types/known/anypb"
+	"google.golang.org/protobuf/types/known/durationpb"
 	"pgregory.net/rapid"
 
+	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/agent"
 	"github.com/fairlead-platform/fairlead/internal/agent/dns"
 	"github.com/fairlead-platform/fairlead/internal/agent/xds"
+	"github.com/fairlead-platform/fairlead/internal/base/credential"
+	"github.com/fairlead-platform/fairlead/internal/stream/viewclient"
 	"github.com/fairlead-platform/fairlead/resolver"
 	"github.com/fairlead-platform/fairlead/resolver/resolvertest"
 	"github.com/fairlead-platform/fairlead/view"
@@ -133,6 +138,7 @@ func hasDuplicates(v *view.Service) bool {
 
 type testAgent struct {
 	resolver *resolver.Resolver
+	views    *viewclient.Client
 	ads      discoveryv3.AggregatedDiscoveryServiceClient
 	dns      string
 }
@@ -151,7 +157,14 @@ func startAgent(t *rapid.T, control *resolvertest.Server, zone string) *testAgen
 	cfg := control.Config(dir, "web")
 	cfg.Zone, cfg.InitialFetchTimeout = zone, time.Minute
 	r := must[*resolver.Resolver](t)(resolver.Open(context.Background(), cfg))
-	a := must[*agent.Agent](t)(agent.New(agent.Config{Resolver: r, Role: "agent", Name: "m1"}))
+	identity := must[*credential.Dir](t)(credential.Open(control.IdentityDir()))
+	a := must[*agent.Agent](t)(agent.New(agent.Config{Role: "agent", Name: "m1", Views: viewclient.Config{
+		Name: identity.Name(), Dir: dir + "/agent", Servers: cfg.Servers,
+		Dial: []grpc.DialOption{grpc.WithTransportCredentials(credentials.NewTLS(identity.TLS()))},
+	}}))
+	for !a.Views().Has("web") {
+		_, _ = a.Resolve(t.Context(), &pb.ResolveRequest{Service: "web", Wait: durationpb.New(time.Second)})
+	}
 	hub := a.NewHub()
 	dnsServer := must[*dns.Server](t)(dns.Listen("127.0.0.1:0", dns.Config{Hub: hub, Identity: a.Anonymous("dns"), Zone: zone}))
 	g, l := grpc.NewServer(xds.ServerOptions()...), must[net.Listener](t)(net.Listen("tcp", "127.0.0.1:0"))
@@ -166,20 +179,24 @@ func startAgent(t *rapid.T, control *resolvertest.Server, zone string) *testAgen
 		dnsServer.Close()
 		running.Wait()
 		r.Close()
+		a.Close()
 		os.RemoveAll(dir)
 	})
-	return &testAgent{r, discoveryv3.NewAggregatedDiscoveryServiceClient(conn), dnsServer.Addr().String()}
+	return &testAgent{r, a.Views(), discoveryv3.NewAggregatedDiscoveryServiceClient(conn), dnsServer.Addr().String()}
 }
 
-// awaitOwner waits until all of the agent's consumers have received the view with the given owner.
+// awaitOwner waits until the resolver and the agent have received the view with the given owner.
 func (a *testAgent) awaitOwner(t *rapid.T, owner string) {
-	ctx, cancel := context.WithCancel(t.Context())
-	defer a.resolver.Watch(func(v *view.Service) {
-		if v.Owner == owner {
-			cancel()
-		}
-	})()
-	<-ctx.Done()
+	for _, watch := range []func(func(*view.Service)) func(){a.resolver.Watch, a.views.OnChange} {
+		ctx, cancel := context.WithCancel(t.Context())
+		stop := watch(func(v *view.Service) {
+			if v.Owner == owner {
+				cancel()
+			}
+		})
+		<-ctx.Done()
+		stop()
+	}
 }
 
 func (a *testAgent) view(t *rapid.T) *view.Service {

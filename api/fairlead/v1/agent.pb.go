@@ -22,392 +22,6 @@ const (
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
 
-type PickRequest struct {
-	state   protoimpl.MessageState `protogen:"open.v1"`
-	Service string                 `protobuf:"bytes,1,opt,name=service,proto3" json:"service,omitempty"`
-	// How long to wait for the first view if none is cached, up to 1s. The default is not to wait.
-	Wait *durationpb.Duration `protobuf:"bytes,2,opt,name=wait,proto3" json:"wait,omitempty"`
-	// IDs of instances to skip, such as those already tried.
-	Exclude []string `protobuf:"bytes,3,rep,name=exclude,proto3" json:"exclude,omitempty"`
-	// Restricts the pick to one revision. Empty allows any.
-	Revision string `protobuf:"bytes,4,opt,name=revision,proto3" json:"revision,omitempty"`
-	// Whether to "prefer" or "require" endpoints with known health. Empty means no preference.
-	Verified string `protobuf:"bytes,5,opt,name=verified,proto3" json:"verified,omitempty"`
-	// Marks a retry of a failed request, which counts against the retry budget.
-	Retry bool `protobuf:"varint,6,opt,name=retry,proto3" json:"retry,omitempty"`
-	// Restricts the pick to the revisions with this route tag.
-	Tag string `protobuf:"bytes,7,opt,name=tag,proto3" json:"tag,omitempty"`
-	// Declares that the caller uses mutual TLS for endpoints that require it. Otherwise the pick fails
-	// if it selects such an endpoint.
-	Mtls          bool `protobuf:"varint,130,opt,name=mtls,proto3" json:"mtls,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *PickRequest) Reset() {
-	*x = PickRequest{}
-	mi := &file_fairlead_v1_agent_proto_msgTypes[0]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *PickRequest) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*PickRequest) ProtoMessage() {}
-
-func (x *PickRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_agent_proto_msgTypes[0]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use PickRequest.ProtoReflect.Descriptor instead.
-func (*PickRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_agent_proto_rawDescGZIP(), []int{0}
-}
-
-func (x *PickRequest) GetService() string {
-	if x != nil {
-		return x.Service
-	}
-	return ""
-}
-
-func (x *PickRequest) GetWait() *durationpb.Duration {
-	if x != nil {
-		return x.Wait
-	}
-	return nil
-}
-
-func (x *PickRequest) GetExclude() []string {
-	if x != nil {
-		return x.Exclude
-	}
-	return nil
-}
-
-func (x *PickRequest) GetRevision() string {
-	if x != nil {
-		return x.Revision
-	}
-	return ""
-}
-
-func (x *PickRequest) GetVerified() string {
-	if x != nil {
-		return x.Verified
-	}
-	return ""
-}
-
-func (x *PickRequest) GetRetry() bool {
-	if x != nil {
-		return x.Retry
-	}
-	return false
-}
-
-func (x *PickRequest) GetTag() string {
-	if x != nil {
-		return x.Tag
-	}
-	return ""
-}
-
-func (x *PickRequest) GetMtls() bool {
-	if x != nil {
-		return x.Mtls
-	}
-	return false
-}
-
-type PickResponse struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	// The ID to pass to Report. The request counts as in flight until then, for at most two minutes.
-	Pick     string            `protobuf:"bytes,1,opt,name=pick,proto3" json:"pick,omitempty"`
-	Endpoint *ResolvedEndpoint `protobuf:"bytes,2,opt,name=endpoint,proto3" json:"endpoint,omitempty"`
-	Version  string            `protobuf:"bytes,3,opt,name=version,proto3" json:"version,omitempty"`
-	// The protocol of the service: http, http2, grpc or tcp.
-	Protocol string `protobuf:"bytes,4,opt,name=protocol,proto3" json:"protocol,omitempty"`
-	// If set, the request must have this Host header, because the service is scaled to zero and the
-	// endpoint is a gateway.
-	Host          string `protobuf:"bytes,60,opt,name=host,proto3" json:"host,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *PickResponse) Reset() {
-	*x = PickResponse{}
-	mi := &file_fairlead_v1_agent_proto_msgTypes[1]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *PickResponse) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*PickResponse) ProtoMessage() {}
-
-func (x *PickResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_agent_proto_msgTypes[1]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use PickResponse.ProtoReflect.Descriptor instead.
-func (*PickResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_agent_proto_rawDescGZIP(), []int{1}
-}
-
-func (x *PickResponse) GetPick() string {
-	if x != nil {
-		return x.Pick
-	}
-	return ""
-}
-
-func (x *PickResponse) GetEndpoint() *ResolvedEndpoint {
-	if x != nil {
-		return x.Endpoint
-	}
-	return nil
-}
-
-func (x *PickResponse) GetVersion() string {
-	if x != nil {
-		return x.Version
-	}
-	return ""
-}
-
-func (x *PickResponse) GetProtocol() string {
-	if x != nil {
-		return x.Protocol
-	}
-	return ""
-}
-
-func (x *PickResponse) GetHost() string {
-	if x != nil {
-		return x.Host
-	}
-	return ""
-}
-
-type ReportRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Outcomes      []*PickOutcome         `protobuf:"bytes,1,rep,name=outcomes,proto3" json:"outcomes,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *ReportRequest) Reset() {
-	*x = ReportRequest{}
-	mi := &file_fairlead_v1_agent_proto_msgTypes[2]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *ReportRequest) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*ReportRequest) ProtoMessage() {}
-
-func (x *ReportRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_agent_proto_msgTypes[2]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use ReportRequest.ProtoReflect.Descriptor instead.
-func (*ReportRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_agent_proto_rawDescGZIP(), []int{2}
-}
-
-func (x *ReportRequest) GetOutcomes() []*PickOutcome {
-	if x != nil {
-		return x.Outcomes
-	}
-	return nil
-}
-
-type PickOutcome struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	Pick  string                 `protobuf:"bytes,1,opt,name=pick,proto3" json:"pick,omitempty"`
-	// One of good, failed, refused, stale (another instance now has the address) and unknown.
-	// Omit it if http_status or grpc_status is set.
-	Outcome string `protobuf:"bytes,2,opt,name=outcome,proto3" json:"outcome,omitempty"`
-	// The approximate size of the request and response.
-	Bytes uint64 `protobuf:"varint,3,opt,name=bytes,proto3" json:"bytes,omitempty"`
-	// Time from sending the whole request to the first byte of the response. Optional; used only if
-	// the outcome is good.
-	Latency *durationpb.Duration `protobuf:"bytes,4,opt,name=latency,proto3" json:"latency,omitempty"`
-	// Duration of the whole attempt, including the response body. Optional.
-	Busy *durationpb.Duration `protobuf:"bytes,5,opt,name=busy,proto3" json:"busy,omitempty"`
-	// The status code of the response. The service's health contract then determines whether the
-	// outcome is good or failed. Prefer it to outcome, because 4xx responses are then counted separately.
-	// Set at most one of outcome, http_status and grpc_status.
-	HttpStatus    uint32  `protobuf:"varint,250,opt,name=http_status,json=httpStatus,proto3" json:"http_status,omitempty"`
-	GrpcStatus    *uint32 `protobuf:"varint,251,opt,name=grpc_status,json=grpcStatus,proto3,oneof" json:"grpc_status,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *PickOutcome) Reset() {
-	*x = PickOutcome{}
-	mi := &file_fairlead_v1_agent_proto_msgTypes[3]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *PickOutcome) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*PickOutcome) ProtoMessage() {}
-
-func (x *PickOutcome) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_agent_proto_msgTypes[3]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use PickOutcome.ProtoReflect.Descriptor instead.
-func (*PickOutcome) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_agent_proto_rawDescGZIP(), []int{3}
-}
-
-func (x *PickOutcome) GetPick() string {
-	if x != nil {
-		return x.Pick
-	}
-	return ""
-}
-
-func (x *PickOutcome) GetOutcome() string {
-	if x != nil {
-		return x.Outcome
-	}
-	return ""
-}
-
-func (x *PickOutcome) GetBytes() uint64 {
-	if x != nil {
-		return x.Bytes
-	}
-	return 0
-}
-
-func (x *PickOutcome) GetLatency() *durationpb.Duration {
-	if x != nil {
-		return x.Latency
-	}
-	return nil
-}
-
-func (x *PickOutcome) GetBusy() *durationpb.Duration {
-	if x != nil {
-		return x.Busy
-	}
-	return nil
-}
-
-func (x *PickOutcome) GetHttpStatus() uint32 {
-	if x != nil {
-		return x.HttpStatus
-	}
-	return 0
-}
-
-func (x *PickOutcome) GetGrpcStatus() uint32 {
-	if x != nil && x.GrpcStatus != nil {
-		return *x.GrpcStatus
-	}
-	return 0
-}
-
-type ReportResponse struct {
-	state    protoimpl.MessageState `protogen:"open.v1"`
-	Accepted uint32                 `protobuf:"varint,1,opt,name=accepted,proto3" json:"accepted,omitempty"`
-	// The number of outcomes whose pick is unknown or belongs to another workload.
-	Discarded     uint32 `protobuf:"varint,2,opt,name=discarded,proto3" json:"discarded,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *ReportResponse) Reset() {
-	*x = ReportResponse{}
-	mi := &file_fairlead_v1_agent_proto_msgTypes[4]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *ReportResponse) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*ReportResponse) ProtoMessage() {}
-
-func (x *ReportResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_agent_proto_msgTypes[4]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use ReportResponse.ProtoReflect.Descriptor instead.
-func (*ReportResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_agent_proto_rawDescGZIP(), []int{4}
-}
-
-func (x *ReportResponse) GetAccepted() uint32 {
-	if x != nil {
-		return x.Accepted
-	}
-	return 0
-}
-
-func (x *ReportResponse) GetDiscarded() uint32 {
-	if x != nil {
-		return x.Discarded
-	}
-	return 0
-}
-
 type GetAgentRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	unknownFields protoimpl.UnknownFields
@@ -416,7 +30,7 @@ type GetAgentRequest struct {
 
 func (x *GetAgentRequest) Reset() {
 	*x = GetAgentRequest{}
-	mi := &file_fairlead_v1_agent_proto_msgTypes[5]
+	mi := &file_fairlead_v1_agent_proto_msgTypes[0]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -428,7 +42,7 @@ func (x *GetAgentRequest) String() string {
 func (*GetAgentRequest) ProtoMessage() {}
 
 func (x *GetAgentRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_agent_proto_msgTypes[5]
+	mi := &file_fairlead_v1_agent_proto_msgTypes[0]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -441,7 +55,7 @@ func (x *GetAgentRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetAgentRequest.ProtoReflect.Descriptor instead.
 func (*GetAgentRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_agent_proto_rawDescGZIP(), []int{5}
+	return file_fairlead_v1_agent_proto_rawDescGZIP(), []int{0}
 }
 
 type GetAgentResponse struct {
@@ -453,10 +67,10 @@ type GetAgentResponse struct {
 	Age    *durationpb.Duration `protobuf:"bytes,4,opt,name=age,proto3" json:"age,omitempty"`
 	Views  []*CachedView        `protobuf:"bytes,5,rep,name=views,proto3" json:"views,omitempty"`
 	// The identity of the calling workload.
-	Workload  string `protobuf:"bytes,6,opt,name=workload,proto3" json:"workload,omitempty"`
-	PicksOpen uint64 `protobuf:"varint,7,opt,name=picks_open,json=picksOpen,proto3" json:"picks_open,omitempty"` // Picks whose outcome has not been reported yet.
-	Reported  uint64 `protobuf:"varint,8,opt,name=reported,proto3" json:"reported,omitempty"`
-	Dropped   uint64 `protobuf:"varint,9,opt,name=dropped,proto3" json:"dropped,omitempty"`
+	Workload string `protobuf:"bytes,6,opt,name=workload,proto3" json:"workload,omitempty"`
+	// The numbers of per-instance, per-second request summaries that were sent and lost.
+	Reported uint64 `protobuf:"varint,8,opt,name=reported,proto3" json:"reported,omitempty"`
+	Dropped  uint64 `protobuf:"varint,9,opt,name=dropped,proto3" json:"dropped,omitempty"`
 	// The number of requests that service policies denied.
 	Denied        uint64   `protobuf:"varint,10,opt,name=denied,proto3" json:"denied,omitempty"`
 	Notes         []string `protobuf:"bytes,11,rep,name=notes,proto3" json:"notes,omitempty"`
@@ -466,7 +80,7 @@ type GetAgentResponse struct {
 
 func (x *GetAgentResponse) Reset() {
 	*x = GetAgentResponse{}
-	mi := &file_fairlead_v1_agent_proto_msgTypes[6]
+	mi := &file_fairlead_v1_agent_proto_msgTypes[1]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -478,7 +92,7 @@ func (x *GetAgentResponse) String() string {
 func (*GetAgentResponse) ProtoMessage() {}
 
 func (x *GetAgentResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_agent_proto_msgTypes[6]
+	mi := &file_fairlead_v1_agent_proto_msgTypes[1]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -491,7 +105,7 @@ func (x *GetAgentResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetAgentResponse.ProtoReflect.Descriptor instead.
 func (*GetAgentResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_agent_proto_rawDescGZIP(), []int{6}
+	return file_fairlead_v1_agent_proto_rawDescGZIP(), []int{1}
 }
 
 func (x *GetAgentResponse) GetIdentity() string {
@@ -534,13 +148,6 @@ func (x *GetAgentResponse) GetWorkload() string {
 		return x.Workload
 	}
 	return ""
-}
-
-func (x *GetAgentResponse) GetPicksOpen() uint64 {
-	if x != nil {
-		return x.PicksOpen
-	}
-	return 0
 }
 
 func (x *GetAgentResponse) GetReported() uint64 {
@@ -589,7 +196,7 @@ type CachedView struct {
 
 func (x *CachedView) Reset() {
 	*x = CachedView{}
-	mi := &file_fairlead_v1_agent_proto_msgTypes[7]
+	mi := &file_fairlead_v1_agent_proto_msgTypes[2]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -601,7 +208,7 @@ func (x *CachedView) String() string {
 func (*CachedView) ProtoMessage() {}
 
 func (x *CachedView) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_agent_proto_msgTypes[7]
+	mi := &file_fairlead_v1_agent_proto_msgTypes[2]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -614,7 +221,7 @@ func (x *CachedView) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CachedView.ProtoReflect.Descriptor instead.
 func (*CachedView) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_agent_proto_rawDescGZIP(), []int{7}
+	return file_fairlead_v1_agent_proto_rawDescGZIP(), []int{2}
 }
 
 func (x *CachedView) GetService() string {
@@ -670,48 +277,15 @@ var File_fairlead_v1_agent_proto protoreflect.FileDescriptor
 
 const file_fairlead_v1_agent_proto_rawDesc = "" +
 	"\n" +
-	"\x17fairlead/v1/agent.proto\x12\vfairlead.v1\x1a\x19fairlead/v1/resolve.proto\x1a\x1egoogle/protobuf/duration.proto\"\xe5\x01\n" +
-	"\vPickRequest\x12\x18\n" +
-	"\aservice\x18\x01 \x01(\tR\aservice\x12-\n" +
-	"\x04wait\x18\x02 \x01(\v2\x19.google.protobuf.DurationR\x04wait\x12\x18\n" +
-	"\aexclude\x18\x03 \x03(\tR\aexclude\x12\x1a\n" +
-	"\brevision\x18\x04 \x01(\tR\brevision\x12\x1a\n" +
-	"\bverified\x18\x05 \x01(\tR\bverified\x12\x14\n" +
-	"\x05retry\x18\x06 \x01(\bR\x05retry\x12\x10\n" +
-	"\x03tag\x18\a \x01(\tR\x03tag\x12\x13\n" +
-	"\x04mtls\x18\x82\x01 \x01(\bR\x04mtls\"\xa7\x01\n" +
-	"\fPickResponse\x12\x12\n" +
-	"\x04pick\x18\x01 \x01(\tR\x04pick\x129\n" +
-	"\bendpoint\x18\x02 \x01(\v2\x1d.fairlead.v1.ResolvedEndpointR\bendpoint\x12\x18\n" +
-	"\aversion\x18\x03 \x01(\tR\aversion\x12\x1a\n" +
-	"\bprotocol\x18\x04 \x01(\tR\bprotocol\x12\x12\n" +
-	"\x04host\x18< \x01(\tR\x04host\"E\n" +
-	"\rReportRequest\x124\n" +
-	"\boutcomes\x18\x01 \x03(\v2\x18.fairlead.v1.PickOutcomeR\boutcomes\"\x8e\x02\n" +
-	"\vPickOutcome\x12\x12\n" +
-	"\x04pick\x18\x01 \x01(\tR\x04pick\x12\x18\n" +
-	"\aoutcome\x18\x02 \x01(\tR\aoutcome\x12\x14\n" +
-	"\x05bytes\x18\x03 \x01(\x04R\x05bytes\x123\n" +
-	"\alatency\x18\x04 \x01(\v2\x19.google.protobuf.DurationR\alatency\x12-\n" +
-	"\x04busy\x18\x05 \x01(\v2\x19.google.protobuf.DurationR\x04busy\x12 \n" +
-	"\vhttp_status\x18\xfa\x01 \x01(\rR\n" +
-	"httpStatus\x12%\n" +
-	"\vgrpc_status\x18\xfb\x01 \x01(\rH\x00R\n" +
-	"grpcStatus\x88\x01\x01B\x0e\n" +
-	"\f_grpc_status\"J\n" +
-	"\x0eReportResponse\x12\x1a\n" +
-	"\baccepted\x18\x01 \x01(\rR\baccepted\x12\x1c\n" +
-	"\tdiscarded\x18\x02 \x01(\rR\tdiscarded\"\x11\n" +
-	"\x0fGetAgentRequest\"\xdf\x02\n" +
+	"\x17fairlead/v1/agent.proto\x12\vfairlead.v1\x1a\x1egoogle/protobuf/duration.proto\"\x11\n" +
+	"\x0fGetAgentRequest\"\xc0\x02\n" +
 	"\x10GetAgentResponse\x12\x1a\n" +
 	"\bidentity\x18\x01 \x01(\tR\bidentity\x12\x1c\n" +
 	"\tconnected\x18\x02 \x01(\bR\tconnected\x12\x16\n" +
 	"\x06server\x18\x03 \x01(\tR\x06server\x12+\n" +
 	"\x03age\x18\x04 \x01(\v2\x19.google.protobuf.DurationR\x03age\x12-\n" +
 	"\x05views\x18\x05 \x03(\v2\x17.fairlead.v1.CachedViewR\x05views\x12\x1a\n" +
-	"\bworkload\x18\x06 \x01(\tR\bworkload\x12\x1d\n" +
-	"\n" +
-	"picks_open\x18\a \x01(\x04R\tpicksOpen\x12\x1a\n" +
+	"\bworkload\x18\x06 \x01(\tR\bworkload\x12\x1a\n" +
 	"\breported\x18\b \x01(\x04R\breported\x12\x18\n" +
 	"\adropped\x18\t \x01(\x04R\adropped\x12\x16\n" +
 	"\x06denied\x18\n" +
@@ -726,10 +300,8 @@ const file_fairlead_v1_agent_proto_rawDesc = "" +
 	"\vnack_reason\x18\x05 \x01(\tR\n" +
 	"nackReason\x12\x1c\n" +
 	"\trejection\x18\x06 \x01(\tR\trejection\x12#\n" +
-	"\rover_capacity\x18\a \x01(\bR\foverCapacity2\xd7\x01\n" +
-	"\fAgentService\x12;\n" +
-	"\x04Pick\x12\x18.fairlead.v1.PickRequest\x1a\x19.fairlead.v1.PickResponse\x12A\n" +
-	"\x06Report\x12\x1a.fairlead.v1.ReportRequest\x1a\x1b.fairlead.v1.ReportResponse\x12G\n" +
+	"\rover_capacity\x18\a \x01(\bR\foverCapacity2W\n" +
+	"\fAgentService\x12G\n" +
 	"\bGetAgent\x12\x1c.fairlead.v1.GetAgentRequest\x1a\x1d.fairlead.v1.GetAgentResponseBBZ@github.com/fairlead-platform/fairlead/api/fairlead/v1;fairleadv1b\x06proto3"
 
 var (
@@ -744,38 +316,23 @@ func file_fairlead_v1_agent_proto_rawDescGZIP() []byte {
 	return file_fairlead_v1_agent_proto_rawDescData
 }
 
-var file_fairlead_v1_agent_proto_msgTypes = make([]protoimpl.MessageInfo, 8)
+var file_fairlead_v1_agent_proto_msgTypes = make([]protoimpl.MessageInfo, 3)
 var file_fairlead_v1_agent_proto_goTypes = []any{
-	(*PickRequest)(nil),         // 0: fairlead.v1.PickRequest
-	(*PickResponse)(nil),        // 1: fairlead.v1.PickResponse
-	(*ReportRequest)(nil),       // 2: fairlead.v1.ReportRequest
-	(*PickOutcome)(nil),         // 3: fairlead.v1.PickOutcome
-	(*ReportResponse)(nil),      // 4: fairlead.v1.ReportResponse
-	(*GetAgentRequest)(nil),     // 5: fairlead.v1.GetAgentRequest
-	(*GetAgentResponse)(nil),    // 6: fairlead.v1.GetAgentResponse
-	(*CachedView)(nil),          // 7: fairlead.v1.CachedView
-	(*durationpb.Duration)(nil), // 8: google.protobuf.Duration
-	(*ResolvedEndpoint)(nil),    // 9: fairlead.v1.ResolvedEndpoint
+	(*GetAgentRequest)(nil),     // 0: fairlead.v1.GetAgentRequest
+	(*GetAgentResponse)(nil),    // 1: fairlead.v1.GetAgentResponse
+	(*CachedView)(nil),          // 2: fairlead.v1.CachedView
+	(*durationpb.Duration)(nil), // 3: google.protobuf.Duration
 }
 var file_fairlead_v1_agent_proto_depIdxs = []int32{
-	8,  // 0: fairlead.v1.PickRequest.wait:type_name -> google.protobuf.Duration
-	9,  // 1: fairlead.v1.PickResponse.endpoint:type_name -> fairlead.v1.ResolvedEndpoint
-	3,  // 2: fairlead.v1.ReportRequest.outcomes:type_name -> fairlead.v1.PickOutcome
-	8,  // 3: fairlead.v1.PickOutcome.latency:type_name -> google.protobuf.Duration
-	8,  // 4: fairlead.v1.PickOutcome.busy:type_name -> google.protobuf.Duration
-	8,  // 5: fairlead.v1.GetAgentResponse.age:type_name -> google.protobuf.Duration
-	7,  // 6: fairlead.v1.GetAgentResponse.views:type_name -> fairlead.v1.CachedView
-	0,  // 7: fairlead.v1.AgentService.Pick:input_type -> fairlead.v1.PickRequest
-	2,  // 8: fairlead.v1.AgentService.Report:input_type -> fairlead.v1.ReportRequest
-	5,  // 9: fairlead.v1.AgentService.GetAgent:input_type -> fairlead.v1.GetAgentRequest
-	1,  // 10: fairlead.v1.AgentService.Pick:output_type -> fairlead.v1.PickResponse
-	4,  // 11: fairlead.v1.AgentService.Report:output_type -> fairlead.v1.ReportResponse
-	6,  // 12: fairlead.v1.AgentService.GetAgent:output_type -> fairlead.v1.GetAgentResponse
-	10, // [10:13] is the sub-list for method output_type
-	7,  // [7:10] is the sub-list for method input_type
-	7,  // [7:7] is the sub-list for extension type_name
-	7,  // [7:7] is the sub-list for extension extendee
-	0,  // [0:7] is the sub-list for field type_name
+	3, // 0: fairlead.v1.GetAgentResponse.age:type_name -> google.protobuf.Duration
+	2, // 1: fairlead.v1.GetAgentResponse.views:type_name -> fairlead.v1.CachedView
+	0, // 2: fairlead.v1.AgentService.GetAgent:input_type -> fairlead.v1.GetAgentRequest
+	1, // 3: fairlead.v1.AgentService.GetAgent:output_type -> fairlead.v1.GetAgentResponse
+	3, // [3:4] is the sub-list for method output_type
+	2, // [2:3] is the sub-list for method input_type
+	2, // [2:2] is the sub-list for extension type_name
+	2, // [2:2] is the sub-list for extension extendee
+	0, // [0:2] is the sub-list for field type_name
 }
 
 func init() { file_fairlead_v1_agent_proto_init() }
@@ -783,15 +340,13 @@ func file_fairlead_v1_agent_proto_init() {
 	if File_fairlead_v1_agent_proto != nil {
 		return
 	}
-	file_fairlead_v1_resolve_proto_init()
-	file_fairlead_v1_agent_proto_msgTypes[3].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_fairlead_v1_agent_proto_rawDesc), len(file_fairlead_v1_agent_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   8,
+			NumMessages:   3,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

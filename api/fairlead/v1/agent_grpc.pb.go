@@ -19,8 +19,6 @@ import (
 const _ = grpc.SupportPackageIsVersion9
 
 const (
-	AgentService_Pick_FullMethodName     = "/fairlead.v1.AgentService/Pick"
-	AgentService_Report_FullMethodName   = "/fairlead.v1.AgentService/Report"
 	AgentService_GetAgent_FullMethodName = "/fairlead.v1.AgentService/GetAgent"
 )
 
@@ -28,13 +26,9 @@ const (
 //
 // For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
 //
-// AgentService lets programs in any language select instances. It is served on a UNIX socket or a
-// loopback port, where a workload is identified by its user or token.
+// AgentService describes an agent to local programs. It is served on a UNIX socket or a loopback
+// port, where a workload is identified by its user or token.
 type AgentServiceClient interface {
-	// Pick selects an endpoint for one request.
-	Pick(ctx context.Context, in *PickRequest, opts ...grpc.CallOption) (*PickResponse, error)
-	// Report records the outcomes of requests to picked endpoints.
-	Report(ctx context.Context, in *ReportRequest, opts ...grpc.CallOption) (*ReportResponse, error)
 	// GetAgent returns the agent's status.
 	GetAgent(ctx context.Context, in *GetAgentRequest, opts ...grpc.CallOption) (*GetAgentResponse, error)
 }
@@ -45,26 +39,6 @@ type agentServiceClient struct {
 
 func NewAgentServiceClient(cc grpc.ClientConnInterface) AgentServiceClient {
 	return &agentServiceClient{cc}
-}
-
-func (c *agentServiceClient) Pick(ctx context.Context, in *PickRequest, opts ...grpc.CallOption) (*PickResponse, error) {
-	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
-	out := new(PickResponse)
-	err := c.cc.Invoke(ctx, AgentService_Pick_FullMethodName, in, out, cOpts...)
-	if err != nil {
-		return nil, err
-	}
-	return out, nil
-}
-
-func (c *agentServiceClient) Report(ctx context.Context, in *ReportRequest, opts ...grpc.CallOption) (*ReportResponse, error) {
-	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
-	out := new(ReportResponse)
-	err := c.cc.Invoke(ctx, AgentService_Report_FullMethodName, in, out, cOpts...)
-	if err != nil {
-		return nil, err
-	}
-	return out, nil
 }
 
 func (c *agentServiceClient) GetAgent(ctx context.Context, in *GetAgentRequest, opts ...grpc.CallOption) (*GetAgentResponse, error) {
@@ -81,13 +55,9 @@ func (c *agentServiceClient) GetAgent(ctx context.Context, in *GetAgentRequest, 
 // All implementations must embed UnimplementedAgentServiceServer
 // for forward compatibility.
 //
-// AgentService lets programs in any language select instances. It is served on a UNIX socket or a
-// loopback port, where a workload is identified by its user or token.
+// AgentService describes an agent to local programs. It is served on a UNIX socket or a loopback
+// port, where a workload is identified by its user or token.
 type AgentServiceServer interface {
-	// Pick selects an endpoint for one request.
-	Pick(context.Context, *PickRequest) (*PickResponse, error)
-	// Report records the outcomes of requests to picked endpoints.
-	Report(context.Context, *ReportRequest) (*ReportResponse, error)
 	// GetAgent returns the agent's status.
 	GetAgent(context.Context, *GetAgentRequest) (*GetAgentResponse, error)
 	mustEmbedUnimplementedAgentServiceServer()
@@ -100,12 +70,6 @@ type AgentServiceServer interface {
 // pointer dereference when methods are called.
 type UnimplementedAgentServiceServer struct{}
 
-func (UnimplementedAgentServiceServer) Pick(context.Context, *PickRequest) (*PickResponse, error) {
-	return nil, status.Error(codes.Unimplemented, "method Pick not implemented")
-}
-func (UnimplementedAgentServiceServer) Report(context.Context, *ReportRequest) (*ReportResponse, error) {
-	return nil, status.Error(codes.Unimplemented, "method Report not implemented")
-}
 func (UnimplementedAgentServiceServer) GetAgent(context.Context, *GetAgentRequest) (*GetAgentResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method GetAgent not implemented")
 }
@@ -128,42 +92,6 @@ func RegisterAgentServiceServer(s grpc.ServiceRegistrar, srv AgentServiceServer)
 		t.testEmbeddedByValue()
 	}
 	s.RegisterService(&AgentService_ServiceDesc, srv)
-}
-
-func _AgentService_Pick_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
-	in := new(PickRequest)
-	if err := dec(in); err != nil {
-		return nil, err
-	}
-	if interceptor == nil {
-		return srv.(AgentServiceServer).Pick(ctx, in)
-	}
-	info := &grpc.UnaryServerInfo{
-		Server:     srv,
-		FullMethod: AgentService_Pick_FullMethodName,
-	}
-	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
-		return srv.(AgentServiceServer).Pick(ctx, req.(*PickRequest))
-	}
-	return interceptor(ctx, in, info, handler)
-}
-
-func _AgentService_Report_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
-	in := new(ReportRequest)
-	if err := dec(in); err != nil {
-		return nil, err
-	}
-	if interceptor == nil {
-		return srv.(AgentServiceServer).Report(ctx, in)
-	}
-	info := &grpc.UnaryServerInfo{
-		Server:     srv,
-		FullMethod: AgentService_Report_FullMethodName,
-	}
-	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
-		return srv.(AgentServiceServer).Report(ctx, req.(*ReportRequest))
-	}
-	return interceptor(ctx, in, info, handler)
 }
 
 func _AgentService_GetAgent_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
@@ -191,14 +119,6 @@ var AgentService_ServiceDesc = grpc.ServiceDesc{
 	ServiceName: "fairlead.v1.AgentService",
 	HandlerType: (*AgentServiceServer)(nil),
 	Methods: []grpc.MethodDesc{
-		{
-			MethodName: "Pick",
-			Handler:    _AgentService_Pick_Handler,
-		},
-		{
-			MethodName: "Report",
-			Handler:    _AgentService_Report_Handler,
-		},
 		{
 			MethodName: "GetAgent",
 			Handler:    _AgentService_GetAgent_Handler,

@@ -412,10 +412,8 @@ type ResolvedEndpoint struct {
 	// One of eligible, degraded, ineligible and unknown.
 	Verdict string `protobuf:"bytes,6,opt,name=verdict,proto3" json:"verdict,omitempty"`
 	// The instance's source provides no health signal.
-	HealthUnknown bool `protobuf:"varint,7,opt,name=health_unknown,json=healthUnknown,proto3" json:"health_unknown,omitempty"`
-	// The agent ejected the endpoint locally because requests to it failed.
-	Ejected bool   `protobuf:"varint,8,opt,name=ejected,proto3" json:"ejected,omitempty"`
-	Region  string `protobuf:"bytes,9,opt,name=region,proto3" json:"region,omitempty"`
+	HealthUnknown bool   `protobuf:"varint,7,opt,name=health_unknown,json=healthUnknown,proto3" json:"health_unknown,omitempty"`
+	Region        string `protobuf:"bytes,9,opt,name=region,proto3" json:"region,omitempty"`
 	// Why the weight is 0: health or override.
 	RemovalReason string `protobuf:"bytes,10,opt,name=removal_reason,json=removalReason,proto3" json:"removal_reason,omitempty"`
 	// The instance is stopping or has exited, and its successor is to take over the address.
@@ -512,13 +510,6 @@ func (x *ResolvedEndpoint) GetVerdict() string {
 func (x *ResolvedEndpoint) GetHealthUnknown() bool {
 	if x != nil {
 		return x.HealthUnknown
-	}
-	return false
-}
-
-func (x *ResolvedEndpoint) GetEjected() bool {
-	if x != nil {
-		return x.Ejected
 	}
 	return false
 }
@@ -629,7 +620,7 @@ const file_fairlead_v1_resolve_proto_rawDesc = "" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"V\n" +
 	"\vRegionShare\x121\n" +
 	"\x06region\x18\x01 \x01(\v2\x19.fairlead.v1.RegionStatusR\x06region\x12\x14\n" +
-	"\x05share\x18\x02 \x01(\x01R\x05share\"\xbb\x04\n" +
+	"\x05share\x18\x02 \x01(\x01R\x05share\"\xa1\x04\n" +
 	"\x10ResolvedEndpoint\x12\x1a\n" +
 	"\binstance\x18\x01 \x01(\tR\binstance\x12\x18\n" +
 	"\aaddress\x18\x02 \x01(\tR\aaddress\x12\x12\n" +
@@ -637,8 +628,7 @@ const file_fairlead_v1_resolve_proto_rawDesc = "" +
 	"\brevision\x18\x04 \x01(\tR\brevision\x12\x16\n" +
 	"\x06weight\x18\x05 \x01(\rR\x06weight\x12\x18\n" +
 	"\averdict\x18\x06 \x01(\tR\averdict\x12%\n" +
-	"\x0ehealth_unknown\x18\a \x01(\bR\rhealthUnknown\x12\x18\n" +
-	"\aejected\x18\b \x01(\bR\aejected\x12\x16\n" +
+	"\x0ehealth_unknown\x18\a \x01(\bR\rhealthUnknown\x12\x16\n" +
 	"\x06region\x18\t \x01(\tR\x06region\x12%\n" +
 	"\x0eremoval_reason\x18\n" +
 	" \x01(\tR\rremovalReason\x12\x18\n" +

@@ -39,8 +39,8 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/relay"
 	"github.com/fairlead-platform/fairlead/internal/schema/viewdiff"
 	"github.com/fairlead-platform/fairlead/internal/stream/ingest"
+	"github.com/fairlead-platform/fairlead/internal/stream/viewclient"
 	"github.com/fairlead-platform/fairlead/internal/stream/viewstream"
-	"github.com/fairlead-platform/fairlead/resolver"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -146,13 +146,10 @@ func run(f func(context.Context) error) (stop func()) {
 
 // startAgent starts the server "agent". The token of workload NAME is "NAME-token".
 func (c *cluster) startAgent(dir, upstream string) {
-	r, err := resolver.Open(c.t.Context(), resolver.Config{
-		StateDir: dir, Servers: []string{upstream + ":1"}, Name: "m1", Dial: c.dialOptions("agent/m1"), InitialFetchTimeout: -1,
+	a, err := agent.New(agent.Config{
+		Views: viewclient.Config{Name: "m1", Dir: filepath.Join(dir, "views"), Servers: []string{upstream + ":1"}, Dial: c.dialOptions("agent/m1")},
+		Role:  "agent", Name: "m1", Tokens: map[string]string{"web-token": "web", "job-token": "job"},
 	})
-	if err != nil {
-		c.t.Fatal(err)
-	}
-	a, err := agent.New(agent.Config{Resolver: r, Role: "agent", Name: "m1", Tokens: map[string]string{"web-token": "web", "job-token": "job"}})
 	if err != nil {
 		c.t.Fatal(err)
 	}
@@ -166,7 +163,7 @@ func (c *cluster) startAgent(dir, upstream string) {
 		c.t.Fatal(err)
 	}
 	stopServer := run(s.Run)
-	c.serve("agent", s.Register, func() { r.Close(); stopHub(); stopServer() })
+	c.serve("agent", s.Register, func() { a.Close(); stopHub(); stopServer() })
 	settle()
 }
 

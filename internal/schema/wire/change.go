@@ -265,7 +265,7 @@ func ResolvedProto(v *view.Service) *pb.ResolveResponse {
 		Ports: MapSlice(v.Ports, portProto), Aliases: v.Aliases,
 	}
 	for i := range v.Endpoints {
-		e := ResolvedEndpointProto(&v.Endpoints[i])
+		e := resolvedEndpointProto(&v.Endpoints[i])
 		if p := v.ProtocolOf(e.Revision); p != v.ProtocolOf("") {
 			e.Protocol = string(p)
 		}
@@ -289,8 +289,7 @@ func VersionText(v view.Version) string {
 	return fmt.Sprintf("%d/%d", v.Epoch, v.Counter)
 }
 
-// ResolvedEndpointProto encodes an endpoint for the resolve and agent APIs.
-func ResolvedEndpointProto(e *view.Endpoint) *pb.ResolvedEndpoint {
+func resolvedEndpointProto(e *view.Endpoint) *pb.ResolvedEndpoint {
 	metadata, ports := e.Metadata.Decode(), map[string]int32{}
 	for name, number := range metadata.Ports {
 		ports[name] = ClampInt32(number)

@@ -1,5 +1,5 @@
 // Package viewclient subscribes to views and caches them in memory and on disk. It is used by the
-// resolver, relays and gateways.
+// resolver, agents, relays and gateways.
 package viewclient
 
 import (
@@ -434,16 +434,6 @@ type Forwarder interface {
 	// OnConnect runs once a server accepts the stream, and must return when ctx is done.
 	OnConnect(ctx context.Context, conn grpc.ClientConnInterface)
 }
-
-// Internals holds the parts of a resolver that the agent uses but that are not public API.
-type Internals struct {
-	Client *Client
-	// Report sends a batch of request outcomes to the control plane, or drops it. It does not block.
-	Report func(*pb.ReportOutcomesRequest)
-}
-
-// ResolverInternals returns the internals of a *resolver.Resolver. Package resolver sets it.
-var ResolverInternals func(resolver any) Internals
 
 // SetDownstream makes the client report an agent's xDS and DNS clients along with its own
 // acknowledgements. take returns their changes, or all of them if all is set.

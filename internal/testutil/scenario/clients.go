@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"cmp"
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
@@ -67,7 +66,6 @@ func (w *world) startClients() {
 	}
 	w.clients = append(w.clients,
 		&client{name: "envoy", informedBy: agentA, avoids: true, send: w.startEnvoy()},
-		&client{name: "pick", needs: agentA[:1], informedBy: agentA, avoids: true, dials: true, send: pickClient(w.path("agent-a/agent.sock"))},
 		&client{name: "resolver", informedBy: relays, avoids: true, send: w.resolverClient()},
 		&client{name: "dns", needs: agentB[:1], informedBy: agentB, dials: true, send: dnsClient()},
 		&client{name: "grpc-xds", informedBy: agentB, grpcOnly: true, dials: true, send: grpcClient("xds:///")})
@@ -222,59 +220,6 @@ func grpcClient(prefix string, options ...grpc.DialOption) func(context.Context,
 		err = conn.Invoke(ctx, r.path, &emptypb.Empty{}, &emptypb.Empty{}, grpc.Header(&header), grpc.Trailer(&trailer))
 		return strings.Join(metadata.Join(header, trailer).Get("process"), ""), err
 	}
-}
-
-// pickClient uses an agent's pick API, as docs/howto/agent.md describes. It retries refused connections.
-func pickClient(socket string) func(context.Context, request) (string, error) {
-	pool := newTransports()
-	agent := &http.Client{Timeout: 5 * time.Second, Transport: &http.Transport{
-		MaxIdleConnsPerHost: 32,
-		DialContext: func(ctx context.Context, _, _ string) (net.Conn, error) {
-			return new(net.Dialer).DialContext(ctx, "unix", socket)
-		},
-	}}
-	return func(ctx context.Context, r request) (process string, err error) {
-		url := "http://agent/v1/pick/" + r.service + "?wait=1s"
-		for range 3 {
-			resp, errPick := agent.Get(url)
-			if errPick != nil {
-				return "", errPick
-			}
-			var picked struct {
-				Pick, Host, Error string
-				Endpoint          struct{ Instance, Address string }
-			}
-			if errPick = errors.Join(json.NewDecoder(resp.Body).Decode(&picked), resp.Body.Close()); picked.Pick == "" {
-				return "", errors.Join(err, errPick, errors.New("no pick: "+picked.Error))
-			}
-			start := time.Now()
-			process, err = pool.send(ctx, picked.Endpoint.Address, picked.Host, r)
-			report := fmt.Sprintf(`{"outcomes":[{"pick":%q,"latency":"%.4fs",%s}]}`, picked.Pick, time.Since(start).Seconds(), outcomeField(err))
-			if resp, err := agent.Post("http://agent/v1/outcomes", "application/json", strings.NewReader(report)); err == nil {
-				_, _ = io.Copy(io.Discard, resp.Body)
-				resp.Body.Close()
-			}
-			if !errors.Is(err, syscall.ECONNREFUSED) {
-				break
-			}
-			url += "&exclude=" + picked.Endpoint.Instance
-		}
-		return process, err
-	}
-}
-
-func outcomeField(err error) string {
-	switch status, answered := errors.AsType[statusError](err); {
-	case err == nil:
-		return `"httpStatus":200`
-	case answered && status.grpc != 0:
-		return fmt.Sprint(`"grpcStatus":`, status.grpc)
-	case answered:
-		return fmt.Sprint(`"httpStatus":`, status.http)
-	case errors.Is(err, syscall.ECONNREFUSED):
-		return `"outcome":"refused"`
-	}
-	return `"outcome":"failed"`
 }
 
 // dnsClient looks up SRV records, keeps them for less than their TTL, and tries them in order until one

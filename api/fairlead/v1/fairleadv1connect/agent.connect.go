@@ -33,20 +33,12 @@ const (
 // reflection-formatted method names, remove the leading slash and convert the remaining slash to a
 // period.
 const (
-	// AgentServicePickProcedure is the fully-qualified name of the AgentService's Pick RPC.
-	AgentServicePickProcedure = "/fairlead.v1.AgentService/Pick"
-	// AgentServiceReportProcedure is the fully-qualified name of the AgentService's Report RPC.
-	AgentServiceReportProcedure = "/fairlead.v1.AgentService/Report"
 	// AgentServiceGetAgentProcedure is the fully-qualified name of the AgentService's GetAgent RPC.
 	AgentServiceGetAgentProcedure = "/fairlead.v1.AgentService/GetAgent"
 )
 
 // AgentServiceClient is a client for the fairlead.v1.AgentService service.
 type AgentServiceClient interface {
-	// Pick selects an endpoint for one request.
-	Pick(context.Context, *v1.PickRequest) (*v1.PickResponse, error)
-	// Report records the outcomes of requests to picked endpoints.
-	Report(context.Context, *v1.ReportRequest) (*v1.ReportResponse, error)
 	// GetAgent returns the agent's status.
 	GetAgent(context.Context, *v1.GetAgentRequest) (*v1.GetAgentResponse, error)
 }
@@ -62,18 +54,6 @@ func NewAgentServiceClient(httpClient connect.HTTPClient, baseURL string, opts .
 	baseURL = strings.TrimRight(baseURL, "/")
 	agentServiceMethods := v1.File_fairlead_v1_agent_proto.Services().ByName("AgentService").Methods()
 	return &agentServiceClient{
-		pick: connect.NewClient[v1.PickRequest, v1.PickResponse](
-			httpClient,
-			baseURL+AgentServicePickProcedure,
-			connect.WithSchema(agentServiceMethods.ByName("Pick")),
-			connect.WithClientOptions(opts...),
-		),
-		report: connect.NewClient[v1.ReportRequest, v1.ReportResponse](
-			httpClient,
-			baseURL+AgentServiceReportProcedure,
-			connect.WithSchema(agentServiceMethods.ByName("Report")),
-			connect.WithClientOptions(opts...),
-		),
 		getAgent: connect.NewClient[v1.GetAgentRequest, v1.GetAgentResponse](
 			httpClient,
 			baseURL+AgentServiceGetAgentProcedure,
@@ -85,27 +65,7 @@ func NewAgentServiceClient(httpClient connect.HTTPClient, baseURL string, opts .
 
 // agentServiceClient implements AgentServiceClient.
 type agentServiceClient struct {
-	pick     *connect.Client[v1.PickRequest, v1.PickResponse]
-	report   *connect.Client[v1.ReportRequest, v1.ReportResponse]
 	getAgent *connect.Client[v1.GetAgentRequest, v1.GetAgentResponse]
-}
-
-// Pick calls fairlead.v1.AgentService.Pick.
-func (c *agentServiceClient) Pick(ctx context.Context, req *v1.PickRequest) (*v1.PickResponse, error) {
-	response, err := c.pick.CallUnary(ctx, connect.NewRequest(req))
-	if response != nil {
-		return response.Msg, err
-	}
-	return nil, err
-}
-
-// Report calls fairlead.v1.AgentService.Report.
-func (c *agentServiceClient) Report(ctx context.Context, req *v1.ReportRequest) (*v1.ReportResponse, error) {
-	response, err := c.report.CallUnary(ctx, connect.NewRequest(req))
-	if response != nil {
-		return response.Msg, err
-	}
-	return nil, err
 }
 
 // GetAgent calls fairlead.v1.AgentService.GetAgent.
@@ -119,10 +79,6 @@ func (c *agentServiceClient) GetAgent(ctx context.Context, req *v1.GetAgentReque
 
 // AgentServiceHandler is an implementation of the fairlead.v1.AgentService service.
 type AgentServiceHandler interface {
-	// Pick selects an endpoint for one request.
-	Pick(context.Context, *v1.PickRequest) (*v1.PickResponse, error)
-	// Report records the outcomes of requests to picked endpoints.
-	Report(context.Context, *v1.ReportRequest) (*v1.ReportResponse, error)
 	// GetAgent returns the agent's status.
 	GetAgent(context.Context, *v1.GetAgentRequest) (*v1.GetAgentResponse, error)
 }
@@ -134,18 +90,6 @@ type AgentServiceHandler interface {
 // and JSON codecs. They also support gzip compression.
 func NewAgentServiceHandler(svc AgentServiceHandler, opts ...connect.HandlerOption) (string, http.Handler) {
 	agentServiceMethods := v1.File_fairlead_v1_agent_proto.Services().ByName("AgentService").Methods()
-	agentServicePickHandler := connect.NewUnaryHandlerSimple(
-		AgentServicePickProcedure,
-		svc.Pick,
-		connect.WithSchema(agentServiceMethods.ByName("Pick")),
-		connect.WithHandlerOptions(opts...),
-	)
-	agentServiceReportHandler := connect.NewUnaryHandlerSimple(
-		AgentServiceReportProcedure,
-		svc.Report,
-		connect.WithSchema(agentServiceMethods.ByName("Report")),
-		connect.WithHandlerOptions(opts...),
-	)
 	agentServiceGetAgentHandler := connect.NewUnaryHandlerSimple(
 		AgentServiceGetAgentProcedure,
 		svc.GetAgent,
@@ -154,10 +98,6 @@ func NewAgentServiceHandler(svc AgentServiceHandler, opts ...connect.HandlerOpti
 	)
 	return "/fairlead.v1.AgentService/", http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		switch r.URL.Path {
-		case AgentServicePickProcedure:
-			agentServicePickHandler.ServeHTTP(w, r)
-		case AgentServiceReportProcedure:
-			agentServiceReportHandler.ServeHTTP(w, r)
 		case AgentServiceGetAgentProcedure:
 			agentServiceGetAgentHandler.ServeHTTP(w, r)
 		default:
@@ -168,14 +108,6 @@ func NewAgentServiceHandler(svc AgentServiceHandler, opts ...connect.HandlerOpti
 
 // UnimplementedAgentServiceHandler returns CodeUnimplemented from all methods.
 type UnimplementedAgentServiceHandler struct{}
-
-func (UnimplementedAgentServiceHandler) Pick(context.Context, *v1.PickRequest) (*v1.PickResponse, error) {
-	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.AgentService.Pick is not implemented"))
-}
-
-func (UnimplementedAgentServiceHandler) Report(context.Context, *v1.ReportRequest) (*v1.ReportResponse, error) {
-	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.AgentService.Report is not implemented"))
-}
 
 func (UnimplementedAgentServiceHandler) GetAgent(context.Context, *v1.GetAgentRequest) (*v1.GetAgentResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.AgentService.GetAgent is not implemented"))
