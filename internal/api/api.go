@@ -51,6 +51,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/discovery/source/orchestrator"
 	"github.com/fairlead-platform/fairlead/internal/discovery/source/static"
 	"github.com/fairlead-platform/fairlead/internal/schema/alert"
+	"github.com/fairlead-platform/fairlead/internal/schema/outcome"
 	"github.com/fairlead-platform/fairlead/internal/schema/policy"
 	"github.com/fairlead-platform/fairlead/internal/schema/routing"
 	"github.com/fairlead-platform/fairlead/internal/schema/slo"
@@ -227,6 +228,8 @@ type Diagnostics interface {
 	TrafficHistory(service string) []engine.TrafficSample
 	// RequestRates returns the current requests of all services, by name.
 	RequestRates() map[string]engine.RequestRates
+	// Calls returns the recent calls to and from a service, pool or job.
+	Calls(workload string) (incoming, outgoing []outcome.RecentCalls)
 }
 
 // API holds the handlers, and the components that the daemon also calls directly.

@@ -44,6 +44,12 @@ type fakeDiscovery struct {
 	sources      []inventory.ScopeStatus
 	differences  []inventory.Difference
 	decided      engine.EjectionDecision
+	incoming     []outcome.RecentCalls
+	outgoing     []outcome.RecentCalls
+}
+
+func (b *fakeDiscovery) Calls(string) (incoming, outgoing []outcome.RecentCalls) {
+	return slices.Clone(b.incoming), slices.Clone(b.outgoing)
 }
 
 func (b *fakeDiscovery) InstanceStatuses(name string) ([]engine.InstanceStatus, bool) {

@@ -6,10 +6,13 @@ import (
 	"fmt"
 	"math"
 	"slices"
+	"strings"
 	"time"
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/control/ownership"
 	"github.com/fairlead-platform/fairlead/internal/deploy/explain"
+	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/deploy/state"
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
@@ -29,12 +32,18 @@ func (a *serviceAPI) ExplainService(ctx context.Context, req *fairleadv1.Explain
 		return nil, err
 	}
 	if s.Empty() && a.state.GatewayWithOrphanedRoute(name) == "" {
+		if owner, _ := ownership.Owner(ctx, a.Store, name); owner == ownership.Job {
+			return a.explainJob(ctx, name)
+		}
 		return a.explainExternal(ctx, name)
 	}
 	for i := range s.Sagas {
 		s.Sagas[i].Value.RetryAt = state.NextRetry(s.Sagas[i].Value, a.Leader)
 	}
 	health := a.health.snapshotHealth(s, w)
+	if req.GetCallsOnly() {
+		return a.withCalls(ctx, &fairleadv1.ExplainServiceResponse{Service: name, Health: healthProto(health)}, isReleasing(s)), nil
+	}
 	release := rolloutStatus(a.Leader, name, s.Catalog.Value)
 	alerts, problems := a.alertsOf(name)
 	r := explain.Explain(explain.Input{
@@ -55,7 +64,41 @@ func (a *serviceAPI) ExplainService(ctx context.Context, req *fairleadv1.Explain
 	for _, s := range r.Sections {
 		out.Sections = append(out.Sections, &fairleadv1.ExplainSection{Title: s.Title, Lines: conditionsProto(s.Lines)})
 	}
-	return out, nil
+	return a.withCalls(ctx, out, isReleasing(s)), nil
+}
+
+// isReleasing reports whether a deploy is unfinished or has failed.
+func isReleasing(s *service.Snapshot) bool {
+	_, failed := s.Operations().FailedRelease()
+	return failed || slices.ContainsFunc(s.Sagas, func(r service.Doc[saga.Record]) bool { return r.Value.Open() && r.Value.Kind == service.WorkDeploy })
+}
+
+// explainJob reports the state of a job's latest run, and its failed tasks.
+func (d *deps) explainJob(ctx context.Context, name string) (*fairleadv1.ExplainServiceResponse, error) {
+	jobs := &jobAPI{d}
+	j, err := jobs.describe(ctx, name)
+	if err != nil {
+		return nil, err
+	}
+	summary, run := alert.New("NoRuns", "The job has not run yet. To start it, run `fairlead job run {job}`.", name), j.GetLatestRun()
+	if run != nil {
+		if detailed, err := jobs.GetRun(ctx, &fairleadv1.GetRunRequest{Run: run.GetName()}); err == nil { // it may just have left the history
+			run = detailed.GetRun()
+		}
+		summary = alert.New("LatestRun", "The job's latest run is {run} ({state}). For details, run `fairlead status {job}`.",
+			run.GetName(), strings.ToLower(strings.TrimPrefix(run.GetState().String(), "RUN_STATE_")), name)
+	}
+	var tasks alert.List
+	for _, t := range run.GetTasks() {
+		if t.GetLastError() != "" && len(tasks) < maxInstanceFindings {
+			tasks.Add("TaskFailed", "Task {task} ({state}): {error}", t.GetIndex(), t.GetState(), t.GetLastError())
+		}
+	}
+	out := &fairleadv1.ExplainServiceResponse{Service: name, Summary: wire.ConditionProto(summary)}
+	if lines := slices.Concat(j.GetConditions(), run.GetConditions(), conditionsProto(tasks)); len(lines) > 0 {
+		out.Sections = []*fairleadv1.ExplainSection{{Title: "job", Lines: lines}}
+	}
+	return d.withCalls(ctx, out, len(tasks) > 0 || run.GetState() == fairleadv1.RunState_RUN_STATE_FAILED), nil
 }
 
 // explainExternal reports the reachability and health of a service that Fairlead does not deploy.
@@ -81,7 +124,7 @@ func (a *serviceAPI) explainExternal(ctx context.Context, name string) (*fairlea
 		section("access", alert.List{access.Condition()}),
 		a.commonSections(ctx, name),
 	)
-	return out, nil
+	return a.withCalls(ctx, out, false), nil
 }
 
 // commonSections returns the sections that a service has whatever the source of its instances.

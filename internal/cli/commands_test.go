@@ -332,7 +332,7 @@ func TestOutput_KeysAreStable(t *testing.T) {
 		{"get hello", "annotations autoscaling clusterLocal deleted generation hostNames instances labels paused restartGeneration service strategy template traffic updatedAt updatedBy"},
 		{"status hello", "access alerts autoscaling certificates deleting denied deployment desiredTraffic failedRelease generation health hostNames instances kind missingCredits notes observedGeneration paused pinned queue regions revisions rollout routes scaling service sourceTraffic stops subscribers traffic url view warm warmUntil"},
 		{"rollout history hello", "revisions"},
-		{"explain hello", "health sections service summary"},
+		{"explain hello", "callees callers health sections service summary"},
 		{"events hello", "events"},
 		{"discovery routes hello", "callers omitted plan routers routes service stops unreachableRelays view"},
 		{"instances hello", "guards health instances observing omitted service sourceTraffic traffic zones"},

@@ -8,7 +8,7 @@ import (
 )
 
 type explainCmd struct {
-	Name string `arg:"" name:"service[/instance]" noun:"service" help:"Name of the service, optionally followed by an instance's ID, slot, name or address."`
+	Name string `arg:"" name:"service[/instance]" noun:"service" help:"A service, pool or job, optionally followed by an instance's ID, slot, name or address."`
 }
 
 func (cmd *explainCmd) Run(c *invocation, cl *client) error {
@@ -23,7 +23,28 @@ func (cmd *explainCmd) Run(c *invocation, cl *client) error {
 			c.out.line("\n%s", c.out.colorize(bold, s.GetTitle()))
 			printMessages(c.out, "  ", s.GetLines())
 		}
+		printCalls(c.out, "CALLER", m.GetCallers())
+		printCalls(c.out, "CALLEE", m.GetCallees())
 	})
+}
+
+// printCalls prints a table of callers or callees, if there are any.
+func printCalls(p *printer, heading string, calls []*fairleadv1.CallRate) {
+	const maxRows = 20
+	if len(calls) == 0 {
+		return
+	}
+	p.line("")
+	printRows(p, heading+" REQUESTS/S ERRORS", calls[:min(len(calls), maxRows)], func(r *fairleadv1.CallRate) []string {
+		errors := "-"
+		if r.ErrorsPerSecond != nil {
+			errors = fmt.Sprintf("%.1f%%", 100*r.GetErrorsPerSecond()/r.GetRequestsPerSecond())
+		}
+		return []string{r.GetName(), fmt.Sprintf("%.2f", r.GetRequestsPerSecond()), errors}
+	})
+	if len(calls) > maxRows {
+		p.line("and %d more; use -o json to see all", len(calls)-maxRows)
+	}
 }
 
 type eventsCmd struct {

@@ -92,7 +92,7 @@ func redirect(inv *invocation, command *kong.Node, err error) error {
 func redirectToJob(inv *invocation, cl *client, name, path string, err error) error {
 	hint := "see `fairlead job --help`"
 	switch path {
-	case "status", "explain":
+	case "status":
 		return showJobOrRun(inv, cl, name)
 	case "events":
 		return (&jobRunsCmd{jobName{name}}).Run(inv, cl)

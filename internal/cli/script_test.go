@@ -62,6 +62,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/region/peering"
 	"github.com/fairlead-platform/fairlead/internal/schema/alert"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
+	"github.com/fairlead-platform/fairlead/internal/schema/outcome"
 	"github.com/fairlead-platform/fairlead/internal/schema/policy"
 	"github.com/fairlead-platform/fairlead/internal/schema/routing"
 	"github.com/fairlead-platform/fairlead/internal/schema/viewdiff"
@@ -317,6 +318,8 @@ func (p *fakeServer) EvidenceHistory(context.Context, string, string, time.Durat
 }
 
 func (p *fakeServer) TrafficHistory(string) []engine.TrafficSample { return nil }
+
+func (p *fakeServer) Calls(string) (incoming, outgoing []outcome.RecentCalls) { return nil, nil }
 
 func (p *fakeServer) RequestRates() map[string]engine.RequestRates { return nil }
 

@@ -57,7 +57,7 @@ var procedures = strings.Fields(`
 	JobAPIService/GetJob JobAPIService/GetRun JobAPIService/ListJobs JobAPIService/ListRuns JobAPIService/StreamRunLogs
 	OverrideAPIService/AddOverride OverrideAPIService/ListOverrides OverrideAPIService/RemoveOverride
 	PeeringAPIService/ListPeers ResourceService/GetResource ResourceService/ListResources
-	ServiceAPIService/AbortService ServiceAPIService/GetService ServiceAPIService/GetStatus
+	ServiceAPIService/AbortService ServiceAPIService/ExplainService ServiceAPIService/GetService ServiceAPIService/GetStatus
 	ServiceAPIService/ListEvents ServiceAPIService/ListServices
 	ServiceAPIService/PromoteService ServiceAPIService/RetryService ServiceAPIService/RollbackService
 	ServiceAPIService/ScaleService ServiceAPIService/StreamLogs

@@ -3,6 +3,7 @@ package daemon
 import (
 	"context"
 	"errors"
+	"regexp"
 	"strings"
 	"testing"
 	"time"
@@ -39,4 +40,28 @@ func TestExplain_ReportsFailingLoadsOfWorkload(t *testing.T) {
 		return strings.Contains(out, "UnattributedErrors")
 	}))
 	noError(t, errors.Join(conn.Close(), control.stop()))
+}
+
+func TestExplain_ShowsCallsOfJob(t *testing.T) {
+	c := newAuthzCluster(t)
+	for name, address := range map[string]string{"db": "127.0.0.1:9", "vault": "127.0.0.1:10"} {
+		c.cli("set", name, "endpoints="+address)
+		c.awaitOutput(address, "resolve", name)
+	}
+	c.cli("set", "vault", "policy.allowedCallers+=service/other")
+	c.cli("job", "deploy", "check", "--", "true")
+	const allow = "fairlead set vault policy.allowedCallers+=service/check"
+	client := c.client("service/check")
+	c.await("the job's calls are shown", func() bool {
+		client.open("control", "ReportOutcomes", `{"sequence": 1, "unsent": [{"service": "db", "unroutable": 1}, {"service": "vault", "denied": 1}]}`).wait()
+		return strings.Contains(c.cli("explain", "check"), allow)
+	})
+	for name, pattern := range map[string]string{
+		"check": `CALLEE .*\ndb +[\d.]+ +100\.0%`, "db": `CALLER .*\nservice/check +[\d.]+ +100\.0%`, "vault": regexp.QuoteMeta(allow),
+	} {
+		out := c.cli("explain", name)
+		if t.Log(out); !regexp.MustCompile(pattern).MatchString(out) {
+			t.Errorf("explain %s does not match %s", name, pattern)
+		}
+	}
 }

@@ -27,7 +27,8 @@ import (
 // aggregator merges subscribers' outcome reports and sends them to the control plane every second.
 // Batches that cannot be sent are dropped, because old outcomes have little value.
 type aggregator struct {
-	log *slog.Logger
+	log   *slog.Logger
+	calls outcome.CallTable
 
 	mu                sync.Mutex
 	merger            *outcome.Merger
@@ -45,6 +46,7 @@ type aggregator struct {
 	// Reused for each report.
 	allowed []*pb.InstanceOutcomes
 	decoder ingest.RowDecoder
+	called  outcome.CallList
 }
 
 type serviceRevision struct{ service, revision string }
@@ -118,12 +120,13 @@ func (a *aggregator) newStreamHandler(reporterID string, peer authz.Caller) func
 // skips services that the client is not allowed to call. It always returns true (accepted).
 func (a *aggregator) newReportHandler(reporterID string, caller authz.Caller) func(*pb.ReportOutcomesRequest) bool {
 	t, group := outcome.NewStream(reporterID), canary.GroupOf(caller)
+	reporter := authz.ParseCaller(reporterID) // without a workload, unless the client is an agent
 	return func(m *pb.ReportOutcomesRequest) bool {
 		size := proto.Size(m)
 		a.mu.Lock()
 		defer a.mu.Unlock()
 		clear(a.allowed) // or the tail of a longer report would stay reachable
-		a.allowed = a.allowed[:0]
+		a.allowed, a.called = a.allowed[:0], a.called[:0]
 		last, denied := "", false
 		for _, o := range m.GetRows() {
 			if service := a.merger.Service(o.GetInstance()); service != last {
@@ -133,7 +136,7 @@ func (a *aggregator) newReportHandler(reporterID string, caller authz.Caller) fu
 			if denied {
 				a.forbidden++
 			} else {
-				a.allowed = append(a.allowed, o)
+				a.allowed, a.called = append(a.allowed, o), a.called.With(reporter, last, o.GetOk(), o.GetFailed())
 			}
 		}
 		seen, calls := a.decoder.Decode(a.allowed)
@@ -142,10 +145,32 @@ func (a *aggregator) newReportHandler(reporterID string, caller authz.Caller) fu
 		t.SetCaller(outcome.Caller{Zone: m.GetZone(), Revision: m.GetRevision()})
 		if a.merger.Add(t, m.GetSequence(), seen) {
 			a.addSamples(group, seen)
-			a.addLoads(caller, ingest.DecodeLoads(m.GetLoads()))
+			a.addLoads(reporter, ingest.DecodeLoads(m.GetLoads()))
+			for _, u := range ingest.DecodeUnsent(m.GetUnsent()) {
+				if allowList, exists := a.allowList(u.Service); exists {
+					a.called = a.called.WithUnsent(reporter, u, allowList)
+				} else {
+					a.dropped++
+				}
+			}
+			a.calls.Add(a.called)
 		}
 		return true
 	}
+}
+
+// allowList returns the callers that a service allows. A node proxy may deny a call without subscribing
+// to the service, so the directory counts too. The caller must hold a.mu.
+func (a *aggregator) allowList(service string) (list []string, exists bool) {
+	if v := a.views[service]; v != nil {
+		return v.Callers, true
+	}
+	directory := cmp.Or(a.views[view.DirectoryName], &view.Service{}).Directory
+	i, found := slices.BinarySearchFunc(directory, service, func(e view.DirectoryEntry, name string) int { return cmp.Compare(e.Name, name) })
+	if !found {
+		return nil, false
+	}
+	return directory[i].Callers, true
 }
 
 // addSamples sums a client's requests to services whose revisions may be under comparison. The caller
@@ -182,6 +207,7 @@ func (a *aggregator) addLoads(caller authz.Caller, loads []outcome.Load) {
 			if a.mixed[l.Service] {
 				a.samples.Add(l.Service, l.Revision, canary.GroupOf(caller), canary.CountsOfLoad(&l))
 			}
+			a.called = a.called.With(caller, l.Service, l.OK, l.Failed)
 			l.Add(sum)
 			a.loads[key] = l
 		}
@@ -200,10 +226,11 @@ func (a *aggregator) flush() []ingest.RelayReport {
 	batch.Loads = slices.Collect(maps.Values(a.loads))
 	clear(a.loads)
 	batch.RevisionSamples = a.samples.Flush()
+	a.calls.Tick(func(c outcome.Calls) { batch.Calls = append(batch.Calls, c) })
 	reports := ingest.EncodeRelayBatch(batch)
 	reports[0].Message.Bytes, reports[0].Message.TrafficBytes = a.reportBytes, a.trafficBytes
 	a.reportBytes, a.trafficBytes = 0, 0
-	if len(batch.Instances)+len(batch.Loads) == 0 {
+	if len(batch.Instances)+len(batch.Loads)+len(batch.Calls) == 0 {
 		return nil
 	}
 	return reports
@@ -214,6 +241,7 @@ const flushInterval = time.Second
 // sendLoop forwards the merged request outcomes to the control plane every second until ctx is done.
 func (a *aggregator) sendLoop(ctx context.Context, conn grpc.ClientConnInterface) {
 	a.flush() // discard outcomes collected while disconnected
+	a.calls.Forget()
 	var stream pb.EvidenceService_ReportMergedClient
 	closeStream := func() {}
 	defer func() { closeStream() }()

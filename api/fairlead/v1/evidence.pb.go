@@ -88,8 +88,10 @@ type ReportOutcomesRequest struct {
 	Zone     string `protobuf:"bytes,3,opt,name=zone,proto3" json:"zone,omitempty"`
 	Revision string `protobuf:"bytes,4,opt,name=revision,proto3" json:"revision,omitempty"`
 	// The program on an agent's machine that made the requests. Empty for the reporter itself.
-	Workload      string          `protobuf:"bytes,5,opt,name=workload,proto3" json:"workload,omitempty"`
-	Loads         []*RevisionLoad `protobuf:"bytes,6,rep,name=loads,proto3" json:"loads,omitempty"`
+	Workload string          `protobuf:"bytes,5,opt,name=workload,proto3" json:"workload,omitempty"`
+	Loads    []*RevisionLoad `protobuf:"bytes,6,rep,name=loads,proto3" json:"loads,omitempty"`
+	// A batch may have nothing else.
+	Unsent        []*UnsentCalls `protobuf:"bytes,7,rep,name=unsent,proto3" json:"unsent,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -166,6 +168,77 @@ func (x *ReportOutcomesRequest) GetLoads() []*RevisionLoad {
 	return nil
 }
 
+func (x *ReportOutcomesRequest) GetUnsent() []*UnsentCalls {
+	if x != nil {
+		return x.Unsent
+	}
+	return nil
+}
+
+// UnsentCalls counts a node proxy's calls to a service that reached no instance. They appear in the map
+// of calls, and are never evidence about an instance.
+type UnsentCalls struct {
+	state   protoimpl.MessageState `protogen:"open.v1"`
+	Service string                 `protobuf:"bytes,1,opt,name=service,proto3" json:"service,omitempty"`
+	// No instance was available.
+	Unroutable uint32 `protobuf:"varint,2,opt,name=unroutable,proto3" json:"unroutable,omitempty"`
+	// The service's policy, or default deny, refused the caller.
+	Denied        uint32 `protobuf:"varint,3,opt,name=denied,proto3" json:"denied,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *UnsentCalls) Reset() {
+	*x = UnsentCalls{}
+	mi := &file_fairlead_v1_evidence_proto_msgTypes[1]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *UnsentCalls) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*UnsentCalls) ProtoMessage() {}
+
+func (x *UnsentCalls) ProtoReflect() protoreflect.Message {
+	mi := &file_fairlead_v1_evidence_proto_msgTypes[1]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use UnsentCalls.ProtoReflect.Descriptor instead.
+func (*UnsentCalls) Descriptor() ([]byte, []int) {
+	return file_fairlead_v1_evidence_proto_rawDescGZIP(), []int{1}
+}
+
+func (x *UnsentCalls) GetService() string {
+	if x != nil {
+		return x.Service
+	}
+	return ""
+}
+
+func (x *UnsentCalls) GetUnroutable() uint32 {
+	if x != nil {
+		return x.Unroutable
+	}
+	return 0
+}
+
+func (x *UnsentCalls) GetDenied() uint32 {
+	if x != nil {
+		return x.Denied
+	}
+	return 0
+}
+
 // RevisionLoad counts requests to one revision. It is never evidence about an instance. Gateways and
 // resolvers set only milli_concurrency. The other counts are from clients that do not report which
 // instances served them, such as proxyless gRPC clients.
@@ -192,7 +265,7 @@ type RevisionLoad struct {
 
 func (x *RevisionLoad) Reset() {
 	*x = RevisionLoad{}
-	mi := &file_fairlead_v1_evidence_proto_msgTypes[1]
+	mi := &file_fairlead_v1_evidence_proto_msgTypes[2]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -204,7 +277,7 @@ func (x *RevisionLoad) String() string {
 func (*RevisionLoad) ProtoMessage() {}
 
 func (x *RevisionLoad) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_evidence_proto_msgTypes[1]
+	mi := &file_fairlead_v1_evidence_proto_msgTypes[2]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -217,7 +290,7 @@ func (x *RevisionLoad) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevisionLoad.ProtoReflect.Descriptor instead.
 func (*RevisionLoad) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_evidence_proto_rawDescGZIP(), []int{1}
+	return file_fairlead_v1_evidence_proto_rawDescGZIP(), []int{2}
 }
 
 func (x *RevisionLoad) GetService() string {
@@ -305,7 +378,7 @@ type InstanceOutcomes struct {
 
 func (x *InstanceOutcomes) Reset() {
 	*x = InstanceOutcomes{}
-	mi := &file_fairlead_v1_evidence_proto_msgTypes[2]
+	mi := &file_fairlead_v1_evidence_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -317,7 +390,7 @@ func (x *InstanceOutcomes) String() string {
 func (*InstanceOutcomes) ProtoMessage() {}
 
 func (x *InstanceOutcomes) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_evidence_proto_msgTypes[2]
+	mi := &file_fairlead_v1_evidence_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -330,7 +403,7 @@ func (x *InstanceOutcomes) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InstanceOutcomes.ProtoReflect.Descriptor instead.
 func (*InstanceOutcomes) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_evidence_proto_rawDescGZIP(), []int{2}
+	return file_fairlead_v1_evidence_proto_rawDescGZIP(), []int{3}
 }
 
 func (x *InstanceOutcomes) GetInstance() string {
@@ -411,7 +484,7 @@ type ReportOutcomesResponse struct {
 
 func (x *ReportOutcomesResponse) Reset() {
 	*x = ReportOutcomesResponse{}
-	mi := &file_fairlead_v1_evidence_proto_msgTypes[3]
+	mi := &file_fairlead_v1_evidence_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -423,7 +496,7 @@ func (x *ReportOutcomesResponse) String() string {
 func (*ReportOutcomesResponse) ProtoMessage() {}
 
 func (x *ReportOutcomesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_evidence_proto_msgTypes[3]
+	mi := &file_fairlead_v1_evidence_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -436,7 +509,7 @@ func (x *ReportOutcomesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReportOutcomesResponse.ProtoReflect.Descriptor instead.
 func (*ReportOutcomesResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_evidence_proto_rawDescGZIP(), []int{3}
+	return file_fairlead_v1_evidence_proto_rawDescGZIP(), []int{4}
 }
 
 // ReportMergedRequest is a batch of merged outcomes. Dropped batches are not resent.
@@ -457,14 +530,16 @@ type ReportMergedRequest struct {
 	// The sum of the reporters' loads for each revision. A batch may have loads and no rows.
 	Loads []*RevisionLoad `protobuf:"bytes,8,rep,name=loads,proto3" json:"loads,omitempty"`
 	// The same requests as in rows and loads, only for services with endpoints of several revisions.
-	Samples       []*ReporterSample `protobuf:"bytes,220,rep,name=samples,proto3" json:"samples,omitempty"`
+	Samples []*ReporterSample `protobuf:"bytes,220,rep,name=samples,proto3" json:"samples,omitempty"`
+	// Sent every five seconds, for that period.
+	Calls         []*CallCounts `protobuf:"bytes,221,rep,name=calls,proto3" json:"calls,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *ReportMergedRequest) Reset() {
 	*x = ReportMergedRequest{}
-	mi := &file_fairlead_v1_evidence_proto_msgTypes[4]
+	mi := &file_fairlead_v1_evidence_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -476,7 +551,7 @@ func (x *ReportMergedRequest) String() string {
 func (*ReportMergedRequest) ProtoMessage() {}
 
 func (x *ReportMergedRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_evidence_proto_msgTypes[4]
+	mi := &file_fairlead_v1_evidence_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -489,7 +564,7 @@ func (x *ReportMergedRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReportMergedRequest.ProtoReflect.Descriptor instead.
 func (*ReportMergedRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_evidence_proto_rawDescGZIP(), []int{4}
+	return file_fairlead_v1_evidence_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *ReportMergedRequest) GetSequence() uint64 {
@@ -555,6 +630,92 @@ func (x *ReportMergedRequest) GetSamples() []*ReporterSample {
 	return nil
 }
 
+func (x *ReportMergedRequest) GetCalls() []*CallCounts {
+	if x != nil {
+		return x.Calls
+	}
+	return nil
+}
+
+// CallCounts sums one caller's calls to one service.
+type CallCounts struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// As in CallRate.name.
+	Caller  string `protobuf:"bytes,1,opt,name=caller,proto3" json:"caller,omitempty"`
+	Service string `protobuf:"bytes,2,opt,name=service,proto3" json:"service,omitempty"`
+	// Includes errors, but not denied.
+	Requests      uint32 `protobuf:"varint,3,opt,name=requests,proto3" json:"requests,omitempty"`
+	Errors        uint32 `protobuf:"varint,4,opt,name=errors,proto3" json:"errors,omitempty"`
+	Denied        uint32 `protobuf:"varint,5,opt,name=denied,proto3" json:"denied,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *CallCounts) Reset() {
+	*x = CallCounts{}
+	mi := &file_fairlead_v1_evidence_proto_msgTypes[6]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *CallCounts) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*CallCounts) ProtoMessage() {}
+
+func (x *CallCounts) ProtoReflect() protoreflect.Message {
+	mi := &file_fairlead_v1_evidence_proto_msgTypes[6]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use CallCounts.ProtoReflect.Descriptor instead.
+func (*CallCounts) Descriptor() ([]byte, []int) {
+	return file_fairlead_v1_evidence_proto_rawDescGZIP(), []int{6}
+}
+
+func (x *CallCounts) GetCaller() string {
+	if x != nil {
+		return x.Caller
+	}
+	return ""
+}
+
+func (x *CallCounts) GetService() string {
+	if x != nil {
+		return x.Service
+	}
+	return ""
+}
+
+func (x *CallCounts) GetRequests() uint32 {
+	if x != nil {
+		return x.Requests
+	}
+	return 0
+}
+
+func (x *CallCounts) GetErrors() uint32 {
+	if x != nil {
+		return x.Errors
+	}
+	return 0
+}
+
+func (x *CallCounts) GetDenied() uint32 {
+	if x != nil {
+		return x.Denied
+	}
+	return 0
+}
+
 // ReporterSample counts one reporter group's requests to one revision, for the comparison of revisions.
 type ReporterSample struct {
 	state    protoimpl.MessageState `protogen:"open.v1"`
@@ -573,7 +734,7 @@ type ReporterSample struct {
 
 func (x *ReporterSample) Reset() {
 	*x = ReporterSample{}
-	mi := &file_fairlead_v1_evidence_proto_msgTypes[5]
+	mi := &file_fairlead_v1_evidence_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -585,7 +746,7 @@ func (x *ReporterSample) String() string {
 func (*ReporterSample) ProtoMessage() {}
 
 func (x *ReporterSample) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_evidence_proto_msgTypes[5]
+	mi := &file_fairlead_v1_evidence_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -598,7 +759,7 @@ func (x *ReporterSample) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReporterSample.ProtoReflect.Descriptor instead.
 func (*ReporterSample) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_evidence_proto_rawDescGZIP(), []int{5}
+	return file_fairlead_v1_evidence_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *ReporterSample) GetService() string {
@@ -677,7 +838,7 @@ type MergedOutcomes struct {
 
 func (x *MergedOutcomes) Reset() {
 	*x = MergedOutcomes{}
-	mi := &file_fairlead_v1_evidence_proto_msgTypes[6]
+	mi := &file_fairlead_v1_evidence_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -689,7 +850,7 @@ func (x *MergedOutcomes) String() string {
 func (*MergedOutcomes) ProtoMessage() {}
 
 func (x *MergedOutcomes) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_evidence_proto_msgTypes[6]
+	mi := &file_fairlead_v1_evidence_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -702,7 +863,7 @@ func (x *MergedOutcomes) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MergedOutcomes.ProtoReflect.Descriptor instead.
 func (*MergedOutcomes) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_evidence_proto_rawDescGZIP(), []int{6}
+	return file_fairlead_v1_evidence_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *MergedOutcomes) GetInstance() string {
@@ -804,7 +965,7 @@ type LatencySamples struct {
 
 func (x *LatencySamples) Reset() {
 	*x = LatencySamples{}
-	mi := &file_fairlead_v1_evidence_proto_msgTypes[7]
+	mi := &file_fairlead_v1_evidence_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -816,7 +977,7 @@ func (x *LatencySamples) String() string {
 func (*LatencySamples) ProtoMessage() {}
 
 func (x *LatencySamples) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_evidence_proto_msgTypes[7]
+	mi := &file_fairlead_v1_evidence_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -829,7 +990,7 @@ func (x *LatencySamples) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LatencySamples.ProtoReflect.Descriptor instead.
 func (*LatencySamples) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_evidence_proto_rawDescGZIP(), []int{7}
+	return file_fairlead_v1_evidence_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *LatencySamples) GetBucket() uint32 {
@@ -869,7 +1030,7 @@ type ClientFailures struct {
 
 func (x *ClientFailures) Reset() {
 	*x = ClientFailures{}
-	mi := &file_fairlead_v1_evidence_proto_msgTypes[8]
+	mi := &file_fairlead_v1_evidence_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -881,7 +1042,7 @@ func (x *ClientFailures) String() string {
 func (*ClientFailures) ProtoMessage() {}
 
 func (x *ClientFailures) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_evidence_proto_msgTypes[8]
+	mi := &file_fairlead_v1_evidence_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -894,7 +1055,7 @@ func (x *ClientFailures) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClientFailures.ProtoReflect.Descriptor instead.
 func (*ClientFailures) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_evidence_proto_rawDescGZIP(), []int{8}
+	return file_fairlead_v1_evidence_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *ClientFailures) GetIdentity() string {
@@ -958,7 +1119,7 @@ type Subtotal struct {
 
 func (x *Subtotal) Reset() {
 	*x = Subtotal{}
-	mi := &file_fairlead_v1_evidence_proto_msgTypes[9]
+	mi := &file_fairlead_v1_evidence_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -970,7 +1131,7 @@ func (x *Subtotal) String() string {
 func (*Subtotal) ProtoMessage() {}
 
 func (x *Subtotal) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_evidence_proto_msgTypes[9]
+	mi := &file_fairlead_v1_evidence_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -983,7 +1144,7 @@ func (x *Subtotal) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Subtotal.ProtoReflect.Descriptor instead.
 func (*Subtotal) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_evidence_proto_rawDescGZIP(), []int{9}
+	return file_fairlead_v1_evidence_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *Subtotal) GetCaller() uint32 {
@@ -1074,7 +1235,7 @@ type ServiceSubtotal struct {
 
 func (x *ServiceSubtotal) Reset() {
 	*x = ServiceSubtotal{}
-	mi := &file_fairlead_v1_evidence_proto_msgTypes[10]
+	mi := &file_fairlead_v1_evidence_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1086,7 +1247,7 @@ func (x *ServiceSubtotal) String() string {
 func (*ServiceSubtotal) ProtoMessage() {}
 
 func (x *ServiceSubtotal) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_evidence_proto_msgTypes[10]
+	mi := &file_fairlead_v1_evidence_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1099,7 +1260,7 @@ func (x *ServiceSubtotal) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ServiceSubtotal.ProtoReflect.Descriptor instead.
 func (*ServiceSubtotal) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_evidence_proto_rawDescGZIP(), []int{10}
+	return file_fairlead_v1_evidence_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *ServiceSubtotal) GetService() string {
@@ -1159,7 +1320,7 @@ type ReportMergedResponse struct {
 
 func (x *ReportMergedResponse) Reset() {
 	*x = ReportMergedResponse{}
-	mi := &file_fairlead_v1_evidence_proto_msgTypes[11]
+	mi := &file_fairlead_v1_evidence_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1171,7 +1332,7 @@ func (x *ReportMergedResponse) String() string {
 func (*ReportMergedResponse) ProtoMessage() {}
 
 func (x *ReportMergedResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_evidence_proto_msgTypes[11]
+	mi := &file_fairlead_v1_evidence_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1184,7 +1345,7 @@ func (x *ReportMergedResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReportMergedResponse.ProtoReflect.Descriptor instead.
 func (*ReportMergedResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_evidence_proto_rawDescGZIP(), []int{11}
+	return file_fairlead_v1_evidence_proto_rawDescGZIP(), []int{13}
 }
 
 type ProbeRequest struct {
@@ -1201,7 +1362,7 @@ type ProbeRequest struct {
 
 func (x *ProbeRequest) Reset() {
 	*x = ProbeRequest{}
-	mi := &file_fairlead_v1_evidence_proto_msgTypes[12]
+	mi := &file_fairlead_v1_evidence_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1213,7 +1374,7 @@ func (x *ProbeRequest) String() string {
 func (*ProbeRequest) ProtoMessage() {}
 
 func (x *ProbeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_evidence_proto_msgTypes[12]
+	mi := &file_fairlead_v1_evidence_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1226,7 +1387,7 @@ func (x *ProbeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ProbeRequest.ProtoReflect.Descriptor instead.
 func (*ProbeRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_evidence_proto_rawDescGZIP(), []int{12}
+	return file_fairlead_v1_evidence_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *ProbeRequest) GetMessage() isProbeRequest_Message {
@@ -1299,7 +1460,7 @@ type ProberHello struct {
 
 func (x *ProberHello) Reset() {
 	*x = ProberHello{}
-	mi := &file_fairlead_v1_evidence_proto_msgTypes[13]
+	mi := &file_fairlead_v1_evidence_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1311,7 +1472,7 @@ func (x *ProberHello) String() string {
 func (*ProberHello) ProtoMessage() {}
 
 func (x *ProberHello) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_evidence_proto_msgTypes[13]
+	mi := &file_fairlead_v1_evidence_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1324,7 +1485,7 @@ func (x *ProberHello) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ProberHello.ProtoReflect.Descriptor instead.
 func (*ProberHello) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_evidence_proto_rawDescGZIP(), []int{13}
+	return file_fairlead_v1_evidence_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *ProberHello) GetName() string {
@@ -1367,7 +1528,7 @@ type ProbeBatch struct {
 
 func (x *ProbeBatch) Reset() {
 	*x = ProbeBatch{}
-	mi := &file_fairlead_v1_evidence_proto_msgTypes[14]
+	mi := &file_fairlead_v1_evidence_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1379,7 +1540,7 @@ func (x *ProbeBatch) String() string {
 func (*ProbeBatch) ProtoMessage() {}
 
 func (x *ProbeBatch) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_evidence_proto_msgTypes[14]
+	mi := &file_fairlead_v1_evidence_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1392,7 +1553,7 @@ func (x *ProbeBatch) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ProbeBatch.ProtoReflect.Descriptor instead.
 func (*ProbeBatch) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_evidence_proto_rawDescGZIP(), []int{14}
+	return file_fairlead_v1_evidence_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *ProbeBatch) GetSequence() uint64 {
@@ -1430,7 +1591,7 @@ type ProbeSample struct {
 
 func (x *ProbeSample) Reset() {
 	*x = ProbeSample{}
-	mi := &file_fairlead_v1_evidence_proto_msgTypes[15]
+	mi := &file_fairlead_v1_evidence_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1442,7 +1603,7 @@ func (x *ProbeSample) String() string {
 func (*ProbeSample) ProtoMessage() {}
 
 func (x *ProbeSample) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_evidence_proto_msgTypes[15]
+	mi := &file_fairlead_v1_evidence_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1455,7 +1616,7 @@ func (x *ProbeSample) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ProbeSample.ProtoReflect.Descriptor instead.
 func (*ProbeSample) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_evidence_proto_rawDescGZIP(), []int{15}
+	return file_fairlead_v1_evidence_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *ProbeSample) GetInstance() uint32 {
@@ -1515,7 +1676,7 @@ type ProberHeartbeat struct {
 
 func (x *ProberHeartbeat) Reset() {
 	*x = ProberHeartbeat{}
-	mi := &file_fairlead_v1_evidence_proto_msgTypes[16]
+	mi := &file_fairlead_v1_evidence_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1527,7 +1688,7 @@ func (x *ProberHeartbeat) String() string {
 func (*ProberHeartbeat) ProtoMessage() {}
 
 func (x *ProberHeartbeat) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_evidence_proto_msgTypes[16]
+	mi := &file_fairlead_v1_evidence_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1540,7 +1701,7 @@ func (x *ProberHeartbeat) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ProberHeartbeat.ProtoReflect.Descriptor instead.
 func (*ProberHeartbeat) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_evidence_proto_rawDescGZIP(), []int{16}
+	return file_fairlead_v1_evidence_proto_rawDescGZIP(), []int{18}
 }
 
 type ProbeResponse struct {
@@ -1557,7 +1718,7 @@ type ProbeResponse struct {
 
 func (x *ProbeResponse) Reset() {
 	*x = ProbeResponse{}
-	mi := &file_fairlead_v1_evidence_proto_msgTypes[17]
+	mi := &file_fairlead_v1_evidence_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1569,7 +1730,7 @@ func (x *ProbeResponse) String() string {
 func (*ProbeResponse) ProtoMessage() {}
 
 func (x *ProbeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_evidence_proto_msgTypes[17]
+	mi := &file_fairlead_v1_evidence_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1582,7 +1743,7 @@ func (x *ProbeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ProbeResponse.ProtoReflect.Descriptor instead.
 func (*ProbeResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_evidence_proto_rawDescGZIP(), []int{17}
+	return file_fairlead_v1_evidence_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *ProbeResponse) GetMessage() isProbeResponse_Message {
@@ -1658,7 +1819,7 @@ type ProbeAssignment struct {
 
 func (x *ProbeAssignment) Reset() {
 	*x = ProbeAssignment{}
-	mi := &file_fairlead_v1_evidence_proto_msgTypes[18]
+	mi := &file_fairlead_v1_evidence_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1670,7 +1831,7 @@ func (x *ProbeAssignment) String() string {
 func (*ProbeAssignment) ProtoMessage() {}
 
 func (x *ProbeAssignment) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_evidence_proto_msgTypes[18]
+	mi := &file_fairlead_v1_evidence_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1683,7 +1844,7 @@ func (x *ProbeAssignment) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ProbeAssignment.ProtoReflect.Descriptor instead.
 func (*ProbeAssignment) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_evidence_proto_rawDescGZIP(), []int{18}
+	return file_fairlead_v1_evidence_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *ProbeAssignment) GetEpoch() *Epoch {
@@ -1738,7 +1899,7 @@ type ProbeTarget struct {
 
 func (x *ProbeTarget) Reset() {
 	*x = ProbeTarget{}
-	mi := &file_fairlead_v1_evidence_proto_msgTypes[19]
+	mi := &file_fairlead_v1_evidence_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1750,7 +1911,7 @@ func (x *ProbeTarget) String() string {
 func (*ProbeTarget) ProtoMessage() {}
 
 func (x *ProbeTarget) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_evidence_proto_msgTypes[19]
+	mi := &file_fairlead_v1_evidence_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1763,7 +1924,7 @@ func (x *ProbeTarget) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ProbeTarget.ProtoReflect.Descriptor instead.
 func (*ProbeTarget) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_evidence_proto_rawDescGZIP(), []int{19}
+	return file_fairlead_v1_evidence_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *ProbeTarget) GetInstance() uint32 {
@@ -1826,7 +1987,7 @@ type ProbeCheck struct {
 
 func (x *ProbeCheck) Reset() {
 	*x = ProbeCheck{}
-	mi := &file_fairlead_v1_evidence_proto_msgTypes[20]
+	mi := &file_fairlead_v1_evidence_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1838,7 +1999,7 @@ func (x *ProbeCheck) String() string {
 func (*ProbeCheck) ProtoMessage() {}
 
 func (x *ProbeCheck) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_evidence_proto_msgTypes[20]
+	mi := &file_fairlead_v1_evidence_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1851,7 +2012,7 @@ func (x *ProbeCheck) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ProbeCheck.ProtoReflect.Descriptor instead.
 func (*ProbeCheck) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_evidence_proto_rawDescGZIP(), []int{20}
+	return file_fairlead_v1_evidence_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *ProbeCheck) GetProbe() *Probe {
@@ -1898,7 +2059,7 @@ type ProbeNow struct {
 
 func (x *ProbeNow) Reset() {
 	*x = ProbeNow{}
-	mi := &file_fairlead_v1_evidence_proto_msgTypes[21]
+	mi := &file_fairlead_v1_evidence_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1910,7 +2071,7 @@ func (x *ProbeNow) String() string {
 func (*ProbeNow) ProtoMessage() {}
 
 func (x *ProbeNow) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_evidence_proto_msgTypes[21]
+	mi := &file_fairlead_v1_evidence_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1923,7 +2084,7 @@ func (x *ProbeNow) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ProbeNow.ProtoReflect.Descriptor instead.
 func (*ProbeNow) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_evidence_proto_rawDescGZIP(), []int{21}
+	return file_fairlead_v1_evidence_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *ProbeNow) GetInstances() []uint32 {
@@ -1937,14 +2098,21 @@ var File_fairlead_v1_evidence_proto protoreflect.FileDescriptor
 
 const file_fairlead_v1_evidence_proto_rawDesc = "" +
 	"\n" +
-	"\x1afairlead/v1/evidence.proto\x12\vfairlead.v1\x1a\x18fairlead/v1/common.proto\x1a\x1afairlead/v1/template.proto\x1a\x1egoogle/protobuf/duration.proto\"\xe3\x01\n" +
+	"\x1afairlead/v1/evidence.proto\x12\vfairlead.v1\x1a\x18fairlead/v1/common.proto\x1a\x1afairlead/v1/template.proto\x1a\x1egoogle/protobuf/duration.proto\"\x95\x02\n" +
 	"\x15ReportOutcomesRequest\x12\x1a\n" +
 	"\bsequence\x18\x01 \x01(\x04R\bsequence\x121\n" +
 	"\x04rows\x18\x02 \x03(\v2\x1d.fairlead.v1.InstanceOutcomesR\x04rows\x12\x12\n" +
 	"\x04zone\x18\x03 \x01(\tR\x04zone\x12\x1a\n" +
 	"\brevision\x18\x04 \x01(\tR\brevision\x12\x1a\n" +
 	"\bworkload\x18\x05 \x01(\tR\bworkload\x12/\n" +
-	"\x05loads\x18\x06 \x03(\v2\x19.fairlead.v1.RevisionLoadR\x05loads\"\x88\x02\n" +
+	"\x05loads\x18\x06 \x03(\v2\x19.fairlead.v1.RevisionLoadR\x05loads\x120\n" +
+	"\x06unsent\x18\a \x03(\v2\x18.fairlead.v1.UnsentCallsR\x06unsent\"_\n" +
+	"\vUnsentCalls\x12\x18\n" +
+	"\aservice\x18\x01 \x01(\tR\aservice\x12\x1e\n" +
+	"\n" +
+	"unroutable\x18\x02 \x01(\rR\n" +
+	"unroutable\x12\x16\n" +
+	"\x06denied\x18\x03 \x01(\rR\x06denied\"\x88\x02\n" +
 	"\fRevisionLoad\x12\x18\n" +
 	"\aservice\x18\x01 \x01(\tR\aservice\x12\x1a\n" +
 	"\brevision\x18\x02 \x01(\tR\brevision\x12\x0e\n" +
@@ -1969,7 +2137,7 @@ const file_fairlead_v1_evidence_proto_rawDesc = "" +
 	"\aoverdue\x18\t \x01(\rR\aoverdue\x12#\n" +
 	"\rclient_errors\x18\n" +
 	" \x01(\rR\fclientErrors\"\x18\n" +
-	"\x16ReportOutcomesResponse\"\xf4\x02\n" +
+	"\x16ReportOutcomesResponse\"\xa4\x03\n" +
 	"\x13ReportMergedRequest\x12\x1a\n" +
 	"\bsequence\x18\x01 \x01(\x04R\bsequence\x12/\n" +
 	"\x04rows\x18\x02 \x03(\v2\x1b.fairlead.v1.MergedOutcomesR\x04rows\x12\x1c\n" +
@@ -1979,7 +2147,15 @@ const file_fairlead_v1_evidence_proto_rawDesc = "" +
 	"\acallers\x18\x06 \x03(\tR\acallers\x124\n" +
 	"\x06groups\x18\a \x03(\v2\x1c.fairlead.v1.ServiceSubtotalR\x06groups\x12/\n" +
 	"\x05loads\x18\b \x03(\v2\x19.fairlead.v1.RevisionLoadR\x05loads\x126\n" +
-	"\asamples\x18\xdc\x01 \x03(\v2\x1b.fairlead.v1.ReporterSampleR\asamples\"\xcf\x01\n" +
+	"\asamples\x18\xdc\x01 \x03(\v2\x1b.fairlead.v1.ReporterSampleR\asamples\x12.\n" +
+	"\x05calls\x18\xdd\x01 \x03(\v2\x17.fairlead.v1.CallCountsR\x05calls\"\x8a\x01\n" +
+	"\n" +
+	"CallCounts\x12\x16\n" +
+	"\x06caller\x18\x01 \x01(\tR\x06caller\x12\x18\n" +
+	"\aservice\x18\x02 \x01(\tR\aservice\x12\x1a\n" +
+	"\brequests\x18\x03 \x01(\rR\brequests\x12\x16\n" +
+	"\x06errors\x18\x04 \x01(\rR\x06errors\x12\x16\n" +
+	"\x06denied\x18\x05 \x01(\rR\x06denied\"\xcf\x01\n" +
 	"\x0eReporterSample\x12\x18\n" +
 	"\aservice\x18\x01 \x01(\tR\aservice\x12\x1a\n" +
 	"\brevision\x18\x02 \x01(\tR\brevision\x12\x14\n" +
@@ -2116,73 +2292,77 @@ func file_fairlead_v1_evidence_proto_rawDescGZIP() []byte {
 }
 
 var file_fairlead_v1_evidence_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_fairlead_v1_evidence_proto_msgTypes = make([]protoimpl.MessageInfo, 22)
+var file_fairlead_v1_evidence_proto_msgTypes = make([]protoimpl.MessageInfo, 24)
 var file_fairlead_v1_evidence_proto_goTypes = []any{
 	(ProbeResult)(0),               // 0: fairlead.v1.ProbeResult
 	(*ReportOutcomesRequest)(nil),  // 1: fairlead.v1.ReportOutcomesRequest
-	(*RevisionLoad)(nil),           // 2: fairlead.v1.RevisionLoad
-	(*InstanceOutcomes)(nil),       // 3: fairlead.v1.InstanceOutcomes
-	(*ReportOutcomesResponse)(nil), // 4: fairlead.v1.ReportOutcomesResponse
-	(*ReportMergedRequest)(nil),    // 5: fairlead.v1.ReportMergedRequest
-	(*ReporterSample)(nil),         // 6: fairlead.v1.ReporterSample
-	(*MergedOutcomes)(nil),         // 7: fairlead.v1.MergedOutcomes
-	(*LatencySamples)(nil),         // 8: fairlead.v1.LatencySamples
-	(*ClientFailures)(nil),         // 9: fairlead.v1.ClientFailures
-	(*Subtotal)(nil),               // 10: fairlead.v1.Subtotal
-	(*ServiceSubtotal)(nil),        // 11: fairlead.v1.ServiceSubtotal
-	(*ReportMergedResponse)(nil),   // 12: fairlead.v1.ReportMergedResponse
-	(*ProbeRequest)(nil),           // 13: fairlead.v1.ProbeRequest
-	(*ProberHello)(nil),            // 14: fairlead.v1.ProberHello
-	(*ProbeBatch)(nil),             // 15: fairlead.v1.ProbeBatch
-	(*ProbeSample)(nil),            // 16: fairlead.v1.ProbeSample
-	(*ProberHeartbeat)(nil),        // 17: fairlead.v1.ProberHeartbeat
-	(*ProbeResponse)(nil),          // 18: fairlead.v1.ProbeResponse
-	(*ProbeAssignment)(nil),        // 19: fairlead.v1.ProbeAssignment
-	(*ProbeTarget)(nil),            // 20: fairlead.v1.ProbeTarget
-	(*ProbeCheck)(nil),             // 21: fairlead.v1.ProbeCheck
-	(*ProbeNow)(nil),               // 22: fairlead.v1.ProbeNow
-	(*Epoch)(nil),                  // 23: fairlead.v1.Epoch
-	(*durationpb.Duration)(nil),    // 24: google.protobuf.Duration
-	(*Probe)(nil),                  // 25: fairlead.v1.Probe
+	(*UnsentCalls)(nil),            // 2: fairlead.v1.UnsentCalls
+	(*RevisionLoad)(nil),           // 3: fairlead.v1.RevisionLoad
+	(*InstanceOutcomes)(nil),       // 4: fairlead.v1.InstanceOutcomes
+	(*ReportOutcomesResponse)(nil), // 5: fairlead.v1.ReportOutcomesResponse
+	(*ReportMergedRequest)(nil),    // 6: fairlead.v1.ReportMergedRequest
+	(*CallCounts)(nil),             // 7: fairlead.v1.CallCounts
+	(*ReporterSample)(nil),         // 8: fairlead.v1.ReporterSample
+	(*MergedOutcomes)(nil),         // 9: fairlead.v1.MergedOutcomes
+	(*LatencySamples)(nil),         // 10: fairlead.v1.LatencySamples
+	(*ClientFailures)(nil),         // 11: fairlead.v1.ClientFailures
+	(*Subtotal)(nil),               // 12: fairlead.v1.Subtotal
+	(*ServiceSubtotal)(nil),        // 13: fairlead.v1.ServiceSubtotal
+	(*ReportMergedResponse)(nil),   // 14: fairlead.v1.ReportMergedResponse
+	(*ProbeRequest)(nil),           // 15: fairlead.v1.ProbeRequest
+	(*ProberHello)(nil),            // 16: fairlead.v1.ProberHello
+	(*ProbeBatch)(nil),             // 17: fairlead.v1.ProbeBatch
+	(*ProbeSample)(nil),            // 18: fairlead.v1.ProbeSample
+	(*ProberHeartbeat)(nil),        // 19: fairlead.v1.ProberHeartbeat
+	(*ProbeResponse)(nil),          // 20: fairlead.v1.ProbeResponse
+	(*ProbeAssignment)(nil),        // 21: fairlead.v1.ProbeAssignment
+	(*ProbeTarget)(nil),            // 22: fairlead.v1.ProbeTarget
+	(*ProbeCheck)(nil),             // 23: fairlead.v1.ProbeCheck
+	(*ProbeNow)(nil),               // 24: fairlead.v1.ProbeNow
+	(*Epoch)(nil),                  // 25: fairlead.v1.Epoch
+	(*durationpb.Duration)(nil),    // 26: google.protobuf.Duration
+	(*Probe)(nil),                  // 27: fairlead.v1.Probe
 }
 var file_fairlead_v1_evidence_proto_depIdxs = []int32{
-	3,  // 0: fairlead.v1.ReportOutcomesRequest.rows:type_name -> fairlead.v1.InstanceOutcomes
-	2,  // 1: fairlead.v1.ReportOutcomesRequest.loads:type_name -> fairlead.v1.RevisionLoad
-	7,  // 2: fairlead.v1.ReportMergedRequest.rows:type_name -> fairlead.v1.MergedOutcomes
-	11, // 3: fairlead.v1.ReportMergedRequest.groups:type_name -> fairlead.v1.ServiceSubtotal
-	2,  // 4: fairlead.v1.ReportMergedRequest.loads:type_name -> fairlead.v1.RevisionLoad
-	6,  // 5: fairlead.v1.ReportMergedRequest.samples:type_name -> fairlead.v1.ReporterSample
-	10, // 6: fairlead.v1.MergedOutcomes.total:type_name -> fairlead.v1.Subtotal
-	10, // 7: fairlead.v1.MergedOutcomes.zones:type_name -> fairlead.v1.Subtotal
-	10, // 8: fairlead.v1.MergedOutcomes.revisions:type_name -> fairlead.v1.Subtotal
-	10, // 9: fairlead.v1.MergedOutcomes.healthy_callers:type_name -> fairlead.v1.Subtotal
-	8,  // 10: fairlead.v1.MergedOutcomes.latency_samples:type_name -> fairlead.v1.LatencySamples
-	9,  // 11: fairlead.v1.Subtotal.sources:type_name -> fairlead.v1.ClientFailures
-	14, // 12: fairlead.v1.ProbeRequest.hello:type_name -> fairlead.v1.ProberHello
-	15, // 13: fairlead.v1.ProbeRequest.batch:type_name -> fairlead.v1.ProbeBatch
-	17, // 14: fairlead.v1.ProbeRequest.heartbeat:type_name -> fairlead.v1.ProberHeartbeat
-	23, // 15: fairlead.v1.ProberHello.epoch:type_name -> fairlead.v1.Epoch
-	16, // 16: fairlead.v1.ProbeBatch.samples:type_name -> fairlead.v1.ProbeSample
-	0,  // 17: fairlead.v1.ProbeSample.result:type_name -> fairlead.v1.ProbeResult
-	19, // 18: fairlead.v1.ProbeResponse.assignment:type_name -> fairlead.v1.ProbeAssignment
-	22, // 19: fairlead.v1.ProbeResponse.now:type_name -> fairlead.v1.ProbeNow
-	17, // 20: fairlead.v1.ProbeResponse.heartbeat:type_name -> fairlead.v1.ProberHeartbeat
-	23, // 21: fairlead.v1.ProbeAssignment.epoch:type_name -> fairlead.v1.Epoch
-	20, // 22: fairlead.v1.ProbeAssignment.targets:type_name -> fairlead.v1.ProbeTarget
-	21, // 23: fairlead.v1.ProbeTarget.check:type_name -> fairlead.v1.ProbeCheck
-	24, // 24: fairlead.v1.ProbeTarget.interval:type_name -> google.protobuf.Duration
-	25, // 25: fairlead.v1.ProbeCheck.probe:type_name -> fairlead.v1.Probe
-	1,  // 26: fairlead.v1.EvidenceService.ReportOutcomes:input_type -> fairlead.v1.ReportOutcomesRequest
-	5,  // 27: fairlead.v1.EvidenceService.ReportMerged:input_type -> fairlead.v1.ReportMergedRequest
-	13, // 28: fairlead.v1.ProbeService.Probe:input_type -> fairlead.v1.ProbeRequest
-	4,  // 29: fairlead.v1.EvidenceService.ReportOutcomes:output_type -> fairlead.v1.ReportOutcomesResponse
-	12, // 30: fairlead.v1.EvidenceService.ReportMerged:output_type -> fairlead.v1.ReportMergedResponse
-	18, // 31: fairlead.v1.ProbeService.Probe:output_type -> fairlead.v1.ProbeResponse
-	29, // [29:32] is the sub-list for method output_type
-	26, // [26:29] is the sub-list for method input_type
-	26, // [26:26] is the sub-list for extension type_name
-	26, // [26:26] is the sub-list for extension extendee
-	0,  // [0:26] is the sub-list for field type_name
+	4,  // 0: fairlead.v1.ReportOutcomesRequest.rows:type_name -> fairlead.v1.InstanceOutcomes
+	3,  // 1: fairlead.v1.ReportOutcomesRequest.loads:type_name -> fairlead.v1.RevisionLoad
+	2,  // 2: fairlead.v1.ReportOutcomesRequest.unsent:type_name -> fairlead.v1.UnsentCalls
+	9,  // 3: fairlead.v1.ReportMergedRequest.rows:type_name -> fairlead.v1.MergedOutcomes
+	13, // 4: fairlead.v1.ReportMergedRequest.groups:type_name -> fairlead.v1.ServiceSubtotal
+	3,  // 5: fairlead.v1.ReportMergedRequest.loads:type_name -> fairlead.v1.RevisionLoad
+	8,  // 6: fairlead.v1.ReportMergedRequest.samples:type_name -> fairlead.v1.ReporterSample
+	7,  // 7: fairlead.v1.ReportMergedRequest.calls:type_name -> fairlead.v1.CallCounts
+	12, // 8: fairlead.v1.MergedOutcomes.total:type_name -> fairlead.v1.Subtotal
+	12, // 9: fairlead.v1.MergedOutcomes.zones:type_name -> fairlead.v1.Subtotal
+	12, // 10: fairlead.v1.MergedOutcomes.revisions:type_name -> fairlead.v1.Subtotal
+	12, // 11: fairlead.v1.MergedOutcomes.healthy_callers:type_name -> fairlead.v1.Subtotal
+	10, // 12: fairlead.v1.MergedOutcomes.latency_samples:type_name -> fairlead.v1.LatencySamples
+	11, // 13: fairlead.v1.Subtotal.sources:type_name -> fairlead.v1.ClientFailures
+	16, // 14: fairlead.v1.ProbeRequest.hello:type_name -> fairlead.v1.ProberHello
+	17, // 15: fairlead.v1.ProbeRequest.batch:type_name -> fairlead.v1.ProbeBatch
+	19, // 16: fairlead.v1.ProbeRequest.heartbeat:type_name -> fairlead.v1.ProberHeartbeat
+	25, // 17: fairlead.v1.ProberHello.epoch:type_name -> fairlead.v1.Epoch
+	18, // 18: fairlead.v1.ProbeBatch.samples:type_name -> fairlead.v1.ProbeSample
+	0,  // 19: fairlead.v1.ProbeSample.result:type_name -> fairlead.v1.ProbeResult
+	21, // 20: fairlead.v1.ProbeResponse.assignment:type_name -> fairlead.v1.ProbeAssignment
+	24, // 21: fairlead.v1.ProbeResponse.now:type_name -> fairlead.v1.ProbeNow
+	19, // 22: fairlead.v1.ProbeResponse.heartbeat:type_name -> fairlead.v1.ProberHeartbeat
+	25, // 23: fairlead.v1.ProbeAssignment.epoch:type_name -> fairlead.v1.Epoch
+	22, // 24: fairlead.v1.ProbeAssignment.targets:type_name -> fairlead.v1.ProbeTarget
+	23, // 25: fairlead.v1.ProbeTarget.check:type_name -> fairlead.v1.ProbeCheck
+	26, // 26: fairlead.v1.ProbeTarget.interval:type_name -> google.protobuf.Duration
+	27, // 27: fairlead.v1.ProbeCheck.probe:type_name -> fairlead.v1.Probe
+	1,  // 28: fairlead.v1.EvidenceService.ReportOutcomes:input_type -> fairlead.v1.ReportOutcomesRequest
+	6,  // 29: fairlead.v1.EvidenceService.ReportMerged:input_type -> fairlead.v1.ReportMergedRequest
+	15, // 30: fairlead.v1.ProbeService.Probe:input_type -> fairlead.v1.ProbeRequest
+	5,  // 31: fairlead.v1.EvidenceService.ReportOutcomes:output_type -> fairlead.v1.ReportOutcomesResponse
+	14, // 32: fairlead.v1.EvidenceService.ReportMerged:output_type -> fairlead.v1.ReportMergedResponse
+	20, // 33: fairlead.v1.ProbeService.Probe:output_type -> fairlead.v1.ProbeResponse
+	31, // [31:34] is the sub-list for method output_type
+	28, // [28:31] is the sub-list for method input_type
+	28, // [28:28] is the sub-list for extension type_name
+	28, // [28:28] is the sub-list for extension extendee
+	0,  // [0:28] is the sub-list for field type_name
 }
 
 func init() { file_fairlead_v1_evidence_proto_init() }
@@ -2192,12 +2372,12 @@ func file_fairlead_v1_evidence_proto_init() {
 	}
 	file_fairlead_v1_common_proto_init()
 	file_fairlead_v1_template_proto_init()
-	file_fairlead_v1_evidence_proto_msgTypes[12].OneofWrappers = []any{
+	file_fairlead_v1_evidence_proto_msgTypes[14].OneofWrappers = []any{
 		(*ProbeRequest_Hello)(nil),
 		(*ProbeRequest_Batch)(nil),
 		(*ProbeRequest_Heartbeat)(nil),
 	}
-	file_fairlead_v1_evidence_proto_msgTypes[17].OneofWrappers = []any{
+	file_fairlead_v1_evidence_proto_msgTypes[19].OneofWrappers = []any{
 		(*ProbeResponse_Assignment)(nil),
 		(*ProbeResponse_Now)(nil),
 		(*ProbeResponse_Heartbeat)(nil),
@@ -2208,7 +2388,7 @@ func file_fairlead_v1_evidence_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_fairlead_v1_evidence_proto_rawDesc), len(file_fairlead_v1_evidence_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   22,
+			NumMessages:   24,
 			NumExtensions: 0,
 			NumServices:   2,
 		},

@@ -4171,8 +4171,11 @@ func (*DeleteRevisionResponse) Descriptor() ([]byte, []int) {
 }
 
 type ExplainServiceRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Service       string                 `protobuf:"bytes,1,opt,name=service,proto3" json:"service,omitempty"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The name of a service, pool or job.
+	Service string `protobuf:"bytes,1,opt,name=service,proto3" json:"service,omitempty"`
+	// Allows the server to omit the summary, and all sections but "calls".
+	CallsOnly     bool `protobuf:"varint,2,opt,name=calls_only,json=callsOnly,proto3" json:"calls_only,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4214,13 +4217,24 @@ func (x *ExplainServiceRequest) GetService() string {
 	return ""
 }
 
+func (x *ExplainServiceRequest) GetCallsOnly() bool {
+	if x != nil {
+		return x.CallsOnly
+	}
+	return false
+}
+
 type ExplainServiceResponse struct {
 	state   protoimpl.MessageState `protogen:"open.v1"`
 	Service string                 `protobuf:"bytes,1,opt,name=service,proto3" json:"service,omitempty"`
 	// The most severe condition.
-	Summary       *Condition        `protobuf:"bytes,2,opt,name=summary,proto3" json:"summary,omitempty"`
-	Sections      []*ExplainSection `protobuf:"bytes,3,rep,name=sections,proto3" json:"sections,omitempty"`
-	Health        *ServiceHealth    `protobuf:"bytes,4,opt,name=health,proto3" json:"health,omitempty"`
+	Summary  *Condition        `protobuf:"bytes,2,opt,name=summary,proto3" json:"summary,omitempty"`
+	Sections []*ExplainSection `protobuf:"bytes,3,rep,name=sections,proto3" json:"sections,omitempty"`
+	Health   *ServiceHealth    `protobuf:"bytes,4,opt,name=health,proto3" json:"health,omitempty"`
+	// Those with the most errors come first, and then the busiest. Workloads that the user may not read
+	// are omitted.
+	Callers       []*CallRate `protobuf:"bytes,5,rep,name=callers,proto3" json:"callers,omitempty"`
+	Callees       []*CallRate `protobuf:"bytes,6,rep,name=callees,proto3" json:"callees,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4283,6 +4297,85 @@ func (x *ExplainServiceResponse) GetHealth() *ServiceHealth {
 	return nil
 }
 
+func (x *ExplainServiceResponse) GetCallers() []*CallRate {
+	if x != nil {
+		return x.Callers
+	}
+	return nil
+}
+
+func (x *ExplainServiceResponse) GetCallees() []*CallRate {
+	if x != nil {
+		return x.Callees
+	}
+	return nil
+}
+
+// CallRate describes the calls from a caller, or to a callee, in about the last 30 seconds.
+type CallRate struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// A callee's name, or a caller's identity as a policy lists it. A * stands for the callers that were
+	// too many to track separately.
+	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	// Includes retries, and calls for which no instance was available.
+	RequestsPerSecond float32 `protobuf:"fixed32,2,opt,name=requests_per_second,json=requestsPerSecond,proto3" json:"requests_per_second,omitempty"`
+	// Unset for clients without an identity, whose failures are not reported.
+	ErrorsPerSecond *float32 `protobuf:"fixed32,3,opt,name=errors_per_second,json=errorsPerSecond,proto3,oneof" json:"errors_per_second,omitempty"`
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
+}
+
+func (x *CallRate) Reset() {
+	*x = CallRate{}
+	mi := &file_fairlead_v1_operator_proto_msgTypes[54]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *CallRate) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*CallRate) ProtoMessage() {}
+
+func (x *CallRate) ProtoReflect() protoreflect.Message {
+	mi := &file_fairlead_v1_operator_proto_msgTypes[54]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use CallRate.ProtoReflect.Descriptor instead.
+func (*CallRate) Descriptor() ([]byte, []int) {
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{54}
+}
+
+func (x *CallRate) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *CallRate) GetRequestsPerSecond() float32 {
+	if x != nil {
+		return x.RequestsPerSecond
+	}
+	return 0
+}
+
+func (x *CallRate) GetErrorsPerSecond() float32 {
+	if x != nil && x.ErrorsPerSecond != nil {
+		return *x.ErrorsPerSecond
+	}
+	return 0
+}
+
 type ExplainSection struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Such as desired, rollout, applied, routes, gateways, processes or actions.
@@ -4294,7 +4387,7 @@ type ExplainSection struct {
 
 func (x *ExplainSection) Reset() {
 	*x = ExplainSection{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[54]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4306,7 +4399,7 @@ func (x *ExplainSection) String() string {
 func (*ExplainSection) ProtoMessage() {}
 
 func (x *ExplainSection) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[54]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4319,7 +4412,7 @@ func (x *ExplainSection) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExplainSection.ProtoReflect.Descriptor instead.
 func (*ExplainSection) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{54}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *ExplainSection) GetTitle() string {
@@ -4346,7 +4439,7 @@ type ListEventsRequest struct {
 
 func (x *ListEventsRequest) Reset() {
 	*x = ListEventsRequest{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[55]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4358,7 +4451,7 @@ func (x *ListEventsRequest) String() string {
 func (*ListEventsRequest) ProtoMessage() {}
 
 func (x *ListEventsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[55]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4371,7 +4464,7 @@ func (x *ListEventsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListEventsRequest.ProtoReflect.Descriptor instead.
 func (*ListEventsRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{55}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *ListEventsRequest) GetService() string {
@@ -4397,7 +4490,7 @@ type ListEventsResponse struct {
 
 func (x *ListEventsResponse) Reset() {
 	*x = ListEventsResponse{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[56]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4409,7 +4502,7 @@ func (x *ListEventsResponse) String() string {
 func (*ListEventsResponse) ProtoMessage() {}
 
 func (x *ListEventsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[56]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4422,7 +4515,7 @@ func (x *ListEventsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListEventsResponse.ProtoReflect.Descriptor instead.
 func (*ListEventsResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{56}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *ListEventsResponse) GetEvents() []*Event {
@@ -4449,7 +4542,7 @@ type Event struct {
 
 func (x *Event) Reset() {
 	*x = Event{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[57]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4461,7 +4554,7 @@ func (x *Event) String() string {
 func (*Event) ProtoMessage() {}
 
 func (x *Event) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[57]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4474,7 +4567,7 @@ func (x *Event) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Event.ProtoReflect.Descriptor instead.
 func (*Event) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{57}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *Event) GetAt() *timestamppb.Timestamp {
@@ -4552,7 +4645,7 @@ type StreamLogsRequest struct {
 
 func (x *StreamLogsRequest) Reset() {
 	*x = StreamLogsRequest{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[58]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4564,7 +4657,7 @@ func (x *StreamLogsRequest) String() string {
 func (*StreamLogsRequest) ProtoMessage() {}
 
 func (x *StreamLogsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[58]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4577,7 +4670,7 @@ func (x *StreamLogsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StreamLogsRequest.ProtoReflect.Descriptor instead.
 func (*StreamLogsRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{58}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *StreamLogsRequest) GetService() string {
@@ -4640,7 +4733,7 @@ type StreamLogsResponse struct {
 
 func (x *StreamLogsResponse) Reset() {
 	*x = StreamLogsResponse{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[59]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4652,7 +4745,7 @@ func (x *StreamLogsResponse) String() string {
 func (*StreamLogsResponse) ProtoMessage() {}
 
 func (x *StreamLogsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[59]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4665,7 +4758,7 @@ func (x *StreamLogsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StreamLogsResponse.ProtoReflect.Descriptor instead.
 func (*StreamLogsResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{59}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *StreamLogsResponse) GetEntries() []*LogEntry {
@@ -4695,7 +4788,7 @@ type LogEntry struct {
 
 func (x *LogEntry) Reset() {
 	*x = LogEntry{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[60]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4707,7 +4800,7 @@ func (x *LogEntry) String() string {
 func (*LogEntry) ProtoMessage() {}
 
 func (x *LogEntry) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[60]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4720,7 +4813,7 @@ func (x *LogEntry) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LogEntry.ProtoReflect.Descriptor instead.
 func (*LogEntry) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{60}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *LogEntry) GetInstance() string {
@@ -4764,7 +4857,7 @@ type UploadArtifactRequest struct {
 
 func (x *UploadArtifactRequest) Reset() {
 	*x = UploadArtifactRequest{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[61]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4776,7 +4869,7 @@ func (x *UploadArtifactRequest) String() string {
 func (*UploadArtifactRequest) ProtoMessage() {}
 
 func (x *UploadArtifactRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[61]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4789,7 +4882,7 @@ func (x *UploadArtifactRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UploadArtifactRequest.ProtoReflect.Descriptor instead.
 func (*UploadArtifactRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{61}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *UploadArtifactRequest) GetPart() isUploadArtifactRequest_Part {
@@ -4845,7 +4938,7 @@ type ArtifactHeader struct {
 
 func (x *ArtifactHeader) Reset() {
 	*x = ArtifactHeader{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[62]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4857,7 +4950,7 @@ func (x *ArtifactHeader) String() string {
 func (*ArtifactHeader) ProtoMessage() {}
 
 func (x *ArtifactHeader) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[62]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4870,7 +4963,7 @@ func (x *ArtifactHeader) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ArtifactHeader.ProtoReflect.Descriptor instead.
 func (*ArtifactHeader) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{62}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *ArtifactHeader) GetDigest() string {
@@ -4903,7 +4996,7 @@ type UploadArtifactResponse struct {
 
 func (x *UploadArtifactResponse) Reset() {
 	*x = UploadArtifactResponse{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[63]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4915,7 +5008,7 @@ func (x *UploadArtifactResponse) String() string {
 func (*UploadArtifactResponse) ProtoMessage() {}
 
 func (x *UploadArtifactResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[63]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4928,7 +5021,7 @@ func (x *UploadArtifactResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UploadArtifactResponse.ProtoReflect.Descriptor instead.
 func (*UploadArtifactResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{63}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *UploadArtifactResponse) GetDigest() string {
@@ -4947,7 +5040,7 @@ type HasArtifactRequest struct {
 
 func (x *HasArtifactRequest) Reset() {
 	*x = HasArtifactRequest{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[64]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4959,7 +5052,7 @@ func (x *HasArtifactRequest) String() string {
 func (*HasArtifactRequest) ProtoMessage() {}
 
 func (x *HasArtifactRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[64]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4972,7 +5065,7 @@ func (x *HasArtifactRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HasArtifactRequest.ProtoReflect.Descriptor instead.
 func (*HasArtifactRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{64}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *HasArtifactRequest) GetDigest() string {
@@ -4991,7 +5084,7 @@ type HasArtifactResponse struct {
 
 func (x *HasArtifactResponse) Reset() {
 	*x = HasArtifactResponse{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[65]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5003,7 +5096,7 @@ func (x *HasArtifactResponse) String() string {
 func (*HasArtifactResponse) ProtoMessage() {}
 
 func (x *HasArtifactResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[65]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5016,7 +5109,7 @@ func (x *HasArtifactResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HasArtifactResponse.ProtoReflect.Descriptor instead.
 func (*HasArtifactResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{65}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *HasArtifactResponse) GetPresent() bool {
@@ -5039,7 +5132,7 @@ type CreateTokenRequest struct {
 
 func (x *CreateTokenRequest) Reset() {
 	*x = CreateTokenRequest{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[66]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5051,7 +5144,7 @@ func (x *CreateTokenRequest) String() string {
 func (*CreateTokenRequest) ProtoMessage() {}
 
 func (x *CreateTokenRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[66]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5064,7 +5157,7 @@ func (x *CreateTokenRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateTokenRequest.ProtoReflect.Descriptor instead.
 func (*CreateTokenRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{66}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *CreateTokenRequest) GetRole() string {
@@ -5098,7 +5191,7 @@ type CreateTokenResponse struct {
 
 func (x *CreateTokenResponse) Reset() {
 	*x = CreateTokenResponse{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[67]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5110,7 +5203,7 @@ func (x *CreateTokenResponse) String() string {
 func (*CreateTokenResponse) ProtoMessage() {}
 
 func (x *CreateTokenResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[67]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5123,7 +5216,7 @@ func (x *CreateTokenResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateTokenResponse.ProtoReflect.Descriptor instead.
 func (*CreateTokenResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{67}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *CreateTokenResponse) GetToken() string {
@@ -5148,7 +5241,7 @@ type ListGatewaysRequest struct {
 
 func (x *ListGatewaysRequest) Reset() {
 	*x = ListGatewaysRequest{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[68]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5160,7 +5253,7 @@ func (x *ListGatewaysRequest) String() string {
 func (*ListGatewaysRequest) ProtoMessage() {}
 
 func (x *ListGatewaysRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[68]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5173,7 +5266,7 @@ func (x *ListGatewaysRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListGatewaysRequest.ProtoReflect.Descriptor instead.
 func (*ListGatewaysRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{68}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{69}
 }
 
 type ListGatewaysResponse struct {
@@ -5185,7 +5278,7 @@ type ListGatewaysResponse struct {
 
 func (x *ListGatewaysResponse) Reset() {
 	*x = ListGatewaysResponse{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[69]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5197,7 +5290,7 @@ func (x *ListGatewaysResponse) String() string {
 func (*ListGatewaysResponse) ProtoMessage() {}
 
 func (x *ListGatewaysResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[69]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5210,7 +5303,7 @@ func (x *ListGatewaysResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListGatewaysResponse.ProtoReflect.Descriptor instead.
 func (*ListGatewaysResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{69}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *ListGatewaysResponse) GetGateways() []*GatewayStatus {
@@ -5243,7 +5336,7 @@ type GatewayStatus struct {
 
 func (x *GatewayStatus) Reset() {
 	*x = GatewayStatus{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[70]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5255,7 +5348,7 @@ func (x *GatewayStatus) String() string {
 func (*GatewayStatus) ProtoMessage() {}
 
 func (x *GatewayStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[70]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5268,7 +5361,7 @@ func (x *GatewayStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GatewayStatus.ProtoReflect.Descriptor instead.
 func (*GatewayStatus) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{70}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *GatewayStatus) GetName() string {
@@ -5364,7 +5457,7 @@ type RetireGatewayRequest struct {
 
 func (x *RetireGatewayRequest) Reset() {
 	*x = RetireGatewayRequest{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[71]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5376,7 +5469,7 @@ func (x *RetireGatewayRequest) String() string {
 func (*RetireGatewayRequest) ProtoMessage() {}
 
 func (x *RetireGatewayRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[71]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5389,7 +5482,7 @@ func (x *RetireGatewayRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RetireGatewayRequest.ProtoReflect.Descriptor instead.
 func (*RetireGatewayRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{71}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *RetireGatewayRequest) GetName() string {
@@ -5410,7 +5503,7 @@ type RetireGatewayResponse struct {
 
 func (x *RetireGatewayResponse) Reset() {
 	*x = RetireGatewayResponse{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[72]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5422,7 +5515,7 @@ func (x *RetireGatewayResponse) String() string {
 func (*RetireGatewayResponse) ProtoMessage() {}
 
 func (x *RetireGatewayResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[72]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5435,7 +5528,7 @@ func (x *RetireGatewayResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RetireGatewayResponse.ProtoReflect.Descriptor instead.
 func (*RetireGatewayResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{72}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{73}
 }
 
 func (x *RetireGatewayResponse) GetNameReusable() bool {
@@ -5454,7 +5547,7 @@ type RetireHostRequest struct {
 
 func (x *RetireHostRequest) Reset() {
 	*x = RetireHostRequest{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[73]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5466,7 +5559,7 @@ func (x *RetireHostRequest) String() string {
 func (*RetireHostRequest) ProtoMessage() {}
 
 func (x *RetireHostRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[73]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5479,7 +5572,7 @@ func (x *RetireHostRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RetireHostRequest.ProtoReflect.Descriptor instead.
 func (*RetireHostRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{73}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{74}
 }
 
 func (x *RetireHostRequest) GetName() string {
@@ -5497,7 +5590,7 @@ type RetireHostResponse struct {
 
 func (x *RetireHostResponse) Reset() {
 	*x = RetireHostResponse{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[74]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[75]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5509,7 +5602,7 @@ func (x *RetireHostResponse) String() string {
 func (*RetireHostResponse) ProtoMessage() {}
 
 func (x *RetireHostResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[74]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[75]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5522,7 +5615,7 @@ func (x *RetireHostResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RetireHostResponse.ProtoReflect.Descriptor instead.
 func (*RetireHostResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{74}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{75}
 }
 
 type DrainHostRequest struct {
@@ -5534,7 +5627,7 @@ type DrainHostRequest struct {
 
 func (x *DrainHostRequest) Reset() {
 	*x = DrainHostRequest{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[75]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[76]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5546,7 +5639,7 @@ func (x *DrainHostRequest) String() string {
 func (*DrainHostRequest) ProtoMessage() {}
 
 func (x *DrainHostRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[75]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[76]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5559,7 +5652,7 @@ func (x *DrainHostRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DrainHostRequest.ProtoReflect.Descriptor instead.
 func (*DrainHostRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{75}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{76}
 }
 
 func (x *DrainHostRequest) GetName() string {
@@ -5579,7 +5672,7 @@ type DrainHostResponse struct {
 
 func (x *DrainHostResponse) Reset() {
 	*x = DrainHostResponse{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[76]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[77]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5591,7 +5684,7 @@ func (x *DrainHostResponse) String() string {
 func (*DrainHostResponse) ProtoMessage() {}
 
 func (x *DrainHostResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[76]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[77]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5604,7 +5697,7 @@ func (x *DrainHostResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DrainHostResponse.ProtoReflect.Descriptor instead.
 func (*DrainHostResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{76}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{77}
 }
 
 func (x *DrainHostResponse) GetDetail() *Condition {
@@ -5623,7 +5716,7 @@ type UndrainHostRequest struct {
 
 func (x *UndrainHostRequest) Reset() {
 	*x = UndrainHostRequest{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[77]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[78]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5635,7 +5728,7 @@ func (x *UndrainHostRequest) String() string {
 func (*UndrainHostRequest) ProtoMessage() {}
 
 func (x *UndrainHostRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[77]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[78]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5648,7 +5741,7 @@ func (x *UndrainHostRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UndrainHostRequest.ProtoReflect.Descriptor instead.
 func (*UndrainHostRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{77}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{78}
 }
 
 func (x *UndrainHostRequest) GetName() string {
@@ -5666,7 +5759,7 @@ type UndrainHostResponse struct {
 
 func (x *UndrainHostResponse) Reset() {
 	*x = UndrainHostResponse{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[78]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[79]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5678,7 +5771,7 @@ func (x *UndrainHostResponse) String() string {
 func (*UndrainHostResponse) ProtoMessage() {}
 
 func (x *UndrainHostResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[78]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[79]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5691,7 +5784,7 @@ func (x *UndrainHostResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UndrainHostResponse.ProtoReflect.Descriptor instead.
 func (*UndrainHostResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{78}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{79}
 }
 
 type ListHostsRequest struct {
@@ -5702,7 +5795,7 @@ type ListHostsRequest struct {
 
 func (x *ListHostsRequest) Reset() {
 	*x = ListHostsRequest{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[79]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[80]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5714,7 +5807,7 @@ func (x *ListHostsRequest) String() string {
 func (*ListHostsRequest) ProtoMessage() {}
 
 func (x *ListHostsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[79]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[80]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5727,7 +5820,7 @@ func (x *ListHostsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListHostsRequest.ProtoReflect.Descriptor instead.
 func (*ListHostsRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{79}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{80}
 }
 
 type ListHostsResponse struct {
@@ -5741,7 +5834,7 @@ type ListHostsResponse struct {
 
 func (x *ListHostsResponse) Reset() {
 	*x = ListHostsResponse{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[80]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[81]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5753,7 +5846,7 @@ func (x *ListHostsResponse) String() string {
 func (*ListHostsResponse) ProtoMessage() {}
 
 func (x *ListHostsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[80]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[81]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5766,7 +5859,7 @@ func (x *ListHostsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListHostsResponse.ProtoReflect.Descriptor instead.
 func (*ListHostsResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{80}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{81}
 }
 
 func (x *ListHostsResponse) GetHosts() []*HostStatus {
@@ -5807,7 +5900,7 @@ type HostStatus struct {
 
 func (x *HostStatus) Reset() {
 	*x = HostStatus{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[81]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[82]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5819,7 +5912,7 @@ func (x *HostStatus) String() string {
 func (*HostStatus) ProtoMessage() {}
 
 func (x *HostStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[81]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[82]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5832,7 +5925,7 @@ func (x *HostStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HostStatus.ProtoReflect.Descriptor instead.
 func (*HostStatus) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{81}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{82}
 }
 
 func (x *HostStatus) GetName() string {
@@ -5920,7 +6013,7 @@ type GetInfoRequest struct {
 
 func (x *GetInfoRequest) Reset() {
 	*x = GetInfoRequest{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[82]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[83]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5932,7 +6025,7 @@ func (x *GetInfoRequest) String() string {
 func (*GetInfoRequest) ProtoMessage() {}
 
 func (x *GetInfoRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[82]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[83]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5945,7 +6038,7 @@ func (x *GetInfoRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetInfoRequest.ProtoReflect.Descriptor instead.
 func (*GetInfoRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{82}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{83}
 }
 
 type GetInfoResponse struct {
@@ -5965,7 +6058,7 @@ type GetInfoResponse struct {
 
 func (x *GetInfoResponse) Reset() {
 	*x = GetInfoResponse{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[83]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[84]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5977,7 +6070,7 @@ func (x *GetInfoResponse) String() string {
 func (*GetInfoResponse) ProtoMessage() {}
 
 func (x *GetInfoResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[83]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[84]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5990,7 +6083,7 @@ func (x *GetInfoResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetInfoResponse.ProtoReflect.Descriptor instead.
 func (*GetInfoResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{83}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{84}
 }
 
 func (x *GetInfoResponse) GetVersion() string {
@@ -6459,14 +6552,23 @@ const file_fairlead_v1_operator_proto_rawDesc = "" +
 	"\x15DeleteRevisionRequest\x12\x18\n" +
 	"\aservice\x18\x01 \x01(\tR\aservice\x12\x1a\n" +
 	"\brevision\x18\x02 \x01(\tR\brevision\"\x18\n" +
-	"\x16DeleteRevisionResponse\"1\n" +
+	"\x16DeleteRevisionResponse\"P\n" +
 	"\x15ExplainServiceRequest\x12\x18\n" +
-	"\aservice\x18\x01 \x01(\tR\aservice\"\xd1\x01\n" +
+	"\aservice\x18\x01 \x01(\tR\aservice\x12\x1d\n" +
+	"\n" +
+	"calls_only\x18\x02 \x01(\bR\tcallsOnly\"\xb3\x02\n" +
 	"\x16ExplainServiceResponse\x12\x18\n" +
 	"\aservice\x18\x01 \x01(\tR\aservice\x120\n" +
 	"\asummary\x18\x02 \x01(\v2\x16.fairlead.v1.ConditionR\asummary\x127\n" +
 	"\bsections\x18\x03 \x03(\v2\x1b.fairlead.v1.ExplainSectionR\bsections\x122\n" +
-	"\x06health\x18\x04 \x01(\v2\x1a.fairlead.v1.ServiceHealthR\x06health\"T\n" +
+	"\x06health\x18\x04 \x01(\v2\x1a.fairlead.v1.ServiceHealthR\x06health\x12/\n" +
+	"\acallers\x18\x05 \x03(\v2\x15.fairlead.v1.CallRateR\acallers\x12/\n" +
+	"\acallees\x18\x06 \x03(\v2\x15.fairlead.v1.CallRateR\acallees\"\x95\x01\n" +
+	"\bCallRate\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12.\n" +
+	"\x13requests_per_second\x18\x02 \x01(\x02R\x11requestsPerSecond\x12/\n" +
+	"\x11errors_per_second\x18\x03 \x01(\x02H\x00R\x0ferrorsPerSecond\x88\x01\x01B\x14\n" +
+	"\x12_errors_per_second\"T\n" +
 	"\x0eExplainSection\x12\x14\n" +
 	"\x05title\x18\x01 \x01(\tR\x05title\x12,\n" +
 	"\x05lines\x18\x02 \x03(\v2\x16.fairlead.v1.ConditionR\x05lines\"C\n" +
@@ -6680,7 +6782,7 @@ func file_fairlead_v1_operator_proto_rawDescGZIP() []byte {
 }
 
 var file_fairlead_v1_operator_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_fairlead_v1_operator_proto_msgTypes = make([]protoimpl.MessageInfo, 92)
+var file_fairlead_v1_operator_proto_msgTypes = make([]protoimpl.MessageInfo, 93)
 var file_fairlead_v1_operator_proto_goTypes = []any{
 	(HealthState)(0),                // 0: fairlead.v1.HealthState
 	(*Condition)(nil),               // 1: fairlead.v1.Condition
@@ -6737,94 +6839,95 @@ var file_fairlead_v1_operator_proto_goTypes = []any{
 	(*DeleteRevisionResponse)(nil),  // 52: fairlead.v1.DeleteRevisionResponse
 	(*ExplainServiceRequest)(nil),   // 53: fairlead.v1.ExplainServiceRequest
 	(*ExplainServiceResponse)(nil),  // 54: fairlead.v1.ExplainServiceResponse
-	(*ExplainSection)(nil),          // 55: fairlead.v1.ExplainSection
-	(*ListEventsRequest)(nil),       // 56: fairlead.v1.ListEventsRequest
-	(*ListEventsResponse)(nil),      // 57: fairlead.v1.ListEventsResponse
-	(*Event)(nil),                   // 58: fairlead.v1.Event
-	(*StreamLogsRequest)(nil),       // 59: fairlead.v1.StreamLogsRequest
-	(*StreamLogsResponse)(nil),      // 60: fairlead.v1.StreamLogsResponse
-	(*LogEntry)(nil),                // 61: fairlead.v1.LogEntry
-	(*UploadArtifactRequest)(nil),   // 62: fairlead.v1.UploadArtifactRequest
-	(*ArtifactHeader)(nil),          // 63: fairlead.v1.ArtifactHeader
-	(*UploadArtifactResponse)(nil),  // 64: fairlead.v1.UploadArtifactResponse
-	(*HasArtifactRequest)(nil),      // 65: fairlead.v1.HasArtifactRequest
-	(*HasArtifactResponse)(nil),     // 66: fairlead.v1.HasArtifactResponse
-	(*CreateTokenRequest)(nil),      // 67: fairlead.v1.CreateTokenRequest
-	(*CreateTokenResponse)(nil),     // 68: fairlead.v1.CreateTokenResponse
-	(*ListGatewaysRequest)(nil),     // 69: fairlead.v1.ListGatewaysRequest
-	(*ListGatewaysResponse)(nil),    // 70: fairlead.v1.ListGatewaysResponse
-	(*GatewayStatus)(nil),           // 71: fairlead.v1.GatewayStatus
-	(*RetireGatewayRequest)(nil),    // 72: fairlead.v1.RetireGatewayRequest
-	(*RetireGatewayResponse)(nil),   // 73: fairlead.v1.RetireGatewayResponse
-	(*RetireHostRequest)(nil),       // 74: fairlead.v1.RetireHostRequest
-	(*RetireHostResponse)(nil),      // 75: fairlead.v1.RetireHostResponse
-	(*DrainHostRequest)(nil),        // 76: fairlead.v1.DrainHostRequest
-	(*DrainHostResponse)(nil),       // 77: fairlead.v1.DrainHostResponse
-	(*UndrainHostRequest)(nil),      // 78: fairlead.v1.UndrainHostRequest
-	(*UndrainHostResponse)(nil),     // 79: fairlead.v1.UndrainHostResponse
-	(*ListHostsRequest)(nil),        // 80: fairlead.v1.ListHostsRequest
-	(*ListHostsResponse)(nil),       // 81: fairlead.v1.ListHostsResponse
-	(*HostStatus)(nil),              // 82: fairlead.v1.HostStatus
-	(*GetInfoRequest)(nil),          // 83: fairlead.v1.GetInfoRequest
-	(*GetInfoResponse)(nil),         // 84: fairlead.v1.GetInfoResponse
-	nil,                             // 85: fairlead.v1.Condition.DetailsEntry
-	nil,                             // 86: fairlead.v1.DeployRequest.LabelsEntry
-	nil,                             // 87: fairlead.v1.DeployRequest.AnnotationsEntry
-	nil,                             // 88: fairlead.v1.ServiceSummary.LabelsEntry
-	nil,                             // 89: fairlead.v1.Service.LabelsEntry
-	nil,                             // 90: fairlead.v1.Service.AnnotationsEntry
-	nil,                             // 91: fairlead.v1.SetTrafficRequest.TagsEntry
-	nil,                             // 92: fairlead.v1.Event.DetailsEntry
-	(*timestamppb.Timestamp)(nil),   // 93: google.protobuf.Timestamp
-	(*Template)(nil),                // 94: fairlead.v1.Template
-	(*RolloutStrategy)(nil),         // 95: fairlead.v1.RolloutStrategy
-	(*durationpb.Duration)(nil),     // 96: google.protobuf.Duration
-	(*Rollout)(nil),                 // 97: fairlead.v1.Rollout
-	(*SourceTraffic)(nil),           // 98: fairlead.v1.SourceTraffic
-	(*PromoteServiceRequest)(nil),   // 99: fairlead.v1.PromoteServiceRequest
-	(*GetRolloutRequest)(nil),       // 100: fairlead.v1.GetRolloutRequest
-	(*PromoteServiceResponse)(nil),  // 101: fairlead.v1.PromoteServiceResponse
-	(*GetRolloutResponse)(nil),      // 102: fairlead.v1.GetRolloutResponse
+	(*CallRate)(nil),                // 55: fairlead.v1.CallRate
+	(*ExplainSection)(nil),          // 56: fairlead.v1.ExplainSection
+	(*ListEventsRequest)(nil),       // 57: fairlead.v1.ListEventsRequest
+	(*ListEventsResponse)(nil),      // 58: fairlead.v1.ListEventsResponse
+	(*Event)(nil),                   // 59: fairlead.v1.Event
+	(*StreamLogsRequest)(nil),       // 60: fairlead.v1.StreamLogsRequest
+	(*StreamLogsResponse)(nil),      // 61: fairlead.v1.StreamLogsResponse
+	(*LogEntry)(nil),                // 62: fairlead.v1.LogEntry
+	(*UploadArtifactRequest)(nil),   // 63: fairlead.v1.UploadArtifactRequest
+	(*ArtifactHeader)(nil),          // 64: fairlead.v1.ArtifactHeader
+	(*UploadArtifactResponse)(nil),  // 65: fairlead.v1.UploadArtifactResponse
+	(*HasArtifactRequest)(nil),      // 66: fairlead.v1.HasArtifactRequest
+	(*HasArtifactResponse)(nil),     // 67: fairlead.v1.HasArtifactResponse
+	(*CreateTokenRequest)(nil),      // 68: fairlead.v1.CreateTokenRequest
+	(*CreateTokenResponse)(nil),     // 69: fairlead.v1.CreateTokenResponse
+	(*ListGatewaysRequest)(nil),     // 70: fairlead.v1.ListGatewaysRequest
+	(*ListGatewaysResponse)(nil),    // 71: fairlead.v1.ListGatewaysResponse
+	(*GatewayStatus)(nil),           // 72: fairlead.v1.GatewayStatus
+	(*RetireGatewayRequest)(nil),    // 73: fairlead.v1.RetireGatewayRequest
+	(*RetireGatewayResponse)(nil),   // 74: fairlead.v1.RetireGatewayResponse
+	(*RetireHostRequest)(nil),       // 75: fairlead.v1.RetireHostRequest
+	(*RetireHostResponse)(nil),      // 76: fairlead.v1.RetireHostResponse
+	(*DrainHostRequest)(nil),        // 77: fairlead.v1.DrainHostRequest
+	(*DrainHostResponse)(nil),       // 78: fairlead.v1.DrainHostResponse
+	(*UndrainHostRequest)(nil),      // 79: fairlead.v1.UndrainHostRequest
+	(*UndrainHostResponse)(nil),     // 80: fairlead.v1.UndrainHostResponse
+	(*ListHostsRequest)(nil),        // 81: fairlead.v1.ListHostsRequest
+	(*ListHostsResponse)(nil),       // 82: fairlead.v1.ListHostsResponse
+	(*HostStatus)(nil),              // 83: fairlead.v1.HostStatus
+	(*GetInfoRequest)(nil),          // 84: fairlead.v1.GetInfoRequest
+	(*GetInfoResponse)(nil),         // 85: fairlead.v1.GetInfoResponse
+	nil,                             // 86: fairlead.v1.Condition.DetailsEntry
+	nil,                             // 87: fairlead.v1.DeployRequest.LabelsEntry
+	nil,                             // 88: fairlead.v1.DeployRequest.AnnotationsEntry
+	nil,                             // 89: fairlead.v1.ServiceSummary.LabelsEntry
+	nil,                             // 90: fairlead.v1.Service.LabelsEntry
+	nil,                             // 91: fairlead.v1.Service.AnnotationsEntry
+	nil,                             // 92: fairlead.v1.SetTrafficRequest.TagsEntry
+	nil,                             // 93: fairlead.v1.Event.DetailsEntry
+	(*timestamppb.Timestamp)(nil),   // 94: google.protobuf.Timestamp
+	(*Template)(nil),                // 95: fairlead.v1.Template
+	(*RolloutStrategy)(nil),         // 96: fairlead.v1.RolloutStrategy
+	(*durationpb.Duration)(nil),     // 97: google.protobuf.Duration
+	(*Rollout)(nil),                 // 98: fairlead.v1.Rollout
+	(*SourceTraffic)(nil),           // 99: fairlead.v1.SourceTraffic
+	(*PromoteServiceRequest)(nil),   // 100: fairlead.v1.PromoteServiceRequest
+	(*GetRolloutRequest)(nil),       // 101: fairlead.v1.GetRolloutRequest
+	(*PromoteServiceResponse)(nil),  // 102: fairlead.v1.PromoteServiceResponse
+	(*GetRolloutResponse)(nil),      // 103: fairlead.v1.GetRolloutResponse
 }
 var file_fairlead_v1_operator_proto_depIdxs = []int32{
-	85,  // 0: fairlead.v1.Condition.details:type_name -> fairlead.v1.Condition.DetailsEntry
-	93,  // 1: fairlead.v1.Condition.since:type_name -> google.protobuf.Timestamp
+	86,  // 0: fairlead.v1.Condition.details:type_name -> fairlead.v1.Condition.DetailsEntry
+	94,  // 1: fairlead.v1.Condition.since:type_name -> google.protobuf.Timestamp
 	2,   // 2: fairlead.v1.Condition.actions:type_name -> fairlead.v1.Action
-	93,  // 3: fairlead.v1.PendingStop.deadline:type_name -> google.protobuf.Timestamp
-	94,  // 4: fairlead.v1.DeployRequest.template:type_name -> fairlead.v1.Template
+	94,  // 3: fairlead.v1.PendingStop.deadline:type_name -> google.protobuf.Timestamp
+	95,  // 4: fairlead.v1.DeployRequest.template:type_name -> fairlead.v1.Template
 	33,  // 5: fairlead.v1.DeployRequest.autoscaling:type_name -> fairlead.v1.Autoscaling
 	18,  // 6: fairlead.v1.DeployRequest.traffic:type_name -> fairlead.v1.TrafficTarget
-	86,  // 7: fairlead.v1.DeployRequest.labels:type_name -> fairlead.v1.DeployRequest.LabelsEntry
-	87,  // 8: fairlead.v1.DeployRequest.annotations:type_name -> fairlead.v1.DeployRequest.AnnotationsEntry
-	95,  // 9: fairlead.v1.DeployRequest.strategy:type_name -> fairlead.v1.RolloutStrategy
-	95,  // 10: fairlead.v1.DeployRequest.strategy_override:type_name -> fairlead.v1.RolloutStrategy
+	87,  // 7: fairlead.v1.DeployRequest.labels:type_name -> fairlead.v1.DeployRequest.LabelsEntry
+	88,  // 8: fairlead.v1.DeployRequest.annotations:type_name -> fairlead.v1.DeployRequest.AnnotationsEntry
+	96,  // 9: fairlead.v1.DeployRequest.strategy:type_name -> fairlead.v1.RolloutStrategy
+	96,  // 10: fairlead.v1.DeployRequest.strategy_override:type_name -> fairlead.v1.RolloutStrategy
 	1,   // 11: fairlead.v1.DeployResponse.access:type_name -> fairlead.v1.Condition
 	8,   // 12: fairlead.v1.WatchDeploymentResponse.steps:type_name -> fairlead.v1.StepProgress
 	9,   // 13: fairlead.v1.WatchDeploymentResponse.result:type_name -> fairlead.v1.DeploymentResult
-	96,  // 14: fairlead.v1.StepProgress.duration:type_name -> google.protobuf.Duration
-	93,  // 15: fairlead.v1.StepProgress.started_at:type_name -> google.protobuf.Timestamp
-	93,  // 16: fairlead.v1.DeploymentResult.retry_at:type_name -> google.protobuf.Timestamp
+	97,  // 14: fairlead.v1.StepProgress.duration:type_name -> google.protobuf.Duration
+	94,  // 15: fairlead.v1.StepProgress.started_at:type_name -> google.protobuf.Timestamp
+	94,  // 16: fairlead.v1.DeploymentResult.retry_at:type_name -> google.protobuf.Timestamp
 	23,  // 17: fairlead.v1.DeploymentResult.traffic:type_name -> fairlead.v1.TrafficShare
 	1,   // 18: fairlead.v1.DeploymentResult.access:type_name -> fairlead.v1.Condition
-	97,  // 19: fairlead.v1.DeploymentResult.rollout:type_name -> fairlead.v1.Rollout
+	98,  // 19: fairlead.v1.DeploymentResult.rollout:type_name -> fairlead.v1.Rollout
 	17,  // 20: fairlead.v1.GetServiceResponse.service:type_name -> fairlead.v1.Service
 	17,  // 21: fairlead.v1.GetServiceResponse.last_successful:type_name -> fairlead.v1.Service
 	15,  // 22: fairlead.v1.ListServicesResponse.services:type_name -> fairlead.v1.ServiceSummary
-	96,  // 23: fairlead.v1.ListServicesResponse.age:type_name -> google.protobuf.Duration
+	97,  // 23: fairlead.v1.ListServicesResponse.age:type_name -> google.protobuf.Duration
 	0,   // 24: fairlead.v1.ServiceHealth.state:type_name -> fairlead.v1.HealthState
 	14,  // 25: fairlead.v1.ServiceSummary.health:type_name -> fairlead.v1.ServiceHealth
-	88,  // 26: fairlead.v1.ServiceSummary.labels:type_name -> fairlead.v1.ServiceSummary.LabelsEntry
+	89,  // 26: fairlead.v1.ServiceSummary.labels:type_name -> fairlead.v1.ServiceSummary.LabelsEntry
 	1,   // 27: fairlead.v1.ServiceSummary.access:type_name -> fairlead.v1.Condition
 	16,  // 28: fairlead.v1.ServiceSummary.requests:type_name -> fairlead.v1.RequestRates
-	96,  // 29: fairlead.v1.RequestRates.p50:type_name -> google.protobuf.Duration
-	96,  // 30: fairlead.v1.RequestRates.p99:type_name -> google.protobuf.Duration
-	94,  // 31: fairlead.v1.Service.template:type_name -> fairlead.v1.Template
+	97,  // 29: fairlead.v1.RequestRates.p50:type_name -> google.protobuf.Duration
+	97,  // 30: fairlead.v1.RequestRates.p99:type_name -> google.protobuf.Duration
+	95,  // 31: fairlead.v1.Service.template:type_name -> fairlead.v1.Template
 	33,  // 32: fairlead.v1.Service.autoscaling:type_name -> fairlead.v1.Autoscaling
 	18,  // 33: fairlead.v1.Service.traffic:type_name -> fairlead.v1.TrafficTarget
-	93,  // 34: fairlead.v1.Service.updated_at:type_name -> google.protobuf.Timestamp
-	89,  // 35: fairlead.v1.Service.labels:type_name -> fairlead.v1.Service.LabelsEntry
-	90,  // 36: fairlead.v1.Service.annotations:type_name -> fairlead.v1.Service.AnnotationsEntry
-	95,  // 37: fairlead.v1.Service.strategy:type_name -> fairlead.v1.RolloutStrategy
+	94,  // 34: fairlead.v1.Service.updated_at:type_name -> google.protobuf.Timestamp
+	90,  // 35: fairlead.v1.Service.labels:type_name -> fairlead.v1.Service.LabelsEntry
+	91,  // 36: fairlead.v1.Service.annotations:type_name -> fairlead.v1.Service.AnnotationsEntry
+	96,  // 37: fairlead.v1.Service.strategy:type_name -> fairlead.v1.RolloutStrategy
 	1,   // 38: fairlead.v1.GetStatusResponse.access:type_name -> fairlead.v1.Condition
 	23,  // 39: fairlead.v1.GetStatusResponse.traffic:type_name -> fairlead.v1.TrafficShare
 	24,  // 40: fairlead.v1.GetStatusResponse.routes:type_name -> fairlead.v1.RoutesStatus
@@ -6834,7 +6937,7 @@ var file_fairlead_v1_operator_proto_depIdxs = []int32{
 	29,  // 44: fairlead.v1.GetStatusResponse.failed_release:type_name -> fairlead.v1.DeploymentStatus
 	1,   // 45: fairlead.v1.GetStatusResponse.alerts:type_name -> fairlead.v1.Condition
 	18,  // 46: fairlead.v1.GetStatusResponse.desired_traffic:type_name -> fairlead.v1.TrafficTarget
-	93,  // 47: fairlead.v1.GetStatusResponse.warm_until:type_name -> google.protobuf.Timestamp
+	94,  // 47: fairlead.v1.GetStatusResponse.warm_until:type_name -> google.protobuf.Timestamp
 	22,  // 48: fairlead.v1.GetStatusResponse.missing_credits:type_name -> fairlead.v1.StrandedCredits
 	1,   // 49: fairlead.v1.GetStatusResponse.notes:type_name -> fairlead.v1.Condition
 	21,  // 50: fairlead.v1.GetStatusResponse.subscribers:type_name -> fairlead.v1.ViewSubscriber
@@ -6843,110 +6946,112 @@ var file_fairlead_v1_operator_proto_depIdxs = []int32{
 	1,   // 53: fairlead.v1.GetStatusResponse.certificates:type_name -> fairlead.v1.Condition
 	33,  // 54: fairlead.v1.GetStatusResponse.autoscaling:type_name -> fairlead.v1.Autoscaling
 	1,   // 55: fairlead.v1.GetStatusResponse.scaling:type_name -> fairlead.v1.Condition
-	98,  // 56: fairlead.v1.GetStatusResponse.source_traffic:type_name -> fairlead.v1.SourceTraffic
+	99,  // 56: fairlead.v1.GetStatusResponse.source_traffic:type_name -> fairlead.v1.SourceTraffic
 	1,   // 57: fairlead.v1.GetStatusResponse.regions:type_name -> fairlead.v1.Condition
-	97,  // 58: fairlead.v1.GetStatusResponse.rollout:type_name -> fairlead.v1.Rollout
-	96,  // 59: fairlead.v1.ViewSubscriber.denied_for:type_name -> google.protobuf.Duration
+	98,  // 58: fairlead.v1.GetStatusResponse.rollout:type_name -> fairlead.v1.Rollout
+	97,  // 59: fairlead.v1.ViewSubscriber.denied_for:type_name -> google.protobuf.Duration
 	26,  // 60: fairlead.v1.RoutesStatus.traffic:type_name -> fairlead.v1.RouteTraffic
 	25,  // 61: fairlead.v1.RoutesStatus.unreachable:type_name -> fairlead.v1.UnreachableGateway
-	93,  // 62: fairlead.v1.RoutesStatus.queuing_since:type_name -> google.protobuf.Timestamp
-	96,  // 63: fairlead.v1.UnreachableGateway.last_seen_age:type_name -> google.protobuf.Duration
-	93,  // 64: fairlead.v1.RevisionStatus.created_at:type_name -> google.protobuf.Timestamp
-	93,  // 65: fairlead.v1.DeploymentStatus.retry_at:type_name -> google.protobuf.Timestamp
+	94,  // 62: fairlead.v1.RoutesStatus.queuing_since:type_name -> google.protobuf.Timestamp
+	97,  // 63: fairlead.v1.UnreachableGateway.last_seen_age:type_name -> google.protobuf.Duration
+	94,  // 64: fairlead.v1.RevisionStatus.created_at:type_name -> google.protobuf.Timestamp
+	94,  // 65: fairlead.v1.DeploymentStatus.retry_at:type_name -> google.protobuf.Timestamp
 	27,  // 66: fairlead.v1.ListRevisionsResponse.revisions:type_name -> fairlead.v1.RevisionStatus
 	33,  // 67: fairlead.v1.ScaleServiceRequest.autoscaling:type_name -> fairlead.v1.Autoscaling
-	96,  // 68: fairlead.v1.Autoscaling.idle_timeout:type_name -> google.protobuf.Duration
+	97,  // 68: fairlead.v1.Autoscaling.idle_timeout:type_name -> google.protobuf.Duration
 	18,  // 69: fairlead.v1.SetTrafficRequest.traffic:type_name -> fairlead.v1.TrafficTarget
-	91,  // 70: fairlead.v1.SetTrafficRequest.tags:type_name -> fairlead.v1.SetTrafficRequest.TagsEntry
-	95,  // 71: fairlead.v1.SetTrafficRequest.strategy:type_name -> fairlead.v1.RolloutStrategy
+	92,  // 70: fairlead.v1.SetTrafficRequest.tags:type_name -> fairlead.v1.SetTrafficRequest.TagsEntry
+	96,  // 71: fairlead.v1.SetTrafficRequest.strategy:type_name -> fairlead.v1.RolloutStrategy
 	1,   // 72: fairlead.v1.ExplainServiceResponse.summary:type_name -> fairlead.v1.Condition
-	55,  // 73: fairlead.v1.ExplainServiceResponse.sections:type_name -> fairlead.v1.ExplainSection
+	56,  // 73: fairlead.v1.ExplainServiceResponse.sections:type_name -> fairlead.v1.ExplainSection
 	14,  // 74: fairlead.v1.ExplainServiceResponse.health:type_name -> fairlead.v1.ServiceHealth
-	1,   // 75: fairlead.v1.ExplainSection.lines:type_name -> fairlead.v1.Condition
-	58,  // 76: fairlead.v1.ListEventsResponse.events:type_name -> fairlead.v1.Event
-	93,  // 77: fairlead.v1.Event.at:type_name -> google.protobuf.Timestamp
-	92,  // 78: fairlead.v1.Event.details:type_name -> fairlead.v1.Event.DetailsEntry
-	93,  // 79: fairlead.v1.StreamLogsRequest.since:type_name -> google.protobuf.Timestamp
-	61,  // 80: fairlead.v1.StreamLogsResponse.entries:type_name -> fairlead.v1.LogEntry
-	93,  // 81: fairlead.v1.LogEntry.time:type_name -> google.protobuf.Timestamp
-	63,  // 82: fairlead.v1.UploadArtifactRequest.header:type_name -> fairlead.v1.ArtifactHeader
-	96,  // 83: fairlead.v1.CreateTokenRequest.ttl:type_name -> google.protobuf.Duration
-	93,  // 84: fairlead.v1.CreateTokenResponse.expires_at:type_name -> google.protobuf.Timestamp
-	71,  // 85: fairlead.v1.ListGatewaysResponse.gateways:type_name -> fairlead.v1.GatewayStatus
-	96,  // 86: fairlead.v1.GatewayStatus.last_seen_age:type_name -> google.protobuf.Duration
-	1,   // 87: fairlead.v1.DrainHostResponse.detail:type_name -> fairlead.v1.Condition
-	82,  // 88: fairlead.v1.ListHostsResponse.hosts:type_name -> fairlead.v1.HostStatus
-	1,   // 89: fairlead.v1.ListHostsResponse.notes:type_name -> fairlead.v1.Condition
-	96,  // 90: fairlead.v1.HostStatus.last_seen_age:type_name -> google.protobuf.Duration
-	1,   // 91: fairlead.v1.HostStatus.detail:type_name -> fairlead.v1.Condition
-	1,   // 92: fairlead.v1.GetInfoResponse.alerts:type_name -> fairlead.v1.Condition
-	4,   // 93: fairlead.v1.ServiceAPIService.Deploy:input_type -> fairlead.v1.DeployRequest
-	6,   // 94: fairlead.v1.ServiceAPIService.WatchDeployment:input_type -> fairlead.v1.WatchDeploymentRequest
-	10,  // 95: fairlead.v1.ServiceAPIService.GetService:input_type -> fairlead.v1.GetServiceRequest
-	12,  // 96: fairlead.v1.ServiceAPIService.ListServices:input_type -> fairlead.v1.ListServicesRequest
-	19,  // 97: fairlead.v1.ServiceAPIService.GetStatus:input_type -> fairlead.v1.GetStatusRequest
-	30,  // 98: fairlead.v1.ServiceAPIService.ListRevisions:input_type -> fairlead.v1.ListRevisionsRequest
-	32,  // 99: fairlead.v1.ServiceAPIService.ScaleService:input_type -> fairlead.v1.ScaleServiceRequest
-	35,  // 100: fairlead.v1.ServiceAPIService.RestartService:input_type -> fairlead.v1.RestartServiceRequest
-	37,  // 101: fairlead.v1.ServiceAPIService.DeleteService:input_type -> fairlead.v1.DeleteServiceRequest
-	39,  // 102: fairlead.v1.ServiceAPIService.SetTraffic:input_type -> fairlead.v1.SetTrafficRequest
-	41,  // 103: fairlead.v1.ServiceAPIService.RollbackService:input_type -> fairlead.v1.RollbackServiceRequest
-	43,  // 104: fairlead.v1.ServiceAPIService.AbortService:input_type -> fairlead.v1.AbortServiceRequest
-	99,  // 105: fairlead.v1.ServiceAPIService.PromoteService:input_type -> fairlead.v1.PromoteServiceRequest
-	100, // 106: fairlead.v1.ServiceAPIService.GetRollout:input_type -> fairlead.v1.GetRolloutRequest
-	45,  // 107: fairlead.v1.ServiceAPIService.RetryService:input_type -> fairlead.v1.RetryServiceRequest
-	47,  // 108: fairlead.v1.ServiceAPIService.PauseService:input_type -> fairlead.v1.PauseServiceRequest
-	49,  // 109: fairlead.v1.ServiceAPIService.ResumeService:input_type -> fairlead.v1.ResumeServiceRequest
-	51,  // 110: fairlead.v1.ServiceAPIService.DeleteRevision:input_type -> fairlead.v1.DeleteRevisionRequest
-	53,  // 111: fairlead.v1.ServiceAPIService.ExplainService:input_type -> fairlead.v1.ExplainServiceRequest
-	56,  // 112: fairlead.v1.ServiceAPIService.ListEvents:input_type -> fairlead.v1.ListEventsRequest
-	59,  // 113: fairlead.v1.ServiceAPIService.StreamLogs:input_type -> fairlead.v1.StreamLogsRequest
-	62,  // 114: fairlead.v1.ServiceAPIService.UploadArtifact:input_type -> fairlead.v1.UploadArtifactRequest
-	65,  // 115: fairlead.v1.ServiceAPIService.HasArtifact:input_type -> fairlead.v1.HasArtifactRequest
-	67,  // 116: fairlead.v1.AdminAPIService.CreateToken:input_type -> fairlead.v1.CreateTokenRequest
-	69,  // 117: fairlead.v1.AdminAPIService.ListGateways:input_type -> fairlead.v1.ListGatewaysRequest
-	72,  // 118: fairlead.v1.AdminAPIService.RetireGateway:input_type -> fairlead.v1.RetireGatewayRequest
-	80,  // 119: fairlead.v1.AdminAPIService.ListHosts:input_type -> fairlead.v1.ListHostsRequest
-	74,  // 120: fairlead.v1.AdminAPIService.RetireHost:input_type -> fairlead.v1.RetireHostRequest
-	76,  // 121: fairlead.v1.AdminAPIService.DrainHost:input_type -> fairlead.v1.DrainHostRequest
-	78,  // 122: fairlead.v1.AdminAPIService.UndrainHost:input_type -> fairlead.v1.UndrainHostRequest
-	83,  // 123: fairlead.v1.AdminAPIService.GetInfo:input_type -> fairlead.v1.GetInfoRequest
-	5,   // 124: fairlead.v1.ServiceAPIService.Deploy:output_type -> fairlead.v1.DeployResponse
-	7,   // 125: fairlead.v1.ServiceAPIService.WatchDeployment:output_type -> fairlead.v1.WatchDeploymentResponse
-	11,  // 126: fairlead.v1.ServiceAPIService.GetService:output_type -> fairlead.v1.GetServiceResponse
-	13,  // 127: fairlead.v1.ServiceAPIService.ListServices:output_type -> fairlead.v1.ListServicesResponse
-	20,  // 128: fairlead.v1.ServiceAPIService.GetStatus:output_type -> fairlead.v1.GetStatusResponse
-	31,  // 129: fairlead.v1.ServiceAPIService.ListRevisions:output_type -> fairlead.v1.ListRevisionsResponse
-	34,  // 130: fairlead.v1.ServiceAPIService.ScaleService:output_type -> fairlead.v1.ScaleServiceResponse
-	36,  // 131: fairlead.v1.ServiceAPIService.RestartService:output_type -> fairlead.v1.RestartServiceResponse
-	38,  // 132: fairlead.v1.ServiceAPIService.DeleteService:output_type -> fairlead.v1.DeleteServiceResponse
-	40,  // 133: fairlead.v1.ServiceAPIService.SetTraffic:output_type -> fairlead.v1.SetTrafficResponse
-	42,  // 134: fairlead.v1.ServiceAPIService.RollbackService:output_type -> fairlead.v1.RollbackServiceResponse
-	44,  // 135: fairlead.v1.ServiceAPIService.AbortService:output_type -> fairlead.v1.AbortServiceResponse
-	101, // 136: fairlead.v1.ServiceAPIService.PromoteService:output_type -> fairlead.v1.PromoteServiceResponse
-	102, // 137: fairlead.v1.ServiceAPIService.GetRollout:output_type -> fairlead.v1.GetRolloutResponse
-	46,  // 138: fairlead.v1.ServiceAPIService.RetryService:output_type -> fairlead.v1.RetryServiceResponse
-	48,  // 139: fairlead.v1.ServiceAPIService.PauseService:output_type -> fairlead.v1.PauseServiceResponse
-	50,  // 140: fairlead.v1.ServiceAPIService.ResumeService:output_type -> fairlead.v1.ResumeServiceResponse
-	52,  // 141: fairlead.v1.ServiceAPIService.DeleteRevision:output_type -> fairlead.v1.DeleteRevisionResponse
-	54,  // 142: fairlead.v1.ServiceAPIService.ExplainService:output_type -> fairlead.v1.ExplainServiceResponse
-	57,  // 143: fairlead.v1.ServiceAPIService.ListEvents:output_type -> fairlead.v1.ListEventsResponse
-	60,  // 144: fairlead.v1.ServiceAPIService.StreamLogs:output_type -> fairlead.v1.StreamLogsResponse
-	64,  // 145: fairlead.v1.ServiceAPIService.UploadArtifact:output_type -> fairlead.v1.UploadArtifactResponse
-	66,  // 146: fairlead.v1.ServiceAPIService.HasArtifact:output_type -> fairlead.v1.HasArtifactResponse
-	68,  // 147: fairlead.v1.AdminAPIService.CreateToken:output_type -> fairlead.v1.CreateTokenResponse
-	70,  // 148: fairlead.v1.AdminAPIService.ListGateways:output_type -> fairlead.v1.ListGatewaysResponse
-	73,  // 149: fairlead.v1.AdminAPIService.RetireGateway:output_type -> fairlead.v1.RetireGatewayResponse
-	81,  // 150: fairlead.v1.AdminAPIService.ListHosts:output_type -> fairlead.v1.ListHostsResponse
-	75,  // 151: fairlead.v1.AdminAPIService.RetireHost:output_type -> fairlead.v1.RetireHostResponse
-	77,  // 152: fairlead.v1.AdminAPIService.DrainHost:output_type -> fairlead.v1.DrainHostResponse
-	79,  // 153: fairlead.v1.AdminAPIService.UndrainHost:output_type -> fairlead.v1.UndrainHostResponse
-	84,  // 154: fairlead.v1.AdminAPIService.GetInfo:output_type -> fairlead.v1.GetInfoResponse
-	124, // [124:155] is the sub-list for method output_type
-	93,  // [93:124] is the sub-list for method input_type
-	93,  // [93:93] is the sub-list for extension type_name
-	93,  // [93:93] is the sub-list for extension extendee
-	0,   // [0:93] is the sub-list for field type_name
+	55,  // 75: fairlead.v1.ExplainServiceResponse.callers:type_name -> fairlead.v1.CallRate
+	55,  // 76: fairlead.v1.ExplainServiceResponse.callees:type_name -> fairlead.v1.CallRate
+	1,   // 77: fairlead.v1.ExplainSection.lines:type_name -> fairlead.v1.Condition
+	59,  // 78: fairlead.v1.ListEventsResponse.events:type_name -> fairlead.v1.Event
+	94,  // 79: fairlead.v1.Event.at:type_name -> google.protobuf.Timestamp
+	93,  // 80: fairlead.v1.Event.details:type_name -> fairlead.v1.Event.DetailsEntry
+	94,  // 81: fairlead.v1.StreamLogsRequest.since:type_name -> google.protobuf.Timestamp
+	62,  // 82: fairlead.v1.StreamLogsResponse.entries:type_name -> fairlead.v1.LogEntry
+	94,  // 83: fairlead.v1.LogEntry.time:type_name -> google.protobuf.Timestamp
+	64,  // 84: fairlead.v1.UploadArtifactRequest.header:type_name -> fairlead.v1.ArtifactHeader
+	97,  // 85: fairlead.v1.CreateTokenRequest.ttl:type_name -> google.protobuf.Duration
+	94,  // 86: fairlead.v1.CreateTokenResponse.expires_at:type_name -> google.protobuf.Timestamp
+	72,  // 87: fairlead.v1.ListGatewaysResponse.gateways:type_name -> fairlead.v1.GatewayStatus
+	97,  // 88: fairlead.v1.GatewayStatus.last_seen_age:type_name -> google.protobuf.Duration
+	1,   // 89: fairlead.v1.DrainHostResponse.detail:type_name -> fairlead.v1.Condition
+	83,  // 90: fairlead.v1.ListHostsResponse.hosts:type_name -> fairlead.v1.HostStatus
+	1,   // 91: fairlead.v1.ListHostsResponse.notes:type_name -> fairlead.v1.Condition
+	97,  // 92: fairlead.v1.HostStatus.last_seen_age:type_name -> google.protobuf.Duration
+	1,   // 93: fairlead.v1.HostStatus.detail:type_name -> fairlead.v1.Condition
+	1,   // 94: fairlead.v1.GetInfoResponse.alerts:type_name -> fairlead.v1.Condition
+	4,   // 95: fairlead.v1.ServiceAPIService.Deploy:input_type -> fairlead.v1.DeployRequest
+	6,   // 96: fairlead.v1.ServiceAPIService.WatchDeployment:input_type -> fairlead.v1.WatchDeploymentRequest
+	10,  // 97: fairlead.v1.ServiceAPIService.GetService:input_type -> fairlead.v1.GetServiceRequest
+	12,  // 98: fairlead.v1.ServiceAPIService.ListServices:input_type -> fairlead.v1.ListServicesRequest
+	19,  // 99: fairlead.v1.ServiceAPIService.GetStatus:input_type -> fairlead.v1.GetStatusRequest
+	30,  // 100: fairlead.v1.ServiceAPIService.ListRevisions:input_type -> fairlead.v1.ListRevisionsRequest
+	32,  // 101: fairlead.v1.ServiceAPIService.ScaleService:input_type -> fairlead.v1.ScaleServiceRequest
+	35,  // 102: fairlead.v1.ServiceAPIService.RestartService:input_type -> fairlead.v1.RestartServiceRequest
+	37,  // 103: fairlead.v1.ServiceAPIService.DeleteService:input_type -> fairlead.v1.DeleteServiceRequest
+	39,  // 104: fairlead.v1.ServiceAPIService.SetTraffic:input_type -> fairlead.v1.SetTrafficRequest
+	41,  // 105: fairlead.v1.ServiceAPIService.RollbackService:input_type -> fairlead.v1.RollbackServiceRequest
+	43,  // 106: fairlead.v1.ServiceAPIService.AbortService:input_type -> fairlead.v1.AbortServiceRequest
+	100, // 107: fairlead.v1.ServiceAPIService.PromoteService:input_type -> fairlead.v1.PromoteServiceRequest
+	101, // 108: fairlead.v1.ServiceAPIService.GetRollout:input_type -> fairlead.v1.GetRolloutRequest
+	45,  // 109: fairlead.v1.ServiceAPIService.RetryService:input_type -> fairlead.v1.RetryServiceRequest
+	47,  // 110: fairlead.v1.ServiceAPIService.PauseService:input_type -> fairlead.v1.PauseServiceRequest
+	49,  // 111: fairlead.v1.ServiceAPIService.ResumeService:input_type -> fairlead.v1.ResumeServiceRequest
+	51,  // 112: fairlead.v1.ServiceAPIService.DeleteRevision:input_type -> fairlead.v1.DeleteRevisionRequest
+	53,  // 113: fairlead.v1.ServiceAPIService.ExplainService:input_type -> fairlead.v1.ExplainServiceRequest
+	57,  // 114: fairlead.v1.ServiceAPIService.ListEvents:input_type -> fairlead.v1.ListEventsRequest
+	60,  // 115: fairlead.v1.ServiceAPIService.StreamLogs:input_type -> fairlead.v1.StreamLogsRequest
+	63,  // 116: fairlead.v1.ServiceAPIService.UploadArtifact:input_type -> fairlead.v1.UploadArtifactRequest
+	66,  // 117: fairlead.v1.ServiceAPIService.HasArtifact:input_type -> fairlead.v1.HasArtifactRequest
+	68,  // 118: fairlead.v1.AdminAPIService.CreateToken:input_type -> fairlead.v1.CreateTokenRequest
+	70,  // 119: fairlead.v1.AdminAPIService.ListGateways:input_type -> fairlead.v1.ListGatewaysRequest
+	73,  // 120: fairlead.v1.AdminAPIService.RetireGateway:input_type -> fairlead.v1.RetireGatewayRequest
+	81,  // 121: fairlead.v1.AdminAPIService.ListHosts:input_type -> fairlead.v1.ListHostsRequest
+	75,  // 122: fairlead.v1.AdminAPIService.RetireHost:input_type -> fairlead.v1.RetireHostRequest
+	77,  // 123: fairlead.v1.AdminAPIService.DrainHost:input_type -> fairlead.v1.DrainHostRequest
+	79,  // 124: fairlead.v1.AdminAPIService.UndrainHost:input_type -> fairlead.v1.UndrainHostRequest
+	84,  // 125: fairlead.v1.AdminAPIService.GetInfo:input_type -> fairlead.v1.GetInfoRequest
+	5,   // 126: fairlead.v1.ServiceAPIService.Deploy:output_type -> fairlead.v1.DeployResponse
+	7,   // 127: fairlead.v1.ServiceAPIService.WatchDeployment:output_type -> fairlead.v1.WatchDeploymentResponse
+	11,  // 128: fairlead.v1.ServiceAPIService.GetService:output_type -> fairlead.v1.GetServiceResponse
+	13,  // 129: fairlead.v1.ServiceAPIService.ListServices:output_type -> fairlead.v1.ListServicesResponse
+	20,  // 130: fairlead.v1.ServiceAPIService.GetStatus:output_type -> fairlead.v1.GetStatusResponse
+	31,  // 131: fairlead.v1.ServiceAPIService.ListRevisions:output_type -> fairlead.v1.ListRevisionsResponse
+	34,  // 132: fairlead.v1.ServiceAPIService.ScaleService:output_type -> fairlead.v1.ScaleServiceResponse
+	36,  // 133: fairlead.v1.ServiceAPIService.RestartService:output_type -> fairlead.v1.RestartServiceResponse
+	38,  // 134: fairlead.v1.ServiceAPIService.DeleteService:output_type -> fairlead.v1.DeleteServiceResponse
+	40,  // 135: fairlead.v1.ServiceAPIService.SetTraffic:output_type -> fairlead.v1.SetTrafficResponse
+	42,  // 136: fairlead.v1.ServiceAPIService.RollbackService:output_type -> fairlead.v1.RollbackServiceResponse
+	44,  // 137: fairlead.v1.ServiceAPIService.AbortService:output_type -> fairlead.v1.AbortServiceResponse
+	102, // 138: fairlead.v1.ServiceAPIService.PromoteService:output_type -> fairlead.v1.PromoteServiceResponse
+	103, // 139: fairlead.v1.ServiceAPIService.GetRollout:output_type -> fairlead.v1.GetRolloutResponse
+	46,  // 140: fairlead.v1.ServiceAPIService.RetryService:output_type -> fairlead.v1.RetryServiceResponse
+	48,  // 141: fairlead.v1.ServiceAPIService.PauseService:output_type -> fairlead.v1.PauseServiceResponse
+	50,  // 142: fairlead.v1.ServiceAPIService.ResumeService:output_type -> fairlead.v1.ResumeServiceResponse
+	52,  // 143: fairlead.v1.ServiceAPIService.DeleteRevision:output_type -> fairlead.v1.DeleteRevisionResponse
+	54,  // 144: fairlead.v1.ServiceAPIService.ExplainService:output_type -> fairlead.v1.ExplainServiceResponse
+	58,  // 145: fairlead.v1.ServiceAPIService.ListEvents:output_type -> fairlead.v1.ListEventsResponse
+	61,  // 146: fairlead.v1.ServiceAPIService.StreamLogs:output_type -> fairlead.v1.StreamLogsResponse
+	65,  // 147: fairlead.v1.ServiceAPIService.UploadArtifact:output_type -> fairlead.v1.UploadArtifactResponse
+	67,  // 148: fairlead.v1.ServiceAPIService.HasArtifact:output_type -> fairlead.v1.HasArtifactResponse
+	69,  // 149: fairlead.v1.AdminAPIService.CreateToken:output_type -> fairlead.v1.CreateTokenResponse
+	71,  // 150: fairlead.v1.AdminAPIService.ListGateways:output_type -> fairlead.v1.ListGatewaysResponse
+	74,  // 151: fairlead.v1.AdminAPIService.RetireGateway:output_type -> fairlead.v1.RetireGatewayResponse
+	82,  // 152: fairlead.v1.AdminAPIService.ListHosts:output_type -> fairlead.v1.ListHostsResponse
+	76,  // 153: fairlead.v1.AdminAPIService.RetireHost:output_type -> fairlead.v1.RetireHostResponse
+	78,  // 154: fairlead.v1.AdminAPIService.DrainHost:output_type -> fairlead.v1.DrainHostResponse
+	80,  // 155: fairlead.v1.AdminAPIService.UndrainHost:output_type -> fairlead.v1.UndrainHostResponse
+	85,  // 156: fairlead.v1.AdminAPIService.GetInfo:output_type -> fairlead.v1.GetInfoResponse
+	126, // [126:157] is the sub-list for method output_type
+	95,  // [95:126] is the sub-list for method input_type
+	95,  // [95:95] is the sub-list for extension type_name
+	95,  // [95:95] is the sub-list for extension extendee
+	0,   // [0:95] is the sub-list for field type_name
 }
 
 func init() { file_fairlead_v1_operator_proto_init() }
@@ -6957,7 +7062,8 @@ func file_fairlead_v1_operator_proto_init() {
 	file_fairlead_v1_options_proto_init()
 	file_fairlead_v1_rollout_proto_init()
 	file_fairlead_v1_template_proto_init()
-	file_fairlead_v1_operator_proto_msgTypes[61].OneofWrappers = []any{
+	file_fairlead_v1_operator_proto_msgTypes[54].OneofWrappers = []any{}
+	file_fairlead_v1_operator_proto_msgTypes[62].OneofWrappers = []any{
 		(*UploadArtifactRequest_Header)(nil),
 		(*UploadArtifactRequest_Chunk)(nil),
 	}
@@ -6967,7 +7073,7 @@ func file_fairlead_v1_operator_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_fairlead_v1_operator_proto_rawDesc), len(file_fairlead_v1_operator_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   92,
+			NumMessages:   93,
 			NumExtensions: 0,
 			NumServices:   2,
 		},

@@ -30,6 +30,9 @@ type Load struct {
 	Refused bool
 	// Avoided, in the load of a revision, is the ID of an instance that the client has penalized.
 	Avoided string
+	// Unroutable and Denied, in a load without an instance or a revision, count the calls for which no
+	// instance was available, and those that the service's policy refused. They are not part of Counts.
+	Unroutable, Denied uint64
 }
 
 // View returns a service's view, or nil if there is none or the client may not call the service.
@@ -43,7 +46,7 @@ func (h *Hub) View(id Identity, service string) *view.Service {
 }
 
 // Report queues a client's request counts for the control plane. Those of an anonymous client count only
-// as demand. The services must come from [Hub.View].
+// as demand. The services must come from [Hub.View], except those of denied calls.
 func (h *Hub) Report(id Identity, zone string, loads []Load) { h.outcomes.add(id, zone, loads) }
 
 // outcomeBuffer sums request counts by caller, so that each caller sends one batch per second.
@@ -58,8 +61,11 @@ type callerOutcomes struct {
 	zone      string
 	instances map[string]*instanceOutcomes
 	revisions map[[2]string]*pb.RevisionLoad // by service and revision
+	unsent    map[string]*pb.UnsentCalls     // by service
 	idleTicks int
 }
+
+func (c *callerOutcomes) len() int { return len(c.instances) + len(c.revisions) + len(c.unsent) }
 
 type instanceOutcomes struct {
 	ok, failed uint32
@@ -98,13 +104,22 @@ func (b *outcomeBuffer) add(id Identity, zone string, loads []Load) {
 	defer b.mu.Unlock()
 	c := b.callers[id.Caller]
 	if c == nil {
-		c = &callerOutcomes{instances: map[string]*instanceOutcomes{}, revisions: map[[2]string]*pb.RevisionLoad{}}
+		c = &callerOutcomes{
+			instances: map[string]*instanceOutcomes{}, revisions: map[[2]string]*pb.RevisionLoad{}, unsent: map[string]*pb.UnsentCalls{},
+		}
 		b.callers[id.Caller] = c
 	}
 	c.zone = zone
 	for _, l := range loads {
-		if len(c.instances)+len(c.revisions) >= outcome.MaxBatchInstances {
+		if c.len() >= outcome.MaxBatchInstances {
 			return
+		}
+		if l.Unroutable > 0 || l.Denied > 0 {
+			u := findOrAdd(c.unsent, l.Service)
+			u.Service, u.Unroutable, u.Denied = l.Service, addCount(u.GetUnroutable(), l.Unroutable), addCount(u.GetDenied(), l.Denied)
+			if l.Counts == (Counts{}) {
+				continue
+			}
 		}
 		if id.Anonymous { // omit what could be evidence of health: instances, failures and latency
 			requests := min(l.OK, outcome.MaxCount) + min(l.Failed, outcome.MaxCount)
@@ -139,7 +154,7 @@ func (b *outcomeBuffer) flush(upstream Upstream) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	for caller, c := range b.callers {
-		if len(c.instances)+len(c.revisions) == 0 {
+		if c.len() == 0 {
 			if c.idleTicks++; c.idleTicks > maxIdleTicks {
 				delete(b.callers, caller)
 			}
@@ -150,11 +165,13 @@ func (b *outcomeBuffer) flush(upstream Upstream) {
 		}
 		c.sequence, c.idleTicks = c.sequence+1, 0
 		m := &pb.ReportOutcomesRequest{Sequence: c.sequence, Zone: c.zone, Loads: slices.Collect(maps.Values(c.revisions))}
+		m.Unsent = slices.Collect(maps.Values(c.unsent))
 		for instance, o := range c.instances {
 			m.Rows = append(m.Rows, o.row(instance))
 		}
 		c.send(m)
 		clear(c.instances)
+		clear(c.unsent)
 		for key, l := range c.revisions {
 			// A last report of zero lets the control plane tell an idle client from one that is cut off.
 			if l.GetInFlight() > 0 {

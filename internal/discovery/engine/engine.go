@@ -285,16 +285,16 @@ type InstanceStatus struct {
 // InstanceStatuses returns a service's instances, sorted by ID. It returns false if this replica is
 // not the leader or is still loading its state.
 func (e *Engine) InstanceStatuses(name string) ([]InstanceStatus, bool) {
-	return e.instanceStatuses(name, true)
+	return instanceStatuses(e, name, true)
 }
 
 // InstanceVerdicts is like InstanceStatuses, but is much faster because it leaves out the explanations,
 // self-reports, warnings and request statistics.
 func (e *Engine) InstanceVerdicts(name string) ([]InstanceStatus, bool) {
-	return e.instanceStatuses(name, false)
+	return instanceStatuses(e, name, false)
 }
 
-func (e *Engine) instanceStatuses(name string, explain bool) ([]InstanceStatus, bool) {
+func instanceStatuses(e *Engine, name string, explain bool) ([]InstanceStatus, bool) {
 	t := e.currentLeaderState()
 	if t == nil {
 		return nil, false

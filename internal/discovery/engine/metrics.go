@@ -71,6 +71,7 @@ func newCollector(e *Engine) prometheus.Collector {
 	archivedDesc := c.Desc("archived_evidence_bytes_total", "Compressed health data written to the bucket since this replica became leader.")
 	overflowDesc := c.Desc("caller_overflows_total",
 		"Times that request results were not broken down by client zone or revision because there were too many of them, since this replica became leader.")
+	callsDesc := c.Desc("call_edges", "Pairs of a caller and a service in the map of calls, including denied ones.")
 	suspectsDesc := c.Desc("suspect_probers", "Probers for which most targets are failing.")
 	sealedDesc := c.Desc("sealed_ticks_total", "Seconds of health data processed since this replica became leader.")
 	droppedDesc := c.Desc("dropped_ticks_total", "Seconds of health data dropped because the storage bucket was unavailable.")
@@ -146,6 +147,7 @@ func newCollector(e *Engine) prometheus.Collector {
 		out.Counter(lostDesc, lost)
 		out.Counter(shedsDesc, shedding)
 		out.Counter(overflowDesc, counters.LabelOverflows)
+		out.Gauge(callsDesc, float64(t.calls.Len()))
 		out.Gauge(deferredDesc, oldest.Seconds())
 		out.Gauge(suspectsDesc, float64(len(t.ingest.SuspectProbers())))
 	})

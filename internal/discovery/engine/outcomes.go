@@ -30,7 +30,8 @@ type ClientReceiver struct {
 	stream   *evidence.ClientStream
 	identity authz.Caller // checked against each service's allowed callers
 	group    canary.Group
-	labels   outcome.Caller // the client's zone and revision
+	labels   outcome.Caller   // the client's zone and revision
+	unsent   []outcome.Unsent // for the next batch
 
 	term        *leaderState             // the leadership term in which lookupCache was filled
 	regroupings uint64                   // of that term, at the time
@@ -89,6 +90,9 @@ func (e *Engine) CountDiscarded(reason outcome.DiscardReason, n int) {
 // SetCaller sets the client zone and revision to which later reports are attributed.
 func (r *ClientReceiver) SetCaller(c outcome.Caller) { r.labels = c }
 
+// SetUnsent adds calls that reached no instance to the next batch.
+func (r *ClientReceiver) SetUnsent(u []outcome.Unsent) { r.unsent = u }
+
 // AddWireBytes adds the bytes of clients' reports, and of the requests they cover, to the traffic metrics.
 func (r *receiver) AddWireBytes(reportBytes, requestBytes uint64) {
 	if t := r.engine.currentLeaderState(); t != nil {
@@ -109,6 +113,7 @@ func (r *ClientReceiver) Submit(sequence uint64, observations []outcome.Observat
 	fresh := sequence > r.sequence && len(observations) <= outcome.MaxBatchInstances
 	r.sequence = max(r.sequence, sequence)
 	var service *serviceState
+	calls := make(outcome.CallList, 0, 8)
 	t.mu.Lock()
 	if r.term != t || r.regroupings != t.regroupings {
 		r.term, r.regroupings, r.lookupCache = t, t.regroupings, nil
@@ -128,6 +133,7 @@ func (r *ClientReceiver) Submit(sequence uint64, observations []outcome.Observat
 			forbidden++
 			continue
 		}
+		calls = calls.With(r.identity, x.service, o.OK, o.Failed)
 		if fresh && service != nil {
 			service.recordRequests(x.revision, r.group, canary.CountsOf(&o))
 		}
@@ -139,10 +145,19 @@ func (r *ClientReceiver) Submit(sequence uint64, observations []outcome.Observat
 			Timing: o.Timing,
 		})
 	}
+	for _, u := range r.unsent {
+		if t.services[u.Service] != nil {
+			calls = calls.WithUnsent(r.identity, u, t.eval.AllowedCallers(u.Service))
+		}
+	}
+	r.unsent = nil
 	t.mu.Unlock()
 	t.ingest.CountDiscarded(outcome.NotAllowed, forbidden)
 	if t.ingest.AddOutcomes(r.stream, evidence.Batch{Sequence: sequence, Caller: r.labels, Instances: r.rows}) {
-		t.addLoads(r.id, r.group, loads, outcome.MaxBatchInstances, r.checkLoad)
+		for _, l := range t.addLoads(r.id, r.group, loads, outcome.MaxBatchInstances, r.checkLoad) {
+			calls = calls.With(r.identity, l.Service, l.OK, l.Failed)
+		}
+		t.calls.Add(calls)
 	}
 	for i := range r.rows {
 		r.rows[i].Timing = nil // do not retain it
@@ -193,9 +208,11 @@ func (r *RelayReceiver) Submit(m outcome.MergedBatch) bool {
 	fresh := m.Sequence > r.sequence && len(m.Instances) <= outcome.MaxRelayBatchInstances
 	r.sequence = max(r.sequence, m.Sequence)
 	last, service := "", &serviceState{}
+	var calls []outcome.Calls
 	t.mu.Lock()
 	if fresh {
 		t.services.recordSamples(m.RevisionSamples)
+		calls = slices.DeleteFunc(m.Calls, func(c outcome.Calls) bool { return t.services[c.Service] == nil })
 	}
 	for i, x := range r.lookUp(t.reg, m.Instances) {
 		o, numericID := &m.Instances[i], x.numericID
@@ -213,6 +230,7 @@ func (r *RelayReceiver) Submit(m outcome.MergedBatch) bool {
 		rows[i] = evidence.MergedOutcomes{Instance: numericID, Outcomes: o.Outcomes, Partition: o.Partition, Stats: o.Stats, Samples: o.Samples}
 	}
 	t.mu.Unlock()
+	t.calls.Add(calls)
 	batch := evidence.MergedBatch{Sequence: m.Sequence, Reports: uint32(m.Reports), Labels: m.Labels, Subtotals: m.ServiceSubtotals, Instances: rows}
 	if t.ingest.AddMerged(&r.stream, batch) {
 		// The relay has checked its clients' loads.

@@ -233,6 +233,7 @@ func (ls *leaderState) forgetIfUnused(name string) {
 		ls.alerts.dropServiceAlerts(name)
 		ls.publisher.pending.Done(name)
 		ls.latency.forget(name)
+		ls.calls.Forget(name)
 		ls.guards.setZones(name, nil)
 	}
 }

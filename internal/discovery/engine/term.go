@@ -22,6 +22,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/discovery/scheduler"
 	"github.com/fairlead-platform/fairlead/internal/discovery/source"
 	"github.com/fairlead-platform/fairlead/internal/schema/alert"
+	"github.com/fairlead-platform/fairlead/internal/schema/outcome"
 	"github.com/fairlead-platform/fairlead/internal/schema/policy"
 	"github.com/fairlead-platform/fairlead/internal/schema/routing"
 	"github.com/fairlead-platform/fairlead/internal/store"
@@ -54,6 +55,7 @@ type leaderState struct {
 	publishers   sync.WaitGroup // goroutines that publish views, other than the tick loop
 
 	concurrency concurrencyTable
+	calls       outcome.CallTable
 
 	// One lock guards the remaining components. It is held for one step of a tick, or for some services,
 	// and never while waiting for the store or the bucket.

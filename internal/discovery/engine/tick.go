@@ -37,6 +37,7 @@ func (ls *leaderState) tick(ctx context.Context) {
 	ls.mu.Unlock()
 	// 3. Collect this tick's evidence. This is most of the work, and needs no lock.
 	tick := ls.ingest.EndTick()
+	ls.calls.Tick(nil)
 	full := ls.archiver.Evidence.Add(tick, ls.instanceRefs)
 	// 4. Compute verdicts.
 	ls.mu.Lock()

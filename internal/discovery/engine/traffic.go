@@ -143,15 +143,17 @@ func (m serviceMap) recordTraffic(tick evidence.Tick, reg *registry.Registry, ea
 	}
 }
 
-// addLoads adds loads to their revisions' traffic, unless there are more than limit. check returns the
-// reason to discard a load, or "".
-func (ls *leaderState) addLoads(from reporterID, group canary.Group, loads []outcome.Load, limit int, check func(*outcome.Load) outcome.DiscardReason) {
+// addLoads adds loads to their revisions' traffic, unless there are more than limit, and returns those
+// that it accepted. check returns the reason to discard a load, or "".
+func (ls *leaderState) addLoads(
+	from reporterID, group canary.Group, loads []outcome.Load, limit int, check func(*outcome.Load) outcome.DiscardReason,
+) []outcome.Load {
 	if len(loads) == 0 && from.gateway == "" {
-		return
+		return nil
 	}
 	if len(loads) > limit {
 		ls.ingest.CountDiscarded(outcome.TooLarge, len(loads))
-		return
+		return nil
 	}
 	ls.mu.Lock()
 	defer ls.mu.Unlock()
@@ -180,6 +182,7 @@ func (ls *leaderState) addLoads(from reporterID, group canary.Group, loads []out
 		accepted = append(accepted, *l)
 	}
 	ls.concurrency.record(from, accepted, time.Now())
+	return accepted
 }
 
 // hasRevision reports whether clients may send requests to the revision.

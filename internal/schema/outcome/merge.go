@@ -54,6 +54,7 @@ type MergedBatch struct {
 	Labels           []string          // zone and revision names, referred to by index
 	Loads            []Load            // one entry per revision; set by the sender
 	RevisionSamples  []RevisionSample  // only for services with several revisions; set by the sender
+	Calls            []Calls           // of the last CallPeriodTicks seconds, or none; set by the sender
 	Reports          int               // number of client reports merged
 }
 

@@ -17,6 +17,9 @@ import (
 // region exceeds gRPC's message limit, and the leader holds its locks while it processes a message.
 const relayReportBytes = 96 << 10
 
+// relayReportCalls limits the calls in a message, for the same reasons.
+const relayReportCalls = 1000
+
 // RelayReport is one message of a relay. Its rows are already encoded, so Message.Rows is empty.
 type RelayReport struct {
 	Message *pb.ReportMergedRequest
@@ -24,13 +27,13 @@ type RelayReport struct {
 }
 
 // EncodeRelayBatch converts the request outcomes that a relay merged from its clients to one or more
-// messages, which the caller must number. The first has everything that is not a row.
+// messages, which the caller must number. The first has everything but rows and calls.
 func EncodeRelayBatch(s outcome.MergedBatch) (reports []RelayReport) {
 	m := &pb.ReportMergedRequest{
 		Callers: s.Labels, Groups: wire.MapSlice(s.ServiceSubtotals, serviceSubtotalToProto),
 		Loads: wire.MapSlice(s.Loads, loadToProto), Samples: wire.MapSlice(s.RevisionSamples, revisionSampleToProto),
 	}
-	for rows := s.Instances; len(rows) > 0 || len(reports) == 0; m = new(pb.ReportMergedRequest) {
+	for rows, calls := s.Instances, s.Calls; len(rows)+len(calls) > 0 || len(reports) == 0; m = new(pb.ReportMergedRequest) {
 		const typicalRowBytes = 128
 		b, n := make([]byte, 0, min(len(rows)*typicalRowBytes, relayReportBytes+4*typicalRowBytes)), 0
 		for ; n < len(rows) && len(b) < relayReportBytes; n++ {
@@ -38,7 +41,8 @@ func EncodeRelayBatch(s outcome.MergedBatch) (reports []RelayReport) {
 				m.Callers = s.Labels
 			}
 		}
-		m.Reporters = uint32(s.Reports)
+		m.Calls = wire.MapSlice(calls[:min(len(calls), relayReportCalls)], callsToProto)
+		m.Reporters, calls = uint32(s.Reports), calls[len(m.Calls):]
 		m.ProtoReflect().SetUnknown(b)
 		reports, rows = append(reports, RelayReport{m, n}), rows[n:]
 	}
@@ -131,6 +135,7 @@ func (d *RelayDecoder) Decode(report []byte) error {
 		Sequence: m.GetSequence(), Reports: int(m.GetReporters()), Labels: m.GetCallers(),
 		ServiceSubtotals: wire.MapSlice(m.GetGroups(), serviceSubtotalFromProto), Instances: slices.Grow(d.batch.Instances[:0], n),
 		Loads: DecodeLoads(m.GetLoads()), RevisionSamples: wire.MapSlice(m.GetSamples(), revisionSampleFromProto),
+		Calls: wire.MapSlice(m.GetCalls(), callsFromProto),
 	}
 	d.latencies, d.samples, d.err = d.latencies[:0], d.samples[:0], nil
 	d.ids.Reset()

@@ -19,6 +19,8 @@ type Sink interface {
 	AddWireBytes(reportBytes, trafficBytes uint64)
 	// SetCaller sets the client zone and revision to which later batches are attributed.
 	SetCaller(outcome.Caller)
+	// SetUnsent adds calls that reached no instance to the next batch.
+	SetUnsent([]outcome.Unsent)
 	// Submit processes a batch. It returns false if this server is not accepting reports.
 	Submit(sequence uint64, rows []outcome.Observation, loads ...outcome.Load) bool
 }
@@ -42,6 +44,7 @@ func ClientHandler(s Sink) func(*pb.ReportOutcomesRequest) bool {
 		rows, calls := new(RowDecoder).Decode(m.GetRows())
 		s.AddWireBytes(uint64(proto.Size(m)), calls)
 		s.SetCaller(outcome.Caller{Zone: m.GetZone(), Revision: m.GetRevision()})
+		s.SetUnsent(DecodeUnsent(m.GetUnsent()))
 		return s.Submit(m.GetSequence(), rows, DecodeLoads(m.GetLoads())...)
 	}
 }
@@ -81,6 +84,24 @@ func DecodeLoads(messages []*pb.RevisionLoad) []outcome.Load {
 			Busy: m.GetBusyInstances(),
 		}
 	})
+}
+
+// DecodeUnsent decodes the counts of calls that reached no instance, up to the limit of a batch.
+func DecodeUnsent(messages []*pb.UnsentCalls) []outcome.Unsent {
+	return wire.MapSlice(messages[:min(len(messages), outcome.MaxBatchInstances)], func(m *pb.UnsentCalls) outcome.Unsent {
+		return outcome.Unsent{Service: m.GetService(), Unroutable: m.GetUnroutable(), Denied: m.GetDenied()}
+	})
+}
+
+func callsToProto(c outcome.Calls) *pb.CallCounts {
+	return &pb.CallCounts{Caller: c.Caller.String(), Service: c.Service, Requests: c.Requests, Errors: c.Errors, Denied: c.Denied}
+}
+
+func callsFromProto(m *pb.CallCounts) outcome.Calls {
+	return outcome.Calls{
+		Caller: authz.ParseCaller(m.GetCaller()), Service: m.GetService(),
+		Requests: m.GetRequests(), Errors: m.GetErrors(), Denied: m.GetDenied(),
+	}
 }
 
 func loadToProto(l outcome.Load) *pb.RevisionLoad {
@@ -140,7 +161,7 @@ func SplitByWorkload(
 	workloads := map[string]func(*pb.ReportOutcomesRequest) bool{}
 	lastReset := time.Now()
 	return func(m *pb.ReportOutcomesRequest) bool {
-		name, rows := m.GetWorkload(), len(m.GetRows())+len(m.GetLoads())
+		name, rows := m.GetWorkload(), len(m.GetRows())+len(m.GetLoads())+len(m.GetUnsent())
 		if name == "" {
 			return own(m)
 		}

@@ -11,6 +11,7 @@ import (
 	"google.golang.org/protobuf/reflect/protoreflect"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/base/authz"
 	"github.com/fairlead-platform/fairlead/internal/base/validate"
 	"github.com/fairlead-platform/fairlead/internal/schema/outcome"
 )
@@ -166,6 +167,20 @@ func TestEncodeRelayBatch_SplitsLargeBatches(t *testing.T) {
 	}
 	if rows != 5000 || loads != 1 || len(d.batch.Labels) != 1 {
 		t.Errorf("%d rows, %d loads, and labels %v in the last message", rows, loads, d.batch.Labels)
+	}
+}
+
+func TestEncodeRelayBatch_SplitsCalls(t *testing.T) {
+	var sent, got []outcome.Calls
+	for i := range uint32(2*relayReportCalls + 1) {
+		sent = append(sent, outcome.Calls{Caller: authz.ParseCaller("agent/m/w"), Service: "s", Requests: i, Errors: 2, Denied: 3})
+	}
+	reports := EncodeRelayBatch(outcome.MergedBatch{Calls: sent})
+	for _, r := range reports {
+		got = append(got, decodeMerged(t, r.Message).Calls...)
+	}
+	if len(reports) != 3 || !slices.Equal(got, sent) {
+		t.Errorf("%d messages have %d calls, want 3 with the %d that were sent", len(reports), len(got), len(sent))
 	}
 }
 

@@ -3,6 +3,7 @@ import { useQuery } from "../api.js";
 import { href, useParam } from "../state.js";
 import { Ago, Badge, Bar, Card, Conditions, Empty, Filter, Page, Stat, Table, html, loaded } from "../ui.js";
 import * as fmt from "../format.js";
+import { Calls } from "./calls.js";
 import { RunLogs } from "./logs.js";
 import { Settings } from "./settings.js";
 
@@ -53,6 +54,7 @@ export function Job({ job: name }) {
             ["Created", (r) => html`<${Ago} time=${r.createdAt} />`, "number wide"],
           ]} />`)}
       <//>
+      <${Calls} workload=${name} calleesOnly />
       ${job && html`<${Settings} template=${job.spec.template} />`}
     <//>`;
 }

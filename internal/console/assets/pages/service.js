@@ -6,6 +6,7 @@ import { Chart } from "../chart.js";
 import { Ago, Badge, Bar, Card, Conditions, Empty, Failure, Filter, Notice, Page, Prose, Table, Tabs, html, loaded, observed, toneOf } from "../ui.js";
 import * as fmt from "../format.js";
 import { AlertList, HealthBadge } from "./overview.js";
+import { Calls } from "./calls.js";
 import { Clients } from "./clients.js";
 import { Contract } from "./contract.js";
 import { Overrides, isStandby } from "./instance.js";
@@ -80,6 +81,7 @@ function Summary({ service, status, instances }) {
       <//>`}
     ${status?.rollout && status.rollout.phase !== "Canceled" && html`<${Rollout} rollout=${status.rollout} />`}
     ${!isPool && html`<${Traffic} service=${service} url=${status?.url} />`}
+    <${Calls} workload=${service} calleesOnly=${isPool} />
     <div class="columns">
       ${status && html`<${Revisions} status=${status} />`}
       ${!isPool && html`<${Zones} service=${service} instances=${instances} />`}

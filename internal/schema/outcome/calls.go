@@ -1,0 +1,252 @@
+package outcome
+
+import (
+	"regexp"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/fairlead-platform/fairlead/internal/base/authz"
+)
+
+// Calls counts one caller's calls to one service. It is never evidence about an instance.
+type Calls struct {
+	Caller  authz.Caller
+	Service string
+	// Requests includes Errors, but not the calls that the service's policy denied.
+	Requests, Errors, Denied uint32
+}
+
+// CallList sums the calls in one client's report, so that a [CallTable] is searched once for each service
+// rather than for each row.
+type CallList []Calls
+
+// With returns the list with the requests of a row or a load added, if they are plausible.
+func (l CallList) With(caller authz.Caller, service string, ok, failed uint32) CallList {
+	if service == "" || ok+failed == 0 || max(ok, failed) > MaxCount {
+		return l
+	}
+	const maxScanned = 16 // a duplicate entry costs less than a long search
+	for i := len(l) - 1; i >= max(len(l)-maxScanned, 0); i-- {
+		if c := &l[i]; c.Service == service {
+			saturatingAdd(&c.Requests, ok+failed)
+			saturatingAdd(&c.Errors, failed)
+			return l
+		}
+	}
+	return append(l, Calls{Caller: caller, Service: service, Requests: ok + failed, Errors: failed})
+}
+
+// Unsent counts a client's calls to a service that reached no instance.
+type Unsent struct {
+	Service            string
+	Unroutable, Denied uint32
+}
+
+// WithUnsent returns the list with u added. allowList is the service's published list of callers. Of a
+// caller that it does not allow, only the denials count.
+func (l CallList) WithUnsent(caller authz.Caller, u Unsent, allowList []string) CallList {
+	if authz.Check(caller, u.Service, allowList) == nil {
+		l = l.With(caller, u.Service, 0, u.Unroutable)
+	}
+	if u.Denied > 0 {
+		l = append(l, Calls{Caller: caller, Service: u.Service, Denied: min(u.Denied, MaxCount)})
+	}
+	return l
+}
+
+const (
+	// CallPeriodTicks is the number of seconds for which calls are summed, and which a relay forwards at once.
+	CallPeriodTicks   = 5
+	callWindowPeriods = 30 / CallPeriodTicks
+	// denialPeriods is how long a denial is remembered. The caller may have exited before anyone looks.
+	denialPeriods = 600 / CallPeriodTicks
+
+	// maxWorkloadCallers limits the callers of a service that are workloads of one agent, which can invent them.
+	maxWorkloadCallers = 4
+)
+
+// maxCallers limits the callers of one service, by role. Denied ones have limits of their own.
+var maxCallers = map[string]int{"service": 1024, authz.RoleAgent: 64, "caller": 64, "gateway": 64}
+
+// Callers come from relays, and end up in commands that operators copy to a shell.
+var printableCaller = regexp.MustCompile(`^[a-z]+(/([\w.-]{1,128}|\*)){1,2}$`)
+
+// CallTable holds the recent calls between callers and services. Its size is limited for each service:
+// further callers are summed as agent/NAME/* or ROLE/*, and never displace others. Its owner must add
+// only services that exist. The zero value is empty. It is safe for concurrent use.
+type CallTable struct {
+	mu    sync.Mutex
+	ticks uint64
+	edges map[callKey]*callEdge
+	usage map[callKey]int // the number of edges that each key with a * covers
+}
+
+type callKey struct {
+	caller  authz.Caller
+	service string
+	denied  bool
+}
+
+type callEdge struct {
+	periods    [callWindowPeriods + 1]struct{ calls, errors uint32 } // by period, modulo the length
+	total      uint32
+	lastPeriod uint64
+}
+
+// wildcards returns the keys that cover the workloads of k's agent, and all callers with its role. The
+// first is k if that is not a workload.
+func (k callKey) wildcards() (agent, role callKey) {
+	agent, role = k, k
+	if k.caller.Workload != "" {
+		agent.caller.Workload = "*"
+	}
+	role.caller = authz.Caller{Role: k.caller.Role, Name: "*"}
+	return agent, role
+}
+
+// edge returns the edge in which to count k, and creates it if necessary.
+func (t *CallTable) edge(k callKey) *callEdge {
+	if e := t.edges[k]; e != nil {
+		return e
+	}
+	agent, role := k.wildcards()
+	limit := maxCallers[k.caller.Role]
+	if limit == 0 {
+		role.caller.Role = "other"
+	}
+	switch {
+	case k == role:
+	case k != agent && t.usage[agent] >= maxWorkloadCallers:
+		return t.edge(agent)
+	case t.usage[role] >= limit || !printableCaller.MatchString(k.caller.String()):
+		return t.edge(role)
+	}
+	if t.edges == nil {
+		t.edges, t.usage = map[callKey]*callEdge{}, map[callKey]int{}
+	}
+	t.edges[k] = &callEdge{}
+	t.addUsage(k, 1)
+	return t.edges[k]
+}
+
+func (t *CallTable) addUsage(k callKey, n int) {
+	agent, role := k.wildcards()
+	for _, w := range []callKey{agent, role} {
+		if w == k {
+			continue
+		}
+		if t.usage[w] += n; t.usage[w] == 0 {
+			delete(t.usage, w)
+		}
+	}
+}
+
+// Add counts calls in the current period.
+func (t *CallTable) Add(list []Calls) {
+	if len(list) == 0 {
+		return
+	}
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	for i := range list {
+		c := &list[i]
+		t.add(callKey{c.Caller, c.Service, false}, c.Requests, min(c.Errors, c.Requests))
+		t.add(callKey{c.Caller, c.Service, true}, c.Denied, 0)
+	}
+}
+
+func (t *CallTable) add(k callKey, calls, errors uint32) {
+	if calls == 0 {
+		return
+	}
+	e := t.edge(k)
+	e.lastPeriod = t.ticks / CallPeriodTicks
+	p := &e.periods[e.lastPeriod%uint64(len(e.periods))]
+	saturatingAdd(&p.calls, calls)
+	saturatingAdd(&p.errors, errors)
+	saturatingAdd(&e.total, calls)
+}
+
+// Tick ends a second. If that ends a period, it passes the period's calls to emit, which may be nil, and
+// forgets idle callers.
+func (t *CallTable) Tick(emit func(Calls)) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if t.ticks++; t.ticks%CallPeriodTicks != 0 {
+		return
+	}
+	period := t.ticks / CallPeriodTicks
+	for k, e := range t.edges {
+		n := uint64(len(e.periods))
+		switch ended := e.periods[(period-1)%n]; {
+		case emit == nil || ended.calls == 0:
+		case k.denied:
+			emit(Calls{Caller: k.caller, Service: k.service, Denied: ended.calls})
+		default:
+			emit(Calls{Caller: k.caller, Service: k.service, Requests: ended.calls, Errors: ended.errors})
+		}
+		clear(e.periods[period%n:][:1])
+		if idle := period - e.lastPeriod; idle > denialPeriods || !k.denied && idle > callWindowPeriods {
+			delete(t.edges, k)
+			t.addUsage(k, -1)
+		}
+	}
+}
+
+// Forget removes the calls to the given services, or to all if none is given.
+func (t *CallTable) Forget(services ...string) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	for k := range t.edges {
+		if len(services) == 0 || slices.Contains(services, k.service) {
+			delete(t.edges, k)
+			t.addUsage(k, -1)
+		}
+	}
+}
+
+// Len returns the number of edges.
+func (t *CallTable) Len() int {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return len(t.edges)
+}
+
+// RecentCalls describes either a caller's requests to a service, or its denied calls.
+type RecentCalls struct {
+	Caller  authz.Caller
+	Service string
+	// Requests and Errors are per second, over the last 30 to 35 seconds.
+	Requests, Errors float64
+	// Denied counts calls, of which the latest is at most DeniedWithin old.
+	Denied       uint32
+	DeniedWithin time.Duration
+}
+
+// Anonymous reports whether the caller stands for the clients of an agent that have no identity. A policy
+// cannot list them, and their failed requests count as successes.
+func (c RecentCalls) Anonymous() bool { return c.Caller.Workload == "anonymous" }
+
+// Recent returns the calls to a service and those from the given callers, in no particular order.
+func (t *CallTable) Recent(service string, callers map[authz.Caller]bool) (out []RecentCalls) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	seconds := float64(max(min(t.ticks, callWindowPeriods*CallPeriodTicks+t.ticks%CallPeriodTicks), 1))
+	for k, e := range t.edges {
+		if k.service != service && !callers[k.caller] {
+			continue
+		}
+		c := RecentCalls{Caller: k.caller, Service: k.service}
+		if k.denied {
+			c.Denied, c.DeniedWithin = e.total, time.Duration(t.ticks+1-e.lastPeriod*CallPeriodTicks)*time.Second
+		} else {
+			for _, p := range e.periods {
+				c.Requests, c.Errors = c.Requests+float64(p.calls), c.Errors+float64(p.errors)
+			}
+			c.Requests, c.Errors = c.Requests/seconds, c.Errors/seconds
+		}
+		out = append(out, c)
+	}
+	return out
+}
