@@ -223,8 +223,11 @@ const failoverConnectTimeout = 1500 * time.Millisecond
 
 // dialOptions returns the mutual TLS and keepalive options for a server with one of serverRoles.
 func dialOptions(keys *identity.Keystore, serverRoles ...identity.Role) []grpc.DialOption {
+	return append(keepaliveOptions(), grpc.WithTransportCredentials(identity.ClientCredentials(keys, serverRoles...)))
+}
+
+func keepaliveOptions() []grpc.DialOption {
 	return append(reconnect.DialOptions(),
-		grpc.WithTransportCredentials(identity.ClientCredentials(keys, serverRoles...)),
 		grpc.WithKeepaliveParams(keepalive.ClientParameters{Time: 10 * time.Second, Timeout: 5 * time.Second, PermitWithoutStream: true}),
 	)
 }

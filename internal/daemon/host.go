@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"net/netip"
+	"path/filepath"
 
 	"google.golang.org/grpc"
 
@@ -27,11 +28,13 @@ type hostRole struct {
 	runTask     *task
 	tasks       taskGroup // all others
 	revocations revocationWatcher
+	agent       *agentSupervisor
+	keep        bool // instances outlive the process
 }
 
 // openHost creates a host that joins with cfg, without starting it. Gateways reach its instances at advertise.
 func openHost(p *process, cfg enroll.Config, advertise netip.Addr, o options.Host) (*hostRole, error) {
-	h := &hostRole{p: p, name: cfg.Name}
+	h := &hostRole{p: p, name: cfg.Name, keep: o.KeepInstances}
 	dir := p.roleDir(cfg.Role, cfg.Name)
 	var err error
 	if h.keys, err = openKeys(p, dir, identity.Host, cfg.CreateToken != nil); err != nil {
@@ -42,7 +45,13 @@ func openHost(p *process, cfg enroll.Config, advertise netip.Addr, o options.Hos
 		return nil, err
 	}
 	h.revocations = revocationWatcher{list: issuer.Revoked, keys: h.keys, servers: cfg.Servers, log: p.log, quiet: true}
+	absolute, err := filepath.Abs(dir)
+	if err != nil {
+		return nil, err
+	}
+	h.agent = newAgentSupervisor(p, hostAgentConfig{Name: cfg.Name, Zone: o.Zone, HostDir: absolute, Servers: cfg.Servers})
 	h.host, err = host.New(host.Config{
+		AgentSocket: h.agent.cfg.path(fileAgentShims), OnInstance: h.agent.need, NoIntercept: o.NoIntercept,
 		Name: cfg.Name, Zone: o.Zone, Dir: dir, Control: cfg.Servers, DialControl: dialOptions(h.keys, identity.Control),
 		Identities: issuer, ViewServers: cfg.Servers,
 		Images:   host.ImageConfig{Registry: image.Client{Insecure: o.InsecureRegistries, SharedLogins: o.SharedLogins}, CacheBytes: int64(o.ImageCache)},
@@ -69,7 +78,7 @@ func openHost(p *process, cfg enroll.Config, advertise netip.Addr, o options.Hos
 // serve starts the host, which takes over any instances that its previous process left running.
 func (h *hostRole) serve(ctx context.Context) {
 	h.runTask = startTask(ctx, h.host.Run)
-	h.tasks.start(ctx, h.enroller.Run, h.revocations.run)
+	h.tasks.start(ctx, h.enroller.Run, h.revocations.run, h.agent.run)
 }
 
 // stop shuts down the host and, unless keepInstances is set or the process is restarting, its instances.
@@ -77,7 +86,11 @@ func (h *hostRole) stop() error {
 	if h.p.restarting.Load() {
 		h.host.KeepInstances()
 	}
-	return errors.Join(h.runTask.stop(), h.tasks.stop())
+	err := errors.Join(h.runTask.stop(), h.tasks.stop())
+	if h.runTask != nil && !h.keep && !h.p.restarting.Load() {
+		h.agent.stopAgent()
+	}
+	return err
 }
 
 // Host runs a host until ctx is done.

@@ -18,6 +18,9 @@ type clientConn struct {
 	// uploading is set if the response ended before the request body did.
 	uploading atomic.Bool
 	streams   atomic.Int32 // HTTP/2 requests in progress
+	// These are set only by a ConnServer.
+	handler http.Handler
+	onClose func()
 }
 
 // smallWrite is the size in bytes below which a write's cost is mostly the system call.
@@ -35,6 +38,9 @@ func (c *clientConn) Write(p []byte) (int, error) {
 // Close first discards an unfinished upload, for up to lingerTimeout. Closing a socket with unread
 // data sends a reset, which can destroy the response before the client reads it.
 func (c *clientConn) Close() error {
+	if c.onClose != nil {
+		defer c.onClose()
+	}
 	if c.uploading.Swap(false) && c.CloseWrite() == nil && c.SetReadDeadline(time.Now().Add(lingerTimeout)) == nil {
 		_, _ = io.Copy(io.Discard, c.TCPConn)
 	}

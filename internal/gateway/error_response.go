@@ -27,7 +27,10 @@ const maxListedHosts = 20
 // has already started. The text can name services and instances and quote their output, so only
 // local clients receive it.
 func (x *exchange) fail(status int, code, text string) {
-	x.result.errorCode = code
+	if x.result.errorCode = code; x.r == nil {
+		x.g.log.Debug("connection failed", "code", code, "detail", text)
+		return
+	}
 	if x.info.grpc {
 		x.result.grpcCode = grpcCodeFor(status)
 	}
@@ -45,6 +48,12 @@ func (x *exchange) fail(status int, code, text string) {
 		headers.SetGRPCStatus(x.w.Header(), http.TrailerPrefix, x.result.grpcCode, text)
 	default:
 		x.abort()
+	}
+}
+
+func (x *exchange) setRetryAfter() {
+	if x.r != nil {
+		x.finalHeader().Set("Retry-After", "1")
 	}
 }
 
@@ -72,9 +81,22 @@ func (x *exchange) writeError(status int, code, text string) {
 	}, text), status)
 }
 
+// WriteError responds to a request that will not be proxied, in the form of a gateway's own errors.
+func WriteError(w http.ResponseWriter, r *http.Request, status int, code, text string) {
+	w.Header().Set(errorHeader, code)
+	if !headers.IsGRPC(r) {
+		http.Error(w, text, status)
+		return
+	}
+	w.Header().Set("Content-Type", "application/grpc")
+	headers.SetGRPCStatus(w.Header(), "", grpcCodeFor(status), text)
+}
+
 // grpcCodeFor returns the gRPC status for the HTTP status of one of the gateway's own errors.
 func grpcCodeFor(status int) codes.Code {
 	switch status {
+	case http.StatusForbidden:
+		return codes.PermissionDenied
 	case http.StatusNotFound, http.StatusNotImplemented:
 		return codes.Unimplemented
 	case http.StatusRequestTimeout, http.StatusGatewayTimeout:
@@ -107,7 +129,9 @@ func (x *exchange) failCanceled(cause error) {
 
 // abort makes the response end in a way that the client cannot mistake for success.
 func (x *exchange) abort() {
-	x.result.aborted = true
+	if x.result.aborted = true; x.r == nil {
+		return
+	}
 	x.interim.close()
 	if c, ok := http1Conn(x.r); ok && !x.r.ProtoAtLeast(1, 1) {
 		_ = c.SetLinger(0) // in HTTP/1.0, an orderly close marks the end of the body
@@ -116,7 +140,7 @@ func (x *exchange) abort() {
 
 // isLocalClient reports whether the request came to a loopback listener and not through a proxy.
 func (x *exchange) isLocalClient() bool {
-	return !x.info.proxied && isLocalRequest(x.r)
+	return x.g.forCaller || !x.info.proxied && isLocalRequest(x.r)
 }
 
 // unknownHostMessage returns the 404 text, which lists known host names and a next step.

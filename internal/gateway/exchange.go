@@ -18,7 +18,7 @@ import (
 type exchange struct {
 	g        *Gateway
 	w        http.ResponseWriter
-	r        *http.Request
+	r        *http.Request   // nil for a TCP connection, as is w
 	ctx      context.Context // canceled by watchdog, or when the client disconnects
 	info     requestInfo
 	svc      *service
@@ -52,11 +52,12 @@ func (g *Gateway) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		g.regions.ServeSignal(w, r)
 		return
 	}
-	g.proxy(w, r, nil)
+	g.proxy(w, r, nil, target{})
 }
 
-// proxy serves a request. fromPeer is nil unless it arrived on the peer listener.
-func (g *Gateway) proxy(w http.ResponseWriter, r *http.Request, fromPeer *crossing) {
+// proxy serves a request. fromPeer is nil unless it arrived on the peer listener. If to is
+// zero, the request's host name selects it.
+func (g *Gateway) proxy(w http.ResponseWriter, r *http.Request, fromPeer *crossing, to target) {
 	if !g.inflight.TryRLock() { // a handler can start after the server has closed its connection
 		panic(http.ErrAbortHandler)
 	}
@@ -65,7 +66,8 @@ func (g *Gateway) proxy(w http.ResponseWriter, r *http.Request, fromPeer *crossi
 		c.streams.Add(1)
 		defer c.streams.Add(-1)
 	}
-	x := &exchange{g: g, w: w, r: r, start: time.Now()}
+	x := &exchange{g: g, w: w, r: r, svc: to.svc, start: time.Now()}
+	x.entry.Tag = to.tag
 	if fromPeer != nil {
 		x.crossing, fromPeer.x = fromPeer, x
 	}
@@ -103,7 +105,7 @@ func (x *exchange) serve() {
 			"the gateway has no route table: none was received from the control plane and no cached copy could be read")
 		return
 	}
-	if !x.route(x.g.router.index) || !x.prepareRequest() {
+	if x.svc == nil && !x.route(x.g.router.index) || !x.prepareRequest() {
 		return
 	}
 	arrived := x.start
@@ -162,6 +164,10 @@ func (x *exchange) acquireInstance(retry bool) bool {
 		case t.decision == dispatch.Reroute: // the route table or the view changed
 			x.g.router.awaitTableUpdate()
 		case t.reason == dispatch.NoInstances && (x.serviceChanged() || x.anySourceAccepts()):
+		case t.reason == dispatch.NoInstances && time.Since(x.start) < x.svc.restartWait:
+			if !x.pause() {
+				return false
+			}
 		default:
 			x.failRejected(t.reason)
 			return false
@@ -253,7 +259,7 @@ func (x *exchange) failRejected(reason dispatch.Reason) {
 	case dispatch.NoInstances:
 		x.fail(http.StatusServiceUnavailable, "no-instances", "service "+x.svc.name+" has no instance that accepts connections")
 	case dispatch.Full:
-		x.finalHeader().Set("Retry-After", "1")
+		x.setRetryAfter()
 		x.fail(http.StatusServiceUnavailable, "full", x.describeTarget()+": the request queue is full; retry in 1s")
 	default:
 		x.fail(http.StatusGatewayTimeout, "deadline", x.describeTarget()+": no instance became available within "+x.svc.firstByteTimeout().String())

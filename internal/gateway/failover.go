@@ -85,7 +85,7 @@ func (c *crossing) nextGateway(supply dispatch.Supply) *crossregion.Gateway {
 func (c *crossing) serveLocally(gq *groupQueue) (again bool) {
 	x, t := c.x, &c.x.entry
 	if gq == nil {
-		return c.pause()
+		return x.pause()
 	}
 	retrying := t.decision != 0 // the request has been in a queue before
 	if !x.waitInQueue(gq, retrying) {
@@ -95,7 +95,7 @@ func (c *crossing) serveLocally(gq *groupQueue) (again bool) {
 	case t.decision == dispatch.Reroute:
 		x.g.router.awaitTableUpdate()
 	case t.decision == dispatch.Reject && t.reason == dispatch.NoInstances:
-		return c.strandedAt.IsZero() || c.pause()
+		return c.strandedAt.IsZero() || x.pause()
 	case t.decision == dispatch.Reject:
 		x.failRejected(t.reason)
 		return false
@@ -106,9 +106,9 @@ func (c *crossing) serveLocally(gq *groupQueue) (again bool) {
 }
 
 // pause waits outside any queue. If the request is canceled, it fails it and returns false.
-func (c *crossing) pause() bool {
-	if !retry.Sleep(c.x.ctx, supplyInterval) {
-		c.x.failCanceled(context.Cause(c.x.ctx))
+func (x *exchange) pause() bool {
+	if !retry.Sleep(x.ctx, supplyInterval) {
+		x.failCanceled(context.Cause(x.ctx))
 		return false
 	}
 	return true
@@ -152,7 +152,7 @@ func (c *crossing) failStranded() {
 	}
 	if reason == crossregion.RefusedOverLimit {
 		code = "over-limit"
-		x.finalHeader().Set("Retry-After", "1")
+		x.setRetryAfter()
 	}
 	x.result.unroutable = true
 	x.fail(http.StatusServiceUnavailable, code, text)

@@ -42,6 +42,9 @@ type Gateway struct {
 	regions      *crossregion.Regions
 	peerServer   *http.Server
 	traceLimit   *rate.Limiter
+	tunnels      tunnels
+	// forCaller is set in a Dispatcher, whose clients are trusted as if they called the instances directly.
+	forCaller bool
 
 	clientConns atomic.Int32 // open connections of httpServer
 	draining    atomic.Bool
@@ -98,20 +101,25 @@ func (g *Gateway) Close() error {
 }
 
 func (g *Gateway) newHTTPServer() *http.Server {
+	s := newHTTPServer(g.log, g)
+	s.ConnState = g.countClientConns
+	return s
+}
+
+func newHTTPServer(log *slog.Logger, handler http.Handler) *http.Server {
 	var protocols http.Protocols
 	protocols.SetHTTP1(true)
 	protocols.SetHTTP2(true)
 	protocols.SetUnencryptedHTTP2(true)
 	return &http.Server{
 		Protocols:                    &protocols,
-		Handler:                      g,
+		Handler:                      handler,
 		ReadHeaderTimeout:            headerTimeout,
 		IdleTimeout:                  clientIdleTimeout,
 		MaxHeaderBytes:               maxHeaderBytes,
 		DisableGeneralOptionsHandler: true,
-		ErrorLog:                     slog.NewLogLogger(g.log.Handler(), slog.LevelDebug),
+		ErrorLog:                     slog.NewLogLogger(log.Handler(), slog.LevelDebug),
 		ConnContext:                  withClientConn,
-		ConnState:                    g.countClientConns,
 		HTTP2: &http.HTTP2Config{
 			MaxConcurrentStreams:      maxStreams,
 			MaxReceiveBufferPerStream: streamWindow,
@@ -233,11 +241,8 @@ func (g *Gateway) runMaintenance(ctx context.Context) {
 		case <-prune:
 			g.pruneMetrics()
 		case <-tick:
-			g.router.closeIdleConns()
-			g.router.maintainViewBackends()
 			g.router.updateHolds(g.cfg.Tables.Connected())
-			g.router.failOpen(time.Since(g.start))
-			g.router.updatePenalties(time.Now())
+			g.maintain()
 			for _, v := range g.router.currentViews() {
 				if v.Deleted {
 					g.cfg.Tables.ConfirmDeleted(v.Name, v.Version.Incarnation)
@@ -245,6 +250,15 @@ func (g *Gateway) runMaintenance(ctx context.Context) {
 			}
 		}
 	}
+}
+
+// maintain does the work on queues and connections that is due every second.
+func (g *Gateway) maintain() {
+	g.router.closeIdleConns()
+	g.router.maintainViewBackends()
+	g.router.failOpen(time.Since(g.start))
+	g.router.updatePenalties(time.Now())
+	g.tunnels.drain(g.router.currentView, time.Now())
 }
 
 // lockDir creates dir and locks it until the returned file is closed.

@@ -79,6 +79,9 @@ func (m *metrics) recordRequest(x *exchange, elapsed time.Duration) {
 			m.totals.failed.Add(1)
 		}
 	}
+	if x.g.forCaller {
+		return
+	}
 	k := seriesKey{class: x.result.status / 100}
 	if x.svc != nil {
 		k.service = x.svc.name

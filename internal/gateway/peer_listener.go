@@ -33,7 +33,7 @@ func (g *Gateway) newPeerServer() *http.Server {
 	}
 	s.Handler = g.regions.Handler(func(w http.ResponseWriter, r *http.Request, guest *crossregion.Guest) crossregion.Refusal {
 		c := &crossing{guest: guest}
-		g.proxy(w, r, c)
+		g.proxy(w, r, c, target{})
 		return c.refusal
 	})
 	return s

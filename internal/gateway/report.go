@@ -37,7 +37,12 @@ func (g *Gateway) Report(ctx context.Context, cfg ReportConfig) error {
 	batches := make(chan *pb.ReportOutcomesRequest, maxPendingBatches)
 	var sender sync.WaitGroup
 	defer sender.Wait()
-	sender.Go(func() { g.sendReports(ctx, cfg, batches) })
+	sender.Go(func() {
+		SendReports(ctx, cfg, batches, func(b *pb.ReportOutcomesRequest, err error) {
+			g.metrics.droppedOutcomes.Add(float64(len(b.GetRows())))
+			g.log.Debug("cannot send request results to the control plane; dropping the batch", "error", err)
+		})
+	})
 	tick := time.Tick(reportInterval)
 	flushed := time.Since(g.start)
 	for number := uint64(1); ; {
@@ -69,18 +74,29 @@ func (g *Gateway) Report(ctx context.Context, cfg ReportConfig) error {
 	}
 }
 
-// sendReports sends batches of request outcomes to the control plane, dropping any that fail.
-func (g *Gateway) sendReports(ctx context.Context, cfg ReportConfig, batches <-chan *pb.ReportOutcomesRequest) {
+// maxReportPause is how long an unused stream of outcomes stays open.
+const maxReportPause = time.Minute
+
+// SendReports sends batches of request outcomes to cfg.Server until batches is closed or ctx is done. It
+// passes those that fail to drop.
+func SendReports(ctx context.Context, cfg ReportConfig, batches <-chan *pb.ReportOutcomesRequest, drop func(*pb.ReportOutcomesRequest, error)) {
 	var s reportStream
 	defer s.close()
 	for {
 		select {
 		case <-ctx.Done():
 			return
-		case b := <-batches:
+		case <-time.After(maxReportPause):
+			s.close()
+		case b, ok := <-batches:
+			if !ok {
+				if s.conn != nil {
+					_, _ = s.stream.CloseAndRecv() // waits for the last batch to arrive
+				}
+				return
+			}
 			if err := s.send(ctx, cfg, b); err != nil {
-				g.metrics.droppedOutcomes.Add(float64(len(b.GetRows())))
-				g.log.Debug("cannot send request results to the control plane; dropping the batch", "server", s.address, "error", err)
+				drop(b, err)
 				s.close()
 			}
 		}

@@ -5,9 +5,12 @@ import (
 	"encoding/hex"
 	"maps"
 	"net/http"
+	"strings"
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/gateway/headers"
+	"github.com/fairlead-platform/fairlead/internal/schema/naming"
+	"github.com/fairlead-platform/fairlead/view"
 )
 
 // requestInfo is what the gateway reads from a request's header before rewriting it.
@@ -62,7 +65,7 @@ func (x *exchange) prepareRequest() bool {
 		x.failCanceled(err)
 		return false
 	}
-	if x.crossing != nil && x.crossing.guest != nil {
+	if x.g.forCaller || x.crossing != nil && x.crossing.guest != nil {
 		headers.RewriteFromGateway(r.Header)
 	} else {
 		x.g.cfg.TrustedProxies.Rewrite(r)
@@ -78,6 +81,9 @@ func (a *attempt) buildRequest(out *http.Request) {
 	x, r := a.exchange, a.exchange.r
 	a.url = *r.URL
 	a.url.Scheme, a.url.Host, a.url.User = "http", r.Host, nil
+	if a.toActivator() {
+		a.url.Host = strings.TrimPrefix(x.entry.Tag+naming.TagSeparator+naming.InternalHost(x.svc.name), naming.TagSeparator)
+	}
 	headers.KeepPathEscaping(&a.url)
 	*out = http.Request{Method: r.Method, URL: &a.url, Header: r.Header, ProtoMajor: 1, ProtoMinor: 1}
 	x.body.attach(out)
@@ -91,6 +97,11 @@ func (a *attempt) buildRequest(out *http.Request) {
 		headers.SetGRPCTimeout(out.Header, x.info.callDeadline.Sub(a.start))
 	}
 	out.Header = x.trace.startAttempt(a, out.Header)
+}
+
+// toActivator reports whether the attempt goes to a gateway that stands in for the service's instances.
+func (a *attempt) toActivator() bool {
+	return a.backend != nil && strings.HasPrefix(a.backend.inst.ID, view.ActivatorPrefix)
 }
 
 // idempotent reports whether the request is safe to execute twice.

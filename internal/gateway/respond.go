@@ -92,9 +92,14 @@ func (a *attempt) writeHeader(resp *http.Response) {
 	h := x.finalHeader()
 	headers.CopyResponse(h, resp.Header)
 	h["X-Request-Id"] = x.info.id
-	if a.backend == nil {
+	switch {
+	case a.backend == nil:
 		crossregion.CopyResponseHeader(h, resp.Header, x.crossing.region)
-	} else {
+	case a.toActivator():
+		for _, name := range []string{errorHeader, "Fairlead-Revision", "Fairlead-Region"} {
+			h[name] = resp.Header[name]
+		}
+	default:
 		a.routeHeaders = [2]string{a.backend.inst.Revision, x.entry.table}
 		h["Fairlead-Revision"], h["Fairlead-Table"] = a.routeHeaders[0:1:1], a.routeHeaders[1:2:2]
 	}

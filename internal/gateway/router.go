@@ -34,6 +34,7 @@ type requestRouter struct {
 	handshaker    upstream.Handshaker // may be nil
 	start         time.Time           // origin of the queues' monotonic clock
 	setFailover   func(service string, f view.Failover)
+	onRefused     func(service, instance string)
 
 	table    atomic.Pointer[appliedTable] // nil until there is one
 	index    *routeIndex
@@ -119,6 +120,7 @@ func newRequestRouter(views Views, zone string) *requestRouter {
 		hosts: map[string]*host{}, views: map[string]*view.Service{}, viewSource: views, zone: zone,
 		holds: map[string]routing.Route{}, active: activeBackends{members: map[*backend]struct{}{}},
 	}
+	rt.onRefused = func(service, instance string) { views.ReportRefused(service, instance) }
 	rt.outboxes.Store(new([]*outbox))
 	return rt
 }
@@ -353,7 +355,7 @@ func (b *backend) releaseCredit() {
 
 // releaseRefused ends an attempt whose connection was refused, and suspends the instance.
 func (b *backend) releaseRefused() {
-	b.queue.router.viewSource.ReportRefused(b.queue.key.Service, b.inst.ID)
+	b.queue.router.onRefused(b.queue.key.Service, b.inst.ID)
 	b.queue.mu.Lock()
 	b.queue.executeLocked(b.queue.q.ReleaseRefused(b.inst), nil)
 	if b.host == nil {

@@ -3,6 +3,7 @@ package gateway
 import (
 	"math/rand/v2"
 	"slices"
+	"strings"
 
 	"github.com/fairlead-platform/fairlead/internal/gateway/dispatch"
 	"github.com/fairlead-platform/fairlead/internal/schema/routing"
@@ -16,7 +17,7 @@ import (
 // Each weighted source gets a request group, and the deployed revisions divide what is left. Routes and
 // views arrive in any order, so either may be the older.
 func effectiveRoute(r routing.Route, v *view.Service) routing.Route {
-	if !r.FromView() || r.Deleted {
+	if !r.FromView() || r.Deleted || len(r.Splits) > 0 && strings.HasPrefix(r.Splits[0].Group, revisionGroupPrefix) {
 		return r
 	}
 	deployed := slices.DeleteFunc(slices.Clone(r.Splits), dispatch.IsFromView)
@@ -97,6 +98,9 @@ func sourceSplits(v *view.Service) (deployedPercent int, splits []routing.Split)
 // groupView returns v with only the endpoints of the source that serves a request group.
 // Zone preference then depends on that source's own capacity.
 func groupView(v *view.Service, group string) *view.Service {
+	if revision, ok := strings.CutPrefix(group, revisionGroupPrefix); ok {
+		return revisionView(v, revision)
+	}
 	source := routing.SourceOfGroup(group)
 	if source == "" && !balance.HasSources(v) {
 		return v
@@ -133,7 +137,7 @@ func (x *exchange) spill(chosen int) int {
 	}
 	to, total := chosen, 0
 	for i, s := range x.svc.splits {
-		if s.Percent == 0 || i == chosen {
+		if s.Percent = max(s.Percent, -s.Percent); s.Percent == 0 || i == chosen {
 			continue
 		}
 		p := x.prospect(x.svc.queues[i])
@@ -160,7 +164,7 @@ func (x *exchange) canSpill(gq *groupQueue) bool {
 // anySourceAccepts reports whether a request that one source's queue has rejected can go on.
 func (x *exchange) anySourceAccepts() bool {
 	for i, s := range x.svc.splits {
-		if x.spills() && s.Percent > 0 && x.prospect(x.svc.queues[i]) != dispatch.Rejects {
+		if x.spills() && s.Percent != 0 && x.prospect(x.svc.queues[i]) != dispatch.Rejects {
 			return true
 		}
 	}

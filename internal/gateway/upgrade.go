@@ -35,7 +35,7 @@ func (a *attempt) handleUpgradeLimit() (retry bool) {
 		return true
 	}
 	x.result.unroutable = true
-	x.finalHeader().Set("Retry-After", "1")
+	x.setRetryAfter()
 	x.fail(http.StatusServiceUnavailable, "too-many-upgrades",
 		fmt.Sprintf("%s has reached its limit of %d upgraded connections", a.describeTarget(), x.g.cfg.MaxUpgrades))
 	return false

@@ -70,6 +70,12 @@ func (rt *requestRouter) failOpen(uptime time.Duration) {
 	}
 }
 
+func (rt *requestRouter) currentView(service string) *view.Service {
+	rt.mu.Lock()
+	defer rt.mu.Unlock()
+	return rt.views[service]
+}
+
 func (rt *requestRouter) currentViews() []*view.Service {
 	rt.mu.Lock()
 	defer rt.mu.Unlock()

@@ -55,6 +55,12 @@ type Config struct {
 	Identities certs.Issuer
 	// ViewServers lists the control-plane addresses from which instances fetch views. It may be empty.
 	ViewServers []string
+	// AgentSocket is the path at which shims reach the host's agent. Without it, instances can neither call
+	// services by name nor use mutual TLS. NoIntercept turns off only the former.
+	AgentSocket string
+	NoIntercept bool
+	// OnInstance, if set, is called whenever the host creates or adopts an instance. It must not block.
+	OnInstance func()
 	// Version is an optional software version, reported to the leader for display.
 	Version string
 

@@ -7,6 +7,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/host/process"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
+	"github.com/fairlead-platform/fairlead/view"
 )
 
 // withdrawLocked marks an instance as draining and asks all gateways to stop using it.
@@ -33,9 +34,13 @@ func (sv *supervisor) drainAndStop(inst *instance, timeout time.Duration, reason
 	if !sv.credits.AwaitWithdrawn(inst.rec.ID, sv.cfg.Timing.WithdrawTimeout) {
 		sv.log.Warn("timed out waiting for gateways to acknowledge an instance's removal", "instance", inst.rec.ID, "waited", time.Since(started))
 	}
+	limit := timeout
+	if reason == reasonSleep || reason == service.StopScaledDown {
+		limit = inst.rec.Assignment.Template.ScaleDownDrainTime()
+	}
 	if !sv.awaitDrained(inst, started.Add(timeout)) {
 		sv.log.Warn("drain timed out; requests may still be in flight", "instance", inst.rec.ID, "drain", timeout)
-	} else if limit := inst.rec.Assignment.Template.ScaleDownDrainTime(); !sv.awaitConnectionsClosed(inst, reason, started.Add(limit)) {
+	} else if !sv.awaitConnectionsClosed(inst, reason, started.Add(limit)) {
 		sv.log.Warn("drain timed out; clients still have open connections", "instance", inst.rec.ID, "drain", limit)
 	}
 	if sv.ctx.Err() != nil {
@@ -73,9 +78,9 @@ func (sv *supervisor) awaitDrained(inst *instance, deadline time.Time) bool {
 
 const connectionPollInterval = 250 * time.Millisecond
 
-// awaitConnectionsClosed waits for the requests that resolvers and xDS clients sent directly to an
-// instance, if it is being stopped for lack of demand. The host cannot see these requests, so it waits
-// for their connections. It returns false at the deadline.
+// awaitConnectionsClosed waits for the requests that node proxies, resolvers and xDS clients sent directly
+// to an instance. The host cannot see these requests, so it waits for their connections. It returns false at
+// the deadline.
 func (sv *supervisor) awaitConnectionsClosed(inst *instance, reason string, deadline time.Time) bool {
 	for sv.table.mayAwaitConnections(inst, reason) && process.HasConnection(inst.addr) && !sv.table.exceedsDrainLimit(inst) {
 		if !time.Now().Before(deadline) {
@@ -88,19 +93,20 @@ func (sv *supervisor) awaitConnectionsClosed(inst *instance, reason string, dead
 	return true
 }
 
-// mayAwaitConnections reports whether the instance is stopping for lack of demand, and neither the
-// host's shutdown, another stop nor the slot's next process is waiting for it to exit.
+// mayAwaitConnections reports whether the instance's stop was planned, and neither the host's shutdown
+// nor the slot's next process is waiting for it to exit. Clients keep TCP connections for any time, so those
+// must not delay an exclusive instance's successor.
 func (t *slotTable) mayAwaitConnections(inst *instance, reason string) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	s := t.slots[inst.slotID()]
+	s, exclusive := t.slots[inst.slotID()], inst.rec.Assignment.Template.Exclusive()
 	switch {
 	case s == nil || t.closing || !inst.hasPort():
 		return false
 	case reason != reasonSleep:
-		return reason == service.StopScaledDown
+		delaysSuccessor := exclusive && inst.rec.Assignment.Template.Protocol == view.TCP
+		return reason == service.StopScaledDown || s.rec.Stop != nil && inst.failedCheck == "" && !delaysSuccessor
 	}
-	exclusive := inst.rec.Assignment.Template.Exclusive()
 	return s.rec.Stop == nil && (s.asleep() || !exclusive && s.countStoppingLocked() == 1)
 }
 

@@ -151,6 +151,11 @@ func (sv *supervisor) removeInstanceFiles(inst *instance) {
 			return
 		}
 	}
+	if port := inst.rec.BackendPort; port != 0 {
+		if err := sv.ports.Release(port, inst.rec.ID, time.Now().Add(-portReuseDelay)); err != nil { // no client has cached it
+			sv.log.Error("cannot release an instance's port", "instance", inst.rec.ID, "error", err)
+		}
+	}
 	if err := inst.output.Remove(); err != nil {
 		sv.log.Error("cannot remove an instance's log", "instance", inst.rec.ID, "error", err)
 	}

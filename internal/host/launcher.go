@@ -28,6 +28,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/host/instanceapi"
 	"github.com/fairlead-platform/fairlead/internal/host/logs"
 	"github.com/fairlead-platform/fairlead/internal/host/process"
+	"github.com/fairlead-platform/fairlead/internal/host/shim"
 	"github.com/fairlead-platform/fairlead/internal/host/statedir"
 	"github.com/fairlead-platform/fairlead/internal/host/users"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
@@ -99,13 +100,34 @@ func (l *launcher) checkTemplate(t service.Template) error {
 
 // ref identifies an instance to its driver.
 func (l *launcher) ref(r instanceRecord) driver.Ref {
-	return driver.Ref{
-		ID: r.ID, Template: r.Assignment.Template, Addr: netip.AddrPortFrom(l.cfg.Advertise, uint16(r.Port)),
-		Dir: r.Dir, StateDir: l.dir.Path(dirShims, r.ID),
+	addr := netip.AddrPortFrom(l.cfg.Advertise, uint16(r.Port))
+	if r.BackendPort != 0 {
+		ip := [4]byte{127, 0, 0, 1}
+		if r.Assignment.Template.IsContainer() {
+			ip[3] = 2 // other containers can reach 127.0.0.1
+		}
+		addr = netip.AddrPortFrom(netip.AddrFrom4(ip), uint16(r.BackendPort))
 	}
+	return driver.Ref{ID: r.ID, Template: r.Assignment.Template, Addr: addr, Dir: r.Dir, StateDir: l.dir.Path(dirShims, r.ID)}
+}
+
+// network describes an instance to its shim and to the agent.
+func (l *launcher) network(r instanceRecord) (n shim.Network, err error) {
+	a := fleet.Attachment{
+		Instance: r.ID, Workload: r.Assignment.Service, Revision: r.Assignment.Revision, Identity: l.certs.CacheDir(certHolder(r.Assignment)),
+	}
+	if r.BackendPort != 0 {
+		a.Backend, n.InboundIP, n.InboundPort = l.ref(r).Addr.String(), l.cfg.Advertise.AsSlice(), r.Port
+	}
+	n.Agent = l.cfg.AgentSocket
+	n.Hello, err = json.Marshal(a)
+	return n, err
 }
 
 func (l *launcher) newInstance(r instanceRecord) *instance {
+	if l.cfg.OnInstance != nil {
+		l.cfg.OnInstance()
+	}
 	return &instance{
 		rec: r, addr: netip.AddrPortFrom(l.cfg.Advertise, uint16(r.Port)),
 		output:  &logs.File{Path: l.dir.Path(dirLogs, r.ID+".log")},
@@ -137,8 +159,12 @@ func (l *launcher) start(ctx context.Context, inst *instance) (err error) {
 	spec := driver.Spec{
 		Ref: l.ref(inst.rec), Env: l.environment(inst.rec, secretValues.Env), User: inst.rec.User, Cgroups: inst.rec.Cgroup,
 		UserNumber: inst.rec.Assignment.UserNumber, LogPath: inst.output.Path, MaxLogSize: l.cfg.MaxLogSize,
+		Intercept: l.cfg.AgentSocket != "" && !l.cfg.NoIntercept,
 	}
 	if spec.Record, err = json.Marshal(inst.rec); err != nil {
+		return err
+	}
+	if spec.Network, err = l.network(inst.rec); err != nil {
 		return err
 	}
 	if err := cmp.Or(fsutil.MkdirExact(spec.Dir, 0o711), os.Mkdir(spec.StateDir, 0o700)); err != nil {
@@ -182,7 +208,7 @@ func (l *launcher) environment(r instanceRecord, secretEnv map[string]string) ma
 	env[envRevision], env[driver.EnvInstance] = a.Revision, r.ID
 	switch a.Template.Kind {
 	case service.ServiceWorkload:
-		env[envPort], env[envService] = strconv.Itoa(r.Port), a.Service
+		env[envPort], env[envService] = strconv.Itoa(cmp.Or(r.BackendPort, r.Port)), a.Service
 		// As in Knative and Cloud Run.
 		env["K_SERVICE"], env["K_CONFIGURATION"], env["K_REVISION"] = a.Service, a.Service, a.Revision
 	case service.PoolWorkload:

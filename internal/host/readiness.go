@@ -25,10 +25,9 @@ func (sv *supervisor) runProbes(ctx context.Context, inst *instance) {
 	logRead, announce := time.Now(), sync.OnceFunc(func() { sv.files.recordAnnounced(inst) })
 	var listeners listenerCheck
 	probes.Run(ctx, probes.Config{
-		Instance: inst.proc, Addr: inst.addr, Template: inst.rec.Assignment.Template, WasReady: inst.rec.Announced,
+		Instance: inst.proc, Addr: sv.launcher.ref(inst.rec).Addr, Template: inst.rec.Assignment.Template, WasReady: inst.rec.Announced,
 		SocketInterval: sv.cfg.Timing.CheckInterval, NotListeningTimeout: sv.cfg.Timing.NotListeningTimeout,
 		Urgent: sv.table.isWaking(inst), Recheck: inst.recheck, Dial: netprobe.DefaultDial, Metrics: sv.probeMetrics,
-		Service: inst.rec.Assignment.Service, Credential: sv.cfg.Identities.Credential,
 		HostNames: func() []string {
 			_, latest := sv.table.lookup(inst.slotID())
 			return latest.Assignment.ProbeHostNames
@@ -68,10 +67,11 @@ type listenerCheck struct {
 	interval time.Duration
 }
 
-// checkListeners records whether a process listens on all of the host's addresses. A container cannot.
+// checkListeners records whether a process listens on all of the host's addresses. A container cannot,
+// nor can a process with mutual TLS.
 func (t *slotTable) checkListeners(inst *instance, check *listenerCheck) {
 	proc, ok := inst.proc.(*process.Instance)
-	if !ok || time.Now().Before(check.due) {
+	if !ok || inst.rec.BackendPort != 0 || time.Now().Before(check.due) {
 		return
 	}
 	check.interval = min(2*check.interval+250*time.Millisecond, 5*time.Minute)

@@ -1,6 +1,7 @@
 package host
 
 import (
+	"cmp"
 	"errors"
 	"net/netip"
 	"slices"
@@ -39,7 +40,7 @@ func (sv *supervisor) startInstance(s *slot) {
 		return
 	}
 	if inst.hasPort() {
-		inst.detail = process.NotListeningMessage(inst.rec.Port)
+		inst.detail = process.NotListeningMessage(cmp.Or(inst.rec.BackendPort, inst.rec.Port))
 	}
 	inst.earlyExits = s.earlyExits
 	if previous != nil {
@@ -109,6 +110,11 @@ func (sv *supervisor) allocate(s *slot, r *instanceRecord) (err error) {
 	}
 	if t.HasPort() {
 		if r.Port, err = sv.claimPort(s, *r); err != nil {
+			return err
+		}
+	}
+	if t.MTLS {
+		if r.BackendPort, err = sv.ports.Claim(r.ID); err != nil {
 			return err
 		}
 	}

@@ -15,6 +15,8 @@ const (
 	RoleSink = "sink"
 	// RoleAgent is the only role whose workloads a policy can name.
 	RoleAgent = "agent"
+	// RoleHost subscribes to views for the workloads that it runs, which have RoleService.
+	RoleHost, RoleService = "host", "service"
 )
 
 // Caller identifies the origin of a request, by its certificate or by the agent socket it used.
@@ -57,10 +59,10 @@ func Check(c Caller, service string, allowList []string) error {
 	return &DeniedError{c, service, IsConcealed(allowList)}
 }
 
-// Exempt reports whether caller policies do not apply to c. A relay authorizes its own subscribers,
-// routes determine what a gateway serves, and package rbac authorizes operators and users.
+// Exempt reports whether caller policies do not apply to c. A relay authorizes its own subscribers
+// and a host its workloads, routes determine what a gateway serves, and package rbac authorizes operators and users.
 func (c Caller) Exempt() bool {
-	return c.Role == "relay" || c.Role == "gateway" || c.Role == "operator" || c.Role == "user"
+	return c.Role == "relay" || c.Role == RoleHost || c.Role == "gateway" || c.Role == "operator" || c.Role == "user"
 }
 
 func (c Caller) listedIn(allowList []string) bool {

@@ -173,7 +173,7 @@ type ServiceClient struct {
 	Revoked    *RevocationList // may be nil
 }
 
-// Handshake establishes TLS on socket with an instance of service, and offers one ALPN protocol. If
+// Handshake establishes TLS on socket with an instance of service, and offers an ALPN protocol, if any. If
 // the instance's identity is revoked later, socket is closed. The caller must call release once it has
 // closed the connection, unless Handshake fails.
 func (c ServiceClient) Handshake(ctx context.Context, socket net.Conn, service, protocol string) (_ *tls.Conn, release func(), err error) {
@@ -191,7 +191,7 @@ func (c ServiceClient) Handshake(ctx context.Context, socket net.Conn, service, 
 		}
 		return nil
 	})
-	cfg.NextProtos = []string{protocol}
+	cfg.NextProtos = strings.Fields(protocol)
 	conn := tls.Client(socket, cfg)
 	if err := conn.HandshakeContext(ctx); err != nil {
 		release()

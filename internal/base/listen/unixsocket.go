@@ -62,6 +62,17 @@ type UnixListener struct {
 // Unix creates a socket at path, replacing any existing file. The caller must ensure that the path
 // is unused, by holding the data directory's lock or calling CheckSocketUnused.
 func Unix(path string) (*UnixListener, error) {
+	l, err := listenUnix("unix", path)
+	if err != nil {
+		return nil, err
+	}
+	return &UnixListener{Listener: l, Path: path}, nil
+}
+
+// UnixPackets is like [Unix], but for SOCK_SEQPACKET. Closing the listener leaves the file.
+func UnixPackets(path string) (*net.UnixListener, error) { return listenUnix("unixpacket", path) }
+
+func listenUnix(network, path string) (*net.UnixListener, error) {
 	if err := os.Remove(path); fsutil.IgnoreNotExist(err) != nil {
 		return nil, fmt.Errorf("cannot replace socket %s: %w", path, err)
 	}
@@ -70,7 +81,7 @@ func Unix(path string) (*UnixListener, error) {
 		return nil, err
 	}
 	defer release()
-	l, err := net.ListenUnix("unix", &net.UnixAddr{Name: short, Net: "unix"})
+	l, err := net.ListenUnix(network, &net.UnixAddr{Name: short, Net: network})
 	if err != nil {
 		return nil, fmt.Errorf("cannot listen on socket %s: %w", path, err)
 	}
@@ -80,7 +91,7 @@ func Unix(path string) (*UnixListener, error) {
 	if err := os.Chmod(path, 0o600); err != nil {
 		return nil, errors.Join(fmt.Errorf("cannot set the permissions of socket %s: %w", path, err), l.Close())
 	}
-	return &UnixListener{Listener: l, Path: path}, nil
+	return l, nil
 }
 
 func (l *UnixListener) Close() error {

@@ -17,6 +17,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/client_golang/prometheus/collectors"
 	"github.com/prometheus/client_golang/prometheus/promhttp"
+	dto "github.com/prometheus/client_model/go"
 )
 
 // checkTimeout is how long /readyz waits for one check.
@@ -25,6 +26,7 @@ const checkTimeout = 2 * time.Second
 // Ops serves a process's health checks and metrics over plain HTTP. It has its own metrics registry
 // and is safe for concurrent use.
 type Ops struct {
+	gatherers    sync.Map // a set of *prometheus.Gatherer
 	log          *slog.Logger
 	registry     *prometheus.Registry
 	server       *http.Server
@@ -104,12 +106,26 @@ func (o *Ops) Ready() error {
 	return errors.Join(failed...)
 }
 
+// AddGatherer adds the metrics of another process to /metrics. It is safe to call at any time.
+func (o *Ops) AddGatherer(g prometheus.Gatherer) { o.gatherers.Store(&g, nil) }
+
+func (o *Ops) gather() ([]*dto.MetricFamily, error) {
+	all := prometheus.Gatherers{o.registry}
+	for g := range o.gatherers.Range {
+		all = append(all, *g.(*prometheus.Gatherer))
+	}
+	if len(all) == 1 { // merging checks every sample again
+		return o.registry.Gather()
+	}
+	return all.Gather()
+}
+
 // handler serves the health, readiness and metrics endpoints, and optionally pprof.
 func (o *Ops) handler(servePprof bool) http.Handler {
 	mux := http.NewServeMux()
 	mux.HandleFunc("GET /healthz", func(w http.ResponseWriter, _ *http.Request) { writeText(w, http.StatusOK, "ok\n") })
 	mux.HandleFunc("GET /readyz", o.readyz)
-	mux.Handle("GET /metrics", promhttp.HandlerFor(o.registry, promhttp.HandlerOpts{Registry: o.registry, MaxRequestsInFlight: 8}))
+	mux.Handle("GET /metrics", promhttp.HandlerFor(prometheus.GathererFunc(o.gather), promhttp.HandlerOpts{Registry: o.registry, MaxRequestsInFlight: 8}))
 	if servePprof {
 		mux.HandleFunc("GET /debug/pprof/", pprof.Index)
 		// pprof.Cmdline is left out, because arguments can hold credentials.

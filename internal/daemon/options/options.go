@@ -119,6 +119,7 @@ type Instances struct {
 	PortRange   Range  `name:"port-range" placeholder:"FIRST-LAST" default:"20000-31999" help:"Ports to give to instances. A released port is not reused for 10 minutes, because callers may have cached it, so allow for every instance started in that time. Default: ${default}."`
 	Memory      Bytes  `name:"allocatable-memory" placeholder:"SIZE" help:"Memory that instances may reserve in total, such as 14Gi. Default: all of the machine's memory."`
 	ImageCache  Bytes  `name:"image-cache-size" placeholder:"SIZE" default:"10Gi" help:"Disk space for container images on each host. Above it, the least recently used images that no instance needs are deleted. 0 selects the default. Default: ${default}."`
+	NoIntercept bool   `name:"no-intercept" help:"Do not intercept instances' lookups and connections. They then cannot call services by name, and only containers can use mutual TLS."`
 
 	Volumes map[string]string `name:"volume" mapsep:"none" placeholder:"NAME=DIR" help:"Let containers mount an existing directory as the volume NAME. May be repeated."`
 }

@@ -88,13 +88,16 @@ func RulesByGroup(tableVersion view.Version, route routing.Route) map[string]*Ru
 		r.Splits = append(r.Splits, s)
 		r.FromView = route.FromView() && IsFromView(s)
 		r.Hold = r.Hold || s.Hold
-		r.Untagged = r.Untagged || s.Percent > 0
+		r.Untagged = r.Untagged || s.Percent != 0
 		if s.Tag != "" {
 			r.Tags = append(r.Tags, s.Tag)
 		}
 	}
 	return out
 }
+
+// Standby is the Percent of a split that gets only the untagged requests that no other can serve.
+const Standby = -1
 
 // SplitChooser assigns requests to a route's traffic splits, by tag or percentage. It is immutable.
 type SplitChooser struct {

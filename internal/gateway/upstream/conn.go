@@ -93,7 +93,7 @@ func dialConn(ctx context.Context, p *Pool, http2 bool) (*conn, error) {
 		remote.SetUserTimeout(c.socket)
 	}
 	if c.mtls != nil {
-		err = c.mtls.secure(ctx, c)
+		c.Conn, c.releaseTLS, err = c.mtls.secure(ctx, tcp, alpn(http2))
 	} else {
 		c.Conn, err = p.origin.secure(ctx, tcp, http2)
 	}
@@ -201,7 +201,7 @@ func (c *conn) quiet() (ok bool) {
 }
 
 // Handshaker establishes mutual TLS with an instance, and verifies that it belongs to service. The
-// caller calls release after closing the connection. See identity.ServiceClient.
+// protocol, for ALPN, may be empty. The caller calls release after closing the connection. See identity.ServiceClient.
 type Handshaker interface {
 	Handshake(ctx context.Context, socket net.Conn, service, protocol string) (_ *tls.Conn, release func(), _ error)
 }
@@ -224,18 +224,18 @@ func (e *HandshakeError) Unwrap() error { return e.Err }
 // opened with a different pointer are not used again.
 func (p *Pool) SetMTLS(m *MTLS) { p.mtls.Store(m) }
 
-// secure performs the handshake on c's socket, and closes the socket if that fails.
-func (m *MTLS) secure(ctx context.Context, c *conn) (err error) {
+// secure performs the handshake on socket, and closes it if that fails.
+func (m *MTLS) secure(ctx context.Context, socket net.Conn, protocol string) (c net.Conn, release func(), err error) {
 	if m.Handshaker == nil {
-		err = errors.New("the gateway has no certificate")
+		err = errors.New("the caller has no certificate")
 	} else {
-		c.Conn, c.releaseTLS, err = m.Handshaker.Handshake(ctx, c.socket, m.Service, alpn(c.http2))
+		c, release, err = m.Handshaker.Handshake(ctx, socket, m.Service, protocol)
 	}
 	if err != nil {
-		c.socket.Close()
-		return &HandshakeError{err}
+		socket.Close()
+		return nil, nil, &HandshakeError{err}
 	}
-	return nil
+	return c, release, nil
 }
 
 func alpn(http2 bool) string {

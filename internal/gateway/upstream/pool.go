@@ -7,11 +7,14 @@ import (
 	"context"
 	"errors"
 	"maps"
+	"net"
 	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
 
+	"github.com/fairlead-platform/fairlead/internal/base/remote"
+	"github.com/fairlead-platform/fairlead/internal/stream/balance"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -90,6 +93,18 @@ func (p *Pool) Reachable(ctx context.Context, http2 bool) bool {
 		c.Close()
 	}
 	return err == nil
+}
+
+// DialTCP opens a connection that the pool does not track, with mutual TLS if the instance requires it. The
+// caller must call release after closing it.
+func (p *Pool) DialTCP(ctx context.Context) (_ net.Conn, release func(), _ error) {
+	ctx, cancel := context.WithTimeout(ctx, connectTimeout)
+	defer cancel()
+	socket, err := balance.Dial(ctx, remote.Dialer{}.DialContext, p.address, p.named)
+	if m := p.mtls.Load(); err == nil && m != nil {
+		return m.secure(ctx, socket, "")
+	}
+	return socket, func() {}, err
 }
 
 // acquireHTTP1 returns an idle or new connection. See [Call.VerifyIdle] for verify.

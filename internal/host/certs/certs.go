@@ -34,8 +34,6 @@ type Issuer struct {
 	// Bundle returns the CAs that the host trusts, in PEM. Certificates issued with a different bundle
 	// are replaced. If nil, that check is skipped.
 	Bundle func() ([]byte, error)
-	// Credential is the host's own, which it presents when it probes an instance that serves mutual TLS.
-	Credential credential.Source
 	// Rotation, if set, takes part in CA rotations.
 	Rotation *Rotation
 	// Revoked, if set, is passed on to instances, so that they can check their clients.
@@ -88,14 +86,15 @@ type Manager struct {
 	refreshedAt   time.Time
 }
 
-func (m *Manager) cacheDir(h Holder) string { return filepath.Join(m.Dir, h.dirName()) }
+// CacheDir returns the directory of a holder's certificate, which only the host can write.
+func (m *Manager) CacheDir(h Holder) string { return filepath.Join(m.Dir, h.dirName()) }
 
 // Enabled reports whether instances get certificates. If not, no other method may be called.
 func (m *Manager) Enabled() bool { return m.Issuer.Issue != nil }
 
 // Install gives a new instance its service's certificate, if one is available.
 func (m *Manager) Install(ctx context.Context, inst Instance) {
-	if cached, err := credential.Exists(m.cacheDir(inst.Holder)); err == nil && !cached && m.Connected() {
+	if cached, err := credential.Exists(m.CacheDir(inst.Holder)); err == nil && !cached && m.Connected() {
 		m.renew(ctx, inst.Holder, firstIssueTimeout)
 	}
 	err := cmp.Or(fsutil.MkdirExact(inst.CertDir(), 0o711), writeRevoked(inst, m.revoked()), m.copyToInstance(inst))
@@ -127,7 +126,7 @@ func writeRevoked(inst Instance, content []byte) error {
 
 // copyToInstance writes the service's cached certificate and key into the instance's directory.
 func (m *Manager) copyToInstance(inst Instance) error {
-	files, err := credential.Load(m.cacheDir(inst.Holder))
+	files, err := credential.Load(m.CacheDir(inst.Holder))
 	if err != nil || inst.Dir == "" {
 		return err
 	}
@@ -185,7 +184,7 @@ func (m *Manager) AdvanceRotation(ctx context.Context, services map[Holder][]Ins
 	err := m.Issuer.Rotation.Advance(ctx, assignments, func(bundle []byte) bool {
 		for holder, instances := range services {
 			// A service without a certificate does not depend on the old root.
-			files, err := credential.Load(m.cacheDir(holder))
+			files, err := credential.Load(m.CacheDir(holder))
 			if err == nil && (!issuedWith(files, bundle) || slices.ContainsFunc(instances, m.missedRenewal)) {
 				return false
 			}
@@ -202,7 +201,7 @@ func (m *Manager) AdvanceRotation(ctx context.Context, services map[Holder][]Ins
 // missedRenewal reports whether the instance's copy differs from the cached certificate, as when
 // that was issued while the instance was starting, or just before the host crashed.
 func (m *Manager) missedRenewal(inst Instance) bool {
-	cached, err := os.ReadFile(filepath.Join(m.cacheDir(inst.Holder), credential.FileCert))
+	cached, err := os.ReadFile(filepath.Join(m.CacheDir(inst.Holder), credential.FileCert))
 	return err == nil && inst.Dir != "" && !hasContent(filepath.Join(inst.CertDir(), credential.FileCert), cached)
 }
 
@@ -217,11 +216,11 @@ func hasContent(path string, want []byte) bool {
 // untilRenewal returns the time until the service's certificate is past a third of its lifetime. It
 // returns zero if the certificate is missing, not yet valid, or from a CA bundle other than trusted.
 func (m *Manager) untilRenewal(holder Holder, trusted []byte) time.Duration {
-	cert, err := credential.Open(m.cacheDir(holder))
+	cert, err := credential.Open(m.CacheDir(holder))
 	if err != nil {
 		return 0
 	}
-	files, err := credential.Load(m.cacheDir(holder))
+	files, err := credential.Load(m.CacheDir(holder))
 	if err == nil && trusted != nil && !issuedWith(files, trusted) {
 		return 0
 	}
@@ -283,7 +282,7 @@ func (m *Manager) issue(ctx context.Context, holder Holder) error {
 		return err
 	}
 	// The new key is written first. A crash then leaves a mismatched pair, which triggers renewal.
-	return credential.Files{Key: key.PEM, Cert: cert, Bundle: bundle}.Write(m.cacheDir(holder))
+	return credential.Files{Key: key.PEM, Cert: cert, Bundle: bundle}.Write(m.CacheDir(holder))
 }
 
 // RemoteIssuer requests certificates from the first control-plane replica that answers.
@@ -300,7 +299,7 @@ func RemoteIssuer(keys *identity.Keystore, servers []string) Issuer {
 			return c.RenewAssignments(ctx, req)
 		})
 	}
-	return Issuer{Issue: issue, Bundle: keys.Bundle, Credential: keys, Rotation: &Rotation{Keys: keys, Renew: renew}}
+	return Issuer{Issue: issue, Bundle: keys.Bundle, Rotation: &Rotation{Keys: keys, Renew: renew}}
 }
 
 // tryReplicas makes a call to each replica in turn, until it succeeds or fails with final, which may be nil.

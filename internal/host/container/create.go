@@ -110,7 +110,10 @@ func (b *bundle) create() error {
 	if err := b.runcCreate(); err != nil {
 		return err
 	}
-	return b.checkMounted()
+	if err := b.checkMounted(); err != nil || !b.Network.Names {
+		return err
+	}
+	return passSockets()
 }
 
 func (b *bundle) writeFiles() error {
@@ -160,12 +163,18 @@ func (b *bundle) setSeccomp() error {
 	if err != nil {
 		return fmt.Errorf("cannot build the seccomp profile: %w", err)
 	}
-	if b.IDs.SingleID() {
+	override := func(with specs.LinuxSyscall) {
 		for i, rule := range profile.Syscalls {
-			profile.Syscalls[i].Names = slices.DeleteFunc(rule.Names, func(n string) bool { return slices.Contains(identityCalls, n) })
+			profile.Syscalls[i].Names = slices.DeleteFunc(rule.Names, func(n string) bool { return slices.Contains(with.Names, n) })
 		}
-		profile.Syscalls = append(profile.Syscalls,
-			specs.LinuxSyscall{Names: identityCalls, Action: specs.ActErrno, ErrnoRet: new(uint)})
+		profile.Syscalls = append(profile.Syscalls, with)
+	}
+	if b.IDs.SingleID() {
+		override(specs.LinuxSyscall{Names: identityCalls, Action: specs.ActErrno, ErrnoRet: new(uint)})
+	}
+	if b.Network.Names {
+		override(specs.LinuxSyscall{Names: []string{"connect"}, Action: specs.ActNotify})
+		profile.ListenerPath = shimSocket
 	}
 	b.Spec.Linux.Seccomp = profile
 	return nil

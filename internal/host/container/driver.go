@@ -102,6 +102,7 @@ func (d *Driver) Start(ctx context.Context, spec driver.Spec) (driver.Instance, 
 	if err != nil {
 		return nil, err
 	}
+	spec.Network.Container = spec.Intercept && process.NameSupport().Interception == ""
 	b, err := d.newBundle(spec, img)
 	if err != nil {
 		return nil, err
@@ -120,6 +121,7 @@ func (d *Driver) Start(ctx context.Context, spec driver.Spec) (driver.Instance, 
 func (d *Driver) newBundle(spec driver.Spec, img imagecache.Image) (bundle, error) {
 	c := spec.Template.Container
 	net := chooseNetwork(c, img.Config, spec.Addr)
+	net.Names = spec.Network.Container
 	block, err := d.blockOf(spec.UserNumber)
 	if err != nil {
 		return bundle{}, err

@@ -2,16 +2,20 @@ package container
 
 import (
 	"fmt"
+	"net"
 	"net/netip"
 	"os"
+	"runtime"
 	"slices"
 	"strconv"
 	"strings"
 
 	v1 "github.com/google/go-containerregistry/pkg/v1"
+	"golang.org/x/sys/unix"
 
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/host/shim"
 )
 
 // Addresses in every private network; slirp4netns fixes their last byte. The range is reserved for
@@ -32,6 +36,41 @@ type network struct {
 	Port int
 	// Loopback means that connections are forwarded to the container's loopback address.
 	Loopback bool
+	// Names means that the shim intercepts lookups and connections to services.
+	Names bool
+}
+
+// shimIP is the address of the shim's sockets in the container.
+var shimIP = [4]byte{127, 0, 0, 53}
+
+// shimSocket is the path of [shim.NetworkSocket] from the bundle directory. An absolute one could be too long.
+const shimSocket = "../" + shim.NetworkSocket
+
+// passSockets opens the shim's sockets in the network namespace of a created container, and sends them to it.
+func passSockets() error {
+	var pid int
+	if err := readJSON(filePID, &pid); err != nil {
+		return err
+	}
+	namespace, err := os.Open(fmt.Sprintf("/proc/%d/ns/net", pid))
+	if err != nil {
+		return err
+	}
+	defer namespace.Close()
+	conn, err := net.DialUnix("unix", nil, &net.UnixAddr{Name: shimSocket})
+	if err != nil {
+		return err
+	}
+	defer conn.Close()
+	runtime.LockOSThread() // the process exits soon, and does nothing else on the network
+	if err := unix.Setns(int(namespace.Fd()), unix.CLONE_NEWNET); err != nil {
+		return os.NewSyscallError("setns", err)
+	}
+	listener, lookups, err := shim.OpenSockets(shimIP)
+	if err == nil {
+		_, _, err = conn.WriteMsgUnix([]byte{0}, unix.UnixRights(listener, lookups), nil)
+	}
+	return err
 }
 
 // chooseNetwork returns the network of a container that clients reach at addr. Its port is the declared
@@ -66,6 +105,7 @@ func (n network) address() netip.AddrPort {
 
 // diagnose explains why the container's listeners are unreachable, or returns "".
 func (n network) diagnose(listeners []netip.AddrPort) string {
+	listeners = slices.DeleteFunc(listeners, func(a netip.AddrPort) bool { return a.Addr() == netip.AddrFrom4(shimIP) })
 	i := slices.IndexFunc(listeners, func(a netip.AddrPort) bool { return int(a.Port()) == n.Port })
 	switch {
 	case i >= 0 && !n.Loopback && listeners[i].Addr().IsLoopback():
@@ -109,9 +149,14 @@ func (n network) rewriteEnv(env map[string]string) {
 func (n network) files(hostname string) map[string]string {
 	hosts, _ := os.ReadFile("/etc/hosts")            // optional
 	resolvConf, _ := os.ReadFile("/etc/resolv.conf") // optional
+	if n.Names {
+		resolvConf = shim.ResolvConf(shimIP, resolvConf)
+	} else {
+		resolvConf = append([]byte("nameserver "+nameServerIP+"\n"), resolvConf...)
+	}
 	return map[string]string{
 		fileHostname:   hostname + "\n",
-		fileResolvConf: "nameserver " + nameServerIP + "\n" + string(resolvConf),
+		fileResolvConf: string(resolvConf),
 		fileHosts:      fmt.Sprintf("127.0.0.1 localhost\n%s %s\n%s %s\n%s", n.address().Addr(), hostname, hostLoopbackIP, hostAlias, hosts),
 	}
 }

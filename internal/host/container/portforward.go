@@ -3,13 +3,14 @@ package container
 import (
 	"errors"
 	"fmt"
-	"io"
 	"net"
 	"os"
 	"slices"
 	"sync/atomic"
 	"syscall"
 	"time"
+
+	"github.com/fairlead-platform/fairlead/internal/base/splice"
 )
 
 // This file relays TCP connections from an address on the host into a container's network
@@ -141,50 +142,15 @@ func (f *forwarder) control(op func(fd int) error) error {
 	return errors.Join(err, opErr)
 }
 
-// relay copies data in both directions, preserving half-closes and resets.
 func (f *forwarder) relay(client *net.TCPConn) {
-	defer client.Close()
-	conn, err := net.Dial("tcp", f.target)
+	server, err := net.Dial("tcp", f.target)
 	if err != nil {
 		if errors.Is(err, syscall.ECONNREFUSED) && f.reached.Load() {
 			f.pause()
 		}
-		reset(client)
+		splice.Reset(client)
 		return
 	}
 	f.reached.Store(true)
-	server := conn.(*net.TCPConn)
-	defer server.Close()
-	uploaded := make(chan struct{})
-	go func() {
-		defer close(uploaded)
-		pipe(server, client)
-	}()
-	pipe(client, server)
-	<-uploaded
-}
-
-// pipe copies src to dst. If src fails, dst is reset, so that truncated data does not look complete.
-// If dst fails, the opposite direction still delivers what dst has sent, such as an early error response.
-func pipe(dst, src *net.TCPConn) {
-	buf := make([]byte, 32<<10)
-	for {
-		n, err := src.Read(buf)
-		if errors.Is(err, io.EOF) {
-			_ = dst.CloseWrite() // fails only if dst is gone
-			return
-		}
-		if err != nil {
-			reset(dst)
-			return
-		}
-		if _, err := dst.Write(buf[:n]); err != nil {
-			return
-		}
-	}
-}
-
-func reset(conn *net.TCPConn) {
-	_ = conn.SetLinger(0) // fails only if conn is closed
-	conn.Close()
+	splice.Start(client, server, func() {})
 }

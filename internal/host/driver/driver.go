@@ -10,6 +10,7 @@ import (
 	"syscall"
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/host/shim"
 )
 
 // Driver starts instances that outlive the host process. It is safe for concurrent use.
@@ -53,7 +54,7 @@ type Instance interface {
 type Ref struct {
 	ID       string
 	Template service.Template
-	// Addr is where clients reach the instance. Its port is zero if the instance serves nothing.
+	// Addr is where the instance accepts plaintext. Its port is zero if the instance serves nothing.
 	Addr netip.AddrPort
 	// Dir holds the instance's files. The host owns it, and other users can traverse it.
 	Dir string
@@ -83,6 +84,10 @@ type Spec struct {
 	MaxLogSize int64
 	// Record is opaque data that the instance's shim keeps in memory, as a backup for the host.
 	Record []byte
+	// Network connects the instance to the host's agent. The driver sets the fields that depend on it.
+	Network shim.Network
+	// Intercept lets the instance call services by name. It requires Network.Agent.
+	Intercept bool
 }
 
 // EnvInstance is the environment variable that holds the instance's ID. [Spec.Env] must include it,

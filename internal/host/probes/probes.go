@@ -14,7 +14,6 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/client_golang/prometheus/promauto"
 
-	"github.com/fairlead-platform/fairlead/internal/base/credential"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/host/driver"
 	"github.com/fairlead-platform/fairlead/internal/prober/netprobe"
@@ -35,10 +34,6 @@ type Config struct {
 	Instance Instance
 	Addr     netip.AddrPort
 	Template service.Template
-	// Service is the identity that the instance must have, and Credential the one to present to it, if
-	// the template has mutual TLS.
-	Service    string
-	Credential credential.Source
 	// HostNames returns the host names that probes may send.
 	HostNames func() []string
 	// WasReady is true if the instance became ready before the host restarted.
@@ -76,7 +71,7 @@ type result struct {
 // Run checks an instance until ctx is done. A slow probe does not delay the others.
 func Run(ctx context.Context, cfg Config) {
 	m := &monitor{
-		Config: cfg, target: netprobe.Target{Address: cfg.Addr.String(), UserAgent: "fairlead-host", Credential: cfg.Credential},
+		Config: cfg, target: netprobe.Target{Address: cfg.Addr.String(), UserAgent: "fairlead-host"},
 		nextDiagnosis: time.Now().Add(diagnosisInterval / 2), results: make(chan result, 3),
 	}
 	m.state = newState(&m.Config, time.Now())
@@ -153,11 +148,7 @@ func (m *monitor) probe(ctx context.Context, p fleet.Probe, socket driver.Socket
 		// A container's port forwarder, or an unrelated program, might accept the connection.
 		err = errors.New(cmp.Or(socket.Detail, "the instance is not listening"))
 	default:
-		check := m.Template.NetworkCheck(p, m.HostNames())
-		if m.Template.MTLS {
-			check.MTLSService = m.Service
-		}
-		err = m.target.Check(ctx, m.Dial, check)
+		err = m.target.Check(ctx, m.Dial, m.Template.NetworkCheck(p, m.HostNames()))
 	}
 	if err != nil && ctx.Err() != nil {
 		return fmt.Errorf("timed out after %s", p.Timeout)

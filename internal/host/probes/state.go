@@ -92,9 +92,6 @@ type state struct {
 
 func newState(cfg *Config, now time.Time) *state {
 	p := cfg.Template.Probes
-	if cfg.Template.MTLS && p.Readiness.Type == "" { // an open port does not show that it serves TLS
-		p.Readiness.Type = fleet.ProbeTCP
-	}
 	s := &state{
 		cfg: cfg, began: now, wasReady: cfg.WasReady, socketDue: now, lastListening: now,
 		startup:   newTracker("startup", p.Startup.WithDefaults(), now),

@@ -76,6 +76,9 @@ func checkWorkDir(dir string) error {
 
 // Start implements [driver.Driver].
 func (d *Driver) Start(ctx context.Context, spec driver.Spec) (driver.Instance, error) {
+	if err := useNames(&spec); err != nil {
+		return nil, err
+	}
 	cmd, err := d.command(ctx, spec)
 	if err != nil {
 		return nil, err
@@ -85,6 +88,27 @@ func (d *Driver) Start(ctx context.Context, spec driver.Spec) (driver.Instance, 
 		return nil, err
 	}
 	return inst, nil
+}
+
+// useNames completes spec so that the instance calls services by name, as far as the machine allows.
+func useNames(spec *driver.Spec) error {
+	n := &spec.Network
+	if n.Process = spec.Intercept && NameSupport().Interception == ""; !n.Process {
+		if n.InboundPort != 0 {
+			return fmt.Errorf("cannot use mTLS, because the program's own port would stay open to other machines (%s); deploy a container instead",
+				cmp.Or(NameSupport().Interception, "the host has --no-intercept"))
+		}
+		return nil
+	}
+	if NameSupport().ResolvConf == "" {
+		n.ResolvConf = filepath.Join(spec.StateDir, "resolv.conf")
+		return nil
+	}
+	machine, _ := os.ReadFile("/etc/resolv.conf")                                              // optional
+	env := map[string]string{"LOCALDOMAIN": shim.SearchList(machine), "RES_OPTIONS": "use-vc"} // for glibc
+	maps.Copy(env, spec.Env)
+	spec.Env = env
+	return nil
 }
 
 // command creates the instance's private directories and returns its main command.

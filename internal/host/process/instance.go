@@ -43,7 +43,7 @@ type Instance struct {
 
 // Launch starts a shim and waits until it has run the steps. On error, nothing is left running.
 func Launch(ctx context.Context, spec driver.Spec, steps ...shim.Step) (*Instance, error) {
-	child, conn, err := startShim(spec.Ref)
+	child, conn, err := startShim(spec.Ref, spec.Network.ResolvConf != "")
 	if err != nil {
 		return nil, fmt.Errorf("cannot start the instance's shim: %w", err)
 	}
@@ -51,7 +51,7 @@ func Launch(ctx context.Context, spec driver.Spec, steps ...shim.Step) (*Instanc
 	ctx, cancel := context.WithTimeout(ctx, shim.StartTimeout+shimTimeout)
 	defer cancel()
 	err = conn.call(ctx, shim.Spec{
-		Steps: steps, GracePeriod: spec.Template.GracePeriodOrDefault(), Record: spec.Record,
+		Steps: steps, GracePeriod: spec.Template.GracePeriodOrDefault(), Record: spec.Record, Network: spec.Network,
 		LogPath: spec.LogPath, MaxLogSize: spec.MaxLogSize, ExitPath: filepath.Join(spec.StateDir, fileExit),
 	}, &inst.status)
 	switch failure := inst.status.Failure; {

@@ -1,42 +1,126 @@
 package shim
 
 import (
+	"cmp"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"os"
 	"runtime"
 	"syscall"
+	"time"
 )
 
 const (
 	prSetNoNewPrivs          = 38 // see prctl(2)
-	keyctlJoinSessionKeyring = 1  // see keyctl(2)
+	prCapAmbient             = 47
+	prCapAmbientClearAll     = 4
+	keyctlJoinSessionKeyring = 1 // see keyctl(2)
 )
 
 // TempDirs lists the directories that [Command.PrivateTemp] replaces.
 var TempDirs = []string{"/tmp", "/var/tmp"}
 
 // confinedThread runs functions on a thread whose child processes are confined as described at
-// [Command.PrivateTemp]. The shim's other threads keep the host's view of the machine. The thread never
-// exits, because that would kill its children.
+// [Command.PrivateTemp] and [Network.Process]. The shim's other threads keep the host's view of the machine.
+// The thread never exits, because that would kill its children.
 type confinedThread chan func()
 
-func newConfinedThread(temp string) (confinedThread, error) {
-	t, ready := make(confinedThread), make(chan error)
+// newConfinedThread applies temp unless it is empty, and n unless it is nil.
+func newConfinedThread(temp string, n *network) (confinedThread, error) {
+	t := make(confinedThread)
 	go func() {
 		runtime.LockOSThread()
-		err := confineThread(temp)
-		if ready <- err; err != nil {
-			return
-		}
 		for f := range t {
 			f()
 		}
 	}()
-	if err := <-ready; err != nil {
-		return nil, fmt.Errorf("cannot isolate the process (the host needs CAP_SYS_ADMIN, or --no-isolate): %w", err)
+	var err error
+	if temp != "" {
+		if t.run(func() { err = confineThread(temp) }); err != nil {
+			return nil, fmt.Errorf("cannot isolate the process (the host needs CAP_SYS_ADMIN, or --no-isolate): %w", err)
+		}
+	}
+	if n != nil {
+		if err := t.serveNames(n); err != nil {
+			return nil, fmt.Errorf("cannot set up calls by name (to go without, start the host with --no-intercept): %w", err)
+		}
 	}
 	return t, nil
+}
+
+const (
+	resolvConf = "/etc/resolv.conf"
+	// resolvConfInterval is the time between checks whether the machine's file has been replaced, which
+	// also removes the mount over it.
+	resolvConfInterval = 2 * time.Second
+)
+
+// serveNames gives the thread's children their name server, and intercepts their connections.
+func (t confinedThread) serveNames(n *network) (err error) {
+	if n.ResolvConf != "" {
+		if t.run(func() { err = unshareMounts() }); err == nil {
+			err = t.mountResolvConf(n)
+		}
+		if err != nil {
+			return err
+		}
+		go func() {
+			for range time.Tick(resolvConfInterval) {
+				_ = t.mountResolvConf(n) // the next tick tries again
+			}
+		}()
+	}
+	var listener int
+	t.run(func() {
+		listener, err = installFilter(n.InboundPort != 0, n.lookupPort != dnsPort && n.ResolvConf != "")
+		// The shim of a rootless host has capabilities in its user namespace, which the workload must not.
+		_, _, _ = syscall.RawSyscall6(syscall.SYS_PRCTL, prCapAmbient, prCapAmbientClearAll, 0, 0, 0, 0)
+	})
+	if err == nil {
+		go n.intercept(listener)
+	}
+	return err
+}
+
+// mountResolvConf replaces /etc/resolv.conf for the thread, unless it has been replaced.
+func (t confinedThread) mountResolvConf(n *network) (err error) {
+	var seen os.FileInfo
+	t.run(func() { seen, _ = os.Stat(resolvConf) })
+	if own, err := os.Stat(n.ResolvConf); err == nil && seen != nil && os.SameFile(own, seen) {
+		return nil
+	}
+	machine, _ := os.ReadFile(resolvConf) // if it is missing, the mount fails
+	content := ResolvConf(n.listenerAddr.Addr, machine)
+	if n.lookupPort != dnsPort {
+		content = append(content, "options use-vc\n"...) // older versions of glibc reject replies from another port
+	}
+	if err := cmp.Or(os.WriteFile(n.ResolvConf, content, 0o644), os.Chmod(n.ResolvConf, 0o644)); err != nil {
+		return err
+	}
+	t.run(func() { err = syscall.Mount(n.ResolvConf, resolvConf, "", syscall.MS_BIND, "") })
+	return os.NewSyscallError("mount "+resolvConf, err)
+}
+
+// Support is the output of a shim that is started with the argument [ArgCheck]. Each field is empty if the
+// feature works, and otherwise says why not.
+type Support struct{ Interception, ResolvConf string }
+
+// ArgCheck makes a shim print [Support] as JSON, and exit. argPause makes it wait to be killed.
+const ArgCheck, argPause = "--check", "--pause"
+
+func printSupport() error {
+	runtime.LockOSThread()
+	var s Support
+	if err := checkInterception(); err != nil {
+		s.Interception = err.Error()
+	}
+	if err := unshareMounts(); err != nil {
+		s.ResolvConf = err.Error()
+	} else if err := syscall.Mount(resolvConf, resolvConf, "", syscall.MS_BIND, ""); err != nil {
+		s.ResolvConf = "mount " + resolvConf + ": " + err.Error()
+	}
+	return json.NewEncoder(os.Stdout).Encode(s)
 }
 
 // run returns once f has run.
@@ -49,14 +133,18 @@ func (t confinedThread) run(f func()) {
 	<-done
 }
 
-func confineThread(temp string) error {
-	const restricted = syscall.MS_NOSUID | syscall.MS_NODEV
+func unshareMounts() error {
 	if err := syscall.Unshare(syscall.CLONE_NEWNS); err != nil {
 		return os.NewSyscallError("unshare", err)
 	}
 	// The host's later mounts still appear here, but not the reverse.
-	if err := syscall.Mount("", "/", "", syscall.MS_REC|syscall.MS_SLAVE, ""); err != nil {
-		return os.NewSyscallError("mount", err)
+	return os.NewSyscallError("mount", syscall.Mount("", "/", "", syscall.MS_REC|syscall.MS_SLAVE, ""))
+}
+
+func confineThread(temp string) error {
+	const restricted = syscall.MS_NOSUID | syscall.MS_NODEV
+	if err := unshareMounts(); err != nil {
+		return err
 	}
 	var errs []error
 	mount := func(source, target, kind string, flags uintptr, options string) {
@@ -71,8 +159,12 @@ func confineThread(temp string) error {
 	}
 	// Leave the host's keyring. If the call is unavailable, so are the keys.
 	_, _, _ = syscall.RawSyscall(syscall.SYS_KEYCTL, keyctlJoinSessionKeyring, 0, 0)
+	return errors.Join(append(errs, forbidNewPrivileges())...)
+}
+
+func forbidNewPrivileges() error {
 	if _, _, errno := syscall.RawSyscall6(syscall.SYS_PRCTL, prSetNoNewPrivs, 1, 0, 0, 0, 0); errno != 0 {
-		errs = append(errs, os.NewSyscallError("prctl", errno))
+		return os.NewSyscallError("prctl", errno)
 	}
-	return errors.Join(errs...)
+	return nil
 }

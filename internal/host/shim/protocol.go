@@ -32,6 +32,7 @@ type Spec struct {
 	MaxLogSize  int64  // bytes
 	ExitPath    string // the file that receives the [Exit]
 	Record      []byte // returned in [Status]
+	Network     Network
 }
 
 // Command describes a process, which runs in a new Unix session.

@@ -25,6 +25,7 @@ const (
 // a subreaper. Children are reaped only with mu held, so their IDs cannot be reused while it is.
 type reaper struct {
 	reaped chan struct{} // signaled after children exit
+	names  *network      // nil unless the connections of all children are intercepted
 
 	mu       sync.Mutex
 	awaited  map[int]chan syscall.WaitStatus // by PID
@@ -87,11 +88,11 @@ func (r *reaper) spawn(cmd Command, outputFD, readyFD uintptr) (int, <-chan sysc
 }
 
 func (r *reaper) startLocked(cmd Command, outputFD, readyFD uintptr) (pid int, err error) {
-	if cmd.PrivateTemp == "" {
+	if cmd.PrivateTemp == "" && r.names == nil {
 		return startProcess(cmd, outputFD, readyFD)
 	}
 	if r.confined == nil {
-		if r.confined, err = newConfinedThread(cmd.PrivateTemp); err != nil {
+		if r.confined, err = newConfinedThread(cmd.PrivateTemp, r.names); err != nil {
 			return 0, err
 		}
 	}

@@ -17,30 +17,27 @@ const (
 )
 
 // accept waits for a connection. Package net would be initialized too late for the shim to use it.
-func accept(listener *os.File) (*os.File, error) {
+func accept(listener *os.File) (int, error) {
 	raw, err := listener.SyscallConn()
 	if err != nil {
-		return nil, err
+		return 0, err
 	}
 	var conn int
 	waitErr := raw.Read(func(fd uintptr) bool {
 		conn, _, err = syscall.Accept4(int(fd), syscall.SOCK_CLOEXEC|syscall.SOCK_NONBLOCK)
 		return !errors.Is(err, syscall.EAGAIN)
 	})
-	if err := cmp.Or(waitErr, err); err != nil {
-		return nil, err
-	}
-	return os.NewFile(uintptr(conn), "host"), nil
+	return conn, cmp.Or(waitErr, err)
 }
 
-func (s *shim) acceptAll(listener *os.File) {
+func acceptEach(listener *os.File, handle func(conn int)) {
 	for {
 		conn, err := accept(listener)
 		if err != nil {
 			time.Sleep(acceptRetryDelay)
 			continue
 		}
-		go s.serve(conn, json.NewDecoder(conn))
+		handle(conn)
 	}
 }
 

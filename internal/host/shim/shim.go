@@ -27,7 +27,15 @@ func init() {
 	if len(os.Args) == 0 || os.Args[0] != Name {
 		return
 	}
-	if run() != nil {
+	main := run
+	switch os.Args[len(os.Args)-1] {
+	case ArgCheck:
+		main = printSupport
+	case argPause:
+		time.Sleep(StartTimeout)
+		syscall.Exit(0)
+	}
+	if main() != nil {
 		syscall.Exit(1)
 	}
 	syscall.Exit(0)
@@ -62,10 +70,11 @@ func run() error {
 	if err != nil {
 		return err
 	}
-	host, err := accept(listener)
+	fd, err := accept(listener)
 	if err != nil {
 		return err
 	}
+	host := os.NewFile(uintptr(fd), "host")
 	requests := json.NewDecoder(host)
 	if err := requests.Decode(&s.spec); err != nil {
 		return err
@@ -80,7 +89,10 @@ func run() error {
 	}
 	s.watch(host)
 	go s.serve(host, requests)
-	go s.acceptAll(listener)
+	go acceptEach(listener, func(fd int) {
+		conn := os.NewFile(uintptr(fd), "host")
+		go s.serve(conn, json.NewDecoder(conn))
+	})
 	return s.finish(s.awaitExit())
 }
 
@@ -98,7 +110,11 @@ func (s *shim) open() (err error) {
 		return err
 	}
 	s.output = copyOutput(pipe, &logWriter{path: s.spec.LogPath, maxSize: s.spec.MaxLogSize})
-	return nil
+	n, err := startNetwork(s.spec.Network, s.spec.ExitPath[:strings.LastIndexByte(s.spec.ExitPath, '/')])
+	if s.spec.Network.Process {
+		s.children.names = n
+	}
+	return err
 }
 
 // awaitExit handles requests to stop, and returns when the main process has exited. After

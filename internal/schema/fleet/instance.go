@@ -132,3 +132,15 @@ type Instance struct {
 	// UnavailableCredits counts the credits held by disconnected gateways, by gateway name.
 	UnavailableCredits map[string]int `json:"unavailableCredits,omitempty"`
 }
+
+// Attachment is what an instance's shim tells the host's agent about the instance.
+type Attachment struct {
+	Instance string `json:"instance"`
+	// Workload is the name of the service, pool or job, and Revision that of its revision or run.
+	Workload string `json:"workload"`
+	Revision string `json:"revision"`
+	// Identity is the directory in which the host keeps the revision's certificate.
+	Identity string `json:"identity"`
+	// Backend is the address to which the agent forwards mutual TLS connections, if the revision has them.
+	Backend string `json:"backend,omitempty"`
+}

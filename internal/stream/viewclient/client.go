@@ -100,8 +100,8 @@ type Client struct {
 	running        atomic.Bool
 	takeDownstream atomic.Pointer[func(all bool, incarnation string) []*pb.DownstreamClient] // see SetDownstream
 	unlisted       authz.UseSet                                                              // see RecordUnlisted
-	cacheDirLock   dirLock                                                                   // used only by the flush goroutine
-	persistPause   time.Duration                                                             // likewise; earned by the writes of the current flush
+	cacheDirLock   dirLock
+	persistPause   atomic.Int64 // nanoseconds earned by the writes of the current flush
 
 	// Watch publishes the views to route by. A view is acknowledged once all consumers have processed
 	// it. Views cached on disk appear after PublishCached or PublishAllCached.

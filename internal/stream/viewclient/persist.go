@@ -134,9 +134,8 @@ const (
 // persistLoop writes changes to disk until ctx is done, and then once more.
 func (c *Client) persistLoop(ctx context.Context) {
 	cachefile.FlushLoop(ctx, c.persistNeeded, func() bool {
-		c.persistPause = 0
 		ok := c.persist()
-		retry.Sleep(ctx, min(c.persistPause, maxPersistPause))
+		retry.Sleep(ctx, min(time.Duration(c.persistPause.Swap(0)), maxPersistPause))
 		return ok
 	})
 }
@@ -154,7 +153,21 @@ func (c *Client) persist() bool {
 	return err == nil
 }
 
+// StopPersisting writes pending changes, and then leaves the cache directory to another process.
+func (c *Client) StopPersisting() {
+	c.persist()
+	c.cacheDirLock.mu.Lock()
+	c.cacheDirLock.ceded = true
+	c.cacheDirLock.mu.Unlock()
+	c.cacheDirLock.release()
+}
+
 func (c *Client) writeCacheFiles() error {
+	c.cacheDirLock.mu.Lock()
+	defer c.cacheDirLock.mu.Unlock()
+	if c.cacheDirLock.ceded {
+		return nil
+	}
 	if err := c.cacheDirLock.acquire(c.cfg.Dir); err != nil {
 		return err
 	}
@@ -163,7 +176,7 @@ func (c *Client) writeCacheFiles() error {
 		err := viewFile.Save(viewFilePath(c.cfg.Dir, service), cached.Snapshot())
 		if err == nil {
 			c.table.markPersisted(service, cached)
-			c.persistPause += pausePerFile + time.Duration(len(cached.Received().Endpoints))*pausePerEndpoint
+			c.persistPause.Add(int64(pausePerFile + time.Duration(len(cached.Received().Endpoints))*pausePerEndpoint))
 		}
 		errs = append(errs, err)
 	}
@@ -215,7 +228,11 @@ func (t *serviceTable) deleteUnsubscribedFiles() error {
 
 // dirLock gives one process write access to a directory. It is acquired on the first write and
 // released even if the process crashes. Readers need no lock, because files are replaced atomically.
-type dirLock struct{ file *os.File }
+type dirLock struct {
+	mu    sync.Mutex // held during writes
+	file  *os.File
+	ceded bool
+}
 
 const lockFileName = "lock"
 
@@ -236,6 +253,8 @@ func (l *dirLock) acquire(dir string) error {
 }
 
 func (l *dirLock) release() {
+	l.mu.Lock()
+	defer l.mu.Unlock()
 	if l.file != nil {
 		_ = l.file.Close() // closing releases the lock
 		l.file = nil

@@ -5,6 +5,7 @@ import (
 	"time"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/base/authz"
 	"github.com/fairlead-platform/fairlead/internal/schema/routing"
 	"github.com/fairlead-platform/fairlead/internal/schema/slo"
 	"github.com/fairlead-platform/fairlead/internal/stream/acks"
@@ -46,7 +47,7 @@ func (s *Server) UpdateDownstream(updates []*pb.DownstreamClient) {
 
 // handleDownstream applies changes in the clients of an agent.
 func (s *Server) handleDownstream(agent *subscriber, updates []*pb.DownstreamClient) {
-	if len(updates) == 0 || isPriorityRole(agent.Role) {
+	if len(updates) == 0 || isPriorityRole(agent.Role) && !agent.isHost() {
 		return
 	}
 	s.index.mu.Lock()
@@ -78,7 +79,7 @@ func (d *downstreamSet) apply(s *Server, updates []*pb.DownstreamClient) {
 func (d *downstreamSet) add(m *pb.DownstreamClient) *downstreamClient {
 	c := &downstreamClient{library: m.GetLibrary(), subscriptions: map[string]*downstreamSubscription{}}
 	if d.agent != nil { // an agent can only speak for its own workloads
-		c.Role, c.Name = d.agent.Role, d.agent.Name+"/"+m.GetName()
+		c.Role, c.Name = d.agent.Role, d.agent.Name+"/"+strings.TrimPrefix(m.GetName(), authz.RoleService+"/")
 	} else {
 		c.Role, c.Name, _ = strings.Cut(m.GetName(), "/")
 	}

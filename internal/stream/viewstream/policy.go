@@ -10,6 +10,10 @@ import (
 // caller returns the identity to check against a service's list of allowed callers.
 func (sub *subscriber) caller() authz.Caller { return authz.Caller{Role: sub.Role, Name: sub.Name} }
 
+// isHost reports whether sub is a host's agent. That keeps views in case its workloads need them, so only
+// the workloads that it reports count as callers.
+func (sub *subscriber) isHost() bool { return sub.Role == authz.RoleHost }
+
 // authorizeLocked reports whether service's list of allowed callers, if any, permits sub. A denied
 // subscriber gets no endpoint updates until the list permits it.
 func (s *Server) authorizeLocked(sub *subscriber, t *topic, service string) bool {
@@ -98,7 +102,7 @@ func (s *Server) reauthorizeLocked(t *topic) {
 }
 
 // handleUnlisted records the uses that an agent or relay reports for its clients. Only a relay may
-// report callers with another identity than its own.
+// report callers with another identity than its own, and a host those of workloads.
 func (s *Server) handleUnlisted(sub *subscriber, uses []*pb.ServiceUse) {
 	if len(uses) == 0 {
 		return
@@ -107,7 +111,8 @@ func (s *Server) handleUnlisted(sub *subscriber, uses []*pb.ServiceUse) {
 	defer s.index.mu.RUnlock()
 	for _, m := range uses {
 		caller, t := authz.ParseCaller(m.GetCaller()), s.index.topics[m.GetService()]
-		if !sub.IsRelay() && (caller.Role != sub.Role || caller.Name != sub.Name) || t == nil {
+		own := caller.Role == sub.Role && caller.Name == sub.Name || sub.isHost() && caller.Role == authz.RoleService
+		if !sub.IsRelay() && !own || t == nil {
 			continue
 		}
 		list := authz.Report.Publish(nil) // a relay without the view leaves the decision to the leader

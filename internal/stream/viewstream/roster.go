@@ -108,7 +108,7 @@ func (in *Inspector) directSubscriptionsLocked(service string, maxResults int) r
 		}
 	}
 	for _, sub := range in.index.subscribers {
-		if h := sub.subscriptions[service]; h != nil && !sub.IsRelay() && (!h.denied || in.deniedDurationLocked(sub, t, h) > 0) {
+		if h := sub.subscriptions[service]; h != nil && !sub.IsRelay() && !sub.isHost() && (!h.denied || in.deniedDurationLocked(sub, t, h) > 0) {
 			out.Subscribers = append(out.Subscribers, in.subscriptionStatusLocked(sub, t, h, at))
 		}
 	}

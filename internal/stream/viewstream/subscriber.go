@@ -452,7 +452,9 @@ func (s *Server) addSubscriptionLocked(sub *subscriber, a *pb.Subscription) {
 		s.Acks.Ack(&h.progress, h.version) // not joined, so this only records the version
 		return
 	}
-	s.Acks.Join(&h.progress, &sub.Subscriber, t.name, h.version)
+	if !sub.isHost() {
+		s.Acks.Join(&h.progress, &sub.Subscriber, t.name, h.version)
+	}
 	t.subscriptions.add(h)
 	h.queueLocked(false)
 	sub.wakeSender()

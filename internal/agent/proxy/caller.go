@@ -1,0 +1,293 @@
+package proxy
+
+import (
+	"cmp"
+	"context"
+	"crypto/rand"
+	"errors"
+	"fmt"
+	"net"
+	"net/http"
+	"net/netip"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/agent/downstream"
+	"github.com/fairlead-platform/fairlead/internal/base/notify"
+	"github.com/fairlead-platform/fairlead/internal/base/splice"
+	"github.com/fairlead-platform/fairlead/internal/gateway"
+	"github.com/fairlead-platform/fairlead/internal/gateway/upstream"
+	"github.com/fairlead-platform/fairlead/internal/schema/naming"
+	"github.com/fairlead-platform/fairlead/view"
+)
+
+// CallerConfig describes a workload. Identity and Report are required.
+type CallerConfig struct {
+	Identity downstream.Identity
+	Revision string
+	// MTLS presents the workload's certificate. If it is nil, calls to instances with mutual TLS fail.
+	MTLS upstream.Handshaker
+	// Report sends the workload's outcomes, at most once a second. It must not block.
+	Report func(*pb.ReportOutcomesRequest)
+}
+
+// Caller serves one workload's lookups and connections. It shares no queue, connection or limit with
+// another, so that a workload's flood affects only itself. It is safe for concurrent use.
+type Caller struct {
+	p      *Proxy
+	cfg    CallerConfig
+	client *downstream.Client
+	open   atomic.Int64  // connections
+	added  chan struct{} // capacity 1; signaled when callees gets an entry
+
+	mu      sync.Mutex
+	callees map[string]*callee // by service
+	closed  bool
+}
+
+// callee is a service that a workload has called.
+type callee struct {
+	state atomic.Int32 // a downstream.State
+	// Counts of the calls that reached no dispatcher, since the last report.
+	denied, unroutable atomic.Uint64
+
+	// These are guarded by Caller.mu.
+	view        *view.Service                  // the latest, which is kept after a denial
+	dispatchers map[string]*gateway.Dispatcher // by port name; "" for the first port
+}
+
+// NewCaller returns a Caller, whose Run method must be called.
+func (p *Proxy) NewCaller(cfg CallerConfig) *Caller {
+	client := p.cfg.Hub.Connect(cfg.Identity, rand.Text(), Library)
+	return &Caller{p: p, cfg: cfg, client: client, added: make(chan struct{}, 1), callees: map[string]*callee{}}
+}
+
+// Run applies views and reports outcomes until ctx is done. It then aborts the workload's calls.
+func (c *Caller) Run(ctx context.Context) {
+	defer c.close()
+	var tick <-chan time.Time // an idle workload costs no timer
+	for sequence := uint64(1); ctx.Err() == nil; {
+		select {
+		case <-c.added:
+			tick = cmp.Or(tick, time.Tick(time.Second))
+			continue
+		case <-c.client.Changed():
+			c.mu.Lock()
+			for _, service := range c.client.TakeChanged() {
+				c.refreshLocked(service)
+			}
+			c.mu.Unlock()
+			continue
+		case <-tick:
+		case <-ctx.Done():
+		}
+		if m := c.tick(); len(m.GetRows())+len(m.GetLoads())+len(m.GetUnsent()) > 0 {
+			m.Sequence, sequence = sequence, sequence+1
+			c.cfg.Report(m)
+		}
+	}
+}
+
+func (c *Caller) close() {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.closed = true
+	for _, e := range c.callees {
+		e.closeDispatchers()
+	}
+	c.client.Close(false)
+}
+
+// isolationThreshold is how long views may be out of date before the proxy ejects instances by itself.
+const isolationThreshold = 5 * time.Second
+
+func (c *Caller) tick() *pb.ReportOutcomesRequest {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	_, age, _ := c.p.cfg.Hub.Status(view.DirectoryName)
+	m := &pb.ReportOutcomesRequest{Zone: c.p.cfg.Zone, Revision: c.cfg.Revision}
+	for service, e := range c.callees {
+		var ok, failed uint64
+		denied, unroutable := e.denied.Swap(0), e.unroutable.Swap(0)
+		for _, d := range e.dispatchers {
+			r := d.Tick(age > isolationThreshold)
+			m.Rows, m.Loads = append(m.Rows, r.Rows...), append(m.Loads, r.Loads...)
+			ok, failed, unroutable = ok+r.Calls-min(r.Calls, r.Failed+r.Unroutable), failed+r.Failed, unroutable+r.Unroutable
+		}
+		c.p.cfg.Totals.all.Add(ok + failed + unroutable)
+		c.p.cfg.Totals.failed.Add(failed)
+		if c.p.cfg.Totals.unroutable.Add(unroutable); denied+unroutable > 0 {
+			m.Unsent = append(m.Unsent, &pb.UnsentCalls{Service: service, Denied: uint32(denied), Unroutable: uint32(unroutable)})
+		}
+		for result, n := range map[string]uint64{"ok": ok, "failed": failed, "unroutable": unroutable, "denied": denied} {
+			if n > 0 {
+				c.p.metrics.calls.WithLabelValues(c.cfg.Identity.String(), service, result).Add(float64(n))
+			}
+		}
+	}
+	return m
+}
+
+// callee returns the entry of a service, and subscribes to it if necessary.
+func (c *Caller) callee(service string) (*callee, error) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.callees[service] == nil {
+		if err := c.client.Subscribe(service); err != nil {
+			return nil, err
+		}
+		c.callees[service] = &callee{dispatchers: map[string]*gateway.Dispatcher{}}
+		c.refreshLocked(service)
+		notify.Signal(c.added)
+	}
+	return c.callees[service], nil
+}
+
+func (c *Caller) refreshLocked(service string) {
+	e := c.callees[service]
+	v, state := c.client.Lookup(service)
+	if e == nil || state == downstream.Loading {
+		return
+	}
+	if v == nil {
+		e.closeDispatchers()
+	} else if v != e.view {
+		e.view = v
+		for port, d := range e.dispatchers {
+			d.SetView(cmp.Or(v.ForPort(port), &view.Service{Name: service, Version: v.Version, Empty: true}))
+		}
+	}
+	if v != nil {
+		c.client.Ack(service, v.Version, "")
+	}
+	e.state.Store(int32(state))
+}
+
+func (e *callee) closeDispatchers() {
+	for port, d := range e.dispatchers {
+		delete(e.dispatchers, port)
+		d.Close()
+	}
+}
+
+// SelectPort returns the name of the service's port that has a number, and its protocol. The first port has
+// no name. A service that declares no number answers on all, so that `db:5432` works without a setting.
+func SelectPort(v *view.Service, number int) (name string, protocol view.Protocol, ok bool) {
+	if i := slices.IndexFunc(v.Ports, func(p view.Port) bool { return p.Number == number }); i > 0 {
+		return v.Ports[i].Name, v.Ports[i].Protocol, true
+	} else if i == 0 {
+		return "", v.Protocol, true
+	}
+	return "", v.Protocol, number == v.ServicePort || number == 80 && v.Protocol != view.TCP || v.ServicePort == 0 && len(v.Ports) == 0
+}
+
+// admit counts a connection toward the workload's limit until done is called. If it is over that limit, admit
+// resets the connection and returns nil.
+func (c *Caller) admit(conn *net.TCPConn) (done func()) {
+	name := c.cfg.Identity.String()
+	if c.open.Add(1) > int64(c.p.cfg.MaxConnections) {
+		c.open.Add(-1)
+		c.p.metrics.limited.WithLabelValues(name).Inc()
+		splice.Reset(conn)
+		return nil
+	}
+	gauge := c.p.metrics.connections.WithLabelValues(name)
+	gauge.Inc()
+	c.p.connections.Add(1)
+	return func() {
+		c.open.Add(-1)
+		gauge.Dec()
+		c.p.connections.Done()
+	}
+}
+
+// Connect serves a connection that the workload made to a service's address, in the background.
+func (c *Caller) Connect(conn *net.TCPConn, to netip.AddrPort) {
+	if done := c.admit(conn); done != nil {
+		go func() {
+			if err := c.serve(conn, to, done); err != nil {
+				c.p.cfg.Log.Debug("refused a connection", "caller", c.cfg.Identity.String(), "address", to, "error", err)
+				splice.Reset(conn)
+				done()
+			}
+		}()
+	}
+}
+
+// maxLoadWait limits how long a connection or lookup waits for a view, as when the agent has just started.
+const maxLoadWait = 4 * time.Second
+
+// serve passes a connection on, unless it returns an error.
+func (c *Caller) serve(conn *net.TCPConn, to netip.AddrPort, done func()) error {
+	tag, service, _ := naming.CutTag(c.p.addresses.name(to.Addr()))
+	e, err := c.callee(service)
+	if err != nil {
+		return err
+	}
+	c.awaitView(e, service)
+	// The agent's view has the protocol even if the workload is denied.
+	v := cmp.Or(c.p.cfg.Hub.View(c.p.cfg.Self, service), &view.Service{})
+	port, protocol, ok := SelectPort(v, int(to.Port()))
+	switch {
+	case !ok || v.Name == "" && to.Port() != 80:
+		c.refusal(e, service)
+		return fmt.Errorf("service %s has no port %d, or no view", service, to.Port())
+	case protocol == view.TCP:
+		d := c.dispatcher(e, port)
+		if d == nil {
+			_, _, text := c.refusal(e, service)
+			return errors.New(text)
+		}
+		d.ServeTCP(conn, tag, done)
+	default:
+		c.p.http.Serve(conn, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+			if d := c.dispatcher(e, port); d != nil {
+				d.ServeHTTP(w, r, tag)
+				return
+			}
+			status, code, text := c.refusal(e, service)
+			gateway.WriteError(w, r, status, code, text)
+		}), done)
+	}
+	return nil
+}
+
+// awaitView waits for the first view of a service. The hub gives up sooner than a slow control plane may need.
+func (c *Caller) awaitView(e *callee, service string) {
+	for deadline := time.Now().Add(maxLoadWait); time.Now().Before(deadline); time.Sleep(5 * time.Millisecond) {
+		if state := downstream.State(e.state.Load()); state == downstream.Ready || state == downstream.Denied {
+			return
+		}
+		if listed, exists := c.p.describe(service); !exists || !c.cfg.Identity.MayCall(listed) {
+			return
+		}
+	}
+}
+
+// dispatcher returns the dispatcher for one of a service's ports, or nil if the workload cannot call it.
+func (c *Caller) dispatcher(e *callee, port string) *gateway.Dispatcher {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if e.dispatchers[port] == nil && !c.closed && downstream.State(e.state.Load()) == downstream.Ready {
+		if v := e.view.ForPort(port); v != nil {
+			e.dispatchers[port] = gateway.NewDispatcher(gateway.DispatcherConfig{
+				Zone: c.p.cfg.Zone, MTLS: c.cfg.MTLS, OnRefused: c.p.cfg.OnRefused, Retries: c.p.metrics.retries.WithLabelValues(),
+				Log: c.p.cfg.Log.With("caller", c.cfg.Identity.String()),
+			}, v)
+		}
+	}
+	return e.dispatchers[port]
+}
+
+// refusal counts a call that has no dispatcher, and returns the response to it.
+func (c *Caller) refusal(e *callee, service string) (status int, code, text string) {
+	if listed, exists := c.p.describe(service); exists && !c.cfg.Identity.MayCall(listed) {
+		e.denied.Add(1)
+		return http.StatusForbidden, "denied", fmt.Sprintf("service %s does not allow %s; run `fairlead explain %[1]s`", service, c.cfg.Identity)
+	}
+	e.unroutable.Add(1)
+	return http.StatusServiceUnavailable, "no-view", "this machine has no endpoints of service " + service + " yet; check its connection to the control plane"
+}

@@ -1,0 +1,170 @@
+package proxy
+
+import (
+	"context"
+	"crypto/tls"
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/fairlead-platform/fairlead/internal/base/authz"
+	"github.com/fairlead-platform/fairlead/internal/base/credential"
+	"github.com/fairlead-platform/fairlead/internal/base/identity"
+	"github.com/fairlead-platform/fairlead/internal/base/splice"
+)
+
+const handshakeTimeout = 10 * time.Second
+
+// inbound terminates mutual TLS for one instance, and enforces its service's caller policy.
+type inbound struct {
+	p                *Proxy
+	service, backend string
+	credential       credential.Source
+	revoked          *identity.RevocationList
+
+	reachable atomic.Bool // the latest connection to the backend succeeded
+	mu        sync.Mutex
+	open      map[*net.TCPConn]*inboundConn
+	// handshakes holds the connections whose clients are not known yet, oldest first.
+	handshakes []*net.TCPConn
+}
+
+type inboundConn struct {
+	client  identity.ID
+	backend net.Conn
+}
+
+// maxHandshakes limits an instance's unauthenticated connections. A further one replaces the oldest, so that
+// idle connections cannot lock clients out.
+const maxHandshakes = 512
+
+// serve handles a connection in the background.
+func (in *inbound) serve(socket *net.TCPConn) {
+	in.mu.Lock()
+	defer in.mu.Unlock()
+	if len(in.open) >= in.p.cfg.MaxConnections {
+		in.p.metrics.limited.WithLabelValues(authz.RoleService + "/" + in.service).Inc()
+		splice.Reset(socket)
+		return
+	}
+	if in.handshakes = append(in.handshakes, socket); len(in.handshakes) > maxHandshakes {
+		splice.Reset(in.handshakes[0])
+		in.handshakes = in.handshakes[1:]
+	}
+	in.p.connections.Add(1)
+	go in.terminate(socket)
+}
+
+func (in *inbound) terminate(socket *net.TCPConn) {
+	ctx, cancel := context.WithTimeout(context.Background(), handshakeTimeout)
+	defer cancel()
+	c, result, stopWatching := &inboundConn{}, "handshake", func() {}
+	// The backend is connected during the handshake, because a client can retry any request after that fails.
+	dial := func() (err error) {
+		if c.backend == nil {
+			c.backend, err = new(net.Dialer).DialContext(ctx, "tcp", in.backend)
+		}
+		if in.reachable.Store(err == nil); err != nil {
+			result = "unreachable"
+		}
+		return err
+	}
+	cfg := &tls.Config{MinVersion: tls.VersionTLS13, ClientAuth: tls.RequireAnyClientCert, SessionTicketsDisabled: true}
+	cfg.GetConfigForClient = func(hello *tls.ClientHelloInfo) (*tls.Config, error) {
+		own, err := in.credential.Current()
+		if err == nil && !in.reachable.Load() { // fail before the client considers the handshake complete
+			err = dial()
+		}
+		if err != nil {
+			return nil, err
+		}
+		// The program's protocol is declared, so the client's first choice is right.
+		cfg.Certificates, cfg.NextProtos = []tls.Certificate{own.TLS}, hello.SupportedProtos
+		cfg.VerifyConnection = func(cs tls.ConnectionState) error {
+			if err := own.Verifier(time.Now()).VerifyChain(cs.PeerCertificates); err != nil {
+				return err
+			}
+			peer, err := identity.PeerOf(cs)
+			if err != nil || peer.Expired {
+				return errors.Join(err, fmt.Errorf("cannot accept %s", peer))
+			}
+			c.client, stopWatching = peer.ID, in.revoked.OnRevoke(peer, func() { splice.Reset(socket) })
+			if slices.ContainsFunc(peer.RevocableIDs(), in.revoked.Contains) || !in.allows(peer.ID) {
+				result = "denied"
+				return fmt.Errorf("%s is revoked, or not an allowed caller", peer)
+			}
+			return dial() // no data is passed on before the handshake is complete
+		}
+		return cfg, nil
+	}
+	conn := tls.Server(socket, cfg)
+	err := conn.HandshakeContext(ctx)
+	in.mu.Lock()
+	defer in.mu.Unlock()
+	in.handshakes = slices.DeleteFunc(in.handshakes, func(other *net.TCPConn) bool { return other == socket })
+	finish := func() {
+		stopWatching()
+		in.p.connections.Done()
+	}
+	if err != nil {
+		in.p.metrics.inbound.WithLabelValues(in.service, result).Inc()
+		in.p.cfg.Log.Debug("refused a mutual TLS connection", "service", in.service, "from", socket.RemoteAddr(), "error", err)
+		if c.backend != nil {
+			c.backend.Close()
+		}
+		go func() {
+			defer finish()
+			lingerAndClose(socket)
+		}()
+		return
+	}
+	in.p.metrics.inbound.WithLabelValues(in.service, "ok").Inc()
+	in.open[socket] = c
+	splice.Start(conn, c.backend, func() {
+		in.mu.Lock()
+		defer in.mu.Unlock()
+		delete(in.open, socket)
+		finish()
+	})
+}
+
+// lingerAndClose gives a client a moment to read the alert that ended its handshake. Closing a socket with
+// unread data sends a reset, and the client could then not know that its request was not processed.
+func lingerAndClose(socket *net.TCPConn) {
+	if socket.CloseWrite() == nil && socket.SetReadDeadline(time.Now().Add(time.Second)) == nil {
+		_, _ = io.CopyN(io.Discard, socket, 1<<20)
+	}
+	socket.Close()
+}
+
+// allows reports whether a client may call the instance.
+func (in *inbound) allows(client identity.ID) bool {
+	e, known := in.p.describe(in.service)
+	switch client.Role {
+	case identity.Gateway, identity.Prober, identity.Control, identity.Operator:
+		return true
+	case identity.Host, identity.Relay: // they may see every service, but have no reason to call one
+		return false
+	}
+	return known && authz.Check(authz.Caller{Role: string(client.Role), Name: client.Name}, in.service, e.Callers) == nil
+}
+
+// enforcePolicy ends the connections of clients that are no longer allowed.
+func (in *inbound) enforcePolicy() {
+	if _, known := in.p.describe(in.service); !known { // the service was deleted, and the instance is draining
+		return
+	}
+	in.mu.Lock()
+	defer in.mu.Unlock()
+	for socket, c := range in.open {
+		if !in.allows(c.client) {
+			splice.Reset(socket)
+			splice.Reset(c.backend)
+		}
+	}
+}

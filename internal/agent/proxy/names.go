@@ -1,0 +1,198 @@
+package proxy
+
+import (
+	"context"
+	"errors"
+	"net"
+	"os"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/miekg/dns"
+	"golang.org/x/sync/errgroup"
+
+	"github.com/fairlead-platform/fairlead/internal/base/authz"
+	"github.com/fairlead-platform/fairlead/internal/schema/naming"
+)
+
+const (
+	zone = naming.InternalDomain + "."
+	// ttlSeconds is short although addresses never change, because services come and go.
+	ttlSeconds = 5
+	// maxQueries limits the UDP queries in progress on one socket. The kernel queues or drops further ones.
+	maxQueries     = 64
+	maxQuerySize   = 4096
+	forwardTimeout = 2 * time.Second
+	// labelTimeout applies to a name with one label, which is most likely that of a service that does not exist.
+	labelTimeout = 300 * time.Millisecond
+	lookupIdle   = 10 * time.Second // of a TCP connection
+)
+
+// ServeLookups answers the DNS queries that arrive on conn, until ctx is done. It then closes conn.
+func (c *Caller) ServeLookups(ctx context.Context, conn net.PacketConn) {
+	c.p.connections.Add(1)
+	go func() {
+		defer c.p.connections.Done()
+		defer conn.Close()
+		defer context.AfterFunc(ctx, func() { _ = conn.SetReadDeadline(time.Now()) })()
+		var queries errgroup.Group
+		queries.SetLimit(maxQueries)
+		for packet := make([]byte, maxQuerySize); ctx.Err() == nil; {
+			n, from, err := conn.ReadFrom(packet)
+			if errors.Is(err, net.ErrClosed) {
+				break
+			}
+			if q := new(dns.Msg); err == nil && q.Unpack(slices.Clone(packet[:n])) == nil && !q.Response {
+				queries.Go(func() error {
+					size, r := dns.MinMsgSize, c.respond(q, "udp")
+					if opt := q.IsEdns0(); opt != nil {
+						size = int(opt.UDPSize())
+					}
+					r.Truncate(size)
+					if out, err := r.Pack(); err == nil {
+						_, _ = conn.WriteTo(out, from) // the client asks again
+					}
+					return nil
+				})
+			}
+		}
+		_ = queries.Wait()
+	}()
+}
+
+// ServeLookupStream answers the DNS queries on a TCP connection, in the background.
+func (c *Caller) ServeLookupStream(conn *net.TCPConn) {
+	done := c.admit(conn)
+	if done == nil {
+		return
+	}
+	go func() {
+		defer done()
+		defer conn.Close()
+		for stream := (&dns.Conn{Conn: conn}); conn.SetDeadline(time.Now().Add(lookupIdle)) == nil; {
+			q, err := stream.ReadMsg()
+			if err != nil || stream.WriteMsg(c.respond(q, "tcp")) != nil {
+				return
+			}
+		}
+	}()
+}
+
+// respond answers for services, and asks the machine's servers about other names.
+func (c *Caller) respond(q *dns.Msg, transport string) *dns.Msg {
+	if q.Opcode != dns.OpcodeQuery || len(q.Question) != 1 {
+		return new(dns.Msg).SetRcode(q, dns.RcodeNotImplemented)
+	}
+	question := q.Question[0]
+	name := strings.ToLower(question.Name)
+	label, inZone := strings.CutSuffix(name, "."+zone)
+	switch isAddress := question.Qtype == dns.TypeA || question.Qtype == dns.TypeAAAA; {
+	case name == zone:
+		return reply(q, dns.RcodeSuccess)
+	case inZone:
+		return c.answer(q, label)
+	case dns.CountLabel(name) == 1 && isAddress: // other types are for top-level domains
+		if r := c.answer(q, strings.TrimSuffix(name, ".")); r.Rcode == dns.RcodeSuccess {
+			return r
+		} else if outside := c.forward(q, transport, labelTimeout); outside.Rcode == dns.RcodeSuccess {
+			return outside
+		}
+		return reply(q, dns.RcodeNameError)
+	}
+	r := c.forward(q, transport, forwardTimeout)
+	// An alias applies only where no outside name exists, so that a service cannot capture other traffic.
+	if d := c.p.directory.Load(); d != nil && r.Rcode == dns.RcodeNameError {
+		for _, e := range d.Directory {
+			if slices.Contains(e.Aliases, strings.TrimSuffix(name, ".")) {
+				return c.answer(q, e.Name)
+			}
+		}
+	}
+	return r
+}
+
+// reply returns a response of ours. Stub resolvers skip a server that does not claim to offer recursion.
+func reply(q *dns.Msg, rcode int) *dns.Msg {
+	r := new(dns.Msg).SetRcode(q, rcode)
+	r.Authoritative, r.RecursionAvailable = rcode != dns.RcodeServerFailure, true
+	return r
+}
+
+// answer responds to a query for SERVICE or TAG---SERVICE. A name that exists has an empty answer for every
+// type but A, since NXDOMAIN for AAAA would make some resolvers discard the address too.
+func (c *Caller) answer(q *dns.Msg, name string) *dns.Msg {
+	count := func(result string) { c.p.metrics.lookups.WithLabelValues(result).Inc() }
+	tag, service, tagged := naming.CutTag(name)
+	known := naming.CheckServiceName(service) != nil || c.p.awaitDirectory()
+	e, exists := c.p.describe(service)
+	switch question := q.Question[0]; {
+	case !exists && !known:
+		count("failed")
+		return reply(q, dns.RcodeServerFailure)
+	case !exists || tagged && !slices.Contains(e.Tags, tag):
+	case authz.IsConcealed(e.Callers) && !c.cfg.Identity.MayCall(e):
+		if entry, err := c.callee(service); err == nil && question.Qtype == dns.TypeA {
+			entry.denied.Add(1)
+		}
+	default:
+		count("service")
+		r := reply(q, dns.RcodeSuccess)
+		if address := c.p.addresses.assign(name); !address.IsValid() {
+			r.Rcode = dns.RcodeServerFailure
+		} else if question.Qtype == dns.TypeA || question.Qtype == dns.TypeANY {
+			header := dns.RR_Header{Name: question.Name, Rrtype: dns.TypeA, Class: dns.ClassINET, Ttl: ttlSeconds}
+			r.Answer = []dns.RR{&dns.A{Hdr: header, A: address.AsSlice()}}
+		}
+		return r
+	}
+	count("unknown")
+	return reply(q, dns.RcodeNameError)
+}
+
+// awaitDirectory reports whether there is a directory. Soon after the first start, it waits for one.
+func (p *Proxy) awaitDirectory() bool {
+	for {
+		changed, left := p.changed.Wait(), maxLoadWait-time.Since(p.started)
+		if known := p.directory.Load() != nil; known || left <= 0 {
+			return known
+		}
+		select {
+		case <-changed:
+		case <-time.After(left):
+		}
+	}
+}
+
+// forward returns the first definite response of the machine's servers, or else SERVFAIL.
+func (c *Caller) forward(q *dns.Msg, transport string, timeout time.Duration) *dns.Msg {
+	for _, server := range c.p.cfg.NameServers() {
+		client := dns.Client{Timeout: timeout, UDPSize: maxQuerySize}
+		r, _, err := client.Exchange(q, server)
+		if err == nil && r.Truncated && transport == "tcp" { // UDP comes first, because not every server has TCP
+			client.Net = transport
+			r, _, err = client.Exchange(q, server)
+		}
+		if err == nil && r.Rcode != dns.RcodeServerFailure && r.Rcode != dns.RcodeRefused {
+			c.p.metrics.lookups.WithLabelValues("forwarded").Inc()
+			r.Compress = true
+			return r
+		}
+	}
+	c.p.metrics.lookups.WithLabelValues("failed").Inc()
+	return reply(q, dns.RcodeServerFailure)
+}
+
+// MachineNameServers returns the addresses of the servers in /etc/resolv.conf.
+func MachineNameServers() (servers []string) {
+	content, _ := os.ReadFile("/etc/resolv.conf") // like glibc, it falls back to this machine
+	for line := range strings.Lines(string(content)) {
+		if f := strings.Fields(line); len(f) > 1 && f[0] == "nameserver" {
+			servers = append(servers, net.JoinHostPort(f[1], "53"))
+		}
+	}
+	if servers == nil {
+		return []string{"127.0.0.1:53"}
+	}
+	return servers
+}

@@ -1,0 +1,192 @@
+// Package proxy is the node proxy, through which ordinary programs call services by name. It answers their
+// lookups with a stable address for each name, and dispatches the connections to those addresses as a gateway
+// would. A [Caller] stands for one workload, and [Host] attaches the instances of a host. See docs/adr/0097.
+package proxy
+
+import (
+	"cmp"
+	"context"
+	"crypto/rand"
+	"log/slog"
+	"net/netip"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"syscall"
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus"
+	"github.com/prometheus/client_golang/prometheus/promauto"
+
+	"github.com/fairlead-platform/fairlead/internal/agent/downstream"
+	"github.com/fairlead-platform/fairlead/internal/base/notify"
+	"github.com/fairlead-platform/fairlead/internal/gateway"
+	"github.com/fairlead-platform/fairlead/view"
+)
+
+// Library names the node proxy in lists of clients.
+const Library = "node proxy"
+
+// Config configures a Proxy. Only Zone and MaxConnections are optional.
+type Config struct {
+	Hub *downstream.Hub
+	// Self is the agent's own identity, which may read the directory.
+	Self downstream.Identity
+	// Network is the IPv4 network from which names get their addresses, and AddressFile records them.
+	Network     netip.Prefix
+	AddressFile string
+	// NameServers returns the HOST:PORT addresses of the servers for all other names.
+	NameServers func() []string
+	Zone        string
+	// OnRefused is called when an instance refuses a connection. It must not block.
+	OnRefused func(service, instance string)
+	// MaxConnections limits each caller's connections. The default is an eighth of the limit on open files.
+	MaxConnections int
+	Totals         *Totals
+	Metrics        prometheus.Registerer
+	Log            *slog.Logger
+}
+
+// Totals counts all calls, for reports on the impact of an outage.
+type Totals struct{ all, failed, unroutable atomic.Uint64 }
+
+// Get returns the counts. The last two are parts of the first.
+func (t *Totals) Get() (all, failed, unroutable uint64) {
+	return t.all.Load(), t.failed.Load(), t.unroutable.Load()
+}
+
+// Proxy holds what all callers share. It is safe for concurrent use.
+type Proxy struct {
+	cfg       Config
+	started   time.Time
+	metrics   metrics
+	addresses *addressTable
+	http      *gateway.ConnServer
+
+	lister     *downstream.Client
+	prefetched map[string]bool              // used only by refresh
+	directory  atomic.Pointer[view.Service] // nil until one is known
+	changed    notify.Broadcast             // the directory, or a prefetched view
+
+	connections sync.WaitGroup
+}
+
+// New returns a Proxy with the directory and addresses of an earlier run. Call Run to follow changes.
+func New(cfg Config) (*Proxy, error) {
+	var files syscall.Rlimit
+	if err := syscall.Getrlimit(syscall.RLIMIT_NOFILE, &files); err != nil {
+		return nil, err
+	}
+	cfg.MaxConnections = cmp.Or(cfg.MaxConnections, int(min(files.Cur, 1<<20)/8)) // each needs two
+	p := &Proxy{
+		cfg: cfg, started: time.Now(), metrics: newMetrics(cfg.Metrics), addresses: loadAddresses(cfg.AddressFile, cfg.Network, cfg.Log),
+		lister: cfg.Hub.Connect(cfg.Self, rand.Text(), Library), prefetched: map[string]bool{},
+	}
+	if err := p.lister.Subscribe(view.DirectoryName); err != nil {
+		return nil, err
+	}
+	p.refresh()
+	p.http = gateway.NewConnServer(cfg.Log)
+	return p, nil
+}
+
+// Run follows the directory until ctx is done, and then closes all HTTP connections.
+func (p *Proxy) Run(ctx context.Context) error {
+	defer p.http.Close()
+	defer p.lister.Close(false)
+	for {
+		select {
+		case <-ctx.Done():
+			return nil
+		case <-p.lister.Changed():
+			p.lister.TakeChanged()
+			p.refresh()
+		}
+	}
+}
+
+// refresh applies the directory. In a small region it also fetches every view, so that a service can be
+// called for the first time while the control plane is down. That does not make the agent a caller, for
+// whom planned stops would wait.
+func (p *Proxy) refresh() {
+	defer p.changed.Notify()
+	d, _ := p.lister.Lookup(view.DirectoryName)
+	if d == nil || p.directory.Swap(d) == d {
+		return
+	}
+	var names []string
+	for _, e := range d.Directory {
+		names = append(names, e.Name)
+		if len(d.Directory) <= downstream.MaxUnresolved && p.lister.Subscribe(e.Name) == nil {
+			p.prefetched[e.Name] = true
+		}
+	}
+	p.addresses.assign(names...)
+	for name := range p.prefetched {
+		if _, listed := slices.BinarySearch(names, name); !listed {
+			delete(p.prefetched, name)
+			p.lister.Unsubscribe(name)
+		}
+	}
+}
+
+// describe returns what is known of a service, and whether it exists. Its view is more recent than the
+// directory, which may also omit a service that a new leader has not published yet.
+func (p *Proxy) describe(service string) (e view.DirectoryEntry, exists bool) {
+	d, v := p.directory.Load(), p.cfg.Hub.View(p.cfg.Self, service)
+	if d != nil {
+		i, listed := slices.BinarySearchFunc(d.Directory, service, func(e view.DirectoryEntry, name string) int { return cmp.Compare(e.Name, name) })
+		if exists = listed; listed {
+			e = d.Directory[i]
+		}
+	}
+	if v == nil || v.Deleted || service == view.DirectoryName || !exists && d != nil && v.Epoch == d.Epoch {
+		return e, exists
+	}
+	e = view.DirectoryEntry{Name: service, Callers: v.Callers}
+	for _, tag := range v.Tags {
+		e.Tags = append(e.Tags, tag.Name)
+	}
+	return e, true
+}
+
+// Drain asks HTTP clients to reconnect, and waits until all connections have ended or ctx is done. Nothing
+// may add connections or lookups any more, because another process may have taken over.
+func (p *Proxy) Drain(ctx context.Context) {
+	p.http.Drain(ctx)
+	ended := make(chan struct{})
+	go func() {
+		p.connections.Wait()
+		close(ended)
+	}()
+	select {
+	case <-ended:
+	case <-ctx.Done():
+	}
+}
+
+// StopAssigning leaves the file of addresses to another process.
+func (p *Proxy) StopAssigning() { p.addresses.freeze() }
+
+type metrics struct {
+	calls, lookups, inbound, retries, limited *prometheus.CounterVec
+	connections                               *prometheus.GaugeVec
+}
+
+func newMetrics(r prometheus.Registerer) metrics {
+	counter := func(name, help string, labels ...string) *prometheus.CounterVec {
+		return promauto.With(r).NewCounterVec(prometheus.CounterOpts{Name: name, Help: help}, labels)
+	}
+	return metrics{
+		calls: counter("fairlead_proxy_calls_total",
+			"Requests and TCP connections by name. The result is ok, failed, unroutable or denied.", "caller", "service", "result"),
+		lookups: counter("fairlead_proxy_lookups_total", "DNS queries. The result is service, unknown, forwarded or failed.", "result"),
+		inbound: counter("fairlead_proxy_inbound_total",
+			"Mutual TLS connections to instances. The result is ok, denied, unreachable or handshake.", "service", "result"),
+		retries: counter("fairlead_proxy_retries_total", "Attempts that failed and were retried."),
+		limited: counter("fairlead_proxy_limited_total", "Connections that were reset because the workload had too many.", "caller"),
+		connections: promauto.With(r).NewGaugeVec(prometheus.GaugeOpts{
+			Name: "fairlead_proxy_connections", Help: "Open connections from each workload.",
+		}, []string{"caller"}),
+	}
+}

@@ -1,0 +1,79 @@
+package gateway
+
+import (
+	"context"
+	"log/slog"
+	"net"
+	"net/http"
+	"sync"
+	"sync/atomic"
+	"time"
+)
+
+// ConnServer serves HTTP/1.1 and HTTP/2 on connections that were accepted elsewhere, each with its own
+// handler. It does not close idle connections, because a client's next request could cross the close.
+type ConnServer struct {
+	server   *http.Server
+	conns    chan net.Conn
+	closed   chan struct{}
+	draining atomic.Bool
+}
+
+// NewConnServer returns a running server. Call Close to stop it.
+func NewConnServer(log *slog.Logger) *ConnServer {
+	s := &ConnServer{conns: make(chan net.Conn), closed: make(chan struct{})}
+	s.server = newHTTPServer(log, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if s.draining.Load() {
+			w.Header().Set("Connection", "close") // in HTTP/2, this sends GOAWAY
+		}
+		r.Context().Value(clientConnKey{}).(*clientConn).handler.ServeHTTP(w, r)
+	}))
+	s.server.ReadHeaderTimeout, s.server.IdleTimeout = 0, 0
+	go func() { _ = s.server.Serve(connListener{s, sync.OnceFunc(func() { close(s.closed) })}) }() // it fails only on shutdown
+	return s
+}
+
+// Serve serves conn in the background, and calls done when it is closed.
+func (s *ConnServer) Serve(conn *net.TCPConn, h http.Handler, done func()) {
+	c := &clientConn{TCPConn: conn, handler: h, onClose: sync.OnceFunc(done)}
+	select {
+	case s.conns <- c:
+	case <-s.closed:
+		c.Close()
+	}
+}
+
+// idleGrace is how long a draining server waits for a request with which to tell a client to reconnect.
+const idleGrace = time.Minute
+
+// Drain makes each connection end after its next response, and closes those that stay idle.
+func (s *ConnServer) Drain(ctx context.Context) {
+	if !s.draining.Swap(true) {
+		timer := time.AfterFunc(idleGrace, func() { _ = s.server.Shutdown(ctx) }) // Close follows an error
+		context.AfterFunc(ctx, func() { timer.Stop() })
+	}
+}
+
+// Close closes all connections, except for upgraded ones.
+func (s *ConnServer) Close() { _ = s.server.Close() } // its listener cannot fail
+
+type connListener struct {
+	*ConnServer
+	close func()
+}
+
+func (l connListener) Accept() (net.Conn, error) {
+	select {
+	case c := <-l.conns:
+		return c, nil
+	case <-l.closed:
+		return nil, net.ErrClosed
+	}
+}
+
+func (l connListener) Close() error {
+	l.close()
+	return nil
+}
+
+func (connListener) Addr() net.Addr { return &net.TCPAddr{} }

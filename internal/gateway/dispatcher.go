@@ -1,0 +1,220 @@
+package gateway
+
+import (
+	"cmp"
+	"context"
+	"log/slog"
+	"maps"
+	"math"
+	"net"
+	"net/http"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus"
+
+	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/gateway/dispatch"
+	"github.com/fairlead-platform/fairlead/internal/gateway/upstream"
+	"github.com/fairlead-platform/fairlead/internal/schema/outcome"
+	"github.com/fairlead-platform/fairlead/internal/schema/routing"
+	"github.com/fairlead-platform/fairlead/internal/stream/balance"
+	"github.com/fairlead-platform/fairlead/view"
+)
+
+// DispatcherConfig configures a [Dispatcher]. Every field is required, except for Zone and MTLS.
+type DispatcherConfig struct {
+	// Zone and MTLS are as in [Config].
+	Zone string
+	MTLS upstream.Handshaker
+	// OnRefused is called when an instance refuses a connection. It must not block.
+	OnRefused func(service, instance string)
+	Retries   prometheus.Counter
+	Log       *slog.Logger
+}
+
+// Dispatcher does for one caller of one service what a gateway does for its clients. It needs only the
+// service's view: it has no route table, credits, listeners or goroutines. It is safe for concurrent use.
+type Dispatcher struct {
+	g       *Gateway
+	service atomic.Pointer[service]
+
+	// Only Tick uses these.
+	flushed time.Duration
+	busy    map[string]bool // the revisions that had requests at the previous tick
+	totals  [3]uint64
+}
+
+// unexportedMetrics stands in for the metrics that only a gateway has.
+var unexportedMetrics = sync.OnceValue(func() *metrics { return newMetrics(nil) })
+
+// NewDispatcher returns a Dispatcher that routes by v.
+func NewDispatcher(cfg DispatcherConfig, v *view.Service) *Dispatcher {
+	g := &Gateway{
+		cfg: Config{BodyTimeout: noTimeout, MaxUpgrades: math.MaxInt, AbandonedAfter: DefaultAbandonedAfter},
+		log: cfg.Log, start: time.Now(), router: newRequestRouter(nil, cfg.Zone), forCaller: true,
+		metrics: &metrics{retries: cfg.Retries, unanswered: unexportedMetrics().unanswered, handshakeFailures: unexportedMetrics().handshakeFailures},
+	}
+	g.router.handshaker, g.router.start, g.router.onRefused = cfg.MTLS, g.start, cfg.OnRefused
+	g.aborted, g.abort = context.WithCancel(context.Background())
+	d := &Dispatcher{g: g, busy: map[string]bool{}}
+	d.SetView(v)
+	return d
+}
+
+const (
+	// noTimeout and noLimit apply to a service that declares no timeout or concurrency.
+	noTimeout, noLimit = 24 * time.Hour, 1 << 16
+	// restartWait is how long a call waits for a host to restart a service's only instance.
+	restartWait = 10 * time.Second
+)
+
+// SetView replaces the view. Once it returns, no call is dispatched by an older one.
+func (d *Dispatcher) SetView(v *view.Service) {
+	rt := d.g.router
+	rt.mu.Lock()
+	defer rt.mu.Unlock()
+	t := &appliedTable{Table: &routing.Table{Version: v.Version}, versionText: v.Version.String()}
+	rt.views[v.Name] = v
+	r := routeOf(v)
+	s := rt.applyRouteLocked(t, r)
+	s.hasSources = len(r.Splits)-len(v.Tags) > 1
+	if slices.ContainsFunc(v.Endpoints, func(e view.Endpoint) bool { return e.Stopped }) {
+		s.restartWait = s.firstByteTimeout() // an exclusive handover
+	} else if v.Deployed && !v.Empty {
+		s.restartWait = restartWait
+	}
+	rt.index.update([]*service{s}, nil)
+	rt.table.Store(t)
+	d.service.Store(s)
+}
+
+// revisionGroupPrefix starts the name of a request group that has one revision's endpoints from the view.
+const revisionGroupPrefix = "revision/"
+
+// routeOf returns a route that divides calls as v does. Each revision has its own group, which therefore
+// outlasts changes of the traffic split.
+func routeOf(v *view.Service) routing.Route {
+	shares, weights, inUse := map[string]float64{}, map[string]int{}, map[string]bool{}
+	local := cmp.Or(v.Standby, v)
+	for i, share := range balance.SplitWeights(v) {
+		e := &v.Endpoints[i]
+		shares[e.Revision], weights[e.Revision] = shares[e.Revision]+share, weights[e.Revision]+e.Weight
+		inSplit := func(s view.Share) bool { return s.Percent > 0 && slices.Contains(s.Revisions, e.Revision) }
+		if share > 0 || len(local.Shares) == 0 || slices.ContainsFunc(local.Shares, inSplit) {
+			inUse[e.Revision] = true
+		}
+	}
+	total := 0.0
+	for _, share := range shares {
+		total += share
+	}
+	r := routing.Route{
+		Service: v.Name, Deleted: v.Deleted, ViewConcurrency: cmp.Or(v.Concurrency, noLimit),
+		Limits: routing.Limits{FirstByte: cmp.Or(time.Duration(v.TimeoutMillis)*time.Millisecond, noTimeout), Idempotent: v.Idempotent},
+	}
+	if v.ScaledToZero || v.Standby != nil { // the gateways enforce it
+		r.ViewConcurrency = noLimit
+	}
+	add := func(revision, tag string, percent int) {
+		split := viewSplit(revisionGroupPrefix+revision, 0)
+		split.Percent, split.Tag = percent, tag
+		r.Splits = append(r.Splits, split)
+	}
+	for _, revision := range slices.Sorted(maps.Keys(inUse)) {
+		if total == 0 { // all are unhealthy
+			add(revision, "", 1)
+		} else {
+			add(revision, "", cmp.Or(int(math.Ceil(1e6*shares[revision]/total)), dispatch.Standby))
+		}
+	}
+	if len(inUse) == 0 {
+		add(noRevision, "", 1)
+	}
+	for _, tag := range v.Tags {
+		revision := noRevision
+		if len(tag.Revisions) > 0 {
+			revision = slices.MaxFunc(tag.Revisions, func(a, b string) int { return cmp.Compare(weights[a], weights[b]) })
+		}
+		add(revision, tag.Name, 0)
+	}
+	return r
+}
+
+// noRevision is a revision that no endpoint has.
+const noRevision = "/"
+
+// revisionView returns v with only one revision's endpoints, and with the fraction guard's state under the
+// name of that revision's group.
+func revisionView(v *view.Service, revision string) *view.Service {
+	part := *v
+	part.Endpoints, part.Zones = nil, nil
+	for _, e := range v.Endpoints {
+		if e.Revision == revision {
+			part.Endpoints = append(part.Endpoints, e)
+		}
+	}
+	for _, z := range v.Zones {
+		z.Group, z.DegradedConfidence = revisionGroupPrefix+revision, balance.ZoneDegraded(v, z.Zone)
+		part.Zones = append(part.Zones, z)
+	}
+	return &part
+}
+
+// ServeHTTP proxies a request to the revision with a tag or, if that is empty, by the traffic split.
+func (d *Dispatcher) ServeHTTP(w http.ResponseWriter, r *http.Request, tag string) {
+	d.g.proxy(w, r, nil, target{d.service.Load(), tag})
+}
+
+// ServeTCP joins a connection to an instance's, or resets it. It calls done when the connection has ended,
+// which may be after it has returned.
+func (d *Dispatcher) ServeTCP(conn *net.TCPConn, tag string, done func()) {
+	d.g.proxyTCP(conn, target{d.service.Load(), tag}, done)
+}
+
+// Report describes a Dispatcher's calls since the previous report. A call is a request or a TCP connection.
+type Report struct {
+	Rows  []*pb.InstanceOutcomes
+	Loads []*pb.RevisionLoad
+	// Unroutable counts the Calls that found no instance, and Failed the other server errors.
+	Calls, Failed, Unroutable uint64
+}
+
+// Tick does the work that is due every second. isolated is as [ReportConfig.Disconnected]. Calls must not
+// overlap.
+func (d *Dispatcher) Tick(isolated bool) (r Report) {
+	rt, now := d.g.router, time.Since(d.g.start)
+	d.g.maintain()
+	r.Rows, _ = rt.flushOutcomes(isolated, now)
+	r.Rows = slices.DeleteFunc(r.Rows, func(row *pb.InstanceOutcomes) bool { return strings.HasPrefix(row.GetInstance(), view.ActivatorPrefix) })
+	// A last report of zero lets the control plane tell an idle caller from one that is cut off.
+	means := map[string]float64{}
+	for revision := range d.busy {
+		means[revision] = 0
+	}
+	clear(d.busy)
+	for _, gq := range rt.allQueues() {
+		total, revision := gq.concurrency.flush(now), strings.TrimPrefix(gq.key.Group, revisionGroupPrefix)
+		// Gateways report the calls that pass through them.
+		if total > 0 && now > d.flushed && !gq.asleep() && !slices.Contains([]string{"", noRevision, view.FailoverRevision}, revision) {
+			means[revision], d.busy[revision] = min(float64(total)/float64(now-d.flushed), outcome.MaxCount), true
+		}
+	}
+	for revision, mean := range means {
+		r.Loads = append(r.Loads, &pb.RevisionLoad{Service: d.service.Load().name, Revision: revision, MilliConcurrency: uint32(math.Ceil(1000 * mean))})
+	}
+	calls, failed, unroutable := d.g.RequestTotals()
+	r.Calls, r.Failed, r.Unroutable = calls-d.totals[0], failed-d.totals[1], unroutable-d.totals[2]
+	d.flushed, d.totals = now, [3]uint64{calls, failed, unroutable}
+	return r
+}
+
+// Close aborts all calls, and closes the connections to instances.
+func (d *Dispatcher) Close() {
+	d.g.abort()
+	d.g.tunnels.resetAll()
+	d.g.router.closeUpstreamConns()
+}
