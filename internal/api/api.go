@@ -22,6 +22,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/access/users"
 	"github.com/fairlead-platform/fairlead/internal/backup"
 	"github.com/fairlead-platform/fairlead/internal/base/authz"
+	"github.com/fairlead-platform/fairlead/internal/base/credential"
 	"github.com/fairlead-platform/fairlead/internal/base/identity"
 	"github.com/fairlead-platform/fairlead/internal/bucket"
 	"github.com/fairlead-platform/fairlead/internal/control/alerting"
@@ -117,6 +118,8 @@ type Config struct {
 	Backups *backup.Source
 	// Revocations lists the revoked identities. If it is nil, an in-memory list is used.
 	Revocations *identity.RevocationList
+	// Credential identifies this replica to the instances that PortForward reaches with mutual TLS.
+	Credential credential.Source
 	// OnDenied, if set, is called for each request that a service's policy denies.
 	OnDenied func(err error)
 	// Unlisted, if set, holds the lookups that default deny affects.
@@ -266,6 +269,7 @@ type deps struct {
 	access     *accessReader
 	settings   *settingsStore
 	failover   failoverPolicies
+	forwards   forwardCounts
 }
 
 // newDeps applies the defaults of c, and builds the shared components.

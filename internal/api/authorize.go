@@ -5,6 +5,7 @@ import (
 	"context"
 	"fmt"
 	"strings"
+	"sync"
 	"time"
 
 	"connectrpc.com/connect"
@@ -75,10 +76,12 @@ func (a authorizer) WrapStreamingClient(next connect.StreamingClientFunc) connec
 	return next
 }
 
-// authorizedStream authorizes each request of a stream, and the latest one again while it sends.
+// authorizedStream authorizes the first request of a stream, and repeats that while messages pass.
 type authorizedStream struct {
 	connect.StreamingHandlerConn
 	authorize func(request any) error
+
+	mu        sync.Mutex // Send and Receive may overlap
 	request   any
 	checkedAt time.Time
 }
@@ -87,18 +90,29 @@ func (s *authorizedStream) Receive(m any) error {
 	if err := s.StreamingHandlerConn.Receive(m); err != nil {
 		return err
 	}
-	s.request, s.checkedAt = m, time.Now()
-	return s.authorize(m)
+	return s.check(m)
 }
 
 func (s *authorizedStream) Send(m any) error {
+	if err := s.check(nil); err != nil {
+		return err
+	}
+	return s.StreamingHandlerConn.Send(m)
+}
+
+func (s *authorizedStream) check(received any) error {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.request == nil {
+		s.request, s.checkedAt = received, time.Time{}
+	}
 	if time.Since(s.checkedAt) >= streamRecheckInterval {
 		if err := s.authorize(s.request); err != nil {
 			return err
 		}
 		s.checkedAt = time.Now()
 	}
-	return s.StreamingHandlerConn.Send(m)
+	return nil
 }
 
 // permissions evaluates one caller's grants during one request. It is not safe for concurrent use.

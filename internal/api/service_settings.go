@@ -17,6 +17,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/control/resource"
 	"github.com/fairlead-platform/fairlead/internal/control/table"
 	"github.com/fairlead-platform/fairlead/internal/deploy/desired"
+	"github.com/fairlead-platform/fairlead/internal/deploy/explain"
 	"github.com/fairlead-platform/fairlead/internal/deploy/exposure"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workloadpb"
@@ -124,7 +125,7 @@ func policyProto(p policy.Policy) *pb.ServicePolicy {
 
 func exposureProto(e policy.Exposure) *pb.Exposure {
 	m := &pb.Exposure{HostNames: e.HostNames, ClusterLocal: e.ClusterLocal, RequestTimeout: wire.DurationProto(e.RequestTimeout), Idempotent: e.Idempotent}
-	if e.Concurrency != service.DefaultConcurrency {
+	if m.TcpPort = wire.ClampInt32(e.TCPPort); e.Concurrency != service.DefaultConcurrency {
 		m.Concurrency = wire.ClampInt32(e.Concurrency)
 	}
 	return m
@@ -210,7 +211,10 @@ func (h *serviceSettings) Apply(ctx context.Context, c *settingsChange) error {
 	}
 	if before.Reason != after.Reason || !proto.Equal(c.Old.GetExposure(), c.New.GetExposure()) {
 		c.Add(after.Condition())
-		h.Store.OnCommit(ctx, func() { h.awaitGateways(h.Store.At(ctx, nil), c, owner != ownership.Host && after.Exposed) })
+		h.Store.OnCommit(ctx, func() {
+			h.awaitGateways(h.Store.At(ctx, nil), c, owner != ownership.Host && after.Exposed)
+			h.awaitTCPPort(ctx, c, after.TCP)
+		})
 	}
 	if !proto.Equal(c.Old.GetPolicy().GetFailover(), c.New.GetPolicy().GetFailover()) && h.failover.describe != nil {
 		p, err := h.settings.Policy(ctx, c.Name)
@@ -317,7 +321,7 @@ func (h *serviceSettings) storeExposure(ctx context.Context, c *settingsChange, 
 	r := desired.Request{Service: c.Name, Author: authorOf(ctx)}
 	e := policy.Exposure{
 		Service: c.Name, HostNames: m.GetHostNames(), ClusterLocal: m.GetClusterLocal(), Idempotent: m.GetIdempotent(),
-		Concurrency: int(m.GetConcurrency()), RequestTimeout: m.GetRequestTimeout().AsDuration(), External: true,
+		Concurrency: int(m.GetConcurrency()), RequestTimeout: m.GetRequestTimeout().AsDuration(), External: true, TCPPort: int(m.GetTcpPort()),
 	}
 	switch canonical, invalid := exposure.Normalize(e); {
 	case m == nil && (c.Old.GetExposure() != nil || c.Old == nil):
@@ -362,6 +366,18 @@ func (h *serviceSettings) awaitGateways(ctx context.Context, c *settingsChange, 
 	}
 	if needsView {
 		h.awaitView(ctx, c.Name)
+	}
+}
+
+// awaitTCPPort waits briefly until the connected gateways have tried to listen on port, and notes their failures.
+func (h *serviceSettings) awaitTCPPort(ctx context.Context, c *settingsChange, port routing.TCPPort) {
+	ctx, cancel := context.WithTimeout(ctx, routeAckTimeout)
+	defer cancel()
+	pending := func(g routing.GatewayState) bool { return g.Connected && g.TCPPorts[c.Name].TCPPort != port }
+	for port.Number != 0 && slices.ContainsFunc(h.Gateways.States(), pending) && retry.Sleep(ctx, 20*time.Millisecond) {
+	}
+	for _, g := range slices.DeleteFunc(h.Gateways.States(), pending) {
+		c.Add(explain.TCPPortAlerts(c.Name, g)...)
 	}
 }
 

@@ -66,14 +66,15 @@ type commands struct {
 	Job      jobCmd      `cmd:"" group:"Deploy" help:"Run tasks to completion, on request or on a schedule."`
 	Queue    queueCmd    `cmd:"" group:"Deploy" help:"Publish and inspect the tasks that worker pools run."`
 
-	Get       getCmd       `cmd:"" group:"Inspect" help:"List workloads or another kind, or show the configuration of one."`
-	Status    statusCmd    `cmd:"" group:"Inspect" help:"Show the state of a service, pool, job, run or other resource."`
-	Logs      logsCmd      `cmd:"" group:"Inspect" help:"Print the output of a service, pool, job or run."`
-	Events    eventsCmd    `cmd:"" group:"Inspect" help:"List the recent events of a service or pool, or the runs of a job."`
-	Explain   explainCmd   `cmd:"" group:"Inspect" help:"Diagnose a service, pool, job or instance."`
-	Alerts    alertsCmd    `cmd:"" group:"Inspect" help:"List alerts, and test their delivery."`
-	Instances instancesCmd `cmd:"" group:"Inspect" help:"List a service's instances and their health."`
-	Resolve   resolveCmd   `cmd:"" group:"Inspect" help:"Show the endpoints that clients route to."`
+	Get         getCmd         `cmd:"" group:"Inspect" help:"List workloads or another kind, or show the configuration of one."`
+	Status      statusCmd      `cmd:"" group:"Inspect" help:"Show the state of a service, pool, job, run or other resource."`
+	Logs        logsCmd        `cmd:"" group:"Inspect" help:"Print the output of a service, pool, job or run."`
+	Events      eventsCmd      `cmd:"" group:"Inspect" help:"List the recent events of a service or pool, or the runs of a job."`
+	Explain     explainCmd     `cmd:"" group:"Inspect" help:"Diagnose a service, pool, job or instance."`
+	Alerts      alertsCmd      `cmd:"" group:"Inspect" help:"List alerts, and test their delivery."`
+	Instances   instancesCmd   `cmd:"" group:"Inspect" help:"List a service's instances and their health."`
+	Resolve     resolveCmd     `cmd:"" group:"Inspect" help:"Show the endpoints that clients route to."`
+	PortForward portForwardCmd `cmd:"" name:"port-forward" group:"Inspect" help:"Forward local ports to a service, through the API."`
 
 	Apply  applyCmd  `cmd:"" group:"Configure" help:"Create, update or prune what YAML files declare, all or nothing."`
 	Diff   diffCmd   `cmd:"" group:"Configure" help:"Show the changes that apply would make; exit 1 if there are any."`

@@ -155,12 +155,14 @@ type closableTransport interface {
 	CloseIdleConnections()
 }
 
+// refuseRedirect keeps a token from being sent to a server that has not been verified.
+func refuseRedirect(*http.Request, []*http.Request) error { return http.ErrUseLastResponse }
+
 func (inv *invocation) newClient(t closableTransport, baseURL string) *client {
 	hc := &http.Client{Transport: &slowWarningTransport{next: t, threshold: slowResponseThreshold, warn: func() {
 		fmt.Fprintln(inv.env.Stderr, "fairlead: no response from the API after "+slowResponseThreshold.String()+"; still waiting (the server may be suspended or hung)")
 	}}}
-	// A redirect could send a token to a server that has not been verified.
-	hc.CheckRedirect = func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse }
+	hc.CheckRedirect = refuseRedirect
 	return &client{
 		ResourceServiceClient:     fairleadv1connect.NewResourceServiceClient(hc, baseURL),
 		ServiceAPIServiceClient:   fairleadv1connect.NewServiceAPIServiceClient(hc, baseURL),

@@ -19,6 +19,7 @@ type exposeCmd struct {
 	Concurrency    *int32         `name:"concurrency" placeholder:"N" help:"Concurrent requests from each gateway to each instance. Default: 100."`
 	RequestTimeout *time.Duration `name:"request-timeout" placeholder:"DURATION" help:"Time limit for the first response byte, including queueing. Default: 60s."`
 	Idempotent     *bool          `name:"idempotent" help:"Declare requests of every HTTP method safe to retry."`
+	TCPPort        *int32         `name:"tcp-port" placeholder:"PORT" help:"The gateways' port for a service whose protocol is tcp. Their --tcp-ports must include it."`
 }
 
 func (cmd *exposeCmd) Run(c *invocation, cl *client) error {
@@ -34,6 +35,7 @@ func (cmd *exposeCmd) Run(c *invocation, cl *client) error {
 		if cmd.RequestTimeout != nil {
 			e.RequestTimeout = durationpb.New(*cmd.RequestTimeout)
 		}
+		e.TcpPort = *cmp.Or(cmd.TCPPort, &e.TcpPort)
 		e.Concurrency, e.Idempotent = *cmp.Or(cmd.Concurrency, &e.Concurrency), *cmp.Or(cmd.Idempotent, &e.Idempotent)
 		return nil
 	})

@@ -32,7 +32,7 @@ var rpcAccess = []struct {
 		Deploy WatchDeployment GetService ListServices GetStatus ListRevisions ScaleService
 		RestartService DeleteService SetTraffic RollbackService AbortService PauseService
 		ResumeService DeleteRevision ExplainService ListInstances ExplainInstance ListTransitions
-		ListEvents StreamLogs UploadArtifact HasArtifact
+		ListEvents StreamLogs PortForward UploadArtifact HasArtifact
 		SetSecret GetSecret ListSecrets DeleteSecret
 		CreateToken ListGateways RetireGateway ListHosts RetireHost ListProbers DrainHost
 		StartFailover RestoreFailover ConfirmFailover GetFailoverStatus

@@ -87,6 +87,9 @@ func (c *controlRole) serve(ctx context.Context, apiAddr string) error {
 	c.tlsServer.ConnState = c.keys.HTTPConnState()
 	c.wireRotation()
 	c.socketServer = c.newAPIServer(rpcauth.LocalMiddleware(c.ca.TrustDomain(), operatorName(), handler))
+	c.socketServer.Protocols = new(http.Protocols)
+	c.socketServer.Protocols.SetHTTP1(true)
+	c.socketServer.Protocols.SetUnencryptedHTTP2(true) // for PortForward
 	local := c.p.ops.InstrumentListener(c.socket, "socket")
 	c.serveTasks.start(ctx,
 		func(context.Context) error { return serveError("streams", c.grpc.Serve(roles)) },

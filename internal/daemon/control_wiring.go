@@ -25,6 +25,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 	"github.com/fairlead-platform/fairlead/internal/base/identity"
 	"github.com/fairlead-platform/fairlead/internal/base/remote"
+	"github.com/fairlead-platform/fairlead/internal/base/telemetry"
 	"github.com/fairlead-platform/fairlead/internal/control/alerting"
 	"github.com/fairlead-platform/fairlead/internal/control/audit"
 	"github.com/fairlead-platform/fairlead/internal/control/auditlog"
@@ -224,10 +225,13 @@ func (c *controlRole) wireComponents() {
 		Unlisted: &c.unlisted, AllowedCallers: c.discovery.AllowedCallers, DescribeFailover: c.discovery.DescribeFailover,
 		ImageRegistry: image.Client{Insecure: c.opts.InsecureRegistries, SharedLogins: c.opts.SharedLogins},
 		CA:            c.ca, MaxArtifactsTotal: int64(c.opts.MaxArtifacts) << 20, Version: c.p.Version, Region: c.region, Log: c.p.log.With("component", "api"),
-		OnDenied: func(error) { deniedQueries.Inc() }, Revocations: c.revoked,
+		OnDenied: func(error) { deniedQueries.Inc() }, Revocations: c.revoked, Credential: c.keys,
 		AllowLoopback: netip.MustParseAddrPort(c.listenAddr).Addr().IsLoopback(), IsOwnAddress: c.p.listensOn,
 		IsControlPlaneHost: c.certificateCovers, SourceSpec: orchestrator.Records{Store: c.db, Keyring: c.keyring}.Get,
 	})
+	c.p.ops.Registry().MustRegister(telemetry.GaugeFunc(prometheus.GaugeOpts{
+		Name: "fairlead_port_forward_connections", Help: "Open connections that this replica forwards to instances for `fairlead port-forward`.",
+	}, c.api.ForwardedConnections))
 	c.api.Enrollment.SyncCA = c.rotation.Sync
 	c.peerDiff.Editor = c.api.RegionEditor(evacuations)
 

@@ -93,7 +93,7 @@ func openGateway(p *process, cfg enroll.Config, o options.Gateway, onDrained fun
 	session, guard := newSessionID(), rpcauth.Guard{Socket: rpcauth.SocketGatewayHost, Revoked: revoked}
 	g.gateway, err = gateway.New(gateway.Config{
 		Name: cfg.Name, Session: session, Public: o.Listen, HostListen: o.HostListen, Dir: dir, Tables: routes, Views: views,
-		Listeners:   listeners,
+		Listeners: listeners, AllowTCPPort: o.Listeners.AllowTCPPort,
 		Regions:     crossregion.Config{State: &g.federation, Credential: g.keys},
 		MTLS:        identity.ServiceClient{Credential: g.keys, Revoked: revoked},
 		ServerCreds: rpcauth.LimitIncompleteMessages(g.keys.TLSServerCredentials(identity.ServerOptions{Revoked: revoked})),
@@ -124,7 +124,7 @@ func openGateway(p *process, cfg enroll.Config, o options.Gateway, onDrained fun
 	}
 	g.routes, err = routeclient.Open(routeclient.Config{
 		PeerAddress: peerAddress, Federation: &g.federation, RegionTraffic: g.gateway.RegionTraffic,
-		HTTPS: g.httpsReport, InternalAddress: internalAddress, HandshakeFailures: g.gateway.HandshakeFailures,
+		HTTPS: g.httpsReport, InternalAddress: internalAddress, HandshakeFailures: g.gateway.HandshakeFailures, TCPPorts: g.gateway.TCPPorts,
 		Name: cfg.Name, Session: session, PublicAddress: g.gateway.PublicAddr().String(), HostAddress: g.gateway.HostAddr().String(),
 		Library: "fairlead gateway " + p.Version, Path: filepath.Join(dir, "routes"), Servers: cfg.Servers,
 		Dial: controlDialOptions(g.keys, cfg.Servers), ConnectedHosts: g.gateway.ConnectedHosts,

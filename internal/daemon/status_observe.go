@@ -37,6 +37,9 @@ func (r statusReader) Observe(only string) (out []alerting.Alert, ok bool) {
 		for name := range g.Saturated {
 			saturated[name] = true
 		}
+		for name := range g.TCPPorts {
+			add(name, explain.TCPPortAlerts(name, g)...)
+		}
 		for name := range g.HandshakeFailures {
 			mtls[name] = true
 		}

@@ -146,6 +146,13 @@ func (lc *localCluster) awaitLeadership(ctx context.Context) error {
 func (lc *localCluster) open() error {
 	o := lc.opts
 	gateway := options.Gateway{Listen: o.Gateway, HostListen: o.HostListen, Drain: o.Drain, Listeners: o.Listeners, Proxy: o.Proxy}
+	isLoopback := func(address string) bool {
+		a, err := netip.ParseAddrPort(address)
+		return err == nil && a.Addr().IsLoopback()
+	}
+	if o.TCPPorts == nil && isLoopback(o.Gateway) && isLoopback(cmp.Or(o.InternalListen, o.Gateway)) {
+		gateway.TCPPorts = []options.Range{{First: 1024, Last: 19999}} // a deployed process could take them too
+	}
 	// Stop the hosts after requests have drained but while the gateway is still connected, because
 	// hosts wait for it to release their instances.
 	var err error

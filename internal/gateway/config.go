@@ -58,6 +58,8 @@ type Config struct {
 	Public string
 	// Listeners configures the other listeners for client requests.
 	Listeners ListenerConfig
+	// AllowTCPPort reports whether a route may have a TCP port. If it is nil, none may.
+	AllowTCPPort func(port int) bool
 	// HostListen is the address where hosts connect to announce instances and grant credits. Port 0
 	// picks a free port, which is persisted in Dir and reused after a restart.
 	HostListen string
@@ -124,6 +126,9 @@ func (c *Config) validateAndSetDefaults() error {
 	}
 	c.Logger = cmp.Or(c.Logger, slog.New(slog.DiscardHandler))
 	c.Regions.Log = cmp.Or(c.Regions.Log, c.Logger)
+	if c.AllowTCPPort == nil {
+		c.AllowTCPPort = func(int) bool { return false }
+	}
 	if c.WrapListener == nil {
 		c.WrapListener = func(l net.Listener, _ string) net.Listener { return l }
 	}

@@ -43,6 +43,7 @@ type Gateway struct {
 	peerServer   *http.Server
 	traceLimit   *rate.Limiter
 	tunnels      tunnels
+	tcpPorts     tcpPorts
 	// forCaller is set in a Dispatcher, whose clients are trusted as if they called the instances directly.
 	forCaller bool
 
@@ -64,7 +65,7 @@ func New(cfg Config) (*Gateway, error) {
 	g := &Gateway{
 		cfg: cfg, log: cfg.Logger.With("gateway", cfg.Name), start: time.Now(),
 		metrics: newMetrics(cfg.Metrics), router: newRequestRouter(cfg.Views, cfg.Zone), stopping: make(chan struct{}),
-		traceLimit: rate.NewLimiter(rate.Limit(cfg.TraceLimit), cfg.TraceLimit),
+		traceLimit: rate.NewLimiter(rate.Limit(cfg.TraceLimit), cfg.TraceLimit), tcpPorts: tcpPorts{byService: map[string]*tcpPort{}},
 	}
 	g.regions = crossregion.New(cfg.Regions)
 	g.router.handshaker, g.router.start, g.router.setFailover = cfg.MTLS, g.start, g.regions.SetFailover
@@ -158,8 +159,12 @@ func (g *Gateway) Run(ctx context.Context) error {
 	// Load views first, so that no request reaches an ejected instance.
 	defer g.cfg.Views.OnChange(g.router.applyView)()
 	// Subscribe before reading the table, so that no update is missed.
-	defer g.cfg.Tables.OnChange(g.router.applyTable)()
+	defer g.cfg.Tables.OnChange(func(t *routing.Table) {
+		g.router.applyTable(t)
+		g.syncTCPPorts()
+	})()
 	g.router.applyInitialTable(g.cfg.Tables.Table())
+	g.syncTCPPorts()
 	failed := make(chan error, 3)
 	var serving sync.WaitGroup
 	serve := func(clients string, run func() error) {
@@ -193,6 +198,9 @@ func (g *Gateway) drain() {
 	defer cancel()
 	g.regions.Drain()
 	g.draining.Store(true)
+	g.syncTCPPorts()
+	g.tcpPorts.accepting.Wait()
+	defer context.AfterFunc(g.aborted, g.tunnels.resetAll)()
 	peersDrained := make(chan error, 1)
 	go func() { peersDrained <- g.peerServer.Shutdown(ctx) }()
 	g.awaitReconnects()
@@ -243,6 +251,7 @@ func (g *Gateway) runMaintenance(ctx context.Context) {
 		case <-tick:
 			g.router.updateHolds(g.cfg.Tables.Connected())
 			g.maintain()
+			g.syncTCPPorts()
 			for _, v := range g.router.currentViews() {
 				if v.Deleted {
 					g.cfg.Tables.ConfirmDeleted(v.Name, v.Version.Incarnation)

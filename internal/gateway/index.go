@@ -19,7 +19,8 @@ import (
 // is safe for concurrent use.
 type routeIndex struct {
 	mu       sync.RWMutex
-	services map[string]*service // keyed by service name
+	services map[string]*service        // keyed by service name
+	tcp      map[string]routing.TCPPort // of the live services that have one
 	// Each kind of listener has its own host names, so a private route cannot affect public responses.
 	public, internal hostIndex
 }
@@ -71,7 +72,7 @@ func newService(r routing.Route, splits []routing.Split, v *view.Service) *servi
 
 func newRouteIndex() *routeIndex {
 	return &routeIndex{
-		services: map[string]*service{},
+		services: map[string]*service{}, tcp: map[string]routing.TCPPort{},
 		public:   hostIndex{limit: routing.Public, claims: map[string][]claim{}, wildcards: map[string][]claim{}},
 		internal: hostIndex{limit: routing.Internal, claims: map[string][]claim{}, wildcards: map[string][]claim{}},
 	}
@@ -84,6 +85,7 @@ func (ix *routeIndex) update(changed []*service, dropped []string) {
 	remove := func(name string) {
 		if old := ix.services[name]; old != nil {
 			delete(ix.services, name)
+			delete(ix.tcp, name)
 			ix.public.remove(old)
 			ix.internal.remove(old)
 		}
@@ -96,7 +98,17 @@ func (ix *routeIndex) update(changed []*service, dropped []string) {
 		ix.services[s.name] = s
 		ix.public.add(s)
 		ix.internal.add(s)
+		if s.route.TCP.Number > 0 && !s.deleted {
+			ix.tcp[s.name] = s.route.TCP
+		}
 	}
+}
+
+// tcpPorts returns the ports that routes ask for, by service.
+func (ix *routeIndex) tcpPorts() map[string]routing.TCPPort {
+	ix.mu.RLock()
+	defer ix.mu.RUnlock()
+	return maps.Clone(ix.tcp)
 }
 
 // liveService returns the named service, or nil if it is unknown or deleted.

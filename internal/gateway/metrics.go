@@ -24,6 +24,8 @@ type metrics struct {
 
 	rejectedOffers    *prometheus.CounterVec // invalid or unauthorized instance announcements, by host
 	handshakeFailures *prometheus.CounterVec // by service and reason
+	tcpConnections    *prometheus.CounterVec // by service
+	tcpListening      *prometheus.GaugeVec   // by service and port
 }
 
 // newMetrics registers the metrics with r, unless it is nil.
@@ -57,6 +59,10 @@ func newMetrics(r prometheus.Registerer) *metrics {
 			"Instances announced by a host and rejected, usually because they are not assigned to that host.", "host"),
 		handshakeFailures: counter("fairlead_gateway_mtls_failures_total",
 			"Request attempts for which mutual TLS with the instance could not be established.", "service", "reason"),
+		tcpConnections: counter("fairlead_gateway_tcp_connections_total", "Connections accepted on a service's TCP port.", "service"),
+		tcpListening: promauto.With(r).NewGaugeVec(prometheus.GaugeOpts{
+			Name: "fairlead_gateway_tcp_listening", Help: "1 if the gateway listens on a service's TCP port, and 0 if it cannot.",
+		}, []string{"service", "port"}),
 	}
 	m.byRevision.create(seriesKey{class: 4, grpcCode: "Unimplemented"}) // export every metric from the start
 	return m
@@ -104,7 +110,7 @@ func newGauges(rt *requestRouter) prometheus.Collector {
 	waiting := c.Desc("waiting", "Queued requests waiting for an instance.", "service", "group")
 	permits := c.Desc("permits", "Requests currently dispatched to instances.", "service", "group")
 	credits := c.Desc("credits", "Concurrent requests that hosts allow this gateway to send, including those in flight.", "service", "group")
-	upgrades := c.Desc("upgrades", "Open WebSockets and other upgraded connections.", "service", "group")
+	upgrades := c.Desc("upgrades", "Open WebSockets, other upgraded connections and TCP connections.", "service", "group")
 	penalized := c.Desc("penalized_instances",
 		"Instances that receive only a trickle of requests from this gateway. The reason is slow or failing.", "service", "group", "reason")
 	penalties := c.Desc("penalties_total", "Times that this gateway started to avoid a slow or failing instance.", "service", "group")

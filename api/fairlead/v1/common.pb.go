@@ -217,7 +217,8 @@ type Route struct {
 	Visibility Visibility   `protobuf:"varint,8,opt,name=visibility,proto3,enum=fairlead.v1.Visibility" json:"visibility,omitempty"`
 	// If positive, the gateway takes the instances from the service's view instead of from hosts, and
 	// sends each at most this many concurrent requests.
-	ViewConcurrency int32 `protobuf:"varint,9,opt,name=view_concurrency,json=viewConcurrency,proto3" json:"view_concurrency,omitempty"`
+	ViewConcurrency int32    `protobuf:"varint,9,opt,name=view_concurrency,json=viewConcurrency,proto3" json:"view_concurrency,omitempty"`
+	Tcp             *TCPPort `protobuf:"bytes,10,opt,name=tcp,proto3" json:"tcp,omitempty"` // Set if gateways publish the service on a port, whatever its visibility.
 	unknownFields   protoimpl.UnknownFields
 	sizeCache       protoimpl.SizeCache
 }
@@ -315,6 +316,66 @@ func (x *Route) GetViewConcurrency() int32 {
 	return 0
 }
 
+func (x *Route) GetTcp() *TCPPort {
+	if x != nil {
+		return x.Tcp
+	}
+	return nil
+}
+
+// TCPPort is a port on which gateways accept connections for a service.
+type TCPPort struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Number        int32                  `protobuf:"varint,1,opt,name=number,proto3" json:"number,omitempty"`
+	Internal      bool                   `protobuf:"varint,2,opt,name=internal,proto3" json:"internal,omitempty"` // It is at the address of the internal listener, instead of the public one.
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *TCPPort) Reset() {
+	*x = TCPPort{}
+	mi := &file_fairlead_v1_common_proto_msgTypes[3]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *TCPPort) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*TCPPort) ProtoMessage() {}
+
+func (x *TCPPort) ProtoReflect() protoreflect.Message {
+	mi := &file_fairlead_v1_common_proto_msgTypes[3]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use TCPPort.ProtoReflect.Descriptor instead.
+func (*TCPPort) Descriptor() ([]byte, []int) {
+	return file_fairlead_v1_common_proto_rawDescGZIP(), []int{3}
+}
+
+func (x *TCPPort) GetNumber() int32 {
+	if x != nil {
+		return x.Number
+	}
+	return 0
+}
+
+func (x *TCPPort) GetInternal() bool {
+	if x != nil {
+		return x.Internal
+	}
+	return false
+}
+
 // SlotRange is the slots of a revision with start <= index < end.
 type SlotRange struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -327,7 +388,7 @@ type SlotRange struct {
 
 func (x *SlotRange) Reset() {
 	*x = SlotRange{}
-	mi := &file_fairlead_v1_common_proto_msgTypes[3]
+	mi := &file_fairlead_v1_common_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -339,7 +400,7 @@ func (x *SlotRange) String() string {
 func (*SlotRange) ProtoMessage() {}
 
 func (x *SlotRange) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_common_proto_msgTypes[3]
+	mi := &file_fairlead_v1_common_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -352,7 +413,7 @@ func (x *SlotRange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SlotRange.ProtoReflect.Descriptor instead.
 func (*SlotRange) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_common_proto_rawDescGZIP(), []int{3}
+	return file_fairlead_v1_common_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *SlotRange) GetRevision() string {
@@ -394,7 +455,7 @@ type Split struct {
 
 func (x *Split) Reset() {
 	*x = Split{}
-	mi := &file_fairlead_v1_common_proto_msgTypes[4]
+	mi := &file_fairlead_v1_common_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -406,7 +467,7 @@ func (x *Split) String() string {
 func (*Split) ProtoMessage() {}
 
 func (x *Split) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_common_proto_msgTypes[4]
+	mi := &file_fairlead_v1_common_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -419,7 +480,7 @@ func (x *Split) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Split.ProtoReflect.Descriptor instead.
 func (*Split) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_common_proto_rawDescGZIP(), []int{4}
+	return file_fairlead_v1_common_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *Split) GetRevision() string {
@@ -484,7 +545,7 @@ type Limits struct {
 
 func (x *Limits) Reset() {
 	*x = Limits{}
-	mi := &file_fairlead_v1_common_proto_msgTypes[5]
+	mi := &file_fairlead_v1_common_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -496,7 +557,7 @@ func (x *Limits) String() string {
 func (*Limits) ProtoMessage() {}
 
 func (x *Limits) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_common_proto_msgTypes[5]
+	mi := &file_fairlead_v1_common_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -509,7 +570,7 @@ func (x *Limits) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Limits.ProtoReflect.Descriptor instead.
 func (*Limits) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_common_proto_rawDescGZIP(), []int{5}
+	return file_fairlead_v1_common_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *Limits) GetMaxWaiting() int32 {
@@ -553,7 +614,7 @@ const file_fairlead_v1_common_proto_rawDesc = "" +
 	"\x06region\x18\x01 \x01(\tR\x06region\x12 \n" +
 	"\vincarnation\x18\x02 \x01(\tR\vincarnation\x12\x14\n" +
 	"\x05epoch\x18\x03 \x01(\x04R\x05epoch\x12\x18\n" +
-	"\acounter\x18\x04 \x01(\x04R\acounter\"\xdc\x02\n" +
+	"\acounter\x18\x04 \x01(\x04R\acounter\"\x84\x03\n" +
 	"\x05Route\x12\x18\n" +
 	"\aservice\x18\x01 \x01(\tR\aservice\x12\x1a\n" +
 	"\bsequence\x18\x02 \x01(\x04R\bsequence\x12\x18\n" +
@@ -565,7 +626,12 @@ const file_fairlead_v1_common_proto_rawDesc = "" +
 	"\n" +
 	"visibility\x18\b \x01(\x0e2\x17.fairlead.v1.VisibilityR\n" +
 	"visibility\x12)\n" +
-	"\x10view_concurrency\x18\t \x01(\x05R\x0fviewConcurrency\"O\n" +
+	"\x10view_concurrency\x18\t \x01(\x05R\x0fviewConcurrency\x12&\n" +
+	"\x03tcp\x18\n" +
+	" \x01(\v2\x14.fairlead.v1.TCPPortR\x03tcp\"=\n" +
+	"\aTCPPort\x12\x16\n" +
+	"\x06number\x18\x01 \x01(\x05R\x06number\x12\x1a\n" +
+	"\binternal\x18\x02 \x01(\bR\binternal\"O\n" +
 	"\tSlotRange\x12\x1a\n" +
 	"\brevision\x18\x01 \x01(\tR\brevision\x12\x14\n" +
 	"\x05start\x18\x02 \x01(\x05R\x05start\x12\x10\n" +
@@ -606,29 +672,31 @@ func file_fairlead_v1_common_proto_rawDescGZIP() []byte {
 }
 
 var file_fairlead_v1_common_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_fairlead_v1_common_proto_msgTypes = make([]protoimpl.MessageInfo, 6)
+var file_fairlead_v1_common_proto_msgTypes = make([]protoimpl.MessageInfo, 7)
 var file_fairlead_v1_common_proto_goTypes = []any{
 	(Visibility)(0),             // 0: fairlead.v1.Visibility
 	(*Epoch)(nil),               // 1: fairlead.v1.Epoch
 	(*Version)(nil),             // 2: fairlead.v1.Version
 	(*Route)(nil),               // 3: fairlead.v1.Route
-	(*SlotRange)(nil),           // 4: fairlead.v1.SlotRange
-	(*Split)(nil),               // 5: fairlead.v1.Split
-	(*Limits)(nil),              // 6: fairlead.v1.Limits
-	(*durationpb.Duration)(nil), // 7: google.protobuf.Duration
+	(*TCPPort)(nil),             // 4: fairlead.v1.TCPPort
+	(*SlotRange)(nil),           // 5: fairlead.v1.SlotRange
+	(*Split)(nil),               // 6: fairlead.v1.Split
+	(*Limits)(nil),              // 7: fairlead.v1.Limits
+	(*durationpb.Duration)(nil), // 8: google.protobuf.Duration
 }
 var file_fairlead_v1_common_proto_depIdxs = []int32{
-	5, // 0: fairlead.v1.Route.splits:type_name -> fairlead.v1.Split
-	6, // 1: fairlead.v1.Route.limits:type_name -> fairlead.v1.Limits
-	4, // 2: fairlead.v1.Route.revoked:type_name -> fairlead.v1.SlotRange
+	6, // 0: fairlead.v1.Route.splits:type_name -> fairlead.v1.Split
+	7, // 1: fairlead.v1.Route.limits:type_name -> fairlead.v1.Limits
+	5, // 2: fairlead.v1.Route.revoked:type_name -> fairlead.v1.SlotRange
 	0, // 3: fairlead.v1.Route.visibility:type_name -> fairlead.v1.Visibility
-	7, // 4: fairlead.v1.Limits.first_byte:type_name -> google.protobuf.Duration
-	7, // 5: fairlead.v1.Limits.drain:type_name -> google.protobuf.Duration
-	6, // [6:6] is the sub-list for method output_type
-	6, // [6:6] is the sub-list for method input_type
-	6, // [6:6] is the sub-list for extension type_name
-	6, // [6:6] is the sub-list for extension extendee
-	0, // [0:6] is the sub-list for field type_name
+	4, // 4: fairlead.v1.Route.tcp:type_name -> fairlead.v1.TCPPort
+	8, // 5: fairlead.v1.Limits.first_byte:type_name -> google.protobuf.Duration
+	8, // 6: fairlead.v1.Limits.drain:type_name -> google.protobuf.Duration
+	7, // [7:7] is the sub-list for method output_type
+	7, // [7:7] is the sub-list for method input_type
+	7, // [7:7] is the sub-list for extension type_name
+	7, // [7:7] is the sub-list for extension extendee
+	0, // [0:7] is the sub-list for field type_name
 }
 
 func init() { file_fairlead_v1_common_proto_init() }
@@ -642,7 +710,7 @@ func file_fairlead_v1_common_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_fairlead_v1_common_proto_rawDesc), len(file_fairlead_v1_common_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   6,
+			NumMessages:   7,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -5247,7 +5247,7 @@ type ServicePolicy struct {
 	Ramp *RampPolicy `protobuf:"bytes,4,opt,name=ramp,proto3" json:"ramp,omitempty"`
 	// Each entry is ROLE/NAME or ROLE/*. An empty list allows all callers.
 	AllowedCallers []string `protobuf:"bytes,5,rep,name=allowed_callers,json=allowedCallers,proto3" json:"allowed_callers,omitempty"`
-	// One of http (the default), http2, grpc and tcp. Gateways do not carry tcp.
+	// One of http (the default), http2, grpc and tcp.
 	Protocol string `protobuf:"bytes,6,opt,name=protocol,proto3" json:"protocol,omitempty"`
 	// At most 32 labels, in Kubernetes syntax.
 	Labels map[string]string `protobuf:"bytes,7,rep,name=labels,proto3" json:"labels,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`

@@ -4626,6 +4626,144 @@ func (x *Event) GetDetails() map[string]string {
 	return nil
 }
 
+// PortForwardRequest has only data, except in the first message, which has only the other fields.
+type PortForwardRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Service       string                 `protobuf:"bytes,1,opt,name=service,proto3" json:"service,omitempty"`
+	Tag           string                 `protobuf:"bytes,2,opt,name=tag,proto3" json:"tag,omitempty"`                                        // Selects the revision with this tag, instead of following the traffic split.
+	Port          string                 `protobuf:"bytes,3,opt,name=port,proto3" json:"port,omitempty"`                                      // The name or number of one of the service's ports. Empty selects the first.
+	PortOptional  bool                   `protobuf:"varint,4,opt,name=port_optional,json=portOptional,proto3" json:"port_optional,omitempty"` // Selects the first port if the service has no such port.
+	DryRun        bool                   `protobuf:"varint,5,opt,name=dry_run,json=dryRun,proto3" json:"dry_run,omitempty"`                   // Checks the request, and ends the call after one response.
+	Data          []byte                 `protobuf:"bytes,6,opt,name=data,proto3" json:"data,omitempty"`                                      // At most 32 KiB.
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *PortForwardRequest) Reset() {
+	*x = PortForwardRequest{}
+	mi := &file_fairlead_v1_operator_proto_msgTypes[59]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *PortForwardRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*PortForwardRequest) ProtoMessage() {}
+
+func (x *PortForwardRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_fairlead_v1_operator_proto_msgTypes[59]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use PortForwardRequest.ProtoReflect.Descriptor instead.
+func (*PortForwardRequest) Descriptor() ([]byte, []int) {
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{59}
+}
+
+func (x *PortForwardRequest) GetService() string {
+	if x != nil {
+		return x.Service
+	}
+	return ""
+}
+
+func (x *PortForwardRequest) GetTag() string {
+	if x != nil {
+		return x.Tag
+	}
+	return ""
+}
+
+func (x *PortForwardRequest) GetPort() string {
+	if x != nil {
+		return x.Port
+	}
+	return ""
+}
+
+func (x *PortForwardRequest) GetPortOptional() bool {
+	if x != nil {
+		return x.PortOptional
+	}
+	return false
+}
+
+func (x *PortForwardRequest) GetDryRun() bool {
+	if x != nil {
+		return x.DryRun
+	}
+	return false
+}
+
+func (x *PortForwardRequest) GetData() []byte {
+	if x != nil {
+		return x.Data
+	}
+	return nil
+}
+
+// PortForwardResponse carries the instance's data. The first is empty, and confirms the connection.
+type PortForwardResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Data          []byte                 `protobuf:"bytes,1,opt,name=data,proto3" json:"data,omitempty"`
+	End           bool                   `protobuf:"varint,2,opt,name=end,proto3" json:"end,omitempty"` // The instance will send no more, but may still receive.
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *PortForwardResponse) Reset() {
+	*x = PortForwardResponse{}
+	mi := &file_fairlead_v1_operator_proto_msgTypes[60]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *PortForwardResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*PortForwardResponse) ProtoMessage() {}
+
+func (x *PortForwardResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_fairlead_v1_operator_proto_msgTypes[60]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use PortForwardResponse.ProtoReflect.Descriptor instead.
+func (*PortForwardResponse) Descriptor() ([]byte, []int) {
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{60}
+}
+
+func (x *PortForwardResponse) GetData() []byte {
+	if x != nil {
+		return x.Data
+	}
+	return nil
+}
+
+func (x *PortForwardResponse) GetEnd() bool {
+	if x != nil {
+		return x.End
+	}
+	return false
+}
+
 type StreamLogsRequest struct {
 	state    protoimpl.MessageState `protogen:"open.v1"`
 	Service  string                 `protobuf:"bytes,1,opt,name=service,proto3" json:"service,omitempty"`
@@ -4645,7 +4783,7 @@ type StreamLogsRequest struct {
 
 func (x *StreamLogsRequest) Reset() {
 	*x = StreamLogsRequest{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[59]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4657,7 +4795,7 @@ func (x *StreamLogsRequest) String() string {
 func (*StreamLogsRequest) ProtoMessage() {}
 
 func (x *StreamLogsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[59]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4670,7 +4808,7 @@ func (x *StreamLogsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StreamLogsRequest.ProtoReflect.Descriptor instead.
 func (*StreamLogsRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{59}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *StreamLogsRequest) GetService() string {
@@ -4733,7 +4871,7 @@ type StreamLogsResponse struct {
 
 func (x *StreamLogsResponse) Reset() {
 	*x = StreamLogsResponse{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[60]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4745,7 +4883,7 @@ func (x *StreamLogsResponse) String() string {
 func (*StreamLogsResponse) ProtoMessage() {}
 
 func (x *StreamLogsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[60]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4758,7 +4896,7 @@ func (x *StreamLogsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StreamLogsResponse.ProtoReflect.Descriptor instead.
 func (*StreamLogsResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{60}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *StreamLogsResponse) GetEntries() []*LogEntry {
@@ -4788,7 +4926,7 @@ type LogEntry struct {
 
 func (x *LogEntry) Reset() {
 	*x = LogEntry{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[61]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4800,7 +4938,7 @@ func (x *LogEntry) String() string {
 func (*LogEntry) ProtoMessage() {}
 
 func (x *LogEntry) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[61]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4813,7 +4951,7 @@ func (x *LogEntry) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LogEntry.ProtoReflect.Descriptor instead.
 func (*LogEntry) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{61}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *LogEntry) GetInstance() string {
@@ -4857,7 +4995,7 @@ type UploadArtifactRequest struct {
 
 func (x *UploadArtifactRequest) Reset() {
 	*x = UploadArtifactRequest{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[62]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4869,7 +5007,7 @@ func (x *UploadArtifactRequest) String() string {
 func (*UploadArtifactRequest) ProtoMessage() {}
 
 func (x *UploadArtifactRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[62]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4882,7 +5020,7 @@ func (x *UploadArtifactRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UploadArtifactRequest.ProtoReflect.Descriptor instead.
 func (*UploadArtifactRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{62}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *UploadArtifactRequest) GetPart() isUploadArtifactRequest_Part {
@@ -4938,7 +5076,7 @@ type ArtifactHeader struct {
 
 func (x *ArtifactHeader) Reset() {
 	*x = ArtifactHeader{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[63]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4950,7 +5088,7 @@ func (x *ArtifactHeader) String() string {
 func (*ArtifactHeader) ProtoMessage() {}
 
 func (x *ArtifactHeader) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[63]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4963,7 +5101,7 @@ func (x *ArtifactHeader) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ArtifactHeader.ProtoReflect.Descriptor instead.
 func (*ArtifactHeader) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{63}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *ArtifactHeader) GetDigest() string {
@@ -4996,7 +5134,7 @@ type UploadArtifactResponse struct {
 
 func (x *UploadArtifactResponse) Reset() {
 	*x = UploadArtifactResponse{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[64]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5008,7 +5146,7 @@ func (x *UploadArtifactResponse) String() string {
 func (*UploadArtifactResponse) ProtoMessage() {}
 
 func (x *UploadArtifactResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[64]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5021,7 +5159,7 @@ func (x *UploadArtifactResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UploadArtifactResponse.ProtoReflect.Descriptor instead.
 func (*UploadArtifactResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{64}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *UploadArtifactResponse) GetDigest() string {
@@ -5040,7 +5178,7 @@ type HasArtifactRequest struct {
 
 func (x *HasArtifactRequest) Reset() {
 	*x = HasArtifactRequest{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[65]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5052,7 +5190,7 @@ func (x *HasArtifactRequest) String() string {
 func (*HasArtifactRequest) ProtoMessage() {}
 
 func (x *HasArtifactRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[65]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5065,7 +5203,7 @@ func (x *HasArtifactRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HasArtifactRequest.ProtoReflect.Descriptor instead.
 func (*HasArtifactRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{65}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *HasArtifactRequest) GetDigest() string {
@@ -5084,7 +5222,7 @@ type HasArtifactResponse struct {
 
 func (x *HasArtifactResponse) Reset() {
 	*x = HasArtifactResponse{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[66]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5096,7 +5234,7 @@ func (x *HasArtifactResponse) String() string {
 func (*HasArtifactResponse) ProtoMessage() {}
 
 func (x *HasArtifactResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[66]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5109,7 +5247,7 @@ func (x *HasArtifactResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HasArtifactResponse.ProtoReflect.Descriptor instead.
 func (*HasArtifactResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{66}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *HasArtifactResponse) GetPresent() bool {
@@ -5132,7 +5270,7 @@ type CreateTokenRequest struct {
 
 func (x *CreateTokenRequest) Reset() {
 	*x = CreateTokenRequest{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[67]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5144,7 +5282,7 @@ func (x *CreateTokenRequest) String() string {
 func (*CreateTokenRequest) ProtoMessage() {}
 
 func (x *CreateTokenRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[67]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5157,7 +5295,7 @@ func (x *CreateTokenRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateTokenRequest.ProtoReflect.Descriptor instead.
 func (*CreateTokenRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{67}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *CreateTokenRequest) GetRole() string {
@@ -5191,7 +5329,7 @@ type CreateTokenResponse struct {
 
 func (x *CreateTokenResponse) Reset() {
 	*x = CreateTokenResponse{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[68]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5203,7 +5341,7 @@ func (x *CreateTokenResponse) String() string {
 func (*CreateTokenResponse) ProtoMessage() {}
 
 func (x *CreateTokenResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[68]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5216,7 +5354,7 @@ func (x *CreateTokenResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateTokenResponse.ProtoReflect.Descriptor instead.
 func (*CreateTokenResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{68}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *CreateTokenResponse) GetToken() string {
@@ -5241,7 +5379,7 @@ type ListGatewaysRequest struct {
 
 func (x *ListGatewaysRequest) Reset() {
 	*x = ListGatewaysRequest{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[69]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5253,7 +5391,7 @@ func (x *ListGatewaysRequest) String() string {
 func (*ListGatewaysRequest) ProtoMessage() {}
 
 func (x *ListGatewaysRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[69]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5266,7 +5404,7 @@ func (x *ListGatewaysRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListGatewaysRequest.ProtoReflect.Descriptor instead.
 func (*ListGatewaysRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{69}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{71}
 }
 
 type ListGatewaysResponse struct {
@@ -5278,7 +5416,7 @@ type ListGatewaysResponse struct {
 
 func (x *ListGatewaysResponse) Reset() {
 	*x = ListGatewaysResponse{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[70]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5290,7 +5428,7 @@ func (x *ListGatewaysResponse) String() string {
 func (*ListGatewaysResponse) ProtoMessage() {}
 
 func (x *ListGatewaysResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[70]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5303,7 +5441,7 @@ func (x *ListGatewaysResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListGatewaysResponse.ProtoReflect.Descriptor instead.
 func (*ListGatewaysResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{70}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *ListGatewaysResponse) GetGateways() []*GatewayStatus {
@@ -5336,7 +5474,7 @@ type GatewayStatus struct {
 
 func (x *GatewayStatus) Reset() {
 	*x = GatewayStatus{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[71]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5348,7 +5486,7 @@ func (x *GatewayStatus) String() string {
 func (*GatewayStatus) ProtoMessage() {}
 
 func (x *GatewayStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[71]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5361,7 +5499,7 @@ func (x *GatewayStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GatewayStatus.ProtoReflect.Descriptor instead.
 func (*GatewayStatus) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{71}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{73}
 }
 
 func (x *GatewayStatus) GetName() string {
@@ -5457,7 +5595,7 @@ type RetireGatewayRequest struct {
 
 func (x *RetireGatewayRequest) Reset() {
 	*x = RetireGatewayRequest{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[72]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5469,7 +5607,7 @@ func (x *RetireGatewayRequest) String() string {
 func (*RetireGatewayRequest) ProtoMessage() {}
 
 func (x *RetireGatewayRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[72]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5482,7 +5620,7 @@ func (x *RetireGatewayRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RetireGatewayRequest.ProtoReflect.Descriptor instead.
 func (*RetireGatewayRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{72}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{74}
 }
 
 func (x *RetireGatewayRequest) GetName() string {
@@ -5503,7 +5641,7 @@ type RetireGatewayResponse struct {
 
 func (x *RetireGatewayResponse) Reset() {
 	*x = RetireGatewayResponse{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[73]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[75]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5515,7 +5653,7 @@ func (x *RetireGatewayResponse) String() string {
 func (*RetireGatewayResponse) ProtoMessage() {}
 
 func (x *RetireGatewayResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[73]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[75]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5528,7 +5666,7 @@ func (x *RetireGatewayResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RetireGatewayResponse.ProtoReflect.Descriptor instead.
 func (*RetireGatewayResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{73}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{75}
 }
 
 func (x *RetireGatewayResponse) GetNameReusable() bool {
@@ -5547,7 +5685,7 @@ type RetireHostRequest struct {
 
 func (x *RetireHostRequest) Reset() {
 	*x = RetireHostRequest{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[74]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[76]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5559,7 +5697,7 @@ func (x *RetireHostRequest) String() string {
 func (*RetireHostRequest) ProtoMessage() {}
 
 func (x *RetireHostRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[74]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[76]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5572,7 +5710,7 @@ func (x *RetireHostRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RetireHostRequest.ProtoReflect.Descriptor instead.
 func (*RetireHostRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{74}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{76}
 }
 
 func (x *RetireHostRequest) GetName() string {
@@ -5590,7 +5728,7 @@ type RetireHostResponse struct {
 
 func (x *RetireHostResponse) Reset() {
 	*x = RetireHostResponse{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[75]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[77]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5602,7 +5740,7 @@ func (x *RetireHostResponse) String() string {
 func (*RetireHostResponse) ProtoMessage() {}
 
 func (x *RetireHostResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[75]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[77]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5615,7 +5753,7 @@ func (x *RetireHostResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RetireHostResponse.ProtoReflect.Descriptor instead.
 func (*RetireHostResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{75}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{77}
 }
 
 type DrainHostRequest struct {
@@ -5627,7 +5765,7 @@ type DrainHostRequest struct {
 
 func (x *DrainHostRequest) Reset() {
 	*x = DrainHostRequest{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[76]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[78]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5639,7 +5777,7 @@ func (x *DrainHostRequest) String() string {
 func (*DrainHostRequest) ProtoMessage() {}
 
 func (x *DrainHostRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[76]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[78]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5652,7 +5790,7 @@ func (x *DrainHostRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DrainHostRequest.ProtoReflect.Descriptor instead.
 func (*DrainHostRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{76}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{78}
 }
 
 func (x *DrainHostRequest) GetName() string {
@@ -5672,7 +5810,7 @@ type DrainHostResponse struct {
 
 func (x *DrainHostResponse) Reset() {
 	*x = DrainHostResponse{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[77]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[79]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5684,7 +5822,7 @@ func (x *DrainHostResponse) String() string {
 func (*DrainHostResponse) ProtoMessage() {}
 
 func (x *DrainHostResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[77]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[79]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5697,7 +5835,7 @@ func (x *DrainHostResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DrainHostResponse.ProtoReflect.Descriptor instead.
 func (*DrainHostResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{77}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{79}
 }
 
 func (x *DrainHostResponse) GetDetail() *Condition {
@@ -5716,7 +5854,7 @@ type UndrainHostRequest struct {
 
 func (x *UndrainHostRequest) Reset() {
 	*x = UndrainHostRequest{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[78]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[80]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5728,7 +5866,7 @@ func (x *UndrainHostRequest) String() string {
 func (*UndrainHostRequest) ProtoMessage() {}
 
 func (x *UndrainHostRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[78]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[80]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5741,7 +5879,7 @@ func (x *UndrainHostRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UndrainHostRequest.ProtoReflect.Descriptor instead.
 func (*UndrainHostRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{78}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{80}
 }
 
 func (x *UndrainHostRequest) GetName() string {
@@ -5759,7 +5897,7 @@ type UndrainHostResponse struct {
 
 func (x *UndrainHostResponse) Reset() {
 	*x = UndrainHostResponse{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[79]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[81]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5771,7 +5909,7 @@ func (x *UndrainHostResponse) String() string {
 func (*UndrainHostResponse) ProtoMessage() {}
 
 func (x *UndrainHostResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[79]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[81]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5784,7 +5922,7 @@ func (x *UndrainHostResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UndrainHostResponse.ProtoReflect.Descriptor instead.
 func (*UndrainHostResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{79}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{81}
 }
 
 type ListHostsRequest struct {
@@ -5795,7 +5933,7 @@ type ListHostsRequest struct {
 
 func (x *ListHostsRequest) Reset() {
 	*x = ListHostsRequest{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[80]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[82]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5807,7 +5945,7 @@ func (x *ListHostsRequest) String() string {
 func (*ListHostsRequest) ProtoMessage() {}
 
 func (x *ListHostsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[80]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[82]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5820,7 +5958,7 @@ func (x *ListHostsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListHostsRequest.ProtoReflect.Descriptor instead.
 func (*ListHostsRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{80}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{82}
 }
 
 type ListHostsResponse struct {
@@ -5834,7 +5972,7 @@ type ListHostsResponse struct {
 
 func (x *ListHostsResponse) Reset() {
 	*x = ListHostsResponse{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[81]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[83]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5846,7 +5984,7 @@ func (x *ListHostsResponse) String() string {
 func (*ListHostsResponse) ProtoMessage() {}
 
 func (x *ListHostsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[81]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[83]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5859,7 +5997,7 @@ func (x *ListHostsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListHostsResponse.ProtoReflect.Descriptor instead.
 func (*ListHostsResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{81}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{83}
 }
 
 func (x *ListHostsResponse) GetHosts() []*HostStatus {
@@ -5900,7 +6038,7 @@ type HostStatus struct {
 
 func (x *HostStatus) Reset() {
 	*x = HostStatus{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[82]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[84]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5912,7 +6050,7 @@ func (x *HostStatus) String() string {
 func (*HostStatus) ProtoMessage() {}
 
 func (x *HostStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[82]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[84]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5925,7 +6063,7 @@ func (x *HostStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HostStatus.ProtoReflect.Descriptor instead.
 func (*HostStatus) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{82}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{84}
 }
 
 func (x *HostStatus) GetName() string {
@@ -6013,7 +6151,7 @@ type GetInfoRequest struct {
 
 func (x *GetInfoRequest) Reset() {
 	*x = GetInfoRequest{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[83]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[85]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6025,7 +6163,7 @@ func (x *GetInfoRequest) String() string {
 func (*GetInfoRequest) ProtoMessage() {}
 
 func (x *GetInfoRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[83]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[85]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6038,7 +6176,7 @@ func (x *GetInfoRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetInfoRequest.ProtoReflect.Descriptor instead.
 func (*GetInfoRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{83}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{85}
 }
 
 type GetInfoResponse struct {
@@ -6058,7 +6196,7 @@ type GetInfoResponse struct {
 
 func (x *GetInfoResponse) Reset() {
 	*x = GetInfoResponse{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[84]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[86]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6070,7 +6208,7 @@ func (x *GetInfoResponse) String() string {
 func (*GetInfoResponse) ProtoMessage() {}
 
 func (x *GetInfoResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[84]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[86]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6083,7 +6221,7 @@ func (x *GetInfoResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetInfoResponse.ProtoReflect.Descriptor instead.
 func (*GetInfoResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{84}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{86}
 }
 
 func (x *GetInfoResponse) GetVersion() string {
@@ -6590,7 +6728,17 @@ const file_fairlead_v1_operator_proto_rawDesc = "" +
 	"\adetails\x18\b \x03(\v2\x1f.fairlead.v1.Event.DetailsEntryR\adetails\x1a:\n" +
 	"\fDetailsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xea\x01\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xa6\x01\n" +
+	"\x12PortForwardRequest\x12\x18\n" +
+	"\aservice\x18\x01 \x01(\tR\aservice\x12\x10\n" +
+	"\x03tag\x18\x02 \x01(\tR\x03tag\x12\x12\n" +
+	"\x04port\x18\x03 \x01(\tR\x04port\x12#\n" +
+	"\rport_optional\x18\x04 \x01(\bR\fportOptional\x12\x17\n" +
+	"\adry_run\x18\x05 \x01(\bR\x06dryRun\x12\x12\n" +
+	"\x04data\x18\x06 \x01(\fR\x04data\";\n" +
+	"\x13PortForwardResponse\x12\x12\n" +
+	"\x04data\x18\x01 \x01(\fR\x04data\x12\x10\n" +
+	"\x03end\x18\x02 \x01(\bR\x03end\"\xea\x01\n" +
 	"\x11StreamLogsRequest\x12\x18\n" +
 	"\aservice\x18\x01 \x01(\tR\aservice\x12\x1a\n" +
 	"\binstance\x18\x02 \x01(\tR\binstance\x12\x16\n" +
@@ -6697,7 +6845,7 @@ const file_fairlead_v1_operator_proto_rawDesc = "" +
 	"\x14HEALTH_STATE_UNKNOWN\x10\x01\x12\x16\n" +
 	"\x12HEALTH_STATE_READY\x10\x02\x12\x19\n" +
 	"\x15HEALTH_STATE_DEGRADED\x10\x03\x12\x15\n" +
-	"\x11HEALTH_STATE_DOWN\x10\x042\xa7\x15\n" +
+	"\x11HEALTH_STATE_DOWN\x10\x042\xa2\x16\n" +
 	"\x11ServiceAPIService\x12e\n" +
 	"\x06Deploy\x12\x1a.fairlead.v1.DeployRequest\x1a\x1b.fairlead.v1.DeployResponse\"\"\xea\xe0\x18\x1e\n" +
 	"\x0fservices.deploy\x12\aservice0\x018\x01\x12\x80\x01\n" +
@@ -6745,7 +6893,9 @@ const file_fairlead_v1_operator_proto_rawDesc = "" +
 	"\rservices.read\x12\aservice(\x010\x01\x12k\n" +
 	"\n" +
 	"StreamLogs\x12\x1e.fairlead.v1.StreamLogsRequest\x1a\x1f.fairlead.v1.StreamLogsResponse\"\x1a\xea\xe0\x18\x16\n" +
-	"\tlogs.read\x12\aservice(\x010\x01\x12v\n" +
+	"\tlogs.read\x12\aservice(\x010\x01\x12y\n" +
+	"\vPortForward\x12\x1f.fairlead.v1.PortForwardRequest\x1a .fairlead.v1.PortForwardResponse\"#\xea\xe0\x18\x1f\n" +
+	"\x14services.portForward\x12\aservice(\x010\x01\x12v\n" +
 	"\x0eUploadArtifact\x12\".fairlead.v1.UploadArtifactRequest\x1a#.fairlead.v1.UploadArtifactResponse\"\x19\xea\xe0\x18\x15\n" +
 	"\x0fservices.deploy\x18\x030\x01(\x01\x12m\n" +
 	"\vHasArtifact\x12\x1f.fairlead.v1.HasArtifactRequest\x1a .fairlead.v1.HasArtifactResponse\"\x1b\xea\xe0\x18\x17\n" +
@@ -6782,7 +6932,7 @@ func file_fairlead_v1_operator_proto_rawDescGZIP() []byte {
 }
 
 var file_fairlead_v1_operator_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_fairlead_v1_operator_proto_msgTypes = make([]protoimpl.MessageInfo, 93)
+var file_fairlead_v1_operator_proto_msgTypes = make([]protoimpl.MessageInfo, 95)
 var file_fairlead_v1_operator_proto_goTypes = []any{
 	(HealthState)(0),                // 0: fairlead.v1.HealthState
 	(*Condition)(nil),               // 1: fairlead.v1.Condition
@@ -6844,90 +6994,92 @@ var file_fairlead_v1_operator_proto_goTypes = []any{
 	(*ListEventsRequest)(nil),       // 57: fairlead.v1.ListEventsRequest
 	(*ListEventsResponse)(nil),      // 58: fairlead.v1.ListEventsResponse
 	(*Event)(nil),                   // 59: fairlead.v1.Event
-	(*StreamLogsRequest)(nil),       // 60: fairlead.v1.StreamLogsRequest
-	(*StreamLogsResponse)(nil),      // 61: fairlead.v1.StreamLogsResponse
-	(*LogEntry)(nil),                // 62: fairlead.v1.LogEntry
-	(*UploadArtifactRequest)(nil),   // 63: fairlead.v1.UploadArtifactRequest
-	(*ArtifactHeader)(nil),          // 64: fairlead.v1.ArtifactHeader
-	(*UploadArtifactResponse)(nil),  // 65: fairlead.v1.UploadArtifactResponse
-	(*HasArtifactRequest)(nil),      // 66: fairlead.v1.HasArtifactRequest
-	(*HasArtifactResponse)(nil),     // 67: fairlead.v1.HasArtifactResponse
-	(*CreateTokenRequest)(nil),      // 68: fairlead.v1.CreateTokenRequest
-	(*CreateTokenResponse)(nil),     // 69: fairlead.v1.CreateTokenResponse
-	(*ListGatewaysRequest)(nil),     // 70: fairlead.v1.ListGatewaysRequest
-	(*ListGatewaysResponse)(nil),    // 71: fairlead.v1.ListGatewaysResponse
-	(*GatewayStatus)(nil),           // 72: fairlead.v1.GatewayStatus
-	(*RetireGatewayRequest)(nil),    // 73: fairlead.v1.RetireGatewayRequest
-	(*RetireGatewayResponse)(nil),   // 74: fairlead.v1.RetireGatewayResponse
-	(*RetireHostRequest)(nil),       // 75: fairlead.v1.RetireHostRequest
-	(*RetireHostResponse)(nil),      // 76: fairlead.v1.RetireHostResponse
-	(*DrainHostRequest)(nil),        // 77: fairlead.v1.DrainHostRequest
-	(*DrainHostResponse)(nil),       // 78: fairlead.v1.DrainHostResponse
-	(*UndrainHostRequest)(nil),      // 79: fairlead.v1.UndrainHostRequest
-	(*UndrainHostResponse)(nil),     // 80: fairlead.v1.UndrainHostResponse
-	(*ListHostsRequest)(nil),        // 81: fairlead.v1.ListHostsRequest
-	(*ListHostsResponse)(nil),       // 82: fairlead.v1.ListHostsResponse
-	(*HostStatus)(nil),              // 83: fairlead.v1.HostStatus
-	(*GetInfoRequest)(nil),          // 84: fairlead.v1.GetInfoRequest
-	(*GetInfoResponse)(nil),         // 85: fairlead.v1.GetInfoResponse
-	nil,                             // 86: fairlead.v1.Condition.DetailsEntry
-	nil,                             // 87: fairlead.v1.DeployRequest.LabelsEntry
-	nil,                             // 88: fairlead.v1.DeployRequest.AnnotationsEntry
-	nil,                             // 89: fairlead.v1.ServiceSummary.LabelsEntry
-	nil,                             // 90: fairlead.v1.Service.LabelsEntry
-	nil,                             // 91: fairlead.v1.Service.AnnotationsEntry
-	nil,                             // 92: fairlead.v1.SetTrafficRequest.TagsEntry
-	nil,                             // 93: fairlead.v1.Event.DetailsEntry
-	(*timestamppb.Timestamp)(nil),   // 94: google.protobuf.Timestamp
-	(*Template)(nil),                // 95: fairlead.v1.Template
-	(*RolloutStrategy)(nil),         // 96: fairlead.v1.RolloutStrategy
-	(*durationpb.Duration)(nil),     // 97: google.protobuf.Duration
-	(*Rollout)(nil),                 // 98: fairlead.v1.Rollout
-	(*SourceTraffic)(nil),           // 99: fairlead.v1.SourceTraffic
-	(*PromoteServiceRequest)(nil),   // 100: fairlead.v1.PromoteServiceRequest
-	(*GetRolloutRequest)(nil),       // 101: fairlead.v1.GetRolloutRequest
-	(*PromoteServiceResponse)(nil),  // 102: fairlead.v1.PromoteServiceResponse
-	(*GetRolloutResponse)(nil),      // 103: fairlead.v1.GetRolloutResponse
+	(*PortForwardRequest)(nil),      // 60: fairlead.v1.PortForwardRequest
+	(*PortForwardResponse)(nil),     // 61: fairlead.v1.PortForwardResponse
+	(*StreamLogsRequest)(nil),       // 62: fairlead.v1.StreamLogsRequest
+	(*StreamLogsResponse)(nil),      // 63: fairlead.v1.StreamLogsResponse
+	(*LogEntry)(nil),                // 64: fairlead.v1.LogEntry
+	(*UploadArtifactRequest)(nil),   // 65: fairlead.v1.UploadArtifactRequest
+	(*ArtifactHeader)(nil),          // 66: fairlead.v1.ArtifactHeader
+	(*UploadArtifactResponse)(nil),  // 67: fairlead.v1.UploadArtifactResponse
+	(*HasArtifactRequest)(nil),      // 68: fairlead.v1.HasArtifactRequest
+	(*HasArtifactResponse)(nil),     // 69: fairlead.v1.HasArtifactResponse
+	(*CreateTokenRequest)(nil),      // 70: fairlead.v1.CreateTokenRequest
+	(*CreateTokenResponse)(nil),     // 71: fairlead.v1.CreateTokenResponse
+	(*ListGatewaysRequest)(nil),     // 72: fairlead.v1.ListGatewaysRequest
+	(*ListGatewaysResponse)(nil),    // 73: fairlead.v1.ListGatewaysResponse
+	(*GatewayStatus)(nil),           // 74: fairlead.v1.GatewayStatus
+	(*RetireGatewayRequest)(nil),    // 75: fairlead.v1.RetireGatewayRequest
+	(*RetireGatewayResponse)(nil),   // 76: fairlead.v1.RetireGatewayResponse
+	(*RetireHostRequest)(nil),       // 77: fairlead.v1.RetireHostRequest
+	(*RetireHostResponse)(nil),      // 78: fairlead.v1.RetireHostResponse
+	(*DrainHostRequest)(nil),        // 79: fairlead.v1.DrainHostRequest
+	(*DrainHostResponse)(nil),       // 80: fairlead.v1.DrainHostResponse
+	(*UndrainHostRequest)(nil),      // 81: fairlead.v1.UndrainHostRequest
+	(*UndrainHostResponse)(nil),     // 82: fairlead.v1.UndrainHostResponse
+	(*ListHostsRequest)(nil),        // 83: fairlead.v1.ListHostsRequest
+	(*ListHostsResponse)(nil),       // 84: fairlead.v1.ListHostsResponse
+	(*HostStatus)(nil),              // 85: fairlead.v1.HostStatus
+	(*GetInfoRequest)(nil),          // 86: fairlead.v1.GetInfoRequest
+	(*GetInfoResponse)(nil),         // 87: fairlead.v1.GetInfoResponse
+	nil,                             // 88: fairlead.v1.Condition.DetailsEntry
+	nil,                             // 89: fairlead.v1.DeployRequest.LabelsEntry
+	nil,                             // 90: fairlead.v1.DeployRequest.AnnotationsEntry
+	nil,                             // 91: fairlead.v1.ServiceSummary.LabelsEntry
+	nil,                             // 92: fairlead.v1.Service.LabelsEntry
+	nil,                             // 93: fairlead.v1.Service.AnnotationsEntry
+	nil,                             // 94: fairlead.v1.SetTrafficRequest.TagsEntry
+	nil,                             // 95: fairlead.v1.Event.DetailsEntry
+	(*timestamppb.Timestamp)(nil),   // 96: google.protobuf.Timestamp
+	(*Template)(nil),                // 97: fairlead.v1.Template
+	(*RolloutStrategy)(nil),         // 98: fairlead.v1.RolloutStrategy
+	(*durationpb.Duration)(nil),     // 99: google.protobuf.Duration
+	(*Rollout)(nil),                 // 100: fairlead.v1.Rollout
+	(*SourceTraffic)(nil),           // 101: fairlead.v1.SourceTraffic
+	(*PromoteServiceRequest)(nil),   // 102: fairlead.v1.PromoteServiceRequest
+	(*GetRolloutRequest)(nil),       // 103: fairlead.v1.GetRolloutRequest
+	(*PromoteServiceResponse)(nil),  // 104: fairlead.v1.PromoteServiceResponse
+	(*GetRolloutResponse)(nil),      // 105: fairlead.v1.GetRolloutResponse
 }
 var file_fairlead_v1_operator_proto_depIdxs = []int32{
-	86,  // 0: fairlead.v1.Condition.details:type_name -> fairlead.v1.Condition.DetailsEntry
-	94,  // 1: fairlead.v1.Condition.since:type_name -> google.protobuf.Timestamp
+	88,  // 0: fairlead.v1.Condition.details:type_name -> fairlead.v1.Condition.DetailsEntry
+	96,  // 1: fairlead.v1.Condition.since:type_name -> google.protobuf.Timestamp
 	2,   // 2: fairlead.v1.Condition.actions:type_name -> fairlead.v1.Action
-	94,  // 3: fairlead.v1.PendingStop.deadline:type_name -> google.protobuf.Timestamp
-	95,  // 4: fairlead.v1.DeployRequest.template:type_name -> fairlead.v1.Template
+	96,  // 3: fairlead.v1.PendingStop.deadline:type_name -> google.protobuf.Timestamp
+	97,  // 4: fairlead.v1.DeployRequest.template:type_name -> fairlead.v1.Template
 	33,  // 5: fairlead.v1.DeployRequest.autoscaling:type_name -> fairlead.v1.Autoscaling
 	18,  // 6: fairlead.v1.DeployRequest.traffic:type_name -> fairlead.v1.TrafficTarget
-	87,  // 7: fairlead.v1.DeployRequest.labels:type_name -> fairlead.v1.DeployRequest.LabelsEntry
-	88,  // 8: fairlead.v1.DeployRequest.annotations:type_name -> fairlead.v1.DeployRequest.AnnotationsEntry
-	96,  // 9: fairlead.v1.DeployRequest.strategy:type_name -> fairlead.v1.RolloutStrategy
-	96,  // 10: fairlead.v1.DeployRequest.strategy_override:type_name -> fairlead.v1.RolloutStrategy
+	89,  // 7: fairlead.v1.DeployRequest.labels:type_name -> fairlead.v1.DeployRequest.LabelsEntry
+	90,  // 8: fairlead.v1.DeployRequest.annotations:type_name -> fairlead.v1.DeployRequest.AnnotationsEntry
+	98,  // 9: fairlead.v1.DeployRequest.strategy:type_name -> fairlead.v1.RolloutStrategy
+	98,  // 10: fairlead.v1.DeployRequest.strategy_override:type_name -> fairlead.v1.RolloutStrategy
 	1,   // 11: fairlead.v1.DeployResponse.access:type_name -> fairlead.v1.Condition
 	8,   // 12: fairlead.v1.WatchDeploymentResponse.steps:type_name -> fairlead.v1.StepProgress
 	9,   // 13: fairlead.v1.WatchDeploymentResponse.result:type_name -> fairlead.v1.DeploymentResult
-	97,  // 14: fairlead.v1.StepProgress.duration:type_name -> google.protobuf.Duration
-	94,  // 15: fairlead.v1.StepProgress.started_at:type_name -> google.protobuf.Timestamp
-	94,  // 16: fairlead.v1.DeploymentResult.retry_at:type_name -> google.protobuf.Timestamp
+	99,  // 14: fairlead.v1.StepProgress.duration:type_name -> google.protobuf.Duration
+	96,  // 15: fairlead.v1.StepProgress.started_at:type_name -> google.protobuf.Timestamp
+	96,  // 16: fairlead.v1.DeploymentResult.retry_at:type_name -> google.protobuf.Timestamp
 	23,  // 17: fairlead.v1.DeploymentResult.traffic:type_name -> fairlead.v1.TrafficShare
 	1,   // 18: fairlead.v1.DeploymentResult.access:type_name -> fairlead.v1.Condition
-	98,  // 19: fairlead.v1.DeploymentResult.rollout:type_name -> fairlead.v1.Rollout
+	100, // 19: fairlead.v1.DeploymentResult.rollout:type_name -> fairlead.v1.Rollout
 	17,  // 20: fairlead.v1.GetServiceResponse.service:type_name -> fairlead.v1.Service
 	17,  // 21: fairlead.v1.GetServiceResponse.last_successful:type_name -> fairlead.v1.Service
 	15,  // 22: fairlead.v1.ListServicesResponse.services:type_name -> fairlead.v1.ServiceSummary
-	97,  // 23: fairlead.v1.ListServicesResponse.age:type_name -> google.protobuf.Duration
+	99,  // 23: fairlead.v1.ListServicesResponse.age:type_name -> google.protobuf.Duration
 	0,   // 24: fairlead.v1.ServiceHealth.state:type_name -> fairlead.v1.HealthState
 	14,  // 25: fairlead.v1.ServiceSummary.health:type_name -> fairlead.v1.ServiceHealth
-	89,  // 26: fairlead.v1.ServiceSummary.labels:type_name -> fairlead.v1.ServiceSummary.LabelsEntry
+	91,  // 26: fairlead.v1.ServiceSummary.labels:type_name -> fairlead.v1.ServiceSummary.LabelsEntry
 	1,   // 27: fairlead.v1.ServiceSummary.access:type_name -> fairlead.v1.Condition
 	16,  // 28: fairlead.v1.ServiceSummary.requests:type_name -> fairlead.v1.RequestRates
-	97,  // 29: fairlead.v1.RequestRates.p50:type_name -> google.protobuf.Duration
-	97,  // 30: fairlead.v1.RequestRates.p99:type_name -> google.protobuf.Duration
-	95,  // 31: fairlead.v1.Service.template:type_name -> fairlead.v1.Template
+	99,  // 29: fairlead.v1.RequestRates.p50:type_name -> google.protobuf.Duration
+	99,  // 30: fairlead.v1.RequestRates.p99:type_name -> google.protobuf.Duration
+	97,  // 31: fairlead.v1.Service.template:type_name -> fairlead.v1.Template
 	33,  // 32: fairlead.v1.Service.autoscaling:type_name -> fairlead.v1.Autoscaling
 	18,  // 33: fairlead.v1.Service.traffic:type_name -> fairlead.v1.TrafficTarget
-	94,  // 34: fairlead.v1.Service.updated_at:type_name -> google.protobuf.Timestamp
-	90,  // 35: fairlead.v1.Service.labels:type_name -> fairlead.v1.Service.LabelsEntry
-	91,  // 36: fairlead.v1.Service.annotations:type_name -> fairlead.v1.Service.AnnotationsEntry
-	96,  // 37: fairlead.v1.Service.strategy:type_name -> fairlead.v1.RolloutStrategy
+	96,  // 34: fairlead.v1.Service.updated_at:type_name -> google.protobuf.Timestamp
+	92,  // 35: fairlead.v1.Service.labels:type_name -> fairlead.v1.Service.LabelsEntry
+	93,  // 36: fairlead.v1.Service.annotations:type_name -> fairlead.v1.Service.AnnotationsEntry
+	98,  // 37: fairlead.v1.Service.strategy:type_name -> fairlead.v1.RolloutStrategy
 	1,   // 38: fairlead.v1.GetStatusResponse.access:type_name -> fairlead.v1.Condition
 	23,  // 39: fairlead.v1.GetStatusResponse.traffic:type_name -> fairlead.v1.TrafficShare
 	24,  // 40: fairlead.v1.GetStatusResponse.routes:type_name -> fairlead.v1.RoutesStatus
@@ -6937,7 +7089,7 @@ var file_fairlead_v1_operator_proto_depIdxs = []int32{
 	29,  // 44: fairlead.v1.GetStatusResponse.failed_release:type_name -> fairlead.v1.DeploymentStatus
 	1,   // 45: fairlead.v1.GetStatusResponse.alerts:type_name -> fairlead.v1.Condition
 	18,  // 46: fairlead.v1.GetStatusResponse.desired_traffic:type_name -> fairlead.v1.TrafficTarget
-	94,  // 47: fairlead.v1.GetStatusResponse.warm_until:type_name -> google.protobuf.Timestamp
+	96,  // 47: fairlead.v1.GetStatusResponse.warm_until:type_name -> google.protobuf.Timestamp
 	22,  // 48: fairlead.v1.GetStatusResponse.missing_credits:type_name -> fairlead.v1.StrandedCredits
 	1,   // 49: fairlead.v1.GetStatusResponse.notes:type_name -> fairlead.v1.Condition
 	21,  // 50: fairlead.v1.GetStatusResponse.subscribers:type_name -> fairlead.v1.ViewSubscriber
@@ -6946,22 +7098,22 @@ var file_fairlead_v1_operator_proto_depIdxs = []int32{
 	1,   // 53: fairlead.v1.GetStatusResponse.certificates:type_name -> fairlead.v1.Condition
 	33,  // 54: fairlead.v1.GetStatusResponse.autoscaling:type_name -> fairlead.v1.Autoscaling
 	1,   // 55: fairlead.v1.GetStatusResponse.scaling:type_name -> fairlead.v1.Condition
-	99,  // 56: fairlead.v1.GetStatusResponse.source_traffic:type_name -> fairlead.v1.SourceTraffic
+	101, // 56: fairlead.v1.GetStatusResponse.source_traffic:type_name -> fairlead.v1.SourceTraffic
 	1,   // 57: fairlead.v1.GetStatusResponse.regions:type_name -> fairlead.v1.Condition
-	98,  // 58: fairlead.v1.GetStatusResponse.rollout:type_name -> fairlead.v1.Rollout
-	97,  // 59: fairlead.v1.ViewSubscriber.denied_for:type_name -> google.protobuf.Duration
+	100, // 58: fairlead.v1.GetStatusResponse.rollout:type_name -> fairlead.v1.Rollout
+	99,  // 59: fairlead.v1.ViewSubscriber.denied_for:type_name -> google.protobuf.Duration
 	26,  // 60: fairlead.v1.RoutesStatus.traffic:type_name -> fairlead.v1.RouteTraffic
 	25,  // 61: fairlead.v1.RoutesStatus.unreachable:type_name -> fairlead.v1.UnreachableGateway
-	94,  // 62: fairlead.v1.RoutesStatus.queuing_since:type_name -> google.protobuf.Timestamp
-	97,  // 63: fairlead.v1.UnreachableGateway.last_seen_age:type_name -> google.protobuf.Duration
-	94,  // 64: fairlead.v1.RevisionStatus.created_at:type_name -> google.protobuf.Timestamp
-	94,  // 65: fairlead.v1.DeploymentStatus.retry_at:type_name -> google.protobuf.Timestamp
+	96,  // 62: fairlead.v1.RoutesStatus.queuing_since:type_name -> google.protobuf.Timestamp
+	99,  // 63: fairlead.v1.UnreachableGateway.last_seen_age:type_name -> google.protobuf.Duration
+	96,  // 64: fairlead.v1.RevisionStatus.created_at:type_name -> google.protobuf.Timestamp
+	96,  // 65: fairlead.v1.DeploymentStatus.retry_at:type_name -> google.protobuf.Timestamp
 	27,  // 66: fairlead.v1.ListRevisionsResponse.revisions:type_name -> fairlead.v1.RevisionStatus
 	33,  // 67: fairlead.v1.ScaleServiceRequest.autoscaling:type_name -> fairlead.v1.Autoscaling
-	97,  // 68: fairlead.v1.Autoscaling.idle_timeout:type_name -> google.protobuf.Duration
+	99,  // 68: fairlead.v1.Autoscaling.idle_timeout:type_name -> google.protobuf.Duration
 	18,  // 69: fairlead.v1.SetTrafficRequest.traffic:type_name -> fairlead.v1.TrafficTarget
-	92,  // 70: fairlead.v1.SetTrafficRequest.tags:type_name -> fairlead.v1.SetTrafficRequest.TagsEntry
-	96,  // 71: fairlead.v1.SetTrafficRequest.strategy:type_name -> fairlead.v1.RolloutStrategy
+	94,  // 70: fairlead.v1.SetTrafficRequest.tags:type_name -> fairlead.v1.SetTrafficRequest.TagsEntry
+	98,  // 71: fairlead.v1.SetTrafficRequest.strategy:type_name -> fairlead.v1.RolloutStrategy
 	1,   // 72: fairlead.v1.ExplainServiceResponse.summary:type_name -> fairlead.v1.Condition
 	56,  // 73: fairlead.v1.ExplainServiceResponse.sections:type_name -> fairlead.v1.ExplainSection
 	14,  // 74: fairlead.v1.ExplainServiceResponse.health:type_name -> fairlead.v1.ServiceHealth
@@ -6969,20 +7121,20 @@ var file_fairlead_v1_operator_proto_depIdxs = []int32{
 	55,  // 76: fairlead.v1.ExplainServiceResponse.callees:type_name -> fairlead.v1.CallRate
 	1,   // 77: fairlead.v1.ExplainSection.lines:type_name -> fairlead.v1.Condition
 	59,  // 78: fairlead.v1.ListEventsResponse.events:type_name -> fairlead.v1.Event
-	94,  // 79: fairlead.v1.Event.at:type_name -> google.protobuf.Timestamp
-	93,  // 80: fairlead.v1.Event.details:type_name -> fairlead.v1.Event.DetailsEntry
-	94,  // 81: fairlead.v1.StreamLogsRequest.since:type_name -> google.protobuf.Timestamp
-	62,  // 82: fairlead.v1.StreamLogsResponse.entries:type_name -> fairlead.v1.LogEntry
-	94,  // 83: fairlead.v1.LogEntry.time:type_name -> google.protobuf.Timestamp
-	64,  // 84: fairlead.v1.UploadArtifactRequest.header:type_name -> fairlead.v1.ArtifactHeader
-	97,  // 85: fairlead.v1.CreateTokenRequest.ttl:type_name -> google.protobuf.Duration
-	94,  // 86: fairlead.v1.CreateTokenResponse.expires_at:type_name -> google.protobuf.Timestamp
-	72,  // 87: fairlead.v1.ListGatewaysResponse.gateways:type_name -> fairlead.v1.GatewayStatus
-	97,  // 88: fairlead.v1.GatewayStatus.last_seen_age:type_name -> google.protobuf.Duration
+	96,  // 79: fairlead.v1.Event.at:type_name -> google.protobuf.Timestamp
+	95,  // 80: fairlead.v1.Event.details:type_name -> fairlead.v1.Event.DetailsEntry
+	96,  // 81: fairlead.v1.StreamLogsRequest.since:type_name -> google.protobuf.Timestamp
+	64,  // 82: fairlead.v1.StreamLogsResponse.entries:type_name -> fairlead.v1.LogEntry
+	96,  // 83: fairlead.v1.LogEntry.time:type_name -> google.protobuf.Timestamp
+	66,  // 84: fairlead.v1.UploadArtifactRequest.header:type_name -> fairlead.v1.ArtifactHeader
+	99,  // 85: fairlead.v1.CreateTokenRequest.ttl:type_name -> google.protobuf.Duration
+	96,  // 86: fairlead.v1.CreateTokenResponse.expires_at:type_name -> google.protobuf.Timestamp
+	74,  // 87: fairlead.v1.ListGatewaysResponse.gateways:type_name -> fairlead.v1.GatewayStatus
+	99,  // 88: fairlead.v1.GatewayStatus.last_seen_age:type_name -> google.protobuf.Duration
 	1,   // 89: fairlead.v1.DrainHostResponse.detail:type_name -> fairlead.v1.Condition
-	83,  // 90: fairlead.v1.ListHostsResponse.hosts:type_name -> fairlead.v1.HostStatus
+	85,  // 90: fairlead.v1.ListHostsResponse.hosts:type_name -> fairlead.v1.HostStatus
 	1,   // 91: fairlead.v1.ListHostsResponse.notes:type_name -> fairlead.v1.Condition
-	97,  // 92: fairlead.v1.HostStatus.last_seen_age:type_name -> google.protobuf.Duration
+	99,  // 92: fairlead.v1.HostStatus.last_seen_age:type_name -> google.protobuf.Duration
 	1,   // 93: fairlead.v1.HostStatus.detail:type_name -> fairlead.v1.Condition
 	1,   // 94: fairlead.v1.GetInfoResponse.alerts:type_name -> fairlead.v1.Condition
 	4,   // 95: fairlead.v1.ServiceAPIService.Deploy:input_type -> fairlead.v1.DeployRequest
@@ -6997,58 +7149,60 @@ var file_fairlead_v1_operator_proto_depIdxs = []int32{
 	39,  // 104: fairlead.v1.ServiceAPIService.SetTraffic:input_type -> fairlead.v1.SetTrafficRequest
 	41,  // 105: fairlead.v1.ServiceAPIService.RollbackService:input_type -> fairlead.v1.RollbackServiceRequest
 	43,  // 106: fairlead.v1.ServiceAPIService.AbortService:input_type -> fairlead.v1.AbortServiceRequest
-	100, // 107: fairlead.v1.ServiceAPIService.PromoteService:input_type -> fairlead.v1.PromoteServiceRequest
-	101, // 108: fairlead.v1.ServiceAPIService.GetRollout:input_type -> fairlead.v1.GetRolloutRequest
+	102, // 107: fairlead.v1.ServiceAPIService.PromoteService:input_type -> fairlead.v1.PromoteServiceRequest
+	103, // 108: fairlead.v1.ServiceAPIService.GetRollout:input_type -> fairlead.v1.GetRolloutRequest
 	45,  // 109: fairlead.v1.ServiceAPIService.RetryService:input_type -> fairlead.v1.RetryServiceRequest
 	47,  // 110: fairlead.v1.ServiceAPIService.PauseService:input_type -> fairlead.v1.PauseServiceRequest
 	49,  // 111: fairlead.v1.ServiceAPIService.ResumeService:input_type -> fairlead.v1.ResumeServiceRequest
 	51,  // 112: fairlead.v1.ServiceAPIService.DeleteRevision:input_type -> fairlead.v1.DeleteRevisionRequest
 	53,  // 113: fairlead.v1.ServiceAPIService.ExplainService:input_type -> fairlead.v1.ExplainServiceRequest
 	57,  // 114: fairlead.v1.ServiceAPIService.ListEvents:input_type -> fairlead.v1.ListEventsRequest
-	60,  // 115: fairlead.v1.ServiceAPIService.StreamLogs:input_type -> fairlead.v1.StreamLogsRequest
-	63,  // 116: fairlead.v1.ServiceAPIService.UploadArtifact:input_type -> fairlead.v1.UploadArtifactRequest
-	66,  // 117: fairlead.v1.ServiceAPIService.HasArtifact:input_type -> fairlead.v1.HasArtifactRequest
-	68,  // 118: fairlead.v1.AdminAPIService.CreateToken:input_type -> fairlead.v1.CreateTokenRequest
-	70,  // 119: fairlead.v1.AdminAPIService.ListGateways:input_type -> fairlead.v1.ListGatewaysRequest
-	73,  // 120: fairlead.v1.AdminAPIService.RetireGateway:input_type -> fairlead.v1.RetireGatewayRequest
-	81,  // 121: fairlead.v1.AdminAPIService.ListHosts:input_type -> fairlead.v1.ListHostsRequest
-	75,  // 122: fairlead.v1.AdminAPIService.RetireHost:input_type -> fairlead.v1.RetireHostRequest
-	77,  // 123: fairlead.v1.AdminAPIService.DrainHost:input_type -> fairlead.v1.DrainHostRequest
-	79,  // 124: fairlead.v1.AdminAPIService.UndrainHost:input_type -> fairlead.v1.UndrainHostRequest
-	84,  // 125: fairlead.v1.AdminAPIService.GetInfo:input_type -> fairlead.v1.GetInfoRequest
-	5,   // 126: fairlead.v1.ServiceAPIService.Deploy:output_type -> fairlead.v1.DeployResponse
-	7,   // 127: fairlead.v1.ServiceAPIService.WatchDeployment:output_type -> fairlead.v1.WatchDeploymentResponse
-	11,  // 128: fairlead.v1.ServiceAPIService.GetService:output_type -> fairlead.v1.GetServiceResponse
-	13,  // 129: fairlead.v1.ServiceAPIService.ListServices:output_type -> fairlead.v1.ListServicesResponse
-	20,  // 130: fairlead.v1.ServiceAPIService.GetStatus:output_type -> fairlead.v1.GetStatusResponse
-	31,  // 131: fairlead.v1.ServiceAPIService.ListRevisions:output_type -> fairlead.v1.ListRevisionsResponse
-	34,  // 132: fairlead.v1.ServiceAPIService.ScaleService:output_type -> fairlead.v1.ScaleServiceResponse
-	36,  // 133: fairlead.v1.ServiceAPIService.RestartService:output_type -> fairlead.v1.RestartServiceResponse
-	38,  // 134: fairlead.v1.ServiceAPIService.DeleteService:output_type -> fairlead.v1.DeleteServiceResponse
-	40,  // 135: fairlead.v1.ServiceAPIService.SetTraffic:output_type -> fairlead.v1.SetTrafficResponse
-	42,  // 136: fairlead.v1.ServiceAPIService.RollbackService:output_type -> fairlead.v1.RollbackServiceResponse
-	44,  // 137: fairlead.v1.ServiceAPIService.AbortService:output_type -> fairlead.v1.AbortServiceResponse
-	102, // 138: fairlead.v1.ServiceAPIService.PromoteService:output_type -> fairlead.v1.PromoteServiceResponse
-	103, // 139: fairlead.v1.ServiceAPIService.GetRollout:output_type -> fairlead.v1.GetRolloutResponse
-	46,  // 140: fairlead.v1.ServiceAPIService.RetryService:output_type -> fairlead.v1.RetryServiceResponse
-	48,  // 141: fairlead.v1.ServiceAPIService.PauseService:output_type -> fairlead.v1.PauseServiceResponse
-	50,  // 142: fairlead.v1.ServiceAPIService.ResumeService:output_type -> fairlead.v1.ResumeServiceResponse
-	52,  // 143: fairlead.v1.ServiceAPIService.DeleteRevision:output_type -> fairlead.v1.DeleteRevisionResponse
-	54,  // 144: fairlead.v1.ServiceAPIService.ExplainService:output_type -> fairlead.v1.ExplainServiceResponse
-	58,  // 145: fairlead.v1.ServiceAPIService.ListEvents:output_type -> fairlead.v1.ListEventsResponse
-	61,  // 146: fairlead.v1.ServiceAPIService.StreamLogs:output_type -> fairlead.v1.StreamLogsResponse
-	65,  // 147: fairlead.v1.ServiceAPIService.UploadArtifact:output_type -> fairlead.v1.UploadArtifactResponse
-	67,  // 148: fairlead.v1.ServiceAPIService.HasArtifact:output_type -> fairlead.v1.HasArtifactResponse
-	69,  // 149: fairlead.v1.AdminAPIService.CreateToken:output_type -> fairlead.v1.CreateTokenResponse
-	71,  // 150: fairlead.v1.AdminAPIService.ListGateways:output_type -> fairlead.v1.ListGatewaysResponse
-	74,  // 151: fairlead.v1.AdminAPIService.RetireGateway:output_type -> fairlead.v1.RetireGatewayResponse
-	82,  // 152: fairlead.v1.AdminAPIService.ListHosts:output_type -> fairlead.v1.ListHostsResponse
-	76,  // 153: fairlead.v1.AdminAPIService.RetireHost:output_type -> fairlead.v1.RetireHostResponse
-	78,  // 154: fairlead.v1.AdminAPIService.DrainHost:output_type -> fairlead.v1.DrainHostResponse
-	80,  // 155: fairlead.v1.AdminAPIService.UndrainHost:output_type -> fairlead.v1.UndrainHostResponse
-	85,  // 156: fairlead.v1.AdminAPIService.GetInfo:output_type -> fairlead.v1.GetInfoResponse
-	126, // [126:157] is the sub-list for method output_type
-	95,  // [95:126] is the sub-list for method input_type
+	62,  // 115: fairlead.v1.ServiceAPIService.StreamLogs:input_type -> fairlead.v1.StreamLogsRequest
+	60,  // 116: fairlead.v1.ServiceAPIService.PortForward:input_type -> fairlead.v1.PortForwardRequest
+	65,  // 117: fairlead.v1.ServiceAPIService.UploadArtifact:input_type -> fairlead.v1.UploadArtifactRequest
+	68,  // 118: fairlead.v1.ServiceAPIService.HasArtifact:input_type -> fairlead.v1.HasArtifactRequest
+	70,  // 119: fairlead.v1.AdminAPIService.CreateToken:input_type -> fairlead.v1.CreateTokenRequest
+	72,  // 120: fairlead.v1.AdminAPIService.ListGateways:input_type -> fairlead.v1.ListGatewaysRequest
+	75,  // 121: fairlead.v1.AdminAPIService.RetireGateway:input_type -> fairlead.v1.RetireGatewayRequest
+	83,  // 122: fairlead.v1.AdminAPIService.ListHosts:input_type -> fairlead.v1.ListHostsRequest
+	77,  // 123: fairlead.v1.AdminAPIService.RetireHost:input_type -> fairlead.v1.RetireHostRequest
+	79,  // 124: fairlead.v1.AdminAPIService.DrainHost:input_type -> fairlead.v1.DrainHostRequest
+	81,  // 125: fairlead.v1.AdminAPIService.UndrainHost:input_type -> fairlead.v1.UndrainHostRequest
+	86,  // 126: fairlead.v1.AdminAPIService.GetInfo:input_type -> fairlead.v1.GetInfoRequest
+	5,   // 127: fairlead.v1.ServiceAPIService.Deploy:output_type -> fairlead.v1.DeployResponse
+	7,   // 128: fairlead.v1.ServiceAPIService.WatchDeployment:output_type -> fairlead.v1.WatchDeploymentResponse
+	11,  // 129: fairlead.v1.ServiceAPIService.GetService:output_type -> fairlead.v1.GetServiceResponse
+	13,  // 130: fairlead.v1.ServiceAPIService.ListServices:output_type -> fairlead.v1.ListServicesResponse
+	20,  // 131: fairlead.v1.ServiceAPIService.GetStatus:output_type -> fairlead.v1.GetStatusResponse
+	31,  // 132: fairlead.v1.ServiceAPIService.ListRevisions:output_type -> fairlead.v1.ListRevisionsResponse
+	34,  // 133: fairlead.v1.ServiceAPIService.ScaleService:output_type -> fairlead.v1.ScaleServiceResponse
+	36,  // 134: fairlead.v1.ServiceAPIService.RestartService:output_type -> fairlead.v1.RestartServiceResponse
+	38,  // 135: fairlead.v1.ServiceAPIService.DeleteService:output_type -> fairlead.v1.DeleteServiceResponse
+	40,  // 136: fairlead.v1.ServiceAPIService.SetTraffic:output_type -> fairlead.v1.SetTrafficResponse
+	42,  // 137: fairlead.v1.ServiceAPIService.RollbackService:output_type -> fairlead.v1.RollbackServiceResponse
+	44,  // 138: fairlead.v1.ServiceAPIService.AbortService:output_type -> fairlead.v1.AbortServiceResponse
+	104, // 139: fairlead.v1.ServiceAPIService.PromoteService:output_type -> fairlead.v1.PromoteServiceResponse
+	105, // 140: fairlead.v1.ServiceAPIService.GetRollout:output_type -> fairlead.v1.GetRolloutResponse
+	46,  // 141: fairlead.v1.ServiceAPIService.RetryService:output_type -> fairlead.v1.RetryServiceResponse
+	48,  // 142: fairlead.v1.ServiceAPIService.PauseService:output_type -> fairlead.v1.PauseServiceResponse
+	50,  // 143: fairlead.v1.ServiceAPIService.ResumeService:output_type -> fairlead.v1.ResumeServiceResponse
+	52,  // 144: fairlead.v1.ServiceAPIService.DeleteRevision:output_type -> fairlead.v1.DeleteRevisionResponse
+	54,  // 145: fairlead.v1.ServiceAPIService.ExplainService:output_type -> fairlead.v1.ExplainServiceResponse
+	58,  // 146: fairlead.v1.ServiceAPIService.ListEvents:output_type -> fairlead.v1.ListEventsResponse
+	63,  // 147: fairlead.v1.ServiceAPIService.StreamLogs:output_type -> fairlead.v1.StreamLogsResponse
+	61,  // 148: fairlead.v1.ServiceAPIService.PortForward:output_type -> fairlead.v1.PortForwardResponse
+	67,  // 149: fairlead.v1.ServiceAPIService.UploadArtifact:output_type -> fairlead.v1.UploadArtifactResponse
+	69,  // 150: fairlead.v1.ServiceAPIService.HasArtifact:output_type -> fairlead.v1.HasArtifactResponse
+	71,  // 151: fairlead.v1.AdminAPIService.CreateToken:output_type -> fairlead.v1.CreateTokenResponse
+	73,  // 152: fairlead.v1.AdminAPIService.ListGateways:output_type -> fairlead.v1.ListGatewaysResponse
+	76,  // 153: fairlead.v1.AdminAPIService.RetireGateway:output_type -> fairlead.v1.RetireGatewayResponse
+	84,  // 154: fairlead.v1.AdminAPIService.ListHosts:output_type -> fairlead.v1.ListHostsResponse
+	78,  // 155: fairlead.v1.AdminAPIService.RetireHost:output_type -> fairlead.v1.RetireHostResponse
+	80,  // 156: fairlead.v1.AdminAPIService.DrainHost:output_type -> fairlead.v1.DrainHostResponse
+	82,  // 157: fairlead.v1.AdminAPIService.UndrainHost:output_type -> fairlead.v1.UndrainHostResponse
+	87,  // 158: fairlead.v1.AdminAPIService.GetInfo:output_type -> fairlead.v1.GetInfoResponse
+	127, // [127:159] is the sub-list for method output_type
+	95,  // [95:127] is the sub-list for method input_type
 	95,  // [95:95] is the sub-list for extension type_name
 	95,  // [95:95] is the sub-list for extension extendee
 	0,   // [0:95] is the sub-list for field type_name
@@ -7063,7 +7217,7 @@ func file_fairlead_v1_operator_proto_init() {
 	file_fairlead_v1_rollout_proto_init()
 	file_fairlead_v1_template_proto_init()
 	file_fairlead_v1_operator_proto_msgTypes[54].OneofWrappers = []any{}
-	file_fairlead_v1_operator_proto_msgTypes[62].OneofWrappers = []any{
+	file_fairlead_v1_operator_proto_msgTypes[64].OneofWrappers = []any{
 		(*UploadArtifactRequest_Header)(nil),
 		(*UploadArtifactRequest_Chunk)(nil),
 	}
@@ -7073,7 +7227,7 @@ func file_fairlead_v1_operator_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_fairlead_v1_operator_proto_rawDesc), len(file_fairlead_v1_operator_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   93,
+			NumMessages:   95,
 			NumExtensions: 0,
 			NumServices:   2,
 		},

@@ -40,6 +40,7 @@ const (
 	ServiceAPIService_ExplainService_FullMethodName  = "/fairlead.v1.ServiceAPIService/ExplainService"
 	ServiceAPIService_ListEvents_FullMethodName      = "/fairlead.v1.ServiceAPIService/ListEvents"
 	ServiceAPIService_StreamLogs_FullMethodName      = "/fairlead.v1.ServiceAPIService/StreamLogs"
+	ServiceAPIService_PortForward_FullMethodName     = "/fairlead.v1.ServiceAPIService/PortForward"
 	ServiceAPIService_UploadArtifact_FullMethodName  = "/fairlead.v1.ServiceAPIService/UploadArtifact"
 	ServiceAPIService_HasArtifact_FullMethodName     = "/fairlead.v1.ServiceAPIService/HasArtifact"
 )
@@ -84,6 +85,10 @@ type ServiceAPIServiceClient interface {
 	ExplainService(ctx context.Context, in *ExplainServiceRequest, opts ...grpc.CallOption) (*ExplainServiceResponse, error)
 	ListEvents(ctx context.Context, in *ListEventsRequest, opts ...grpc.CallOption) (*ListEventsResponse, error)
 	StreamLogs(ctx context.Context, in *StreamLogsRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[StreamLogsResponse], error)
+	// PortForward carries one TCP connection to an instance of a service, and needs HTTP/2. The client
+	// must send a message, which may be empty, at least every 30 seconds until it ends its data by
+	// closing its side of the stream.
+	PortForward(ctx context.Context, opts ...grpc.CallOption) (grpc.BidiStreamingClient[PortForwardRequest, PortForwardResponse], error)
 	// UploadArtifact stores a file. The first message carries its digest and size.
 	UploadArtifact(ctx context.Context, opts ...grpc.CallOption) (grpc.ClientStreamingClient[UploadArtifactRequest, UploadArtifactResponse], error)
 	// HasArtifact reports whether an artifact is already stored.
@@ -326,9 +331,22 @@ func (c *serviceAPIServiceClient) StreamLogs(ctx context.Context, in *StreamLogs
 // This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
 type ServiceAPIService_StreamLogsClient = grpc.ServerStreamingClient[StreamLogsResponse]
 
+func (c *serviceAPIServiceClient) PortForward(ctx context.Context, opts ...grpc.CallOption) (grpc.BidiStreamingClient[PortForwardRequest, PortForwardResponse], error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	stream, err := c.cc.NewStream(ctx, &ServiceAPIService_ServiceDesc.Streams[2], ServiceAPIService_PortForward_FullMethodName, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	x := &grpc.GenericClientStream[PortForwardRequest, PortForwardResponse]{ClientStream: stream}
+	return x, nil
+}
+
+// This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
+type ServiceAPIService_PortForwardClient = grpc.BidiStreamingClient[PortForwardRequest, PortForwardResponse]
+
 func (c *serviceAPIServiceClient) UploadArtifact(ctx context.Context, opts ...grpc.CallOption) (grpc.ClientStreamingClient[UploadArtifactRequest, UploadArtifactResponse], error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
-	stream, err := c.cc.NewStream(ctx, &ServiceAPIService_ServiceDesc.Streams[2], ServiceAPIService_UploadArtifact_FullMethodName, cOpts...)
+	stream, err := c.cc.NewStream(ctx, &ServiceAPIService_ServiceDesc.Streams[3], ServiceAPIService_UploadArtifact_FullMethodName, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -389,6 +407,10 @@ type ServiceAPIServiceServer interface {
 	ExplainService(context.Context, *ExplainServiceRequest) (*ExplainServiceResponse, error)
 	ListEvents(context.Context, *ListEventsRequest) (*ListEventsResponse, error)
 	StreamLogs(*StreamLogsRequest, grpc.ServerStreamingServer[StreamLogsResponse]) error
+	// PortForward carries one TCP connection to an instance of a service, and needs HTTP/2. The client
+	// must send a message, which may be empty, at least every 30 seconds until it ends its data by
+	// closing its side of the stream.
+	PortForward(grpc.BidiStreamingServer[PortForwardRequest, PortForwardResponse]) error
 	// UploadArtifact stores a file. The first message carries its digest and size.
 	UploadArtifact(grpc.ClientStreamingServer[UploadArtifactRequest, UploadArtifactResponse]) error
 	// HasArtifact reports whether an artifact is already stored.
@@ -465,6 +487,9 @@ func (UnimplementedServiceAPIServiceServer) ListEvents(context.Context, *ListEve
 }
 func (UnimplementedServiceAPIServiceServer) StreamLogs(*StreamLogsRequest, grpc.ServerStreamingServer[StreamLogsResponse]) error {
 	return status.Error(codes.Unimplemented, "method StreamLogs not implemented")
+}
+func (UnimplementedServiceAPIServiceServer) PortForward(grpc.BidiStreamingServer[PortForwardRequest, PortForwardResponse]) error {
+	return status.Error(codes.Unimplemented, "method PortForward not implemented")
 }
 func (UnimplementedServiceAPIServiceServer) UploadArtifact(grpc.ClientStreamingServer[UploadArtifactRequest, UploadArtifactResponse]) error {
 	return status.Error(codes.Unimplemented, "method UploadArtifact not implemented")
@@ -857,6 +882,13 @@ func _ServiceAPIService_StreamLogs_Handler(srv interface{}, stream grpc.ServerSt
 // This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
 type ServiceAPIService_StreamLogsServer = grpc.ServerStreamingServer[StreamLogsResponse]
 
+func _ServiceAPIService_PortForward_Handler(srv interface{}, stream grpc.ServerStream) error {
+	return srv.(ServiceAPIServiceServer).PortForward(&grpc.GenericServerStream[PortForwardRequest, PortForwardResponse]{ServerStream: stream})
+}
+
+// This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
+type ServiceAPIService_PortForwardServer = grpc.BidiStreamingServer[PortForwardRequest, PortForwardResponse]
+
 func _ServiceAPIService_UploadArtifact_Handler(srv interface{}, stream grpc.ServerStream) error {
 	return srv.(ServiceAPIServiceServer).UploadArtifact(&grpc.GenericServerStream[UploadArtifactRequest, UploadArtifactResponse]{ServerStream: stream})
 }
@@ -980,6 +1012,12 @@ var ServiceAPIService_ServiceDesc = grpc.ServiceDesc{
 			StreamName:    "StreamLogs",
 			Handler:       _ServiceAPIService_StreamLogs_Handler,
 			ServerStreams: true,
+		},
+		{
+			StreamName:    "PortForward",
+			Handler:       _ServiceAPIService_PortForward_Handler,
+			ServerStreams: true,
+			ClientStreams: true,
 		},
 		{
 			StreamName:    "UploadArtifact",

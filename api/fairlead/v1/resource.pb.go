@@ -1249,7 +1249,7 @@ func (*DeployedInstances) Descriptor() ([]byte, []int) {
 }
 
 // Exposure routes gateway traffic to a service that gets none by default: one that Fairlead does not
-// deploy, or whose policy restricts callers. A deployed service may set only cluster_local.
+// deploy, or whose policy restricts callers. A deployed service may set only cluster_local and tcp_port.
 type Exposure struct {
 	state          protoimpl.MessageState `protogen:"open.v1"`
 	HostNames      []string               `protobuf:"bytes,1,rep,name=host_names,json=hostNames,proto3" json:"host_names,omitempty"`                // In addition to NAME.localhost.
@@ -1257,6 +1257,7 @@ type Exposure struct {
 	Concurrency    int32                  `protobuf:"varint,3,opt,name=concurrency,proto3" json:"concurrency,omitempty"`                            // Concurrent requests from each gateway to each instance. Default: 100.
 	RequestTimeout *durationpb.Duration   `protobuf:"bytes,4,opt,name=request_timeout,json=requestTimeout,proto3" json:"request_timeout,omitempty"` // To the first byte of a response. Default: 60s.
 	Idempotent     bool                   `protobuf:"varint,5,opt,name=idempotent,proto3" json:"idempotent,omitempty"`                              // All requests are safe to retry.
+	TcpPort        int32                  `protobuf:"varint,6,opt,name=tcp_port,json=tcpPort,proto3" json:"tcp_port,omitempty"`                     // The gateways' port for a service whose protocol is tcp. No two services may have the same.
 	unknownFields  protoimpl.UnknownFields
 	sizeCache      protoimpl.SizeCache
 }
@@ -1324,6 +1325,13 @@ func (x *Exposure) GetIdempotent() bool {
 		return x.Idempotent
 	}
 	return false
+}
+
+func (x *Exposure) GetTcpPort() int32 {
+	if x != nil {
+		return x.TcpPort
+	}
+	return 0
 }
 
 type ServiceSettingsStatus struct {
@@ -2298,7 +2306,7 @@ const file_fairlead_v1_resource_proto_rawDesc = "" +
 	"\x13RegisteredInstances\x12\x1a\n" +
 	"\brevision\x18\x01 \x01(\tR\brevision\x12\x16\n" +
 	"\x06agents\x18\x02 \x03(\tR\x06agents\"\x13\n" +
-	"\x11DeployedInstances\"\xd4\x01\n" +
+	"\x11DeployedInstances\"\xef\x01\n" +
 	"\bExposure\x12\x1d\n" +
 	"\n" +
 	"host_names\x18\x01 \x03(\tR\thostNames\x12#\n" +
@@ -2307,7 +2315,8 @@ const file_fairlead_v1_resource_proto_rawDesc = "" +
 	"\x0frequest_timeout\x18\x04 \x01(\v2\x19.google.protobuf.DurationR\x0erequestTimeout\x12\x1e\n" +
 	"\n" +
 	"idempotent\x18\x05 \x01(\bR\n" +
-	"idempotent\"\xdc\x02\n" +
+	"idempotent\x12\x19\n" +
+	"\btcp_port\x18\x06 \x01(\x05R\atcpPort\"\xdc\x02\n" +
 	"\x15ServiceSettingsStatus\x123\n" +
 	"\x06health\x18\x01 \x01(\v2\x1b.fairlead.v1.HealthContractR\x06health\x122\n" +
 	"\x06policy\x18\x02 \x01(\v2\x1a.fairlead.v1.ServicePolicyR\x06policy\x12\x10\n" +

@@ -615,6 +615,8 @@ type Heartbeat struct {
 	HandshakeFailures []*HandshakeFailure `protobuf:"bytes,130,rep,name=handshake_failures,json=handshakeFailures,proto3" json:"handshake_failures,omitempty"`
 	// Set only by gateways, for the services that can fail over.
 	RegionTraffic []*RegionTraffic `protobuf:"bytes,150,rep,name=region_traffic,json=regionTraffic,proto3" json:"region_traffic,omitempty"`
+	// Set only by gateways, for the services whose routes have a TCP port.
+	TcpPorts      []*TCPPortState `protobuf:"bytes,13,rep,name=tcp_ports,json=tcpPorts,proto3" json:"tcp_ports,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -712,6 +714,74 @@ func (x *Heartbeat) GetRegionTraffic() []*RegionTraffic {
 	return nil
 }
 
+func (x *Heartbeat) GetTcpPorts() []*TCPPortState {
+	if x != nil {
+		return x.TcpPorts
+	}
+	return nil
+}
+
+// TCPPortState says whether a gateway listens on a service's TCP port.
+type TCPPortState struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Service       string                 `protobuf:"bytes,1,opt,name=service,proto3" json:"service,omitempty"`
+	Port          *TCPPort               `protobuf:"bytes,2,opt,name=port,proto3" json:"port,omitempty"`
+	Error         string                 `protobuf:"bytes,3,opt,name=error,proto3" json:"error,omitempty"` // Empty if it listens.
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *TCPPortState) Reset() {
+	*x = TCPPortState{}
+	mi := &file_fairlead_v1_view_proto_msgTypes[6]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *TCPPortState) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*TCPPortState) ProtoMessage() {}
+
+func (x *TCPPortState) ProtoReflect() protoreflect.Message {
+	mi := &file_fairlead_v1_view_proto_msgTypes[6]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use TCPPortState.ProtoReflect.Descriptor instead.
+func (*TCPPortState) Descriptor() ([]byte, []int) {
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{6}
+}
+
+func (x *TCPPortState) GetService() string {
+	if x != nil {
+		return x.Service
+	}
+	return ""
+}
+
+func (x *TCPPortState) GetPort() *TCPPort {
+	if x != nil {
+		return x.Port
+	}
+	return nil
+}
+
+func (x *TCPPortState) GetError() string {
+	if x != nil {
+		return x.Error
+	}
+	return ""
+}
+
 // RegionTraffic counts a gateway's requests for a service that one region served or refused in the last
 // 5 to 10 seconds. If service is empty, it counts the peer's gateways instead.
 type RegionTraffic struct {
@@ -727,7 +797,7 @@ type RegionTraffic struct {
 
 func (x *RegionTraffic) Reset() {
 	*x = RegionTraffic{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[6]
+	mi := &file_fairlead_v1_view_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -739,7 +809,7 @@ func (x *RegionTraffic) String() string {
 func (*RegionTraffic) ProtoMessage() {}
 
 func (x *RegionTraffic) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[6]
+	mi := &file_fairlead_v1_view_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -752,7 +822,7 @@ func (x *RegionTraffic) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RegionTraffic.ProtoReflect.Descriptor instead.
 func (*RegionTraffic) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{6}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *RegionTraffic) GetService() string {
@@ -796,7 +866,7 @@ type HTTPSReport struct {
 
 func (x *HTTPSReport) Reset() {
 	*x = HTTPSReport{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[7]
+	mi := &file_fairlead_v1_view_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -808,7 +878,7 @@ func (x *HTTPSReport) String() string {
 func (*HTTPSReport) ProtoMessage() {}
 
 func (x *HTTPSReport) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[7]
+	mi := &file_fairlead_v1_view_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -821,7 +891,7 @@ func (x *HTTPSReport) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HTTPSReport.ProtoReflect.Descriptor instead.
 func (*HTTPSReport) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{7}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *HTTPSReport) GetPort() uint32 {
@@ -862,7 +932,7 @@ type HostCertificate struct {
 
 func (x *HostCertificate) Reset() {
 	*x = HostCertificate{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[8]
+	mi := &file_fairlead_v1_view_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -874,7 +944,7 @@ func (x *HostCertificate) String() string {
 func (*HostCertificate) ProtoMessage() {}
 
 func (x *HostCertificate) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[8]
+	mi := &file_fairlead_v1_view_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -887,7 +957,7 @@ func (x *HostCertificate) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HostCertificate.ProtoReflect.Descriptor instead.
 func (*HostCertificate) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{8}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *HostCertificate) GetService() string {
@@ -939,7 +1009,7 @@ type Saturation struct {
 
 func (x *Saturation) Reset() {
 	*x = Saturation{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[9]
+	mi := &file_fairlead_v1_view_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -951,7 +1021,7 @@ func (x *Saturation) String() string {
 func (*Saturation) ProtoMessage() {}
 
 func (x *Saturation) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[9]
+	mi := &file_fairlead_v1_view_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -964,7 +1034,7 @@ func (x *Saturation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Saturation.ProtoReflect.Descriptor instead.
 func (*Saturation) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{9}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *Saturation) GetService() string {
@@ -1002,7 +1072,7 @@ type HandshakeFailure struct {
 
 func (x *HandshakeFailure) Reset() {
 	*x = HandshakeFailure{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[10]
+	mi := &file_fairlead_v1_view_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1014,7 +1084,7 @@ func (x *HandshakeFailure) String() string {
 func (*HandshakeFailure) ProtoMessage() {}
 
 func (x *HandshakeFailure) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[10]
+	mi := &file_fairlead_v1_view_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1027,7 +1097,7 @@ func (x *HandshakeFailure) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HandshakeFailure.ProtoReflect.Descriptor instead.
 func (*HandshakeFailure) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{10}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *HandshakeFailure) GetService() string {
@@ -1068,7 +1138,7 @@ type WaitingRequests struct {
 
 func (x *WaitingRequests) Reset() {
 	*x = WaitingRequests{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[11]
+	mi := &file_fairlead_v1_view_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1080,7 +1150,7 @@ func (x *WaitingRequests) String() string {
 func (*WaitingRequests) ProtoMessage() {}
 
 func (x *WaitingRequests) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[11]
+	mi := &file_fairlead_v1_view_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1093,7 +1163,7 @@ func (x *WaitingRequests) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WaitingRequests.ProtoReflect.Descriptor instead.
 func (*WaitingRequests) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{11}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *WaitingRequests) GetService() string {
@@ -1119,7 +1189,7 @@ type RouteGoodbye struct {
 
 func (x *RouteGoodbye) Reset() {
 	*x = RouteGoodbye{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[12]
+	mi := &file_fairlead_v1_view_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1131,7 +1201,7 @@ func (x *RouteGoodbye) String() string {
 func (*RouteGoodbye) ProtoMessage() {}
 
 func (x *RouteGoodbye) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[12]
+	mi := &file_fairlead_v1_view_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1144,7 +1214,7 @@ func (x *RouteGoodbye) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RouteGoodbye.ProtoReflect.Descriptor instead.
 func (*RouteGoodbye) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{12}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{13}
 }
 
 type WatchRoutesResponse struct {
@@ -1163,7 +1233,7 @@ type WatchRoutesResponse struct {
 
 func (x *WatchRoutesResponse) Reset() {
 	*x = WatchRoutesResponse{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[13]
+	mi := &file_fairlead_v1_view_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1175,7 +1245,7 @@ func (x *WatchRoutesResponse) String() string {
 func (*WatchRoutesResponse) ProtoMessage() {}
 
 func (x *WatchRoutesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[13]
+	mi := &file_fairlead_v1_view_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1188,7 +1258,7 @@ func (x *WatchRoutesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchRoutesResponse.ProtoReflect.Descriptor instead.
 func (*WatchRoutesResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{13}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *WatchRoutesResponse) GetMessage() isWatchRoutesResponse_Message {
@@ -1288,7 +1358,7 @@ type RouteWelcome struct {
 
 func (x *RouteWelcome) Reset() {
 	*x = RouteWelcome{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[14]
+	mi := &file_fairlead_v1_view_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1300,7 +1370,7 @@ func (x *RouteWelcome) String() string {
 func (*RouteWelcome) ProtoMessage() {}
 
 func (x *RouteWelcome) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[14]
+	mi := &file_fairlead_v1_view_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1313,7 +1383,7 @@ func (x *RouteWelcome) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RouteWelcome.ProtoReflect.Descriptor instead.
 func (*RouteWelcome) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{14}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *RouteWelcome) GetEpoch() *Epoch {
@@ -1339,7 +1409,7 @@ type StreamRejection struct {
 
 func (x *StreamRejection) Reset() {
 	*x = StreamRejection{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[15]
+	mi := &file_fairlead_v1_view_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1351,7 +1421,7 @@ func (x *StreamRejection) String() string {
 func (*StreamRejection) ProtoMessage() {}
 
 func (x *StreamRejection) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[15]
+	mi := &file_fairlead_v1_view_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1364,7 +1434,7 @@ func (x *StreamRejection) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StreamRejection.ProtoReflect.Descriptor instead.
 func (*StreamRejection) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{15}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *StreamRejection) GetReason() string {
@@ -1411,7 +1481,7 @@ type RouteDelta struct {
 
 func (x *RouteDelta) Reset() {
 	*x = RouteDelta{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[16]
+	mi := &file_fairlead_v1_view_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1423,7 +1493,7 @@ func (x *RouteDelta) String() string {
 func (*RouteDelta) ProtoMessage() {}
 
 func (x *RouteDelta) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[16]
+	mi := &file_fairlead_v1_view_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1436,7 +1506,7 @@ func (x *RouteDelta) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RouteDelta.ProtoReflect.Descriptor instead.
 func (*RouteDelta) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{16}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *RouteDelta) GetBase() *Version {
@@ -1499,7 +1569,7 @@ type SubscribeRequest struct {
 
 func (x *SubscribeRequest) Reset() {
 	*x = SubscribeRequest{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[17]
+	mi := &file_fairlead_v1_view_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1511,7 +1581,7 @@ func (x *SubscribeRequest) String() string {
 func (*SubscribeRequest) ProtoMessage() {}
 
 func (x *SubscribeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[17]
+	mi := &file_fairlead_v1_view_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1524,7 +1594,7 @@ func (x *SubscribeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SubscribeRequest.ProtoReflect.Descriptor instead.
 func (*SubscribeRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{17}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *SubscribeRequest) GetMessage() isSubscribeRequest_Message {
@@ -1660,7 +1730,7 @@ type RelayState struct {
 
 func (x *RelayState) Reset() {
 	*x = RelayState{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[18]
+	mi := &file_fairlead_v1_view_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1672,7 +1742,7 @@ func (x *RelayState) String() string {
 func (*RelayState) ProtoMessage() {}
 
 func (x *RelayState) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[18]
+	mi := &file_fairlead_v1_view_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1685,7 +1755,7 @@ func (x *RelayState) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RelayState.ProtoReflect.Descriptor instead.
 func (*RelayState) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{18}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *RelayState) GetAddress() string {
@@ -1730,7 +1800,7 @@ type SubscribeHello struct {
 
 func (x *SubscribeHello) Reset() {
 	*x = SubscribeHello{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[19]
+	mi := &file_fairlead_v1_view_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1742,7 +1812,7 @@ func (x *SubscribeHello) String() string {
 func (*SubscribeHello) ProtoMessage() {}
 
 func (x *SubscribeHello) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[19]
+	mi := &file_fairlead_v1_view_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1755,7 +1825,7 @@ func (x *SubscribeHello) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SubscribeHello.ProtoReflect.Descriptor instead.
 func (*SubscribeHello) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{19}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *SubscribeHello) GetName() string {
@@ -1815,7 +1885,7 @@ type OutageReport struct {
 
 func (x *OutageReport) Reset() {
 	*x = OutageReport{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[20]
+	mi := &file_fairlead_v1_view_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1827,7 +1897,7 @@ func (x *OutageReport) String() string {
 func (*OutageReport) ProtoMessage() {}
 
 func (x *OutageReport) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[20]
+	mi := &file_fairlead_v1_view_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1840,7 +1910,7 @@ func (x *OutageReport) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OutageReport.ProtoReflect.Descriptor instead.
 func (*OutageReport) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{20}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *OutageReport) GetDurationMs() uint64 {
@@ -1883,7 +1953,7 @@ type SubscriptionEdit struct {
 
 func (x *SubscriptionEdit) Reset() {
 	*x = SubscriptionEdit{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[21]
+	mi := &file_fairlead_v1_view_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1895,7 +1965,7 @@ func (x *SubscriptionEdit) String() string {
 func (*SubscriptionEdit) ProtoMessage() {}
 
 func (x *SubscriptionEdit) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[21]
+	mi := &file_fairlead_v1_view_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1908,7 +1978,7 @@ func (x *SubscriptionEdit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SubscriptionEdit.ProtoReflect.Descriptor instead.
 func (*SubscriptionEdit) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{21}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *SubscriptionEdit) GetAdd() []*Subscription {
@@ -1936,7 +2006,7 @@ type Subscription struct {
 
 func (x *Subscription) Reset() {
 	*x = Subscription{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[22]
+	mi := &file_fairlead_v1_view_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1948,7 +2018,7 @@ func (x *Subscription) String() string {
 func (*Subscription) ProtoMessage() {}
 
 func (x *Subscription) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[22]
+	mi := &file_fairlead_v1_view_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1961,7 +2031,7 @@ func (x *Subscription) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Subscription.ProtoReflect.Descriptor instead.
 func (*Subscription) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{22}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *Subscription) GetService() string {
@@ -1994,7 +2064,7 @@ type ViewsApplied struct {
 
 func (x *ViewsApplied) Reset() {
 	*x = ViewsApplied{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[23]
+	mi := &file_fairlead_v1_view_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2006,7 +2076,7 @@ func (x *ViewsApplied) String() string {
 func (*ViewsApplied) ProtoMessage() {}
 
 func (x *ViewsApplied) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[23]
+	mi := &file_fairlead_v1_view_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2019,7 +2089,7 @@ func (x *ViewsApplied) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ViewsApplied.ProtoReflect.Descriptor instead.
 func (*ViewsApplied) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{23}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *ViewsApplied) GetViews() []*AppliedView {
@@ -2057,7 +2127,7 @@ type ServiceUse struct {
 
 func (x *ServiceUse) Reset() {
 	*x = ServiceUse{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[24]
+	mi := &file_fairlead_v1_view_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2069,7 +2139,7 @@ func (x *ServiceUse) String() string {
 func (*ServiceUse) ProtoMessage() {}
 
 func (x *ServiceUse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[24]
+	mi := &file_fairlead_v1_view_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2082,7 +2152,7 @@ func (x *ServiceUse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ServiceUse.ProtoReflect.Descriptor instead.
 func (*ServiceUse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{24}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *ServiceUse) GetService() string {
@@ -2133,7 +2203,7 @@ type DownstreamClient struct {
 
 func (x *DownstreamClient) Reset() {
 	*x = DownstreamClient{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[25]
+	mi := &file_fairlead_v1_view_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2145,7 +2215,7 @@ func (x *DownstreamClient) String() string {
 func (*DownstreamClient) ProtoMessage() {}
 
 func (x *DownstreamClient) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[25]
+	mi := &file_fairlead_v1_view_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2158,7 +2228,7 @@ func (x *DownstreamClient) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DownstreamClient.ProtoReflect.Descriptor instead.
 func (*DownstreamClient) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{25}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *DownstreamClient) GetId() uint64 {
@@ -2231,7 +2301,7 @@ type AppliedView struct {
 
 func (x *AppliedView) Reset() {
 	*x = AppliedView{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[26]
+	mi := &file_fairlead_v1_view_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2243,7 +2313,7 @@ func (x *AppliedView) String() string {
 func (*AppliedView) ProtoMessage() {}
 
 func (x *AppliedView) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[26]
+	mi := &file_fairlead_v1_view_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2256,7 +2326,7 @@ func (x *AppliedView) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AppliedView.ProtoReflect.Descriptor instead.
 func (*AppliedView) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{26}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *AppliedView) GetService() string {
@@ -2306,7 +2376,7 @@ type SubscribeResponse struct {
 
 func (x *SubscribeResponse) Reset() {
 	*x = SubscribeResponse{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[27]
+	mi := &file_fairlead_v1_view_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2318,7 +2388,7 @@ func (x *SubscribeResponse) String() string {
 func (*SubscribeResponse) ProtoMessage() {}
 
 func (x *SubscribeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[27]
+	mi := &file_fairlead_v1_view_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2331,7 +2401,7 @@ func (x *SubscribeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SubscribeResponse.ProtoReflect.Descriptor instead.
 func (*SubscribeResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{27}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *SubscribeResponse) GetMessage() isSubscribeResponse_Message {
@@ -2476,7 +2546,7 @@ type ViewChanges struct {
 
 func (x *ViewChanges) Reset() {
 	*x = ViewChanges{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[28]
+	mi := &file_fairlead_v1_view_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2488,7 +2558,7 @@ func (x *ViewChanges) String() string {
 func (*ViewChanges) ProtoMessage() {}
 
 func (x *ViewChanges) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[28]
+	mi := &file_fairlead_v1_view_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2501,7 +2571,7 @@ func (x *ViewChanges) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ViewChanges.ProtoReflect.Descriptor instead.
 func (*ViewChanges) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{28}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *ViewChanges) GetChanges() []*ViewChange {
@@ -2530,7 +2600,7 @@ type AdmissionParams struct {
 
 func (x *AdmissionParams) Reset() {
 	*x = AdmissionParams{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[29]
+	mi := &file_fairlead_v1_view_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2542,7 +2612,7 @@ func (x *AdmissionParams) String() string {
 func (*AdmissionParams) ProtoMessage() {}
 
 func (x *AdmissionParams) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[29]
+	mi := &file_fairlead_v1_view_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2555,7 +2625,7 @@ func (x *AdmissionParams) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AdmissionParams.ProtoReflect.Descriptor instead.
 func (*AdmissionParams) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{29}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *AdmissionParams) GetRelays() []string {
@@ -2609,7 +2679,7 @@ type SubscribeWelcome struct {
 
 func (x *SubscribeWelcome) Reset() {
 	*x = SubscribeWelcome{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[30]
+	mi := &file_fairlead_v1_view_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2621,7 +2691,7 @@ func (x *SubscribeWelcome) String() string {
 func (*SubscribeWelcome) ProtoMessage() {}
 
 func (x *SubscribeWelcome) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[30]
+	mi := &file_fairlead_v1_view_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2634,7 +2704,7 @@ func (x *SubscribeWelcome) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SubscribeWelcome.ProtoReflect.Descriptor instead.
 func (*SubscribeWelcome) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{30}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *SubscribeWelcome) GetEpoch() *Epoch {
@@ -2674,7 +2744,7 @@ type SubscriptionsRejected struct {
 
 func (x *SubscriptionsRejected) Reset() {
 	*x = SubscriptionsRejected{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[31]
+	mi := &file_fairlead_v1_view_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2686,7 +2756,7 @@ func (x *SubscriptionsRejected) String() string {
 func (*SubscriptionsRejected) ProtoMessage() {}
 
 func (x *SubscriptionsRejected) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[31]
+	mi := &file_fairlead_v1_view_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2699,7 +2769,7 @@ func (x *SubscriptionsRejected) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SubscriptionsRejected.ProtoReflect.Descriptor instead.
 func (*SubscriptionsRejected) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{31}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *SubscriptionsRejected) GetServices() []*ServiceRejection {
@@ -2744,7 +2814,7 @@ type ViewChange struct {
 
 func (x *ViewChange) Reset() {
 	*x = ViewChange{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[32]
+	mi := &file_fairlead_v1_view_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2756,7 +2826,7 @@ func (x *ViewChange) String() string {
 func (*ViewChange) ProtoMessage() {}
 
 func (x *ViewChange) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[32]
+	mi := &file_fairlead_v1_view_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2769,7 +2839,7 @@ func (x *ViewChange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ViewChange.ProtoReflect.Descriptor instead.
 func (*ViewChange) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{32}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *ViewChange) GetService() string {
@@ -2937,7 +3007,7 @@ type ViewAttributes struct {
 
 func (x *ViewAttributes) Reset() {
 	*x = ViewAttributes{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[33]
+	mi := &file_fairlead_v1_view_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2949,7 +3019,7 @@ func (x *ViewAttributes) String() string {
 func (*ViewAttributes) ProtoMessage() {}
 
 func (x *ViewAttributes) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[33]
+	mi := &file_fairlead_v1_view_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2962,7 +3032,7 @@ func (x *ViewAttributes) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ViewAttributes.ProtoReflect.Descriptor instead.
 func (*ViewAttributes) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{33}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *ViewAttributes) GetProtocol() string {
@@ -3160,7 +3230,7 @@ type ViewPort struct {
 
 func (x *ViewPort) Reset() {
 	*x = ViewPort{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[34]
+	mi := &file_fairlead_v1_view_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3172,7 +3242,7 @@ func (x *ViewPort) String() string {
 func (*ViewPort) ProtoMessage() {}
 
 func (x *ViewPort) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[34]
+	mi := &file_fairlead_v1_view_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3185,7 +3255,7 @@ func (x *ViewPort) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ViewPort.ProtoReflect.Descriptor instead.
 func (*ViewPort) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{34}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *ViewPort) GetName() string {
@@ -3220,7 +3290,7 @@ type RevisionProtocol struct {
 
 func (x *RevisionProtocol) Reset() {
 	*x = RevisionProtocol{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[35]
+	mi := &file_fairlead_v1_view_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3232,7 +3302,7 @@ func (x *RevisionProtocol) String() string {
 func (*RevisionProtocol) ProtoMessage() {}
 
 func (x *RevisionProtocol) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[35]
+	mi := &file_fairlead_v1_view_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3245,7 +3315,7 @@ func (x *RevisionProtocol) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevisionProtocol.ProtoReflect.Descriptor instead.
 func (*RevisionProtocol) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{35}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *RevisionProtocol) GetRevision() string {
@@ -3277,7 +3347,7 @@ type DirectoryEntry struct {
 
 func (x *DirectoryEntry) Reset() {
 	*x = DirectoryEntry{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[36]
+	mi := &file_fairlead_v1_view_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3289,7 +3359,7 @@ func (x *DirectoryEntry) String() string {
 func (*DirectoryEntry) ProtoMessage() {}
 
 func (x *DirectoryEntry) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[36]
+	mi := &file_fairlead_v1_view_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3302,7 +3372,7 @@ func (x *DirectoryEntry) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DirectoryEntry.ProtoReflect.Descriptor instead.
 func (*DirectoryEntry) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{36}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *DirectoryEntry) GetName() string {
@@ -3347,7 +3417,7 @@ type ViewFailureCodes struct {
 
 func (x *ViewFailureCodes) Reset() {
 	*x = ViewFailureCodes{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[37]
+	mi := &file_fairlead_v1_view_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3359,7 +3429,7 @@ func (x *ViewFailureCodes) String() string {
 func (*ViewFailureCodes) ProtoMessage() {}
 
 func (x *ViewFailureCodes) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[37]
+	mi := &file_fairlead_v1_view_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3372,7 +3442,7 @@ func (x *ViewFailureCodes) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ViewFailureCodes.ProtoReflect.Descriptor instead.
 func (*ViewFailureCodes) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{37}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *ViewFailureCodes) GetHttp() []uint32 {
@@ -3404,7 +3474,7 @@ type ViewSlowThreshold struct {
 
 func (x *ViewSlowThreshold) Reset() {
 	*x = ViewSlowThreshold{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[38]
+	mi := &file_fairlead_v1_view_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3416,7 +3486,7 @@ func (x *ViewSlowThreshold) String() string {
 func (*ViewSlowThreshold) ProtoMessage() {}
 
 func (x *ViewSlowThreshold) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[38]
+	mi := &file_fairlead_v1_view_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3429,7 +3499,7 @@ func (x *ViewSlowThreshold) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ViewSlowThreshold.ProtoReflect.Descriptor instead.
 func (*ViewSlowThreshold) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{38}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *ViewSlowThreshold) GetDisabled() bool {
@@ -3468,7 +3538,7 @@ type ViewFailover struct {
 
 func (x *ViewFailover) Reset() {
 	*x = ViewFailover{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[39]
+	mi := &file_fairlead_v1_view_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3480,7 +3550,7 @@ func (x *ViewFailover) String() string {
 func (*ViewFailover) ProtoMessage() {}
 
 func (x *ViewFailover) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[39]
+	mi := &file_fairlead_v1_view_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3493,7 +3563,7 @@ func (x *ViewFailover) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ViewFailover.ProtoReflect.Descriptor instead.
 func (*ViewFailover) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{39}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *ViewFailover) GetRegions() []*RegionStatus {
@@ -3533,7 +3603,7 @@ type RegionStatus struct {
 
 func (x *RegionStatus) Reset() {
 	*x = RegionStatus{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[40]
+	mi := &file_fairlead_v1_view_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3545,7 +3615,7 @@ func (x *RegionStatus) String() string {
 func (*RegionStatus) ProtoMessage() {}
 
 func (x *RegionStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[40]
+	mi := &file_fairlead_v1_view_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3558,7 +3628,7 @@ func (x *RegionStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RegionStatus.ProtoReflect.Descriptor instead.
 func (*RegionStatus) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{40}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *RegionStatus) GetName() string {
@@ -3601,7 +3671,7 @@ type EndpointRemoval struct {
 
 func (x *EndpointRemoval) Reset() {
 	*x = EndpointRemoval{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[41]
+	mi := &file_fairlead_v1_view_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3613,7 +3683,7 @@ func (x *EndpointRemoval) String() string {
 func (*EndpointRemoval) ProtoMessage() {}
 
 func (x *EndpointRemoval) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[41]
+	mi := &file_fairlead_v1_view_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3626,7 +3696,7 @@ func (x *EndpointRemoval) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EndpointRemoval.ProtoReflect.Descriptor instead.
 func (*EndpointRemoval) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{41}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *EndpointRemoval) GetId() string {
@@ -3654,7 +3724,7 @@ type RouteTag struct {
 
 func (x *RouteTag) Reset() {
 	*x = RouteTag{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[42]
+	mi := &file_fairlead_v1_view_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3666,7 +3736,7 @@ func (x *RouteTag) String() string {
 func (*RouteTag) ProtoMessage() {}
 
 func (x *RouteTag) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[42]
+	mi := &file_fairlead_v1_view_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3679,7 +3749,7 @@ func (x *RouteTag) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RouteTag.ProtoReflect.Descriptor instead.
 func (*RouteTag) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{42}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *RouteTag) GetName() string {
@@ -3709,7 +3779,7 @@ type RouteShare struct {
 
 func (x *RouteShare) Reset() {
 	*x = RouteShare{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[43]
+	mi := &file_fairlead_v1_view_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3721,7 +3791,7 @@ func (x *RouteShare) String() string {
 func (*RouteShare) ProtoMessage() {}
 
 func (x *RouteShare) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[43]
+	mi := &file_fairlead_v1_view_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3734,7 +3804,7 @@ func (x *RouteShare) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RouteShare.ProtoReflect.Descriptor instead.
 func (*RouteShare) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{43}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *RouteShare) GetPercent() uint32 {
@@ -3772,7 +3842,7 @@ type RelayTally struct {
 
 func (x *RelayTally) Reset() {
 	*x = RelayTally{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[44]
+	mi := &file_fairlead_v1_view_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3784,7 +3854,7 @@ func (x *RelayTally) String() string {
 func (*RelayTally) ProtoMessage() {}
 
 func (x *RelayTally) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[44]
+	mi := &file_fairlead_v1_view_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3797,7 +3867,7 @@ func (x *RelayTally) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RelayTally.ProtoReflect.Descriptor instead.
 func (*RelayTally) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{44}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *RelayTally) GetServices() []*SubscriberCounts {
@@ -3838,7 +3908,7 @@ type SubscriberCounts struct {
 
 func (x *SubscriberCounts) Reset() {
 	*x = SubscriberCounts{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[45]
+	mi := &file_fairlead_v1_view_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3850,7 +3920,7 @@ func (x *SubscriberCounts) String() string {
 func (*SubscriberCounts) ProtoMessage() {}
 
 func (x *SubscriberCounts) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[45]
+	mi := &file_fairlead_v1_view_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3863,7 +3933,7 @@ func (x *SubscriberCounts) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SubscriberCounts.ProtoReflect.Descriptor instead.
 func (*SubscriberCounts) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{45}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *SubscriberCounts) GetService() string {
@@ -3934,7 +4004,7 @@ type VersionTally struct {
 
 func (x *VersionTally) Reset() {
 	*x = VersionTally{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[46]
+	mi := &file_fairlead_v1_view_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3946,7 +4016,7 @@ func (x *VersionTally) String() string {
 func (*VersionTally) ProtoMessage() {}
 
 func (x *VersionTally) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[46]
+	mi := &file_fairlead_v1_view_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3959,7 +4029,7 @@ func (x *VersionTally) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VersionTally.ProtoReflect.Descriptor instead.
 func (*VersionTally) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{46}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *VersionTally) GetEpoch() uint64 {
@@ -3997,7 +4067,7 @@ type RosterRequest struct {
 
 func (x *RosterRequest) Reset() {
 	*x = RosterRequest{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[47]
+	mi := &file_fairlead_v1_view_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4009,7 +4079,7 @@ func (x *RosterRequest) String() string {
 func (*RosterRequest) ProtoMessage() {}
 
 func (x *RosterRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[47]
+	mi := &file_fairlead_v1_view_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4022,7 +4092,7 @@ func (x *RosterRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RosterRequest.ProtoReflect.Descriptor instead.
 func (*RosterRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{47}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *RosterRequest) GetRequestId() uint64 {
@@ -4061,7 +4131,7 @@ type Roster struct {
 
 func (x *Roster) Reset() {
 	*x = Roster{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[48]
+	mi := &file_fairlead_v1_view_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4073,7 +4143,7 @@ func (x *Roster) String() string {
 func (*Roster) ProtoMessage() {}
 
 func (x *Roster) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[48]
+	mi := &file_fairlead_v1_view_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4086,7 +4156,7 @@ func (x *Roster) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Roster.ProtoReflect.Descriptor instead.
 func (*Roster) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{48}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *Roster) GetRequestId() uint64 {
@@ -4142,7 +4212,7 @@ type RosterEntry struct {
 
 func (x *RosterEntry) Reset() {
 	*x = RosterEntry{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[49]
+	mi := &file_fairlead_v1_view_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4154,7 +4224,7 @@ func (x *RosterEntry) String() string {
 func (*RosterEntry) ProtoMessage() {}
 
 func (x *RosterEntry) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[49]
+	mi := &file_fairlead_v1_view_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4167,7 +4237,7 @@ func (x *RosterEntry) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RosterEntry.ProtoReflect.Descriptor instead.
 func (*RosterEntry) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{49}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *RosterEntry) GetRole() string {
@@ -4287,7 +4357,7 @@ type Endpoint struct {
 
 func (x *Endpoint) Reset() {
 	*x = Endpoint{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[50]
+	mi := &file_fairlead_v1_view_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4299,7 +4369,7 @@ func (x *Endpoint) String() string {
 func (*Endpoint) ProtoMessage() {}
 
 func (x *Endpoint) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[50]
+	mi := &file_fairlead_v1_view_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4312,7 +4382,7 @@ func (x *Endpoint) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Endpoint.ProtoReflect.Descriptor instead.
 func (*Endpoint) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{50}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *Endpoint) GetId() string {
@@ -4429,7 +4499,7 @@ type ZoneStatus struct {
 
 func (x *ZoneStatus) Reset() {
 	*x = ZoneStatus{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[51]
+	mi := &file_fairlead_v1_view_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4441,7 +4511,7 @@ func (x *ZoneStatus) String() string {
 func (*ZoneStatus) ProtoMessage() {}
 
 func (x *ZoneStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[51]
+	mi := &file_fairlead_v1_view_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4454,7 +4524,7 @@ func (x *ZoneStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ZoneStatus.ProtoReflect.Descriptor instead.
 func (*ZoneStatus) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{51}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *ZoneStatus) GetGroup() string {
@@ -4529,7 +4599,7 @@ const file_fairlead_v1_view_proto_rawDesc = "" +
 	"\x06reason\x18\x02 \x01(\tR\x06reason\x12/\n" +
 	"\x05retry\x18\x03 \x01(\v2\x19.google.protobuf.DurationR\x05retry\x12\x1a\n" +
 	"\borphaned\x18\x04 \x01(\bR\borphaned\x12\x1c\n" +
-	"\tconcealed\x18x \x01(\bR\tconcealed\"\xb2\x03\n" +
+	"\tconcealed\x18x \x01(\bR\tconcealed\"\xea\x03\n" +
 	"\tHeartbeat\x12\x14\n" +
 	"\x05hosts\x18\x01 \x03(\tR\x05hosts\x126\n" +
 	"\awaiting\x18\x02 \x03(\v2\x1c.fairlead.v1.WaitingRequestsR\awaiting\x12\x17\n" +
@@ -4540,7 +4610,12 @@ const file_fairlead_v1_view_proto_rawDesc = "" +
 	"\x05https\x18\v \x01(\v2\x18.fairlead.v1.HTTPSReportR\x05https\x125\n" +
 	"\tsaturated\x18\f \x03(\v2\x17.fairlead.v1.SaturationR\tsaturated\x12M\n" +
 	"\x12handshake_failures\x18\x82\x01 \x03(\v2\x1d.fairlead.v1.HandshakeFailureR\x11handshakeFailures\x12B\n" +
-	"\x0eregion_traffic\x18\x96\x01 \x03(\v2\x1a.fairlead.v1.RegionTrafficR\rregionTraffic\"y\n" +
+	"\x0eregion_traffic\x18\x96\x01 \x03(\v2\x1a.fairlead.v1.RegionTrafficR\rregionTraffic\x126\n" +
+	"\ttcp_ports\x18\r \x03(\v2\x19.fairlead.v1.TCPPortStateR\btcpPorts\"h\n" +
+	"\fTCPPortState\x12\x18\n" +
+	"\aservice\x18\x01 \x01(\tR\aservice\x12(\n" +
+	"\x04port\x18\x02 \x01(\v2\x14.fairlead.v1.TCPPortR\x04port\x12\x14\n" +
+	"\x05error\x18\x03 \x01(\tR\x05error\"y\n" +
 	"\rRegionTraffic\x12\x18\n" +
 	"\aservice\x18\x01 \x01(\tR\aservice\x12\x16\n" +
 	"\x06region\x18\x02 \x01(\tR\x06region\x12\x1a\n" +
@@ -4879,7 +4954,7 @@ func file_fairlead_v1_view_proto_rawDescGZIP() []byte {
 }
 
 var file_fairlead_v1_view_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
-var file_fairlead_v1_view_proto_msgTypes = make([]protoimpl.MessageInfo, 53)
+var file_fairlead_v1_view_proto_msgTypes = make([]protoimpl.MessageInfo, 54)
 var file_fairlead_v1_view_proto_goTypes = []any{
 	(RemovalReason)(0),            // 0: fairlead.v1.RemovalReason
 	(Verdict)(0),                  // 1: fairlead.v1.Verdict
@@ -4889,150 +4964,154 @@ var file_fairlead_v1_view_proto_goTypes = []any{
 	(*RouteAck)(nil),              // 5: fairlead.v1.RouteAck
 	(*ServiceRejection)(nil),      // 6: fairlead.v1.ServiceRejection
 	(*Heartbeat)(nil),             // 7: fairlead.v1.Heartbeat
-	(*RegionTraffic)(nil),         // 8: fairlead.v1.RegionTraffic
-	(*HTTPSReport)(nil),           // 9: fairlead.v1.HTTPSReport
-	(*HostCertificate)(nil),       // 10: fairlead.v1.HostCertificate
-	(*Saturation)(nil),            // 11: fairlead.v1.Saturation
-	(*HandshakeFailure)(nil),      // 12: fairlead.v1.HandshakeFailure
-	(*WaitingRequests)(nil),       // 13: fairlead.v1.WaitingRequests
-	(*RouteGoodbye)(nil),          // 14: fairlead.v1.RouteGoodbye
-	(*WatchRoutesResponse)(nil),   // 15: fairlead.v1.WatchRoutesResponse
-	(*RouteWelcome)(nil),          // 16: fairlead.v1.RouteWelcome
-	(*StreamRejection)(nil),       // 17: fairlead.v1.StreamRejection
-	(*RouteDelta)(nil),            // 18: fairlead.v1.RouteDelta
-	(*SubscribeRequest)(nil),      // 19: fairlead.v1.SubscribeRequest
-	(*RelayState)(nil),            // 20: fairlead.v1.RelayState
-	(*SubscribeHello)(nil),        // 21: fairlead.v1.SubscribeHello
-	(*OutageReport)(nil),          // 22: fairlead.v1.OutageReport
-	(*SubscriptionEdit)(nil),      // 23: fairlead.v1.SubscriptionEdit
-	(*Subscription)(nil),          // 24: fairlead.v1.Subscription
-	(*ViewsApplied)(nil),          // 25: fairlead.v1.ViewsApplied
-	(*ServiceUse)(nil),            // 26: fairlead.v1.ServiceUse
-	(*DownstreamClient)(nil),      // 27: fairlead.v1.DownstreamClient
-	(*AppliedView)(nil),           // 28: fairlead.v1.AppliedView
-	(*SubscribeResponse)(nil),     // 29: fairlead.v1.SubscribeResponse
-	(*ViewChanges)(nil),           // 30: fairlead.v1.ViewChanges
-	(*AdmissionParams)(nil),       // 31: fairlead.v1.AdmissionParams
-	(*SubscribeWelcome)(nil),      // 32: fairlead.v1.SubscribeWelcome
-	(*SubscriptionsRejected)(nil), // 33: fairlead.v1.SubscriptionsRejected
-	(*ViewChange)(nil),            // 34: fairlead.v1.ViewChange
-	(*ViewAttributes)(nil),        // 35: fairlead.v1.ViewAttributes
-	(*ViewPort)(nil),              // 36: fairlead.v1.ViewPort
-	(*RevisionProtocol)(nil),      // 37: fairlead.v1.RevisionProtocol
-	(*DirectoryEntry)(nil),        // 38: fairlead.v1.DirectoryEntry
-	(*ViewFailureCodes)(nil),      // 39: fairlead.v1.ViewFailureCodes
-	(*ViewSlowThreshold)(nil),     // 40: fairlead.v1.ViewSlowThreshold
-	(*ViewFailover)(nil),          // 41: fairlead.v1.ViewFailover
-	(*RegionStatus)(nil),          // 42: fairlead.v1.RegionStatus
-	(*EndpointRemoval)(nil),       // 43: fairlead.v1.EndpointRemoval
-	(*RouteTag)(nil),              // 44: fairlead.v1.RouteTag
-	(*RouteShare)(nil),            // 45: fairlead.v1.RouteShare
-	(*RelayTally)(nil),            // 46: fairlead.v1.RelayTally
-	(*SubscriberCounts)(nil),      // 47: fairlead.v1.SubscriberCounts
-	(*VersionTally)(nil),          // 48: fairlead.v1.VersionTally
-	(*RosterRequest)(nil),         // 49: fairlead.v1.RosterRequest
-	(*Roster)(nil),                // 50: fairlead.v1.Roster
-	(*RosterEntry)(nil),           // 51: fairlead.v1.RosterEntry
-	(*Endpoint)(nil),              // 52: fairlead.v1.Endpoint
-	(*ZoneStatus)(nil),            // 53: fairlead.v1.ZoneStatus
-	nil,                           // 54: fairlead.v1.ViewAttributes.LabelsEntry
-	(*Epoch)(nil),                 // 55: fairlead.v1.Epoch
-	(*Version)(nil),               // 56: fairlead.v1.Version
-	(*durationpb.Duration)(nil),   // 57: google.protobuf.Duration
-	(*timestamppb.Timestamp)(nil), // 58: google.protobuf.Timestamp
-	(*Route)(nil),                 // 59: fairlead.v1.Route
+	(*TCPPortState)(nil),          // 8: fairlead.v1.TCPPortState
+	(*RegionTraffic)(nil),         // 9: fairlead.v1.RegionTraffic
+	(*HTTPSReport)(nil),           // 10: fairlead.v1.HTTPSReport
+	(*HostCertificate)(nil),       // 11: fairlead.v1.HostCertificate
+	(*Saturation)(nil),            // 12: fairlead.v1.Saturation
+	(*HandshakeFailure)(nil),      // 13: fairlead.v1.HandshakeFailure
+	(*WaitingRequests)(nil),       // 14: fairlead.v1.WaitingRequests
+	(*RouteGoodbye)(nil),          // 15: fairlead.v1.RouteGoodbye
+	(*WatchRoutesResponse)(nil),   // 16: fairlead.v1.WatchRoutesResponse
+	(*RouteWelcome)(nil),          // 17: fairlead.v1.RouteWelcome
+	(*StreamRejection)(nil),       // 18: fairlead.v1.StreamRejection
+	(*RouteDelta)(nil),            // 19: fairlead.v1.RouteDelta
+	(*SubscribeRequest)(nil),      // 20: fairlead.v1.SubscribeRequest
+	(*RelayState)(nil),            // 21: fairlead.v1.RelayState
+	(*SubscribeHello)(nil),        // 22: fairlead.v1.SubscribeHello
+	(*OutageReport)(nil),          // 23: fairlead.v1.OutageReport
+	(*SubscriptionEdit)(nil),      // 24: fairlead.v1.SubscriptionEdit
+	(*Subscription)(nil),          // 25: fairlead.v1.Subscription
+	(*ViewsApplied)(nil),          // 26: fairlead.v1.ViewsApplied
+	(*ServiceUse)(nil),            // 27: fairlead.v1.ServiceUse
+	(*DownstreamClient)(nil),      // 28: fairlead.v1.DownstreamClient
+	(*AppliedView)(nil),           // 29: fairlead.v1.AppliedView
+	(*SubscribeResponse)(nil),     // 30: fairlead.v1.SubscribeResponse
+	(*ViewChanges)(nil),           // 31: fairlead.v1.ViewChanges
+	(*AdmissionParams)(nil),       // 32: fairlead.v1.AdmissionParams
+	(*SubscribeWelcome)(nil),      // 33: fairlead.v1.SubscribeWelcome
+	(*SubscriptionsRejected)(nil), // 34: fairlead.v1.SubscriptionsRejected
+	(*ViewChange)(nil),            // 35: fairlead.v1.ViewChange
+	(*ViewAttributes)(nil),        // 36: fairlead.v1.ViewAttributes
+	(*ViewPort)(nil),              // 37: fairlead.v1.ViewPort
+	(*RevisionProtocol)(nil),      // 38: fairlead.v1.RevisionProtocol
+	(*DirectoryEntry)(nil),        // 39: fairlead.v1.DirectoryEntry
+	(*ViewFailureCodes)(nil),      // 40: fairlead.v1.ViewFailureCodes
+	(*ViewSlowThreshold)(nil),     // 41: fairlead.v1.ViewSlowThreshold
+	(*ViewFailover)(nil),          // 42: fairlead.v1.ViewFailover
+	(*RegionStatus)(nil),          // 43: fairlead.v1.RegionStatus
+	(*EndpointRemoval)(nil),       // 44: fairlead.v1.EndpointRemoval
+	(*RouteTag)(nil),              // 45: fairlead.v1.RouteTag
+	(*RouteShare)(nil),            // 46: fairlead.v1.RouteShare
+	(*RelayTally)(nil),            // 47: fairlead.v1.RelayTally
+	(*SubscriberCounts)(nil),      // 48: fairlead.v1.SubscriberCounts
+	(*VersionTally)(nil),          // 49: fairlead.v1.VersionTally
+	(*RosterRequest)(nil),         // 50: fairlead.v1.RosterRequest
+	(*Roster)(nil),                // 51: fairlead.v1.Roster
+	(*RosterEntry)(nil),           // 52: fairlead.v1.RosterEntry
+	(*Endpoint)(nil),              // 53: fairlead.v1.Endpoint
+	(*ZoneStatus)(nil),            // 54: fairlead.v1.ZoneStatus
+	nil,                           // 55: fairlead.v1.ViewAttributes.LabelsEntry
+	(*Epoch)(nil),                 // 56: fairlead.v1.Epoch
+	(*Version)(nil),               // 57: fairlead.v1.Version
+	(*durationpb.Duration)(nil),   // 58: google.protobuf.Duration
+	(*TCPPort)(nil),               // 59: fairlead.v1.TCPPort
+	(*timestamppb.Timestamp)(nil), // 60: google.protobuf.Timestamp
+	(*Route)(nil),                 // 61: fairlead.v1.Route
 }
 var file_fairlead_v1_view_proto_depIdxs = []int32{
 	3,  // 0: fairlead.v1.WatchRoutesRequest.hello:type_name -> fairlead.v1.RouteHello
 	5,  // 1: fairlead.v1.WatchRoutesRequest.ack:type_name -> fairlead.v1.RouteAck
 	7,  // 2: fairlead.v1.WatchRoutesRequest.heartbeat:type_name -> fairlead.v1.Heartbeat
-	14, // 3: fairlead.v1.WatchRoutesRequest.goodbye:type_name -> fairlead.v1.RouteGoodbye
+	15, // 3: fairlead.v1.WatchRoutesRequest.goodbye:type_name -> fairlead.v1.RouteGoodbye
 	4,  // 4: fairlead.v1.RouteHello.serving:type_name -> fairlead.v1.SnapshotRef
 	4,  // 5: fairlead.v1.RouteHello.persisted:type_name -> fairlead.v1.SnapshotRef
-	55, // 6: fairlead.v1.RouteHello.epoch:type_name -> fairlead.v1.Epoch
-	56, // 7: fairlead.v1.SnapshotRef.version:type_name -> fairlead.v1.Version
+	56, // 6: fairlead.v1.RouteHello.epoch:type_name -> fairlead.v1.Epoch
+	57, // 7: fairlead.v1.SnapshotRef.version:type_name -> fairlead.v1.Version
 	4,  // 8: fairlead.v1.RouteAck.serving:type_name -> fairlead.v1.SnapshotRef
 	4,  // 9: fairlead.v1.RouteAck.persisted:type_name -> fairlead.v1.SnapshotRef
 	6,  // 10: fairlead.v1.RouteAck.rejected:type_name -> fairlead.v1.ServiceRejection
-	57, // 11: fairlead.v1.ServiceRejection.retry:type_name -> google.protobuf.Duration
-	13, // 12: fairlead.v1.Heartbeat.waiting:type_name -> fairlead.v1.WaitingRequests
-	57, // 13: fairlead.v1.Heartbeat.age:type_name -> google.protobuf.Duration
-	9,  // 14: fairlead.v1.Heartbeat.https:type_name -> fairlead.v1.HTTPSReport
-	11, // 15: fairlead.v1.Heartbeat.saturated:type_name -> fairlead.v1.Saturation
-	12, // 16: fairlead.v1.Heartbeat.handshake_failures:type_name -> fairlead.v1.HandshakeFailure
-	8,  // 17: fairlead.v1.Heartbeat.region_traffic:type_name -> fairlead.v1.RegionTraffic
-	10, // 18: fairlead.v1.HTTPSReport.certificates:type_name -> fairlead.v1.HostCertificate
-	58, // 19: fairlead.v1.HostCertificate.not_after:type_name -> google.protobuf.Timestamp
-	16, // 20: fairlead.v1.WatchRoutesResponse.welcome:type_name -> fairlead.v1.RouteWelcome
-	18, // 21: fairlead.v1.WatchRoutesResponse.routes:type_name -> fairlead.v1.RouteDelta
-	7,  // 22: fairlead.v1.WatchRoutesResponse.heartbeat:type_name -> fairlead.v1.Heartbeat
-	17, // 23: fairlead.v1.WatchRoutesResponse.rejection:type_name -> fairlead.v1.StreamRejection
-	55, // 24: fairlead.v1.RouteWelcome.epoch:type_name -> fairlead.v1.Epoch
-	57, // 25: fairlead.v1.StreamRejection.retry:type_name -> google.protobuf.Duration
-	56, // 26: fairlead.v1.RouteDelta.base:type_name -> fairlead.v1.Version
-	56, // 27: fairlead.v1.RouteDelta.to:type_name -> fairlead.v1.Version
-	55, // 28: fairlead.v1.RouteDelta.epoch:type_name -> fairlead.v1.Epoch
-	59, // 29: fairlead.v1.RouteDelta.changed:type_name -> fairlead.v1.Route
-	21, // 30: fairlead.v1.SubscribeRequest.hello:type_name -> fairlead.v1.SubscribeHello
-	23, // 31: fairlead.v1.SubscribeRequest.edit:type_name -> fairlead.v1.SubscriptionEdit
-	25, // 32: fairlead.v1.SubscribeRequest.applied:type_name -> fairlead.v1.ViewsApplied
-	7,  // 33: fairlead.v1.SubscribeRequest.heartbeat:type_name -> fairlead.v1.Heartbeat
-	46, // 34: fairlead.v1.SubscribeRequest.tally:type_name -> fairlead.v1.RelayTally
-	50, // 35: fairlead.v1.SubscribeRequest.roster:type_name -> fairlead.v1.Roster
-	20, // 36: fairlead.v1.SubscribeRequest.relay:type_name -> fairlead.v1.RelayState
-	22, // 37: fairlead.v1.SubscribeHello.outage:type_name -> fairlead.v1.OutageReport
-	24, // 38: fairlead.v1.SubscriptionEdit.add:type_name -> fairlead.v1.Subscription
-	4,  // 39: fairlead.v1.Subscription.cached:type_name -> fairlead.v1.SnapshotRef
-	28, // 40: fairlead.v1.ViewsApplied.views:type_name -> fairlead.v1.AppliedView
-	27, // 41: fairlead.v1.ViewsApplied.clients:type_name -> fairlead.v1.DownstreamClient
-	26, // 42: fairlead.v1.ViewsApplied.unlisted:type_name -> fairlead.v1.ServiceUse
-	28, // 43: fairlead.v1.DownstreamClient.views:type_name -> fairlead.v1.AppliedView
-	32, // 44: fairlead.v1.SubscribeResponse.welcome:type_name -> fairlead.v1.SubscribeWelcome
-	34, // 45: fairlead.v1.SubscribeResponse.change:type_name -> fairlead.v1.ViewChange
-	33, // 46: fairlead.v1.SubscribeResponse.rejected:type_name -> fairlead.v1.SubscriptionsRejected
-	7,  // 47: fairlead.v1.SubscribeResponse.heartbeat:type_name -> fairlead.v1.Heartbeat
-	17, // 48: fairlead.v1.SubscribeResponse.rejection:type_name -> fairlead.v1.StreamRejection
-	49, // 49: fairlead.v1.SubscribeResponse.roster_request:type_name -> fairlead.v1.RosterRequest
-	31, // 50: fairlead.v1.SubscribeResponse.admission:type_name -> fairlead.v1.AdmissionParams
-	30, // 51: fairlead.v1.SubscribeResponse.changes:type_name -> fairlead.v1.ViewChanges
-	34, // 52: fairlead.v1.ViewChanges.changes:type_name -> fairlead.v1.ViewChange
-	57, // 53: fairlead.v1.AdmissionParams.spread:type_name -> google.protobuf.Duration
-	55, // 54: fairlead.v1.SubscribeWelcome.epoch:type_name -> fairlead.v1.Epoch
-	57, // 55: fairlead.v1.SubscribeWelcome.age:type_name -> google.protobuf.Duration
-	31, // 56: fairlead.v1.SubscribeWelcome.admission:type_name -> fairlead.v1.AdmissionParams
-	6,  // 57: fairlead.v1.SubscriptionsRejected.services:type_name -> fairlead.v1.ServiceRejection
-	52, // 58: fairlead.v1.ViewChange.put:type_name -> fairlead.v1.Endpoint
-	43, // 59: fairlead.v1.ViewChange.removed:type_name -> fairlead.v1.EndpointRemoval
-	53, // 60: fairlead.v1.ViewChange.zones:type_name -> fairlead.v1.ZoneStatus
-	35, // 61: fairlead.v1.ViewChange.attributes:type_name -> fairlead.v1.ViewAttributes
-	55, // 62: fairlead.v1.ViewChange.epoch:type_name -> fairlead.v1.Epoch
-	54, // 63: fairlead.v1.ViewAttributes.labels:type_name -> fairlead.v1.ViewAttributes.LabelsEntry
-	44, // 64: fairlead.v1.ViewAttributes.tags:type_name -> fairlead.v1.RouteTag
-	45, // 65: fairlead.v1.ViewAttributes.shares:type_name -> fairlead.v1.RouteShare
-	41, // 66: fairlead.v1.ViewAttributes.failover:type_name -> fairlead.v1.ViewFailover
-	39, // 67: fairlead.v1.ViewAttributes.failure_codes:type_name -> fairlead.v1.ViewFailureCodes
-	40, // 68: fairlead.v1.ViewAttributes.slow:type_name -> fairlead.v1.ViewSlowThreshold
-	36, // 69: fairlead.v1.ViewAttributes.ports:type_name -> fairlead.v1.ViewPort
-	37, // 70: fairlead.v1.ViewAttributes.protocols:type_name -> fairlead.v1.RevisionProtocol
-	38, // 71: fairlead.v1.ViewAttributes.directory:type_name -> fairlead.v1.DirectoryEntry
-	42, // 72: fairlead.v1.ViewFailover.regions:type_name -> fairlead.v1.RegionStatus
-	0,  // 73: fairlead.v1.EndpointRemoval.reason:type_name -> fairlead.v1.RemovalReason
-	47, // 74: fairlead.v1.RelayTally.services:type_name -> fairlead.v1.SubscriberCounts
-	57, // 75: fairlead.v1.RelayTally.deferred_for:type_name -> google.protobuf.Duration
-	48, // 76: fairlead.v1.SubscriberCounts.versions:type_name -> fairlead.v1.VersionTally
-	51, // 77: fairlead.v1.Roster.entries:type_name -> fairlead.v1.RosterEntry
-	22, // 78: fairlead.v1.RosterEntry.outage:type_name -> fairlead.v1.OutageReport
-	1,  // 79: fairlead.v1.Endpoint.verdict:type_name -> fairlead.v1.Verdict
-	0,  // 80: fairlead.v1.Endpoint.removal_reason:type_name -> fairlead.v1.RemovalReason
-	2,  // 81: fairlead.v1.RouteService.WatchRoutes:input_type -> fairlead.v1.WatchRoutesRequest
-	19, // 82: fairlead.v1.SubscriptionService.Subscribe:input_type -> fairlead.v1.SubscribeRequest
-	15, // 83: fairlead.v1.RouteService.WatchRoutes:output_type -> fairlead.v1.WatchRoutesResponse
-	29, // 84: fairlead.v1.SubscriptionService.Subscribe:output_type -> fairlead.v1.SubscribeResponse
-	83, // [83:85] is the sub-list for method output_type
-	81, // [81:83] is the sub-list for method input_type
-	81, // [81:81] is the sub-list for extension type_name
-	81, // [81:81] is the sub-list for extension extendee
-	0,  // [0:81] is the sub-list for field type_name
+	58, // 11: fairlead.v1.ServiceRejection.retry:type_name -> google.protobuf.Duration
+	14, // 12: fairlead.v1.Heartbeat.waiting:type_name -> fairlead.v1.WaitingRequests
+	58, // 13: fairlead.v1.Heartbeat.age:type_name -> google.protobuf.Duration
+	10, // 14: fairlead.v1.Heartbeat.https:type_name -> fairlead.v1.HTTPSReport
+	12, // 15: fairlead.v1.Heartbeat.saturated:type_name -> fairlead.v1.Saturation
+	13, // 16: fairlead.v1.Heartbeat.handshake_failures:type_name -> fairlead.v1.HandshakeFailure
+	9,  // 17: fairlead.v1.Heartbeat.region_traffic:type_name -> fairlead.v1.RegionTraffic
+	8,  // 18: fairlead.v1.Heartbeat.tcp_ports:type_name -> fairlead.v1.TCPPortState
+	59, // 19: fairlead.v1.TCPPortState.port:type_name -> fairlead.v1.TCPPort
+	11, // 20: fairlead.v1.HTTPSReport.certificates:type_name -> fairlead.v1.HostCertificate
+	60, // 21: fairlead.v1.HostCertificate.not_after:type_name -> google.protobuf.Timestamp
+	17, // 22: fairlead.v1.WatchRoutesResponse.welcome:type_name -> fairlead.v1.RouteWelcome
+	19, // 23: fairlead.v1.WatchRoutesResponse.routes:type_name -> fairlead.v1.RouteDelta
+	7,  // 24: fairlead.v1.WatchRoutesResponse.heartbeat:type_name -> fairlead.v1.Heartbeat
+	18, // 25: fairlead.v1.WatchRoutesResponse.rejection:type_name -> fairlead.v1.StreamRejection
+	56, // 26: fairlead.v1.RouteWelcome.epoch:type_name -> fairlead.v1.Epoch
+	58, // 27: fairlead.v1.StreamRejection.retry:type_name -> google.protobuf.Duration
+	57, // 28: fairlead.v1.RouteDelta.base:type_name -> fairlead.v1.Version
+	57, // 29: fairlead.v1.RouteDelta.to:type_name -> fairlead.v1.Version
+	56, // 30: fairlead.v1.RouteDelta.epoch:type_name -> fairlead.v1.Epoch
+	61, // 31: fairlead.v1.RouteDelta.changed:type_name -> fairlead.v1.Route
+	22, // 32: fairlead.v1.SubscribeRequest.hello:type_name -> fairlead.v1.SubscribeHello
+	24, // 33: fairlead.v1.SubscribeRequest.edit:type_name -> fairlead.v1.SubscriptionEdit
+	26, // 34: fairlead.v1.SubscribeRequest.applied:type_name -> fairlead.v1.ViewsApplied
+	7,  // 35: fairlead.v1.SubscribeRequest.heartbeat:type_name -> fairlead.v1.Heartbeat
+	47, // 36: fairlead.v1.SubscribeRequest.tally:type_name -> fairlead.v1.RelayTally
+	51, // 37: fairlead.v1.SubscribeRequest.roster:type_name -> fairlead.v1.Roster
+	21, // 38: fairlead.v1.SubscribeRequest.relay:type_name -> fairlead.v1.RelayState
+	23, // 39: fairlead.v1.SubscribeHello.outage:type_name -> fairlead.v1.OutageReport
+	25, // 40: fairlead.v1.SubscriptionEdit.add:type_name -> fairlead.v1.Subscription
+	4,  // 41: fairlead.v1.Subscription.cached:type_name -> fairlead.v1.SnapshotRef
+	29, // 42: fairlead.v1.ViewsApplied.views:type_name -> fairlead.v1.AppliedView
+	28, // 43: fairlead.v1.ViewsApplied.clients:type_name -> fairlead.v1.DownstreamClient
+	27, // 44: fairlead.v1.ViewsApplied.unlisted:type_name -> fairlead.v1.ServiceUse
+	29, // 45: fairlead.v1.DownstreamClient.views:type_name -> fairlead.v1.AppliedView
+	33, // 46: fairlead.v1.SubscribeResponse.welcome:type_name -> fairlead.v1.SubscribeWelcome
+	35, // 47: fairlead.v1.SubscribeResponse.change:type_name -> fairlead.v1.ViewChange
+	34, // 48: fairlead.v1.SubscribeResponse.rejected:type_name -> fairlead.v1.SubscriptionsRejected
+	7,  // 49: fairlead.v1.SubscribeResponse.heartbeat:type_name -> fairlead.v1.Heartbeat
+	18, // 50: fairlead.v1.SubscribeResponse.rejection:type_name -> fairlead.v1.StreamRejection
+	50, // 51: fairlead.v1.SubscribeResponse.roster_request:type_name -> fairlead.v1.RosterRequest
+	32, // 52: fairlead.v1.SubscribeResponse.admission:type_name -> fairlead.v1.AdmissionParams
+	31, // 53: fairlead.v1.SubscribeResponse.changes:type_name -> fairlead.v1.ViewChanges
+	35, // 54: fairlead.v1.ViewChanges.changes:type_name -> fairlead.v1.ViewChange
+	58, // 55: fairlead.v1.AdmissionParams.spread:type_name -> google.protobuf.Duration
+	56, // 56: fairlead.v1.SubscribeWelcome.epoch:type_name -> fairlead.v1.Epoch
+	58, // 57: fairlead.v1.SubscribeWelcome.age:type_name -> google.protobuf.Duration
+	32, // 58: fairlead.v1.SubscribeWelcome.admission:type_name -> fairlead.v1.AdmissionParams
+	6,  // 59: fairlead.v1.SubscriptionsRejected.services:type_name -> fairlead.v1.ServiceRejection
+	53, // 60: fairlead.v1.ViewChange.put:type_name -> fairlead.v1.Endpoint
+	44, // 61: fairlead.v1.ViewChange.removed:type_name -> fairlead.v1.EndpointRemoval
+	54, // 62: fairlead.v1.ViewChange.zones:type_name -> fairlead.v1.ZoneStatus
+	36, // 63: fairlead.v1.ViewChange.attributes:type_name -> fairlead.v1.ViewAttributes
+	56, // 64: fairlead.v1.ViewChange.epoch:type_name -> fairlead.v1.Epoch
+	55, // 65: fairlead.v1.ViewAttributes.labels:type_name -> fairlead.v1.ViewAttributes.LabelsEntry
+	45, // 66: fairlead.v1.ViewAttributes.tags:type_name -> fairlead.v1.RouteTag
+	46, // 67: fairlead.v1.ViewAttributes.shares:type_name -> fairlead.v1.RouteShare
+	42, // 68: fairlead.v1.ViewAttributes.failover:type_name -> fairlead.v1.ViewFailover
+	40, // 69: fairlead.v1.ViewAttributes.failure_codes:type_name -> fairlead.v1.ViewFailureCodes
+	41, // 70: fairlead.v1.ViewAttributes.slow:type_name -> fairlead.v1.ViewSlowThreshold
+	37, // 71: fairlead.v1.ViewAttributes.ports:type_name -> fairlead.v1.ViewPort
+	38, // 72: fairlead.v1.ViewAttributes.protocols:type_name -> fairlead.v1.RevisionProtocol
+	39, // 73: fairlead.v1.ViewAttributes.directory:type_name -> fairlead.v1.DirectoryEntry
+	43, // 74: fairlead.v1.ViewFailover.regions:type_name -> fairlead.v1.RegionStatus
+	0,  // 75: fairlead.v1.EndpointRemoval.reason:type_name -> fairlead.v1.RemovalReason
+	48, // 76: fairlead.v1.RelayTally.services:type_name -> fairlead.v1.SubscriberCounts
+	58, // 77: fairlead.v1.RelayTally.deferred_for:type_name -> google.protobuf.Duration
+	49, // 78: fairlead.v1.SubscriberCounts.versions:type_name -> fairlead.v1.VersionTally
+	52, // 79: fairlead.v1.Roster.entries:type_name -> fairlead.v1.RosterEntry
+	23, // 80: fairlead.v1.RosterEntry.outage:type_name -> fairlead.v1.OutageReport
+	1,  // 81: fairlead.v1.Endpoint.verdict:type_name -> fairlead.v1.Verdict
+	0,  // 82: fairlead.v1.Endpoint.removal_reason:type_name -> fairlead.v1.RemovalReason
+	2,  // 83: fairlead.v1.RouteService.WatchRoutes:input_type -> fairlead.v1.WatchRoutesRequest
+	20, // 84: fairlead.v1.SubscriptionService.Subscribe:input_type -> fairlead.v1.SubscribeRequest
+	16, // 85: fairlead.v1.RouteService.WatchRoutes:output_type -> fairlead.v1.WatchRoutesResponse
+	30, // 86: fairlead.v1.SubscriptionService.Subscribe:output_type -> fairlead.v1.SubscribeResponse
+	85, // [85:87] is the sub-list for method output_type
+	83, // [83:85] is the sub-list for method input_type
+	83, // [83:83] is the sub-list for extension type_name
+	83, // [83:83] is the sub-list for extension extendee
+	0,  // [0:83] is the sub-list for field type_name
 }
 
 func init() { file_fairlead_v1_view_proto_init() }
@@ -5047,14 +5126,14 @@ func file_fairlead_v1_view_proto_init() {
 		(*WatchRoutesRequest_Heartbeat)(nil),
 		(*WatchRoutesRequest_Goodbye)(nil),
 	}
-	file_fairlead_v1_view_proto_msgTypes[13].OneofWrappers = []any{
+	file_fairlead_v1_view_proto_msgTypes[14].OneofWrappers = []any{
 		(*WatchRoutesResponse_Welcome)(nil),
 		(*WatchRoutesResponse_Routes)(nil),
 		(*WatchRoutesResponse_Heartbeat)(nil),
 		(*WatchRoutesResponse_Rejection)(nil),
 		(*WatchRoutesResponse_Federation)(nil),
 	}
-	file_fairlead_v1_view_proto_msgTypes[17].OneofWrappers = []any{
+	file_fairlead_v1_view_proto_msgTypes[18].OneofWrappers = []any{
 		(*SubscribeRequest_Hello)(nil),
 		(*SubscribeRequest_Edit)(nil),
 		(*SubscribeRequest_Applied)(nil),
@@ -5063,7 +5142,7 @@ func file_fairlead_v1_view_proto_init() {
 		(*SubscribeRequest_Roster)(nil),
 		(*SubscribeRequest_Relay)(nil),
 	}
-	file_fairlead_v1_view_proto_msgTypes[27].OneofWrappers = []any{
+	file_fairlead_v1_view_proto_msgTypes[28].OneofWrappers = []any{
 		(*SubscribeResponse_Welcome)(nil),
 		(*SubscribeResponse_Change)(nil),
 		(*SubscribeResponse_Rejected)(nil),
@@ -5079,7 +5158,7 @@ func file_fairlead_v1_view_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_fairlead_v1_view_proto_rawDesc), len(file_fairlead_v1_view_proto_rawDesc)),
 			NumEnums:      2,
-			NumMessages:   53,
+			NumMessages:   54,
 			NumExtensions: 0,
 			NumServices:   2,
 		},

@@ -66,6 +66,7 @@ var classes = map[alert.Reason]class{
 	"SpillingToRegion":      {Warning, 30 * time.Second, "", "spilling-to-another-region"},
 	"FailoverUnavailable":   {Warning, 5 * time.Minute, "", "spilling-to-another-region"},
 	"MTLSHandshakeFailed":   {Warning, 2 * time.Minute, "gateway", "requests-are-failing"},
+	"TCPPortUnavailable":    {Warning, 2 * time.Minute, "gateway", "requests-are-failing"},
 	"InstanceQuarantined":   {Warning, 0, "instance", "instance-quarantined"},
 	"InstanceAvoided":       {Warning, 30 * time.Second, "", "instance-avoided"},
 	"SlowInstance":          {Warning, 5 * time.Minute, "", "slow-instance"},

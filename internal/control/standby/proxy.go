@@ -18,6 +18,7 @@ import (
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/emptypb"
 
+	"github.com/fairlead-platform/fairlead/api/fairlead/v1/fairleadv1connect"
 	"github.com/fairlead-platform/fairlead/internal/base/authz/rpcauth"
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 	"github.com/fairlead-platform/fairlead/internal/base/identity"
@@ -95,7 +96,22 @@ func (px *Proxy) Wrap(localHandler http.Handler) http.Handler {
 			defer cancel()
 			r = r.WithContext(ctx)
 		}
-		px.reverseProxyTo(leader.Address, r).ServeHTTP(rw, r)
+		proxy := px.reverseProxyTo(leader.Address, r)
+		if r.URL.Path == fairleadv1connect.ServiceAPIServicePortForwardProcedure {
+			// On a shared connection, data that an instance does not read would block all other requests.
+			conn, err := px.transport.NewClientConn(ctx, "https", leader.Address)
+			if err != nil {
+				proxy.ErrorHandler(rw, r, err)
+				return
+			}
+			context.AfterFunc(ctx, func() { conn.Close() })
+			rewrite := proxy.Rewrite
+			proxy.Transport, proxy.Rewrite = conn, func(p *httputil.ProxyRequest) {
+				rewrite(p)
+				p.Out.Body = r.Body // unless the transport can close it, the response ends only at the client's next message
+			}
+		}
+		proxy.ServeHTTP(rw, r)
 	})
 }
 

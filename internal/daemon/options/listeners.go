@@ -1,10 +1,14 @@
 package options
 
-import "errors"
+import (
+	"errors"
+	"slices"
+)
 
 // Listeners configures a gateway's optional listeners.
 type Listeners struct {
 	InternalListen string   `name:"internal-listen" placeholder:"ADDR" help:"Listen address that also reaches cluster-local services. Clients are not authenticated, so use a private network."`
+	TCPPorts       []Range  `name:"tcp-ports" placeholder:"FIRST-LAST" help:"Ports or ranges that services may take with 'fairlead expose --tcp-port'. Default: none, but 1024-19999 under 'fairlead up' if the gateway listens only on loopback."`
 	HTTPS          string   `name:"https" placeholder:"ADDR" help:"Listen address for HTTPS, such as :443. Requires --tls-cert or --acme-email."`
 	HTTPSRedirect  bool     `name:"https-redirect" help:"Redirect HTTP requests to HTTPS if their host name has a certificate."`
 	TLSCerts       []string `name:"tls-cert" sep:"none" placeholder:"FILE" help:"PEM certificate chain, reloaded when it changes. May be repeated."`
@@ -35,4 +39,9 @@ func (l Listeners) Check(proxy Proxy) error {
 		return errors.New("--proxy-protocol requires --trusted-proxy CIDR")
 	}
 	return nil
+}
+
+// AllowTCPPort reports whether a service may take a port.
+func (l Listeners) AllowTCPPort(port int) bool {
+	return slices.ContainsFunc(l.TCPPorts, func(r Range) bool { return int(r.First) <= port && port <= int(r.Last) })
 }

@@ -37,12 +37,15 @@ func (p *Period) UnmarshalText(text []byte) error {
 	return nil
 }
 
-// Range is an inclusive range of IDs or ports, written as FIRST-LAST.
+// Range is an inclusive range of IDs or ports, written as FIRST-LAST or as one number.
 type Range struct{ First, Last uint32 }
 
 // UnmarshalText parses a range.
 func (r *Range) UnmarshalText(text []byte) error {
-	from, to, _ := strings.Cut(string(text), "-")
+	from, to, isRange := strings.Cut(string(text), "-")
+	if !isRange {
+		to = from
+	}
 	first, firstErr := strconv.ParseUint(from, 10, 31)
 	last, lastErr := strconv.ParseUint(to, 10, 31)
 	if firstErr != nil || lastErr != nil || first == 0 || first > last {

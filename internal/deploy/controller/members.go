@@ -85,7 +85,7 @@ func (c *Controller) AdmitHost(ctx context.Context, h fleet.Host, peerEpoch view
 	if err := t.members.checkAddressChange(t.cache.hostRecord(h.Name).Value, h); err != nil {
 		return view.Epoch{}, err
 	}
-	h.IPConfirmed = false
+	h.IPConfirmed, h.Local = false, false
 	err = retryStale(func() error {
 		old := t.cache.hostRecord(h.Name)
 		h.Draining = old.Value.Draining

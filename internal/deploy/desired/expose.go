@@ -5,6 +5,7 @@ import (
 	"context"
 	"encoding/json"
 	"slices"
+	"strconv"
 
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 	"github.com/fairlead-platform/fairlead/internal/control/ownership"
@@ -15,6 +16,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/schema/policy"
 	"github.com/fairlead-platform/fairlead/internal/store"
 	"github.com/fairlead-platform/fairlead/internal/store/records"
+	"github.com/fairlead-platform/fairlead/view"
 )
 
 // Expose creates or replaces a service's exposure, and returns the sequence of that store commit. It sets
@@ -36,6 +38,9 @@ func (w *Writer) Expose(ctx context.Context, r Request, e policy.Exposure) (uint
 				return err
 			}
 			e.Source = cmp.Or(owner.Source, former)
+		}
+		if err := w.claimTCPPort(ctx, tx, e); err != nil {
+			return err
 		}
 		old := ix.Exposure(r.Service)
 		records.Put(tx, policy.KindExposure, r.Service, old.Version, e)
@@ -97,18 +102,39 @@ func (w *Writer) changeExposure(
 
 // checkExposable returns an error if e cannot have its effect.
 func checkExposable(e policy.Exposure, owner string, s *service.Snapshot, ix *exposure.Index) error {
-	switch {
+	switch tcp := ix.Access(s).Reason == exposure.ReasonTCP; {
 	case owner == ownership.Job:
 		return errcode.New(errcode.Invalid, "", "cannot expose %s: a job has no port", e.Service)
-	case ix.Access(s).Reason == exposure.ReasonTCP:
-		return errcode.New(errcode.Invalid, "for its addresses, run: fairlead resolve "+e.Service,
-			"cannot expose %s: gateways do not carry tcp", e.Service)
+	case tcp && e.TCPPort == 0:
+		return errcode.New(errcode.Invalid, "add --tcp-port PORT, or connect from your machine with: fairlead port-forward "+e.Service+" LOCAL_PORT",
+			"cannot expose %s without exposure.tcpPort: its protocol is tcp", e.Service)
+	case !tcp && e.TCPPort != 0 && s.Desired.Value.Template.Protocol != view.TCP:
+		return errcode.New(errcode.Invalid, "use --tcp-port 0, or first set the protocol in the service's deployment or policy",
+			"cannot expose %s with exposure.tcpPort: its protocol is not tcp", e.Service)
 	case s.ClusterLocal() && !e.ClusterLocal:
 		return errcode.New(errcode.Invalid,
 			"add --visibility cluster-local, or first run: fairlead deploy "+e.Service+" --visibility public",
 			"cannot expose %s on public listeners: it is deployed as cluster-local", e.Service)
 	}
 	return nil
+}
+
+// claimTCPPort takes e's TCP port, if it has one, unless another service does.
+func (w *Writer) claimTCPPort(ctx context.Context, tx *records.Tx, e policy.Exposure) error {
+	if e.TCPPort == 0 {
+		return nil
+	}
+	port := strconv.Itoa(e.TCPPort)
+	holder, version, _, err := records.Get(ctx, w.Store, policy.KindTCPPort, port)
+	if err == nil && holder != "" && holder != e.Service {
+		var other policy.Exposure
+		if other, _, _, err = records.Get(ctx, w.Store, policy.KindExposure, holder); other.TCPPort == e.TCPPort {
+			return errcode.New(errcode.Invalid, "choose another port", "invalid exposure.tcpPort: service %s has port %s", holder, port).
+				WithReason("TCPPortTaken")
+		}
+	}
+	records.Put(tx, policy.KindTCPPort, port, version, e.Service)
+	return records.IgnoreCorrupt(err)
 }
 
 // setExposedHostNames claims hosts for a service's exposure, and releases the other claims of old.

@@ -132,7 +132,7 @@ func saturationAlerts(name string, gateways []service.KnownGateway, scale, confi
 			scale+", or "+configure+" with a higher --concurrency.", queued, requests, name)
 	}
 	if len(upgrades) > 0 {
-		out.Add("UpgradesSaturated", "Instances are at their limit of WebSockets, so new ones are rejected (at {gateways}). "+
+		out.Add("UpgradesSaturated", "Instances are at their limit of WebSockets or TCP connections, so new ones are rejected (at {gateways}). "+
 			scale+", or restart the gateways with a higher --max-upgrades.", upgrades, name)
 	}
 	return out

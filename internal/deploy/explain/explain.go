@@ -78,7 +78,9 @@ type explainer struct {
 }
 
 // symptoms are the alerts that an operation in progress explains better, and that do not hold it up.
-var symptoms = []alert.Reason{"MTLSHandshakeFailed", "PlacementBlocked", "ConcurrencySaturated", "UpgradesSaturated", "InstancesUnsupervised"}
+var symptoms = []alert.Reason{
+	"MTLSHandshakeFailed", "PlacementBlocked", "ConcurrencySaturated", "UpgradesSaturated", "InstancesUnsupervised", "TCPPortUnavailable",
+}
 
 func newExplainer(input Input) *explainer {
 	w := *input.Cluster

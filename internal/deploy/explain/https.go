@@ -114,3 +114,12 @@ func HandshakeAlerts(name string, gateways []service.KnownGateway) (out alert.Li
 	}
 	return out
 }
+
+// TCPPortAlerts reports a connected gateway that cannot listen on the service's TCP port.
+func TCPPortAlerts(name string, g routing.GatewayState) (out alert.List) {
+	if p := g.TCPPorts[name]; g.Connected && p.Error != "" {
+		out.Add("TCPPortUnavailable", "Gateway {gateway} cannot listen on port {port}: {error}. It retries every second. "+
+			"To choose another port, run `fairlead expose {service} --tcp-port PORT`.", g.Name, p.Number, p.Error, name)
+	}
+	return out
+}

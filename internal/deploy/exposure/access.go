@@ -1,12 +1,14 @@
 package exposure
 
 import (
+	"cmp"
 	"slices"
 
 	"github.com/fairlead-platform/fairlead/internal/base/authz"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/schema/alert"
 	"github.com/fairlead-platform/fairlead/internal/schema/naming"
+	"github.com/fairlead-platform/fairlead/internal/schema/policy"
 	"github.com/fairlead-platform/fairlead/internal/schema/routing"
 	"github.com/fairlead-platform/fairlead/view"
 )
@@ -36,6 +38,9 @@ type Access struct {
 	Exposed    bool
 	// HasOtherSources is set if the service lists a source that Fairlead does not deploy.
 	HasOtherSources bool
+	// TCP is the gateways' port for the service, and ServicePort the one at which workloads call it. Both may be zero.
+	TCP         routing.TCPPort
+	ServicePort int
 }
 
 // Access decides how the service can be reached. s is empty if the service is not deployed.
@@ -49,6 +54,9 @@ func (ix *Index) Access(s *service.Snapshot) Access {
 	if s.Deployed() && !others {
 		protocol = s.Protocol()
 	}
+	if protocol != view.TCP && e.Value.TCPPort != 0 {
+		e = record[policy.Exposure]{} // the protocol has changed since, and nobody has asked to admit requests
+	}
 	a := Access{
 		Service: s.Service, Visibility: routing.Hidden, Exposed: e.Exists(), HasOtherSources: others,
 		Callers: p.Value.AllowedCallers, Restricted: authz.Restricts(p.Value.AllowedCallers),
@@ -58,7 +66,13 @@ func (ix *Index) Access(s *service.Snapshot) Access {
 	case s.IsPool():
 		a.Reason, a.HostNames = ReasonPool, nil
 	case protocol == view.TCP:
-		a.Reason = ReasonTCP
+		t := s.MainTemplate()
+		if a.Reason, a.ServicePort = ReasonTCP, cmp.Or(t.ServicePort, t.Container.Port); len(p.Value.Ports) > 0 {
+			a.ServicePort = p.Value.Ports[0].Number
+		}
+		if e.Value.TCPPort != 0 {
+			a.TCP = routing.TCPPort{Number: e.Value.TCPPort, Internal: clusterLocal}
+		}
 	case e.corrupt, p.corrupt && !e.Exists():
 		a.Reason = ReasonCorrupt
 	case !s.Deployed() && !e.Value.External && !(others && e.Exists()), ix.ListsSources(s.Service) && !e.Exists():
@@ -79,7 +93,6 @@ func (ix *Index) Access(s *service.Snapshot) Access {
 
 // unreachableCauses explains each reason for which no listener serves a service.
 var unreachableCauses = map[alert.Reason]string{
-	ReasonTCP:        "they do not carry tcp. For its addresses, run `fairlead resolve {service}`.",
 	ReasonPool:       "{service} is a worker pool, which has no port.",
 	ReasonNotExposed: "it is not exposed. To change that, run `fairlead expose {service}`.",
 	ReasonCallerRestricted: "its policy restricts callers. " +
@@ -93,13 +106,28 @@ var unreachableCauses = map[alert.Reason]string{
 // Condition describes the decision for operators. The detail "visibility" is always set.
 func (a Access) Condition() alert.Alert {
 	c := alert.Alert{Reason: a.Reason, Details: map[string]string{"visibility": a.Visibility.String()}}
-	switch a.Visibility {
-	case routing.Public:
+	switch {
+	case a.Reason == ReasonTCP:
+		return a.describeTCP(c)
+	case a.Visibility == routing.Public:
 		c = c.Append("Reachable on all gateway listeners as {hosts}.", a.HostNames)
-	case routing.Internal:
-		c = c.Append("Cluster-local: reachable as {hosts} only at a gateway's --internal-listen address.", a.HostNames)
+	case a.Visibility == routing.Internal:
+		c = c.Append("Cluster-local: workloads call it as http://{service}. Gateways serve it as {hosts} only at their --internal-listen address.",
+			a.Service, a.HostNames)
 	default:
-		return c.Append("Not reachable through gateways: "+unreachableCauses[a.Reason], a.Service)
+		return c.AppendIf(a.Reason != ReasonPool && a.Reason != ReasonCorrupt, "Allowed workloads call it as http://{service}. ", a.Service).
+			Append("Not reachable through gateways: "+unreachableCauses[a.Reason], a.Service)
 	}
 	return c.AppendIf(a.Restricted, " The policy's allowedCallers does not apply to these requests.")
+}
+
+func (a Access) describeTCP(c alert.Alert) alert.Alert {
+	published := a.TCP.Number != 0
+	return c.AppendIf(a.ServicePort != 0, "Workloads call it as {service}:{port}.", a.Service, a.ServicePort).
+		AppendIf(a.ServicePort == 0, "Workloads call it as {service}:PORT, with any port.", a.Service).
+		Append(" From your machine, run `fairlead port-forward {service} LOCAL_PORT`.").
+		AppendIf(published, " It is exposed on the gateways' port {tcp_port}", a.TCP.Number).
+		AppendIf(a.TCP.Internal, ", at their --internal-listen address").
+		AppendIf(published && a.Restricted, ", where the policy's allowedCallers does not apply").
+		AppendIf(published, ".")
 }

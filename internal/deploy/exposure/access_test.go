@@ -80,3 +80,26 @@ func TestAccess_DefaultDenyClosesOnlyTheInternalListener(t *testing.T) {
 		}
 	}
 }
+
+func TestAccess_TCPPort(t *testing.T) {
+	const port = `{"tcpPort": 5432}`
+	for name, c := range map[string]struct {
+		protocol     view.Protocol
+		clusterLocal bool
+		exposure     string
+		want         routing.TCPPort
+	}{
+		"not asked":        {view.TCP, false, "{}", routing.TCPPort{}},
+		"public":           {view.TCP, false, port, routing.TCPPort{Number: 5432}},
+		"becoming private": {view.TCP, true, port, routing.TCPPort{Number: 5432, Internal: true}},
+		"no longer tcp":    {view.HTTP, false, port, routing.TCPPort{}},
+	} {
+		ix, s := NewIndex(), service.Snapshot{Service: "db"}
+		s.Desired.Version, s.Desired.Value.Template.Protocol, s.Desired.Value.ClusterLocal = 1, c.protocol, c.clusterLocal
+		ix.Put(policy.KindExposure.Name, "db", 1, []byte(c.exposure))
+		ix.Put(policy.Kind.Name, "db", 1, []byte(`{"allowedCallers": ["caller/a"]}`))
+		if r, _ := ix.Route(&s, routing.Route{Service: "db"}, true); r.TCP != c.want || r.Visibility != routing.Hidden {
+			t.Errorf("%s: port %+v and visibility %v, want %+v and hidden", name, r.TCP, r.Visibility, c.want)
+		}
+	}
+}

@@ -6,6 +6,7 @@ package exposure
 import (
 	"cmp"
 	"maps"
+	"math"
 	"slices"
 
 	"github.com/fairlead-platform/fairlead/internal/base/authz"
@@ -18,6 +19,11 @@ import (
 
 // Normalize returns e with its defaults applied, or a [*naming.InputError].
 func Normalize(e policy.Exposure) (_ policy.Exposure, err error) {
+	if e.TCPPort < 0 || e.TCPPort > math.MaxUint16 {
+		return e, naming.Invalidf("use a port from 1 to 65535", "invalid exposure.tcpPort %d", e.TCPPort)
+	} else if e.TCPPort != 0 && (len(e.HostNames) > 0 || e.Idempotent) {
+		return e, naming.Invalidf("remove them", "exposure.hostNames and exposure.idempotent have no effect with a TCP port")
+	}
 	if !e.External {
 		if len(e.HostNames) > 0 || e.Concurrency != 0 || e.RequestTimeout != 0 || e.Idempotent {
 			return e, naming.Invalidf("set them with `fairlead deploy "+e.Service+"`, or in its manifest's template",
@@ -111,12 +117,12 @@ func (ix *Index) Route(s *service.Snapshot, deployed routing.Route, routed bool)
 	live := routed && !deployed.Deleted
 	if !e.Value.External && !(access.HasOtherSources && e.Exists()) {
 		if live {
-			deployed.Visibility = max(deployed.Visibility, access.Visibility)
+			deployed.Visibility, deployed.TCP = max(deployed.Visibility, access.Visibility), access.TCP
 		}
 		return deployed, routed
 	}
 	r := routing.Route{
-		Service: s.Service, Sequence: e.Version, Visibility: access.Visibility,
+		Service: s.Service, Sequence: e.Version, Visibility: access.Visibility, TCP: access.TCP,
 		Hosts: append([]string{naming.LocalHost(s.Service)}, e.Value.HostNames...),
 		// As in the service's view, the only request group is named after the service.
 		Splits:          []routing.Split{{Percent: 100, Group: s.Service, Allowed: []string{routing.AnyRevision}}},

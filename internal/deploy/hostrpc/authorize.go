@@ -1,6 +1,7 @@
 package hostrpc
 
 import (
+	"cmp"
 	"context"
 	"crypto/sha256"
 	"encoding/json"
@@ -39,6 +40,13 @@ func connectsFrom(ctx context.Context, ip string) bool {
 	}
 	source, _, err := net.SplitHostPort(p.Addr.String())
 	return err == nil && source == ip
+}
+
+// connectsLocally reports whether the peer's connection comes from this machine.
+func connectsLocally(ctx context.Context) bool {
+	p, _ := peer.FromContext(ctx)
+	own, ok := cmp.Or(p, &peer.Peer{}).LocalAddr.(*net.TCPAddr)
+	return ok && (own.IP.IsLoopback() || connectsFrom(ctx, own.IP.String()))
 }
 
 // assignmentToken returns signed proof that a slot is assigned to host, or "" without a Signer.

@@ -125,7 +125,7 @@ func (s *Server) receiveHello(st attachStream) (fleet.Host, *pb.HostHello, error
 		err = errcode.New(errcode.Invalid, "", "cannot attach: %.64q is not an IP address", hello.GetIp())
 	}
 	ip := hello.GetIp()
-	h := fleet.Host{Name: hello.GetName(), Zone: hello.GetZone(), IP: ip, IPConfirmed: connectsFrom(st.Context(), ip)}
+	h := fleet.Host{Name: hello.GetName(), Zone: hello.GetZone(), IP: ip, IPConfirmed: connectsFrom(st.Context(), ip), Local: connectsLocally(st.Context())}
 	return h, hello, errcode.ToGRPC(err)
 }
 

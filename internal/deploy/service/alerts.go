@@ -38,16 +38,15 @@ func (s *Snapshot) Alerts(cs *ClusterState) alert.List {
 // not errors, because a deploy inherits the settings that it does not mention.
 func (d Desired) UnusedSettings() (out alert.List) {
 	t, a := d.Template, d.Autoscaling
-	const noGateway = "gateways do not carry tcp"
+	const noRequests = "it applies to HTTP requests, and the protocol is tcp"
 	tcp := t.EffectiveProtocol() == view.TCP
 	for _, s := range []struct {
 		unused         bool
 		setting, cause string
 	}{
-		{tcp && t.RequestTimeout != 0, "request timeout", noGateway},
-		{tcp && t.Concurrency != 0 && !a.Enabled(), "concurrency limit", noGateway},
-		{tcp && t.Idempotent, "idempotent setting", noGateway},
-		{tcp && len(d.HostNames) > 0, "list of host names", noGateway},
+		{tcp && t.Concurrency != 0 && !a.Enabled(), "concurrency limit", noRequests},
+		{tcp && t.Idempotent, "idempotent setting", noRequests},
+		{tcp && len(d.HostNames) > 0, "list of host names", noRequests},
 		{a.Min > 0 && a.IdleTimeout >= autoscale.ScaleDownDelay, "idle timeout", "the minimum instance count is not 0"},
 		{a.TargetConcurrency > t.MaxConcurrency(), "target concurrency", "the concurrency limit is lower, and is used instead"},
 	} {

@@ -14,7 +14,7 @@ func TestUnusedSettings(t *testing.T) {
 	}{
 		{Desired{Template: Template{RequestTimeout: time.Second, Concurrency: 5}, HostNames: []string{"a.test"}}, 0},
 		{Desired{Template: Template{Protocol: view.TCP}}, 0},
-		{Desired{Template: Template{Protocol: view.TCP, RequestTimeout: time.Second, Concurrency: 5, Idempotent: true}, HostNames: []string{"a.test"}}, 4},
+		{Desired{Template: Template{Protocol: view.TCP, RequestTimeout: time.Second, Concurrency: 5, Idempotent: true}, HostNames: []string{"a.test"}}, 3},
 		{Desired{Autoscaling: Autoscaling{Max: 2, IdleTimeout: time.Hour, TargetConcurrency: 100}}, 0},
 		{Desired{Autoscaling: Autoscaling{Min: 1, Max: 2, IdleTimeout: time.Hour, TargetConcurrency: 101}}, 2},
 	} {

@@ -30,6 +30,8 @@ type Host struct {
 	IP string `json:"ip,omitempty"`
 	// IPConfirmed is true if the host's connection comes from IP. It is not stored.
 	IPConfirmed bool `json:"-"`
+	// Local is true if that connection comes from the leader's machine. It is not stored.
+	Local bool `json:"-"`
 }
 
 // HostState is the leader's current information about a host.

@@ -16,7 +16,7 @@ import (
 // Revoked fields.
 func SameRouting(a, b Route) bool {
 	return a.Service == b.Service && a.Deleted == b.Deleted && a.Limits == b.Limits &&
-		a.Visibility == b.Visibility && a.ViewConcurrency == b.ViewConcurrency &&
+		a.Visibility == b.Visibility && a.ViewConcurrency == b.ViewConcurrency && a.TCP == b.TCP &&
 		slices.Equal(a.Hosts, b.Hosts) && slices.EqualFunc(a.Splits, b.Splits, equalSplits)
 }
 
@@ -41,7 +41,11 @@ func DigestOf(r Route) viewdiff.Digest {
 	for _, s := range r.Revoked {
 		m = m.Nested(7, buf.Text(1, s.Revision).Int(2, int64(s.Start)).Int(3, int64(s.End)).Raw(s.Unrecognized))
 	}
-	return viewdiff.Hash(m.Int(8, int64(r.Visibility)).Int(9, int64(r.ViewConcurrency)).Raw(r.Unrecognized))
+	m = m.Int(8, int64(r.Visibility)).Int(9, int64(r.ViewConcurrency))
+	if p := r.TCP; p != (TCPPort{}) {
+		m = m.Nested(10, buf.Int(1, int64(p.Number)).Bool(2, p.Internal).Raw(p.Unrecognized))
+	}
+	return viewdiff.Hash(m.Raw(r.Unrecognized))
 }
 
 // Route is one service's entry in the route table.
@@ -65,8 +69,17 @@ type Route struct {
 	// service's view. Each gateway sends each of them at most this many concurrent requests. The view's
 	// shares then divide the requests between its sources and the deployed revisions in Splits. If there
 	// are none of those, the only split allows [AnyRevision].
-	ViewConcurrency int            `json:"viewConcurrency,omitempty"`
-	Unrecognized    view.RawFields `json:"unrecognized,omitempty"`
+	ViewConcurrency int `json:"viewConcurrency,omitempty"`
+	// TCP is set if gateways publish the service on a port, whatever its Visibility.
+	TCP          TCPPort        `json:"tcp,omitzero"`
+	Unrecognized view.RawFields `json:"unrecognized,omitempty"`
+}
+
+// TCPPort is a port on which gateways accept connections for a service. The zero value means none.
+type TCPPort struct {
+	Number       int            `json:"number"`
+	Internal     bool           `json:"internal,omitempty"` // it is at the address of the internal listener, instead of the public one
+	Unrecognized view.RawFields `json:"unrecognized,omitempty"`
 }
 
 // FromView reports whether gateways dispatch the route's requests from the service's view alone.

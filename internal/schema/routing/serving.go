@@ -39,17 +39,19 @@ func (s *servingBuilder) add(e *entry, validate func(Route) error) {
 	delete(s.orphaned, service)
 	if err := validateRoute(e.route, validate); err != nil {
 		s.rejected[service] = err.Error()
-		s.restrict(service, e.route.Visibility)
+		s.restrict(e.route)
 		return
 	}
 	delete(s.rejected, service)
 	s.put(e)
 }
 
-// restrict makes the route that is served for a service no more visible than v.
-func (s *servingBuilder) restrict(service string, v Visibility) {
-	if r, served := s.t.Route(service); served && r.Visibility < v {
-		r.Visibility = v
+// restrict makes the route that is served in place of a rejected one no more visible than that.
+func (s *servingBuilder) restrict(rejected Route) {
+	if r, served := s.t.Route(rejected.Service); served && (r.Visibility < rejected.Visibility || r.TCP != rejected.TCP) {
+		if r.Visibility = max(r.Visibility, rejected.Visibility); r.TCP != rejected.TCP {
+			r.TCP = TCPPort{}
+		}
 		s.put(&entry{route: r, digest: DigestOf(r)})
 	}
 }

@@ -161,6 +161,8 @@ type GatewayState struct {
 	Saturated map[string]Saturation
 	// HandshakeFailures has the latest recent mutual TLS failure of each service, as last reported.
 	HandshakeFailures map[string]HandshakeFailure
+	// TCPPorts has the state of each service's TCP port, as last reported.
+	TCPPorts map[string]TCPPortState
 	// HTTPS is nil unless the gateway has reported an HTTPS listener.
 	HTTPS *HTTPSReport
 	// RegionTraffic covers the services that can fail over, as last reported.
@@ -190,6 +192,12 @@ func (l GatewayListeners) Equal(other GatewayListeners) bool {
 type Saturation struct {
 	Requests bool // concurrent requests
 	Upgrades bool // upgraded connections, such as WebSockets
+}
+
+// TCPPortState says whether a gateway listens on a service's TCP port.
+type TCPPortState struct {
+	TCPPort
+	Error string // empty if it listens
 }
 
 // HandshakeFailure is a gateway's failure to establish mutual TLS with an instance.

@@ -60,7 +60,7 @@ func RouteProto(r routing.Route) *pb.Route {
 	p := withUnknownFields(r.Unrecognized, &pb.Route{
 		Service: r.Service, Sequence: r.Sequence, Deleted: r.Deleted,
 		Hosts: r.Hosts, Limits: limitsProto(r.Limits),
-		Visibility: pb.Visibility(r.Visibility), ViewConcurrency: ClampInt32(r.ViewConcurrency),
+		Visibility: pb.Visibility(r.Visibility), ViewConcurrency: ClampInt32(r.ViewConcurrency), Tcp: TCPPortProto(r.TCP),
 	})
 	for _, s := range r.Revoked {
 		p.Revoked = append(p.Revoked, withUnknownFields(s.Unrecognized, &pb.SlotRange{Revision: s.Revision, Start: ClampInt32(s.Start), End: ClampInt32(s.End)}))
@@ -74,12 +74,25 @@ func RouteProto(r routing.Route) *pb.Route {
 	return p
 }
 
+// TCPPortProto encodes a port, or returns nil if there is none.
+func TCPPortProto(p routing.TCPPort) *pb.TCPPort {
+	if p == (routing.TCPPort{}) {
+		return nil
+	}
+	return withUnknownFields(p.Unrecognized, &pb.TCPPort{Number: ClampInt32(p.Number), Internal: p.Internal})
+}
+
+// TCPPort decodes a port. p may be nil.
+func TCPPort(p *pb.TCPPort) routing.TCPPort {
+	return routing.TCPPort{Number: int(p.GetNumber()), Internal: p.GetInternal(), Unrecognized: unknownFields(p)}
+}
+
 // Route decodes a route. The result shares slices with p, so p must not be modified afterwards.
 func Route(p *pb.Route) routing.Route {
 	r := routing.Route{
 		Service: p.GetService(), Sequence: p.GetSequence(), Deleted: p.GetDeleted(),
 		Hosts: NilIfEmpty(p.GetHosts()), Limits: decodeLimits(p.GetLimits()), Unrecognized: unknownFields(p),
-		Visibility: routing.Visibility(p.GetVisibility()), ViewConcurrency: int(p.GetViewConcurrency()),
+		Visibility: routing.Visibility(p.GetVisibility()), ViewConcurrency: int(p.GetViewConcurrency()), TCP: TCPPort(p.GetTcp()),
 	}
 	for _, s := range p.GetRevoked() {
 		r.Revoked = append(r.Revoked, routing.SlotRange{

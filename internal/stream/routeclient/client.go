@@ -60,6 +60,8 @@ type Config struct {
 	QueuedRequests func() map[string]int
 	// Saturation, if set, returns the services that are at a limit, for heartbeats.
 	Saturation func() map[string]routing.Saturation
+	// TCPPorts, if set, returns the state of each service's TCP port, for heartbeats.
+	TCPPorts func() map[string]routing.TCPPortState
 	// HandshakeFailures, if set, returns recent mutual TLS failures by service, for heartbeats.
 	HandshakeFailures func() map[string]routing.HandshakeFailure
 	// HTTPS, if set, returns the state of the certificates, which is sent when the pointer changes.

@@ -262,6 +262,11 @@ func (c *Client) heartbeatMessage() *pb.WatchRoutesRequest {
 			b.HandshakeFailures = append(b.HandshakeFailures, &pb.HandshakeFailure{Service: service, Instance: f.Instance, Reason: f.Reason, Error: text})
 		}
 	}
+	if c.cfg.TCPPorts != nil {
+		for service, p := range c.cfg.TCPPorts() {
+			b.TcpPorts = append(b.TcpPorts, &pb.TCPPortState{Service: service, Port: wire.TCPPortProto(p.TCPPort), Error: p.Error})
+		}
+	}
 	if c.cfg.RegionTraffic != nil {
 		for _, t := range c.cfg.RegionTraffic() {
 			b.RegionTraffic = append(b.RegionTraffic, &pb.RegionTraffic{Service: t.Service, Region: t.Region, Requests: t.Requests, Failures: t.Failures})

@@ -109,6 +109,10 @@ func (s *Server) handleHeartbeat(gs *gatewayStream, b *pb.Heartbeat) {
 			Service: x.GetService(), Region: x.GetRegion(), Requests: x.GetRequests(), Failures: x.GetFailures(),
 		})
 	}
+	g.TCPPorts = map[string]routing.TCPPortState{}
+	for _, x := range b.GetTcpPorts() {
+		g.TCPPorts[x.GetService()] = routing.TCPPortState{TCPPort: wire.TCPPort(x.GetPort()), Error: x.GetError()}
+	}
 	for _, x := range b.GetHandshakeFailures() {
 		g.HandshakeFailures[x.GetService()] = routing.HandshakeFailure{Instance: x.GetInstance(), Reason: x.GetReason(), Error: x.GetError()}
 	}

@@ -98,6 +98,9 @@ const (
 	// ServiceAPIServiceStreamLogsProcedure is the fully-qualified name of the ServiceAPIService's
 	// StreamLogs RPC.
 	ServiceAPIServiceStreamLogsProcedure = "/fairlead.v1.ServiceAPIService/StreamLogs"
+	// ServiceAPIServicePortForwardProcedure is the fully-qualified name of the ServiceAPIService's
+	// PortForward RPC.
+	ServiceAPIServicePortForwardProcedure = "/fairlead.v1.ServiceAPIService/PortForward"
 	// ServiceAPIServiceUploadArtifactProcedure is the fully-qualified name of the ServiceAPIService's
 	// UploadArtifact RPC.
 	ServiceAPIServiceUploadArtifactProcedure = "/fairlead.v1.ServiceAPIService/UploadArtifact"
@@ -165,6 +168,10 @@ type ServiceAPIServiceClient interface {
 	ExplainService(context.Context, *v1.ExplainServiceRequest) (*v1.ExplainServiceResponse, error)
 	ListEvents(context.Context, *v1.ListEventsRequest) (*v1.ListEventsResponse, error)
 	StreamLogs(context.Context, *v1.StreamLogsRequest) (*connect.ServerStreamForClient[v1.StreamLogsResponse], error)
+	// PortForward carries one TCP connection to an instance of a service, and needs HTTP/2. The client
+	// must send a message, which may be empty, at least every 30 seconds until it ends its data by
+	// closing its side of the stream.
+	PortForward(context.Context) (*connect.BidiStreamForClientSimple[v1.PortForwardRequest, v1.PortForwardResponse], error)
 	// UploadArtifact stores a file. The first message carries its digest and size.
 	UploadArtifact(context.Context) (*connect.ClientStreamForClientSimple[v1.UploadArtifactRequest, v1.UploadArtifactResponse], error)
 	// HasArtifact reports whether an artifact is already stored.
@@ -308,6 +315,12 @@ func NewServiceAPIServiceClient(httpClient connect.HTTPClient, baseURL string, o
 			connect.WithSchema(serviceAPIServiceMethods.ByName("StreamLogs")),
 			connect.WithClientOptions(opts...),
 		),
+		portForward: connect.NewClient[v1.PortForwardRequest, v1.PortForwardResponse](
+			httpClient,
+			baseURL+ServiceAPIServicePortForwardProcedure,
+			connect.WithSchema(serviceAPIServiceMethods.ByName("PortForward")),
+			connect.WithClientOptions(opts...),
+		),
 		uploadArtifact: connect.NewClient[v1.UploadArtifactRequest, v1.UploadArtifactResponse](
 			httpClient,
 			baseURL+ServiceAPIServiceUploadArtifactProcedure,
@@ -346,6 +359,7 @@ type serviceAPIServiceClient struct {
 	explainService  *connect.Client[v1.ExplainServiceRequest, v1.ExplainServiceResponse]
 	listEvents      *connect.Client[v1.ListEventsRequest, v1.ListEventsResponse]
 	streamLogs      *connect.Client[v1.StreamLogsRequest, v1.StreamLogsResponse]
+	portForward     *connect.Client[v1.PortForwardRequest, v1.PortForwardResponse]
 	uploadArtifact  *connect.Client[v1.UploadArtifactRequest, v1.UploadArtifactResponse]
 	hasArtifact     *connect.Client[v1.HasArtifactRequest, v1.HasArtifactResponse]
 }
@@ -531,6 +545,11 @@ func (c *serviceAPIServiceClient) StreamLogs(ctx context.Context, req *v1.Stream
 	return c.streamLogs.CallServerStream(ctx, connect.NewRequest(req))
 }
 
+// PortForward calls fairlead.v1.ServiceAPIService.PortForward.
+func (c *serviceAPIServiceClient) PortForward(ctx context.Context) (*connect.BidiStreamForClientSimple[v1.PortForwardRequest, v1.PortForwardResponse], error) {
+	return c.portForward.CallBidiStreamSimple(ctx)
+}
+
 // UploadArtifact calls fairlead.v1.ServiceAPIService.UploadArtifact.
 func (c *serviceAPIServiceClient) UploadArtifact(ctx context.Context) (*connect.ClientStreamForClientSimple[v1.UploadArtifactRequest, v1.UploadArtifactResponse], error) {
 	return c.uploadArtifact.CallClientStreamSimple(ctx)
@@ -581,6 +600,10 @@ type ServiceAPIServiceHandler interface {
 	ExplainService(context.Context, *v1.ExplainServiceRequest) (*v1.ExplainServiceResponse, error)
 	ListEvents(context.Context, *v1.ListEventsRequest) (*v1.ListEventsResponse, error)
 	StreamLogs(context.Context, *v1.StreamLogsRequest, *connect.ServerStream[v1.StreamLogsResponse]) error
+	// PortForward carries one TCP connection to an instance of a service, and needs HTTP/2. The client
+	// must send a message, which may be empty, at least every 30 seconds until it ends its data by
+	// closing its side of the stream.
+	PortForward(context.Context, *connect.BidiStream[v1.PortForwardRequest, v1.PortForwardResponse]) error
 	// UploadArtifact stores a file. The first message carries its digest and size.
 	UploadArtifact(context.Context, *connect.ClientStream[v1.UploadArtifactRequest]) (*v1.UploadArtifactResponse, error)
 	// HasArtifact reports whether an artifact is already stored.
@@ -720,6 +743,12 @@ func NewServiceAPIServiceHandler(svc ServiceAPIServiceHandler, opts ...connect.H
 		connect.WithSchema(serviceAPIServiceMethods.ByName("StreamLogs")),
 		connect.WithHandlerOptions(opts...),
 	)
+	serviceAPIServicePortForwardHandler := connect.NewBidiStreamHandler(
+		ServiceAPIServicePortForwardProcedure,
+		svc.PortForward,
+		connect.WithSchema(serviceAPIServiceMethods.ByName("PortForward")),
+		connect.WithHandlerOptions(opts...),
+	)
 	serviceAPIServiceUploadArtifactHandler := connect.NewClientStreamHandlerSimple(
 		ServiceAPIServiceUploadArtifactProcedure,
 		svc.UploadArtifact,
@@ -776,6 +805,8 @@ func NewServiceAPIServiceHandler(svc ServiceAPIServiceHandler, opts ...connect.H
 			serviceAPIServiceListEventsHandler.ServeHTTP(w, r)
 		case ServiceAPIServiceStreamLogsProcedure:
 			serviceAPIServiceStreamLogsHandler.ServeHTTP(w, r)
+		case ServiceAPIServicePortForwardProcedure:
+			serviceAPIServicePortForwardHandler.ServeHTTP(w, r)
 		case ServiceAPIServiceUploadArtifactProcedure:
 			serviceAPIServiceUploadArtifactHandler.ServeHTTP(w, r)
 		case ServiceAPIServiceHasArtifactProcedure:
@@ -871,6 +902,10 @@ func (UnimplementedServiceAPIServiceHandler) ListEvents(context.Context, *v1.Lis
 
 func (UnimplementedServiceAPIServiceHandler) StreamLogs(context.Context, *v1.StreamLogsRequest, *connect.ServerStream[v1.StreamLogsResponse]) error {
 	return connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.ServiceAPIService.StreamLogs is not implemented"))
+}
+
+func (UnimplementedServiceAPIServiceHandler) PortForward(context.Context, *connect.BidiStream[v1.PortForwardRequest, v1.PortForwardResponse]) error {
+	return connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.ServiceAPIService.PortForward is not implemented"))
 }
 
 func (UnimplementedServiceAPIServiceHandler) UploadArtifact(context.Context, *connect.ClientStream[v1.UploadArtifactRequest]) (*v1.UploadArtifactResponse, error) {

@@ -39,7 +39,8 @@ const (
 	ReadCluster  Permission = "cluster.read"
 
 	DeployServices Permission = "services.deploy"
-	WriteQueues    Permission = "queues.write" // includes reading the payloads of tasks
+	ForwardPorts   Permission = "services.portForward" // connect to instances, whatever their caller policy
+	WriteQueues    Permission = "queues.write"         // includes reading the payloads of tasks
 	WriteSecrets   Permission = "secrets.write"
 	ReadSecrets    Permission = "secrets.read" // pass a secret's values to a workload
 
@@ -57,7 +58,7 @@ const (
 // addedPermissions lists the permissions that each role adds to those of the previous role.
 var addedPermissions = map[Role][]Permission{
 	Viewer:   {ReadServices, ReadLogs, ReadQueues, ListSecrets, ReadCluster},
-	Deployer: {DeployServices, WriteQueues, WriteSecrets, ReadSecrets},
+	Deployer: {DeployServices, ForwardPorts, WriteQueues, WriteSecrets, ReadSecrets},
 	Operator: {OperateServices, OperateCluster, ReadAudit},
 	Admin:    {RunAsRoot, ConfigureCluster, ManageIdentities, ManageUsers, CreateBackups},
 }

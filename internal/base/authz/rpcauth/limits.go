@@ -40,7 +40,8 @@ const (
 	// elementBytes estimates the size of a decoded list element.
 	elementBytes = 128
 
-	procUpload = "fairlead.v1.ServiceAPIService/UploadArtifact"
+	procUpload      = "fairlead.v1.ServiceAPIService/UploadArtifact"
+	procPortForward = "fairlead.v1.ServiceAPIService/PortForward"
 )
 
 // bulkMethods are the methods of the user API that carry templates, secrets, tasks or files.
@@ -55,7 +56,7 @@ func MaxRequestBytes(procedure string) int {
 	procedure = strings.TrimPrefix(procedure, "/")
 	rule, userAPI := RuleFor(procedure)
 	switch {
-	case smallProcedures.matchesProcedure(procedure), userAPI && rbac.Viewer.Has(rule.Permission):
+	case smallProcedures.matchesProcedure(procedure), procedure == procPortForward, userAPI && rbac.Viewer.Has(rule.Permission):
 		return smallBytes
 	case userAPI && !slices.Contains(bulkMethods, path.Base(procedure)):
 		return mediumBytes
@@ -136,7 +137,7 @@ func (l *Limiter) HTTP(next http.Handler) http.Handler {
 			}
 		}
 		body := &limitedBody{ReadCloser: r.Body, ctx: r.Context(), procedure: r.URL.Path, limit: MaxRequestBytes(r.URL.Path)}
-		if r.URL.Path == "/"+procUpload {
+		if r.URL.Path == "/"+procUpload || r.URL.Path == "/"+procPortForward {
 			body.upload = http.NewResponseController(w)
 		} else if r.ContentLength > int64(body.limit) {
 			WriteError(w, r, errTooLarge(r.URL.Path))

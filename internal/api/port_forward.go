@@ -1,0 +1,248 @@
+package api
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"math/rand/v2"
+	"net"
+	"net/netip"
+	"net/url"
+	"slices"
+	"sync"
+	"time"
+
+	"connectrpc.com/connect"
+
+	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/base/authz/rbac"
+	"github.com/fairlead-platform/fairlead/internal/base/errcode"
+	"github.com/fairlead-platform/fairlead/internal/base/identity"
+	"github.com/fairlead-platform/fairlead/internal/base/remote"
+	"github.com/fairlead-platform/fairlead/internal/base/retry"
+	"github.com/fairlead-platform/fairlead/internal/control/audit"
+	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
+	"github.com/fairlead-platform/fairlead/internal/stream/balance"
+	"github.com/fairlead-platform/fairlead/view"
+)
+
+const (
+	maxForwardsPerUser = 128
+	// forwardWait is how long a connection waits for an instance, as while the only one is replaced.
+	forwardWait, forwardDialTimeout = 10 * time.Second, 3 * time.Second
+)
+
+type forwardStream = connect.BidiStream[pb.PortForwardRequest, pb.PortForwardResponse]
+
+// PortForward carries one TCP connection to an instance of a service.
+func (a *serviceAPI) PortForward(ctx context.Context, stream *forwardStream) error {
+	req, err := stream.Receive()
+	if err != nil {
+		return err
+	}
+	if err := a.health.checkServiceExists(ctx, req.GetService()); err != nil {
+		return err
+	}
+	if req.GetDryRun() {
+		if _, err := a.forwardTargets(req); err != nil && !errors.Is(err, errcode.Unavailable) {
+			return err
+		}
+		return stream.Send(&pb.PortForwardResponse{})
+	}
+	user := identity.PeerFromContext(ctx).ID
+	defer a.forwards.add(user, -1)
+	if a.forwards.add(user, 1) > maxForwardsPerUser {
+		return errcode.New(errcode.Exhausted, "close some of them", "you already have %d forwarded connections", maxForwardsPerUser).
+			WithReason("TooManyConnections")
+	}
+	conn, release, instance, err := a.dialService(ctx, req)
+	if err != nil {
+		return err
+	}
+	defer release()
+	// The record cannot wait for the end of the call, which may last for days.
+	var record audit.Record
+	audit.Annotate(ctx, func(r *audit.Record) { record = *r })
+	if record.Object = instance; a.Audit != nil {
+		a.Audit.Record(ctx, record, nil)
+		audit.Skip(ctx)
+	}
+	return forward(ctx, stream, conn)
+}
+
+// forward copies data until both directions have ended, and closes conn.
+func forward(ctx context.Context, stream *forwardStream, conn net.Conn) error {
+	socket := conn
+	if secure, ok := conn.(interface{ NetConn() net.Conn }); ok {
+		socket = secure.NetConn()
+	}
+	ctx, abort := context.WithCancelCause(ctx)
+	defer abort(nil)
+	stopReset := context.AfterFunc(ctx, func() { // the instance must not take an abort for the end of the data
+		_ = socket.(*net.TCPConn).SetLinger(0)
+		socket.Close()
+	})
+	uploaded := make(chan error, 1)
+	go func() {
+		for {
+			m, err := stream.Receive()
+			if errors.Is(err, io.EOF) {
+				_ = conn.(interface{ CloseWrite() error }).CloseWrite() // it fails only if the instance is gone
+				uploaded <- nil
+			} else if err != nil {
+				abort(err)
+			} else if _, err = conn.Write(m.GetData()); err != nil {
+				uploaded <- err // the instance may have responded first, so the download continues
+			}
+			if err != nil {
+				return
+			}
+		}
+	}()
+	buf := make([]byte, 32<<10)
+	var n int
+	var err error
+	for { // the first message is empty, and confirms the connection
+		if err := stream.Send(&pb.PortForwardResponse{Data: buf[:n], End: err == io.EOF}); err != nil {
+			return err
+		}
+		if err != nil {
+			break
+		}
+		n, err = conn.Read(buf)
+	}
+	if err == io.EOF {
+		select {
+		case err = <-uploaded:
+		case <-ctx.Done():
+		}
+	}
+	if err == nil && stopReset() {
+		return socket.Close()
+	}
+	return cmp.Or[error](context.Cause(ctx), errcode.New(errcode.Unavailable, "", "lost the connection to the instance: %w", err))
+}
+
+// dialService connects to an instance in the service's current view. Call release after closing conn.
+func (a *serviceAPI) dialService(ctx context.Context, req *pb.PortForwardRequest) (conn net.Conn, release func(), instance string, err error) {
+	ctx, cancel := context.WithTimeout(ctx, forwardWait)
+	defer cancel()
+	for {
+		var targets []balance.Target
+		targets, err = a.forwardTargets(req)
+		for _, t := range targets {
+			if conn, release, err = a.dialEndpoint(ctx, req.GetService(), t.Endpoint); err == nil {
+				return conn, release, t.ID, nil
+			} else if errors.Is(err, remote.ErrDenied) {
+				err = errcode.New(errcode.Forbidden, "", "cannot connect to instance %s: %w", t.ID, err).WithReason("AddressNotAllowed")
+			} else {
+				err = errcode.New(errcode.Unavailable, "check that the control plane can reach the instance", "cannot connect to instance %s: %w", t.ID, err)
+			}
+		}
+		if !errors.Is(err, errcode.Unavailable) || errcode.HasReason(err, reasonAsleep) || !retry.Sleep(ctx, 200*time.Millisecond) {
+			return nil, nil, "", err
+		}
+	}
+}
+
+const reasonAsleep = "ScaledToZero"
+
+// forwardTargets returns the instances for a connection, in the order in which to try them.
+func (a *serviceAPI) forwardTargets(req *pb.PortForwardRequest) ([]balance.Target, error) {
+	name, tag, port := req.GetService(), req.GetTag(), req.GetPort()
+	whole, _ := a.Views.NewestView(name)
+	v := whole.ForPort(port)
+	if v == nil && whole != nil && (req.GetPortOptional() || isFirstPort(whole, port)) {
+		v = whole
+	}
+	switch {
+	case whole == nil:
+		return nil, errcode.New(errcode.Unavailable, "retry in a few seconds", "the endpoints of %s have not been published yet", name)
+	case v == nil:
+		return nil, errcode.New(errcode.Invalid, "give only the local port to select the first one", "service %s has no port %q", name, port)
+	case tag != "" && !slices.ContainsFunc(v.Tags, func(t view.Tag) bool { return t.Name == tag }):
+		return nil, errcode.New(errcode.NotFound, "to list its tags, run: fairlead status "+name, "service %s has no tag %q", name, tag)
+	case v.ScaledToZero:
+		return nil, errcode.New(errcode.Unavailable, "call it once to wake it, or keep it awake with: fairlead deploy "+name+" --min-instances 1",
+			"service %s is scaled to zero, and a forwarded connection does not wake it", name).WithReason(reasonAsleep)
+	}
+	// An activator is a gateway's listener, which would reach other services too.
+	targets := slices.DeleteFunc(balance.Targets(v, tag, ""), func(t balance.Target) bool { return t.IsActivator() })
+	for i, t := range targets {
+		targets[i].Share = rand.ExpFloat64() / t.Share // each is the lowest in proportion to its share
+	}
+	slices.SortFunc(targets, func(x, y balance.Target) int { return cmp.Compare(x.Share, y.Share) })
+	if targets = append(targets, balance.LastResorts(v, tag)...); len(targets) == 0 {
+		return nil, errcode.New(errcode.Unavailable, "run `fairlead explain "+name+"`", "service %s has no instance in rotation", name)
+	}
+	return targets, nil
+}
+
+// isFirstPort reports whether workloads reach the service's first port at a number that it does not list.
+func isFirstPort(v *view.Service, number string) bool {
+	_, err := netip.ParseAddrPort("127.0.0.1:" + number)
+	return err == nil && (number == fmt.Sprint(v.ServicePort) || number == "80" && v.Protocol != view.TCP || v.ServicePort == 0 && len(v.Ports) == 0)
+}
+
+// dialEndpoint connects to an instance, with mutual TLS if it requires that. The control plane's machine is
+// trusted, so only an admin may reach its loopback addresses, except for the instances of a host that runs there.
+func (a *serviceAPI) dialEndpoint(ctx context.Context, service string, e *view.Endpoint) (net.Conn, func(), error) {
+	ctx, cancel := context.WithTimeout(ctx, forwardDialTimeout)
+	defer cancel()
+	runsHere := func(h fleet.HostState) bool {
+		return h.Local && slices.ContainsFunc(h.Instances, func(i fleet.Instance) bool { return i.ID == e.ID && i.Address == e.Address })
+	}
+	admin := identity.PeerFromContext(ctx).Grants().Allow(rbac.ConfigureCluster, rbac.Object{})
+	dialer := remote.Dialer{Deny: func(target netip.AddrPort) error {
+		switch ip := target.Addr(); {
+		case a.IsOwnAddress != nil && a.IsOwnAddress(target):
+			return fmt.Errorf("%s belongs to the control plane", target)
+		case !ip.IsGlobalUnicast() && !admin && !slices.ContainsFunc(a.Hosts.States(), runsHere):
+			return fmt.Errorf("only an admin may forward to %s, which is local to the control plane", ip)
+		}
+		return nil
+	}}
+	address := e.Address
+	if u, err := url.Parse(address); err == nil && u.Host != "" {
+		address = net.JoinHostPort(u.Hostname(), cmp.Or(u.Port(), u.Scheme))
+	}
+	socket, err := dialer.DialContext(ctx, "tcp", address)
+	if err != nil || !e.MTLS {
+		return socket, func() {}, err
+	}
+	conn, release, err := identity.ServiceClient{Credential: a.Credential, Revoked: a.Revocations}.Handshake(ctx, socket, service, "")
+	if err != nil {
+		socket.Close()
+	}
+	return conn, release, err
+}
+
+// forwardCounts counts forwarded connections. The zero value is empty. It is safe for concurrent use.
+type forwardCounts struct {
+	mu     sync.Mutex
+	byUser map[identity.ID]int
+	total  int
+}
+
+// add changes a user's count, and returns the result.
+func (c *forwardCounts) add(user identity.ID, n int) int {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.byUser == nil {
+		c.byUser = map[identity.ID]int{}
+	}
+	c.total += n
+	if c.byUser[user] += n; c.byUser[user] == 0 {
+		delete(c.byUser, user)
+	}
+	return c.byUser[user]
+}
+
+// ForwardedConnections returns the number of open PortForward calls.
+func (a *API) ForwardedConnections() float64 {
+	a.deps.forwards.mu.Lock()
+	defer a.deps.forwards.mu.Unlock()
+	return float64(a.deps.forwards.total)
+}
