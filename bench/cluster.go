@@ -6,6 +6,7 @@ import (
 	"net/http"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"time"
 )
@@ -19,6 +20,11 @@ type cluster struct {
 
 // startCluster runs `fairlead up` with additional flags and waits until its gateway responds.
 func (b *bench) startCluster(ctx context.Context, flags ...string) (*cluster, error) {
+	return b.startClusterWith(ctx, nil, flags...)
+}
+
+// startClusterWith is like startCluster, but puts prefix before the command.
+func (b *bench) startClusterWith(ctx context.Context, prefix []string, flags ...string) (*cluster, error) {
 	program, err := b.buildFairlead(ctx)
 	if err != nil {
 		return nil, err
@@ -35,7 +41,8 @@ func (b *bench) startCluster(ctx context.Context, flags ...string) (*cluster, er
 		"up", "--data", p.data, "--api", p.api, "--gateway", p.gateway, "--ops", p.ops, "--pprof",
 		"--host-listen", p.hostListen,
 	}
-	p.process, err = startProcess(p.env(), program, append(args, flags...)...)
+	args = slices.Concat(prefix, []string{program}, args, flags)
+	p.process, err = startProcess(p.env(), args[0], args[1:]...)
 	if err != nil {
 		return nil, err
 	}

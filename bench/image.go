@@ -102,18 +102,23 @@ func compareTimings(rounds int, timings []timing) (table, error) {
 
 // pushImage uploads an image that contains only a statically linked program.
 func pushImage(ctx context.Context, image, program string) error {
+	dir, file := filepath.Split(program)
+	return pushFiles(ctx, image, []string{"/" + file}, dir, file)
+}
+
+// pushFiles uploads an image with files, which are relative to dir.
+func pushFiles(ctx context.Context, image string, entrypoint []string, dir string, files ...string) error {
 	ref, err := name.ParseReference(image)
 	if err != nil {
 		return err
 	}
-	dir, file := filepath.Split(program)
-	archive, err := runCommand(ctx, dir, "tar", "--owner=0", "--group=0", "-cf", "-", file)
+	archive, err := runCommand(ctx, dir, "tar", append([]string{"--owner=0", "--group=0", "--hard-dereference", "-chf", "-"}, files...)...)
 	if err != nil {
 		return err
 	}
 	img, err := mutate.ConfigFile(empty.Image, &v1.ConfigFile{
 		OS: "linux", Architecture: runtime.GOARCH, RootFS: v1.RootFS{Type: "layers"},
-		Config: v1.Config{Entrypoint: []string{"/" + file}},
+		Config: v1.Config{Entrypoint: entrypoint},
 	})
 	if err != nil {
 		return err

@@ -31,6 +31,7 @@ var benchmarks = []benchmark{
 	{"console", "the web console of a large region, in Chromium", benchConsole},
 	{"fault", "a region under faults", benchFault},
 	{"gateway", "gateway compared with Caddy, Traefik and HAProxy", benchGateway},
+	{"names", "calls by name compared with Envoy and HAProxy", benchNames},
 	{"brownout", "avoidance of slow and failing instances compared with Envoy and HAProxy", benchBrownout},
 	{"blackhole", "removal of a black-holed static endpoint from every client", benchBlackHole},
 	{"deploy", "deploy time for a program that starts instantly", benchDeploy},

@@ -67,8 +67,13 @@ func (r *mixedRegion) require(err error) {
 	}
 }
 
-// restartCaches kills the agent and the first gateway, and starts them again.
+// restartCaches kills the agents and the first gateway, and starts them again.
 func (r *mixedRegion) restartCaches() {
+	for _, host := range r.hosts {
+		if r.agentPID(host.name) != 0 {
+			r.replaceAgent(host.name, syscall.SIGKILL)
+		}
+	}
 	for _, m := range []*member{r.agent, r.gateways[0]} {
 		m.kill()
 		m.start()
@@ -287,7 +292,7 @@ func (r *mixedRegion) allClients(sources []*testSource) []testClient {
 		services = append(services, s.service)
 	}
 	return []testClient{
-		r.gatewayClient(), r.resolverClient(services), r.envoyClient(services...),
+		r.gatewayClient(), listeningAt("Node proxy", r.deployCaller("caller"), ""), r.resolverClient(services), r.envoyClient(services...),
 		listeningAt("gRPC with xDS", (&xdsCluster{fixture: r.fixture, xds: r.xds}).startClient(grpcGo).route.address, ""),
 		r.dnsClient(), r.consulClient(), r.traefikClient(), r.sinkClient(services),
 	}

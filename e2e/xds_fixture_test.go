@@ -7,8 +7,12 @@ import (
 	"fmt"
 	"io"
 	"net/http"
+	"os"
+	"path/filepath"
 	"slices"
+	"strconv"
 	"strings"
+	"syscall"
 	"testing"
 	"time"
 
@@ -127,4 +131,29 @@ func (r route) startLoad(t *testing.T) *load {
 		})
 	}
 	return l
+}
+
+// deployCaller deploys a service that passes each request on to the service in its Host header, by name. It
+// returns the address of its instance.
+func (w *fixture) deployCaller(name string, flags ...string) string {
+	w.t.Helper()
+	w.must(append(append([]string{"deploy", name}, flags...), "--", testapp, "-forward")...)
+	return w.status(name).Instances[0].Address
+}
+
+// agentPID returns the process ID of a host's agent, or zero.
+func (w *fixture) agentPID(host string) int {
+	content, _ := os.ReadFile(filepath.Join(w.data, "host", host, "agent", "lock"))
+	pid, _ := strconv.Atoi(strings.TrimSpace(string(content)))
+	return pid
+}
+
+// replaceAgent signals a host's agent, and waits for its successor.
+func (w *fixture) replaceAgent(host string, s syscall.Signal) {
+	w.t.Helper()
+	old := w.agentPID(host)
+	if old == 0 || syscall.Kill(old, s) != nil {
+		w.t.Fatalf("%s has no agent", host)
+	}
+	eventually(w.t, host+" has a new agent", func() bool { pid := w.agentPID(host); return pid != 0 && pid != old })
 }

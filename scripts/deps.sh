@@ -19,7 +19,7 @@ consul=(consul traefik consul-prometheus consul-go-client)
 case "${1:-}" in
   integration) need=("${integration[@]}") ;;
   smoke) need=("${integration[@]}" "${kubernetes[@]}" weed) ;;
-  all) need=("${integration[@]}" sqlite3 redis-server npm gunicorn django-admin caddy h2spec coredns "${consul[@]}" "${cloud[@]}") ;;
+  all) need=("${integration[@]}" sqlite3 redis-server npm gunicorn django-admin musl-gcc caddy h2spec coredns "${consul[@]}" "${cloud[@]}") ;;
   bench) need=(chromium node npm gcc postgres sqlite3 wrk h2load haproxy caddy traefik consul dnsperf coredns envoy ip etcd kube-apiserver kube-controller-manager "${containers[@]}") ;;
   scenarios) need=(postgres unshare ip nft etcd kube-apiserver kube-controller-manager) ;;
   faults) need=(postgres weed) ;;
@@ -32,7 +32,7 @@ esac
 installed_last=(envoy)
 [ "$1" != bench ] || installed_last+=(browser-node)
 if [ "$1" = all ]; then
-  need+=(qemu-system-x86_64 qemu-img qemu-execve-aarch64 mmdebstrap mke2fs chromium grpcurl javac mvn) installed_last+=(grpc-python grpc-node grpc-java spring-java oidc-node browser-node)
+  need+=(qemu-system-x86_64 qemu-img qemu-execve-aarch64 mmdebstrap mke2fs chromium grpcurl javac mvn) installed_last+=(grpc-python grpc-node grpc-java spring-java oidc-node browser-node psycopg)
 fi
 
 # A program that is not listed here comes from the Debian package of the same name.
@@ -40,7 +40,7 @@ declare -A debian_package=(
   [node]=nodejs [nginx]=nginx-light [postgres]=postgresql [ip]=iproute2 [busybox]=busybox-static
   [unshare]=util-linux [nsenter]=util-linux [newuidmap]=uidmap [h2load]=nghttp2-client
   [qemu-system-x86_64]=qemu-system-x86 [qemu-img]=qemu-utils [mke2fs]=e2fsprogs [/usr/lib/cni/ptp]=containernetworking-plugins
-  [nft]=nftables [django-admin]=python3-django [dig]=bind9-dnsutils [javac]=default-jdk-headless [mvn]=maven
+  [musl-gcc]=musl-tools [nft]=nftables [django-admin]=python3-django [dig]=bind9-dnsutils [javac]=default-jdk-headless [mvn]=maven
 )
 declare -A conda_package=(
   [caddy]=caddy==2.11.2 [traefik]=traefik==3.7.1 [grpcurl]=grpcurl==1.9.3 [etcd]=etcd==3.4.16
@@ -138,6 +138,11 @@ install_grpc-python() {
   local dir=$cache/grpc-python
   make_venv "$dir" && quietly "$dir/bin/pip" install --only-binary :all: grpcio==1.86.1 &&
     write_launcher grpc-python "'$dir/bin/python'"
+}
+
+# psycopg stands for the modules that gunicorn's Python needs to use PostgreSQL.
+install_psycopg() {
+  /usr/bin/python3 -c 'import psycopg, psycopg_pool' 2>/dev/null || install_debian python3-psycopg python3-psycopg-pool
 }
 
 install_grpc-node() {

@@ -1,6 +1,6 @@
 // Command backend is a minimal HTTP server that returns the same 200 bytes for every request. It listens
 // on $PORT at $LISTEN_IP, by default 127.0.0.1. It only scans for the end of the headers, so request
-// bodies are not supported. $DELAY, such as 100ms, delays each response.
+// bodies are not supported. $DELAY, such as 100ms, delays each response. $SIZE changes its length.
 package main
 
 import (
@@ -10,6 +10,7 @@ import (
 	"log"
 	"net"
 	"os"
+	"strconv"
 	"strings"
 	"sync/atomic"
 	"time"
@@ -41,7 +42,8 @@ func main() {
 }
 
 func buildResponse(now time.Time) *[]byte {
-	body := strings.Repeat("0123456789abcdefghi\n", 10)
+	size, _ := strconv.Atoi(os.Getenv("SIZE"))
+	body := strings.Repeat("0123456789abcdefghi\n", cmp.Or(size, 200)/20)
 	b := fmt.Appendf(nil, "HTTP/1.1 200 OK\r\nContent-Type: text/plain\r\nContent-Length: %d\r\nDate: %s\r\n\r\n%s",
 		len(body), now.UTC().Format("Mon, 02 Jan 2006 15:04:05 GMT"), body)
 	return &b
@@ -62,8 +64,13 @@ func serve(c net.Conn, response *atomic.Pointer[[]byte]) {
 			if i < 0 {
 				break
 			}
+			last := bytes.Contains(buf[:i], []byte("Connection: close"))
 			have = copy(buf, buf[i+len(endOfHeaders):have])
 			time.Sleep(delay)
+			if last {
+				c.Write(bytes.Replace(*response.Load(), []byte("\r\n"), []byte("\r\nConnection: close\r\n"), 1))
+				return
+			}
 			if _, err := c.Write(*response.Load()); err != nil {
 				return
 			}

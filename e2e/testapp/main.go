@@ -11,6 +11,7 @@ import (
 	"io"
 	"net"
 	"net/http"
+	"net/http/httputil"
 	"net/url"
 	"os"
 	"os/signal"
@@ -37,7 +38,18 @@ func main() {
 	graceful := flag.Bool("graceful", false, "finish requests before exiting on SIGTERM")
 	httpsOnly := flag.Bool("https-only", false, "redirect requests unless X-Forwarded-Proto is https")
 	h2c := flag.Bool("h2c", false, "also accept unencrypted HTTP/2, and so gRPC")
+	forward := flag.Bool("forward", false, "pass each request on to the host in its Host header")
+	get := flag.String("get", "", "print the response from this URL, and exit")
 	flag.Parse()
+	if *get != "" {
+		resp, err := http.Get(*get)
+		if err != nil {
+			fmt.Println(err)
+			os.Exit(1)
+		}
+		io.Copy(os.Stdout, resp.Body)
+		return
+	}
 	fmt.Printf("testapp %s starting: revision %s instance %s on %s\n", version, os.Getenv("FAIRLEAD_REVISION"), os.Getenv("FAIRLEAD_INSTANCE"), *listen)
 	if *exitAfter > 0 {
 		time.AfterFunc(*exitAfter, func() {
@@ -63,6 +75,9 @@ func main() {
 	server := &http.Server{Handler: newHandler(), Protocols: new(http.Protocols)}
 	server.Protocols.SetHTTP1(true)
 	server.Protocols.SetUnencryptedHTTP2(*h2c)
+	if *forward {
+		server.Handler = &httputil.ReverseProxy{Rewrite: func(r *httputil.ProxyRequest) { r.SetURL(&url.URL{Scheme: "http", Host: r.In.Host}) }}
+	}
 	if *httpsOnly {
 		server.Handler = redirectToHTTPS(server.Handler)
 	}

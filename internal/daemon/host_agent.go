@@ -35,6 +35,8 @@ type agentSupervisor struct {
 	needed chan struct{} // closed by need
 	need   func()
 	client *http.Client
+	// starting receives the result of an agent that has not answered yet. It is nil if there is none.
+	starting <-chan error
 
 	mu      sync.Mutex
 	failure error // why the latest agent did not start
@@ -74,24 +76,25 @@ func (s *agentSupervisor) run(ctx context.Context) error {
 	case <-ctx.Done():
 		return nil
 	}
-	var exited <-chan error // of the child, if there is one
 	for pause := time.Duration(0); retry.Sleep(ctx, pause); {
 		began := time.Now()
 		if s.watch(ctx) {
-			exited = nil
+			s.starting = nil
 			// An agent that fails at once is restarted less and less often, up to twice a second.
 			if pause = min(2*pause+10*time.Millisecond, time.Second/2); time.Since(began) > time.Second {
 				pause = 0
 			}
 			continue
+		} else if ctx.Err() != nil {
+			break
 		}
-		if pause = 5 * time.Millisecond; exited == nil {
-			exited = s.start()
+		if pause = 5 * time.Millisecond; s.starting == nil {
+			s.starting = s.start()
 		}
 		select {
-		case err := <-exited:
+		case err := <-s.starting:
 			s.setFailure(fmt.Errorf("calls by name do not work, because the agent did not start: %w", s.explain(err)))
-			exited, pause = nil, time.Second/2
+			s.starting, pause = nil, time.Second/2
 		default:
 		}
 	}
@@ -175,16 +178,16 @@ func (s *agentSupervisor) watch(ctx context.Context) bool {
 
 // stopAgent ends the agent after run has returned, and waits briefly until it has stopped writing files.
 func (s *agentSupervisor) stopAgent() {
-	if resp, err := s.client.Get("http://agent/watch/none"); err == nil {
-		_, _ = io.Copy(io.Discard, resp.Body)
-		resp.Body.Close()
-	}
 	for deadline := time.Now().Add(closeTimeout); time.Now().Before(deadline); time.Sleep(5 * time.Millisecond) {
+		if resp, err := s.client.Get("http://agent/watch/none"); err == nil {
+			resp.Body.Close()
+			s.starting = nil
+		}
 		lock, err := os.Open(s.cfg.path(fileLock))
 		if err == nil {
 			err = errors.Join(fsutil.TryLock(lock), lock.Close())
 		}
-		if !errors.Is(err, fsutil.ErrLocked) {
+		if !errors.Is(err, fsutil.ErrLocked) && (s.starting == nil || len(s.starting) > 0) {
 			return
 		}
 	}

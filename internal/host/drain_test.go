@@ -60,7 +60,7 @@ func TestDrain_LimitsDrainingRevisions(t *testing.T) {
 	}
 }
 
-func TestDrain_StopForLackOfDemandWaitsForDirectConnections(t *testing.T) {
+func TestDrain_PlannedStopWaitsForDirectConnections(t *testing.T) {
 	stop := func(reason string) func(*fixture, service.Assignment) error {
 		return func(r *fixture, a service.Assignment) error {
 			return r.Stop(service.Stop{Slot: a.Slot, Drain: a.Template.ScaleDownDrainTime(), Reason: reason})
@@ -80,7 +80,8 @@ func TestDrain_StopForLackOfDemandWaitsForDirectConnections(t *testing.T) {
 		{"sleep", sleep, time.Hour, true},
 		{"scale-down past the deadline", stop(service.StopScaledDown), time.Millisecond, false},
 		{"sleep past the deadline", sleep, time.Millisecond, false},
-		{"other stop", stop("replaced"), time.Hour, false},
+		{"replacement", stop("replaced"), time.Hour, true},
+		{"replacement past the deadline", stop("replaced"), time.Millisecond, false},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			r, a := startHost(t), assignment(tenCreditTemplate())

@@ -130,8 +130,8 @@ type Stop struct {
 	Reason string `json:"reason,omitempty"`
 }
 
-// StopScaledDown is the reason for the autoscaler's stops. It makes the host also wait, within
-// Stop.Drain, for the connections of clients that bypass gateways.
+// StopScaledDown is the reason for the autoscaler's stops. The host then waits for the connections of clients that
+// bypass gateways for as long as a request may take, and even at an exclusive instance.
 const StopScaledDown = "scaled down"
 
 // StopOnTrial is a reason for a stop in Assignment.Replaces. If the successor fails to become ready while the

@@ -34,7 +34,7 @@ func TestRefresh_RecoversWhenClockIsCorrected(t *testing.T) {
 	for range 2 {
 		m.Refresh(t.Context(), map[Holder][]Instance{inst.Holder: {inst}})
 		// The time of a file says nothing about which copy is newer.
-		if err := os.Chtimes(filepath.Join(m.cacheDir(inst.Holder), credential.FileCert), ahead, ahead); err != nil {
+		if err := os.Chtimes(filepath.Join(m.CacheDir(inst.Holder), credential.FileCert), ahead, ahead); err != nil {
 			t.Fatal(err)
 		}
 	}

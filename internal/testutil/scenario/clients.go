@@ -66,6 +66,7 @@ func (w *world) startClients() {
 	}
 	w.clients = append(w.clients,
 		&client{name: "envoy", informedBy: agentA, avoids: true, send: w.startEnvoy()},
+		&client{name: "node-proxy", needs: []string{nodeProxy}, informedBy: append([]string{callerHost}, relays...), avoids: true, send: nodeProxyClient()},
 		&client{name: "resolver", informedBy: relays, avoids: true, send: w.resolverClient()},
 		&client{name: "dns", needs: agentB[:1], informedBy: agentB, dials: true, send: dnsClient()},
 		&client{name: "grpc-xds", informedBy: agentB, grpcOnly: true, dials: true, send: grpcClient("xds:///")})
@@ -175,6 +176,20 @@ func proxyClient(address string) func(context.Context, request) (string, error) 
 	return func(ctx context.Context, r request) (string, error) {
 		return pool.send(ctx, address, r.service+".localhost", r)
 	}
+}
+
+// nodeProxyClient calls services by name, from an instance.
+func nodeProxyClient() func(context.Context, request) (string, error) {
+	pool := newTransports()
+	pool.http.DialContext = func(ctx context.Context, network, target string) (net.Conn, error) {
+		conn, err := new(net.Dialer).DialContext(ctx, network, relayAddress)
+		if err == nil {
+			_, err = fmt.Fprintln(conn, target)
+		}
+		return conn, err
+	}
+	pool.grpc.DialContext = pool.http.DialContext
+	return func(ctx context.Context, r request) (string, error) { return pool.send(ctx, r.service, "", r) }
 }
 
 func (w *world) startEnvoy() func(context.Context, request) (string, error) {

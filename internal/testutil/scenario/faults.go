@@ -9,6 +9,7 @@ import (
 	"net/url"
 	"os"
 	"slices"
+	"strconv"
 	"strings"
 	"syscall"
 	"time"
@@ -22,6 +23,7 @@ var faultyRoles = []string{"leader", "control", "relay-1", "gateway", "host-1", 
 var faults = []action{
 	{name: "kill", targets: wholeRegion, variants: faultyRoles, weight: 2, run: stopRole(kill)},
 	{name: "freeze", targets: wholeRegion, variants: faultyRoles, weight: 1, run: stopRole((*clustertest.Process).Pause)},
+	{name: "replace-proxy", targets: wholeRegion, variants: []string{"upgrade", "crash"}, run: call.replaceProxy},
 	{name: "kill-database", targets: wholeRegion, run: call.killDatabase},
 	{name: "partition", targets: wholeRegion, variants: []string{"relay-2", "gateway-2", "host-2", "agent-a"}, weight: 1, run: call.partition},
 	{name: "lose-machine", targets: wholeRegion, variants: []string{"host-1", "host-4"}, run: call.loseMachine},
@@ -113,6 +115,21 @@ func stopRole(stop func(*clustertest.Process)) func(call) {
 		}
 		c.hold()
 	}
+}
+
+// replaceProxy ends the agent of callerHost. Only a crash may fail requests.
+func (c call) replaceProxy() {
+	content, err := os.ReadFile(c.path(callerHost + "/host/" + callerHost + "/agent/lock"))
+	c.check(err)
+	signal := syscall.SIGTERM
+	if c.Variant == "crash" {
+		signal = syscall.SIGKILL
+		c.begin(down, nodeProxy)()
+	}
+	if pid, err := strconv.Atoi(strings.TrimSpace(string(content))); err == nil {
+		_ = syscall.Kill(pid, signal) // another fault may have ended it
+	}
+	c.hold()
 }
 
 // leaseTime is how long a standby waits for a silent leader.

@@ -116,9 +116,10 @@ const (
 )
 
 const (
-	control = "control"
-	source  = "source"
-	machine = "machine" // it is down while it is too busy to run the tester
+	control   = "control"
+	source    = "source"
+	nodeProxy = "node-proxy"
+	machine   = "machine" // it is down while it is too busy to run the tester
 )
 
 type condition struct {

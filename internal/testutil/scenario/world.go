@@ -27,12 +27,16 @@ const (
 	xdsAddressA   = "127.0.0.1:7002"
 	xdsAddressB   = "127.0.0.1:7003"
 	dnsAddress    = "127.0.0.1:7004"
+	relayAddress  = "127.0.0.1:7006"
 )
 
 // rollbackWindow replaces the default of ten minutes, so that a round can wait until a release is verified.
 const rollbackWindow = 40 * time.Second
 
 var hostZones = map[string]string{"host-1": "a", "host-2": "b", "host-3": "a", "host-4": "b"}
+
+// callerHost runs the instance through which the tester uses the node proxy. Nothing moves it from there.
+const callerHost = "host-3"
 
 // world is a running region with its clients, and everything that is known about it.
 //
@@ -203,8 +207,11 @@ func (w *world) startRegion() {
 		w.check(err)
 	}
 	join("gateway", "gateway-2", "--zone", "b", "--host-listen", "127.0.0.1:7005")
-	for name, zone := range hostZones {
-		join("host", name, "--zone", zone, "--advertise", hostAddress(name), "--instance-dir", "/run/"+name)
+	for _, name := range []string{callerHost, "host-1", "host-2", "host-4"} {
+		join("host", name, "--zone", hostZones[name], "--advertise", hostAddress(name), "--instance-dir", "/run/"+name)
+		if name == callerHost {
+			w.must("deploy", "caller", "--pool", "--env", "RELAY="+relayAddress, "--", w.App)
+		}
 	}
 	join("prober", "prober-a", "--zone", "a")
 	join("prober", "prober-b", "--zone", "b")

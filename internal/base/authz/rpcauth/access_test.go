@@ -65,7 +65,7 @@ var allowed = map[Socket]map[Subject]string{
 		Subject(identity.Caller):   "SubscriptionService EvidenceService/ReportOutcomes ResolveService RegistryService IdentityService/Renew",
 		Subject(identity.Service):  "SubscriptionService EvidenceService/ReportOutcomes ResolveService RegistryService WorkloadService",
 		Subject(identity.Gateway):  "RouteService ACMEStorageService IdentityService/WatchRevocations SubscriptionService EvidenceService/ReportOutcomes IdentityService/Renew",
-		Subject(identity.Host):     "HostControlService QueueWorkerService IdentityService/WatchRevocations IdentityService/IssueService IdentityService/RenewAssignments IdentityService/Renew",
+		Subject(identity.Host):     "HostControlService QueueWorkerService SubscriptionService IdentityService/WatchRevocations IdentityService/IssueService IdentityService/RenewAssignments IdentityService/Renew",
 		Subject(identity.Operator): "ServiceAPIService JobAPIService SecretAPIService QueueAPIService AdminAPIService DiscoveryAPIService ResourceService OverrideAPIService AlertAPIService RegistryService ResolveService UserAPIService IdentityService/IssueCaller IdentityService/RevokeIdentity IdentityService/ListIdentities IdentityService/Renew",
 	},
 	SocketGatewayHost: {
@@ -78,7 +78,7 @@ var allowed = map[Socket]map[Subject]string{
 		Subject(identity.Caller): ads + " " + lrs + " " + als, Subject(identity.Service): ads + " " + lrs + " " + als,
 	},
 	SocketRelay: {
-		Anonymous: "", Expired: "", Subject(identity.Control): "", Subject(identity.Prober): "", Subject(identity.Operator): "", Subject(identity.Host): "",
+		Anonymous: "", Expired: "", Subject(identity.Control): "", Subject(identity.Prober): "", Subject(identity.Operator): "", Subject(identity.Host): "SubscriptionService",
 		Subject(identity.Gateway): "SubscriptionService EvidenceService/ReportOutcomes",
 		Subject(identity.Relay):   "SubscriptionService EvidenceService/ReportOutcomes",
 		Subject(identity.Agent):   "SubscriptionService EvidenceService/ReportOutcomes",

@@ -30,6 +30,9 @@ const (
 )
 
 func main() {
+	if address := os.Getenv("RELAY"); address != "" {
+		relay(address)
+	}
 	tester, err := net.Dial("tcp", os.Getenv("TESTER"))
 	if err != nil {
 		log.Fatal(err)
@@ -133,4 +136,31 @@ func (s *server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	w.Header().Set("Trailer", "Grpc-Status")
 	_, _ = w.Write(make([]byte, 5)) // an empty message
 	w.Header().Set("Grpc-Status", grpcStatus)
+}
+
+// relay lets the tester call services by name, as an instance. The first line on each connection is HOST:PORT.
+func relay(address string) {
+	listener, err := net.Listen("tcp", address)
+	for err == nil {
+		var client net.Conn
+		if client, err = listener.Accept(); err != nil {
+			break
+		}
+		go func() {
+			defer client.Close()
+			from := bufio.NewReader(client)
+			target, _ := from.ReadString('\n')
+			server, err := net.Dial("tcp", strings.TrimSpace(target))
+			if err != nil {
+				log.Print(err)
+				return
+			}
+			go func() {
+				_, _ = io.Copy(server, from)
+				server.Close()
+			}()
+			_, _ = io.Copy(client, server)
+		}()
+	}
+	log.Fatal(err)
 }
