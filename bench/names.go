@@ -71,7 +71,7 @@ func benchNames(ctx context.Context, b *bench) (*section, error) {
 	if n.postgres, err = freeAddress(); err != nil {
 		return nil, err
 	}
-	database, err := postgrestest.New("listen_addresses='127.0.0.1'", "port="+portOf(n.postgres), "fsync=off")
+	database, err := postgrestest.New("listen_addresses=127.0.0.1", "port="+portOf(n.postgres), "fsync=off")
 	if err != nil {
 		return nil, err
 	}

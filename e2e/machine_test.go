@@ -320,6 +320,8 @@ func TestMachine_QuickStartOnArm64(t *testing.T) {
 		t.Fatalf("the emulator does not work: %v\n%s", err, out)
 	}
 	fairlead = binary // this process runs no other test
-	steps := slices.DeleteFunc(readTutorial(t, "README.md"), func(s tutorialStep) bool { return strings.HasPrefix(s.command, "make ") })
+	steps := slices.DeleteFunc(readTutorial(t, "README.md"), func(s tutorialStep) bool {
+		return strings.HasPrefix(s.command, "make ") || strings.Contains(s.command, "front") // the emulator has no seccomp
+	})
 	runTutorial(t, steps, t.TempDir())
 }

@@ -24,6 +24,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/base/fsutil"
 	"github.com/fairlead-platform/fairlead/internal/base/listen"
 	"github.com/fairlead-platform/fairlead/internal/base/retry"
+	instanceprocess "github.com/fairlead-platform/fairlead/internal/host/process"
 	"github.com/fairlead-platform/fairlead/internal/host/shim"
 )
 
@@ -75,6 +76,9 @@ func (s *agentSupervisor) run(ctx context.Context) error {
 	case <-s.needed:
 	case <-ctx.Done():
 		return nil
+	}
+	if support := instanceprocess.NameSupport(); support != (shim.Support{}) {
+		s.p.log.Warn("some or all instances cannot call services by name; run `fairlead cluster doctor`", "cause", cmp.Or(support.Interception, support.ResolvConf))
 	}
 	for pause := time.Duration(0); retry.Sleep(ctx, pause); {
 		began := time.Now()

@@ -17,6 +17,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/host/cgroup"
 	"github.com/fairlead-platform/fairlead/internal/host/container"
 	"github.com/fairlead-platform/fairlead/internal/host/container/userns"
+	"github.com/fairlead-platform/fairlead/internal/host/process"
 )
 
 const (
@@ -125,7 +126,7 @@ func checkSystem(ctx context.Context, r *report, m machine) {
 	if namespacesErr == nil && unix.Access(m.hostDir, unix.W_OK) == nil {
 		mountErr = container.CheckMounts(ctx, ids, m.hostDir)
 	}
-	before := len(*r)
+	before, names := len(*r), process.NameSupport()
 	for _, p := range []struct {
 		err          error
 		reason, hint string
@@ -136,14 +137,23 @@ func checkSystem(ctx context.Context, r *report, m machine) {
 		{mountErr, "ImageMountsUnavailable", "To run images, upgrade the kernel or move the data directory."},
 		{idsErr, "SubordinateIDsMissing", "Install newuidmap (package uidmap), and add this user to /etc/subuid and /etc/subgid."},
 		{container.CheckNetwork(), "ContainerNetworkUnavailable", "To run images, install slirp4netns and allow access to /dev/net/tun."},
+		{errorFrom(names.Interception), "InterceptionUnavailable", "Instances cannot call services by name. Use Linux 5.9 or later, and allow seccomp and ptrace."},
+		{errorFrom(names.ResolvConf), "PrivateResolverUnavailable", "Only containers, and processes that use glibc or Go, can resolve services. Allow mount namespaces."},
 	} {
 		if p.err != nil {
 			r.warn("runtime", p.reason, p.err.Error(), p.hint)
 		}
 	}
 	if len(*r) == before {
-		r.ok("runtime", "Available", "This user can enforce resource limits and run containers.")
+		r.ok("runtime", "Available", "This user can enforce resource limits, run containers and give instances the names of services.")
 	}
+}
+
+func errorFrom(text string) error {
+	if text == "" {
+		return nil
+	}
+	return errors.New(text)
 }
 
 func checkOpenFiles(r *report, limit uint64) {

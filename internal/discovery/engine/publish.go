@@ -91,7 +91,7 @@ func (vp *viewPublisher) publish(onTick bool) (routesApplied bool) {
 		}
 		vp.mu.Unlock()
 	}
-	if !complete {
+	if vp.publishDirectory(onTick); !complete {
 		vp.retry()
 		return routesApplied
 	}
@@ -101,12 +101,12 @@ func (vp *viewPublisher) publish(onTick bool) (routesApplied bool) {
 	return routesApplied
 }
 
-// publishDirectory sends the list of services if it has changed. A new leader first publishes the services,
-// so that the list omits none.
-func (vp *viewPublisher) publishDirectory() {
+// publishDirectory sends the list of services if it has changed, because a new name must resolve as soon as its
+// deploy has ended. A new leader first publishes the services, so that the list omits none.
+func (vp *viewPublisher) publishDirectory(onTick bool) {
 	vp.mu.Lock()
 	defer vp.mu.Unlock()
-	if vp.isSettling() && len(vp.eval.Dirty()) > 0 {
+	if !onTick && (vp.isSettling() || vp.eval.Shedding) || vp.isSettling() && len(vp.eval.Dirty()) > 0 {
 		return
 	}
 	if v := vp.eval.PublishDirectory(); v != nil {

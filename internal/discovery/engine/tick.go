@@ -65,7 +65,6 @@ func (ls *leaderState) tick(ctx context.Context) {
 	ls.publisher.storeAndRelease(ctx, transitions)
 	start = time.Now()
 	routesApplied := ls.publisher.publish(true)
-	ls.publisher.publishDirectory()
 	took += time.Since(start)
 	ls.engine.tickDuration.Observe(took.Seconds())
 	load := ls.engine.cfg.Acks.SampleLoad()
