@@ -210,7 +210,7 @@ func TestNames_CurlLoopsEjectGreyInstance(t *testing.T) {
 	eventually(t, "only the grey instance is out of rotation", func() bool {
 		return !slices.ContainsFunc(w.status("api").Instances, func(i instance) bool { return (i.ID == grey.ID) == (i.Eligibility == "eligible") })
 	})
-	w.must("set", "api", "policy.allowedCallers+=service/loop-1")
+	w.must("set", "api", "policy.allowedCallers+=service/loop-1", "--force")
 	for _, service := range []string{"api", "loop-2"} {
 		eventually(t, "explain reports the denial for "+service, func() bool {
 			return strings.Contains(w.must("explain", service, "-o", "json").stdout, "CallDenied")

@@ -36,10 +36,20 @@ func newConfinedThread(temp string, n *network) (confinedThread, error) {
 		}
 	}()
 	var err error
-	if temp != "" {
-		if t.run(func() { err = confineThread(temp) }); err != nil {
-			return nil, fmt.Errorf("cannot isolate the process (the host needs CAP_SYS_ADMIN, or --no-isolate): %w", err)
+	t.run(func() {
+		replacesFile := n != nil && n.ResolvConf != ""
+		if temp != "" || replacesFile {
+			err = unshareMounts()
 		}
+		if err == nil && replacesFile { // a mount's source must be in the same namespace, and may be hidden next
+			n.resolvConf, err = os.Create(n.ResolvConf)
+		}
+		if err == nil && temp != "" {
+			err = confineThread(temp)
+		}
+	})
+	if err != nil {
+		return nil, fmt.Errorf("cannot isolate the process (the host needs CAP_SYS_ADMIN, or --no-isolate): %w", err)
 	}
 	if n != nil {
 		if err := t.serveNames(n); err != nil {
@@ -59,10 +69,7 @@ const (
 // serveNames gives the thread's children their name server, and intercepts their connections.
 func (t confinedThread) serveNames(n *network) (err error) {
 	if n.ResolvConf != "" {
-		if t.run(func() { err = unshareMounts() }); err == nil {
-			err = t.mountResolvConf(n)
-		}
-		if err != nil {
+		if err := t.mountResolvConf(n); err != nil {
 			return err
 		}
 		go func() {
@@ -98,7 +105,9 @@ func (t confinedThread) mountResolvConf(n *network) (err error) {
 	if err := cmp.Or(os.WriteFile(n.ResolvConf, content, 0o644), os.Chmod(n.ResolvConf, 0o644)); err != nil {
 		return err
 	}
-	t.run(func() { err = syscall.Mount(n.ResolvConf, resolvConf, "", syscall.MS_BIND, "") })
+	t.run(func() {
+		err = syscall.Mount(fmt.Sprint("/proc/self/fd/", n.resolvConf.Fd()), resolvConf, "", syscall.MS_BIND, "")
+	})
 	return os.NewSyscallError("mount "+resolvConf, err)
 }
 
@@ -143,9 +152,6 @@ func unshareMounts() error {
 
 func confineThread(temp string) error {
 	const restricted = syscall.MS_NOSUID | syscall.MS_NODEV
-	if err := unshareMounts(); err != nil {
-		return err
-	}
 	var errs []error
 	mount := func(source, target, kind string, flags uintptr, options string) {
 		if err := syscall.Mount(source, target, kind, flags, options); err != nil && !errors.Is(err, syscall.ENOENT) {

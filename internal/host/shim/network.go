@@ -63,8 +63,9 @@ const (
 // network holds an instance's sockets and its link to the agent.
 type network struct {
 	Network
-	queue chan handoff
-	ready chan struct{} // closed once the fields below are set
+	resolvConf *os.File // at ResolvConf
+	queue      chan handoff
+	ready      chan struct{} // closed once the fields below are set
 
 	listener, lookups int // in the instance's network namespace; see OpenSockets
 	listenerAddr      syscall.SockaddrInet4

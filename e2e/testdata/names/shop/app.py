@@ -11,7 +11,7 @@ pool = ConnectionPool(os.environ["DATABASE_URL"], min_size=2, kwargs={"autocommi
 def query():
     try:
         with pool.connection() as conn:
-            return conn.execute("SELECT 'database'").fetchone()[0]
+            return str(conn.execute("SELECT 1").fetchone()[0])
     except Exception:
         pool.check()  # replaces the connections that a restart has broken
         raise
