@@ -112,6 +112,7 @@ func (a *attempt) roundTrip() error {
 	x, b := a.exchange, a.backend
 	a.readsBefore, a.responsesBefore = b.pool.Reads(), b.queue.responses.Load()
 	a.call.VerifyIdle = !x.idempotent() || x.body.stream != nil || x.failures.total() > 0
+	a.call.Simple = x.body.stream == nil && x.info.upgrade == "" && len(x.body.buffered) <= upstream.MaxSimpleBody
 	a.call.OnInterim = x.interim.forward
 	var req http.Request
 	a.buildRequest(&req)

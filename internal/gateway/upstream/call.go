@@ -38,9 +38,11 @@ type Call struct {
 	// VerifyIdle spends a system call to check that an idle HTTP/1.1 connection is still open.
 	// Otherwise a very recent close can go unnoticed and fail the request.
 	VerifyIdle bool
+	// Simple means that the request is not an upgrade, and that its body is in memory and at most [MaxSimpleBody].
+	Simple bool
 	// ConnectTimeout limits the wait for a new connection. The default is 5s.
 	ConnectTimeout time.Duration
-	// OnInterim receives 1xx responses on another goroutine. It must not block.
+	// OnInterim receives 1xx responses, possibly on another goroutine. It must not block.
 	OnInterim func(status int, header textproto.MIMEHeader) error
 
 	conn        *conn
@@ -66,7 +68,20 @@ func (c *Call) Do(ctx context.Context, p *Pool, req *http.Request) (resp *http.R
 	if err != nil {
 		return nil, err
 	}
+	if c.conn.direct != nil && !c.Simple {
+		c.conn.direct = nil
+		if err := c.conn.handshake(ctx); err != nil {
+			return nil, err
+		}
+	}
 	c.start, c.delivery = time.Now(), Delivered
+	if p.origin != nil {
+		req = req.WithContext(ctx)
+		req.URL, req.Host = p.origin.resolve(*req.URL), ""
+	}
+	if c.conn.direct != nil {
+		return c.doHTTP1(ctx, req)
+	}
 	c.trace.Got1xxResponse = c.OnInterim
 	c.trace.WroteRequest = func(info httptrace.WroteRequestInfo) {
 		if info.Err == nil {
@@ -74,23 +89,24 @@ func (c *Call) Do(ctx context.Context, p *Pool, req *http.Request) (resp *http.R
 		}
 	}
 	traced := req.WithContext(httptrace.WithClientTrace(ctx, &c.trace))
-	if p.origin != nil {
-		traced.URL, traced.Host = p.origin.resolve(*req.URL), ""
-	}
 	if c.HTTP2 {
 		return c.doHTTP2(traced)
 	}
-	return c.doHTTP1(traced)
+	return c.doHTTP1(ctx, traced)
 }
 
-func (c *Call) doHTTP1(req *http.Request) (*http.Response, error) {
+func (c *Call) doHTTP1(ctx context.Context, req *http.Request) (resp *http.Response, err error) {
 	conn := c.conn
 	sent, received := conn.sent.Load(), conn.received.Load()
-	if req.Body != nil {
+	if req.Body != nil && conn.direct == nil {
 		conn.body.Store(&req.Body)
 		defer conn.body.Store(nil)
 	}
-	resp, err := conn.client.RoundTrip(req)
+	if conn.direct != nil {
+		resp, err = c.doDirect(ctx, req)
+	} else {
+		resp, err = conn.client.RoundTrip(req)
+	}
 	if err == nil {
 		c.response = resp.Body
 		conn.upgraded.Store(resp.StatusCode == http.StatusSwitchingProtocols)
@@ -173,7 +189,9 @@ func (c *Call) SentAt() (at time.Time, sent bool) {
 // Close releases the connection. If the call is incomplete, it closes the HTTP/1.1 connection or
 // resets the HTTP/2 stream.
 func (c *Call) Close() {
-	if c.response != nil && (c.stopAbort == nil || c.stopAbort()) {
+	if aborted := c.stopAbort != nil && !c.stopAbort(); aborted && c.conn.direct != nil {
+		c.conn.direct.reusable = false
+	} else if !aborted && c.response != nil {
 		c.response.Close()
 	}
 	if c.conn != nil {

@@ -34,6 +34,8 @@ var gatewayTransport = func() *http.Transport {
 	return t
 }()
 
+const maxResponseHeader = 256 << 10 // bytes
+
 // connKey is the context key under which a transport finds the socket for its new connection.
 type connKey struct{}
 
@@ -45,7 +47,7 @@ func newTransport(http2 bool) *http.Transport {
 		Protocols:              &protocols,
 		DisableCompression:     true,
 		ExpectContinueTimeout:  time.Second,
-		MaxResponseHeaderBytes: 256 << 10,
+		MaxResponseHeaderBytes: maxResponseHeader,
 		// There are no pings, because gRPC servers disconnect clients that send them often.
 		HTTP2: &http.HTTP2Config{MaxReceiveBufferPerStream: 512 << 10, WriteByteTimeout: time.Minute},
 		DialContext: func(ctx context.Context, _, _ string) (net.Conn, error) {
@@ -60,7 +62,11 @@ type conn struct {
 	socket   *net.TCPConn
 	pool     *Pool
 	http2    bool
-	client   *http.ClientConn
+	client   *http.ClientConn // nil while direct is set
+	direct   *direct
+	// writeFailed is used only with direct.
+	writeFailed bool
+	abort       func() // calls Close
 
 	mtls       *MTLS                          // nil unless the connection uses mutual TLS
 	releaseTLS func()                         // set with mtls
@@ -89,6 +95,7 @@ func dialConn(ctx context.Context, p *Pool, http2 bool) (*conn, error) {
 		socket: tcp.(*net.TCPConn), mtls: p.mtls.Load(),
 		pool: p, http2: http2, settled: make(chan struct{}), closed: make(chan struct{}),
 	}
+	c.abort = func() { c.Close() }
 	if http2 {
 		remote.SetUserTimeout(c.socket)
 	}
@@ -153,7 +160,9 @@ func (c *conn) Write(b []byte) (int, error) {
 	n, err := c.Conn.Write(b)
 	c.sent.Add(int64(n))
 	c.pool.bytes.Add(uint64(n))
-	if err != nil && !c.http2 && !c.upgraded.Load() {
+	if err != nil && c.direct != nil {
+		c.writeFailed = true
+	} else if err != nil && !c.http2 && !c.upgraded.Load() {
 		// The instance may have responded and closed without reading the whole request. net/http
 		// would discard that response, so withhold the error until reading has ended too.
 		<-c.closed

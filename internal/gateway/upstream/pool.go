@@ -110,7 +110,8 @@ func (p *Pool) DialTCP(ctx context.Context) (_ net.Conn, release func(), _ error
 // acquireHTTP1 returns an idle or new connection. See [Call.VerifyIdle] for verify.
 func (p *Pool) acquireHTTP1(ctx context.Context, timeout time.Duration, verify bool) (*conn, error) {
 	for c := p.popIdle(); c != nil; c = p.popIdle() {
-		if time.Since(c.lastUsed) < MaxIdle && c.mtls == p.mtls.Load() && (!verify || c.quiet()) && c.client.Reserve() == nil {
+		fresh := time.Since(c.lastUsed) < MaxIdle && c.mtls == p.mtls.Load()
+		if fresh && (!verify && c.direct == nil || c.quiet()) && (c.direct != nil || c.client.Reserve() == nil) {
 			return c, nil
 		}
 		c.Close()
@@ -204,8 +205,13 @@ func (p *Pool) dial(ctx context.Context, http2 bool) (*conn, error) {
 	p.open[c] = struct{}{}
 	closed := p.ctx.Err() != nil
 	p.mu.Unlock()
-	if err = errPoolClosed; !closed {
+	switch {
+	case closed:
+		err = errPoolClosed
+	case http2:
 		err = c.handshake(ctx)
+	default:
+		c.direct = newDirect(c)
 	}
 	if err != nil {
 		c.Close()
@@ -216,7 +222,7 @@ func (p *Pool) dial(ctx context.Context, http2 bool) (*conn, error) {
 
 // release ends a request's use of c.
 func (p *Pool) release(c *conn) {
-	if !c.http2 && c.client.Available() == 0 {
+	if c.direct != nil && !c.direct.finish() || !c.http2 && c.direct == nil && (c.client == nil || c.client.Available() == 0) {
 		c.Close()
 		return
 	}
