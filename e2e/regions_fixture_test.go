@@ -185,6 +185,28 @@ func (w *world) isolate(r *region) {
 
 func (w *world) heal() { w.shell("nft flush chain inet wan forward") }
 
+// startCallsByName makes a workload in eu call a restricted mTLS service and a TCP service, which run in every
+// region. The result waits until the named region serves both.
+func (w *world) startCallsByName() (waitServedBy func(region string)) {
+	for r, others := range map[*region]string{w.eu: "us,ap", w.us: "eu,ap", w.ap: "us,eu"} {
+		for name, flag := range map[string]string{"secure": "--mtls", "db": "--protocol=tcp"} {
+			r.must("deploy", name, flag, "--visibility", "cluster-local", "--env", "LABEL="+r.name, "--", testapp)
+			r.must("set", "export/"+name, "to="+others)
+			r.must("set", name, "policy.failover.regions="+others, "policy.allowedCallers=service/caller")
+		}
+	}
+	log := filepath.Join(w.eu.data, "calls")
+	w.eu.must("deploy", "caller", "--pool", "--", "sh", "-c",
+		`while sleep 0.3; do echo "$(curl -sSm 5 http://secure/label http://db/label 2>&1)" >>`+log+"; done")
+	return func(region string) {
+		w.t.Helper()
+		eventually(w.t, region+" serves the calls by name", func() bool {
+			calls, _ := os.ReadFile(log)
+			return strings.HasSuffix(string(calls), "\n"+region+region+"\n")
+		})
+	}
+}
+
 // regionClient calls web continuously, and records the region that served each request.
 type regionClient struct {
 	name     string

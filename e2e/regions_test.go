@@ -90,6 +90,8 @@ func TestRegions_SignalMovesTrafficWithoutControlPlanes(t *testing.T) {
 	w := newWorld(t)
 	eu := w.eu
 	clients := eu.startClients()
+	servedByName := w.startCallsByName()
+	servedByName("eu")
 	for _, r := range w.regions() {
 		r.control.kill()
 	}
@@ -104,6 +106,7 @@ func TestRegions_SignalMovesTrafficWithoutControlPlanes(t *testing.T) {
 			t.Fatalf("cannot turn off %s: %s", c.off, r.all())
 		}
 		clients.waitServedBy(c.server)
+		servedByName(c.server.name)
 	}
 	if r := signal("start", "--region", "ap", "--reason", "test"); r.code == 0 {
 		t.Errorf("the last region was turned off:\n%s", r.all())

@@ -119,16 +119,33 @@ func TestSleep_DormantSlotMovesToAnotherHost(t *testing.T) {
 	f.pidOf("web")
 }
 
-func TestSleep_RestrictedServiceStaysAwake(t *testing.T) {
+func TestSleep_CallsByNameWakeEveryKindOfService(t *testing.T) {
 	t.Parallel()
-	c := newXDSCluster(t)
-	c.deploySleepy("web", "--", testapp)
-	c.waitAsleep("web")
-	c.setPolicy("web", "allowedCallers: [caller/batch]\n")
-	eventually(t, "the service is awake and says why", func() bool {
-		s := query[pb.GetStatusResponse](c.fixture, "status", "web")
-		return s.GetHealth().GetHealthy() == 1 && slices.ContainsFunc(s.GetNotes(), func(a *pb.Condition) bool { return a.GetReason() == "NoActivator" })
-	})
+	w := newFixture(t)
+	w.up("--min-ready", "200ms")
+	services := map[string][]string{
+		"plain": nil, "secure": {"--mtls"}, "local": {"--visibility", "cluster-local"}, "restricted": {"--visibility", "cluster-local"},
+		"db": {"--protocol", "tcp", "--drain", "1s"},
+	}
+	script := ""
+	for name, flags := range services {
+		w.deploySleepy(name, append(flags, "--concurrency", "2", "--", testapp)...)
+		script += "curl -sSf http://" + name + " | grep ^" + name + "-00001; "
+	}
+	w.must("set", "restricted", "policy.allowedCallers=service/check")
+	for name := range services {
+		w.waitAsleep(name)
+	}
+	w.must("job", "deploy", "check", "--wait", "--", "sh", "-ec", script)
+
+	t.Log("the connection that wakes a service keeps it awake, and outlasts the drain time")
+	w.waitAsleep("db")
+	w.must("job", "deploy", "hold", "--wait", "--", "curl", "-sSf", "http://db/sleep?for=12s")
+
+	t.Log("demand that only the node proxy sees scales a service")
+	w.must("deploy", "load", "--pool", "--", "sh", "-c", "for i in 1 2 3 4; do while :; do curl -s 'http://secure/sleep?for=1s'; done & done; wait")
+	eventually(t, "secure has three instances", func() bool { return query[pb.GetStatusResponse](w, "status", "secure").GetHealth().GetHealthy() == 3 })
+	w.must("delete", "load")
 }
 
 func TestXDS_FirstRequestWakesWithoutControl(t *testing.T) {

@@ -8,6 +8,7 @@ import (
 	"slices"
 
 	"github.com/fairlead-platform/fairlead/internal/base/credential"
+	"github.com/fairlead-platform/fairlead/internal/schema/naming"
 )
 
 var (
@@ -30,16 +31,18 @@ func (r *Resolver) RequiresMTLS(service string) bool {
 
 // ClientTLS returns a new configuration for connections to the mTLS endpoints of a service. It
 // presents the certificate in Config.IdentityDir, and accepts only that service's identity in the same
-// trust domain. Renewals, new trust bundles and revocations apply at the next handshake.
+// trust domain. Renewals, new trust bundles and revocations apply at the next handshake. If a pick
+// has a [Pick.Host], pass that instead of the service's name, to get the configuration for a gateway.
 //
 // Do not share a connection pool between services, because an address can pass from one to another.
 // If the resolver does not use an identity directory, every handshake fails.
-func (r *Resolver) ClientTLS(service string) *tls.Config {
+func (r *Resolver) ClientTLS(serviceOrHost string) *tls.Config {
+	_, service := naming.CutTaggedHost(serviceOrHost)
 	var source credential.Source = noIdentity{}
 	if r.identity != nil {
 		source = r.identity
 	}
-	return credential.ServiceTLS(source, service, func(leaf *x509.Certificate) error {
+	return credential.ServiceTLS(source, serviceOrHost, func(leaf *x509.Certificate) error {
 		balancer := (*r.balancers.Load())[service]
 		if balancer == nil {
 			return ErrNotSubscribed

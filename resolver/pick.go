@@ -79,13 +79,10 @@ func (p *Pick) Address() string {
 // Host returns the Host header or :authority that the request must have, or "" if any will do. It is
 // set while the service is scaled to zero or fails over, because the endpoint is then a gateway.
 func (p *Pick) Host() string {
-	switch {
-	case p.endpoint == nil || !p.endpoint.IsActivator():
+	if p.endpoint == nil || !p.endpoint.IsActivator() {
 		return ""
-	case p.tag == "":
-		return naming.InternalHost(p.balancer.service)
 	}
-	return naming.InternalHost(p.tag + naming.TagSeparator + p.balancer.service)
+	return naming.TaggedHost(p.tag, p.balancer.service)
 }
 
 var defaultFailureCodes view.FailureCodes

@@ -63,8 +63,26 @@ const ActivatorPrefix = "activator/"
 
 // IsActivator reports whether the endpoint is a gateway that stands in for a service's instances. It
 // either holds each request until a service that is scaled to zero has started, or chooses a region
-// for it. The request's Host header must name the service, as SERVICE or TAG---SERVICE.
+// for it. The request's Host header must be [TAG---]SERVICE.fairlead.internal. If MTLS is set, so must the
+// TLS server name, and the endpoint presents a gateway's identity instead of the service's.
 func (e Endpoint) IsActivator() bool { return strings.HasPrefix(e.ID, ActivatorPrefix) }
+
+// MTLSScheme precedes the IP:port address of a gateway listener that requires mutual TLS.
+const MTLSScheme = "mtls://"
+
+// Activator returns the endpoint at which a gateway listener stands in for a revision.
+func Activator(listener, revision, region string) Endpoint {
+	address, mtls := strings.CutPrefix(listener, MTLSScheme)
+	return Endpoint{
+		ID: ActivatorPrefix + revision + "/" + address, Revision: revision, Address: address, MTLS: mtls,
+		Region: region, Weight: FullWeight, Verdict: Eligible,
+	}
+}
+
+// RequireMTLS reports whether the addresses of gateway listeners have the [MTLSScheme]. All or none do.
+func RequireMTLS(listeners []string) bool {
+	return len(listeners) > 0 && strings.HasPrefix(listeners[0], MTLSScheme)
+}
 
 // Verdict is the control plane's assessment of an endpoint's health. A newer server may send
 // values that are not listed here.

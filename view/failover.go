@@ -8,9 +8,9 @@ type Failover struct {
 	// MaxSpillPercent is the largest share of requests that may leave the local region because its
 	// instances are unhealthy, from 1 to 100. It does not limit an evacuation.
 	MaxSpillPercent int `json:"maxSpillPercent,omitempty"`
-	// Gateways lists local gateway listeners as sorted IP:port addresses. While any requests go to
-	// another region, clients send all of them to these gateways, which choose the region. If it is
-	// empty, clients that call instances directly do not fail over.
+	// Gateways lists local gateway listeners as sorted IP:port addresses; see also [MTLSScheme]. While
+	// any requests go to another region, clients send all of them to these gateways, which choose the
+	// region. If it is empty, clients that call instances directly do not fail over.
 	Gateways     []string  `json:"gateways,omitempty"`
 	Unrecognized RawFields `json:"unrecognized,omitempty"` // fields added by a newer server
 }

@@ -6,7 +6,6 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 	"github.com/fairlead-platform/fairlead/internal/schema/alert"
 	"github.com/fairlead-platform/fairlead/internal/schema/policy"
-	"github.com/fairlead-platform/fairlead/view"
 )
 
 // failoverPolicies checks and describes the failover field of services' policies.
@@ -16,8 +15,8 @@ type failoverPolicies struct {
 	describe func(service string, p policy.Policy) []alert.Alert // may be nil
 }
 
-func (fp failoverPolicies) check(f *policy.Failover, protocol view.Protocol) error {
-	if err := f.Validate(protocol); err != nil {
+func (fp failoverPolicies) check(f *policy.Failover) error {
+	if err := f.Validate(); err != nil {
 		return errcode.New(errcode.Invalid, policyHint, "invalid policy: %w", err)
 	}
 	return f.CheckRegion(fp.region)

@@ -305,7 +305,7 @@ func (h *serviceSettings) storePolicy(ctx context.Context, r settingsWrite, spec
 		return err
 	}
 	effective, deployed, err := h.withDeployedFields(ctx, r.Service, p)
-	if err = cmp.Or(err, h.failover.check(p.Failover, effective.Protocol)); err == nil && deployed {
+	if err = cmp.Or(err, h.failover.check(p.Failover)); err == nil && deployed {
 		if spec.GetPolicy().GetProtocol() == "" {
 			p.Protocol = effective.Protocol
 		}

@@ -94,9 +94,10 @@ func openGateway(p *process, cfg enroll.Config, o options.Gateway, onDrained fun
 	g.gateway, err = gateway.New(gateway.Config{
 		Name: cfg.Name, Session: session, Public: o.Listen, HostListen: o.HostListen, Dir: dir, Tables: routes, Views: views,
 		Listeners: listeners, AllowTCPPort: o.Listeners.AllowTCPPort,
-		Regions:     crossregion.Config{State: &g.federation, Credential: g.keys},
-		MTLS:        identity.ServiceClient{Credential: g.keys, Revoked: revoked},
-		ServerCreds: rpcauth.LimitIncompleteMessages(g.keys.TLSServerCredentials(identity.ServerOptions{Revoked: revoked})),
+		Regions: crossregion.Config{State: &g.federation, Credential: g.keys},
+		MTLS:    identity.ServiceClient{Credential: g.keys, Revoked: revoked},
+		HostTLS: g.keys.ServerTLS(identity.ServerOptions{}), Revoked: revoked,
+		ServerCreds: rpcauth.LimitIncompleteMessages(g.keys.ServerCredentials(revoked)),
 		ServerOptions: append(guard.ServerOptions(nil),
 			grpc.ChainUnaryInterceptor(validate.Unary), grpc.ChainStreamInterceptor(validate.Stream)),
 		BodyTimeout: o.Proxy.BodyTimeout, TrustedProxies: o.Proxy.TrustedProxies,

@@ -44,7 +44,9 @@ func (x *exchange) runAttempt() (retry bool) {
 	x.g.router.active.begin(a.backend)
 	defer x.g.router.active.end(a.backend)
 	defer a.close()
-	x.entry.Avoid = a.backend.inst
+	if x.entry.Avoid = a.backend.inst; x.tunnel != nil {
+		return !a.connect() && x.failures.allowRetry()
+	}
 	if !a.selectProtocol() {
 		return false
 	}

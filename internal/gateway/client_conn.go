@@ -23,6 +23,9 @@ type clientConn struct {
 	onClose func()
 }
 
+// NetConn returns the socket.
+func (c *clientConn) NetConn() net.Conn { return c.TCPConn }
+
 // smallWrite is the size in bytes below which a write's cost is mostly the system call.
 const smallWrite = 1 << 10
 
@@ -81,6 +84,7 @@ type clientConnKey struct{}
 // withClientConn is the server's ConnContext hook.
 func withClientConn(ctx context.Context, c net.Conn) context.Context {
 	switch c := c.(type) {
+	case *clientConn:
 	case interface{ NetConn() net.Conn }: // TLS
 		return withClientConn(ctx, c.NetConn())
 	case interface{ Raw() net.Conn }: // PROXY protocol

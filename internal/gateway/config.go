@@ -3,6 +3,7 @@ package gateway
 import (
 	"cmp"
 	"context"
+	"crypto/tls"
 	"errors"
 	"log/slog"
 	"net"
@@ -13,6 +14,7 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/credentials"
 
+	"github.com/fairlead-platform/fairlead/internal/base/identity"
 	"github.com/fairlead-platform/fairlead/internal/gateway/crossregion"
 	"github.com/fairlead-platform/fairlead/internal/gateway/headers"
 	"github.com/fairlead-platform/fairlead/internal/gateway/upstream"
@@ -73,7 +75,11 @@ type Config struct {
 	MTLS upstream.Handshaker
 	// Regions configures the exchange of requests with other regions.
 	Regions crossregion.Config
-	// ServerCreds secures the host listener. If nil, it uses plain text.
+	// HostTLS, if set, secures the host listener, which then also serves workloads that are not in Revoked. It
+	// must have GetCertificate and VerifyConnection, and ServerCreds must not perform another handshake.
+	HostTLS *tls.Config
+	Revoked *identity.RevocationList
+	// ServerCreds secures the connections from hosts. If nil, they use plain text.
 	ServerCreds credentials.TransportCredentials
 	// ServerOptions are extra options for the host listener's gRPC server.
 	ServerOptions []grpc.ServerOption

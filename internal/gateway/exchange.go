@@ -33,6 +33,7 @@ type exchange struct {
 	failures failureCounts
 	result   result
 	crossing *crossing     // nil unless the request may go to another region, or came from one
+	tunnel   *tcpTunnel    // nil for a request
 	trace    *requestTrace // nil if tracing is off
 }
 
@@ -112,9 +113,19 @@ func (x *exchange) serve() {
 	if x.body.buffered != nil {
 		arrived = time.Now() // upload time does not count towards the deadline
 	}
+	x.dispatch(arrived)
+}
+
+// dispatch makes attempts until one succeeds, or the exchange has failed.
+func (x *exchange) dispatch(arrived time.Time) {
 	x.deadline = arrived.Add(x.svc.firstByteTimeout())
 	x.entry.Arrived = arrived.Sub(x.g.start)
 	x.entry.Deadline = x.deadline.Sub(x.g.start)
+	if x.crossing == nil && x.entry.Tag == "" && !x.g.forCaller {
+		if p := x.g.regions.Policy(x.svc.name); p != nil {
+			x.crossing = &crossing{x: x, policy: p, trip: crossregion.NewTrip()}
+		}
+	}
 	if x.crossing != nil {
 		x.crossing.serve()
 		return
@@ -137,9 +148,6 @@ func (x *exchange) route(ix *routeIndex) bool {
 		return false
 	}
 	x.svc, x.entry.Tag = to.svc, to.tag
-	if p := x.g.regions.Policy(to.svc.name); p != nil && to.tag == "" {
-		x.crossing = &crossing{x: x, policy: p, trip: crossregion.NewTrip()}
-	}
 	return true
 }
 

@@ -240,8 +240,8 @@ func TestPeerListener_AcceptsOnlyGatewaysOfThePeer(t *testing.T) {
 	hidden := route("hello", 1)
 	hidden.Visibility = routing.Hidden
 	us.tables.publish(2, hidden)
-	if refusal, err := us.callAsPeer(eu.ca.issue("eu", "gateway")); refusal != crossregion.RefusedNotExposed {
-		t.Errorf("hidden service: refusal = %q, %v", refusal, err)
+	if refusal, err := us.callAsPeer(eu.ca.issue("eu", "gateway")); refusal != "" || err != nil {
+		t.Errorf("an exported service that is hidden from local listeners: refusal = %q, %v", refusal, err)
 	}
 	revoked := eu.asPeer()
 	revoked.Revoked = []string{"gateway/g1"}

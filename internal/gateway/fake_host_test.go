@@ -2,12 +2,14 @@ package gateway_test
 
 import (
 	"context"
+	"crypto/tls"
 	"fmt"
 	"sync"
 	"testing"
 	"time"
 
 	"google.golang.org/grpc"
+	"google.golang.org/grpc/credentials"
 	"google.golang.org/grpc/credentials/insecure"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
@@ -43,7 +45,11 @@ type fakeHost struct {
 
 func (r *fixture) host(name string) *fakeHost {
 	r.t.Helper()
-	conn, err := grpc.NewClient(r.g.HostAddr().String(), grpc.WithTransportCredentials(insecure.NewCredentials()))
+	creds := insecure.NewCredentials()
+	if r.hostTLS {
+		creds = credentials.NewTLS(&tls.Config{InsecureSkipVerify: true})
+	}
+	conn, err := grpc.NewClient(r.g.HostAddr().String(), grpc.WithTransportCredentials(creds))
 	if err != nil {
 		r.t.Fatal(err)
 	}

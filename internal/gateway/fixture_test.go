@@ -80,15 +80,16 @@ func revision(service string, n int) string { return fmt.Sprintf("%s-%05d", serv
 
 // fixture is a running gateway.
 type fixture struct {
-	t      testing.TB
-	g      *gateway.Gateway
-	tables *fakeTables
-	dir    string
-	reg    *prometheus.Registry
-	url    string
-	stop   func()
-	client *http.Client
-	logs   *logBuffer
+	t       testing.TB
+	g       *gateway.Gateway
+	tables  *fakeTables
+	dir     string
+	reg     *prometheus.Registry
+	url     string
+	stop    func()
+	client  *http.Client
+	logs    *logBuffer
+	hostTLS bool
 }
 
 type logBuffer struct {
@@ -152,6 +153,7 @@ func startPreparedFixture(t testing.TB, prepare func(*gateway.Gateway), change .
 	if err != nil {
 		t.Fatal(err)
 	}
+	r.hostTLS = cfg.HostTLS != nil
 	g.UseRepeatablePicks()
 	prepare(g)
 	r.g, r.url = g, "http://"+g.PublicAddr().String()

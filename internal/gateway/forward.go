@@ -5,16 +5,20 @@ import (
 	"errors"
 	"fmt"
 	"net/http"
+	"slices"
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/gateway/crossregion"
+	"github.com/fairlead-platform/fairlead/internal/gateway/dispatch"
 	"github.com/fairlead-platform/fairlead/internal/gateway/upstream"
 )
 
 // forward sends the request to a gateway of another region, and reports whether to retry it.
 func (c *crossing) forward(to *crossregion.Gateway) (retry bool) {
 	x := c.x
-	c.region, x.entry.inst = to.Region(), nil
+	if c.region, x.entry.inst = to.Region(), nil; x.tunnel != nil {
+		return c.forwardTCP(to)
+	}
 	a := &attempt{exchange: x, start: time.Now(), upgrading: x.info.upgrade != ""}
 	a.call.HTTP2, a.call.VerifyIdle, a.call.OnInterim = !a.upgrading, true, x.interim.forward
 	var req http.Request
@@ -40,6 +44,32 @@ func (c *crossing) forward(to *crossregion.Gateway) (retry bool) {
 	}
 	x.trace.endAttempt(a, err == nil)
 	return err != nil && c.handleForwardError(to, a.call.Delivery(), err)
+}
+
+// forwardTCP is like forward for a connection. Any failure is safe to retry, because nothing was sent.
+func (c *crossing) forwardTCP(to *crossregion.Gateway) (retry bool) {
+	g, service, t := c.x.g, c.x.svc.name, c.x.tunnel
+	server, reason, err := to.Connect(c.x.ctx, service)
+	switch {
+	case err != nil:
+		to.Failed(service, upstream.Unreachable, err)
+	case reason != "":
+		to.Refused(service, reason)
+		c.trip.Refused(to, reason)
+	default:
+		t.server, t.release, t.address = server, func() {}, "another region"
+		t.wanted = func() bool { return g.leavesRegion(service) }
+		return false
+	}
+	c.failedForwards++
+	return c.failedForwards <= maxUnsentAttempts && time.Until(c.x.deadline) > 0
+}
+
+// leavesRegion reports whether a new connection to a service could go to another region.
+func (g *Gateway) leavesRegion(service string) bool {
+	p, svc := g.regions.Policy(service), g.router.index.liveService(service)
+	available := func(gq *groupQueue) bool { return gq.supply() == dispatch.Available }
+	return p != nil && svc != nil && (p.Spills() || !slices.ContainsFunc(svc.queues, available))
 }
 
 // handleForwardError reports whether the request should be retried. If not, it fails the request.

@@ -41,6 +41,7 @@ type Gateway struct {
 	grpc         *grpc.Server
 	regions      *crossregion.Regions
 	peerServer   *http.Server
+	workloads    workloadServer
 	traceLimit   *rate.Limiter
 	tunnels      tunnels
 	tcpPorts     tcpPorts
@@ -84,6 +85,8 @@ func New(cfg Config) (*Gateway, error) {
 	}
 	g.aborted, g.abort = context.WithCancel(context.Background())
 	g.httpServer, g.peerServer, g.grpc = g.newHTTPServer(), g.newPeerServer(), g.newCreditGRPCServer()
+	g.workloads.g, g.workloads.http = g, g.newHTTPServer()
+	g.workloads.http.Handler = &g.workloads
 	return g, nil
 }
 
@@ -165,7 +168,7 @@ func (g *Gateway) Run(ctx context.Context) error {
 	})()
 	g.router.applyInitialTable(g.cfg.Tables.Table())
 	g.syncTCPPorts()
-	failed := make(chan error, 3)
+	failed := make(chan error, 4)
 	var serving sync.WaitGroup
 	serve := func(clients string, run func() error) {
 		serving.Go(func() {
@@ -176,7 +179,12 @@ func (g *Gateway) Run(ctx context.Context) error {
 	}
 	serve("other regions", g.servePeers)
 	serve("requests", func() error { return g.public.Serve(g.httpServer, g.wrapClientListener) })
-	serve("hosts", func() error { return g.grpc.Serve(g.cfg.WrapListener(g.hostListener, "hosts")) })
+	hosts := g.cfg.WrapListener(g.hostListener, "hosts")
+	if g.cfg.HostTLS != nil {
+		hosts = g.workloads.share(hosts)
+		serve("workloads", func() error { return g.workloads.http.Serve(&g.workloads) })
+	}
+	serve("hosts", func() error { return g.grpc.Serve(hosts) })
 	background, stopBackground := context.WithCancel(context.Background())
 	serving.Go(func() { g.runMaintenance(background) })
 	serving.Go(func() { g.router.broadcastDemand(background) })
@@ -201,13 +209,14 @@ func (g *Gateway) drain() {
 	g.syncTCPPorts()
 	g.tcpPorts.accepting.Wait()
 	defer context.AfterFunc(g.aborted, g.tunnels.resetAll)()
-	peersDrained := make(chan error, 1)
-	go func() { peersDrained <- g.peerServer.Shutdown(ctx) }()
+	drained := make(chan error, 2)
+	go func() { drained <- g.peerServer.Shutdown(ctx) }()
 	g.awaitReconnects()
-	if err := cmp.Or(g.httpServer.Shutdown(ctx), <-peersDrained); err != nil {
+	go func() { drained <- g.workloads.http.Shutdown(ctx) }()
+	if err := cmp.Or(g.httpServer.Shutdown(ctx), <-drained, <-drained); err != nil {
 		g.abort()
 		g.log.Warn("drain timed out; aborting in-flight requests", "timeout", g.cfg.Drain, "error", err)
-		if err := errors.Join(g.httpServer.Close(), g.peerServer.Close()); err != nil {
+		if err := errors.Join(g.httpServer.Close(), g.peerServer.Close(), g.workloads.http.Close()); err != nil {
 			g.log.Debug("cannot close the listener", "error", err)
 		}
 	}
@@ -252,6 +261,7 @@ func (g *Gateway) runMaintenance(ctx context.Context) {
 			g.router.updateHolds(g.cfg.Tables.Connected())
 			g.maintain()
 			g.syncTCPPorts()
+			g.workloads.enforcePolicies()
 			for _, v := range g.router.currentViews() {
 				if v.Deleted {
 					g.cfg.Tables.ConfirmDeleted(v.Name, v.Version.Incarnation)

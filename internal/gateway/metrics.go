@@ -26,6 +26,7 @@ type metrics struct {
 	handshakeFailures *prometheus.CounterVec // by service and reason
 	tcpConnections    *prometheus.CounterVec // by service
 	tcpListening      *prometheus.GaugeVec   // by service and port
+	workloadConns     *prometheus.CounterVec // by result
 }
 
 // newMetrics registers the metrics with r, unless it is nil.
@@ -63,6 +64,8 @@ func newMetrics(r prometheus.Registerer) *metrics {
 		tcpListening: promauto.With(r).NewGaugeVec(prometheus.GaugeOpts{
 			Name: "fairlead_gateway_tcp_listening", Help: "1 if the gateway listens on a service's TCP port, and 0 if it cannot.",
 		}, []string{"service", "port"}),
+		workloadConns: counter("fairlead_gateway_workload_connections_total",
+			"Mutual TLS connections from workloads that wake a service or fail over. The result is ok or denied.", "result"),
 	}
 	m.byRevision.create(seriesKey{class: 4, grpcCode: "Unimplemented"}) // export every metric from the start
 	return m

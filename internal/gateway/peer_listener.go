@@ -4,10 +4,12 @@ import (
 	"cmp"
 	"context"
 	"crypto/tls"
+	"io"
 	"net"
 	"net/http"
 	"time"
 
+	"github.com/fairlead-platform/fairlead/internal/base/retry"
 	"github.com/fairlead-platform/fairlead/internal/gateway/crossregion"
 	"github.com/fairlead-platform/fairlead/internal/gateway/dispatch"
 	"github.com/fairlead-platform/fairlead/internal/schema/routing"
@@ -33,7 +35,11 @@ func (g *Gateway) newPeerServer() *http.Server {
 	}
 	s.Handler = g.regions.Handler(func(w http.ResponseWriter, r *http.Request, guest *crossregion.Guest) crossregion.Refusal {
 		c := &crossing{guest: guest}
-		g.proxy(w, r, c, target{})
+		if r.Method == http.MethodConnect && g.router.isTCP(guest.Service) {
+			c.serveGuestTCP(g, w, r)
+		} else {
+			g.proxy(w, r, c, target{})
+		}
 		return c.refusal
 	})
 	return s
@@ -48,11 +54,35 @@ func (g *Gateway) servePeers() error {
 	return g.peerServer.Serve(tls.NewListener(g.wrapClientListener(l, string(PeerListener)), g.regions.ServerTLS()))
 }
 
+// serveGuestTCP answers [crossregion.Gateway.Connect]. It returns when the connection has ended, so that the
+// connection counts toward the export's limit.
+func (c *crossing) serveGuestTCP(g *Gateway, w http.ResponseWriter, r *http.Request) {
+	c.x = &exchange{g: g, crossing: c}
+	if !c.routeGuest(g.router.index) || !g.inflight.TryRLock() {
+		c.markIfNotExecuted(http.StatusServiceUnavailable, w.Header())
+		w.WriteHeader(http.StatusServiceUnavailable)
+		return
+	}
+	defer g.inflight.RUnlock()
+	conn, _, err := http.NewResponseController(w).Hijack()
+	if err != nil {
+		panic(http.ErrAbortHandler)
+	}
+	_, _ = io.WriteString(conn, "HTTP/1.1 200 OK\r\n\r\n") // a failure also ends the tunnel
+	open, ended := context.WithCancel(context.Background())
+	for c.x.proxyTCP(conn, ended); retry.Sleep(open, time.Second); {
+		if !g.regions.Allows(r, c.guest) {
+			c.x.tunnel.reset()
+		}
+	}
+}
+
 // routeGuest selects the service of a request from a peer. It refuses the request before its body is
-// read, so that the sender still has all of it.
+// read, so that the sender still has all of it. The route's visibility does not apply, because the peer is
+// authenticated, and has applied its own rules to the client.
 func (c *crossing) routeGuest(ix *routeIndex) bool {
 	svc := ix.liveService(c.guest.Service)
-	if svc == nil || svc.visibility == routing.Hidden {
+	if svc == nil {
 		c.refusal = crossregion.RefusedNotExposed
 		c.x.fail(http.StatusServiceUnavailable, "not-exposed", "gateways do not serve service "+c.guest.Service)
 		return false

@@ -82,7 +82,7 @@ func (a *attempt) buildRequest(out *http.Request) {
 	a.url = *r.URL
 	a.url.Scheme, a.url.Host, a.url.User = "http", r.Host, nil
 	if a.toActivator() {
-		a.url.Host = strings.TrimPrefix(x.entry.Tag+naming.TagSeparator+naming.InternalHost(x.svc.name), naming.TagSeparator)
+		a.url.Host = naming.TaggedHost(x.entry.Tag, x.svc.name)
 	}
 	headers.KeepPathEscaping(&a.url)
 	*out = http.Request{Method: r.Method, URL: &a.url, Header: r.Header, ProtoMajor: 1, ProtoMinor: 1}

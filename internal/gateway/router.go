@@ -11,6 +11,7 @@ import (
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/gateway/dispatch"
 	"github.com/fairlead-platform/fairlead/internal/gateway/upstream"
+	"github.com/fairlead-platform/fairlead/internal/schema/naming"
 	"github.com/fairlead-platform/fairlead/internal/schema/routing"
 	"github.com/fairlead-platform/fairlead/internal/stream/outlier"
 	"github.com/fairlead-platform/fairlead/view"
@@ -73,7 +74,8 @@ type groupQueue struct {
 	// view is the latest view of the service, or nil.
 	view   atomic.Pointer[view.Service]
 	router *requestRouter
-	mtls   upstream.MTLS // for the instances that serve mutual TLS; immutable
+	// mtls is for the instances that serve mutual TLS, and gatewayMTLS for such activators. They are immutable.
+	mtls, gatewayMTLS upstream.MTLS
 	// viewConcurrency is the route's ViewConcurrency, or zero if hosts serve the group. It is guarded by
 	// requestRouter.mu.
 	viewConcurrency int
@@ -231,7 +233,7 @@ func (rt *requestRouter) ensureQueueLocked(k dispatch.Key) *groupQueue {
 		}
 	}
 	gq := &groupQueue{key: k, q: rt.newQueue(), router: rt, mtls: upstream.MTLS{Service: k.Service, Handshaker: rt.handshaker}}
-	gq.unsettled = map[*backend]struct{}{}
+	gq.unsettled, gq.gatewayMTLS = map[*backend]struct{}{}, upstream.MTLS{Service: naming.InternalHost(k.Service), Handshaker: rt.handshaker}
 	rt.followViewLocked(gq) // nothing else has the queue yet
 	rt.queues[k.Service], rt.queueList = append(rt.queues[k.Service], gq), nil
 	return gq

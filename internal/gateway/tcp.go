@@ -4,12 +4,14 @@ import (
 	"context"
 	"errors"
 	"net"
+	"net/http"
 	"strconv"
 	"sync"
 	"syscall"
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/base/splice"
+	"github.com/fairlead-platform/fairlead/internal/schema/naming"
 	"github.com/fairlead-platform/fairlead/internal/stream/balance"
 	"github.com/fairlead-platform/fairlead/view"
 )
@@ -19,36 +21,33 @@ import (
 // reads nothing from the client, because the server may speak first. It returns once the connection is
 // established or reset, and calls done when it has ended.
 func (g *Gateway) proxyTCP(client net.Conn, to target, done func()) {
-	x := &exchange{g: g, svc: to.svc, ctx: g.aborted, start: time.Now()}
-	x.deadline = x.start.Add(x.svc.firstByteTimeout())
-	x.entry.UserData, x.entry.Tag = &x.entry, to.tag
-	x.entry.Arrived, x.entry.Deadline = x.start.Sub(g.start), x.deadline.Sub(g.start)
-	var b *backend
-	var server net.Conn
-	var release func()
-	for retry := false; server == nil && x.failures.allowRetry() && x.acquireInstance(retry); retry = true {
-		if retry {
-			g.metrics.retries.Inc()
-		}
-		b = x.entry.inst.UserData.(*backend)
-		server, release = x.connect(b)
-	}
+	x := &exchange{g: g, svc: to.svc}
+	x.entry.Tag = to.tag
+	x.proxyTCP(client, done)
+}
+
+func (x *exchange) proxyTCP(client net.Conn, done func()) {
+	g, t := x.g, &tcpTunnel{client: client}
+	x.ctx, x.start, x.tunnel, x.entry.UserData = g.aborted, time.Now(), t, &x.entry
+	x.dispatch(x.start)
 	g.metrics.totals.all.Add(1)
-	if server == nil {
+	if t.server == nil {
 		g.metrics.totals.unroutable.Add(1)
 		x.stopCounting(time.Since(g.start))
 		splice.Reset(client)
 		done()
 		return
 	}
-	counted, t := x.counted, &tcpTunnel{client, server}
-	key := tunnelKey{x.svc.name, b.pool.Address()}
+	if c := x.crossing; c != nil && c.policy != nil {
+		c.policy.Record(c.region, http.StatusOK, false)
+	}
+	counted, key := x.counted, tunnelKey{x.svc.name, t.address}
 	g.tunnels.add(key, t)
-	splice.Start(client, server, func() {
+	splice.Start(client, t.server, func() {
 		g.tunnels.remove(key, t)
-		release()
-		b.endUpgrade()
-		counted.concurrency.add(-1, time.Since(g.start))
+		if t.release(); counted != nil {
+			counted.concurrency.add(-1, time.Since(g.start))
+		}
 		done()
 	})
 	if g.aborted.Err() != nil { // it may have been added too late for that
@@ -56,22 +55,27 @@ func (g *Gateway) proxyTCP(client net.Conn, to target, done func()) {
 	}
 }
 
-// connect makes one attempt to connect to the instance that the queue assigned, and frees its credit. If it
-// succeeds, the connection counts as an upgrade, and the caller must call release after closing it.
-func (x *exchange) connect(b *backend) (server net.Conn, release func()) {
-	a := &attempt{exchange: x, backend: b, start: time.Now()}
-	x.g.router.active.begin(b)
-	defer x.g.router.active.end(b)
-	defer a.releaseCredit()
-	if x.entry.Avoid = b.inst; b.beginUpgrade(x.g.cfg.MaxUpgrades) {
-		server, release, err := b.pool.DialTCP(x.ctx)
+// connect tries to connect the exchange's tunnel to the attempt's instance. If it succeeds, the connection
+// counts as an upgrade.
+func (a *attempt) connect() bool {
+	x, b, t, serverName := a.exchange, a.backend, a.exchange.tunnel, ""
+	if a.toActivator() {
+		serverName = naming.TaggedHost(x.entry.Tag, x.svc.name)
+	}
+	if b.beginUpgrade(x.g.cfg.MaxUpgrades) {
+		server, release, err := b.pool.DialTCP(x.ctx, serverName)
 		if err == nil {
+			t.server, t.address, t.release = server, b.pool.Address(), func() { release(); b.endUpgrade() }
+			if a.toActivator() { // the gateway counts the connection, and decides when it ends
+				x.stopCounting(time.Since(x.g.start))
+				x.counted, t.wanted = nil, func() bool { return true }
+			}
 			b.unreachableUntil.Store(0)
 			b.outcomes.ok.Add(1)
 			if b.queue.detector.RecordSuccess(&b.inst.History, 0) {
 				b.queue.evaluatePenaltiesIfDue()
 			}
-			return server, release
+			return true
 		}
 		b.endUpgrade()
 		if a.refused = errors.Is(err, syscall.ECONNREFUSED); !errors.Is(err, context.Canceled) {
@@ -82,11 +86,17 @@ func (x *exchange) connect(b *backend) (server net.Conn, release func()) {
 	}
 	x.failures.unsent++
 	x.failures.queues = append(x.failures.queues, b.queue)
-	return nil, nil
+	return false
 }
 
-// tcpTunnel is a client's connection, joined to an instance's.
-type tcpTunnel struct{ client, server net.Conn }
+// tcpTunnel is a client's connection, joined to an instance's or another gateway's.
+type tcpTunnel struct {
+	client, server net.Conn
+	address        string
+	release        func()
+	// wanted, if set, replaces the view in deciding whether the address is in rotation.
+	wanted func() bool
+}
 
 func (t *tcpTunnel) reset() {
 	splice.Reset(t.client)
@@ -104,8 +114,9 @@ type tunnels struct {
 }
 
 type tunnelGroup struct {
-	open  map[*tcpTunnel]struct{}
-	since time.Time // when the address was last in rotation
+	open   map[*tcpTunnel]struct{}
+	wanted func() bool // as in each tunnel
+	since  time.Time   // when the address was last in rotation
 }
 
 func (ts *tunnels) add(key tunnelKey, t *tcpTunnel) {
@@ -115,7 +126,7 @@ func (ts *tunnels) add(key tunnelKey, t *tcpTunnel) {
 		ts.groups = map[tunnelKey]*tunnelGroup{}
 	}
 	if ts.groups[key] == nil {
-		ts.groups[key] = &tunnelGroup{open: map[*tcpTunnel]struct{}{}, since: time.Now()}
+		ts.groups[key] = &tunnelGroup{open: map[*tcpTunnel]struct{}{}, wanted: t.wanted, since: time.Now()}
 	}
 	ts.groups[key].open[t] = struct{}{}
 }
@@ -142,7 +153,11 @@ func (ts *tunnels) drain(views func(service string) *view.Service, now time.Time
 		if inUse[key.service] == nil {
 			inUse[key.service] = addressesInUse(v)
 		}
-		if inUse[key.service][key.address] {
+		used := inUse[key.service][key.address] || v.ScaledToZero // such a view omits an instance that has woken up
+		if group.wanted != nil {
+			used = group.wanted()
+		}
+		if used {
 			group.since = now
 		} else if v.Deleted || now.Sub(group.since) >= v.Drain() {
 			for t := range group.open {

@@ -35,7 +35,7 @@ func TestTunnels_EndOnlyAfterTheirInstanceHasDrained(t *testing.T) {
 		}
 		var ts tunnels
 		start := time.Now()
-		ts.add(tunnelKey{"db", own.Address}, &tcpTunnel{conn, conn})
+		ts.add(tunnelKey{"db", own.Address}, &tcpTunnel{client: conn, server: conn})
 		ts.drain(func(string) *view.Service { return &view.Service{Endpoints: []view.Endpoint{own}} }, start)
 		ts.drain(func(string) *view.Service { return &c.view }, start.Add(c.idle))
 		if open := conn.Close() == nil; open != c.wantOpen {

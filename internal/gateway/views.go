@@ -108,7 +108,11 @@ func (rt *requestRouter) syncViewBackendsLocked(gq *groupQueue) {
 			rt.viewBackends[b] = struct{}{}
 			gq.q.Register(b.inst)
 		}
-		b.setMTLS(e.MTLS)
+		if e.MTLS && e.IsActivator() {
+			b.pool.SetMTLS(&gq.gatewayMTLS)
+		} else {
+			b.setMTLS(e.MTLS)
+		}
 	}
 	gq.executeLocked(gq.q.SetLimit(gq.viewConcurrency, func(id string) bool {
 		_, listed := v.Endpoint(id)

@@ -18,8 +18,10 @@ import (
 	"google.golang.org/grpc/credentials"
 	grpcresolver "google.golang.org/grpc/resolver"
 
+	"github.com/fairlead-platform/fairlead/internal/schema/naming"
 	"github.com/fairlead-platform/fairlead/internal/stream/balance"
 	"github.com/fairlead-platform/fairlead/resolver"
+	"github.com/fairlead-platform/fairlead/view"
 )
 
 const balancerName = "fairlead_resolver"
@@ -85,7 +87,7 @@ func (b *connBalancer) UpdateClientConnState(s balancer.ClientConnState) error {
 		if next[k] = b.conns[k]; next[k] != nil {
 			continue
 		}
-		c, err := b.newConnection(e.Addresses, k.mtls)
+		c, err := b.newConnection(e.Addresses, k)
 		if err != nil {
 			errs = append(errs, fmt.Errorf("cannot connect to %s: %w", k.address, err))
 			delete(next, k)
@@ -104,7 +106,7 @@ func (b *connBalancer) UpdateClientConnState(s balancer.ClientConnState) error {
 }
 
 // newConnection returns an idle connection, which is dialed when it is first picked.
-func (b *connBalancer) newConnection(addresses []grpcresolver.Address, mtls bool) (c *connection, err error) {
+func (b *connBalancer) newConnection(addresses []grpcresolver.Address, k endpointKey) (c *connection, err error) {
 	c = &connection{}
 	c.state.Store(int32(connectivity.Idle))
 	options := balancer.NewSubConnOptions{StateListener: func(s balancer.SubConnState) {
@@ -120,7 +122,9 @@ func (b *connBalancer) newConnection(addresses []grpcresolver.Address, mtls bool
 		}
 	}}
 	creds := bundle{transport: b.dial.DialCreds}
-	if mtls {
+	if host := naming.InternalHost(k.service); k.mtls && (view.Endpoint{ID: k.id}).IsActivator() {
+		creds.transport = gatewayCredentials{credentials.NewTLS(b.target.r.ClientTLS(host)), host}
+	} else if k.mtls {
 		creds.transport = credentials.NewTLS(b.target.r.ClientTLS(b.target.service))
 	} else if own := b.dial.CredsBundle; own != nil {
 		creds = bundle{own.TransportCredentials(), own.PerRPCCredentials()}

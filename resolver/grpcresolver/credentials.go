@@ -48,6 +48,23 @@ func identityMismatch(id *url.URL, expected endpointKey) bool {
 	return naming.IdentityMismatch(id.Path, expected.service, expected.id)
 }
 
+// gatewayCredentials asks a gateway for a service by its TLS server name, which grpc-go takes from the authority.
+type gatewayCredentials struct {
+	credentials.TransportCredentials
+	host string
+}
+
+func (c gatewayCredentials) ClientHandshake(ctx context.Context, _ string, raw net.Conn) (net.Conn, credentials.AuthInfo, error) {
+	conn, info, err := c.TransportCredentials.ClientHandshake(ctx, c.host, raw)
+	tls, _ := info.(credentials.TLSInfo)
+	return conn, gatewayInfo{tls}, err
+}
+
+// gatewayInfo lets calls name a service in their authority, although a gateway's certificate names none.
+type gatewayInfo struct{ credentials.TLSInfo }
+
+func (gatewayInfo) ValidateAuthority(string) error { return nil }
+
 // bundle holds the credentials of the connection to one endpoint.
 type bundle struct {
 	transport credentials.TransportCredentials

@@ -3,6 +3,7 @@ package grpcresolver_test
 import (
 	"context"
 	"net"
+	"net/http"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -73,5 +74,29 @@ func TestMTLS_ReplacesInsecureCredentials(t *testing.T) {
 	}
 	if impostor.Load()+downgraded.Load() > 0 {
 		t.Errorf("another service received %d calls, and a plaintext server %d", impostor.Load(), downgraded.Load())
+	}
+}
+
+func TestMTLS_AsksActivatorForTheService(t *testing.T) {
+	srv, ca := resolvertest.New(t), mtlstest.NewCA(t, identity.CAOptions{})
+	mtlstest.Trust(t, srv.IdentityDir(), ca.Dir("caller/any"))
+	s, names := grpc.NewServer(), make(chan string, 10)
+	defer s.Stop()
+	healthpb.RegisterHealthServer(s, health.NewServer())
+	address := mtlstest.Serve(t, mtlstest.ServerTLS(ca.Issue("gateway/g1")), http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		names <- r.TLS.ServerName + " " + r.Host
+		s.ServeHTTP(w, r)
+	}))
+	srv.Set("web", view.Activator(view.MTLSScheme+address, "web-00001", ""))
+	conn, err := grpc.NewClient("fairlead:///web", grpcresolver.Option(srv.Open(t, "web")), grpc.WithTransportCredentials(insecure.NewCredentials()))
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer conn.Close()
+	if _, err := healthpb.NewHealthClient(conn).Check(t.Context(), &healthpb.HealthCheckRequest{}); err != nil {
+		t.Fatal(err)
+	}
+	if got := <-names; got != "web.fairlead.internal web.fairlead.internal" {
+		t.Errorf("server name and authority = %q", got)
 	}
 }

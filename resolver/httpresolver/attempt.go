@@ -67,7 +67,7 @@ func (a *attempt) send(out *http.Request) {
 	trace.GotConn = func(httptrace.GotConnInfo) { a.connected.Store(true) }
 	transport := a.exchange.transport.base
 	if a.pick.MTLS() {
-		transport, out.URL.Scheme = a.exchange.transport.mtlsTransport(a.exchange.service), "https"
+		transport, out.URL.Scheme = a.exchange.transport.mtlsTransport(cmp.Or(a.pick.Host(), a.exchange.service)), "https"
 	}
 	if name := a.pick.Endpoint().Metadata.Decode().HostName; name != "" {
 		if strings.Contains(a.pick.Address(), "://") {

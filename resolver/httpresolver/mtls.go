@@ -5,8 +5,8 @@ import (
 	"time"
 )
 
-// mtlsTransport returns the transport for the mTLS endpoints of a service. Each service has its own, so that
-// a connection is used only for the service whose identity it verified.
+// mtlsTransport returns the transport for the mTLS endpoints of a service, or for the gateways that serve a
+// host name. Each has its own, so that a connection is used only where the identity that it verified is expected.
 func (t *Transport) mtlsTransport(service string) *http.Transport {
 	if cached, ok := t.derived.Load(service); ok {
 		return cached.(*http.Transport)

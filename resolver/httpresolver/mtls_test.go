@@ -72,6 +72,7 @@ func TestMTLS(t *testing.T) {
 		"other service":   {mtlstest.ServerTLS(ca.Issue("service/other")), resolver.ErrWrongIdentity},
 		"revoked host":    {mtlstest.ServerTLS(ca.Issue("service/web", identity.ForHost("stolen"))), resolver.ErrRevoked},
 		"deleted service": {mtlstest.ServerTLS(ca.Issue("service/web", identity.ForWorkload("old"))), resolver.ErrRevoked},
+		"gateway":         {mtlstest.ServerTLS(ca.Issue("gateway/web")), resolver.ErrWrongIdentity},
 		"plaintext":       {},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -88,6 +89,23 @@ func TestMTLS(t *testing.T) {
 			}
 		})
 	}
+	t.Run("activator", func(t *testing.T) {
+		for server, want := range map[string]error{"gateway/g1": nil, "gateway/stolen": resolver.ErrRevoked, "service/web": resolver.ErrWrongIdentity} {
+			cfg := mtlstest.ServerTLS(ca.Issue(server))
+			cfg.VerifyConnection = func(cs tls.ConnectionState) error {
+				if cs.ServerName != "web.fairlead.internal" {
+					t.Errorf("server name = %q", cs.ServerName)
+				}
+				return nil
+			}
+			v := web(endpoint(view.ActivatorPrefix+"a", cfg))
+			v.Revoked = []string{"gateway/stolen"}
+			_, post := open(t, v, nil)
+			if _, err := post(); !errors.Is(err, want) {
+				t.Errorf("%s: error = %v, want %v", server, err, want)
+			}
+		}
+	})
 	t.Run("both kinds", func(t *testing.T) {
 		plain := endpoint("plain", nil)
 		plain.MTLS = false

@@ -30,3 +30,18 @@ func TestBuildRecords_Failover(t *testing.T) {
 		}
 	}
 }
+
+func TestBuildRecords_OmitGatewaysThatRequireMTLS(t *testing.T) {
+	const gateway = view.MTLSScheme + "10.9.9.9:80"
+	asleep, failing := view.Service{Endpoints: []view.Endpoint{view.Activator(gateway, "", "")}}, serviceAt("web", "10.0.0.1:80")
+	failing.Failover = view.Failover{Gateways: []string{gateway}, Regions: []view.RegionStatus{
+		{Name: "eu", HealthyPercent: 100}, {Name: "us", HealthyPercent: 100, AdmitPercent: 100},
+	}}
+	for v, want := range map[*view.Service]int{&asleep: 0, federation.Route(&failing, federation.Signal{}): 1} {
+		for _, qtype := range []uint16{dns.TypeA, dns.TypeSRV} {
+			if got := buildRecords(v, recordKey{qtype: qtype}, "").primary; len(got) != want || want > 0 && got[0].ip.String() != "10.0.0.1" {
+				t.Errorf("records of type %d for %v = %v", qtype, v.Endpoints, got)
+			}
+		}
+	}
+}

@@ -124,7 +124,9 @@ func buildRecords(v *view.Service, key recordKey, clientZone string) *recordSet 
 		v = v.Standby
 	}
 	var primary, standby []record
-	targets := balance.Targets(v, key.tag, clientZone)
+	targets := slices.DeleteFunc(balance.Targets(v, key.tag, clientZone), func(t balance.Target) bool {
+		return t.MTLS && t.IsActivator() // the client could not know to use TLS, or to expect a gateway
+	})
 	if key.zone != "" {
 		targets = slices.DeleteFunc(targets, func(t balance.Target) bool { return !strings.EqualFold(t.Zone, key.zone) })
 	}

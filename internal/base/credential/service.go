@@ -12,6 +12,7 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/base/fsutil"
@@ -23,11 +24,18 @@ var ErrRevoked = errors.New("identity is revoked")
 // ServiceTLS returns a client configuration for the instances of a service. It presents the source's
 // current certificate, and accepts only that service in the same trust domain. check, if not nil, can
 // reject a verified certificate, for example because it is revoked.
+//
+// In place of the service's name, which has no dots, it can be given a host name that activators serve. It
+// then accepts only gateways.
 func ServiceTLS(s Source, service string, check func(leaf *x509.Certificate) error) *tls.Config {
-	cfg := ClientTLS(s, time.Now, "service")
+	role := "service"
+	if strings.Contains(service, ".") {
+		role = "gateway"
+	}
+	cfg := ClientTLS(s, time.Now, role)
 	cfg.ServerName = service
 	return WithLeafCheck(cfg, func(leaf *x509.Certificate) error {
-		if subjectOf(leaf).name != service {
+		if role == "service" && subjectOf(leaf).name != service {
 			return fmt.Errorf("%w: expected service %s, got %s", ErrWrongRole, service, leaf.URIs[0])
 		}
 		if check == nil {

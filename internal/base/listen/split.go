@@ -177,6 +177,9 @@ type handshakeConn struct {
 	named      bool        // the handshake used the configuration for the named listener
 }
 
+// NetConn returns the connection that was accepted.
+func (c *handshakeConn) NetConn() net.Conn { return c.Conn }
+
 // withHelloTracking returns a copy of cfg that sets handshakeConn.gotHello on each ClientHello.
 func withHelloTracking(cfg *tls.Config) *tls.Config {
 	next := cfg.GetConfigForClient

@@ -94,19 +94,15 @@ func (s State) ViewAttributes(service string, a view.Attributes, gateways routin
 // FailoverGateways returns the listeners through which the service's direct clients may reach other
 // regions. They follow the rules for activators. If there are none, cause explains why.
 func (s State) FailoverGateways(service string, gateways routing.GatewayListeners) (addresses []string, cause string) {
-	access := s.cache.accessOf(s.cache.snapshot(service))
-	addresses = activators(access.Visibility, gateways)
-	switch {
-	case s.cache.snapshot(service).UsesMTLS():
-		return nil, "The service requires mTLS, and clients would call gateways in plaintext."
-	case access.Visibility == routing.Hidden:
-		return nil, access.Condition().Message
-	case len(addresses) > 0:
-		return addresses, ""
-	case access.Visibility == routing.Internal:
-		return nil, "The service is cluster-local, and no gateway has an --internal-listen address."
+	snapshot := s.cache.snapshot(service)
+	access := s.cache.accessOf(snapshot)
+	switch addresses = activators(snapshot, access, gateways); {
+	case !access.Routed:
+		return nil, "Gateways have no route to the service. Run `fairlead expose " + service + " --visibility cluster-local`."
+	case len(addresses) == 0:
+		return nil, "No gateway has a listener that clients can reach."
 	}
-	return nil, "No gateway has an HTTP listener that clients can reach."
+	return addresses, ""
 }
 
 // InstanceCounts returns how many instances a revision should have, and how many it is known to have
@@ -123,7 +119,7 @@ func (s State) InstanceCounts(service, revision string) (desired, reached int, o
 	return min(snapshot.Scaling().InstanceCount(r.Value), len(r.Value.Slots)+len(r.Value.Leaving)), reached, true
 }
 
-// IsHidden reports whether gateways refuse the service's requests on every listener.
+// IsHidden reports whether gateways refuse the service's requests even from authenticated callers.
 func (s State) IsHidden(service string) bool {
-	return s.cache.accessOf(s.cache.snapshot(service)).Visibility == routing.Hidden
+	return !s.cache.accessOf(s.cache.snapshot(service)).Routed
 }

@@ -21,8 +21,8 @@ func TestFailoverGateways(t *testing.T) {
 			<-ctx.Done()
 		}})
 		state := <-states
-		public := routing.GatewayListeners{Public: []string{"public"}}
-		both := routing.GatewayListeners{Public: []string{"public"}, Internal: []string{"internal"}}
+		public := routing.GatewayListeners{Public: []string{"public"}, Secure: []string{"secure"}}
+		both := routing.GatewayListeners{Public: []string{"public"}, Internal: []string{"internal"}, Secure: []string{"secure"}}
 		want := func(service string, listeners routing.GatewayListeners, want string) {
 			t.Helper()
 			time.Sleep(time.Second)
@@ -35,9 +35,9 @@ func TestFailoverGateways(t *testing.T) {
 		want("hello", both, "[internal]")
 		want("unexposed", both, "[]")
 		r.putRaw(store.Key{Kind: policy.Kind.Name, Name: "hello"}, 0, []byte(`{"allowedCallers": ["caller/a"]}`))
-		want("hello", both, "[]")
+		want("hello", both, "[secure]")
 		r.put(store.Key{Kind: policy.KindExposure.Name, Name: "hello"}, 0, policy.Exposure{Service: "hello", ClusterLocal: true})
-		want("hello", public, "[]")
+		want("hello", public, "[secure]")
 		want("hello", both, "[internal]")
 	})
 }

@@ -12,6 +12,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/schema/alert"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
 	"github.com/fairlead-platform/fairlead/internal/schema/routing"
+	"github.com/fairlead-platform/fairlead/view"
 )
 
 const (
@@ -116,51 +117,49 @@ func (sl *sleeper) send(ctx context.Context, s *service.Snapshot, cs *service.Cl
 	})
 }
 
-// activators returns the gateway listeners that can wake a service. Internal listeners are preferred,
-// because public ones may expect a load balancer in front of them.
-func activators(v routing.Visibility, gateways routing.GatewayListeners) []string {
+// activators returns the gateway listeners that stand in for a service's instances. Plaintext ones are
+// preferred where they are safe, because every kind of client can use them. Of those, internal ones are
+// preferred, because public ones may expect a load balancer in front of them.
+func activators(s *service.Snapshot, a exposure.Access, gateways routing.GatewayListeners) []string {
 	switch {
-	case v == routing.Hidden:
+	case !a.Routed:
 		return nil
-	case v == routing.Internal || len(gateways.Internal) > 0:
+	case a.Visibility == routing.Hidden || s.UsesMTLS():
+	case len(gateways.Internal) > 0:
 		return gateways.Internal
+	case len(gateways.Public) > 0 && a.Visibility == routing.Public:
+		return gateways.Public
 	}
-	return gateways.Public
+	return gateways.Secure
 }
 
 // Activators returns those of the gateways' listeners that can wake the service.
 func (s State) Activators(service string, gateways routing.GatewayListeners) []string {
 	snapshot := s.cache.snapshot(service)
 	access := s.cache.accessOf(snapshot)
-	if snapshot.UsesMTLS() || access.HasOtherSources { // clients would call them in plaintext, or instead of those sources
+	if access.HasOtherSources { // clients would call them instead of those sources
 		return nil
 	}
-	return activators(access.Visibility, gateways)
+	return activators(snapshot, access, gateways)
 }
 
 // ActivatorProblem implements [service.TrafficObserver].
 func (o *observer) ActivatorProblem(name string) (alert.Alert, bool) {
-	problem := func(format string, args ...any) (alert.Alert, bool) {
-		return alert.New(service.ReasonNoActivator, format, args...), true
-	}
-	access, gateways := o.cache.accessOf(o.cache.snapshot(name)), o.state.Gateways
-	switch {
+	problem := func(cause string) (alert.Alert, bool) { return alert.New(service.ReasonNoActivator, cause), true }
+	s, gateways := o.cache.snapshot(name), o.state.Gateways
+	access := o.cache.accessOf(s)
+	switch listeners := activators(s, access, service.GatewayListeners(gateways)); {
 	case access.HasOtherSources:
 		return problem("it shares its traffic with other sources")
-	case access.Reason == exposure.ReasonCallerRestricted:
-		return problem("its policy restricts callers, which gateways cannot enforce; "+
-			"to admit every client of a gateway, run `fairlead expose {service}`", name)
-	case access.Reason == exposure.ReasonDefaultDeny:
-		return problem("the region denies by default; to admit every client of an internal listener, "+
-			"run `fairlead expose {service} --visibility cluster-local`", name)
-	case access.Visibility == routing.Hidden:
+	case !access.Routed:
 		return problem("gateways do not serve it")
 	case o.state.Now.Sub(o.termStart)-time.Duration(o.gatewaySeen.Load()) >= gatewayGracePeriod:
 		return problem("no gateway is reachable")
-	case len(gateways) == 0 || len(activators(access.Visibility, service.GatewayListeners(gateways))) > 0:
-		return alert.Alert{}, false
-	case access.Visibility == routing.Internal:
-		return problem("it is cluster-local, and no gateway has an --internal-listen address")
+	case len(gateways) > 0 && len(listeners) == 0:
+		return problem("no gateway has a listener that clients can reach")
+	case view.RequireMTLS(listeners):
+		return alert.New(service.ReasonNoActivator, "Clients without a certificate, such as those of SRV records, the Consul API or gRPC's xDS, "+
+			"cannot wake it; if it has any, set --min-instances to 1."), false
 	}
-	return problem("no gateway has an HTTP listener that clients can reach")
+	return alert.Alert{}, false
 }

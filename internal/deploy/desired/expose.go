@@ -105,7 +105,7 @@ func checkExposable(e policy.Exposure, owner string, s *service.Snapshot, ix *ex
 	switch tcp := ix.Access(s).Reason == exposure.ReasonTCP; {
 	case owner == ownership.Job:
 		return errcode.New(errcode.Invalid, "", "cannot expose %s: a job has no port", e.Service)
-	case tcp && e.TCPPort == 0:
+	case tcp && e.TCPPort == 0 && !(e.External && e.ClusterLocal): // that gives gateways a route for failover
 		return errcode.New(errcode.Invalid, "add --tcp-port PORT, or connect from your machine with: fairlead port-forward "+e.Service+" LOCAL_PORT",
 			"cannot expose %s without exposure.tcpPort: its protocol is tcp", e.Service)
 	case !tcp && e.TCPPort != 0 && s.Desired.Value.Template.Protocol != view.TCP:

@@ -41,6 +41,9 @@ type Access struct {
 	// TCP is the gateways' port for the service, and ServicePort the one at which workloads call it. Both may be zero.
 	TCP         routing.TCPPort
 	ServicePort int
+	// Routed is set if gateways serve the service, whatever its visibility, to the callers that they
+	// authenticate: the workloads that its policy allows, and the regions to which it is exported.
+	Routed bool
 }
 
 // Access decides how the service can be reached. s is empty if the service is not deployed.
@@ -62,6 +65,9 @@ func (ix *Index) Access(s *service.Snapshot) Access {
 		Callers: p.Value.AllowedCallers, Restricted: authz.Restricts(p.Value.AllowedCallers),
 		HostNames: append([]string{naming.LocalHost(s.Service)}, hosts...),
 	}
+	corrupt := e.corrupt || p.corrupt && !e.Exists()
+	notExposed := !s.Deployed() && !e.Value.External && !(others && e.Exists()) || ix.ListsSources(s.Service) && !e.Exists()
+	a.Routed = !s.IsPool() && !corrupt && !notExposed
 	switch {
 	case s.IsPool():
 		a.Reason, a.HostNames = ReasonPool, nil
@@ -73,9 +79,9 @@ func (ix *Index) Access(s *service.Snapshot) Access {
 		if e.Value.TCPPort != 0 {
 			a.TCP = routing.TCPPort{Number: e.Value.TCPPort, Internal: clusterLocal}
 		}
-	case e.corrupt, p.corrupt && !e.Exists():
+	case corrupt:
 		a.Reason = ReasonCorrupt
-	case !s.Deployed() && !e.Value.External && !(others && e.Exists()), ix.ListsSources(s.Service) && !e.Exists():
+	case notExposed:
 		a.Reason = ReasonNotExposed
 	case a.Restricted && !e.Exists():
 		a.Reason = ReasonCallerRestricted

@@ -6,7 +6,6 @@ import (
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/schema/naming"
-	"github.com/fairlead-platform/fairlead/view"
 )
 
 // Defaults and limits of [Autoscaling].
@@ -83,10 +82,6 @@ func (a Autoscaling) validate(t Template) error {
 		return naming.Invalidf("use --target-backlog", "a pool receives no requests, so it cannot have a target concurrency")
 	case !t.HasPort() && t.Queue == "":
 		return naming.Invalidf("deploy it with --queue, or give it a fixed count", "a pool without a queue has no backlog to scale by")
-	case a.Min == 0 && t.EffectiveProtocol() == view.TCP:
-		return naming.Invalidf("set --min-instances to 1 or more", "a tcp service cannot scale to zero, because gateways cannot hold its connections")
-	case a.Min == 0 && t.MTLS:
-		return naming.Invalidf("set --min-instances to 1 or more", "an mTLS service cannot scale to zero, because its clients would have to wake it through a gateway without mTLS")
 	}
 	return nil
 }

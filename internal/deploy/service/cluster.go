@@ -100,7 +100,8 @@ type TrafficObserver interface {
 	Busy(Revision) []string
 	// IdleFor returns how long the service is known to have had no requests.
 	IdleFor(service string) time.Duration
-	// ActivatorProblem returns why no gateway can wake the service, if none can.
+	// ActivatorProblem returns why no gateway can wake the service, if none can. Otherwise the alert is zero, or
+	// has a sentence on the clients that cannot.
 	ActivatorProblem(service string) (alert.Alert, bool)
 	// StaleCallers returns the clients whose cached endpoint lists may still include any of the instances.
 	StaleCallers(service string, instances []string) routing.StaleCallers

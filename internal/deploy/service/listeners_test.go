@@ -15,18 +15,18 @@ func TestGatewayListeners(t *testing.T) {
 	b := Gateway{Public: "[::]:80", Internal: "0.0.0.0:81", PeerIP: "10.0.0.2", HostAddress: "10.8.8.8:7000"}
 	local := Gateway{Public: "[::]:80", PeerIP: "127.0.0.1", HostAddress: "10.0.0.3:7000"}
 	for _, test := range []struct {
-		name             string
-		gateways         []KnownGateway
-		public, internal string
+		name                     string
+		gateways                 []KnownGateway
+		public, internal, secure string
 	}{
-		{"none", nil, "", ""},
-		{"wildcard", []KnownGateway{live(b), live(a)}, "10.0.0.1:80 10.0.0.2:80", "10.0.0.2:81"},
-		{"on the leader's machine", []KnownGateway{live(local)}, "10.0.0.3:80", ""},
-		{"unknown IP address", []KnownGateway{live(Gateway{Public: "[::]:80"})}, "", ""},
-		{"one dead", []KnownGateway{live(a), dead(b)}, "10.0.0.1:80", "10.0.0.2:81"},
-		{"none has reconnected", []KnownGateway{dead(a), dead(b)}, "10.0.0.1:80 10.0.0.2:80", "10.0.0.2:81"},
+		{"none", nil, "", "", ""},
+		{"wildcard", []KnownGateway{live(b), live(a)}, "10.0.0.1:80 10.0.0.2:80", "10.0.0.2:81", "mtls://10.8.8.8:7000"},
+		{"on the leader's machine", []KnownGateway{live(local)}, "10.0.0.3:80", "", "mtls://10.0.0.3:7000"},
+		{"unknown IP address", []KnownGateway{live(Gateway{Public: "[::]:80"})}, "", "", ""},
+		{"one dead", []KnownGateway{live(a), dead(b)}, "10.0.0.1:80", "10.0.0.2:81", "mtls://10.8.8.8:7000"},
+		{"none has reconnected", []KnownGateway{dead(a), dead(b)}, "10.0.0.1:80 10.0.0.2:80", "10.0.0.2:81", "mtls://10.8.8.8:7000"},
 	} {
-		want := routing.GatewayListeners{Public: strings.Fields(test.public), Internal: strings.Fields(test.internal)}
+		want := routing.GatewayListeners{Public: strings.Fields(test.public), Internal: strings.Fields(test.internal), Secure: strings.Fields(test.secure)}
 		if got := GatewayListeners(test.gateways); !got.Equal(want) {
 			t.Errorf("%s: got %v, want %v", test.name, got, want)
 		}

@@ -10,6 +10,7 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
 	"github.com/fairlead-platform/fairlead/internal/schema/routing"
+	"github.com/fairlead-platform/fairlead/view"
 )
 
 const roleGateway = "gateway"
@@ -151,7 +152,12 @@ func (stop PendingStop) Text() string {
 // reachable, it returns all of that kind: the leader may be new or partitioned, and gateways serve
 // without it.
 func GatewayListeners(gateways []KnownGateway) routing.GatewayListeners {
+	secure := listenerAddresses(gateways, func(g KnownGateway) string { return g.HostAddress })
+	for i := range secure {
+		secure[i] = view.MTLSScheme + secure[i]
+	}
 	return routing.GatewayListeners{
+		Secure:   secure,
 		Public:   listenerAddresses(gateways, func(g KnownGateway) string { return g.Public }),
 		Internal: listenerAddresses(gateways, func(g KnownGateway) string { return g.Internal }),
 		Peer:     listenerAddresses(gateways, func(g KnownGateway) string { return g.PeerListener }),

@@ -165,7 +165,9 @@ func (s Scaling) SleepCondition(cs *ClusterState) (condition alert.Alert, ok boo
 			return because("Waking up, because {cause}.", cause), true
 		}
 		if !p.awaitsSleepCommand() {
-			return alert.New(ReasonAsleep, "Scaled to zero after {idle_timeout} without requests. The next request starts an instance.", p.idleTimeout()), true
+			limit, _ := cs.ActivatorProblem(s.Service)
+			return alert.New(ReasonAsleep, "Scaled to zero after {idle_timeout} without requests. The next request starts an instance.", p.idleTimeout()).
+				AppendIf(limit.Message != "", " {limit}", limit.Message), true
 		}
 	} else if cause, blocked := p.sleepBlocker(); blocked {
 		return because("Not scaled to zero: {cause}.", cause), true

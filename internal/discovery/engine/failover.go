@@ -73,17 +73,18 @@ func (ft *failoverTracker) setPolicies(policies map[string]policy.Policy) {
 
 // attribute returns the Failover attribute for a service with policy p, without the local region's
 // health. If it lists no gateways, noGateway explains why.
-func (ft *failoverTracker) attribute(name string, p policy.Policy, protocol view.Protocol) (f view.Failover, noGateway string) {
+func (ft *failoverTracker) attribute(name string, p policy.Policy) (f view.Failover, noGateway string) {
 	ls, local := ft.ls, ft.ls.engine.cfg.Region
-	if p.Failover == nil || protocol == view.TCP || p.Failover.CheckRegion(local) != nil {
+	if p.Failover == nil || p.Failover.CheckRegion(local) != nil {
 		return f, ""
 	}
 	state, _ := ls.engine.cfg.Federation.Get()
 	f = view.Failover{Regions: state.RegionStatuses(name, local, p.Failover.Regions), MaxSpillPercent: p.Failover.SpillLimit()}
-	if p.MTLS {
-		return f, "The service requires mTLS, and clients would call gateways in plaintext."
+	gateways := ls.gateways
+	if p.MTLS || ls.settings.protocol(name) == view.TCP {
+		gateways.Public, gateways.Internal = nil, nil
 	}
-	f.Gateways, noGateway = ls.leader.FailoverGateways(name, ls.gateways)
+	f.Gateways, noGateway = ls.leader.FailoverGateways(name, gateways)
 	return f, noGateway
 }
 
@@ -174,7 +175,7 @@ func (ft *failoverTracker) peerProblem(name, region string) string {
 // describe returns each region's share of the requests with its cause, and any limit on direct clients.
 func (ft *failoverTracker) describe(name string, p policy.Policy) (out alert.List) {
 	ls := ft.ls
-	f, noGateway := ft.attribute(name, p, ls.leader.ViewAttributes(name, view.Attributes{Protocol: ls.settings.protocol(name)}, ls.gateways).Protocol)
+	f, noGateway := ft.attribute(name, p)
 	if !f.Enabled() {
 		return nil
 	}
@@ -201,7 +202,9 @@ func (ft *failoverTracker) describe(name string, p policy.Policy) (out alert.Lis
 			Append("."))
 	}
 	if noGateway != "" {
-		out.Add(ReasonNoFailoverGateway, "Resolver, agent, xDS and DNS clients do not fail over. {cause}", noGateway)
+		out.Add(ReasonNoFailoverGateway, "Calls by name, and resolver, xDS and DNS clients, do not fail over. {cause}", noGateway)
+	} else if view.RequireMTLS(f.Gateways) {
+		out.Add(ReasonNoFailoverGateway, "Clients without a certificate, such as those of SRV records or gRPC's xDS, do not fail over.")
 	}
 	return out
 }

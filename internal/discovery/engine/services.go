@@ -82,7 +82,7 @@ func (ls *leaderState) applyAttributes(name string) {
 			a.Ports[i].Protocol = a.Protocol
 		}
 	}
-	a.Failover, _ = ls.failover.attribute(name, ls.settings.policy(name), a.Protocol)
+	a.Failover, _ = ls.failover.attribute(name, ls.settings.policy(name))
 	ls.eval.SetAttributes(name, a)
 	ls.eval.SetActivators(name, ls.leader.Activators(name, ls.gateways))
 }

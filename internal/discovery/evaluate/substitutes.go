@@ -123,10 +123,7 @@ func (s *service) substituteActivators(r *assemble.Result) bool {
 	for _, share := range s.shares {
 		for _, revision := range share.Revisions {
 			for _, address := range s.activators {
-				endpoints = append(endpoints, view.Endpoint{
-					ID: view.ActivatorPrefix + revision + "/" + address, Revision: revision, Address: address,
-					Region: s.region, Weight: view.FullWeight, Verdict: view.Eligible,
-				})
+				endpoints = append(endpoints, view.Activator(address, revision, s.region))
 			}
 		}
 	}

@@ -450,16 +450,21 @@ func (e *Evaluator) SetRevoked(identities []string) {
 	}
 }
 
-func (s *service) usesMTLS() bool { return s.mtlsPolicy || s.hadMTLSInstance }
+func (s *service) usesMTLS() bool { return s.mtlsPolicy || s.hadMTLSInstance || s.usesSecureGateways() }
+
+// usesSecureGateways reports whether the view can make clients verify the identity of gateways.
+func (s *service) usesSecureGateways() bool {
+	return s.usesActivators && view.RequireMTLS(s.activators) || view.RequireMTLS(s.policyAttrs.Failover.Gateways)
+}
 
 // ownRevocations returns those revoked identities that may hold a certificate of the service: the service
-// itself, deleted workloads that had its name, and hosts if it is deployed.
+// itself, deleted workloads that had its name, hosts if it is deployed, and gateways that stand in for it.
 func (s *service) ownRevocations(revoked []string) []string {
 	if !s.usesMTLS() {
 		return nil
 	}
 	return slices.DeleteFunc(slices.Clone(revoked), func(id string) bool {
 		return id != "service/"+s.name && !strings.HasPrefix(id, "deleted/"+s.name+".") &&
-			!(s.policyAttrs.Deployed && strings.HasPrefix(id, "host/"))
+			!(s.policyAttrs.Deployed && strings.HasPrefix(id, "host/")) && !(s.usesSecureGateways() && strings.HasPrefix(id, "gateway/"))
 	})
 }

@@ -45,6 +45,12 @@ func (c *peerConn) identify(s *snapshot) string {
 // Guest is a request from a peer region.
 type Guest struct{ Region, Service string }
 
+// Allows reports whether the exports still allow a guest, which made the request req.
+func (r *Regions) Allows(req *http.Request, guest *Guest) bool {
+	s := r.state.Load()
+	return slices.Contains(s.Exports[guest.Service].To, req.Context().Value(peerConnKey{}).(*peerConn).identify(s))
+}
+
 // Handler returns the peer listener's handler. It answers checks, and calls serve for the requests that
 // an export allows. serve returns its own reason if it did not execute the request.
 func (r *Regions) Handler(serve func(http.ResponseWriter, *http.Request, *Guest) Refusal) http.Handler {

@@ -1,12 +1,15 @@
 package crossregion
 
 import (
+	"bufio"
+	"cmp"
 	"context"
 	"crypto/x509"
 	"errors"
 	"fmt"
 	"io"
 	"math/rand/v2"
+	"net"
 	"net/http"
 	"net/url"
 	"slices"
@@ -247,6 +250,29 @@ func (g *Gateway) Do(ctx context.Context, call *upstream.Call, req *http.Request
 	call.ConnectTimeout = Timeout
 	resp, err := call.Do(ctx, g.pool, req)
 	return resp, done, err
+}
+
+// Connect asks for a connection to a TCP service with an HTTP/1.1 CONNECT request. It returns a *tls.Conn, a
+// refusal or an error.
+func (g *Gateway) Connect(ctx context.Context, service string) (net.Conn, Refusal, error) {
+	ctx, cancel := context.WithTimeout(ctx, Timeout)
+	defer cancel()
+	conn, _, err := g.pool.DialTCP(ctx, "")
+	if err != nil {
+		return nil, "", err
+	}
+	stop := context.AfterFunc(ctx, func() { conn.Close() })
+	req := &http.Request{Method: http.MethodConnect, URL: &url.URL{Host: g.address}, Header: RequestHeader(http.Header{}, service)}
+	_ = req.Write(conn) // reading then fails too
+	// The response has a TLS record to itself, so none of the service's data is buffered.
+	resp, err := http.ReadResponse(bufio.NewReader(conn), req)
+	switch {
+	case err != nil:
+		return nil, "", cmp.Or(ctx.Err(), err)
+	case resp.StatusCode != http.StatusOK || !stop():
+		return nil, cmp.Or(RefusalOf(resp), RefusedNoInstances), nil
+	}
+	return conn, "", nil
 }
 
 // Failed records the error of an attempt that the client did not cancel. Unless the error concerns only

@@ -44,6 +44,11 @@ func (r *Regions) newPolicyLocked(service string, f view.Failover, t *traffic) *
 	return p
 }
 
+// Spills reports whether some requests go to another region although local instances are usable.
+func (p *Policy) Spills() bool {
+	return slices.ContainsFunc(p.planned.Peers, func(s federation.PeerShare) bool { return s.Share > 0 })
+}
+
 // choose returns the index of the peer whose share contains draw, or -1 for the local region.
 func (s *split) choose(draw float64) int {
 	chosen := -1

@@ -10,14 +10,16 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/schema/federation"
 )
 
+// SignalHost is the Host header, and any TLS server name, of a request for the region signal.
+const SignalHost = "signal.fairlead.invalid"
+
 const (
-	signalHost = "signal.fairlead.invalid"
 	signalPath = "/.well-known/fairlead/signal"
 	signalWait = 25 * time.Second
 )
 
 // IsSignalRequest reports whether req is for [Regions.ServeSignal].
-func IsSignalRequest(req *http.Request) bool { return req.Host == signalHost }
+func IsSignalRequest(req *http.Request) bool { return req.Host == SignalHost }
 
 // ServeSignal returns the region signal to a client whose views are stale. With ?after=SEQUENCE, it
 // first waits for a signal with a different sequence.

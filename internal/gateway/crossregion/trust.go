@@ -105,7 +105,7 @@ type handshaker struct{ regions *Regions }
 func (h handshaker) Handshake(ctx context.Context, socket net.Conn, region, protocol string) (*tls.Conn, func(), error) {
 	conn := tls.Client(socket, &tls.Config{
 		MinVersion:           tls.VersionTLS13,
-		NextProtos:           []string{protocol},
+		NextProtos:           strings.Fields(protocol),
 		InsecureSkipVerify:   true, // VerifyConnection checks the SPIFFE ID instead of the host name
 		GetClientCertificate: func(*tls.CertificateRequestInfo) (*tls.Certificate, error) { return h.regions.certificate() },
 		VerifyConnection: func(cs tls.ConnectionState) error {

@@ -263,7 +263,7 @@ func (q *Queue) updateSelectable() {
 		inst.selectable = inst.selectable && inst.weight > 0
 		if inst.selectable {
 			q.picker.add(inst)
-			q.freeCredits += inst.idleCredits()
+			q.freeCredits += max(0, inst.credits-inst.inFlight) // including the credit that upgrades retain
 		}
 	}
 }

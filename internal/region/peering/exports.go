@@ -9,13 +9,11 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 	"github.com/fairlead-platform/fairlead/internal/control/ownership"
 	"github.com/fairlead-platform/fairlead/internal/control/resource"
-	"github.com/fairlead-platform/fairlead/internal/deploy/exposure"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/deploy/state"
 	"github.com/fairlead-platform/fairlead/internal/schema/naming"
 	"github.com/fairlead-platform/fairlead/internal/store"
 	"github.com/fairlead-platform/fairlead/internal/store/records"
-	"github.com/fairlead-platform/fairlead/view"
 )
 
 // DefaultMaxRequests is the default limit of an export.
@@ -79,22 +77,19 @@ func (t *term) checkExportable(ctx context.Context, tx *records.Tx, name string,
 	if err != nil {
 		return err
 	}
-	s, ix, err := (&state.Reader{Store: t.cfg.Store}).AccessRecords(ctx, name)
+	s, _, err := (&state.Reader{Store: t.cfg.Store}).AccessRecords(ctx, name)
 	if err != nil {
 		return err
 	}
 	tx.RequireVersion(ownership.Kind, name, version)
 	tx.RequireVersion(service.KindDesired, name, s.Desired.Version)
-	switch reason, v := ix.Access(s).Reason, t.views.get(name); {
+	switch {
 	case !found && !mayBeAbsent:
 		return errcode.New(errcode.NotFound, "to list services, run: fairlead get", "service %q not found", name)
 	case s.Desired.Value.Deleted:
 		return errcode.New(errcode.Conflict, "", "service %s is being deleted", name)
-	case owner.Source == ownership.Job, reason == exposure.ReasonPool:
+	case owner.Source == ownership.Job, s.IsPool():
 		return errcode.New(errcode.Invalid, "", "cannot export %s: jobs and worker pools have no port", name)
-	case reason == exposure.ReasonTCP, v != nil && !v.Deleted && v.Protocol == view.TCP:
-		return errcode.New(errcode.Invalid, "only http, http2 and grpc services can be exported",
-			"cannot export %s: requests between regions pass through gateways, which do not carry tcp", name)
 	}
 	return nil
 }

@@ -308,11 +308,6 @@ func TestExport_DoesNotPassToAnotherService(t *testing.T) {
 		eu, us := n.peered()
 		wantCode(t, "unknown region", eu.export("pay", "ap"), errcode.NotFound)
 		wantCode(t, "no region", eu.export("pay"), errcode.Invalid)
-		eu.publish("db", 1)
-		tcp := *eu.Manager.views.get("db")
-		tcp.Protocol = view.TCP
-		eu.views.Deliver(&tcp, viewdiff.Adds, nil)
-		wantCode(t, "tcp", eu.export("db", "us"), errcode.Invalid)
 
 		commit := func(w store.Write) {
 			var tx records.Tx

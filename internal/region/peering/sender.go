@@ -233,7 +233,7 @@ func (s *sender) sendServices(ctx context.Context, m *pb.WatchPeerResponse, poll
 	return s.send(ctx, m)
 }
 
-func shareable(v *view.Service) bool { return v != nil && !v.Deleted && v.Protocol != view.TCP }
+func shareable(v *view.Service) bool { return v != nil && !v.Deleted }
 
 // serviceUpdate returns nil if the peer is up to date.
 func (s *sender) serviceUpdate(name string, pollHealth bool) *pb.PeerServiceUpdate {

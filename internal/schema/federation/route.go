@@ -25,8 +25,11 @@ func Route(v *view.Service, signal Signal) *view.Service {
 		v = &updated
 	}
 	// The endpoints of a service that is scaled to zero are gateways already.
-	if len(f.Gateways) == 0 || v.ScaledToZero || !leavesRegion(&f) || slices.ContainsFunc(v.Endpoints, func(e view.Endpoint) bool { return e.MTLS }) {
+	if len(f.Gateways) == 0 || v.ScaledToZero || !leavesRegion(&f) {
 		return v
+	}
+	if !view.RequireMTLS(f.Gateways) && slices.ContainsFunc(v.Endpoints, func(e view.Endpoint) bool { return e.MTLS }) {
+		return v // the list of gateways has yet to follow a change of the service
 	}
 	out := *v
 	out.Standby, out.Empty, out.Sum = v, false, [2]uint64{}
@@ -36,10 +39,7 @@ func Route(v *view.Service, signal Signal) *view.Service {
 	}
 	out.Endpoints = slices.Clip(v.Endpoints)
 	for _, address := range f.Gateways {
-		out.Endpoints = append(out.Endpoints, view.Endpoint{
-			ID: gatewayPrefix + address, Revision: view.FailoverRevision, Address: address,
-			Region: f.Regions[0].Name, Weight: view.FullWeight, Verdict: view.Eligible,
-		})
+		out.Endpoints = append(out.Endpoints, view.Activator(address, view.FailoverRevision, f.Regions[0].Name))
 	}
 	slices.SortFunc(out.Endpoints, func(a, b view.Endpoint) int { return cmp.Compare(a.ID, b.ID) })
 	return &out

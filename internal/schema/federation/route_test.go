@@ -27,7 +27,10 @@ func TestRoute(t *testing.T) {
 		"no usable peer": {signal: off, edit: func(v *view.Service) { v.Failover.Regions[1].HealthyPercent = 0 }, want: local},
 		"no gateway":     {signal: off, edit: func(v *view.Service) { v.Failover.Gateways = nil }, want: local},
 		"mTLS":           {signal: off, edit: func(v *view.Service) { v.Endpoints[0].MTLS = true }, want: local},
-		"no instances":   {signal: off, edit: func(v *view.Service) { v.Endpoints, v.Shares = nil, nil }, want: "[activator/@gateway/10.0.0.9:80:1.00]"},
+		"mTLS gateway": {signal: off, want: viaGateway, edit: func(v *view.Service) {
+			v.Endpoints[0].MTLS, v.Failover.Gateways[0] = true, view.MTLSScheme+v.Failover.Gateways[0]
+		}},
+		"no instances": {signal: off, edit: func(v *view.Service) { v.Endpoints, v.Shares = nil, nil }, want: "[activator/@gateway/10.0.0.9:80:1.00]"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			v := &view.Service{Name: "s", Endpoints: []view.Endpoint{

@@ -137,6 +137,17 @@ const ReasonDiscovered = "DiscoveredService"
 // InternalHost returns a service's name in DNS, NAME.fairlead.internal.
 func InternalHost(service string) string { return service + "." + InternalDomain }
 
+// TaggedHost returns TAG---SERVICE.fairlead.internal, or the [InternalHost] if tag is empty.
+func TaggedHost(tag, service string) string {
+	return strings.TrimPrefix(tag+TagSeparator, TagSeparator) + InternalHost(service)
+}
+
+// CutTaggedHost is the inverse of [TaggedHost]. It also accepts a service's name.
+func CutTaggedHost(host string) (tag, service string) {
+	tag, service, _ = CutTag(strings.TrimSuffix(host, "."+InternalDomain))
+	return tag, service
+}
+
 // IsInternalHost reports whether a lower-case host name is under fairlead.internal.
 func IsInternalHost(host string) bool { return strings.HasSuffix(host, "."+InternalDomain) }
 

@@ -6,7 +6,6 @@ import (
 	"slices"
 
 	"github.com/fairlead-platform/fairlead/internal/schema/naming"
-	"github.com/fairlead-platform/fairlead/view"
 )
 
 const maxFailoverRegions = 16
@@ -22,14 +21,12 @@ type Failover struct {
 // SpillLimit returns MaxSpillPercent or its default.
 func (f *Failover) SpillLimit() int { return *cmp.Or(f.MaxSpillPercent, new(100)) }
 
-// Validate returns an error that lists every invalid field, for a service with the given protocol. f
-// may be nil.
-func (f *Failover) Validate(protocol view.Protocol) error {
+// Validate returns an error that lists every invalid field. f may be nil.
+func (f *Failover) Validate() error {
 	if f == nil {
 		return nil
 	}
 	var errs problems
-	errs.addIf(protocol == view.TCP, "failover needs protocol http, http2 or grpc, because gateways do not carry tcp")
 	n := len(f.Regions)
 	errs.addIf(n == 0 || n > maxFailoverRegions, "failover.regions has %d entries: use 1 to %d", n, maxFailoverRegions)
 	for i, r := range f.Regions[:min(n, maxFailoverRegions)] {

@@ -17,7 +17,7 @@ func TestFailover_Validation(t *testing.T) {
 	}{
 		"off":          {nil, view.TCP, "", true},
 		"valid":        {&Failover{[]string{"us", "ap"}, new(50)}, view.GRPC, "eu", true},
-		"tcp":          {&Failover{Regions: us}, view.TCP, "eu", false},
+		"tcp":          {&Failover{Regions: us}, view.TCP, "eu", true},
 		"no region":    {&Failover{Regions: us}, view.HTTP, "", false},
 		"local region": {&Failover{Regions: us}, view.HTTP, "us", false},
 		"empty":        {&Failover{}, view.HTTP, "eu", false},

@@ -3,7 +3,6 @@
 package policy
 
 import (
-	"cmp"
 	"errors"
 	"fmt"
 	"maps"
@@ -152,7 +151,7 @@ func (p *problems) addIf(bad bool, format string, a ...any) {
 func (p Policy) Validate() error {
 	var errs problems
 	errs.addIf(len(p.Owner) > maxOwnerBytes, "owner has %d bytes: use at most %d", len(p.Owner), maxOwnerBytes)
-	errs = append(errs, naming.CheckLabels(p.Labels), p.DisruptionBudget.Validate(), p.Failover.Validate(cmp.Or(p.DeclaredProtocol(), p.Protocol)))
+	errs = append(errs, naming.CheckLabels(p.Labels), p.DisruptionBudget.Validate(), p.Failover.Validate())
 	errs = append(errs, p.validateNames()...)
 	errs.addIf(p.DrainSeconds < 0 || p.DrainSeconds > maxDrainSeconds, "drainSeconds is %d: use 1 to %d", p.DrainSeconds, maxDrainSeconds)
 	errs.addIf(!slices.Contains(protocols, p.Protocol),

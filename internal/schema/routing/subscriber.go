@@ -179,13 +179,16 @@ type RegionTraffic struct {
 // GatewayListeners holds the sorted IP:port addresses at which clients can reach gateways.
 type GatewayListeners struct {
 	Public, Internal []string
+	// Secure lists the listeners for hosts, which also serve workloads. Each has the [view.MTLSScheme].
+	Secure []string
 	// Peer is for the gateways of other regions. Its addresses may have host names.
 	Peer []string
 }
 
 // Equal reports whether l and other have the same addresses.
 func (l GatewayListeners) Equal(other GatewayListeners) bool {
-	return slices.Equal(l.Public, other.Public) && slices.Equal(l.Internal, other.Internal) && slices.Equal(l.Peer, other.Peer)
+	return slices.Equal(l.Public, other.Public) && slices.Equal(l.Internal, other.Internal) &&
+		slices.Equal(l.Secure, other.Secure) && slices.Equal(l.Peer, other.Peer)
 }
 
 // Saturation reports which limits all of a service's instances have reached at one gateway.

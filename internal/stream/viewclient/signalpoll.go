@@ -2,6 +2,7 @@ package viewclient
 
 import (
 	"context"
+	"crypto/tls"
 	"encoding/json"
 	"fmt"
 	"io"
@@ -9,10 +10,12 @@ import (
 	"math/rand/v2"
 	"net"
 	"net/http"
+	"strings"
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/base/retry"
 	"github.com/fairlead-platform/fairlead/internal/schema/federation"
+	"github.com/fairlead-platform/fairlead/view"
 )
 
 // This file follows the region signal through the local gateways, for clients that cannot
@@ -45,7 +48,8 @@ func (p signalPoller) Run(ctx context.Context) {
 		keepAlive := net.KeepAliveConfig{Enable: true, Idle: time.Second, Interval: time.Second, Count: 2}
 		p.Dial = (&net.Dialer{Timeout: firstTimeout, KeepAliveConfig: keepAlive}).DialContext
 	}
-	transport := &http.Transport{DialContext: p.Dial}
+	// The signal is not authenticated on any listener; see docs/adr/0070.
+	transport := &http.Transport{DialContext: p.Dial, TLSClientConfig: &tls.Config{ServerName: signalHost, InsecureSkipVerify: true}}
 	defer transport.CloseIdleConnections()
 	var (
 		latest   federation.Signal
@@ -60,7 +64,7 @@ func (p signalPoller) Run(ctx context.Context) {
 			if gateway == source {
 				query, timeout = fmt.Sprint("?after=", latest.Sequence), pollTimeout
 			}
-			s, err := get(ctx, transport, "http://"+gateway+signalPath+query, timeout)
+			s, err := get(ctx, transport, strings.Replace("http://"+gateway, "http://"+view.MTLSScheme, "https://", 1)+signalPath+query, timeout)
 			if err == nil && gateway != source && !s.Observed && !latest.Observed && s.Sequence < latest.Sequence {
 				err = fmt.Errorf("its sequence %d is older than %d", s.Sequence, latest.Sequence)
 			}

@@ -8,12 +8,14 @@ import (
 	"log/slog"
 	"net"
 	"net/http"
+	"net/http/httptest"
 	"slices"
 	"testing"
 	"testing/synctest"
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/schema/federation"
+	"github.com/fairlead-platform/fairlead/view"
 )
 
 func TestPoller_SkipsFailedAndOutdatedGateways(t *testing.T) {
@@ -48,4 +50,23 @@ func TestPoller_SkipsFailedAndOutdatedGateways(t *testing.T) {
 			t.Errorf("sequences = %v, want several that end with 7 and never decrease", got)
 		}
 	})
+}
+
+func TestPoller_UsesTLSIfTheListenerRequiresIt(t *testing.T) {
+	server := httptest.NewTLSServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if r.TLS.ServerName == signalHost {
+			fmt.Fprint(w, `{"sequence": 7}`)
+		}
+	}))
+	defer server.Close()
+	ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
+	defer cancel()
+	var got federation.Signal
+	signalPoller{
+		Gateways: func() []string { return []string{view.MTLSScheme + server.Listener.Addr().String()} },
+		OnSignal: func(s federation.Signal) { got = s; cancel() }, Log: slog.New(slog.DiscardHandler),
+	}.Run(ctx)
+	if got.Sequence != 7 {
+		t.Errorf("signal = %+v", got)
+	}
 }
