@@ -33,7 +33,6 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/testutil/imagetest"
 	"github.com/fairlead-platform/fairlead/internal/testutil/mtlstest"
 	"github.com/fairlead-platform/fairlead/internal/testutil/porttest"
-	"github.com/fairlead-platform/fairlead/mtls"
 )
 
 // spy is a workload that runs testspy. Its exported fields describe it to the others.
@@ -111,7 +110,6 @@ func TestIsolate_EveryPairOfWorkloadKinds(t *testing.T) {
 	}
 	url := serveSpies(t, spies)
 	w.must("deploy", "sibling", "--visibility", "cluster-local", "--", testapp)
-	siblingIdentity, _ := filepath.Glob(instances + "/*/*/identity")
 	for _, s := range spies {
 		secretFile := filepath.Join(t.TempDir(), "secret")
 		if err := os.WriteFile(secretFile, []byte(s.Name), 0o600); err != nil {
@@ -155,7 +153,7 @@ func TestIsolate_EveryPairOfWorkloadKinds(t *testing.T) {
 		}
 	}
 	checkAPI(w, spies)
-	checkDeletion(w, spies, siblingIdentity[0])
+	checkDeletion(w, spies)
 }
 
 // run runs a command of the spy's kind on it.
@@ -264,29 +262,14 @@ func checkAPI(w *fixture, spies []*spy) {
 	}
 }
 
-// checkDeletion deletes each spy and gives its name to a new job. Its key must stop working, both with
-// Fairlead and with an application that allows its name.
-func checkDeletion(w *fixture, spies []*spy, siblingIdentity string) {
-	w.t.Setenv("FAIRLEAD_IDENTITY", siblingIdentity)
+// checkDeletion deletes each spy and gives its name to a new job. Its key must stop working.
+func checkDeletion(w *fixture, spies []*spy) {
 	for _, s := range spies {
-		cfg, err := mtls.ServerConfig("service/" + s.Name)
-		if err != nil {
-			w.t.Fatal(err)
-		}
-		server := mtlstest.Serve(w.t, cfg, http.NotFoundHandler())
-		accepts := func(client *spy) bool {
-			return handshake(server, credential.ServiceTLS(client.creds, "sibling", nil)) == nil
-		}
-		for _, client := range spies {
-			if accepts(client) != (client == s) {
-				w.t.Errorf("a server for %s accepts %s: %t", s.Name, client.Name, client != s)
-			}
-		}
 		w.must("delete", s.Name)
 		w.must("job", "deploy", s.Name, "--wait", "--", "true")
 		eventually(w.t, "the key of "+s.Name+" stops working", func() bool {
 			_, text := s.call(w, "ResolveService/Resolve", `{"service": %q}`, "sibling")
-			return strings.Contains(text, "IdentityRevoked") && !accepts(s)
+			return strings.Contains(text, "IdentityRevoked")
 		})
 	}
 }

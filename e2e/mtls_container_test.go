@@ -5,7 +5,9 @@ package e2e
 import (
 	"net/http"
 	"os"
-	"strings"
+	"os/exec"
+	"regexp"
+	"slices"
 	"syscall"
 	"testing"
 
@@ -27,8 +29,28 @@ func TestMTLS_NginxContainerWithoutRoot(t *testing.T) {
 		t.Fatal(err)
 	}
 	image := registry.Push(t, "nginx:latest", imagetest.Nginx(t, imagetest.File("etc/nginx/nginx.conf", string(config))))
-	w.must("deploy", "web", "--image", image.Image, "--port", "8443", "--user", "app", "--mtls", "--readiness-probe", "/")
-	if code, body, _ := w.get("web", "/"); code != http.StatusOK || !strings.HasPrefix(body, "CN=gateway ") {
-		t.Errorf("response = %d %q, want the gateway's name", code, body)
+	w.must("deploy", "web", "--image", image.Image, "--port", "8080", "--user", "app", "--mtls", "--readiness-probe", "/")
+	if code, body, _ := w.get("web", "/"); code != http.StatusOK || body != "scheme http" {
+		t.Errorf("response = %d %q, want one to a plaintext request", code, body)
 	}
+	w.checkRefusesPlaintext("web")
+}
+
+func TestMTLS_OtherMachinesCannotBypassIt(t *testing.T) {
+	t.Parallel()
+	w, network := newFixture(t), newPartitionedNetwork(t)
+	w.up("--min-ready", "200ms")
+	for name, flag := range map[string]string{"open": "--no-mtls", "closed": "--mtls"} {
+		w.must("deploy", name, flag, "--", testapp, "-listen", ":$(PORT)") // on all addresses
+		var port []string
+		eventually(t, "the program to log its port", func() bool {
+			port = regexp.MustCompile(` on (:\d+)`).FindStringSubmatch(w.must("logs", name).stdout)
+			return port != nil
+		})
+		curl := append(slices.Clone(network.enter), "curl", "-sS", "--noproxy", "*", "http://"+network.hostIP+port[1])
+		if out, err := exec.Command(curl[0], curl[1:]...).CombinedOutput(); (err == nil) != (name == "open") {
+			t.Errorf("%s, from another network namespace: %v: %s", flag, err, out)
+		}
+	}
+	w.checkRefusesPlaintext("closed")
 }

@@ -1,4 +1,5 @@
-// Package mtls gives a Go server the TLS configuration for a service that uses mutual TLS.
+// Package mtls gives a Go server the TLS configuration for a service that uses mutual TLS, and that
+// Fairlead does not deploy. A deployed service serves plaintext, and its host terminates TLS.
 //
 //	cfg, err := mtls.ServerConfig()
 //	...
@@ -28,10 +29,8 @@ const envIdentity = "FAIRLEAD_IDENTITY"
 // uses the directory's current files. If it is still empty, handshakes fail until they are written.
 //
 // allowed lists the accepted clients as ROLE/NAME or ROLE/*, such as "gateway/*" and "service/web". If
-// it is empty, all are accepted. For HTTP and gRPC probes to pass, include "host/*" and "prober/*".
-//
-// On a Fairlead host, a handshake also fails if the client is revoked, or is a workload that has been
-// deleted, even if another now has its name. That takes effect within seconds, for new connections.
+// it is empty, all are accepted. For HTTP and gRPC probes to pass, include "prober/*". It does not
+// check whether a client is revoked.
 func ServerConfig(allowed ...string) (*tls.Config, error) {
 	for _, pattern := range allowed {
 		if role, name, _ := strings.Cut(pattern, "/"); role == "" || name == "" || strings.Contains(name, "/") ||
@@ -84,7 +83,7 @@ func verifyClient(dir *credential.Dir, cs *tls.ConnectionState, allowed []string
 	if len(allowed) > 0 && !slices.Contains(allowed, client) && !slices.Contains(allowed, role+"/*") {
 		return fmt.Errorf("client %s is not allowed", client)
 	}
-	return dir.CheckRevoked(cs.PeerCertificates[0])
+	return nil
 }
 
 // Client returns the identity, as ROLE/NAME, of the client of a connection that [ServerConfig]

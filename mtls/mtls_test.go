@@ -51,20 +51,12 @@ func TestServerConfig_AcceptsOnlyAllowedClients(t *testing.T) {
 	now = time.Now()
 	dir := ca.Dir("service/web")
 	address := serve(t, dir, "gateway/*", "service/front")
-	revoked := credential.EncodeRevoked("deleted/front.old", "gateway/stolen", "host/stolen")
-	if err := os.WriteFile(filepath.Join(dir, credential.FileRevoked), revoked, 0o600); err != nil {
-		t.Fatal(err)
-	}
 	for name, tc := range map[string]struct {
 		client *tls.Config
 		want   string
 	}{
 		"role":           {presenting(ca.Issue("gateway/g1")), "gateway/g1"},
 		"name":           {presenting(ca.Issue("service/front")), "service/front"},
-		"successor":      {presenting(ca.Issue("service/front", identity.ForWorkload("new"))), "service/front"},
-		"deleted":        {presenting(ca.Issue("service/front", identity.ForWorkload("old"))), ""},
-		"revoked":        {presenting(ca.Issue("gateway/stolen")), ""},
-		"revoked host":   {presenting(ca.Issue("service/front", identity.ForHost("stolen"))), ""},
 		"other name":     {presenting(ca.Issue("service/other")), ""},
 		"other role":     {presenting(ca.Issue("caller/front")), ""},
 		"expired":        {presenting(expired), ""},

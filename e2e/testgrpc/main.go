@@ -5,8 +5,6 @@ package main
 import (
 	"context"
 	"crypto/sha256"
-	"crypto/tls"
-	"crypto/x509"
 	"errors"
 	"io"
 	"log"
@@ -19,8 +17,6 @@ import (
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/credentials"
-	"google.golang.org/grpc/credentials/insecure"
 	testpb "google.golang.org/grpc/interop/grpc_testing"
 	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/status"
@@ -35,25 +31,9 @@ func main() {
 	if err != nil {
 		log.Fatal(err)
 	}
-	s := grpc.NewServer(grpc.Creds(serverCredentials()))
+	s := grpc.NewServer()
 	testpb.RegisterTestServiceServer(s, server{})
 	log.Fatal(s.Serve(l))
-}
-
-// serverCredentials requires client certificates if $MTLS is 1.
-func serverCredentials() credentials.TransportCredentials {
-	if os.Getenv("MTLS") != "1" {
-		return insecure.NewCredentials()
-	}
-	dir := os.Getenv("FAIRLEAD_IDENTITY")
-	cert, certErr := tls.LoadX509KeyPair(dir+"/cert.pem", dir+"/key.pem")
-	bundle, bundleErr := os.ReadFile(dir + "/bundle.pem")
-	if err := errors.Join(certErr, bundleErr); err != nil {
-		log.Fatal(err)
-	}
-	roots := x509.NewCertPool()
-	roots.AppendCertsFromPEM(bundle)
-	return credentials.NewTLS(&tls.Config{Certificates: []tls.Certificate{cert}, ClientCAs: roots, ClientAuth: tls.RequireAndVerifyClientCert})
 }
 
 type server struct {

@@ -1,4 +1,5 @@
-// Command mtls is a service that requires client certificates. Deploy it with --mtls.
+// Command mtls is a service that Fairlead does not deploy, and that requires client certificates. Run it with
+// its identity in $FAIRLEAD_IDENTITY, and set policy.mtls. A deployed service needs only --mtls.
 package main
 
 import (
@@ -17,7 +18,7 @@ func main() {
 		log.Fatal(err)
 	}
 	http.HandleFunc("/", func(w http.ResponseWriter, r *http.Request) {
-		fmt.Fprintf(w, "Hello, %s, from %s\n", mtls.Client(r.TLS), os.Getenv("FAIRLEAD_REVISION"))
+		fmt.Fprintf(w, "Hello, %s\n", mtls.Client(r.TLS))
 	})
 	server := &http.Server{Addr: ":" + os.Getenv("PORT"), TLSConfig: cfg, ReadHeaderTimeout: 10 * time.Second}
 	log.Fatal(server.ListenAndServeTLS("", ""))

@@ -159,6 +159,8 @@ type Config struct {
 	Log           *slog.Logger // optional
 	// CachedServices, if set, returns the leader's copy of all services' records, or nil on other replicas.
 	CachedServices func() map[string]*service.Snapshot
+	// Published and CachedServices are needed only if the region requires mutual TLS.
+	Published defaultaccess.Views
 	// ConsoleLink, if set, returns a link that signs in to the web console as the sender of a request.
 	ConsoleLink func(identity.Peer, http.Header) string
 	// DescribeFailover explains how a policy divides requests between regions. It may be nil.
@@ -305,6 +307,7 @@ func newDeps(c Config) *deps {
 	d.defaults = &defaultaccess.Manager{
 		Store: c.Store, Observer: c.Unlisted, Access: d.state.Access, Exists: d.health.checkServiceExists,
 		Sinks: func() ([]authz.Use, error) { return sinkUses(c.Sinks) },
+		MTLS:  &defaultaccess.MTLS{Writer: d.writer, Deployed: c.CachedServices, Views: c.Published, Clients: c.Views, Log: c.Log},
 	}
 	return d
 }

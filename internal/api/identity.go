@@ -31,6 +31,10 @@ func (a *identityAPI) Join(ctx context.Context, m *fairleadv1.JoinRequest) (*fai
 }
 
 func (a *identityAPI) Renew(ctx context.Context, m *fairleadv1.RenewRequest) (*fairleadv1.RenewResponse, error) {
+	if m.GetWorkload() != "" {
+		cert, err := a.enrollment.IssueAgentWorkload(ctx, m.GetWorkload(), m.GetCsrPem())
+		return &fairleadv1.RenewResponse{CertificatePem: cert, BundlePem: a.enrollment.CA.Bundle()}, err
+	}
 	cert, err := a.enrollment.Renew(ctx, m.GetCsrPem(), m.GetHostName())
 	return &fairleadv1.RenewResponse{CertificatePem: cert, BundlePem: a.enrollment.CA.Bundle()}, err
 }

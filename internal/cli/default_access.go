@@ -24,7 +24,22 @@ func printRegionDefault(c *invocation, cl *client) {
 	}
 }
 
-func printDefaultAccess(p *printer, mode authz.Mode, m *fairleadv1.DefaultAccessStatus) {
+// regionRequiresMTLS reports whether the control plane gives all new revisions mutual TLS.
+func regionRequiresMTLS(c *invocation, cl *client) bool {
+	r, _ := c.getResource(cl, ref{kind: apikind.For(&fairleadv1.DefaultAccessSpec{})}) // a deploy also reports it
+	return r.GetDefaultAccess().GetMtls()
+}
+
+func printDefaultAccess(p *printer, spec *fairleadv1.DefaultAccessSpec, m *fairleadv1.DefaultAccessStatus) {
+	if spec.GetMtls() && len(m.GetPlaintext()) == 0 {
+		p.line("mTLS: required, and used by all services")
+	} else if spec.GetMtls() {
+		p.line("mTLS: required, but not used everywhere:")
+	}
+	for _, c := range m.GetPlaintext() {
+		p.line("  %s", c.GetMessage())
+	}
+	mode := authz.Mode(spec.GetMode())
 	p.line("default: %s (%s)", mode, modeEffects[mode])
 	if mode == authz.Allow {
 		return

@@ -72,6 +72,9 @@ func (cmd *deployCmd) Run(c *invocation) error {
 		return err
 	}
 	defer cl.close()
+	if mtls := cmd.Requests.MTLS; mtls != nil && !*mtls && regionRequiresMTLS(c, cl) {
+		return errcode.New(errcode.Invalid, "to allow exceptions, run: fairlead set default-access mtls=false", "cannot use --no-mtls: the region requires mTLS")
+	}
 	if cmd.Readiness != nil && *cmd.Readiness == "follow" && cmd.Replacement.Handover == nil {
 		cmd.Replacement.Handover = new(service.HandoverExclusive) // the old primary must make way
 	}

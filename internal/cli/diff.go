@@ -95,7 +95,11 @@ func (set manifestSet) printDifferences(c *invocation, cl *client, showEnv, comp
 		}
 		diffs = append(diffs, slices.Concat(manifest.DiffJob(j.base, j.request, showEnv), rotated)...)
 	}
+	mtls := len(set.services) > 0 && regionRequiresMTLS(c, cl)
 	for _, s := range set.services {
+		if t := s.request.GetTemplate(); mtls && t != nil && t.GetKind() == "" {
+			t.Mtls = true // as the control plane will
+		}
 		rotated, err := compareSecrets(c, cl, s.Name, s.base.GetTemplate(), s.request.GetTemplate())
 		if err != nil {
 			return false, err

@@ -16,7 +16,6 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
-	"github.com/fairlead-platform/fairlead/internal/base/authz"
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 	"github.com/fairlead-platform/fairlead/internal/schema/apikind"
 	"github.com/fairlead-platform/fairlead/internal/schema/naming"
@@ -250,7 +249,7 @@ func showStatus(c *invocation, cl *client, name ref) error {
 	}
 	return printMessage(c.out, r, func(r *pb.Resource) {
 		if status := r.GetDefaultAccessStatus(); status != nil {
-			printDefaultAccess(c.out, authz.Mode(r.GetDefaultAccess().GetMode()), status)
+			printDefaultAccess(c.out, r.GetDefaultAccess(), status)
 			return
 		}
 		c.out.line("%s %s", name, enumText(r.GetState()))

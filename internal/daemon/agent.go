@@ -43,8 +43,9 @@ type agentRole struct {
 	keys        *identity.Keystore // set when joining with a token
 	identityDir *credential.Dir    // set when started with --identity
 	agent       *agent.Agent
-	registrar   *agent.Registrar // nil unless the identity is an agent's
-	enroller    *enroll.Enroller // nil when started with --identity
+	registrar   *agent.Registrar    // nil unless the identity is an agent's
+	certs       *agent.Certificates // nil unless the identity is an agent's, and it serves xDS
+	enroller    *enroll.Enroller    // nil when started with --identity
 	socket      *listen.UnixListener
 	tcpListener net.Listener // nil unless access tokens are configured
 	outputs     *outputs     // nil without --xds, --dns and --consul-api
@@ -102,7 +103,7 @@ func (a *agentRole) open(joinLocally func(*enroll.Enroller) error) error {
 		return err
 	}
 	a.p.ops.AddCheck("endpoints of agent "+a.opts.Name, a.checkReady)
-	if err := a.openOutputs(); err != nil || a.opts.Socket == "" {
+	if err := a.openOutputs(role); err != nil || a.opts.Socket == "" {
 		return err
 	}
 	if err := listen.CheckSocketUnused(a.opts.Socket); err != nil {
@@ -153,7 +154,7 @@ func (a *agentRole) generatedTokensFile() string {
 const maxStreamsPerWorkload = 2000
 
 // openOutputs binds the agent's xDS, DNS and Consul listeners, if it has any.
-func (a *agentRole) openOutputs() (err error) {
+func (a *agentRole) openOutputs(role identity.Role) (err error) {
 	if !a.opts.Enabled() && a.opts.ConsulAPI == "" {
 		return nil
 	}
@@ -163,9 +164,23 @@ func (a *agentRole) openOutputs() (err error) {
 			return fmt.Errorf("cannot create the file for xDS tokens: %w", err)
 		}
 	}
+	xdsConfig := xds.Config{Authenticate: a.agent.Authenticate, Zone: a.opts.Zone, MaxStreamsPerIdentity: maxStreamsPerWorkload}
+	if role == identity.Agent && len(a.opts.XDS) > 0 {
+		var own credential.Source = a.keys
+		if a.identityDir != nil {
+			own = a.identityDir
+		}
+		dial := grpc.WithTransportCredentials(credentials.NewTLS(credential.ClientTLS(own, time.Now, string(identity.Control))))
+		a.certs = &agent.Certificates{
+			Dir: filepath.Join(a.dir, "workloads"), Agent: own, Log: a.p.log,
+			Sign: func(workload string) credential.SignFunc {
+				return credential.IssueWorkloadVia(workload, a.opts.Control, dial)
+			},
+		}
+		xdsConfig.Certificate = a.certs.Get
+	}
 	a.outputs, err = openOutputs(a.p, a.agent.NewHub(), outputsConfig{
-		Outputs: a.opts.Outputs, wrapSocket: a.agent.IdentifyPeers, dnsIdentity: a.agent.Anonymous(agent.DNSWorkload),
-		xds: xds.Config{Authenticate: a.agent.Authenticate, Zone: a.opts.Zone, MaxStreamsPerIdentity: maxStreamsPerWorkload},
+		Outputs: a.opts.Outputs, wrapSocket: a.agent.IdentifyPeers, dnsIdentity: a.agent.Anonymous(agent.DNSWorkload), xds: xdsConfig,
 
 		consulAddress: a.opts.ConsulAPI,
 		consul: consul.Config{
@@ -243,7 +258,9 @@ func (a *agentRole) serve(ctx context.Context) {
 	if a.tcpListener != nil {
 		serveHTTP(&http.Server{Handler: a.agent.TokenHandler(), Protocols: protocols}, a.tcpListener)
 	}
-	a.outputs.serve(ctx)
+	if a.outputs.serve(ctx); a.certs != nil {
+		a.tasks.start(ctx, a.certs.Run)
+	}
 	if a.registrar != nil {
 		a.tasks.start(ctx, func(ctx context.Context) error {
 			for a.keys != nil && !a.keys.Joined() && retry.Sleep(ctx, 50*time.Millisecond) { // calls need a certificate

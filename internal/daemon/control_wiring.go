@@ -220,7 +220,7 @@ func (c *controlRole) wireComponents() {
 		Store: c.db, Keyring: c.keyring, Bucket: c.bucket, Hosts: c.hosts, Gateways: gatewayLister{c}, Logs: c.hosts, Jobs: c.jobs,
 		Leader:    leaderStatus,
 		Discovery: c.discovery, Views: subscriberStatus{c.views.Inspector, c.views.Acks}, Diagnostics: c.discovery, Registry: leases,
-		CachedServices: c.deploy.Services, ConsoleLink: c.consoleLink, GatewayURL: c.opts.GatewayURL,
+		CachedServices: c.deploy.Services, Published: c.discovery, ConsoleLink: c.consoleLink, GatewayURL: c.opts.GatewayURL,
 		Alerts: alerts, Sources: sources, Static: endpoints, Sinks: sinkManager, Address: advertiseAddr(c.opts.Advertise, c.listenAddr),
 		Unlisted: &c.unlisted, AllowedCallers: c.discovery.AllowedCallers, DescribeFailover: c.discovery.DescribeFailover,
 		ImageRegistry: image.Client{Insecure: c.opts.InsecureRegistries, SharedLogins: c.opts.SharedLogins},
@@ -247,7 +247,7 @@ func (c *controlRole) wireComponents() {
 	c.components.Add(
 		c.deploy, c.queues, c.api.Queues, c.jobs, c.auditLog.Sealer, regionSignal, evacuations, c.peering, sinkManager,
 		c.discovery, leader.Func(c.runDiscovery), moves, sources, c.views, tracker, alerts, c.newRebuildDrills(), c.peerDiff, c.rotation,
-		c.api.Enrollment, c.api.Attestation, c.api.Users, c.api.Users.Authenticator, c.api.DefaultAccess, c.api.Overrides,
+		c.api.Enrollment, c.api.Attestation, c.api.Users, c.api.Users.Authenticator, c.api.DefaultAccess, c.api.DefaultAccess.MTLS, c.api.Overrides,
 		artifact.NewGarbageCollector(c.api.Artifacts, c.p.ops.Registry(), c.p.log), acmestore.New(c.store, c.keyring),
 	)
 	c.leaderProxy = standby.NewProxy(standby.Config{

@@ -41,10 +41,11 @@ func openHost(p *process, cfg enroll.Config, advertise netip.Addr, o options.Hos
 		return nil, err
 	}
 	issuer := certs.RemoteIssuer(h.keys, cfg.Servers)
-	if issuer.Revoked, err = loadRevocations(dir); err != nil {
+	revoked, err := loadRevocations(dir)
+	if err != nil {
 		return nil, err
 	}
-	h.revocations = revocationWatcher{list: issuer.Revoked, keys: h.keys, servers: cfg.Servers, log: p.log, quiet: true}
+	h.revocations = revocationWatcher{list: revoked, keys: h.keys, servers: cfg.Servers, log: p.log, quiet: true}
 	absolute, err := filepath.Abs(dir)
 	if err != nil {
 		return nil, err
@@ -62,7 +63,7 @@ func openHost(p *process, cfg enroll.Config, advertise netip.Addr, o options.Hos
 			return append(dialOptions(h.keys, identity.Gateway), grpc.WithTransportCredentials(named))
 		},
 		GatewayRevoked: func(name string) bool {
-			return issuer.Revoked.Contains(identity.ID{Role: identity.Gateway, Name: name})
+			return revoked.Contains(identity.ID{Role: identity.Gateway, Name: name})
 		},
 		Version: "fairlead host " + p.Version, Metrics: p.ops.Registry(), Advertise: advertise,
 		KeepInstances: o.KeepInstances, LeaveTimeout: o.DrainTimeout, Logger: p.log,

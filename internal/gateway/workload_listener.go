@@ -72,14 +72,14 @@ func (s *workloadServer) authorize(cs tls.ConnectionState) error {
 	switch v := s.g.router.currentView(service); {
 	case err != nil:
 		return err
-	case !slices.Contains([]identity.Role{identity.Service, identity.Caller, identity.Agent}, peer.ID.Role):
+	case !slices.Contains([]identity.Role{identity.Service, identity.Caller, identity.Agent, identity.AgentWorkload}, peer.ID.Role):
 		return fmt.Errorf("%s is not a workload", peer)
 	case slices.ContainsFunc(peer.RevocableIDs(), s.g.cfg.Revoked.Contains):
 		return fmt.Errorf("%w: %s", identity.ErrRevoked, peer)
 	case v == nil:
 		return errNoView
 	default:
-		return authz.Check(authz.Caller{Role: string(peer.ID.Role), Name: peer.ID.Name}, service, v.Callers)
+		return authz.Check(peer.Caller(), service, v.Callers)
 	}
 }
 

@@ -32,6 +32,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/host/statedir"
 	"github.com/fairlead-platform/fairlead/internal/host/users"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
+	"github.com/fairlead-platform/fairlead/view"
 )
 
 // Environment variables set for instances.
@@ -118,6 +119,7 @@ func (l *launcher) network(r instanceRecord) (n shim.Network, err error) {
 	}
 	if r.BackendPort != 0 {
 		a.Backend, n.InboundIP, n.InboundPort = l.ref(r).Addr.String(), l.cfg.Advertise.AsSlice(), r.Port
+		a.HTTP1 = r.Assignment.Template.EffectiveProtocol() == view.HTTP
 	}
 	n.Agent = l.cfg.AgentSocket
 	n.Hello, err = json.Marshal(a)

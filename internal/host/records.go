@@ -168,7 +168,7 @@ func loadHostID(dir *statedir.Dir) (string, error) {
 func newID() string { return ulid.MustNew(ulid.Now(), rand.Reader).String() }
 
 func (r *instanceRecord) certRecipient() certs.Instance {
-	return certs.Instance{ID: r.ID, Holder: certHolder(r.Assignment), Dir: r.Dir, User: r.User, Serves: r.Port != 0}
+	return certs.Instance{ID: r.ID, Holder: certHolder(r.Assignment), Dir: r.Dir, User: r.User}
 }
 
 func certHolder(a service.Assignment) certs.Holder {

@@ -22,11 +22,13 @@ const (
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
 
-// DefaultAccessSpec sets the rule for services whose policy lists no callers.
+// DefaultAccessSpec sets the rule for services whose policy lists no callers, and whether services need mutual TLS.
 type DefaultAccessSpec struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// One of allow, report and deny. Unless it is forced, deny must follow report and reject no known caller.
-	Mode          string `protobuf:"bytes,1,opt,name=mode,proto3" json:"mode,omitempty"`
+	Mode string `protobuf:"bytes,1,opt,name=mode,proto3" json:"mode,omitempty"`
+	// Gives every new revision of a service mutual TLS, and redeploys the existing services one after another.
+	Mtls          bool `protobuf:"varint,2,opt,name=mtls,proto3" json:"mtls,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -68,7 +70,14 @@ func (x *DefaultAccessSpec) GetMode() string {
 	return ""
 }
 
-// DefaultAccessStatus lists the callers that deny rejects or would reject. It is empty in allow mode.
+func (x *DefaultAccessSpec) GetMtls() bool {
+	if x != nil {
+		return x.Mtls
+	}
+	return false
+}
+
+// DefaultAccessStatus lists the callers that deny rejects or would reject. There are none in allow mode.
 type DefaultAccessStatus struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Sorted by name.
@@ -76,7 +85,9 @@ type DefaultAccessStatus struct {
 	// When the mode last changed from allow or this leader took over, whichever is later.
 	ObservedSince *timestamppb.Timestamp `protobuf:"bytes,2,opt,name=observed_since,json=observedSince,proto3" json:"observed_since,omitempty"`
 	// Set if callers were omitted because there are too many.
-	Truncated     bool `protobuf:"varint,3,opt,name=truncated,proto3" json:"truncated,omitempty"`
+	Truncated bool `protobuf:"varint,3,opt,name=truncated,proto3" json:"truncated,omitempty"`
+	// If the region requires mutual TLS, the reasons why services still accept plaintext, by service.
+	Plaintext     []*Condition `protobuf:"bytes,4,rep,name=plaintext,proto3" json:"plaintext,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -130,6 +141,13 @@ func (x *DefaultAccessStatus) GetTruncated() bool {
 		return x.Truncated
 	}
 	return false
+}
+
+func (x *DefaultAccessStatus) GetPlaintext() []*Condition {
+	if x != nil {
+		return x.Plaintext
+	}
+	return nil
 }
 
 // AffectedService is a service with callers that deny mode would reject.
@@ -272,13 +290,15 @@ var File_fairlead_v1_callers_proto protoreflect.FileDescriptor
 
 const file_fairlead_v1_callers_proto_rawDesc = "" +
 	"\n" +
-	"\x19fairlead/v1/callers.proto\x12\vfairlead.v1\x1a\x1fgoogle/protobuf/timestamp.proto\"'\n" +
+	"\x19fairlead/v1/callers.proto\x12\vfairlead.v1\x1a\x1afairlead/v1/operator.proto\x1a\x1fgoogle/protobuf/timestamp.proto\";\n" +
 	"\x11DefaultAccessSpec\x12\x12\n" +
-	"\x04mode\x18\x01 \x01(\tR\x04mode\"\xb0\x01\n" +
+	"\x04mode\x18\x01 \x01(\tR\x04mode\x12\x12\n" +
+	"\x04mtls\x18\x02 \x01(\bR\x04mtls\"\xe6\x01\n" +
 	"\x13DefaultAccessStatus\x128\n" +
 	"\bservices\x18\x01 \x03(\v2\x1c.fairlead.v1.AffectedServiceR\bservices\x12A\n" +
 	"\x0eobserved_since\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\robservedSince\x12\x1c\n" +
-	"\ttruncated\x18\x03 \x01(\bR\ttruncated\"\x90\x01\n" +
+	"\ttruncated\x18\x03 \x01(\bR\ttruncated\x124\n" +
+	"\tplaintext\x18\x04 \x03(\v2\x16.fairlead.v1.ConditionR\tplaintext\"\x90\x01\n" +
 	"\x0fAffectedService\x12\x18\n" +
 	"\aservice\x18\x01 \x01(\tR\aservice\x125\n" +
 	"\acallers\x18\x02 \x03(\v2\x1b.fairlead.v1.UnlistedCallerR\acallers\x12\x14\n" +
@@ -308,17 +328,19 @@ var file_fairlead_v1_callers_proto_goTypes = []any{
 	(*AffectedService)(nil),       // 2: fairlead.v1.AffectedService
 	(*UnlistedCaller)(nil),        // 3: fairlead.v1.UnlistedCaller
 	(*timestamppb.Timestamp)(nil), // 4: google.protobuf.Timestamp
+	(*Condition)(nil),             // 5: fairlead.v1.Condition
 }
 var file_fairlead_v1_callers_proto_depIdxs = []int32{
 	2, // 0: fairlead.v1.DefaultAccessStatus.services:type_name -> fairlead.v1.AffectedService
 	4, // 1: fairlead.v1.DefaultAccessStatus.observed_since:type_name -> google.protobuf.Timestamp
-	3, // 2: fairlead.v1.AffectedService.callers:type_name -> fairlead.v1.UnlistedCaller
-	4, // 3: fairlead.v1.UnlistedCaller.last_seen:type_name -> google.protobuf.Timestamp
-	4, // [4:4] is the sub-list for method output_type
-	4, // [4:4] is the sub-list for method input_type
-	4, // [4:4] is the sub-list for extension type_name
-	4, // [4:4] is the sub-list for extension extendee
-	0, // [0:4] is the sub-list for field type_name
+	5, // 2: fairlead.v1.DefaultAccessStatus.plaintext:type_name -> fairlead.v1.Condition
+	3, // 3: fairlead.v1.AffectedService.callers:type_name -> fairlead.v1.UnlistedCaller
+	4, // 4: fairlead.v1.UnlistedCaller.last_seen:type_name -> google.protobuf.Timestamp
+	5, // [5:5] is the sub-list for method output_type
+	5, // [5:5] is the sub-list for method input_type
+	5, // [5:5] is the sub-list for extension type_name
+	5, // [5:5] is the sub-list for extension extendee
+	0, // [0:5] is the sub-list for field type_name
 }
 
 func init() { file_fairlead_v1_callers_proto_init() }
@@ -326,6 +348,7 @@ func file_fairlead_v1_callers_proto_init() {
 	if File_fairlead_v1_callers_proto != nil {
 		return
 	}
+	file_fairlead_v1_operator_proto_init()
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{

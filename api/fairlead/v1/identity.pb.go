@@ -149,7 +149,10 @@ type RenewRequest struct {
 	CsrPem []byte                 `protobuf:"bytes,1,opt,name=csr_pem,json=csrPem,proto3" json:"csr_pem,omitempty"`
 	// A lower-case DNS name or an IP address to include in the certificate, for clients that verify
 	// host names. Only relays may set it.
-	HostName      string `protobuf:"bytes,2,opt,name=host_name,json=hostName,proto3" json:"host_name,omitempty"`
+	HostName string `protobuf:"bytes,2,opt,name=host_name,json=hostName,proto3" json:"host_name,omitempty"`
+	// Requests spiffe://<trust domain>/agent/NAME/WORKLOAD instead, with which one of an agent's
+	// workloads can call mTLS services, and no RPC. Only agents may set it.
+	Workload      string `protobuf:"bytes,3,opt,name=workload,proto3" json:"workload,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -194,6 +197,13 @@ func (x *RenewRequest) GetCsrPem() []byte {
 func (x *RenewRequest) GetHostName() string {
 	if x != nil {
 		return x.HostName
+	}
+	return ""
+}
+
+func (x *RenewRequest) GetWorkload() string {
+	if x != nil {
+		return x.Workload
 	}
 	return ""
 }
@@ -968,10 +978,11 @@ const file_fairlead_v1_identity_proto_rawDesc = "" +
 	"\fJoinResponse\x12'\n" +
 	"\x0fcertificate_pem\x18\x01 \x01(\fR\x0ecertificatePem\x12\x1d\n" +
 	"\n" +
-	"bundle_pem\x18\x02 \x01(\fR\tbundlePem\"D\n" +
+	"bundle_pem\x18\x02 \x01(\fR\tbundlePem\"`\n" +
 	"\fRenewRequest\x12\x17\n" +
 	"\acsr_pem\x18\x01 \x01(\fR\x06csrPem\x12\x1b\n" +
-	"\thost_name\x18\x02 \x01(\tR\bhostName\"W\n" +
+	"\thost_name\x18\x02 \x01(\tR\bhostName\x12\x1a\n" +
+	"\bworkload\x18\x03 \x01(\tR\bworkload\"W\n" +
 	"\rRenewResponse\x12'\n" +
 	"\x0fcertificate_pem\x18\x01 \x01(\fR\x0ecertificatePem\x12\x1d\n" +
 	"\n" +

@@ -2192,7 +2192,7 @@ var File_fairlead_v1_resource_proto protoreflect.FileDescriptor
 
 const file_fairlead_v1_resource_proto_rawDesc = "" +
 	"\n" +
-	"\x1afairlead/v1/resource.proto\x12\vfairlead.v1\x1a\x17fairlead/v1/alert.proto\x1a\x18fairlead/v1/attest.proto\x1a\x19fairlead/v1/callers.proto\x1a\x1bfairlead/v1/discovery.proto\x1a\x15fairlead/v1/job.proto\x1a\x1afairlead/v1/operator.proto\x1a\x19fairlead/v1/options.proto\x1a\x19fairlead/v1/peering.proto\x1a\x17fairlead/v1/queue.proto\x1a\x19fairlead/v1/rebuild.proto\x1a\x19fairlead/v1/rollout.proto\x1a\x18fairlead/v1/secret.proto\x1a\x18fairlead/v1/signal.proto\x1a\x16fairlead/v1/sink.proto\x1a\x18fairlead/v1/source.proto\x1a\x16fairlead/v1/user.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xfb\x1a\n" +
+	"\x1afairlead/v1/resource.proto\x12\vfairlead.v1\x1a\x17fairlead/v1/alert.proto\x1a\x18fairlead/v1/attest.proto\x1a\x19fairlead/v1/callers.proto\x1a\x1bfairlead/v1/discovery.proto\x1a\x15fairlead/v1/job.proto\x1a\x1afairlead/v1/operator.proto\x1a\x19fairlead/v1/options.proto\x1a\x19fairlead/v1/peering.proto\x1a\x17fairlead/v1/queue.proto\x1a\x19fairlead/v1/rebuild.proto\x1a\x19fairlead/v1/rollout.proto\x1a\x18fairlead/v1/secret.proto\x1a\x18fairlead/v1/signal.proto\x1a\x16fairlead/v1/sink.proto\x1a\x18fairlead/v1/source.proto\x1a\x16fairlead/v1/user.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\x8c\x1b\n" +
 	"\bResource\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1d\n" +
 	"\aversion\x18\x02 \x01(\x04H\x02R\aversion\x88\x01\x01\x12\x1d\n" +
@@ -2229,9 +2229,9 @@ const file_fairlead_v1_resource_proto_rawDesc = "" +
 	"\rregion_signal\x18\x1e \x01(\v2\x1e.fairlead.v1.SignalSourcesSpecBs\xf2\xe0\x18o\n" +
 	"\fRegionSignal\x12\x06signal\x1a\fcluster.read\"\x11cluster.configure0\x01:\x1aFEDERATION=spec.federation:\x18LOCATIONS=spec.locationsH\x00R\fregionSignal\x12\xa5\x01\n" +
 	"\x0edrill_schedule\x18\x1f \x01(\v2\x1e.fairlead.v1.DrillScheduleSpecB\\\xf2\xe0\x18X\n" +
-	"\rDrillSchedule\x1a\fcluster.read\"\x11cluster.configure0\x01:\x16INTERVAL=spec.interval:\fOFF=spec.offH\x00R\rdrillSchedule\x12\xba\x01\n" +
-	"\x0edefault_access\x18  \x01(\v2\x1e.fairlead.v1.DefaultAccessSpecBq\xf2\xe0\x18m\n" +
-	"\rDefaultAccess\x1a\fcluster.read\"\x11cluster.configure0\x01:\x0eMODE=spec.mode:)AFFECTED-SERVICES=status.services.serviceH\x00R\rdefaultAccess\x12@\n" +
+	"\rDrillSchedule\x1a\fcluster.read\"\x11cluster.configure0\x01:\x16INTERVAL=spec.interval:\fOFF=spec.offH\x00R\rdrillSchedule\x12\xcb\x01\n" +
+	"\x0edefault_access\x18  \x01(\v2\x1e.fairlead.v1.DefaultAccessSpecB\x81\x01\xf2\xe0\x18}\n" +
+	"\rDefaultAccess\x1a\fcluster.read\"\x11cluster.configure0\x01:\x0eMODE=spec.mode:\x0eMTLS=spec.mtls:)AFFECTED-SERVICES=status.services.serviceH\x00R\rdefaultAccess\x12@\n" +
 	"\rsource_status\x18x \x01(\v2\x19.fairlead.v1.SourceStatusH\x01R\fsourceStatus\x12:\n" +
 	"\vuser_status\x18y \x01(\v2\x17.fairlead.v1.UserStatusH\x01R\n" +
 	"userStatus\x12S\n" +

@@ -1,5 +1,6 @@
 // Package defaultaccess changes the region's mode for services that list no callers, and lists the
-// callers that default deny rejects or would reject. See docs/adr/0064.
+// callers that default deny rejects or would reject. See docs/adr/0064. It also turns on mutual TLS for
+// the whole region.
 package defaultaccess
 
 import (
@@ -22,6 +23,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/control/table"
 	"github.com/fairlead-platform/fairlead/internal/deploy/exposure"
 	"github.com/fairlead-platform/fairlead/internal/discovery/engine"
+	"github.com/fairlead-platform/fairlead/internal/schema/alert"
 	"github.com/fairlead-platform/fairlead/internal/schema/apikind"
 	"github.com/fairlead-platform/fairlead/internal/schema/wire"
 	"github.com/fairlead-platform/fairlead/internal/store"
@@ -54,6 +56,7 @@ type Manager struct {
 	Exists func(ctx context.Context, service string) error
 	// Sinks returns a use for each sink.
 	Sinks func() ([]authz.Use, error)
+	MTLS  *MTLS
 }
 
 // Status is the mode and, unless it is Allow, the callers that Deny rejects or would reject.
@@ -143,17 +146,20 @@ func (*Manager) Names(context.Context) ([]string, error) { return []string{apiki
 // Load implements [resource.Loader].
 func (m *Manager) Load(ctx context.Context, _ string) (*pb.DefaultAccessSpec, error) {
 	mode, _, err := engine.LoadDefaultAccess(ctx, m.Store)
-	return &pb.DefaultAccessSpec{Mode: string(mode)}, err
+	mtls, mtlsErr := m.MTLS.Writer.State.RequiresMTLS(ctx)
+	return &pb.DefaultAccessSpec{Mode: string(mode), Mtls: mtls}, cmp.Or(err, mtlsErr)
 }
 
 // ReportStatus implements [resource.Reporter].
 func (m *Manager) ReportStatus(ctx context.Context, _ *pb.DefaultAccessSpec, r *pb.Resource) error {
 	s, err := m.Status(ctx, "")
+	plaintext, plaintextErr := m.MTLS.Plaintext(ctx, "")
+	s.Plaintext = wire.MapSlice(plaintext, wire.ConditionProto)
 	apikind.SetStatus(r, s.DefaultAccessStatus)
-	return err
+	return cmp.Or(err, plaintextErr)
 }
 
-// Delete returns to the mode Allow.
+// Delete returns to the mode Allow, and no longer requires mutual TLS.
 func (m *Manager) Delete(ctx context.Context, _ *resource.Change[*pb.DefaultAccessSpec]) error {
 	var tx records.Tx
 	tx.Add(records.Removal(authz.KindMode, authz.ModeRecordName))
@@ -170,8 +176,15 @@ func (m *Manager) Apply(ctx context.Context, c *resource.Change[*pb.DefaultAcces
 	if c.Same() {
 		return nil
 	}
+	if c.New.GetMtls() && !c.Old.GetMtls() && !c.Force {
+		sinks, err := m.Sinks()
+		if err = cmp.Or(err, m.MTLS.checkClients(ctx, sinks)); err != nil {
+			return err
+		}
+		c.Note("Redeploying", "Services without mTLS will be redeployed one after another. Run `fairlead status default-access`.")
+	}
 	services, _, err := m.Store.Store.List(ctx, store.Query{Kind: ownership.Kind.Name, Limit: 1}) // before this transaction
-	if mode == authz.Deny && !c.Force && (len(services) > 0 || err != nil) {
+	if mode == authz.Deny && current != authz.Deny && !c.Force && (len(services) > 0 || err != nil) {
 		if since := m.Observer.since.Load(); since != nil && current == authz.Report {
 			retry.Sleep(ctx, minObservation-time.Since(*since))
 		}
@@ -184,7 +197,7 @@ func (m *Manager) Apply(ctx context.Context, c *resource.Change[*pb.DefaultAcces
 		m.Observer.Restart()
 	}
 	var tx records.Tx
-	records.Overwrite(&tx, authz.KindMode, authz.ModeRecordName, authz.ModeRecord{Mode: mode})
+	records.Overwrite(&tx, authz.KindMode, authz.ModeRecordName, authz.ModeRecord{Mode: mode, MTLS: c.New.GetMtls()})
 	return tx.Commit(ctx, m.Store)
 }
 
@@ -209,6 +222,7 @@ func (m *Manager) Collector() prometheus.Collector {
 	c := &telemetry.Collector{}
 	mode := c.Desc("fairlead_authz_default_access", "1 for the region's mode for services that list no callers: allow, report or deny.", "mode")
 	unlisted := c.Desc("fairlead_authz_unlisted_pairs", "Pairs of caller and service that default deny rejects or, in report mode, would reject.")
+	plaintext := c.Desc("fairlead_mtls_plaintext_services", "Services that accept plaintext although the region requires mutual TLS.")
 	c.Scrape = func(out telemetry.Samples) {
 		ctx, cancel := context.WithTimeout(context.Background(), time.Second)
 		defer cancel()
@@ -222,6 +236,10 @@ func (m *Manager) Collector() prometheus.Collector {
 		}
 		out.Gauge(mode, 1, string(s.Mode))
 		out.Gauge(unlisted, float64(pairs))
+		if found, err := m.MTLS.Plaintext(ctx, ""); err == nil {
+			sameService := func(a, b alert.Alert) bool { return a.Details["service"] == b.Details["service"] }
+			out.Gauge(plaintext, float64(len(slices.CompactFunc(found, sameService))))
+		}
 	}
 	return c
 }

@@ -13,7 +13,9 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/control/ownership"
 	"github.com/fairlead-platform/fairlead/internal/control/resource"
 	"github.com/fairlead-platform/fairlead/internal/control/table/tabletest"
+	"github.com/fairlead-platform/fairlead/internal/deploy/desired"
 	"github.com/fairlead-platform/fairlead/internal/deploy/exposure"
+	"github.com/fairlead-platform/fairlead/internal/deploy/state"
 	"github.com/fairlead-platform/fairlead/internal/schema/apikind"
 	"github.com/fairlead-platform/fairlead/internal/store/memory"
 	"github.com/fairlead-platform/fairlead/internal/store/records"
@@ -32,6 +34,7 @@ func TestApply_DenyNeedsAnEmptyReport(t *testing.T) {
 				return exposure.Access{Service: name, Reason: reasons[name].Reason, Callers: declared}, nil
 			},
 		}
+		m.MTLS = &MTLS{Writer: &desired.Writer{Store: m.Store, State: &state.Reader{Store: m.Store}}}
 		modes := tabletest.Register(&resource.Registry{DB: m.Store}, Kind, m)
 		set := func(mode authz.Mode, force bool, want errcode.Code) {
 			t.Helper()

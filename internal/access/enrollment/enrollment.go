@@ -99,6 +99,23 @@ func (s *Service) Renew(ctx context.Context, csr []byte, hostName string) ([]byt
 	return cert, nil
 }
 
+// IssueAgentWorkload issues a certificate for one of the calling agent's workloads. It is revoked with the agent
+// or its binding.
+func (s *Service) IssueAgentWorkload(ctx context.Context, workload string, csr []byte) ([]byte, error) {
+	p := identity.PeerFromContext(ctx)
+	if p.ID.Role != identity.Agent || p.Expired {
+		return nil, errcode.New(errcode.Forbidden, "", "only an agent with a valid certificate can request one for a workload")
+	}
+	if err := identity.CheckName(workload); err != nil {
+		return nil, errcode.Wrap(errcode.Invalid, "", err)
+	}
+	if err := s.checkNotRevoked(ctx, p.ID.Role, p.ID.Name); err != nil {
+		return nil, err
+	}
+	cert, _, err := s.sign(ctx, csr, p.ID, identity.ForAgentWorkload(workload), identity.Attested(p.Attestation))
+	return cert, err
+}
+
 // signForHost is like sign, and adds host to the certificate if it is set and the role may have it. Clients
 // such as curl check only the host name, so the control plane's names are refused. Loopback names are
 // allowed, because the roles on a single machine share them.

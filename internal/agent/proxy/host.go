@@ -99,7 +99,8 @@ func (h *Host) serveLink(ctx, accepting context.Context, link *net.UnixConn) {
 		file.Close()
 	}
 	in := &inbound{
-		p: h.Proxy, service: a.Workload, backend: a.Backend, credential: w.credential, revoked: h.Revoked, open: map[*net.TCPConn]*inboundConn{},
+		p: h.Proxy, service: a.Workload, backend: a.Backend, http1: a.HTTP1, credential: w.credential, revoked: h.Revoked,
+		open: map[*net.TCPConn]*inboundConn{},
 	}
 	running, exited := context.WithCancel(ctx)
 	if a.Backend != "" {

@@ -24,6 +24,7 @@ const handshakeTimeout = 10 * time.Second
 type inbound struct {
 	p                *Proxy
 	service, backend string
+	http1            bool
 	credential       credential.Source
 	revoked          *identity.RevocationList
 
@@ -35,7 +36,7 @@ type inbound struct {
 }
 
 type inboundConn struct {
-	client  identity.ID
+	client  authz.Caller
 	backend net.Conn
 }
 
@@ -83,8 +84,10 @@ func (in *inbound) terminate(socket *net.TCPConn) {
 		if err != nil {
 			return nil, err
 		}
-		// The program's protocol is declared, so the client's first choice is right.
 		cfg.Certificates, cfg.NextProtos = []tls.Certificate{own.TLS}, hello.SupportedProtos
+		if in.http1 && slices.Contains(cfg.NextProtos, "http/1.1") { // a client such as curl prefers HTTP/2
+			cfg.NextProtos = []string{"http/1.1"}
+		}
 		cfg.VerifyConnection = func(cs tls.ConnectionState) error {
 			if err := own.Verifier(time.Now()).VerifyChain(cs.PeerCertificates); err != nil {
 				return err
@@ -93,10 +96,13 @@ func (in *inbound) terminate(socket *net.TCPConn) {
 			if err != nil || peer.Expired {
 				return errors.Join(err, fmt.Errorf("cannot accept %s", peer))
 			}
-			c.client, stopWatching = peer.ID, in.revoked.OnRevoke(peer, func() { splice.Reset(socket) })
-			if slices.ContainsFunc(peer.RevocableIDs(), in.revoked.Contains) || !in.allows(peer.ID) {
+			if !in.allows(peer.Caller()) {
+				in.awaitPolicy(ctx)
+			}
+			c.client, stopWatching = peer.Caller(), in.revoked.OnRevoke(peer, func() { splice.Reset(socket) })
+			if slices.ContainsFunc(peer.RevocableIDs(), in.revoked.Contains) || !in.allows(c.client) {
 				result = "denied"
-				return fmt.Errorf("%s is revoked, or not an allowed caller", peer)
+				return fmt.Errorf("%s is revoked, or not an allowed caller", c.client)
 			}
 			return dial() // no data is passed on before the handshake is complete
 		}
@@ -142,16 +148,30 @@ func lingerAndClose(socket *net.TCPConn) {
 	socket.Close()
 }
 
+// awaitPolicy waits until the service is known, because a new one's callers may learn of it before this agent.
+func (in *inbound) awaitPolicy(ctx context.Context) {
+	for ctx.Err() == nil {
+		changed := in.p.changed.Wait()
+		if _, known := in.p.describe(in.service); known {
+			return
+		}
+		select {
+		case <-changed:
+		case <-ctx.Done():
+		}
+	}
+}
+
 // allows reports whether a client may call the instance.
-func (in *inbound) allows(client identity.ID) bool {
+func (in *inbound) allows(client authz.Caller) bool {
 	e, known := in.p.describe(in.service)
-	switch client.Role {
+	switch identity.Role(client.Role) {
 	case identity.Gateway, identity.Prober, identity.Control, identity.Operator:
 		return true
 	case identity.Host, identity.Relay: // they may see every service, but have no reason to call one
 		return false
 	}
-	return known && authz.Check(authz.Caller{Role: string(client.Role), Name: client.Name}, in.service, e.Callers) == nil
+	return known && authz.Check(client, in.service, e.Callers) == nil
 }
 
 // enforcePolicy ends the connections of clients that are no longer allowed.

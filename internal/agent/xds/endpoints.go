@@ -1,6 +1,7 @@
 package xds
 
 import (
+	"cmp"
 	"fmt"
 	"math"
 	"net/netip"
@@ -63,6 +64,7 @@ type assignmentBuilder struct {
 	localities map[localityKey]*endpointv3.LocalityLbEndpoints
 	listed     map[netip.AddrPort]bool
 	omitted    int                      // endpoints that the cluster cannot call
+	needsMTLS  bool                     // it omits others, because the client cannot use mutual TLS
 	states     map[endpointState][]byte // encoded
 	groups     map[[2]string]groupState // by revision and zone
 }
@@ -81,8 +83,12 @@ func newAssignmentBuilder(v *view.Service, p part) *assignmentBuilder {
 func (b *assignmentBuilder) resource() *resource {
 	r := newResource(b.out, b.part.service)
 	if b.omitted > 0 {
-		r.warning = fmt.Sprintf("xDS omits endpoints that need mTLS or have no IP address, and except for Envoy's HTTP routes, "+
+		r.warning = fmt.Sprintf("xDS omits endpoints that are revoked or have no IP address, and except for Envoy's HTTP routes, "+
 			"those with TLS or a path (%d omitted)", b.omitted)
+	}
+	if b.needsMTLS {
+		r.warning = "this client cannot reach the service's mTLS endpoints: of the xDS clients, only an Envoy with an identity can. " +
+			"Give it one, or call the service by name through the node proxy"
 	}
 	return r
 }
@@ -142,7 +148,7 @@ func groupStateOf(v *view.Service, revision, zone string) groupState {
 
 type localityKey struct {
 	region, zone, revision string
-	// Envoy does not update the Host of an address that it knows, unless the locality changes too.
+	// Envoy keeps the Host and connections of an address that it knows, unless the locality changes too.
 	origin   string
 	weight   int
 	priority uint32
@@ -160,8 +166,10 @@ func (k localityKey) locality() *corev3.Locality {
 func (b *assignmentBuilder) addTargets(targets []balance.Target) {
 	destinations := make([]destination, len(targets))
 	for i, t := range targets {
-		if d := destinationOf(t.Endpoint); b.part.accepts(d) {
+		if d := destinationOf(t.Endpoint); b.part.accepts(b.view, d) {
 			destinations[i] = d
+		} else if d.peer != "" && d.socket.IsValid() && !b.part.mtls {
+			b.needsMTLS = true
 		} else {
 			b.omitted++
 		}
@@ -190,7 +198,7 @@ func (b *assignmentBuilder) add(e *view.Endpoint, d destination, weight uint32) 
 	if b.listed[d.socket] {
 		return
 	}
-	key := localityKey{e.Region, e.Zone, e.Revision, d.origin, e.Weight, b.priority}
+	key := localityKey{e.Region, e.Zone, e.Revision, d.origin + d.peer, e.Weight, b.priority}
 	if e.IsActivator() { // the gateway reports these requests, so they count towards no revision here
 		key.revision, d.host = "", naming.InternalHost(b.part.host())
 	}
@@ -205,7 +213,10 @@ func (b *assignmentBuilder) add(e *view.Endpoint, d destination, weight uint32) 
 		group = groupStateOf(b.view, e.Revision, e.Zone)
 		b.groups[[2]string{e.Revision, e.Zone}] = group
 	}
-	b.append(key, d, endpointState{groupState: group, weight: weight, verdict: e.Verdict, healthUnknown: e.HealthUnknown, serverName: d.serverName})
+	b.append(key, d, endpointState{
+		groupState: group, weight: weight, verdict: e.Verdict, healthUnknown: e.HealthUnknown,
+		serverName: cmp.Or(d.peer, d.serverName),
+	})
 }
 
 func (b *assignmentBuilder) append(key localityKey, d destination, state endpointState) {

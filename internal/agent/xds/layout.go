@@ -16,11 +16,17 @@ import (
 
 // destination says how to call an endpoint.
 type destination struct {
-	// socket is invalid if xDS cannot express the endpoint: it needs mutual TLS, or has no IP address.
+	// socket is invalid if xDS cannot express the endpoint, because it has no IP address.
 	socket netip.AddrPort
 	// These are set only for a URL: its origin, the Host to send, and the prefix for the request's path.
 	origin, host, path string
-	serverName         string // the name or IP address to verify; empty without TLS
+	serverName         string // the name or IP address to verify; empty without TLS, or with mutual TLS
+	peer               string // instancePeer or gatewayPeer, with mutual TLS
+}
+
+// usesMTLS reports whether any of v's endpoints needs mutual TLS. v may be nil.
+func usesMTLS(v *view.Service) bool {
+	return v != nil && slices.ContainsFunc(v.Endpoints, func(e view.Endpoint) bool { return e.MTLS })
 }
 
 func isURL(e view.Endpoint) bool { return strings.Contains(e.Address, "://") }
@@ -42,8 +48,13 @@ func destinationOf(e *view.Endpoint) (d destination) {
 			address += defaultPort
 		}
 	}
-	if a, err := netip.ParseAddrPort(address); err == nil && a.Port() != 0 && a.Addr().Zone() == "" && !e.MTLS {
+	if a, err := netip.ParseAddrPort(address); err == nil && a.Port() != 0 && a.Addr().Zone() == "" {
 		d.socket = netip.AddrPortFrom(a.Addr().Unmap(), a.Port())
+	}
+	if e.MTLS && e.IsActivator() {
+		d.serverName, d.peer = "", gatewayPeer
+	} else if e.MTLS {
+		d.serverName, d.peer = "", instancePeer
 	}
 	return d
 }
@@ -88,6 +99,7 @@ type part struct {
 	selective   bool   // the cluster has only the endpoints of its variant
 	serverNames string // those of its TLS endpoints, sorted and separated by spaces
 	weight      uint32 // its share of the target's requests, of totalWeight
+	mtls        bool   // it can call mTLS endpoints
 	draining    bool   // it belongs to a TCP listener; see drain
 }
 
@@ -101,6 +113,8 @@ func (p part) listName() string {
 	name := p.clusterName()
 	if p.draining {
 		name += drainingSuffix
+	} else if p.mtls {
+		name += "@mtls"
 	}
 	if p.http2 {
 		name += "@h2"
@@ -124,8 +138,12 @@ func shortHash(text string) string {
 	return hex.EncodeToString(sum[:8])
 }
 
-// accepts reports whether the cluster can call a destination.
-func (p part) accepts(d destination) bool {
+// accepts reports whether the cluster can call a destination of v. Envoy cannot check revocations, so
+// it is given no mTLS endpoints of a revoked service. The control plane removes those of a revoked host.
+func (p part) accepts(v *view.Service, d destination) bool {
+	if d.peer != "" && (!p.mtls || slices.Contains(v.Revoked, "service/"+v.Name)) {
+		return false
+	}
 	return d.socket.IsValid() && d.path == p.path && (d.serverName == "" || p.serverNames != "")
 }
 
@@ -183,6 +201,9 @@ func layoutOf(v *view.Service, t target) layout {
 	}
 	if len(l.parts) == 0 {
 		l.parts = []part{{target: t, variant: variant{http2: v != nil && usesHTTP2(v.Protocol)}, weight: totalWeight}}
+	}
+	for i := range l.parts {
+		l.parts[i].mtls = usesMTLS(v)
 	}
 	return l
 }

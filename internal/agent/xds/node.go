@@ -21,14 +21,16 @@ import (
 type node struct {
 	identity downstream.Identity
 	// session is derived from the node ID, which recognizes a reconnecting client but grants nothing.
-	session   string
-	library   string
-	zone      string
-	isEnvoy   bool
-	caBundle  string
-	listeners []proxyListener // from its bootstrap configuration
-	upstreams *upstreams
-	proxy     *proxy
+	session  string
+	library  string
+	zone     string
+	isEnvoy  bool
+	caBundle string
+	// identityDir is set if it has its own certificate. trustDomain is set if it can use mutual TLS.
+	identityDir, trustDomain string
+	listeners                []proxyListener // from its bootstrap configuration
+	upstreams                *upstreams
+	proxy                    *proxy
 }
 
 // currentListeners returns Envoy's listeners with the additions from the upstreams file.
@@ -78,6 +80,9 @@ func (s *Server) identify(ctx context.Context, n *corev3.Node) (*node, error) {
 		session: shortHash(n.GetId()), library: libraryOf(n), isEnvoy: n.GetUserAgentName() == "envoy",
 		zone: cmp.Or(n.GetLocality().GetZone(), s.cfg.Zone), caBundle: cmp.Or(metadata.CABundle, bootstrap.SystemCABundles[0]),
 		listeners: listenersOf(metadata), upstreams: &s.upstreams,
+	}
+	if out.isEnvoy && metadata.IdentityDir != "" {
+		out.identityDir, out.trustDomain = metadata.IdentityDir, metadata.TrustDomain
 	}
 	if _, ok := outcome.ParseLabel(out.zone); !ok {
 		return nil, errcode.New(errcode.Invalid, "use the zone's name, as shown by `fairlead get hosts`", "invalid node.locality.zone")

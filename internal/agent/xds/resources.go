@@ -32,7 +32,7 @@ import (
 	"github.com/fairlead-platform/fairlead/view"
 )
 
-// resource is an encoded listener, route configuration, cluster or endpoint list. It is immutable.
+// resource is an encoded listener, route configuration, cluster, endpoint list or secret. It is immutable.
 type resource struct {
 	version  string     // a hash of body, so it is the same on every server
 	body     *anypb.Any // nil if the client received it on an earlier stream
@@ -129,7 +129,7 @@ const upstreamIdleTimeout = 4 * time.Second
 
 // cluster returns a part's cluster. It keeps the default policy, weighted round robin: least-request
 // would send more requests to an instance that fails quickly, and would distort traffic splits.
-func cluster(p part, service *view.Attributes, caBundle string) *clusterv3.Cluster {
+func cluster(p part, service *view.Attributes, n *node) *clusterv3.Cluster {
 	c := &clusterv3.Cluster{
 		Name:                 p.clusterName(),
 		ClusterDiscoveryType: &clusterv3.Cluster_Type{Type: clusterv3.Cluster_EDS},
@@ -155,9 +155,15 @@ func cluster(p part, service *view.Attributes, caBundle string) *clusterv3.Clust
 		drainByChecks(c)
 	}
 	if p.draining || service.Protocol == view.TCP {
+		c.TransportSocketMatches = mtlsMatches(p, n.trustDomain)
 		return c
 	}
-	c.LbSubsetConfig, c.TransportSocketMatches = subsetConfig(), tlsMatches(p, caBundle)
+	alpn := "http/1.1"
+	if p.http2 {
+		alpn = "h2"
+	}
+	c.LbSubsetConfig = subsetConfig()
+	c.TransportSocketMatches = append(tlsMatches(p, n.caBundle, alpn), mtlsMatches(p, n.trustDomain, alpn)...)
 	version := &upstreamv3.HttpProtocolOptions_ExplicitHttpConfig{
 		ProtocolConfig: &upstreamv3.HttpProtocolOptions_ExplicitHttpConfig_HttpProtocolOptions{HttpProtocolOptions: &corev3.Http1ProtocolOptions{}},
 	}

@@ -28,6 +28,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/fairlead-platform/fairlead/internal/agent/downstream"
+	"github.com/fairlead-platform/fairlead/internal/base/credential"
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 )
 
@@ -36,6 +37,9 @@ type Config struct {
 	Hub *downstream.Hub
 	// Authenticate identifies the client of a stream. token is from the node's metadata, and may be empty.
 	Authenticate func(ctx context.Context, token string) (downstream.Identity, error)
+	// Certificate, if set, supplies the Envoys of identified workloads with credentials for mutual TLS, unless
+	// they have their own. changed is closed when it should be called again. It must not block.
+	Certificate func(workload string) (trustDomain string, _ credential.Files, changed <-chan struct{})
 	// Admit, if set, applies a rate limit to new discovery streams, and returns a gRPC status if it is
 	// exceeded. cacheEmpty is set if the client has no resources yet.
 	Admit func(id downstream.Identity, cacheEmpty bool) error

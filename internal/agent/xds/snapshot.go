@@ -367,14 +367,17 @@ func (s *snapshot) addClusters(out map[string]*resource, t target, w *watch) {
 	case !s.node.isEnvoy:
 		l.parts = []part{{target: t}}
 	case s.drains[t] != nil:
-		l.parts = []part{{target: t, draining: true}}
+		l.parts = []part{{target: t, draining: true, mtls: true}} // a new cluster would not drain the old one's connections
 	}
 	for _, p := range l.parts {
-		r := newResource(cluster(p, attributes, s.node.caBundle), t.service)
+		p.mtls = p.mtls && s.node.trustDomain != ""
+		r := newResource(cluster(p, attributes, s.node), t.service)
 		r.list, out[p.clusterName()], s.lists[p.listName()] = p.listName(), r, p
 		// Envoy rejects TLS settings if it cannot read the CA bundle, and keeps the cluster that had none.
-		if d := w.sent[p.clusterName()]; d != nil && d.nack != "" {
+		if d := w.sent[p.clusterName()]; d != nil && d.nack != "" && !p.draining {
 			p.serverNames = ""
+			s.lists[p.listName()] = p
+			p.mtls = false
 			s.lists[p.listName()] = p
 		}
 	}

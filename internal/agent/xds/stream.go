@@ -5,14 +5,17 @@ import (
 	"context"
 	"fmt"
 	"math/rand/v2"
+	"path"
 	"slices"
 	"strings"
 	"time"
 
+	corev3 "github.com/envoyproxy/go-control-plane/envoy/config/core/v3"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
 	"github.com/fairlead-platform/fairlead/internal/agent/downstream"
+	"github.com/fairlead-platform/fairlead/internal/base/credential"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -39,6 +42,7 @@ type stream struct {
 	client  *downstream.Client
 	send    func(*response) error
 	watches [numTypes]*watch
+	secrets map[string]*resource // nil while the client has no credential
 
 	routesChanged bool // the desired listeners, routes and clusters are out of date
 	lastNonce     nonce
@@ -46,6 +50,7 @@ type stream struct {
 	readjust      <-chan time.Time // set while an adjustment can change by itself
 	drained       <-chan time.Time // set while some TCP connections are draining
 	resumed       <-chan time.Time // set while the endpoints may wait for the first routes
+	renewed       <-chan struct{}  // closed when the secrets may have changed
 	loggedNACK    bool
 	stalled       *time.Timer // runs while the client has to answer a response
 	awaiting      bool        // stalled is running
@@ -77,8 +82,11 @@ func (s *stream) close(mayReconnect bool) {
 func (s *stream) run(ctx context.Context, requests <-chan *request) error {
 	var retry, rebind <-chan time.Time
 	upstreamsChanged := s.server.upstreams.changed.Wait()
+	s.refreshSecrets()
 	for {
 		select {
+		case <-s.renewed:
+			s.refreshSecrets()
 		case r := <-requests:
 			if err := s.handle(r); err != nil {
 				return err
@@ -141,6 +149,8 @@ func (s *stream) handle(r *request) error {
 	var invalid float64
 	changed := w.update(r, func(name string) (t target, ok bool) {
 		switch {
+		case r.kind == sds:
+			ok = name == certificateSecret || name == bundleSecret
 		case r.kind == rds && strings.HasPrefix(name, listenerPrefix):
 			return t, true
 		case r.kind == rds:
@@ -267,7 +277,10 @@ func (s *stream) refresh() (complete bool) {
 			s.drained = time.After(time.Until(next))
 		}
 		w[cds].desired, w[lds].desired, w[rds].desired = s.clusters(w[cds], w[rds]), s.listeners(w[lds]), s.routes(w[rds])
-		w[eds].desired = map[string]*resource{}
+		w[eds].desired, w[sds].desired = map[string]*resource{}, map[string]*resource{}
+		for name := range w[sds].names {
+			w[sds].desired[name] = s.secrets[name]
+		}
 	}
 	if s.routesChanged || len(changed) > 0 {
 		slices.Sort(changed)
@@ -279,6 +292,22 @@ func (s *stream) refresh() (complete bool) {
 	}
 	s.routesChanged = false
 	return complete
+}
+
+// refreshSecrets updates the client's credential. Only an Envoy can receive one, and only that of the
+// workload that it has authenticated as.
+func (s *stream) refreshSecrets() {
+	switch n := s.node; {
+	case n.identityDir != "": // Envoy reloads the files when they are replaced
+		file := func(name string) *corev3.DataSource { return fileSource(path.Join(n.identityDir, name)) }
+		s.secrets = secrets(file(credential.FileCert), file(credential.FileKey), file(credential.FileBundle))
+	case n.isEnvoy && !n.identity.Anonymous && s.server.cfg.Certificate != nil:
+		var f credential.Files
+		if n.trustDomain, f, s.renewed = s.server.cfg.Certificate(n.identity.Workload); f.Cert != nil {
+			s.secrets = secrets(inlineSource(f.Cert), inlineSource(f.Key), inlineSource(f.Bundle))
+		}
+	}
+	s.routesChanged = true
 }
 
 // refreshAdjustments updates the services' adjustments, and returns the services for which they changed.
@@ -303,7 +332,7 @@ func (s *stream) refreshAdjustments() (changed []string) {
 // and clusters are removed last.
 func (s *stream) push() error {
 	w := s.watches
-	err := s.pushType(cds, false)
+	err := cmp.Or(s.pushType(cds, false), s.pushType(sds, true))
 	// A new TCP endpoint fails its checks until the routes of the drain listener have its address.
 	if len(s.drains) > 0 && w[cds].awaited == 0 {
 		err = cmp.Or(err, s.pushType(rds, false))
@@ -346,7 +375,7 @@ func (s *stream) pushType(kind resourceType, remove bool) error {
 	w := s.watches[kind]
 	// The first listeners, routes and clusters wait for views that are about to arrive. If the client has
 	// its own, they are better than ours for as long as the control plane is unreachable.
-	if kind != eds && !w.answered && (s.anyIn(downstream.Loading) || w.resuming && s.anyIn(downstream.Unavailable)) {
+	if kind != eds && kind != sds && !w.answered && (s.anyIn(downstream.Loading) || w.resuming && s.anyIn(downstream.Unavailable)) {
 		return nil
 	}
 	r := w.next(s.lastNonce+1, remove)
@@ -357,6 +386,9 @@ func (s *stream) pushType(kind resourceType, remove bool) error {
 	if kind == cds {
 		for _, name := range r.changed { // Envoy waits for a changed cluster's endpoints, even if it has them
 			delete(s.watches[eds].sent, r.resources[name].list)
+			if s.lists[r.resources[name].list].mtls { // and it may have dropped the secrets
+				clear(s.watches[sds].sent)
+			}
 		}
 	}
 	s.server.metrics.responses.WithLabelValues(kind.String()).Inc()
@@ -373,6 +405,9 @@ func (s *stream) report() {
 		accepted[t.service] = (others || !seen) && s.watches[eds].accepted(name)
 		if r := s.watches[eds].desired[name]; r != nil && r.warning != "" {
 			problems[t.service] = max(problems[t.service], r.warning)
+		}
+		if s.lists[name].mtls && s.secrets == nil && usesMTLS(s.services[t.service].view) {
+			problems[t.service] = "the agent has not obtained the workload's certificate for mTLS yet"
 		}
 	}
 	for _, w := range s.watches {

@@ -86,7 +86,7 @@ func (d *drain) update(v *view.Service, t target) bool {
 		}
 	}
 	for _, x := range tcpTargets(v, t.tag, "") {
-		if to := destinationOf(x.Endpoint); (part{}).accepts(to) {
+		if to := destinationOf(x.Endpoint); (part{mtls: true}).accepts(v, to) {
 			d.deadlines[to.socket] = time.Time{}
 		}
 	}
@@ -198,6 +198,7 @@ func drainByChecks(c *clusterv3.Cluster) {
 	interval := durationpb.New(drainCheckInterval)
 	c.HealthChecks = []*corev3.HealthCheck{{
 		Interval: interval, NoTrafficInterval: interval, Timeout: durationpb.New(5 * time.Second), HealthyThreshold: wrapperspb.UInt32(1),
+		TransportSocketMatchCriteria: socketMatch(""), // plaintext, even for an mTLS endpoint
 		// An unexpected status fails a check at once. Timeouts and overload never do.
 		UnhealthyThreshold: wrapperspb.UInt32(math.MaxUint32),
 		HealthChecker: &corev3.HealthCheck_HttpHealthCheck_{HttpHealthCheck: &corev3.HealthCheck_HttpHealthCheck{

@@ -9,12 +9,13 @@ import (
 // resourceType is one of the xDS APIs that the server implements.
 type resourceType int
 
-// The resource types, in the order in which additions are sent.
+// The resource types. See [stream.push] for the order in which they are sent.
 const (
 	cds resourceType = iota
 	eds
 	lds
 	rds
+	sds
 	numTypes
 )
 
@@ -23,9 +24,10 @@ var typeURLs = [numTypes]string{
 	"type.googleapis.com/envoy.config.endpoint.v3.ClusterLoadAssignment",
 	"type.googleapis.com/envoy.config.listener.v3.Listener",
 	"type.googleapis.com/envoy.config.route.v3.RouteConfiguration",
+	"type.googleapis.com/envoy.extensions.transport_sockets.tls.v3.Secret",
 }
 
-func (t resourceType) String() string { return [...]string{"CDS", "EDS", "LDS", "RDS"}[t] }
+func (t resourceType) String() string { return [...]string{"CDS", "EDS", "LDS", "RDS", "SDS"}[t] }
 
 // hasWildcard reports whether a client can subscribe to all resources of the type. A state-of-the-world
 // response of such a type lists all resources, and deletes those that it omits.

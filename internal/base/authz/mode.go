@@ -26,6 +26,7 @@ var KindMode, ModeRecordName = kind.New[ModeRecord]("defaultaccess"), "region"
 // ModeRecord is the stored form of the mode. If there is none, the mode is Allow.
 type ModeRecord struct {
 	Mode Mode `json:"mode"`
+	MTLS bool `json:"mtls,omitempty"` // new revisions of all services have mutual TLS
 }
 
 // DecodeMode returns the mode in a stored [ModeRecord], or Deny if the record is corrupt.

@@ -51,6 +51,15 @@ func RenewVia(targets []string, dial ...grpc.DialOption) SignFunc {
 
 // RenewForHostVia is like [RenewVia], but requests a certificate that is valid for a host name.
 func RenewForHostVia(host string, targets []string, dial ...grpc.DialOption) SignFunc {
+	return renewVia(host, "", targets, dial)
+}
+
+// IssueWorkloadVia is like [RenewVia], but requests a certificate for one of an agent's workloads.
+func IssueWorkloadVia(workload string, targets []string, dial ...grpc.DialOption) SignFunc {
+	return renewVia("", workload, targets, dial)
+}
+
+func renewVia(host, workload string, targets []string, dial []grpc.DialOption) SignFunc {
 	return func(ctx context.Context, csr []byte) (_, _ []byte, err error) {
 		for _, target := range targets {
 			var conn *grpc.ClientConn
@@ -58,7 +67,7 @@ func RenewForHostVia(host string, targets []string, dial ...grpc.DialOption) Sig
 				continue
 			}
 			var res *fairleadv1.RenewResponse
-			res, err = fairleadv1.NewIdentityServiceClient(conn).Renew(ctx, &fairleadv1.RenewRequest{CsrPem: csr, HostName: host})
+			res, err = fairleadv1.NewIdentityServiceClient(conn).Renew(ctx, &fairleadv1.RenewRequest{CsrPem: csr, HostName: host, Workload: workload})
 			if err = errors.Join(err, conn.Close()); err == nil {
 				return res.GetCertificatePem(), res.GetBundlePem(), nil
 			}

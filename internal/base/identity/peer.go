@@ -5,8 +5,10 @@ import (
 	"crypto/tls"
 	"crypto/x509"
 	"fmt"
+	"strings"
 	"time"
 
+	"github.com/fairlead-platform/fairlead/internal/base/authz"
 	"github.com/fairlead-platform/fairlead/internal/base/authz/rbac"
 	"github.com/fairlead-platform/fairlead/internal/base/credential"
 )
@@ -21,6 +23,7 @@ type Peer struct {
 	Local     bool   // authenticated by the permissions of a Unix socket
 	Host      string // for a service identity, the host to which it was issued
 	UID       string // for a service identity that a host holds, the workload's unique ID
+	Workload  string // for the role [AgentWorkload]
 	Address   string // the client's HOST:PORT or "local", also if a standby forwarded the call
 
 	// IssuedAhead is how far in the future the certificate was issued, if it is not yet valid.
@@ -32,6 +35,18 @@ type Peer struct {
 
 // User is the role of a person or CI system that presented a bearer token. No certificate has it.
 const User Role = "user"
+
+// AgentWorkload is the role of a peer whose certificate is for agent/NAME/WORKLOAD. Its ID has the agent's
+// name, but not its role, so it gets none of the agent's access.
+const AgentWorkload Role = "agent-workload"
+
+// Caller returns the peer as caller policies name it.
+func (p Peer) Caller() authz.Caller {
+	if p.ID.Role == AgentWorkload {
+		return authz.Caller{Role: authz.RoleAgent, Name: p.ID.Name, Workload: p.Workload}
+	}
+	return authz.Caller{Role: string(p.ID.Role), Name: p.ID.Name}
+}
 
 // UserInfo describes a user's authenticated credential.
 type UserInfo struct {
@@ -90,12 +105,20 @@ func peerOfCert(leaf *x509.Certificate, now time.Time) (Peer, error) {
 	if len(leaf.URIs) != 1 {
 		return Peer{}, fmt.Errorf("certificate %q has %d URI SANs, expected 1", leaf.Subject, len(leaf.URIs))
 	}
-	id, err := ParseID(leaf.URIs[0].String())
+	uri, workload := leaf.URIs[0].String(), ""
+	if parts := strings.Split(leaf.URIs[0].Path, "/"); len(parts) == 4 && parts[1] == string(Agent) && parts[3] != "" {
+		uri, workload = strings.TrimSuffix(uri, "/"+parts[3]), parts[3]
+	}
+	id, err := ParseID(uri)
 	if err != nil {
 		return Peer{}, err
 	}
+	if workload != "" {
+		id.Role = AgentWorkload
+	}
 	p := Peer{
 		ID:          id,
+		Workload:    workload,
 		Expired:     now.After(leaf.NotAfter) || now.Before(leaf.NotBefore),
 		UID:         credential.WorkloadUID(leaf),
 		NotAfter:    leaf.NotAfter,

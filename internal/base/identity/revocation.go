@@ -173,8 +173,9 @@ func (r *RevocationList) OnRevoke(p Peer, disconnect func()) (stop func()) {
 
 // RevocableIDs returns the identities whose revocation would lock the peer out. For a service they
 // include its host, because the host holds the service's private key, and its unique ID. For an attested
-// peer they include its binding.
+// peer they include its binding. An agent's workload is revoked with the agent.
 func (p Peer) RevocableIDs() []ID {
+	p.ID.Role = Role(p.Caller().Role)
 	switch {
 	case p.Anonymous():
 		return nil

@@ -21,6 +21,7 @@ type signOptions struct {
 	altNames    []string // DNS names and IP addresses to include in the certificate
 	serviceHost string   // the host to which a service identity is issued
 	workloadUID string
+	workload    string // of an agent
 	attestation Attestation
 }
 
@@ -37,6 +38,12 @@ const WorkloadLifetime = 12 * time.Hour
 // [WorkloadLifetime].
 func ForWorkload(uid string) SignOption {
 	return func(s *signOptions) { s.workloadUID = uid }
+}
+
+// ForAgentWorkload makes an agent's certificate one for [AgentWorkload] that can only be a client, and limits
+// it to [WorkloadLifetime].
+func ForAgentWorkload(name string) SignOption {
+	return func(s *signOptions) { s.workload = name }
 }
 
 // WithAltNames adds DNS names and IP addresses for clients that verify them, such as curl and browsers.
@@ -100,6 +107,11 @@ func (ca *CA) certificateTemplate(roots *Roots, id ID, opts []SignOption) (*x509
 	}
 	if s.workloadUID != "" {
 		t.Subject.ExtraNames = []pkix.AttributeTypeAndValue{{Type: credential.OIDUniqueID, Value: s.workloadUID}}
+		t.NotAfter = slices.MinFunc([]time.Time{t.NotAfter, now.Add(WorkloadLifetime)}, time.Time.Compare)
+	}
+	if s.workload != "" {
+		t.URIs[0].Path += "/" + s.workload
+		t.ExtKeyUsage = []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth}
 		t.NotAfter = slices.MinFunc([]time.Time{t.NotAfter, now.Add(WorkloadLifetime)}, time.Time.Compare)
 	}
 	if t.Subject.Organization = s.attestation.Fields(); s.attestation.Binding != "" {

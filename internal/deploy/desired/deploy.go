@@ -42,6 +42,16 @@ func (w *Writer) Deploy(ctx context.Context, r Request, d Deployment) (result Re
 	if err := w.pinImage(ctx, r, &d.Template); err != nil {
 		return Result{}, err
 	}
+	required, err := w.State.RequiresMTLS(ctx)
+	if err != nil {
+		return Result{}, err
+	}
+	if required && d.Template.HasPort() && !d.Template.MTLS {
+		d.Template.MTLS = true
+		defer func() {
+			result.Message = strings.TrimSpace("the region requires mTLS, so the service has it\n" + result.Message)
+		}()
+	}
 	d.Author = r.Author
 	defer w.Artifacts.PauseGC()()
 	err = retryOnConflict(func() (err error) {

@@ -281,3 +281,11 @@ func (w *Writer) readRollout(ctx context.Context, name string) (s rolloutState, 
 	}
 	return s, version, err
 }
+
+// EnableMTLS deploys a service again with mutual TLS, and otherwise unchanged.
+func (w *Writer) EnableMTLS(ctx context.Context, r Request) (int32, error) {
+	return w.updateRollout(ctx, r, "deploy with mTLS", func(c *change, s rolloutState) (service.Desired, error) {
+		next, err := c.oldState.WithMTLS(s.catalog, s.revisions)
+		return next, cmp.Or(err, w.checkIdentity(ctx, next))
+	})
+}

@@ -94,10 +94,10 @@ func CertificateFileAlerts(gateways []routing.GatewayState) (out alert.List) {
 // handshakeAdvice has the next step for each reason of a routing.HandshakeFailure.
 var handshakeAdvice = map[string]string{
 	"wrong-identity": "Check which process listens at the instance's address.",
-	"untrusted":      "Check that the instance serves the certificate in $FAIRLEAD_IDENTITY.",
-	"expired":        "Check that the instance reloads its certificate, and check the clocks.",
+	"untrusted":      "Check that the instance or its host has a certificate of this region, with `fairlead cluster ca status`.",
+	"expired":        "Check the clocks, and that its host or identity sidecar can reach the control plane to renew the certificate.",
 	"revoked":        "Run `fairlead get identities`.",
-	"rejected":       "Check that the instance trusts the current bundle.pem and allows gateways.",
+	"rejected":       "If Fairlead deploys it, its program refused the connection; otherwise check that it trusts the current bundle.pem.",
 }
 
 // HandshakeAlerts reports the reachable gateways that recently failed to establish mutual TLS with an
@@ -109,7 +109,8 @@ func HandshakeAlerts(name string, gateways []service.KnownGateway) (out alert.Li
 		}
 		if f, failed := g.State.HandshakeFailures[name]; failed {
 			out.Add("MTLSHandshakeFailed", "Gateway {gateway} could not establish mTLS with instance {instance} in the last minute ({cause}): {error}. "+
-				cmp.Or(handshakeAdvice[f.Reason], "Check that the instance serves TLS 1.3."), g.Name, f.Instance, f.Reason, f.Error)
+				cmp.Or(handshakeAdvice[f.Reason], "If Fairlead deploys it, check its program and its host's agent; otherwise, that it serves TLS 1.3."),
+				g.Name, f.Instance, f.Reason, f.Error)
 		}
 	}
 	return out

@@ -83,6 +83,26 @@ func Deploy(current *Desired, name string, request DeployEdit, catalog Catalog, 
 	return next, next.Validate()
 }
 
+// WithMTLS returns the next generation of d, which deploys the same release with mutual TLS. It fails if
+// that would override an operator's decision, or interrupt the service.
+func (d Desired) WithMTLS(c Catalog, revs []Revision) (Desired, error) {
+	switch newest := newestRevision(revs, func(Revision) bool { return true }); {
+	case d.PinnedTrafficText() != "":
+		return d, naming.Invalidf("", "its traffic is pinned (%s)", d.PinnedTrafficText())
+	case newest.Template.MTLS:
+		return d, naming.Invalidf("", "%s has mTLS, but failed or was rolled back", newest.Name)
+	case c.Latest == "" || d.Paused || d.rolloutPending(c, revs) || c.Rollout.SetsTraffic():
+		return d, naming.Invalidf("", "its last deploy has not succeeded")
+	case d.Template.Exclusive():
+		return d, naming.Invalidf("", "its exclusive handover would interrupt it")
+	}
+	t := d.Template.clone()
+	t.MTLS, t.Metadata.Name = true, "" // a name belongs to one revision
+	return Deploy(&d, d.Service, DeployEdit{
+		Template: t, HostNames: d.HostNames, Labels: d.Labels, Annotations: d.Annotations, ClusterLocal: d.ClusterLocal, Strategy: d.Strategy,
+	}, c, revs)
+}
+
 // NormalizeHostNames returns the names in canonical form, sorted, without duplicates and without the
 // service's default host name.
 func NormalizeHostNames(service string, names []string) ([]string, error) {

@@ -77,3 +77,9 @@ func (rd *Reader) AwaitGateways(ctx context.Context, sequence uint64, timeout ti
 		}
 	}
 }
+
+// RequiresMTLS reports whether the region gives every new revision of a service mutual TLS.
+func (rd *Reader) RequiresMTLS(ctx context.Context) (bool, error) {
+	r, _, _, err := records.Get(ctx, rd.Store, authz.KindMode, authz.ModeRecordName)
+	return r.MTLS, records.IgnoreCorrupt(err)
+}

@@ -36,8 +36,6 @@ type Issuer struct {
 	Bundle func() ([]byte, error)
 	// Rotation, if set, takes part in CA rotations.
 	Rotation *Rotation
-	// Revoked, if set, is passed on to instances, so that they can check their clients.
-	Revoked *identity.RevocationList
 }
 
 const (
@@ -58,8 +56,6 @@ type Instance struct {
 	Holder
 	Dir  string       // the instance's own directory; empty if it has none
 	User *driver.User // nil means the host's user
-	// Serves is set if the instance has a port, and so may have clients.
-	Serves bool
 }
 
 // CertDir returns the directory that holds the instance's copy of the certificate.
@@ -97,31 +93,10 @@ func (m *Manager) Install(ctx context.Context, inst Instance) {
 	if cached, err := credential.Exists(m.CacheDir(inst.Holder)); err == nil && !cached && m.Connected() {
 		m.renew(ctx, inst.Holder, firstIssueTimeout)
 	}
-	err := cmp.Or(fsutil.MkdirExact(inst.CertDir(), 0o711), writeRevoked(inst, m.revoked()), m.copyToInstance(inst))
+	err := cmp.Or(fsutil.MkdirExact(inst.CertDir(), 0o711), m.copyToInstance(inst))
 	if err != nil && !errors.Is(err, credential.ErrNotFound) { // the instance may watch the empty directory
 		m.Log.Warn("cannot install an instance's certificate", "instance", inst.ID, "error", err)
 	}
-}
-
-// revoked returns the content of [credential.FileRevoked].
-func (m *Manager) revoked() []byte {
-	if m.Issuer.Revoked == nil {
-		return nil
-	}
-	entries, _ := m.Issuer.Revoked.List()
-	return credential.EncodeRevoked(entries...)
-}
-
-// writeRevoked updates the instance's list of revocations. Every user can read it.
-func writeRevoked(inst Instance, content []byte) error {
-	path := filepath.Join(inst.CertDir(), credential.FileRevoked)
-	if !inst.Serves || inst.Dir == "" || len(content) == 0 || hasContent(path, content) {
-		return nil
-	}
-	return fsutil.IgnoreNotExist(fsutil.Write(path, func(tmp *os.File) error { // the instance may have just stopped
-		_, err := tmp.Write(content)
-		return cmp.Or(err, tmp.Chmod(0o644))
-	}))
 }
 
 // copyToInstance writes the service's cached certificate and key into the instance's directory.
@@ -146,16 +121,12 @@ func (m *Manager) Refresh(ctx context.Context, services map[Holder][]Instance) {
 		m.verifiedUntil, m.verifiedWith = map[Holder]time.Time{}, trusted
 	}
 	m.refreshedAt = now
-	revoked := m.revoked()
 	for holder, instances := range services {
 		if !now.Before(m.verifiedUntil[holder]) {
 			m.verifiedUntil[holder] = now.Add(min(m.untilRenewal(holder, trusted), verifyInterval))
 		}
 		renewed := !now.Before(m.verifiedUntil[holder]) && m.renew(ctx, holder, issueTimeout)
 		for _, inst := range instances {
-			if err := writeRevoked(inst, revoked); err != nil {
-				m.Log.Warn("cannot update an instance's list of revoked identities", "instance", inst.ID, "error", err)
-			}
 			if !renewed && !m.missedRenewal(inst) {
 				continue
 			}

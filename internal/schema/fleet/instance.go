@@ -143,4 +143,6 @@ type Attachment struct {
 	Identity string `json:"identity"`
 	// Backend is the address to which the agent forwards mutual TLS connections, if the revision has them.
 	Backend string `json:"backend,omitempty"`
+	// HTTP1 is set if the backend's protocol is HTTP/1.1.
+	HTTP1 bool `json:"http1,omitempty"`
 }

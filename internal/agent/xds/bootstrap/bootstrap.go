@@ -30,6 +30,10 @@ type Metadata struct {
 	Listeners []Listener `json:"listeners,omitempty"`
 	// CABundle is the file with which Envoy verifies HTTPS endpoints. The default is SystemCABundles[0].
 	CABundle string `json:"caBundle,omitempty"`
+	// IdentityDir, if set, is the absolute path of the client's own certificate directory, for mutual TLS with
+	// relays and instances. TrustDomain is that of the certificate.
+	IdentityDir string `json:"identityDir,omitempty"`
+	TrustDomain string `json:"trustDomain,omitempty"`
 }
 
 // SystemCABundles lists the files in which common systems keep their trusted roots.
@@ -136,9 +140,6 @@ type Config struct {
 	NodeID  string
 	Zone    string // optional
 	Metadata
-	// IdentityDir, if set, is the absolute path of the certificate directory for mutual TLS with relays.
-	// TrustDomain is that of the certificate.
-	IdentityDir, TrustDomain string
 
 	// For Envoy only.
 	StateOfTheWorld bool
@@ -217,6 +218,10 @@ const envoyTemplate = `node:
 {{- end}}
 {{- if .CABundle}}
       caBundle: {{json .CABundle}}
+{{- end}}
+{{- if .IdentityDir}}
+      identityDir: {{json .IdentityDir}}
+      trustDomain: {{json .TrustDomain}}
 {{- end}}
       listeners:
 {{- range .Listeners}}
