@@ -213,7 +213,7 @@ func (rs *restartSaga) endInterrupted(ctx context.Context, revision string) (err
 
 // keepOneProcess ends an interrupted restart of the slot, if any. It keeps the replacement if that is
 // ready, or is running while the old process cannot serve. Otherwise it keeps the old process.
-// Newer work does not interrupt it, because that could then choose to keep a process that is already withdrawn.
+// It must run to its end: a second call could keep the process that the first has already withdrawn.
 func (rs *restartSaga) keepOneProcess(ctx context.Context, rev service.Revision, slot service.Slot) error {
 	one, w := []service.Slot{slot}, rs.op.clusterState()
 	keep, next, ok := rev.In(w).RestartingProcesses(slot)
