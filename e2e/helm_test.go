@@ -4,6 +4,7 @@ package e2e
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"maps"
 	"net/http"
@@ -17,6 +18,8 @@ import (
 	"syscall"
 	"testing"
 	"time"
+
+	corev1 "k8s.io/api/core/v1"
 
 	"github.com/fairlead-platform/fairlead/internal/testutil/imagetest"
 	"github.com/fairlead-platform/fairlead/internal/testutil/kubetest"
@@ -41,6 +44,8 @@ func TestHelm_ChecksValues(t *testing.T) {
 		{"template", chartRequired + ",podSecurityContext.fsGroup=1", "remove podSecurityContext.fsGroup"},
 		{"template", chartRequired + ",agent.hostPath=relative", "/agent/hostPath"},
 		{"template", chartRequired + ",agent.upstreams={db}", "/agent/upstreams"},
+		{"template", chartRequired + ",proxy.enabled=true", ""},
+		{"template", chartRequired + ",proxy.enabled=true,agent.hostPath=", "proxy.enabled needs"},
 		{"template", chartRequired + " --name-template=1a", "not a valid Service name"},
 		{"template", chartRequired + " --name-template=a.b", "not a valid Service name"},
 		{"template", chartRequired + ",relay.enabled=false,gateway.enabled=false,agent.enabled=false,prober.enabled=false", ""},
@@ -97,6 +102,77 @@ func TestHelm_AgentSurvivesReplacementDuringOutage(t *testing.T) {
 	r.step("the control plane returns")
 	r.kubectl("scale", "statefulset/fairlead-control", "--replicas=1")
 	r.cli("discovery clients payments", kubetest.NodeName+"/shop")
+}
+
+func TestHelm_PodsCallByName(t *testing.T) {
+	if !netns.Enter(t) {
+		return
+	}
+	r := newHelmRelease(t)
+	r.Kubectl("label", "namespace", "fairlead", "pod-security.kubernetes.io/enforce-")
+	config := imagetest.Config{Entrypoint: []string{"fairlead"}}
+	r.Registry.Push(t, "test/fairlead:v1", imagetest.Image(t, config, imagetest.Program(t, fairlead, "/usr/local/bin/fairlead")))
+	r.startPayments()
+	r.deploy("install", "--set=control.replicas=1,relay.enabled=false,gateway.enabled=false,prober.enabled=false",
+		"--set=proxy.enabled=true,agent.hostPath="+t.TempDir())
+	r.cli("instances payments", "2/2")
+	r.cli("set payments policy.allowedCallers=agent/*/default.web --force")
+	r.cli("resolve payments", "default.web")
+
+	r.step("a pod's first call succeeds, and another account's is denied")
+	r.AddServiceAccount("default", "web")
+	for name, account := range map[string]string{"web": "web", "other": "default"} {
+		r.Apply(fmt.Sprintf(`
+apiVersion: v1
+kind: Pod
+metadata: {name: %s}
+spec:
+  %s
+  serviceAccountName: %s
+  containers:
+  - name: main
+    image: %s
+    command: [sh, -c, 'while :; do wget -qO- http://payments/ 2>&1; sleep 0.1; done']
+`, name, r.documentedYAML("helm.md", "dnsPolicy:", "shop.", "default."), account, kubetest.BusyboxImage))
+	}
+	logs := func(pod string) string {
+		out, _ := r.KubectlCommand("logs", pod).Output()
+		return string(out)
+	}
+	eventually(t, "both pods have called", func() bool { return logs("web") != "" && logs("other") != "" })
+	if out := logs("other"); !strings.Contains(out, "403") || strings.Contains(out, "payments-") {
+		t.Errorf("the other pod got:\n%s", out)
+	}
+	r.cli("explain payments", "default.web", "default.default")
+	if out := r.Kubectl("exec", "web", "--", "wget", "-qO-", "http://payments.default/"); !strings.Contains(out, "payments-") {
+		t.Errorf("a name of the cluster's DNS returned %q", out)
+	}
+
+	r.step("an address that belongs to no pod is refused")
+	address := strings.Fields(r.Kubectl("exec", "web", "--", "sh", "-c", "wget -O/dev/null http://payments/ 2>&1"))[3]
+	if resp, err := routeClient.Get("http://" + strings.Trim(address, "()")); !errors.Is(err, syscall.ECONNRESET) {
+		t.Errorf("the node's request to %s got %v, %v; want a reset", address, resp, err)
+	}
+
+	r.step("with control down, a rolling update fails no call, and the old pod finishes a long response")
+	r.kubectl("scale", "statefulset/fairlead-control", "--replicas=0")
+	eventually(t, "only the agents are left", func() bool { return len(r.pods("fairlead")) == 2 })
+	stream := r.w.startCommand(r.KubectlCommand("exec", "web", "--", "sh", "-c", "wget -qO- 'http://payments/ticks?n=100000&every=20ms' & echo pid $!; wait"))
+	stream.waitFor("data: ")
+	r.kubectl("rollout", "restart", "daemonset/fairlead-proxy")
+	eventually(t, "the old pod is terminating", func() bool {
+		return slices.ContainsFunc(r.pods("fairlead"), func(p corev1.Pod) bool { return p.DeletionTimestamp != nil })
+	})
+	stream.waitFor(fmt.Sprint("data: ", strings.Count(stream.out.String(), "data: ")+400)) // longer than a pod without a successor waits
+	r.Kubectl("exec", "web", "--", "sh", "-c", "kill "+strings.TrimPrefix(stream.waitFor("pid "), "pid "))
+	eventually(t, "the old pod has gone", func() bool { return len(r.pods("fairlead")) == 2 })
+	calls := strings.Count(logs("web"), "\n")
+	eventually(t, "the calls continue", func() bool { return strings.Count(logs("web"), "\n") > calls+5 })
+	for line := range strings.Lines(logs("web")) {
+		if !strings.Contains(line, "payments-") {
+			t.Errorf("a call failed: %s", line)
+		}
+	}
 }
 
 func TestHelm_RunsCluster(t *testing.T) {

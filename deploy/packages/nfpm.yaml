@@ -35,6 +35,8 @@ contents:
   - {dst: /usr/lib/systemd/system/fairlead@control.service.d, type: dir}
   - {src: deploy/packages/systemd/control-plane.conf, dst: /usr/lib/systemd/system/fairlead@up.service.d/10-control-plane.conf}
   - {src: deploy/packages/systemd/control-plane.conf, dst: /usr/lib/systemd/system/fairlead@control.service.d/10-control-plane.conf}
+  - {dst: /usr/lib/systemd/system/fairlead@agent.service.d, type: dir}
+  - {src: deploy/packages/systemd/agent.conf, dst: /usr/lib/systemd/system/fairlead@agent.service.d/10-agent.conf}
   - {src: deploy/packages/systemd/sysusers.conf, dst: /usr/lib/sysusers.d/fairlead.conf}
 
   - {src: internal/cli/completion/fairlead.bash, dst: /usr/share/bash-completion/completions/fairlead}

@@ -29,10 +29,10 @@ func (a *Agent) NewHub() *downstream.Hub {
 }
 
 // upstream implements [downstream.Upstream].
-type upstream struct{ agent *Agent }
+type upstream struct{ *Agent }
 
 func (u upstream) Retain(service string) error {
-	a := u.agent
+	a := u.Agent
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	err := a.subscribeLocked(service)
@@ -44,7 +44,7 @@ func (u upstream) Retain(service string) error {
 
 // Release keeps a service's view cached, so that its clients can restart during an outage.
 func (u upstream) Release(service string) {
-	a := u.agent
+	a := u.Agent
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	if delete(a.retained, service); !a.views.Has(service) {
@@ -52,12 +52,13 @@ func (u upstream) Release(service string) {
 	}
 }
 
-func (u upstream) ClientsChanged() { u.agent.views.DownstreamChanged() }
+func (u upstream) ClientsChanged() { u.views.DownstreamChanged() }
 
-func (u upstream) NewReporter(caller authz.Caller) func(*pb.ReportOutcomesRequest) {
+// NewReporter implements [downstream.Upstream].
+func (a *Agent) NewReporter(caller authz.Caller) func(*pb.ReportOutcomesRequest) {
 	return func(m *pb.ReportOutcomesRequest) {
 		m.Workload = caller.Workload
-		u.agent.outcomes.Send(m)
+		a.outcomes.Send(m)
 	}
 }
 

@@ -52,10 +52,15 @@ func (a *Agent) peerWorkload(c net.Conn) (string, error) {
 	if err != nil {
 		return "", fmt.Errorf("cannot read the socket's peer credentials: %w", err)
 	}
-	if a.cfg.Workloads == nil {
+	return WorkloadOf(a.cfg.Workloads, uid)
+}
+
+// WorkloadOf names a user's programs, given [Config.Workloads].
+func WorkloadOf(workloads map[uint32]string, uid uint32) (string, error) {
+	if workloads == nil {
 		return fmt.Sprintf("uid-%d", uid), nil
 	}
-	if w, found := a.cfg.Workloads[uid]; found {
+	if w, found := workloads[uid]; found {
 		return w, nil
 	}
 	return "", errcode.New(errcode.Unauthenticated, fmt.Sprintf("add --workload NAME=%d to the agent's flags", uid),

@@ -33,6 +33,7 @@ type agentCmd struct {
 	Advertise string            `name:"advertise" placeholder:"IP" help:"Address of the registered programs that give none. Default: the one from which the agent reaches the control plane."`
 	Ops       string            `name:"ops" placeholder:"ADDR" default:"127.0.0.1:7706" help:"Listen address for /healthz, /readyz and /metrics. Default: ${default}."`
 	Attest    options.Attest    `embed:""`
+	Proxy     options.NodeProxy `embed:""`
 	options.Outputs
 	options.Consul
 	XDSPlaintext bool `name:"xds-plaintext" help:"Allow --xds addresses other than loopback, such as a pod's. Tokens and endpoints are not encrypted, so use a private network."`
@@ -61,7 +62,7 @@ func (cmd *agentCmd) Run(c *invocation) error {
 		Process: processOptions(c, cmd.Process), Join: join, Attest: cmd.Attest, IdentityDir: cmd.Identity,
 		Socket: cmp.Or(cmd.Socket, filepath.Join(c.opts.Data, AgentSocket)), Listen: cmd.Listen, Ops: cmd.Ops, Zone: cmd.Zone,
 		Workloads: workloads, AccessTokensFile: cmd.Tokens, Outputs: cmd.Outputs, Consul: cmd.Consul, XDSPlaintext: cmd.XDSPlaintext,
-		Register: cmd.Register, Advertise: cmd.Advertise,
+		Register: cmd.Register, Advertise: cmd.Advertise, Proxy: cmd.Proxy,
 	}))
 }
 

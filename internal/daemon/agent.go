@@ -47,8 +47,9 @@ type agentRole struct {
 	certs       *agent.Certificates // nil unless the identity is an agent's, and it serves xDS
 	enroller    *enroll.Enroller    // nil when started with --identity
 	socket      *listen.UnixListener
-	tcpListener net.Listener // nil unless access tokens are configured
-	outputs     *outputs     // nil without --xds, --dns and --consul-api
+	tcpListener net.Listener     // nil unless access tokens are configured
+	outputs     *outputs         // nil without --xds, --dns and --consul-api
+	proxy       *agentSupervisor // nil without --proxy
 	join        enroll.Config
 	tasks       taskGroup
 	servers     []*http.Server
@@ -73,6 +74,9 @@ func (a *agentRole) open(joinLocally func(*enroll.Enroller) error) error {
 	role, tlsConfig, err := a.loadIdentity()
 	if err != nil {
 		return err
+	}
+	if a.opts.Proxy.On && role != identity.Agent {
+		return errcode.New(errcode.Invalid, agent.JoinHint, "cannot use --proxy: this agent has the identity of a %s", role)
 	}
 	if joinLocally != nil { // join first, because the agent starts connecting at once
 		if err := joinLocally(a.enroller); err != nil {
@@ -297,7 +301,7 @@ func (a *agentRole) stop() error {
 	}
 	// xDS clients are disconnected after the view stream, so that the control plane keeps waiting for them.
 	errs = append(errs, a.outputs.stop())
-	if a.lock != nil {
+	if a.stopProxy(); a.lock != nil {
 		errs = append(errs, a.lock.Close())
 	}
 	return errors.Join(errs...)
@@ -310,6 +314,8 @@ func (Roles) Agent(ctx context.Context, o options.Agent) (err error) {
 		return err
 	}
 	setGCPercent(agentGCPercent)
+	ctx, cancel := p.cancelOnRestartSignal(ctx)
+	defer cancel()
 	// Validate the options before creating anything.
 	if o.Name == "" && o.IdentityDir != "" {
 		f, err := credential.Open(o.IdentityDir)
@@ -321,7 +327,15 @@ func (Roles) Agent(ctx context.Context, o options.Agent) (err error) {
 	if err := identity.CheckName(o.Name); err != nil {
 		return errcode.Wrap(errcode.Invalid, "set the agent's name with --name", err)
 	}
-	if err := checkListenable(listenFlag{"--ops", o.Ops}, listenFlag{"--listen", o.Listen}); err != nil {
+	network, err := proxyNetwork(o.Proxy)
+	if err != nil {
+		return err
+	}
+	ports := []listenFlag{{"--listen", o.Listen}, {"--ops", o.Ops}}
+	if p.sharesOps = o.Proxy.Pods != ""; p.sharesOps {
+		ports = ports[:1]
+	}
+	if err := checkListenable(ports...); err != nil {
 		return err
 	}
 	transport := xdsLocal
@@ -343,6 +357,9 @@ func (Roles) Agent(ctx context.Context, o options.Agent) (err error) {
 	defer func() { err = errors.Join(err, p.closeOpsServer()) }()
 	// Serve persisted views even before joining.
 	a.serve(ctx)
+	if err := a.startProxy(ctx, network); err != nil {
+		return err
+	}
 	addrs := o.Socket
 	if a.tcpListener != nil {
 		addrs += " and http://" + a.tcpListener.Addr().String() + "/"

@@ -196,6 +196,8 @@ func TestAgent_RejectsInvalidOptions(t *testing.T) {
 		"no identity found":         {Join: options.Join{Control: []string{"127.0.0.1:1"}}, Socket: socket, IdentityDir: t.TempDir()},
 		"must be 1 to 128 letters":  {Join: options.Join{Control: []string{"127.0.0.1:1"}}, Socket: socket},
 		"has no join token":         {Join: options.Join{Name: "m1", Control: []string{"127.0.0.1:1"}}, Socket: socket, Listen: anyPort},
+		"invalid --proxy-network":   {Join: options.Join{Name: "m1"}, Proxy: options.NodeProxy{On: true, Network: "10.0.0.0/16"}},
+		"need the proxy":            {Join: options.Join{Name: "m1"}, Proxy: options.NodeProxy{Pods: "node-1"}},
 		"is not a socket":           {Join: options.Join{Name: "m1", Control: []string{"127.0.0.1:1"}}, Socket: regularFile, Listen: anyPort},
 		"the socket is in use":      {Join: options.Join{Name: "m1", Control: []string{"127.0.0.1:1"}}, Socket: live.Addr().String(), Listen: anyPort},
 	} {

@@ -23,6 +23,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/fairlead-platform/fairlead/internal/agent/proxy"
 	"github.com/fairlead-platform/fairlead/internal/base/credential"
 	"github.com/fairlead-platform/fairlead/internal/base/dataformat"
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
@@ -46,6 +47,7 @@ type process struct {
 
 	listenAddrs sync.Map    // set of HOST:PORT strings
 	restarting  atomic.Bool // restartSignal was received
+	sharesOps   bool        // the pod that this one replaces has the same address
 }
 
 // listensOn reports whether target is known to reach one of this process's listeners.
@@ -93,6 +95,13 @@ func newProcess(p options.Process) (*process, error) {
 
 // serveOps starts the health and metrics server and returns its address.
 func (p *process) serveOps(address string) (string, error) {
+	if p.sharesOps {
+		l, err := proxy.ListenShared(address)
+		if err != nil {
+			return "", listenError("--ops", address, err)
+		}
+		return p.ops.Serve(l).String(), nil
+	}
 	addr, err := p.ops.Listen(address)
 	if err != nil {
 		return "", listenError("--ops", address, err)

@@ -41,6 +41,8 @@ type agentSupervisor struct {
 
 	mu      sync.Mutex
 	failure error // why the latest agent did not start
+
+	children sync.WaitGroup
 }
 
 func newAgentSupervisor(p *process, cfg hostAgentConfig) *agentSupervisor {
@@ -57,12 +59,14 @@ func newAgentSupervisor(p *process, cfg hostAgentConfig) *agentSupervisor {
 		},
 	}}
 	p.ops.AddGatherer(s)
-	p.ops.AddCheck("agent of host "+cfg.Name, func() error {
-		s.mu.Lock()
-		defer s.mu.Unlock()
-		return s.failure
-	})
+	p.ops.AddCheck("node proxy of "+cfg.Name, s.lastFailure)
 	return s
+}
+
+func (s *agentSupervisor) lastFailure() error {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.failure
 }
 
 // fingerprint differs between agents that have another program or other settings.
@@ -77,8 +81,11 @@ func (s *agentSupervisor) run(ctx context.Context) error {
 	case <-ctx.Done():
 		return nil
 	}
-	if support := instanceprocess.NameSupport(); support != (shim.Support{}) {
-		s.p.log.Warn("some or all instances cannot call services by name; run `fairlead cluster doctor`", "cause", cmp.Or(support.Interception, support.ResolvConf))
+	if !s.cfg.Machine.Network.IsValid() { // only a host has instances
+		if support := instanceprocess.NameSupport(); support != (shim.Support{}) {
+			s.p.log.Warn("some or all instances cannot call services by name; run `fairlead cluster doctor`",
+				"cause", cmp.Or(support.Interception, support.ResolvConf))
+		}
 	}
 	for pause := time.Duration(0); retry.Sleep(ctx, pause); {
 		began := time.Now()
@@ -134,7 +141,7 @@ func (s *agentSupervisor) start() <-chan error {
 	if err := cmd.Start(); err != nil {
 		exited <- err
 	} else {
-		go func() { exited <- cmd.Wait() }()
+		s.children.Go(func() { exited <- cmd.Wait() })
 	}
 	return exited
 }
@@ -143,7 +150,7 @@ func (s *agentSupervisor) start() <-chan error {
 // connection, so a machine that is merely overloaded must not cause that.
 const maxMissedBeats = 10
 
-// watch passes on the running agent's log until that should be replaced. It returns false if there is none.
+// watch passes on the running agent's log until that should be replaced. It returns false if none answers.
 func (s *agentSupervisor) watch(ctx context.Context) bool {
 	conn, err := listen.DialUnix(ctx, s.cfg.path(fileAgentControl))
 	if err != nil {
@@ -153,7 +160,7 @@ func (s *agentSupervisor) watch(ctx context.Context) bool {
 	defer context.AfterFunc(ctx, func() { conn.Close() })()
 	content, _ := os.ReadFile(s.cfg.path(fileLock)) // an agent has the lock while it has the socket
 	pid, _ := strconv.Atoi(string(content[:max(0, len(content)-1)]))
-	s.setFailure(nil)
+	answered := false
 	_, err = io.WriteString(conn, "GET /watch/"+s.cfg.fingerprint()+" HTTP/1.0\r\n\r\n")
 	lines := bufio.NewReader(conn)
 	for missed, line, inBody := 0, "", false; err == nil; {
@@ -164,20 +171,23 @@ func (s *agentSupervisor) watch(ctx context.Context) bool {
 		case errors.Is(err, os.ErrDeadlineExceeded) && missed < maxMissedBeats:
 			err, missed = nil, missed+1
 		case errors.Is(err, os.ErrDeadlineExceeded) && pid > 0:
-			s.p.log.Error("the host's agent does not respond; killing it", "pid", pid)
+			s.p.log.Error("the node proxy does not respond; killing it", "pid", pid)
 			_ = syscall.Kill(pid, syscall.SIGKILL)
 		case err == nil:
-			if inBody && line != "\n" {
+			if !answered {
+				answered = true
+				s.setFailure(nil)
+			} else if inBody && line != "\n" {
 				_, _ = io.WriteString(s.p.Stderr, line)
 			}
 			missed, line, inBody = 0, "", inBody || line == "\r\n"
 		}
 	}
-	if ctx.Err() == nil {
+	if answered && ctx.Err() == nil {
 		output, _ := os.ReadFile(s.cfg.path(fileAgentOutput)) // it has any panic
-		s.p.log.Warn("replacing the host's agent", "pid", pid, "output", fmt.Sprintf("%.4000s", output))
+		s.p.log.Warn("replacing the node proxy", "pid", pid, "output", fmt.Sprintf("%.4000s", output))
 	}
-	return true
+	return answered
 }
 
 // stopAgent ends the agent after run has returned, and waits briefly until it has stopped writing files.

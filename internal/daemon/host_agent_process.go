@@ -56,13 +56,26 @@ type hostAgentConfig struct {
 	Version, Build      string
 	LogLevel, LogFormat string
 	Pprof               bool
+	Machine             machineConfig
 }
 
-func (c hostAgentConfig) path(name string) string { return filepath.Join(c.HostDir, "agent", name) }
+func (c hostAgentConfig) path(name string) string {
+	if c.Machine.PodDir != "" && (name == fileLock || name == fileAgentControl || name == fileAgentOutput) {
+		return filepath.Join(c.Machine.PodDir, "proxy-"+name)
+	}
+	return filepath.Join(c.HostDir, "agent", name)
+}
 
 // Current returns the host's credential, which the host renews.
 func (c hostAgentConfig) Current() (*credential.Credential, error) {
-	return identity.ReadKeystore(c.HostDir)
+	if c.Machine.IdentityDir == "" {
+		return identity.ReadKeystore(c.HostDir)
+	}
+	dir, err := credential.Open(c.Machine.IdentityDir)
+	if err != nil {
+		return nil, err
+	}
+	return dir.Current()
 }
 
 // Like a shim, the agent takes over during initialization, so that any program that can run a host has it.
@@ -94,6 +107,7 @@ type hostAgent struct {
 	// active is done once the agent must make way for a successor.
 	active context.Context
 	retire context.CancelFunc
+	abort  context.CancelFunc // ends all calls
 }
 
 // Write queues a line of the log, or drops it if no host has been reading them.
@@ -115,7 +129,12 @@ func (a *hostAgent) run() (err error) {
 	if a.log, err = telemetry.NewLogger(a, a.cfg.LogFormat, a.cfg.LogLevel); err != nil {
 		return err
 	}
-	a.log, a.metrics = a.log.With("component", "agent", "host", a.cfg.Name), prometheus.NewRegistry()
+	self, network, nameServers := authz.Caller{Role: authz.RoleHost, Name: a.cfg.Name}, netip.MustParsePrefix(shim.ServiceNetwork), proxy.MachineNameServers
+	if a.cfg.Machine.Network.IsValid() {
+		own, names := proxy.SplitNetwork(a.cfg.Machine.Network)
+		self.Role, network, nameServers = authz.RoleAgent, names, func() []string { return proxy.OtherNameServers(own) }
+	}
+	a.log, a.metrics = a.log.With("component", "agent", self.Role, a.cfg.Name), prometheus.NewRegistry()
 	// The signals remain caught, because a second one must not break the open connections.
 	signaled, _ := signal.NotifyContext(context.Background(), syscall.SIGTERM, syscall.SIGINT)
 	a.active, a.retire = context.WithCancel(signaled)
@@ -132,10 +151,10 @@ func (a *hostAgent) run() (err error) {
 	}
 	ctx, stop := context.WithCancel(context.Background())
 	defer stop()
-	self := authz.Caller{Role: authz.RoleHost, Name: a.cfg.Name}
+	a.abort = stop
 	var totals proxy.Totals
 	shared, err := agent.New(agent.Config{Role: self.Role, Name: self.Name, Log: a.log, Views: viewclient.Config{
-		Name: self.Name, Library: "fairlead host " + a.cfg.Version, Dir: a.cfg.path("views"), Servers: a.cfg.Servers,
+		Name: self.Name, Library: "fairlead " + self.Role + " " + a.cfg.Version, Dir: a.cfg.path("views"), Servers: a.cfg.Servers,
 		Dial: dialAs(a.cfg), RequestCounts: totals.Get, Log: a.log,
 	}})
 	if err != nil {
@@ -145,12 +164,26 @@ func (a *hostAgent) run() (err error) {
 	hub := shared.NewHub()
 	a.views, a.host.Revoked, a.host.RunCaller = shared.Views(), new(identity.RevocationList), a.runCaller
 	a.host.Proxy, err = proxy.New(proxy.Config{
-		Hub: hub, Self: downstream.Identity{Caller: self}, Network: netip.MustParsePrefix(shim.ServiceNetwork), AddressFile: a.cfg.path("addresses.json"),
-		NameServers: proxy.MachineNameServers, Zone: a.cfg.Zone, OnRefused: a.views.ReportRefused, Totals: &totals,
-		Metrics: prometheus.WrapRegistererWith(prometheus.Labels{"host": a.cfg.Name}, a.metrics), Log: a.log,
+		Hub: hub, Self: downstream.Identity{Caller: self}, Network: network, AddressFile: a.cfg.path("addresses.json"),
+		NameServers: nameServers, Zone: a.cfg.Zone, OnRefused: a.views.ReportRefused, Totals: &totals,
+		Metrics: prometheus.WrapRegistererWith(prometheus.Labels{self.Role: a.cfg.Name}, a.metrics), Log: a.log,
 	})
 	if err != nil {
 		return err
+	}
+	new(taskGroup).start(ctx, hub.Run, a.host.Proxy.Run)
+	serve := func(h http.Handler) (release func()) {
+		server := &http.Server{Handler: h}
+		go func() { _ = server.Serve(control) }() // it ends with Close
+		releaseStartupMemory()
+		return func() {
+			a.host.Proxy.StopAssigning()
+			a.views.StopPersisting()
+			_, _ = server.Close(), lock.Close()
+		}
+	}
+	if self.Role == authz.RoleAgent {
+		return a.serveMachine(ctx, shared, serve)
 	}
 	shims, err := listen.UnixPackets(a.cfg.path(fileAgentShims))
 	if err != nil {
@@ -167,15 +200,9 @@ func (a *hostAgent) run() (err error) {
 			}
 		}
 	}()
-	new(taskGroup).start(ctx, hub.Run, a.host.Proxy.Run)
-	server := &http.Server{Handler: a.handler()}
-	go func() { _ = server.Serve(control) }() // it ends with Close
-	releaseStartupMemory()
-
+	release := serve(a.handler())
 	a.host.Serve(ctx, a.active, shims)
-	a.host.Proxy.StopAssigning()
-	a.views.StopPersisting()
-	_, _ = server.Close(), lock.Close()
+	release()
 	a.host.Proxy.Drain(ctx)
 	stop()
 	a.host.Wait()

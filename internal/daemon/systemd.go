@@ -9,8 +9,8 @@ import (
 	systemd "github.com/coreos/go-systemd/v22/daemon"
 )
 
-// restartSignal shuts down `host` and `up` as if they had --keep-instances. The packaged units send it
-// for `systemctl restart`, and SIGTERM for `systemctl stop`.
+// restartSignal shuts down `host` and `up` as if they had --keep-instances, and `agent` without its
+// proxy. The packaged units send it for `systemctl restart`, and SIGTERM for `systemctl stop`.
 const restartSignal = syscall.SIGUSR2
 
 // cancelOnRestartSignal returns a context that restartSignal cancels, after setting p.restarting.

@@ -113,6 +113,21 @@ agent:
     # A fixed address, for CoreDNS to forward to.
     clusterIP: ""
 
+# Lets pods call services by name. It runs as root on each node's network, with NET_ADMIN, and lists pods. It
+# uses the agent's service account and hostPath.
+proxy:
+  enabled: false
+  # The addresses that each node takes for services. The name server for pods is at .53.
+  network: 198.19.128.0/17
+  # The port of /metrics and the probes, on the node's address.
+  opsPort: 7706
+  # How long connections stay open through a pod that an update has replaced.
+  drainSeconds: 3600
+  resources:
+    requests: {cpu: 100m, memory: 128Mi}
+  tolerations:
+  - operator: Exists
+
 prober:
   enabled: true
   # Run two for each zone.

@@ -10,3 +10,6 @@ socket: /run/fairlead-agent/agent.sock
 
 # The users that may call the agent, by workload name. The default is every user.
 #workload: {shop: www-data}
+
+# Let programs call services by name. Their name server must be 127.77.0.53.
+#proxy: true

@@ -32,6 +32,9 @@ type CallerConfig struct {
 	MTLS upstream.Handshaker
 	// Report sends the workload's outcomes, at most once a second. It must not block.
 	Report func(*pb.ReportOutcomesRequest)
+	// Listen, if set, is called before a name is answered. It reports whether connections to the name's ports
+	// reach the proxy. If not, the lookup fails, because they could reach another program.
+	Listen func(name string) bool
 }
 
 // Caller serves one workload's lookups and connections. It shares no queue, connection or limit with

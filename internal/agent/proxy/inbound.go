@@ -162,7 +162,8 @@ func (in *inbound) awaitPolicy(ctx context.Context) {
 	}
 }
 
-// allows reports whether a client may call the instance.
+// allows reports whether a client may call the instance. An agent's own certificate names no workload, so it is
+// accepted if the policy lists any of them. That agent's proxy refuses the others.
 func (in *inbound) allows(client authz.Caller) bool {
 	e, known := in.p.describe(in.service)
 	switch identity.Role(client.Role) {

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"net"
+	"net/netip"
 	"os"
 	"slices"
 	"strings"
@@ -45,20 +46,25 @@ func (c *Caller) ServeLookups(ctx context.Context, conn net.PacketConn) {
 			}
 			if q := new(dns.Msg); err == nil && q.Unpack(slices.Clone(packet[:n])) == nil && !q.Response {
 				queries.Go(func() error {
-					size, r := dns.MinMsgSize, c.respond(q, "udp")
-					if opt := q.IsEdns0(); opt != nil {
-						size = int(opt.UDPSize())
-					}
-					r.Truncate(size)
-					if out, err := r.Pack(); err == nil {
-						_, _ = conn.WriteTo(out, from) // the client asks again
-					}
+					c.respondTo(conn, q, from)
 					return nil
 				})
 			}
 		}
 		_ = queries.Wait()
 	}()
+}
+
+// respondTo answers a query that arrived in a datagram.
+func (c *Caller) respondTo(conn net.PacketConn, q *dns.Msg, from net.Addr) {
+	size, r := dns.MinMsgSize, c.respond(q, "udp")
+	if opt := q.IsEdns0(); opt != nil {
+		size = int(opt.UDPSize())
+	}
+	r.Truncate(size)
+	if out, err := r.Pack(); err == nil {
+		_, _ = conn.WriteTo(out, from) // the client asks again
+	}
 }
 
 // ServeLookupStream answers the DNS queries on a TCP connection, in the background.
@@ -135,6 +141,9 @@ func (c *Caller) answer(q *dns.Msg, name string) *dns.Msg {
 		if entry, err := c.callee(service); err == nil && question.Qtype == dns.TypeA {
 			entry.denied.Add(1)
 		}
+	case c.cfg.Listen != nil && !c.listen(name, service, question.Qtype == dns.TypeA):
+		count("failed")
+		return reply(q, dns.RcodeServerFailure)
 	default:
 		count("service")
 		r := reply(q, dns.RcodeSuccess)
@@ -148,6 +157,26 @@ func (c *Caller) answer(q *dns.Msg, name string) *dns.Msg {
 	}
 	count("unknown")
 	return reply(q, dns.RcodeNameError)
+}
+
+// listen fetches the view that has a name's ports, and calls [CallerConfig.Listen]. If counts is set, a failure
+// counts as a call.
+func (c *Caller) listen(name, service string, counts bool) bool {
+	e, err := c.callee(service)
+	if err != nil {
+		return false
+	}
+	// The agent's view counts, so that the name resolves for a denied workload, whose call then explains why.
+	for deadline := time.Now().Add(maxLoadWait); time.Now().Before(deadline); time.Sleep(5 * time.Millisecond) {
+		if listed, _ := c.p.describe(service); c.p.cfg.Hub.View(c.p.cfg.Self, service) != nil || !c.p.cfg.Self.MayCall(listed) {
+			break
+		}
+	}
+	ok := c.cfg.Listen(name)
+	if !ok && counts {
+		c.refusal(e, service)
+	}
+	return ok
 }
 
 // awaitDirectory reports whether there is a directory. Soon after the first start, it waits for one.
@@ -184,8 +213,20 @@ func (c *Caller) forward(q *dns.Msg, transport string, timeout time.Duration) *d
 }
 
 // MachineNameServers returns the addresses of the servers in /etc/resolv.conf.
-func MachineNameServers() (servers []string) {
-	content, _ := os.ReadFile("/etc/resolv.conf") // like glibc, it falls back to this machine
+func MachineNameServers() []string { return nameServersIn("/etc/resolv.conf") }
+
+// OtherNameServers is like [MachineNameServers], for a proxy that the machine's resolver asks. It omits the
+// servers that lead back to the proxy.
+func OtherNameServers(own netip.AddrPort) []string {
+	servers := MachineNameServers()
+	if slices.Contains(servers, "127.0.0.53:53") {
+		servers = nameServersIn("/run/systemd/resolve/resolv.conf")
+	}
+	return slices.DeleteFunc(servers, func(server string) bool { return server == own.String() })
+}
+
+func nameServersIn(path string) (servers []string) {
+	content, _ := os.ReadFile(path) // like glibc, it falls back to this machine
 	for line := range strings.Lines(string(content)) {
 		if f := strings.Fields(line); len(f) > 1 && f[0] == "nameserver" {
 			servers = append(servers, net.JoinHostPort(f[1], "53"))

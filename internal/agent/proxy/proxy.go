@@ -1,6 +1,7 @@
 // Package proxy is the node proxy, through which ordinary programs call services by name. It answers their
 // lookups with a stable address for each name, and dispatches the connections to those addresses as a gateway
-// would. A [Caller] stands for one workload, and [Host] attaches the instances of a host. See docs/adr/0097.
+// would. A [Caller] stands for one workload. [Host] attaches the instances of a host, and [Machine] the programs
+// of any other machine or the pods of a node. See docs/adr/0097.
 package proxy
 
 import (
@@ -19,6 +20,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus/promauto"
 
 	"github.com/fairlead-platform/fairlead/internal/agent/downstream"
+	"github.com/fairlead-platform/fairlead/internal/base/authz"
 	"github.com/fairlead-platform/fairlead/internal/base/notify"
 	"github.com/fairlead-platform/fairlead/internal/gateway"
 	"github.com/fairlead-platform/fairlead/view"
@@ -105,9 +107,9 @@ func (p *Proxy) Run(ctx context.Context) error {
 	}
 }
 
-// refresh applies the directory. In a small region it also fetches every view, so that a service can be
-// called for the first time while the control plane is down. That does not make the agent a caller, for
-// whom planned stops would wait.
+// refresh applies the directory. In a small region a host also fetches every view, so that a service can be
+// called for the first time while the control plane is down. Unlike any other agent, it does not thereby
+// become a caller, for whom planned stops would wait.
 func (p *Proxy) refresh() {
 	defer p.changed.Notify()
 	d, _ := p.lister.Lookup(view.DirectoryName)
@@ -117,7 +119,7 @@ func (p *Proxy) refresh() {
 	var names []string
 	for _, e := range d.Directory {
 		names = append(names, e.Name)
-		if len(d.Directory) <= downstream.MaxUnresolved && p.lister.Subscribe(e.Name) == nil {
+		if p.cfg.Self.Role != authz.RoleAgent && len(d.Directory) <= downstream.MaxUnresolved && p.lister.Subscribe(e.Name) == nil {
 			p.prefetched[e.Name] = true
 		}
 	}
@@ -170,7 +172,8 @@ func (p *Proxy) StopAssigning() { p.addresses.freeze() }
 
 type metrics struct {
 	calls, lookups, inbound, retries, limited *prometheus.CounterVec
-	connections                               *prometheus.GaugeVec
+	unidentified                              *prometheus.CounterVec
+	connections, unserved                     *prometheus.GaugeVec
 }
 
 func newMetrics(r prometheus.Registerer) metrics {
@@ -188,5 +191,9 @@ func newMetrics(r prometheus.Registerer) metrics {
 		connections: promauto.With(r).NewGaugeVec(prometheus.GaugeOpts{
 			Name: "fairlead_proxy_connections", Help: "Open connections from each workload.",
 		}, []string{"caller"}),
+		unidentified: counter("fairlead_proxy_unidentified_total", "Lookups and connections that were refused because they belong to no workload."),
+		unserved: promauto.With(r).NewGaugeVec(prometheus.GaugeOpts{
+			Name: "fairlead_proxy_unserved_names", Help: "1 for each name that does not resolve, because the proxy cannot listen on its ports.",
+		}, []string{"name"}),
 	}
 }

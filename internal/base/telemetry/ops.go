@@ -168,13 +168,18 @@ func (o *Ops) Listen(addr string) (net.Addr, error) {
 	if err != nil {
 		return nil, fmt.Errorf("cannot start the health and metrics server: %w", err)
 	}
+	return o.Serve(ln), nil
+}
+
+// Serve is like Listen, for a listener that the server then owns.
+func (o *Ops) Serve(ln net.Listener) net.Addr {
 	o.mux.Handle("/", o.handler(o.profiling))
 	o.running.Go(func() {
 		if err := o.server.Serve(o.InstrumentListener(ln, "ops")); !errors.Is(err, http.ErrServerClosed) {
 			o.log.Error("the health and metrics server failed", "address", ln.Addr().String(), "error", err)
 		}
 	})
-	return ln.Addr(), nil
+	return ln.Addr()
 }
 
 // Shutdown stops the server, waiting for active requests until ctx is done.

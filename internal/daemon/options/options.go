@@ -237,6 +237,7 @@ type Agent struct {
 	Attest Attest
 	Outputs
 	Consul
+	Proxy NodeProxy
 	// Register is an optional file of programs to register. Advertise, if set, is their default IP address.
 	Register, Advertise string
 	// Isolated is set if the machine's programs do not trust each other, so that only those with a token may register.
@@ -251,6 +252,13 @@ type Agent struct {
 	Workloads map[uint32]string
 	// AccessTokensFile is an optional file of "WORKLOAD TOKEN" lines that authenticate TCP clients.
 	AccessTokensFile string
+}
+
+// NodeProxy configures the node proxy of `fairlead agent`.
+type NodeProxy struct {
+	On      bool   `name:"proxy" help:"Let this machine's programs call services by name. Their name server must be 127.77.0.53."`
+	Network string `name:"proxy-network" placeholder:"CIDR" help:"The proxy's addresses. Default: 127.77.0.0/16, or for pods 198.19.128.0/17."`
+	Pods    string `name:"proxy-pods" placeholder:"NODE" help:"Make the proxy serve the pods of this Kubernetes node, not local users."`
 }
 
 // Relay configures `fairlead relay`.

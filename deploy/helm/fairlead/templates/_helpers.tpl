@@ -60,10 +60,11 @@ annotations:
 {{- $component := last . -}}
 {{- $values := get $.Values $component -}}
 {{- if hasKey $.Values.podSecurityContext "fsGroup" }}{{ fail "remove podSecurityContext.fsGroup: it makes private keys accessible to the group, and Fairlead refuses such keys" }}{{ end -}}
-serviceAccountName: {{ include "fairlead.name" $ }}-{{ $component }}
-automountServiceAccountToken: {{ eq $component "control" }}
+{{- $role := eq $component "proxy" | ternary "agent" $component -}}
+serviceAccountName: {{ include "fairlead.name" $ }}-{{ $role }}
+automountServiceAccountToken: {{ has $component (list "control" "proxy") }}
 enableServiceLinks: false
-{{- if and (eq $component "agent") (include "fairlead.agentHostPath" $) }}
+{{- if and (eq $role "agent") (include "fairlead.agentHostPath" $) }}
 {{- /* Only root can write to a directory that the kubelet creates. It needs no capability for that. */}}
 securityContext: {{ set (omit $.Values.podSecurityContext "runAsNonRoot") "runAsUser" 0 | toJson }}
 {{- else }}
@@ -76,7 +77,7 @@ nodeSelector: {{ merge (deepCopy ($values.nodeSelector | default dict)) (dict "k
 {{- with pick $values "tolerations" "affinity" "priorityClassName" }}
 {{ toYaml . }}
 {{- end }}
-{{- if ne $component "agent" }}
+{{- if ne $role "agent" }}
 topologySpreadConstraints:
 {{- range list "topology.kubernetes.io/zone" "kubernetes.io/hostname" }}
 - topologyKey: {{ . }}
@@ -112,26 +113,33 @@ securityContext: {{ toJson .Values.securityContext }}
 {{- define "fairlead.container" -}}
 {{- $ := first . -}}
 name: {{ last . }}
+{{- $ops := "ops" }}
+{{- if eq (last .) "proxy" }}
+{{- $ops = int $.Values.proxy.opsPort }}
+{{- $capabilities := dict "capabilities" (dict "add" (list "NET_ADMIN" "NET_BIND_SERVICE")) }}
+{{ include "fairlead.image" (dict "Values" (dict "image" $.Values.image "securityContext" (merge $capabilities (deepCopy $.Values.securityContext)))) }}
+{{- else }}
 {{ include "fairlead.image" $ }}
+{{- end }}
 resources: {{ (get $.Values (last .)).resources | default dict | toJson }}
 terminationMessagePolicy: FallbackToLogsOnError
 startupProbe:
-  httpGet: {path: /healthz, port: ops}
+  httpGet: {path: /healthz, port: {{ $ops }}}
   periodSeconds: 2
   failureThreshold: 150
 livenessProbe:
-  httpGet: {path: /healthz, port: ops}
+  httpGet: {path: /healthz, port: {{ $ops }}}
   timeoutSeconds: 5
   failureThreshold: 6
 readinessProbe:
-  httpGet: {path: /readyz, port: ops}
+  httpGet: {path: /readyz, port: {{ $ops }}}
   periodSeconds: 3
   timeoutSeconds: 3
 {{- end -}}
 
 {{- define "fairlead.args" -}}
 {{- $ := first . -}}
-- --ops=:7701
+- --ops={{ if eq (last .) "proxy" }}[$(POD_IP)]:{{ $.Values.proxy.opsPort }}{{ else }}:7701{{ end }}
 - --log-level={{ $.Values.logLevel }}
 - --log-format={{ $.Values.logFormat }}
 {{- if ne (last .) "control" }}

@@ -14,7 +14,7 @@ automountServiceAccountToken: false
 {{- end }}
 {{- end }}
 
-{{- /* Only the control plane calls the Kubernetes API. */}}
+{{- /* Only the control plane and the proxy call the Kubernetes API. */}}
 {{- $prefix := printf "%s:%s" .Release.Namespace $name }}
 ---
 apiVersion: rbac.authorization.k8s.io/v1

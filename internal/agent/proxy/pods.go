@@ -1,0 +1,179 @@
+package proxy
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"log/slog"
+	"net/http"
+	"net/netip"
+	"os"
+	"reflect"
+	"slices"
+	"sync/atomic"
+	"syscall"
+	"time"
+
+	corev1 "k8s.io/api/core/v1"
+	"k8s.io/client-go/rest"
+
+	"github.com/fairlead-platform/fairlead/internal/base/fsutil"
+	"github.com/fairlead-platform/fairlead/internal/base/logthrottle"
+	"github.com/fairlead-platform/fairlead/internal/base/retry"
+)
+
+// Pods knows the pods of one Kubernetes node. It is safe for concurrent use.
+type Pods struct {
+	client    *http.Client
+	url, path string
+	table     atomic.Pointer[podTable]
+}
+
+type podTable struct {
+	Workloads map[netip.Addr]string `json:"workloads"` // NAMESPACE.SERVICE_ACCOUNT, or "" if several pods have the address
+	HostPorts map[int]bool          `json:"hostPorts"` // those that Kubernetes redirects from all of the node's addresses
+}
+
+// FollowPods follows a node's pods until ctx is done, and records them in a file. While Kubernetes does not
+// answer, the last known ones remain.
+func FollowPods(ctx context.Context, cfg *rest.Config, node, path string, log *slog.Logger) (*Pods, error) {
+	client, err := rest.HTTPClientFor(cfg)
+	if err != nil {
+		return nil, err
+	}
+	p := &Pods{client: client, url: cfg.Host + "/api/v1/pods?fieldSelector=spec.nodeName%3D" + node, path: path}
+	list, err := p.list(ctx)
+	if err != nil && !p.load() {
+		return nil, fmt.Errorf("cannot list the pods of node %s: %w", node, err)
+	}
+	go func() {
+		for failures := new(logthrottle.Throttle); ctx.Err() == nil; list, err = p.list(ctx) {
+			if err == nil {
+				err = p.watch(ctx, list)
+			}
+			if errors.Is(err, io.EOF) {
+				failures.RecordSuccess(time.Now())
+			} else if failures.RecordFailure(time.Now()) {
+				log.Warn("cannot follow the node's pods, so new ones cannot call services", "error", err)
+			}
+			retry.Sleep(ctx, retry.EqualJitter(2*time.Second))
+		}
+	}()
+	return p, nil
+}
+
+// get passes the body of a response to read.
+func (p *Pods) get(ctx context.Context, query string, read func(*json.Decoder) error) error {
+	req, err := http.NewRequestWithContext(ctx, http.MethodGet, p.url+query, nil)
+	if err != nil {
+		return err
+	}
+	resp, err := p.client.Do(req)
+	if err != nil {
+		return err
+	}
+	defer resp.Body.Close()
+	if resp.StatusCode != http.StatusOK {
+		return fmt.Errorf("the API server responded with %s; the agent's service account must be able to list and watch pods", resp.Status)
+	}
+	return read(json.NewDecoder(resp.Body))
+}
+
+func (p *Pods) list(ctx context.Context) (list corev1.PodList, err error) {
+	ctx, cancel := context.WithTimeout(ctx, 5*time.Second)
+	defer cancel()
+	if err = p.get(ctx, "&resourceVersion=0", func(d *json.Decoder) error { return d.Decode(&list) }); err == nil {
+		p.set(list.Items)
+	}
+	return list, err
+}
+
+// watch applies the changes after a list. It returns io.EOF if the server ends the watch normally.
+func (p *Pods) watch(ctx context.Context, list corev1.PodList) error {
+	return p.get(ctx, "&watch=true&resourceVersion="+list.ResourceVersion, func(d *json.Decoder) error {
+		for {
+			var event struct {
+				Type   string
+				Object corev1.Pod // the object of an error cannot be decoded as one
+			}
+			if err := d.Decode(&event); err != nil {
+				return err
+			}
+			list.Items = slices.DeleteFunc(list.Items, func(pod corev1.Pod) bool { return pod.UID == event.Object.UID })
+			if event.Type != "DELETED" {
+				list.Items = append(list.Items, event.Object)
+			}
+			p.set(list.Items)
+		}
+	})
+}
+
+func (p *Pods) set(pods []corev1.Pod) {
+	var since time.Time
+	if boot := bootTime(); time.Since(boot) < 10*time.Minute { // later, an adjusted clock is more likely than an old status
+		since = boot
+	}
+	if t := newPodTable(pods, since); !reflect.DeepEqual(p.table.Swap(t), t) {
+		if content, _ := json.Marshal(t); fsutil.RewriteFile(p.path, content) != nil {
+			_ = os.Remove(p.path) // it is out of date
+		}
+	}
+}
+
+// load reads the file, unless it predates a reboot, after which pods have other addresses.
+func (p *Pods) load() bool {
+	t := new(podTable)
+	p.table.Store(t)
+	content, _ := os.ReadFile(p.path)
+	info, err := os.Stat(p.path)
+	return err == nil && info.ModTime().After(bootTime()) && json.Unmarshal(content, t) == nil
+}
+
+func bootTime() time.Time {
+	var info syscall.Sysinfo_t
+	_ = syscall.Sysinfo(&info) // it cannot fail
+	return time.Now().Add(-time.Duration(info.Uptime) * time.Second)
+}
+
+// newPodTable describes the pods that have a running container, which started after since. The status of any
+// other pod may list an address that it no longer has.
+func newPodTable(pods []corev1.Pod, since time.Time) *podTable {
+	t := &podTable{Workloads: map[netip.Addr]string{}, HostPorts: map[int]bool{}}
+	running := func(c corev1.ContainerStatus) bool {
+		return c.State.Running != nil && c.State.Running.StartedAt.After(since)
+	}
+	for _, pod := range pods {
+		if pod.Spec.HostNetwork || !slices.ContainsFunc(slices.Concat(pod.Status.InitContainerStatuses, pod.Status.ContainerStatuses), running) {
+			continue
+		}
+		for _, ip := range pod.Status.PodIPs {
+			address, _ := netip.ParseAddr(ip.IP)
+			_, shared := t.Workloads[address]
+			if t.Workloads[address] = pod.Namespace + "." + pod.Spec.ServiceAccountName; shared {
+				t.Workloads[address] = ""
+			}
+		}
+		for _, c := range slices.Concat(pod.Spec.InitContainers, pod.Spec.Containers) {
+			for _, port := range c.Ports {
+				if port.HostPort != 0 && port.Protocol == corev1.ProtocolTCP && (port.HostIP == "" || port.HostIP == "0.0.0.0") {
+					t.HostPorts[int(port.HostPort)] = true
+				}
+			}
+		}
+	}
+	return t
+}
+
+var errUnknownPod = errors.New("the address is not that of a running pod on this node, or the pod uses the node's network")
+
+func (p *Pods) workload(address netip.Addr) (string, error) {
+	if name := p.table.Load().Workloads[address.Unmap()]; name != "" {
+		return name, nil
+	}
+	return "", errUnknownPod
+}
+
+// hasHostPort reports whether connections to a port would reach a pod instead of the proxy. p may be nil.
+func (p *Pods) hasHostPort(port int) bool { return p != nil && p.table.Load().HostPorts[port] }
