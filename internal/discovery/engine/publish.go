@@ -40,6 +40,7 @@ type viewPublisher struct {
 	held              map[string]int  // number of verdict changes that are being stored, by service
 	overdue           map[string]bool // services whose batched changes were due while they were held
 	zoneLimits        map[string]int  // as of the last publication
+	hasDirectory      bool            // one has been published in this term
 	routesSequence    uint64          // store sequence of the latest routes received
 	publishedSequence uint64          // routesSequence as of the last publication
 }
@@ -106,11 +107,12 @@ func (vp *viewPublisher) publish(onTick bool) (routesApplied bool) {
 func (vp *viewPublisher) publishDirectory(onTick bool) {
 	vp.mu.Lock()
 	defer vp.mu.Unlock()
-	if !onTick && (vp.isSettling() || vp.eval.Shedding) || vp.isSettling() && len(vp.eval.Dirty()) > 0 {
+	if !onTick && (!vp.hasDirectory || vp.eval.Shedding) || vp.isSettling() && len(vp.eval.Dirty()) > 0 {
 		return
 	}
 	if v := vp.eval.PublishDirectory(); v != nil {
 		vp.views.Publish(v, viewdiff.Adds)
+		vp.hasDirectory = true
 	}
 }
 
