@@ -117,6 +117,9 @@ func (l *launcher) network(r instanceRecord) (n shim.Network, err error) {
 	a := fleet.Attachment{
 		Instance: r.ID, Workload: r.Assignment.Service, Revision: r.Assignment.Revision, Identity: l.certs.CacheDir(certHolder(r.Assignment)),
 	}
+	if r.User != nil && r.User.Credential != nil && !r.Assignment.Template.IsContainer() {
+		a.User = r.User.Credential.Uid
+	}
 	if r.BackendPort != 0 {
 		a.Backend, n.InboundIP, n.InboundPort = l.ref(r).Addr.String(), l.cfg.Advertise.AsSlice(), r.Port
 		a.HTTP1 = r.Assignment.Template.EffectiveProtocol() == view.HTTP

@@ -94,7 +94,7 @@ func (h *Host) serveLink(ctx, accepting context.Context, link *net.UnixConn) {
 	defer detach()
 	if file != nil {
 		if lookups, err := net.FilePacketConn(file); err == nil {
-			w.caller.ServeLookups(attached, lookups)
+			w.caller.ServeLookups(attached, lookups, a.User)
 		}
 		file.Close()
 	}

@@ -8,6 +8,7 @@ import (
 	"os"
 	"slices"
 	"strings"
+	"syscall"
 	"time"
 
 	"github.com/miekg/dns"
@@ -30,8 +31,17 @@ const (
 	lookupIdle   = 10 * time.Second // of a TCP connection
 )
 
-// ServeLookups answers the DNS queries that arrive on conn, until ctx is done. It then closes conn.
-func (c *Caller) ServeLookups(ctx context.Context, conn net.PacketConn) {
+// ServeLookups answers the DNS queries that arrive on conn, until ctx is done. It then closes conn. Unless user
+// is zero, it ignores other users, who could learn of the services that default deny conceals from them.
+func (c *Caller) ServeLookups(ctx context.Context, conn net.PacketConn, user uint32) {
+	own := conn.LocalAddr().(*net.UDPAddr).AddrPort()
+	if _, _, err := socketOwner(syscall.IPPROTO_UDP, own, own); err != nil { // the kernel lacks udp_diag
+		user = 0
+	}
+	allowed := func(from net.Addr) bool {
+		uid, _, err := socketOwner(syscall.IPPROTO_UDP, from.(*net.UDPAddr).AddrPort(), own)
+		return err == nil && uid == user
+	}
 	c.p.connections.Add(1)
 	go func() {
 		defer c.p.connections.Done()
@@ -44,7 +54,7 @@ func (c *Caller) ServeLookups(ctx context.Context, conn net.PacketConn) {
 			if errors.Is(err, net.ErrClosed) {
 				break
 			}
-			if q := new(dns.Msg); err == nil && q.Unpack(slices.Clone(packet[:n])) == nil && !q.Response {
+			if q := new(dns.Msg); err == nil && q.Unpack(slices.Clone(packet[:n])) == nil && !q.Response && (user == 0 || allowed(from)) {
 				queries.Go(func() error {
 					c.respondTo(conn, q, from)
 					return nil

@@ -5,12 +5,15 @@ import (
 	"fmt"
 	"log/slog"
 	"maps"
+	"net"
 	"net/http"
 	"net/netip"
+	"os"
 	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/miekg/dns"
 
@@ -240,4 +243,21 @@ func TestDrain_LetsOpenConnectionsFinish(t *testing.T) {
 	}
 	conn.Close()
 	<-drained
+}
+
+func TestLookups_IgnoreOtherUsers(t *testing.T) {
+	c := newTestbed(t, service("api", view.Attributes{})).caller("web")
+	ask := func(user uint32, timeout time.Duration) error {
+		conn, err := net.ListenPacket("udp4", "127.0.0.1:0")
+		c.b.check(err)
+		c.ServeLookups(t.Context(), conn, user)
+		_, _, err = (&dns.Client{Timeout: timeout}).Exchange(new(dns.Msg).SetQuestion("api.", dns.TypeA), conn.LocalAddr().String())
+		return err
+	}
+	if err := ask(uint32(os.Getuid()), hangTimeout); err != nil {
+		t.Errorf("the instance's own user gets no answer: %v", err)
+	}
+	if ask(uint32(os.Getuid())+1, 300*time.Millisecond) == nil {
+		t.Error("another user gets an answer")
+	}
 }

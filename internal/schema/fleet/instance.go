@@ -141,6 +141,8 @@ type Attachment struct {
 	Revision string `json:"revision"`
 	// Identity is the directory in which the host keeps the revision's certificate.
 	Identity string `json:"identity"`
+	// User is the ID of the instance's user, if it is a process that has its own. Other users can reach its name server.
+	User uint32 `json:"user,omitempty"`
 	// Backend is the address to which the agent forwards mutual TLS connections, if the revision has them.
 	Backend string `json:"backend,omitempty"`
 	// HTTP1 is set if the backend's protocol is HTTP/1.1.
