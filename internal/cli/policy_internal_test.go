@@ -9,7 +9,7 @@ import (
 
 func TestDefaultAccess_AnonymousClientsGetAWarningAndNoCommand(t *testing.T) {
 	var out strings.Builder
-	printDefaultAccess(&printer{Writer: &out, format: "table"}, "deny", &fairleadv1.DefaultAccessStatus{Services: []*fairleadv1.AffectedService{
+	printDefaultAccess(&printer{Writer: &out, format: "table"}, &fairleadv1.DefaultAccessSpec{Mode: "deny"}, &fairleadv1.DefaultAccessStatus{Services: []*fairleadv1.AffectedService{
 		{Service: "admin", Expose: "cluster-local", Callers: []*fairleadv1.UnlistedCaller{{Caller: "gateway/g", Anonymous: true}}},
 		{Service: "db", Allow: []string{"service/web"}, Callers: []*fairleadv1.UnlistedCaller{{Caller: "dns/r", Anonymous: true}, {Caller: "service/web"}}},
 	}})
