@@ -117,7 +117,7 @@ func (l *launcher) network(r instanceRecord) (n shim.Network, err error) {
 	a := fleet.Attachment{
 		Instance: r.ID, Workload: r.Assignment.Service, Revision: r.Assignment.Revision, Identity: l.certs.CacheDir(certHolder(r.Assignment)),
 	}
-	if r.User != nil && r.User.Credential != nil && !r.Assignment.Template.IsContainer() {
+	if a.Container = r.Assignment.Template.IsContainer(); !a.Container && r.User != nil && r.User.Credential != nil {
 		a.User = r.User.Credential.Uid
 	}
 	if r.BackendPort != 0 {

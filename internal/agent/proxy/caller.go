@@ -16,6 +16,7 @@ import (
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/agent/downstream"
+	"github.com/fairlead-platform/fairlead/internal/base/authz"
 	"github.com/fairlead-platform/fairlead/internal/base/notify"
 	"github.com/fairlead-platform/fairlead/internal/base/splice"
 	"github.com/fairlead-platform/fairlead/internal/gateway"
@@ -32,6 +33,8 @@ type CallerConfig struct {
 	MTLS upstream.Handshaker
 	// Report sends the workload's outcomes, at most once a second. It must not block.
 	Report func(*pb.ReportOutcomesRequest)
+	// Revoked, if set, reports whether the workload's identity is revoked. It can then call no service.
+	Revoked func() bool
 	// Listen, if set, is called before a name is answered. It reports whether connections to the name's ports
 	// reach the proxy. If not, the lookup fails, because they could reach another program.
 	Listen func(name string) bool
@@ -120,6 +123,9 @@ func (c *Caller) tick() *pb.ReportOutcomesRequest {
 			m.Rows, m.Loads = append(m.Rows, r.Rows...), append(m.Loads, r.Loads...)
 			ok, failed, unroutable = ok+r.Calls-min(r.Calls, r.Failed+r.Unroutable), failed+r.Failed, unroutable+r.Unroutable
 		}
+		if c.revoked() {
+			e.closeDispatchers()
+		}
 		c.p.cfg.Totals.all.Add(ok + failed + unroutable)
 		c.p.cfg.Totals.failed.Add(failed)
 		if c.p.cfg.Totals.unroutable.Add(unroutable); denied+unroutable > 0 {
@@ -132,6 +138,13 @@ func (c *Caller) tick() *pb.ReportOutcomesRequest {
 		}
 	}
 	return m
+}
+
+func (c *Caller) revoked() bool { return c.cfg.Revoked != nil && c.cfg.Revoked() }
+
+// conceals reports whether the workload must not learn that a service exists.
+func (c *Caller) conceals(e view.DirectoryEntry) bool {
+	return authz.IsConcealed(e.Callers) && !c.cfg.Identity.MayCall(e) || c.revoked()
 }
 
 // callee returns the entry of a service, and subscribes to it if necessary.
@@ -230,6 +243,11 @@ func (c *Caller) serve(conn *net.TCPConn, to netip.AddrPort, done func()) error 
 	if err != nil {
 		return err
 	}
+	known := c.p.awaitDirectory()
+	if listed, exists := c.p.describe(service); known && !exists || c.conceals(listed) { // as if no name had the address
+		c.refusal(e, service)
+		return fmt.Errorf("service %s does not exist for this caller", service)
+	}
 	c.awaitView(e, service)
 	// The agent's view has the protocol even if the workload is denied.
 	v := cmp.Or(c.p.cfg.Hub.View(c.p.cfg.Self, service), &view.Service{})
@@ -274,7 +292,7 @@ func (c *Caller) awaitView(e *callee, service string) {
 func (c *Caller) dispatcher(e *callee, port string) *gateway.Dispatcher {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if e.dispatchers[port] == nil && !c.closed && downstream.State(e.state.Load()) == downstream.Ready {
+	if e.dispatchers[port] == nil && !c.closed && !c.revoked() && downstream.State(e.state.Load()) == downstream.Ready {
 		if v := e.view.ForPort(port); v != nil {
 			e.dispatchers[port] = gateway.NewDispatcher(gateway.DispatcherConfig{
 				Zone: c.p.cfg.Zone, MTLS: c.cfg.MTLS, OnRefused: c.p.cfg.OnRefused, Retries: c.p.metrics.retries.WithLabelValues(),
@@ -287,7 +305,7 @@ func (c *Caller) dispatcher(e *callee, port string) *gateway.Dispatcher {
 
 // refusal counts a call that has no dispatcher, and returns the response to it.
 func (c *Caller) refusal(e *callee, service string) (status int, code, text string) {
-	if listed, exists := c.p.describe(service); exists && !c.cfg.Identity.MayCall(listed) {
+	if listed, exists := c.p.describe(service); exists && (!c.cfg.Identity.MayCall(listed) || c.revoked()) {
 		e.denied.Add(1)
 		return http.StatusForbidden, "denied", fmt.Sprintf("service %s does not allow %s; run `fairlead explain %[1]s`", service, c.cfg.Identity)
 	}

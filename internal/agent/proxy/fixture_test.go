@@ -13,6 +13,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -127,6 +128,7 @@ type testCaller struct {
 	*Caller
 	b       *testbed
 	mu      sync.Mutex
+	revoked atomic.Bool
 	reports []*pb.ReportOutcomesRequest
 }
 
@@ -134,6 +136,7 @@ func (b *testbed) caller(name string) *testCaller {
 	c := &testCaller{b: b}
 	c.Caller = b.NewCaller(CallerConfig{
 		Identity: downstream.Identity{Caller: authz.Caller{Role: authz.RoleService, Name: name}},
+		Revoked:  c.revoked.Load,
 		Report: func(m *pb.ReportOutcomesRequest) {
 			c.mu.Lock()
 			defer c.mu.Unlock()
@@ -190,6 +193,10 @@ func (c *testCaller) dial(address string) (*net.TCPConn, error) {
 	if err != nil {
 		return nil, err
 	}
+	return c.dialAddress(to)
+}
+
+func (c *testCaller) dialAddress(to netip.AddrPort) (*net.TCPConn, error) {
 	l, err := net.ListenTCP("tcp", &net.TCPAddr{IP: net.IPv4(127, 0, 0, 1)})
 	if err != nil {
 		return nil, err

@@ -102,6 +102,11 @@ func (h *Host) serveLink(ctx, accepting context.Context, link *net.UnixConn) {
 		p: h.Proxy, service: a.Workload, backend: a.Backend, http1: a.HTTP1, credential: w.credential, revoked: h.Revoked,
 		open: map[*net.TCPConn]*inboundConn{},
 	}
+	if a.Container { // its port belongs to a forwarder
+		in.owner = new(uint32(os.Geteuid()))
+	} else if a.User != 0 {
+		in.owner = &a.User
+	}
 	running, exited := context.WithCancel(ctx)
 	if a.Backend != "" {
 		go func() {

@@ -7,9 +7,9 @@ import (
 	"fmt"
 	"io"
 	"net"
+	"net/netip"
 	"slices"
 	"sync"
-	"sync/atomic"
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/base/authz"
@@ -25,12 +25,13 @@ type inbound struct {
 	p                *Proxy
 	service, backend string
 	http1            bool
-	credential       credential.Source
-	revoked          *identity.RevocationList
+	// owner is the user whose socket the backend must be, or nil if the instance does not have its own.
+	owner      *uint32
+	credential credential.Source
+	revoked    *identity.RevocationList
 
-	reachable atomic.Bool // the latest connection to the backend succeeded
-	mu        sync.Mutex
-	open      map[*net.TCPConn]*inboundConn
+	mu   sync.Mutex
+	open map[*net.TCPConn]*inboundConn
 	// handshakes holds the connections whose clients are not known yet, oldest first.
 	handshakes []*net.TCPConn
 }
@@ -48,6 +49,11 @@ const maxHandshakes = 512
 func (in *inbound) serve(socket *net.TCPConn) {
 	in.mu.Lock()
 	defer in.mu.Unlock()
+	if !in.backendListens() { // to a client, a reset at this point is a refusal, after which it can wait or retry
+		in.p.metrics.inbound.WithLabelValues(in.service, "unreachable").Inc()
+		splice.Reset(socket)
+		return
+	}
 	if len(in.open) >= in.p.cfg.MaxConnections {
 		in.p.metrics.limited.WithLabelValues(authz.RoleService + "/" + in.service).Inc()
 		splice.Reset(socket)
@@ -61,26 +67,20 @@ func (in *inbound) serve(socket *net.TCPConn) {
 	go in.terminate(socket)
 }
 
+// backendListens reports whether the instance has its port. While it does not, another workload could.
+func (in *inbound) backendListens() bool {
+	address, _ := netip.ParseAddrPort(in.backend) // the host wrote it
+	uid, listening := listenerOwner(address)
+	return listening && (in.owner == nil || uid == *in.owner) || !canFindListeners()
+}
+
 func (in *inbound) terminate(socket *net.TCPConn) {
 	ctx, cancel := context.WithTimeout(context.Background(), handshakeTimeout)
 	defer cancel()
 	c, result, stopWatching := &inboundConn{}, "handshake", func() {}
-	// The backend is connected during the handshake, because a client can retry any request after that fails.
-	dial := func() (err error) {
-		if c.backend == nil {
-			c.backend, err = new(net.Dialer).DialContext(ctx, "tcp", in.backend)
-		}
-		if in.reachable.Store(err == nil); err != nil {
-			result = "unreachable"
-		}
-		return err
-	}
 	cfg := &tls.Config{MinVersion: tls.VersionTLS13, ClientAuth: tls.RequireAnyClientCert, SessionTicketsDisabled: true}
 	cfg.GetConfigForClient = func(hello *tls.ClientHelloInfo) (*tls.Config, error) {
 		own, err := in.credential.Current()
-		if err == nil && !in.reachable.Load() { // fail before the client considers the handshake complete
-			err = dial()
-		}
 		if err != nil {
 			return nil, err
 		}
@@ -104,7 +104,12 @@ func (in *inbound) terminate(socket *net.TCPConn) {
 				result = "denied"
 				return fmt.Errorf("%s is revoked, or not an allowed caller", c.client)
 			}
-			return dial() // no data is passed on before the handshake is complete
+			// The backend is connected during the handshake, because a client can retry any request after that fails.
+			if c.backend, err = new(net.Dialer).DialContext(ctx, "tcp", in.backend); err != nil || !in.backendListens() {
+				result = "unreachable"
+				return errors.Join(err, errors.New("the instance is not listening"))
+			}
+			return nil
 		}
 		return cfg, nil
 	}

@@ -14,7 +14,6 @@ import (
 	"github.com/miekg/dns"
 	"golang.org/x/sync/errgroup"
 
-	"github.com/fairlead-platform/fairlead/internal/base/authz"
 	"github.com/fairlead-platform/fairlead/internal/schema/naming"
 )
 
@@ -146,8 +145,8 @@ func (c *Caller) answer(q *dns.Msg, name string) *dns.Msg {
 	case !exists && !known:
 		count("failed")
 		return reply(q, dns.RcodeServerFailure)
-	case !exists || tagged && !slices.Contains(e.Tags, tag):
-	case authz.IsConcealed(e.Callers) && !c.cfg.Identity.MayCall(e):
+	case !exists || name == "localhost" || tagged && !slices.Contains(e.Tags, tag):
+	case c.conceals(e):
 		if entry, err := c.callee(service); err == nil && question.Qtype == dns.TypeA {
 			entry.denied.Add(1)
 		}

@@ -2,6 +2,7 @@ package proxy
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"log/slog"
 	"maps"
@@ -12,6 +13,7 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"syscall"
 	"testing"
 	"time"
 
@@ -19,6 +21,9 @@ import (
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/base/authz"
+	"github.com/fairlead-platform/fairlead/internal/base/credential"
+	"github.com/fairlead-platform/fairlead/internal/base/identity"
+	"github.com/fairlead-platform/fairlead/internal/gateway/upstream"
 	"github.com/fairlead-platform/fairlead/internal/testutil/porttest"
 	"github.com/fairlead-platform/fairlead/view"
 )
@@ -26,7 +31,7 @@ import (
 func TestLookups(t *testing.T) {
 	b := newTestbed(t,
 		service("api", view.Attributes{Tags: []view.Tag{{Name: "next"}}, Aliases: []string{"api.corp.test", "example.com"}}),
-		service("com", view.Attributes{}), service("example", view.Attributes{}),
+		service("localhost", view.Attributes{}), service("com", view.Attributes{}), service("example", view.Attributes{}),
 		service("listed", view.Attributes{Callers: []string{"service/other"}}),
 		service("hidden", view.Attributes{Callers: authz.Deny.Publish(nil)}))
 	c := b.caller("web")
@@ -47,6 +52,7 @@ func TestLookups(t *testing.T) {
 		{"old---api", dns.TypeA, "NXDOMAIN"},
 		{"missing", dns.TypeA, "NXDOMAIN"},
 		{"missing.fairlead.internal", dns.TypeA, "NXDOMAIN"},
+		{"localhost", dns.TypeA, "NXDOMAIN"},
 		{"hidden", dns.TypeA, "NXDOMAIN"},
 		{"listed", dns.TypeA, b.addresses.assign("listed").String()}, // so that the refusal can be explained
 		{"printer", dns.TypeA, outsideAddress},
@@ -259,5 +265,59 @@ func TestLookups_IgnoreOtherUsers(t *testing.T) {
 	}
 	if ask(uint32(os.Getuid())+1, 300*time.Millisecond) == nil {
 		t.Error("another user gets an answer")
+	}
+}
+
+func TestConnect_ConcealedServiceLooksLikeAnUnusedAddress(t *testing.T) {
+	b := newTestbed(t, service("hidden", view.Attributes{Callers: authz.Deny.Publish(nil)}, httpInstance(t, "v1.0")))
+	c, hidden := b.caller("web"), b.addresses.assign("hidden")
+	for _, address := range []netip.Addr{hidden, hidden.Next()} {
+		transport := &http.Transport{DialContext: func(context.Context, string, string) (net.Conn, error) {
+			return c.dialAddress(netip.AddrPortFrom(address, 80))
+		}}
+		if got := get(transport, "http://scan"); got != "error" {
+			t.Errorf("%s responds with %q", address, got)
+		}
+	}
+}
+
+func TestRevokedWorkload_CallsNothing(t *testing.T) {
+	t.Parallel()
+	b := newTestbed(t, service("db", view.Attributes{Protocol: view.TCP}, tcpInstance(t, "d1.0")))
+	c := b.caller("web")
+	id, open := c.greeting("db:1")
+	c.revoked.Store(true)
+	b.await("the open connection ends", func() bool { return !echoes(open) })
+	conn, err := c.dialAddress(netip.AddrPortFrom(b.addresses.assign("db"), 1))
+	b.check(err)
+	if id != "d1.0" || readWord(conn) != "error" || c.lookUp("db", dns.TypeA) != "NXDOMAIN" {
+		t.Errorf("the workload reached %s, and can still resolve or call it", id)
+	}
+}
+
+// While a program restarts, callers must be refused before they send anything, even if another user has its port.
+func TestInbound_RefusesUnlessTheInstanceHasItsPort(t *testing.T) {
+	b, own := newTestbed(t), uint32(os.Geteuid())
+	listening := tcpInstance(t, "v1.0").Address
+	for name, c := range map[string]struct {
+		backend string
+		owner   uint32
+		refused bool
+	}{"listening": {listening, own, false}, "restarting": {porttest.Free(t), own, true}, "taken": {listening, own + 1, true}} {
+		in := &inbound{p: b.Proxy, service: "db", backend: c.backend, owner: &c.owner}
+		in.credential, _ = credential.Open(t.TempDir()) // without one, a handshake fails with an alert
+		l, err := net.ListenTCP("tcp", &net.TCPAddr{IP: net.IPv4(127, 0, 0, 1)})
+		b.check(err)
+		defer l.Close()
+		go func() {
+			if conn, err := l.AcceptTCP(); err == nil {
+				in.serve(conn)
+			}
+		}()
+		pool := upstream.NewPool(l.Addr().String())
+		pool.SetMTLS(&upstream.MTLS{Service: "db", Handshaker: identity.ServiceClient{Credential: in.credential}})
+		if _, _, err := pool.DialTCP(t.Context(), ""); errors.Is(err, syscall.ECONNREFUSED) != c.refused {
+			t.Errorf("%s: the client gets %v", name, err)
+		}
 	}
 }

@@ -9,6 +9,7 @@ import (
 	"net"
 	"net/netip"
 	"slices"
+	"sync"
 	"syscall"
 
 	"golang.org/x/sys/unix"
@@ -55,14 +56,7 @@ func socketOwner(protocol uint8, from, to netip.AddrPort) (uid uint32, known boo
 	if protocol == unix.IPPROTO_UDP { // the kernel finds the socket that would receive such a datagram
 		from, to = to, from
 	}
-	request := make([]byte, 56)
-	request[0], request[1] = unix.AF_INET, protocol
-	binary.BigEndian.PutUint16(request[8:], from.Port())
-	binary.BigEndian.PutUint16(request[10:], to.Port())
-	copy(request[12:], from.Addr().Unmap().AsSlice())
-	copy(request[28:], to.Addr().Unmap().AsSlice())
-	binary.NativeEndian.PutUint64(request[48:], ^uint64(0)) // any cookie
-	reply, err := askKernel(unix.NETLINK_SOCK_DIAG, unix.SOCK_DIAG_BY_FAMILY, 0, request)
+	reply, err := describeSocket(protocol, from, to)
 	// If there is no such connection, the kernel may describe a listener.
 	if err != nil || len(reply) < 72 || protocol == unix.IPPROTO_TCP && binary.BigEndian.Uint16(reply[6:]) != to.Port() {
 		return 0, false, fmt.Errorf("cannot find its socket on this machine: %w", cmp.Or[error](err, unix.ENOENT))
@@ -72,12 +66,45 @@ func socketOwner(protocol uint8, from, to netip.AddrPort) (uid uint32, known boo
 	return uid, uid != 0 || inode != 0, nil
 }
 
+const loopbackIndex = 1
+
+func describeSocket(protocol uint8, local, remote netip.AddrPort) ([]byte, error) {
+	request := make([]byte, 56)
+	request[0], request[1] = unix.AF_INET, protocol
+	binary.BigEndian.PutUint16(request[8:], local.Port())
+	binary.BigEndian.PutUint16(request[10:], remote.Port())
+	copy(request[12:], local.Addr().Unmap().AsSlice())
+	copy(request[28:], remote.Addr().Unmap().AsSlice())
+	binary.NativeEndian.PutUint32(request[44:], loopbackIndex) // it also finds sockets that are bound to no interface
+	binary.NativeEndian.PutUint64(request[48:], ^uint64(0))    // any cookie
+	return askKernel(unix.NETLINK_SOCK_DIAG, unix.SOCK_DIAG_BY_FAMILY, 0, request)
+}
+
+// listenerOwner returns the user of the socket that would accept a connection to a loopback address.
+func listenerOwner(address netip.AddrPort) (uid uint32, listening bool) {
+	reply, err := describeSocket(unix.IPPROTO_TCP, address, netip.AddrPortFrom(address.Addr(), 0))
+	if err != nil || len(reply) < 72 {
+		return 0, false
+	}
+	return binary.NativeEndian.Uint32(reply[64:]), true
+}
+
+// canFindListeners reports whether the kernel supports listenerOwner.
+var canFindListeners = sync.OnceValue(func() bool {
+	l, err := net.Listen("tcp4", "127.0.0.1:0")
+	if err != nil {
+		return true // assume so, because that is safe
+	}
+	defer l.Close()
+	_, found := listenerOwner(l.Addr().(*net.TCPAddr).AddrPort())
+	return found
+})
+
 // addLocalRoute makes all addresses of an IPv4 network this machine's own. See rtnetlink(7).
 func addLocalRoute(network netip.Prefix) error {
 	attribute := func(kind uint16, value []byte) []byte {
 		return append(binary.NativeEndian.AppendUint16(binary.NativeEndian.AppendUint16(nil, 8), kind), value...)
 	}
-	const loopbackIndex = 1
 	_, err := askKernel(unix.NETLINK_ROUTE, unix.RTM_NEWROUTE, unix.NLM_F_ACK|unix.NLM_F_CREATE|unix.NLM_F_REPLACE, slices.Concat(
 		[]byte{unix.AF_INET, byte(network.Bits()), 0, 0, unix.RT_TABLE_LOCAL, unix.RTPROT_STATIC, unix.RT_SCOPE_HOST, unix.RTN_LOCAL, 0, 0, 0, 0},
 		attribute(unix.RTA_DST, network.Addr().AsSlice()), attribute(unix.RTA_OIF, binary.NativeEndian.AppendUint32(nil, loopbackIndex))))

@@ -6,6 +6,7 @@ import (
 	"crypto/tls"
 	"crypto/x509"
 	"errors"
+	"fmt"
 	"io"
 	"net"
 	"net/http"
@@ -242,6 +243,9 @@ func (m *MTLS) secure(ctx context.Context, socket net.Conn, protocol string) (c 
 	}
 	if err != nil {
 		socket.Close()
+		if errors.Is(err, syscall.ECONNRESET) || errors.Is(err, syscall.EPIPE) { // from an agent whose instance is not listening
+			return nil, nil, fmt.Errorf("%w: %w", syscall.ECONNREFUSED, err)
+		}
 		return nil, nil, &HandshakeError{err}
 	}
 	return c, release, nil

@@ -37,6 +37,8 @@ const (
 
 	ioctlReceive, ioctlSend, ioctlIDValid = 0xc0502100, 0xc0182101, 0x80082102
 
+	ioctlSetFlags, flagSyncWakeUp = 0x40082104, 1
+
 	pollIn, pollHangUp = 0x1, 0x10
 )
 
@@ -125,30 +127,23 @@ func poll(fd uintptr, timeout time.Duration) int16 {
 
 // intercept serves the listener of a seccomp filter until no process has the filter.
 func (n *network) intercept(listener int) {
-	f, err := inherit(listener)
-	if err != nil {
-		return
-	}
-	defer f.Close()
-	raw, err := f.SyscallConn()
-	if err != nil {
-		return
-	}
+	defer syscall.Close(listener)
+	// A signal can interrupt the call until it is received here, and not every program expects that. So this
+	// waits in a thread of its own, to which the kernel switches directly since Linux 6.6.
+	fd := uintptr(listener)
+	_, _, _ = syscall.RawSyscall(syscall.SYS_IOCTL, fd, ioctlSetFlags, flagSyncWakeUp)
 	<-n.ready
-	for handled := true; handled; runtime.Gosched() { // the sender must keep up with a flood
-		handled = false
-		_ = raw.Read(func(fd uintptr) bool {
-			events := poll(fd, 0) // receiving always blocks
-			c := call{listener: fd}
-			if handled = events&pollIn != 0; handled && ioctl(fd, ioctlReceive, &c.notification) == 0 {
-				r := response{id: c.id, flags: flagContinue}
-				if result := n.handle(&c); result != proceed {
-					r.errno, r.flags = -int32(result), 0
-				}
-				ioctl(fd, ioctlSend, &r) // it fails if the call was interrupted
+	for ; ; runtime.Gosched() { // the sender must keep up with a flood
+		events, c := poll(fd, 24*time.Hour), call{listener: fd} // receiving would block even after the last process has exited
+		if events&pollIn != 0 && ioctl(fd, ioctlReceive, &c.notification) == 0 {
+			r := response{id: c.id, flags: flagContinue}
+			if result := n.handle(&c); result != proceed {
+				r.errno, r.flags = -int32(result), 0
 			}
-			return events&(pollIn|pollHangUp) != 0
-		})
+			ioctl(fd, ioctlSend, &r) // it fails if the call was interrupted
+		} else if events&pollHangUp != 0 {
+			return
+		}
 	}
 }
 

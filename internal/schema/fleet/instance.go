@@ -140,7 +140,8 @@ type Attachment struct {
 	Workload string `json:"workload"`
 	Revision string `json:"revision"`
 	// Identity is the directory in which the host keeps the revision's certificate.
-	Identity string `json:"identity"`
+	Identity  string `json:"identity"`
+	Container bool   `json:"container,omitempty"`
 	// User is the ID of the instance's user, if it is a process that has its own. Other users can reach its name server.
 	User uint32 `json:"user,omitempty"`
 	// Backend is the address to which the agent forwards mutual TLS connections, if the revision has them.
