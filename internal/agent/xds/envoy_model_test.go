@@ -324,7 +324,7 @@ func (e *realEnvoy) connect(address string) session {
 // ask returns the name of the server, or "" if the connection is closed.
 func (s session) ask() (name string) {
 	if s.Conn != nil {
-		fmt.Fprintln(s)
+		fmt.Fprintln(s, "? ? ?") // an HTTP listener answers this too
 		fmt.Fscanln(bufio.NewReader(s), &name)
 	}
 	return name
@@ -407,6 +407,78 @@ func TestEnvoy_ClosesTCPConnectionsAfterDrainTime(t *testing.T) {
 			}
 		})
 	}
+}
+
+func TestEnvoy_SurvivesLossAndReturnOfTCPServices(t *testing.T) {
+	eachEnvoyVariant(t, func(t *testing.T, e *realEnvoy, c bootstrap.Config) {
+		x := instance("i", "r1", e.echo("db").Addr().String(), "")
+		x.Metadata = view.Metadata{Ports: map[string]int{"sql": portOf(x.Address)}}.Encode()
+		ports := []view.Port{{Name: "main", Number: 80, Protocol: view.TCP}, {Name: "sql", Number: 5432, Protocol: view.TCP}}
+		tcp := view.Attributes{Protocol: view.TCP, DrainSeconds: 1, Ports: ports}
+		// Envoy's own drain time applies to the connections of a listener that is removed or replaced.
+		drained := []string{"denied", "deleted", "empty", "fewer:sql"}
+		addresses, open := map[string]string{}, map[string]session{}
+		for _, name := range append(drained, "http", "unlisted") {
+			addresses[name] = porttest.Free(t)
+		}
+		listAllBut := func(omitted string) {
+			var text []byte
+			for name, address := range addresses {
+				if name != omitted {
+					text = fmt.Appendf(text, "caller/shop %s=%s\n", name, address)
+				}
+			}
+			e.check(os.WriteFile(filepath.Join(e.dir, "upstreams"), text, 0o600))
+		}
+		await := func(what string, done func() bool) {
+			t.Helper()
+			e.await(what, func() bool {
+				if got := e.call("GET", "a", "/"); got != "web a/" {
+					t.Fatalf("before %s, another service fails: %s", what, got)
+				}
+				return done()
+			})
+		}
+		provideAll := func() {
+			listAllBut("")
+			for name := range addresses {
+				e.publish(strings.TrimSuffix(name, ":sql"), tcp, x)
+			}
+			for name, address := range addresses {
+				await(name+" is reachable", func() bool { open[name] = e.connect(address); return open[name].ask() == "db" })
+			}
+		}
+		e.publish("a", plain, instance("web", "", e.backend("web", false, nil), ""))
+		e.publish("idle", tcp) // Envoy must start although it has no endpoint to check
+		c.Add("idle", netip.MustParseAddrPort(porttest.Free(t)))
+		e.start(c, "a")
+		e.await("Envoy has a route", func() bool { return e.call("GET", "a", "/") == "web a/" })
+		provideAll()
+
+		e.publish("denied", view.Attributes{Protocol: view.TCP, Callers: []string{"caller/other"}}, x)
+		e.counter++
+		e.views.Deliver(&view.Service{
+			Name: "deleted", Deleted: true, Version: view.Version{Incarnation: "i", Epoch: 1, Counter: e.counter},
+		}, viewdiff.Removes, nil)
+		e.publish("empty", tcp)
+		e.publish("fewer", view.Attributes{Protocol: view.TCP, Ports: ports[:1]}, x)
+		e.publish("http", plain, x)
+		listAllBut("unlisted")
+		for name, address := range addresses {
+			await(name+" gets no new connections", func() bool { return e.connect(address).ask() != "db" })
+		}
+		for _, name := range drained {
+			await("the connection to "+name+" is closed", func() bool { return open[name].ask() == "" })
+		}
+		reported := time.Now().Add(2 * time.Second)
+		await("Envoy has reported its load again", func() bool { return time.Now().After(reported) })
+		for name, address := range addresses {
+			if e.connect(address).ask() == "db" {
+				t.Errorf("%s got a new connection after the drain time", name)
+			}
+		}
+		provideAll()
+	})
 }
 
 func TestGRPC_FollowsPortsAliasesAndSources(t *testing.T) {

@@ -246,6 +246,12 @@ func TestTCP_AddressStaysForTheDrainTime(t *testing.T) {
 		"denied": func(c *cluster, _ *client, _ string) {
 			c.publish("a", view.Attributes{Protocol: view.TCP, Callers: []string{"agent/m1/job"}}, endpoint(2))
 		},
+		"deleted": func(c *cluster, _ *client, _ string) {
+			c.counter++
+			c.leader.Views.Publish(&view.Service{
+				Name: "a", Deleted: true, Epoch: epoch, Version: view.Version{Incarnation: epoch.Incarnation, Epoch: epoch.Number, Counter: c.counter},
+			}, viewdiff.Removes)
+		},
 		"while the agent restarts": func(c *cluster, x *client, dir string) {
 			c.stop("agent")
 			c.publish("a", tcp, endpoint(2))
@@ -274,6 +280,14 @@ func TestTCP_AddressStaysForTheDrainTime(t *testing.T) {
 					x.acceptAll()
 					if m := x.metadata("a@tcp")["127.0.0.1"]; m["draining"] != step.want || (m == nil) != (step.want == nil) {
 						t.Errorf("after %v, the endpoints are %v", step.after, x.metadata("a@tcp"))
+					}
+					usable := x.metadata("a@tcp")
+					if len(usable) == 0 {
+						t.Errorf("after %v, the list is empty, which crashes Envoy", step.after)
+					}
+					maps.DeleteFunc(usable, func(_ string, m map[string]any) bool { return m["draining"] == true })
+					if (len(usable) == 0) != (name == "denied" || name == "deleted") {
+						t.Errorf("after %v, new connections go to %v", step.after, usable)
 					}
 				}
 			})

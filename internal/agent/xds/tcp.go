@@ -173,16 +173,24 @@ func (n *node) drainListener() *listenerv3.Listener {
 
 // tcpEndpoints returns the endpoint list of a TCP listener's cluster. Envoy forgets an endpoint's
 // connections if its locality changes, so the list has no localities.
+//
+// The list is never empty. If a failed check removes a cluster's last endpoint, Envoy keeps the empty locality,
+// and version 1.40.0 crashes in its next load report. A placeholder that gets no connections prevents that.
 func (n *node) tcpEndpoints(v *view.Service, p part, d *drain) *resource {
-	b := newAssignmentBuilder(v, p)
+	b, placeholder := newAssignmentBuilder(v, p), netip.AddrPortFrom(netip.IPv4Unspecified(), 0)
 	b.check = func(address netip.AddrPort) *endpointv3.Endpoint_HealthCheckConfig {
-		return &endpointv3.Endpoint_HealthCheckConfig{Address: n.drainSocket(), Hostname: drainHost(p.target, address)}
+		return &endpointv3.Endpoint_HealthCheckConfig{
+			Address: n.drainSocket(), Hostname: drainHost(p.target, address), DisableActiveHealthCheck: address == placeholder,
+		}
 	}
 	b.addTargets(tcpTargets(v, p.tag, n.zone))
 	for _, address := range d.addresses() {
 		if !b.listed[address] {
 			b.append(localityKey{}, destination{socket: address}, endpointState{weight: 1, draining: true})
 		}
+	}
+	if len(b.listed) == 0 {
+		b.append(localityKey{}, destination{socket: placeholder}, endpointState{weight: 1, draining: true})
 	}
 	r := b.resource()
 	r.version += d.version()
