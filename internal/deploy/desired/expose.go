@@ -129,7 +129,8 @@ func (w *Writer) claimTCPPort(ctx context.Context, tx *records.Tx, e policy.Expo
 	if err == nil && holder != "" && holder != e.Service {
 		var other policy.Exposure
 		if other, _, _, err = records.Get(ctx, w.Store, policy.KindExposure, holder); other.TCPPort == e.TCPPort {
-			return errcode.New(errcode.Invalid, "choose another port", "invalid exposure.tcpPort: service %s has port %s", holder, port).
+			// The holder is not named, because it may be outside the caller's scope.
+			return errcode.New(errcode.Invalid, "choose another port", "invalid exposure.tcpPort: another service has port %s", port).
 				WithReason("TCPPortTaken")
 		}
 	}
