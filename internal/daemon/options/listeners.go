@@ -21,7 +21,7 @@ type Listeners struct {
 	PeerAdvertise  string   `name:"peer-advertise" placeholder:"HOST:PORT" help:"Address at which peer regions reach --peer-listen. Default: that address, with this machine's IP in place of a wildcard."`
 }
 
-// Check returns an error if an option lacks another that it depends on.
+// Check returns an error if an option is out of range, or lacks another that it depends on.
 func (l Listeners) Check(proxy Proxy) error {
 	hasCertificates := len(l.TLSCerts) > 0 || l.ACMEEmail != ""
 	switch {
@@ -33,6 +33,8 @@ func (l Listeners) Check(proxy Proxy) error {
 		return errors.New("--https requires --acme-email, or --tls-cert and --tls-key")
 	case l.HTTPS == "" && (hasCertificates || l.HTTPSRedirect):
 		return errors.New("--tls-cert, --acme-email and --https-redirect require --https ADDR")
+	case slices.ContainsFunc(l.TCPPorts, func(r Range) bool { return r.Last > 65535 }):
+		return errors.New("--tcp-ports must be between 1 and 65535")
 	case l.PeerAdvertise != "" && l.PeerListen == "":
 		return errors.New("--peer-advertise requires --peer-listen ADDR")
 	case l.ProxyProtocol && len(proxy.TrustedProxies) == 0:
