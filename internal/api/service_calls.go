@@ -45,7 +45,12 @@ func (d *deps) withCalls(ctx context.Context, out *fairleadv1.ExplainServiceResp
 
 	var lines alert.List
 	for _, c := range out.GetCallees() {
-		if share := float64(c.GetErrorsPerSecond() / c.GetRequestsPerSecond()); troubled && share >= minFailingFraction && c.GetName() != name {
+		failed := float64(c.GetErrorsPerSecond())
+		share := failed / float64(c.GetRequestsPerSecond())
+		// The failed calls must be comparable to the workload's own errors in number or, because one connection
+		// or cached result can serve many requests, in share.
+		explains := 4*failed >= errors || 2*share*requests >= errors
+		if troubled && share >= minFailingFraction && explains && c.GetName() != name {
 			lines.Add("CalleeFailing", "{percent}% of its calls to {callee} fail, which may be the cause. Run `fairlead explain {callee}`.",
 				math.Round(100*share), c.GetName())
 		}

@@ -39,21 +39,25 @@ func TestExplain_BlamesCalleeOnlyIfTheServiceFails(t *testing.T) {
 	w := newFixture(t, memory.Open(memory.Options{}))
 	const ready, degraded = fairleadv1.HealthState_HEALTH_STATE_READY, fairleadv1.HealthState_HEALTH_STATE_DEGRADED
 	for name, tc := range map[string]struct {
-		state                   fairleadv1.HealthState
-		saga                    saga.State
-		ownErrors, calleeErrors float64
-		want                    bool
+		state                     fairleadv1.HealthState
+		saga                      saga.State
+		ownErrors                 float64 // of 100 requests
+		calleeCalls, calleeErrors float64
+		want                      bool
 	}{
-		"tolerated failures": {ready, "", 1, 50, false},
-		"errors":             {ready, "", 10, 50, true},
-		"unhealthy":          {degraded, "", 0, 50, true},
-		"stuck deploy":       {ready, saga.Running, 0, 50, true},
-		"healthy callee":     {degraded, saga.Running, 50, 1, false},
+		"tolerated failures":     {ready, "", 1, 100, 50, false},
+		"errors":                 {ready, "", 10, 100, 50, true},
+		"unhealthy":              {degraded, "", 0, 100, 50, true},
+		"stuck deploy":           {ready, saga.Running, 0, 100, 50, true},
+		"healthy callee":         {degraded, saga.Running, 50, 100, 1, false},
+		"too few to explain":     {degraded, "", 47, 16, 1, false},
+		"many calls per request": {ready, "", 47, 1000, 60, true},
+		"few connections":        {ready, "", 100, 1, 1, true},
 	} {
 		w.configure(func(c *Config) {
 			c.Diagnostics = &fakeDiscovery{
 				incoming: []outcome.RecentCalls{calls("gateway/g", "api", 100, tc.ownErrors, 0)},
-				outgoing: []outcome.RecentCalls{calls("service/api", "db", 100, tc.calleeErrors, 0), calls("service/api", "api", 1, 1, 0)},
+				outgoing: []outcome.RecentCalls{calls("service/api", "db", tc.calleeCalls, tc.calleeErrors, 0), calls("service/api", "api", 1, 1, 0)},
 			}
 		})
 		var s service.Snapshot

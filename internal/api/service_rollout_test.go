@@ -5,6 +5,7 @@ import (
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/deploy/state"
 	"github.com/fairlead-platform/fairlead/internal/store/memory"
 )
 
@@ -34,5 +35,22 @@ func TestGetRollout_IsNeverOlderThanTheStore(t *testing.T) {
 		if r := resp.GetRollout(); r.GetRevision() != stored.Revision || r.GetStep() != 1 || r.GetPercent() != 25 || r.GetWaiting() != tc.live {
 			t.Errorf("%s: rollout = %v, want step 1 of %s at 25%%, with live status: %t", name, r, stored.Revision, tc.live)
 		}
+	}
+}
+
+func TestCheck_IsUnfinishedUntilTheSplitIsRequestedAgain(t *testing.T) {
+	w := newFixture(t, memory.Open(memory.Options{}))
+	w.mustDeploy(&fairleadv1.DeployRequest{Service: "hello"})
+	c := service.Catalog{
+		Service: "hello", ObservedGeneration: 1,
+		Rollout: service.Rollout{Revision: "hello-00002", Phase: service.PhaseConfirming, CheckedAt: 100, CheckGeneration: 1},
+	}
+	w.put(service.KindCatalog.Name, "hello", c)
+	if got := state.ProgressState(service.Desired{Generation: 1}, c, nil); got != "deploying" {
+		t.Errorf("the rollout is %s, want deploying", got)
+	}
+	latest := []*fairleadv1.TrafficTarget{{Revision: service.LatestRevision, Percent: 100}}
+	if r, err := w.services.SetTraffic(w.ctx, &fairleadv1.SetTrafficRequest{Service: "hello", Traffic: latest}); err != nil || r.GetGeneration() != 2 {
+		t.Errorf("got %v, %v; want generation 2", r, err)
 	}
 }

@@ -47,6 +47,9 @@ func TestDescribePlaintext(t *testing.T) {
 			s.Desired.Value.Template.Handover = service.HandoverExclusive
 			s.Revisions[0].Value.Template.Handover = service.HandoverExclusive
 		}, view.Endpoint{Revision: "web-00001"}, "RedeployNeeded"},
+		"being checked": {func(s *service.Snapshot) {
+			s.Catalog.Value.Rollout = service.Rollout{Revision: "web-00001", Phase: service.PhaseConfirming}
+		}, view.Endpoint{Revision: "web-00001"}, "RedeployPending"},
 		"kept for rollback": {func(s *service.Snapshot) { switched(s); s.Catalog.Value.Warm = "web-00001" }, view.Endpoint{MTLS: true}, "PlaintextRevision"},
 		"other source":      {switched, view.Endpoint{}, "PlaintextSource"},
 		"done":              {switched, view.Endpoint{MTLS: true}, ""},

@@ -31,6 +31,7 @@ type rolloutFixture struct {
 	observed time.Time
 	busy     time.Duration // with requests, until observed
 	health   rolloutHealth
+	compared canary.Key // the latest comparison
 }
 
 type rolloutHealth struct {
@@ -96,6 +97,9 @@ func (r *rolloutFixture) observe() (rolloutHealth, uint64) {
 // Compare finds a regression only while the gateway sends requests to both revisions.
 func (r *rolloutFixture) Compare(k canary.Key, o canary.Options) canary.Result {
 	h, n := r.observe()
+	r.mu.Lock()
+	r.compared = k
+	r.mu.Unlock()
 	out := canary.Result{Compared: n, Revision: canary.Summary{Requests: n}, Baseline: canary.Summary{Requests: n}, BothFailing: h.bothFailing, Undecided: h.undecided, Dissenter: h.dissenter}
 	switch {
 	case r.share(k.Revision) == 0 || r.share(k.Baseline) == 0:
@@ -532,6 +536,80 @@ func TestAutoRollback_UndecidedCheckIsNotVerified(t *testing.T) {
 		r.awaitShare(5*time.Second, rev2, 100)
 		r.wantAlert(service.ReasonSuspected, true)
 	})
+}
+
+// startCheck deploys a release that is suspected. Its baseline takes 10 s to start, and has no traffic yet.
+func (r *rolloutFixture) startCheck() {
+	r.releaseAndServe("two")
+	r.breakRelease("one", hosttest.Behaviour{ReadyAfter: 10 * time.Second})
+	r.hosts.Kill(r.live(rev1)[0].ID)
+	time.Sleep(time.Second)
+	r.set(rolloutHealth{undecided: true})
+	r.awaitStatus(5*time.Second, service.PhaseConfirming, "ErrorRateRegression")
+	r.awaitShare(0, rev2, 100)
+}
+
+func TestAutoRollback_CheckComparesOnlyOnceTheBaselineServes(t *testing.T) {
+	withRollout(t, 1, nil, func(r *rolloutFixture) {
+		comparison := func() canary.Key {
+			r.leader.Rollout("hello")
+			r.mu.Lock()
+			defer r.mu.Unlock()
+			return r.compared
+		}
+		r.startCheck()
+		before := comparison()
+		if r.awaitShare(20*time.Second, rev1, 10); comparison() == before {
+			t.Errorf("the comparison %+v did not start again", before)
+		}
+	})
+}
+
+func TestAutoRollback_TrafficCommandEndsACheck(t *testing.T) {
+	for name, share := range map[string]int{"while the baseline starts": 0, "while it serves": 10} {
+		t.Run(name, func(t *testing.T) {
+			withRollout(t, 1, nil, func(r *rolloutFixture) {
+				r.startCheck()
+				r.awaitShare(20*time.Second, rev1, share)
+				r.update("hello", func(d service.Desired) (service.Desired, error) { return service.EndCheck(d), nil })
+				r.awaitStatus(5*time.Second, service.PhaseWatching, service.ReasonSuspected)
+				for range 6 {
+					time.Sleep(5 * time.Second)
+					r.awaitShare(0, rev2, 100)
+				}
+				if got, want := r.catalog("hello").ObservedGeneration, r.desired("hello").Generation; got != want {
+					t.Errorf("generation %d is applied, want %d", got, want)
+				}
+				r.set(rolloutHealth{bad: rev2}) // it is still watched
+				r.awaitStatus(time.Minute, service.PhaseRolledBack, "ErrorRateRegression")
+			})
+		})
+	}
+}
+
+func TestAutoRollback_ReturnsToPlaintextOnlyFromTheFirstMTLSRelease(t *testing.T) {
+	for name, releases := range map[string][]string{"first": {"two"}, "later": {"two", "three"}} {
+		t.Run(name, func(t *testing.T) {
+			withRollout(t, 1, nil, func(r *rolloutFixture) {
+				for i, release := range releases {
+					if err := r.tryRelease(release, func(e *service.DeployEdit) { e.Template.MTLS = true }); err != nil {
+						t.Fatal(err)
+					}
+					r.awaitShare(15*time.Second, []string{rev2, rev3}[i], 100)
+				}
+				r.set(rolloutHealth{undecided: true})
+				check := r.awaitStatus(15*time.Second, service.PhaseConfirming, "ErrorRateRegression")
+				r.set(rolloutHealth{bad: check.Revision})
+				end := r.awaitStatus(15*time.Second, service.PhaseRolledBack, "ErrorRateRegression")
+				for _, s := range []service.RolloutStatus{check, end} {
+					want, fallback := []string{rev1, rev2}[len(releases)-1], r.catalog("hello").Verified
+					if s.Baseline != want || fallback != want || strings.Contains(s.Message, "plaintext") != (want == rev1) {
+						t.Errorf("got the baseline %s, the fallback %s and %q; want %s", s.Baseline, fallback, s.Message, want)
+					}
+				}
+			})
+		})
+	}
 }
 
 func TestAutoRollback_SuspectedRevisionIsNoBaseline(t *testing.T) {

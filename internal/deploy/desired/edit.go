@@ -76,7 +76,10 @@ func (w *Writer) SetTraffic(ctx context.Context, r Request, split []service.Targ
 			}
 		}
 		if err == nil && next.Generation == c.oldState.Generation {
-			return next, s.checkTrafficInEffect(next)
+			if len(split) == 0 || s.catalog.Rollout.Phase != service.PhaseConfirming {
+				return next, s.checkTrafficInEffect(next)
+			}
+			next = service.EndCheck(next)
 		}
 		c.action += " " + formatTraffic(next)
 		return next, err

@@ -240,6 +240,10 @@ func (j *judge) explain(reason alert.Reason, format string, args ...any) service
 func (j *judge) enter(phase service.Phase, reason alert.Reason, format string, args ...any) service.Rollout {
 	r := j.Rollout
 	r.Phase, r.Reason, r.Message = phase, reason, fmt.Sprintf(format, args...)
+	returning := phase == service.PhaseConfirming || phase == service.PhaseRollingBack || phase == service.PhaseRolledBack
+	if returning && j.revision(j.Revision).Template.MTLS && !j.revision(j.Baseline).Template.MTLS {
+		r.Message += " " + j.Baseline + " has no mTLS, so its traffic is plaintext."
+	}
 	return r
 }
 

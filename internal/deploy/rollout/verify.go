@@ -143,7 +143,7 @@ func (j *judge) watch() service.Rollout {
 			}
 			j.setWorking(j.Revision, false)
 			share := min(confirmShare, requested/2)
-			j.Checks, j.CheckedAt, j.Percent = j.Checks+1, requested, requested-share
+			j.Checks, j.CheckedAt, j.CheckGeneration, j.Percent = j.Checks+1, requested, j.s.Desired.Value.Generation, requested-share
 			return j.enter(service.PhaseConfirming, alert.Reason(j.suspicion), "%s may have regressed. Sending %d%% of the traffic to %s to compare them.",
 				j.Revision, share, j.Baseline)
 		}
@@ -280,7 +280,8 @@ func (j *judge) urgency() int {
 
 // confirm compares a suspected revision with the baseline, which has a small share for that purpose.
 func (j *judge) confirm() service.Rollout {
-	j.compare(j.Checks)
+	// Errors from before the baseline had traffic have nothing to be compared with, and would only prolong the check.
+	j.compare(fmt.Sprint(j.Checks, j.Serving(j.Baseline) > 0))
 	if reason, cause := j.failure(); reason != "" {
 		return j.rollBack(reason, cause)
 	}
@@ -296,7 +297,7 @@ func (j *judge) confirm() service.Rollout {
 		if a.Dissenter != "" {
 			j.Message = j.suspected(j.doubt()).Message
 		} else if j.Serving(j.Baseline) == 0 {
-			j.Message = fmt.Sprintf("%s may have regressed. Waiting for %s to become ready, to compare them.", j.Revision, j.Baseline)
+			return j.explain(j.Reason, "%s may have regressed. Waiting for %s to become ready, to compare them.", j.Revision, j.Baseline)
 		}
 		return j.Rollout
 	}

@@ -91,8 +91,10 @@ func (d Desired) WithMTLS(c Catalog, revs []Revision) (Desired, error) {
 		return d, naming.Invalidf("", "its traffic is pinned (%s)", d.PinnedTrafficText())
 	case newest.Template.MTLS:
 		return d, naming.Invalidf("", "%s has mTLS, but failed or was rolled back", newest.Name)
-	case c.Latest == "" || d.Paused || d.rolloutPending(c, revs) || c.Rollout.SetsTraffic():
+	case c.Latest == "" || d.rolloutPending(c, revs):
 		return d, naming.Invalidf("", "its last deploy has not succeeded")
+	case d.Paused || c.Rollout.SetsTraffic():
+		return d, naming.Invalidf("", "its rollout is paused or unfinished")
 	case d.Template.Exclusive():
 		return d, naming.Invalidf("", "its exclusive handover would interrupt it")
 	}

@@ -75,6 +75,8 @@ type Rollout struct {
 	// Revision had before the last of them.
 	Checks    int `json:"checks,omitempty"`
 	CheckedAt int `json:"checkedAt,omitempty"`
+	// CheckGeneration is the generation of the desired state when the last check began.
+	CheckGeneration int32 `json:"checkGeneration,omitempty"`
 	// BaselineUnfit is set once a check has shown that the baseline cannot serve the current requests.
 	BaselineUnfit bool `json:"baselineUnfit,omitempty"`
 	// ExitsBefore holds the unexpected exits of each slot of both revisions when the rollout began.

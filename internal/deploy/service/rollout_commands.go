@@ -114,6 +114,13 @@ func Promote(d Desired, c Catalog, revs []Revision, sagas []saga.Record, full bo
 	return next, r.Target(), nil
 }
 
+// EndCheck returns a desired state that requests d's traffic split again, which ends [PhaseConfirming].
+func EndCheck(d Desired) Desired {
+	next := d.nextGenerationSameRollout(Author{})
+	next.TrafficGeneration = next.Generation
+	return next
+}
+
 // abortRollout returns a desired state that rolls back an unfinished canary, slow start or surge-limited
 // rollout. ok is false if there is none, or a newer deploy is to be aborted instead.
 func (d Desired) abortRollout(c Catalog, revs []Revision) (_ Desired, ok bool, _ error) {

@@ -122,11 +122,13 @@ func (s Releases) AwaitsVerification(revision string) bool {
 
 // Fallback returns the revision that a new one would be rolled back to: the last verified one while the serving
 // revision awaits verification. Otherwise it is the serving revision, which is verified, is the service's first,
-// or was chosen by an operator. A later release never brings back an account that the serving one gave up.
+// or was chosen by an operator. A later release never brings back an account, or plaintext, that the serving
+// one gave up.
 func (s Releases) Fallback() string {
 	c := s.Catalog.Value
-	account := s.Revision(c.Verified).Value.Template.Account()
-	if s.AwaitsVerification(c.baseline()) && (account == "" || account == s.Revision(c.baseline()).Value.Template.Account()) {
+	verified, serving := s.Revision(c.Verified).Value.Template, s.Revision(c.baseline()).Value.Template
+	account := verified.Account()
+	if s.AwaitsVerification(c.baseline()) && (account == "" || account == serving.Account()) && (verified.MTLS || !serving.MTLS) {
 		return c.Verified
 	}
 	return c.baseline()
@@ -179,10 +181,10 @@ func (v RolloutView) Serving(revision string) int {
 }
 
 // InEffect reports whether Percent limits the revision's share. A split that an operator requests
-// replaces the steps, but stops a rollback only if that has failed.
+// replaces the steps and ends a check, but stops a rollback only if that has failed.
 func (v RolloutView) InEffect() bool {
 	return v.Phase == PhaseRollingBack && !v.Overruled() || v.Phase == PhaseProgressing && v.Requested() == 100 ||
-		v.Phase == PhaseConfirming && v.Requested() == v.CheckedAt
+		v.Phase == PhaseConfirming && v.Requested() == v.CheckedAt && v.s.Desired.Value.TrafficGeneration <= v.CheckGeneration
 }
 
 // rollbackStalled reports whether the rollout is being rolled back, and its baseline has failed to take the

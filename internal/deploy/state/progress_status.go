@@ -49,8 +49,7 @@ func ProgressState(d service.Desired, c service.Catalog, sagas []saga.Record) st
 	case current && (r.State == saga.Failed || r.State == saga.Waiting), blocked,
 		c.Latest == "" && d.AbortedGeneration > 0: // the first deploy was aborted
 		return "failed"
-	case c.ObservedGeneration < d.Generation || current && r.Open(),
-		c.Rollout.Phase == service.PhaseProgressing, c.Rollout.Phase == service.PhaseRollingBack:
+	case c.ObservedGeneration < d.Generation || current && r.Open(), c.Rollout.SetsTraffic():
 		return "deploying"
 	}
 	return "complete"

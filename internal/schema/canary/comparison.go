@@ -13,6 +13,9 @@ const (
 	minContrary = 100
 	// soleCallerTicks is how long other callers have to appear before one workload decides alone.
 	soleCallerTicks = 5
+	// currentTicks is how long a group is a current caller after its last request. It is also how long
+	// current callers have to reach the revision before one workload can reject it.
+	currentTicks = 60
 	// minWitnessed is how often the other groups must call each revision before the largest workload counts.
 	minWitnessed = 3
 	// A group is active with minActivity requests in about the last activityTicks.
@@ -41,6 +44,8 @@ type groupComparison struct {
 	reported               uint64  // the size of total at the last tick
 	fresh                  bool    // the last tick had requests
 	activity               float64 // requests, decayed over activityTicks
+	currentFor             int     // ticks until the group is no longer a current caller
+	served                 bool    // the revision has served one of its requests
 	recent, recentBaseline recentRate
 	paired, pairedBaseline uint64 // requests in windows with both revisions
 	trend                  trend
@@ -58,6 +63,7 @@ func (g *groupComparison) tick(test latencyTest) {
 	size := g.total.revision.size() + g.total.baseline.size()
 	g.activity = g.activity*(1-1.0/activityTicks) + float64(size-g.reported)
 	g.fresh, g.reported = size > g.reported, size
+	g.currentFor--
 	g.silence.tick()
 	g.silent, g.hangs = g.silence.regression(test.firstSlow), g.silence.hangs(test.firstSlow)
 	if g.window.revision.size()+g.window.baseline.size() >= minWindow {
@@ -98,6 +104,8 @@ func (g *groupComparison) hasSigns() bool {
 	return g.errors.level > none || slow || g.silent != "" || g.hangs || g.trend.leaning() || g.rejecting()
 }
 
+func (g *groupComparison) current() bool { return g.currentFor > 0 }
+
 func (g *groupComparison) slower() bool { return g.latency.level == conclusive }
 
 func (g *groupComparison) rejecting() bool { return g.mix.revisionRejects(rejectionMargin) }
@@ -137,14 +145,16 @@ type comparison struct {
 	countedLargest uint64
 }
 
-// newComparison starts a comparison. It takes over the service's recent callers, the revision's
+// newComparison starts a comparison. It takes over the service's current callers, the revision's
 // unanswered requests, and a suspicion that one workload has raised alone.
-func newComparison(key Key, past map[string]groups[history], w *watch) *comparison {
+func newComparison(key Key, past map[string]groups[history], w *watch, now int) *comparison {
 	c := &comparison{key: key, groups: groups[groupComparison]{}}
-	for _, callers := range past {
+	for revision, callers := range past {
 		for name, h := range callers {
-			if name != Relayed && h.idle <= recentAgings {
-				c.groups.findOrAdd(name)
+			if left := h.calledAt + currentTicks - now; name != Relayed && left > 0 {
+				g := c.groups.findOrAdd(name)
+				g.currentFor = max(g.currentFor, left)
+				g.served = g.served || revision == key.Revision && h.requests > h.errors
 			}
 		}
 	}
@@ -172,12 +182,14 @@ func (c *comparison) add(revision string, name Group, counts Counts) {
 		g.total.revision.merge(&x)
 		g.mix.revision.add(&x)
 		g.silence.addRevision(counts)
+		g.currentFor, g.served = currentTicks, g.served || x.requests > x.errors
 	case c.key.Baseline:
 		g := c.groups.findOrAdd(name)
 		g.window.baseline.merge(&x)
 		g.total.baseline.merge(&x)
 		g.mix.baseline.add(&x)
 		g.silence.addBaseline(counts)
+		g.currentFor = currentTicks
 	}
 }
 
@@ -198,7 +210,7 @@ func (c *comparison) tick(firstSlow int, http bool) {
 		fresh = fresh || g.fresh
 	}
 	c.count()
-	if regressed, ok := c.quorum((*groupComparison).conclusive); ok && fresh {
+	if regressed, ok := c.quorum((*groupComparison).conclusive); fresh && (ok || c.decidesAlone(regressed, c.reliesOnRevision)) {
 		c.conclude(regressed)
 		return
 	}
@@ -208,7 +220,7 @@ func (c *comparison) tick(firstSlow int, http bool) {
 	c.result.BaselineUnfit = c.baselineUnfit()
 	convinced, _ := c.quorum(func(g *groupComparison) bool { return g.convinced })
 	c.result.Undecided, c.result.Dissenter = len(convinced) > 0 || c.undecided(), ""
-	if len(convinced) == 1 && convinced[0] != Gateways && len(c.groups) > 1 {
+	if len(convinced) == 1 && convinced[0] != Gateways && c.anyOther(convinced[0], (*groupComparison).current) {
 		c.result.Dissenter = string(convinced[0])
 	}
 }
@@ -224,12 +236,29 @@ func (c *comparison) baselineUnfit() bool {
 	return len(objecting) == 0
 }
 
-// hasSoleCaller reports whether only one group has called the service, during the comparison and in the
-// minutes before it.
-func (c *comparison) hasSoleCaller() bool { return len(c.groups) == 1 && c.ticks >= soleCallerTicks }
+// reliesOnRevision reports whether a group keeps another from rejecting the revision alone. It must be a
+// current caller that the revision has served, or that has had too little time to try it.
+func (c *comparison) reliesOnRevision(g *groupComparison) bool {
+	return g.current() && (g.served || c.ticks < currentTicks && g.total.revision.size() < minWitnessed)
+}
+
+// decidesAlone reports whether names is a single group, and no other one has a say.
+func (c *comparison) decidesAlone(names []Group, hasSay func(*groupComparison) bool) bool {
+	return len(names) == 1 && c.ticks >= soleCallerTicks && !c.anyOther(names[0], hasSay)
+}
+
+// anyOther reports whether a group other than the given one satisfies a condition.
+func (c *comparison) anyOther(than Group, condition func(*groupComparison) bool) bool {
+	for name, g := range c.groups {
+		if name != than && condition(g) {
+			return true
+		}
+	}
+	return false
+}
 
 // quorum returns the groups that satisfy a condition, and whether they suffice for a decision: they are
-// the gateways, several workloads, or the sole caller.
+// the gateways, several workloads, or the only current caller.
 func (c *comparison) quorum(condition func(*groupComparison) bool) (names []Group, ok bool) {
 	for name, g := range c.groups {
 		if condition(g) {
@@ -240,7 +269,7 @@ func (c *comparison) quorum(condition func(*groupComparison) bool) (names []Grou
 		return []Group{Gateways}, true
 	}
 	slices.Sort(names)
-	return names, len(names) > 1 || len(names) == 1 && c.hasSoleCaller()
+	return names, len(names) > 1 || c.decidesAlone(names, (*groupComparison).current)
 }
 
 // undecided reports whether some group sees signs of a regression and is not overruled. The gateways, or

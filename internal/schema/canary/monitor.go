@@ -15,14 +15,13 @@ const (
 	agingTicks, agingRequests = 60, 1000
 	// maxIdleAgings is how many times agingTicks the history of an idle revision is kept.
 	maxIdleAgings = 30
-	// recentAgings is how many times agingTicks a group still counts as a caller when a comparison starts.
-	recentAgings = 10
 )
 
 // history holds one group's recent requests to one revision.
 type history struct {
 	sample
-	idle int // agings since the last request
+	idle     int // agings since the last request
+	calledAt int // the tick of the last request
 }
 
 // Monitor analyzes the revisions of one service. Without a rollout, it only sums recent requests. The zero
@@ -67,12 +66,13 @@ func (m *Monitor) AddBreakdown(revision string, g Group, c Counts) {
 		m.last, m.lastRevision, m.lastGroup = m.past[revision].findOrAdd(g), revision, g
 	}
 	m.last.add(c)
-	m.last.idle = 0
+	m.last.idle, m.last.calledAt = 0, m.ticks
 	if m.comparison != nil && g != Relayed {
 		m.comparison.add(revision, g, c)
 	}
 	if w := m.watches[revision]; w != nil {
 		watched := w.groups.findOrAdd(g)
+		watched.calledAt = m.ticks
 		watched.window.add(c)
 		watched.silence.addRevision(c)
 	}
@@ -132,7 +132,7 @@ func (m *Monitor) age() {
 func (m *Monitor) Compare(key Key, o Options) Result {
 	w := m.watches[key.Revision]
 	if m.comparison == nil || m.comparison.key != key {
-		m.comparison = newComparison(key, m.past, w)
+		m.comparison = newComparison(key, m.past, w, m.ticks)
 	}
 	if w != nil && w.raised {
 		w.check = m.comparison

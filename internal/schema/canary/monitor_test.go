@@ -89,7 +89,6 @@ func TestCompare(t *testing.T) {
 		"gateways reject":           {traffic{"a": flood, Gateways: {broken, good}}, Result{Regression: ErrorRate}},
 		"false shared failure":      {traffic{"a": {broken, broken}, Gateways: {good, good}}, Result{Compared: 1200}},
 		"flood cannot pass a step":  {traffic{"a": flood, Gateways: {{}, served(1, 0, ms)}}, Result{}},
-		"gateways have yet to see":  {traffic{"a": {broken, good}, Gateways: {{}, served(1, 0, ms)}}, Result{Undecided: true, Dissenter: "a"}},
 		"busy workload, few others": {traffic{"a": {good, good}, Gateways: {served(1, 0, ms), served(1, 0, ms)}}, Result{Compared: 1260}},
 		"relayed sums are ignored":  {traffic{Relayed: {broken, good}}, Result{}},
 	} {
@@ -267,17 +266,68 @@ func TestCompare_DissentLastsUntilTheWorkloadRefutesIt(t *testing.T) {
 	}
 }
 
-func TestCompare_QuietCallerStillCounts(t *testing.T) {
-	one, lying := served(1, 0, 0), traffic{"a": {broken, good}}
-	var during, before Monitor
-	traffic{Gateways: {one, one}, "a": {broken, good}}.compare(&during, 3)
-	traffic{Gateways: {{}, one}}.feed(&before, 1, view.SlowThreshold{})
-	traffic{}.feed(&before, 300, view.SlowThreshold{})
-	for name, m := range map[string]*Monitor{"during": &during, "before": &before} {
-		lying.compare(m, 200)
-		if r := (traffic{}).compare(m, 200); r.Regression != "" || r.Dissenter != "a" {
-			t.Errorf("gateways called %s the comparison: got %+v, want only a dissent", name, r)
+// The workload "web" fails at the new revision only. Each case adds a second caller to an ordinary deploy.
+func TestCompare_OnlyCurrentCallersOfTheRevisionBlockARollback(t *testing.T) {
+	const deployAt, checkAt, never = 200, 210, 0
+	ok, failed := served(1, 0, time.Millisecond), served(1, 1, 0)
+	for name, c := range map[string]struct {
+		calls              [2]Counts
+		first, last, every int // seconds
+		rejectedAfter      int // seconds of the comparison, to within 5
+	}{
+		"finished before the deploy":  {[2]Counts{1: ok}, 20, 20, 1, 5},
+		"finished just before it":     {[2]Counts{1: ok}, 180, 180, 1, 30},
+		"tested the new revision":     {[2]Counts{ok}, 205, 205, 1, 55},
+		"finishes during the check":   {[2]Counts{ok, ok}, 205, 300, 1, 150},
+		"calls only the baseline":     {[2]Counts{1: ok}, 0, 1000, 1, 60},
+		"fails too, but seldom calls": {[2]Counts{failed}, 200, 1000, 5, 10},
+		"uses the revision":           {[2]Counts{ok, ok}, 200, 1000, 1, never},
+		"uses it about once a minute": {[2]Counts{ok}, 205, 1000, 55, never},
+	} {
+		for _, second := range []Group{"job", Gateways} {
+			var m Monitor
+			var r Result
+			now := 0
+			for ; now < 600 && r.Regression == ""; now++ {
+				web := [2]Counts{1: good}
+				if now >= checkAt {
+					web, r = [2]Counts{broken, good}, m.Compare(key, Options{})
+				} else if now >= deployAt {
+					web = [2]Counts{broken}
+					m.Suspect("new", "old", Options{})
+				}
+				tr := traffic{"web": web}
+				if now >= c.first && now <= c.last && (now-c.first)%c.every == 0 {
+					tr[second] = c.calls
+				}
+				tr.feed(&m, 1, view.SlowThreshold{})
+			}
+			if c.rejectedAfter == never && (r.Regression != "" || r.Dissenter != "web") {
+				t.Errorf("%s %s: got %+v, want only a dissent", second, name, r)
+			} else if late := now - checkAt - c.rejectedAfter; c.rejectedAfter != never && (r.Regression != ErrorRate || late < 0 || late > 5) {
+				t.Errorf("%s %s: got %+v after %d s, want a regression after %d s", second, name, r, now-checkAt, c.rejectedAfter)
+			}
 		}
+	}
+}
+
+func TestCompare_CallerOfASmallCanaryKeepsItsSay(t *testing.T) {
+	var m Monitor
+	one := served(1, 0, 0)
+	traffic{Gateways: {one, one}, "a": {broken, good}}.compare(&m, 1)
+	if r := (traffic{Gateways: {{}, one}, "a": {broken, good}}).compare(&m, 200); r.Regression != "" || r.Dissenter != "a" {
+		t.Errorf("got %+v, want only a dissent", r)
+	}
+}
+
+func TestSuspect_FinishedJobDoesNotMuteTheOnlyCaller(t *testing.T) {
+	var m Monitor
+	failing := traffic{"web": {broken, {}}}
+	traffic{"job": {served(1, 0, 0), {}}}.suspect(&m, 1)
+	failing.suspect(&m, 10)
+	traffic{"web": {good, good}}.compare(&m, 60)
+	if got := failing.suspect(&m, 10); got != ErrorRate {
+		t.Errorf("suspicion after a check that found nothing = %q, want %q", got, ErrorRate)
 	}
 }
 

@@ -15,10 +15,11 @@ var defaultHistory = sample{requests: 100}
 // groupWatch compares one group's requests with the baseline's past.
 type groupWatch struct {
 	detector
-	window  sample
-	silence silence
-	mix     mix  // against the baseline's past
-	hangs   bool // the revision answers nothing, although the baseline used to answer promptly
+	calledAt int // the tick of the last request
+	window   sample
+	silence  silence
+	mix      mix  // against the baseline's past
+	hangs    bool // the revision answers nothing, although the baseline used to answer promptly
 	// alone is set once a workload has raised a suspicion that no other group shared. It is muted if its own
 	// requests then refute that, because the checks per deploy are limited and it must not use them up.
 	alone, muted bool
@@ -107,7 +108,7 @@ func (w *watch) suspicion() (kind Regression) {
 	w.applyCheck()
 	callers, objecting := 0, 0
 	for name, g := range w.groups {
-		if name != Relayed {
+		if name != Relayed && (w.askedAt-g.calledAt < currentTicks || g.suspicion() != "") {
 			callers++
 			if max(g.errors.level, g.latency.level) > none || g.hangs {
 				objecting++

@@ -183,7 +183,8 @@ func (r *run) checkRollouts(ctx context.Context) error {
 		return fmt.Errorf("cannot list the services: %w", err)
 	}
 	for _, s := range list.GetServices() {
-		if s.GetRollout() != "complete" || s.GetObservedGeneration() != s.GetGeneration() {
+		checking := s.GetRollout() == "deploying" && s.GetRolloutPhase() == "Confirming" // a fault can raise a suspicion
+		if s.GetRollout() != "complete" && !checking || s.GetObservedGeneration() != s.GetGeneration() {
 			return fmt.Errorf("%s has applied generation %d of %d, and its rollout is %s", s.GetService(), s.GetObservedGeneration(), s.GetGeneration(), s.GetRollout())
 		}
 	}
