@@ -36,6 +36,10 @@ func (w *fixture) instanceProcesses(daemons []*process) map[int]string {
 	for _, d := range daemons {
 		delete(found, d.cmd.Process.Pid)
 	}
+	hosts, _ := os.ReadDir(filepath.Join(w.data, "host")) // an agent that has been replaced still counts
+	for _, host := range hosts {
+		delete(found, w.agentPID(host.Name()))
+	}
 	return found
 }
 

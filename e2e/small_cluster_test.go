@@ -2,6 +2,7 @@ package e2e
 
 import (
 	"os"
+	"path/filepath"
 	"strconv"
 	"strings"
 	"syscall"
@@ -71,5 +72,12 @@ func (w *fixture) pidOf(service string) int {
 	if err != nil {
 		w.t.Fatalf("/pid returned %q, want a number", body)
 	}
+	return pid
+}
+
+// agentPID returns the process ID of a host's agent, or zero.
+func (w *fixture) agentPID(host string) int {
+	content, _ := os.ReadFile(filepath.Join(w.data, "host", host, "agent", "lock"))
+	pid, _ := strconv.Atoi(strings.TrimSpace(string(content)))
 	return pid
 }

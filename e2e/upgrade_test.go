@@ -234,8 +234,8 @@ func (w *fixture) checkRecordedAnswers(dir string, ignored ...string) {
 	}
 }
 
-// volatileFields depend on the gateway's port, the current time, or what the process has observed.
-var volatileFields = []string{"url", "active", "tokens", "activeTokens", "accessUntil", "defaultAccessStatus", "alertReceiverStatus"}
+// volatileFields depend on the gateway's port, the current time, or what the process has observed. Wording may change too.
+var volatileFields = []string{"message", "url", "active", "tokens", "activeTokens", "accessUntil", "defaultAccessStatus", "alertReceiverStatus"}
 
 // checkContains compares JSON values, but allows got to have additional fields.
 func checkContains(t *testing.T, path string, got, want any, ignored []string) {

@@ -7,10 +7,7 @@ import (
 	"fmt"
 	"io"
 	"net/http"
-	"os"
-	"path/filepath"
 	"slices"
-	"strconv"
 	"strings"
 	"syscall"
 	"testing"
@@ -139,13 +136,6 @@ func (w *fixture) deployCaller(name string, flags ...string) string {
 	w.t.Helper()
 	w.must(append(append([]string{"deploy", name}, flags...), "--", testapp, "-forward")...)
 	return w.status(name).Instances[0].Address
-}
-
-// agentPID returns the process ID of a host's agent, or zero.
-func (w *fixture) agentPID(host string) int {
-	content, _ := os.ReadFile(filepath.Join(w.data, "host", host, "agent", "lock"))
-	pid, _ := strconv.Atoi(strings.TrimSpace(string(content)))
-	return pid
 }
 
 // replaceAgent signals a host's agent, and waits for its successor.

@@ -43,9 +43,10 @@ type Dispatcher struct {
 	service atomic.Pointer[service]
 
 	// Only Tick uses these.
-	flushed time.Duration
-	busy    map[string]bool // the revisions that had requests at the previous tick
-	totals  [3]uint64
+	flushed  time.Duration
+	busy     map[string]bool // the revisions that had requests at the previous tick
+	totals   [3]uint64
+	refusing map[string]time.Duration // when each instance was last reported to refuse every connection
 }
 
 // unexportedMetrics stands in for the metrics that only a gateway has.
@@ -60,7 +61,7 @@ func NewDispatcher(cfg DispatcherConfig, v *view.Service) *Dispatcher {
 	}
 	g.router.handshaker, g.router.start, g.router.onRefused = cfg.MTLS, g.start, cfg.OnRefused
 	g.aborted, g.abort = context.WithCancel(context.Background())
-	d := &Dispatcher{g: g, busy: map[string]bool{}}
+	d := &Dispatcher{g: g, busy: map[string]bool{}, refusing: map[string]time.Duration{}}
 	d.SetView(v)
 	return d
 }
@@ -189,7 +190,7 @@ func (d *Dispatcher) Tick(isolated bool) (r Report) {
 	rt, now := d.g.router, time.Since(d.g.start)
 	d.g.maintain()
 	r.Rows, _ = rt.flushOutcomes(isolated, now)
-	r.Rows = slices.DeleteFunc(r.Rows, func(row *pb.InstanceOutcomes) bool { return strings.HasPrefix(row.GetInstance(), view.ActivatorPrefix) })
+	r.Rows = d.selectEvidence(r.Rows, now)
 	// A last report of zero lets the control plane tell an idle caller from one that is cut off.
 	means := map[string]float64{}
 	for revision := range d.busy {
@@ -210,6 +211,25 @@ func (d *Dispatcher) Tick(isolated bool) (r Report) {
 	r.Calls, r.Failed, r.Unroutable = calls-d.totals[0], failed-d.totals[1], unroutable-d.totals[2]
 	d.flushed, d.totals = now, [3]uint64{calls, failed, unroutable}
 	return r
+}
+
+// refusalInterval is the time between reports that an instance still refuses connections.
+const refusalInterval = 10 * time.Second
+
+// selectEvidence removes the rows of activators, and repeated refusals. Calls that wait for an instance to restart
+// keep trying its address, which would make one crash look like a revision's high error rate.
+func (d *Dispatcher) selectEvidence(rows []*pb.InstanceOutcomes, now time.Duration) []*pb.InstanceOutcomes {
+	maps.DeleteFunc(d.refusing, func(_ string, at time.Duration) bool { return now-at >= refusalInterval })
+	return slices.DeleteFunc(rows, func(row *pb.InstanceOutcomes) bool {
+		_, repeated := d.refusing[row.GetInstance()]
+		if row.GetOk() > 0 || row.GetRefused() == 0 || row.GetRefused() < row.GetFailed() {
+			repeated = false
+			delete(d.refusing, row.GetInstance())
+		} else if !repeated {
+			d.refusing[row.GetInstance()] = now
+		}
+		return repeated || strings.HasPrefix(row.GetInstance(), view.ActivatorPrefix)
+	})
 }
 
 // Close aborts all calls, and closes the connections to instances.

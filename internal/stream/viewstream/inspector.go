@@ -85,7 +85,7 @@ func (in *Inspector) ServiceSubscribers(service string) []routing.Subscription {
 	var out []routing.Subscription
 	for _, sub := range in.index.subscribers {
 		h := sub.subscriptions[service]
-		if h == nil || h.denied && in.deniedDurationLocked(sub, t, h) == 0 {
+		if h == nil || sub.isHost() || h.denied && in.deniedDurationLocked(sub, t, h) == 0 {
 			continue
 		}
 		out = append(out, routing.Subscription{
