@@ -3,7 +3,7 @@ SHELL := /bin/bash
 .DEFAULT_GOAL := build
 TOOL := go tool -modfile=tools/go.mod
 # Packages in bench/ to lint. ./fanout is omitted to avoid compiling Envoy's API.
-BENCH_PKGS := . ./backend ./grpcbackend ./queueworker
+BENCH_PKGS := . ./backend ./grpcbackend ./queueworker ./runner
 # scripts/deps.sh installs programs in these directories.
 export PATH := $(PATH):/usr/sbin:/sbin:$(or $(XDG_CACHE_HOME),$(HOME)/.cache)/fairlead-dev/bin
 # -trimpath lets several checkouts share the build cache.
