@@ -136,11 +136,11 @@ func (d *Drill) ObserveConnections(uptime time.Duration, conns []Connection) {
 	}
 	for i := range d.Participants {
 		p := &d.Participants[i]
-		if p.Reconnected {
-			continue
-		}
 		report, ok := same[Connection{Role: p.Role, Name: p.Name, Session: p.Session}]
 		switch {
+		case p.Reconnected:
+			p.Report = cmp.Or(p.Report, report) // a host's agent may reconnect after the host
+			continue
 		case ok:
 			p.Report = report
 		case fresh[[2]string{p.Role, p.Name}]:

@@ -78,8 +78,12 @@ func (rn *Runner) sinceCreated() time.Duration { return time.Since(rn.createdAt)
 
 // connections returns the connected subscribers, gateways and hosts.
 func (rn *Runner) connections() (conns []Connection) {
+	// A host stands for its agent, which cannot be seen behind a relay unless its workloads call services.
+	agents := map[string]*routing.OutageReport{}
 	for _, s := range rn.cfg.Views.Inspector.Subscribers() {
-		if s.Connected {
+		if s.Connected && s.Role == "host" {
+			agents[s.Name] = s.Outage
+		} else if s.Connected {
 			conns = append(conns, Connection{Role: s.Role, Name: s.Name, Session: s.Session, Report: s.Outage})
 		}
 	}
@@ -90,7 +94,7 @@ func (rn *Runner) connections() (conns []Connection) {
 	}
 	for _, h := range rn.cfg.Hosts() {
 		if h.Connected {
-			conns = append(conns, Connection{Role: "host", Name: h.Name})
+			conns = append(conns, Connection{Role: "host", Name: h.Name, Report: agents[h.Name]})
 		}
 	}
 	return conns
