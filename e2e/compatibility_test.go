@@ -60,7 +60,8 @@ func TestCompatibility(t *testing.T) {
 	m := &matrix{mixedRegion: newMixedRegion(t)}
 	m.sources = m.allSources()
 	for _, s := range m.sources {
-		m.must("set", "service/"+s.service, "health={check: {kind: http, path: /check}, ramp: 0, probeInterval: 1}")
+		m.must("set", "service/"+s.service, "health={check: {kind: http, path: /check}, ramp: 0, probeInterval: 1}",
+			"policy.zonePolicy=any") // or the node proxy would prefer its own zone
 		s.resize(3)
 		m.awaitRotation(s)
 		m.must("expose", s.service)

@@ -89,7 +89,9 @@ type conn struct {
 
 func dialConn(ctx context.Context, p *Pool, http2 bool) (*conn, error) {
 	tcp, err := balance.Dial(ctx, remote.Dialer{}.DialContext, p.address, p.named)
-	if err != nil {
+	if err != nil && p.mtls.Load() != nil {
+		return nil, resetAsRefusal(err)
+	} else if err != nil {
 		return nil, err
 	}
 	c := &conn{
@@ -243,12 +245,21 @@ func (m *MTLS) secure(ctx context.Context, socket net.Conn, protocol string) (c 
 	}
 	if err != nil {
 		socket.Close()
-		if errors.Is(err, syscall.ECONNRESET) || errors.Is(err, syscall.EPIPE) { // from an agent whose instance is not listening
-			return nil, nil, fmt.Errorf("%w: %w", syscall.ECONNREFUSED, err)
+		if err = resetAsRefusal(err); errors.Is(err, syscall.ECONNREFUSED) {
+			return nil, nil, err
 		}
 		return nil, nil, &HandshakeError{err}
 	}
 	return c, release, nil
+}
+
+// resetAsRefusal converts the reset with which an agent ends a new connection if its instance is not listening.
+// The reset may arrive during the handshake, or before the dial has returned.
+func resetAsRefusal(err error) error {
+	if errors.Is(err, syscall.ECONNRESET) || errors.Is(err, syscall.EPIPE) {
+		return fmt.Errorf("%w: %w", syscall.ECONNREFUSED, err)
+	}
+	return err
 }
 
 func alpn(http2 bool) string {

@@ -104,6 +104,8 @@ func (p *Pool) DialTCP(ctx context.Context, serverName string) (_ net.Conn, rele
 	socket, err := balance.Dial(ctx, remote.Dialer{}.DialContext, p.address, p.named)
 	if m := p.mtls.Load(); err == nil && m != nil {
 		return (&MTLS{cmp.Or(serverName, m.Service), m.Handshaker}).secure(ctx, socket, "")
+	} else if m != nil {
+		err = resetAsRefusal(err)
 	}
 	return socket, func() {}, err
 }
