@@ -35,10 +35,13 @@ func (w *fixture) instanceProcesses(daemons []*process) map[int]string {
 	}
 	for _, d := range daemons {
 		delete(found, d.cmd.Process.Pid)
-	}
-	hosts, _ := os.ReadDir(filepath.Join(w.data, "host")) // an agent that has been replaced still counts
-	for _, host := range hosts {
-		delete(found, w.agentPID(host.Name()))
+		// A host's current agent is a daemon too. The host may have its own mounts.
+		locks, _ := filepath.Glob(fmt.Sprintf("/proc/%d/root%s/host/*/agent/lock", d.cmd.Process.Pid, w.data))
+		for _, lock := range locks {
+			content, _ := os.ReadFile(lock)
+			pid, _ := strconv.Atoi(strings.TrimSpace(string(content)))
+			delete(found, pid)
+		}
 	}
 	return found
 }
