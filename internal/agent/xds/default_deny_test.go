@@ -21,6 +21,9 @@ func TestDefaultDeny_XDSConcealsServices(t *testing.T) {
 			c.publish("secret", underMode(authz.Deny, "agent/m1/web", "caller/web"), endpoint(1))
 			c.publish("remote", underMode(authz.Deny), endpoint(2))
 			c.publish("open", underMode(authz.Deny, authz.Everyone), endpoint(3))
+			c.publish(view.DirectoryName, view.Attributes{Directory: []view.DirectoryEntry{
+				{Name: "open"}, {Name: "remote", Callers: authz.Deny.Publish(nil)}, {Name: "secret", Callers: authz.Deny.Publish([]string{"caller/web"})},
+			}})
 			if server == "agent" {
 				c.startAgent(t.TempDir(), "leader")
 			} else {
@@ -50,6 +53,35 @@ func TestDefaultDeny_XDSConcealsServices(t *testing.T) {
 					t.Errorf("%s: %s gives\n%s\nbut an unknown name gives\n%s", server, name, got, unknown)
 				}
 			}
+		})
+	}
+}
+
+func TestDefaultDeny_ReconnectingClientLosesItsEndpoints(t *testing.T) {
+	changes := map[string]map[string][]string{
+		"workload denied": {"a": authz.Deny.Publish([]string{"agent/m1/job"})},
+		"agent denied":    {"a": authz.Deny.Publish([]string{"agent/m2"})},
+		"forgotten":       {},
+	}
+	for name, services := range changes {
+		t.Run(name, func(t *testing.T) {
+			eachVariant(t, func(t *testing.T, c *cluster, delta bool) {
+				x := startEnvoy(c, delta, t.TempDir())
+				c.stop("agent")
+				c.leader.Views.Forget("a")
+				c.publishListed(services)
+				c.startAgent(t.TempDir(), "leader")
+				x.reconnect("agent")
+				time.Sleep(10 * time.Second)
+				if x.acceptAll(); len(x.healthy("a")) != 0 {
+					t.Errorf("the client keeps %v", x.healthy("a"))
+				}
+				c.publishListed(map[string][]string{"a": nil})
+				time.Sleep(10 * time.Second)
+				if x.acceptAll(); len(x.healthy("a")) == 0 {
+					t.Errorf("after it was allowed again, the client has %v", x.resources)
+				}
+			})
 		})
 	}
 }

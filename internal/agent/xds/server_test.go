@@ -281,6 +281,7 @@ func TestOutage_DeltaClientKeepsClustersOfUnknownService(t *testing.T) {
 		x := startEnvoy(c, true, t.TempDir())
 		c.stop("agent")
 		c.leader.Views.Forget("a")
+		c.publish(view.DirectoryName, view.Attributes{Directory: []view.DirectoryEntry{{Name: "a"}}})
 		c.startAgent(t.TempDir(), "leader")
 		x.reconnect("agent")
 		time.Sleep(10 * time.Second)

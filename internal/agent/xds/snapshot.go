@@ -9,6 +9,7 @@ import (
 	"strconv"
 	"time"
 
+	endpointv3 "github.com/envoyproxy/go-control-plane/envoy/config/endpoint/v3"
 	routev3 "github.com/envoyproxy/go-control-plane/envoy/config/route/v3"
 
 	"github.com/fairlead-platform/fairlead/internal/agent/downstream"
@@ -83,6 +84,19 @@ func (s *snapshot) anyIn(state downstream.State) bool {
 	return false
 }
 
+// gone reports whether a service does not exist for the client. A new leader sends no view for a while
+// either, so only the directory can tell. A concealed service is gone like any unknown name.
+func (s *snapshot) gone(name string) bool {
+	svc, lister := s.services[name], s.services[view.DirectoryName]
+	return svc != nil && svc.state == downstream.NotFound && lister != nil && lister.view != nil &&
+		!slices.ContainsFunc(s.directory, func(e view.DirectoryEntry) bool { return e.Name == name && s.reveals(e) })
+}
+
+// reveals reports whether the client may know that a service exists.
+func (s *snapshot) reveals(e view.DirectoryEntry) bool {
+	return s.node.identity.MayCall(e) || !authz.IsConcealed(e.Callers)
+}
+
 // unalias replaces an alias in t with its service. The service is empty if the client must not know of one.
 func (s *snapshot) unalias(t target) target {
 	if !t.isAlias() {
@@ -91,7 +105,7 @@ func (s *snapshot) unalias(t target) target {
 	alias := t.service
 	t.service = ""
 	for _, e := range s.directory {
-		if slices.Contains(e.Aliases, alias) && (s.node.identity.MayCall(e) || !authz.IsConcealed(e.Callers)) {
+		if slices.Contains(e.Aliases, alias) && s.reveals(e) {
 			t.service = e.Name
 		}
 	}
@@ -389,6 +403,8 @@ func (s *snapshot) endpoints(name string, t target) *resource {
 	svc := s.services[t.service]
 	p, current := s.lists[name]
 	switch {
+	case s.gone(t.service): // the client may have its addresses from an earlier stream
+		return newResource(&endpointv3.ClusterLoadAssignment{ClusterName: name}, t.service)
 	case !svc.known(), !current && (s.clustered[t] || name != t.String()):
 		return nil
 	case !current:

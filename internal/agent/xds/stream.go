@@ -208,6 +208,9 @@ func (s *stream) trackServices() {
 		}
 	}
 	delete(needed, "") // a listener's routes, or an unknown alias
+	if s.missesEndpoints() {
+		needed[view.DirectoryName] = true
+	}
 	for name := range s.services {
 		if !needed[name] {
 			s.client.Unsubscribe(name)
@@ -221,6 +224,16 @@ func (s *stream) trackServices() {
 		}
 	}
 	s.routesChanged = true
+}
+
+// missesEndpoints reports whether the client asks for the endpoints of a service that may be gone.
+func (s *stream) missesEndpoints() bool {
+	for _, t := range s.watches[eds].names {
+		if svc := s.services[t.service]; svc != nil && svc.state == downstream.NotFound {
+			return true
+		}
+	}
+	return false
 }
 
 // refreshViews updates the views, and returns the services whose view or state changed. complete is false if
@@ -258,6 +271,10 @@ func (s *stream) refreshViews() (changed []string, complete bool) {
 // subscription.
 func (s *stream) refresh() (complete bool) {
 	changed, complete := s.refreshViews()
+	if s.routesChanged && s.services[view.DirectoryName] == nil && s.missesEndpoints() {
+		s.trackServices()
+		changed, complete = s.refreshViews()
+	}
 	for slices.Contains(changed, view.DirectoryName) && s.services[view.DirectoryName].view != nil {
 		s.directory = s.services[view.DirectoryName].view.Directory
 		s.trackServices() // rebuilds all resources
