@@ -63,10 +63,14 @@ func (p *permissions) checkDomain(ctx context.Context, name, host string) error 
 // it matches. The wildcard would get their requests on any listener that does not serve them.
 func (p *permissions) checkOverlaps(ctx context.Context, host string) error {
 	check := func(other string, claim service.HostNameClaim) error {
-		if err := p.check(ctx, rbac.DeployServices, claim.Service); err != nil {
-			return fmt.Errorf("cannot use host name %s, because another service has %s: %w", host, other, err)
+		if ok, err := p.allows(ctx, rbac.DeployServices, claim.Service); ok || err != nil {
+			return err
 		}
-		return nil
+		owner := "that service"
+		if visible, _ := p.allows(ctx, rbac.ReadServices, claim.Service); visible { // it is not after an error
+			owner = claim.Service
+		}
+		return fmt.Errorf("cannot use host name %s, because another service has %s: %w", host, other, p.denied(rbac.DeployServices, "for "+owner))
 	}
 	if domain, wildcard := strings.CutPrefix(host, naming.WildcardPrefix); wildcard {
 		docs, _, err := p.store.List(ctx, store.Query{Kind: service.KindHostName.Name})

@@ -358,6 +358,12 @@ func TestAuthorize_ScopeAppliesToLeasesAndSuggestions(t *testing.T) {
 	if _, _, err := w.api.deps.state.Desired(ctx, "report"); strings.Contains(errcode.HintOf(err), "reports") {
 		t.Errorf("the hint names a service outside the scope: %s", errcode.HintOf(err))
 	}
+	w.mustDeploy(&fairleadv1.DeployRequest{Service: "payroll", HostNames: []string{"staff.example.com"}})
+	p := authorizer{store: w.api.deps.Store}.permissions(ctx)
+	if err := p.checkHostNames(ctx, "pay-api", []string{"staff.example.com"}); !errcode.HasReason(err, errcode.ReasonPermissionDenied) ||
+		strings.Contains(err.Error(), "payroll") {
+		t.Errorf("taking the host name of a service outside the scope: %v", err)
+	}
 }
 
 // logStream is a request for the logs of the service "index".
