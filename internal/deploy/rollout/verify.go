@@ -295,7 +295,8 @@ func (j *judge) confirm() service.Rollout {
 	}
 	if continues {
 		if a.Dissenter != "" {
-			j.Message = j.suspected(j.doubt()).Message
+			return j.explain(j.Reason, "%s may have regressed, and is still being compared with %s: %s. To undo it now, run `fairlead rollback %s`.",
+				j.Revision, j.Baseline, j.doubt(), j.s.Service)
 		} else if j.Serving(j.Baseline) == 0 {
 			return j.explain(j.Reason, "%s may have regressed. Waiting for %s to become ready, to compare them.", j.Revision, j.Baseline)
 		}
