@@ -18,6 +18,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"syscall"
 	"time"
 
 	"github.com/google/go-containerregistry/pkg/registry"
@@ -25,10 +26,11 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/store/postgres/postgrestest"
 )
 
-// Targets for the node proxy's memory.
+// Targets and loads for the node proxy's memory and recovery.
 const (
 	maxProxyKiB, maxConnectionKiB = 30 << 10, 24
 	idleServices, idleConnections = 50, 2000
+	agentCrashes                  = 5
 )
 
 // namesBench measures calls by name. Every load generator runs in an instance, even for the peers.
@@ -88,6 +90,9 @@ func benchNames(ctx context.Context, b *bench) (*section, error) {
 	}
 	memory, err := n.measureMemory(ctx, root)
 	if err != nil {
+		return nil, err
+	}
+	if err := n.measureRecovery(ctx, root, &memory); err != nil {
 		return nil, err
 	}
 	rootless, err := n.startHost(ctx, []string{"unshare", "--mount", "sh", "-c", asNobody, "sh"})
@@ -227,6 +232,26 @@ func (n *namesBench) measureMemory(ctx context.Context, c *cluster) (table, erro
 	t.addResult(fmt.Sprintf("each of %d idle TCP connections", idleConnections), fmt.Sprintf("%.1f KiB", each), "≤ 24 KiB", each <= maxConnectionKiB)
 	_, restartErr := c.runCLI(ctx, "restart", "process")
 	return t, errors.Join(err, restartErr)
+}
+
+// measureRecovery kills the agent, and times a call that starts just afterwards.
+func (n *namesBench) measureRecovery(ctx context.Context, c *cluster, t *table) error {
+	var slowest time.Duration
+	for range agentCrashes {
+		pid := agentPID(c)
+		if pid == 0 {
+			return errors.New("the agent is not running")
+		}
+		start := time.Now()
+		err := syscall.Kill(pid, syscall.SIGKILL)
+		err = errors.Join(err, c.await(ctx, "the next agent", func() bool { return caller{c, "process"}.hold(ctx, "http:80", 1) == nil }))
+		slowest = max(slowest, time.Since(start))
+		if err = errors.Join(err, sleep(ctx, idleFor)); err != nil {
+			return err
+		}
+	}
+	t.addResult(fmt.Sprintf("slowest of %d first calls after the agent is killed", agentCrashes), fmt.Sprintf("%.2f s", slowest.Seconds()), "≤ 1 s", slowest <= time.Second)
+	return nil
 }
 
 // startPeer runs a program with the named template, in front of a backend.
