@@ -42,7 +42,7 @@ func TestMachine_Package(t *testing.T) {
 
 	m.step("remove")
 	m.shell(`dpkg -r fairlead
-		test -z "$(find /etc/systemd -name 'fairlead*')"
+		test -z "$(find /etc/systemd/system -name 'fairlead*')"
 		test -e /var/lib/fairlead/control/store.db`)
 	m.checkNothingIsLeft()
 	m.step("done")
@@ -160,7 +160,8 @@ func (m *packageTest) checkSeparateRoles(upgrade string) {
 	m.login("fairlead")
 
 	m.step("separate roles")
-	m.configure("gateway", `listen: ":80"`)
+	m.configure("gateway", `listen: "10.0.2.15:80"`) // the node proxy needs port 80 of its own addresses
+	m.configure("agent", "proxy: true")
 	m.configure("host", "insecure-registry: "+m.registryAddress())
 	for _, role := range []string{"gateway", "host", "prober", "relay", "agent"} {
 		m.configure(role, "name: "+role+"-1")
@@ -174,6 +175,8 @@ func (m *packageTest) checkSeparateRoles(upgrade string) {
 	services := []string{"process", "container"}
 	m.await("setpriv --reuid nobody curl -fsS --unix-socket /run/fairlead-agent/agent.sock http://agent/v1/resolve/process")
 	m.shell("setpriv --reuid fairlead-gateway --regid fairlead-gateway --clear-groups test ! -r /var/lib/fairlead")
+
+	m.startCallsByName()
 
 	m.step("restart the host under load")
 	// Slow requests are nearly always in flight, and leave the machine's processor to the restarts.
@@ -198,6 +201,37 @@ func (m *packageTest) checkSeparateRoles(upgrade string) {
 		for pid in $(systemctl show --value -p MainPID fairlead@{control,gateway,host,prober,relay,agent}); do
 			test /proc/$pid/exe -ef /usr/bin/fairlead
 		done`)
+	m.awaitCallsByName()
+	m.shell("systemctl stop caller")
+}
+
+// startCallsByName follows docs/howto/agent.md for systemd-resolved, and leaves a program calling a service.
+func (m *packageTest) startCallsByName() {
+	m.step("calls by name")
+	m.shell(`install -D -m 644 <(printf '[Resolve]\nDNS=127.77.0.53\nDomains=fairlead.internal\n') /etc/systemd/resolved.conf.d/fairlead.conf
+		systemctl start systemd-resolved
+		ln -sf /run/systemd/resolve/stub-resolv.conf /etc/resolv.conf
+		busybox nslookup -type=a container.fairlead.internal | grep -F 'Address: 127.77.'
+		install -o nobody /dev/null /run/calls
+		systemd-run --unit caller --uid nobody bash -c 'while sleep 1; do curl -fsS http://process; done &>>/run/calls'`)
+	if got := m.inside("process", "/usr/bin/curl -fsS http://container"); !strings.HasPrefix(got, "container-") {
+		m.t.Errorf("on a machine with systemd-resolved, an instance's call gave: %s", got)
+	}
+	m.awaitCallsByName()
+	m.shell("systemctl restart fairlead@agent")
+	m.awaitCallsByName()
+	m.shell("systemctl kill --kill-who=main --signal=KILL fairlead@agent")
+	m.await(`test "$(systemctl show --value -p NRestarts -p SubState fairlead@agent | sort | xargs)" = "1 running"`)
+	m.awaitCallsByName()
+}
+
+// awaitCallsByName waits for further calls by that program, and checks that none has ever failed.
+func (m *packageTest) awaitCallsByName() {
+	m.t.Helper()
+	m.await(`(($(wc -l </run/calls) > ` + m.shell("wc -l </run/calls") + ` + 1))`)
+	if failures := m.shell("grep -v ^process- /run/calls || true"); failures != "" {
+		m.t.Fatalf("calls by name failed:\n%s", failures)
+	}
 }
 
 // keepsInstances checks that the same processes serve after a change, and that their host reports them.

@@ -11,7 +11,7 @@ trap 'rm -rf --one-file-system "$root"' EXIT
 umask 022
 
 packages=linux-image-cloud-amd64,systemd-sysv,udev,dbus-user-session,libpam-systemd
-packages+=,runc,slirp4netns,uidmap,busybox-static,curl,procps,zsh,fish
+packages+=,runc,slirp4netns,uidmap,busybox-static,curl,procps,zsh,fish,libnss-resolve
 
 # Download from the same Debian archive as this machine, with the same settings.
 mapfile -t archive < <(apt-get indextargets --format '$(REPO_URI)' 'Label: Debian' | sort -u | sed 1q)
@@ -22,7 +22,7 @@ INITRD=No unshare --mount mmdebstrap --mode=root --variant=apt --architectures=a
 
 echo machine >"$root/etc/hostname"
 echo '127.0.0.1 localhost machine' >"$root/etc/hosts"
-: >"$root/etc/resolv.conf"
+rm -f "$root/etc/resolv.conf" && : >"$root/etc/resolv.conf"
 
 # Port 23 runs the script that it receives, and replies with the output and the exit status. Only the test's
 # network namespace can reach it. Unlike SSH, this costs little under emulation.
@@ -40,6 +40,7 @@ ExecStart=busybox nc -ll -p 23 -e /usr/local/bin/test-shell
 WantedBy=multi-user.target
 END
 chroot "$root" systemctl --quiet enable test-shell
+chroot "$root" systemctl --quiet disable systemd-resolved
 chroot "$root" systemctl --quiet mask timers.target getty.target e2scrub_reap.service \
   systemd-udev{d,-trigger}.service systemd-udevd-{control,kernel}.socket
 
