@@ -93,14 +93,16 @@ async function healthyCluster(page) {
   sendRequests("shop");
   await Promise.all([
     fairlead("deploy", "shop", "--env", "BANNER=" + markup, "--no-auto-rollback"),
-    fairlead("deploy", "mailer", "--pool", "--", "sleep", "10000"),
+    fairlead("deploy", "mailer", "--pool", "--", "sh", "-c", "while sleep 1; do curl -so /dev/null http://shop; done"),
     fairlead("set", "billing", "endpoints=127.0.0.1:9", "health.profile.outcomes=true"),
     fairlead("job", "deploy", "report", "--tasks", "3", "--max-retries", "0", "--schedule", "0 0 29 2 *", "--", "sh", "-c", "echo done; test $FAIRLEAD_TASK_INDEX != 1"),
   ]);
   await fairlead("job", "run", "report");
   await page.getByText(/^\d\d+\/s$/).waitFor();
   await visit(page, "", "services", "mailer", "billing");
-  await visit(page, "services/shop", "service", "Requests per second", "eligible", "Memory limit");
+  await visit(page, "services/shop", "service", "Requests per second", "eligible", "Memory limit", "service/mailer");
+  await visit(page, "services/mailer", "callees", "Callees");
+  await page.getByRole("group", { name: "Callees" }).getByRole("link", { name: "shop" }).waitFor();
   await visit(page, "services/shop/instances", "instances", "serving");
   await visit(page, "services/shop/logs", "logs", markup, "shop-00002/");
   await visit(page, "services/shop/events", "events", "shop-00002");
