@@ -10,6 +10,7 @@ import (
 	"net/netip"
 	"path/filepath"
 	"sync/atomic"
+	"syscall"
 	"time"
 
 	"k8s.io/client-go/rest"
@@ -104,9 +105,17 @@ func (a *agentRole) stopProxy() {
 	if a.proxy == nil || a.p.restarting.Load() {
 		return
 	}
-	serving := a.proxy.serving() == nil
-	if a.proxy.stopAgent(); serving && a.opts.Proxy.Pods != "" { // the container would end with this process
+	serving, pid := a.proxy.serving() == nil, a.proxy.pid()
+	if a.proxy.stopAgent(); !serving {
+		return
+	}
+	if a.opts.Proxy.Pods != "" { // the container would end with this process
 		a.proxy.children.Wait()
+		return
+	}
+	// The proxy need not be a child of this process, but must not outlive a stop of its systemd unit.
+	for deadline := time.Now().Add(2 * closeTimeout); pid > 0 && syscall.Kill(pid, 0) == nil && time.Now().Before(deadline); {
+		time.Sleep(10 * time.Millisecond)
 	}
 }
 

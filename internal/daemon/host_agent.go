@@ -150,6 +150,13 @@ func (s *agentSupervisor) start() <-chan error {
 // connection, so a machine that is merely overloaded must not cause that.
 const maxMissedBeats = 10
 
+// pid returns the ID of the latest agent's process, or zero. An agent has the lock while it has the socket.
+func (s *agentSupervisor) pid() int {
+	content, _ := os.ReadFile(s.cfg.path(fileLock))
+	pid, _ := strconv.Atoi(string(content[:max(0, len(content)-1)]))
+	return pid
+}
+
 // watch passes on the running agent's log until that should be replaced. It returns false if none answers.
 func (s *agentSupervisor) watch(ctx context.Context) bool {
 	conn, err := listen.DialUnix(ctx, s.cfg.path(fileAgentControl))
@@ -158,9 +165,7 @@ func (s *agentSupervisor) watch(ctx context.Context) bool {
 	}
 	defer conn.Close()
 	defer context.AfterFunc(ctx, func() { conn.Close() })()
-	content, _ := os.ReadFile(s.cfg.path(fileLock)) // an agent has the lock while it has the socket
-	pid, _ := strconv.Atoi(string(content[:max(0, len(content)-1)]))
-	answered := false
+	pid, answered := s.pid(), false
 	_, err = io.WriteString(conn, "GET /watch/"+s.cfg.fingerprint()+" HTTP/1.0\r\n\r\n")
 	lines := bufio.NewReader(conn)
 	for missed, line, inBody := 0, "", false; err == nil; {
