@@ -60,6 +60,13 @@ func TestAccess_ScopedDeployer(t *testing.T) {
 			t.Errorf("deploy %v: exit code %d, want 2 and %q:\n%s", args, cmd.ProcessState.ExitCode(), want, out)
 		}
 	}
+	cmd := exec.Command(fairlead, "apply", "-f", "-", "--dry-run")
+	cmd.Env = append(w.env(), "FAIRLEAD_DATA=", "FAIRLEAD_API=https://"+w.api, "FAIRLEAD_TOKEN="+token)
+	cmd.Stdin = strings.NewReader(`{apiVersion: serving.knative.dev/v1, kind: Service, metadata: {name: dev-x}, fairlead: {hostNames: [www.pay.example.com]},
+  spec: {template: {spec: {containers: [{image: registry.example.com/x}]}}}}`)
+	if out, _ := cmd.CombinedOutput(); !strings.Contains(string(out), "do not have the permission to apply") {
+		t.Errorf("a dry run that would be refused printed:\n%s", out)
+	}
 
 	var bomb bytes.Buffer
 	zip := gzip.NewWriter(&bomb)

@@ -169,11 +169,17 @@ func (cmd *applyCmd) Run(c *invocation) error {
 }
 
 func (set manifestSet) printDryRun(c *invocation, cl *client, complete, force bool) error {
-	if _, err := set.printDifferences(c, cl, false, complete, force); err != nil {
+	others, denied, err := set.dryRun(c, cl, complete, force)
+	if err == nil {
+		_, err = set.printDifferences(c, cl, false, others)
+	}
+	if err != nil {
 		return err
 	}
 	verdict := "valid"
-	if !complete {
+	if denied {
+		verdict = "well formed, but you do not have the permission to apply them"
+	} else if !complete {
 		verdict += ", but cannot be applied until the secrets and revisions above exist"
 	}
 	fmt.Fprintf(c.env.Stderr, "Dry run: the manifests are %s. Nothing was changed.\n", verdict)

@@ -39,13 +39,18 @@ func (cmd *diffCmd) Run(c *invocation) error {
 	if err != nil {
 		return err
 	}
-	changed, err := set.printDifferences(c, cl, cmd.ShowEnv, complete, true)
+	others, _, err := set.dryRun(c, cl, complete, true)
+	if err != nil {
+		return err
+	}
+	changed, err := set.printDifferences(c, cl, cmd.ShowEnv, others)
 	return cmp.Or(err, exitIf(changed, ExitFailed))
 }
 
 // dryRun has the control plane validate the set, and returns what would change besides the workloads. Unless
-// complete is set, the workloads cannot be deployed yet, and are left out.
-func (set manifestSet) dryRun(c *invocation, cl *client, complete, force bool) (diffs []manifest.Difference, _ error) {
+// complete is set, the workloads cannot be deployed yet, and are left out. denied is set if the user
+// may compare the workloads, but not apply them.
+func (set manifestSet) dryRun(c *invocation, cl *client, complete, force bool) (diffs []manifest.Difference, denied bool, _ error) {
 	req := set.request(force)
 	if req.DryRun = true; !complete {
 		req.Deploys, req.Jobs, req.Prune = nil, nil, false
@@ -57,7 +62,7 @@ func (set manifestSet) dryRun(c *invocation, cl *client, complete, force bool) (
 	})
 	if err = apiError(err); onlyWorkloads && errcode.HasReason(err, errcode.ReasonPermissionDenied) {
 		fmt.Fprintln(c.env.Stderr, "warning: only the templates are compared:", sanitize(err.Error()))
-		return nil, nil
+		return nil, true, nil
 	}
 	for _, r := range resp.GetResults() {
 		name := resultName(r)
@@ -78,15 +83,11 @@ func (set manifestSet) dryRun(c *invocation, cl *client, complete, force bool) (
 			diffs = append(diffs, manifest.Difference{Service: name, Field: r.GetKind(), Desired: enumText(action)})
 		}
 	}
-	return diffs, err
+	return diffs, false, err
 }
 
-// printDifferences prints what the set would change.
-func (set manifestSet) printDifferences(c *invocation, cl *client, showEnv, complete, force bool) (changed bool, err error) {
-	others, err := set.dryRun(c, cl, complete, force)
-	if err != nil {
-		return false, err
-	}
+// printDifferences prints what the set would change in its workloads, and the result of dryRun.
+func (set manifestSet) printDifferences(c *invocation, cl *client, showEnv bool, others []manifest.Difference) (changed bool, err error) {
 	diffs := []manifest.Difference{} // print [] rather than null
 	for _, j := range set.jobs {
 		rotated, err := compareSecrets(c, cl, j.Name, j.base.GetSpec().GetTemplate(), j.request.GetSpec().GetTemplate())
