@@ -280,7 +280,7 @@ func TestDiffRuntime_ReportsUnreachableSources(t *testing.T) {
 			sources: []inventory.ScopeStatus{
 				{Source: registry.Host, Scope: "h1", Listed: 3, Registered: 4, Reported: true, Lag: 2 * time.Second}, {Source: registry.Host, Scope: "h2", Registered: 1},
 			},
-			differences: []inventory.Difference{{Source: registry.Host, Scope: "h1", Service: "hello", Instance: "i4", Kind: inventory.Missing, SourceValue: "-", RegistryValue: "registered"}},
+			differences: []inventory.Difference{{Source: registry.Host, Scope: "h1", Service: "hello", Instance: "i4", Kind: inventory.UnconfirmedRemoval, SourceValue: "-", RegistryValue: "registered"}},
 		}
 		client := w.useDiscovery(b)
 		r, err := client.DiffRuntime(w.ctx, &fairleadv1.DiffRuntimeRequest{})
@@ -291,7 +291,7 @@ func TestDiffRuntime_ReportsUnreachableSources(t *testing.T) {
 		if len(s) != 2 || !s[0].GetReachable() || s[0].GetLag().AsDuration() != 2*time.Second || s[1].GetReachable() || s[1].GetLag() != nil {
 			t.Errorf("sources are %v", s)
 		}
-		if d := r.GetDifferences(); len(d) != 1 || d[0].GetInstance() != "i4" || d[0].GetKind() != "missing" || d[0].GetRegistryValue() != "registered" {
+		if d := r.GetDifferences(); len(d) != 1 || d[0].GetInstance() != "i4" || d[0].GetKind() != "unconfirmed" || d[0].GetRegistryValue() != "registered" {
 			t.Errorf("differences are %v", d)
 		}
 		w.configure(func(c *Config) { c.Diagnostics = notObserving{&fakeDiscovery{}} })

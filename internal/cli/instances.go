@@ -148,7 +148,7 @@ func viewSubscribersText(subscribers []*fairleadv1.ViewSubscriber) string {
 }
 
 func requestStatsText(s *fairleadv1.RequestStats) string {
-	text := fmt.Sprintf("%d in the last 30-40s, %d failed (%.2f%%)",
+	text := fmt.Sprintf("%d in the last 20-40s, %d failed (%.2f%%)",
 		s.GetRequests(), s.GetErrors(), 100*float64(s.GetErrors())/float64(s.GetRequests()))
 	if s.GetP50() == nil {
 		return text

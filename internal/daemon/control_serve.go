@@ -102,6 +102,12 @@ func (c *controlRole) serve(ctx context.Context, apiAddr string) error {
 		c.elector.Run(ctx, c.components.Leaders()...)
 		return nil
 	})
+	if c.hasSharedStore() {
+		c.leaderTasks.start(ctx, func(ctx context.Context) error {
+			c.discovery.RunStandby(ctx, c.db)
+			return nil
+		})
+	}
 	return nil
 }
 

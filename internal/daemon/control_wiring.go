@@ -310,11 +310,10 @@ func (c *controlRole) newClientOutcomeHandler(ctx context.Context) (func(*pb.Rep
 	if err != nil {
 		return nil, err
 	}
-	newHandler := func(id string, _ authz.Caller) func(*pb.ReportOutcomesRequest) bool {
+	newHandler := func(id string) func(*pb.ReportOutcomesRequest) bool {
 		return ingest.ClientHandler(c.discovery.NewClientReceiver(id))
 	}
-	peer := authz.Caller{Role: role, Name: name}
-	return ingest.SplitByWorkload(peer.String(), peer, newHandler, c.discovery.CountDiscarded), nil
+	return ingest.SplitByWorkload(authz.Caller{Role: role, Name: name}.String(), newHandler, c.discovery.CountDiscarded), nil
 }
 
 func newSessionID() string { return ulid.Make().String() }

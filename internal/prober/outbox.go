@@ -20,6 +20,8 @@ const (
 	maxQueuedResults = 20_000
 	maxBatchSize     = 5_000
 	maxDetailBytes   = 200
+	// minRoutineInterval is the shortest probe interval at which a repeated success waits for the next heartbeat.
+	minRoutineInterval = 5 * time.Second
 )
 
 // outbox queues probe results for the control plane. It drops them while disconnected.
@@ -30,6 +32,11 @@ type outbox struct {
 	numericIDs map[string]uint32 // by instance ID; nil while disconnected
 	queue      []queuedResult
 	dropped    uint64 // results never sent
+
+	passing map[uint32]bool // the targets whose last result on this stream was a success
+	// passed has the repeated successes. They cannot change a verdict, so they wait for the next batch or heartbeat.
+	passed      []uint32
+	passedBytes int
 }
 
 type queuedResult struct {
@@ -37,7 +44,7 @@ type queuedResult struct {
 	at time.Time
 }
 
-func newOutbox() *outbox { return &outbox{ready: make(chan struct{}, 1)} }
+func newOutbox() *outbox { return &outbox{ready: make(chan struct{}, 1), passing: map[uint32]bool{}} }
 
 // setNumericIDs sets the numbers that identify instances on the current stream, by instance ID. A nil
 // map means that the stream has closed, and drops the queued results.
@@ -45,19 +52,34 @@ func (o *outbox) setNumericIDs(numericIDs map[string]uint32) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	if numericIDs == nil {
-		o.dropped += uint64(len(o.queue))
-		o.queue = nil
+		o.dropped += uint64(len(o.queue) + len(o.passed))
+		o.queue, o.passed, o.passedBytes = nil, nil, 0
+		clear(o.passing)
 	}
 	o.numericIDs = numericIDs
+}
+
+// reset makes the next result about a target count as its first.
+func (o *outbox) reset(numericID uint32) {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	delete(o.passing, numericID)
 }
 
 func (o *outbox) add(sample Sample) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	if o.numericIDs == nil {
+	numericID, assigned := o.numericIDs[sample.ID]
+	if !assigned {
 		o.dropped++
 		return
 	}
+	good := sample.Result == eligibility.Good
+	if good && o.passing[numericID] && sample.interval >= minRoutineInterval && len(o.passed) < maxBatchSize {
+		o.passed, o.passedBytes = append(o.passed, numericID), o.passedBytes+sample.Bytes
+		return
+	}
+	o.passing[numericID] = good
 	if len(o.queue) >= maxQueuedResults {
 		o.dropped++
 		o.queue = o.queue[1:]
@@ -66,10 +88,12 @@ func (o *outbox) add(sample Sample) {
 	notify.Signal(o.ready)
 }
 
-func (o *outbox) nextBatch() (batch []*pb.ProbeSample) {
+// nextBatch returns the next results, or nil.
+func (o *outbox) nextBatch() *pb.ProbeBatch {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	now := time.Now()
+	var batch []*pb.ProbeSample
 	for len(o.queue) > 0 && len(batch) < maxBatchSize {
 		w := o.queue[0]
 		o.queue = o.queue[1:]
@@ -79,14 +103,19 @@ func (o *outbox) nextBatch() (batch []*pb.ProbeSample) {
 			continue
 		}
 		batch = append(batch, &pb.ProbeSample{
-			Instance: numericID, Result: resultProtos[w.Result], AgeMs: clampedMillis(now.Sub(w.at)), DurationMs: clampedMillis(w.Duration), Bytes: uint32(max(w.Bytes, 0)), Detail: truncateDetail(w.Detail),
-			Answered: w.Answered,
+			Instance: numericID, Result: resultProtos[w.Result], AgeMs: clampedMillis(now.Sub(w.at)),
+			DurationMs: clampedMillis(w.Duration), Bytes: uint32(max(w.Bytes, 0)), Detail: truncateDetail(w.Detail), Answered: w.Answered,
 		})
 	}
 	if len(o.queue) == 0 {
 		o.queue = nil
 	}
-	return batch
+	if len(batch)+len(o.passed) == 0 {
+		return nil
+	}
+	m := &pb.ProbeBatch{Samples: batch, Passed: o.passed, PassedBytes: uint32(o.passedBytes)}
+	o.passed, o.passedBytes = nil, 0
+	return m
 }
 
 var resultProtos = [...]pb.ProbeResult{

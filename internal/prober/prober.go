@@ -39,7 +39,8 @@ type Sample struct {
 	Duration time.Duration
 	Bytes    int // approximate network usage
 
-	connected bool // the target accepted the connection
+	connected bool          // the target accepted the connection
+	interval  time.Duration // of the target
 }
 
 // Config configures a Prober. Report receives each result and is called concurrently.
@@ -250,6 +251,7 @@ func (p *Prober) checkOwnNetwork(ctx context.Context, refusedTarget *targetState
 func (p *Prober) report(ctx context.Context, state *targetState, sample Sample) {
 	p.mu.Lock()
 	drop := state.removed || state.failures.tolerate(sample, state.Check.Probe, time.Now())
+	sample.interval = state.Interval
 	p.mu.Unlock()
 	if ctx.Err() == nil && !drop {
 		p.cfg.Report(sample)

@@ -186,6 +186,7 @@ func (r *Role) applyAssignment(a *pb.ProbeAssignment) error {
 	}
 	for _, h := range a.GetDropped() {
 		delete(r.targets, h)
+		r.out.reset(h)
 	}
 	for _, t := range a.GetTargets() {
 		r.targets[t.GetInstance()] = Target{
@@ -209,6 +210,7 @@ func (r *Role) probeNow(m *pb.ProbeNow) {
 	defer r.mu.Unlock()
 	for _, h := range m.GetInstances() {
 		if t, ok := r.targets[h]; ok {
+			r.out.reset(h)
 			r.prober.ProbeNow(t.ID)
 		}
 	}
@@ -230,18 +232,18 @@ func (r *Role) sendLoop(ctx context.Context, s Stream) {
 		case <-ctx.Done():
 			return
 		case <-heartbeat:
-			if s.Send(&pb.ProbeRequest{Message: &pb.ProbeRequest_Heartbeat{Heartbeat: &pb.ProberHeartbeat{}}}) != nil {
-				return // Recv reports the error
-			}
 		case <-r.out.ready:
 			if !retry.Sleep(ctx, batchDelay) {
 				return
 			}
-			for batch := r.out.nextBatch(); len(batch) > 0; batch = r.out.nextBatch() {
-				if s.Send(&pb.ProbeRequest{Message: &pb.ProbeRequest_Batch{Batch: &pb.ProbeBatch{Sequence: number, Samples: batch}}}) != nil {
-					return
-				}
-				number++
+		}
+		batch := r.out.nextBatch()
+		if batch == nil && s.Send(&pb.ProbeRequest{Message: &pb.ProbeRequest_Heartbeat{Heartbeat: &pb.ProberHeartbeat{}}}) != nil {
+			return // Recv reports the error
+		}
+		for ; batch != nil; batch, number = r.out.nextBatch(), number+1 {
+			if batch.Sequence = number; s.Send(&pb.ProbeRequest{Message: &pb.ProbeRequest_Batch{Batch: batch}}) != nil {
+				return
 			}
 		}
 	}

@@ -277,7 +277,7 @@ func TestOutbox_DropsOldestWhenFull(t *testing.T) {
 	for i := range maxQueuedResults + 10 {
 		o.add(Sample{ID: "x", Duration: time.Duration(i) * time.Millisecond, Result: eligibility.Failed, Detail: strings.Repeat("é", maxDetailBytes)})
 	}
-	batch := o.nextBatch()
+	batch := o.nextBatch().GetSamples()
 	if len(batch) != maxBatchSize || batch[0].GetDurationMs() != 10 || len(batch[0].GetDetail()) != maxDetailBytes {
 		t.Errorf("unexpected batch of %d; first has duration %d ms and detail %q", len(batch), batch[0].GetDurationMs(), batch[0].GetDetail())
 	}
@@ -285,7 +285,33 @@ func TestOutbox_DropsOldestWhenFull(t *testing.T) {
 		t.Errorf("dropped = %v, want 11", o.droppedCount())
 	}
 	o.setNumericIDs(nil)
-	if o.setNumericIDs(map[string]uint32{"x": 1}); len(o.nextBatch()) != 0 || o.droppedCount() != 11+maxQueuedResults-maxBatchSize {
+	if o.setNumericIDs(map[string]uint32{"x": 1}); o.nextBatch() != nil || o.droppedCount() != 11+maxQueuedResults-maxBatchSize {
 		t.Errorf("queued results must be dropped on reconnect; dropped = %v", o.droppedCount())
+	}
+}
+
+func TestOutbox_DelaysOnlyRoutineSuccesses(t *testing.T) {
+	o := newOutbox()
+	o.setNumericIDs(map[string]uint32{"x": 1})
+	routine := Sample{ID: "x", interval: minRoutineInterval}
+	for i, step := range []struct {
+		sample Sample
+		urgent bool
+	}{
+		{routine, true},
+		{routine, false},
+		{Sample{ID: "x", interval: time.Second}, true},
+		{Sample{ID: "x", Result: eligibility.Failed, interval: minRoutineInterval}, true},
+		{routine, true},
+		{routine, false},
+	} {
+		o.add(step.sample)
+		signaled := len(o.ready) > 0
+		if signaled {
+			<-o.ready
+		}
+		if b := o.nextBatch(); signaled != step.urgent || (len(b.GetSamples()) == 1) != step.urgent || len(b.GetSamples())+len(b.GetPassed()) != 1 {
+			t.Errorf("step %d: signaled = %v, batch = %v", i, signaled, b)
+		}
 	}
 }

@@ -6,13 +6,12 @@ import (
 	"errors"
 	"io"
 	"log/slog"
-	"maps"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"google.golang.org/grpc"
-	"google.golang.org/protobuf/proto"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/base/authz"
@@ -27,213 +26,144 @@ import (
 // aggregator merges subscribers' outcome reports and sends them to the control plane every second.
 // Batches that cannot be sent are dropped, because old outcomes have little value.
 type aggregator struct {
-	log   *slog.Logger
-	calls outcome.CallTable
+	log       *slog.Logger
+	calls     outcome.CallTable
+	discarded outcome.Discards
+	dropped   atomic.Uint64 // rows that could not be sent
 
-	mu                sync.Mutex
-	merger            *outcome.Merger
-	serviceByInstance map[string]string
-	views             map[string]*view.Service         // keyed by service
-	revisions         map[string]map[string]bool       // by service, those of the endpoints in its view
-	loads             map[serviceRevision]outcome.Load // sums since the last flush
-	mixed             map[string]bool                  // deployed services with endpoints of several revisions
-	samples           canary.Collector                 // requests to the mixed services since the last flush
-	reportBytes       uint64                           // size of the reports since the last flush
-	trafficBytes      uint64                           // bytes of traffic that those reports cover
-	dropped           uint64                           // outcome summaries that were unusable, failed to send or did not fit a batch
-	forbidden         uint64                           // outcome summaries from clients not allowed to call the service
+	reportBytes  atomic.Uint64 // size of the reports since the last flush
+	trafficBytes atomic.Uint64 // bytes of traffic that those reports cover
 
-	// Reused for each report.
-	allowed []*pb.InstanceOutcomes
-	decoder ingest.RowDecoder
-	called  outcome.CallList
+	catalog catalog
+	mu      sync.Mutex // guards merger; views do not wait for it
+	merger  *outcome.Merger
 }
-
-type serviceRevision struct{ service, revision string }
 
 func newAggregator(log *slog.Logger) *aggregator {
-	f := &aggregator{
-		log: log, serviceByInstance: map[string]string{}, views: map[string]*view.Service{},
-		revisions: map[string]map[string]bool{}, loads: map[serviceRevision]outcome.Load{}, mixed: map[string]bool{},
-	}
-	f.merger = outcome.NewMerger(func(instance string) (string, bool) {
-		s, ok := f.serviceByInstance[instance]
-		return s, ok
-	})
-	return f
+	a := &aggregator{log: log, catalog: catalog{services: map[string]catalogEntry{}, instances: map[string]string{}}}
+	a.merger = outcome.NewMerger(&a.catalog, &a.discarded)
+	return a
 }
 
-// indexView updates the mapping from instances to services, and the set of known revisions.
-func (a *aggregator) indexView(v *view.Service) {
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	old := cmp.Or(a.views[v.Name], &view.Service{})
-	revisions := map[string]bool{}
-	for i := range v.Endpoints {
-		if revision := v.Endpoints[i].Revision; i == 0 || revision != v.Endpoints[i-1].Revision {
-			revisions[revision] = true
+// catalog implements [outcome.Catalog] for the relay's views. It is safe for concurrent use.
+type catalog struct {
+	mu        sync.Mutex
+	services  map[string]catalogEntry
+	instances map[string]string // the service of each
+	moved     []string          // the instances that have left or changed their revision since the last flush
+}
+
+type catalogEntry struct {
+	view *view.Service
+	info *outcome.ServiceInfo
+}
+
+// set replaces a service's view. v is nil if the relay no longer has one.
+func (c *catalog) set(service string, v *view.Service) {
+	next := catalogEntry{cmp.Or(v, &view.Service{}), &outcome.ServiceInfo{}}
+	for i := range next.view.Endpoints {
+		if revision := v.Endpoints[i].Revision; !slices.Contains(next.info.Revisions, revision) {
+			next.info.Revisions = append(next.info.Revisions, revision)
 		}
 	}
-	a.views[v.Name], a.revisions[v.Name] = v, revisions
-	delete(a.mixed, v.Name)
-	if (v.Deployed || balance.HasSources(v)) && len(revisions) > 1 {
-		a.mixed[v.Name] = true
+	next.info.Callers = next.view.Callers
+	next.info.ByGroup = len(next.info.Revisions) > 1 && (v.Deployed || balance.HasSources(v))
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	old := cmp.Or(c.services[service].view, &view.Service{})
+	if c.services[service] = next; v == nil {
+		delete(c.services, service)
 	}
-	for before, after := range viewdiff.ChangedEndpoints(old.Endpoints, v.Endpoints) {
-		if before == nil {
-			a.serviceByInstance[after.ID] = v.Name
-			a.merger.Forget(after.ID)
-		} else if after == nil {
-			a.forgetInstance(before.ID)
+	for before, after := range viewdiff.ChangedEndpoints(old.Endpoints, next.view.Endpoints) {
+		switch {
+		case before == nil:
+			c.instances[after.ID] = service
+		case after == nil:
+			delete(c.instances, before.ID)
+			fallthrough
+		case after.Revision != before.Revision:
+			c.moved = append(c.moved, before.ID)
 		}
 	}
 }
 
-func (a *aggregator) forgetInstance(id string) {
-	delete(a.serviceByInstance, id)
-	a.merger.Forget(id)
+func (c *catalog) Locate(instance string) (service, revision string, ok bool) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if service, ok = c.instances[instance]; !ok {
+		return "", "", false
+	}
+	e, ok := c.services[service].view.Endpoint(instance)
+	return service, e.Revision, ok
 }
 
-func (a *aggregator) forgetService(service string) {
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	if v := a.views[service]; v != nil {
-		for _, e := range v.Endpoints {
-			a.forgetInstance(e.ID)
-		}
-		delete(a.views, service)
-		delete(a.revisions, service)
-		delete(a.mixed, service)
+// Describe uses the directory too, because a node proxy may deny a call without subscribing to the service.
+func (c *catalog) Describe(service string) *outcome.ServiceInfo {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if e, ok := c.services[service]; ok {
+		return e.info
 	}
+	directory := cmp.Or(c.services[view.DirectoryName].view, &view.Service{}).Directory
+	i, found := slices.BinarySearchFunc(directory, service, func(e view.DirectoryEntry, name string) int { return cmp.Compare(e.Name, name) })
+	if !found {
+		return nil
+	}
+	return &outcome.ServiceInfo{Callers: directory[i].Callers}
+}
+
+func (c *catalog) takeMoved() (ids []string) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	ids, c.moved = c.moved, nil
+	return ids
 }
 
 // newStreamHandler is like newReportHandler, for a client that may also report for its workloads.
-func (a *aggregator) newStreamHandler(reporterID string, peer authz.Caller) func(*pb.ReportOutcomesRequest) bool {
-	return ingest.SplitByWorkload(reporterID, peer, a.newReportHandler, func(_ outcome.DiscardReason, rows int) {
-		a.mu.Lock()
-		defer a.mu.Unlock()
-		a.dropped += uint64(rows)
-	})
+func (a *aggregator) newStreamHandler(reporterID string) func(*pb.ReportOutcomesRequest) bool {
+	return ingest.SplitByWorkload(reporterID, a.newReportHandler, a.discarded.Add)
 }
 
-// newReportHandler returns a handler that merges one client's outcomes under reporterID. The handler
-// skips services that the client is not allowed to call. It always returns true (accepted).
-func (a *aggregator) newReportHandler(reporterID string, caller authz.Caller) func(*pb.ReportOutcomesRequest) bool {
-	t, group := outcome.NewStream(reporterID), canary.GroupOf(caller)
-	reporter := authz.ParseCaller(reporterID) // without a workload, unless the client is an agent
-	return func(m *pb.ReportOutcomesRequest) bool {
-		size := proto.Size(m)
-		a.mu.Lock()
-		defer a.mu.Unlock()
-		clear(a.allowed) // or the tail of a longer report would stay reachable
-		a.allowed, a.called = a.allowed[:0], a.called[:0]
-		last, denied := "", false
-		for _, o := range m.GetRows() {
-			if service := a.merger.Service(o.GetInstance()); service != last {
-				v := a.views[service]
-				last, denied = service, v != nil && authz.Check(caller, service, v.Callers) != nil
-			}
-			if denied {
-				a.forbidden++
-			} else {
-				a.allowed, a.called = append(a.allowed, o), a.called.With(reporter, last, o.GetOk(), o.GetFailed())
-			}
-		}
-		seen, calls := a.decoder.Decode(a.allowed)
-		a.reportBytes += uint64(size)
-		a.trafficBytes += calls
-		t.SetCaller(outcome.Caller{Zone: m.GetZone(), Revision: m.GetRevision()})
-		if a.merger.Add(t, m.GetSequence(), seen) {
-			a.addSamples(group, seen)
-			a.addLoads(reporter, ingest.DecodeLoads(m.GetLoads()))
-			for _, u := range ingest.DecodeUnsent(m.GetUnsent()) {
-				if allowList, exists := a.allowList(u.Service); exists {
-					a.called = a.called.WithUnsent(reporter, u, allowList)
-				} else {
-					a.dropped++
-				}
-			}
-			a.calls.Add(a.called)
-		}
-		return true
-	}
+// newReportHandler returns a handler that merges one client's outcomes under reporterID. It accepts every report.
+func (a *aggregator) newReportHandler(reporterID string) func(*pb.ReportOutcomesRequest) bool {
+	group := canary.GroupOf(authz.ParseCaller(reporterID))
+	return ingest.ClientHandler(reporter{a, outcome.NewStream(reporterID, string(group))})
 }
 
-// allowList returns the callers that a service allows. A node proxy may deny a call without subscribing
-// to the service, so the directory counts too. The caller must hold a.mu.
-func (a *aggregator) allowList(service string) (list []string, exists bool) {
-	if v := a.views[service]; v != nil {
-		return v.Callers, true
-	}
-	directory := cmp.Or(a.views[view.DirectoryName], &view.Service{}).Directory
-	i, found := slices.BinarySearchFunc(directory, service, func(e view.DirectoryEntry, name string) int { return cmp.Compare(e.Name, name) })
-	if !found {
-		return nil, false
-	}
-	return directory[i].Callers, true
+// reporter implements [ingest.Sink] for one client.
+type reporter struct {
+	*aggregator
+	stream *outcome.Stream
 }
 
-// addSamples sums a client's requests to services whose revisions may be under comparison. The caller
-// must hold a.mu.
-func (a *aggregator) addSamples(group canary.Group, observations []outcome.Observation) {
-	if len(a.mixed) == 0 {
-		return
-	}
-	for i := range observations {
-		o := &observations[i]
-		if service := a.merger.Service(o.Instance); a.mixed[service] {
-			if e, found := a.views[service].Endpoint(o.Instance); found {
-				a.samples.Add(service, e.Revision, group, canary.CountsOf(o))
-			}
-		}
-	}
+func (r reporter) AddWireBytes(reportBytes, trafficBytes uint64) {
+	r.reportBytes.Add(reportBytes)
+	r.trafficBytes.Add(trafficBytes)
 }
 
-// addLoads sums a client's per-revision counts. The caller must hold a.mu.
-func (a *aggregator) addLoads(caller authz.Caller, loads []outcome.Load) {
-	if len(loads) > outcome.MaxBatchInstances {
-		a.dropped += uint64(len(loads))
-		return
+func (r reporter) Submit(report outcome.Report) bool {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if accepted := r.merger.Add(r.stream, report); accepted != nil {
+		r.calls.Add(accepted.Calls)
 	}
-	for _, l := range loads {
-		key := serviceRevision{l.Service, l.Revision}
-		sum, found := a.loads[key]
-		switch {
-		case !a.revisions[l.Service][l.Revision] || !l.Valid() || !found && len(a.loads) == outcome.MaxRelayBatchInstances:
-			a.dropped++
-		case authz.Check(caller, l.Service, a.views[l.Service].Callers) != nil:
-			a.forbidden++
-		default:
-			if a.mixed[l.Service] {
-				a.samples.Add(l.Service, l.Revision, canary.GroupOf(caller), canary.CountsOfLoad(&l))
-			}
-			a.called = a.called.With(caller, l.Service, l.OK, l.Failed)
-			l.Add(sum)
-			a.loads[key] = l
-		}
-	}
+	return true
 }
 
-// flush returns the request outcomes merged since the last call, or nil if there are none.
-func (a *aggregator) flush() []ingest.RelayReport {
+// flush returns the messages that report the outcomes merged since the last call.
+func (a *aggregator) flush() []*pb.ReportMergedRequest {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	batch := a.merger.Flush()
-	if excess := len(batch.Instances) - outcome.MaxRelayBatchInstances; excess > 0 {
-		a.dropped += uint64(excess)
-		batch.Instances = batch.Instances[:outcome.MaxRelayBatchInstances]
+	var e ingest.RelayEncoder
+	a.calls.Tick(a.merger.AddCalls)
+	a.merger.Flush(e.Add)
+	for _, id := range a.catalog.takeMoved() {
+		a.merger.Forget(id)
 	}
-	batch.Loads = slices.Collect(maps.Values(a.loads))
-	clear(a.loads)
-	batch.RevisionSamples = a.samples.Flush()
-	a.calls.Tick(func(c outcome.Calls) { batch.Calls = append(batch.Calls, c) })
-	reports := ingest.EncodeRelayBatch(batch)
-	reports[0].Message.Bytes, reports[0].Message.TrafficBytes = a.reportBytes, a.trafficBytes
-	a.reportBytes, a.trafficBytes = 0, 0
-	if len(batch.Instances)+len(batch.Loads)+len(batch.Calls) == 0 {
-		return nil
+	if len(e.Messages) > 0 {
+		e.Messages[0].Bytes, e.Messages[0].TrafficBytes = a.reportBytes.Swap(0), a.trafficBytes.Swap(0)
 	}
-	return reports
+	return e.Messages
 }
 
 const flushInterval = time.Second
@@ -262,8 +192,8 @@ func (a *aggregator) sendLoop(ctx context.Context, conn grpc.ClientConnInterface
 		}
 		for err == nil && len(reports) > 0 {
 			sequence++
-			reports[0].Message.Sequence = sequence
-			if err = stream.Send(reports[0].Message); err == nil {
+			reports[0].Sequence = sequence
+			if err = stream.Send(reports[0]); err == nil {
 				reports = reports[1:]
 			}
 		}
@@ -280,11 +210,11 @@ func (a *aggregator) sendLoop(ctx context.Context, conn grpc.ClientConnInterface
 	}
 }
 
-func (a *aggregator) drop(unsent []ingest.RelayReport, cause error) {
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	for _, r := range unsent {
-		a.dropped += uint64(r.Rows + len(r.Message.GetLoads()))
+func (a *aggregator) drop(unsent []*pb.ReportMergedRequest, cause error) {
+	for _, m := range unsent {
+		for _, s := range m.GetServices() {
+			a.dropped.Add(uint64(s.GetRows()))
+		}
 	}
 	a.log.Debug("cannot forward request results to the control plane; dropping the batch", "error", cause)
 }

@@ -7,19 +7,18 @@ import (
 	"testing"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
-	"github.com/fairlead-platform/fairlead/internal/base/authz"
 	"github.com/fairlead-platform/fairlead/internal/schema/outcome"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
 func TestAggregator_ForwardsCalls(t *testing.T) {
 	a := newAggregator(slog.New(slog.DiscardHandler))
-	a.indexView(&view.Service{Name: "s", Endpoints: []view.Endpoint{{ID: "i"}}, Attributes: view.Attributes{Callers: []string{"service/web", "agent/m"}}})
-	a.indexView(&view.Service{Name: view.DirectoryName, Attributes: view.Attributes{
+	a.catalog.set("s", &view.Service{Name: "s", Endpoints: []view.Endpoint{{ID: "i"}}, Attributes: view.Attributes{Callers: []string{"service/web", "agent/m"}}})
+	a.catalog.set(view.DirectoryName, &view.Service{Name: view.DirectoryName, Attributes: view.Attributes{
 		Directory: []view.DirectoryEntry{{Name: "listed", Callers: []string{"service/other"}}},
 	}})
 	for _, id := range []string{"service/web", "service/web", "agent/m", "service/job"} {
-		handle := a.newStreamHandler(id, authz.ParseCaller(id))
+		handle := a.newStreamHandler(id)
 		m := &pb.ReportOutcomesRequest{
 			Sequence: 1, Workload: "w", // only an agent may name one
 			Rows:   []*pb.InstanceOutcomes{{Instance: "i", Ok: 3, Failed: 1}, {Instance: "unknown", Ok: 1}, {Instance: "i", Ok: outcome.MaxCount + 1}},
@@ -34,9 +33,9 @@ func TestAggregator_ForwardsCalls(t *testing.T) {
 	}
 	var got []string
 	for range 3 * outcome.CallPeriodTicks {
-		if reports := a.flush(); reports != nil {
-			for _, c := range received(t, reports).GetCalls() {
-				got = append(got, fmt.Sprint(c.GetCaller(), " ", c.GetService(), " ", c.GetRequests(), c.GetErrors(), c.GetDenied()))
+		for _, report := range received(t, a.flush()) {
+			for _, c := range report.Calls {
+				got = append(got, fmt.Sprint(c.Caller, " ", c.Service, " ", c.Requests, c.Errors, c.Denied))
 			}
 		}
 	}

@@ -57,6 +57,6 @@ func (u hubUpstream) Release(service string) {
 func (hubUpstream) ClientsChanged() {}
 
 func (u hubUpstream) NewReporter(caller authz.Caller) func(*pb.ReportOutcomesRequest) {
-	handle := u.relay.outcomes.newReportHandler(caller.String(), caller)
+	handle := u.relay.outcomes.newReportHandler(caller.String())
 	return func(m *pb.ReportOutcomesRequest) { handle(m) }
 }

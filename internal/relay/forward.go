@@ -42,7 +42,7 @@ func (r *Relay) OnWelcome(e view.Epoch, region string) {
 
 // OnView publishes a received view to subscribers.
 func (r *Relay) OnView(v *view.Service, c viewdiff.Change) {
-	r.outcomes.indexView(v)
+	r.outcomes.catalog.set(v.Name, v)
 	r.server.Views.Publish(v, c.Kind)
 }
 

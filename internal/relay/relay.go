@@ -27,7 +27,6 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/base/authz"
 	"github.com/fairlead-platform/fairlead/internal/base/notify"
 	"github.com/fairlead-platform/fairlead/internal/base/telemetry"
-	"github.com/fairlead-platform/fairlead/internal/schema/outcome"
 	"github.com/fairlead-platform/fairlead/internal/schema/viewdiff"
 	"github.com/fairlead-platform/fairlead/internal/stream/admission"
 	"github.com/fairlead-platform/fairlead/internal/stream/ingest"
@@ -143,7 +142,7 @@ func (r *Relay) newReportHandler(ctx context.Context) (func(*pb.ReportOutcomesRe
 	if err != nil {
 		return nil, err
 	}
-	return r.outcomes.newStreamHandler(role+"/"+name, authz.Caller{Role: role, Name: name}), nil
+	return r.outcomes.newStreamHandler(role + "/" + name), nil
 }
 
 // Connected reports whether the relay is connected to the control plane.
@@ -266,7 +265,7 @@ func (r *Relay) evictIdle() {
 	r.client.Unsubscribe(gone...)
 	for _, s := range gone {
 		r.server.Views.Forget(s)
-		r.outcomes.forgetService(s)
+		r.outcomes.catalog.set(s, nil)
 	}
 }
 
@@ -339,10 +338,9 @@ func NewMetrics(r *Relay) prometheus.Collector {
 		}
 		r.outcomes.mu.Lock()
 		defer r.outcomes.mu.Unlock()
-		out.Counter(acceptedDesc, r.outcomes.merger.Accepted())
-		out.Counter(droppedDesc, r.outcomes.dropped)
-		out.Counter(discardedDesc, r.outcomes.forbidden, string(outcome.NotAllowed))
-		for reason, n := range r.outcomes.merger.Discarded() {
+		out.Counter(acceptedDesc, r.outcomes.merger.AcceptedRows())
+		out.Counter(droppedDesc, r.outcomes.dropped.Load())
+		for reason, n := range r.outcomes.discarded.Counts() {
 			out.Counter(discardedDesc, n, string(reason))
 		}
 	}

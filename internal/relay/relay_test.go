@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"maps"
 	"path/filepath"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -16,7 +17,6 @@ import (
 	"google.golang.org/grpc/credentials/insecure"
 	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/peer"
-	"google.golang.org/protobuf/proto"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/relay"
@@ -105,7 +105,7 @@ type controlPlane struct {
 	*viewstream.Server
 	address string
 	stop    func()
-	merged  chan *pb.ReportMergedRequest
+	merged  chan *outcome.ServiceReport
 }
 
 func startControlPlane(t testing.TB, address string, e view.Epoch) *controlPlane {
@@ -119,7 +119,7 @@ func (w *testNetwork) startControlPlane(t testing.TB, address string, e view.Epo
 	if w != loopback {
 		cfg.MinRateLimit = admission.MinLimit(w.floor)
 	}
-	c := &controlPlane{Server: viewstream.New(cfg), merged: make(chan *pb.ReportMergedRequest, 100)}
+	c := &controlPlane{Server: viewstream.New(cfg), merged: make(chan *outcome.ServiceReport, 100)}
 	c.Views.BeginTerm(e)
 	c.address, c.stop = w.serve(t, address, func(g *grpc.Server) {
 		c.Register(g)
@@ -133,18 +133,19 @@ func (w *testNetwork) startControlPlane(t testing.TB, address string, e view.Epo
 	return c
 }
 
-// mergedSink passes on a relay's reports as generated code would decode them.
-type mergedSink chan<- *pb.ReportMergedRequest
+// mergedSink passes on a relay's reports.
+type mergedSink chan<- *outcome.ServiceReport
 
 func (mergedSink) AddWireBytes(uint64, uint64) {}
 
-func (s mergedSink) Submit(batch outcome.MergedBatch) bool {
-	m := &pb.ReportMergedRequest{}
-	b, err := proto.Marshal(ingest.EncodeRelayBatch(batch)[0].Message)
-	if err != nil || proto.Unmarshal(b, m) != nil {
-		return false
+func (s mergedSink) Submit(_ uint64, reports []outcome.EncodedReport) bool {
+	for _, r := range reports {
+		report := &outcome.ServiceReport{}
+		if report.Decode(r.Service, r.Data) != nil {
+			return false
+		}
+		s <- report
 	}
-	s <- m
 	return true
 }
 
@@ -357,15 +358,15 @@ func TestRelay_MergesAndForwardsOutcomes(t *testing.T) {
 	for received := 0; received < reporters; {
 		select {
 		case m := <-c.merged:
-			received += int(m.GetReporters())
-			for _, row := range m.GetRows() {
-				for _, p := range append(row.GetZones(), row.GetRevisions()...) {
-					named[m.GetCallers()[p.GetCaller()-1]] = true
-				}
-				if rows++; row.GetInstance() == "a0000" {
-					failed += row.GetTotal().GetFailed()
+			received += int(m.Reports)
+			for _, t := range slices.Concat(m.Tallies[:]...) {
+				named[t.Caller.Value()] = true
+			}
+			for _, row := range m.Rows {
+				if rows++; row.Instance == outcome.KeyOf("a0000") {
+					failed += row.Total().Failed
 				} else {
-					ok += row.GetTotal().GetOk()
+					ok += row.Total().OK
 				}
 			}
 		case <-time.After(waitTimeout):

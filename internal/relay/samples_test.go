@@ -7,23 +7,22 @@ import (
 	"testing"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
-	"github.com/fairlead-platform/fairlead/internal/base/authz"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
 func TestAggregator_SamplesGroupsOnlyWithSeveralRevisions(t *testing.T) {
 	a := newAggregator(slog.New(slog.DiscardHandler))
 	samples := func(endpoints ...view.Endpoint) (got []string) {
-		a.indexView(&view.Service{Name: "s", Endpoints: endpoints, Attributes: view.Attributes{Deployed: true, Callers: []string{"agent/*"}}})
+		a.catalog.set("s", &view.Service{Name: "s", Endpoints: endpoints, Attributes: view.Attributes{Deployed: true, Callers: []string{"agent/*"}}})
 		for _, id := range []string{"gateway/g", "agent/m1/web", "agent/m2/web", "agent/m1/anonymous", "caller/denied"} {
-			a.newReportHandler(id, authz.ParseCaller(id))(&pb.ReportOutcomesRequest{
+			a.newReportHandler(id)(&pb.ReportOutcomesRequest{
 				Sequence: 1,
 				Rows:     []*pb.InstanceOutcomes{{Instance: "i1", Ok: 1, Failed: 2, Latency: []uint64{32 + 5}}},
 				Loads:    []*pb.RevisionLoad{{Service: "s", Revision: "old", Ok: 7}},
 			})
 		}
-		for _, x := range received(t, a.flush()).GetSamples() {
-			got = append(got, fmt.Sprintf("{%s %s %s %d %d %v}", x.GetService(), x.GetRevision(), x.GetGroup(), x.GetRequests(), x.GetErrors(), x.GetLatency()))
+		for _, x := range received(t, a.flush())["s"].Groups {
+			got = append(got, fmt.Sprintf("{s %s %s %d %d %v}", x.Revision, x.Group, x.Requests, x.Errors, x.Latency))
 		}
 		slices.Sort(got)
 		return got

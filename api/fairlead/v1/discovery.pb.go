@@ -1585,7 +1585,7 @@ type Transition struct {
 	Evidence    []string               `protobuf:"bytes,8,rep,name=evidence,proto3" json:"evidence,omitempty"`
 	// Whether this transition started a quarantine.
 	Quarantined bool `protobuf:"varint,9,opt,name=quarantined,proto3" json:"quarantined,omitempty"`
-	// Whether the transition took effect before it was recorded.
+	// Whether the transition was recorded more than a second after it took effect.
 	Late bool `protobuf:"varint,10,opt,name=late,proto3" json:"late,omitempty"`
 	// Recomputed if `fairlead discovery recompute` made the transition. Otherwise empty.
 	Cause         string `protobuf:"bytes,200,opt,name=cause,proto3" json:"cause,omitempty"`
@@ -4712,7 +4712,7 @@ type RuntimeDifference struct {
 	Name     string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
 	Service  string                 `protobuf:"bytes,3,opt,name=service,proto3" json:"service,omitempty"`
 	Instance string                 `protobuf:"bytes,4,opt,name=instance,proto3" json:"instance,omitempty"`
-	// The kind of difference, such as unregistered or missing, or the name of the differing field.
+	// The kind of difference, such as unregistered or unconfirmed, or the name of the differing field.
 	Kind          string `protobuf:"bytes,5,opt,name=kind,proto3" json:"kind,omitempty"`
 	SourceValue   string `protobuf:"bytes,6,opt,name=source_value,json=sourceValue,proto3" json:"source_value,omitempty"`
 	RegistryValue string `protobuf:"bytes,7,opt,name=registry_value,json=registryValue,proto3" json:"registry_value,omitempty"`

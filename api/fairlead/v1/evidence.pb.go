@@ -516,23 +516,12 @@ func (*ReportOutcomesResponse) Descriptor() ([]byte, []int) {
 type ReportMergedRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Increases within a stream. Duplicate batches are ignored.
-	Sequence uint64            `protobuf:"varint,1,opt,name=sequence,proto3" json:"sequence,omitempty"`
-	Rows     []*MergedOutcomes `protobuf:"bytes,2,rep,name=rows,proto3" json:"rows,omitempty"`
-	// The number of reports merged.
-	Reporters uint32 `protobuf:"varint,3,opt,name=reporters,proto3" json:"reporters,omitempty"`
-	// The total size of those reports.
+	Sequence uint64             `protobuf:"varint,1,opt,name=sequence,proto3" json:"sequence,omitempty"`
+	Services []*ServiceOutcomes `protobuf:"bytes,2,rep,name=services,proto3" json:"services,omitempty"`
+	// The total size of the clients' reports.
 	Bytes uint64 `protobuf:"varint,4,opt,name=bytes,proto3" json:"bytes,omitempty"`
 	// The request and response bytes of all rows.
-	TrafficBytes uint64 `protobuf:"varint,5,opt,name=traffic_bytes,json=trafficBytes,proto3" json:"traffic_bytes,omitempty"`
-	// The zone and revision names that Subtotal.caller and ServiceSubtotal.caller index.
-	Callers []string           `protobuf:"bytes,6,rep,name=callers,proto3" json:"callers,omitempty"`
-	Groups  []*ServiceSubtotal `protobuf:"bytes,7,rep,name=groups,proto3" json:"groups,omitempty"`
-	// The sum of the reporters' loads for each revision. A batch may have loads and no rows.
-	Loads []*RevisionLoad `protobuf:"bytes,8,rep,name=loads,proto3" json:"loads,omitempty"`
-	// The same requests as in rows and loads, only for services with endpoints of several revisions.
-	Samples []*ReporterSample `protobuf:"bytes,220,rep,name=samples,proto3" json:"samples,omitempty"`
-	// Sent every five seconds, for that period.
-	Calls         []*CallCounts `protobuf:"bytes,221,rep,name=calls,proto3" json:"calls,omitempty"`
+	TrafficBytes  uint64 `protobuf:"varint,5,opt,name=traffic_bytes,json=trafficBytes,proto3" json:"traffic_bytes,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -574,18 +563,11 @@ func (x *ReportMergedRequest) GetSequence() uint64 {
 	return 0
 }
 
-func (x *ReportMergedRequest) GetRows() []*MergedOutcomes {
+func (x *ReportMergedRequest) GetServices() []*ServiceOutcomes {
 	if x != nil {
-		return x.Rows
+		return x.Services
 	}
 	return nil
-}
-
-func (x *ReportMergedRequest) GetReporters() uint32 {
-	if x != nil {
-		return x.Reporters
-	}
-	return 0
 }
 
 func (x *ReportMergedRequest) GetBytes() uint64 {
@@ -602,69 +584,34 @@ func (x *ReportMergedRequest) GetTrafficBytes() uint64 {
 	return 0
 }
 
-func (x *ReportMergedRequest) GetCallers() []string {
-	if x != nil {
-		return x.Callers
-	}
-	return nil
-}
-
-func (x *ReportMergedRequest) GetGroups() []*ServiceSubtotal {
-	if x != nil {
-		return x.Groups
-	}
-	return nil
-}
-
-func (x *ReportMergedRequest) GetLoads() []*RevisionLoad {
-	if x != nil {
-		return x.Loads
-	}
-	return nil
-}
-
-func (x *ReportMergedRequest) GetSamples() []*ReporterSample {
-	if x != nil {
-		return x.Samples
-	}
-	return nil
-}
-
-func (x *ReportMergedRequest) GetCalls() []*CallCounts {
-	if x != nil {
-		return x.Calls
-	}
-	return nil
-}
-
-// CallCounts sums one caller's calls to one service.
-type CallCounts struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	// As in CallRate.name.
-	Caller  string `protobuf:"bytes,1,opt,name=caller,proto3" json:"caller,omitempty"`
-	Service string `protobuf:"bytes,2,opt,name=service,proto3" json:"service,omitempty"`
-	// Includes errors, but not denied.
-	Requests      uint32 `protobuf:"varint,3,opt,name=requests,proto3" json:"requests,omitempty"`
-	Errors        uint32 `protobuf:"varint,4,opt,name=errors,proto3" json:"errors,omitempty"`
-	Denied        uint32 `protobuf:"varint,5,opt,name=denied,proto3" json:"denied,omitempty"`
+// ServiceOutcomes sums what a relay's clients reported about one service in one second.
+type ServiceOutcomes struct {
+	state   protoimpl.MessageState `protogen:"open.v1"`
+	Service string                 `protobuf:"bytes,1,opt,name=service,proto3" json:"service,omitempty"`
+	// The sums, in a compact encoding that only relays and the control plane use.
+	Data []byte `protobuf:"bytes,2,opt,name=data,proto3" json:"data,omitempty"`
+	// Some instance refused connections, so the data must be evaluated at once.
+	Refused bool `protobuf:"varint,3,opt,name=refused,proto3" json:"refused,omitempty"`
+	// The number of instances in the data.
+	Rows          uint32 `protobuf:"varint,4,opt,name=rows,proto3" json:"rows,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *CallCounts) Reset() {
-	*x = CallCounts{}
+func (x *ServiceOutcomes) Reset() {
+	*x = ServiceOutcomes{}
 	mi := &file_fairlead_v1_evidence_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *CallCounts) String() string {
+func (x *ServiceOutcomes) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*CallCounts) ProtoMessage() {}
+func (*ServiceOutcomes) ProtoMessage() {}
 
-func (x *CallCounts) ProtoReflect() protoreflect.Message {
+func (x *ServiceOutcomes) ProtoReflect() protoreflect.Message {
 	mi := &file_fairlead_v1_evidence_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -676,638 +623,35 @@ func (x *CallCounts) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use CallCounts.ProtoReflect.Descriptor instead.
-func (*CallCounts) Descriptor() ([]byte, []int) {
+// Deprecated: Use ServiceOutcomes.ProtoReflect.Descriptor instead.
+func (*ServiceOutcomes) Descriptor() ([]byte, []int) {
 	return file_fairlead_v1_evidence_proto_rawDescGZIP(), []int{6}
 }
 
-func (x *CallCounts) GetCaller() string {
-	if x != nil {
-		return x.Caller
-	}
-	return ""
-}
-
-func (x *CallCounts) GetService() string {
+func (x *ServiceOutcomes) GetService() string {
 	if x != nil {
 		return x.Service
 	}
 	return ""
 }
 
-func (x *CallCounts) GetRequests() uint32 {
+func (x *ServiceOutcomes) GetData() []byte {
 	if x != nil {
-		return x.Requests
-	}
-	return 0
-}
-
-func (x *CallCounts) GetErrors() uint32 {
-	if x != nil {
-		return x.Errors
-	}
-	return 0
-}
-
-func (x *CallCounts) GetDenied() uint32 {
-	if x != nil {
-		return x.Denied
-	}
-	return 0
-}
-
-// ReporterSample counts one reporter group's requests to one revision, for the comparison of revisions.
-type ReporterSample struct {
-	state    protoimpl.MessageState `protogen:"open.v1"`
-	Service  string                 `protobuf:"bytes,1,opt,name=service,proto3" json:"service,omitempty"`
-	Revision string                 `protobuf:"bytes,2,opt,name=revision,proto3" json:"revision,omitempty"`
-	// The name of a workload, or a reserved name for all gateways.
-	Group    string `protobuf:"bytes,3,opt,name=group,proto3" json:"group,omitempty"`
-	Requests uint64 `protobuf:"varint,4,opt,name=requests,proto3" json:"requests,omitempty"`
-	Errors   uint64 `protobuf:"varint,5,opt,name=errors,proto3" json:"errors,omitempty"`
-	// As in InstanceOutcomes.
-	Latency       []uint64 `protobuf:"varint,6,rep,packed,name=latency,proto3" json:"latency,omitempty"`
-	ClientErrors  uint64   `protobuf:"varint,7,opt,name=client_errors,json=clientErrors,proto3" json:"client_errors,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *ReporterSample) Reset() {
-	*x = ReporterSample{}
-	mi := &file_fairlead_v1_evidence_proto_msgTypes[7]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *ReporterSample) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*ReporterSample) ProtoMessage() {}
-
-func (x *ReporterSample) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_evidence_proto_msgTypes[7]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use ReporterSample.ProtoReflect.Descriptor instead.
-func (*ReporterSample) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_evidence_proto_rawDescGZIP(), []int{7}
-}
-
-func (x *ReporterSample) GetService() string {
-	if x != nil {
-		return x.Service
-	}
-	return ""
-}
-
-func (x *ReporterSample) GetRevision() string {
-	if x != nil {
-		return x.Revision
-	}
-	return ""
-}
-
-func (x *ReporterSample) GetGroup() string {
-	if x != nil {
-		return x.Group
-	}
-	return ""
-}
-
-func (x *ReporterSample) GetRequests() uint64 {
-	if x != nil {
-		return x.Requests
-	}
-	return 0
-}
-
-func (x *ReporterSample) GetErrors() uint64 {
-	if x != nil {
-		return x.Errors
-	}
-	return 0
-}
-
-func (x *ReporterSample) GetLatency() []uint64 {
-	if x != nil {
-		return x.Latency
+		return x.Data
 	}
 	return nil
 }
 
-func (x *ReporterSample) GetClientErrors() uint64 {
+func (x *ServiceOutcomes) GetRefused() bool {
 	if x != nil {
-		return x.ClientErrors
-	}
-	return 0
-}
-
-// MergedOutcomes aggregates one second of a relay's reports about one instance. Each reporter's
-// contribution is capped, and reporters are represented by bits in 64-bit sets.
-type MergedOutcomes struct {
-	state    protoimpl.MessageState `protogen:"open.v1"`
-	Instance string                 `protobuf:"bytes,1,opt,name=instance,proto3" json:"instance,omitempty"`
-	Total    *Subtotal              `protobuf:"bytes,2,opt,name=total,proto3" json:"total,omitempty"`
-	// The total, split by reporter. Reporters whose requests mostly failed appear in both zones and
-	// revisions; the rest are in healthy_callers. All three are absent if none mostly failed.
-	Zones          []*Subtotal `protobuf:"bytes,3,rep,name=zones,proto3" json:"zones,omitempty"`
-	Revisions      []*Subtotal `protobuf:"bytes,4,rep,name=revisions,proto3" json:"revisions,omitempty"`
-	HealthyCallers *Subtotal   `protobuf:"bytes,5,opt,name=healthy_callers,json=healthyCallers,proto3" json:"healthy_callers,omitempty"`
-	// Counts before the per-reporter caps.
-	Requests uint32 `protobuf:"varint,6,opt,name=requests,proto3" json:"requests,omitempty"`
-	Errors   uint32 `protobuf:"varint,7,opt,name=errors,proto3" json:"errors,omitempty"`
-	// As in InstanceOutcomes.
-	BusyMicros   uint64   `protobuf:"varint,8,opt,name=busy_micros,json=busyMicros,proto3" json:"busy_micros,omitempty"`
-	Latency      []uint64 `protobuf:"varint,9,rep,packed,name=latency,proto3" json:"latency,omitempty"`
-	Overdue      uint32   `protobuf:"varint,230,opt,name=overdue,proto3" json:"overdue,omitempty"`
-	ClientErrors uint32   `protobuf:"varint,10,opt,name=client_errors,json=clientErrors,proto3" json:"client_errors,omitempty"`
-	// The latencies that count as health evidence, capped per reporter.
-	LatencySamples []*LatencySamples `protobuf:"bytes,231,rep,name=latency_samples,json=latencySamples,proto3" json:"latency_samples,omitempty"`
-	unknownFields  protoimpl.UnknownFields
-	sizeCache      protoimpl.SizeCache
-}
-
-func (x *MergedOutcomes) Reset() {
-	*x = MergedOutcomes{}
-	mi := &file_fairlead_v1_evidence_proto_msgTypes[8]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *MergedOutcomes) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*MergedOutcomes) ProtoMessage() {}
-
-func (x *MergedOutcomes) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_evidence_proto_msgTypes[8]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use MergedOutcomes.ProtoReflect.Descriptor instead.
-func (*MergedOutcomes) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_evidence_proto_rawDescGZIP(), []int{8}
-}
-
-func (x *MergedOutcomes) GetInstance() string {
-	if x != nil {
-		return x.Instance
-	}
-	return ""
-}
-
-func (x *MergedOutcomes) GetTotal() *Subtotal {
-	if x != nil {
-		return x.Total
-	}
-	return nil
-}
-
-func (x *MergedOutcomes) GetZones() []*Subtotal {
-	if x != nil {
-		return x.Zones
-	}
-	return nil
-}
-
-func (x *MergedOutcomes) GetRevisions() []*Subtotal {
-	if x != nil {
-		return x.Revisions
-	}
-	return nil
-}
-
-func (x *MergedOutcomes) GetHealthyCallers() *Subtotal {
-	if x != nil {
-		return x.HealthyCallers
-	}
-	return nil
-}
-
-func (x *MergedOutcomes) GetRequests() uint32 {
-	if x != nil {
-		return x.Requests
-	}
-	return 0
-}
-
-func (x *MergedOutcomes) GetErrors() uint32 {
-	if x != nil {
-		return x.Errors
-	}
-	return 0
-}
-
-func (x *MergedOutcomes) GetBusyMicros() uint64 {
-	if x != nil {
-		return x.BusyMicros
-	}
-	return 0
-}
-
-func (x *MergedOutcomes) GetLatency() []uint64 {
-	if x != nil {
-		return x.Latency
-	}
-	return nil
-}
-
-func (x *MergedOutcomes) GetOverdue() uint32 {
-	if x != nil {
-		return x.Overdue
-	}
-	return 0
-}
-
-func (x *MergedOutcomes) GetClientErrors() uint32 {
-	if x != nil {
-		return x.ClientErrors
-	}
-	return 0
-}
-
-func (x *MergedOutcomes) GetLatencySamples() []*LatencySamples {
-	if x != nil {
-		return x.LatencySamples
-	}
-	return nil
-}
-
-// LatencySamples holds the sampled requests of one second that fell into one latency bucket.
-type LatencySamples struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	// As in InstanceOutcomes.latency.
-	Bucket uint32 `protobuf:"varint,1,opt,name=bucket,proto3" json:"bucket,omitempty"`
-	// The number of samples from gateways.
-	FromGateways uint32 `protobuf:"varint,2,opt,name=from_gateways,json=fromGateways,proto3" json:"from_gateways,omitempty"`
-	// Bit set of the other reporters, each of which contributes one sample per second.
-	Reporters     uint64 `protobuf:"fixed64,3,opt,name=reporters,proto3" json:"reporters,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *LatencySamples) Reset() {
-	*x = LatencySamples{}
-	mi := &file_fairlead_v1_evidence_proto_msgTypes[9]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *LatencySamples) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*LatencySamples) ProtoMessage() {}
-
-func (x *LatencySamples) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_evidence_proto_msgTypes[9]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use LatencySamples.ProtoReflect.Descriptor instead.
-func (*LatencySamples) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_evidence_proto_rawDescGZIP(), []int{9}
-}
-
-func (x *LatencySamples) GetBucket() uint32 {
-	if x != nil {
-		return x.Bucket
-	}
-	return 0
-}
-
-func (x *LatencySamples) GetFromGateways() uint32 {
-	if x != nil {
-		return x.FromGateways
-	}
-	return 0
-}
-
-func (x *LatencySamples) GetReporters() uint64 {
-	if x != nil {
-		return x.Reporters
-	}
-	return 0
-}
-
-// ClientFailures sums one client identity's reports, counting only reports with failures.
-type ClientFailures struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	// ROLE/NAME, from the reporter's certificate, or agent/NAME/WORKLOAD.
-	Identity string `protobuf:"bytes,1,opt,name=identity,proto3" json:"identity,omitempty"`
-	Results  uint64 `protobuf:"varint,2,opt,name=results,proto3" json:"results,omitempty"`
-	Failed   uint64 `protobuf:"varint,3,opt,name=failed,proto3" json:"failed,omitempty"`
-	// As in Subtotal.
-	Compared      uint64 `protobuf:"varint,4,opt,name=compared,proto3" json:"compared,omitempty"`
-	Expected      uint64 `protobuf:"varint,5,opt,name=expected,proto3" json:"expected,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *ClientFailures) Reset() {
-	*x = ClientFailures{}
-	mi := &file_fairlead_v1_evidence_proto_msgTypes[10]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *ClientFailures) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*ClientFailures) ProtoMessage() {}
-
-func (x *ClientFailures) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_evidence_proto_msgTypes[10]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use ClientFailures.ProtoReflect.Descriptor instead.
-func (*ClientFailures) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_evidence_proto_rawDescGZIP(), []int{10}
-}
-
-func (x *ClientFailures) GetIdentity() string {
-	if x != nil {
-		return x.Identity
-	}
-	return ""
-}
-
-func (x *ClientFailures) GetResults() uint64 {
-	if x != nil {
-		return x.Results
-	}
-	return 0
-}
-
-func (x *ClientFailures) GetFailed() uint64 {
-	if x != nil {
-		return x.Failed
-	}
-	return 0
-}
-
-func (x *ClientFailures) GetCompared() uint64 {
-	if x != nil {
-		return x.Compared
-	}
-	return 0
-}
-
-func (x *ClientFailures) GetExpected() uint64 {
-	if x != nil {
-		return x.Expected
-	}
-	return 0
-}
-
-// Subtotal aggregates the outcomes from a subset of an instance's reporters.
-type Subtotal struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	// The reporters' zone or revision, as a 1-based index into ReportMergedRequest.callers. It is 0
-	// if the name is empty or did not fit.
-	Caller uint32 `protobuf:"varint,1,opt,name=caller,proto3" json:"caller,omitempty"`
-	Ok     uint32 `protobuf:"varint,2,opt,name=ok,proto3" json:"ok,omitempty"`
-	Failed uint32 `protobuf:"varint,3,opt,name=failed,proto3" json:"failed,omitempty"`
-	// Bit set of all reporters.
-	Reporters        uint64 `protobuf:"fixed64,4,opt,name=reporters,proto3" json:"reporters,omitempty"`
-	FailingReporters uint64 `protobuf:"fixed64,5,opt,name=failing_reporters,json=failingReporters,proto3" json:"failing_reporters,omitempty"` // Those with more failures here than at other instances.
-	RefusedReporters uint64 `protobuf:"fixed64,6,opt,name=refused_reporters,json=refusedReporters,proto3" json:"refused_reporters,omitempty"` // Those whose connections were refused.
-	// The number of outcomes from reporters that also called other instances.
-	Compared uint32 `protobuf:"varint,7,opt,name=compared,proto3" json:"compared,omitempty"`
-	// The failures expected among the compared outcomes at the peers' error rate, in thousandths.
-	Expected uint64 `protobuf:"varint,8,opt,name=expected,proto3" json:"expected,omitempty"`
-	// The identities that reported the most failures; at most 8.
-	Sources []*ClientFailures `protobuf:"bytes,9,rep,name=sources,proto3" json:"sources,omitempty"`
-	// The failures in which the client gave up on an unresponsive instance.
-	Unanswered    uint32 `protobuf:"varint,10,opt,name=unanswered,proto3" json:"unanswered,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *Subtotal) Reset() {
-	*x = Subtotal{}
-	mi := &file_fairlead_v1_evidence_proto_msgTypes[11]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *Subtotal) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*Subtotal) ProtoMessage() {}
-
-func (x *Subtotal) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_evidence_proto_msgTypes[11]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use Subtotal.ProtoReflect.Descriptor instead.
-func (*Subtotal) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_evidence_proto_rawDescGZIP(), []int{11}
-}
-
-func (x *Subtotal) GetCaller() uint32 {
-	if x != nil {
-		return x.Caller
-	}
-	return 0
-}
-
-func (x *Subtotal) GetOk() uint32 {
-	if x != nil {
-		return x.Ok
-	}
-	return 0
-}
-
-func (x *Subtotal) GetFailed() uint32 {
-	if x != nil {
-		return x.Failed
-	}
-	return 0
-}
-
-func (x *Subtotal) GetReporters() uint64 {
-	if x != nil {
-		return x.Reporters
-	}
-	return 0
-}
-
-func (x *Subtotal) GetFailingReporters() uint64 {
-	if x != nil {
-		return x.FailingReporters
-	}
-	return 0
-}
-
-func (x *Subtotal) GetRefusedReporters() uint64 {
-	if x != nil {
-		return x.RefusedReporters
-	}
-	return 0
-}
-
-func (x *Subtotal) GetCompared() uint32 {
-	if x != nil {
-		return x.Compared
-	}
-	return 0
-}
-
-func (x *Subtotal) GetExpected() uint64 {
-	if x != nil {
-		return x.Expected
-	}
-	return 0
-}
-
-func (x *Subtotal) GetSources() []*ClientFailures {
-	if x != nil {
-		return x.Sources
-	}
-	return nil
-}
-
-func (x *Subtotal) GetUnanswered() uint32 {
-	if x != nil {
-		return x.Unanswered
-	}
-	return 0
-}
-
-// ServiceSubtotal aggregates a service's outcomes from the callers of one zone or revision.
-type ServiceSubtotal struct {
-	state    protoimpl.MessageState `protogen:"open.v1"`
-	Service  string                 `protobuf:"bytes,1,opt,name=service,proto3" json:"service,omitempty"`
-	Revision bool                   `protobuf:"varint,2,opt,name=revision,proto3" json:"revision,omitempty"` // Whether caller names a revision rather than a zone.
-	// As in Subtotal. A group with 0 only indicates that unnamed callers made requests.
-	Caller  uint32 `protobuf:"varint,3,opt,name=caller,proto3" json:"caller,omitempty"`
-	Results uint64 `protobuf:"varint,4,opt,name=results,proto3" json:"results,omitempty"`
-	Failed  uint64 `protobuf:"varint,5,opt,name=failed,proto3" json:"failed,omitempty"`
-	// Bit sets of all reporters and of those whose requests mostly failed.
-	Reporters     uint64 `protobuf:"fixed64,6,opt,name=reporters,proto3" json:"reporters,omitempty"`
-	Failing       uint64 `protobuf:"fixed64,7,opt,name=failing,proto3" json:"failing,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *ServiceSubtotal) Reset() {
-	*x = ServiceSubtotal{}
-	mi := &file_fairlead_v1_evidence_proto_msgTypes[12]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *ServiceSubtotal) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*ServiceSubtotal) ProtoMessage() {}
-
-func (x *ServiceSubtotal) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_evidence_proto_msgTypes[12]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use ServiceSubtotal.ProtoReflect.Descriptor instead.
-func (*ServiceSubtotal) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_evidence_proto_rawDescGZIP(), []int{12}
-}
-
-func (x *ServiceSubtotal) GetService() string {
-	if x != nil {
-		return x.Service
-	}
-	return ""
-}
-
-func (x *ServiceSubtotal) GetRevision() bool {
-	if x != nil {
-		return x.Revision
+		return x.Refused
 	}
 	return false
 }
 
-func (x *ServiceSubtotal) GetCaller() uint32 {
+func (x *ServiceOutcomes) GetRows() uint32 {
 	if x != nil {
-		return x.Caller
-	}
-	return 0
-}
-
-func (x *ServiceSubtotal) GetResults() uint64 {
-	if x != nil {
-		return x.Results
-	}
-	return 0
-}
-
-func (x *ServiceSubtotal) GetFailed() uint64 {
-	if x != nil {
-		return x.Failed
-	}
-	return 0
-}
-
-func (x *ServiceSubtotal) GetReporters() uint64 {
-	if x != nil {
-		return x.Reporters
-	}
-	return 0
-}
-
-func (x *ServiceSubtotal) GetFailing() uint64 {
-	if x != nil {
-		return x.Failing
+		return x.Rows
 	}
 	return 0
 }
@@ -1320,7 +664,7 @@ type ReportMergedResponse struct {
 
 func (x *ReportMergedResponse) Reset() {
 	*x = ReportMergedResponse{}
-	mi := &file_fairlead_v1_evidence_proto_msgTypes[13]
+	mi := &file_fairlead_v1_evidence_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1332,7 +676,7 @@ func (x *ReportMergedResponse) String() string {
 func (*ReportMergedResponse) ProtoMessage() {}
 
 func (x *ReportMergedResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_evidence_proto_msgTypes[13]
+	mi := &file_fairlead_v1_evidence_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1345,7 +689,7 @@ func (x *ReportMergedResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReportMergedResponse.ProtoReflect.Descriptor instead.
 func (*ReportMergedResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_evidence_proto_rawDescGZIP(), []int{13}
+	return file_fairlead_v1_evidence_proto_rawDescGZIP(), []int{7}
 }
 
 type ProbeRequest struct {
@@ -1362,7 +706,7 @@ type ProbeRequest struct {
 
 func (x *ProbeRequest) Reset() {
 	*x = ProbeRequest{}
-	mi := &file_fairlead_v1_evidence_proto_msgTypes[14]
+	mi := &file_fairlead_v1_evidence_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1374,7 +718,7 @@ func (x *ProbeRequest) String() string {
 func (*ProbeRequest) ProtoMessage() {}
 
 func (x *ProbeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_evidence_proto_msgTypes[14]
+	mi := &file_fairlead_v1_evidence_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1387,7 +731,7 @@ func (x *ProbeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ProbeRequest.ProtoReflect.Descriptor instead.
 func (*ProbeRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_evidence_proto_rawDescGZIP(), []int{14}
+	return file_fairlead_v1_evidence_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *ProbeRequest) GetMessage() isProbeRequest_Message {
@@ -1460,7 +804,7 @@ type ProberHello struct {
 
 func (x *ProberHello) Reset() {
 	*x = ProberHello{}
-	mi := &file_fairlead_v1_evidence_proto_msgTypes[15]
+	mi := &file_fairlead_v1_evidence_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1472,7 +816,7 @@ func (x *ProberHello) String() string {
 func (*ProberHello) ProtoMessage() {}
 
 func (x *ProberHello) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_evidence_proto_msgTypes[15]
+	mi := &file_fairlead_v1_evidence_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1485,7 +829,7 @@ func (x *ProberHello) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ProberHello.ProtoReflect.Descriptor instead.
 func (*ProberHello) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_evidence_proto_rawDescGZIP(), []int{15}
+	return file_fairlead_v1_evidence_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *ProberHello) GetName() string {
@@ -1520,15 +864,19 @@ func (x *ProberHello) GetLibrary() string {
 type ProbeBatch struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Increases within a stream. Duplicate batches are ignored.
-	Sequence      uint64         `protobuf:"varint,1,opt,name=sequence,proto3" json:"sequence,omitempty"`
-	Samples       []*ProbeSample `protobuf:"bytes,2,rep,name=samples,proto3" json:"samples,omitempty"`
+	Sequence uint64         `protobuf:"varint,1,opt,name=sequence,proto3" json:"sequence,omitempty"`
+	Samples  []*ProbeSample `protobuf:"bytes,2,rep,name=samples,proto3" json:"samples,omitempty"`
+	// The targets that passed a probe, as they had the one before. They precede the samples.
+	Passed []uint32 `protobuf:"varint,3,rep,packed,name=passed,proto3" json:"passed,omitempty"`
+	// The approximate number of bytes that those probes transferred.
+	PassedBytes   uint32 `protobuf:"varint,4,opt,name=passed_bytes,json=passedBytes,proto3" json:"passed_bytes,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *ProbeBatch) Reset() {
 	*x = ProbeBatch{}
-	mi := &file_fairlead_v1_evidence_proto_msgTypes[16]
+	mi := &file_fairlead_v1_evidence_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1540,7 +888,7 @@ func (x *ProbeBatch) String() string {
 func (*ProbeBatch) ProtoMessage() {}
 
 func (x *ProbeBatch) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_evidence_proto_msgTypes[16]
+	mi := &file_fairlead_v1_evidence_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1553,7 +901,7 @@ func (x *ProbeBatch) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ProbeBatch.ProtoReflect.Descriptor instead.
 func (*ProbeBatch) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_evidence_proto_rawDescGZIP(), []int{16}
+	return file_fairlead_v1_evidence_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *ProbeBatch) GetSequence() uint64 {
@@ -1568,6 +916,20 @@ func (x *ProbeBatch) GetSamples() []*ProbeSample {
 		return x.Samples
 	}
 	return nil
+}
+
+func (x *ProbeBatch) GetPassed() []uint32 {
+	if x != nil {
+		return x.Passed
+	}
+	return nil
+}
+
+func (x *ProbeBatch) GetPassedBytes() uint32 {
+	if x != nil {
+		return x.PassedBytes
+	}
+	return 0
 }
 
 // ProbeSample is the result of one probe.
@@ -1591,7 +953,7 @@ type ProbeSample struct {
 
 func (x *ProbeSample) Reset() {
 	*x = ProbeSample{}
-	mi := &file_fairlead_v1_evidence_proto_msgTypes[17]
+	mi := &file_fairlead_v1_evidence_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1603,7 +965,7 @@ func (x *ProbeSample) String() string {
 func (*ProbeSample) ProtoMessage() {}
 
 func (x *ProbeSample) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_evidence_proto_msgTypes[17]
+	mi := &file_fairlead_v1_evidence_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1616,7 +978,7 @@ func (x *ProbeSample) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ProbeSample.ProtoReflect.Descriptor instead.
 func (*ProbeSample) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_evidence_proto_rawDescGZIP(), []int{17}
+	return file_fairlead_v1_evidence_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *ProbeSample) GetInstance() uint32 {
@@ -1676,7 +1038,7 @@ type ProberHeartbeat struct {
 
 func (x *ProberHeartbeat) Reset() {
 	*x = ProberHeartbeat{}
-	mi := &file_fairlead_v1_evidence_proto_msgTypes[18]
+	mi := &file_fairlead_v1_evidence_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1688,7 +1050,7 @@ func (x *ProberHeartbeat) String() string {
 func (*ProberHeartbeat) ProtoMessage() {}
 
 func (x *ProberHeartbeat) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_evidence_proto_msgTypes[18]
+	mi := &file_fairlead_v1_evidence_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1701,7 +1063,7 @@ func (x *ProberHeartbeat) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ProberHeartbeat.ProtoReflect.Descriptor instead.
 func (*ProberHeartbeat) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_evidence_proto_rawDescGZIP(), []int{18}
+	return file_fairlead_v1_evidence_proto_rawDescGZIP(), []int{12}
 }
 
 type ProbeResponse struct {
@@ -1718,7 +1080,7 @@ type ProbeResponse struct {
 
 func (x *ProbeResponse) Reset() {
 	*x = ProbeResponse{}
-	mi := &file_fairlead_v1_evidence_proto_msgTypes[19]
+	mi := &file_fairlead_v1_evidence_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1730,7 +1092,7 @@ func (x *ProbeResponse) String() string {
 func (*ProbeResponse) ProtoMessage() {}
 
 func (x *ProbeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_evidence_proto_msgTypes[19]
+	mi := &file_fairlead_v1_evidence_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1743,7 +1105,7 @@ func (x *ProbeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ProbeResponse.ProtoReflect.Descriptor instead.
 func (*ProbeResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_evidence_proto_rawDescGZIP(), []int{19}
+	return file_fairlead_v1_evidence_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *ProbeResponse) GetMessage() isProbeResponse_Message {
@@ -1819,7 +1181,7 @@ type ProbeAssignment struct {
 
 func (x *ProbeAssignment) Reset() {
 	*x = ProbeAssignment{}
-	mi := &file_fairlead_v1_evidence_proto_msgTypes[20]
+	mi := &file_fairlead_v1_evidence_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1831,7 +1193,7 @@ func (x *ProbeAssignment) String() string {
 func (*ProbeAssignment) ProtoMessage() {}
 
 func (x *ProbeAssignment) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_evidence_proto_msgTypes[20]
+	mi := &file_fairlead_v1_evidence_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1844,7 +1206,7 @@ func (x *ProbeAssignment) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ProbeAssignment.ProtoReflect.Descriptor instead.
 func (*ProbeAssignment) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_evidence_proto_rawDescGZIP(), []int{20}
+	return file_fairlead_v1_evidence_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *ProbeAssignment) GetEpoch() *Epoch {
@@ -1899,7 +1261,7 @@ type ProbeTarget struct {
 
 func (x *ProbeTarget) Reset() {
 	*x = ProbeTarget{}
-	mi := &file_fairlead_v1_evidence_proto_msgTypes[21]
+	mi := &file_fairlead_v1_evidence_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1911,7 +1273,7 @@ func (x *ProbeTarget) String() string {
 func (*ProbeTarget) ProtoMessage() {}
 
 func (x *ProbeTarget) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_evidence_proto_msgTypes[21]
+	mi := &file_fairlead_v1_evidence_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1924,7 +1286,7 @@ func (x *ProbeTarget) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ProbeTarget.ProtoReflect.Descriptor instead.
 func (*ProbeTarget) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_evidence_proto_rawDescGZIP(), []int{21}
+	return file_fairlead_v1_evidence_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *ProbeTarget) GetInstance() uint32 {
@@ -1987,7 +1349,7 @@ type ProbeCheck struct {
 
 func (x *ProbeCheck) Reset() {
 	*x = ProbeCheck{}
-	mi := &file_fairlead_v1_evidence_proto_msgTypes[22]
+	mi := &file_fairlead_v1_evidence_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1999,7 +1361,7 @@ func (x *ProbeCheck) String() string {
 func (*ProbeCheck) ProtoMessage() {}
 
 func (x *ProbeCheck) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_evidence_proto_msgTypes[22]
+	mi := &file_fairlead_v1_evidence_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2012,7 +1374,7 @@ func (x *ProbeCheck) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ProbeCheck.ProtoReflect.Descriptor instead.
 func (*ProbeCheck) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_evidence_proto_rawDescGZIP(), []int{22}
+	return file_fairlead_v1_evidence_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *ProbeCheck) GetProbe() *Probe {
@@ -2059,7 +1421,7 @@ type ProbeNow struct {
 
 func (x *ProbeNow) Reset() {
 	*x = ProbeNow{}
-	mi := &file_fairlead_v1_evidence_proto_msgTypes[23]
+	mi := &file_fairlead_v1_evidence_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2071,7 +1433,7 @@ func (x *ProbeNow) String() string {
 func (*ProbeNow) ProtoMessage() {}
 
 func (x *ProbeNow) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_evidence_proto_msgTypes[23]
+	mi := &file_fairlead_v1_evidence_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2084,7 +1446,7 @@ func (x *ProbeNow) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ProbeNow.ProtoReflect.Descriptor instead.
 func (*ProbeNow) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_evidence_proto_rawDescGZIP(), []int{23}
+	return file_fairlead_v1_evidence_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *ProbeNow) GetInstances() []uint32 {
@@ -2137,80 +1499,17 @@ const file_fairlead_v1_evidence_proto_rawDesc = "" +
 	"\aoverdue\x18\t \x01(\rR\aoverdue\x12#\n" +
 	"\rclient_errors\x18\n" +
 	" \x01(\rR\fclientErrors\"\x18\n" +
-	"\x16ReportOutcomesResponse\"\xa4\x03\n" +
+	"\x16ReportOutcomesResponse\"\xa6\x01\n" +
 	"\x13ReportMergedRequest\x12\x1a\n" +
-	"\bsequence\x18\x01 \x01(\x04R\bsequence\x12/\n" +
-	"\x04rows\x18\x02 \x03(\v2\x1b.fairlead.v1.MergedOutcomesR\x04rows\x12\x1c\n" +
-	"\treporters\x18\x03 \x01(\rR\treporters\x12\x14\n" +
+	"\bsequence\x18\x01 \x01(\x04R\bsequence\x128\n" +
+	"\bservices\x18\x02 \x03(\v2\x1c.fairlead.v1.ServiceOutcomesR\bservices\x12\x14\n" +
 	"\x05bytes\x18\x04 \x01(\x04R\x05bytes\x12#\n" +
-	"\rtraffic_bytes\x18\x05 \x01(\x04R\ftrafficBytes\x12\x18\n" +
-	"\acallers\x18\x06 \x03(\tR\acallers\x124\n" +
-	"\x06groups\x18\a \x03(\v2\x1c.fairlead.v1.ServiceSubtotalR\x06groups\x12/\n" +
-	"\x05loads\x18\b \x03(\v2\x19.fairlead.v1.RevisionLoadR\x05loads\x126\n" +
-	"\asamples\x18\xdc\x01 \x03(\v2\x1b.fairlead.v1.ReporterSampleR\asamples\x12.\n" +
-	"\x05calls\x18\xdd\x01 \x03(\v2\x17.fairlead.v1.CallCountsR\x05calls\"\x8a\x01\n" +
-	"\n" +
-	"CallCounts\x12\x16\n" +
-	"\x06caller\x18\x01 \x01(\tR\x06caller\x12\x18\n" +
-	"\aservice\x18\x02 \x01(\tR\aservice\x12\x1a\n" +
-	"\brequests\x18\x03 \x01(\rR\brequests\x12\x16\n" +
-	"\x06errors\x18\x04 \x01(\rR\x06errors\x12\x16\n" +
-	"\x06denied\x18\x05 \x01(\rR\x06denied\"\xcf\x01\n" +
-	"\x0eReporterSample\x12\x18\n" +
-	"\aservice\x18\x01 \x01(\tR\aservice\x12\x1a\n" +
-	"\brevision\x18\x02 \x01(\tR\brevision\x12\x14\n" +
-	"\x05group\x18\x03 \x01(\tR\x05group\x12\x1a\n" +
-	"\brequests\x18\x04 \x01(\x04R\brequests\x12\x16\n" +
-	"\x06errors\x18\x05 \x01(\x04R\x06errors\x12\x18\n" +
-	"\alatency\x18\x06 \x03(\x04R\alatency\x12#\n" +
-	"\rclient_errors\x18\a \x01(\x04R\fclientErrors\"\xf1\x03\n" +
-	"\x0eMergedOutcomes\x12\x1a\n" +
-	"\binstance\x18\x01 \x01(\tR\binstance\x12+\n" +
-	"\x05total\x18\x02 \x01(\v2\x15.fairlead.v1.SubtotalR\x05total\x12+\n" +
-	"\x05zones\x18\x03 \x03(\v2\x15.fairlead.v1.SubtotalR\x05zones\x123\n" +
-	"\trevisions\x18\x04 \x03(\v2\x15.fairlead.v1.SubtotalR\trevisions\x12>\n" +
-	"\x0fhealthy_callers\x18\x05 \x01(\v2\x15.fairlead.v1.SubtotalR\x0ehealthyCallers\x12\x1a\n" +
-	"\brequests\x18\x06 \x01(\rR\brequests\x12\x16\n" +
-	"\x06errors\x18\a \x01(\rR\x06errors\x12\x1f\n" +
-	"\vbusy_micros\x18\b \x01(\x04R\n" +
-	"busyMicros\x12\x18\n" +
-	"\alatency\x18\t \x03(\x04R\alatency\x12\x19\n" +
-	"\aoverdue\x18\xe6\x01 \x01(\rR\aoverdue\x12#\n" +
-	"\rclient_errors\x18\n" +
-	" \x01(\rR\fclientErrors\x12E\n" +
-	"\x0flatency_samples\x18\xe7\x01 \x03(\v2\x1b.fairlead.v1.LatencySamplesR\x0elatencySamples\"k\n" +
-	"\x0eLatencySamples\x12\x16\n" +
-	"\x06bucket\x18\x01 \x01(\rR\x06bucket\x12#\n" +
-	"\rfrom_gateways\x18\x02 \x01(\rR\ffromGateways\x12\x1c\n" +
-	"\treporters\x18\x03 \x01(\x06R\treporters\"\x96\x01\n" +
-	"\x0eClientFailures\x12\x1a\n" +
-	"\bidentity\x18\x01 \x01(\tR\bidentity\x12\x18\n" +
-	"\aresults\x18\x02 \x01(\x04R\aresults\x12\x16\n" +
-	"\x06failed\x18\x03 \x01(\x04R\x06failed\x12\x1a\n" +
-	"\bcompared\x18\x04 \x01(\x04R\bcompared\x12\x1a\n" +
-	"\bexpected\x18\x05 \x01(\x04R\bexpected\"\xd1\x02\n" +
-	"\bSubtotal\x12\x16\n" +
-	"\x06caller\x18\x01 \x01(\rR\x06caller\x12\x0e\n" +
-	"\x02ok\x18\x02 \x01(\rR\x02ok\x12\x16\n" +
-	"\x06failed\x18\x03 \x01(\rR\x06failed\x12\x1c\n" +
-	"\treporters\x18\x04 \x01(\x06R\treporters\x12+\n" +
-	"\x11failing_reporters\x18\x05 \x01(\x06R\x10failingReporters\x12+\n" +
-	"\x11refused_reporters\x18\x06 \x01(\x06R\x10refusedReporters\x12\x1a\n" +
-	"\bcompared\x18\a \x01(\rR\bcompared\x12\x1a\n" +
-	"\bexpected\x18\b \x01(\x04R\bexpected\x125\n" +
-	"\asources\x18\t \x03(\v2\x1b.fairlead.v1.ClientFailuresR\asources\x12\x1e\n" +
-	"\n" +
-	"unanswered\x18\n" +
-	" \x01(\rR\n" +
-	"unanswered\"\xc9\x01\n" +
-	"\x0fServiceSubtotal\x12\x18\n" +
-	"\aservice\x18\x01 \x01(\tR\aservice\x12\x1a\n" +
-	"\brevision\x18\x02 \x01(\bR\brevision\x12\x16\n" +
-	"\x06caller\x18\x03 \x01(\rR\x06caller\x12\x18\n" +
-	"\aresults\x18\x04 \x01(\x04R\aresults\x12\x16\n" +
-	"\x06failed\x18\x05 \x01(\x04R\x06failed\x12\x1c\n" +
-	"\treporters\x18\x06 \x01(\x06R\treporters\x12\x18\n" +
-	"\afailing\x18\a \x01(\x06R\afailing\"\x16\n" +
+	"\rtraffic_bytes\x18\x05 \x01(\x04R\ftrafficBytes\"m\n" +
+	"\x0fServiceOutcomes\x12\x18\n" +
+	"\aservice\x18\x01 \x01(\tR\aservice\x12\x12\n" +
+	"\x04data\x18\x02 \x01(\fR\x04data\x12\x18\n" +
+	"\arefused\x18\x03 \x01(\bR\arefused\x12\x12\n" +
+	"\x04rows\x18\x04 \x01(\rR\x04rows\"\x16\n" +
 	"\x14ReportMergedResponse\"\xba\x01\n" +
 	"\fProbeRequest\x120\n" +
 	"\x05hello\x18\x01 \x01(\v2\x18.fairlead.v1.ProberHelloH\x00R\x05hello\x12/\n" +
@@ -2221,11 +1520,13 @@ const file_fairlead_v1_evidence_proto_rawDesc = "" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x12\n" +
 	"\x04zone\x18\x02 \x01(\tR\x04zone\x12(\n" +
 	"\x05epoch\x18\x03 \x01(\v2\x12.fairlead.v1.EpochR\x05epoch\x12\x18\n" +
-	"\alibrary\x18\x04 \x01(\tR\alibrary\"\\\n" +
+	"\alibrary\x18\x04 \x01(\tR\alibrary\"\x97\x01\n" +
 	"\n" +
 	"ProbeBatch\x12\x1a\n" +
 	"\bsequence\x18\x01 \x01(\x04R\bsequence\x122\n" +
-	"\asamples\x18\x02 \x03(\v2\x18.fairlead.v1.ProbeSampleR\asamples\"\xdd\x01\n" +
+	"\asamples\x18\x02 \x03(\v2\x18.fairlead.v1.ProbeSampleR\asamples\x12\x16\n" +
+	"\x06passed\x18\x03 \x03(\rR\x06passed\x12!\n" +
+	"\fpassed_bytes\x18\x04 \x01(\rR\vpassedBytes\"\xdd\x01\n" +
 	"\vProbeSample\x12\x1a\n" +
 	"\binstance\x18\x01 \x01(\rR\binstance\x120\n" +
 	"\x06result\x18\x02 \x01(\x0e2\x18.fairlead.v1.ProbeResultR\x06result\x12\x15\n" +
@@ -2292,7 +1593,7 @@ func file_fairlead_v1_evidence_proto_rawDescGZIP() []byte {
 }
 
 var file_fairlead_v1_evidence_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_fairlead_v1_evidence_proto_msgTypes = make([]protoimpl.MessageInfo, 24)
+var file_fairlead_v1_evidence_proto_msgTypes = make([]protoimpl.MessageInfo, 18)
 var file_fairlead_v1_evidence_proto_goTypes = []any{
 	(ProbeResult)(0),               // 0: fairlead.v1.ProbeResult
 	(*ReportOutcomesRequest)(nil),  // 1: fairlead.v1.ReportOutcomesRequest
@@ -2301,68 +1602,52 @@ var file_fairlead_v1_evidence_proto_goTypes = []any{
 	(*InstanceOutcomes)(nil),       // 4: fairlead.v1.InstanceOutcomes
 	(*ReportOutcomesResponse)(nil), // 5: fairlead.v1.ReportOutcomesResponse
 	(*ReportMergedRequest)(nil),    // 6: fairlead.v1.ReportMergedRequest
-	(*CallCounts)(nil),             // 7: fairlead.v1.CallCounts
-	(*ReporterSample)(nil),         // 8: fairlead.v1.ReporterSample
-	(*MergedOutcomes)(nil),         // 9: fairlead.v1.MergedOutcomes
-	(*LatencySamples)(nil),         // 10: fairlead.v1.LatencySamples
-	(*ClientFailures)(nil),         // 11: fairlead.v1.ClientFailures
-	(*Subtotal)(nil),               // 12: fairlead.v1.Subtotal
-	(*ServiceSubtotal)(nil),        // 13: fairlead.v1.ServiceSubtotal
-	(*ReportMergedResponse)(nil),   // 14: fairlead.v1.ReportMergedResponse
-	(*ProbeRequest)(nil),           // 15: fairlead.v1.ProbeRequest
-	(*ProberHello)(nil),            // 16: fairlead.v1.ProberHello
-	(*ProbeBatch)(nil),             // 17: fairlead.v1.ProbeBatch
-	(*ProbeSample)(nil),            // 18: fairlead.v1.ProbeSample
-	(*ProberHeartbeat)(nil),        // 19: fairlead.v1.ProberHeartbeat
-	(*ProbeResponse)(nil),          // 20: fairlead.v1.ProbeResponse
-	(*ProbeAssignment)(nil),        // 21: fairlead.v1.ProbeAssignment
-	(*ProbeTarget)(nil),            // 22: fairlead.v1.ProbeTarget
-	(*ProbeCheck)(nil),             // 23: fairlead.v1.ProbeCheck
-	(*ProbeNow)(nil),               // 24: fairlead.v1.ProbeNow
-	(*Epoch)(nil),                  // 25: fairlead.v1.Epoch
-	(*durationpb.Duration)(nil),    // 26: google.protobuf.Duration
-	(*Probe)(nil),                  // 27: fairlead.v1.Probe
+	(*ServiceOutcomes)(nil),        // 7: fairlead.v1.ServiceOutcomes
+	(*ReportMergedResponse)(nil),   // 8: fairlead.v1.ReportMergedResponse
+	(*ProbeRequest)(nil),           // 9: fairlead.v1.ProbeRequest
+	(*ProberHello)(nil),            // 10: fairlead.v1.ProberHello
+	(*ProbeBatch)(nil),             // 11: fairlead.v1.ProbeBatch
+	(*ProbeSample)(nil),            // 12: fairlead.v1.ProbeSample
+	(*ProberHeartbeat)(nil),        // 13: fairlead.v1.ProberHeartbeat
+	(*ProbeResponse)(nil),          // 14: fairlead.v1.ProbeResponse
+	(*ProbeAssignment)(nil),        // 15: fairlead.v1.ProbeAssignment
+	(*ProbeTarget)(nil),            // 16: fairlead.v1.ProbeTarget
+	(*ProbeCheck)(nil),             // 17: fairlead.v1.ProbeCheck
+	(*ProbeNow)(nil),               // 18: fairlead.v1.ProbeNow
+	(*Epoch)(nil),                  // 19: fairlead.v1.Epoch
+	(*durationpb.Duration)(nil),    // 20: google.protobuf.Duration
+	(*Probe)(nil),                  // 21: fairlead.v1.Probe
 }
 var file_fairlead_v1_evidence_proto_depIdxs = []int32{
 	4,  // 0: fairlead.v1.ReportOutcomesRequest.rows:type_name -> fairlead.v1.InstanceOutcomes
 	3,  // 1: fairlead.v1.ReportOutcomesRequest.loads:type_name -> fairlead.v1.RevisionLoad
 	2,  // 2: fairlead.v1.ReportOutcomesRequest.unsent:type_name -> fairlead.v1.UnsentCalls
-	9,  // 3: fairlead.v1.ReportMergedRequest.rows:type_name -> fairlead.v1.MergedOutcomes
-	13, // 4: fairlead.v1.ReportMergedRequest.groups:type_name -> fairlead.v1.ServiceSubtotal
-	3,  // 5: fairlead.v1.ReportMergedRequest.loads:type_name -> fairlead.v1.RevisionLoad
-	8,  // 6: fairlead.v1.ReportMergedRequest.samples:type_name -> fairlead.v1.ReporterSample
-	7,  // 7: fairlead.v1.ReportMergedRequest.calls:type_name -> fairlead.v1.CallCounts
-	12, // 8: fairlead.v1.MergedOutcomes.total:type_name -> fairlead.v1.Subtotal
-	12, // 9: fairlead.v1.MergedOutcomes.zones:type_name -> fairlead.v1.Subtotal
-	12, // 10: fairlead.v1.MergedOutcomes.revisions:type_name -> fairlead.v1.Subtotal
-	12, // 11: fairlead.v1.MergedOutcomes.healthy_callers:type_name -> fairlead.v1.Subtotal
-	10, // 12: fairlead.v1.MergedOutcomes.latency_samples:type_name -> fairlead.v1.LatencySamples
-	11, // 13: fairlead.v1.Subtotal.sources:type_name -> fairlead.v1.ClientFailures
-	16, // 14: fairlead.v1.ProbeRequest.hello:type_name -> fairlead.v1.ProberHello
-	17, // 15: fairlead.v1.ProbeRequest.batch:type_name -> fairlead.v1.ProbeBatch
-	19, // 16: fairlead.v1.ProbeRequest.heartbeat:type_name -> fairlead.v1.ProberHeartbeat
-	25, // 17: fairlead.v1.ProberHello.epoch:type_name -> fairlead.v1.Epoch
-	18, // 18: fairlead.v1.ProbeBatch.samples:type_name -> fairlead.v1.ProbeSample
-	0,  // 19: fairlead.v1.ProbeSample.result:type_name -> fairlead.v1.ProbeResult
-	21, // 20: fairlead.v1.ProbeResponse.assignment:type_name -> fairlead.v1.ProbeAssignment
-	24, // 21: fairlead.v1.ProbeResponse.now:type_name -> fairlead.v1.ProbeNow
-	19, // 22: fairlead.v1.ProbeResponse.heartbeat:type_name -> fairlead.v1.ProberHeartbeat
-	25, // 23: fairlead.v1.ProbeAssignment.epoch:type_name -> fairlead.v1.Epoch
-	22, // 24: fairlead.v1.ProbeAssignment.targets:type_name -> fairlead.v1.ProbeTarget
-	23, // 25: fairlead.v1.ProbeTarget.check:type_name -> fairlead.v1.ProbeCheck
-	26, // 26: fairlead.v1.ProbeTarget.interval:type_name -> google.protobuf.Duration
-	27, // 27: fairlead.v1.ProbeCheck.probe:type_name -> fairlead.v1.Probe
-	1,  // 28: fairlead.v1.EvidenceService.ReportOutcomes:input_type -> fairlead.v1.ReportOutcomesRequest
-	6,  // 29: fairlead.v1.EvidenceService.ReportMerged:input_type -> fairlead.v1.ReportMergedRequest
-	15, // 30: fairlead.v1.ProbeService.Probe:input_type -> fairlead.v1.ProbeRequest
-	5,  // 31: fairlead.v1.EvidenceService.ReportOutcomes:output_type -> fairlead.v1.ReportOutcomesResponse
-	14, // 32: fairlead.v1.EvidenceService.ReportMerged:output_type -> fairlead.v1.ReportMergedResponse
-	20, // 33: fairlead.v1.ProbeService.Probe:output_type -> fairlead.v1.ProbeResponse
-	31, // [31:34] is the sub-list for method output_type
-	28, // [28:31] is the sub-list for method input_type
-	28, // [28:28] is the sub-list for extension type_name
-	28, // [28:28] is the sub-list for extension extendee
-	0,  // [0:28] is the sub-list for field type_name
+	7,  // 3: fairlead.v1.ReportMergedRequest.services:type_name -> fairlead.v1.ServiceOutcomes
+	10, // 4: fairlead.v1.ProbeRequest.hello:type_name -> fairlead.v1.ProberHello
+	11, // 5: fairlead.v1.ProbeRequest.batch:type_name -> fairlead.v1.ProbeBatch
+	13, // 6: fairlead.v1.ProbeRequest.heartbeat:type_name -> fairlead.v1.ProberHeartbeat
+	19, // 7: fairlead.v1.ProberHello.epoch:type_name -> fairlead.v1.Epoch
+	12, // 8: fairlead.v1.ProbeBatch.samples:type_name -> fairlead.v1.ProbeSample
+	0,  // 9: fairlead.v1.ProbeSample.result:type_name -> fairlead.v1.ProbeResult
+	15, // 10: fairlead.v1.ProbeResponse.assignment:type_name -> fairlead.v1.ProbeAssignment
+	18, // 11: fairlead.v1.ProbeResponse.now:type_name -> fairlead.v1.ProbeNow
+	13, // 12: fairlead.v1.ProbeResponse.heartbeat:type_name -> fairlead.v1.ProberHeartbeat
+	19, // 13: fairlead.v1.ProbeAssignment.epoch:type_name -> fairlead.v1.Epoch
+	16, // 14: fairlead.v1.ProbeAssignment.targets:type_name -> fairlead.v1.ProbeTarget
+	17, // 15: fairlead.v1.ProbeTarget.check:type_name -> fairlead.v1.ProbeCheck
+	20, // 16: fairlead.v1.ProbeTarget.interval:type_name -> google.protobuf.Duration
+	21, // 17: fairlead.v1.ProbeCheck.probe:type_name -> fairlead.v1.Probe
+	1,  // 18: fairlead.v1.EvidenceService.ReportOutcomes:input_type -> fairlead.v1.ReportOutcomesRequest
+	6,  // 19: fairlead.v1.EvidenceService.ReportMerged:input_type -> fairlead.v1.ReportMergedRequest
+	9,  // 20: fairlead.v1.ProbeService.Probe:input_type -> fairlead.v1.ProbeRequest
+	5,  // 21: fairlead.v1.EvidenceService.ReportOutcomes:output_type -> fairlead.v1.ReportOutcomesResponse
+	8,  // 22: fairlead.v1.EvidenceService.ReportMerged:output_type -> fairlead.v1.ReportMergedResponse
+	14, // 23: fairlead.v1.ProbeService.Probe:output_type -> fairlead.v1.ProbeResponse
+	21, // [21:24] is the sub-list for method output_type
+	18, // [18:21] is the sub-list for method input_type
+	18, // [18:18] is the sub-list for extension type_name
+	18, // [18:18] is the sub-list for extension extendee
+	0,  // [0:18] is the sub-list for field type_name
 }
 
 func init() { file_fairlead_v1_evidence_proto_init() }
@@ -2372,12 +1657,12 @@ func file_fairlead_v1_evidence_proto_init() {
 	}
 	file_fairlead_v1_common_proto_init()
 	file_fairlead_v1_template_proto_init()
-	file_fairlead_v1_evidence_proto_msgTypes[14].OneofWrappers = []any{
+	file_fairlead_v1_evidence_proto_msgTypes[8].OneofWrappers = []any{
 		(*ProbeRequest_Hello)(nil),
 		(*ProbeRequest_Batch)(nil),
 		(*ProbeRequest_Heartbeat)(nil),
 	}
-	file_fairlead_v1_evidence_proto_msgTypes[19].OneofWrappers = []any{
+	file_fairlead_v1_evidence_proto_msgTypes[13].OneofWrappers = []any{
 		(*ProbeResponse_Assignment)(nil),
 		(*ProbeResponse_Now)(nil),
 		(*ProbeResponse_Heartbeat)(nil),
@@ -2388,7 +1673,7 @@ func file_fairlead_v1_evidence_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_fairlead_v1_evidence_proto_rawDesc), len(file_fairlead_v1_evidence_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   24,
+			NumMessages:   18,
 			NumExtensions: 0,
 			NumServices:   2,
 		},

@@ -167,7 +167,7 @@ const (
 // ProbeService connects probers to the control plane.
 type ProbeServiceClient interface {
 	// Probe is a long-lived stream of assignments to the prober and results from it. The prober
-	// starts with a hello and the server with an assignment. Both send a heartbeat every second.
+	// starts with a hello and the server with an assignment. Both send a message every second.
 	Probe(ctx context.Context, opts ...grpc.CallOption) (grpc.BidiStreamingClient[ProbeRequest, ProbeResponse], error)
 }
 
@@ -199,7 +199,7 @@ type ProbeService_ProbeClient = grpc.BidiStreamingClient[ProbeRequest, ProbeResp
 // ProbeService connects probers to the control plane.
 type ProbeServiceServer interface {
 	// Probe is a long-lived stream of assignments to the prober and results from it. The prober
-	// starts with a hello and the server with an assignment. Both send a heartbeat every second.
+	// starts with a hello and the server with an assignment. Both send a message every second.
 	Probe(grpc.BidiStreamingServer[ProbeRequest, ProbeResponse]) error
 	mustEmbedUnimplementedProbeServiceServer()
 }

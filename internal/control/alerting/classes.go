@@ -72,6 +72,7 @@ var classes = map[alert.Reason]class{
 	"SlowInstance":          {Warning, 5 * time.Minute, "", "slow-instance"},
 	"HealthUnknown":         {Warning, time.Minute, "", "health-is-not-observed"},
 	"SlowPropagation":       {Warning, 0, "", "slow-propagation"},
+	"EvidenceShed":          {Warning, 5 * time.Minute, "", "slow-propagation"},
 	"ViewUpdatesDelayed":    {Warning, 5 * time.Minute, "", "slow-propagation"},
 	"RemovalUnconfirmed":    {Warning, 2 * time.Minute, "", "source-failing"},
 	"NameNotResolved":       {Warning, 2 * time.Minute, "", "source-failing"},

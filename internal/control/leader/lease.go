@@ -22,7 +22,7 @@ var Kind = kind.New[epochRecord](kind.Cluster)
 
 const (
 	leaseDuration  = 5 * time.Second
-	pollInterval   = time.Second
+	pollInterval   = 500 * time.Millisecond
 	renewInterval  = time.Second
 	releaseTimeout = time.Second
 )

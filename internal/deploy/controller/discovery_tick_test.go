@@ -26,7 +26,6 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
 	"github.com/fairlead-platform/fairlead/internal/discovery/engine"
-	"github.com/fairlead-platform/fairlead/internal/discovery/evidence"
 	"github.com/fairlead-platform/fairlead/internal/discovery/scheduler"
 	"github.com/fairlead-platform/fairlead/internal/discovery/source"
 	hostsource "github.com/fairlead-platform/fairlead/internal/discovery/source/host"
@@ -243,7 +242,7 @@ func (f *tickFleet) runSecond() {
 		h.in <- heartbeat
 	}
 	for _, c := range f.clients {
-		c.reporter.Submit(f.seconds, c.outcomes)
+		c.reporter.Submit(outcome.Report{Sequence: f.seconds, Rows: c.outcomes})
 	}
 	f.must(f.leadership.Commit(f.tb.Context(), []store.Write{{Key: key(leader.Kind.Name, "heartbeat"), Unconditional: true, Body: []byte("{}")}}))
 	if f.seconds%15 == 0 {
@@ -318,7 +317,7 @@ func runTickProber(s *scheduler.ProberStream) {
 			return cmp.Compare(x.handle, h)
 		})
 	}
-	var results []evidence.ProbeResult
+	var results []scheduler.ProbeResult
 	clock := time.NewTicker(time.Second)
 	for second := uint32(1); ; {
 		select {
@@ -341,7 +340,7 @@ func runTickProber(s *scheduler.ProberStream) {
 			results = results[:0]
 			for _, x := range targets {
 				if (x.handle+second)%x.seconds == 0 {
-					results = append(results, evidence.ProbeResult{Instance: x.handle})
+					results = append(results, scheduler.ProbeResult{Instance: x.handle})
 				}
 			}
 			s.Submit(uint64(second), results)

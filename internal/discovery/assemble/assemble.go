@@ -9,7 +9,6 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
 	"github.com/fairlead-platform/fairlead/internal/schema/policy"
 	"github.com/fairlead-platform/fairlead/internal/schema/routing"
-	"github.com/fairlead-platform/fairlead/internal/schema/viewdiff"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -64,9 +63,6 @@ type Result struct {
 	NoneHealthy bool
 	// Evacuating is true if some instance is in an evacuated zone.
 	Evacuating bool
-
-	oldEndpoints   []view.Endpoint // from the previous view; set only by AssembleIncremental
-	changedIndexes []int32         // indexes of the endpoints that may differ from oldEndpoints
 }
 
 // Assembler builds the successive views of one service.
@@ -74,9 +70,8 @@ type Assembler struct {
 	Policy policy.FractionGuard // an empty Mode means policy.ServeAll
 	// NoRecoveryMargin resets the fraction guard as soon as enough instances are healthy.
 	NoRecoveryMargin bool
+	ZoneLimits       ZoneLimits
 	guards           map[guardKey]guardState // fraction guard states as of the latest view
-	zoneLimits       ZoneLimits
-	cache            *viewCache // nil if the next view must be built in full
 }
 
 // guardKey identifies a fraction guard by request group and zone. zone is empty for the guard that
@@ -89,15 +84,13 @@ func (a *Assembler) Assemble(r routing.Route, instances []Instance) Result {
 	out := Result{View: view.Service{Name: r.Service, Deleted: r.Deleted}}
 	weights := slices.Repeat([]int{notInView}, len(instances)) // per instance: published weight, or notInView
 	states := map[guardKey]guardState{}
-	counted, healthy, uncacheable := 0, 0, false
-	cache := newViewCache(len(instances))
+	counted, healthy := 0, 0
 	groups := requestGroups(r)
-	limits := a.zoneLimits.forInstances(groups, instances, a.Policy.Mode)
+	limits := a.ZoneLimits.forInstances(groups, instances, a.Policy.Mode)
 	for _, group := range groups {
-		cache.warmCounts = append(cache.warmCounts, 0)
 		indexes := limits.withoutEvacuated(indexesForRevisions(instances, group.revisions), instances, weights)
 		if slices.ContainsFunc(indexes, func(i int32) bool { return instances[i].unreached() }) {
-			indexes, uncacheable = a.withoutUnreached(group.name, indexes, instances, weights), true
+			indexes = a.withoutUnreached(group.name, indexes, instances, weights)
 		}
 		// Slow start applies only if some instance has finished it and can take the load.
 		anyWarm := slices.ContainsFunc(indexes, func(i int32) bool {
@@ -117,25 +110,18 @@ func (a *Assembler) Assemble(r routing.Route, instances []Instance) Result {
 			}
 			counted, healthy = counted+status.Counted, healthy+status.InRotation
 			out.View.Zones = append(out.View.Zones, status)
-			cache.addZone(&set, status, instances, states[set.guardKey].active)
 		}
-		uncacheable = serveUnprobed(indexes, instances, weights) || uncacheable
+		serveUnprobed(indexes, instances, weights)
 	}
 	a.guards = states
 	out.NoneHealthy = counted > 0 && healthy == 0
 	out.View.Empty = len(r.Splits) == 0 && !r.Deleted
-	out.View.Endpoints = cache.buildEndpoints(instances, weights)
+	out.View.Endpoints = buildEndpoints(instances, weights)
 	slices.SortFunc(out.View.Zones, func(x, y view.ZoneStatus) int {
 		return cmp.Or(cmp.Compare(x.Group, y.Group), cmp.Compare(x.Zone, y.Zone))
 	})
-	v := out.View
-	cache.setView(&v)
-	if a.cache = cache; uncacheable {
-		a.cache = nil
-	}
 	if out.Evacuating = limits != nil; out.Evacuating {
-		limits.apply(groups, instances, weights, out.View.Endpoints, cache.endpointIndex)
-		a.cache = nil // a change to one instance can change every weight
+		limits.apply(groups, instances, weights, out.View.Endpoints)
 	}
 	return out
 }
@@ -169,25 +155,23 @@ func (a *Assembler) withoutUnreached(group string, indexes []int32, instances []
 }
 
 // serveUnprobed gives weights to a request group's instances that await their first probe, if the fraction
-// guard has no others. It reports whether it did.
-func serveUnprobed(indexes []int32, instances []Instance, weights []int) (served bool) {
+// guard has no others.
+func serveUnprobed(indexes []int32, instances []Instance, weights []int) {
 	if slices.ContainsFunc(indexes, func(i int32) bool { return instances[i].countsForGuard() }) {
-		return false
+		return
 	}
 	for _, i := range indexes {
 		if inst := &instances[i]; inst.AwaitsProbe && inst.available() {
-			weights[i], served = view.FullWeight, true
+			weights[i] = view.FullWeight
 		}
 	}
-	return served
 }
 
-// notInView stands in for the weight or index of an instance that the view omits.
+// notInView stands in for the weight of an instance that the view omits.
 const notInView = -1
 
-// buildEndpoints returns an endpoint with weights[i] for each instances[i], and fills in
-// c.endpointIndex. It skips instances whose weight is notInView.
-func (c *viewCache) buildEndpoints(instances []Instance, weights []int) []view.Endpoint {
+// buildEndpoints returns an endpoint with weights[i] for each instances[i], unless that is notInView.
+func buildEndpoints(instances []Instance, weights []int) []view.Endpoint {
 	n := 0
 	for _, w := range weights {
 		if w != notInView {
@@ -197,7 +181,7 @@ func (c *viewCache) buildEndpoints(instances []Instance, weights []int) []view.E
 	out := make([]view.Endpoint, 0, n)
 	for i, w := range weights {
 		if w != notInView {
-			c.endpointIndex[i], out = int32(len(out)), append(out, instances[i].endpointWithWeight(w))
+			out = append(out, instances[i].endpointWithWeight(w))
 		}
 	}
 	return out
@@ -310,14 +294,4 @@ func (a *Assembler) GuardFloor() view.GuardFloor {
 // ReplaceEndpoints makes the view list the given endpoints instead of the instances.
 func (r *Result) ReplaceEndpoints(endpoints []view.Endpoint) {
 	r.View.Endpoints, r.View.Zones, r.View.Empty = endpoints, nil, false
-	r.oldEndpoints, r.changedIndexes = nil, nil
-}
-
-// DiffFrom returns the changes from oldView, which may be nil, to the new view.
-func (r *Result) DiffFrom(oldView *view.Service) viewdiff.Diff {
-	// changedIndexes applies only to the very slice that was updated.
-	if old := r.oldEndpoints; oldView == nil || len(old) == 0 || len(old) != len(oldView.Endpoints) || &old[0] != &oldView.Endpoints[0] {
-		return viewdiff.Between(oldView, &r.View)
-	}
-	return viewdiff.BetweenAt(oldView, &r.View, r.changedIndexes) // compare only the updated endpoints
 }

@@ -12,13 +12,6 @@ import (
 // 99. It is immutable.
 type ZoneLimits map[string]int
 
-// SetZoneLimits sets the limits for the following views.
-func (a *Assembler) SetZoneLimits(limits ZoneLimits) {
-	if !maps.Equal(a.zoneLimits, limits) {
-		a.zoneLimits, a.cache = limits, nil
-	}
-}
-
 func (z ZoneLimits) percent(zone string) int {
 	if p, limited := z[zone]; limited {
 		return p
@@ -88,7 +81,13 @@ func (l instanceLimits) withoutEvacuated(indexes []int32, instances []Instance, 
 }
 
 // apply lowers the weights of the endpoints in limited zones, and marks them.
-func (l instanceLimits) apply(groups []requestGroup, instances []Instance, weights []int, endpoints []view.Endpoint, endpointIndex []int32) {
+func (l instanceLimits) apply(groups []requestGroup, instances []Instance, weights []int, endpoints []view.Endpoint) {
+	endpointIndex, next := make([]int, len(weights)), 0
+	for i, w := range weights {
+		if endpointIndex[i] = next; w != notInView {
+			next++
+		}
+	}
 	for _, group := range groups {
 		indexes := slices.DeleteFunc(indexesForRevisions(instances, group.revisions), func(i int32) bool { return weights[i] == notInView })
 		factors := l.factors(indexes, instances, weights)

@@ -8,7 +8,6 @@ import (
 	"pgregory.net/rapid"
 
 	"github.com/fairlead-platform/fairlead/internal/stream/balance"
-	"github.com/fairlead-platform/fairlead/view"
 )
 
 func TestZoneLimits_Weights(t *testing.T) {
@@ -32,7 +31,7 @@ func TestZoneLimits_Weights(t *testing.T) {
 		},
 	} {
 		var a Assembler
-		a.SetZoneLimits(tc.limits)
+		a.ZoneLimits = tc.limits
 		got, v := "", a.Assemble(route("r", "s"), tc.instances).View
 		for _, e := range v.Endpoints {
 			got += fmt.Sprint(e.Weight) + e.RemovalReason.String() + map[bool]string{true: "capped"}[e.Capped] + " "
@@ -52,7 +51,7 @@ func TestZoneLimits_NoClientExceedsTheStep(t *testing.T) {
 		percent := rapid.IntRange(0, 99).Draw(t, "percent")
 		share := func(limits ZoneLimits, clientZone string) (sum float64) {
 			var a Assembler
-			a.SetZoneLimits(limits)
+			a.ZoneLimits = limits
 			v := a.Assemble(route("r"), instances).View
 			for _, x := range balance.Targets(&v, "", clientZone) {
 				if x.Zone == "a" && !x.Standby {
@@ -68,18 +67,4 @@ func TestZoneLimits_NoClientExceedsTheStep(t *testing.T) {
 			}
 		}
 	})
-}
-
-func TestZoneLimits_ChangesAreNeverIncremental(t *testing.T) {
-	instances := slices.Concat(healthyInstances("r", "a", 1), healthyInstances("r", "b", 1))
-	var a Assembler
-	for _, limits := range []ZoneLimits{nil, {"a": 0}, {"a": 0}, nil} {
-		a.SetZoneLimits(limits)
-		if _, ok := a.AssembleIncremental(instances, nil); ok {
-			t.Fatalf("the view was reused with limits %v", limits)
-		}
-		if e := a.Assemble(route("r"), instances).View.Endpoints[0]; (e.Weight == view.FullWeight) != (limits == nil) {
-			t.Fatalf("weight = %d with limits %v", e.Weight, limits)
-		}
-	}
 }

@@ -161,16 +161,6 @@ func (a *Assembler) ActiveGuards() (guards []ActiveGuard) {
 	return guards
 }
 
-// updateGuardCounts saves new instance counts for an active fraction guard.
-func (a *Assembler) updateGuardCounts(status view.ZoneStatus) {
-	key := guardKey{status.Group, status.Zone}
-	state := a.guards[key]
-	if state.status = status; !status.DegradedConfidence { // only healthy instances are served
-		state.numServing = status.InRotation
-	}
-	a.guards[key] = state
-}
-
 // Decide records an operator's decision on the ejections that a fraction guard has suspended. The
 // decision lasts until the guard resets. Decide returns false unless the guard for the request group
 // and zone is active in policy.HoldForOperator mode.

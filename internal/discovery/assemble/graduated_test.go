@@ -59,7 +59,7 @@ func TestAssemble_Weights(t *testing.T) {
 		{"no other zone", "a:1", evacuated, "250", "0"},
 	} {
 		var a Assembler
-		a.SetZoneLimits(tc.limits)
+		a.ZoneLimits = tc.limits
 		v := a.Assemble(route("r"), instancesFrom(tc.instances)).View
 		var weights, unweighted []string
 		for _, e := range v.Endpoints {

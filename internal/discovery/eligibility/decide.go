@@ -77,6 +77,9 @@ func (s *State) Evaluate(c *Params, f ForcedEjection, nowTick int64) (ch Change,
 	return ch, false, s.nextEvaluationTick(c, nowTick)
 }
 
+// HasNoEvidence reports whether nothing has been reported about the instance yet.
+func (s *State) HasNoEvidence() bool { return !s.Ready && s.lastSampleAt() == 0 }
+
 // lastSampleAt returns the tick of the latest probe, self-report or request result.
 func (s *State) lastSampleAt() int64 {
 	return max(s.Probes.Last, s.Self.At, s.Outcomes.Last, s.Outcomes.Refused)

@@ -20,8 +20,8 @@ func (r ProbeResult) String() string { return probeResultNames[min(int(r), len(p
 // Probe is one probe result, or a batch of successes, from one prober for one instance.
 type Probe struct {
 	Prober uint32 // the prober's numeric ID
-	Result ProbeResult
 	Count  uint16 // number of probes; above 1 only for successes
+	Result ProbeResult
 	// Suspect is set if most of the prober's targets are failing. Its failures then need confirmation
 	// by another prober or signal.
 	Suspect bool

@@ -51,23 +51,24 @@ const (
 	ReasonBucketUnavailable     alert.Reason = "BucketUnavailable"
 	ReasonEvidenceLimitReached  alert.Reason = "EvidenceLimitReached"
 	ReasonViewUpdatesDelayed    alert.Reason = "ViewUpdatesDelayed"
+	ReasonEvidenceShed          alert.Reason = "EvidenceShed"
 )
 
 // updateHealthAlerts raises or resolves four alerts of a service: no healthy instances, an active
 // fraction guard, no recent evidence, and slow instances.
-func (ls *leaderState) updateHealthAlerts(service string, v evaluate.PublishResult) {
-	s, guards := ls.alerts, ls.guards.refresh(service)
-	unknown, total := ls.eval.Health(service).StaleCounts()
-	state := ls.services.get(service)
+func (sh *shard) updateHealthAlerts(service string, v evaluate.PublishResult) {
+	s, guards := &sh.alerts, sh.guards.refresh(service)
+	unknown, total := sh.eval.Health(service).StaleCounts()
+	state := sh.services.get(service)
 	if isServing(v.View) {
 		state.emptyTicks = 0
 	}
-	if o, found := ls.overrides.outageOverride(ls.reg, service, v); found {
+	if o, found := sh.overrides.outageOverride(service, v); found {
 		s.raise(service, alert.New(ReasonNoHealthyInstances,
 			"No healthy instances: {requested_by} took {target} out of rotation with an override ({cause}). "+
 				"To end it, run `fairlead discovery override remove {service}/{target}`.", o.RequestedBy, o.Target, o.Reason, service))
 	} else if v.NoneHealthy || state.emptyTicks >= emptyViewTicks {
-		s.raise(service, ls.noHealthyInstancesAlert(service))
+		s.raise(service, sh.noHealthyInstancesAlert(service))
 	} else {
 		s.resolve(service, ReasonNoHealthyInstances)
 	}
@@ -83,8 +84,8 @@ func (ls *leaderState) updateHealthAlerts(service string, v evaluate.PublishResu
 	} else {
 		s.resolve(service, ReasonHealthUnknown)
 	}
-	if slow := ls.eval.Health(service).SlowInstances(); len(slow) > 0 {
-		s.raise(service, slowInstanceAlert(ls.eval, service, slow))
+	if slow := sh.eval.Health(service).SlowInstances(); len(slow) > 0 {
+		s.raise(service, slowInstanceAlert(sh.eval, service, slow))
 	} else {
 		s.resolve(service, ReasonSlowInstance)
 	}
@@ -130,90 +131,88 @@ func fractionGuardAlert(service string, guards []FractionGuardStatus) alert.Aler
 	return a
 }
 
-// checkAlerts updates the alerts for empty views, missing and avoided instances, DNS names and failing clients.
-func (ls *leaderState) checkAlerts() {
-	unconfirmed, clients := ls.inventory.PendingRemovals(), map[string][]string{}
-	for _, c := range ls.ingest.FaultyCallers() {
+// checkAlerts updates the alerts for empty views, missing and avoided instances, DNS names, and failing or slow
+// clients. slowPropagation describes the latter, by service.
+func (sh *shard) checkAlerts(slowPropagation map[string]string) {
+	unconfirmed, clients := sh.inventory.PendingRemovals(), map[string][]string{}
+	for _, c := range sh.ingest.FaultyCallers() {
 		group := eligibility.CallerFault{Revision: c.IsRevision, Caller: c.Caller}
 		clients[c.Service] = append(clients[c.Service], group.Name())
 	}
-	for name, s := range ls.services {
-		ls.checkEmptyView(name, s)
-		ls.checkAvoided(name, s)
-		ls.checkSourceShares(name, s)
+	for name, s := range sh.services {
+		sh.checkEmptyView(name, s)
+		sh.checkAvoided(name, s)
+		sh.checkSourceShares(name, s)
 		if h, ok := unconfirmed[name]; ok {
-			ls.alerts.raise(name, alert.New(ReasonRemovalUnconfirmed,
+			sh.alerts.raise(name, alert.New(ReasonRemovalUnconfirmed,
 				"{missing} of {total} instances are no longer reported by {scopes}. They stay registered "+
 					"until a second check confirms that they are gone. Run `fairlead discovery diff`.",
 				h.Missing, h.Total, h.Scopes))
 		} else {
-			ls.alerts.resolve(name, ReasonRemovalUnconfirmed)
+			sh.alerts.resolve(name, ReasonRemovalUnconfirmed)
 		}
-		if failed := ls.inventory.Unresolved(name); len(failed) > 0 {
-			ls.alerts.raise(name, alert.New(ReasonNameNotResolved,
+		if failed := sh.feed.Conditions().Unresolved[name]; len(failed) > 0 {
+			sh.alerts.raise(name, alert.New(ReasonNameNotResolved,
 				"The control plane {cause}. Any addresses that it had stay in use. Names that fail: {count}. "+
 					"Check the DNS records, and the control plane's DNS servers.", failed[0].Error(), len(failed)))
 		} else {
-			ls.alerts.resolve(name, ReasonNameNotResolved)
+			sh.alerts.resolve(name, ReasonNameNotResolved)
 		}
 		if groups, ok := clients[name]; ok {
-			ls.alerts.raise(name, alert.New(ReasonClientsFailing,
+			sh.alerts.raise(name, alert.New(ReasonClientsFailing,
 				"Requests from {clients} are failing on all instances while other clients succeed. "+
 					"Check those clients and their network.", groups))
 		} else {
-			ls.alerts.resolve(name, ReasonClientsFailing)
+			sh.alerts.resolve(name, ReasonClientsFailing)
 		}
-	}
-}
-
-// checkPropagation updates the alerts about clients that are slow to acknowledge endpoint removals.
-func (ls *leaderState) checkPropagation() {
-	missed := ls.engine.cfg.Acks.SlowPropagationByService()
-	ls.mu.Lock()
-	defer ls.mu.Unlock()
-	for name := range ls.services {
-		if cause := missed[name]; cause != "" {
-			ls.alerts.raise(name, alert.New(ReasonSlowPropagation,
+		if cause := slowPropagation[name]; cause != "" {
+			sh.alerts.raise(name, alert.New(ReasonSlowPropagation,
 				"Clients are slow to acknowledge removed instances: {cause}.", cause))
 		} else {
-			ls.alerts.resolve(name, ReasonSlowPropagation)
+			sh.alerts.resolve(name, ReasonSlowPropagation)
 		}
 	}
 }
 
 // recordEvent adds an alert to a service's event log, unless the service is being deleted.
-func (ls *leaderState) recordEvent(name string, a alert.Alert) {
-	if ls.leader.IsActive(name) {
-		e := alert.Event{Service: name, At: ls.engine.cfg.Now().UTC(), Kind: "alert"}.WithAlert(a)
-		ls.records.StageWrite(records.Replacement(alert.KindEvent, name+"."+ulid.Make().String(), e))
+func (sh *shard) recordEvent(name string, a alert.Alert) {
+	if sh.leader.IsActive(name) {
+		e := alert.Event{Service: name, At: sh.engine.cfg.Now().UTC(), Kind: "alert"}.WithAlert(a)
+		sh.records.StageWrite(records.Replacement(alert.KindEvent, name+"."+ulid.Make().String(), e))
 	}
 }
 
 // Alerts returns the active alerts about discovery as a whole.
 func (e *Engine) Alerts() (out alert.List) {
-	e.withLeaderState(func(t *leaderState) {
-		out = t.proberAlerts()
-		archive := t.archiver.Evidence.Status()
-		if d, err := t.archiver.BucketOutage(); d >= time.Minute {
-			out = append(out, alert.New(ReasonBucketUnavailable,
-				"Writes to the storage bucket have failed for {duration}: {error}. {pending}s of health data is buffered, "+
-					"{dropped}s was dropped, and {transitions} health changes are waiting to be archived. "+
-					"To fix it, {remedy}.",
-				d, err, archive.PendingTicks, archive.DroppedTicks, t.records.StoredCount(),
-				cmp.Or(errcode.HintOf(err), "check that the bucket is writable and has free space")))
-		}
-		if usage := archive.Usage; usage != nil && usage.Shortened {
-			out = append(out, alert.New(ReasonEvidenceLimitReached,
-				"Only {retained} of health data is kept instead of {configured}, because it reached the limit of {limit} MiB. "+
-					"Increase --max-evidence or reduce --evidence-retention.",
-				time.Duration(usage.Ticks)*time.Second, e.cfg.Retention.Evidence, e.cfg.Retention.MaxEvidenceBytes>>20))
-		}
-		if cause, shedding := t.publisher.pacer.Shedding(); shedding {
-			out = append(out, alert.New(ReasonViewUpdatesDelayed,
-				"Endpoint additions and planned removals are delayed by up to {delay}: {cause}.",
-				t.publisher.pacer.Window().String(), cause))
-		}
-	})
+	t := e.currentLeaderState()
+	if t == nil {
+		return nil
+	}
+	out = t.proberAlerts()
+	archive := t.archiver.Evidence.Status()
+	if d, err := t.archiver.BucketOutage(); d >= time.Minute {
+		out = append(out, alert.New(ReasonBucketUnavailable,
+			"Writes to the storage bucket have failed for {duration}: {error}. {pending}s of health data is buffered, "+
+				"{dropped}s was dropped, and {transitions} health changes are waiting to be archived. "+
+				"To fix it, {remedy}.",
+			d, err, archive.PendingTicks, archive.DroppedTicks, t.records.Index.Len(),
+			cmp.Or(errcode.HintOf(err), "check that the bucket is writable and has free space")))
+	}
+	if usage := archive.Usage; usage != nil && usage.Shortened {
+		out = append(out, alert.New(ReasonEvidenceLimitReached,
+			"Only {retained} of health data is kept instead of {configured}, because it reached the limit of {limit} MiB. "+
+				"Increase --max-evidence or reduce --evidence-retention.",
+			time.Duration(usage.Ticks)*time.Second, e.cfg.Retention.Evidence, e.cfg.Retention.MaxEvidenceBytes>>20))
+	}
+	if p := t.pace.Load(); p.shedding {
+		out = append(out, alert.New(ReasonViewUpdatesDelayed,
+			"Endpoint additions and planned removals are delayed by up to {delay}: {cause}.", p.window.String(), p.cause))
+	}
+	if at := t.intake.shedAt.Load(); at != nil && time.Since(*at) < time.Minute {
+		out = append(out, alert.New(ReasonEvidenceShed,
+			"The leader discards some of the request outcomes that relays report, because it cannot keep up with them. "+
+				"Failing instances may be ejected later than usual. Give the control plane more CPU."))
+	}
 	return out
 }
 
@@ -237,12 +236,14 @@ func (ls *leaderState) proberAlerts() (out []alert.Alert) {
 	}
 	if len(names) > 0 {
 		unknown := 0
-		for name := range ls.services {
-			unknown += ls.eval.Health(name).VerdictCounts()[view.Unknown]
-		}
+		ls.queryAll(func(sh *shard) {
+			for name := range sh.services {
+				unknown += sh.eval.Health(name).VerdictCounts()[view.Unknown]
+			}
+		})
 		a := alert.New(ReasonAllProbersUnreachable,
 			"No prober is reachable ({probers}). Health is unknown for {unknown} of {total} instances."+next,
-			names, unknown, ls.reg.Len())
+			names, unknown, ls.index.Len())
 		if unknown == 0 {
 			a.Message = "No prober is reachable (" + a.Details["probers"] + "), so active health checks have stopped." + next
 		}

@@ -151,7 +151,6 @@ func TestAlerts_ClientsFailing(t *testing.T) {
 		callers := map[string]*ClientReceiver{}
 		for _, zone := range []string{"a", "b", "c"} {
 			callers[zone] = l.NewClientReceiver("caller/" + zone)
-			callers[zone].SetCaller(outcome.Caller{Zone: zone, Revision: "shop-00001"})
 		}
 		number := uint64(0)
 		seconds := func(n int, bad string) {
@@ -166,7 +165,7 @@ func TestAlerts_ClientsFailing(t *testing.T) {
 						}
 						seen = append(seen, o)
 					}
-					c.Submit(number, seen)
+					c.Submit(outcome.Report{Sequence: number, Rows: seen, Caller: outcome.Caller{Zone: zone, Revision: "shop-00001"}})
 				}
 				time.Sleep(time.Second)
 			}

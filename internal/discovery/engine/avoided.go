@@ -6,6 +6,7 @@ import (
 	"slices"
 
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
+	"github.com/fairlead-platform/fairlead/internal/discovery/evaluate"
 	"github.com/fairlead-platform/fairlead/internal/discovery/registry"
 	"github.com/fairlead-platform/fairlead/internal/schema/alert"
 	"github.com/fairlead-platform/fairlead/internal/schema/outcome"
@@ -25,8 +26,9 @@ const (
 type avoidance struct{ first, last int64 }
 
 // recordAvoided notes the instance that a client avoids, if the load names one of its service.
-func (s *serviceState) recordAvoided(l *outcome.Load, reg *registry.Registry, now int64) {
-	if x := reg.Peek(l.AvoidedInstance); x == nil || x.Service != l.Service {
+func (s *serviceState) recordAvoided(l *outcome.Load, eval *evaluate.Evaluator) {
+	now := eval.Now()
+	if l.AvoidedInstance == "" || eval.Health(l.Service).Find(l.AvoidedInstance) == nil {
 		return
 	}
 	if s.avoided == nil {
@@ -36,24 +38,23 @@ func (s *serviceState) recordAvoided(l *outcome.Load, reg *registry.Registry, no
 }
 
 // checkAvoided raises or resolves a service's InstanceAvoided alert. It describes the first instance.
-func (ls *leaderState) checkAvoided(name string, s *serviceState) {
+func (sh *shard) checkAvoided(name string, s *serviceState) {
 	if s.avoided == nil {
 		return
 	}
-	maps.DeleteFunc(s.avoided, func(_ string, a avoidance) bool { return ls.eval.Now()-a.last > avoidedExpiryTicks })
+	maps.DeleteFunc(s.avoided, func(_ string, a avoidance) bool { return sh.eval.Now()-a.last > avoidedExpiryTicks })
 	for _, id := range slices.Sorted(maps.Keys(s.avoided)) {
-		numericID, _ := ls.reg.NumericID(id)
-		x, known := ls.eval.Status(numericID)
+		x, known := sh.eval.Status(cmp.Or(sh.eval.Health(name).Find(id), &registry.Instance{}).NumericID)
 		lasted := s.avoided[id].last-s.avoided[id].first >= avoidedAlertTicks
 		if known && lasted && !x.Terminating && x.Verdict != view.Ineligible && x.Rule != eligibility.Slow {
-			ls.alerts.raise(name, alert.New(ReasonInstanceAvoided,
+			sh.alerts.raise(name, alert.New(ReasonInstanceAvoided,
 				"A client avoids instance {instance} ({name}), because its requests there fail, hang or are slow. It stays in "+
 					"rotation until other clients confirm that. Run `fairlead explain {service}/{instance}`.",
 				id, cmp.Or(x.Name, x.Address), name))
 			return
 		}
 	}
-	if ls.alerts.resolve(name, ReasonInstanceAvoided); len(s.avoided) == 0 {
+	if sh.alerts.resolve(name, ReasonInstanceAvoided); len(s.avoided) == 0 {
 		s.avoided = nil
 	}
 }

@@ -27,7 +27,7 @@ func TestAvoided_OneClientRaisesAnAlert(t *testing.T) {
 		} {
 			for range step.seconds {
 				l.sequence++
-				client.Submit(l.sequence, nil, outcome.Load{Service: "s", Revision: revision, AvoidedInstance: step.avoided})
+				client.submit(l.sequence, nil, outcome.Load{Service: "s", Revision: revision, AvoidedInstance: step.avoided})
 				time.Sleep(time.Second)
 			}
 			synctest.Wait()

@@ -50,7 +50,7 @@ func TestTerm_HungBucketDoesNotDelayStartOrStop(t *testing.T) {
 		l.stop()
 		defer r.bucket.block()()
 		l = r.startLeader()
-		time.Sleep(bucketResponseTimeout)
+		time.Sleep(time.Second)
 		synctest.Wait()
 		r.wantVerdicts(l, "i1 eligible serving, i2 eligible serving")
 		time.Sleep(2 * time.Minute)

@@ -14,11 +14,8 @@ func (e *Engine) Calls(workload string) (incoming, outgoing []outcome.RecentCall
 		return nil, nil
 	}
 	own := identitiesOf(t, workload)
-	recent := t.calls.Recent(workload, own)
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	for _, c := range recent {
-		list := t.eval.AllowedCallers(c.Service)
+	for _, c := range t.calls.Recent(workload, own) {
+		list := t.summaries.get(c.Service).info.Callers
 		if c.Denied > 0 && (authz.IsOpen(list) || !c.Anonymous() && authz.Check(c.Caller, c.Service, list) == nil) {
 			continue
 		}
@@ -36,11 +33,11 @@ func (e *Engine) Calls(workload string) (incoming, outgoing []outcome.RecentCall
 // name, so only those that have registered one of its instances count.
 func identitiesOf(ls *leaderState, workload string) map[authz.Caller]bool {
 	scopes := map[string]bool{}
-	ls.mu.Lock()
-	for x := range ls.reg.InService(workload) {
-		scopes[x.Scope] = true
-	}
-	ls.mu.Unlock()
+	ls.shardOf(workload).query(func(sh *shard) {
+		for x := range sh.eval.Health(workload).Records {
+			scopes[x.Scope] = true
+		}
+	})
 	own := map[authz.Caller]bool{{Role: string(identity.Service), Name: workload}: true}
 	for scope := range scopes {
 		if id, err := identity.ParseID(scope); err == nil && id.Role == identity.Agent {

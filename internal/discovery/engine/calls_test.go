@@ -35,24 +35,19 @@ func TestCalls_ComeFromEveryKindOfClient(t *testing.T) {
 		time.Sleep(3500 * time.Millisecond)
 		rows := []outcome.Observation{{Instance: "i1", OK: 4}, {Instance: "unknown", OK: 9}, {Instance: "i2", OK: 4}}
 		job := l.NewClientReceiver("service/job")
-		job.SetUnsent([]outcome.Unsent{{Service: "s", Unroutable: 500, Denied: 3}, {Service: "absent", Denied: 1}})
-		job.Submit(1, rows)
+		job.Submit(outcome.Report{Sequence: 1, Rows: rows, Unsent: []outcome.Unsent{{Service: "s", Unroutable: 500, Denied: 3}, {Service: "absent", Denied: 1}}})
 		anonymous := l.NewClientReceiver("agent/m/anonymous")
-		anonymous.SetUnsent([]outcome.Unsent{{Service: "s", Denied: 1}})
-		anonymous.Submit(1, nil)
+		anonymous.Submit(outcome.Report{Sequence: 1, Unsent: []outcome.Unsent{{Service: "s", Denied: 1}}})
 		web, gateway := l.NewClientReceiver("service/web"), l.NewClientReceiver("gateway/g")
 		proxyless, relay := l.NewClientReceiver("agent/m/web"), l.NewRelayReceiver()
 		for n := range uint64(45) {
 			for range 2 { // the second batch is a duplicate
-				web.SetUnsent([]outcome.Unsent{{Service: "s", Unroutable: 2}})
-				web.Submit(n+1, rows)
-				gateway.Submit(n+1, rows)
-				job.Submit(n+2, rows)
-				proxyless.Submit(n+1, nil, outcome.Load{Service: "s", Revision: "s-00001", OK: 5, Failed: 1})
-				relay.Submit(outcome.MergedBatch{Sequence: n + 1, Calls: []outcome.Calls{
-					{Caller: authz.ParseCaller("service/web"), Service: "absent", Requests: 1},
-					{Caller: authz.ParseCaller("service/web"), Service: "s", Requests: 10, Errors: 1},
-				}})
+				web.Submit(outcome.Report{Sequence: n + 1, Rows: rows, Unsent: []outcome.Unsent{{Service: "s", Unroutable: 2}}})
+				gateway.submit(n+1, rows)
+				job.submit(n+2, rows)
+				proxyless.submit(n+1, nil, outcome.Load{Service: "s", Revision: "s-00001", OK: 5, Failed: 1})
+				relay.submit(2*n+1, "absent", outcome.ServiceReport{Calls: []outcome.Calls{{Caller: authz.ParseCaller("service/web"), Requests: 1}}})
+				relay.submit(2*n+2, "s", outcome.ServiceReport{Calls: []outcome.Calls{{Caller: authz.ParseCaller("service/web"), Requests: 10, Errors: 1}}})
 			}
 			time.Sleep(time.Second)
 		}
@@ -85,7 +80,7 @@ func TestCalls_OnlyRegistrantsSpeakForAService(t *testing.T) {
 			}
 			time.Sleep(3 * time.Second)
 			for _, id := range []string{"agent/vm/m", "agent/vm/other", "agent/evil/m", "caller/m", "gateway/m"} {
-				l.NewClientReceiver(id).Submit(1, []outcome.Observation{{Instance: "i1", OK: 1}})
+				l.NewClientReceiver(id).submit(1, []outcome.Observation{{Instance: "i1", OK: 1}})
 			}
 			_, outgoing := l.Calls("m")
 			wantCalls(t, outgoing, want)

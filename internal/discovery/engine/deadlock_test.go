@@ -7,28 +7,22 @@ import (
 	"time"
 )
 
-// channelLock lets virtual time pass while a goroutine waits for it, unlike a sync.Mutex.
-type channelLock chan struct{}
-
-func (l channelLock) Lock()   { l <- struct{}{} }
-func (l channelLock) Unlock() { <-l }
-
-func TestWatchLock_ReportsOnlyLongWaits(t *testing.T) {
+func TestWatch_ReportsOnlyLongWaits(t *testing.T) {
 	for held, want := range map[time.Duration]int{50 * time.Second: 0, 70 * time.Second: 1} {
 		synctest.Test(t, func(t *testing.T) {
-			mu, reports := make(channelLock, 1), 0
+			mu, reports := make(chan struct{}, 1), 0
 			ctx, cancel := context.WithCancel(t.Context())
-			go watchLock(ctx, mu, func() { reports++ })
+			go watch(ctx, func() { mu <- struct{}{}; <-mu }, func() { reports++ })
 			for range 3 {
-				mu.Lock()
+				mu <- struct{}{}
 				time.Sleep(held)
-				mu.Unlock()
+				<-mu
 				time.Sleep(time.Second)
 			}
 			cancel()
 			synctest.Wait()
 			if reports != want {
-				t.Errorf("lock held for %s at a time: %d reports, want %d", held, reports, want)
+				t.Errorf("blocked for %s at a time: %d reports, want %d", held, reports, want)
 			}
 		})
 	}

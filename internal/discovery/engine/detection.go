@@ -17,7 +17,6 @@ const failureRunGap = 30 * time.Second
 type ejectionLatencyTracker struct {
 	histogram *prometheus.HistogramVec
 
-	// The fields below are guarded by leaderState.mu.
 	failing     map[uint32]failureSpan           // current run of failures, by numeric instance ID
 	unpublished map[string][]unpublishedEjection // by service
 }

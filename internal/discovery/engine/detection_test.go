@@ -75,7 +75,7 @@ func TestDetection_MeasuresLatencyPerStage(t *testing.T) {
 		if n, _ := r.detectionLatency("soft", "published"); n != 1 {
 			t.Errorf("soft publication: count = %d, want 1", n)
 		}
-		l.inspect(func(t *leaderState) { t.latency.forget("s") })
+		l.inspect("s", func(t *shard) { t.latency.forget("s") })
 		if n, _ := r.detectionLatency("hard", "verdict"); n != 0 {
 			t.Error("deleted service still has metrics")
 		}
@@ -87,14 +87,13 @@ func TestDetection_MeasuresFailuresReportedThroughRelay(t *testing.T) {
 		r.hosts.run(3)
 		l := r.startLeader()
 		defer l.stop()
-		relay, gateway := l.NewRelayReceiver(), outcome.NewStream("gateway/1")
-		merger := outcome.NewMerger(func(string) (string, bool) { return "s", true })
+		synctest.Wait()
+		relay, gateway := l.NewRelayReceiver(), outcome.NewStream("gateway/1", "")
+		merger := outcome.NewMerger(&l.currentLeaderState().intake, &outcome.Discards{})
 		for n := range uint64(30) {
 			time.Sleep(time.Second)
-			merger.Add(gateway, n+1, []outcome.Observation{{Instance: "i1", Failed: 20}, {Instance: "i2", OK: 20}, {Instance: "i3", OK: 20}})
-			batch := merger.Flush()
-			batch.Sequence = n + 1
-			relay.Submit(batch)
+			merger.Add(gateway, outcome.Report{Sequence: n + 1, Rows: []outcome.Observation{{Instance: "i1", Failed: 20}, {Instance: "i2", OK: 20}, {Instance: "i3", OK: 20}}})
+			merger.Flush(func(r outcome.EncodedReport) { relay.Submit(n+1, []outcome.EncodedReport{r}) })
 		}
 		synctest.Wait()
 		if n, _ := r.detectionLatency("soft", "verdict"); n != 1 {

@@ -1,6 +1,8 @@
-// Package engine runs service discovery on the leader. Once per second it collects instances from the
-// sources and evidence about their health, computes verdicts, records the transitions and publishes
-// views.
+// Package engine runs service discovery on the leader. It applies the changes that sources report and, once per
+// second, the evidence about the instances' health. It computes verdicts, publishes views and records the transitions.
+//
+// Services are divided between shards, each of which is one goroutine that prefers urgent work to ticks and queries.
+// Frequent readers use the summaries that the shards publish. See docs/adr/0098.
 //
 // Clients and gateways route by these views, and rollouts wait for the verdicts. The network servers
 // that feed and query the [Engine] are in other packages.
@@ -25,10 +27,12 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/bucket"
 	"github.com/fairlead-platform/fairlead/internal/control/ownership"
 	"github.com/fairlead-platform/fairlead/internal/control/table"
+	"github.com/fairlead-platform/fairlead/internal/discovery/assemble"
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
 	"github.com/fairlead-platform/fairlead/internal/discovery/evaluate"
 	"github.com/fairlead-platform/fairlead/internal/discovery/history"
 	"github.com/fairlead-platform/fairlead/internal/discovery/inventory"
+	"github.com/fairlead-platform/fairlead/internal/discovery/registry"
 	"github.com/fairlead-platform/fairlead/internal/discovery/source"
 	"github.com/fairlead-platform/fairlead/internal/schema/federation"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
@@ -111,7 +115,7 @@ type AckTracker interface {
 type Config struct {
 	// OnUnlisted, if set, is called for the services to which a gateway sends requests in report mode.
 	OnUnlisted func(authz.Use)
-	// OnDeadlock, if set, is called when the engine's lock has been unavailable for a minute.
+	// OnDeadlock, if set, is called when a shard has not responded for a minute.
 	OnDeadlock func()
 
 	// Region is published in every view and endpoint. It may be empty.
@@ -142,16 +146,17 @@ type Config struct {
 // Engine tracks instances, evaluates their health and publishes views. It is active only while this
 // control-plane replica is the leader. It is safe for concurrent use.
 type Engine struct {
-	lastStream  atomic.Uint64 // numbers the outcome streams
-	callerRules atomic.Pointer[callerRules]
+	lastStream atomic.Uint64            // numbers the outcome streams
+	settings   atomic.Pointer[settings] // those of the latest term
 
 	cfg Config
 	log *slog.Logger
 
 	recomputing sync.Mutex // see rebuild.Leader
 
-	mu      sync.Mutex
-	state   *leaderState // nil until this replica is the leader and has loaded its state
+	// replica holds a standby's state, or nil. A term takes it, and puts back nil when it ends.
+	replica chan *replica
+	state   atomic.Pointer[leaderState] // nil until this replica is the leader and has loaded its state
 	changed notify.Broadcast
 
 	ejectionLatency *prometheus.HistogramVec
@@ -167,7 +172,8 @@ func New(cfg Config) *Engine {
 	cfg.Federation = cmp.Or(cfg.Federation, &federation.Holder{})
 	cfg.Bucket, cfg.Retention = bucket.Bounded(cfg.Bucket), cfg.Retention.WithDefaults()
 	e := &Engine{cfg: cfg, log: cfg.Logger, tickDuration: newTickHistogram(), ejectionLatency: newEjectionLatencyHistogram()}
-	if cfg.Metrics != nil {
+	e.replica = make(chan *replica, 1)
+	if e.replica <- nil; cfg.Metrics != nil {
 		cfg.Metrics.MustRegister(e.tickDuration, e.ejectionLatency, newProberCollector(e), newCollector(e), newStateCollector(e))
 	}
 	return e
@@ -179,87 +185,51 @@ func (e *Engine) Run(ctx context.Context, leadership Term, deployments Deploymen
 		Term
 		Deployments
 	}{leadership, deployments}
-	t := e.startTerm(ctx, l)
+	t := e.startTerm(ctx, l, <-e.replica)
+	defer func() { e.replica <- nil }()
 	if t == nil {
 		return // leadership was lost during the rebuild
 	}
+	defer t.tasks.Wait()
+	storing, stopStoring := context.WithCancel(context.WithoutCancel(ctx)) // it outlasts the shards' last changes
+	defer stopStoring()
+	t.tasks.Go(func() { t.records.Run(storing) })
+	t.tasks.Go(func() { t.archiver.RunEvidenceFlusher(storing, t.archiveDue) })
+	e.cfg.Publisher.BeginTerm(t.inputs.Load().epoch)
+	defer e.cfg.Publisher.EndTerm()
+	var publishing sync.WaitGroup
+	defer publishing.Wait()
+	for _, sh := range t.shards {
+		publishing.Go(func() { sh.run(ctx) })
+	}
+	t.feed.Start(ctx, &t.tasks)
+	t.flush(false)
+	t.queryAll(func(sh *shard) { sh.publisher.publish(true) })
+	t.announce(true)
+
 	e.setLeaderState(t)
 	defer e.setLeaderState(nil)
-	defer t.tasks.Wait()
-	t.tasks.Go(func() { t.records.Run(ctx) })
-	t.tasks.Go(func() { t.archiver.RunEvidenceFlusher(ctx, t.archiveDue) })
-	t.tasks.Go(func() { t.probes.Run(ctx) })
 	defer t.probes.Close()
+	t.tasks.Go(func() { t.probes.Run(ctx) })
 	t.tasks.Go(func() { t.archiver.RunHistoryArchiver(ctx) })
-	defer e.cfg.Publisher.EndTerm()
-	defer t.publishers.Wait()
-	t.publishers.Go(func() { t.runExits(ctx) })
 	if e.cfg.OnDeadlock != nil {
-		t.tasks.Go(func() { watchLock(ctx, &t.mu, e.cfg.OnDeadlock) })
+		t.tasks.Go(func() { watch(ctx, func() { t.queryAll(func(*shard) {}) }, e.cfg.OnDeadlock) })
 	}
-	t.run(ctx)
+	publishing.Go(func() { t.runFlushes(ctx) })
+	t.runTicks(ctx)
 }
-
-// Minimum intervals between view updates that cannot wait for the next tick. The first change is
-// published immediately, and later ones are batched.
-const (
-	urgentPublishInterval = 50 * time.Millisecond // for exits, refused connections and the like
-	routePublishInterval  = 2 * time.Millisecond  // for route changes, on which rollouts wait
-)
-
-// run ticks once a second and publishes urgent changes in between, until ctx is done.
-func (ls *leaderState) run(ctx context.Context) {
-	tick := time.NewTicker(time.Second)
-	defer tick.Stop()
-	rerouted := ls.leader.RoutesChanged()
-	_, regionsChanged := ls.engine.cfg.Federation.Get()
-	var flushTimer <-chan time.Time // nil if no flush is scheduled
-	var lastFlush time.Time
-	pause := urgentPublishInterval
-	for {
-		select {
-		case <-ctx.Done():
-			return
-		case <-tick.C:
-			ls.tick(ctx)
-		case <-rerouted:
-			rerouted = ls.leader.RoutesChanged()
-			flushTimer = time.After(routePublishInterval - min(routePublishInterval, time.Since(lastFlush)))
-		case <-regionsChanged:
-			_, regionsChanged = ls.engine.cfg.Federation.Get()
-			ls.requestFlush()
-		case <-ls.urgent:
-			if flushTimer == nil {
-				flushTimer = time.After(pause - min(pause, time.Since(lastFlush)))
-			}
-		case <-flushTimer:
-			flushTimer = nil
-			pause = urgentPause(ls.flushUrgent(ctx))
-			lastFlush = time.Now()
-		}
-	}
-}
-
-// requestFlush asks for urgent view changes to be published without waiting for the next tick.
-func (ls *leaderState) requestFlush() { notify.Signal(ls.urgent) }
 
 // setLeaderState sets the state used while this replica leads, and wakes goroutines that wait for a
 // change. ls is nil when leadership ends.
 func (e *Engine) setLeaderState(ls *leaderState) {
-	e.mu.Lock()
-	defer e.mu.Unlock()
-	e.state = ls
+	e.state.Store(ls)
 	e.changed.Notify()
 }
 
 // Publishing reports whether this replica leads and has published the first views of its term.
 func (e *Engine) Publishing() bool { return e.currentLeaderState() != nil }
 
-func (e *Engine) currentLeaderState() *leaderState {
-	e.mu.Lock()
-	defer e.mu.Unlock()
-	return e.state
-}
+func (e *Engine) currentLeaderState() *leaderState { return e.state.Load() }
 
 // InstanceStatus describes an instance's health for operators.
 type InstanceStatus struct {
@@ -294,44 +264,49 @@ func (e *Engine) InstanceVerdicts(name string) ([]InstanceStatus, bool) {
 	return instanceStatuses(e, name, false)
 }
 
-func instanceStatuses(e *Engine, name string, explain bool) ([]InstanceStatus, bool) {
+func instanceStatuses(e *Engine, name string, explain bool) (out []InstanceStatus, ok bool) {
 	t := e.currentLeaderState()
-	if t == nil {
+	var published *view.Service
+	var zoneLimits assemble.ZoneLimits
+	if t == nil || !t.shardOf(name).query(func(sh *shard) {
+		out, published, zoneLimits = sh.instanceStatuses(name, explain), cmp.Or(sh.eval.View(name), &view.Service{}), sh.eval.ZoneLimits()
+	}) {
 		return nil, false
 	}
-	t.mu.Lock()
-	published, zoneLimits := cmp.Or(t.eval.View(name), &view.Service{}), t.publisher.zoneLimits
-	out := make([]InstanceStatus, 0, t.reg.CountInService(name))
-	for s := range t.eval.Health(name).Statuses(explain) {
-		out = append(out, InstanceStatus{InstanceStatus: s, EnabledSignals: t.settings.declaredSignals(name, s.Source)})
-	}
-	if explain {
-		dependencies, findings := t.settings.effectiveContract(name).Dependencies, t.signals.warnings(name)
-		for i := range out {
-			s := &out[i]
-			s.Explanation.Signals = t.signals.appendProberInfo(s.Instance, s.Explanation.Signals)
-			s.Explanation.Reason, s.FailingCheck = t.describeVerdict(s.InstanceStatus), t.probes.FailingCheck(s.ID)
-			s.SelfReports, s.SignalWarnings = describeSelfReport(t.inventory.Readiness(s.ID), dependencies), findings
-		}
-	}
-	t.mu.Unlock()
+	changedAt := t.records.Index.ChangedAt(name)
 	for i := range out {
-		s := &out[i]
-		if s.ChangedAt = t.records.ChangedAt(name, s.ID); explain {
-			s.RequestStats = t.ingest.RecentStats(s.NumericID)
-		}
-		endpoint, _ := published.Endpoint(s.ID)
-		s.PublishedWeight = endpoint.Weight
+		endpoint, _ := published.Endpoint(out[i].ID)
+		out[i].ChangedAt, out[i].PublishedWeight = changedAt[out[i].NumericID], endpoint.Weight
 	}
 	explainSkippedSlowStart(out, published)
 	explainEvacuation(out, published, zoneLimits)
 	return out, true
 }
 
+func (sh *shard) instanceStatuses(name string, explain bool) []InstanceStatus {
+	out := make([]InstanceStatus, 0, sh.eval.Health(name).Len())
+	for s := range sh.eval.Health(name).Statuses(explain) {
+		out = append(out, InstanceStatus{InstanceStatus: s, EnabledSignals: sh.inputs.declaredSignals(name, s.Source)})
+	}
+	if !explain {
+		return out
+	}
+	signals := signalRouter{sh}
+	dependencies, findings := sh.services.get(name).contract.Dependencies, signals.warnings(name)
+	for i := range out {
+		s := &out[i]
+		s.Explanation.Signals = signals.appendProberInfo(s.Instance, s.Explanation.Signals)
+		s.Explanation.Reason, s.FailingCheck = sh.describeVerdict(s.InstanceStatus), sh.probes.FailingCheck(s.NumericID)
+		s.SelfReports, s.SignalWarnings = describeSelfReport(sh.inventory.Readiness(&s.Instance), dependencies), findings
+		s.RequestStats = sh.ingest.RecentStats(s.NumericID)
+	}
+	return out
+}
+
 // describeVerdict returns the reason for an instance's verdict, and names the check if it fails one.
-func (ls *leaderState) describeVerdict(s evaluate.InstanceStatus) string {
-	reason := ls.overrides.explain(s.Instance, s.Rule, s.Explanation.Reason)
-	check := ls.probes.FailingCheck(s.ID)
+func (sh *shard) describeVerdict(s evaluate.InstanceStatus) string {
+	reason := sh.overrides.explain(&s.Instance, s.Rule, s.Explanation.Reason)
+	check := sh.probes.FailingCheck(s.NumericID)
 	switch {
 	case check == "":
 		return reason
@@ -370,24 +345,6 @@ func explainSkippedSlowStart(statuses []InstanceStatus, published *view.Service)
 	}
 }
 
-// View returns a service's published view, or nil.
-func (e *Engine) View(name string) (out *view.Service) {
-	e.withLeaderState(func(t *leaderState) { out = t.eval.View(name) })
-	return out
-}
-
-// withLeaderState calls f with the leader's state locked. It returns false if this replica is not leading.
-func (e *Engine) withLeaderState(f func(*leaderState)) bool {
-	t := e.currentLeaderState()
-	if t == nil {
-		return false
-	}
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	f(t)
-	return true
-}
-
 // Kinds of stored records.
 var (
 	KindContract = kind.Define(kind.Of[eligibility.Contract]{ // by service
@@ -395,7 +352,7 @@ var (
 	})
 	KindGuard         = kind.Define(kind.Of[guardedZonesDocument]{Name: "guard", Uncached: true}) // ejections that need approval, by service
 	KindTombstone     = kind.Define(kind.Of[tombstone]{Name: "tombstone", Uncached: true})        // by service
-	KindIDReservation = kind.Define(kind.Of[idReservation]{Name: "handles", Uncached: true})      // the numeric instance IDs reserved so far
+	KindIDReservation = kind.Define(kind.Of[reservedIDs]{Name: "handles", Uncached: true})        // the numeric instance IDs reserved so far
 )
 
 // Readiness describes whether an instance may receive traffic under its health contract.
@@ -416,29 +373,33 @@ type Readiness struct {
 // Readiness returns an instance's readiness. An instance in rotation stays ready if its evidence
 // stops arriving.
 func (e *Engine) Readiness(service, instance string) Readiness {
+	r := Readiness{HealthUnknown: true, Reason: "discovery is still starting"}
 	t := e.currentLeaderState()
 	if t == nil {
-		return Readiness{HealthUnknown: true, Reason: "discovery is still starting"}
+		return r
 	}
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	row, known := t.reg.Get(instance)
-	if !known || row.Service != service {
+	if x, _ := t.index.Get(instance); x.InRotation && x.Service == service {
+		return Readiness{Ready: true, EverReady: true, HealthUnknown: x.HealthUnknown}
+	}
+	t.shardOf(service).query(func(sh *shard) { r = sh.readiness(sh.eval.Health(service).Find(instance)) })
+	return r
+}
+
+func (sh *shard) readiness(x *registry.Instance) Readiness {
+	if x == nil {
 		return Readiness{HealthUnknown: true, Reason: "the instance is not registered yet"}
 	}
-	s := t.eval.State(row.NumericID)
-	_, overridden := t.overrides.lookup(row)
-	everReady := s != nil && (row.EverReady || s.Ready)
-	switch {
-	case overridden || s != nil && s.Rule == eligibility.OperatorEjected: // the verdict lags by one tick
-		return Readiness{EverReady: everReady, Overridden: true, Reason: "an operator took it out of rotation"}
-	case s == nil:
-		return Readiness{HealthUnknown: true, Reason: "the instance's health has not been evaluated yet"}
+	s := sh.eval.State(x.NumericID)
+	switch _, overridden := sh.overrides.lookup(x); {
+	case overridden || s.Rule == eligibility.OperatorEjected: // the verdict lags by one tick
+		return Readiness{EverReady: x.EverReady, Overridden: true, Reason: "an operator took it out of rotation"}
 	case s.InRotation():
-		return Readiness{Ready: true, EverReady: everReady, HealthUnknown: s.Verdict == eligibility.Unknown}
+		return Readiness{Ready: true, EverReady: true, HealthUnknown: s.Verdict == eligibility.Unknown}
 	}
-	status, _ := t.eval.Status(row.NumericID) // last, because the explanation is expensive
-	return Readiness{EverReady: everReady, Standby: s.Rule == eligibility.Standby, Reason: string(status.Verdict) + ": " + t.describeVerdict(status)}
+	status, _ := sh.eval.Status(x.NumericID) // last, because the explanation is expensive
+	return Readiness{
+		EverReady: x.EverReady, Standby: s.Rule == eligibility.Standby, Reason: string(status.Verdict) + ": " + sh.describeVerdict(status),
+	}
 }
 
 // Changed returns a channel that is closed at the next verdict change, published route change or
@@ -446,23 +407,22 @@ func (e *Engine) Readiness(service, instance string) Readiness {
 func (e *Engine) Changed() <-chan struct{} { return e.changed.Wait() }
 
 const (
-	lockCheckInterval = 5 * time.Second
-	deadlockChecks    = 12 // a count rather than a duration, so that a paused process is not affected
+	deadlockCheckInterval = 5 * time.Second
+	deadlockChecks        = 12 // a count rather than a duration, so that a paused process is not affected
 )
 
-// watchLock calls onDeadlock if mu cannot be locked for a minute. Otherwise it returns when ctx is done.
-// The leader's lease is renewed without this lock, so a standby would never notice the deadlock.
-func watchLock(ctx context.Context, mu sync.Locker, onDeadlock func()) {
+// watch calls ping repeatedly, and onDeadlock if that does not return for a minute. Otherwise it returns when ctx is
+// done. The leader's lease is renewed without the shards, so a standby would never notice the deadlock.
+func watch(ctx context.Context, ping, onDeadlock func()) {
 	for ctx.Err() == nil {
-		locked := make(chan struct{})
+		returned := make(chan struct{})
 		go func() {
-			mu.Lock()
-			defer mu.Unlock()
-			close(locked)
+			ping()
+			close(returned)
 		}()
-		for checks, waiting := 1, true; waiting && retry.Sleep(ctx, lockCheckInterval); checks++ {
+		for checks, waiting := 1, true; waiting && retry.Sleep(ctx, deadlockCheckInterval); checks++ {
 			select {
-			case <-locked:
+			case <-returned:
 				waiting = false
 			default:
 				if checks == deadlockChecks {

@@ -256,10 +256,7 @@ func TestPublish_SlowStoreDoesNotDelayView(t *testing.T) {
 	})
 }
 
-func (l *runningEngine) firstTick() (n int64) {
-	l.inspect(func(t *leaderState) { n = t.eval.Now() - int64(t.tickCount) + 1 })
-	return n
-}
+func (l *runningEngine) firstTick() int64 { return l.currentLeaderState().firstTick }
 
 func TestInstanceStatuses_IncludeStatsAndEvidence(t *testing.T) {
 	withFixture(t, func(r *fixture) {
@@ -268,7 +265,7 @@ func TestInstanceStatuses_IncludeStatsAndEvidence(t *testing.T) {
 		defer l.stop()
 		time.Sleep(10*time.Second + 300*time.Millisecond)
 		timing := &outcome.Timing{BusyMicros: 500, Latency: outcome.Histogram{9*32 + 2}}
-		l.NewClientReceiver("gateway/a").Submit(1, []outcome.Observation{{Instance: "i1", OK: 9, Failed: 1, Timing: timing}})
+		l.NewClientReceiver("gateway/a").submit(1, []outcome.Observation{{Instance: "i1", OK: 9, Failed: 1, Timing: timing}})
 		time.Sleep(time.Second)
 		all, _ := l.InstanceStatuses("s")
 		if len(all) != 1 {

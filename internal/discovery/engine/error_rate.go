@@ -27,28 +27,28 @@ const (
 )
 
 // checkErrorRates raises and resolves HighErrorRate alerts.
-func (ls *leaderState) checkErrorRates(tick evidence.Tick) {
+func (sh *shard) checkErrorRates(tick evidence.Tick) {
 	for _, row := range tick.Instances {
 		if len(row.Outcomes) == 0 {
 			continue
 		}
-		name, known := ls.eval.ServiceOf(row.Instance)
-		if !known {
+		x := sh.eval.Instance(row.Instance)
+		if x == nil {
 			continue
 		}
-		f := &ls.services.get(name).errors
+		f := &sh.services.get(x.Service).errors
 		for _, o := range row.Outcomes {
 			f.add(int(o.OK), int(o.Failed))
 		}
 	}
-	for name, s := range ls.services {
+	for name, s := range sh.services {
 		f := &s.errors
 		if f.advance() {
-			ls.alerts.raise(name, alert.New(ReasonHighErrorRate,
+			sh.alerts.raise(name, alert.New(ReasonHighErrorRate,
 				"{percent}% of requests are failing, evenly across instances. Check the latest "+
 					"deployment and shared dependencies.", math.Round(100*f.failed/f.results)))
 		} else {
-			ls.alerts.resolve(name, ReasonHighErrorRate)
+			sh.alerts.resolve(name, ReasonHighErrorRate)
 		}
 	}
 }

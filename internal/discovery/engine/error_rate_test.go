@@ -32,7 +32,7 @@ func TestAlerts_HighErrorRate(t *testing.T) {
 					}
 					seen = append(seen, o)
 				}
-				c.Submit(number, seen)
+				c.submit(number, seen)
 				time.Sleep(time.Second)
 			}
 		}
@@ -121,7 +121,7 @@ func TestAlerts_ClearedWhenServiceIsDeleted(t *testing.T) {
 		time.Sleep(3 * time.Second)
 		c := l.NewClientReceiver("gateway/g")
 		for number := range uint64(20) {
-			c.Submit(number+1, []outcome.Observation{{Instance: "i1", Failed: 10}, {Instance: "i2", Failed: 10}, {Instance: "i3", Failed: 10}})
+			c.submit(number+1, []outcome.Observation{{Instance: "i1", Failed: 10}, {Instance: "i2", Failed: 10}, {Instance: "i3", Failed: 10}})
 			time.Sleep(time.Second)
 		}
 		r.hosts.edit(func() { r.hosts.all = nil })
@@ -130,7 +130,7 @@ func TestAlerts_ClearedWhenServiceIsDeleted(t *testing.T) {
 		l.fake.mu.Unlock()
 		time.Sleep((inventory.ExitedRetentionTicks + 2*cleanupInterval) * time.Second)
 		synctest.Wait()
-		l.inspect(func(x *leaderState) {
+		l.inspect("s", func(x *shard) {
 			if len(x.services)+len(x.alerts.active) > 0 {
 				t.Errorf("services = %v, alerts = %v, want none", x.services, x.alerts.active)
 			}

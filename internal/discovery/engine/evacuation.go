@@ -1,29 +1,17 @@
 package engine
 
 import (
+	"cmp"
 	"fmt"
-	"maps"
 	"slices"
 
 	"github.com/fairlead-platform/fairlead/internal/discovery/assemble"
+	"github.com/fairlead-platform/fairlead/internal/discovery/evaluate"
 	"github.com/fairlead-platform/fairlead/internal/discovery/evidence"
 	"github.com/fairlead-platform/fairlead/internal/discovery/registry"
-	"github.com/fairlead-platform/fairlead/internal/schema/federation"
 	"github.com/fairlead-platform/fairlead/internal/schema/shiftback"
 	"github.com/fairlead-platform/fairlead/view"
 )
-
-// zoneLimits returns the limits that the evacuations of zones put on views.
-func zoneLimits(regions *federation.Holder) assemble.ZoneLimits {
-	state, _ := regions.Get()
-	limits := assemble.ZoneLimits{}
-	for _, e := range state.Evacuations {
-		if e.Zone != "" {
-			limits[e.Zone] = e.AdmitPercent
-		}
-	}
-	return limits
-}
 
 // zoneOutcomes holds the recent outcomes in evacuated zones. The counts decay like those of errorRate.
 type zoneOutcomes map[serviceZone]outcomeCounts
@@ -34,14 +22,15 @@ type (
 )
 
 // record adds one tick to the outcomes in evacuated zones.
-func (z zoneOutcomes) record(tick evidence.Tick, reg *registry.Registry, limits assemble.ZoneLimits) {
+func (z zoneOutcomes) record(tick evidence.Tick, eval *evaluate.Evaluator) {
+	limits := eval.ZoneLimits()
 	if len(limits) == 0 {
 		clear(z)
 		return
 	}
 	for i := range tick.Instances {
 		row := &tick.Instances[i]
-		x, _ := reg.ByNumericID(row.Instance)
+		x := cmp.Or(eval.Instance(row.Instance), &registry.Instance{})
 		if _, limited := limits[x.Zone]; !limited {
 			continue
 		}
@@ -63,20 +52,24 @@ func (z zoneOutcomes) record(tick evidence.Tick, reg *registry.Registry, limits 
 // Census returns the health of each service that has a view, sorted by name, and the zone limits that
 // those views apply. Only evacuated zones have counts of outcomes. ok is false unless this replica leads.
 func (e *Engine) Census() (services []shiftback.Service, zoneLimits map[string]int, ok bool) {
-	ok = e.withLeaderState(func(t *leaderState) {
-		zoneLimits = t.publisher.zoneLimits
-		for _, name := range slices.Sorted(maps.Keys(t.services)) {
-			s := shiftback.Service{View: t.eval.View(name), Zones: t.eval.Health(name).ByZone()}
+	t := e.currentLeaderState()
+	if t == nil {
+		return nil, nil, false
+	}
+	zoneLimits = t.inputs.Load().zoneLimits()
+	ok = t.queryAll(func(sh *shard) {
+		for name := range sh.services {
+			s := shiftback.Service{View: sh.eval.View(name), Zones: sh.eval.Health(name).ByZone()}
 			if s.View == nil || s.View.Deleted {
 				continue
 			}
-			if s.PeerProblems = t.failover.peerProblems(name, &s.View.Failover); len(s.PeerProblems) > 0 {
+			if s.PeerProblems = sh.failover.peerProblems(name, &s.View.Failover); len(s.PeerProblems) > 0 {
 				s.View = new(*s.View)
-				s.View.Failover = t.failover.reach.Load().limit(name, s.View.Failover)
+				s.View.Failover = sh.reach.Load().limit(name, s.View.Failover)
 			}
-			s.Total.Requests, s.Total.Errors = t.services[name].errors.results, t.services[name].errors.failed
+			s.Total.Requests, s.Total.Errors = sh.services[name].errors.results, sh.services[name].errors.failed
 			for zone, h := range s.Zones {
-				c := t.zoneOutcomes[serviceZone{name, zone}]
+				c := sh.zoneOutcomes[serviceZone{name, zone}]
 				h.Requests, h.Errors = c.requests, c.errors
 				s.Zones[zone] = h
 				s.Total.Instances += h.Instances
@@ -85,6 +78,7 @@ func (e *Engine) Census() (services []shiftback.Service, zoneLimits map[string]i
 			services = append(services, s)
 		}
 	})
+	slices.SortFunc(services, func(a, b shiftback.Service) int { return cmp.Compare(a.View.Name, b.View.Name) })
 	return services, zoneLimits, ok
 }
 

@@ -60,7 +60,7 @@ func TestTrafficHistory_SamplesRatesAndLatency(t *testing.T) {
 				}
 				sequence++
 				busy, histogram := timings.Flush()
-				gateway.Submit(sequence, []outcome.Observation{{Instance: "i1", OK: 10, Timing: &outcome.Timing{BusyMicros: busy, Latency: histogram}}})
+				gateway.submit(sequence, []outcome.Observation{{Instance: "i1", OK: 10, Timing: &outcome.Timing{BusyMicros: busy, Latency: histogram}}})
 				time.Sleep(time.Second)
 			}
 			synctest.Wait()

@@ -22,10 +22,7 @@ func (stallingSource) Traits() source.Traits { return source.Traits{Declared: tr
 
 func (stallingSource) Run(ctx context.Context, sink source.Sink) {
 	ticks := 0
-	sink.Start(func(isTick bool) {
-		if !isTick {
-			return
-		}
+	sink.Start(func() {
 		if ticks++; ticks >= 5 {
 			<-ctx.Done()
 		}

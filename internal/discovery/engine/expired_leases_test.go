@@ -58,7 +58,7 @@ func TestLease_ExpiredAndRefusedIsRemoved(t *testing.T) {
 						t.Fatalf("after %d s the client has %d endpoints, want %d", 10*round, got, tc.want)
 					}
 					if tc.clientsReach {
-						reporter.Submit(round+1, successes)
+						reporter.submit(round+1, successes)
 					}
 					l.renewFor(t, ids[:tc.renewed], 10*time.Second)
 				}

@@ -4,7 +4,6 @@ import (
 	"fmt"
 	"slices"
 	"strings"
-	"sync/atomic"
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/schema/alert"
@@ -22,34 +21,25 @@ const (
 	ReasonNoFailoverGateway   alert.Reason = "NoFailoverGateway" // direct clients do not fail over
 )
 
-// failoverTracker keeps the Failover attribute of views up to date. The leader's lock guards it.
+// failoverTracker keeps the Failover attribute of a shard's views up to date.
 type failoverTracker struct {
-	ls       *leaderState
-	state    *federation.State
+	sh       *shard
 	services map[string]bool // those whose policy lists other regions
-
-	reach atomic.Pointer[peerReach] // written without the lock
 }
 
-// observeGateways reads the gateways' reports. The caller must not hold the leader's lock.
-func (ft *failoverTracker) observeGateways() {
-	cfg := &ft.ls.engine.cfg
+// observeGateways reads what the gateways report about other regions.
+func (ls *leaderState) observeGateways() {
+	cfg := &ls.engine.cfg
 	if state, _ := cfg.Federation.Get(); cfg.Gateways != nil && len(state.Peers) > 0 {
-		ft.reach.Store(newPeerReach(cfg.Gateways()))
+		ls.reach.Store(newPeerReach(cfg.Gateways()))
 	}
 }
 
-// sync applies changes in the multi-region state, and adds the services that have only a policy.
-func (ft *failoverTracker) sync() {
-	ls := ft.ls
-	state, _ := ls.engine.cfg.Federation.Get()
-	changed := state != ft.state
-	ft.state = state
+// sync adds the services that have only a policy, and updates the others if the multi-region state has changed.
+func (ft *failoverTracker) sync(changed bool) {
 	for name := range ft.services {
-		if ls.services[name] == nil {
-			ls.applySettings(name)
-		} else if changed {
-			ls.applyAttributes(name)
+		if ft.sh.ensureService(name); changed {
+			ft.sh.applyAttributes(name)
 		}
 	}
 }
@@ -59,14 +49,14 @@ func (ft *failoverTracker) setPolicies(policies map[string]policy.Policy) {
 	before := ft.services
 	ft.services = map[string]bool{}
 	for name, p := range policies {
-		if p.Failover != nil {
+		if p.Failover != nil && ft.sh.owns(name) {
 			ft.services[name] = true
 		}
 	}
 	for name := range before {
 		if !ft.services[name] {
-			ft.ls.alerts.resolve(name, ReasonSpilling)
-			ft.ls.alerts.resolve(name, ReasonFailoverUnavailable)
+			ft.sh.alerts.resolve(name, ReasonSpilling)
+			ft.sh.alerts.resolve(name, ReasonFailoverUnavailable)
 		}
 	}
 }
@@ -74,35 +64,35 @@ func (ft *failoverTracker) setPolicies(policies map[string]policy.Policy) {
 // attribute returns the Failover attribute for a service with policy p, without the local region's
 // health. If it lists no gateways, noGateway explains why.
 func (ft *failoverTracker) attribute(name string, p policy.Policy) (f view.Failover, noGateway string) {
-	ls, local := ft.ls, ft.ls.engine.cfg.Region
+	sh, local := ft.sh, ft.sh.engine.cfg.Region
 	if p.Failover == nil || p.Failover.CheckRegion(local) != nil {
 		return f, ""
 	}
-	state, _ := ls.engine.cfg.Federation.Get()
+	state, _ := sh.engine.cfg.Federation.Get()
 	f = view.Failover{Regions: state.RegionStatuses(name, local, p.Failover.Regions), MaxSpillPercent: p.Failover.SpillLimit()}
-	gateways := ls.gateways
-	if p.MTLS || ls.settings.protocol(name) == view.TCP {
+	gateways := *sh.inputs.gateways
+	if p.MTLS || sh.protocol(name) == view.TCP {
 		gateways.Public, gateways.Internal = nil, nil
 	}
-	f.Gateways, noGateway = ls.leader.FailoverGateways(name, gateways)
+	f.Gateways, noGateway = sh.leader.FailoverGateways(name, gateways)
 	return f, noGateway
 }
 
 // tick updates the alerts, and notices changes in health that no instance causes, such as a lower
 // desired count or a wake-up that takes too long.
 func (ft *failoverTracker) tick() {
-	ls := ft.ls
+	sh := ft.sh
 	for name := range ft.services {
-		v := ls.eval.View(name)
+		v := sh.eval.View(name)
 		if v == nil {
 			continue
 		}
-		if v.Deleted && !ls.leader.HasService(name) { // it now runs only in other regions
-			ls.eval.SetRoute(routing.Route{Service: name})
+		if v.Deleted && !sh.leader.HasService(name) { // it now runs only in other regions
+			sh.eval.SetRoute(routing.Route{Service: name})
 		}
 		f := &v.Failover
-		if f.Enabled() && (f.Regions[0].HealthyPercent < 100 || v.ScaledToZero) && ls.eval.HealthyPercent(name) != f.Regions[0].HealthyPercent {
-			ls.eval.MarkDirty(name)
+		if f.Enabled() && (f.Regions[0].HealthyPercent < 100 || v.ScaledToZero) && sh.eval.HealthyPercent(name) != f.Regions[0].HealthyPercent {
+			sh.eval.MarkDirty(name)
 		}
 		ft.updateAlerts(name, f)
 	}
@@ -116,7 +106,7 @@ func (ft *failoverTracker) updateAlerts(name string, f *view.Failover) {
 			receivers = append(receivers, f.Regions[i].Name)
 		}
 	}
-	alerts := ft.ls.alerts
+	alerts := &ft.sh.alerts
 	if len(problems) > 0 {
 		alerts.raise(name, alert.New(ReasonFailoverUnavailable, "Cannot fail over to every listed region: {cause}.", strings.Join(problems, "; ")))
 	} else {
@@ -133,12 +123,12 @@ func (ft *failoverTracker) updateAlerts(name string, f *view.Failover) {
 
 // runsLocally reports whether the service is deployed, or has had an instance during this term.
 func (ft *failoverTracker) runsLocally(name string) bool {
-	return ft.ls.leader.HasService(name) || ft.ls.services.get(name).hadInstance || ft.ls.reg.CountInService(name) > 0
+	return ft.sh.leader.HasService(name) || ft.sh.services.get(name).hadInstance || ft.sh.eval.Health(name).Len() > 0
 }
 
 // shares returns the fraction of requests that each of f.Regions gets, given the gateways' reports.
 func (ft *failoverTracker) shares(name string, f view.Failover) []float64 {
-	return federation.Shares(new(ft.reach.Load().limit(name, f)))
+	return federation.Shares(new(ft.sh.reach.Load().limit(name, f)))
 }
 
 // peerProblems returns a clause for each peer in f that has a problem.
@@ -153,8 +143,8 @@ func (ft *failoverTracker) peerProblems(name string, f *view.Failover) (out []st
 
 // peerProblem returns what, apart from its health, keeps a region from serving the service, or "".
 func (ft *failoverTracker) peerProblem(name, region string) string {
-	state, _ := ft.ls.engine.cfg.Federation.Get()
-	local := ft.ls.engine.cfg.Region
+	state, _ := ft.sh.engine.cfg.Federation.Get()
+	local := ft.sh.engine.cfg.Region
 	peer, isPeer := state.Peers[region]
 	service, exported := peer.Services[name]
 	switch {
@@ -168,19 +158,19 @@ func (ft *failoverTracker) peerProblem(name, region string) string {
 		slices.ContainsFunc(service.View.Endpoints, func(e view.Endpoint) bool { return e.Verdict == view.Eligible }):
 		return fmt.Sprintf("has healthy instances but accepts no requests (if the service is not exposed there, run `fairlead expose %s --visibility cluster-local`)", name)
 	}
-	cause, _ := ft.reach.Load().problem(name, region)
+	cause, _ := ft.sh.reach.Load().problem(name, region)
 	return cause
 }
 
 // describe returns each region's share of the requests with its cause, and any limit on direct clients.
 func (ft *failoverTracker) describe(name string, p policy.Policy) (out alert.List) {
-	ls := ft.ls
+	sh := ft.sh
 	f, noGateway := ft.attribute(name, p)
 	if !f.Enabled() {
 		return nil
 	}
 	f.Regions[0].HealthyPercent = ft.healthyPercent(name)
-	state, _ := ls.engine.cfg.Federation.Get()
+	state, _ := sh.engine.cfg.Federation.Get()
 	for i, share := range ft.shares(name, f) {
 		r := f.Regions[i]
 		c := alert.New(ReasonRegionShare, "{share} to {region}", percentText(share), r.Name).AppendIf(i == 0, " (local)")
@@ -214,30 +204,30 @@ func percentText(fraction float64) string { return fmt.Sprintf("%.0f%%", 100*fra
 // DescribeFailover returns how a service's requests are divided between regions under policy p, and
 // why. It is empty if p lists no other regions, or this replica is not the leader.
 func (e *Engine) DescribeFailover(service string, p policy.Policy) (out []alert.Alert) {
-	e.withLeaderState(func(t *leaderState) { out = t.failover.describe(service, p) })
+	e.query(service, func(sh *shard) { out = sh.failover.describe(service, p) })
 	return out
 }
 
 // HealthyPercent returns the percentage of a service's expected instances that are healthy; see
-// [view.RegionStatus]. It is 100 until a new leader has evidence. Views are published under the lock
-// that it takes, so a Publisher must not call it synchronously.
+// [view.RegionStatus]. It is 100 until a new leader has evidence. It waits for the goroutine that
+// publishes the service's views, so a Publisher must not call it synchronously.
 func (e *Engine) HealthyPercent(service string) int {
 	percent := 100
-	e.withLeaderState(func(t *leaderState) { percent = t.failover.healthyPercent(service) })
+	e.query(service, func(sh *shard) { percent = sh.failover.healthyPercent(service) })
 	return percent
 }
 
 func (ft *failoverTracker) healthyPercent(name string) int {
-	ls := ft.ls
-	if ls.eval.View(name) == nil && ls.publisher.isSettling() && (ls.tickCount == 0 || ls.services[name] != nil) {
+	sh := ft.sh
+	if sh.eval.View(name) == nil && sh.isSettling() && (sh.tickCount == 0 || sh.services[name] != nil) {
 		return 100
 	}
-	return ls.eval.HealthyPercent(name)
+	return sh.eval.HealthyPercent(name)
 }
 
 // awaitsEvidence reports whether a new leader's first view of a service could cause a spill only because
 // sources or hosts have not reported yet. Clients keep their cached views meanwhile.
 func (ft *failoverTracker) awaitsEvidence(name string) bool {
-	ls := ft.ls
-	return ft.services[name] && (ls.tickCount == 0 || ls.leader.HasService(name)) && ls.eval.HealthyPercent(name) < federation.SpillThresholdPercent
+	sh := ft.sh
+	return ft.services[name] && (sh.tickCount == 0 || sh.leader.HasService(name)) && sh.eval.HealthyPercent(name) < federation.SpillThresholdPercent
 }

@@ -25,6 +25,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/control/table"
 	"github.com/fairlead-platform/fairlead/internal/control/table/tabletest"
 	"github.com/fairlead-platform/fairlead/internal/discovery/history"
+	"github.com/fairlead-platform/fairlead/internal/discovery/registry"
 	"github.com/fairlead-platform/fairlead/internal/discovery/source"
 	"github.com/fairlead-platform/fairlead/internal/discovery/source/host"
 	"github.com/fairlead-platform/fairlead/internal/discovery/source/lease"
@@ -33,6 +34,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/discovery/source/static"
 	"github.com/fairlead-platform/fairlead/internal/schema/federation"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
+	"github.com/fairlead-platform/fairlead/internal/schema/outcome"
 	"github.com/fairlead-platform/fairlead/internal/schema/routing"
 	"github.com/fairlead-platform/fairlead/internal/schema/slo"
 	"github.com/fairlead-platform/fairlead/internal/schema/viewdiff"
@@ -95,7 +97,10 @@ type runningEngine struct {
 }
 
 // startLeader starts a leader in a new epoch without stopping the previous one.
-func (r *fixture) startLeader() *runningEngine {
+func (r *fixture) startLeader() *runningEngine { return r.lead(r.newEngine(r.store)) }
+
+// lead makes an engine the leader of a new epoch.
+func (r *fixture) lead(l *runningEngine) *runningEngine {
 	r.t.Helper()
 	r.epoch++
 	w := store.Write{Key: epochKey, Unconditional: true, Body: fmt.Appendf(nil, "%d", r.epoch)}
@@ -104,6 +109,16 @@ func (r *fixture) startLeader() *runningEngine {
 		r.t.Fatal(err)
 	}
 	ctx, end := context.WithCancel(r.t.Context())
+	l.fake = &fakeLeader{store: r.tables, number: r.epoch, version: res.Sequence, stopping: r.stopping, retired: r.retired, desired: r.desired}
+	l.cancel, l.done = end, make(chan struct{})
+	go func() {
+		defer close(l.done)
+		l.Engine.Run(ctx, l.fake, l.fake)
+	}()
+	return l
+}
+
+func (r *fixture) newEngine(st store.Store) *runningEngine {
 	r.promRegistry = prometheus.NewRegistry()
 	leases := lease.New(lease.Config{CheckPort: r.checkPort, Logger: r.logger, Metrics: r.promRegistry})
 	hosts := hostSource(r.source())
@@ -116,16 +131,10 @@ func (r *fixture) startLeader() *runningEngine {
 		}
 		return all
 	}
-	l := &runningEngine{
-		Engine: New(Config{Store: r.store, Bucket: r.bucket, Retention: r.retention, Sources: sources, Logger: r.logger, Metrics: r.promRegistry, Publisher: orDiscard(r.views), Acks: orDiscard(r.views), Now: r.now, Region: r.region, Federation: &r.federation, Gateways: r.gatewayStates}),
+	return &runningEngine{
+		Engine: New(Config{Store: st, Bucket: r.bucket, Retention: r.retention, Sources: sources, Logger: r.logger, Metrics: r.promRegistry, Publisher: orDiscard(r.views), Acks: orDiscard(r.views), Now: r.now, Region: r.region, Federation: &r.federation, Gateways: r.gatewayStates}),
 		Source: leases,
-		fake:   &fakeLeader{store: r.tables, number: r.epoch, version: res.Sequence, stopping: r.stopping, retired: r.retired, desired: r.desired}, cancel: end, done: make(chan struct{}),
 	}
-	go func() {
-		defer close(l.done)
-		l.Engine.Run(ctx, l.fake, l.fake)
-	}()
-	return l
 }
 
 func (r *fixture) source() hostStates {
@@ -135,12 +144,26 @@ func (r *fixture) source() hostStates {
 	return r.hosts
 }
 
-// inspect calls f with the current term locked.
-func (l *runningEngine) inspect(f func(t *leaderState)) {
-	t := l.currentLeaderState()
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	f(t)
+// inspect calls f on the shard that owns a service.
+func (l *runningEngine) inspect(service string, f func(*shard)) { l.query(service, f) }
+
+// instances returns the records of a service, sorted by ID.
+func (l *runningEngine) instances(service string) (all []registry.Instance) {
+	l.inspect(service, func(sh *shard) {
+		for x := range sh.eval.Health(service).Records {
+			all = append(all, *x)
+		}
+	})
+	slices.SortFunc(all, func(a, b registry.Instance) int { return cmp.Compare(a.ID, b.ID) })
+	return all
+}
+
+func (r *ClientReceiver) submit(sequence uint64, rows []outcome.Observation, loads ...outcome.Load) bool {
+	return r.Submit(outcome.Report{Sequence: sequence, Rows: rows, Loads: loads})
+}
+
+func (r *RelayReceiver) submit(sequence uint64, service string, report outcome.ServiceReport) {
+	r.Submit(sequence, []outcome.EncodedReport{{Service: service, Rows: len(report.Rows), Data: report.Append(nil)}})
 }
 
 // stop shuts the engine down gracefully.

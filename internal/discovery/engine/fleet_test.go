@@ -22,7 +22,6 @@ import (
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
-	"github.com/fairlead-platform/fairlead/internal/discovery/evidence"
 	"github.com/fairlead-platform/fairlead/internal/discovery/scheduler"
 	"github.com/fairlead-platform/fairlead/internal/prober"
 	"github.com/fairlead-platform/fairlead/internal/prober/netprobe"
@@ -140,14 +139,7 @@ func (p *pipe) Send(m *pb.ProbeRequest) error {
 	case m.GetHeartbeat() != nil:
 		p.s.Heartbeat()
 	case m.GetBatch() != nil:
-		var results []evidence.ProbeResult
-		for _, l := range m.GetBatch().GetSamples() {
-			results = append(results, evidence.ProbeResult{
-				Instance: l.GetInstance(), Result: eligibility.ProbeResult(l.GetResult() - 1), Age: time.Duration(l.GetAgeMs()) * time.Millisecond,
-				Bytes: int(l.GetBytes()), Detail: l.GetDetail(), Answered: l.GetAnswered(),
-			})
-		}
-		if !p.s.Submit(m.GetBatch().GetSequence(), results) {
+		if !(scheduler.RPCStream{ProberStream: p.s}).Receive(m.GetBatch()) {
 			return io.EOF
 		}
 	}

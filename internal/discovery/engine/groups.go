@@ -95,36 +95,35 @@ func (m serviceMap) updateViewRoute(eval *evaluate.Evaluator, name string) {
 // routeExternalServices follows the changes in the sources that services list, and in their instances that
 // Fairlead does not deploy. It also adopts the settings that those declare. It runs after the sources'
 // lists have been applied, so that one view has both the instances' new groups and the new shares.
-func (ls *leaderState) routeExternalServices() {
-	for name := range ls.settings.redeclared {
-		ls.inventory.Regroup(name)
-		ls.regroupings++
+func (sh *shard) routeExternalServices() {
+	for name := range sh.redeclared {
+		sh.inventory.Regroup(name)
 	}
-	changed := ls.inventory.TakeExternalRevisions()
-	for name, s := range ls.services {
+	changed := sh.inventory.TakeExternalRevisions()
+	for name, s := range sh.services {
 		revisions, ok := changed[name]
-		redeclared := ls.settings.redeclared[name]
+		redeclared := sh.redeclared[name]
 		if !ok && !redeclared {
 			continue
 		}
 		reroute := redeclared || !slices.Equal(s.revisions, revisions)
-		if s.sources = ls.settings.declared.Load().Sources[name]; ok {
+		if s.sources = sh.inputs.declared.Sources[name]; ok {
 			s.revisions = revisions
 		}
 		if redeclared {
-			_, s.failedSources = ls.idleSources(name, s)
+			_, s.failedSources = sh.idleSources(name, s)
 		}
-		if redeclared || s.declared != ls.services.sourceSettings(name, ls.reg) {
-			ls.reconfigure(name)
+		if redeclared || s.declared != sh.sourceSettings(name) {
+			sh.reconfigure(name)
 		}
 		if reroute {
-			ls.services.updateViewRoute(ls.eval, name)
+			sh.services.updateViewRoute(sh.eval, name)
 		}
 		if s.awaitsSources = false; redeclared {
-			ls.eval.PublishTogether(name)
+			sh.eval.PublishTogether(name)
 		}
 	}
-	clear(ls.settings.redeclared)
+	clear(sh.redeclared)
 }
 
 // defaultPorts returns the numbers of a service's further ports, by group and then by port name.
@@ -170,9 +169,9 @@ func (s *serviceState) withDeployed(own, deployed view.Attributes) view.Attribut
 // instances count under the empty name. The result is nil unless this replica leads and has had time to
 // hear from the sources.
 func (e *Engine) SourceHealth(service string) (out map[string]policy.SourceHealth) {
-	e.withLeaderState(func(t *leaderState) {
-		if !t.publisher.isSettling() || t.eval.View(service) != nil {
-			out = t.services.sourceHealth(t.eval, service)
+	e.query(service, func(sh *shard) {
+		if !sh.isSettling() || sh.eval.View(service) != nil {
+			out = sh.services.sourceHealth(sh.eval, service)
 		}
 	})
 	return out
@@ -183,8 +182,8 @@ func (e *Engine) SourceHealth(service string) (out map[string]policy.SourceHealt
 func (e *Engine) AwaitSources(service string) {
 	for deadline := time.Now().Add(3 * time.Second); time.Now().Before(deadline); time.Sleep(20 * time.Millisecond) {
 		behind := false
-		e.withLeaderState(func(t *leaderState) {
-			stored, s := table.Get(t.leader.Snapshot(), policy.KindSources, service).Value, t.services[service]
+		e.query(service, func(sh *shard) {
+			stored, s := table.Get(sh.leader.Snapshot(), policy.KindSources, service).Value, sh.services[service]
 			behind = s != nil && !reflect.DeepEqual(s.sources.WithPercents(nil), stored.WithPercents(nil))
 		})
 		if !behind {
@@ -226,11 +225,11 @@ const idleSourceTicks = 15
 
 // idleSources returns the sources that have a share of the traffic, but no healthy instance. failed has those
 // whose share goes to the others, although the fraction guard would keep their instances in rotation.
-func (ls *leaderState) idleSources(name string, s *serviceState) (idle, failed []string) {
+func (sh *shard) idleSources(name string, s *serviceState) (idle, failed []string) {
 	if !s.sources.Weighted || len(s.sources.List) < 2 {
 		return nil, nil
 	}
-	health, othersServe := ls.services.sourceHealth(ls.eval, name), false
+	health, othersServe := sh.services.sourceHealth(sh.eval, name), false
 	for _, source := range s.sources.List {
 		switch h := health[source.Name]; {
 		case source.Percent == 0:
@@ -243,27 +242,27 @@ func (ls *leaderState) idleSources(name string, s *serviceState) (idle, failed [
 			idle = append(idle, source.Name)
 		}
 	}
-	if !othersServe || ls.settings.policy(name).Guard.Mode == policy.HoldForOperator {
+	if !othersServe || sh.inputs.policy(name).Guard.Mode == policy.HoldForOperator {
 		return idle, nil
 	}
 	return idle, failed
 }
 
 // checkSourceShares takes the traffic away from a service's failed sources, and raises an alert.
-func (ls *leaderState) checkSourceShares(name string, s *serviceState) {
-	idle, failed := ls.idleSources(name, s)
+func (sh *shard) checkSourceShares(name string, s *serviceState) {
+	idle, failed := sh.idleSources(name, s)
 	if !slices.Equal(failed, s.failedSources) {
 		s.failedSources = failed
-		ls.services.updateViewRoute(ls.eval, name)
-		ls.eval.PublishTogether(name)
+		sh.services.updateViewRoute(sh.eval, name)
+		sh.eval.PublishTogether(name)
 	}
 	if s.idleSourceTicks++; len(idle) == 0 {
 		s.idleSourceTicks = 0
 	}
 	if s.idleSourceTicks < idleSourceTicks {
-		ls.alerts.resolve(name, ReasonSourceUnavailable)
+		sh.alerts.resolve(name, ReasonSourceUnavailable)
 		return
 	}
-	ls.alerts.raise(name, alert.New(ReasonSourceUnavailable,
+	sh.alerts.raise(name, alert.New(ReasonSourceUnavailable,
 		"These sources have a share of the traffic, but no healthy instance: {sources}. Run `fairlead instances {service}`.", idle, name))
 }

@@ -124,7 +124,7 @@ func TestSources_EndpointsBecomeASource(t *testing.T) {
 			t.Errorf("clients saw %s", got)
 		}
 		time.Sleep(idleSourceTicks * time.Second)
-		l.inspect(func(ls *leaderState) {
+		l.inspect("pay", func(ls *shard) {
 			if _, raised := ls.alerts.active[alertKey{"pay", ReasonSourceUnavailable}]; !raised {
 				t.Error("a source without instances raises no alert")
 			}

@@ -179,7 +179,7 @@ func (gt *fractionGuardTracker) recordDecision(service string, d EjectionDecisio
 
 // FractionGuards describes each zone in which the service's fraction guard is active.
 func (e *Engine) FractionGuards(service string) (out []FractionGuardStatus) {
-	e.withLeaderState(func(t *leaderState) { out = t.guards.statuses(service) })
+	e.query(service, func(sh *shard) { out = sh.guards.statuses(service) })
 	return out
 }
 
@@ -190,16 +190,16 @@ const ejectionApprovalWriteTimeout = 5 * time.Second
 // error.
 func (e *Engine) DecideEjections(ctx context.Context, service string, d EjectionDecision) ([]FractionGuardStatus, error) {
 	t := e.currentLeaderState()
-	if t == nil {
-		return nil, errcode.New(errcode.Unavailable, "retry in a few seconds", "cannot apply the decision: discovery is still starting")
+	var decided []FractionGuardStatus
+	var err error = errcode.New(errcode.Unavailable, "retry in a few seconds", "cannot apply the decision: discovery is still starting")
+	if t != nil {
+		t.shardOf(service).command(func(sh *shard) { decided, err = sh.guards.recordDecision(service, d) })
 	}
-	t.mu.Lock()
-	decided, err := t.guards.recordDecision(service, d)
-	t.mu.Unlock()
 	if err != nil {
 		return nil, err
 	}
-	if written, _ := t.records.Queue(nil); written != nil {
+	t.records.Queue(nil)
+	if written := t.records.Stored(); !isClosed(written) {
 		ctx, cancel := context.WithTimeout(ctx, ejectionApprovalWriteTimeout)
 		defer cancel()
 		select {
@@ -208,16 +208,17 @@ func (e *Engine) DecideEjections(ctx context.Context, service string, d Ejection
 			err = errcode.New(errcode.Unavailable, "check that the store is reachable; `fairlead discovery history "+service+"` shows the decision once it is recorded", "the decision for service %s was applied but is not stored yet", service)
 		}
 	}
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	for _, s := range decided {
-		t.eval.DecideEjections(service, s.Group, s.Zone, d.Decision)
-	}
-	for i := range t.guards.services[service].zones {
-		t.guards.services[service].zones[i].pending = false
-	}
-	t.requestFlush()
-	return slices.DeleteFunc(t.guards.statuses(service), func(s FractionGuardStatus) bool { return !d.appliesToZone(s) }), err
+	t.shardOf(service).command(func(sh *shard) {
+		for _, s := range decided {
+			sh.eval.DecideEjections(service, s.Group, s.Zone, d.Decision)
+		}
+		for i := range sh.guards.services[service].zones {
+			sh.guards.services[service].zones[i].pending = false
+		}
+		sh.requestFlush()
+		decided = slices.DeleteFunc(sh.guards.statuses(service), func(s FractionGuardStatus) bool { return !d.appliesToZone(s) })
+	})
+	return decided, err
 }
 
 func (d EjectionDecision) appliesToZone(s FractionGuardStatus) bool {

@@ -95,23 +95,23 @@ func (h *historyAlerts) prune(tick int64, now time.Time) {
 }
 
 // serviceAlerts returns the active alerts of a service, most severe first.
-func (ls *leaderState) serviceAlerts(name string) (out []alert.Alert) {
-	present := func(x registry.Instance) bool { return !x.Gone && !x.Terminating }
-	active := func(x registry.Instance) bool { return x.EverReady && present(x) }
-	if a, ok := ls.historyAlerts.removals[name]; ok && ls.engine.cfg.Now().Sub(a.Since).Abs() < lastRemovalAlertPeriod {
-		if instances := ls.reg.ByService(name); slices.ContainsFunc(instances, active) {
-			delete(ls.historyAlerts.removals, name)
+func (sh *shard) serviceAlerts(name string) (out []alert.Alert) {
+	present := func(x *registry.Instance) bool { return !x.Gone && !x.Terminating }
+	active := func(x *registry.Instance) bool { return x.EverReady && present(x) }
+	if a, ok := sh.historyAlerts.removals[name]; ok && sh.engine.cfg.Now().Sub(a.Since).Abs() < lastRemovalAlertPeriod {
+		if instances := slices.Collect(sh.eval.Health(name).Records); slices.ContainsFunc(instances, active) {
+			delete(sh.historyAlerts.removals, name)
 		} else if !slices.ContainsFunc(instances, present) { // NoHealthyInstances says why those are not ready
 			out = append(out, a)
 		}
 	}
-	if a, ok := ls.noInstancesAlert(name); ok && len(out) == 0 {
+	if a, ok := sh.noInstancesAlert(name); ok && len(out) == 0 {
 		out = append(out, a)
 	}
-	out = append(out, ls.alerts.forService(name)...)
+	out = append(out, sh.alerts.forService(name)...)
 	limit := len(out) + maxQuarantineAlerts
-	for _, q := range ls.historyAlerts.quarantines[name] {
-		if x, ok := ls.reg.Get(q.instance); ok && active(x) && q.until > ls.eval.Now() && len(out) < limit {
+	for _, q := range sh.historyAlerts.quarantines[name] {
+		if x := sh.eval.Health(name).Find(q.instance); x != nil && active(x) && q.until > sh.eval.Now() && len(out) < limit {
 			out = append(out, q.Alert)
 		}
 	}
@@ -122,17 +122,20 @@ func (ls *leaderState) serviceAlerts(name string) (out []alert.Alert) {
 // are keyed by service. It returns false if this replica is not the leader or is still loading its state.
 func (e *Engine) AllServiceAlerts(only string) (out map[string][]alert.Alert, ok bool) {
 	out = map[string][]alert.Alert{}
-	ok = e.withLeaderState(func(t *leaderState) {
-		names := []string{only}
-		if only == "" {
-			names = slices.AppendSeq(slices.Collect(maps.Keys(t.inventory.EmptyServices())), maps.Keys(t.services))
-			names = slices.AppendSeq(names, maps.Keys(t.historyAlerts.removals))
+	add := func(sh *shard, name string) {
+		if alerts := sh.serviceAlerts(name); len(alerts) > 0 {
+			out[name] = alerts
 		}
-		for _, name := range names {
-			if alerts := t.serviceAlerts(name); len(alerts) > 0 {
-				out[name] = alerts
+	}
+	if only != "" {
+		return out, e.query(only, func(sh *shard) { add(sh, only) })
+	}
+	return out, e.queryAll(func(sh *shard) {
+		names := slices.AppendSeq(slices.Collect(maps.Keys(sh.feed.Conditions().Empty)), maps.Keys(sh.services))
+		for _, name := range slices.AppendSeq(names, maps.Keys(sh.historyAlerts.removals)) {
+			if sh.owns(name) {
+				add(sh, name)
 			}
 		}
 	})
-	return out, ok
 }

@@ -55,7 +55,7 @@ func TestHistory_TrimmedOnlyAfterArchiving(t *testing.T) {
 		if retained < history.MaxStoredTransitions+history.MaxExcessTransitions {
 			t.Fatalf("history was trimmed to %d transitions while the bucket was unavailable", retained)
 		}
-		if got := l.currentLeaderState().records.StoredCount(); got != retained {
+		if got := l.currentLeaderState().records.Index.Len(); got != retained {
 			t.Errorf("StoredCount = %d, want %d", got, retained)
 		}
 		r.bucket.setBroken(false)
@@ -261,8 +261,7 @@ func TestHandles_NotReusedAfterDataLoss(t *testing.T) {
 		first := r.startLeader()
 		time.Sleep(3 * time.Second)
 		synctest.Wait()
-		var top uint32
-		first.inspect(func(x *leaderState) { top = x.reg.NextNumericID() })
+		top := first.currentLeaderState().index.NextNumericID()
 		first.stop()
 		r.deleteAll(history.KindTransition.Name, history.KindInstance.Name)
 		r.bucket.mu.Lock()
@@ -273,13 +272,11 @@ func TestHandles_NotReusedAfterDataLoss(t *testing.T) {
 		r.hosts.edit(func() { r.hosts.all[2].ID = "new" })
 		time.Sleep(3 * time.Second)
 		synctest.Wait()
-		second.inspect(func(x *leaderState) {
-			for _, row := range x.reg.ByService("s") {
-				if row.NumericID < top {
-					t.Errorf("%s reuses handle %d", row.ID, row.NumericID)
-				}
+		for _, row := range second.instances("s") {
+			if row.NumericID < top {
+				t.Errorf("%s reuses handle %d", row.ID, row.NumericID)
 			}
-		})
+		}
 	})
 }
 
@@ -298,7 +295,7 @@ func TestTick_NotDelayedByHungArchival(t *testing.T) {
 		r.bucket.hangs.Store(true)
 		sealed := func() (n uint64) {
 			synctest.Wait()
-			l.inspect(func(x *leaderState) { n = x.tickCount })
+			l.inspect("s", func(x *shard) { n = x.tickCount })
 			return n
 		}
 		before := sealed()
@@ -316,25 +313,17 @@ func TestHandles_ReservedAhead(t *testing.T) {
 		defer l.stop()
 		time.Sleep(time.Second)
 		synctest.Wait()
-		l.inspect(func(x *leaderState) { // simulate heavy churn
-			x.reg.Put(registry.Instance{ID: "far", Service: "s", NumericID: idBlockSize/2 + 100, Source: registry.Host})
-			x.reg.Remove("far")
-		})
-		time.Sleep((cleanupInterval + 2) * time.Second)
+		index := l.currentLeaderState().index
+		for range idBlockSize/2 + 100 { // simulate heavy churn
+			index.Claim(&registry.Instance{ID: "passing"})
+			index.Remove("passing")
+		}
+		time.Sleep(2 * time.Second)
 		synctest.Wait()
-		d, err := r.store.Get(context.Background(), idReservationKey)
-		if err != nil {
-			t.Fatal(err)
+		h, _, _, err := records.Get(t.Context(), r.store, KindIDReservation, idReservationName)
+		if next := index.NextNumericID(); err != nil || h.FirstUnreserved < next+idBlockSize/2 {
+			t.Errorf("next handle is %d, but the reservation ends at %d: %v", next, h.FirstUnreserved, err)
 		}
-		var h idReservation
-		if err := json.Unmarshal(d.Body, &h); err != nil {
-			t.Fatal(err)
-		}
-		l.inspect(func(x *leaderState) {
-			if next := x.reg.NextNumericID(); h.FirstUnreserved < next+idBlockSize/2 {
-				t.Errorf("next handle is %d, but the reservation ends at %d", next, h.FirstUnreserved)
-			}
-		})
 	})
 }
 

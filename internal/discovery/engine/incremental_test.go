@@ -173,17 +173,18 @@ func (c *churn) run(ticks int) {
 	}
 }
 
-func (c *churn) rows() (rows []registry.Instance) {
-	c.leader.inspect(func(t *leaderState) { rows = t.reg.ByService("s") })
-	return slices.DeleteFunc(rows, func(x registry.Instance) bool { return x.Gone })
+func (c *churn) rows() []registry.Instance {
+	return slices.DeleteFunc(c.leader.instances("s"), func(x registry.Instance) bool { return x.Gone })
 }
 
+// checkHostCache checks that applying the hosts' changes gave the instances that they list.
 func (c *churn) checkHostCache() {
-	c.leader.inspect(func(t *leaderState) {
-		if err := t.inventory.VerifyCache(); err != nil {
-			c.t.Fatal(err)
+	_, differences := c.leader.currentLeaderState().feed.Compare(true)
+	for _, d := range differences {
+		if d.Kind != inventory.UnconfirmedRemoval {
+			c.t.Fatalf("difference: %+v", d)
 		}
-	})
+	}
 }
 
 func (c *churn) checkAssignment() {
@@ -193,7 +194,7 @@ func (c *churn) checkAssignment() {
 	for _, x := range rows {
 		targets = append(targets, scheduler.Node{ID: x.ID, Zone: x.Zone})
 	}
-	c.leader.inspect(func(t *leaderState) {
+	c.leader.inspect("s", func(t *shard) {
 		for s := range c.probers {
 			probers = append(probers, scheduler.Node{ID: c.names[s], Zone: "z0"})
 		}
@@ -210,7 +211,7 @@ func (c *churn) checkAssignment() {
 			want := map[uint32]scheduler.ProbeTarget{}
 			for _, row := range rows {
 				if probers := picks[row.ID].Probers; slices.Contains(probers, c.names[s]) {
-					x := t.probes.Target(row.ID)
+					x := t.probes.Target(row.NumericID)
 					want[row.NumericID] = scheduler.ProbeTarget{
 						NumericID: row.NumericID, ID: row.ID, Address: row.Address,
 						Check: x.Check, Interval: x.Interval, SoleProber: len(probers) == 1,

@@ -1,48 +1,78 @@
 package engine
 
 import (
+	"cmp"
 	"errors"
+	"time"
 
+	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
 	"github.com/fairlead-platform/fairlead/internal/discovery/evaluate"
 	"github.com/fairlead-platform/fairlead/internal/discovery/evidence"
+	"github.com/fairlead-platform/fairlead/internal/discovery/history"
 	"github.com/fairlead-platform/fairlead/internal/discovery/inventory"
 	"github.com/fairlead-platform/fairlead/internal/discovery/registry"
 	"github.com/fairlead-platform/fairlead/internal/discovery/scheduler"
 	"github.com/fairlead-platform/fairlead/internal/discovery/source"
 	"github.com/fairlead-platform/fairlead/internal/schema/routing"
-	"github.com/fairlead-platform/fairlead/internal/store"
 )
 
-// newInventory returns an inventory of the instances that the sources report. numericIDs holds the
-// numbers that earlier leaders assigned, by instance ID.
-func (ls *leaderState) newInventory(sources []source.Source, numericIDs map[string]uint32) *inventory.Inventory {
-	return inventory.New(inventory.Config{
-		Lock: &ls.mu, Sources: sources, Registry: ls.reg, Eval: ls.eval, Ingest: ls.ingest,
-		Deployments: ls.leader, Log: ls.log, Contract: ls.settings.effectiveContract, Wake: ls.reportExits,
-		Declarations: ls.settings.declared.Load,
-		Route:        func(name string) routing.Route { return ls.services.get(name).route },
-		Persist:      ls.records.CreateInstance,
-		OnChange:     ls.updateInstance, OnRemove: ls.removeInstance, OnUnready: ls.latency.recordFailure,
-	}, numericIDs)
+// instanceOwner implements [inventory.Owner].
+type instanceOwner struct{ sh *shard }
+
+func (o instanceOwner) Declarations() *source.Declarations { return o.sh.inputs.declared }
+
+func (o instanceOwner) Route(service string) routing.Route { return o.sh.services.get(service).route }
+
+func (o instanceOwner) Contract(service string) eligibility.Contract {
+	return o.sh.services[service].contract
 }
 
-// updateInstance passes a new or changed instance on to health evaluation, probing and storage.
-func (ls *leaderState) updateInstance(x registry.Instance) {
-	if ls.services[x.Service] == nil {
-		ls.applySettings(x.Service)
+func (o instanceOwner) Unready(numericID uint32) { o.sh.latency.recordFailure(numericID, time.Now()) }
+
+// Put passes a new or changed instance on to health evaluation, probing and storage. An exit is published at once,
+// and so is a termination by an orchestrator, which does not wait for clients.
+func (o instanceOwner) Put(x registry.Instance) {
+	sh := o.sh
+	old := *cmp.Or(sh.eval.Instance(x.NumericID), &registry.Instance{})
+	sh.ensureService(x.Service)
+	sh.services[x.Service].hadInstance = true
+	if sh.setInstance(x); !history.SameWhenStored(old, x) {
+		sh.stageInstance(x)
 	}
-	ls.services[x.Service].hadInstance = true
-	ls.eval.SetInstance(x, nil)
-	ls.overrides.applyTo(x, ls.eval)
-	ls.signals.track(x)
-	ls.stageInstance(x)
+	if t, ejected := sh.eval.ApplyExit(x.NumericID); ejected {
+		sh.addTransition(t)
+	}
+	if x.Gone && !old.Gone || x.Source == registry.Orchestrator && x.Terminating && !old.Terminating {
+		sh.requestFlush()
+	}
 }
 
-func (ls *leaderState) removeInstance(x registry.Instance) {
-	ls.records.StageDelete(x.ID)
-	ls.eval.RemoveInstance(x.NumericID)
-	ls.ingest.RemoveInstance(x.NumericID)
-	ls.probes.Remove(x.ID)
+func (o instanceOwner) Remove(x registry.Instance) {
+	o.sh.records.StageDelete(x.ID)
+	o.sh.eval.RemoveInstance(x.NumericID)
+	o.sh.ingest.RemoveInstance(x.NumericID)
+	o.sh.probes.Remove(x.NumericID)
+	o.sh.index.Remove(x.ID)
+}
+
+// setInstance adds an instance of a known service to the shard's components, or updates it there.
+func (sh *shard) setInstance(x registry.Instance) {
+	sh.eval.SetInstance(x, nil)
+	record := sh.eval.Instance(x.NumericID)
+	sh.overrides.applyTo(record)
+	signalRouter{sh}.track(record)
+}
+
+// publishCondition passes an instance's condition to those who follow it.
+func (sh *shard) publishCondition(x *registry.Instance, c evaluate.Condition) {
+	sh.index.Set(x.ID, indexEntry(x, c))
+	sh.probes.SetCondition(x.NumericID, c)
+}
+
+func indexEntry(x *registry.Instance, c evaluate.Condition) registry.Entry {
+	return registry.Entry{
+		Service: x.Service, Revision: x.Revision, NumericID: x.NumericID, InRotation: c.InRotation, HealthUnknown: c.HealthUnknown,
+	}
 }
 
 // DiffSources compares the registered instances with those that hosts and other sources report. It
@@ -50,79 +80,47 @@ func (ls *leaderState) removeInstance(x registry.Instance) {
 func (e *Engine) DiffSources() (scopes []inventory.ScopeStatus, differences []inventory.Difference, leading bool) {
 	t := e.currentLeaderState()
 	if t != nil {
-		scopes, differences = t.inventory.Compare(false)
+		scopes, differences = t.feed.Compare(true)
 	}
 	return scopes, differences, t != nil
 }
 
-// signalRouter connects instances to the health signals that their contracts enable, and describes the
-// signals that arrive. The leader's lock guards it.
-type signalRouter struct {
-	settings *settings
-	eval     *evaluate.Evaluator
-	ingest   *evidence.Collector
-	probes   *scheduler.Scheduler
-}
+// signalRouter connects a shard's instances to the health signals that their contracts enable, and describes the
+// signals that arrive.
+type signalRouter struct{ *shard }
 
 // track schedules probes for an instance and starts to accept health reports about it.
-func (sr signalRouter) track(x registry.Instance) {
-	x.MTLS = x.ServesMTLS(sr.settings.policy(x.Service).MTLS)
+func (sr signalRouter) track(record *registry.Instance) {
+	x, c, condition := *record, sr.contractFor(record.Service, record.Source), sr.eval.Condition(record.NumericID)
+	sr.index.Set(x.ID, indexEntry(record, condition))
+	sr.ingest.SetInstance(evidence.Instance{
+		NumericID: x.NumericID, ID: x.ID, Service: x.Service, Profile: c.Profile, Latency: c.Latency,
+		Revision: x.Revision, Zone: x.Zone, Gone: x.Gone, RegisteredAt: sr.eval.State(x.NumericID).RegisteredAt,
+	})
+	x.MTLS = x.ServesMTLS(sr.inputs.policy(x.Service).MTLS)
 	if x.Source != registry.Host { // probes use the same protocol as requests
-		x.Protocol = sr.settings.protocol(x.Service)
+		x.Protocol = sr.protocol(x.Service)
 	}
-	sr.probes.Track(x, sr.settings.contractFor(x.Service, x.Source))
-	sr.acceptEvidenceFor(x)
-}
-
-// acceptEvidenceFor lets clients and the assigned probers report on the instance's health.
-func (sr signalRouter) acceptEvidenceFor(x registry.Instance) {
-	c := sr.settings.contractFor(x.Service, x.Source)
-	in := evidence.Instance{
-		NumericID: x.NumericID, ID: x.ID, Service: x.Service, Profile: c.Profile,
-		Latency: c.Latency, Revision: x.Revision, Zone: x.Zone, Gone: x.Gone,
-	}
-	if s := sr.eval.State(x.NumericID); s != nil {
-		in.RegisteredAt = s.RegisteredAt
-	}
-	target := sr.probes.Target(x.ID)
-	in.Probers, in.PreviousProbers = target.Probers, target.PreviousProbers
-	sr.ingest.SetInstance(in)
+	sr.probes.Track(x, c, condition, sr.shard)
 }
 
 // appendProberInfo adds the names of an instance's probers to the lines that explain its health.
 func (sr signalRouter) appendProberInfo(x registry.Instance, lines []string) []string {
-	if !sr.settings.baseContract(x.Service).Profile.Probe || len(lines) == 0 {
+	if !sr.inputs.baseContract(x.Service).Profile.Probe || len(lines) == 0 {
 		return lines
 	}
-	if !sr.settings.contractFor(x.Service, x.Source).Profile.Probe {
+	if !sr.contractFor(x.Service, x.Source).Profile.Probe {
 		lines[0] = "probes: no prober is running"
 		return lines
 	}
-	return append(lines, sr.probes.Describe(x.ID))
-}
-
-// newScheduler returns a probe scheduler that resumes from the stored prober records.
-func (ls *leaderState) newScheduler(stored []store.Document) *scheduler.Scheduler {
-	return scheduler.New(scheduler.Config{
-		Lock: &ls.mu, Eval: ls.eval, Ingest: ls.ingest, Log: ls.log, Now: ls.engine.cfg.Now,
-		Epoch: ls.leader.Epoch, Commit: ls.leader.Commit, ReadinessCheck: ls.leader.ReadinessCheck,
-		OnAvailability: func() {
-			for name := range ls.services {
-				ls.reconfigure(name)
-			}
-		},
-		OnFailure: ls.latency.recordFailure, OnRefused: ls.requestFlush,
-		OnAssigned: func(id string) {
-			if x, known := ls.reg.Get(id); known {
-				ls.signals.acceptEvidenceFor(x)
-			}
-		},
-	}, stored)
+	return append(lines, sr.probes.Describe(x.NumericID))
 }
 
 // ConnectProber connects the named prober, and returns the stream for its assignments and results.
 func (e *Engine) ConnectProber(name, zone string) (s *scheduler.ProberStream, err error) {
-	e.withLeaderState(func(t *leaderState) { s = t.probes.Connect(name, zone) })
+	if t := e.currentLeaderState(); t != nil {
+		s = t.probes.Connect(name, zone)
+	}
 	if s == nil {
 		return nil, ErrNotLeader
 	}
@@ -131,8 +129,11 @@ func (e *Engine) ConnectProber(name, zone string) (s *scheduler.ProberStream, er
 
 // Probers returns the probers, sorted by name, and the number of instances left without one.
 func (e *Engine) Probers() (probers []scheduler.ProberState, unassigned int, leading bool) {
-	leading = e.withLeaderState(func(t *leaderState) { probers, unassigned = t.probes.Probers() })
-	return probers, unassigned, leading
+	t := e.currentLeaderState()
+	if t != nil {
+		probers, unassigned = t.probes.Probers()
+	}
+	return probers, unassigned, t != nil
 }
 
 // ErrNotLeader is returned while this replica is not the leader, or is still loading its state.

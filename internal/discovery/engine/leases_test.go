@@ -186,7 +186,7 @@ func TestLease_OnlyRegistrantCanModify(t *testing.T) {
 		if err := l.Deregister(eve, ids[0]); errcode.CodeOf(err) != errcode.Forbidden {
 			t.Errorf("Deregister by another identity = %v, want Forbidden", err)
 		}
-		if n := l.currentLeaderState().ingest.Counters().Discarded[evidence.IdentityMismatch]; n != 2 {
+		if n := l.currentLeaderState().counters.Discarded.Counts()[evidence.IdentityMismatch]; n != 2 {
 			t.Errorf("%d identity mismatches, want 2", n)
 		}
 		if err := l.Renew(ann, ids[0], fleet.SelfReport{Unready: true}); err != nil {
@@ -315,7 +315,7 @@ func TestStatic_EjectedOnlyByOutcomes(t *testing.T) {
 		for n := range uint64(30) {
 			time.Sleep(time.Second)
 			for _, c := range callers {
-				c.Submit(n+1, []outcome.Observation{{Instance: "e1", OK: 10, Failed: 10}, {Instance: "e2", OK: 20}, {Instance: "e3", OK: 20}})
+				c.submit(n+1, []outcome.Observation{{Instance: "e1", OK: 10, Failed: 10}, {Instance: "e2", OK: 20}, {Instance: "e3", OK: 20}})
 			}
 		}
 		synctest.Wait()

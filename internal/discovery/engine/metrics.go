@@ -16,6 +16,7 @@ import (
 
 // Kinds of network traffic, used as label values of the wire_bytes_total metric.
 const (
+	probeTraffic   = "probes"
 	outcomeTraffic = "outcomes" // clients' reports of request outcomes
 	requestTraffic = "calls"    // the requests themselves
 )
@@ -25,25 +26,28 @@ const metricPrefix = "fairlead_discovery_"
 func newTickHistogram() prometheus.Histogram {
 	return prometheus.NewHistogram(prometheus.HistogramOpts{
 		Name:    metricPrefix + "tick_seconds",
-		Help:    "Duration of the once-per-second evaluation and publication, without the wait for the store.",
+		Help:    "Duration of the once-per-second evaluation and publication.",
 		Buckets: []float64{.005, .01, .025, .05, .075, .1, .125, .15, .175, .2, .225, .25, .275, .3, .4, .5, .75, 1, 2, 5},
 	})
 }
 
-// forEachService calls f for each service. It holds the lock for a few services at a time, so f may visit
-// the service's instances.
-func (ls *leaderState) forEachService(f func(name string, s *serviceState)) {
-	ls.mu.Lock()
-	names := slices.Collect(maps.Keys(ls.services))
-	ls.mu.Unlock()
-	for batch := range slices.Chunk(names, servicesPerLock) {
-		ls.mu.Lock()
-		for _, name := range batch {
-			if s := ls.services[name]; s != nil {
-				f(name, s)
-			}
+// servicesAtOnce limits how long a scrape occupies a shard.
+const servicesAtOnce = 16
+
+// forEachService calls f for each service, on the goroutine of its shard. The calls do not overlap.
+func (ls *leaderState) forEachService(f func(sh *shard, name string, s *serviceState)) {
+	for _, sh := range ls.shards {
+		var names []string
+		sh.query(func(sh *shard) { names = slices.Collect(maps.Keys(sh.services)) })
+		for batch := range slices.Chunk(names, servicesAtOnce) {
+			sh.query(func(sh *shard) {
+				for _, name := range batch {
+					if s := sh.services[name]; s != nil {
+						f(sh, name, s)
+					}
+				}
+			})
 		}
-		ls.mu.Unlock()
 	}
 }
 
@@ -67,7 +71,7 @@ func newCollector(e *Engine) prometheus.Collector {
 	slowDesc := c.Desc("slow_instances", "Instances that have a reduced weight, are ejected or are being tested because of their latency.", "service")
 	unresolvedDesc := c.Desc("unresolved_names", "DNS names of static endpoints whose last lookup failed.", "service")
 	discardedDesc := c.Desc("discarded_evidence_total", "Health reports discarded since this replica became leader, by reason.", "reason")
-	rowsDesc := c.Desc("outcome_rows_total", "Request result summaries accepted from clients and relays since this replica became leader.")
+	rowsDesc := c.Desc("outcome_rows_total", "Merged summaries of request results accepted since this replica became leader.")
 	archivedDesc := c.Desc("archived_evidence_bytes_total", "Compressed health data written to the bucket since this replica became leader.")
 	overflowDesc := c.Desc("caller_overflows_total",
 		"Times that request results were not broken down by client zone or revision because there were too many of them, since this replica became leader.")
@@ -75,7 +79,7 @@ func newCollector(e *Engine) prometheus.Collector {
 	suspectsDesc := c.Desc("suspect_probers", "Probers for which most targets are failing.")
 	sealedDesc := c.Desc("sealed_ticks_total", "Seconds of health data processed since this replica became leader.")
 	droppedDesc := c.Desc("dropped_ticks_total", "Seconds of health data dropped because the storage bucket was unavailable.")
-	lateDesc := c.Desc("late_transitions_total", "Instance health changes that took effect before they were stored.")
+	lateDesc := c.Desc("late_transitions_total", "Instance health changes that took over a second to store.")
 	shedsDesc := c.Desc("shed_episodes_total",
 		"Times that overload started to delay endpoint additions and planned removals, since this replica became leader.")
 	deferredDesc := c.Desc("oldest_deferred_change_seconds", "Age of the oldest non-urgent endpoint update that is waiting to be published.")
@@ -92,64 +96,61 @@ func newCollector(e *Engine) prometheus.Collector {
 		"Fraction of a service's requests that is planned for each region, if its policy lists other regions.", "service",
 		"target_region")
 	c.Scrape = scrapeIfLeader(e, func(t *leaderState, out telemetry.Samples) {
-		t.mu.Lock()
-		for name := range t.failover.services {
-			if v := t.eval.View(name); v != nil {
+		t.forEachService(func(sh *shard, name string, s *serviceState) {
+			if v := sh.eval.View(name); v != nil && sh.failover.services[name] {
 				for i, share := range federation.Shares(&v.Failover) {
 					out.Gauge(regionShareDesc, share, name, v.Failover.Regions[i].Name)
 				}
 			}
-		}
-		t.mu.Unlock()
-		t.forEachService(func(name string, s *serviceState) {
-			for _, r := range s.traffic.means(t.tickCount) {
+			for _, r := range s.meanTraffic {
 				out.Gauge(requestsDesc, r.Requests, name, r.Revision)
 				out.Gauge(errorsDesc, r.Errors, name, r.Revision)
 				out.Gauge(clientErrorsDesc, r.ClientErrors, name, r.Revision)
 				out.Gauge(inFlightDesc, r.InFlight, name, r.Revision)
 			}
 			if s.sources.Weighted {
-				health := t.services.sourceHealth(t.eval, name)
+				health := sh.services.sourceHealth(sh.eval, name)
 				for _, source := range s.sources.List {
 					out.Gauge(sourceShareDesc, float64(source.Percent)/100, name, source.Name)
 					out.Gauge(sourceHealthyDesc, float64(health[source.Name].Healthy), name, source.Name)
 				}
 			}
-			counts := t.eval.Health(name).VerdictCounts()
+			counts := sh.eval.Health(name).VerdictCounts()
 			for _, v := range []view.Verdict{view.Eligible, view.Degraded, view.Ineligible, view.Unknown} {
 				out.Gauge(instancesDesc, float64(counts[v]), name, string(v))
 			}
-			out.Gauge(slowDesc, float64(len(t.eval.Health(name).SlowInstances())), name)
-			for rule, n := range t.eval.Health(name).BlockedEjections() {
+			out.Gauge(slowDesc, float64(len(sh.eval.Health(name).SlowInstances())), name)
+			for rule, n := range sh.eval.Health(name).BlockedEjections() {
 				out.Gauge(blockedDesc, float64(n), name, string(rule))
 			}
 			if s.sources.Has(policy.StaticSource) {
-				out.Gauge(unresolvedDesc, float64(len(t.inventory.Unresolved(name))), name)
+				out.Gauge(unresolvedDesc, float64(len(t.feed.Conditions().Unresolved[name])), name)
 			}
-			mismatches, _ := t.signals.mismatches(name)
+			mismatches, _ := signalRouter{sh}.mismatches(name)
 			for _, m := range mismatches {
 				out.Gauge(mismatchesDesc, 1, name, m.Signal)
 			}
 		})
-		t.mu.Lock()
-		sealed, shedding, oldest := t.tickCount, t.publisher.pacer.OverloadCount(), t.publisher.pending.OldestAge(time.Since(t.publisher.startedAt))
-		t.mu.Unlock()
-		counters, archive := t.ingest.Counters(), t.archiver.Evidence.Status()
-		for reason, n := range counters.Discarded {
+		var oldest time.Duration
+		t.queryAll(func(sh *shard) { oldest = max(oldest, sh.publisher.pending.OldestAge(time.Since(t.startedAt))) })
+		probers, _ := t.probes.Probers()
+		suspects := slices.DeleteFunc(probers, func(p scheduler.ProberState) bool { return p.SuspectSince.IsZero() })
+		archive := t.archiver.Evidence.Status()
+		for reason, n := range t.counters.Discarded.Counts() {
 			out.Counter(discardedDesc, n, string(reason))
 		}
 		late, lost := t.records.Counts()
-		out.Counter(sealedDesc, sealed)
-		out.Counter(rowsDesc, counters.AcceptedRows)
+		out.Counter(sealedDesc, uint64(t.LastTick()-t.firstTick+1))
+		out.Counter(rowsDesc, t.counters.AcceptedRows.Load())
 		out.Counter(archivedDesc, archive.WrittenBytes)
 		out.Counter(droppedDesc, archive.DroppedTicks)
 		out.Counter(lateDesc, late)
 		out.Counter(lostDesc, lost)
-		out.Counter(shedsDesc, shedding)
-		out.Counter(overflowDesc, counters.LabelOverflows)
+		out.Counter(shedsDesc, t.pace.Load().episodes)
+		out.Counter(overflowDesc, t.counters.LabelOverflows.Load())
 		out.Gauge(callsDesc, float64(t.calls.Len()))
 		out.Gauge(deferredDesc, oldest.Seconds())
-		out.Gauge(suspectsDesc, float64(len(t.ingest.SuspectProbers())))
+		out.Gauge(suspectsDesc, float64(len(suspects)))
 	})
 	return c
 }
@@ -163,12 +164,9 @@ func newProberCollector(e *Engine) prometheus.Collector {
 		"Network bytes used by probes, by request result reports and by the requests themselves, since this replica became leader.",
 		"class")
 	c.Scrape = scrapeIfLeader(e, func(t *leaderState, out telemetry.Samples) {
-		bytes := t.ingest.Counters().ReceivedBytes
-		for _, class := range []string{scheduler.BytesMetricLabel, outcomeTraffic, requestTraffic} {
-			out.Counter(wireDesc, bytes[class], class)
-		}
-		t.mu.Lock()
-		defer t.mu.Unlock()
+		out.Counter(wireDesc, t.probes.ProbeBytes(), probeTraffic)
+		out.Counter(wireDesc, t.intake.reportBytes.Load(), outcomeTraffic)
+		out.Counter(wireDesc, t.intake.requestBytes.Load(), requestTraffic)
 		type kind struct{ zone, state string }
 		count := map[kind]int{}
 		probers, unassigned := t.probes.Probers()
@@ -212,7 +210,7 @@ func newStateCollector(e *Engine) prometheus.Collector {
 	quarantinedDesc := c.Desc("quarantined_instances", "Instances kept out of rotation because their health is flapping.", "service")
 	overridesDesc := c.Desc("overrides", "Operators' overrides by state: active, or pending approval.", "service", "state")
 	c.Scrape = scrapeIfLeader(e, func(t *leaderState, out telemetry.Samples) {
-		sources, differences := t.inventory.Compare(true)
+		sources, differences := t.feed.Compare(false)
 		type scope struct{ source, name string }
 		count := map[scope]int{}
 		for _, d := range differences {
@@ -224,7 +222,7 @@ func newStateCollector(e *Engine) prometheus.Collector {
 			}
 			out.Gauge(differencesDesc, float64(count[scope{string(s.Source), s.Scope}]), string(s.Source), s.Scope)
 		}
-		out.Gauge(unarchivedDesc, float64(t.records.StoredCount()))
+		out.Gauge(unarchivedDesc, float64(t.records.Index.Len()))
 		archive := t.archiver.Evidence.Status()
 		out.Gauge(pendingTicksDesc, float64(archive.PendingTicks))
 		if usage := archive.Usage; usage != nil {
@@ -238,19 +236,19 @@ func newStateCollector(e *Engine) prometheus.Collector {
 		}
 		outage, _ := t.archiver.BucketOutage()
 		out.Gauge(unavailableDesc, outage.Seconds())
-		t.forEachService(func(name string, _ *serviceState) {
-			changes, quarantined := t.eval.Health(name).Flapping()
+		t.forEachService(func(sh *shard, name string, _ *serviceState) {
+			changes, quarantined := sh.eval.Health(name).Flapping()
 			out.Gauge(changesDesc, float64(changes), name)
 			out.Gauge(quarantinedDesc, float64(quarantined), name)
 		})
-		t.mu.Lock()
-		defer t.mu.Unlock()
-		for name, s := range t.overrides.services {
-			pending := slices.DeleteFunc(s.record.Current(e.cfg.Now()), func(o policy.Override) bool { return !o.Pending })
-			out.Gauge(overridesDesc, float64(len(s.active)), name, "active")
+		for name, r := range *t.inputs.Load().overrides {
+			pending := slices.DeleteFunc(r.Value.Current(e.cfg.Now()), func(o policy.Override) bool { return !o.Pending })
+			out.Gauge(overridesDesc, float64(len(r.Value.Active(e.cfg.Now()))), name, "active")
 			out.Gauge(overridesDesc, float64(len(pending)), name, "pending")
 		}
-		out.Counter(unconfirmedDesc, t.inventory.DeferredRemovals())
+		var deferred uint64
+		t.queryAll(func(sh *shard) { deferred += sh.inventory.DeferredRemovals() })
+		out.Counter(unconfirmedDesc, deferred)
 	})
 	return c
 }

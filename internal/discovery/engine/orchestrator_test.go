@@ -21,8 +21,8 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/control/resource"
 	"github.com/fairlead-platform/fairlead/internal/control/table/tabletest"
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
-	"github.com/fairlead-platform/fairlead/internal/discovery/evidence"
 	"github.com/fairlead-platform/fairlead/internal/discovery/history"
+	"github.com/fairlead-platform/fairlead/internal/discovery/scheduler"
 	"github.com/fairlead-platform/fairlead/internal/discovery/source/lease"
 	"github.com/fairlead-platform/fairlead/internal/discovery/source/orchestrator"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
@@ -293,9 +293,9 @@ func (f *clusterFixture) probe(result func(pod string) eligibility.ProbeResult) 
 			for _, id := range update.RemovedTargets {
 				delete(targets, id)
 			}
-			var results []evidence.ProbeResult
+			var results []scheduler.ProbeResult
 			for id, pod := range targets {
-				results = append(results, evidence.ProbeResult{Instance: id, Result: result(pod), Detail: "injected"})
+				results = append(results, scheduler.ProbeResult{Instance: id, Result: result(pod), Detail: "injected"})
 			}
 			stream.Submit(sequence, results)
 			select {
@@ -380,7 +380,7 @@ func TestOrchestrator(t *testing.T) {
 					}
 				}
 				for _, client := range []string{"caller/one", "caller/two", "caller/three"} {
-					f.leader.NewClientReceiver(client).Submit(1, refused)
+					f.leader.NewClientReceiver(client).submit(1, refused)
 				}
 			}
 			a.set(true, nil)
@@ -784,7 +784,7 @@ func TestOrchestrator(t *testing.T) {
 						seen = append(seen, outcome.Observation{Instance: e.ID, Failed: 2})
 					}
 				}
-				clients.Submit(second+1, seen)
+				clients.submit(second+1, seen)
 				time.Sleep(time.Second)
 			}
 			f.expectWeights(map[string]int{"a1": 1000, "a2": 250, "a3": 100, "a4": 10, "a5": 1, "a6": 1})
@@ -838,7 +838,7 @@ func TestOrchestrator(t *testing.T) {
 			}
 			f.expectAlerts("NoHealthyInstances")
 			promote("a1")
-			f.leader.inspect(func(ls *leaderState) {
+			f.leader.inspect("web", func(ls *shard) {
 				if got := ls.eval.HealthyPercent("web"); got != 100 {
 					t.Errorf("%d%% healthy, want 100%%", got)
 				}

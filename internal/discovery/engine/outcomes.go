@@ -1,72 +1,180 @@
 package engine
 
 import (
+	"cmp"
 	"slices"
+	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/base/authz"
-	"github.com/fairlead-platform/fairlead/internal/discovery/evidence"
-	"github.com/fairlead-platform/fairlead/internal/discovery/registry"
 	"github.com/fairlead-platform/fairlead/internal/schema/canary"
 	"github.com/fairlead-platform/fairlead/internal/schema/outcome"
 )
 
-// isFailing reports whether at least one in seven requests failed. It is used only to measure the time
-// from failure to ejection.
-func isFailing(succeeded, failed uint32) bool {
-	return failed > 0 && 6*uint64(failed) >= uint64(succeeded)
+// intake receives the request outcomes of relays and of the leader's own clients, and queues them for the shards. It
+// merges those of the latter as a relay would. It is safe for concurrent use.
+type intake struct {
+	ls *leaderState
+
+	reportBytes, requestBytes atomic.Uint64 // of clients' reports, and of the requests that they cover
+	secondEndedAt             atomic.Pointer[time.Time]
+	shedAt                    atomic.Pointer[time.Time] // when evidence was last shed; nil if never
+
+	mu     sync.Mutex
+	merger *outcome.Merger
+}
+
+const (
+	// maxTickDelay is how long after a tick the relays' reports are still queued. A leader that is further behind
+	// sheds them, or each tick would take longer than the last. It sheds successes and failures alike, so rates
+	// stay true.
+	maxTickDelay = 2500 * time.Millisecond
+	// maxRelayBytesPerTick is about ten times what a relay with 6,000 clients sends in a second.
+	maxRelayBytesPerTick = 16 << 20
+)
+
+func (in *intake) init(ls *leaderState) {
+	in.ls, in.merger = ls, outcome.NewMerger(in, &ls.counters.Discarded)
+}
+
+// Locate implements [outcome.Catalog].
+func (in *intake) Locate(instance string) (service, revision string, ok bool) {
+	e, ok := in.ls.index.Get(instance)
+	return e.Service, e.Revision, ok
+}
+
+// Describe implements [outcome.Catalog].
+func (in *intake) Describe(service string) *outcome.ServiceInfo {
+	if h := in.ls.summaries.handle(service); h != nil {
+		return &h.summary.Load().info
+	}
+	return nil
+}
+
+// endSecond queues what the leader's own clients have reported since the last call.
+func (in *intake) endSecond() {
+	in.secondEndedAt.Store(new(time.Now()))
+	in.mu.Lock()
+	defer in.mu.Unlock()
+	in.merger.Flush(in.queueOwn)
+	for _, id := range in.ls.index.TakeMoved() {
+		in.merger.Forget(id)
+	}
+}
+
+func (in *intake) queueOwn(r outcome.EncodedReport) { in.queue(reporterID{}, r) }
+
+// queue keeps a copy of a report until the service's shard takes it. That is at once if connections were refused.
+func (in *intake) queue(from reporterID, r outcome.EncodedReport) {
+	h := in.ls.summaries.handle(r.Service)
+	if h == nil {
+		in.ls.counters.Discarded.Add(outcome.UnknownInstance, r.Rows)
+		return
+	}
+	if h.reports.add(from, r.Data); r.Refused {
+		sh := in.ls.shardOf(r.Service)
+		sh.mu.Lock()
+		defer sh.mu.Unlock()
+		if sh.refusing == nil {
+			sh.refusing = map[string]bool{}
+		}
+		sh.refusing[r.Service] = true
+		sh.requestFlush()
+	}
+}
+
+// reportQueue holds the encoded reports about a service that wait for its shard. It is safe for concurrent use.
+type reportQueue struct {
+	mu      sync.Mutex
+	reports []queuedReport
+	data    []byte
+}
+
+type queuedReport struct {
+	relay reporterID // zero for the leader's own clients
+	at    time.Time
+	end   int // offset in reportQueue.data
+}
+
+func (q *reportQueue) add(from reporterID, data []byte) {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	q.data = append(q.data, data...)
+	q.reports = append(q.reports, queuedReport{from, time.Now(), len(q.data)})
+}
+
+// drain passes each report to f, and empties the queue.
+func (q *reportQueue) drain(f func(queuedReport, []byte)) {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	start := 0
+	for _, r := range q.reports {
+		f(r, q.data[start:r.end])
+		start = r.end
+	}
+	const keptBytes = 1 << 20 // without regard to the latest size
+	if q.reports, q.data = q.reports[:0], q.data[:0]; cap(q.data) > max(keptBytes, 4*start) {
+		q.data = nil
+	}
+}
+
+// takeReports applies the reports about a service that are waiting.
+func (sh *shard) takeReports(name string) {
+	s, r := sh.services[name], &sh.report
+	if s == nil {
+		return
+	}
+	s.handle.reports.drain(func(q queuedReport, data []byte) {
+		if r.Decode(name, data) != nil {
+			sh.counters.Discarded.Add(outcome.OutOfRange, max(len(r.Rows), 1))
+			return
+		}
+		sh.ingest.AddOutcomes(name, r, func(numericID uint32) { sh.latency.recordFailure(numericID, q.at) })
+		relayed := q.relay != reporterID{}
+		s.addRequests(r, relayed, q.at)
+		r.Loads = slices.DeleteFunc(r.Loads, func(l outcome.Load) bool {
+			if !s.hasRevision(l.Revision) {
+				sh.counters.Discarded.Add(outcome.UnknownRevision, 1)
+			}
+			return !s.hasRevision(l.Revision)
+		})
+		for i := range r.Loads {
+			s.addLoad(&r.Loads[i], relayed, q.at)
+			s.recordAvoided(&r.Loads[i], sh.eval)
+		}
+		if relayed { // the leader has both from each of its own clients
+			sh.concurrency.record(q.relay, r.Loads, q.at)
+			sh.calls.Add(r.Calls)
+		}
+	})
 }
 
 // receiver holds what the streams of outcomes from clients and from relays have in common.
 type receiver struct {
-	engine   *Engine
-	id       reporterID
-	sequence uint64 // the highest so far
+	engine *Engine
+	id     reporterID
+}
+
+// AddWireBytes adds the bytes of clients' reports, and of the requests they cover, to the traffic metrics.
+func (r *receiver) AddWireBytes(reportBytes, requestBytes uint64) {
+	if t := r.engine.currentLeaderState(); t != nil {
+		t.intake.reportBytes.Add(reportBytes)
+		t.intake.requestBytes.Add(requestBytes)
+	}
+}
+
+// CountDiscarded counts n rows of outcomes that were rejected before they reached a receiver.
+func (e *Engine) CountDiscarded(reason outcome.DiscardReason, n int) {
+	if t := e.currentLeaderState(); t != nil {
+		t.counters.Discarded.Add(reason, n)
+	}
 }
 
 // ClientReceiver receives the request outcomes that one client streams. Not safe for concurrent use.
 type ClientReceiver struct {
 	receiver
-	stream   *evidence.ClientStream
-	identity authz.Caller // checked against each service's allowed callers
-	group    canary.Group
-	labels   outcome.Caller   // the client's zone and revision
-	unsent   []outcome.Unsent // for the next batch
-
-	term        *leaderState             // the leadership term in which lookupCache was filled
-	regroupings uint64                   // of that term, at the time
-	lookupCache []cachedInstance         // entry i is the registry lookup for the last report's i-th instance
-	rows        []outcome.InstanceCounts // reused buffer
-}
-
-// cachedInstance is the result of a registry lookup. A stream reports the same instances every
-// second, and lookups by ID would dominate the processing cost.
-type cachedInstance struct {
-	id, service, revision string
-	numericID             uint32
-}
-
-// lookup returns an instance's numeric ID and service, cached by its position in the client's report.
-func (r *ClientReceiver) lookup(position int, id string) cachedInstance {
-	if position < len(r.lookupCache) && r.lookupCache[position].id == id {
-		return r.lookupCache[position]
-	}
-	var x cachedInstance
-	if x.numericID, x.service = r.term.reg.NumericID(id); x.numericID == 0 {
-		return x // not cached: it may be registered by the next report
-	}
-	if row, known := r.term.reg.ByNumericID(x.numericID); known {
-		x.id, x.revision = row.ID, row.Revision // id would retain the whole report
-	}
-	if position > 0 && position <= len(r.lookupCache) && r.lookupCache[position-1].service == x.service {
-		x.service = r.lookupCache[position-1].service // a shared string compares faster
-	}
-	if position < len(r.lookupCache) {
-		r.lookupCache[position] = x
-	} else if position == len(r.lookupCache) && position < outcome.MaxBatchInstances {
-		r.lookupCache = append(r.lookupCache, x)
-	}
-	return x
+	stream *outcome.Stream
 }
 
 // NewClientReceiver returns a receiver for one client's outcomes. identity has the form ROLE/NAME or
@@ -77,183 +185,75 @@ func (e *Engine) NewClientReceiver(identity string) *ClientReceiver {
 	if caller.Role == "gateway" {
 		id = reporterID{gateway: caller.Name}
 	}
-	return &ClientReceiver{receiver: receiver{engine: e, id: id}, stream: evidence.NewClientStream(identity), identity: caller, group: canary.GroupOf(caller)}
-}
-
-// CountDiscarded counts n rows of outcomes that were rejected before they reached a receiver.
-func (e *Engine) CountDiscarded(reason outcome.DiscardReason, n int) {
-	if t := e.currentLeaderState(); t != nil {
-		t.ingest.CountDiscarded(reason, n)
-	}
-}
-
-// SetCaller sets the client zone and revision to which later reports are attributed.
-func (r *ClientReceiver) SetCaller(c outcome.Caller) { r.labels = c }
-
-// SetUnsent adds calls that reached no instance to the next batch.
-func (r *ClientReceiver) SetUnsent(u []outcome.Unsent) { r.unsent = u }
-
-// AddWireBytes adds the bytes of clients' reports, and of the requests they cover, to the traffic metrics.
-func (r *receiver) AddWireBytes(reportBytes, requestBytes uint64) {
-	if t := r.engine.currentLeaderState(); t != nil {
-		t.ingest.AddReceivedBytes(outcomeTraffic, reportBytes)
-		t.ingest.AddReceivedBytes(requestTraffic, requestBytes)
-	}
+	return &ClientReceiver{receiver{e, id}, outcome.NewStream(identity, string(canary.GroupOf(caller)))}
 }
 
 // Submit ingests one second of outcomes and loads. Those for services whose policy denies the caller
 // are discarded and counted. It returns false if this replica is not the leader.
-func (r *ClientReceiver) Submit(sequence uint64, observations []outcome.Observation, loads ...outcome.Load) bool {
+func (r *ClientReceiver) Submit(report outcome.Report) bool {
 	t := r.engine.currentLeaderState()
 	if t == nil {
 		return false
 	}
-	r.rows = r.rows[:0]
-	forbidden, denied, last := 0, false, ""
-	fresh := sequence > r.sequence && len(observations) <= outcome.MaxBatchInstances
-	r.sequence = max(r.sequence, sequence)
-	var service *serviceState
-	calls := make(outcome.CallList, 0, 8)
-	t.mu.Lock()
-	if r.term != t || r.regroupings != t.regroupings {
-		r.term, r.regroupings, r.lookupCache = t, t.regroupings, nil
+	in := &t.intake
+	in.mu.Lock()
+	defer in.mu.Unlock()
+	accepted := in.merger.Add(r.stream, report)
+	if accepted == nil {
+		return true
 	}
-	for i, o := range observations {
-		x := r.lookup(i, o.Instance)
-		if x.service != last {
-			allowed := t.eval.AllowedCallers(x.service)
-			last, denied = x.service, len(allowed) > 0 && authz.Check(r.identity, x.service, allowed) != nil
-			if !denied {
-				r.recordGatewayUse(x.service, allowed)
-				service = t.services.get(x.service)
-				service.lastRequest = time.Now()
-			}
-		}
-		if denied {
-			forbidden++
-			continue
-		}
-		calls = calls.With(r.identity, x.service, o.OK, o.Failed)
-		if fresh && service != nil {
-			service.recordRequests(x.revision, r.group, canary.CountsOf(&o))
-		}
-		if isFailing(o.OK, o.Failed) {
-			t.latency.recordFailure(x.numericID, time.Now())
-		}
-		r.rows = append(r.rows, outcome.InstanceCounts{
-			Instance: x.numericID, OK: o.OK, Failed: o.Failed, Refused: o.Refused, Unanswered: o.Unanswered,
-			Timing: o.Timing,
-		})
+	t.calls.Add(accepted.Calls)
+	if len(accepted.Loads) > 0 || r.id.gateway != "" {
+		t.concurrency.record(r.id, accepted.Loads, time.Now())
 	}
-	for _, u := range r.unsent {
-		if t.services[u.Service] != nil {
-			calls = calls.WithUnsent(r.identity, u, t.eval.AllowedCallers(u.Service))
+	for _, c := range accepted.Calls {
+		// Default deny affects a gateway's requests in report mode if the service is cluster-local.
+		if record := r.engine.cfg.OnUnlisted; record != nil && r.id.gateway != "" && authz.IsReporting(t.summaries.get(c.Service).info.Callers) {
+			record(authz.Use{Service: c.Service, Caller: c.Caller.String(), Anonymous: true})
 		}
 	}
-	r.unsent = nil
-	t.mu.Unlock()
-	t.ingest.CountDiscarded(outcome.NotAllowed, forbidden)
-	if t.ingest.AddOutcomes(r.stream, evidence.Batch{Sequence: sequence, Caller: r.labels, Instances: r.rows}) {
-		for _, l := range t.addLoads(r.id, r.group, loads, outcome.MaxBatchInstances, r.checkLoad) {
-			calls = calls.With(r.identity, l.Service, l.OK, l.Failed)
-		}
-		t.calls.Add(calls)
-	}
-	for i := range r.rows {
-		r.rows[i].Timing = nil // do not retain it
-	}
-	if slices.ContainsFunc(observations, func(o outcome.Observation) bool { return o.Refused > 0 }) {
-		t.requestFlush()
+	for _, service := range accepted.Failing { // refusals must not wait, and the time of a first failure is measured
+		in.merger.FlushService(service, in.queueOwn)
 	}
 	return true
-}
-
-// checkLoad returns the reason to discard a load, or "". The caller must hold r.term.mu.
-func (r *ClientReceiver) checkLoad(l *outcome.Load) outcome.DiscardReason {
-	switch {
-	case !l.Valid():
-		return outcome.OutOfRange
-	case authz.Check(r.identity, l.Service, r.term.eval.AllowedCallers(l.Service)) != nil:
-		return outcome.NotAllowed
-	}
-	return ""
 }
 
 // RelayReceiver receives outcomes that a relay summed over its clients. Not safe for concurrent use.
 type RelayReceiver struct {
 	receiver
-	stream evidence.RelayDeduplicator
-
-	// Reused for each batch.
-	records   []*registry.Instance
-	instances []cachedInstance
-	rows      []evidence.MergedOutcomes
+	sequence uint64 // the highest so far
+	tick     int64
+	bytes    int // received in that tick
 }
 
 // NewRelayReceiver returns a receiver for the request outcomes that one relay forwards.
 func (e *Engine) NewRelayReceiver() *RelayReceiver {
-	return &RelayReceiver{receiver: receiver{engine: e, id: reporterID{stream: e.lastStream.Add(1)}}}
+	return &RelayReceiver{receiver: receiver{e, reporterID{stream: e.lastStream.Add(1)}}}
 }
 
 // Submit ingests one message of merged outcomes. It returns false if this replica is not the leader.
-func (r *RelayReceiver) Submit(m outcome.MergedBatch) bool {
+func (r *RelayReceiver) Submit(sequence uint64, reports []outcome.EncodedReport) bool {
 	t := r.engine.currentLeaderState()
 	if t == nil {
 		return false
 	}
-	clear(r.rows) // or the tail of a longer message would stay reachable
-	rows := slices.Grow(r.rows[:0], len(m.Instances))[:len(m.Instances)]
-	r.rows = rows
-	refused := false
-	fresh := m.Sequence > r.sequence && len(m.Instances) <= outcome.MaxRelayBatchInstances
-	r.sequence = max(r.sequence, m.Sequence)
-	last, service := "", &serviceState{}
-	var calls []outcome.Calls
-	t.mu.Lock()
-	if fresh {
-		t.services.recordSamples(m.RevisionSamples)
-		calls = slices.DeleteFunc(m.Calls, func(c outcome.Calls) bool { return t.services[c.Service] == nil })
+	if tick := t.LastTick(); tick != r.tick {
+		r.tick, r.bytes = tick, 0
 	}
-	for i, x := range r.lookUp(t.reg, m.Instances) {
-		o, numericID := &m.Instances[i], x.numericID
-		refused = refused || o.Refused != 0
-		if x.service != last {
-			last, service = x.service, t.services.get(x.service)
-			service.lastRequest = time.Now()
+	const queuedReportBytes = 64
+	behind, repeated := time.Since(*cmp.Or(t.intake.secondEndedAt.Load(), &t.startedAt)) > maxTickDelay, sequence <= r.sequence
+	r.sequence = max(r.sequence, sequence)
+	for _, report := range reports {
+		switch size := len(report.Data) + queuedReportBytes; {
+		case repeated:
+			t.counters.Discarded.Add(outcome.Repeated, report.Rows)
+		case behind && !report.Refused, r.bytes+size > maxRelayBytesPerTick:
+			t.counters.Discarded.Add(outcome.Overloaded, report.Rows)
+			t.intake.shedAt.Store(new(time.Now()))
+		default:
+			r.bytes += size
+			t.intake.queue(r.id, report)
 		}
-		if fresh {
-			service.recordRequests(x.revision, canary.Relayed, canary.CountsOfStats(&o.Stats))
-		}
-		if isFailing(o.OK, o.Failed) {
-			t.latency.recordFailure(numericID, time.Now())
-		}
-		rows[i] = evidence.MergedOutcomes{Instance: numericID, Outcomes: o.Outcomes, Partition: o.Partition, Stats: o.Stats, Samples: o.Samples}
-	}
-	t.mu.Unlock()
-	t.calls.Add(calls)
-	batch := evidence.MergedBatch{Sequence: m.Sequence, Reports: uint32(m.Reports), Labels: m.Labels, Subtotals: m.ServiceSubtotals, Instances: rows}
-	if t.ingest.AddMerged(&r.stream, batch) {
-		// The relay has checked its clients' loads.
-		t.addLoads(r.id, canary.Relayed, m.Loads, outcome.MaxRelayBatchInstances, func(*outcome.Load) outcome.DiscardReason { return "" })
-	}
-	if refused {
-		t.requestFlush()
 	}
 	return true
-}
-
-// lookUp returns the registry's entry for each row, or a zero one. Cache misses are most of the cost of
-// a row, and in short loops of their own they overlap.
-func (r *RelayReceiver) lookUp(reg *registry.Registry, rows []outcome.MergedOutcomes) []cachedInstance {
-	r.records, r.instances = r.records[:0], slices.Grow(r.instances[:0], len(rows))[:len(rows)]
-	for i := range rows {
-		r.records = append(r.records, reg.Peek(rows[i].Instance))
-	}
-	clear(r.instances)
-	for i, x := range r.records {
-		if out := &r.instances[i]; x != nil {
-			out.numericID, out.service, out.revision = x.NumericID, x.Service, x.Revision
-		}
-	}
-	return r.instances
 }

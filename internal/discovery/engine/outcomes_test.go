@@ -6,6 +6,8 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/fairlead-platform/fairlead/internal/schema/alert"
+	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
 	"github.com/fairlead-platform/fairlead/internal/schema/outcome"
 	"github.com/fairlead-platform/fairlead/internal/schema/policy"
 	"github.com/fairlead-platform/fairlead/view"
@@ -30,14 +32,14 @@ func TestPolicy_AllowedCallersArePublishedAndEnforced(t *testing.T) {
 		if v := l.View("s"); !slices.Equal(v.Callers, p.AllowedCallers) || v.Version == before {
 			t.Errorf("view allows %v at version %s, want the policy's callers at a version after %s", v.Callers, v.Version, before)
 		}
-		discarded := func() uint64 { return l.currentLeaderState().ingest.Counters().Discarded[outcome.NotAllowed] }
+		discarded := func() uint64 { return l.currentLeaderState().counters.Discarded.Counts()[outcome.NotAllowed] }
 		seen := []outcome.Observation{{Instance: "i1", Failed: 3}, {Instance: "i2", OK: 3}}
 		for identity, allowed := range map[string]bool{
 			"service/web": true, "agent/m1": true, "gateway/gw": true, "relay/r1": true, "caller/batch": false, "service/job": false,
 			"agent/m1/job": true, "agent/m1/other": false, "agent/m2/job": false,
 		} {
 			old := discarded()
-			if !l.NewClientReceiver(identity).Submit(1, seen) {
+			if !l.NewClientReceiver(identity).submit(1, seen) {
 				t.Fatalf("report from %s was rejected", identity)
 			}
 			if got := discarded() - old; allowed && got != 0 || !allowed && got != 2 {
@@ -80,27 +82,39 @@ func TestPolicy_ZoneChangeIsPublished(t *testing.T) {
 	})
 }
 
-func TestReporter_ResolvesHandlesWhenInstancesChange(t *testing.T) {
+func TestRelayReceiver_ShedsOutcomesButNotWithdrawals(t *testing.T) {
 	withFixture(t, func(r *fixture) {
-		r.hosts.run(3)
+		r.hosts.run(4)
 		l := r.startLeader()
 		defer l.stop()
-		time.Sleep(3 * time.Second)
-		synctest.Wait()
-		c := l.NewClientReceiver("gateway/g")
-		for second, names := range [][]string{{"i1", "i2"}, {"i1", "i2"}, {"i2", "i1", "i3"}, {"unknown", "i1"}, {"i3"}, {"i1", "i2", "i3"}} {
-			var seen []outcome.Observation
-			for _, id := range names {
-				seen = append(seen, outcome.Observation{Instance: id, OK: 1})
+		time.Sleep(3500 * time.Millisecond)
+		ls, relay := l.currentLeaderState(), l.NewRelayReceiver()
+		wantShed := func(when string, want uint64) {
+			t.Helper()
+			declared := slices.ContainsFunc(l.Alerts(), func(a alert.Alert) bool { return a.Reason == ReasonEvidenceShed })
+			if got := ls.counters.Discarded.Counts()[outcome.Overloaded]; got != want || declared != (want > 0) {
+				t.Errorf("%s: %d rows were shed, want %d; alert: %v", when, got, want, declared)
 			}
-			if !c.Submit(uint64(second+1), seen) {
-				t.Fatal("report was rejected")
-			}
-			for i, id := range names {
-				if want, _ := l.currentLeaderState().reg.NumericID(id); c.rows[i].Instance != want {
-					t.Errorf("second %d: handle of %s = %d, want %d", second, id, c.rows[i].Instance, want)
-				}
-			}
+		}
+		report := func(id string, x outcome.Outcomes) []outcome.EncodedReport {
+			r := outcome.ServiceReport{Reports: 2, Rows: []outcome.Row{{Instance: outcome.KeyOf(id), Healthy: x}}}
+			return []outcome.EncodedReport{{Service: "s", Rows: 1, Refused: x.Refused != 0, Data: r.Append(nil)}}
+		}
+		successes := report("i3", outcome.Outcomes{OK: 10, Reporters: 3})
+		relay.Submit(1, successes)
+		wantShed("keeping up", 0)
+		relay.Submit(2, []outcome.EncodedReport{{Service: "s", Rows: 5, Data: make([]byte, maxRelayBytesPerTick)}})
+		wantShed("flooded", 5)
+
+		time.Sleep(time.Second)
+		defer ls.PauseTicks()()
+		time.Sleep(maxTickDelay)
+		relay.Submit(3, successes)
+		relay.Submit(4, report("i1", outcome.Outcomes{Failed: 2, Reporters: 3, Failing: 3, Refused: 3}))
+		r.hosts.set("i2", fleet.InstanceExited)
+		time.Sleep(5 * urgentPublishInterval)
+		if wantShed("behind", 6); l.View("s").InRotation() != 2 {
+			t.Errorf("endpoints = %+v, want i1 and i2 withdrawn", l.View("s").Endpoints)
 		}
 	})
 }

@@ -1,16 +1,16 @@
 package engine
 
 import (
+	"cmp"
 	"context"
 	"log/slog"
 	"maps"
 	"slices"
-	"sync"
-	"sync/atomic"
 	"time"
 
 	"github.com/oklog/ulid/v2"
 
+	"github.com/fairlead-platform/fairlead/internal/base/notify"
 	"github.com/fairlead-platform/fairlead/internal/control/table"
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
 	"github.com/fairlead-platform/fairlead/internal/discovery/evaluate"
@@ -22,28 +22,33 @@ import (
 	"github.com/fairlead-platform/fairlead/view"
 )
 
-// overrideSet is the leader's copy of the stored overrides. Only the tick loop changes its maps, with
-// the leader's lock held.
-type overrideSet struct {
-	mu     sync.Locker // shared with the engine's other components
-	leader Leader
-	now    func() time.Time
-	log    *slog.Logger
+// overrideRecords holds the stored overrides, by service. It is immutable.
+type overrideRecords map[string]table.Row[policy.OverrideRecord]
 
-	services map[string]serviceOverrides
-	snapshot *table.Snapshot // from which the records were read
-	sweeping atomic.Bool     // expired overrides are being deleted
+// reload returns the overrides in a snapshot. It returns r, which may be nil, if they are as in the one from which r
+// was read.
+func (r *overrideRecords) reload(snapshot, read *table.Snapshot, log *slog.Logger) *overrideRecords {
+	if r != nil && !snapshot.ChangedSince(read, policy.KindOverride) {
+		return r
+	}
+	next := overrideRecords{}
+	for x := range table.All(snapshot, policy.KindOverride, "") {
+		if next[x.Name] = x; x.Err != nil {
+			log.Warn("cannot read a service's overrides; keeping the current ones", "service", x.Name, "error", x.Err)
+		}
+	}
+	return &next
 }
 
-type serviceOverrides struct {
-	record  policy.OverrideRecord
-	version uint64
-	active  map[string]policy.Override // by target, as last passed to the evaluator
+// overrideSet holds the overrides that are in effect for a shard's services.
+type overrideSet struct {
+	sh     *shard
+	active map[string]map[string]policy.Override // by service and target, as last passed to the evaluator
 }
 
 // lookup returns the override that applies to an instance, or to the DNS name that resolved to it.
-func (set *overrideSet) lookup(x registry.Instance) (o policy.Override, found bool) {
-	if active := set.services[x.Service].active; len(active) > 0 {
+func (set *overrideSet) lookup(x *registry.Instance) (o policy.Override, found bool) {
+	if active := set.active[x.Service]; len(active) > 0 {
 		if o, found = active[x.StableName()]; !found {
 			o, found = active[x.DNSName()]
 		}
@@ -52,7 +57,7 @@ func (set *overrideSet) lookup(x registry.Instance) (o policy.Override, found bo
 }
 
 // explain returns the reason for an instance's verdict, with the details of the override behind it.
-func (set *overrideSet) explain(x registry.Instance, rule eligibility.Rule, reason string) string {
+func (set *overrideSet) explain(x *registry.Instance, rule eligibility.Rule, reason string) string {
 	if o, found := set.lookup(x); found && rule == eligibility.OperatorEjected {
 		return o.Describe(x.Service).Message
 	}
@@ -61,11 +66,11 @@ func (set *overrideSet) explain(x registry.Instance, rule eligibility.Rule, reas
 
 // outageOverride returns an override of one of a service's endpoints if no other endpoint is healthy.
 // The fraction guard does not count overridden instances, so NoneHealthy is false if all of them are.
-func (set *overrideSet) outageOverride(reg *registry.Registry, service string, v evaluate.PublishResult) (policy.Override, bool) {
+func (set *overrideSet) outageOverride(service string, v evaluate.PublishResult) (policy.Override, bool) {
 	serving := func(e view.Endpoint) bool { return e.Weight > 0 }
-	if len(set.services[service].active) > 0 && (v.NoneHealthy || !slices.ContainsFunc(v.Result.View.Endpoints, serving)) {
+	if len(set.active[service]) > 0 && (v.NoneHealthy || !slices.ContainsFunc(v.Result.View.Endpoints, serving)) {
 		for _, e := range v.Result.View.Endpoints {
-			x, _ := reg.Get(e.ID)
+			x := cmp.Or(set.sh.eval.Health(service).Find(e.ID), &registry.Instance{})
 			if o, found := set.lookup(x); found {
 				return o, true
 			}
@@ -77,13 +82,13 @@ func (set *overrideSet) outageOverride(reg *registry.Registry, service string, v
 // OverrideAlerts describes the current overrides of all services, by service.
 func (e *Engine) OverrideAlerts() map[string][]alert.Alert {
 	out := map[string][]alert.Alert{}
-	e.withLeaderState(func(t *leaderState) {
-		for name, s := range t.overrides.services {
-			for _, o := range s.record.Current(e.cfg.Now()) {
+	if t := e.currentLeaderState(); t != nil {
+		for name, r := range *t.inputs.Load().overrides {
+			for _, o := range r.Value.Current(e.cfg.Now()) {
 				out[name] = append(out[name], o.Describe(name))
 			}
 		}
-	})
+	}
 	return out
 }
 
@@ -92,81 +97,62 @@ func (e *Engine) OverrideAlerts() map[string][]alert.Alert {
 func (e *Engine) OverridesChanged() {
 	if t := e.currentLeaderState(); t != nil {
 		_, _ = t.leader.Sync(context.Background()) // if the tables lag, a later tick applies the change
-		t.requestFlush()
+		notify.Signal(t.flushWanted)
 	}
-}
-
-// reload reads the overrides if they have changed. Only the tick loop may call it.
-func (set *overrideSet) reload() {
-	s := set.leader.Snapshot()
-	changed := s.ChangedSince(set.snapshot, policy.KindOverride)
-	if set.snapshot = s; !changed {
-		return
-	}
-	services := map[string]serviceOverrides{}
-	for name, old := range set.services {
-		services[name] = serviceOverrides{active: old.active} // apply ends those of deleted records
-	}
-	for r := range table.All(s, policy.KindOverride, "") {
-		if r.Err != nil {
-			set.log.Warn("cannot read a service's overrides; keeping the current ones", "service", r.Name, "error", r.Err)
-		}
-		services[r.Name] = serviceOverrides{record: r.Value, version: r.Version, active: set.services[r.Name].active}
-	}
-	set.mu.Lock()
-	defer set.mu.Unlock()
-	set.services = services
 }
 
 // apply passes the overrides that have started or ended to the evaluator.
-func (set *overrideSet) apply(reg *registry.Registry, eval *evaluate.Evaluator) {
-	now := set.now()
-	for name, s := range set.services {
-		if active := s.record.Active(now); !maps.Equal(active, s.active) {
-			s.active = active
-			set.services[name] = s
-			for _, x := range reg.ByService(name) {
-				set.applyTo(x, eval)
-			}
+func (set *overrideSet) apply() {
+	sh, stored := set.sh, *set.sh.inputs.overrides
+	for _, name := range slices.AppendSeq(slices.Collect(maps.Keys(stored)), maps.Keys(set.active)) {
+		if !sh.owns(name) {
+			continue
 		}
-		if s.version == 0 {
-			delete(set.services, name)
+		active := stored[name].Value.Active(sh.engine.cfg.Now())
+		if maps.Equal(active, set.active[name]) {
+			continue
+		}
+		if set.active[name] = active; len(active) == 0 {
+			delete(set.active, name)
+		}
+		for x := range sh.eval.Health(name).Records {
+			set.applyTo(x)
 		}
 	}
 }
 
-func (set *overrideSet) applyTo(x registry.Instance, eval *evaluate.Evaluator) {
+func (set *overrideSet) applyTo(x *registry.Instance) {
 	_, overridden := set.lookup(x)
-	eval.SetOperatorEjected(x.NumericID, overridden)
+	set.sh.eval.SetOperatorEjected(x.NumericID, overridden)
 }
 
 // sweep deletes expired overrides from the store in the background, and records their end as
-// events. Overrides end on time even if this fails. Only the tick loop may call it.
-func (set *overrideSet) sweep(ctx context.Context, tasks *sync.WaitGroup) {
-	now := set.now().UTC()
+// events. Overrides end on time even if this fails.
+func (r *overrideRecords) sweep(ctx context.Context, ls *leaderState) {
+	now := ls.engine.cfg.Now().UTC()
 	var commits [][]store.Write
-	for name, s := range set.services {
-		rest, ended, changed := s.record.WithoutExpired(now)
+	for name, s := range *r {
+		rest, ended, changed := s.Value.WithoutExpired(now)
 		if !changed {
 			continue
 		}
 		replace := records.Replacement(policy.KindOverride, name, rest)
-		writes := []store.Write{{Key: replace.Key, Body: replace.Body, Expect: s.version, Delete: rest.Empty()}}
-		if set.leader.IsActive(name) {
+		writes := []store.Write{{Key: replace.Key, Body: replace.Body, Expect: s.Version, Delete: rest.Empty()}}
+		if ls.leader.IsActive(name) {
 			for _, o := range ended {
 				writes = append(writes, expiryEventWrite(name, o, now))
 			}
 		}
 		commits = append(commits, writes)
 	}
-	if len(commits) == 0 || set.sweeping.Swap(true) {
+	if len(commits) == 0 || ls.sweeping.Swap(true) {
 		return
 	}
-	tasks.Go(func() {
-		defer set.sweeping.Store(false)
+	ls.tasks.Go(func() {
+		defer ls.sweeping.Store(false)
 		for _, writes := range commits {
-			if err := set.leader.Commit(ctx, writes); err != nil {
-				set.log.Debug("cannot delete expired overrides; retrying", "service", writes[0].Name, "error", err)
+			if err := ls.leader.Commit(ctx, writes); err != nil {
+				ls.log.Debug("cannot delete expired overrides; retrying", "service", writes[0].Name, "error", err)
 			}
 		}
 	})

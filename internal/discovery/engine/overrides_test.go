@@ -70,6 +70,7 @@ func (w *weightLog) after(d time.Duration) string {
 
 func TestOverride(t *testing.T) {
 	type wantFunc func(d time.Duration, views string)
+	const ejected = "o 1000 1000 1000 urgent; o 1000 1000 1000" // the second has new counts for the zone
 	const ramp = "100 1000 1000 1000; 250 1000 1000 1000; 500 1000 1000 1000; 750 1000 1000 1000; 1000 1000 1000 1000"
 	restart := func(r *fixture, l *runningEngine, whileDown func()) {
 		l.stop()
@@ -95,7 +96,7 @@ func TestOverride(t *testing.T) {
 		},
 		"is not undone by the guard": func(r *fixture, l *runningEngine, want wantFunc) {
 			r.override(time.Hour, 0)
-			want(2*time.Second, "o 1000 1000 1000 urgent")
+			want(2*time.Second, ejected)
 			r.hosts.set("i2", fleet.InstanceStarting)
 			want(5*time.Second, "o 0 1000 1000 urgent")
 			r.hosts.set("i3", fleet.InstanceStarting)
@@ -103,7 +104,7 @@ func TestOverride(t *testing.T) {
 		},
 		"does not trip the guard": func(r *fixture, l *runningEngine, want wantFunc) {
 			r.override(time.Hour, 0, 1, 2)
-			want(2*time.Second, "o o o 1000 urgent")
+			want(2*time.Second, "o o o 1000 urgent; o o o 1000")
 			r.override(time.Hour)
 			l.OverridesChanged()
 			want(3*time.Second, "100 100 100 1000")
@@ -117,7 +118,7 @@ func TestOverride(t *testing.T) {
 		},
 		"follows the slot": func(r *fixture, l *runningEngine, want wantFunc) {
 			r.override(time.Minute, 0)
-			want(2*time.Second, "o 1000 1000 1000 urgent")
+			want(2*time.Second, ejected)
 			r.hosts.edit(func() {
 				successor := r.hosts.all[0]
 				successor.ID = "i1b"
@@ -133,7 +134,7 @@ func TestOverride(t *testing.T) {
 		},
 		"ends with a ramp after expiring during an outage": func(r *fixture, l *runningEngine, want wantFunc) {
 			r.override(5*time.Minute, 0)
-			want(4*time.Minute, "o 1000 1000 1000 urgent")
+			want(4*time.Minute, ejected)
 			restart(r, l, func() { time.Sleep(time.Hour) })
 			want(2*time.Minute, "o 1000 1000 1000; "+ramp)
 		},

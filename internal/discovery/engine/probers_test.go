@@ -222,7 +222,7 @@ func TestProbes_RefusalsOverruledByTraffic(t *testing.T) {
 					}
 					seen = append(seen, o)
 				}
-				r.Submit(second, seen)
+				r.submit(second, seen)
 				f.advance(time.Second)
 			}
 		}
@@ -298,13 +298,13 @@ func TestProbes_UnassignedResultsAreDiscarded(t *testing.T) {
 		f.advance(2 * time.Second)
 		victim := f.status("a1")
 		for number := range uint64(20) {
-			if !s.Submit(number+1, []evidence.ProbeResult{{Instance: victim.NumericID, Result: eligibility.Refused}}) {
+			if !s.Submit(number+1, []scheduler.ProbeResult{{Instance: victim.NumericID, Result: eligibility.Refused}}) {
 				t.Fatal("stream closed")
 			}
-			s.Submit(number+1, []evidence.ProbeResult{{Instance: victim.NumericID, Result: eligibility.Refused}}) // duplicate
+			s.Submit(number+1, []scheduler.ProbeResult{{Instance: victim.NumericID, Result: eligibility.Refused}}) // duplicate
 			f.advance(time.Second)
 		}
-		got := f.leader.currentLeaderState().ingest.Counters().Discarded
+		got := f.leader.currentLeaderState().counters.Discarded.Counts()
 		if got[evidence.NotAssigned] != 20 || got[outcome.Repeated] != 20 {
 			t.Errorf("discarded = %v, want 20 unassigned and 20 repeated", got)
 		}
@@ -357,7 +357,7 @@ func (f *simFleet) reportTraffic(r *ClientReceiver, number *uint64, perSecond ui
 			}
 		}
 		*number++
-		r.Submit(*number, seen)
+		r.submit(*number, seen)
 		for range 10 {
 			f.advance(100 * time.Millisecond)
 			if until != nil && until() {
@@ -447,7 +447,7 @@ func TestAssignment_SoleAndCrossZoneProbers(t *testing.T) {
 		f.startProber("p-a1", "a")
 		f.startProber("p-b1", "b")
 		f.startProber("p-b2", "b")
-		f.advance(10 * time.Second)
+		f.advance(25 * time.Second)
 		for id, want := range map[string]string{"a1": "probed by p-a1 (sole prober); every 5s using tcp", "b1": "probed by p-b1, p-b2; every 5s using tcp", "c1": "probed by p-a1 (from zone a); every 5s using tcp"} {
 			if classes := f.status(id).Explanation.Signals; classes[len(classes)-1] != want {
 				t.Errorf("last signal of %s = %q, want %q", id, classes[len(classes)-1], want)
@@ -513,15 +513,16 @@ func (f *simFleet) storedAssignment() (targets map[string]string, version uint64
 		}
 	}
 	targets = map[string]string{}
-	f.leader.inspect(func(t *leaderState) {
-		for _, x := range t.reg.ByService("s") {
-			if len(t.probes.Target(x.ID).Probers) > 0 {
+	all := f.leader.instances("s")
+	f.leader.inspect("s", func(t *shard) {
+		for _, x := range all {
+			if len(f.target(x.ID).Probers) > 0 {
 				instances = append(instances, scheduler.Node{ID: x.ID, Zone: x.Zone})
 			}
 		}
 		picks := scheduler.Assign(probers, instances, scheduler.MaxTargets)
 		for _, x := range instances {
-			for _, numericID := range t.probes.Target(x.ID).Probers {
+			for _, numericID := range f.target(x.ID).Probers {
 				name := t.probes.ProberName(numericID)
 				if targets[name] = strings.TrimSpace(targets[name] + " " + x.ID); !slices.Contains(picks[x.ID].Probers, name) {
 					f.t.Errorf("%s is assigned to %s, but the stored probers give %v", x.ID, name, picks[x.ID].Probers)
@@ -558,7 +559,7 @@ func TestAssignment_ReplacesUnreachableProber(t *testing.T) {
 		if back, _ := f.storedAssignment(); cmp.Diff(before, back) != "" {
 			t.Errorf("assignment was not restored:\n%s", cmp.Diff(before, back))
 		}
-		if got := f.leader.currentLeaderState().ingest.Counters().Discarded; got[evidence.NotAssigned] != 0 {
+		if got := f.leader.currentLeaderState().counters.Discarded.Counts(); got[evidence.NotAssigned] != 0 {
 			t.Errorf("discarded = %v, want none", got)
 		}
 	})
@@ -584,7 +585,7 @@ func TestAssignment_SurvivesFailover(t *testing.T) {
 		if d := cmp.Diff(before, after); d != "" || again != version {
 			t.Errorf("version %d became %d:\n%s", version, again, d)
 		}
-		if got := f.leader.currentLeaderState().ingest.Counters().Discarded; len(got) != 0 {
+		if got := f.leader.currentLeaderState().counters.Discarded.Counts(); len(got) != 0 {
 			t.Errorf("discarded = %v, want none", got)
 		}
 		all, _, _ := f.leader.Probers()
@@ -622,23 +623,28 @@ func TestAssignment_AppliesOnlyOnceStored(t *testing.T) {
 }
 
 func TestAssignment_PreviousAcceptedDuringHandover(t *testing.T) {
-	withFleet(t, []string{"a"}, 3, 2, func(f *simFleet) {
-		f.advance(20 * time.Second)
-		numericID := f.status("a1").NumericID
-		in := f.leader.currentLeaderState().ingest
+	withFleet(t, []string{"a"}, 3, 0, func(f *simFleet) {
+		f.advance(time.Second)
+		first, _ := f.leader.ConnectProber("first", "a")
+		sequence := uint64(0)
+		discardedAfter := func(seconds int) uint64 {
+			for range seconds {
+				first.Heartbeat()
+				f.advance(time.Second)
+			}
+			sequence++
+			first.Submit(sequence, []scheduler.ProbeResult{{Instance: f.status("a1").NumericID}})
+			return f.leader.currentLeaderState().counters.Discarded.Counts()[evidence.NotAssigned]
+		}
+		before := discardedAfter(20)
 		// Add probers until a1 moves away from the first.
-		first := f.target("a1").Probers[0]
-		for i := 0; slices.Contains(f.target("a1").Probers, first); i++ {
+		for i, id := 0, f.target("a1").Probers[0]; slices.Contains(f.target("a1").Probers, id); i++ {
 			f.startProber(fmt.Sprintf("p-x%d", i), "a")
-			f.advance(time.Second)
+			if discardedAfter(1) != before {
+				t.Errorf("result from the previous prober was discarded during handover")
+			}
 		}
-		in.AddProbes(first, []evidence.ProbeResult{{Instance: numericID}})
-		if n := in.Counters().Discarded[evidence.NotAssigned]; n != 0 {
-			t.Errorf("result from the previous prober was discarded during handover")
-		}
-		f.advance((scheduler.HandoverTicks + 2) * time.Second)
-		in.AddProbes(first, []evidence.ProbeResult{{Instance: numericID}})
-		if n := in.Counters().Discarded[evidence.NotAssigned]; n != 1 {
+		if n := discardedAfter(scheduler.HandoverTicks+2) - before; n != 1 {
 			t.Errorf("%d results discarded after handover, want 1", n)
 		}
 	})
@@ -701,12 +707,13 @@ func TestProbes_IntervalAdapts(t *testing.T) {
 }
 
 // target returns a copy of the scheduler's target, or the zero value.
-func (f *simFleet) target(id string) (x scheduler.Target) {
-	f.leader.withLeaderState(func(t *leaderState) {
-		x = t.probes.Target(id)
-		x.Results = slices.Clone(x.Results)
-	})
-	return x
+func (f *simFleet) target(id string) scheduler.Target {
+	t := f.leader.currentLeaderState()
+	if t == nil {
+		return scheduler.Target{}
+	}
+	e, _ := t.index.Get(id)
+	return t.probes.Target(e.NumericID)
 }
 
 // resetDials returns and resets a prober's dial count.
@@ -731,7 +738,7 @@ func TestProbes_StopWhenInstanceDrains(t *testing.T) {
 		if s := f.status("a1"); s.Rule != eligibility.SelfReportedDraining {
 			t.Errorf("a1 is %v (%v), want self-reported-draining", s.Verdict, s.Rule)
 		}
-		if got := f.leader.currentLeaderState().ingest.Counters().Discarded; len(got) != 0 {
+		if got := f.leader.currentLeaderState().counters.Discarded.Counts(); len(got) != 0 {
 			t.Errorf("discarded = %v, want none", got)
 		}
 	})
@@ -747,10 +754,10 @@ func TestProbes_UseUnderHalfPercentOfTraffic(t *testing.T) {
 			}
 		}
 		busy(30)
-		before := f.leader.currentLeaderState().ingest.Counters().ReceivedBytes
+		ls := f.leader.currentLeaderState()
+		probes, calls := ls.probes.ProbeBytes(), ls.intake.requestBytes.Load()
 		busy(200)
-		after := f.leader.currentLeaderState().ingest.Counters().ReceivedBytes
-		probes, calls := after[scheduler.BytesMetricLabel]-before[scheduler.BytesMetricLabel], after[requestTraffic]-before[requestTraffic]
+		probes, calls = ls.probes.ProbeBytes()-probes, ls.intake.requestBytes.Load()-calls
 		if probes == 0 || 1000*probes >= 5*calls {
 			t.Errorf("%d probe bytes for %d request bytes (%.2f%%), want under 0.5%%", probes, calls, 100*float64(probes)/float64(calls))
 		}

@@ -4,7 +4,6 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 	"github.com/fairlead-platform/fairlead/internal/base/notify"
 	"github.com/fairlead-platform/fairlead/internal/discovery/evaluate"
-	"github.com/fairlead-platform/fairlead/internal/discovery/history"
 	"github.com/fairlead-platform/fairlead/internal/discovery/rebuild"
 )
 
@@ -16,12 +15,26 @@ func (e *Engine) Rebuilder() (*rebuild.Leader, error) {
 	}
 	return &rebuild.Leader{
 		Term: t.ctx, Store: e.cfg.Store, Commit: t.leader.Commit, Records: t.records, Evidence: t.archiver.Evidence,
-		Recomputing: &e.recomputing, Lock: &t.mu, Eval: t.eval,
-		FlushEvidence: func() { notify.Signal(t.archiveDue) },
-		OnReplace:     func(x evaluate.Transition) []history.Record { return t.applyTransition(x, e.cfg.Now().UTC()) },
-		Publish: func() {
-			t.requestFlush()
-			e.changed.Notify()
-		},
+		Recomputing: &e.recomputing, Shards: t, FlushEvidence: func() { notify.Signal(t.archiveDue) },
 	}, nil
+}
+
+// LastTick implements [rebuild.Shards].
+func (ls *leaderState) LastTick() int64 { return ls.lastTick.Load() }
+
+// PauseTicks implements [rebuild.Shards].
+func (ls *leaderState) PauseTicks() (resume func()) {
+	ls.ticking <- struct{}{}
+	return func() { <-ls.ticking }
+}
+
+// Visit implements [rebuild.Shards].
+func (ls *leaderState) Visit(f func(*evaluate.Evaluator, func(evaluate.Transition))) {
+	ls.queryAll(func(sh *shard) {
+		f(sh.eval, func(x evaluate.Transition) {
+			sh.eval.Replace(x)
+			sh.addTransition(x)
+			sh.requestFlush()
+		})
+	})
 }

@@ -52,8 +52,8 @@ func (r *fixture) wantRecompute(l *runningEngine, req rebuild.Request, want stri
 
 // corrupt quarantines an instance in memory, without evidence or a record.
 func (l *runningEngine) corrupt(id string) {
-	l.inspect(func(t *leaderState) {
-		x, _ := t.reg.Get(id)
+	l.inspect("s", func(t *shard) {
+		x, _ := t.index.Get(id)
 		s := t.eval.State(x.NumericID)
 		s.Verdict, s.Rule, s.Weight, s.Quarantine.Until = eligibility.Ineligible, eligibility.Quarantined, 0, t.eval.Now()+3600
 	})
@@ -64,6 +64,7 @@ func (l *runningEngine) hasQuarantineAlert() bool {
 }
 
 func (l *runningEngine) failUntilQuarantined(id string) {
+	time.Sleep(1500 * time.Millisecond) // until the instances are ready
 	for !l.hasQuarantineAlert() {
 		l.reportTraffic(1, map[string]uint32{id: 7})
 	}

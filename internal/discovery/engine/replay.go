@@ -5,9 +5,7 @@ import (
 	"context"
 	"encoding/json"
 	"fmt"
-	"log/slog"
 	"slices"
-	"sync"
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
@@ -15,7 +13,6 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/discovery/evaluate"
 	"github.com/fairlead-platform/fairlead/internal/discovery/evidence"
 	"github.com/fairlead-platform/fairlead/internal/discovery/history"
-	"github.com/fairlead-platform/fairlead/internal/store"
 	"github.com/fairlead-platform/fairlead/internal/store/records"
 )
 
@@ -89,9 +86,7 @@ func (e *Engine) ReplayContract(ctx context.Context, service string, c eligibili
 	if t == nil {
 		return ReplayResult{}, errReplayUnavailable
 	}
-	t.mu.Lock()
-	c = t.settings.adjustContract(service, c)
-	t.mu.Unlock()
+	c = t.replays.adjust(service, c)
 	periodSeconds := int64(period / time.Second)
 	input, records, err := t.replays.load(ctx, service, "", periodSeconds, replayWarmupTicks)
 	if err != nil {
@@ -132,16 +127,13 @@ func replayStartTick(input evaluate.History, periodSeconds int64) int64 {
 
 // replayLoader reads a service's past from the store and the bucket.
 type replayLoader struct {
-	store    store.Store
-	archiver *history.Archiver
-	now      func() time.Time
-	log      *slog.Logger
-	loads    chan struct{} // a semaphore
+	*leaderState
+	loads chan struct{} // a semaphore
+}
 
-	mu         sync.Locker // shared with the engine's other components; guards the remaining fields
-	eval       *evaluate.Evaluator
-	settings   *settings
-	lastTickAt time.Time
+// adjust returns a contract as it would apply to the service now.
+func (l *replayLoader) adjust(service string, c eligibility.Contract) eligibility.Contract {
+	return l.inputs.Load().adjust(service, c, l.summaries.get(service).declared.FollowReadiness)
 }
 
 // load loads a service's evidence and verdict changes for the last periodSeconds, and
@@ -153,29 +145,35 @@ func (l *replayLoader) load(ctx context.Context, service, instance string, perio
 	case <-ctx.Done():
 		return evaluate.History{}, nil, ctx.Err()
 	}
-	l.mu.Lock()
+	in := l.inputs.Load()
 	input := evaluate.History{
-		Service: service, Contract: l.settings.effectiveContract(service), LastTick: l.eval.Now(),
-		FractionGuard: l.settings.policy(service).Guard,
+		Service: service, Contract: l.adjust(service, in.baseContract(service)), LastTick: l.LastTick(), FractionGuard: in.policy(service).Guard,
 	}
 	var registered []evaluate.InstanceHistory
-	for x := range l.eval.Health(service).Instances() {
-		registered = append(registered, evaluate.InstanceHistory{Instance: *x.Record, RegisteredAt: x.State.RegisteredAt})
-	}
-	l.mu.Unlock()
+	l.shardOf(service).query(func(sh *shard) {
+		for x := range sh.eval.Health(service).Instances() {
+			registered = append(registered, evaluate.InstanceHistory{Instance: *x.Record, RegisteredAt: x.State.RegisteredAt})
+		}
+	})
 	input.FirstTick = max(input.LastTick-periodSeconds+1, 1)
-	var err error
-	input.Ticks, err = l.archiver.Evidence.LoadService(ctx, input.FirstTick-warmupTicks, service, instance)
+	records, err := l.loadTransitions(ctx, service, l.engine.cfg.Now().Add(-time.Duration(periodSeconds+warmupTicks)*time.Second))
+	if err != nil {
+		return input, nil, err
+	}
+	selected := map[uint32]bool{}
+	for _, r := range records {
+		selected[r.Registration.NumericID] = instance == "" || r.Instance == instance
+	}
+	for _, x := range registered {
+		selected[x.Instance.NumericID] = instance == "" || x.Instance.ID == instance
+	}
+	input.Ticks, err = l.archiver.Evidence.LoadInstances(ctx, input.FirstTick-warmupTicks, selected)
 	if err != nil && len(input.Ticks) == 0 {
 		return input, nil, fmt.Errorf("cannot read the health data of service %s: %w", service, err)
 	}
 	slices.SortFunc(input.Ticks, func(a, b evidence.Tick) int { return cmp.Compare(a.Number, b.Number) })
 	if len(input.Ticks) > 0 { // the window cannot start before the retained evidence
 		input.FirstTick = max(input.FirstTick, input.Ticks[0].Number)
-	}
-	records, err := l.loadTransitions(ctx, service, l.now().Add(-time.Duration(input.LastTick-input.FirstTick+warmupTicks)*time.Second))
-	if err != nil {
-		return input, nil, err
 	}
 	if input.PastContracts, err = l.earlierContracts(ctx, service, input); err != nil {
 		return input, nil, err
@@ -186,7 +184,7 @@ func (l *replayLoader) load(ctx context.Context, service, instance string, perio
 
 // loadTransitions returns a service's verdict changes, oldest first, going back at least to cutoff.
 func (l *replayLoader) loadTransitions(ctx context.Context, service string, cutoff time.Time) (all []history.Record, err error) {
-	all, err = records.List(ctx, l.store, history.KindTransition, service+".")
+	all, err = records.List(ctx, l.engine.cfg.Store, history.KindTransition, service+".")
 	if err != nil {
 		return nil, fmt.Errorf("cannot read the history of instance health changes: %w", err)
 	}
@@ -202,13 +200,11 @@ func (l *replayLoader) loadTransitions(ctx context.Context, service string, cuto
 // earlierContracts returns the service's previous health contracts, oldest first. It goes back to
 // replayWarmupTicks before input.FirstTick.
 func (l *replayLoader) earlierContracts(ctx context.Context, service string, input evaluate.History) (out []evaluate.PastContract, err error) {
-	changes, err := records.List(ctx, l.store, history.KindPolicyChange, service+".")
+	changes, err := records.List(ctx, l.engine.cfg.Store, history.KindPolicyChange, service+".")
 	if err != nil {
 		return nil, fmt.Errorf("cannot read policy changes: %w", err)
 	}
-	l.mu.Lock()
-	sealed := l.lastTickAt
-	l.mu.Unlock()
+	sealed := *l.lastTickAt.Load()
 	for _, p := range changes {
 		if p.Service != service || p.Kind != "contract" || len(p.OldContract) == 0 {
 			continue
@@ -218,10 +214,7 @@ func (l *replayLoader) earlierContracts(ctx context.Context, service string, inp
 		if json.Unmarshal(p.OldContract, &c) != nil || until < input.FirstTick-replayWarmupTicks {
 			continue
 		}
-		l.mu.Lock()
-		c = l.settings.adjustContract(service, c)
-		l.mu.Unlock()
-		out = append(out, evaluate.PastContract{ReplacedAt: until, Contract: c})
+		out = append(out, evaluate.PastContract{ReplacedAt: until, Contract: l.adjust(service, c)})
 	}
 	slices.SortFunc(out, func(a, b evaluate.PastContract) int { return cmp.Compare(a.ReplacedAt, b.ReplacedAt) })
 	return out, nil

@@ -34,7 +34,7 @@ func (l *runningEngine) reportTraffic(n int, failing map[string]uint32) {
 					seen = append(seen, outcome.Observation{Instance: s.ID, OK: per - failing[s.ID], Failed: failing[s.ID]})
 				}
 			}
-			r.Submit(l.sequence, seen)
+			r.submit(l.sequence, seen)
 		}
 	}
 }

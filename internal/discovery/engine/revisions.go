@@ -8,7 +8,6 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/discovery/evaluate"
 	"github.com/fairlead-platform/fairlead/internal/discovery/registry"
 	"github.com/fairlead-platform/fairlead/internal/schema/canary"
-	"github.com/fairlead-platform/fairlead/internal/schema/outcome"
 	"github.com/fairlead-platform/fairlead/internal/schema/routing"
 	"github.com/fairlead-platform/fairlead/view"
 )
@@ -17,14 +16,14 @@ import (
 // ends the service's previous one. It is dropped after five minutes without a call, and a new leader
 // starts it afresh. The result is zero if this replica is not the leader.
 func (e *Engine) Compare(key canary.Key, o canary.Options) (r canary.Result) {
-	e.withLeaderState(func(t *leaderState) { r = t.services.get(key.Service).monitorOf(key.Revision).Compare(key, o) })
+	e.query(key.Service, func(sh *shard) { r = sh.services.get(key.Service).monitorOf(key.Revision).Compare(key, o) })
 	return r
 }
 
 // Suspect reports whether a revision that has all the traffic seems worse than its baseline was; see
 // [canary.Monitor.Suspect]. The result is zero if this replica is not the leader.
 func (e *Engine) Suspect(service, revision, baseline string, o canary.Options) (s canary.Suspicion) {
-	e.withLeaderState(func(t *leaderState) { s = t.services.get(service).monitorOf(revision).Suspect(revision, baseline, o) })
+	e.query(service, func(sh *shard) { s = sh.services.get(service).monitorOf(revision).Suspect(revision, baseline, o) })
 	return s
 }
 
@@ -40,7 +39,7 @@ func (s *serviceState) monitorOf(revision string) *canary.Monitor {
 // length. It returns the defaults if slow start is disabled or this replica is not the leader.
 func (e *Engine) SlowStart(service string) (percents []int, total time.Duration) {
 	var c eligibility.Contract
-	e.withLeaderState(func(t *leaderState) { c = t.settings.contractFor(service, registry.Host) })
+	e.query(service, func(sh *shard) { c = sh.contractFor(service, registry.Host) })
 	if c.Ramp == 0 {
 		c = eligibility.DefaultContract()
 	}
@@ -52,29 +51,18 @@ func (e *Engine) SlowStart(service string) (percents []int, total time.Duration)
 	return slices.Compact(percents), time.Duration(c.Ramp) * time.Second
 }
 
-// recordRequests passes a group's requests to the analysis of rollouts. An empty group does not count.
-func (s *serviceState) recordRequests(revision string, g canary.Group, c canary.Counts) {
-	if s.routed && g != "" {
-		s.monitor.Add(revision, g, c)
+// analyze passes a group's requests to the analysis of rollouts. counted is true if they are also passed as part of
+// [canary.Relayed].
+func (s *serviceState) analyze(revision string, g canary.Group, c canary.Counts, counted bool) {
+	add := (*canary.Monitor).Add
+	if counted {
+		add = (*canary.Monitor).AddBreakdown
 	}
-	if source := s.analyzedAs[revision]; source != "" && g != "" {
-		s.sourceMonitor.Add(source, g, c)
+	if s.routed && (s.traffic[revision] != nil || s.hasRevision(revision)) {
+		add(&s.monitor, revision, g, c)
 	}
-}
-
-// recordSamples passes a relay's per-group counts to the analysis of rollouts.
-func (m serviceMap) recordSamples(samples []outcome.RevisionSample) {
-	if len(samples) > outcome.MaxRelayBatchInstances {
-		return
-	}
-	for _, x := range samples {
-		s, counts := m.get(x.Service), canary.Counts{Requests: x.Requests, Errors: x.Errors, ClientErrors: x.ClientErrors, Latency: x.Latency}
-		if s.routed && s.hasRevision(x.Revision) {
-			s.monitor.AddBreakdown(x.Revision, canary.Group(x.Group), counts)
-		}
-		if source := s.analyzedAs[x.Revision]; source != "" {
-			s.sourceMonitor.AddBreakdown(source, canary.Group(x.Group), counts)
-		}
+	if source := s.analyzedAs[revision]; source != "" {
+		add(&s.sourceMonitor, source, g, c)
 	}
 }
 

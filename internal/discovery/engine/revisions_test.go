@@ -25,7 +25,7 @@ func (r *fixture) startWithBaseline() *runningEngine {
 func reportFailing(c *ClientReceiver) {
 	for n := range uint64(10) {
 		for range 2 { // the second batch is a duplicate
-			c.Submit(n+1, []outcome.Observation{{Instance: "i1", Failed: 20}, {Instance: "i2", OK: 20}})
+			c.submit(n+1, []outcome.Observation{{Instance: "i1", Failed: 20}, {Instance: "i2", OK: 20}})
 		}
 		time.Sleep(time.Second)
 	}
@@ -73,15 +73,16 @@ func TestCompare_KeepsGroupsApartThroughRelays(t *testing.T) {
 	withFixture(t, func(r *fixture) {
 		l := r.startWithBaseline()
 		defer l.stop()
-		l.inspect(func(x *leaderState) { x.services["s"].revisions = []string{canaryKey.Baseline} })
+		l.inspect("s", func(x *shard) { x.services["s"].revisions = []string{canaryKey.Baseline} })
 		l.Compare(canaryKey, canary.Options{})
 		relay, proxyless := l.NewRelayReceiver(), l.NewClientReceiver("agent/m/b")
 		for n := range uint64(20) {
-			relay.Submit(outcome.MergedBatch{Sequence: n + 1, Reports: 1, RevisionSamples: []outcome.RevisionSample{
-				{Service: "s", Revision: canaryKey.Revision, Group: "a", Requests: 20, Errors: 20},
-				{Service: "s", Revision: canaryKey.Baseline, Group: "a", Requests: 20},
-				{Service: "s", Revision: canaryKey.Revision, Group: "flood", Requests: 1e6},
-				{Service: "s", Revision: canaryKey.Baseline, Group: "flood", Requests: 1e6},
+			failing, fine, flood := outcome.Stats{Requests: 20, Errors: 20}, outcome.Stats{Requests: 20}, outcome.Stats{Requests: 1e6}
+			relay.submit(n+1, "s", outcome.ServiceReport{Reports: 1, Groups: []outcome.RevisionStats{
+				{Revision: canaryKey.Revision, Group: "a", Stats: failing},
+				{Revision: canaryKey.Baseline, Group: "a", Stats: fine},
+				{Revision: canaryKey.Revision, Group: "flood", Stats: flood},
+				{Revision: canaryKey.Baseline, Group: "flood", Stats: flood},
 			}})
 			if n == 10 {
 				if got := l.Compare(canaryKey, canary.Options{}); !got.Undecided || got.Regression != "" {
@@ -89,7 +90,7 @@ func TestCompare_KeepsGroupsApartThroughRelays(t *testing.T) {
 				}
 			}
 			if n >= 10 {
-				proxyless.Submit(n, nil, outcome.Load{Service: "s", Revision: canaryKey.Revision, Failed: 20}, outcome.Load{Service: "s", Revision: canaryKey.Baseline, OK: 20})
+				proxyless.submit(n, nil, outcome.Load{Service: "s", Revision: canaryKey.Revision, Failed: 20}, outcome.Load{Service: "s", Revision: canaryKey.Baseline, OK: 20})
 			}
 			time.Sleep(time.Second)
 		}

@@ -45,8 +45,8 @@ func TestUnreachableHost_EjectionNeedsOtherEvidence(t *testing.T) {
 		a, b := l.NewClientReceiver("gateway/a"), l.NewClientReceiver("gateway/b")
 		for n := range uint64(3) {
 			seen := []outcome.Observation{{Instance: "i2", Failed: 1, Refused: 1}, {Instance: "i3", OK: 20}, {Instance: "i4", OK: 20}}
-			a.Submit(n+1, seen)
-			b.Submit(n+1, seen)
+			a.submit(n+1, seen)
+			b.submit(n+1, seen)
 			probe(1, nil)
 		}
 		synctest.Wait()
@@ -93,7 +93,7 @@ func TestFailover_VersionsAndTicksAreMonotonic(t *testing.T) {
 				t.Errorf("version went from %s to %s with the clock set back by %s", last, v, back)
 			}
 			last = v
-			l.inspect(func(x *leaderState) {
+			l.inspect("s", func(x *shard) {
 				if now := x.eval.Now(); now <= tick {
 					t.Errorf("tick went from %d to %d", tick, now)
 				} else {

@@ -153,7 +153,7 @@ func TestSelfReport_FromOtherHostIsDiscarded(t *testing.T) {
 		defer l.stop()
 		time.Sleep(30 * time.Second)
 		r.wantVerdicts(l, "i1 eligible serving, i2 eligible serving")
-		if n := l.currentLeaderState().ingest.Counters().Discarded[evidence.IdentityMismatch]; n < 20 {
+		if n := l.currentLeaderState().counters.Discarded.Counts()[evidence.IdentityMismatch]; n < 20 {
 			t.Errorf("%d reports discarded, want at least 20", n)
 		}
 		all, _ := l.InstanceStatuses("s")

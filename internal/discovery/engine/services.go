@@ -6,17 +6,19 @@ import (
 	"slices"
 	"time"
 
+	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
 	"github.com/fairlead-platform/fairlead/internal/discovery/evaluate"
 	"github.com/fairlead-platform/fairlead/internal/discovery/registry"
 	"github.com/fairlead-platform/fairlead/internal/schema/canary"
 	"github.com/fairlead-platform/fairlead/internal/schema/policy"
 	"github.com/fairlead-platform/fairlead/internal/schema/routing"
-	"github.com/fairlead-platform/fairlead/internal/schema/viewdiff"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
 // serviceState is what the engine tracks for a service that has a route or an instance.
 type serviceState struct {
+	handle       serviceHandle
+	contract     eligibility.Contract // the effective one
 	route        routing.Route
 	routed       bool     // the controller publishes a route
 	routePending bool     // the view does not reflect the latest route or planned stop yet
@@ -34,6 +36,7 @@ type serviceState struct {
 	errors          errorRate
 	avoided         map[string]avoidance // by instance ID
 	traffic         serviceTraffic
+	meanTraffic     []RevisionTraffic // as of the last tick
 	// trafficHistory is sorted by time.
 	trafficHistory []TrafficSample
 	monitor        canary.Monitor // compares revisions
@@ -51,40 +54,62 @@ func (m serviceMap) get(name string) *serviceState {
 	return &serviceState{}
 }
 
-// applySettings passes a service's contract and policy to the evaluator.
-func (ls *leaderState) applySettings(name string) {
-	if ls.services[name] == nil {
-		sources := ls.settings.declared.Load().Sources[name]
-		ls.services[name] = &serviceState{sources: sources, awaitsSources: sources.External()}
-		if sources.Declared() {
-			ls.settings.redeclared[name] = true
-		}
+// ensureService adds a service if it is unknown.
+func (sh *shard) ensureService(name string) {
+	if sh.services[name] != nil {
+		return
 	}
-	ls.eval.SetPorts(name, defaultPorts(ls.services[name].sources, ls.settings.policy(name).Ports))
-	ls.services[name].declared = ls.services.sourceSettings(name, ls.reg)
-	ls.eval.SetService(name, ls.settings.effectiveContract(name), ls.settings.policy(name).Guard)
-	ls.eval.SetMTLSPolicy(name, ls.settings.policy(name).MTLS)
-	ls.applyAttributes(name)
-	ls.eval.MarkDirty(name)
+	sources := sh.inputs.declared.Sources[name]
+	if sh.services[name] = (&serviceState{sources: sources, awaitsSources: sources.External()}); sources.Declared() {
+		sh.redeclared[name] = true
+	}
+	sh.applySettings(name)
+}
+
+// applySettings passes a service's contract and policy to the evaluator.
+func (sh *shard) applySettings(name string) {
+	s := sh.services[name]
+	s.declared = sh.sourceSettings(name)
+	s.contract = sh.inputs.adjust(name, sh.inputs.baseContract(name), s.declared.FollowReadiness)
+	sh.eval.SetPorts(name, defaultPorts(s.sources, sh.inputs.policy(name).Ports))
+	sh.eval.SetService(name, s.contract, sh.inputs.policy(name).Guard)
+	sh.eval.SetMTLSPolicy(name, sh.inputs.policy(name).MTLS)
+	sh.applyAttributes(name)
+	sh.eval.MarkDirty(name)
 }
 
 // applyAttributes passes the settings to publish in a service's view to the evaluator.
-func (ls *leaderState) applyAttributes(name string) {
-	a := ls.settings.policy(name).Attributes()
-	a.Callers = ls.settings.mode.Publish(a.Callers)
-	c := ls.settings.baseContract(name)
+func (sh *shard) applyAttributes(name string) {
+	a := sh.inputs.policy(name).Attributes()
+	a.Callers = sh.inputs.mode.Publish(a.Callers)
+	c := sh.inputs.baseContract(name)
 	a.Slow, a.FailureCodes = c.Latency.Published(), c.FailureCodes.Published()
-	a.Protocol, a.Unconfirmed = ls.settings.protocol(name), ls.services.get(name).unconfirmed
-	a = ls.services.get(name).withDeployed(a, ls.leader.ViewAttributes(name, a, ls.gateways))
+	a.Protocol, a.Unconfirmed = sh.protocol(name), sh.services.get(name).unconfirmed
+	a = sh.services.get(name).withDeployed(a, sh.leader.ViewAttributes(name, a, *sh.inputs.gateways))
 	a.Ports = slices.Clone(a.Ports)
 	for i, p := range a.Ports {
 		if a.Ports[i].Protocol = cmp.Or(p.Protocol, view.HTTP); i == 0 {
 			a.Ports[i].Protocol = a.Protocol
 		}
 	}
-	a.Failover, _ = ls.failover.attribute(name, ls.settings.policy(name))
-	ls.eval.SetAttributes(name, a)
-	ls.eval.SetActivators(name, ls.leader.Activators(name, ls.gateways))
+	a.Failover, _ = sh.failover.attribute(name, sh.inputs.policy(name))
+	sh.eval.SetAttributes(name, a)
+	sh.eval.SetActivators(name, sh.leader.Activators(name, *sh.inputs.gateways))
+	sh.summarize(name)
+}
+
+// contractFor returns a service's effective health contract, as it applies to the instances from one source.
+func (sh *shard) contractFor(name string, source registry.Source) eligibility.Contract {
+	if s := sh.services[name]; s != nil {
+		return evaluate.ContractFor(s.contract, source)
+	}
+	return evaluate.ContractFor(sh.inputs.adjust(name, sh.inputs.baseContract(name), false), source)
+}
+
+// protocol returns the protocol of a service that is not deployed. A policy that has the default, HTTP,
+// leaves the choice to the service's sources.
+func (sh *shard) protocol(name string) view.Protocol {
+	return cmp.Or(sh.inputs.policy(name).DeclaredProtocol(), sh.services.get(name).declared.Protocol, view.HTTP)
 }
 
 // SourceSettings are what the sources of a service's instances declare. Its policy can override them.
@@ -93,18 +118,11 @@ type SourceSettings struct {
 	FollowReadiness bool
 }
 
-// SourceSettings returns the settings that a service's sources declare. The result is zero if this replica
-// is not the leader.
-func (e *Engine) SourceSettings(service string) (s SourceSettings) {
-	e.withLeaderState(func(t *leaderState) { s = t.services.get(service).declared })
-	return s
-}
-
 // sourceSettings returns what a service's running instances declare or, if there are none, what the last
 // ones did. If their protocols differ, every leader chooses the first in alphabetical order.
-func (m serviceMap) sourceSettings(name string, reg *registry.Registry) (s SourceSettings) {
+func (sh *shard) sourceSettings(name string) (s SourceSettings) {
 	anyRunning := false
-	for x := range reg.InService(name) {
+	for x := range sh.eval.Health(name).Records {
 		if x.Gone || x.Terminating {
 			continue
 		}
@@ -114,133 +132,93 @@ func (m serviceMap) sourceSettings(name string, reg *registry.Registry) (s Sourc
 		s.FollowReadiness = s.FollowReadiness || x.FollowReadiness
 	}
 	if !anyRunning {
-		return m.get(name).declared
+		return sh.services.get(name).declared
 	}
 	return s
 }
 
 // checkSources withdraws the addresses that unreadable sources may have reassigned, and tells clients
 // which services are affected.
-func (ls *leaderState) checkSources() {
-	unconfirmed := ls.inventory.DistrustClosedPorts()
-	for name, s := range ls.services {
+func (sh *shard) checkSources() {
+	unconfirmed := sh.inventory.DistrustClosedPorts()
+	for name, s := range sh.services {
 		if s.unconfirmed != unconfirmed[name] {
 			s.unconfirmed = unconfirmed[name]
-			ls.applyAttributes(name)
+			sh.applyAttributes(name)
 		}
 	}
 }
 
 // reconfigure applies changed settings to a service and its instances.
-func (ls *leaderState) reconfigure(name string) {
-	ls.applySettings(name)
-	for _, x := range ls.reg.ByService(name) {
-		ls.signals.track(x)
-		ls.inventory.Invalidate(x) // self-reports depend on the contract
+func (sh *shard) reconfigure(name string) {
+	sh.applySettings(name)
+	for x := range sh.eval.Health(name).Records {
+		signalRouter{sh}.track(x)
+		sh.inventory.ApplyContract(x)
 	}
 }
 
-// syncRoutes passes the leader's current epoch, gateways and routes on to the code that builds views.
-func (ls *leaderState) syncRoutes() {
-	if e := ls.leader.Epoch(); e != ls.eval.Epoch {
-		ls.engine.cfg.Publisher.BeginTerm(e)
-		for _, v := range ls.eval.SetEpoch(e) {
-			ls.engine.cfg.Publisher.Publish(v, viewdiff.Adds)
-		}
-	}
-	ls.revocations.sync(ls.eval)
-	ls.eval.SetZoneLimits(zoneLimits(ls.engine.cfg.Federation))
-	ls.failover.sync()
-	gateways := ls.leader.GatewayListeners()
-	changes := ls.leader.TakeRouteChanges(ls.publisher.routesSequence == 0 || !gateways.Equal(ls.gateways))
-	ls.publisher.routesSequence, ls.gateways = changes.Sequence, gateways
+// applyRoutes passes the changes in the routes of the shard's services on to the code that builds views.
+func (sh *shard) applyRoutes(changes routing.Changes) {
 	for _, r := range changes.Routes {
-		ls.applyRoute(r)
+		sh.applyRoute(r)
 	}
 	unrouted := changes.Unrouted
 	if changes.Full {
-		others := maps.Clone(ls.services)
+		others := maps.Clone(sh.services)
 		for _, r := range changes.Routes {
 			delete(others, r.Service)
 		}
 		unrouted = slices.Collect(maps.Keys(others))
 	}
 	for _, name := range unrouted {
-		if s := ls.services[name]; s != nil {
+		if s := sh.services[name]; s != nil {
 			s.route, s.routed = routing.Route{}, false
-			if ls.failover.services[name] || s.sources.External() { // its exposure or the gateways may have changed
-				ls.applyAttributes(name)
+			if sh.failover.services[name] || s.sources.External() { // its exposure or the gateways may have changed
+				sh.applyAttributes(name)
 			}
 			if s.sources.External() {
-				ls.services.updateViewRoute(ls.eval, name)
+				sh.services.updateViewRoute(sh.eval, name)
 			}
-			ls.forgetIfUnused(name)
+			sh.summarize(name)
+			sh.forgetIfUnused(name)
 		}
 	}
 }
 
 // applyRoute passes on a service's route, and the settings that are published with it.
-func (ls *leaderState) applyRoute(r routing.Route) {
-	if ls.services[r.Service] == nil {
-		ls.applySettings(r.Service)
-	}
-	ls.applyAttributes(r.Service)
-	ls.eval.SetAwaitingReplacements(r.Service, ls.leader.HasInstancesOnExcludedHosts(r.Service))
-	s := ls.services[r.Service]
+func (sh *shard) applyRoute(r routing.Route) {
+	sh.ensureService(r.Service)
+	sh.applyAttributes(r.Service)
+	sh.eval.SetAwaitingReplacements(r.Service, sh.leader.HasInstancesOnExcludedHosts(r.Service))
+	s := sh.services[r.Service]
 	if old := s.route; s.routed && routing.SameRouting(old, r) && slices.Equal(old.Revoked, r.Revoked) {
 		return
 	}
 	s.route, s.routed, s.routePending = r, true, true
-	if ls.services.updateViewRoute(ls.eval, r.Service); s.sources.External() {
-		ls.applyAttributes(r.Service) // they list the protocols of the routed revisions
+	if sh.services.updateViewRoute(sh.eval, r.Service); s.sources.External() {
+		sh.applyAttributes(r.Service) // they list the protocols of the routed revisions
 	}
-	ls.inventory.ApplyRoute(r)
-}
-
-// revocationFeed follows the list of revoked identities.
-type revocationFeed struct {
-	read    func() ([]string, <-chan struct{}) // see Config.Revocations
-	changed <-chan struct{}                    // nil until the first read
-}
-
-// sync passes the revoked identities to the code that builds views, if they have changed.
-func (f *revocationFeed) sync(eval *evaluate.Evaluator) {
-	if f.read == nil {
-		return
-	}
-	if f.changed != nil {
-		select {
-		case <-f.changed:
-		default:
-			return
-		}
-	}
-	var revoked []string
-	revoked, f.changed = f.read()
-	eval.SetRevoked(revoked)
+	sh.inventory.ApplyRoute(r)
+	sh.summarize(r.Service)
 }
 
 // forgetIfUnused drops a service that has neither a route nor an instance. Instances can outlive the
 // route, and some services never have one. An exposed service keeps its empty view for gateways,
 // and one that fails over keeps it for all clients.
-func (ls *leaderState) forgetIfUnused(name string) {
-	if !ls.services[name].routed && ls.reg.CountInService(name) == 0 && !ls.leader.IsExposed(name) && !ls.failover.services[name] {
-		ls.eval.RemoveService(name)
-		if ls.tombstones[name].publishedIn != ls.eval.Epoch {
-			ls.engine.cfg.Publisher.Forget(name)
+func (sh *shard) forgetIfUnused(name string) {
+	if !sh.services[name].routed && sh.eval.Health(name).Len() == 0 && !sh.leader.IsExposed(name) && !sh.failover.services[name] {
+		sh.eval.RemoveService(name)
+		if sh.tombstones[name].publishedIn != sh.eval.Epoch {
+			sh.engine.cfg.Publisher.Forget(name)
 		}
-		delete(ls.services, name)
-		ls.alerts.dropServiceAlerts(name)
-		ls.publisher.pending.Done(name)
-		ls.latency.forget(name)
-		ls.calls.Forget(name)
-		ls.guards.setZones(name, nil)
+		delete(sh.services, name)
+		sh.summaries.handles.Delete(name)
+		sh.directory.Set(name, nil)
+		sh.alerts.dropServiceAlerts(name)
+		sh.publisher.pending.Done(name)
+		sh.latency.forget(name)
+		sh.calls.Forget(name)
+		sh.guards.setZones(name, nil)
 	}
-}
-
-// LastRequest returns when a client last reported a request to the service. It is zero if none has
-// since this replica became the leader.
-func (e *Engine) LastRequest(service string) (at time.Time) {
-	e.withLeaderState(func(t *leaderState) { at = t.services.get(service).lastRequest })
-	return at
 }

@@ -1,14 +1,9 @@
 package engine
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"log/slog"
-	"maps"
-	"reflect"
-	"slices"
-	"sync/atomic"
 
 	"github.com/fairlead-platform/fairlead/internal/base/authz"
 	"github.com/fairlead-platform/fairlead/internal/base/kind"
@@ -16,62 +11,39 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
 	"github.com/fairlead-platform/fairlead/internal/discovery/evaluate"
 	"github.com/fairlead-platform/fairlead/internal/discovery/registry"
-	"github.com/fairlead-platform/fairlead/internal/discovery/scheduler"
 	"github.com/fairlead-platform/fairlead/internal/discovery/source"
 	"github.com/fairlead-platform/fairlead/internal/schema/policy"
 	"github.com/fairlead-platform/fairlead/internal/store"
-	"github.com/fairlead-platform/fairlead/view"
 )
 
-// settings holds the declared health contracts and policies, including those of services that have
-// no instances yet.
+// settings holds the declared health contracts and policies, including those of services that have no instances
+// yet. It is immutable.
 type settings struct {
 	contracts map[string]eligibility.Contract
 	policies  map[string]policy.Policy
-	declared  *atomic.Pointer[source.Declarations]
-	// redeclared has the services whose sources have changed since their views' routes were built.
-	redeclared map[string]bool
-	mode       authz.Mode      // for policies that list no callers
-	snapshot   *table.Snapshot // from which the settings were read; only the tick loop uses it
-
-	services serviceMap
-	probes   *scheduler.Scheduler
+	declared  *source.Declarations
+	mode      authz.Mode // for policies that list no callers
+	noProbers bool
 }
 
-// reloadSettings reads the health contracts and policies if they have changed. Only the tick loop may
-// call it, because it reads ls.settings without the lock.
-func (ls *leaderState) reloadSettings() {
-	old, s := ls.settings, ls.leader.Snapshot()
-	if !s.ChangedSince(old.snapshot, KindContract, policy.Kind, policy.KindSources, authz.KindMode) {
-		ls.settings.snapshot = s
-		return
+func loadSettings(snapshot *table.Snapshot, log *slog.Logger) *settings {
+	s := &settings{contracts: settingsOfKind(snapshot, KindContract, log), policies: settingsOfKind(snapshot, policy.Kind, log)}
+	s.mode, _, _ = LoadDefaultAccess(context.Background(), snapshot) // a snapshot cannot fail
+	s.declared = &source.Declarations{Sources: map[string]policy.Sources{}, Policies: s.policies, Unreadable: map[string]bool{}}
+	for r := range table.All(snapshot, policy.KindSources, "") {
+		s.declared.Sources[r.Name], s.declared.Unreadable[r.Name] = r.Value, r.Err != nil && !r.Value.Declared()
 	}
-	contracts, policies := settingsOfKind(s, KindContract, ls.log), settingsOfKind(s, policy.Kind, ls.log)
-	mode, _, _ := LoadDefaultAccess(context.Background(), s) // a snapshot cannot fail
-	ls.engine.callerRules.Store(&callerRules{mode, policies})
-	declared := &source.Declarations{Sources: map[string]policy.Sources{}, Policies: policies, Unreadable: map[string]bool{}}
-	for r := range table.All(s, policy.KindSources, "") {
-		declared.Sources[r.Name], declared.Unreadable[r.Name] = r.Value, r.Err != nil && !r.Value.Declared()
+	return s
+}
+
+// reload returns the settings in a snapshot. It returns s if they are as in the one from which s was read.
+func (s *settings) reload(snapshot, read *table.Snapshot, log *slog.Logger) *settings {
+	if !snapshot.ChangedSince(read, KindContract, policy.Kind, policy.KindSources, authz.KindMode) {
+		return s
 	}
-	ls.mu.Lock()
-	defer ls.mu.Unlock()
-	before := ls.settings.declared.Swap(declared)
-	for _, name := range slices.AppendSeq(slices.Collect(maps.Keys(before.Sources)), maps.Keys(declared.Sources)) {
-		if !reflect.DeepEqual(before.Sources[name], declared.Sources[name]) {
-			ls.settings.redeclared[name] = true
-		}
-	}
-	ls.settings.mode = mode
-	ls.settings.contracts, ls.settings.policies, ls.settings.snapshot = contracts, policies, s
-	ls.failover.setPolicies(policies)
-	for service := range ls.services {
-		if !reflect.DeepEqual(old.contracts[service], contracts[service]) ||
-			!reflect.DeepEqual(old.policies[service], policies[service]) {
-			ls.reconfigure(service)
-		} else if mode != old.mode {
-			ls.applyAttributes(service)
-		}
-	}
+	next := loadSettings(snapshot, log)
+	next.noProbers = s.noProbers
+	return next
 }
 
 // settingsOfKind returns every service's health contract or policy, by service.
@@ -105,22 +77,12 @@ func (s *settings) declaredSignals(service string, source registry.Source) eligi
 	return evaluate.ContractFor(s.baseContract(service), source).Profile
 }
 
-// effectiveContract returns a service's health contract, adjusted for its policy and the available probers.
-func (s *settings) effectiveContract(service string) eligibility.Contract {
-	return s.adjustContract(service, s.baseContract(service))
-}
-
-// contractFor returns the effective contract as it applies to the service's instances from one source.
-func (s *settings) contractFor(service string, source registry.Source) eligibility.Contract {
-	return evaluate.ContractFor(s.effectiveContract(service), source)
-}
-
-// adjustContract returns the contract with the slow start and readiness settings from the service's policy, and
-// with the availability of probers.
-func (s *settings) adjustContract(service string, c eligibility.Contract) eligibility.Contract {
+// adjust returns the contract with the slow start and readiness settings from the service's policy, and
+// with the availability of probers. followReadiness is what the service's sources declare.
+func (s *settings) adjust(service string, c eligibility.Contract, followReadiness bool) eligibility.Contract {
 	p := s.policy(service)
-	c.FollowReadiness = p.Readiness == policy.FollowReadiness || p.Readiness == "" && s.services.get(service).declared.FollowReadiness
-	c.NoProbers = !s.probes.HasProbers()
+	c.FollowReadiness = p.Readiness == policy.FollowReadiness || p.Readiness == "" && followReadiness
+	c.NoProbers = s.noProbers
 	if r := p.Ramp; r != nil {
 		c.Ramp, c.Steps = r.Seconds, nil
 		for _, x := range r.Steps {
@@ -133,20 +95,10 @@ func (s *settings) adjustContract(service string, c eligibility.Contract) eligib
 // Policy returns a service's current policy. leading is false unless this replica is the active
 // leader.
 func (e *Engine) Policy(service string) (out policy.Policy, leading bool) {
-	leading = e.withLeaderState(func(t *leaderState) { out = t.settings.policy(service) })
-	return out, leading
-}
-
-// protocol returns the protocol of a service that is not deployed. A policy that has the default, HTTP,
-// leaves the choice to the service's sources.
-func (s *settings) protocol(name string) view.Protocol {
-	return cmp.Or(s.policy(name).DeclaredProtocol(), s.services.get(name).declared.Protocol, view.HTTP)
-}
-
-// callerRules is an immutable copy of the settings that decide who may resolve each name.
-type callerRules struct {
-	mode     authz.Mode
-	policies map[string]policy.Policy
+	if t := e.currentLeaderState(); t != nil {
+		return t.inputs.Load().policy(service), true
+	}
+	return out, false
 }
 
 // LoadDefaultAccess reads the region's mode for services that list no callers. version is 0 if none is
@@ -160,20 +112,12 @@ func LoadDefaultAccess(ctx context.Context, st store.Getter) (mode authz.Mode, v
 }
 
 // AllowedCallers returns the list that a view with this name has or would have, whether or not the
-// service exists. loaded is false until this replica has been the leader. It takes no lock, so a view's
+// service exists. loaded is false until this replica has been the leader. It never waits, so a view's
 // consumer may call it.
 func (e *Engine) AllowedCallers(service string) (list []string, loaded bool) {
-	r := e.callerRules.Load()
+	r := e.settings.Load()
 	if r == nil {
 		return nil, false
 	}
 	return r.mode.Publish(r.policies[service].AllowedCallers), true
-}
-
-// recordGatewayUse records that a gateway sends requests to a service in report mode. Default deny
-// affects those requests if the service is cluster-local.
-func (r *ClientReceiver) recordGatewayUse(service string, list []string) {
-	if record := r.engine.cfg.OnUnlisted; record != nil && r.id.gateway != "" && authz.IsReporting(list) {
-		record(authz.Use{Service: service, Caller: r.identity.String(), Anonymous: true})
-	}
 }

@@ -37,16 +37,16 @@ const noOutcomesText = "no requests were reported: the service is idle, or its c
 // mismatches returns the health signals that are enabled but not received, or vice versa.
 // Missing request outcomes only set noOutcomes, because the service may just be idle.
 func (sr signalRouter) mismatches(service string) (out []SignalMismatch, noOutcomes bool) {
-	declared := sr.settings.baseContract(service).Profile
+	declared := sr.inputs.baseContract(service).Profile
 	for _, signal := range sr.ingest.DisabledSignals(service, unexpectedSignalWarningTicks).Without(declared).SignalNames() {
 		out = append(out, SignalMismatch{signal, undeclaredEvidenceText[signal]})
 	}
 	var missing eligibility.SignalSet
 	anyOutcomes := false // a source may have no share of the traffic
 	for kind, seen := range sr.eval.Health(service).ReceivedSignals() {
-		expected := sr.settings.declaredSignals(service, kind)
+		expected := sr.inputs.declaredSignals(service, kind)
 		if !sr.probes.EverHadProbers() { // probers are optional where another signal replaces them
-			expected = sr.settings.contractFor(service, kind).Profile
+			expected = sr.contractFor(service, kind).Profile
 		}
 		missing, anyOutcomes = missing.With(expected.Without(seen)), anyOutcomes || seen.Outcomes
 	}
@@ -63,7 +63,7 @@ func (sr signalRouter) mismatches(service string) (out []SignalMismatch, noOutco
 // SignalMismatches returns the health signals, such as probes, that are enabled for a service but not
 // received, or vice versa.
 func (e *Engine) SignalMismatches(service string) (out []SignalMismatch) {
-	e.withLeaderState(func(t *leaderState) { out, _ = t.signals.mismatches(service) })
+	e.query(service, func(sh *shard) { out, _ = signalRouter{sh}.mismatches(service) })
 	return out
 }
 

@@ -63,7 +63,7 @@ func TestProfileMismatch_FindingsAndMetric(t *testing.T) {
 				caller := l.NewClientReceiver("caller/a")
 				for n := range 40 {
 					if c.called {
-						caller.Submit(uint64(n+1), []outcome.Observation{{Instance: "i1", OK: 3}, {Instance: "i2", OK: 3}})
+						caller.submit(uint64(n+1), []outcome.Observation{{Instance: "i1", OK: 3}, {Instance: "i2", OK: 3}})
 					}
 					time.Sleep(time.Second)
 				}

@@ -27,7 +27,7 @@ func (l *runningEngine) reportSlowInstance(n int) {
 				seen = append(seen, outcome.Observation{Instance: s.ID, OK: 10, Timing: &outcome.Timing{Latency: latency}})
 			}
 		}
-		r.Submit(l.sequence, seen)
+		r.submit(l.sequence, seen)
 	}
 	synctest.Wait()
 }
@@ -61,7 +61,7 @@ func TestSlowInstance_SurvivesLeaderChangeAndFollowsContract(t *testing.T) {
 		if got := l.alertReasons(t); got != "" {
 			t.Errorf("alerts are %q, want none", got)
 		}
-		l.inspect(func(ls *leaderState) {
+		l.inspect("s", func(ls *shard) {
 			if v := ls.eval.View("s"); !v.Slow.Disabled || !slices.Equal(v.FailureCodes.HTTP, []uint32{503}) {
 				t.Errorf("published %+v and %+v", v.Slow, v.FailureCodes)
 			}

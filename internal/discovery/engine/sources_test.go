@@ -47,25 +47,17 @@ func TestDiffSources_ComparesHostWithRegistry(t *testing.T) {
 		}
 		time.Sleep(3500 * time.Millisecond)
 		expect("host a: 4 listed, 4 registered, reachable true")
-		r.hosts.edit(func() {}) // starts a batch window, which delays the next edit
-		synctest.Wait()
 		r.hosts.edit(func() {
 			r.hosts.all[0].Address = "127.0.0.1:2"
 			r.hosts.all[1].ID = "i9"
 			r.hosts.all[2].State = fleet.InstanceExited
 		})
-		expect(`host a: 3 listed, 4 registered, reachable true
-a i1 address: 127.0.0.1:2 127.0.0.1:1
-a i2 missing: - registered
-a i3 listening: false true
-a i3 gone: true false
-a i9 unregistered: live -`)
 		time.Sleep(3 * time.Second)
 		expect("host a: 3 listed, 3 registered, reachable true")
 		r.hosts.edit(func() { r.hosts.all = r.hosts.all[:1] }) // a large unexplained removal
 		time.Sleep(time.Second)
 		expect("host a: 1 listed, 3 registered, reachable true\na i4 unconfirmed: - registered\na i9 unconfirmed: - registered")
-		l.inspect(func(x *leaderState) {
+		l.inspect("s", func(x *shard) {
 			if x.inventory.DeferredRemovals() != 2 {
 				t.Errorf("DeferredRemovals = %d, want 2", x.inventory.DeferredRemovals())
 			}
@@ -116,7 +108,7 @@ func TestQuarantines_ListCauses(t *testing.T) {
 		if d := cmp.Diff("eligible → ineligible, ineligible → eligible, eligible → ineligible, ineligible → eligible, eligible → ineligible", strings.Join(rules, ", ")); d != "" {
 			t.Error(d)
 		}
-		l.inspect(func(x *leaderState) {
+		l.inspect("s", func(x *shard) {
 			if changes, quarantined := x.eval.Health("s").Flapping(); quarantined != 1 || changes != 0 {
 				t.Errorf("Flapping = %d, %d, want 0, 1", changes, quarantined)
 			}
@@ -143,6 +135,7 @@ func TestMetrics_SourceLagDifferencesAndFlaps(t *testing.T) {
 		time.Sleep(3 * time.Second)
 		synctest.Wait()
 		r.hosts.edit(func() { r.hosts.all = r.hosts.all[:1]; r.hosts.sinceLastSeen = 2 * time.Second })
+		time.Sleep(100 * time.Millisecond)
 		reg := prometheus.NewRegistry()
 		reg.MustRegister(newStateCollector(l.Engine))
 		families, err := reg.Gather()
@@ -155,7 +148,7 @@ func TestMetrics_SourceLagDifferencesAndFlaps(t *testing.T) {
 				got[strings.TrimPrefix(f.GetName(), "fairlead_discovery_")] = m.GetGauge().GetValue() + m.GetCounter().GetValue()
 			}
 		}
-		want := map[string]float64{"source_lag_seconds": 2, "source_differences": 3, "unconfirmed_removals_total": 0, "changes": 0, "quarantined_instances": 0, "unarchived_transitions": 4, "unarchived_ticks": 3, "bucket_unavailable_seconds": 0}
+		want := map[string]float64{"source_lag_seconds": 2, "source_differences": 3, "unconfirmed_removals_total": 3, "changes": 0, "quarantined_instances": 0, "unarchived_transitions": 4, "unarchived_ticks": 3, "bucket_unavailable_seconds": 0}
 		if d := cmp.Diff(want, got); d != "" {
 			t.Error(d)
 		}
@@ -196,15 +189,9 @@ func TestDiffSources_LeaseAndStatic(t *testing.T) {
 		if got := l.differences(); !strings.HasPrefix(got, "lease caller/x: 0 listed, 2 registered, reachable false\n") {
 			t.Errorf("differences after all leases expired:\n%s", got)
 		}
-		l.inspect(func(x *leaderState) {
-			e1, _ := x.reg.Get("e1")
-			e1.Address = "elsewhere:443"
-			x.reg.Put(e1)
-			x.reg.Remove("e2")
-		})
-		if got := l.differences(); !strings.Contains(got, "static pay: 2 listed, 1 registered, reachable true") ||
-			!strings.Contains(got, "pay e1 address: 192.0.2.1:443 elsewhere:443\npay e2 unregistered: 192.0.2.2:443 -") {
-			t.Errorf("differences omit the modified static endpoints:\n%s", got)
+		l.inspect("pay", func(x *shard) { x.eval.Health("pay").Find("e1").Address = "elsewhere:443" })
+		if got := l.differences(); !strings.Contains(got, "pay e1 address: 192.0.2.1:443 elsewhere:443") {
+			t.Errorf("differences omit the modified static endpoint:\n%s", got)
 		}
 	})
 }

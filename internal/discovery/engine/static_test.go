@@ -161,7 +161,7 @@ func TestStatic_BlackHoleIsEjectedWithin10Seconds(t *testing.T) {
 							}
 						}
 						steps++
-						receiver.Submit(steps, seen)
+						receiver.submit(steps, seen)
 					}
 				}
 				for range 300 {
@@ -208,7 +208,7 @@ func TestStatic_RecoversByRequestsWhileProbersAreUnreachable(t *testing.T) {
 		f.net.partition("p-a1", true)
 		gateway := f.leader.NewClientReceiver("gateway/1")
 		for n := range uint64(15) {
-			gateway.Submit(n+1, []outcome.Observation{{Instance: "vm0", Failed: 20}, {Instance: "vm1", OK: 20}, {Instance: "vm2", OK: 20}})
+			gateway.submit(n+1, []outcome.Observation{{Instance: "vm0", Failed: 20}, {Instance: "vm1", OK: 20}, {Instance: "vm2", OK: 20}})
 			f.advance(time.Second)
 		}
 		f.keepsServing(1, "10.0.0.1:80 10.0.0.2:80")
@@ -263,8 +263,9 @@ func TestStatic_ProbeFollowsTheAddress(t *testing.T) {
 			f.net.set("10.0.0.1:443", "drops") // any other address refuses
 			f.declareStatic("pay", policy.Endpoint{ID: "e1", Address: c.address})
 			f.advance(10 * time.Second)
-			f.leader.inspect(func(ls *leaderState) {
-				target := ls.probes.Target(ls.reg.ByService("pay")[0].ID)
+			numericID := f.leader.instances("pay")[0].NumericID
+			f.leader.inspect("pay", func(ls *shard) {
+				target := ls.probes.Target(numericID)
 				check := target.Check
 				got := fmt.Sprint(check.Type, " ", check.TLS, " ", append(strings.Fields(check.Headers["Host"]), check.HostNames...))
 				if got != c.want || target.Results[0].Result != eligibility.TimedOut {

@@ -3,9 +3,9 @@ package engine
 import (
 	"time"
 
+	"github.com/fairlead-platform/fairlead/internal/discovery/evaluate"
 	"github.com/fairlead-platform/fairlead/internal/discovery/registry"
 	"github.com/fairlead-platform/fairlead/internal/schema/routing"
-	"github.com/fairlead-platform/fairlead/internal/store"
 	"github.com/fairlead-platform/fairlead/internal/store/records"
 	"github.com/fairlead-platform/fairlead/view"
 )
@@ -30,18 +30,10 @@ type tombstone struct {
 
 type tombstones map[string]tombstone // by service
 
-func decodeTombstones(docs []store.Document) tombstones {
-	all := tombstones{}
-	for _, d := range docs {
-		all[d.Name], _ = KindTombstone.Decode(d.Body) // a corrupt one has no incarnation, and so is removed
-	}
-	return all
-}
-
-func (ls *leaderState) stageTombstone(name string, deleted bool) tombstone {
-	t := tombstone{Since: ls.engine.cfg.Now(), Incarnation: ls.eval.Epoch.Incarnation, Deleted: deleted}
-	ls.tombstones[name] = t
-	ls.records.StageWrite(records.Replacement(KindTombstone, name, t))
+func (sh *shard) stageTombstone(name string, deleted bool) tombstone {
+	t := tombstone{Since: sh.engine.cfg.Now(), Incarnation: sh.eval.Epoch.Incarnation, Deleted: deleted}
+	sh.tombstones[name] = t
+	sh.records.StageWrite(records.Replacement(KindTombstone, name, t))
 	return t
 }
 
@@ -51,69 +43,67 @@ func removedBySource(x registry.Instance) bool {
 }
 
 // allRemoved reports whether a service has instances, all of which were removed on purpose.
-func allRemoved(reg *registry.Registry, name string) bool {
-	for x := range reg.InService(name) {
+func allRemoved(h evaluate.ServiceHealth) bool {
+	for x := range h.Records {
 		if !removedBySource(*x) {
 			return false
 		}
 	}
-	return reg.CountInService(name) > 0
+	return h.Len() > 0
 }
 
-// stageInstance stages an instance of the registry for storage. The removal of a service's last instance is
+// stageInstance stages an instance for storage. The removal of a service's last instance is
 // stored no earlier than its tombstone, because the next leader could not tell that the service had ended.
-func (ls *leaderState) stageInstance(x registry.Instance) {
-	if removedBySource(x) && ls.tombstones[x.Service].Incarnation != ls.eval.Epoch.Incarnation && allRemoved(ls.reg, x.Service) {
-		ls.stageTombstone(x.Service, false)
+func (sh *shard) stageInstance(x registry.Instance) {
+	if removedBySource(x) && sh.tombstones[x.Service].Incarnation != sh.eval.Epoch.Incarnation && allRemoved(sh.eval.Health(x.Service)) {
+		sh.stageTombstone(x.Service, false)
 	}
-	ls.records.StageInstance(x)
+	sh.records.StageInstance(x)
 }
 
 // trackTombstone creates or removes a service's tombstone after its view has been published.
-func (ls *leaderState) trackTombstone(name string, v *view.Service) {
-	t, exists := ls.tombstones[name]
+func (sh *shard) trackTombstone(name string, v *view.Service) {
+	t, exists := sh.tombstones[name]
 	switch {
 	case (v.Empty || v.Deleted) && len(v.Endpoints) == 0:
 		if t.Incarnation != v.Epoch.Incarnation || t.Deleted != v.Deleted {
-			t = ls.stageTombstone(name, v.Deleted)
-			ls.records.Queue(nil) // a deployment's records are about to be deleted
+			t = sh.stageTombstone(name, v.Deleted)
+			sh.records.Queue(nil) // a deployment's records are about to be deleted
 		}
 		t.publishedIn = v.Epoch
-		ls.tombstones[name] = t
-	case exists && !allRemoved(ls.reg, name):
-		delete(ls.tombstones, name)
-		ls.records.StageWrite(records.Removal(KindTombstone, name))
+		sh.tombstones[name] = t
+	case exists && !allRemoved(sh.eval.Health(name)):
+		delete(sh.tombstones, name)
+		sh.records.StageWrite(records.Removal(KindTombstone, name))
 	}
 }
 
 // sweepTombstones removes the tombstones that have expired or predate a restore, which can be discovered in
 // the middle of a term. It publishes the others, unless they have a view in this epoch.
-func (ls *leaderState) sweepTombstones() {
-	for name, t := range ls.tombstones {
+func (sh *shard) sweepTombstones() {
+	for name, t := range sh.tombstones {
 		switch {
-		case ls.eval.View(name) != nil:
-		case ls.engine.cfg.Now().Sub(t.Since) > tombstoneRetention, t.Incarnation != ls.eval.Epoch.Incarnation:
-			delete(ls.tombstones, name)
-			ls.records.StageWrite(records.Removal(KindTombstone, name))
-			ls.engine.cfg.Publisher.Forget(name)
-		case t.publishedIn != ls.eval.Epoch && ls.tickCount >= tombstoneDelay:
-			ls.publishTombstone(name, t)
+		case sh.eval.View(name) != nil:
+		case sh.engine.cfg.Now().Sub(t.Since) > tombstoneRetention, t.Incarnation != sh.eval.Epoch.Incarnation:
+			delete(sh.tombstones, name)
+			sh.records.StageWrite(records.Removal(KindTombstone, name))
+			sh.engine.cfg.Publisher.Forget(name)
+		case t.publishedIn != sh.eval.Epoch && sh.tickCount >= tombstoneDelay:
+			sh.publishTombstone(name, t)
 		}
 	}
 }
 
 // publishTombstone publishes a service's first view of this epoch, although it has no endpoints.
-func (ls *leaderState) publishTombstone(name string, t tombstone) {
-	if ls.services[name] == nil {
-		ls.applySettings(name)
-	}
-	if _, ok := ls.services[name].viewRoute(name); ok {
-		ls.services.updateViewRoute(ls.eval, name)
-	} else if !ls.leader.HasService(name) {
-		ls.eval.SetRoute(routing.Route{Service: name, Deleted: t.Deleted})
+func (sh *shard) publishTombstone(name string, t tombstone) {
+	sh.ensureService(name)
+	if _, ok := sh.services[name].viewRoute(name); ok {
+		sh.services.updateViewRoute(sh.eval, name)
+	} else if !sh.leader.HasService(name) {
+		sh.eval.SetRoute(routing.Route{Service: name, Deleted: t.Deleted})
 	}
 	// The sources' instances have been reported by now.
-	ls.services[name].awaitsSources = false
-	ls.eval.ConfirmRemoval(name)
-	ls.publisher.publishService(name, true)
+	sh.services[name].awaitsSources = false
+	sh.eval.ConfirmRemoval(name)
+	sh.publisher.publishService(name, true)
 }

@@ -5,15 +5,12 @@ import (
 	"slices"
 	"time"
 
-	"github.com/fairlead-platform/fairlead/internal/discovery/evidence"
-	"github.com/fairlead-platform/fairlead/internal/discovery/registry"
 	"github.com/fairlead-platform/fairlead/internal/schema/canary"
 	"github.com/fairlead-platform/fairlead/internal/schema/outcome"
 	"github.com/fairlead-platform/fairlead/internal/schema/routing"
 )
 
-// trafficWindowTicks is the period over which traffic is averaged. The statistics of a healthy instance
-// arrive up to ten seconds at a time, so a much shorter window would fluctuate.
+// trafficWindowTicks is the period over which traffic is averaged.
 const trafficWindowTicks = 30
 
 // Unattributed errors are reported once both thresholds are reached.
@@ -39,13 +36,6 @@ type RevisionTraffic struct {
 // HasUnattributedErrors reports whether clients that do not identify instances see a high error rate.
 func (t RevisionTraffic) HasUnattributedErrors() bool {
 	return t.UnattributedErrors >= max(minUnattributedErrorFraction*t.UnattributedRequests, float64(minUnattributedErrors)/trafficWindowTicks)
-}
-
-// Traffic returns the recent traffic of a service's revisions, sorted by revision. It omits idle
-// revisions, and returns nil if this replica is not the leader.
-func (e *Engine) Traffic(service string) (out []RevisionTraffic) {
-	e.withLeaderState(func(t *leaderState) { out = t.services.get(service).traffic.means(t.tickCount) })
-	return out
 }
 
 // trafficCounts sums a revision's requests over one or more ticks.
@@ -121,68 +111,54 @@ func (s serviceTraffic) means(ticks uint64) (out []RevisionTraffic) {
 	return out
 }
 
-// recordTraffic adds the instances' request statistics to their revisions, and ends the tick.
-func (m serviceMap) recordTraffic(tick evidence.Tick, reg *registry.Registry, earlierTicks uint64, now time.Time) {
-	for i := range tick.Instances {
-		row := &tick.Instances[i]
-		if row.Stats == nil {
+// maxTrafficRevisions limits the unrouted revisions that a relay can make the leader track for a service.
+const maxTrafficRevisions = 64
+
+// addRequests adds the requests in a report, which arrived at the given time, to their revisions.
+func (s *serviceState) addRequests(r *outcome.ServiceReport, relayed bool, at time.Time) {
+	for i := range r.Revisions {
+		x := &r.Revisions[i]
+		if s.lastRequest = at; len(s.traffic) >= maxTrafficRevisions && s.traffic[x.Revision] == nil && !s.hasRevision(x.Revision) {
 			continue
 		}
-		if x, known := reg.ByNumericID(row.Instance); known {
-			m.get(x.Service).traffic.add(x.Revision, trafficCounts{
-				requests: float64(row.Stats.Requests), errors: float64(row.Stats.Errors),
-				clientErrors: float64(row.Stats.ClientErrors), busySeconds: float64(row.Stats.BusyMicros) / 1e6,
-			}).latency[0].Add(row.Stats)
+		s.traffic.add(x.Revision, trafficCounts{
+			requests: float64(x.Requests), errors: float64(min(x.Errors, x.Requests)),
+			clientErrors: float64(x.ClientErrors), busySeconds: float64(x.BusyMicros) / 1e6,
+		}).latency[0].Add(&x.Stats)
+		if relayed {
+			s.analyze(x.Revision, canary.Relayed, canary.CountsOfStats(&x.Stats), false)
 		}
 	}
-	for _, s := range m {
-		s.traffic.endTick(earlierTicks)
-		if ticks := earlierTicks + 1; ticks%trafficSampleTicks == 0 {
-			s.sampleTraffic(ticks, now)
+	for i := range r.Groups {
+		if x := &r.Groups[i]; x.Group != "" {
+			s.analyze(x.Revision, canary.Group(x.Group), canary.CountsOfStats(&x.Stats), relayed)
 		}
 	}
 }
 
-// addLoads adds loads to their revisions' traffic, unless there are more than limit, and returns those
-// that it accepted. check returns the reason to discard a load, or "".
-func (ls *leaderState) addLoads(
-	from reporterID, group canary.Group, loads []outcome.Load, limit int, check func(*outcome.Load) outcome.DiscardReason,
-) []outcome.Load {
-	if len(loads) == 0 && from.gateway == "" {
-		return nil
+// addLoad is like addRequests for a load, which must name a revision of the service.
+func (s *serviceState) addLoad(l *outcome.Load, relayed bool, at time.Time) {
+	requests, errors := float64(l.OK)+float64(l.Failed), float64(l.Failed)
+	s.traffic.add(l.Revision, trafficCounts{
+		requests: requests, errors: errors, unattributedRequests: requests, unattributedErrors: errors,
+		busySeconds: float64(l.InFlight), // a client reports once per second
+		concurrency: l.Concurrency(),
+	})
+	if requests+l.Concurrency() > 0 {
+		s.lastRequest = at
 	}
-	if len(loads) > limit {
-		ls.ingest.CountDiscarded(outcome.TooLarge, len(loads))
-		return nil
+	if relayed {
+		s.analyze(l.Revision, canary.Relayed, canary.CountsOfLoad(l), false)
 	}
-	ls.mu.Lock()
-	defer ls.mu.Unlock()
-	accepted := make([]outcome.Load, 0, len(loads))
-	for i := range loads {
-		l := &loads[i]
-		s, reason := ls.services.get(l.Service), outcome.UnknownRevision
-		if s.hasRevision(l.Revision) {
-			reason = check(l)
-		}
-		if reason != "" {
-			ls.ingest.CountDiscarded(reason, 1)
-			continue
-		}
-		requests, errors := float64(l.OK)+float64(l.Failed), float64(l.Failed)
-		s.traffic.add(l.Revision, trafficCounts{
-			requests: requests, errors: errors, unattributedRequests: requests, unattributedErrors: errors,
-			busySeconds: float64(l.InFlight), // a client reports once per second
-			concurrency: l.Concurrency(),
-		})
-		if requests+l.Concurrency() > 0 {
-			s.lastRequest = time.Now()
-		}
-		s.recordRequests(l.Revision, group, canary.CountsOfLoad(l))
-		s.recordAvoided(l, ls.reg, ls.eval.Now())
-		accepted = append(accepted, *l)
+}
+
+// endTrafficTick ends the tick that follows the given number of this leader's ticks.
+func (s *serviceState) endTrafficTick(earlierTicks uint64, now time.Time) {
+	s.traffic.endTick(earlierTicks)
+	ticks := earlierTicks + 1
+	if s.meanTraffic = s.traffic.means(ticks); ticks%trafficSampleTicks == 0 {
+		s.sampleTraffic(ticks, now)
 	}
-	ls.concurrency.record(from, accepted, time.Now())
-	return accepted
 }
 
 // hasRevision reports whether clients may send requests to the revision.
@@ -192,8 +168,6 @@ func (s *serviceState) hasRevision(revision string) bool {
 }
 
 const (
-	// trafficSampleTicks equals the period for which statistics are batched, so that each sample has one
-	// batch of each healthy instance.
 	trafficSampleTicks = 10
 	trafficHistoryAge  = 30 * time.Minute
 )
@@ -216,25 +190,27 @@ type TrafficSample struct {
 // TrafficHistory returns the samples of the last 30 minutes that have requests, oldest first. It returns
 // nil if this replica is not the leader.
 func (e *Engine) TrafficHistory(service string) (out []TrafficSample) {
-	e.withLeaderState(func(t *leaderState) { out = slices.Clone(t.services.get(service).trafficHistory) })
+	e.query(service, func(sh *shard) { out = slices.Clone(sh.services.get(service).trafficHistory) })
 	return out
 }
 
 // RequestRates returns the requests to each service in the last 30 seconds. It returns nil if this replica
 // is not the leader.
 func (e *Engine) RequestRates() (out map[string]RequestRates) {
-	e.withLeaderState(func(t *leaderState) {
-		out = make(map[string]RequestRates, len(t.services))
-		for name, s := range t.services {
+	e.queryAll(func(sh *shard) {
+		if out == nil {
+			out = map[string]RequestRates{}
+		}
+		for name, s := range sh.services {
 			var counts trafficCounts
 			var latency outcome.Accumulator
 			for _, w := range s.traffic {
-				counts.add(w.sum(t.tickCount, trafficWindowTicks))
+				counts.add(w.sum(sh.tickCount, trafficWindowTicks))
 				for i := range w.latency {
 					latency.Add(new(w.latency[i].Stats()))
 				}
 			}
-			out[name] = requestRates(counts, &latency, max(min(t.tickCount, trafficWindowTicks), 1))
+			out[name] = requestRates(counts, &latency, max(min(sh.tickCount, trafficWindowTicks), 1))
 		}
 	})
 	return out

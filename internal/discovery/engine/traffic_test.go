@@ -21,10 +21,10 @@ func TestTraffic_LoadsAreCountedButEjectNothing(t *testing.T) {
 		load := outcome.Load{Service: "s", Revision: "s-00001", Failed: 100, InFlight: 3}
 		for n := range uint64(2 * trafficWindowTicks) {
 			for range 2 { // the second batch is a duplicate
-				direct.Submit(n+1, nil, load)
-				relay.Submit(outcome.MergedBatch{Sequence: n + 1, Reports: 1, Loads: []outcome.Load{load}})
+				direct.submit(n+1, nil, load)
+				relay.submit(n+1, "s", outcome.ServiceReport{Reports: 1, Loads: []outcome.Load{load}})
 			}
-			gateway.Submit(n+1, []outcome.Observation{{Instance: "i1", OK: 10, Timing: &outcome.Timing{BusyMicros: 500_000, ClientErrors: 4}}})
+			gateway.submit(n+1, []outcome.Observation{{Instance: "i1", OK: 10, Timing: &outcome.Timing{BusyMicros: 500_000, ClientErrors: 4}}})
 			time.Sleep(time.Second)
 		}
 		synctest.Wait()
@@ -34,7 +34,7 @@ func TestTraffic_LoadsAreCountedButEjectNothing(t *testing.T) {
 		}
 		r.wantVerdicts(l, "i1 eligible serving, i2 eligible serving, i3 eligible serving")
 		time.Sleep(2 * trafficWindowTicks * time.Second)
-		l.inspect(func(x *leaderState) {
+		l.inspect("s", func(x *shard) {
 			if left := x.services["s"].traffic; len(left) > 0 {
 				t.Errorf("idle revisions are still tracked: %v", left)
 			}
@@ -52,18 +52,18 @@ func TestTraffic_DiscardsBadLoads(t *testing.T) {
 		r.setPolicy(p)
 		time.Sleep(3 * time.Second)
 		good := outcome.Load{Service: "s", Revision: "s-00001", OK: 1}
-		l.NewClientReceiver("agent/m/b").Submit(1, nil, good)
-		l.NewClientReceiver("agent/m/a").Submit(1, nil,
+		l.NewClientReceiver("agent/m/b").submit(1, nil, good)
+		l.NewClientReceiver("agent/m/a").submit(1, nil,
 			outcome.Load{Service: "other", Revision: "s-00001", OK: 1},
 			outcome.Load{Service: "s", Revision: "s-00009", OK: 1},
 			outcome.Load{Service: "s", Revision: "s-00001", InFlight: outcome.MaxCount + 1})
-		l.NewClientReceiver("agent/m/a").Submit(1, nil, make([]outcome.Load, outcome.MaxBatchInstances+1)...)
+		l.NewClientReceiver("agent/m/a").submit(1, nil, make([]outcome.Load, outcome.MaxBatchInstances+1)...)
 		time.Sleep(2 * time.Second)
 		synctest.Wait()
 		if got := append(l.Traffic("s"), l.Traffic("other")...); len(got) > 0 {
 			t.Errorf("traffic = %v, want none", got)
 		}
-		got := l.currentLeaderState().ingest.Counters().Discarded
+		got := l.currentLeaderState().counters.Discarded.Counts()
 		for reason, want := range map[outcome.DiscardReason]uint64{
 			outcome.NotAllowed: 1, outcome.UnknownRevision: 2, outcome.OutOfRange: 1, outcome.TooLarge: outcome.MaxBatchInstances + 1,
 		} {

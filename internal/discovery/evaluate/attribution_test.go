@@ -14,6 +14,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/discovery/evidence"
 	"github.com/fairlead-platform/fairlead/internal/discovery/registry"
 	"github.com/fairlead-platform/fairlead/internal/schema/outcome"
+	"github.com/fairlead-platform/fairlead/internal/schema/outcome/outcometest"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -25,7 +26,7 @@ type zonedCallers struct {
 }
 
 type zonedCaller struct {
-	*evidence.ClientStream
+	*outcome.Stream
 	from outcome.Caller
 	// targetZones each get one request per second.
 	targetZones []string
@@ -37,7 +38,7 @@ func newZonedCallers(p *pipeline, per int, zones ...string) *zonedCallers {
 	c := &zonedCallers{pipeline: p}
 	for _, zone := range zones {
 		for i := range per {
-			x := zonedCaller{evidence.NewClientStream(fmt.Sprint("caller/", zone, i)), outcome.Caller{Zone: zone, Revision: fmt.Sprint("shop-0000", i%2+1)}, []string{zone}}
+			x := zonedCaller{outcometest.NewStream(fmt.Sprint("caller/", zone, i)), outcome.Caller{Zone: zone, Revision: fmt.Sprint("shop-0000", i%2+1)}, []string{zone}}
 			if i%3 == 0 {
 				x.targetZones = zones
 			}
@@ -61,19 +62,19 @@ func (c *zonedCallers) call(n int, fails func(outcome.Caller, registry.Instance)
 			}
 		}
 		for r, caller := range c.callers {
-			b := evidence.Batch{Sequence: c.sequence, Caller: caller.from}
+			b := outcometest.Batch{Sequence: c.sequence, Caller: caller.from}
 			for _, zone := range caller.targetZones {
 				if len(in[zone]) == 0 {
 					continue
 				}
 				x := in[zone][(int(c.sequence)+r/3)%len(in[zone])]
-				row := outcome.InstanceCounts{Instance: x.NumericID, OK: 1}
+				row := outcometest.Counts{Instance: x.NumericID, OK: 1}
 				if fails(caller.from, x) {
 					row.OK, row.Failed = 0, 1
 				}
 				b.Instances = append(b.Instances, row)
 			}
-			c.ingest.AddOutcomes(caller.ClientStream, b)
+			c.relay.Add(caller.Stream, b)
 		}
 		c.tick()
 	}
@@ -159,13 +160,13 @@ func TestAttribution_RefusedZoneDoesNotEjectEarly(t *testing.T) {
 				if caller.from.Zone != zone {
 					continue
 				}
-				b := evidence.Batch{Sequence: c.sequence, Caller: caller.from}
-				x := p.reg.ByService("s")[(r+int(c.sequence))%12]
-				b.Instances = []outcome.InstanceCounts{{Instance: x.NumericID, OK: 1}}
+				b := outcometest.Batch{Sequence: c.sequence, Caller: caller.from}
+				x := p.records()[(r+int(c.sequence))%12]
+				b.Instances = []outcometest.Counts{{Instance: x.NumericID, OK: 1}}
 				if zone == "b" {
-					b.Instances[0] = outcome.InstanceCounts{Instance: x.NumericID, Failed: 1, Refused: 1}
+					b.Instances[0] = outcometest.Counts{Instance: x.NumericID, Failed: 1, Refused: 1}
 				}
-				c.ingest.AddOutcomes(caller.ClientStream, b)
+				c.relay.Add(caller.Stream, b)
 			}
 			if ejected := p.applyEarly(); len(ejected) != 0 {
 				t.Fatalf("unexpected early ejections: %+v", ejected)
@@ -189,9 +190,9 @@ func TestAttribution_ReplaysExactly(t *testing.T) {
 		again.history = append(again.history, again.Advance(tick)...)
 	}
 	attributed := 0
-	for _, row := range p.reg.ByService("s") {
-		live := p.instances.Get(row.NumericID).state
-		if d := cmp.Diff(live, again.instances.Get(row.NumericID).state); d != "" {
+	for _, row := range p.records() {
+		live := p.instances[row.NumericID].state
+		if d := cmp.Diff(live, again.instances[row.NumericID].state); d != "" {
 			t.Errorf("state (-live +replayed):\n%s", d)
 		}
 		if live.Outcomes.CallerFault != nil {
@@ -212,7 +213,7 @@ func roundTrip(t *testing.T, ticks []evidence.Tick) []evidence.Tick {
 	}
 	archive := evidence.NewArchive(b, "i")
 	for _, tick := range ticks {
-		archive.Add(tick, func([]uint32) []evidence.InstanceRef { return nil })
+		archive.Add(tick)
 		if archive.Status().PendingTicks == evidence.TicksPerFlush {
 			err = errors.Join(err, archive.Flush(t.Context()))
 		}

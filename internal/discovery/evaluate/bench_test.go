@@ -195,12 +195,7 @@ func BenchmarkRebuild(b *testing.B) {
 			k := evidence.NewArchive(store, "i")
 			for t := int64(1); t <= 600; t++ { // a healthy instance has one row per 10s
 				tick := newTick(t, n, 1+int(t%10), 10, 0)
-				if k.Add(tick, func(numericIDs []uint32) (refs []evidence.InstanceRef) {
-					for _, id := range numericIDs {
-						refs = append(refs, evidence.InstanceRef{NumericID: id, ID: fmt.Sprint(id)})
-					}
-					return refs
-				}) {
+				if k.Add(tick) {
 					if err := k.Flush(b.Context()); err != nil {
 						b.Fatal(err)
 					}

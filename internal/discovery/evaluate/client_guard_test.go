@@ -69,8 +69,8 @@ func TestMassEjection_StoppedByServerAndClientGuards(t *testing.T) {
 	}
 
 	for range 30 {
-		for _, x := range p.reg.ByService("s") {
-			p.ingest.AddSelfReport(x.NumericID, x.NumericID, eligibility.SelfReport{})
+		for _, x := range p.records() {
+			p.ingest.AddSelfReport(x.NumericID, eligibility.SelfReport{}, nil)
 		}
 		p.run(1, good)
 	}

@@ -3,36 +3,46 @@ package evaluate
 import (
 	"maps"
 	"slices"
+	"sync"
 
 	"github.com/fairlead-platform/fairlead/internal/schema/viewdiff"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
-// directory holds the view that lists the region's services; see [view.DirectoryName].
-type directory struct {
-	published *view.Service
-	counter   uint64 // of published
+// Directory builds the view that lists the region's services; see [view.DirectoryName]. The zero value is
+// empty. It is safe for concurrent use.
+type Directory struct {
+	mu        sync.Mutex
 	entries   map[string]view.DirectoryEntry
-	stale     map[string]bool // the services whose views have changed since
+	changed   bool
+	published *view.Service
 }
 
-// PublishDirectory returns a new version of the directory, or nil if it is unchanged. It lists the services
-// that have a view.
-func (e *Evaluator) PublishDirectory() *view.Service {
-	d := &e.directory
-	changed := d.published == nil
-	for name := range d.stale {
-		old, listed := d.entries[name]
-		if v := e.View(name); v == nil || v.Deleted {
-			delete(d.entries, name)
-			changed = changed || listed
-		} else {
-			d.entries[name] = directoryEntry(v)
-			changed = changed || !listed || !viewdiff.EqualDirectoryEntries(old, d.entries[name])
-		}
+// Set records a service's latest view, or nil if it has none.
+func (d *Directory) Set(name string, v *view.Service) {
+	var entry view.DirectoryEntry
+	if v != nil && !v.Deleted {
+		entry = directoryEntry(v)
 	}
-	if clear(d.stale); !changed && d.published.Epoch == e.Epoch {
-		return nil
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	if d.entries == nil {
+		d.entries = map[string]view.DirectoryEntry{}
+	}
+	d.changed = d.changed || !viewdiff.EqualDirectoryEntries(d.entries[name], entry)
+	if d.entries[name] = entry; entry.Name == "" {
+		delete(d.entries, name)
+	}
+}
+
+// Publish calls publish with a new version of the directory, unless it is unchanged. version is as in [Evaluator].
+func (d *Directory) Publish(version view.Version, epoch view.Epoch, publish func(*view.Service)) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	if d.published != nil {
+		if version.Counter = d.published.Version.Counter; !d.changed && d.published.Epoch == epoch {
+			return
+		}
 	}
 	v := &view.Service{Name: view.DirectoryName, Empty: true}
 	v.Callers = []string{"agent/*"} // relays and gateways are exempt
@@ -40,10 +50,10 @@ func (e *Evaluator) PublishDirectory() *view.Service {
 		v.Directory = append(v.Directory, d.entries[name])
 	}
 	viewdiff.StoreDigest(v, nil)
-	d.counter++
-	v.Version, v.Epoch = e.Version, e.Epoch
-	v.Version.Counter, d.published = d.counter, v
-	return v
+	version.Counter++
+	v.Version, v.Epoch = version, epoch
+	d.published, d.changed = v, false
+	publish(v)
 }
 
 func directoryEntry(v *view.Service) view.DirectoryEntry {

@@ -17,7 +17,7 @@ func TestAdvance_SkipsHealthyInstancesWithoutEvidence(t *testing.T) {
 		e.Advance(tick)
 		evaluated := 0
 		for h := range uint32(n) {
-			if e.instances.Get(h+1).state.EvaluatedAt == tick.Number {
+			if e.instances[h+1].state.EvaluatedAt == tick.Number {
 				evaluated++
 			}
 		}

@@ -7,15 +7,14 @@ import (
 	"pgregory.net/rapid"
 
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
-	"github.com/fairlead-platform/fairlead/internal/discovery/evidence"
-	"github.com/fairlead-platform/fairlead/internal/schema/outcome"
+	"github.com/fairlead-platform/fairlead/internal/schema/outcome/outcometest"
 	"github.com/fairlead-platform/fairlead/internal/schema/policy"
 )
 
 // refuseProbes reports a refused connection from both probers.
 func (p *pipeline) refuseProbes(h uint32) {
 	for prober := range uint32(2) {
-		p.ingest.AddProbes(prober+1, []evidence.ProbeResult{{Instance: h, Result: eligibility.Refused}})
+		p.probe(h, prober+1, eligibility.Refused)
 	}
 }
 
@@ -23,9 +22,9 @@ func TestApplyEarly_EjectsClosedPortMidTick(t *testing.T) {
 	p := newPipeline(4, "a")
 	p.run(60, good)
 	before := p.published(t)
-	x, slow := p.reg.ByService("s")[0], p.reg.ByService("s")[1]
+	x, slow := p.records()[0], p.records()[1]
 	p.refuseProbes(x.NumericID)
-	p.ingest.AddProbes(1, []evidence.ProbeResult{{Instance: slow.NumericID, Result: eligibility.Refused}})
+	p.probe(slow.NumericID, 1, eligibility.Refused)
 	ejected := p.applyEarly()
 	if len(ejected) != 1 || ejected[0].Instance != x.ID || ejected[0].Rule != eligibility.ProbeConnectionRefused || ejected[0].Tick != p.Now()+1 {
 		t.Fatalf("ejections = %+v, want only the closed port", ejected)
@@ -47,11 +46,11 @@ func TestApplyEarly_EjectsClosedPortMidTick(t *testing.T) {
 func TestApplyEarly_NeedsBothProbers(t *testing.T) {
 	p := newPipeline(4, "a")
 	p.run(60, good)
-	p.ingest.AddProbes(1, []evidence.ProbeResult{{Instance: 1, Result: eligibility.Refused}})
+	p.probe(1, 1, eligibility.Refused)
 	if ejected := p.applyEarly(); len(ejected) != 0 {
 		t.Errorf("ejections after one refusal = %+v, want none", ejected)
 	}
-	p.ingest.AddProbes(2, []evidence.ProbeResult{{Instance: 1, Result: eligibility.Refused}})
+	p.probe(1, 2, eligibility.Refused)
 	if ejected := p.applyEarly(); len(ejected) != 1 {
 		t.Errorf("ejections after two refusals = %+v, want one", ejected)
 	}
@@ -61,8 +60,8 @@ func TestApplyEarly_NeedsTwoReporters(t *testing.T) {
 	p := newPipeline(4, "a")
 	p.run(60, good)
 	report := func(name string) {
-		rows := []outcome.InstanceCounts{{Instance: 1, Failed: 1, Refused: 1}, {Instance: 2, OK: 5}, {Instance: 3, OK: 5}}
-		p.ingest.AddOutcomes(evidence.NewClientStream(name), evidence.Batch{Sequence: 1, Instances: rows})
+		rows := []outcometest.Counts{{Instance: 1, Failed: 1, Refused: 1}, {Instance: 2, OK: 5}, {Instance: 3, OK: 5}}
+		p.relay.Add(outcometest.NewStream(name), outcometest.Batch{Sequence: 1, Instances: rows})
 	}
 	report("gateway/x")
 	if ejected := p.applyEarly(); len(ejected) != 0 {
@@ -86,7 +85,7 @@ func TestApplyEarly_EqualsWholeTicks(t *testing.T) {
 		}
 		whole := New(p.Version, p.Epoch, 0)
 		whole.SetService("s", contract, policy.FractionGuard{})
-		for _, row := range p.reg.ByService("s") {
+		for _, row := range p.records() {
 			row.EverReady = false
 			whole.SetInstance(row, nil)
 		}
@@ -94,8 +93,8 @@ func TestApplyEarly_EqualsWholeTicks(t *testing.T) {
 		for _, tick := range p.ticks {
 			history = append(history, whole.Advance(tick)...)
 		}
-		for _, row := range p.reg.ByService("s") {
-			if d := cmp.Diff(p.instances.Get(row.NumericID).state, whole.instances.Get(row.NumericID).state); d != "" {
+		for _, row := range p.records() {
+			if d := cmp.Diff(p.instances[row.NumericID].state, whole.instances[row.NumericID].state); d != "" {
 				t.Fatal(d)
 			}
 		}

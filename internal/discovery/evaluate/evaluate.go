@@ -1,8 +1,8 @@
-// Package evaluate applies ticks of evidence to all instances and builds each service's view from the
-// resulting verdicts.
+// Package evaluate holds the table of instances. It applies ticks of evidence to them, and builds each
+// service's view from the resulting verdicts.
 //
 // Evaluation is incremental: a tick visits only instances that have new evidence or a timer due. The
-// package has no clock or I/O. The caller supplies ticks, commits the returned transitions and then
+// package has no clock or I/O. The caller supplies ticks, stores the returned transitions and
 // publishes the views.
 package evaluate
 
@@ -22,8 +22,8 @@ import (
 	"github.com/fairlead-platform/fairlead/view"
 )
 
-// Evaluator computes each instance's verdict and each service's view, one tick at a time. Its state
-// is in memory only; [Rebuild] restores it after a leader change.
+// Evaluator holds the instances of some services, and computes their verdicts and views, one tick at a time.
+// Its state is in memory only; [Rebuild] restores it after a leader change. It is not safe for concurrent use.
 type Evaluator struct {
 	Version view.Version // copied to each new view, which gets its own Counter
 	Epoch   view.Epoch   // details of the epoch numbered Version.Epoch
@@ -36,20 +36,22 @@ type Evaluator struct {
 	// MayHandOver reports whether the address of an instance that stops during an exclusive handover may
 	// stay in the view. If it is nil, none does.
 	MayHandOver func(registry.Instance) bool
+	// OnCondition, if set, is called when an instance's condition changes.
+	OnCondition func(*registry.Instance, Condition)
 
 	zoneLimits assemble.ZoneLimits
-	directory  directory
+	viewInputs []assemble.Instance // reused by Publish
 
-	instances       evidence.IDMap[instance]
-	services        map[string]*service // keyed by name
-	queue           map[int64][]uint32  // numeric IDs of the instances to evaluate, by tick
-	now             int64               // last evaluated tick
-	resumeTick      int64               // first tick after the last leader change or gap in the evidence
-	rebuildTick     int64               // first tick of the Rebuild in progress, or 0
-	viewCounter     uint64              // Counter of the latest view; shared by all services, so never reused
-	dirty           map[string]bool     // services whose view may have changed
-	lastTransitions int                 // number of transitions in the previous tick
-	revoked         []string            // revoked identities, as sorted ROLE/NAME
+	instances       map[uint32]*instance // by numeric ID
+	services        map[string]*service  // keyed by name
+	queue           map[int64][]uint32   // numeric IDs of the instances to evaluate, by tick
+	now             int64                // last evaluated tick
+	resumeTick      int64                // first tick after the last leader change or gap in the evidence
+	rebuildTick     int64                // first tick of the Rebuild in progress, or 0
+	viewCounter     uint64               // Counter of the latest view; shared by all services, so never reused
+	dirty           map[string]bool      // services whose view may have changed
+	lastTransitions int                  // number of transitions in the previous tick
+	revoked         []string             // revoked identities, as sorted ROLE/NAME
 }
 
 // instance is the evaluator's state for one registered instance.
@@ -58,7 +60,7 @@ type instance struct {
 	record     registry.Instance
 	sourceKind uint8        // index into sourceKinds
 	overridden bool         // ejected by an operator
-	stale      bool         // its element of service.viewInputs is out of date
+	condition  Condition    // as last reported
 	counted    healthCounts // its part of service.counts
 	state      eligibility.State
 	standing   eligibility.Standing // of state, as of the last call to service.invalidate
@@ -72,7 +74,7 @@ func New(version view.Version, epoch view.Epoch, lastTick int64) *Evaluator {
 	return &Evaluator{
 		Version: version, Epoch: epoch, now: lastTick,
 		services: map[string]*service{}, queue: map[int64][]uint32{}, dirty: map[string]bool{},
-		directory: directory{entries: map[string]view.DirectoryEntry{}, stale: map[string]bool{}},
+		instances: map[uint32]*instance{},
 	}
 }
 
@@ -112,7 +114,6 @@ func (e *Evaluator) SetService(name string, c eligibility.Contract, g policy.Fra
 	for _, x := range s.instances {
 		e.schedule(x.record.NumericID, x, e.now+1)
 	}
-	s.needsRebuild = true
 	e.dirty[name] = true
 }
 
@@ -120,7 +121,7 @@ func (e *Evaluator) SetService(name string, c eligibility.Contract, g policy.Fra
 // call, because an unknown route must not look like an intentionally empty service.
 func (e *Evaluator) SetRoute(r routing.Route) {
 	s := e.service(r.Service)
-	s.route, s.hasRoute, s.routeChanged, s.tags, s.shares = r, true, true, r.Tags(), r.Shares()
+	s.route, s.hasRoute, s.tags, s.shares = r, true, r.Tags(), r.Shares()
 	e.dirty[r.Service] = true
 }
 
@@ -133,7 +134,7 @@ func (e *Evaluator) PublishTogether(name string) {
 // so themselves. ports has the numbers by group, and then by port name.
 func (e *Evaluator) SetPorts(name string, ports map[string]map[string]int) {
 	if s := e.service(name); !reflect.DeepEqual(s.defaultPorts, ports) {
-		s.defaultPorts, s.needsRebuild, e.dirty[name] = ports, true, true
+		s.defaultPorts, e.dirty[name] = ports, true
 	}
 }
 
@@ -154,11 +155,10 @@ func (e *Evaluator) AllowedCallers(name string) []string {
 // RemoveService deletes a service with its instances and view.
 func (e *Evaluator) RemoveService(name string) {
 	for _, x := range e.Health(name).service.instances {
-		e.instances.Set(x.record.NumericID, nil)
+		delete(e.instances, x.record.NumericID)
 	}
 	delete(e.services, name)
 	delete(e.dirty, name)
-	e.directory.stale[name] = true
 }
 
 // service returns the state of the named service, creating it if needed.
@@ -173,23 +173,25 @@ func (e *Evaluator) service(name string) *service {
 	return s
 }
 
-// SetInstance adds or updates an instance. A new instance starts from savedState, if that is not nil.
+// SetInstance adds or updates an instance, whose service cannot change. If savedState is not nil, it replaces
+// the instance's state.
 func (e *Evaluator) SetInstance(inst registry.Instance, savedState *eligibility.State) {
-	x := e.instances.Get(inst.NumericID)
+	x := e.instances[inst.NumericID]
 	s := e.service(inst.Service)
 	if x == nil {
 		x = &instance{service: s, state: eligibility.State{RegisteredAt: e.now + 1, Ready: inst.EverReady}}
-		if savedState != nil {
-			x.state, x.overridden = *savedState, savedState.Rule == eligibility.OperatorEjected
-		}
-		e.instances.Set(inst.NumericID, x)
-		s.insert(x, inst.ID)
+		e.instances[inst.NumericID] = x
+		i, _ := s.search(inst.ID)
+		s.instances = slices.Insert(s.instances, i, x)
+	}
+	if savedState != nil {
+		x.state, x.overridden = *savedState, savedState.Rule == eligibility.OperatorEjected
 	}
 	inst.EverReady = inst.EverReady || x.state.Ready
-	// Thousands of instances share these few strings.
-	inst.Service, inst.Revision = s.name, unique.Make(inst.Revision).Value()
-	inst.Host, inst.Zone = unique.Make(inst.Host).Value(), unique.Make(inst.Zone).Value()
-	s.regrouped = s.regrouped || inst.Revision != x.record.Revision || inst.Zone != x.record.Zone
+	inst.Service, inst.Source = s.name, unique.Make(inst.Source).Value()
+	for _, text := range [...]*string{&inst.Revision, &inst.RevisionUID, &inst.Host, &inst.Zone, &inst.Scope} {
+		*text = unique.Make(*text).Value() // thousands of instances share these few strings
+	}
 	// A discovered instance that has left can still change, for example when its source is deleted.
 	hadLeft := inst.Source != registry.Host && (x.record.Gone && inst.Gone || x.record.Terminating && inst.Terminating)
 	s.removalConfirmed = s.removalConfirmed && hadLeft
@@ -203,16 +205,63 @@ func (e *Evaluator) instanceChanged(x *instance, dueTick int64) {
 	x.service.invalidate(x)
 	e.dirty[x.service.name] = true
 	e.schedule(x.record.NumericID, x, dueTick)
+	e.updateCondition(x)
 }
 
-// ApplyExit ejects an exited instance without waiting for the next tick. It returns false if the
-// instance is unknown, has not exited, or was already ejected ahead of that tick.
-func (e *Evaluator) ApplyExit(inst registry.Instance) (t Transition, ok bool) {
-	x := e.instances.Get(inst.NumericID)
-	if x == nil || !inst.Gone || x.state.Since > e.now {
+// Condition holds the facts about an instance that other components follow.
+type Condition struct {
+	InRotation    bool // by its verdict, and no operator overrides that
+	HealthUnknown bool // its verdict is unknown
+	Starting      bool
+	// EnoughTraffic means that it could be evaluated without probes. A static instance never can, because no
+	// source reports the loss of its machine.
+	EnoughTraffic bool
+	// KnownDown means that its source or its clients confirm that it cannot serve. That includes a static
+	// address that has never served, since nothing says that probers should reach it.
+	KnownDown bool
+}
+
+func (inst *instance) currentCondition(now int64) Condition {
+	r, s, p := &inst.record, &inst.state, inst.params()
+	return Condition{
+		InRotation: s.InRotation() && !inst.overridden, HealthUnknown: s.Verdict == eligibility.Unknown, Starting: s.Rule.IsStarting(),
+		EnoughTraffic: !p.Static && s.HasEnoughTraffic(p, now),
+		KnownDown:     r.Gone || r.Terminating || r.Expired || p.Static && !s.Ready || s.FailsWithoutProbers(p),
+	}
+}
+
+func (e *Evaluator) updateCondition(x *instance) {
+	if e.OnCondition == nil {
+		return
+	}
+	if c := x.currentCondition(e.now); c != x.condition {
+		x.condition = c
+		e.OnCondition(&x.record, c)
+	}
+}
+
+// Condition returns the condition of an instance, which must exist. OnCondition reports the changes from it.
+func (e *Evaluator) Condition(numericID uint32) Condition {
+	x := e.instances[numericID]
+	x.condition = x.currentCondition(e.now)
+	return x.condition
+}
+
+// Instance returns the record of an instance, or nil. It is read-only, and follows later changes.
+func (e *Evaluator) Instance(numericID uint32) *registry.Instance {
+	if x := e.instances[numericID]; x != nil {
+		return &x.record
+	}
+	return nil
+}
+
+// ApplyExit ejects an instance that is gone, without waiting for the next tick. It returns false if the instance
+// is unknown or not gone, if it has that verdict already, or if it was ejected ahead of that tick.
+func (e *Evaluator) ApplyExit(numericID uint32) (t Transition, ok bool) {
+	x := e.instances[numericID]
+	if x == nil || !x.record.Gone || x.state.Rule == eligibility.Exited || x.state.Since > e.now {
 		return Transition{}, false
 	}
-	e.SetInstance(inst, nil)
 	tick := max(e.now, x.state.Since+1) // the history holds one change per instance and tick
 	ch, _, due := x.state.Evaluate(x.params(), x.forcedEjection(), tick)
 	e.instanceChanged(x, due)
@@ -225,7 +274,7 @@ func (e *Evaluator) ApplyExit(inst registry.Instance) (t Transition, ok bool) {
 // After an ejection, the caller must include the same evidence in the next tick's data, so that a
 // replay sees it. It is not applied twice.
 func (e *Evaluator) EjectEarly(r evidence.InstanceEvidence) (t Transition, ejected bool) {
-	x := e.instances.Get(r.Instance)
+	x := e.instances[r.Instance]
 	if x == nil || x.state.EvaluatedAt > e.now || x.state.Verdict == eligibility.Ineligible || x.state.Rule == eligibility.Starting {
 		return t, false
 	}
@@ -244,32 +293,16 @@ func (e *Evaluator) MarkDirty(name string) { e.dirty[name] = true }
 
 // RemoveInstance deletes an instance.
 func (e *Evaluator) RemoveInstance(numericID uint32) {
-	x := e.instances.Get(numericID)
+	x := e.instances[numericID]
 	if x == nil {
 		return
 	}
-	e.instances.Set(numericID, nil)
+	delete(e.instances, numericID)
 	s := x.service
-	s.remove(x)
+	i, _ := s.search(x.record.ID)
+	s.instances = slices.Delete(s.instances, i, i+1)
+	s.setCounted(x, healthCounts{})
 	e.dirty[s.name] = true
-}
-
-// ProbeHints reports whether an instance is still starting, and whether it has enough traffic to be
-// evaluated without probes. A static one never has, because no source reports the loss of its machine.
-func (e *Evaluator) ProbeHints(numericID uint32) (starting, enoughTraffic bool) {
-	x := e.instances.Get(numericID)
-	if x == nil {
-		return false, false
-	}
-	return x.state.Rule.IsStarting(), !x.params().Static && x.state.HasEnoughTraffic(x.params(), e.now)
-}
-
-// FailsWithoutProbers reports whether an instance's source or its clients confirm that it cannot serve.
-// A static address that has never served counts too: nothing says that probers should reach it.
-func (e *Evaluator) FailsWithoutProbers(numericID uint32) bool {
-	x := e.instances.Get(numericID)
-	return x != nil && (x.record.Gone || x.record.Terminating || x.record.Expired || x.params().Static && !x.state.Ready ||
-		x.state.FailsWithoutProbers(x.params()))
 }
 
 // ConfirmRemoval records that an instance of the service is verified to be gone. If no endpoint is
@@ -279,18 +312,10 @@ func (e *Evaluator) ConfirmRemoval(serviceName string) {
 	e.service(serviceName).removalConfirmed = true
 }
 
-// ServiceOf returns the name of an instance's service, and whether the instance is known.
-func (e *Evaluator) ServiceOf(numericID uint32) (string, bool) {
-	if x := e.instances.Get(numericID); x != nil {
-		return x.service.name, true
-	}
-	return "", false
-}
-
 // SetOperatorEjected sets or clears an operator's override that keeps an instance out of rotation.
 // The next view withdraws the instance, and its verdict follows in the next tick.
 func (e *Evaluator) SetOperatorEjected(numericID uint32, ejected bool) {
-	if x := e.instances.Get(numericID); x != nil && x.overridden != ejected {
+	if x := e.instances[numericID]; x != nil && x.overridden != ejected {
 		x.overridden = ejected
 		e.instanceChanged(x, e.now+1)
 	}
@@ -306,14 +331,15 @@ func (e *Evaluator) schedule(numericID uint32, x *instance, tick int64) {
 	}
 }
 
-// Advance applies one tick's evidence and returns the resulting transitions. The caller must store
-// them before publishing views. A tick that was already applied is ignored.
+// Advance applies one tick's evidence and returns the resulting transitions. It ignores the evidence about
+// instances that it does not have, and a tick that was already applied.
 func (e *Evaluator) Advance(t evidence.Tick) (out []Transition) {
 	if t.Number <= e.now {
 		return nil
 	}
 	if t.NewLeader || t.Number > e.now+1 { // lost ticks must not make signals stale
 		e.resumeTick = t.Number
+		maps.DeleteFunc(e.queue, func(tick int64, _ []uint32) bool { return tick < t.Number })
 		for _, s := range e.services {
 			for _, params := range s.params {
 				params.LeaderSince = t.Number
@@ -327,7 +353,10 @@ func (e *Evaluator) Advance(t evidence.Tick) (out []Transition) {
 	defer func() { e.lastTransitions = len(out) }()
 	for i := range t.Instances {
 		h := t.Instances[i].Instance
-		if x := e.instances.Get(h); x != nil {
+		if x := e.instances[h]; x != nil {
+			if e.rebuildTick != 0 && x.state.HasNoEvidence() { // it may be newer than the start of the replay
+				x.state.RegisteredAt = max(x.state.RegisteredAt, t.Number)
+			}
 			if own := x.params(); own.LastTraffic != t.Number && own.Profile.Outcomes && len(t.Instances[i].Outcomes) > 0 {
 				for _, params := range x.service.params {
 					params.LastTraffic = t.Number
@@ -340,7 +369,7 @@ func (e *Evaluator) Advance(t evidence.Tick) (out []Transition) {
 	delete(e.queue, t.Number)
 	slices.Sort(numericIDs)
 	for _, h := range numericIDs {
-		x := e.instances.Get(h)
+		x := e.instances[h]
 		switch {
 		case x == nil || x.queuedTick != t.Number: // removed or rescheduled
 		case x.dueTick == t.Number: // not already evaluated above
@@ -380,7 +409,7 @@ func (e *Evaluator) evaluate(numericID uint32, x *instance, ev eligibility.Evide
 	if due <= e.now+scheduleHorizon {
 		e.schedule(numericID, x, max(due, e.now+1))
 	}
-	if !changed && x.state.Standing(x.params()) == x.standing {
+	if e.updateCondition(x); !changed && x.state.Standing(x.params()) == x.standing {
 		return out
 	}
 	ready := !wasReady && x.state.Ready

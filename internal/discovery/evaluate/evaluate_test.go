@@ -3,6 +3,7 @@ package evaluate
 import (
 	"fmt"
 	"slices"
+	"strings"
 	"testing"
 
 	"github.com/google/go-cmp/cmp"
@@ -12,15 +13,18 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/discovery/evidence"
 	"github.com/fairlead-platform/fairlead/internal/discovery/registry"
 	"github.com/fairlead-platform/fairlead/internal/schema/outcome"
+	"github.com/fairlead-platform/fairlead/internal/schema/outcome/outcometest"
 	"github.com/fairlead-platform/fairlead/internal/schema/policy"
 	"github.com/fairlead-platform/fairlead/internal/schema/routing"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
-// pipeline connects a registry, an ingest and an evaluator, as the leader does.
+// pipeline connects a relay, a collector and an evaluator, as the leader does.
 type pipeline struct {
-	reg    *registry.Registry
-	ingest *evidence.Collector
+	index   *registry.Index
+	relay   *outcometest.Relay
+	ingest  *evidence.Collector
+	probers [3]*eligibility.ProberHealth
 	*Evaluator
 	ticks   []evidence.Tick
 	history []Transition
@@ -34,7 +38,10 @@ var contract = func() eligibility.Contract {
 
 // newPipeline creates service s with n instances per zone, assigned to probers 1 and 2.
 func newPipeline(n int, zones ...string) *pipeline {
-	p := &pipeline{reg: registry.New(0), ingest: evidence.New(0, 5), Evaluator: New(view.Version{Incarnation: "i", Epoch: 1}, view.Epoch{Incarnation: "i", Number: 1}, 0)}
+	p := &pipeline{index: registry.NewIndex(1, nil), Evaluator: New(view.Version{Incarnation: "i", Epoch: 1}, view.Epoch{Incarnation: "i", Number: 1}, 0)}
+	p.probers[1], p.probers[2] = eligibility.NewProberHealth(5), eligibility.NewProberHealth(5)
+	p.ingest = evidence.New(0, &evidence.Counters{}, p.isSuspect)
+	p.relay = outcometest.NewRelay(&outcome.Discards{}, func(name string, r *outcome.ServiceReport) { p.ingest.AddOutcomes(name, r, func(uint32) {}) })
 	p.SetService("s", contract, policy.FractionGuard{})
 	p.SetRoute(routing.Route{Service: "s", Splits: []routing.Split{{Revision: "r", Percent: 100, Group: "r", Allowed: []string{"r"}}}})
 	for _, zone := range zones {
@@ -46,18 +53,46 @@ func newPipeline(n int, zones ...string) *pipeline {
 }
 
 func (p *pipeline) addInstance(row registry.Instance) registry.Instance {
-	row, _ = p.reg.Put(row)
+	row.NumericID = p.index.Claim(&row)
+	p.relay.SetInstance(row.NumericID, row.ID, row.Service)
 	p.SetInstance(row, nil)
 	p.ingest.SetInstance(evidence.Instance{
-		NumericID: row.NumericID, ID: row.ID, Service: row.Service, Profile: contract.Profile, Probers: []uint32{1, 2},
+		NumericID: row.NumericID, ID: row.ID, Service: row.Service, Profile: contract.Profile,
 		Latency: contract.Latency, Revision: row.Revision, Zone: row.Zone, RegisteredAt: p.State(row.NumericID).RegisteredAt,
 	})
 	return row
 }
 
+// records returns the instances of service s, sorted by ID.
+func (p *pipeline) records() (all []registry.Instance) {
+	for x := range p.Health("s").Records {
+		all = append(all, *x)
+	}
+	slices.SortFunc(all, func(a, b registry.Instance) int { return strings.Compare(a.ID, b.ID) })
+	return all
+}
+
+func (p *pipeline) isSuspect(prober uint32) bool { return p.probers[prober].Suspect(p.Now() + 1) }
+
+func (p *pipeline) probe(instance, prober uint32, r eligibility.ProbeResult) {
+	target := eligibility.TargetUnreachable
+	if r == eligibility.Good {
+		target = eligibility.TargetReached
+	} else if p.instances[instance].currentCondition(p.Now()).KnownDown {
+		target = eligibility.TargetDown
+	}
+	p.probers[prober].Observe(instance, target, p.Now()+1)
+	p.ingest.AddProbe(instance, prober, r)
+}
+
+func (p *pipeline) endTick() evidence.Tick {
+	p.relay.EndSecond()
+	return p.ingest.EndTick(func(string) {})
+}
+
 // tick ends, records and evaluates one tick.
 func (p *pipeline) tick() []Transition {
-	t := p.ingest.EndTick()
+	t := p.endTick()
 	p.ticks = append(p.ticks, t)
 	ts := p.Advance(t)
 	p.history = append(p.history, ts...)
@@ -66,15 +101,16 @@ func (p *pipeline) tick() []Transition {
 
 // probeAll reports one result per instance from each prober.
 func (p *pipeline) probeAll(r func(registry.Instance) eligibility.ProbeResult) {
-	for _, x := range p.reg.ByService("s") {
+	for _, x := range p.records() {
 		for prober := range uint32(2) {
-			p.ingest.AddProbes(prober+1, []evidence.ProbeResult{{Instance: x.NumericID, Result: r(x)}})
+			p.probe(x.NumericID, prober+1, r(x))
 		}
 	}
 }
 
 // applyEarly applies the current tick's hard failures and returns the ejections.
 func (p *pipeline) applyEarly() (ejected []Transition) {
+	p.relay.Flush()
 	p.ingest.EmitEarly(func(r evidence.InstanceEvidence) bool {
 		t, ok := p.EjectEarly(r)
 		if ok {
@@ -134,10 +170,8 @@ func TestProbes_ProberOutageDoesNotEject(t *testing.T) {
 			if n := p.Health("s").VerdictCounts()[view.Unknown]; n != 30 {
 				t.Errorf("%d unknown, want 30", n)
 			}
-			if x.then != nil {
-				if s := p.ingest.SuspectProbers(); len(s) != 2 {
-					t.Errorf("suspect probers: %v; want both", s)
-				}
+			if x.then != nil && !(p.isSuspect(1) && p.isSuspect(2)) {
+				t.Error("a prober is not suspect")
 			}
 		})
 	}
@@ -214,7 +248,7 @@ func TestPublish_HandedOverEndpointIsNotShownAsHealthy(t *testing.T) {
 	p.run(20, good)
 	before := p.published(t).Endpoints[0]
 	p.SetRoute(routing.Route{Service: "s", Splits: []routing.Split{{Revision: "r", Percent: 100, Group: "r", Allowed: []string{"r"}, Hold: true}}})
-	x, _ := p.reg.Get(before.ID)
+	x := *p.Health("s").Find(before.ID)
 	x.Gone = true
 	p.addInstance(x)
 	for range 2 {
@@ -252,31 +286,31 @@ func TestTransition_ReadyIsSetOnce(t *testing.T) {
 
 // feedRandomEvidence feeds random probe results, outcomes and self-reports to p.
 func feedRandomEvidence(t *rapid.T, p *pipeline) {
-	reporters := []*evidence.ClientStream{evidence.NewClientStream("x"), evidence.NewClientStream("y"), evidence.NewClientStream("z")}
-	rows := p.reg.ByService("s")
+	reporters := []*outcome.Stream{outcometest.NewStream("x"), outcometest.NewStream("y"), outcometest.NewStream("z")}
+	rows := p.records()
 	for i := range rapid.IntRange(1, 60).Draw(t, "seconds") {
 		for range rapid.IntRange(0, 4).Draw(t, "events") {
 			x := rows[rapid.IntRange(0, len(rows)-1).Draw(t, "instance")]
 			switch rapid.IntRange(0, 4).Draw(t, "class") {
 			case 0:
-				p.ingest.AddProbes(rapid.Uint32Range(1, 2).Draw(t, "prober"), []evidence.ProbeResult{{Instance: x.NumericID, Result: eligibility.ProbeResult(rapid.Uint8Range(0, 3).Draw(t, "result"))}})
+				p.probe(x.NumericID, rapid.Uint32Range(1, 2).Draw(t, "prober"), eligibility.ProbeResult(rapid.Uint8Range(0, 3).Draw(t, "result")))
 			case 1:
 				r := reporters[rapid.IntRange(0, 2).Draw(t, "reporter")]
 				failed := rapid.Uint32Range(0, 30).Draw(t, "failed")
-				row := outcome.InstanceCounts{Instance: x.NumericID, OK: rapid.Uint32Range(0, 30).Draw(t, "ok"), Failed: failed, Refused: rapid.Uint32Range(0, failed).Draw(t, "refused")}
-				p.ingest.AddOutcomes(r, evidence.Batch{
-					Sequence: uint64(i*10 + rapid.IntRange(1, 9).Draw(t, "number")), Instances: []outcome.InstanceCounts{row},
+				row := outcometest.Counts{Instance: x.NumericID, OK: rapid.Uint32Range(0, 30).Draw(t, "ok"), Failed: failed, Refused: rapid.Uint32Range(0, failed).Draw(t, "refused")}
+				p.relay.Add(r, outcometest.Batch{
+					Sequence: uint64(i*10 + rapid.IntRange(1, 9).Draw(t, "number")), Instances: []outcometest.Counts{row},
 					Caller: outcome.Caller{Zone: rapid.SampledFrom([]string{"", "a", "b"}).Draw(t, "zone"), Revision: rapid.SampledFrom([]string{"", "v1", "v2"}).Draw(t, "revision")},
 				})
 			case 3:
 				p.applyEarly()
 			case 4: // a hard failure, applied mid-tick
 				for prober := range uint32(2) {
-					p.ingest.AddProbes(prober+1, []evidence.ProbeResult{{Instance: x.NumericID, Result: eligibility.Refused}})
+					p.probe(x.NumericID, prober+1, eligibility.Refused)
 				}
 				p.applyEarly()
 			case 2:
-				p.ingest.AddSelfReport(x.NumericID, x.NumericID, eligibility.SelfReport{Ready: rapid.Bool().Draw(t, "ready")})
+				p.ingest.AddSelfReport(x.NumericID, eligibility.SelfReport{Ready: rapid.Bool().Draw(t, "ready")}, nil)
 			}
 		}
 		p.tick()
@@ -294,7 +328,7 @@ func TestRebuild_RestoresVerdicts(t *testing.T) {
 		}
 		rebuilt := New(p.Version, p.Epoch, 0)
 		rebuilt.SetService("s", contract, policy.FractionGuard{})
-		Rebuild(rebuilt, p.reg.ByService("s"), last, slices.Values(p.ticks))
+		Rebuild(rebuilt, p.records(), last, slices.Values(p.ticks))
 		for live := range p.Health("s").Statuses(true) {
 			for again := range rebuilt.Health("s").Statuses(true) {
 				if live.ID == again.ID && (live.Verdict != again.Verdict || live.Rule != again.Rule || live.Weight != again.Weight || live.Explanation.Reason != again.Explanation.Reason) {
@@ -310,7 +344,7 @@ func TestAdvance_IsDeterministic(t *testing.T) {
 		p := newPipeline(3, "a")
 		feedRandomEvidence(t, p)
 		other := New(p.Version, p.Epoch, 0)
-		rows := p.reg.ByService("s")
+		rows := p.records()
 		for i := range rows { // in reverse order
 			rows[len(rows)-1-i].EverReady = false
 			other.SetInstance(rows[len(rows)-1-i], nil)
@@ -320,7 +354,7 @@ func TestAdvance_IsDeterministic(t *testing.T) {
 			other.Advance(tick)
 		}
 		for _, row := range rows {
-			if d := cmp.Diff(p.instances.Get(row.NumericID).state, other.instances.Get(row.NumericID).state); d != "" {
+			if d := cmp.Diff(p.instances[row.NumericID].state, other.instances[row.NumericID].state); d != "" {
 				t.Fatal(d)
 			}
 		}

@@ -26,7 +26,11 @@ func TestLatency_ReplaysExactly(t *testing.T) {
 		for _, states := range []map[uint32]*eligibility.State{nil, saved} {
 			e := New(view.Version{}, view.Epoch{}, 0)
 			e.SetService("s", contract, s.services["s"].assembler.Policy)
-			Rebuild(e, s.reg.ByService("s"), states, slices.Values(ticks))
+			rows := s.records()
+			for i := range rows {
+				rows[i].EverReady = false
+			}
+			Rebuild(e, rows, states, slices.Values(ticks))
 			for id := range uint32(4) {
 				if d := cmp.Diff(s.State(id+1), e.State(id+1)); d != "" {
 					t.Fatalf("after %d s (-live +rebuilt):\n%s", s.elapsed, d)

@@ -5,14 +5,13 @@ import (
 	"math"
 	"math/rand/v2"
 	"slices"
-	"strconv"
 	"testing"
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
-	"github.com/fairlead-platform/fairlead/internal/discovery/evidence"
 	"github.com/fairlead-platform/fairlead/internal/discovery/registry"
 	"github.com/fairlead-platform/fairlead/internal/schema/outcome"
+	"github.com/fairlead-platform/fairlead/internal/schema/outcome/outcometest"
 )
 
 const (
@@ -35,13 +34,11 @@ type timedClient struct {
 	avoidFrom int
 }
 
-// latencySim drives the real collector and evaluator, and optionally a relay. All probes pass.
+// latencySim drives the real relay, collector and evaluator. All probes pass.
 type latencySim struct {
 	*pipeline
 	clients []timedClient
-	streams []*evidence.ClientStream
-	relay   *outcome.Merger
-	dedup   evidence.RelayDeduplicator
+	streams []*outcome.Stream
 	random  *rand.Rand
 	elapsed int
 }
@@ -49,13 +46,9 @@ type latencySim struct {
 func newLatencySim(seed int, p *pipeline, clients ...timedClient) *latencySim {
 	s := &latencySim{pipeline: p, clients: clients, random: rand.New(rand.NewPCG(uint64(seed), 1))}
 	for _, c := range clients {
-		s.streams = append(s.streams, evidence.NewClientStream(c.identity))
+		s.streams = append(s.streams, outcometest.NewStream(c.identity))
 	}
 	return s
-}
-
-func (s *latencySim) useRelay() {
-	s.relay = outcome.NewMerger(func(string) (string, bool) { return "s", true })
 }
 
 func (s *latencySim) advance(seconds int) {
@@ -65,25 +58,7 @@ func (s *latencySim) advance(seconds int) {
 		}
 		sequence := uint64(s.elapsed + 1)
 		for i, c := range s.clients {
-			rows := s.send(c)
-			if s.relay == nil {
-				s.ingest.AddOutcomes(s.streams[i], evidence.Batch{Sequence: sequence, Instances: rows})
-				continue
-			}
-			var seen []outcome.Observation
-			for _, r := range rows {
-				seen = append(seen, outcome.Observation{Instance: fmt.Sprint(r.Instance), OK: r.OK, Failed: r.Failed, Timing: r.Timing})
-			}
-			s.relay.Add(&s.streams[i].Stream, sequence, seen)
-		}
-		if s.relay != nil {
-			merged := s.relay.Flush()
-			b := evidence.MergedBatch{Sequence: sequence, Reports: uint32(merged.Reports)}
-			for _, x := range merged.Instances {
-				id, _ := strconv.Atoi(x.Instance)
-				b.Instances = append(b.Instances, evidence.MergedOutcomes{Instance: uint32(id), Outcomes: x.Outcomes, Stats: x.Stats, Samples: x.Samples})
-			}
-			s.ingest.AddMerged(&s.dedup, b)
+			s.relay.Add(s.streams[i], outcometest.Batch{Sequence: sequence, Instances: s.send(c)})
 		}
 		s.elapsed++
 		s.tick()
@@ -91,11 +66,11 @@ func (s *latencySim) advance(seconds int) {
 }
 
 // send returns a client's report of one second.
-func (s *latencySim) send(c timedClient) []outcome.InstanceCounts {
-	size := s.reg.Len()
+func (s *latencySim) send(c timedClient) []outcometest.Counts {
+	size := s.Health("s").Len()
 	cumulative, total := make([]float64, size), 0.0
 	for i := range cumulative {
-		x := s.instances.Get(uint32(i + 1))
+		x := s.instances[uint32(i+1)]
 		weight := float64(x.state.Weight) * float64(x.state.SlowStartWeight(x.params()))
 		if i == 0 && c.avoidance > 0 && s.elapsed >= c.avoidFrom {
 			weight = min(weight, 1e6*c.avoidance)
@@ -103,7 +78,7 @@ func (s *latencySim) send(c timedClient) []outcome.InstanceCounts {
 		total += weight
 		cumulative[i] = total
 	}
-	rows, timings := make([]outcome.InstanceCounts, size), make([]outcome.Recorder, size)
+	rows, timings := make([]outcometest.Counts, size), make([]outcome.Recorder, size)
 	for at := s.random.ExpFloat64() / c.rate; at < 1 && total > 0; at += s.random.ExpFloat64() / c.rate {
 		i, _ := slices.BinarySearch(cumulative, (1-s.random.Float64())*total)
 		rows[i].Instance = uint32(i + 1)
@@ -122,7 +97,7 @@ func (s *latencySim) send(c timedClient) []outcome.InstanceCounts {
 		t.BusyMicros, t.Latency = timings[i].Flush()
 		rows[i].Timing = t
 	}
-	return slices.DeleteFunc(rows, func(r outcome.InstanceCounts) bool { return r.Instance == 0 })
+	return slices.DeleteFunc(rows, func(r outcometest.Counts) bool { return r.Instance == 0 })
 }
 
 // first returns the second at which an instance first had the rule, or math.MaxInt.
@@ -232,9 +207,6 @@ func checkSlowDetection(t *testing.T, seeds int) {
 				p = newPipeline(1, c.zones...)
 			}
 			s := newLatencySim(seed, p, c.clients...)
-			if seed%2 == 1 {
-				s.useRelay()
-			}
 			for s.elapsed < onset+10*c.ejected && s.first(c.slow-1, eligibility.PersistentlySlow) == math.MaxInt {
 				s.advance(1)
 			}

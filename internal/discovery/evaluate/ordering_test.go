@@ -19,7 +19,7 @@ func TestPublish_OrdersUrgentAndDeferredChanges(t *testing.T) {
 		p.run(60, good)
 		current := p.Publish("s", true).View
 		rows := map[string]registry.Instance{}
-		for _, x := range p.reg.ByService("s") {
+		for _, x := range p.records() {
 			rows[x.ID] = x
 		}
 		added := []string{}                 // eligible but not yet published
@@ -62,17 +62,13 @@ func TestPublish_OrdersUrgentAndDeferredChanges(t *testing.T) {
 		}
 		put := func(x registry.Instance) {
 			rows[x.ID] = x
-			if x.Gone {
-				if _, evaluated := p.ApplyExit(x); evaluated {
-					p.reg.Put(x)
-					return
-				}
+			if x = p.addInstance(x); x.Gone {
+				p.ApplyExit(x.NumericID)
 			}
-			p.addInstance(x)
 		}
 		for step := range rapid.IntRange(1, 40).Draw(t, "steps") {
 			ids := []string{}
-			for _, x := range p.reg.ByService("s") {
+			for _, x := range p.records() {
 				if !rows[x.ID].Gone {
 					ids = append(ids, x.ID)
 				}

@@ -6,7 +6,6 @@ import (
 	"testing"
 
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
-	"github.com/fairlead-platform/fairlead/internal/discovery/evidence"
 )
 
 func TestOutliers_HistoryNamesReporters(t *testing.T) {
@@ -46,7 +45,8 @@ func TestOutliers_ProbesConfirmOneWorkload(t *testing.T) {
 	s := newSimulation(t.Name(), 4, simClient{"service/w", 80, failFirst(1, 1, 0)})
 	s.advance(21)
 	// One prober is not enough by itself while the other succeeds.
-	s.ingest.AddProbes(1, []evidence.ProbeResult{{Instance: 1, Result: eligibility.Failed}, {Instance: 1, Result: eligibility.Failed}})
+	s.probe(1, 1, eligibility.Failed)
+	s.probe(1, 1, eligibility.Failed)
 	s.advance(2)
 	if got := slices.Collect(s.Health("s").Statuses(true))[0].Rule; got != eligibility.FailingRequests {
 		t.Errorf("rule is %s", got)

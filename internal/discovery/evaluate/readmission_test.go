@@ -4,9 +4,8 @@ import (
 	"testing"
 
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
-	"github.com/fairlead-platform/fairlead/internal/discovery/evidence"
 	"github.com/fairlead-platform/fairlead/internal/discovery/registry"
-	"github.com/fairlead-platform/fairlead/internal/schema/outcome"
+	"github.com/fairlead-platform/fairlead/internal/schema/outcome/outcometest"
 )
 
 // startHalfOpen runs until the first of four instances, which always fails, begins its half-open test.
@@ -19,7 +18,7 @@ func startHalfOpen(t *testing.T) *simulation {
 
 func (s *simulation) awaitRule(t *testing.T, want eligibility.Rule, seconds int) {
 	t.Helper()
-	for state := &s.instances.Get(1).state; state.Rule != want; seconds-- {
+	for state := &s.instances[1].state; state.Rule != want; seconds-- {
 		if seconds == 0 {
 			t.Fatalf("rule is %s, want %s", state.Rule, want)
 		}
@@ -36,8 +35,8 @@ func TestReadmission_NeedsSuccessesUntilServiceIsIdle(t *testing.T) {
 	s := startHalfOpen(t)
 	s.clients[0].rate = 0
 	for range 20 {
-		peerOnly := []outcome.InstanceCounts{{Instance: 2, OK: 1}}
-		s.ingest.AddOutcomes(s.reporters[0], evidence.Batch{Sequence: uint64(s.elapsed + 1), Instances: peerOnly})
+		peerOnly := []outcometest.Counts{{Instance: 2, OK: 1}}
+		s.relay.Add(s.reporters[0], outcometest.Batch{Sequence: uint64(s.elapsed + 1), Instances: peerOnly})
 		s.advance(30)
 	}
 	s.awaitRule(t, eligibility.HalfOpen, 0)

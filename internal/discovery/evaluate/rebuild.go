@@ -1,6 +1,7 @@
 package evaluate
 
 import (
+	"cmp"
 	"iter"
 
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
@@ -18,17 +19,32 @@ const WarmupTicks = 20
 // arrives.
 func Rebuild(e *Evaluator, instances []registry.Instance, savedStates map[uint32]*eligibility.State, ticks iter.Seq[evidence.Tick]) {
 	for _, row := range instances {
-		e.SetInstance(row, savedStates[row.NumericID])
-		x := e.instances.Get(row.NumericID)
-		x.state.CatchUpSlowStart(x.params(), e.now)
+		e.Restore(row, savedStates[row.NumericID])
 	}
 	for t := range ticks {
-		if e.rebuildTick == 0 {
-			e.rebuildTick = t.Number
-		}
-		e.Advance(t)
+		e.ReplayTick(t)
 	}
+	e.EndReplay(e.now)
+}
+
+// Restore is the first step of [Rebuild] for one instance. It may be repeated during the replay, with a later state.
+func (e *Evaluator) Restore(inst registry.Instance, savedState *eligibility.State) {
+	e.SetInstance(inst, savedState)
+	if x := e.instances[inst.NumericID]; savedState != nil {
+		x.state.CatchUpSlowStart(x.params(), e.now)
+	}
+}
+
+// ReplayTick is the second step of [Rebuild] for one tick.
+func (e *Evaluator) ReplayTick(t evidence.Tick) {
+	e.rebuildTick = cmp.Or(e.rebuildTick, t.Number)
+	e.Advance(t)
+}
+
+// EndReplay ends a rebuild. If the ticks up to lastTick were lost, it advances without their evidence.
+func (e *Evaluator) EndReplay(lastTick int64) {
 	e.rebuildTick = 0
+	e.Advance(evidence.Tick{Number: lastTick})
 }
 
 // isWarmingUp reports whether a rebuild has too little evidence yet to update s.
@@ -53,7 +69,7 @@ func (e *Evaluator) Contracts() map[string]ServiceContract {
 
 // State returns an instance's state, or nil. It is read-only, and valid until e is next changed.
 func (e *Evaluator) State(numericID uint32) *eligibility.State {
-	if x := e.instances.Get(numericID); x != nil {
+	if x := e.instances[numericID]; x != nil {
 		return &x.state
 	}
 	return nil
@@ -62,7 +78,7 @@ func (e *Evaluator) State(numericID uint32) *eligibility.State {
 // PlanReplacement returns the transition that gives an instance a rebuilt state. ok is false if the
 // verdict and rule would not change. The instance must exist.
 func (e *Evaluator) PlanReplacement(numericID uint32, rebuilt *eligibility.State) (t Transition, ok bool) {
-	x := e.instances.Get(numericID)
+	x := e.instances[numericID]
 	old, s := &x.state, x.service
 	next, ok := old.Replacement(x.params(), *rebuilt, e.now)
 	if !ok {
@@ -77,7 +93,7 @@ func (e *Evaluator) PlanReplacement(numericID uint32, rebuilt *eligibility.State
 
 // Replace applies a transition that PlanReplacement has just returned.
 func (e *Evaluator) Replace(t Transition) {
-	x := e.instances.Get(t.NumericID)
+	x := e.instances[t.NumericID]
 	x.state = t.State
 	e.instanceChanged(x, e.now+1)
 }

@@ -2,7 +2,6 @@ package evaluate
 
 import (
 	"slices"
-	"strings"
 	"testing"
 
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
@@ -15,10 +14,10 @@ func TestPublish_RemovalReasonsAndAttributes(t *testing.T) {
 	p := newPipeline(10, "a")
 	p.run(60, good)
 	before := p.Publish("s", true).View
-	rows := p.reg.ByService("s")
-	slices.SortFunc(rows, func(a, b registry.Instance) int { return strings.Compare(a.ID, b.ID) })
+	rows := p.records()
 	rows[0].Gone, rows[1].Terminating = true, true
-	p.ApplyExit(rows[0])
+	p.SetInstance(rows[0], nil)
+	p.ApplyExit(rows[0].NumericID)
 	p.SetInstance(rows[1], nil)
 	p.SetOperatorEjected(rows[2].NumericID, true)
 	p.SetAttributes("s", view.Attributes{Protocol: view.GRPC, Labels: map[string]string{"a": "b"}})

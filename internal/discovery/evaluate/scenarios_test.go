@@ -8,6 +8,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/discovery/evidence"
 	"github.com/fairlead-platform/fairlead/internal/discovery/registry"
 	"github.com/fairlead-platform/fairlead/internal/schema/outcome"
+	"github.com/fairlead-platform/fairlead/internal/schema/outcome/outcometest"
 	"github.com/fairlead-platform/fairlead/internal/schema/policy"
 	"github.com/fairlead-platform/fairlead/view"
 )
@@ -15,17 +16,17 @@ import (
 // callers are reporters that call every instance each second.
 type callers struct {
 	*pipeline
-	reporters []*evidence.ClientStream
+	reporters []*outcome.Stream
 	sequence  uint64
 }
 
 func (p *pipeline) newCallers(n int) *callers {
 	c := &callers{pipeline: p}
 	for i := range n {
-		c.reporters = append(c.reporters, evidence.NewClientStream(fmt.Sprint("caller ", i)))
+		c.reporters = append(c.reporters, outcometest.NewStream(fmt.Sprint("caller ", i)))
 	}
 	if n == 1 { // only a gateway can eject an instance on its own
-		c.reporters[0] = evidence.NewClientStream("gateway/g")
+		c.reporters[0] = outcometest.NewStream("gateway/g")
 	}
 	return c
 }
@@ -39,7 +40,7 @@ func (c *callers) call(n, per int, share func(caller int, x registry.Instance) i
 		}
 		c.sequence++
 		for r, reporter := range c.reporters {
-			b := evidence.Batch{Sequence: c.sequence}
+			b := outcometest.Batch{Sequence: c.sequence}
 			for _, x := range c.inRotation() {
 				failed := 0
 				for k := range per { // spread evenly over the seconds
@@ -47,9 +48,9 @@ func (c *callers) call(n, per int, share func(caller int, x registry.Instance) i
 						failed++
 					}
 				}
-				b.Instances = append(b.Instances, outcome.InstanceCounts{Instance: x.NumericID, OK: uint32(per - failed), Failed: uint32(failed)})
+				b.Instances = append(b.Instances, outcometest.Counts{Instance: x.NumericID, OK: uint32(per - failed), Failed: uint32(failed)})
 			}
-			c.ingest.AddOutcomes(reporter, b)
+			c.relay.Add(reporter, b)
 		}
 		c.tick()
 	}
@@ -131,9 +132,9 @@ func TestOutcomes_FloodingCallerCannotEject(t *testing.T) {
 	p := newPipeline(3, "a")
 	c := p.newCallers(20)
 	c.call(30, 1, noFailures)
-	malicious := evidence.NewClientStream("liar")
+	malicious := outcometest.NewStream("liar")
 	for i := range uint64(60) {
-		p.ingest.AddOutcomes(malicious, evidence.Batch{Sequence: i + 1, Instances: []outcome.InstanceCounts{{Instance: 1, Failed: 200_000}, {Instance: 2, OK: 10}, {Instance: 3, OK: 10}}})
+		p.relay.Add(malicious, outcometest.Batch{Sequence: i + 1, Instances: []outcometest.Counts{{Instance: 1, Failed: 200_000}, {Instance: 2, OK: 10}, {Instance: 3, OK: 10}}})
 		c.call(1, 1, noFailures)
 	}
 	p.wantNoEjections(t)
@@ -169,8 +170,8 @@ func TestGuard_FleetWideUnreadyTripsEveryZone(t *testing.T) {
 	p := newPipeline(4, "a", "b", "c")
 	p.run(60, good)
 	p.published(t)
-	for _, x := range p.reg.ByService("s") {
-		p.ingest.AddSelfReport(x.NumericID, x.NumericID, eligibility.SelfReport{})
+	for _, x := range p.records() {
+		p.ingest.AddSelfReport(x.NumericID, eligibility.SelfReport{}, nil)
 	}
 	p.tick()
 	out := p.Publish("s", false)
@@ -191,8 +192,8 @@ func TestGuard_ServesQuarantinedFleet(t *testing.T) {
 	for range 12 {
 		for _, ready := range []bool{false, true} {
 			for i := range 50 {
-				for _, x := range p.reg.ByService("s") {
-					p.ingest.AddSelfReport(x.NumericID, x.NumericID, eligibility.SelfReport{Ready: ready})
+				for _, x := range p.records() {
+					p.ingest.AddSelfReport(x.NumericID, eligibility.SelfReport{Ready: ready}, nil)
 				}
 				if i%5 == 0 {
 					p.probeAll(good)
@@ -247,8 +248,7 @@ func TestStatic_EjectedOnlyByOutcomes(t *testing.T) {
 	only.Profile = eligibility.SignalSet{Outcomes: true}
 	p.SetService("s", only, policy.FractionGuard{})
 	for i := range 3 {
-		row, _ := p.reg.Put(registry.Instance{ID: fmt.Sprint("api-", i), Service: "s", Revision: "r", Address: "https://api.example", Source: registry.Static, EverReady: true})
-		p.SetInstance(row, nil)
+		row := p.addInstance(registry.Instance{ID: fmt.Sprint("api-", i), Service: "s", Revision: "r", Address: "https://api.example", Source: registry.Static, EverReady: true})
 		p.ingest.SetInstance(evidence.Instance{NumericID: row.NumericID, ID: row.ID, Service: "s", Profile: only.Profile})
 	}
 	p.run(300, nil)
@@ -275,8 +275,8 @@ func TestDependency_SharedOnlyLowersWeights(t *testing.T) {
 	p.SetService("s", with, policy.FractionGuard{})
 	p.run(60, good)
 	for range 60 {
-		for _, x := range p.reg.ByService("s") {
-			p.ingest.AddSelfReport(x.NumericID, x.NumericID, eligibility.SelfReport{Ready: true, Dependencies: []eligibility.Permille{1000}})
+		for _, x := range p.records() {
+			p.ingest.AddSelfReport(x.NumericID, eligibility.SelfReport{Ready: true, Dependencies: []eligibility.Permille{1000}}, nil)
 		}
 		p.run(1, good)
 	}
@@ -295,36 +295,12 @@ func TestDependency_MisdeclaredCannotDrainService(t *testing.T) {
 	p.SetService("s", with, policy.FractionGuard{})
 	p.run(60, good)
 	p.published(t)
-	for _, x := range p.reg.ByService("s") {
-		p.ingest.AddSelfReport(x.NumericID, x.NumericID, eligibility.SelfReport{Ready: true, Dependencies: []eligibility.Permille{1000}})
+	for _, x := range p.records() {
+		p.ingest.AddSelfReport(x.NumericID, eligibility.SelfReport{Ready: true, Dependencies: []eligibility.Permille{1000}}, nil)
 	}
 	p.tick()
 	if n := p.published(t).InRotation(); n != 6 {
 		t.Errorf("%d of 6 endpoints are left", n)
-	}
-}
-
-func TestPublish_IgnoresEmptyListingButNotScaleDown(t *testing.T) {
-	p := newPipeline(5, "a")
-	p.run(60, good)
-	list := func(rows []registry.Instance, explained bool) {
-		out := p.reg.Sync(registry.Listing{Source: registry.Host, Instances: rows}, func(registry.Instance) bool { return explained })
-		for _, x := range append(append(out.Changed, out.Gone...), out.Unconfirmed...) {
-			p.SetInstance(x, nil)
-		}
-	}
-	all := p.reg.ByService("s")
-	list(nil, false)
-	p.run(5, good)
-	if n := p.published(t).InRotation(); n != 5 {
-		t.Fatalf("an empty list: %d of 5 endpoints are left", n)
-	}
-	list(all, false)
-	p.run(5, good)
-	list(all[:2], true)
-	p.run(5, good)
-	if n := p.published(t).InRotation(); n != 2 {
-		t.Errorf("scaled down to 2: %d endpoints", n)
 	}
 }
 

@@ -25,12 +25,12 @@ func TestPublish_SharesWaitForTheirEndpoints(t *testing.T) {
 	p.addInstance(registry.Instance{ID: "z-new", Service: "s", Revision: "new", Zone: "a", Address: "127.0.0.1:2", Source: registry.Host, EverReady: true})
 	p.SetRoute(routing.Route{Service: "s", Splits: []routing.Split{split("r", 50), split("new", 50)}})
 	p.run(6, good)
-	exited := p.reg.ByService("s")[0]
+	exited := p.records()[0]
 	exited.Gone = true
-	if _, evaluated := p.ApplyExit(exited); !evaluated {
+	p.SetInstance(exited, nil)
+	if _, evaluated := p.ApplyExit(exited.NumericID); !evaluated {
 		t.Fatal("ApplyExit made no transition")
 	}
-	p.reg.Put(exited)
 	urgent := p.Publish("s", false)
 	if e, _ := urgent.View.Endpoint(exited.ID); e.InRotation() || !urgent.Deferred {
 		t.Fatalf("urgent view = %+v, want the exit applied and the rest deferred", urgent.View)

@@ -8,8 +8,8 @@ import (
 	"testing"
 
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
-	"github.com/fairlead-platform/fairlead/internal/discovery/evidence"
 	"github.com/fairlead-platform/fairlead/internal/schema/outcome"
+	"github.com/fairlead-platform/fairlead/internal/schema/outcome/outcometest"
 )
 
 // simClient sends requests to instances chosen at random by weight, and reports the outcomes.
@@ -24,7 +24,7 @@ type simClient struct {
 type simulation struct {
 	*pipeline
 	clients   []simClient
-	reporters []*evidence.ClientStream
+	reporters []*outcome.Stream
 	backlog   []float64 // the fraction of a request that each client has yet to send
 	random    *rand.Rand
 	size      int
@@ -47,7 +47,7 @@ func newSimulation(seed string, size int, clients ...simClient) *simulation {
 		ejected: map[int]int{}, degraded: map[int]bool{}, halfOpenStart: map[int]int{},
 	}
 	for _, c := range clients {
-		s.reporters = append(s.reporters, evidence.NewClientStream(c.identity))
+		s.reporters = append(s.reporters, outcometest.NewStream(c.identity))
 		s.backlog = append(s.backlog, s.random.Float64())
 	}
 	s.run(1, good)
@@ -61,7 +61,7 @@ func (s *simulation) advance(seconds int) {
 		}
 		cumulative, total := make([]int, s.size), 0
 		for i := range cumulative {
-			x := s.instances.Get(uint32(i + 1))
+			x := s.instances[uint32(i+1)]
 			total += int(x.state.Weight) * int(x.state.SlowStartWeight(x.params()))
 			cumulative[i] = total
 		}
@@ -69,7 +69,7 @@ func (s *simulation) advance(seconds int) {
 			s.send(client, cumulative)
 		}
 		s.elapsed++
-		for _, tr := range s.Advance(s.ingest.EndTick()) {
+		for _, tr := range s.Advance(s.endTick()) {
 			s.history = append(s.history, tr)
 			i := int(tr.NumericID) - 1
 			if tr.To == eligibility.Ineligible && s.ejected[i] == 0 {
@@ -96,7 +96,7 @@ func (s *simulation) send(client int, cumulative []int) {
 	if s.backlog[client] += c.rate; s.backlog[client] < 1 || total == 0 {
 		return
 	}
-	rows := make([]outcome.InstanceCounts, s.size)
+	rows := make([]outcometest.Counts, s.size)
 	for ; s.backlog[client] >= 1; s.backlog[client]-- {
 		i, _ := slices.BinarySearch(cumulative, s.random.IntN(total)+1)
 		rows[i].Instance = uint32(i + 1)
@@ -106,8 +106,8 @@ func (s *simulation) send(client int, cumulative []int) {
 			rows[i].OK++
 		}
 	}
-	rows = slices.DeleteFunc(rows, func(r outcome.InstanceCounts) bool { return r.Instance == 0 })
-	s.ingest.AddOutcomes(s.reporters[client], evidence.Batch{Sequence: uint64(s.elapsed + 1), Instances: rows})
+	rows = slices.DeleteFunc(rows, func(r outcometest.Counts) bool { return r.Instance == 0 })
+	s.relay.Add(s.reporters[client], outcometest.Batch{Sequence: uint64(s.elapsed + 1), Instances: rows})
 }
 
 // failFirst makes the first k instances fail with probability p from the second onset on.
@@ -202,7 +202,7 @@ func (c simCase) runHalfOpenTests(s *simulation, r *simResult) {
 	}
 	deadline := s.elapsed + 1800 + int(2000/c.rate) // the longest quarantine, then a half-open test
 	for i := range c.bad {
-		state := &s.instances.Get(uint32(i + 1)).state
+		state := &s.instances[uint32(i+1)].state
 		for state.Verdict != eligibility.Eligible && s.elapsed < deadline {
 			s.advance(10)
 		}

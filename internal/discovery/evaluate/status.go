@@ -28,7 +28,7 @@ type InstanceStatus struct {
 
 // Status returns an instance's status, and whether the instance exists.
 func (e *Evaluator) Status(numericID uint32) (InstanceStatus, bool) {
-	x := e.instances.Get(numericID)
+	x := e.instances[numericID]
 	if x == nil {
 		return InstanceStatus{}, false
 	}
@@ -71,7 +71,28 @@ type InstanceState struct {
 	Overridden bool
 }
 
-// Instances returns the service's instances, in no particular order.
+// Len returns the number of the service's instances, including those that are gone but not removed yet.
+func (h ServiceHealth) Len() int { return len(h.service.instances) }
+
+// Find returns the record of the instance with the given ID, or nil; see [Evaluator.Instance].
+func (h ServiceHealth) Find(id string) *registry.Instance {
+	if i, found := h.service.search(id); found {
+		return &h.service.instances[i].record
+	}
+	return nil
+}
+
+// Records iterates over the read-only records of the service's instances, sorted by ID. Instances may be changed
+// meanwhile, but not added or removed.
+func (h ServiceHealth) Records(yield func(*registry.Instance) bool) {
+	for _, x := range h.service.instances {
+		if !yield(&x.record) {
+			return
+		}
+	}
+}
+
+// Instances returns the service's instances, sorted by ID.
 func (h ServiceHealth) Instances() iter.Seq[InstanceState] {
 	return func(yield func(InstanceState) bool) {
 		for _, x := range h.service.instances {
@@ -86,9 +107,7 @@ func (h ServiceHealth) Instances() iter.Seq[InstanceState] {
 // time, and are included only if explain is set.
 func (h ServiceHealth) Statuses(explain bool) iter.Seq[InstanceStatus] {
 	return func(yield func(InstanceStatus) bool) {
-		all := slices.Clone(h.service.instances)
-		slices.SortFunc(all, func(a, b *instance) int { return cmp.Compare(a.record.ID, b.record.ID) })
-		for _, x := range all {
+		for _, x := range h.service.instances {
 			if !yield(x.status(h.now, explain)) {
 				return
 			}

@@ -77,7 +77,7 @@ func (s *service) keepHandedOverEndpoints(r *assemble.Result, mayHandOver func(r
 	var kept []view.Endpoint
 	for _, endpoint := range s.published.Endpoints {
 		record, known := previous[endpoint.ID]
-		if i := slices.IndexFunc(s.instances, func(x *instance) bool { return x.record.ID == endpoint.ID }); i >= 0 {
+		if i, found := s.search(endpoint.ID); found {
 			x := s.instances[i]
 			record, known = x.record, !x.overridden && (x.record.Terminating || x.record.Gone)
 		}

@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"maps"
 	"slices"
-	"sort"
 	"strings"
 	"unique"
 
@@ -35,8 +34,7 @@ func (e *Evaluator) Publish(name string, includeNonUrgent bool) PublishResult {
 	if s == nil {
 		return PublishResult{}
 	}
-	s.assembler.SetZoneLimits(e.zoneLimits)
-	out := PublishResult{Result: s.assemble()}
+	out := PublishResult{Result: e.assemble(s)}
 	if out.Evacuating || s.publishTogether { // as must an ejection and the return to an evacuated zone
 		includeNonUrgent, s.publishTogether = true, false
 	}
@@ -64,7 +62,7 @@ func (e *Evaluator) Publish(name string, includeNonUrgent bool) PublishResult {
 	failoverChanged := !viewdiff.EqualFailover(&target.Failover, &attributes.Failover)
 	includeNonUrgent = includeNonUrgent || failoverChanged
 	sameAttributes := viewdiff.EqualAttributes(&target.Attributes, &attributes)
-	diff := out.Result.DiffFrom(s.published)
+	diff := viewdiff.Between(s.published, target)
 	diff.StoreDigest()
 	switch {
 	case s.published != nil && s.published.Sum == target.Sum && sameAttributes:
@@ -123,7 +121,7 @@ func (e *Evaluator) Publish(name string, includeNonUrgent bool) PublishResult {
 // retired host. While it is, clients accept an empty view, so that they stop calling that host.
 func (e *Evaluator) SetAwaitingReplacements(name string, awaiting bool) {
 	if s := e.services[name]; s != nil && s.awaitingReplacements != awaiting {
-		s.awaitingReplacements, s.routeChanged = awaiting, true
+		s.awaitingReplacements = awaiting
 		e.MarkDirty(name)
 	}
 }
@@ -152,7 +150,7 @@ func (e *Evaluator) setPublished(s *service, v *view.Service) {
 	v.Version, v.Epoch = e.Version, e.Epoch
 	e.viewCounter++
 	v.Version.Counter = e.viewCounter
-	s.published, e.directory.stale[s.name] = v, true
+	s.published = v
 }
 
 // SetEpoch switches to a new leadership epoch. It returns every published view with a new version in
@@ -187,12 +185,11 @@ func (s *service) allTerminating() bool {
 }
 
 // isRemovalPlanned reports whether an instance is terminating, or its revision is no longer routed.
-// s.instances must be sorted.
 func (s *service) isRemovalPlanned(id string) bool {
 	if s.usesActivators || (view.Endpoint{ID: id}).IsActivator() {
 		return true
 	}
-	i, found := slices.BinarySearchFunc(s.instances, id, func(x *instance, id string) int { return cmp.Compare(x.record.ID, id) })
+	i, found := s.search(id)
 	if !found {
 		return false // removed by its source
 	}
@@ -221,9 +218,9 @@ func (s *service) exitedBeforeRemoval(removed []view.Endpoint) bool {
 	})
 }
 
-// exited reports whether an instance has exited or is unknown. s.instances must be sorted.
+// exited reports whether an instance has exited or is unknown.
 func (s *service) exited(id string) bool {
-	i, found := slices.BinarySearchFunc(s.instances, id, func(x *instance, id string) int { return cmp.Compare(x.record.ID, id) })
+	i, found := s.search(id)
 	return !found || s.instances[i].record.Gone
 }
 
@@ -240,16 +237,11 @@ type service struct {
 	policyAttrs       view.Attributes
 	region            string
 	tags              []view.Tag
-	shares            []view.Share        // the route's traffic split
-	instances         []*instance         // sorted by ID, unless needsRebuild is set
-	viewInputs        []assemble.Instance // cached endpoint and health of each element of instances
-	needsRebuild      bool                // all of viewInputs is out of date
-	regrouped         bool                // an instance was added or removed, or changed its revision or zone
+	shares            []view.Share // the route's traffic split
+	instances         []*instance  // sorted by ID
 	counts            healthCounts
-	routeChanged      bool
 	publishTogether   bool
 	defaultPorts      map[string]map[string]int // see [Evaluator.SetPorts]
-	stale             []*instance               // instances whose element of viewInputs is out of date
 	published         *view.Service
 	deferredIDs       map[string]bool // IDs of instances whose planned removal is not published yet
 
@@ -293,72 +285,24 @@ func (inst *instance) healthCounts() (c healthCounts) {
 	return c
 }
 
-// invalidate must be called after an instance has changed, so that the next view recomputes its endpoint.
+// invalidate must be called after an instance has changed.
 func (s *service) invalidate(x *instance) {
 	s.setCounted(x, x.healthCounts())
 	x.standing = x.state.Standing(x.params())
-	if !x.stale && !s.needsRebuild {
-		x.stale, s.stale = true, append(s.stale, x)
-	}
 }
 
-// position returns where an ID is or belongs in s.viewInputs, which must not need a rebuild.
-func (s *service) position(id string) int {
-	return sort.Search(len(s.viewInputs), func(i int) bool { return s.viewInputs[i].ID >= id })
+// search returns where an ID is or belongs in s.instances.
+func (s *service) search(id string) (i int, found bool) {
+	return slices.BinarySearchFunc(s.instances, id, func(x *instance, id string) int { return cmp.Compare(x.record.ID, id) })
 }
 
-// insert adds an instance. The caller must then set its record and invalidate it.
-func (s *service) insert(x *instance, id string) {
-	i := len(s.instances)
-	if !s.needsRebuild {
-		i = s.position(id)
-		s.viewInputs = slices.Insert(s.viewInputs, i, assemble.Instance{Endpoint: view.Endpoint{ID: id}})
+func (e *Evaluator) assemble(s *service) assemble.Result {
+	e.viewInputs = slices.Grow(e.viewInputs[:0], len(s.instances))[:len(s.instances)]
+	for i, x := range s.instances {
+		e.viewInputs[i] = s.viewInput(x)
 	}
-	s.instances, s.regrouped = slices.Insert(s.instances, i, x), true
-}
-
-func (s *service) remove(x *instance) {
-	i := slices.Index(s.instances, x)
-	if !s.needsRebuild {
-		s.viewInputs = slices.Delete(s.viewInputs, i, i+1)
-	}
-	s.instances, s.regrouped, x.stale = slices.Delete(s.instances, i, i+1), true, false
-	s.setCounted(x, healthCounts{})
-}
-
-// assemble builds the service's view, incrementally if possible.
-func (s *service) assemble() assemble.Result {
-	full := s.needsRebuild || s.regrouped || s.routeChanged
-	changed := s.refreshViewInputs()
-	if !full {
-		if a, ok := s.assembler.AssembleIncremental(s.viewInputs, changed); ok {
-			return a
-		}
-	}
-	s.routeChanged, s.regrouped = false, false
-	return s.assembler.Assemble(s.route, s.viewInputs)
-}
-
-// refreshViewInputs updates the cached endpoint and health of the instances that changed, and returns
-// their indexes. It returns nil after rebuilding the whole cache.
-func (s *service) refreshViewInputs() (changed []int32) {
-	if s.needsRebuild {
-		slices.SortFunc(s.instances, func(a, b *instance) int { return cmp.Compare(a.record.ID, b.record.ID) })
-		s.viewInputs = slices.Grow(s.viewInputs[:0], len(s.instances))[:len(s.instances)]
-		for i, x := range s.instances {
-			s.viewInputs[i] = s.viewInput(x)
-		}
-	}
-	for _, x := range s.stale {
-		if x.stale && !s.needsRebuild { // a removed instance is not stale
-			i := s.position(x.record.ID)
-			s.viewInputs[i], changed = s.viewInput(x), append(changed, int32(i))
-		}
-		x.stale = false
-	}
-	clear(s.stale)
-	s.needsRebuild, s.stale = false, s.stale[:0]
-	return changed
+	s.assembler.ZoneLimits = e.zoneLimits
+	return s.assembler.Assemble(s.route, e.viewInputs)
 }
 
 // viewInput returns an instance's endpoint and health, in the form from which views are built.
@@ -385,7 +329,7 @@ func (s *service) viewInput(x *instance) assemble.Instance {
 
 // metadata returns an instance's metadata with its further ports.
 func (s *service) metadata(x *registry.Instance) view.EncodedMetadata {
-	if len(s.defaultPorts[x.Group]) == 0 || x.Source != registry.Static && x.Source != registry.Lease {
+	if x.Source != registry.Static && x.Source != registry.Lease || len(s.defaultPorts[x.Group]) == 0 {
 		return x.Metadata
 	}
 	m, ports := x.Metadata.Decode(), maps.Clone(s.defaultPorts[x.Group])
@@ -435,8 +379,7 @@ func (e *Evaluator) ZoneLimits() assemble.ZoneLimits { return e.zoneLimits }
 // SetMTLSPolicy records whether a service's policy declares that its instances serve mutual TLS.
 func (e *Evaluator) SetMTLSPolicy(name string, enabled bool) {
 	if s := e.service(name); s.mtlsPolicy != enabled {
-		s.mtlsPolicy, s.needsRebuild = enabled, true
-		e.dirty[name] = true
+		s.mtlsPolicy, e.dirty[name] = enabled, true
 	}
 }
 

@@ -29,15 +29,8 @@ type Archive struct {
 	mu           sync.Mutex
 	pending      []encodedTick
 	pendingBytes int
-	names        []*instanceName // the instances in the pending ticks and in the last file
-	namesByID    IDMap[instanceName]
 	status       ArchiveStatus
 	sinceFlush   int // ticks added since a flush was last due
-}
-
-type instanceName struct {
-	InstanceRef
-	lastTick int64 // the last one with evidence about the instance
 }
 
 const (
@@ -61,20 +54,16 @@ func NewArchive(b bucket.Bucket, storeID string) *Archive {
 	return &Archive{bucket: b, storeID: storeID, prefix: "evidence/" + storeID + "/"}
 }
 
-// Add buffers one tick's evidence and reports whether Flush is due. lookup resolves the numeric
-// instance IDs that it knows, and is called once, without a lock. Calls to Add must not overlap.
-func (a *Archive) Add(t Tick, lookup func(numericIDs []uint32) []InstanceRef) bool {
-	added := lookup(a.renewNames(t))
+// Add buffers one tick's evidence and reports whether Flush is due. Calls to Add must not overlap.
+func (a *Archive) Add(t Tick) bool {
 	a.scratch = appendTick(a.scratch[:0], t)
-	data := slices.Clone(a.scratch)
+	encoded := encodedTick{number: t.Number, data: slices.Clone(a.scratch)}
+	if n := len(t.Instances); n > 0 {
+		encoded.maxID = t.Instances[n-1].Instance
+	}
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	for _, ref := range added {
-		n := &instanceName{ref, t.Number}
-		a.names = append(a.names, n)
-		a.namesByID.Set(n.NumericID, n)
-	}
-	a.pending, a.pendingBytes = append(a.pending, encodedTick{t.Number, data}), a.pendingBytes+len(data)
+	a.pending, a.pendingBytes = append(a.pending, encoded), a.pendingBytes+len(encoded.data)
 	for len(a.pending) > maxPendingTicks || len(a.pending) > 1 && a.pendingBytes > maxPendingBytes {
 		a.removeOldest()
 		a.status.DroppedTicks++
@@ -83,32 +72,7 @@ func (a *Archive) Add(t Tick, lookup func(numericIDs []uint32) []InstanceRef) bo
 		return false
 	}
 	a.sinceFlush = 0 // also limits retries while the bucket is unavailable
-	a.forgetNames(a.pending[0].number - TicksPerFlush)
 	return true
-}
-
-// renewNames keeps the names of the instances in t, and returns the instances that have none.
-func (a *Archive) renewNames(t Tick) (unnamed []uint32) {
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	for i := range t.Instances {
-		if n := a.namesByID.Get(t.Instances[i].Instance); n != nil {
-			n.lastTick = t.Number
-		} else {
-			unnamed = append(unnamed, t.Instances[i].Instance)
-		}
-	}
-	return unnamed
-}
-
-// forgetNames drops the instances without evidence since the given tick. The caller holds a.mu.
-func (a *Archive) forgetNames(tick int64) {
-	a.names = slices.DeleteFunc(a.names, func(n *instanceName) bool {
-		if n.lastTick < tick {
-			a.namesByID.Set(n.NumericID, nil)
-		}
-		return n.lastTick < tick
-	})
 }
 
 // removeOldest removes the first pending tick. The caller holds a.mu.
@@ -117,20 +81,11 @@ func (a *Archive) removeOldest() {
 	a.pending[0], a.pending = encodedTick{}, a.pending[1:]
 }
 
-// buffered returns the pending ticks and the instances in them.
-func (a *Archive) buffered() (ticks []encodedTick, instances []InstanceRef) {
+// buffered returns the pending ticks.
+func (a *Archive) buffered() []encodedTick {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	if len(a.pending) == 0 {
-		return nil, nil
-	}
-	instances = make([]InstanceRef, 0, len(a.names))
-	for _, n := range a.names {
-		if n.lastTick >= a.pending[0].number {
-			instances = append(instances, n.InstanceRef)
-		}
-	}
-	return slices.Clone(a.pending), instances
+	return slices.Clone(a.pending)
 }
 
 // ArchiveStatus describes an Archive's buffer and files.
@@ -151,11 +106,11 @@ func (a *Archive) Status() ArchiveStatus {
 
 // Flush writes the buffered evidence to object storage as one file. On error it remains buffered.
 func (a *Archive) Flush(ctx context.Context) error {
-	ticks, instances := a.buffered()
+	ticks := a.buffered()
 	if len(ticks) == 0 {
 		return nil
 	}
-	content, err := encodeSegment(a.storeID, instances, ticks)
+	content, err := encodeSegment(a.storeID, ticks)
 	if err != nil {
 		return fmt.Errorf("cannot compress health data: %w", err)
 	}
@@ -278,15 +233,12 @@ type Replay struct {
 	segments []*segmentReader
 }
 
-// Instances iterates over the instances in the evidence. It may repeat them.
-func (r Replay) Instances(yield func(InstanceRef) bool) {
+// MaxID returns the highest numeric instance ID in the evidence.
+func (r Replay) MaxID() (id uint32) {
 	for _, s := range r.segments {
-		for x := range s.instances() {
-			if !yield(x) {
-				return
-			}
-		}
+		id = max(id, s.MaxID)
 	}
+	return id
 }
 
 // Ticks iterates over the evidence in order.
@@ -356,18 +308,11 @@ func (a *Archive) Trim(ctx context.Context, cutoffTick, maxBytes int64) error {
 	return nil
 }
 
-// LoadService returns one service's evidence that is newer than cutoffTick, whether stored or still
-// buffered. Unless instance is empty, it returns only that instance's. If some files are unreadable,
-// it returns the rest along with an error.
-func (a *Archive) LoadService(ctx context.Context, cutoffTick int64, service, instance string) (out []Tick, _ error) {
+// LoadInstances returns the evidence about the selected numeric instance IDs that is newer than cutoffTick,
+// whether stored or still buffered. If some files are unreadable, it returns the rest along with an error.
+func (a *Archive) LoadInstances(ctx context.Context, cutoffTick int64, selected map[uint32]bool) (out []Tick, _ error) {
 	lastTick := cutoffTick
-	add := func(ticks iter.Seq[Tick], instances iter.Seq[InstanceRef]) {
-		selected := map[uint32]bool{}
-		for x := range instances {
-			if x.Service == service && (instance == "" || x.ID == instance) {
-				selected[x.NumericID] = true
-			}
-		}
+	add := func(ticks iter.Seq[Tick]) {
 		for t := range ticks {
 			if t.Number <= cutoffTick {
 				continue
@@ -382,13 +327,13 @@ func (a *Archive) LoadService(ctx context.Context, cutoffTick int64, service, in
 			out, lastTick = append(out, own), max(lastTick, t.Number)
 		}
 	}
-	waiting, instances := a.buffered()
+	waiting := a.buffered()
 	files, err := a.filesAfter(ctx, cutoffTick)
-	err = errors.Join(err, a.readFiles(ctx, files, func(s *segmentReader) { add(s.ticks(), s.instances()) }))
+	err = errors.Join(err, a.readFiles(ctx, files, func(s *segmentReader) { add(s.ticks()) }))
 	if ctx.Err() != nil {
 		return out, ctx.Err()
 	}
-	add(decodeAfter(waiting, lastTick), slices.Values(instances))
+	add(decodeAfter(waiting, lastTick))
 	return out, err
 }
 
@@ -448,9 +393,7 @@ func (a *Archive) Stored(ctx context.Context, after, through int64, onError func
 // Retained is like [Archive.Stored], but includes the ticks that are still buffered.
 func (a *Archive) Retained(ctx context.Context, after, through int64, onError func(error)) iter.Seq[Tick] {
 	return func(yield func(Tick) bool) {
-		a.mu.Lock()
-		buffered := slices.Clone(a.pending) // first, because a flush may move them
-		a.mu.Unlock()
+		buffered := a.buffered() // first, because a flush may move them
 		storedThrough := through
 		if len(buffered) > 0 {
 			storedThrough = min(through, buffered[0].number-1)

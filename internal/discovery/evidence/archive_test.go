@@ -24,13 +24,6 @@ func newTestArchive(t *testing.T) (*Archive, *dir.Bucket) {
 	return NewArchive(b, "i"), b
 }
 
-func lookupRef(numericIDs []uint32) (refs []InstanceRef) {
-	for _, id := range numericIDs {
-		refs = append(refs, InstanceRef{NumericID: id, ID: "x", Service: "s"})
-	}
-	return refs
-}
-
 // fill adds the sample ticks the given number of times, flushing when due.
 func fill(t *testing.T, k *Archive, times int) (all []Tick) {
 	t.Helper()
@@ -40,7 +33,7 @@ func fill(t *testing.T, k *Archive, times int) (all []Tick) {
 			number++
 			tick.Number = number
 			all = append(all, tick)
-			if k.Add(tick, lookupRef) {
+			if k.Add(tick) {
 				if err := k.Flush(t.Context()); err != nil {
 					t.Fatal(err)
 				}
@@ -51,18 +44,15 @@ func fill(t *testing.T, k *Archive, times int) (all []Tick) {
 }
 
 type loadResult struct {
-	Ticks     []Tick
-	Instances map[uint32]InstanceRef
-	LastTick  int64
+	Ticks    []Tick
+	MaxID    uint32
+	LastTick int64
 }
 
 // load decodes the result of [Archive.Load].
 func load(t *testing.T, k *Archive, cutoffTick int64) (loadResult, error) {
 	r, err := k.Load(t.Context(), cutoffTick)
-	out := loadResult{Instances: map[uint32]InstanceRef{}}
-	for x := range r.Instances {
-		out.Instances[x.NumericID] = x
-	}
+	out := loadResult{MaxID: r.MaxID()}
 	for tick := range r.Ticks {
 		out.Ticks, out.LastTick = append(out.Ticks, tick), tick.Number
 	}
@@ -101,10 +91,10 @@ func TestArchive_BufferIsLimitedInBytes(t *testing.T) {
 	large := eligibility.Evidence{CallerFault: &eligibility.CallerFault{Caller: strings.Repeat("z", 1<<20)}}
 	const ticks = 4 * TicksPerFlush
 	for n := range uint32(ticks) {
-		k.Add(Tick{Number: int64(n + 1), Instances: []InstanceEvidence{{Instance: n + 1, Evidence: large}}}, lookupRef)
+		k.Add(Tick{Number: int64(n + 1), Instances: []InstanceEvidence{{Instance: n + 1, Evidence: large}}})
 	}
-	if pending, names := k.buffered(); k.pendingBytes > maxPendingBytes || len(pending)+int(k.Status().DroppedTicks) != ticks || len(names) != len(pending) {
-		t.Errorf("%d bytes, %d ticks and %d names are buffered, and %d ticks were dropped", k.pendingBytes, len(pending), len(names), k.Status().DroppedTicks)
+	if pending := k.buffered(); k.pendingBytes > maxPendingBytes || len(pending)+int(k.Status().DroppedTicks) != ticks {
+		t.Errorf("%d bytes and %d ticks are buffered, and %d ticks were dropped", k.pendingBytes, len(pending), k.Status().DroppedTicks)
 	}
 }
 
@@ -115,8 +105,8 @@ func TestArchive_LoadsInOrder(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if d := cmp.Diff(all, got.Ticks); d != "" || got.LastTick != 90 || len(got.Instances) != 3 {
-		t.Errorf("last %d, %d names:\n%s", got.LastTick, len(got.Instances), d)
+	if d := cmp.Diff(all, got.Ticks); d != "" || got.LastTick != 90 || got.MaxID != 3 {
+		t.Errorf("last %d, highest ID %d:\n%s", got.LastTick, got.MaxID, d)
 	}
 	if got, err = load(t, k, 70); err != nil || len(got.Ticks) != 20 {
 		t.Errorf("after 70: %d ticks, %v; want 20", len(got.Ticks), err)
@@ -157,7 +147,7 @@ func TestArchive_DropsOldestDuringOutage(t *testing.T) {
 	k, b := newTestArchive(t)
 	k.bucket = unavailableBucket{b}
 	for n := range int64(maxPendingTicks + 50) {
-		if k.Add(Tick{Number: n + 1, Instances: []InstanceEvidence{{Instance: 1}}}, lookupRef); n%100 == 99 {
+		if k.Add(Tick{Number: n + 1, Instances: []InstanceEvidence{{Instance: 1}}}); n%100 == 99 {
 			if err := k.Flush(t.Context()); !errors.Is(err, errUnavailable) {
 				t.Fatal(err)
 			}
@@ -171,8 +161,8 @@ func TestArchive_DropsOldestDuringOutage(t *testing.T) {
 		t.Fatal(err)
 	}
 	got, err := load(t, k, 0)
-	if err != nil || len(got.Ticks) != maxPendingTicks || got.Ticks[0].Number != 51 || len(got.Instances) != 1 {
-		t.Errorf("%d ticks from %d, %d names, %v", len(got.Ticks), got.Ticks[0].Number, len(got.Instances), err)
+	if err != nil || len(got.Ticks) != maxPendingTicks || got.Ticks[0].Number != 51 || got.MaxID != 1 {
+		t.Errorf("%d ticks from %d, highest ID %d, %v", len(got.Ticks), got.Ticks[0].Number, got.MaxID, err)
 	}
 }
 
@@ -186,10 +176,10 @@ func (s hookBucket) Put(ctx context.Context, name string, r io.Reader, once bool
 	return s.Bucket.Put(ctx, name, r, once)
 }
 
-func TestArchive_AddDuringFlushKeepsNames(t *testing.T) {
+func TestArchive_AddDuringFlushIsKept(t *testing.T) {
 	k, b := newTestArchive(t)
-	k.bucket = hookBucket{b, func() { k.Add(Tick{Number: 2, Instances: []InstanceEvidence{{Instance: 1}, {Instance: 2}}}, lookupRef) }}
-	k.Add(Tick{Number: 1, Instances: []InstanceEvidence{{Instance: 1}}}, lookupRef)
+	k.bucket = hookBucket{b, func() { k.Add(Tick{Number: 2, Instances: []InstanceEvidence{{Instance: 1}, {Instance: 2}}}) }}
+	k.Add(Tick{Number: 1, Instances: []InstanceEvidence{{Instance: 1}}})
 	if err := k.Flush(t.Context()); err != nil {
 		t.Fatal(err)
 	}
@@ -197,8 +187,8 @@ func TestArchive_AddDuringFlushKeepsNames(t *testing.T) {
 	if err := k.Flush(t.Context()); err != nil {
 		t.Fatal(err)
 	}
-	if got, err := load(t, k, 1); err != nil || len(got.Ticks) != 1 || len(got.Instances) != 2 {
-		t.Errorf("%d ticks, %d names, %v; want 1 and 2", len(got.Ticks), len(got.Instances), err)
+	if got, err := load(t, k, 1); err != nil || len(got.Ticks) != 1 || got.MaxID != 2 {
+		t.Errorf("%d ticks, highest ID %d, %v; want 1 and 2", len(got.Ticks), got.MaxID, err)
 	}
 }
 
@@ -236,7 +226,7 @@ func TestArchive_NewLeaderListsOnlyRecentFiles(t *testing.T) {
 	const day, newest = 24 * 3600, 7 * 24 * 3600
 	k, b := newTestArchive(t)
 	for tick := int64(day); tick <= newest; tick += day {
-		k.Add(Tick{Number: tick}, lookupRef)
+		k.Add(Tick{Number: tick})
 		if err := k.Flush(t.Context()); err != nil {
 			t.Fatal(err)
 		}
@@ -255,15 +245,15 @@ func TestArchive_NewLeaderListsOnlyRecentFiles(t *testing.T) {
 	}
 }
 
-func TestArchive_LoadServiceJoinsFilesAndBuffer(t *testing.T) {
+func TestArchive_LoadInstancesJoinsFilesAndBuffer(t *testing.T) {
 	k, _ := newTestArchive(t)
 	all := append(fill(t, k, 1), Tick{Number: 31, Instances: []InstanceEvidence{{Instance: 1}}})
-	k.Add(all[30], lookupRef)
-	got, err := k.LoadService(t.Context(), 10, "s", "")
+	k.Add(all[30])
+	got, err := k.LoadInstances(t.Context(), 10, map[uint32]bool{1: true, 2: true, 3: true})
 	if d := cmp.Diff(all[10:], got); d != "" || err != nil {
 		t.Errorf("%v\n%s", err, d)
 	}
-	if got, err = k.LoadService(t.Context(), 30, "other", ""); err != nil || len(got) != 1 || got[0].Instances != nil {
+	if got, err = k.LoadInstances(t.Context(), 30, map[uint32]bool{9: true}); err != nil || len(got) != 1 || got[0].Instances != nil {
 		t.Errorf("another service: %v, %v; want one empty tick", got, err)
 	}
 }

@@ -111,7 +111,7 @@ func (c *Collector) addTally(s *service, dim outcome.Dimension, t outcome.Tally)
 	}
 	at, overflow := outcome.FindOrInsert(&s.groups[dim], t.Caller, (*callerGroup).name, func() *callerGroup { return &callerGroup{caller: t.Caller} })
 	if overflow {
-		c.counters.LabelOverflows++
+		c.counters.LabelOverflows.Add(1)
 	}
 	if at >= 0 {
 		s.groups[dim][at].countsAt(c.tick).Tally.Add(&t)
@@ -124,16 +124,16 @@ func (g *callerGroup) name() outcome.Label { return g.caller }
 // recordFailuresByCaller records, for each calling zone and revision, whether the instance failed its
 // requests in this tick. These counts show when the callers are at fault rather than the instance.
 func (c *Collector) recordFailuresByCaller(o *instanceBuffer) {
-	if len(o.breakdown[outcome.ByZone]) == 0 {
+	if len(o.current.failing[outcome.ByZone]) == 0 {
 		return
 	}
-	all := outcome.Total(o.outcomes, &o.breakdown)
+	all := o.current.total()
 	for dim := range outcome.NumDimensions {
-		for i := range o.breakdown[dim] {
-			p := &o.breakdown[dim][i]
+		for i := range o.current.failing[dim] {
+			p := &o.current.failing[dim][i]
 			at := slices.IndexFunc(o.service.groups[dim], func(g *callerGroup) bool { return g.caller == p.Caller })
 			if at >= 0 && p.OK+p.Failed > 0 {
-				o.service.groups[dim][at].observe(o.NumericID, p, all, c.tick)
+				o.service.groups[dim][at].observe(o.numericID, p, all, c.tick)
 			}
 		}
 	}
@@ -159,32 +159,36 @@ func (c *Collector) attributeFailures(s *service) {
 // mergeBreakdown moves the outcomes kept per client zone or revision into the instance's total. It
 // leaves out zones or revisions that cause their own failures, and returns the omitted counts.
 func (b *instanceBuffer) mergeBreakdown(nowTick int64) (excluded outcome.Counts) {
-	if len(b.breakdown[outcome.ByZone]) == 0 {
+	if len(b.current.failing[outcome.ByZone]) == 0 {
 		return excluded
 	}
 	dim := outcome.ByZone
 	// If both a zone and a revision are blamed, skip only the zone, because their overlap is unknown.
-	if revisionExcluded := func(p outcome.CallerOutcomes) bool { return b.blamedOnCallers(outcome.ByRevision, &p, nowTick) }; !slices.ContainsFunc(b.breakdown[outcome.ByZone], func(p outcome.CallerOutcomes) bool { return b.blamedOnCallers(outcome.ByZone, &p, nowTick) }) && slices.ContainsFunc(b.breakdown[outcome.ByRevision], revisionExcluded) {
+	if !b.anyBlamed(outcome.ByZone, nowTick) && b.anyBlamed(outcome.ByRevision, nowTick) {
 		dim = outcome.ByRevision
 	}
 	var labels []string
-	for i := range b.breakdown[dim] {
-		p := &b.breakdown[dim][i]
+	for i := range b.current.failing[dim] {
+		p := &b.current.failing[dim][i]
 		if !b.blamedOnCallers(dim, p, nowTick) {
-			outcome.Accumulate(&b.outcomes, p.Outcomes)
+			outcome.Accumulate(&b.current.Outcomes, &p.Outcomes)
 			continue
 		}
 		labels = append(labels, p.Caller.Value())
-		excluded.AddOutcomes(p.Outcomes)
+		excluded.AddOutcomes(&p.Outcomes)
 	}
-	for dim := range outcome.NumDimensions {
-		b.breakdown[dim] = b.breakdown[dim][:0]
-	}
-	if len(labels) > 0 {
+	if b.current.failing = (outcome.FailingCallers{}); len(labels) > 0 {
 		slices.Sort(labels)
-		b.callerFault = &eligibility.CallerFault{Revision: dim == outcome.ByRevision, Caller: strings.Join(labels, ", "), Results: uint32(excluded.Results), Failed: uint32(excluded.Failed)}
+		b.current.callerFault = &eligibility.CallerFault{
+			Revision: dim == outcome.ByRevision, Caller: strings.Join(labels, ", "),
+			Results: uint32(excluded.Results), Failed: uint32(excluded.Failed),
+		}
 	}
 	return excluded
+}
+
+func (b *instanceBuffer) anyBlamed(dim outcome.Dimension, nowTick int64) bool {
+	return slices.ContainsFunc(b.current.failing[dim], func(p outcome.CallerOutcomes) bool { return b.blamedOnCallers(dim, &p, nowTick) })
 }
 
 // blamedOnCallers reports whether outcomes has failures that must not count against the instance,
@@ -223,9 +227,12 @@ func (c *Collector) countExclusiveRefusals() map[groupKey]int {
 // soleRefusedGroup returns the results of the only client zone or revision whose connections the
 // instance refused. It returns nil unless there is exactly one.
 func (b *instanceBuffer) soleRefusedGroup(dim outcome.Dimension) *outcome.CallerOutcomes {
-	refusing := outcome.Total(b.outcomes, &b.breakdown).Refused
-	for i := range b.breakdown[dim] {
-		if p := &b.breakdown[dim][i]; p.Refused != 0 && p.Refused == refusing && p.Caller != (outcome.Label{}) {
+	if b.current == nil {
+		return nil
+	}
+	refusing := b.current.total().Refused
+	for i := range b.current.failing[dim] {
+		if p := &b.current.failing[dim][i]; p.Refused != 0 && p.Refused == refusing && p.Caller != (outcome.Label{}) {
 			return p
 		}
 	}
@@ -260,8 +267,6 @@ type FaultyCaller struct {
 // FaultyCallers returns the client zones and revisions whose failures are currently ignored, because
 // other clients succeed on the same instances. The result is sorted by service and caller.
 func (c *Collector) FaultyCallers() (out []FaultyCaller) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
 	for _, s := range c.services {
 		for dim := range outcome.NumDimensions {
 			for _, g := range s.groups[dim] {

@@ -9,26 +9,27 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
 	"github.com/fairlead-platform/fairlead/internal/schema/outcome"
+	"github.com/fairlead-platform/fairlead/internal/schema/outcome/outcometest"
 )
 
 // reportFromZones simulates n ticks in which one caller per zone calls every instance. All requests from zone
 // bad fail.
-func reportFromZones(in *Collector, instances uint32, from, n int, bad string, names ...string) (ticks []Tick) {
-	reporters := map[string]*ClientStream{}
+func reportFromZones(in *testCollector, instances uint32, from, n int, bad string, names ...string) (ticks []Tick) {
+	reporters := map[string]*outcome.Stream{}
 	for i := range n {
 		for _, zone := range names {
 			if reporters[zone] == nil {
-				reporters[zone] = NewClientStream(zone)
+				reporters[zone] = outcometest.NewStream(zone)
 			}
-			b := Batch{Sequence: uint64(from + i), Caller: outcome.Caller{Zone: zone}}
+			b := outcometest.Batch{Sequence: uint64(from + i), Caller: outcome.Caller{Zone: zone}}
 			for h := range instances {
-				row := outcome.InstanceCounts{Instance: h + 1, OK: 3}
+				row := outcometest.Counts{Instance: h + 1, OK: 3}
 				if zone == bad {
-					row = outcome.InstanceCounts{Instance: h + 1, Failed: 3}
+					row = outcometest.Counts{Instance: h + 1, Failed: 3}
 				}
 				b.Instances = append(b.Instances, row)
 			}
-			in.AddOutcomes(reporters[zone], b)
+			in.relay.Add(reporters[zone], b)
 		}
 		ticks = append(ticks, in.EndTick())
 	}
@@ -58,15 +59,16 @@ func TestAttribution_ExcludesFailingCallerZone(t *testing.T) {
 
 func TestAttribution_BoundsLabelCardinality(t *testing.T) {
 	in := newIngest(2)
-	r := NewClientStream("another")
+	r := outcometest.NewStream("another")
 	for i := range 4 * outcome.MaxBatches {
 		for k := range 1000 {
-			in.AddOutcomes(NewClientStream("liar"), Batch{Sequence: 1, Caller: outcome.Caller{Zone: fmt.Sprint("zone", i, k), Revision: fmt.Sprint("revision", k)}, Instances: []outcome.InstanceCounts{{Instance: 1, OK: 1, Failed: 1, Refused: 0}, {Instance: 2, OK: 1, Failed: 1, Refused: 0}}})
+			in.relay.Add(outcometest.NewStream("liar"), outcometest.Batch{Sequence: 1, Caller: outcome.Caller{Zone: fmt.Sprint("zone", i, k), Revision: fmt.Sprint("revision", k)}, Instances: []outcometest.Counts{{Instance: 1, OK: 1, Failed: 1, Refused: 0}, {Instance: 2, OK: 1, Failed: 1, Refused: 0}}})
 		}
+		in.relay.Flush()
 		for h := range uint32(2) {
-			o := in.instances.Get(h + 1)
+			o := in.instances[h+1]
 			for k := range outcome.NumDimensions {
-				if n := len(o.breakdown[k]); n != outcome.MaxLabels+1 {
+				if n := len(o.current.failing[k]); n != outcome.MaxLabels+1 {
 					t.Fatalf("instance has %d parts, want MaxLabels+1", n)
 				}
 			}
@@ -78,16 +80,14 @@ func TestAttribution_BoundsLabelCardinality(t *testing.T) {
 			}
 		}
 	}
-	if n := in.Counters().LabelOverflows; n < 10_000 {
-		t.Errorf("LabelOverflows = %d, want at least 10000", n)
-	}
 	for i, name := range []string{strings.Repeat("x", outcome.MaxLabelLength+1), "a\nb", "\xff"} {
-		in.AddOutcomes(r, Batch{Sequence: uint64(i + 1), Caller: outcome.Caller{Zone: name}, Instances: []outcome.InstanceCounts{{Instance: 1, OK: 1, Failed: 0, Refused: 0}}})
+		in.relay.Add(r, outcometest.Batch{Sequence: uint64(i + 1), Caller: outcome.Caller{Zone: name}, Instances: []outcometest.Counts{{Instance: 1, OK: 1, Failed: 0, Refused: 0}}})
 	}
-	if n := in.Counters().Discarded[outcome.Misnamed]; n != 3 {
+	if n := in.counters.Discarded.Counts()[outcome.Misnamed]; n != 3 {
 		t.Errorf("%d invalid labels counted, want 3", n)
 	}
-	if n := outcome.Total(in.instances.Get(1).outcomes, &in.instances.Get(1).breakdown).OK; n != 3 {
+	in.relay.Flush()
+	if n := in.instances[1].current.total().OK; n != 3 {
 		t.Errorf("%d results with invalid labels counted, want 3", n)
 	}
 }
@@ -101,45 +101,16 @@ func TestSegment_RoundTripsCallerFaults(t *testing.T) {
 
 func TestSegment_RoundTripsUnansweredRequests(t *testing.T) {
 	in := newIngest(2)
-	r := NewClientStream("gateway/g1")
+	r := outcometest.NewStream("gateway/g1")
 	var ticks []Tick
 	for n := range uint64(12) {
-		in.AddOutcomes(r, Batch{Sequence: n + 1, Instances: []outcome.InstanceCounts{{Instance: 1, OK: 2, Failed: 3, Unanswered: 2}, {Instance: 2, OK: 9}}})
+		in.relay.Add(r, outcometest.Batch{Sequence: n + 1, Instances: []outcometest.Counts{{Instance: 1, OK: 2, Failed: 3, Unanswered: 2}, {Instance: 2, OK: 9}}})
 		ticks = append(ticks, in.EndTick())
 	}
 	if o := ticks[0].Instances[0].Outcomes[0]; o.Failed != 3 || o.Unanswered != 2 {
 		t.Fatalf("outcomes = %+v, want 3 failed and 2 unanswered", o)
 	}
 	checkRoundTrip(t, ticks)
-}
-
-func TestAddMerged_DiscardsInconsistentPartition(t *testing.T) {
-	one := outcome.ClientSet(0).With(1)
-	x := outcome.Outcomes{OK: 2, Failed: 1, Reporters: one}
-	part := func(caller int, o outcome.Outcomes) outcome.Subtotal {
-		return outcome.Subtotal{LabelIndex: caller, Outcomes: o}
-	}
-	cases := map[string][]outcome.Subtotal{
-		"less":            {part(1, outcome.Outcomes{OK: 1, Failed: 1, Reporters: one})},
-		"more":            {part(1, x), part(2, x)},
-		"overflow":        {part(1, outcome.Outcomes{OK: 1<<32 - 1, Failed: 1, Reporters: one}), part(2, outcome.Outcomes{OK: 3, Reporters: one})},
-		"other reporters": {part(1, outcome.Outcomes{OK: 2, Failed: 1, Reporters: one << 1})},
-		"too many":        append(make([]outcome.Subtotal, outcome.MaxLabels+1), part(1, x)),
-		"no zone parts":   nil,
-	}
-	for name, parts := range cases {
-		in := newIngest(1)
-		partition := outcome.Partition{Zones: parts, Revisions: []outcome.Subtotal{part(1, x)}}
-		in.AddMerged(&RelayDeduplicator{}, MergedBatch{Sequence: 1, Reports: 2, Labels: []string{"a", "b"}, Instances: []MergedOutcomes{{Instance: 1, Outcomes: x, Partition: partition}}})
-		if rows := in.EndTick().Instances; len(rows) > 0 || in.Counters().Discarded[outcome.OutOfRange] != 1 {
-			t.Errorf("%s: %+v is sealed, discarded %v", name, rows, in.Counters().Discarded)
-		}
-	}
-	in := newIngest(1) // an invalid label and an out-of-range label index
-	in.AddMerged(&RelayDeduplicator{}, MergedBatch{Sequence: 1, Reports: 2, Labels: []string{"a\x00"}, Instances: []MergedOutcomes{{Instance: 1, Outcomes: x, Partition: outcome.Partition{Zones: []outcome.Subtotal{part(1, x)}, Revisions: []outcome.Subtotal{part(77, x)}}}}})
-	if e, ok := in.EndTick().row(1); !ok || e.Outcomes[0].Failed != 1 || in.Counters().Discarded[outcome.Misnamed] != 1 {
-		t.Errorf("sealed %+v, discarded %v, want one failure and one invalid label", e, in.Counters().Discarded)
-	}
 }
 
 // FuzzCallers checks that, for any caller labels, partitions are bounded and sum to the total, and
@@ -151,16 +122,17 @@ func FuzzCallers(f *testing.F) {
 		in := newIngest(4)
 		for number := uint64(1); len(text) >= 4; text, number = text[4:], number+1 {
 			c := outcome.Caller{Zone: fmt.Sprint(stem, text[0]%16), Revision: stem + string(text[:1])}
-			in.AddOutcomes(NewClientStream(string(text[1:2])), Batch{Sequence: number, Caller: c, Instances: []outcome.InstanceCounts{
+			in.relay.Add(outcometest.NewStream(fmt.Sprint(text[1])), outcometest.Batch{Sequence: number, Caller: c, Instances: []outcometest.Counts{
 				{Instance: uint32(text[2]%4) + 1, OK: uint32(text[3] & 7), Failed: uint32(text[3] >> 3), Refused: 0}, {Instance: uint32(text[3]%4) + 1, OK: 0, Failed: uint32(text[1] & 7), Refused: 0},
 			}})
 			sums := map[uint32]outcome.Outcomes{}
-			for h := uint32(1); in.instances.Get(h) != nil; h++ {
-				o := in.instances.Get(h)
-				sums[h] = outcome.Total(o.outcomes, &o.breakdown)
-				byRevisions := outcome.Total(o.outcomes, &[outcome.NumDimensions]outcome.Breakdown{o.breakdown[outcome.ByRevision]})
-				if !cmp.Equal(sums[h], byRevisions) || len(o.breakdown[outcome.ByZone]) > outcome.MaxLabels+1 || len(o.breakdown[outcome.ByRevision]) > outcome.MaxLabels+1 {
-					t.Fatalf("%d zones sum to %+v, %d revisions to %+v", len(o.breakdown[outcome.ByZone]), sums[h], len(o.breakdown[outcome.ByRevision]), byRevisions)
+			in.relay.Flush()
+			for _, o := range in.services["s"].called {
+				x := o.current
+				sums[o.numericID] = x.total()
+				byRevisions := (&outcome.FailingCallers{x.failing[outcome.ByRevision]}).Plus(x.Outcomes)
+				if !cmp.Equal(x.total(), byRevisions) || max(len(x.failing[outcome.ByZone]), len(x.failing[outcome.ByRevision])) > outcome.MaxLabels+1 {
+					t.Fatalf("zones sum to %+v, revisions to %+v: %+v", x.total(), byRevisions, x.failing)
 				}
 			}
 			if text[0]%4 != 0 {

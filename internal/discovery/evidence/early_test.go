@@ -6,16 +6,16 @@ import (
 	"github.com/google/go-cmp/cmp"
 
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
-	"github.com/fairlead-platform/fairlead/internal/schema/outcome"
+	"github.com/fairlead-platform/fairlead/internal/schema/outcome/outcometest"
 )
 
 func TestSealEarly_DefersLaterEvidenceToNextTick(t *testing.T) {
 	in := newIngest(3)
 	refuse := func(prober, h uint32) {
-		in.AddProbes(prober, []ProbeResult{{Instance: h, Result: eligibility.Refused}})
+		in.AddProbe(h, prober, eligibility.Refused)
 	}
-	x := NewClientStream("x")
-	in.AddOutcomes(x, Batch{Sequence: 1, Instances: []outcome.InstanceCounts{{Instance: 1, OK: 2, Failed: 3}, {Instance: 2, OK: 5}}})
+	x := outcometest.NewStream("x")
+	in.relay.Add(x, outcometest.Batch{Sequence: 1, Instances: []outcometest.Counts{{Instance: 1, OK: 2, Failed: 3}, {Instance: 2, OK: 5}}})
 	refuse(1, 1)
 	refuse(1, 3)
 	var sealed []InstanceEvidence
@@ -28,7 +28,7 @@ func TestSealEarly_DefersLaterEvidenceToNextTick(t *testing.T) {
 	if len(sealed) != 1 || len(sealed[0].Probes) != 1 || sealed[0].Outcomes[0].Failed != 3 {
 		t.Fatalf("sealed early: %+v", sealed)
 	}
-	in.AddOutcomes(x, Batch{Sequence: 2, Instances: []outcome.InstanceCounts{{Instance: 1, Failed: 4}, {Instance: 2, OK: 5}}})
+	in.relay.Add(x, outcometest.Batch{Sequence: 2, Instances: []outcometest.Counts{{Instance: 1, Failed: 4}, {Instance: 2, OK: 5}}})
 	refuse(2, 1)
 	in.EmitEarly(func(r InstanceEvidence) bool { t.Errorf("row sealed twice in one tick: %+v", r); return true })
 	first, next := in.EndTick(), in.EndTick()
@@ -53,7 +53,7 @@ func TestSealEarly_DefersLaterEvidenceToNextTick(t *testing.T) {
 
 func TestSealEarly_SkipsRemovedInstance(t *testing.T) {
 	in := newIngest(2)
-	in.AddProbes(1, []ProbeResult{{Instance: 1, Result: eligibility.Refused}})
+	in.AddProbe(1, 1, eligibility.Refused)
 	in.RemoveInstance(1)
 	in.EmitEarly(func(r InstanceEvidence) bool { t.Errorf("sealed: %+v", r); return true })
 }

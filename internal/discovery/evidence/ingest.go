@@ -1,8 +1,9 @@
 package evidence
 
 import (
-	"maps"
-	"sync"
+	"slices"
+	"sync/atomic"
+	"unique"
 
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
 	"github.com/fairlead-platform/fairlead/internal/schema/outcome"
@@ -17,92 +18,90 @@ type Instance struct {
 	ID        string
 	Service   string
 	Profile   eligibility.SignalSet    // the signals that the health contract enables
-	Latency   eligibility.LatencyCheck // selects the samples that are emitted without batching
+	Latency   eligibility.LatencyCheck // of the service; selects the samples that are emitted without batching
 	// Latency is compared among the instances of one revision and zone that are not gone.
 	Revision, Zone string
 	Gone           bool
 	RegisteredAt   int64 // tick
-	// The numeric IDs of the currently and previously assigned probers.
-	Probers, PreviousProbers []uint32
 }
 
-// Collector receives evidence about instances and emits it as one [Tick] per second. It is safe for
+// Collector receives evidence about the instances of some services, and emits it as one [Tick] per second.
+// An instance costs nothing in a tick in which nothing is reported about it. A Collector is not safe for
 // concurrent use.
 type Collector struct {
-	// sealing keeps outcomes out while a tick ends, because a service's instances are compared with each
-	// other. Other callers wait only for mu, which EndTick releases between services. Lock it first.
-	sealing sync.Mutex
+	counters  *Counters
+	isSuspect func(prober uint32) bool
 
-	mu            sync.Mutex
-	instances     IDMap[instanceBuffer]
-	services      map[string]*service                  // keyed by name; only services with instances
-	refused       []*instanceBuffer                    // instances with refused connections, queued for EmitEarly
-	early         []InstanceEvidence                   // evidence that EmitEarly emitted in this tick
-	proberHealth  map[uint32]*eligibility.ProberHealth // by numeric prober ID
-	identities    outcome.IdentityTracker
-	probeInterval int // seconds
-	tick          int64
-	firstTick     int64
-	scanID        uint64         // identifies the current scan of a client's report, to detect repeated instances
-	lastTickSize  int            // number of instances with evidence in the previous tick
-	scratch       []cappedCounts // reused by AddOutcomes and AddMerged
-	counters      Counters
+	instances    map[uint32]*instanceBuffer // by numeric ID
+	services     map[string]*service        // only those with instances
+	refused      []*instanceBuffer          // instances with refused connections, queued for EmitEarly
+	early        []InstanceEvidence         // evidence that EmitEarly emitted in this tick
+	unused       []*tickOutcomes
+	tick         int64
+	firstTick    int64
+	lastTickSize int // number of instances with evidence in the previous tick
 }
 
-// Counters holds the totals since a Collector was created.
+// Counters holds totals, to which several Collectors may add. It is safe for concurrent use.
 type Counters struct {
-	AcceptedRows   uint64                           // rows of outcomes from clients and relays
-	LabelOverflows uint64                           // times that a service had too many client zones or revisions to track
-	Discarded      map[outcome.DiscardReason]uint64 // health reports
-	ReceivedBytes  map[string]uint64                // by type of report
+	Discarded      outcome.Discards
+	AcceptedRows   atomic.Uint64 // rows of merged outcomes
+	LabelOverflows atomic.Uint64 // times that a service had too many client zones or revisions to track
 }
 
 // instanceBuffer holds an instance's evidence until it is emitted in a [Tick].
 type instanceBuffer struct {
 	// Fields are ordered by how often they are used, so that a tick reads few cache lines.
-	lastScanID        uint64 // detects an instance that appears twice in one client report
-	service           *service
-	earlyEjectionTick int64 // tick in which the instance was last ejected ahead of the regular evaluation
-	selfReport        *eligibility.SelfReport
-	callerFault       *eligibility.CallerFault // outcomes that were ignored because the clients are at fault
-	batchStart        int64                    // first tick of batchedSuccesses, or 0
-	unbatchedUntil    int64                    // successes are emitted without batching up to this tick
-	acceptsOutcomes   bool                     // copy of Profile.Outcomes
-	dirty             bool                     // queued for processing at the end of the tick
-	refused           bool                     // refused a connection, and is queued for immediate evaluation
+	service   *service
+	current   *tickOutcomes // nil unless the instance is in service.called
+	numericID uint32        // 0 once it is removed
+	profile   eligibility.SignalSet
+	gone      bool
+	dirty     bool // it is in service.dirty
+	refused   bool // it is in Collector.refused
 
-	// If any flag is set, the evidence is emitted in this tick. The flags save EndTick from reading
-	// routine probe results and self-reports.
+	// If any flag is set, the evidence is emitted in this tick.
 	probeChanged   bool // a probe failed, or is a prober's first success
-	selfChanged    bool // selfReport differs from lastSelfReport
 	latencyChanged bool // responses are slow, or were until recently
 
-	outcomes         outcome.Outcomes                         // this tick's outcomes, except those in breakdown
-	samples          outcome.SampleSet                        // this tick's latency samples
-	samplesBuf       [4]outcome.LatencySamples                // inline storage for samples
-	latency          *latencyTracker                          // nil until the first samples
-	stats            outcome.Accumulator                      // request statistics not emitted yet
-	breakdown        [outcome.NumDimensions]outcome.Breakdown // outcomes of failing clients, by their zone and revision
-	lastServiceTotal outcome.Counts                           // the service's request totals when this instance was last called
-	batchedSuccesses outcome.Outcomes                         // from earlier ticks, not emitted yet
+	earlyEjectionTick int64           // tick in which the instance was last ejected ahead of the regular evaluation
+	batchStart        int64           // first tick of the evidence that is not emitted yet, or 0
+	unbatchedUntil    int64           // successes are emitted without batching up to this tick
+	lastServiceTotal  outcome.Counts  // the service's request totals when this instance was last called
+	batched           successes       // from earlier ticks, not emitted yet
+	latency           *latencyTracker // nil until the first samples
+	self              selfReports
 
-	Instance
-	recentStats        []tickStats    // oldest first
-	quota              *outcome.Quota // caps outcomes from streams that share an identity; nil until needed
-	probes             []eligibility.Probe
-	passingProbers     []uint32 // probers whose last emitted result was a success
-	lastSelfReport     eligibility.SelfReport
-	lastSelfReportTick int64
+	probes         []eligibility.Probe
+	passingProbers [2]uint32 // probers whose last emitted result was a success, or 0
 
-	// Inline storage for probes, passingProbers and Probers. It saves three cache misses per result.
-	probesBuf              [4]eligibility.Probe
-	passingBuf, probersBuf [2]uint32
+	key          outcome.InstanceKey
+	peers        unique.Handle[peerKey]
+	registeredAt int64
+	stats        *recentStats // nil until the first requests
 }
+
+// tickOutcomes holds an instance's outcomes in the current tick. A few thousand of them serve all instances,
+// because they are needed only while a service's tick ends.
+type tickOutcomes struct {
+	outcome.Outcomes // except those in failing
+	failing          outcome.FailingCallers
+	samples          outcome.SampleSet
+	callerFault      *eligibility.CallerFault // outcomes that were ignored because the clients are at fault
+}
+
+func (t *tickOutcomes) total() outcome.Outcomes { return t.failing.Plus(t.Outcomes) }
 
 // service holds one service's request totals and buffered evidence.
 type service struct {
-	name            string
-	instances       int
+	name    string
+	latency eligibility.LatencyCheck
+	byKey   map[outcome.InstanceKey]*instanceBuffer
+	// byPhase groups the instances by the tick in which their routine successes are emitted.
+	byPhase [successBatchTicks][]*instanceBuffer
+	called  []*instanceBuffer // instances with outcomes in this tick
+	dirty   []*instanceBuffer // instances with other evidence that may have to be emitted in this tick
+
 	current         outcome.Counts                        // outcomes of the current tick
 	total           outcome.Counts                        // running sum over finished ticks; the baseline for comparing instances
 	groups          [outcome.NumDimensions][]*callerGroup // recent callers, by zone and by revision
@@ -111,81 +110,66 @@ type service struct {
 	lastOutcomeTick int64
 	peers           map[peerKey]*peerGroup
 
-	dirty []*instanceBuffer // instances with buffered evidence
-	free  []*instanceBuffer // unused buffers
-
 	lastDroppedTick struct{ self, outcomes int64 } // when a report of each kind was last dropped because that signal is disabled
 }
 
-// New returns an empty Collector whose first tick is lastTick+1. probeInterval is in seconds.
-func New(lastTick int64, probeInterval int) *Collector {
+// New returns an empty Collector whose first tick is lastTick+1. isSuspect reports whether most of a prober's
+// targets are failing.
+func New(lastTick int64, counters *Counters, isSuspect func(prober uint32) bool) *Collector {
 	return &Collector{
-		services: map[string]*service{}, proberHealth: map[uint32]*eligibility.ProberHealth{}, identities: outcome.IdentityTracker{}, probeInterval: probeInterval, tick: lastTick + 1, firstTick: lastTick + 1,
-		counters: Counters{Discarded: map[outcome.DiscardReason]uint64{}, ReceivedBytes: map[string]uint64{}},
+		counters: counters, isSuspect: isSuspect, tick: lastTick + 1, firstTick: lastTick + 1,
+		instances: map[uint32]*instanceBuffer{}, services: map[string]*service{},
 	}
 }
 
 // SetInstance adds or updates an instance.
 func (c *Collector) SetInstance(x Instance) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	o := c.instances.Get(x.NumericID)
+	o := c.instances[x.NumericID]
 	if o == nil {
 		s := c.services[x.Service]
 		if s == nil {
-			s = &service{name: x.Service, peers: map[peerKey]*peerGroup{}}
+			s = &service{name: x.Service, peers: map[peerKey]*peerGroup{}, byKey: map[outcome.InstanceKey]*instanceBuffer{}}
 			c.services[x.Service] = s
 		}
-		s.instances++
-		o = s.newBuffer()
-		o.lastServiceTotal = o.service.total
-		c.instances.Set(x.NumericID, o)
-		o.probes, o.passingProbers, o.samples = o.probesBuf[:0], o.passingBuf[:0], o.samplesBuf[:0]
+		o = &instanceBuffer{service: s, numericID: x.NumericID, key: outcome.KeyOf(x.ID), lastServiceTotal: s.total}
+		c.instances[x.NumericID], s.byKey[o.key] = o, o
+		*o.phase() = append(*o.phase(), o)
 	}
-	if x.Gone || x.Revision != o.Revision || x.Zone != o.Zone {
+	peers := unique.Make(peerKey{revision: x.Revision, zone: x.Zone})
+	if x.Gone || peers != o.peers {
 		o.service.leavePeers(o)
 	}
-	o.Instance, o.acceptsOutcomes = x, x.Profile.Outcomes
-	o.Probers = append(o.probersBuf[:0], x.Probers...)
+	if x.Profile != o.profile {
+		o.markDirty() // it may have a self-report that did not count before
+	}
+	o.profile, o.service.latency, o.peers, o.gone, o.registeredAt = x.Profile, x.Latency, peers, x.Gone, x.RegisteredAt
 }
 
-// maxBuffersPerAlloc limits how many instanceBuffers a service allocates at once.
-const maxBuffersPerAlloc = 64
-
-// newBuffer returns an empty evidence buffer for one of the service's instances.
-func (s *service) newBuffer() *instanceBuffer {
-	if len(s.free) == 0 {
-		// A service's instances are processed together, which is faster if they are adjacent in memory.
-		block := make([]instanceBuffer, min(s.instances, maxBuffersPerAlloc))
-		for i := range block {
-			s.free = append(s.free, &block[i])
-		}
-	}
-	o := s.free[0]
-	s.free, *o = s.free[1:], instanceBuffer{service: s}
-	return o
+// phase returns the element of service.byPhase that lists the instance.
+func (b *instanceBuffer) phase() *[]*instanceBuffer {
+	return &b.service.byPhase[(successBatchTicks-b.numericID%successBatchTicks)%successBatchTicks]
 }
 
 // RemoveInstance deletes an instance. Later reports about it are discarded.
 func (c *Collector) RemoveInstance(numericID uint32) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	if o := c.instances.Get(numericID); o != nil {
-		o.service.leavePeers(o)
-		o.NumericID = 0 // the next EndTick drops its evidence and frees the buffer
-		c.markDirty(o)
-		c.instances.Set(numericID, nil)
-		if o.service.instances--; o.service.instances == 0 {
-			delete(c.services, o.service.name)
-		}
+	o := c.instances[numericID]
+	if o == nil {
+		return
+	}
+	s := o.service
+	s.leavePeers(o)
+	*o.phase() = slices.DeleteFunc(*o.phase(), func(x *instanceBuffer) bool { return x == o })
+	o.numericID = 0 // the next EndTick drops its evidence
+	delete(c.instances, numericID)
+	if delete(s.byKey, o.key); len(s.byKey) == 0 {
+		delete(c.services, s.name)
 	}
 }
 
-// markDirty queues an instance's buffer for processing at the end of the tick.
-func (c *Collector) markDirty(o *instanceBuffer) {
-	if !o.dirty {
-		o.dirty = true
-		o.service.dirty = append(o.service.dirty, o)
+// markDirty makes the end of the tick consider the instance's evidence.
+func (b *instanceBuffer) markDirty() {
+	if !b.dirty {
+		b.dirty, b.service.dirty = true, append(b.service.dirty, b)
 	}
 }
 
@@ -196,34 +180,9 @@ const (
 	TooOld           outcome.DiscardReason = "too-old"           // the probe result is stale
 )
 
-// Counters returns a copy of the current totals.
-func (c *Collector) Counters() Counters {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	out := c.counters
-	out.Discarded, out.ReceivedBytes = maps.Clone(out.Discarded), maps.Clone(out.ReceivedBytes)
-	return out
-}
-
-// CountDiscarded counts n health reports that were rejected before they reached the Collector.
-func (c *Collector) CountDiscarded(reason outcome.DiscardReason, n int) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	c.counters.Discarded[reason] += uint64(max(n, 0))
-}
-
-// AddReceivedBytes adds to the total size of the health reports of one type.
-func (c *Collector) AddReceivedBytes(reportType string, bytes uint64) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	c.counters.ReceivedBytes[reportType] += bytes
-}
-
 // DisabledSignals returns the kinds of evidence that a service sent in the last windowTicks although
 // its health contract disables them. Probes never appear, because they run only if enabled.
 func (c *Collector) DisabledSignals(name string, windowTicks int) (p eligibility.SignalSet) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
 	s := c.services[name]
 	if s == nil {
 		return p

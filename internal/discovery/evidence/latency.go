@@ -38,7 +38,8 @@ type peerGroup struct {
 	samples outcome.BucketCounts // running sum of the typical members' samples; it wraps around
 
 	median      uint8 // the highest level in the faster half of the members
-	refreshedAt int64 // tick for which median was computed
+	firstSlow   uint8 // the lowest bucket that is slow compared with median
+	refreshedAt int64 // tick for which they were computed
 
 	firstRegistered int64 // tick at which the oldest member, past or present, registered
 	clients         clientBalance
@@ -46,7 +47,7 @@ type peerGroup struct {
 
 // refresh computes the median level once per tick, before any level changes. Which instances form the
 // baseline thus does not depend on the samples that they add to it.
-func (g *peerGroup) refresh(tick int64) {
+func (g *peerGroup) refresh(tick int64, check eligibility.LatencyCheck) {
 	if g.refreshedAt == tick {
 		return
 	}
@@ -55,9 +56,10 @@ func (g *peerGroup) refresh(tick int64) {
 	for level, n := range &g.levels {
 		if seen += int(n); 2*seen >= g.members {
 			g.median = uint8(level)
-			return
+			break
 		}
 	}
+	g.firstSlow = outcome.FirstBucketAbove(check.Threshold(outcome.BucketMidpoint(g.median), g.key.allZones))
 }
 
 // clientBalance keeps one workload from dominating a baseline while other clients report too. It
@@ -112,22 +114,25 @@ func (s *service) joinPeers(b *instanceBuffer) {
 	join := func(key peerKey, level uint8) *peerGroup {
 		g := s.peers[key]
 		if g == nil {
-			g = &peerGroup{key: key, firstRegistered: b.RegisteredAt}
+			g = &peerGroup{key: key, firstRegistered: b.registeredAt}
 			s.peers[key] = g
 		}
 		g.members++
 		g.levels[level]++
-		g.firstRegistered = min(g.firstRegistered, b.RegisteredAt)
+		g.firstRegistered = min(g.firstRegistered, b.registeredAt)
 		return g
 	}
-	t := &latencyTracker{level: b.samples.MedianBucket()}
-	t.zone, t.revision = join(peerKey{revision: b.Revision, zone: b.Zone}, t.level), join(peerKey{revision: b.Revision, allZones: true}, t.level)
+	t, key := &latencyTracker{level: b.current.samples.MedianBucket()}, b.peers.Value()
+	t.zone, t.revision = join(key, t.level), join(peerKey{revision: key.revision, allZones: true}, t.level)
 	b.latency = t
 }
 
 func (s *service) leavePeers(b *instanceBuffer) {
+	if b.current != nil {
+		b.current.samples = nil
+	}
 	t := b.latency
-	if b.latency, b.samples = nil, b.samples[:0]; t == nil {
+	if b.latency = nil; t == nil {
 		return
 	}
 	for _, g := range []*peerGroup{t.zone, t.revision} {
@@ -142,15 +147,15 @@ func (s *service) leavePeers(b *instanceBuffer) {
 // must be emitted at once. Each step must be complete for all instances before the next begins.
 func (s *service) compareLatencies(tick int64) {
 	sampled := func(yield func(*instanceBuffer) bool) {
-		for _, b := range s.dirty {
-			if len(b.samples) > 0 && !yield(b) {
+		for _, b := range s.called {
+			if len(b.current.samples) > 0 && !yield(b) {
 				return
 			}
 		}
 	}
 	for b := range sampled {
-		if b.Gone {
-			b.samples = b.samples[:0]
+		if b.gone {
+			b.current.samples = b.current.samples[:0]
 		} else if b.latency == nil {
 			s.joinPeers(b)
 		}
@@ -159,17 +164,17 @@ func (s *service) compareLatencies(tick int64) {
 		b.prepareLatency(tick)
 	}
 	for b := range sampled {
-		b.latency.add(b.samples, tick)
-		b.samples = b.samples[:0]
+		b.latency.add(b.current.samples, tick)
+		b.current.samples = b.current.samples[:0]
 	}
 }
 
 // prepareLatency selects the instance's baseline, and ends the current batch if this tick's samples
 // could change its verdict.
 func (b *instanceBuffer) prepareLatency(tick int64) {
-	t := b.latency
-	t.zone.refresh(tick)
-	t.revision.refresh(tick)
+	t, check := b.latency, b.service.latency
+	t.zone.refresh(tick, check)
+	t.revision.refresh(tick, check)
 	baseline := t.zone
 	if t.zone.members == 1 && t.revision.members > 1 {
 		baseline = t.revision
@@ -177,9 +182,8 @@ func (b *instanceBuffer) prepareLatency(tick int64) {
 	if baseline != t.baseline {
 		t.baseline, t.mark, t.pending, t.seconds = baseline, baseline.samples, t.pending[:0], 0
 	}
-	firstSlow := outcome.FirstBucketAbove(b.Latency.Threshold(outcome.BucketMidpoint(baseline.median), baseline != t.zone))
 	switch {
-	case !b.Latency.Disabled && eligibility.IsSlowSecond(b.samples, firstSlow):
+	case !check.Disabled && eligibility.IsSlowSecond(b.current.samples, baseline.firstSlow):
 		t.unbatched = eligibility.SlowRunRecovery
 	case t.unbatched > 0:
 		t.unbatched--
@@ -228,7 +232,7 @@ func (b *instanceBuffer) closeLatencyRecord(tick int64) {
 		own, _ := t.pending.Count(0)
 		t.records = append(t.records, outcome.Latency{
 			Seconds: t.seconds, Own: slices.Clone(t.pending), Peers: peers.Histogram(min(maxPeersPerSample*own, maxPeerSamples)),
-			OtherZones: t.baseline != t.zone, Newer: b.RegisteredAt > t.baseline.firstRegistered+newerTicks, SoleClient: tick > t.revision.clients.sharedUntil,
+			OtherZones: t.baseline != t.zone, Newer: b.registeredAt > t.baseline.firstRegistered+newerTicks, SoleClient: tick > t.revision.clients.sharedUntil,
 		})
 	}
 	t.mark, t.pending, t.seconds = t.baseline.samples, t.pending[:0], 0

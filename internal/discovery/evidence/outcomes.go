@@ -6,170 +6,96 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/schema/outcome"
 )
 
-// Batch is one second of a client's outcomes. It is discarded unless Sequence has increased.
-type Batch struct {
-	Sequence  uint64
-	Caller    outcome.Caller
-	Instances []outcome.InstanceCounts
-}
-
-// ClientStream is the state of one client's outcome stream.
-type ClientStream struct {
-	outcome.Stream
-	batchTotals map[*service]outcome.Counts // totals of the batch being added
-}
-
-// NewClientStream returns the state for a stream of outcomes from the client with the given identity.
-func NewClientStream(identity string) *ClientStream {
-	return &ClientStream{Stream: *outcome.NewStream(identity), batchTotals: map[*service]outcome.Counts{}}
-}
-
-// AddOutcomes records a client's batch of outcomes, skipping invalid entries and unknown instances.
-// It returns false if it rejects the whole batch.
-func (c *Collector) AddOutcomes(r *ClientStream, b Batch) (admitted bool) {
-	c.sealing.Lock()
-	defer c.sealing.Unlock()
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	r.SetCaller(b.Caller)
-	if !r.Admit(b.Sequence, len(b.Instances), c.tick, c.counters.Discarded) {
-		return false
-	}
-	shared := c.identities.RecordReport(&r.Stream, c.tick)
-	clear(r.batchTotals)
-	c.scanID += 2
-	c.scratch = c.scratch[:0]
-	for i := range b.Instances { // in a loop of their own, the cache misses of these lookups overlap
-		o, n, failed := c.lookUpCounts(&b.Instances[i])
-		c.scratch = append(c.scratch, cappedCounts{o, n, failed})
-	}
-	// Sum the reporter's results per service, with one map update for each run of a service's rows.
-	var current *service
-	var total outcome.Counts
-	for i, x := range c.scratch {
-		if x.buffer == nil || !x.buffer.firstInScan(c.scanID) {
-			continue
-		}
-		x.buffer.stats.AddCounts(&b.Instances[i])
-		if x.buffer.service != current {
-			if current != nil {
-				r.batchTotals[current] = total
-			}
-			current, total = x.buffer.service, r.batchTotals[x.buffer.service]
-		}
-		total.Add(outcome.Counts{Results: uint64(x.total), Failed: uint64(x.failed)})
-	}
-	if current != nil {
-		r.batchTotals[current] = total
-	}
-	for s, f := range r.batchTotals {
-		for k := range outcome.NumDimensions {
-			if f.Results > 0 {
-				c.addTally(s, k, r.NewTally(k, f))
-			}
-		}
-	}
-	for i, x := range c.scratch {
-		switch {
-		case x.buffer == nil:
-			c.discardReport(&b.Instances[i])
-		case !x.buffer.firstInScan(c.scanID + 1):
-			c.counters.Discarded[outcome.TooMany]++
-		default:
-			if x.buffer.service != current {
-				current, total = x.buffer.service, r.batchTotals[x.buffer.service]
-			}
-			c.counters.AcceptedRows++
-			c.addInstanceOutcomes(r, shared, x, total, &b.Instances[i])
-		}
-	}
-	return true
-}
-
-// cappedCounts pairs an instance's evidence buffer with the request counts that a client reported.
-type cappedCounts struct {
-	buffer        *instanceBuffer
-	total, failed uint32 // numbers of requests, after the per-client cap
-}
-
-// firstInScan marks the instance as seen in one scan of a client's report. It returns false if the
-// scan has already seen the instance.
-func (b *instanceBuffer) firstInScan(scanID uint64) bool {
-	first := b.lastScanID != scanID
-	b.lastScanID = scanID
-	return first
-}
-
-// lookUpCounts returns the reported instance's buffer and request counts. The counts are capped to
-// limit one client's influence. buf is nil if the report must be discarded.
-func (c *Collector) lookUpCounts(report *outcome.InstanceCounts) (buf *instanceBuffer, total, failed uint32) {
-	buf = c.instances.Get(report.Instance)
-	if buf == nil || !buf.acceptsOutcomes || !report.Valid() {
-		return nil, 0, 0
-	}
-	total, failed = report.Capped()
-	return buf, total, failed
-}
-
-// discardReport counts an unusable client report under the reason for which it was rejected.
-func (c *Collector) discardReport(report *outcome.InstanceCounts) {
-	switch o := c.instances.Get(report.Instance); {
-	case o == nil:
-		c.counters.Discarded[outcome.UnknownInstance]++
-	case !o.Profile.Outcomes:
-		c.counters.Discarded[outcome.Undeclared]++
-		o.service.lastDroppedTick.outcomes = c.tick
-	default:
-		c.counters.Discarded[outcome.OutOfRange]++
-	}
-}
-
-// addInstanceOutcomes records a client's report about one instance. capped holds the report's counts
-// after the per-client limit. serviceTotal covers that client's requests to the whole service.
-// sharedIdentity is true if other streams use the client's identity.
-func (c *Collector) addInstanceOutcomes(r *ClientStream, sharedIdentity bool, capped cappedCounts, serviceTotal outcome.Counts, report *outcome.InstanceCounts) {
-	o := capped.buffer
-	if report.HasLatency() {
-		r.SampleLatency(&o.samples, report)
-		c.markDirty(o)
-	}
-	if capped.total == 0 {
+// AddOutcomes records a report about a service, without its implausible rows and those about unknown instances.
+// It calls onFailing for each instance for which [outcome.IsFailing] holds.
+func (c *Collector) AddOutcomes(name string, r *outcome.ServiceReport, onFailing func(numericID uint32)) {
+	s := c.services[name]
+	if s == nil {
+		c.counters.Discarded.Add(outcome.UnknownInstance, len(r.Rows))
 		return
 	}
-	x := r.CompareWithPeers(serviceTotal, capped.total, capped.failed, report.Refused > 0)
-	x.Unanswered = min(report.Unanswered, capped.failed)
-	if sharedIdentity {
-		if o.quota == nil {
-			o.quota = &outcome.Quota{}
-		}
-		if x = o.quota.Scale(x, c.tick); x.OK+x.Failed == 0 {
-			return
+	accepted := 0
+	for i := range r.Rows {
+		switch row, o := &r.Rows[i], s.byKey[r.Rows[i].Instance]; {
+		case o == nil:
+			c.counters.Discarded.Add(outcome.UnknownInstance, 1)
+		case !o.profile.Outcomes:
+			c.counters.Discarded.Add(outcome.Undeclared, 1)
+			s.lastDroppedTick.outcomes = c.tick
+		case !row.Plausible(r.Reports):
+			c.counters.Discarded.Add(outcome.OutOfRange, 1)
+		default:
+			accepted++
+			if c.addRow(o, row, r.Reports) {
+				onFailing(o.numericID)
+			}
 		}
 	}
-	c.markDirty(o)
-	r.Record(&o.outcomes, &o.breakdown, serviceTotal, x)
-	if x.Refused != 0 {
+	c.counters.AcceptedRows.Add(uint64(accepted))
+	for dim, tallies := range r.Tallies {
+		for _, t := range tallies {
+			if !t.Plausible(r.Reports) {
+				c.counters.Discarded.Add(outcome.OutOfRange, 1)
+			} else if accepted > 0 {
+				c.addTally(s, outcome.Dimension(dim), t)
+			}
+		}
+	}
+	for i := range r.Instances {
+		if o := s.byKey[r.Instances[i].Instance]; o != nil && o.profile.Outcomes {
+			o.addStats(&r.Instances[i].Stats, c.tick)
+		}
+	}
+}
+
+func (c *Collector) addRow(o *instanceBuffer, row *outcome.Row, numReports uint32) (failing bool) {
+	if o.current == nil {
+		o.current, o.service.called = c.newTickOutcomes(), append(o.service.called, o)
+	}
+	o.current.samples.AddMerged(row.Samples, numReports)
+	outcome.Accumulate(&o.current.Outcomes, &row.Healthy)
+	total := &row.Healthy
+	if row.Failing != nil {
+		total = new(row.Total())
+		for dim, breakdown := range row.Failing {
+			for _, x := range breakdown {
+				o.current.failing[dim].Add(x.Caller, x.Outcomes)
+			}
+		}
+	}
+	if total.Refused != 0 {
 		c.markRefused(o)
 	}
 	if o.earlyEjectionTick != c.tick {
-		o.service.current.AddOutcomes(x)
+		o.service.current.AddOutcomes(total)
 	}
+	return outcome.IsFailing(total.OK, total.Failed)
+}
+
+func (c *Collector) newTickOutcomes() (t *tickOutcomes) {
+	if len(c.unused) == 0 {
+		return &tickOutcomes{}
+	}
+	t, c.unused = c.unused[len(c.unused)-1], c.unused[:len(c.unused)-1]
+	*t = tickOutcomes{samples: t.samples[:0]}
+	return t
 }
 
 // fillExpectedFailures estimates how many of the instance's requests would have failed on the
 // service's other instances. It skips requests that already have such an estimate.
 func (b *instanceBuffer) fillExpectedFailures() {
-	uncompared := uint64(b.outcomes.OK + b.outcomes.Failed - b.outcomes.Compared)
-	others := b.service.current.Results - uint64(b.outcomes.OK+b.outcomes.Failed)
+	x := &b.current.Outcomes
+	uncompared := uint64(x.OK + x.Failed - x.Compared)
+	others := b.service.current.Results - uint64(x.OK+x.Failed)
 	if uncompared == 0 || others == 0 {
 		return
 	}
-	rate := (b.service.current.Failed - uint64(b.outcomes.Failed)) * 1000 / others
-	b.outcomes.Compared += uint32(uncompared)
-	b.outcomes.ExpectedMilliFailures += uncompared * rate
-	b.outcomes.TopFailingClients = slices.Clone(b.outcomes.TopFailingClients)
-	for i := range b.outcomes.TopFailingClients {
-		s := &b.outcomes.TopFailingClients[i]
+	rate := (b.service.current.Failed - uint64(x.Failed)) * 1000 / others
+	x.Compared += uint32(uncompared)
+	x.ExpectedMilliFailures += uncompared * rate
+	x.TopFailingClients = slices.Clone(x.TopFailingClients)
+	for i := range x.TopFailingClients {
+		s := &x.TopFailingClients[i]
 		s.Compared, s.ExpectedMilliFailures = s.Results, s.ExpectedMilliFailures+(s.Results-s.Compared)*rate
 	}
 }
@@ -182,7 +108,7 @@ const maxPeerRatio = 4
 // rate. The service's total must already include the current tick.
 func (b *instanceBuffer) countPeerRequests() {
 	var own outcome.Counts
-	if own.AddOutcomes(b.outcomes); own.Results == 0 {
+	if own.AddOutcomes(&b.current.Outcomes); own.Results == 0 {
 		return
 	}
 	// Count since this instance's last outcomes: at low traffic, two are rarely called in the same tick.
@@ -191,49 +117,70 @@ func (b *instanceBuffer) countPeerRequests() {
 	peers.Sub(own)
 	b.lastServiceTotal = b.service.total
 	// Scale down, so that old requests do not dominate after this instance was idle.
-	if limit := min(maxPeerRatio*own.Results*uint64(b.service.instances), outcome.MaxCount); peers.Results > limit {
+	if limit := min(maxPeerRatio*own.Results*uint64(len(b.service.byKey)), outcome.MaxCount); peers.Results > limit {
 		peers = outcome.Counts{Results: limit, Failed: (peers.Failed*limit + peers.Results/2) / peers.Results}
 	}
-	b.outcomes.PeerResults, b.outcomes.PeerFailed = uint32(peers.Results), uint32(peers.Failed)
+	b.current.PeerResults, b.current.PeerFailed = uint32(peers.Results), uint32(peers.Failed)
 }
 
-// statsWindow is the number of seconds of request statistics that [Collector.RecentStats] covers.
-const statsWindow = 30
-
-// tickStats holds the request statistics that were emitted for an instance in one tick.
-type tickStats struct {
-	tick  int64
-	stats *outcome.Stats
+// successes is the part of [outcome.Outcomes] that requests without a failure use.
+type successes struct {
+	ok, compared, peerResults, peerFailed uint32
+	expectedMilliFailures                 uint64
+	reporters                             outcome.ClientSet
 }
 
-// takeStats returns the request statistics collected since the previous call, or nil.
-func (b *instanceBuffer) takeStats(nowTick int64) *outcome.Stats {
-	if b.stats.Empty() {
-		return nil
+func (s *successes) add(x *outcome.Outcomes) {
+	s.ok += x.OK
+	s.compared += x.Compared
+	s.peerResults += x.PeerResults
+	s.peerFailed += x.PeerFailed
+	s.expectedMilliFailures += x.ExpectedMilliFailures
+	s.reporters |= x.Reporters
+}
+
+func (s *successes) outcomes(seconds int64) outcome.Outcomes {
+	return outcome.Outcomes{
+		Span: uint8(min(seconds, successBatchTicks)), OK: s.ok, Compared: s.compared, Reporters: s.reporters,
+		ExpectedMilliFailures: s.expectedMilliFailures, PeerResults: s.peerResults, PeerFailed: s.peerFailed,
 	}
-	stats := b.stats.Stats()
-	b.stats = outcome.Accumulator{}
-	b.expireStats(nowTick)
-	b.recentStats = append(b.recentStats, tickStats{nowTick, &stats})
-	return &stats
 }
 
-func (b *instanceBuffer) expireStats(nowTick int64) {
-	b.recentStats = slices.DeleteFunc(b.recentStats, func(s tickStats) bool { return nowTick-s.tick >= statsWindow })
+// statsPeriodTicks is the length of the two periods that [Collector.RecentStats] covers.
+const statsPeriodTicks = 2 * outcome.MaxStatsSeconds
+
+// recentStats holds an instance's request statistics for the current period and the one before.
+type recentStats struct {
+	period            int64
+	current, previous outcome.Accumulator
 }
 
-// RecentStats returns an instance's request statistics for about the last statsWindow seconds.
+func (s *recentStats) advanceTo(tick int64) {
+	switch period := tick / statsPeriodTicks; period - s.period {
+	case 0:
+	case 1:
+		*s = recentStats{period: period, previous: s.current}
+	default:
+		*s = recentStats{period: period}
+	}
+}
+
+func (b *instanceBuffer) addStats(s *outcome.Stats, tick int64) {
+	if b.stats == nil {
+		b.stats = &recentStats{}
+	}
+	b.stats.advanceTo(tick)
+	b.stats.current.Add(s)
+}
+
+// RecentStats returns an instance's request statistics for the last 20 to 40 seconds.
 func (c *Collector) RecentStats(numericID uint32) outcome.Stats {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	o := c.instances.Get(numericID)
-	if o == nil {
+	o := c.instances[numericID]
+	if o == nil || o.stats == nil {
 		return outcome.Stats{}
 	}
-	o.expireStats(c.tick)
-	sum := o.stats
-	for _, s := range o.recentStats {
-		sum.Add(s.stats)
-	}
+	o.stats.advanceTo(c.tick)
+	sum := o.stats.previous
+	sum.Add(new(o.stats.current.Stats()))
 	return sum.Stats()
 }

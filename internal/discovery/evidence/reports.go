@@ -1,82 +1,35 @@
 package evidence
 
 import (
+	"cmp"
 	"slices"
-	"time"
+	"sync/atomic"
 
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
 	"github.com/fairlead-platform/fairlead/internal/schema/outcome"
 )
 
-// ProbeResult is the result of one probe of an instance.
-type ProbeResult struct {
-	Instance uint32 // numeric ID
-	Result   eligibility.ProbeResult
-	// Age is the result's age on arrival. Results older than maxProbeAge are discarded.
-	Age time.Duration
-	// Answered is set if the instance responded with a failing status. KnownDown is set if another signal
-	// shows that it fails. Either way, the failure casts no doubt on the prober.
-	Answered, KnownDown bool
-	Bytes               int    // approximate network usage
-	Detail              string // for display
-}
+// maxProbesPerTick limits one prober's buffered results for an instance. It allows for two
+// scheduled probes, three follow-up probes after a refusal, and a stalled stream's backlog.
+const maxProbesPerTick = 8
 
-func (r ProbeResult) targetOutcome() eligibility.TargetOutcome {
-	switch {
-	case r.Result == eligibility.Good || r.Answered:
-		return eligibility.TargetReached
-	case r.KnownDown:
-		return eligibility.TargetDown
-	}
-	return eligibility.TargetUnreachable
-}
-
-const (
-	maxProbeAge = 10 * time.Second
-	// maxProbesPerTick limits one prober's buffered results for an instance. It allows for two
-	// scheduled probes, three follow-up probes after a refusal, and a stalled stream's backlog.
-	maxProbesPerTick = 8
-)
-
-// AddProbes records a prober's results. It discards those for instances outside the prober's current
-// and previous assignments.
-func (c *Collector) AddProbes(prober uint32, results []ProbeResult) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	if len(results) > outcome.MaxBatchInstances {
-		c.counters.Discarded[outcome.TooLarge] += uint64(len(results))
-		return
-	}
-	w := c.proberHealth[prober]
-	if w == nil {
-		w = eligibility.NewProberHealth(c.probeInterval)
-		c.proberHealth[prober] = w
-	}
-	for _, l := range results {
-		o := c.instances.Get(l.Instance)
-		switch {
-		case o == nil:
-			c.counters.Discarded[outcome.UnknownInstance]++
-		case !o.Profile.Probe:
-			c.counters.Discarded[outcome.Undeclared]++
-		case !slices.Contains(o.Probers, prober) && !slices.Contains(o.PreviousProbers, prober):
-			c.counters.Discarded[NotAssigned]++
-		case l.Result > eligibility.Refused || l.Age < 0:
-			c.counters.Discarded[outcome.OutOfRange]++
-		case l.Age > maxProbeAge:
-			c.counters.Discarded[TooOld]++
-		case o.probeCount(prober) >= maxProbesPerTick:
-			c.counters.Discarded[outcome.TooMany]++
-		default:
-			w.Observe(l.Instance, l.targetOutcome(), c.tick)
-			c.markDirty(o)
-			o.probes = append(o.probes, eligibility.Probe{Prober: prober, Result: l.Result, Count: 1})
-			if l.Result != eligibility.Good || !slices.Contains(o.passingProbers, prober) {
-				o.probeChanged = true
-			}
-			if l.Result == eligibility.Refused {
-				c.markRefused(o)
-			}
+// AddProbe records a result from a prober that is assigned to the instance.
+func (c *Collector) AddProbe(numericID, prober uint32, result eligibility.ProbeResult) {
+	switch o := c.instances[numericID]; {
+	case o == nil:
+		c.counters.Discarded.Add(outcome.UnknownInstance, 1)
+	case !o.profile.Probe:
+		c.counters.Discarded.Add(outcome.Undeclared, 1)
+	case o.probeCount(prober) >= maxProbesPerTick:
+		c.counters.Discarded.Add(outcome.TooMany, 1)
+	default:
+		o.probes = append(o.probes, eligibility.Probe{Prober: prober, Result: result, Count: 1})
+		if o.batchStart = cmp.Or(o.batchStart, c.tick); result != eligibility.Good || !slices.Contains(o.passingProbers[:], prober) {
+			o.probeChanged = true
+			o.markDirty()
+		}
+		if result == eligibility.Refused {
+			c.markRefused(o)
 		}
 	}
 }
@@ -91,71 +44,107 @@ func (b *instanceBuffer) probeCount(prober uint32) (n int) {
 	return n
 }
 
-// SuspectProbers returns the sorted numeric IDs of the probers for which most targets are failing.
-func (c *Collector) SuspectProbers() (probers []uint32) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	for p, w := range c.proberHealth {
-		if w.Suspect(c.tick) {
-			probers = append(probers, p)
+// takeProbes returns the buffered results, in which each prober's successes are combined. Failures stay
+// separate, and are flagged as unreliable if most of their prober's targets are failing.
+func (b *instanceBuffer) takeProbes(isSuspect func(prober uint32) bool) (out []eligibility.Probe) {
+	for _, p := range b.probes {
+		at, passed := slices.Index(b.passingProbers[:], p.Prober), p.Result == eligibility.Good
+		switch {
+		case passed && at < 0: // its next successes can be batched
+			b.passingProbers = [...]uint32{p.Prober, cmp.Or(b.passingProbers[:]...)}
+		case !passed && at >= 0:
+			b.passingProbers[at] = 0
 		}
+		i := slices.IndexFunc(out, func(q eligibility.Probe) bool { return q.Prober == p.Prober })
+		if i >= 0 && passed && out[i].Result == eligibility.Good {
+			out[i].Count++
+			continue
+		}
+		p.Suspect = !passed && isSuspect(p.Prober)
+		out = append(out, p)
 	}
-	slices.Sort(probers)
-	return probers
+	b.probes, b.probeChanged = b.probes[:0], false
+	return out
 }
 
-// ProberCounts returns the number of failed and total targets in a prober's last interval.
-func (c *Collector) ProberCounts(prober uint32) (failed, total int) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	if w := c.proberHealth[prober]; w != nil {
-		return w.Counts(c.tick)
+// Heartbeat records when a source last confirmed the self-reports of a group of instances, such as those on one
+// host. One write thus stands for the reports of them all. It is safe for concurrent use.
+type Heartbeat struct{ tick atomic.Int64 }
+
+// Confirm says that the reports are still true in the given tick, which has not ended.
+func (h *Heartbeat) Confirm(tick int64) { h.tick.Store(tick) }
+
+// selfReports holds an instance's latest self-report.
+type selfReports struct {
+	latest, emitted *eligibility.SelfReport // immutable
+	heartbeat       *Heartbeat              // repeats latest; may be nil
+	heardAt         int64                   // heartbeats up to this tick have been emitted, or predate latest
+	received        bool                    // latest was received since the last emission
+}
+
+// isPending reports whether the latest report has been received or confirmed since the last emission.
+func (s *selfReports) isPending() bool {
+	return s.received || s.heartbeat != nil && s.heartbeat.tick.Load() > s.heardAt
+}
+
+// take returns the latest report if it is pending, and otherwise nil.
+func (s *selfReports) take() *eligibility.SelfReport {
+	if !s.isPending() {
+		return nil
 	}
-	return 0, 0
-}
-
-// AddSelfReport records a self-report. It is discarded unless the authenticated reporter is the
-// instance itself.
-func (c *Collector) AddSelfReport(reporterID, instanceID uint32, s eligibility.SelfReport) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	c.addSelfReport(reporterID, instanceID, &s)
-}
-
-// SelfReport is an instance's report about itself.
-type SelfReport struct {
-	Instance uint32 // numeric ID
-	Self     eligibility.SelfReport
-}
-
-// AddSelfReports records reports whose origin the caller has verified. It retains the slice, which
-// may be passed again but must not be modified.
-func (c *Collector) AddSelfReports(reports []SelfReport) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	for i := range reports {
-		r := &reports[i]
-		c.addSelfReport(r.Instance, r.Instance, &r.Self)
+	if s.emitted, s.received = s.latest, false; s.heartbeat != nil {
+		s.heardAt = max(s.heardAt, s.heartbeat.tick.Load())
 	}
+	return s.latest
 }
 
-func (c *Collector) addSelfReport(reporterID, instanceID uint32, s *eligibility.SelfReport) {
-	o := c.instances.Get(instanceID)
+// maxDependencies limits the dependencies in a self-report.
+const maxDependencies = 64
+
+// ready is the self-report of almost every instance.
+var ready = &eligibility.SelfReport{Ready: true}
+
+// AddSelfReport records a self-report whose origin the caller has verified. If heartbeat is nil, the report counts
+// once. Otherwise it counts whenever heartbeat confirms it, until another report replaces it.
+func (c *Collector) AddSelfReport(numericID uint32, s eligibility.SelfReport, heartbeat *Heartbeat) {
+	o := c.instances[numericID]
 	switch {
 	case o == nil:
-		c.counters.Discarded[outcome.UnknownInstance]++
-	case reporterID != instanceID:
-		c.counters.Discarded[IdentityMismatch]++
-	case !o.Profile.Self:
-		c.counters.Discarded[outcome.Undeclared]++
-		o.service.lastDroppedTick.self = c.tick
-	case o.selfReport == s: // already recorded and not emitted yet
+		c.counters.Discarded.Add(outcome.UnknownInstance, 1)
+		return
 	case len(s.Dependencies) > maxDependencies || slices.ContainsFunc(s.Dependencies, func(p eligibility.Permille) bool { return p > 1000 }):
-		c.counters.Discarded[outcome.OutOfRange]++
+		c.counters.Discarded.Add(outcome.OutOfRange, 1)
+		return
+	}
+	self := &o.self
+	switch {
+	case equalSelfReports(&s, self.latest) && heartbeat == self.heartbeat:
+	case equalSelfReports(&s, self.emitted):
+		self.latest, self.heardAt = self.emitted, c.tick-1
+	case equalSelfReports(&s, ready):
+		self.latest, self.heardAt = ready, c.tick-1
 	default:
-		c.markDirty(o)
-		o.selfReport, o.selfChanged = s, o.lastSelfReportTick == 0 || !equalSelfReports(*s, o.lastSelfReport)
+		self.latest, self.heardAt = new(s), c.tick-1
+	}
+	self.heartbeat, self.received = heartbeat, heartbeat == nil
+	o.markDirty()
+}
+
+// StopSelfReports ends the repetition of an instance's self-report.
+func (c *Collector) StopSelfReports(numericID uint32) {
+	if o := c.instances[numericID]; o != nil {
+		o.self.heartbeat = nil
 	}
 }
 
-const maxDependencies = 64 // per self-report
+// checkSelfReport discards a pending self-report if the instance's health contract does not enable them.
+func (c *Collector) checkSelfReport(o *instanceBuffer) {
+	if !o.profile.Self && o.self.take() != nil {
+		c.counters.Discarded.Add(outcome.Undeclared, 1)
+		o.service.lastDroppedTick.self, o.self.emitted = c.tick, nil
+	}
+}
+
+func equalSelfReports(a, b *eligibility.SelfReport) bool {
+	return b != nil && a.Ready == b.Ready && a.Draining == b.Draining && slices.Equal(a.Dependencies, b.Dependencies)
+}

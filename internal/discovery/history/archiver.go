@@ -69,7 +69,7 @@ type Archiver struct {
 	Epoch      func() view.Epoch
 	Now        func() time.Time
 	Tick       func() int64                         // returns the current tick
-	Registered func(service string) map[string]bool // returns the IDs of a service's instances in the registry
+	Registered func(service string) map[uint32]bool // returns the numeric IDs of a service's instances; nil if unknown
 	// Orphans finds deleted services that still have records or settings in the store. It maps each
 	// service's name to the writes that would delete its settings.
 	Orphans func(servicesWithRecords []string) map[string][]store.Write
@@ -122,7 +122,7 @@ func (w *writeTracker) track(write func() error) error {
 // cleanUpOrphans archives the records and deletes the settings of services that no longer exist. It
 // returns the result of [Archiver.Orphans], which the next call must receive as previousOrphans.
 func (a *Archiver) cleanUpOrphans(ctx context.Context, previousOrphans map[string][]store.Write) map[string][]store.Write {
-	orphans := a.Orphans(a.Writer.servicesWithRecords())
+	orphans := a.Orphans(a.Writer.Index.serviceNames())
 	for name, deletes := range orphans {
 		if previousOrphans[name] == nil { // first seen now, so it may be a service that is being created
 			continue
@@ -135,7 +135,7 @@ func (a *Archiver) cleanUpOrphans(ctx context.Context, previousOrphans map[strin
 		}
 		policies, err := a.policyChanges(ctx)
 		if err == nil {
-			err = a.archive(ctx, name, append(a.Writer.recordRefs(name), policies[name]...))
+			err = a.archive(ctx, name, append(a.Writer.Index.keys(name), policies[name]...))
 		}
 		if err == nil {
 			err = a.deleteSettings(ctx, name, deletes)
@@ -175,10 +175,11 @@ func (a *Archiver) RunHistoryArchiver(ctx context.Context) {
 
 // archiveExcess archives the verdict and policy changes that are too old or too many for the store.
 func (a *Archiver) archiveExcess(ctx context.Context) error {
-	now := a.Tick()
+	now, names := a.Tick(), a.Writer.Index.serviceNames()
+	limit := min(MaxStoredTransitions, maxRegionTransitions/max(len(names), 1))
 	var errs []error
-	for _, name := range a.Writer.servicesWithRecords() {
-		errs = append(errs, a.archive(ctx, name, a.Writer.archivable(name, now, a.Registered)))
+	for _, name := range names {
+		errs = append(errs, a.archive(ctx, name, a.Writer.Index.archivable(name, limit, now, a.Registered)))
 	}
 	policies, err := a.policyChanges(ctx)
 	errs = append(errs, err)
@@ -191,40 +192,42 @@ func (a *Archiver) archiveExcess(ctx context.Context) error {
 }
 
 // policyChanges returns the stored policy changes by service, oldest first.
-func (a *Archiver) policyChanges(ctx context.Context) (map[string][]recordRef, error) {
+func (a *Archiver) policyChanges(ctx context.Context) (map[string][]store.Key, error) {
 	docs, _, err := a.Store.List(ctx, store.Query{Kind: KindPolicyChange.Name})
 	if err != nil {
 		return nil, fmt.Errorf("cannot read policy changes: %w", err)
 	}
-	out := map[string][]recordRef{}
+	out := map[string][]store.Key{}
 	for _, d := range docs {
 		name := d.Name[:max(strings.LastIndexByte(d.Name, '.'), 0)]
-		out[name] = append(out[name], recordRef{key: d.Key})
+		out[name] = append(out[name], d.Key)
 	}
 	return out, nil
 }
 
 // archive copies a service's records to the bucket and then deletes them from the store.
-func (a *Archiver) archive(ctx context.Context, service string, refs []recordRef) error {
-	for batch := range slices.Chunk(refs, maxWritesPerCommit) {
+func (a *Archiver) archive(ctx context.Context, service string, keys []store.Key) error {
+	for batch := range slices.Chunk(keys, maxWritesPerCommit) {
 		if err := a.moveBatch(ctx, service, batch); err != nil {
 			return err
 		}
-		a.Writer.removeFromIndex(service, batch)
+		for _, key := range batch {
+			a.Writer.Index.Remove(key)
+		}
 	}
 	return nil
 }
 
-func (a *Archiver) moveBatch(ctx context.Context, service string, refs []recordRef) error {
-	docs := make([]ArchivedDocument, 0, len(refs))
-	writes := make([]store.Write, 0, len(refs))
-	for _, e := range refs {
-		d, err := a.Store.Get(ctx, e.key)
+func (a *Archiver) moveBatch(ctx context.Context, service string, keys []store.Key) error {
+	docs := make([]ArchivedDocument, 0, len(keys))
+	writes := make([]store.Write, 0, len(keys))
+	for _, key := range keys {
+		d, err := a.Store.Get(ctx, key)
 		if errors.Is(err, store.ErrNotFound) {
 			continue
 		}
 		if err != nil {
-			return fmt.Errorf("cannot read %s: %w", e.key, err)
+			return fmt.Errorf("cannot read %s: %w", key, err)
 		}
 		var dated struct {
 			At time.Time `json:"at"`

@@ -3,7 +3,6 @@ package history
 import (
 	"cmp"
 	"encoding/json"
-	"fmt"
 	"slices"
 	"time"
 
@@ -34,7 +33,7 @@ type Record struct {
 	EvidenceSummary []string `json:"classes"` // one line each on probes, self-reports and outcomes
 	Next            string   `json:"next"`    // describes what would change the verdict again
 
-	// StoredLate is true if the change took effect before it was stored, because the store was slow.
+	// StoredLate is true if the change was stored over a second after it took effect, because the store was slow.
 	StoredLate bool `json:"late,omitempty"`
 
 	// RecomputedAfter is set if a recomputation made the change. It replayed the evidence after this tick.
@@ -69,7 +68,7 @@ func (r Record) Cause() string {
 // Key returns the record's store key. Keys sort chronologically within a service, and are unique
 // because an instance's verdict changes at most once per second.
 func (r Record) Key() store.Key {
-	return store.Key{Kind: KindTransition.Name, Name: fmt.Sprintf("%s.%012d.%d", r.Service, r.Tick, r.Registration.NumericID)}
+	return recordRef{tick: r.Tick, numericID: r.Registration.NumericID}.key(r.Service)
 }
 
 // PolicyChange is the audit record of a change to a service's health contract or policy. With Kind

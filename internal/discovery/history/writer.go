@@ -5,13 +5,8 @@ package history
 import (
 	"context"
 	"encoding/json"
-	"hash/maphash"
-	"iter"
 	"log/slog"
-	"maps"
-	"math"
 	"slices"
-	"strings"
 	"sync"
 	"time"
 
@@ -24,8 +19,8 @@ import (
 )
 
 const (
-	// maxCommitWait limits how long publishing a verdict change waits for the change to be stored.
-	maxCommitWait = 50 * time.Millisecond
+	// lateAfter is how long a verdict change may wait to be stored before it is marked as late.
+	lateAfter = time.Second
 	// MaxStoredTransitions is how many verdict changes per service stay in the store after archiving.
 	// Each registered instance's last change also stays, because a new leader resumes from it.
 	MaxStoredTransitions = 500
@@ -42,11 +37,11 @@ const (
 	FinalWriteTimeout  = time.Second // for the last flush when leadership ends
 )
 
-var hashSeed = maphash.MakeSeed()
-
 // Writer stores verdict changes (records), instances and other documents in the background. Records
 // are stored in order. It is safe for concurrent use.
 type Writer struct {
+	Index *Index
+
 	diskFull func() bool
 	commit   func(context.Context, []store.Write) error
 	names    *ownership.Tracker // which source owns each service name
@@ -59,47 +54,27 @@ type Writer struct {
 	pendingDocs       []store.Write            // other documents waiting to be stored
 	docsInFlight      int                      // how many of pendingDocs are being committed
 	needsCommit       bool                     // instances or documents were added since a commit was last requested
-	instances         map[string]uint64        // hash of the latest stored or staged value, by instance ID
 	recordsInFlight   int                      // how many of pendingRecords are being committed
 	written           chan struct{}            // closed when nothing is pending
 	wake              chan struct{}            // capacity 1
-	storedRecords     map[string][]recordRef   // by service, oldest first
-	lastChanges       map[instanceKey]lastChange
-	queuedCount       uint64 // number of the latest record
-	dropped           uint64 // records lost because the queue was full
-	lateCount         uint64 // records that took effect before they were stored
+	dropped           uint64                   // records lost because the queue was full
+	lateCount         uint64                   // records that were marked as late
 }
 
 // pendingRecord is a verdict change that is waiting to be stored.
 type pendingRecord struct {
 	Record
-	number        uint64 // position among all queued records
-	writtenAsLate bool   // the last write marked the change as stored only after it took effect
+	queuedAt      time.Time
+	writtenAsLate bool // the last write had StoredLate set
 }
 
-type instanceKey struct{ service, id string }
-
-// lastChange identifies an instance's latest stored verdict change.
-type lastChange struct {
-	tick       int64
-	at         time.Time
-	recordName string
-}
-
-// recordRef identifies a stored verdict change or policy change.
-type recordRef struct {
-	key      store.Key
-	instance string
-	tick     int64
-}
-
-// NewWriter returns a Writer. commit must fail once this replica is no longer the leader.
-func NewWriter(st store.Store, commit func(context.Context, []store.Write) error, log *slog.Logger) *Writer {
+// NewWriter returns a Writer. commit must fail once this replica is no longer the leader. index has the
+// records of earlier leaders.
+func NewWriter(st store.Store, index *Index, commit func(context.Context, []store.Write) error, log *slog.Logger) *Writer {
 	names := ownership.NewTracker(st, commit)
 	r := &Writer{
 		names: names, commit: names.Commit, log: log, wake: make(chan struct{}, 1), written: make(chan struct{}),
-		storedRecords: map[string][]recordRef{}, lastChanges: map[instanceKey]lastChange{}, pendingInstances: map[string]instanceWrite{},
-		instances: map[string]uint64{},
+		Index: index, pendingInstances: map[string]instanceWrite{},
 	}
 	disk, ok := st.(interface{ DiskFull() bool })
 	r.diskFull = func() bool { return ok && disk.DiskFull() }
@@ -107,45 +82,13 @@ func NewWriter(st store.Store, commit func(context.Context, []store.Write) error
 	return r
 }
 
-func (wr *Writer) addToIndex(x Record) {
-	e := recordRef{x.Key(), x.Instance, x.Tick}
-	list := wr.storedRecords[x.Service]
-	if i, found := slices.BinarySearchFunc(list, e, func(a, b recordRef) int { return strings.Compare(a.key.Name, b.key.Name) }); !found {
-		wr.storedRecords[x.Service] = slices.Insert(list, i, e)
-	}
-	if key := (instanceKey{x.Service, x.Instance}); wr.lastChanges[key].tick <= x.Tick {
-		wr.lastChanges[key] = lastChange{x.Tick, x.At, e.key.Name}
-	}
-}
-
-// ChangedAt returns the time of an instance's last stored verdict change, or zero if there is none.
-func (wr *Writer) ChangedAt(service, instance string) time.Time {
-	wr.mu.Lock()
-	defer wr.mu.Unlock()
-	return wr.lastChanges[instanceKey{service, instance}].at
-}
-
-// QueueAndWait calls Queue and waits up to maxCommitWait for the writes to be stored.
-func (wr *Writer) QueueAndWait(ctx context.Context, records []Record) {
-	written, last := wr.Queue(records)
-	if written == nil {
-		return
-	}
-	select {
-	case <-written:
-	case <-time.After(maxCommitWait):
-		wr.markLate(last)
-	case <-ctx.Done():
-	}
-}
-
-// Queue starts storing the records and all staged writes. It returns a channel that is closed once
-// they are stored, or nil if there is nothing new to store, and the number of the latest record.
-func (wr *Writer) Queue(records []Record) (written <-chan struct{}, last uint64) {
+// Queue starts storing the records, the instances that they changed, and all staged writes. It returns a channel
+// that is closed once they are stored, or nil if there is nothing new to store.
+func (wr *Writer) Queue(records []Record, instances ...registry.Instance) (written <-chan struct{}) {
 	wr.mu.Lock()
 	defer wr.mu.Unlock()
 	if len(records) == 0 && !wr.needsCommit {
-		return nil, 0
+		return nil
 	}
 	wr.needsCommit = false
 	select {
@@ -153,16 +96,18 @@ func (wr *Writer) Queue(records []Record) (written <-chan struct{}, last uint64)
 		wr.written = make(chan struct{})
 	default: // earlier writes are pending
 	}
+	for _, x := range instances {
+		wr.pendingInstances[x.ID] = instanceWrite{instance: withoutTransientFields(x)}
+	}
 	for _, x := range records {
-		wr.queuedCount++
-		wr.pendingRecords = append(wr.pendingRecords, &pendingRecord{Record: x, number: wr.queuedCount})
+		wr.pendingRecords = append(wr.pendingRecords, &pendingRecord{Record: x, queuedAt: time.Now()})
 	}
 	if excess := len(wr.pendingRecords) - maxPendingRecords; excess > 0 && excess <= len(wr.pendingRecords)-wr.recordsInFlight {
 		wr.pendingRecords = slices.Delete(wr.pendingRecords, wr.recordsInFlight, wr.recordsInFlight+excess)
 		wr.dropped += uint64(excess)
 	}
 	notify.Signal(wr.wake)
-	return wr.written, wr.queuedCount
+	return wr.written
 }
 
 // Stored returns a channel that is closed once everything queued so far is stored.
@@ -172,13 +117,12 @@ func (wr *Writer) Stored() <-chan struct{} {
 	return wr.written
 }
 
-// markLate notes in the pending records up to the given number that the change took effect before it
-// was stored.
-func (wr *Writer) markLate(last uint64) {
+// MarkLate marks the records that have waited too long to be stored. Call it once a second.
+func (wr *Writer) MarkLate() {
 	wr.mu.Lock()
 	defer wr.mu.Unlock()
 	for _, w := range wr.pendingRecords {
-		if !w.StoredLate && w.number <= last {
+		if !w.StoredLate && time.Since(w.queuedAt) >= lateAfter {
 			w.StoredLate = true
 			wr.lateCount++
 		}
@@ -207,14 +151,12 @@ func (wr *Writer) commitNextBatch(ctx context.Context) (morePending bool) {
 		return wr.finishBatch(true)
 	}
 	if wr.diskFull() { // the store's reserve is for recovery; these writes can wait
-		wr.markLate(math.MaxUint64)
 		retry.Sleep(ctx, commitRetryDelay)
 		return wr.finishBatch(false)
 	}
 	err := wr.commit(ctx, writes)
 	if err != nil && ctx.Err() == nil {
 		wr.log.Warn("cannot store instances and their health changes; retrying", "writes", len(writes), "error", err)
-		wr.markLate(math.MaxUint64)
 		retry.Sleep(ctx, commitRetryDelay)
 	}
 	return wr.finishBatch(err == nil)
@@ -264,7 +206,7 @@ func (wr *Writer) finishBatch(committed bool) (morePending bool) {
 	if committed {
 		rewrite := wr.pendingRecords[:0:0]
 		for _, w := range wr.pendingRecords[:wr.recordsInFlight] {
-			wr.addToIndex(w.Record)
+			wr.Index.Add(&w.Record)
 			if w.StoredLate != w.writtenAsLate {
 				rewrite = append(rewrite, w)
 			}
@@ -292,13 +234,7 @@ func (wr *Writer) finishBatch(committed bool) (morePending bool) {
 	return left > 0
 }
 
-func (wr *Writer) servicesWithRecords() []string {
-	wr.mu.Lock()
-	defer wr.mu.Unlock()
-	return slices.Collect(maps.Keys(wr.storedRecords))
-}
-
-// Counts returns how many health changes took effect before being stored, and how many were lost.
+// Counts returns how many health changes were stored late, and how many were lost.
 func (wr *Writer) Counts() (late, dropped uint64) {
 	wr.mu.Lock()
 	defer wr.mu.Unlock()
@@ -331,95 +267,27 @@ func (w instanceWrite) toStoreWrite(instanceID string) store.Write {
 // withoutTransientFields clears the fields that a new leader recomputes instead of loading.
 func withoutTransientFields(x registry.Instance) registry.Instance {
 	x.Listening = x.Listening && (x.Source == registry.Lease || x.Source == registry.Static) // it cannot change for these
-	x.Expired, x.MissedListings = false, 0
+	x.Expired, x.RevisionUID = false, ""
 	return x
 }
 
-// StageInstance adds an instance to the next batch if it differs from the stored one.
+// SameWhenStored reports whether two versions of an instance differ only in what is not stored.
+func SameWhenStored(a, b registry.Instance) bool {
+	return withoutTransientFields(a) == withoutTransientFields(b)
+}
+
+// StageInstance adds an instance to the next batch.
 func (wr *Writer) StageInstance(x registry.Instance) {
-	x = withoutTransientFields(x)
 	wr.mu.Lock()
 	defer wr.mu.Unlock()
-	sum := maphash.Comparable(hashSeed, x)
-	if old, known := wr.instances[x.ID]; known && old == sum {
-		return
-	}
-	wr.instances[x.ID], wr.pendingInstances[x.ID], wr.needsCommit = sum, instanceWrite{instance: x}, true
+	wr.pendingInstances[x.ID], wr.needsCommit = instanceWrite{instance: withoutTransientFields(x)}, true
 }
 
 // StageDelete adds the deletion of an instance to the next batch.
 func (wr *Writer) StageDelete(id string) {
 	wr.mu.Lock()
 	defer wr.mu.Unlock()
-	delete(wr.instances, id)
 	wr.pendingInstances[id], wr.needsCommit = instanceWrite{deleted: true}, true
-}
-
-// archivable returns a service's records that exceed the count or age limit. It excludes each
-// registered instance's last record, from which a new leader resumes.
-func (wr *Writer) archivable(service string, nowTick int64, registered func(service string) map[string]bool) (excess []recordRef) {
-	list, limit := wr.recordRefs(service), wr.storedLimit()
-	n, old := 0, false
-	if len(list) > limit+MaxExcessTransitions {
-		n = len(list) - limit
-	} else if len(list) == 0 || nowTick-list[0].tick <= ArchiveTriggerAgeSeconds {
-		return nil
-	}
-	last := make(map[string]string, len(list)) // record name by instance ID
-	for _, e := range list {
-		last[e.instance] = e.key.Name
-	}
-	isRegistered := registered(service)
-	for i, e := range list {
-		needed := last[e.instance] == e.key.Name && isRegistered[e.instance]
-		if !needed && (i < n || nowTick-e.tick > ArchiveBatchAgeSeconds) {
-			excess, old = append(excess, e), old || nowTick-e.tick > ArchiveTriggerAgeSeconds
-		}
-	}
-	if len(excess) < minArchivedTransitions && !old { // a large service would get a tiny file in every round
-		return nil
-	}
-	return excess
-}
-
-// storedLimit returns how many verdict changes per service stay in the store.
-func (wr *Writer) storedLimit() int {
-	wr.mu.Lock()
-	defer wr.mu.Unlock()
-	return min(MaxStoredTransitions, maxRegionTransitions/max(len(wr.storedRecords), 1))
-}
-
-// recordRefs lists a service's stored records, oldest first.
-func (wr *Writer) recordRefs(service string) []recordRef {
-	wr.mu.Lock()
-	defer wr.mu.Unlock()
-	return append([]recordRef(nil), wr.storedRecords[service]...)
-}
-
-func (wr *Writer) removeFromIndex(service string, deleted []recordRef) {
-	wr.mu.Lock()
-	defer wr.mu.Unlock()
-	gone := map[string]bool{} // by record name
-	for _, e := range deleted {
-		gone[e.key.Name] = true
-		if key := (instanceKey{service, e.instance}); wr.lastChanges[key].recordName == e.key.Name {
-			delete(wr.lastChanges, key)
-		}
-	}
-	wr.storedRecords[service] = slices.DeleteFunc(wr.storedRecords[service], func(e recordRef) bool { return gone[e.key.Name] })
-	if len(wr.storedRecords[service]) == 0 {
-		delete(wr.storedRecords, service)
-	}
-}
-
-// StoredCount returns the number of verdict changes in the store.
-func (wr *Writer) StoredCount() (n int) {
-	wr.mu.Lock()
-	defer wr.mu.Unlock()
-	for _, list := range wr.storedRecords {
-		n += len(list)
-	}
-	return n
 }
 
 // CreateInstance stores an instance synchronously. It also reserves the service name, so that no
@@ -434,12 +302,12 @@ func (wr *Writer) CreateInstance(ctx context.Context, x registry.Instance) error
 
 // RestoreReservations resumes tracking the service names that earlier leaders reserved for a source.
 // It releases the names under which that source has no instance left.
-func (wr *Writer) RestoreReservations(source registry.Source, instances map[string]registry.Instance, reservations []store.Document) {
+func (wr *Writer) RestoreReservations(source registry.Source, instances []*registry.Instance, reservations []store.Document) {
 	used := map[string]bool{}
-	for id, x := range instances {
+	for _, x := range instances {
 		if x.Source == source {
 			used[x.Service] = true
-			wr.names.Track(newOwnershipRecord(x), store.Key{Kind: KindInstance.Name, Name: id})
+			wr.names.Track(newOwnershipRecord(*x), store.Key{Kind: KindInstance.Name, Name: x.ID})
 		}
 	}
 	for _, d := range reservations {
@@ -456,65 +324,4 @@ func (wr *Writer) RestoreReservations(source registry.Source, instances map[stri
 // newOwnershipRecord returns a record that reserves x's service name for x's source.
 func newOwnershipRecord(x registry.Instance) ownership.Record {
 	return ownership.Record{Service: x.Service, Source: string(x.Source)}
-}
-
-// Load initializes the Writer from stored documents, skipping corrupt ones. Both results are keyed by
-// instance ID: the latest verdict change, and the instance itself. Load must be called before Run.
-// It passes each verdict change to visit.
-func (wr *Writer) Load(transitions, instances []store.Document, visit func(Record)) (map[string]Record, map[string]registry.Instance) {
-	last := map[string]Record{}
-	for d, decoded := range decodeAll[Record](transitions) {
-		x := decoded.value
-		if decoded.err != nil {
-			wr.log.Warn("skipping a corrupt health history record", "record", d.Key, "error", decoded.err)
-			continue
-		}
-		wr.addToIndex(x)
-		visit(x)
-		if last[x.Instance].Tick <= x.Tick {
-			last[x.Instance] = x
-		}
-	}
-	clear(wr.instances)
-	loaded := make(map[string]registry.Instance, len(instances))
-	for d, decoded := range decodeAll[registry.Instance](instances) {
-		x := decoded.value
-		if err := decoded.err; err != nil || x.ID != d.Name || x.NumericID == 0 {
-			wr.log.Warn("skipping a corrupt instance record", "record", d.Key, "error", err)
-			continue
-		}
-		loaded[x.ID], wr.instances[x.ID] = x, maphash.Comparable(hashSeed, x)
-	}
-	return last, loaded
-}
-
-type decoded[T any] struct {
-	value T
-	err   error
-}
-
-// decodeAll iterates over the documents and their decoded bodies, in order. It decodes on all cores,
-// because no views are published until a new leader has finished.
-func decodeAll[T any](docs []store.Document) iter.Seq2[*store.Document, *decoded[T]] {
-	const batchSize, perGoroutine = 4096, 256
-	return func(yield func(*store.Document, *decoded[T]) bool) {
-		results := make([]decoded[T], min(len(docs), batchSize))
-		for batch := range slices.Chunk(docs, batchSize) {
-			clear(results)
-			var decoders sync.WaitGroup
-			for first := 0; first < len(batch); first += perGoroutine {
-				decoders.Go(func() {
-					for i := first; i < min(first+perGoroutine, len(batch)); i++ {
-						results[i].err = json.Unmarshal(batch[i].Body, &results[i].value)
-					}
-				})
-			}
-			decoders.Wait()
-			for i := range batch {
-				if !yield(&batch[i], &results[i]) {
-					return
-				}
-			}
-		}
-	}
 }

@@ -16,13 +16,16 @@ import (
 )
 
 func TestWriter_ArchivesOldRecordsBelowSizeLimit(t *testing.T) {
-	r, registered := NewWriter(nil, nil, nil), func(string) map[string]bool { return map[string]bool{"lives": true} }
-	for tick, id := range map[int64]string{10: "lives", 20: "gone", 30: "gone", ArchiveBatchAgeSeconds + 100: "gone"} {
-		r.addToIndex(Record{Service: "s", Instance: id, Tick: tick, Registration: registry.Instance{NumericID: 1}})
+	var index Index
+	const lives, gone = 1, 2
+	registered := func(string) map[uint32]bool { return map[uint32]bool{lives: true} }
+	for tick, id := range map[int64]uint32{10: lives, 20: gone, 30: gone, ArchiveBatchAgeSeconds + 100: gone} {
+		index.Add(&Record{Service: "s", Tick: tick, Registration: registry.Instance{NumericID: id}})
 	}
 	names := func(now int64) (out []int64) {
-		for _, e := range r.archivable("s", now, registered) {
-			out = append(out, e.tick)
+		for _, key := range index.archivable("s", MaxStoredTransitions, now, registered) {
+			_, r := parseKey(key)
+			out = append(out, r.tick)
 		}
 		return out
 	}
@@ -45,7 +48,7 @@ func TestWriter_LeavesTheReserveOfAFullDiskAlone(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		st, commits := &fullStore{}, new(atomic.Int32)
 		st.full.Store(true)
-		w := NewWriter(st, func(context.Context, []store.Write) error { commits.Add(1); return nil }, slog.Default())
+		w := NewWriter(st, &Index{}, func(context.Context, []store.Write) error { commits.Add(1); return nil }, slog.Default())
 		go w.Run(t.Context())
 		w.Queue([]Record{{Service: "s", Instance: "i", Tick: 1}})
 		if time.Sleep(time.Minute); commits.Load() > 0 {
@@ -59,7 +62,7 @@ func TestWriter_LeavesTheReserveOfAFullDiskAlone(t *testing.T) {
 func TestWriter_CommitsOnlyTheLastStagedWriteToAKey(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var got []store.Write
-		w := NewWriter(&fullStore{}, func(_ context.Context, writes []store.Write) error { got = append(got, writes...); return nil }, slog.Default())
+		w := NewWriter(&fullStore{}, &Index{}, func(_ context.Context, writes []store.Write) error { got = append(got, writes...); return nil }, slog.Default())
 		want := []store.Write{records.Replacement(KindInstance, "b", registry.Instance{}), records.Removal(KindInstance, "a")}
 		w.StageWrite(records.Replacement(KindInstance, "a", registry.Instance{}))
 		for _, write := range want {

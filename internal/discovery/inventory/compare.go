@@ -3,13 +3,12 @@ package inventory
 import (
 	"cmp"
 	"fmt"
-	"maps"
-	"math"
 	"slices"
 	"strconv"
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/discovery/registry"
+	"github.com/fairlead-platform/fairlead/internal/discovery/source"
 )
 
 // DefaultMaxLag is the age at which a source's data is stale, unless it sets Traits.MaxLag.
@@ -31,8 +30,7 @@ func (s ScopeStatus) IsFresh() bool { return s.Reported && s.Lag < cmp.Or(s.MaxL
 // Values of Difference.Kind. Kind may also name an instance field that differs, such as "address".
 const (
 	Unregistered       = "unregistered" // reported by the source, but not in the registry
-	Missing            = "missing"      // in the registry, but not reported by the source
-	UnconfirmedRemoval = "unconfirmed"  // like Missing, but kept until a second check confirms it
+	UnconfirmedRemoval = "unconfirmed"  // no longer reported, but kept until a second check confirms it
 	Expired            = "expired"      // in the registry, but its lease was not renewed in time
 )
 
@@ -41,97 +39,111 @@ type Difference struct {
 	Source                     registry.Source
 	Scope                      string // the instance's group within the source, such as its host
 	Service, Instance          string
-	Kind                       string // a constant such as Missing, or a differing field such as "address"
+	Kind                       string // a constant such as Expired, or a differing field such as "address"
 	SourceValue, RegistryValue string // each side's value, for display; "-" if it lacks the instance
 }
 
-// Compare returns the state of each source, and where its instances differ from the registry's. With
-// useCache, it skips the instance lists that are already known to match.
-func (inv *Inventory) Compare(useCache bool) (states []ScopeStatus, differences []Difference) {
-	inv.Refresh(false)
-	inv.cfg.Lock.Lock()
-	defer inv.cfg.Lock.Unlock()
-	for _, s := range inv.sinks {
-		names := slices.AppendSeq(slices.Collect(maps.Keys(s.scopes)), inv.reg.Scopes(s.name))
-		slices.Sort(names)
-		for _, name := range slices.Compact(names) {
-			state := ScopeStatus{Source: s.name, Scope: name, MaxLag: s.traits.MaxLag}
-			if sc := s.scopes[name]; sc != nil {
-				differences = append(differences, inv.compareListing(sc, useCache, &state)...)
-			} else {
-				instances := inv.runningInstances(scopeID{s.name, name})
-				if state.Registered = len(instances); len(instances) == 0 {
-					continue
-				}
-				if s.traits.LeaseBased {
-					differences = append(differences, inv.findExpiredLeases(instances, &state)...)
-				}
+// Compare returns the state of each scope, and where its instances differ from the registered ones. Unless
+// thorough is set, it assumes that the shards have applied the changes that they did not refuse.
+func (f *Feed) Compare(thorough bool) (states []ScopeStatus, differences []Difference) {
+	c := comparison{scopes: map[scopeID]*ScopeStatus{}, listings: map[scopeID]*source.Listing{}}
+	f.mu.Lock()
+	for id, sc := range f.scopes {
+		s := &ScopeStatus{Source: id.source, Scope: id.name, MaxLag: sc.traits.MaxLag, Reported: sc.traits.LeaseBased}
+		if l := sc.listing.Load(); l != nil {
+			s.Reported, s.Lag, s.MaxLag = !l.Partial, l.Age, cmp.Or(l.MaxLag, s.MaxLag)
+			if c.listings[id] = nil; !sc.diverged && (thorough || sc.conflict.Load()) { // events may have amended it
+				c.listings[id] = l
 			}
-			states = append(states, state)
+		}
+		c.scopes[id] = s
+	}
+	f.mu.Unlock()
+	listed := make([][]source.Instance, len(f.cfg.Shards))
+	for id, l := range c.listings {
+		if l == nil {
+			continue
+		}
+		for _, i := range l.All() {
+			if i.Source, i.Scope = id.source, id.name; !i.Gone {
+				c.scopes[id].Listed++
+			}
+			if shard := f.shardOf(i.Service); !l.Partial {
+				listed[shard] = append(listed[shard], i)
+			}
 		}
 	}
-	return states, differences
-}
-
-// compareListing returns the differences between sc's instance list and the registry. It sets the
-// instance counts and data age in status. With useCache, it skips a list that is known to match.
-func (inv *Inventory) compareListing(sc *scope, useCache bool, status *ScopeStatus) []Difference {
-	status.Reported, status.Lag = !sc.listing.Partial, sc.listing.Age
-	status.MaxLag = cmp.Or(sc.listing.MaxLag, status.MaxLag)
-	if !sc.failingSince.IsZero() {
-		status.Lag += time.Since(sc.failingSince)
-	}
-	if useCache && sc.isSynced() {
-		status.Listed, status.Registered = sc.summary.running, sc.summary.running
-		return nil
-	}
-	status.Listed, status.Registered = countRunning(sc.instances()), len(inv.runningInstances(sc.scopeID))
-	if sc.listing.Partial {
-		return nil
-	}
-	return inv.diffAgainstRegistry(sc)
-}
-
-// findExpiredLeases returns an entry of kind Expired for each instance whose lease has run out. It
-// also records in status the number of live leases and the time since the latest renewal.
-func (inv *Inventory) findExpiredLeases(instances []registry.Instance, status *ScopeStatus) (out []Difference) {
-	status.Reported, status.Lag = true, math.MaxInt64
-	for _, x := range instances {
-		age := time.Duration(max(inv.cfg.Eval.Now()-inv.instances.ensure(x.ID).renewedAt, 0)) * time.Second
-		status.Lag = min(status.Lag, age)
-		if x.Expired {
-			out = append(out, newDifference(x, Expired, fmt.Sprintf("renewed %s ago", age), "registered"))
+	for i, shard := range f.cfg.Shards {
+		shard.Do(func(inv *Inventory) { c.addRegistered(inv) })
+		for part := range slices.Chunk(listed[i], comparedAtOnce) {
+			shard.Do(func(inv *Inventory) { c.addListed(inv, part) })
 		}
 	}
-	status.Listed = len(instances) - len(out)
-	return out
-}
-
-// diffAgainstRegistry returns the differences between sc's instance list and the registry.
-func (inv *Inventory) diffAgainstRegistry(sc *scope) (out []Difference) {
-	listed := map[string]bool{}
-	for _, i := range sc.instances() {
-		listed[i.ID] = true
-		want := inv.toRegistryInstance(sc.scopeID, sc.deployed, i)
-		if x, known := inv.reg.Get(i.ID); known {
-			out = append(out, differingFields(want, x)...)
-		} else if !i.Gone {
-			out = append(out, newDifference(want, Unregistered, cmp.Or(string(i.Readiness.State), i.Address), "-"))
+	for id, s := range c.scopes {
+		if _, hasListing := c.listings[id]; hasListing || s.Registered > 0 {
+			states = append(states, *s)
 		}
 	}
-	for _, x := range inv.runningInstances(sc.scopeID) {
-		switch {
-		case listed[x.ID]:
-		case x.MissedListings > 0:
-			out = append(out, newDifference(x, UnconfirmedRemoval, "-", "registered"))
-		default:
-			out = append(out, newDifference(x, Missing, "-", "registered"))
-		}
+	order := func(name registry.Source) int {
+		return slices.IndexFunc(f.sinks, func(s *sink) bool { return s.name == name })
 	}
-	slices.SortStableFunc(out, func(a, b Difference) int {
-		return cmp.Or(cmp.Compare(a.Service, b.Service), cmp.Compare(a.Instance, b.Instance))
+	slices.SortFunc(states, func(a, b ScopeStatus) int {
+		return cmp.Or(order(a.Source)-order(b.Source), cmp.Compare(a.Scope, b.Scope))
 	})
-	return out
+	slices.SortStableFunc(c.differences, func(a, b Difference) int {
+		return cmp.Or(order(a.Source)-order(b.Source), cmp.Compare(a.Scope, b.Scope), cmp.Compare(a.Service, b.Service), cmp.Compare(a.Instance, b.Instance))
+	})
+	return states, c.differences
+}
+
+// comparedAtOnce limits how long a comparison occupies a shard.
+const comparedAtOnce = 1000
+
+// comparison holds the state of a call to [Feed.Compare].
+type comparison struct {
+	scopes      map[scopeID]*ScopeStatus
+	listings    map[scopeID]*source.Listing // a nil value is a listing that is assumed to match
+	differences []Difference
+}
+
+// addRegistered counts a shard's running instances, and adds those that are missing or have expired.
+func (c *comparison) addRegistered(inv *Inventory) {
+	for id, sc := range inv.scopes {
+		s := c.scopes[id]
+		l, hasListing := c.listings[id]
+		for _, x := range sc.instances {
+			if x.Gone || s == nil {
+				continue
+			}
+			n := inv.noteOf(x)
+			age := time.Duration(max(inv.cfg.Eval.Now()-n.renewedAt, 0)) * time.Second
+			if s.Registered++; sc.traits.LeaseBased && (s.Registered == 1 || age < s.Lag) {
+				s.Lag = age
+			}
+			switch {
+			case sc.traits.LeaseBased && x.Expired:
+				c.differences = append(c.differences, newDifference(*x, Expired, fmt.Sprintf("renewed %s ago", age), "registered"))
+			case n.missingSince != 0 && hasListing:
+				c.differences = append(c.differences, newDifference(*x, UnconfirmedRemoval, "-", "registered"))
+			case sc.traits.LeaseBased, hasListing && l == nil:
+				s.Listed++
+			}
+		}
+	}
+}
+
+// addListed adds the differences between listed instances and the shard's records.
+func (c *comparison) addListed(inv *Inventory, listed []source.Instance) {
+	for _, i := range listed {
+		want := withGroup(i.Instance, inv.cfg.Owner.Declarations())
+		switch x := inv.cfg.Eval.Health(i.Service).Find(i.ID); {
+		case x == nil && !i.Gone:
+			c.differences = append(c.differences, newDifference(want, Unregistered, cmp.Or(string(i.Readiness.State), i.Address), "-"))
+		case x != nil && !(i.Gone && x.Gone):
+			want.Terminating = want.Terminating || inv.noteOf(x).withheld
+			c.differences = append(c.differences, differingFields(want, *x)...)
+		}
+	}
 }
 
 func newDifference(inst registry.Instance, kind, sourceValue, registryValue string) Difference {
@@ -142,7 +154,6 @@ func differingFields(reported, registered registry.Instance) (out []Difference) 
 	for _, f := range []struct{ name, reported, registered string }{
 		{"source", string(reported.Source), string(registered.Source)},
 		{"scope", reported.Scope, registered.Scope},
-		{"service", reported.Service, registered.Service},
 		{"host", reported.Host, registered.Host},
 		{"revision", reported.Revision, registered.Revision},
 		{"slot", reported.Slot, registered.Slot},
@@ -158,11 +169,3 @@ func differingFields(reported, registered registry.Instance) (out []Difference) 
 	}
 	return out
 }
-
-// runningInstances returns the registry's running instances for one host or other reporter.
-func (inv *Inventory) runningInstances(reporter scopeID) []registry.Instance {
-	return slices.DeleteFunc(inv.reg.InScope(reporter.source, reporter.name), isGone)
-}
-
-// isGone reports whether the instance has exited or its removal is confirmed.
-func isGone(x registry.Instance) bool { return x.Gone }

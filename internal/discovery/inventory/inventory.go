@@ -1,15 +1,16 @@
-// Package inventory keeps the registry of instances in line with what the sources (hosts, leases, static
-// endpoints and orchestrators) report. It implements source.Sink, and tells sources apart only by Traits.
+// Package inventory keeps the table of instances in line with what the sources (hosts, leases, static endpoints
+// and orchestrators) report. A [Feed] turns their listings into changes, and each shard's [Inventory] applies
+// those of its services. Sources are told apart only by their traits.
+//
+// Instances stay registered while their source is unreachable. If many vanish unexpectedly, their removal waits
+// for confirmation.
 package inventory
 
 import (
-	"cmp"
-	"context"
+	"iter"
 	"log/slog"
 	"slices"
 	"strings"
-	"sync"
-	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
 	"github.com/fairlead-platform/fairlead/internal/discovery/evaluate"
@@ -26,8 +27,6 @@ const (
 	// PlannedStopTicks is how long an instance is kept out of rotation while it waits to be stopped. It
 	// allows for a host that executes the stop command late.
 	PlannedStopTicks = 90
-	// listsPerLock is how many instance lists Tick applies before it lets others take the lock.
-	listsPerLock = 64
 )
 
 // Deployments is the controller state needed to track the instances that Fairlead deploys.
@@ -38,214 +37,283 @@ type Deployments interface {
 	IsHostExcluded(host string) bool       // whether the host is revoked or retired
 }
 
-// Config connects an Inventory to the rest of discovery. All fields are required.
+// Owner is the shard to which an Inventory belongs.
+type Owner interface {
+	Declarations() *source.Declarations
+	Route(service string) routing.Route
+	Contract(service string) eligibility.Contract
+	// Put must add x to the evaluator and the collector, or update it there.
+	Put(x registry.Instance)
+	// Remove must delete x from them.
+	Remove(x registry.Instance)
+	// Unready is called when an instance that has been ready reports that it is unready or draining.
+	Unready(numericID uint32)
+}
+
+// Config connects an Inventory to the rest of its shard. All fields are required.
 type Config struct {
-	// Lock guards the Inventory, Registry and Eval. It is held for all callbacks except Persist, Wake
-	// and Declarations.
-	Lock        sync.Locker
-	Sources     []source.Source
-	Registry    *registry.Registry
-	Eval        *evaluate.Evaluator
+	Owner       Owner
+	Eval        *evaluate.Evaluator // holds the instances
 	Ingest      *evidence.Collector
 	Deployments Deployments
 	Log         *slog.Logger
-
-	Declarations func() *source.Declarations
-	Route        func(service string) routing.Route
-	Contract     func(service string) eligibility.Contract
-	Persist      func(context.Context, registry.Instance) error
-	Wake         func(deployed bool) // requests publication of a source's exits before the next tick
-	OnChange     func(registry.Instance)
-	OnRemove     func(registry.Instance)
-	OnUnready    func(numericID uint32, at time.Time) // called when a previously ready instance reports unready or draining
 }
 
-// Inventory keeps the leader's registry in line with the instances that hosts and other sources
-// report. Callers must hold Config.Lock, except for Start, Refresh, RefreshExits and Compare.
+// Inventory applies the sources' reports to the instances of one shard. It is not safe for concurrent use.
 type Inventory struct {
-	cfg                 Config
-	reg                 *registry.Registry
-	sinks               []*sourceSink // one per source
-	orchestrators       []*sourceSink // those of sinks whose sources are orchestrators
-	instances           instanceStates
-	readiness           readinessFeed
-	plannedStops        map[string]plannedStop // by instance ID
-	withPendingRemovals map[string]bool        // services that may have missing instances awaiting a second check
-	changedServices     map[string]bool        // services whose instances changed since TakeExternalRevisions
-	unchecked           []*scope               // those whose lists changed since NewlyExited
-	deferredRemovals    uint64                 // times that a missing instance was kept for a second check
-
-	// incomplete has, until the first Tick, the services with listening instances that the store lacked.
-	incomplete map[string]bool
+	cfg              Config
+	scopes           map[scopeID]*scope // those with instances in this shard
+	notes            map[uint32]*note   // by numeric ID; only while they are not zero
+	changedServices  map[string]bool    // services whose instances changed since TakeExternalRevisions
+	deferredRemovals uint64             // times that a missing instance was kept for a second check
 }
 
-// plannedStop keeps an instance out of rotation until its host reports that it is stopping.
-type plannedStop struct {
-	since int64 // tick
-	// evicted is set if the instance's slot has been marked to stop or removed. The stop is cancelled if
-	// the slot becomes current again.
-	evicted bool
+// scope holds a shard's part of a [Scope].
+type scope struct {
+	*Scope
+	instances []*registry.Instance // the evaluator's records
+	serial    uint64               // of the last listing that the shard has applied
 }
 
-// instanceState is what the inventory knows about an instance beyond its registry entry.
-type instanceState struct {
-	numericID      uint32 // numeric ID assigned by an earlier leader, or zero
-	awaitingReport bool   // loaded from the store and not yet reported to this leader
-	renewedAt      int64  // tick of its registration or latest readiness report
-	unlistedAt     int64  // tick at which its source stopped reporting it after it exited, or zero
-	readiness      source.Readiness
+// note is what the inventory knows about an instance besides its record. Most instances have none.
+type note struct {
+	awaitingReport bool // loaded from the store and not yet reported to this leader
+	unlisted       bool // its source's listing omits it
+	withheld       bool // it is terminating although its source does not say so
+
+	// stopPlannedAt is the tick of the latest call to PlanStop, or 0. evicted is set if the instance's slot has been
+	// marked to stop or removed. The stop is cancelled if the slot becomes current again.
+	stopPlannedAt int64
+	evicted       bool
+
+	missingSince  int64  // tick since which its unexpected absence awaits confirmation, or 0
+	missingSerial uint64 // of the listing that first omitted it
+	exited        bool
+	unlistedAt    int64 // tick at which it was first found to be both exited and unlisted, or 0
+	renewedAt     int64 // tick of a lease's registration or latest renewal
+
+	readiness *source.Readiness // nil unless it has details
+	standing  bool              // the readiness is from a listing
 }
 
-// New returns an Inventory. numericIDs holds the numbers that earlier leaders assigned to instances,
-// by instance ID. The instances keep those numbers.
-func New(cfg Config, numericIDs map[string]uint32) *Inventory {
-	inv := &Inventory{
-		cfg: cfg, reg: cfg.Registry, instances: instanceStates{},
-		plannedStops: map[string]plannedStop{}, withPendingRemovals: map[string]bool{}, changedServices: map[string]bool{},
+// New returns an empty Inventory.
+func New(cfg Config) *Inventory {
+	return &Inventory{cfg: cfg, scopes: map[scopeID]*scope{}, notes: map[uint32]*note{}, changedServices: map[string]bool{}}
+}
+
+// noteOf returns a copy of an instance's note.
+func (inv *Inventory) noteOf(x *registry.Instance) note {
+	if n := inv.notes[x.NumericID]; n != nil {
+		return *n
 	}
-	inv.readiness = readinessFeed{cfg: &inv.cfg, instances: inv.instances}
-	for id, numericID := range numericIDs {
-		inv.instances.ensure(id).numericID = numericID
-	}
-	for _, s := range cfg.Sources {
-		sink := &sourceSink{inv: inv, name: s.Name(), traits: s.Traits(), scopes: map[string]*scope{}, started: make(chan struct{})}
-		inv.sinks = append(inv.sinks, sink)
-		if sink.traits.Orchestrated() {
-			inv.orchestrators = append(inv.orchestrators, sink)
-		}
-	}
-	return inv
+	return note{}
 }
 
-// instanceStates holds the state of each instance, by ID.
-type instanceStates map[string]*instanceState
-
-func (m instanceStates) ensure(id string) *instanceState {
-	if m[id] == nil {
-		m[id] = &instanceState{}
+// edit changes an instance's note.
+func (inv *Inventory) edit(x *registry.Instance, change func(*note)) {
+	n := inv.noteOf(x)
+	change(&n)
+	switch stored := inv.notes[x.NumericID]; {
+	case n == note{}:
+		delete(inv.notes, x.NumericID)
+	case stored != nil:
+		*stored = n
+	default:
+		inv.notes[x.NumericID] = new(n)
 	}
-	return m[id]
 }
 
-// sinkOf returns the receiver of the reports from inst's source. It is empty for an unknown source.
-func (inv *Inventory) sinkOf(inst registry.Instance) *sourceSink {
-	for _, s := range inv.sinks {
-		if s.name == inst.Source {
-			return s
-		}
+// scope returns the shard's part of a scope, which it creates if necessary.
+func (inv *Inventory) scope(shared *Scope) *scope {
+	sc := inv.scopes[shared.scopeID]
+	if sc == nil {
+		sc = &scope{}
+		inv.scopes[shared.scopeID] = sc
 	}
-	return &sourceSink{}
+	if sc.Scope != shared { // it is new, or the Feed has replaced it
+		sc.Scope = shared
+		shared.registered.Add(int64(len(sc.instances)))
+	}
+	return sc
 }
 
-// Restore registers an instance loaded from the store, without calling OnChange.
-func (inv *Inventory) Restore(x registry.Instance, nowTick int64) registry.Instance {
-	state, traits := inv.instances.ensure(x.ID), inv.sinkOf(x).traits
-	state.renewedAt, state.awaitingReport = nowTick+1, traits.Deployed || traits.Orchestrated()
+func (sc *scope) add(x *registry.Instance) {
+	sc.instances = append(sc.instances, x)
+	sc.registered.Add(1)
+}
+
+// Restore takes over an instance that was loaded from the store into the evaluator. It returns the record that
+// the instance must have now.
+func (inv *Inventory) Restore(record *registry.Instance, from *Scope) registry.Instance {
+	x, now := *record, inv.cfg.Eval.Now()
+	inv.scope(from).add(record)
 	inv.changedServices[x.Service] = true
-	if traits.Deployed && slices.Contains(inv.cfg.Deployments.StoppingSlots(x.Service), x.Slot) {
-		x.Terminating, inv.plannedStops[x.ID] = true, plannedStop{since: nowTick, evicted: true}
-	}
-	inv.reg.Put(x)
+	inv.edit(&x, func(n *note) {
+		if n.awaitingReport = from.traits.Deployed || from.traits.Orchestrated(); from.traits.LeaseBased {
+			n.renewedAt = now + 1
+		}
+		if from.traits.Deployed && slices.Contains(inv.cfg.Deployments.StoppingSlots(x.Service), x.Slot) {
+			x.Terminating, n.stopPlannedAt, n.evicted = true, now, true
+		}
+	})
 	return x
 }
 
-// Start runs each source in a goroutine of group until ctx ends, and returns when all have started.
-func (inv *Inventory) Start(ctx context.Context, group *sync.WaitGroup) {
-	for i, s := range inv.sinks {
-		group.Go(func() { inv.cfg.Sources[i].Run(ctx, s) })
-		<-s.started
-	}
-	inv.Refresh(false)
-	inv.cfg.Lock.Lock()
-	defer inv.cfg.Lock.Unlock()
-	inv.incomplete = map[string]bool{}
-	for _, sc := range inv.unsyncedScopes() {
-		for _, i := range sc.instances() {
-			if x, stored := inv.reg.Get(i.ID); sc.contains(x) {
-				inv.instances.ensure(i.ID).awaitingReport = false
-			} else if !stored && i.Listening {
-				inv.incomplete[i.Service] = true
-			}
+// put adds an instance or updates it, if it differs from its record. It returns the record.
+func (inv *Inventory) put(sc *scope, x registry.Instance) *registry.Instance {
+	record := inv.cfg.Eval.Instance(x.NumericID)
+	if record != nil {
+		if x.EverReady = x.EverReady || record.EverReady; *record == x {
+			return record
 		}
 	}
-}
-
-// Refresh asks the sources for current instance lists. isTick is true for the once-per-second call.
-func (inv *Inventory) Refresh(isTick bool) {
-	for _, s := range inv.sinks {
-		if s.refresh != nil {
-			s.refresh(isTick)
+	inv.edit(&x, func(n *note) {
+		if n.exited = x.Gone; x.Gone {
+			n.missingSince, n.missingSerial, n.withheld = 0, 0, false
+		} else {
+			n.unlistedAt = 0
 		}
+	})
+	inv.changedServices[x.Service] = true
+	if inv.cfg.Owner.Put(x); x.Gone {
+		inv.cfg.Ingest.StopSelfReports(x.NumericID)
 	}
+	if record == nil {
+		record = inv.cfg.Eval.Instance(x.NumericID)
+		sc.add(record)
+	}
+	return record
 }
 
-// RefreshExits asks either the sources of deployed instances or the others for current instance lists.
-func (inv *Inventory) RefreshExits(deployed bool) {
-	for _, s := range inv.sinks {
-		if s.refresh != nil && s.traits.Deployed == deployed {
-			s.refresh(false)
-		}
-	}
+// modify changes the record of a registered instance.
+func (inv *Inventory) modify(record *registry.Instance, change func(*registry.Instance)) {
+	x := *record
+	change(&x)
+	inv.put(nil, x)
 }
 
-// Tick updates the registry from the sources' instance lists that have changed. For unchanged lists,
-// it resubmits the instances' readiness so that it does not become stale. It releases Config.Lock
-// regularly, so that a mass change does not delay other callers.
+// Tick ends planned stops, confirms removals and deletes exited instances. It is called before the evaluator's tick.
 func (inv *Inventory) Tick() {
-	now := inv.cfg.Eval.Now() + 1
-	inv.endPlannedStops(now)
-	for _, s := range inv.sinks {
-		inv.markExcludedGone(s)
-		for _, sc := range s.scopes {
-			if sc.isSynced() {
-				inv.readiness.resubmit(sc)
-			}
+	now, currentSlots := inv.cfg.Eval.Now()+1, map[string][]string{}
+	var due []uint32
+	for id, n := range inv.notes {
+		if n.stopPlannedAt != 0 || n.withheld || n.missingSince != 0 || n.exited {
+			due = append(due, id)
 		}
 	}
-	for i, sc := range inv.unsyncedScopes() {
-		current := inv.sinkOf(registry.Instance{Source: sc.source}).scopes[sc.name] == sc
-		if current && !sc.listing.Partial {
-			inv.applyListing(sc, now)
+	slices.Sort(due)
+	checked := map[*scope]bool{}
+	for _, id := range due {
+		x := inv.cfg.Eval.Instance(id)
+		sc := inv.scopes[scopeOf(x)]
+		inv.checkPlannedStop(x, now, currentSlots)
+		if n := inv.noteOf(x); n.withheld && !n.awaitingReport && !n.unlisted && sc.isListed() && !inv.withholds(sc, x) {
+			inv.edit(x, func(n *note) { n.withheld = false })
+			inv.modify(x, func(x *registry.Instance) { x.Terminating = false })
 		}
-		if (i+1)%listsPerLock == 0 {
-			inv.cfg.Lock.Unlock()
-			inv.cfg.Lock.Lock()
+		if inv.noteOf(x).missingSince != 0 && !checked[sc] && sc.isListed() {
+			checked[sc] = true
+			inv.removeUnlisted(sc, sc.listing.Load())
+		}
+		if x.Gone {
+			inv.expire(sc, x, now)
 		}
 	}
-	inv.incomplete = nil
-	inv.removeExited(now)
-}
-
-// endPlannedStops cancels the planned stops that have expired, or whose slots the controller has taken back.
-func (inv *Inventory) endPlannedStops(nowTick int64) {
-	current := map[string][]string{} // sorted slots by service
-	for id, stop := range inv.plannedStops {
-		x, known := inv.reg.Get(id)
-		if !known || nowTick-stop.since > PlannedStopTicks {
-			inv.CancelStop(x.Service, id)
-			continue
-		}
-		if _, read := current[x.Service]; !read {
-			current[x.Service] = slices.Sorted(slices.Values(inv.cfg.Deployments.CurrentSlots(x.Service)))
-		}
-		if _, isCurrent := slices.BinarySearch(current[x.Service], x.Slot); !isCurrent {
-			inv.plannedStops[id] = plannedStop{since: stop.since, evicted: true}
-		} else if stop.evicted {
-			inv.CancelStop(x.Service, id)
-		}
+	if len(inv.notes) == 0 { // a map keeps the size that it had when this leader started
+		inv.notes = map[uint32]*note{}
 	}
 }
 
-// ApplyOrchestratorListings applies orchestrators' changed lists without waiting for the next tick,
-// because an orchestrator does not wait for clients before it stops an instance.
-func (inv *Inventory) ApplyOrchestratorListings() {
-	for _, s := range inv.orchestrators {
-		for _, sc := range s.scopes {
-			if !sc.isSynced() && !sc.listing.Partial {
-				inv.applyListing(sc, inv.cfg.Eval.Now()+1)
-			}
+// expire deletes an exited instance ExitedRetentionTicks after its source stops reporting it.
+func (inv *Inventory) expire(sc *scope, x *registry.Instance, nowTick int64) {
+	switch n := inv.notes[x.NumericID]; {
+	case !n.unlisted && sc.listing.Load() != nil:
+		n.unlistedAt = 0
+	case n.unlistedAt == 0:
+		n.unlistedAt = nowTick
+	case nowTick-n.unlistedAt >= ExitedRetentionTicks:
+		sc.registered.Add(-1)
+		if sc.instances = slices.DeleteFunc(sc.instances, func(other *registry.Instance) bool { return other == x }); len(sc.instances) == 0 {
+			delete(inv.scopes, sc.scopeID)
+		}
+		delete(inv.notes, x.NumericID)
+		inv.changedServices[x.Service] = true
+		inv.cfg.Owner.Remove(*x)
+	}
+}
+
+// checkPlannedStop cancels a planned stop that has expired, or whose slot the controller has taken back.
+// currentSlots caches the sorted slots of each service.
+func (inv *Inventory) checkPlannedStop(x *registry.Instance, nowTick int64, currentSlots map[string][]string) {
+	n := inv.noteOf(x)
+	if n.stopPlannedAt == 0 {
+		return
+	}
+	if _, read := currentSlots[x.Service]; !read {
+		currentSlots[x.Service] = slices.Sorted(slices.Values(inv.cfg.Deployments.CurrentSlots(x.Service)))
+	}
+	switch _, isCurrent := slices.BinarySearch(currentSlots[x.Service], x.Slot); {
+	case nowTick-n.stopPlannedAt > PlannedStopTicks, isCurrent && n.evicted:
+		inv.CancelStop(x.Service, x.ID)
+	case !isCurrent:
+		inv.notes[x.NumericID].evicted = true
+	}
+}
+
+// PlanStop marks an instance as terminating before it is stopped. After PlannedStopTicks, the state
+// reported by its source applies again. It returns false if the instance is unknown, has exited or is
+// already terminating.
+func (inv *Inventory) PlanStop(service, id string) bool {
+	x := inv.cfg.Eval.Health(service).Find(id)
+	if x == nil {
+		return false
+	}
+	inv.edit(x, func(n *note) { n.stopPlannedAt = inv.cfg.Eval.Now() })
+	return inv.withhold(x)
+}
+
+// CancelStop undoes [Inventory.PlanStop]. The state reported by the instance's source applies from the next tick.
+func (inv *Inventory) CancelStop(service, id string) {
+	if x := inv.cfg.Eval.Health(service).Find(id); x != nil {
+		inv.edit(x, func(n *note) { n.stopPlannedAt, n.evicted = 0, false })
+	}
+}
+
+// StopPlanned reports whether an instance is withdrawn by [Inventory.PlanStop].
+func (inv *Inventory) StopPlanned(x *registry.Instance) bool { return inv.noteOf(x).stopPlannedAt != 0 }
+
+// ApplyRoute marks the instances that a new route bars from traffic as terminating, even if their
+// host is unreachable.
+func (inv *Inventory) ApplyRoute(route routing.Route) {
+	for x := range inv.cfg.Eval.Health(route.Service).Records {
+		if inv.isBarred(route, x) {
+			inv.withhold(x)
 		}
 	}
+}
+
+// withhold marks a running instance as terminating, and reports whether that is a change.
+func (inv *Inventory) withhold(x *registry.Instance) bool {
+	if x.Gone || x.Terminating {
+		return false
+	}
+	inv.edit(x, func(n *note) { n.withheld = true })
+	inv.modify(x, func(x *registry.Instance) { x.Terminating = true })
+	return true
+}
+
+// withholds reports whether an instance must be terminating, whatever its source says.
+func (inv *Inventory) withholds(sc *scope, x *registry.Instance) bool {
+	return inv.StopPlanned(x) || sc.traits.Deployed && inv.isBarred(inv.cfg.Owner.Route(x.Service), x)
+}
+
+// isBarred reports whether route forbids traffic to x.
+func (inv *Inventory) isBarred(route routing.Route, x *registry.Instance) bool {
+	// A revision name with another UID belongs to a deleted revision whose name was reused.
+	return route.IsRevoked(x.Slot) || slices.ContainsFunc(route.Splits, func(s routing.Split) bool {
+		return slices.Contains(s.Allowed, x.Revision) && !s.Allows(x.Revision, x.RevisionUID) &&
+			inv.scopes[scopeOf(x)].traits.Deployed && !inv.noteOf(x).awaitingReport // the store lacks the UID
+	})
 }
 
 // DistrustClosedPorts marks the ephemeral instances whose ports are closed while their orchestrator cannot
@@ -253,198 +321,34 @@ func (inv *Inventory) ApplyOrchestratorListings() {
 // in such a source.
 func (inv *Inventory) DistrustClosedPorts() (unconfirmed map[string]bool) {
 	unconfirmed = map[string]bool{}
-	var closed []registry.Instance
-	for _, s := range inv.orchestrators {
-		for name := range inv.reg.Scopes(s.name) {
-			if sc := s.scopes[name]; sc != nil && sc.listing.ReadinessCurrent {
-				continue
-			}
-			for _, x := range inv.reg.InScope(s.name, name) {
-				if !x.Ephemeral || x.Gone {
-					continue
-				}
-				unconfirmed[x.Service] = true
-				if state := inv.cfg.Eval.State(x.NumericID); state != nil && !x.Distrusted && state.PortClosed(inv.cfg.Eval.Now()) {
-					closed = append(closed, x)
+	for _, sc := range inv.scopes {
+		if !sc.traits.Orchestrated() {
+			continue
+		}
+		if l := sc.listing.Load(); l != nil && l.ReadinessCurrent {
+			continue
+		}
+		for _, x := range sc.instances {
+			if x.Ephemeral && !x.Gone {
+				if unconfirmed[x.Service] = true; inv.cfg.Eval.State(x.NumericID).PortClosed(inv.cfg.Eval.Now()) {
+					inv.modify(x, func(x *registry.Instance) { x.Distrusted = true })
 				}
 			}
 		}
-	}
-	for _, x := range closed {
-		x.Distrusted = true
-		inv.put(x)
 	}
 	return unconfirmed
 }
 
-// markExcludedGone marks all instances on revoked or retired hosts as gone.
-func (inv *Inventory) markExcludedGone(s *sourceSink) {
-	for name := range inv.reg.Scopes(s.name) {
-		if !s.isExcludedHost(name) {
-			continue
-		}
-		delete(s.scopes, name)
-		for _, x := range inv.reg.InScope(s.name, name) {
-			if !x.Gone {
-				x.Gone = true
-				inv.put(x)
+// Unreported iterates over a service's running instances that were loaded from the store, and that their source has
+// not yet reported to this leader.
+func (inv *Inventory) Unreported(service string) iter.Seq[*registry.Instance] {
+	return func(yield func(*registry.Instance) bool) {
+		for x := range inv.cfg.Eval.Health(service).Records {
+			if !x.Gone && inv.noteOf(x).awaitingReport && !yield(x) {
+				return
 			}
 		}
 	}
-}
-
-// removeExited deletes exited instances ExitedRetentionTicks after their source stops reporting them.
-func (inv *Inventory) removeExited(nowTick int64) {
-	for _, x := range inv.reg.Gone() {
-		state, sc := inv.instances.ensure(x.ID), inv.sinkOf(x).scopes[x.Scope]
-		switch {
-		case sc != nil && sc.lists(x.ID):
-			state.unlistedAt = 0
-		case state.unlistedAt == 0:
-			state.unlistedAt = nowTick
-		case nowTick-state.unlistedAt >= ExitedRetentionTicks:
-			inv.reg.Remove(x.ID)
-			delete(inv.instances, x.ID)
-			inv.changedServices[x.Service] = true
-			inv.cfg.OnRemove(x)
-		}
-	}
-}
-
-// put adds or updates an instance in the registry and calls OnChange.
-func (inv *Inventory) put(x registry.Instance) {
-	x, _ = inv.reg.Put(x)
-	inv.changedServices[x.Service] = true
-	if !x.Gone {
-		inv.instances.ensure(x.ID).unlistedAt = 0
-	}
-	inv.Invalidate(x)
-	inv.cfg.OnChange(x)
-}
-
-// Invalidate makes the next tick reprocess inst.
-// Call it when a setting that affects it changes, such as the health contract.
-func (inv *Inventory) Invalidate(inst registry.Instance) {
-	if sc := inv.sinkOf(inst).scopes[inst.Scope]; sc != nil && sc.summary != nil {
-		if sc.invalid == nil {
-			sc.invalid = map[string]bool{}
-		}
-		sc.invalid[inst.ID] = true
-	}
-}
-
-// NewlyExited returns the instances that a source has reported as exited since the last call, but that
-// the registry still has running. That includes those that a host omits because they have exited.
-func (inv *Inventory) NewlyExited() (out []registry.Instance) {
-	for _, sc := range inv.unchecked {
-		sc.unchecked = false
-		add := func(id string, exited func(registry.Instance) bool) {
-			if x, _ := inv.reg.Get(id); !x.Gone && sc.contains(x) && exited(x) {
-				x.Gone, x.Listening = true, false
-				out = append(out, x)
-			}
-		}
-		instances := sc.instances()
-		for i := range instances {
-			if instances[i].Gone {
-				add(instances[i].ID, func(registry.Instance) bool { return true })
-			}
-		}
-		if sc.deployed && sc.summary != nil && sc.listing.ExitExpected != nil {
-			_, omitted := sc.changes()
-			for _, id := range omitted {
-				add(id, sc.listing.ExitExpected)
-			}
-		}
-	}
-	inv.unchecked = nil
-	slices.SortStableFunc(out, func(a, b registry.Instance) int { return cmp.Compare(a.Scope, b.Scope) })
-	return out
-}
-
-// PlanStop marks an instance as terminating before it is stopped. After PlannedStopTicks, the state
-// reported by its source applies again. It returns false if the instance is unknown, has exited or is
-// already terminating.
-func (inv *Inventory) PlanStop(service, id string) bool {
-	x, known := inv.reg.Get(id)
-	if !known || x.Service != service {
-		return false
-	}
-	inv.plannedStops[id] = plannedStop{since: inv.cfg.Eval.Now(), evicted: inv.plannedStops[id].evicted}
-	inv.Invalidate(x)
-	return inv.markTerminating(x)
-}
-
-// CancelStop undoes [Inventory.PlanStop]. The state reported by the instance's source applies from the next tick.
-func (inv *Inventory) CancelStop(service, id string) {
-	if x, _ := inv.reg.Get(id); x.Service == service && inv.StopPlanned(id) {
-		inv.Invalidate(x)
-		delete(inv.plannedStops, id)
-	}
-}
-
-// StopPlanned reports whether the instance with the given ID is withdrawn by [Inventory.PlanStop].
-func (inv *Inventory) StopPlanned(id string) bool {
-	_, planned := inv.plannedStops[id]
-	return planned
-}
-
-// ApplyRoute marks the instances that a new route bars from traffic as terminating, even if their
-// host is unreachable.
-func (inv *Inventory) ApplyRoute(route routing.Route) {
-	for _, x := range inv.reg.ByService(route.Service) {
-		inv.Invalidate(x)
-		if route.IsRevoked(x.Slot) {
-			inv.markTerminating(x)
-		}
-	}
-}
-
-// markTerminating marks a running instance as terminating, and reports whether that is a change.
-func (inv *Inventory) markTerminating(x registry.Instance) bool {
-	if x.Gone || x.Terminating {
-		return false
-	}
-	x.Terminating = true
-	inv.put(x)
-	return true
-}
-
-// AwaitsReports reports whether any of a service's instances was loaded from the store and has not
-// yet been reported to this leader, or was reported at Start and will be registered by the first Tick.
-func (inv *Inventory) AwaitsReports(service string) bool {
-	if inv.incomplete[service] {
-		return true
-	}
-	for x := range inv.reg.InService(service) {
-		if !x.Gone && inv.instances.ensure(x.ID).awaitingReport {
-			return true
-		}
-	}
-	return false
-}
-
-// Unresolved returns an error for each DNS name among a service's static endpoints whose last lookup failed.
-func (inv *Inventory) Unresolved(service string) []error {
-	if sc := inv.sinkOf(registry.Instance{Source: registry.Static}).scopes[service]; sc != nil {
-		return sc.listing.Unresolved
-	}
-	return nil
-}
-
-// EmptyServices returns the services that some orchestrator lists without instances. A value is true if
-// all of those have scaled the service to zero on purpose.
-func (inv *Inventory) EmptyServices() (scaledToZero map[string]bool) {
-	scaledToZero = map[string]bool{}
-	for _, s := range inv.orchestrators {
-		for name, sc := range s.scopes {
-			if _, service, ok := strings.Cut(name, "/"); ok && len(sc.instances()) == 0 {
-				others, seen := scaledToZero[service]
-				scaledToZero[service] = sc.listing.ScaledToZero && (others || !seen)
-			}
-		}
-	}
-	return scaledToZero
 }
 
 // TakeExternalRevisions returns the sorted revisions of the services that Fairlead does not deploy. It
@@ -452,17 +356,17 @@ func (inv *Inventory) EmptyServices() (scaledToZero map[string]bool) {
 func (inv *Inventory) TakeExternalRevisions() map[string][]string {
 	out := map[string][]string{}
 	for name := range inv.changedServices {
-		for _, s := range inv.sinks {
-			if !s.traits.Deployed {
-				out[name] = slices.AppendSeq(out[name], inv.reg.Revisions(name, s.name))
+		var revisions []string
+		for x := range inv.cfg.Eval.Health(name).Records {
+			if x.Source != registry.Host && !slices.Contains(revisions, x.Revision) {
+				revisions = append(revisions, x.Revision)
 			}
 		}
-		slices.Sort(out[name])
-		if out[name] = slices.Compact(out[name]); len(out[name]) == 0 {
-			delete(out, name)
-		} else if inv.cfg.Deployments.HasService(name) && !inv.cfg.Declarations().Sources[name].External() {
-			delete(out, name)
-			continue // check again when the deployed service has been deleted
+		if slices.Sort(revisions); len(revisions) > 0 {
+			if inv.cfg.Deployments.HasService(name) && !inv.cfg.Owner.Declarations().Sources[name].External() {
+				continue // check again when the deployed service has been deleted
+			}
+			out[name] = revisions
 		}
 		delete(inv.changedServices, name)
 	}
@@ -472,8 +376,7 @@ func (inv *Inventory) TakeExternalRevisions() map[string][]string {
 // withGroup returns x in the group that its service's sources give it. Static sources and orchestrators
 // propose one. If that is no longer listed, because the orchestrator cannot be read, the instance stays in
 // use with the source of its kind that has the most traffic.
-func (inv *Inventory) withGroup(x registry.Instance) registry.Instance {
-	declared := inv.cfg.Declarations()
+func withGroup(x registry.Instance, declared *source.Declarations) registry.Instance {
 	sources := declared.Sources[x.Service]
 	switch {
 	case x.Source == registry.Host, declared.Unreadable[x.Service]:
@@ -504,11 +407,9 @@ func (inv *Inventory) withGroup(x registry.Instance) registry.Instance {
 func (inv *Inventory) Regroup(service string) {
 	inv.changedServices[service] = true
 	unlisted := false
-	for _, x := range inv.reg.ByService(service) {
-		if next := inv.withGroup(x); next != x {
-			inv.put(next)
-			unlisted = unlisted || next.Group == registry.Unlisted
-		}
+	for x := range inv.cfg.Eval.Health(service).Records {
+		inv.put(nil, withGroup(*x, inv.cfg.Owner.Declarations()))
+		unlisted = unlisted || x.Group == registry.Unlisted
 	}
 	if unlisted {
 		inv.cfg.Eval.ConfirmRemoval(service)

@@ -2,7 +2,6 @@ package inventory_test
 
 import (
 	"context"
-	"errors"
 	"strings"
 	"testing"
 	"testing/synctest"
@@ -47,8 +46,11 @@ func TestSink_Removals(t *testing.T) {
 		"minority omitted":         {[]any{listing(2, "a b")}, "a b"},
 		"majority omitted once":    {[]any{listing(2, "a"), listing(2, "a")}, "a b c"},
 		"majority omitted twice":   {[]any{listing(2, "a"), listing(3, "a")}, "a"},
+		"listed again":             {[]any{listing(2, ""), listing(3, "a b c"), listing(4, "")}, "a b c"},
+		"exits expected":           {[]any{source.Listing{Scope: "east", Serial: 2, ExitExpected: func(registry.Instance) bool { return true }}}, ""},
+		"last one omitted once":    {[]any{listing(2, "a b"), listing(3, "a"), listing(4, "")}, "a"},
 		"watch confirms":           {[]any{watched}, ""},
-		"failed watch":             {[]any{watched, errors.New("throttled")}, "a b c"},
+		"failed watch":             {[]any{watched, source.Listing{Scope: "east", Serial: 2}}, "a b c"},
 		"partial":                  {[]any{source.Listing{Scope: "east", Serial: 2, Partial: true, Watching: true}}, "a b c"},
 		"other scope":              {[]any{source.Listing{Scope: "west", Watching: true}, event("west", "a", true)}, "a b c"},
 		"events amend the listing": {[]any{event("east", "d", false), event("east", "a", true)}, "b c d"},
@@ -76,8 +78,6 @@ func (c *cluster) send(step any) {
 		c.SetListings(step)
 	case source.Event:
 		c.Update(step)
-	case error:
-		c.ReportError("east", step)
 	case []any:
 		for _, s := range step {
 			c.send(s)

@@ -1,11 +1,11 @@
 package inventory
 
 import (
+	"cmp"
 	"context"
 	"errors"
+	"slices"
 	"strings"
-	"sync"
-	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 	"github.com/fairlead-platform/fairlead/internal/control/ownership"
@@ -14,197 +14,157 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/discovery/source"
 )
 
-// sourceSink implements [source.Sink]. It applies one source's instance reports to the inventory.
-type sourceSink struct {
-	inv     *Inventory
+// sink implements [source.Sink] for one source.
+type sink struct {
+	feed    *Feed
 	name    registry.Source
 	traits  source.Traits
-	refresh func(periodic bool) // polls the source; set before started is closed
+	refresh func() // set before started is closed
 	started chan struct{}
-	scopes  map[string]*scope // groups of instances reported together, such as a host's, by name
 }
 
-// lock locks the inventory and returns the lock, for the caller to release.
-func (s *sourceSink) lock() sync.Locker {
-	s.inv.cfg.Lock.Lock()
-	return s.inv.cfg.Lock
-}
-
-// isExcludedHost reports whether name is a revoked or retired host.
-func (s *sourceSink) isExcludedHost(name string) bool {
-	return s.traits.Deployed && s.inv.cfg.Deployments.IsHostExcluded(name)
-}
-
-// Start marks the source as started. The inventory will call refresh to ask for current instance
-// lists. periodic is true for the regular once-per-second call.
-func (s *sourceSink) Start(refresh func(periodic bool)) {
+func (s *sink) Start(refresh func()) {
 	s.refresh = refresh
 	close(s.started)
 }
 
-// PublishExitsNow requests that instance exits be published before the next tick.
-func (s *sourceSink) PublishExitsNow() { s.inv.cfg.Wake(s.traits.Deployed) }
+func (s *sink) CountUnauthorized() { s.feed.cfg.Discarded.Add(evidence.IdentityMismatch, 1) }
 
-// CountUnauthorized counts a request that was rejected because of its sender's identity.
-func (s *sourceSink) CountUnauthorized() {
-	s.inv.cfg.Ingest.CountDiscarded(evidence.IdentityMismatch, 1)
+func (s *sink) Declarations() *source.Declarations { return s.feed.cfg.Declarations() }
+
+// forRunning calls visit with each instance that is not gone, of the sources that match. The calls do not overlap.
+func (s *sink) forRunning(match func(registry.Source) bool, visit func(*registry.Instance)) {
+	for _, shard := range s.feed.cfg.Shards {
+		shard.Do(func(inv *Inventory) {
+			for _, sc := range inv.scopes {
+				for i := 0; i < len(sc.instances) && match(sc.source); i++ {
+					if !sc.instances[i].Gone {
+						visit(sc.instances[i])
+					}
+				}
+			}
+		})
+	}
 }
 
-func (s *sourceSink) Instances() (out []registry.Instance) {
-	defer s.lock().Unlock()
-	for name := range s.inv.reg.Scopes(s.name) {
-		out = append(out, s.inv.runningInstances(scopeID{s.name, name})...)
-	}
+func (s *sink) isOther(name registry.Source) bool { return name != s.name }
+
+func (s *sink) Instances() (out []registry.Instance) {
+	s.forRunning(func(name registry.Source) bool { return name == s.name }, func(x *registry.Instance) { out = append(out, *x) })
+	slices.SortFunc(out, func(a, b registry.Instance) int { return cmp.Compare(a.ID, b.ID) })
 	return out
 }
 
-func (s *sourceSink) Declarations() *source.Declarations { return s.inv.cfg.Declarations() }
-
-func (s *sourceSink) Registered(scope string) int {
-	defer s.lock().Unlock()
-	return s.inv.reg.CountInScope(s.name, scope)
+func (s *sink) Registered(scope string) int {
+	s.feed.mu.Lock()
+	defer s.feed.mu.Unlock()
+	return int(s.feed.scope(scopeID{s.name, scope}).registered.Load())
 }
 
-// SetListings replaces the instance lists of the given hosts or other groups. The next tick updates
-// the registry.
-func (s *sourceSink) SetListings(listings ...source.Listing) {
-	defer s.lock().Unlock()
+func (s *sink) SetListings(listings ...source.Listing) {
+	s.feed.mu.Lock()
+	defer s.feed.mu.Unlock()
+	b := s.feed.newBatch()
 	for _, l := range listings {
-		if s.isExcludedHost(l.Scope) {
-			delete(s.scopes, l.Scope)
-			continue
+		b.addListing(s.feed.scope(scopeID{s.name, l.Scope}), &l)
+	}
+	b.post()
+}
+
+func (s *sink) Forget(scope string) {
+	s.feed.mu.Lock()
+	defer s.feed.mu.Unlock()
+	s.feed.scope(scopeID{s.name, scope}).listing.Store(nil)
+}
+
+func (s *sink) Update(e source.Event) {
+	if e.Source = s.name; !e.Gone {
+		if e.NumericID = s.feed.cfg.Index.Claim(&e.Instance.Instance); e.NumericID == 0 {
+			return
 		}
-		sc := s.scopes[l.Scope]
-		if sc == nil {
-			sc = &scope{scopeID: scopeID{s.name, l.Scope}, deployed: s.traits.Deployed}
-			s.scopes[l.Scope] = sc
-		}
-		if !sameMetadata(sc.listing, l) {
-			sc.summary = nil
-		}
-		if !sameSlice(sc.listing.Instances, l.Instances) {
-			sc.changed = true
-			if !sc.unchecked {
-				sc.unchecked, s.inv.unchecked = true, append(s.inv.unchecked, sc)
+	}
+	f, shard := s.feed, s.feed.shardOf(e.Service)
+	f.mu.Lock()
+	sc := f.scope(scopeOf(&e.Instance.Instance))
+	sc.diverged, sc.shards = true, sc.shards|1<<shard
+	f.mu.Unlock()
+	f.cfg.Shards[shard].Do(func(inv *Inventory) { inv.applyEvent(sc, e) })
+}
+
+// withInstance calls f on the shard that owns an instance, unless the instance is unknown.
+func (s *sink) withInstance(id string, f func(*Inventory, *registry.Instance)) {
+	if e, known := s.feed.cfg.Index.Get(id); known {
+		s.feed.cfg.Shards[s.feed.shardOf(e.Service)].Do(func(inv *Inventory) {
+			if x := inv.cfg.Eval.Instance(e.NumericID); x != nil {
+				f(inv, x)
 			}
+		})
+	}
+}
+
+func (s *sink) ReportReadiness(scope, id string, r source.Readiness) {
+	s.withInstance(id, func(inv *Inventory, x *registry.Instance) {
+		switch {
+		case x.Gone:
+		case scopeOf(x) != scopeID{s.name, scope}:
+			s.CountUnauthorized()
+		default:
+			inv.setReadiness(x, r, nil)
 		}
-		sc.listing, sc.pendingUpdates, sc.failingSince = l, nil, time.Time{}
-	}
+	})
 }
 
-// Update adds or changes one instance in the registry, or marks it as gone.
-func (s *sourceSink) Update(e source.Event) {
-	defer s.lock().Unlock()
-	id := scopeID{s.name, e.Scope}
-	if sc := s.scopes[e.Scope]; sc != nil {
-		sc.pendingUpdates, sc.summary = append(sc.pendingUpdates, e.Instance), nil
-	}
-	if !s.inv.mayUpdate(id, e.Instance) {
-		return
-	}
-	s.inv.put(s.inv.toRegistryInstance(id, s.traits.Deployed, e.Instance))
-	if e.Verified || e.Terminating && !s.traits.Deployed {
-		s.inv.cfg.Eval.ConfirmRemoval(e.Service)
-	}
+func (s *sink) PortEvidence(id string) (reached, refused bool) {
+	s.withInstance(id, func(inv *Inventory, x *registry.Instance) {
+		reached, refused = inv.cfg.Eval.State(x.NumericID).RecentConnections(inv.cfg.Eval.Now())
+	})
+	return reached, refused
 }
 
-// ReportReadiness records an instance's readiness as evidence. scope names the reporter, such as a host.
-func (s *sourceSink) ReportReadiness(scope, instanceID string, r source.Readiness) {
-	defer s.lock().Unlock()
-	s.inv.readiness.submit(scopeID{s.name, scope}, instanceID, r)
+func (s *sink) Serves(id string) (serves bool) {
+	s.withInstance(id, func(inv *Inventory, x *registry.Instance) {
+		state := inv.cfg.Eval.State(x.NumericID)
+		reached, _ := state.RecentConnections(inv.cfg.Eval.Now())
+		serves = reached && state.InRotation()
+	})
+	return serves
 }
 
-// ReportError records that a scope, such as a host, cannot list its instances. They stay registered.
-func (s *sourceSink) ReportError(scope string, err error) {
-	s.inv.cfg.Log.Warn("cannot list instances; keeping those already registered",
-		"source", s.name, "scope", scope, "error", err)
-	defer s.lock().Unlock()
-	for name, sc := range s.scopes {
-		if (scope == source.AllScopes || scope == name) && sc.failingSince.IsZero() {
-			sc.failingSince, sc.summary = time.Now(), nil
-			sc.listing.Watching, sc.listing.ReadinessCurrent = false, false
-		}
-	}
-}
-
-// Forget discards the instance list of a scope, such as a host. Its instances stay registered.
-func (s *sourceSink) Forget(scope string) {
-	defer s.lock().Unlock()
-	delete(s.scopes, scope)
-}
-
-// PortEvidence reports whether probers or clients recently reached an instance, or were refused.
-func (s *sourceSink) PortEvidence(id string) (reached, refused bool) {
-	defer s.lock().Unlock()
-	numericID, _ := s.inv.reg.NumericID(id)
-	if state := s.inv.cfg.Eval.State(numericID); state != nil {
-		return state.RecentConnections(s.inv.cfg.Eval.Now())
-	}
-	return false, false
-}
-
-func (s *sourceSink) Serves(id string) bool {
-	defer s.lock().Unlock()
-	numericID, _ := s.inv.reg.NumericID(id)
-	state := s.inv.cfg.Eval.State(numericID)
-	if state == nil || !state.InRotation() {
-		return false
-	}
-	reached, _ := state.RecentConnections(s.inv.cfg.Eval.Now())
-	return reached
-}
-
-// Create adds an instance to the registry and waits until it is stored.
-func (s *sourceSink) Create(ctx context.Context, x registry.Instance) error {
-	x.Source = s.name
-	lock := s.lock()
-	if err := s.checkAddressConflictLocked(x.Address); err != nil {
-		lock.Unlock()
+func (s *sink) Create(ctx context.Context, x registry.Instance) error {
+	if err := s.Conflict(x.Address); err != nil {
 		return err
 	}
-	x, _ = s.inv.reg.Put(s.inv.withGroup(x)) // assigns the numeric ID
-	s.inv.instances.ensure(x.ID).renewedAt = s.inv.cfg.Eval.Now()
-	lock.Unlock()
-	err := s.inv.cfg.Persist(ctx, x)
-	defer s.lock().Unlock()
-	if err != nil {
-		s.inv.reg.Remove(x.ID)
-		delete(s.inv.instances, x.ID)
-		if errors.Is(err, ownership.ErrTaken) {
+	x.Source = s.name
+	x = withGroup(x, s.Declarations())
+	x.NumericID = s.feed.cfg.Index.Claim(&x)
+	if err := s.feed.cfg.Persist(ctx, x); err != nil {
+		if s.feed.cfg.Index.Remove(x.ID); errors.Is(err, ownership.ErrTaken) {
 			return err
 		}
 		return errcode.New(errcode.Unavailable, "register again", "cannot store the registration: %w", err)
 	}
-	s.inv.put(x)
+	s.Update(source.Event{Instance: source.Instance{Instance: x}})
 	return nil
 }
 
-// Conflict returns an error if an instance of another source has the address.
-func (s *sourceSink) Conflict(address string) error {
-	defer s.lock().Unlock()
-	return s.checkAddressConflictLocked(address)
-}
-
-// Deployed returns those of the addresses at which an instance on a Fairlead host, a pod or a task listens.
-func (s *sourceSink) Deployed(addresses map[string]bool) map[string]bool {
-	defer s.lock().Unlock()
-	taken := map[string]bool{}
-	for x := range s.inv.reg.All() {
-		if (x.Source == registry.Host || x.Ephemeral) && x.Listening && !x.Gone && addresses[x.Address] {
-			taken[x.Address] = true
-		}
-	}
-	return taken
-}
-
-func (s *sourceSink) checkAddressConflictLocked(address string) error {
-	for x := range s.inv.reg.All() {
-		same := x.Address == address || x.Source == registry.Static && strings.Contains(x.Address, "://") && registry.HostPort(x.Address) == address
-		if same && !x.Gone && x.Source != s.name {
+func (s *sink) Conflict(address string) (err error) {
+	s.forRunning(s.isOther, func(x *registry.Instance) {
+		isURL := x.Source == registry.Static && strings.Contains(x.Address, "://")
+		if x.Address == address || isURL && registry.HostPort(x.Address) == address {
 			// The registrant may not be allowed to know which service has the address.
-			return errcode.New(errcode.Invalid, "use another address",
+			err = errcode.New(errcode.Invalid, "use another address",
 				"address %s is already an endpoint of a %s service", address, ownership.DescribeSource(string(x.Source)))
 		}
-	}
-	return nil
+	})
+	return err
+}
+
+func (s *sink) Deployed(addresses map[string]bool) map[string]bool {
+	taken := map[string]bool{}
+	s.forRunning(s.isOther, func(x *registry.Instance) {
+		if (x.Source == registry.Host || x.Ephemeral) && x.Listening && addresses[x.Address] {
+			taken[x.Address] = true
+		}
+	})
+	return taken
 }

@@ -125,13 +125,13 @@ func (d *drill) rebuild(ctx context.Context, l *Leader) error {
 	}
 	var instances []registry.Instance
 	d.latest = make(map[string]history.Record, len(d.live.instances))
-	err := scanStore(ctx, l.Store, store.Query{Kind: history.KindInstance.Name}, func(x *registry.Instance) {
+	err := scanStore(ctx, l.Store, store.Query{Kind: history.KindInstance.Name}, silent, func(_ store.Key, x *registry.Instance) {
 		if d.pacer.pause(ctx); !x.Gone {
 			instances = append(instances, *x)
 		}
 	})
 	if err == nil {
-		err = scanStore(ctx, l.Store, store.Query{Kind: history.KindTransition.Name}, func(r *history.Record) {
+		err = scanStore(ctx, l.Store, store.Query{Kind: history.KindTransition.Name}, silent, func(_ store.Key, r *history.Record) {
 			if d.pacer.pause(ctx); d.latest[r.Instance].Tick <= r.Tick {
 				r.Reason, r.EvidenceSummary, r.Next = "", nil, "" // to save memory
 				d.latest[r.Instance] = *r
@@ -141,10 +141,13 @@ func (d *drill) rebuild(ctx context.Context, l *Leader) error {
 	if err != nil {
 		return err
 	}
-	for i, x := range instances { // a new leader renews all leases, which is not a difference
-		instances[i].Expired = d.latest[x.ID].Rule == eligibility.LeaseExpired
+	states := map[uint32]*eligibility.State{}
+	for i, x := range instances {
+		if r, ok := d.latest[x.ID]; ok && r.Registration.NumericID == x.NumericID {
+			// A new leader renews all leases, which is not a difference.
+			states[x.NumericID], instances[i].Expired = new(r.State), r.Rule == eligibility.LeaseExpired
+		}
 	}
-	states, _ := Checkpoints(instances, d.latest)
 	d.rebuilt = d.live.newEvaluator(d.after)
 	evaluate.Rebuild(d.rebuilt, instances, states, func(yield func(evidence.Tick) bool) {
 		for t := range d.gaps.read(ctx, l.Evidence.Stored, d.after, d.after, d.live.tick) {
@@ -222,8 +225,11 @@ func (r *Report) addDifference(d Difference) {
 
 // hasExited reports whether an instance has exited or been removed by now.
 func (l *Leader) hasExited(numericID uint32) bool {
-	l.Lock.Lock()
-	defer l.Lock.Unlock()
-	x, ok := l.Eval.Status(numericID)
-	return !ok || x.Gone
+	exited := true
+	l.Shards.Visit(func(e *evaluate.Evaluator, _ func(evaluate.Transition)) {
+		if x := e.Instance(numericID); x != nil {
+			exited = x.Gone
+		}
+	})
+	return exited
 }

@@ -1,7 +1,7 @@
 // Package rebuild derives verdicts from stored verdict changes and retained evidence.
 //
 // Every rebuild selects a checkpoint for each instance, which is the state in one of its stored
-// verdict changes, and replays the evidence that follows with [evaluate.Rebuild]. A new leader and
+// verdict changes, and replays the evidence that follows with [evaluate.Rebuild]. A [Replica] and
 // [Leader.Drill] use the latest changes. [Leader.Recompute] uses those from before its window.
 package rebuild
 
@@ -10,7 +10,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"iter"
-	"math"
+	"log/slog"
 	"sync"
 	"time"
 
@@ -31,24 +31,13 @@ const (
 	// [evidence.Archive.Load] limits it further.
 	MaxTicks = 1800
 	// minTicks is the least evidence, in seconds, from which conclusions are drawn.
-	minTicks = 60
-	pageSize = 500 // documents per read of the store
+	minTicks       = 60
+	pageSize       = 2000 // documents per read of the store
+	docsPerDecoder = 500
 	// writeTimeout limits each wait for the leader to store what it has buffered.
 	writeTimeout = 30 * time.Second
 	pollInterval = 100 * time.Millisecond
 )
-
-// Checkpoints returns the states from which a new leader resumes, by numeric ID, and the tick of the
-// oldest one. latest holds the last verdict change of each instance, by instance ID.
-func Checkpoints(instances []registry.Instance, latest map[string]history.Record) (states map[uint32]*eligibility.State, oldestTick int64) {
-	states, oldestTick = map[uint32]*eligibility.State{}, math.MaxInt64
-	for _, row := range instances {
-		if r, ok := latest[row.ID]; ok && r.Registration.NumericID == row.NumericID {
-			states[row.NumericID], oldestTick = new(r.State), min(oldestTick, r.Tick)
-		}
-	}
-	return states, oldestTick
-}
 
 // Leader is the part of a leader's state that a rebuild works with. All fields are required.
 type Leader struct {
@@ -59,16 +48,23 @@ type Leader struct {
 	Evidence *evidence.Archive
 	// FlushEvidence starts to write the buffered evidence to the bucket.
 	FlushEvidence func()
-	// Publish publishes the changed views soon.
-	Publish func()
 	// Recomputing is held during a recomputation, to limit the load on the leader.
 	Recomputing *sync.Mutex
 
-	Lock sync.Locker // guards Eval, and is held during calls to OnReplace
-	Eval *evaluate.Evaluator
-	// OnReplace is called for each replaced verdict, and returns the records to store.
-	OnReplace func(evaluate.Transition) []history.Record
+	Shards Shards
 }
+
+// Shards gives access to the live verdicts.
+type Shards interface {
+	// LastTick returns the last tick that all shards have ended.
+	LastTick() int64
+	// PauseTicks waits until no tick is in progress, and keeps the next from starting.
+	PauseTicks() (resume func())
+	// Visit calls f on each shard in turn. replace applies and publishes the result of e.PlanReplacement.
+	Visit(f func(e *evaluate.Evaluator, replace func(evaluate.Transition)))
+}
+
+var silent = slog.New(slog.DiscardHandler)
 
 var errLeadershipLost = errcode.New(errcode.Unavailable, "retry in a few seconds", "the rebuild was interrupted: this replica is no longer the leader")
 
@@ -82,16 +78,10 @@ func (l *Leader) whileLeading(ctx context.Context) (context.Context, func()) {
 	}
 }
 
-func (l *Leader) now() int64 {
-	l.Lock.Lock()
-	defer l.Lock.Unlock()
-	return l.Eval.Now()
-}
-
 // waitStored reports whether the verdict changes up to the given tick were stored in time.
 func (l *Leader) waitStored(ctx context.Context, tick int64) bool {
 	// A tick's changes are queued before the next tick starts.
-	return waitUntil(ctx, func() bool { return l.now() > tick }) && l.waitQueued(ctx)
+	return waitUntil(ctx, func() bool { return l.Shards.LastTick() > tick }) && l.waitQueued(ctx)
 }
 
 // waitQueued reports whether the verdict changes that are queued now were stored in time.
@@ -124,7 +114,7 @@ type snapshot struct {
 	instances []liveInstance
 }
 
-// liveInstance is small, because the leader's lock is held while all instances are copied.
+// liveInstance is small, because ticks are paused while all instances are copied.
 type liveInstance struct {
 	service, id string
 	source      registry.Source
@@ -136,23 +126,27 @@ type liveInstance struct {
 
 // snapshot copies the verdicts of one service, or of all if service is empty.
 func (l *Leader) snapshot(service string) snapshot {
-	l.Lock.Lock()
-	defer l.Lock.Unlock()
-	s := snapshot{tick: l.Eval.Now(), firstTick: l.Eval.Now() + 1, contracts: l.Eval.Contracts()}
-	for name := range s.contracts {
-		if service != "" && name != service {
-			delete(s.contracts, name)
-			continue
+	defer l.Shards.PauseTicks()()
+	s := snapshot{tick: l.Shards.LastTick(), firstTick: l.Shards.LastTick() + 1, contracts: map[string]evaluate.ServiceContract{}}
+	l.Shards.Visit(func(e *evaluate.Evaluator, _ func(evaluate.Transition)) {
+		for name, c := range e.Contracts() {
+			if service == "" || name == service {
+				s.contracts[name] = c
+				s.addInstances(e.Health(name))
+			}
 		}
-		for x := range l.Eval.Health(name).Instances() {
-			s.firstTick = min(s.firstTick, x.State.RegisteredAt)
-			s.instances = append(s.instances, liveInstance{
-				service: name, id: x.Record.ID, source: x.Record.Source, numericID: x.Record.NumericID, gone: x.Record.Gone,
-				Decision: eligibility.Decision{Verdict: x.State.Verdict, Rule: x.State.Rule}, ahead: x.State.EvaluatedAt > s.tick,
-			})
-		}
-	}
+	})
 	return s
+}
+
+func (s *snapshot) addInstances(h evaluate.ServiceHealth) {
+	for x := range h.Instances() {
+		s.firstTick = min(s.firstTick, x.State.RegisteredAt)
+		s.instances = append(s.instances, liveInstance{
+			service: x.Record.Service, id: x.Record.ID, source: x.Record.Source, numericID: x.Record.NumericID, gone: x.Record.Gone,
+			Decision: eligibility.Decision{Verdict: x.State.Verdict, Rule: x.State.Rule}, ahead: x.State.EvaluatedAt > s.tick,
+		})
+	}
 }
 
 // newEvaluator returns an evaluator with the live contracts, whose first tick follows after.
@@ -214,20 +208,39 @@ func (g *gapFinder) read(ctx context.Context, scan scanFunc, after, countAfter, 
 	}
 }
 
-// scanStore visits the documents that match q in order, a page at a time. Like a new leader, it skips
-// those that are corrupt.
-func scanStore[T any](ctx context.Context, st store.Store, q store.Query, visit func(*T)) error {
+// scanStore visits the documents that match q in order, a page at a time. It logs and skips those that are corrupt.
+// The next page is read and decoded meanwhile, because no views are published until a new leader has finished.
+func scanStore[T any](ctx context.Context, st store.Store, q store.Query, log *slog.Logger, visit func(store.Key, *T)) error {
+	type page struct {
+		docs   []store.Document
+		values []T
+		errs   []error
+	}
+	var decoding sync.WaitGroup
+	defer decoding.Wait()
+	var previous page
 	for q.Limit = pageSize; ; {
 		docs, _, err := st.List(ctx, q)
+		decoding.Wait()
 		if err != nil {
 			return fmt.Errorf("cannot read %s records: %w", q.Kind, err)
 		}
-		for _, d := range docs {
-			if x := new(T); json.Unmarshal(d.Body, x) == nil {
-				visit(x)
+		next := page{docs, make([]T, len(docs)), make([]error, len(docs))}
+		for first := 0; first < len(docs); first += docsPerDecoder {
+			decoding.Go(func() {
+				for i := first; i < min(first+docsPerDecoder, len(docs)); i++ {
+					next.errs[i] = json.Unmarshal(docs[i].Body, &next.values[i])
+				}
+			})
+		}
+		for i, d := range previous.docs {
+			if err := previous.errs[i]; err != nil {
+				log.Warn("skipping a corrupt record", "record", d.Key, "error", err)
+			} else {
+				visit(d.Key, &previous.values[i])
 			}
 		}
-		if len(docs) < pageSize {
+		if previous = next; len(docs) == 0 {
 			return nil
 		}
 		q.After = docs[len(docs)-1].Name

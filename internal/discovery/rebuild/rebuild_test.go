@@ -24,6 +24,15 @@ import (
 	"github.com/fairlead-platform/fairlead/view"
 )
 
+type oneShard struct{ *evaluate.Evaluator }
+
+func (s oneShard) LastTick() int64  { return s.Now() }
+func (oneShard) PauseTicks() func() { return func() {} }
+
+func (s oneShard) Visit(f func(*evaluate.Evaluator, func(evaluate.Transition))) {
+	f(s.Evaluator, s.Replace)
+}
+
 // newLeader returns a leader whose instances have been serving since tick 1, and whose bucket holds
 // the evidence that follows the given tick, up to last.
 func newLeader(tb testing.TB, instances int, after, last int64, evidenceAt func(tick int64) []evidence.InstanceEvidence) *Leader {
@@ -38,11 +47,11 @@ func newLeader(tb testing.TB, instances int, after, last int64, evidenceAt func(
 	tb.Cleanup(func() { st.Close() })
 	commit := func(context.Context, []store.Write) error { return nil }
 	l := &Leader{
-		Term: tb.Context(), Store: st, Commit: commit, Records: history.NewWriter(st, commit, slog.Default()), Evidence: evidence.NewArchive(b, "i"),
-		Publish: func() {}, Recomputing: new(sync.Mutex), Lock: new(sync.Mutex), Eval: evaluate.New(view.Version{}, view.Epoch{}, last),
+		Term: tb.Context(), Store: st, Commit: commit, Records: history.NewWriter(st, &history.Index{}, commit, slog.Default()), Evidence: evidence.NewArchive(b, "i"),
+		Recomputing: new(sync.Mutex), Shards: oneShard{evaluate.New(view.Version{}, view.Epoch{}, last)},
 	}
 	for i := range min(instances, 450) {
-		l.Eval.SetService(fmt.Sprint("s", i), eligibility.DefaultContract(), policy.FractionGuard{})
+		l.Shards.(oneShard).SetService(fmt.Sprint("s", i), eligibility.DefaultContract(), policy.FractionGuard{})
 	}
 	var writes []store.Write
 	put := func(key store.Key, value any) {
@@ -50,13 +59,11 @@ func newLeader(tb testing.TB, instances int, after, last int64, evidenceAt func(
 		check(err)
 		writes = append(writes, store.Write{Key: key, Unconditional: true, Body: body})
 	}
-	refs := make([]evidence.InstanceRef, instances+1)
 	for i := 1; i <= instances; i++ {
 		x := registry.Instance{ID: fmt.Sprintf("%026d", i), NumericID: uint32(i), Service: fmt.Sprint("s", (i-1)%450), EverReady: true}
 		s := eligibility.State{RegisteredAt: 1, EvaluatedAt: 1, Since: 1, Verdict: eligibility.Eligible, Rule: eligibility.Serving, Weight: 1000, Ready: true}
 		r := history.Record{Service: x.Service, Instance: x.ID, Tick: 1, To: s.Verdict, Rule: s.Rule, Registration: x, State: s}
-		refs[i] = evidence.InstanceRef{NumericID: x.NumericID, ID: x.ID, Service: x.Service}
-		l.Eval.SetInstance(x, &s)
+		l.Shards.(oneShard).SetInstance(x, &s)
 		put(store.Key{Kind: history.KindInstance.Name, Name: x.ID}, x)
 		if put(r.Key(), r); len(writes) >= pageSize || i == instances {
 			_, err := st.Apply(tb.Context(), store.Transaction{ID: x.ID, Writes: writes})
@@ -65,12 +72,7 @@ func newLeader(tb testing.TB, instances int, after, last int64, evidenceAt func(
 		}
 	}
 	for n := after + 1; n <= last; n++ {
-		due := l.Evidence.Add(evidence.Tick{Number: n, Instances: evidenceAt(n)}, func(ids []uint32) (out []evidence.InstanceRef) {
-			for _, id := range ids {
-				out = append(out, refs[id])
-			}
-			return out
-		})
+		due := l.Evidence.Add(evidence.Tick{Number: n, Instances: evidenceAt(n)})
 		if due && (instances > 1 || n%600 == 0) || n == last {
 			check(l.Evidence.Flush(tb.Context()))
 		}
@@ -100,7 +102,7 @@ func TestRecompute_SkipsInstancesWithoutEvidence(t *testing.T) {
 	l := newLeader(t, 1, 0, 200, func(int64) []evidence.InstanceEvidence { return nil })
 	c := eligibility.DefaultContract()
 	c.FailWhenStale = true
-	l.Eval.SetService("s0", c, policy.FractionGuard{})
+	l.Shards.(oneShard).SetService("s0", c, policy.FractionGuard{})
 	got, err := l.Recompute(t.Context(), Request{Apply: true})
 	if err != nil || len(got.Changes) != 0 || got.Skipped[NoRecentEvidence] != 1 {
 		t.Errorf("Recompute = %+v, %v; want the instance to be skipped", got, err)
@@ -120,14 +122,14 @@ func TestRecompute_NewClusterIsInconclusive(t *testing.T) {
 type slowStore struct{ store.Store }
 
 func (s slowStore) List(ctx context.Context, q store.Query) ([]store.Document, uint64, error) {
-	time.Sleep(Objective)
+	time.Sleep(Objective/2 + time.Second)
 	return s.Store.List(ctx, q)
 }
 
 func TestDrill_FailsIfTooSlow(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		l := newLeader(t, 1, 0, 100, func(tick int64) []evidence.InstanceEvidence { return healthyEvidence(1, tick) })
-		l.Store, l.FlushEvidence = slowStore{l.Store}, func() { l.Eval.Advance(evidence.Tick{Number: 101}) }
+		l.Store, l.FlushEvidence = slowStore{l.Store}, func() { l.Shards.(oneShard).Advance(evidence.Tick{Number: 101}) }
 		if got, err := l.Drill(t.Context()); err != nil || got.Result != Failed || got.Reason != TooSlow || got.Compared != 1 {
 			t.Errorf("Drill = %+v, %v; want %s", got, err, TooSlow)
 		}

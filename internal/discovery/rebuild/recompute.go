@@ -29,7 +29,7 @@ const (
 	// leadInTicks is how much evidence from before the window is replayed, so that failure rates and
 	// recovery timers are accurate when it starts.
 	leadInTicks = 120
-	// maxChangesPerTick limits how long the leader's lock is held, and the records waiting to be stored.
+	// maxChangesPerTick limits how long the shards are occupied, and the records waiting to be stored.
 	maxChangesPerTick = 2000
 	// maxIdleRounds limits the attempts to replace verdicts that change in every tick.
 	maxIdleRounds = 3
@@ -128,20 +128,18 @@ func (r *recomputer) run(ctx context.Context) error {
 		r.allowed[id] = true
 	}
 	for idle := 0; idle < maxIdleRounds; {
-		records, err := r.catchUpAndReplace(ctx)
+		replaced, err := r.catchUpAndReplace(ctx)
 		if err != nil || !r.req.Apply {
 			return err
 		}
-		r.leader.Records.QueueAndWait(ctx, records)
-		r.leader.Publish()
 		done := r.out.Skipped[ChangedMeanwhile] == 0
-		if (len(records) > 0 || !done) && !r.leader.waitStored(ctx, r.rebuilt.Now()) {
+		if (replaced > 0 || !done) && !r.leader.waitStored(ctx, r.rebuilt.Now()) {
 			return errStoreSlow
 		}
 		if done {
 			break
 		}
-		if len(records) == 0 {
+		if replaced == 0 {
 			idle++
 		}
 	}
@@ -179,7 +177,7 @@ func (r *recomputer) replay(ctx context.Context, after int64) (gaps gapFinder, e
 	if r.req.Service != "" {
 		q.Prefix = r.req.Service + "."
 	}
-	err = scanStore(ctx, r.leader.Store, q, func(change *history.Record) {
+	err = scanStore(ctx, r.leader.Store, q, silent, func(_ store.Key, change *history.Record) {
 		id := change.Registration.NumericID
 		states[id] = checkpoint(states[id], change, r.start)
 	})
@@ -218,79 +216,89 @@ func checkpoint(previous *eligibility.State, change *history.Record, start int64
 
 // catchUpAndReplace replays the evidence that has arrived meanwhile. When both evaluators are at the
 // same tick, it compares them and replaces verdicts. Later evidence then applies to the new states.
-func (r *recomputer) catchUpAndReplace(ctx context.Context) ([]history.Record, error) {
+func (r *recomputer) catchUpAndReplace(ctx context.Context) (replaced int, _ error) {
 	for ctx.Err() == nil {
-		r.leader.Lock.Lock()
-		now := r.leader.Eval.Now()
+		resume := r.leader.Shards.PauseTicks()
+		now := r.leader.Shards.LastTick()
 		if now == r.rebuilt.Now() {
-			defer r.leader.Lock.Unlock()
-			return r.replace(now)
+			defer resume()
+			return r.replace()
 		}
-		r.leader.Lock.Unlock()
+		resume()
 		var gaps gapFinder
 		for t := range gaps.read(ctx, r.leader.Evidence.Retained, r.rebuilt.Now(), now, now) {
 			r.rebuilt.Advance(t)
 		}
 		if gaps.lastMissing != 0 {
-			return nil, errcode.New(errcode.Unavailable, "check that the bucket is reachable, then retry",
+			return 0, errcode.New(errcode.Unavailable, "check that the bucket is reachable, then retry",
 				"cannot read the latest evidence: %s", cmp.Or(gaps.Error, "it is missing"))
 		}
 	}
-	return nil, ctx.Err()
+	return 0, ctx.Err()
 }
 
 // replace adds the differences from the live verdicts to r.out and, unless this is a preview, removes
-// them. The caller holds the leader's lock.
-func (r *recomputer) replace(now int64) (records []history.Record, err error) {
-	eval, contracts := r.leader.Eval, r.leader.Eval.Contracts()
-	names := slices.Sorted(maps.Keys(r.live.contracts))
-	for _, name := range names {
-		if c, ok := contracts[name]; ok && !reflect.DeepEqual(c.Contract, r.live.contracts[name].Contract) {
-			return nil, errcode.New(errcode.Conflict, "run the command again", "the health contract of service %s changed during the recomputation", name)
+// them. Ticks must be paused.
+func (r *recomputer) replace() (replaced int, err error) {
+	r.leader.Shards.Visit(func(e *evaluate.Evaluator, _ func(evaluate.Transition)) {
+		for name, c := range e.Contracts() {
+			if before, ok := r.live.contracts[name]; ok && !reflect.DeepEqual(c.Contract, before.Contract) {
+				err = errcode.New(errcode.Conflict, "run the command again", "the health contract of service %s changed during the recomputation", name)
+			}
 		}
+	})
+	if err != nil {
+		return 0, err
 	}
 	r.out.Instances, r.out.OlderQuarantines, r.out.Skipped = 0, 0, map[SkipReason]int{}
-	for _, name := range names {
-		contract := contracts[name].Contract
-		counts, hasChanges := r.out.Services[name]
-		var running, healthy int
-		for x := range eval.Health(name).Instances() {
-			r.out.Instances++
-			if x.State.Ready && !x.Record.Gone {
-				running++
-			}
-			if x.State.InRotation() {
-				healthy++
-			}
-			t, ok := r.plan(x, &contract, now, len(records) >= maxChangesPerTick)
-			if !ok {
-				continue
-			}
-			hasChanges, r.changed[t.NumericID] = true, true
-			counts.After += boolToInt(t.State.InRotation()) - boolToInt(x.State.InRotation())
-			r.out.Changes = append(r.out.Changes, Difference{
-				Service: name, Instance: t.Instance, Explanation: t.Explain().Reason,
-				Live: eligibility.Decision{Verdict: t.From, Rule: t.FromRule}, Rebuilt: eligibility.Decision{Verdict: t.To, Rule: t.Rule},
-			})
-			if r.req.Apply {
-				t.RecomputedAfter = r.start
-				eval.Replace(t)
-				records = append(records, r.leader.OnReplace(t)...)
+	r.leader.Shards.Visit(func(e *evaluate.Evaluator, replace func(evaluate.Transition)) {
+		for _, name := range slices.Sorted(maps.Keys(e.Contracts())) {
+			if _, ok := r.live.contracts[name]; ok {
+				replaced += r.replaceInService(e, name, maxChangesPerTick-replaced, replace)
 			}
 		}
-		if _, counted := r.out.Services[name]; !counted {
-			counts = HealthyCounts{Instances: running, Before: healthy, After: healthy + counts.After}
+	})
+	return replaced, nil
+}
+
+// replaceInService is like replace for one service. It changes at most limit verdicts.
+func (r *recomputer) replaceInService(e *evaluate.Evaluator, name string, limit int, replace func(evaluate.Transition)) (replaced int) {
+	contract := r.live.contracts[name].Contract
+	counts, counted := r.out.Services[name]
+	running, healthy, hasChanges := 0, 0, counted
+	for x := range e.Health(name).Instances() {
+		r.out.Instances++
+		running, healthy = running+boolToInt(x.State.Ready && !x.Record.Gone), healthy+boolToInt(x.State.InRotation())
+		t, ok := r.plan(e, x, &contract, replaced >= limit)
+		if !ok {
+			continue
 		}
-		if hasChanges {
-			r.out.Services[name] = counts
+		hasChanges, r.changed[t.NumericID] = true, true
+		counts.After += boolToInt(t.State.InRotation()) - boolToInt(x.State.InRotation())
+		r.out.Changes = append(r.out.Changes, Difference{
+			Service: name, Instance: t.Instance, Explanation: t.Explain().Reason,
+			Live: eligibility.Decision{Verdict: t.From, Rule: t.FromRule}, Rebuilt: eligibility.Decision{Verdict: t.To, Rule: t.Rule},
+		})
+		if r.req.Apply {
+			t.RecomputedAfter = r.start
+			replace(t)
+			replaced++
 		}
 	}
-	return records, nil
+	if !counted {
+		counts = HealthyCounts{Instances: running, Before: healthy, After: healthy + counts.After}
+	}
+	if hasChanges {
+		r.out.Services[name] = counts
+	}
+	return replaced
 }
 
 // plan returns the change to make to an instance, if any. Otherwise it counts the reason in r.out.
-func (r *recomputer) plan(x evaluate.InstanceState, c *eligibility.Contract, now int64, tickIsFull bool) (t evaluate.Transition, ok bool) {
-	id := x.Record.NumericID
+func (r *recomputer) plan(
+	live *evaluate.Evaluator, x evaluate.InstanceState, c *eligibility.Contract, tickIsFull bool,
+) (t evaluate.Transition, ok bool) {
+	id, now := x.Record.NumericID, live.Now()
 	rebuilt := r.rebuilt.State(id)
 	var skip SkipReason
 	switch {
@@ -303,7 +311,7 @@ func (r *recomputer) plan(x evaluate.InstanceState, c *eligibility.Contract, now
 	case rebuilt == nil || !rebuilt.HasRecentEvidence(c, now) || rebuilt.Rule == eligibility.FailWhenStale:
 		skip = NoRecentEvidence
 	default:
-		if t, ok = r.leader.Eval.PlanReplacement(id, rebuilt); !ok {
+		if t, ok = live.PlanReplacement(id, rebuilt); !ok {
 			r.out.OlderQuarantines += boolToInt(x.State.Quarantine.Until > now && x.State.Since <= r.start)
 			return t, false
 		}

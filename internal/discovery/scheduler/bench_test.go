@@ -3,7 +3,6 @@ package scheduler
 import (
 	"context"
 	"fmt"
-	"sync"
 	"testing"
 
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
@@ -11,16 +10,14 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/discovery/registry"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
 	"github.com/fairlead-platform/fairlead/internal/store"
-	"github.com/fairlead-platform/fairlead/view"
 )
 
 // BenchmarkProbers measures reassigning 60,000 instances in three zones to 90 probers.
 func BenchmarkProbers(b *testing.B) {
 	t := New(Config{
-		Lock: &sync.Mutex{}, Eval: evaluate.New(view.Version{}, view.Epoch{}, 0),
-		ReadinessCheck: func(string, string) (none fleet.NetworkCheck) { return }, OnAssigned: func(string) {},
-		Commit: func(context.Context, []store.Write) error { return nil },
-	}, nil)
+		ReadinessCheck: func(string, string) (none fleet.NetworkCheck) { return },
+		Commit:         func(context.Context, []store.Write) error { return nil },
+	}, nil, 0)
 	for i := range 90 {
 		t.probers[fmt.Sprint("p", i)] = &registeredProber{ProberRecord: ProberRecord{Name: fmt.Sprint("p", i), Zone: string(rune('a' + i%3))}, targets: map[uint32]bool{}}
 	}
@@ -28,8 +25,7 @@ func BenchmarkProbers(b *testing.B) {
 	for i := range 60_000 {
 		x := registry.Instance{ID: fmt.Sprintf("01M8N67BYMY78NVWWS0%06d", i), Service: fmt.Sprint("s", i%450), Zone: string(rune('a' + i%3)), Address: "127.0.0.1:1", Listening: true}
 		x.NumericID = uint32(i + 1)
-		t.cfg.Eval.SetInstance(x, nil)
-		t.Track(x, eligibility.DefaultContract())
+		t.Track(x, eligibility.DefaultContract(), evaluate.Condition{}, nil)
 	}
 	t.updateAssignments(b.Context())
 	for b.Loop() { // one prober leaves or returns

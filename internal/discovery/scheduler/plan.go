@@ -38,8 +38,8 @@ func (sc *Scheduler) Run(ctx context.Context) {
 
 // restartGrace starts ReconnectGrace again, because probers cannot connect while a leader loads its state.
 func (sc *Scheduler) restartGrace() {
-	sc.cfg.Lock.Lock()
-	defer sc.cfg.Lock.Unlock()
+	sc.mu.Lock()
+	defer sc.mu.Unlock()
 	for _, m := range sc.probers {
 		if !m.unreachable && m.stream == nil {
 			m.deadline = time.Now().Add(ReconnectGrace)
@@ -49,7 +49,7 @@ func (sc *Scheduler) restartGrace() {
 
 const (
 	maxProbersPerCommit = 500
-	targetsPerLock      = 500 // limits how long a reassignment holds Config.Lock at a time
+	targetsPerLock      = 500 // limits how long a reassignment holds Scheduler.mu at a time
 )
 
 // updateAssignments stores the set of probers, and then assigns the targets to them.
@@ -67,9 +67,9 @@ func (sc *Scheduler) updateAssignments(ctx context.Context) (ok bool) {
 			return false
 		}
 	}
-	ids := sc.applyPlan(p)
-	slices.Sort(ids) // oldest first, so that they keep their probers
-	for part := range slices.Chunk(ids, targetsPerLock) {
+	targets := sc.applyPlan(p)
+	slices.SortFunc(targets, compareTargets) // oldest first, so that they keep their probers
+	for part := range slices.Chunk(targets, targetsPerLock) {
 		sc.reassign(part)
 	}
 	return true
@@ -77,8 +77,8 @@ func (sc *Scheduler) updateAssignments(ctx context.Context) (ok bool) {
 
 // abandonPlan makes the next plan write p's records again, because they may or may not be stored.
 func (sc *Scheduler) abandonPlan(p *plan) {
-	sc.cfg.Lock.Lock()
-	defer sc.cfg.Lock.Unlock()
+	sc.mu.Lock()
+	defer sc.mu.Unlock()
 	sc.probersChanged = true
 	for _, r := range p.changedRecords {
 		if m := sc.probers[r.Name]; m != nil {
@@ -99,8 +99,8 @@ func (sc *Scheduler) reachableProbers() (out []Node) {
 
 // newPlan lists the prober records that must change. It returns nil if nothing changed.
 func (sc *Scheduler) newPlan() *plan {
-	sc.cfg.Lock.Lock()
-	defer sc.cfg.Lock.Unlock()
+	sc.mu.Lock()
+	defer sc.mu.Unlock()
 	if !sc.probersChanged {
 		return nil
 	}
@@ -127,11 +127,11 @@ func (sc *Scheduler) newPlan() *plan {
 	return p
 }
 
-// applyPlan makes new targets use a stored set of probers. It returns the IDs of the existing targets if
-// they must be reassigned.
-func (sc *Scheduler) applyPlan(p *plan) (ids []string) {
-	sc.cfg.Lock.Lock()
-	defer sc.cfg.Lock.Unlock()
+// applyPlan makes new targets use a stored set of probers. It returns the existing targets if they
+// must be reassigned.
+func (sc *Scheduler) applyPlan(p *plan) []*Target {
+	sc.mu.Lock()
+	defer sc.mu.Unlock()
 	for _, r := range p.changedRecords {
 		sc.version = p.version
 		if m := sc.probers[r.Name]; m != nil {
@@ -149,14 +149,14 @@ func (sc *Scheduler) applyPlan(p *plan) (ids []string) {
 		return nil
 	}
 	clear(sc.waiting)
-	return slices.AppendSeq(make([]string, 0, len(sc.targets)), maps.Keys(sc.targets))
+	return slices.Collect(maps.Values(sc.targets))
 }
 
-func (sc *Scheduler) reassign(ids []string) {
-	sc.cfg.Lock.Lock()
-	defer sc.cfg.Lock.Unlock()
-	for _, id := range ids {
-		if x := sc.targets[id]; x != nil && !x.stopped {
+func (sc *Scheduler) reassign(targets []*Target) {
+	sc.mu.Lock()
+	defer sc.mu.Unlock()
+	for _, x := range targets {
+		if !x.stopped {
 			sc.assign(x)
 		}
 	}

@@ -8,7 +8,6 @@ import (
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/base/validate"
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
-	"github.com/fairlead-platform/fairlead/internal/discovery/evidence"
 	"github.com/fairlead-platform/fairlead/internal/schema/wire"
 )
 
@@ -38,12 +37,15 @@ func (s RPCStream) Updates() (out []*pb.ProbeResponse) {
 
 // Receive passes a batch of probe results to the scheduler. It returns false if the stream is closed.
 func (s RPCStream) Receive(m *pb.ProbeBatch) bool {
-	samples := make([]evidence.ProbeResult, len(m.GetSamples()))
-	for i, l := range m.GetSamples() {
-		samples[i] = evidence.ProbeResult{
+	samples := make([]ProbeResult, 0, len(m.GetPassed())+len(m.GetSamples()))
+	for _, instance := range m.GetPassed() {
+		samples = append(samples, ProbeResult{Instance: instance, Bytes: int(m.GetPassedBytes()) / len(m.GetPassed())})
+	}
+	for _, l := range m.GetSamples() {
+		samples = append(samples, ProbeResult{
 			Instance: l.GetInstance(), Result: resultFromProto(l.GetResult()), Age: time.Duration(l.GetAgeMs()) * time.Millisecond,
 			Bytes: int(l.GetBytes()), Detail: validate.Detail(l.GetDetail()), Answered: l.GetAnswered(),
-		}
+		})
 	}
 	return s.ProberStream.Submit(m.GetSequence(), samples)
 }

@@ -10,13 +10,14 @@ import (
 	"maps"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/base/kind"
 	"github.com/fairlead-platform/fairlead/internal/base/notify"
-	"github.com/fairlead-platform/fairlead/internal/discovery/evaluate"
-	"github.com/fairlead-platform/fairlead/internal/discovery/evidence"
+	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
+	"github.com/fairlead-platform/fairlead/internal/schema/outcome"
 	"github.com/fairlead-platform/fairlead/internal/store"
 	"github.com/fairlead-platform/fairlead/view"
 )
@@ -55,33 +56,31 @@ var KindProber = kind.Define(kind.Of[ProberRecord]{Name: "prober", Uncached: tru
 
 // Config connects a Scheduler to the rest of discovery.
 type Config struct {
-	// Lock guards the Scheduler and Eval. It is held for all callbacks except Commit.
-	Lock   sync.Locker
-	Eval   *evaluate.Evaluator
-	Ingest *evidence.Collector
-	Log    *slog.Logger
-	Now    func() time.Time
+	Discarded *outcome.Discards
+	Log       *slog.Logger
+	Now       func() time.Time
 
 	Epoch          func() view.Epoch
 	Commit         func(context.Context, []store.Write) error
 	ReadinessCheck func(service, revision string) fleet.NetworkCheck
 
-	OnAssigned     func(id string)                      // called when an instance's probers change
-	OnAvailability func()                               // called when Scheduler.HasProbers changes
-	OnFailure      func(numericID uint32, at time.Time) // called when a probe of an instance fails
-	OnRefused      func()                               // called when a probe's connection is refused
+	OnAvailability func() // called when Scheduler.HasProbers changes; it must not wait for the Scheduler
 }
 
-// Scheduler assigns targets, the instances to probe, to probers while this replica leads. Callers
-// must hold Config.Lock, except for Run, Close and ProberStream's methods.
+// Scheduler assigns targets, the instances to probe, to probers while this replica leads. It is safe for
+// concurrent use.
 type Scheduler struct {
-	cfg    Config
-	closed bool
+	cfg        Config
+	probeBytes atomic.Uint64
+
+	mu       sync.Mutex
+	closed   bool
+	lastTick int64
 
 	probers            map[string]*registeredProber // by name
 	probersByNumericID map[uint32]*registeredProber
-	targets            map[string]*Target // by instance ID
-	inHandover         map[string]bool    // IDs of targets whose previous probers are still accepted
+	targets            map[uint32]*Target // by numeric instance ID
+	inHandover         map[*Target]bool   // targets whose previous probers are still accepted
 	// pendingDeletes names the probers whose records must be deleted.
 	pendingDeletes       map[string]bool
 	version              uint64        // of the newest assignment
@@ -91,12 +90,12 @@ type Scheduler struct {
 	wake                 chan struct{} // wakes Run
 	noProberReachable    bool
 
-	targetsByNumericID evidence.IDMap[Target]
-	starting           map[uint32]bool // numeric IDs of targets probed at StartupInterval
-	activeProbers      []Node          // the probers that the current assignment uses, sorted
-	picker             picker          // assigns targets to activeProbers
-	waiting            map[string]bool // IDs of targets for which no prober had room
-	numProbed          int             // targets with a prober
+	checks        map[string]*fleet.NetworkCheck // the latest of each service, so that its targets can share it
+	starting      map[*Target]bool               // targets probed at StartupInterval
+	activeProbers []Node                         // the probers that the current assignment uses, sorted
+	picker        picker                         // assigns targets to activeProbers
+	waiting       map[*Target]bool               // targets for which no prober had room
+	numProbed     int                            // targets with a prober
 }
 
 type registeredProber struct {
@@ -106,12 +105,18 @@ type registeredProber struct {
 	lastSeen     time.Time     // local clock; initially when this leader started
 	deadline     time.Time     // the prober is unreachable after this time
 	unreachable  bool          // its targets go to other probers
-	lastProbe    time.Time     // zero if no result has arrived
-	suspectSince time.Time     // zero unless most of its probes fail
-	newlySilent  int           // targets that have stopped answering it since any target last answered
+	health       *eligibility.ProberHealth
+	results      int       // received in this tick
+	lastProbe    time.Time // zero if no result has arrived
+	suspectSince time.Time // zero unless most of its probes fail
+	newlySilent  int       // targets that have stopped answering it since any target last answered
 
 	targets   map[uint32]bool // by numeric ID; true if the target is in another zone
 	crossZone int             // number of true values in targets
+}
+
+func newProber(r ProberRecord) *registeredProber {
+	return &registeredProber{ProberRecord: r, targets: map[uint32]bool{}, health: eligibility.NewProberHealth(ResultTTLTicks)}
 }
 
 // scheduleFullPlan makes Run store the probers and, if they differ, reassign all instances.
@@ -122,6 +127,8 @@ func (sc *Scheduler) scheduleFullPlan() {
 
 // ProberName returns the name of the prober with the given numeric ID, or "" if it is unknown.
 func (sc *Scheduler) ProberName(numericID uint32) string {
+	sc.mu.Lock()
+	defer sc.mu.Unlock()
 	if m := sc.probersByNumericID[numericID]; m != nil {
 		return m.Name
 	}
@@ -139,12 +146,13 @@ func (sc *Scheduler) sortedProbers() []*registeredProber {
 
 // New returns a Scheduler that resumes from the documents of KindProber. Stored probers keep their
 // targets if they reconnect within ReconnectGrace.
-func New(cfg Config, docs []store.Document) *Scheduler {
+func New(cfg Config, docs []store.Document, lastTick int64) *Scheduler {
 	now := time.Now()
 	sc := &Scheduler{
 		cfg: cfg, probers: map[string]*registeredProber{}, probersByNumericID: map[uint32]*registeredProber{},
-		targets: map[string]*Target{}, inHandover: map[string]bool{}, pendingDeletes: map[string]bool{},
-		wake: make(chan struct{}, 1), starting: map[uint32]bool{}, waiting: map[string]bool{},
+		targets: map[uint32]*Target{}, inHandover: map[*Target]bool{}, pendingDeletes: map[string]bool{},
+		wake: make(chan struct{}, 1), starting: map[*Target]bool{}, waiting: map[*Target]bool{},
+		checks: map[string]*fleet.NetworkCheck{}, lastTick: lastTick,
 	}
 	for _, d := range docs {
 		var r ProberRecord
@@ -152,8 +160,8 @@ func New(cfg Config, docs []store.Document) *Scheduler {
 			sc.cfg.Log.Warn("skipping a corrupt prober record", "record", d.Key, "error", err)
 			continue
 		}
-		m := &registeredProber{ProberRecord: r, stored: true, lastSeen: now, unreachable: r.Expired || r.Inactive, targets: map[uint32]bool{}}
-		if !m.unreachable {
+		m := newProber(r)
+		if m.stored, m.lastSeen, m.unreachable = true, now, r.Expired || r.Inactive; !m.unreachable {
 			m.deadline = now.Add(ReconnectGrace)
 		}
 		sc.addProber(m)
@@ -166,6 +174,8 @@ func New(cfg Config, docs []store.Document) *Scheduler {
 
 // CheckProbers flags probers that are unreachable or whose probes mostly fail. Call it every tick.
 func (sc *Scheduler) CheckProbers() {
+	sc.mu.Lock()
+	defer sc.mu.Unlock()
 	now := time.Now()
 	reachable, anyOverdue := 0, false
 	for _, m := range sc.sortedProbers() {
@@ -208,14 +218,14 @@ func (sc *Scheduler) expireProber(m *registeredProber) {
 		sc.pendingDeletes[m.Name] = true
 	}
 	sc.scheduleFullPlan()
-	if !sc.HasProbers() {
+	if !sc.hasProbers() {
 		sc.cfg.OnAvailability()
 	}
 }
 
 // updateAllUnreachable recomputes the result of AllUnreachable and logs any change.
 func (sc *Scheduler) updateAllUnreachable(numReachable int) {
-	switch none := numReachable == 0 && sc.HasProbers(); {
+	switch none := numReachable == 0 && sc.hasProbers(); {
 	case none && !sc.noProberReachable:
 		sc.noProberReachable = true
 		sc.cfg.Log.Error("alert: all probers are unreachable; missing probe results do not eject instances", "probers",
@@ -228,9 +238,8 @@ func (sc *Scheduler) updateAllUnreachable(numReachable int) {
 
 // updateSuspects marks the probers whose probes mostly fail as suspect, and logs changes.
 func (sc *Scheduler) updateSuspects() {
-	suspects := sc.cfg.Ingest.SuspectProbers()
 	for _, m := range sc.sortedProbers() {
-		switch suspect := slices.Contains(suspects, m.NumericID); {
+		switch suspect := m.health.Suspect(sc.lastTick + 1); {
 		case suspect && m.suspectSince.IsZero():
 			m.suspectSince = sc.cfg.Now()
 			sc.cfg.Log.Error("alert: prober is suspect because most of its probes fail; its failures now require confirmation",
@@ -242,8 +251,16 @@ func (sc *Scheduler) updateSuspects() {
 	}
 }
 
+// IsSuspect reports whether most targets of the prober with the given numeric ID are failing in the current tick.
+func (sc *Scheduler) IsSuspect(prober uint32) bool {
+	sc.mu.Lock()
+	defer sc.mu.Unlock()
+	m := sc.probersByNumericID[prober]
+	return m != nil && m.health.Suspect(sc.lastTick+1)
+}
+
 func (sc *Scheduler) describeProbeFailures(m *registeredProber) string {
-	failed, total := sc.cfg.Ingest.ProberCounts(m.NumericID)
+	failed, total := m.health.Counts(sc.lastTick + 1)
 	return fmt.Sprintf("%d of %d recently probed targets failed", failed, total)
 }
 
@@ -263,6 +280,8 @@ type ProberState struct {
 
 // Probers returns the probers, sorted by name, and the number of targets left without one.
 func (sc *Scheduler) Probers() (probers []ProberState, unassigned int) {
+	sc.mu.Lock()
+	defer sc.mu.Unlock()
 	for _, m := range sc.sortedProbers() {
 		if m.Expired {
 			continue
@@ -284,6 +303,12 @@ func (sc *Scheduler) Probers() (probers []ProberState, unassigned int) {
 
 // HasProbers reports whether any prober is registered, even if it is currently unreachable.
 func (sc *Scheduler) HasProbers() bool {
+	sc.mu.Lock()
+	defer sc.mu.Unlock()
+	return sc.hasProbers()
+}
+
+func (sc *Scheduler) hasProbers() bool {
 	for _, m := range sc.probers {
 		if !m.Expired {
 			return true
@@ -294,7 +319,23 @@ func (sc *Scheduler) HasProbers() bool {
 
 // EverHadProbers reports whether a prober has ever joined the cluster. The record of the newest one
 // is kept even after it expires.
-func (sc *Scheduler) EverHadProbers() bool { return len(sc.probers) > 0 }
+func (sc *Scheduler) EverHadProbers() bool {
+	sc.mu.Lock()
+	defer sc.mu.Unlock()
+	return len(sc.probers) > 0
+}
 
 // AllUnreachable reports whether there are probers and none of them is reachable.
-func (sc *Scheduler) AllUnreachable() bool { return sc.noProberReachable }
+func (sc *Scheduler) AllUnreachable() bool {
+	sc.mu.Lock()
+	defer sc.mu.Unlock()
+	return sc.noProberReachable
+}
+
+// AnyRegistered returns what [Scheduler.HasProbers] would, given the documents of KindProber.
+func AnyRegistered(docs []store.Document) bool {
+	return slices.ContainsFunc(docs, func(d store.Document) bool {
+		r, err := KindProber.Decode(d.Body)
+		return err == nil && !r.Expired
+	})
+}

@@ -24,12 +24,11 @@ type ProberStream struct {
 	wake   chan struct{}
 	done   chan struct{}
 
-	// The fields below are guarded by Config.Lock.
+	// The fields below are guarded by Scheduler.mu.
 	closed       bool
-	sentFull     bool                   // the initial assignment was sent
-	sent         map[uint32]ProbeTarget // by numeric instance ID
-	probeNow     []uint32               // numeric IDs of instances to probe immediately
-	lastSequence uint64                 // of the last batch of results
+	sentFull     bool     // the initial assignment was sent
+	probeNow     []uint32 // numeric IDs of instances to probe immediately
+	lastSequence uint64   // of the last batch of results
 
 	pending map[uint32]bool // the keys are the numeric IDs of instances that may need an update
 }
@@ -58,15 +57,17 @@ type ProberUpdate struct {
 
 // Connect opens a prober's stream and closes its previous one. It returns nil after Close.
 func (sc *Scheduler) Connect(name, zone string) *ProberStream {
+	sc.mu.Lock()
+	defer sc.mu.Unlock()
 	if sc.closed {
 		return nil
 	}
-	s := &ProberStream{sc: sc, wake: make(chan struct{}, 1), done: make(chan struct{}), sent: map[uint32]ProbeTarget{}}
-	first := !sc.HasProbers()
+	s := &ProberStream{sc: sc, wake: make(chan struct{}, 1), done: make(chan struct{})}
+	first := !sc.hasProbers()
 	delete(sc.pendingDeletes, name)
 	m := sc.probers[name]
 	if m == nil {
-		m = &registeredProber{ProberRecord: ProberRecord{Name: name}, targets: map[uint32]bool{}}
+		m = newProber(ProberRecord{Name: name})
 		sc.probers[name] = m
 		sc.cfg.Log.Info("prober joined", "prober", name, "zone", zone)
 	}
@@ -93,8 +94,8 @@ func (sc *Scheduler) Connect(name, zone string) *ProberStream {
 
 // Close closes all streams and rejects new ones.
 func (sc *Scheduler) Close() {
-	sc.cfg.Lock.Lock()
-	defer sc.cfg.Lock.Unlock()
+	sc.mu.Lock()
+	defer sc.mu.Unlock()
 	sc.closed = true
 	for _, m := range sc.probers {
 		if m.stream != nil {
@@ -116,8 +117,8 @@ func (s *ProberStream) closeLocked() {
 
 // Close closes the stream. It is idempotent.
 func (s *ProberStream) Close() {
-	s.sc.cfg.Lock.Lock()
-	defer s.sc.cfg.Lock.Unlock()
+	s.sc.mu.Lock()
+	defer s.sc.mu.Unlock()
 	s.closeLocked()
 }
 
@@ -131,8 +132,8 @@ func (s *ProberStream) wakeUp() { notify.Signal(s.wake) }
 
 // Heartbeat records that the prober is reachable.
 func (s *ProberStream) Heartbeat() {
-	s.sc.cfg.Lock.Lock()
-	defer s.sc.cfg.Lock.Unlock()
+	s.sc.mu.Lock()
+	defer s.sc.mu.Unlock()
 	if !s.closed {
 		s.markSeen()
 	}
@@ -145,24 +146,18 @@ func (s *ProberStream) markSeen() {
 
 // NextUpdate returns the changes to the prober's targets since the previous call.
 func (s *ProberStream) NextUpdate() (n ProberUpdate) {
-	s.sc.cfg.Lock.Lock()
-	defer s.sc.cfg.Lock.Unlock()
+	s.sc.mu.Lock()
+	defer s.sc.mu.Unlock()
 	if s.closed {
 		return n
 	}
 	for _, numericID := range slices.Sorted(maps.Keys(s.pending)) {
-		x := s.sc.targetsByNumericID.Get(numericID)
-		if x == nil || !x.assignedTo(s.prober.NumericID) {
-			if _, sent := s.sent[numericID]; sent {
-				delete(s.sent, numericID)
-				n.RemovedTargets = append(n.RemovedTargets, numericID)
-			}
-			continue
-		}
-		target := ProbeTarget{NumericID: x.numericID, ID: x.id, Address: x.address, Check: x.Check, Interval: x.Interval, SoleProber: len(x.Probers) == 1}
-		if s.sent[x.numericID] != target {
-			s.sent[x.numericID] = target
-			n.Targets = append(n.Targets, target)
+		if x := s.sc.targets[numericID]; x != nil && x.assignedTo(s.prober.NumericID) {
+			n.Targets = append(n.Targets, ProbeTarget{
+				NumericID: numericID, ID: x.id, Address: x.address, Check: x.Check, Interval: x.Interval, SoleProber: len(x.Probers) == 1,
+			})
+		} else if s.sentFull {
+			n.RemovedTargets = append(n.RemovedTargets, numericID)
 		}
 	}
 	s.pending = map[uint32]bool{}
@@ -173,52 +168,127 @@ func (s *ProberStream) NextUpdate() (n ProberUpdate) {
 	return n
 }
 
-// Submit ingests a batch of probe results, and sets their KnownDown. It returns false if the stream is closed.
-func (s *ProberStream) Submit(sequence uint64, results []evidence.ProbeResult) bool {
-	sc := s.sc
-	sc.cfg.Lock.Lock()
-	defer sc.cfg.Lock.Unlock()
+// ProbeResult is a prober's report of one probe.
+type ProbeResult struct {
+	Instance uint32 // numeric ID
+	Result   eligibility.ProbeResult
+	Age      time.Duration // on arrival
+	Answered bool          // the instance responded with a failing status, which casts no doubt on the prober
+	Bytes    int           // approximate network usage
+	Detail   string        // for display
+}
+
+// CheckedResult is a result from a prober that is assigned to the instance.
+type CheckedResult struct {
+	Instance, Prober uint32 // numeric IDs
+	Result           eligibility.ProbeResult
+	FailedAt         time.Time // zero for a success
+}
+
+// Receiver takes the results about some targets. It must not wait, or call the Scheduler.
+type Receiver interface{ AddProbe(CheckedResult) }
+
+const (
+	maxProbeAge = 10 * time.Second
+	// maxResultsPerTick limits what one prober can make the leader buffer. It allows for a stalled stream's backlog.
+	maxResultsPerTick = 10 * MaxTargets
+)
+
+// Submit passes a batch of probe results to the targets' receivers. It discards those for instances outside the
+// prober's current and previous assignments, and returns false if the stream is closed.
+func (s *ProberStream) Submit(sequence uint64, results []ProbeResult) bool {
+	sc, m := s.sc, s.prober
+	sc.mu.Lock()
+	defer sc.mu.Unlock()
 	if s.closed {
 		return false
 	}
 	s.markSeen()
 	if sequence <= s.lastSequence {
-		sc.cfg.Ingest.CountDiscarded(outcome.Repeated, len(results))
+		sc.cfg.Discarded.Add(outcome.Repeated, len(results))
 		return true
 	}
 	s.lastSequence = sequence
-	bytes := uint64(0)
-	for i, r := range results {
-		results[i].KnownDown = r.Result != eligibility.Good && sc.cfg.Eval.FailsWithoutProbers(r.Instance)
-		bytes += uint64(max(r.Bytes, 0))
-	}
-	sc.cfg.Ingest.AddReceivedBytes(BytesMetricLabel, bytes)
-	if s.prober.NumericID == 0 { // the prober has never had an assignment
-		sc.cfg.Ingest.CountDiscarded(evidence.NotAssigned, len(results))
+	if m.results += len(results); m.results > maxResultsPerTick {
+		sc.cfg.Discarded.Add(outcome.TooMany, len(results))
 		return true
 	}
-	sc.cfg.Ingest.AddProbes(s.prober.NumericID, results)
-	if slices.ContainsFunc(results, func(r evidence.ProbeResult) bool { return r.Result == eligibility.Refused }) {
-		sc.cfg.OnRefused()
-	}
-	s.prober.lastProbe = sc.cfg.Now()
-	if slices.ContainsFunc(results, func(r evidence.ProbeResult) bool { return r.Result == eligibility.Good || r.Answered }) {
-		s.prober.newlySilent = 0
+	if slices.ContainsFunc(results, func(r ProbeResult) bool { return r.Result == eligibility.Good || r.Answered }) {
+		m.newlySilent = 0
 	}
 	for _, r := range results {
-		if x := sc.targetsByNumericID.Get(r.Instance); x != nil && !x.isRoutineSuccess(r) && x.assignedTo(s.prober.NumericID) {
-			if r.Result != eligibility.Good {
-				sc.cfg.OnFailure(r.Instance, time.Now().Add(-max(r.Age, 0)))
-			}
-			sc.recordResult(x, s.prober, r)
+		sc.probeBytes.Add(uint64(max(r.Bytes, 0)))
+		x := sc.targets[r.Instance]
+		if reason := x.check(m.NumericID, r); reason != "" {
+			sc.cfg.Discarded.Add(reason, 1)
+			continue
 		}
+		checked := CheckedResult{Instance: r.Instance, Prober: m.NumericID, Result: r.Result}
+		if r.Result != eligibility.Good {
+			checked.FailedAt = time.Now().Add(-r.Age)
+		}
+		m.health.Observe(r.Instance, x.outcomeOf(r), sc.lastTick+1)
+		if x.receiver.AddProbe(checked); !x.isRoutineSuccess(r) && x.assignedTo(m.NumericID) {
+			sc.recordResult(x, m, r)
+		}
+	}
+	if len(results) > 0 && m.NumericID != 0 {
+		m.lastProbe = sc.cfg.Now()
 	}
 	return true
 }
 
+// check returns the reason to discard a prober's result about t, which may be nil, or "".
+func (t *Target) check(prober uint32, r ProbeResult) outcome.DiscardReason {
+	switch {
+	case t == nil:
+		return outcome.UnknownInstance
+	case !slices.Contains(t.Probers, prober) && !slices.Contains(t.PreviousProbers, prober):
+		return evidence.NotAssigned
+	case r.Result > eligibility.Refused || r.Age < 0:
+		return outcome.OutOfRange
+	case r.Age > maxProbeAge:
+		return evidence.TooOld
+	}
+	return ""
+}
+
+// outcomeOf returns what a result about t says about its prober.
+func (t *Target) outcomeOf(r ProbeResult) eligibility.TargetOutcome {
+	switch {
+	case r.Result == eligibility.Good || r.Answered:
+		return eligibility.TargetReached
+	case t.condition.KnownDown:
+		return eligibility.TargetDown
+	}
+	return eligibility.TargetUnreachable
+}
+
+// ProbeBytes returns the approximate network usage of all probes so far.
+func (sc *Scheduler) ProbeBytes() uint64 { return sc.probeBytes.Load() }
+
+// ProbeNow asks the probers of an instance to probe it at once.
+func (sc *Scheduler) ProbeNow(numericID uint32) {
+	sc.mu.Lock()
+	defer sc.mu.Unlock()
+	if x := sc.targets[numericID]; x != nil {
+		for _, id := range x.Probers {
+			sc.probersByNumericID[id].requestProbe(numericID)
+		}
+	}
+}
+
+// requestProbe asks a prober, which may be nil or disconnected, to probe a target at once.
+func (m *registeredProber) requestProbe(numericID uint32) {
+	if m != nil && m.stream != nil {
+		m.stream.probeNow = append(m.stream.probeNow, numericID)
+		m.stream.wakeUp()
+	}
+}
+
 // isRoutineSuccess reports whether r is not worth saving for display: it is a success without
 // details, and there is no saved result to replace.
-func (t *Target) isRoutineSuccess(r evidence.ProbeResult) bool {
+func (t *Target) isRoutineSuccess(r ProbeResult) bool {
 	return r.Result == eligibility.Good && r.Detail == "" && len(t.Results) == 0
 }
 
@@ -227,7 +297,7 @@ const maxDetailBytes = 200
 
 // recordResult saves a result for display. On a newly refused connection it asks the target's other
 // probers to probe immediately, to distinguish a closed port from a network fault.
-func (sc *Scheduler) recordResult(x *Target, m *registeredProber, r evidence.ProbeResult) {
+func (sc *Scheduler) recordResult(x *Target, m *registeredProber, r ProbeResult) {
 	i := slices.IndexFunc(x.Results, func(s LastResult) bool { return s.Prober == m.NumericID })
 	if i < 0 {
 		x.Results = append(slices.DeleteFunc(x.Results, func(s LastResult) bool { return !slices.Contains(x.Probers, s.Prober) }), LastResult{Prober: m.NumericID})
@@ -242,10 +312,8 @@ func (sc *Scheduler) recordResult(x *Target, m *registeredProber, r evidence.Pro
 	case refused && !wasRefused:
 		x.refusedProbers = append(x.refusedProbers, m.NumericID)
 		for _, h := range x.Probers {
-			other := sc.probersByNumericID[h]
-			if h != m.NumericID && !slices.Contains(x.refusedProbers, h) && other != nil && other.stream != nil {
-				other.stream.probeNow = append(other.stream.probeNow, x.numericID)
-				other.stream.wakeUp()
+			if !slices.Contains(x.refusedProbers, h) {
+				sc.probersByNumericID[h].requestProbe(x.numericID)
 			}
 		}
 	}
@@ -260,23 +328,24 @@ const (
 // followUp has a prober repeat an unanswered probe of a static instance at once. No source reports the loss of
 // such a machine, and scheduled probes alone would take over 10 s to eject it. A prober that gets no answers at
 // all keeps its schedule, so that it is suspected before it ejects many instances.
-func (m *registeredProber) followUp(x *Target, last *LastResult, r evidence.ProbeResult) {
+func (m *registeredProber) followUp(x *Target, last *LastResult, r ProbeResult) {
 	if r.Result == eligibility.Good || r.Result == eligibility.Refused || r.Answered {
 		last.unanswered = 0
 		return
 	}
-	if last.unanswered++; last.unanswered == 1 && !r.KnownDown {
+	if last.unanswered++; last.unanswered == 1 && !x.condition.KnownDown {
 		m.newlySilent++
 	}
 	if x.static && last.unanswered <= maxFollowUps && m.newlySilent <= maxNewlySilent {
-		m.stream.probeNow = append(m.stream.probeNow, x.numericID)
-		m.stream.wakeUp()
+		m.requestProbe(x.numericID)
 	}
 }
 
 // Describe returns a line for operators that names the probers of an instance.
-func (sc *Scheduler) Describe(id string) string {
-	x := sc.targets[id]
+func (sc *Scheduler) Describe(numericID uint32) string {
+	sc.mu.Lock()
+	defer sc.mu.Unlock()
+	x := sc.targets[numericID]
 	switch {
 	case x == nil || x.stopped:
 		return "not probed: the instance is not listening yet, or is stopping"
@@ -305,8 +374,10 @@ func (t *Target) describeCheck() string {
 
 // FailingCheck names an instance's check and how it failed, such as "tcp (timed out)". It returns ""
 // unless the latest probe of one of its probers failed.
-func (sc *Scheduler) FailingCheck(id string) string {
-	x := sc.targets[id]
+func (sc *Scheduler) FailingCheck(numericID uint32) string {
+	sc.mu.Lock()
+	defer sc.mu.Unlock()
+	x := sc.targets[numericID]
 	if x == nil || x.stopped {
 		return ""
 	}
@@ -343,6 +414,3 @@ func (sc *Scheduler) describeProber(x *Target, m *registeredProber) string {
 	}
 	return " (" + strings.Join(notes, ", ") + ")"
 }
-
-// BytesMetricLabel is the metric label for the network bytes that probes use.
-const BytesMetricLabel = "probes"

@@ -8,9 +8,10 @@ import (
 	"slices"
 	"strings"
 	"time"
+	"unique"
 
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
-	"github.com/fairlead-platform/fairlead/internal/discovery/evidence"
+	"github.com/fairlead-platform/fairlead/internal/discovery/evaluate"
 	"github.com/fairlead-platform/fairlead/internal/discovery/registry"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
 	"github.com/fairlead-platform/fairlead/view"
@@ -34,7 +35,9 @@ type Target struct {
 	Interval     time.Duration       // baseInterval, shortened during startup or lengthened under traffic
 	baseInterval int                 // the health contract's probe interval, in seconds
 	static       bool                // see [registeredProber.followUp]
-	startTick    int64               // when probing started
+	condition    evaluate.Condition
+	receiver     Receiver
+	startTick    int64 // when probing started
 
 	Probers         []uint32     // numeric IDs of the assigned probers
 	PreviousProbers []uint32     // replaced probers whose results still count
@@ -60,43 +63,62 @@ func (t *Target) assignedTo(prober uint32) bool {
 	return !t.stopped && slices.Contains(t.Probers, prober)
 }
 
+func compareTargets(a, b *Target) int { return cmp.Compare(a.id, b.id) }
+
 // Track starts, updates or stops the probing of an instance. An instance is probed from when it first
-// listens until it is terminating.
-func (sc *Scheduler) Track(x registry.Instance, c eligibility.Contract) {
-	old := sc.targets[x.ID]
-	ready := x.Listening || x.EverReady || old != nil
-	switch {
-	case c.Profile.Probe && ready && !x.Gone && !x.Terminating:
-	case old != nil && !old.stopped:
-		old.stopped = true
-		sc.unassign(old)
-		return
-	default:
-		return
+// listens until it is terminating. Its results go to r.
+func (sc *Scheduler) Track(x registry.Instance, c eligibility.Contract, condition evaluate.Condition, r Receiver) {
+	var check *fleet.NetworkCheck
+	if c.Profile.Probe && !x.Gone && !x.Terminating {
+		check = sc.checkFor(x, c)
 	}
-	check, address := sc.checkFor(x, c), x.Address
 	if c.Static { // it may be a URL
-		address = registry.HostPort(address)
+		x.Address = registry.HostPort(x.Address)
 	}
-	if old != nil && !old.stopped && old.address == address && reflect.DeepEqual(old.Check, check) {
-		sc.setInterval(old, c.ProbeInterval, sc.cfg.Eval.Now())
+	sc.mu.Lock()
+	defer sc.mu.Unlock()
+	t := sc.targets[x.NumericID]
+	switch {
+	case t == nil && (check == nil || !x.Listening && !x.EverReady):
+		return
+	case t == nil:
+		t = &Target{id: x.ID, numericID: x.NumericID, startTick: sc.lastTick, stopped: true}
+		sc.targets[x.NumericID] = t
+	}
+	if t.condition, t.receiver, t.static, t.baseInterval = condition, r, c.Static, c.ProbeInterval; check == nil {
+		sc.stop(t)
 		return
 	}
-	now := sc.cfg.Eval.Now()
-	next := &Target{id: x.ID, zone: x.Zone, numericID: x.NumericID, address: address, Check: check, static: c.Static, startTick: now}
-	if old != nil {
-		next.Probers, next.PreviousProbers, next.handoverEnd, next.crossZone, next.startTick = old.Probers, old.PreviousProbers, old.handoverEnd, old.crossZone, old.startTick
-		next.reserved = old.reserved
+	if !t.stopped && t.address == x.Address && sameCheck(t.Check, check) {
+		sc.setInterval(t)
+		return
 	}
-	sc.targets[x.ID] = next
-	sc.targetsByNumericID.Set(x.NumericID, next)
-	sc.setInterval(next, c.ProbeInterval, now)
+	if !sameCheck(sc.checks[x.Service], check) {
+		sc.checks[x.Service] = check
+	}
+	moved := t.zone != x.Zone
+	t.zone, t.address, t.Check = unique.Make(x.Zone).Value(), x.Address, sc.checks[x.Service]
+	t.stopped, t.Interval, t.Results, t.refusedProbers = false, 0, nil, nil
+	sc.setInterval(t)
 	switch {
-	case len(next.Probers) > 0 && (old.zone == next.zone || len(sc.activeProbers) == 0):
-	case len(next.Probers) == 0 && len(sc.waiting) > 0: // older targets go first
-		sc.waiting[x.ID] = true
+	case len(t.Probers) > 0 && (!moved || len(sc.activeProbers) == 0):
+	case len(t.Probers) == 0 && len(sc.waiting) > 0: // older targets go first
+		sc.waiting[t] = true
 	default:
-		sc.assign(next)
+		sc.assign(t)
+	}
+}
+
+func sameCheck(a, b *fleet.NetworkCheck) bool { return a == b || reflect.DeepEqual(a, b) }
+
+// SetCondition records a change in the condition of a tracked instance.
+func (sc *Scheduler) SetCondition(numericID uint32, c evaluate.Condition) {
+	sc.mu.Lock()
+	defer sc.mu.Unlock()
+	if t := sc.targets[numericID]; t != nil {
+		if t.condition = c; !t.stopped {
+			sc.setInterval(t)
+		}
 	}
 }
 
@@ -105,17 +127,19 @@ func (sc *Scheduler) assign(x *Target) {
 	x.release()
 	a, reserved := sc.picker.pick(Node{x.id, x.zone})
 	if x.reserved = reserved; len(a.Probers) == 0 {
-		sc.waiting[x.id] = true
+		sc.waiting[x] = true
 	} else {
-		delete(sc.waiting, x.id)
+		delete(sc.waiting, x)
 	}
 	sc.setProbers(x, sc.proberIDs(a.Probers), a.crossZone)
 }
 
-// unassign takes a target away from its probers.
-func (sc *Scheduler) unassign(x *Target) {
+// stop takes a target away from its probers.
+func (sc *Scheduler) stop(x *Target) {
+	x.stopped = true
 	x.release()
-	delete(sc.waiting, x.id)
+	delete(sc.starting, x)
+	delete(sc.waiting, x)
 	sc.setProbers(x, nil, false)
 }
 
@@ -132,8 +156,8 @@ func (sc *Scheduler) assignWaiting() {
 	if len(sc.waiting) == 0 || !sc.picker.hasRoom() {
 		return
 	}
-	for _, id := range slices.Sorted(maps.Keys(sc.waiting)) {
-		if sc.assign(sc.targets[id]); sc.waiting[id] {
+	for _, x := range slices.SortedFunc(maps.Keys(sc.waiting), compareTargets) {
+		if sc.assign(x); sc.waiting[x] {
 			return
 		}
 	}
@@ -181,14 +205,14 @@ func originHost(x registry.Instance) string {
 // tcpCheck is shared by all targets that need only accept a connection.
 var tcpCheck = &fleet.NetworkCheck{Probe: fleet.Probe{Type: fleet.ProbeTCP}}
 
-// Remove stops probing the instance with the given ID.
-func (sc *Scheduler) Remove(id string) {
-	if x := sc.targets[id]; x != nil {
-		sc.unassign(x)
-		delete(sc.targets, id)
-		delete(sc.inHandover, id)
-		delete(sc.starting, x.numericID)
-		sc.targetsByNumericID.Set(x.numericID, nil)
+// Remove forgets an instance.
+func (sc *Scheduler) Remove(numericID uint32) {
+	sc.mu.Lock()
+	defer sc.mu.Unlock()
+	if x := sc.targets[numericID]; x != nil {
+		sc.stop(x)
+		delete(sc.targets, numericID)
+		delete(sc.inHandover, x)
 	}
 }
 
@@ -208,9 +232,8 @@ func (sc *Scheduler) setProbers(x *Target, probers []uint32, crossZone bool) {
 		return
 	}
 	if x.refusedProbers = nil; len(previous) > 0 {
-		x.PreviousProbers, x.handoverEnd, sc.inHandover[x.id] = previous, sc.cfg.Eval.Now()+HandoverTicks, true
+		x.PreviousProbers, x.handoverEnd, sc.inHandover[x] = previous, sc.lastTick+HandoverTicks, true
 	}
-	sc.cfg.OnAssigned(x.id)
 }
 
 func (sc *Scheduler) addToProbers(x *Target) {
@@ -236,45 +259,38 @@ func (sc *Scheduler) removeFromProbers(x *Target) {
 	}
 }
 
-// expireHandovers stops accepting results from probers that were replaced HandoverTicks ago.
-func (sc *Scheduler) expireHandovers(tick int64) {
-	for id := range sc.inHandover {
-		if x := sc.targets[id]; tick >= x.handoverEnd {
+// Tick records that a tick has ended. It stops accepting results from probers that were replaced HandoverTicks
+// ago, and ends the startup of targets.
+func (sc *Scheduler) Tick(tick int64) {
+	sc.mu.Lock()
+	defer sc.mu.Unlock()
+	sc.lastTick = tick
+	for x := range sc.inHandover {
+		if tick >= x.handoverEnd {
 			x.PreviousProbers = nil
-			delete(sc.inHandover, id)
-			sc.cfg.OnAssigned(x.id)
+			delete(sc.inHandover, x)
 		}
 	}
-}
-
-// Tick adjusts probe intervals to the latest evidence. It also stops accepting results from probers
-// that were replaced HandoverTicks ago. It is called once per second.
-func (sc *Scheduler) Tick(tick evidence.Tick) {
-	sc.expireHandovers(tick.Number)
 	sc.assignWaiting()
-	update := func(numericID uint32) {
-		if x := sc.targetsByNumericID.Get(numericID); x != nil && !x.stopped {
-			sc.setInterval(x, x.baseInterval, tick.Number)
-		}
+	for x := range sc.starting {
+		sc.setInterval(x)
 	}
-	for numericID := range sc.starting {
-		update(numericID)
+	for _, m := range sc.probers {
+		m.results = 0
 	}
-	for i := range tick.Instances {
-		update(tick.Instances[i].Instance)
+	if tick%startupTicks == 0 { // forget deleted services
+		clear(sc.checks)
 	}
 }
 
-// setInterval derives an instance's probe interval from baseSeconds. The interval is shorter while
+// setInterval derives an instance's probe interval from its contract's. The interval is shorter while
 // the instance starts, and longer while it has enough traffic to show its health.
-func (sc *Scheduler) setInterval(x *Target, baseSeconds int, tick int64) {
-	starting, enough := sc.cfg.Eval.ProbeHints(x.numericID)
-	old := x.Interval
-	x.baseInterval = baseSeconds
+func (sc *Scheduler) setInterval(x *Target) {
+	old, baseSeconds := x.Interval, x.baseInterval
 	switch {
-	case starting && tick-x.startTick < startupTicks:
+	case x.condition.Starting && sc.lastTick-x.startTick < startupTicks:
 		x.Interval = StartupInterval
-	case enough:
+	case x.condition.EnoughTraffic:
 		x.Interval = time.Duration(max(baseSeconds, min(2*baseSeconds, MaxRelaxedSeconds))) * time.Second
 	default:
 		x.Interval = time.Duration(baseSeconds) * time.Second
@@ -283,9 +299,9 @@ func (sc *Scheduler) setInterval(x *Target, baseSeconds int, tick int64) {
 		return
 	}
 	if x.Interval == StartupInterval {
-		sc.starting[x.numericID] = true
+		sc.starting[x] = true
 	} else {
-		delete(sc.starting, x.numericID)
+		delete(sc.starting, x)
 	}
 	sc.notifyProbers(x)
 }
@@ -301,12 +317,18 @@ func (sc *Scheduler) notifyProbers(x *Target) {
 }
 
 // Target returns the probe state of an instance, or the zero value if it has none.
-func (sc *Scheduler) Target(id string) Target {
-	if x := sc.targets[id]; x != nil {
+func (sc *Scheduler) Target(numericID uint32) Target {
+	sc.mu.Lock()
+	defer sc.mu.Unlock()
+	if x := sc.targets[numericID]; x != nil {
 		return *x
 	}
 	return Target{}
 }
 
 // NumProbed returns the number of instances that have a prober.
-func (sc *Scheduler) NumProbed() int { return sc.numProbed }
+func (sc *Scheduler) NumProbed() int {
+	sc.mu.Lock()
+	defer sc.mu.Unlock()
+	return sc.numProbed
+}

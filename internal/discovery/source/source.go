@@ -43,29 +43,23 @@ func (t Traits) Orchestrated() bool { return !t.Deployed && !t.Declared && !t.Le
 // Sink receives one source's reports of which instances exist. A scope is a group of instances that
 // are listed together, such as those on one host. A Sink is safe for concurrent use.
 type Sink interface {
-	// Start signals that the source is ready. Discovery then calls refresh, if not nil, to ask for
-	// current listings. refresh must not wait for remote systems. isTick is true for the regular
-	// once-per-second calls, which never overlap each other.
-	Start(refresh func(isTick bool))
+	// Start signals that the source is ready. Discovery then calls refresh, if not nil, once a second to ask for
+	// current listings. refresh must not wait for remote systems.
+	Start(refresh func())
 	// Instances returns the source's running instances, including those from earlier leaders.
 	Instances() []registry.Instance
 	// Declarations returns what services declare about their sources. The pointer changes only just before a
-	// tick's call to refresh. A source must adopt a change in that call, and not earlier, so that one view
+	// call to refresh. A source must adopt a change in that call, and not earlier, so that one view
 	// has both its instances' new groups and their new shares.
 	Declarations() *Declarations
 	// Registered counts a scope's instances, including exited ones that are not removed yet.
 	Registered(scope string) int
-	// SetListings replaces the instance lists of some scopes, effective at the next tick.
+	// SetListings replaces the instance lists of some scopes. Exits are published at once.
 	SetListings(...Listing)
-	// PublishExitsNow asks discovery to call refresh and publish instance exits before the next tick.
-	// For an orchestrator, it also publishes terminations and removals.
-	PublishExitsNow()
 	// Update adds, changes or removes one instance.
 	Update(Event)
 	// ReportReadiness submits an instance's current readiness as evidence.
 	ReportReadiness(scope, id string, r Readiness)
-	// ReportError records that a scope cannot be read. Its instances stay registered.
-	ReportError(scope string, err error)
 	// Forget discards the listing of a scope. Its instances stay registered.
 	Forget(scope string)
 
@@ -100,9 +94,7 @@ type Registrar interface {
 // Instance is an instance as its source reports it. Discovery fills in the Source and NumericID.
 type Instance struct {
 	registry.Instance
-	// RevisionUID distinguishes revisions that have had the same name.
-	RevisionUID string
-	Readiness   Readiness
+	Readiness Readiness
 }
 
 // Readiness is a source's report of whether an instance can serve. It affects whether the instance
@@ -130,6 +122,9 @@ type Listing struct {
 	Scope string
 	// Instances must not be modified once passed to SetListings. Reusing an unchanged slice is cheap.
 	Instances []Instance
+	// Delta, if set, replaces Instances. It suits a source that would otherwise keep a copy of its instances only
+	// for discovery. Either all of a scope's listings have one, or none.
+	Delta *Delta
 	// Partial means that the list is incomplete. Only its instances with Gone set are applied.
 	Partial bool
 	// ScaledToZero means that the list is empty on purpose.
@@ -155,5 +150,50 @@ type Listing struct {
 // missing from it count as gone. See Listing.Watching.
 const ConfirmTicks = 10
 
-// AllScopes is passed to Sink.ReportError when none of a source's instances can be listed.
-const AllScopes = ""
+// Delta describes a listing by how it differs from the scope's previous one.
+type Delta struct {
+	Changed []Instance // new or different
+	Omitted []Instance // no longer listed
+	// All returns the whole list. It may be called later, from any goroutine.
+	All func() []Instance
+}
+
+// All returns the listed instances, which must not be modified.
+func (l *Listing) All() []Instance {
+	if l.Delta != nil {
+		return l.Delta.All()
+	}
+	return l.Instances
+}
+
+// Diff returns the elements of current that are new or differ from those of old with the same ID, and the elements
+// of old whose IDs current lacks. It is fastest if both have the same order.
+func Diff[T any](old, current []T, id func(*T) string, equal func(a, b *T) bool) (changed, omitted []T) {
+	same := func(a, b *T) bool { return a == b || id(a) == id(b) && equal(a, b) }
+	if len(old) == len(current) && (len(old) == 0 || &old[0] == &current[0]) {
+		return nil, nil
+	}
+	for len(old) > 0 && len(current) > 0 && same(&old[0], &current[0]) {
+		old, current = old[1:], current[1:]
+	}
+	for len(old) > 0 && len(current) > 0 && same(&old[len(old)-1], &current[len(current)-1]) {
+		old, current = old[:len(old)-1], current[:len(current)-1]
+	}
+	before := make(map[string]*T, len(old))
+	for i := range old {
+		before[id(&old[i])] = &old[i]
+	}
+	for i := range current {
+		x := &current[i]
+		if was := before[id(x)]; was == nil || !equal(was, x) {
+			changed = append(changed, *x)
+		}
+		delete(before, id(x))
+	}
+	for i := range old {
+		if before[id(&old[i])] != nil {
+			omitted = append(omitted, old[i])
+		}
+	}
+	return changed, omitted
+}

@@ -66,19 +66,7 @@ type Counts struct {
 
 func (c Counts) empty() bool { return c.Requests == 0 && len(c.Latency) == 0 }
 
-// CountsOf converts a client's observation. The result is empty if the observation is implausible.
-func CountsOf(o *outcome.Observation) Counts {
-	if max(o.OK, o.Failed) > outcome.MaxCount {
-		return Counts{}
-	}
-	c := Counts{Requests: uint64(o.OK + o.Failed), Errors: uint64(o.Failed)}
-	if o.Timing != nil {
-		c.Latency, c.ClientErrors = o.Timing.Latency, uint64(o.Timing.ClientErrors)
-	}
-	return c
-}
-
-// CountsOfStats converts a relay's sums for one instance.
+// CountsOfStats converts the sums of clients' reports.
 func CountsOfStats(s *outcome.Stats) Counts {
 	return Counts{Requests: uint64(s.Requests), Errors: uint64(s.Errors), ClientErrors: uint64(s.ClientErrors), Latency: s.Latency}
 }
@@ -164,52 +152,4 @@ type pair struct{ revision, baseline sample }
 func (p *pair) merge(o *pair) {
 	p.revision.merge(&o.revision)
 	p.baseline.merge(&o.baseline)
-}
-
-// Collector sums a relay's reports by service, revision and group. The zero value is empty. It is not
-// safe for concurrent use.
-type Collector struct {
-	services map[string]map[Group]map[string]*sample // the innermost key is the revision
-}
-
-// maxRelayGroups limits the workloads per service and batch. Further ones are omitted rather than merged,
-// because a workload that appeared under two names could confirm its own reports.
-const maxRelayGroups = 2 * maxGroups
-
-// Add records a group's requests to a revision. An empty group does not count.
-func (c *Collector) Add(service, revision string, g Group, counts Counts) {
-	all := c.services[service]
-	if g == "" || counts.empty() || all[g] == nil && len(all) >= maxRelayGroups && g != Gateways {
-		return
-	}
-	if all == nil {
-		if c.services == nil {
-			c.services = map[string]map[Group]map[string]*sample{}
-		}
-		all = map[Group]map[string]*sample{}
-		c.services[service] = all
-	}
-	if all[g] == nil {
-		all[g] = map[string]*sample{}
-	}
-	if all[g][revision] == nil {
-		all[g][revision] = &sample{}
-	}
-	all[g][revision].add(counts)
-}
-
-// Flush returns the sums since the last call.
-func (c *Collector) Flush() (out []outcome.RevisionSample) {
-	for service, all := range c.services {
-		for g, revisions := range all {
-			for revision, s := range revisions {
-				out = append(out, outcome.RevisionSample{
-					Service: service, Revision: revision, Group: string(g),
-					Requests: s.requests, Errors: s.errors, ClientErrors: s.clientErrors, Latency: s.histogram(),
-				})
-			}
-		}
-	}
-	clear(c.services)
-	return out
 }

@@ -51,7 +51,7 @@ func ParseLabel(text string) (n Label, ok bool) {
 type callerLabels struct {
 	caller  Caller
 	labels  [NumDimensions]Label
-	invalid uint64 // number of invalid labels
+	invalid int // number of invalid labels
 }
 
 func (l *callerLabels) set(c Caller) {
@@ -101,7 +101,7 @@ func (b *Breakdown) Add(caller Label, x Outcomes) {
 		at = len(*b)
 		*b = append(*b, CallerOutcomes{Caller: caller})
 	}
-	Accumulate(&(*b)[at].Outcomes, x)
+	Accumulate(&(*b)[at].Outcomes, &x)
 }
 
 func (b *Breakdown) indexOfCaller(caller Label) int {
@@ -129,14 +129,18 @@ func (b *Breakdown) nextToEvict() (at int) {
 	return at
 }
 
-// Total sums an instance's request results from all clients. failingTotals covers the clients for
-// which at least half of all requests failed, and healthyTotal covers the rest. failingTotals holds
-// the same results grouped by zone and by revision, so only one grouping is added.
-func Total(healthyTotal Outcomes, failingTotals *[NumDimensions]Breakdown) Outcomes {
-	for i := range failingTotals[ByZone] {
-		Accumulate(&healthyTotal, failingTotals[ByZone][i].Outcomes)
+// FailingCallers holds an instance's results from the clients for which at least half of all requests to the
+// service failed. It has the same results twice, grouped by zone and by revision.
+type FailingCallers [NumDimensions]Breakdown
+
+// Plus returns the sum of the other clients' results and those in f, which may be nil.
+func (f *FailingCallers) Plus(others Outcomes) Outcomes {
+	if f != nil {
+		for i := range f[ByZone] {
+			Accumulate(&others, &f[ByZone][i].Outcomes)
+		}
 	}
-	return healthyTotal
+	return others
 }
 
 // Tally sums one second of a service's request results from callers in one zone or revision.

@@ -4,7 +4,6 @@ import (
 	"math"
 	"math/bits"
 	"slices"
-	"strings"
 	"time"
 )
 
@@ -57,12 +56,14 @@ func (s *SampleSet) Add(x LatencySamples) {
 // have already contributed. numReports is the number of client reports that the relay merged.
 func (s *SampleSet) AddMerged(samples SampleSet, numReports uint32) {
 	remaining := MaxResultsPerClient * uint64(numReports)
+	seen := s.reporters()
 	for _, x := range samples[:min(len(samples), latencyBuckets)] {
-		x.Reporters &^= s.reporters()
+		x.Reporters &^= seen
 		x.FromOthers, x.FromGateways = uint16(x.Reporters.Count()), uint16(min(uint64(x.FromGateways), remaining))
 		remaining -= uint64(x.FromGateways)
 		if x.Bucket < latencyBuckets && x.Count() > 0 {
 			s.Add(x)
+			seen |= x.Reporters
 		}
 	}
 }
@@ -96,10 +97,10 @@ func (s SampleSet) MedianBucket() uint8 {
 	return 0
 }
 
-// SampleLatency adds the client's share of the latencies in its latest report to the samples of the
+// sampleLatency adds the client's share of the latencies in its latest report to the samples of the
 // current second. The report must be valid.
-func (s *Stream) SampleLatency(into *SampleSet, report *InstanceCounts) {
-	if !report.HasLatency() {
+func (s *Stream) sampleLatency(into *SampleSet, report *Observation) {
+	if report.Timing == nil || report.OK == 0 && report.Timing.Overdue == 0 {
 		return
 	}
 	h := report.Timing.Latency[:min(len(report.Timing.Latency), latencyBuckets)]
@@ -108,7 +109,7 @@ func (s *Stream) SampleLatency(into *SampleSet, report *InstanceCounts) {
 		total += min(entry/latencyBuckets, MaxCount)
 	}
 	want, reporter := uint64(1), ClientSet(0).With(s.hash)
-	if strings.HasPrefix(s.identity, gatewayPrefix) {
+	if s.isGateway {
 		want, reporter = min(total, uint64(report.OK)+uint64(report.Timing.Overdue), MaxResultsPerClient), 0
 	}
 	if total == 0 || into.reporters()&reporter != 0 {
@@ -133,11 +134,6 @@ func (s *Stream) SampleLatency(into *SampleSet, report *InstanceCounts) {
 		}
 		into.Add(x)
 	}
-}
-
-// HasLatency reports whether the counts include the latency of any request.
-func (c *InstanceCounts) HasLatency() bool {
-	return c.Timing != nil && len(c.Timing.Latency) > 0 && (c.OK > 0 || c.Timing.Overdue > 0)
 }
 
 // BucketCounts is a latency histogram with a count for every bucket. Its methods use only integer

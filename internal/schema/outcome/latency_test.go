@@ -6,10 +6,10 @@ import (
 )
 
 func TestSampleLatency_LimitsEachIdentity(t *testing.T) {
-	report := &InstanceCounts{OK: 1000, Timing: &Timing{Latency: Histogram{750*latencyBuckets + 3, 250*latencyBuckets + 20}}}
+	report := &Observation{OK: 1000, Timing: &Timing{Latency: Histogram{750*latencyBuckets + 3, 250*latencyBuckets + 20}}}
 	var samples, relayed SampleSet
 	for range 5 { // further streams gain a workload nothing
-		NewStream("service/w").SampleLatency(&samples, report)
+		NewStream("service/w", "").sampleLatency(&samples, report)
 		relayed.AddMerged(samples, 1)
 	}
 	for _, s := range []SampleSet{samples, relayed} {
@@ -18,7 +18,7 @@ func TestSampleLatency_LimitsEachIdentity(t *testing.T) {
 		}
 	}
 	samples = nil
-	NewStream("gateway/g").SampleLatency(&samples, report)
+	NewStream("gateway/g", "").sampleLatency(&samples, report)
 	if n, slow := samples.Count(20); n != MaxResultsPerClient || slow != n/4 {
 		t.Errorf("got %d samples from a gateway, %d of them slow", n, slow)
 	}
@@ -30,12 +30,12 @@ func TestSampleLatency_LimitsEachIdentity(t *testing.T) {
 }
 
 func TestSampleLatency_IsUnbiased(t *testing.T) {
-	report := &InstanceCounts{OK: 4, Timing: &Timing{Latency: Histogram{3*latencyBuckets + 3, latencyBuckets + 20}}}
-	stream, slow := NewStream("service/w"), uint32(0)
+	report := &Observation{OK: 4, Timing: &Timing{Latency: Histogram{3*latencyBuckets + 3, latencyBuckets + 20}}}
+	stream, slow := NewStream("service/w", ""), uint32(0)
 	for range 1000 {
 		var samples SampleSet
 		stream.lastSequence++
-		stream.SampleLatency(&samples, report)
+		stream.sampleLatency(&samples, report)
 		_, n := samples.Count(20)
 		slow += n
 	}

@@ -1,131 +1,133 @@
 package outcome
 
 import (
-	"cmp"
 	"maps"
 	"slices"
 	"strings"
+
+	"github.com/fairlead-platform/fairlead/internal/base/authz"
 )
 
-// Observation is one client's request results for one instance in one second, as a relay sees them.
-type Observation struct {
-	Instance                        string
-	OK, Failed, Refused, Unanswered uint32  // Failed includes Refused and Unanswered
-	Timing                          *Timing // nil if not measured
+// Report is what one client reports about one second.
+type Report struct {
+	Sequence uint64 // the report is discarded unless it has increased
+	Caller   Caller
+	Rows     []Observation
+	Loads    []Load
+	Unsent   []Unsent
 }
 
-// MergedOutcomes sums one second of request results for an instance from all clients of a relay.
-type MergedOutcomes struct {
-	Instance  string
-	Outcomes            // totals, capped per client
-	Partition           // the same totals, split by whether most of a client's requests failed
-	Stats     Stats     // uncapped request counts and timings
-	Samples   SampleSet // latencies, capped per client
+// Catalog tells a [Merger] which instances and services exist.
+type Catalog interface {
+	// Locate returns an instance's service and revision. The Merger remembers them until [Merger.Forget].
+	Locate(instance string) (service, revision string, ok bool)
+	// Describe returns nil if the service does not exist.
+	Describe(service string) *ServiceInfo
 }
 
-// Partition splits an instance's request results between failing and healthy clients. A client is
-// failing if at least half of its requests to the service failed. Without failing clients, all fields
-// are zero.
-type Partition struct {
-	Zones, Revisions []Subtotal // the failing clients' results, grouped in two ways
-	Healthy          Outcomes   // all other clients' results
+// ServiceInfo is what is needed to check and merge reports about a service. It is immutable.
+type ServiceInfo struct {
+	Callers   []string // as published in its view
+	Revisions []string // those to which clients may send requests
+	// ByGroup asks for sums by group of clients, because the comparison of revisions limits each group's influence.
+	ByGroup bool
 }
 
-// Subtotal holds an instance's request results from callers in one zone or revision.
-type Subtotal struct {
-	LabelIndex int // 1-based index of the name in MergedBatch.Labels, or 0 if unknown
-	Outcomes
-}
-
-// ServiceSubtotal sums a service's request results from callers in one zone or revision.
-type ServiceSubtotal struct {
-	Service            string
-	IsRevision         bool // the callers share a revision rather than a zone
-	LabelIndex         int  // 1-based index into MergedBatch.Labels; 0 is a placeholder for unnamed callers
-	Results, Failed    uint64
-	Reporters, Failing ClientSet // all clients, and those with at least 50% errors
-}
-
-// MergedBatch is what a relay sends each second: the sum of its clients' request results.
-type MergedBatch struct {
-	Sequence         uint64            // increases on a stream; set by the sender
-	Instances        []MergedOutcomes  // totals per instance, grouped by service
-	ServiceSubtotals []ServiceSubtotal // one entry per service and caller zone or revision, sorted by service
-	Labels           []string          // zone and revision names, referred to by index
-	Loads            []Load            // one entry per revision; set by the sender
-	RevisionSamples  []RevisionSample  // only for services with several revisions; set by the sender
-	Calls            []Calls           // of the last CallPeriodTicks seconds, or none; set by the sender
-	Reports          int               // number of client reports merged
-}
-
-// MaxBatchLabels limits the zone and revision names in a [MergedBatch]. Further names are omitted.
-const MaxBatchLabels = 10_000
-
-// Merger sums the request results that clients report to a relay. It uses the server's rules, so that
-// totals are the same with or without a relay. Its memory use is proportional to the number of
-// instances. It is not safe for concurrent use.
+// Merger checks clients' reports and sums them by service, for one second at a time. Relays use it, and so does
+// the leader for its own clients. Its memory use is proportional to the number of instances. It is not safe for
+// concurrent use.
 type Merger struct {
-	serviceOf func(instance string) (service string, known bool)
+	catalog   Catalog
+	discarded *Discards
 
 	instances  map[string]*instanceTotals // recently reported instances, by ID
-	services   map[string]*serviceTotals  // their services, by name
-	active     []*serviceTotals           // services reported in this second, in order of first report
-	tick       int64                      // the current second; Flush advances it
-	reports    int                        // reports merged in this second
-	passID     uint64                     // numbers each pass over a report, to detect duplicates
-	accepted   uint64
-	discarded  map[DiscardReason]uint64
+	services   map[string]*serviceTotals
 	identities IdentityTracker
+	tick       int64  // the current second; Flush advances it
+	passID     uint64 // numbers the reports, to detect duplicate rows
+	accepted   uint64
 
-	// Reused by Add.
-	reported         []*instanceTotals
-	reportedServices []*serviceTotals
-	// Reused by Flush.
-	rows       []MergedOutcomes
-	histograms Histogram
+	// Reused buffers.
+	rows     []*instanceTotals
+	reported []*serviceTotals
+	result   Accepted
+	report   ServiceReport
+	encoded  []byte
 }
 
-// serviceTotals accumulates a service's request results for the current second.
+// serviceTotals accumulates what was reported about a service since it was last flushed.
 type serviceTotals struct {
-	name       string
-	known      int               // its entries in Merger.instances
-	instances  []*instanceTotals // those reported in this second
-	report     Counts            // totals of the report that lastPassID identifies
-	lastPassID uint64
-	tallies    [NumDimensions][]Tally // totals per caller zone and revision
-	unlabeled  [NumDimensions]bool    // some caller's zone or revision is unknown
+	name      string
+	known     int // its entries in Merger.instances
+	reports   uint32
+	called    []*instanceTotals // those with results
+	withStats []*instanceTotals
+	revisions []*revisionTotals
+	groups    []groupTotals
+	numGroups int // distinct names in groups
+	tallies   [NumDimensions][]Tally
+	unlabeled [NumDimensions]bool // some caller's zone or revision is unknown
+	calls     []Calls
+
+	// The remaining fields describe the report that passID identifies.
+	passID  uint64
+	info    *ServiceInfo
+	denied  bool
+	failing bool
+	capped  Counts
 }
 
-// instanceTotals accumulates an instance's request results for one second.
+type revisionTotals struct {
+	name    string
+	known   int // its entries in Merger.instances
+	stats   Accumulator
+	load    Load
+	hasLoad bool
+}
+
+type groupTotals struct {
+	group    string
+	revision *revisionTotals
+	stats    Accumulator
+}
+
 type instanceTotals struct {
-	id         string
-	service    *serviceTotals
-	tick       int64  // the second that the totals cover
-	lastPassID uint64 // used to detect an instance listed twice in one report
-	quota      Quota
-
-	healthy       Outcomes
-	failingTotals [NumDimensions]Breakdown // results from clients whose requests mostly failed
-	samples       SampleSet
-	samplesBuf    [2]LatencySamples // inline storage for samples
-	stats         Accumulator
+	service  *serviceTotals
+	revision *revisionTotals
+	passID   uint64 // detects an instance that one report lists twice
+	tick     int64  // of the last report
+	called   bool   // it is in service.called
+	quota    Quota
+	Row
+	samplesBuf [2]LatencySamples // inline storage for Samples
+	stats      Accumulator
 }
 
-// NewMerger returns an empty Merger. serviceOf looks up the service that an instance belongs to. The
-// Merger remembers the result until [Merger.Forget] is called.
-func NewMerger(serviceOf func(instance string) (string, bool)) *Merger {
+// NewMerger returns an empty Merger, which counts what it rejects in discarded.
+func NewMerger(catalog Catalog, discarded *Discards) *Merger {
 	return &Merger{
-		serviceOf: serviceOf, instances: map[string]*instanceTotals{}, services: map[string]*serviceTotals{},
-		discarded: map[DiscardReason]uint64{}, identities: IdentityTracker{},
+		catalog: catalog, discarded: discarded, identities: IdentityTracker{},
+		instances: map[string]*instanceTotals{}, services: map[string]*serviceTotals{},
 	}
 }
 
-// Service returns the service of an instance, or "" if the instance is unknown.
-func (m *Merger) Service(instance string) string {
-	if x := m.lookUp(instance); x != nil {
-		return x.service.name
+func (m *Merger) service(name string) *serviceTotals {
+	s := m.services[name]
+	if s == nil {
+		s = &serviceTotals{name: strings.Clone(name)}
+		m.services[s.name] = s
 	}
-	return ""
+	return s
+}
+
+func (s *serviceTotals) revision(name string) *revisionTotals {
+	for _, r := range s.revisions {
+		if r.name == name {
+			return r
+		}
+	}
+	s.revisions = append(s.revisions, &revisionTotals{name: strings.Clone(name)})
+	return s.revisions[len(s.revisions)-1]
 }
 
 // lookUp returns an instance's totals, or nil if the instance is unknown.
@@ -133,167 +135,302 @@ func (m *Merger) lookUp(instance string) *instanceTotals {
 	if x := m.instances[instance]; x != nil {
 		return x
 	}
-	name, known := m.serviceOf(instance)
+	service, revision, known := m.catalog.Locate(instance)
 	if !known {
 		return nil
 	}
-	s := m.services[name]
-	if s == nil {
-		s = &serviceTotals{name: name}
-		m.services[name] = s
-	}
-	s.known++
-	x := &instanceTotals{id: strings.Clone(instance), service: s, tick: m.tick - 1}
-	x.samples, m.instances[x.id] = x.samplesBuf[:0], x
+	x := &instanceTotals{service: m.service(service), tick: m.tick}
+	x.revision, x.Instance, x.Samples = x.service.revision(revision), KeyOf(instance), x.samplesBuf[:0]
+	x.service.known++
+	x.revision.known++
+	m.instances[strings.Clone(instance)] = x
 	return x
 }
 
-// Forget makes the Merger look up an instance's service again. Results that it has merged are kept.
+// Forget makes the Merger locate an instance again. Results that it has merged are kept.
 func (m *Merger) Forget(instance string) {
 	if x := m.instances[instance]; x != nil {
 		delete(m.instances, instance)
 		x.service.known--
+		x.revision.known--
 	}
 }
 
-// Add merges one client report. It skips observations that are invalid or name unknown instances.
-// It returns false if it rejects the whole report; see [Stream.Admit].
-func (m *Merger) Add(stream *Stream, sequence uint64, observations []Observation) (admitted bool) {
-	if !stream.Admit(sequence, len(observations), m.tick, m.discarded) {
-		return false
+// Accepted describes the valid parts of a report.
+type Accepted struct {
+	Calls   CallList
+	Loads   []Load
+	Failing []string // the services with an instance that refused connections, or for which [IsFailing] holds
+}
+
+// IsFailing reports whether at least one in seven requests failed. It affects no verdict.
+func IsFailing(succeeded, failed uint32) bool {
+	return failed > 0 && 6*uint64(failed) >= uint64(succeeded)
+}
+
+// Add merges one client's report, without the parts that are invalid or that the client may not report. The
+// result is valid until the next call. It is nil if the whole report is rejected, for being repeated, too large
+// or too frequent.
+func (m *Merger) Add(stream *Stream, r Report) *Accepted {
+	if !stream.admit(r, m.tick, m.discarded) {
+		return nil
 	}
-	m.reports++
-	shared := m.identities.RecordReport(stream, m.tick)
-	m.passID += 2
-	m.reported, m.reportedServices = m.reported[:0], m.reportedServices[:0]
-	for i := range observations { // first pass: per-service totals for the peer comparison
-		x, row := m.lookUp(observations[i].Instance), observations[i].counts()
-		m.reported = append(m.reported, x)
-		if x == nil || !row.Valid() || !m.markSeen(x, m.passID) {
+	m.passID++
+	m.result = Accepted{m.result.Calls[:0], m.result.Loads[:0], m.result.Failing[:0]}
+	m.addRows(stream, r.Rows)
+	m.addLoads(stream, r.Loads)
+	for _, u := range r.Unsent {
+		if info := m.catalog.Describe(u.Service); info != nil {
+			m.result.Calls = m.result.Calls.WithUnsent(stream.caller, u, info.Callers)
+		} else {
+			m.discarded.Add(UnknownRevision, 1)
+		}
+	}
+	return &m.result
+}
+
+func (m *Merger) addRows(stream *Stream, rows []Observation) {
+	m.rows, m.reported = m.rows[:0], m.reported[:0]
+	for i := range rows { // in a loop of their own, the cache misses of these lookups overlap
+		m.rows = append(m.rows, m.lookUp(rows[i].Instance))
+	}
+	for i, x := range m.rows { // an instance is compared with the client's totals for its service
+		if reason := m.check(stream, x, &rows[i]); reason != "" {
+			m.discarded.Add(reason, 1)
+			m.rows[i] = nil
 			continue
 		}
-		s := x.service
-		if s.lastPassID != m.passID {
-			s.lastPassID, s.report = m.passID, Counts{}
-			m.reportedServices = append(m.reportedServices, s)
-		}
-		n, failed := row.Capped()
-		s.report.Add(Counts{uint64(n), uint64(failed)})
+		n, failed := rows[i].capped()
+		x.service.capped.Add(Counts{uint64(n), uint64(failed)})
 	}
-	for _, s := range m.reportedServices {
-		for k := range NumDimensions {
-			if s.report.Results > 0 {
-				s.addTally(k, stream.NewTally(k, s.report))
-			}
+	sharesQuota := m.identities.RecordReport(stream, m.tick)
+	for i, x := range m.rows {
+		if x == nil {
+			continue
 		}
+		row, s := &rows[i], x.service
+		m.accepted++
+		m.result.Calls = m.result.Calls.With(stream.caller, s.name, row.OK, row.Failed)
+		s.failing = s.failing || row.Refused > 0 || IsFailing(row.OK, row.Failed)
+		x.tick = m.tick
+		x.addStats(stream, row)
+		x.addEvidence(stream, sharesQuota, row)
 	}
-	for i, x := range m.reported {
-		switch row := observations[i].counts(); {
-		case !row.Valid():
-			m.discarded[OutOfRange]++
-		case x == nil:
-			m.discarded[UnknownInstance]++
-		case !m.markSeen(x, m.passID+1):
-			m.discarded[TooMany]++
-		default:
-			m.accepted++
-			x.add(stream, shared, &row)
+	for _, s := range m.reported {
+		if s.addTallies(stream); s.failing {
+			m.result.Failing = append(m.result.Failing, s.name)
 		}
 	}
-	return true
 }
 
-func (o *Observation) counts() InstanceCounts {
-	return InstanceCounts{OK: o.OK, Failed: o.Failed, Refused: o.Refused, Unanswered: o.Unanswered, Timing: o.Timing}
-}
-
-// markSeen marks an instance as seen in one pass over a client's report, and reports whether this
-// is its first occurrence in that pass. It starts the instance's totals for this second if needed.
-func (m *Merger) markSeen(x *instanceTotals, passID uint64) bool {
-	if x.tick != m.tick {
-		x.tick, x.healthy, x.failingTotals, x.samples, x.stats = m.tick, Outcomes{}, [NumDimensions]Breakdown{}, x.samples[:0], Accumulator{}
-		if len(x.service.instances) == 0 {
-			m.active = append(m.active, x.service)
-		}
-		x.service.instances = append(x.service.instances, x)
+// check returns the reason to discard a row about x, which is nil if the instance is unknown, or "".
+func (m *Merger) check(stream *Stream, x *instanceTotals, row *Observation) DiscardReason {
+	if x == nil {
+		return UnknownInstance
 	}
-	first := x.lastPassID != passID
-	x.lastPassID = passID
-	return first
+	s := x.service
+	if s.passID != m.passID {
+		s.passID, s.info, s.capped, s.failing = m.passID, m.catalog.Describe(s.name), Counts{}, false
+		if s.denied = s.info != nil && authz.Check(stream.caller, s.name, s.info.Callers) != nil; !s.denied {
+			s.reports++
+			m.reported = append(m.reported, s)
+		}
+	}
+	switch {
+	case s.info == nil:
+		return UnknownInstance
+	case s.denied:
+		return NotAllowed
+	case !row.valid():
+		return OutOfRange
+	case x.passID == m.passID:
+		return TooMany
+	}
+	x.passID = m.passID
+	return ""
 }
 
-// add merges a client's request counts. sharesQuota is true if other streams use the same client
-// identity.
-func (t *instanceTotals) add(stream *Stream, sharesQuota bool, counts *InstanceCounts) {
-	n, failed := counts.Capped()
-	t.stats.AddCounts(counts)
-	stream.SampleLatency(&t.samples, counts)
+func (t *instanceTotals) addStats(stream *Stream, row *Observation) {
+	s, wasEmpty := t.service, t.stats.Empty()
+	if t.stats.add(row.OK+row.Failed, row.Failed, row.Timing); wasEmpty && !t.stats.Empty() {
+		s.withStats = append(s.withStats, t)
+	}
+	t.revision.stats.add(row.OK+row.Failed, row.Failed, row.Timing)
+	if s.info.ByGroup {
+		s.addToGroup(stream, t.revision, row.OK, row.Failed, row.Timing)
+	}
+}
+
+// addEvidence adds a client's capped counts. sharesQuota is true if other streams have the same identity.
+func (t *instanceTotals) addEvidence(stream *Stream, sharesQuota bool, row *Observation) {
+	if !t.called {
+		t.called, t.service.called = true, append(t.service.called, t)
+	}
+	stream.sampleLatency(&t.Samples, row)
+	n, failed := row.capped()
 	if n == 0 {
 		return
 	}
-	x := stream.CompareWithPeers(t.service.report, n, failed, counts.Refused > 0)
-	x.Unanswered = min(counts.Unanswered, failed)
+	x := stream.compareWithPeers(t.service.capped, n, failed, row.Refused > 0)
+	x.Unanswered = min(row.Unanswered, failed)
 	if sharesQuota {
 		x = t.quota.Scale(x, t.tick)
 	}
 	if x.OK+x.Failed > 0 {
-		stream.Record(&t.healthy, &t.failingTotals, t.service.report, x)
+		stream.record(&t.Row, t.service.capped, x)
 	}
 }
 
-// addTally adds a client's request totals for the service to those of its zone or revision.
-func (s *serviceTotals) addTally(k Dimension, t Tally) {
-	if t.Caller == (Label{}) {
-		s.unlabeled[k] = true
+// maxGroups limits the groups of clients per service and report. Further ones are omitted rather than merged,
+// because a workload that appeared under two names could confirm its own reports.
+const maxGroups = 64
+
+func (s *serviceTotals) addToGroup(stream *Stream, revision *revisionTotals, ok, failed uint32, t *Timing) {
+	if stream.group == "" {
 		return
 	}
-	if at, _ := FindOrInsert(&s.tallies[k], t.Caller, func(x Tally) Label { return x.Caller }, func() Tally { return Tally{Caller: t.Caller} }); at >= 0 {
-		s.tallies[k][at].Add(&t)
+	known := false
+	for i := range s.groups {
+		if g := &s.groups[i]; g.group == stream.group {
+			if known = true; g.revision == revision {
+				g.stats.add(ok+failed, failed, t)
+				return
+			}
+		}
+	}
+	if !known && s.numGroups >= maxGroups && !stream.isGateway {
+		return
+	} else if !known {
+		s.numGroups++
+	}
+	s.groups = append(s.groups, groupTotals{group: stream.group, revision: revision})
+	s.groups[len(s.groups)-1].stats.add(ok+failed, failed, t)
+}
+
+// addTallies adds the totals of the client's current report to those of its zone and its revision.
+func (s *serviceTotals) addTallies(stream *Stream) {
+	if s.capped.Results == 0 {
+		return
+	}
+	for dim := range NumDimensions {
+		t := stream.newTally(dim, s.capped)
+		if t.Caller == (Label{}) {
+			s.unlabeled[dim] = true
+			continue
+		}
+		labelOf, create := func(x Tally) Label { return x.Caller }, func() Tally { return Tally{Caller: t.Caller} }
+		if at, _ := FindOrInsert(&s.tallies[dim], t.Caller, labelOf, create); at >= 0 {
+			s.tallies[dim][at].Add(&t)
+		}
 	}
 }
 
-// Flush ends the current second and returns the reports merged during it as one batch. The batch is
-// valid until the next call to Add or Flush.
-func (m *Merger) Flush() MergedBatch {
-	out := MergedBatch{Reports: m.reports, Instances: m.rows[:0]}
-	indexes := map[Label]int{} // 1-based index into Labels
-	m.histograms = m.histograms[:0]
-	for _, s := range m.active {
-		for _, x := range s.instances {
-			if x.stats.Empty() {
-				continue
-			}
-			row := MergedOutcomes{Instance: x.id, Outcomes: Total(x.healthy, &x.failingTotals), Stats: x.stats.AppendStats(&m.histograms), Samples: x.samples}
-			if len(x.failingTotals[ByZone]) > 0 {
-				row.Partition = Partition{out.encodeBreakdown(x.failingTotals[ByZone], indexes), out.encodeBreakdown(x.failingTotals[ByRevision], indexes), x.healthy}
-			}
-			out.Instances = append(out.Instances, row)
-		}
-		s.instances = s.instances[:0]
-		s.flushTallies(&out, indexes)
+func (m *Merger) addLoads(stream *Stream, loads []Load) {
+	if len(loads) > MaxBatchInstances {
+		m.discarded.Add(TooLarge, len(loads))
+		return
 	}
-	slices.SortStableFunc(out.ServiceSubtotals, func(a, b ServiceSubtotal) int { return cmp.Compare(a.Service, b.Service) })
-	m.rows, m.active, m.reports = out.Instances, nil, 0
+	for _, l := range loads {
+		switch info := m.catalog.Describe(l.Service); {
+		case info == nil || !slices.Contains(info.Revisions, l.Revision):
+			m.discarded.Add(UnknownRevision, 1)
+		case !l.Valid():
+			m.discarded.Add(OutOfRange, 1)
+		case authz.Check(stream.caller, l.Service, info.Callers) != nil:
+			m.discarded.Add(NotAllowed, 1)
+		default:
+			s := m.service(l.Service)
+			r := s.revision(l.Revision)
+			r.load.Add(l)
+			if r.hasLoad = true; info.ByGroup && l.OK+l.Failed > 0 {
+				s.addToGroup(stream, r, l.OK, l.Failed, nil)
+			}
+			m.result.Loads = append(m.result.Loads, l)
+			m.result.Calls = m.result.Calls.With(stream.caller, l.Service, l.OK, l.Failed)
+		}
+	}
+}
+
+// AddCalls includes calls in the next report about their service.
+func (m *Merger) AddCalls(c Calls) {
+	s := m.service(c.Service)
+	s.calls = append(s.calls, c)
+}
+
+// The statistics of instances are only displayed, and are the largest part of a report. They are sent less often
+// for every instancesPerStatsSecond instances, and at least every MaxStatsSeconds.
+const (
+	MaxStatsSeconds         = 10
+	instancesPerStatsSecond = 1000
+)
+
+// Flush ends the current second, and passes its reports to emit, which must not retain their data.
+func (m *Merger) Flush(emit func(EncodedReport)) {
+	statsSeconds := uint64(min(1+len(m.instances)/instancesPerStatsSecond, MaxStatsSeconds))
+	for _, name := range slices.Sorted(maps.Keys(m.services)) {
+		m.flush(m.services[name], (uint64(m.tick)+stableHash(name)>>1)%statsSeconds == 0, emit)
+	}
 	m.expire()
 	m.tick++
-	return out
 }
 
-// flushTallies moves the service's totals per caller zone and revision to out.
-func (s *serviceTotals) flushTallies(out *MergedBatch, labelIndexes map[Label]int) {
-	labeled := len(s.tallies[ByZone])+len(s.tallies[ByRevision]) > 0
-	for k := range NumDimensions {
-		for _, t := range s.tallies[k] {
-			out.ServiceSubtotals = append(out.ServiceSubtotals, ServiceSubtotal{s.name, k == ByRevision, out.labelIndex(t.Caller, labelIndexes), t.Results, t.Failed, t.Reporters, t.Failing})
+// FlushService is like Flush for one service, and does not end the second.
+func (m *Merger) FlushService(name string, emit func(EncodedReport)) {
+	m.flush(m.service(name), false, emit)
+}
+
+func (m *Merger) flush(s *serviceTotals, withStats bool, emit func(EncodedReport)) {
+	r := &m.report
+	r.Reset()
+	s.takeTotals(r)
+	called, stats := s.called, s.withStats
+	if s.called = s.called[:0]; withStats {
+		s.withStats = s.withStats[:0]
+	} else {
+		stats = nil
+	}
+	for reports := r.Reports; len(called)+len(stats)+len(r.Revisions)+len(r.Loads)+len(r.Calls) > 0; r.Reset() {
+		refused := false
+		for ; len(called) > 0 && len(r.Rows) < maxReportElements; called = called[1:] {
+			x := called[0]
+			r.Rows, refused = append(r.Rows, x.Row), refused || x.Healthy.Refused != 0 || x.Failing != nil && x.Total().Refused != 0
+			x.called, x.Row = false, Row{Instance: x.Instance, Samples: x.Samples[:0]}
 		}
-		if s.unlabeled[k] && labeled {
-			out.ServiceSubtotals = append(out.ServiceSubtotals, ServiceSubtotal{Service: s.name, IsRevision: k == ByRevision})
+		for ; len(stats) > 0 && len(r.Instances) < maxReportElements; stats = stats[1:] {
+			r.Instances = append(r.Instances, InstanceStats{stats[0].Instance, stats[0].stats.take(&r.histograms)})
 		}
-		s.tallies[k], s.unlabeled[k] = s.tallies[k][:0], false
+		r.Reports = reports
+		m.encoded = r.Append(m.encoded[:0])
+		emit(EncodedReport{Service: s.name, Refused: refused, Rows: len(r.Rows), Data: m.encoded})
 	}
 }
 
-// expire forgets idle clients, instances and services. It acts once every expiryInterval ticks.
+// takeTotals moves everything but the instances' results to r.
+func (s *serviceTotals) takeTotals(r *ServiceReport) {
+	for dim := range NumDimensions {
+		if r.Tallies[dim] = append(r.Tallies[dim], s.tallies[dim]...); s.unlabeled[dim] {
+			r.Tallies[dim] = append(r.Tallies[dim], Tally{})
+		}
+		s.tallies[dim], s.unlabeled[dim] = s.tallies[dim][:0], false
+	}
+	for _, x := range s.revisions {
+		if !x.stats.Empty() {
+			r.Revisions = append(r.Revisions, RevisionStats{Revision: x.name, Stats: x.stats.take(&r.histograms)})
+		}
+		if x.hasLoad {
+			x.load.Revision = x.name
+			r.Loads, x.load, x.hasLoad = append(r.Loads, x.load), Load{}, false
+		}
+	}
+	for i := range s.groups {
+		g := &s.groups[i]
+		r.Groups = append(r.Groups, RevisionStats{g.revision.name, g.group, g.stats.take(&r.histograms)})
+	}
+	r.Reports, r.Calls = s.reports, append(r.Calls, s.calls...)
+	s.reports, s.calls, s.groups, s.numGroups = 0, s.calls[:0], s.groups[:0], 0
+}
+
+// expire forgets idle clients, instances, revisions and services. It acts once every expiryInterval ticks.
 func (m *Merger) expire() {
 	if m.identities.Expire(m.tick); m.tick%expiryInterval != 0 {
 		return
@@ -303,32 +440,11 @@ func (m *Merger) expire() {
 			m.Forget(id)
 		}
 	}
-	maps.DeleteFunc(m.services, func(_ string, s *serviceTotals) bool { return s.known == 0 })
+	maps.DeleteFunc(m.services, func(_ string, s *serviceTotals) bool {
+		s.revisions = slices.DeleteFunc(s.revisions, func(r *revisionTotals) bool { return r.known == 0 })
+		return s.known == 0
+	})
 }
 
-// labelIndex returns the 1-based index of a zone or revision name in b.Labels, adding it if needed.
-// It returns 0 if the name is empty or b.Labels is full. indexes caches earlier results.
-func (b *MergedBatch) labelIndex(name Label, indexes map[Label]int) int {
-	at, known := indexes[name]
-	if !known && name != (Label{}) && len(b.Labels) < MaxBatchLabels {
-		b.Labels = append(b.Labels, name.Value())
-		at = len(b.Labels)
-		indexes[name] = at
-	}
-	return at
-}
-
-// encodeBreakdown converts request results per caller zone or revision to their wire form, in which
-// each name is an index into b.Labels.
-func (b *MergedBatch) encodeBreakdown(breakdown Breakdown, indexes map[Label]int) (out []Subtotal) {
-	for _, p := range breakdown {
-		out = append(out, Subtotal{b.labelIndex(p.Caller, indexes), p.Outcomes})
-	}
-	return out
-}
-
-// Discarded returns the number of discarded observations by reason.
-func (m *Merger) Discarded() map[DiscardReason]uint64 { return m.discarded }
-
-// Accepted returns the number of observations that were merged.
-func (m *Merger) Accepted() uint64 { return m.accepted }
+// AcceptedRows returns the number of observations that were merged.
+func (m *Merger) AcceptedRows() uint64 { return m.accepted }

@@ -1,5 +1,5 @@
 // Package outcome defines the request outcomes that clients report about instances, and the rules
-// for capping and merging them. Relays and the server share these rules, so a report has the same
+// for capping and merging them. Relays and the leader both use a [Merger], so a report has the same
 // effect whether or not it passes through a relay.
 package outcome
 
@@ -56,9 +56,9 @@ const (
 	failingMargin = 100
 )
 
-// InstanceCounts counts the results of one client's requests to one instance in one second.
-type InstanceCounts struct {
-	Instance uint32 // numeric ID
+// Observation counts the results of one client's requests to one instance in one second.
+type Observation struct {
+	Instance string // ID
 	OK       uint32
 	Failed   uint32 // includes Refused and Unanswered
 	Refused  uint32
@@ -74,7 +74,7 @@ type Counts struct{ Results, Failed uint64 }
 func (c Counts) mostlyFailed() bool { return c.Results > 0 && 2*c.Failed >= c.Results }
 
 // AddOutcomes adds one instance's request and failure counts to the totals.
-func (c *Counts) AddOutcomes(outcomes Outcomes) {
+func (c *Counts) AddOutcomes(outcomes *Outcomes) {
 	c.Results, c.Failed = c.Results+uint64(outcomes.OK+outcomes.Failed), c.Failed+uint64(outcomes.Failed)
 }
 
@@ -82,13 +82,13 @@ func (c *Counts) Sub(x Counts) { c.Results, c.Failed = c.Results-x.Results, c.Fa
 
 func (c *Counts) Add(x Counts) { c.Results, c.Failed = c.Results+x.Results, c.Failed+x.Failed }
 
-// Valid reports whether the counts are consistent and plausible.
-func (c *InstanceCounts) Valid() bool {
+// valid reports whether the counts are consistent and plausible.
+func (c *Observation) valid() bool {
 	return c.OK <= MaxCount && c.Failed <= MaxCount && c.Refused <= c.Failed && c.Unanswered <= c.Failed
 }
 
-// Capped returns the request and failure counts, scaled down to at most [MaxResultsPerClient].
-func (c *InstanceCounts) Capped() (requests, failed uint32) {
+// capped returns the request and failure counts, scaled down to at most [MaxResultsPerClient].
+func (c *Observation) capped() (requests, failed uint32) {
 	requests, failed = c.OK+c.Failed, c.Failed
 	if requests > MaxResultsPerClient {
 		failed = (failed*MaxResultsPerClient + requests - 1) / requests // round up so that a rare failure is not lost
@@ -98,7 +98,7 @@ func (c *InstanceCounts) Capped() (requests, failed uint32) {
 }
 
 // Accumulate adds the request results in x to total. Both must cover the same instance and second.
-func Accumulate(total *Outcomes, x Outcomes) {
+func Accumulate(total, x *Outcomes) {
 	total.OK += x.OK
 	total.Failed += x.Failed
 	total.Unanswered += x.Unanswered
@@ -107,7 +107,9 @@ func Accumulate(total *Outcomes, x Outcomes) {
 	total.Reporters |= x.Reporters
 	total.Failing |= x.Failing
 	total.Refused |= x.Refused
-	total.TopFailingClients = total.TopFailingClients.Merge(x.TopFailingClients)
+	if len(x.TopFailingClients) > 0 {
+		total.TopFailingClients = total.TopFailingClients.Merge(x.TopFailingClients)
+	}
 }
 
 // Load counts one second of requests to a revision. It is never evidence about an instance.
@@ -135,7 +137,7 @@ func (l *Load) Concurrency() float64 { return float64(l.InFlight) + float64(l.Mi
 // Valid reports whether the counts are plausible for a single client.
 func (l *Load) Valid() bool {
 	return max(l.OK, l.Failed, l.InFlight, l.MilliConcurrency/1000) <= MaxCount && len(l.AvoidedInstance) <= maxInstanceIDBytes &&
-		len(l.Busy) <= MaxBusy
+		len(l.Busy) <= MaxBusy && isIdentifier(l.AvoidedInstance)
 }
 
 // Add adds the counts of o to l. Sums saturate instead of overflowing.
@@ -145,13 +147,4 @@ func (l *Load) Add(o Load) {
 	saturatingAdd(&l.InFlight, o.InFlight)
 	saturatingAdd(&l.MilliConcurrency, o.MilliConcurrency)
 	l.AvoidedInstance = max(l.AvoidedInstance, o.AvoidedInstance)
-}
-
-// RevisionSample counts one second of requests from one group of reporters to one revision. Relays send
-// it, because the comparison of revisions limits the influence of each group.
-type RevisionSample struct {
-	Service, Revision, Group string
-	Requests, Errors         uint64
-	ClientErrors             uint64
-	Latency                  Histogram
 }

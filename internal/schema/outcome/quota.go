@@ -43,7 +43,7 @@ func (t IdentityTracker) Expire(tick int64) {
 // more streams gains a client no influence. Each instance has its own Quota.
 type Quota struct {
 	tick  int64
-	seen  ClientSet    // the identities that have reported; colliding ones share a limit
+	seen  ClientSet    // the identities that have reported recently; colliding ones share a limit
 	usage []quotaUsage // one for each member of seen, in order
 }
 
@@ -88,13 +88,18 @@ func (q *Quota) advanceTo(tick int64) {
 	if q.tick == tick {
 		return
 	}
-	consecutive := tick == q.tick+1
-	for i := range q.usage {
-		x := &q.usage[i]
-		if x.prev = x.cur; !consecutive {
-			x.prev = 0
+	kept := q.usage[:0]
+	for i, rest := 0, q.seen; rest != 0; i, rest = i+1, rest&(rest-1) {
+		u := quotaUsage{okRemainder: q.usage[i].okRemainder, failedRemainder: q.usage[i].failedRemainder}
+		if tick == q.tick+1 {
+			u.prev = q.usage[i].cur
 		}
-		x.cur, x.refusalCounted = 0, false
+		if u == (quotaUsage{}) {
+			q.seen &^= rest & -rest
+		} else {
+			kept = append(kept, u)
+		}
 	}
+	q.usage = kept
 	q.tick = tick
 }

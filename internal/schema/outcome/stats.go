@@ -74,9 +74,6 @@ type Accumulator struct {
 // maxBusy limits the duration that one request adds to Timing.BusyMicros.
 const maxBusy = time.Hour
 
-// AddCounts adds the request counts and timings of r, which must be valid.
-func (a *Accumulator) AddCounts(r *InstanceCounts) { a.add(r.OK+r.Failed, r.Failed, r.Timing) }
-
 // Add adds s, clamping values that are inconsistent with its request count.
 func (a *Accumulator) Add(s *Stats) { a.add(s.Requests, min(s.Errors, s.Requests), &s.Timing) }
 
@@ -109,11 +106,13 @@ func (a *Accumulator) Stats() Stats {
 	return Stats{a.requests, a.errors, Timing{a.busyMicros, append(Histogram(nil), entries...), a.overdue, a.clientErrors}}
 }
 
-// AppendStats is like Stats, but stores the histogram at the end of *buf.
-func (a *Accumulator) AppendStats(buf *Histogram) Stats {
+// take returns and resets the sums. It stores the histogram at the end of *buf.
+func (a *Accumulator) take(buf *Histogram) Stats {
 	start := len(*buf)
 	*buf = a.appendHistogram(*buf)
-	return Stats{a.requests, a.errors, Timing{a.busyMicros, slices.Clip((*buf)[start:]), a.overdue, a.clientErrors}}
+	s := Stats{a.requests, a.errors, Timing{a.busyMicros, slices.Clip((*buf)[start:]), a.overdue, a.clientErrors}}
+	*a = Accumulator{}
+	return s
 }
 
 func (a *Accumulator) appendHistogram(h Histogram) Histogram {

@@ -26,7 +26,7 @@ func TestRecorder_QuantileIsWithinOneBucket(t *testing.T) {
 func TestAccumulator_ClampsHostileValues(t *testing.T) {
 	hostile := Timing{math.MaxUint64, Histogram{math.MaxUint64, math.MaxUint64 - 1}, 0, 0}
 	var a Accumulator
-	a.AddCounts(&InstanceCounts{OK: 2, Failed: 1, Timing: &hostile})
+	a.add(3, 1, &hostile)
 	a.Add(&Stats{1, 9, hostile})
 	if got, want := a.Stats(), (Stats{4, 2, Timing{4 * 3600e6, Histogram{2*latencyBuckets + 31}, 0, 0}}); !reflect.DeepEqual(got, want) {
 		t.Errorf("got %v, want %v", got, want)
@@ -43,8 +43,8 @@ func TestAccumulator_ClampsHostileValues(t *testing.T) {
 func TestRecordAndAdd_DoNotAllocate(t *testing.T) {
 	var r Recorder
 	var a Accumulator
-	row := InstanceCounts{OK: 1, Timing: &Timing{1, Histogram{latencyBuckets}, 0, 0}}
-	if n := testing.AllocsPerRun(10, func() { r.Record(1, 1); a.AddCounts(&row) }); n != 0 {
+	row := Stats{Requests: 1, Timing: Timing{1, Histogram{latencyBuckets}, 0, 0}}
+	if n := testing.AllocsPerRun(10, func() { r.Record(1, 1); a.Add(&row) }); n != 0 {
 		t.Errorf("got %v allocations", n)
 	}
 }

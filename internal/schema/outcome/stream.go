@@ -1,45 +1,52 @@
 package outcome
 
+import "github.com/fairlead-platform/fairlead/internal/base/authz"
+
 // Stream is the state of a connection on which a client reports request results to a relay or server.
 type Stream struct {
-	identity     string
-	hash         uint64       // of identity
+	identity  string
+	caller    authz.Caller // identity, parsed
+	hash      uint64       // of identity
+	isGateway bool
+	group     string
+
 	lastSequence uint64       // highest batch number seen
 	tick         int64        // of the latest batch
 	batches      int          // number of batches in that tick
-	caller       callerLabels // the client's zone and revision
+	labels       callerLabels // the client's zone and revision
 }
 
-// SetCaller sets the reporter's zone and revision for subsequent batches.
-func (s *Stream) SetCaller(c Caller) { s.caller.set(c) }
-
-// NewStream returns the state for a new connection with the given identity.
-func NewStream(identity string) *Stream {
-	return &Stream{identity: identity, hash: stableHash(identity)}
+// NewStream returns the state for a new connection. identity has the form ROLE/NAME or agent/NAME/WORKLOAD.
+// group names the clients whose requests are summed with this one's for the comparison of revisions. If it is
+// empty, they do not count there.
+func NewStream(identity, group string) *Stream {
+	return &Stream{
+		identity: identity, caller: authz.ParseCaller(identity), hash: stableHash(identity), group: group,
+		isGateway: ClientFailures{Identity: identity}.IsGateway(),
+	}
 }
 
-// Admit reports whether to accept a batch of request results. It rejects batches that are too large,
-// repeated or too frequent. For a rejected batch, it adds batchSize to discarded[reason].
-func (s *Stream) Admit(sequence uint64, batchSize int, tick int64, discarded map[DiscardReason]uint64) bool {
+// admit reports whether to accept a report. It rejects those that are too large, repeated or too frequent, and
+// counts their rows.
+func (s *Stream) admit(r Report, tick int64, discarded *Discards) bool {
 	switch {
-	case batchSize > MaxBatchInstances:
-		discarded[TooLarge] += uint64(batchSize)
+	case len(r.Rows) > MaxBatchInstances:
+		discarded.Add(TooLarge, len(r.Rows))
 		return false
-	case sequence <= s.lastSequence:
-		discarded[Repeated] += uint64(batchSize)
+	case r.Sequence <= s.lastSequence:
+		discarded.Add(Repeated, len(r.Rows))
 		return false
 	}
-	s.lastSequence = sequence
+	s.lastSequence = r.Sequence
 	if s.tick != tick {
 		s.tick, s.batches = tick, 0
 	}
 	if s.batches++; s.batches > MaxBatches {
-		discarded[TooMany] += uint64(batchSize)
+		discarded.Add(TooMany, len(r.Rows))
 		return false
 	}
-	if s.caller.invalid > 0 { // an invalid zone or revision name is counted, but rejects nothing
-		discarded[Misnamed] += s.caller.invalid
-	}
+	s.labels.set(r.Caller)
+	discarded.Add(Misnamed, s.labels.invalid) // an invalid zone or revision name is counted, but rejects nothing
 	return true
 }
 
@@ -57,10 +64,10 @@ func stableHash(text string) uint64 {
 	return h ^ h>>32 // ClientSet uses the low bits
 }
 
-// CompareWithPeers converts a client's request counts for one instance to Outcomes. It fills in how
+// compareWithPeers converts a client's request counts for one instance to Outcomes. It fills in how
 // many failures to expect, given the client's failure rate at other instances. serviceTotal counts
 // the client's requests to all instances, during the same second as these requests.
-func (s *Stream) CompareWithPeers(serviceTotal Counts, requests, failed uint32, connRefused bool) (x Outcomes) {
+func (s *Stream) compareWithPeers(serviceTotal Counts, requests, failed uint32, connRefused bool) (x Outcomes) {
 	reporter := s.hash
 	x.OK, x.Failed, x.Reporters = requests-failed, failed, x.Reporters.With(reporter)
 	if connRefused {
@@ -81,25 +88,28 @@ func (s *Stream) CompareWithPeers(serviceTotal Counts, requests, failed uint32, 
 	return x
 }
 
-// Record adds the client's results for one instance to either healthyTotal or failingTotals.
-// serviceTotal counts the client's requests to all instances. If at least half of those failed, the
-// results go to failingTotals, under the client's zone and revision, which may be at fault.
-func (s *Stream) Record(healthyTotal *Outcomes, failingTotals *[NumDimensions]Breakdown, serviceTotal Counts, results Outcomes) {
+// record adds the client's results for one instance to its row. serviceTotal counts the client's requests to
+// all instances. If at least half of those failed, the results are kept under the client's zone and revision,
+// which may be at fault.
+func (s *Stream) record(row *Row, serviceTotal Counts, results Outcomes) {
 	if results.Failed > 0 {
 		results.TopFailingClients = FailuresByClient{{Identity: s.identity, Sample: results.Sample()}}
 	}
-	if !s.caller.hasLabel() || !serviceTotal.mostlyFailed() { // unlabeled clients cannot be grouped
-		Accumulate(healthyTotal, results)
+	if !s.labels.hasLabel() || !serviceTotal.mostlyFailed() { // unlabeled clients cannot be grouped
+		Accumulate(&row.Healthy, &results)
 		return
 	}
+	if row.Failing == nil {
+		row.Failing = new(FailingCallers)
+	}
 	for k := range NumDimensions {
-		failingTotals[k].Add(s.caller.labels[k], results)
+		row.Failing[k].Add(s.labels.labels[k], results)
 	}
 }
 
-// NewTally returns the client's request totals for a service, labeled with its zone or revision.
-func (s *Stream) NewTally(groupBy Dimension, serviceTotal Counts) Tally {
-	out := Tally{Caller: s.caller.labels[groupBy], Results: serviceTotal.Results, Failed: serviceTotal.Failed, Reporters: ClientSet(0).With(s.hash)}
+// newTally returns the client's request totals for a service, labeled with its zone or revision.
+func (s *Stream) newTally(groupBy Dimension, serviceTotal Counts) Tally {
+	out := Tally{Caller: s.labels.labels[groupBy], Results: serviceTotal.Results, Failed: serviceTotal.Failed, Reporters: ClientSet(0).With(s.hash)}
 	if serviceTotal.mostlyFailed() {
 		out.Failing = out.Reporters
 	}

@@ -1,56 +1,56 @@
 package outcome
 
-// MaxRelayBatchInstances limits the instances in a relay's batch. A larger batch is rejected entirely.
-const MaxRelayBatchInstances = 100_000
+import (
+	"maps"
+	"sync"
+)
 
-// SumsTo reports whether the request counts, split by zone and split by revision, both add up to
-// total. It returns true if the counts are not split at all.
-func (pt *Partition) SumsTo(total *Outcomes) bool {
-	if len(pt.Zones)+len(pt.Revisions) == 0 {
+// maxReports caps ServiceReport.Reports, so that totals cannot overflow.
+const maxReports = 1 << 20
+
+// Plausible reports whether the counts in a row are consistent, and achievable with the given number of reports.
+func (r *Row) Plausible(numReports uint32) bool {
+	if numReports = min(numReports, maxReports); !plausible(&r.Healthy, numReports) {
+		return false
+	} else if r.Failing == nil {
 		return true
 	}
-	return pt.subtotalsSumTo(total, pt.Zones) && pt.subtotalsSumTo(total, pt.Revisions)
-}
-
-// subtotalsSumTo reports whether the request counts are valid and add up: pt.Healthy plus all
-// subtotals must equal total. subtotals is either pt.Zones or pt.Revisions.
-func (pt *Partition) subtotalsSumTo(total *Outcomes, subtotals []Subtotal) bool {
-	if len(subtotals) == 0 || len(subtotals) > MaxLabels+1 || !validClientCounts(&pt.Healthy) {
-		return false
-	}
-	sum := pt.Healthy
-	ok, failed, compared, expected := uint64(sum.OK), uint64(sum.Failed), uint64(sum.Compared), min(sum.ExpectedMilliFailures, total.ExpectedMilliFailures+1)
-	for _, p := range subtotals {
-		if !validClientCounts(&p.Outcomes) {
-			return false
+	sums := [NumDimensions]Outcomes{r.Healthy, r.Healthy}
+	for dim, breakdown := range r.Failing {
+		for i := range breakdown {
+			if !plausible(&breakdown[i].Outcomes, numReports) {
+				return false
+			}
+			Accumulate(&sums[dim], &breakdown[i].Outcomes)
 		}
-		ok, failed, compared, expected = ok+uint64(p.OK), failed+uint64(p.Failed), compared+uint64(p.Compared), expected+min(p.ExpectedMilliFailures, total.ExpectedMilliFailures+1)
-		Accumulate(&sum, p.Outcomes)
 	}
-	return ok == uint64(total.OK) && failed == uint64(total.Failed) && compared == uint64(total.Compared) && expected == total.ExpectedMilliFailures &&
-		sum.Reporters == total.Reporters && sum.Failing == total.Failing && sum.Refused == total.Refused &&
-		sum.Unanswered == total.Unanswered
+	a, b := &sums[ByZone], &sums[ByRevision]
+	return len(r.Failing[ByZone]) > 0 && plausible(a, numReports) && a.Sample() == b.Sample() && a.Unanswered == b.Unanswered &&
+		a.Reporters == b.Reporters && a.Failing == b.Failing && a.Refused == b.Refused
 }
 
-// Plausible reports whether the request counts in x are consistent. They must also be achievable with
+// Plausible is like [Row.Plausible].
+func (t *Tally) Plausible(numReports uint32) bool {
+	return t.Failed <= t.Results && t.Results <= MaxResultsPerClient*MaxBatchInstances*uint64(min(numReports, maxReports)) &&
+		t.Failing&^t.Reporters == 0 && uint64(t.Reporters.Count()) <= uint64(numReports)
+}
+
+// plausible reports whether the request counts in x are consistent. They must also be achievable with
 // numReports client reports of at most [MaxResultsPerClient] results each.
-func Plausible(x *Outcomes, numReports uint32) bool {
+func plausible(x *Outcomes, numReports uint32) bool {
 	all := uint64(x.OK) + uint64(x.Failed)
 	return all <= MaxResultsPerClient*uint64(numReports) && uint64(x.Reporters.Count()) <= uint64(numReports) && (all == 0) == (x.Reporters == 0) &&
 		uint64(x.Compared) <= all && x.ExpectedMilliFailures <= uint64(x.Compared)*1000 &&
-		x.Unanswered <= x.Failed &&
+		x.Unanswered <= x.Failed && x.PeerResults|x.PeerFailed == 0 &&
 		x.Failing&^x.Reporters == 0 && x.Refused&^x.Reporters == 0 && (x.Failed > 0 || x.Failing|x.Refused == 0) &&
-		validClientCounts(x)
+		(len(x.TopFailingClients) == 0 || validClientCounts(x))
 }
-
-// maxIdentityBytes limits the length of an identity in a relay's report, in bytes.
-const maxIdentityBytes = 512
 
 // validClientCounts reports whether the per-client request counts in x fit within its totals.
 func validClientCounts(x *Outcomes) bool {
 	row := x.Sample()
 	for _, s := range x.TopFailingClients {
-		if len(s.Identity) > maxIdentityBytes || s.Results > row.Results ||
+		if s.Results > row.Results ||
 			s.Failed > min(s.Results, row.Failed) || s.Compared > s.Results || s.ExpectedMilliFailures > row.ExpectedMilliFailures {
 			return false
 		}
@@ -72,4 +72,31 @@ const (
 	NotAllowed      DiscardReason = "not-allowed"      // the service's policy does not allow the caller
 	Misnamed        DiscardReason = "misnamed-caller"  // invalid zone or revision; the results count as unlabeled
 	Undeclared      DiscardReason = "undeclared"       // the health contract does not list this kind of evidence
+	Overloaded      DiscardReason = "overloaded"       // the leader is too far behind, or a relay exceeded its share
 )
+
+// Discards counts discarded reports by reason. The zero value is empty. It is safe for concurrent use.
+type Discards struct {
+	mu     sync.Mutex
+	counts map[DiscardReason]uint64
+}
+
+// Add counts n reports.
+func (d *Discards) Add(reason DiscardReason, n int) {
+	if n <= 0 {
+		return
+	}
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	if d.counts == nil {
+		d.counts = map[DiscardReason]uint64{}
+	}
+	d.counts[reason] += uint64(n)
+}
+
+// Counts returns a copy of the totals.
+func (d *Discards) Counts() map[DiscardReason]uint64 {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	return maps.Clone(d.counts)
+}

@@ -31,18 +31,6 @@ func Between(oldView, newView *view.Service) Diff {
 	return d
 }
 
-// BetweenAt is a faster [Between] for views that list the same endpoint IDs in the same order. It
-// compares only the endpoints at the given indexes.
-func BetweenAt(oldView, newView *view.Service, indexes []int32) Diff {
-	d := Diff{oldView: oldView, newView: newView}
-	for _, i := range indexes {
-		if before, after := &oldView.Endpoints[i], &newView.Endpoints[i]; *before != *after {
-			d.changes = append(d.changes, endpointChange{before, after})
-		}
-	}
-	return d
-}
-
 // StoreDigest computes the new view's digest and saves it in that view's Sum field. The view must not
 // change afterwards.
 func (d *Diff) StoreDigest() {

@@ -52,17 +52,10 @@ func (s *Server) ReportOutcomes(stream pb.EvidenceService_ReportOutcomesServer) 
 	if err != nil {
 		return status.Error(codes.Unauthenticated, err.Error())
 	}
-	var report *pb.ReportOutcomesRequest
-	decode := func(b []byte) (err error) {
-		report, err = decodeClientReport(b)
-		return err
-	}
-	submit := func() bool {
-		m := report
-		report = nil // an idle stream must not retain it
-		return handle(m)
-	}
-	return receiveAll(stream, decode, submit, &pb.ReportOutcomesResponse{})
+	return receiveAll(stream, &pb.ReportOutcomesResponse{}, func(message []byte) (bool, error) {
+		m, err := decodeClientReport(message)
+		return err == nil && handle(m), err
+	})
 }
 
 // ReportMerged is like ReportOutcomes, for outcomes that a relay has merged from its clients.
@@ -70,14 +63,14 @@ func (s *Server) ReportMerged(stream pb.EvidenceService_ReportMergedServer) erro
 	if s.cfg.NewRelaySink == nil {
 		return status.Error(codes.Unimplemented, "this server does not accept reports from relays")
 	}
-	sink, d := s.cfg.NewRelaySink(stream.Context()), &RelayDecoder{}
-	return receiveAll(stream, d.Decode, func() bool { return d.Submit(sink) }, &pb.ReportMergedResponse{})
+	sink := s.cfg.NewRelaySink(stream.Context())
+	return receiveAll(stream, &pb.ReportMergedResponse{}, func(message []byte) (bool, error) { return SubmitMerged(message, sink) })
 }
 
-// receiveAll calls decode and then submit for each message. It fails with Unavailable if submit returns
-// false. At the end of the stream, it sends the response.
-func receiveAll(stream grpc.ServerStream, decode func([]byte) error, submit func() bool, response any) error {
-	for m := (&rawMessage{decode: decode}); ; {
+// receiveAll calls handle for each message. It fails with Unavailable if one is not accepted. At the end of the
+// stream, it sends the response.
+func receiveAll(stream grpc.ServerStream, response any, handle func(message []byte) (accepted bool, _ error)) error {
+	for m := (&rawMessage{handle: handle}); ; {
 		switch err := stream.RecvMsg(m); {
 		case errors.Is(err, io.EOF):
 			return stream.SendMsg(response)
@@ -85,7 +78,7 @@ func receiveAll(stream grpc.ServerStream, decode func([]byte) error, submit func
 			return err
 		case m.err != nil:
 			return status.Error(codes.InvalidArgument, m.err.Error())
-		case !submit():
+		case !m.accepted:
 			return status.Error(codes.Unavailable, "cannot accept request outcomes: this replica is not the leader or is still starting")
 		}
 	}

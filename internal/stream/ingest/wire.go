@@ -1,7 +1,6 @@
 package ingest
 
 import (
-	"encoding/binary"
 	"errors"
 	"fmt"
 	"strings"
@@ -11,11 +10,10 @@ import (
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/base/validate"
-	"github.com/fairlead-platform/fairlead/internal/schema/outcome"
 )
 
-// A region reports over 100,000 rows of outcomes a second. Generated code allocates several objects for
-// each, and package validate then visits them by reflection, so rows are encoded and decoded by hand.
+// A relay receives over 100,000 rows of outcomes a second. Generated code allocates several objects for
+// each, and package validate then visits them by reflection, so rows are decoded by hand.
 // The other fields of a report use the generated code.
 
 // Protobuf wire types. A field's tag is its number<<3 | its wire type.
@@ -25,16 +23,20 @@ const (
 	delimited = uint64(protowire.BytesType)
 )
 
-// rowsTag is the tag of the rows in both kinds of report.
+// rowsTag is the tag of the rows in a client's report, and of the services in a relay's.
 const rowsTag = 2<<3 | delimited
+
+// maxRows limits what one message can make the server allocate.
+const maxRows = 100_000
 
 var errMalformed = errors.New("malformed protobuf message")
 
-// rawMessage makes gRPC pass the bytes of a received message to decode, which must not retain them. Its
+// rawMessage makes gRPC pass the bytes of a received message to handle, which must not retain them. Its
 // methods are those by which the protobuf runtime recognizes a message that decodes itself.
 type rawMessage struct {
-	decode func([]byte) error
-	err    error // of decode; gRPC would report it as an internal error
+	handle   func(message []byte) (accepted bool, _ error)
+	accepted bool
+	err      error // of handle; gRPC would report it as an internal error
 }
 
 func (*rawMessage) Reset()           {}
@@ -43,7 +45,7 @@ func (*rawMessage) ValidatesItself() {}
 func (*rawMessage) String() string   { return "outcome report" }
 
 func (m *rawMessage) Unmarshal(b []byte) error {
-	m.err = m.decode(b)
+	m.accepted, m.err = m.handle(b)
 	return nil
 }
 
@@ -120,8 +122,8 @@ func decodeHeader(report []byte, header proto.Message) (rows int, err error) {
 	switch {
 	case r.malformed:
 		return 0, errMalformed
-	case rows > outcome.MaxRelayBatchInstances:
-		return 0, fmt.Errorf("report has more than %d rows", outcome.MaxRelayBatchInstances)
+	case rows > maxRows:
+		return 0, fmt.Errorf("report has more than %d rows", maxRows)
 	}
 	if err := proto.Unmarshal(others, header); err != nil {
 		return 0, err
@@ -194,41 +196,4 @@ func tail[S ~[]T, T any](s S, start int) S {
 		return nil
 	}
 	return s[start:len(s):len(s)]
-}
-
-// appendVarint appends a varint field, unless it is zero.
-func appendVarint[T uint8 | uint16 | uint32 | uint64](b []byte, number uint64, v T) []byte {
-	if v == 0 {
-		return b
-	}
-	return binary.AppendUvarint(binary.AppendUvarint(b, number<<3|varint), uint64(v))
-}
-
-// appendClientSet appends a fixed64 field, unless it is zero.
-func appendClientSet(b []byte, number uint64, v outcome.ClientSet) []byte {
-	if v == 0 {
-		return b
-	}
-	return binary.LittleEndian.AppendUint64(binary.AppendUvarint(b, number<<3|fixed64), uint64(v))
-}
-
-func appendString(b []byte, number uint64, s string) []byte {
-	return protowire.AppendString(binary.AppendUvarint(b, number<<3|delimited), s)
-}
-
-// beginField starts a delimited field. The caller appends its value and passes start to endField.
-func beginField(b []byte, number uint64) (_ []byte, start int) {
-	b = append(binary.AppendUvarint(b, number<<3|delimited), 0)
-	return b, len(b)
-}
-
-// endField fills in the length of a delimited field, for which beginField reserved one byte.
-func endField(b []byte, start int) []byte {
-	n := uint64(len(b) - start)
-	if extra := protowire.SizeVarint(n) - 1; extra > 0 {
-		b = append(b, make([]byte, extra)...)
-		copy(b[start+extra:], b[start:])
-	}
-	binary.PutUvarint(b[start-1:], n)
-	return b
 }

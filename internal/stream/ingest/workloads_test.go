@@ -9,17 +9,16 @@ import (
 	"time"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
-	"github.com/fairlead-platform/fairlead/internal/base/authz"
 	"github.com/fairlead-platform/fairlead/internal/schema/outcome"
 )
 
-// newSplitter returns a function that sends a workload's batch and returns "REPORTER as CALLER" for
+// newSplitter returns a function that sends a workload's batch and returns the identity of
 // the handler that received it, or the reason why it was discarded.
 func newSplitter(t *testing.T, role string) func(workload string) string {
 	var result string
-	handle := SplitByWorkload(role+"/m", authz.Caller{Role: role, Name: "m"},
-		func(id string, c authz.Caller) func(*pb.ReportOutcomesRequest) bool {
-			return func(*pb.ReportOutcomesRequest) bool { result = id + " as " + c.String(); return true }
+	handle := SplitByWorkload(role+"/m",
+		func(id string) func(*pb.ReportOutcomesRequest) bool {
+			return func(*pb.ReportOutcomesRequest) bool { result = id; return true }
 		},
 		func(reason outcome.DiscardReason, _ int) { result = string(reason) })
 	return func(workload string) string {
@@ -32,9 +31,9 @@ func newSplitter(t *testing.T, role string) func(workload string) string {
 
 func TestSplitByWorkload_Identities(t *testing.T) {
 	for _, c := range []struct{ role, workload, want string }{
-		{"agent", "", "agent/m as agent/m"},
-		{"agent", "web", "agent/m/web as agent/m/web"},
-		{"caller", "web", "caller/m as caller/m/web"},
+		{"agent", "", "agent/m"},
+		{"agent", "web", "agent/m/web"},
+		{"caller", "web", "caller/m"},
 		{"agent", "*", string(outcome.NotAllowed)},
 		{"agent", "a/b", string(outcome.NotAllowed)},
 		{"agent", strings.Repeat("a", 129), string(outcome.NotAllowed)},

@@ -152,7 +152,7 @@ func (UnimplementedEvidenceServiceHandler) ReportMerged(context.Context, *connec
 // ProbeServiceClient is a client for the fairlead.v1.ProbeService service.
 type ProbeServiceClient interface {
 	// Probe is a long-lived stream of assignments to the prober and results from it. The prober
-	// starts with a hello and the server with an assignment. Both send a heartbeat every second.
+	// starts with a hello and the server with an assignment. Both send a message every second.
 	Probe(context.Context) (*connect.BidiStreamForClientSimple[v1.ProbeRequest, v1.ProbeResponse], error)
 }
 
@@ -189,7 +189,7 @@ func (c *probeServiceClient) Probe(ctx context.Context) (*connect.BidiStreamForC
 // ProbeServiceHandler is an implementation of the fairlead.v1.ProbeService service.
 type ProbeServiceHandler interface {
 	// Probe is a long-lived stream of assignments to the prober and results from it. The prober
-	// starts with a hello and the server with an assignment. Both send a heartbeat every second.
+	// starts with a hello and the server with an assignment. Both send a message every second.
 	Probe(context.Context, *connect.BidiStream[v1.ProbeRequest, v1.ProbeResponse]) error
 }
 

@@ -8,6 +8,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/fairlead-platform/fairlead/internal/base/retry"
 	"github.com/fairlead-platform/fairlead/internal/discovery/registry"
 	"github.com/fairlead-platform/fairlead/internal/discovery/source"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
@@ -34,109 +35,111 @@ func (Source) Name() registry.Source { return registry.Host }
 // Traits declares that Fairlead itself starts and stops this source's instances.
 func (Source) Traits() source.Traits { return source.Traits{Deployed: true} }
 
+// minInterval lets the changes of many hosts be passed on together.
+const minInterval = 5 * time.Millisecond
+
 // Run reports each host's instances to discovery through sink, until ctx ends.
 func (s Source) Run(ctx context.Context, sink source.Sink) {
-	r := &forwarder{hosts: s.Hosts, sink: sink, reports: map[string]*cachedReport{}}
+	f := &forwarder{hosts: s.Hosts, sink: sink, reports: map[string]*report{}}
 	changed := s.Hosts.Changed()
-	sink.Start(r.sendListings)
+	f.sendListings(true)
+	sink.Start(func() { f.sendListings(true) }) // a tick needs every host's heartbeat
 	for {
 		select {
 		case <-ctx.Done():
 			return
 		case <-changed:
-			changed = s.Hosts.Changed()
-			sink.PublishExitsNow()
 		}
+		changed = s.Hosts.Changed()
+		f.sendListings(false)
+		retry.Sleep(ctx, minInterval)
 	}
 }
 
-// forwarder sends hosts' instance lists to discovery. It caches them, so unchanged hosts cost little.
+// forwarder sends the changes in hosts' instances to discovery.
 type forwarder struct {
 	hosts Lister
 	sink  source.Sink
 
 	mu       sync.Mutex
-	reports  map[string]*cachedReport // by host name
-	listings []source.Listing         // reused buffer
-	version  uint64                   // of the last HostChanges
+	reports  map[string]*report // by host name
+	listings []source.Listing   // reused buffer
+	version  uint64             // of the last HostChanges
 }
 
-// cachedReport caches one host's instances, as reported and as converted for discovery.
-type cachedReport struct {
+// report is what was last sent about a host.
+type report struct {
 	zone      string
-	raw       []fleet.Instance
-	converted []source.Instance
-	present   bool // the host appeared in the current call to sendListings
+	instances []fleet.Instance // shared with the Lister
+	present   bool             // the host appeared in the current call to sendListings
 }
 
-// sendListings sends hosts' instance lists to discovery, and drops hosts that are gone.
-func (f *forwarder) sendListings(isTick bool) {
+// sendListings sends the listings of all hosts or of those that have changed, and drops hosts that are gone.
+func (f *forwarder) sendListings(all bool) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	if isTick { // a tick needs every host's heartbeat
+	if all {
 		f.version = 0
 	}
 	changes := f.hosts.ChangesSince(f.version)
 	f.version, f.listings = changes.Version, f.listings[:0]
 	for i := range changes.Hosts {
 		h := &changes.Hosts[i]
-		c := f.reports[h.Name]
-		if c == nil || c.zone != h.Zone || !equalInstances(c.raw, h.Instances) {
-			c = &cachedReport{zone: h.Zone, converted: instancesOnHost(h)}
-			f.reports[h.Name] = c
+		last := f.reports[h.Name]
+		if last == nil {
+			last = &report{}
+			f.reports[h.Name] = last
 		}
-		c.raw, c.present = h.Instances, changes.Complete
+		changed, omitted := source.Diff(last.instances, h.Instances, func(i *fleet.Instance) string { return i.ID }, equalInstances)
+		if last.zone != h.Zone {
+			changed = h.Instances
+		}
+		*last = report{h.Zone, h.Instances, changes.Complete}
 		f.listings = append(f.listings, source.Listing{
-			Scope: h.Name, Instances: c.converted, Partial: !h.Reported,
-			Serial: h.FullReports, Watching: h.Connected, Age: h.SinceLastSeen,
+			Scope: h.Name, Partial: !h.Reported, Serial: h.FullReports, Watching: h.Connected, Age: h.SinceLastSeen,
 			ReadinessCurrent: h.Connected && h.SinceLastSeen <= maxHeartbeatAge,
 			ExitExpected:     func(x registry.Instance) bool { return exitExpected(h, x) },
+			Delta: &source.Delta{
+				Changed: convert(h, changed), Omitted: convert(h, omitted),
+				All: func() []source.Instance { return convert(h, h.Instances) },
+			},
 		})
 	}
 	f.sink.SetListings(f.listings...)
-	if !changes.Complete {
+	if clear(f.listings); !changes.Complete {
 		return
 	}
-	for name, c := range f.reports {
-		if !c.present {
+	for name, r := range f.reports {
+		if !r.present {
 			delete(f.reports, name)
 			f.sink.Forget(name)
 		}
-		c.present = false
+		r.present = false
 	}
 }
 
-func equalInstances(a, b []fleet.Instance) bool {
-	if len(a) != len(b) || len(a) == 0 || &a[0] == &b[0] {
-		return len(a) == len(b)
-	}
-	for i := range a {
-		if a[i].ID != b[i].ID || a[i].Serial != b[i].Serial || a[i].Serial == 0 && !reflect.DeepEqual(&a[i], &b[i]) {
-			return false
-		}
-	}
-	return true
+func equalInstances(a, b *fleet.Instance) bool {
+	return a.Serial == b.Serial && (a.Serial != 0 || reflect.DeepEqual(a, b))
 }
 
-// instancesOnHost omits running instances that have no address, such as a pool's. Discovery ignores the
+// convert omits running instances that have no address, such as a pool's. Discovery ignores the
 // exit of an instance that it does not know.
-func instancesOnHost(h *fleet.HostState) []source.Instance {
-	out := make([]source.Instance, 0, len(h.Instances))
-	for k := range h.Instances {
-		i := &h.Instances[k]
+func convert(h *fleet.HostState, instances []fleet.Instance) []source.Instance {
+	out := make([]source.Instance, 0, len(instances))
+	for k := range instances {
+		i := &instances[k]
 		if i.Address == "" && i.State != fleet.InstanceExited {
 			continue
 		}
 		out = append(out, source.Instance{
 			Instance: registry.Instance{
-				ID: i.ID, Service: i.Service, Revision: i.Revision, Slot: i.Slot,
+				ID: i.ID, Service: i.Service, Revision: i.Revision, RevisionUID: i.RevisionUID, Slot: i.Slot,
 				Host: h.Name, Zone: h.Zone, Address: i.Address, MTLS: i.MTLS,
 				Listening:   i.State == fleet.InstanceLive,
 				Terminating: i.State == fleet.InstanceDraining,
 				Gone:        !i.State.HasProcess(),
 			},
-			RevisionUID: i.RevisionUID,
-			Readiness:   source.Readiness{State: i.State, SelfReport: i.SelfReport, Detail: i.Detail},
+			Readiness: source.Readiness{State: i.State, SelfReport: i.SelfReport, Detail: i.Detail},
 		})
 	}
 	return out

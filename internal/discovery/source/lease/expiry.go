@@ -20,11 +20,8 @@ const (
 )
 
 // expireLeases expires leases that were not renewed, and removes them after a grace period. Leases
-// age in ticks, so it ignores the extra calls that discovery makes between ticks (isTick false).
-func (s *Source) expireLeases(isTick bool) {
-	if !isTick {
-		return
-	}
+// age in ticks.
+func (s *Source) expireLeases() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.sink == nil { // the term ended during the tick

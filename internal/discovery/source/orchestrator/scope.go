@@ -36,7 +36,6 @@ type scope struct {
 	listed  bool // discovery has the listing
 	allowed bool // the listing includes the instances
 	dirty   bool // the listing is out of date
-	urgent  bool // an instance has begun to terminate or has exited
 }
 
 // binding says which of a source's instances a service may use.
@@ -127,7 +126,6 @@ func (sc *scope) reselect(stopped []string, intended bool) {
 		if now == nil && (intended || old.Terminating || accounted[old.Workload]) {
 			sc.exited[sc.id(old)] = time.Now()
 		}
-		sc.urgent = sc.urgent || now == nil || now.Terminating && !old.Terminating
 	}
 	sc.instances, sc.dirty = next, true
 }
@@ -141,7 +139,7 @@ func (sc *scope) setSelfReport(sink source.Sink, i Instance, r fleet.SelfReport)
 }
 
 func (sc *scope) withdraw(i Instance) {
-	sc.withdrawn[i.Key], sc.dirty, sc.urgent = time.Now(), true, true
+	sc.withdrawn[i.Key], sc.dirty = time.Now(), true
 }
 
 // expire drops old self-reports, withdrawals and exits.
@@ -153,17 +151,16 @@ func (sc *scope) expire(now time.Time) {
 	sc.dirty = sc.dirty || len(sc.selfReports)+len(sc.withdrawn) < before
 }
 
-// update brings the listing up to date. It reports whether the change must not wait for a tick.
-func (sc *scope) update(allowed bool) (urgent bool) {
+// update brings the listing up to date.
+func (sc *scope) update(allowed bool) {
 	if sc.listed && !sc.dirty && allowed == sc.allowed {
-		return false
+		return
 	}
-	urgent, sc.urgent = sc.urgent || !sc.listed, false
 	sc.listed, sc.allowed, sc.dirty, sc.restored = true, allowed, false, 0
 	sc.listing.ScaledToZero = sc.report.ScaledToZero
 	if !allowed { // an operator has removed the source
 		sc.listing.Instances, sc.listing.ExitExpected = nil, func(registry.Instance) bool { return true }
-		return urgent
+		return
 	}
 	exited := maps.Clone(sc.exited) // discovery reads it without the term's lock
 	sc.listing.ExitExpected = func(x registry.Instance) bool { return !exited[x.ID].IsZero() }
@@ -182,5 +179,4 @@ func (sc *scope) update(allowed bool) (urgent bool) {
 			FollowReadiness: i.FollowReadiness, Metadata: i.Ports,
 		}.WithGroup(i.Group)}
 	}
-	return urgent
 }

@@ -130,21 +130,15 @@ func (t *term) publish(w *watcher, sc *scope) {
 	case !allowed && !sc.listed && sc.restored == 0:
 		return
 	}
-	urgent := sc.update(allowed)
+	sc.update(allowed)
 	sc.listing.Serial, sc.listing.ReadinessCurrent = w.serial, w.isCurrent()
 	sc.listing.Age, sc.listing.MaxLag = w.lag(), w.maxLag
 	sc.listing.Confirm = w.requestRelist
 	t.sink.SetListings(sc.listing)
-	if urgent {
-		t.sink.PublishExitsNow()
-	}
 }
 
 // refresh adopts the services' declarations, updates the age of all listings, expires self-reports and drops unused state.
-func (t *term) refresh(isTick bool) {
-	if !isTick {
-		return
-	}
+func (t *term) refresh() {
 	if declared := t.sink.Declarations(); declared != t.declared {
 		t.adopt(declared)
 	}

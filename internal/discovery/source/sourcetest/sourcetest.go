@@ -59,7 +59,7 @@ func Run(t *testing.T, newFixture func(*testing.T) Fixture) {
 				}
 				converge(all[:1])
 				converge(all)
-				next := h.reg.NextNumericID()
+				next := h.index.NextNumericID()
 				disturb(f, h)
 				declare()
 				for range 120 {
@@ -68,8 +68,8 @@ func Run(t *testing.T, newFixture func(*testing.T) Fixture) {
 				}
 				converge(all[1:])
 				converge(nil)
-				if h.reg.NextNumericID() != next || h.reg.Len() != 0 {
-					t.Errorf("%d instances changed identity, %d were not deleted", h.reg.NextNumericID()-next, h.reg.Len())
+				if h.index.NextNumericID() != next || h.index.Len() != 0 {
+					t.Errorf("%d instances changed identity, %d were not deleted", h.index.NextNumericID()-next, h.index.Len())
 				}
 			})
 		})
@@ -79,14 +79,40 @@ func Run(t *testing.T, newFixture func(*testing.T) Fixture) {
 // Harness runs a source as the leader would, and tracks the instances that it reports. It must be
 // used inside synctest.Test.
 type Harness struct {
-	t         *testing.T
-	source    source.Source
-	stop      func()
-	reg       *registry.Registry
+	t        *testing.T
+	source   source.Source
+	stop     func()
+	index    *registry.Index
+	feed     *inventory.Feed
+	declared atomic.Pointer[source.Declarations]
+	shard    *shard
+}
+
+// shard owns all instances. It runs functions under a lock instead of on a goroutine of its own.
+type shard struct {
+	harness   *Harness
+	mu        sync.Mutex
 	eval      *evaluate.Evaluator
 	inventory *inventory.Inventory
-	declared  atomic.Pointer[source.Declarations]
-	mu        sync.Mutex
+}
+
+func (s *shard) Post(f func(*inventory.Inventory)) { s.Do(f) }
+
+func (s *shard) Do(f func(*inventory.Inventory)) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	f(s.inventory)
+}
+
+func (s *shard) Declarations() *source.Declarations   { return s.harness.declared.Load() }
+func (s *shard) Route(string) routing.Route           { return routing.Route{} }
+func (s *shard) Contract(string) eligibility.Contract { return eligibility.DefaultContract() }
+func (s *shard) Put(x registry.Instance)              { s.eval.SetInstance(x, nil) }
+func (s *shard) Unready(uint32)                       {}
+
+func (s *shard) Remove(x registry.Instance) {
+	s.eval.RemoveInstance(x.NumericID)
+	s.harness.index.Remove(x.ID)
 }
 
 // Declare replaces what the services declare about their sources.
@@ -94,7 +120,8 @@ func (h *Harness) Declare(d source.Declarations) { h.declared.Store(&d) }
 
 // NewHarness starts a simulated leader that runs s until the test ends.
 func NewHarness(t *testing.T, s source.Source) *Harness {
-	h := &Harness{t: t, source: s, stop: func() {}, reg: registry.New(0)}
+	h := &Harness{t: t, source: s, stop: func() {}, index: registry.NewIndex(1, nil)}
+	h.shard = &shard{harness: h, eval: evaluate.New(view.Version{}, view.Epoch{}, 1)}
 	h.Declare(source.Declarations{})
 	h.Restart()
 	t.Cleanup(func() { h.stop() })
@@ -104,48 +131,49 @@ func NewHarness(t *testing.T, s source.Source) *Harness {
 // Restart simulates a change of leader, keeping the registered instances.
 func (h *Harness) Restart() {
 	h.stop()
-	h.eval = evaluate.New(view.Version{}, view.Epoch{}, 1)
-	h.inventory = inventory.New(inventory.Config{
-		Lock: &h.mu, Sources: []source.Source{h.source}, Registry: h.reg, Eval: h.eval,
-		Ingest: evidence.New(1, 1), Deployments: noDeployments{}, Log: slog.New(slog.DiscardHandler),
-		Declarations: h.declared.Load,
-		Route:        func(string) routing.Route { return routing.Route{} },
-		Contract:     func(string) eligibility.Contract { return eligibility.DefaultContract() },
-		Persist:      func(ctx context.Context, _ registry.Instance) error { return ctx.Err() },
-		OnChange:     func(registry.Instance) {}, OnRemove: func(registry.Instance) {},
-		OnUnready: func(uint32, time.Time) {}, Wake: func(bool) {},
-	}, nil)
-	for _, x := range h.reg.ByService("web") {
-		h.inventory.Restore(x, 1)
+	s, counters := h.shard, new(evidence.Counters)
+	s.inventory = inventory.New(inventory.Config{
+		Owner: s, Eval: s.eval, Ingest: evidence.New(1, counters, nil), Deployments: noDeployments{}, Log: slog.New(slog.DiscardHandler),
+	})
+	h.feed = inventory.NewFeed(inventory.FeedConfig{
+		Sources: []source.Source{h.source}, Shards: []inventory.Shard{s}, Index: h.index, Deployments: noDeployments{},
+		Discarded: &counters.Discarded, Declarations: h.declared.Load,
+		Persist: func(ctx context.Context, _ registry.Instance) error { return ctx.Err() },
+	})
+	for x := range s.eval.Health("web").Records {
+		s.inventory.Restore(x, h.feed.ScopeOf(x))
 	}
 	ctx, cancel := context.WithCancel(h.t.Context())
 	var group sync.WaitGroup
 	h.stop = func() { cancel(); group.Wait() }
-	h.inventory.Start(ctx, &group)
+	h.feed.Start(ctx, &group)
 }
 
 // Tick runs the leader's once-per-second update n times, one second apart.
 func (h *Harness) Tick(n int) {
 	for range n {
 		time.Sleep(time.Second)
-		h.inventory.Refresh(true)
-		h.mu.Lock()
-		h.inventory.Tick()
-		h.eval.Advance(evidence.Tick{Number: h.eval.Now() + 1})
-		if err := h.inventory.VerifyCache(); err != nil {
-			h.t.Error(err)
+		h.feed.Tick(h.shard.eval.Now() + 1)
+		h.shard.Do(func(inv *inventory.Inventory) {
+			inv.Tick()
+			h.shard.eval.Advance(evidence.Tick{Number: h.shard.eval.Now() + 1})
+		})
+		_, differences := h.feed.Compare(true)
+		for _, d := range differences {
+			if d.Kind != inventory.UnconfirmedRemoval && d.Kind != inventory.Expired {
+				h.t.Errorf("a change was not applied: %+v", d)
+			}
 		}
-		h.mu.Unlock()
 	}
 }
 
 // Expect fails the test unless the instances of "web" have exactly these sorted addresses.
 func (h *Harness) Expect(want ...string) {
 	h.t.Helper()
-	h.mu.Lock()
-	defer h.mu.Unlock()
+	h.shard.mu.Lock()
+	defer h.shard.mu.Unlock()
 	var got []string
-	for _, x := range h.reg.ByService("web") {
+	for x := range h.shard.eval.Health("web").Records {
 		if !x.Gone {
 			got = append(got, x.Address)
 		}
@@ -157,16 +185,6 @@ func (h *Harness) Expect(want ...string) {
 
 // noDeployments is a stub deploy controller that has no services.
 type noDeployments struct{}
-
-func (noDeployments) GatewayListeners() routing.GatewayListeners { return routing.GatewayListeners{} }
-
-func (noDeployments) ViewAttributes(_ string, a view.Attributes, _ routing.GatewayListeners) view.Attributes {
-	return a
-}
-
-func (noDeployments) InstanceCounts(string, string) (desired, reached int, ok bool) {
-	return 0, 0, false
-}
 
 func (noDeployments) HasService(string) bool        { return false }
 func (noDeployments) StoppingSlots(string) []string { return nil }

@@ -43,11 +43,9 @@ func (s *Source) Run(ctx context.Context, sink source.Sink) {
 		t.listed[x.Scope] = append(t.listed[x.Scope], source.Instance{Instance: x})
 	}
 	ticked := make(chan struct{}, 1)
-	sink.Start(func(tick bool) {
-		if tick {
-			t.tick()
-			notify.Signal(ticked)
-		}
+	sink.Start(func() {
+		t.tick()
+		notify.Signal(ticked)
 	})
 	var lookups sync.WaitGroup
 	defer lookups.Wait()

@@ -1,0 +1,221 @@
+package engine
+
+import (
+	"context"
+	"log/slog"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/fairlead-platform/fairlead/internal/base/notify"
+	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
+	"github.com/fairlead-platform/fairlead/internal/discovery/evaluate"
+	"github.com/fairlead-platform/fairlead/internal/discovery/evidence"
+	"github.com/fairlead-platform/fairlead/internal/discovery/history"
+	"github.com/fairlead-platform/fairlead/internal/discovery/inventory"
+	"github.com/fairlead-platform/fairlead/internal/discovery/registry"
+	"github.com/fairlead-platform/fairlead/internal/discovery/scheduler"
+	"github.com/fairlead-platform/fairlead/internal/schema/outcome"
+)
+
+// numShards divides the services, so that a withdrawal waits for at most a part of a tick. It is a constant, so
+// that every machine behaves alike.
+const numShards = 8
+
+// shared is what the shards of a leadership term have in common. All of it is safe for concurrent use.
+type shared struct {
+	engine    *Engine
+	leader    Leader
+	log       *slog.Logger
+	startedAt time.Time // when the state had been loaded
+
+	index       *registry.Index
+	feed        *inventory.Feed
+	probes      *scheduler.Scheduler
+	records     *history.Writer
+	summaries   summaryTable
+	directory   evaluate.Directory
+	counters    evidence.Counters
+	concurrency concurrencyTable
+	calls       outcome.CallTable
+
+	reach       atomic.Pointer[peerReach]
+	pace        atomic.Pointer[pace]
+	flushWanted chan struct{} // signals a change that must not wait for the tick
+	hasChanges  atomic.Bool   // [Engine.Changed] is due
+}
+
+// isSettling reports whether this leader is so new that sources may not have reported yet.
+func (s *shared) isSettling() bool { return time.Since(s.startedAt) < confirmTimeout }
+
+// shard owns some of the services, with their instances, evidence and views. Only its own goroutine uses the
+// fields after its inbox. Others send it functions, or read what it publishes in [shared].
+type shard struct {
+	*shared
+	number int
+	inbox
+
+	inputs    *inputs
+	eval      *evaluate.Evaluator
+	ingest    *evidence.Collector
+	inventory *inventory.Inventory
+	services  serviceMap
+	// redeclared has the services whose sources have changed since their views' routes were built.
+	redeclared  map[string]bool
+	transitions []datedTransition // not recorded yet
+	tickCount   uint64
+	report      outcome.ServiceReport // reused buffer
+
+	publisher     viewPublisher
+	guards        fractionGuardTracker
+	alerts        alertSet
+	historyAlerts *historyAlerts
+	overrides     overrideSet
+	failover      failoverTracker
+	tombstones    tombstones
+	latency       ejectionLatencyTracker
+	zoneOutcomes  zoneOutcomes
+}
+
+// inbox holds the work that waits for a shard. It is safe for concurrent use.
+type inbox struct {
+	// urgent has what may withdraw an instance: changes in the sources, routes and overrides, and publications. The
+	// shard takes ticks and queries from bulk only while urgent is empty.
+	urgent, bulk chan func()
+	stopped      chan struct{}
+	needsFlush   atomic.Bool
+	awaitsViews  atomic.Bool // some service's first view is deferred
+
+	mu           sync.Mutex
+	probeResults []scheduler.CheckedResult
+	refusing     map[string]bool // services with a waiting report of refused connections
+}
+
+// inboxSize is how many functions may wait in each lane before their senders do.
+const inboxSize = 256
+
+func (sh *shard) owns(service string) bool { return registry.ShardOf(service, numShards) == sh.number }
+
+// run executes the shard's work until ctx is done.
+func (sh *shard) run(ctx context.Context) {
+	defer close(sh.stopped)
+	defer func() { sh.recordTransitions(len(sh.transitions)) }()
+	for ctx.Err() == nil {
+		select {
+		case f := <-sh.urgent:
+			f()
+			continue
+		default:
+		}
+		if len(sh.transitions) > 0 {
+			sh.recordTransitions(transitionsAtOnce)
+			continue
+		}
+		select {
+		case f := <-sh.urgent:
+			f()
+		case f := <-sh.bulk:
+			sh.runUrgent() // the select may have had a choice
+			f()
+		case <-ctx.Done():
+		}
+	}
+}
+
+// runUrgent executes the urgent work that is waiting, and records its verdict changes.
+func (sh *shard) runUrgent() {
+	for range len(sh.urgent) {
+		(<-sh.urgent)()
+	}
+	sh.recordTransitions(len(sh.transitions))
+}
+
+// post passes f to the shard's goroutine. wait returns when f has, or false if the term ended first.
+func (in *inbox) post(lane chan func(), f func()) (wait func() bool) {
+	done := make(chan struct{})
+	select {
+	case lane <- func() { f(); close(done) }:
+	case <-in.stopped:
+	}
+	return func() bool {
+		select {
+		case <-done:
+			return true
+		case <-in.stopped:
+			return false
+		}
+	}
+}
+
+// query calls f on the shard's goroutine, after any urgent work. It returns false if the term has ended.
+func (sh *shard) query(f func(*shard)) bool { return sh.post(sh.bulk, func() { f(sh) })() }
+
+// command is like query for urgent work.
+func (sh *shard) command(f func(*shard)) bool { return sh.post(sh.urgent, func() { f(sh) })() }
+
+// Post implements [inventory.Shard].
+func (sh *shard) Post(f func(*inventory.Inventory)) { sh.post(sh.urgent, func() { f(sh.inventory) }) }
+
+// Do implements [inventory.Shard].
+func (sh *shard) Do(f func(*inventory.Inventory)) { sh.command(func(sh *shard) { f(sh.inventory) }) }
+
+// requestFlush asks for the shard's urgent changes to be published without waiting for the next tick. Any
+// goroutine may call it.
+func (sh *shard) requestFlush() {
+	sh.needsFlush.Store(true)
+	notify.Signal(sh.flushWanted)
+}
+
+// AddProbe implements [scheduler.Receiver].
+func (sh *shard) AddProbe(r scheduler.CheckedResult) {
+	sh.mu.Lock()
+	defer sh.mu.Unlock()
+	if sh.probeResults = append(sh.probeResults, r); r.Result == eligibility.Refused {
+		sh.requestFlush()
+	}
+}
+
+// takeProbes passes the waiting probe results to the collector.
+func (sh *shard) takeProbes() {
+	sh.mu.Lock()
+	defer sh.mu.Unlock()
+	for _, r := range sh.probeResults {
+		if sh.ingest.AddProbe(r.Instance, r.Prober, r.Result); r.Result != eligibility.Good {
+			sh.latency.recordFailure(r.Instance, r.FailedAt)
+		}
+	}
+	sh.probeResults = sh.probeResults[:0]
+}
+
+// shardOf returns the shard that owns a service.
+func (ls *leaderState) shardOf(service string) *shard {
+	return ls.shards[registry.ShardOf(service, numShards)]
+}
+
+// queryAll calls f on each shard in turn. It returns false if the term has ended.
+func (ls *leaderState) queryAll(f func(*shard)) bool {
+	for _, sh := range ls.shards {
+		if !sh.query(f) {
+			return false
+		}
+	}
+	return true
+}
+
+// query calls f on the shard that owns a service. It returns false if this replica is not the leader.
+func (e *Engine) query(service string, f func(*shard)) bool {
+	t := e.currentLeaderState()
+	return t != nil && t.shardOf(service).query(f)
+}
+
+// command is like query for urgent work.
+func (e *Engine) command(service string, f func(*shard)) bool {
+	t := e.currentLeaderState()
+	return t != nil && t.shardOf(service).command(f)
+}
+
+// queryAll calls f on each shard in turn. It returns false if this replica is not the leader.
+func (e *Engine) queryAll(f func(*shard)) bool {
+	t := e.currentLeaderState()
+	return t != nil && t.queryAll(f)
+}

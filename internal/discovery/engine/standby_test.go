@@ -1,0 +1,85 @@
+package engine
+
+import (
+	"context"
+	"fmt"
+	"math/rand/v2"
+	"slices"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/google/go-cmp/cmp"
+
+	"github.com/fairlead-platform/fairlead/internal/discovery/history"
+	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
+	"github.com/fairlead-platform/fairlead/internal/store"
+)
+
+// countingStore counts the instances and verdict changes that are listed.
+type countingStore struct {
+	store.Store
+	listed atomic.Int64
+}
+
+func (s *countingStore) List(ctx context.Context, q store.Query) ([]store.Document, uint64, error) {
+	docs, sequence, err := s.Store.List(ctx, q)
+	if q.Limit != 1 && (q.Kind == history.KindInstance.Name || q.Kind == history.KindTransition.Name) {
+		s.listed.Add(int64(len(docs)))
+	}
+	return docs, sequence, err
+}
+
+func TestStandby_TakesOverWithoutLoading(t *testing.T) {
+	for seed := range uint64(4) {
+		withFixture(t, func(r *fixture) {
+			st := &countingStore{Store: r.store}
+			standby := r.newEngine(st)
+			go standby.RunStandby(r.t.Context(), r.tables)
+			time.Sleep(2 * standbySyncInterval)
+			first, _ := runIncidents(r, rand.New(rand.NewPCG(seed, 0)), 200+10*int(seed))
+			want, changes := first.comparableStatuses(), len(r.history())
+			first.stop()
+			second := r.lead(standby)
+			defer second.stop()
+			synctest.Wait()
+			want = slices.DeleteFunc(want, func(x InstanceStatus) bool { return x.Gone })
+			verdicts := func(all []InstanceStatus) (out []string) {
+				for _, x := range all {
+					out = append(out, fmt.Sprintf("%s %d %s %s %d %d %d", x.ID, x.NumericID, x.Verdict, x.Rule, x.Weight, x.Ramp, x.QuarantinedUntil))
+				}
+				return out
+			}
+			if d := cmp.Diff(verdicts(want), verdicts(second.comparableStatuses())); d != "" {
+				t.Errorf("seed %d (-leader +standby):\n%s", seed, d)
+			}
+			if n, recorded := st.listed.Load(), len(r.history())-changes; n != 0 || recorded != 0 {
+				t.Errorf("seed %d: the takeover listed %d documents and recorded %d changes", seed, n, recorded)
+			}
+		})
+	}
+}
+
+func TestFailover_DoesNotBringBackAnUnrecordedExit(t *testing.T) {
+	withFixture(t, func(r *fixture) {
+		r.hosts.run(3)
+		first := r.startLeader()
+		time.Sleep(10 * time.Second)
+		first.fake.blockCommits()
+		r.hosts.set("i1", fleet.InstanceExited)
+		time.Sleep(time.Second)
+		first.stop()
+		log := &weightLog{}
+		r.views = log
+		r.hosts.edit(func() { r.hosts.neverSeen = true })
+		second := r.startLeader()
+		defer second.stop()
+		time.Sleep(2 * time.Second)
+		r.hosts.edit(func() { r.hosts.neverSeen = false })
+		if got := log.after(10 * time.Second); got == "" || strings.Contains(got, "1000 1000 1000") {
+			t.Errorf("the new leader published %q", got)
+		}
+	})
+}

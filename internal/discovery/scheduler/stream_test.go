@@ -1,0 +1,31 @@
+package scheduler
+
+import (
+	"testing"
+
+	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
+	"github.com/fairlead-platform/fairlead/internal/discovery/evidence"
+	"github.com/fairlead-platform/fairlead/internal/schema/outcome"
+)
+
+func TestTarget_ChecksResults(t *testing.T) {
+	target := &Target{Probers: []uint32{1}, PreviousProbers: []uint32{2}}
+	for name, c := range map[string]struct {
+		target *Target
+		prober uint32
+		result ProbeResult
+		want   outcome.DiscardReason
+	}{
+		"assigned":        {target, 1, ProbeResult{Result: eligibility.Refused, Age: maxProbeAge}, ""},
+		"previous prober": {target, 2, ProbeResult{}, ""},
+		"other prober":    {target, 3, ProbeResult{}, evidence.NotAssigned},
+		"unknown target":  {nil, 1, ProbeResult{}, outcome.UnknownInstance},
+		"old":             {target, 1, ProbeResult{Age: maxProbeAge + 1}, evidence.TooOld},
+		"from the future": {target, 1, ProbeResult{Age: -1}, outcome.OutOfRange},
+		"unknown result":  {target, 1, ProbeResult{Result: eligibility.Refused + 1}, outcome.OutOfRange},
+	} {
+		if got := c.target.check(c.prober, c.result); got != c.want {
+			t.Errorf("%s: got %q, want %q", name, got, c.want)
+		}
+	}
+}
