@@ -170,8 +170,8 @@ func (e *hostEntry) forgetRejectedInstance(id string) {
 // slotIsFull reports whether accepting inst would exceed the limit on running processes in its slot.
 func (e *hostEntry) slotIsFull(inst fleet.Instance) bool {
 	others := 0
-	for id, t := range e.instances {
-		if id != inst.ID && t.Slot == inst.Slot && t.State.HasProcess() {
+	for i := range e.instances {
+		if t := &e.instances[i]; t.ID != inst.ID && t.Slot == inst.Slot && t.State.HasProcess() {
 			others++
 		}
 	}

@@ -4,6 +4,7 @@ import (
 	"container/list"
 	"maps"
 	"slices"
+	"sort"
 	"strings"
 	"sync/atomic"
 	"time"
@@ -20,18 +21,19 @@ const exitRetention = time.Minute
 // hostEntry is the state of a host that has connected since this replica became the leader.
 type hostEntry struct {
 	host        fleet.Host
-	conn        *conn                      // nil while disconnected
-	contact     *contact                   // of the latest connection
-	reported    bool                       // a full instance report has arrived on the latest stream
-	leaving     bool                       // the host announced a shutdown on the latest stream
-	left        bool                       // the host has shut down and stopped all its instances
-	fullReports uint64                     // number of full instance reports received
-	connectedAt time.Time                  // when the last of them arrived
-	instances   map[string]*fleet.Instance // keyed by instance ID
-	exited      map[string]time.Time       // when the host stopped reporting each exited instance, by instance ID
-	rejected    []fleet.Instance           // reported instances that failed authorization
-	// snapshot is shared with readers. Set it to nil when the instances or exited map changes.
-	snapshot *instanceSnapshot
+	conn        *conn                // nil while disconnected
+	contact     *contact             // of the latest connection
+	reported    bool                 // a full instance report has arrived on the latest stream
+	leaving     bool                 // the host announced a shutdown on the latest stream
+	left        bool                 // the host has shut down and stopped all its instances
+	fullReports uint64               // number of full instance reports received
+	connectedAt time.Time            // when the last of them arrived
+	exited      map[string]time.Time // when the host stopped reporting each exited instance, by instance ID
+	rejected    []fleet.Instance     // reported instances that failed authorization
+	// These are shared with readers, so a change replaces them.
+	instances []fleet.Instance // sorted by ID, except that tasks follow the others
+	exitedIDs []string         // the sorted keys of exited
+
 	version  uint64        // of the server at the host's last change
 	position *list.Element // in Server.byVersion
 }
@@ -74,7 +76,7 @@ func (s *Server) addConn(h fleet.Host, hello *pb.HostHello, stepDownCount int) *
 	}
 	a := s.hosts[h.Name]
 	if a == nil {
-		a = &hostEntry{instances: map[string]*fleet.Instance{}, exited: map[string]time.Time{}}
+		a = &hostEntry{exited: map[string]time.Time{}}
 		a.position = s.byVersion.PushBack(a)
 		s.hosts[h.Name] = a
 		at, _ := slices.BinarySearchFunc(s.byName, h.Name, func(e *hostEntry, name string) int { return strings.Compare(e.host.Name, name) })
@@ -142,8 +144,7 @@ func (s *Server) updateHost(c *conn, beat *pb.HostHeartbeat, leaving *pb.HostLea
 		s.log.Info("host is shutting down", "name", c.name, "stopped", a.left)
 	}
 	if a.left {
-		clear(a.instances)
-		a.snapshot = nil
+		a.instances = nil
 		c.close("")
 	}
 	s.markChangedLocked(a)
@@ -167,7 +168,6 @@ func (s *Server) applyReport(c *conn, r *pb.HostReport) {
 	now := time.Now()
 	c.contact.lastSeen.Store(&now)
 	c.contact.verifying.Store(false)
-	a.snapshot = nil
 	s.markChangedLocked(a)
 	maps.DeleteFunc(a.exited, func(_ string, at time.Time) bool { return now.Sub(at) > exitRetention })
 	if r.GetFull() {
@@ -175,11 +175,15 @@ func (s *Server) applyReport(c *conn, r *pb.HostReport) {
 		a.reported, a.rejected = true, nil
 		a.fullReports, a.connectedAt = a.fullReports+1, now
 	}
+	a.instances = append(make([]fleet.Instance, 0, len(a.instances)+len(r.GetInstances())), a.instances...)
 	for _, id := range r.GetRemoved() {
-		if in := a.instances[id]; in == nil || !in.Task {
+		i := a.indexOf(id)
+		if i < 0 || !a.instances[i].Task {
 			a.exited[id] = now
 		}
-		delete(a.instances, id)
+		if i >= 0 {
+			a.instances = slices.Delete(a.instances, i, i+1)
+		}
 		a.forgetRejectedInstance(id)
 	}
 	// Apply exits first, to free their slots for successors.
@@ -192,21 +196,45 @@ func (s *Server) applyReport(c *conn, r *pb.HostReport) {
 			if in.State.HasProcess() != exits && s.acceptInstanceLocked(a, in, errs[i]) {
 				delete(a.exited, in.ID)
 				in.ReportedAt, in.Serial = now, a.version
-				a.instances[in.ID] = new(in)
+				a.put(in)
 			}
 		}
 	}
-	c.instanceCount = len(a.instances)
+	c.instanceCount, a.exitedIDs = len(a.instances), slices.Sorted(maps.Keys(a.exited))
+}
+
+// indexOf returns the position of an instance or task, or -1.
+func (e *hostEntry) indexOf(id string) int {
+	for i := range e.instances {
+		if e.instances[i].ID == id {
+			return i
+		}
+	}
+	return -1
+}
+
+func (e *hostEntry) put(in fleet.Instance) {
+	if i := e.indexOf(in.ID); i >= 0 && e.instances[i].Task == in.Task {
+		e.instances[i] = in
+		return
+	} else if i >= 0 {
+		e.instances = slices.Delete(e.instances, i, i+1)
+	}
+	at := sort.Search(len(e.instances), func(i int) bool {
+		other := &e.instances[i]
+		return other.Task && !in.Task || other.Task == in.Task && other.ID > in.ID
+	})
+	e.instances = slices.Insert(e.instances, at, in)
 }
 
 // clearInstances empties a host's instance list before it is replaced, remembering which had exited.
 func (e *hostEntry) clearInstances(now time.Time) {
-	for id, t := range e.instances {
+	for _, t := range e.instances {
 		if !t.State.HasProcess() {
-			e.exited[id] = now
+			e.exited[t.ID] = now
 		}
 	}
-	clear(e.instances)
+	e.instances = nil
 }
 
 func instanceFromProto(r *pb.InstanceReport, h fleet.Host) fleet.Instance {
@@ -273,9 +301,7 @@ func (s *Server) ChangesSince(version uint64) fleet.HostChanges {
 }
 
 func (e *hostEntry) state(now time.Time) fleet.HostState {
-	if e.snapshot == nil {
-		e.snapshot = e.takeSnapshot()
-	}
+	firstTask := sort.Search(len(e.instances), func(i int) bool { return e.instances[i].Task })
 	capacity := e.contact.capacity.Load()
 	st := fleet.HostState{
 		Host: e.host, Connected: e.conn != nil, SinceLastSeen: max(now.Sub(*e.contact.lastSeen.Load()), 0), Reported: e.reported,
@@ -284,8 +310,11 @@ func (e *hostEntry) state(now time.Time) fleet.HostState {
 		NoContainerRuntime: capacity.GetNoContainerRuntime(), Volumes: capacity.GetVolumes(),
 		WrittenVolumes: capacity.GetWrittenVolumes(), VolumeWriters: volumeWriters(capacity),
 		FullReports: e.fullReports, ConnectedAt: e.connectedAt, ClockOffset: time.Duration(e.contact.clockOffset.Load()),
-		Instances: e.snapshot.instances, Tasks: e.snapshot.tasks, RecentlyExited: e.snapshot.exited,
+		Instances: slices.Clip(e.instances[:firstTask]), RecentlyExited: e.exitedIDs,
 		Rejected: slices.Clone(e.rejected),
+	}
+	if firstTask < len(e.instances) {
+		st.Tasks = slices.Clip(e.instances[firstTask:])
 	}
 	if e.conn != nil && e.contact.verifying.Load() {
 		st.SinceLastSeen = 0
@@ -303,32 +332,12 @@ func volumeWriters(capacity *pb.HostCapacity) (out []fleet.VolumeWriter) {
 	return out
 }
 
-func (e *hostEntry) takeSnapshot() *instanceSnapshot {
-	s := &instanceSnapshot{instances: make([]fleet.Instance, 0, len(e.instances)), exited: slices.Sorted(maps.Keys(e.exited))}
-	all := slices.AppendSeq(make([]*fleet.Instance, 0, len(e.instances)), maps.Values(e.instances))
-	slices.SortFunc(all, func(a, b *fleet.Instance) int { return strings.Compare(a.ID, b.ID) })
-	for _, in := range all {
-		if in.Task {
-			s.tasks = append(s.tasks, *in)
-		} else {
-			s.instances = append(s.instances, *in)
-		}
-	}
-	return s
-}
-
 // Changed returns a channel that is closed when a host's state next changes. Values that merely grow
 // with time, such as uptime, do not trigger it.
 func (s *Server) Changed() <-chan struct{} { return s.changed.Wait() }
 
 // CachedLister is a cheaper way to poll a Server's hosts: it caches each host's list of instances.
 type CachedLister struct{ *Server }
-
-// instanceSnapshot caches one host's instances and the IDs of those that recently exited.
-type instanceSnapshot struct {
-	instances, tasks []fleet.Instance
-	exited           []string
-}
 
 // CachedLister returns a host lister for callers that poll often and do not need current uptimes.
 func (s *Server) CachedLister() CachedLister { return CachedLister{s} }
