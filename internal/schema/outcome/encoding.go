@@ -113,42 +113,43 @@ func appendStats(b []byte, s *Stats) []byte {
 
 // Decoder reads untrusted data that the Append functions encoded. After an error, it returns zero values.
 type Decoder struct {
-	rest   []byte
+	data   []byte
+	at     int // an offset, because reslicing would need the garbage collector's write barrier
 	failed bool
 }
 
 // NewDecoder returns a Decoder that reads from b.
-func NewDecoder(b []byte) Decoder { return Decoder{rest: b} }
+func NewDecoder(b []byte) Decoder { return Decoder{data: b} }
 
 // Failed reports whether the data was truncated or invalid.
 func (d *Decoder) Failed() bool { return d.failed }
 
 // More reports whether any data is left.
-func (d *Decoder) More() bool { return len(d.rest) > 0 }
+func (d *Decoder) More() bool { return d.at < len(d.data) }
 
-func (d *Decoder) fail() { d.rest, d.failed = nil, true }
+func (d *Decoder) fail() { d.at, d.failed = len(d.data), true }
 
 // Byte reads one byte.
 func (d *Decoder) Byte() (b byte) {
-	if len(d.rest) == 0 {
+	if !d.More() {
 		d.failed = true
 		return 0
 	}
-	b, d.rest = d.rest[0], d.rest[1:]
+	b, d.at = d.data[d.at], d.at+1
 	return b
 }
 
 // Uint64 reads a varint.
 func (d *Decoder) Uint64() uint64 {
-	if len(d.rest) > 0 && d.rest[0] < 0x80 {
+	if d.More() && d.data[d.at] < 0x80 {
 		return uint64(d.Byte())
 	}
-	n, size := binary.Uvarint(d.rest)
+	n, size := binary.Uvarint(d.data[d.at:])
 	if size <= 0 {
 		d.fail()
 		return 0
 	}
-	d.rest = d.rest[size:]
+	d.at += size
 	return n
 }
 
@@ -161,7 +162,7 @@ func (d *Decoder) Uint16() uint16 { return uint16(min(d.Uint64(), math.MaxUint16
 // Length reads the length of a list of at most limit elements, each of which takes at least one byte.
 func (d *Decoder) Length(limit int) int {
 	n := d.Uint64()
-	if n > uint64(min(limit, len(d.rest))) {
+	if n > uint64(min(limit, len(d.data)-d.at)) {
 		d.fail()
 		return 0
 	}
@@ -170,8 +171,8 @@ func (d *Decoder) Length(limit int) int {
 
 // Bytes reads the result of [AppendText], without copying or checking it.
 func (d *Decoder) Bytes() (b []byte) {
-	n := d.Length(len(d.rest))
-	b, d.rest = d.rest[:n], d.rest[n:]
+	n := d.Length(len(d.data) - d.at)
+	b, d.at = d.data[d.at:d.at+n], d.at+n
 	return b
 }
 
@@ -192,11 +193,11 @@ func isIdentifier(text string) bool {
 }
 
 func (d *Decoder) fixed64() (n uint64) {
-	if len(d.rest) < 8 {
+	if len(d.data)-d.at < 8 {
 		d.fail()
 		return 0
 	}
-	n, d.rest = binary.LittleEndian.Uint64(d.rest), d.rest[8:]
+	n, d.at = binary.LittleEndian.Uint64(d.data[d.at:]), d.at+8
 	return n
 }
 

@@ -1,6 +1,7 @@
 package outcome
 
 import (
+	"hash/maphash"
 	"maps"
 	"slices"
 	"strings"
@@ -40,12 +41,16 @@ type Merger struct {
 	catalog   Catalog
 	discarded *Discards
 
-	instances  map[string]*instanceTotals // recently reported instances, by ID
+	// instances has those that were reported recently, by a hash of their ID. A string key would cost another cache miss
+	// for each row. The seed is secret, so that nobody can choose an ID that collides.
+	instances  map[uint64]*instanceTotals
+	seed       maphash.Seed
 	services   map[string]*serviceTotals
 	identities IdentityTracker
 	tick       int64  // the current second; Flush advances it
 	passID     uint64 // numbers the reports, to detect duplicate rows
 	accepted   uint64
+	loaded     uint64 // keeps the compiler from removing loads
 
 	// Reused buffers.
 	rows     []*instanceTotals
@@ -107,7 +112,7 @@ type instanceTotals struct {
 func NewMerger(catalog Catalog, discarded *Discards) *Merger {
 	return &Merger{
 		catalog: catalog, discarded: discarded, identities: IdentityTracker{},
-		instances: map[string]*instanceTotals{}, services: map[string]*serviceTotals{},
+		instances: map[uint64]*instanceTotals{}, seed: maphash.MakeSeed(), services: map[string]*serviceTotals{},
 	}
 }
 
@@ -132,7 +137,8 @@ func (s *serviceTotals) revision(name string) *revisionTotals {
 
 // lookUp returns an instance's totals, or nil if the instance is unknown.
 func (m *Merger) lookUp(instance string) *instanceTotals {
-	if x := m.instances[instance]; x != nil {
+	key := maphash.String(m.seed, instance)
+	if x := m.instances[key]; x != nil {
 		return x
 	}
 	service, revision, known := m.catalog.Locate(instance)
@@ -143,14 +149,16 @@ func (m *Merger) lookUp(instance string) *instanceTotals {
 	x.revision, x.Instance, x.Samples = x.service.revision(revision), KeyOf(instance), x.samplesBuf[:0]
 	x.service.known++
 	x.revision.known++
-	m.instances[strings.Clone(instance)] = x
+	m.instances[key] = x
 	return x
 }
 
 // Forget makes the Merger locate an instance again. Results that it has merged are kept.
-func (m *Merger) Forget(instance string) {
-	if x := m.instances[instance]; x != nil {
-		delete(m.instances, instance)
+func (m *Merger) Forget(instance string) { m.forget(maphash.String(m.seed, instance)) }
+
+func (m *Merger) forget(key uint64) {
+	if x := m.instances[key]; x != nil {
+		delete(m.instances, key)
 		x.service.known--
 		x.revision.known--
 	}
@@ -193,6 +201,11 @@ func (m *Merger) addRows(stream *Stream, rows []Observation) {
 	m.rows, m.reported = m.rows[:0], m.reported[:0]
 	for i := range rows { // in a loop of their own, the cache misses of these lookups overlap
 		m.rows = append(m.rows, m.lookUp(rows[i].Instance))
+	}
+	for _, x := range m.rows { // likewise, load each cache line of the totals now
+		if x != nil {
+			m.loaded += x.passID + uint64(x.Healthy.OK) + uint64(len(x.Samples)) + uint64(x.stats.requests+x.stats.latency[latencyBuckets/3])
+		}
 	}
 	for i, x := range m.rows { // an instance is compared with the client's totals for its service
 		if reason := m.check(stream, x, &rows[i]); reason != "" {
@@ -435,9 +448,9 @@ func (m *Merger) expire() {
 	if m.identities.Expire(m.tick); m.tick%expiryInterval != 0 {
 		return
 	}
-	for id, x := range m.instances {
+	for key, x := range m.instances {
 		if m.tick-x.tick > expiryInterval {
-			m.Forget(id)
+			m.forget(key)
 		}
 	}
 	maps.DeleteFunc(m.services, func(_ string, s *serviceTotals) bool {

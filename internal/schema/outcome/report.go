@@ -199,7 +199,7 @@ func (r *ServiceReport) decodeElement(kind byte, d *Decoder, service string) int
 	case callsSection:
 		return push(&r.Calls, Calls{authz.ParseCaller(d.Text()), service, d.Uint32(), d.Uint32(), d.Uint32()})
 	}
-	d.rest = nil
+	d.at = len(d.data)
 	return 0
 }
 
