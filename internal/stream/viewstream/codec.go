@@ -23,6 +23,8 @@ func ServerOptions() []grpc.ServerOption {
 		grpc.StaticStreamWindowSize(windowSize), grpc.StaticConnWindowSize(windowSize),
 		// Every connection keeps this buffer, and TLS has one of its own.
 		grpc.ReadBufferSize(2 << 10),
+		// One TLS record. In a round of updates, thousands of connections hold one at once.
+		grpc.WriteBufferSize(16 << 10),
 	}
 }
 

@@ -2,6 +2,7 @@ package viewstream
 
 import (
 	"cmp"
+	"math"
 	"runtime"
 	"slices"
 	"sync"
@@ -19,6 +20,8 @@ const (
 	// deferredRounds is how many intervals a non-urgent change waits for an urgent one to share a message
 	// with. It also limits how long rounds skip a stream that has not acknowledged its last message.
 	deferredRounds = 6
+	// lazyRounds is the same for a change that only adjusts a service that can do without it for a while.
+	lazyRounds, maxLazyWait = 64, 5 * time.Second
 	// stuckAfter is how long a stream must hold up its updates to count as stuck.
 	stuckAfter = time.Second
 )
@@ -28,6 +31,7 @@ type lane uint8
 
 const (
 	idle      lane = iota
+	lazy           // joins a round after lazyRounds intervals
 	deferred       // joins a round after deferredRounds intervals
 	nextRound      // at once, unless an urgent round started less than an interval ago
 	ready          // as soon as a worker is free
@@ -44,18 +48,18 @@ type scheduler struct {
 	// free counts the workers that will take another stream without waiting for a subscriber.
 	free atomic.Int32
 
-	mu              sync.Mutex // no other lock is taken while it is held
-	origin          time.Time  // of the scheduler's clock
-	streams         int
-	deferred, ready fifo[turn]
-	round           []turn
-	lastRound       time.Duration // when it started
-	lastUrgentRound time.Duration // rounds for deferred streams alone do not delay urgent ones
-	timer           *time.Timer
-	timerAt         time.Duration // zero if timer is not running
-	workers         map[*worker]struct{}
-	unresponsive    int           // streams that the last round skipped, and that count as stuck
-	delays          slo.Histogram // how late sends were since the last sample
+	mu                    sync.Mutex // no other lock is taken while it is held
+	origin                time.Time  // of the scheduler's clock
+	streams               int
+	lazy, deferred, ready fifo[turn]
+	round                 []turn
+	lastRound             time.Duration // when it started
+	lastUrgentRound       time.Duration // rounds for deferred streams alone do not delay urgent ones
+	timer                 *time.Timer
+	timerAt               time.Duration // zero if timer is not running
+	workers               map[*worker]struct{}
+	unresponsive          int           // streams that the last round skipped, and that count as stuck
+	delays                slo.Histogram // how late sends were since the last sample
 }
 
 // slot is a stream's state in the scheduler.
@@ -149,6 +153,8 @@ func (s *scheduler) schedule(l lane, subs ...*subscriber) {
 func (s *scheduler) enqueueLocked(sub *subscriber, now time.Duration) {
 	sub.slot.ticket++
 	switch t := (turn{sub, sub.slot.ticket, sub.slot.arrival, now}); sub.slot.lane {
+	case lazy:
+		s.lazy.push(t)
 	case deferred:
 		s.deferred.push(t)
 	case nextRound:
@@ -167,8 +173,13 @@ func (s *scheduler) dispatchLocked(now time.Duration) {
 	at := s.lastUrgentRound + s.intervalLocked()
 	switch {
 	case len(s.round) > 0:
-	case s.deferred.len() > 0:
-		at = max(s.lastRound+s.intervalLocked(), s.deferred.peek().at+deferredRounds*s.intervalLocked())
+	case s.deferred.len()+s.lazy.len() > 0:
+		at = math.MaxInt64
+		for q, wait := range s.waitingLocked {
+			if q.len() > 0 {
+				at = min(at, max(s.lastRound+s.intervalLocked(), q.peek().at+wait))
+			}
+		}
 	default:
 		return
 	}
@@ -182,6 +193,11 @@ func (s *scheduler) dispatchLocked(now time.Duration) {
 	}
 }
 
+// waitingLocked yields the lanes whose streams wait before they join a round, and for how long.
+func (s *scheduler) waitingLocked(yield func(*fifo[turn], time.Duration) bool) {
+	_ = yield(&s.deferred, deferredRounds*s.intervalLocked()) && yield(&s.lazy, min(lazyRounds*s.intervalLocked(), maxLazyWait))
+}
+
 // startRound makes the waiting streams ready.
 func (s *scheduler) startRound() {
 	s.mu.Lock()
@@ -190,8 +206,10 @@ func (s *scheduler) startRound() {
 	if s.lastRound = now; len(s.round) > 0 {
 		s.lastUrgentRound = now
 	}
-	for s.deferred.len() > 0 && (now-s.deferred.peek().at >= maxWait || !s.deferred.peek().valid()) {
-		s.round = append(s.round, s.deferred.pop())
+	for q, wait := range s.waitingLocked {
+		for q.len() > 0 && (now-q.peek().at >= wait || !q.peek().valid()) {
+			s.round = append(s.round, q.pop())
+		}
 	}
 	// Streams that opened together tend to share a connection, and their writes then coalesce.
 	slices.SortFunc(s.round, func(a, b turn) int { return cmp.Compare(a.arrival, b.arrival) })

@@ -12,7 +12,9 @@ import (
 	"google.golang.org/grpc"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/schema/viewdiff"
 	"github.com/fairlead-platform/fairlead/internal/stream/acks"
+	"github.com/fairlead-platform/fairlead/view"
 )
 
 // testInterval is the time between the rounds of a testScheduler.
@@ -61,11 +63,12 @@ func (s *testScheduler) expect(t *testing.T, name string, sub *subscriber, want 
 
 func TestScheduler_Lanes(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		s, subs := newTestScheduler(t, 7)
-		first, second, lazy, promoted, relay, silent, removed := subs[0], subs[1], subs[2], subs[3], subs[4], subs[5], subs[6]
+		s, subs := newTestScheduler(t, 8)
+		first, second, delayed, promoted, relay, silent, removed := subs[0], subs[1], subs[2], subs[3], subs[4], subs[5], subs[6]
 		s.add(relay, 0, true)
+		s.schedule(lazy, subs[7], delayed)
 		s.schedule(nextRound, first)
-		s.schedule(deferred, lazy, promoted, relay, removed)
+		s.schedule(deferred, delayed, promoted, relay, removed)
 		s.remove(removed)
 		time.Sleep(testInterval / 4)
 		s.mu.Lock()
@@ -80,7 +83,8 @@ func TestScheduler_Lanes(t *testing.T) {
 		time.Sleep(time.Minute)
 		s.expect(t, "an urgent change on a quiet server", first, 0)
 		s.expect(t, "a stream with two later urgent changes", second, testInterval)
-		s.expect(t, "a deferred change", lazy, deferredRounds*testInterval)
+		s.expect(t, "a deferred change", delayed, deferredRounds*testInterval)
+		s.expect(t, "a lazy change", subs[7], min(lazyRounds*testInterval, maxLazyWait))
 		s.expect(t, "a deferred change followed by an urgent one", promoted, testInterval)
 		s.expect(t, "a relay", relay, 0)
 		s.expect(t, "a stream that does not acknowledge", silent, (deferredRounds+1)*testInterval)
@@ -156,4 +160,30 @@ func TestHeartbeat_IsSkippedAfterOtherMessagesUnlessChanged(t *testing.T) {
 			t.Errorf("heartbeats at %s, want %s", got, want)
 		}
 	})
+}
+
+func TestLaneFor_OnlySmallAdjustmentsAreLazy(t *testing.T) {
+	sized := func(n int) *view.Service {
+		return &view.Service{Endpoints: slices.Repeat([]view.Endpoint{{Weight: 1}}, n)}
+	}
+	shifted, restricted := sized(20), sized(20)
+	shifted.Shares, restricted.Callers = []view.Share{{Percent: 100}}, []string{"service/web"}
+	for name, c := range map[string]struct {
+		old, next *view.Service
+		kind      viewdiff.ChangeKind
+		want      lane
+	}{
+		"an addition":       {sized(20), sized(21), viewdiff.Adds, lazy},
+		"a withdrawal":      {sized(20), sized(20), viewdiff.Adds | viewdiff.Withdraws, nextRound},
+		"a planned removal": {sized(20), sized(19), viewdiff.Removes, deferred},
+		"a small service":   {sized(2), sized(2), viewdiff.Adds, deferred},
+		"a recovery":        {sized(20), sized(30), viewdiff.Adds, deferred},
+		"a traffic shift":   {sized(20), shifted, viewdiff.Adds, deferred},
+		"a new policy":      {sized(20), restricted, viewdiff.Adds, deferred},
+		"the first view":    {nil, sized(20), viewdiff.Adds, deferred},
+	} {
+		if got := laneFor(c.old, c.next, c.kind); got != c.want {
+			t.Errorf("%s: lane %d, want %d", name, got, c.want)
+		}
+	}
 }

@@ -39,20 +39,16 @@ type output struct {
 }
 
 // queueViewLocked queues a topic's newest view for its subscribers, and schedules their streams.
-func (s *sender) queueViewLocked(t *topic, urgent bool) {
+func (s *sender) queueViewLocked(t *topic, l lane) {
 	subs := s.toSchedule
 	s.queueMu.Lock()
 	for _, h := range t.subscriptions.items {
-		if h.queueLocked(urgent) {
-			subs = append(subs, h.sub)
+		if h.queueLocked(l == nextRound) || l > h.lane {
+			subs, h.lane = append(subs, h.sub), l
 		}
 	}
 	s.queueMu.Unlock()
-	if urgent {
-		s.scheduler.schedule(nextRound, subs...)
-	} else {
-		s.scheduler.schedule(deferred, subs...)
-	}
+	s.scheduler.schedule(l, subs...)
 	clear(subs)
 	s.toSchedule = subs[:0]
 }

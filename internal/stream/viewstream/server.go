@@ -8,6 +8,7 @@ import (
 	"context"
 	"log/slog"
 	"math/rand/v2"
+	"reflect"
 	"slices"
 	"time"
 
@@ -168,8 +169,9 @@ func (s *Server) broadcast(v *view.Service, kind viewdiff.ChangeKind) {
 	s.index.mu.RLock()
 	if t := s.index.topics[v.Name]; t != nil && t.newest != nil && slices.Equal(t.newest.Callers, v.Callers) {
 		defer s.index.mu.RUnlock()
+		l := laneFor(t.newestView(), v, kind)
 		t.setNewestView(v, kind, s.Acks.Now())
-		s.sender.queueViewLocked(t, kind.Urgent())
+		s.sender.queueViewLocked(t, l)
 		return
 	}
 	s.index.mu.RUnlock()
@@ -179,7 +181,25 @@ func (s *Server) broadcast(v *view.Service, kind viewdiff.ChangeKind) {
 	t := s.index.ensureTopicLocked(v.Name)
 	t.setNewestView(v, kind, s.Acks.Now())
 	s.reauthorizeLocked(t)
-	s.sender.queueViewLocked(t, kind.Urgent())
+	s.sender.queueViewLocked(t, laneFor(nil, v, kind))
+}
+
+// minLazyEndpoints is how many endpoints a service must have in rotation for its additions to wait.
+const minLazyEndpoints = 10
+
+// laneFor returns how soon a change must be sent. Most changes in a large region are steps of slow start, and the
+// like. They wait long enough to share a message. old may be nil.
+func laneFor(old, v *view.Service, kind viewdiff.ChangeKind) lane {
+	switch {
+	case kind.Urgent():
+		return nextRound
+	case kind&viewdiff.Removes != 0 || old == nil || old.Epoch != v.Epoch || !reflect.DeepEqual(old.Shares, v.Shares) || !reflect.DeepEqual(old.Attributes, v.Attributes):
+		return deferred
+	}
+	if before := old.InRotation(); before < minLazyEndpoints || (v.InRotation()-before)*10 > before {
+		return deferred
+	}
+	return lazy
 }
 
 // forgetService discards the server's views of a service. Subscribers keep their own copies.
@@ -301,6 +321,11 @@ func (s *Server) HasSubscribers(service string) bool {
 	defer s.index.mu.RUnlock()
 	t := s.index.topics[service]
 	return t != nil && t.subscriptions.len() > 0
+}
+
+// ReadmissionTime returns how long this server's subscribers would need to connect again, under its rate limit.
+func (s *Server) ReadmissionTime() time.Duration {
+	return admission.TimeToAdmit(s.SubscriberCount(), cmp.Or(s.Admission.Params().Share, admission.DefaultMinLimit))
 }
 
 // SubscriberCount returns the number of directly connected subscribers, excluding relays.

@@ -86,6 +86,7 @@ type subscription struct {
 	sub   *subscriber
 	topic *topic
 
+	lane         lane // in which its stream was last scheduled for it
 	queued       bool // waiting in one of the subscriber's send queues
 	urgent       bool // in the urgent queue
 	denied       bool // the subscriber may not call the service, so gets no views
