@@ -30,7 +30,7 @@ var rebuildDrillReasons = map[string]string{
 
 func printRebuildReport(p *printer, r *fairleadv1.RebuildDrillReport) {
 	if r.GetCoverage().GetSeconds() > 0 || r.GetCoverage().GetError() != "" {
-		p.line("Rebuild time: %s (objective: %s)", durationText(r.GetDuration()), shortDuration(r.GetObjective().AsDuration()))
+		p.line("Recovery time: %s (objective: %s)", durationText(r.GetDuration()), shortDuration(r.GetObjective().AsDuration()))
 		printCoverage(p, r.GetCoverage())
 		p.line("Instances compared: %d; differences: %d", r.GetCompared(), r.GetDifferenceCount())
 	}

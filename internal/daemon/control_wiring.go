@@ -161,6 +161,7 @@ func (c *controlRole) wireComponents() {
 		Store: diskReportingStore{c.store, c.rawStore}, Bucket: c.bucket,
 		Publisher: watch, Acks: tracker, Logger: c.p.log.With("component", "discovery"), Metrics: c.p.ops.Registry(),
 		Revocations: c.revoked.List, Federation: &c.federation, Gateways: c.gateways.States, OnDeadlock: c.handleDeadlock,
+		Takeover: func() time.Duration { return leader.ElectionTime + c.views.ReadmissionTime() },
 		Sources: func(l engine.Leader) []source.Source {
 			return []source.Source{
 				host.Source{Hosts: c.hosts.CachedLister()},

@@ -13,7 +13,9 @@ import (
 	"os"
 	"os/signal"
 	"path/filepath"
+	"runtime"
 	"runtime/debug"
+	"runtime/metrics"
 	"strconv"
 	"strings"
 	"sync"
@@ -186,19 +188,45 @@ func setCloseOnExec() error {
 // garbage collection dominates a busy gateway's slowest requests (see bench/RESULTS.md).
 const gcPercent = 400
 
-// controlGCPercent is the default GOGC value of a control plane that runs without a gateway. The
-// leader of a large region has a large heap, and this keeps its resident memory near twice that size.
+// controlGCPercent is the default GOGC value of a control plane that runs without a gateway.
 const controlGCPercent = 100
 
 // agentGCPercent is the default GOGC value of an agent, which runs on every machine and proxies no
 // requests.
 const agentGCPercent = 25
 
-// setGCPercent sets the garbage collector's target, unless GOGC does.
+// A large heap grows by less than its role's percentage: by gcHeadroom bytes, but at least by minGCPercent.
+const (
+	gcHeadroom   = 64 << 20
+	minGCPercent = 100
+)
+
+var (
+	roleGCPercent atomic.Int64
+	followHeap    = sync.OnceFunc(adjustGCPercent)
+)
+
+// setGCPercent sets the garbage collector's target for a small heap, unless GOGC does.
 func setGCPercent(percent int) {
 	if os.Getenv("GOGC") == "" {
+		roleGCPercent.Store(int64(percent))
 		debug.SetGCPercent(percent)
+		followHeap()
 	}
+}
+
+// adjustGCPercent sets the garbage collector's target for the live heap, now and after every collection.
+func adjustGCPercent() {
+	samples := []metrics.Sample{{Name: "/gc/heap/live:bytes"}, {Name: "/gc/gogc:percent"}}
+	metrics.Read(samples)
+	if want := gcPercentFor(int(roleGCPercent.Load()), samples[0].Value.Uint64()); uint64(want) != samples[1].Value.Uint64() {
+		debug.SetGCPercent(want)
+	}
+	runtime.AddCleanup(new(*byte), func(struct{}) { adjustGCPercent() }, struct{}{})
+}
+
+func gcPercentFor(rolePercent int, liveBytes uint64) int {
+	return min(rolePercent, max(minGCPercent, int(100*gcHeadroom/max(liveBytes, 1<<20))))
 }
 
 func releaseStartupMemory() { debug.FreeOSMemory() }

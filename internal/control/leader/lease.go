@@ -25,6 +25,9 @@ const (
 	pollInterval   = 500 * time.Millisecond
 	renewInterval  = time.Second
 	releaseTimeout = time.Second
+
+	// ElectionTime is the longest time from the failure of a leader until a standby campaigns.
+	ElectionTime = leaseDuration + 2*pollInterval
 )
 
 // Store keys of the epoch record and the latest lease renewal. They are separate because every commit

@@ -12,11 +12,12 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/discovery/evidence"
 	"github.com/fairlead-platform/fairlead/internal/discovery/history"
 	"github.com/fairlead-platform/fairlead/internal/discovery/registry"
+	"github.com/fairlead-platform/fairlead/internal/schema/routing"
 	"github.com/fairlead-platform/fairlead/internal/store"
 )
 
 const (
-	// Objective is the time within which a rebuild must finish.
+	// Objective is the time within which a recovery must finish.
 	Objective = 5 * time.Minute
 	// drillTimeout ends a drill that has missed the objective by far.
 	drillTimeout = 3 * Objective
@@ -51,8 +52,9 @@ const (
 type Report struct {
 	Result Result `json:"result"`
 	Reason Reason `json:"reason,omitempty"`
-	// Duration is the time taken to read the store and the bucket and to replay the evidence,
-	// without the drill's pauses.
+	// Duration is the time of a recovery without a standby's copy. Reading the store and the bucket, replaying the
+	// evidence and assembling the views are measured, without the drill's pauses. The expiry of the lease and the
+	// readmission of clients are computed from their limits.
 	Duration        time.Duration      `json:"duration"`
 	Compared        int                `json:"compared"`
 	Skipped         map[SkipReason]int `json:"skipped,omitempty"`
@@ -86,7 +88,7 @@ func (l *Leader) drill(ctx context.Context) Report {
 	start := time.Now()
 	d := drill{live: live, after: max(live.firstTick-1, live.tick-MaxTicks)}
 	err := d.rebuild(ctx, l)
-	report := Report{Duration: time.Since(start) - d.pacer.paused, Coverage: d.gaps.Coverage, Skipped: map[SkipReason]int{}}
+	report := Report{Duration: time.Since(start) - d.pacer.paused + l.Takeover, Coverage: d.gaps.Coverage, Skipped: map[SkipReason]int{}}
 	if err == nil && ctx.Err() == nil {
 		d.compare(l, &report)
 	}
@@ -156,6 +158,11 @@ func (d *drill) rebuild(ctx context.Context, l *Leader) error {
 			}
 		}
 	})
+	for name := range d.live.contracts {
+		d.pacer.pause(ctx)
+		d.rebuilt.SetRoute(routing.Route{Service: name, Splits: []routing.Split{{Percent: 100, Group: name, Allowed: []string{routing.AnyRevision}}}})
+		d.rebuilt.Publish(name, true)
+	}
 	return nil
 }
 

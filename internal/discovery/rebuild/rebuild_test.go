@@ -122,13 +122,14 @@ func TestRecompute_NewClusterIsInconclusive(t *testing.T) {
 type slowStore struct{ store.Store }
 
 func (s slowStore) List(ctx context.Context, q store.Query) ([]store.Document, uint64, error) {
-	time.Sleep(Objective/2 + time.Second)
+	time.Sleep(Objective/4 + time.Second)
 	return s.Store.List(ctx, q)
 }
 
 func TestDrill_FailsIfTooSlow(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		l := newLeader(t, 1, 0, 100, func(tick int64) []evidence.InstanceEvidence { return healthyEvidence(1, tick) })
+		l.Takeover = Objective / 2
 		l.Store, l.FlushEvidence = slowStore{l.Store}, func() { l.Shards.(oneShard).Advance(evidence.Tick{Number: 101}) }
 		if got, err := l.Drill(t.Context()); err != nil || got.Result != Failed || got.Reason != TooSlow || got.Compared != 1 {
 			t.Errorf("Drill = %+v, %v; want %s", got, err, TooSlow)
