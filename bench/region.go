@@ -7,10 +7,13 @@ import (
 	"flag"
 	"fmt"
 	"os"
+	"os/exec"
 	"path/filepath"
+	"regexp"
 	"runtime/debug"
 	"strconv"
 	"strings"
+	"syscall"
 	"time"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
@@ -22,13 +25,13 @@ import (
 const (
 	referenceInstances = 60_000
 	steadyChanges      = 2_500 // per minute
-	smallBurstChanges  = 10_000
 	burstChanges       = 40_000
+	simulatedRelays    = 9
 	deployInterval     = 30 * time.Second
 )
 
-// regionSize selects a region's size. A divisor above 1 reduces its subscribers, and so its outcome rows
-// and view deliveries, for a machine that cannot simulate all of them.
+// regionSize selects a region's size. A divisor above 1 moves subscribers from the real relay to the
+// simulated ones, for a machine that cannot hold all their connections.
 type regionSize struct{ instances, divisor int }
 
 func (s regionSize) String() string {
@@ -38,9 +41,11 @@ func (s regionSize) String() string {
 	return fmt.Sprintf("%d/%d", s.instances, s.divisor)
 }
 
+var regionSteps = flag.String("steps", "", "region: a `pattern` that selects the measurements after steady state")
+
 func sizesFlag(sizes *[]regionSize) {
 	*sizes = []regionSize{{600, 1}, {6000, 1}, {referenceInstances, 1}}
-	help := "region: comma-separated `list` of instance counts (default 600,6000,60000). N/10 has a tenth of the subscribers. The last is compared with the targets"
+	help := "region: comma-separated `list` of instance counts (default 600,6000,60000). N/10 has a tenth of the real clients. The last is compared with the targets"
 	flag.Func("sizes", help, func(list string) error {
 		*sizes = nil
 		for text := range strings.SplitSeq(list, ",") {
@@ -48,8 +53,8 @@ func sizesFlag(sizes *[]regionSize) {
 			var s regionSize
 			s.instances, _ = strconv.Atoi(count)
 			s.divisor, _ = strconv.Atoi(cmp.Or(divisor, "1"))
-			if s.instances < 600 || s.divisor < 1 || s.divisor > 20 {
-				return fmt.Errorf("%q must be a number of at least 600, optionally followed by /2 to /20", text)
+			if s.instances < 600 || s.divisor < 1 || s.divisor > 100 {
+				return fmt.Errorf("%q must be a number of at least 600, optionally followed by /2 to /100", text)
 			}
 			*sizes = append(*sizes, s)
 		}
@@ -59,16 +64,18 @@ func sizesFlag(sizes *[]regionSize) {
 
 // regionResult holds the measurements of one region. A phase that failed leaves its fields unset.
 type regionResult struct {
-	spec                      regionSize
-	size                      regionsim.Size
-	setup                     time.Duration
-	steady, smallBurst, burst regionPhase
-	status, deploy            time.Duration // of a small service; the deploy excludes the time to become ready
-	rowRates                  []regionWindow
-	failover                  time.Duration
-	failoverPeak              int64 // resident KiB of the new leader
-	failure                   error // of the phase that ended the run early
-	violations                map[regionsim.ViolationKind]regionsim.Violation
+	spec                        regionSize
+	size                        regionsim.Size
+	setup                       time.Duration
+	oneRelay, steady            regionPhase
+	closedPorts, greyFailures   regionPhase
+	burst, contended, storeHung regionPhase
+	rates                       []regionPhase
+	status, deploy              time.Duration // of a small service; the deploy excludes the time to become ready
+	failover                    time.Duration
+	failoverPeak                int64 // resident KiB of the new leader
+	failure                     error // of the phase that ended the run early
+	violations                  map[regionsim.ViolationKind]regionsim.Violation
 }
 
 // regionPhase is a period of churn, and the propagation of its changes.
@@ -88,15 +95,17 @@ type regionRun struct {
 }
 
 func benchRegion(ctx context.Context, b *bench) (*section, error) {
-	defer debug.SetGCPercent(debug.SetGCPercent(400)) // the simulator shares the CPUs
+	defer debug.SetGCPercent(debug.SetGCPercent(200)) // the simulator shares the CPUs
 	var results []*regionResult
 	for i, spec := range append([]regionSize{{0, 1}}, b.regionSizes...) {
 		phases := []regionStep{(*regionRun).measureSmallService}
 		if spec.instances > 0 {
 			phases = []regionStep{(*regionRun).measureSteadyState}
 		}
-		if i == len(b.regionSizes) { // only the largest is also overloaded and loses its leader
-			phases = append(phases, (*regionRun).measureFailover, (*regionRun).measureSmallService, (*regionRun).measureRowRates, (*regionRun).measureBursts)
+		for _, step := range overloadSteps { // only the largest is also overloaded and loses its leader
+			if selected, _ := regexp.MatchString(*regionSteps, step.name); selected && i == len(b.regionSizes) {
+				phases = append(phases, step.run)
+			}
 		}
 		result, err := b.runRegion(ctx, spec, phases...)
 		if err != nil {
@@ -113,6 +122,19 @@ func benchRegion(ctx context.Context, b *bench) (*section, error) {
 // regionStep takes one measurement of a running region.
 type regionStep func(*regionRun, context.Context) error
 
+var overloadSteps = []struct {
+	name string
+	run  regionStep
+}{
+	{"failover", (*regionRun).measureFailover},
+	{"small-service", (*regionRun).measureSmallService},
+	{"faults", (*regionRun).measureFaults},
+	{"contention", (*regionRun).measureContention},
+	{"hung-store", (*regionRun).measureHungStore},
+	{"rates", (*regionRun).measureRates},
+	{"burst", (*regionRun).measureBurst}, // last, because it leaves a zone evacuated
+}
+
 // runRegion starts a region of one size and measures it.
 func (b *bench) runRegion(ctx context.Context, spec regionSize, phases ...regionStep) (*regionResult, error) {
 	program, err := b.buildFairlead(ctx)
@@ -125,7 +147,10 @@ func (b *bench) runRegion(ctx context.Context, spec regionSize, phases ...region
 	}
 	defer os.RemoveAll(dir)
 	r := &regionRun{bench: b, result: regionResult{spec: spec, size: regionsim.SizeFor(spec.instances)}, started: time.Now()}
-	r.result.size.Subscribers /= spec.divisor
+	if size := &r.result.size; size.Subscribers > 0 {
+		size.SimulatedRelays, size.ClientsPerRelay = simulatedRelays, (spec.instances-size.Subscribers/spec.divisor)/simulatedRelays
+		size.Subscribers /= spec.divisor
+	}
 	r.logf("starting a region of %s", r.result.size)
 	// The default floor would spread the subscribers' first connections over two minutes.
 	if r.cluster, err = clustertest.Start(ctx, clustertest.Config{Binary: program, Dir: dir, ControlFlags: []string{"--reconnect-floor=6000"}}); err != nil {
@@ -141,7 +166,7 @@ func (b *bench) runRegion(ctx context.Context, spec regionSize, phases ...region
 	defer r.sim.Close()
 	r.result.setup = time.Since(r.started)
 	for i, phase := range phases {
-		limited, cancel := context.WithTimeout(ctx, 8*time.Minute)
+		limited, cancel := context.WithTimeout(ctx, 12*time.Minute)
 		err := phase(r, limited)
 		cancel()
 		if err != nil && (i == 0 || ctx.Err() != nil) {
@@ -181,17 +206,80 @@ func (r *regionRun) measureSteadyState(ctx context.Context) (err error) {
 	if err := sleep(ctx, r.period(45*time.Second)); err != nil { // warm up
 		return err
 	}
+	if r.result.oneRelay, err = r.measureChurn(ctx, "one-relay", steadyChanges, r.period(time.Minute)); err != nil {
+		return err
+	}
+	if err := errors.Join(r.sim.ConnectRelays(ctx, r.cluster), sleep(ctx, 10*time.Second)); err != nil {
+		return err
+	}
 	r.result.steady, err = r.measureChurn(ctx, "steady", steadyChanges, r.period(2*time.Minute))
 	return err
 }
 
-func (r *regionRun) measureBursts(ctx context.Context) (err error) {
-	r.sim.SetRowsPerReport(regionsim.DefaultRowsPerReport)
-	if r.result.smallBurst, err = r.measureChurn(ctx, "small-burst", smallBurstChanges, r.period(time.Minute)); err != nil {
-		return err
+// measureFaults times the withdrawal of instances that fail without exiting, one in each service.
+func (r *regionRun) measureFaults(ctx context.Context) error {
+	for fault, p := range map[regionsim.Fault]*regionPhase{regionsim.ClosedPort: &r.result.closedPorts, regionsim.GreyFailure: &r.result.greyFailures} {
+		r.settle(ctx)
+		_, restart := r.sim.FailOneOfEachService(fault, 20*time.Millisecond)
+		p.Propagation = r.settle(ctx)
+		restart()
+		r.logf("fault %d: %s", fault, formatQuantiles(p.WithdrawalsTo99))
 	}
-	r.result.burst, err = r.measureChurn(ctx, "burst", burstChanges, r.period(time.Minute))
+	return ctx.Err()
+}
+
+// measureContention measures a burst while two other processes use all the CPU time that they can get.
+func (r *regionRun) measureContention(ctx context.Context) (err error) {
+	loops, stop := context.WithCancel(ctx)
+	defer stop()
+	for range 2 {
+		go func() { _ = exec.CommandContext(loops, "sh", "-c", "while :; do :; done").Run() }() // it is killed
+	}
+	r.result.contended, err = r.measureChurn(ctx, "contention", burstChanges, r.period(time.Minute))
 	return err
+}
+
+// measureHungStore measures a burst during which PostgreSQL's processes are stopped.
+func (r *regionRun) measureHungStore(ctx context.Context) (err error) {
+	pids, d := r.cluster.PostgresPIDs(), r.period(time.Minute)
+	signal := func(s syscall.Signal) {
+		for _, pid := range pids {
+			_ = syscall.Kill(pid, s) // it may have exited
+		}
+	}
+	r.settle(ctx)
+	defer signal(syscall.SIGCONT)
+	defer time.AfterFunc(2*time.Second, func() { signal(syscall.SIGSTOP) }).Stop()
+	defer time.AfterFunc(d-time.Second, func() { signal(syscall.SIGCONT) }).Stop()
+	r.result.storeHung, err = r.measureChurn(ctx, "hung-store", burstChanges, d)
+	return err
+}
+
+// measureRates raises the rate of changes until exits take too long to reach the subscribers.
+func (r *regionRun) measureRates(ctx context.Context) error {
+	for _, perSecond := range []int{1500, 3000, 4500, 6000} {
+		p, err := r.measureChurn(ctx, fmt.Sprint("rate-", perSecond), 60*perSecond, r.period(time.Minute))
+		if err != nil {
+			return err
+		}
+		if r.result.rates = append(r.result.rates, p); !p.keptUp() {
+			break
+		}
+	}
+	return nil
+}
+
+// keptUp reports whether 99% of the exits reached 99% of the subscribers within the withdrawal budget.
+func (p regionPhase) keptUp() bool { return p.WithdrawalsTo99.Within(withdrawalBudget) >= 0.99 }
+
+const withdrawalBudget = 5 * time.Second
+
+// measureBurst measures five minutes of a burst, and evacuates a zone after the first.
+func (r *regionRun) measureBurst(ctx context.Context) (err error) {
+	evacuated := make(chan error, 1)
+	time.AfterFunc(r.period(time.Minute), func() { evacuated <- r.sim.EvacuateZone(ctx, r.cluster, regionsim.Zones[0]) })
+	r.result.burst, err = r.measureChurn(ctx, "burst", burstChanges, r.period(5*time.Minute))
+	return errors.Join(err, <-evacuated)
 }
 
 // measureChurn measures a period with the given number of changes per minute.
@@ -265,7 +353,8 @@ func (r *regionRun) measureFailover(ctx context.Context) error {
 	finishProfile := r.profile(ctx, "election", map[string]*clustertest.Process{"leader": successor}, 40*time.Second)
 	start := time.Now()
 	leader.Kill()
-	if r.sim.CrashOneOfEachService() == 0 {
+	crashed, restart := r.sim.FailOneOfEachService(regionsim.Exit, 0)
+	if restart(); crashed == 0 {
 		return errors.New("no instance could be crashed")
 	}
 	if err := r.sim.AwaitPropagated(ctx, false); err != nil {
@@ -281,26 +370,6 @@ func (r *regionRun) measureFailover(ctx context.Context) error {
 	w, err := r.measureWindow(ctx, "failover", r.period(45*time.Second)) // false withdrawals could come late
 	r.result.failoverPeak = w.processes["leader"].peakKiB
 	return err
-}
-
-// measureRowRates raises the rate of outcome rows until the region cannot sustain it.
-func (r *regionRun) measureRowRates(ctx context.Context) error {
-	r.setLoad(steadyChanges)
-	for _, rows := range []int{30, 45, 70, 100, 140, 200, 300} {
-		r.sim.SetRowsPerReport(rows)
-		if err := sleep(ctx, 3*time.Second); err != nil {
-			return err
-		}
-		w, err := r.measureWindow(ctx, fmt.Sprintf("rows-%d", rows), r.period(30*time.Second))
-		if err != nil {
-			return err
-		}
-		w.offeredRows = float64(rows * r.result.size.Subscribers)
-		if r.result.rowRates = append(r.result.rowRates, w); !w.sustained() {
-			break
-		}
-	}
-	return nil
 }
 
 // saveLogs copies the processes' logs to the profile directory, if there is one.

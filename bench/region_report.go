@@ -12,10 +12,10 @@ import (
 func reportRegions(empty *regionResult, sizes []*regionResult) *section {
 	full := sizes[len(sizes)-1]
 	steady := full.steady
-	s := &section{first: true, tables: []table{regionTargets(empty, sizes), regionCosts(sizes), regionActivity(full), regionUnitCosts(steady.regionWindow)}}
+	s := &section{first: true, tables: []table{regionTargets(empty, sizes), regionCosts(sizes), regionActivity(full), regionUnitCosts(full)}}
 	if full.spec.divisor > 1 {
-		s.notes = append(s.notes, fmt.Sprintf("**This run had 1/%d of the subscribers**, because the load generator and the servers did not fit on the machine together. "+
-			"The targets that it meets are not shown for the full load. The last table divides all CPU time by the rows, so it overstates the cost of one more row.", full.spec.divisor))
+		s.notes = append(s.notes, fmt.Sprintf("**The real relay had 1/%d of its clients**, because the load generator and the servers did not fit on the machine together. "+
+			"Simulated relays stood for the others, so the leader had its full load. The relay's figures per client include its fixed costs.", full.spec.divisor))
 	}
 	if full.failure != nil {
 		s.notes = append(s.notes, fmt.Sprintf("**The run ended early**, so later measurements are zero: %v", full.failure))
@@ -32,38 +32,58 @@ func reportRegions(empty *regionResult, sizes []*regionResult) *section {
 		"which was %.2f cores busy in steady state (%.2f of them taken by the hypervisor) and %.2f in the burst. %d deploys finished in those two periods, and %d failed. The new leader's memory peaked at %d MiB after the failover.",
 		full.size, full.setup.Round(time.Second), steady.machineBusy, steady.stolen, full.burst.machineBusy, steady.deploys+full.burst.deploys,
 		steady.failedDeploys+full.burst.failedDeploys, full.failoverPeak>>10),
+		"† The machine was over 85% busy, so the figure includes waiting for the load generator and the other processes.",
 		"Half of the changes are crashes, and half are restarts becoming ready. Memory is the highest resident size in the period; PostgreSQL's counts shared pages once per process. "+
-			"The tick's p99 is the upper bound of a histogram bucket. A row rate is sustained if the relays accept 98% of it, no merged row, tick or stream is lost, and the leader completes 95% of its ticks. "+
+			"The tick's p99 is the upper bound of a histogram bucket. The load is sustained if the relay accepts 98% of the rows, no merged row, tick or stream is lost, and the leader completes 95% of its ticks. "+
 			"[Sizing](../docs/howto/sizing.md) describes the load and what it leaves out.")
 	return s
 }
 
 func regionTargets(empty *regionResult, sizes []*regionResult) table {
 	full := sizes[len(sizes)-1]
-	steady, leader := full.steady, full.steady.processes["leader"]
+	steady, burst := full.steady, full.burst
+	leader, relay, gateway := steady.processes["leader"], steady.processes["relay"], steady.processes["gateway"]
 	t := newTargetTable()
 	t.head[0] = fmt.Sprintf("at %d instances", full.size.Instances)
-	t.addResult("subscribers", fmt.Sprint(full.size.Subscribers), fmt.Sprint(full.size.Subscribers*full.spec.divisor), full.spec.divisor == 1)
-	t.addResult("leader: CPU in steady state", fmt.Sprintf("%.2f cores", leader.cores), "≤ 0.7", leader.cores <= 0.7)
-	t.addResult("leader: memory in steady state", fmt.Sprintf("%.2f GiB", float64(leader.residentKiB)/(1<<20)), "≤ 1.5 GiB", leader.residentKiB <= 3<<19)
-	t.addResult("leader: tick, p99 (mean)", fmt.Sprintf("%s (%s)", formatTick(steady.tickP99), formatMillis(steady.tickMean)), "≤ 250 ms", steady.tickP99 <= 250*time.Millisecond)
-	if i := slices.IndexFunc(sizes, func(r *regionResult) bool { return r.spec == regionSize{full.spec.instances / 10, full.spec.divisor} }); i >= 0 {
-		tenth := sizes[i].steady.processes["leader"]
-		cpu, memory := leader.cores/tenth.cores, float64(leader.residentKiB)/float64(tenth.residentKiB)
-		t.addResult(fmt.Sprintf("leader: CPU, memory relative to %d instances", sizes[i].size.Instances), fmt.Sprintf("%.1f, %.1f times", cpu, memory), "≤ 12 times", max(cpu, memory) <= 12)
+	clients := full.size.Subscribers
+	t.addResult("clients: real; simulated", fmt.Sprintf("%d; %d", clients, full.size.SimulatedRelays*full.size.ClientsPerRelay), fmt.Sprintf("%d; %d", full.size.Instances/10, full.size.Instances*9/10), full.spec.divisor == 1)
+	t.addResult("outcome rows a second, real and simulated", fmt.Sprintf("%.0f", steady.acceptedRows+steady.relayedRows),
+		fmt.Sprint(regionsim.DefaultRowsPerReport*full.size.Instances), steady.sustained() && steady.acceptedRows+steady.relayedRows >= 0.98*float64(regionsim.DefaultRowsPerReport*full.size.Instances))
+	atMost := func(label string, value, limit float64, format string) {
+		t.addResult(label, fmt.Sprintf(format, value), "≤ "+fmt.Sprintf(format, limit), value > 0 && value <= limit)
 	}
-	exits := steady.WithdrawalsTo99
-	t.addResult("process exit to 99% of subscribers, p99 (median; exits)", fmt.Sprintf("%s (%s; %d)", exits.Quantile(0.99), exits.Quantile(0.5), exits.Count),
-		"≤ 1 s", exits.Count > 0 && exits.Quantile(0.99) <= time.Second)
-	for _, burst := range []regionPhase{full.smallBurst, full.burst} {
-		addShare := func(label string, h regionsim.Histogram, limit time.Duration) {
-			label = fmt.Sprintf("burst of %d changes a minute: %s within %.0f s (p99)", burst.changesPerMinute, label, limit.Seconds())
-			t.addResult(label, fmt.Sprintf("%.2f%% (%s)", 100*h.Within(limit), h.Quantile(0.99)), "≥ 99%", h.Within(limit) >= 0.99)
+	const cores, mib = "%.3f cores", "%.0f MiB"
+	atMost("leader: CPU in steady state", leader.cores, 0.25, cores)
+	atMost("leader: CPU with one relay's load", full.oneRelay.processes["leader"].cores, 0.12, cores)
+	atMost("leader: CPU in the burst", burst.processes["leader"].cores, 0.4, cores)
+	atMost("leader: memory in steady state", float64(leader.residentKiB>>10), 300, mib)
+	atMost("relay: CPU per 1,000 clients", relay.cores*1000/float64(clients), 0.06, cores)
+	atMost("relay: memory per 1,000 clients", float64(relay.residentKiB>>10)*1000/float64(clients), 50, mib)
+	atMost("gateway without requests: CPU", gateway.cores, 0.02, cores)
+	atMost("gateway without requests: memory", float64(gateway.residentKiB>>10), 200, mib)
+	addExits := func(name string, p regionPhase, limit time.Duration) {
+		h := p.WithdrawalsTo99
+		t.addResult("exit to 99% of clients, "+name, formatQuantiles(h)+p.busyMark(), fmt.Sprint("p99 ≤ ", limit), h.Count > 0 && h.Quantile(0.99) <= limit)
+	}
+	addExits("steady state", steady, 150*time.Millisecond)
+	addExits("burst with an evacuation", burst, time.Second)
+	t.addRow("closed port to 99% of clients, found by probers", formatQuantiles(full.closedPorts.WithdrawalsTo99)+steady.busyMark(), "", "")
+	t.addRow("half of the requests failing, to 99% of clients", formatQuantiles(full.greyFailures.WithdrawalsTo99)+steady.busyMark(), "", "")
+	addShare := func(label string, p regionPhase, h regionsim.Histogram, limit time.Duration, want float64) {
+		t.addResult(fmt.Sprintf("%s within %s (p99)", label, limit), fmt.Sprintf("%.2f%% (%s)%s", 100*h.Within(limit), h.Quantile(0.99), p.busyMark()),
+			fmt.Sprintf("≥ %g%%", want), 100*h.Within(limit) >= want)
+	}
+	addShare("burst: additions", burst, burst.Additions, 30*time.Second, 99)
+	addShare("burst beside two busy loops: withdrawals", full.contended, full.contended.Withdrawals, withdrawalBudget, 99.9)
+	addShare("burst with the store hung: withdrawals", full.storeHung, full.storeHung.Withdrawals, withdrawalBudget, 99.9)
+	var highest regionPhase
+	for _, p := range append([]regionPhase{burst}, full.rates...) {
+		if p.keptUp() && p.changes > highest.changes {
+			highest = p
 		}
-		addShare("withdrawals", burst.Withdrawals, 5*time.Second)
-		addShare("additions", burst.Additions, 30*time.Second)
 	}
-	t.addResult("leader killed, until all subscribers have fresh views", fmt.Sprintf("%.1f s", full.failover.Seconds()), "≤ 30 s", full.failover > 0 && full.failover <= 30*time.Second)
+	t.addResult("highest rate of changes with p99 under 5 s", fmt.Sprintf("%.0f a second%s", highest.changes, highest.busyMark()), "≥ 3000", highest.changes >= 3000)
+	atMost("leader killed, until all clients have fresh views", full.failover.Seconds(), 8, "%.1f s")
 	falseWithdrawals, others := full.violations[regionsim.FalseWithdrawal].Count, 0
 	for _, v := range full.violations {
 		others += v.Count
@@ -74,15 +94,11 @@ func regionTargets(empty *regionResult, sizes []*regionResult) table {
 	}
 	addRatio("status of a small service, median", full.status, empty.status)
 	addRatio("its deploy beyond readiness, median", full.deploy, empty.deploy)
-	t.addResult("outcome rows accepted a second, of ten results each", fmt.Sprintf("%.0f", steady.acceptedRows), fmt.Sprintf("%.0f", steady.offeredRows*float64(full.spec.divisor)), steady.sustained() && full.spec.divisor == 1)
-	highest := "none"
-	for _, w := range append([]regionWindow{steady.regionWindow}, full.rowRates...) {
-		if w.sustained() {
-			highest = fmt.Sprintf("%.0f a second", w.acceptedRows)
-		}
-	}
-	t.addRow("highest sustained row rate", highest, "", "")
 	return t
+}
+
+func formatQuantiles(h regionsim.Histogram) string {
+	return fmt.Sprintf("p99 %s, median %s (of %d)", h.Quantile(0.99), h.Quantile(0.5), h.Count)
 }
 
 func formatTick(bound time.Duration) string {
@@ -110,29 +126,43 @@ func regionCosts(sizes []*regionResult) table {
 }
 
 func regionActivity(full *regionResult) table {
-	t := table{head: []string{"per second", "rows offered", "accepted", "merged", "probe results", "changes", "view deliveries", "evidence KiB", "leader cores", "machine cores", "tick mean", "tick p99", "sustained"}}
-	add := func(name string, w regionWindow) {
+	t := table{head: []string{
+		"per second", "clients' rows", "merged rows", "probe results", "changes", "view deliveries", "evidence KiB",
+		"leader cores", "relay cores", "machine cores", "tick mean", "tick p99", "exits p99", "sustained",
+	}}
+	add := func(name string, p regionPhase) {
 		row := []string{name}
-		for _, v := range []float64{w.offeredRows, w.acceptedRows, w.mergedRows, w.probes, w.changes, w.deliveries, w.evidenceBytes / 1024} {
+		for _, v := range []float64{p.acceptedRows + p.relayedRows, p.mergedRows, p.probes, p.changes, p.deliveries, p.evidenceBytes / 1024} {
 			row = append(row, fmt.Sprintf("%.0f", v))
 		}
-		t.addRow(append(row, fmt.Sprintf("%.2f", w.processes["leader"].cores), fmt.Sprintf("%.2f", w.machineBusy), formatMillis(w.tickMean), formatTick(w.tickP99), formatMet(w.sustained()))...)
+		for _, v := range []float64{p.processes["leader"].cores, p.processes["relay"].cores, p.machineBusy} {
+			row = append(row, fmt.Sprintf("%.2f", v))
+		}
+		t.addRow(append(row, formatMillis(p.tickMean), formatTick(p.tickP99), p.WithdrawalsTo99.Quantile(0.99).String()+p.busyMark(), formatMet(p.sustained()))...)
 	}
-	add("steady", full.steady.regionWindow)
-	add("small burst", full.smallBurst.regionWindow)
-	add("burst", full.burst.regionWindow)
-	for _, w := range full.rowRates {
-		add("more rows", w)
+	add("one relay", full.oneRelay)
+	add("steady", full.steady)
+	add("burst", full.burst)
+	add("two busy loops", full.contended)
+	add("store hung", full.storeHung)
+	for _, p := range full.rates {
+		add("higher rate", p)
 	}
 	return t
 }
 
-// regionUnitCosts divides each role's whole CPU time by its main unit of work.
-func regionUnitCosts(w regionWindow) table {
-	t := table{head: []string{"all CPU time in steady state", "divided by", "µs"}}
-	relays := w.processes["relay 1"].cores + w.processes["relay 2"].cores
-	t.addRow("leader", "merged rows", fmt.Sprintf("%.1f", 1e6*w.processes["leader"].cores/w.mergedRows))
-	t.addRow("relays", "accepted rows", fmt.Sprintf("%.1f", 1e6*relays/w.acceptedRows))
-	t.addRow("load generator", "sent rows", fmt.Sprintf("%.1f", 1e6*w.processes["load generator"].cores/w.sentRows))
+// regionUnitCosts derives the CPU time of each unit of work, mostly from the difference between two phases.
+func regionUnitCosts(full *regionResult) table {
+	t := table{head: []string{"CPU time per unit of work", "µs"}}
+	add := func(label string, cores, perSecond float64) {
+		t.addRow(label, fmt.Sprintf("%.2f", 1e6*cores/perSecond))
+	}
+	one, steady, burst := full.oneRelay, full.steady, full.burst
+	leader := func(p regionPhase) float64 { return p.processes["leader"].cores }
+	add("leader: an instance for one second, with one relay's load and all else included", leader(one), float64(full.size.Instances))
+	add("leader: one more outcome row of a client", leader(steady)-leader(one), steady.relayedRows)
+	add("leader: one more change", leader(burst)-leader(steady), burst.changes-steady.changes)
+	add("relay: a client for one second", steady.processes["relay"].cores, float64(full.size.Subscribers))
+	add("load generator: a client for one second, with hosts and probers included", steady.processes["load generator"].cores, float64(full.size.Subscribers))
 	return t
 }

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"math"
 	"os"
+	"runtime"
 	"runtime/pprof"
 	"strconv"
 	"strings"
@@ -17,7 +18,7 @@ import (
 )
 
 // regionProcesses names the measured processes. PostgreSQL's are added together.
-var regionProcesses = []string{"leader", "standby", "relay 1", "relay 2", "gateway", "PostgreSQL", "load generator"}
+var regionProcesses = []string{"leader", "standby", "relay", "gateway", "PostgreSQL", "load generator"}
 
 // regionWindow is the cost and activity of a region during one period. Rates are per second.
 type regionWindow struct {
@@ -27,10 +28,11 @@ type regionWindow struct {
 	tickP99, tickMean time.Duration
 	tickRate          float64 // 1 if the leader keeps up
 
-	offeredRows, sentRows, acceptedRows, mergedRows float64
-	lostRows, lostTicks, disconnects                float64 // totals
-	deliveries, probes, changes, evidenceBytes      float64
-	deploys, failedDeploys                          uint64 // totals
+	offeredRows, sentRows, acceptedRows        float64 // of the real relay
+	relayedRows, mergedRows                    float64 // that the simulated relays stand for; that reach the leader
+	lostRows, lostTicks, disconnects           float64 // totals
+	deliveries, probes, changes, evidenceBytes float64
+	deploys, failedDeploys                     uint64 // totals
 }
 
 type processCost struct {
@@ -42,6 +44,14 @@ type processCost struct {
 // sustained reports whether the region accepted 98% of the offered rows, and completed 95% of its ticks.
 func (w regionWindow) sustained() bool {
 	return w.acceptedRows >= 0.98*w.offeredRows && w.lostRows+w.lostTicks+w.disconnects == 0 && w.tickRate >= 0.95
+}
+
+// busyMark flags a latency that was measured while the machine was over 85% busy.
+func (w regionWindow) busyMark() string {
+	if w.machineBusy > 0.85*float64(runtime.NumCPU()) {
+		return " †"
+	}
+	return ""
 }
 
 // regionSample is a reading of a region's cumulative counters.
@@ -69,7 +79,7 @@ func (r *regionRun) sample(ctx context.Context, roles map[string]*clustertest.Pr
 	if s.cpu, err = readProcessTable(); err != nil {
 		return s, err
 	}
-	for _, name := range []string{"relay 1", "relay 2", "leader"} {
+	for _, name := range []string{"relay", "leader"} {
 		if s.metrics[name], err = roles[name].Metrics(ctx); err != nil {
 			return s, err
 		}
@@ -84,7 +94,7 @@ func (r *regionRun) measureWindow(ctx context.Context, name string, d time.Durat
 	if err != nil {
 		return w, err
 	}
-	roles := map[string]*clustertest.Process{"leader": leader, "standby": c.Controls[0], "relay 1": c.Relays[0], "relay 2": c.Relays[1], "gateway": c.Gateway}
+	roles := map[string]*clustertest.Process{"leader": leader, "standby": c.Controls[0], "relay": c.Relays[0], "gateway": c.Gateway}
 	if leader == c.Controls[0] {
 		roles["standby"] = c.Controls[1]
 	}
@@ -134,9 +144,13 @@ func totalMemoryKiB(pids []int, field string) (sum int64) {
 	return sum
 }
 
+const shedRows = `fairlead_discovery_discarded_evidence_total{reason="overloaded"}`
+
 func compareSamples(before, after regionSample) regionWindow {
 	elapsed := after.cpu.at.Sub(before.cpu.at).Seconds()
-	increase := func(process, name string) float64 { return after.metric(process, name) - before.metric(process, name) }
+	increase := func(process, name string) float64 {
+		return max(after.metric(process, name)-before.metric(process, name), 0)
+	} // a new term resets them
 	a, b := after.sim, before.sim
 	ticks := increase("leader", "fairlead_discovery_tick_seconds_count")
 	return regionWindow{
@@ -147,9 +161,10 @@ func compareSamples(before, after regionSample) regionWindow {
 		stolen:        (after.cpu.stolenCPU - before.cpu.stolenCPU).Seconds() / elapsed,
 		tickP99:       histogramQuantile(before.metrics["leader"], after.metrics["leader"], "fairlead_discovery_tick_seconds", 0.99),
 		sentRows:      float64(a.Rows-b.Rows) / elapsed,
+		relayedRows:   float64(a.RelayedRows-b.RelayedRows) / elapsed,
 		acceptedRows:  increase("relay", "fairlead_relay_outcome_rows_total") / elapsed,
 		mergedRows:    increase("leader", "fairlead_discovery_outcome_rows_total") / elapsed,
-		lostRows:      increase("relay", "fairlead_relay_outcome_rows_dropped_total"),
+		lostRows:      increase("relay", "fairlead_relay_outcome_rows_dropped_total") + after.metrics["leader"][shedRows] - before.metrics["leader"][shedRows],
 		lostTicks:     increase("leader", "fairlead_discovery_dropped_ticks_total"),
 		evidenceBytes: increase("leader", "fairlead_discovery_archived_evidence_bytes_total") / elapsed,
 		disconnects:   float64(a.Disconnects - b.Disconnects),
@@ -184,7 +199,7 @@ func (r *regionRun) profile(ctx context.Context, phase string, roles map[string]
 	var own bytes.Buffer
 	_ = pprof.StartCPUProfile(&own) // no other profile is in progress
 	var fetching sync.WaitGroup
-	for _, role := range []string{"leader", "relay 1", "gateway"} {
+	for _, role := range []string{"leader", "standby", "relay", "gateway"} {
 		if roles[role] == nil {
 			continue
 		}
@@ -196,7 +211,7 @@ func (r *regionRun) profile(ctx context.Context, phase string, roles map[string]
 				if err != nil {
 					r.logf("%v", err)
 				}
-				r.saveFile(phase+"-"+strings.Fields(role)[0]+"-"+file[0], content)
+				r.saveFile(phase+"-"+role+"-"+file[0], content)
 			}
 		})
 	}

@@ -57,8 +57,9 @@ type instance struct {
 
 	// listening is true from the end of startup until the exit.
 	listening atomic.Bool
-	// isolated is set once the instance's zone has been lost, which justifies any later withdrawal.
+	// isolated is set once the instance has a fault or its zone was lost or evacuated, which justifies any later withdrawal.
 	isolated atomic.Bool
+	fault    atomic.Int32 // a Fault, which only a restart ends
 }
 
 // run keeps the host connected to the leader and the gateways until ctx is done.
@@ -174,7 +175,7 @@ func (h *host) startLocked(a *pb.AssignCommand, address string, restarts int32) 
 	h.afterLocked(inst, StartupTime, func() {
 		inst.liveSince = time.Now()
 		inst.listening.Store(true)
-		if restarts > 0 {
+		if restarts > 0 && !h.region.isEvacuated(h.zone) {
 			inst.service.track(inst, addition)
 		}
 		h.setStateLocked(inst, fleet.InstanceLive)
@@ -230,15 +231,20 @@ func (h *host) exitLocked(inst *instance) {
 	}
 }
 
-// crash makes inst exit and restarts it. It does nothing, and returns false, unless inst has been live
-// for minAge and its zone is reachable.
-func (h *host) crash(inst *instance, minAge time.Duration) bool {
+// fail gives inst a fault. It does nothing, and returns false, unless inst has been live for minAge and its
+// zone is reachable.
+func (h *host) fail(inst *instance, fault Fault, minAge time.Duration) bool {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	if inst.state != fleet.InstanceLive || h.slots[inst.assignment.GetSlot()] != inst || time.Since(inst.liveSince) < minAge || h.region.zoneIsLost(h.zone) {
 		return false
 	}
 	inst.service.track(inst, withdrawal)
+	if fault != Exit {
+		inst.isolated.Store(true)
+		inst.fault.Store(int32(fault))
+		return true
+	}
 	h.exitLocked(inst)
 	h.setStateLocked(inst, fleet.InstanceExited)
 	h.afterLocked(inst, restartDelay, func() { h.startLocked(inst.assignment, inst.address, inst.restarts+1) })

@@ -41,7 +41,7 @@ func (r *Region) churn() {
 		due += now.Sub(last).Minutes() * float64(r.churnPerMinute.Load()) / 2
 		for last = now; due >= 1; due-- {
 			for range 10 {
-				if r.crashOne(r.serviceList[sort.SearchInts(totals, 1+rand.N(total))], minCrashAge) {
+				if r.failOne(r.serviceList[sort.SearchInts(totals, 1+rand.N(total))], Exit, minCrashAge) != nil {
 					break
 				}
 			}
@@ -49,17 +49,26 @@ func (r *Region) churn() {
 	}
 }
 
-// crashOne tries to crash a random instance of s that is in rotation. It spares a service that has lost
-// half its instances, so that an empty view is never correct.
-func (r *Region) crashOne(s *service, minAge time.Duration) bool {
+// Fault is a way in which an instance fails.
+type Fault int32
+
+const (
+	Exit        Fault = iota // its host reports that, and restarts it
+	ClosedPort               // it gets no requests, so only probers find out
+	GreyFailure              // half of its requests fail, while it passes probes
+)
+
+// failOne tries to give a fault to a random instance of s that is in rotation, and returns it or nil. It spares a
+// service that has lost half its instances, so that an empty view is never correct.
+func (r *Region) failOne(s *service, fault Fault, minAge time.Duration) *instance {
 	v := s.newestView()
 	if v == nil || len(v.Endpoints) == 0 {
-		return false
+		return nil
 	}
 	e := v.Endpoints[rand.N(len(v.Endpoints))]
 	inst := r.instance(e.ID)
-	if inst == nil || e.Weight == 0 {
-		return false
+	if inst == nil || e.Weight == 0 || fault != Exit && r.isIdle(e.ID) != (fault == ClosedPort) {
+		return nil
 	}
 	survivors, enough := 0, min(max(2, s.size/2), 20)
 	for i := 0; i < len(v.Endpoints) && survivors < enough; i++ {
@@ -67,25 +76,36 @@ func (r *Region) crashOne(s *service, minAge time.Duration) bool {
 			survivors++
 		}
 	}
-	return survivors == enough && inst.host.crash(inst, minAge)
+	if survivors < enough || !inst.host.fail(inst, fault, minAge) {
+		return nil
+	}
+	return inst
 }
 
 func (inst *instance) serves() bool {
 	return inst.listening.Load() && !inst.host.region.zoneIsLost(inst.host.zone)
 }
 
-// CrashOneOfEachService crashes one instance of each service that can spare one, and returns their
-// number.
-func (r *Region) CrashOneOfEachService() (crashed int) {
+// FailOneOfEachService gives a fault to one instance of each service that can spare one, and returns their number.
+// restart ends the faults other than exits, and must be called once.
+func (r *Region) FailOneOfEachService(fault Fault, interval time.Duration) (n int, restart func()) {
+	var failed []*instance
+	r.numFaulty.Add(1)
 	for _, s := range r.serviceList {
 		for range 100 {
-			if r.crashOne(s, 0) {
-				crashed++
+			if inst := r.failOne(s, fault, 0); inst != nil {
+				failed = append(failed, inst)
 				break
 			}
 		}
+		time.Sleep(interval)
 	}
-	return crashed
+	return len(failed), func() {
+		for _, inst := range failed {
+			inst.host.fail(inst, Exit, 0)
+		}
+		r.numFaulty.Add(-1)
+	}
 }
 
 func (r *Region) redeploy() {

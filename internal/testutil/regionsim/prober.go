@@ -11,8 +11,6 @@ import (
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/base/identity"
 	"github.com/fairlead-platform/fairlead/internal/base/notify"
-	"google.golang.org/protobuf/encoding/protowire"
-	"google.golang.org/protobuf/proto"
 )
 
 // prober simulates a prober. It follows the assigned intervals, and looks up each target's state
@@ -35,7 +33,7 @@ func (p *prober) session(ctx context.Context, conn *grpc.ClientConn, idle *time.
 	}
 	_ = stream.Send(&pb.ProbeRequest{Message: &pb.ProbeRequest_Hello{Hello: &pb.ProberHello{Name: p.name, Zone: p.zone, Library: library}}}) // Recv returns the error
 	out := newOutbox[pb.ProbeRequest]()
-	go out.run(ctx, stream.Send, &pb.ProbeRequest{Message: &pb.ProbeRequest_Heartbeat{Heartbeat: &pb.ProberHeartbeat{}}})
+	go out.run(ctx, stream.Send, nil)
 	s := &probeSchedule{region: p.region, index: map[uint32]int{}, wake: make(chan struct{}, 1)}
 	go s.run(ctx, out)
 	for {
@@ -65,6 +63,7 @@ type probeTarget struct {
 	instance *instance // nil if it no longer exists
 	interval time.Duration
 	next     time.Duration // since Region.started
+	passing  bool
 }
 
 func (s *probeSchedule) update(m *pb.ProbeResponse) {
@@ -87,7 +86,7 @@ func (s *probeSchedule) update(m *pb.ProbeResponse) {
 	for _, t := range a.GetTargets() {
 		interval := max(t.GetInterval().AsDuration(), 10*time.Millisecond)
 		// Like a real prober, probe in ten batches per interval.
-		target := probeTarget{t.GetInstance(), s.region.instance(t.GetId()), interval, (now + rand.N(interval)).Truncate(interval / 10)}
+		target := probeTarget{t.GetInstance(), s.region.instance(t.GetId()), interval, (now + rand.N(interval)).Truncate(interval / 10), false}
 		if i, ok := s.index[target.number]; ok {
 			s.targets[i] = target
 		} else {
@@ -96,45 +95,39 @@ func (s *probeSchedule) update(m *pb.ProbeResponse) {
 	}
 	for _, number := range m.GetNow().GetInstances() {
 		if i, ok := s.index[number]; ok {
-			s.targets[i].next = now
+			s.targets[i].next, s.targets[i].passing = now, false
 		}
 	}
 }
 
+// routineInterval is the shortest probe interval at which a real prober delays a repeated success until its next
+// heartbeat.
+const routineInterval = 5 * time.Second
+
 func (s *probeSchedule) run(ctx context.Context, out *outbox[pb.ProbeRequest]) {
-	timer := time.NewTimer(time.Second)
+	timer, heartbeat := time.NewTimer(time.Second), time.Tick(time.Second)
 	defer timer.Stop()
-	for sequence := uint64(1); ; {
+	for batch := (&pb.ProbeBatch{Sequence: 1}); ; {
+		due := false
 		select {
 		case <-ctx.Done():
 			return
 		case <-s.wake:
 		case <-timer.C:
+		case <-heartbeat:
+			due = true
 		}
-		samples, n, wait := s.probeDue()
-		timer.Reset(wait)
-		if n > 0 {
-			batch := &pb.ProbeBatch{Sequence: sequence}
-			batch.ProtoReflect().SetUnknown(samples) // sent as they are
+		if timer.Reset(s.probeDue(batch)); due || len(batch.Samples) > 0 {
+			s.region.counters.probes.Add(uint64(len(batch.Samples) + len(batch.Passed)))
 			out.add(&pb.ProbeRequest{Message: &pb.ProbeRequest_Batch{Batch: batch}})
-			s.region.counters.probes.Add(uint64(n))
-			sequence++
+			batch = &pb.ProbeBatch{Sequence: batch.GetSequence() + 1}
 		}
 	}
 }
 
-// encodedResults holds a ProbeSample without its instance for each result.
-var encodedResults = func() (all [pb.ProbeResult_PROBE_RESULT_REFUSED + 1][]byte) {
-	for i := range all {
-		all[i], _ = proto.Marshal(&pb.ProbeSample{Result: pb.ProbeResult(i), DurationMs: 1, Bytes: 364})
-	}
-	return all
-}()
-
-// probeDue encodes the results of the n probes that are due as the samples field of a batch. It also
-// returns the time until the next probe.
-func (s *probeSchedule) probeDue() (samples []byte, n int, wait time.Duration) {
-	const samplesField, instanceField = 2, 1
+// probeDue adds the results of the probes that are due to batch, and returns the time until the next probe.
+func (s *probeSchedule) probeDue(batch *pb.ProbeBatch) (wait time.Duration) {
+	const probeBytes = 364
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	now, wait := time.Since(s.region.started), time.Second
@@ -143,18 +136,20 @@ func (s *probeSchedule) probeDue() (samples []byte, n int, wait time.Duration) {
 		if t.next <= now {
 			result := pb.ProbeResult_PROBE_RESULT_GOOD
 			switch {
-			case t.instance == nil || !t.instance.listening.Load():
+			case t.instance == nil || !t.instance.listening.Load() || Fault(t.instance.fault.Load()) == ClosedPort:
 				result = pb.ProbeResult_PROBE_RESULT_REFUSED
 			case s.region.anyZoneLost.Load() && !t.instance.serves():
 				result = pb.ProbeResult_PROBE_RESULT_TIMED_OUT
 			}
-			size := protowire.SizeTag(instanceField) + protowire.SizeVarint(uint64(t.number)) + len(encodedResults[result])
-			samples = protowire.AppendVarint(protowire.AppendTag(samples, samplesField, protowire.BytesType), uint64(size))
-			samples = protowire.AppendVarint(protowire.AppendTag(samples, instanceField, protowire.VarintType), uint64(t.number))
-			samples, n = append(samples, encodedResults[result]...), n+1
-			t.next = (now + t.interval).Truncate(t.interval / 10)
+			good := result == pb.ProbeResult_PROBE_RESULT_GOOD
+			if good && t.passing && t.interval >= routineInterval {
+				batch.Passed, batch.PassedBytes = append(batch.Passed, t.number), batch.GetPassedBytes()+probeBytes
+			} else {
+				batch.Samples = append(batch.Samples, &pb.ProbeSample{Instance: t.number, Result: result, DurationMs: 1, Bytes: probeBytes})
+			}
+			t.passing, t.next = good, (now + t.interval).Truncate(t.interval/10)
 		}
 		wait = min(wait, t.next-now)
 	}
-	return samples, n, wait
+	return wait
 }

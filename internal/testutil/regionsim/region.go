@@ -23,12 +23,13 @@ import (
 	"github.com/fairlead-platform/fairlead/api/fairlead/v1/fairleadv1connect"
 	"github.com/fairlead-platform/fairlead/internal/base/credential"
 	"github.com/fairlead-platform/fairlead/internal/base/identity"
+	"github.com/fairlead-platform/fairlead/internal/base/retry"
 	"github.com/fairlead-platform/fairlead/internal/testutil/clustertest"
 )
 
 const (
 	library = "regionsim"
-	// DefaultRowsPerReport gives the reference region 120,000 rows and 1.2 million results a second.
+	// DefaultRowsPerReport gives the reference region 120,000 rows a second from each relay.
 	DefaultRowsPerReport = 20
 	// setupConcurrency limits the joins and deploys that Start has in progress.
 	setupConcurrency = 32
@@ -59,13 +60,15 @@ type Region struct {
 	cancel   context.CancelFunc
 	running  sync.WaitGroup
 
-	serviceList []*service // largest first
-	services    map[string]*service
-	subscribers []*subscriber
-	zones       map[string]*zone
-	instances   sync.Map    // *instance by ID
-	anyZoneLost atomic.Bool // at some time; lets most runs skip the lookup
-	codec       sharingCodec
+	serviceList   []*service // largest first
+	services      map[string]*service
+	subscribers   []*subscriber
+	zones         map[string]*zone
+	instances     sync.Map    // *instance by ID
+	anyZoneLost   atomic.Bool // at some time; lets most runs skip the lookup
+	codec         sharingCodec
+	evacuatedZone atomic.Pointer[string]
+	numFaulty     atomic.Int32 // calls to FailOneOfEachService that are in effect
 
 	rowsPerReport  atomic.Int64
 	churnPerMinute atomic.Int64
@@ -144,13 +147,27 @@ func (r *Region) plan(cluster *clustertest.Cluster) {
 		for j := range cluster.Relays {
 			sub.relays = append(sub.relays, cluster.Relays[(i+j)%len(cluster.Relays)].Addr)
 		}
-		for _, n := range random.Perm(len(r.serviceList))[:min(servicesPerSubscriber, len(r.serviceList))] {
-			s := r.serviceList[n]
+		if r.cfg.Size.SimulatedRelays > 0 {
+			sub.relays = []string{cluster.Relays[0].Addr}
+		}
+		for _, s := range r.chooseServices(random) {
 			x := &subscription{service: s, number: len(s.subscriptions)}
 			s.subscriptions, sub.subscriptions = append(s.subscriptions, x), append(sub.subscriptions, x)
 		}
 		r.subscribers = append(r.subscribers, sub)
 	}
+}
+
+// chooseServices returns the services that one subscriber calls. A service's popularity is proportional to the square
+// root of its size, so that large services have both more callers and more instances for each caller.
+func (r *Region) chooseServices(random *rand.Rand) (chosen []*service) {
+	for len(chosen) < min(servicesPerSubscriber, len(r.serviceList)) {
+		s, x := r.serviceList[random.IntN(len(r.serviceList))], random.Float64()
+		if x*x*float64(r.serviceList[0].size) < float64(s.size) && !slices.Contains(chosen, s) {
+			chosen = append(chosen, s)
+		}
+	}
+	return chosen
 }
 
 // forEach calls f with each number below n, a few at a time, and returns the first error.
@@ -163,26 +180,40 @@ func forEach(ctx context.Context, n int, f func(context.Context, int) error) err
 	return g.Wait()
 }
 
+func (r *Region) join(ctx context.Context, cluster *clustertest.Cluster, role identity.Role, name string) (*identity.Keystore, error) {
+	token, err := fairleadv1connect.NewAdminAPIServiceClient(cluster.API()).CreateToken(ctx, &pb.CreateTokenRequest{Role: string(role), Name: name})
+	if err != nil {
+		return nil, fmt.Errorf("cannot create a token for %s: %w", name, err)
+	}
+	keys, err := identity.OpenKeystore(filepath.Join(r.cfg.Dir, name), identity.ForRole(role))
+	if err != nil {
+		return nil, err
+	}
+	return keys, identity.Join(ctx, keys, identity.JoinConfig{Address: r.controls[0], Token: token.GetToken(), Name: name})
+}
+
+// ConnectRelays starts the simulated relays.
+func (r *Region) ConnectRelays(ctx context.Context, cluster *clustertest.Cluster) error {
+	clients := newRelayClients(r)
+	r.running.Go(clients.run)
+	return forEach(ctx, r.cfg.Size.SimulatedRelays, func(ctx context.Context, i int) (err error) {
+		x := &relay{region: r, clients: clients, name: fmt.Sprintf("simulated-relay-%d", i), applied: map[string]*pb.AppliedView{}}
+		if x.keys, err = r.join(ctx, cluster, identity.Relay, x.name); err == nil {
+			r.running.Go(func() { x.run(r.ctx) })
+		}
+		return err
+	})
+}
+
 // joinNodes enrolls and starts the hosts and probers, and waits until the leader lists all hosts.
 func (r *Region) joinNodes(ctx context.Context, cluster *clustertest.Cluster) error {
 	admin := fairleadv1connect.NewAdminAPIServiceClient(cluster.API())
-	join := func(ctx context.Context, role identity.Role, name string) (*identity.Keystore, error) {
-		token, err := admin.CreateToken(ctx, &pb.CreateTokenRequest{Role: string(role), Name: name})
-		if err != nil {
-			return nil, fmt.Errorf("cannot create a token for %s: %w", name, err)
-		}
-		keys, err := identity.OpenKeystore(filepath.Join(r.cfg.Dir, name), identity.ForRole(role))
-		if err != nil {
-			return nil, err
-		}
-		return keys, identity.Join(ctx, keys, identity.JoinConfig{Address: r.controls[0], Token: token.GetToken(), Name: name})
-	}
 	size := r.cfg.Size
 	err := forEach(ctx, size.Hosts+size.Probers, func(ctx context.Context, i int) (err error) {
 		zone := Zones[i%len(Zones)]
 		if i >= size.Hosts {
 			p := &prober{region: r, name: fmt.Sprintf("prober-%03d", i-size.Hosts), zone: zone}
-			if p.keys, err = join(ctx, identity.Prober, p.name); err == nil {
+			if p.keys, err = r.join(ctx, cluster, identity.Prober, p.name); err == nil {
 				r.zones[zone].add(p.run, nil)
 			}
 			return err
@@ -191,7 +222,7 @@ func (r *Region) joinNodes(ctx context.Context, cluster *clustertest.Cluster) er
 			region: r, name: fmt.Sprintf("host-%04d", i), zone: zone, ip: net.IPv4(127, 64, byte(i/250), byte(1+i%250)),
 			slots: map[string]*instance{}, gateways: map[string]*gatewayLink{},
 		}
-		if h.keys, err = join(ctx, identity.Host, h.name); err == nil {
+		if h.keys, err = r.join(ctx, cluster, identity.Host, h.name); err == nil {
 			r.zones[zone].add(h.run, h)
 		}
 		return err
@@ -256,12 +287,17 @@ func (r *Region) createServices(ctx context.Context, _ *clustertest.Cluster) err
 }
 
 func (r *Region) connectSubscribers(ctx context.Context, _ *clustertest.Cluster) error {
-	// Applications do not all start in the same instant.
-	const interval = 4 * time.Millisecond
-	start := time.Now()
+	// Real applications have their own CPUs. Here, too many that start together would all time out.
+	const maxConnecting = 20
 	for i, s := range r.subscribers {
-		time.Sleep(time.Until(start.Add(time.Duration(i) * interval)))
-		r.zones[s.zone].add(s.run, nil)
+		for i >= maxConnecting && !r.subscribers[i-maxConnecting].hasViews() {
+			if !retry.Sleep(ctx, 2*time.Millisecond) {
+				return fmt.Errorf("%d subscribers have connected: %w", i-maxConnecting, ctx.Err())
+			}
+		}
+		if r.zones[s.zone].add(s.run, nil); (i+1)%1000 == 0 {
+			r.cfg.Logf("started %d subscribers; %d streams have ended", i+1, r.Counters().Disconnects)
+		}
 	}
 	return r.AwaitConverged(ctx)
 }

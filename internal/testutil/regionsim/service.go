@@ -143,7 +143,7 @@ func (s *service) checkWithdrawals(old, next *view.Service, c *viewdiff.Change) 
 		if before.Weight == 0 || after.Weight > 0 {
 			return
 		}
-		if inst := s.region.instance(id); inst != nil && inst.listening.Load() && !inst.isolated.Load() && hasTraffic(next, before.Revision) {
+		if inst := s.region.instance(id); inst != nil && inst.listening.Load() && !inst.isolated.Load() && !s.region.isEvacuated(before.Zone) && hasTraffic(next, before.Revision) {
 			_ = s.region.violations.add(FalseWithdrawal, "%s withdrew %s at version %s (verdict %q, reason %v)", s.name, id, next.Version, after.Verdict, after.RemovalReason)
 		}
 	}

@@ -11,6 +11,9 @@ var Zones = []string{"a", "b", "c"}
 // Size gives the number of each kind of object in a region.
 type Size struct {
 	Instances, Services, Hosts, Probers, Subscribers int
+	// SimulatedRelays carry the load of further clients to the leader. If there are any, the subscribers all use the
+	// cluster's first relay.
+	SimulatedRelays, ClientsPerRelay int
 }
 
 // SizeFor scales the reference region, which has 60,000 instances, 450 services, 1,200 hosts, 90
@@ -24,7 +27,11 @@ func SizeFor(instances int) Size {
 }
 
 func (s Size) String() string {
-	return fmt.Sprintf("%d instances, %d services, %d hosts, %d probers, %d subscribers", s.Instances, s.Services, s.Hosts, s.Probers, s.Subscribers)
+	text := fmt.Sprintf("%d instances, %d services, %d hosts, %d probers, %d subscribers", s.Instances, s.Services, s.Hosts, s.Probers, s.Subscribers)
+	if s.SimulatedRelays > 0 {
+		text += fmt.Sprintf(" and %d more behind %d simulated relays", s.SimulatedRelays*s.ClientsPerRelay, s.SimulatedRelays)
+	}
+	return text
 }
 
 // ServiceSizes returns the instance count of each service, largest first. The counts follow Zipf's

@@ -143,12 +143,13 @@ func (r *Region) TakePropagation() Propagation {
 }
 
 type counters struct {
-	rows, probes, deliveries, changes, deploys, failedDeploys atomic.Uint64
+	rows, relayedRows, probes, deliveries, changes, deploys, failedDeploys atomic.Uint64
 }
 
 // Counters holds the totals of the simulator's activity since Start.
 type Counters struct {
 	Rows, Results uint64 // outcome rows that subscribers sent, and the requests in them
+	RelayedRows   uint64 // rows that the simulated relays stood for
 	Probes        uint64 // probe results sent
 	Deliveries    uint64 // view changes that subscribers acknowledged
 	Changes       uint64 // crashes, and restarted instances that became ready
@@ -164,7 +165,7 @@ func (r *Region) Counters() Counters {
 		Rows: r.counters.rows.Load(), Probes: r.counters.probes.Load(), Deliveries: r.counters.deliveries.Load(),
 		Changes: r.counters.changes.Load(), Deploys: r.counters.deploys.Load(), FailedDeploys: r.counters.failedDeploys.Load(),
 	}
-	c.Results = c.Rows * resultsPerRow
+	c.Results, c.RelayedRows = c.Rows*resultsPerRow, r.counters.relayedRows.Load()
 	for _, l := range r.disconnects.byName() {
 		n, _ := l.read()
 		c.Disconnects += uint64(n)
@@ -173,10 +174,10 @@ func (r *Region) Counters() Counters {
 }
 
 // disconnects records the ends of streams, by kind.
-type disconnects struct{ hosts, gateway, probers, subscribers errorLog }
+type disconnects struct{ hosts, gateway, probers, subscribers, relays errorLog }
 
 func (d *disconnects) byName() map[string]*errorLog {
-	return map[string]*errorLog{"host": &d.hosts, "credit": &d.gateway, "prober": &d.probers, "subscriber": &d.subscribers}
+	return map[string]*errorLog{"host": &d.hosts, "credit": &d.gateway, "prober": &d.probers, "subscriber": &d.subscribers, "relay": &d.relays}
 }
 
 // LastErrors describes, for each kind of stream, how many have ended and why the latest did.

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"math/rand/v2"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -12,14 +13,16 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/credentials"
 
+	"google.golang.org/protobuf/encoding/protowire"
+	"google.golang.org/protobuf/proto"
+
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/base/reconnect"
 	"github.com/fairlead-platform/fairlead/internal/base/retry"
+	"github.com/fairlead-platform/fairlead/internal/schema/outcome"
 	"github.com/fairlead-platform/fairlead/internal/schema/viewdiff"
 	"github.com/fairlead-platform/fairlead/internal/schema/wire"
 	"github.com/fairlead-platform/fairlead/view"
-	"google.golang.org/protobuf/encoding/protowire"
-	"google.golang.org/protobuf/proto"
 )
 
 // resultsPerRow is the number of requests that a subscriber makes to each instance that it reports.
@@ -152,6 +155,10 @@ func (st *subscriberStream) apply(changes []*pb.ViewChange) error {
 	return nil
 }
 
+func (s *subscriber) hasViews() bool {
+	return !slices.ContainsFunc(s.subscriptions, func(x *subscription) bool { return x.view.Load() == nil })
+}
+
 func (s *subscriber) subscriptionTo(name string) *subscription {
 	for _, sub := range s.subscriptions {
 		if sub.service.name == name {
@@ -170,6 +177,7 @@ func (st *subscriberStream) report(ctx context.Context, conn *grpc.ClientConn) {
 	defer ticker.Stop()
 	var outcomes pb.EvidenceService_ReportOutcomesClient
 	batch := &pb.ReportOutcomesRequest{Zone: st.zone}
+	var rows []outcome.Observation
 	for sinceHeartbeat := time.Second; ; sinceHeartbeat += time.Second {
 		if sinceHeartbeat+time.Second > time.Duration(st.heartbeat.Load()) {
 			sinceHeartbeat = 0
@@ -178,11 +186,16 @@ func (st *subscriberStream) report(ctx context.Context, conn *grpc.ClientConn) {
 		if outcomes == nil {
 			outcomes, _ = pb.NewEvidenceServiceClient(conn).ReportOutcomes(ctx) // retried in a second
 		}
-		if encoded, rows := st.appendRows(batch.ProtoReflect().GetUnknown()[:0]); outcomes != nil && rows > 0 {
+		var views viewSet
+		for i, sub := range st.subscriptions {
+			views[i] = sub.view.Load()
+		}
+		rows = st.region.appendRows(rows[:0], &views)
+		if outcomes != nil && len(rows) > 0 {
 			batch.Sequence++
-			batch.ProtoReflect().SetUnknown(encoded) // sent as they are
+			batch.ProtoReflect().SetUnknown(encodeRows(batch.ProtoReflect().GetUnknown()[:0], rows)) // sent as they are
 			if outcomes.Send(batch) == nil {
-				st.region.counters.rows.Add(uint64(rows))
+				st.region.counters.rows.Add(uint64(len(rows)))
 			} else {
 				outcomes = nil
 			}
@@ -195,25 +208,48 @@ func (st *subscriberStream) report(ctx context.Context, conn *grpc.ClientConn) {
 	}
 }
 
-// Encoded rows without their instance. Most successful requests take 8 ms, and some 11 or 23 ms.
-var (
-	succeededRow, _ = proto.Marshal(&pb.InstanceOutcomes{Ok: resultsPerRow, Bytes: 20_000, BusyMicros: 100_000, Latency: []uint64{7*32 + 8, 2*32 + 9, 1*32 + 11}})
-	failedRow, _    = proto.Marshal(&pb.InstanceOutcomes{Failed: resultsPerRow, BusyMicros: 100_000})
-)
+// usualTiming has most requests take 8 ms, and some 11 or 23 ms.
+var usualTiming = &outcome.Timing{BusyMicros: 100_000, Latency: outcome.Histogram{7*32 + 8, 2*32 + 9, 1*32 + 11}}
 
-// appendRows encodes the rows field of a report, and returns their number. The rows describe requests to
-// distinct endpoints, chosen evenly from all the subscriber's views. Requests to a lost zone fail.
-func (s *subscriber) appendRows(b []byte) (_ []byte, rows int) {
+// encodedRows holds a row without its instance for each number of failures.
+var encodedRows = func() (all [resultsPerRow + 1][]byte) {
+	for failed := range uint32(len(all)) {
+		row := &pb.InstanceOutcomes{Ok: resultsPerRow - failed, Failed: failed, Bytes: 20_000, BusyMicros: usualTiming.BusyMicros}
+		if failed == 0 {
+			row.Latency = usualTiming.Latency
+		}
+		all[failed], _ = proto.Marshal(row)
+	}
+	return all
+}()
+
+// encodeRows appends the rows field of a report to b.
+func encodeRows(b []byte, rows []outcome.Observation) []byte {
 	const rowsField, instanceField = 2, 1
+	for _, x := range rows {
+		b = protowire.AppendTag(b, rowsField, protowire.BytesType)
+		b = protowire.AppendVarint(b, uint64(protowire.SizeTag(instanceField)+protowire.SizeBytes(len(x.Instance))+len(encodedRows[x.Failed])))
+		b = protowire.AppendString(protowire.AppendTag(b, instanceField, protowire.BytesType), x.Instance)
+		b = append(b, encodedRows[x.Failed]...)
+	}
+	return b
+}
+
+// viewSet holds one client's views. Elements may be nil.
+type viewSet [servicesPerSubscriber]*cachedView
+
+// appendRows describes requests to distinct endpoints, chosen evenly from all of a client's views. Requests to a
+// lost zone fail.
+func (r *Region) appendRows(rows []outcome.Observation, cached *viewSet) []outcome.Observation {
 	var views [servicesPerSubscriber][]view.Endpoint
 	total := 0
-	for i, sub := range s.subscriptions {
-		if v := sub.view.Load(); v != nil {
+	for i, v := range cached {
+		if v != nil {
 			views[i] = v.Endpoints
 			total += len(v.Endpoints)
 		}
 	}
-	want, current, skipped := min(total, int(s.region.rowsPerReport.Load())), 0, 0
+	want, current, skipped := min(total, int(r.rowsPerReport.Load())), 0, 0
 	for i := range want {
 		// Take one endpoint from each of want equal ranges.
 		from, to := i*total/want, (i+1)*total/want
@@ -221,18 +257,37 @@ func (s *subscriber) appendRows(b []byte) (_ []byte, rows int) {
 		for position-skipped >= len(views[current]) {
 			skipped, current = skipped+len(views[current]), current+1
 		}
-		e, row := &views[current][position-skipped], succeededRow
-		if e.Weight == 0 {
+		e := &views[current][position-skipped]
+		for k := 1; r.isIdle(e.ID) && k < len(views[current]); k++ {
+			e = &views[current][(position-skipped+k)%len(views[current])]
+		}
+		failed, called := r.requestsTo(e)
+		if !called {
 			continue
 		}
-		if s.region.zoneIsLost(e.Zone) {
-			row = failedRow
+		if failed > 0 {
+			rows = append(rows, outcome.Observation{Instance: e.ID, OK: resultsPerRow - failed, Failed: failed})
+		} else {
+			rows = append(rows, outcome.Observation{Instance: e.ID, OK: resultsPerRow, Timing: usualTiming})
 		}
-		b = protowire.AppendTag(b, rowsField, protowire.BytesType)
-		b = protowire.AppendVarint(b, uint64(protowire.SizeTag(instanceField)+protowire.SizeBytes(len(e.ID))+len(row)))
-		b = protowire.AppendString(protowire.AppendTag(b, instanceField, protowire.BytesType), e.ID)
-		b = append(b, row...)
-		rows++
 	}
-	return b, rows
+	return rows
+}
+
+// requestsTo returns how many of a row's requests to an endpoint fail, and whether it gets any.
+func (r *Region) requestsTo(e *view.Endpoint) (failed uint32, called bool) {
+	if e.Weight == 0 || r.zoneIsLost(e.Zone) {
+		return resultsPerRow, e.Weight > 0
+	}
+	if r.numFaulty.Load() > 0 {
+		if inst := r.instance(e.ID); inst != nil && Fault(inst.fault.Load()) == GreyFailure {
+			return resultsPerRow / 2, true
+		}
+	}
+	return 0, true
+}
+
+// isIdle selects one instance in 32 that gets no requests, so that only probers can find its faults.
+func (r *Region) isIdle(id string) bool {
+	return r.cfg.Size.SimulatedRelays > 0 && id[len(id)-1] == '0'
 }

@@ -4,6 +4,10 @@ import (
 	"context"
 	"sync"
 	"sync/atomic"
+
+	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/api/fairlead/v1/fairleadv1connect"
+	"github.com/fairlead-platform/fairlead/internal/testutil/clustertest"
 )
 
 // zone runs the simulated clients of one zone.
@@ -80,4 +84,19 @@ func (r *Region) RestoreZone(name string) {
 
 func (r *Region) zoneIsLost(name string) bool {
 	return r.anyZoneLost.Load() && r.zones[name] != nil && r.zones[name].lost.Load()
+}
+
+// EvacuateZone asks the control plane to move all traffic away from a zone, for the rest of the run.
+func (r *Region) EvacuateZone(ctx context.Context, cluster *clustertest.Cluster, name string) error {
+	r.evacuatedZone.Store(&name)
+	for _, h := range r.zones[name].hosts {
+		h.isolate()
+	}
+	_, err := fairleadv1connect.NewFailoverAPIServiceClient(cluster.API()).StartFailover(ctx, &pb.StartFailoverRequest{Zone: name, Reason: "load test"})
+	return err
+}
+
+func (r *Region) isEvacuated(zone string) bool {
+	evacuated := r.evacuatedZone.Load()
+	return evacuated != nil && *evacuated == zone
 }
