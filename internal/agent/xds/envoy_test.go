@@ -61,8 +61,8 @@ func (e *realEnvoy) NewReporter(authz.Caller) func(*pb.ReportOutcomesRequest) {
 		e.mu.Lock()
 		defer e.mu.Unlock()
 		for _, r := range m.GetRows() {
-			e.accumulator(r.GetInstance()).AddCounts(&outcome.InstanceCounts{
-				OK: r.GetOk(), Failed: r.GetFailed(), Timing: &outcome.Timing{Latency: r.GetLatency(), Overdue: r.GetOverdue()},
+			e.accumulator(r.GetInstance()).Add(&outcome.Stats{
+				Requests: r.GetOk() + r.GetFailed(), Errors: r.GetFailed(), Timing: outcome.Timing{Latency: r.GetLatency(), Overdue: r.GetOverdue()},
 			})
 		}
 	}
