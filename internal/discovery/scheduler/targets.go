@@ -316,12 +316,14 @@ func (sc *Scheduler) notifyProbers(x *Target) {
 	}
 }
 
-// Target returns the probe state of an instance, or the zero value if it has none.
+// Target returns a copy of the probe state of an instance, or the zero value if it has none.
 func (sc *Scheduler) Target(numericID uint32) Target {
 	sc.mu.Lock()
 	defer sc.mu.Unlock()
 	if x := sc.targets[numericID]; x != nil {
-		return *x
+		out := *x
+		out.Results, out.Probers, out.PreviousProbers = slices.Clone(x.Results), slices.Clone(x.Probers), slices.Clone(x.PreviousProbers)
+		return out
 	}
 	return Target{}
 }
