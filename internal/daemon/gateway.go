@@ -200,10 +200,7 @@ func (g *gatewayRole) registerAgeMetrics() {
 
 // isIsolated reports whether the gateway has been cut off from the control plane's endpoint updates
 // for longer than isolationThreshold.
-func (g *gatewayRole) isIsolated() bool {
-	s := g.views.Status()
-	return !s.Connected && s.Age > isolationThreshold
-}
+func (g *gatewayRole) isIsolated() bool { return g.views.DisconnectedFor() > isolationThreshold }
 
 // isolationThreshold is how long a disconnected gateway waits before it considers itself cut off.
 const isolationThreshold = 5 * time.Second

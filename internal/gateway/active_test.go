@@ -23,6 +23,7 @@ func TestActiveBackends_ListsOnlyInstancesInUse(t *testing.T) {
 	}
 	flush(0, 0)
 	b := rt.backends["i3"]
+	b.useLocked()
 	for range 2 {
 		rt.active.begin(b)
 		flush(0, 1)

@@ -135,6 +135,10 @@ func (s *creditServer) handleMessage(h *host, box *outbox, m *pb.ExchangeRequest
 func (s *creditServer) removeInstance(h *host, id string) {
 	delete(h.instances, id)
 	done := s.g.router.removeInstance(h, id)
+	if done == nil {
+		h.send(dispatch.Close, id, 0)
+		return
+	}
 	s.g.closing.Go(func() {
 		<-done
 		h.send(dispatch.Close, id, 0)

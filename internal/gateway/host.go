@@ -5,10 +5,10 @@ import (
 	"slices"
 	"sync"
 	"sync/atomic"
+	"unique"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/gateway/dispatch"
-	"github.com/fairlead-platform/fairlead/internal/gateway/upstream"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -45,17 +45,21 @@ func (h *host) send(verb dispatch.Verb, id string, n int) {
 	})
 }
 
-// ConnectedHosts returns the sorted names of the hosts with an open stream to this gateway.
-func (g *Gateway) ConnectedHosts() (out []string) {
-	g.router.mu.Lock()
-	defer g.router.mu.Unlock()
-	for name, h := range g.router.hosts {
-		if h.outbox.Load() != nil {
-			out = append(out, name)
+// ConnectedHosts returns the sorted names of the hosts with an open stream to this gateway. The result
+// must not be modified.
+func (g *Gateway) ConnectedHosts() []string {
+	rt := g.router
+	rt.mu.Lock()
+	defer rt.mu.Unlock()
+	if rt.hostNames == nil {
+		for name, h := range rt.hosts {
+			if h.outbox.Load() != nil {
+				rt.hostNames = append(rt.hostNames, name)
+			}
 		}
+		slices.Sort(rt.hostNames)
 	}
-	slices.Sort(out)
-	return out
+	return rt.hostNames
 }
 
 func (rt *requestRouter) ensureHost(name string) *host {
@@ -125,6 +129,7 @@ func (rt *requestRouter) replaceOutboxLocked(removed, added *outbox) {
 		boxes = append(boxes, added)
 	}
 	rt.outboxes.Store(&boxes)
+	rt.hostNames = nil
 }
 
 // applyOffer adds the credits that host h offers for an instance, registering the instance if new.
@@ -141,26 +146,28 @@ func (rt *requestRouter) applyOffer(h *host, o *pb.InstanceOffer) error {
 		if gq.q.Instance(o.GetInstance()) != nil { // instances are added and removed only under rt.mu
 			return fmt.Errorf("cannot add instance %q from host %s: the ID belongs to an instance that is not deployed", o.GetInstance(), h.name)
 		}
-		b = &backend{queue: gq, pool: upstream.NewPool(o.GetAddress()), host: h}
-		b.protocol = view.Protocol(o.GetProtocol())
-		b.setMTLS(o.GetMtls())
+		b = &backend{queue: gq, host: h, address: o.GetAddress(), origin: o.GetAddress(), protocol: view.Protocol(intern(o.GetProtocol()))}
 		rt.backends[o.GetInstance()] = b
 	} else if b.host != h || b.queue.key != key || b.inst.Revision != o.GetRevision() ||
-		b.inst.RevisionUID != o.GetRevisionUid() || b.pool.Address() != o.GetAddress() {
+		b.inst.RevisionUID != o.GetRevisionUid() || b.address != o.GetAddress() {
 		return fmt.Errorf("cannot add instance %q from host %s: the ID is already registered with a different host, service, group, revision or address", o.GetInstance(), h.name)
 	}
 	b.queue.mu.Lock()
 	defer b.queue.mu.Unlock()
 	if b.inst == nil {
 		b.inst = &dispatch.Instance{
-			ID: o.GetInstance(), Revision: o.GetRevision(), RevisionUID: o.GetRevisionUid(), Slot: o.GetSlot(), UserData: b,
+			ID: o.GetInstance(), Revision: intern(o.GetRevision()), RevisionUID: intern(o.GetRevisionUid()), Slot: o.GetSlot(), UserData: b,
 		}
+		b.setMTLSLocked(o.GetMtls(), false)
 		b.queue.q.Register(b.inst)
 	}
 	_, cs := b.queue.q.AddCredits(o.GetInstance(), o.GetRevision(), o.GetRevisionUid(), int(o.GetGrant()))
 	b.queue.executeLocked(cs, nil)
 	return nil
 }
+
+// intern lets the instances of a revision share a string.
+func intern(s string) string { return unique.Make(s).Value() }
 
 // backend returns the host's instance with the given ID, or nil.
 func (rt *requestRouter) backend(h *host, id string) *backend {
@@ -179,9 +186,11 @@ func (rt *requestRouter) withdrawInstance(h *host, id string) {
 		h.send(dispatch.Withdraw, id, 0)
 		return
 	}
-	b.pool.Drain()
 	b.queue.mu.Lock()
 	defer b.queue.mu.Unlock()
+	if b.usage != nil {
+		b.pool.Drain()
+	}
 	b.queue.executeLocked(b.queue.q.Terminate(id), nil)
 }
 
@@ -195,36 +204,40 @@ func (rt *requestRouter) returnCredits(h *host, id string, n int) {
 }
 
 // removeInstance deletes an instance and closes its connections. The returned channel is closed when
-// no connection remains.
+// no connection remains. It is nil if there never was one.
 func (rt *requestRouter) removeInstance(h *host, id string) <-chan struct{} {
 	rt.mu.Lock()
 	b := rt.backends[id]
 	if b == nil || b.host != h {
 		rt.mu.Unlock()
-		none := make(chan struct{})
-		close(none)
-		return none
+		return nil
 	}
 	rt.forgetBackendLocked(b)
 	rt.mu.Unlock()
+	if b.usage == nil {
+		return nil
+	}
 	return b.pool.Close()
 }
 
 // forgetBackendLocked removes an instance from the router and its queue, keeping its last outcomes.
+// Afterwards, b.usage does not change.
 func (rt *requestRouter) forgetBackendLocked(b *backend) {
 	id := b.inst.ID
 	if delete(rt.viewBackends, b); b.host != nil {
 		delete(rt.backends, id)
 	}
-	if r := b.flushOutcomes(); r != nil && len(rt.finalOutcomes) < maxInstancesPerBatch {
-		rt.finalOutcomes = append(rt.finalOutcomes, r)
-	}
 	b.queue.mu.Lock()
+	defer b.queue.mu.Unlock()
+	if b.usage != nil {
+		if r := b.flushOutcomes(); r != nil && len(rt.finalOutcomes) < maxInstancesPerBatch {
+			rt.finalOutcomes = append(rt.finalOutcomes, r)
+		}
+	}
 	if b.inst.State() != dispatch.Gone { // otherwise its ID belongs to a newer backend
 		b.queue.executeLocked(b.queue.q.Remove(id), nil)
 	}
 	rt.deleteIfIdleLocked(b.queue)
-	b.queue.mu.Unlock()
 }
 
 func (rt *requestRouter) closeIdleConns() {
@@ -237,6 +250,9 @@ func (rt *requestRouter) closeUpstreamConns() {
 	rt.mu.Lock()
 	defer rt.mu.Unlock()
 	for b := range rt.allBackendsLocked {
+		b.queue.mu.Lock()
+		b.useLocked() // a later request must find a closed pool
+		b.queue.mu.Unlock()
 		<-b.pool.Close()
 	}
 }
@@ -250,6 +266,9 @@ func (g *Gateway) EvictHost(name string) {
 	defer h.mu.Unlock()
 	if box := h.outbox.Swap(nil); box != nil {
 		close(box.replaced)
+		g.router.mu.Lock()
+		g.router.replaceOutboxLocked(box, nil)
+		g.router.mu.Unlock()
 	}
 	for id := range h.instances {
 		g.router.removeInstance(h, id)

@@ -131,7 +131,7 @@ func newGauges(rt *requestRouter) prometheus.Collector {
 				inFlight += in.InFlight()
 				upgraded += in.Upgrades()
 				allowed += in.Credits()
-				if in.Selectable() {
+				if in.History != nil && in.History.Penalized() && gq.q.Selectable(in) {
 					byPenalty[in.History.Penalty()]++
 				}
 			}

@@ -14,12 +14,18 @@ import (
 // handshakeFailureTTL is how long the gateway reports a service's latest handshake failure.
 const handshakeFailureTTL = time.Minute
 
-// setMTLS selects mutual TLS or plaintext for the instance's next requests.
-func (b *backend) setMTLS(enabled bool) {
-	if enabled {
-		b.pool.SetMTLS(&b.queue.mtls)
-	} else {
-		b.pool.SetMTLS(nil)
+// setMTLSLocked selects mutual TLS or plaintext for the instance's next requests. The caller holds b.queue.mu.
+func (b *backend) setMTLSLocked(enabled, activator bool) {
+	switch {
+	case !enabled:
+		b.mtls = nil
+	case activator:
+		b.mtls = &b.queue.gatewayMTLS
+	default:
+		b.mtls = &b.queue.mtls
+	}
+	if b.usage != nil {
+		b.pool.SetMTLS(b.mtls)
 	}
 }
 

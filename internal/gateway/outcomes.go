@@ -39,7 +39,7 @@ func (a *attempt) recordResponse() {
 		} else if !a.wait.Reported() {
 			b.outcomes.timing.Record(a.latency, 0)
 		}
-		if !a.wait.Sampled() && b.queue.detector.RecordSuccess(&b.inst.History, a.latency) {
+		if !a.wait.Sampled() && b.queue.detector.RecordSuccess(b.inst.History, a.latency) {
 			b.queue.evaluatePenaltiesIfDue()
 		}
 	}
@@ -47,7 +47,7 @@ func (a *attempt) recordResponse() {
 
 func (b *backend) countFailure() {
 	b.outcomes.failed.Add(1)
-	if b.queue.detector.RecordFailure(&b.inst.History) {
+	if b.queue.detector.RecordFailure(b.inst.History) {
 		b.queue.evaluatePenaltiesIfDue()
 	}
 }
@@ -83,7 +83,7 @@ func (a *attempt) recordAbandoned() {
 		return
 	}
 	sentAt, sent := a.call.SentAt()
-	if sent && !a.responded && b.queue.detector.RecordCanceled(&b.inst.History, &a.wait, now.Sub(sentAt)) {
+	if sent && !a.responded && b.queue.detector.RecordCanceled(b.inst.History, &a.wait, now.Sub(sentAt)) {
 		b.queue.evaluatePenaltiesIfDue()
 	}
 }
@@ -154,7 +154,7 @@ func (rt *requestRouter) updatePenalties(now time.Time) {
 		gq.detector.Tick()
 	}
 	for _, b := range rt.active.list() {
-		b.queue.detector.RecordOverdue(&b.inst.History, &b.waits, &b.outcomes.timing, now)
+		b.queue.detector.RecordOverdue(b.inst.History, &b.waits, &b.outcomes.timing, now)
 	}
 	for _, gq := range queues {
 		gq.mu.Lock()

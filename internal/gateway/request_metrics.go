@@ -1,11 +1,16 @@
 package gateway
 
 import (
+	"maps"
+	"slices"
 	"strconv"
 	"sync"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
+
+	"github.com/fairlead-platform/fairlead/internal/gateway/dispatch"
+	"github.com/fairlead-platform/fairlead/internal/schema/routing"
 )
 
 // revisionKey labels request metrics. Its fields are empty if the request did not get that far.
@@ -62,36 +67,47 @@ func (m *requestMetrics) create(k seriesKey) series {
 	return s
 }
 
-// retain deletes the series of all revisions except the given ones.
-func (m *requestMetrics) retain(revisions map[revisionKey]bool) {
+// revisions returns the keys that have series.
+func (m *requestMetrics) revisions() map[revisionKey]bool {
+	m.mu.RLock()
+	defer m.mu.RUnlock()
+	keys := map[revisionKey]bool{}
+	for k := range m.series {
+		keys[k.revisionKey] = true
+	}
+	return keys
+}
+
+// remove deletes the series of a revision.
+func (m *requestMetrics) remove(k revisionKey) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	for k := range m.series {
-		if !revisions[k.revisionKey] {
-			delete(m.series, k)
-			labels := prometheus.Labels{"service": k.service, "revision": k.revision}
-			m.requests.DeletePartialMatch(labels)
-			m.calls.DeletePartialMatch(labels)
-			m.latency.Delete(labels)
+	maps.DeleteFunc(m.series, func(other seriesKey, _ series) bool { return other.revisionKey == k })
+	labels := prometheus.Labels{"service": k.service, "revision": k.revision}
+	m.requests.DeletePartialMatch(labels)
+	m.calls.DeletePartialMatch(labels)
+	m.latency.Delete(labels)
+}
+
+func (g *Gateway) pruneMetrics() {
+	for k := range g.metrics.byRevision.revisions() {
+		if k.service != "" && !g.router.isLive(k) {
+			g.metrics.byRevision.remove(k)
 		}
 	}
 }
 
-func (g *Gateway) pruneMetrics() { g.metrics.byRevision.retain(g.router.liveRevisions()) }
-
-// liveRevisions returns the services and revisions that have a route or an instance.
-func (rt *requestRouter) liveRevisions() map[revisionKey]bool {
+// isLive reports whether a service or revision has a route or an instance.
+func (rt *requestRouter) isLive(k revisionKey) bool {
 	rt.mu.Lock()
 	defer rt.mu.Unlock()
-	live := map[revisionKey]bool{{}: true}
-	for b := range rt.allBackendsLocked {
-		live[revisionKey{b.queue.key.Service, b.inst.Revision}] = true
+	routed := func(s routing.Split) bool { return s.Revision == k.revision }
+	if s := rt.index.liveService(k.service); s != nil && (k.revision == "" || slices.ContainsFunc(s.splits, routed)) {
+		return true
 	}
-	for _, s := range rt.index.liveServices() {
-		live[revisionKey{service: s.name}] = true
-		for _, split := range s.splits {
-			live[revisionKey{s.name, split.Revision}] = true
-		}
-	}
-	return live
+	return slices.ContainsFunc(rt.queues[k.service], func(gq *groupQueue) bool {
+		gq.mu.Lock()
+		defer gq.mu.Unlock()
+		return slices.ContainsFunc(gq.q.Instances(), func(inst *dispatch.Instance) bool { return inst.Revision == k.revision })
+	})
 }

@@ -28,6 +28,7 @@ type requestRouter struct {
 	viewBackends  map[*backend]struct{}    // those from views; an ID occurs twice while its group changes
 	finalOutcomes []*pb.InstanceOutcomes   // from instances removed since the last flush
 	hosts         map[string]*host         // keyed by host name
+	hostNames     []string                 // immutable result of ConnectedHosts; nil after a change
 	views         map[string]*view.Service // keyed by service name
 	holds         map[string]routing.Route // what the queues follow, for each service with a held route
 	viewSource    Views
@@ -85,18 +86,34 @@ type groupQueue struct {
 
 // backend is the gateway's state for one instance.
 type backend struct {
+	// usage is nil until the queue first assigns a request to the instance. It is set under queue.mu.
+	*usage
 	inst     *dispatch.Instance
 	queue    *groupQueue
+	host     *host          // nil if the instance comes from the service's view
+	address  string         // as in the offer or the view
+	origin   string         // see view.Endpoint.Origin
+	protocol view.Protocol  // from the revision's template; may be empty
+	mtls     *upstream.MTLS // nil for plaintext; guarded by queue.mu
+	// unreachableUntil is the uptime until which other sources and regions are preferred to the instance, or zero.
+	unreachableUntil atomic.Int64
+}
+
+// usage is the part of a backend that only requests need. In a large region, most instances may get none.
+type usage struct {
 	pool     *upstream.Pool
-	host     *host         // nil if the instance comes from the service's view
-	address  string        // as in the view; empty if it has a host
-	protocol view.Protocol // from the revision's template; may be empty
 	outcomes outcomeCounters
 	activity activity
 	stall    stallTracker
 	waits    outlier.Waits
-	// unreachableUntil is the uptime until which other sources and regions are preferred to the instance, or zero.
-	unreachableUntil atomic.Int64
+}
+
+// useLocked creates b.usage if necessary. The caller holds b.queue.mu.
+func (b *backend) useLocked() {
+	if b.usage == nil {
+		b.usage = &usage{pool: upstream.NewEndpointPool(b.address, b.origin)}
+		b.pool.SetMTLS(b.mtls)
+	}
 }
 
 // currentProtocol returns the protocol of the instance's revision, or else that of its service.
@@ -297,6 +314,9 @@ func (gq *groupQueue) executeLocked(commands []dispatch.Command, ownEntry *queue
 		c := &commands[i]
 		switch c.Verb {
 		case dispatch.Grant, dispatch.Reject, dispatch.Reroute:
+			if c.Verb == dispatch.Grant {
+				c.Instance.UserData.(*backend).useLocked()
+			}
 			t := c.Request.UserData.(*queueEntry)
 			t.decision, t.reason, t.inst, t.table = c.Verb, c.Reason, c.Instance, gq.tableVersionLocked(c.Rules)
 			if t == ownEntry {

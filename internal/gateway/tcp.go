@@ -72,7 +72,7 @@ func (a *attempt) connect() bool {
 			}
 			b.unreachableUntil.Store(0)
 			b.outcomes.ok.Add(1)
-			if b.queue.detector.RecordSuccess(&b.inst.History, 0) {
+			if b.queue.detector.RecordSuccess(b.inst.History, 0) {
 				b.queue.evaluatePenaltiesIfDue()
 			}
 			return true

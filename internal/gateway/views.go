@@ -6,7 +6,6 @@ import (
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/gateway/dispatch"
-	"github.com/fairlead-platform/fairlead/internal/gateway/upstream"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -103,16 +102,12 @@ func (rt *requestRouter) syncViewBackendsLocked(gq *groupQueue) {
 			gq.unsettled[b], b = struct{}{}, nil
 		}
 		if b == nil {
-			b = &backend{queue: gq, pool: upstream.NewEndpointPool(e), address: e.Address}
+			b = &backend{queue: gq, address: e.Address, origin: e.Origin()}
 			b.inst = &dispatch.Instance{ID: e.ID, Revision: e.Revision, FromView: true, UserData: b}
 			rt.viewBackends[b] = struct{}{}
 			gq.q.Register(b.inst)
 		}
-		if e.MTLS && e.IsActivator() {
-			b.pool.SetMTLS(&gq.gatewayMTLS)
-		} else {
-			b.setMTLS(e.MTLS)
-		}
+		b.setMTLSLocked(e.MTLS, e.IsActivator())
 	}
 	gq.executeLocked(gq.q.SetLimit(gq.viewConcurrency, func(id string) bool {
 		_, listed := v.Endpoint(id)
@@ -130,8 +125,9 @@ func (rt *requestRouter) maintainViewBackends() {
 	defer rt.mu.Unlock()
 	for _, gq := range rt.allQueuesLocked() {
 		for _, b := range rt.settleLocked(gq) {
-			rt.forgetBackendLocked(b)
-			b.pool.Close()
+			if rt.forgetBackendLocked(b); b.usage != nil {
+				b.pool.Close()
+			}
 		}
 	}
 }

@@ -9,7 +9,12 @@ import (
 // Its ID must be new to the queue.
 func (q *Queue) Register(inst *Instance) {
 	inst.routed = q.rules.routes(inst)
-	inst.status, inst.listed = q.statuses[inst.ID]
+	if status, listed := q.unregistered[inst.ID]; listed {
+		q.setStatus(inst, status, true)
+		if delete(q.unregistered, inst.ID); len(q.unregistered) == 0 { // a map never shrinks
+			q.unregistered = map[string]EndpointStatus{}
+		}
+	}
 	q.instances[inst.ID], q.ordered = inst, slices.Insert(q.ordered, q.position(inst.ID), inst)
 }
 
@@ -43,7 +48,7 @@ func (q *Queue) AddCredits(id, revision, revisionUID string, n int) (*Instance, 
 		q.picker.reindex(inst)
 	} else {
 		inst.state = Live
-		q.updateSelectable()
+		q.invalidate()
 	}
 	return inst, q.dispatch()
 }
@@ -61,7 +66,7 @@ func (q *Queue) Terminate(id string) []Command {
 		inst.credits -= n
 	}
 	inst.state, inst.creditsToReturn = Terminating, 0
-	q.updateSelectable()
+	q.invalidate()
 	q.appendCommand(Command{Verb: Withdraw, Instance: inst})
 	return q.dispatch()
 }
@@ -103,7 +108,7 @@ func (q *Queue) ReleaseRefused(inst *Instance) []Command {
 	if n > 0 {
 		q.appendCommand(Command{Verb: ReportRefused, Instance: inst, N: n})
 	}
-	q.updateSelectable()
+	q.invalidate()
 	return q.dispatch()
 }
 
@@ -115,10 +120,12 @@ func (q *Queue) Remove(id string) []Command {
 		return nil
 	}
 	inst.state, inst.credits, inst.creditsToReturn = Gone, 0, 0
-	delete(q.instances, id)
+	if delete(q.instances, id); inst.listed {
+		q.unregistered[id] = inst.status
+	}
 	i := q.position(id)
 	q.ordered = slices.Delete(q.ordered, i, i+1)
-	q.updateSelectable()
+	q.invalidate()
 	q.appendCommand(Command{Verb: Close, Instance: inst})
 	return q.dispatch()
 }
@@ -138,14 +145,14 @@ func (q *Queue) SetLimit(n int, listed func(id string) bool) []Command {
 			inst.state, inst.credits, inst.creditsToReturn = Terminating, inst.inFlight, 0
 		}
 	}
-	q.updateSelectable()
+	q.invalidate()
 	return q.dispatch()
 }
 
 // rejectIfNoInstances fails the queued requests if no instance is usable. Nothing restarts instances
 // that have no host, so waiting would only delay the error.
 func (q *Queue) rejectIfNoInstances() []Command {
-	for len(q.picker.members) == 0 && q.waiting.n > 0 && !q.rules.Hold {
+	for q.waiting.n > 0 && len(q.picker.members) == 0 && !q.rules.Hold {
 		r := q.waiting.head
 		q.waiting.remove(r)
 		q.appendCommand(Command{Verb: Reject, Reason: NoInstances, Request: r})

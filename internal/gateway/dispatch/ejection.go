@@ -41,12 +41,15 @@ func (q *Queue) EvaluateOutliers(results map[string]Results, disconnected bool, 
 	if len(results) == 0 && len(q.histories) == 0 {
 		return nil, nil
 	}
+	if disconnected {
+		q.refresh()
+	}
 	changed := q.histories.update(results, q.instances, uptime)
 	if disconnected { // otherwise the control plane decides, and needs the outcomes to do so
 		ejections = q.histories.ejectOutliers(q.ordered, q.rules, uptime)
 	}
 	if len(ejections) > 0 || changed {
-		q.updateSelectable()
+		q.invalidate()
 	}
 	return ejections, q.dispatch()
 }
@@ -133,9 +136,10 @@ func (q *Queue) EvaluatePenalties(d *outlier.Detector, slow view.SlowThreshold, 
 
 // members yields the selectable instances and those that this gateway has ejected.
 func (q *Queue) members(yield func(outlier.Member) bool) {
+	q.refresh()
 	member := func(inst *Instance) outlier.Member {
 		group := outlier.Group{Revision: inst.Revision, Tier: int(inst.priority)}
-		return outlier.Member{History: &inst.History, Group: group, Ejected: !inst.selectable}
+		return outlier.Member{History: inst.History, Group: group, Ejected: !inst.selectable}
 	}
 	for _, inst := range q.picker.members {
 		if !yield(member(inst)) {

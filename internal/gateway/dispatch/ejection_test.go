@@ -24,7 +24,7 @@ func queueWithInstances(n int) *dispatch.Queue {
 
 func selectableIDs(q *dispatch.Queue) (ids []string) {
 	for _, inst := range q.Instances() {
-		if inst.Selectable() {
+		if q.Selectable(inst) {
 			ids = append(ids, inst.ID)
 		}
 	}

@@ -1,11 +1,12 @@
 package dispatch
 
 import (
-	"maps"
+	"cmp"
 	"slices"
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/schema/viewdiff"
+	"github.com/fairlead-platform/fairlead/internal/stream/outlier"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -128,12 +129,17 @@ func prefersZone(s *view.Service, requestGroup, zone string) bool {
 func (q *Queue) SetStatuses(statuses map[string]EndpointStatus) []Command {
 	q.resetCommands()
 	q.viewed = viewContext{}
-	clear(q.statuses)
-	maps.Copy(q.statuses, statuses)
-	for _, inst := range q.ordered {
-		inst.status, inst.listed = q.statuses[inst.ID]
+	q.unregistered = map[string]EndpointStatus{}
+	for id, status := range statuses {
+		if q.instances[id] == nil {
+			q.unregistered[id] = status
+		}
 	}
-	q.updateSelectable()
+	for _, inst := range q.ordered {
+		status, listed := statuses[inst.ID]
+		q.setStatus(inst, status, listed)
+	}
+	q.invalidate()
 	return q.dispatch()
 }
 
@@ -149,31 +155,31 @@ func (q *Queue) SetView(s *view.Service, group, gatewayZone string) []Command {
 	}
 	q.resetCommands()
 	q.viewed = next
-	var listed []*view.Endpoint
 	changed := false
 	for before, after := range viewdiff.ChangedEndpoints(old.view.Endpoints, s.Endpoints) {
-		if changed = true; after != nil {
-			listed = append(listed, after)
-		} else {
-			delete(q.statuses, before.ID)
-			q.copyStatus(before.ID)
+		changed = true
+		switch inst := q.instances[cmp.Or(after, before).ID]; {
+		case inst != nil && after != nil:
+			q.setStatus(inst, next.status(after), true)
+		case inst != nil:
+			q.setStatus(inst, EndpointStatus{}, false)
+		case after != nil:
+			q.unregistered[after.ID] = next.status(after)
+		default:
+			delete(q.unregistered, before.ID)
 		}
 	}
-	for _, e := range listed {
-		q.statuses[e.ID] = next.status(e)
-		q.copyStatus(e.ID)
-	}
 	if changed {
-		q.updateSelectable()
+		q.invalidate()
 	}
 	return q.dispatch()
 }
 
-// copyStatus updates the instance's copy of its status, if the instance is registered.
-func (q *Queue) copyStatus(id string) {
-	if inst := q.instances[id]; inst != nil {
-		inst.status, inst.listed = q.statuses[id]
+func (q *Queue) setStatus(inst *Instance, status EndpointStatus, listed bool) {
+	if inst.status, inst.listed = status, listed; listed {
+		inst.wasEjected = status.Weight == 0
 	}
+	q.anyWithdrawn = q.anyWithdrawn || status.Overridden || status.Evacuated
 }
 
 // FailOpenDelay is how long a request waits for a healthy instance before [Queue.FailOpen] applies.
@@ -188,7 +194,7 @@ func (q *Queue) FailOpen(uptime time.Duration) []Command {
 		return nil
 	}
 	q.failingOpen = true
-	q.updateSelectable() // clears failingOpen if a healthy instance has credits
+	q.invalidate() // clears failingOpen if a healthy instance has credits
 	return q.dispatch()
 }
 
@@ -198,8 +204,8 @@ func (q *Queue) expectsHealthyInstance() bool {
 	if q.rules == nil {
 		return false
 	}
-	for id, s := range q.statuses {
-		if s.Weight > 0 && q.instances[id] == nil && q.rules.allowsRevisionName(s.Revision) {
+	for _, s := range q.unregistered {
+		if s.Weight > 0 && q.rules.allowsRevisionName(s.Revision) {
 			return true
 		}
 	}
@@ -216,9 +222,10 @@ func (q *Queue) updateWithdrawnSlots() {
 			}
 		}
 	}
+	q.anyWithdrawn = false
 	for _, inst := range q.ordered {
 		if s := inst.status; (s.Overridden || s.Evacuated) && inst.Slot != "" {
-			q.withdrawnSlots[inst.Slot] = s
+			q.withdrawnSlots[inst.Slot], q.anyWithdrawn = s, true
 		}
 	}
 	for slot := range q.withdrawnSlots {
@@ -228,13 +235,33 @@ func (q *Queue) updateWithdrawnSlots() {
 	}
 }
 
+// maxEagerChanges is the number of changes after a request for which a queue stays ready for the next one.
+const maxEagerChanges = 64
+
+// invalidate follows a change that can affect which instances may receive requests. A queue that has
+// no requests leaves the work to its next one.
+func (q *Queue) invalidate() {
+	if q.anyWithdrawn || len(q.withdrawnSlots) > 0 { // it depends on the order of changes, so it cannot wait
+		q.updateWithdrawnSlots()
+	}
+	if q.stale = true; q.eagerChanges > 0 || q.waiting.n > 0 || q.failingOpen {
+		q.eagerChanges = max(0, q.eagerChanges-1)
+		q.updateSelectable()
+	}
+}
+
+func (q *Queue) refresh() {
+	if q.stale {
+		q.updateSelectable()
+	}
+}
+
 // updateSelectable recomputes which instances may receive requests: the live ones that the route
 // allows. Unhealthy (ejected) instances are included only if there is no alternative. It takes linear
 // time, so it must not run for every request.
 func (q *Queue) updateSelectable() {
 	q.picker.reset()
-	q.freeCredits = 0
-	q.updateWithdrawnSlots()
+	q.freeCredits, q.stale = 0, false
 	healthy, credits := 0, 0
 	for _, inst := range q.ordered {
 		inst.selectable = inst.state == Live && inst.routed
@@ -242,7 +269,6 @@ func (q *Queue) updateSelectable() {
 		if s := &inst.status; inst.listed {
 			inst.weight, inst.priority = s.Weight, s.priority()
 			inst.selectable = inst.selectable && !s.Excluded && !s.Overridden
-			inst.wasEjected = s.Weight == 0
 		} else if slot, withdrawn := q.withdrawnSlots[inst.Slot]; withdrawn || inst.wasEjected { // it is starting or about to stop
 			inst.weight, inst.selectable = 0, inst.selectable && !slot.Overridden
 		}
@@ -262,6 +288,9 @@ func (q *Queue) updateSelectable() {
 		}
 		inst.selectable = inst.selectable && inst.weight > 0
 		if inst.selectable {
+			if inst.History == nil {
+				inst.History = new(outlier.History)
+			}
 			q.picker.add(inst)
 			q.freeCredits += max(0, inst.credits-inst.inFlight) // including the credit that upgrades retain
 		}

@@ -27,12 +27,27 @@ type Instance struct {
 	RevisionUID string
 	// Slot is the name of the instance's slot. Set it before [Queue.Register].
 	Slot string
-	// FromView marks an instance that has no host. It gets its credits from [Queue.SetLimit].
-	FromView bool
 	// UserData is for the caller's use. The queue ignores it.
 	UserData any
+	// History holds the latest results, which the caller may record without the queue's lock. The queue
+	// creates it before the instance's first request.
+	History *outlier.History
+	// FromView marks an instance that has no host. It gets its credits from [Queue.SetLimit].
+	FromView bool
 
 	state State
+	// routed is set if the rules allow the instance's revision and slot.
+	routed bool
+	// selectable is set if the instance may receive requests.
+	selectable bool
+	priority   priority // instances with lower values receive requests first
+	// wasEjected is set if the last view that listed the instance gave it no weight.
+	wasEjected bool
+	// listed is set if the view has the instance, which makes status valid.
+	listed bool
+	status EndpointStatus
+	weight int // effective load-balancing weight, in thousandths
+	entry  tierEntry
 	// credits is how many concurrent requests the host lets this gateway send. inFlight is the current
 	// number, which exceeds credits only in state Gone.
 	credits, inFlight int
@@ -40,21 +55,6 @@ type Instance struct {
 	creditsToReturn int
 	// upgrades counts upgraded connections. See [Queue.BeginUpgrade].
 	upgrades int
-	// selectable is set if the instance may receive requests.
-	selectable bool
-	weight     int      // effective load-balancing weight, in thousandths
-	priority   priority // instances with lower values receive requests first
-	entry      tierEntry
-	// routed is set if the rules allow the instance's revision and slot.
-	routed bool
-	// status is valid if listed is set, which means that the view has the instance.
-	status EndpointStatus
-	listed bool
-	// wasEjected is set if the last view that listed the instance gave it no weight.
-	wasEjected bool
-
-	// History holds the latest results, which the caller may record without the queue's lock.
-	History outlier.History
 }
 
 // State returns the instance's lifecycle state.
@@ -65,9 +65,6 @@ func (inst *Instance) Credits() int { return inst.credits }
 
 // InFlight returns the number of requests in flight to the instance.
 func (inst *Instance) InFlight() int { return inst.inFlight }
-
-// Selectable reports whether the instance may receive requests.
-func (inst *Instance) Selectable() bool { return inst.selectable }
 
 // idleCredits returns the number of the instance's credits that can go back to its host.
 func (inst *Instance) idleCredits() int {

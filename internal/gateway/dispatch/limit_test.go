@@ -57,7 +57,7 @@ func TestEvaluateOutliers_EjectsInstanceFromView(t *testing.T) {
 	}
 	q.SetLimit(1, func(string) bool { return true })
 	ejections, _ := q.EvaluateOutliers(map[string]Results{"a": {Failed: 50}, "b": {OK: 50}}, true, time.Second)
-	if len(ejections) != 1 || q.Instance("a").Selectable() {
+	if len(ejections) != 1 || q.Selectable(q.Instance("a")) {
 		t.Errorf("ejections = %v, want that of a", ejections)
 	}
 }

@@ -53,12 +53,12 @@ func TestUnlistedInstances_StayOutOfRotation(t *testing.T) {
 		other := view.Endpoint{ID: instances[2].ID, Weight: view.FullWeight}
 		q.SetView(&view.Service{Endpoints: []view.Endpoint{{ID: old.ID, RemovalReason: reason}, other}}, "", "")
 		q.SetView(&view.Service{Endpoints: []view.Endpoint{other}}, "", "")
-		if got := [2]bool{old.Selectable(), replacement.Selectable()}; got != want {
+		if got := [2]bool{q.Selectable(old), q.Selectable(replacement)}; got != want {
 			t.Errorf("%s: the old and the new process are selectable: %v, want %v", reason, got, want)
 		}
 		q.SetView(&view.Service{Endpoints: []view.Endpoint{{ID: replacement.ID, Weight: view.FullWeight}, other}}, "", "")
-		if old.Selectable() || !replacement.Selectable() {
-			t.Errorf("%s: once the new process is listed, selectable = %t and %t", reason, old.Selectable(), replacement.Selectable())
+		if q.Selectable(old) || !q.Selectable(replacement) {
+			t.Errorf("%s: once the new process is listed, selectable = %t and %t", reason, q.Selectable(old), q.Selectable(replacement))
 		}
 	}
 }

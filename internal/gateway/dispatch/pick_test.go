@@ -28,11 +28,11 @@ func TestPick_PeriodicFailuresAreSpreadEvenly(t *testing.T) {
 					inst := q.Submit(&dispatch.Request{Deadline: time.Hour}, 0)[0].Instance
 					requests[inst.ID]++
 					if i%4 == 3 {
-						detector.RecordFailure(&inst.History)
+						detector.RecordFailure(inst.History)
 						failures[inst.ID]++
 						q.Release(inst)
 					} else {
-						detector.RecordSuccess(&inst.History, 0)
+						detector.RecordSuccess(inst.History, 0)
 						inFlight = append(inFlight, inst)
 					}
 					if len(inFlight) > concurrency {
@@ -78,7 +78,8 @@ func TestPick_FailedInstanceGetsItsShare(t *testing.T) {
 		for _, concurrency := range []int{1, 2, 8} {
 			q := benchQueue(4, 100)
 			q.SetStatuses(map[string]dispatch.EndpointStatus{"i000": {Weight: weight}})
-			new(outlier.Detector).RecordFailure(&q.Instance("i000").History)
+			q.FreeCredits() // creates the histories
+			new(outlier.Detector).RecordFailure(q.Instance("i000").History)
 			got, want := spread(q, 20_000, concurrency)["i000"], 20_000*weight/(3000+weight)
 			if weight == 1000 && concurrency > 1 {
 				want = min(want, max(got, want/2)) // load may divert requests while it is busy

@@ -15,12 +15,16 @@ type Queue struct {
 	ordered        []*Instance // all instances, sorted by ID
 	picker         picker
 	freeCredits    int                       // summed over the selectable instances
-	viewed         viewContext               // the source of statuses
-	statuses       map[string]EndpointStatus // keyed by instance ID; empty without a view
-	failingOpen    bool                      // unhealthy instances are used as a last resort
 	anyHealthy     bool                      // the selectable instances, if there are any, are healthy
+	stale          bool                      // the three fields above and Instance.selectable need a refresh
+	eagerChanges   int                       // changes left until the queue becomes stale
+	viewed         viewContext               // the source of statuses
+	unregistered   map[string]EndpointStatus // of the view's endpoints that are not in instances, by ID
+	failingOpen    bool                      // unhealthy instances are used as a last resort
 	histories      histories
 	withdrawnSlots map[string]EndpointStatus // the status of unlisted instances, by slot
+	anyWithdrawn   bool                      // withdrawnSlots may need an update
+	upgrades       int                       // summed over all instances
 	waiting        fifo
 	reportedDemand int       // queue length last reported to hosts
 	commands       []Command // result of the current call
@@ -30,7 +34,7 @@ type Queue struct {
 func NewQueue() *Queue {
 	return &Queue{
 		instances: map[string]*Instance{}, histories: histories{}, withdrawnSlots: map[string]EndpointStatus{},
-		statuses: map[string]EndpointStatus{},
+		unregistered: map[string]EndpointStatus{},
 	}
 }
 
@@ -41,10 +45,20 @@ func (q *Queue) SetRandom(source rand.Source) { q.picker.random = rand.New(sourc
 func (q *Queue) Waiting() int { return q.waiting.n }
 
 // FreeCredits returns how many more requests can be dispatched without waiting.
-func (q *Queue) FreeCredits() int { return q.freeCredits }
+func (q *Queue) FreeCredits() int {
+	q.refresh()
+	return q.freeCredits
+}
+
+// Selectable reports whether one of the queue's instances may receive requests.
+func (q *Queue) Selectable(inst *Instance) bool {
+	q.refresh()
+	return inst.selectable
+}
 
 // SelectableExcept returns how many instances may receive requests, apart from those with the given IDs.
 func (q *Queue) SelectableExcept(ids []string) int {
+	q.refresh()
 	n := len(q.picker.members)
 	for _, id := range ids {
 		if inst := q.instances[id]; inst != nil && inst.selectable {
@@ -79,7 +93,7 @@ func (q *Queue) SetRules(r *Rules) []Command {
 	for _, inst := range q.ordered {
 		inst.routed = r.routes(inst)
 	}
-	q.updateSelectable()
+	q.invalidate()
 	for w := q.waiting.head; w != nil; {
 		next := w.next
 		if r == nil || !r.AcceptsTag(w.Tag) {
@@ -105,6 +119,8 @@ func (q *Queue) Resubmit(r *Request, uptime time.Duration) []Command {
 
 func (q *Queue) enqueue(r *Request, uptime time.Duration, retry bool) []Command {
 	q.resetCommands()
+	q.refresh()
+	q.eagerChanges = maxEagerChanges
 	switch {
 	case q.rules == nil || !q.rules.AcceptsTag(r.Tag):
 		return q.appendCommand(Command{Verb: Reroute, Request: r})
@@ -220,6 +236,7 @@ const (
 // Supply reports whether waiting in the queue can succeed. It ignores the instances for which reachable
 // returns false.
 func (q *Queue) Supply(reachable func(*Instance) bool) Supply {
+	q.refresh()
 	for _, inst := range q.picker.members {
 		if reachable(inst) {
 			return Available
@@ -248,6 +265,7 @@ const (
 // Prospect reports what would become of a request that has reason to avoid the instances for which trusted
 // returns false.
 func (q *Queue) Prospect(trusted func(*Instance) bool) Prospect {
+	q.refresh()
 	switch {
 	case q.anyHealthy && slices.ContainsFunc(q.picker.members, trusted):
 		return Healthy

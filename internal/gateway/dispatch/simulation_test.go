@@ -60,6 +60,7 @@ func (h *requestHeap) Pop() any {
 func newSimulation(instances int, seed uint64) *simulation {
 	s := &simulation{queue: benchQueue(instances, 100_000), random: rand.New(rand.NewPCG(seed, 1))}
 	s.queue.SetRandom(rand.NewPCG(seed, 2))
+	s.queue.FreeCredits() // creates the histories
 	s.nextTick = time.Duration(s.random.Int64N(int64(time.Second)))
 	for i := range instances {
 		inst := s.queue.Instance(fmt.Sprintf("i%03d", i))
@@ -96,7 +97,7 @@ func (s *simulation) advance(to time.Duration) {
 			s.now, s.nextTick = s.nextTick, s.nextTick+time.Second
 			s.detector.Tick()
 			for _, one := range s.servers {
-				s.detector.RecordOverdue(&one.History, &one.waits, &one.timing, time.Time{}.Add(s.now))
+				s.detector.RecordOverdue(one.History, &one.waits, &one.timing, time.Time{}.Add(s.now))
 			}
 			s.queue.EvaluatePenalties(&s.detector, s.slow, s.now)
 		default:
@@ -112,9 +113,9 @@ func (s *simulation) finish(r *simulatedRequest) {
 	r.server.waits.RecordResponse()
 	evaluate := false
 	if r.failed {
-		evaluate = s.detector.RecordFailure(&r.server.History)
+		evaluate = s.detector.RecordFailure(r.server.History)
 	} else if !r.wait.Sampled() {
-		evaluate = s.detector.RecordSuccess(&r.server.History, r.end-r.start)
+		evaluate = s.detector.RecordSuccess(r.server.History, r.end-r.start)
 	}
 	if evaluate && s.detector.Due(s.now) {
 		s.queue.EvaluatePenalties(&s.detector, s.slow, s.now)

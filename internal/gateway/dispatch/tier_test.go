@@ -105,15 +105,67 @@ func TestQueue_IndexesMatchFullComputation(t *testing.T) {
 				t.Fatalf("step %d: %s may not receive the request", step, c.Instance.ID)
 			}
 		}
+		q.refresh()
 		checkTiers(t, q)
 		want := EndpointStatuses(v, "", "z0")
-		if !maps.Equal(q.statuses, want) {
-			t.Fatalf("step %d: statuses = %v, want %v", step, q.statuses, want)
-		}
 		for _, inst := range q.ordered {
 			if s, listed := want[inst.ID]; s != inst.status || listed != inst.listed {
 				t.Fatalf("step %d: %s has status %v, want %v", step, inst.ID, inst.status, s)
 			}
+			delete(want, inst.ID)
+		}
+		if !maps.Equal(q.unregistered, want) {
+			t.Fatalf("step %d: other statuses = %v, want %v", step, q.unregistered, want)
+		}
+	}
+}
+
+func TestQueue_DeferringChangesDoesNotAffectPicks(t *testing.T) {
+	const instances = 12
+	eager, lazy, random, v := largeQueue(0, 0), largeQueue(0, 0), rand.New(rand.NewPCG(3, 3)), &view.Service{}
+	for step := range 40_000 {
+		n, action := random.IntN(instances), random.IntN(10)
+		id, withdrawn := instanceName(n), random.IntN(4*instances)
+		if action < 5 {
+			if v = changeView(v, random, instances); withdrawn < len(v.Endpoints) {
+				v.Endpoints = slices.Clone(v.Endpoints)
+				v.Endpoints[withdrawn].Weight, v.Endpoints[withdrawn].RemovalReason = 0, view.RemovedByOverride
+			}
+		}
+		for _, q := range []*Queue{eager, lazy} {
+			switch {
+			case action < 5:
+				q.SetView(v, "", "z0")
+			case action < 8:
+				if q.Instance(id) == nil {
+					q.Register(&Instance{ID: id, Revision: "r", Slot: fmt.Sprint("slot", n/2)})
+				}
+				q.AddCredits(id, "r", "", 1)
+			case action == 8:
+				q.Terminate(id)
+			default:
+				q.Remove(id)
+			}
+		}
+		if eager.refresh(); step%(2*maxEagerChanges) > 0 {
+			continue
+		}
+		if step > 0 && !lazy.stale {
+			t.Fatalf("step %d: a queue without requests is kept up to date", step)
+		}
+		var picks [2][]string
+		for i, q := range []*Queue{eager, lazy} {
+			for range 20 {
+				r := &Request{Deadline: time.Hour}
+				if c := q.Submit(r, 0); len(c) > 0 && c[0].Verb == Grant {
+					picks[i] = append(picks[i], c[0].Instance.ID)
+					q.Release(c[0].Instance)
+				}
+				q.Cancel(r)
+			}
+		}
+		if !slices.Equal(picks[0], picks[1]) {
+			t.Fatalf("step %d: picked %v, want %v", step, picks[1], picks[0])
 		}
 	}
 }

@@ -16,6 +16,7 @@ func (q *Queue) BeginUpgrade(inst *Instance, limit int) bool {
 		return false
 	}
 	inst.upgrades++
+	q.upgrades++
 	return true
 }
 
@@ -23,6 +24,7 @@ func (q *Queue) BeginUpgrade(inst *Instance, limit int) bool {
 func (q *Queue) EndUpgrade(inst *Instance) []Command {
 	q.resetCommands()
 	inst.upgrades--
+	q.upgrades--
 	if inst.state == Live {
 		owed := inst.creditsToReturn
 		inst.creditsToReturn = 0
@@ -57,6 +59,10 @@ func (q *Queue) BusyInstances(limit int) (ids []string) {
 
 // UpgradesSaturated reports whether there are usable instances, and all have limit upgrades.
 func (q *Queue) UpgradesSaturated(limit int) bool {
+	if q.upgrades < limit {
+		return false
+	}
+	q.refresh()
 	hasRoom := func(inst *Instance) bool { return inst.upgrades < limit }
 	return len(q.picker.members) > 0 && !slices.ContainsFunc(q.picker.members, hasRoom)
 }

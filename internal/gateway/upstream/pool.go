@@ -16,7 +16,6 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/base/remote"
 	"github.com/fairlead-platform/fairlead/internal/stream/balance"
-	"github.com/fairlead-platform/fairlead/view"
 )
 
 // MaxIdle is how long an idle HTTP/1.1 connection remains usable. A request that crosses the
@@ -62,11 +61,11 @@ func NewPool(address string) *Pool {
 	return p
 }
 
-// NewEndpointPool returns a pool that connects to e's address, but takes the TLS server name and the Host
-// of a URL from its origin.
-func NewEndpointPool(e view.Endpoint) *Pool {
-	p := NewPool(e.Origin())
-	p.address, _ = parseAddress(e.Address)
+// NewEndpointPool returns a pool that connects to an endpoint's address, but takes the TLS server name and
+// the Host of a URL from its origin.
+func NewEndpointPool(address, origin string) *Pool {
+	p := NewPool(origin)
+	p.address, _ = parseAddress(address)
 	return p
 }
 

@@ -441,8 +441,11 @@ func (t *serviceTable) takeAcks(serverEpoch view.Epoch) (applied []*pb.AppliedVi
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	for service, x := range t.entries {
+		if x.applied == x.acked {
+			continue
+		}
 		v := x.applied.Received()
-		if v == nil || x.applied == x.acked || v.Version.Incarnation != serverEpoch.Incarnation {
+		if v == nil || v.Version.Incarnation != serverEpoch.Incarnation {
 			continue
 		}
 		x.acked = x.applied
