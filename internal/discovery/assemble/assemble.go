@@ -71,7 +71,9 @@ type Assembler struct {
 	// NoRecoveryMargin resets the fraction guard as soon as enough instances are healthy.
 	NoRecoveryMargin bool
 	ZoneLimits       ZoneLimits
-	guards           map[guardKey]guardState // fraction guard states as of the latest view
+	// Buffer, if it has room, holds the endpoints of the next result.
+	Buffer []view.Endpoint
+	guards map[guardKey]guardState // fraction guard states as of the latest view
 }
 
 // guardKey identifies a fraction guard by request group and zone. zone is empty for the guard that
@@ -116,7 +118,7 @@ func (a *Assembler) Assemble(r routing.Route, instances []Instance) Result {
 	a.guards = states
 	out.NoneHealthy = counted > 0 && healthy == 0
 	out.View.Empty = len(r.Splits) == 0 && !r.Deleted
-	out.View.Endpoints = buildEndpoints(instances, weights)
+	out.View.Endpoints = appendEndpoints(a.Buffer[:0], instances, weights)
 	slices.SortFunc(out.View.Zones, func(x, y view.ZoneStatus) int {
 		return cmp.Or(cmp.Compare(x.Group, y.Group), cmp.Compare(x.Zone, y.Zone))
 	})
@@ -170,15 +172,8 @@ func serveUnprobed(indexes []int32, instances []Instance, weights []int) {
 // notInView stands in for the weight of an instance that the view omits.
 const notInView = -1
 
-// buildEndpoints returns an endpoint with weights[i] for each instances[i], unless that is notInView.
-func buildEndpoints(instances []Instance, weights []int) []view.Endpoint {
-	n := 0
-	for _, w := range weights {
-		if w != notInView {
-			n++
-		}
-	}
-	out := make([]view.Endpoint, 0, n)
+// appendEndpoints appends an endpoint with weights[i] for each instances[i], unless that is notInView.
+func appendEndpoints(out []view.Endpoint, instances []Instance, weights []int) []view.Endpoint {
 	for i, w := range weights {
 		if w != notInView {
 			out = append(out, instances[i].endpointWithWeight(w))
@@ -256,7 +251,7 @@ func splitByZone(requestGroup string, instances []Instance, indexes []int32) (se
 		at := slices.IndexFunc(sets, func(set zoneInstances) bool { return set.zone == inst.Zone })
 		if at < 0 {
 			at = len(sets)
-			sets = append(sets, zoneInstances{guardKey: guardKey{requestGroup, inst.Zone}})
+			sets = append(sets, zoneInstances{guardKey: guardKey{requestGroup, inst.Zone}, indexes: make([]int32, 0, len(indexes)/2)})
 		}
 		sets[at].indexes = append(sets[at].indexes, i)
 		if inst.countsForGuard() {

@@ -119,14 +119,27 @@ func (q *reportQueue) drain(f func(queuedReport, []byte)) {
 	}
 }
 
+// reportBuffer holds a service's reports while they are applied.
+type reportBuffer struct {
+	report    outcome.ServiceReport
+	successes outcome.SuccessTable
+}
+
+var reportBuffers = sync.Pool{New: func() any { return new(reportBuffer) }}
+
 // takeReports applies the reports about a service that are waiting.
 func (sh *shard) takeReports(name string) {
-	s, r := sh.services[name], &sh.report
+	s := sh.services[name]
 	if s == nil {
 		return
 	}
+	b := reportBuffers.Get().(*reportBuffer)
+	defer reportBuffers.Put(b)
+	r := &b.report
+	b.successes.Reset(sh.eval.Health(name).Len())
+	defer b.successes.Reports(r, func(r *outcome.ServiceReport) { sh.ingest.AddOutcomes(name, r, nil) })
 	s.handle.reports.drain(func(q queuedReport, data []byte) {
-		if r.Decode(name, data) != nil {
+		if b.successes.Decode(r, name, data) != nil {
 			sh.counters.Discarded.Add(outcome.OutOfRange, max(len(r.Rows), 1))
 			return
 		}

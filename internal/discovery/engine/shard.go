@@ -64,7 +64,6 @@ type shard struct {
 	redeclared  map[string]bool
 	transitions []datedTransition // not recorded yet
 	tickCount   uint64
-	report      outcome.ServiceReport // reused buffer
 
 	publisher     viewPublisher
 	guards        fractionGuardTracker
@@ -87,7 +86,7 @@ type inbox struct {
 	awaitsViews  atomic.Bool // some service's first view is deferred
 
 	mu           sync.Mutex
-	probeResults []scheduler.CheckedResult
+	probeResults []evidence.ProbeReport
 	refusing     map[string]bool // services with a waiting report of refused connections
 }
 
@@ -167,7 +166,7 @@ func (sh *shard) requestFlush() {
 }
 
 // AddProbe implements [scheduler.Receiver].
-func (sh *shard) AddProbe(r scheduler.CheckedResult) {
+func (sh *shard) AddProbe(r evidence.ProbeReport) {
 	sh.mu.Lock()
 	defer sh.mu.Unlock()
 	if sh.probeResults = append(sh.probeResults, r); r.Result == eligibility.Refused {
@@ -179,8 +178,9 @@ func (sh *shard) AddProbe(r scheduler.CheckedResult) {
 func (sh *shard) takeProbes() {
 	sh.mu.Lock()
 	defer sh.mu.Unlock()
+	sh.ingest.AddProbes(sh.probeResults)
 	for _, r := range sh.probeResults {
-		if sh.ingest.AddProbe(r.Instance, r.Prober, r.Result); r.Result != eligibility.Good {
+		if r.Result != eligibility.Good {
 			sh.latency.recordFailure(r.Instance, r.FailedAt)
 		}
 	}

@@ -12,6 +12,7 @@ import (
 	"slices"
 	"unique"
 
+	"github.com/fairlead-platform/fairlead/internal/base/prefetch"
 	"github.com/fairlead-platform/fairlead/internal/discovery/assemble"
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
 	"github.com/fairlead-platform/fairlead/internal/discovery/evidence"
@@ -40,7 +41,9 @@ type Evaluator struct {
 	OnCondition func(*registry.Instance, Condition)
 
 	zoneLimits assemble.ZoneLimits
-	viewInputs []assemble.Instance // reused by Publish
+	// Publish reuses these. It copies the endpoints only if it publishes them all.
+	viewInputs []assemble.Instance
+	endpoints  []view.Endpoint
 
 	instances       map[uint32]*instance // by numeric ID
 	services        map[string]*service  // keyed by name
@@ -50,6 +53,7 @@ type Evaluator struct {
 	rebuildTick     int64                // first tick of the Rebuild in progress, or 0
 	viewCounter     uint64               // Counter of the latest view; shared by all services, so never reused
 	dirty           map[string]bool      // services whose view may have changed
+	dirtyAtTick     map[string]bool      // likewise, by a change that can wait for the next tick
 	lastTransitions int                  // number of transitions in the previous tick
 	revoked         []string             // revoked identities, as sorted ROLE/NAME
 }
@@ -74,7 +78,7 @@ func New(version view.Version, epoch view.Epoch, lastTick int64) *Evaluator {
 	return &Evaluator{
 		Version: version, Epoch: epoch, now: lastTick,
 		services: map[string]*service{}, queue: map[int64][]uint32{}, dirty: map[string]bool{},
-		instances: map[uint32]*instance{},
+		instances: map[uint32]*instance{}, dirtyAtTick: map[string]bool{},
 	}
 }
 
@@ -159,6 +163,7 @@ func (e *Evaluator) RemoveService(name string) {
 	}
 	delete(e.services, name)
 	delete(e.dirty, name)
+	delete(e.dirtyAtTick, name)
 }
 
 // service returns the state of the named service, creating it if needed.
@@ -203,9 +208,22 @@ func (e *Evaluator) SetInstance(inst registry.Instance, savedState *eligibility.
 // instanceChanged makes the next view reflect a change to x, and schedules its next evaluation.
 func (e *Evaluator) instanceChanged(x *instance, dueTick int64) {
 	x.service.invalidate(x)
-	e.dirty[x.service.name] = true
+	if x.awaitsVerdict() {
+		e.dirtyAtTick[x.service.name] = true
+	} else {
+		e.dirty[x.service.name] = true
+	}
 	e.schedule(x.record.NumericID, x, dueTick)
 	e.updateCondition(x)
+}
+
+// awaitsVerdict reports whether the instance is a deployed one that can get no traffic before the next tick.
+func (inst *instance) awaitsVerdict() bool {
+	if r := &inst.record; r.Source != registry.Host || r.EverReady || r.Terminating || inst.service.published == nil {
+		return false
+	}
+	published, _ := inst.service.published.Endpoint(inst.record.ID)
+	return !published.InRotation()
 }
 
 // Condition holds the facts about an instance that other components follow.
@@ -351,26 +369,26 @@ func (e *Evaluator) Advance(t evidence.Tick) (out []Transition) {
 		out = make([]Transition, 0, min(e.lastTransitions, maxPreallocatedTransitions))
 	}
 	defer func() { e.lastTransitions = len(out) }()
-	for i := range t.Instances {
-		h := t.Instances[i].Instance
-		if x := e.instances[h]; x != nil {
+	maps.Copy(e.dirty, e.dirtyAtTick)
+	clear(e.dirtyAtTick)
+	for r, x := range prefetch.Each(t.Instances, func(r *evidence.InstanceEvidence) *instance { return e.instances[r.Instance] }) {
+		if x != nil {
 			if e.rebuildTick != 0 && x.state.HasNoEvidence() { // it may be newer than the start of the replay
 				x.state.RegisteredAt = max(x.state.RegisteredAt, t.Number)
 			}
-			if own := x.params(); own.LastTraffic != t.Number && own.Profile.Outcomes && len(t.Instances[i].Outcomes) > 0 {
+			if own := x.params(); own.LastTraffic != t.Number && own.Profile.Outcomes && len(r.Outcomes) > 0 {
 				for _, params := range x.service.params {
 					params.LastTraffic = t.Number
 				}
 			}
-			out = e.evaluate(h, x, t.Instances[i].Evidence, out)
+			out = e.evaluate(r.Instance, x, r.Evidence, out)
 		}
 	}
 	numericIDs := e.queue[t.Number]
 	delete(e.queue, t.Number)
 	slices.Sort(numericIDs)
-	for _, h := range numericIDs {
-		x := e.instances[h]
-		switch {
+	for numericID, x := range prefetch.Each(numericIDs, func(numericID *uint32) *instance { return e.instances[*numericID] }) {
+		switch h := *numericID; {
 		case x == nil || x.queuedTick != t.Number: // removed or rescheduled
 		case x.dueTick == t.Number: // not already evaluated above
 			out = e.evaluate(h, x, eligibility.Evidence{}, out)

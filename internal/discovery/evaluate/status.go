@@ -153,7 +153,8 @@ func (h ServiceHealth) ByZone() map[string]shiftback.Health {
 			continue
 		}
 		zone := out[x.record.Zone]
-		if in := x.service.viewInput(x); (in.EverReady || in.Unproven) && !in.Terminating && !in.Overridden && !in.Standby {
+		var in assemble.Instance
+		if x.service.fillViewInput(&in, x); (in.EverReady || in.Unproven) && !in.Terminating && !in.Overridden && !in.Standby {
 			if zone.Instances++; in.Verdict != view.Ineligible {
 				zone.Healthy++
 			}

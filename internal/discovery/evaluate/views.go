@@ -7,6 +7,7 @@ import (
 	"strings"
 	"unique"
 
+	"github.com/fairlead-platform/fairlead/internal/base/prefetch"
 	"github.com/fairlead-platform/fairlead/internal/discovery/assemble"
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
 	"github.com/fairlead-platform/fairlead/internal/discovery/registry"
@@ -23,8 +24,9 @@ type PublishResult struct {
 	Kind    viewdiff.ChangeKind
 	// Deferred reports that non-urgent changes were left out. The caller must publish them within a
 	// second, by calling Publish with includeNonUrgent=true.
-	Deferred        bool
-	assemble.Result // fraction guard status and other details from building the view
+	Deferred bool
+	// Result has the details from building the view. Its endpoints are valid until the next call.
+	assemble.Result
 }
 
 // Publish updates a service's view. Urgent changes, which move traffic away from failures, are always
@@ -82,8 +84,10 @@ func (e *Evaluator) Publish(name string, includeNonUrgent bool) PublishResult {
 		if !includeNonUrgent && !s.exitedBeforeRemoval(removed) {
 			urgentDiff := diff.Urgent(s.isRemovalPlanned)
 			urgent := urgentDiff.View()
+			var applied viewdiff.Diff
 			if urgent != s.published { // clients are reading that one
-				viewdiff.StoreDigest(urgent, s.published)
+				applied = viewdiff.Between(s.published, urgent)
+				applied.StoreDigest()
 			}
 			if out.Deferred = urgent.Sum != target.Sum && (urgent.InRotation() > 0 || target.InRotation() == 0) ||
 				urgent.Sum == target.Sum && !sameAttributes; out.Deferred {
@@ -95,7 +99,7 @@ func (e *Evaluator) Publish(name string, includeNonUrgent bool) PublishResult {
 				out.View = s.published
 				return out
 			default:
-				target, diff = urgent, viewdiff.Between(s.published, urgent)
+				target, diff = urgent, applied
 			}
 			target.Shed = out.Deferred && e.Shedding
 		}
@@ -147,6 +151,9 @@ func (s *service) removalReasons(removed []view.Endpoint) (out []view.Removal) {
 
 // setPublished assigns v the next version and makes it the service's published view.
 func (e *Evaluator) setPublished(s *service, v *view.Service) {
+	if cap(v.Endpoints) > 0 && &v.Endpoints[:1][0] == &e.endpoints[0] {
+		v.Endpoints = slices.Clone(v.Endpoints)
+	}
 	v.Version, v.Epoch = e.Version, e.Epoch
 	e.viewCounter++
 	v.Version.Counter = e.viewCounter
@@ -298,16 +305,18 @@ func (s *service) search(id string) (i int, found bool) {
 
 func (e *Evaluator) assemble(s *service) assemble.Result {
 	e.viewInputs = slices.Grow(e.viewInputs[:0], len(s.instances))[:len(s.instances)]
-	for i, x := range s.instances {
-		e.viewInputs[i] = s.viewInput(x)
+	for i, x := range prefetch.All(s.instances) {
+		s.fillViewInput(&e.viewInputs[i], x)
 	}
-	s.assembler.ZoneLimits = e.zoneLimits
+	e.endpoints = slices.Grow(e.endpoints[:0], len(s.instances)+1)[:1]
+	s.assembler.ZoneLimits, s.assembler.Buffer = e.zoneLimits, e.endpoints
+	defer func() { s.assembler.Buffer = nil }()
 	return s.assembler.Assemble(s.route, e.viewInputs)
 }
 
-// viewInput returns an instance's endpoint and health, in the form from which views are built.
-func (s *service) viewInput(x *instance) assemble.Instance {
-	in := assemble.Instance{
+// fillViewInput stores an instance's endpoint and health in the form from which views are built.
+func (s *service) fillViewInput(in *assemble.Instance, x *instance) {
+	*in = assemble.Instance{
 		Endpoint: view.Endpoint{
 			ID: x.record.ID, Revision: x.record.Revision, Address: x.record.Address, Region: s.region, Zone: x.record.Zone,
 			Weight: int(x.state.Weight), Verdict: viewVerdicts[x.state.Verdict],
@@ -324,7 +333,6 @@ func (s *service) viewInput(x *instance) assemble.Instance {
 	if x.overridden || x.state.Rule == eligibility.OperatorEjected {
 		in.Overridden, in.Verdict = true, view.Ineligible
 	}
-	return in
 }
 
 // metadata returns an instance's metadata with its further ports.

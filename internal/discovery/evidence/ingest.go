@@ -73,7 +73,8 @@ type instanceBuffer struct {
 	self              selfReports
 
 	probes         []eligibility.Probe
-	passingProbers [2]uint32 // probers whose last emitted result was a success, or 0
+	probesBuf      [6]eligibility.Probe // inline storage for probes
+	passingProbers [2]uint32            // probers whose last emitted result was a success, or 0
 
 	key          outcome.InstanceKey
 	peers        unique.Handle[peerKey]
@@ -132,7 +133,7 @@ func (c *Collector) SetInstance(x Instance) {
 			c.services[x.Service] = s
 		}
 		o = &instanceBuffer{service: s, numericID: x.NumericID, key: outcome.KeyOf(x.ID), lastServiceTotal: s.total}
-		c.instances[x.NumericID], s.byKey[o.key] = o, o
+		o.probes, c.instances[x.NumericID], s.byKey[o.key] = o.probesBuf[:0], o, o
 		*o.phase() = append(*o.phase(), o)
 	}
 	peers := unique.Make(peerKey{revision: x.Revision, zone: x.Zone})

@@ -3,6 +3,7 @@ package evidence
 import (
 	"slices"
 
+	"github.com/fairlead-platform/fairlead/internal/base/prefetch"
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
 	"github.com/fairlead-platform/fairlead/internal/schema/outcome"
 )
@@ -106,7 +107,8 @@ type latencyTracker struct {
 	unbatched      uint8                // further seconds of samples to emit without batching
 	seconds        uint8                // number of seconds in pending
 	pending        outcome.SampleSet
-	records        []outcome.Latency // complete, but not emitted yet
+	pendingBuf     [4]outcome.LatencySamples // inline storage for pending
+	records        []outcome.Latency         // complete, but not emitted yet
 }
 
 // joinPeers adds an instance to its peer groups, with a level taken from its first samples.
@@ -124,7 +126,7 @@ func (s *service) joinPeers(b *instanceBuffer) {
 	}
 	t, key := &latencyTracker{level: b.current.samples.MedianBucket()}, b.peers.Value()
 	t.zone, t.revision = join(key, t.level), join(peerKey{revision: key.revision, allZones: true}, t.level)
-	b.latency = t
+	b.latency, t.pending = t, t.pendingBuf[:0]
 }
 
 func (s *service) leavePeers(b *instanceBuffer) {
@@ -147,8 +149,8 @@ func (s *service) leavePeers(b *instanceBuffer) {
 // must be emitted at once. Each step must be complete for all instances before the next begins.
 func (s *service) compareLatencies(tick int64) {
 	sampled := func(yield func(*instanceBuffer) bool) {
-		for _, b := range s.called {
-			if len(b.current.samples) > 0 && !yield(b) {
+		for b := range prefetch.Each(s.called, func(b **instanceBuffer) *latencyTracker { return (*b).latency }) {
+			if len((*b).current.samples) > 0 && !yield(*b) {
 				return
 			}
 		}

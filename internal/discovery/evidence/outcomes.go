@@ -3,6 +3,7 @@ package evidence
 import (
 	"slices"
 
+	"github.com/fairlead-platform/fairlead/internal/base/prefetch"
 	"github.com/fairlead-platform/fairlead/internal/schema/outcome"
 )
 
@@ -15,17 +16,17 @@ func (c *Collector) AddOutcomes(name string, r *outcome.ServiceReport, onFailing
 		return
 	}
 	accepted := 0
-	for i := range r.Rows {
-		switch row, o := &r.Rows[i], s.byKey[r.Rows[i].Instance]; {
+	for row, o := range prefetch.Each(r.Rows, func(row *outcome.Row) *instanceBuffer { return s.byKey[row.Instance] }) {
+		switch n := 1 + row.OtherRows; {
 		case o == nil:
-			c.counters.Discarded.Add(outcome.UnknownInstance, 1)
+			c.counters.Discarded.Add(outcome.UnknownInstance, n)
 		case !o.profile.Outcomes:
-			c.counters.Discarded.Add(outcome.Undeclared, 1)
+			c.counters.Discarded.Add(outcome.Undeclared, n)
 			s.lastDroppedTick.outcomes = c.tick
 		case !row.Plausible(r.Reports):
-			c.counters.Discarded.Add(outcome.OutOfRange, 1)
+			c.counters.Discarded.Add(outcome.OutOfRange, n)
 		default:
-			accepted++
+			accepted += n
 			if c.addRow(o, row, r.Reports) {
 				onFailing(o.numericID)
 			}
@@ -36,14 +37,15 @@ func (c *Collector) AddOutcomes(name string, r *outcome.ServiceReport, onFailing
 		for _, t := range tallies {
 			if !t.Plausible(r.Reports) {
 				c.counters.Discarded.Add(outcome.OutOfRange, 1)
-			} else if accepted > 0 {
+			} else if accepted+r.SummedRows > 0 {
 				c.addTally(s, outcome.Dimension(dim), t)
 			}
 		}
 	}
-	for i := range r.Instances {
-		if o := s.byKey[r.Instances[i].Instance]; o != nil && o.profile.Outcomes {
-			o.addStats(&r.Instances[i].Stats, c.tick)
+	for x, stats := range prefetch.Each(r.Instances, s.statsOf) {
+		if stats != nil {
+			stats.advanceTo(c.tick)
+			stats.current.Add(&x.Stats)
 		}
 	}
 }
@@ -165,12 +167,16 @@ func (s *recentStats) advanceTo(tick int64) {
 	}
 }
 
-func (b *instanceBuffer) addStats(s *outcome.Stats, tick int64) {
-	if b.stats == nil {
-		b.stats = &recentStats{}
+// statsOf returns where to add x, or nil if nowhere.
+func (s *service) statsOf(x *outcome.InstanceStats) *recentStats {
+	o := s.byKey[x.Instance]
+	if o == nil || !o.profile.Outcomes {
+		return nil
 	}
-	b.stats.advanceTo(tick)
-	b.stats.current.Add(s)
+	if o.stats == nil {
+		o.stats = &recentStats{}
+	}
+	return o.stats
 }
 
 // RecentStats returns an instance's request statistics for the last 20 to 40 seconds.

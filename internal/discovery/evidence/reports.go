@@ -4,7 +4,9 @@ import (
 	"cmp"
 	"slices"
 	"sync/atomic"
+	"time"
 
+	"github.com/fairlead-platform/fairlead/internal/base/prefetch"
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
 	"github.com/fairlead-platform/fairlead/internal/schema/outcome"
 )
@@ -12,6 +14,20 @@ import (
 // maxProbesPerTick limits one prober's buffered results for an instance. It allows for two
 // scheduled probes, three follow-up probes after a refusal, and a stalled stream's backlog.
 const maxProbesPerTick = 8
+
+// ProbeReport is a result from a prober that is assigned to the instance.
+type ProbeReport struct {
+	Instance, Prober uint32 // numeric IDs
+	Result           eligibility.ProbeResult
+	FailedAt         time.Time // zero for a success
+}
+
+// AddProbes calls [Collector.AddProbe] for each report.
+func (c *Collector) AddProbes(reports []ProbeReport) {
+	for r := range prefetch.Each(reports, func(r *ProbeReport) *instanceBuffer { return c.instances[r.Instance] }) {
+		c.AddProbe(r.Instance, r.Prober, r.Result)
+	}
+}
 
 // AddProbe records a result from a prober that is assigned to the instance.
 func (c *Collector) AddProbe(numericID, prober uint32, result eligibility.ProbeResult) {

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"slices"
 
+	"github.com/fairlead-platform/fairlead/internal/base/prefetch"
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
 	"github.com/fairlead-platform/fairlead/internal/schema/outcome"
 )
@@ -90,7 +91,7 @@ func (c *Collector) compareInstances(s *service) {
 
 // emitService appends a service's evidence for this tick to out.
 func (c *Collector) emitService(s *service, out []InstanceEvidence) []InstanceEvidence {
-	for _, o := range s.byPhase[c.tick%successBatchTicks] {
+	for _, o := range prefetch.All(s.byPhase[c.tick%successBatchTicks]) {
 		o.markDirty()
 	}
 	stillCalled := s.called[:0]

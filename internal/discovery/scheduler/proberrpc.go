@@ -1,6 +1,7 @@
 package scheduler
 
 import (
+	"sync"
 	"time"
 
 	"google.golang.org/protobuf/types/known/durationpb"
@@ -37,7 +38,9 @@ func (s RPCStream) Updates() (out []*pb.ProbeResponse) {
 
 // Receive passes a batch of probe results to the scheduler. It returns false if the stream is closed.
 func (s RPCStream) Receive(m *pb.ProbeBatch) bool {
-	samples := make([]ProbeResult, 0, len(m.GetPassed())+len(m.GetSamples()))
+	buffer := resultBuffers.Get().(*[]ProbeResult)
+	defer resultBuffers.Put(buffer)
+	samples := (*buffer)[:0]
 	for _, instance := range m.GetPassed() {
 		samples = append(samples, ProbeResult{Instance: instance, Bytes: int(m.GetPassedBytes()) / len(m.GetPassed())})
 	}
@@ -47,8 +50,11 @@ func (s RPCStream) Receive(m *pb.ProbeBatch) bool {
 			Bytes: int(l.GetBytes()), Detail: validate.Detail(l.GetDetail()), Answered: l.GetAnswered(),
 		})
 	}
+	*buffer = samples
 	return s.ProberStream.Submit(m.GetSequence(), samples)
 }
+
+var resultBuffers = sync.Pool{New: func() any { return new([]ProbeResult) }}
 
 func resultFromProto(r pb.ProbeResult) eligibility.ProbeResult {
 	switch r {

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/base/notify"
+	"github.com/fairlead-platform/fairlead/internal/base/prefetch"
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
 	"github.com/fairlead-platform/fairlead/internal/discovery/evidence"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
@@ -178,15 +179,8 @@ type ProbeResult struct {
 	Detail   string        // for display
 }
 
-// CheckedResult is a result from a prober that is assigned to the instance.
-type CheckedResult struct {
-	Instance, Prober uint32 // numeric IDs
-	Result           eligibility.ProbeResult
-	FailedAt         time.Time // zero for a success
-}
-
 // Receiver takes the results about some targets. It must not wait, or call the Scheduler.
-type Receiver interface{ AddProbe(CheckedResult) }
+type Receiver interface{ AddProbe(evidence.ProbeReport) }
 
 const (
 	maxProbeAge = 10 * time.Second
@@ -216,14 +210,14 @@ func (s *ProberStream) Submit(sequence uint64, results []ProbeResult) bool {
 	if slices.ContainsFunc(results, func(r ProbeResult) bool { return r.Result == eligibility.Good || r.Answered }) {
 		m.newlySilent = 0
 	}
-	for _, r := range results {
+	for result, x := range prefetch.Each(results, func(r *ProbeResult) *Target { return sc.targets[r.Instance] }) {
+		r := *result
 		sc.probeBytes.Add(uint64(max(r.Bytes, 0)))
-		x := sc.targets[r.Instance]
 		if reason := x.check(m.NumericID, r); reason != "" {
 			sc.cfg.Discarded.Add(reason, 1)
 			continue
 		}
-		checked := CheckedResult{Instance: r.Instance, Prober: m.NumericID, Result: r.Result}
+		checked := evidence.ProbeReport{Instance: r.Instance, Prober: m.NumericID, Result: r.Result}
 		if r.Result != eligibility.Good {
 			checked.FailedAt = time.Now().Add(-r.Age)
 		}

@@ -40,6 +40,7 @@ type Target struct {
 	startTick    int64 // when probing started
 
 	Probers         []uint32     // numeric IDs of the assigned probers
+	probersBuf      [2]uint32    // inline storage for Probers
 	PreviousProbers []uint32     // replaced probers whose results still count
 	handoverEnd     int64        // tick at which PreviousProbers is cleared
 	crossZone       bool         // the probers are outside the instance's zone
@@ -222,12 +223,12 @@ func (sc *Scheduler) setProbers(x *Target, probers []uint32, crossZone bool) {
 	if same && x.crossZone == crossZone {
 		return
 	}
-	previous := x.Probers
-	sc.notifyProbers(x)
+	previous := slices.Clone(x.Probers)
+	sc.notifyProbers(x, true)
 	sc.removeFromProbers(x)
-	x.Probers, x.crossZone = probers, crossZone
+	x.Probers, x.crossZone = append(x.probersBuf[:0], probers...), crossZone
 	sc.addToProbers(x)
-	sc.notifyProbers(x)
+	sc.notifyProbers(x, true)
 	if same {
 		return
 	}
@@ -276,7 +277,9 @@ func (sc *Scheduler) Tick(tick int64) {
 		sc.setInterval(x)
 	}
 	for _, m := range sc.probers {
-		m.results = 0
+		if m.results = 0; m.stream != nil && len(m.stream.pending) > 0 {
+			m.stream.wakeUp()
+		}
 	}
 	if tick%startupTicks == 0 { // forget deleted services
 		clear(sc.checks)
@@ -303,15 +306,17 @@ func (sc *Scheduler) setInterval(x *Target) {
 	} else {
 		delete(sc.starting, x)
 	}
-	sc.notifyProbers(x)
+	sc.notifyProbers(x, old == 0 || x.Interval < old)
 }
 
-// notifyProbers queues an update about a target on the streams of its probers.
-func (sc *Scheduler) notifyProbers(x *Target) {
+// notifyProbers queues an update about a target on the streams of its probers. Unless it is urgent, it waits for the
+// next tick, to share a message with others.
+func (sc *Scheduler) notifyProbers(x *Target, urgent bool) {
 	for _, h := range x.Probers {
 		if m := sc.probersByNumericID[h]; m != nil && m.stream != nil {
-			m.stream.pending[x.numericID] = true
-			m.stream.wakeUp()
+			if m.stream.pending[x.numericID] = true; urgent {
+				m.stream.wakeUp()
+			}
 		}
 	}
 }

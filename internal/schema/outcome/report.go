@@ -19,6 +19,8 @@ func KeyOf(instanceID string) InstanceKey { return InstanceKey(stableHash(instan
 type ServiceReport struct {
 	Reports uint32 // the number of clients' reports that were merged, which bounds the plausible counts
 	Rows    []Row
+	// SummedRows counts the further rows that a [SuccessTable] has taken.
+	SummedRows int
 	// Tallies has the totals of each calling zone and revision. One without a Caller only says that
 	// there are unlabeled callers too.
 	Tallies [NumDimensions][]Tally
@@ -42,6 +44,8 @@ type Row struct {
 	Healthy Outcomes
 	Failing *FailingCallers
 	Samples SampleSet
+	// OtherRows counts the rows that a [SuccessTable] has added to this one. It is not encoded.
+	OtherRows int
 }
 
 // Total returns the results from all clients.
@@ -156,12 +160,19 @@ var errMalformedReport = errors.New("malformed report of request outcomes")
 // Decode replaces r with an encoded report about the service. It does not retain data, and does not check
 // that the counts are plausible.
 func (r *ServiceReport) Decode(service string, data []byte) error {
+	return r.decode(service, data, nil)
+}
+
+func (r *ServiceReport) decode(service string, data []byte, successes *SuccessTable) error {
 	r.Reset()
 	sections := NewDecoder(data)
 	for r.Reports = sections.Uint32(); sections.More(); {
 		kind, d := sections.Byte(), NewDecoder(sections.Bytes())
 		for d.More() {
-			if r.decodeElement(kind, &d, service) > maxReportElements {
+			if kind == rowsSection && successes != nil {
+				r.SummedRows += successes.addRows(&d, min(r.Reports, maxReports))
+			}
+			if d.More() && r.decodeElement(kind, &d, service) > maxReportElements {
 				d.fail()
 			}
 		}

@@ -38,12 +38,15 @@ func (t *Tally) Plausible(numReports uint32) bool {
 // plausible reports whether the request counts in x are consistent. They must also be achievable with
 // numReports client reports of at most [MaxResultsPerClient] results each.
 func plausible(x *Outcomes, numReports uint32) bool {
-	all := uint64(x.OK) + uint64(x.Failed)
-	return all <= MaxResultsPerClient*uint64(numReports) && uint64(x.Reporters.Count()) <= uint64(numReports) && (all == 0) == (x.Reporters == 0) &&
-		uint64(x.Compared) <= all && x.ExpectedMilliFailures <= uint64(x.Compared)*1000 &&
+	return plausibleCounts(uint64(x.OK)+uint64(x.Failed), x.Compared, x.ExpectedMilliFailures, x.Reporters, numReports) &&
 		x.Unanswered <= x.Failed && x.PeerResults|x.PeerFailed == 0 &&
 		x.Failing&^x.Reporters == 0 && x.Refused&^x.Reporters == 0 && (x.Failed > 0 || x.Failing|x.Refused == 0) &&
 		(len(x.TopFailingClients) == 0 || validClientCounts(x))
+}
+
+func plausibleCounts(results uint64, compared uint32, expectedMilliFailures uint64, reporters ClientSet, numReports uint32) bool {
+	return results <= MaxResultsPerClient*uint64(numReports) && uint64(reporters.Count()) <= uint64(numReports) &&
+		(results == 0) == (reporters == 0) && uint64(compared) <= results && expectedMilliFailures <= uint64(compared)*1000
 }
 
 // validClientCounts reports whether the per-client request counts in x fit within its totals.
