@@ -142,7 +142,7 @@ func TestAdmin_ListsAndRetiresHostsAndGateways(t *testing.T) {
 			t.Errorf("got %v, %v", g, err)
 		}
 		w.put(service.KindHost.Name, "h1", fleet.Host{Name: "h1", Zone: "a"})
-		w.hosts = []fleet.HostState{{Host: fleet.Host{Name: "h1", Zone: "a"}, Connected: true, Instances: []fleet.Instance{{State: fleet.InstanceLive}, {State: fleet.InstanceExited}}}}
+		w.hosts = []fleet.HostState{{Host: fleet.Host{Name: "h1", Zone: "a"}, Connected: true, Instances: []*fleet.Instance{{State: fleet.InstanceLive}, {State: fleet.InstanceExited}}}}
 		h, err := w.admin.ListHosts(w.ctx, &fairleadv1.ListHostsRequest{})
 		if err != nil || len(h.Hosts) != 1 || h.Hosts[0].Instances != 1 || h.Hosts[0].Zone != "a" {
 			t.Errorf("got %v, %v", h, err)

@@ -308,7 +308,7 @@ func TestStatus_IncludesAlertsAndVerdicts(t *testing.T) {
 		w.alerts = []alert.Alert{{Reason: "ClientsFailing"}, {Reason: "NeedsOperator"}}
 		w.put(service.KindCatalog.Name, "hello", service.Catalog{Service: "hello", NeedsOperator: "operator action required"})
 		w.put(service.KindRevision.Name, "hello-00001", service.Revision{Name: "hello-00001", Service: "hello", State: service.RevisionServing})
-		w.hosts = []fleet.HostState{{Host: fleet.Host{Name: "h1", Zone: "a"}, Connected: true, Reported: true, Instances: []fleet.Instance{
+		w.hosts = []fleet.HostState{{Host: fleet.Host{Name: "h1", Zone: "a"}, Connected: true, Reported: true, Instances: []*fleet.Instance{
 			{ID: "i1", Slot: "hello-00001.0", Service: "hello", Revision: "hello-00001", State: fleet.InstanceLive},
 			{ID: "i2", Slot: "hello-00001.1", Service: "hello", Revision: "hello-00001", State: fleet.InstanceLive},
 		}}}

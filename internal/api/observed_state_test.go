@@ -35,7 +35,7 @@ func (w *fixture) seedServing() {
 func hostWithSlots(connected bool, lastSeen time.Duration, slots ...string) fleet.HostState {
 	h := fleet.HostState{Host: fleet.Host{Name: "h1", Zone: "a"}, Connected: connected, SinceLastSeen: lastSeen, Reported: true}
 	for _, s := range slots {
-		h.Instances = append(h.Instances, fleet.Instance{ID: "i-" + s, Slot: s, Service: "hello", Revision: "hello-00001", State: fleet.InstanceLive})
+		h.Instances = append(h.Instances, &fleet.Instance{ID: "i-" + s, Slot: s, Service: "hello", Revision: "hello-00001", State: fleet.InstanceLive})
 	}
 	return h
 }

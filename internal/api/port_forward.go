@@ -192,7 +192,7 @@ func (a *serviceAPI) dialEndpoint(ctx context.Context, service string, e *view.E
 	ctx, cancel := context.WithTimeout(ctx, forwardDialTimeout)
 	defer cancel()
 	runsHere := func(h fleet.HostState) bool {
-		return h.Local && slices.ContainsFunc(h.Instances, func(i fleet.Instance) bool { return i.ID == e.ID && i.Address == e.Address })
+		return h.Local && slices.ContainsFunc(h.Instances, func(i *fleet.Instance) bool { return i.ID == e.ID && i.Address == e.Address })
 	}
 	admin := identity.PeerFromContext(ctx).Grants().Allow(rbac.ConfigureCluster, rbac.Object{})
 	dialer := remote.Dialer{Deny: func(target netip.AddrPort) error {

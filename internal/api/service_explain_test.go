@@ -55,7 +55,7 @@ func TestExplain_CombinesStoredAndObservedState(t *testing.T) {
 		g := w.gatewayAt("gw-1", table)
 		g.Persisted = g.Serving
 		w.gateways = []routing.GatewayState{g}
-		w.hosts = []fleet.HostState{{Host: fleet.Host{Name: "h1"}, Connected: true, Reported: true, Instances: []fleet.Instance{
+		w.hosts = []fleet.HostState{{Host: fleet.Host{Name: "h1"}, Connected: true, Reported: true, Instances: []*fleet.Instance{
 			{ID: "i1", Slot: "hello-00002.0", Service: "hello", Revision: "hello-00002", State: fleet.InstanceLive, Pid: 42},
 		}}}
 		w.wantExplanation("hello",

@@ -41,7 +41,7 @@ func TestStatus_ReportsTrafficRoutesAndInstances(t *testing.T) {
 		}
 		seq := w.put(service.KindRoutes.Name, "hello", service.Routes{Service: "hello", Current: routing.Route{Splits: []routing.Split{{Revision: "hello-00001", Percent: 100, Group: "hello-00001"}}}})
 		w.gateways = []routing.GatewayState{w.gatewayAt("gw-a", seq+5), w.gatewayAt("gw-b", seq-1)}
-		w.hosts = []fleet.HostState{{Host: fleet.Host{Name: "h1", Zone: "a"}, Connected: true, Instances: []fleet.Instance{
+		w.hosts = []fleet.HostState{{Host: fleet.Host{Name: "h1", Zone: "a"}, Connected: true, Instances: []*fleet.Instance{
 			{ID: "i1", Slot: "hello-00001.0", Service: "hello", Revision: "hello-00001", State: fleet.InstanceLive, Pid: 42, Restarts: 2},
 			{ID: "x", Service: "other"},
 		}}}
@@ -157,15 +157,15 @@ func TestListServices_IgnoresOtherRevisionUID(t *testing.T) {
 		w.put(service.KindCatalog.Name, "hello", service.Catalog{
 			Service: "hello", ObservedGeneration: 1, Traffic: []service.TrafficShare{{Revision: "hello-00001", Percent: 100}},
 		})
-		process := func(uid string) fleet.Instance {
-			return fleet.Instance{Service: "hello", Revision: "hello-00001", Slot: "s", RevisionUID: uid, State: fleet.InstanceLive}
+		process := func(uid string) *fleet.Instance {
+			return &fleet.Instance{Service: "hello", Revision: "hello-00001", Slot: "s", RevisionUID: uid, State: fleet.InstanceLive}
 		}
 		for _, c := range []struct {
-			runs []fleet.Instance
+			runs []*fleet.Instance
 			live int32
 		}{
-			{[]fleet.Instance{process("before")}, 0},
-			{[]fleet.Instance{process("before"), process("now")}, 1},
+			{[]*fleet.Instance{process("before")}, 0},
+			{[]*fleet.Instance{process("before"), process("now")}, 1},
 		} {
 			w.hosts = []fleet.HostState{{Connected: true, Instances: c.runs}}
 			r, err := w.services.ListServices(w.ctx, &fairleadv1.ListServicesRequest{})

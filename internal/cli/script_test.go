@@ -71,6 +71,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/store/records"
 	"github.com/fairlead-platform/fairlead/internal/stream/acks"
 	"github.com/fairlead-platform/fairlead/internal/stream/viewstream"
+	"github.com/fairlead-platform/fairlead/internal/testutil/hosttest"
 	"github.com/fairlead-platform/fairlead/internal/testutil/porttest"
 	"github.com/fairlead-platform/fairlead/view"
 )
@@ -289,7 +290,7 @@ type fakeHosts struct{ p *fakeServer }
 func (h fakeHosts) States() []fleet.HostState {
 	h.p.mu.Lock()
 	defer h.p.mu.Unlock()
-	return []fleet.HostState{{Host: fleet.Host{Name: "h1", Zone: "a"}, Connected: true, Instances: h.p.instances}}
+	return []fleet.HostState{{Host: fleet.Host{Name: "h1", Zone: "a"}, Connected: true, Instances: hosttest.Pointers(h.p.instances)}}
 }
 
 // noCapacity places no tasks, so runs stay unfinished.

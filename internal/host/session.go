@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"google.golang.org/grpc"
+	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
@@ -59,12 +60,23 @@ func (s *session) flushReport() (sent bool, err error) {
 	return true, s.send(&pb.AttachRequest{Message: &pb.AttachRequest_Report{Report: m}})
 }
 
+// similarCapacity reports whether a host's capacity differs from the last that it sent, which may be nil, only by a
+// thousandth of the free disk space.
+func similarCapacity(now, last *pb.HostCapacity) bool {
+	rounded := proto.CloneOf(now)
+	if change := now.GetFreeBytes() - last.GetFreeBytes(); max(change, -change) <= last.GetFreeBytes()/1000 {
+		rounded.FreeBytes = last.GetFreeBytes()
+	}
+	return proto.Equal(rounded, last)
+}
+
 // sendLoop sends reports, heartbeats and shutdown notices. After the final notice, it waits for the
 // control plane to close the stream.
 func (s *session) sendLoop() {
 	defer s.cancel()
 	heartbeat := time.Tick(heartbeatInterval)
 	shuttingDown := s.client.shutdown.leaving
+	var lastCapacity *pb.HostCapacity
 	for {
 		if sent, err := s.flushReport(); err != nil || sent && !retry.Sleep(s.ctx, reportBatchDelay) {
 			return // receive returns the stream's error
@@ -72,7 +84,10 @@ func (s *session) sendLoop() {
 		select {
 		case <-s.client.supervisor.table.pending.ready:
 		case <-heartbeat:
-			beat := &pb.HostHeartbeat{Capacity: s.client.supervisor.capacity(), Time: timestamppb.Now()}
+			beat := &pb.HostHeartbeat{Time: timestamppb.Now()}
+			if capacity := s.client.supervisor.capacity(); !similarCapacity(capacity, lastCapacity) {
+				beat.Capacity, lastCapacity = capacity, capacity
+			}
 			if s.send(&pb.AttachRequest{Message: &pb.AttachRequest_Heartbeat{Heartbeat: beat}}) != nil {
 				return
 			}

@@ -1217,7 +1217,7 @@ func (x *CommandResult) GetCode() string {
 
 type HostHeartbeat struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Set only by the host.
+	// Set only by the host, if it has changed.
 	Capacity *HostCapacity `protobuf:"bytes,1,opt,name=capacity,proto3" json:"capacity,omitempty"`
 	// The addresses of the available relays, set only by the control plane. If empty, the previous
 	// list still applies.

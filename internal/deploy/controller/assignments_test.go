@@ -82,7 +82,7 @@ func (h rejectingHosts) ChangesSince(version uint64) fleet.HostChanges {
 		states[k].Instances = nil
 		for _, i := range s.Instances {
 			if i.RevisionUID == "old" {
-				states[k].Rejected = append(states[k].Rejected, i)
+				states[k].Rejected = append(states[k].Rejected, *i)
 			} else {
 				states[k].Instances = append(states[k].Instances, i)
 			}

@@ -92,7 +92,7 @@ func steadyTerm(tb testing.TB, n int) *leaderTerm {
 		for k := range 100 {
 			add(alert.KindEvent.Name, fmt.Sprintf("%s.%05d", name, k), alert.Event{Service: name})
 		}
-		w.hosts[0].Instances = append(w.hosts[0].Instances, fleet.Instance{ID: name, Slot: rev.Slots[0].ID, Service: name, Revision: rev.Name, Host: "a", State: fleet.InstanceLive})
+		w.hosts[0].Instances = append(w.hosts[0].Instances, &fleet.Instance{ID: name, Slot: rev.Slots[0].ID, Service: name, Revision: rev.Name, Host: "a", State: fleet.InstanceLive})
 	}
 	for i := range 3 {
 		g := fmt.Sprintf("g%d", i)

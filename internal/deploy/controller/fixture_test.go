@@ -361,7 +361,7 @@ func (r *fixture) live(revision string) []fleet.Instance {
 	for _, h := range r.hosts.States() {
 		for _, i := range h.Instances {
 			if i.Revision == revision && i.State == fleet.InstanceLive {
-				out = append(out, i)
+				out = append(out, *i)
 			}
 		}
 	}
@@ -420,7 +420,10 @@ func (r *fixture) dump() string {
 		}
 	}
 	for _, h := range r.hosts.States() {
-		fmt.Fprintf(&b, "host %s connected=%v %+v\n", h.Name, h.Connected, h.Instances)
+		fmt.Fprintf(&b, "host %s connected=%v\n", h.Name, h.Connected)
+		for _, i := range h.Instances {
+			fmt.Fprintf(&b, "  %+v\n", *i)
+		}
 	}
 	return b.String()
 }

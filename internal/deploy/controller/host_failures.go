@@ -17,17 +17,22 @@ import (
 // watchFailures records in the failure log where instances keep exiting or stay unready, and where the
 // same revisions run well.
 func (c *cluster) watchFailures(ctx context.Context) {
-	starting := map[string]time.Time{} // when each instance was first seen to be starting
+	starting := map[string]time.Time{}        // when each instance was first seen to be starting
+	allLive := map[string][]*fleet.Instance{} // by host, the latest list that needs no further look
 	for retry.Sleep(ctx, memberCheckInterval) {
 		cs, before := c.clusterState(), starting
 		c.failures.Forget(cs.Now, cs.IsRetired)
 		starting = map[string]time.Time{}
 		for _, h := range cs.Hosts {
-			for k := range h.Instances {
-				i := &h.Instances[k]
-				if !h.Reachable() || !i.State.Unready() && i.State != fleet.InstanceExited {
+			if !h.Reachable() || slices.Equal(allLive[h.Name], h.Instances) {
+				continue
+			}
+			allLive[h.Name] = h.Instances
+			for _, i := range h.Instances {
+				if !i.State.Unready() && i.State != fleet.InstanceExited {
 					continue
 				}
+				delete(allLive, h.Name)
 				since, seen := before[i.ID]
 				if !seen {
 					since = cs.Now
@@ -125,7 +130,7 @@ func (rd *readiness) blameSlots(err error, slots []service.Slot, t *readyTracker
 		if _, standby := t.findStandby(s, cs); standby {
 			continue
 		}
-		if hasExited(i) && i.ExitReason == fleet.ExitVolumeInUse {
+		if hasExited(&i) && i.ExitReason == fleet.ExitVolumeInUse {
 			continue // another host would not see the other writer
 		}
 		if failed.timedOut || exiting || t.checkCrashLoop(s, cs) != nil {

@@ -2,7 +2,6 @@ package controller
 
 import (
 	"maps"
-	"reflect"
 	"slices"
 	"sync"
 	"time"
@@ -11,7 +10,8 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
 )
 
-// heartbeatPollInterval is how often all hosts are read, to learn when each was last seen.
+// heartbeatPollInterval is how often all hosts are read, to learn when each was last seen. It doubles in a
+// large fleet.
 const heartbeatPollInterval = 500 * time.Millisecond
 
 // hostIndex groups the instances that hosts report by service. It is safe for concurrent use.
@@ -29,9 +29,9 @@ type hostIndex struct {
 
 // indexedService holds the instances of one service.
 type indexedService struct {
-	byHost    map[string][]*fleet.Instance // point into the hosts' latest lists
-	reports   *service.Reports             // nil until it is needed after a change
-	changedAt uint64                       // by hostIndex.clock
+	byHost    map[string][]*fleet.Instance
+	reports   *service.Reports // nil until it is needed after a change
+	changedAt uint64           // by hostIndex.clock
 }
 
 var noReports = service.NewReports(nil)
@@ -44,7 +44,7 @@ func newHostIndex(source Hosts) *hostIndex {
 func (x *hostIndex) refresh() (hostsChanged bool) {
 	x.mu.Lock()
 	defer x.mu.Unlock()
-	if time.Since(x.polledAt) >= heartbeatPollInterval {
+	if time.Since(x.polledAt) >= heartbeatPollInterval*time.Duration(min(1+len(x.hosts)/500, 2)) {
 		x.version = 0
 	}
 	changes := x.source.ChangesSince(x.version)
@@ -93,16 +93,19 @@ func sameCondition(a, b *fleet.HostState) bool {
 }
 
 // replaceInstances replaces a host's list. Services whose instances are unchanged keep their reports.
-func (x *hostIndex) replaceInstances(host string, before, after []fleet.Instance) {
-	if len(before) == len(after) && (len(after) == 0 || &before[0] == &after[0]) {
+func (x *hostIndex) replaceInstances(host string, before, after []*fleet.Instance) {
+	removed, added := fleet.TrimCommon(before, after)
+	if len(removed)+len(added) == 0 {
 		return
 	}
-	grouped := make(map[string][]*fleet.Instance, len(after))
-	for i := range before {
-		grouped[before[i].Service] = nil
+	grouped := map[string][]*fleet.Instance{}
+	for _, i := range slices.Concat(removed, added) {
+		grouped[i.Service] = nil
 	}
-	for i := range after {
-		grouped[after[i].Service] = append(grouped[after[i].Service], &after[i])
+	for _, i := range after {
+		if list, affected := grouped[i.Service]; affected {
+			grouped[i.Service] = append(list, i)
+		}
 	}
 	for name, list := range grouped {
 		s := x.services[name]
@@ -110,7 +113,7 @@ func (x *hostIndex) replaceInstances(host string, before, after []fleet.Instance
 			s = &indexedService{byHost: map[string][]*fleet.Instance{}}
 			x.services[name] = s
 		}
-		if !slices.EqualFunc(s.byHost[host], list, sameReport) {
+		if !slices.EqualFunc(s.byHost[host], list, fleet.SameReport) {
 			if s.reports = nil; !maps.Equal(occupancy(s.byHost[host]), occupancy(list)) {
 				s.changedAt = x.tick()
 			}
@@ -122,13 +125,6 @@ func (x *hostIndex) replaceInstances(host string, before, after []fleet.Instance
 			delete(x.services, name)
 		}
 	}
-}
-
-func sameReport(a, b *fleet.Instance) bool {
-	if a.Serial != 0 {
-		return a.ID == b.ID && a.Serial == b.Serial
-	}
-	return reflect.DeepEqual(a, b)
 }
 
 // occupant is the part of an instance's report that an ordinary restart does not change.

@@ -22,14 +22,14 @@ func TestHostIndex_MatchesFullScan(t *testing.T) {
 		for _, name := range []string{"a", "b", "c"} {
 			hosts.states = append(hosts.states, fleet.HostState{Host: fleet.Host{Name: name}})
 		}
-		index, serial := newHostIndex(hosts), uint64(0)
+		index, serial := newHostIndex(hosts), 0
 		for range 20 {
 			for range rapid.IntRange(0, 3).Draw(t, "reports") {
-				hosts.report(rapid.IntRange(0, 2).Draw(t, "host"), func(list []fleet.Instance) []fleet.Instance {
+				hosts.report(rapid.IntRange(0, 2).Draw(t, "host"), func(list []*fleet.Instance) []*fleet.Instance {
 					id := fmt.Sprint(rapid.IntRange(0, 4).Draw(t, "id"))
-					list = slices.DeleteFunc(list, func(i fleet.Instance) bool { return i.ID == id })
+					list = slices.DeleteFunc(list, func(i *fleet.Instance) bool { return i.ID == id })
 					if serial++; rapid.Bool().Draw(t, "present") {
-						list = append(list, fleet.Instance{ID: id, Slot: id, Service: rapid.SampledFrom(names).Draw(t, "service"), Serial: serial})
+						list = append(list, &fleet.Instance{ID: id, Slot: id, Service: rapid.SampledFrom(names).Draw(t, "service"), Restarts: serial})
 					}
 					return list
 				})
@@ -38,7 +38,7 @@ func TestHostIndex_MatchesFullScan(t *testing.T) {
 			want := map[string][]fleet.Instance{}
 			for _, h := range hosts.states {
 				for _, i := range h.Instances {
-					want[i.Service] = append(want[i.Service], i)
+					want[i.Service] = append(want[i.Service], *i)
 				}
 			}
 			for _, name := range names {
@@ -117,7 +117,7 @@ func TestUnhealthyHosts_LargeFleetDoesNotWaitForVerdicts(t *testing.T) {
 		for i := range largeFleet {
 			name := fmt.Sprint("h", i)
 			x := fleet.Instance{ID: name, Service: "s", Address: "a", State: fleet.InstanceLive}
-			hosts[name], all = fleet.HostState{Instances: []fleet.Instance{x, x}}, append(all, x)
+			hosts[name], all = fleet.HostState{Instances: []*fleet.Instance{&x, &x}}, append(all, x)
 		}
 		// assess returns how long a caller waits, and the number of unhealthy hosts that it sees.
 		assess := func(ejected string) (time.Duration, int) {
@@ -146,9 +146,9 @@ func TestUnhealthyHosts_LargeFleetDoesNotWaitForVerdicts(t *testing.T) {
 func TestRestingServices_EndRestWhenPlanMayChange(t *testing.T) {
 	editFirst := func(edit func(*fleet.Instance)) func(*leaderTerm, *changingHosts) {
 		return func(_ *leaderTerm, h *changingHosts) {
-			h.report(0, func(list []fleet.Instance) []fleet.Instance {
-				list[0].Serial++
-				edit(&list[0])
+			h.report(0, func(list []*fleet.Instance) []*fleet.Instance {
+				list[0] = reportedAgain(*list[0])
+				edit(list[0])
 				return list
 			})
 		}

@@ -374,4 +374,4 @@ func (m *membership) checkRetirable(name string) error {
 	return nil
 }
 
-func hasExited(i fleet.Instance) bool { return i.State == fleet.InstanceExited }
+func hasExited(i *fleet.Instance) bool { return i.State == fleet.InstanceExited }

@@ -346,7 +346,7 @@ func newestInstance(list []fleet.Instance) (fleet.Instance, bool) {
 
 func describeInstance(s service.Slot, i fleet.Instance) string {
 	state := "is " + string(i.State)
-	if hasExited(i) {
+	if hasExited(&i) {
 		state = "exited"
 	}
 	text := fmt.Sprintf("instance %s (%s) on host %s %s", i.ID, s.ID, s.Host, state)

@@ -49,7 +49,10 @@ func (r *reconciler) run(ctx context.Context) {
 		case <-tick.C:
 			r.prune()
 			r.feed.repairDrift(ctx)
-			r.reconcileAll(ctx, r.allServices())
+			// While a large fleet reconnects, a pass would find nothing that it may do, and would delay the first views.
+			if r.cluster.tracker.current().stored < largeFleet || !r.cluster.hostsReconnecting() {
+				r.reconcileAll(ctx, r.allServices())
+			}
 			r.feed.retryDeferredSend()
 			r.reportFailures()
 			r.updateWorkloadGauges()

@@ -35,17 +35,23 @@ func (h *changingHosts) ChangesSince(version uint64) fleet.HostChanges {
 }
 
 // report replaces the instances of the host with index i by the result of edit, which receives a copy.
-func (h *changingHosts) report(i int, edit func([]fleet.Instance) []fleet.Instance) {
+func (h *changingHosts) report(i int, edit func([]*fleet.Instance) []*fleet.Instance) {
 	h.states[i].Instances = edit(slices.Clone(h.states[i].Instances))
 	h.changes = append(h.changes, i)
 }
 
 // touch reports one instance again. n selects it.
 func (h *changingHosts) touch(n int) {
-	h.report(n%len(h.states), func(list []fleet.Instance) []fleet.Instance {
-		list[n/len(h.states)%len(list)].Serial++
+	h.report(n%len(h.states), func(list []*fleet.Instance) []*fleet.Instance {
+		i := n / len(h.states) % len(list)
+		list[i] = reportedAgain(*list[i])
 		return list
 	})
+}
+
+func reportedAgain(i fleet.Instance) *fleet.Instance {
+	i.Pid++
+	return &i
 }
 
 // regionTerm returns an idle term whose services s0, s1, ... have the given numbers of instances, and
@@ -83,9 +89,9 @@ func regionTerm(tb testing.TB, sizes ...int) (*leaderTerm, *changingHosts) {
 			h := &hosts.states[placed%len(hosts.states)]
 			placed++
 			rev.Slots = append(rev.Slots, service.Slot{ID: fleet.SlotID(rev.Name, k), Host: h.Name, Zone: h.Zone})
-			h.Instances = append(h.Instances, fleet.Instance{
+			h.Instances = append(h.Instances, &fleet.Instance{
 				ID: fmt.Sprintf("%026d", placed), Slot: rev.Slots[k].ID, Service: name, Revision: rev.Name, RevisionUID: rev.UID,
-				Host: h.Name, Address: "10.0.0.1:80", State: fleet.InstanceLive, Serial: 1,
+				Host: h.Name, Address: "10.0.0.1:80", State: fleet.InstanceLive,
 			})
 		}
 		d := service.Desired{Service: name, Generation: 1, Template: template, Instances: n}

@@ -14,6 +14,7 @@ import (
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
+	"github.com/fairlead-platform/fairlead/internal/base/prefetch"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
 )
@@ -170,8 +171,8 @@ func (e *hostEntry) forgetRejectedInstance(id string) {
 // slotIsFull reports whether accepting inst would exceed the limit on running processes in its slot.
 func (e *hostEntry) slotIsFull(inst fleet.Instance) bool {
 	others := 0
-	for i := range e.instances {
-		if t := &e.instances[i]; t.ID != inst.ID && t.Slot == inst.Slot && t.State.HasProcess() {
+	for _, t := range prefetch.All(e.all()) {
+		if t.Slot == inst.Slot && t.ID != inst.ID && t.State.HasProcess() {
 			others++
 		}
 	}
@@ -209,7 +210,7 @@ func (s *Server) hostRunsService(host, serviceName string) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if a := s.hosts[host]; a != nil {
-		for _, t := range a.instances {
+		for _, t := range a.all() {
 			if t.Service == serviceName {
 				return true
 			}

@@ -167,7 +167,7 @@ func (p *fixture) run(t *testing.T, tmpl service.Template) fleet.Instance {
 	st := p.await(t, "live instance", func(st fleet.HostState) bool {
 		return len(st.Instances) == 1 && st.Instances[0].State == fleet.InstanceLive
 	})
-	return st.Instances[0]
+	return *st.Instances[0]
 }
 
 func TestLogs_FollowAcrossHostRestart(t *testing.T) {

@@ -4,7 +4,6 @@ import (
 	"container/list"
 	"maps"
 	"slices"
-	"sort"
 	"strings"
 	"sync/atomic"
 	"time"
@@ -31,8 +30,8 @@ type hostEntry struct {
 	exited      map[string]time.Time // when the host stopped reporting each exited instance, by instance ID
 	rejected    []fleet.Instance     // reported instances that failed authorization
 	// These are shared with readers, so a change replaces them.
-	instances []fleet.Instance // sorted by ID, except that tasks follow the others
-	exitedIDs []string         // the sorted keys of exited
+	instances, tasks []*fleet.Instance // sorted by ID
+	exitedIDs        []string          // the sorted keys of exited
 
 	version  uint64        // of the server at the host's last change
 	position *list.Element // in Server.byVersion
@@ -87,7 +86,7 @@ func (s *Server) addConn(h fleet.Host, hello *pb.HostHello, stepDownCount int) *
 	}
 	c.contact.lastSeen.Store(new(time.Now()))
 	c.contact.capacity.Store(hello.GetCapacity())
-	c.instanceCount = len(a.instances)
+	c.instanceCount = len(a.instances) + len(a.tasks)
 	a.host, a.conn, a.contact, a.reported = h, c, c.contact, false
 	a.leaving, a.left = hello.GetLeaving(), false
 	if s.gateways != nil {
@@ -144,7 +143,7 @@ func (s *Server) updateHost(c *conn, beat *pb.HostHeartbeat, leaving *pb.HostLea
 		s.log.Info("host is shutting down", "name", c.name, "stopped", a.left)
 	}
 	if a.left {
-		a.instances = nil
+		a.instances, a.tasks = nil, nil
 		c.close("")
 	}
 	s.markChangedLocked(a)
@@ -175,14 +174,10 @@ func (s *Server) applyReport(c *conn, r *pb.HostReport) {
 		a.reported, a.rejected = true, nil
 		a.fullReports, a.connectedAt = a.fullReports+1, now
 	}
-	a.instances = append(make([]fleet.Instance, 0, len(a.instances)+len(r.GetInstances())), a.instances...)
+	a.instances, a.tasks = slices.Clone(a.instances), slices.Clone(a.tasks)
 	for _, id := range r.GetRemoved() {
-		i := a.indexOf(id)
-		if i < 0 || !a.instances[i].Task {
+		if remove(&a.instances, id); !remove(&a.tasks, id) {
 			a.exited[id] = now
-		}
-		if i >= 0 {
-			a.instances = slices.Delete(a.instances, i, i+1)
 		}
 		a.forgetRejectedInstance(id)
 	}
@@ -195,46 +190,48 @@ func (s *Server) applyReport(c *conn, r *pb.HostReport) {
 			in := instanceFromProto(m, a.host)
 			if in.State.HasProcess() != exits && s.acceptInstanceLocked(a, in, errs[i]) {
 				delete(a.exited, in.ID)
-				in.ReportedAt, in.Serial = now, a.version
-				a.put(in)
+				in.ReportedAt = now
+				a.put(&in)
 			}
 		}
 	}
-	c.instanceCount, a.exitedIDs = len(a.instances), slices.Sorted(maps.Keys(a.exited))
+	c.instanceCount, a.exitedIDs = len(a.instances)+len(a.tasks), slices.Sorted(maps.Keys(a.exited))
 }
 
-// indexOf returns the position of an instance or task, or -1.
-func (e *hostEntry) indexOf(id string) int {
-	for i := range e.instances {
-		if e.instances[i].ID == id {
-			return i
-		}
-	}
-	return -1
+func search(sorted []*fleet.Instance, id string) (i int, found bool) {
+	return slices.BinarySearchFunc(sorted, id, func(in *fleet.Instance, id string) int { return strings.Compare(in.ID, id) })
 }
 
-func (e *hostEntry) put(in fleet.Instance) {
-	if i := e.indexOf(in.ID); i >= 0 && e.instances[i].Task == in.Task {
-		e.instances[i] = in
-		return
-	} else if i >= 0 {
-		e.instances = slices.Delete(e.instances, i, i+1)
+func remove(sorted *[]*fleet.Instance, id string) (found bool) {
+	i, found := search(*sorted, id)
+	if found {
+		*sorted = slices.Delete(*sorted, i, i+1)
 	}
-	at := sort.Search(len(e.instances), func(i int) bool {
-		other := &e.instances[i]
-		return other.Task && !in.Task || other.Task == in.Task && other.ID > in.ID
-	})
-	e.instances = slices.Insert(e.instances, at, in)
+	return found
 }
+
+func (e *hostEntry) put(in *fleet.Instance) {
+	remove(&e.instances, in.ID)
+	remove(&e.tasks, in.ID)
+	list := &e.instances
+	if in.Task {
+		list = &e.tasks
+	}
+	i, _ := search(*list, in.ID)
+	*list = slices.Insert(*list, i, in)
+}
+
+// all returns the host's instances and tasks.
+func (e *hostEntry) all() []*fleet.Instance { return slices.Concat(e.instances, e.tasks) }
 
 // clearInstances empties a host's instance list before it is replaced, remembering which had exited.
 func (e *hostEntry) clearInstances(now time.Time) {
-	for _, t := range e.instances {
+	for _, t := range e.all() {
 		if !t.State.HasProcess() {
 			e.exited[t.ID] = now
 		}
 	}
-	e.instances = nil
+	e.instances, e.tasks = nil, nil
 }
 
 func instanceFromProto(r *pb.InstanceReport, h fleet.Host) fleet.Instance {
@@ -271,10 +268,11 @@ func (s *Server) States() []fleet.HostState {
 	for k := range hosts {
 		h := &hosts[k]
 		h.Instances, h.Tasks = slices.Clone(h.Instances), slices.Clone(h.Tasks)
-		for _, instances := range [][]fleet.Instance{h.Instances, h.Tasks} {
+		for _, instances := range [][]*fleet.Instance{h.Instances, h.Tasks} {
 			for i := range instances {
-				in := &instances[i]
-				in.LiveFor, in.ReportedAt, in.Serial = h.LiveFor(*in, now), time.Time{}, 0
+				in := *instances[i]
+				in.LiveFor, in.ReportedAt = h.LiveFor(in, now), time.Time{}
+				instances[i] = &in
 			}
 		}
 	}
@@ -301,7 +299,6 @@ func (s *Server) ChangesSince(version uint64) fleet.HostChanges {
 }
 
 func (e *hostEntry) state(now time.Time) fleet.HostState {
-	firstTask := sort.Search(len(e.instances), func(i int) bool { return e.instances[i].Task })
 	capacity := e.contact.capacity.Load()
 	st := fleet.HostState{
 		Host: e.host, Connected: e.conn != nil, SinceLastSeen: max(now.Sub(*e.contact.lastSeen.Load()), 0), Reported: e.reported,
@@ -310,11 +307,8 @@ func (e *hostEntry) state(now time.Time) fleet.HostState {
 		NoContainerRuntime: capacity.GetNoContainerRuntime(), Volumes: capacity.GetVolumes(),
 		WrittenVolumes: capacity.GetWrittenVolumes(), VolumeWriters: volumeWriters(capacity),
 		FullReports: e.fullReports, ConnectedAt: e.connectedAt, ClockOffset: time.Duration(e.contact.clockOffset.Load()),
-		Instances: slices.Clip(e.instances[:firstTask]), RecentlyExited: e.exitedIDs,
+		Instances: slices.Clip(e.instances), Tasks: slices.Clip(e.tasks), RecentlyExited: e.exitedIDs,
 		Rejected: slices.Clone(e.rejected),
-	}
-	if firstTask < len(e.instances) {
-		st.Tasks = slices.Clip(e.instances[firstTask:])
 	}
 	if e.conn != nil && e.contact.verifying.Load() {
 		st.SinceLastSeen = 0

@@ -13,6 +13,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/hostrpc"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
+	"github.com/fairlead-platform/fairlead/internal/testutil/hosttest"
 )
 
 // rejectingSigner returns a token's payload, but finds every signature invalid.
@@ -97,7 +98,7 @@ func TestStates_KeepTasksApartFromInstances(t *testing.T) {
 	if err := stream.Send(&pb.AttachRequest{Message: &pb.AttachRequest_Report{Report: report}}); err != nil {
 		t.Fatal(err)
 	}
-	names := func(instances []fleet.Instance) string {
+	names := func(instances []*fleet.Instance) string {
 		var out []string
 		for _, inst := range instances {
 			out = append(out, inst.Service)
@@ -106,7 +107,7 @@ func TestStates_KeepTasksApartFromInstances(t *testing.T) {
 		return strings.Join(out, " ")
 	}
 	current := p.await(t, "the report", func(st fleet.HostState) bool { return st.FullReports == 1 })
-	if got := names(current.Rejected); got != "flagged-pool unflagged-job" {
+	if got := names(hosttest.Pointers(current.Rejected)); got != "flagged-pool unflagged-job" {
 		t.Errorf("rejected %q, want the instances whose flag contradicts their token", got)
 	}
 	for _, st := range []fleet.HostState{current, p.CachedLister().States()[0]} {

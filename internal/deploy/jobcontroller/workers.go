@@ -121,7 +121,7 @@ func (m *workerManager) exitedSlots(r job.Run, hosts map[string]fleet.HostState)
 	for _, slot := range r.Workers.Leaving {
 		h, sent := hosts[slot.Host], m.hosts[slot.Host]
 		if h.Left || h.Reported && sent != nil && sent.stopped[slot.ID] &&
-			!slices.ContainsFunc(h.Tasks, func(i fleet.Instance) bool { return i.Slot == slot.ID }) {
+			!slices.ContainsFunc(h.Tasks, func(i *fleet.Instance) bool { return i.Slot == slot.ID }) {
 			exited = append(exited, slot)
 		}
 	}

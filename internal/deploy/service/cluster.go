@@ -140,7 +140,8 @@ type ReportsOnly struct {
 func NewReportsOnly(hosts map[string]fleet.HostState) ReportsOnly {
 	instances := map[string][]fleet.Instance{}
 	for _, name := range slices.Sorted(maps.Keys(hosts)) {
-		for _, i := range hosts[name].Instances {
+		for _, reported := range hosts[name].Instances {
+			i := *reported
 			i.Host, i.Zone = cmp.Or(i.Host, name), cmp.Or(i.Zone, hosts[name].Zone)
 			instances[i.Service] = append(instances[i.Service], i)
 		}

@@ -97,12 +97,12 @@ func (cs *ClusterState) UnhealthyHosts() map[string]string {
 		return healthyServices[name]
 	}
 	for host, h := range cs.Hosts {
-		if cs.Expired[host] || slices.ContainsFunc(h.Instances, healthy) { // usually needs only one verdict
-			continue
+		if cs.Expired[host] || slices.ContainsFunc(h.Instances, func(i *fleet.Instance) bool { return healthy(*i) }) {
+			continue // that usually needs only one verdict
 		}
 		var services []string // of each ejected instance
 		for _, i := range h.Instances {
-			if hasVerdict(i) && !cs.Overridden(i.Service, i.ID) {
+			if hasVerdict(*i) && !cs.Overridden(i.Service, i.ID) {
 				services = append(services, i.Service)
 			}
 		}

@@ -30,7 +30,7 @@ func parseCluster(text string) *ClusterState {
 		h.Host, h.Connected, h.Reported = fleet.Host{Name: host, Zone: host[:1]}, true, true
 		if name != "" {
 			in := fleet.Instance{Address: "127.0.0.1:1", ID: id, Slot: fmt.Sprintf("%s-00001.%d", name, i), Service: name, Revision: name + "-00001", Host: host, State: state}
-			h.Instances = append(h.Instances, in)
+			h.Instances = append(h.Instances, &in)
 			byService[name] = append(byService[name], in)
 		}
 		w.Hosts[host] = h

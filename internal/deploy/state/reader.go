@@ -96,7 +96,7 @@ func (rd *Reader) GatewayWithOrphanedRoute(name string) string {
 // HostRunning names a host that reports a process of the service or pool, or returns "".
 func (rd *Reader) HostRunning(name string) string {
 	for _, h := range rd.Hosts.States() {
-		if slices.ContainsFunc(h.Instances, func(i fleet.Instance) bool { return i.Service == name && i.State != fleet.InstanceExited }) {
+		if slices.ContainsFunc(h.Instances, func(i *fleet.Instance) bool { return i.Service == name && i.State != fleet.InstanceExited }) {
 			return h.Name
 		}
 	}

@@ -40,6 +40,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/schema/viewdiff"
 	"github.com/fairlead-platform/fairlead/internal/store"
 	"github.com/fairlead-platform/fairlead/internal/store/memory"
+	"github.com/fairlead-platform/fairlead/internal/testutil/hosttest"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -355,7 +356,7 @@ func (h *fakeHost) States() []fleet.HostState {
 	if h.neverSeen {
 		return nil
 	}
-	return []fleet.HostState{{Host: fleet.Host{Name: "a", Zone: "z"}, Connected: h.sinceLastSeen == 0, Reported: true, SinceLastSeen: h.sinceLastSeen, Instances: slices.Clone(h.all), FullReports: h.fullReports, RecentlyExited: h.exited, Left: h.left}}
+	return []fleet.HostState{{Host: fleet.Host{Name: "a", Zone: "z"}, Connected: h.sinceLastSeen == 0, Reported: true, SinceLastSeen: h.sinceLastSeen, Instances: hosttest.Pointers(h.all), FullReports: h.fullReports, RecentlyExited: h.exited, Left: h.left}}
 }
 
 func (h *fakeHost) Changed() <-chan struct{} {

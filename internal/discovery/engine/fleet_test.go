@@ -267,7 +267,10 @@ func (z *zonedHosts) States() []fleet.HostState {
 	defer z.mu.Unlock()
 	out := slices.Clone(z.hosts)
 	for i := range out {
-		out[i].Instances = slices.Clone(out[i].Instances)
+		out[i].Instances = nil
+		for _, x := range z.hosts[i].Instances {
+			out[i].Instances = append(out[i].Instances, new(*x))
+		}
 	}
 	return out
 }
@@ -298,8 +301,8 @@ func (z *zonedHosts) run(n *network, zone string, instances int) {
 	z.hosts = append(z.hosts, h)
 }
 
-func instanceOf(zone string, i int) fleet.Instance {
-	return fleet.Instance{
+func instanceOf(zone string, i int) *fleet.Instance {
+	return &fleet.Instance{
 		ID: fmt.Sprintf("%s%d", zone, i+1), Service: "s", Revision: "s-00001", Slot: fmt.Sprintf("s-00001.%s%d", zone, i), Host: "h-" + zone, Zone: zone,
 		Address: fmt.Sprintf("%s%d:80", zone, i+1), State: fleet.InstanceLive,
 	}

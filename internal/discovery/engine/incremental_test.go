@@ -105,7 +105,7 @@ func newChurn(r *fixture, hosts, instances int) *churn {
 func (c *churn) add(h *fleet.HostState, n int) {
 	for range n {
 		c.created++
-		h.Instances = append(h.Instances, fleet.Instance{
+		h.Instances = append(h.Instances, &fleet.Instance{
 			ID: fmt.Sprintf("i%05d", c.created), Service: "s", Revision: "s-00001", Host: h.Name,
 			Slot: fleet.SlotID("s-00001", c.created), Address: "127.0.0.1:1", State: fleet.InstanceLive,
 		})
@@ -125,7 +125,7 @@ func (c *churn) change(random *rand.Rand) {
 	var withdrawn []string
 	c.hosts.edit(func(hosts []fleet.HostState) {
 		h := &hosts[random.IntN(len(hosts))]
-		i := &h.Instances[random.IntN(len(h.Instances))]
+		i := h.Instances[random.IntN(len(h.Instances))]
 		switch random.IntN(10) {
 		case 0:
 			c.add(h, 3)

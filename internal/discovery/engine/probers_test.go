@@ -273,7 +273,7 @@ func TestProbes_LiveInstancesServeIfNonePasses(t *testing.T) {
 					f.net.setFault("p-a1", fault)
 					f.net.partition("p-a1", fault == "partitioned")
 					f.zones.edit(func(hosts []fleet.HostState) {
-						hosts[0].Instances, hosts[0].RecentlyExited = []fleet.Instance{instanceOf("a", 2)}, []string{"a1", "a2"}
+						hosts[0].Instances, hosts[0].RecentlyExited = []*fleet.Instance{instanceOf("a", 2)}, []string{"a1", "a2"}
 					})
 					f.advance(5 * time.Second)
 					for range 60 {

@@ -136,7 +136,7 @@ func (p conflictingHosts) States() []fleet.HostState {
 	all := p.fakeHost.States()
 	impostor := all[0]
 	impostor.Name = "b"
-	impostor.Instances = []fleet.Instance{impostor.Instances[0]}
+	impostor.Instances = []*fleet.Instance{new(*impostor.Instances[0])}
 	impostor.Instances[0].Host, impostor.Instances[0].State, impostor.Instances[0].Address = "b", fleet.InstanceDraining, "127.0.0.1:9"
 	return append(all, impostor)
 }

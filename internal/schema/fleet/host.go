@@ -1,6 +1,9 @@
 package fleet
 
-import "time"
+import (
+	"reflect"
+	"time"
+)
 
 // Reachable reports whether the host is connected and was seen recently enough to trust its reports.
 func (h HostState) Reachable() bool { return h.Connected && h.SinceLastSeen < UnreachableAfter }
@@ -43,10 +46,11 @@ type HostState struct {
 	// ClockOffset is how far the host's clock is ahead of the leader's, in whole minutes.
 	ClockOffset time.Duration
 	// Reported is true if the host has listed its instances since it connected.
-	Reported  bool
-	Instances []Instance
+	Reported bool
+	// Instances is immutable, and so are its elements. One that has not changed keeps its pointer.
+	Instances []*Instance
 	// Tasks lists the processes of jobs. They are not in Instances.
-	Tasks []Instance
+	Tasks []*Instance
 	// Rejected lists reported instances that the host was not assigned. They are not in Instances.
 	Rejected []Instance
 	// FullReports counts the complete instance lists received from the host.
@@ -76,6 +80,22 @@ type HostState struct {
 	WrittenVolumes []string
 	// VolumeWriters may be a heartbeat older than Instances.
 	VolumeWriters []VolumeWriter
+}
+
+// TrimCommon returns two versions of [HostState.Instances] without the pointers with which both begin or end.
+func TrimCommon(a, b []*Instance) (restOfA, restOfB []*Instance) {
+	for len(a) > 0 && len(b) > 0 && a[0] == b[0] {
+		a, b = a[1:], b[1:]
+	}
+	for len(a) > 0 && len(b) > 0 && a[len(a)-1] == b[len(b)-1] {
+		a, b = a[:len(a)-1], b[:len(b)-1]
+	}
+	return a, b
+}
+
+// SameReport reports whether two elements of [HostState.Instances] are equal.
+func SameReport(a, b *Instance) bool {
+	return a == b || a.ReportedAt.Equal(b.ReportedAt) && reflect.DeepEqual(a, b)
 }
 
 // VolumeWriter is a writable mount of a slot that has a process or may start one.

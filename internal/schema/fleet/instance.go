@@ -108,8 +108,6 @@ type Instance struct {
 	LiveFor time.Duration `json:"liveFor"`
 	// ReportedAt, if set, is when LiveFor applied, by the leader's clock. See [HostState.LiveFor].
 	ReportedAt time.Time `json:"-"`
-	// Serial, if set, differs between any two reports of the instance.
-	Serial uint64 `json:"-"`
 	// Detail explains the state for display, for example that the process listens on the wrong port.
 	Detail string `json:"detail,omitempty"`
 	// LastLines is the end of the instance's log. It is empty while the instance is live.

@@ -91,7 +91,7 @@ func (c *jobCluster) hostStates() (states []fleet.HostState) {
 		h.Volumes = []string{"alias"}
 		for slot, w := range c.workers {
 			if a := w.assignment; w.host == name && w.busy {
-				h.Tasks = append(h.Tasks, fleet.Instance{Slot: slot, Service: a.Service, Revision: a.Revision, RevisionUID: a.RevisionUID, ExitReason: c.refusal})
+				h.Tasks = append(h.Tasks, &fleet.Instance{Slot: slot, Service: a.Service, Revision: a.Revision, RevisionUID: a.RevisionUID, ExitReason: c.refusal})
 			}
 		}
 		states = append(states, h)

@@ -125,13 +125,12 @@ func newHostReportFilter(p *Process) *reportFilter[fleet.HostState] {
 		process: p, visible: map[string]*visibleReport[fleet.HostState]{},
 		kind: "host", name: func(h fleet.HostState) string { return h.Name },
 		same: func(a, b fleet.HostState) bool {
-			return slices.EqualFunc(a.Instances, b.Instances, func(x, y fleet.Instance) bool {
+			return slices.EqualFunc(a.Instances, b.Instances, func(x, y *fleet.Instance) bool {
 				return x.Slot == y.Slot && x.State == y.State && x.RestartGeneration == y.RestartGeneration && x.Restarts == y.Restarts
 			})
 		},
 		age: func(h fleet.HostState, d time.Duration) fleet.HostState {
 			h.SinceLastSeen = max(h.SinceLastSeen, d)
-			h.Instances = slices.Clone(h.Instances)
 			return h
 		},
 	}

@@ -172,11 +172,19 @@ func (h *simHost) state() fleet.HostState {
 	}
 	if !h.connected || h.stalled {
 		st.SinceLastSeen = time.Since(h.lastSeen)
-		st.Instances = slices.Clone(h.lastReport)
+		st.Instances = Pointers(h.lastReport)
 		return st
 	}
-	st.Instances = h.instances()
+	st.Instances = Pointers(h.instances())
 	return st
+}
+
+// Pointers returns copies of the instances, for [fleet.HostState].
+func Pointers(instances []fleet.Instance) (out []*fleet.Instance) {
+	for _, i := range instances {
+		out = append(out, &i)
+	}
+	return out
 }
 
 // instances returns the host's current instances, sorted by ID.

@@ -129,7 +129,7 @@ func (f *fixture) instances(slot string) []fleet.Instance {
 	for _, st := range f.Hosts.States() {
 		for _, in := range st.Instances {
 			if st.Name == f.host && in.Slot == slot {
-				out = append(out, in)
+				out = append(out, *in)
 			}
 		}
 	}

@@ -15,6 +15,7 @@ import (
 	"github.com/oklog/ulid/v2"
 	"google.golang.org/grpc"
 	"google.golang.org/protobuf/types/known/durationpb"
+	"google.golang.org/protobuf/types/known/timestamppb"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/base/identity"
@@ -89,6 +90,12 @@ func (h *host) attach(ctx context.Context, conn *grpc.ClientConn, idle *time.Tim
 	h.mu.Unlock()
 	_ = stream.Send(&pb.AttachRequest{Message: &pb.AttachRequest_Hello{Hello: hello}}) // Recv returns the error
 	defer h.detach()
+	send := func(m *pb.AttachRequest) error {
+		if beat := m.GetHeartbeat(); beat != nil {
+			beat.Time = timestamppb.Now()
+		}
+		return stream.Send(m)
+	}
 	for {
 		m, err := stream.Recv()
 		if err != nil {
@@ -103,7 +110,7 @@ func (h *host) attach(ctx context.Context, conn *grpc.ClientConn, idle *time.Tim
 			if err != nil {
 				return err
 			}
-			go out.run(ctx, stream.Send, &pb.AttachRequest{Message: &pb.AttachRequest_Heartbeat{Heartbeat: &pb.HostHeartbeat{Capacity: capacity}}})
+			go out.run(ctx, send, &pb.AttachRequest{Message: &pb.AttachRequest_Heartbeat{Heartbeat: &pb.HostHeartbeat{}}})
 		case *pb.AttachResponse_Command:
 			h.execute(m.Command)
 		case *pb.AttachResponse_Gateways:

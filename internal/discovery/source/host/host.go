@@ -3,7 +3,6 @@ package host
 
 import (
 	"context"
-	"reflect"
 	"slices"
 	"sync"
 	"time"
@@ -70,8 +69,8 @@ type forwarder struct {
 // report is what was last sent about a host.
 type report struct {
 	zone      string
-	instances []fleet.Instance // shared with the Lister
-	present   bool             // the host appeared in the current call to sendListings
+	instances []*fleet.Instance // shared with the Lister
+	present   bool              // the host appeared in the current call to sendListings
 }
 
 // sendListings sends the listings of all hosts or of those that have changed, and drops hosts that are gone.
@@ -90,7 +89,8 @@ func (f *forwarder) sendListings(all bool) {
 			last = &report{}
 			f.reports[h.Name] = last
 		}
-		changed, omitted := source.Diff(last.instances, h.Instances, func(i *fleet.Instance) string { return i.ID }, equalInstances)
+		before, after := fleet.TrimCommon(last.instances, h.Instances)
+		changed, omitted := source.Diff(before, after, func(i **fleet.Instance) string { return (*i).ID }, equalInstances)
 		if last.zone != h.Zone {
 			changed = h.Instances
 		}
@@ -118,16 +118,13 @@ func (f *forwarder) sendListings(all bool) {
 	}
 }
 
-func equalInstances(a, b *fleet.Instance) bool {
-	return a.Serial == b.Serial && (a.Serial != 0 || reflect.DeepEqual(a, b))
-}
+func equalInstances(a, b **fleet.Instance) bool { return fleet.SameReport(*a, *b) }
 
 // convert omits running instances that have no address, such as a pool's. Discovery ignores the
 // exit of an instance that it does not know.
-func convert(h *fleet.HostState, instances []fleet.Instance) []source.Instance {
+func convert(h *fleet.HostState, instances []*fleet.Instance) []source.Instance {
 	out := make([]source.Instance, 0, len(instances))
-	for k := range instances {
-		i := &instances[k]
+	for _, i := range instances {
 		if i.Address == "" && i.State != fleet.InstanceExited {
 			continue
 		}
@@ -149,7 +146,7 @@ func convert(h *fleet.HostState, instances []fleet.Instance) []source.Instance {
 // exited, the host shut down, or another process has taken its slot.
 func exitExpected(h *fleet.HostState, inst registry.Instance) bool {
 	_, ended := slices.BinarySearch(h.RecentlyExited, inst.ID)
-	return ended || h.Left || slices.ContainsFunc(h.Instances, func(i fleet.Instance) bool {
+	return ended || h.Left || slices.ContainsFunc(h.Instances, func(i *fleet.Instance) bool {
 		return inst.Slot != "" && i.Slot == inst.Slot && i.Service == inst.Service &&
 			i.State != fleet.InstanceExited
 	})

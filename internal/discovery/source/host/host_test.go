@@ -25,7 +25,7 @@ func TestConformance(t *testing.T) {
 				h.state.Reported, h.state.Instances = true, nil
 				for _, a := range addresses {
 					h.state.Instances = append(h.state.Instances,
-						fleet.Instance{ID: a, Service: "web", Address: a, State: fleet.InstanceLive})
+						&fleet.Instance{ID: a, Service: "web", Address: a, State: fleet.InstanceLive})
 				}
 			},
 		}
