@@ -72,7 +72,7 @@ func open(ctx context.Context, cfg Config, clientConfig viewclient.Config, certD
 	r.outcomes = viewclient.NewOutcomeSender(batchQueueSize, r.onOutcomesDropped)
 	r.balancers.Store(&map[string]*serviceBalancer{})
 	clientConfig.RequestCounts = r.requests.totals
-	clientConfig.OnConnect, clientConfig.OnEvent = r.outcomes.Run, r.onClientEvent
+	clientConfig.Outcomes, clientConfig.OnEvent = r.outcomes, r.onClientEvent
 	var err error
 	if r.viewClient, err = viewclient.Open(clientConfig); err != nil {
 		return nil, fmt.Errorf("cannot open a resolver: %w", err)

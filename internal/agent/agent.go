@@ -24,7 +24,7 @@ import (
 
 // Config configures an Agent. Views, Role and Name are required.
 type Config struct {
-	// Views configures the view client. The agent sets Relays, Failover, MaxBackoff and OnConnect.
+	// Views configures the view client. The agent sets Relays, Failover, MaxBackoff and Outcomes.
 	Views viewclient.Config
 	// Role and Name identify the agent in each service's list of allowed callers.
 	Role, Name string
@@ -91,7 +91,7 @@ func New(cfg Config) (*Agent, error) {
 		}
 	})
 	vc := cfg.Views
-	vc.Relays, vc.Failover, vc.MaxBackoff, vc.OnConnect = viewclient.RelaysFirst, true, maxReconnectBackoff, a.outcomes.Run
+	vc.Relays, vc.Failover, vc.MaxBackoff, vc.Outcomes = viewclient.RelaysFirst, true, maxReconnectBackoff, a.outcomes
 	if vc.RequestCounts == nil { // an outage drill also needs the duration that is reported with them
 		vc.RequestCounts = func() (all, failed, unroutable uint64) { return 0, 0, 0 }
 	}

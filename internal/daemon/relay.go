@@ -26,6 +26,9 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/stream/viewstream"
 )
 
+// relayGCPercent is the default GOGC value of a relay, whose connections hold much memory and allocate little.
+const relayGCPercent = 50
+
 // relayRole runs a relay, which passes the control plane's endpoint updates on to clients.
 type relayRole struct {
 	p            *process
@@ -118,8 +121,9 @@ func (r *relayRole) checkReady() error {
 
 func (r *relayRole) serve(ctx context.Context) {
 	guard := rpcauth.Guard{Socket: rpcauth.SocketRelay, Revoked: r.revoked}
+	creds := relay.PaceHandshakes(r.keys.TLSServerCredentials(identity.ServerOptions{Revoked: r.revoked}))
 	r.grpc = grpc.NewServer(append(slices.Concat(routestream.ServerOptions(), viewstream.ServerOptions(), guard.ServerOptions(viewstream.Codec())),
-		grpc.Creds(rpcauth.LimitIncompleteMessages(r.keys.TLSServerCredentials(identity.ServerOptions{Revoked: r.revoked}))),
+		grpc.Creds(rpcauth.LimitIncompleteMessages(creds)),
 		grpc.ChainUnaryInterceptor(validate.Unary),
 		grpc.ChainStreamInterceptor(validate.Stream))...)
 	r.relay.Register(r.grpc)
@@ -150,6 +154,7 @@ func (Roles) Relay(ctx context.Context, o options.Relay) (err error) {
 	if err != nil {
 		return err
 	}
+	setGCPercent(relayGCPercent)
 	// Validate the options before creating anything.
 	if err := checkName(o.Name); err != nil {
 		return err

@@ -34,6 +34,7 @@ type aggregator struct {
 	reportBytes  atomic.Uint64 // size of the reports since the last flush
 	trafficBytes atomic.Uint64 // bytes of traffic that those reports cover
 
+	inbox   inbox
 	catalog catalog
 	mu      sync.Mutex // guards merger; views do not wait for it
 	merger  *outcome.Merger
@@ -41,6 +42,7 @@ type aggregator struct {
 
 func newAggregator(log *slog.Logger) *aggregator {
 	a := &aggregator{log: log, catalog: catalog{services: map[string]catalogEntry{}, instances: map[string]string{}}}
+	a.inbox.discarded, a.inbox.filled = &a.discarded, make(chan struct{}, 1)
 	a.merger = outcome.NewMerger(&a.catalog, &a.discarded)
 	return a
 }
@@ -119,6 +121,15 @@ func (c *catalog) takeMoved() (ids []string) {
 	return ids
 }
 
+// newReceiver returns the receiver of the encoded reports on one client's stream.
+func (a *aggregator) newReceiver(reporterID string) func(report []byte) {
+	from := &inboxSender{handle: a.newStreamHandler(reporterID)}
+	return func(report []byte) {
+		a.reportBytes.Add(uint64(len(report)))
+		time.Sleep(a.inbox.add(from, report))
+	}
+}
+
 // newStreamHandler is like newReportHandler, for a client that may also report for its workloads.
 func (a *aggregator) newStreamHandler(reporterID string) func(*pb.ReportOutcomesRequest) bool {
 	return ingest.SplitByWorkload(reporterID, a.newReportHandler, a.discarded.Add)
@@ -127,31 +138,34 @@ func (a *aggregator) newStreamHandler(reporterID string) func(*pb.ReportOutcomes
 // newReportHandler returns a handler that merges one client's outcomes under reporterID. It accepts every report.
 func (a *aggregator) newReportHandler(reporterID string) func(*pb.ReportOutcomesRequest) bool {
 	group := canary.GroupOf(authz.ParseCaller(reporterID))
-	return ingest.ClientHandler(reporter{a, outcome.NewStream(reporterID, string(group))})
+	r := &reporter{aggregator: a, stream: outcome.NewStream(reporterID, string(group))}
+	return func(m *pb.ReportOutcomesRequest) bool { return ingest.Submit(m, r) }
 }
 
 // reporter implements [ingest.Sink] for one client.
 type reporter struct {
 	*aggregator
 	stream *outcome.Stream
+	edges  outcome.CallCache
 }
 
-func (r reporter) AddWireBytes(reportBytes, trafficBytes uint64) {
+func (r *reporter) AddWireBytes(reportBytes, trafficBytes uint64) {
 	r.reportBytes.Add(reportBytes)
 	r.trafficBytes.Add(trafficBytes)
 }
 
-func (r reporter) Submit(report outcome.Report) bool {
+func (r *reporter) Submit(report outcome.Report) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if accepted := r.merger.Add(r.stream, report); accepted != nil {
-		r.calls.Add(accepted.Calls)
+		r.calls.AddCached(accepted.Calls, &r.edges)
 	}
 	return true
 }
 
 // flush returns the messages that report the outcomes merged since the last call.
 func (a *aggregator) flush() []*pb.ReportMergedRequest {
+	a.inbox.drain()
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	var e ingest.RelayEncoder

@@ -1,6 +1,8 @@
 package relay
 
 import (
+	"google.golang.org/protobuf/proto"
+
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/agent/downstream"
 	"github.com/fairlead-platform/fairlead/internal/base/authz"
@@ -58,5 +60,8 @@ func (hubUpstream) ClientsChanged() {}
 
 func (u hubUpstream) NewReporter(caller authz.Caller) func(*pb.ReportOutcomesRequest) {
 	handle := u.relay.outcomes.newReportHandler(caller.String())
-	return func(m *pb.ReportOutcomesRequest) { handle(m) }
+	return func(m *pb.ReportOutcomesRequest) {
+		u.relay.outcomes.reportBytes.Add(uint64(proto.Size(m)))
+		handle(m)
+	}
 }

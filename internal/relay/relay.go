@@ -20,7 +20,9 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/peer"
+	"google.golang.org/grpc/status"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/agent/downstream"
@@ -94,8 +96,9 @@ func Open(cfg Config) (*Relay, error) {
 	r.outcomes = newAggregator(cfg.Log)
 	r.server = viewstream.New(viewstream.Config{
 		Peer: cfg.Peer, Reserve: r.reserveService, Release: r.releaseService, Log: cfg.Log, Relay: true,
-		OnUnlisted:      func(u authz.Use) { r.client.RecordUnlisted(u) },
-		DisconnectedFor: func() time.Duration { return r.client.DisconnectedFor() },
+		OnUnlisted:         func(u authz.Use) { r.client.RecordUnlisted(u) },
+		NewOutcomeReceiver: r.outcomes.newReceiver,
+		DisconnectedFor:    func() time.Duration { return r.client.DisconnectedFor() },
 	})
 	var err error
 	r.client, err = viewclient.Open(viewclient.Config{
@@ -132,17 +135,26 @@ func (r *Relay) serveFromDisk() {
 // Register registers the relay's gRPC services with s.
 func (r *Relay) Register(s grpc.ServiceRegistrar) {
 	r.server.Register(s)
-	ingest.New(ingest.Config{NewClientHandler: r.newReportHandler}).Register(s)
+	pb.RegisterEvidenceServiceServer(s, evidenceServer{relay: r})
 }
 
-// newReportHandler authenticates a client, and returns a handler for the outcomes that it reports.
-// All instances of a calling service have the same role and name, so they count as one reporter.
-func (r *Relay) newReportHandler(ctx context.Context) (func(*pb.ReportOutcomesRequest) bool, error) {
-	role, name, err := r.cfg.Peer(ctx)
+// evidenceServer receives the outcomes of clients that do not send them on their view stream, such as gateways.
+type evidenceServer struct {
+	pb.UnimplementedEvidenceServiceServer
+	relay *Relay
+}
+
+// ReportOutcomes counts all instances of a calling service as one reporter, because they have the same role and name.
+func (s evidenceServer) ReportOutcomes(stream pb.EvidenceService_ReportOutcomesServer) error {
+	role, name, err := s.relay.cfg.Peer(stream.Context())
 	if err != nil {
-		return nil, err
+		return status.Error(codes.Unauthenticated, err.Error())
 	}
-	return r.outcomes.newStreamHandler(role + "/" + name), nil
+	receive := s.relay.outcomes.newReceiver(role + "/" + name)
+	return ingest.ReceiveAll(stream, &pb.ReportOutcomesResponse{}, func(report []byte) (bool, error) {
+		receive(report)
+		return true, nil
+	})
 }
 
 // Connected reports whether the relay is connected to the control plane.
@@ -165,6 +177,7 @@ func (r *Relay) Run(ctx context.Context) error {
 	var running sync.WaitGroup
 	defer running.Wait()
 	running.Go(func() { r.runBackgroundTasks(ctx) })
+	running.Go(func() { r.outcomes.inbox.run(ctx) })
 	return r.client.Run(ctx)
 }
 

@@ -86,7 +86,7 @@ func (w *testNetwork) serve(t testing.TB, address string, register func(*grpc.Se
 	if err != nil {
 		t.Fatal(err)
 	}
-	g := grpc.NewServer()
+	g := grpc.NewServer(viewstream.ServerOptions()...)
 	register(g)
 	done := make(chan error, 1)
 	go func() { done <- grpctest.Serve(g, l) }()
@@ -200,7 +200,8 @@ func (w *testNetwork) startRelay(t testing.TB, address, dir string, servers ...s
 
 type testClient struct {
 	*viewclient.Client
-	stop func()
+	outcomes *viewclient.OutcomeSender
+	stop     func()
 }
 
 func startClient(t testing.TB, name, dir string, relays viewclient.RelayPolicy, at ...string) *testClient {
@@ -210,8 +211,10 @@ func startClient(t testing.TB, name, dir string, relays viewclient.RelayPolicy, 
 
 func (w *testNetwork) startClient(t testing.TB, name, dir string, relays viewclient.RelayPolicy, at ...string) *testClient {
 	t.Helper()
+	outcomes := viewclient.NewOutcomeSender(3, func(int, error) {})
 	h, err := viewclient.Open(viewclient.Config{
-		Name: name, Dir: dir, Servers: at, Relays: relays, Dial: w.dial("caller", name), Authenticated: func(*peer.Peer) bool { return true },
+		Outcomes: outcomes,
+		Name:     name, Dir: dir, Servers: at, Relays: relays, Dial: w.dial("caller", name), Authenticated: func(*peer.Peer) bool { return true },
 	})
 	if err != nil {
 		t.Fatal(err)
@@ -219,7 +222,7 @@ func (w *testNetwork) startClient(t testing.TB, name, dir string, relays viewcli
 	ctx, cancel := context.WithCancel(context.Background())
 	done := make(chan error, 1)
 	go func() { done <- h.Run(ctx) }()
-	c := &testClient{Client: h}
+	c := &testClient{Client: h, outcomes: outcomes}
 	c.stop = sync.OnceFunc(func() {
 		cancel()
 		if err := <-done; err != nil {

@@ -1562,7 +1562,10 @@ type SubscribeRequest struct {
 	//	*SubscribeRequest_Tally
 	//	*SubscribeRequest_Roster
 	//	*SubscribeRequest_Relay
-	Message       isSubscribeRequest_Message `protobuf_oneof:"message"`
+	Message isSubscribeRequest_Message `protobuf_oneof:"message"`
+	// An encoded ReportOutcomesRequest, if the welcome set takes_outcomes. It can accompany applied. An
+	// invalid one is discarded, and does not end the stream.
+	Outcomes      []byte `protobuf:"bytes,11,opt,name=outcomes,proto3" json:"outcomes,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1663,6 +1666,13 @@ func (x *SubscribeRequest) GetRelay() *RelayState {
 		if x, ok := x.Message.(*SubscribeRequest_Relay); ok {
 			return x.Relay
 		}
+	}
+	return nil
+}
+
+func (x *SubscribeRequest) GetOutcomes() []byte {
+	if x != nil {
+		return x.Outcomes
 	}
 	return nil
 }
@@ -2294,7 +2304,9 @@ type AppliedView struct {
 	Epoch   uint64 `protobuf:"varint,2,opt,name=epoch,proto3" json:"epoch,omitempty"`
 	Counter uint64 `protobuf:"varint,3,opt,name=counter,proto3" json:"counter,omitempty"`
 	// Why the subscriber did not apply the view as sent. Empty if it did.
-	NackReason    string `protobuf:"bytes,4,opt,name=nack_reason,json=nackReason,proto3" json:"nack_reason,omitempty"`
+	NackReason string `protobuf:"bytes,4,opt,name=nack_reason,json=nackReason,proto3" json:"nack_reason,omitempty"`
+	// How long ago the view was applied, if the acknowledgement waited for a message to share.
+	HeldMs        uint32 `protobuf:"varint,5,opt,name=held_ms,json=heldMs,proto3" json:"held_ms,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2357,6 +2369,13 @@ func (x *AppliedView) GetNackReason() string {
 	return ""
 }
 
+func (x *AppliedView) GetHeldMs() uint32 {
+	if x != nil {
+		return x.HeldMs
+	}
+	return 0
+}
+
 type SubscribeResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Types that are valid to be assigned to Message:
@@ -2369,7 +2388,10 @@ type SubscribeResponse struct {
 	//	*SubscribeResponse_RosterRequest
 	//	*SubscribeResponse_Admission
 	//	*SubscribeResponse_Changes
-	Message       isSubscribeResponse_Message `protobuf_oneof:"message"`
+	Message isSubscribeResponse_Message `protobuf_oneof:"message"`
+	// The acknowledgements of these changes may wait for the subscriber's next outcomes, for 1.25 seconds
+	// at most.
+	AckCanWait    bool `protobuf:"varint,12,opt,name=ack_can_wait,json=ackCanWait,proto3" json:"ack_can_wait,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2481,6 +2503,13 @@ func (x *SubscribeResponse) GetChanges() *ViewChanges {
 		}
 	}
 	return nil
+}
+
+func (x *SubscribeResponse) GetAckCanWait() bool {
+	if x != nil {
+		return x.AckCanWait
+	}
+	return false
 }
 
 type isSubscribeResponse_Message interface {
@@ -2671,8 +2700,10 @@ type SubscribeWelcome struct {
 	Epoch  *Epoch                 `protobuf:"bytes,1,opt,name=epoch,proto3" json:"epoch,omitempty"`
 	Region string                 `protobuf:"bytes,2,opt,name=region,proto3" json:"region,omitempty"`
 	// On a relay, the time since its last contact with the control plane.
-	Age           *durationpb.Duration `protobuf:"bytes,10,opt,name=age,proto3" json:"age,omitempty"`
-	Admission     *AdmissionParams     `protobuf:"bytes,11,opt,name=admission,proto3" json:"admission,omitempty"`
+	Age       *durationpb.Duration `protobuf:"bytes,10,opt,name=age,proto3" json:"age,omitempty"`
+	Admission *AdmissionParams     `protobuf:"bytes,11,opt,name=admission,proto3" json:"admission,omitempty"`
+	// The server accepts outcomes on this stream, which costs it less than EvidenceService does.
+	TakesOutcomes bool `protobuf:"varint,12,opt,name=takes_outcomes,json=takesOutcomes,proto3" json:"takes_outcomes,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2733,6 +2764,13 @@ func (x *SubscribeWelcome) GetAdmission() *AdmissionParams {
 		return x.Admission
 	}
 	return nil
+}
+
+func (x *SubscribeWelcome) GetTakesOutcomes() bool {
+	if x != nil {
+		return x.TakesOutcomes
+	}
+	return false
 }
 
 type SubscriptionsRejected struct {
@@ -3901,7 +3939,10 @@ type SubscriberCounts struct {
 	Closed []uint64 `protobuf:"fixed64,6,rep,packed,name=closed,proto3" json:"closed,omitempty"`
 	Lost   []uint64 `protobuf:"fixed64,7,rep,packed,name=lost,proto3" json:"lost,omitempty"`
 	// Some subscribers poll, and so need more time to apply a removal.
-	Polled        bool `protobuf:"varint,8,opt,name=polled,proto3" json:"polled,omitempty"`
+	Polled bool `protobuf:"varint,8,opt,name=polled,proto3" json:"polled,omitempty"`
+	// The versions that were acknowledged since the previous tally, oldest first, each with the least
+	// held_ms of its acknowledgements. Empty if none was held.
+	Held          []*AppliedView `protobuf:"bytes,9,rep,name=held,proto3" json:"held,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3990,6 +4031,13 @@ func (x *SubscriberCounts) GetPolled() bool {
 		return x.Polled
 	}
 	return false
+}
+
+func (x *SubscriberCounts) GetHeld() []*AppliedView {
+	if x != nil {
+		return x.Held
+	}
+	return nil
 }
 
 type VersionTally struct {
@@ -4669,7 +4717,7 @@ const file_fairlead_v1_view_proto_rawDesc = "" +
 	"\x05epoch\x18\x03 \x01(\v2\x12.fairlead.v1.EpochR\x05epoch\x12,\n" +
 	"\achanged\x18\x04 \x03(\v2\x12.fairlead.v1.RouteR\achanged\x12\x18\n" +
 	"\adropped\x18\x05 \x03(\tR\adropped\x12\x16\n" +
-	"\x06digest\x18\x06 \x01(\tR\x06digest\"\x87\x03\n" +
+	"\x06digest\x18\x06 \x01(\tR\x06digest\"\xa3\x03\n" +
 	"\x10SubscribeRequest\x123\n" +
 	"\x05hello\x18\x01 \x01(\v2\x1b.fairlead.v1.SubscribeHelloH\x00R\x05hello\x123\n" +
 	"\x04edit\x18\x02 \x01(\v2\x1d.fairlead.v1.SubscriptionEditH\x00R\x04edit\x125\n" +
@@ -4678,7 +4726,8 @@ const file_fairlead_v1_view_proto_rawDesc = "" +
 	"\x05tally\x18\x05 \x01(\v2\x17.fairlead.v1.RelayTallyH\x00R\x05tally\x12-\n" +
 	"\x06roster\x18\x06 \x01(\v2\x13.fairlead.v1.RosterH\x00R\x06roster\x12/\n" +
 	"\x05relay\x18\n" +
-	" \x01(\v2\x17.fairlead.v1.RelayStateH\x00R\x05relayB\t\n" +
+	" \x01(\v2\x17.fairlead.v1.RelayStateH\x00R\x05relay\x12\x1a\n" +
+	"\boutcomes\x18\v \x01(\fR\boutcomesB\t\n" +
 	"\amessage\"r\n" +
 	"\n" +
 	"RelayState\x12\x18\n" +
@@ -4725,13 +4774,14 @@ const file_fairlead_v1_view_proto_rawDesc = "" +
 	"\x05views\x18\x05 \x03(\v2\x18.fairlead.v1.AppliedViewR\x05views\x12\x18\n" +
 	"\adropped\x18\x06 \x03(\tR\adropped\x12\x16\n" +
 	"\x06closed\x18\a \x01(\bR\x06closed\x12#\n" +
-	"\rmay_reconnect\x18\b \x01(\bR\fmayReconnect\"x\n" +
+	"\rmay_reconnect\x18\b \x01(\bR\fmayReconnect\"\x91\x01\n" +
 	"\vAppliedView\x12\x18\n" +
 	"\aservice\x18\x01 \x01(\tR\aservice\x12\x14\n" +
 	"\x05epoch\x18\x02 \x01(\x04R\x05epoch\x12\x18\n" +
 	"\acounter\x18\x03 \x01(\x04R\acounter\x12\x1f\n" +
 	"\vnack_reason\x18\x04 \x01(\tR\n" +
-	"nackReason\"\xfd\x03\n" +
+	"nackReason\x12\x17\n" +
+	"\aheld_ms\x18\x05 \x01(\rR\x06heldMs\"\x9f\x04\n" +
 	"\x11SubscribeResponse\x129\n" +
 	"\awelcome\x18\x01 \x01(\v2\x1d.fairlead.v1.SubscribeWelcomeH\x00R\awelcome\x121\n" +
 	"\x06change\x18\x02 \x01(\v2\x17.fairlead.v1.ViewChangeH\x00R\x06change\x12@\n" +
@@ -4741,7 +4791,9 @@ const file_fairlead_v1_view_proto_rawDesc = "" +
 	"\x0eroster_request\x18\x06 \x01(\v2\x1a.fairlead.v1.RosterRequestH\x00R\rrosterRequest\x12<\n" +
 	"\tadmission\x18\n" +
 	" \x01(\v2\x1c.fairlead.v1.AdmissionParamsH\x00R\tadmission\x124\n" +
-	"\achanges\x18\v \x01(\v2\x18.fairlead.v1.ViewChangesH\x00R\achangesB\t\n" +
+	"\achanges\x18\v \x01(\v2\x18.fairlead.v1.ViewChangesH\x00R\achanges\x12 \n" +
+	"\fack_can_wait\x18\f \x01(\bR\n" +
+	"ackCanWaitB\t\n" +
 	"\amessage\"@\n" +
 	"\vViewChanges\x121\n" +
 	"\achanges\x18\x01 \x03(\v2\x17.fairlead.v1.ViewChangeR\achanges\"\xa8\x01\n" +
@@ -4752,13 +4804,14 @@ const file_fairlead_v1_view_proto_rawDesc = "" +
 	"population\x12\x14\n" +
 	"\x05share\x18\x03 \x01(\rR\x05share\x121\n" +
 	"\x06spread\x18\x04 \x01(\v2\x19.google.protobuf.DurationR\x06spread\x12\x14\n" +
-	"\x05floor\x18\x05 \x01(\rR\x05floor\"\xbd\x01\n" +
+	"\x05floor\x18\x05 \x01(\rR\x05floor\"\xe4\x01\n" +
 	"\x10SubscribeWelcome\x12(\n" +
 	"\x05epoch\x18\x01 \x01(\v2\x12.fairlead.v1.EpochR\x05epoch\x12\x16\n" +
 	"\x06region\x18\x02 \x01(\tR\x06region\x12+\n" +
 	"\x03age\x18\n" +
 	" \x01(\v2\x19.google.protobuf.DurationR\x03age\x12:\n" +
-	"\tadmission\x18\v \x01(\v2\x1c.fairlead.v1.AdmissionParamsR\tadmission\"R\n" +
+	"\tadmission\x18\v \x01(\v2\x1c.fairlead.v1.AdmissionParamsR\tadmission\x12%\n" +
+	"\x0etakes_outcomes\x18\f \x01(\bR\rtakesOutcomes\"R\n" +
 	"\x15SubscriptionsRejected\x129\n" +
 	"\bservices\x18\x01 \x03(\v2\x1d.fairlead.v1.ServiceRejectionR\bservices\"\x92\x04\n" +
 	"\n" +
@@ -4859,7 +4912,7 @@ const file_fairlead_v1_view_proto_rawDesc = "" +
 	"\n" +
 	"RelayTally\x129\n" +
 	"\bservices\x18\x01 \x03(\v2\x1d.fairlead.v1.SubscriberCountsR\bservices\x12<\n" +
-	"\fdeferred_for\x18\x02 \x01(\v2\x19.google.protobuf.DurationR\vdeferredFor\"\xf9\x01\n" +
+	"\fdeferred_for\x18\x02 \x01(\v2\x19.google.protobuf.DurationR\vdeferredFor\"\xa7\x02\n" +
 	"\x10SubscriberCounts\x12\x18\n" +
 	"\aservice\x18\x01 \x01(\tR\aservice\x12 \n" +
 	"\vsubscribers\x18\x02 \x01(\rR\vsubscribers\x125\n" +
@@ -4868,7 +4921,8 @@ const file_fairlead_v1_view_proto_rawDesc = "" +
 	"\x06joined\x18\x05 \x03(\x06R\x06joined\x12\x16\n" +
 	"\x06closed\x18\x06 \x03(\x06R\x06closed\x12\x12\n" +
 	"\x04lost\x18\a \x03(\x06R\x04lost\x12\x16\n" +
-	"\x06polled\x18\b \x01(\bR\x06polled\"`\n" +
+	"\x06polled\x18\b \x01(\bR\x06polled\x12,\n" +
+	"\x04held\x18\t \x03(\v2\x18.fairlead.v1.AppliedViewR\x04held\"`\n" +
 	"\fVersionTally\x12\x14\n" +
 	"\x05epoch\x18\x01 \x01(\x04R\x05epoch\x12\x18\n" +
 	"\acounter\x18\x02 \x01(\x04R\acounter\x12 \n" +
@@ -5099,19 +5153,20 @@ var file_fairlead_v1_view_proto_depIdxs = []int32{
 	48, // 76: fairlead.v1.RelayTally.services:type_name -> fairlead.v1.SubscriberCounts
 	58, // 77: fairlead.v1.RelayTally.deferred_for:type_name -> google.protobuf.Duration
 	49, // 78: fairlead.v1.SubscriberCounts.versions:type_name -> fairlead.v1.VersionTally
-	52, // 79: fairlead.v1.Roster.entries:type_name -> fairlead.v1.RosterEntry
-	23, // 80: fairlead.v1.RosterEntry.outage:type_name -> fairlead.v1.OutageReport
-	1,  // 81: fairlead.v1.Endpoint.verdict:type_name -> fairlead.v1.Verdict
-	0,  // 82: fairlead.v1.Endpoint.removal_reason:type_name -> fairlead.v1.RemovalReason
-	2,  // 83: fairlead.v1.RouteService.WatchRoutes:input_type -> fairlead.v1.WatchRoutesRequest
-	20, // 84: fairlead.v1.SubscriptionService.Subscribe:input_type -> fairlead.v1.SubscribeRequest
-	16, // 85: fairlead.v1.RouteService.WatchRoutes:output_type -> fairlead.v1.WatchRoutesResponse
-	30, // 86: fairlead.v1.SubscriptionService.Subscribe:output_type -> fairlead.v1.SubscribeResponse
-	85, // [85:87] is the sub-list for method output_type
-	83, // [83:85] is the sub-list for method input_type
-	83, // [83:83] is the sub-list for extension type_name
-	83, // [83:83] is the sub-list for extension extendee
-	0,  // [0:83] is the sub-list for field type_name
+	29, // 79: fairlead.v1.SubscriberCounts.held:type_name -> fairlead.v1.AppliedView
+	52, // 80: fairlead.v1.Roster.entries:type_name -> fairlead.v1.RosterEntry
+	23, // 81: fairlead.v1.RosterEntry.outage:type_name -> fairlead.v1.OutageReport
+	1,  // 82: fairlead.v1.Endpoint.verdict:type_name -> fairlead.v1.Verdict
+	0,  // 83: fairlead.v1.Endpoint.removal_reason:type_name -> fairlead.v1.RemovalReason
+	2,  // 84: fairlead.v1.RouteService.WatchRoutes:input_type -> fairlead.v1.WatchRoutesRequest
+	20, // 85: fairlead.v1.SubscriptionService.Subscribe:input_type -> fairlead.v1.SubscribeRequest
+	16, // 86: fairlead.v1.RouteService.WatchRoutes:output_type -> fairlead.v1.WatchRoutesResponse
+	30, // 87: fairlead.v1.SubscriptionService.Subscribe:output_type -> fairlead.v1.SubscribeResponse
+	86, // [86:88] is the sub-list for method output_type
+	84, // [84:86] is the sub-list for method input_type
+	84, // [84:84] is the sub-list for extension type_name
+	84, // [84:84] is the sub-list for extension extendee
+	0,  // [0:84] is the sub-list for field type_name
 }
 
 func init() { file_fairlead_v1_view_proto_init() }

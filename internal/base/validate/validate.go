@@ -78,6 +78,7 @@ var checkedByHandler = map[string]bool{
 	"RunJobRequest.env":           true,
 	"Subscription.service":        true, // one bad name must not end the client's other subscriptions
 	"SubscriptionEdit.drop":       true,
+	"SubscribeRequest.outcomes":   true,
 	"ProbeBatch.samples":          true, // too many for reflection
 
 	"PublishTasksRequest.payloads": true,
@@ -145,14 +146,14 @@ func isPrintableASCII(s string) bool {
 
 func unprintable(r rune) bool { return !unicode.IsPrint(r) }
 
-// SelfValidating marks a message type that enforces its limits while it is decoded, because it arrives
+// SelfValidating is a message that may have enforced its limits while it was decoded, because it arrives
 // at a rate at which reflection is too expensive.
-type SelfValidating interface{ ValidatesItself() }
+type SelfValidating interface{ ValidatesItself() bool }
 
 // Request returns an errcode.Invalid error if a field of the protobuf message is out of bounds. It
 // modifies the message: it shortens informational fields and discards unknown ones.
 func Request(message any) error {
-	if _, ok := message.(SelfValidating); ok {
+	if m, ok := message.(SelfValidating); ok && m.ValidatesItself() {
 		return nil
 	}
 	m, ok := message.(proto.Message)

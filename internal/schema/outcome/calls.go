@@ -76,10 +76,11 @@ var printableCaller = regexp.MustCompile(`^[a-z]+(/([\w.-]{1,128}|\*)){1,2}$`)
 // further callers are summed as agent/NAME/* or ROLE/*, and never displace others. Its owner must add
 // only services that exist. The zero value is empty. It is safe for concurrent use.
 type CallTable struct {
-	mu    sync.Mutex
-	ticks uint64
-	edges map[callKey]*callEdge
-	usage map[callKey]int // the number of edges that each key with a * covers
+	mu      sync.Mutex
+	ticks   uint64
+	forgets uint64 // calls to Forget
+	edges   map[callKey]*callEdge
+	usage   map[callKey]int // the number of edges that each key with a * covers
 }
 
 type callKey struct {
@@ -142,8 +143,40 @@ func (t *CallTable) addUsage(k callKey, n int) {
 	}
 }
 
+// CallCache remembers where a [CallTable] counts the calls of one caller. The zero value is empty.
+type CallCache struct {
+	edges            []cachedEdge
+	expires, forgets uint64 // until that tick, no edge can have been idle for long enough to be removed
+}
+
+type cachedEdge struct {
+	service string
+	*callEdge
+}
+
+const maxCachedEdges = 16
+
+func (c *CallCache) edge(t *CallTable, calls *Calls) *callEdge {
+	if t.ticks >= c.expires || t.forgets != c.forgets {
+		*c = CallCache{c.edges[:0], t.ticks + (callWindowPeriods-1)*CallPeriodTicks, t.forgets}
+	}
+	for _, e := range c.edges {
+		if e.service == calls.Service {
+			return e.callEdge
+		}
+	}
+	e := t.edge(callKey{calls.Caller, calls.Service, false})
+	if len(c.edges) < maxCachedEdges {
+		c.edges = append(c.edges, cachedEdge{calls.Service, e})
+	}
+	return e
+}
+
 // Add counts calls in the current period.
-func (t *CallTable) Add(list []Calls) {
+func (t *CallTable) Add(list []Calls) { t.AddCached(list, nil) }
+
+// AddCached is like Add. cache may be nil; otherwise it must always be used with the same caller.
+func (t *CallTable) AddCached(list []Calls, cache *CallCache) {
 	if len(list) == 0 {
 		return
 	}
@@ -151,16 +184,18 @@ func (t *CallTable) Add(list []Calls) {
 	defer t.mu.Unlock()
 	for i := range list {
 		c := &list[i]
-		t.add(callKey{c.Caller, c.Service, false}, c.Requests, min(c.Errors, c.Requests))
-		t.add(callKey{c.Caller, c.Service, true}, c.Denied, 0)
+		if c.Requests > 0 && cache != nil {
+			t.add(cache.edge(t, c), c.Requests, min(c.Errors, c.Requests))
+		} else if c.Requests > 0 {
+			t.add(t.edge(callKey{c.Caller, c.Service, false}), c.Requests, min(c.Errors, c.Requests))
+		}
+		if c.Denied > 0 {
+			t.add(t.edge(callKey{c.Caller, c.Service, true}), c.Denied, 0)
+		}
 	}
 }
 
-func (t *CallTable) add(k callKey, calls, errors uint32) {
-	if calls == 0 {
-		return
-	}
-	e := t.edge(k)
+func (t *CallTable) add(e *callEdge, calls, errors uint32) {
 	e.lastPeriod = t.ticks / CallPeriodTicks
 	p := &e.periods[e.lastPeriod%uint64(len(e.periods))]
 	saturatingAdd(&p.calls, calls)
@@ -198,6 +233,7 @@ func (t *CallTable) Tick(emit func(Calls)) {
 func (t *CallTable) Forget(services ...string) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
+	t.forgets++
 	for k := range t.edges {
 		if len(services) == 0 || slices.Contains(services, k.service) {
 			delete(t.edges, k)

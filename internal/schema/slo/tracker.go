@@ -61,17 +61,47 @@ func (t *Tracker) Acknowledge(oldVersion, newVersion VersionKey, clientCount int
 	}
 }
 
+// HeldAcks lists the versions that a relay's clients have acknowledged since its last report, oldest first.
+type HeldAcks []HeldAck
+
+// HeldAck has the least time for which any client held its acknowledgement after it had applied a version.
+type HeldAck struct {
+	Version VersionKey
+	For     time.Duration
+}
+
+func (h HeldAcks) search(v VersionKey) (int, bool) {
+	return slices.BinarySearchFunc(h, v, func(x HeldAck, v VersionKey) int { return x.Version.Compare(v) })
+}
+
+// Add records one acknowledgement.
+func (h *HeldAcks) Add(v VersionKey, held time.Duration) {
+	if i, found := h.search(v); found {
+		(*h)[i].For = min((*h)[i].For, held)
+	} else if len(*h) < MaxPublications {
+		*h = slices.Insert(*h, i, HeldAck{v, held})
+	}
+}
+
+// of returns how long the first acknowledgements that cover a version were held.
+func (h HeldAcks) of(v VersionKey) time.Duration {
+	if i, _ := h.search(v); i < len(h) {
+		return h[i].For
+	}
+	return 0
+}
+
 // AcknowledgeTotals records acknowledgements from clients that a relay reports only as counts.
 // oldCount and newCount return how many clients had reached a version in the previous and the latest
 // report. departures is the number of clients that unsubscribed in between.
-func (t *Tracker) AcknowledgeTotals(oldCount, newCount func(VersionKey) int, departures int, reportTime time.Duration) {
+func (t *Tracker) AcknowledgeTotals(oldCount, newCount func(VersionKey) int, held HeldAcks, departures int, reportTime time.Duration) {
 	for i := range t.publications {
 		p := &t.publications[i]
 		if p.acked == p.expected {
 			continue
 		}
 		if more := newCount(p.version) - oldCount(p.version); more > 0 {
-			p.acknowledge(more, reportTime, &t.Latency)
+			p.acknowledge(more, reportTime-held.of(p.version), &t.Latency)
 		}
 	}
 	if departures > 0 {
@@ -86,7 +116,7 @@ func (p *publication) acknowledge(clientCount int, uptime time.Duration, latency
 		return
 	}
 	p.acked += clientCount
-	took := uptime - p.publishedAt
+	took := max(0, uptime-p.publishedAt)
 	for _, k := range Kinds() {
 		if k.matches(p.kind) {
 			latency[k].Add(took, uint64(clientCount))

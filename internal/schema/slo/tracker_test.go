@@ -106,9 +106,9 @@ func TestTracker_CountsRelayTotals(t *testing.T) {
 			return 0
 		}
 	}
-	l.AcknowledgeTotals(none, at(60), 0, sec)
-	l.AcknowledgeTotals(at(60), at(60), 0, 2*sec)
-	l.AcknowledgeTotals(at(60), at(90), 10, 3*sec)
+	l.AcknowledgeTotals(none, at(60), nil, 0, sec)
+	l.AcknowledgeTotals(at(60), at(60), nil, 0, 2*sec)
+	l.AcknowledgeTotals(at(60), at(90), nil, 10, 3*sec)
 	if n := l.Latency[Withdrawal].Count(); n != 90 {
 		t.Errorf("%d acknowledged", n)
 	}

@@ -81,11 +81,15 @@ func SetAttributes(s *view.Service, a view.Attributes) {
 }
 
 func endpointDigest(e *view.Endpoint) Digest {
-	return Hash(append(make(canonical.Message, 0, 256), 'e'). // type tag, then view.proto's fields
-									Text(1, e.ID).Text(2, e.Revision).Text(3, e.Address).Text(4, e.Zone).
-									Int(5, int64(e.Weight)).Int(6, int64(VerdictNumber(e.Verdict))).Bool(7, e.HealthUnknown).
-									Text(8, e.Region).Int(9, int64(e.RemovalReason)).Bool(10, e.MTLS).Bool(11, e.Capped).
-									Bool(12, e.Ephemeral).Bool(13, e.Stopped).Text(14, string(e.Metadata)).Raw(e.Unrecognized))
+	return Hash(AppendEndpoint(append(make(canonical.Message, 0, 256), 'e'), e)) // after a type tag
+}
+
+// AppendEndpoint appends the fields of view.proto's Endpoint to m.
+func AppendEndpoint(m canonical.Message, e *view.Endpoint) canonical.Message {
+	return m.Text(1, e.ID).Text(2, e.Revision).Text(3, e.Address).Text(4, e.Zone).
+		Int(5, int64(e.Weight)).Int(6, int64(VerdictNumber(e.Verdict))).Bool(7, e.HealthUnknown).
+		Text(8, e.Region).Int(9, int64(e.RemovalReason)).Bool(10, e.MTLS).Bool(11, e.Capped).
+		Bool(12, e.Ephemeral).Bool(13, e.Stopped).Text(14, string(e.Metadata)).Raw(e.Unrecognized)
 }
 
 // statusDigest hashes a view's name, Deleted and Empty flags, and zone statuses.

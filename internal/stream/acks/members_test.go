@@ -67,7 +67,8 @@ func TestTracker_CountsMatchScanOfSubscriptions(t *testing.T) {
 			},
 			"reset": func(*rapid.T) { tracker.ResetReports(); clear(reported) },
 			"report": func(t *rapid.T) {
-				for _, id := range tracker.TakeReports()[0].Subscribed {
+				changed := append(tracker.TakeReports(), RelayReport{})
+				for _, id := range changed[0].Subscribed {
 					reported[id] = true
 				}
 				for i := 1; i < len(subscriptions); i++ {

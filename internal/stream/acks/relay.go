@@ -51,6 +51,7 @@ type RelayReport struct {
 	SubscriberCounts
 	Service                                  string
 	Subscribed, Unsubscribed, ConnectionLost []uint64 // IDs of sessions with that event
+	Held                                     slo.HeldAcks
 }
 
 // relayState is what a relay has reported about its subscribers to one service.
@@ -132,7 +133,9 @@ func (t *Tracker) ApplyReports(reports map[*Subscription]RelayReport) {
 	for s, r := range reports {
 		if svc := s.service; svc != nil {
 			before, missing := s.relay.counts, s.applyConnectionEvents(r, t.ensureSessionsLocked(svc.name), group, now)
-			svc.ackLatency.AcknowledgeTotals(before.countAtLeastFunc(), r.countAtLeastFunc(), max(0, before.Subscribers-r.Subscribers-missing), now)
+			departures := max(0, before.Subscribers-r.Subscribers-missing)
+			svc.ackLatency.AcknowledgeTotals(before.countAtLeastFunc(), r.countAtLeastFunc(), r.Held, departures, now)
+			svc.changed.Store(true)
 			svc.subscriberCount += r.Subscribers - before.Subscribers
 			s.relay.counts = r.SubscriberCounts
 			if r.Polled {
@@ -216,22 +219,30 @@ const maxConnectionEvents = 50_000
 // HasNewSubscribers reports whether a client has subscribed since the last call to TakeReports.
 func (t *Tracker) HasNewSubscribers() bool { return t.joined.Load() }
 
-// TakeReports returns the per-service subscriber reports that this relay sends to the leader. Each
-// client connect or disconnect is returned only once.
-func (t *Tracker) TakeReports() (reports []RelayReport) {
+// TakeReports returns the subscriber reports that this relay sends to the leader, for the services whose
+// subscribers have changed and for those in also. Each client connect or disconnect is returned only once.
+func (t *Tracker) TakeReports(also ...string) (reports []RelayReport) {
 	t.joined.Store(false)
+	names := slices.Clone(also)
 	t.mu.RLock()
-	names := slices.Sorted(maps.Keys(t.services))
+	for name, svc := range t.services {
+		if svc.changed.Swap(false) {
+			names = append(names, name)
+		}
+	}
 	t.mu.RUnlock()
+	slices.Sort(names)
 	limit := maxConnectionEvents
-	for _, name := range names {
+	for _, name := range slices.Compact(names) {
 		r := RelayReport{Service: name}
 		t.mu.RLock() // per service, so that publishing does not wait for the whole scan
 		if svc := t.services[name]; svc != nil {
 			svc.mu.Lock()
-			r.SubscriberCounts = t.countLocked(svc)
+			r.SubscriberCounts, r.Held, svc.heldAcks = t.countLocked(svc), svc.heldAcks, nil
 			svc.mu.Unlock()
-			limit -= svc.takeConnectionEvents(&r, limit)
+			if limit -= svc.takeConnectionEvents(&r, limit); limit == 0 { // it may have more
+				svc.changed.Store(true)
+			}
 		}
 		t.mu.RUnlock()
 		reports = append(reports, r)
@@ -273,7 +284,8 @@ func (t *Tracker) ResetReports() {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	for _, svc := range t.services {
-		svc.connectionLost = nil
+		svc.connectionLost, svc.heldAcks = nil, nil
+		svc.changed.Store(true)
 		for _, s := range svc.members.all {
 			if s.sentToLeader {
 				s.sentToLeader = false

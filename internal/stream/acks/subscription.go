@@ -73,10 +73,12 @@ func (t *Tracker) Join(subscription *Subscription, subscriber *Subscriber, servi
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if svc := subscription.service; svc != nil { // joining again only resets the version
+		svc.changed.Store(true)
 		svc.members.setApplied(subscription, cachedVersion)
 		return
 	}
 	svc := t.ensureServiceLocked(service)
+	svc.changed.Store(true)
 	*subscription = Subscription{sub: subscriber, service: svc, applied: cachedVersion}
 	if svc.members.add(subscription); subscription.isUnreported() {
 		svc.unreported++
@@ -102,7 +104,13 @@ func (t *Tracker) Join(subscription *Subscription, subscriber *Subscriber, servi
 
 // Ack records that the subscriber is using view version v and no earlier one. The caller must have
 // checked that v was published.
-func (t *Tracker) Ack(s *Subscription, v view.Version) {
+func (t *Tracker) Ack(s *Subscription, v view.Version) { t.AckHeld(s, v, 0) }
+
+// maxHeld limits how long a subscriber can claim to have held an acknowledgement.
+const maxHeld = 2 * time.Second
+
+// AckHeld is like Ack for a subscriber that applied v some time ago, which does not count as propagation time.
+func (t *Tracker) AckHeld(s *Subscription, v view.Version, held time.Duration) {
 	t.mu.RLock()
 	defer t.mu.RUnlock()
 	svc := s.service
@@ -112,8 +120,9 @@ func (t *Tracker) Ack(s *Subscription, v view.Version) {
 	}
 	svc.mu.Lock()
 	defer svc.mu.Unlock()
-	t.recordLatencyLocked(s, v)
+	t.recordLatencyLocked(s, v, min(held, maxHeld))
 	svc.members.setApplied(s, v)
+	svc.changed.Store(true)
 }
 
 // RecordLatency counts view version v as propagated to a subscriber that cannot acknowledge it yet,
@@ -124,14 +133,16 @@ func (t *Tracker) RecordLatency(s *Subscription, v view.Version) {
 	if svc := s.service; svc != nil {
 		svc.mu.Lock()
 		defer svc.mu.Unlock()
-		t.recordLatencyLocked(s, v)
+		t.recordLatencyLocked(s, v, 0)
 	}
 }
 
-func (t *Tracker) recordLatencyLocked(s *Subscription, v view.Version) {
+func (t *Tracker) recordLatencyLocked(s *Subscription, v view.Version, held time.Duration) {
 	if n := slo.VersionKeyOf(v); s.relay == nil && s.lastMeasured.Before(n) {
-		s.service.ackLatency.Acknowledge(s.lastMeasured, n, 1, t.Now())
-		s.lastMeasured = n
+		s.service.ackLatency.Acknowledge(s.lastMeasured, n, 1, t.Now()-held)
+		if s.lastMeasured = n; t.cfg.Relay {
+			s.service.heldAcks.Add(n, held)
+		}
 	}
 }
 
@@ -145,7 +156,7 @@ func (t *Tracker) Leave(s *Subscription, mayHaveView bool) {
 	if svc == nil {
 		return
 	}
-	if s.relay != nil {
+	if svc.changed.Store(true); s.relay != nil {
 		s.disconnectRelayClients(t.ensureSessionsLocked(svc.name), t.Now())
 	} else {
 		if svc.subscriberCount--; s.sub.CacheTime > 0 {

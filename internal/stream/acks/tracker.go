@@ -57,6 +57,7 @@ type serviceState struct {
 	maxCacheTime                 time.Duration // largest Subscriber.CacheTime so far
 	caching                      int           // direct subscribers that have a CacheTime
 	unsubscribed, connectionLost []uint64      // session IDs that this relay has yet to report
+	changed                      atomic.Bool   // since this relay's last report
 
 	// mu guards the following fields and the subscriptions' versions, unless Tracker.mu is write-locked.
 	mu         sync.Mutex
@@ -65,6 +66,7 @@ type serviceState struct {
 	members    members
 	ackLatency slo.Tracker
 	unreported int           // clients that this relay has yet to report to the leader
+	heldAcks   slo.HeldAcks  // since this relay's last report
 	heldUntil  time.Duration // when the answers from before the latest planned removal expire
 }
 

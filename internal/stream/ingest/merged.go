@@ -30,17 +30,17 @@ func (e *RelayEncoder) Add(r outcome.EncodedReport) {
 // of s.Submit.
 func SubmitMerged(message []byte, s MergedSink) (accepted bool, _ error) {
 	var m pb.ReportMergedRequest
-	n, err := decodeHeader(message, &m)
-	if err != nil {
+	var o outline
+	if err := o.read(message); err != nil {
 		return false, err
 	}
-	reports := make([]outcome.EncodedReport, 0, n)
-	for fields := (fieldReader{rest: message}); fields.next(); {
-		if fields.tag != rowsTag {
-			continue
-		}
+	if err := o.decodeOthers(&m); err != nil {
+		return false, err
+	}
+	reports := make([]outcome.EncodedReport, 0, len(o.rows))
+	for _, row := range o.rows {
 		var x outcome.EncodedReport
-		r := fieldReader{rest: fields.bytes}
+		r := fieldReader{rest: row}
 		for r.next() {
 			switch r.tag {
 			case 1<<3 | delimited:
@@ -50,7 +50,7 @@ func SubmitMerged(message []byte, s MergedSink) (accepted bool, _ error) {
 			case 3<<3 | varint:
 				x.Refused = r.number != 0
 			case 4<<3 | varint:
-				x.Rows = int(min(r.number, uint64(len(fields.bytes))))
+				x.Rows = int(min(r.number, uint64(len(row))))
 			}
 		}
 		if r.malformed {
@@ -59,5 +59,5 @@ func SubmitMerged(message []byte, s MergedSink) (accepted bool, _ error) {
 		reports = append(reports, x)
 	}
 	s.AddWireBytes(m.GetBytes(), min(m.GetTrafficBytes(), maxInstanceBytes*uint64(len(message))))
-	return s.Submit(m.GetSequence(), reports), nil
+	return s.Submit(o.sequence, reports), nil
 }

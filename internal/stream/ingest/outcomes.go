@@ -38,15 +38,21 @@ const maxInstanceBytes = 1 << 40
 // function reports whether s accepted the report.
 func ClientHandler(s Sink) func(*pb.ReportOutcomesRequest) bool {
 	return func(m *pb.ReportOutcomesRequest) bool {
-		b := rowBuffers.Get().(*rowBuffer)
-		defer rowBuffers.Put(b)
-		rows, trafficBytes := b.decode(m.GetRows())
-		s.AddWireBytes(uint64(proto.Size(m)), trafficBytes)
-		return s.Submit(outcome.Report{
-			Sequence: m.GetSequence(), Caller: outcome.Caller{Zone: m.GetZone(), Revision: m.GetRevision()},
-			Rows: rows, Loads: decodeLoads(m.GetLoads()), Unsent: decodeUnsent(m.GetUnsent()),
-		})
+		s.AddWireBytes(uint64(proto.Size(m)), 0)
+		return Submit(m, s)
 	}
+}
+
+// Submit is like the result of [ClientHandler], for a report whose own size has been counted.
+func Submit(m *pb.ReportOutcomesRequest, s Sink) bool {
+	b := rowBuffers.Get().(*rowBuffer)
+	defer rowBuffers.Put(b)
+	rows, trafficBytes := b.decode(m.GetRows())
+	s.AddWireBytes(0, trafficBytes)
+	return s.Submit(outcome.Report{
+		Sequence: m.GetSequence(), Caller: outcome.Caller{Zone: m.GetZone(), Revision: m.GetRevision()},
+		Rows: rows, Loads: decodeLoads(m.GetLoads()), Unsent: decodeUnsent(m.GetUnsent()),
+	})
 }
 
 // rowBuffer holds the converted rows of one report.

@@ -79,7 +79,7 @@ func fill(m protoreflect.Message, n *uint32) {
 func TestRows_EveryFieldSurvives(t *testing.T) {
 	client := &pb.ReportOutcomesRequest{}
 	fill(client.ProtoReflect(), new(uint32))
-	if got, err := decodeClientReport(marshal(t, client)); err != nil || !proto.Equal(got, client) {
+	if got, err := new(Decoder).Decode(marshal(t, client)); err != nil || !proto.Equal(got, client) {
 		t.Errorf("decoded %v, %v; want %v", got, err, client)
 	}
 }
@@ -91,9 +91,10 @@ func FuzzDecodeReports(f *testing.F) {
 			f.Add(b)
 		}
 	}
+	var reused Decoder
 	f.Fuzz(func(t *testing.T, b []byte) {
 		var client pb.ReportOutcomesRequest
-		if got, err := decodeClientReport(b); proto.Unmarshal(b, &client) == nil && validate.Request(&client) == nil {
+		if got, err := reused.Decode(b); proto.Unmarshal(b, &client) == nil && validate.Request(&client) == nil {
 			if err != nil || !proto.Equal(got, &client) {
 				t.Errorf("decoded %v, %v; want %v", got, err, &client)
 			}

@@ -52,8 +52,8 @@ func (s *Server) ReportOutcomes(stream pb.EvidenceService_ReportOutcomesServer) 
 	if err != nil {
 		return status.Error(codes.Unauthenticated, err.Error())
 	}
-	return receiveAll(stream, &pb.ReportOutcomesResponse{}, func(message []byte) (bool, error) {
-		m, err := decodeClientReport(message)
+	return ReceiveAll(stream, &pb.ReportOutcomesResponse{}, func(message []byte) (bool, error) {
+		m, err := new(Decoder).Decode(message)
 		return err == nil && handle(m), err
 	})
 }
@@ -64,12 +64,12 @@ func (s *Server) ReportMerged(stream pb.EvidenceService_ReportMergedServer) erro
 		return status.Error(codes.Unimplemented, "this server does not accept reports from relays")
 	}
 	sink := s.cfg.NewRelaySink(stream.Context())
-	return receiveAll(stream, &pb.ReportMergedResponse{}, func(message []byte) (bool, error) { return SubmitMerged(message, sink) })
+	return ReceiveAll(stream, &pb.ReportMergedResponse{}, func(message []byte) (bool, error) { return SubmitMerged(message, sink) })
 }
 
-// receiveAll calls handle for each message. It fails with Unavailable if one is not accepted. At the end of the
-// stream, it sends the response.
-func receiveAll(stream grpc.ServerStream, response any, handle func(message []byte) (accepted bool, _ error)) error {
+// ReceiveAll passes each message to handle, which must not retain it. It fails with Unavailable if one is not
+// accepted. At the end of the stream, it sends the response.
+func ReceiveAll(stream grpc.ServerStream, response any, handle func(message []byte) (accepted bool, _ error)) error {
 	for m := (&rawMessage{handle: handle}); ; {
 		switch err := stream.RecvMsg(m); {
 		case errors.Is(err, io.EOF):

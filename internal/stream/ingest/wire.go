@@ -3,6 +3,7 @@ package ingest
 import (
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
 
 	"google.golang.org/protobuf/encoding/protowire"
@@ -23,8 +24,8 @@ const (
 	delimited = uint64(protowire.BytesType)
 )
 
-// rowsTag is the tag of the rows in a client's report, and of the services in a relay's.
-const rowsTag = 2<<3 | delimited
+// Tags in a client's report and in a relay's, whose rows are services.
+const sequenceTag, rowsTag = 1<<3 | varint, 2<<3 | delimited
 
 // maxRows limits what one message can make the server allocate.
 const maxRows = 100_000
@@ -39,10 +40,10 @@ type rawMessage struct {
 	err      error // of handle; gRPC would report it as an internal error
 }
 
-func (*rawMessage) Reset()           {}
-func (*rawMessage) ProtoMessage()    {}
-func (*rawMessage) ValidatesItself() {}
-func (*rawMessage) String() string   { return "outcome report" }
+func (*rawMessage) Reset()                {}
+func (*rawMessage) ProtoMessage()         {}
+func (*rawMessage) ValidatesItself() bool { return true }
+func (*rawMessage) String() string        { return "outcome report" }
 
 func (m *rawMessage) Unmarshal(b []byte) error {
 	m.accepted, m.err = m.handle(b)
@@ -108,27 +109,50 @@ func (r *fieldReader) appendRepeated(list []uint64) []uint64 {
 	return list
 }
 
-// decodeHeader decodes and validates all fields of a report except its rows, which it counts.
-func decodeHeader(report []byte, header proto.Message) (rows int, err error) {
-	var others []byte
+// outline divides a report into its sequence number, its rows and its other fields.
+type outline struct {
+	sequence uint64
+	rows     [][]byte
+	others   []byte
+}
+
+func (o *outline) read(report []byte) error {
+	*o = outline{rows: o.rows[:0], others: o.others[:0]}
 	r := fieldReader{rest: report}
 	for from := r.rest; r.next(); from = r.rest {
-		if r.tag == rowsTag {
-			rows++
-		} else {
-			others = append(others, from[:len(from)-len(r.rest)]...)
+		switch {
+		case r.tag == sequenceTag:
+			o.sequence = r.number
+		case r.tag != rowsTag:
+			o.others = append(o.others, from[:len(from)-len(r.rest)]...)
+		case len(o.rows) == maxRows:
+			return fmt.Errorf("report has more than %d rows", maxRows)
+		default:
+			o.rows = append(o.rows, r.bytes)
 		}
 	}
-	switch {
-	case r.malformed:
-		return 0, errMalformed
-	case rows > maxRows:
-		return 0, fmt.Errorf("report has more than %d rows", maxRows)
+	if r.malformed {
+		return errMalformed
 	}
-	if err := proto.Unmarshal(others, header); err != nil {
-		return 0, err
+	return nil
+}
+
+// decodeOthers decodes and validates the other fields.
+func (o *outline) decodeOthers(header proto.Message) error {
+	if err := proto.Unmarshal(o.others, header); err != nil {
+		return err
 	}
-	return rows, validate.Request(header)
+	return validate.Request(header)
+}
+
+// CountRows returns the number of rows in an encoded report.
+func CountRows(report []byte) (n int) {
+	for r := (fieldReader{rest: report}); r.next(); {
+		if r.tag == rowsTag {
+			n++
+		}
+	}
+	return n
 }
 
 // idBuffer stores the instance IDs of one report in a single allocation. The IDs are not validated,
@@ -142,22 +166,50 @@ func (b *idBuffer) add(id []byte) string {
 	return b.String()[b.Len()-len(id):]
 }
 
-// decodeClientReport decodes and validates a ReportOutcomesRequest.
-func decodeClientReport(report []byte) (*pb.ReportOutcomesRequest, error) {
+// Decoder decodes clients' reports into memory that it reuses. The zero value is ready to use.
+type Decoder struct {
+	outline   outline
+	headers   map[string]*pb.ReportOutcomesRequest // by encoding; many clients keep sending the same ones
+	report    pb.ReportOutcomesRequest
+	rows      []pb.InstanceOutcomes
+	latencies []uint64
+}
+
+// Limits on Decoder.headers.
+const maxHeaders, maxHeaderBytes = 1024, 256
+
+func (d *Decoder) header() (*pb.ReportOutcomesRequest, error) {
+	if m := d.headers[string(d.outline.others)]; m != nil {
+		return m, nil
+	}
 	m := &pb.ReportOutcomesRequest{}
-	n, err := decodeHeader(report, m)
-	if err != nil || n == 0 {
+	if err := d.outline.decodeOthers(m); err != nil || len(m.GetLoads())+len(m.GetUnsent()) > 0 || len(d.outline.others) > maxHeaderBytes {
 		return m, err
 	}
+	if d.headers == nil || len(d.headers) == maxHeaders {
+		d.headers = map[string]*pb.ReportOutcomesRequest{}
+	}
+	d.headers[string(d.outline.others)] = m
+	return m, nil
+}
+
+// Decode decodes and validates a ReportOutcomesRequest. The result is valid until the next call.
+func (d *Decoder) Decode(report []byte) (*pb.ReportOutcomesRequest, error) {
+	if err := d.outline.read(report); err != nil {
+		return nil, err
+	}
+	h, err := d.header()
+	if err != nil {
+		return nil, err
+	}
+	m, n := &d.report, len(d.outline.rows)
+	m.Sequence, m.Zone, m.Revision, m.Workload, m.Loads, m.Unsent = d.outline.sequence, h.Zone, h.Revision, h.Workload, h.Loads, h.Unsent
+	m.Rows, d.rows, d.latencies = m.Rows[:0], slices.Grow(d.rows[:0], n)[:n], d.latencies[:0]
+	clear(d.rows)
 	var ids idBuffer
 	ids.Grow(n * typicalIDLength)
-	rows, latencies := make([]pb.InstanceOutcomes, n), make([]uint64, 0, 4*n)
-	m.Rows = make([]*pb.InstanceOutcomes, 0, n)
-	for fields := (fieldReader{rest: report}); fields.next(); {
-		if fields.tag != rowsTag {
-			continue
-		}
-		x, start, r := &rows[len(m.Rows)], len(latencies), fieldReader{rest: fields.bytes}
+	for i, row := range d.outline.rows {
+		x, start, r := &d.rows[i], len(d.latencies), fieldReader{rest: row}
 		for r.next() {
 			switch r.tag {
 			case 1<<3 | delimited:
@@ -175,7 +227,7 @@ func decodeClientReport(report []byte) (*pb.ReportOutcomesRequest, error) {
 			case 7<<3 | varint:
 				x.BusyMicros = r.number
 			case 8<<3 | delimited, 8<<3 | varint:
-				latencies = r.appendRepeated(latencies)
+				d.latencies = r.appendRepeated(d.latencies)
 			case 9<<3 | varint:
 				x.Overdue = uint32(r.number)
 			case 10<<3 | varint:
@@ -185,7 +237,7 @@ func decodeClientReport(report []byte) (*pb.ReportOutcomesRequest, error) {
 		if r.malformed {
 			return nil, errMalformed
 		}
-		x.Latency, m.Rows = tail(latencies, start), append(m.Rows, x)
+		x.Latency, m.Rows = tail(d.latencies, start), append(m.Rows, x)
 	}
 	return m, nil
 }

@@ -66,9 +66,8 @@ type Config struct {
 
 	// NameFunc, if set, overrides Name on each connection.
 	NameFunc func() string
-	// OnConnect, if set, runs in its own goroutine each time a server accepts the view stream. It can
-	// make other RPCs on the same connection, and must return when its context is done.
-	OnConnect func(context.Context, grpc.ClientConnInterface)
+	// Outcomes, if set, supplies the request outcomes to report while the client is connected.
+	Outcomes *OutcomeSender
 	// Connect, if set, replaces the default dialer. It should call extendTimeout once the socket is
 	// open, to give a reachable but busy server more time to respond.
 	Connect func(address string, extendTimeout func()) (Conn, error)
@@ -165,9 +164,6 @@ func Open(cfg Config) (*Client, error) {
 
 func (c *Config) setDefaults() {
 	c.Session = cmp.Or(c.Session, rand.Text())
-	if c.Forwarder != nil {
-		c.OnConnect = c.Forwarder.OnConnect
-	}
 	if c.Authenticated == nil {
 		c.Authenticated = reconnect.IsSecure
 	}

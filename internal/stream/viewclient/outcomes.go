@@ -9,6 +9,7 @@ import (
 	"sync/atomic"
 
 	"google.golang.org/grpc"
+	"google.golang.org/protobuf/proto"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 )
@@ -28,8 +29,8 @@ func NewOutcomeSender(size int, onDrop func(rows int, err error)) *OutcomeSender
 	return &OutcomeSender{queue: make(chan *pb.ReportOutcomesRequest, size), onDrop: onDrop}
 }
 
-// Send takes ownership of b and queues it without blocking. It drops b if the queue is full, or if Run is
-// not running.
+// Send takes ownership of b and queues it without blocking. It drops b if the queue is full, or if the
+// client is disconnected.
 func (s *OutcomeSender) Send(b *pb.ReportOutcomesRequest) {
 	if s.connected.Load() {
 		select {
@@ -51,15 +52,41 @@ func (s *OutcomeSender) Counts() (reported, dropped uint64) {
 	return s.reported.Load(), s.dropped.Load()
 }
 
-// Run sends batches over conn until ctx is done, and numbers those of each stream from 1. Use it as
-// [Config.OnConnect]. Calls must not overlap.
-func (s *OutcomeSender) Run(ctx context.Context, conn grpc.ClientConnInterface) {
+// connect makes Send queue batches, until the result is called.
+func (s *OutcomeSender) connect() (disconnect func()) {
 	s.connected.Store(true)
-	defer func() {
+	return func() {
 		for s.connected.Store(false); len(s.queue) > 0; {
 			s.drop(<-s.queue, nil)
 		}
-	}()
+	}
+}
+
+// maxBatchBytes keeps a batch and its acknowledgements below the size at which a server ends the view stream.
+const maxBatchBytes = 3 << 20
+
+// sendWith sends b on a view stream. It returns only the stream's errors.
+func (s *OutcomeSender) sendWith(b *pb.ReportOutcomesRequest, send func(*pb.SubscribeRequest) error) error {
+	encoded, err := proto.Marshal(b)
+	if len(encoded) > maxBatchBytes {
+		err = fmt.Errorf("a batch has %d bytes, and the limit is %d", len(encoded), maxBatchBytes)
+	}
+	if err != nil {
+		s.drop(b, fmt.Errorf("cannot report request results to the control plane: %w", err))
+		return nil
+	}
+	if err := send(&pb.SubscribeRequest{Outcomes: encoded}); err != nil {
+		s.drop(b, nil)
+		return err
+	}
+	s.reported.Add(uint64(len(b.GetRows())))
+	return nil
+}
+
+// Run sends batches on streams of their own until ctx is done, and numbers those of each stream from 1. A
+// [Client] uses it if its server does not take outcomes on the view stream. Calls must not overlap.
+func (s *OutcomeSender) Run(ctx context.Context, conn grpc.ClientConnInterface) {
+	defer s.connect()()
 	var stream pb.EvidenceService_ReportOutcomesClient
 	for sequence := uint64(1); ; sequence++ {
 		var b *pb.ReportOutcomesRequest

@@ -18,6 +18,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"google.golang.org/protobuf/encoding/protowire"
 	"google.golang.org/protobuf/proto"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
@@ -126,7 +127,7 @@ func (t *serviceTable) decodeLocked(service string, x *serviceState) {
 // A view's file is rewritten whole, so the client pauses after each flush in proportion to what it
 // wrote. That bounds the cost of constant changes to large views, and hardly delays small ones.
 const (
-	pausePerFile     = 10 * time.Millisecond
+	pausePerFile     = 40 * time.Millisecond
 	pausePerEndpoint = 100 * time.Microsecond
 	maxPersistPause  = 15 * time.Second
 )
@@ -272,8 +273,17 @@ func marshalView(x any) ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
-	b := append(binary.AppendUvarint(nil, uint64(len(header))), header...)
-	return proto.MarshalOptions{}.MarshalAppend(b, wire.ChangeProto(viewdiff.NewChange(nil, &v), v.Epoch))
+	const putField, typicalEndpointBytes = 7, 100
+	b := make([]byte, 0, 2*len(header)+typicalEndpointBytes*len(v.Endpoints))
+	b = append(binary.AppendUvarint(b, uint64(len(header))), header...)
+	var fields []byte
+	for i := range v.Endpoints { // generated code would allocate a message for each
+		fields = viewdiff.AppendEndpoint(fields[:0], &v.Endpoints[i])
+		b = protowire.AppendBytes(protowire.AppendTag(b, putField, protowire.BytesType), fields)
+	}
+	rest := viewdiff.NewChange(nil, &v)
+	rest.Put = nil
+	return proto.MarshalOptions{}.MarshalAppend(b, wire.ChangeProto(rest, v.Epoch))
 }
 
 // lazyView is a view file of which only the header is decoded. The rest is decoded on first use,

@@ -1,6 +1,7 @@
 package viewclient
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -45,6 +46,9 @@ type viewSession struct {
 	idleTimeout time.Duration      // used only by the receiver
 	closing     <-chan struct{}    // closed when the subscriber shuts down
 	applied     bool               // a view was applied on this stream
+
+	takesOutcomes bool        // the server does; set before ready is closed
+	ackCanWait    atomic.Bool // as the latest changes said
 }
 
 // runStreamSafely calls runStream and converts a panic to an error.
@@ -133,68 +137,71 @@ func proxied(address string) bool {
 	return proxy != nil || err != nil
 }
 
-// sendLoop sends the handshake, then subscription changes, acknowledgements and heartbeats.
+// sendLoop sends the handshake, then subscription changes, acknowledgements, outcomes and heartbeats.
 // receiveLoop reports stream errors.
 func (s *viewSession) sendLoop(ctx context.Context, conn Conn) {
 	hello := s.client.hello()
 	if s.stream.Send(&pb.SubscribeRequest{Message: &pb.SubscribeRequest_Hello{Hello: hello}}) != nil {
 		return
 	}
-	interval := reconnect.HeartbeatInterval
-	heartbeat := time.NewTicker(interval)
-	defer heartbeat.Stop()
 	select {
 	case <-s.ready:
 	case <-ctx.Done():
 		return
 	}
-	if f := s.client.cfg.OnConnect; f != nil {
-		var hook sync.WaitGroup
-		defer hook.Wait()
-		ctx, cancel := context.WithCancel(ctx)
-		defer cancel()
-		hook.Go(func() {
-			s.client.Panics.Catch("running OnConnect for "+s.address, func() { f(ctx, conn) })
-		})
+	var hook sync.WaitGroup
+	defer hook.Wait()
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	start := func(f func(context.Context, grpc.ClientConnInterface)) {
+		hook.Go(func() { s.client.Panics.Catch("reporting outcomes to "+s.address, func() { f(ctx, conn) }) })
 	}
+	var outcomes <-chan *pb.ReportOutcomesRequest
+	switch cfg := &s.client.cfg; {
+	case cfg.Forwarder != nil:
+		start(cfg.Forwarder.OnConnect)
+	case cfg.Outcomes == nil:
+	case s.takesOutcomes:
+		defer cfg.Outcomes.connect()()
+		outcomes = cfg.Outcomes.queue
+	default:
+		start(cfg.Outcomes.Run)
+	}
+	s.sendRequests(ctx, outcomes)
+}
+
+// sendRequests sends what follows the handshake, until the stream ends. outcomes may be nil.
+func (s *viewSession) sendRequests(ctx context.Context, outcomes <-chan *pb.ReportOutcomesRequest) {
+	w, forwarder := NewRequestWriter(s.stream.Send), s.client.cfg.Forwarder
 	s.client.resetAcks()
-	firstAcks := true
-	m := s.client.table.takeSubscriptionEdits(s.subscribed)
+	err := w.Send(s.client.table.takeSubscriptionEdits(s.subscribed))
 	var forwarderReady <-chan struct{}
-	if f := s.client.cfg.Forwarder; f != nil {
-		if m != nil && s.stream.Send(m) != nil {
-			return
-		}
-		m, forwarderReady = f.Next(true), f.Ready()
+	if forwarder != nil {
+		err, forwarderReady = cmp.Or(err, w.Send(forwarder.Next(true))), forwarder.Ready()
 	}
-	for {
-		if m != nil {
-			if s.stream.Send(m) != nil {
-				return
-			}
-			heartbeat.Reset(interval) // any message shows that the client is alive
-		}
+	firstAcks, sequence, incarnation := true, uint64(0), s.epoch.Load().Incarnation
+	for err == nil {
 		select {
 		case <-s.client.subscriptionsChanged:
-			m = s.client.table.takeSubscriptionEdits(s.subscribed)
+			err = w.Send(s.client.table.takeSubscriptionEdits(s.subscribed))
 		case <-s.client.ackNeeded:
-			m, firstAcks = s.nextAcks(firstAcks), false
-			if f := s.client.cfg.Forwarder; f != nil && m != nil {
-				if first := f.BeforeAcks(); first != nil && s.stream.Send(first) != nil {
-					return
-				}
+			if current := s.epoch.Load().Incarnation; current != incarnation { // versions do not name it
+				incarnation = current
+				w.DropHeld()
 			}
+			err, firstAcks = s.acknowledge(w, firstAcks), false
+		case b := <-outcomes:
+			sequence++
+			b.Sequence = sequence
+			err = s.client.cfg.Outcomes.sendWith(b, w.Send)
 		case <-forwarderReady:
-			m = s.client.cfg.Forwarder.Next(false)
+			err = w.Send(forwarder.Next(false))
 		case services := <-s.resync:
-			m = s.fullViewRequest(services)
+			err = w.Send(s.fullViewRequest(services))
 		case next := <-s.interval:
-			if m = nil; next != interval {
-				interval = next
-				heartbeat.Reset(interval)
-			}
-		case <-heartbeat.C:
-			m = &pb.SubscribeRequest{Message: &pb.SubscribeRequest_Heartbeat{Heartbeat: &pb.Heartbeat{}}}
+			w.SetInterval(next)
+		case <-w.Idle.C:
+			err = w.SendHeartbeat()
 		case <-s.closing:
 			// After a half-close, planned stops do not wait for this subscriber to reconnect.
 			if s.stream.CloseSend() == nil {
@@ -238,15 +245,15 @@ func (s *viewSession) receiveLoop(ctx context.Context) error {
 		if f := s.client.cfg.Forwarder; f != nil {
 			f.OnMessage(m)
 		}
-		switch m := m.GetMessage().(type) {
+		switch ackCanWait := m.GetAckCanWait(); m := m.GetMessage().(type) {
 		case *pb.SubscribeResponse_Welcome:
 			err = s.handleWelcome(m.Welcome)
 		case *pb.SubscribeResponse_Admission:
 			s.client.servers.update(m.Admission)
 		case *pb.SubscribeResponse_Change:
-			err = s.applyChanges(ctx, m.Change)
+			err = s.applyChanges(ctx, ackCanWait, m.Change)
 		case *pb.SubscribeResponse_Changes:
-			err = s.applyChanges(ctx, m.Changes.GetChanges()...)
+			err = s.applyChanges(ctx, ackCanWait, m.Changes.GetChanges()...)
 		case *pb.SubscribeResponse_Rejected:
 			s.client.recordRejections(m.Rejected.GetServices())
 			s.retryLater(ctx, m.Rejected.GetServices())
@@ -289,17 +296,20 @@ func (s *viewSession) handleWelcome(w *pb.SubscribeWelcome) error {
 	}
 	s.client.servers.update(w.GetAdmission())
 	if repeated {
+		notify.Signal(s.client.ackNeeded)
 		return nil
 	}
+	s.takesOutcomes = w.GetTakesOutcomes()
 	s.client.conn.onConnect(s.address)
 	close(s.ready)
 	return nil
 }
 
-func (s *viewSession) applyChanges(ctx context.Context, changes ...*pb.ViewChange) error {
+func (s *viewSession) applyChanges(ctx context.Context, ackCanWait bool, changes ...*pb.ViewChange) error {
 	if s.epoch.Load() == nil {
 		return errors.New("protocol error: received a view before the welcome message")
 	}
+	s.ackCanWait.Store(ackCanWait)
 	for _, c := range changes {
 		if err := s.applyChange(ctx, c); err != nil {
 			return err
@@ -367,8 +377,8 @@ func (s *viewSession) fullViewRequest(services []string) *pb.SubscribeRequest {
 	return &pb.SubscribeRequest{Message: &pb.SubscribeRequest_Edit{Edit: e}}
 }
 
-// nextAcks returns a message with new acknowledgements, or nil. newStream is set on a stream's first call.
-func (s *viewSession) nextAcks(newStream bool) *pb.SubscribeRequest {
+// acknowledge passes any new acknowledgements to w. newStream is set on a stream's first call.
+func (s *viewSession) acknowledge(w *RequestWriter, newStream bool) error {
 	c, serverEpoch := s.client, *s.epoch.Load()
 	// Downstream clients are read last, so that the server learns of every client that has an older view
 	// no later than it receives this client's acknowledgement of a newer one.
@@ -382,7 +392,12 @@ func (s *viewSession) nextAcks(newStream bool) *pb.SubscribeRequest {
 	if len(m.Views)+len(m.Clients)+len(m.Unlisted) == 0 {
 		return nil
 	}
-	return &pb.SubscribeRequest{Message: &pb.SubscribeRequest_Applied{Applied: m}}
+	if f := c.cfg.Forwarder; f != nil {
+		if err := w.Send(f.BeforeAcks()); err != nil {
+			return err
+		}
+	}
+	return w.Acknowledge(m, s.ackCanWait.Load())
 }
 
 // takeSubscriptionEdits returns a request that turns activeServices into the desired subscriptions,

@@ -21,10 +21,10 @@ func ServerOptions() []grpc.ServerOption {
 		grpc.ForceServerCodecV2(Codec()),
 		// To size the windows dynamically, gRPC would answer nearly every acknowledgement with a ping.
 		grpc.StaticStreamWindowSize(windowSize), grpc.StaticConnWindowSize(windowSize),
-		// Every connection keeps this buffer, and TLS has one of its own.
-		grpc.ReadBufferSize(2 << 10),
-		// One TLS record. In a round of updates, thousands of connections hold one at once.
-		grpc.WriteBufferSize(16 << 10),
+		// Every connection would keep this buffer, and TLS has one of its own.
+		grpc.ReadBufferSize(0),
+		// In a round of updates, thousands of connections hold one at once.
+		grpc.WriteBufferSize(4 << 10),
 	}
 }
 
@@ -42,67 +42,71 @@ func (c codec) Marshal(v any) (mem.BufferSlice, error) {
 }
 
 func (c codec) Unmarshal(data mem.BufferSlice, v any) error {
-	if r, ok := v.(*request); ok && r.decodePlainAcks(data) {
+	if r, ok := v.(*request); ok && r.decodePlain(data) {
 		return nil
 	}
 	return c.CodecV2.Unmarshal(data, v)
 }
 
-// request receives a stream's messages. If a message has only plain acknowledgements, the codec stores
-// them in acks without allocating, and leaves the embedded message empty.
+// request receives a stream's messages. If a message has only outcomes and plain acknowledgements, the codec
+// stores them in Outcomes and acks without allocating.
 type request struct {
 	pb.SubscribeRequest
-	acks    []plainAck
-	encoded []byte // the memory of the service names in acks
+	acks   []plainAck
+	buffer mem.Buffer // the memory of both; nil for any other message
 }
+
+// ValidatesItself implements validate.SelfValidating.
+func (r *request) ValidatesItself() bool { return r.buffer != nil }
 
 // plainAck is an AppliedView without a NACK. The name is not validated, so it is only fit for lookups.
 type plainAck struct {
-	service []byte
-	version slo.VersionKey
+	service    []byte
+	version    slo.VersionKey
+	heldMillis uint32
 }
 
-func (r *request) reset() { r.Message, r.acks = nil, r.acks[:0] }
+func (r *request) reset() {
+	if r.buffer != nil {
+		r.buffer.Free()
+	}
+	clear(r.acks)
+	r.Message, r.Outcomes, r.acks, r.buffer = nil, nil, r.acks[:0], nil
+}
 
-// maxPlainAckBytes limits the memory that a stream keeps for decoding.
-const maxPlainAckBytes = 2048
+// maxPlainAcks limits the memory that a stream keeps for decoding.
+const maxPlainAcks = 64
 
 // Field numbers in view.proto.
 const (
-	appliedField = 3 // of SubscribeRequest
-	viewsField   = 1 // of ViewsApplied
+	appliedField, outcomesField = 3, 11 // of SubscribeRequest
+	viewsField                  = 1     // of ViewsApplied
 
-	serviceField, epochField, counterField = 1, 2, 3 // of AppliedView
+	serviceField, epochField, counterField, heldField = 1, 2, 3, 5 // of AppliedView
 )
 
-// decodePlainAcks sets r.acks, or returns false if the message contains anything else.
-func (r *request) decodePlainAcks(data mem.BufferSlice) bool {
-	if data.Len() > maxPlainAckBytes {
-		return false
-	}
-	r.encoded = r.encoded[:0]
-	for _, part := range data {
-		r.encoded = append(r.encoded, part.ReadOnlyData()...)
-	}
-	views, rest, ok := cutBytesField(r.encoded, appliedField)
-	if !ok || len(views) == 0 || len(rest) > 0 {
-		return false
-	}
-	acks := r.acks[:0]
-	for len(views) > 0 {
+// decodePlain sets r.Outcomes and r.acks, or returns false if the message contains anything else.
+func (r *request) decodePlain(data mem.BufferSlice) bool {
+	r.buffer = data.MaterializeToBuffer(mem.DefaultBufferPool())
+	outcomes, rest, _ := cutBytesField(r.buffer.ReadOnlyData(), outcomesField) // Go encodes a oneof last
+	views, rest, _ := cutBytesField(rest, appliedField)
+	for len(views) > 0 && len(rest) == 0 && len(r.acks) < maxPlainAcks {
+		fields, others, ok := cutBytesField(views, viewsField)
+		if !ok {
+			break
+		}
 		var a plainAck
-		if rest, views, ok = cutBytesField(views, viewsField); !ok {
-			return false
-		}
-		a.service, rest, _ = cutBytesField(rest, serviceField)
-		a.version.Epoch, rest = cutVarintField(rest, epochField)
-		if a.version.Counter, rest = cutVarintField(rest, counterField); len(rest) > 0 {
-			return false
-		}
-		acks = append(acks, a)
+		a.service, fields, _ = cutBytesField(fields, serviceField)
+		a.version.Epoch, fields = cutVarintField(fields, epochField)
+		a.version.Counter, fields = cutVarintField(fields, counterField)
+		held, fields := cutVarintField(fields, heldField)
+		a.heldMillis = uint32(held)
+		r.acks, views, rest = append(r.acks, a), others, fields
 	}
-	r.acks = acks
-	return true
+	if r.Outcomes = outcomes; len(views)+len(rest) > 0 {
+		r.reset()
+	}
+	return r.buffer != nil
 }
 
 // cutBytesField removes the given field from the start of b. If it is not there, rest is b.

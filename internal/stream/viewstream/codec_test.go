@@ -1,6 +1,8 @@
 package viewstream
 
 import (
+	"bytes"
+	"cmp"
 	"testing"
 
 	"google.golang.org/grpc/encoding"
@@ -21,15 +23,17 @@ func encodeApplied(t testing.TB, m *pb.ViewsApplied) []byte {
 
 // FuzzPlainAcks checks that the shortcut agrees with the protobuf library on every message that it accepts.
 func FuzzPlainAcks(f *testing.F) {
-	plain := []*pb.AppliedView{{Service: "a", Epoch: 1, Counter: 1 << 40}, {Counter: 2}, {}}
+	plain := []*pb.AppliedView{{Service: "a", Epoch: 1, Counter: 1 << 40}, {Counter: 2, HeldMs: 300}, {}}
 	f.Add(encodeApplied(f, &pb.ViewsApplied{Views: plain}))
 	f.Add(encodeApplied(f, &pb.ViewsApplied{Views: append(plain, &pb.AppliedView{Service: "b", NackReason: "no"})}))
 	f.Add(encodeApplied(f, &pb.ViewsApplied{Views: plain, Clients: []*pb.DownstreamClient{{Id: 1}}}))
 	f.Add(encodeApplied(f, &pb.ViewsApplied{Views: plain, Unlisted: []*pb.ServiceUse{{}}}))
 	f.Add(encodeApplied(f, &pb.ViewsApplied{Views: plain})[:7])
+	f.Add(append([]byte{outcomesField<<3 | 2, 1, 7}, encodeApplied(f, &pb.ViewsApplied{Views: plain})...))
+	f.Add([]byte{outcomesField<<3 | 2, 1, 7})
 	f.Fuzz(func(t *testing.T, b []byte) {
 		var r request
-		if !r.decodePlainAcks(mem.BufferSlice{mem.SliceBuffer(b[:len(b)/2]), mem.SliceBuffer(b[len(b)/2:])}) {
+		if !r.decodePlain(mem.BufferSlice{mem.SliceBuffer(b[:len(b)/2]), mem.SliceBuffer(b[len(b)/2:])}) {
 			if len(r.acks) > 0 {
 				t.Fatalf("a refused message left %d acknowledgements", len(r.acks))
 			}
@@ -37,12 +41,13 @@ func FuzzPlainAcks(f *testing.F) {
 		}
 		got, want := &pb.ViewsApplied{}, &pb.SubscribeRequest{}
 		for _, a := range r.acks {
-			got.Views = append(got.Views, &pb.AppliedView{Service: string(a.service), Epoch: a.version.Epoch, Counter: a.version.Counter})
+			got.Views = append(got.Views, &pb.AppliedView{Service: string(a.service), Epoch: a.version.Epoch, Counter: a.version.Counter, HeldMs: a.heldMillis})
 		}
 		if _, err := proto.Marshal(got); err != nil {
 			return // a name that is not UTF-8 matches no subscription
 		}
-		if err := proto.Unmarshal(b, want); err != nil || !proto.Equal(got, want.GetApplied()) {
+		err := proto.Unmarshal(b, want)
+		if err != nil || !proto.Equal(got, cmp.Or(want.GetApplied(), &pb.ViewsApplied{})) || !bytes.Equal(r.Outcomes, want.GetOutcomes()) {
 			t.Fatalf("decoded %v, want %v (%v)", got, want, err)
 		}
 	})

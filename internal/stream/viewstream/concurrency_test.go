@@ -84,6 +84,7 @@ func TestServer_ConcurrentPublishAckAndInspect(t *testing.T) {
 	eventually(t, "all clients have acknowledged the latest views", func() bool {
 		for i := range services {
 			r, _ := s.Acks.Propagation(name(i))
+			s.Acks.ResetReports()
 			v := s.Inspector.TakeTallies()[i].GetVersions()
 			if len(v) != 1 || v[0].GetCounter() != r.Published.Counter || v[0].GetSubscribers() != subscribers {
 				return false

@@ -27,10 +27,13 @@ type frame struct {
 	epoch        view.Epoch    // the epoch announced to subscribers
 	kind         viewdiff.ChangeKind
 	removed      []view.Removal // since base, oldest first
+	awaited      bool           // a planned stop or a rollout may be waiting for its acknowledgements
 
-	msgOnce sync.Once
-	msg     grpc.PreparedMsg
-	msgErr  error
+	standalone [2]struct { // without and with ack_can_wait
+		once sync.Once
+		msg  grpc.PreparedMsg
+		err  error
+	}
 
 	batchOnce  sync.Once
 	batchBytes mem.Buffer // an encoded ViewChanges with one element
@@ -44,11 +47,15 @@ func (f *frame) proto() *pb.ViewChange {
 }
 
 // standaloneMessage encodes the update as an unbatched message. stream only supplies the codec.
-func (f *frame) standaloneMessage(stream pb.SubscriptionService_SubscribeServer) (*grpc.PreparedMsg, error) {
-	f.msgOnce.Do(func() {
-		f.msgErr = f.msg.Encode(stream, &pb.SubscribeResponse{Message: &pb.SubscribeResponse_Change{Change: f.proto()}})
+func (f *frame) standaloneMessage(ackCanWait bool, stream grpc.ServerStream) (*grpc.PreparedMsg, error) {
+	x := &f.standalone[0]
+	if ackCanWait {
+		x = &f.standalone[1]
+	}
+	x.once.Do(func() {
+		x.err = x.msg.Encode(stream, &pb.SubscribeResponse{Message: &pb.SubscribeResponse_Change{Change: f.proto()}, AckCanWait: ackCanWait})
 	})
-	return &f.msg, f.msgErr
+	return &x.msg, x.err
 }
 
 // encodeForBatch returns the update as protobuf bytes that can be concatenated into a batch.
@@ -63,17 +70,18 @@ func (f *frame) encodeForBatch() (mem.Buffer, error) {
 const (
 	// A batch is complete at maxBatchChanges changes, or once its full views have maxBatchEndpoints
 	// endpoints.
-	maxBatchChanges    = 16
-	maxBatchEndpoints  = 1000
-	changesFieldNumber = 11 // SubscribeResponse.changes
+	maxBatchChanges   = 16
+	maxBatchEndpoints = 1000
+
+	changesField, ackCanWaitField = 11, 12 // of SubscribeResponse
 )
 
 // newMessage returns the argument of SendMsg that sends frames on stream.
-func newMessage(frames []*frame, stream pb.SubscriptionService_SubscribeServer) (any, error) {
+func newMessage(frames []*frame, ackCanWait bool, stream grpc.ServerStream) (any, error) {
 	if len(frames) == 1 {
-		return frames[0].standaloneMessage(stream)
+		return frames[0].standaloneMessage(ackCanWait, stream)
 	}
-	return newBatch(frames)
+	return newBatch(frames, ackCanWait)
 }
 
 // batch is an encoded SubscribeResponse with several updates.
@@ -84,7 +92,7 @@ type batch struct {
 
 // newBatch combines updates into one message without re-encoding them. This works because
 // concatenating protobuf messages merges their repeated fields.
-func newBatch(frames []*frame) (*batch, error) {
+func newBatch(frames []*frame, ackCanWait bool) (*batch, error) {
 	b, size := &batch{parts: make(mem.BufferSlice, 1, 1+len(frames))}, 0
 	for _, f := range frames {
 		part, err := f.encodeForBatch()
@@ -93,8 +101,12 @@ func newBatch(frames []*frame) (*batch, error) {
 		}
 		b.parts, size = append(b.parts, part), size+part.Len()
 	}
-	tag := protowire.AppendTag(b.header[:0], changesFieldNumber, protowire.BytesType)
-	b.parts[0] = mem.SliceBuffer(protowire.AppendVarint(tag, uint64(size)))
+	header := b.header[:0]
+	if ackCanWait {
+		header = append(protowire.AppendTag(header, ackCanWaitField, protowire.VarintType), 1)
+	}
+	header = protowire.AppendTag(header, changesField, protowire.BytesType)
+	b.parts[0] = mem.SliceBuffer(protowire.AppendVarint(header, uint64(size)))
 	return b, nil
 }
 

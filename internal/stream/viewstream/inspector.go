@@ -21,6 +21,7 @@ type Inspector struct {
 	// Guarded by index.mu.
 	queries     map[uint64]*rosterQuery // pending requests for relays' subscriber lists, by ID
 	lastQueryID uint64
+	withDenials []string // see takeServicesWithDenials
 }
 
 // Subscribers returns the subscribers connected now or within the last hour, sorted by role and name.

@@ -72,6 +72,19 @@ type slot struct {
 	arrival   uint32 // the order in which streams opened
 	// unackedSince is when the last update was sent, or zero once it is answered. It needs no lock.
 	unackedSince atomic.Int64
+	// unawaited is how many more updates may be acknowledged with the stream's next outcomes. It needs no lock.
+	unawaited atomic.Int32
+}
+
+// maxUnawaited limits the updates between two reports whose acknowledgements may wait. Rounds do not skip a
+// stream for those, so they must be too few to queue in the transport.
+const maxUnawaited = 4
+
+func (s *slot) recordReport() { s.unawaited.Store(maxUnawaited) }
+
+// letAckWait reports whether the next update may be acknowledged with the stream's next outcomes.
+func (s *slot) letAckWait() bool {
+	return !s.immediate && s.unackedSince.Load() == 0 && s.unawaited.Load() > 0 && s.unawaited.Add(-1) >= 0
 }
 
 func (s *slot) expectAck(now time.Duration) { s.unackedSince.Store(int64(now)) }
@@ -239,6 +252,7 @@ func (s *scheduler) startRound() {
 type worker struct {
 	scheduler *scheduler
 	now       time.Duration // when it took its current stream; written under scheduler.mu
+	busy      bool          // the server sends in rounds
 	blocking  bool          // it has called mayBlock for the current stream
 }
 
@@ -273,7 +287,7 @@ func (s *scheduler) work() {
 		// A round is expected to take time in proportion to its size.
 		s.delays.Add(max(0, w.now-t.at-2*s.intervalLocked()), 1)
 		x := &t.sub.slot
-		x.lane, x.sending = idle, true
+		x.lane, x.sending, w.busy = idle, true, s.intervalLocked() > 0
 		s.mu.Unlock()
 		hasMore := s.send(t.sub, w)
 		s.mu.Lock()

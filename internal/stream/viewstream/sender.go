@@ -1,6 +1,7 @@
 package viewstream
 
 import (
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -136,11 +137,14 @@ func (sub *subscriber) sendQueued(w *worker) (hasMore bool, err error) {
 		}
 		return hasMore, sub.stream.Send(control)
 	}
-	m, err := newMessage(frames, sub.stream)
+	ackCanWait := w.busy && !slices.ContainsFunc(frames, func(f *frame) bool { return f.awaited }) && sub.slot.letAckWait()
+	m, err := newMessage(frames, ackCanWait, sub.stream)
 	if err != nil {
 		return false, err
 	}
-	sub.slot.expectAck(w.now)
+	if !ackCanWait {
+		sub.slot.expectAck(w.now)
+	}
 	return hasMore, sub.stream.SendMsg(m)
 }
 
@@ -195,6 +199,7 @@ func (s *sender) sessionUpdateLocked(sub *subscriber) *pb.SubscribeResponse {
 		sub.welcomed, sub.paramsChanged, sub.epoch = true, false, s.index.epoch
 		return &pb.SubscribeResponse{Message: &pb.SubscribeResponse_Welcome{Welcome: &pb.SubscribeWelcome{
 			Epoch: wire.EpochProto(s.index.epoch), Region: s.index.region, Age: s.disconnectedFor(), Admission: s.index.params.proto(sub),
+			TakesOutcomes: sub.takesOutcomes,
 		}}}
 	case sub.paramsChanged:
 		sub.paramsChanged = false

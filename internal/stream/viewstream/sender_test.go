@@ -100,7 +100,7 @@ func TestBatch_OrdersByUrgencyAndEncodesOnce(t *testing.T) {
 	s.Views.Publish(published("c", 3, 3), viewdiff.Withdraws)
 	s.Views.Publish(published("b", 4, 4), viewdiff.Withdraws)
 	mine, others := s.takeAll(x), s.takeAll(y)
-	m, err := newBatch(mine)
+	m, err := newBatch(mine, false)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -108,7 +108,7 @@ func TestBatch_OrdersByUrgencyAndEncodesOnce(t *testing.T) {
 	for _, f := range mine {
 		parts[f] = &f.batchBytes.ReadOnlyData()[0]
 	}
-	if _, err := newBatch(others); err != nil {
+	if _, err := newBatch(others, true); err != nil {
 		t.Fatal(err)
 	}
 	for _, f := range others {

@@ -59,6 +59,9 @@ type Config struct {
 	// Release, if set, is called when a reserved service with no view loses its last subscriber. It
 	// must not call the Server.
 	Release func(service string)
+	// NewOutcomeReceiver, if set, returns the receiver of the encoded outcome reports on one subscriber's stream.
+	// The receiver must not retain a report. While it blocks, that stream's acknowledgements wait.
+	NewOutcomeReceiver func(identity string) func(report []byte)
 	// MinRateLimit is the lowest value of the region's connection rate limit. Relays do not set it.
 	MinRateLimit admission.MinLimit
 	// Unlimited disables admission rate limiting.

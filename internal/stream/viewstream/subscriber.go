@@ -75,7 +75,8 @@ type subscriber struct {
 	share           int            // a relay's admission limit; zero means AdmissionParams.Share
 	busyUntil       time.Duration  // when the subscribers that a relay rejected should have retried
 
-	closing atomic.Bool // the client half-closed the stream and will not reconnect
+	takesOutcomes bool        // immutable
+	closing       atomic.Bool // the client half-closed the stream and will not reconnect
 
 	abortOnce sync.Once
 	rejection *pb.StreamRejection // set by abort before cancel
@@ -118,7 +119,8 @@ func (s *Server) Subscribe(stream pb.SubscriptionService_SubscribeServer) error 
 		return err
 	}
 	sub := &subscriber{server: s, Subscriber: acks.Subscriber{Role: role, Name: name}, subscriptions: map[string]*subscription{}}
-	sub.ctx, sub.cancel = context.WithCancel(context.Background()) // the stream's context refers to its connection
+	sub.takesOutcomes = s.cfg.NewOutcomeReceiver != nil && !sub.isHost() // hosts may not call ReportOutcomes either
+	sub.ctx, sub.cancel = context.WithCancel(context.Background())       // the stream's context refers to its connection
 	defer sub.cancel()
 	defer context.AfterFunc(stream.Context(), sub.cancel)()
 	defer s.disconnect(sub)
@@ -177,6 +179,10 @@ func (sub *subscriber) receiveLoop(stream pb.SubscriptionService_SubscribeServer
 		sub.server.addSubscriber(sub, hello)
 	}
 	close(helloDone)
+	var receiveOutcomes func([]byte)
+	if sub.takesOutcomes {
+		receiveOutcomes = sub.server.cfg.NewOutcomeReceiver(sub.Identity())
+	}
 	for m := new(request); ; m.reset() {
 		if err := stream.RecvMsg(m); err != nil {
 			sub.closing.Store(errors.Is(err, io.EOF))
@@ -185,10 +191,14 @@ func (sub *subscriber) receiveLoop(stream pb.SubscriptionService_SubscribeServer
 		if sub.IsRelay() {
 			sub.server.Acks.RecordMessage(&sub.Subscriber)
 		}
-		if len(m.acks) > 0 {
+		if m.buffer != nil {
 			sub.server.handleDecodedAcks(sub, m.acks)
 		} else if err := sub.server.handleRequest(sub, &m.SubscribeRequest); err != nil {
 			return err
+		}
+		if len(m.Outcomes) > 0 && sub.takesOutcomes {
+			sub.slot.recordReport()
+			receiveOutcomes(m.Outcomes)
 		}
 	}
 }
@@ -308,7 +318,7 @@ func (s *Server) detachSubscriptionLocked(service string, h *subscription) {
 
 // handleRequest processes one client message after the handshake.
 func (s *Server) handleRequest(sub *subscriber, m *pb.SubscribeRequest) error {
-	if m.GetApplied() != nil || m.GetHeartbeat() != nil {
+	if m.GetApplied() != nil || m.GetHeartbeat() != nil || m.GetMessage() == nil {
 		s.handleDownstream(sub, m.GetApplied().GetClients())
 		s.handleUnlisted(sub, m.GetApplied().GetUnlisted())
 		s.handleAcks(sub, m.GetApplied().GetViews())
@@ -350,7 +360,8 @@ func (s *Server) handleAcks(sub *subscriber, applied []*pb.AppliedView) {
 	}
 	sub.lastSeen = s.cfg.Clock()
 	for _, a := range applied {
-		s.recordAckLocked(sub.subscriptions[a.GetService()], slo.VersionKey{Epoch: a.GetEpoch(), Counter: a.GetCounter()}, a.GetNackReason())
+		version := slo.VersionKey{Epoch: a.GetEpoch(), Counter: a.GetCounter()}
+		s.recordAckLocked(sub.subscriptions[a.GetService()], version, a.GetHeldMs(), a.GetNackReason())
 		sub.slot.recordAck()
 	}
 }
@@ -364,9 +375,9 @@ func (s *Server) handleDecodedAcks(sub *subscriber, applied []plainAck) {
 	}
 	sub.lastSeen = s.cfg.Clock()
 	for _, a := range applied {
-		s.recordAckLocked(sub.findSubscriptionLocked(a.service), a.version, "")
+		s.recordAckLocked(sub.findSubscriptionLocked(a.service), a.version, a.heldMillis, "")
+		sub.slot.recordAck()
 	}
-	sub.slot.recordAck()
 }
 
 // findSubscriptionLocked returns the subscription to a service, or nil. It avoids the map if possible,
@@ -462,7 +473,7 @@ func (s *Server) addSubscriptionLocked(sub *subscriber, a *pb.Subscription) {
 }
 
 // recordAckLocked records an acknowledgement of a view, ignoring unpublished versions. h may be nil.
-func (s *Server) recordAckLocked(h *subscription, n slo.VersionKey, nackReason string) {
+func (s *Server) recordAckLocked(h *subscription, n slo.VersionKey, heldMillis uint32, nackReason string) {
 	if h == nil {
 		return
 	}
@@ -476,7 +487,7 @@ func (s *Server) recordAckLocked(h *subscription, n slo.VersionKey, nackReason s
 		defer t.mu.Unlock()
 	}
 	h.nackReason = nackReason
-	s.Acks.Ack(&h.progress, v)
+	s.Acks.AckHeld(&h.progress, v, time.Duration(heldMillis)*time.Millisecond)
 }
 
 // sessionID hashes processKey into an ID that is the same at every server. The key includes the

@@ -66,9 +66,10 @@ func (t *topic) newFrameLocked(key frameKey, sent *view.Service, epoch view.Epoc
 	if !ok {
 		base, target = sent, t.newest
 	}
-	f := &frame{base: base, target: target, epoch: epoch, kind: viewdiff.Adds}
+	f := &frame{base: base, target: target, epoch: epoch, kind: viewdiff.Adds, awaited: true}
 	if base != nil {
 		f.kind, f.removed = t.history.Since(key.base)
+		f.awaited = f.kind&viewdiff.Removes != 0 || !viewdiff.EqualAttributes(&base.Attributes, &target.Attributes)
 	} else if key = (frameKey{}); t.updateCache[key] != nil {
 		return t.updateCache[key]
 	}

@@ -29,11 +29,15 @@ func (*sharingCodec) Marshal(v any) (mem.BufferSlice, error) {
 }
 
 func (c *sharingCodec) Unmarshal(data mem.BufferSlice, v any) error {
-	const changeField, changesField = 2, 11
+	const changeField, changesField, ackCanWaitField = 2, 11, 12
 	buffer := data.MaterializeToBuffer(mem.DefaultBufferPool())
 	defer buffer.Free()
 	b, m := buffer.ReadOnlyData(), v.(*pb.SubscribeResponse)
 	field, _, n := protowire.ConsumeTag(b)
+	if m.AckCanWait = field == ackCanWaitField; m.GetAckCanWait() { // Go encodes a oneof last
+		b = b[n+1:]
+		field, _, n = protowire.ConsumeTag(b)
+	}
 	switch field {
 	case changeField:
 	case changesField:

@@ -22,6 +22,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/schema/outcome"
 	"github.com/fairlead-platform/fairlead/internal/schema/viewdiff"
 	"github.com/fairlead-platform/fairlead/internal/schema/wire"
+	"github.com/fairlead-platform/fairlead/internal/stream/viewclient"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -56,11 +57,12 @@ func (s *subscriber) run(ctx context.Context) {
 // subscriberStream is one connection of a subscriber.
 type subscriberStream struct {
 	*subscriber
-	stream     pb.SubscriptionService_SubscribeClient
-	sendMu     sync.Mutex
 	epoch      view.Epoch
 	regionName string
-	heartbeat  atomic.Int64 // the interval, in nanoseconds
+	heartbeat  time.Duration
+
+	sendMu sync.Mutex
+	writer *viewclient.RequestWriter // as in a real client
 }
 
 func (s *subscriber) session(ctx context.Context, conn *grpc.ClientConn, idle *time.Timer) error {
@@ -68,8 +70,7 @@ func (s *subscriber) session(ctx context.Context, conn *grpc.ClientConn, idle *t
 	if err != nil {
 		return err
 	}
-	st := &subscriberStream{subscriber: s, stream: stream}
-	st.heartbeat.Store(int64(reconnect.HeartbeatInterval))
+	st := &subscriberStream{subscriber: s, writer: viewclient.NewRequestWriter(stream.Send), heartbeat: reconnect.HeartbeatInterval}
 	hello := &pb.SubscribeHello{Name: s.name, Session: s.name, Library: library, CacheEmpty: true}
 	for _, sub := range s.subscriptions {
 		hello.CacheEmpty = hello.GetCacheEmpty() && sub.view.Load() == nil
@@ -81,15 +82,16 @@ func (s *subscriber) session(ctx context.Context, conn *grpc.ClientConn, idle *t
 		if err != nil {
 			return err
 		}
-		switch m := m.GetMessage().(type) {
+		switch ackCanWait := m.GetAckCanWait(); m := m.GetMessage().(type) {
 		case *pb.SubscribeResponse_Welcome:
-			err = st.welcome(ctx, conn, m.Welcome)
+			err = st.welcome(ctx, m.Welcome)
 		case *pb.SubscribeResponse_Admission:
 			s.spread = m.Admission.GetSpread().AsDuration()
 		case *pb.SubscribeResponse_Heartbeat:
-			st.heartbeat.Store(int64(max(reconnect.HeartbeatInterval, time.Duration(m.Heartbeat.GetNextMs())*time.Millisecond)))
+			st.heartbeat = max(reconnect.HeartbeatInterval, time.Duration(m.Heartbeat.GetNextMs())*time.Millisecond)
+			st.write(func(w *viewclient.RequestWriter) error { w.SetInterval(st.heartbeat); return nil })
 		case *pb.SubscribeResponse_Changes:
-			err = st.apply(m.Changes.GetChanges())
+			err = st.apply(m.Changes.GetChanges(), ackCanWait)
 		case *pb.SubscribeResponse_Rejected:
 			err = fmt.Errorf("subscriptions were rejected: %v", m.Rejected)
 		case *pb.SubscribeResponse_Rejection:
@@ -98,18 +100,23 @@ func (s *subscriber) session(ctx context.Context, conn *grpc.ClientConn, idle *t
 		if err != nil {
 			return err
 		}
-		idle.Reset(max(reconnect.IdleTimeout, 3*time.Duration(st.heartbeat.Load())))
+		idle.Reset(max(reconnect.IdleTimeout, 3*st.heartbeat))
 	}
 }
 
-func (st *subscriberStream) send(m *pb.SubscribeRequest) {
+// write reports whether f succeeded. Recv returns the error.
+func (st *subscriberStream) write(f func(*viewclient.RequestWriter) error) bool {
 	st.sendMu.Lock()
 	defer st.sendMu.Unlock()
-	_ = st.stream.Send(m) // Recv returns the error
+	return f(st.writer) == nil
+}
+
+func (st *subscriberStream) send(m *pb.SubscribeRequest) bool {
+	return st.write(func(w *viewclient.RequestWriter) error { return w.Send(m) })
 }
 
 // welcome adopts the server's epoch. The first welcome also starts the subscriptions and reports.
-func (st *subscriberStream) welcome(ctx context.Context, conn *grpc.ClientConn, w *pb.SubscribeWelcome) error {
+func (st *subscriberStream) welcome(ctx context.Context, w *pb.SubscribeWelcome) error {
 	epoch := wire.Epoch(w.GetEpoch())
 	if epoch.Incarnation == "" {
 		epoch.Incarnation = st.epoch.Incarnation
@@ -131,13 +138,13 @@ func (st *subscriberStream) welcome(ctx context.Context, conn *grpc.ClientConn, 
 	if !st.connected.Swap(true) {
 		st.spread = w.GetAdmission().GetSpread().AsDuration()
 		st.send(&pb.SubscribeRequest{Message: &pb.SubscribeRequest_Edit{Edit: edit}})
-		go st.report(ctx, conn)
+		go st.report(ctx)
 	}
 	return nil
 }
 
 // apply updates the cached views and acknowledges them.
-func (st *subscriberStream) apply(changes []*pb.ViewChange) error {
+func (st *subscriberStream) apply(changes []*pb.ViewChange, ackCanWait bool) error {
 	acks := &pb.ViewsApplied{}
 	for _, c := range changes {
 		sub := st.subscriptionTo(c.GetService())
@@ -150,7 +157,7 @@ func (st *subscriberStream) apply(changes []*pb.ViewChange) error {
 		}
 		acks.Views = append(acks.Views, &pb.AppliedView{Service: c.GetService(), Epoch: v.Epoch, Counter: v.Counter})
 	}
-	st.send(&pb.SubscribeRequest{Message: &pb.SubscribeRequest_Applied{Applied: acks}})
+	st.write(func(w *viewclient.RequestWriter) error { return w.Acknowledge(acks, ackCanWait) })
 	st.region.counters.deliveries.Add(uint64(len(changes)))
 	return nil
 }
@@ -169,41 +176,33 @@ func (s *subscriber) subscriptionTo(name string) *subscription {
 }
 
 // report sends request outcomes every second, and heartbeats, until ctx is done.
-func (st *subscriberStream) report(ctx context.Context, conn *grpc.ClientConn) {
+func (st *subscriberStream) report(ctx context.Context) {
 	if !retry.Sleep(ctx, rand.N(time.Second)) {
 		return
 	}
-	ticker := time.NewTicker(time.Second)
-	defer ticker.Stop()
-	var outcomes pb.EvidenceService_ReportOutcomesClient
 	batch := &pb.ReportOutcomesRequest{Zone: st.zone}
 	var rows []outcome.Observation
-	for sinceHeartbeat := time.Second; ; sinceHeartbeat += time.Second {
-		if sinceHeartbeat+time.Second > time.Duration(st.heartbeat.Load()) {
-			sinceHeartbeat = 0
-			st.send(&pb.SubscribeRequest{Message: &pb.SubscribeRequest_Heartbeat{Heartbeat: &pb.Heartbeat{}}})
-		}
-		if outcomes == nil {
-			outcomes, _ = pb.NewEvidenceServiceClient(conn).ReportOutcomes(ctx) // retried in a second
+	var encoded []byte
+	for tick := time.Tick(time.Second); ; {
+		select {
+		case <-ctx.Done():
+			return
+		case <-st.writer.Idle.C:
+			st.write((*viewclient.RequestWriter).SendHeartbeat)
+			continue
+		case <-tick:
 		}
 		var views viewSet
 		for i, sub := range st.subscriptions {
 			views[i] = sub.view.Load()
 		}
-		rows = st.region.appendRows(rows[:0], &views)
-		if outcomes != nil && len(rows) > 0 {
-			batch.Sequence++
-			batch.ProtoReflect().SetUnknown(encodeRows(batch.ProtoReflect().GetUnknown()[:0], rows)) // sent as they are
-			if outcomes.Send(batch) == nil {
-				st.region.counters.rows.Add(uint64(len(rows)))
-			} else {
-				outcomes = nil
-			}
+		if rows = st.region.appendRows(rows[:0], &views); len(rows) == 0 {
+			continue
 		}
-		select {
-		case <-ctx.Done():
-			return
-		case <-ticker.C:
+		batch.Sequence++
+		encoded, _ = proto.MarshalOptions{}.MarshalAppend(encoded[:0], batch) // the zone is valid
+		if encoded = encodeRows(encoded, rows); st.send(&pb.SubscribeRequest{Outcomes: encoded}) {
+			st.region.counters.rows.Add(uint64(len(rows)))
 		}
 	}
 }

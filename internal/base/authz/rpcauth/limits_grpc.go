@@ -24,7 +24,7 @@ const (
 	// maxWorkloadElements limits the elements in one stream message from a service, caller or agent.
 	maxWorkloadElements = 100_000
 	// freeBytes is the size up to which a stream's message is not counted. Nearly all are smaller.
-	freeBytes = 1 << 10
+	freeBytes = 4 << 10
 )
 
 // ServerOptions returns the options with which a gRPC server authorizes each call before it reads the
