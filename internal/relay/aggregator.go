@@ -36,8 +36,9 @@ type aggregator struct {
 
 	inbox   inbox
 	catalog catalog
-	mu      sync.Mutex // guards merger; views do not wait for it
+	mu      sync.Mutex // guards merger and encoder; views do not wait for it
 	merger  *outcome.Merger
+	encoder ingest.RelayEncoder
 }
 
 func newAggregator(log *slog.Logger) *aggregator {
@@ -163,12 +164,13 @@ func (r *reporter) Submit(report outcome.Report) bool {
 	return true
 }
 
-// flush returns the messages that report the outcomes merged since the last call.
+// flush returns the messages that report the outcomes merged since the last call. They are valid until the next.
 func (a *aggregator) flush() []*pb.ReportMergedRequest {
 	a.inbox.drain()
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	var e ingest.RelayEncoder
+	e := &a.encoder
+	e.Reset()
 	a.calls.Tick(a.merger.AddCalls)
 	a.merger.Flush(e.Add)
 	for _, id := range a.catalog.takeMoved() {

@@ -108,7 +108,5 @@ func (in *inbox) drain() {
 		}
 		data = data[r.size:]
 	}
-	if clear(in.taken.reports); cap(in.taken.data) > inboxBytes/4+4*len(in.taken.data) { // a flood has ended
-		in.taken, in.decoder = reportList{}, ingest.Decoder{}
-	}
+	clear(in.taken.reports)
 }

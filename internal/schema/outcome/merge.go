@@ -21,6 +21,7 @@ type Report struct {
 // Catalog tells a [Merger] which instances and services exist.
 type Catalog interface {
 	// Locate returns an instance's service and revision. The Merger remembers them until [Merger.Forget].
+	// It must not retain its argument.
 	Locate(instance string) (service, revision string, ok bool)
 	// Describe returns nil if the service does not exist.
 	Describe(service string) *ServiceInfo
@@ -102,9 +103,9 @@ type instanceTotals struct {
 	passID   uint64 // detects an instance that one report lists twice
 	tick     int64  // of the last report
 	called   bool   // it is in service.called
-	quota    Quota
 	Row
-	samplesBuf [2]LatencySamples // inline storage for Samples
+	samplesBuf [4]LatencySamples // inline storage for Samples
+	quota      Quota
 	stats      Accumulator
 }
 
@@ -204,7 +205,8 @@ func (m *Merger) addRows(stream *Stream, rows []Observation) {
 	}
 	for _, x := range m.rows { // likewise, load each cache line of the totals now
 		if x != nil {
-			m.loaded += x.passID + uint64(x.Healthy.OK) + uint64(len(x.Samples)) + uint64(x.stats.requests+x.stats.latency[latencyBuckets/3])
+			m.loaded += x.passID + uint64(x.Healthy.Reporters) + uint64(len(x.Samples)) + uint64(x.samplesBuf[2].Reporters) +
+				uint64(x.stats.requests+x.stats.latency[latencyBuckets/3])
 		}
 	}
 	for i, x := range m.rows { // an instance is compared with the client's totals for its service
@@ -404,6 +406,9 @@ func (m *Merger) flush(s *serviceTotals, withStats bool, emit func(EncodedReport
 	}
 	for reports := r.Reports; len(called)+len(stats)+len(r.Revisions)+len(r.Loads)+len(r.Calls) > 0; r.Reset() {
 		refused := false
+		for _, x := range called[:min(len(called), maxReportElements)] { // overlap the cache misses, as in addRows
+			m.loaded += x.passID + uint64(x.Healthy.Reporters) + uint64(len(x.Samples)) + uint64(x.samplesBuf[1].Reporters)
+		}
 		for ; len(called) > 0 && len(r.Rows) < maxReportElements; called = called[1:] {
 			x := called[0]
 			r.Rows, refused = append(r.Rows, x.Row), refused || x.Healthy.Refused != 0 || x.Failing != nil && x.Total().Refused != 0

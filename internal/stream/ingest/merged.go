@@ -1,8 +1,6 @@
 package ingest
 
 import (
-	"slices"
-
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/schema/outcome"
 )
@@ -15,15 +13,20 @@ const relayMessageBytes = 256 << 10
 type RelayEncoder struct {
 	Messages []*pb.ReportMergedRequest // without their sequence numbers
 	size     int                       // of the last message
+	data     []byte                    // of all reports
 }
+
+// Reset starts another second. It reuses the memory of the previous messages.
+func (e *RelayEncoder) Reset() { *e = RelayEncoder{data: e.data[:0]} }
 
 // Add adds a copy of a report to the messages.
 func (e *RelayEncoder) Add(r outcome.EncodedReport) {
 	if e.size += len(r.Data); len(e.Messages) == 0 || e.size > relayMessageBytes {
 		e.Messages, e.size = append(e.Messages, &pb.ReportMergedRequest{}), len(r.Data)
 	}
-	m := e.Messages[len(e.Messages)-1]
-	m.Services = append(m.Services, &pb.ServiceOutcomes{Service: r.Service, Data: slices.Clone(r.Data), Refused: r.Refused, Rows: uint32(r.Rows)})
+	m, start := e.Messages[len(e.Messages)-1], len(e.data)
+	e.data = append(e.data, r.Data...)
+	m.Services = append(m.Services, &pb.ServiceOutcomes{Service: r.Service, Data: tail(e.data, start), Refused: r.Refused, Rows: uint32(r.Rows)})
 }
 
 // SubmitMerged decodes a ReportMergedRequest and passes it to s, without copying the reports. It returns the result

@@ -18,7 +18,8 @@ import (
 type Sink interface {
 	// AddWireBytes adds the size of a report, and of the requests that it covers, to the metrics.
 	AddWireBytes(reportBytes, trafficBytes uint64)
-	// Submit processes a report, and must not retain its slices. It returns false if this server is not accepting reports.
+	// Submit processes a report, and must not retain its slices or instance IDs. It
+	// returns false if this server is not accepting reports.
 	Submit(outcome.Report) bool
 }
 

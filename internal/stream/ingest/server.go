@@ -7,6 +7,7 @@ import (
 	"context"
 	"errors"
 	"io"
+	"slices"
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
@@ -53,7 +54,7 @@ func (s *Server) ReportOutcomes(stream pb.EvidenceService_ReportOutcomesServer) 
 		return status.Error(codes.Unauthenticated, err.Error())
 	}
 	return ReceiveAll(stream, &pb.ReportOutcomesResponse{}, func(message []byte) (bool, error) {
-		m, err := new(Decoder).Decode(message)
+		m, err := new(Decoder).Decode(slices.Clone(message))
 		return err == nil && handle(m), err
 	})
 }

@@ -4,7 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"strings"
+	"unsafe"
 
 	"google.golang.org/protobuf/encoding/protowire"
 	"google.golang.org/protobuf/proto"
@@ -155,17 +155,6 @@ func CountRows(report []byte) (n int) {
 	return n
 }
 
-// idBuffer stores the instance IDs of one report in a single allocation. The IDs are not validated,
-// because they are only used to look up known instances.
-type idBuffer struct{ strings.Builder }
-
-const typicalIDLength = 26 // of a ULID
-
-func (b *idBuffer) add(id []byte) string {
-	b.Write(id)
-	return b.String()[b.Len()-len(id):]
-}
-
 // Decoder decodes clients' reports into memory that it reuses. The zero value is ready to use.
 type Decoder struct {
 	outline   outline
@@ -193,7 +182,8 @@ func (d *Decoder) header() (*pb.ReportOutcomesRequest, error) {
 	return m, nil
 }
 
-// Decode decodes and validates a ReportOutcomesRequest. The result is valid until the next call.
+// Decode decodes and validates a ReportOutcomesRequest. The result is valid until the next call, or until report
+// changes: its instance IDs are not copied. Nor are they validated, so they are only fit for looking up known ones.
 func (d *Decoder) Decode(report []byte) (*pb.ReportOutcomesRequest, error) {
 	if err := d.outline.read(report); err != nil {
 		return nil, err
@@ -206,14 +196,12 @@ func (d *Decoder) Decode(report []byte) (*pb.ReportOutcomesRequest, error) {
 	m.Sequence, m.Zone, m.Revision, m.Workload, m.Loads, m.Unsent = d.outline.sequence, h.Zone, h.Revision, h.Workload, h.Loads, h.Unsent
 	m.Rows, d.rows, d.latencies = m.Rows[:0], slices.Grow(d.rows[:0], n)[:n], d.latencies[:0]
 	clear(d.rows)
-	var ids idBuffer
-	ids.Grow(n * typicalIDLength)
 	for i, row := range d.outline.rows {
 		x, start, r := &d.rows[i], len(d.latencies), fieldReader{rest: row}
 		for r.next() {
 			switch r.tag {
 			case 1<<3 | delimited:
-				x.Instance = ids.add(r.bytes)
+				x.Instance = unsafe.String(unsafe.SliceData(r.bytes), len(r.bytes))
 			case 2<<3 | varint:
 				x.Ok = uint32(r.number)
 			case 3<<3 | varint:
