@@ -4,9 +4,9 @@ package e2e
 
 import (
 	"fmt"
-	"io"
 	"net/http"
 	"strings"
+	"syscall"
 	"testing"
 	"time"
 )
@@ -119,6 +119,63 @@ func TestPostgres_OutageDuringExclusiveDeploy(t *testing.T) {
 	c.finish()
 }
 
+// awaitStoreOutage waits until the first replica reports that it leads without the store.
+func (r *haCluster) awaitStoreOutage() {
+	r.t.Helper()
+	eventually(r.t, "the leader reports the outage", func() bool {
+		return strings.Contains(r.run(r.via(r.b, "alerts")...).stdout, "StoreUnreachable")
+	})
+}
+
+func TestPostgres_WithdrawalsContinueWhileItHangs(t *testing.T) {
+	t.Parallel()
+	r := newHACluster(t)
+	r.deploy("hello")
+	r.deploy("solo", "--handover", "exclusive")
+	direct, victim := r.resolverFor(t, "hello"), r.status("hello").Instances[0]
+	listed := func() bool {
+		got, err := direct.Resolve("hello")
+		if err != nil {
+			t.Fatal(err)
+		}
+		_, found := got.View.Endpoint(victim.ID)
+		return found
+	}
+	if !listed() {
+		t.Fatal("the view lacks the instance")
+	}
+	// The leader cannot end this handover, so the host must undo it although it is still connected.
+	d := r.start(append(r.deployArgs("solo", "--ready-timeout", "15s", "--env", "A=b"), "-slow-start", "1h")...)
+	d.waitFor("instances")
+	r.server.Signal(t, syscall.SIGSTOP)
+	defer r.server.Signal(t, syscall.SIGCONT)
+	r.awaitStoreOutage()
+
+	if err := syscall.Kill(victim.Pid, syscall.SIGKILL); err != nil {
+		t.Fatal(err)
+	}
+	eventually(t, "the client's view loses the instance", func() bool { return !listed() })
+	for _, g := range r.gatewayAddrs() {
+		eventually(t, g.gateway+" uses the restored instance", func() bool {
+			_, code := r.getVia(g.address, "solo")
+			return code == http.StatusOK
+		})
+	}
+	if out := r.must("status", "hello").stdout; !strings.Contains(out, "unable to write to the store") {
+		t.Errorf("status does not mention the outage:\n%s", out)
+	}
+
+	r.server.Signal(t, syscall.SIGCONT)
+	if err := d.wait(); err == nil {
+		t.Errorf("the deploy succeeded:\n%s", d.out)
+	}
+	r.waitServing("solo", rev1("solo"))
+	r.deploy("hello", "--env", "A=b")
+	if strings.Contains(r.a.out.String(), "no longer the leader") {
+		t.Error("the term has ended")
+	}
+}
+
 func TestPostgres_RestartDuringDeploy(t *testing.T) {
 	t.Parallel()
 	r := newHACluster(t)
@@ -126,24 +183,11 @@ func TestPostgres_RestartDuringDeploy(t *testing.T) {
 	c := r.call("hello", 4, rev1("hello"))
 	for i, interrupt := range []func() error{
 		r.server.Restart,
-		func() error { // crash, and stay down until the leader's lease expires
+		func() error { // crash, and stay down for longer than a lease
 			if err := r.server.Crash(); err != nil {
 				return err
 			}
-			eventually(t, "there is no leader", func() bool {
-				output := r.a.out.String() + r.b.out.String()
-				return strings.Count(output, "this replica is no longer the leader") == strings.Count(output, "this replica is now the leader\n")
-			})
-			eventually(t, "/readyz names the store", func() bool {
-				resp, err := http.Get("http://" + r.a.ops + "/readyz")
-				if err != nil {
-					return false
-				}
-				defer resp.Body.Close()
-				body, _ := io.ReadAll(resp.Body)
-				return strings.Contains(string(body), "store: not ready")
-			})
-
+			r.awaitStoreOutage()
 			c.waitMore(200)
 			return r.server.Start()
 		},

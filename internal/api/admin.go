@@ -95,9 +95,13 @@ func (a *adminAPI) GetInfo(ctx context.Context, _ *fairleadv1.GetInfoRequest) (*
 	if e := a.Leader.Epoch(); !e.IsZero() { // a standby has none
 		epoch = e.String()
 	}
+	alerts := a.Leader.Alerts()
+	if !slices.ContainsFunc(alerts, func(x alert.Alert) bool { return x.Reason == "StoreUnreachable" }) {
+		alerts = append(a.probeStore(ctx), alerts...)
+	}
 	return &fairleadv1.GetInfoResponse{
 		Version: a.Version, Region: a.Region, Incarnation: a.Store.Incarnation(), Epoch: epoch, Leading: a.Leader.Leading(),
-		Store: g.Engine, Guarantee: g.Description, Alerts: conditionsProto(a.probeStore(ctx), a.Leader.Alerts()), GatewayUrl: cmp.Or(a.GatewayURL, a.gatewayURL()),
+		Store: g.Engine, Guarantee: g.Description, Alerts: conditionsProto(alerts), GatewayUrl: cmp.Or(a.GatewayURL, a.gatewayURL()),
 	}, nil
 }
 

@@ -4,6 +4,8 @@ import (
 	"cmp"
 	"fmt"
 
+	"google.golang.org/protobuf/types/known/durationpb"
+
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 )
 
@@ -29,8 +31,17 @@ var rebuildDrillReasons = map[string]string{
 }
 
 func printRebuildReport(p *printer, r *fairleadv1.RebuildDrillReport) {
+	if total := r.GetDuration(); total.AsDuration() > 0 {
+		basis := "computed from the rate limit"
+		if r.GetReconnectionMeasured() {
+			basis = "measured when this leader took over"
+		}
+		p.line("Recovery time: %s (objective: %s)", durationText(total), shortDuration(r.GetObjective().AsDuration()))
+		p.line("  election: %s", durationText(r.GetElection()))
+		p.line("  rebuild: %s", durationText(durationpb.New(total.AsDuration()-r.GetElection().AsDuration()-r.GetReconnection().AsDuration())))
+		p.line("  reconnection: %s (%s)", durationText(r.GetReconnection()), basis)
+	}
 	if r.GetCoverage().GetSeconds() > 0 || r.GetCoverage().GetError() != "" {
-		p.line("Recovery time: %s (objective: %s)", durationText(r.GetDuration()), shortDuration(r.GetObjective().AsDuration()))
 		printCoverage(p, r.GetCoverage())
 		p.line("Instances compared: %d; differences: %d", r.GetCompared(), r.GetDifferenceCount())
 	}

@@ -64,6 +64,7 @@ var rpcAccess = []struct {
 	{methods: "Exchange", gateway: "host"},
 	{methods: "WatchRoutes", control: "gateway"},
 	{methods: "LoadItem StoreItem DeleteItem ListItems AcquireLock ReleaseLock", control: "gateway"},
+	{methods: "ClaimLeadership", control: "control"},
 	{methods: "Probe", control: "prober"},
 	{methods: "Subscribe", control: subscriberRoles + " host", relay: subscriberRoles + " host"},
 	{methods: "ReportOutcomes", control: subscriberRoles, relay: subscriberRoles},

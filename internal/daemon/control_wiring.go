@@ -105,8 +105,9 @@ func (c *controlRole) wireComponents() {
 		AuthorizeArtifact: func(ctx context.Context, host, digest string) error {
 			return api.WithErrorCode(c.api.Artifacts.Authorize(ctx, host, digest))
 		},
-		JobTasks: func() hostrpc.JobTasks { return c.jobs },
-		Relays:   func() []string { return c.views.Admission.Params().Relays },
+		JobTasks:         func() hostrpc.JobTasks { return c.jobs },
+		Relays:           func() []string { return c.views.Admission.Params().Relays },
+		StoreUnavailable: func() bool { return c.elector.StoreOutage() > 0 },
 		Admit: func(ctx context.Context, h fleet.Host, persisted view.Epoch) (view.Epoch, error) {
 			return c.deploy.AdmitHost(ctx, h, persisted)
 		},
@@ -161,7 +162,6 @@ func (c *controlRole) wireComponents() {
 		Store: diskReportingStore{c.store, c.rawStore}, Bucket: c.bucket,
 		Publisher: watch, Acks: tracker, Logger: c.p.log.With("component", "discovery"), Metrics: c.p.ops.Registry(),
 		Revocations: c.revoked.List, Federation: &c.federation, Gateways: c.gateways.States, OnDeadlock: c.handleDeadlock,
-		Takeover: func() time.Duration { return leader.ElectionTime + c.views.ReadmissionTime() },
 		Sources: func(l engine.Leader) []source.Source {
 			return []source.Source{
 				host.Source{Hosts: c.hosts.CachedLister()},
@@ -191,7 +191,13 @@ func (c *controlRole) wireComponents() {
 	c.elector = leader.New(leader.Config{
 		Store: deploy.Store, Tables: c.db, Name: processName(), Address: advertiseAddr(c.opts.Advertise, c.listenAddr),
 		ExclusiveStore: !c.hasSharedStore(), OnChange: c.onLeadershipChange, Logger: deploy.Logger,
+		SendClaim: func(ctx context.Context, address string, claim leader.Claim) (bool, error) {
+			return c.leaderProxy.SendClaim(ctx, address, claim)
+		},
 	})
+	metrics.NewGaugeFunc(prometheus.GaugeOpts{
+		Name: "fairlead_control_store_outage_seconds", Help: "How long this leader has been unable to write to the store, or 0.",
+	}, func() float64 { return c.elector.StoreOutage().Seconds() })
 	regionSignal := evacuation.NewSignalManager(evacuation.SignalConfig{
 		Store: c.store, Elector: c.elector, Holder: &c.federation, Region: c.region, Log: c.p.log.With("component", "signal"),
 	})
@@ -250,6 +256,7 @@ func (c *controlRole) wireComponents() {
 		c.discovery, leader.Func(c.runDiscovery), moves, sources, c.views, tracker, alerts, c.newRebuildDrills(), c.peerDiff, c.rotation,
 		c.api.Enrollment, c.api.Attestation, c.api.Users, c.api.Users.Authenticator, c.api.DefaultAccess, c.api.DefaultAccess.MTLS, c.api.Overrides,
 		artifact.NewGarbageCollector(c.api.Artifacts, c.p.ops.Registry(), c.p.log), acmestore.New(c.store, c.keyring),
+		standby.ClaimServer{Elector: c.elector},
 	)
 	c.leaderProxy = standby.NewProxy(standby.Config{
 		Name: processName(), Leader: c.elector.Leader, Written: c.db.Written,
@@ -269,11 +276,18 @@ func (c *controlRole) wireComponents() {
 func (c *controlRole) newRebuildDrills() *drill.RebuildManager {
 	return drill.NewRebuildManager(drill.RebuildConfig{
 		Store: c.store, Log: c.p.log.With("component", "discovery"),
-		Drill: func(ctx context.Context) (rebuild.Report, error) {
+		Elect: c.elector.Rehearse,
+		Clients: drill.Clients{
+			Expected:  func(s *table.Snapshot) int { return table.Get(s, kindCounts, subscriberCountKey.Name).Value.Direct },
+			Connected: c.directSubscribers, ReadmissionTime: c.views.ReadmissionTime,
+			Loaded: c.discovery.Publishing, Published: c.discovery.PublishedAll,
+		},
+		Drill: func(ctx context.Context, takeover time.Duration) (rebuild.Report, error) {
 			l, err := c.discovery.Rebuilder()
 			if err != nil {
 				return rebuild.Report{}, err
 			}
+			l.Takeover = takeover
 			return l.Drill(ctx)
 		},
 		Recompute: func(ctx context.Context, req rebuild.Request) (rebuild.Recomputation, error) {
@@ -286,8 +300,13 @@ func (c *controlRole) newRebuildDrills() *drill.RebuildManager {
 	})
 }
 
-// storeOutage returns the database's error if that is why there is no leader. A shorter outage does not
-// make a replica unready.
+// directSubscribers returns the number of subscribers and relays that are connected to this replica.
+func (c *controlRole) directSubscribers() int {
+	return c.views.SubscriberCount() + len(c.views.Admission.Params().Relays)
+}
+
+// storeOutage returns the database's error if that is why there is no leader. A leader without the store
+// stays ready, because hosts and clients must still be able to connect to it.
 func (c *controlRole) storeOutage() error {
 	if !c.hasSharedStore() || standby.Ready(c.elector) == nil {
 		return nil
@@ -374,7 +393,7 @@ func (c *controlRole) runDiscovery(ctx context.Context, term *leader.Term) {
 	c.views.Admission.Restore(known.Subscribers, known.ByService)
 	recorder := subscriberRecorder{
 		Commit: term.Commit, Floor: admission.MinLimit(c.opts.ReconnectFloor), Log: c.p.log,
-		Subscribers: c.views.Admission.EstimateSubscribers, SubscribersByService: c.views.Acks.SessionCounts,
+		Subscribers: c.views.Admission.EstimateSubscribers, SubscribersByService: c.views.Acks.SessionCounts, Direct: c.directSubscribers,
 	}
 	term.Go(func(ctx context.Context) { recorder.Run(ctx, known) })
 	c.discovery.Run(ctx, term, c.deploy.State())

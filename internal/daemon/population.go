@@ -29,7 +29,8 @@ var subscriberCountKey = records.Key(kindCounts, "subscribers")
 // subscriberCounts is the number of clients subscribed to views. The leader stores it so that the
 // next leader knows how many clients will reconnect.
 type subscriberCounts struct {
-	Subscribers int `json:"subscribers"` // estimated total in the region
+	Subscribers int `json:"subscribers"`      // estimated total in the region
+	Direct      int `json:"direct,omitempty"` // connected to the leader itself, including relays
 	// ByService maps a service name to its number of subscribers, connected or expected to reconnect.
 	ByService map[string]int `json:"services,omitempty"`
 }
@@ -49,6 +50,7 @@ func loadSubscriberCounts(ctx context.Context, s store.Getter, log *slog.Logger)
 // subscriberRecorder periodically stores the subscriber counts while this replica is the leader.
 type subscriberRecorder struct {
 	Subscribers          func() int            // current total
+	Direct               func() int            // see subscriberCounts
 	SubscribersByService func() map[string]int // current subscribers, keyed by service
 	Commit               func(context.Context, []store.Write) error
 	Floor                admission.MinLimit // minimum rate at which subscribers are admitted
@@ -58,11 +60,11 @@ type subscriberRecorder struct {
 // Run saves significant changes to the subscriber counts until ctx is done. lastSaved is from Load.
 func (r subscriberRecorder) Run(ctx context.Context, lastSaved subscriberCounts) {
 	for retry.Sleep(ctx, recordInterval) {
-		now := subscriberCounts{Subscribers: r.Subscribers(), ByService: r.SubscribersByService()}
+		now := subscriberCounts{Subscribers: r.Subscribers(), Direct: r.Direct(), ByService: r.SubscribersByService()}
 		limit := r.Floor.RegionLimit(lastSaved.Subscribers)
 		change := r.Floor.RegionLimit(now.Subscribers) - limit
-		// Write only if a service's count changed, or the reconnection limit moved by at least 5%.
-		if maps.Equal(now.ByService, lastSaved.ByService) && 20*max(change, -change) < limit {
+		// Write only if a service's or the leader's count changed, or the reconnection limit moved by at least 5%.
+		if now.Direct == lastSaved.Direct && maps.Equal(now.ByService, lastSaved.ByService) && 20*max(change, -change) < limit {
 			continue
 		}
 		body, _ := json.Marshal(now) // cannot fail for this type

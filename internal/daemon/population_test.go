@@ -23,6 +23,7 @@ func TestRecorder_StoresOnlySignificantChanges(t *testing.T) {
 			subscriberRecorder{
 				Subscribers:          func() int { return c.subscribers },
 				SubscribersByService: func() map[string]int { return map[string]int{"web": c.web} },
+				Direct:               func() int { return 0 },
 				Commit:               func(context.Context, []store.Write) error { writes++; return nil },
 			}.Run(ctx, subscriberCounts{Subscribers: 100_000, ByService: map[string]int{"web": 1}})
 			if writes != c.writes {

@@ -238,13 +238,13 @@ func TestUp_RejectsStoreWithAnotherLeader(t *testing.T) {
 	run(t, upRunner(withStore), data).waitFor(upLine)
 }
 
-func TestReadyz_FailsWhileDatabaseIsDown(t *testing.T) {
+func TestReadyz_FailsWithoutDatabaseOnceThereIsNoLeader(t *testing.T) {
 	t.Parallel()
 	server := postgrestest.Start(t)
 	opts := options.ControlPlane{Store: server.URL, CADir: tempDataDir(t), Bucket: tempDataDir(t)}
-	a := run(t, controlRunner(opts), tempDataDir(t))
+	dataA, dataB := tempDataDir(t), tempDataDir(t)
+	a := run(t, controlRunner(opts), dataA)
 	opsA := a.waitFor(controlLine)[2]
-	dataB := tempDataDir(t)
 	b := run(t, controlRunner(opts), dataB)
 	opsB := b.waitFor(controlLine)[2]
 	waitForReadyz(t, opsA, 200)
@@ -252,9 +252,11 @@ func TestReadyz_FailsWhileDatabaseIsDown(t *testing.T) {
 	if err := server.Stop(); err != nil {
 		t.Fatal(err)
 	}
-	a.waitFor("this replica is no longer the leader")
-	wantContains(t, waitForReadyz(t, opsA, 503), "control: not ready: this replica is a standby")
-	wantContains(t, waitForReadyz(t, opsB, 503), "has not renewed its lease for")
+	waitForOutput(t, dataA, "unable to write to the store", "cluster", "info")
+	waitForReadyz(t, opsA, 200)
+	wantFindings(t, dataA, nil, cli.ExitFailed, "api ok Connected", "store failed StoreUnreachable", "leader ok Connected")
+	a.stop()
+	wantContains(t, waitForReadyz(t, opsB, 503), "has not renewed its lease for", "store: not ready")
 	if code, _, errs := fairlead(t, dataB, "status", "hello"); code != cli.ExitFailed || !strings.Contains(errs, "requires the leader") {
 		t.Errorf("exit %d: %s", code, errs)
 	}
@@ -262,7 +264,6 @@ func TestReadyz_FailsWhileDatabaseIsDown(t *testing.T) {
 	if err := server.Start(); err != nil {
 		t.Fatal(err)
 	}
-	waitForReadyz(t, opsA, 200)
 	waitForReadyz(t, opsB, 200)
 }
 

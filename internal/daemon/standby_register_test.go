@@ -106,6 +106,13 @@ func TestStandby_ForwardsRegistration(t *testing.T) {
 	if _, err := connectClient.Register(forged, req); !errors.Is(errcode.FromConnect(err), errcode.Forbidden) {
 		t.Errorf("Register with a forged principal = %v, want Forbidden", err)
 	}
+	// Agents renew a lease by registering again, which must not need the store.
+	if err := server.Stop(); err != nil {
+		t.Fatal(err)
+	}
+	if again, err := atLeader.Register(t.Context(), m); err != nil || again.GetInstance() != registered.GetInstance() {
+		t.Errorf("Register without the store = %v, %v; want the same instance", again, err)
+	}
 	if _, err := connectClient.Deregister(t.Context(), &fairleadv1.DeregisterRequest{Instance: registered.GetInstance()}); err != nil {
 		t.Errorf("Deregister on the standby: %v", err)
 	}

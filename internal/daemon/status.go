@@ -50,6 +50,10 @@ func (r statusReader) replicaAlerts() []alert.Alert {
 		info := r.Leader()
 		out = append(out, alert.Alert{Reason: "NotLeader", Message: standby.DescribeLeader(info), Details: map[string]string{"leader": info.Holder}})
 	}
+	if outage := r.StoreOutage(); outage > 0 {
+		out.Add("StoreUnreachable", "The leader has been unable to write to the store for {duration}. Health checks and endpoint updates "+
+			"continue, but deploys, scaling, the replacement of instances and all other changes wait.", outage.Round(time.Second))
+	}
 	if disk, ok := r.Store.(interface{ ReserveUsedUp() bool }); ok && disk.ReserveUsedUp() {
 		out.Add("StoreFull", "The store's disk is full, and its reserve is used up. All changes, including rollbacks and deletions, can fail until you free space.")
 	} else if disk, ok := r.Store.(interface{ DiskFull() bool }); ok && disk.DiskFull() {

@@ -34,6 +34,7 @@ type controlClient struct {
 	sessionID string // identifies this host process
 	fence     storedFence
 	leader    leaderConn
+	managed   atomic.Bool // the host has a leader that can write to the store, and so can make decisions
 	shutdown  shutdownState
 	welcomed  bool // a leader has judged the slots from the disk; only run uses it
 
@@ -44,6 +45,13 @@ type controlClient struct {
 }
 
 func (c *controlClient) connected() bool { return c.leader.Load() != nil }
+
+// setManaged records whether a leader can end handovers and move instances, and tells the gateways.
+func (c *controlClient) setManaged(managed bool) {
+	if c.managed.Swap(managed) != managed {
+		c.credits.SetHasLeader(managed)
+	}
+}
 
 // leaderConn passes calls to the connection of the current session. Between sessions, they fail with
 // errNoLeader.
@@ -131,8 +139,8 @@ func (c *controlClient) runSession(conn *grpc.ClientConn, outage *logthrottle.Th
 	s := &session{client: c, conn: conn, ctx: ctx, cancel: cancel, stream: stream}
 	defer s.work.Wait()
 	defer cancel()
-	c.credits.SetHasLeader(true)
-	defer c.credits.SetHasLeader(false)
+	c.setManaged(true)
+	defer c.setManaged(false)
 	c.log.Info("connected to the control plane", "address", conn.Target(), "disconnected_for", outage.RecordSuccess(time.Now()).Round(time.Millisecond))
 	s.work.Go(s.sendLoop)
 	return s.receive(idleTimer)

@@ -41,7 +41,7 @@ func (t *slotTable) inherit(a service.Assignment) slotRecord {
 }
 
 // watchTrial undoes the handover to a slot that has a fallback, if the slot fails while the host has no
-// leader. It returns when the slot no longer has one.
+// leader, or the leader no store. It returns when the slot no longer has one.
 func (sv *supervisor) watchTrial(s *slot) {
 	var started time.Time
 	for retry.Sleep(sv.ctx, trialInterval) {
@@ -62,7 +62,7 @@ func (sv *supervisor) watchTrial(s *slot) {
 			return
 		case passed: // the leader may complete the handover
 			err = sv.stopSlot(service.Stop{Slot: r.Fallback.Slot, RevisionUID: r.Fallback.RevisionUID})
-		case failed && !sv.control.connected():
+		case failed && !sv.control.managed.Load():
 			err = sv.undoHandover(s)
 		}
 		if err != nil {

@@ -129,6 +129,7 @@ func (s *session) receive(idleTimer *time.Timer) error {
 			}
 		case m.GetHeartbeat() != nil:
 			s.client.launcher.relays.update(m.GetHeartbeat().GetRelays())
+			s.client.setManaged(!m.GetHeartbeat().GetStoreUnavailable())
 		case m.GetLog() != nil:
 			s.handleLogRequest(m.GetLog())
 		case m.GetRejection() != nil:

@@ -29,7 +29,7 @@ func (c *controlClient) requestEvacuation() {
 	if c.cfg.LeaveTimeout <= 0 {
 		return
 	}
-	if !c.connected() {
+	if !c.managed.Load() {
 		c.log.Warn("control plane is unreachable; stopping instances before they are replaced")
 		return
 	}
@@ -49,7 +49,7 @@ func (c *controlClient) requestEvacuation() {
 			c.log.Warn("timed out waiting for instances to move to other hosts; stopping the rest", "waited", c.cfg.LeaveTimeout)
 			return
 		case <-tick:
-			if c.connected() {
+			if c.managed.Load() {
 				lastConnected = time.Now()
 			}
 			if time.Since(lastConnected) > sessionIdleTimeout {

@@ -566,8 +566,8 @@ func (*Synced) Descriptor() ([]byte, []int) {
 	return file_fairlead_v1_credit_proto_rawDescGZIP(), []int{6}
 }
 
-// LeaderContact reports whether the host has lost its session with the leader, which then cannot end
-// a handover there. It is sent on each new stream, and at every change.
+// LeaderContact reports whether the host has lost its session with the leader, or the leader its
+// store. The leader then cannot end a handover there. It is sent on each new stream, and at every change.
 type LeaderContact struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Lost          bool                   `protobuf:"varint,1,opt,name=lost,proto3" json:"lost,omitempty"`

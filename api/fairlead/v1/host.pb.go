@@ -1223,9 +1223,12 @@ type HostHeartbeat struct {
 	// list still applies.
 	Relays []string `protobuf:"bytes,2,rep,name=relays,proto3" json:"relays,omitempty"`
 	// The time on the host's clock. Set only by the host.
-	Time          *timestamppb.Timestamp `protobuf:"bytes,3,opt,name=time,proto3" json:"time,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Time *timestamppb.Timestamp `protobuf:"bytes,3,opt,name=time,proto3" json:"time,omitempty"`
+	// The leader cannot write to the store, so it can neither end a handover nor move instances. Set
+	// only by the control plane.
+	StoreUnavailable bool `protobuf:"varint,4,opt,name=store_unavailable,json=storeUnavailable,proto3" json:"store_unavailable,omitempty"`
+	unknownFields    protoimpl.UnknownFields
+	sizeCache        protoimpl.SizeCache
 }
 
 func (x *HostHeartbeat) Reset() {
@@ -1277,6 +1280,13 @@ func (x *HostHeartbeat) GetTime() *timestamppb.Timestamp {
 		return x.Time
 	}
 	return nil
+}
+
+func (x *HostHeartbeat) GetStoreUnavailable() bool {
+	if x != nil {
+		return x.StoreUnavailable
+	}
+	return false
 }
 
 type AttachResponse struct {
@@ -3058,11 +3068,12 @@ const file_fairlead_v1_host_proto_rawDesc = "" +
 	"\rCommandResult\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x14\n" +
 	"\x05error\x18\x02 \x01(\tR\x05error\x12\x12\n" +
-	"\x04code\x18\x03 \x01(\tR\x04code\"\x8e\x01\n" +
+	"\x04code\x18\x03 \x01(\tR\x04code\"\xbb\x01\n" +
 	"\rHostHeartbeat\x125\n" +
 	"\bcapacity\x18\x01 \x01(\v2\x19.fairlead.v1.HostCapacityR\bcapacity\x12\x16\n" +
 	"\x06relays\x18\x02 \x03(\tR\x06relays\x12.\n" +
-	"\x04time\x18\x03 \x01(\v2\x1a.google.protobuf.TimestampR\x04time\"\xe4\x02\n" +
+	"\x04time\x18\x03 \x01(\v2\x1a.google.protobuf.TimestampR\x04time\x12+\n" +
+	"\x11store_unavailable\x18\x04 \x01(\bR\x10storeUnavailable\"\xe4\x02\n" +
 	"\x0eAttachResponse\x124\n" +
 	"\awelcome\x18\x01 \x01(\v2\x18.fairlead.v1.HostWelcomeH\x00R\awelcome\x124\n" +
 	"\acommand\x18\x02 \x01(\v2\x18.fairlead.v1.HostCommandH\x00R\acommand\x126\n" +

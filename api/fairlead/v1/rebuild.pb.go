@@ -566,7 +566,8 @@ type RebuildDrillReport struct {
 	Result      string                 `protobuf:"bytes,3,opt,name=result,proto3" json:"result,omitempty"`                              // passed, failed or inconclusive.
 	// Why the drill did not pass: VerdictsDiffer, TooSlow, NoInstances, TooLittleEvidence or
 	// StoreUnavailable.
-	Reason    string               `protobuf:"bytes,4,opt,name=reason,proto3" json:"reason,omitempty"`
+	Reason string `protobuf:"bytes,4,opt,name=reason,proto3" json:"reason,omitempty"`
+	// The recovery time: the election, the rebuild and the reconnection.
 	Duration  *durationpb.Duration `protobuf:"bytes,5,opt,name=duration,proto3" json:"duration,omitempty"`
 	Objective *durationpb.Duration `protobuf:"bytes,6,opt,name=objective,proto3" json:"objective,omitempty"`
 	Compared  int32                `protobuf:"varint,7,opt,name=compared,proto3" json:"compared,omitempty"`
@@ -576,8 +577,13 @@ type RebuildDrillReport struct {
 	DifferenceCount int32                `protobuf:"varint,9,opt,name=difference_count,json=differenceCount,proto3" json:"difference_count,omitempty"`
 	Differences     []*VerdictDifference `protobuf:"bytes,10,rep,name=differences,proto3" json:"differences,omitempty"` // The first 20.
 	Coverage        *EvidenceCoverage    `protobuf:"bytes,11,opt,name=coverage,proto3" json:"coverage,omitempty"`
-	unknownFields   protoimpl.UnknownFields
-	sizeCache       protoimpl.SizeCache
+	Election        *durationpb.Duration `protobuf:"bytes,12,opt,name=election,proto3" json:"election,omitempty"` // Measured on a scratch lease.
+	// The time for hosts and the leader's own clients to return.
+	Reconnection *durationpb.Duration `protobuf:"bytes,13,opt,name=reconnection,proto3" json:"reconnection,omitempty"`
+	// The reconnection was measured when this leader took over. Otherwise it is computed from the rate limit.
+	ReconnectionMeasured bool `protobuf:"varint,14,opt,name=reconnection_measured,json=reconnectionMeasured,proto3" json:"reconnection_measured,omitempty"`
+	unknownFields        protoimpl.UnknownFields
+	sizeCache            protoimpl.SizeCache
 }
 
 func (x *RebuildDrillReport) Reset() {
@@ -685,6 +691,27 @@ func (x *RebuildDrillReport) GetCoverage() *EvidenceCoverage {
 		return x.Coverage
 	}
 	return nil
+}
+
+func (x *RebuildDrillReport) GetElection() *durationpb.Duration {
+	if x != nil {
+		return x.Election
+	}
+	return nil
+}
+
+func (x *RebuildDrillReport) GetReconnection() *durationpb.Duration {
+	if x != nil {
+		return x.Reconnection
+	}
+	return nil
+}
+
+func (x *RebuildDrillReport) GetReconnectionMeasured() bool {
+	if x != nil {
+		return x.ReconnectionMeasured
+	}
+	return false
 }
 
 type RunRebuildDrillRequest struct {
@@ -1016,7 +1043,7 @@ const file_fairlead_v1_rebuild_proto_rawDesc = "" +
 	"\x06window\x18\x02 \x01(\v2\x19.google.protobuf.DurationR\x06window\x12\x1c\n" +
 	"\tinstances\x18\x03 \x03(\tR\tinstances\"I\n" +
 	"\x11RecomputeResponse\x124\n" +
-	"\aapplied\x18\x01 \x01(\v2\x1a.fairlead.v1.RecomputationR\aapplied\"\xda\x04\n" +
+	"\aapplied\x18\x01 \x01(\v2\x1a.fairlead.v1.RecomputationR\aapplied\"\x85\x06\n" +
 	"\x12RebuildDrillReport\x129\n" +
 	"\n" +
 	"started_at\x18\x01 \x01(\v2\x1a.google.protobuf.TimestampR\tstartedAt\x12!\n" +
@@ -1030,7 +1057,10 @@ const file_fairlead_v1_rebuild_proto_rawDesc = "" +
 	"\x10difference_count\x18\t \x01(\x05R\x0fdifferenceCount\x12@\n" +
 	"\vdifferences\x18\n" +
 	" \x03(\v2\x1e.fairlead.v1.VerdictDifferenceR\vdifferences\x129\n" +
-	"\bcoverage\x18\v \x01(\v2\x1d.fairlead.v1.EvidenceCoverageR\bcoverage\x1a:\n" +
+	"\bcoverage\x18\v \x01(\v2\x1d.fairlead.v1.EvidenceCoverageR\bcoverage\x125\n" +
+	"\belection\x18\f \x01(\v2\x19.google.protobuf.DurationR\belection\x12=\n" +
+	"\freconnection\x18\r \x01(\v2\x19.google.protobuf.DurationR\freconnection\x123\n" +
+	"\x15reconnection_measured\x18\x0e \x01(\bR\x14reconnectionMeasured\x1a:\n" +
 	"\fSkippedEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\x05R\x05value:\x028\x01\"\x18\n" +
@@ -1107,25 +1137,27 @@ var file_fairlead_v1_rebuild_proto_depIdxs = []int32{
 	16, // 11: fairlead.v1.RebuildDrillReport.skipped:type_name -> fairlead.v1.RebuildDrillReport.SkippedEntry
 	1,  // 12: fairlead.v1.RebuildDrillReport.differences:type_name -> fairlead.v1.VerdictDifference
 	0,  // 13: fairlead.v1.RebuildDrillReport.coverage:type_name -> fairlead.v1.EvidenceCoverage
-	8,  // 14: fairlead.v1.RunRebuildDrillResponse.report:type_name -> fairlead.v1.RebuildDrillReport
-	17, // 15: fairlead.v1.RebuildDrillSchedule.interval:type_name -> google.protobuf.Duration
-	18, // 16: fairlead.v1.RebuildDrillSchedule.next_at:type_name -> google.protobuf.Timestamp
-	11, // 17: fairlead.v1.ListRebuildDrillsResponse.schedule:type_name -> fairlead.v1.RebuildDrillSchedule
-	8,  // 18: fairlead.v1.ListRebuildDrillsResponse.reports:type_name -> fairlead.v1.RebuildDrillReport
-	17, // 19: fairlead.v1.DrillScheduleSpec.interval:type_name -> google.protobuf.Duration
-	4,  // 20: fairlead.v1.RebuildAPIService.PrepareRecompute:input_type -> fairlead.v1.PrepareRecomputeRequest
-	6,  // 21: fairlead.v1.RebuildAPIService.Recompute:input_type -> fairlead.v1.RecomputeRequest
-	9,  // 22: fairlead.v1.RebuildAPIService.RunRebuildDrill:input_type -> fairlead.v1.RunRebuildDrillRequest
-	12, // 23: fairlead.v1.RebuildAPIService.ListRebuildDrills:input_type -> fairlead.v1.ListRebuildDrillsRequest
-	5,  // 24: fairlead.v1.RebuildAPIService.PrepareRecompute:output_type -> fairlead.v1.PrepareRecomputeResponse
-	7,  // 25: fairlead.v1.RebuildAPIService.Recompute:output_type -> fairlead.v1.RecomputeResponse
-	10, // 26: fairlead.v1.RebuildAPIService.RunRebuildDrill:output_type -> fairlead.v1.RunRebuildDrillResponse
-	13, // 27: fairlead.v1.RebuildAPIService.ListRebuildDrills:output_type -> fairlead.v1.ListRebuildDrillsResponse
-	24, // [24:28] is the sub-list for method output_type
-	20, // [20:24] is the sub-list for method input_type
-	20, // [20:20] is the sub-list for extension type_name
-	20, // [20:20] is the sub-list for extension extendee
-	0,  // [0:20] is the sub-list for field type_name
+	17, // 14: fairlead.v1.RebuildDrillReport.election:type_name -> google.protobuf.Duration
+	17, // 15: fairlead.v1.RebuildDrillReport.reconnection:type_name -> google.protobuf.Duration
+	8,  // 16: fairlead.v1.RunRebuildDrillResponse.report:type_name -> fairlead.v1.RebuildDrillReport
+	17, // 17: fairlead.v1.RebuildDrillSchedule.interval:type_name -> google.protobuf.Duration
+	18, // 18: fairlead.v1.RebuildDrillSchedule.next_at:type_name -> google.protobuf.Timestamp
+	11, // 19: fairlead.v1.ListRebuildDrillsResponse.schedule:type_name -> fairlead.v1.RebuildDrillSchedule
+	8,  // 20: fairlead.v1.ListRebuildDrillsResponse.reports:type_name -> fairlead.v1.RebuildDrillReport
+	17, // 21: fairlead.v1.DrillScheduleSpec.interval:type_name -> google.protobuf.Duration
+	4,  // 22: fairlead.v1.RebuildAPIService.PrepareRecompute:input_type -> fairlead.v1.PrepareRecomputeRequest
+	6,  // 23: fairlead.v1.RebuildAPIService.Recompute:input_type -> fairlead.v1.RecomputeRequest
+	9,  // 24: fairlead.v1.RebuildAPIService.RunRebuildDrill:input_type -> fairlead.v1.RunRebuildDrillRequest
+	12, // 25: fairlead.v1.RebuildAPIService.ListRebuildDrills:input_type -> fairlead.v1.ListRebuildDrillsRequest
+	5,  // 26: fairlead.v1.RebuildAPIService.PrepareRecompute:output_type -> fairlead.v1.PrepareRecomputeResponse
+	7,  // 27: fairlead.v1.RebuildAPIService.Recompute:output_type -> fairlead.v1.RecomputeResponse
+	10, // 28: fairlead.v1.RebuildAPIService.RunRebuildDrill:output_type -> fairlead.v1.RunRebuildDrillResponse
+	13, // 29: fairlead.v1.RebuildAPIService.ListRebuildDrills:output_type -> fairlead.v1.ListRebuildDrillsResponse
+	26, // [26:30] is the sub-list for method output_type
+	22, // [22:26] is the sub-list for method input_type
+	22, // [22:22] is the sub-list for extension type_name
+	22, // [22:22] is the sub-list for extension extendee
+	0,  // [0:22] is the sub-list for field type_name
 }
 
 func init() { file_fairlead_v1_rebuild_proto_init() }

@@ -137,6 +137,7 @@ var classes = map[alert.Reason]class{
 
 	"StoreFull":            {Critical, 0, "", "store-problem"},
 	"StoreUnhealthy":       {Critical, 0, "", "store-problem"},
+	"StoreUnreachable":     {Critical, 30 * time.Second, "", "store-problem"},
 	"UnreadableRecord":     {Warning, 0, "record", "store-problem"},
 	"JobUnreadable":        {Warning, 0, "job", "store-problem"},
 	"QueueCorrupt":         {Warning, 0, "queue", "store-problem"},

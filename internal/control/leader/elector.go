@@ -28,6 +28,9 @@ type Config struct {
 	Name, Address string
 	// ExclusiveStore means that only one process can open the store, so no lease is needed.
 	ExclusiveStore bool
+	// SendClaim passes a claim to [Elector.Answer] on the replica at address. If it is nil, a term ends whenever
+	// the store does not renew its lease.
+	SendClaim func(ctx context.Context, address string, c Claim) (promised bool, _ error)
 	// OnChange is called with true before the components start, and false when leadership ends.
 	OnChange func(leading bool)
 	Logger   *slog.Logger
@@ -35,6 +38,7 @@ type Config struct {
 
 // Elector campaigns for leadership on behalf of one replica. It is safe for concurrent use.
 type Elector struct {
+	id          string // random, because replicas can have the same name or address
 	ownsTables  bool
 	cfg         Config
 	termChanged notify.Broadcast
@@ -43,6 +47,8 @@ type Elector struct {
 	term        *Term         // nil on a standby
 	knownLeader Info          // the leader that this standby last saw
 	renewedAt   time.Time     // when knownLeader was last seen to renew its lease
+	announcedAt time.Time     // when this standby last wrote its record
+	promisedAt  time.Time     // when this standby last extended the leader's lease
 	resumed     chan struct{} // closed when the current drill ends; nil if there is none
 }
 
@@ -53,20 +59,23 @@ func New(cfg Config) *Elector {
 		cfg.OnChange = func(bool) {}
 	}
 	if cfg.Tables != nil {
-		return &Elector{cfg: cfg}
+		return &Elector{id: newID(), cfg: cfg}
 	}
 	cfg.Tables = table.New(cfg.Store, cfg.Logger)
 	cfg.Store = cfg.Tables
-	return &Elector{cfg: cfg, ownsTables: true}
+	return &Elector{id: newID(), cfg: cfg, ownsTables: true}
 }
 
 // Run repeatedly tries to become the leader, and starts the components, in order, whenever this replica
 // leads. It returns once ctx is done and all their work has ended.
 func (e *Elector) Run(ctx context.Context, components ...Component) {
+	var background sync.WaitGroup
+	defer background.Wait()
 	if e.ownsTables {
-		var following sync.WaitGroup
-		defer following.Wait()
-		following.Go(func() { _ = e.cfg.Tables.Run(ctx) }) // the election reports a closed store
+		background.Go(func() { _ = e.cfg.Tables.Run(ctx) }) // the election reports a closed store
+	}
+	if e.cfg.SendClaim != nil && !e.cfg.ExclusiveStore {
+		background.Go(func() { e.runAnnouncements(ctx) })
 	}
 	for ; ctx.Err() == nil; retry.Sleep(ctx, pollInterval) {
 		problem := "cannot acquire leadership"
@@ -102,7 +111,13 @@ func (e *Elector) runTerm(parent context.Context, t *Term, components []Componen
 	t.ctx, t.cancel = context.WithCancelCause(parent)
 	defer t.cancel(nil)
 	t.started = make(chan struct{})
-	t.running.Go(func() { t.keepAlive(t.ctx) }) // loading a large store can take longer than the lease
+	if !e.cfg.ExclusiveStore { // these start first, because loading a large store can take longer than the lease
+		t.running.Go(func() { t.keepAlive(t.ctx) })
+		t.running.Go(func() { t.enforceLease(t.ctx) })
+		if t.predecessor != "" && e.cfg.SendClaim != nil {
+			t.running.Go(func() { t.deposePredecessor(t.ctx) })
+		}
+	}
 	// A sequence number would not show that the tables have caught up with a store that was restored.
 	_, err := t.Tables().Await(t.ctx, func(s *table.Snapshot) bool {
 		return table.Get(s, Kind, epochKey.Name).Value.Nonce == t.Epoch().Nonce
@@ -111,6 +126,7 @@ func (e *Elector) runTerm(parent context.Context, t *Term, components []Componen
 		t.running.Wait()
 		return context.Cause(t.ctx)
 	}
+	rewound := t.Tables().Rewound()
 	var indexes []table.Index
 	for _, c := range components {
 		if x, ok := c.(Indexer); ok {
@@ -127,7 +143,11 @@ func (e *Elector) runTerm(parent context.Context, t *Term, components []Componen
 	close(t.started)
 	e.setTerm(t)
 
-	<-t.Done()
+	select {
+	case <-t.Done():
+	case <-rewound: // versions would go backwards within the epoch, and only a new leader checks for a restore
+		t.cancel(errRewound)
+	}
 	e.setTerm(nil)
 	detach()
 	e.cfg.OnChange(false)
@@ -179,7 +199,7 @@ func (e *Elector) AwaitTerm(ctx context.Context) {
 type Info struct {
 	Holder  string // the leader's name; empty if no leader is known
 	Address string // the leader's API address; may be empty
-	// LeaseAge is the time since a renewal was last seen. It also grows if the store is down.
+	// LeaseAge is the time since a renewal was last seen, or since this replica last extended the lease.
 	LeaseAge time.Duration
 }
 
@@ -189,7 +209,7 @@ func (e *Elector) Leader() Info {
 	defer e.mu.Unlock()
 	info := e.knownLeader
 	if info.Holder != "" {
-		info.LeaseAge = time.Since(e.renewedAt)
+		info.LeaseAge = min(time.Since(e.renewedAt), time.Since(e.promisedAt))
 	}
 	return info
 }

@@ -12,6 +12,7 @@ import (
 	"github.com/oklog/ulid/v2"
 
 	"github.com/fairlead-platform/fairlead/internal/base/kind"
+	"github.com/fairlead-platform/fairlead/internal/base/logthrottle"
 	"github.com/fairlead-platform/fairlead/internal/base/retry"
 	"github.com/fairlead-platform/fairlead/internal/store"
 	"github.com/fairlead-platform/fairlead/internal/store/records"
@@ -26,8 +27,7 @@ const (
 	renewInterval  = time.Second
 	releaseTimeout = time.Second
 
-	// ElectionTime is the longest time from the failure of a leader until a standby campaigns.
-	ElectionTime = leaseDuration + 2*pollInterval
+	reasonFirstElection = "FirstElection"
 )
 
 // Store keys of the epoch record and the latest lease renewal. They are separate because every commit
@@ -37,7 +37,10 @@ var (
 	heartbeatKey = store.Key{Kind: Kind.Name, Name: "heartbeat"}
 )
 
-var errLeaseExpired = fmt.Errorf("the lease could not be renewed for %s", leaseDuration)
+var (
+	errLeaseExpired = fmt.Errorf("the lease could not be renewed for %s", leaseDuration)
+	errRewound      = errors.New("the store has lost commits")
+)
 
 // epochRecord is the stored record of the current epoch and its leader.
 type epochRecord struct {
@@ -99,8 +102,9 @@ func (e *Elector) campaign(ctx context.Context) (*Term, error) {
 		}
 		e.mu.Lock()
 		e.knownLeader, e.renewedAt = Info{Holder: l.epoch.Holder, Address: l.epoch.Address}, since
+		unrenewed := min(start.Sub(since), start.Sub(e.promisedAt))
 		e.mu.Unlock()
-		if reason := e.reasonToAcquire(l, start.Sub(since)); reason != "" {
+		if reason := e.reasonToAcquire(l, unrenewed); reason != "" {
 			if t, err := e.acquire(ctx, l, reason); store.AsConflict(err) == nil {
 				return t, err
 			}
@@ -114,7 +118,7 @@ func (e *Elector) campaign(ctx context.Context) (*Term, error) {
 func (e *Elector) reasonToAcquire(l lease, timeSinceRenewal time.Duration) string {
 	switch {
 	case l.epochVersion == 0:
-		return "FirstElection"
+		return reasonFirstElection
 	case l.released:
 		return "LeaseReleased"
 	case e.cfg.ExclusiveStore:
@@ -127,35 +131,77 @@ func (e *Elector) reasonToAcquire(l lease, timeSinceRenewal time.Duration) strin
 
 // acquire makes this replica the leader if the store still holds observedLease. reason is logged.
 func (e *Elector) acquire(ctx context.Context, observedLease lease, reason string) (*Term, error) {
-	t := &Term{cfg: e.cfg, reason: reason, requestedAt: time.Now(), nonces: map[string]bool{}}
+	t := &Term{cfg: e.cfg, reason: reason, replica: e.id, nonces: map[string]bool{}, commits: map[string]time.Time{}}
 	t.epochVersion = observedLease.epochVersion
+	if address := observedLease.epoch.Address; !observedLease.released && address != e.cfg.Address {
+		t.predecessor = address
+	}
+	t.extendLease(time.Now(), true)
 	err := t.writeEpoch(ctx, observedLease.epoch.Number, store.Check{Key: heartbeatKey, Version: observedLease.heartbeatVersion})
 	t.FirstCommit, t.FirstEpoch = t.epochVersion, t.epoch.Number
 	return t, err
 }
 
-// keepAlive renews the leader lease periodically. If renewals keep failing, it gives up leadership
-// before another replica can consider the lease expired.
+// keepAlive renews the leader lease in the store, until ctx is done.
 func (t *Term) keepAlive(ctx context.Context) {
-	if t.cfg.ExclusiveStore {
-		return
-	}
-	for renewed := t.requestedAt; ctx.Err() == nil; retry.Sleep(ctx, renewInterval) {
+	var failures logthrottle.Throttle
+	var standbys standbyAges
+	for ; ctx.Err() == nil; retry.Sleep(ctx, renewInterval) {
 		start := time.Now()
-		left := leaseDuration - start.Sub(renewed)
-		if left <= 0 {
-			t.cancel(errLeaseExpired)
-			return
+		attempt, cancel := context.WithTimeout(ctx, leaseDuration)
+		switch err := t.writeHeartbeat(attempt, false); {
+		case err == nil:
+			if outage := t.storeOutage(); outage > 0 {
+				t.cfg.Logger.Info("renewed the leader lease in the store again", "after", outage.Round(time.Second))
+			}
+			t.extendLease(start, true)
+			failures.RecordSuccess(time.Now())
+			standbys = t.removeStoppedStandbys(attempt, standbys)
+		case errors.Is(err, store.ErrGone): // the replicas of the new store do not know this one
+			t.cancel(err)
+		case ctx.Err() == nil && failures.RecordFailure(time.Now()):
+			t.cfg.Logger.Warn("cannot renew the leader lease in the store", "error", err)
 		}
-		attempt, cancel := context.WithTimeout(ctx, left)
-		err := t.writeHeartbeat(attempt, false)
 		cancel()
-		if err == nil {
-			renewed = start
-		} else if ctx.Err() == nil {
-			t.cfg.Logger.Warn("cannot renew the leader lease", "error", err)
-		}
 	}
+}
+
+// enforceLease gives up leadership before another replica can consider the lease expired. While the store does
+// not renew the lease, it asks the standbys to.
+func (t *Term) enforceLease(ctx context.Context) {
+	for ctx.Err() == nil {
+		start, cause := time.Now(), errLeaseExpired
+		if storedAt, expiry := t.leaseTimes(); t.cfg.SendClaim != nil && start.Sub(storedAt) >= overdueAfter {
+			if err := t.askStandbys(ctx, expiry); err != nil {
+				cause = fmt.Errorf("%w: %w", cause, err)
+			} else {
+				t.extendLease(start, false)
+			}
+		}
+		_, expiry := t.leaseTimes()
+		if !time.Now().Before(expiry) {
+			t.cancel(cause)
+		}
+		retry.Sleep(ctx, min(pollInterval, time.Until(expiry)))
+	}
+}
+
+// extendLease records a renewal that was requested at start, from the store or else from the standbys.
+func (t *Term) extendLease(start time.Time, stored bool) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if stored {
+		t.storedAt = start
+	}
+	if expiry := start.Add(leaseDuration); expiry.After(t.expiry) {
+		t.expiry = expiry
+	}
+}
+
+func (t *Term) leaseTimes() (storedAt, expiry time.Time) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return t.storedAt, t.expiry
 }
 
 // writeHeartbeat renews the leader lease, or gives it up if release is set. It does not retry.

@@ -26,8 +26,9 @@ type Term struct {
 	FirstCommit, FirstEpoch uint64
 
 	cfg         Config
-	reason      string    // why the lease was available
-	requestedAt time.Time // when the lease was requested, which is no later than when it began
+	reason      string // why the lease was available
+	replica     string // the Elector's ID
+	predecessor string // the address of the previous leader, if it may still be running
 	ctx         context.Context
 	cancel      context.CancelCauseFunc
 	started     chan struct{} // closed once every component has started
@@ -35,8 +36,11 @@ type Term struct {
 
 	mu           sync.Mutex
 	epoch        view.Epoch
-	epochVersion uint64          // store version of the epoch record
-	nonces       map[string]bool // nonces of the epoch records that this term tried to write
+	epochVersion uint64               // store version of the epoch record
+	nonces       map[string]bool      // nonces of the epoch records that this term tried to write
+	commits      map[string]time.Time // when each commit in progress began, by transaction ID
+	storedAt     time.Time            // when the store's latest renewal of the lease was requested
+	expiry       time.Time            // no other replica campaigns before this
 }
 
 // Done returns a channel that is closed when this period of leadership ends.
@@ -115,6 +119,14 @@ func (t *Term) Apply(ctx context.Context, txn store.Transaction) (uint64, error)
 // the store cannot tell whether the commit succeeded.
 func (t *Term) applyWithRetry(ctx context.Context, txn store.Transaction) (uint64, error) {
 	txn.ID = newID() // shared by all attempts, so that the store detects retries
+	t.mu.Lock()
+	t.commits[txn.ID] = time.Now()
+	t.mu.Unlock()
+	defer func() {
+		t.mu.Lock()
+		defer t.mu.Unlock()
+		delete(t.commits, txn.ID)
+	}()
 	for {
 		res, err := t.cfg.Store.Apply(ctx, txn)
 		if !errors.Is(err, store.ErrUnknown) || errors.Is(err, store.ErrGone) {
@@ -150,6 +162,10 @@ func (t *Term) setEpochLocked(r epochRecord, recordVersion uint64) {
 // RaiseEpoch moves the term to an epoch greater than epochFloor. Use it when peers have seen later
 // epochs than a store restored from backup. If calls overlap, only one may take effect.
 func (t *Term) RaiseEpoch(ctx context.Context, epochFloor uint64) error {
+	if !t.cfg.ExclusiveStore && t.storeOutage() > 0 { // a successor is more likely than a restore
+		t.cancel(ErrDeposed)
+		return ErrDeposed
+	}
 	err := t.writeEpoch(ctx, epochFloor)
 	if conflict := store.AsConflict(err); conflict != nil {
 		return t.resolveEpochConflict(conflict)

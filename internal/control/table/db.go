@@ -37,6 +37,7 @@ type DB struct {
 	written  atomic.Uint64 // the newest commit that readers must see
 	current  atomic.Pointer[Snapshot]
 	advanced notify.Broadcast
+	rewound  notify.Broadcast
 
 	mu      sync.Mutex // held while the tables and indexes change
 	indexes []Index
@@ -78,6 +79,9 @@ func (db *DB) Run(ctx context.Context) error {
 		loadedAt := time.Now()
 		if err == nil {
 			err = db.follow(ctx, watcher)
+		}
+		if errors.Is(err, store.ErrFuture) {
+			db.rewound.Notify()
 		}
 		delay = reloadDelay - time.Since(loadedAt)
 		if ctx.Err() == nil && throttle.RecordFailure(time.Now()) {
@@ -157,6 +161,9 @@ func (db *DB) Attach(loaded func(), indexes ...Index) (detach func()) {
 		db.indexes = slices.DeleteFunc(db.indexes, func(x Index) bool { return slices.Contains(indexes, x) })
 	}
 }
+
+// Rewound returns a channel that is closed when the store is next found to have lost commits.
+func (db *DB) Rewound() <-chan struct{} { return db.rewound.Wait() }
 
 // Snapshot returns the newest snapshot without waiting. It may lack the latest writes.
 func (db *DB) Snapshot() *Snapshot { return db.current.Load() }

@@ -29,7 +29,7 @@ var (
 	ErrNoResponse = errors.New("no response from the host")
 )
 
-// Config configures a Server. Only Signer and Logger are optional.
+// Config configures a Server. Only Signer, StoreUnavailable and Logger are optional.
 type Config struct {
 	// PeerName returns the authenticated name of the calling host.
 	PeerName func(ctx context.Context) (string, error)
@@ -52,6 +52,8 @@ type Config struct {
 	JobTasks func() JobTasks
 	// Relays returns the relay addresses that hosts pass to their instances.
 	Relays func() []string
+	// StoreUnavailable reports whether the leader cannot write to the store. Hosts then act as if they had no leader.
+	StoreUnavailable func() bool
 	// Signer proves which slots were assigned to a host. If it is nil, all host reports are trusted.
 	Signer Signer
 	// OnRejectedInstance is called when a host reports an instance that it may not run.

@@ -151,7 +151,8 @@ func (s *Server) sendLoop(st attachStream, c *conn, recvErr <-chan error) error 
 		select {
 		case m = <-c.sendQueue:
 		case <-heartbeat.C:
-			m = &pb.AttachResponse{Message: &pb.AttachResponse_Heartbeat{Heartbeat: &pb.HostHeartbeat{Relays: s.cfg.Relays()}}}
+			beat := &pb.HostHeartbeat{Relays: s.cfg.Relays(), StoreUnavailable: s.cfg.StoreUnavailable != nil && s.cfg.StoreUnavailable()}
+			m = &pb.AttachResponse{Message: &pb.AttachResponse_Heartbeat{Heartbeat: beat}}
 		case err := <-recvErr:
 			return err
 		case <-c.closed:

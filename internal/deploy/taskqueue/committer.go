@@ -133,17 +133,20 @@ func (c *committer) run() {
 	}
 }
 
+// stalledAfter is the duration from which a commit counts as an outage of the store.
+const stalledAfter = 5 * time.Second
+
 // process applies ops, commits their changes together and replies.
 func (c *committer) process(ops []operation) {
 	results := make([]error, len(ops))
 	err := c.load()
+	start := time.Now()
 	if err == nil {
-		now := time.Now()
-		c.state.advance(now)
+		c.state.advance(start)
 		var applied []context.Context
 		for i, op := range ops {
 			if results[i] = op.ctx.Err(); results[i] == nil {
-				results[i] = op.apply(c.state, now)
+				results[i] = op.apply(c.state, start)
 			}
 			if results[i] == nil {
 				applied = append(applied, op.ctx)
@@ -151,7 +154,9 @@ func (c *committer) process(ops []operation) {
 		}
 		err = c.commit(audit.Batch(c.ctx, applied...))
 	}
-	c.publish(err)
+	if c.publish(err); time.Since(start) >= stalledAfter {
+		c.state = nil // workers could not extend their leases meanwhile, and loading restarts them
+	}
 	for i, op := range ops {
 		// A rejection may rest on a change that was not stored, so it is replaced too.
 		if err != nil {

@@ -159,6 +159,22 @@ func TestLease_LongExtensionSurvivesLeaderChange(t *testing.T) {
 	})
 }
 
+func TestLease_SurvivesHungStore(t *testing.T) {
+	runFixture(t, func(f *fixture) {
+		ctx := f.t.Context()
+		must(f.m().Ensure(ctx, Spec{Name: mail.Name}))
+		must(f.m().Publish(ctx, mail, batchOf(`1`)))
+		task := must(f.m().Lease(ctx, mail, LeaseRequest{Holder: "w"}))[0]
+		f.intercept(func(_ context.Context, _ string, apply func() error) error {
+			f.store.hook.Store(nil)
+			time.Sleep(time.Hour)
+			return apply()
+		})
+		must(f.m().Publish(ctx, mail, batchOf(`2`)))
+		f.check(f.m().settleOne(ctx, mail, "w", Settlement{Action: Extend, Lease: task.Lease, Duration: time.Minute}))
+	})
+}
+
 func TestRange_IsOneRecordAndStaysVisible(t *testing.T) {
 	runFixture(t, func(f *fixture) {
 		ctx := f.t.Context()

@@ -47,6 +47,7 @@ var stateKey = records.Key(kindState, "all")
 type RebuildReport struct {
 	StartedAt   time.Time `json:"startedAt"`
 	RequestedBy string    `json:"requestedBy,omitempty"` // empty for a scheduled drill
+	Takeover
 	rebuild.Report
 }
 
@@ -93,8 +94,11 @@ func (s *RebuildState) add(r RebuildReport) {
 // RebuildConfig configures a Manager. All fields are required.
 type RebuildConfig struct {
 	Store store.Store
-	// Drill performs one drill. See [rebuild.Leader.Drill].
-	Drill func(context.Context) (rebuild.Report, error)
+	// Drill performs one drill, and adds takeover to its duration. See [rebuild.Leader.Drill].
+	Drill func(ctx context.Context, takeover time.Duration) (rebuild.Report, error)
+	// Elect times an election. See [leader.Elector.Rehearse].
+	Elect   func(context.Context) (time.Duration, error)
+	Clients Clients
 	// Recompute rebuilds verdicts from evidence. See [rebuild.Leader.Recompute].
 	Recompute func(context.Context, rebuild.Request) (rebuild.Recomputation, error)
 	Log       *slog.Logger
@@ -109,9 +113,10 @@ type RebuildManager struct {
 // term holds the Manager's state for one period of leadership.
 type term struct {
 	*leader.Term
-	requests    chan request  // capacity 1, which running reserves
-	rescheduled chan struct{} // capacity 1
-	running     atomic.Bool
+	requests     chan request  // capacity 1, which running reserves
+	rescheduled  chan struct{} // capacity 1
+	running      atomic.Bool
+	reconnection atomic.Int64 // the time.Duration that it took at the start of the term; zero if unknown
 
 	updating sync.Mutex                   // held while the stored state is read or written
 	state    atomic.Pointer[RebuildState] // immutable; nil until it is first read
@@ -138,6 +143,8 @@ func (m *RebuildManager) Lead(l *leader.Term) {
 	t := &term{Term: l, requests: make(chan request, 1), rescheduled: make(chan struct{}, 1)}
 	m.term.Set(l, t)
 	l.Go(func(ctx context.Context) { m.run(ctx, t) })
+	expected := m.cfg.Clients.Expected(l.Snapshot())
+	l.Go(func(ctx context.Context) { t.reconnection.Store(int64(m.cfg.Clients.timeReconnection(ctx, expected))) })
 	l.Go(func(ctx context.Context) {
 		for range l.Tables().Changes(ctx, KindSchedule) {
 			notify.Signal(t.rescheduled)
@@ -199,7 +206,12 @@ func (m *RebuildManager) start(ctx context.Context, t *term, requestedBy string)
 // perform runs a drill, and stores and returns its report.
 func (m *RebuildManager) perform(ctx context.Context, t *term, r RebuildReport) (_ RebuildReport, err error) {
 	defer t.running.Store(false)
-	if r.Report, err = m.cfg.Drill(ctx); err == nil {
+	if r.Takeover, err = m.timeTakeover(ctx, t); err != nil {
+		r.Report, err = rebuild.Report{Result: rebuild.Inconclusive, Reason: rebuild.StoreUnavailable, Coverage: rebuild.Coverage{Error: err.Error()}}, ctx.Err()
+	} else {
+		r.Report, err = m.cfg.Drill(ctx, r.Election+r.Reconnection)
+	}
+	if err == nil {
 		m.cfg.Log.Info("rebuild drill finished", "result", r.Result, "reason", r.Reason, "duration", r.Duration, "compared", r.Compared, "differences", r.DifferenceCount)
 		_, err = m.update(ctx, t, func(s *RebuildState) { s.add(r) })
 	}

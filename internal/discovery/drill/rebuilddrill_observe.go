@@ -31,7 +31,7 @@ func (m *RebuildManager) Alerts() (out alert.List) {
 			"so a leader change could change routing. Run `fairlead cluster drill list`.", r.StartedAt, r.DifferenceCount, r.Compared)
 	}
 	if r := s.Conclusive; r != nil && r.Duration > rebuild.Objective {
-		out.Add(ReasonSlow, "The rebuild drill at {started} took {duration}; the objective is {objective}. Run `fairlead cluster drill list`.",
+		out.Add(ReasonSlow, "The rebuild drill at {started} found a recovery time of {duration}; the objective is {objective}. Run `fairlead cluster drill list`.",
 			r.StartedAt, r.Duration, rebuild.Objective)
 	}
 	if due := s.Since.Add(s.EffectiveInterval()); !s.Off && time.Since(due) > overdueAfter {
@@ -45,7 +45,7 @@ func (m *RebuildManager) Collector() prometheus.Collector {
 	c := &telemetry.Collector{Prefix: "fairlead_rebuild_drill_"}
 	result := c.Desc("result", "1 for the result of the latest rebuild drill, otherwise 0.", "result")
 	started := c.Desc("start_timestamp_seconds", "When the latest finished rebuild drill started.")
-	duration := c.Desc("duration_seconds", "Time that the latest drill took to rebuild all verdicts.")
+	duration := c.Desc("duration_seconds", "Recovery time in the latest drill: election, rebuild and reconnection.")
 	compared := c.Desc("compared_instances", "Instances that the latest rebuild drill compared.")
 	differences := c.Desc("differences", "Instances for which the latest rebuild drill arrived at another verdict.")
 	coverage := c.Desc("evidence_coverage_ratio", "Share of the evidence that the latest rebuild drill could read.")

@@ -81,6 +81,8 @@ func reportProto(r RebuildReport) *pb.RebuildDrillReport {
 		Duration: durationpb.New(r.Duration.Round(time.Millisecond)), Objective: durationpb.New(rebuild.Objective),
 		Compared: wire.ClampInt32(r.Compared), Skipped: skippedProto(r.Skipped), Coverage: coverageProto(r.Coverage),
 		DifferenceCount: wire.ClampInt32(r.DifferenceCount), Differences: verdictDifferencesProto(r.Differences),
+		Election: durationpb.New(r.Election.Round(time.Millisecond)), Reconnection: durationpb.New(r.Reconnection.Round(time.Millisecond)),
+		ReconnectionMeasured: r.ReconnectionMeasured,
 	}
 }
 

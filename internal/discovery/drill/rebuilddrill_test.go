@@ -32,6 +32,9 @@ type fixture struct {
 	stop   func()
 	drills atomic.Int32
 	report atomic.Pointer[rebuild.Report]
+
+	clients     Clients
+	electionErr error
 }
 
 func withFixture(t *testing.T, test func(f *fixture)) {
@@ -40,22 +43,30 @@ func withFixture(t *testing.T, test func(f *fixture)) {
 		defer st.Close()
 		f := &fixture{t: t, store: tabletest.Open(t, st), stop: func() {}}
 		f.report.Store(&rebuild.Report{Result: rebuild.Passed})
+		f.clients = Clients{Expected: func(*table.Snapshot) int { return 0 }, ReadmissionTime: func() time.Duration { return 0 }}
 		f.changeLeader()
 		defer func() { f.stop() }()
 		test(f)
 	})
 }
 
+func (f *fixture) drill(ctx context.Context, takeover time.Duration) (rebuild.Report, error) {
+	f.drills.Add(1)
+	select {
+	case <-time.After(time.Minute):
+	case <-ctx.Done():
+	}
+	report := *f.report.Load()
+	report.Duration += takeover
+	return report, ctx.Err()
+}
+
 func (f *fixture) changeLeader() {
 	f.stop()
-	m := NewRebuildManager(RebuildConfig{Store: f.store, Log: slog.New(slog.DiscardHandler), Drill: func(ctx context.Context) (rebuild.Report, error) {
-		f.drills.Add(1)
-		select {
-		case <-time.After(time.Minute):
-		case <-ctx.Done():
-		}
-		return *f.report.Load(), ctx.Err()
-	}})
+	m := NewRebuildManager(RebuildConfig{
+		Store: f.store, Log: slog.New(slog.DiscardHandler), Drill: f.drill, Clients: f.clients,
+		Elect: func(context.Context) (time.Duration, error) { return 5 * time.Second, f.electionErr },
+	})
 	f.RebuildManager = m
 	_, f.stop = leadertest.Start(f.t, f.store, m)
 	synctest.Wait()
@@ -152,4 +163,40 @@ func TestRunRebuildDrill_ContinuesWithoutTheCaller(t *testing.T) {
 // as returns the context of a call by the named user.
 func as(ctx context.Context, name string) context.Context {
 	return identity.ContextWithPeer(ctx, identity.Peer{ID: identity.ID{Name: name}})
+}
+
+func TestRebuildDrill_TimesTheTakeover(t *testing.T) {
+	const s, never = time.Second, time.Hour
+	for name, c := range map[string]struct {
+		published, connected, limit time.Duration // the state is loaded after 10 s
+		want                        time.Duration
+		measured                    bool
+	}{
+		"clients return last":     {12 * s, 30 * s, s, 20 * s, true},
+		"hosts return last":       {15 * s, 11 * s, s, 5 * s, true},
+		"more clients since then": {12 * s, 30 * s, 40 * s, 40 * s, false},
+		"clients are gone":        {12 * s, never, s, s, false},
+	} {
+		withFixture(t, func(f *fixture) {
+			start := time.Now()
+			f.clients = Clients{
+				Expected:        func(*table.Snapshot) int { return 200 },
+				Connected:       func() int { return 197 + int(min(time.Since(start)/c.connected, 1)) },
+				Loaded:          func() bool { return time.Since(start) >= 10*s },
+				Published:       func() bool { return time.Since(start) >= c.published },
+				ReadmissionTime: func() time.Duration { return c.limit },
+			}
+			f.changeLeader()
+			time.Sleep(10 * time.Minute)
+			resp, err := f.RunRebuildDrill(f.t.Context(), nil)
+			if r := resp.GetReport(); err != nil || r.GetElection().AsDuration() != 5*s || r.GetReconnection().AsDuration() != c.want ||
+				r.GetReconnectionMeasured() != c.measured || r.GetDuration().AsDuration() != 5*s+c.want {
+				f.t.Errorf("%s: got %v, %v; want a reconnection of %s, measured: %t", name, r, err, c.want, c.measured)
+			}
+			f.electionErr = context.DeadlineExceeded
+			if resp, err := f.RunRebuildDrill(f.t.Context(), nil); err != nil || resp.GetReport().GetReason() != string(rebuild.StoreUnavailable) {
+				f.t.Errorf("without an election: got %v, %v; want StoreUnavailable", resp, err)
+			}
+		})
+	}
 }

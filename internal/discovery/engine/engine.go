@@ -115,8 +115,6 @@ type AckTracker interface {
 type Config struct {
 	// OnUnlisted, if set, is called for the services to which a gateway sends requests in report mode.
 	OnUnlisted func(authz.Use)
-	// Takeover, if set, returns how long an election and the reconnection of clients would take. Drills include it.
-	Takeover func() time.Duration
 	// OnDeadlock, if set, is called when a shard has not responded for a minute.
 	OnDeadlock func()
 
@@ -169,9 +167,6 @@ type Engine struct {
 func New(cfg Config) *Engine {
 	if cfg.Now == nil {
 		cfg.Now = time.Now
-	}
-	if cfg.Takeover == nil {
-		cfg.Takeover = func() time.Duration { return 0 }
 	}
 	cfg.Logger = cmp.Or(cfg.Logger, slog.New(slog.DiscardHandler))
 	cfg.Federation = cmp.Or(cfg.Federation, &federation.Holder{})

@@ -15,8 +15,14 @@ func (e *Engine) Rebuilder() (*rebuild.Leader, error) {
 	}
 	return &rebuild.Leader{
 		Term: t.ctx, Store: e.cfg.Store, Commit: t.leader.Commit, Records: t.records, Evidence: t.archiver.Evidence,
-		Recomputing: &e.recomputing, Shards: t, Takeover: e.cfg.Takeover(), FlushEvidence: func() { notify.Signal(t.archiveDue) },
+		Recomputing: &e.recomputing, Shards: t, FlushEvidence: func() { notify.Signal(t.archiveDue) },
 	}, nil
+}
+
+// PublishedAll reports whether this leader has stopped withholding views until sources confirm their instances.
+func (e *Engine) PublishedAll() bool {
+	t := e.currentLeaderState()
+	return t != nil && t.hasDirectory.Load()
 }
 
 // LastTick implements [rebuild.Shards].

@@ -246,8 +246,8 @@ func (wr *Writer) StageWrite(w store.Write) {
 	wr.mu.Lock()
 	defer wr.mu.Unlock()
 	wr.pendingDocs, wr.needsCommit = append(wr.pendingDocs, w), true
-	if excess := len(wr.pendingDocs) - maxPendingDocs; excess > 0 && wr.docsInFlight == 0 {
-		wr.pendingDocs = slices.Delete(wr.pendingDocs, 0, excess)
+	if excess := len(wr.pendingDocs) - maxPendingDocs; excess > 0 {
+		wr.pendingDocs = slices.Delete(wr.pendingDocs, wr.docsInFlight, wr.docsInFlight+excess)
 	}
 }
 

@@ -52,9 +52,8 @@ const (
 type Report struct {
 	Result Result `json:"result"`
 	Reason Reason `json:"reason,omitempty"`
-	// Duration is the time of a recovery without a standby's copy. Reading the store and the bucket, replaying the
-	// evidence and assembling the views are measured, without the drill's pauses. The expiry of the lease and the
-	// readmission of clients are computed from their limits.
+	// Duration is the time of a recovery without a standby's copy. It is [Leader.Takeover] plus the time to read
+	// the store and the bucket, replay the evidence and assemble the views, without the drill's pauses.
 	Duration        time.Duration      `json:"duration"`
 	Compared        int                `json:"compared"`
 	Skipped         map[SkipReason]int `json:"skipped,omitempty"`

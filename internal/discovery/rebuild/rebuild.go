@@ -48,7 +48,7 @@ type Leader struct {
 	Evidence *evidence.Archive
 	// FlushEvidence starts to write the buffered evidence to the bucket.
 	FlushEvidence func()
-	// Takeover is the time for the steps of a recovery that a drill cannot perform; see [Report.Duration].
+	// Takeover is the time for the election and for reconnections, which a drill adds to that of the rebuild.
 	Takeover time.Duration
 	// Recomputing is held during a recomputation, to limit the load on the leader.
 	Recomputing *sync.Mutex

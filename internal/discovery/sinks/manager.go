@@ -16,7 +16,6 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/control/leader"
 	"github.com/fairlead-platform/fairlead/internal/control/table"
 	"github.com/fairlead-platform/fairlead/internal/discovery/sink"
-	"github.com/fairlead-platform/fairlead/internal/store"
 	"github.com/fairlead-platform/fairlead/internal/stream/acks"
 )
 
@@ -181,7 +180,7 @@ func (c Config) destinationOf(spec *pb.SinkSpec) Destination {
 // checkLeader keeps a replica that was paused and deposed from writing its old views.
 func (t *term) checkLeader(ctx context.Context) (err error) {
 	if t.cfg.SharedStore {
-		_, err = t.leader.Apply(ctx, store.Transaction{})
+		err = t.leader.Confirm(ctx)
 	}
 	return err
 }

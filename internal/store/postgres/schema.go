@@ -9,6 +9,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"github.com/fairlead-platform/fairlead/internal/base/dataformat"
+	"github.com/fairlead-platform/fairlead/internal/store"
 )
 
 // metadata describes the store as a whole. It is the single row of the SQL table named "head".
@@ -34,7 +35,7 @@ func (db *database) checkMetadata(meta metadata) error {
 		return err
 	}
 	if db.incarnation != "" && meta.incarnation != db.incarnation {
-		return fmt.Errorf("the database was replaced (new ID %s): restart the control plane to use it", meta.incarnation)
+		return fmt.Errorf("%w (new database ID %s): restart the control plane to use it", store.ErrGone, meta.incarnation)
 	}
 	return nil
 }

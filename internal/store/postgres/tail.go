@@ -9,6 +9,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"github.com/fairlead-platform/fairlead/internal/store"
+	"github.com/fairlead-platform/fairlead/internal/store/commitlog"
 )
 
 // tailLog follows the database's commit log on a dedicated connection, and passes the commits of all
@@ -117,9 +118,7 @@ func (s *Store) readNextPage(conn *pgx.Conn) (more bool, _ error) {
 	case err != nil:
 		return false, err
 	case newest < feedSequence:
-		s.db.options.Log.Error("the PostgreSQL server has lost commits; restarting all watches", "store", s.db.location(),
-			"expected_sequence", feedSequence, "sequence", newest)
-		s.feed.Invalidate(newest, fmt.Errorf("the PostgreSQL server has lost commits: %w (the latest is %d)", store.ErrFuture, newest))
+		s.db.reportLostCommits(s.feed, feedSequence, newest)
 		return false, nil
 	case len(commits) == 0:
 		return false, nil
@@ -128,4 +127,11 @@ func (s *Store) readNextPage(conn *pgx.Conn) (more bool, _ error) {
 		return true, nil // the writer appended first, but possibly not all of these commits
 	}
 	return commits[len(commits)-1].Sequence < newest, nil
+}
+
+// reportLostCommits fails all watchers, because the server's newest commit is older than one that feed has delivered.
+func (db *database) reportLostCommits(feed *commitlog.Feed, expected, newest uint64) {
+	db.options.Log.Error("the PostgreSQL server has lost commits; restarting all watches", "store", db.location(),
+		"expected_sequence", expected, "sequence", newest)
+	feed.Invalidate(newest, fmt.Errorf("the PostgreSQL server has lost commits: %w (the latest is %d)", store.ErrFuture, newest))
 }

@@ -161,12 +161,15 @@ func (w *writer) beginAndEvaluate(batch []*commitlog.Request) (*batchTx, error) 
 	l := w.db.options.timeouts
 	ctx, cancel := context.WithTimeout(w.db.storeCtx, l.lock+l.read)
 	defer cancel()
-	t := newBatchTx(batch)
+	t, delivered := newBatchTx(batch), w.feed.NewestSequence()
 	if err := w.conn.SendBatch(ctx, w.readQueries(t)).Close(); err != nil {
 		return nil, err
 	}
 	if err := w.db.checkMetadata(t.storeMetadata); err != nil {
 		return nil, err
+	}
+	if t.storeMetadata.sequence < delivered { // new commits could hide this from tailLog
+		w.db.reportLostCommits(w.feed, delivered, t.storeMetadata.sequence)
 	}
 	for id := range w.inDoubt {
 		if _, found := t.committed[id]; !found {

@@ -97,7 +97,8 @@ func accessTable() []Rule {
 		{Subject(identity.Caller), SocketXDS, xds},
 		{Subject(identity.Service), SocketXDS, xds},
 		{Subject(identity.Host), SocketGatewayHost, []string{"fairlead.v1.CreditService/*"}},
-		// Replicas have no permissions of their own; they only forward requests (see PrincipalHeader).
+		// Replicas have no other permissions of their own; they forward requests (see PrincipalHeader).
+		{Subject(identity.Control), SocketControl, []string{"fairlead.v1.ReplicaService/*"}},
 	}
 }
 

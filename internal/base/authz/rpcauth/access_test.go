@@ -27,7 +27,7 @@ func procedures() map[string][]string {
 	for _, f := range []protoreflect.FileDescriptor{
 		fairleadv1.File_fairlead_v1_evidence_proto, fairleadv1.File_fairlead_v1_host_proto, fairleadv1.File_fairlead_v1_identity_proto,
 		fairleadv1.File_fairlead_v1_operator_proto, fairleadv1.File_fairlead_v1_resource_proto, fairleadv1.File_fairlead_v1_credit_proto,
-		fairleadv1.File_fairlead_v1_user_proto,
+		fairleadv1.File_fairlead_v1_user_proto, fairleadv1.File_fairlead_v1_replica_proto,
 		fairleadv1.File_fairlead_v1_acme_proto, fairleadv1.File_fairlead_v1_secret_proto,
 		fairleadv1.File_fairlead_v1_job_proto, fairleadv1.File_fairlead_v1_queue_proto, fairleadv1.File_fairlead_v1_queue_worker_proto,
 		fairleadv1.File_fairlead_v1_view_proto, fairleadv1.File_fairlead_v1_discovery_proto, fairleadv1.File_fairlead_v1_registry_proto, fairleadv1.File_fairlead_v1_resolve_proto,
@@ -58,7 +58,7 @@ var allowed = map[Socket]map[Subject]string{
 	SocketControl: {
 		Anonymous:                  "IdentityService/Join AttestationService LoginService",
 		Expired:                    "IdentityService/Renew",
-		Subject(identity.Control):  "",
+		Subject(identity.Control):  "ReplicaService",
 		Subject(identity.Relay):    "SubscriptionService EvidenceService/ReportOutcomes EvidenceService/ReportMerged IdentityService/WatchRevocations IdentityService/Renew",
 		Subject(identity.Prober):   "ProbeService IdentityService/Renew",
 		Subject(identity.Agent):    "SubscriptionService EvidenceService/ReportOutcomes ResolveService RegistryService/Register RegistryService/Deregister IdentityService/Renew",

@@ -1,0 +1,167 @@
+package leader
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	"golang.org/x/sync/errgroup"
+
+	"github.com/fairlead-platform/fairlead/internal/base/kind"
+	"github.com/fairlead-platform/fairlead/internal/base/retry"
+	"github.com/fairlead-platform/fairlead/internal/control/table"
+	"github.com/fairlead-platform/fairlead/internal/store/records"
+)
+
+// This file keeps a term going while the store is unavailable. The standbys then extend the lease in its
+// place, by promising not to campaign. See docs/adr/0101.
+
+// kindStandby holds the replicas that may campaign, by the random ID of their Elector.
+var kindStandby = kind.New[standbyRecord]("standby")
+
+type standbyRecord struct {
+	Address string `json:"address"`
+}
+
+const (
+	// overdueAfter is how long a replica's writes must have failed before it asks for a promise, or gives one.
+	overdueAfter = 2 * renewInterval
+	// standbyRenewals is how many renewals of the lease a standby's record outlasts unless it is rewritten.
+	standbyRenewals = 10
+)
+
+// Claim tells another replica that its sender leads.
+type Claim struct {
+	Epoch uint64
+	// Standby, if set, is the ID of the replica that is asked not to campaign for the duration of a lease.
+	Standby string
+}
+
+// runAnnouncements rewrites this replica's record while it is a standby. That also shows whether it could lead.
+func (e *Elector) runAnnouncements(ctx context.Context) {
+	for retry.Sleep(ctx, renewInterval) {
+		if e.Leading() || e.Suspended() {
+			continue
+		}
+		var tx records.Tx
+		records.Overwrite(&tx, kindStandby, e.id, standbyRecord{e.cfg.Address})
+		attempt, cancel := context.WithTimeout(ctx, leaseDuration)
+		if tx.Commit(attempt, e.cfg.Store) == nil {
+			e.mu.Lock()
+			e.announcedAt = time.Now()
+			e.mu.Unlock()
+		}
+		cancel()
+	}
+}
+
+// Answer handles another replica's claim, and reports whether this replica promises not to campaign. It does
+// so only if it cannot write to the store either. A leader with an earlier epoch steps down.
+func (e *Elector) Answer(c Claim) (promised bool) {
+	if t := e.Term(); t != nil && t.Epoch().Number < c.Epoch {
+		t.cancel(ErrDeposed)
+	}
+	latest := table.Get(e.cfg.Tables.Snapshot(), Kind, epochKey.Name).Value.Number
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	if c.Standby != e.id || c.Epoch < latest || time.Since(e.announcedAt) < overdueAfter {
+		return false
+	}
+	e.promisedAt = time.Now()
+	return true
+}
+
+// askStandbys returns nil if every standby has promised, before the deadline, not to campaign. One that does not
+// answer may be on the other side of a partition, together with the store.
+func (t *Term) askStandbys(ctx context.Context, deadline time.Time) error {
+	snapshot, epoch := t.Snapshot(), t.Epoch()
+	if table.Get(snapshot, Kind, epochKey.Name).Value.Nonce != epoch.Nonce {
+		return errors.New("the last epoch that was read from the store is not this leader's")
+	}
+	ctx, cancel := context.WithDeadline(ctx, deadline)
+	defer cancel()
+	var asking errgroup.Group
+	for standby := range table.All(snapshot, kindStandby, "") {
+		if standby.Name == t.replica {
+			continue
+		}
+		asking.Go(func() error {
+			promised, err := t.cfg.SendClaim(ctx, standby.Value.Address, Claim{epoch.Number, standby.Name})
+			switch {
+			case err != nil || !time.Now().Before(deadline):
+				return fmt.Errorf("cannot reach the standby at %s: %w", standby.Value.Address, cmp.Or(err, context.DeadlineExceeded))
+			case !promised:
+				return fmt.Errorf("the standby at %s may take over", standby.Value.Address)
+			}
+			return nil
+		})
+	}
+	return asking.Wait()
+}
+
+// standbyAges counts the renewals for which each version of a standby's record has existed.
+type standbyAges map[uint64]int
+
+// removeStoppedStandbys is called after each renewal. It deletes the records that are no longer rewritten.
+func (t *Term) removeStoppedStandbys(ctx context.Context, before standbyAges) standbyAges {
+	ages := standbyAges{}
+	for standby := range table.All(t.Snapshot(), kindStandby, "") {
+		if ages[standby.Version] = before[standby.Version] + 1; ages[standby.Version] > standbyRenewals {
+			var tx records.Tx
+			tx.Delete(kindStandby, standby.Name, standby.Version)
+			_ = t.Commit(ctx, tx.Writes) // the next renewal tries again
+		}
+	}
+	return ages
+}
+
+// deposePredecessor tells the leader whose lease has expired that it has a successor. If it lost the store before
+// this replica started, it has not asked for this replica's promise, and would keep its hosts and clients.
+func (t *Term) deposePredecessor(ctx context.Context) {
+	for backoff := (retry.Backoff{Initial: pollInterval, Max: 10 * time.Second}); ; {
+		attempt, cancel := context.WithTimeout(ctx, leaseDuration)
+		_, err := t.cfg.SendClaim(attempt, t.predecessor, Claim{Epoch: t.Epoch().Number})
+		if cancel(); err == nil || !backoff.Sleep(ctx) {
+			return
+		}
+	}
+}
+
+// StoreOutage returns how long the store has not accepted this leader's writes. It returns zero if that is less
+// than the duration of a lease, and on a standby.
+func (e *Elector) StoreOutage() time.Duration {
+	if t := e.Term(); t != nil {
+		return t.storeOutage()
+	}
+	return 0
+}
+
+func (t *Term) storeOutage() (outage time.Duration) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if t.cfg.ExclusiveStore { // it has no lease to renew
+		for _, start := range t.commits {
+			outage = max(outage, time.Since(start))
+		}
+	} else {
+		outage = time.Since(t.storedAt)
+	}
+	if outage < leaseDuration {
+		return 0
+	}
+	return outage
+}
+
+// Confirm returns nil if this replica still leads. Call it before an effect that no epoch fences. It asks the
+// store, and relies on the lease if the store does not answer.
+func (t *Term) Confirm(ctx context.Context) error {
+	attempt, cancel := context.WithTimeout(ctx, renewInterval)
+	defer cancel()
+	err := t.Commit(attempt, nil)
+	if _, expiry := t.leaseTimes(); err != nil && time.Now().Before(expiry) {
+		return context.Cause(t.ctx)
+	}
+	return err
+}

@@ -1,0 +1,297 @@
+package leader
+
+import (
+	"context"
+	"errors"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/fairlead-platform/fairlead/internal/base/retry"
+	"github.com/fairlead-platform/fairlead/internal/store"
+	"github.com/fairlead-platform/fairlead/internal/store/memory"
+)
+
+// fault is the state of a replica's connection to the store.
+type fault int32
+
+const (
+	healthy fault = iota
+	hung
+	down
+	writesHang // as when PostgreSQL has lost its synchronous standby
+	replaced
+	rewound // it works, but has lost commits
+)
+
+var outages = map[string]fault{"hung": hung, "down": down, "writes hang": writesHang}
+
+// replica is an Elector with its own connections to the store and to other replicas.
+type replica struct {
+	store.Store
+	*Elector
+	stop     context.CancelFunc
+	fault    atomic.Int32
+	isolated atomic.Bool // from the other replicas
+}
+
+func (r *replica) pass(ctx context.Context, write bool) error {
+	for {
+		switch f := fault(r.fault.Load()); {
+		case f == down:
+			return store.ErrUnavailable
+		case f == replaced:
+			return store.ErrGone
+		case f == healthy, f == rewound, f == writesHang && !write:
+			return nil
+		case !retry.Sleep(ctx, 10*time.Millisecond):
+			return ctx.Err()
+		}
+	}
+}
+
+func (r *replica) Get(ctx context.Context, key store.Key) (store.Document, error) {
+	if err := r.pass(ctx, false); err != nil {
+		return store.Document{}, err
+	}
+	return r.Store.Get(ctx, key)
+}
+
+func (r *replica) Apply(ctx context.Context, txn store.Transaction) (store.Result, error) {
+	if err := r.pass(ctx, true); err != nil {
+		return store.Result{}, err
+	}
+	return r.Store.Apply(ctx, txn)
+}
+
+func (r *replica) Watch(ctx context.Context, after uint64) (store.Watcher, error) {
+	w, err := r.Store.Watch(ctx, after)
+	return stallingWatcher{w, r}, err
+}
+
+type stallingWatcher struct {
+	store.Watcher
+	r *replica
+}
+
+func (w stallingWatcher) Next(ctx context.Context) (store.Commit, error) {
+	c, err := w.Watcher.Next(ctx)
+	for w.r.pass(ctx, false) != nil && retry.Sleep(ctx, time.Second) {
+	}
+	if w.r.fault.CompareAndSwap(int32(rewound), int32(healthy)) {
+		err = store.ErrFuture
+	}
+	return c, err
+}
+
+// cluster runs replicas on one store, and records whether two ever led at once.
+type cluster struct {
+	t          *testing.T
+	store      store.Store
+	exclusive  bool
+	replicas   sync.Map // by address
+	leaders    atomic.Int32
+	overlapped atomic.Bool
+}
+
+// withCluster starts the named replicas, of which the first leads.
+func withCluster(t *testing.T, name string, addresses []string, test func(*cluster, []*replica)) {
+	t.Run(name, func(t *testing.T) {
+		synctest.Test(t, func(t *testing.T) {
+			c := &cluster{t: t, store: memory.Open(memory.Options{})}
+			var all []*replica
+			for _, address := range addresses {
+				all = append(all, c.add(address))
+				time.Sleep(1234 * time.Millisecond)
+			}
+			test(c, all)
+			c.set(healthy, all...)
+		})
+	})
+}
+
+func (c *cluster) add(address string) *replica {
+	ctx, stop := context.WithCancel(c.t.Context())
+	r := &replica{Store: c.store, stop: stop}
+	r.Elector = New(Config{
+		Store: r, Name: address, Address: address, ExclusiveStore: c.exclusive,
+		OnChange: func(leading bool) {
+			if !leading {
+				c.leaders.Add(-1)
+			} else if c.leaders.Add(1) > 1 {
+				c.overlapped.Store(true)
+			}
+		},
+		SendClaim: func(ctx context.Context, address string, claim Claim) (bool, error) {
+			to, _ := c.replicas.Load(address)
+			if r.isolated.Load() || to.(*replica).isolated.Load() {
+				<-ctx.Done()
+				return false, ctx.Err()
+			}
+			return to.(*replica).Answer(claim), nil
+		},
+	})
+	c.replicas.Store(address, r)
+	go r.Run(ctx)
+	synctest.Wait()
+	return r
+}
+
+func (*cluster) set(f fault, replicas ...*replica) {
+	for _, r := range replicas {
+		r.fault.Store(int32(f))
+	}
+}
+
+// after lets d pass, and checks that only want leads. It may be nil.
+func (c *cluster) after(d time.Duration, want *replica) {
+	c.t.Helper()
+	time.Sleep(d)
+	for address, r := range c.replicas.Range {
+		if leading := r.(*replica).Leading(); leading != (r == want) {
+			c.t.Errorf("after %s: %s leads: %t", d, address, leading)
+		}
+	}
+	if c.overlapped.Load() {
+		c.t.Error("two replicas led at once")
+	}
+}
+
+const electionTime = leaseDuration + 3*pollInterval
+
+func TestOutage_TermOutlastsIt(t *testing.T) {
+	for name, f := range outages {
+		for _, addresses := range [][]string{{"a"}, {"a", "b"}, {"a", "b", "c"}} {
+			withCluster(t, name, addresses, func(c *cluster, all []*replica) {
+				a := all[0]
+				term := a.Term()
+				c.set(f, all...)
+				c.after(10*time.Minute, a)
+				if err := term.Confirm(c.t.Context()); err != nil || a.StoreOutage() < 10*time.Minute {
+					c.t.Errorf("Confirm = %v and StoreOutage = %s, want nil and 10m", err, a.StoreOutage())
+				}
+				if l := all[len(all)-1].Leader(); l.LeaseAge > renewInterval {
+					c.t.Errorf("a standby doubts that the leader is alive: %+v", l)
+				}
+				c.set(healthy, all[1:]...) // the leader need not be the first to reconnect
+				time.Sleep(2 * time.Second)
+				c.set(healthy, a)
+				if c.after(time.Minute, a); a.Term() != term || a.StoreOutage() != 0 || term.Commit(c.t.Context(), nil) != nil {
+					c.t.Error("the term did not resume")
+				}
+			})
+		}
+	}
+}
+
+func TestOutage_ReplicaWithStoreTakesOver(t *testing.T) {
+	for name, f := range outages {
+		for _, isolated := range []bool{false, true} {
+			withCluster(t, name+" for the leader", []string{"a", "b"}, func(c *cluster, all []*replica) {
+				c.set(f, all[0])
+				all[0].isolated.Store(isolated)
+				c.after(electionTime, all[1])
+			})
+			withCluster(t, name+" until one standby reconnects", []string{"a", "b", "c"}, func(c *cluster, all []*replica) {
+				term := all[0].Term()
+				c.set(f, all...)
+				c.after(time.Minute, all[0])
+				c.set(healthy, all[2])
+				all[2].isolated.Store(isolated)
+				if c.after(electionTime+renewInterval, all[2]); term.Confirm(c.t.Context()) == nil {
+					c.t.Error("the former leader confirmed its leadership")
+				}
+			})
+		}
+	}
+}
+
+func TestOutage_EndsTerm(t *testing.T) {
+	for name, event := range map[string]func(c *cluster, a, b *replica){
+		"standby is unreachable": func(_ *cluster, _, b *replica) { b.isolated.Store(true) },
+		"store is replaced":      func(c *cluster, a, b *replica) { c.set(replaced, a, b) },
+		"host has a later epoch": func(c *cluster, a, _ *replica) {
+			if err := a.Term().RaiseEpoch(c.t.Context(), 2); !errors.Is(err, ErrDeposed) {
+				c.t.Errorf("RaiseEpoch = %v, want ErrDeposed", err)
+			}
+		},
+	} {
+		withCluster(t, name, []string{"a", "b"}, func(c *cluster, all []*replica) {
+			c.set(down, all...)
+			c.after(time.Minute, all[0])
+			event(c, all[0], all[1])
+			c.after(leaseDuration+time.Millisecond, nil)
+		})
+	}
+}
+
+func TestOutage_LostCommitsStartNewEpoch(t *testing.T) {
+	withCluster(t, "down", []string{"a"}, func(c *cluster, all []*replica) {
+		c.set(down, all[0])
+		c.after(time.Minute, all[0])
+		c.set(rewound, all[0])
+		if c.after(time.Minute, all[0]); all[0].Epoch().Number != 2 {
+			c.t.Errorf("epoch = %s, want number 2", all[0].Epoch())
+		}
+	})
+}
+
+func TestOutage_StoppedStandbyIsNotAsked(t *testing.T) {
+	withCluster(t, "hung", []string{"a", "b"}, func(c *cluster, all []*replica) {
+		all[1].stop()
+		all[1].isolated.Store(true)
+		time.Sleep((standbyRenewals + 2) * renewInterval)
+		c.set(hung, all[0])
+		c.after(time.Minute, all[0])
+	})
+}
+
+func TestOutage_UnknownSuccessorDeposesLeader(t *testing.T) {
+	withCluster(t, "hung", []string{"a"}, func(c *cluster, all []*replica) {
+		c.set(hung, all[0])
+		all[0].isolated.Store(true)
+		b := c.add("b")
+		time.Sleep(time.Minute)
+		all[0].isolated.Store(false)
+		c.overlapped.Store(false) // nothing could tell a, so only its epoch fenced it
+		c.after(2*time.Minute, b)
+	})
+}
+
+func TestOutage_OfExclusiveStoreIsReported(t *testing.T) {
+	withCluster(t, "hung", nil, func(c *cluster, _ []*replica) {
+		c.exclusive = true
+		a := c.add("a")
+		c.set(hung, a)
+		go func() { _ = a.Term().Commit(c.t.Context(), nil) }()
+		if c.after(time.Minute, a); a.StoreOutage() != time.Minute {
+			c.t.Errorf("StoreOutage = %s, want 1m", a.StoreOutage())
+		}
+		c.set(healthy, a)
+		if c.after(time.Second, a); a.StoreOutage() != 0 {
+			c.t.Errorf("StoreOutage = %s after the commit", a.StoreOutage())
+		}
+	})
+}
+
+func TestRehearse_TimesAnElectionWithoutHoldingOne(t *testing.T) {
+	withCluster(t, "shared store", []string{"a", "b"}, func(c *cluster, all []*replica) {
+		a := all[0]
+		term := a.Term()
+		for range 2 {
+			if took, err := a.Rehearse(c.t.Context()); err != nil || took != leaseDuration {
+				c.t.Errorf("Rehearse = %s, %v; want %s", took, err, leaseDuration)
+			}
+		}
+		c.set(writesHang, all...)
+		time.AfterFunc(time.Minute, func() { c.set(healthy, all...) })
+		if took, err := a.Rehearse(c.t.Context()); err != nil || took < time.Minute {
+			c.t.Errorf("with a slow store, Rehearse = %s, %v; want at least 1m", took, err)
+		}
+		if c.after(time.Minute, a); a.Term() != term {
+			c.t.Error("the term has ended")
+		}
+	})
+}
