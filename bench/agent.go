@@ -8,6 +8,7 @@ import (
 	"net/http"
 	"net/url"
 	"os"
+	"path/filepath"
 	"strconv"
 	"strings"
 	"time"
@@ -21,6 +22,7 @@ import (
 const (
 	maxAgentMiB         = 96
 	maxAgentIdlePercent = 0.5 // of one core
+	maxAgentBusyPercent = 5.0
 
 	agentServices, agentEndpoints = 450, 60_000
 	largeServices, largeEndpoints = 9, 3000 // the largest services, and the size of each
@@ -32,21 +34,23 @@ type agentBench struct {
 	*bench
 	leader                  *leader
 	agent, envoy            *process
-	xds, dns, listen, admin string   // listen addresses
+	xds, dns, listen, admin string // listen addresses
+	ops                     string
 	owners                  []string // the service of each endpoint
 	settle, window, churn   time.Duration
+	updates                 int // endpoint lists that Envoy received during the changes
 	results                 table
 }
 
 func benchAgent(ctx context.Context, b *bench) (*section, error) {
-	free, err := freeAddresses(4)
+	free, err := freeAddresses(5)
 	if err != nil {
 		return nil, err
 	}
 	a := &agentBench{
-		bench: b, xds: free[0], dns: free[1], listen: free[2], admin: free[3],
+		bench: b, xds: free[0], dns: free[1], listen: free[2], admin: free[3], ops: free[4],
 		settle: 3 * time.Second, window: 25 * time.Second, churn: 30 * time.Second,
-		results: table{head: []string{"phase", "resident", "private", "peak resident", fmt.Sprintf("≤ %d MiB", maxAgentMiB), "CPU", fmt.Sprintf("< %.1f%%", maxAgentIdlePercent)}},
+		results: table{head: []string{"phase", "resident", "private", "peak resident", fmt.Sprintf("≤ %d MiB", maxAgentMiB), "CPU", "target", "met"}},
 	}
 	if b.quick {
 		a.window, a.churn = 5*time.Second, 10*time.Second
@@ -63,11 +67,12 @@ func benchAgent(ctx context.Context, b *bench) (*section, error) {
 		"`fairlead agent --xds --dns` holds %d services with %d endpoints in three zones; %d services have %d each. "+
 			"One authenticated Envoy subscribes to all of them and sends load reports, but gets no requests. "+
 			"The views come from the real view stream server, in the benchmark's process, over mutual TLS. "+
-			"Changes are published one by one for %s. For the restart, that server is stopped and Envoy is restarted too. "+
+			"Changes are published one by one for %s, in which Envoy accepted %d endpoint lists. It skips versions while it is busy, "+
+			"which saves the agent work. For the restart, that server is stopped and Envoy is restarted too. "+
 			"Resident is VmRSS, which includes pages of the executable, and private is RssAnon. "+
 			"The peak is VmHWM since the previous row or the start of the process, and the target applies to it. "+
 			"CPU is the share of one core, over %s when idle.",
-		agentServices, agentEndpoints, largeServices, largeEndpoints, a.churn, a.window)}}, nil
+		agentServices, agentEndpoints, largeServices, largeEndpoints, a.churn, a.updates, a.window)}}, nil
 }
 
 func (a *agentBench) run(ctx context.Context) error {
@@ -78,7 +83,7 @@ func (a *agentBench) run(ctx context.Context) error {
 	if err := a.measureIdle(ctx, "idle after the initial load"); err != nil {
 		return err
 	}
-	if err := a.measure(ctx, fmt.Sprintf("%d changes a minute", changesPerMinute), false, a.changeEndpoints); err != nil {
+	if err := a.measure(ctx, fmt.Sprintf("%d changes a minute", changesPerMinute), maxAgentBusyPercent, a.changeEndpoints); err != nil {
 		return err
 	}
 	if err := a.measureIdle(ctx, "idle after the changes"); err != nil {
@@ -109,7 +114,7 @@ func (a *agentBench) publishServices() {
 
 // start starts the agent and Envoy.
 func (a *agentBench) start(ctx context.Context) (err error) {
-	a.agent, err = a.leader.startRole(ctx, identity.Agent, "--control", a.leader.address, "--zone", zones[0], "--xds", a.xds, "--dns", a.dns)
+	a.agent, err = a.leader.startRole(ctx, identity.Agent, "--control", a.leader.address, "--zone", zones[0], "--xds", a.xds, "--dns", a.dns, "--ops", a.ops, "--pprof")
 	if err != nil {
 		return err
 	}
@@ -135,7 +140,12 @@ func (a *agentBench) stop() {
 
 // changeEndpoints withdraws random endpoints, and replaces each with a new instance in the next change.
 func (a *agentBench) changeEndpoints(ctx context.Context) error {
-	start := time.Now()
+	if a.profileDir != "" {
+		go func() { _ = saveCPUProfile(a.ops, filepath.Join(a.profileDir, "agent.pprof")) }() // a missing file shows the failure
+	}
+	const updates = `^cluster\.service-.*\.update_success$`
+	before, start := a.sumEnvoyStats(updates), time.Now()
+	defer func() { a.updates = a.sumEnvoyStats(updates) - before }()
 	for n := 0; time.Since(start) < a.churn; n += 2 {
 		service := a.owners[rand.IntN(len(a.owners))]
 		i := rand.IntN(len(a.leader.views[service].Endpoints))
@@ -164,7 +174,7 @@ func (a *agentBench) measureIdle(ctx context.Context, phase string) error {
 	}
 	const reports = `^load_reporter\.responses$` // Envoy's name for the reports that it has sent
 	before := a.sumEnvoyStats(reports)
-	err = a.measure(ctx, phase, true, func(ctx context.Context) error { return sleep(ctx, a.window) })
+	err = a.measure(ctx, phase, maxAgentIdlePercent, func(ctx context.Context) error { return sleep(ctx, a.window) })
 	if err == nil && a.sumEnvoyStats(reports) == before {
 		err = fmt.Errorf("%s: Envoy sent no load reports", phase)
 	}
@@ -187,7 +197,7 @@ func (a *agentBench) sumEnvoyStats(filter string) (sum int) {
 }
 
 // measure adds a row with the agent's CPU use while f runs, and its memory use afterwards.
-func (a *agentBench) measure(ctx context.Context, phase string, idle bool, f func(context.Context) error) error {
+func (a *agentBench) measure(ctx context.Context, phase string, maxPercent float64, f func(context.Context) error) error {
 	pid, start := a.agent.pid(), time.Now()
 	before, err := processCPU(pid)
 	if err != nil {
@@ -208,10 +218,7 @@ func (a *agentBench) measure(ctx context.Context, phase string, idle bool, f fun
 		}
 		row = append(row, fmt.Sprintf("%.1f MiB", float64(kib)/1024))
 	}
-	cpuMet := ""
-	if idle {
-		cpuMet = formatMet(percent < maxAgentIdlePercent)
-	}
-	a.results.addRow(append(row, formatMet(kib <= maxAgentMiB<<10), fmt.Sprintf("%.2f%%", percent), cpuMet)...)
+	a.results.addRow(append(row, formatMet(kib <= maxAgentMiB<<10), fmt.Sprintf("%.2f%%", percent),
+		fmt.Sprintf("≤ %.1f%%", maxPercent), formatMet(percent <= maxPercent))...)
 	return os.WriteFile(fmt.Sprintf("/proc/%d/clear_refs", pid), []byte("5"), 0) // resets VmHWM
 }

@@ -9,6 +9,7 @@ import (
 	"strconv"
 	"strings"
 	"sync"
+	"weak"
 
 	corev3 "github.com/envoyproxy/go-control-plane/envoy/config/core/v3"
 	endpointv3 "github.com/envoyproxy/go-control-plane/envoy/config/endpoint/v3"
@@ -56,23 +57,46 @@ func loadAssignment(v *view.Service, p part, clientZone string, a *adjustment) *
 
 // assignmentBuilder builds an endpoint list whose LbEndpoints fields are already encoded; see appendEndpoint.
 type assignmentBuilder struct {
+	*scratch
 	view       *view.Service
 	part       part
 	check      func(netip.AddrPort) *endpointv3.Endpoint_HealthCheckConfig // set for TCP listeners
 	out        *endpointv3.ClusterLoadAssignment
-	priority   uint32 // the next one; gRPC rejects gaps
-	localities map[localityKey]*endpointv3.LocalityLbEndpoints
-	listed     map[netip.AddrPort]bool
+	priority   uint32                   // the next one; gRPC rejects gaps
+	localities map[localityKey]int      // indexes in out.Endpoints and encoded
 	omitted    int                      // endpoints that the cluster cannot call
 	needsMTLS  bool                     // it omits others, because the client cannot use mutual TLS
 	states     map[endpointState][]byte // encoded
-	groups     map[[2]string]groupState // by revision and zone
+	recent     []precedent              // of the current priority
+}
+
+// scratch holds the buffers of a builder, which are several times as large as its result.
+type scratch struct {
+	listed       map[netip.AddrPort]struct{}
+	destinations []destination
+	encoded      [][]byte // the LbEndpoints of each locality
+}
+
+var scratches = sync.Pool{New: func() any { return &scratch{listed: map[netip.AddrPort]struct{}{}} }}
+
+// precedent is how an endpoint was listed. Most others differ from one of a few only in ID and address.
+type precedent struct {
+	*view.Endpoint
+	weight   uint32
+	locality int
+	state    []byte
+}
+
+const maxPrecedents = 16
+
+func (p *precedent) matches(e *view.Endpoint, weight uint32) bool {
+	return p.weight == weight && p.Weight == e.Weight && p.Zone == e.Zone && p.Revision == e.Revision &&
+		p.Region == e.Region && p.Verdict == e.Verdict && p.HealthUnknown == e.HealthUnknown && p.MTLS == e.MTLS
 }
 
 func newAssignmentBuilder(v *view.Service, p part) *assignmentBuilder {
 	return &assignmentBuilder{
-		view: v, part: p, localities: map[localityKey]*endpointv3.LocalityLbEndpoints{},
-		listed: make(map[netip.AddrPort]bool, v.InRotation()), states: map[endpointState][]byte{}, groups: map[[2]string]groupState{},
+		scratch: scratches.Get().(*scratch), view: v, part: p, localities: map[localityKey]int{}, states: map[endpointState][]byte{},
 		out: &endpointv3.ClusterLoadAssignment{
 			ClusterName: p.listName(),
 			Policy:      &endpointv3.ClusterLoadAssignment_Policy{OverprovisioningFactor: wrapperspb.UInt32(overprovisioning)},
@@ -80,8 +104,14 @@ func newAssignmentBuilder(v *view.Service, p part) *assignmentBuilder {
 	}
 }
 
+// resource returns the list. The builder must not be used afterwards.
 func (b *assignmentBuilder) resource() *resource {
+	for i, l := range b.out.GetEndpoints() {
+		l.ProtoReflect().SetUnknown(b.encoded[i])
+	}
 	r := newResource(b.out, b.part.service)
+	clear(b.listed)
+	scratches.Put(b.scratch)
 	if b.omitted > 0 {
 		r.warning = fmt.Sprintf("xDS omits endpoints that are revoked or have no IP address, and except for Envoy's HTTP routes, "+
 			"those with TLS or a path (%d omitted)", b.omitted)
@@ -164,39 +194,54 @@ func (k localityKey) locality() *corev3.Locality {
 
 // addTargets lists the targets that the cluster can call. The standby ones get a lower priority.
 func (b *assignmentBuilder) addTargets(targets []balance.Target) {
-	destinations := make([]destination, len(targets))
+	b.destinations = slices.Grow(b.destinations[:0], len(targets))[:len(targets)]
 	for i, t := range targets {
-		if d := destinationOf(t.Endpoint); b.part.accepts(b.view, d) {
-			destinations[i] = d
-		} else if d.peer != "" && d.socket.IsValid() && !b.part.mtls {
+		d := &b.destinations[i]
+		if *d = destinationOf(t.Endpoint); b.part.accepts(b.view, *d) {
+			continue
+		}
+		if d.peer != "" && d.socket.IsValid() && !b.part.mtls {
 			b.needsMTLS = true
 		} else {
 			b.omitted++
 		}
+		*d = destination{}
 	}
 	for _, standby := range []bool{false, true} {
-		var group []int
-		largest := 0.0
+		included := func(i int) bool { return targets[i].Standby == standby && b.destinations[i].socket.IsValid() }
+		n, largest := 0, 0.0
 		for i, t := range targets {
-			if t.Standby == standby && destinations[i].socket.IsValid() {
-				group, largest = append(group, i), max(largest, t.Share)
+			if included(i) {
+				n, largest = n+1, max(largest, t.Share)
 			}
 		}
-		if len(group) == 0 {
+		if n == 0 {
 			continue
 		}
-		scale := float64(min(maxWeight, maxTotalWeight/len(group))) / largest
-		for _, i := range group {
-			b.add(targets[i].Endpoint, destinations[i], uint32(max(1, math.Round(targets[i].Share*scale))))
+		scale := float64(min(maxWeight, maxTotalWeight/n)) / largest
+		for i, t := range targets {
+			if included(i) && b.claim(b.destinations[i].socket) {
+				b.add(t.Endpoint, &b.destinations[i], uint32(max(1, math.Round(t.Share*scale))))
+			}
 		}
-		b.priority++
+		b.priority, b.recent = b.priority+1, nil
 	}
 }
 
-// add lists an endpoint, unless its address is already listed.
-func (b *assignmentBuilder) add(e *view.Endpoint, d destination, weight uint32) {
-	if b.listed[d.socket] {
-		return
+// claim reports whether an address is not listed yet. The caller must then list it.
+func (b *assignmentBuilder) claim(address netip.AddrPort) bool {
+	n := len(b.listed)
+	b.listed[address] = struct{}{}
+	return len(b.listed) > n
+}
+
+func (b *assignmentBuilder) add(e *view.Endpoint, d *destination, weight uint32) {
+	ordinary := d.origin == "" && !e.IsActivator()
+	for i := 0; ordinary && i < len(b.recent); i++ {
+		if p := &b.recent[i]; p.matches(e, weight) {
+			b.append(p, d)
+			return
+		}
 	}
 	key := localityKey{e.Region, e.Zone, e.Revision, d.origin + d.peer, e.Weight, b.priority}
 	if e.IsActivator() { // the gateway reports these requests, so they count towards no revision here
@@ -208,34 +253,40 @@ func (b *assignmentBuilder) add(e *view.Endpoint, d destination, weight uint32) 
 	if b.check != nil {
 		key, d.host = localityKey{}, ""
 	}
-	group, known := b.groups[[2]string{e.Revision, e.Zone}]
-	if !known {
-		group = groupStateOf(b.view, e.Revision, e.Zone)
-		b.groups[[2]string{e.Revision, e.Zone}] = group
-	}
-	b.append(key, d, endpointState{
-		groupState: group, weight: weight, verdict: e.Verdict, healthUnknown: e.HealthUnknown,
+	p := b.place(key, endpointState{
+		groupState: groupStateOf(b.view, e.Revision, e.Zone), weight: weight, verdict: e.Verdict, healthUnknown: e.HealthUnknown,
 		serverName: cmp.Or(d.peer, d.serverName),
 	})
+	if b.append(&p, d); ordinary {
+		p.Endpoint = e
+		b.recent = append(b.recent[max(0, len(b.recent)+1-maxPrecedents):], p)
+	}
 }
 
-func (b *assignmentBuilder) append(key localityKey, d destination, state endpointState) {
-	b.listed[d.socket] = true
-	l := b.localities[key]
-	if l == nil {
-		l = &endpointv3.LocalityLbEndpoints{Locality: key.locality(), Priority: key.priority, LoadBalancingWeight: wrapperspb.UInt32(0)}
-		b.localities[key], b.out.Endpoints = l, append(b.out.Endpoints, l)
+// place finds or creates a locality and an encoded state.
+func (b *assignmentBuilder) place(key localityKey, state endpointState) precedent {
+	i, found := b.localities[key]
+	if !found {
+		i = len(b.out.Endpoints)
+		l := &endpointv3.LocalityLbEndpoints{Locality: key.locality(), Priority: key.priority, LoadBalancingWeight: wrapperspb.UInt32(0)}
+		if b.localities[key], b.out.Endpoints = i, append(b.out.Endpoints, l); i == len(b.encoded) {
+			b.encoded = append(b.encoded, nil)
+		}
+		b.encoded[i] = b.encoded[i][:0]
 	}
 	if b.states[state] == nil {
 		b.states[state] = state.encode()
 	}
+	return precedent{weight: state.weight, locality: i, state: b.states[state]}
+}
+
+func (b *assignmentBuilder) append(p *precedent, d *destination) {
 	var check []byte
 	if b.check != nil {
 		check = pack(b.check(d.socket)).GetValue()
 	}
-	l.LoadBalancingWeight.Value += state.weight
-	m := l.ProtoReflect()
-	m.SetUnknown(appendEndpoint(m.GetUnknown(), d.socket, d.host, check, b.states[state]))
+	b.out.Endpoints[p.locality].LoadBalancingWeight.Value += p.weight
+	b.encoded[p.locality] = appendEndpoint(b.encoded[p.locality], d.socket, d.host, check, p.state)
 }
 
 // appendEndpoint appends an element of LocalityLbEndpoints.lb_endpoints in the wire format. Every change
@@ -257,7 +308,8 @@ func appendEndpoint(out []byte, address netip.AddrPort, hostname string, check, 
 		m = field(m, 3, []byte(hostname)) // Endpoint.hostname
 	}
 	m = field(y[:0], 1, m) // LbEndpoint.endpoint
-	return field(out, 2, append(m, state...))
+	out = protowire.AppendVarint(protowire.AppendTag(out, 2, protowire.BytesType), uint64(len(m)+len(state)))
+	return append(append(out, m...), state...)
 }
 
 // revisionOf returns the revision whose endpoints are in a locality.
@@ -272,16 +324,17 @@ func addressProto(a netip.AddrPort) *corev3.Address {
 }
 
 // serviceEndpoints holds what has been computed from a service's latest views, so that it is computed once
-// for all streams. Streams do not all learn of a view at the same moment, so it keeps two.
+// for all streams. Streams do not all learn of a view at the same moment, so the previous
+// results stay until the next garbage collection.
 type serviceEndpoints struct {
-	mu     sync.Mutex
-	recent [2]*computed
+	mu       sync.Mutex
+	latest   *computed
+	previous weak.Pointer[computed]
 }
 
 // computed holds the results for one view.
 type computed struct {
 	view      *view.Service
-	zones     map[string]bool
 	ports     map[string]*view.Service
 	layouts   map[target]layout
 	lists     map[listKey]*resource
@@ -308,11 +361,13 @@ func (s *serviceEndpoints) with(v *view.Service, t target, f func(c *computed, p
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	i := slices.IndexFunc(s.recent[:], func(c *computed) bool { return c != nil && c.view == v })
-	if i < 0 {
-		i, s.recent = 0, [2]*computed{newComputed(), s.recent[0]}
+	c := s.latest
+	if c == nil || c.view != v {
+		if c = s.previous.Value(); c == nil || c.view != v {
+			c = newComputed()
+			s.latest, s.previous = c, weak.Make(s.latest)
+		}
 	}
-	c := s.recent[i]
 	if c.ports[t.port] == nil {
 		c.ports[t.port] = portView(v, t.port)
 	}
@@ -339,14 +394,8 @@ func (s *serviceEndpoints) get(v *view.Service, p part, clientZone string, a *ad
 		if portView = port; a != nil || port == nil {
 			return
 		}
-		if c.zones == nil {
-			c.zones = map[string]bool{}
-			for i := range v.Endpoints {
-				c.zones[v.Endpoints[i].Zone] = true
-			}
-		}
 		key := listKey{p, clientZone}
-		if !c.zones[clientZone] || p.tag != "" {
+		if p.tag != "" || clientZone != "" && !slices.ContainsFunc(v.Endpoints, func(e view.Endpoint) bool { return e.Zone == clientZone }) {
 			key.clientZone = ""
 		}
 		if c.lists[key] == nil {

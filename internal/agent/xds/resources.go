@@ -1,8 +1,6 @@
 package xds
 
 import (
-	"crypto/sha256"
-	"encoding/hex"
 	"fmt"
 	"net/http"
 	"net/netip"
@@ -11,6 +9,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/cespare/xxhash/v2"
 	clusterv3 "github.com/envoyproxy/go-control-plane/envoy/config/cluster/v3"
 	corev3 "github.com/envoyproxy/go-control-plane/envoy/config/core/v3"
 	listenerv3 "github.com/envoyproxy/go-control-plane/envoy/config/listener/v3"
@@ -43,8 +42,7 @@ type resource struct {
 
 func newResource(m proto.Message, services ...string) *resource {
 	body := pack(m)
-	sum := sha256.Sum256(body.GetValue())
-	return &resource{version: hex.EncodeToString(sum[:8]), body: body, services: services}
+	return &resource{version: fmt.Sprintf("%016x", xxhash.Sum64(body.GetValue())), body: body, services: services}
 }
 
 func pack(m proto.Message) *anypb.Any {

@@ -96,6 +96,53 @@ func TestUpdates_SlowClientSkipsVersions(t *testing.T) {
 	})
 }
 
+func TestUpdates_OnlySmallAdditionsWait(t *testing.T) {
+	numbered := func(from, to int) (list []view.Endpoint) {
+		for n := from; n < to; n++ {
+			e := endpoint(1000 + n)
+			e.Address = fmt.Sprint("127.0.0.1:", 1000+n)
+			list = append(list, e)
+		}
+		return list
+	}
+	changed := func(i int, change func(*view.Endpoint)) []view.Endpoint {
+		list := numbered(0, 301)
+		change(&list[i])
+		return list
+	}
+	for name, tt := range map[string]struct {
+		next  []view.Endpoint
+		waits bool
+	}{
+		"one addition":   {numbered(0, 301), true},
+		"many additions": {numbered(0, 330), false},
+		"a removal":      {numbered(1, 301), false},
+		"a lower weight": {changed(0, func(e *view.Endpoint) { e.Weight-- }), false},
+		"a new address":  {changed(0, func(e *view.Endpoint) { e.Address, e.Weight = "127.0.0.2:80", e.Weight+1 }), false},
+		"a new revision": {changed(300, func(e *view.Endpoint) { e.Revision = "r2" }), false},
+	} {
+		t.Run(name, func(t *testing.T) {
+			eachVariant(t, func(t *testing.T, c *cluster, delta bool) {
+				x := startEnvoy(c, delta, t.TempDir())
+				c.publish("a", plain, numbered(0, 300)...)
+				x.acceptAll()
+				c.publish("a", plain, tt.next...)
+				if s, _ := c.subscriber("agent/m1/web"); s.State() != routing.SyncBehind {
+					t.Errorf("got subscriber %+v, want one that is behind", s)
+				}
+				if tt.waits {
+					x.expect()
+					time.Sleep(3 * time.Second)
+				}
+				x.expect("EDS a")
+				if s, _ := c.subscriber("agent/m1/web"); len(x.healthy("a")) != len(tt.next) || s.State() != routing.SyncCurrent {
+					t.Errorf("got %d endpoints and subscriber %+v, want %d and a current one", len(x.healthy("a")), s, len(tt.next))
+				}
+			})
+		})
+	}
+}
+
 func TestUpdates_ShrinkCapApplies(t *testing.T) {
 	for _, server := range []string{"agent", "relay"} {
 		synctest.Test(t, func(t *testing.T) {
@@ -186,6 +233,28 @@ func TestSubscriber_PlannedStopWaitsForAck(t *testing.T) {
 			})
 		})
 	}
+}
+
+func TestSubscriber_AckOfAnEarlierListDoesNotReleaseAStop(t *testing.T) {
+	eachVariant(t, func(t *testing.T, c *cluster, delta bool) {
+		x := startEnvoy(c, delta, t.TempDir())
+		var all []view.Endpoint // enough that the routes do not depend on their number
+		for n := range 9 {
+			all = append(all, endpoint(n+1))
+		}
+		c.publish("a", plain, all[:8]...)
+		x.acceptAll()
+		c.publish("a", plain, all...)
+		earlier := x.next()
+		c.publish("a", plain, all[1:]...)
+		x.accept(earlier)
+		if settle(); !c.stopWaits("i1") {
+			t.Fatal("the stop does not wait, although the client still has the instance")
+		}
+		if x.expect("EDS a"); c.stopWaits("i1") {
+			t.Error("the stop still waits after the acknowledgement")
+		}
+	})
 }
 
 func TestSubscriber_ExitedLocalClientDoesNotDelayStops(t *testing.T) {

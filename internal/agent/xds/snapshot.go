@@ -42,6 +42,7 @@ type service struct {
 	subscribed bool // false while a limit prevents the subscription
 	endpoints  *serviceEndpoints
 	layouts    map[target]layout // those on which the current routes and clusters depend
+	lists      []string          // the names of the endpoint lists that the client subscribes to
 	adjustment *adjustment
 	applied    view.Version // the last view whose endpoints the client acknowledged
 }

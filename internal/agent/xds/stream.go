@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"maps"
 	"math/rand/v2"
 	"path"
 	"slices"
@@ -16,6 +17,7 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/agent/downstream"
 	"github.com/fairlead-platform/fairlead/internal/base/credential"
+	"github.com/fairlead-platform/fairlead/internal/schema/viewdiff"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -33,6 +35,9 @@ const (
 	// maxEndpointsDelay limits how long a resumed stream's endpoints wait for its routes, which Envoy may not
 	// accept before it has the endpoints.
 	maxEndpointsDelay = time.Second
+	// maxAdditionDelay is how long a small addition to a large service waits for another change. Every update
+	// carries the whole endpoint list, and makes Envoy rebuild its load balancer.
+	maxAdditionDelay = 3 * time.Second
 )
 
 // stream is the state of one aggregated discovery (ADS) stream. It is used by one goroutine.
@@ -45,27 +50,35 @@ type stream struct {
 	secrets map[string]*resource // nil while the client has no credential
 
 	routesChanged bool // the desired listeners, routes and clusters are out of date
-	lastNonce     nonce
-	adjusted      <-chan struct{}  // closed when an adjustment has changed
-	readjust      <-chan time.Time // set while an adjustment can change by itself
-	drained       <-chan time.Time // set while some TCP connections are draining
-	resumed       <-chan time.Time // set while the endpoints may wait for the first routes
-	renewed       <-chan struct{}  // closed when the secrets may have changed
-	loggedNACK    bool
-	stalled       *time.Timer // runs while the client has to answer a response
-	awaiting      bool        // stalled is running
+	limited       bool // a limit has prevented some subscription
+	hasRejections bool // some resource may be in a rejected state
+	// unreported has the services whose progress or problems may differ from what the hub knows.
+	unreported map[string]*service
+	unencoded  map[string]*service  // their desired endpoint lists are out of date
+	postponed  map[string]time.Time // when each service's latest view must be applied
+	due        <-chan time.Time     // set while postponed is not empty
+	lastNonce  nonce
+	adjusted   <-chan struct{}  // closed when an adjustment has changed
+	readjust   <-chan time.Time // set while an adjustment can change by itself
+	drained    <-chan time.Time // set while some TCP connections are draining
+	resumed    <-chan time.Time // set while the endpoints may wait for the first routes
+	renewed    <-chan struct{}  // closed when the secrets may have changed
+	loggedNACK bool
+	stalled    *time.Timer // runs while the client has to answer a response
+	awaiting   bool        // stalled is running
 }
 
 func newStream(s *Server, n *node, delta bool, send func(*response) error, onStall func()) *stream {
 	st := &stream{
 		snapshot: snapshot{node: n, services: map[string]*service{}, drains: map[target]*drain{}},
 		server:   s, client: s.cfg.Hub.Connect(n.identity, n.session, n.library), send: send,
+		unreported: map[string]*service{}, unencoded: map[string]*service{}, postponed: map[string]time.Time{},
 		stalled:   time.AfterFunc(answerTimeout, onStall),
 		lastNonce: nonce(rand.Uint64N(1 << 50)), // a client may repeat a nonce from its previous stream
 	}
 	st.stalled.Stop()
 	for kind := range numTypes {
-		st.watches[kind] = &watch{kind: kind, delta: delta, sent: map[string]*delivery{}}
+		st.watches[kind] = &watch{kind: kind, delta: delta, sent: map[string]*delivery{}, outdated: map[string]*resource{}}
 	}
 	return st
 }
@@ -98,6 +111,8 @@ func (s *stream) run(ctx context.Context, requests <-chan *request) error {
 			rebind = nil
 			s.watches[lds].resendRejected()
 		case <-s.client.Changed():
+		case <-s.due:
+			s.due = nil
 		case <-s.adjusted:
 			s.adjusted = nil
 		case <-s.readjust:
@@ -116,7 +131,7 @@ func (s *stream) run(ctx context.Context, requests <-chan *request) error {
 		case <-ctx.Done():
 			return context.Cause(ctx)
 		}
-		if complete := s.refresh(); !complete && retry == nil {
+		if s.refresh(); s.limited && retry == nil {
 			retry = time.After(retryInterval)
 		}
 		if err := s.push(); err != nil {
@@ -139,7 +154,7 @@ func (s *stream) handle(r *request) error {
 		if !s.loggedNACK { // a client can reject any number of updates
 			s.server.cfg.Log.Warn("an xDS client rejected an update", "client", s.node.identity.String(), "type", r.kind, "error", r.nack)
 		}
-		s.loggedNACK, s.routesChanged = true, s.routesChanged || r.kind == cds
+		s.loggedNACK, s.hasRejections, s.routesChanged = true, true, s.routesChanged || r.kind == cds
 	}
 	s.report() // before newer views replace the ones that were just acknowledged
 	versions := r.versions
@@ -216,6 +231,9 @@ func (s *stream) trackServices() {
 			s.client.Unsubscribe(name)
 			s.server.endpoints.Release(name)
 			delete(s.services, name)
+			delete(s.unreported, name)
+			delete(s.unencoded, name)
+			delete(s.postponed, name)
 		}
 	}
 	for name := range needed {
@@ -236,26 +254,45 @@ func (s *stream) missesEndpoints() bool {
 	return false
 }
 
-// refreshViews updates the views, and returns the services whose view or state changed. complete is false if
-// a limit prevented some subscription.
-func (s *stream) refreshViews() (changed []string, complete bool) {
-	changed, complete = s.client.TakeChanged(), true
+// subscribe subscribes to the services that are new or were refused by a limit, and returns their names.
+func (s *stream) subscribe() (added []string) {
+	s.limited = false
 	for name, svc := range s.services {
 		if svc.subscribed {
 			continue
 		}
 		if svc.subscribed = s.client.Subscribe(name) == nil; svc.subscribed {
-			changed = append(changed, name)
+			added = append(added, name)
 		} else {
-			complete = false
+			s.limited = true
 		}
 	}
-	for _, name := range changed {
+	return added
+}
+
+// refreshViews updates the views, and returns the services whose view or state changed.
+func (s *stream) refreshViews() (changed []string) {
+	names, now := s.client.TakeChanged(), time.Now()
+	if s.routesChanged || s.limited {
+		names = append(names, s.subscribe()...)
+	}
+	for name, due := range s.postponed {
+		if !due.After(now) {
+			names = append(names, name)
+		}
+	}
+	for _, name := range names {
 		svc := s.services[name]
 		v, state := s.client.Lookup(name)
 		if name == view.DirectoryName && state == downstream.NotFound {
 			state = downstream.Unavailable // a new leader has not published it yet
 		}
+		if due := cmp.Or(s.postponed[name], now.Add(maxAdditionDelay)); due.After(now) && isSmallAddition(svc.view, v) {
+			s.postponed[name] = due
+			continue
+		}
+		delete(s.postponed, name)
+		changed = append(changed, name)
 		s.routesChanged = svc.setView(v) || state != svc.state || s.routesChanged
 		svc.state = state
 		for t, d := range s.drains {
@@ -264,21 +301,66 @@ func (s *stream) refreshViews() (changed []string, complete bool) {
 			}
 		}
 	}
-	return changed, complete
+	if s.due == nil && len(s.postponed) > 0 {
+		s.due = time.After(slices.MinFunc(slices.Collect(maps.Values(s.postponed)), time.Time.Compare).Sub(now))
+	}
+	return changed
 }
 
-// refresh updates the views and the desired resources. It returns false if a limit prevented some
-// subscription.
-func (s *stream) refresh() (complete bool) {
-	changed, complete := s.refreshViews()
+// An addition is small if its revision already has minEstablished endpoints in rotation, and
+// establishedPerAddition for each one that is added.
+const minEstablished, establishedPerAddition = 200, 20
+
+// isSmallAddition reports whether v only gives a large revision a little more capacity than old does, and drops
+// endpoints that get no requests. Either view may be nil.
+func isSmallAddition(old, v *view.Service) bool {
+	sameGuard := func(a, b view.ZoneStatus) bool {
+		return a.Group == b.Group && a.Zone == b.Zone && a.DegradedConfidence == b.DegradedConfidence
+	}
+	if old == nil || v == nil || len(old.Endpoints) < minEstablished || old.Epoch != v.Epoch || old.Standby != nil ||
+		v.Standby != nil || !viewdiff.EqualAttributes(&old.Attributes, &v.Attributes) || !slices.EqualFunc(old.Zones, v.Zones, sameGuard) {
+		return false
+	}
+	revision, added := "", 0
+	for before, after := range viewdiff.ChangedEndpoints(old.Endpoints, v.Endpoints) {
+		if before != nil && (before.InRotation() || before.IsLastResort()) && !onlyGainsWeight(*before, after) {
+			return false
+		}
+		if after != nil && after.InRotation() {
+			if added > 0 && after.Revision != revision {
+				return false
+			}
+			revision, added = after.Revision, added+1
+		}
+	}
+	missing := max(minEstablished, added*establishedPerAddition)
+	for i := 0; i < len(old.Endpoints) && missing > 0; i++ {
+		if e := &old.Endpoints[i]; e.Weight > 0 && e.Revision == revision {
+			missing--
+		}
+	}
+	return added > 0 && missing == 0
+}
+
+func onlyGainsWeight(before view.Endpoint, after *view.Endpoint) bool {
+	if after == nil || after.Weight <= before.Weight {
+		return false
+	}
+	before.Weight = after.Weight
+	return before == *after
+}
+
+// refresh updates the views and the desired resources.
+func (s *stream) refresh() {
+	changed := s.refreshViews()
 	if s.routesChanged && s.services[view.DirectoryName] == nil && s.missesEndpoints() {
 		s.trackServices()
-		changed, complete = s.refreshViews()
+		changed = s.refreshViews()
 	}
 	for slices.Contains(changed, view.DirectoryName) && s.services[view.DirectoryName].view != nil {
 		s.directory = s.services[view.DirectoryName].view.Directory
 		s.trackServices() // rebuilds all resources
-		changed, complete = s.refreshViews()
+		changed = s.refreshViews()
 	}
 	if s.adjusted == nil || s.routesChanged {
 		changed = append(changed, s.refreshAdjustments()...)
@@ -287,7 +369,12 @@ func (s *stream) refresh() (complete bool) {
 	if s.routesChanged {
 		for _, svc := range s.services {
 			clear(svc.layouts)
+			svc.lists = nil
 		}
+		for _, x := range w {
+			x.compared = false
+		}
+		changed = slices.Collect(maps.Keys(s.services))
 		if next := s.updateDrains(); next.IsZero() {
 			s.drained = nil
 		} else {
@@ -295,20 +382,28 @@ func (s *stream) refresh() (complete bool) {
 		}
 		w[cds].desired, w[lds].desired, w[rds].desired = s.clusters(w[cds], w[rds]), s.listeners(w[lds]), s.routes(w[rds])
 		w[eds].desired, w[sds].desired = map[string]*resource{}, map[string]*resource{}
+		for name, t := range w[eds].names {
+			if w[eds].desired[name] = nil; s.services[t.service] != nil {
+				s.services[t.service].lists = append(s.services[t.service].lists, name)
+			}
+		}
 		for name := range w[sds].names {
 			w[sds].desired[name] = s.secrets[name]
 		}
 	}
-	if s.routesChanged || len(changed) > 0 {
-		slices.Sort(changed)
-		for name, t := range w[eds].names {
-			if _, found := slices.BinarySearch(changed, t.service); found || s.routesChanged {
-				w[eds].desired[name] = s.endpoints(name, t)
+	for _, name := range changed {
+		s.unencoded[name], s.unreported[name] = s.services[name], s.services[name]
+	}
+	if s.routesChanged || w[eds].awaited == 0 { // otherwise newer views may arrive before the lists can be sent
+		for _, svc := range s.unencoded {
+			for _, name := range svc.lists {
+				r := s.endpoints(name, w[eds].names[name])
+				w[eds].desired[name], w[eds].outdated[name] = r, r
 			}
 		}
+		clear(s.unencoded)
 	}
 	s.routesChanged = false
-	return complete
 }
 
 // refreshSecrets updates the client's credential. Only an Envoy can receive one, and only that of the
@@ -401,6 +496,7 @@ func (s *stream) pushType(kind resourceType, remove bool) error {
 	}
 	s.lastNonce++
 	if kind == cds {
+		s.watches[eds].compared, s.watches[sds].compared = false, false
 		for _, name := range r.changed { // Envoy waits for a changed cluster's endpoints, even if it has them
 			delete(s.watches[eds].sent, r.resources[name].list)
 			if s.lists[r.resources[name].list].mtls { // and it may have dropped the secrets
@@ -416,34 +512,48 @@ func (s *stream) pushType(kind resourceType, remove bool) error {
 // report passes the client's progress to the hub. A view is applied once the client has accepted all
 // endpoint lists that it needs from that view.
 func (s *stream) report() {
-	accepted, problems := map[string]bool{}, map[string]string{}
-	for name, t := range s.watches[eds].names {
-		others, seen := accepted[t.service]
-		accepted[t.service] = (others || !seen) && s.watches[eds].accepted(name)
-		if r := s.watches[eds].desired[name]; r != nil && r.warning != "" {
-			problems[t.service] = max(problems[t.service], r.warning)
-		}
-		if s.lists[name].mtls && s.secrets == nil && usesMTLS(s.services[t.service].view) {
-			problems[t.service] = "the agent has not obtained the workload's certificate for mTLS yet"
-		}
+	var rejections map[string]string
+	if s.hasRejections {
+		rejections = s.rejections()
+		s.hasRejections = len(rejections) > 0
+		maps.Copy(s.unreported, s.services)
 	}
+	for name, svc := range s.unreported {
+		accepted, problem := len(svc.lists) > 0 && s.unencoded[name] == nil, ""
+		for _, list := range svc.lists {
+			accepted = accepted && s.watches[eds].accepted(list)
+			if r := s.watches[eds].desired[list]; r != nil {
+				problem = max(problem, r.warning)
+			}
+			if s.lists[list].mtls && s.secrets == nil && usesMTLS(svc.view) {
+				problem = "the agent has not obtained the workload's certificate for mTLS yet"
+			}
+		}
+		if accepted || len(svc.lists) == 0 || svc.view == nil {
+			delete(s.unreported, name)
+		}
+		if svc.view == nil {
+			continue
+		}
+		if accepted {
+			svc.applied = svc.view.Version
+		}
+		s.client.Ack(name, svc.applied, cmp.Or(rejections[name], problem))
+	}
+}
+
+// rejections describes the resources that the client has rejected, by service.
+func (s *stream) rejections() map[string]string {
+	out := map[string]string{}
 	for _, w := range s.watches {
 		for _, d := range w.sent {
 			if d.nack == "" {
 				continue
 			}
 			for _, service := range d.services {
-				problems[service] = fmt.Sprintf("%s NACK: %s", w.kind, d.nack)
+				out[service] = fmt.Sprintf("%s NACK: %s", w.kind, d.nack)
 			}
 		}
 	}
-	for name, svc := range s.services {
-		if svc.view == nil {
-			continue
-		}
-		if accepted[name] {
-			svc.applied = svc.view.Version
-		}
-		s.client.Ack(name, svc.applied, problems[name])
-	}
+	return out
 }

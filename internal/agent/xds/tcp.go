@@ -184,13 +184,16 @@ func (n *node) tcpEndpoints(v *view.Service, p part, d *drain) *resource {
 		}
 	}
 	b.addTargets(tcpTargets(v, p.tag, n.zone))
-	for _, address := range d.addresses() {
-		if !b.listed[address] {
-			b.append(localityKey{}, destination{socket: address}, endpointState{weight: 1, draining: true})
+	addDraining := func(address netip.AddrPort) {
+		if b.claim(address) {
+			b.append(new(b.place(localityKey{}, endpointState{weight: 1, draining: true})), &destination{socket: address})
 		}
 	}
+	for _, address := range d.addresses() {
+		addDraining(address)
+	}
 	if len(b.listed) == 0 {
-		b.append(localityKey{}, destination{socket: placeholder}, endpointState{weight: 1, draining: true})
+		addDraining(placeholder)
 	}
 	r := b.resource()
 	r.version += d.version()

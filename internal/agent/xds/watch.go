@@ -71,6 +71,9 @@ type watch struct {
 	names               map[string]target // the valid names that the client subscribed to
 	desired             map[string]*resource
 	sent                map[string]*delivery
+	// While compared is set, desired and sent can differ only in the names in outdated.
+	compared bool
+	outdated map[string]*resource
 	// awaited is the nonce of the last response until the client answers it. No other response is sent
 	// meanwhile, so a slow client skips versions instead of queuing them.
 	awaited nonce
@@ -91,7 +94,7 @@ func (w *watch) update(r *request, parse func(string) (target, bool)) (changed b
 	if w.delta && !first && len(r.subscribe)+len(r.unsubscribe) == 0 {
 		return false
 	}
-	w.names = map[string]target{}
+	w.names, w.compared = map[string]target{}, false
 	if w.delta {
 		maps.Copy(w.names, oldNames)
 	} else if len(r.subscribe) > 0 {
@@ -145,16 +148,22 @@ func (w *watch) recordAnswer(r *request) {
 // It removes resources only if remove is set. A rejected resource is not sent again until it changes,
 // or until resendRejected is called.
 func (w *watch) next(nonce nonce, remove bool) *response {
-	if !w.requested || w.awaited != 0 {
+	if !w.requested || w.awaited != 0 || w.compared && w.answered && len(w.outdated) == 0 {
 		return nil
 	}
+	candidates, removable := w.desired, w.sent
+	if w.compared {
+		candidates, removable = w.outdated, nil
+	}
+	w.compared = w.compared || remove
+	defer clear(w.outdated)
 	r := &response{kind: w.kind, nonce: nonce, resources: map[string]*resource{}}
-	for name, x := range w.desired {
+	for name, x := range candidates {
 		if d := w.sent[name]; x != nil && (d == nil || d.version != x.version || d.resend) {
 			r.resources[name], r.changed = x, append(r.changed, name)
 		}
 	}
-	for name := range w.sent {
+	for name := range removable {
 		if _, needed := w.desired[name]; !needed && remove {
 			r.removed = append(r.removed, name)
 			delete(w.sent, name)
@@ -192,6 +201,7 @@ func (w *watch) resendRejected() {
 	for _, d := range w.sent {
 		d.resend = d.nack != ""
 	}
+	w.compared = false
 }
 
 // accepted reports whether the client has acknowledged the desired version of a resource.

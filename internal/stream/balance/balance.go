@@ -5,10 +5,12 @@ package balance
 
 import (
 	"net"
+	"net/netip"
 	"net/url"
 	"slices"
 	"strconv"
 	"strings"
+	"sync"
 
 	"github.com/fairlead-platform/fairlead/internal/schema/routing"
 	"github.com/fairlead-platform/fairlead/view"
@@ -46,7 +48,7 @@ func Targets(v *view.Service, tag, clientZone string) []Target {
 			}
 		}
 	}
-	var targets []Target
+	targets := make([]Target, 0, len(v.Endpoints))
 	for i := range v.Endpoints {
 		if preferred[i] > 0 {
 			targets = append(targets, Target{Endpoint: &v.Endpoints[i], Share: preferred[i]})
@@ -260,13 +262,12 @@ func ZoneDegraded(v *view.Service, zone string) bool {
 // mergeDuplicates leaves one target for each address. A restarted process has the address of its
 // predecessor, and a view can briefly list both.
 func mergeDuplicates(targets []Target) []Target {
-	byAddress := make(map[string]*Target, len(targets))
+	byAddress := addressMaps.Get().(map[string]*Target)
+	defer addressMaps.Put(byAddress)
+	defer clear(byAddress)
 	for i := range slices.Backward(targets) {
 		t := &targets[i]
-		address := t.Address
-		if host, port, ok := HostPort(address); ok {
-			address = net.JoinHostPort(host, strconv.Itoa(int(port)))
-		}
+		address := canonicalAddress(t.Address)
 		switch kept := byAddress[address]; {
 		case kept == nil:
 			byAddress[address] = t
@@ -281,13 +282,32 @@ func mergeDuplicates(targets []Target) []Target {
 	return slices.DeleteFunc(targets, func(t Target) bool { return t.Share == 0 })
 }
 
+var addressMaps = sync.Pool{New: func() any { return map[string]*Target{} }}
+
+// canonicalAddress returns the same text for all spellings of a host and port.
+func canonicalAddress(address string) string {
+	if a, err := netip.ParseAddrPort(address); err == nil && a.Addr().Is4() && !strings.Contains(address, ":0") {
+		return address
+	}
+	if host, port, ok := HostPort(address); ok {
+		return net.JoinHostPort(host, strconv.Itoa(int(port)))
+	}
+	return address
+}
+
 func normalize(targets []Target) []Target {
-	totals := map[bool]float64{}
-	for _, t := range targets {
-		totals[t.Standby] += t.Share
+	var primary, standby float64
+	totalOf := func(t *Target) *float64 {
+		if t.Standby {
+			return &standby
+		}
+		return &primary
 	}
 	for i := range targets {
-		targets[i].Share /= totals[targets[i].Standby]
+		*totalOf(&targets[i]) += targets[i].Share
+	}
+	for i := range targets {
+		targets[i].Share /= *totalOf(&targets[i])
 	}
 	return targets
 }
