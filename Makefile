@@ -136,7 +136,7 @@ bench: ## compare with peers and print ratios (not part of CI; see bench/RESULTS
 
 .PHONY: bench-region
 bench-region: ## measure a whole region at 600, 6,000 and 60,000 instances (30 minutes, 6 cores and 12 GiB; BENCH='-quick -sizes 6000' is shorter)
-	@scripts/deps.sh integration
+	@scripts/deps.sh region
 	cd bench && go run . $(BENCH) region
 
 .PHONY: fault-run

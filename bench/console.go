@@ -18,31 +18,28 @@ import (
 type consoleResult struct {
 	AssetBytes, Services, Instances int
 	Overview, Service               []float64
+	cores                           float64 // of the leader, for ten open consoles
 }
 
-// benchConsole opens the web console of the largest region of -sizes, in its steady state.
-func benchConsole(ctx context.Context, b *bench) (s *section, _ error) {
-	spec := b.regionSizes[len(b.regionSizes)-1]
-	result, err := b.runRegion(ctx, spec, func(r *regionRun, ctx context.Context) (err error) {
-		s, err = r.measureConsole(ctx)
-		return err
-	})
-	if err != nil {
-		return nil, err
-	}
-	s.flags = "-sizes " + spec.String()
-	s.notes = append(s.notes, fmt.Sprintf("The region has %s. Chromium shares the CPUs with it and with its load generator.", result.size))
-	return s, nil
-}
-
-func (r *regionRun) measureConsole(ctx context.Context) (*section, error) {
+// measureConsole opens the web console in the region's steady state. Its failure does not end the run, which
+// needs no browser otherwise.
+func (r *regionRun) measureConsole(ctx context.Context) error {
 	r.setLoad(steadyChanges)
-	if err := sleep(ctx, r.period(45*time.Second)); err != nil { // warm up
-		return nil, err
+	if err := r.browseConsole(ctx, &r.result.console); err != nil {
+		r.logf("cannot measure the console: %v", err)
 	}
+	r.logf("console: %+v", r.result.console)
+	return ctx.Err()
+}
+
+func (r *regionRun) browseConsole(ctx context.Context, got *consoleResult) error {
 	link, err := r.cluster.CLI(ctx, "cluster", "console", "--print-url")
 	if err != nil {
-		return nil, err
+		return err
+	}
+	leader, err := r.cluster.Leader(ctx)
+	if err != nil {
+		return err
 	}
 	browser := exec.CommandContext(ctx, "browser-node", "console.js", strings.TrimSpace(link), strconv.Itoa(r.runs))
 	browser.Stderr = os.Stderr
@@ -50,43 +47,36 @@ func (r *regionRun) measureConsole(ctx context.Context) (*section, error) {
 	stdin, _ := browser.StdinPipe()
 	stdout, _ := browser.StdoutPipe()
 	if err := browser.Start(); err != nil {
-		return nil, err
+		return err
 	}
 	defer browser.Wait()
 	defer stdin.Close()
-	var got consoleResult
-	if err := json.NewDecoder(stdout).Decode(&got); err != nil {
-		return nil, fmt.Errorf("console.js: %w", err)
+	if err := json.NewDecoder(stdout).Decode(got); err != nil {
+		return fmt.Errorf("console.js: %w", err)
 	}
-	leader, err := r.cluster.Leader(ctx)
-	if err != nil {
-		return nil, err
-	}
-	cores, err := r.consoleCores(ctx, leader, r.period(3*time.Minute))
-	if err != nil {
-		return nil, err
-	}
-	row := func(name, result, target string, met bool) []string {
-		if !met {
-			result = "**" + result + " (missed)**"
-		}
-		return []string{name, result, target}
-	}
-	page := func(name string, times []float64) []string {
-		slices.Sort(times)
-		middle := times[len(times)/2]
-		return row(name, fmt.Sprintf("%.0f ms (%.0f to %.0f)", middle, times[0], times[len(times)-1]), "1 s", middle <= 1000)
-	}
-	return &section{tables: []table{{head: []string{"Measure", "Result", "Target"}, rows: [][]string{
-		page(fmt.Sprintf("Overview of %d services", got.Services), got.Overview),
-		page(fmt.Sprintf("Service of %d instances", got.Instances), got.Service),
-		row("Assets, compressed", fmt.Sprintf("%d KiB", got.AssetBytes>>10), "500 KiB", got.AssetBytes <= 500<<10),
-		row("Ten open consoles", fmt.Sprintf("%.1f%% of a core", 100*cores), "5%", cores <= 0.05),
-	}}}, notes: []string{
-		"A page's time runs from its navigation in a new tab until the first frame with all of its data. The median and the range are shown.",
-		"Five of the open consoles show the overview, and five the largest service. Their cost is the console's handlers in the leader's CPU profile. It excludes background garbage collection.",
-	}}, nil
+	got.cores, err = r.consoleCores(ctx, leader, r.period(90*time.Second))
+	return err
 }
+
+// addTo adds the rows of a table of targets. busyMark is that of the steady state.
+func (c consoleResult) addTo(t *table, busyMark string) {
+	page := func(label string, times []float64) {
+		result, met := "not measured", false
+		if slices.Sort(times); len(times) > 0 {
+			middle := times[len(times)/2]
+			result, met = fmt.Sprintf("%.0f ms (%.0f to %.0f)%s", middle, times[0], times[len(times)-1], busyMark), middle <= 1000
+		}
+		t.addResult("console: "+label, result, "≤ 1 s", met)
+	}
+	page(fmt.Sprintf("overview of %d services", c.Services), c.Overview)
+	page(fmt.Sprintf("service of %d instances", c.Instances), c.Service)
+	t.addResult("console: assets, compressed", fmt.Sprintf("%d KiB", c.AssetBytes>>10), "≤ 500 KiB", c.AssetBytes > 0 && c.AssetBytes <= 500<<10)
+	t.addResult("console: leader's CPU for ten open ones", fmt.Sprintf("%.3f cores", c.cores), "≤ 0.050 cores", c.cores > 0 && c.cores <= 0.05)
+}
+
+const consoleNote = "A console page's time runs from its navigation in a new tab of Chromium, which shares the CPUs, until the first frame " +
+	"with all of its data. The median and the range are shown. Five of the open consoles show the overview, and five the largest service. " +
+	"Their cost is the console's handlers in the leader's CPU profile. It excludes background garbage collection and the shards' work."
 
 // consoleCores profiles the leader, because the consoles cost less than its own load varies.
 func (r *regionRun) consoleCores(ctx context.Context, leader *clustertest.Process, d time.Duration) (float64, error) {

@@ -28,7 +28,6 @@ type benchmark struct {
 
 var benchmarks = []benchmark{
 	{"region", "a whole region of real servers and simulated clients", benchRegion},
-	{"console", "the web console of a large region, in Chromium", benchConsole},
 	{"fault", "a region under faults", benchFault},
 	{"gateway", "gateway compared with Caddy, Traefik and HAProxy", benchGateway},
 	{"names", "calls by name compared with Envoy and HAProxy", benchNames},
@@ -57,7 +56,7 @@ var benchmarks = []benchmark{
 	{"views", "view fan-out compared with go-control-plane's delta EDS", benchViews},
 	{"dns", "DNS throughput compared with CoreDNS", benchDNS},
 	{"consul", "1,000 blocking queries compared with Consul", benchConsul},
-	{"agent", "memory and idle CPU of an agent at regional scale", benchAgent},
+	{"agent", "memory and CPU of an agent at regional scale", benchAgent},
 	{"xds", "withdrawal latency to Envoy through a relay and an agent", benchXDS},
 	{"regions", "evacuation, replication and the signal between two regions", benchRegions},
 	{"kubewithdraw", "an EndpointSlice change to a client's acknowledgement", benchKubeWithdrawal},
@@ -99,7 +98,7 @@ func run(ctx context.Context) error {
 	flag.IntVar(&b.runs, "runs", 0, "runs per measurement (default 5, 3 with -quick)")
 	flag.DurationVar(&b.sampleDuration, "sample", 0, "duration of each load sample, in whole seconds (default 2s, 1s with -quick)")
 	flag.StringVar(&b.fairlead, "fairlead", "", "measure this `binary` instead of building one")
-	flag.StringVar(&b.profileDir, "profile", "", "gateway, region: save Fairlead's profiles in `DIR`")
+	flag.StringVar(&b.profileDir, "profile", "", "agent, gateway, region: save Fairlead's profiles in `DIR`")
 	sizesFlag(&b.regionSizes)
 	b.fault.defineFlags()
 	subsetFlag(&b.protocols, "protocols", "http1", "http2", "grpc")

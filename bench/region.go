@@ -72,6 +72,7 @@ type regionResult struct {
 	burst, contended, storeHung regionPhase
 	rates                       []regionPhase
 	status, deploy              time.Duration // of a small service; the deploy excludes the time to become ready
+	console                     consoleResult
 	failover                    time.Duration
 	failoverPeak                int64 // resident KiB of the new leader
 	failure                     error // of the phase that ended the run early
@@ -126,6 +127,7 @@ var overloadSteps = []struct {
 	name string
 	run  regionStep
 }{
+	{"console", (*regionRun).measureConsole},
 	{"failover", (*regionRun).measureFailover},
 	{"small-service", (*regionRun).measureSmallService},
 	{"faults", (*regionRun).measureFaults},

@@ -32,7 +32,7 @@ func reportRegions(empty *regionResult, sizes []*regionResult) *section {
 		"which was %.2f cores busy in steady state (%.2f of them taken by the hypervisor) and %.2f in the burst. %d deploys finished in those two periods, and %d failed. The new leader's memory peaked at %d MiB after the failover.",
 		full.size, full.setup.Round(time.Second), steady.machineBusy, steady.stolen, full.burst.machineBusy, steady.deploys+full.burst.deploys,
 		steady.failedDeploys+full.burst.failedDeploys, full.failoverPeak>>10),
-		"† The machine was over 85% busy, so the figure includes waiting for the load generator and the other processes.",
+		"† The machine was over 85% busy, so the figure includes waiting for the load generator and the other processes.", consoleNote,
 		"Half of the changes are crashes, and half are restarts becoming ready. Memory is the highest resident size in the period; PostgreSQL's counts shared pages once per process. "+
 			"The tick's p99 is the upper bound of a histogram bucket. The load is sustained if the relay accepts 98% of the rows, no merged row, tick or stream is lost, and the leader completes 95% of its ticks. "+
 			"[Sizing](../docs/howto/sizing.md) describes the load and what it leaves out.")
@@ -94,6 +94,7 @@ func regionTargets(empty *regionResult, sizes []*regionResult) table {
 	}
 	addRatio("status of a small service, median", full.status, empty.status)
 	addRatio("its deploy beyond readiness, median", full.deploy, empty.deploy)
+	full.console.addTo(&t, steady.busyMark())
 	return t
 }
 

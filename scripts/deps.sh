@@ -2,7 +2,7 @@
 # Installs the programs that a test tier or the benchmarks need, unless they are on PATH. Programs that
 # do not come from Debian go into a cache directory, which the Makefile adds to PATH. Without root, apt
 # or micromamba, it prints instructions instead.
-# Usage: scripts/deps.sh integration|smoke|all|scenarios|bench|faults|upgrade|release
+# Usage: scripts/deps.sh integration|smoke|all|scenarios|bench|region|faults|upgrade|release
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
@@ -21,16 +21,17 @@ case "${1:-}" in
   smoke) need=("${integration[@]}" "${kubernetes[@]}" weed) ;;
   all) need=("${integration[@]}" sqlite3 redis-server npm gunicorn django-admin musl-gcc caddy h2spec coredns "${consul[@]}" "${cloud[@]}") ;;
   bench) need=(chromium node npm gcc postgres sqlite3 wrk h2load haproxy caddy traefik consul dnsperf coredns envoy ip etcd kube-apiserver kube-controller-manager "${containers[@]}") ;;
+  region) need=("${integration[@]}" chromium npm) ;;
   scenarios) need=(postgres unshare ip nft etcd kube-apiserver kube-controller-manager) ;;
   faults) need=(postgres weed) ;;
   upgrade) need=(postgres python3) ;;
   release) need=(zip) ;;
-  *) echo "usage: scripts/deps.sh integration|smoke|all|scenarios|bench|faults|upgrade|release" >&2; exit 2 ;;
+  *) echo "usage: scripts/deps.sh integration|smoke|all|scenarios|bench|region|faults|upgrade|release" >&2; exit 2 ;;
 esac
 
 # These are installed last, because they need package managers from Debian.
 installed_last=(envoy)
-[ "$1" != bench ] || installed_last+=(browser-node)
+[[ $1 != bench && $1 != region ]] || installed_last+=(browser-node)
 if [ "$1" = all ]; then
   need+=(qemu-system-x86_64 qemu-img qemu-execve-aarch64 mmdebstrap mke2fs chromium grpcurl javac mvn) installed_last+=(grpc-python grpc-node grpc-java spring-java oidc-node browser-node psycopg)
 fi

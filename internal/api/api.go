@@ -175,6 +175,8 @@ type Discovery interface {
 	InstanceStatuses(service string) ([]engine.InstanceStatus, bool)
 	// InstanceVerdicts is like InstanceStatuses, without explanations and request statistics.
 	InstanceVerdicts(service string) ([]engine.InstanceStatus, bool)
+	// VisitVerdicts is like InstanceVerdicts, without copies; see [engine.Engine.VisitVerdicts].
+	VisitVerdicts(service string, visit func(*engine.InstanceStatus)) bool
 	// OverridesChanged applies the stored overrides without waiting for the next tick.
 	OverridesChanged()
 	// SignalMismatches compares the health signals that a service declares with those received.

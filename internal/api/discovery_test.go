@@ -81,6 +81,14 @@ func (b *fakeDiscovery) DiffSources() ([]inventory.ScopeStatus, []inventory.Diff
 	return b.sources, b.differences, b.observing
 }
 
+func (b *fakeDiscovery) VisitVerdicts(name string, visit func(*engine.InstanceStatus)) bool {
+	all, observing := b.InstanceVerdicts(name)
+	for i := range all {
+		visit(&all[i])
+	}
+	return observing
+}
+
 func (b *fakeDiscovery) InstanceVerdicts(name string) ([]engine.InstanceStatus, bool) {
 	return b.InstanceStatuses(name)
 }

@@ -35,45 +35,50 @@ func (hr *healthReader) deployedHealth(c service.Catalog, routes service.Routes,
 		return service.Health{}
 	}
 	revoked := hr.state.Revocations.Contains(identity.ID{Role: identity.Service, Name: c.Service})
-	h := service.DeployedHealth(c, revisions, cluster, byInstance(hr, c.Service, instanceHealth), revoked)
+	// An instance without a verdict counts as healthy, so one healthy verdict can stand for all of them.
+	verdicts, anyHealthy := map[string]service.InstanceHealth{}, false
+	hr.discovery.VisitVerdicts(c.Service, func(s *engine.InstanceStatus) {
+		if health := instanceHealth(s); health != service.InstanceHealthy || !anyHealthy {
+			verdicts[s.ID], anyHealthy = health, anyHealthy || health == service.InstanceHealthy
+		}
+	})
+	h := service.DeployedHealth(c, revisions, cluster, verdicts, revoked)
 	h.Restoring = routes.Withheld
 	return h
 }
 
 // byInstance returns what describe derives from the verdict of each of a service's instances, by instance ID.
-func byInstance[T any](hr *healthReader, name string, describe func(engine.InstanceStatus) T) map[string]T {
-	all, _ := hr.discovery.InstanceVerdicts(name)
-	out := make(map[string]T, len(all))
-	for _, s := range all {
-		out[s.ID] = describe(s)
-	}
+func byInstance[T any](hr *healthReader, name string, describe func(*engine.InstanceStatus) T) map[string]T {
+	out := map[string]T{}
+	hr.discovery.VisitVerdicts(name, func(s *engine.InstanceStatus) { out[s.ID] = describe(s) })
 	return out
 }
 
 // registeredHealth returns the health of a service with self-registered or static instances.
 func (hr *healthReader) registeredHealth(name string) service.Health {
-	all, observing := hr.discovery.InstanceVerdicts(name)
-	return hr.addInstances(name, service.Health{Observed: observing}, all)
+	h, observing := hr.addInstances(name, service.Health{})
+	h.Observed = observing
+	return h
 }
 
 // addInstances counts the instances that are not deployed, except those of sources that have no traffic. A
 // source that has traffic but no instance counts as one that is pending.
-func (hr *healthReader) addInstances(name string, h service.Health, all []engine.InstanceStatus) service.Health {
+func (hr *healthReader) addInstances(name string, h service.Health) (_ service.Health, observing bool) {
 	sources, provided := table.Get(hr.tables.Snapshot(), policy.KindSources, name).Value, map[string]bool{}
-	for _, s := range all {
+	observing = hr.discovery.VisitVerdicts(name, func(s *engine.InstanceStatus) {
 		source, listed := sources.Get(s.Group)
 		unused := sources.Weighted && source.Percent == 0 || !listed && s.Group != "" || sources.Declared() && s.Source == registry.Host
 		if !s.Gone && !s.Terminating && !unused {
 			h.Add(instanceHealth(s))
 			provided[s.Group] = true
 		}
-	}
+	})
 	for _, source := range sources.List {
 		if source.Percent > 0 && source.Type != policy.DeployedSource && !provided[source.Name] && h.Desired() > 0 {
 			h.Pending++
 		}
 	}
-	return h
+	return h, observing
 }
 
 // withOtherSources returns the health of a whole service, given that of its deployment.
@@ -87,8 +92,8 @@ func (hr *healthReader) withOtherSources(name string, h service.Health) service.
 	} else if h.NoRevision {
 		h = service.Health{Observed: h.Observed, Pending: 1}
 	}
-	all, _ := hr.discovery.InstanceVerdicts(name)
-	return hr.addInstances(name, h, all)
+	h, _ = hr.addInstances(name, h)
+	return h
 }
 
 // snapshotHealth returns the health of the service in s, whether deployed, self-registered or static.
@@ -100,7 +105,7 @@ func (hr *healthReader) snapshotHealth(s *service.Snapshot, cluster *service.Clu
 	return hr.withOtherSources(s.Service, hr.deployedHealth(s.Catalog.Value, s.Routes.Value, revisions, cluster))
 }
 
-func instanceHealth(s engine.InstanceStatus) service.InstanceHealth {
+func instanceHealth(s *engine.InstanceStatus) service.InstanceHealth {
 	switch {
 	case s.Rule == eligibility.OperatorEjected:
 		return service.InstanceOverridden

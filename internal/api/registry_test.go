@@ -206,6 +206,14 @@ func TestStaticService_RejectsUnsupportedContract(t *testing.T) {
 // singleInstance reports one instance for every service.
 type singleInstance struct{ Discovery }
 
+func (s singleInstance) VisitVerdicts(name string, visit func(*engine.InstanceStatus)) bool {
+	all, observing := s.InstanceVerdicts(name)
+	for i := range all {
+		visit(&all[i])
+	}
+	return observing
+}
+
 func (singleInstance) InstanceVerdicts(string) ([]engine.InstanceStatus, bool) {
 	return make([]engine.InstanceStatus, 1), true
 }

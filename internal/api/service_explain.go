@@ -49,7 +49,7 @@ func (a *serviceAPI) ExplainService(ctx context.Context, req *fairleadv1.Explain
 	r := explain.Explain(explain.Input{
 		Snapshot: s, Cluster: w, Health: health, IsLeader: a.Leader.Leading(), PendingStops: a.Leader.PendingStops(name), Now: time.Now(),
 		Verdicts: byInstance(a.health, name, instanceHealth),
-		Slow:     byInstance(a.health, name, func(s engine.InstanceStatus) bool { return s.Rule == eligibility.PersistentlySlow }),
+		Slow:     byInstance(a.health, name, func(s *engine.InstanceStatus) bool { return s.Rule == eligibility.PersistentlySlow }),
 		Rollout:  release,
 		Scaling:  a.Leader.ScalingReasons(name),
 		Alerts:   alerts, Problems: problems, ClientAlerts: a.clientAlerts(ctx, name),

@@ -202,7 +202,7 @@ func unreachableGatewayProto(g service.KnownGateway) *fairleadv1.UnreachableGate
 // instanceStatuses returns a service's instances on all hosts, sorted by revision and slot.
 func (a *serviceAPI) instanceStatuses(name string, revisions []service.Revision, cluster *service.ClusterState) []*fairleadv1.InstanceStatus {
 	var out []*fairleadv1.InstanceStatus
-	verdicts, slots := byInstance(a.health, name, func(s engine.InstanceStatus) engine.InstanceStatus { return s }), service.NewSlotFinder(revisions...)
+	verdicts, slots := byInstance(a.health, name, func(s *engine.InstanceStatus) engine.InstanceStatus { return *s }), service.NewSlotFinder(revisions...)
 	for _, i := range cluster.InstancesOf(name) {
 		s := instanceProto(i, verdicts[i.ID], cluster)
 		s.SlotState = slotState(i, slots)
@@ -216,7 +216,7 @@ func (a *serviceAPI) instanceStatuses(name string, revisions []service.Revision,
 
 func instanceProto(i fleet.Instance, health engine.InstanceStatus, cluster *service.ClusterState) *fairleadv1.InstanceStatus {
 	out := &fairleadv1.InstanceStatus{
-		Id: i.ID, Slot: i.Slot, Revision: i.Revision, State: string(cluster.ProcessState(i, instanceHealth(health))),
+		Id: i.ID, Slot: i.Slot, Revision: i.Revision, State: string(cluster.ProcessState(i, instanceHealth(&health))),
 		Pid: int32(i.Pid), Restarts: int32(i.Restarts), Host: i.Host, Zone: i.Zone,
 		Eligibility: cmp.Or(string(health.Verdict), "unknown"), ExitReason: string(i.ExitReason),
 		Address: i.Address, Detail: i.Detail, ExitStatus: i.ExitStatus,

@@ -310,6 +310,14 @@ func (p *fakeServer) DiffSources() ([]inventory.ScopeStatus, []inventory.Differe
 	return []inventory.ScopeStatus{{Source: registry.Host, Scope: "h1", Listed: 1, Registered: 1, Reported: true, Lag: p.lag}}, p.differences, true
 }
 
+func (p *fakeServer) VisitVerdicts(name string, visit func(*engine.InstanceStatus)) bool {
+	all, observing := p.InstanceVerdicts(name)
+	for i := range all {
+		visit(&all[i])
+	}
+	return observing
+}
+
 func (p *fakeServer) InstanceVerdicts(name string) ([]engine.InstanceStatus, bool) {
 	return p.InstanceStatuses(name)
 }

@@ -23,6 +23,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"time"
 
 	"connectrpc.com/connect"
 	"github.com/prometheus/client_golang/prometheus"
@@ -95,7 +96,8 @@ var contentTypes = map[string]string{
 	".svg": "image/svg+xml", ".txt": "text/plain; charset=utf-8",
 }
 
-var assetsETag = sync.OnceValue(func() string {
+// assetsVersion names the directory from which the page loads its assets, so that browsers can keep them.
+var assetsVersion = sync.OnceValue(func() string {
 	h := sha256.New()
 	// Embedded files cannot fail to be read.
 	_ = fs.WalkDir(assets, ".", func(name string, _ fs.DirEntry, _ error) error {
@@ -103,7 +105,7 @@ var assetsETag = sync.OnceValue(func() string {
 		fmt.Fprintf(h, "%s %d %s", name, len(content), content)
 		return nil
 	})
-	return fmt.Sprintf(`"%x"`, h.Sum(nil)[:12])
+	return fmt.Sprintf("%x", h.Sum(nil)[:12])
 })
 
 // Server is the console's HTTP handler. It is safe for concurrent use.
@@ -284,19 +286,25 @@ func (s *Server) callAPI(w http.ResponseWriter, r *http.Request) {
 }
 
 func serveAsset(w http.ResponseWriter, r *http.Request) {
-	name := path.Join("assets", strings.TrimPrefix(r.URL.Path, Path))
+	directory := assetsVersion() + "/"
+	name, versioned := strings.CutPrefix(strings.TrimPrefix(r.URL.Path, Path), directory)
+	content, err := assets.ReadFile(path.Join("assets", name))
 	if r.URL.Path == Path {
-		name = "assets/index.html"
+		name = "index.html"
+		content, err = assets.ReadFile("assets/index.html")
+		content = []byte(strings.NewReplacer(`href="`, `href="`+directory, `src="`, `src="`+directory).Replace(string(content)))
 	}
 	contentType, ok := contentTypes[path.Ext(name)]
-	if !ok {
+	if !ok || err != nil {
 		http.NotFound(w, r)
 		return
 	}
 	w.Header().Set("Content-Type", contentType)
-	w.Header().Set("Cache-Control", "no-cache")
-	w.Header().Set("ETag", assetsETag())
-	http.ServeFileFS(w, r, assets, name)
+	w.Header().Set("ETag", `"`+assetsVersion()+`"`)
+	if w.Header().Set("Cache-Control", "no-cache"); versioned {
+		w.Header().Set("Cache-Control", "max-age=31536000, immutable")
+	}
+	http.ServeContent(w, r, name, time.Time{}, bytes.NewReader(content))
 }
 
 func bearerToken(r *http.Request) string {

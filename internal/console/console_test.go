@@ -199,6 +199,23 @@ func TestVerifyLink_RecognizesOnlyItsOwnServer(t *testing.T) {
 	}
 }
 
+func TestPage_LoadsOnlyAssetsThatBrowsersMayKeep(t *testing.T) {
+	f := newFixture(t, "")
+	page := f.send("GET", "", "")
+	links := regexp.MustCompile(`(?:href|src)="([^"]*)"`).FindAllStringSubmatch(page.Body.String(), -1)
+	if got := page.Header().Get("Cache-Control"); got != "no-cache" || len(links) == 0 {
+		t.Fatalf("the page has Cache-Control %q and %d links", got, len(links))
+	}
+	for _, link := range links {
+		if w := f.send("GET", link[1], ""); w.Code != http.StatusOK || !strings.Contains(w.Header().Get("Cache-Control"), "immutable") {
+			t.Errorf("GET %s: %d, Cache-Control %q", link[1], w.Code, w.Header().Get("Cache-Control"))
+		}
+	}
+	if w := f.send("GET", "0123abcd/app.js", ""); w.Code != http.StatusNotFound {
+		t.Errorf("an asset of another version: %d", w.Code)
+	}
+}
+
 func TestAssets(t *testing.T) {
 	f, compressed, called := newFixture(t, ""), 0, map[string]bool{}
 	err := fs.WalkDir(assets, "assets", func(name string, entry fs.DirEntry, err error) error {

@@ -1,5 +1,5 @@
 // The client of the API. It speaks the JSON form of the Connect protocol.
-import { useEffect, useState } from "./lib/hooks.js";
+import { useEffect, useLayoutEffect, useState } from "./lib/hooks.js";
 import { cliContext, shared, stored } from "./state.js";
 
 export const session = stored("fairlead.session");
@@ -111,20 +111,33 @@ document.addEventListener("visibilitychange", () => {
 // A query waits for this multiple of its own duration, which limits its load on a large or busy region.
 const backoffFactor = 100;
 
+const keyOf = (procedure, request) => JSON.stringify([session.get(), procedure, request]);
+const prefetched = new Map();
+
+// prefetch starts the first call of a query that the page is about to use. The result is dropped if it is not used soon.
+export function prefetch(procedure, request = {}) {
+  const key = keyOf(procedure, request);
+  prefetched.set(key, callAll(procedure, request, AbortSignal.timeout(10_000)));
+  prefetched.get(key).catch(() => {}); // the query reports it
+  setTimeout(() => prefetched.delete(key), 3000);
+}
+
 // useQuery polls a procedure while the tab is visible. It returns {data, error, at}, where data is the last
 // response and at is when it arrived. A null request disables the query. The options are in seconds.
 export function useQuery(procedure, request = {}, { interval = 2, maxInterval = 15, timeout = 10 } = {}) {
-  const key = request && JSON.stringify([session.get(), procedure, request]);
+  const key = request && keyOf(procedure, request);
   const [, setResult] = useState();
   const refresh = refreshes.use();
-  useEffect(() => {
+  useLayoutEffect(() => { // useEffect would wait for the next frame
     if (!key) return;
     const stop = new AbortController();
     let timer;
     async function poll() {
       if (document.hidden && results.has(key)) return;
       const start = performance.now();
-      const outcome = await callAll(procedure, request, AbortSignal.any([stop.signal, AbortSignal.timeout(timeout * 1000)])).then(
+      const response = prefetched.get(key) ?? callAll(procedure, request, AbortSignal.any([stop.signal, AbortSignal.timeout(timeout * 1000)]));
+      prefetched.delete(key);
+      const outcome = await response.then(
         (data) => ({ data, at: Date.now() - 1000 * parseFloat(data.age ?? 0) }),
         (error) => (error.code === "unavailable" ? { ...results.get(key), error } : { error }),
       );

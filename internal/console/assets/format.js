@@ -6,12 +6,16 @@ export const none = "–";
 export const seconds = (duration) => (duration === undefined ? null : parseFloat(duration));
 export const unixTime = (timestamp) => Date.parse(timestamp) / 1000;
 
-export const count = (n) => Number(n ?? 0).toLocaleString("en");
+// Creating a format takes much longer than using it.
+const [whole, tenths, compact] = [{ maximumFractionDigits: 0 }, { maximumFractionDigits: 1 }, { maximumFractionDigits: 1, notation: "compact" }]
+  .map((options) => new Intl.NumberFormat("en", options));
+
+export const count = (n) => whole.format(Number(n ?? 0));
 export const plural = (n, noun) => `${count(n)} ${noun}${Number(n) === 1 ? "" : "s"}`;
 
 export function rate(n) {
   if (n == null) return none;
-  return n.toLocaleString("en", { notation: n >= 10000 ? "compact" : "standard", maximumFractionDigits: n < 10 || n >= 10000 ? 1 : 0 });
+  return (n >= 10000 ? compact : n < 10 ? tenths : whole).format(n);
 }
 
 export function percent(ratio) {

@@ -264,6 +264,17 @@ func (e *Engine) InstanceVerdicts(name string) ([]InstanceStatus, bool) {
 	return instanceStatuses(e, name, false)
 }
 
+// VisitVerdicts is for readers of many services. It calls visit for each of a service's instances, with only the
+// embedded status set. visit runs on a shard, so it must be quick, and must not retain its argument.
+func (e *Engine) VisitVerdicts(name string, visit func(*InstanceStatus)) (ok bool) {
+	return e.query(name, func(sh *shard) {
+		var s InstanceStatus
+		for s.InstanceStatus = range sh.eval.Health(name).Statuses(false) {
+			visit(&s)
+		}
+	})
+}
+
 func instanceStatuses(e *Engine, name string, explain bool) (out []InstanceStatus, ok bool) {
 	t := e.currentLeaderState()
 	var published *view.Service

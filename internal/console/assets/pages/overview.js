@@ -67,7 +67,7 @@ export function Overview() {
       ${(alerts?.length > 0 || alertList.error) && html`<${Card} title="Alerts">${loaded(alertList, () => html`<${AlertList} alerts=${alerts} showService />`)}<//>`}
       <${Card} title="All services" tools=${html`<${Filter} label="Filter by name or label" />`}>
         ${loaded(list, () => html`
-          <${Table} label="Services" rows=${rows} rowKey=${(s) => s.service} empty=${empty} columns=${[
+          <${Table} label="Services" rows=${rows} rowKey=${(s) => s.service} pageSize=${30} empty=${empty} columns=${[
             ["Service", (s) => html`<a href=${href("services", s.service)}>${s.service}</a> <span class="muted wide">${s.kind ?? (s.source !== "host" && s.source)}</span>`],
             ["Health", (s) => html`<${HealthBadge} health=${s.health} />`],
             ["Instances", ({ health: { healthy = 0, desired = 0, pending = 0, unknown = 0 } = {} }) => html`
