@@ -70,3 +70,21 @@ func TestCallTable_SumsExcessCallers(t *testing.T) {
 		}
 	}
 }
+
+func TestCallCache_DoesNotOutliveItsEdges(t *testing.T) {
+	calls := []Calls{{Caller: authz.ParseCaller("service/web"), Service: "db", Requests: 1}}
+	for idle := range 3 * callWindowPeriods * CallPeriodTicks {
+		var table CallTable
+		var cache CallCache
+		table.AddCached(calls, &cache)
+		if idle == 0 {
+			table.Forget()
+		}
+		for range idle {
+			table.Tick(nil)
+		}
+		if table.AddCached(calls, &cache); table.Len() != 1 {
+			t.Fatalf("a call after %d idle seconds was not counted", idle)
+		}
+	}
+}

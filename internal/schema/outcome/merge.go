@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"github.com/fairlead-platform/fairlead/internal/base/authz"
+	"github.com/fairlead-platform/fairlead/internal/base/prefetch"
 )
 
 // Report is what one client reports about one second.
@@ -51,7 +52,6 @@ type Merger struct {
 	tick       int64  // the current second; Flush advances it
 	passID     uint64 // numbers the reports, to detect duplicate rows
 	accepted   uint64
-	loaded     uint64 // keeps the compiler from removing loads
 
 	// Reused buffers.
 	rows     []*instanceTotals
@@ -203,13 +203,7 @@ func (m *Merger) addRows(stream *Stream, rows []Observation) {
 	for i := range rows { // in a loop of their own, the cache misses of these lookups overlap
 		m.rows = append(m.rows, m.lookUp(rows[i].Instance))
 	}
-	for _, x := range m.rows { // likewise, load each cache line of the totals now
-		if x != nil {
-			m.loaded += x.passID + uint64(x.Healthy.Reporters) + uint64(len(x.Samples)) + uint64(x.samplesBuf[2].Reporters) +
-				uint64(x.stats.requests+x.stats.latency[latencyBuckets/3])
-		}
-	}
-	for i, x := range m.rows { // an instance is compared with the client's totals for its service
+	for i, x := range prefetch.All(m.rows) { // an instance is compared with the client's totals for its service
 		if reason := m.check(stream, x, &rows[i]); reason != "" {
 			m.discarded.Add(reason, 1)
 			m.rows[i] = nil
@@ -406,15 +400,12 @@ func (m *Merger) flush(s *serviceTotals, withStats bool, emit func(EncodedReport
 	}
 	for reports := r.Reports; len(called)+len(stats)+len(r.Revisions)+len(r.Loads)+len(r.Calls) > 0; r.Reset() {
 		refused := false
-		for _, x := range called[:min(len(called), maxReportElements)] { // overlap the cache misses, as in addRows
-			m.loaded += x.passID + uint64(x.Healthy.Reporters) + uint64(len(x.Samples)) + uint64(x.samplesBuf[1].Reporters)
-		}
-		for ; len(called) > 0 && len(r.Rows) < maxReportElements; called = called[1:] {
-			x := called[0]
+		n := min(len(called), maxReportElements)
+		for _, x := range prefetch.All(called[:n]) {
 			r.Rows, refused = append(r.Rows, x.Row), refused || x.Healthy.Refused != 0 || x.Failing != nil && x.Total().Refused != 0
 			x.called, x.Row = false, Row{Instance: x.Instance, Samples: x.Samples[:0]}
 		}
-		for ; len(stats) > 0 && len(r.Instances) < maxReportElements; stats = stats[1:] {
+		for called = called[n:]; len(stats) > 0 && len(r.Instances) < maxReportElements; stats = stats[1:] {
 			r.Instances = append(r.Instances, InstanceStats{stats[0].Instance, stats[0].stats.take(&r.histograms)})
 		}
 		r.Reports = reports
