@@ -55,7 +55,7 @@ type ControlPlane struct {
 	HistoryLock       string `name:"history-lock" enum:"auto,off,governance,compliance" default:"auto" help:"S3 Object Lock mode for history and the audit log: ${enum}. auto selects governance if the bucket has Object Lock. Nobody can remove a compliance lock."`
 	HistoryRetention  Period `name:"history-retention" placeholder:"5y" default:"5y" help:"How long newly archived history is kept and locked, and new audit segments are locked. Default: ${default}."`
 	EvidenceRetention Period `name:"evidence-retention" placeholder:"7d" default:"7d" help:"How long health evidence is kept. Default: ${default}."`
-	MaxEvidence       uint32 `name:"max-evidence" placeholder:"MIB" default:"12288" help:"Evidence storage limit in MiB. Above it, the oldest evidence is deleted early and an alert is raised. 0 means no limit. Default: ${default}."`
+	MaxEvidence       uint32 `name:"max-evidence" placeholder:"MIB" default:"16384" help:"Evidence storage limit in MiB. Above it, the oldest evidence is deleted early and an alert is raised. 0 means no limit. Default: ${default}."`
 
 	MinReady       time.Duration `name:"min-ready" placeholder:"3s" default:"3s" help:"How long an instance must continuously pass its readiness check to count as ready. Lower values catch fewer early crashes. Default: ${default}."`
 	RollbackWindow time.Duration `name:"rollback-window" placeholder:"10m" default:"10m" help:"How long a replaced revision keeps running for a fast rollback, while the new one is watched for regressions. Default: ${default}."`
