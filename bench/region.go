@@ -23,7 +23,7 @@ import (
 
 // The load on the reference region. Smaller regions get a proportional number of changes.
 const (
-	referenceInstances = 60_000
+	referenceInstances = regionsim.ReferenceInstances
 	steadyChanges      = 2_500 // per minute
 	burstChanges       = 40_000
 	simulatedRelays    = 9
@@ -150,7 +150,7 @@ func (b *bench) runRegion(ctx context.Context, spec regionSize, phases ...region
 	defer os.RemoveAll(dir)
 	r := &regionRun{bench: b, result: regionResult{spec: spec, size: regionsim.SizeFor(spec.instances)}, started: time.Now()}
 	if size := &r.result.size; size.Subscribers > 0 {
-		size.SimulatedRelays, size.ClientsPerRelay = simulatedRelays, (spec.instances-size.Subscribers/spec.divisor)/simulatedRelays
+		size.SimulatedRelays, size.ClientsPerRelay = simulatedRelays, (10*size.Subscribers-size.Subscribers/spec.divisor)/simulatedRelays
 		size.Subscribers /= spec.divisor
 	}
 	r.logf("starting a region of %s", r.result.size)

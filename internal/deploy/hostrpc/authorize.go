@@ -3,12 +3,10 @@ package hostrpc
 import (
 	"cmp"
 	"context"
-	"crypto/sha256"
 	"encoding/json"
 	"errors"
 	"net"
 	"slices"
-	"sync"
 
 	"google.golang.org/grpc/peer"
 
@@ -66,78 +64,25 @@ func (s *Server) assignmentToken(host string, a service.Assignment) (string, err
 	if err != nil {
 		return "", err
 	}
-	token, err := s.cfg.Signer.SignAssignment(payload)
-	if err == nil {
-		c.tokens.add(token, payload)
-	}
-	return token, err
+	return s.cfg.Signer.SignAssignment(payload)
 }
 
 // verifyReport checks the assignment token of each instance in r. It returns one entry per instance,
-// nil if the token is valid. knownInstances is the size of the host's current list. It is slow, so it
-// must not run under the server's lock.
-func (s *Server) verifyReport(c *conn, r *pb.HostReport, knownInstances int) []error {
+// nil if the token is valid. It is slow, so it must not run under the server's lock.
+func (s *Server) verifyReport(c *conn, r *pb.HostReport) []error {
 	errs := make([]error, len(r.GetInstances()))
 	if s.cfg.Signer == nil {
 		return errs
 	}
-	c.tokens.clearIfLarger(2*knownInstances + spareTokens)
 	if r.GetFull() {
-		c.tokens.clearIfLarger(0) // the CA may have been rotated
 		s.verifiers <- struct{}{}
 		defer func() { <-s.verifiers }()
 	}
+	verify := fleet.TokenVerifier(s.cfg.Signer.VerifyAssignment)
 	for i, inst := range r.GetInstances() {
-		errs[i] = s.cachingVerifier(c).Authorize(inst.GetAssignmentToken(), instanceFromProto(inst, fleet.Host{Name: c.name}))
+		errs[i] = verify.Authorize(inst.GetAssignmentToken(), instanceFromProto(inst, fleet.Host{Name: c.name}))
 	}
 	return errs
-}
-
-// cachingVerifier returns a token verifier that caches valid tokens on c to skip repeated checks.
-func (s *Server) cachingVerifier(c *conn) fleet.TokenVerifier {
-	return func(token string) ([]byte, error) {
-		if payload, ok := c.tokens.get(token); ok {
-			return payload, nil
-		}
-		payload, err := s.cfg.Signer.VerifyAssignment(token)
-		if err == nil {
-			c.tokens.add(token, payload)
-		}
-		return payload, err
-	}
-}
-
-// spareTokens is the room in a tokenCache for slots that the host has not reported yet.
-const spareTokens = 64
-
-// tokenCache holds the payloads of one host's valid assignment tokens. It is safe for concurrent use.
-type tokenCache struct {
-	mu       sync.Mutex
-	payloads map[[sha256.Size]byte][]byte // by hash of the token, which is a tenth of its size
-}
-
-func (c *tokenCache) get(token string) ([]byte, bool) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	payload, ok := c.payloads[sha256.Sum256([]byte(token))]
-	return payload, ok
-}
-
-func (c *tokenCache) add(token string, payload []byte) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	if c.payloads == nil {
-		c.payloads = map[[sha256.Size]byte][]byte{}
-	}
-	c.payloads[sha256.Sum256([]byte(token))] = payload
-}
-
-func (c *tokenCache) clearIfLarger(limit int) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	if len(c.payloads) > limit {
-		c.payloads = nil
-	}
 }
 
 // acceptInstanceLocked reports whether to trust a host's report of inst. tokenErr is the result of

@@ -86,7 +86,6 @@ func (s *Server) addConn(h fleet.Host, hello *pb.HostHello, stepDownCount int) *
 	}
 	c.contact.lastSeen.Store(new(time.Now()))
 	c.contact.capacity.Store(hello.GetCapacity())
-	c.instanceCount = len(a.instances) + len(a.tasks)
 	a.host, a.conn, a.contact, a.reported = h, c, c.contact, false
 	a.leaving, a.left = hello.GetLeaving(), false
 	if s.gateways != nil {
@@ -152,7 +151,7 @@ func (s *Server) updateHost(c *conn, beat *pb.HostHeartbeat, leaving *pb.HostLea
 // applyReport updates a host's instances. A full report replaces them all.
 func (s *Server) applyReport(c *conn, r *pb.HostReport) {
 	c.contact.verifying.Store(true)
-	errs := s.verifyReport(c, r, c.instanceCount)
+	errs := s.verifyReport(c, r)
 	for i, m := range r.GetInstances() {
 		if m.GetGraceExpired() && !m.GetTask() && errs[i] == nil {
 			s.cfg.OnForcedKill(instanceFromProto(m, fleet.Host{Name: c.name}))
@@ -195,7 +194,7 @@ func (s *Server) applyReport(c *conn, r *pb.HostReport) {
 			}
 		}
 	}
-	c.instanceCount, a.exitedIDs = len(a.instances)+len(a.tasks), slices.Sorted(maps.Keys(a.exited))
+	a.exitedIDs = slices.Sorted(maps.Keys(a.exited))
 }
 
 func search(sorted []*fleet.Instance, id string) (i int, found bool) {

@@ -38,11 +38,9 @@ type conn struct {
 	once        sync.Once
 	closeReason string // if not empty, sent to the host before closing
 
-	ip     string // IP address of the host's instances
-	tokens tokenCache
+	ip string // IP address of the host's instances
 
-	contact       *contact
-	instanceCount int // after the last report; only the receiving goroutine uses it
+	contact *contact
 
 	pendingCommands sync.Map // pendingCommand by command ID
 }

@@ -16,12 +16,17 @@ type Size struct {
 	SimulatedRelays, ClientsPerRelay int
 }
 
-// SizeFor scales the reference region, which has 60,000 instances, 450 services, 1,200 hosts, 90
-// probers and 6,000 subscribers. A region without instances has only a few hosts and probers.
+// ReferenceInstances is the size of the reference region, which has 450 services, 1,200 hosts, 90 probers and
+// 6,000 subscribers on each relay.
+const ReferenceInstances = 60_000
+
+// SizeFor scales the reference region. One without instances has only a few hosts and probers. A larger one has the same
+// numbers of hosts and subscribers, because one machine cannot hold more connections.
 func SizeFor(instances int) Size {
-	s := Size{Instances: instances, Hosts: max(2*len(Zones), instances/50), Probers: max(2*len(Zones), instances*90/60_000)}
+	connected := min(instances, ReferenceInstances)
+	s := Size{Instances: instances, Hosts: max(2*len(Zones), connected/50), Probers: max(2*len(Zones), instances*90/ReferenceInstances)}
 	if instances > 0 {
-		s.Services, s.Subscribers = max(servicesPerSubscriber, instances*450/60_000), max(len(Zones), instances/10)
+		s.Services, s.Subscribers = max(servicesPerSubscriber, instances*450/ReferenceInstances), max(len(Zones), connected/10)
 	}
 	return s
 }
@@ -38,7 +43,7 @@ func (s Size) String() string {
 // law: in the reference region they range from about 3,000 to 30, with a median of about 55. Every
 // service has an instance in each zone, so the total can exceed a very small s.Instances.
 func (s Size) ServiceSizes() []int {
-	const offset = 4
+	offset := 4 * max(s.Instances/ReferenceInstances, 1) // a larger region has more large services, not larger ones
 	var sum float64
 	for i := range s.Services {
 		sum += 1 / float64(i+offset)
