@@ -229,6 +229,16 @@ func gcPercentFor(rolePercent int, liveBytes uint64) int {
 	return min(rolePercent, max(minGCPercent, int(100*gcHeadroom/max(liveBytes, 1<<20))))
 }
 
+// minControlThreads is the lowest GOMAXPROCS of a control plane that no CPU quota limits. With fewer, garbage collection
+// has no thread of its own, and withdrawals wait while their goroutines help it.
+const minControlThreads = 4
+
+func addControlThreads() {
+	if n := runtime.GOMAXPROCS(0); os.Getenv("GOMAXPROCS") == "" && n == runtime.NumCPU() && n < minControlThreads {
+		runtime.GOMAXPROCS(minControlThreads)
+	}
+}
+
 func releaseStartupMemory() { debug.FreeOSMemory() }
 
 func checkName(name string) error { return errcode.Wrap(errcode.Invalid, "", identity.CheckName(name)) }

@@ -42,7 +42,7 @@ func (m *hostMonitor) watchHosts(ctx context.Context) {
 		if len(leaving) > 0 {
 			recheck = time.After(pollInterval + memberCheckInterval)
 		}
-		retry.Sleep(ctx, pollInterval) // coalesce bursts of reports
+		retry.Sleep(ctx, pollInterval*time.Duration(min(1+len(table.hosts)/100, 10))) // coalesce bursts of reports
 		select {
 		case <-changed:
 		case <-recheck:

@@ -7,6 +7,7 @@ import (
 	"strings"
 	"sync/atomic"
 	"time"
+	"unique"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
@@ -189,6 +190,9 @@ func (s *Server) applyReport(c *conn, r *pb.HostReport) {
 			in := instanceFromProto(m, a.host)
 			if in.State.HasProcess() != exits && s.acceptInstanceLocked(a, in, errs[i]) {
 				delete(a.exited, in.ID)
+				for _, text := range [...]*string{&in.Service, &in.Revision, &in.RevisionUID, (*string)(&in.State)} {
+					*text = unique.Make(*text).Value() // thousands of instances share these few strings
+				}
 				in.ReportedAt = now
 				a.put(&in)
 			}

@@ -130,7 +130,9 @@ func (t *term) saveRun(ctx context.Context, r runDoc) error {
 
 // stopStrays stops tasks that run in slots that no run has. Their hosts were lost, and have returned.
 func (t *term) stopStrays(ctx context.Context) {
-	for _, h := range t.HostStates() {
+	hosts := t.HostStates()
+	for k := range hosts {
+		h := &hosts[k]
 		for _, i := range h.Tasks {
 			r := t.index.get(i.Service).run(i.Revision).Value
 			if t.noteOrphan(i.Service, i.Revision, i.RevisionUID) || r.Suspended && r.UID == i.RevisionUID {

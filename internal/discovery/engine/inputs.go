@@ -76,9 +76,9 @@ func (ls *leaderState) awaitsViews() bool {
 	return slices.ContainsFunc(ls.shards[:], func(sh *shard) bool { return sh.awaitsViews.Load() })
 }
 
-// flush passes the changes in inputs and routes to the shards, and waits until those that have any, or asked for it,
-// have published their urgent changes. It returns the number of new views. Settings and the epoch change only
-// beforeTick.
+// flush passes the changes in inputs and routes to the shards, and waits until those that have any have published their
+// urgent changes. It also makes the shards that asked for it publish, but a busy one must not delay the others' next
+// withdrawals. It returns the number of new views since the last call. Settings and the epoch change only beforeTick.
 func (ls *leaderState) flush(beforeTick bool) (views int) {
 	ls.flushing <- struct{}{}
 	defer func() { <-ls.flushing }()
@@ -94,30 +94,42 @@ func (ls *leaderState) flush(beforeTick bool) (views int) {
 		own := &routes[registry.ShardOf(name, numShards)]
 		own.Unrouted = append(own.Unrouted, name)
 	}
-	var published [numShards]int
 	var waits []func() bool
+	flushed, posted := make(chan struct{}, numShards), 0
 	for i, sh := range ls.shards {
 		own := routes[i]
 		own.Full = changes.Full
-		if sh.needsFlush.Swap(false) || next != old || own.Full || len(own.Routes)+len(own.Unrouted) > 0 || ls.isSettling() && sh.awaitsViews.Load() {
-			waits = append(waits, sh.post(sh.urgent, func() {
-				sh.applyInputs(next)
-				sh.applyRoutes(own)
-				published[i] = sh.flush()
-			}))
+		changed := next != old || own.Full || len(own.Routes)+len(own.Unrouted) > 0 || ls.isSettling() && sh.awaitsViews.Load()
+		if !changed && (!sh.needsFlush.Load() || sh.flushPosted.Swap(true)) {
+			continue
+		}
+		wait := sh.post(sh.urgent, func() {
+			sh.flushPosted.Store(false)
+			sh.needsFlush.Store(false)
+			sh.applyInputs(next)
+			sh.applyRoutes(own)
+			ls.flushedViews.Add(int64(sh.flush()))
+			flushed <- struct{}{}
+		})
+		if posted++; changed {
+			waits = append(waits, wait)
 		}
 	}
 	for _, wait := range waits {
 		wait()
 	}
+	for timeout := time.After(urgentPublishInterval); posted > 0; posted-- {
+		select {
+		case <-flushed:
+		case <-timeout:
+			posted = 0
+		}
+	}
 	if ls.inputs.Store(next); ls.routesSequence.Swap(changes.Sequence) != changes.Sequence {
 		ls.hasChanges.Store(true)
 	}
 	ls.announce(false)
-	for _, n := range published {
-		views += n
-	}
-	return views
+	return int(ls.flushedViews.Swap(0))
 }
 
 // readInputs returns the current inputs, or old if they have not changed. Only flush may call it.

@@ -83,6 +83,7 @@ type inbox struct {
 	urgent, bulk chan func()
 	stopped      chan struct{}
 	needsFlush   atomic.Bool
+	flushPosted  atomic.Bool // one is waiting in urgent
 	awaitsViews  atomic.Bool // some service's first view is deferred
 
 	mu           sync.Mutex

@@ -48,6 +48,7 @@ type leaderState struct {
 
 	inputs         atomic.Pointer[inputs] // all shards have applied and published them
 	routesSequence atomic.Uint64          // likewise, the store sequence of the routes
+	flushedViews   atomic.Int64           // published by flushes, and not counted yet
 	hasDirectory   atomic.Bool            // one has been published in this term
 	sweeping       atomic.Bool            // expired overrides are being deleted
 	firstTick      int64

@@ -10,6 +10,8 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
+	"golang.org/x/time/rate"
+
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 )
 
@@ -118,6 +120,8 @@ func (s *probeServer) readHello(st probeStream) (*pb.ProberHello, error) {
 
 // collectUpdates sends p's updates to out until ctx is done.
 func collectUpdates(ctx context.Context, p Prober, out chan<- []*pb.ProbeResponse) {
+	const perSecond, burst = 10, 20 // under constant change, updates share messages
+	budget := rate.NewLimiter(perSecond, burst)
 	for {
 		select {
 		case <-p.Wake():
@@ -127,6 +131,9 @@ func collectUpdates(ctx context.Context, p Prober, out chan<- []*pb.ProbeRespons
 		select {
 		case out <- p.Updates():
 		case <-ctx.Done():
+			return
+		}
+		if budget.Wait(ctx) != nil {
 			return
 		}
 	}

@@ -11,6 +11,7 @@ import (
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/base/identity"
 	"github.com/fairlead-platform/fairlead/internal/base/notify"
+	"github.com/fairlead-platform/fairlead/internal/base/retry"
 )
 
 // prober simulates a prober. It follows the assigned intervals, and looks up each target's state
@@ -104,6 +105,8 @@ func (s *probeSchedule) update(m *pb.ProbeResponse) {
 // heartbeat.
 const routineInterval = 5 * time.Second
 
+const batchDelay = 20 * time.Millisecond // as in a real prober
+
 func (s *probeSchedule) run(ctx context.Context, out *outbox[pb.ProbeRequest]) {
 	timer, heartbeat := time.NewTimer(time.Second), time.Tick(time.Second)
 	defer timer.Stop()
@@ -121,6 +124,7 @@ func (s *probeSchedule) run(ctx context.Context, out *outbox[pb.ProbeRequest]) {
 			s.region.counters.probes.Add(uint64(len(batch.Samples) + len(batch.Passed)))
 			out.add(&pb.ProbeRequest{Message: &pb.ProbeRequest_Batch{Batch: batch}})
 			batch = &pb.ProbeBatch{Sequence: batch.GetSequence() + 1}
+			retry.Sleep(ctx, batchDelay)
 		}
 	}
 }
