@@ -10,7 +10,9 @@ import (
 	"os/exec"
 	"path/filepath"
 	"regexp"
+	"runtime"
 	"runtime/debug"
+	"runtime/metrics"
 	"strconv"
 	"strings"
 	"syscall"
@@ -96,7 +98,7 @@ type regionRun struct {
 }
 
 func benchRegion(ctx context.Context, b *bench) (*section, error) {
-	defer debug.SetGCPercent(debug.SetGCPercent(200)) // the simulator shares the CPUs
+	defer collectInBackground(ctx)()
 	var results []*regionResult
 	for i, spec := range append([]regionSize{{0, 1}}, b.regionSizes...) {
 		phases := []regionStep{(*regionRun).measureSmallService}
@@ -118,6 +120,25 @@ func benchRegion(ctx context.Context, b *bench) (*section, error) {
 	s := reportRegions(results[0], results[1:])
 	s.flags = "-sizes " + strings.ReplaceAll(strings.Trim(fmt.Sprint(b.regionSizes), "[]"), " ", ",")
 	return s, nil
+}
+
+// collectInBackground replaces the garbage collector's pacing, which makes goroutines that allocate help it. That would
+// stall the simulated clients for seconds.
+func collectInBackground(ctx context.Context) (stop func()) {
+	ctx, cancel := context.WithCancel(ctx)
+	percent := debug.SetGCPercent(-1)
+	go func() {
+		heap := []metrics.Sample{{Name: "/gc/heap/live:bytes"}, {Name: "/memory/classes/heap/objects:bytes"}}
+		for sleep(ctx, 250*time.Millisecond) == nil {
+			if metrics.Read(heap); heap[1].Value.Uint64() > 3*heap[0].Value.Uint64()+256<<20 {
+				runtime.GC()
+			}
+		}
+	}()
+	return func() {
+		cancel()
+		debug.SetGCPercent(percent)
+	}
 }
 
 // regionStep takes one measurement of a running region.

@@ -223,7 +223,6 @@ func (Roles) Control(ctx context.Context, o options.Control) (err error) {
 	}
 	defer p.traces.Close()
 	setGCPercent(controlGCPercent)
-	addControlThreads()
 	// Validate the options before creating anything.
 	if err := checkControlData(o.Data, o.Store); err != nil {
 		return err

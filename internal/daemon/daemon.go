@@ -219,24 +219,36 @@ func setGCPercent(percent int) {
 func adjustGCPercent() {
 	samples := []metrics.Sample{{Name: "/gc/heap/live:bytes"}, {Name: "/gc/gogc:percent"}}
 	metrics.Read(samples)
-	if want := gcPercentFor(int(roleGCPercent.Load()), samples[0].Value.Uint64()); uint64(want) != samples[1].Value.Uint64() {
+	live := samples[0].Value.Uint64()
+	want := gcPercentFor(int(roleGCPercent.Load()), live)
+	if live > gcHeadroom {
+		want *= 4
+		collectEarly()
+	}
+	if uint64(want) != samples[1].Value.Uint64() {
 		debug.SetGCPercent(want)
 	}
 	runtime.AddCleanup(new(*byte), func(struct{}) { adjustGCPercent() }, struct{}{})
 }
 
+// collectEarly starts to collect a large heap whenever it has grown by its percentage, long before the runtime's target.
+// Near its target, the runtime makes goroutines that allocate do the collection, which delays withdrawals and requests
+// by up to a second. Far from it, the work stays in the background.
+var collectEarly = sync.OnceFunc(func() {
+	go func() {
+		samples := []metrics.Sample{{Name: "/gc/heap/live:bytes"}, {Name: "/memory/classes/heap/objects:bytes"}}
+		for range time.Tick(250 * time.Millisecond) {
+			metrics.Read(samples)
+			live, all := samples[0].Value.Uint64(), samples[1].Value.Uint64()
+			if live > gcHeadroom && all > live+live*uint64(gcPercentFor(int(roleGCPercent.Load()), live))/100 {
+				runtime.GC()
+			}
+		}
+	}()
+})
+
 func gcPercentFor(rolePercent int, liveBytes uint64) int {
 	return min(rolePercent, max(minGCPercent, int(100*gcHeadroom/max(liveBytes, 1<<20))))
-}
-
-// minControlThreads is the lowest GOMAXPROCS of a control plane that no CPU quota limits. With fewer, garbage collection
-// has no thread of its own, and withdrawals wait while their goroutines help it.
-const minControlThreads = 4
-
-func addControlThreads() {
-	if n := runtime.GOMAXPROCS(0); os.Getenv("GOMAXPROCS") == "" && n == runtime.NumCPU() && n < minControlThreads {
-		runtime.GOMAXPROCS(minControlThreads)
-	}
 }
 
 func releaseStartupMemory() { debug.FreeOSMemory() }

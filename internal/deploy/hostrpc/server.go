@@ -91,7 +91,7 @@ func New(cfg Config) *Server {
 	cfg.Logger = cmp.Or(cfg.Logger, slog.New(slog.DiscardHandler))
 	return &Server{
 		cfg: cfg, log: cfg.Logger, hosts: map[string]*hostEntry{}, logRequests: map[string]*logRequest{},
-		verifiers: make(chan struct{}, max(min(runtime.GOMAXPROCS(0), runtime.NumCPU())-1, 1)), version: 1, firstVersion: 1,
+		verifiers: make(chan struct{}, max(runtime.GOMAXPROCS(0)-1, 1)), version: 1, firstVersion: 1,
 	}
 }
 

@@ -44,7 +44,7 @@ func (ls *leaderState) tick(ctx context.Context) {
 	slowPropagation := cfg.Acks.SlowPropagationByService()
 
 	// 2. Compute verdicts and publish views. One processor is left for urgent work.
-	parts, slots := make([]evidence.Tick, numShards), make(chan struct{}, max(min(runtime.GOMAXPROCS(0), runtime.NumCPU())-1, 1))
+	parts, slots := make([]evidence.Tick, numShards), make(chan struct{}, max(runtime.GOMAXPROCS(0)-1, 1))
 	var running sync.WaitGroup
 	for i, sh := range ls.shards {
 		slots <- struct{}{}

@@ -39,7 +39,15 @@ func (d dialer) reconnect(ctx context.Context, loop reconnect.Loop, session func
 		run := func(conn *grpc.ClientConn) error {
 			ctx, cancel := context.WithCancel(ctx)
 			defer cancel()
-			idle := time.AfterFunc(reconnect.AdmissionTimeout, cancel)
+			var idle *time.Timer
+			idle = time.AfterFunc(time.Hour, func() {
+				if isBehind() { // the server's message may be waiting
+					idle.Reset(time.Second)
+				} else {
+					cancel()
+				}
+			})
+			idle.Reset(reconnect.AdmissionTimeout)
 			defer idle.Stop()
 			return session(ctx, conn, idle)
 		}
@@ -54,6 +62,15 @@ func (d dialer) reconnect(ctx context.Context, loop reconnect.Loop, session func
 		return false, run(conn)
 	}
 	loop.Run(ctx)
+}
+
+// isBehind reports whether goroutines wait long for a processor. Real clients each have their own.
+func isBehind() bool {
+	start := time.Now()
+	for range 5 {
+		time.Sleep(time.Millisecond)
+	}
+	return time.Since(start) > 100*time.Millisecond
 }
 
 // handshakes limits the connections that are being established. Real clients each have their own CPU.
