@@ -6,7 +6,7 @@ import (
 )
 
 // tickNote explains what benchTick measures. It is printed below the results.
-const tickNote = `The figure is process CPU time (getrusage, with garbage collection at the daemon's GOGC=400),
+const tickNote = `The figure is process CPU time (getrusage, with garbage collection),
 averaged over 120 ticks in real time. There are 450 services, 50 instances per host, and 9 or 90
 probers. In every second one host replaces one instance, every host sends a heartbeat, every
 instance has one summary of successful outcomes, and probers report at their assigned intervals.

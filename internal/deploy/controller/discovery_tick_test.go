@@ -45,7 +45,7 @@ import (
 // bench/RESULTS.md lists what is included. The benchmark is in this package so that discovery can
 // use the real store cache without the deployment controller running.
 func BenchmarkDiscoveryTick(b *testing.B) {
-	defer debug.SetGCPercent(debug.SetGCPercent(400)) // as in the daemon
+	defer debug.SetGCPercent(debug.SetGCPercent(100)) // as in the daemon
 	for _, instances := range []int{6000, 60_000} {
 		b.Run(fmt.Sprintf("instances=%d", instances), func(b *testing.B) {
 			st, err := sqlite.Open(sqlite.Options{Path: filepath.Join(b.TempDir(), "store.db")})

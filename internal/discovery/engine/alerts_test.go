@@ -106,7 +106,7 @@ func TestAlerts_HealthUnknown(t *testing.T) {
 func TestAlerts_SlowPropagation(t *testing.T) {
 	withFixture(t, func(r *fixture) {
 		r.hosts.run(3)
-		f := &recordingPublisher{r: r}
+		f := &recordingPublisher{}
 		r.views = f
 		l := r.startLeader()
 		defer l.stop()

@@ -51,7 +51,7 @@ func (w *fakeProber) reportRefused(id string) {
 
 func TestHardFailure_TwoProbersEjectUrgently(t *testing.T) {
 	withFixture(t, func(r *fixture) {
-		f := &recordingPublisher{r: r}
+		f := &recordingPublisher{}
 		r.views = f
 		r.hosts.run(6)
 		l := r.startLeader()

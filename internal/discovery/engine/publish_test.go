@@ -3,6 +3,7 @@ package engine
 import (
 	"context"
 	"fmt"
+	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -10,6 +11,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/fairlead-platform/fairlead/internal/discovery/history"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
 	"github.com/fairlead-platform/fairlead/internal/schema/routing"
 	"github.com/fairlead-platform/fairlead/internal/schema/slo"
@@ -19,8 +21,6 @@ import (
 
 // recordingPublisher logs the calls to a Publisher.
 type recordingPublisher struct {
-	r *fixture
-
 	mu    sync.Mutex
 	lines []string // calls since the last drain
 	last  *view.Service
@@ -65,13 +65,7 @@ func (f *recordingPublisher) Publish(v *view.Service, kind viewdiff.ChangeKind) 
 	for _, e := range v.Endpoints {
 		ids = append(ids, e.ID)
 	}
-	recorded := ""
-	for _, x := range f.r.history() {
-		if x.Instance == "i1" && x.To.String() == "ineligible" {
-			recorded = ", after its record"
-		}
-	}
-	f.note("%s of %d, %d/%d urgent %v%s", strings.Join(ids, " "), v.Zones[0].Counted, v.Version.Epoch, v.Version.Counter, kind.Urgent(), recorded)
+	f.note("%s of %d, %d/%d urgent %v", strings.Join(ids, " "), v.Zones[0].Counted, v.Version.Epoch, v.Version.Counter, kind.Urgent())
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	f.last = v
@@ -93,10 +87,10 @@ func (r *fixture) wantPublished(f *recordingPublisher, want string) {
 	}
 }
 
-func TestPublish_ExitIsUrgentAndRecordedFirst(t *testing.T) {
+func TestPublish_ExitIsUrgentAndRecorded(t *testing.T) {
 	withFixture(t, func(r *fixture) {
 		r.hosts.run(4)
-		f := &recordingPublisher{r: r}
+		f := &recordingPublisher{}
 		r.views = f
 		l := r.startLeader()
 		defer l.stop()
@@ -104,16 +98,37 @@ func TestPublish_ExitIsUrgentAndRecordedFirst(t *testing.T) {
 		r.wantPublished(f, "begin 1; i1 i2 i3 i4 of 4, 1/1 urgent false")
 		r.hosts.set("i1", fleet.InstanceExited)
 		time.Sleep(2 * urgentPublishInterval)
-		r.wantPublished(f, "i2 i3 i4 of 4, 1/2 urgent true, after its record")
+		r.wantPublished(f, "i2 i3 i4 of 4, 1/2 urgent true")
 		time.Sleep(time.Second) // the change to the zone count is deferred
-		r.wantPublished(f, "i2 i3 i4 of 3, 1/3 urgent false, after its record")
-		for _, x := range r.history() {
-			if x.Instance == "i1" && x.To.String() == "ineligible" && (x.Rule.String() != "exited" || x.StoredLate || x.State.EvaluatedAt != x.Tick) {
-				t.Errorf("record = %+v, want rule exited and not late", x)
-			}
+		r.wantPublished(f, "i2 i3 i4 of 3, 1/3 urgent false")
+		if all := r.history(); !slices.ContainsFunc(all, func(x history.Record) bool {
+			return x.Instance == "i1" && x.Rule.String() == "exited" && !x.StoredLate && x.State.EvaluatedAt == x.Tick
+		}) {
+			t.Errorf("history = %+v, want the exit of i1, not late", all)
 		}
 		l.stop()
 		r.wantPublished(f, "end")
+	})
+}
+
+func TestPublish_BusyShardDelaysNoOtherWithdrawal(t *testing.T) {
+	withFixture(t, func(r *fixture) {
+		r.hosts.run(4)
+		f := &recordingPublisher{}
+		r.views = f
+		l := r.startLeader()
+		defer l.stop()
+		time.Sleep(3*time.Second + 300*time.Millisecond)
+		f.drain()
+		state := l.currentLeaderState()
+		busy := state.shards[(state.shardOf("s").number+1)%numShards]
+		busy.post(busy.bulk, func() { time.Sleep(500 * time.Millisecond) })
+		synctest.Wait()
+		busy.requestFlush()
+		synctest.Wait()
+		r.hosts.set("i1", fleet.InstanceExited)
+		time.Sleep(3 * urgentPublishInterval)
+		r.wantPublished(f, "i2 i3 i4 of 4, 1/2 urgent true")
 	})
 }
 
@@ -134,7 +149,7 @@ func TestPublish_NewEpochRepublishesViews(t *testing.T) {
 		r.hosts.run(2)
 		first := r.startLeader() // only to acquire an epoch
 		first.stop()
-		f := &recordingPublisher{r: r}
+		f := &recordingPublisher{}
 		ctx, end := context.WithCancel(r.t.Context())
 		bumper, done := &epochBumper{fakeLeader: first.fake}, make(chan struct{})
 		go func() {

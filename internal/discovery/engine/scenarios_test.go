@@ -76,7 +76,7 @@ func TestFailover_KeepsVerdictsWhenEvidenceIsCorrupt(t *testing.T) {
 func TestFailover_VersionsAndTicksAreMonotonic(t *testing.T) {
 	withFixture(t, func(r *fixture) {
 		r.hosts.run(3)
-		f := &recordingPublisher{r: r}
+		f := &recordingPublisher{}
 		r.views = f
 		var last view.Version
 		tick := int64(0)
@@ -160,7 +160,7 @@ func TestFailover_KeepsViewWhileHostsReconnect(t *testing.T) {
 		before := first.View("s")
 		first.stop()
 		r.hosts.edit(func() { r.hosts.neverSeen = true })
-		f := &recordingPublisher{r: r}
+		f := &recordingPublisher{}
 		r.views = f
 		second := r.startLeader()
 		defer second.stop()

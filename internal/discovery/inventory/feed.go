@@ -76,8 +76,8 @@ func (sc *Scope) isListed() bool {
 
 // Conditions describes what the sources say about services, apart from their instances. It is immutable.
 type Conditions struct {
-	// Empty has the services that some orchestrator lists without instances. A value is true if all of those
-	// have scaled the service to zero on purpose.
+	// Empty has a key for each service that some orchestrator lists without instances. The value is true if every
+	// such orchestrator has scaled it to zero on purpose.
 	Empty map[string]bool
 	// Unresolved has an error for each DNS name among a service's static endpoints whose last lookup failed.
 	Unresolved map[string][]error

@@ -154,7 +154,8 @@ func (m *Merger) lookUp(instance string) *instanceTotals {
 	return x
 }
 
-// Forget makes the Merger locate an instance again. Results that it has merged are kept.
+// Forget drops the service and revision that the Merger remembers for an instance, so that the next row about it asks
+// the catalog again. Rows that were merged before are still reported.
 func (m *Merger) Forget(instance string) { m.forget(maphash.String(m.seed, instance)) }
 
 func (m *Merger) forget(key uint64) {
