@@ -218,9 +218,14 @@ func (r *regionRun) period(d time.Duration) time.Duration {
 	return d
 }
 
+// scale reduces a number of changes for a region that is smaller than the reference one.
+func (r *regionRun) scale(changes int) int {
+	return changes * min(r.result.size.Instances, referenceInstances) / referenceInstances
+}
+
 // setLoad starts deploys, and the given number of changes per minute in a region of the reference size.
 func (r *regionRun) setLoad(changes int) {
-	r.sim.SetChurn(changes * r.result.size.Instances / referenceInstances)
+	r.sim.SetChurn(r.scale(changes))
 	r.sim.SetDeployInterval(deployInterval)
 }
 
@@ -314,7 +319,7 @@ func (r *regionRun) measureChurn(ctx context.Context, name string, changes int, 
 	if p.regionWindow, err = r.measureWindow(ctx, name, d); err != nil {
 		return p, err
 	}
-	p.Propagation, p.changesPerMinute = r.settle(ctx), changes*r.result.size.Instances/referenceInstances
+	p.Propagation, p.changesPerMinute = r.settle(ctx), r.scale(changes)
 	r.logf("%s: %d exits reached 99%% of subscribers in %s (median), %s (p99); withdrawals within 5 s: %.3f%%; additions within 30 s: %.3f%%",
 		name, p.WithdrawalsTo99.Count, p.WithdrawalsTo99.Quantile(0.5), p.WithdrawalsTo99.Quantile(0.99),
 		100*p.Withdrawals.Within(5*time.Second), 100*p.Additions.Within(30*time.Second))

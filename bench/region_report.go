@@ -46,9 +46,11 @@ func regionTargets(empty *regionResult, sizes []*regionResult) table {
 	t := newTargetTable()
 	t.head[0] = fmt.Sprintf("at %d instances", full.size.Instances)
 	clients := full.size.Subscribers
-	t.addResult("clients: real; simulated", fmt.Sprintf("%d; %d", clients, full.size.SimulatedRelays*full.size.ClientsPerRelay), fmt.Sprintf("%d; %d", full.size.Instances/10, full.size.Instances*9/10), full.spec.divisor == 1)
+	all := min(full.size.Instances, referenceInstances)
+	t.addResult("clients: real; simulated", fmt.Sprintf("%d; %d", clients, full.size.SimulatedRelays*full.size.ClientsPerRelay),
+		fmt.Sprintf("%d; %d", all/10, all*9/10), full.spec.divisor == 1)
 	t.addResult("outcome rows a second, real and simulated", fmt.Sprintf("%.0f", steady.acceptedRows+steady.relayedRows),
-		fmt.Sprint(regionsim.DefaultRowsPerReport*full.size.Instances), steady.sustained() && steady.acceptedRows+steady.relayedRows >= 0.98*float64(regionsim.DefaultRowsPerReport*full.size.Instances))
+		fmt.Sprint(regionsim.DefaultRowsPerReport*all), steady.sustained() && steady.acceptedRows+steady.relayedRows >= 0.98*float64(regionsim.DefaultRowsPerReport*all))
 	atMost := func(label string, value, limit float64, format string) {
 		t.addResult(label, fmt.Sprintf(format, value), "≤ "+fmt.Sprintf(format, limit), value > 0 && value <= limit)
 	}

@@ -222,7 +222,7 @@ func adjustGCPercent() {
 	live := samples[0].Value.Uint64()
 	want := gcPercentFor(int(roleGCPercent.Load()), live)
 	if live > gcHeadroom {
-		want *= 4
+		want *= 2
 		collectEarly()
 	}
 	if uint64(want) != samples[1].Value.Uint64() {
@@ -231,7 +231,7 @@ func adjustGCPercent() {
 	runtime.AddCleanup(new(*byte), func(struct{}) { adjustGCPercent() }, struct{}{})
 }
 
-// collectEarly starts to collect a large heap whenever it has grown by its percentage, long before the runtime's target.
+// collectEarly starts to collect a large heap whenever it has grown by 0.8 of its percentage, long before the runtime's target.
 // Near its target, the runtime makes goroutines that allocate do the collection, which delays withdrawals and requests
 // by up to a second. Far from it, the work stays in the background.
 var collectEarly = sync.OnceFunc(func() {
@@ -240,7 +240,7 @@ var collectEarly = sync.OnceFunc(func() {
 		for range time.Tick(250 * time.Millisecond) {
 			metrics.Read(samples)
 			live, all := samples[0].Value.Uint64(), samples[1].Value.Uint64()
-			if live > gcHeadroom && all > live+live*uint64(gcPercentFor(int(roleGCPercent.Load()), live))/100 {
+			if live > gcHeadroom && all > live+live*uint64(gcPercentFor(int(roleGCPercent.Load()), live))/125 {
 				runtime.GC()
 			}
 		}

@@ -79,7 +79,7 @@ type shard struct {
 // inbox holds the work that waits for a shard. It is safe for concurrent use.
 type inbox struct {
 	// urgent has what may withdraw an instance: changes in the sources, routes and overrides, and publications. The
-	// shard takes ticks and queries from bulk only while urgent is empty.
+	// shard takes ticks and queries from bulk only while urgent is empty, or after maxBulkWait.
 	urgent, bulk chan func()
 	stopped      chan struct{}
 	needsFlush   atomic.Bool
@@ -91,6 +91,10 @@ type inbox struct {
 	refusing     map[string]bool // services with a waiting report of refused connections
 }
 
+// maxBulkWait limits how long urgent work keeps ticks from a shard. Without ticks, exited instances would pile up and
+// new ones would stay at the fastest probe interval, which adds to the overload.
+const maxBulkWait = 200 * time.Millisecond
+
 // inboxSize is how many functions may wait in each lane before their senders do.
 const inboxSize = 256
 
@@ -100,15 +104,19 @@ func (sh *shard) owns(service string) bool { return registry.ShardOf(service, nu
 func (sh *shard) run(ctx context.Context) {
 	defer close(sh.stopped)
 	defer func() { sh.recordTransitions(len(sh.transitions)) }()
-	for ctx.Err() == nil {
-		select {
-		case f := <-sh.urgent:
-			f()
-			continue
-		default:
+	for lastTurn := time.Now(); ctx.Err() == nil; lastTurn = time.Now() {
+		for time.Since(lastTurn) < maxBulkWait && ctx.Err() == nil && len(sh.urgent)+len(sh.transitions) > 0 {
+			if len(sh.urgent) > 0 {
+				(<-sh.urgent)()
+			} else {
+				sh.recordTransitions(transitionsAtOnce)
+			}
 		}
-		if len(sh.transitions) > 0 {
-			sh.recordTransitions(transitionsAtOnce)
+		if len(sh.bulk) > 0 {
+			sh.runUrgent()
+			(<-sh.bulk)()
+			continue
+		} else if len(sh.transitions) > 0 {
 			continue
 		}
 		select {

@@ -9,13 +9,14 @@ import (
 // Its ID must be new to the queue.
 func (q *Queue) Register(inst *Instance) {
 	inst.routed = q.rules.routes(inst)
+	q.instances[inst.ID], q.ordered = inst, slices.Insert(q.ordered, q.position(inst.ID), inst)
 	if status, listed := q.unregistered[inst.ID]; listed {
 		q.setStatus(inst, status, true)
+		q.updateWithdrawnSlots()
 		if delete(q.unregistered, inst.ID); len(q.unregistered) == 0 { // a map never shrinks
 			q.unregistered = map[string]EndpointStatus{}
 		}
 	}
-	q.instances[inst.ID], q.ordered = inst, slices.Insert(q.ordered, q.position(inst.ID), inst)
 }
 
 // position returns the index in q.ordered at which the instance is or belongs.

@@ -139,6 +139,7 @@ func (q *Queue) SetStatuses(statuses map[string]EndpointStatus) []Command {
 		status, listed := statuses[inst.ID]
 		q.setStatus(inst, status, listed)
 	}
+	q.updateWithdrawnSlots()
 	q.invalidate()
 	return q.dispatch()
 }
@@ -170,6 +171,7 @@ func (q *Queue) SetView(s *view.Service, group, gatewayZone string) []Command {
 		}
 	}
 	if changed {
+		q.updateWithdrawnSlots()
 		q.invalidate()
 	}
 	return q.dispatch()
@@ -214,7 +216,11 @@ func (q *Queue) expectsHealthyInstance() bool {
 
 // updateWithdrawnSlots records the slots whose instance is overridden or evacuated. A host can offer a
 // restarted instance before the view lists it, so a slot stays withdrawn until the view shows otherwise.
+// It takes linear time during an evacuation, and must follow every change of view or rules.
 func (q *Queue) updateWithdrawnSlots() {
+	if !q.anyWithdrawn && len(q.withdrawnSlots) == 0 {
+		return
+	}
 	if len(q.withdrawnSlots) > 0 {
 		for _, inst := range q.ordered {
 			if inst.listed {
@@ -241,9 +247,6 @@ const maxEagerChanges = 64
 // invalidate follows a change that can affect which instances may receive requests. A queue that has
 // no requests leaves the work to its next one.
 func (q *Queue) invalidate() {
-	if q.anyWithdrawn || len(q.withdrawnSlots) > 0 { // it depends on the order of changes, so it cannot wait
-		q.updateWithdrawnSlots()
-	}
 	if q.stale = true; q.eagerChanges > 0 || q.waiting.n > 0 || q.failingOpen {
 		q.eagerChanges = max(0, q.eagerChanges-1)
 		q.updateSelectable()

@@ -93,6 +93,7 @@ func (q *Queue) SetRules(r *Rules) []Command {
 	for _, inst := range q.ordered {
 		inst.routed = r.routes(inst)
 	}
+	q.updateWithdrawnSlots()
 	q.invalidate()
 	for w := q.waiting.head; w != nil; {
 		next := w.next

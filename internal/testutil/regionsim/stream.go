@@ -4,6 +4,7 @@ import (
 	"context"
 	"math/rand/v2"
 	"net"
+	"runtime"
 	"sync"
 	"time"
 
@@ -68,9 +69,9 @@ func (d dialer) reconnect(ctx context.Context, loop reconnect.Loop, session func
 func isBehind() bool {
 	start := time.Now()
 	for range 5 {
-		time.Sleep(time.Millisecond)
+		runtime.Gosched()
 	}
-	return time.Since(start) > 100*time.Millisecond
+	return time.Since(start) > 50*time.Millisecond
 }
 
 // handshakes limits the connections that are being established. Real clients each have their own CPU.
