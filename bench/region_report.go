@@ -8,11 +8,11 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/testutil/regionsim"
 )
 
-// reportRegions compares the largest region with the targets, and with the empty and smaller ones.
+// reportRegions compares the last region with the targets, and with the empty and other ones.
 func reportRegions(empty *regionResult, sizes []*regionResult) *section {
 	full := sizes[len(sizes)-1]
 	steady := full.steady
-	s := &section{first: true, tables: []table{regionTargets(empty, sizes), regionCosts(sizes), regionActivity(full), regionUnitCosts(full)}}
+	s := &section{first: true, tables: []table{regionTargets(empty, sizes), regionCosts(sizes), regionActivity(sizes), regionUnitCosts(full)}}
 	if full.spec.divisor > 1 {
 		s.notes = append(s.notes, fmt.Sprintf("**The real relay had 1/%d of its clients**, because the load generator and the servers did not fit on the machine together. "+
 			"Simulated relays stood for the others, so the leader had its full load. The relay's figures per client include its fixed costs.", full.spec.divisor))
@@ -28,7 +28,7 @@ func reportRegions(empty *regionResult, sizes []*regionResult) *section {
 		}
 		s.notes = append(s.notes, "![CPU by region size](region-cpu.svg) ![Memory by region size](region-memory.svg)")
 	}
-	s.notes = append(s.notes, fmt.Sprintf("The largest region has %s, and took %s to create through the API. All processes and the load generator share the machine, "+
+	s.notes = append(s.notes, fmt.Sprintf("The last region has %s, and took %s to create through the API. All processes and the load generator share the machine, "+
 		"which was %.2f cores busy in steady state (%.2f of them taken by the hypervisor) and %.2f in the burst. %d deploys finished in those two periods, and %d failed. The new leader's memory peaked at %d MiB after the failover.",
 		full.size, full.setup.Round(time.Second), steady.machineBusy, steady.stolen, full.burst.machineBusy, steady.deploys+full.burst.deploys,
 		steady.failedDeploys+full.burst.failedDeploys, full.failoverPeak>>10),
@@ -128,12 +128,16 @@ func regionCosts(sizes []*regionResult) table {
 	return t
 }
 
-func regionActivity(full *regionResult) table {
+func regionActivity(sizes []*regionResult) table {
+	full := sizes[len(sizes)-1]
 	t := table{head: []string{
 		"per second", "clients' rows", "merged rows", "probe results", "changes", "view deliveries", "evidence KiB",
 		"leader cores", "relay cores", "machine cores", "tick mean", "tick p99", "exits p99", "sustained",
 	}}
 	add := func(name string, p regionPhase) {
+		if p.processes == nil { // not measured
+			return
+		}
 		row := []string{name}
 		for _, v := range []float64{p.acceptedRows + p.relayedRows, p.mergedRows, p.probes, p.changes, p.deliveries, p.evidenceBytes / 1024} {
 			row = append(row, fmt.Sprintf("%.0f", v))
@@ -143,8 +147,10 @@ func regionActivity(full *regionResult) table {
 		}
 		t.addRow(append(row, formatMillis(p.tickMean), formatTick(p.tickP99), p.WithdrawalsTo99.Quantile(0.99).String()+p.busyMark(), formatMet(p.sustained()))...)
 	}
-	add("one relay", full.oneRelay)
-	add("steady", full.steady)
+	for _, r := range sizes {
+		add(r.spec.String()+", one relay", r.oneRelay)
+		add(r.spec.String()+", steady", r.steady)
+	}
 	add("burst", full.burst)
 	add("two busy loops", full.contended)
 	add("store hung", full.storeHung)
