@@ -148,6 +148,7 @@ type Registrar struct {
 
 	// The contents of the file when it was last read, and when it was last applied. Only Run uses them.
 	fileRead, fileApplied []byte
+	fileChanged           bool // since the current round started
 	// When to read the file, to look up the default address, and to end leases.
 	fileDue, addressDue, endDue time.Time
 
@@ -200,6 +201,7 @@ func (r *Registrar) applyFile(ctx context.Context, text []byte, err error) {
 		r.fileErr = errcode.New(errcode.Invalid, "see docs/howto/registration.md", "cannot use %s: %w", r.cfg.File, err)
 		return
 	}
+	r.fileChanged = true
 	for _, e := range r.replace(listed, func(e *registration) bool { return e.Workload == "" }) {
 		if e.Workload != "" {
 			r.cfg.Log.Warn("the file has replaced a workload's registration", "service", e.Service, "id", e.ID, "workload", e.Workload)
@@ -311,7 +313,7 @@ func (r *Registrar) pause(ctx context.Context, signal <-chan struct{}) bool {
 func (r *Registrar) round(ctx context.Context) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.started++
+	r.started, r.fileChanged = r.started+1, false
 	if !r.cfg.Advertise.IsValid() && len(r.Registrations) > 0 && !time.Now().Before(r.addressDue) {
 		address := r.Address
 		r.unlocked(func() { address = r.cfg.Registry.LocalAddress(ctx, address) })
@@ -420,7 +422,8 @@ func describeMachine(first netip.Addr) []string {
 // endLeases deregisters the leases that no registration needs.
 func (r *Registrar) endLeases(ctx context.Context) {
 	for _, lease := range r.unneededLeases() {
-		if time.Now().Before(r.endDue) || !slices.Contains(r.unneededLeases(), lease) {
+		// After a change of the file, the next round first registers the programs that replace these.
+		if r.fileChanged || time.Now().Before(r.endDue) || !slices.Contains(r.unneededLeases(), lease) {
 			continue
 		}
 		var err error
