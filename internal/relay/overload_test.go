@@ -4,6 +4,7 @@ import (
 	"errors"
 	"log/slog"
 	"net"
+	"net/netip"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
@@ -59,14 +60,21 @@ func (h *slowHandshake) ServerHandshake(conn net.Conn) (net.Conn, credentials.Au
 	return conn, nil, err
 }
 
+type otherPeer struct{ net.Conn }
+
+func (otherPeer) RemoteAddr() net.Addr { return &net.TCPAddr{IP: net.IPv4(192, 0, 2, 1)} }
+
 func TestPaceHandshakes_BoundsAStorm(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const silent, excess = 5, 10
 		inner := &slowHandshake{}
-		creds := &pacedCredentials{TransportCredentials: inner, turns: make(chan struct{}, 1)}
+		creds := &pacedCredentials{TransportCredentials: inner, turns: make(chan struct{}, 1), bySource: map[netip.Prefix]int{}}
 		var completed, refused atomic.Int32
-		for i := range silent + 1 + maxWaitingHandshakes + excess {
+		for i := range silent + 1 + maxWaitingHandshakes + excess + 1 {
 			client, server := net.Pipe()
+			if i == silent+1+maxWaitingHandshakes+excess { // the last is from another machine
+				server = otherPeer{server}
+			}
 			defer client.Close()
 			go func() {
 				if _, _, err := creds.ServerHandshake(server); err == nil {
@@ -81,7 +89,7 @@ func TestPaceHandshakes_BoundsAStorm(t *testing.T) {
 			synctest.Wait()
 		}
 		time.Sleep(time.Minute)
-		if completed.Load() != 1+maxWaitingHandshakes || refused.Load() != excess || inner.overlaps.Load() > 0 {
+		if completed.Load() != 2+maxWaitingHandshakes || refused.Load() != excess || inner.overlaps.Load() > 0 {
 			t.Errorf("%d handshakes completed, %d were refused and %d overlapped", completed.Load(), refused.Load(), inner.overlaps.Load())
 		}
 	})

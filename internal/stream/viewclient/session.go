@@ -49,6 +49,7 @@ type viewSession struct {
 
 	takesOutcomes bool        // the server does; set before ready is closed
 	ackCanWait    atomic.Bool // as the latest changes said
+	mustAck       atomic.Bool // some changes since the last acknowledgement said that it cannot wait
 }
 
 // runStreamSafely calls runStream and converts a panic to an error.
@@ -311,6 +312,9 @@ func (s *viewSession) applyChanges(ctx context.Context, ackCanWait bool, changes
 	}
 	s.ackCanWait.Store(ackCanWait)
 	for _, c := range changes {
+		if !ackCanWait {
+			s.mustAck.Store(true)
+		}
 		if err := s.applyChange(ctx, c); err != nil {
 			return err
 		}
@@ -379,7 +383,7 @@ func (s *viewSession) fullViewRequest(services []string) *pb.SubscribeRequest {
 
 // acknowledge passes any new acknowledgements to w. newStream is set on a stream's first call.
 func (s *viewSession) acknowledge(w *RequestWriter, newStream bool) error {
-	c, serverEpoch := s.client, *s.epoch.Load()
+	c, serverEpoch, mustAck := s.client, *s.epoch.Load(), s.mustAck.Swap(false)
 	// Downstream clients are read last, so that the server learns of every client that has an older view
 	// no later than it receives this client's acknowledgement of a newer one.
 	m := &pb.ViewsApplied{Views: c.table.takeAcks(serverEpoch)}
@@ -397,7 +401,7 @@ func (s *viewSession) acknowledge(w *RequestWriter, newStream bool) error {
 			return err
 		}
 	}
-	return w.Acknowledge(m, s.ackCanWait.Load())
+	return w.Acknowledge(m, s.ackCanWait.Load() && !mustAck)
 }
 
 // takeSubscriptionEdits returns a request that turns activeServices into the desired subscriptions,
