@@ -5,8 +5,10 @@ import (
 	"maps"
 	"reflect"
 	"slices"
+	"sync/atomic"
 	"time"
 
+	"github.com/fairlead-platform/fairlead/internal/base/notify"
 	"github.com/fairlead-platform/fairlead/internal/discovery/assemble"
 	"github.com/fairlead-platform/fairlead/internal/discovery/registry"
 	"github.com/fairlead-platform/fairlead/internal/schema/federation"
@@ -95,6 +97,7 @@ func (ls *leaderState) flush(beforeTick bool) (views int) {
 		own.Unrouted = append(own.Unrouted, name)
 	}
 	var waits []func() bool
+	var timedOut atomic.Bool
 	flushed, posted := make(chan struct{}, numShards), 0
 	for i, sh := range ls.shards {
 		own := routes[i]
@@ -109,7 +112,9 @@ func (ls *leaderState) flush(beforeTick bool) (views int) {
 			sh.applyInputs(next)
 			sh.applyRoutes(own)
 			ls.flushedViews.Add(int64(sh.flush()))
-			flushed <- struct{}{}
+			if flushed <- struct{}{}; timedOut.Load() {
+				notify.Signal(ls.flushWanted) // to announce the changes
+			}
 		})
 		if posted++; changed {
 			waits = append(waits, wait)
@@ -122,6 +127,7 @@ func (ls *leaderState) flush(beforeTick bool) (views int) {
 		select {
 		case <-flushed:
 		case <-timeout:
+			timedOut.Store(true)
 			posted = 0
 		}
 	}

@@ -334,7 +334,7 @@ func (e *Evaluator) ConfirmRemoval(serviceName string) {
 // The next view withdraws the instance, and its verdict follows in the next tick.
 func (e *Evaluator) SetOperatorEjected(numericID uint32, ejected bool) {
 	if x := e.instances[numericID]; x != nil && x.overridden != ejected {
-		x.overridden = ejected
+		x.overridden, e.dirty[x.service.name] = ejected, true
 		e.instanceChanged(x, e.now+1)
 	}
 }
