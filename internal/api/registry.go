@@ -139,7 +139,7 @@ func (a *RegistryAPI) checkAddresses(peer identity.Peer, r lease.Registration, h
 // admit returns an error if the service's name, its sources or other instances exclude a registration. It
 // sets r.Listed.
 func (a *RegistryAPI) admit(ctx context.Context, r *lease.Registration) error {
-	ctx = a.Store.ReadOnly(ctx, 0) // agents renew their leases this way, which must work while the store is down
+	ctx = a.Store.Cached(ctx) // agents renew their leases this way, which must work while the store is down
 	listed, _, _, err := records.Get(ctx, a.Store, policy.KindSources, r.Service)
 	r.Listed = listed.Declared()
 	// An identity that may not register the service must learn nothing about it from the later checks.
@@ -183,7 +183,7 @@ func (a *RegistryAPI) RenewLease(ctx context.Context, req *fairleadv1.RenewLease
 	peer := identity.PeerFromContext(ctx)
 	if peer.User != nil { // the user's scope, or the service's owner, may have changed
 		if name := a.Registry.ServiceOf(req.GetInstance()); name != "" {
-			ctx := a.Store.ReadOnly(ctx, 0) // a lease must not expire because the store is down
+			ctx := a.Store.Cached(ctx) // a lease must not expire because the store is down
 			if err := a.authorizer.permissions(ctx).check(ctx, rbac.DeployServices, name); err != nil {
 				return nil, err
 			}

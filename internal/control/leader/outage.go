@@ -80,6 +80,9 @@ func (t *Term) askStandbys(ctx context.Context, deadline time.Time) error {
 	if table.Get(snapshot, Kind, epochKey.Name).Value.Nonce != epoch.Nonce {
 		return errors.New("the last epoch that was read from the store is not this leader's")
 	}
+	if !time.Now().Before(deadline) { // this process was paused, and a replica that it does not know may lead
+		return errors.New("it had expired before the standbys were asked")
+	}
 	ctx, cancel := context.WithDeadline(ctx, deadline)
 	defer cancel()
 	var asking errgroup.Group

@@ -159,12 +159,21 @@ func (t *Term) setEpochLocked(r epochRecord, recordVersion uint64) {
 	t.epoch = view.Epoch{Incarnation: t.cfg.Store.Incarnation(), Number: r.Number, Nonce: r.Nonce}
 }
 
+// YieldToLaterEpoch is called when a peer has seen a later epoch. During an outage of the store, a successor is more
+// likely than a restore, so it then ends the term and returns [ErrDeposed].
+func (t *Term) YieldToLaterEpoch() error {
+	if t.cfg.ExclusiveStore || t.storeOutage() == 0 {
+		return nil
+	}
+	t.cancel(ErrDeposed)
+	return ErrDeposed
+}
+
 // RaiseEpoch moves the term to an epoch greater than epochFloor. Use it when peers have seen later
 // epochs than a store restored from backup. If calls overlap, only one may take effect.
 func (t *Term) RaiseEpoch(ctx context.Context, epochFloor uint64) error {
-	if !t.cfg.ExclusiveStore && t.storeOutage() > 0 { // a successor is more likely than a restore
-		t.cancel(ErrDeposed)
-		return ErrDeposed
+	if err := t.YieldToLaterEpoch(); err != nil {
+		return err
 	}
 	err := t.writeEpoch(ctx, epochFloor)
 	if conflict := store.AsConflict(err); conflict != nil {

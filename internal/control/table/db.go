@@ -237,6 +237,15 @@ func (db *DB) ReadOnly(ctx context.Context, sequence uint64) context.Context {
 	return db.At(ctx, s)
 }
 
+// Cached is like ReadOnly, but settles for the latest snapshot if a newer one does not arrive in time.
+func (db *DB) Cached(ctx context.Context) context.Context {
+	s, err := db.Sync(ctx)
+	if err != nil && db.Snapshot().Loaded() {
+		s = db.Snapshot()
+	}
+	return db.At(ctx, s)
+}
+
 // At returns a context in which reads of cached kinds see s, or the store if s is nil.
 func (db *DB) At(ctx context.Context, s *Snapshot) context.Context {
 	return context.WithValue(ctx, db, scope{snapshot: s})

@@ -183,6 +183,9 @@ func (r *recovery) detectRestoreByEpoch(ctx context.Context, peer string, peerEp
 			"%s reports an implausible leader term %d, more than %d above this leader's initial term %d",
 			peer, peerEpoch.Number, maxEpochGap, r.leadership.FirstEpoch)
 	}
+	if err := r.leadership.YieldToLaterEpoch(); err != nil {
+		return err
+	}
 	r.restoreAlert.replace(alert.New(ReasonStoreRestored,
 		"The store appears to be restored from a backup: {peer} has seen epoch {peer_epoch}, but the store "+
 			"was at epoch {epoch}. Recent changes may be lost. Run `fairlead get`.",

@@ -36,6 +36,7 @@ type Feed struct {
 
 	mu                     sync.Mutex
 	evictedThrough, newest uint64          // commit sequence numbers
+	newestID               string          // the transaction ID of commit newest, or empty if unknown
 	commits                []store.Commit  // cache of all commits in (evictedThrough, newest]
 	bytes                  int             // total size of the cached document bodies
 	watchersCtx            context.Context // parent of the watchers started since the last Invalidate
@@ -57,6 +58,13 @@ func (f *Feed) NewestSequence() uint64 {
 	return f.newest
 }
 
+// Newest is like NewestSequence, and also returns that commit's transaction ID, which is empty if it is unknown.
+func (f *Feed) Newest() (sequence uint64, transactionID string) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	return f.newest, f.newestID
+}
+
 // Append delivers to watchers the commits that directly follow previousSequence. It does nothing and
 // returns false unless previousSequence equals f.NewestSequence().
 func (f *Feed) Append(previousSequence uint64, commits []store.Commit) bool {
@@ -66,7 +74,7 @@ func (f *Feed) Append(previousSequence uint64, commits []store.Commit) bool {
 		return false
 	}
 	for _, c := range commits {
-		f.commits, f.newest = append(f.commits, c), c.Sequence
+		f.commits, f.newest, f.newestID = append(f.commits, c), c.Sequence, c.TransactionID
 		f.bytes += totalBodyBytes(c)
 	}
 	n := 0
@@ -106,6 +114,7 @@ func (f *Feed) Invalidate(newestSequence uint64, cause error) {
 // resetLocked empties the commit cache and wakes watchers, which then catch up from the database.
 func (f *Feed) resetLocked(newestSequence uint64) {
 	f.evictedThrough, f.newest, f.commits, f.bytes = newestSequence, newestSequence, nil, 0
+	f.newestID = ""
 	f.changed.Notify()
 }
 

@@ -16,6 +16,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/jackc/pgx/v5"
+
 	"github.com/fairlead-platform/fairlead/internal/store"
 	"github.com/fairlead-platform/fairlead/internal/store/postgres/postgrestest"
 	"github.com/fairlead-platform/fairlead/internal/store/storetest"
@@ -234,6 +236,34 @@ func TestWatch_FailsAfterRestoreFromBackup(t *testing.T) {
 	list, sequence, err := s.List(testContext(t), store.Query{})
 	if err != nil || len(list) != 2 || sequence != c.Sequence {
 		t.Fatalf("%v at %d: %v", list, sequence, err)
+	}
+}
+
+func TestWatch_FailsWhenLaterCommitHidesLostOne(t *testing.T) {
+	s := mustOpen(t, newOptions(t))
+	lost := mustSucceed(t, applyAsync(testContext(t), s, putRequest("lost")))
+	w := mustWatch(t, s, lost.Sequence)
+	conn, err := s.db.connect(testContext(t))
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer conn.Close(testContext(t))
+	if err := s.checkDelivered(conn); err != nil {
+		t.Fatal(err)
+	}
+	mustSucceed(t, applyAsync(testContext(t), s, putRequest("also-lost")))
+	if id := nextID(t, w); id != "also-lost" {
+		t.Fatalf("got %s", id)
+	}
+	commits := pgx.Identifier{s.db.queries.schema, "commits"}.Sanitize()
+	if _, err := conn.Exec(testContext(t), "UPDATE "+commits+" SET apply_id = 'another' WHERE apply_id = 'also-lost'"); err != nil {
+		t.Fatal(err)
+	}
+	if err := s.checkDelivered(conn); err != nil {
+		t.Fatal(err)
+	}
+	if _, err := w.Next(testContext(t)); !errors.Is(err, store.ErrFuture) {
+		t.Fatalf("got %v", err)
 	}
 }
 

@@ -46,6 +46,7 @@ type queries struct {
 	schema                                                            string
 	createTables, insertMetadata, getMetadata                         string
 	getDocument, list, listAll, listNames, getLogBounds, readLog      string
+	hasCommit                                                         string
 	allocateSequences, findCommitted, getVersions                     string
 	insertCommits, insertChanges, deleteDocuments, putDocuments       string
 	findPrunableByAge, findPrunableBySize, pruneChanges, pruneCommits string
@@ -85,6 +86,8 @@ func queriesFor(schema string) queries {
 		listAll: qualify(`SELECT h.sequence, d.kind, d.name, d.version, d.body
 			FROM {s}.head h LEFT JOIN {s}.documents d ON true ORDER BY d.kind, d.name`),
 		getLogBounds: qualify(`SELECT sequence, floor FROM {s}.head`),
+		hasCommit: qualify(`SELECT sequence, floor >= $1 OR EXISTS (SELECT FROM {s}.commits WHERE sequence = $1 AND apply_id = $2)
+			FROM {s}.head`),
 		readLog: qualify(`SELECT h.sequence, h.floor, c.sequence, c.apply_id, x.kind, x.name, x.body
 			FROM {s}.head h
 			LEFT JOIN (SELECT sequence, apply_id FROM {s}.commits WHERE sequence > $1 ORDER BY sequence LIMIT $2) c ON true

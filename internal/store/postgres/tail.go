@@ -43,6 +43,9 @@ func (s *Store) tailUntilError(onCaughtUp func()) error {
 		return err
 	}
 	defer func() { _ = closeNow(conn) }()
+	if err := s.checkDelivered(conn); err != nil {
+		return err
+	}
 	for listening := false; ; {
 		if !listening { // listen before reading, so that no commit is missed
 			if listening, err = s.listen(conn); err != nil {
@@ -59,6 +62,24 @@ func (s *Store) tailUntilError(onCaughtUp func()) error {
 			return err
 		}
 	}
+}
+
+// checkDelivered verifies that the server still has the last commit that watchers received. After a failover that lost
+// it, another process may have committed under a higher number.
+func (s *Store) checkDelivered(conn *pgx.Conn) error {
+	ctx, cancel := context.WithTimeout(s.db.storeCtx, s.db.options.timeouts.read)
+	defer cancel()
+	delivered, id := s.feed.Newest()
+	var newest uint64
+	found := true
+	if id == "" {
+		return nil
+	}
+	err := conn.QueryRow(ctx, s.db.queries.hasCommit, int64(delivered), escapeTxnID(id)).Scan(&newest, &found)
+	if err == nil && !found {
+		s.db.reportLostCommits(s.feed, delivered, newest)
+	}
+	return err
 }
 
 // listen subscribes to commit notifications. It returns false on a PostgreSQL standby, which does not
@@ -129,7 +150,7 @@ func (s *Store) readNextPage(conn *pgx.Conn) (more bool, _ error) {
 	return commits[len(commits)-1].Sequence < newest, nil
 }
 
-// reportLostCommits fails all watchers, because the server's newest commit is older than one that feed has delivered.
+// reportLostCommits fails all watchers, because the server lacks a commit that feed has delivered.
 func (db *database) reportLostCommits(feed *commitlog.Feed, expected, newest uint64) {
 	db.options.Log.Error("the PostgreSQL server has lost commits; restarting all watches", "store", db.location(),
 		"expected_sequence", expected, "sequence", newest)
