@@ -9,6 +9,8 @@ import (
 	"testing/synctest"
 	"time"
 
+	"golang.org/x/sync/errgroup"
+
 	"github.com/fairlead-platform/fairlead/internal/base/retry"
 	"github.com/fairlead-platform/fairlead/internal/store"
 	"github.com/fairlead-platform/fairlead/internal/store/memory"
@@ -294,4 +296,23 @@ func TestRehearse_TimesAnElectionWithoutHoldingOne(t *testing.T) {
 			c.t.Error("the term has ended")
 		}
 	})
+}
+
+func TestOutage_WorkWaitsForTheStore(t *testing.T) {
+	for name, f := range outages {
+		withCluster(t, name, []string{"a"}, func(c *cluster, all []*replica) {
+			term := all[0].Term()
+			c.set(f, all...)
+			time.AfterFunc(time.Minute, func() { c.set(healthy, all...) })
+			var work errgroup.Group
+			work.Go(func() error { return term.Commit(c.t.Context(), nil) })
+			work.Go(func() error {
+				_, err := term.Reader().Get(c.t.Context(), epochKey)
+				return err
+			})
+			if err := work.Wait(); err != nil {
+				c.t.Errorf("work that began during the outage failed: %v", err)
+			}
+		})
+	}
 }

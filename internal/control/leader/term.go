@@ -73,8 +73,39 @@ func (t *Term) WaitIndexed(ctx context.Context, sequence uint64) error {
 	return err
 }
 
-// Reader gives access to records that are not in the cache. Write with [Term.Apply] instead.
-func (t *Term) Reader() store.Store { return t.cfg.Store }
+// Reader gives access to records that are not in the cache. Its reads wait while the store is unavailable. Write
+// with [Term.Apply] instead.
+func (t *Term) Reader() store.Store { return waitingReader{t.cfg.Store, t} }
+
+type waitingReader struct {
+	store.Store
+	term *Term
+}
+
+func (r waitingReader) Get(ctx context.Context, key store.Key) (d store.Document, err error) {
+	for {
+		if d, err = r.Store.Get(ctx, key); !r.term.awaitStore(ctx, err) {
+			return d, err
+		}
+	}
+}
+
+func (r waitingReader) List(ctx context.Context, q store.Query) (docs []store.Document, sequence uint64, err error) {
+	for {
+		if docs, sequence, err = r.Store.List(ctx, q); !r.term.awaitStore(ctx, err) {
+			return docs, sequence, err
+		}
+	}
+}
+
+// awaitStore pauses and returns true if err means that the store could not be reached, and the call should be
+// repeated. A term outlasts an outage, so its work must not fail because of one.
+func (t *Term) awaitStore(ctx context.Context, err error) bool {
+	if !errors.Is(err, store.ErrUnavailable) || errors.Is(err, store.ErrUnknown) {
+		return false
+	}
+	return retry.Sleep(ctx, pollInterval) && t.ctx.Err() == nil
+}
 
 // Epoch returns the term's current epoch. It changes only through [Term.RaiseEpoch], which is used
 // after the store is restored from a backup.
@@ -98,13 +129,16 @@ func (t *Term) Commit(ctx context.Context, writes []store.Write) error {
 	return err
 }
 
-// Apply commits txn under a new transaction ID and returns the commit's sequence number. If another
-// replica has become the leader, Apply ends the term and returns ErrDeposed.
+// Apply commits txn under a new transaction ID and returns the commit's sequence number. It waits while the
+// store is unavailable. If another replica has become the leader, Apply ends the term and returns ErrDeposed.
 func (t *Term) Apply(ctx context.Context, txn store.Transaction) (uint64, error) {
 	checks := slices.Clip(txn.Checks)
 	for {
 		txn.Checks = append(checks, t.epochCheck())
 		sequence, err := t.applyWithRetry(ctx, txn)
+		if t.awaitStore(ctx, err) {
+			continue
+		}
 		conflict := store.AsConflict(err)
 		if conflict == nil || conflict.Key != epochKey {
 			return sequence, err

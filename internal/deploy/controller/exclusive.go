@@ -275,7 +275,7 @@ func (h *handover) beginReplacement(ctx context.Context, r *saga.Run, rev servic
 // this is still so. Replacing exclusive instances interrupts the whole service, and so needs its whole
 // disruption budget. Other drains and restarts need none, because they start the replacement first.
 func (h *handover) requireNoOverrides(ctx context.Context, r *saga.Run, slots []service.Slot) (store.Check, error) {
-	record, version, _, err := records.Get(ctx, h.op.cfg.Store, policy.KindOverride, h.op.service)
+	record, version, _, err := records.Get(ctx, h.op.leadership.Reader(), policy.KindOverride, h.op.service)
 	if err != nil {
 		return store.Check{}, err
 	}

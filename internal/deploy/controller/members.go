@@ -203,7 +203,6 @@ func (m *membership) runPeriodicChecks(ctx context.Context) {
 		retry.Sleep(ctx, memberCheckInterval)
 		now := time.Now()
 		m.expireGateways(ctx, now.Sub(last))
-		m.recovery.checkGatewayEpochs(ctx)
 		m.readmitGateways(ctx)
 		w := m.cluster.clusterState()
 		m.trackLostHosts(w)

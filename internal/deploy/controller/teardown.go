@@ -166,7 +166,7 @@ func (t *teardownSaga) pendingDeletes(keepSagaID string) []any {
 // removeTombstone revokes the service's certificates, deletes its overrides and tombstone, and frees
 // its host names. It keeps the last two if the service has been deployed again in the meantime.
 func (t *teardownSaga) removeTombstone(ctx context.Context, r *saga.Run) error {
-	revocation, err := ownership.RetireUID(ctx, t.op.cfg.Store, t.op.service, time.Now())
+	revocation, err := ownership.RetireUID(ctx, t.op.leadership.Reader(), t.op.service, time.Now())
 	if err != nil {
 		return err
 	}
@@ -181,7 +181,7 @@ func (t *teardownSaga) removeTombstone(ctx context.Context, r *saga.Run) error {
 		return nil
 	}
 	if s.Desired.Exists() {
-		release, err := ownership.ReleaseDeployed(ctx, t.op.cfg.Store, t.op.service)
+		release, err := ownership.ReleaseDeployed(ctx, t.op.leadership.Reader(), t.op.service)
 		if err != nil {
 			return err
 		}

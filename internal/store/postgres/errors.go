@@ -1,9 +1,10 @@
 package postgres
 
 import (
-	"context"
 	"errors"
 	"fmt"
+	"io"
+	"net"
 	"net/url"
 	"strings"
 
@@ -41,6 +42,9 @@ func classifyError(err error) error {
 		return fmt.Errorf("%w: the PostgreSQL user lacks write permission: %w", store.ErrReadOnly, err)
 	case codeLocked:
 		return fmt.Errorf("another process holds the store's write lock: %w", err)
+	}
+	if isUnavailable(err) {
+		return fmt.Errorf("%w: %w", store.ErrUnavailable, err)
 	}
 	return err
 }
@@ -115,5 +119,7 @@ func isUnavailable(err error) bool {
 		return strings.HasPrefix(code, "57P") || strings.HasPrefix(code, "53") || strings.HasPrefix(code, "08")
 	}
 	var connecting *pgconn.ConnectError
-	return errors.As(err, &connecting) || errors.Is(err, context.DeadlineExceeded) || pgconn.Timeout(err)
+	var network net.Error // includes context.DeadlineExceeded
+	return errors.As(err, &connecting) || errors.As(err, &network) || pgconn.Timeout(err) ||
+		errors.Is(err, io.ErrUnexpectedEOF) || errors.Is(err, io.EOF) || errors.Is(err, pgconn.ErrConnClosed)
 }

@@ -111,7 +111,7 @@ func TestApply_ResolvesCommitCutAtAnyOffset(t *testing.T) {
 				t.Fatalf("%+v: exists = %t, but Apply = %v", cut, exists, err)
 			case err == nil:
 				outcomes["done"]++
-			case !strings.Contains(err.Error(), errNothingWritten.Error()):
+			case !strings.Contains(err.Error(), errNothingWritten.Error()), !errors.Is(err, store.ErrUnavailable):
 				t.Fatalf("%+v: Apply = %v, want errNothingWritten", cut, err)
 			default:
 				outcomes["nothing written"]++

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io"
 	"math"
 
 	"github.com/jackc/pgx/v5"
@@ -45,7 +44,7 @@ func (s *Store) runRead(ctx context.Context, read func(context.Context) error) e
 		return ctx.Err()
 	case s.db.pooled && bounded.Err() != nil:
 		return fmt.Errorf("%w: %w; %w", store.ErrUnavailable, err, errPoolFull)
-	case isUnavailable(err), errors.Is(err, io.ErrUnexpectedEOF):
+	case isUnavailable(err):
 		return fmt.Errorf("%w: %w", store.ErrUnavailable, err)
 	}
 	return err

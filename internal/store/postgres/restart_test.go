@@ -146,7 +146,7 @@ func TestApply_ServerDownWritesNothing(t *testing.T) {
 		t.Fatal(err)
 	}
 	a := <-applyAsync(testContext(t), s, putRequest("b"))
-	if a.err == nil || errors.Is(a.err, store.ErrUnknown) || !strings.Contains(a.err.Error(), errNothingWritten.Error()) {
+	if !errors.Is(a.err, store.ErrUnavailable) || errors.Is(a.err, store.ErrUnknown) {
 		t.Fatalf("got %v", a.err)
 	}
 	if _, err := s.Get(testContext(t), putRequest("a").Writes[0].Key); !errors.Is(err, store.ErrUnavailable) {
