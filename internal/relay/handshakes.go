@@ -14,8 +14,8 @@ import (
 const (
 	// maxWaitingHandshakes keeps the wait, a few milliseconds for each, well below reconnect.AdmissionTimeout.
 	maxWaitingHandshakes = 1000
-	// A source with no more than fairHandshakes in progress is refused only when twice that many wait, so that one
-	// peer cannot keep the others out.
+	// A source with no more than fairHandshakes in progress is refused only at twice maxWaitingHandshakes, so that
+	// one peer cannot keep the others out.
 	fairHandshakes = 8
 )
 

@@ -71,7 +71,7 @@ type watch struct {
 	names               map[string]target // the valid names that the client subscribed to
 	desired             map[string]*resource
 	sent                map[string]*delivery
-	// While compared is set, desired and sent can differ only in the names in outdated.
+	// compared is set once all of desired has been compared with sent. From then on, only the names in outdated need comparing.
 	compared bool
 	outdated map[string]*resource
 	// awaited is the nonce of the last response until the client answers it. No other response is sent

@@ -34,8 +34,8 @@ func (t *SuccessTable) Reset(instances int) {
 	t.sums, t.limit, t.reports = slices.Grow(t.sums[:0], instances), instances, 0
 }
 
-// Decode is like [ServiceReport.Decode], but moves most plausible rows without failures to the table instead. It
-// keeps those that precede an error.
+// Decode is like [ServiceReport.Decode], but adds valid rows that have only successes to the table instead of r,
+// while the table has room. If it returns an error, the rows that it has already added stay in the table.
 func (t *SuccessTable) Decode(r *ServiceReport, service string, data []byte) error {
 	err := r.decode(service, data, t)
 	saturatingAdd(&t.reports, r.Reports)
