@@ -76,3 +76,28 @@ func TestRelay_CachedViewIsNoContactWithControl(t *testing.T) {
 		}
 	})
 }
+
+func TestClient_DoesNotRedialFrozenRelay(t *testing.T) {
+	for _, numRelays := range []int{1, 2} {
+		synctest.Test(t, func(t *testing.T) {
+			network := &testNetwork{listeners: map[string]*bufconn.Listener{}, floor: 50}
+			c := network.startControlPlane(t, "control", first)
+			for _, name := range []string{"a", "b"}[:numRelays] {
+				network.startRelay(t, name, t.TempDir(), c.address)
+			}
+			eventually(t, "the relays are registered", func() bool { return len(c.Admission.Params().Relays) == numRelays })
+			client := network.startClient(t, "x", t.TempDir(), viewclient.RelaysFirst, c.address)
+			time.Sleep(time.Minute)
+			relay := client.Status().Server
+			network.mu.Lock()
+			network.frozen = relay
+			network.mu.Unlock()
+			time.Sleep(10 * time.Second)
+			network.mu.Lock()
+			defer network.mu.Unlock()
+			if s := client.Status(); relay == c.address || !s.Connected || s.Server == relay || network.frozenDials > 0 {
+				t.Errorf("of %d relays, %q froze: the client redialed it %d times, and uses %q", numRelays, relay, network.frozenDials, s.Server)
+			}
+		})
+	}
+}

@@ -15,6 +15,9 @@ type testNetwork struct {
 	listeners map[string]*bufconn.Listener
 	// floor is the admission floor of control planes on this network; zero is the default.
 	floor int
+	// frozen is an address from which nothing arrives any more, and frozenDials counts the attempts to reach it.
+	frozen      string
+	frozenDials int
 }
 
 // loopback is the nil network, which uses real TCP connections.
@@ -39,7 +42,29 @@ func (w *testNetwork) dial(role, name string) []grpc.DialOption {
 	return dial(role, name, grpc.WithContextDialer(func(ctx context.Context, address string) (net.Conn, error) {
 		w.mu.Lock()
 		l := w.listeners[address]
+		if address == w.frozen {
+			w.frozenDials++
+		}
 		w.mu.Unlock()
-		return l.DialContext(ctx)
+		conn, err := l.DialContext(ctx)
+		return freezableConn{conn, w, address}, err
 	}))
+}
+
+type freezableConn struct {
+	net.Conn
+	network *testNetwork
+	address string
+}
+
+func (c freezableConn) Read(p []byte) (int, error) {
+	for {
+		n, err := c.Conn.Read(p)
+		c.network.mu.Lock()
+		frozen := c.network.frozen == c.address
+		c.network.mu.Unlock()
+		if !frozen || err != nil {
+			return n, err
+		}
+	}
 }

@@ -2,6 +2,7 @@ package viewclient
 
 import (
 	"cmp"
+	"errors"
 	"hash/fnv"
 	"slices"
 	"sync"
@@ -45,14 +46,21 @@ type serverList struct {
 	mu        sync.Mutex
 	announced relayList
 	failed    map[string]bool // addresses that have failed since the last connection
+	// A relay that has stopped responding is left out for a while. Its kernel may still accept connections, and
+	// each would be awaited for the whole admission timeout.
+	silent      string
+	silentSince time.Time
 }
 
-// recordAttempt notes a failed connection to address, or clears all failures if it was accepted.
-func (l *serverList) recordAttempt(address string, accepted bool) {
+// recordAttempt notes a failed connection to address, or clears all failures if it was accepted. err ended it.
+func (l *serverList) recordAttempt(address string, accepted bool, err error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.failed[address] = true; accepted {
 		clear(l.failed)
+	}
+	if errors.Is(err, errSilent) && slices.Contains(l.announced.Relays, address) {
+		l.failed[address], l.silent, l.silentSince = true, address, l.cfg.Clock()
 	}
 }
 
@@ -119,6 +127,9 @@ func (l *serverList) addresses() []string {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	relays := l.relaysByPreferenceLocked()
+	if l.cfg.Clock().Sub(l.silentSince) < reconnect.AdmissionTimeout {
+		relays = slices.DeleteFunc(relays, func(relay string) bool { return relay == l.silent })
+	}
 	switch l.cfg.Relays {
 	case RelaysFirst:
 		return append(relays, l.cfg.Servers...)

@@ -31,6 +31,8 @@ const maxHeartbeatInterval = time.Minute
 // closeTimeout limits how long shutdown waits for the server to confirm the end of the stream.
 const closeTimeout = 3 * time.Second
 
+var errSilent = errors.New("the server stopped responding")
+
 // viewSession is one stream to a server, shared by a receiving and a sending goroutine.
 type viewSession struct {
 	client      *Client
@@ -78,7 +80,11 @@ func (c *Client) runStream(parent context.Context, address string) (applied bool
 			cancel()
 		}
 	})()
-	defer s.idleTimer.Stop()
+	defer func() {
+		if !s.idleTimer.Stop() && err != nil {
+			err = fmt.Errorf("%w: %w", errSilent, err)
+		}
+	}()
 	conn, err := c.cfg.Connect(address, func() { s.idleTimer.Reset(reconnect.AdmissionTimeout) })
 	if err != nil {
 		return false, fmt.Errorf("cannot connect to %s: %w", address, err)
@@ -493,7 +499,7 @@ func (c *Client) recordRejections(services []*pb.ServiceRejection) {
 
 // onDisconnect records the end of a stream, and warns if the server violated the protocol.
 func (c *Client) onDisconnect(ctx context.Context, address string, err error) {
-	c.servers.recordAttempt(address, c.Connected())
+	c.servers.recordAttempt(address, c.Connected(), err)
 	if c.conn.onDisconnect(ctx, address, err); ctx.Err() != nil {
 		return
 	}
