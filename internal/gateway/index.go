@@ -44,7 +44,8 @@ type service struct {
 	limits     routing.Limits
 	route      routing.Route // before the view was applied to it
 	aliases    []string
-	hasSources bool // the splits include those of weighted sources
+	bypassed   []string // see bypassedGroups
+	hasSources bool     // the splits include those of weighted sources
 	// restartWait, which only a Dispatcher sets, is how long a request waits for an instance if there is none.
 	restartWait time.Duration
 }

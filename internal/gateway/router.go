@@ -202,8 +202,10 @@ func (rt *requestRouter) applyTableLocked(t *routing.Table) {
 // to one is routed again.
 func (rt *requestRouter) applyRouteLocked(t *appliedTable, r routing.Route) *service {
 	v := rt.views[r.Service]
-	effective := effectiveRoute(r, v)
+	bypassed := bypassedGroups(r, v)
+	effective := effectiveRoute(r.WithoutShares(bypassed), v)
 	s, rules := newService(r, effective.Splits, v), dispatch.RulesByGroup(t.Version, effective)
+	s.bypassed = bypassed
 	for _, split := range s.splits {
 		s.queues = append(s.queues, rt.ensureQueueLocked(dispatch.Key{Service: r.Service, Group: split.Group}))
 	}

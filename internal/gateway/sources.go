@@ -46,6 +46,20 @@ func effectiveRoute(r routing.Route, v *view.Service) routing.Route {
 	return r
 }
 
+// bypassedGroups returns the request groups of r whose shares v gives to the others, because their instances have
+// failed while the route could not be changed. v may be nil.
+func bypassedGroups(r routing.Route, v *view.Service) []string {
+	return slices.DeleteFunc(r.FailedGroups(v), func(group string) bool {
+		split := r.Splits[slices.IndexFunc(r.Splits, func(s routing.Split) bool { return s.Group == group })]
+		share := func(positive bool) bool {
+			return slices.ContainsFunc(v.Shares, func(s view.Share) bool {
+				return s.Percent > 0 == positive && slices.Contains(s.Revisions, split.Revision)
+			})
+		}
+		return share(true) || !share(false)
+	})
+}
+
 // viewSplit returns a split for instances from the view. Like all those of an effective route, its Percent
 // is in hundredths.
 func viewSplit(group string, percent int) routing.Split {

@@ -307,3 +307,27 @@ func TestAliases_OnlyOnInternalListener(t *testing.T) {
 		}
 	}
 }
+
+func TestView_TakesShareFromFailedRevision(t *testing.T) {
+	m := newMixed(t)
+	canary := revision("hello", 2)
+	m.host.offer(instance{ID: "canary", Service: "hello", Revision: canary, Address: m.addresses["pods"]}, 4)
+	m.host.synced()
+	r := route("hello", 1)
+	r.Splits = append(r.Splits, route("hello", 2).Splits...)
+	r.Splits[0].Percent, r.Splits[1].Percent = 50, 50
+	m.tables.publish(1, r)
+	for _, c := range []struct{ healthy, percent, want int }{{0, 50, 50}, {0, 0, 0}, {1, 0, 50}} { // the last view is only old
+		m.views.publish(&view.Service{
+			Name: "hello",
+			Endpoints: []view.Endpoint{
+				{ID: "canary", Revision: canary, Weight: view.FullWeight}, {ID: "deployed", Revision: deployedRevision, Weight: view.FullWeight},
+			},
+			Zones: []view.ZoneStatus{{Group: deployedRevision, Counted: 1, InRotation: 1}, {Group: canary, Counted: 1, InRotation: c.healthy}},
+			Attributes: view.Attributes{
+				Shares: []view.Share{{Percent: 100 - c.percent, Revisions: []string{deployedRevision}}, {Percent: c.percent, Revisions: []string{canary}}},
+			},
+		})
+		m.wantShares(map[string]int{"deployed": 100 - c.want, "pods": c.want})
+	}
+}

@@ -19,7 +19,8 @@ func (rt *requestRouter) applyView(v *view.Service) {
 	}
 	rt.views[v.Name] = v
 	rt.setFailover(v.Name, v.Failover)
-	if s := rt.index.liveService(v.Name); s != nil && (s.route.FromView() || !slices.Equal(s.aliases, v.Aliases)) {
+	s := rt.index.liveService(v.Name)
+	if s != nil && (s.route.FromView() || !slices.Equal(s.aliases, v.Aliases) || !slices.Equal(s.bypassed, bypassedGroups(s.route, v))) {
 		rt.index.update([]*service{rt.applyRouteLocked(rt.table.Load(), s.route)}, nil)
 		return
 	}

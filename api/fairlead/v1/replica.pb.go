@@ -25,7 +25,9 @@ type ClaimLeadershipRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Epoch uint64                 `protobuf:"varint,1,opt,name=epoch,proto3" json:"epoch,omitempty"`
 	// If set, the ID of the standby that is asked to extend the caller's lease.
-	Standby       string `protobuf:"bytes,2,opt,name=standby,proto3" json:"standby,omitempty"`
+	Standby string `protobuf:"bytes,2,opt,name=standby,proto3" json:"standby,omitempty"`
+	// If set, the health changes that the caller could not store, as JSON. The replica stores them if it takes over.
+	Backlog       []byte `protobuf:"bytes,3,opt,name=backlog,proto3" json:"backlog,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -72,6 +74,13 @@ func (x *ClaimLeadershipRequest) GetStandby() string {
 		return x.Standby
 	}
 	return ""
+}
+
+func (x *ClaimLeadershipRequest) GetBacklog() []byte {
+	if x != nil {
+		return x.Backlog
+	}
+	return nil
 }
 
 type ClaimLeadershipResponse struct {
@@ -123,10 +132,11 @@ var File_fairlead_v1_replica_proto protoreflect.FileDescriptor
 
 const file_fairlead_v1_replica_proto_rawDesc = "" +
 	"\n" +
-	"\x19fairlead/v1/replica.proto\x12\vfairlead.v1\"H\n" +
+	"\x19fairlead/v1/replica.proto\x12\vfairlead.v1\"b\n" +
 	"\x16ClaimLeadershipRequest\x12\x14\n" +
 	"\x05epoch\x18\x01 \x01(\x04R\x05epoch\x12\x18\n" +
-	"\astandby\x18\x02 \x01(\tR\astandby\"5\n" +
+	"\astandby\x18\x02 \x01(\tR\astandby\x12\x18\n" +
+	"\abacklog\x18\x03 \x01(\fR\abacklog\"5\n" +
 	"\x17ClaimLeadershipResponse\x12\x1a\n" +
 	"\bpromised\x18\x01 \x01(\bR\bpromised2n\n" +
 	"\x0eReplicaService\x12\\\n" +

@@ -53,6 +53,7 @@ var defaultClass = class{Warning, time.Minute, "host gateway prober source sink 
 var classes = map[alert.Reason]class{
 	"NoHealthyInstances":    {Critical, 10 * time.Second, "", "no-healthy-instances"},
 	"LastInstanceRemoved":   {Critical, 10 * time.Second, "", "no-healthy-instances"},
+	"RevisionBypassed":      {Warning, time.Minute, "", "store-problem"},
 	"SourceUnavailable":     {Warning, time.Minute, "", "no-healthy-instances"},
 	"NoInstances":           {Warning, time.Minute, "", "no-healthy-instances"},
 	"GuardTripped":          {Critical, 30 * time.Second, "", "fraction-guard-tripped"},

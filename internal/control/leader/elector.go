@@ -9,6 +9,7 @@ import (
 	"fmt"
 	"log/slog"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
@@ -42,6 +43,7 @@ type Elector struct {
 	ownsTables  bool
 	cfg         Config
 	termChanged notify.Broadcast
+	backlog     atomic.Pointer[[]byte] // see [Term.InheritedBacklog]
 
 	mu          sync.Mutex
 	term        *Term         // nil on a standby

@@ -131,7 +131,7 @@ func (e *Elector) reasonToAcquire(l lease, timeSinceRenewal time.Duration) strin
 
 // acquire makes this replica the leader if the store still holds observedLease. reason is logged.
 func (e *Elector) acquire(ctx context.Context, observedLease lease, reason string) (*Term, error) {
-	t := &Term{cfg: e.cfg, reason: reason, replica: e.id, nonces: map[string]bool{}, commits: map[string]time.Time{}}
+	t := &Term{cfg: e.cfg, reason: reason, replica: e.id, backlog: &e.backlog, nonces: map[string]bool{}, commits: map[string]time.Time{}}
 	t.epochVersion = observedLease.epochVersion
 	if address := observedLease.epoch.Address; !observedLease.released && address != e.cfg.Address {
 		t.predecessor = address
@@ -151,7 +151,7 @@ func (t *Term) keepAlive(ctx context.Context) {
 		attempt, cancel := context.WithTimeout(ctx, leaseDuration)
 		switch err := t.writeHeartbeat(attempt, false); {
 		case err == nil:
-			if outage := t.storeOutage(); outage > 0 {
+			if outage := t.StoreOutage(); outage > 0 {
 				t.cfg.Logger.Info("renewed the leader lease in the store again", "after", outage.Round(time.Second))
 			}
 			t.extendLease(start, true)

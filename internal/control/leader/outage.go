@@ -1,10 +1,12 @@
 package leader
 
 import (
+	"bytes"
 	"cmp"
 	"context"
 	"errors"
 	"fmt"
+	"sync"
 	"time"
 
 	"golang.org/x/sync/errgroup"
@@ -37,6 +39,8 @@ type Claim struct {
 	Epoch uint64
 	// Standby, if set, is the ID of the replica that is asked not to campaign for the duration of a lease.
 	Standby string
+	// Backlog, if set, replaces the receiver's [Term.InheritedBacklog].
+	Backlog []byte
 }
 
 // runAnnouncements rewrites this replica's record while it is a standby. That also shows whether it could lead.
@@ -64,6 +68,9 @@ func (e *Elector) Answer(c Claim) (promised bool) {
 		t.cancel(ErrDeposed)
 	}
 	latest := table.Get(e.cfg.Tables.Snapshot(), Kind, epochKey.Name).Value.Number
+	if len(c.Backlog) > 0 && c.Epoch >= latest {
+		e.backlog.Store(&c.Backlog)
+	}
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	if c.Standby != e.id || c.Epoch < latest || time.Since(e.announcedAt) < overdueAfter {
@@ -91,7 +98,7 @@ func (t *Term) askStandbys(ctx context.Context, deadline time.Time) error {
 			continue
 		}
 		asking.Go(func() error {
-			promised, err := t.cfg.SendClaim(ctx, standby.Value.Address, Claim{epoch.Number, standby.Name})
+			promised, err := t.cfg.SendClaim(ctx, standby.Value.Address, Claim{Epoch: epoch.Number, Standby: standby.Name})
 			switch {
 			case err != nil || !time.Now().Before(deadline):
 				return fmt.Errorf("cannot reach the standby at %s: %w", standby.Value.Address, cmp.Or(err, context.DeadlineExceeded))
@@ -103,6 +110,46 @@ func (t *Term) askStandbys(ctx context.Context, deadline time.Time) error {
 	}
 	return asking.Wait()
 }
+
+// ShareBacklog keeps what the leader could not store from being lost with it. While the store is overdue, it passes
+// the result of encode, unless that is empty, to every replica that may lead next. It returns when ctx is done.
+func (t *Term) ShareBacklog(ctx context.Context, encode func() []byte) {
+	delivered := map[string]*[]byte{} // by standby
+	for running := !t.cfg.ExclusiveStore; running; {
+		running = retry.Sleep(ctx, renewInterval)
+		if storedAt, _ := t.leaseTimes(); time.Since(storedAt) < overdueAfter {
+			clear(delivered)
+			continue
+		}
+		backlog := encode()
+		if len(backlog) == 0 {
+			continue
+		}
+		t.backlog.Store(&backlog)
+		var sending sync.WaitGroup
+		attempt, cancel := context.WithTimeout(context.WithoutCancel(ctx), renewInterval)
+		for standby := range table.All(t.Snapshot(), kindStandby, "") {
+			if delivered[standby.Name] == nil {
+				delivered[standby.Name] = new([]byte)
+			}
+			last := delivered[standby.Name]
+			if bytes.Equal(*last, backlog) || standby.Name == t.replica || t.cfg.SendClaim == nil {
+				continue
+			}
+			sending.Go(func() {
+				if _, err := t.cfg.SendClaim(attempt, standby.Value.Address, Claim{Epoch: t.Epoch().Number, Backlog: backlog}); err == nil {
+					*last = backlog
+				}
+			})
+		}
+		sending.Wait()
+		cancel()
+	}
+}
+
+// InheritedBacklog returns the last backlog that a leader has shared with this replica, or nil. It may be old, and the
+// store may have all of it by now.
+func (t *Term) InheritedBacklog() []byte { return *cmp.Or(t.backlog.Load(), new([]byte)) }
 
 // standbyAges counts the renewals for which each version of a standby's record has existed.
 type standbyAges map[uint64]int
@@ -136,12 +183,13 @@ func (t *Term) deposePredecessor(ctx context.Context) {
 // than the duration of a lease, and on a standby.
 func (e *Elector) StoreOutage() time.Duration {
 	if t := e.Term(); t != nil {
-		return t.storeOutage()
+		return t.StoreOutage()
 	}
 	return 0
 }
 
-func (t *Term) storeOutage() (outage time.Duration) {
+// StoreOutage is like [Elector.StoreOutage].
+func (t *Term) StoreOutage() (outage time.Duration) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if t.cfg.ExclusiveStore { // it has no lease to renew

@@ -316,3 +316,30 @@ func TestOutage_WorkWaitsForTheStore(t *testing.T) {
 		})
 	}
 }
+
+func TestOutage_NextLeaderInheritsBacklog(t *testing.T) {
+	for name, next := range map[string]int{"same replica": 0, "standby": 1} {
+		withCluster(t, name, []string{"a", "b"}, func(c *cluster, all []*replica) {
+			term := all[0].Term()
+			var backlog atomic.Value
+			backlog.Store("stored in time")
+			term.Go(func(ctx context.Context) {
+				term.ShareBacklog(ctx, func() []byte { return []byte(backlog.Load().(string)) })
+			})
+			if time.Sleep(time.Minute); all[1].backlog.Load() != nil {
+				c.t.Error("a backlog was shared while the store worked")
+			}
+			c.set(down, all...)
+			time.Sleep(time.Minute)
+			backlog.Store("latest")
+			time.Sleep(2 * renewInterval)
+			all[1-next].stop()
+			all[1-next].isolated.Store(true)
+			c.after(time.Minute, nil)
+			c.set(healthy, all[next])
+			if c.after(2*electionTime, all[next]); string(all[next].Term().InheritedBacklog()) != "latest" {
+				c.t.Errorf("InheritedBacklog = %q, want the latest", all[next].Term().InheritedBacklog())
+			}
+		})
+	}
+}

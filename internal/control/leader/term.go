@@ -6,6 +6,7 @@ import (
 	"errors"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/base/retry"
@@ -33,6 +34,7 @@ type Term struct {
 	cancel      context.CancelCauseFunc
 	started     chan struct{} // closed once every component has started
 	running     sync.WaitGroup
+	backlog     *atomic.Pointer[[]byte] // the Elector's
 
 	mu           sync.Mutex
 	epoch        view.Epoch
@@ -196,7 +198,7 @@ func (t *Term) setEpochLocked(r epochRecord, recordVersion uint64) {
 // YieldToLaterEpoch is called when a peer has seen a later epoch. During an outage of the store, a successor is more
 // likely than a restore, so it then ends the term and returns [ErrDeposed].
 func (t *Term) YieldToLaterEpoch() error {
-	if t.cfg.ExclusiveStore || t.storeOutage() == 0 {
+	if t.cfg.ExclusiveStore || t.StoreOutage() == 0 {
 		return nil
 	}
 	t.cancel(ErrDeposed)

@@ -41,6 +41,9 @@ func (c *Controller) AdmitGateway(ctx context.Context, g routing.GatewayState) (
 	return t.members.admitGateway(ctx, g)
 }
 
+// readmissionWriteTimeout limits how long a registered gateway waits for the store when it reconnects.
+const readmissionWriteTimeout = 2 * time.Second
+
 // admitGateway stores the gateway's registration and returns the leader's epoch.
 func (m *membership) admitGateway(ctx context.Context, g routing.GatewayState) (view.Epoch, error) {
 	if err := m.recovery.detectRestoreByEpoch(ctx, "gateway "+g.Name, g.Epoch); err != nil {
@@ -64,7 +67,17 @@ func (m *membership) admitGateway(ctx context.Context, g routing.GatewayState) (
 		if old.Version != 0 && next == old.Value {
 			return nil
 		}
-		return m.writer.commit(ctx, put(service.KindGateway, g.Name, old.Version, next))
+		write, known := put(service.KindGateway, g.Name, old.Version, next), old.Value
+		if known.Session, known.Serving, known.Persisted = next.Session, next.Serving, next.Persisted; known != next {
+			return m.writer.commit(ctx, write)
+		}
+		// A gateway that has only restarted gets its routes without the store. persistAcks catches up later.
+		attempt, cancel := context.WithTimeout(ctx, readmissionWriteTimeout)
+		defer cancel()
+		if err := m.writer.commit(attempt, write); attempt.Err() == nil {
+			return err
+		}
+		return ctx.Err()
 	})
 	if err != nil {
 		return view.Epoch{}, fmt.Errorf("cannot register gateway %s: %w", g.Name, err)

@@ -6,12 +6,14 @@ import (
 	"fmt"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/schema/alert"
+	"github.com/fairlead-platform/fairlead/internal/schema/routing"
 	"github.com/fairlead-platform/fairlead/internal/store"
 )
 
@@ -27,6 +29,7 @@ type faultStore struct {
 	kill func()
 	hook func(n int, a store.Transaction) // after each counted write
 	dead bool
+	down atomic.Bool // all writes fail with store.ErrUnavailable
 }
 
 type faultMode string
@@ -65,6 +68,9 @@ func (p *faultStore) die() {
 }
 
 func (p *faultStore) Apply(ctx context.Context, a store.Transaction) (store.Result, error) {
+	if p.down.Load() {
+		return store.Result{}, store.ErrUnavailable
+	}
 	n, hit, err := p.countWrite(a)
 	if err != nil {
 		return store.Result{}, err
@@ -230,6 +236,49 @@ func TestDeploy_TakesAtMostEightCommits(t *testing.T) {
 		r.within(5*time.Second, "the deploy finishes", func() bool { return r.deploySaga("hello").State == saga.Done })
 		if n := p.count() - before; n > 8 {
 			t.Errorf("commits = %d, want at most 8", n)
+		}
+	})
+}
+
+func TestDeploy_WaitsForUnavailableStoreAtEveryWrite(t *testing.T) {
+	for at := 1; at <= 8; at++ {
+		withCluster(t, 1, func(r *fixture) {
+			p := &faultStore{from: writes(service.KindSaga.Name, "")}
+			p.hook = func(n int, _ store.Transaction) {
+				if n == at {
+					p.down.Store(true)
+					time.AfterFunc(3*time.Second, func() { p.down.Store(false) })
+				}
+			}
+			r.startKillable(p)
+			r.deploy("hello", "one")
+			r.within(time.Minute, "the deploy finishes", func() bool { return r.deploySaga("hello").State == saga.Done })
+			if s := r.deploySaga("hello"); s.Attempt > 1 {
+				t.Errorf("an outage after write %d caused attempt %d", at, s.Attempt)
+			}
+		})
+	}
+}
+
+func TestGateway_RestartsWithoutStore(t *testing.T) {
+	withCluster(t, 1, func(r *fixture) {
+		p := &faultStore{}
+		c := r.startKillable(p)
+		r.deploy("hello", "one")
+		r.awaitServing(10*time.Second, "hello", "hello-00001")
+		stored, _ := get[service.Gateway](r, service.KindGateway.Name, "g1")
+		p.down.Store(true)
+		ctx, cancel := context.WithTimeout(r.t.Context(), 3*time.Second)
+		defer cancel()
+		g := routing.GatewayState{
+			Name: "g1", Session: "next", HostAddress: stored.HostAddress, PublicAddress: stored.Public, InternalAddress: stored.Internal,
+		}
+		if _, err := c.AdmitGateway(ctx, g); err != nil {
+			t.Errorf("a known gateway was refused: %v", err)
+		}
+		g.Name = "new"
+		if _, err := c.AdmitGateway(ctx, g); err == nil {
+			t.Error("a gateway was admitted although deploys would not wait for it")
 		}
 	})
 }

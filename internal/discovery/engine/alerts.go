@@ -24,6 +24,7 @@ import (
 const (
 	ReasonNoHealthyInstances alert.Reason = "NoHealthyInstances"
 	ReasonNoInstances        alert.Reason = "NoInstances"       // a service that Fairlead does not deploy has none
+	ReasonRevisionBypassed   alert.Reason = "RevisionBypassed"  // a failed revision gets no traffic during a store outage
 	ReasonSourceUnavailable  alert.Reason = "SourceUnavailable" // one of its weighted sources has no healthy instance
 	ReasonGuardTripped       alert.Reason = "GuardTripped"      // the fraction guard is active: too few healthy instances
 	ReasonHealthUnknown      alert.Reason = "HealthUnknown"
@@ -37,7 +38,7 @@ const (
 
 // serviceAlertReasons is ordered by severity.
 var serviceAlertReasons = []alert.Reason{
-	ReasonNoHealthyInstances, ReasonSourceUnavailable, ReasonGuardTripped, ReasonHealthUnknown, ReasonHighErrorRate,
+	ReasonNoHealthyInstances, ReasonSourceUnavailable, ReasonRevisionBypassed, ReasonGuardTripped, ReasonHealthUnknown, ReasonHighErrorRate,
 	ReasonSpilling, ReasonClientsFailing, ReasonInstanceAvoided,
 	ReasonSlowInstance, ReasonRemovalUnconfirmed, ReasonNameNotResolved, ReasonSlowPropagation, ReasonFailoverUnavailable,
 }
@@ -143,6 +144,7 @@ func (sh *shard) checkAlerts(slowPropagation map[string]string) {
 		sh.checkEmptyView(name, s)
 		sh.checkAvoided(name, s)
 		sh.checkSourceShares(name, s)
+		sh.checkRevisionShares(name, s)
 		if h, ok := unconfirmed[name]; ok {
 			sh.alerts.raise(name, alert.New(ReasonRemovalUnconfirmed,
 				"{missing} of {total} instances are no longer reported by {scopes}. They stay registered "+

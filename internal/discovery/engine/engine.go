@@ -50,6 +50,11 @@ type Term interface {
 	// Commit writes atomically, unless leadership was lost. With no writes it only checks that.
 	Commit(ctx context.Context, writes []store.Write) error
 	table.Tables
+	// StoreOutage returns how long the store has been unavailable, or zero.
+	StoreOutage() time.Duration
+	// ShareBacklog passes what the store lacks to the next leader, which gets it from InheritedBacklog.
+	ShareBacklog(ctx context.Context, encode func() []byte)
+	InheritedBacklog() []byte
 }
 
 // Deployments is the deployment state that the engine reads. It is safe for concurrent use.
@@ -194,6 +199,7 @@ func (e *Engine) Run(ctx context.Context, leadership Term, deployments Deploymen
 	storing, stopStoring := context.WithCancel(context.WithoutCancel(ctx)) // it outlasts the shards' last changes
 	defer stopStoring()
 	t.tasks.Go(func() { t.records.Run(storing) })
+	t.tasks.Go(func() { l.ShareBacklog(storing, func() []byte { return t.records.Backlog(l.Epoch().Incarnation) }) })
 	t.tasks.Go(func() { t.archiver.RunEvidenceFlusher(storing, t.archiveDue) })
 	e.cfg.Publisher.BeginTerm(t.inputs.Load().epoch)
 	defer e.cfg.Publisher.EndTerm()
@@ -284,7 +290,7 @@ func instanceStatuses(e *Engine, name string, explain bool) (out []InstanceStatu
 	}) {
 		return nil, false
 	}
-	changedAt := t.records.Index.ChangedAt(name)
+	changedAt := t.records.ChangedAt(name)
 	for i := range out {
 		endpoint, _ := published.Endpoint(out[i].ID)
 		out[i].ChangedAt, out[i].PublishedWeight = changedAt[out[i].NumericID], endpoint.Weight

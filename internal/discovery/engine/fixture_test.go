@@ -20,6 +20,7 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
+	"github.com/fairlead-platform/fairlead/internal/base/retry"
 	"github.com/fairlead-platform/fairlead/internal/bucket"
 	"github.com/fairlead-platform/fairlead/internal/control/leader"
 	"github.com/fairlead-platform/fairlead/internal/control/table"
@@ -72,6 +73,8 @@ type fixture struct {
 	retired       bool                  // whether the next leader treats the host as retired
 	checkPort     func(context.Context, string) error
 
+	backlog atomic.Pointer[[]byte] // the last that a leader has shared
+
 	region     string
 	federation federation.Holder
 }
@@ -110,7 +113,10 @@ func (r *fixture) lead(l *runningEngine) *runningEngine {
 		r.t.Fatal(err)
 	}
 	ctx, end := context.WithCancel(r.t.Context())
-	l.fake = &fakeLeader{store: r.tables, number: r.epoch, version: res.Sequence, stopping: r.stopping, retired: r.retired, desired: r.desired}
+	l.fake = &fakeLeader{
+		store: r.tables, number: r.epoch, version: res.Sequence, stopping: r.stopping, retired: r.retired, desired: r.desired,
+		backlog: &r.backlog,
+	}
 	l.cancel, l.done = end, make(chan struct{})
 	go func() {
 		defer close(l.done)
@@ -186,6 +192,8 @@ type fakeLeader struct {
 	store   *table.DB
 	number  uint64
 	version uint64
+	backlog *atomic.Pointer[[]byte]
+	outage  atomic.Bool // reported as such; see also blockCommits
 
 	mu        sync.Mutex
 	commits   int
@@ -205,6 +213,28 @@ func (l *fakeLeader) blockCommits() (unblock func()) {
 	defer l.mu.Unlock()
 	l.blocked = make(chan struct{})
 	return func() { close(l.blocked) }
+}
+
+func (l *fakeLeader) StoreOutage() time.Duration {
+	if l.outage.Load() {
+		return time.Minute
+	}
+	return 0
+}
+
+func (l *fakeLeader) ShareBacklog(ctx context.Context, encode func() []byte) {
+	for retry.Sleep(ctx, time.Second) {
+		if l.outage.Load() {
+			l.backlog.Store(new(encode()))
+		}
+	}
+}
+
+func (l *fakeLeader) InheritedBacklog() []byte {
+	if l.backlog == nil {
+		return nil
+	}
+	return *cmp.Or(l.backlog.Load(), new([]byte))
 }
 
 func (l *fakeLeader) Epoch() view.Epoch {

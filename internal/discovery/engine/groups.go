@@ -22,8 +22,9 @@ import (
 
 // viewRoute returns the route from which the service's view is built. ok is false if there is none yet.
 func (s *serviceState) viewRoute(name string) (_ routing.Route, ok bool) {
+	deployed := s.route.WithoutShares(s.failedGroups)
 	if s.routed && !s.sources.External() {
-		return s.route, true
+		return deployed, true
 	}
 	r := routing.Route{Service: name}
 	if !s.sources.Weighted {
@@ -49,7 +50,7 @@ func (s *serviceState) viewRoute(name string) (_ routing.Route, ok bool) {
 			weights = append(weights, float64(percent*100))
 			continue
 		}
-		for _, split := range s.route.Splits {
+		for _, split := range deployed.Splits {
 			if _, taken := s.sources.Find(func(x policy.Source) bool { return x.Tag == split.Tag }); taken {
 				split.Tag = ""
 			}
@@ -265,4 +266,35 @@ func (sh *shard) checkSourceShares(name string, s *serviceState) {
 	}
 	sh.alerts.raise(name, alert.New(ReasonSourceUnavailable,
 		"These sources have a share of the traffic, but no healthy instance: {sources}. Run `fairlead instances {service}`.", idle, name))
+}
+
+// rollbackGrace is how long a failed revision stays without traffic after the store has returned, so that the
+// controller can roll it back.
+const rollbackGrace = 30 * time.Second
+
+// checkRevisionShares takes the traffic away from a service's failed revisions while the store is unavailable. No
+// rollback is possible then, and the fraction guard would keep a failed canary in rotation.
+func (sh *shard) checkRevisionShares(name string, s *serviceState) {
+	var failed []string
+	if time.Since(sh.lastOutage) < rollbackGrace && sh.inputs.policy(name).Guard.Mode != policy.HoldForOperator {
+		failed = s.route.FailedGroups(sh.eval.View(name))
+	}
+	if slices.Equal(failed, s.failedGroups) {
+		return
+	}
+	s.failedGroups = failed
+	sh.services.updateViewRoute(sh.eval, name)
+	sh.eval.PublishTogether(name)
+	var revisions []string
+	for _, split := range s.route.Splits {
+		if slices.Contains(failed, split.Group) && !slices.Contains(revisions, split.Revision) {
+			revisions = append(revisions, split.Revision)
+		}
+	}
+	if len(revisions) == 0 {
+		sh.alerts.resolve(name, ReasonRevisionBypassed)
+		return
+	}
+	sh.alerts.raise(name, alert.New(ReasonRevisionBypassed, "These revisions have no healthy instance, and cannot be rolled back "+
+		"without the store, so the others serve their share of the traffic: {revisions}.", revisions))
 }

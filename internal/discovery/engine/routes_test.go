@@ -211,3 +211,41 @@ func TestAlerts_OrphanedServiceIsNotDown(t *testing.T) {
 		}
 	})
 }
+
+func TestOutage_FailedRevisionLosesItsShare(t *testing.T) {
+	for _, failure := range []fleet.InstanceState{fleet.InstanceUnhealthy, fleet.InstanceExited} {
+		withFixture(t, func(r *fixture) {
+			log := &splitLog{}
+			e, l, end := r.startUnrouted(log)
+			defer end()
+			r.hosts.start(newInstance("i1", "s-00001", fleet.InstanceLive))
+			r.hosts.start(newInstance("i2", "s-00002", fleet.InstanceLive))
+			route := routeTo("s-00001")
+			route.Splits = append(route.Splits, routeTo("s-00002").Splits...)
+			route.Splits[0].Percent, route.Splits[1].Percent = 75, 25
+			l.setRoutes(route)
+			want := func(when string, canary int) {
+				t.Helper()
+				time.Sleep(10 * time.Second)
+				e.query("s", func(sh *shard) {
+					_, alerts := sh.alerts.active[alertKey{"s", ReasonRevisionBypassed}]
+					if shares := sh.eval.View("s").Shares; shares[0].Percent != 100-canary || shares[1].Percent != canary || alerts != (canary == 0) {
+						t.Errorf("%s, %s: shares = %+v, alert: %t", failure, when, shares, alerts)
+					}
+				})
+			}
+			want("healthy", 25)
+			r.hosts.set("i2", failure)
+			want("with the store", 25)
+			l.outage.Store(true)
+			want("without the store", 0)
+			l.outage.Store(false)
+			want("while the controller can roll back", 0)
+			time.Sleep(rollbackGrace)
+			want("later", 25)
+			l.outage.Store(true)
+			r.hosts.set("i1", fleet.InstanceUnhealthy)
+			want("when both have failed", 25)
+		})
+	}
+}

@@ -27,6 +27,7 @@ type serviceState struct {
 	sources         policy.Sources
 	awaitsSources   bool
 	failedSources   []string          // those whose share the view gives to the others
+	failedGroups    []string          // likewise, the request groups of deployed revisions
 	idleSourceTicks int               // consecutive ticks in which a source with traffic had no healthy instance
 	analyzedAs      map[string]string // the request group of each revision's source, if the sources have weights
 	hadInstance     bool              // an instance was added or changed during this term

@@ -64,6 +64,7 @@ type shard struct {
 	redeclared  map[string]bool
 	transitions []datedTransition // not recorded yet
 	tickCount   uint64
+	lastOutage  time.Time // when a tick last found the store unavailable
 
 	publisher     viewPublisher
 	guards        fractionGuardTracker

@@ -13,9 +13,12 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 
+	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
 	"github.com/fairlead-platform/fairlead/internal/discovery/history"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
+	"github.com/fairlead-platform/fairlead/internal/schema/outcome"
 	"github.com/fairlead-platform/fairlead/internal/store"
+	"github.com/fairlead-platform/fairlead/view"
 )
 
 // countingStore counts the instances and verdict changes that are listed.
@@ -80,6 +83,62 @@ func TestFailover_DoesNotBringBackAnUnrecordedExit(t *testing.T) {
 		r.hosts.edit(func() { r.hosts.neverSeen = false })
 		if got := log.after(10 * time.Second); got == "" || strings.Contains(got, "1000 1000 1000") {
 			t.Errorf("the new leader published %q", got)
+		}
+	})
+}
+
+func TestFailover_KeepsVerdictsFromAStoreOutage(t *testing.T) {
+	withFixture(t, func(r *fixture) {
+		r.hosts.run(4)
+		first := r.startLeader()
+		time.Sleep(10 * time.Second)
+		first.fake.blockCommits()
+		first.fake.outage.Store(true)
+		r.hosts.set("i4", fleet.InstanceExited)
+		exitedAt := time.Now()
+		r.hosts.start(newInstance("i5", "s-00001", fleet.InstanceLive)) // the store never hears of it
+		time.Sleep(5 * time.Second)
+		gateway := first.NewClientReceiver("gateway/g")
+		for second := range uint64(8) {
+			gateway.submit(second+1, []outcome.Observation{
+				{Instance: "i1", OK: 50}, {Instance: "i2", OK: 50}, {Instance: "i3", Failed: 50}, {Instance: "i5", Failed: 50},
+			})
+			time.Sleep(time.Second)
+		}
+		ejected := func(l *runningEngine) (ids []string) {
+			all, _ := l.InstanceStatuses("s")
+			for _, x := range all {
+				if x.Verdict == view.Ineligible && x.EverReady && !x.Gone && !x.ChangedAt.IsZero() {
+					ids = append(ids, x.ID)
+				}
+			}
+			return ids
+		}
+		want := []string{"i3", "i5"}
+		if got := ejected(first); !slices.Equal(got, want) {
+			t.Fatalf("ejected %v, want %v", got, want)
+		}
+		first.stop()
+		clear(r.bucket.objects)
+		for range 2 { // the second inherits the same backlog, which is stored by then
+			next := r.startLeader()
+			time.Sleep(2 * time.Second)
+			if got := ejected(next); !slices.Equal(got, want) {
+				t.Errorf("a new leader has ejected %v, want %v", got, want)
+			}
+			next.stop()
+		}
+		var changes []string
+		for _, x := range r.history() {
+			if x.To == eligibility.Ineligible && x.From != eligibility.Unknown {
+				changes = append(changes, x.Instance)
+			}
+			if x.Instance == "i4" && x.At.After(exitedAt.Add(time.Second)) {
+				t.Errorf("an exit at %s is dated %s", exitedAt, x.At)
+			}
+		}
+		if slices.Sort(changes); !slices.Equal(changes, []string{"i3", "i4", "i5"}) {
+			t.Errorf("the history has the ejections of %v", changes)
 		}
 	})
 }

@@ -77,6 +77,7 @@ func (e *Engine) startTerm(ctx context.Context, l Leader, r *replica) *leaderSta
 }
 
 func (e *Engine) newLeaderState(ctx context.Context, l Leader, r *replica) (*leaderState, error) {
+	inherited, instances := r.AddBacklog(history.DecodeBacklog(l.InheritedBacklog(), l.Epoch().Incarnation))
 	h := r.Promote()
 	docs := map[string][]store.Document{}
 	for _, kind := range []string{KindGuard.Name, scheduler.KindProber.Name, ownership.Kind.Name, KindTombstone.Name} {
@@ -98,6 +99,7 @@ func (e *Engine) newLeaderState(ctx context.Context, l Leader, r *replica) (*lea
 	t.lastTickAt.Store(&time.Time{})
 	t.pace.Store(&pace{window: t.pacer.Window()})
 	t.records = history.NewWriter(e.cfg.Store, r.Index, l.Commit, e.log)
+	t.records.Queue(inherited, instances...)
 	t.archiver = t.newArchiver()
 	t.replays = &replayLoader{t, make(chan struct{}, maxReplayLoads)}
 	t.probes = scheduler.New(scheduler.Config{

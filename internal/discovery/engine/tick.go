@@ -93,6 +93,9 @@ func (sh *shard) tick(slowPropagation map[string]string) evidence.Tick {
 		}
 		s.endTrafficTick(sh.tickCount, sh.engine.cfg.Now())
 	}
+	if sh.leader.StoreOutage() > 0 {
+		sh.lastOutage = time.Now()
+	}
 	sh.checkAlerts(slowPropagation)
 	sh.checkErrorRates(tick)
 	sh.zoneOutcomes.record(tick, sh.eval)

@@ -97,7 +97,7 @@ func (wr *Writer) Queue(records []Record, instances ...registry.Instance) (writt
 	default: // earlier writes are pending
 	}
 	for _, x := range instances {
-		wr.pendingInstances[x.ID] = instanceWrite{instance: withoutTransientFields(x)}
+		wr.pendingInstances[x.ID] = instanceWrite{instance: WhenStored(x)}
 	}
 	for _, x := range records {
 		wr.pendingRecords = append(wr.pendingRecords, &pendingRecord{Record: x, queuedAt: time.Now()})
@@ -264,8 +264,8 @@ func (w instanceWrite) toStoreWrite(instanceID string) store.Write {
 	return records.Replacement(KindInstance, instanceID, w.instance)
 }
 
-// withoutTransientFields clears the fields that a new leader recomputes instead of loading.
-func withoutTransientFields(x registry.Instance) registry.Instance {
+// WhenStored returns x without the fields that a new leader recomputes instead of loading.
+func WhenStored(x registry.Instance) registry.Instance {
 	x.Listening = x.Listening && (x.Source == registry.Lease || x.Source == registry.Static) // it cannot change for these
 	x.Expired, x.RevisionUID = false, ""
 	return x
@@ -273,14 +273,14 @@ func withoutTransientFields(x registry.Instance) registry.Instance {
 
 // SameWhenStored reports whether two versions of an instance differ only in what is not stored.
 func SameWhenStored(a, b registry.Instance) bool {
-	return withoutTransientFields(a) == withoutTransientFields(b)
+	return WhenStored(a) == WhenStored(b)
 }
 
 // StageInstance adds an instance to the next batch.
 func (wr *Writer) StageInstance(x registry.Instance) {
 	wr.mu.Lock()
 	defer wr.mu.Unlock()
-	wr.pendingInstances[x.ID], wr.needsCommit = instanceWrite{instance: withoutTransientFields(x)}, true
+	wr.pendingInstances[x.ID], wr.needsCommit = instanceWrite{instance: WhenStored(x)}, true
 }
 
 // StageDelete adds the deletion of an instance to the next batch.
@@ -293,7 +293,7 @@ func (wr *Writer) StageDelete(id string) {
 // CreateInstance stores an instance synchronously. It also reserves the service name, so that no
 // other source can register instances under it. Deleting the last such instance releases the name.
 func (wr *Writer) CreateInstance(ctx context.Context, x registry.Instance) error {
-	err := wr.names.Create(ctx, newOwnershipRecord(x), instanceWrite{instance: withoutTransientFields(x)}.toStoreWrite(x.ID))
+	err := wr.names.Create(ctx, newOwnershipRecord(x), instanceWrite{instance: WhenStored(x)}.toStoreWrite(x.ID))
 	if err != nil {
 		wr.StageDelete(x.ID) // it may have been stored despite the error
 	}

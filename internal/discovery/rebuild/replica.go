@@ -61,6 +61,7 @@ type Replica struct {
 
 	maxID           uint32
 	lastTick        int64 // of the newest verdict change or evidence
+	lastChangeTick  int64 // of the newest verdict change
 	evidenceUnknown bool  // the last search for evidence failed
 }
 
@@ -136,20 +137,44 @@ func (r *Replica) isValid(key store.Key, x *registry.Instance) bool {
 	return valid
 }
 
-// addRecord makes a verdict change its instance's checkpoint, unless there is a later one.
-func (r *Replica) addRecord(x *history.Record) {
+// addRecord makes a verdict change its instance's checkpoint, unless there is a later one. It reports whether the change is new.
+func (r *Replica) addRecord(x *history.Record) bool {
 	id := x.Registration.NumericID
-	if r.maxID, r.lastTick = max(r.maxID, id), max(r.lastTick, x.Tick); !r.Index.Add(x) {
-		return
+	r.maxID, r.lastTick, r.lastChangeTick = max(r.maxID, id), max(r.lastTick, x.Tick), max(r.lastChangeTick, x.Tick)
+	if !r.Index.Add(x) {
+		return false
 	}
 	if r.cfg.OnRecord(*x); x.Tick < r.changed[id] {
-		return
+		return true
 	}
 	if r.changed[id] = x.Tick; r.stored[x.Instance] != nil && r.stored[x.Instance].NumericID == id {
 		r.evaluatorOf(r.stored[x.Instance].Service).Restore(*r.stored[x.Instance], &x.State)
 	} else {
 		r.unplaced[id] = &lastChange{x.Instance, new(x.State)}
 	}
+	return true
+}
+
+// AddBacklog applies the verdict changes that an earlier leader could not store. It returns those that the store still
+// lacks, and the running instances that it lacks for them.
+func (r *Replica) AddBacklog(backlog []*history.Record) (missing []history.Record, instances []registry.Instance) {
+	const maxDisorder = 2 // ticks by which shards may queue their changes out of order
+	storedUpTo := r.lastChangeTick - maxDisorder
+	for _, x := range backlog {
+		if x.Tick < storedUpTo || !r.addRecord(x) { // an older one has been stored, and perhaps archived
+			continue
+		}
+		x.StoredLate = true
+		missing = append(missing, *x)
+		// A lease is stored before it is acknowledged, so a missing one has ended.
+		if inst := history.WhenStored(x.Registration); inst.Gone && r.stored[inst.ID] != nil {
+			r.putInstance(inst)
+		} else if !inst.Gone && r.stored[inst.ID] == nil && inst.Source != registry.Lease {
+			r.putInstance(inst)
+			instances = append(instances, inst)
+		}
+	}
+	return missing, instances
 }
 
 func (r *Replica) putInstance(x registry.Instance) {

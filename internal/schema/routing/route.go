@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/base/canonical"
+	"github.com/fairlead-platform/fairlead/internal/schema/policy"
 	"github.com/fairlead-platform/fairlead/internal/schema/viewdiff"
 	"github.com/fairlead-platform/fairlead/view"
 )
@@ -196,6 +197,44 @@ func (r Route) Shares() (shares []view.Share) {
 		shares = append(shares, view.Share{Percent: s.Percent, Revisions: slices.Sorted(slices.Values(s.Allowed)), Source: SourceOfGroup(s.Group)})
 	}
 	return shares
+}
+
+// FailedGroups returns the request groups that have a share of r's traffic, but no healthy instance in v, which may
+// be nil. The result is empty unless another group with a share has one.
+func (r Route) FailedGroups(v *view.Service) (failed []string) {
+	othersServe := false
+	for i := 0; i < len(r.Splits) && len(r.Splits) > 1 && v != nil; i++ {
+		switch s := &r.Splits[i]; {
+		case s.Percent == 0:
+		case slices.ContainsFunc(v.Zones, func(z view.ZoneStatus) bool { return z.Group == s.Group && z.InRotation > 0 }):
+			othersServe = true
+		default:
+			failed = append(failed, s.Group)
+		}
+	}
+	if !othersServe {
+		return nil
+	}
+	return failed
+}
+
+// WithoutShares returns r after dividing the shares of some request groups among the others, if those have any.
+func (r Route) WithoutShares(groups []string) Route {
+	keeps := func(s Split) bool { return s.Percent > 0 && !slices.Contains(groups, s.Group) }
+	if len(groups) == 0 || !slices.ContainsFunc(r.Splits, keeps) {
+		return r
+	}
+	weights := make([]float64, len(r.Splits))
+	for i, s := range r.Splits {
+		if keeps(s) {
+			weights[i] = float64(s.Percent)
+		}
+	}
+	r.Splits = slices.Clone(r.Splits)
+	for i, percent := range policy.Apportion(weights) {
+		r.Splits[i].Percent = percent
+	}
+	return r
 }
 
 // SlotRange selects a revision's slots with Start <= index < End.
