@@ -27,7 +27,9 @@ type ClaimLeadershipRequest struct {
 	// If set, the ID of the standby that is asked to extend the caller's lease.
 	Standby string `protobuf:"bytes,2,opt,name=standby,proto3" json:"standby,omitempty"`
 	// If set, the health changes that the caller could not store, as JSON. The replica stores them if it takes over.
-	Backlog       []byte `protobuf:"bytes,3,opt,name=backlog,proto3" json:"backlog,omitempty"`
+	Backlog []byte `protobuf:"bytes,3,opt,name=backlog,proto3" json:"backlog,omitempty"`
+	// The caller is short of CPU time, which may be why its renewal is late.
+	Starved       bool `protobuf:"varint,4,opt,name=starved,proto3" json:"starved,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -83,6 +85,13 @@ func (x *ClaimLeadershipRequest) GetBacklog() []byte {
 	return nil
 }
 
+func (x *ClaimLeadershipRequest) GetStarved() bool {
+	if x != nil {
+		return x.Starved
+	}
+	return false
+}
+
 type ClaimLeadershipResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The standby cannot write to the store, and will not campaign for the duration of a lease.
@@ -132,11 +141,12 @@ var File_fairlead_v1_replica_proto protoreflect.FileDescriptor
 
 const file_fairlead_v1_replica_proto_rawDesc = "" +
 	"\n" +
-	"\x19fairlead/v1/replica.proto\x12\vfairlead.v1\"b\n" +
+	"\x19fairlead/v1/replica.proto\x12\vfairlead.v1\"|\n" +
 	"\x16ClaimLeadershipRequest\x12\x14\n" +
 	"\x05epoch\x18\x01 \x01(\x04R\x05epoch\x12\x18\n" +
 	"\astandby\x18\x02 \x01(\tR\astandby\x12\x18\n" +
-	"\abacklog\x18\x03 \x01(\fR\abacklog\"5\n" +
+	"\abacklog\x18\x03 \x01(\fR\abacklog\x12\x18\n" +
+	"\astarved\x18\x04 \x01(\bR\astarved\"5\n" +
 	"\x17ClaimLeadershipResponse\x12\x1a\n" +
 	"\bpromised\x18\x01 \x01(\bR\bpromised2n\n" +
 	"\x0eReplicaService\x12\\\n" +

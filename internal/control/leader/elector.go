@@ -35,6 +35,8 @@ type Config struct {
 	// OnChange is called with true before the components start, and false when leadership ends.
 	OnChange func(leading bool)
 	Logger   *slog.Logger
+
+	timerDelay time.Duration // lets tests simulate a shortage of CPU time
 }
 
 // Elector campaigns for leadership on behalf of one replica. It is safe for concurrent use.

@@ -146,8 +146,8 @@ func (e *Elector) acquire(ctx context.Context, observedLease lease, reason strin
 func (t *Term) keepAlive(ctx context.Context) {
 	var failures logthrottle.Throttle
 	var standbys standbyAges
-	for ; ctx.Err() == nil; retry.Sleep(ctx, renewInterval) {
-		start := time.Now()
+	for start := time.Now(); ctx.Err() == nil; retry.Sleep(ctx, renewInterval-time.Since(start)) {
+		start = time.Now()
 		attempt, cancel := context.WithTimeout(ctx, leaseDuration)
 		switch err := t.writeHeartbeat(attempt, false); {
 		case err == nil:
@@ -169,10 +169,11 @@ func (t *Term) keepAlive(ctx context.Context) {
 // enforceLease gives up leadership before another replica can consider the lease expired. While the store does
 // not renew the lease, it asks the standbys to.
 func (t *Term) enforceLease(ctx context.Context) {
+	var starvedAt time.Time
 	for ctx.Err() == nil {
 		start, cause := time.Now(), errLeaseExpired
 		if storedAt, expiry := t.leaseTimes(); t.cfg.SendClaim != nil && start.Sub(storedAt) >= overdueAfter {
-			if err := t.askStandbys(ctx, expiry); err != nil {
+			if err := t.askStandbys(ctx, expiry, time.Since(starvedAt) < leaseDuration); err != nil {
 				cause = fmt.Errorf("%w: %w", cause, err)
 			} else {
 				t.extendLease(start, false)
@@ -182,7 +183,10 @@ func (t *Term) enforceLease(ctx context.Context) {
 		if !time.Now().Before(expiry) {
 			t.cancel(cause)
 		}
-		retry.Sleep(ctx, min(pollInterval, time.Until(expiry)))
+		due := time.Now().Add(pollInterval)
+		if retry.Sleep(ctx, min(pollInterval+t.cfg.timerDelay, time.Until(expiry))); time.Since(due) >= starvedAfter {
+			starvedAt = time.Now()
+		}
 	}
 }
 

@@ -30,6 +30,10 @@ type standbyRecord struct {
 const (
 	// overdueAfter is how long a replica's writes must have failed before it asks for a promise, or gives one.
 	overdueAfter = 2 * renewInterval
+	// starvedAfter is how late a leader's timer must fire for it to count as starved. Such a leader is still better than
+	// an election, whose cost would starve its successor too, unless it has renewed nothing for maxStarvedSilence.
+	starvedAfter      = 100 * time.Millisecond
+	maxStarvedSilence = 2 * leaseDuration
 	// standbyRenewals is how many renewals of the lease a standby's record outlasts unless it is rewritten.
 	standbyRenewals = 10
 )
@@ -39,6 +43,8 @@ type Claim struct {
 	Epoch uint64
 	// Standby, if set, is the ID of the replica that is asked not to campaign for the duration of a lease.
 	Standby string
+	// Starved means that the sender is short of CPU time, which may be why its renewal is late.
+	Starved bool
 	// Backlog, if set, replaces the receiver's [Term.InheritedBacklog].
 	Backlog []byte
 }
@@ -62,7 +68,7 @@ func (e *Elector) runAnnouncements(ctx context.Context) {
 }
 
 // Answer handles another replica's claim, and reports whether this replica promises not to campaign. It does
-// so only if it cannot write to the store either. A leader with an earlier epoch steps down.
+// so only if it cannot write to the store either, or the leader is merely slow. A leader with an earlier epoch steps down.
 func (e *Elector) Answer(c Claim) (promised bool) {
 	if t := e.Term(); t != nil && t.Epoch().Number < c.Epoch {
 		t.cancel(ErrDeposed)
@@ -73,7 +79,8 @@ func (e *Elector) Answer(c Claim) (promised bool) {
 	}
 	e.mu.Lock()
 	defer e.mu.Unlock()
-	if c.Standby != e.id || c.Epoch < latest || time.Since(e.announcedAt) < overdueAfter {
+	slow := c.Starved && time.Since(e.renewedAt) < maxStarvedSilence
+	if c.Standby != e.id || c.Epoch < latest || time.Since(e.announcedAt) < overdueAfter && !slow {
 		return false
 	}
 	e.promisedAt = time.Now()
@@ -82,7 +89,7 @@ func (e *Elector) Answer(c Claim) (promised bool) {
 
 // askStandbys returns nil if every standby has promised, before the deadline, not to campaign. One that does not
 // answer may be on the other side of a partition, together with the store.
-func (t *Term) askStandbys(ctx context.Context, deadline time.Time) error {
+func (t *Term) askStandbys(ctx context.Context, deadline time.Time, starved bool) error {
 	snapshot, epoch := t.Snapshot(), t.Epoch()
 	if table.Get(snapshot, Kind, epochKey.Name).Value.Nonce != epoch.Nonce {
 		return errors.New("the last epoch that was read from the store is not this leader's")
@@ -98,7 +105,7 @@ func (t *Term) askStandbys(ctx context.Context, deadline time.Time) error {
 			continue
 		}
 		asking.Go(func() error {
-			promised, err := t.cfg.SendClaim(ctx, standby.Value.Address, Claim{Epoch: epoch.Number, Standby: standby.Name})
+			promised, err := t.cfg.SendClaim(ctx, standby.Value.Address, Claim{Epoch: epoch.Number, Standby: standby.Name, Starved: starved})
 			switch {
 			case err != nil || !time.Now().Before(deadline):
 				return fmt.Errorf("cannot reach the standby at %s: %w", standby.Value.Address, cmp.Or(err, context.DeadlineExceeded))

@@ -25,6 +25,7 @@ const (
 	down
 	writesHang // as when PostgreSQL has lost its synchronous standby
 	replaced
+	slow    // each write takes most of a lease
 	rewound // it works, but has lost commits
 )
 
@@ -46,6 +47,11 @@ func (r *replica) pass(ctx context.Context, write bool) error {
 			return store.ErrUnavailable
 		case f == replaced:
 			return store.ErrGone
+		case f == slow:
+			if write && !retry.Sleep(ctx, leaseDuration-time.Second) {
+				return ctx.Err()
+			}
+			return nil
 		case f == healthy, f == rewound, f == writesHang && !write:
 			return nil
 		case !retry.Sleep(ctx, 10*time.Millisecond):
@@ -93,6 +99,7 @@ type cluster struct {
 	t          *testing.T
 	store      store.Store
 	exclusive  bool
+	starved    bool     // applies to the replicas that are added
 	replicas   sync.Map // by address
 	leaders    atomic.Int32
 	overlapped atomic.Bool
@@ -117,8 +124,13 @@ func withCluster(t *testing.T, name string, addresses []string, test func(*clust
 func (c *cluster) add(address string) *replica {
 	ctx, stop := context.WithCancel(c.t.Context())
 	r := &replica{Store: c.store, stop: stop}
+	var timerDelay time.Duration
+	if c.starved {
+		timerDelay = 2 * starvedAfter
+	}
 	r.Elector = New(Config{
-		Store: r, Name: address, Address: address, ExclusiveStore: c.exclusive,
+		timerDelay: timerDelay,
+		Store:      r, Name: address, Address: address, ExclusiveStore: c.exclusive,
 		OnChange: func(leading bool) {
 			if !leading {
 				c.leaders.Add(-1)
@@ -342,4 +354,24 @@ func TestOutage_NextLeaderInheritsBacklog(t *testing.T) {
 			}
 		})
 	}
+}
+
+func TestLease_StarvedLeaderKeepsItWhileItRenews(t *testing.T) {
+	withCluster(t, "starved", nil, func(c *cluster, _ []*replica) {
+		c.starved = true
+		a := c.add("a")
+		time.Sleep(1234 * time.Millisecond)
+		b := c.add("b")
+		defer a.stop()
+		defer b.stop()
+		time.Sleep(leaseDuration)
+		term := a.Term()
+		c.set(slow, a)
+		if c.after(time.Minute, a); a.Term() != term {
+			c.t.Error("slow renewals ended the term")
+		}
+		c.set(hung, a)
+		c.after(leaseDuration+maxStarvedSilence+electionTime, b) // a renewal may be on its way
+		c.set(healthy, a)
+	})
 }

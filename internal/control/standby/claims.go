@@ -14,7 +14,7 @@ import (
 // SendClaim passes c to the [ClaimServer] of the replica at address, and returns its answer.
 func (px *Proxy) SendClaim(ctx context.Context, address string, c leader.Claim) (promised bool, _ error) {
 	client := fairleadv1connect.NewReplicaServiceClient(&http.Client{Transport: px.transport}, "https://"+address)
-	resp, err := client.ClaimLeadership(ctx, &pb.ClaimLeadershipRequest{Epoch: c.Epoch, Standby: c.Standby, Backlog: c.Backlog})
+	resp, err := client.ClaimLeadership(ctx, &pb.ClaimLeadershipRequest{Epoch: c.Epoch, Standby: c.Standby, Starved: c.Starved, Backlog: c.Backlog})
 	return resp.GetPromised(), err
 }
 
@@ -28,6 +28,6 @@ func (s ClaimServer) Routes(opts ...connect.HandlerOption) (string, http.Handler
 
 // ClaimLeadership implements ReplicaService.
 func (s ClaimServer) ClaimLeadership(_ context.Context, req *pb.ClaimLeadershipRequest) (*pb.ClaimLeadershipResponse, error) {
-	claim := leader.Claim{Epoch: req.GetEpoch(), Standby: req.GetStandby(), Backlog: req.GetBacklog()}
+	claim := leader.Claim{Epoch: req.GetEpoch(), Standby: req.GetStandby(), Starved: req.GetStarved(), Backlog: req.GetBacklog()}
 	return &pb.ClaimLeadershipResponse{Promised: s.Elector.Answer(claim)}, nil
 }
