@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
+	"golang.org/x/time/rate"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/base/notify"
@@ -14,15 +15,19 @@ import (
 )
 
 const (
-	// batchDelay is how long a batch waits for more results.
-	batchDelay = 20 * time.Millisecond
+	// BatchDelay is how long a batch waits for more results.
+	BatchDelay = 20 * time.Millisecond
 	// maxQueuedResults limits the queue of a stalled stream. The oldest results are dropped.
 	maxQueuedResults = 20_000
 	maxBatchSize     = 5_000
 	maxDetailBytes   = 200
-	// minRoutineInterval is the shortest probe interval at which a repeated success waits for the next heartbeat.
-	minRoutineInterval = 5 * time.Second
+	// MinRoutineInterval is the shortest probe interval at which a repeated success waits for the next heartbeat.
+	MinRoutineInterval = 5 * time.Second
 )
+
+// NewSuccessLimiter returns the limit on batches that have only successes. While many instances start, those would
+// be most of the leader's messages. A success that exceeds it waits for the next batch or heartbeat.
+func NewSuccessLimiter() *rate.Limiter { return rate.NewLimiter(2, 30) }
 
 // outbox queues probe results for the control plane. It drops them while disconnected.
 type outbox struct {
@@ -32,6 +37,8 @@ type outbox struct {
 	numericIDs map[string]uint32 // by instance ID; nil while disconnected
 	queue      []queuedResult
 	dropped    uint64 // results never sent
+	due        bool   // ready has been signaled for the queue
+	successes  *rate.Limiter
 
 	passing map[uint32]bool // the targets whose last result on this stream was a success
 	// passed has the repeated successes. They cannot change a verdict, so they wait for the next batch or heartbeat.
@@ -44,7 +51,9 @@ type queuedResult struct {
 	at time.Time
 }
 
-func newOutbox() *outbox { return &outbox{ready: make(chan struct{}, 1), passing: map[uint32]bool{}} }
+func newOutbox() *outbox {
+	return &outbox{ready: make(chan struct{}, 1), passing: map[uint32]bool{}, successes: NewSuccessLimiter()}
+}
 
 // setNumericIDs sets the numbers that identify instances on the current stream, by instance ID. A nil
 // map means that the stream has closed, and drops the queued results.
@@ -75,7 +84,7 @@ func (o *outbox) add(sample Sample) {
 		return
 	}
 	good := sample.Result == eligibility.Good
-	if good && o.passing[numericID] && sample.interval >= minRoutineInterval && len(o.passed) < maxBatchSize {
+	if good && o.passing[numericID] && sample.interval >= MinRoutineInterval && len(o.passed) < maxBatchSize {
 		o.passed, o.passedBytes = append(o.passed, numericID), o.passedBytes+sample.Bytes
 		return
 	}
@@ -85,7 +94,9 @@ func (o *outbox) add(sample Sample) {
 		o.queue = o.queue[1:]
 	}
 	o.queue = append(o.queue, queuedResult{sample, time.Now()})
-	notify.Signal(o.ready)
+	if o.due = o.due || !good || o.successes.Allow(); o.due {
+		notify.Signal(o.ready)
+	}
 }
 
 // nextBatch returns the next results, or nil.
@@ -108,7 +119,7 @@ func (o *outbox) nextBatch() *pb.ProbeBatch {
 		})
 	}
 	if len(o.queue) == 0 {
-		o.queue = nil
+		o.queue, o.due = nil, false
 	}
 	if len(batch)+len(o.passed) == 0 {
 		return nil

@@ -233,7 +233,7 @@ func (r *Role) sendLoop(ctx context.Context, s Stream) {
 			return
 		case <-heartbeat:
 		case <-r.out.ready:
-			if !retry.Sleep(ctx, batchDelay) {
+			if !retry.Sleep(ctx, BatchDelay) {
 				return
 			}
 		}

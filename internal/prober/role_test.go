@@ -293,7 +293,7 @@ func TestOutbox_DropsOldestWhenFull(t *testing.T) {
 func TestOutbox_DelaysOnlyRoutineSuccesses(t *testing.T) {
 	o := newOutbox()
 	o.setNumericIDs(map[string]uint32{"x": 1})
-	routine := Sample{ID: "x", interval: minRoutineInterval}
+	routine := Sample{ID: "x", interval: MinRoutineInterval}
 	for i, step := range []struct {
 		sample Sample
 		urgent bool
@@ -301,7 +301,7 @@ func TestOutbox_DelaysOnlyRoutineSuccesses(t *testing.T) {
 		{routine, true},
 		{routine, false},
 		{Sample{ID: "x", interval: time.Second}, true},
-		{Sample{ID: "x", Result: eligibility.Failed, interval: minRoutineInterval}, true},
+		{Sample{ID: "x", Result: eligibility.Failed, interval: MinRoutineInterval}, true},
 		{routine, true},
 		{routine, false},
 	} {
@@ -314,4 +314,25 @@ func TestOutbox_DelaysOnlyRoutineSuccesses(t *testing.T) {
 			t.Errorf("step %d: signaled = %v, batch = %v", i, signaled, b)
 		}
 	}
+}
+
+func TestOutbox_LimitsBatchesOfSuccesses(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		o := newOutbox()
+		o.setNumericIDs(map[string]uint32{"x": 1})
+		batches, samples := 0, 0
+		send := func(s Sample) {
+			if o.add(s); len(o.ready) > 0 {
+				<-o.ready
+				batches, samples = batches+1, samples+len(o.nextBatch().GetSamples())
+			}
+		}
+		for range 1000 {
+			send(Sample{ID: "x"})
+			time.Sleep(10 * time.Millisecond)
+		}
+		if send(Sample{ID: "x", Result: eligibility.Failed}); batches > 60 || samples != 1001 {
+			t.Errorf("%d batches had %d results; want few batches, and all results once there is a failure", batches, samples)
+		}
+	})
 }

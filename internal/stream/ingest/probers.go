@@ -120,7 +120,7 @@ func (s *probeServer) readHello(st probeStream) (*pb.ProberHello, error) {
 
 // collectUpdates sends p's updates to out until ctx is done.
 func collectUpdates(ctx context.Context, p Prober, out chan<- []*pb.ProbeResponse) {
-	const perSecond, burst = 10, 20 // under constant change, updates share messages
+	const perSecond, burst = 3, 30 // under constant change, updates share messages
 	budget := rate.NewLimiter(perSecond, burst)
 	for {
 		select {

@@ -3,6 +3,7 @@ package regionsim
 import (
 	"context"
 	"math/rand/v2"
+	"slices"
 	"sync"
 	"time"
 
@@ -12,6 +13,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/base/identity"
 	"github.com/fairlead-platform/fairlead/internal/base/notify"
 	"github.com/fairlead-platform/fairlead/internal/base/retry"
+	realprober "github.com/fairlead-platform/fairlead/internal/prober"
 )
 
 // prober simulates a prober. It follows the assigned intervals, and looks up each target's state
@@ -101,15 +103,11 @@ func (s *probeSchedule) update(m *pb.ProbeResponse) {
 	}
 }
 
-// routineInterval is the shortest probe interval at which a real prober delays a repeated success until its next
-// heartbeat.
-const routineInterval = 5 * time.Second
-
-const batchDelay = 20 * time.Millisecond // as in a real prober
-
 func (s *probeSchedule) run(ctx context.Context, out *outbox[pb.ProbeRequest]) {
 	timer, heartbeat := time.NewTimer(time.Second), time.Tick(time.Second)
 	defer timer.Stop()
+	successes := realprober.NewSuccessLimiter()
+	failed := func(s *pb.ProbeSample) bool { return s.GetResult() != pb.ProbeResult_PROBE_RESULT_GOOD }
 	for batch := (&pb.ProbeBatch{Sequence: 1}); ; {
 		due := false
 		select {
@@ -120,11 +118,13 @@ func (s *probeSchedule) run(ctx context.Context, out *outbox[pb.ProbeRequest]) {
 		case <-heartbeat:
 			due = true
 		}
-		if timer.Reset(s.probeDue(batch)); due || len(batch.Samples) > 0 {
+		old := len(batch.Samples)
+		timer.Reset(s.probeDue(batch))
+		if added := batch.Samples[old:]; due || slices.ContainsFunc(added, failed) || len(added) > 0 && successes.Allow() {
 			s.region.counters.probes.Add(uint64(len(batch.Samples) + len(batch.Passed)))
 			out.add(&pb.ProbeRequest{Message: &pb.ProbeRequest_Batch{Batch: batch}})
 			batch = &pb.ProbeBatch{Sequence: batch.GetSequence() + 1}
-			retry.Sleep(ctx, batchDelay)
+			retry.Sleep(ctx, realprober.BatchDelay)
 		}
 	}
 }
@@ -146,7 +146,7 @@ func (s *probeSchedule) probeDue(batch *pb.ProbeBatch) (wait time.Duration) {
 				result = pb.ProbeResult_PROBE_RESULT_TIMED_OUT
 			}
 			good := result == pb.ProbeResult_PROBE_RESULT_GOOD
-			if good && t.passing && t.interval >= routineInterval {
+			if good && t.passing && t.interval >= realprober.MinRoutineInterval {
 				batch.Passed, batch.PassedBytes = append(batch.Passed, t.number), batch.GetPassedBytes()+probeBytes
 			} else {
 				batch.Samples = append(batch.Samples, &pb.ProbeSample{Instance: t.number, Result: result, DurationMs: 1, Bytes: probeBytes})
