@@ -58,7 +58,7 @@ func (s *Server) assignmentToken(host string, a service.Assignment) (string, err
 		return "", unreachableError(host, ErrNotConnected)
 	}
 	payload, err := json.Marshal(fleet.Placement{
-		Host: host, IP: c.ip, Service: a.Service, Revision: a.Revision, RevisionUID: a.RevisionUID, Slot: a.Slot,
+		Host: host, IP: c.host.IP, Service: a.Service, Revision: a.Revision, RevisionUID: a.RevisionUID, Slot: a.Slot,
 		NoPort: !a.Template.HasPort(), Queue: a.Tasks.Queue, QueueID: a.Tasks.QueueID,
 	})
 	if err != nil {
@@ -85,9 +85,9 @@ func (s *Server) verifyReport(c *conn, r *pb.HostReport) []error {
 	return errs
 }
 
-// acceptInstanceLocked reports whether to trust a host's report of inst. tokenErr is the result of
+// acceptInstance reports whether to trust a host's report of inst. tokenErr is the result of
 // verifying its token. Refused instances go in entry.rejected, so that the controller can stop them.
-func (s *Server) acceptInstanceLocked(entry *hostEntry, inst fleet.Instance, tokenErr error) bool {
+func (s *Server) acceptInstance(entry *listing, inst fleet.Instance, tokenErr error) bool {
 	if tokenErr == nil && s.cfg.Signer != nil && entry.slotIsFull(inst) {
 		tokenErr = errors.New("the slot has too many instances")
 	}
@@ -109,14 +109,14 @@ func (s *Server) acceptInstanceLocked(entry *hostEntry, inst fleet.Instance, tok
 	return false
 }
 
-func (e *hostEntry) forgetRejectedInstance(id string) {
-	e.rejected = slices.DeleteFunc(e.rejected, func(i fleet.Instance) bool { return i.ID == id })
+func (l *listing) forgetRejectedInstance(id string) {
+	l.rejected = slices.DeleteFunc(l.rejected, func(i fleet.Instance) bool { return i.ID == id })
 }
 
 // slotIsFull reports whether accepting inst would exceed the limit on running processes in its slot.
-func (e *hostEntry) slotIsFull(inst fleet.Instance) bool {
+func (l *listing) slotIsFull(inst fleet.Instance) bool {
 	others := 0
-	for _, t := range prefetch.All(e.all()) {
+	for _, t := range prefetch.All(l.all()) {
 		if t.Slot == inst.Slot && t.ID != inst.ID && t.State.HasProcess() {
 			others++
 		}
@@ -155,7 +155,7 @@ func (s *Server) hostRunsService(host, serviceName string) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if a := s.hosts[host]; a != nil {
-		for _, t := range a.all() {
+		for _, t := range a.listing.Load().all() {
 			if t.Service == serviceName {
 				return true
 			}

@@ -2,7 +2,6 @@ package hostrpc
 
 import (
 	"container/list"
-	"maps"
 	"slices"
 	"strings"
 	"sync/atomic"
@@ -21,21 +20,52 @@ const exitRetention = time.Minute
 // hostEntry is the state of a host that has connected since this replica became the leader.
 type hostEntry struct {
 	host        fleet.Host
-	conn        *conn                // nil while disconnected
-	contact     *contact             // of the latest connection
-	reported    bool                 // a full instance report has arrived on the latest stream
-	leaving     bool                 // the host announced a shutdown on the latest stream
-	left        bool                 // the host has shut down and stopped all its instances
-	fullReports uint64               // number of full instance reports received
-	connectedAt time.Time            // when the last of them arrived
-	exited      map[string]time.Time // when the host stopped reporting each exited instance, by instance ID
-	rejected    []fleet.Instance     // reported instances that failed authorization
-	// These are shared with readers, so a change replaces them.
-	instances, tasks []*fleet.Instance // sorted by ID
-	exitedIDs        []string          // the sorted keys of exited
+	conn        *conn                   // nil while disconnected
+	contact     *contact                // of the latest connection
+	reported    bool                    // a full instance report has arrived on the latest stream
+	leaving     bool                    // the host announced a shutdown on the latest stream
+	left        bool                    // the host has shut down and stopped all its instances
+	fullReports uint64                  // number of full instance reports received
+	connectedAt time.Time               // when the last of them arrived
+	listing     atomic.Pointer[listing] // replaced with Server.mu held
 
 	version  uint64        // of the server at the host's last change
 	position *list.Element // in Server.byVersion
+}
+
+// listing is what a host has reported about its instances. It is shared with readers, so a report replaces it. That
+// takes a while, and is done without the server's lock, for which the reports of all other hosts would queue.
+type listing struct {
+	instances, tasks []*fleet.Instance // sorted by ID
+	rejected         []fleet.Instance  // those that failed authorization
+	exitedIDs        []string          // sorted; those that the host has recently stopped reporting
+	exitedAt         []time.Time       // when, for each of exitedIDs
+}
+
+// clone returns a copy without the exits that are older than exitRetention.
+func (l *listing) clone(now time.Time) *listing {
+	next := &listing{instances: slices.Clone(l.instances), tasks: slices.Clone(l.tasks), rejected: slices.Clone(l.rejected)}
+	next.exitedIDs, next.exitedAt = slices.Grow(next.exitedIDs, len(l.exitedIDs)), slices.Grow(next.exitedAt, len(l.exitedIDs))
+	for i, at := range l.exitedAt {
+		if now.Sub(at) <= exitRetention {
+			next.exitedIDs, next.exitedAt = append(next.exitedIDs, l.exitedIDs[i]), append(next.exitedAt, at)
+		}
+	}
+	return next
+}
+
+func (l *listing) addExit(id string, at time.Time) {
+	if i, found := slices.BinarySearch(l.exitedIDs, id); found {
+		l.exitedAt[i] = at
+	} else {
+		l.exitedIDs, l.exitedAt = slices.Insert(l.exitedIDs, i, id), slices.Insert(l.exitedAt, i, at)
+	}
+}
+
+func (l *listing) forgetExit(id string) {
+	if i, found := slices.BinarySearch(l.exitedIDs, id); found {
+		l.exitedIDs, l.exitedAt = slices.Delete(l.exitedIDs, i, i+1), slices.Delete(l.exitedAt, i, i+1)
+	}
 }
 
 // contact holds what every message from a host updates. It needs no lock, because heartbeats would
@@ -71,12 +101,13 @@ func (s *Server) addConn(h fleet.Host, hello *pb.HostHello, stepDownCount int) *
 		return nil
 	}
 	c := &conn{
-		name: h.Name, ip: h.IP, contact: &contact{},
+		name: h.Name, host: h, contact: &contact{},
 		sendQueue: make(chan *pb.AttachResponse, sendQueueSize), closed: make(chan struct{}),
 	}
 	a := s.hosts[h.Name]
 	if a == nil {
-		a = &hostEntry{exited: map[string]time.Time{}}
+		a = &hostEntry{}
+		a.listing.Store(&listing{})
 		a.position = s.byVersion.PushBack(a)
 		s.hosts[h.Name] = a
 		at, _ := slices.BinarySearchFunc(s.byName, h.Name, func(e *hostEntry, name string) int { return strings.Compare(e.host.Name, name) })
@@ -88,7 +119,7 @@ func (s *Server) addConn(h fleet.Host, hello *pb.HostHello, stepDownCount int) *
 	c.contact.lastSeen.Store(new(time.Now()))
 	c.contact.capacity.Store(hello.GetCapacity())
 	a.host, a.conn, a.contact, a.reported = h, c, c.contact, false
-	a.leaving, a.left = hello.GetLeaving(), false
+	a.leaving, a.left, c.entry = hello.GetLeaving(), false, a
 	if s.gateways != nil {
 		c.sendQueue <- gatewaysMessage(s.gateways) // cannot block: the queue is empty
 	}
@@ -143,7 +174,9 @@ func (s *Server) updateHost(c *conn, beat *pb.HostHeartbeat, leaving *pb.HostLea
 		s.log.Info("host is shutting down", "name", c.name, "stopped", a.left)
 	}
 	if a.left {
-		a.instances, a.tasks = nil, nil
+		empty := *a.listing.Load()
+		empty.instances, empty.tasks = nil, nil
+		a.listing.Store(&empty)
 		c.close("")
 	}
 	s.markChangedLocked(a)
@@ -158,26 +191,14 @@ func (s *Server) applyReport(c *conn, r *pb.HostReport) {
 			s.cfg.OnForcedKill(instanceFromProto(m, fleet.Host{Name: c.name}))
 		}
 	}
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	a := s.hosts[c.name]
-	if a == nil || a.conn != c {
-		return
-	}
 	now := time.Now()
-	c.contact.lastSeen.Store(&now)
-	c.contact.verifying.Store(false)
-	s.markChangedLocked(a)
-	maps.DeleteFunc(a.exited, func(_ string, at time.Time) bool { return now.Sub(at) > exitRetention })
+	a := c.entry.listing.Load().clone(now) // only the host's latest connection replaces it
 	if r.GetFull() {
 		a.clearInstances(now)
-		a.reported, a.rejected = true, nil
-		a.fullReports, a.connectedAt = a.fullReports+1, now
 	}
-	a.instances, a.tasks = slices.Clone(a.instances), slices.Clone(a.tasks)
 	for _, id := range r.GetRemoved() {
 		if remove(&a.instances, id); !remove(&a.tasks, id) {
-			a.exited[id] = now
+			a.addExit(id, now)
 		}
 		a.forgetRejectedInstance(id)
 	}
@@ -187,9 +208,9 @@ func (s *Server) applyReport(c *conn, r *pb.HostReport) {
 			if m.GetGraceExpired() {
 				continue // sent only once the host has removed the instance
 			}
-			in := instanceFromProto(m, a.host)
-			if in.State.HasProcess() != exits && s.acceptInstanceLocked(a, in, errs[i]) {
-				delete(a.exited, in.ID)
+			in := instanceFromProto(m, c.host)
+			if in.State.HasProcess() != exits && s.acceptInstance(a, in, errs[i]) {
+				a.forgetExit(in.ID)
 				for _, text := range [...]*string{&in.Service, &in.Revision, &in.RevisionUID, (*string)(&in.State)} {
 					*text = unique.Make(*text).Value() // thousands of instances share these few strings
 				}
@@ -198,7 +219,22 @@ func (s *Server) applyReport(c *conn, r *pb.HostReport) {
 			}
 		}
 	}
-	a.exitedIDs = slices.Sorted(maps.Keys(a.exited))
+	s.replaceListing(c, a, r.GetFull(), now)
+}
+
+func (s *Server) replaceListing(c *conn, l *listing, full bool, now time.Time) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	a := c.entry
+	if s.hosts[c.name] != a || a.conn != c {
+		return
+	}
+	c.contact.lastSeen.Store(new(time.Now()))
+	c.contact.verifying.Store(false)
+	if a.listing.Store(l); full {
+		a.reported, a.fullReports, a.connectedAt = true, a.fullReports+1, now
+	}
+	s.markChangedLocked(a)
 }
 
 func search(sorted []*fleet.Instance, id string) (i int, found bool) {
@@ -213,28 +249,28 @@ func remove(sorted *[]*fleet.Instance, id string) (found bool) {
 	return found
 }
 
-func (e *hostEntry) put(in *fleet.Instance) {
-	remove(&e.instances, in.ID)
-	remove(&e.tasks, in.ID)
-	list := &e.instances
+func (l *listing) put(in *fleet.Instance) {
+	remove(&l.instances, in.ID)
+	remove(&l.tasks, in.ID)
+	list := &l.instances
 	if in.Task {
-		list = &e.tasks
+		list = &l.tasks
 	}
 	i, _ := search(*list, in.ID)
 	*list = slices.Insert(*list, i, in)
 }
 
 // all returns the host's instances and tasks.
-func (e *hostEntry) all() []*fleet.Instance { return slices.Concat(e.instances, e.tasks) }
+func (l *listing) all() []*fleet.Instance { return slices.Concat(l.instances, l.tasks) }
 
 // clearInstances empties a host's instance list before it is replaced, remembering which had exited.
-func (e *hostEntry) clearInstances(now time.Time) {
-	for _, t := range e.all() {
+func (l *listing) clearInstances(now time.Time) {
+	for _, t := range l.all() {
 		if !t.State.HasProcess() {
-			e.exited[t.ID] = now
+			l.addExit(t.ID, now)
 		}
 	}
-	e.instances, e.tasks = nil, nil
+	l.instances, l.tasks, l.rejected = nil, nil, nil
 }
 
 func instanceFromProto(r *pb.InstanceReport, h fleet.Host) fleet.Instance {
@@ -302,7 +338,7 @@ func (s *Server) ChangesSince(version uint64) fleet.HostChanges {
 }
 
 func (e *hostEntry) state(now time.Time) fleet.HostState {
-	capacity := e.contact.capacity.Load()
+	capacity, l := e.contact.capacity.Load(), e.listing.Load()
 	st := fleet.HostState{
 		Host: e.host, Connected: e.conn != nil, SinceLastSeen: max(now.Sub(*e.contact.lastSeen.Load()), 0), Reported: e.reported,
 		Leaving: e.leaving, Left: e.left, FreeBytes: capacity.GetFreeBytes(), UnschedulableReason: capacity.GetUnschedulableReason(),
@@ -310,8 +346,8 @@ func (e *hostEntry) state(now time.Time) fleet.HostState {
 		NoContainerRuntime: capacity.GetNoContainerRuntime(), Volumes: capacity.GetVolumes(),
 		WrittenVolumes: capacity.GetWrittenVolumes(), VolumeWriters: volumeWriters(capacity),
 		FullReports: e.fullReports, ConnectedAt: e.connectedAt, ClockOffset: time.Duration(e.contact.clockOffset.Load()),
-		Instances: slices.Clip(e.instances), Tasks: slices.Clip(e.tasks), RecentlyExited: e.exitedIDs,
-		Rejected: slices.Clone(e.rejected),
+		Instances: slices.Clip(l.instances), Tasks: slices.Clip(l.tasks), RecentlyExited: slices.Clip(l.exitedIDs),
+		Rejected: slices.Clone(l.rejected),
 	}
 	if e.conn != nil && e.contact.verifying.Load() {
 		st.SinceLastSeen = 0

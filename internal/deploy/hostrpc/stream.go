@@ -38,8 +38,8 @@ type conn struct {
 	once        sync.Once
 	closeReason string // if not empty, sent to the host before closing
 
-	ip string // IP address of the host's instances
-
+	host    fleet.Host
+	entry   *hostEntry
 	contact *contact
 
 	pendingCommands sync.Map // pendingCommand by command ID

@@ -209,7 +209,7 @@ func (e *Engine) Run(ctx context.Context, leadership Term, deployments Deploymen
 		publishing.Go(func() { sh.run(ctx) })
 	}
 	t.feed.Start(ctx, &t.tasks)
-	t.flush(false)
+	t.sync(false)
 	t.queryAll(func(sh *shard) { sh.publisher.publish(true) })
 	t.announce(true)
 
@@ -222,6 +222,7 @@ func (e *Engine) Run(ctx context.Context, leadership Term, deployments Deploymen
 		t.tasks.Go(func() { watch(ctx, func() { t.queryAll(func(*shard) {}) }, e.cfg.OnDeadlock) })
 	}
 	publishing.Go(func() { t.runFlushes(ctx) })
+	publishing.Go(func() { t.runSyncs(ctx) })
 	t.runTicks(ctx)
 }
 

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/base/notify"
+	"github.com/fairlead-platform/fairlead/internal/base/retry"
 	"github.com/fairlead-platform/fairlead/internal/discovery/assemble"
 	"github.com/fairlead-platform/fairlead/internal/discovery/registry"
 	"github.com/fairlead-platform/fairlead/internal/schema/federation"
@@ -40,36 +41,49 @@ const (
 	settlingInterval = 100 * time.Millisecond
 )
 
-// runFlushes passes changed inputs to the shards, and makes them publish urgent changes, until ctx is done.
+// runFlushes makes shards publish their urgent changes when they ask for it, until ctx is done. A busy one does not
+// delay the others.
 func (ls *leaderState) runFlushes(ctx context.Context) {
+	var views atomic.Int64 // published since the last pause
+	for {
+		select {
+		case <-ctx.Done():
+			return
+		case <-ls.flushWanted:
+		}
+		for _, sh := range ls.shards {
+			if !sh.needsFlush.Load() || sh.flushPosted.Swap(true) {
+				continue
+			}
+			go sh.post(sh.urgent, func() {
+				sh.flushPosted.Store(false)
+				sh.needsFlush.Store(false)
+				views.Add(int64(sh.flush()))
+				notify.Signal(ls.syncWanted)
+			})
+		}
+		retry.Sleep(ctx, urgentPublishInterval)
+		retry.Sleep(ctx, min(time.Duration(max(views.Swap(0)-1, 0))*pausePerView, maxUrgentPause))
+	}
+}
+
+// runSyncs passes on changes in inputs and routes that cannot wait for the next tick, until ctx is done.
+func (ls *leaderState) runSyncs(ctx context.Context) {
 	rerouted := ls.leader.RoutesChanged()
 	_, regionsChanged := ls.engine.cfg.Federation.Get()
-	var lastFlush, due time.Time // due is zero if no flush is scheduled
-	timer, pause := time.NewTimer(0), urgentPublishInterval
-	defer timer.Stop()
-	schedule := func(interval time.Duration) {
-		if at := lastFlush.Add(interval); due.IsZero() || at.Before(due) {
-			due = at
-			timer.Reset(time.Until(at))
-		}
-	}
-	for {
+	for settling := (<-chan time.Time)(nil); ; retry.Sleep(ctx, routePublishInterval) {
 		select {
 		case <-ctx.Done():
 			return
 		case <-rerouted:
 			rerouted = ls.leader.RoutesChanged()
-			schedule(routePublishInterval)
 		case <-regionsChanged:
 			_, regionsChanged = ls.engine.cfg.Federation.Get()
-			schedule(pause)
-		case <-ls.flushWanted:
-			schedule(pause)
-		case <-timer.C:
-			pause = min(urgentPublishInterval+time.Duration(max(ls.flush(false)-1, 0))*pausePerView, maxUrgentPause)
-			if lastFlush, due = time.Now(), (time.Time{}); ls.isSettling() && ls.awaitsViews() {
-				schedule(settlingInterval)
-			}
+		case <-ls.syncWanted:
+		case <-settling:
+		}
+		if ls.sync(false); ls.isSettling() && ls.awaitsViews() {
+			settling = time.After(settlingInterval)
 		}
 	}
 }
@@ -78,12 +92,11 @@ func (ls *leaderState) awaitsViews() bool {
 	return slices.ContainsFunc(ls.shards[:], func(sh *shard) bool { return sh.awaitsViews.Load() })
 }
 
-// flush passes the changes in inputs and routes to the shards, and waits until those that have any have published their
-// urgent changes. It also makes the shards that asked for it publish, but a busy one must not delay the others' next
-// withdrawals. It returns the number of new views since the last call. Settings and the epoch change only beforeTick.
-func (ls *leaderState) flush(beforeTick bool) (views int) {
-	ls.flushing <- struct{}{}
-	defer func() { <-ls.flushing }()
+// sync passes the changes in inputs and routes to the shards, and waits until those that have any have published their
+// urgent changes. Settings and the epoch change only beforeTick.
+func (ls *leaderState) sync(beforeTick bool) {
+	ls.syncing <- struct{}{}
+	defer func() { <-ls.syncing }()
 	old := ls.inputs.Load()
 	next := ls.readInputs(old, beforeTick)
 	changes := ls.leader.TakeRouteChanges(ls.routesSequence.Load() == 0 || next.gateways != old.gateways)
@@ -97,48 +110,27 @@ func (ls *leaderState) flush(beforeTick bool) (views int) {
 		own.Unrouted = append(own.Unrouted, name)
 	}
 	var waits []func() bool
-	var timedOut atomic.Bool
-	flushed, posted := make(chan struct{}, numShards), 0
 	for i, sh := range ls.shards {
 		own := routes[i]
 		own.Full = changes.Full
-		changed := next != old || own.Full || len(own.Routes)+len(own.Unrouted) > 0 || ls.isSettling() && sh.awaitsViews.Load()
-		if !changed && (!sh.needsFlush.Load() || sh.flushPosted.Swap(true)) {
-			continue
-		}
-		wait := sh.post(sh.urgent, func() {
-			sh.flushPosted.Store(false)
-			sh.needsFlush.Store(false)
-			sh.applyInputs(next)
-			sh.applyRoutes(own)
-			ls.flushedViews.Add(int64(sh.flush()))
-			if flushed <- struct{}{}; timedOut.Load() {
-				notify.Signal(ls.flushWanted) // to announce the changes
-			}
-		})
-		if posted++; changed {
-			waits = append(waits, wait)
+		if next != old || own.Full || len(own.Routes)+len(own.Unrouted) > 0 || ls.isSettling() && sh.awaitsViews.Load() {
+			waits = append(waits, sh.post(sh.urgent, func() {
+				sh.applyInputs(next)
+				sh.applyRoutes(own)
+				sh.flush()
+			}))
 		}
 	}
 	for _, wait := range waits {
 		wait()
 	}
-	for timeout := time.After(urgentPublishInterval); posted > 0; posted-- {
-		select {
-		case <-flushed:
-		case <-timeout:
-			timedOut.Store(true)
-			posted = 0
-		}
-	}
 	if ls.inputs.Store(next); ls.routesSequence.Swap(changes.Sequence) != changes.Sequence {
 		ls.hasChanges.Store(true)
 	}
 	ls.announce(false)
-	return int(ls.flushedViews.Swap(0))
 }
 
-// readInputs returns the current inputs, or old if they have not changed. Only flush may call it.
+// readInputs returns the current inputs, or old if they have not changed. Only sync may call it.
 func (ls *leaderState) readInputs(old *inputs, beforeTick bool) *inputs {
 	cfg, next, snapshot := &ls.engine.cfg, *old, ls.leader.Snapshot()
 	if beforeTick {

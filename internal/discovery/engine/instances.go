@@ -33,6 +33,7 @@ func (o instanceOwner) Unready(numericID uint32) { o.sh.latency.recordFailure(nu
 // and so is a termination by an orchestrator, which does not wait for clients.
 func (o instanceOwner) Put(x registry.Instance) {
 	sh := o.sh
+	sh.keepRunning()
 	old := *cmp.Or(sh.eval.Instance(x.NumericID), &registry.Instance{})
 	sh.ensureService(x.Service)
 	sh.services[x.Service].hadInstance = true
@@ -48,6 +49,7 @@ func (o instanceOwner) Put(x registry.Instance) {
 }
 
 func (o instanceOwner) Remove(x registry.Instance) {
+	o.sh.keepRunning()
 	o.sh.records.StageDelete(x.ID)
 	o.sh.eval.RemoveInstance(x.NumericID)
 	o.sh.ingest.RemoveInstance(x.NumericID)

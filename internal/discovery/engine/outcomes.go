@@ -133,13 +133,14 @@ func (sh *shard) takeReports(name string) {
 	if s == nil {
 		return
 	}
+	sh.keepRunning()
 	b := reportBuffers.Get().(*reportBuffer)
 	defer reportBuffers.Put(b)
 	r := &b.report
 	b.successes.Reset(sh.eval.Health(name).Len())
 	defer b.successes.Reports(r, func(r *outcome.ServiceReport) { sh.ingest.AddOutcomes(name, r, nil) })
 	s.handle.reports.drain(func(q queuedReport, data []byte) {
-		if b.successes.Decode(r, name, data) != nil {
+		if sh.keepRunning(); b.successes.Decode(r, name, data) != nil {
 			sh.counters.Discarded.Add(outcome.OutOfRange, max(len(r.Rows), 1))
 			return
 		}

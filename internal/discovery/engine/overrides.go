@@ -97,7 +97,7 @@ func (e *Engine) OverrideAlerts() map[string][]alert.Alert {
 func (e *Engine) OverridesChanged() {
 	if t := e.currentLeaderState(); t != nil {
 		_, _ = t.leader.Sync(context.Background()) // if the tables lag, a later tick applies the change
-		notify.Signal(t.flushWanted)
+		notify.Signal(t.syncWanted)
 	}
 }
 

@@ -26,7 +26,7 @@ func (vp *viewPublisher) publish(onTick bool) (views int) {
 		}
 	}
 	for _, name := range vp.eval.Dirty() {
-		if vp.publishService(name, onTick) {
+		if vp.keepRunning(); vp.publishService(name, onTick) {
 			views++
 		}
 	}

@@ -41,7 +41,8 @@ type shared struct {
 
 	reach       atomic.Pointer[peerReach]
 	pace        atomic.Pointer[pace]
-	flushWanted chan struct{} // signals a change that must not wait for the tick
+	flushWanted chan struct{} // signals that a shard has a change that must not wait for the tick
+	syncWanted  chan struct{} // likewise for inputs and announcements
 	hasChanges  atomic.Bool   // [Engine.Changed] is due
 }
 
@@ -62,8 +63,10 @@ type shard struct {
 	services  serviceMap
 	// redeclared has the services whose sources have changed since their views' routes were built.
 	redeclared  map[string]bool
-	transitions []datedTransition // not recorded yet
+	transitions []datedTransition      // not recorded yet
+	takenProbes []evidence.ProbeReport // alternates with probeResults
 	tickCount   uint64
+	sliceStart  time.Time // see keepRunning
 	lastOutage  time.Time // when a tick last found the store unavailable
 
 	publisher     viewPublisher
@@ -105,9 +108,10 @@ func (sh *shard) owns(service string) bool { return registry.ShardOf(service, nu
 func (sh *shard) run(ctx context.Context) {
 	defer close(sh.stopped)
 	defer func() { sh.recordTransitions(len(sh.transitions)) }()
+	sh.sliceStart = time.Now()
 	for lastTurn := time.Now(); ctx.Err() == nil; lastTurn = time.Now() {
 		for time.Since(lastTurn) < maxBulkWait && ctx.Err() == nil && len(sh.urgent)+len(sh.transitions) > 0 {
-			if len(sh.urgent) > 0 {
+			if sh.keepRunning(); len(sh.urgent) > 0 {
 				(<-sh.urgent)()
 			} else {
 				sh.recordTransitions(transitionsAtOnce)
@@ -122,12 +126,28 @@ func (sh *shard) run(ctx context.Context) {
 		}
 		select {
 		case f := <-sh.urgent:
+			sh.sliceStart = time.Now()
 			f()
 		case f := <-sh.bulk:
+			sh.sliceStart = time.Now()
 			sh.runUrgent() // the select may have had a choice
 			f()
 		case <-ctx.Done():
 		}
+	}
+}
+
+// timeSlice is well below the 10 ms after which the runtime preempts a goroutine.
+const timeSlice = 2 * time.Millisecond
+
+// keepRunning gives the shard priority over other goroutines. Call it often during long work.
+//
+// A preempted goroutine waits behind all runnable ones. When CPU time is short, those are thousands of connections'
+// goroutines, and a shard would run for 10 ms in every 300. One that a timer wakes runs next, with a new time slice.
+func (sh *shard) keepRunning() {
+	if time.Since(sh.sliceStart) > timeSlice {
+		time.Sleep(time.Microsecond)
+		sh.sliceStart = time.Now()
 	}
 }
 
@@ -187,14 +207,14 @@ func (sh *shard) AddProbe(r evidence.ProbeReport) {
 // takeProbes passes the waiting probe results to the collector.
 func (sh *shard) takeProbes() {
 	sh.mu.Lock()
-	defer sh.mu.Unlock()
-	sh.ingest.AddProbes(sh.probeResults)
-	for _, r := range sh.probeResults {
+	sh.probeResults, sh.takenProbes = sh.takenProbes[:0], sh.probeResults
+	sh.mu.Unlock()
+	sh.ingest.AddProbes(sh.takenProbes)
+	for _, r := range sh.takenProbes {
 		if r.Result != eligibility.Good {
 			sh.latency.recordFailure(r.Instance, r.FailedAt)
 		}
 	}
-	sh.probeResults = sh.probeResults[:0]
 }
 
 // shardOf returns the shard that owns a service.

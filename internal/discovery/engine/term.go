@@ -41,14 +41,13 @@ type leaderState struct {
 	tasks       sync.WaitGroup
 	archiveDue  chan struct{} // signals that buffered evidence is due to be archived
 
-	// These are semaphores. flushing guards the three fields after it.
-	ticking, flushing           chan struct{}
+	// These are semaphores. syncing guards the three fields after it.
+	ticking, syncing            chan struct{}
 	settingsRead, overridesRead *table.Snapshot
 	revocationsChanged          <-chan struct{}
 
 	inputs         atomic.Pointer[inputs] // all shards have applied and published them
 	routesSequence atomic.Uint64          // likewise, the store sequence of the routes
-	flushedViews   atomic.Int64           // published by flushes, and not counted yet
 	hasDirectory   atomic.Bool            // one has been published in this term
 	sweeping       atomic.Bool            // expired overrides are being deleted
 	firstTick      int64
@@ -87,8 +86,8 @@ func (e *Engine) newLeaderState(ctx context.Context, l Leader, r *replica) (*lea
 		}
 	}
 	t := &leaderState{
-		shared: &shared{engine: e, leader: l, log: e.log, flushWanted: make(chan struct{}, 1)},
-		ctx:    ctx, archiveDue: make(chan struct{}, 1), ticking: make(chan struct{}, 1), flushing: make(chan struct{}, 1),
+		shared: &shared{engine: e, leader: l, log: e.log, flushWanted: make(chan struct{}, 1), syncWanted: make(chan struct{}, 1)},
+		ctx:    ctx, archiveDue: make(chan struct{}, 1), ticking: make(chan struct{}, 1), syncing: make(chan struct{}, 1),
 		firstTick: h.LastTick + 1, settingsRead: l.Snapshot(),
 	}
 	firstID, err := t.reservedIDs.resume(ctx, t, h.MaxID+1)
@@ -104,7 +103,7 @@ func (e *Engine) newLeaderState(ctx context.Context, l Leader, r *replica) (*lea
 	t.replays = &replayLoader{t, make(chan struct{}, maxReplayLoads)}
 	t.probes = scheduler.New(scheduler.Config{
 		Discarded: &t.counters.Discarded, Log: e.log, Now: e.cfg.Now, Epoch: l.Epoch, Commit: l.Commit,
-		ReadinessCheck: l.ReadinessCheck, OnAvailability: func() { notify.Signal(t.flushWanted) },
+		ReadinessCheck: l.ReadinessCheck, OnAvailability: func() { notify.Signal(t.syncWanted) },
 	}, docs[scheduler.KindProber.Name], h.LastTick)
 	t.inputs.Store(t.readInputs(&inputs{
 		settings: loadSettings(t.settingsRead, e.log), revoked: new([]string), gateways: &routing.GatewayListeners{}, epoch: l.Epoch(),

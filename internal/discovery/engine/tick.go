@@ -37,7 +37,7 @@ func (ls *leaderState) tick(ctx context.Context) {
 	ls.observeGateways()
 
 	// 1. Pass on settings, routes, the sources' listings and the reports of the leader's own clients.
-	ls.flush(true)
+	ls.sync(true)
 	ls.feed.Tick(number)
 	ls.probes.CheckProbers()
 	ls.intake.endSecond()
@@ -48,6 +48,7 @@ func (ls *leaderState) tick(ctx context.Context) {
 	var running sync.WaitGroup
 	for i, sh := range ls.shards {
 		slots <- struct{}{}
+		runtime.Gosched() // shards have priority, so their ticks must let the connections catch up
 		running.Go(func() {
 			sh.query(func(sh *shard) { parts[i] = sh.tick(slowPropagation) })
 			<-slots
@@ -85,6 +86,7 @@ func (sh *shard) tick(slowPropagation map[string]string) evidence.Tick {
 	sh.checkSources()
 	sh.routeExternalServices()
 
+	sh.keepRunning()
 	sh.takeProbes()
 	tick := sh.ingest.EndTick(sh.takeReports)
 	for name, s := range sh.services {
@@ -97,11 +99,13 @@ func (sh *shard) tick(slowPropagation map[string]string) evidence.Tick {
 		sh.lastOutage = time.Now()
 	}
 	sh.checkAlerts(slowPropagation)
+	sh.keepRunning()
 	sh.checkErrorRates(tick)
 	sh.zoneOutcomes.record(tick, sh.eval)
 	sh.services.analyzeRevisions(sh.eval)
 
 	sh.tickCount++
+	sh.keepRunning()
 	for _, x := range sh.eval.Advance(tick) {
 		sh.addTransition(x)
 	}
@@ -177,13 +181,16 @@ func (sh *shard) recordTransitions(n int) {
 	records := make([]history.Record, min(n, len(sh.transitions)))
 	var nowReady []registry.Instance
 	for i := range records {
+		sh.keepRunning()
 		x, r := &sh.transitions[i], &records[i]
 		if current := sh.eval.Instance(x.NumericID); x.FirstReady && current != nil && !current.Gone {
 			nowReady = append(nowReady, *current)
 		}
 		*r = history.NewRecord(x.Transition, x.instance, x.at)
 		r.Reason = sh.overrides.explain(&x.instance, r.Rule, r.Reason)
-		sh.log.Info("instance health changed", "service", x.Service, "instance", x.Instance, "from", x.From, "to", x.To, "rule", x.Rule, "reason", r.Reason)
+		if !x.FirstReady && !x.instance.Gone || !sh.pace.Load().shedding { // the history has them all
+			sh.log.Info("instance health changed", "service", x.Service, "instance", x.Instance, "from", x.From, "to", x.To, "rule", x.Rule, "reason", r.Reason)
+		}
 		if a, quarantined := sh.historyAlerts.add(*r); quarantined {
 			sh.recordEvent(x.Service, alert.Alert{Reason: a.Reason, Details: a.Details, Message: string(a.Reason) + ": " + a.Message})
 		}

@@ -38,7 +38,7 @@ func (sc *Scheduler) Run(ctx context.Context) {
 
 // restartGrace starts ReconnectGrace again, because probers cannot connect while a leader loads its state.
 func (sc *Scheduler) restartGrace() {
-	sc.mu.Lock()
+	sc.lock()
 	defer sc.mu.Unlock()
 	for _, m := range sc.probers {
 		if !m.unreachable && m.stream == nil {
@@ -77,7 +77,7 @@ func (sc *Scheduler) updateAssignments(ctx context.Context) (ok bool) {
 
 // abandonPlan makes the next plan write p's records again, because they may or may not be stored.
 func (sc *Scheduler) abandonPlan(p *plan) {
-	sc.mu.Lock()
+	sc.lock()
 	defer sc.mu.Unlock()
 	sc.probersChanged = true
 	for _, r := range p.changedRecords {
@@ -99,7 +99,7 @@ func (sc *Scheduler) reachableProbers() (out []Node) {
 
 // newPlan lists the prober records that must change. It returns nil if nothing changed.
 func (sc *Scheduler) newPlan() *plan {
-	sc.mu.Lock()
+	sc.lock()
 	defer sc.mu.Unlock()
 	if !sc.probersChanged {
 		return nil
@@ -130,7 +130,7 @@ func (sc *Scheduler) newPlan() *plan {
 // applyPlan makes new targets use a stored set of probers. It returns the existing targets if they
 // must be reassigned.
 func (sc *Scheduler) applyPlan(p *plan) []*Target {
-	sc.mu.Lock()
+	sc.lock()
 	defer sc.mu.Unlock()
 	for _, r := range p.changedRecords {
 		sc.version = p.version
@@ -153,7 +153,7 @@ func (sc *Scheduler) applyPlan(p *plan) []*Target {
 }
 
 func (sc *Scheduler) reassign(targets []*Target) {
-	sc.mu.Lock()
+	sc.lock()
 	defer sc.mu.Unlock()
 	for _, x := range targets {
 		if !x.stopped {

@@ -68,12 +68,17 @@ type Config struct {
 }
 
 // Scheduler assigns targets, the instances to probe, to probers while this replica leads. It is safe for
-// concurrent use.
+// concurrent use. The methods that withdrawals depend on never wait for its lock, for which all probers' streams compete.
 type Scheduler struct {
-	cfg        Config
-	probeBytes atomic.Uint64
+	cfg         Config
+	probeBytes  atomic.Uint64
+	anyProbers  atomic.Bool // see HasProbers
+	byNumericID sync.Map    // a copy of probersByNumericID, for reading names and isSuspect
 
-	mu       sync.Mutex
+	updatesMu sync.Mutex
+	updates   []func() // changes of targets that wait for mu
+
+	mu       sync.Mutex // take it with lock
 	closed   bool
 	lastTick int64
 
@@ -106,10 +111,11 @@ type registeredProber struct {
 	deadline     time.Time     // the prober is unreachable after this time
 	unreachable  bool          // its targets go to other probers
 	health       *eligibility.ProberHealth
-	results      int       // received in this tick
-	lastProbe    time.Time // zero if no result has arrived
-	suspectSince time.Time // zero unless most of its probes fail
-	newlySilent  int       // targets that have stopped answering it since any target last answered
+	isSuspect    atomic.Bool // health's verdict for the current tick
+	results      int         // received in this tick
+	lastProbe    time.Time   // zero if no result has arrived
+	suspectSince time.Time   // zero unless most of its probes fail
+	newlySilent  int         // targets that have stopped answering it since any target last answered
 
 	targets   map[uint32]bool // by numeric ID; true if the target is in another zone
 	crossZone int             // number of true values in targets
@@ -117,6 +123,40 @@ type registeredProber struct {
 
 func newProber(r ProberRecord) *registeredProber {
 	return &registeredProber{ProberRecord: r, targets: map[uint32]bool{}, health: eligibility.NewProberHealth(ResultTTLTicks)}
+}
+
+// lock takes sc.mu, and applies the updates that were waiting for it.
+func (sc *Scheduler) lock() {
+	sc.mu.Lock()
+	sc.applyUpdatesLocked()
+}
+
+func (sc *Scheduler) applyUpdatesLocked() {
+	sc.updatesMu.Lock()
+	updates := sc.updates
+	sc.updates = nil
+	sc.updatesMu.Unlock()
+	for _, apply := range updates {
+		apply()
+	}
+}
+
+// update calls apply with sc.mu held, but does not wait for that. Later calls of any method see its effect.
+func (sc *Scheduler) update(apply func()) {
+	if sc.mu.TryLock() {
+		defer sc.mu.Unlock()
+		sc.applyUpdatesLocked()
+		apply()
+		return
+	}
+	sc.updatesMu.Lock()
+	defer sc.updatesMu.Unlock()
+	if sc.updates = append(sc.updates, apply); len(sc.updates) == 1 {
+		go func() {
+			sc.lock()
+			defer sc.mu.Unlock()
+		}()
+	}
 }
 
 // scheduleFullPlan makes Run store the probers and, if they differ, reassign all instances.
@@ -127,16 +167,15 @@ func (sc *Scheduler) scheduleFullPlan() {
 
 // ProberName returns the name of the prober with the given numeric ID, or "" if it is unknown.
 func (sc *Scheduler) ProberName(numericID uint32) string {
-	sc.mu.Lock()
-	defer sc.mu.Unlock()
-	if m := sc.probersByNumericID[numericID]; m != nil {
-		return m.Name
+	if m, ok := sc.byNumericID.Load(numericID); ok {
+		return m.(*registeredProber).Name
 	}
 	return ""
 }
 
 func (sc *Scheduler) addProber(m *registeredProber) {
 	sc.probers[m.Name], sc.probersByNumericID[m.NumericID] = m, m
+	sc.byNumericID.Store(m.NumericID, m)
 	sc.maxProberID = max(sc.maxProberID, m.NumericID)
 }
 
@@ -167,6 +206,7 @@ func New(cfg Config, docs []store.Document, lastTick int64) *Scheduler {
 		sc.addProber(m)
 		sc.version = max(sc.version, r.Version)
 	}
+	sc.anyProbers.Store(sc.hasProbers())
 	sc.activeProbers = sc.reachableProbers()
 	sc.picker = newPicker(sc.activeProbers, MaxTargets)
 	return sc
@@ -174,7 +214,7 @@ func New(cfg Config, docs []store.Document, lastTick int64) *Scheduler {
 
 // CheckProbers flags probers that are unreachable or whose probes mostly fail. Call it every tick.
 func (sc *Scheduler) CheckProbers() {
-	sc.mu.Lock()
+	sc.lock()
 	defer sc.mu.Unlock()
 	now := time.Now()
 	reachable, anyOverdue := 0, false
@@ -215,10 +255,15 @@ func (sc *Scheduler) expireProber(m *registeredProber) {
 	if m.NumericID != sc.maxProberID { // keep the highest ID stored, so that IDs are not reused
 		delete(sc.probers, m.Name)
 		delete(sc.probersByNumericID, m.NumericID)
+		sc.byNumericID.Delete(m.NumericID)
 		sc.pendingDeletes[m.Name] = true
 	}
 	sc.scheduleFullPlan()
-	if !sc.hasProbers() {
+	sc.updateAvailability()
+}
+
+func (sc *Scheduler) updateAvailability() {
+	if now := sc.hasProbers(); sc.anyProbers.Swap(now) != now {
 		sc.cfg.OnAvailability()
 	}
 }
@@ -253,10 +298,8 @@ func (sc *Scheduler) updateSuspects() {
 
 // IsSuspect reports whether most targets of the prober with the given numeric ID are failing in the current tick.
 func (sc *Scheduler) IsSuspect(prober uint32) bool {
-	sc.mu.Lock()
-	defer sc.mu.Unlock()
-	m := sc.probersByNumericID[prober]
-	return m != nil && m.health.Suspect(sc.lastTick+1)
+	m, ok := sc.byNumericID.Load(prober)
+	return ok && m.(*registeredProber).isSuspect.Load()
 }
 
 func (sc *Scheduler) describeProbeFailures(m *registeredProber) string {
@@ -280,7 +323,7 @@ type ProberState struct {
 
 // Probers returns the probers, sorted by name, and the number of targets left without one.
 func (sc *Scheduler) Probers() (probers []ProberState, unassigned int) {
-	sc.mu.Lock()
+	sc.lock()
 	defer sc.mu.Unlock()
 	for _, m := range sc.sortedProbers() {
 		if m.Expired {
@@ -302,11 +345,7 @@ func (sc *Scheduler) Probers() (probers []ProberState, unassigned int) {
 }
 
 // HasProbers reports whether any prober is registered, even if it is currently unreachable.
-func (sc *Scheduler) HasProbers() bool {
-	sc.mu.Lock()
-	defer sc.mu.Unlock()
-	return sc.hasProbers()
-}
+func (sc *Scheduler) HasProbers() bool { return sc.anyProbers.Load() }
 
 func (sc *Scheduler) hasProbers() bool {
 	for _, m := range sc.probers {
@@ -320,14 +359,14 @@ func (sc *Scheduler) hasProbers() bool {
 // EverHadProbers reports whether a prober has ever joined the cluster. The record of the newest one
 // is kept even after it expires.
 func (sc *Scheduler) EverHadProbers() bool {
-	sc.mu.Lock()
+	sc.lock()
 	defer sc.mu.Unlock()
 	return len(sc.probers) > 0
 }
 
 // AllUnreachable reports whether there are probers and none of them is reachable.
 func (sc *Scheduler) AllUnreachable() bool {
-	sc.mu.Lock()
+	sc.lock()
 	defer sc.mu.Unlock()
 	return sc.noProberReachable
 }

@@ -58,13 +58,12 @@ type ProberUpdate struct {
 
 // Connect opens a prober's stream and closes its previous one. It returns nil after Close.
 func (sc *Scheduler) Connect(name, zone string) *ProberStream {
-	sc.mu.Lock()
+	sc.lock()
 	defer sc.mu.Unlock()
 	if sc.closed {
 		return nil
 	}
 	s := &ProberStream{sc: sc, wake: make(chan struct{}, 1), done: make(chan struct{})}
-	first := !sc.hasProbers()
 	delete(sc.pendingDeletes, name)
 	m := sc.probers[name]
 	if m == nil {
@@ -86,16 +85,14 @@ func (sc *Scheduler) Connect(name, zone string) *ProberStream {
 		m.unreachable, m.Expired = false, false
 		sc.scheduleFullPlan()
 	}
-	if first {
-		sc.cfg.OnAvailability()
-	}
+	sc.updateAvailability()
 	s.wakeUp()
 	return s
 }
 
 // Close closes all streams and rejects new ones.
 func (sc *Scheduler) Close() {
-	sc.mu.Lock()
+	sc.lock()
 	defer sc.mu.Unlock()
 	sc.closed = true
 	for _, m := range sc.probers {
@@ -118,7 +115,7 @@ func (s *ProberStream) closeLocked() {
 
 // Close closes the stream. It is idempotent.
 func (s *ProberStream) Close() {
-	s.sc.mu.Lock()
+	s.sc.lock()
 	defer s.sc.mu.Unlock()
 	s.closeLocked()
 }
@@ -133,7 +130,7 @@ func (s *ProberStream) wakeUp() { notify.Signal(s.wake) }
 
 // Heartbeat records that the prober is reachable.
 func (s *ProberStream) Heartbeat() {
-	s.sc.mu.Lock()
+	s.sc.lock()
 	defer s.sc.mu.Unlock()
 	if !s.closed {
 		s.markSeen()
@@ -147,7 +144,7 @@ func (s *ProberStream) markSeen() {
 
 // NextUpdate returns the changes to the prober's targets since the previous call.
 func (s *ProberStream) NextUpdate() (n ProberUpdate) {
-	s.sc.mu.Lock()
+	s.sc.lock()
 	defer s.sc.mu.Unlock()
 	if s.closed {
 		return n
@@ -192,7 +189,7 @@ const (
 // prober's current and previous assignments, and returns false if the stream is closed.
 func (s *ProberStream) Submit(sequence uint64, results []ProbeResult) bool {
 	sc, m := s.sc, s.prober
-	sc.mu.Lock()
+	sc.lock()
 	defer sc.mu.Unlock()
 	if s.closed {
 		return false
@@ -210,6 +207,11 @@ func (s *ProberStream) Submit(sequence uint64, results []ProbeResult) bool {
 	if slices.ContainsFunc(results, func(r ProbeResult) bool { return r.Result == eligibility.Good || r.Answered }) {
 		m.newlySilent = 0
 	}
+	type delivery struct {
+		to     Receiver
+		report evidence.ProbeReport
+	}
+	deliveries := make([]delivery, 0, len(results))
 	for result, x := range prefetch.Each(results, func(r *ProbeResult) *Target { return sc.targets[r.Instance] }) {
 		r := *result
 		sc.probeBytes.Add(uint64(max(r.Bytes, 0)))
@@ -222,9 +224,13 @@ func (s *ProberStream) Submit(sequence uint64, results []ProbeResult) bool {
 			checked.FailedAt = time.Now().Add(-r.Age)
 		}
 		m.health.Observe(r.Instance, x.outcomeOf(r), sc.lastTick+1)
-		if x.receiver.AddProbe(checked); !x.isRoutineSuccess(r) && x.assignedTo(m.NumericID) {
+		if deliveries = append(deliveries, delivery{x.receiver, checked}); !x.isRoutineSuccess(r) && x.assignedTo(m.NumericID) {
 			sc.recordResult(x, m, r)
 		}
+	}
+	m.isSuspect.Store(m.health.Suspect(sc.lastTick + 1)) // first, so that simultaneous failures are judged together
+	for _, d := range deliveries {
+		d.to.AddProbe(d.report)
 	}
 	if len(results) > 0 && m.NumericID != 0 {
 		m.lastProbe = sc.cfg.Now()
@@ -263,7 +269,7 @@ func (sc *Scheduler) ProbeBytes() uint64 { return sc.probeBytes.Load() }
 
 // ProbeNow asks the probers of an instance to probe it at once.
 func (sc *Scheduler) ProbeNow(numericID uint32) {
-	sc.mu.Lock()
+	sc.lock()
 	defer sc.mu.Unlock()
 	if x := sc.targets[numericID]; x != nil {
 		for _, id := range x.Probers {
@@ -337,7 +343,7 @@ func (m *registeredProber) followUp(x *Target, last *LastResult, r ProbeResult) 
 
 // Describe returns a line for operators that names the probers of an instance.
 func (sc *Scheduler) Describe(numericID uint32) string {
-	sc.mu.Lock()
+	sc.lock()
 	defer sc.mu.Unlock()
 	x := sc.targets[numericID]
 	switch {
@@ -369,7 +375,7 @@ func (t *Target) describeCheck() string {
 // FailingCheck names an instance's check and how it failed, such as "tcp (timed out)". It returns ""
 // unless the latest probe of one of its probers failed.
 func (sc *Scheduler) FailingCheck(numericID uint32) string {
-	sc.mu.Lock()
+	sc.lock()
 	defer sc.mu.Unlock()
 	x := sc.targets[numericID]
 	if x == nil || x.stopped {

@@ -4,7 +4,9 @@ import (
 	"testing"
 
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
+	"github.com/fairlead-platform/fairlead/internal/discovery/evaluate"
 	"github.com/fairlead-platform/fairlead/internal/discovery/evidence"
+	"github.com/fairlead-platform/fairlead/internal/discovery/registry"
 	"github.com/fairlead-platform/fairlead/internal/schema/outcome"
 )
 
@@ -27,5 +29,24 @@ func TestTarget_ChecksResults(t *testing.T) {
 		if got := c.target.check(c.prober, c.result); got != c.want {
 			t.Errorf("%s: got %q, want %q", name, got, c.want)
 		}
+	}
+}
+
+func TestScheduler_ShardsDoNotWaitForItsLock(t *testing.T) {
+	sc := New(Config{}, nil, 0)
+	var contract eligibility.Contract
+	contract.Profile.Probe, contract.ProbeInterval = true, 5
+	sc.mu.Lock()
+	for _, id := range []uint32{1, 2} {
+		sc.Track(registry.Instance{NumericID: id, Source: registry.Static, Listening: true}, contract, evaluate.Condition{}, nil)
+	}
+	sc.SetCondition(1, evaluate.Condition{Starting: true})
+	sc.Remove(2)
+	if sc.IsSuspect(1) || sc.ProberName(1) != "" || sc.HasProbers() {
+		t.Error("there is a prober")
+	}
+	sc.mu.Unlock()
+	if kept, removed := sc.Target(1), sc.Target(2); kept.Interval != StartupInterval || removed.Check != nil {
+		t.Errorf("the updates were not applied in order: %+v, %+v", kept, removed)
 	}
 }

@@ -76,8 +76,11 @@ func (sc *Scheduler) Track(x registry.Instance, c eligibility.Contract, conditio
 	if c.Static { // it may be a URL
 		x.Address = registry.HostPort(x.Address)
 	}
-	sc.mu.Lock()
-	defer sc.mu.Unlock()
+	static, interval := c.Static, c.ProbeInterval
+	sc.update(func() { sc.track(&x, check, static, interval, condition, r) })
+}
+
+func (sc *Scheduler) track(x *registry.Instance, check *fleet.NetworkCheck, static bool, interval int, condition evaluate.Condition, r Receiver) {
 	t := sc.targets[x.NumericID]
 	switch {
 	case t == nil && (check == nil || !x.Listening && !x.EverReady):
@@ -86,7 +89,7 @@ func (sc *Scheduler) Track(x registry.Instance, c eligibility.Contract, conditio
 		t = &Target{id: x.ID, numericID: x.NumericID, startTick: sc.lastTick, stopped: true}
 		sc.targets[x.NumericID] = t
 	}
-	if t.condition, t.receiver, t.static, t.baseInterval = condition, r, c.Static, c.ProbeInterval; check == nil {
+	if t.condition, t.receiver, t.static, t.baseInterval = condition, r, static, interval; check == nil {
 		sc.stop(t)
 		return
 	}
@@ -114,13 +117,13 @@ func sameCheck(a, b *fleet.NetworkCheck) bool { return a == b || reflect.DeepEqu
 
 // SetCondition records a change in the condition of a tracked instance.
 func (sc *Scheduler) SetCondition(numericID uint32, c evaluate.Condition) {
-	sc.mu.Lock()
-	defer sc.mu.Unlock()
-	if t := sc.targets[numericID]; t != nil {
-		if t.condition = c; !t.stopped {
-			sc.setInterval(t)
+	sc.update(func() {
+		if t := sc.targets[numericID]; t != nil {
+			if t.condition = c; !t.stopped {
+				sc.setInterval(t)
+			}
 		}
-	}
+	})
 }
 
 // assign gives a target the best probers that have room, or makes it wait for one.
@@ -208,13 +211,13 @@ var tcpCheck = &fleet.NetworkCheck{Probe: fleet.Probe{Type: fleet.ProbeTCP}}
 
 // Remove forgets an instance.
 func (sc *Scheduler) Remove(numericID uint32) {
-	sc.mu.Lock()
-	defer sc.mu.Unlock()
-	if x := sc.targets[numericID]; x != nil {
-		sc.stop(x)
-		delete(sc.targets, numericID)
-		delete(sc.inHandover, x)
-	}
+	sc.update(func() {
+		if x := sc.targets[numericID]; x != nil {
+			sc.stop(x)
+			delete(sc.targets, numericID)
+			delete(sc.inHandover, x)
+		}
+	})
 }
 
 // setProbers sets a target's probers. Results from the previous ones are accepted for HandoverTicks.
@@ -263,7 +266,7 @@ func (sc *Scheduler) removeFromProbers(x *Target) {
 // Tick records that a tick has ended. It stops accepting results from probers that were replaced HandoverTicks
 // ago, and ends the startup of targets.
 func (sc *Scheduler) Tick(tick int64) {
-	sc.mu.Lock()
+	sc.lock()
 	defer sc.mu.Unlock()
 	sc.lastTick = tick
 	for x := range sc.inHandover {
@@ -277,6 +280,7 @@ func (sc *Scheduler) Tick(tick int64) {
 		sc.setInterval(x)
 	}
 	for _, m := range sc.probers {
+		m.isSuspect.Store(m.health.Suspect(tick + 1))
 		if m.results = 0; m.stream != nil && len(m.stream.pending) > 0 {
 			m.stream.wakeUp()
 		}
@@ -323,7 +327,7 @@ func (sc *Scheduler) notifyProbers(x *Target, urgent bool) {
 
 // Target returns a copy of the probe state of an instance, or the zero value if it has none.
 func (sc *Scheduler) Target(numericID uint32) Target {
-	sc.mu.Lock()
+	sc.lock()
 	defer sc.mu.Unlock()
 	if x := sc.targets[numericID]; x != nil {
 		out := *x
@@ -335,7 +339,7 @@ func (sc *Scheduler) Target(numericID uint32) Target {
 
 // NumProbed returns the number of instances that have a prober.
 func (sc *Scheduler) NumProbed() int {
-	sc.mu.Lock()
+	sc.lock()
 	defer sc.mu.Unlock()
 	return sc.numProbed
 }
