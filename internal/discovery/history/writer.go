@@ -183,13 +183,15 @@ func (wr *Writer) nextBatch() (writes []store.Write) {
 func (wr *Writer) startBatch() (records []Record, docs []store.Write, instances map[string]instanceWrite) {
 	wr.mu.Lock()
 	defer wr.mu.Unlock()
-	wr.recordsInFlight = min(len(wr.pendingRecords), maxWritesPerCommit)
+	wr.recordsInFlight, wr.instancesInFlight = min(len(wr.pendingRecords), maxWritesPerCommit/2), map[string]instanceWrite{}
 	records = make([]Record, wr.recordsInFlight)
 	for i, w := range wr.pendingRecords[:wr.recordsInFlight] {
 		records[i], w.writtenAsLate = w.Record, w.StoredLate
+		if x, pending := wr.pendingInstances[w.Instance]; pending { // a new leader cannot use the record without it
+			wr.instancesInFlight[w.Instance] = x
+		}
 	}
-	wr.docsInFlight = min(len(wr.pendingDocs), maxWritesPerCommit-len(records))
-	wr.instancesInFlight = map[string]instanceWrite{}
+	wr.docsInFlight = min(len(wr.pendingDocs), maxWritesPerCommit-len(records)-len(wr.instancesInFlight))
 	for id, w := range wr.pendingInstances {
 		if len(records)+wr.docsInFlight+len(wr.instancesInFlight) == maxWritesPerCommit {
 			break
