@@ -27,7 +27,8 @@ type membership struct {
 	// Used only by runPeriodicChecks.
 	unreachableFor map[string]time.Duration // how long each gateway has been unreachable
 	unregistered   map[string]bool          // connected gateways that had no record at the last check
-	lostHosts      map[string]bool          // hosts that were lost at the last check
+
+	lostHosts map[string]bool // at the last check of watchMembers
 }
 
 // AdmitGateway registers a connecting gateway and returns the leader's epoch. No routes may be sent
@@ -215,11 +216,8 @@ func (m *membership) runPeriodicChecks(ctx context.Context) {
 	for ctx.Err() == nil {
 		retry.Sleep(ctx, memberCheckInterval)
 		now := time.Now()
-		m.expireGateways(ctx, now.Sub(last))
+		m.expireGateways(ctx, min(now.Sub(last), 5*memberCheckInterval)) // the time spent waiting for the store does not count
 		m.readmitGateways(ctx)
-		w := m.cluster.clusterState()
-		m.trackLostHosts(w)
-		m.updateClusterAlerts(w)
 		m.recovery.recordVolumes(ctx)
 		m.recovery.releaseRestoredRoutes(ctx)
 		m.recovery.resolveRestoreAlert(ctx)
@@ -269,6 +267,16 @@ func (m *membership) persistAcks(ctx context.Context) {
 			err := m.writer.commit(ctx, put(service.KindGateway, g.Name, old.Version, next))
 			m.warn(ctx, err, "cannot store the gateway's acknowledged route table version", "gateway", g.Name)
 		}
+	}
+}
+
+// watchMembers notices lost hosts and updates the alerts. Unlike runPeriodicChecks, it never waits for the store.
+func (m *membership) watchMembers(ctx context.Context) {
+	for retry.Sleep(ctx, memberCheckInterval) {
+		m.recovery.checkGatewayEpochs(ctx)
+		w := m.cluster.clusterState()
+		m.trackLostHosts(w)
+		m.updateClusterAlerts(w)
 	}
 }
 

@@ -7,7 +7,6 @@ import (
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
-	"github.com/fairlead-platform/fairlead/internal/base/retry"
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/schema/alert"
@@ -216,14 +215,12 @@ func (r *recovery) detectRestoreByTable(g routing.GatewayState) {
 		"gateway "+g.Name, fmt.Sprint(g.Serving.Counter), fmt.Sprint(at)))
 }
 
-// watchGatewayEpochs reacts when a gateway has seen a newer epoch than the leader's, which means a successor or
-// a restored store. It has its own goroutine, because the other checks wait for the store during an outage.
-func (r *recovery) watchGatewayEpochs(ctx context.Context) {
-	for retry.Sleep(ctx, memberCheckInterval) {
-		for _, g := range r.gateways.States() {
-			err := r.detectRestoreByEpoch(ctx, "gateway "+g.Name, g.Epoch)
-			r.warn(ctx, err, "gateway has seen a newer leader term, which suggests a store restore, but recovery failed", "gateway", g.Name)
-		}
+// checkGatewayEpochs starts recovery if any gateway has seen a newer epoch than the leader's, which
+// means that the store was restored from a backup.
+func (r *recovery) checkGatewayEpochs(ctx context.Context) {
+	for _, g := range r.gateways.States() {
+		err := r.detectRestoreByEpoch(ctx, "gateway "+g.Name, g.Epoch)
+		r.warn(ctx, err, "gateway has seen a newer leader term, which suggests a store restore, but recovery failed", "gateway", g.Name)
 	}
 }
 

@@ -88,7 +88,7 @@ func (c *Controller) newTerm(leadership *leader.Term) *leaderTerm {
 func (t *leaderTerm) run(ctx context.Context) {
 	t.metrics.setLeader(true)
 	t.running.Go(func() { t.members.runPeriodicChecks(ctx) })
-	t.running.Go(func() { t.members.recovery.watchGatewayEpochs(ctx) })
+	t.running.Go(func() { t.members.watchMembers(ctx) })
 	t.running.Go(func() { t.hostMonitor.watchHosts(ctx) })
 	t.running.Go(func() { t.hostMonitor.watchUnauthorized(ctx) })
 	t.running.Go(func() { t.cluster.watchFailures(ctx) })

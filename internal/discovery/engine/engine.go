@@ -199,7 +199,7 @@ func (e *Engine) Run(ctx context.Context, leadership Term, deployments Deploymen
 	storing, stopStoring := context.WithCancel(context.WithoutCancel(ctx)) // it outlasts the shards' last changes
 	defer stopStoring()
 	t.tasks.Go(func() { t.records.Run(storing) })
-	t.tasks.Go(func() { l.ShareBacklog(storing, func() []byte { return t.records.Backlog(l.Epoch().Incarnation) }) })
+	t.tasks.Go(func() { l.ShareBacklog(storing, func() []byte { return t.records.Backlog(l.Epoch(), t.LastTick()) }) })
 	t.tasks.Go(func() { t.archiver.RunEvidenceFlusher(storing, t.archiveDue) })
 	e.cfg.Publisher.BeginTerm(t.inputs.Load().epoch)
 	defer e.cfg.Publisher.EndTerm()
@@ -209,7 +209,7 @@ func (e *Engine) Run(ctx context.Context, leadership Term, deployments Deploymen
 		publishing.Go(func() { sh.run(ctx) })
 	}
 	t.feed.Start(ctx, &t.tasks)
-	t.sync(false)
+	<-t.sync(false)
 	t.queryAll(func(sh *shard) { sh.publisher.publish(true) })
 	t.announce(true)
 

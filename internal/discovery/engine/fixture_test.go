@@ -211,8 +211,9 @@ type fakeLeader struct {
 func (l *fakeLeader) blockCommits() (unblock func()) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.blocked = make(chan struct{})
-	return func() { close(l.blocked) }
+	blocked := make(chan struct{})
+	l.blocked = blocked
+	return func() { close(blocked) }
 }
 
 func (l *fakeLeader) StoreOutage() time.Duration {

@@ -1,6 +1,7 @@
 package engine
 
 import (
+	"cmp"
 	"context"
 	"maps"
 	"reflect"
@@ -45,10 +46,13 @@ const (
 // delay the others.
 func (ls *leaderState) runFlushes(ctx context.Context) {
 	var views atomic.Int64 // published since the last pause
-	for {
+	for _, regionsChanged := ls.engine.cfg.Federation.Get(); ; {
 		select {
 		case <-ctx.Done():
 			return
+		case <-regionsChanged: // it makes all shards publish, so it too waits for the pause
+			_, regionsChanged = ls.engine.cfg.Federation.Get()
+			notify.Signal(ls.syncWanted)
 		case <-ls.flushWanted:
 		}
 		for _, sh := range ls.shards {
@@ -70,21 +74,16 @@ func (ls *leaderState) runFlushes(ctx context.Context) {
 // runSyncs passes on changes in inputs and routes that cannot wait for the next tick, until ctx is done.
 func (ls *leaderState) runSyncs(ctx context.Context) {
 	rerouted := ls.leader.RoutesChanged()
-	_, regionsChanged := ls.engine.cfg.Federation.Get()
-	for settling := (<-chan time.Time)(nil); ; retry.Sleep(ctx, routePublishInterval) {
+	for ; ; retry.Sleep(ctx, routePublishInterval) {
 		select {
 		case <-ctx.Done():
 			return
 		case <-rerouted:
 			rerouted = ls.leader.RoutesChanged()
-		case <-regionsChanged:
-			_, regionsChanged = ls.engine.cfg.Federation.Get()
 		case <-ls.syncWanted:
-		case <-settling:
+		case <-ls.retrySync.C:
 		}
-		if ls.sync(false); ls.isSettling() && ls.awaitsViews() {
-			settling = time.After(settlingInterval)
-		}
+		ls.sync(false)
 	}
 }
 
@@ -92,14 +91,14 @@ func (ls *leaderState) awaitsViews() bool {
 	return slices.ContainsFunc(ls.shards[:], func(sh *shard) bool { return sh.awaitsViews.Load() })
 }
 
-// sync passes the changes in inputs and routes to the shards, and waits until those that have any have published their
-// urgent changes. Settings and the epoch change only beforeTick.
-func (ls *leaderState) sync(beforeTick bool) {
+// sync passes the changes in inputs and routes to the shards. The result is closed once they have published their urgent
+// changes, so a busy shard does not delay the others' next routes. Settings and the epoch change only beforeTick.
+func (ls *leaderState) sync(beforeTick bool) <-chan struct{} {
 	ls.syncing <- struct{}{}
 	defer func() { <-ls.syncing }()
-	old := ls.inputs.Load()
+	old, previous := cmp.Or(ls.inputsRead, ls.inputs.Load()), ls.lastSync
 	next := ls.readInputs(old, beforeTick)
-	changes := ls.leader.TakeRouteChanges(ls.routesSequence.Load() == 0 || next.gateways != old.gateways)
+	changes := ls.leader.TakeRouteChanges(ls.routesRead == 0 || next.gateways != old.gateways)
 	var routes [numShards]routing.Changes
 	for _, r := range changes.Routes {
 		own := &routes[registry.ShardOf(r.Service, numShards)]
@@ -121,13 +120,24 @@ func (ls *leaderState) sync(beforeTick bool) {
 			}))
 		}
 	}
-	for _, wait := range waits {
-		wait()
-	}
-	if ls.inputs.Store(next); ls.routesSequence.Swap(changes.Sequence) != changes.Sequence {
-		ls.hasChanges.Store(true)
-	}
-	ls.announce(false)
+	done := make(chan struct{})
+	ls.inputsRead, ls.routesRead, ls.lastSync = next, changes.Sequence, done
+	ls.tasks.Go(func() {
+		defer close(done)
+		for _, wait := range waits {
+			wait()
+		}
+		if previous != nil {
+			<-previous
+		}
+		if ls.inputs.Store(next); ls.routesSequence.Swap(changes.Sequence) != changes.Sequence {
+			ls.hasChanges.Store(true)
+		}
+		if ls.announce(false); ls.isSettling() && ls.awaitsViews() {
+			ls.retrySync.Reset(settlingInterval)
+		}
+	})
+	return done
 }
 
 // readInputs returns the current inputs, or old if they have not changed. Only sync may call it.

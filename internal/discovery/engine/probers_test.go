@@ -316,7 +316,8 @@ func TestProbes_UnassignedResultsAreDiscarded(t *testing.T) {
 func TestProbes_ClosedPortEjectedWithinInterval(t *testing.T) {
 	for _, probers := range []int{1, 2, 3} {
 		t.Run(fmt.Sprint(probers, " probers per zone"), func(t *testing.T) {
-			withFleet(t, []string{"a"}, 12, probers, func(f *simFleet) {
+			// With fewer instances, the closed ports could be most of one prober's targets, and make it suspect.
+			withFleet(t, []string{"a"}, 24, probers, func(f *simFleet) {
 				f.advance(30 * time.Second)
 				for i := range 5 {
 					x := instanceOf("a", i)
@@ -329,8 +330,8 @@ func TestProbes_ClosedPortEjectedWithinInterval(t *testing.T) {
 						}
 					}
 				}
-				if c := f.counts(); c[view.Eligible] != 7 {
-					t.Errorf("verdicts = %v, want 7 eligible", c)
+				if c := f.counts(); c[view.Eligible] != 19 {
+					t.Errorf("verdicts = %v, want 19 eligible", c)
 				}
 			})
 		})

@@ -249,3 +249,25 @@ func TestOutage_FailedRevisionLosesItsShare(t *testing.T) {
 		})
 	}
 }
+
+func TestRoutes_DoNotWaitForAnotherShard(t *testing.T) {
+	withFixture(t, func(r *fixture) {
+		e, l, end := r.startUnrouted(nil)
+		defer end()
+		r.hosts.start(newInstance("i1", "s-00001", fleet.InstanceLive))
+		time.Sleep(10*time.Second + 100*time.Millisecond)
+		state := e.currentLeaderState()
+		busy := state.shards[(state.shardOf("s").number+1)%numShards]
+		busy.post(busy.bulk, func() { time.Sleep(500 * time.Millisecond) })
+		synctest.Wait()
+		for _, revision := range []string{"s-00001", "s-00002"} { // all shards get these changes
+			l.setRoutes(routeTo(revision))
+			time.Sleep(urgentPublishInterval)
+		}
+		e.query("s", func(sh *shard) {
+			if got := sh.services["s"].route.Splits[0].Revision; got != "s-00002" {
+				t.Errorf("the shard has the route to %s", got)
+			}
+		})
+	})
+}

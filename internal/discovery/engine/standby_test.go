@@ -142,3 +142,28 @@ func TestFailover_KeepsVerdictsFromAStoreOutage(t *testing.T) {
 		}
 	})
 }
+
+func TestFailover_InstancesAreStoredWithTheirVerdicts(t *testing.T) {
+	withFixture(t, func(r *fixture) {
+		l := r.startLeader()
+		defer l.stop()
+		time.Sleep(time.Second)
+		unblock := l.fake.blockCommits()
+		r.hosts.run(1200)
+		time.Sleep(5 * time.Second)
+		l.fake.mu.Lock()
+		l.fake.blocked, l.fake.crashAfter = nil, func(w store.Write) bool { return w.Kind == history.KindTransition.Name }
+		l.fake.mu.Unlock()
+		unblock()
+		time.Sleep(time.Second)
+		changes := r.history()
+		if len(changes) == 0 || len(changes) >= 1200 {
+			t.Fatalf("%d changes were stored, want one batch", len(changes))
+		}
+		for _, x := range changes {
+			if _, err := r.store.Get(r.t.Context(), store.Key{Kind: history.KindInstance.Name, Name: x.Instance}); err != nil {
+				t.Fatalf("a change was stored without its instance: %v", err)
+			}
+		}
+	})
+}

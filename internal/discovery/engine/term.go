@@ -41,13 +41,16 @@ type leaderState struct {
 	tasks       sync.WaitGroup
 	archiveDue  chan struct{} // signals that buffered evidence is due to be archived
 
-	// These are semaphores. syncing guards the three fields after it.
-	ticking, syncing            chan struct{}
-	settingsRead, overridesRead *table.Snapshot
-	revocationsChanged          <-chan struct{}
+	// These are semaphores. syncing guards the fields after it.
+	ticking, syncing             chan struct{}
+	settingsRead, overridesRead  *table.Snapshot
+	revocationsChanged, lastSync <-chan struct{}
+	inputsRead                   *inputs
+	routesRead                   uint64 // store sequence
 
 	inputs         atomic.Pointer[inputs] // all shards have applied and published them
 	routesSequence atomic.Uint64          // likewise, the store sequence of the routes
+	retrySync      *time.Timer            // runs while a new leader withholds views
 	hasDirectory   atomic.Bool            // one has been published in this term
 	sweeping       atomic.Bool            // expired overrides are being deleted
 	firstTick      int64
@@ -76,7 +79,7 @@ func (e *Engine) startTerm(ctx context.Context, l Leader, r *replica) *leaderSta
 }
 
 func (e *Engine) newLeaderState(ctx context.Context, l Leader, r *replica) (*leaderState, error) {
-	inherited, instances := r.AddBacklog(history.DecodeBacklog(l.InheritedBacklog(), l.Epoch().Incarnation))
+	inherited, instances := r.AddBacklog(l.InheritedBacklog(), l.Epoch())
 	h := r.Promote()
 	docs := map[string][]store.Document{}
 	for _, kind := range []string{KindGuard.Name, scheduler.KindProber.Name, ownership.Kind.Name, KindTombstone.Name} {
@@ -88,7 +91,7 @@ func (e *Engine) newLeaderState(ctx context.Context, l Leader, r *replica) (*lea
 	t := &leaderState{
 		shared: &shared{engine: e, leader: l, log: e.log, flushWanted: make(chan struct{}, 1), syncWanted: make(chan struct{}, 1)},
 		ctx:    ctx, archiveDue: make(chan struct{}, 1), ticking: make(chan struct{}, 1), syncing: make(chan struct{}, 1),
-		firstTick: h.LastTick + 1, settingsRead: l.Snapshot(),
+		firstTick: h.LastTick + 1, settingsRead: l.Snapshot(), retrySync: time.NewTimer(0),
 	}
 	firstID, err := t.reservedIDs.resume(ctx, t, h.MaxID+1)
 	if err != nil {

@@ -37,7 +37,7 @@ func (ls *leaderState) tick(ctx context.Context) {
 	ls.observeGateways()
 
 	// 1. Pass on settings, routes, the sources' listings and the reports of the leader's own clients.
-	ls.sync(true)
+	<-ls.sync(true)
 	ls.feed.Tick(number)
 	ls.probes.CheckProbers()
 	ls.intake.endSecond()

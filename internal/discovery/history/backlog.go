@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
+	"github.com/fairlead-platform/fairlead/view"
 )
 
 // maxBacklogRecords keeps a backlog within the size of a request.
@@ -13,15 +14,16 @@ const maxBacklogRecords = 1000
 
 // backlog holds the verdict changes that a leader could not store, oldest first.
 type backlog struct {
-	Incarnation string    `json:"incarnation"` // of the store
-	Records     []*Record `json:"records"`
+	Epoch   view.Epoch `json:"epoch"`
+	Minute  int64      `json:"minute"` // the leader's tick divided by 60, so that it seldom changes
+	Records []*Record  `json:"records"`
 }
 
 // Backlog encodes the records that wait for the store, or returns nil if there are none. If there are too many, it
 // leaves out starts and exits first, because the next leader learns of those from the sources.
-func (wr *Writer) Backlog(incarnation string) []byte {
+func (wr *Writer) Backlog(epoch view.Epoch, tick int64) []byte {
 	wr.mu.Lock()
-	b, excess := backlog{Incarnation: incarnation}, len(wr.pendingRecords)-maxBacklogRecords
+	b, excess := backlog{Epoch: epoch, Minute: tick / 60}, len(wr.pendingRecords)-maxBacklogRecords
 	for _, w := range wr.pendingRecords {
 		if excess > 0 && (w.Registration.Gone || w.FromRule == eligibility.Starting) {
 			excess--
@@ -37,10 +39,12 @@ func (wr *Writer) Backlog(incarnation string) []byte {
 	return data
 }
 
-// DecodeBacklog returns the records in the result of [Writer.Backlog], unless they belong to another store.
-func DecodeBacklog(data []byte, incarnation string) []*Record {
+// DecodeBacklog returns the records in the result of [Writer.Backlog], for a leader that starts the given epoch
+// after the given tick. It returns none if another leader came between, or if the outage ended long before.
+func DecodeBacklog(data []byte, epoch view.Epoch, tick int64) []*Record {
+	const maxMinutes = 10
 	var b backlog
-	if json.Unmarshal(data, &b) != nil || b.Incarnation != incarnation {
+	if json.Unmarshal(data, &b) != nil || b.Epoch.Incarnation != epoch.Incarnation || b.Epoch.Number+1 != epoch.Number || tick/60-b.Minute > maxMinutes {
 		return nil
 	}
 	return slices.DeleteFunc(b.Records, func(r *Record) bool { return r == nil })

@@ -157,19 +157,20 @@ func (r *Replica) addRecord(x *history.Record) bool {
 
 // AddBacklog applies the verdict changes that an earlier leader could not store. It returns those that the store still
 // lacks, and the running instances that it lacks for them.
-func (r *Replica) AddBacklog(backlog []*history.Record) (missing []history.Record, instances []registry.Instance) {
+func (r *Replica) AddBacklog(backlog []byte, epoch view.Epoch) (missing []history.Record, instances []registry.Instance) {
 	const maxDisorder = 2 // ticks by which shards may queue their changes out of order
 	storedUpTo := r.lastChangeTick - maxDisorder
-	for _, x := range backlog {
+	for _, x := range history.DecodeBacklog(backlog, epoch, r.lastTick) {
 		if x.Tick < storedUpTo || !r.addRecord(x) { // an older one has been stored, and perhaps archived
 			continue
 		}
 		x.StoredLate = true
 		missing = append(missing, *x)
-		// A lease is stored before it is acknowledged, so a missing one has ended.
-		if inst := history.WhenStored(x.Registration); inst.Gone && r.stored[inst.ID] != nil {
+		switch inst, old := history.WhenStored(x.Registration), r.stored[x.Instance]; {
+		case inst.Gone && old != nil && old.NumericID == inst.NumericID:
 			r.putInstance(inst)
-		} else if !inst.Gone && r.stored[inst.ID] == nil && inst.Source != registry.Lease {
+		case inst.Gone, inst.Source == registry.Lease: // a lease is stored before it is acknowledged, so a missing one has ended
+		case old == nil || old.Gone:
 			r.putInstance(inst)
 			instances = append(instances, inst)
 		}

@@ -43,7 +43,7 @@ func classifyError(err error) error {
 	case codeLocked:
 		return fmt.Errorf("another process holds the store's write lock: %w", err)
 	}
-	if isUnavailable(err) {
+	if isUnavailable(err) && !isStatementRejected(err) { // the same statement could always fail
 		return fmt.Errorf("%w: %w", store.ErrUnavailable, err)
 	}
 	return err

@@ -127,16 +127,17 @@ func (l *serverList) addresses() []string {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	relays := l.relaysByPreferenceLocked()
-	if l.cfg.Clock().Sub(l.silentSince) < reconnect.AdmissionTimeout {
-		relays = slices.DeleteFunc(relays, func(relay string) bool { return relay == l.silent })
-	}
+	all := l.cfg.Servers
 	switch l.cfg.Relays {
 	case RelaysFirst:
-		return append(relays, l.cfg.Servers...)
+		all = slices.Concat(relays, all)
 	case RelaysLast:
-		return append(slices.Clone(l.cfg.Servers), relays...)
+		all = slices.Concat(all, relays)
 	}
-	return l.cfg.Servers
+	if i := slices.Index(all, l.silent); slices.Contains(relays, l.silent) && i >= 0 && l.cfg.Clock().Sub(l.silentSince) < reconnect.AdmissionTimeout {
+		all[i] = all[(i+1)%len(all)] // the others keep their places in the rotation
+	}
+	return all
 }
 
 func (l *serverList) relaysByPreferenceLocked() []string {
