@@ -42,6 +42,7 @@ type rolloutHealth struct {
 	pastOutage  bool   // the baseline failed while it had the traffic, so failures raise no suspicion
 	slow        string // the revision that is slower
 	unfit       bool   // the baseline lacks an endpoint
+	bypassed    bool   // discovery has taken the revision's traffic away
 	dissenter   string
 	undecided   bool // the comparison shows signs of a regression
 }
@@ -101,7 +102,7 @@ func (r *rolloutFixture) Compare(k canary.Key, o canary.Options) canary.Result {
 	r.compared = k
 	r.mu.Unlock()
 	out := canary.Result{Compared: n, Revision: canary.Summary{Requests: n}, Baseline: canary.Summary{Requests: n}, BothFailing: h.bothFailing, Undecided: h.undecided, Dissenter: h.dissenter}
-	switch {
+	switch out.Bypassed = h.bypassed && k.Revision == rev2; {
 	case r.share(k.Revision) == 0 || r.share(k.Baseline) == 0:
 	case h.unfit:
 		out.BaselineUnfit, out.Undecided = true, h.fails(k.Revision)
@@ -836,5 +837,15 @@ func TestCanary_IsNotBlamedForItsLostHost(t *testing.T) {
 		time.Sleep(45 * time.Second) // until after the host is lost and its instance is replaced
 		r.set(rolloutHealth{})
 		r.awaitShare(10*time.Minute, rev2, 100)
+	})
+}
+
+func TestCanary_RollsBackOnceBypassed(t *testing.T) {
+	withRollout(t, 4, nil, func(r *rolloutFixture) {
+		r.set(rolloutHealth{idle: true})
+		r.release("two", canaryAt(25, 50))
+		r.awaitShare(30*time.Second, rev2, 25)
+		r.set(rolloutHealth{idle: true, bypassed: true})
+		r.awaitRollback(5*time.Second, alert.Reason(service.FailureNotReady), 4)
 	})
 }

@@ -98,6 +98,8 @@ func (j *judge) failure() (reason alert.Reason, cause string) {
 			cause += ". " + j.crashes.hostError
 		}
 		return alert.Reason(service.FailureNotReady), cause
+	case a.Bypassed && a.Regression == "": // without requests, the comparison would never end
+		return alert.Reason(service.FailureNotReady), "all of its instances became unhealthy while the store was unavailable"
 	case a.Regression == canary.ErrorRate:
 		cause = fmt.Sprintf("error rate %s against %s on %s (%d requests)",
 			errorRateText(a.Revision), errorRateText(a.Baseline), j.Baseline, a.Revision.Requests)

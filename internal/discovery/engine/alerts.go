@@ -73,7 +73,8 @@ func (sh *shard) updateHealthAlerts(service string, v evaluate.PublishResult) {
 	} else {
 		s.resolve(service, ReasonNoHealthyInstances)
 	}
-	if len(guards) > 0 {
+	bypassed := func(g FractionGuardStatus) bool { return slices.Contains(state.failedGroups, g.Group) }
+	if guards = slices.DeleteFunc(slices.Clone(guards), bypassed); len(guards) > 0 {
 		s.raise(service, fractionGuardAlert(service, guards))
 	} else {
 		s.resolve(service, ReasonGuardTripped)

@@ -16,7 +16,16 @@ import (
 // ends the service's previous one. It is dropped after five minutes without a call, and a new leader
 // starts it afresh. The result is zero if this replica is not the leader.
 func (e *Engine) Compare(key canary.Key, o canary.Options) (r canary.Result) {
-	e.query(key.Service, func(sh *shard) { r = sh.services.get(key.Service).monitorOf(key.Revision).Compare(key, o) })
+	e.query(key.Service, func(sh *shard) {
+		s := sh.services.get(key.Service)
+		r = s.monitorOf(key.Revision).Compare(key, o)
+		for _, split := range s.route.Splits {
+			hasInstances := func(z view.ZoneStatus) bool { return z.Group == split.Group && z.Counted > 0 } // it is not just asleep
+			if split.Revision == key.Revision && slices.Contains(s.failedGroups, split.Group) {
+				r.Bypassed = slices.ContainsFunc(sh.eval.View(key.Service).Zones, hasInstances)
+			}
+		}
+	})
 	return r
 }
 

@@ -8,6 +8,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/fairlead-platform/fairlead/internal/schema/canary"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
 	"github.com/fairlead-platform/fairlead/internal/schema/routing"
 )
@@ -224,12 +225,16 @@ func TestOutage_FailedRevisionLosesItsShare(t *testing.T) {
 			route.Splits = append(route.Splits, routeTo("s-00002").Splits...)
 			route.Splits[0].Percent, route.Splits[1].Percent = 75, 25
 			l.setRoutes(route)
-			want := func(when string, canary int) {
+			want := func(when string, percent int) {
 				t.Helper()
 				time.Sleep(10 * time.Second)
+				result := e.Compare(canary.Key{Service: "s", Revision: "s-00002", Baseline: "s-00001"}, canary.Options{})
+				if result.Bypassed != (percent == 0 && failure == fleet.InstanceUnhealthy) {
+					t.Errorf("%s, %s: Bypassed = %t", failure, when, result.Bypassed)
+				}
 				e.query("s", func(sh *shard) {
 					_, alerts := sh.alerts.active[alertKey{"s", ReasonRevisionBypassed}]
-					if shares := sh.eval.View("s").Shares; shares[0].Percent != 100-canary || shares[1].Percent != canary || alerts != (canary == 0) {
+					if shares := sh.eval.View("s").Shares; shares[0].Percent != 100-percent || shares[1].Percent != percent || alerts != (percent == 0) {
 						t.Errorf("%s, %s: shares = %+v, alert: %t", failure, when, shares, alerts)
 					}
 				})

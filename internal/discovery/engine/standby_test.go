@@ -120,12 +120,17 @@ func TestFailover_KeepsVerdictsFromAStoreOutage(t *testing.T) {
 		}
 		first.stop()
 		clear(r.bucket.objects)
-		for range 2 { // the second inherits the same backlog, which is stored by then
+		for i := range 2 { // the second inherits the same backlog, which is stored by then
 			next := r.startLeader()
 			time.Sleep(2 * time.Second)
 			if got := ejected(next); !slices.Equal(got, want) {
 				t.Errorf("a new leader has ejected %v, want %v", got, want)
 			}
+			next.inspect("s", func(sh *shard) {
+				if sh.lastOutage.IsZero() != (i > 0) {
+					t.Errorf("leader %d has the last outage at %v", i, sh.lastOutage)
+				}
+			})
 			next.stop()
 		}
 		var changes []string

@@ -119,7 +119,9 @@ func (e *Engine) newLeaderState(ctx context.Context, l Leader, r *replica) (*lea
 	}
 	for i := range t.shards {
 		t.shards[i] = t.newShard(i, r.Evaluators[i], r.alerts[i])
-		feed.Shards = append(feed.Shards, t.shards[i])
+		if feed.Shards = append(feed.Shards, t.shards[i]); len(inherited) > 0 {
+			t.shards[i].lastOutage = time.Now()
+		}
 	}
 	t.feed = inventory.NewFeed(feed)
 	t.restore(h, feed.Sources, docs)

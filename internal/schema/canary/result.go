@@ -83,4 +83,6 @@ type Result struct {
 	Rejecting bool `json:"rejecting,omitempty"`
 	// Slower is set while the revision is known to be slower, if [Options] allow that.
 	Slower bool `json:"slower,omitempty"`
+	// Bypassed is set while the revision gets no requests, because all of its instances failed during a store outage.
+	Bypassed bool `json:"bypassed,omitempty"`
 }
