@@ -96,20 +96,22 @@ type Leader interface {
 
 // Config holds the dependencies of the API. They are required unless noted otherwise.
 type Config struct {
-	Store     *table.DB
-	Bucket    bucket.Bucket
-	Keyring   *keyring.Keyring
-	Secrets   *secret.Store
-	Queues    *taskqueue.Manager
-	Hosts     state.HostLister
-	Gateways  state.GatewayLister
-	Logs      Logs
-	Jobs      *jobcontroller.Controller
-	Leader    Leader
-	CA        enrollment.CA
-	Discovery Discovery
-	Views     Views
-	Drills    Drills
+	Store *table.DB
+	// StoreOutage returns how long the leader has been unable to write. It is nil if no other replica can write.
+	StoreOutage func() time.Duration
+	Bucket      bucket.Bucket
+	Keyring     *keyring.Keyring
+	Secrets     *secret.Store
+	Queues      *taskqueue.Manager
+	Hosts       state.HostLister
+	Gateways    state.GatewayLister
+	Logs        Logs
+	Jobs        *jobcontroller.Controller
+	Leader      Leader
+	CA          enrollment.CA
+	Discovery   Discovery
+	Views       Views
+	Drills      Drills
 	// Audit, if set, records calls. Store must then wrap an [audit.Store].
 	Audit *audit.Recorder
 	// AuditLog is optional. The default reads Store and Bucket.

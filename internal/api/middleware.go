@@ -12,6 +12,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"time"
 
 	"connectrpc.com/connect"
 	"google.golang.org/grpc"
@@ -21,6 +22,7 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/base/authz/rpcauth"
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
+	"github.com/fairlead-platform/fairlead/internal/base/retry"
 	"github.com/fairlead-platform/fairlead/internal/base/validate"
 	"github.com/fairlead-platform/fairlead/internal/bucket"
 	"github.com/fairlead-platform/fairlead/internal/control/standby"
@@ -89,7 +91,32 @@ func (i interceptor) readContext(ctx context.Context, procedure string, h http.H
 		return ctx
 	}
 	sequence, _ := strconv.ParseUint(h.Get(standby.SequenceHeader), 10, 64)
+	if i.StoreOutage != nil {
+		latest, ok := i.latestCommit(ctx)
+		if !ok {
+			return ctx
+		}
+		sequence = max(sequence, latest)
+	}
 	return i.Store.ReadOnly(ctx, sequence)
+}
+
+// latestCommit asks the store for its newest commit, which a standby may have made, or which may not have been
+// acknowledged. It returns zero during an outage, when the tables are the best that there is. ok is false if this
+// replica stops leading first.
+func (i interceptor) latestCommit(ctx context.Context) (sequence uint64, ok bool) {
+	const pause = 100 * time.Millisecond
+	for {
+		timeout, outage := time.Second, i.StoreOutage() > 0
+		if outage {
+			timeout = pause
+		}
+		attempt, cancel := context.WithTimeout(ctx, timeout)
+		_, sequence, err := i.Store.List(attempt, store.Query{Kind: "none", Limit: 1})
+		if cancel(); err == nil || outage || !retry.Sleep(ctx, pause) || !i.Leader.Leading() {
+			return sequence, (err == nil || outage) && i.Leader.Leading()
+		}
+	}
 }
 
 func (i interceptor) WrapUnary(next connect.UnaryFunc) connect.UnaryFunc {

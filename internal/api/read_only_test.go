@@ -8,11 +8,14 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
+	"time"
 
 	"google.golang.org/protobuf/reflect/protoreflect"
 	"google.golang.org/protobuf/reflect/protoregistry"
 
+	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/api/fairlead/v1/fairleadv1connect"
 	"github.com/fairlead-platform/fairlead/internal/base/authz/rpcauth"
 	"github.com/fairlead-platform/fairlead/internal/base/kind"
@@ -105,5 +108,63 @@ func TestReadOnlyCalls_DoNotReadCachedKindsFromStore(t *testing.T) {
 	}
 	if succeeded < 24 {
 		t.Errorf("only %d calls succeeded", succeeded)
+	}
+}
+
+// laggingStore can stall its watches and refuse reads.
+type laggingStore struct {
+	store.Store
+	stalled, down atomic.Bool
+}
+
+func (s *laggingStore) List(ctx context.Context, q store.Query) ([]store.Document, uint64, error) {
+	if s.down.Load() {
+		return nil, 0, store.ErrUnavailable
+	}
+	return s.Store.List(ctx, q)
+}
+
+func (s *laggingStore) Watch(ctx context.Context, after uint64) (store.Watcher, error) {
+	w, err := s.Store.Watch(ctx, after)
+	return laggingWatcher{w, s}, err
+}
+
+type laggingWatcher struct {
+	store.Watcher
+	s *laggingStore
+}
+
+func (w laggingWatcher) Next(ctx context.Context) (store.Commit, error) {
+	c, err := w.Watcher.Next(ctx)
+	if w.s.stalled.Load() {
+		<-ctx.Done()
+		return store.Commit{}, ctx.Err()
+	}
+	return c, err
+}
+
+func TestReadOnlyCalls_SeeOtherReplicasWrites(t *testing.T) {
+	st := &laggingStore{Store: memory.Open(memory.Options{})}
+	leader := newFixture(t, st)
+	leader.configure(func(c *Config) {
+		c.StoreOutage = func() time.Duration { return map[bool]time.Duration{true: time.Minute}[st.down.Load()] }
+	})
+	generation := func() int32 {
+		t.Helper()
+		resp, err := leader.services.GetService(leader.ctx, &fairleadv1.GetServiceRequest{Service: "web"})
+		if err != nil {
+			t.Fatal(err)
+		}
+		return resp.GetService().GetGeneration()
+	}
+	leader.mustDeploy(&fairleadv1.DeployRequest{Service: "web"})
+	generation() // waits for the tables
+	st.stalled.Store(true)
+	newFixture(t, st.Store).mustDeploy(&fairleadv1.DeployRequest{Service: "web", ExpectedGeneration: 1, Instances: 3})
+	if got := generation(); got != 2 {
+		t.Errorf("generation = %d after another replica's write, want 2", got)
+	}
+	if st.down.Store(true); generation() != 1 {
+		t.Error("the tables did not answer during an outage")
 	}
 }

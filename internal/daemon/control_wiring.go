@@ -221,11 +221,15 @@ func (c *controlRole) wireComponents() {
 		Store: c.store, Keyring: c.keyring, Region: c.region, Log: c.p.log.With("component", "alerts"),
 		Observe: leaderStatus.Observe,
 	})
+	var storeOutage func() time.Duration
+	if c.hasSharedStore() {
+		storeOutage = c.elector.StoreOutage
+	}
 	c.api = api.New(api.Config{
 		Audit: c.audit, AuditLog: c.auditLog, Backups: c.newBackupSource(),
 		Drills: c.drills, MinReady: c.opts.MinReady, Secrets: secrets, Queues: c.queues,
 		Store: c.db, Keyring: c.keyring, Bucket: c.bucket, Hosts: c.hosts, Gateways: gatewayLister{c}, Logs: c.hosts, Jobs: c.jobs,
-		Leader:    leaderStatus,
+		Leader: leaderStatus, StoreOutage: storeOutage,
 		Discovery: c.discovery, Views: subscriberStatus{c.views.Inspector, c.views.Acks}, Diagnostics: c.discovery, Registry: leases,
 		CachedServices: c.deploy.Services, Published: c.discovery, ConsoleLink: c.consoleLink, GatewayURL: c.opts.GatewayURL,
 		Alerts: alerts, Sources: sources, Static: endpoints, Sinks: sinkManager, Address: advertiseAddr(c.opts.Advertise, c.listenAddr),

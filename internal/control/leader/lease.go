@@ -146,8 +146,8 @@ func (e *Elector) acquire(ctx context.Context, observedLease lease, reason strin
 func (t *Term) keepAlive(ctx context.Context) {
 	var failures logthrottle.Throttle
 	var standbys standbyAges
-	for start := time.Now(); ctx.Err() == nil; retry.Sleep(ctx, renewInterval-time.Since(start)) {
-		start = time.Now()
+	for ctx.Err() == nil {
+		start := time.Now()
 		attempt, cancel := context.WithTimeout(ctx, leaseDuration)
 		switch err := t.writeHeartbeat(attempt, false); {
 		case err == nil:
@@ -163,6 +163,7 @@ func (t *Term) keepAlive(ctx context.Context) {
 			t.cfg.Logger.Warn("cannot renew the leader lease in the store", "error", err)
 		}
 		cancel()
+		retry.Sleep(ctx, renewInterval-time.Since(start))
 	}
 }
 
