@@ -2,6 +2,7 @@ package gateway_test
 
 import (
 	"fmt"
+	"maps"
 	"net/http"
 	"slices"
 	"strings"
@@ -70,8 +71,8 @@ func (v *fakeViews) publish(s *view.Service) {
 // weightedView returns a view of hello with the given instance weights.
 func weightedView(counter uint64, weights map[string]int) *view.Service {
 	s := &view.Service{Name: "hello", Version: view.Version{Incarnation: "7f", Epoch: 1, Counter: counter}}
-	for id, w := range weights {
-		s.Endpoints = append(s.Endpoints, view.Endpoint{ID: id, Revision: "hello-00001", Weight: w})
+	for _, id := range slices.Sorted(maps.Keys(weights)) {
+		s.Endpoints = append(s.Endpoints, view.Endpoint{ID: id, Revision: "hello-00001", Weight: weights[id]})
 	}
 	return s
 }
