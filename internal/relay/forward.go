@@ -8,6 +8,7 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"slices"
 	"time"
 
 	"google.golang.org/grpc"
@@ -158,6 +159,9 @@ func (r *Relay) nextTally() *pb.SubscribeRequest {
 			Service: t.GetService(), Subscribers: t.GetSubscribers(), Versions: t.GetVersions(), Denied: t.GetDenied(), Polled: t.GetPolled(),
 		}
 		m.Services = append(m.Services, t)
+	}
+	if slices.ContainsFunc(m.Services, func(t *pb.SubscriberCounts) bool { return len(t.GetJoined()) > 0 }) {
+		r.syncSubscriptions() // each client is reported once, and only counts if the relay has subscribed to its service
 	}
 	if until := r.server.Acks.RetryDeadline(); until.After(now) && until.After(r.reported.retryDeadline) {
 		r.reported.retryDeadline, m.DeferredFor = until, durationpb.New(until.Sub(now))

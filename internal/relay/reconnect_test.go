@@ -230,9 +230,12 @@ func TestReconnect_OverdueClientCountsAgainWhileAdmissionIsDeferred(t *testing.T
 					t.Errorf("at %s: %d clients are awaited, want %d", address, got, want)
 				}
 			}
+			expect(time.Second, 1)
 			expect(time.Minute, 0)
-			r.addClient(t) // fills the admission window
-			time.Sleep(3 * time.Second)
+			r.addClient(t) // fills the admission window, but moves to a relay only after a random delay
+			for s := r.clients[0].Status(); !s.Connected || s.Server != address; s = r.clients[0].Status() {
+				time.Sleep(100 * time.Millisecond)
+			}
 			conn, err := grpc.NewClient("passthrough:///"+address, r.net.dial("caller", "x")...)
 			if err != nil {
 				t.Fatal(err)

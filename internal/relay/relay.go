@@ -70,6 +70,7 @@ type Relay struct {
 	hub       *downstream.Hub // nil without xDS and DNS
 	sendReady chan struct{}   // signaled when a message for the control plane may be ready
 	resync    chan struct{}   // signaled when subscriptions may have changed
+	syncing   sync.Mutex    // held while changing the subscriptions
 	draining  atomic.Bool
 
 	reported     reportedState // already sent to the control plane; used only by Next and BeforeAcks
@@ -228,6 +229,8 @@ func (r *Relay) releaseService(service string) {
 
 // syncSubscriptions subscribes upstream to the services that clients use or recently used.
 func (r *Relay) syncSubscriptions() {
+	r.syncing.Lock()
+	defer r.syncing.Unlock()
 	r.dropAbandoned()
 	now, subscribed := time.Now(), r.server.SubscribedServices()
 	r.mu.Lock()
@@ -265,6 +268,8 @@ func (r *Relay) dropAbandoned() {
 // evictIdle drops views that have had no subscriber for idleTTL.
 func (r *Relay) evictIdle() {
 	r.syncSubscriptions()
+	r.syncing.Lock()
+	defer r.syncing.Unlock()
 	now := time.Now()
 	var gone []string
 	r.mu.Lock()

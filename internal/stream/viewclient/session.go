@@ -184,7 +184,7 @@ func (s *viewSession) sendRequests(ctx context.Context, outcomes <-chan *pb.Repo
 	err := w.Send(s.client.table.takeSubscriptionEdits(s.subscribed))
 	var forwarderReady <-chan struct{}
 	if forwarder != nil {
-		err, forwarderReady = cmp.Or(err, w.Send(forwarder.Next(true))), forwarder.Ready()
+		err, forwarderReady = cmp.Or(err, s.forward(w, forwarder.Next(true))), forwarder.Ready()
 	}
 	firstAcks, sequence, incarnation := true, uint64(0), s.epoch.Load().Incarnation
 	for err == nil {
@@ -202,7 +202,7 @@ func (s *viewSession) sendRequests(ctx context.Context, outcomes <-chan *pb.Repo
 			b.Sequence = sequence
 			err = s.client.cfg.Outcomes.sendWith(b, w.Send)
 		case <-forwarderReady:
-			err = w.Send(forwarder.Next(false))
+			err = s.forward(w, forwarder.Next(false))
 		case services := <-s.resync:
 			err = w.Send(s.fullViewRequest(services))
 		case next := <-s.interval:
@@ -218,6 +218,16 @@ func (s *viewSession) sendRequests(ctx context.Context, outcomes <-chan *pb.Repo
 		case <-ctx.Done():
 			return
 		}
+	}
+}
+
+// forward sends a relay's message after any new subscriptions, because the server ignores reports on other services.
+func (s *viewSession) forward(w *RequestWriter, m *pb.SubscribeRequest) error {
+	select {
+	case <-s.client.subscriptionsChanged:
+		return cmp.Or(w.Send(s.client.table.takeSubscriptionEdits(s.subscribed)), w.Send(m))
+	default:
+		return w.Send(m)
 	}
 }
 
@@ -403,7 +413,7 @@ func (s *viewSession) acknowledge(w *RequestWriter, newStream bool) error {
 		return nil
 	}
 	if f := c.cfg.Forwarder; f != nil {
-		if err := w.Send(f.BeforeAcks()); err != nil {
+		if err := s.forward(w, f.BeforeAcks()); err != nil {
 			return err
 		}
 	}
