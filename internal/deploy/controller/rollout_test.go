@@ -849,3 +849,15 @@ func TestCanary_RollsBackOnceBypassed(t *testing.T) {
 		r.awaitRollback(5*time.Second, alert.Reason(service.FailureNotReady), 4)
 	})
 }
+
+func TestCanary_StuckInstanceFlagsNoHostThatRunsTheBaseline(t *testing.T) {
+	withRollout(t, 4, nil, func(r *rolloutFixture) {
+		r.release("two", service.Strategy{Canary: []int{50}, StepDuration: time.Hour})
+		r.awaitShare(30*time.Second, rev2, 50)
+		time.Sleep(time.Minute)
+		r.hosts.FailReadiness(r.live(rev2)[0])
+		if time.Sleep(5 * time.Minute); r.leader.hasAlert(controller.ReasonHostUnhealthy) {
+			t.Errorf("alerts = %v", r.leader.Alerts())
+		}
+	})
+}
