@@ -18,7 +18,7 @@ func reportRegions(empty *regionResult, sizes []*regionResult) *section {
 			"Simulated relays stood for the others, so the leader had its full load. The relay's figures per client include its fixed costs.", full.spec.divisor))
 	}
 	if full.failure != nil {
-		s.notes = append(s.notes, fmt.Sprintf("**The run ended early**, so later measurements are zero: %v", full.failure))
+		s.notes = append(s.notes, fmt.Sprintf("**The run ended early**, so later measurements are missing: %v", full.failure))
 	}
 	sizes = slices.DeleteFunc(slices.Clone(sizes), func(r *regionResult) bool { return r.spec.divisor != full.spec.divisor })
 	if len(sizes) > 1 {
@@ -51,8 +51,15 @@ func regionTargets(empty *regionResult, sizes []*regionResult) table {
 		fmt.Sprintf("%d; %d", all/10, all*9/10), full.spec.divisor == 1)
 	t.addResult("outcome rows a second, real and simulated", fmt.Sprintf("%.0f", steady.acceptedRows+steady.relayedRows),
 		fmt.Sprint(regionsim.DefaultRowsPerReport*all), steady.sustained() && steady.acceptedRows+steady.relayedRows >= 0.98*float64(regionsim.DefaultRowsPerReport*all))
+	add := func(label string, measured bool, result, target string, met bool) {
+		if measured {
+			t.addResult(label, result, target, met)
+		} else {
+			t.addRow(label, "not measured", target, "")
+		}
+	}
 	atMost := func(label string, value, limit float64, format string) {
-		t.addResult(label, fmt.Sprintf(format, value), "≤ "+fmt.Sprintf(format, limit), value > 0 && value <= limit)
+		add(label, value > 0, fmt.Sprintf(format, value), "≤ "+fmt.Sprintf(format, limit), value <= limit)
 	}
 	const cores, mib = "%.3f cores", "%.0f MiB"
 	atMost("leader: CPU in steady state", leader.cores, 0.25, cores)
@@ -65,26 +72,26 @@ func regionTargets(empty *regionResult, sizes []*regionResult) table {
 	atMost("gateway without requests: memory", float64(gateway.residentKiB>>10), 200, mib)
 	addExits := func(name string, p regionPhase, limit time.Duration) {
 		h := p.WithdrawalsTo99
-		t.addResult("exit to 99% of clients, "+name, formatQuantiles(h)+p.busyMark(), fmt.Sprint("p99 ≤ ", limit), h.Count > 0 && h.Quantile(0.99) <= limit)
+		add("exit to 99% of clients, "+name, h.Count > 0, formatQuantiles(h)+p.busyMark(), fmt.Sprint("p99 ≤ ", limit), h.Quantile(0.99) <= limit)
 	}
 	addExits("steady state", steady, 150*time.Millisecond)
 	addExits("burst with an evacuation", burst, time.Second)
 	t.addRow("closed port to 99% of clients, found by probers", formatQuantiles(full.closedPorts.WithdrawalsTo99)+steady.busyMark(), "", "")
 	t.addRow("half of the requests failing, to 99% of clients", formatQuantiles(full.greyFailures.WithdrawalsTo99)+steady.busyMark(), "", "")
 	addShare := func(label string, p regionPhase, h regionsim.Histogram, limit time.Duration, want float64) {
-		t.addResult(fmt.Sprintf("%s within %s (p99)", label, limit), fmt.Sprintf("%.2f%% (%s)%s", 100*h.Within(limit), h.Quantile(0.99), p.busyMark()),
+		add(fmt.Sprintf("%s within %s (p99)", label, limit), h.Count > 0, fmt.Sprintf("%.2f%% (%s)%s", 100*h.Within(limit), h.Quantile(0.99), p.busyMark()),
 			fmt.Sprintf("≥ %g%%", want), 100*h.Within(limit) >= want)
 	}
 	addShare("burst: additions", burst, burst.Additions, 30*time.Second, 99)
 	addShare("burst beside two busy loops: withdrawals", full.contended, full.contended.Withdrawals, withdrawalBudget, 99.9)
 	addShare("burst with the store hung: withdrawals", full.storeHung, full.storeHung.Withdrawals, withdrawalBudget, 99.9)
 	var highest regionPhase
-	for _, p := range append([]regionPhase{burst}, full.rates...) {
+	for _, p := range append([]regionPhase{steady, burst}, full.rates...) {
 		if p.keptUp() && p.changes > highest.changes {
 			highest = p
 		}
 	}
-	t.addResult("highest rate of changes with p99 under 5 s", fmt.Sprintf("%.0f a second%s", highest.changes, highest.busyMark()), "≥ 3000", highest.changes >= 3000)
+	add("highest rate of changes with p99 under 5 s", len(full.rates) > 0, fmt.Sprintf("%.0f a second%s", highest.changes, highest.busyMark()), "≥ 3000", highest.changes >= 3000)
 	atMost("leader killed, until all clients have fresh views", full.failover.Seconds(), 8, "%.1f s")
 	falseWithdrawals, others := full.violations[regionsim.FalseWithdrawal].Count, 0
 	for _, v := range full.violations {
@@ -92,15 +99,20 @@ func regionTargets(empty *regionResult, sizes []*regionResult) table {
 	}
 	t.addResult("false withdrawals; other violations, in the whole run", fmt.Sprintf("%d; %d", falseWithdrawals, others-falseWithdrawals), "0", others == 0)
 	addRatio := func(label string, loaded, idle time.Duration) {
-		t.addResult(label+" (in an empty region)", fmt.Sprintf("%.1f ms (%.1f ms): %.1f times", millis(loaded), millis(idle), millis(loaded)/millis(idle)), "≤ 3 times", loaded > 0 && loaded <= 3*idle)
+		add(label+" (in an empty region)", loaded > 0, fmt.Sprintf("%.1f ms (%.1f ms): %.1f times", millis(loaded), millis(idle), millis(loaded)/millis(idle)), "≤ 3 times", loaded <= 3*idle)
 	}
 	addRatio("status of a small service, median", full.status, empty.status)
 	addRatio("its deploy beyond readiness, median", full.deploy, empty.deploy)
-	full.console.addTo(&t, steady.busyMark())
+	if full.console.Services > 0 {
+		full.console.addTo(&t, steady.busyMark())
+	}
 	return t
 }
 
 func formatQuantiles(h regionsim.Histogram) string {
+	if h.Count == 0 {
+		return "not measured"
+	}
 	return fmt.Sprintf("p99 %s, median %s (of %d)", h.Quantile(0.99), h.Quantile(0.5), h.Count)
 }
 
@@ -164,13 +176,19 @@ func regionActivity(sizes []*regionResult) table {
 func regionUnitCosts(full *regionResult) table {
 	t := table{head: []string{"CPU time per unit of work", "µs"}}
 	add := func(label string, cores, perSecond float64) {
-		t.addRow(label, fmt.Sprintf("%.2f", 1e6*cores/perSecond))
+		if cores > 0 && perSecond > 0 {
+			t.addRow(label, fmt.Sprintf("%.2f", 1e6*cores/perSecond))
+		}
 	}
 	one, steady, burst := full.oneRelay, full.steady, full.burst
 	leader := func(p regionPhase) float64 { return p.processes["leader"].cores }
 	add("leader: an instance for one second, with one relay's load and all else included", leader(one), float64(full.size.Instances))
 	add("leader: one more outcome row of a client", leader(steady)-leader(one), steady.relayedRows)
-	add("leader: one more change", leader(burst)-leader(steady), burst.changes-steady.changes)
+	if burst.sustained() { // otherwise the leader gave up other work for them
+		add("leader: one more change", leader(burst)-leader(steady), burst.changes-steady.changes)
+	} else {
+		add("leader: a change in the burst, with all else included", leader(burst), burst.changes)
+	}
 	add("relay: a client for one second", steady.processes["relay"].cores, float64(full.size.Subscribers))
 	add("load generator: a client for one second, with hosts and probers included", steady.processes["load generator"].cores, float64(full.size.Subscribers))
 	return t

@@ -125,7 +125,11 @@ func (r *regionRun) measureWindow(ctx context.Context, name string, d time.Durat
 	elapsed := after.cpu.at.Sub(before.cpu.at).Seconds()
 	var text strings.Builder
 	for _, role := range regionProcesses {
-		cost := processCost{(after.cpu.cpu(pids[role]...) - before.cpu.cpu(pids[role]...)).Seconds() / elapsed, resident[role], totalMemoryKiB(pids[role], "VmHWM")}
+		used := after.cpu.cpu(pids[role]...) - before.cpu.cpu(pids[role]...)
+		if server := pids[role][0]; role == "PostgreSQL" { // its processes end with their connections
+			used = after.cpu.treeCPU(server) - before.cpu.treeCPU(server)
+		}
+		cost := processCost{used.Seconds() / elapsed, resident[role], totalMemoryKiB(pids[role], "VmHWM")}
 		w.processes[role] = cost
 		fmt.Fprintf(&text, "%s %.2f cores, %d MiB; ", role, cost.cores, cost.residentKiB>>10)
 	}
