@@ -70,7 +70,7 @@ type Relay struct {
 	hub       *downstream.Hub // nil without xDS and DNS
 	sendReady chan struct{}   // signaled when a message for the control plane may be ready
 	resync    chan struct{}   // signaled when subscriptions may have changed
-	syncing   sync.Mutex    // held while changing the subscriptions
+	syncing   sync.Mutex      // held while changing the subscriptions
 	draining  atomic.Bool
 
 	reported     reportedState // already sent to the control plane; used only by Next and BeforeAcks
