@@ -3,6 +3,8 @@ package engine
 import (
 	"context"
 	"log/slog"
+	"runtime/metrics"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -137,18 +139,26 @@ func (sh *shard) run(ctx context.Context) {
 	}
 }
 
-// timeSlice is well below the 10 ms after which the runtime preempts a goroutine.
-const timeSlice = 2 * time.Millisecond
+const (
+	timeSlice    = 2 * time.Millisecond  // well below the 10 ms after which the runtime preempts a goroutine
+	yieldTime    = 50 * time.Microsecond // long enough that another goroutine starts
+	longRunQueue = 16                    // goroutines; behind fewer, preemption costs less than a sleep
+)
 
 // keepRunning gives the shard priority over other goroutines. Call it often during long work.
 //
 // A preempted goroutine waits behind all runnable ones. When CPU time is short, those are thousands of connections'
-// goroutines, and a shard would run for 10 ms in every 300. One that a timer wakes runs next, with a new time slice.
+// goroutines, and a shard would run for 10 ms in every 300. One that a timer wakes runs next, in the time slice of
+// the goroutine that ran last.
 func (sh *shard) keepRunning() {
-	if time.Since(sh.sliceStart) > timeSlice {
-		time.Sleep(time.Microsecond)
-		sh.sliceStart = time.Now()
+	if time.Since(sh.sliceStart) <= timeSlice {
+		return
 	}
+	runnable := []metrics.Sample{{Name: "/sched/goroutines/runnable:goroutines"}}
+	if metrics.Read(runnable); runnable[0].Value.Uint64() > longRunQueue {
+		time.Sleep(yieldTime)
+	}
+	sh.sliceStart = time.Now()
 }
 
 // runUrgent executes the urgent work that is waiting, and records its verdict changes.
@@ -209,7 +219,10 @@ func (sh *shard) takeProbes() {
 	sh.mu.Lock()
 	sh.probeResults, sh.takenProbes = sh.takenProbes[:0], sh.probeResults
 	sh.mu.Unlock()
-	sh.ingest.AddProbes(sh.takenProbes)
+	for part := range slices.Chunk(sh.takenProbes, 256) {
+		sh.keepRunning()
+		sh.ingest.AddProbes(part)
+	}
 	for _, r := range sh.takenProbes {
 		if r.Result != eligibility.Good {
 			sh.latency.recordFailure(r.Instance, r.FailedAt)

@@ -48,7 +48,6 @@ func (ls *leaderState) tick(ctx context.Context) {
 	var running sync.WaitGroup
 	for i, sh := range ls.shards {
 		slots <- struct{}{}
-		runtime.Gosched() // shards have priority, so their ticks must let the connections catch up
 		running.Go(func() {
 			sh.query(func(sh *shard) { parts[i] = sh.tick(slowPropagation) })
 			<-slots
