@@ -22,8 +22,7 @@ func (c *controlRole) wirePeering(views *viewwatch.Watch) {
 		Store: c.store, SharedStore: c.hasSharedStore(), Region: c.region, Address: advertiseAddr(c.opts.Advertise, c.listenAddr),
 		Credential: c.keys, Revoked: c.revoked, State: &c.federation, Views: views,
 		HealthyPercent: func(service string) int { return c.discovery.HealthyPercent(service) },
-		Hidden:         func(service string) bool { return c.deploy.State().IsHidden(service) },
-		Gateways:       func() []string { return c.deploy.State().GatewayListeners().Peer },
+		Exposure:       func() peering.Exposure { return c.deploy.State() },
 		Audit:          c.audit, Log: c.p.log.With("component", "peering"),
 		Declarations: func(peer string) map[string]string {
 			ctx, cancel := context.WithTimeout(context.Background(), 300*time.Millisecond) // views wait meanwhile

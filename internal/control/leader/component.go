@@ -44,10 +44,24 @@ type termValue[T any] struct {
 }
 
 // Set stores the state for a term.
-func (l *Local[T]) Set(t *Term, value *T) { l.latest.Store(&termValue[T]{t, value}) }
+func (l *Local[T]) Set(t *Term, value *T) {
+	l.latest.Store(&termValue[T]{t, value})
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.forget = append(t.forget, func() { l.latest.Store(nil) })
+}
 
-// Latest returns the state that was set last, even if its term has not started or has ended.
-func (l *Local[T]) Latest() *T { return l.latest.Load().value }
+// forgetLocals frees the state of a term that has ended, which a standby would otherwise keep.
+func (t *Term) forgetLocals() {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	for _, forget := range t.forget {
+		forget()
+	}
+}
+
+// Latest is like Load, but also returns the state while the term is starting, and until its goroutines have ended.
+func (l *Local[T]) Latest() *T { return cmp.Or(l.latest.Load(), &termValue[T]{}).value }
 
 // Load returns the state of the current term, or nil if this replica is not the leader.
 func (l *Local[T]) Load() *T {

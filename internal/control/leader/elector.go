@@ -156,6 +156,7 @@ func (e *Elector) runTerm(parent context.Context, t *Term, components []Componen
 	detach()
 	e.cfg.OnChange(false)
 	t.running.Wait()
+	t.forgetLocals()
 	if parent.Err() != nil {
 		t.releaseLease(parent)
 	}

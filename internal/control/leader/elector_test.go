@@ -105,5 +105,8 @@ func TestLocal_HasValueOnlyDuringTerm(t *testing.T) {
 		}
 		stop()
 		expectNone("after the term")
+		if synctest.Wait(); local.Latest() != nil {
+			t.Error("the state of the term is still in memory")
+		}
 	})
 }

@@ -43,6 +43,7 @@ type Term struct {
 	commits      map[string]time.Time // when each commit in progress began, by transaction ID
 	storedAt     time.Time            // when the store's latest renewal of the lease was requested
 	expiry       time.Time            // no other replica campaigns before this
+	forget       []func()             // drop the components' state, once their goroutines have ended
 }
 
 // Done returns a channel that is closed when this period of leadership ends.

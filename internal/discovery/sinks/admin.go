@@ -56,7 +56,9 @@ func (m *Manager) Apply(ctx context.Context, c *resource.Change[*pb.SinkSpec]) e
 	for _, p := range problems {
 		c.Note(alert.Reason(p.Reason), "{error}. To fix it, {remedy}.", p.Message, p.Remedy)
 	}
-	m.cfg.Store.OnCommit(ctx, m.term.Latest().reload)
+	if t := m.term.Latest(); t != nil {
+		m.cfg.Store.OnCommit(ctx, t.reload)
+	}
 	return nil
 }
 

@@ -25,6 +25,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/control/table"
 	"github.com/fairlead-platform/fairlead/internal/control/table/tabletest"
 	"github.com/fairlead-platform/fairlead/internal/schema/federation"
+	"github.com/fairlead-platform/fairlead/internal/schema/routing"
 	"github.com/fairlead-platform/fairlead/internal/schema/viewdiff"
 	"github.com/fairlead-platform/fairlead/internal/store"
 	"github.com/fairlead-platform/fairlead/internal/store/memory"
@@ -147,14 +148,19 @@ func (r *node) rotate() {
 	r.reissue(identity.Control)
 }
 
+func (r *node) IsHidden(string) bool { return r.hidden.Load() }
+
+func (r *node) GatewayListeners() routing.GatewayListeners {
+	return routing.GatewayListeners{Peer: []string{"gateway." + r.region + ":7443"}}
+}
+
 func (r *node) start(lead bool) {
 	r.state, r.views = &federation.Holder{}, &viewwatch.Watch{}
 	m := New(Config{
 		Store: r.store, SharedStore: true, Region: r.region, Address: r.address, Credential: r, Revoked: &r.revoked,
 		State: r.state, Views: r.views, Dial: r.network.dial, Audit: audit.NewRecorder(r.store, nil),
 		HealthyPercent: func(string) int { return int(r.health.Load()) },
-		Hidden:         func(string) bool { return r.hidden.Load() },
-		Gateways:       func() []string { return []string{"gateway." + r.region + ":7443"} },
+		Exposure:       func() Exposure { return r },
 		Declarations: func(string) map[string]string {
 			values, _ := r.declarations.Load().(map[string]string)
 			return values

@@ -25,6 +25,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/control/resource"
 	"github.com/fairlead-platform/fairlead/internal/control/table"
 	"github.com/fairlead-platform/fairlead/internal/schema/federation"
+	"github.com/fairlead-platform/fairlead/internal/schema/routing"
 	"github.com/fairlead-platform/fairlead/internal/store"
 	"github.com/fairlead-platform/fairlead/internal/store/records"
 	"github.com/fairlead-platform/fairlead/internal/stream/viewwatch"
@@ -46,11 +47,8 @@ type Config struct {
 	Views      *viewwatch.Watch
 	// HealthyPercent returns the health of a local service; see [view.RegionStatus].
 	HealthyPercent func(service string) int
-	// Hidden reports whether gateways refuse a local service's requests. It is called only for services
-	// whose views this replica has published.
-	Hidden func(service string) bool
-	// Gateways returns the gateways' listeners for other regions. It is called only on the leader.
-	Gateways func() []string
+	// Exposure is called when a term begins, and its result is used for that term.
+	Exposure func() Exposure
 	// Declarations returns the configuration to share with a peer. The map must not be modified
 	// afterwards. A nil map means that it is not known yet, so the peer keeps its last copy.
 	Declarations func(peer string) map[string]string
@@ -80,6 +78,14 @@ func New(cfg Config) *Manager {
 	return m
 }
 
+// Exposure describes what the region's gateways offer to other regions.
+type Exposure interface {
+	// IsHidden reports whether gateways refuse a local service's requests. It is called only for services
+	// whose views this replica has published.
+	IsHidden(service string) bool
+	GatewayListeners() routing.GatewayListeners
+}
+
 // retryInterval is the delay after a failure of the store.
 const retryInterval = time.Second
 
@@ -89,7 +95,7 @@ func (m *Manager) Lead(l *leader.Term) {
 	if m.cfg.Region == "" {
 		return
 	}
-	t := &term{cfg: &m.cfg, ctx: l.Context(), leader: l, views: &m.views, unsaved: make(chan struct{}, 1)}
+	t := &term{cfg: &m.cfg, ctx: l.Context(), leader: l, exposure: m.cfg.Exposure(), views: &m.views, unsaved: make(chan struct{}, 1)}
 	t.reloadLocked()
 	m.term.Set(l, t)
 	l.Go(func(ctx context.Context) {
@@ -117,12 +123,13 @@ func (m *Manager) leading() (*term, error) {
 
 // term runs the peerings during one period of leadership.
 type term struct {
-	cfg     *Config
-	ctx     context.Context
-	leader  *leader.Term
-	views   *localViews
-	tasks   sync.WaitGroup
-	unsaved chan struct{} // wakes runSaver
+	cfg      *Config
+	ctx      context.Context
+	leader   *leader.Term
+	exposure Exposure
+	views    *localViews
+	tasks    sync.WaitGroup
+	unsaved  chan struct{} // wakes runSaver
 
 	writeMu sync.Mutex      // serializes writes to the store and reloads
 	loaded  *table.Snapshot // that config reflects

@@ -173,7 +173,7 @@ func (s *sender) addSummary(m *pb.WatchPeerResponse, admitPercent uint32, signal
 	revoked, _ := s.term.cfg.Revoked.List()
 	revoked = slices.DeleteFunc(revoked, func(subject string) bool { return !crossesRegions(subject) })
 	// An unusable address would make the peer reject the whole summary.
-	gateways := slices.DeleteFunc(slices.Clone(s.term.cfg.Gateways()), func(a string) bool { return checkAddresses([]string{a}, 1) != nil })
+	gateways := slices.DeleteFunc(slices.Clone(s.term.exposure.GatewayListeners().Peer), func(a string) bool { return checkAddresses([]string{a}, 1) != nil })
 	summary := &pb.PeerSummary{
 		Identity: s.term.ownIdentity(own), Gateways: gateways[:min(len(gateways), maxGateways)], Revoked: revoked,
 		AdmitPercent: admitPercent, SignalSequence: signalSequence,
@@ -242,7 +242,7 @@ func (s *sender) serviceUpdate(name string, pollHealth bool) *pb.PeerServiceUpda
 		return nil
 	}
 	next := sentService{v, sent.shared, min(max(s.term.cfg.HealthyPercent(name), 0), 100)}
-	if s.term.cfg.Hidden(name) {
+	if s.term.exposure.IsHidden(name) {
 		next.healthyPercent = 0 // its instances are of no use to the peer
 	}
 	if next == sent {

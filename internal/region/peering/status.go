@@ -124,7 +124,7 @@ func (m *Manager) Alerts() (out alert.List) {
 		return nil
 	}
 	for e := range table.All(t.leader.Snapshot(), KindExport, "") {
-		if shareable(m.views.get(e.Name)) && m.cfg.Hidden(e.Name) {
+		if shareable(m.views.get(e.Name)) && t.exposure.IsHidden(e.Name) {
 			out.Add("ExportNotExposed", "Service {service} is exported to {regions}, but gateways do not serve it, so no traffic fails over to it. "+
 				"Run `fairlead expose {service} --visibility cluster-local`.", e.Name, e.Value.Spec.GetTo())
 		}
