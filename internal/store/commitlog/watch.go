@@ -64,7 +64,8 @@ func (w *watcher) Next(ctx context.Context) (store.Commit, error) {
 // from the database, and returns the zero Commit, which means "call again".
 func (w *watcher) tryNext(ctx context.Context) (c store.Commit, err error) {
 	if len(w.pending) > 0 {
-		c, w.pending = w.pending[0], w.pending[1:]
+		c, w.pending[0] = w.pending[0], store.Commit{} // the array outlasts its last commit
+		w.pending = w.pending[1:]
 		return c, nil
 	}
 	c, wake := w.feed.nextCachedCommit(w.lastSequence)
