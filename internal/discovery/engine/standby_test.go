@@ -65,6 +65,23 @@ func TestStandby_TakesOverWithoutLoading(t *testing.T) {
 	}
 }
 
+func TestFailover_PublishesTheSameView(t *testing.T) {
+	withFixture(t, func(r *fixture) {
+		first := r.startFailover()
+		time.Sleep(5 * time.Minute)
+		want := *first.View("s")
+		first.stop()
+		second := r.startLeader()
+		defer second.stop()
+		time.Sleep(10 * time.Second)
+		got := *second.View("s")
+		got.Version, got.Epoch = want.Version, want.Epoch
+		if d := cmp.Diff(want, got); d != "" || want.Endpoints[0].Region != "eu" {
+			t.Errorf("endpoints = %v (-before +after):\n%s", want.Endpoints, d)
+		}
+	})
+}
+
 func TestFailover_DoesNotBringBackAnUnrecordedExit(t *testing.T) {
 	withFixture(t, func(r *fixture) {
 		r.hosts.run(3)

@@ -170,7 +170,7 @@ func (e *Evaluator) RemoveService(name string) {
 func (e *Evaluator) service(name string) *service {
 	s := e.services[name]
 	if s == nil {
-		s = &service{name: name, region: e.Version.Region}
+		s = &service{name: name}
 		s.setContract(eligibility.DefaultContract(), e)
 		s.route.Service = name
 		e.services[name] = s

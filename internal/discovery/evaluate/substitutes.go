@@ -107,7 +107,7 @@ func (e *Evaluator) SetActivators(name string, addresses []string) {
 // substituteActivators replaces the endpoints in r with activators while the service sleeps, and after
 // that until each share of its traffic has an instance. It reports whether this view or the previous
 // one lists activators.
-func (s *service) substituteActivators(r *assemble.Result) bool {
+func (s *service) substituteActivators(r *assemble.Result, region string) bool {
 	before := s.usesActivators
 	unserved := func(share view.Share) bool {
 		return !slices.ContainsFunc(r.View.Endpoints, func(e view.Endpoint) bool { return e.InRotation() && slices.Contains(share.Revisions, e.Revision) })
@@ -123,7 +123,7 @@ func (s *service) substituteActivators(r *assemble.Result) bool {
 	for _, share := range s.shares {
 		for _, revision := range share.Revisions {
 			for _, address := range s.activators {
-				endpoints = append(endpoints, view.Activator(address, revision, s.region))
+				endpoints = append(endpoints, view.Activator(address, revision, region))
 			}
 		}
 	}

@@ -51,7 +51,7 @@ func (e *Evaluator) Publish(name string, includeNonUrgent bool) PublishResult {
 	if was := s.published; was != nil && (was.Empty || was.Deleted) && len(target.Endpoints) == 0 && !target.Deleted {
 		target.Empty = true // a client that missed the previous view must not keep its endpoints either
 	}
-	if s.substituteActivators(&out.Result) {
+	if s.substituteActivators(&out.Result, e.Version.Region) {
 		includeNonUrgent = true // the endpoints and the attribute must change together
 	}
 	// The new attributes are set last, so that the digests below compare only the other content.
@@ -242,7 +242,6 @@ type service struct {
 	route             routing.Route
 	hasRoute          bool // SetRoute has been called
 	policyAttrs       view.Attributes
-	region            string
 	tags              []view.Tag
 	shares            []view.Share // the route's traffic split
 	instances         []*instance  // sorted by ID
@@ -307,6 +306,7 @@ func (e *Evaluator) assemble(s *service) assemble.Result {
 	e.viewInputs = slices.Grow(e.viewInputs[:0], len(s.instances))[:len(s.instances)]
 	for i, x := range prefetch.All(s.instances) {
 		s.fillViewInput(&e.viewInputs[i], x)
+		e.viewInputs[i].Region = e.Version.Region
 	}
 	e.endpoints = slices.Grow(e.endpoints[:0], len(s.instances)+1)[:1]
 	s.assembler.ZoneLimits, s.assembler.Buffer = e.zoneLimits, e.endpoints
@@ -318,7 +318,7 @@ func (e *Evaluator) assemble(s *service) assemble.Result {
 func (s *service) fillViewInput(in *assemble.Instance, x *instance) {
 	*in = assemble.Instance{
 		Endpoint: view.Endpoint{
-			ID: x.record.ID, Revision: x.record.Revision, Address: x.record.Address, Region: s.region, Zone: x.record.Zone,
+			ID: x.record.ID, Revision: x.record.Revision, Address: x.record.Address, Zone: x.record.Zone,
 			Weight: int(x.state.Weight), Verdict: viewVerdicts[x.state.Verdict],
 			HealthUnknown: !x.params().Profile.Probe && !x.params().Profile.Self, MTLS: x.record.ServesMTLS(s.mtlsPolicy),
 			Ephemeral: x.record.Ephemeral, Metadata: s.metadata(&x.record),
