@@ -71,7 +71,8 @@ func (a Archive) Write(ctx context.Context, service string, docs []ArchivedDocum
 		}
 	}
 	head, err := json.Marshal(h)
-	z, zstdErr := zstd.NewWriter(nil, zstd.WithEncoderCRC(true), zstd.WithEncoderConcurrency(1))
+	const window = 256 << 10 // records are a few kilobytes, and the default allocates 16 MiB for every file
+	z, zstdErr := zstd.NewWriter(nil, zstd.WithEncoderCRC(true), zstd.WithEncoderConcurrency(1), zstd.WithWindowSize(window))
 	if err = cmp.Or(err, zstdErr); err != nil {
 		return fmt.Errorf("cannot encode history: %w", err)
 	}
