@@ -1,10 +1,12 @@
 package controller_test
 
 import (
+	"slices"
 	"testing"
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/schema/alert"
 	"github.com/fairlead-platform/fairlead/internal/testutil/hosttest"
 )
 
@@ -27,5 +29,25 @@ func TestAllServiceAlerts_ReportsCrashLoopButNotDeploy(t *testing.T) {
 			all, _ := c.AllServiceAlerts("")
 			return len(all["hello"]) == 1 && all["hello"][0].Reason == "NoHealthyInstances"
 		})
+	})
+}
+
+func TestAllServiceAlerts_NewLeaderWaitsForHosts(t *testing.T) {
+	withCluster(t, 1, func(r *fixture) {
+		c := r.start(options{})
+		r.write("hello", func(d *service.Desired) { d.Instances = 2 })
+		r.awaitServing(10*time.Second, "hello", "hello-00001")
+		c.stop()
+		r.hosts.Disconnect("b")
+		c = r.start(options{})
+		r.within(time.Minute, "the service is loaded", func() bool { all, _ := c.AllServiceAlerts(""); return len(all) > 0 })
+		unsupervised := func() bool {
+			all, _ := c.AllServiceAlerts("")
+			return slices.ContainsFunc(all["hello"], func(a alert.Alert) bool { return a.Reason == service.ReasonInstancesUnsupervised })
+		}
+		if time.Sleep(3 * time.Second); unsupervised() {
+			t.Error("the alert was raised before the host had time to find the new leader")
+		}
+		r.within(15*time.Second, "the alert is raised", unsupervised)
 	})
 }

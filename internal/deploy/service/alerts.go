@@ -7,6 +7,9 @@ import (
 	"github.com/fairlead-platform/fairlead/view"
 )
 
+// ReasonInstancesUnsupervised is the reason of the alert for a service with instances on unreachable hosts.
+const ReasonInstancesUnsupervised alert.Reason = "InstancesUnsupervised"
+
 // Alerts returns the service's alerts that need no verdicts from discovery.
 func (s *Snapshot) Alerts(cs *ClusterState) alert.List {
 	if !s.Desired.Exists() || s.Desired.Value.Deleted {
@@ -22,7 +25,7 @@ func (s *Snapshot) Alerts(cs *ClusterState) alert.List {
 		out = append(out, cs.ShortageAlerts(s.Service)...)
 	}
 	if h.Unreachable > 0 {
-		out.Add("InstancesUnsupervised", "{unreachable} of {total} instances are on unreachable hosts. They may still be serving, "+
+		out.Add(ReasonInstancesUnsupervised, "{unreachable} of {total} instances are on unreachable hosts. They may still be serving, "+
 			"but might not restart if they exit. Run `fairlead get hosts`.", h.Unreachable, h.Desired())
 	}
 	// Discovery raises this alert only for instances that have a process and have been ready.
