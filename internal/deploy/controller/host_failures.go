@@ -51,7 +51,8 @@ func (c *cluster) watchFailures(ctx context.Context) {
 // cannot run on its host. It leaves the revisions that are being deployed to their sagas.
 func (c *cluster) recordIfFailing(i fleet.Instance, downFor time.Duration, cs *service.ClusterState) {
 	rev := c.cache.snapshot(i.Service).Revision(i.Revision).Value
-	cause, anyRevision := "", false
+	cause, record := "", c.failures.Fail
+	there := func(o fleet.Instance) bool { return o.Host == i.Host && rev.Owns(o) }
 	switch {
 	case !rev.Owns(i) || rev.State != service.RevisionServing || i.Sleep.Asleep():
 	case i.CrashLooping():
@@ -60,13 +61,14 @@ func (c *cluster) recordIfFailing(i fleet.Instance, downFor time.Duration, cs *s
 	case i.State == fleet.InstanceStarting:
 		cause = "instances do not become ready"
 	case !failsElsewhere(rev, i.Host, cs): // otherwise, a dependency is the likely cause
-		cause, anyRevision = "instances stop being ready", true // this revision did run there, so one process may just be stuck
+		cause = "instances stop being ready"
+		if !slices.ContainsFunc(cs.InstancesOf(i.Service), func(o fleet.Instance) bool { return there(o) && o.ID != i.ID && o.State.Unready() }) {
+			record = c.failures.Suspect
+		}
 	}
-	liveThere := func(o fleet.Instance) bool {
-		return o.Host == i.Host && (anyRevision || rev.Owns(o)) && o.State == fleet.InstanceLive
-	}
+	liveThere := func(o fleet.Instance) bool { return there(o) && o.State == fleet.InstanceLive }
 	if cause != "" && !slices.ContainsFunc(cs.InstancesOf(i.Service), liveThere) {
-		c.failures.Fail(rev, i.Host, cause, cs.Now)
+		record(rev, i.Host, cause, cs.Now)
 	}
 }
 

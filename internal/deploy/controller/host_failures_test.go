@@ -217,20 +217,26 @@ func TestRestart_IsNotRepeatedByARollback(t *testing.T) {
 
 func TestBadHost_UnreadyInstanceMoves(t *testing.T) {
 	for name, tc := range map[string]struct {
-		instances      int
-		unreadyOn      []string
-		standby, moves bool
+		instances            int
+		unreadyOn            []string
+		twoServices, standby bool
+		moves, flagsHost     bool
 	}{
-		"the only instance": {instances: 1, unreadyOn: []string{"a"}, moves: true},
-		"one of two":        {instances: 2, unreadyOn: []string{"a"}, moves: true},
-		"on every host":     {instances: 2, unreadyOn: []string{"a", "b"}},
-		"a standby":         {instances: 2, unreadyOn: []string{"a"}, standby: true},
+		"the only instance":   {instances: 1, unreadyOn: []string{"a"}, moves: true},
+		"one of two":          {instances: 2, unreadyOn: []string{"a"}, moves: true},
+		"two on one host":     {instances: 4, unreadyOn: []string{"a"}, moves: true, flagsHost: true},
+		"one of each service": {instances: 2, unreadyOn: []string{"a"}, twoServices: true, moves: true, flagsHost: true},
+		"on every host":       {instances: 2, unreadyOn: []string{"a", "b"}},
+		"a standby":           {instances: 2, unreadyOn: []string{"a"}, standby: true},
 	} {
 		t.Run(name, func(t *testing.T) {
 			withCluster(t, 1, func(r *fixture) {
 				verdicts := newFakeVerdicts()
 				c := r.start(options{edit: func(c *controller.Config) { c.Verdicts = verdicts }})
 				r.write("hello", func(d *service.Desired) { d.Instances = tc.instances })
+				if tc.twoServices {
+					r.write("other", func(d *service.Desired) { d.Instances = tc.instances })
+				}
 				time.Sleep(time.Minute)
 				for _, i := range r.hosts.Running() {
 					if slices.Contains(tc.unreadyOn, i.Host) {
@@ -240,8 +246,13 @@ func TestBadHost_UnreadyInstanceMoves(t *testing.T) {
 				}
 				time.Sleep(3 * time.Minute)
 				moved := !r.revision("hello-00001").AssignedTo("a") && len(r.live("hello-00001")) == tc.instances
-				if moved != tc.moves || c.hasAlert(controller.ReasonHostUnhealthy, "host", "a") != tc.moves {
+				if moved != tc.moves || c.hasAlert(controller.ReasonHostUnhealthy, "host", "a") != tc.flagsHost {
 					t.Errorf("moved = %t, want %t; alerts: %v\n%s", moved, tc.moves, c.Alerts(), r.dump())
+				}
+				c.stop()
+				c = r.start(options{})
+				if time.Sleep(time.Minute); !tc.flagsHost && c.hasAlert(controller.ReasonHostUnhealthy) {
+					t.Errorf("a new leader's alerts = %v", c.Alerts())
 				}
 			})
 		})

@@ -40,6 +40,7 @@ type hostResults struct {
 type hostFailure struct {
 	at    time.Time
 	cause string
+	lone  bool // see [FailureLog.Suspect]
 }
 
 // blamesHosts reports whether the failures are few enough to be the hosts' fault. Otherwise moving the
@@ -52,8 +53,11 @@ func (h *hostResults) confirmed() bool {
 	return h.blamesHosts() && slices.Contains(slices.Collect(maps.Values(h.succeeded)), true)
 }
 
-func (h *hostResults) fail(host, cause string, now time.Time) {
-	h.failed[host] = hostFailure{now, cause}
+func (h *hostResults) fail(host string, f hostFailure) {
+	if earlier, failed := h.failed[host]; failed && !earlier.lone {
+		f.lone = false
+	}
+	h.failed[host] = f
 	delete(h.succeeded, host)
 }
 
@@ -91,7 +95,21 @@ func (l *FailureLog) update(r Revision, now time.Time, change func(*hostResults)
 
 // Fail records that r cannot run on host.
 func (l *FailureLog) Fail(r Revision, host, cause string, now time.Time) {
-	l.update(r, now, func(h *hostResults) { h.fail(host, cause, now) })
+	l.update(r, now, func(h *hostResults) { h.fail(host, hostFailure{at: now, cause: cause}) })
+}
+
+// Suspect is like [FailureLog.Fail], for a single process that ran on host and may just be stuck. That is a reason
+// to move it, but the host gets an alert only if it fails another workload too.
+func (l *FailureLog) Suspect(r Revision, host, cause string, now time.Time) {
+	l.update(r, now, func(h *hostResults) { h.fail(host, hostFailure{at: now, cause: cause, lone: true}) })
+}
+
+// onlySuspects reports whether r's failure on host was recorded by [FailureLog.Suspect] alone.
+func (l *FailureLog) onlySuspects(r Revision, host string) bool {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	h := l.workloads[r.Service][r.Digest]
+	return h != nil && h.failed[host].lone
 }
 
 // Succeed records that an instance of r has been healthy on host from since until now. That outweighs only
@@ -109,7 +127,7 @@ func (l *FailureLog) RecordTask(r Revision, host string, failed bool, now time.T
 		}
 		h.failedTasks[host]++
 		if n := h.failedTasks[host]; n >= failedTasksOnProvenHost || n >= failedTasksOnNewHost && !h.succeeded[host] {
-			h.fail(host, "its tasks keep failing", now)
+			h.fail(host, hostFailure{at: now, cause: "its tasks keep failing"})
 		}
 	})
 }
@@ -168,6 +186,7 @@ func (l *FailureLog) Alerts(workload string) (out alert.List) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	causes := map[string]map[string]string{} // by host and workload
+	certain := map[string]bool{}
 	for name, programs := range l.workloads {
 		for _, digest := range slices.Sorted(maps.Keys(programs)) {
 			for host, f := range programs[digest].failed {
@@ -177,12 +196,15 @@ func (l *FailureLog) Alerts(workload string) (out alert.List) {
 				if causes[host] == nil {
 					causes[host] = map[string]string{}
 				}
-				causes[host][name] = f.cause
+				causes[host][name], certain[host] = f.cause, certain[host] || !f.lone
 			}
 		}
 	}
 	for _, host := range slices.Sorted(maps.Keys(causes)) {
 		names := slices.Sorted(maps.Keys(causes[host]))
+		if len(names) == 1 && !certain[host] {
+			continue
+		}
 		out.Add(ReasonHostUnhealthy, "Host {host} fails workloads that succeed on other hosts: {workloads}. They avoid it for now. "+
 			"The symptom for {workload} is that {cause}. Check the host, or run `fairlead cluster hosts drain {host}`.", host, names[:min(len(names), maxListedHosts)], names[0], causes[host][names[0]])
 	}

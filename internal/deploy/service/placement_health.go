@@ -155,7 +155,9 @@ func (r Revision) MoveFailed(slots []Slot, cs *ClusterState) (_ Revision, moved 
 			break
 		}
 		r.addSlot(h)
-		moved, failed[s.Host] = append(moved, s), cs.Now
+		if moved = append(moved, s); !cs.Failures.onlySuspects(r, s.Host) {
+			failed[s.Host] = cs.Now
+		}
 	}
 	return r.Evict(moved), moved
 }
