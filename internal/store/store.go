@@ -146,7 +146,7 @@ var (
 	// permanently, but reads continue. Nothing was written unless the error also wraps ErrUnknown,
 	// which retrying cannot resolve in this case.
 	ErrGone = errors.New("the store's files were removed or replaced")
-	// ErrUnavailable means that a call could not reach the database server. It can be retried.
+	// ErrUnavailable means that a call could not reach the database server, or get its write lock. It can be retried.
 	ErrUnavailable = errors.New("the database is unavailable")
 )
 

@@ -31,7 +31,7 @@ func sqlState(err error) string {
 	return ""
 }
 
-// classifyError wraps err with store.ErrFull, store.ErrReadOnly or a lock timeout hint, if one fits.
+// classifyError wraps err with store.ErrFull, store.ErrReadOnly or store.ErrUnavailable, if one fits.
 func classifyError(err error) error {
 	switch sqlState(err) {
 	case codeDiskFull:
@@ -41,7 +41,7 @@ func classifyError(err error) error {
 	case codeForbidden:
 		return fmt.Errorf("%w: the PostgreSQL user lacks write permission: %w", store.ErrReadOnly, err)
 	case codeLocked:
-		return fmt.Errorf("another process holds the store's write lock: %w", err)
+		return fmt.Errorf("%w: another process holds the store's write lock: %w", store.ErrUnavailable, err)
 	}
 	if isUnavailable(err) && !isStatementRejected(err) { // the same statement could always fail
 		return fmt.Errorf("%w: %w", store.ErrUnavailable, err)

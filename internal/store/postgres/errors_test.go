@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/pgconn"
 
 	"github.com/fairlead-platform/fairlead/internal/base/dataformat"
 	"github.com/fairlead-platform/fairlead/internal/store"
@@ -238,5 +239,12 @@ func TestOpen_RejectsOlderFormat(t *testing.T) {
 	}
 	if n := count(t, conn, "SELECT schema_version FROM "+o.Schema+".head"); n != 1 {
 		t.Fatalf("the version changed to %d", n)
+	}
+}
+
+// A leader's work waits for an unavailable store, but fails after any other error.
+func TestClassifyError_LockTimeoutCanBeRetried(t *testing.T) {
+	if err := classifyError(&pgconn.PgError{SeverityUnlocalized: "ERROR", Code: codeLocked}); !errors.Is(err, store.ErrUnavailable) {
+		t.Errorf("got %v, want ErrUnavailable", err)
 	}
 }
