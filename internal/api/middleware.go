@@ -86,19 +86,19 @@ type interceptor struct{ *deps }
 // readContext returns the context for a call's reads. A standby reads the store, because it has no
 // writes of its own by which to notice that its tables are stale. So does a call that waits, because
 // it compares the records with state that changes meanwhile.
-func (i interceptor) readContext(ctx context.Context, procedure string, h http.Header) context.Context {
+func (i interceptor) readContext(ctx context.Context, procedure string, h http.Header) (_ context.Context, stale bool) {
 	if rule, _ := rpcauth.RuleFor(procedure); !rule.ReadOnly || rule.Waits || !i.Leader.Leading() {
-		return ctx
+		return ctx, false
 	}
 	sequence, _ := strconv.ParseUint(h.Get(standby.SequenceHeader), 10, 64)
 	if i.StoreOutage != nil {
 		latest, ok := i.latestCommit(ctx)
 		if !ok {
-			return ctx
+			return ctx, false
 		}
-		sequence = max(sequence, latest)
+		sequence, stale = max(sequence, latest), latest == 0
 	}
-	return i.Store.ReadOnly(ctx, sequence)
+	return i.Store.ReadOnly(ctx, sequence), stale
 }
 
 // latestCommit asks the store for its newest commit, which a standby may have made, or which may not have been
@@ -124,7 +124,11 @@ func (i interceptor) WrapUnary(next connect.UnaryFunc) connect.UnaryFunc {
 		if err := validate.Request(req.Any()); err != nil {
 			return nil, i.toConnectError(req.Spec().Procedure, err)
 		}
-		resp, err := next(i.readContext(ctx, req.Spec().Procedure, req.Header()), req)
+		reading, stale := i.readContext(ctx, req.Spec().Procedure, req.Header())
+		resp, err := next(reading, req)
+		if err == nil && stale {
+			resp.Header().Set(rpcauth.StaleHeader, "true")
+		}
 		if errors.Is(err, context.Canceled) && !errors.Is(err, store.ErrUnknown) {
 			err = cmp.Or(rpcauth.CredentialEnded(ctx), err)
 		}

@@ -12,6 +12,7 @@ import (
 	"testing"
 	"time"
 
+	"connectrpc.com/connect"
 	"google.golang.org/protobuf/reflect/protoreflect"
 	"google.golang.org/protobuf/reflect/protoregistry"
 
@@ -151,9 +152,13 @@ func TestReadOnlyCalls_SeeOtherReplicasWrites(t *testing.T) {
 	})
 	generation := func() int32 {
 		t.Helper()
-		resp, err := leader.services.GetService(leader.ctx, &fairleadv1.GetServiceRequest{Service: "web"})
+		ctx, call := connect.NewClientContext(leader.ctx)
+		resp, err := leader.services.GetService(ctx, &fairleadv1.GetServiceRequest{Service: "web"})
 		if err != nil {
 			t.Fatal(err)
+		}
+		if stale := call.ResponseHeader().Get(rpcauth.StaleHeader) != ""; stale != st.down.Load() {
+			t.Errorf("the response is marked as stale: %t, want %t", stale, !stale)
 		}
 		return resp.GetService().GetGeneration()
 	}

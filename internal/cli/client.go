@@ -13,12 +13,14 @@ import (
 	"path/filepath"
 	"runtime"
 	"strings"
+	"sync"
 	"time"
 
 	"connectrpc.com/connect"
 	"google.golang.org/protobuf/proto"
 
 	"github.com/fairlead-platform/fairlead/api/fairlead/v1/fairleadv1connect"
+	"github.com/fairlead-platform/fairlead/internal/base/authz/rpcauth"
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 	"github.com/fairlead-platform/fairlead/internal/base/identity"
 	"github.com/fairlead-platform/fairlead/internal/base/listen"
@@ -161,7 +163,9 @@ func refuseRedirect(*http.Request, []*http.Request) error { return http.ErrUseLa
 func (inv *invocation) newClient(t closableTransport, baseURL string) *client {
 	hc := &http.Client{Transport: &slowWarningTransport{next: t, threshold: slowResponseThreshold, warn: func() {
 		fmt.Fprintln(inv.env.Stderr, "fairlead: no response from the API after "+slowResponseThreshold.String()+"; still waiting (the server may be suspended or hung)")
-	}}}
+	}, warnStale: sync.OnceFunc(func() {
+		fmt.Fprintln(inv.env.Stderr, "fairlead: the leader cannot reach the store, so this answer may lack the latest changes")
+	})}}
 	hc.CheckRedirect = refuseRedirect
 	return &client{
 		ResourceServiceClient:     fairleadv1connect.NewResourceServiceClient(hc, baseURL),
@@ -193,18 +197,22 @@ func (inv *invocation) newClient(t closableTransport, baseURL string) *client {
 }
 
 // slowWarningTransport calls warn once for each slow request. Streams are exempt because they may be
-// idle, and rebuilds because they may take minutes.
+// idle, and rebuilds because they may take minutes. It calls warnStale for a response with [rpcauth.StaleHeader].
 type slowWarningTransport struct {
-	next      http.RoundTripper
-	threshold time.Duration
-	warn      func()
+	next            http.RoundTripper
+	threshold       time.Duration
+	warn, warnStale func()
 }
 
 func (t *slowWarningTransport) RoundTrip(r *http.Request) (*http.Response, error) {
 	if !strings.HasPrefix(r.Header.Get("Content-Type"), "application/connect+") && !strings.Contains(r.URL.Path, fairleadv1connect.RebuildAPIServiceName) {
 		defer time.AfterFunc(t.threshold, t.warn).Stop()
 	}
-	return t.next.RoundTrip(r)
+	resp, err := t.next.RoundTrip(r)
+	if err == nil && resp.Header.Get(rpcauth.StaleHeader) != "" {
+		t.warnStale()
+	}
+	return resp, err
 }
 
 // unreachableError marks a failure to reach the API.

@@ -9,8 +9,11 @@ import (
 	"strconv"
 	"time"
 
+	"connectrpc.com/connect"
+
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/api/fairlead/v1/fairleadv1connect"
+	"github.com/fairlead-platform/fairlead/internal/base/authz/rpcauth"
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 	"github.com/fairlead-platform/fairlead/internal/store"
 	"github.com/fairlead-platform/fairlead/internal/store/postgres"
@@ -41,9 +44,13 @@ func newAPIRecorder(ctx context.Context, c *clustertest.Cluster, seed uint64) (*
 }
 
 func (r apiRegister) read(ctx context.Context) (versioned, error) {
+	ctx, call := connect.NewClientContext(ctx)
 	resp, err := r.api.GetService(ctx, &pb.GetServiceRequest{Service: registerService})
 	if err != nil {
 		return versioned{}, err
+	}
+	if call.ResponseHeader().Get(rpcauth.StaleHeader) != "" {
+		return versioned{}, errors.New("the leader answered without the store")
 	}
 	s := resp.GetService()
 	return versioned{s.GetAnnotations()[registerAnnotation], uint64(s.GetGeneration())}, nil

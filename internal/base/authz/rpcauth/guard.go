@@ -53,6 +53,10 @@ const PrincipalHeader = "Fairlead-Principal"
 // set it on the deploy of a pool with a queue, because only the leader can create the queue.
 const LeaderRequiredHeader = "Fairlead-Leader-Required"
 
+// StaleHeader marks the response of a leader that could not reach the store, and answered from its memory. It may
+// lack changes that another replica has just made.
+const StaleHeader = "Fairlead-Stale"
+
 // attestationHeader accompanies PrincipalHeader, and carries the client's identity.Attestation.
 const attestationHeader = "Fairlead-Attestation"
 
