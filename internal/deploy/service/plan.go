@@ -191,7 +191,7 @@ func (p planner) planResumeSaga() (work Work, blocking bool) {
 		case r.State == saga.Running:
 			return newResumeSagaWork(doc, "the operation is in progress"), true
 		case r.State == saga.Compensating:
-			if r.RetryAt.IsZero() || p.cluster.RetryDue(r) {
+			if r.RetryAt.IsZero() || r.Effects["undo"] == "" || p.cluster.RetryDue(r) {
 				return newResumeSagaWork(doc, "a failed attempt must be undone"), true
 			}
 			needs := fmt.Sprintf("cleanup after attempt %d of operation %s failed: %s; retrying automatically", r.Attempt, r.ID, r.Effects["undo"])

@@ -238,6 +238,11 @@ func TestPlan_ChoosesNextWork(t *testing.T) {
 			s.Sagas[0].Value.RetryAt, s.Sagas[0].Value.Effects = time.Unix(1, 0), map[string]string{"undo": "gateways are unreachable"}
 			s.Desired.Value.Instances = 5
 		}, kind: WorkNeedsOperator, needs: "gateways are unreachable"},
+		"interrupted undo does not wait for an earlier retry delay": {edit: func(s *Snapshot, _ *ClusterState) {
+			desireSecond(s)
+			addSecondRevision(s, RevisionPending, saga.Compensating)
+			s.Sagas[0].Value.RetryAt = time.Unix(1, 0)
+		}, kind: WorkDeploy, revision: "s-00002"},
 		"deletion preempts a running deploy": {edit: func(s *Snapshot, _ *ClusterState) {
 			addSecondRevision(s, RevisionPending, saga.Running)
 			s.Desired.Value.Generation, s.Desired.Value.Deleted = 3, true
