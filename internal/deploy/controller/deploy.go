@@ -358,6 +358,9 @@ func (ds *deploySaga) stopRevision(ctx context.Context, r *saga.Run) error {
 // recordFailure marks the revision of an unsuccessful deploy as failed. A superseded revision with no
 // instances left is marked as retired instead.
 func (ds *deploySaga) recordFailure(r *saga.Run, endState saga.State) {
+	if r.Record.Code != "" {
+		ds.op.log.Warn("deploy failed", "service", ds.op.service, "revision", r.Record.Subject, "code", r.Record.Code, "error", r.Record.Error)
+	}
 	rev := ds.op.targetRevision(r)
 	if !rev.Exists() || ds.op.snapshot().Catalog.Value.Referenced(rev.Value.Name) {
 		return

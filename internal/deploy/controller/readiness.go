@@ -218,7 +218,11 @@ func (rd *readiness) awaitReady(ctx context.Context, r *saga.Run, slots []servic
 	if !errors.Is(err, errWaitTimeout) {
 		return rd.blameSlots(err, slots, tracker, cs)
 	}
+	cs = rd.op.clusterState() // on a busy leader, the last check may have taken long
 	n, _ := tracker.countReady(slots, cs)
+	if n == len(slots) {
+		return nil
+	}
 	rule := fmt.Sprintf("each must stay live for %s", tracker.minReady)
 	if timeout < tracker.minReady {
 		rule += ", so raise --ready-timeout"
@@ -316,7 +320,7 @@ func (t *readyTracker) diagnoseSlot(s service.Slot, cs *service.ClusterState, me
 		if t.unhealthyReasons[s.ID] == "" {
 			return nil
 		}
-		if v := t.verdicts.Lookup(t.rev.Service, seen.id); !v.Ready && v.NoEvidence {
+		if v := t.verdicts.Lookup(t.rev.Service, seen.id); v.Ready || v.NoEvidence { // discovery was late, or has not checked it
 			code = saga.CodePlatformError
 		}
 		return newFailure(code, "%s: instance %s (%s) on host %s is live but not eligible for traffic: %s",

@@ -4,6 +4,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -225,4 +226,26 @@ func TestExclusive_ProbesThatFailedInAnOutageDoNotUndoAHandover(t *testing.T) {
 			})
 		})
 	}
+}
+
+// lateVerdicts answers like an overloaded leader: slowly, and at first with an outdated verdict.
+type lateVerdicts struct {
+	*fakeVerdicts
+	asked atomic.Bool
+}
+
+func (o *lateVerdicts) Lookup(svc, instance string) controller.Verdict {
+	if !o.asked.Swap(true) {
+		time.Sleep(61 * time.Second)
+		return controller.Verdict{Reason: "not checked yet"}
+	}
+	return o.fakeVerdicts.Lookup(svc, instance)
+}
+
+func TestDeploy_SucceedsIfReadyWhenTheTimeoutIsNoticed(t *testing.T) {
+	withCluster(t, 1, func(r *fixture) {
+		r.start(options{edit: func(c *controller.Config) { c.Verdicts = &lateVerdicts{fakeVerdicts: newFakeVerdicts()} }})
+		r.deploy("hello", "one")
+		r.awaitServing(80*time.Second, "hello", "hello-00001")
+	})
 }

@@ -416,7 +416,8 @@ func (sh *shard) readiness(x *registry.Instance) Readiness {
 	}
 	status, _ := sh.eval.Status(x.NumericID) // last, because the explanation is expensive
 	return Readiness{
-		EverReady: x.EverReady, Standby: s.Rule == eligibility.Standby, Reason: string(status.Verdict) + ": " + sh.describeVerdict(status),
+		HealthUnknown: s.Rule == eligibility.Starting && s.Probes.Last == 0 && (s.Self.At == 0 || s.HealthySince != 0),
+		EverReady:     x.EverReady, Standby: s.Rule == eligibility.Standby, Reason: string(status.Verdict) + ": " + sh.describeVerdict(status),
 	}
 }
 

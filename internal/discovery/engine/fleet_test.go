@@ -374,3 +374,22 @@ func (f *simFleet) status(id string) InstanceStatus {
 	f.t.Fatalf("instance %s not found", id)
 	return InstanceStatus{}
 }
+
+// A deploy blames the release only for an instance that was checked and found wanting.
+func TestReadiness_UnknownUntilProbed(t *testing.T) {
+	for name, probed := range map[string]bool{"its probes fail": true, "its prober is cut off": false} {
+		t.Run(name, func(t *testing.T) {
+			withFleet(t, []string{"a"}, 0, 1, func(f *simFleet) {
+				f.advance(10 * time.Second)
+				f.net.setFault("p-a1", "refuses")
+				f.net.partition("p-a1", !probed)
+				f.zones.run(f.net, "a", 1)
+				f.advance(2 * time.Second)
+				statuses, _ := f.leader.InstanceStatuses("s")
+				if r := f.leader.Readiness("s", statuses[0].ID); r.Ready || r.HealthUnknown == probed {
+					t.Errorf("readiness = %+v", r)
+				}
+			})
+		})
+	}
+}

@@ -124,6 +124,7 @@ func (r *Region) redeploy() {
 			} else if r.ctx.Err() == nil {
 				r.counters.failedDeploys.Add(1)
 				r.deployErrors.add(err)
+				r.cfg.Logf("%v", err)
 			}
 		})
 	}
