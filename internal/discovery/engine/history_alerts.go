@@ -5,6 +5,7 @@ import (
 	"maps"
 	"slices"
 	"time"
+	"unique"
 
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
 	"github.com/fairlead-platform/fairlead/internal/discovery/history"
@@ -34,8 +35,9 @@ type historyAlerts struct {
 }
 
 type flap struct {
-	tick        int64
-	description string
+	tick, unix int64
+	from, to   eligibility.Verdict
+	reason     unique.Handle[string] // most recur
 }
 
 type quarantine struct {
@@ -67,7 +69,7 @@ func (h *historyAlerts) add(r history.Record) (started alert.Alert, ok bool) {
 		return started, false
 	}
 	flaps := slices.DeleteFunc(h.flaps[r.Instance], func(f flap) bool { return r.Tick-f.tick >= eligibility.FlapWindow })
-	flaps = append(flaps, flap{r.Tick, fmt.Sprintf("%s %s -> %s: %s", r.At.UTC().Format(time.RFC3339), r.From, r.To, r.Reason)})
+	flaps = append(flaps, flap{r.Tick, r.At.Unix(), r.From, r.To, unique.Make(r.Reason)})
 	if h.flaps[r.Instance] = flaps; !r.Quarantined {
 		return started, false
 	}
@@ -77,7 +79,7 @@ func (h *historyAlerts) add(r history.Record) (started alert.Alert, ok bool) {
 		"Run `fairlead discovery flaps {service}`.", r.Instance, time.Duration(until-r.Tick)*time.Second, r.Service)
 	a.Since = r.At
 	for _, f := range flaps {
-		a.History = append(a.History, f.description)
+		a.History = append(a.History, fmt.Sprintf("%s %s -> %s: %s", time.Unix(f.unix, 0).UTC().Format(time.RFC3339), f.from, f.to, f.reason.Value()))
 	}
 	h.quarantines[r.Service] = append(h.quarantines[r.Service], quarantine{a, r.Instance, until})
 	return a, true

@@ -68,8 +68,11 @@ type Replica struct {
 // lastChange is an instance's latest verdict change.
 type lastChange struct {
 	id    string
-	state *eligibility.State
+	state *eligibility.State // nil once it cannot be needed
 }
+
+// hasEnded reports whether x can never run again. Other sources may reuse an instance's ID.
+func hasEnded(x *registry.Instance) bool { return x.Gone && x.Source == registry.Host }
 
 // Load reads the stored instances and verdict changes, and replays recent evidence. It fails only if the store does.
 func Load(ctx context.Context, cfg ReplicaConfig) (*Replica, error) {
@@ -78,9 +81,14 @@ func Load(ctx context.Context, cfg ReplicaConfig) (*Replica, error) {
 		stored: map[string]*registry.Instance{}, changed: map[uint32]int64{}, unplaced: map[uint32]*lastChange{},
 	}
 	var instances []registry.Instance
+	var ended []uint32
 	var err error
 	if r.sequence, err = latestSequence(ctx, cfg.Store); err == nil {
-		err = scanStore(ctx, cfg.Store, store.Query{Kind: history.KindTransition.Name}, cfg.Log, func(_ store.Key, x *history.Record) { r.addRecord(x) })
+		err = scanStore(ctx, cfg.Store, store.Query{Kind: history.KindTransition.Name}, cfg.Log, func(_ store.Key, x *history.Record) {
+			if r.addRecord(x); hasEnded(&x.Registration) {
+				ended = append(ended, x.Registration.NumericID)
+			}
+		})
 	}
 	if err == nil {
 		err = scanStore(ctx, cfg.Store, store.Query{Kind: history.KindInstance.Name}, cfg.Log, func(key store.Key, x *registry.Instance) {
@@ -111,6 +119,11 @@ func Load(ctx context.Context, cfg ReplicaConfig) (*Replica, error) {
 	}
 	for _, x := range instances {
 		r.putInstance(x)
+	}
+	for _, id := range ended {
+		if last := r.unplaced[id]; last != nil {
+			last.state = nil
+		}
 	}
 	r.replay(replay)
 	return r, nil
@@ -203,7 +216,9 @@ func (r *Replica) removeInstance(id string) {
 	}
 	e := r.evaluatorOf(x.Service)
 	if r.changed[x.NumericID] != 0 {
-		r.unplaced[x.NumericID] = &lastChange{id, new(*e.State(x.NumericID))}
+		if r.unplaced[x.NumericID] = (&lastChange{id: id}); !hasEnded(x) {
+			r.unplaced[x.NumericID].state = new(*e.State(x.NumericID))
+		}
 	}
 	delete(r.stored, id)
 	if e.RemoveInstance(x.NumericID); e.Health(x.Service).Len() == 0 {
