@@ -1,9 +1,12 @@
 package engine
 
 import (
+	"fmt"
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
 )
 
 // A leader that cannot reach the store still publishes verdict changes, so clients can have instances
@@ -12,10 +15,12 @@ func TestFailover_FirstViewKeepsInstancesThatWereNotStored(t *testing.T) {
 	for name, tc := range map[string]struct {
 		loadDelay, hostDelay time.Duration
 		reportDelay          time.Duration // of the unstored instance only, as if it had its own host
+		othersArrive         bool          // one other host reconnects every two seconds
 	}{
 		"host is connected":         {},
 		"host reconnects":           {hostDelay: 2 * time.Second},
 		"its host reconnects last":  {reportDelay: 2 * time.Second},
+		"hosts keep arriving":       {hostDelay: 3 * confirmTimeout, othersArrive: true},
 		"loading the state is slow": {loadDelay: 2 * confirmTimeout, hostDelay: 2*confirmTimeout + time.Second},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -39,6 +44,9 @@ func TestFailover_FirstViewKeepsInstancesThatWereNotStored(t *testing.T) {
 					r.hosts.run(2)
 					time.AfterFunc(tc.reportDelay, func() { r.hosts.run(3) })
 				}
+				for delay := time.Second; tc.othersArrive && delay < tc.hostDelay; delay += 2 * time.Second {
+					r.addIdleHostAfter(delay)
+				}
 				r.loadDelay = tc.loadDelay
 				second := r.startLeader()
 				defer second.stop()
@@ -54,4 +62,27 @@ func TestFailover_FirstViewKeepsInstancesThatWereNotStored(t *testing.T) {
 			})
 		})
 	}
+}
+
+func (r *fixture) addIdleHostAfter(delay time.Duration) {
+	host := fleet.HostState{Host: fleet.Host{Name: fmt.Sprint("idle-", delay.Seconds()), Zone: "z"}, Connected: true, Reported: true}
+	time.AfterFunc(delay, func() { r.hosts.edit(func() { r.hosts.idleHosts = append(r.hosts.idleHosts, host) }) })
+}
+
+func TestFailover_WaitForArrivingHostsIsLimited(t *testing.T) {
+	withFixture(t, func(r *fixture) {
+		r.hosts.run(2)
+		first := r.startLeader()
+		time.Sleep(10 * time.Second)
+		first.stop()
+		r.hosts.edit(func() { r.hosts.neverSeen = true })
+		for delay := time.Second; delay < maxConfirmTime+4*time.Second; delay += time.Second {
+			r.addIdleHostAfter(delay)
+		}
+		second := r.startLeader()
+		defer second.stop()
+		if time.Sleep(maxConfirmTime + 2*time.Second); second.View("s") == nil {
+			t.Error("the second leader has published no view")
+		}
+	})
 }

@@ -379,15 +379,16 @@ type fakeHost struct {
 	fullReports   uint64
 	exited        []string // instances reported as exited
 	left          bool
+	idleHosts     []fleet.HostState // others, which run nothing
 }
 
 func (h *fakeHost) States() []fleet.HostState {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	if h.neverSeen {
-		return nil
+		return slices.Clone(h.idleHosts)
 	}
-	return []fleet.HostState{{Host: fleet.Host{Name: "a", Zone: "z"}, Connected: h.sinceLastSeen == 0, Reported: true, SinceLastSeen: h.sinceLastSeen, Instances: hosttest.Pointers(h.all), FullReports: h.fullReports, RecentlyExited: h.exited, Left: h.left}}
+	return append([]fleet.HostState{{Host: fleet.Host{Name: "a", Zone: "z"}, Connected: h.sinceLastSeen == 0, Reported: true, SinceLastSeen: h.sinceLastSeen, Instances: hosttest.Pointers(h.all), FullReports: h.fullReports, RecentlyExited: h.exited, Left: h.left}}, h.idleHosts...)
 }
 
 func (h *fakeHost) Changed() <-chan struct{} {

@@ -2,6 +2,7 @@ package engine
 
 import (
 	"slices"
+	"sync/atomic"
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
@@ -144,6 +145,43 @@ func (e *Engine) StaleCallers(service string, instances []string) routing.StaleC
 // confirmTimeout is how long a new leader waits, after loading its state, for sources to confirm the
 // instances in the store. After that they are published, since an unreachable host may still run them.
 const confirmTimeout = 5 * time.Second
+
+// The wait continues while hosts keep arriving, and for arrivalTicks after the last, until maxConfirmTime. It counts
+// ticks, because a leader that is short of CPU time needs longer to evaluate their instances.
+const (
+	arrivalTicks   = 3
+	maxConfirmTime = 20 * time.Second
+)
+
+// arrivals tracks how long ago hosts last sent their first report to a new leader.
+type arrivals struct {
+	count      atomic.Int64 // the last result of [inventory.Feed.Arrivals]
+	quietTicks atomic.Int64 // finished since that grew
+	settled    atomic.Bool
+}
+
+// endTick must be called after each tick, with the number of hosts that had reported before it.
+func (a *arrivals) endTick(count int64) {
+	if a.count.Swap(count) != count {
+		a.quietTicks.Store(0)
+	}
+	a.quietTicks.Add(1)
+}
+
+// isSettling reports whether this leader is so new that sources may not have reported yet.
+func (s *shared) isSettling() bool {
+	a := &s.arrivals
+	if a.settled.Load() {
+		return false
+	}
+	age, count := time.Since(s.startedAt), s.feed.Arrivals()
+	arriving := count > 0 && (count != a.count.Load() || a.quietTicks.Load() < arrivalTicks)
+	if age < confirmTimeout || age < maxConfirmTime && arriving {
+		return true
+	}
+	a.settled.Store(true)
+	return false
+}
 
 // firstViewGate decides whether a new leader must wait before it first publishes a service's endpoints.
 // The store can be older than clients' caches, and list instances that stopped long ago.

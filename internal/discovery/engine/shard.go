@@ -45,11 +45,9 @@ type shared struct {
 	pace        atomic.Pointer[pace]
 	flushWanted chan struct{} // signals that a shard has a change that must not wait for the tick
 	syncWanted  chan struct{} // likewise for inputs and announcements
-	hasChanges  atomic.Bool   // [Engine.Changed] is due
+	arrivals    arrivals
+	hasChanges  atomic.Bool // [Engine.Changed] is due
 }
-
-// isSettling reports whether this leader is so new that sources may not have reported yet.
-func (s *shared) isSettling() bool { return time.Since(s.startedAt) < confirmTimeout }
 
 // shard owns some of the services, with their instances, evidence and views. Only its own goroutine uses the
 // fields after its inbox. Others send it functions, or read what it publishes in [shared].

@@ -39,6 +39,7 @@ func (ls *leaderState) tick(ctx context.Context) {
 	// 1. Pass on settings, routes, the sources' listings and the reports of the leader's own clients.
 	<-ls.sync(true)
 	ls.feed.Tick(number)
+	arrived := ls.feed.Arrivals()
 	ls.probes.CheckProbers()
 	ls.intake.endSecond()
 	slowPropagation := cfg.Acks.SlowPropagationByService()
@@ -57,6 +58,7 @@ func (ls *leaderState) tick(ctx context.Context) {
 		return
 	}
 	ls.lastTick.Store(number)
+	ls.arrivals.endTick(arrived)
 	ls.lastTickAt.Store(new(cfg.Now()))
 	ls.probes.Tick(number)
 	ls.announce(true)

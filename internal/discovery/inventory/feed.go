@@ -34,11 +34,12 @@ type FeedConfig struct {
 }
 
 // Feed runs the sources, and passes the changes that they report to the shards that own the instances. It is
-// safe for concurrent use, but a shard may call only [Feed.Conditions].
+// safe for concurrent use, but a shard may call only [Feed.Conditions] and [Feed.Arrivals].
 type Feed struct {
 	cfg        FeedConfig
 	sinks      []*sink // one per source
 	conditions atomic.Pointer[Conditions]
+	arrivals   atomic.Int64
 
 	mu       sync.Mutex // held while posting, so that shards get each scope's changes in order
 	scopes   map[scopeID]*Scope
@@ -65,6 +66,7 @@ type Scope struct {
 	// Feed.mu guards the remaining fields.
 	shards   uint64 // a bit for each shard that may have its instances
 	diverged bool   // the shards need the whole of the next listing
+	arrived  bool   // see [Feed.Arrivals]
 	excluded bool   // they know that the host is revoked or retired
 }
 
@@ -127,6 +129,9 @@ func (f *Feed) Start(ctx context.Context, group *sync.WaitGroup) {
 
 // Conditions returns the conditions as of the last tick.
 func (f *Feed) Conditions() *Conditions { return f.conditions.Load() }
+
+// Arrivals returns how many hosts have sent their first complete listing.
+func (f *Feed) Arrivals() int64 { return f.arrivals.Load() }
 
 // Tick asks the sources for current listings, and confirms the readiness in them for the given tick. It must be
 // called just before the shards end that tick.
@@ -268,6 +273,10 @@ func (b batch) addChanges(sc *Scope, l *source.Listing, changed, omitted []sourc
 func (b batch) addListing(sc *Scope, l *source.Listing) {
 	if b.checkExcluded(sc) {
 		return
+	}
+	if sc.traits.Deployed && !l.Partial && !sc.arrived {
+		sc.arrived = true
+		b.feed.arrivals.Add(1)
 	}
 	old := sc.listing.Swap(l)
 	if old == nil {
