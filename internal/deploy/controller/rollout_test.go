@@ -861,3 +861,34 @@ func TestCanary_StuckInstanceFlagsNoHostThatRunsTheBaseline(t *testing.T) {
 		}
 	})
 }
+
+func TestCanary_IsNotBlamedBeforeTheLossOfItsHostIsNoticed(t *testing.T) {
+	for name, tc := range map[string]struct {
+		fault      func(r *rolloutFixture, host string)
+		gatewayFor time.Duration // still reports the host as connected
+		rollsBack  bool
+	}{
+		"the host falls silent":       {fault: func(r *rolloutFixture, host string) { r.hosts.Stall(host) }},
+		"the gateway notices late":    {fault: func(r *rolloutFixture, host string) { r.hosts.PowerOff(host) }, gatewayFor: 15 * time.Second},
+		"only the leader has lost it": {fault: func(r *rolloutFixture, host string) { r.hosts.Disconnect(host) }, gatewayFor: time.Hour, rollsBack: true},
+	} {
+		t.Run(name, func(t *testing.T) {
+			withRollout(t, 4, nil, func(r *rolloutFixture) {
+				r.release("two", service.Strategy{Canary: []int{10}, StepDuration: time.Hour})
+				r.awaitShare(10*time.Second, rev2, 10)
+				host, gateway := r.revision(rev2).Slots[0].Host, r.gateways.Gateway("g1")
+				if tc.gatewayFor > 0 {
+					gateway.SetConnectedHosts(host)
+					defer time.AfterFunc(tc.gatewayFor, func() { gateway.SetConnectedHosts() }).Stop()
+				}
+				tc.fault(r, host)
+				time.Sleep(2 * time.Second)
+				r.set(rolloutHealth{bad: rev2})
+				time.Sleep(40 * time.Second)
+				if phase := r.catalog("hello").Rollout.Phase; (phase != service.PhaseProgressing) != tc.rollsBack {
+					t.Errorf("phase = %s\n%s", phase, r.dump())
+				}
+			})
+		})
+	}
+}

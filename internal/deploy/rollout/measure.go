@@ -30,9 +30,16 @@ func failsOften(s canary.Summary) bool {
 // replacementPeriod is how long a silent host's replaced instances are assumed to still cause failures.
 const replacementPeriod = 2 * time.Minute
 
+// gatewayNoticeTime is how long a gateway may still be taken to reach a host that has failed.
+const gatewayNoticeTime = 30 * time.Second
+
+// hostHeartbeat is how long a working host may be silent.
+const hostHeartbeat = time.Second
+
 // compare updates Analysis with the comparison that round identifies. While a tenth of the revision's
 // instances are on hosts that nobody can reach, its failures are not its own: the result is undecided,
-// and the comparison starts again afterwards.
+// and the comparison starts again afterwards. Requests fail before a host counts as unreachable, so a
+// regression also waits until the hosts have been heard from.
 func (j *judge) compare(round any) {
 	rev := j.revision(j.Revision)
 	// Instances on a lost host stay in rotation until their replacements are ready, and in Leaving for good.
@@ -41,14 +48,22 @@ func (j *judge) compare(round any) {
 		h, seen := j.cs.Hosts[s.Host]
 		return !replacing && (!seen || h.SinceLastSeen >= replacementPeriod)
 	})
-	cutOff := slices.DeleteFunc(slices.Concat(rev.Slots, replaced), func(s service.Slot) bool {
-		return j.cs.Hosts[s.Host].Reachable() || j.cs.ReachableOnlyVia(s.Host) != ""
-	})
-	outage := len(cutOff) > 0 && 10*len(cutOff) >= len(rev.Slots)
-	j.Analysis = j.observer.Compare(canary.Key{
-		Service: j.s.Service, Revision: j.Revision, Baseline: j.Baseline, Round: fmt.Sprint(rev.UID, " ", round, " ", outage),
-	}, j.options())
-	if outage {
+	tenthOn := func(match func(host string) bool) bool {
+		n := len(slices.DeleteFunc(slices.Concat(rev.Slots, replaced), func(s service.Slot) bool { return !match(s.Host) }))
+		return n > 0 && 10*n >= len(rev.Slots)
+	}
+	disconnected := tenthOn(func(host string) bool { return !j.cs.Hosts[host].Reachable() })
+	disconnectedFor, _ := j.observer.Progress(j.s.Service, j.Revision+" contact", fmt.Sprint(rev.UID, disconnected), 0)
+	outage := disconnected && disconnectedFor < gatewayNoticeTime ||
+		tenthOn(func(host string) bool { return !j.cs.Hosts[host].Reachable() && j.cs.ReachableOnlyVia(host) == "" })
+	key := canary.Key{Service: j.s.Service, Revision: j.Revision, Baseline: j.Baseline, Round: fmt.Sprint(rev.UID, " ", round, " ", outage)}
+	j.Analysis = j.observer.Compare(key, j.options())
+	regressedFor, _ := j.observer.Progress(j.s.Service, j.Revision+" regression", key.Round+string(j.Analysis.Regression), 0)
+	silent := func(host string) bool {
+		h := j.cs.Hosts[host]
+		return h.Reachable() && h.SinceLastSeen > regressedFor+hostHeartbeat
+	}
+	if outage || j.Analysis.Regression != "" && tenthOn(silent) {
 		j.Analysis = canary.Result{Revision: j.Analysis.Revision, Baseline: j.Analysis.Baseline, Undecided: true}
 	}
 }
