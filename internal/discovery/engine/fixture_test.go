@@ -47,7 +47,8 @@ import (
 
 // fixture runs successive leaders in virtual time against one store, bucket and fake host.
 type fixture struct {
-	desired       int // see fakeLeader
+	readyPath     string // of the revisions' readiness probe
+	desired       int    // see fakeLeader
 	gatewayStates func() []routing.GatewayState
 
 	t         *testing.T
@@ -115,7 +116,7 @@ func (r *fixture) lead(l *runningEngine) *runningEngine {
 	ctx, end := context.WithCancel(r.t.Context())
 	l.fake = &fakeLeader{
 		store: r.tables, number: r.epoch, version: res.Sequence, stopping: r.stopping, retired: r.retired, desired: r.desired,
-		backlog: &r.backlog,
+		backlog: &r.backlog, readyPath: r.readyPath,
 	}
 	l.cancel, l.done = end, make(chan struct{})
 	go func() {
@@ -357,15 +358,7 @@ func (l *fakeLeader) HasInstancesOnExcludedHosts(string) bool {
 	return l.evicted
 }
 
-func (l *fakeLeader) setReadyPath(path string) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	l.readyPath = path
-}
-
 func (l *fakeLeader) ReadinessCheck(string, string) fleet.NetworkCheck {
-	l.mu.Lock()
-	defer l.mu.Unlock()
 	return fleet.NetworkCheck{Probe: fleet.HTTPProbe(l.readyPath)}
 }
 

@@ -49,7 +49,14 @@ type runningProber struct {
 // withFleet runs f with the given number of instances and probers in each zone.
 func withFleet(t *testing.T, zoneNames []string, instances, probers int, f func(*simFleet)) {
 	t.Helper()
+	withProbedFleet(t, "", zoneNames, instances, probers, f)
+}
+
+// withProbedFleet is like withFleet, for a revision whose readiness probe requests readyPath.
+func withProbedFleet(t *testing.T, readyPath string, zoneNames []string, instances, probers int, f func(*simFleet)) {
+	t.Helper()
 	withFixture(t, func(r *fixture) {
+		r.readyPath = readyPath
 		fl := &simFleet{fixture: r, net: newNetwork(), zones: &zonedHosts{changed: make(chan struct{})}, probers: map[string]*runningProber{}, log: &logBuffer{}}
 		for _, z := range zoneNames {
 			fl.zones.run(fl.net, z, instances)

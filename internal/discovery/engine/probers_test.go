@@ -390,9 +390,7 @@ func TestProbes_ClosedPortEjectedAtRelaxedInterval(t *testing.T) {
 }
 
 func TestProbes_FailuresOverruledByTraffic(t *testing.T) {
-	withFleet(t, []string{"a"}, 3, 2, func(f *simFleet) {
-		f.leader.fake.setReadyPath("/ready")
-		f.zones.edit(func([]fleet.HostState) {})
+	withProbedFleet(t, "/ready", []string{"a"}, 3, 2, func(f *simFleet) {
 		r, number := f.leader.NewClientReceiver("gateway/gw"), uint64(0)
 		f.reportTraffic(r, &number, 20, 30, nil)
 		f.net.set(instanceOf("a", 0).Address, "fails")
@@ -409,8 +407,7 @@ func TestProbes_FailuresOverruledByTraffic(t *testing.T) {
 }
 
 func TestProbes_DecideForIdleService(t *testing.T) {
-	withFleet(t, []string{"a"}, 3, 2, func(f *simFleet) {
-		f.leader.fake.setReadyPath("/ready")
+	withProbedFleet(t, "/ready", []string{"a"}, 3, 2, func(f *simFleet) {
 		f.advance(20 * time.Second)
 		if all := strings.Join(f.status("a1").Explanation.Signals, "\n"); !strings.Contains(all, "p-a2 passed") {
 			t.Errorf("unexpected signals:\n%s", all)
@@ -807,8 +804,7 @@ func TestMetrics_ProberStates(t *testing.T) {
 }
 
 func TestProbes_UseContractCheck(t *testing.T) {
-	withFleet(t, []string{"a"}, 2, 2, func(f *simFleet) {
-		f.leader.fake.setReadyPath("/ready")
+	withProbedFleet(t, "/ready", []string{"a"}, 2, 2, func(f *simFleet) {
 		f.net.set(instanceOf("a", 0).Address, "fails /health")
 		f.advance(20 * time.Second)
 		if c := f.counts(); c[view.Eligible] != 2 {
@@ -923,8 +919,7 @@ func TestProbers_HandlesAreNotReused(t *testing.T) {
 }
 
 func TestProbes_StartupIntervalExpires(t *testing.T) {
-	withFleet(t, []string{"a"}, 1, 1, func(f *simFleet) {
-		f.leader.fake.setReadyPath("/ready")
+	withProbedFleet(t, "/ready", []string{"a"}, 1, 1, func(f *simFleet) {
 		f.net.set(instanceOf("a", 0).Address, "fails")
 		f.advance(20 * time.Second)
 		f.resetDials("p-a1")

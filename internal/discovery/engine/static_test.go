@@ -219,8 +219,7 @@ func TestStatic_RecoversByRequestsWhileProbersAreUnreachable(t *testing.T) {
 
 func TestStatic_MixedServiceKeepsEachSourcesSignals(t *testing.T) {
 	for _, probers := range []int{0, 1} {
-		withFleet(t, []string{"a"}, 2, probers, func(f *simFleet) {
-			f.leader.fake.setReadyPath("/ready")
+		withProbedFleet(t, "/ready", []string{"a"}, 2, probers, func(f *simFleet) {
 			f.net.set(vmAddress(1), "fails /ready")
 			p := policy.DefaultPolicy()
 			p.Readiness = policy.FollowReadiness
