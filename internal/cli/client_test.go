@@ -52,6 +52,19 @@ func TestSlowWarningTransport_WarnsOnce(t *testing.T) {
 	}
 }
 
+func TestSlowWarningTransport_WarnsOfAStaleResponse(t *testing.T) {
+	for stale, header := range map[bool]http.Header{true: {rpcauth.StaleHeader: {"true"}}, false: {}} {
+		warned := false
+		p := &slowWarningTransport{threshold: time.Hour, warnStale: func() { warned = true }, next: roundTripFunc(func(*http.Request) (*http.Response, error) {
+			return &http.Response{Header: header, Body: http.NoBody}, nil
+		})}
+		resp, err := p.RoundTrip(httptest.NewRequestWithContext(t.Context(), http.MethodPost, "/", nil))
+		if err != nil || resp.Body.Close() != nil || warned != stale {
+			t.Errorf("stale = %v: warned = %v, error = %v", stale, warned, err)
+		}
+	}
+}
+
 func TestAPIError_ExplainsRejectedCertificate(t *testing.T) {
 	alert := &net.OpError{Op: "remote error", Err: tls.AlertError(42)} // bad_certificate
 	err := apiError(connect.NewError(connect.CodeUnavailable, alert))

@@ -77,14 +77,12 @@ func (c *Controller) AllServiceAlerts(only string) (map[string][]alert.Alert, []
 	} else if s := t.cache.snapshot(only); !s.Empty() {
 		snapshots = append(snapshots, s)
 	}
-	arriving := t.cluster.tracker.arrivalTimeLeft() > 0 // hosts are still finding a new leader
 	for _, s := range snapshots {
 		var alerts []alert.Alert
 		if !t.alertFree.has(s, w) {
-			if alerts = s.Alerts(w.ClusterState); len(alerts) == 0 {
+			if alerts = s.Alerts(w.ClusterState); len(alerts) == 0 && !w.HostsArriving {
 				t.alertFree.add(s, w)
 			}
-			alerts = slices.DeleteFunc(alerts, func(a alert.Alert) bool { return arriving && a.Reason == service.ReasonInstancesUnsupervised })
 		}
 		alerts = slices.Concat(alerts, c.scalingAlerts(s.Service), t.cluster.rollouts.alerts(s, w.ClusterState))
 		if message := cmp.Or(c.NeedsOperator(s.Service), s.Catalog.Value.NeedsOperator); message != "" {

@@ -54,7 +54,7 @@ func (c *cluster) newObserver() *observer {
 		Observer: o, Now: time.Now(), Hosts: table.hosts, Expired: table.expired, Retired: table.retired, Draining: table.draining,
 		Revoked: table.revoked, MassOutage: table.massOutage, Gateways: c.knownGateways(), GatewayByHost: table.gatewayByHost,
 		ZoneLimits: c.zoneLimits(), Incarnation: c.leadership.Epoch().Incarnation, Sequence: sequence,
-		LostPeriod: c.cache.lastRestore(), Failures: &c.failures,
+		LostPeriod: c.cache.lastRestore(), Failures: &c.failures, HostsArriving: c.tracker.arrivalTimeLeft() > 0,
 	}
 	o.assignedSlots, o.reservations = sync.OnceValue(c.cache.usage.assignedSlots), sync.OnceValue(c.cache.usage.copyReservations)
 	o.reconciled = sync.OnceValue(func() error { return c.checkReconciled(&o.state) })
@@ -143,7 +143,7 @@ func (o *observer) WarmExpired(revision string) bool {
 }
 
 func (o *observer) ExitsToRecord(slotKey string, total int) int {
-	return o.unrecordedExits(slotKey, total, o.tracker.arrivalTimeLeft() > 0)
+	return o.unrecordedExits(slotKey, total, o.state.HostsArriving)
 }
 
 // zoneLimits returns the zones that are evacuated or in a shift-back.

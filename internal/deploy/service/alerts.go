@@ -29,7 +29,7 @@ func (s *Snapshot) Alerts(cs *ClusterState) alert.List {
 			"but might not restart if they exit. Run `fairlead get hosts`.", h.Unreachable, h.Desired())
 	}
 	// Discovery raises this alert only for instances that have a process and have been ready.
-	if !s.IsPool() && h.Healthy+h.Unreachable == 0 && h.Unhealthy > 0 {
+	if !s.IsPool() && h.Healthy+h.Unreachable+h.Unknown == 0 && h.Unhealthy > 0 {
 		a := alert.New("NoHealthyInstances", "No healthy instances (0/{total}). Run `fairlead logs {service} --previous`.", h.Desired(), s.Service)
 		out = append(out, a.AppendIf(h.Recovering > 0, " Serving again after a crash loop: {recovering}. The alert ends once one has run for {stable_after}.",
 			h.Recovering, fleet.StableAfter.String()))

@@ -31,6 +31,8 @@ type ClusterState struct {
 	Revoked map[string]bool
 	// MassOutage is set while so few hosts are reachable that none may receive new instances.
 	MassOutage bool
+	// HostsArriving is set while hosts may still be looking for a new leader.
+	HostsArriving bool
 	// Gateways lists the registered gateways, sorted by name.
 	Gateways []KnownGateway
 	// GatewayByHost maps a host to a reachable gateway that it is connected to.

@@ -160,8 +160,8 @@ func (h *Health) State() (HealthState, HealthReason) {
 // recoveringAfter is how long a process must be live after a crash loop before its service no longer counts as down.
 const recoveringAfter = 5 * time.Second
 
-// DeployedHealth computes the health of the revisions that have traffic. Instances on hosts that have
-// not connected yet count as unreachable. verdicts is keyed by instance ID. A live instance without a
+// DeployedHealth computes the health of the revisions that have traffic. Instances on hosts that may still
+// be looking for a new leader count as unknown. verdicts is keyed by instance ID. A live instance without a
 // verdict counts as healthy. revoked is true if the service's identity is revoked.
 func DeployedHealth(c Catalog, revisions []Revision, cs *ClusterState, verdicts map[string]InstanceHealth, revoked bool) Health {
 	h := Health{Observed: true, NoRevision: true, NoneEligible: len(verdicts) > 0}
@@ -187,6 +187,10 @@ func DeployedHealth(c Catalog, revisions []Revision, cs *ClusterState, verdicts 
 			if cs.Revoked[slot.Host] && !cs.IsRetired(slot.Host) {
 				h.Pending++
 				h.HostRevoked = true
+				continue
+			}
+			if cs.awaitsHost(slot.Host) {
+				h.Unknown++
 				continue
 			}
 			if cs.HostUnreachable(slot.Host) {
@@ -261,6 +265,12 @@ func (r RunningRevision) SlotHealth(slot Slot, verdicts map[string]InstanceHealt
 func (cs *ClusterState) HostUnreachable(host string) bool {
 	h := cs.Hosts[host]
 	return !h.Reachable() && !h.Left && !cs.IsRetired(host) && !cs.Revoked[host] && cs.ReachableOnlyVia(host) == ""
+}
+
+// awaitsHost reports whether a new leader has not heard from a host, and it is too early to call that a fault.
+func (cs *ClusterState) awaitsHost(host string) bool {
+	h := cs.Hosts[host]
+	return cs.HostsArriving && (cs.HostUnreachable(host) || h.Connected && !h.Reported)
 }
 
 // States that ProcessState returns in addition to those that hosts report.

@@ -191,3 +191,15 @@ func TestDeployedHealth_PartitionedHostMayHaveStartedAnInstance(t *testing.T) {
 		}
 	}
 }
+
+func TestDeployedHealth_HostThatANewLeaderHasNotHeardFrom(t *testing.T) {
+	for arriving, want := range map[bool]HealthReason{true: ReasonNoEvidence, false: ReasonHostUnreachable} {
+		cs := parseCluster("a1:web+")
+		r := cs.revision("web")
+		r.Slots, cs.HostsArriving = append(r.Slots, Slot{ID: "web-00001.9", Host: "late"}), arriving
+		h := DeployedHealth(Catalog{Traffic: []TrafficShare{{Revision: "web-00001", Percent: 100}}}, []Revision{r}, cs, nil, false)
+		if state, got := h.State(); got != want || (state == HealthDegraded) == arriving {
+			t.Errorf("arriving = %v: %s (%s), want the reason %s", arriving, state, got, want)
+		}
+	}
+}

@@ -15,7 +15,7 @@ func TestFailover_FirstViewKeepsInstancesThatWereNotStored(t *testing.T) {
 	for name, tc := range map[string]struct {
 		loadDelay, hostDelay time.Duration
 		reportDelay          time.Duration // of the unstored instance only, as if it had its own host
-		othersArrive         bool          // one other host reconnects every two seconds
+		othersArrive         bool          // one other host reconnects every 1.5 s
 	}{
 		"host is connected":         {},
 		"host reconnects":           {hostDelay: 2 * time.Second},
@@ -44,7 +44,7 @@ func TestFailover_FirstViewKeepsInstancesThatWereNotStored(t *testing.T) {
 					r.hosts.run(2)
 					time.AfterFunc(tc.reportDelay, func() { r.hosts.run(3) })
 				}
-				for delay := time.Second; tc.othersArrive && delay < tc.hostDelay; delay += 2 * time.Second {
+				for delay := time.Second; tc.othersArrive && delay < tc.hostDelay; delay += 1500 * time.Millisecond {
 					r.addIdleHostAfter(delay)
 				}
 				r.loadDelay = tc.loadDelay
