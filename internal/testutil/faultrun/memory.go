@@ -14,11 +14,12 @@ const mebibyte = 1 << 20
 
 // Usage is the memory of the processes in one role.
 type Usage struct {
-	// Heap is measured in bytes after a forced garbage collection, and Resident in bytes.
+	// Heap is that of the largest process, in bytes after a forced garbage collection. A sum would depend
+	// on whether a restarted relay has had a subscriber yet. Resident, in bytes, and Goroutines are sums.
 	Heap, Resident, Goroutines float64
 }
 
-// Memory compares a role's median usage in the first and the last third of a run.
+// Memory compares a role's typical usage in the first and the last third of a run.
 type Memory struct {
 	Role        string
 	Early, Late Usage
@@ -57,7 +58,7 @@ func (s memorySamples) compare() (all []Memory, problems []string) {
 			problems = append(problems, fmt.Sprintf("there are only %d samples of the %s", len(s[role]), role))
 			continue
 		}
-		m := Memory{Role: role, Early: medianUsage(s[role][:third]), Late: medianUsage(s[role][len(s[role])-third:])}
+		m := Memory{Role: role, Early: typicalUsage(s[role][:third]), Late: typicalUsage(s[role][len(s[role])-third:])}
 		if err := m.check(); err != nil {
 			problems = append(problems, err.Error())
 		}
@@ -66,16 +67,18 @@ func (s memorySamples) compare() (all []Memory, problems []string) {
 	return all, problems
 }
 
-func medianUsage(samples []Usage) Usage {
+// typicalUsage returns the lower quartile of the heap, and the medians of the rest. A leak raises every
+// sample of the heap, whereas a lost zone or an election raises only the next few.
+func typicalUsage(samples []Usage) Usage {
 	var heap, resident, goroutines []float64
 	for _, u := range samples {
 		heap, resident, goroutines = append(heap, u.Heap), append(resident, u.Resident), append(goroutines, u.Goroutines)
 	}
-	median := func(values []float64) float64 {
+	quartile := func(n int, values []float64) float64 {
 		slices.Sort(values)
-		return values[len(values)/2]
+		return values[n*len(values)/4]
 	}
-	return Usage{median(heap), median(resident), median(goroutines)}
+	return Usage{quartile(1, heap), quartile(2, resident), quartile(2, goroutines)}
 }
 
 // sampleMemory samples every role until ctx is done. It skips a role while a fault affects it.
@@ -97,7 +100,7 @@ func sampleMemory(ctx context.Context, c *clustertest.Cluster, interval time.Dur
 	return samples
 }
 
-// measure returns the total usage of the processes, if all of them respond.
+// measure returns the usage of the processes, if all of them respond.
 func measure(ctx context.Context, processes []*clustertest.Process) (total Usage, ok bool) {
 	ctx, cancel := context.WithTimeout(ctx, 10*time.Second)
 	defer cancel()
@@ -112,7 +115,7 @@ func measure(ctx context.Context, processes []*clustertest.Process) (total Usage
 		if err != nil {
 			return Usage{}, false
 		}
-		total.Heap += metrics["go_memstats_heap_alloc_bytes"]
+		total.Heap = max(total.Heap, metrics["go_memstats_heap_alloc_bytes"])
 		total.Resident += metrics["process_resident_memory_bytes"]
 		total.Goroutines += metrics["go_goroutines"]
 	}
