@@ -36,7 +36,7 @@ type Config struct {
 	OnChange func(leading bool)
 	Logger   *slog.Logger
 
-	timerDelay time.Duration // lets tests simulate a shortage of CPU time
+	extraDelay func() time.Duration // lets tests simulate a shortage of CPU time
 }
 
 // Elector campaigns for leadership on behalf of one replica. It is safe for concurrent use.
@@ -50,7 +50,7 @@ type Elector struct {
 	mu          sync.Mutex
 	term        *Term         // nil on a standby
 	knownLeader Info          // the leader that this standby last saw
-	renewedAt   time.Time     // when knownLeader was last seen to renew its lease
+	renewedAt   time.Time     // when knownLeader was last seen to renew its lease, plus the extension
 	announcedAt time.Time     // when this standby last wrote its record
 	promisedAt  time.Time     // when this standby last extended the leader's lease
 	resumed     chan struct{} // closed when the current drill ends; nil if there is none
@@ -61,6 +61,9 @@ func New(cfg Config) *Elector {
 	cfg.Logger = cmp.Or(cfg.Logger, slog.New(slog.DiscardHandler))
 	if cfg.OnChange == nil {
 		cfg.OnChange = func(bool) {}
+	}
+	if cfg.extraDelay == nil {
+		cfg.extraDelay = func() time.Duration { return 0 }
 	}
 	if cfg.Tables != nil {
 		return &Elector{id: newID(), cfg: cfg}
@@ -116,6 +119,7 @@ func (e *Elector) runTerm(parent context.Context, t *Term, components []Componen
 	defer t.cancel(nil)
 	t.started = make(chan struct{})
 	if !e.cfg.ExclusiveStore { // these start first, because loading a large store can take longer than the lease
+		t.running.Go(func() { t.measureDelay(t.ctx) })
 		t.running.Go(func() { t.keepAlive(t.ctx) })
 		t.running.Go(func() { t.enforceLease(t.ctx) })
 		if t.predecessor != "" && e.cfg.SendClaim != nil {
@@ -204,7 +208,8 @@ func (e *Elector) AwaitTerm(ctx context.Context) {
 type Info struct {
 	Holder  string // the leader's name; empty if no leader is known
 	Address string // the leader's API address; may be empty
-	// LeaseAge is the time since a renewal was last seen, or since this replica last extended the lease.
+	// LeaseAge is the time since a renewal was last seen, or since this replica last extended the lease. It
+	// excludes the further time that an overloaded leader has asked for.
 	LeaseAge time.Duration
 }
 
@@ -214,7 +219,7 @@ func (e *Elector) Leader() Info {
 	defer e.mu.Unlock()
 	info := e.knownLeader
 	if info.Holder != "" {
-		info.LeaseAge = min(time.Since(e.renewedAt), time.Since(e.promisedAt))
+		info.LeaseAge = max(min(time.Since(e.renewedAt), time.Since(e.promisedAt)), 0)
 	}
 	return info
 }

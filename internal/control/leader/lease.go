@@ -7,6 +7,8 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"runtime"
+	"syscall"
 	"time"
 
 	"github.com/oklog/ulid/v2"
@@ -27,6 +29,11 @@ const (
 	renewInterval  = time.Second
 	releaseTimeout = time.Second
 
+	// A leader whose goroutines wait to run takes a lease of leasePerDelay times that wait, up to maxLeaseDuration. One
+	// renewal waits about ten times.
+	leasePerDelay    = 50
+	maxLeaseDuration = 30 * time.Second
+
 	reasonFirstElection = "FirstElection"
 )
 
@@ -38,7 +45,7 @@ var (
 )
 
 var (
-	errLeaseExpired = fmt.Errorf("the lease could not be renewed for %s", leaseDuration)
+	errLeaseExpired = errors.New("the lease could not be renewed in time")
 	errRewound      = errors.New("the store has lost commits")
 )
 
@@ -55,6 +62,8 @@ type epochRecord struct {
 type heartbeatRecord struct {
 	Nonce string    `json:"nonce"`
 	At    time.Time `json:"at"`
+	// Extension is how much longer than leaseDuration this renewal lasts.
+	Extension time.Duration `json:"extension,omitempty"`
 	// Released means that the leader has stopped, so a successor need not wait for expiry.
 	Released bool `json:"released,omitempty"`
 }
@@ -63,8 +72,9 @@ type heartbeatRecord struct {
 type lease struct {
 	epochVersion, heartbeatVersion uint64
 
-	epoch    epochRecord
-	released bool // the leader gave up the lease
+	epoch     epochRecord
+	extension time.Duration
+	released  bool // the leader gave up the lease
 }
 
 func readLease(ctx context.Context, s store.Getter) (lease, error) {
@@ -81,8 +91,8 @@ func readLease(ctx context.Context, s store.Getter) (lease, error) {
 	if json.Unmarshal(docs[0].Body, &l.epoch) != nil {
 		// Continue from the version of an unreadable record, because each election takes a commit.
 		l.epoch = epochRecord{Number: l.epochVersion}
-	} else if json.Unmarshal(docs[1].Body, &heartbeat) == nil {
-		l.released = heartbeat.Released && heartbeat.Nonce == l.epoch.Nonce
+	} else if json.Unmarshal(docs[1].Body, &heartbeat) == nil && heartbeat.Nonce == l.epoch.Nonce {
+		l.released, l.extension = heartbeat.Released, min(heartbeat.Extension, maxLeaseDuration-leaseDuration)
 	}
 	return l, nil
 }
@@ -100,9 +110,12 @@ func (e *Elector) campaign(ctx context.Context) (*Term, error) {
 		if since.IsZero() || l.epochVersion != last.epochVersion || l.heartbeatVersion != last.heartbeatVersion {
 			last, since = l, time.Now() // not start: the renewal may have happened during the read
 		}
+		if l.extension > 0 && start.Sub(since) >= leaseDuration && e.hasExited(ctx, l.epoch) {
+			l.extension = 0
+		}
 		e.mu.Lock()
-		e.knownLeader, e.renewedAt = Info{Holder: l.epoch.Holder, Address: l.epoch.Address}, since
-		unrenewed := min(start.Sub(since), start.Sub(e.promisedAt))
+		e.knownLeader, e.renewedAt = Info{Holder: l.epoch.Holder, Address: l.epoch.Address}, since.Add(l.extension)
+		unrenewed := min(start.Sub(e.renewedAt), start.Sub(e.promisedAt))
 		e.mu.Unlock()
 		if reason := e.reasonToAcquire(l, unrenewed); reason != "" {
 			if t, err := e.acquire(ctx, l, reason); store.AsConflict(err) == nil {
@@ -112,6 +125,17 @@ func (e *Elector) campaign(ctx context.Context) (*Term, error) {
 		}
 	}
 	return nil, ctx.Err()
+}
+
+// hasExited reports whether the process that holds a lease is gone, so that its extension need not be waited for.
+func (e *Elector) hasExited(ctx context.Context, holder epochRecord) bool {
+	if own := holder.Address == e.cfg.Address; own || e.cfg.SendClaim == nil {
+		return own
+	}
+	ctx, cancel := context.WithTimeout(ctx, pollInterval)
+	defer cancel()
+	_, err := e.cfg.SendClaim(ctx, holder.Address, Claim{})
+	return errors.Is(err, syscall.ECONNREFUSED)
 }
 
 // reasonToAcquire returns why this replica may take over the leader lease, or "" if it may not.
@@ -136,7 +160,7 @@ func (e *Elector) acquire(ctx context.Context, observedLease lease, reason strin
 	if address := observedLease.epoch.Address; !observedLease.released && address != e.cfg.Address {
 		t.predecessor = address
 	}
-	t.extendLease(time.Now(), true)
+	t.extendLease(time.Now(), leaseDuration, true)
 	err := t.writeEpoch(ctx, observedLease.epoch.Number, store.Check{Key: heartbeatKey, Version: observedLease.heartbeatVersion})
 	t.FirstCommit, t.FirstEpoch = t.epochVersion, t.epoch.Number
 	return t, err
@@ -148,13 +172,15 @@ func (t *Term) keepAlive(ctx context.Context) {
 	var standbys standbyAges
 	for ctx.Err() == nil {
 		start := time.Now()
-		attempt, cancel := context.WithTimeout(ctx, leaseDuration)
-		switch err := t.writeHeartbeat(attempt, false); {
+		_, expiry := t.leaseTimes()
+		duration := max(t.wantedLease(), expiry.Sub(start)) // a renewal replaces the last one, so it must not end sooner
+		attempt, cancel := context.WithTimeout(ctx, duration)
+		switch err := t.writeHeartbeat(attempt, heartbeatRecord{Extension: duration - leaseDuration}); {
 		case err == nil:
 			if outage := t.StoreOutage(); outage > 0 {
 				t.cfg.Logger.Info("renewed the leader lease in the store again", "after", outage.Round(time.Second))
 			}
-			t.extendLease(start, true)
+			t.extendLease(start, duration, true)
 			failures.RecordSuccess(time.Now())
 			standbys = t.removeStoppedStandbys(attempt, standbys)
 		case errors.Is(err, store.ErrGone): // the replicas of the new store do not know this one
@@ -167,38 +193,49 @@ func (t *Term) keepAlive(ctx context.Context) {
 	}
 }
 
+// measureDelay tracks how long this process's goroutines wait to run, until ctx is done.
+func (t *Term) measureDelay(ctx context.Context) {
+	for start := time.Now(); retry.Sleep(ctx, pollInterval+t.cfg.extraDelay()); start = time.Now() {
+		runtime.Gosched() // a timer wakes a goroutine ahead of the runnable ones, but the network does not
+		delay := min(time.Since(start)-pollInterval, maxLeaseDuration/leasePerDelay)
+		t.delay.Store(max(int64(delay), t.delay.Load()*19/20))
+	}
+}
+
+// wantedLease returns the duration of a lease that this leader can renew in time. A leader that is short of CPU time is
+// still better than an election, whose cost would starve its successor too.
+func (t *Term) wantedLease() time.Duration {
+	return max(leaseDuration, leasePerDelay*time.Duration(t.delay.Load()))
+}
+
 // enforceLease gives up leadership before another replica can consider the lease expired. While the store does
 // not renew the lease, it asks the standbys to.
 func (t *Term) enforceLease(ctx context.Context) {
-	var starvedAt time.Time
 	for ctx.Err() == nil {
 		start, cause := time.Now(), errLeaseExpired
 		if storedAt, expiry := t.leaseTimes(); t.cfg.SendClaim != nil && start.Sub(storedAt) >= overdueAfter {
-			if err := t.askStandbys(ctx, expiry, time.Since(starvedAt) < leaseDuration); err != nil {
+			if err := t.askStandbys(ctx, expiry, t.wantedLease() > leaseDuration); err != nil {
 				cause = fmt.Errorf("%w: %w", cause, err)
 			} else {
-				t.extendLease(start, false)
+				t.extendLease(start, leaseDuration, false)
 			}
 		}
 		_, expiry := t.leaseTimes()
 		if !time.Now().Before(expiry) {
 			t.cancel(cause)
 		}
-		due := time.Now().Add(pollInterval)
-		if retry.Sleep(ctx, min(pollInterval+t.cfg.timerDelay, time.Until(expiry))); time.Since(due) >= starvedAfter {
-			starvedAt = time.Now()
-		}
+		retry.Sleep(ctx, min(pollInterval, time.Until(expiry)))
 	}
 }
 
 // extendLease records a renewal that was requested at start, from the store or else from the standbys.
-func (t *Term) extendLease(start time.Time, stored bool) {
+func (t *Term) extendLease(start time.Time, d time.Duration, stored bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if stored {
 		t.storedAt = start
 	}
-	if expiry := start.Add(leaseDuration); expiry.After(t.expiry) {
+	if expiry := start.Add(d); expiry.After(t.expiry) {
 		t.expiry = expiry
 	}
 }
@@ -209,10 +246,10 @@ func (t *Term) leaseTimes() (storedAt, expiry time.Time) {
 	return t.storedAt, t.expiry
 }
 
-// writeHeartbeat renews the leader lease, or gives it up if release is set. It does not retry.
-func (t *Term) writeHeartbeat(ctx context.Context, release bool) error {
+// writeHeartbeat renews the leader lease, or gives it up, as beat says. It does not retry.
+func (t *Term) writeHeartbeat(ctx context.Context, beat heartbeatRecord) error {
 	fence := t.epochCheck()
-	beat := heartbeatRecord{Nonce: t.Epoch().Nonce, At: time.Now(), Released: release}
+	beat.Nonce, beat.At = t.Epoch().Nonce, time.Now()
 	writes := []store.Write{records.Replacement(kind.InCluster[heartbeatRecord](), heartbeatKey.Name, beat)}
 	_, err := t.cfg.Store.Apply(ctx, store.Transaction{ID: newID(), Checks: []store.Check{fence}, Writes: writes, Essential: true})
 	if conflict := store.AsConflict(err); conflict != nil {
@@ -229,7 +266,7 @@ func (t *Term) releaseLease(ctx context.Context) {
 	}
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), releaseTimeout)
 	defer cancel()
-	if err := t.writeHeartbeat(ctx, true); err != nil {
+	if err := t.writeHeartbeat(ctx, heartbeatRecord{Released: true}); err != nil {
 		t.cfg.Logger.Warn("cannot release the leader lease; it will expire", "error", err)
 	}
 }

@@ -30,9 +30,7 @@ type standbyRecord struct {
 const (
 	// overdueAfter is how long a replica's writes must have failed before it asks for a promise, or gives one.
 	overdueAfter = 2 * renewInterval
-	// starvedAfter is how late a leader's timer must fire for it to count as starved. Such a leader is still better than
-	// an election, whose cost would starve its successor too, unless it has renewed nothing for maxStarvedSilence.
-	starvedAfter      = 100 * time.Millisecond
+	// maxStarvedSilence limits the promises to a leader that became short of CPU time before it could take a longer lease.
 	maxStarvedSilence = 2 * leaseDuration
 	// standbyRenewals is how many renewals of the lease a standby's record outlasts unless it is rewritten.
 	standbyRenewals = 10
@@ -206,7 +204,7 @@ func (t *Term) StoreOutage() (outage time.Duration) {
 	} else {
 		outage = time.Since(t.storedAt)
 	}
-	if outage < leaseDuration {
+	if outage < t.wantedLease() {
 		return 0
 	}
 	return outage

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"sync"
 	"sync/atomic"
+	"syscall"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -25,7 +26,6 @@ const (
 	down
 	writesHang // as when PostgreSQL has lost its synchronous standby
 	replaced
-	slow    // each write takes most of a lease
 	rewound // it works, but has lost commits
 )
 
@@ -37,7 +37,9 @@ type replica struct {
 	*Elector
 	stop     context.CancelFunc
 	fault    atomic.Int32
-	isolated atomic.Bool // from the other replicas
+	isolated atomic.Bool  // from the other replicas
+	exited   atomic.Bool  // so that they are refused
+	delay    atomic.Int64 // for which its goroutines wait to run; a write waits ten times
 }
 
 func (r *replica) pass(ctx context.Context, write bool) error {
@@ -47,11 +49,6 @@ func (r *replica) pass(ctx context.Context, write bool) error {
 			return store.ErrUnavailable
 		case f == replaced:
 			return store.ErrGone
-		case f == slow:
-			if write && !retry.Sleep(ctx, leaseDuration-time.Second) {
-				return ctx.Err()
-			}
-			return nil
 		case f == healthy, f == rewound, f == writesHang && !write:
 			return nil
 		case !retry.Sleep(ctx, 10*time.Millisecond):
@@ -68,6 +65,9 @@ func (r *replica) Get(ctx context.Context, key store.Key) (store.Document, error
 }
 
 func (r *replica) Apply(ctx context.Context, txn store.Transaction) (store.Result, error) {
+	if d := time.Duration(r.delay.Load()); d > 0 && !retry.Sleep(ctx, 10*d) {
+		return store.Result{}, ctx.Err()
+	}
 	if err := r.pass(ctx, true); err != nil {
 		return store.Result{}, err
 	}
@@ -99,7 +99,6 @@ type cluster struct {
 	t          *testing.T
 	store      store.Store
 	exclusive  bool
-	starved    bool     // applies to the replicas that are added
 	replicas   sync.Map // by address
 	leaders    atomic.Int32
 	overlapped atomic.Bool
@@ -117,6 +116,9 @@ func withCluster(t *testing.T, name string, addresses []string, test func(*clust
 			}
 			test(c, all)
 			c.set(healthy, all...)
+			for _, r := range all {
+				r.delay.Store(0)
+			}
 		})
 	})
 }
@@ -124,12 +126,8 @@ func withCluster(t *testing.T, name string, addresses []string, test func(*clust
 func (c *cluster) add(address string) *replica {
 	ctx, stop := context.WithCancel(c.t.Context())
 	r := &replica{Store: c.store, stop: stop}
-	var timerDelay time.Duration
-	if c.starved {
-		timerDelay = 2 * starvedAfter
-	}
 	r.Elector = New(Config{
-		timerDelay: timerDelay,
+		extraDelay: func() time.Duration { return time.Duration(r.delay.Load()) },
 		Store:      r, Name: address, Address: address, ExclusiveStore: c.exclusive,
 		OnChange: func(leading bool) {
 			if !leading {
@@ -140,6 +138,9 @@ func (c *cluster) add(address string) *replica {
 		},
 		SendClaim: func(ctx context.Context, address string, claim Claim) (bool, error) {
 			to, _ := c.replicas.Load(address)
+			if to.(*replica).exited.Load() {
+				return false, syscall.ECONNREFUSED
+			}
 			if r.isolated.Load() || to.(*replica).isolated.Load() {
 				<-ctx.Done()
 				return false, ctx.Err()
@@ -356,22 +357,49 @@ func TestOutage_NextLeaderInheritsBacklog(t *testing.T) {
 	}
 }
 
-func TestLease_StarvedLeaderKeepsItWhileItRenews(t *testing.T) {
-	withCluster(t, "starved", nil, func(c *cluster, _ []*replica) {
-		c.starved = true
-		a := c.add("a")
-		time.Sleep(1234 * time.Millisecond)
-		b := c.add("b")
-		defer a.stop()
-		defer b.stop()
-		time.Sleep(leaseDuration)
-		term := a.Term()
-		c.set(slow, a)
-		if c.after(time.Minute, a); a.Term() != term {
-			c.t.Error("slow renewals ended the term")
-		}
-		c.set(hung, a)
-		c.after(leaseDuration+maxStarvedSilence+electionTime, b) // a renewal may be on its way
-		c.set(healthy, a)
-	})
+func TestLease_StarvedLeaderKeepsIt(t *testing.T) {
+	for name, tc := range map[string]struct {
+		delays   []time.Duration
+		isolated bool
+	}{
+		"load rises, and claims fail": {[]time.Duration{150 * time.Millisecond, 300 * time.Millisecond, 600 * time.Millisecond, time.Second, 0}, true},
+		"load is sudden":              {[]time.Duration{400 * time.Millisecond}, false},
+	} {
+		withCluster(t, name, []string{"a", "b"}, func(c *cluster, all []*replica) {
+			time.Sleep(leaseDuration)
+			a := all[0]
+			term := a.Term()
+			a.isolated.Store(tc.isolated)
+			for _, d := range tc.delays {
+				a.delay.Store(int64(d))
+				for range 60 {
+					if c.after(time.Second, a); a.Term() != term || a.StoreOutage() != 0 {
+						c.t.Fatalf("with a delay of %s, the term ended or reported an outage of %s", d, a.StoreOutage())
+					}
+				}
+			}
+		})
+	}
+}
+
+func TestLease_StarvedLeaderIsReplaced(t *testing.T) {
+	for name, tc := range map[string]struct {
+		event func(*replica)
+		limit time.Duration
+	}{
+		"it loses the store": {func(*replica) {}, maxLeaseDuration + maxStarvedSilence + electionTime},
+		"it is cut off":      {func(a *replica) { a.isolated.Store(true) }, maxLeaseDuration + electionTime},
+		"it exits":           {func(a *replica) { a.exited.Store(true); a.stop() }, electionTime},
+		"it had recovered":   {func(a *replica) { a.delay.Store(0); time.Sleep(time.Minute); a.isolated.Store(true) }, electionTime},
+	} {
+		withCluster(t, name, []string{"a", "b"}, func(c *cluster, all []*replica) {
+			for _, d := range []time.Duration{200 * time.Millisecond, 600 * time.Millisecond} {
+				all[0].delay.Store(int64(d))
+				c.after(time.Minute, all[0])
+			}
+			tc.event(all[0])
+			c.set(hung, all[0])
+			c.after(tc.limit, all[1])
+		})
+	}
 }

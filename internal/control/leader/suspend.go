@@ -54,7 +54,7 @@ func (e *Elector) awaitResume(ctx context.Context, t *Term) (*Term, error) {
 	renewed := time.Now()
 	for resumed := e.drillDone(); resumed != nil; {
 		if start := time.Now(); !e.cfg.ExclusiveStore {
-			switch err := t.writeHeartbeat(ctx, false); {
+			switch err := t.writeHeartbeat(ctx, heartbeatRecord{}); {
 			case err == nil:
 				renewed = start
 			case errors.Is(err, ErrDeposed):

@@ -35,6 +35,7 @@ type Term struct {
 	started     chan struct{} // closed once every component has started
 	running     sync.WaitGroup
 	backlog     *atomic.Pointer[[]byte] // the Elector's
+	delay       atomic.Int64            // nanoseconds that goroutines have recently waited to run
 
 	mu           sync.Mutex
 	epoch        view.Epoch

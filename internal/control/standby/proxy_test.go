@@ -1,9 +1,11 @@
 package standby
 
 import (
+	"errors"
 	"io"
 	"net/http"
 	"net/http/httptest"
+	"syscall"
 	"testing"
 
 	"github.com/fairlead-platform/fairlead/api/fairlead/v1/fairleadv1connect"
@@ -60,5 +62,16 @@ func TestProxy_ClientCannotMakeItDropCredentials(t *testing.T) {
 		if got := resp.Body.String(); got != want {
 			t.Errorf("the leader received %q, want %q", got, want)
 		}
+	}
+}
+
+// A standby takes a refused connection to mean that the leader has exited.
+func TestSendClaim_ReportsRefusedConnection(t *testing.T) {
+	upstream := httptest.NewTLSServer(nil)
+	proxy := NewProxy(Config{TLS: upstream.Client().Transport.(*http.Transport).TLSClientConfig.Clone})
+	defer proxy.Close()
+	upstream.Close()
+	if _, err := proxy.SendClaim(t.Context(), upstream.Listener.Addr().String(), leader.Claim{}); !errors.Is(err, syscall.ECONNREFUSED) {
+		t.Errorf("SendClaim = %v, want ECONNREFUSED", err)
 	}
 }
