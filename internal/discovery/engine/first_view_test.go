@@ -76,13 +76,49 @@ func TestFailover_WaitForArrivingHostsIsLimited(t *testing.T) {
 		time.Sleep(10 * time.Second)
 		first.stop()
 		r.hosts.edit(func() { r.hosts.neverSeen = true })
-		for delay := time.Second; delay < maxConfirmTime+4*time.Second; delay += time.Second {
+		for delay := time.Second; delay < (maxConfirmTicks+4)*time.Second; delay += time.Second {
 			r.addIdleHostAfter(delay)
 		}
 		second := r.startLeader()
 		defer second.stop()
-		if time.Sleep(maxConfirmTime + 2*time.Second); second.View("s") == nil {
+		if time.Sleep((maxConfirmTicks + 2) * time.Second); second.View("s") == nil {
 			t.Error("the second leader has published no view")
 		}
 	})
+}
+
+func TestFailover_FirstViewWaitsForVerdicts(t *testing.T) {
+	const delay = 2 * maxConfirmTicks * time.Second
+	for name, hinder := range map[string]func(*simFleet){
+		"ticks are slow": func(f *simFleet) { time.AfterFunc(delay, f.leader.currentLeaderState().PauseTicks()) },
+		"probers reconnect late": func(f *simFleet) {
+			for name := range f.probers {
+				f.net.partition(name, true)
+				time.AfterFunc(confirmTimeout+2*time.Second, func() { f.net.partition(name, false) })
+			}
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			withFleet(t, []string{"a"}, 2, 2, func(f *simFleet) {
+				f.advance(20 * time.Second)
+				f.leader.fake.blockCommits()
+				f.zones.run(f.net, "b", 1)
+				f.advance(15 * time.Second)
+				if n := f.leader.View("s").InRotation(); n != 3 {
+					t.Fatalf("the first leader has %d instances in rotation, want 3", n)
+				}
+				f.leader.stop()
+				f.failOver()
+				f.advance(time.Millisecond)
+				hinder(f)
+				for deadline := time.Now().Add(2 * delay); f.leader.View("s") == nil && time.Now().Before(deadline); {
+					f.advance(100 * time.Millisecond)
+					f.leader.currentLeaderState().shardOf("s").requestFlush()
+				}
+				if v := f.leader.View("s"); v == nil || v.InRotation() != 3 {
+					t.Errorf("the second leader's first view = %+v, want 3 in rotation", v)
+				}
+			})
+		})
+	}
 }

@@ -146,17 +146,19 @@ func (e *Engine) StaleCallers(service string, instances []string) routing.StaleC
 // instances in the store. After that they are published, since an unreachable host may still run them.
 const confirmTimeout = 5 * time.Second
 
-// The wait continues while hosts keep arriving, and for arrivalTicks after the last, until maxConfirmTime. It counts
-// ticks, because a leader that is short of CPU time needs longer to evaluate their instances.
+// The wait continues while hosts keep arriving, for arrivalTicks after the last, and until their instances have been
+// probed, up to maxConfirmTicks. It counts ticks, because a leader that is short of CPU time needs longer for all that.
 const (
-	arrivalTicks   = 3
-	maxConfirmTime = 20 * time.Second
+	arrivalTicks    = 3
+	maxConfirmTicks = 20
 )
 
 // arrivals tracks how long ago hosts last sent their first report to a new leader.
 type arrivals struct {
 	count      atomic.Int64 // the last result of [inventory.Feed.Arrivals]
 	quietTicks atomic.Int64 // finished since that grew
+	ticks      atomic.Int64 // finished in this term
+	unprobedAt atomic.Int64 // the last of them after which an instance awaited its first probe
 	settled    atomic.Bool
 }
 
@@ -166,6 +168,7 @@ func (a *arrivals) endTick(count int64) {
 		a.quietTicks.Store(0)
 	}
 	a.quietTicks.Add(1)
+	a.ticks.Add(1)
 }
 
 // isSettling reports whether this leader is so new that sources may not have reported yet.
@@ -174,13 +177,30 @@ func (s *shared) isSettling() bool {
 	if a.settled.Load() {
 		return false
 	}
-	age, count := time.Since(s.startedAt), s.feed.Arrivals()
-	arriving := count > 0 && (count != a.count.Load() || a.quietTicks.Load() < arrivalTicks)
-	if age < confirmTimeout || age < maxConfirmTime && arriving {
+	arriving := s.feed.Arrivals() != a.count.Load() || a.quietTicks.Load() < arrivalTicks || a.unprobedAt.Load() >= a.ticks.Load()
+	if time.Since(s.startedAt) < confirmTimeout || arriving && a.ticks.Load() < maxConfirmTicks {
 		return true
 	}
 	a.settled.Store(true)
 	return false
+}
+
+// noteUnprobed prolongs a new leader's wait if an instance that was ready when the last host arrived still awaits its
+// first probe. Probers may reconnect later than hosts. It is called after each tick's verdicts.
+func (sh *shard) noteUnprobed() {
+	a := &sh.arrivals
+	if a.settled.Load() {
+		return
+	}
+	lastArrival := sh.eval.Now() - a.quietTicks.Load()
+	for name := range sh.services {
+		for x := range sh.eval.Health(name).Records {
+			if s := sh.eval.State(x.NumericID); s.Rule == eligibility.Starting && x.Source == registry.Host && s.HealthySince != 0 && s.HealthySince <= lastArrival {
+				a.unprobedAt.Store(a.ticks.Load() + 1)
+				return
+			}
+		}
+	}
 }
 
 // firstViewGate decides whether a new leader must wait before it first publishes a service's endpoints.

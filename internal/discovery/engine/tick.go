@@ -110,6 +110,7 @@ func (sh *shard) tick(slowPropagation map[string]string) evidence.Tick {
 	for _, x := range sh.eval.Advance(tick) {
 		sh.addTransition(x)
 	}
+	sh.noteUnprobed()
 	sh.failover.tick()
 	sh.publisher.publish(true)
 	if sh.tickCount == probeUnreportedTicks {
