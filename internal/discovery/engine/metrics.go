@@ -1,7 +1,6 @@
 package engine
 
 import (
-	"maps"
 	"slices"
 	"time"
 
@@ -31,24 +30,15 @@ func newTickHistogram() prometheus.Histogram {
 	})
 }
 
-// servicesAtOnce limits how long a scrape occupies a shard.
-const servicesAtOnce = 16
-
-// forEachService calls f for each service, on the goroutine of its shard. The calls do not overlap.
-func (ls *leaderState) forEachService(f func(sh *shard, name string, s *serviceState)) {
-	for _, sh := range ls.shards {
-		var names []string
-		sh.query(func(sh *shard) { names = slices.Collect(maps.Keys(sh.services)) })
-		for batch := range slices.Chunk(names, servicesAtOnce) {
-			sh.query(func(sh *shard) {
-				for _, name := range batch {
-					if s := sh.services[name]; s != nil {
-						f(sh, name, s)
-					}
-				}
-			})
+// forEachService calls perShard for each shard and f for each of its services, as [leaderState.queryAll] does.
+func (ls *leaderState) forEachService(perShard func(*shard), f func(sh *shard, name string, s *serviceState)) {
+	ls.queryAll(func(sh *shard) {
+		perShard(sh)
+		for name, s := range sh.services {
+			sh.keepRunning()
+			f(sh, name, s)
 		}
-	}
+	})
 }
 
 // scrapeIfLeader returns a metrics callback that calls scrape only while this replica is the leader.
@@ -96,7 +86,9 @@ func newCollector(e *Engine) prometheus.Collector {
 		"Fraction of a service's requests that is planned for each region, if its policy lists other regions.", "service",
 		"target_region")
 	c.Scrape = scrapeIfLeader(e, func(t *leaderState, out telemetry.Samples) {
-		t.forEachService(func(sh *shard, name string, s *serviceState) {
+		var oldest time.Duration
+		findOldest := func(sh *shard) { oldest = max(oldest, sh.publisher.pending.OldestAge(time.Since(t.startedAt))) }
+		t.forEachService(findOldest, func(sh *shard, name string, s *serviceState) {
 			if v := sh.eval.View(name); v != nil && sh.failover.services[name] {
 				for i, share := range federation.Shares(&v.Failover) {
 					out.Gauge(regionShareDesc, share, name, v.Failover.Regions[i].Name)
@@ -131,8 +123,6 @@ func newCollector(e *Engine) prometheus.Collector {
 				out.Gauge(mismatchesDesc, 1, name, m.Signal)
 			}
 		})
-		var oldest time.Duration
-		t.queryAll(func(sh *shard) { oldest = max(oldest, sh.publisher.pending.OldestAge(time.Since(t.startedAt))) })
 		probers, _ := t.probes.Probers()
 		suspects := slices.DeleteFunc(probers, func(p scheduler.ProberState) bool { return p.SuspectSince.IsZero() })
 		archive := t.archiver.Evidence.Status()
@@ -236,7 +226,8 @@ func newStateCollector(e *Engine) prometheus.Collector {
 		}
 		outage, _ := t.archiver.BucketOutage()
 		out.Gauge(unavailableDesc, outage.Seconds())
-		t.forEachService(func(sh *shard, name string, _ *serviceState) {
+		var deferred uint64
+		t.forEachService(func(sh *shard) { deferred += sh.inventory.DeferredRemovals() }, func(sh *shard, name string, _ *serviceState) {
 			changes, quarantined := sh.eval.Health(name).Flapping()
 			out.Gauge(changesDesc, float64(changes), name)
 			out.Gauge(quarantinedDesc, float64(quarantined), name)
@@ -246,8 +237,6 @@ func newStateCollector(e *Engine) prometheus.Collector {
 			out.Gauge(overridesDesc, float64(len(r.Value.Active(e.cfg.Now()))), name, "active")
 			out.Gauge(overridesDesc, float64(len(pending)), name, "pending")
 		}
-		var deferred uint64
-		t.queryAll(func(sh *shard) { deferred += sh.inventory.DeferredRemovals() })
 		out.Counter(unconfirmedDesc, deferred)
 	})
 	return c

@@ -233,14 +233,34 @@ func (ls *leaderState) shardOf(service string) *shard {
 	return ls.shards[registry.ShardOf(service, numShards)]
 }
 
-// queryAll calls f on each shard in turn. It returns false if the term has ended.
+// queryAll calls f on each shard, in any order. The calls do not overlap. It returns false if the term has ended.
+//
+// It queues at all shards at once, because each queue can take seconds under overload. A shard whose turn comes during
+// another's call does not wait, which would delay its withdrawals, but is asked again.
 func (ls *leaderState) queryAll(f func(*shard)) bool {
-	for _, sh := range ls.shards {
-		if !sh.query(f) {
-			return false
+	var turn sync.Mutex
+	var called [numShards]bool
+	for {
+		var waits []func() bool
+		for i, sh := range ls.shards {
+			if called[i] {
+				continue
+			}
+			waits = append(waits, sh.post(sh.bulk, func() {
+				if called[i] = turn.TryLock(); called[i] {
+					defer turn.Unlock()
+					f(sh)
+				}
+			}))
+		}
+		running := true
+		for _, wait := range waits {
+			running = wait() && running
+		}
+		if !running || len(waits) == 0 {
+			return running
 		}
 	}
-	return true
 }
 
 // query calls f on the shard that owns a service. It returns false if this replica is not the leader.
@@ -255,7 +275,7 @@ func (e *Engine) command(service string, f func(*shard)) bool {
 	return t != nil && t.shardOf(service).command(f)
 }
 
-// queryAll calls f on each shard in turn. It returns false if this replica is not the leader.
+// queryAll is like [leaderState.queryAll]. It returns false if this replica is not the leader.
 func (e *Engine) queryAll(f func(*shard)) bool {
 	t := e.currentLeaderState()
 	return t != nil && t.queryAll(f)

@@ -3,6 +3,7 @@ package engine
 import (
 	"context"
 	"fmt"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -252,4 +253,28 @@ func TestShedding_RolloutKeepsLiveEndpoints(t *testing.T) {
 			})
 		})
 	}
+}
+
+func TestMetrics_WaitForAllBusyShardsAtOnce(t *testing.T) {
+	const work = time.Second
+	withFixture(t, func(r *fixture) {
+		r.hosts.run(2)
+		l := r.startLeader()
+		time.Sleep(10 * time.Second)
+		state := l.currentLeaderState()
+		resume := state.PauseTicks()
+		for _, sh := range slices.Backward(state.shards[:]) { // each starts new work just before the previous one finishes
+			go func() {
+				for sh.query(func(*shard) { time.Sleep(work) }) {
+				}
+			}()
+			time.Sleep(time.Millisecond)
+		}
+		start := time.Now()
+		if _, err := r.promRegistry.Gather(); err != nil || time.Since(start) > 4*work {
+			t.Errorf("Gather took %s and returned %v, want at most %s", time.Since(start), err, 4*work)
+		}
+		resume()
+		l.stop()
+	})
 }

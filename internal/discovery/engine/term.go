@@ -116,6 +116,7 @@ func (e *Engine) newLeaderState(ctx context.Context, l Leader, r *replica) (*lea
 	feed := inventory.FeedConfig{
 		Sources: e.cfg.Sources(l), Index: t.index, Deployments: l, Discarded: &t.counters.Discarded, Persist: t.records.CreateInstance,
 		Declarations: func() *source.Declarations { return t.inputs.Load().declared },
+		Visit:        func(f func(*inventory.Inventory)) { t.queryAll(func(sh *shard) { f(sh.inventory) }) },
 	}
 	for i := range t.shards {
 		t.shards[i] = t.newShard(i, r.Evaluators[i], r.alerts[i])
@@ -178,6 +179,7 @@ func (ls *leaderState) restore(h rebuild.Handover, sources []source.Source, docs
 		sh.overrides.apply()
 	}
 	for _, record := range instances {
+		ls.shards[0].keepRunning() // all hosts are reconnecting
 		sh := ls.shardOf(record.Service)
 		x := sh.inventory.Restore(record, ls.feed.ScopeOf(record))
 		if sh.ensureService(x.Service); x != *record {

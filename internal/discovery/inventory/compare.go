@@ -73,8 +73,8 @@ func (f *Feed) Compare(thorough bool) (states []ScopeStatus, differences []Diffe
 			}
 		}
 	}
+	f.cfg.Visit(c.addRegistered)
 	for i, shard := range f.cfg.Shards {
-		shard.Do(func(inv *Inventory) { c.addRegistered(inv) })
 		for part := range slices.Chunk(listed[i], comparedAtOnce) {
 			shard.Do(func(inv *Inventory) { c.addListed(inv, part) })
 		}

@@ -25,7 +25,8 @@ type Shard interface {
 // FeedConfig connects a Feed to the rest of discovery. All fields are required.
 type FeedConfig struct {
 	Sources      []source.Source
-	Shards       []Shard // by [registry.ShardOf]
+	Shards       []Shard                // by [registry.ShardOf]
+	Visit        func(func(*Inventory)) // calls the function on each shard, one at a time, and waits
 	Index        *registry.Index
 	Deployments  Deployments
 	Discarded    *outcome.Discards

@@ -137,7 +137,7 @@ func (h *Harness) Restart() {
 	})
 	h.feed = inventory.NewFeed(inventory.FeedConfig{
 		Sources: []source.Source{h.source}, Shards: []inventory.Shard{s}, Index: h.index, Deployments: noDeployments{},
-		Discarded: &counters.Discarded, Declarations: h.declared.Load,
+		Discarded: &counters.Discarded, Declarations: h.declared.Load, Visit: s.Do,
 		Persist: func(ctx context.Context, _ registry.Instance) error { return ctx.Err() },
 	})
 	for x := range s.eval.Health("web").Records {
