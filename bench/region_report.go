@@ -172,24 +172,29 @@ func regionActivity(sizes []*regionResult) table {
 	return t
 }
 
-// regionUnitCosts derives the CPU time of each unit of work, mostly from the difference between two phases.
+// regionUnitCosts derives the cost of each unit of work, mostly from the difference between two phases. The floors are
+// estimates of the least that any design could achieve on this kind of machine.
 func regionUnitCosts(full *regionResult) table {
-	t := table{head: []string{"CPU time per unit of work", "µs"}}
-	add := func(label string, cores, perSecond float64) {
+	t := table{head: []string{"cost per unit of work", "measured", "estimated floor", "times the floor"}}
+	addCost := func(label string, cost, floor float64, unit string) {
+		t.addRow(label, fmt.Sprintf("%.2f %s", cost, unit), fmt.Sprintf("%g %s", floor, unit), fmt.Sprintf("%.1f", cost/floor))
+	}
+	add := func(label string, cores, perSecond, floor float64) {
 		if cores > 0 && perSecond > 0 {
-			t.addRow(label, fmt.Sprintf("%.2f", 1e6*cores/perSecond))
+			addCost(label, 1e6*cores/perSecond, floor, "µs")
 		}
 	}
 	one, steady, burst := full.oneRelay, full.steady, full.burst
+	instances := float64(full.size.Instances)
 	leader := func(p regionPhase) float64 { return p.processes["leader"].cores }
-	add("leader: an instance for one second, with one relay's load and all else included", leader(one), float64(full.size.Instances))
-	add("leader: one more outcome row of a client", leader(steady)-leader(one), steady.relayedRows)
+	add("leader: an instance for one second, with one relay's load and all else included", leader(one), instances, 0.05)
+	add("leader: one more outcome row of a client", leader(steady)-leader(one), steady.relayedRows, 0.1)
 	if burst.sustained() { // otherwise the leader gave up other work for them
-		add("leader: one more change", leader(burst)-leader(steady), burst.changes-steady.changes)
+		add("leader: one more change", leader(burst)-leader(steady), burst.changes-steady.changes, 50)
 	} else {
-		add("leader: a change in the burst, with all else included", leader(burst), burst.changes)
+		add("leader: a change in the burst, with all else included", leader(burst), burst.changes, 50)
 	}
-	add("relay: a client for one second", steady.processes["relay"].cores, float64(full.size.Subscribers))
-	add("load generator: a client for one second, with hosts and probers included", steady.processes["load generator"].cores, float64(full.size.Subscribers))
+	addCost("leader: resident memory for an instance", float64(steady.processes["leader"].residentKiB)/instances, 0.5, "KiB")
+	add("relay: a client for one second", steady.processes["relay"].cores, float64(full.size.Subscribers), 11)
 	return t
 }

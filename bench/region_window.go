@@ -59,6 +59,7 @@ type regionSample struct {
 	cpu     *processTable
 	sim     regionsim.Counters
 	metrics map[string]map[string]float64 // by process
+	took    time.Duration
 }
 
 // metric returns the sum of a metric's series in the processes whose names start with process.
@@ -84,6 +85,7 @@ func (r *regionRun) sample(ctx context.Context, roles map[string]*clustertest.Pr
 			return s, err
 		}
 	}
+	s.took = time.Since(s.cpu.at)
 	return s, nil
 }
 
@@ -94,6 +96,7 @@ func (r *regionRun) measureWindow(ctx context.Context, name string, d time.Durat
 	if err != nil {
 		return w, err
 	}
+	elected := leader.LeadingSince()
 	roles := map[string]*clustertest.Process{"leader": leader, "standby": c.Controls[0], "relay": c.Relays[0], "gateway": c.Gateway}
 	if leader == c.Controls[0] {
 		roles["standby"] = c.Controls[1]
@@ -108,7 +111,7 @@ func (r *regionRun) measureWindow(ctx context.Context, name string, d time.Durat
 	}
 	defer r.profile(ctx, name, roles, d)()
 	resident := map[string]int64{}
-	for end := time.Now().Add(d); time.Now().Before(end); {
+	for end := before.cpu.at.Add(d); time.Now().Before(end); {
 		if err := sleep(ctx, min(2*time.Second, time.Until(end))); err != nil {
 			return w, err
 		}
@@ -119,6 +122,9 @@ func (r *regionRun) measureWindow(ctx context.Context, name string, d time.Durat
 	after, err := r.sample(ctx, roles)
 	if err != nil {
 		return w, err
+	}
+	if since := leader.LeadingSince(); since.IsZero() || !since.Equal(elected) {
+		return w, fmt.Errorf("%s: the leader lost its lease", name)
 	}
 	w = compareSamples(before, after)
 	w.offeredRows = float64(regionsim.DefaultRowsPerReport * r.result.size.Subscribers)
@@ -133,7 +139,8 @@ func (r *regionRun) measureWindow(ctx context.Context, name string, d time.Durat
 		w.processes[role] = cost
 		fmt.Fprintf(&text, "%s %.2f cores, %d MiB; ", role, cost.cores, cost.residentKiB>>10)
 	}
-	r.logf("%s: %smachine %.2f cores, %.2f stolen", name, text.String(), w.machineBusy, w.stolen)
+	r.logf("%s: %smachine %.2f cores, %.2f stolen; scrapes took %.1f s and %.1f s",
+		name, text.String(), w.machineBusy, w.stolen, before.took.Seconds(), after.took.Seconds())
 	r.logf("%s: tick mean %s, p99 %s; per second: %.0f rows sent, %.0f accepted, %.0f merged, %.0f probes, %.0f changes, %.0f deliveries; lost %.0f rows, %.0f ticks, %.0f streams",
 		name, w.tickMean.Round(time.Millisecond), w.tickP99, w.sentRows, w.acceptedRows, w.mergedRows, w.probes, w.changes, w.deliveries, w.lostRows, w.lostTicks, w.disconnects)
 	return w, nil
@@ -152,9 +159,7 @@ const shedRows = `fairlead_discovery_discarded_evidence_total{reason="overloaded
 
 func compareSamples(before, after regionSample) regionWindow {
 	elapsed := after.cpu.at.Sub(before.cpu.at).Seconds()
-	increase := func(process, name string) float64 {
-		return max(after.metric(process, name)-before.metric(process, name), 0)
-	} // a new term resets them
+	increase := func(process, name string) float64 { return after.metric(process, name) - before.metric(process, name) }
 	a, b := after.sim, before.sim
 	ticks := increase("leader", "fairlead_discovery_tick_seconds_count")
 	return regionWindow{
