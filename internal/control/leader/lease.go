@@ -91,8 +91,9 @@ func readLease(ctx context.Context, s store.Getter) (lease, error) {
 	if json.Unmarshal(docs[0].Body, &l.epoch) != nil {
 		// Continue from the version of an unreadable record, because each election takes a commit.
 		l.epoch = epochRecord{Number: l.epochVersion}
-	} else if json.Unmarshal(docs[1].Body, &heartbeat) == nil && heartbeat.Nonce == l.epoch.Nonce {
-		l.released, l.extension = heartbeat.Released, min(heartbeat.Extension, maxLeaseDuration-leaseDuration)
+	} else if json.Unmarshal(docs[1].Body, &heartbeat) == nil {
+		l.released = heartbeat.Released && heartbeat.Nonce == l.epoch.Nonce
+		l.extension = min(heartbeat.Extension, maxLeaseDuration-leaseDuration) // it outlasts [Term.RaiseEpoch]
 	}
 	return l, nil
 }
@@ -195,10 +196,12 @@ func (t *Term) keepAlive(ctx context.Context) {
 
 // measureDelay tracks how long this process's goroutines wait to run, until ctx is done.
 func (t *Term) measureDelay(ctx context.Context) {
+	var previous time.Duration
 	for start := time.Now(); retry.Sleep(ctx, pollInterval+t.cfg.extraDelay()); start = time.Now() {
 		runtime.Gosched() // a timer wakes a goroutine ahead of the runnable ones, but the network does not
 		delay := min(time.Since(start)-pollInterval, maxLeaseDuration/leasePerDelay)
-		t.delay.Store(max(int64(delay), t.delay.Load()*19/20))
+		t.delay.Store(max(int64(min(delay, previous)), t.delay.Load()*19/20)) // a single pause is no shortage
+		previous = delay
 	}
 }
 
@@ -233,7 +236,7 @@ func (t *Term) extendLease(start time.Time, d time.Duration, stored bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if stored {
-		t.storedAt = start
+		t.storedAt, t.inOutage = start, false
 	}
 	if expiry := start.Add(d); expiry.After(t.expiry) {
 		t.expiry = expiry

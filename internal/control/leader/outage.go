@@ -201,10 +201,12 @@ func (t *Term) StoreOutage() (outage time.Duration) {
 		for _, start := range t.commits {
 			outage = max(outage, time.Since(start))
 		}
+		t.inOutage = outage >= leaseDuration
 	} else {
 		outage = time.Since(t.storedAt)
+		t.inOutage = t.inOutage || outage >= t.wantedLease() // only a renewal ends it
 	}
-	if outage < t.wantedLease() {
+	if !t.inOutage {
 		return 0
 	}
 	return outage

@@ -40,6 +40,7 @@ type replica struct {
 	isolated atomic.Bool  // from the other replicas
 	exited   atomic.Bool  // so that they are refused
 	delay    atomic.Int64 // for which its goroutines wait to run; a write waits ten times
+	pauses   atomic.Int32 // further delays of a second
 }
 
 func (r *replica) pass(ctx context.Context, write bool) error {
@@ -127,8 +128,10 @@ func (c *cluster) add(address string) *replica {
 	ctx, stop := context.WithCancel(c.t.Context())
 	r := &replica{Store: c.store, stop: stop}
 	r.Elector = New(Config{
-		extraDelay: func() time.Duration { return time.Duration(r.delay.Load()) },
-		Store:      r, Name: address, Address: address, ExclusiveStore: c.exclusive,
+		extraDelay: func() time.Duration {
+			return time.Duration(r.delay.Load()) + time.Duration(r.pauses.Swap(0))*time.Second
+		},
+		Store: r, Name: address, Address: address, ExclusiveStore: c.exclusive,
 		OnChange: func(leading bool) {
 			if !leading {
 				c.leaders.Add(-1)
@@ -390,7 +393,14 @@ func TestLease_StarvedLeaderIsReplaced(t *testing.T) {
 		"it loses the store": {func(*replica) {}, maxLeaseDuration + maxStarvedSilence + electionTime},
 		"it is cut off":      {func(a *replica) { a.isolated.Store(true) }, maxLeaseDuration + electionTime},
 		"it exits":           {func(a *replica) { a.exited.Store(true); a.stop() }, electionTime},
-		"it had recovered":   {func(a *replica) { a.delay.Store(0); time.Sleep(time.Minute); a.isolated.Store(true) }, electionTime},
+		"it was paused once": {func(a *replica) {
+			a.delay.Store(0)
+			time.Sleep(time.Minute)
+			a.pauses.Store(1)
+			time.Sleep(leaseDuration)
+			a.isolated.Store(true)
+		}, electionTime},
+		"it had recovered": {func(a *replica) { a.delay.Store(0); time.Sleep(time.Minute); a.isolated.Store(true) }, electionTime},
 	} {
 		withCluster(t, name, []string{"a", "b"}, func(c *cluster, all []*replica) {
 			for _, d := range []time.Duration{200 * time.Millisecond, 600 * time.Millisecond} {
@@ -402,4 +412,16 @@ func TestLease_StarvedLeaderIsReplaced(t *testing.T) {
 			c.after(tc.limit, all[1])
 		})
 	}
+}
+
+func TestOutage_StaysReportedWhenLeaderIsStarved(t *testing.T) {
+	withCluster(t, "hung", []string{"a", "b"}, func(c *cluster, all []*replica) {
+		c.set(hung, all...)
+		c.after(leaseDuration+time.Second, all[0])
+		before := all[0].StoreOutage()
+		all[0].delay.Store(int64(time.Second))
+		if c.after(leaseDuration, all[0]); before == 0 || all[0].StoreOutage() != before+leaseDuration {
+			c.t.Errorf("StoreOutage went from %s to %s in %s", before, all[0].StoreOutage(), leaseDuration)
+		}
+	})
 }

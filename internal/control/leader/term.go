@@ -43,6 +43,7 @@ type Term struct {
 	nonces       map[string]bool      // nonces of the epoch records that this term tried to write
 	commits      map[string]time.Time // when each commit in progress began, by transaction ID
 	storedAt     time.Time            // when the store's latest renewal of the lease was requested
+	inOutage     bool                 // see [Term.StoreOutage]
 	expiry       time.Time            // no other replica campaigns before this
 	forget       []func()             // drop the components' state, once their goroutines have ended
 }
