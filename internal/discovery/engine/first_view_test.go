@@ -81,8 +81,11 @@ func TestFailover_WaitForArrivingHostsIsLimited(t *testing.T) {
 		}
 		second := r.startLeader()
 		defer second.stop()
-		if time.Sleep((maxConfirmTicks + 2) * time.Second); second.View("s") == nil {
-			t.Error("the second leader has published no view")
+		for deadline := time.Now().Add((maxConfirmTicks + 2) * time.Second); !second.PublishedAll() && time.Now().Before(deadline); {
+			time.Sleep(100 * time.Millisecond)
+		}
+		if !second.PublishedAll() || second.View("s") == nil {
+			t.Errorf("the second leader has published the directory: %t; and the view: %v", second.PublishedAll(), second.View("s"))
 		}
 	})
 }

@@ -182,7 +182,7 @@ func isClosed(c <-chan struct{}) bool {
 // has ended. A new leader first publishes the services, so that the list omits none. It also wakes those who wait for
 // [Engine.Changed].
 func (ls *leaderState) announce(onTick bool) {
-	if (onTick || ls.hasDirectory.Load() && !ls.pace.Load().shedding) && !(ls.isSettling() && ls.awaitsViews()) {
+	if (onTick || ls.hasDirectory.Load() && !ls.pace.Load().shedding) && (ls.waitEnded.Load() || !ls.awaitsViews()) {
 		epoch := ls.inputs.Load().epoch
 		ls.directory.Publish(ls.engine.versionIn(epoch), epoch, func(v *view.Service) { ls.engine.cfg.Publisher.Publish(v, viewdiff.Adds) })
 		ls.hasDirectory.Store(true)

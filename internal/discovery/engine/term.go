@@ -52,6 +52,7 @@ type leaderState struct {
 	routesSequence atomic.Uint64          // likewise, the store sequence of the routes
 	retrySync      *time.Timer            // runs while a new leader withholds views
 	hasDirectory   atomic.Bool            // one has been published in this term
+	waitEnded      atomic.Bool            // the views that were withheld while it settled have been published
 	sweeping       atomic.Bool            // expired overrides are being deleted
 	firstTick      int64
 	lastTick       atomic.Int64

@@ -58,7 +58,9 @@ func (ls *leaderState) tick(ctx context.Context) {
 		return
 	}
 	ls.lastTick.Store(number)
-	ls.arrivals.endTick(arrived)
+	if ls.arrivals.endTick(arrived); !ls.waitEnded.Load() && !ls.isSettling() {
+		ls.waitEnded.Store(ls.queryAll(func(sh *shard) { sh.publisher.publish(true) }))
+	}
 	ls.lastTickAt.Store(new(cfg.Now()))
 	ls.probes.Tick(number)
 	ls.announce(true)
