@@ -313,10 +313,7 @@ func (r *regionRun) measureBurst(ctx context.Context) (err error) {
 // measureChurn measures a period with the given number of changes per minute.
 func (r *regionRun) measureChurn(ctx context.Context, name string, changes int, d time.Duration) (p regionPhase, err error) {
 	r.settle(ctx)
-	r.setLoad(changes)
-	// The final scrape of an overloaded leader is slow, and must not prolong the load.
-	defer time.AfterFunc(d+time.Second, func() { r.sim.SetChurn(0) }).Stop()
-	if p.regionWindow, err = r.measureWindow(ctx, name, d); err != nil {
+	if p.regionWindow, err = r.measureWindow(ctx, name, changes, d); err != nil {
 		return p, err
 	}
 	p.Propagation, p.changesPerMinute = r.settle(ctx), r.scale(changes)
@@ -394,8 +391,7 @@ func (r *regionRun) measureFailover(ctx context.Context) error {
 	if err := leader.Start(ctx); err != nil {
 		return err
 	}
-	r.setLoad(steadyChanges)
-	w, err := r.measureWindow(ctx, "failover", r.period(45*time.Second)) // false withdrawals could come late
+	w, err := r.measureWindow(ctx, "failover", steadyChanges, r.period(45*time.Second)) // false withdrawals could come late
 	r.result.failoverPeak = w.processes["leader"].peakKiB
 	return err
 }

@@ -89,8 +89,9 @@ func (r *regionRun) sample(ctx context.Context, roles map[string]*clustertest.Pr
 	return s, nil
 }
 
-// measureWindow measures the region for the duration d.
-func (r *regionRun) measureWindow(ctx context.Context, name string, d time.Duration) (w regionWindow, err error) {
+// measureWindow measures the region for the duration d, with the given number of changes per minute. An overloaded
+// leader's metrics are slow, so the changes begin after the first scrape and end at the second.
+func (r *regionRun) measureWindow(ctx context.Context, name string, changes int, d time.Duration) (w regionWindow, err error) {
 	c := r.cluster
 	leader, err := c.Leader(ctx)
 	if err != nil {
@@ -109,9 +110,11 @@ func (r *regionRun) measureWindow(ctx context.Context, name string, d time.Durat
 	if err != nil {
 		return w, err
 	}
+	r.setLoad(changes)
+	defer time.AfterFunc(d+time.Second, func() { r.sim.SetChurn(0) }).Stop()
 	defer r.profile(ctx, name, roles, d)()
 	resident := map[string]int64{}
-	for end := before.cpu.at.Add(d); time.Now().Before(end); {
+	for end := time.Now().Add(d); time.Now().Before(end); {
 		if err := sleep(ctx, min(2*time.Second, time.Until(end))); err != nil {
 			return w, err
 		}
