@@ -105,9 +105,9 @@ func (i interceptor) readContext(ctx context.Context, procedure string, h http.H
 // acknowledged. It returns zero during an outage, when the tables are the best that there is. ok is false if this
 // replica stops leading first.
 func (i interceptor) latestCommit(ctx context.Context) (sequence uint64, ok bool) {
-	const pause = 100 * time.Millisecond
-	for {
-		timeout, outage := time.Second, i.StoreOutage() > 0
+	const pause, patience = 100 * time.Millisecond, 5 * time.Second // an overloaded leader declares an outage later
+	for start := time.Now(); ; {
+		timeout, outage := time.Second, i.StoreOutage() > 0 || time.Since(start) >= patience
 		if outage {
 			timeout = pause
 		}

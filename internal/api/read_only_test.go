@@ -173,3 +173,16 @@ func TestReadOnlyCalls_SeeOtherReplicasWrites(t *testing.T) {
 		t.Error("the tables did not answer during an outage")
 	}
 }
+
+func TestReadOnlyCalls_DoNotWaitForAnOutageToBeDeclared(t *testing.T) {
+	st := &laggingStore{Store: memory.Open(memory.Options{})}
+	leader := newFixture(t, st)
+	leader.configure(func(c *Config) { c.StoreOutage = func() time.Duration { return 0 } })
+	leader.mustDeploy(&fairleadv1.DeployRequest{Service: "web"})
+	st.down.Store(true)
+	defer st.down.Store(false)
+	ctx, call := connect.NewClientContext(leader.ctx)
+	if _, err := leader.services.ListServices(ctx, &fairleadv1.ListServicesRequest{}); err != nil || call.ResponseHeader().Get(rpcauth.StaleHeader) == "" {
+		t.Errorf("ListServices = %v with headers %v, want a stale response", err, call.ResponseHeader())
+	}
+}
