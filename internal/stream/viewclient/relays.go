@@ -46,8 +46,8 @@ type serverList struct {
 	mu        sync.Mutex
 	announced relayList
 	failed    map[string]bool // addresses that have failed since the last connection
-	// A relay that has stopped responding is left out for a while. Its kernel may still accept connections, and
-	// each would be awaited for the whole admission timeout.
+	// A server that has stopped responding is left out for a while, or given less time if it is a replica. Its kernel
+	// may still accept connections, and each would be awaited for the whole admission timeout.
 	silent      string
 	silentSince time.Time
 }
@@ -59,9 +59,17 @@ func (l *serverList) recordAttempt(address string, accepted bool, err error) {
 	if l.failed[address] = true; accepted {
 		clear(l.failed)
 	}
-	if errors.Is(err, errSilent) && slices.Contains(l.announced.Relays, address) {
+	if errors.Is(err, errSilent) && (accepted || slices.Contains(l.announced.Relays, address)) {
 		l.failed[address], l.silent, l.silentSince = true, address, l.cfg.Clock()
 	}
+}
+
+// mayBeReplaced reports whether address is a replica that has just stopped responding, and that another could replace.
+func (l *serverList) mayBeReplaced(address string) bool {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return address == l.silent && len(l.cfg.Servers) > 1 && !slices.Contains(l.announced.Relays, address) &&
+		l.cfg.Clock().Sub(l.silentSince) < reconnect.AdmissionTimeout
 }
 
 // relaysFailed reports whether relays are disabled or all have failed. The control plane then serves

@@ -85,7 +85,11 @@ func (c *Client) runStream(parent context.Context, address string) (applied bool
 			err = fmt.Errorf("%w: %w", errSilent, err)
 		}
 	}()
-	conn, err := c.cfg.Connect(address, func() { s.idleTimer.Reset(reconnect.AdmissionTimeout) })
+	conn, err := c.cfg.Connect(address, func() {
+		if !c.servers.mayBeReplaced(address) {
+			s.idleTimer.Reset(reconnect.AdmissionTimeout)
+		}
+	})
 	if err != nil {
 		return false, fmt.Errorf("cannot connect to %s: %w", address, err)
 	}
