@@ -850,6 +850,23 @@ func TestCanary_RollsBackOnceBypassed(t *testing.T) {
 	})
 }
 
+func TestCanary_BypassedWhileAHostIsDown(t *testing.T) {
+	for percent, rollsBack := range map[int]bool{10: false, 50: true} { // the first has its only instance there
+		withRollout(t, 4, nil, func(r *rolloutFixture) {
+			r.set(rolloutHealth{idle: true})
+			r.release("two", service.Strategy{Canary: []int{percent}, StepDuration: time.Hour})
+			r.awaitShare(30*time.Second, rev2, percent)
+			r.hosts.PowerOff(r.revision(rev2).Slots[0].Host)
+			time.Sleep(fleet.UnreachableAfter + time.Second)
+			r.set(rolloutHealth{idle: true, bypassed: true})
+			time.Sleep(5 * time.Second)
+			if phase := r.catalog("hello").Rollout.Phase; (phase != service.PhaseProgressing) != rollsBack {
+				t.Errorf("at %d%%, phase = %s\n%s", percent, phase, r.dump())
+			}
+		})
+	}
+}
+
 func TestCanary_StuckInstanceFlagsNoHostThatRunsTheBaseline(t *testing.T) {
 	withRollout(t, 4, nil, func(r *rolloutFixture) {
 		r.release("two", service.Strategy{Canary: []int{50}, StepDuration: time.Hour})

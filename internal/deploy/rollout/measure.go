@@ -64,7 +64,10 @@ func (j *judge) compare(round any) {
 		return h.Reachable() && h.SinceLastSeen > regressedFor+hostHeartbeat
 	}
 	if outage || j.Analysis.Regression != "" && tenthOn(silent) {
-		j.Analysis = canary.Result{Revision: j.Analysis.Revision, Baseline: j.Analysis.Baseline, Undecided: true}
+		a := j.Analysis
+		// The missing hosts do not explain why the instances on the others have failed too.
+		bypassed := a.Bypassed && slices.ContainsFunc(rev.Slots, func(s service.Slot) bool { return j.cs.Hosts[s.Host].Reachable() && !silent(s.Host) })
+		j.Analysis = canary.Result{Revision: a.Revision, Baseline: a.Baseline, Undecided: true, Bypassed: bypassed}
 	}
 }
 

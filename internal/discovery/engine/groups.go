@@ -268,19 +268,20 @@ func (sh *shard) checkSourceShares(name string, s *serviceState) {
 		"These sources have a share of the traffic, but no healthy instance: {sources}. Run `fairlead instances {service}`.", idle, name))
 }
 
-// rollbackGrace is how long a failed revision stays without traffic after the store has returned, so that the
-// controller can roll it back.
+// rollbackGrace is how long after the store has returned a revision's failure still counts as part of the outage.
 const rollbackGrace = 30 * time.Second
 
-// checkRevisionShares takes the traffic away from a service's failed revisions while the store is unavailable. No
-// rollback is possible then, and the fraction guard would keep a failed canary in rotation.
-func (sh *shard) checkRevisionShares(name string, s *serviceState) {
+// checkRevisionShares takes the traffic away from a service's failed revisions while the store is unavailable, and until
+// they recover. No rollback is possible then, and the fraction guard would keep a failed canary in rotation. It reports
+// whether the shares have changed.
+func (sh *shard) checkRevisionShares(name string, s *serviceState) (changed bool) {
 	var failed []string
-	if time.Since(sh.lastOutage) < rollbackGrace && sh.inputs.policy(name).Guard.Mode != policy.HoldForOperator {
-		failed = s.route.FailedGroups(sh.eval.View(name))
+	inOutage := time.Since(sh.lastOutage) < rollbackGrace
+	if (inOutage || len(s.failedGroups) > 0) && sh.inputs.policy(name).Guard.Mode != policy.HoldForOperator {
+		failed = slices.DeleteFunc(s.route.FailedGroups(sh.eval.View(name)), func(g string) bool { return !inOutage && !slices.Contains(s.failedGroups, g) })
 	}
 	if slices.Equal(failed, s.failedGroups) {
-		return
+		return false
 	}
 	s.failedGroups = failed
 	sh.services.updateViewRoute(sh.eval, name)
@@ -293,8 +294,9 @@ func (sh *shard) checkRevisionShares(name string, s *serviceState) {
 	}
 	if len(revisions) == 0 {
 		sh.alerts.resolve(name, ReasonRevisionBypassed)
-		return
+		return true
 	}
-	sh.alerts.raise(name, alert.New(ReasonRevisionBypassed, "These revisions have no healthy instance, and cannot be rolled back "+
-		"without the store, so the others serve their share of the traffic: {revisions}.", revisions))
+	sh.alerts.raise(name, alert.New(ReasonRevisionBypassed, "These revisions lost all healthy instances while the store was unavailable, "+
+		"so the others serve their share of the traffic: {revisions}.", revisions))
+	return true
 }

@@ -49,7 +49,12 @@ func (vp *viewPublisher) publishService(name string, onTick bool) bool {
 		return false
 	}
 	vp.eval.TakeIfDirty(name)
+	first := vp.eval.View(name) == nil
 	p, s := vp.eval.Publish(name, vp.due(name, onTick)), vp.services.get(name)
+	if kind := p.Kind; first && p.Changed && vp.checkRevisionShares(name, s) { // the previous leader has bypassed them too
+		p = vp.eval.Publish(name, true)
+		p.Changed, p.Kind = true, p.Kind|kind
+	}
 	if p.Changed {
 		vp.engine.cfg.Publisher.Publish(p.View, p.Kind)
 		vp.directory.Set(name, p.View)

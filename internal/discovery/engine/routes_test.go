@@ -247,12 +247,45 @@ func TestOutage_FailedRevisionLosesItsShare(t *testing.T) {
 			l.outage.Store(false)
 			want("while the controller can roll back", 0)
 			time.Sleep(rollbackGrace)
-			want("later", 25)
+			want("while it has not", 0)
 			l.outage.Store(true)
 			r.hosts.set("i1", fleet.InstanceUnhealthy)
 			want("when both have failed", 25)
+			l.outage.Store(false)
+			time.Sleep(rollbackGrace)
+			r.hosts.set("i1", fleet.InstanceLive)
+			time.Sleep(time.Minute)
+			want("when the failure is no longer part of an outage", 25)
 		})
 	}
+}
+
+func TestFailover_FirstViewBypassesFailedRevision(t *testing.T) {
+	withFixture(t, func(r *fixture) {
+		_, l, end := r.startUnrouted(nil)
+		r.hosts.start(newInstance("i1", "s-00001", fleet.InstanceLive))
+		r.hosts.start(newInstance("i2", "s-00002", fleet.InstanceLive))
+		route := routeTo("s-00001")
+		route.Splits = append(route.Splits, routeTo("s-00002").Splits...)
+		route.Splits[0].Percent, route.Splits[1].Percent = 75, 25
+		l.setRoutes(route)
+		time.Sleep(10 * time.Second)
+		unblock := l.blockCommits()
+		l.outage.Store(true)
+		r.hosts.set("i2", fleet.InstanceUnhealthy)
+		time.Sleep(10 * time.Second)
+		end()
+		unblock()
+		l.outage.Store(false)
+		l.number++
+
+		log := &splitLog{}
+		_, end = r.run(l, log)
+		defer end()
+		if got := log.take(); got != "[s-00001=100]" {
+			t.Errorf("the new leader published %s", got)
+		}
+	})
 }
 
 func TestRoutes_DoNotWaitForAnotherShard(t *testing.T) {
