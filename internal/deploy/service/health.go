@@ -270,7 +270,7 @@ func (cs *ClusterState) HostUnreachable(host string) bool {
 // awaitsHost reports whether a new leader has not heard from a host, and it is too early to call that a fault.
 func (cs *ClusterState) awaitsHost(host string) bool {
 	h := cs.Hosts[host]
-	return cs.HostsArriving && (cs.HostUnreachable(host) || h.Connected && !h.Reported)
+	return cs.HostsArriving && cs.HostUnreachable(host) || h.Reachable() && !h.Reported
 }
 
 // States that ProcessState returns in addition to those that hosts report.

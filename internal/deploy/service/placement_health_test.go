@@ -203,3 +203,15 @@ func TestDeployedHealth_HostThatANewLeaderHasNotHeardFrom(t *testing.T) {
 		}
 	}
 }
+
+func TestDeployedHealth_HostBeforeItsFirstReport(t *testing.T) {
+	cs := parseCluster("a1")
+	host := cs.Hosts["a1"]
+	host.Reported = false
+	cs.Hosts["a1"] = host
+	revisions := []Revision{{Name: "web-00001", Slots: []Slot{{ID: "web-00001.0", Host: "a1"}}}}
+	h := DeployedHealth(Catalog{Traffic: []TrafficShare{{Revision: "web-00001", Percent: 100}}}, revisions, cs, nil, false)
+	if state, reason := h.State(); state != HealthUnknown {
+		t.Errorf("state = %s (%s), want %s", state, reason, HealthUnknown)
+	}
+}
