@@ -46,7 +46,7 @@ func (e *explainer) describeGateway(g service.KnownGateway) (out alert.List) {
 		if g.HasOrphanedRoute(e.stored.Service) && !e.stored.Routes.Exists() {
 			routes = "a route for this service that the control plane has no record of"
 		}
-		verb := "serves"
+		verb := "is set to serve" // views can move a failed revision's share
 		if !g.Reachable() {
 			verb = "last reported"
 		}

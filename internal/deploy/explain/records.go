@@ -227,7 +227,7 @@ func (e *explainer) describeRetention(r service.Revision) (out alert.List) {
 	case c.Serves(r.Name) && e.stored.IsPool():
 		add("Active", "is the active revision.")
 	case c.Serves(r.Name):
-		add("HasTraffic", "receives traffic.")
+		add("HasTraffic", "is assigned traffic.")
 		out[0].Details["grace"] = service.CollectAfter.String()
 	case c.Referenced(r.Name):
 		add("Referenced", "is retained while it is tagged or the latest revision.")
