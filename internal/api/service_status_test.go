@@ -167,7 +167,7 @@ func TestListServices_IgnoresOtherRevisionUID(t *testing.T) {
 			{[]*fleet.Instance{process("before")}, 0},
 			{[]*fleet.Instance{process("before"), process("now")}, 1},
 		} {
-			w.hosts = []fleet.HostState{{Connected: true, Instances: c.runs}}
+			w.hosts = []fleet.HostState{{Connected: true, Reported: true, Instances: c.runs}}
 			r, err := w.services.ListServices(w.ctx, &fairleadv1.ListServicesRequest{})
 			if err != nil || len(r.Services) != 1 || r.Services[0].Health.Healthy != c.live {
 				t.Errorf("%+v: got %v, %v", c.runs, r, err)

@@ -290,7 +290,7 @@ type fakeHosts struct{ p *fakeServer }
 func (h fakeHosts) States() []fleet.HostState {
 	h.p.mu.Lock()
 	defer h.p.mu.Unlock()
-	return []fleet.HostState{{Host: fleet.Host{Name: "h1", Zone: "a"}, Connected: true, Instances: hosttest.Pointers(h.p.instances)}}
+	return []fleet.HostState{{Host: fleet.Host{Name: "h1", Zone: "a"}, Connected: true, Reported: true, Instances: hosttest.Pointers(h.p.instances)}}
 }
 
 // noCapacity places no tasks, so runs stay unfinished.
