@@ -37,6 +37,8 @@ type Endpoint struct {
 	Stopped bool `json:"stopped,omitempty"`
 	// Metadata holds the DNS name, further ports and tags, if the endpoint has any.
 	Metadata EncodedMetadata `json:"metadata,omitempty"`
+	// FailingRoutes has the names for which [Endpoint.FailsRoute] is true, sorted and separated by commas.
+	FailingRoutes string `json:"failingRoutes,omitempty"`
 
 	Unrecognized RawFields `json:"unrecognized,omitempty"` // fields added by a newer server
 }
@@ -46,6 +48,16 @@ const FullWeight = 1000
 
 // InRotation reports whether the endpoint may receive requests, that is, has a positive weight.
 func (e Endpoint) InRotation() bool { return e.Weight > 0 }
+
+// FailsRoute reports whether the requests of the named routing rule should go to other endpoints.
+func (e Endpoint) FailsRoute(name string) bool {
+	for failing := range strings.SplitSeq(e.FailingRoutes, ",") {
+		if failing == name {
+			return name != ""
+		}
+	}
+	return false
+}
 
 // IsLastResort reports whether the endpoint is out of rotation only because its zone is evacuated.
 // Clients may use it if no other endpoint works.

@@ -137,6 +137,7 @@ func (s *Service) ForPort(nameOrNumber string) *Service {
 	out := *s
 	out.Ports, out.Protocol, out.Protocols, out.Sum = []Port{p}, p.Protocol, nil, [2]uint64{}
 	out.Deployed, out.Gateways, out.ScaledToZero, out.Failover, out.Endpoints = false, nil, false, Failover{}, nil
+	out.Rules = ""
 	numbers := map[EncodedMetadata]int{}
 	for _, e := range s.Endpoints {
 		number, known := numbers[e.Metadata]

@@ -85,6 +85,11 @@ type Attributes struct {
 	TimeoutMillis int `json:"timeoutMillis,omitempty"`
 	// Idempotent is set if requests with any HTTP method are safe to retry.
 	Idempotent bool `json:"idempotent,omitempty"`
+	// Rules holds the HTTPRoutes and GRPCRoutes that callers apply to the first port, in a form that is
+	// internal to Fairlead.
+	Rules string `json:"rules,omitempty"`
+	// SessionAffinity is set if a cookie keeps the requests of a session on one instance.
+	SessionAffinity bool `json:"sessionAffinity,omitempty"`
 	// Directory is set only in the view named [DirectoryName]. It is sorted by name.
 	Directory []DirectoryEntry `json:"directory,omitempty"`
 

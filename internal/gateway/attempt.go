@@ -20,6 +20,7 @@ import (
 // region.
 type attempt struct {
 	exchange *exchange
+	ctx      context.Context
 	backend  *backend // nil for another region
 	call     upstream.Call
 	url      url.URL
@@ -45,7 +46,7 @@ func (x *exchange) runAttempt() (retry bool) {
 	defer x.g.router.active.end(a.backend)
 	defer a.close()
 	if x.entry.Avoid = a.backend.inst; x.tunnel != nil {
-		return !a.connect() && x.failures.allowRetry()
+		return !a.connect() && x.allowRetry()
 	}
 	if !a.selectProtocol() {
 		return false
@@ -58,12 +59,22 @@ func (x *exchange) runAttempt() (retry bool) {
 	if x.crossing != nil {
 		a.call.ConnectTimeout = crossregion.Timeout
 	}
+	defer a.limit()()
 	err := a.roundTrip()
 	x.watchdog.clear(instanceTimeout)
 	a.refused = a.call.Delivery() == upstream.Unreachable && errors.Is(err, syscall.ECONNREFUSED)
 	x.trace.endAttempt(a, err == nil)
 	a.observeDelivery()
 	return err != nil && a.handleError(err)
+}
+
+// limit sets the attempt's context, which the rule may give a timeout. It returns a function that releases that.
+func (a *attempt) limit() (release func()) {
+	a.ctx, release = a.exchange.ctx, func() {}
+	if timeout := a.exchange.rule().AttemptTimeout; timeout > 0 && a.exchange.info.upgrade == "" {
+		a.ctx, release = context.WithTimeoutCause(a.ctx, timeout, errAttemptTimeout)
+	}
+	return release
 }
 
 // close ends the request at the instance, and only then frees the credit.
@@ -120,7 +131,7 @@ func (a *attempt) roundTrip() error {
 	a.buildRequest(&req)
 	x.watchdog.set(instanceTimeout, x.deadline)
 	b.waits.Begin(&a.wait, &a.call)
-	resp, err := a.call.Do(x.ctx, b.pool, &req)
+	resp, err := a.call.Do(a.ctx, b.pool, &req)
 	b.waits.End(&a.wait)
 	if err != nil {
 		return err
@@ -143,6 +154,8 @@ func (a *attempt) handleResponse(resp *http.Response) error {
 		return a.switchProtocols(resp)
 	case resp.StatusCode < http.StatusOK || resp.StatusCode > 999:
 		return fmt.Errorf("%w: status %d", upstream.ErrMalformed, resp.StatusCode)
+	case a.retriesStatus(resp.StatusCode):
+		return errRetryStatus
 	}
 	return a.forwardResponse(resp)
 }
@@ -150,19 +163,27 @@ func (a *attempt) handleResponse(resp *http.Response) error {
 // handleError reports whether the request should be retried. If not, it fails the request.
 func (a *attempt) handleError(err error) (retry bool) {
 	x := a.exchange
+	if errors.Is(err, errRetryStatus) {
+		return true
+	}
 	if d := x.info.callDeadline; !d.IsZero() && time.Until(d) <= 0 {
 		x.watchdog.cancel(callTimeout) // the instance may have noticed first
 	}
 	if x.ctx.Err() == nil {
 		a.recordHandshakeFailure(err)
 	}
-	switch cause := context.Cause(x.ctx); {
-	case errors.Is(cause, instanceTimeout):
+	switch cause := context.Cause(a.ctx); {
+	case errors.Is(cause, errAttemptTimeout):
+		if retry = x.rule().Retry != nil && a.prepareRetry(); !retry {
+			x.fail(http.StatusGatewayTimeout, "deadline", a.describeTarget()+" did not respond within "+x.rule().AttemptTimeout.String())
+		}
+		x.failures.dropped = nil // the instance is slow, and has not exited
+	case errors.Is(cause, instanceTimeout), errors.Is(cause, callTimeout) && x.rule().Timeout > 0 && time.Until(x.deadline) <= 0:
 		text := " did not respond within "
 		if a.call.Responding() {
 			text = " did not finish sending response headers within "
 		}
-		x.fail(http.StatusGatewayTimeout, "deadline", a.describeTarget()+text+x.svc.firstByteTimeout().String())
+		x.fail(http.StatusGatewayTimeout, "deadline", a.describeTarget()+text+x.firstByteTimeout().String())
 	case cause != nil:
 		a.recordAbandoned()
 		x.failCanceled(cause)
@@ -192,7 +213,7 @@ func (a *attempt) prepareRetry() bool {
 	}
 	safe := nothingSent || x.idempotent()
 	responded := x.result.status != 0 || x.interim.hasForwarded()
-	return safe && !responded && x.failures.allowRetry() && time.Until(x.deadline) > 0 && x.body.rewind()
+	return safe && !responded && x.allowRetry() && time.Until(x.deadline) > 0 && x.body.rewind()
 }
 
 // describeFailure returns the part of an error message that follows the instance's name.

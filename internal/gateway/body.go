@@ -42,7 +42,7 @@ func (b *requestBody) prepare() error {
 		return b.buffer()
 	}
 	_ = http.NewResponseController(x.w).EnableFullDuplex() // supported by both HTTP versions
-	b.requestTimeout, b.connection = x.svc.firstByteTimeout(), r.Header["Connection"]
+	b.requestTimeout, b.connection = x.firstByteTimeout(), r.Header["Connection"]
 	if r.Trailer != nil || len(r.TransferEncoding) > 0 {
 		b.trailer = http.Header{}
 		b.copyTrailers(b.trailer)

@@ -165,7 +165,7 @@ const (
 	maxHeaderBytes      = 64 << 10
 	copyBufferSize      = 32 << 10 // bytes
 	max1xxBytes         = 1 << 20  // of all informational responses together
-	maxRetries          = 2        // excluding attempts that sent nothing
+	defaultRetries      = 2        // excluding attempts that sent nothing
 	maxUnsentAttempts   = 64       // high, because many instances can exit at once
 	maxFailedHandshakes = 16       // lower, because each costs CPU time on both sides
 )

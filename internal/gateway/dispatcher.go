@@ -21,6 +21,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/gateway/upstream"
 	"github.com/fairlead-platform/fairlead/internal/schema/outcome"
 	"github.com/fairlead-platform/fairlead/internal/schema/routing"
+	"github.com/fairlead-platform/fairlead/internal/schema/rules"
 	"github.com/fairlead-platform/fairlead/internal/stream/balance"
 	"github.com/fairlead-platform/fairlead/view"
 )
@@ -88,7 +89,7 @@ func (d *Dispatcher) SetView(v *view.Service) {
 	} else if v.Deployed && !v.Empty {
 		s.restartWait = restartWait
 	}
-	rt.index.update([]*service{s}, nil)
+	rt.index.update([]*service{s}, nil, nil)
 	rt.table.Store(t)
 	d.service.Store(s)
 }
@@ -165,9 +166,10 @@ func revisionView(v *view.Service, revision string) *view.Service {
 	return &part
 }
 
-// ServeHTTP proxies a request to the revision with a tag or, if that is empty, by the traffic split.
-func (d *Dispatcher) ServeHTTP(w http.ResponseWriter, r *http.Request, tag string) {
-	d.g.proxy(w, r, nil, target{d.service.Load(), tag})
+// ServeHTTP proxies a request to the revision with a tag or, if that is empty, by the traffic split. decision
+// is the result of [ApplyRules], or nil.
+func (d *Dispatcher) ServeHTTP(w http.ResponseWriter, r *http.Request, tag string, decision *rules.Decision) {
+	d.g.proxy(w, r, nil, selection{target: target{d.service.Load(), tag}, decision: decision})
 }
 
 // ServeTCP joins a connection to an instance's, or resets it. It calls done when the connection has ended,

@@ -60,6 +60,7 @@ func (x *exchange) setRetryAfter() {
 func (x *exchange) writeError(status int, code, text string) {
 	x.result.status = status
 	h := x.finalHeader()
+	x.editResponse(h)
 	h.Set(errorHeader, code)
 	if x.crossing != nil {
 		x.crossing.markIfNotExecuted(status, h)
@@ -116,7 +117,7 @@ func (x *exchange) failCanceled(cause error) {
 	case errors.Is(cause, errBadBody):
 		x.fail(http.StatusBadRequest, "bad-request", cause.Error())
 	case errors.Is(cause, callTimeout):
-		x.fail(http.StatusGatewayTimeout, "deadline", x.describeTarget()+": the call's deadline has passed")
+		x.fail(http.StatusGatewayTimeout, "deadline", x.describeTarget()+": the call's deadline or its route's timeout has passed")
 	default:
 		x.result.errorCode, x.result.grpcCode = "client-closed", codes.Canceled
 		if errors.Is(cause, downloadTimeout) {

@@ -12,6 +12,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/gateway/crossregion"
 	"github.com/fairlead-platform/fairlead/internal/gateway/dispatch"
 	"github.com/fairlead-platform/fairlead/internal/gateway/headers"
+	"github.com/fairlead-platform/fairlead/internal/schema/rules"
 )
 
 // exchange is the state of one client request across all its attempts.
@@ -22,8 +23,9 @@ type exchange struct {
 	ctx      context.Context // canceled by watchdog, or when the client disconnects
 	info     requestInfo
 	svc      *service
-	group    string      // name of the chosen request group
-	counted  *groupQueue // the queue toward whose concurrency the request counts
+	decision *rules.Decision // nil unless routing rules apply
+	group    string          // name of the chosen request group
+	counted  *groupQueue     // the queue toward whose concurrency the request counts
 	entry    queueEntry
 	start    time.Time
 	deadline time.Time // for the first response byte
@@ -53,12 +55,12 @@ func (g *Gateway) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		g.regions.ServeSignal(w, r)
 		return
 	}
-	g.proxy(w, r, nil, target{})
+	g.proxy(w, r, nil, selection{})
 }
 
 // proxy serves a request. fromPeer is nil unless it arrived on the peer listener. If to is
 // zero, the request's host name selects it.
-func (g *Gateway) proxy(w http.ResponseWriter, r *http.Request, fromPeer *crossing, to target) {
+func (g *Gateway) proxy(w http.ResponseWriter, r *http.Request, fromPeer *crossing, to selection) {
 	if !g.inflight.TryRLock() { // a handler can start after the server has closed its connection
 		panic(http.ErrAbortHandler)
 	}
@@ -67,7 +69,7 @@ func (g *Gateway) proxy(w http.ResponseWriter, r *http.Request, fromPeer *crossi
 		c.streams.Add(1)
 		defer c.streams.Add(-1)
 	}
-	x := &exchange{g: g, w: w, r: r, svc: to.svc, start: time.Now()}
+	x := &exchange{g: g, w: w, r: r, svc: to.svc, decision: to.decision, start: time.Now()}
 	x.entry.Tag = to.tag
 	if fromPeer != nil {
 		x.crossing, fromPeer.x = fromPeer, x
@@ -118,9 +120,12 @@ func (x *exchange) serve() {
 
 // dispatch makes attempts until one succeeds, or the exchange has failed.
 func (x *exchange) dispatch(arrived time.Time) {
-	x.deadline = arrived.Add(x.svc.firstByteTimeout())
+	x.deadline = arrived.Add(x.firstByteTimeout())
 	x.entry.Arrived = arrived.Sub(x.g.start)
 	x.entry.Deadline = x.deadline.Sub(x.g.start)
+	if timeout := x.rule().Timeout; timeout > 0 && (x.info.callDeadline.IsZero() || x.deadline.Before(x.info.callDeadline)) {
+		x.watchdog.set(callTimeout, x.deadline)
+	}
 	if x.crossing == nil && x.entry.Tag == "" && !x.g.forCaller {
 		if p := x.g.regions.Policy(x.svc.name); p != nil {
 			x.crossing = &crossing{x: x, policy: p, trip: crossregion.NewTrip()}
@@ -142,13 +147,18 @@ func (x *exchange) route(ix *routeIndex) bool {
 	if x.crossing != nil {
 		return x.crossing.routeGuest(ix)
 	}
-	to, ok := ix.find(x.r)
-	if !ok {
+	to := ix.selectTarget(x.r)
+	x.svc, x.entry.Tag, x.decision = to.svc, to.tag, to.decision
+	switch {
+	case to.protection != nil && !x.admit(to.protection):
+	case x.svc != nil:
+		return true
+	case x.decision != nil:
+		x.respondByRule()
+	default:
 		x.fail(http.StatusNotFound, "unknown-host", unknownHostMessage(ix, x.r))
-		return false
 	}
-	x.svc, x.entry.Tag = to.svc, to.tag
-	return true
+	return false
 }
 
 // acquireInstance waits until a queue assigns the request to an instance. On failure, it sends an
@@ -270,7 +280,7 @@ func (x *exchange) failRejected(reason dispatch.Reason) {
 		x.setRetryAfter()
 		x.fail(http.StatusServiceUnavailable, "full", x.describeTarget()+": the request queue is full; retry in 1s")
 	default:
-		x.fail(http.StatusGatewayTimeout, "deadline", x.describeTarget()+": no instance became available within "+x.svc.firstByteTimeout().String())
+		x.fail(http.StatusGatewayTimeout, "deadline", x.describeTarget()+": no instance became available within "+x.firstByteTimeout().String())
 	}
 }
 
@@ -308,6 +318,10 @@ func (x *exchange) logAccess(log *slog.Logger, elapsed time.Duration) {
 	add("error", x.result.errorCode)
 	if x.info.grpc {
 		add("grpc_code", x.result.grpcCode.String())
+	}
+	if d := x.decision; d != nil && d.Entry != nil {
+		add("route", d.Set.Name)
+		add("rule", d.Rule.Name)
 	}
 	if x.svc != nil {
 		add("service", x.svc.name)

@@ -29,7 +29,8 @@ func (c *crossing) forward(to *crossregion.Gateway) (retry bool) {
 	}
 	x.watchdog.set(instanceTimeout, x.deadline)
 	defer x.watchdog.clear(instanceTimeout)
-	resp, done, err := to.Do(x.ctx, &a.call, &req)
+	defer a.limit()()
+	resp, done, err := to.Do(a.ctx, &a.call, &req)
 	defer done()
 	defer a.call.Close()
 	if err == nil {
@@ -43,6 +44,11 @@ func (c *crossing) forward(to *crossregion.Gateway) (retry bool) {
 		err = a.handleResponse(resp)
 	}
 	x.trace.endAttempt(a, err == nil)
+	if errors.Is(err, errRetryStatus) {
+		return x.awaitRetry()
+	} else if err != nil && errors.Is(context.Cause(a.ctx), errAttemptTimeout) {
+		x.watchdog.cancel(instanceTimeout)
+	}
 	return err != nil && c.handleForwardError(to, a.call.Delivery(), err)
 }
 
@@ -81,7 +87,7 @@ func (c *crossing) handleForwardError(to *crossregion.Gateway, delivery upstream
 	switch cause := context.Cause(x.ctx); {
 	case errors.Is(cause, instanceTimeout):
 		x.fail(http.StatusGatewayTimeout, "deadline",
-			fmt.Sprintf("service %s: region %s did not respond within %s", x.svc.name, c.region, x.svc.firstByteTimeout()))
+			fmt.Sprintf("service %s: region %s did not respond within %s", x.svc.name, c.region, x.firstByteTimeout()))
 		return false
 	case cause != nil:
 		x.failCanceled(cause)
@@ -96,7 +102,7 @@ func (c *crossing) handleForwardError(to *crossregion.Gateway, delivery upstream
 	} else {
 		c.resets++
 	}
-	return c.retryOrFail(x.idempotent() && c.resets <= maxRetries, "did not complete its response; the request may have been processed")
+	return c.retryOrFail(x.idempotent() && c.resets <= x.maxRetries(), "did not complete its response; the request may have been processed")
 }
 
 // retryOrFail counts a failed attempt in another region. Those do not use up the request's local

@@ -1,8 +1,10 @@
 package gateway
 
 import (
+	"context"
 	"fmt"
 	"math/rand/v2"
+	"net/http"
 	"slices"
 	"strings"
 	"testing"
@@ -47,8 +49,9 @@ func TestHostIndex_VisibilityWildcardsAndTags(t *testing.T) {
 		"pay.test": {}, "pay.localhost": {}, "blue---pay.test": {}, "future.localhost": {},
 	} {
 		var got [2]string
-		for i, hosts := range []*hostIndex{&ix.public, &ix.internal} {
-			if to, ok := hosts.find(host); ok {
+		for i, kind := range []ListenerKind{HTTPListener, InternalListener} {
+			ctx := context.WithValue(t.Context(), listenerKey{}, servedListener{kind: kind})
+			if to := ix.selectTarget((&http.Request{Host: host}).WithContext(ctx)); to.svc != nil {
 				got[i] = strings.TrimSpace(to.svc.name + " " + to.tag)
 			}
 		}
@@ -67,7 +70,7 @@ func describeRouter(rt *requestRouter, hosts []string) (out []string) {
 	for _, ix := range []*hostIndex{&rt.index.public, &rt.index.internal} {
 		out = append(out, fmt.Sprint(ix.names, len(ix.claims), len(ix.wildcards)))
 		for _, host := range hosts {
-			if to, ok := ix.find(strings.Replace(host, "*", "www", 1)); ok {
+			if to, _ := ix.find(strings.Replace(host, "*", "www", 1)); to.svc != nil {
 				out = append(out, fmt.Sprint(host, " selects ", to.svc.name, to.svc.sequence))
 			}
 		}

@@ -12,6 +12,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/gateway/dispatch"
 	"github.com/fairlead-platform/fairlead/internal/schema/naming"
 	"github.com/fairlead-platform/fairlead/internal/schema/routing"
+	"github.com/fairlead-platform/fairlead/internal/schema/rules"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -23,6 +24,7 @@ type routeIndex struct {
 	tcp      map[string]routing.TCPPort // of the live services that have one
 	// Each kind of listener has its own host names, so a private route cannot affect public responses.
 	public, internal hostIndex
+	rules            *ruleTables
 }
 
 // target is the service and tag that a host name selects.
@@ -73,16 +75,18 @@ func newService(r routing.Route, splits []routing.Split, v *view.Service) *servi
 
 func newRouteIndex() *routeIndex {
 	return &routeIndex{
-		services: map[string]*service{}, tcp: map[string]routing.TCPPort{},
+		services: map[string]*service{}, tcp: map[string]routing.TCPPort{}, rules: &ruleTables{},
 		public:   hostIndex{limit: routing.Public, claims: map[string][]claim{}, wildcards: map[string][]claim{}},
 		internal: hostIndex{limit: routing.Internal, claims: map[string][]claim{}, wildcards: map[string][]claim{}},
 	}
 }
 
-// update adds or replaces the changed services and removes the dropped ones, in one step.
-func (ix *routeIndex) update(changed []*service, dropped []string) {
+// update adds or replaces the changed services and removes the dropped ones, in one step. It also
+// replaces the rules, unless tables is nil.
+func (ix *routeIndex) update(changed []*service, dropped []string, tables *ruleTables) {
 	ix.mu.Lock()
 	defer ix.mu.Unlock()
+	ix.rules = cmp.Or(tables, ix.rules)
 	remove := func(name string) {
 		if old := ix.services[name]; old != nil {
 			delete(ix.services, name)
@@ -135,13 +139,6 @@ func (ix *routeIndex) hostsFor(r *http.Request) *hostIndex {
 		return &ix.internal
 	}
 	return &ix.public
-}
-
-// find returns the target for a request's Host header.
-func (ix *routeIndex) find(r *http.Request) (target, bool) {
-	ix.mu.RLock()
-	defer ix.mu.RUnlock()
-	return ix.hostsFor(r).find(r.Host)
 }
 
 // knownHosts returns up to limit of the host names on the listener that received r, and their number.
@@ -201,7 +198,7 @@ func (s *service) claims(yield func(string, claimKind) bool) {
 		return
 	}
 	for _, host := range s.hosts {
-		if !yield(host, declaredName) {
+		if !strings.Contains(host, "/") && !yield(host, declaredName) {
 			return
 		}
 	}
@@ -259,24 +256,16 @@ func (ix *hostIndex) edit(host string, change func([]claim) []claim) {
 	}
 }
 
-// find returns the target for a Host header. An exact name wins over a wildcard, which matches one
-// label. TAG---HOST selects a tag of the service that HOST selects.
-func (ix *hostIndex) find(host string) (target, bool) {
-	tag, name, tagged := naming.CutTag(normalizeHostname(host))
-	claims := ix.claims[name]
-	if claims == nil {
-		if label, domain, _ := strings.Cut(name, "."); naming.IsDNSLabel(label) {
-			claims = ix.wildcards[domain]
-		}
+// find returns the claim that serves a host name, if any, and the [rules.Specificity] of its name. An exact
+// name wins over a wildcard, which matches one label.
+func (ix *hostIndex) find(name string) (_ claim, specificity int) {
+	if claims := ix.claims[name]; claims != nil {
+		return claims[0], rules.Specificity(name)
 	}
-	if claims == nil {
-		return target{}, false
+	if label, domain, _ := strings.Cut(name, "."); naming.IsDNSLabel(label) && ix.wildcards[domain] != nil {
+		return ix.wildcards[domain][0], len(naming.WildcardPrefix) + len(domain)
 	}
-	svc := claims[0].svc
-	if tagged && (tag == "" || svc.deleted || svc.chooser.Choose(tag, 0) < 0) {
-		return target{}, false
-	}
-	return target{svc: svc, tag: tag}, true
+	return claim{}, 0
 }
 
 // PublicHosts maps each host name that the public listeners serve to its service. It omits
@@ -286,6 +275,7 @@ func (g *Gateway) PublicHosts() map[string]string {
 	ix.mu.RLock()
 	defer ix.mu.RUnlock()
 	hosts := make(map[string]string, len(ix.public.names))
+	maps.Copy(hosts, ix.rules.publicHosts)
 	for _, host := range ix.public.names {
 		table, key := ix.public.table(host)
 		hosts[host] = table[key][0].svc.name

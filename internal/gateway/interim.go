@@ -107,7 +107,7 @@ func (iw *interimWriter) close() {
 	written := iw.written
 	iw.mu.Unlock()
 	if x := iw.x; written != nil {
-		x.watchdog.set(downloadTimeout, time.Now().Add(x.svc.firstByteTimeout()))
+		x.watchdog.set(downloadTimeout, time.Now().Add(x.firstByteTimeout()))
 		<-written
 		x.watchdog.clear(downloadTimeout)
 	}

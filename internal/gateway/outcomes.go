@@ -24,11 +24,11 @@ type outcomeCounters struct {
 
 // recordResponse counts a complete response as a success or failure of the instance. The service's
 // health contract lists the statuses that are failures.
-func (a *attempt) recordResponse() {
+func (a *attempt) recordResponse(r *result) {
 	if a.backend == nil {
 		return
 	}
-	b, r := a.backend, &a.exchange.result
+	b := a.backend
 	switch failures := &b.queue.attributes().FailureCodes; {
 	case failures.HTTPFailure(r.status), a.exchange.info.grpc && failures.GRPCFailure(uint32(r.grpcCode)):
 		b.countFailure()

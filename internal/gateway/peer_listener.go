@@ -38,7 +38,7 @@ func (g *Gateway) newPeerServer() *http.Server {
 		if r.Method == http.MethodConnect && g.router.isTCP(guest.Service) {
 			c.serveGuestTCP(g, w, r)
 		} else {
-			g.proxy(w, r, c, target{})
+			g.proxy(w, r, c, selection{})
 		}
 		return c.refusal
 	})

@@ -1,6 +1,7 @@
 package gateway
 
 import (
+	"cmp"
 	"crypto/rand"
 	"encoding/hex"
 	"maps"
@@ -70,7 +71,9 @@ func (x *exchange) prepareRequest() bool {
 	} else {
 		x.g.cfg.TrustedProxies.Rewrite(r)
 	}
-	r.Header["X-Request-Id"] = x.info.id
+	if r.Header["X-Request-Id"] = x.info.id; x.decision != nil {
+		x.decision.EditRequest(r.Header)
+	}
 	x.trace.propagate(r.Header)
 	return true
 }
@@ -81,6 +84,10 @@ func (a *attempt) buildRequest(out *http.Request) {
 	x, r := a.exchange, a.exchange.r
 	a.url = *r.URL
 	a.url.Scheme, a.url.Host, a.url.User = "http", r.Host, nil
+	if d := x.decision; d != nil {
+		a.url.Host = cmp.Or(d.Authority, r.Host)
+		d.RewriteURL(&a.url)
+	}
 	if a.toActivator() {
 		a.url.Host = naming.TaggedHost(x.entry.Tag, x.svc.name)
 	}
@@ -110,5 +117,5 @@ func (x *exchange) idempotent() bool {
 	case http.MethodGet, http.MethodHead, http.MethodOptions, http.MethodPut, http.MethodDelete:
 		return true
 	}
-	return x.svc.limits.Idempotent
+	return x.svc.limits.Idempotent || x.rule().Retry != nil
 }

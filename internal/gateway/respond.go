@@ -37,7 +37,7 @@ func (a *attempt) forwardResponse(resp *http.Response) error {
 	if x.info.grpc {
 		x.result.grpcCode = headers.GRPCStatus(resp)
 	}
-	a.recordResponse()
+	a.recordResponse(&x.result)
 	return nil
 }
 
@@ -51,7 +51,7 @@ func (a *attempt) copyBody(resp *http.Response) (err error) {
 		}
 	}()
 	for {
-		x.watchdog.set(instanceTimeout, time.Now().Add(x.svc.firstByteTimeout()))
+		x.watchdog.set(instanceTimeout, time.Now().Add(x.firstByteTimeout()))
 		n, err := resp.Body.Read(buf[:])
 		if err != nil && err != io.EOF {
 			return err
@@ -71,7 +71,7 @@ func (a *attempt) send(resp *http.Response, p []byte, flush bool) (err error) {
 	if x.result.status == 0 {
 		a.writeHeader(resp)
 	}
-	x.watchdog.set(downloadTimeout, time.Now().Add(x.svc.firstByteTimeout()))
+	x.watchdog.set(downloadTimeout, time.Now().Add(x.firstByteTimeout()))
 	if len(p) > 0 {
 		x.result.bytes += int64(len(p))
 		_, err = x.w.Write(p)
@@ -103,7 +103,7 @@ func (a *attempt) writeHeader(resp *http.Response) {
 		a.routeHeaders = [2]string{a.backend.inst.Revision, x.entry.table}
 		h["Fairlead-Revision"], h["Fairlead-Table"] = a.routeHeaders[0:1:1], a.routeHeaders[1:2:2]
 	}
-	if h["Content-Type"] == nil {
+	if x.editResponse(h); h["Content-Type"] == nil {
 		h["Content-Type"] = nil // disables content sniffing
 	}
 	for name := range resp.Trailer {

@@ -30,8 +30,9 @@ func (x *exchange) failedAttempts() int {
 	return x.failures.total()
 }
 
-func (f failureCounts) allowRetry() bool {
-	return f.unsent <= maxUnsentAttempts && f.delivered <= maxRetries && f.handshakes < maxFailedHandshakes
+func (x *exchange) allowRetry() bool {
+	f := &x.failures
+	return f.unsent <= maxUnsentAttempts && f.delivered <= x.maxRetries() && f.handshakes < maxFailedHandshakes
 }
 
 // recordDrop counts an attempt that reached its instance and got no response.
@@ -49,7 +50,7 @@ func (x *exchange) awaitRetry() bool {
 	f := &x.failures
 	if a := f.dropped; a != nil {
 		f.dropped = nil
-		if f.delivered == maxRetries {
+		if f.delivered >= defaultRetries {
 			x.pauseForExit()
 		}
 		if !x.awaitSpareInstance(a) {
@@ -58,6 +59,7 @@ func (x *exchange) awaitRetry() bool {
 			return false
 		}
 	}
+	x.backOff()
 	x.g.metrics.retries.Inc()
 	return true
 }

@@ -174,6 +174,9 @@ func (rt *requestRouter) applyTableLocked(t *routing.Table) {
 	var services []*service
 	var added, removed []string // services that become live, or cease to be
 	for _, r := range changed {
+		if r.Rules != "" {
+			continue
+		}
 		switch wasLive := rt.index.liveService(r.Service) != nil; {
 		case !wasLive && !r.Deleted:
 			added = append(added, r.Service)
@@ -192,7 +195,7 @@ func (rt *requestRouter) applyTableLocked(t *routing.Table) {
 		delete(rt.holds, name)
 		rt.applyRouteLocked(next, routing.Route{Service: name, Deleted: true})
 	}
-	rt.index.update(services, dropped)
+	rt.index.update(services, dropped, rt.index.rules.with(previous.Table, changed, dropped))
 	rt.table.Store(next)
 	rt.updateSubscriptionsLocked(previous.Table == nil, added, removed)
 }
@@ -414,7 +417,7 @@ func (rt *requestRouter) updateHolds(hasLeader bool) {
 		}
 		if !routing.SameRouting(r, applied) {
 			rt.holds[name] = r
-			rt.index.update([]*service{rt.applyRouteLocked(t, r)}, nil)
+			rt.index.update([]*service{rt.applyRouteLocked(t, r)}, nil, nil)
 		}
 	}
 }

@@ -31,7 +31,7 @@ func (a *attempt) handleUpgradeLimit() (retry bool) {
 	gq.mu.Lock()
 	full := gq.q.UpgradesSaturated(x.g.cfg.MaxUpgrades)
 	gq.mu.Unlock()
-	if x.failures.unsent++; !full && x.failures.allowRetry() {
+	if x.failures.unsent++; !full && x.allowRetry() {
 		return true
 	}
 	x.result.unroutable = true
@@ -61,7 +61,7 @@ func (a *attempt) switchProtocols(resp *http.Response) error {
 		x.watchdog.cancel(nil)
 		return err
 	}
-	a.recordResponse()
+	a.recordResponse(&x.result)
 	a.releaseCredit()
 
 	closeBoth := func() {
@@ -71,7 +71,7 @@ func (a *attempt) switchProtocols(resp *http.Response) error {
 	defer closeBoth()
 	defer context.AfterFunc(x.g.aborted, closeBoth)() // http.Server ignores hijacked connections
 	fromClient := io.MultiReader(io.LimitReader(buffered, int64(buffered.Reader.Buffered())), client)
-	tunnel(client, fromClient, instance, x.svc.firstByteTimeout(), closeBoth)
+	tunnel(client, fromClient, instance, x.firstByteTimeout(), closeBoth)
 	return nil
 }
 

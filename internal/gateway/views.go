@@ -21,7 +21,7 @@ func (rt *requestRouter) applyView(v *view.Service) {
 	rt.setFailover(v.Name, v.Failover)
 	s := rt.index.liveService(v.Name)
 	if s != nil && (s.route.FromView() || !slices.Equal(s.aliases, v.Aliases) || !slices.Equal(s.bypassed, bypassedGroups(s.route, v))) {
-		rt.index.update([]*service{rt.applyRouteLocked(rt.table.Load(), s.route)}, nil)
+		rt.index.update([]*service{rt.applyRouteLocked(rt.table.Load(), s.route)}, nil, nil)
 		return
 	}
 	for _, gq := range rt.queues[v.Name] {

@@ -129,7 +129,7 @@ func (s *workloadServer) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	}
 	r = new(*r)
 	r.TLS = nil // the application used http, which X-Forwarded-Proto must say
-	s.g.proxy(w, r, nil, target{svc, tag})
+	s.g.proxy(w, r, nil, selection{target: target{svc, tag}})
 }
 
 // enforcePolicies ends the connections of clients that are no longer trusted or allowed. Those to a deleted

@@ -171,7 +171,7 @@ func TestWorkloads_RequestWaitsForAnInstance(t *testing.T) {
 				resp, done := httptest.NewRecorder(), make(chan struct{})
 				go func() {
 					defer close(done)
-					d.ServeHTTP(resp, httptest.NewRequest(http.MethodGet, "http://hello/", nil), tag)
+					d.ServeHTTP(resp, httptest.NewRequest(http.MethodGet, "http://hello/", nil), tag, nil)
 				}()
 				r.awaitQueued(1)
 				address := mtlstest.Serve(t, mtlstest.ServerTLS(w.ca.Issue("service/hello")), http.HandlerFunc(func(w http.ResponseWriter, q *http.Request) {
@@ -258,7 +258,7 @@ func TestDispatcher_GatewayIdentityIsOnlyForActivators(t *testing.T) {
 		address := mtlstest.Serve(t, mtlstest.ServerTLS(w.ca.Issue(c.server)), echoClient)
 		d := w.dispatcher(view.Service{Name: "hello", Endpoints: []view.Endpoint{{ID: id, Address: address, MTLS: true, Weight: view.FullWeight}}})
 		resp := httptest.NewRecorder()
-		if d.ServeHTTP(resp, httptest.NewRequest(http.MethodGet, "/", nil), ""); resp.Code != c.want {
+		if d.ServeHTTP(resp, httptest.NewRequest(http.MethodGet, "/", nil), "", nil); resp.Code != c.want {
 			t.Errorf("%s as %s: status = %d, want %d", c.server, id, resp.Code, c.want)
 		}
 	}

@@ -209,7 +209,7 @@ type Route struct {
 	Service  string                 `protobuf:"bytes,1,opt,name=service,proto3" json:"service,omitempty"`
 	Sequence uint64                 `protobuf:"varint,2,opt,name=sequence,proto3" json:"sequence,omitempty"` // Increases with every change to the route.
 	Deleted  bool                   `protobuf:"varint,3,opt,name=deleted,proto3" json:"deleted,omitempty"`
-	Hosts    []string               `protobuf:"bytes,4,rep,name=hosts,proto3" json:"hosts,omitempty"` // The service's DNS names, in lower case and without ports.
+	Hosts    []string               `protobuf:"bytes,4,rep,name=hosts,proto3" json:"hosts,omitempty"` // The service's DNS names, in lower case and without ports. A path may follow.
 	Splits   []*Split               `protobuf:"bytes,5,rep,name=splits,proto3" json:"splits,omitempty"`
 	Limits   *Limits                `protobuf:"bytes,6,opt,name=limits,proto3" json:"limits,omitempty"`
 	// Slots that must no longer receive requests, even if a host still offers them.
@@ -219,8 +219,10 @@ type Route struct {
 	// sends each at most this many concurrent requests.
 	ViewConcurrency int32    `protobuf:"varint,9,opt,name=view_concurrency,json=viewConcurrency,proto3" json:"view_concurrency,omitempty"`
 	Tcp             *TCPPort `protobuf:"bytes,10,opt,name=tcp,proto3" json:"tcp,omitempty"` // Set if gateways publish the service on a port, whatever its visibility.
-	unknownFields   protoimpl.UnknownFields
-	sizeCache       protoimpl.SizeCache
+	// If set, the entry is a compiled HTTPRoute or GRPCRoute in JSON, and service is its KIND.NAME.
+	Rules         string `protobuf:"bytes,11,opt,name=rules,proto3" json:"rules,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Route) Reset() {
@@ -321,6 +323,13 @@ func (x *Route) GetTcp() *TCPPort {
 		return x.Tcp
 	}
 	return nil
+}
+
+func (x *Route) GetRules() string {
+	if x != nil {
+		return x.Rules
+	}
+	return ""
 }
 
 // TCPPort is a port on which gateways accept connections for a service.
@@ -614,7 +623,7 @@ const file_fairlead_v1_common_proto_rawDesc = "" +
 	"\x06region\x18\x01 \x01(\tR\x06region\x12 \n" +
 	"\vincarnation\x18\x02 \x01(\tR\vincarnation\x12\x14\n" +
 	"\x05epoch\x18\x03 \x01(\x04R\x05epoch\x12\x18\n" +
-	"\acounter\x18\x04 \x01(\x04R\acounter\"\x84\x03\n" +
+	"\acounter\x18\x04 \x01(\x04R\acounter\"\x9a\x03\n" +
 	"\x05Route\x12\x18\n" +
 	"\aservice\x18\x01 \x01(\tR\aservice\x12\x1a\n" +
 	"\bsequence\x18\x02 \x01(\x04R\bsequence\x12\x18\n" +
@@ -628,7 +637,8 @@ const file_fairlead_v1_common_proto_rawDesc = "" +
 	"visibility\x12)\n" +
 	"\x10view_concurrency\x18\t \x01(\x05R\x0fviewConcurrency\x12&\n" +
 	"\x03tcp\x18\n" +
-	" \x01(\v2\x14.fairlead.v1.TCPPortR\x03tcp\"=\n" +
+	" \x01(\v2\x14.fairlead.v1.TCPPortR\x03tcp\x12\x14\n" +
+	"\x05rules\x18\v \x01(\tR\x05rules\"=\n" +
 	"\aTCPPort\x12\x16\n" +
 	"\x06number\x18\x01 \x01(\x05R\x06number\x12\x1a\n" +
 	"\binternal\x18\x02 \x01(\bR\binternal\"O\n" +

@@ -371,7 +371,9 @@ type InstanceOutcomes struct {
 	// overdue attempt once, at its current age, and not again when it ends.
 	Overdue uint32 `protobuf:"varint,9,opt,name=overdue,proto3" json:"overdue,omitempty"`
 	// The part of ok that had a 4xx status, or another error status that is not a failure of the instance.
-	ClientErrors  uint32 `protobuf:"varint,10,opt,name=client_errors,json=clientErrors,proto3" json:"client_errors,omitempty"`
+	ClientErrors uint32 `protobuf:"varint,10,opt,name=client_errors,json=clientErrors,proto3" json:"client_errors,omitempty"`
+	// The parts of the counts above that belong to named routing rules, sorted by name.
+	Routes        []*RouteOutcomes `protobuf:"bytes,11,rep,name=routes,proto3" json:"routes,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -476,6 +478,90 @@ func (x *InstanceOutcomes) GetClientErrors() uint32 {
 	return 0
 }
 
+func (x *InstanceOutcomes) GetRoutes() []*RouteOutcomes {
+	if x != nil {
+		return x.Routes
+	}
+	return nil
+}
+
+// RouteOutcomes is the part of an InstanceOutcomes that belongs to the routing rules with one name.
+type RouteOutcomes struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Route         string                 `protobuf:"bytes,1,opt,name=route,proto3" json:"route,omitempty"`
+	Ok            uint32                 `protobuf:"varint,2,opt,name=ok,proto3" json:"ok,omitempty"`
+	Failed        uint32                 `protobuf:"varint,3,opt,name=failed,proto3" json:"failed,omitempty"`
+	ClientErrors  uint32                 `protobuf:"varint,4,opt,name=client_errors,json=clientErrors,proto3" json:"client_errors,omitempty"`
+	Latency       []uint64               `protobuf:"varint,5,rep,packed,name=latency,proto3" json:"latency,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RouteOutcomes) Reset() {
+	*x = RouteOutcomes{}
+	mi := &file_fairlead_v1_evidence_proto_msgTypes[4]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RouteOutcomes) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RouteOutcomes) ProtoMessage() {}
+
+func (x *RouteOutcomes) ProtoReflect() protoreflect.Message {
+	mi := &file_fairlead_v1_evidence_proto_msgTypes[4]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RouteOutcomes.ProtoReflect.Descriptor instead.
+func (*RouteOutcomes) Descriptor() ([]byte, []int) {
+	return file_fairlead_v1_evidence_proto_rawDescGZIP(), []int{4}
+}
+
+func (x *RouteOutcomes) GetRoute() string {
+	if x != nil {
+		return x.Route
+	}
+	return ""
+}
+
+func (x *RouteOutcomes) GetOk() uint32 {
+	if x != nil {
+		return x.Ok
+	}
+	return 0
+}
+
+func (x *RouteOutcomes) GetFailed() uint32 {
+	if x != nil {
+		return x.Failed
+	}
+	return 0
+}
+
+func (x *RouteOutcomes) GetClientErrors() uint32 {
+	if x != nil {
+		return x.ClientErrors
+	}
+	return 0
+}
+
+func (x *RouteOutcomes) GetLatency() []uint64 {
+	if x != nil {
+		return x.Latency
+	}
+	return nil
+}
+
 type ReportOutcomesResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	unknownFields protoimpl.UnknownFields
@@ -484,7 +570,7 @@ type ReportOutcomesResponse struct {
 
 func (x *ReportOutcomesResponse) Reset() {
 	*x = ReportOutcomesResponse{}
-	mi := &file_fairlead_v1_evidence_proto_msgTypes[4]
+	mi := &file_fairlead_v1_evidence_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -496,7 +582,7 @@ func (x *ReportOutcomesResponse) String() string {
 func (*ReportOutcomesResponse) ProtoMessage() {}
 
 func (x *ReportOutcomesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_evidence_proto_msgTypes[4]
+	mi := &file_fairlead_v1_evidence_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -509,7 +595,7 @@ func (x *ReportOutcomesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReportOutcomesResponse.ProtoReflect.Descriptor instead.
 func (*ReportOutcomesResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_evidence_proto_rawDescGZIP(), []int{4}
+	return file_fairlead_v1_evidence_proto_rawDescGZIP(), []int{5}
 }
 
 // ReportMergedRequest is a batch of merged outcomes. Dropped batches are not resent.
@@ -528,7 +614,7 @@ type ReportMergedRequest struct {
 
 func (x *ReportMergedRequest) Reset() {
 	*x = ReportMergedRequest{}
-	mi := &file_fairlead_v1_evidence_proto_msgTypes[5]
+	mi := &file_fairlead_v1_evidence_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -540,7 +626,7 @@ func (x *ReportMergedRequest) String() string {
 func (*ReportMergedRequest) ProtoMessage() {}
 
 func (x *ReportMergedRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_evidence_proto_msgTypes[5]
+	mi := &file_fairlead_v1_evidence_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -553,7 +639,7 @@ func (x *ReportMergedRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReportMergedRequest.ProtoReflect.Descriptor instead.
 func (*ReportMergedRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_evidence_proto_rawDescGZIP(), []int{5}
+	return file_fairlead_v1_evidence_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *ReportMergedRequest) GetSequence() uint64 {
@@ -600,7 +686,7 @@ type ServiceOutcomes struct {
 
 func (x *ServiceOutcomes) Reset() {
 	*x = ServiceOutcomes{}
-	mi := &file_fairlead_v1_evidence_proto_msgTypes[6]
+	mi := &file_fairlead_v1_evidence_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -612,7 +698,7 @@ func (x *ServiceOutcomes) String() string {
 func (*ServiceOutcomes) ProtoMessage() {}
 
 func (x *ServiceOutcomes) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_evidence_proto_msgTypes[6]
+	mi := &file_fairlead_v1_evidence_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -625,7 +711,7 @@ func (x *ServiceOutcomes) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ServiceOutcomes.ProtoReflect.Descriptor instead.
 func (*ServiceOutcomes) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_evidence_proto_rawDescGZIP(), []int{6}
+	return file_fairlead_v1_evidence_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *ServiceOutcomes) GetService() string {
@@ -664,7 +750,7 @@ type ReportMergedResponse struct {
 
 func (x *ReportMergedResponse) Reset() {
 	*x = ReportMergedResponse{}
-	mi := &file_fairlead_v1_evidence_proto_msgTypes[7]
+	mi := &file_fairlead_v1_evidence_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -676,7 +762,7 @@ func (x *ReportMergedResponse) String() string {
 func (*ReportMergedResponse) ProtoMessage() {}
 
 func (x *ReportMergedResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_evidence_proto_msgTypes[7]
+	mi := &file_fairlead_v1_evidence_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -689,7 +775,7 @@ func (x *ReportMergedResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReportMergedResponse.ProtoReflect.Descriptor instead.
 func (*ReportMergedResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_evidence_proto_rawDescGZIP(), []int{7}
+	return file_fairlead_v1_evidence_proto_rawDescGZIP(), []int{8}
 }
 
 type ProbeRequest struct {
@@ -706,7 +792,7 @@ type ProbeRequest struct {
 
 func (x *ProbeRequest) Reset() {
 	*x = ProbeRequest{}
-	mi := &file_fairlead_v1_evidence_proto_msgTypes[8]
+	mi := &file_fairlead_v1_evidence_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -718,7 +804,7 @@ func (x *ProbeRequest) String() string {
 func (*ProbeRequest) ProtoMessage() {}
 
 func (x *ProbeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_evidence_proto_msgTypes[8]
+	mi := &file_fairlead_v1_evidence_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -731,7 +817,7 @@ func (x *ProbeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ProbeRequest.ProtoReflect.Descriptor instead.
 func (*ProbeRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_evidence_proto_rawDescGZIP(), []int{8}
+	return file_fairlead_v1_evidence_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *ProbeRequest) GetMessage() isProbeRequest_Message {
@@ -804,7 +890,7 @@ type ProberHello struct {
 
 func (x *ProberHello) Reset() {
 	*x = ProberHello{}
-	mi := &file_fairlead_v1_evidence_proto_msgTypes[9]
+	mi := &file_fairlead_v1_evidence_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -816,7 +902,7 @@ func (x *ProberHello) String() string {
 func (*ProberHello) ProtoMessage() {}
 
 func (x *ProberHello) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_evidence_proto_msgTypes[9]
+	mi := &file_fairlead_v1_evidence_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -829,7 +915,7 @@ func (x *ProberHello) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ProberHello.ProtoReflect.Descriptor instead.
 func (*ProberHello) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_evidence_proto_rawDescGZIP(), []int{9}
+	return file_fairlead_v1_evidence_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *ProberHello) GetName() string {
@@ -876,7 +962,7 @@ type ProbeBatch struct {
 
 func (x *ProbeBatch) Reset() {
 	*x = ProbeBatch{}
-	mi := &file_fairlead_v1_evidence_proto_msgTypes[10]
+	mi := &file_fairlead_v1_evidence_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -888,7 +974,7 @@ func (x *ProbeBatch) String() string {
 func (*ProbeBatch) ProtoMessage() {}
 
 func (x *ProbeBatch) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_evidence_proto_msgTypes[10]
+	mi := &file_fairlead_v1_evidence_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -901,7 +987,7 @@ func (x *ProbeBatch) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ProbeBatch.ProtoReflect.Descriptor instead.
 func (*ProbeBatch) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_evidence_proto_rawDescGZIP(), []int{10}
+	return file_fairlead_v1_evidence_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *ProbeBatch) GetSequence() uint64 {
@@ -953,7 +1039,7 @@ type ProbeSample struct {
 
 func (x *ProbeSample) Reset() {
 	*x = ProbeSample{}
-	mi := &file_fairlead_v1_evidence_proto_msgTypes[11]
+	mi := &file_fairlead_v1_evidence_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -965,7 +1051,7 @@ func (x *ProbeSample) String() string {
 func (*ProbeSample) ProtoMessage() {}
 
 func (x *ProbeSample) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_evidence_proto_msgTypes[11]
+	mi := &file_fairlead_v1_evidence_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -978,7 +1064,7 @@ func (x *ProbeSample) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ProbeSample.ProtoReflect.Descriptor instead.
 func (*ProbeSample) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_evidence_proto_rawDescGZIP(), []int{11}
+	return file_fairlead_v1_evidence_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *ProbeSample) GetInstance() uint32 {
@@ -1038,7 +1124,7 @@ type ProberHeartbeat struct {
 
 func (x *ProberHeartbeat) Reset() {
 	*x = ProberHeartbeat{}
-	mi := &file_fairlead_v1_evidence_proto_msgTypes[12]
+	mi := &file_fairlead_v1_evidence_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1050,7 +1136,7 @@ func (x *ProberHeartbeat) String() string {
 func (*ProberHeartbeat) ProtoMessage() {}
 
 func (x *ProberHeartbeat) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_evidence_proto_msgTypes[12]
+	mi := &file_fairlead_v1_evidence_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1063,7 +1149,7 @@ func (x *ProberHeartbeat) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ProberHeartbeat.ProtoReflect.Descriptor instead.
 func (*ProberHeartbeat) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_evidence_proto_rawDescGZIP(), []int{12}
+	return file_fairlead_v1_evidence_proto_rawDescGZIP(), []int{13}
 }
 
 type ProbeResponse struct {
@@ -1080,7 +1166,7 @@ type ProbeResponse struct {
 
 func (x *ProbeResponse) Reset() {
 	*x = ProbeResponse{}
-	mi := &file_fairlead_v1_evidence_proto_msgTypes[13]
+	mi := &file_fairlead_v1_evidence_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1092,7 +1178,7 @@ func (x *ProbeResponse) String() string {
 func (*ProbeResponse) ProtoMessage() {}
 
 func (x *ProbeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_evidence_proto_msgTypes[13]
+	mi := &file_fairlead_v1_evidence_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1105,7 +1191,7 @@ func (x *ProbeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ProbeResponse.ProtoReflect.Descriptor instead.
 func (*ProbeResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_evidence_proto_rawDescGZIP(), []int{13}
+	return file_fairlead_v1_evidence_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *ProbeResponse) GetMessage() isProbeResponse_Message {
@@ -1181,7 +1267,7 @@ type ProbeAssignment struct {
 
 func (x *ProbeAssignment) Reset() {
 	*x = ProbeAssignment{}
-	mi := &file_fairlead_v1_evidence_proto_msgTypes[14]
+	mi := &file_fairlead_v1_evidence_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1193,7 +1279,7 @@ func (x *ProbeAssignment) String() string {
 func (*ProbeAssignment) ProtoMessage() {}
 
 func (x *ProbeAssignment) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_evidence_proto_msgTypes[14]
+	mi := &file_fairlead_v1_evidence_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1206,7 +1292,7 @@ func (x *ProbeAssignment) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ProbeAssignment.ProtoReflect.Descriptor instead.
 func (*ProbeAssignment) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_evidence_proto_rawDescGZIP(), []int{14}
+	return file_fairlead_v1_evidence_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *ProbeAssignment) GetEpoch() *Epoch {
@@ -1261,7 +1347,7 @@ type ProbeTarget struct {
 
 func (x *ProbeTarget) Reset() {
 	*x = ProbeTarget{}
-	mi := &file_fairlead_v1_evidence_proto_msgTypes[15]
+	mi := &file_fairlead_v1_evidence_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1273,7 +1359,7 @@ func (x *ProbeTarget) String() string {
 func (*ProbeTarget) ProtoMessage() {}
 
 func (x *ProbeTarget) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_evidence_proto_msgTypes[15]
+	mi := &file_fairlead_v1_evidence_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1286,7 +1372,7 @@ func (x *ProbeTarget) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ProbeTarget.ProtoReflect.Descriptor instead.
 func (*ProbeTarget) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_evidence_proto_rawDescGZIP(), []int{15}
+	return file_fairlead_v1_evidence_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *ProbeTarget) GetInstance() uint32 {
@@ -1349,7 +1435,7 @@ type ProbeCheck struct {
 
 func (x *ProbeCheck) Reset() {
 	*x = ProbeCheck{}
-	mi := &file_fairlead_v1_evidence_proto_msgTypes[16]
+	mi := &file_fairlead_v1_evidence_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1361,7 +1447,7 @@ func (x *ProbeCheck) String() string {
 func (*ProbeCheck) ProtoMessage() {}
 
 func (x *ProbeCheck) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_evidence_proto_msgTypes[16]
+	mi := &file_fairlead_v1_evidence_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1374,7 +1460,7 @@ func (x *ProbeCheck) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ProbeCheck.ProtoReflect.Descriptor instead.
 func (*ProbeCheck) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_evidence_proto_rawDescGZIP(), []int{16}
+	return file_fairlead_v1_evidence_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *ProbeCheck) GetProbe() *Probe {
@@ -1421,7 +1507,7 @@ type ProbeNow struct {
 
 func (x *ProbeNow) Reset() {
 	*x = ProbeNow{}
-	mi := &file_fairlead_v1_evidence_proto_msgTypes[17]
+	mi := &file_fairlead_v1_evidence_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1433,7 +1519,7 @@ func (x *ProbeNow) String() string {
 func (*ProbeNow) ProtoMessage() {}
 
 func (x *ProbeNow) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_evidence_proto_msgTypes[17]
+	mi := &file_fairlead_v1_evidence_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1446,7 +1532,7 @@ func (x *ProbeNow) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ProbeNow.ProtoReflect.Descriptor instead.
 func (*ProbeNow) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_evidence_proto_rawDescGZIP(), []int{17}
+	return file_fairlead_v1_evidence_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *ProbeNow) GetInstances() []uint32 {
@@ -1483,7 +1569,7 @@ const file_fairlead_v1_evidence_proto_rawDesc = "" +
 	"\tin_flight\x18\x05 \x01(\rR\binFlight\x12)\n" +
 	"\x10avoided_instance\x18\x14 \x01(\tR\x0favoidedInstance\x12+\n" +
 	"\x11milli_concurrency\x187 \x01(\rR\x10milliConcurrency\x12%\n" +
-	"\x0ebusy_instances\x188 \x03(\tR\rbusyInstances\"\xa0\x02\n" +
+	"\x0ebusy_instances\x188 \x03(\tR\rbusyInstances\"\xd4\x02\n" +
 	"\x10InstanceOutcomes\x12\x1a\n" +
 	"\binstance\x18\x01 \x01(\tR\binstance\x12\x0e\n" +
 	"\x02ok\x18\x02 \x01(\rR\x02ok\x12\x16\n" +
@@ -1498,7 +1584,14 @@ const file_fairlead_v1_evidence_proto_rawDesc = "" +
 	"\alatency\x18\b \x03(\x04R\alatency\x12\x18\n" +
 	"\aoverdue\x18\t \x01(\rR\aoverdue\x12#\n" +
 	"\rclient_errors\x18\n" +
-	" \x01(\rR\fclientErrors\"\x18\n" +
+	" \x01(\rR\fclientErrors\x122\n" +
+	"\x06routes\x18\v \x03(\v2\x1a.fairlead.v1.RouteOutcomesR\x06routes\"\x8c\x01\n" +
+	"\rRouteOutcomes\x12\x14\n" +
+	"\x05route\x18\x01 \x01(\tR\x05route\x12\x0e\n" +
+	"\x02ok\x18\x02 \x01(\rR\x02ok\x12\x16\n" +
+	"\x06failed\x18\x03 \x01(\rR\x06failed\x12#\n" +
+	"\rclient_errors\x18\x04 \x01(\rR\fclientErrors\x12\x18\n" +
+	"\alatency\x18\x05 \x03(\x04R\alatency\"\x18\n" +
 	"\x16ReportOutcomesResponse\"\xa6\x01\n" +
 	"\x13ReportMergedRequest\x12\x1a\n" +
 	"\bsequence\x18\x01 \x01(\x04R\bsequence\x128\n" +
@@ -1593,61 +1686,63 @@ func file_fairlead_v1_evidence_proto_rawDescGZIP() []byte {
 }
 
 var file_fairlead_v1_evidence_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_fairlead_v1_evidence_proto_msgTypes = make([]protoimpl.MessageInfo, 18)
+var file_fairlead_v1_evidence_proto_msgTypes = make([]protoimpl.MessageInfo, 19)
 var file_fairlead_v1_evidence_proto_goTypes = []any{
 	(ProbeResult)(0),               // 0: fairlead.v1.ProbeResult
 	(*ReportOutcomesRequest)(nil),  // 1: fairlead.v1.ReportOutcomesRequest
 	(*UnsentCalls)(nil),            // 2: fairlead.v1.UnsentCalls
 	(*RevisionLoad)(nil),           // 3: fairlead.v1.RevisionLoad
 	(*InstanceOutcomes)(nil),       // 4: fairlead.v1.InstanceOutcomes
-	(*ReportOutcomesResponse)(nil), // 5: fairlead.v1.ReportOutcomesResponse
-	(*ReportMergedRequest)(nil),    // 6: fairlead.v1.ReportMergedRequest
-	(*ServiceOutcomes)(nil),        // 7: fairlead.v1.ServiceOutcomes
-	(*ReportMergedResponse)(nil),   // 8: fairlead.v1.ReportMergedResponse
-	(*ProbeRequest)(nil),           // 9: fairlead.v1.ProbeRequest
-	(*ProberHello)(nil),            // 10: fairlead.v1.ProberHello
-	(*ProbeBatch)(nil),             // 11: fairlead.v1.ProbeBatch
-	(*ProbeSample)(nil),            // 12: fairlead.v1.ProbeSample
-	(*ProberHeartbeat)(nil),        // 13: fairlead.v1.ProberHeartbeat
-	(*ProbeResponse)(nil),          // 14: fairlead.v1.ProbeResponse
-	(*ProbeAssignment)(nil),        // 15: fairlead.v1.ProbeAssignment
-	(*ProbeTarget)(nil),            // 16: fairlead.v1.ProbeTarget
-	(*ProbeCheck)(nil),             // 17: fairlead.v1.ProbeCheck
-	(*ProbeNow)(nil),               // 18: fairlead.v1.ProbeNow
-	(*Epoch)(nil),                  // 19: fairlead.v1.Epoch
-	(*durationpb.Duration)(nil),    // 20: google.protobuf.Duration
-	(*Probe)(nil),                  // 21: fairlead.v1.Probe
+	(*RouteOutcomes)(nil),          // 5: fairlead.v1.RouteOutcomes
+	(*ReportOutcomesResponse)(nil), // 6: fairlead.v1.ReportOutcomesResponse
+	(*ReportMergedRequest)(nil),    // 7: fairlead.v1.ReportMergedRequest
+	(*ServiceOutcomes)(nil),        // 8: fairlead.v1.ServiceOutcomes
+	(*ReportMergedResponse)(nil),   // 9: fairlead.v1.ReportMergedResponse
+	(*ProbeRequest)(nil),           // 10: fairlead.v1.ProbeRequest
+	(*ProberHello)(nil),            // 11: fairlead.v1.ProberHello
+	(*ProbeBatch)(nil),             // 12: fairlead.v1.ProbeBatch
+	(*ProbeSample)(nil),            // 13: fairlead.v1.ProbeSample
+	(*ProberHeartbeat)(nil),        // 14: fairlead.v1.ProberHeartbeat
+	(*ProbeResponse)(nil),          // 15: fairlead.v1.ProbeResponse
+	(*ProbeAssignment)(nil),        // 16: fairlead.v1.ProbeAssignment
+	(*ProbeTarget)(nil),            // 17: fairlead.v1.ProbeTarget
+	(*ProbeCheck)(nil),             // 18: fairlead.v1.ProbeCheck
+	(*ProbeNow)(nil),               // 19: fairlead.v1.ProbeNow
+	(*Epoch)(nil),                  // 20: fairlead.v1.Epoch
+	(*durationpb.Duration)(nil),    // 21: google.protobuf.Duration
+	(*Probe)(nil),                  // 22: fairlead.v1.Probe
 }
 var file_fairlead_v1_evidence_proto_depIdxs = []int32{
 	4,  // 0: fairlead.v1.ReportOutcomesRequest.rows:type_name -> fairlead.v1.InstanceOutcomes
 	3,  // 1: fairlead.v1.ReportOutcomesRequest.loads:type_name -> fairlead.v1.RevisionLoad
 	2,  // 2: fairlead.v1.ReportOutcomesRequest.unsent:type_name -> fairlead.v1.UnsentCalls
-	7,  // 3: fairlead.v1.ReportMergedRequest.services:type_name -> fairlead.v1.ServiceOutcomes
-	10, // 4: fairlead.v1.ProbeRequest.hello:type_name -> fairlead.v1.ProberHello
-	11, // 5: fairlead.v1.ProbeRequest.batch:type_name -> fairlead.v1.ProbeBatch
-	13, // 6: fairlead.v1.ProbeRequest.heartbeat:type_name -> fairlead.v1.ProberHeartbeat
-	19, // 7: fairlead.v1.ProberHello.epoch:type_name -> fairlead.v1.Epoch
-	12, // 8: fairlead.v1.ProbeBatch.samples:type_name -> fairlead.v1.ProbeSample
-	0,  // 9: fairlead.v1.ProbeSample.result:type_name -> fairlead.v1.ProbeResult
-	15, // 10: fairlead.v1.ProbeResponse.assignment:type_name -> fairlead.v1.ProbeAssignment
-	18, // 11: fairlead.v1.ProbeResponse.now:type_name -> fairlead.v1.ProbeNow
-	13, // 12: fairlead.v1.ProbeResponse.heartbeat:type_name -> fairlead.v1.ProberHeartbeat
-	19, // 13: fairlead.v1.ProbeAssignment.epoch:type_name -> fairlead.v1.Epoch
-	16, // 14: fairlead.v1.ProbeAssignment.targets:type_name -> fairlead.v1.ProbeTarget
-	17, // 15: fairlead.v1.ProbeTarget.check:type_name -> fairlead.v1.ProbeCheck
-	20, // 16: fairlead.v1.ProbeTarget.interval:type_name -> google.protobuf.Duration
-	21, // 17: fairlead.v1.ProbeCheck.probe:type_name -> fairlead.v1.Probe
-	1,  // 18: fairlead.v1.EvidenceService.ReportOutcomes:input_type -> fairlead.v1.ReportOutcomesRequest
-	6,  // 19: fairlead.v1.EvidenceService.ReportMerged:input_type -> fairlead.v1.ReportMergedRequest
-	9,  // 20: fairlead.v1.ProbeService.Probe:input_type -> fairlead.v1.ProbeRequest
-	5,  // 21: fairlead.v1.EvidenceService.ReportOutcomes:output_type -> fairlead.v1.ReportOutcomesResponse
-	8,  // 22: fairlead.v1.EvidenceService.ReportMerged:output_type -> fairlead.v1.ReportMergedResponse
-	14, // 23: fairlead.v1.ProbeService.Probe:output_type -> fairlead.v1.ProbeResponse
-	21, // [21:24] is the sub-list for method output_type
-	18, // [18:21] is the sub-list for method input_type
-	18, // [18:18] is the sub-list for extension type_name
-	18, // [18:18] is the sub-list for extension extendee
-	0,  // [0:18] is the sub-list for field type_name
+	5,  // 3: fairlead.v1.InstanceOutcomes.routes:type_name -> fairlead.v1.RouteOutcomes
+	8,  // 4: fairlead.v1.ReportMergedRequest.services:type_name -> fairlead.v1.ServiceOutcomes
+	11, // 5: fairlead.v1.ProbeRequest.hello:type_name -> fairlead.v1.ProberHello
+	12, // 6: fairlead.v1.ProbeRequest.batch:type_name -> fairlead.v1.ProbeBatch
+	14, // 7: fairlead.v1.ProbeRequest.heartbeat:type_name -> fairlead.v1.ProberHeartbeat
+	20, // 8: fairlead.v1.ProberHello.epoch:type_name -> fairlead.v1.Epoch
+	13, // 9: fairlead.v1.ProbeBatch.samples:type_name -> fairlead.v1.ProbeSample
+	0,  // 10: fairlead.v1.ProbeSample.result:type_name -> fairlead.v1.ProbeResult
+	16, // 11: fairlead.v1.ProbeResponse.assignment:type_name -> fairlead.v1.ProbeAssignment
+	19, // 12: fairlead.v1.ProbeResponse.now:type_name -> fairlead.v1.ProbeNow
+	14, // 13: fairlead.v1.ProbeResponse.heartbeat:type_name -> fairlead.v1.ProberHeartbeat
+	20, // 14: fairlead.v1.ProbeAssignment.epoch:type_name -> fairlead.v1.Epoch
+	17, // 15: fairlead.v1.ProbeAssignment.targets:type_name -> fairlead.v1.ProbeTarget
+	18, // 16: fairlead.v1.ProbeTarget.check:type_name -> fairlead.v1.ProbeCheck
+	21, // 17: fairlead.v1.ProbeTarget.interval:type_name -> google.protobuf.Duration
+	22, // 18: fairlead.v1.ProbeCheck.probe:type_name -> fairlead.v1.Probe
+	1,  // 19: fairlead.v1.EvidenceService.ReportOutcomes:input_type -> fairlead.v1.ReportOutcomesRequest
+	7,  // 20: fairlead.v1.EvidenceService.ReportMerged:input_type -> fairlead.v1.ReportMergedRequest
+	10, // 21: fairlead.v1.ProbeService.Probe:input_type -> fairlead.v1.ProbeRequest
+	6,  // 22: fairlead.v1.EvidenceService.ReportOutcomes:output_type -> fairlead.v1.ReportOutcomesResponse
+	9,  // 23: fairlead.v1.EvidenceService.ReportMerged:output_type -> fairlead.v1.ReportMergedResponse
+	15, // 24: fairlead.v1.ProbeService.Probe:output_type -> fairlead.v1.ProbeResponse
+	22, // [22:25] is the sub-list for method output_type
+	19, // [19:22] is the sub-list for method input_type
+	19, // [19:19] is the sub-list for extension type_name
+	19, // [19:19] is the sub-list for extension extendee
+	0,  // [0:19] is the sub-list for field type_name
 }
 
 func init() { file_fairlead_v1_evidence_proto_init() }
@@ -1657,12 +1752,12 @@ func file_fairlead_v1_evidence_proto_init() {
 	}
 	file_fairlead_v1_common_proto_init()
 	file_fairlead_v1_template_proto_init()
-	file_fairlead_v1_evidence_proto_msgTypes[8].OneofWrappers = []any{
+	file_fairlead_v1_evidence_proto_msgTypes[9].OneofWrappers = []any{
 		(*ProbeRequest_Hello)(nil),
 		(*ProbeRequest_Batch)(nil),
 		(*ProbeRequest_Heartbeat)(nil),
 	}
-	file_fairlead_v1_evidence_proto_msgTypes[13].OneofWrappers = []any{
+	file_fairlead_v1_evidence_proto_msgTypes[14].OneofWrappers = []any{
 		(*ProbeResponse_Assignment)(nil),
 		(*ProbeResponse_Now)(nil),
 		(*ProbeResponse_Heartbeat)(nil),
@@ -1673,7 +1768,7 @@ func file_fairlead_v1_evidence_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_fairlead_v1_evidence_proto_rawDesc), len(file_fairlead_v1_evidence_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   18,
+			NumMessages:   19,
 			NumExtensions: 0,
 			NumServices:   2,
 		},

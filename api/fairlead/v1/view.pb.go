@@ -3038,9 +3038,13 @@ type ViewAttributes struct {
 	Concurrency   uint32 `protobuf:"varint,24,opt,name=concurrency,proto3" json:"concurrency,omitempty"`
 	TimeoutMillis uint32 `protobuf:"varint,25,opt,name=timeout_millis,json=timeoutMillis,proto3" json:"timeout_millis,omitempty"`
 	// Set if requests with any HTTP method are safe to retry.
-	Idempotent    bool `protobuf:"varint,26,opt,name=idempotent,proto3" json:"idempotent,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Idempotent bool `protobuf:"varint,26,opt,name=idempotent,proto3" json:"idempotent,omitempty"`
+	// The compiled HTTPRoutes and GRPCRoutes that callers apply, in JSON.
+	Rules string `protobuf:"bytes,27,opt,name=rules,proto3" json:"rules,omitempty"`
+	// Set if a cookie keeps the requests of a session on one instance.
+	SessionAffinity bool `protobuf:"varint,28,opt,name=session_affinity,json=sessionAffinity,proto3" json:"session_affinity,omitempty"`
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
 }
 
 func (x *ViewAttributes) Reset() {
@@ -3251,6 +3255,20 @@ func (x *ViewAttributes) GetTimeoutMillis() uint32 {
 func (x *ViewAttributes) GetIdempotent() bool {
 	if x != nil {
 		return x.Idempotent
+	}
+	return false
+}
+
+func (x *ViewAttributes) GetRules() string {
+	if x != nil {
+		return x.Rules
+	}
+	return ""
+}
+
+func (x *ViewAttributes) GetSessionAffinity() bool {
+	if x != nil {
+		return x.SessionAffinity
 	}
 	return false
 }
@@ -4398,7 +4416,9 @@ type Endpoint struct {
 	Stopped bool `protobuf:"varint,13,opt,name=stopped,proto3" json:"stopped,omitempty"`
 	// What few endpoints have, as a URL query with sorted keys: host (the DNS name that resolved to the
 	// address), name, node, tag (repeated), label.KEY and port.NAME.
-	Metadata      string `protobuf:"bytes,14,opt,name=metadata,proto3" json:"metadata,omitempty"`
+	Metadata string `protobuf:"bytes,14,opt,name=metadata,proto3" json:"metadata,omitempty"`
+	// The names of the routing rules whose requests should go to other endpoints, sorted and separated by commas.
+	FailingRoutes string `protobuf:"bytes,15,opt,name=failing_routes,json=failingRoutes,proto3" json:"failing_routes,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4527,6 +4547,13 @@ func (x *Endpoint) GetStopped() bool {
 func (x *Endpoint) GetMetadata() string {
 	if x != nil {
 		return x.Metadata
+	}
+	return ""
+}
+
+func (x *Endpoint) GetFailingRoutes() string {
+	if x != nil {
+		return x.FailingRoutes
 	}
 	return ""
 }
@@ -4834,7 +4861,7 @@ const file_fairlead_v1_view_proto_rawDesc = "" +
 	"\n" +
 	"attributes\x18\x0e \x01(\v2\x1b.fairlead.v1.ViewAttributesR\n" +
 	"attributes\x12(\n" +
-	"\x05epoch\x18\x0f \x01(\v2\x12.fairlead.v1.EpochR\x05epoch\"\xd9\b\n" +
+	"\x05epoch\x18\x0f \x01(\v2\x12.fairlead.v1.EpochR\x05epoch\"\x9a\t\n" +
 	"\x0eViewAttributes\x12\x1a\n" +
 	"\bprotocol\x18\x01 \x01(\tR\bprotocol\x12\x14\n" +
 	"\x05owner\x18\x02 \x01(\tR\x05owner\x12?\n" +
@@ -4866,7 +4893,9 @@ const file_fairlead_v1_view_proto_rawDesc = "" +
 	"\x0etimeout_millis\x18\x19 \x01(\rR\rtimeoutMillis\x12\x1e\n" +
 	"\n" +
 	"idempotent\x18\x1a \x01(\bR\n" +
-	"idempotent\x1a9\n" +
+	"idempotent\x12\x14\n" +
+	"\x05rules\x18\x1b \x01(\tR\x05rules\x12)\n" +
+	"\x10session_affinity\x18\x1c \x01(\bR\x0fsessionAffinity\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"R\n" +
@@ -4951,7 +4980,7 @@ const file_fairlead_v1_view_proto_rawDesc = "" +
 	"nackReason\x12\x1b\n" +
 	"\tdenied_ms\x18\v \x01(\x04R\bdeniedMs\x121\n" +
 	"\x06outage\x18\f \x01(\v2\x19.fairlead.v1.OutageReportR\x06outage\x12\x18\n" +
-	"\asession\x18\r \x01(\x06R\asession\"\xae\x03\n" +
+	"\asession\x18\r \x01(\x06R\asession\"\xd5\x03\n" +
 	"\bEndpoint\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x1a\n" +
 	"\brevision\x18\x02 \x01(\tR\brevision\x12\x18\n" +
@@ -4967,7 +4996,8 @@ const file_fairlead_v1_view_proto_rawDesc = "" +
 	"\x06capped\x18\v \x01(\bR\x06capped\x12\x1c\n" +
 	"\tephemeral\x18\f \x01(\bR\tephemeral\x12\x18\n" +
 	"\astopped\x18\r \x01(\bR\astopped\x12\x1a\n" +
-	"\bmetadata\x18\x0e \x01(\tR\bmetadata\"\xa2\x01\n" +
+	"\bmetadata\x18\x0e \x01(\tR\bmetadata\x12%\n" +
+	"\x0efailing_routes\x18\x0f \x01(\tR\rfailingRoutes\"\xa2\x01\n" +
 	"\n" +
 	"ZoneStatus\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\tR\x05group\x12\x12\n" +

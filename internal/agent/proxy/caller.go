@@ -22,6 +22,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/gateway"
 	"github.com/fairlead-platform/fairlead/internal/gateway/upstream"
 	"github.com/fairlead-platform/fairlead/internal/schema/naming"
+	"github.com/fairlead-platform/fairlead/internal/schema/rules"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -59,9 +60,11 @@ type callee struct {
 	state atomic.Int32 // a downstream.State
 	// Counts of the calls that reached no dispatcher, since the last report.
 	denied, unroutable atomic.Uint64
+	rules              atomic.Pointer[rules.Table] // those of the view; nil if it has none
 
 	// These are guarded by Caller.mu.
 	view        *view.Service                  // the latest, which is kept after a denial
+	rejection   string                         // why the rules of view are not in use
 	dispatchers map[string]*gateway.Dispatcher // by port name; "" for the first port
 }
 
@@ -151,6 +154,10 @@ func (c *Caller) conceals(e view.DirectoryEntry) bool {
 func (c *Caller) callee(service string) (*callee, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+	return c.calleeLocked(service)
+}
+
+func (c *Caller) calleeLocked(service string) (*callee, error) {
 	if c.callees[service] == nil {
 		if err := c.client.Subscribe(service); err != nil {
 			return nil, err
@@ -171,15 +178,35 @@ func (c *Caller) refreshLocked(service string) {
 	if v == nil {
 		e.closeDispatchers()
 	} else if v != e.view {
-		e.view = v
+		changed := v.Rules != cmp.Or(e.view, &view.Service{}).Rules
+		if e.view = v; changed {
+			c.applyRulesLocked(e)
+		}
 		for port, d := range e.dispatchers {
 			d.SetView(cmp.Or(v.ForPort(port), &view.Service{Name: service, Version: v.Version, Empty: true}))
 		}
 	}
 	if v != nil {
-		c.client.Ack(service, v.Version, "")
+		c.client.Ack(service, v.Version, e.rejection)
 	}
 	e.state.Store(int32(state))
+}
+
+// applyRulesLocked follows a change in the rules of e's view. It subscribes to their back ends at once, so that a
+// rule can be used for the first time while the control plane is down.
+func (c *Caller) applyRulesLocked(e *callee) {
+	sets, err := rules.Decode(e.view.Rules)
+	if e.rejection = ""; err != nil {
+		e.rejection = err.Error()
+		return
+	}
+	table := rules.NewTable(sets)
+	for _, entry := range table.Entries() {
+		for _, b := range entry.Rule.Backends {
+			_, _ = c.calleeLocked(b.Service) // a request reports the error
+		}
+	}
+	e.rules.Store(table)
 }
 
 func (e *callee) closeDispatchers() {
@@ -264,16 +291,42 @@ func (c *Caller) serve(conn *net.TCPConn, to netip.AddrPort, done func()) error 
 		}
 		d.ServeTCP(conn, tag, done)
 	default:
-		c.p.http.Serve(conn, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-			if d := c.dispatcher(e, port); d != nil {
-				d.ServeHTTP(w, r, tag)
-				return
-			}
-			status, code, text := c.refusal(e, service)
-			gateway.WriteError(w, r, status, code, text)
-		}), done)
+		to := destination{e, rules.Backend{Service: service, Tag: tag, Port: port}}
+		c.p.http.Serve(conn, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { c.serveHTTP(w, r, to) }), done)
 	}
 	return nil
+}
+
+// destination is the service, tag and port that a request goes to.
+type destination struct {
+	*callee
+	rules.Backend
+}
+
+// serveHTTP applies a service's rules to a request, and dispatches it. The workload must be allowed to call
+// both that service and the back end.
+func (c *Caller) serveHTTP(w http.ResponseWriter, r *http.Request, to destination) {
+	var decision *rules.Decision
+	d := c.dispatcher(to.callee, to.Port)
+	if table := to.rules.Load(); table != nil && d != nil && to.Tag == "" && to.Port == "" {
+		if decision = gateway.ApplyRules(w, r, table); decision == nil {
+			return
+		}
+		e, err := c.callee(decision.Backend.Service)
+		if err != nil {
+			gateway.WriteError(w, r, http.StatusServiceUnavailable, "no-view", err.Error())
+			return
+		}
+		to = destination{e, *decision.Backend}
+		c.awaitView(e, to.Service)
+		d = c.dispatcher(e, to.Port)
+	}
+	if d == nil {
+		status, code, text := c.refusal(to.callee, to.Service)
+		gateway.WriteError(w, r, status, code, text)
+		return
+	}
+	d.ServeHTTP(w, r, to.Tag, decision)
 }
 
 // awaitView waits for the first view of a service. The hub gives up sooner than a slow control plane may need.

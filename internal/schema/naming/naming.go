@@ -121,6 +121,14 @@ func NormalizeHostName(service, name string) (string, error) {
 	return n, nil
 }
 
+// CutPath splits a service's host name, such as shop.example.com/api, before its path. Most have none.
+func CutPath(name string) (host, path string) {
+	if i := strings.IndexByte(name, '/'); i >= 0 {
+		return name[:i], name[i:]
+	}
+	return name, ""
+}
+
 // labelBefore returns the label of host that precedes domain, or "" if host is not under domain.
 func labelBefore(host, domain string) string {
 	prefix, ok := strings.CutSuffix(host, "."+domain)

@@ -16,7 +16,7 @@ import (
 //   - Within one store incarnation, versions and epochs never decrease.
 //   - A new incarnation must send a full table over an authenticated stream.
 //   - Only a tombstone removes a route. A route that is merely absent is served as an "orphan".
-//     The exception is a route dispatched from a view, which the store that issued it may just omit.
+//     The store that issued a route may just omit it if it holds rules or is dispatched from a view.
 //   - If a route is invalid, the service's previous route is served. Other routes still apply.
 //   - An old route that is still served loses any host name that another service claims.
 type TableCache struct {

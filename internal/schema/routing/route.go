@@ -17,7 +17,7 @@ import (
 // Revoked fields.
 func SameRouting(a, b Route) bool {
 	return a.Service == b.Service && a.Deleted == b.Deleted && a.Limits == b.Limits &&
-		a.Visibility == b.Visibility && a.ViewConcurrency == b.ViewConcurrency && a.TCP == b.TCP &&
+		a.Visibility == b.Visibility && a.ViewConcurrency == b.ViewConcurrency && a.TCP == b.TCP && a.Rules == b.Rules &&
 		slices.Equal(a.Hosts, b.Hosts) && slices.EqualFunc(a.Splits, b.Splits, equalSplits)
 }
 
@@ -46,10 +46,10 @@ func DigestOf(r Route) viewdiff.Digest {
 	if p := r.TCP; p != (TCPPort{}) {
 		m = m.Nested(10, buf.Int(1, int64(p.Number)).Bool(2, p.Internal).Raw(p.Unrecognized))
 	}
-	return viewdiff.Hash(m.Raw(r.Unrecognized))
+	return viewdiff.Hash(m.Text(11, r.Rules).Raw(r.Unrecognized))
 }
 
-// Route is one service's entry in the route table.
+// Route is one service's entry in the route table, or that of an HTTPRoute or GRPCRoute; see Rules.
 type Route struct {
 	Service string `json:"service"`
 	// Sequence is the number of the store commit that wrote the route. It grows with every change.
@@ -57,7 +57,7 @@ type Route struct {
 	// Deleted marks the tombstone of a deleted service.
 	Deleted bool `json:"deleted,omitempty"`
 	// Hosts lists the service's host names, in lower case and without ports. A first label of "*"
-	// matches any one label.
+	// matches any one label. A name that is followed by a path selects only the requests below that.
 	Hosts []string `json:"hosts,omitempty"`
 	// Splits divides the traffic. Percentages add up to 100, or to 0 if the splits are reachable only
 	// by tag. Without splits, requests receive a 503.
@@ -72,7 +72,9 @@ type Route struct {
 	// are none of those, the only split allows [AnyRevision].
 	ViewConcurrency int `json:"viewConcurrency,omitempty"`
 	// TCP is set if gateways publish the service on a port, whatever its Visibility.
-	TCP          TCPPort        `json:"tcp,omitzero"`
+	TCP TCPPort `json:"tcp,omitzero"`
+	// Rules, if set, is one encoded [rules.Set], whose name is in Service. Only Sequence is then set too.
+	Rules        string         `json:"rules,omitempty"`
 	Unrecognized view.RawFields `json:"unrecognized,omitempty"`
 }
 

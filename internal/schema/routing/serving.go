@@ -77,7 +77,7 @@ func (s *servingBuilder) dropOrOrphan(services []string, oldTable *Table, versio
 		delete(s.rejected, service)
 		_, isOrphan := s.orphaned[service]
 		switch r, served := s.t.Route(service); {
-		case r.Deleted, !isOrphan && r.FromView() && version.Incarnation == oldTable.Version.Incarnation:
+		case r.Deleted, !isOrphan && (r.FromView() || r.Rules != "") && version.Incarnation == oldTable.Version.Incarnation:
 			s.drop(service)
 		case served && !isOrphan:
 			s.orphaned[service] = oldTable.Version

@@ -7,11 +7,19 @@ import (
 	"strings"
 
 	"github.com/fairlead-platform/fairlead/internal/schema/naming"
+	"github.com/fairlead-platform/fairlead/internal/schema/rules"
 )
 
 // Validate returns an error if a gateway cannot serve r. The route client rejects invalid
 // routes individually and applies the rest.
 func (r Route) Validate() error {
+	if r.Rules != "" {
+		sets, err := rules.Decode(r.Rules)
+		if err == nil && (len(sets) != 1 || sets[0].Name != r.Service || naming.IsDNSLabel(r.Service)) {
+			return fmt.Errorf("the entry %q does not hold the rules of that name", r.Service)
+		}
+		return err
+	}
 	if err := validateDNSLabel(r.Service); err != nil {
 		return fmt.Errorf("service name: %w", err)
 	}
@@ -19,7 +27,8 @@ func (r Route) Validate() error {
 		return nil
 	}
 	for i, h := range r.Hosts {
-		if err := validateHostname(h); err != nil {
+		host, _ := naming.CutPath(h)
+		if err := validateHostname(host); err != nil {
 			return err
 		}
 		if slices.Contains(r.Hosts[:i], h) {

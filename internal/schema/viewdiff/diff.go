@@ -115,6 +115,7 @@ func EqualAttributes(a, b *view.Attributes) bool {
 		a.Unconfirmed == b.Unconfirmed && slices.Equal(a.Ports, b.Ports) && slices.Equal(a.Aliases, b.Aliases) &&
 		slices.Equal(a.ConsulTags, b.ConsulTags) && slices.Equal(a.Protocols, b.Protocols) && a.DrainSeconds == b.DrainSeconds &&
 		a.ServicePort == b.ServicePort && a.Concurrency == b.Concurrency && a.TimeoutMillis == b.TimeoutMillis && a.Idempotent == b.Idempotent &&
+		a.Rules == b.Rules && a.SessionAffinity == b.SessionAffinity &&
 		slices.EqualFunc(a.Directory, b.Directory, EqualDirectoryEntries) && a.Unrecognized == b.Unrecognized
 }
 

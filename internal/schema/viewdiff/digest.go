@@ -89,7 +89,7 @@ func AppendEndpoint(m canonical.Message, e *view.Endpoint) canonical.Message {
 	return m.Text(1, e.ID).Text(2, e.Revision).Text(3, e.Address).Text(4, e.Zone).
 		Int(5, int64(e.Weight)).Int(6, int64(VerdictNumber(e.Verdict))).Bool(7, e.HealthUnknown).
 		Text(8, e.Region).Int(9, int64(e.RemovalReason)).Bool(10, e.MTLS).Bool(11, e.Capped).
-		Bool(12, e.Ephemeral).Bool(13, e.Stopped).Text(14, string(e.Metadata)).Raw(e.Unrecognized)
+		Bool(12, e.Ephemeral).Bool(13, e.Stopped).Text(14, string(e.Metadata)).Text(15, e.FailingRoutes).Raw(e.Unrecognized)
 }
 
 // statusDigest hashes a view's name, Deleted and Empty flags, and zone statuses.
@@ -131,7 +131,7 @@ func attributesDigest(a *view.Attributes) Digest {
 		m = m.Nested(22, canonical.Message{}.Text(1, e.Name).List(2, e.Aliases).List(3, e.Tags).List(4, e.Callers).Raw(e.Unrecognized))
 	}
 	m = m.Int(23, int64(a.ServicePort)).Int(24, int64(a.Concurrency)).Int(25, int64(a.TimeoutMillis)).Bool(26, a.Idempotent)
-	return Hash(m.Raw(a.Unrecognized))
+	return Hash(m.Text(27, a.Rules).Bool(28, a.SessionAffinity).Raw(a.Unrecognized))
 }
 
 func encodeFailover(f *view.Failover) (m canonical.Message) {

@@ -36,6 +36,7 @@ func ChangeProto(c viewdiff.Change, handshakeEpoch view.Epoch) *pb.ViewChange {
 			Protocols: MapSlice(a.Protocols, revisionProtocolProto), DrainSeconds: clampUint32(a.DrainSeconds),
 			Directory: MapSlice(a.Directory, directoryEntryProto), ServicePort: clampUint32(a.ServicePort),
 			Concurrency: clampUint32(a.Concurrency), TimeoutMillis: clampUint32(a.TimeoutMillis), Idempotent: a.Idempotent,
+			Rules: a.Rules, SessionAffinity: a.SessionAffinity,
 		})
 	}
 	return p
@@ -70,6 +71,7 @@ func Change(p *pb.ViewChange, region string, e view.Epoch) (viewdiff.Change, err
 			Unconfirmed: a.Unconfirmed, Ports: MapSlice(a.Ports, decodePort), Aliases: a.Aliases, ConsulTags: a.ConsulTags,
 			Protocols: MapSlice(a.Protocols, decodeRevisionProtocol), DrainSeconds: int(a.DrainSeconds),
 			ServicePort: int(a.ServicePort), Concurrency: int(a.Concurrency), TimeoutMillis: int(a.TimeoutMillis), Idempotent: a.Idempotent,
+			Rules: a.Rules, SessionAffinity: a.SessionAffinity,
 			Directory: MapSlice(a.Directory, decodeDirectoryEntry), Unrecognized: unknownFields(a),
 		}
 	}
@@ -81,7 +83,7 @@ func endpointProto(e view.Endpoint) *pb.Endpoint {
 		Id: e.ID, Revision: e.Revision, Address: e.Address, Region: e.Region, Zone: e.Zone,
 		Weight: clampUint32(e.Weight), Verdict: pb.Verdict(viewdiff.VerdictNumber(e.Verdict)),
 		HealthUnknown: e.HealthUnknown, RemovalReason: pb.RemovalReason(e.RemovalReason), Mtls: e.MTLS, Capped: e.Capped,
-		Ephemeral: e.Ephemeral, Stopped: e.Stopped, Metadata: string(e.Metadata),
+		Ephemeral: e.Ephemeral, Stopped: e.Stopped, Metadata: string(e.Metadata), FailingRoutes: e.FailingRoutes,
 	})
 }
 
@@ -108,7 +110,7 @@ func decodeEndpoint(p *pb.Endpoint) view.Endpoint {
 		ID: p.Id, Revision: p.Revision, Address: p.Address, Region: p.Region, Zone: p.Zone,
 		Weight: int(p.Weight), Verdict: viewdiff.VerdictOf(int32(p.Verdict)), Unrecognized: unknownFields(p),
 		HealthUnknown: p.HealthUnknown, RemovalReason: view.RemovalReason(p.RemovalReason), MTLS: p.Mtls, Capped: p.Capped,
-		Ephemeral: p.Ephemeral, Stopped: p.Stopped, Metadata: view.EncodedMetadata(p.Metadata),
+		Ephemeral: p.Ephemeral, Stopped: p.Stopped, Metadata: view.EncodedMetadata(p.Metadata), FailingRoutes: p.FailingRoutes,
 	}
 }
 

@@ -59,7 +59,7 @@ func SnapshotRefProto(v view.Version, digest string) *pb.SnapshotRef {
 func RouteProto(r routing.Route) *pb.Route {
 	p := withUnknownFields(r.Unrecognized, &pb.Route{
 		Service: r.Service, Sequence: r.Sequence, Deleted: r.Deleted,
-		Hosts: r.Hosts, Limits: limitsProto(r.Limits),
+		Hosts: r.Hosts, Rules: r.Rules, Limits: limitsProto(r.Limits),
 		Visibility: pb.Visibility(r.Visibility), ViewConcurrency: ClampInt32(r.ViewConcurrency), Tcp: TCPPortProto(r.TCP),
 	})
 	for _, s := range r.Revoked {
@@ -90,7 +90,7 @@ func TCPPort(p *pb.TCPPort) routing.TCPPort {
 // Route decodes a route. The result shares slices with p, so p must not be modified afterwards.
 func Route(p *pb.Route) routing.Route {
 	r := routing.Route{
-		Service: p.GetService(), Sequence: p.GetSequence(), Deleted: p.GetDeleted(),
+		Service: p.GetService(), Sequence: p.GetSequence(), Deleted: p.GetDeleted(), Rules: p.GetRules(),
 		Hosts: NilIfEmpty(p.GetHosts()), Limits: decodeLimits(p.GetLimits()), Unrecognized: unknownFields(p),
 		Visibility: routing.Visibility(p.GetVisibility()), ViewConcurrency: int(p.GetViewConcurrency()), TCP: TCPPort(p.GetTcp()),
 	}

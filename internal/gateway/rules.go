@@ -1,0 +1,290 @@
+package gateway
+
+import (
+	"cmp"
+	"errors"
+	"maps"
+	"math/rand/v2"
+	"net/http"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/fairlead-platform/fairlead/internal/base/retry"
+	"github.com/fairlead-platform/fairlead/internal/schema/naming"
+	"github.com/fairlead-platform/fairlead/internal/schema/routing"
+	"github.com/fairlead-platform/fairlead/internal/schema/rules"
+)
+
+// This file executes HTTPRoutes and GRPCRoutes. See docs/adr/0102.
+
+// ruleTables holds all of a gateway's routing rules. It is immutable.
+type ruleTables struct {
+	// sets is keyed by the name in the route table. That of a service stands for its host names with a path.
+	sets       map[string]*rules.Set
+	byListener map[rules.Listener]*rules.Table
+	guards     map[string]*rules.Table // see rules.Guards
+	// publicHosts maps the host names on the public listeners to a service that each leads to, or else to its set.
+	publicHosts map[string]string
+}
+
+// ruleSetOf returns the rules that an entry of the route table holds or implies, or nil.
+func ruleSetOf(r routing.Route) *rules.Set {
+	if sets, _ := rules.Decode(r.Rules); len(sets) > 0 { // the table's source has validated them
+		return sets[0]
+	}
+	return nil
+}
+
+// pathSets returns a set for each of a service's host names that has a path, keyed by SERVICE/HOST/PATH.
+func pathSets(r routing.Route) map[string]*rules.Set {
+	listeners := []rules.Listener{rules.Internal, rules.HTTP, rules.HTTPS}
+	if r.Visibility != routing.Public {
+		listeners = listeners[:1]
+	}
+	sets := map[string]*rules.Set{}
+	for _, name := range r.Hosts {
+		if host, path := naming.CutPath(name); path != "" && !r.Deleted && r.Visibility <= routing.Internal {
+			s := &rules.Set{Name: r.Service, Created: lastCreated, Hosts: []string{host}, Listeners: listeners, Rules: []rules.Rule{{
+				Matches: []rules.Match{{Path: path}}, Backends: []rules.Backend{{Service: r.Service, Weight: 1}},
+			}}}
+			if s.Compile() == nil {
+				sets[r.Service+"/"+name] = s
+			}
+		}
+	}
+	return sets
+}
+
+// lastCreated makes a host name with a path yield to an HTTPRoute for the same path, which may protect it.
+const lastCreated = 1<<63 - 1
+
+// with returns the tables after some entries of the route table have changed, or nil if they are the same.
+func (t *ruleTables) with(previous *routing.Table, changed []routing.Route, dropped []string) *ruleTables {
+	var sets map[string]*rules.Set
+	replace := func(r routing.Route) {
+		old, _ := previous.Route(r.Service)
+		if old.Rules == r.Rules && (!hasPaths(old) && !hasPaths(r) ||
+			slices.Equal(old.Hosts, r.Hosts) && old.Visibility == r.Visibility && old.Deleted == r.Deleted) {
+			return
+		}
+		if sets == nil {
+			sets = maps.Collect(maps.All(t.sets))
+		}
+		for key := range pathSets(old) {
+			delete(sets, key)
+		}
+		maps.Copy(sets, pathSets(r))
+		if sets[r.Service] = ruleSetOf(r); sets[r.Service] == nil {
+			delete(sets, r.Service)
+		}
+	}
+	for _, r := range changed {
+		replace(r)
+	}
+	for _, name := range dropped {
+		replace(routing.Route{Service: name})
+	}
+	if sets == nil {
+		return nil
+	}
+	return newRuleTables(sets)
+}
+
+func hasPaths(r routing.Route) bool {
+	return slices.ContainsFunc(r.Hosts, func(name string) bool { return strings.Contains(name, "/") })
+}
+
+func newRuleTables(sets map[string]*rules.Set) *ruleTables {
+	t := &ruleTables{sets: sets, byListener: map[rules.Listener]*rules.Table{}, publicHosts: map[string]string{}}
+	var public []*rules.Set
+	members := map[rules.Listener][]*rules.Set{}
+	for _, name := range slices.Sorted(maps.Keys(sets)) {
+		s := sets[name]
+		for _, l := range s.Listeners {
+			members[l] = append(members[l], s)
+		}
+		if !slices.Contains(s.Listeners, rules.HTTP) && !slices.Contains(s.Listeners, rules.HTTPS) {
+			continue
+		}
+		public = append(public, s)
+		owner := s.Name
+		if i := slices.IndexFunc(s.Rules, func(r rules.Rule) bool { return len(r.Backends) > 0 }); i >= 0 {
+			owner = s.Rules[i].Backends[0].Service
+		}
+		for _, host := range s.Hosts {
+			t.publicHosts[host] = cmp.Or(t.publicHosts[host], owner)
+		}
+	}
+	for l, own := range members {
+		for other, table := range t.byListener { // most sets are on every listener
+			if slices.Equal(members[other], own) {
+				t.byListener[l] = table
+			}
+		}
+		if t.byListener[l] == nil {
+			t.byListener[l] = rules.NewTable(own)
+		}
+	}
+	t.guards = rules.Guards(public)
+	return t
+}
+
+// selection is what a request's host name and the rules select.
+type selection struct {
+	target
+	decision   *rules.Decision   // nil unless a rule applies, or the path is ambiguous
+	protection *rules.Protection // may be nil
+}
+
+// selectTarget returns what serves r. It has neither a service nor a decision if nothing does.
+func (ix *routeIndex) selectTarget(r *http.Request) (out selection) {
+	ix.mu.RLock()
+	defer ix.mu.RUnlock()
+	hosts := ix.hostsFor(r)
+	tag, name, tagged := naming.CutTag(normalizeHostname(r.Host))
+	named, specificity := hosts.find(name)
+	if out.svc = named.svc; len(ix.rules.sets) > 0 {
+		request, listener := ruleRequest(r, name)
+		request.MinSpecificity = specificity
+		if d := ix.rules.byListener[listener].Decide(&request, rand.Uint32()); d.Reason != rules.ReasonNoRule {
+			out = ix.selectBackend(hosts, new(d))
+		} else if named.svc != nil && named.kind < declaredName && listener != rules.Internal {
+			request.MinSpecificity = 0
+			if d = ix.rules.guards[named.svc.name].Decide(&request, 0); d.Entry != nil {
+				out.protection = d.Rule.Protection
+			} else if d.Reason == rules.ReasonAmbiguous {
+				out = selection{decision: new(d)}
+			}
+		}
+	}
+	if tagged && out.svc != nil {
+		if out.tag = tag; tag == "" || out.svc.deleted || out.svc.chooser.Choose(tag, 0) < 0 {
+			return selection{}
+		}
+	}
+	return out
+}
+
+// selectBackend finds the service that a rule has chosen. One that the listener does not serve counts as missing,
+// because it may have become private since the rule was accepted.
+func (ix *routeIndex) selectBackend(hosts *hostIndex, d *rules.Decision) selection {
+	out := selection{decision: d}
+	if d.Entry != nil {
+		out.protection = d.Rule.Protection
+	}
+	if b := d.Backend; b != nil {
+		if s := ix.services[b.Service]; s != nil && !s.deleted && s.visibility <= hosts.limit && b.Port == "" {
+			out.target = target{s, b.Tag}
+		} else {
+			d.Backend, d.Status, d.Reason = nil, http.StatusInternalServerError, rules.ReasonNoBackend
+		}
+	}
+	return out
+}
+
+// ruleRequest describes r for the rules, and returns the kind of listener that received it.
+func ruleRequest(r *http.Request, host string) (rules.Request, rules.Listener) {
+	out, l := rules.NewRequest(r, host), listenerOf(r)
+	if l.trusted.ContainsPeer(r.RemoteAddr) && r.Header.Get("X-Forwarded-Proto") == "https" {
+		out.Scheme = "https"
+	}
+	if l.kind == InternalListener {
+		return out, rules.Internal
+	}
+	return out, rules.Listener(out.Scheme)
+}
+
+// respondByRule answers a request for which the rules have chosen no service.
+func (x *exchange) respondByRule() {
+	d := x.decision
+	if d.Location == "" {
+		x.fail(d.Status, d.Reason, d.Explain())
+		return
+	}
+	h := x.finalHeader()
+	h["Location"], h["X-Request-Id"] = []string{d.Location}, x.info.id
+	x.editResponse(h)
+	x.result.status = d.Status
+	x.w.WriteHeader(d.Status)
+}
+
+// ApplyRules applies a service's routing rules to a caller's request. If they choose no back end, it responds
+// and returns nil.
+func ApplyRules(w http.ResponseWriter, r *http.Request, t *rules.Table) *rules.Decision {
+	request := rules.NewRequest(r, normalizeHostname(r.Host))
+	d := t.Decide(&request, rand.Uint32())
+	if d.Backend != nil {
+		return &d
+	}
+	if d.EditResponse(w.Header()); d.Location == "" {
+		WriteError(w, r, d.Status, d.Reason, d.Explain())
+	} else {
+		w.Header().Set("Location", d.Location)
+		w.WriteHeader(d.Status)
+	}
+	return nil
+}
+
+var noRule rules.Rule
+
+// rule returns the request's rule, or one without settings.
+func (x *exchange) rule() *rules.Rule {
+	if x.decision == nil || x.decision.Entry == nil {
+		return &noRule
+	}
+	return x.decision.Rule
+}
+
+func (x *exchange) editResponse(h http.Header) {
+	if x.decision != nil {
+		x.decision.EditResponse(h)
+	}
+}
+
+// firstByteTimeout limits the wait for a response, and each pause in it. A rule's timeouts replace it.
+func (x *exchange) firstByteTimeout() time.Duration {
+	switch r := x.rule(); {
+	case r.Timeout > 0:
+		return r.Timeout
+	case r.Timeout == rules.NoTimeout, r.AttemptTimeout == rules.NoTimeout:
+		return noTimeout
+	case r.AttemptTimeout > 0:
+		return x.svc.firstByteTimeout() + r.AttemptTimeout*time.Duration(x.maxRetries()+1)
+	}
+	return x.svc.firstByteTimeout()
+}
+
+// maxRetries limits the further attempts after those that may have been processed.
+func (x *exchange) maxRetries() int {
+	if r := x.rule().Retry; r != nil {
+		return r.Attempts
+	}
+	return defaultRetries
+}
+
+var errAttemptTimeout = errors.New("the attempt timed out")
+
+// retriesStatus reports whether the rule asks to discard a response and try again, and prepares for that.
+func (a *attempt) retriesStatus(status int) bool {
+	x, r := a.exchange, a.exchange.rule().Retry
+	if r == nil || !slices.Contains(r.Codes, status) || x.failures.delivered >= r.Attempts ||
+		x.interim.hasForwarded() || time.Until(x.deadline) <= r.Backoff || !x.body.rewind() {
+		return false
+	}
+	x.failures.delivered++
+	if a.backend != nil {
+		x.failures.queues = append(x.failures.queues, a.backend.queue)
+		a.recordResponse(&result{status: status})
+	}
+	return true
+}
+
+var errRetryStatus = errors.New("the rule retries the response's status")
+
+// backOff waits before a retry, if the rule asks for that. A canceled request fails in its next attempt.
+func (x *exchange) backOff() {
+	if r := x.rule().Retry; r != nil && r.Backoff > 0 && x.failures.delivered > 0 {
+		retry.Sleep(x.ctx, r.Backoff)
+	}
+}

@@ -1,0 +1,129 @@
+package gateway_test
+
+import (
+	"net/http"
+	"net/netip"
+	"testing"
+
+	"github.com/fairlead-platform/fairlead/internal/schema/routing"
+	"github.com/fairlead-platform/fairlead/internal/schema/rules"
+	"github.com/fairlead-platform/fairlead/internal/testutil/rulestest"
+)
+
+// serveRuleBackends offers the back ends of [rulestest.Set], and returns their routes.
+func (r *fixture) serveRuleBackends() (shop, api routing.Route) {
+	shop, api = route("shop", 1), route("api", 1)
+	next := route("api", 2).Splits[0]
+	next.Percent, next.Tag = 0, "next"
+	api.Splits = append(api.Splits, next)
+	host := r.host("h1")
+	for name, in := range map[string]instance{
+		"shop": {Service: "shop", Revision: revision("shop", 1)},
+		"api":  {Service: "api", Revision: revision("api", 1)},
+		"next": {Service: "api", Revision: revision("api", 2)},
+	} {
+		in.ID, in.Address = name+"-a", r.backend(rulestest.Handler(name))
+		host.offer(in, 10)
+	}
+	r.tables.publish(1, shop, api)
+	host.synced()
+	return shop, api
+}
+
+// ruleEntry attaches a set to some host names, on every listener.
+func ruleEntry(s *rules.Set, hosts ...string) routing.Route {
+	s.Hosts, s.Listeners = hosts, []rules.Listener{rules.HTTP, rules.HTTPS, rules.Internal}
+	return routing.Route{Service: s.Name, Rules: rules.Encode(s)}
+}
+
+func prefixRule(path, service string) rules.Rule {
+	return rules.Rule{Matches: []rules.Match{{Path: path}}, Backends: []rules.Backend{{Service: service, Weight: 1}}}
+}
+
+// RoundTrip sends a request to the gateway, whatever its URL's host.
+func (r *fixture) RoundTrip(q *http.Request) (*http.Response, error) {
+	q.URL.Host = r.g.PublicAddr().String()
+	return r.client.Transport.RoundTrip(q)
+}
+
+func TestRules(t *testing.T) {
+	r := newFixture(t)
+	shop, api := r.serveRuleBackends()
+	r.tables.publish(2, shop, api, ruleEntry(rulestest.Set(), "shop.example.com"))
+	rulestest.Run(t, r, "http://shop.example.com")
+}
+
+// wantServed checks which back end, or which of the gateway's errors, answers each HOST/PATH.
+func (r *fixture) wantServed(want map[[2]string]string) {
+	r.t.Helper()
+	for at, want := range want {
+		resp, _ := r.get(at[0], at[1])
+		if got := resp.Header.Get("Echo-Name") + resp.Header.Get("Fairlead-Error"); got != want {
+			r.t.Errorf("%s%s is answered by %q, want %q", at[0], at[1], got, want)
+		}
+	}
+}
+
+func TestRules_ShareHostNamesWithServices(t *testing.T) {
+	r := newFixture(t)
+	shop, api := r.serveRuleBackends()
+	shop.Hosts, api.Hosts = []string{"shop.example.com"}, []string{"shop.example.com/api", "only.example.org/v1"}
+	wildcard := ruleEntry(&rules.Set{Name: "httproute.wildcard", Rules: []rules.Rule{prefixRule("/w", "api")}}, "*.example.com")
+	anyHost := ruleEntry(&rules.Set{Name: "httproute.any", Rules: []rules.Rule{prefixRule("/any", "api")}})
+	r.tables.publish(2, shop, api, wildcard, anyHost)
+	r.wantServed(map[[2]string]string{
+		{"shop.example.com", "/"}:           "shop",
+		{"shop.example.com", "/apix"}:       "shop",
+		{"Shop.example.com.:80", "/api/x"}:  "api",
+		{"next---shop.example.com", "/api"}: "next",
+		{"next---shop.example.com", "/"}:    "unknown-host",
+		{"shop.example.com", "/x/../api"}:   rules.ReasonAmbiguous,
+		{"shop.example.com", "/w"}:          "shop",
+		{"shop.localhost", "/any"}:          "shop",
+		{"a.b.example.com", "/w"}:           "api",
+		{"a.b.example.com", "/any"}:         "api",
+		{"example.com", "/w"}:               "unknown-host",
+		{"only.example.org", "/v1"}:         "api",
+		{"only.example.org", "/"}:           "unknown-host",
+	})
+	if hosts := r.g.PublicHosts(); hosts["only.example.org"] != "api" || hosts["*.example.com"] != "api" || hosts["shop.example.com"] != "shop" {
+		t.Errorf("certificates would be requested for %v", hosts)
+	}
+
+	api.Visibility = routing.Internal
+	r.tables.publish(3, shop, api, wildcard)
+	r.wantServed(map[[2]string]string{
+		{"shop.example.com", "/api"}: "shop",
+		{"a.example.com", "/w"}:      rules.ReasonNoBackend,
+		{"a.example.com", "/any"}:    "unknown-host",
+	})
+}
+
+func TestRules_ProtectionCannotBeBypassed(t *testing.T) {
+	r := newFixture(t)
+	shop, api := r.serveRuleBackends()
+	shop.Hosts, api.Hosts = []string{"shop.example.com"}, []string{"shop.example.com/private"}
+	protected := []rules.Rule{prefixRule("/admin", "shop"), prefixRule("/private", "api")}
+	protected[1].Rewrite = &rules.Rewrite{Prefix: "/internal"}
+	for i := range protected {
+		protected[i].Protection = &rules.Protection{AllowFrom: []netip.Prefix{netip.MustParsePrefix("192.0.2.0/24")}}
+	}
+	r.tables.publish(2, shop, api, ruleEntry(&rules.Set{Name: "httproute.admin", Rules: protected}, "shop.example.com"))
+	want := map[[2]string]string{
+		{"shop.example.com", "/private"}:        "denied",
+		{"next---shop.example.com", "/private"}: "denied",
+		{"api.localhost", "/internal/x"}:        "denied",
+		{"next---api.localhost", "/internal"}:   "denied",
+		{"api.localhost", "/private"}:           "api",
+	}
+	for _, host := range []string{"shop.example.com", "shop.localhost", "shop.fairlead.internal", "shop"} {
+		for path, answer := range map[string]string{
+			"/": "shop", "/administrator": "shop", "/a/../b": "shop", "/admin": "denied", "/%61dmin/": "denied",
+			"/ADMIN": rules.ReasonAmbiguous, "//admin": rules.ReasonAmbiguous, "/admin;x": rules.ReasonAmbiguous,
+			"/public/..%2fadmin": rules.ReasonAmbiguous, "/public/..%5cAdmin": rules.ReasonAmbiguous, "/admin%23": rules.ReasonAmbiguous,
+		} {
+			want[[2]string{host, path}] = answer
+		}
+	}
+	r.wantServed(want)
+}

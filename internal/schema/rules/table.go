@@ -1,0 +1,231 @@
+package rules
+
+import (
+	"cmp"
+	"math"
+	"net/http"
+	"net/url"
+	"slices"
+	"strings"
+)
+
+// Table is the rules of some sets, indexed so that a lookup does not depend on the number of paths. It is
+// immutable, and a nil Table is empty.
+type Table struct {
+	entries []*Entry
+	hosts   hostIndex
+	// restricted has the entries that admit only some clients, with their paths in lower case.
+	restricted hostIndex
+}
+
+// Entry is one match of a rule, for one host name.
+type Entry struct {
+	Set   *Set
+	Rule  *Rule
+	Match *Match
+	Host  string // empty for any
+
+	rank int // its index in Table.entries
+}
+
+// NewTable returns a table of compiled sets, or nil if there are none.
+func NewTable(sets []*Set) *Table {
+	if len(sets) == 0 {
+		return nil
+	}
+	t := &Table{hosts: hostIndex{}, restricted: hostIndex{}}
+	for _, s := range slices.SortedFunc(slices.Values(sets), compareSets) {
+		for i := range max(1, len(s.Hosts)) {
+			t.addSet(s, s.Hosts[i:min(i+1, len(s.Hosts))])
+		}
+	}
+	slices.SortFunc(t.entries, compareEntries)
+	for rank, e := range t.entries {
+		e.rank = rank
+		if t.hosts.add(e, e.Match.path); e.Rule.Protection.Restricts() {
+			t.restricted.add(e, foldPath(e.Match.path))
+		}
+	}
+	return t
+}
+
+// addSet adds the entries of s for the name in host or, if that is empty, for any.
+func (t *Table) addSet(s *Set, host []string) {
+	for i := range s.Rules {
+		for j := range s.Rules[i].Matches {
+			t.entries = append(t.entries, &Entry{s, &s.Rules[i], &s.Rules[i].Matches[j], cmp.Or(host...), len(t.entries)})
+		}
+	}
+}
+
+func compareSets(a, b *Set) int {
+	return cmp.Or(cmp.Compare(a.Created, b.Created), strings.Compare(a.Name, b.Name))
+}
+
+// compareEntries implements Gateway API's precedence. It leaves the place of regular expressions open; they
+// follow exact paths, because a prefix such as "/" would hide them.
+func compareEntries(a, b *Entry) int {
+	x, y := a.Match, b.Match
+	return cmp.Or(
+		cmp.Compare(Specificity(b.Host), Specificity(a.Host)), cmp.Compare(y.PathType, x.PathType),
+		cmp.Compare(len(y.path), len(x.path)), cmp.Compare(min(1, len(y.Method)), min(1, len(x.Method))),
+		cmp.Compare(len(y.Headers), len(x.Headers)), cmp.Compare(len(y.Query), len(x.Query)), cmp.Compare(a.rank, b.rank),
+	)
+}
+
+// Specificity orders the host names that match a request: an exact name, then wildcards from the longest,
+// and then "", which matches any.
+func Specificity(host string) int {
+	if host == "" || host[0] == '*' {
+		return len(host)
+	}
+	return math.MaxInt
+}
+
+// Entries returns all entries. The first that matches a request applies to it. The result must not be modified.
+func (t *Table) Entries() []*Entry {
+	if t == nil {
+		return nil
+	}
+	return t.entries
+}
+
+// hostIndex is keyed by host name, by a wildcard without its "*", or by "" for any host.
+type hostIndex map[string]*pathIndex
+
+// pathIndex holds one host name's entries. Each list is in order of precedence.
+type pathIndex struct {
+	exact, prefixes map[string][]*Entry
+	patterns        []*Entry
+	longestPrefix   int
+}
+
+func (ix hostIndex) add(e *Entry, path string) {
+	host := strings.TrimPrefix(e.Host, "*")
+	if ix[host] == nil {
+		ix[host] = &pathIndex{exact: map[string][]*Entry{}, prefixes: map[string][]*Entry{}}
+	}
+	switch p := ix[host]; e.Match.PathType {
+	case Exact:
+		p.exact[path] = append(p.exact[path], e)
+	case Prefix:
+		p.prefixes[path], p.longestPrefix = append(p.prefixes[path], e), max(p.longestPrefix, len(path))
+	default:
+		p.patterns = append(p.patterns, e)
+	}
+}
+
+// find returns the first entry that matches r with a decoded path, or nil.
+func (ix hostIndex) find(r *Request, path string) *Entry {
+	for host, exact := r.Host, true; exact || len(host)+min(1, len(host)) >= r.MinSpecificity; exact = false {
+		if p := ix[host]; p != nil {
+			if e := p.find(r, path); e != nil {
+				return e
+			}
+		}
+		if host == "" {
+			break
+		}
+		if dot := strings.IndexByte(host[1:], '.'); dot >= 0 {
+			host = host[dot+1:]
+		} else {
+			host = ""
+		}
+	}
+	return nil
+}
+
+func (p *pathIndex) find(r *Request, path string) *Entry {
+	if e := firstMatch(p.exact[path], r); e != nil {
+		return e
+	}
+	for _, e := range p.patterns {
+		if e.Match.pattern.MatchString(path) && e.Match.accepts(r) {
+			return e
+		}
+	}
+	end := len(path)
+	if end > p.longestPrefix {
+		end = strings.LastIndexByte(path[:p.longestPrefix+1], '/')
+	}
+	for ; end >= 0; end = strings.LastIndexByte(path[:end], '/') {
+		if e := firstMatch(p.prefixes[path[:end]], r); e != nil {
+			return e
+		}
+	}
+	return nil
+}
+
+func firstMatch(entries []*Entry, r *Request) *Entry {
+	for _, e := range entries {
+		if e.Match.accepts(r) {
+			return e
+		}
+	}
+	return nil
+}
+
+// accepts checks everything but the path.
+func (m *Match) accepts(r *Request) bool {
+	if m.Method != "" && m.Method != r.Method {
+		return false
+	}
+	for i := range m.Headers {
+		values := r.Header[http.CanonicalHeaderKey(m.Headers[i].Name)]
+		if len(values) == 0 || !m.Headers[i].accepts(strings.Join(values, ",")) {
+			return false
+		}
+	}
+	if len(m.Query) > 0 && r.query == nil {
+		r.query, _ = url.ParseQuery(r.Query) // the valid parameters are returned regardless
+	}
+	for i := range m.Query {
+		if values := r.query[m.Query[i].Name]; len(values) == 0 || !m.Query[i].accepts(values[0]) {
+			return false
+		}
+	}
+	return true
+}
+
+func (f *Field) accepts(value string) bool {
+	if f.pattern != nil {
+		return f.pattern.MatchString(value)
+	}
+	return value == f.Value
+}
+
+// find returns the entry for r, or nil. ok is false if a server could read r as matching another rule.
+func (t *Table) find(r *Request) (e *Entry, ok bool) {
+	path := decodePath(r.Path)
+	e = t.hosts.find(r, path)
+	if t.evadesRestriction(r, path, e) || e != nil && e.Rule.replacesPrefix() && leavesPrefix(path) {
+		return e, false
+	}
+	for reading := range otherReadings(path) {
+		other := t.hosts.find(r, reading)
+		if (other == nil) != (e == nil) || e != nil && other.Rule != e.Rule || t.evadesRestriction(r, reading, e) {
+			return e, false
+		}
+	}
+	return e, true
+}
+
+func (r *Rule) replacesPrefix() bool { return r.Rewrite != nil && r.Rewrite.Prefix != "" }
+
+// evadesRestriction reports whether a lenient server would serve r as a request that a restricted rule
+// matches. Express, for one, ignores case and a trailing slash, and answers HEAD with the handler for GET.
+func (t *Table) evadesRestriction(r *Request, path string, matched *Entry) bool {
+	if len(t.restricted) == 0 {
+		return false
+	}
+	lenient := *r
+	for _, lenient.Method = range []string{r.Method, strings.Replace(strings.ToUpper(r.Method), "HEAD", "GET", 1)} {
+		e := t.restricted.find(&lenient, foldPath(path))
+		if e != nil && (matched == nil || e.Rule != matched.Rule && e.rank < matched.rank) {
+			return true
+		}
+	}
+	return false
+}
+
+func foldPath(path string) string { return strings.ToLower(strings.TrimRight(path, "/")) }
