@@ -3,7 +3,9 @@ package gateway_test
 import (
 	"net/http"
 	"net/netip"
+	"sync/atomic"
 	"testing"
+	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/schema/routing"
 	"github.com/fairlead-platform/fairlead/internal/schema/rules"
@@ -126,4 +128,42 @@ func TestRules_ProtectionCannotBeBypassed(t *testing.T) {
 		}
 	}
 	r.wantServed(want)
+}
+
+func TestRules_TimeoutsAndRetries(t *testing.T) {
+	const short = 20 * time.Millisecond
+	for name, c := range map[string]struct {
+		rule rules.Rule
+		// first handles the first attempt. Any other succeeds.
+		first func(http.ResponseWriter, *http.Request)
+		want  int
+	}{
+		"a timeout replaces the service's": {
+			rules.Rule{Timeout: time.Hour}, func(http.ResponseWriter, *http.Request) { time.Sleep(3 * short) }, http.StatusOK,
+		},
+		"an attempt that times out is retried": {
+			rules.Rule{Timeout: time.Hour, AttemptTimeout: 10 * short, Retry: &rules.Retry{Attempts: 100}},
+			func(_ http.ResponseWriter, q *http.Request) { <-q.Context().Done() }, http.StatusOK,
+		},
+		"no retries are allowed": {
+			rules.Rule{Timeout: rules.NoTimeout, Retry: &rules.Retry{}},
+			func(http.ResponseWriter, *http.Request) { panic(http.ErrAbortHandler) }, http.StatusBadGateway,
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			r := newFixture(t)
+			var attempted atomic.Bool
+			r.serve("hello", 2, http.HandlerFunc(func(w http.ResponseWriter, q *http.Request) {
+				if !attempted.Swap(true) {
+					c.first(w, q)
+				}
+			}))
+			hello, everything := route("hello", 1), prefixRule("/", "hello")
+			hello.Limits.FirstByte, c.rule.Matches, c.rule.Backends = short, everything.Matches, everything.Backends
+			r.tables.publish(2, hello, ruleEntry(&rules.Set{Name: "httproute.a", Rules: []rules.Rule{c.rule}}))
+			if resp, body := r.get("a.test", "/"); resp.StatusCode != c.want {
+				t.Errorf("got %s (%s), want %d", resp.Status, body, c.want)
+			}
+		})
+	}
 }
