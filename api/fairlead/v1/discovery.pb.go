@@ -539,6 +539,8 @@ type ListInstancesResponse struct {
 	Zones []*ZoneInstances `protobuf:"bytes,8,rep,name=zones,proto3" json:"zones,omitempty"`
 	// Unset unless the service lists sources.
 	SourceTraffic *SourceTraffic `protobuf:"bytes,9,opt,name=source_traffic,json=sourceTraffic,proto3" json:"source_traffic,omitempty"`
+	// One for each name of the routing rules that lead to the service, sorted by name.
+	Routes        []*RouteHealth `protobuf:"bytes,10,rep,name=routes,proto3" json:"routes,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -636,6 +638,120 @@ func (x *ListInstancesResponse) GetSourceTraffic() *SourceTraffic {
 	return nil
 }
 
+func (x *ListInstancesResponse) GetRoutes() []*RouteHealth {
+	if x != nil {
+		return x.Routes
+	}
+	return nil
+}
+
+// RouteHealth describes a service's requests that match the routing rules with one name.
+type RouteHealth struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	// The requests in the last 20 to 30 seconds. Unset if there were none.
+	Requests *RequestRates `protobuf:"bytes,2,opt,name=requests,proto3" json:"requests,omitempty"`
+	// Empty if no instance fails the route. Otherwise RouteWithdrawn, RouteFailsEverywhere, RouteGuarded (too few
+	// instances would remain) or RouteUnconfirmed (the evidence does not suffice for a withdrawal).
+	ReasonCode string `protobuf:"bytes,3,opt,name=reason_code,json=reasonCode,proto3" json:"reason_code,omitempty"`
+	// The instances in rotation, those of them that fail the route, and those that get none of its requests.
+	Instances int32 `protobuf:"varint,4,opt,name=instances,proto3" json:"instances,omitempty"`
+	Failing   int32 `protobuf:"varint,5,opt,name=failing,proto3" json:"failing,omitempty"`
+	Withdrawn int32 `protobuf:"varint,6,opt,name=withdrawn,proto3" json:"withdrawn,omitempty"`
+	// The share of the route's requests that failed on the failing instances. It is 0 if they only report a dependency.
+	ErrorRatio float64 `protobuf:"fixed64,7,opt,name=error_ratio,json=errorRatio,proto3" json:"error_ratio,omitempty"`
+	// A dependency of the route that a failing instance reports as degraded, if any.
+	Dependency    string `protobuf:"bytes,8,opt,name=dependency,proto3" json:"dependency,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RouteHealth) Reset() {
+	*x = RouteHealth{}
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[9]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RouteHealth) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RouteHealth) ProtoMessage() {}
+
+func (x *RouteHealth) ProtoReflect() protoreflect.Message {
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[9]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RouteHealth.ProtoReflect.Descriptor instead.
+func (*RouteHealth) Descriptor() ([]byte, []int) {
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{9}
+}
+
+func (x *RouteHealth) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *RouteHealth) GetRequests() *RequestRates {
+	if x != nil {
+		return x.Requests
+	}
+	return nil
+}
+
+func (x *RouteHealth) GetReasonCode() string {
+	if x != nil {
+		return x.ReasonCode
+	}
+	return ""
+}
+
+func (x *RouteHealth) GetInstances() int32 {
+	if x != nil {
+		return x.Instances
+	}
+	return 0
+}
+
+func (x *RouteHealth) GetFailing() int32 {
+	if x != nil {
+		return x.Failing
+	}
+	return 0
+}
+
+func (x *RouteHealth) GetWithdrawn() int32 {
+	if x != nil {
+		return x.Withdrawn
+	}
+	return 0
+}
+
+func (x *RouteHealth) GetErrorRatio() float64 {
+	if x != nil {
+		return x.ErrorRatio
+	}
+	return 0
+}
+
+func (x *RouteHealth) GetDependency() string {
+	if x != nil {
+		return x.Dependency
+	}
+	return ""
+}
+
 // RevisionTraffic is the mean traffic that all clients reported for a revision in the last 30
 // seconds. The figures are not capped per reporter, and verdicts do not use them.
 type RevisionTraffic struct {
@@ -657,7 +773,7 @@ type RevisionTraffic struct {
 
 func (x *RevisionTraffic) Reset() {
 	*x = RevisionTraffic{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[9]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -669,7 +785,7 @@ func (x *RevisionTraffic) String() string {
 func (*RevisionTraffic) ProtoMessage() {}
 
 func (x *RevisionTraffic) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[9]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -682,7 +798,7 @@ func (x *RevisionTraffic) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevisionTraffic.ProtoReflect.Descriptor instead.
 func (*RevisionTraffic) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{9}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *RevisionTraffic) GetRevision() string {
@@ -758,7 +874,7 @@ type FractionGuardStatus struct {
 
 func (x *FractionGuardStatus) Reset() {
 	*x = FractionGuardStatus{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[10]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -770,7 +886,7 @@ func (x *FractionGuardStatus) String() string {
 func (*FractionGuardStatus) ProtoMessage() {}
 
 func (x *FractionGuardStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[10]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -783,7 +899,7 @@ func (x *FractionGuardStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FractionGuardStatus.ProtoReflect.Descriptor instead.
 func (*FractionGuardStatus) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{10}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *FractionGuardStatus) GetGroup() string {
@@ -878,6 +994,8 @@ type InstanceHealth struct {
 	Name   string `protobuf:"bytes,16,opt,name=name,proto3" json:"name,omitempty"`
 	// The DNS name that resolved to the address, if any.
 	HostName string `protobuf:"bytes,17,opt,name=host_name,json=hostName,proto3" json:"host_name,omitempty"`
+	// The names of the routing rules whose requests clients send to other instances.
+	FailingRoutes []string `protobuf:"bytes,18,rep,name=failing_routes,json=failingRoutes,proto3" json:"failing_routes,omitempty"`
 	// Set in an evacuated zone: evacuated, restoring, or last-resort if the instance receives its usual
 	// traffic because no other zone has a healthy one.
 	Evacuation    string `protobuf:"bytes,170,opt,name=evacuation,proto3" json:"evacuation,omitempty"`
@@ -887,7 +1005,7 @@ type InstanceHealth struct {
 
 func (x *InstanceHealth) Reset() {
 	*x = InstanceHealth{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[11]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -899,7 +1017,7 @@ func (x *InstanceHealth) String() string {
 func (*InstanceHealth) ProtoMessage() {}
 
 func (x *InstanceHealth) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[11]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -912,7 +1030,7 @@ func (x *InstanceHealth) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InstanceHealth.ProtoReflect.Descriptor instead.
 func (*InstanceHealth) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{11}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *InstanceHealth) GetId() string {
@@ -1034,6 +1152,13 @@ func (x *InstanceHealth) GetHostName() string {
 	return ""
 }
 
+func (x *InstanceHealth) GetFailingRoutes() []string {
+	if x != nil {
+		return x.FailingRoutes
+	}
+	return nil
+}
+
 func (x *InstanceHealth) GetEvacuation() string {
 	if x != nil {
 		return x.Evacuation
@@ -1056,7 +1181,7 @@ type Confidence struct {
 
 func (x *Confidence) Reset() {
 	*x = Confidence{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[12]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1068,7 +1193,7 @@ func (x *Confidence) String() string {
 func (*Confidence) ProtoMessage() {}
 
 func (x *Confidence) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[12]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1081,7 +1206,7 @@ func (x *Confidence) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Confidence.ProtoReflect.Descriptor instead.
 func (*Confidence) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{12}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *Confidence) GetFreshClasses() []string {
@@ -1115,7 +1240,7 @@ type ExplainInstanceRequest struct {
 
 func (x *ExplainInstanceRequest) Reset() {
 	*x = ExplainInstanceRequest{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[13]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1127,7 +1252,7 @@ func (x *ExplainInstanceRequest) String() string {
 func (*ExplainInstanceRequest) ProtoMessage() {}
 
 func (x *ExplainInstanceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[13]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1140,7 +1265,7 @@ func (x *ExplainInstanceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExplainInstanceRequest.ProtoReflect.Descriptor instead.
 func (*ExplainInstanceRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{13}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *ExplainInstanceRequest) GetService() string {
@@ -1184,7 +1309,7 @@ type ExplainInstanceResponse struct {
 
 func (x *ExplainInstanceResponse) Reset() {
 	*x = ExplainInstanceResponse{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[14]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1196,7 +1321,7 @@ func (x *ExplainInstanceResponse) String() string {
 func (*ExplainInstanceResponse) ProtoMessage() {}
 
 func (x *ExplainInstanceResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[14]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1209,7 +1334,7 @@ func (x *ExplainInstanceResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExplainInstanceResponse.ProtoReflect.Descriptor instead.
 func (*ExplainInstanceResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{14}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *ExplainInstanceResponse) GetService() string {
@@ -1308,7 +1433,7 @@ type RequestStats struct {
 
 func (x *RequestStats) Reset() {
 	*x = RequestStats{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[15]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1320,7 +1445,7 @@ func (x *RequestStats) String() string {
 func (*RequestStats) ProtoMessage() {}
 
 func (x *RequestStats) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[15]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1333,7 +1458,7 @@ func (x *RequestStats) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RequestStats.ProtoReflect.Descriptor instead.
 func (*RequestStats) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{15}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *RequestStats) GetRequests() uint32 {
@@ -1391,7 +1516,7 @@ type ListTransitionsRequest struct {
 
 func (x *ListTransitionsRequest) Reset() {
 	*x = ListTransitionsRequest{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[16]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1403,7 +1528,7 @@ func (x *ListTransitionsRequest) String() string {
 func (*ListTransitionsRequest) ProtoMessage() {}
 
 func (x *ListTransitionsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[16]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1416,7 +1541,7 @@ func (x *ListTransitionsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListTransitionsRequest.ProtoReflect.Descriptor instead.
 func (*ListTransitionsRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{16}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *ListTransitionsRequest) GetService() string {
@@ -1453,7 +1578,7 @@ type ListTransitionsResponse struct {
 
 func (x *ListTransitionsResponse) Reset() {
 	*x = ListTransitionsResponse{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[17]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1465,7 +1590,7 @@ func (x *ListTransitionsResponse) String() string {
 func (*ListTransitionsResponse) ProtoMessage() {}
 
 func (x *ListTransitionsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[17]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1478,7 +1603,7 @@ func (x *ListTransitionsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListTransitionsResponse.ProtoReflect.Descriptor instead.
 func (*ListTransitionsResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{17}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *ListTransitionsResponse) GetTransitions() []*Transition {
@@ -1517,7 +1642,7 @@ type PolicyChange struct {
 
 func (x *PolicyChange) Reset() {
 	*x = PolicyChange{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[18]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1529,7 +1654,7 @@ func (x *PolicyChange) String() string {
 func (*PolicyChange) ProtoMessage() {}
 
 func (x *PolicyChange) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[18]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1542,7 +1667,7 @@ func (x *PolicyChange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PolicyChange.ProtoReflect.Descriptor instead.
 func (*PolicyChange) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{18}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *PolicyChange) GetAt() *timestamppb.Timestamp {
@@ -1595,7 +1720,7 @@ type Transition struct {
 
 func (x *Transition) Reset() {
 	*x = Transition{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[19]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1607,7 +1732,7 @@ func (x *Transition) String() string {
 func (*Transition) ProtoMessage() {}
 
 func (x *Transition) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[19]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1620,7 +1745,7 @@ func (x *Transition) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Transition.ProtoReflect.Descriptor instead.
 func (*Transition) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{19}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *Transition) GetAt() *timestamppb.Timestamp {
@@ -1742,7 +1867,7 @@ type HealthContract struct {
 
 func (x *HealthContract) Reset() {
 	*x = HealthContract{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[20]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1754,7 +1879,7 @@ func (x *HealthContract) String() string {
 func (*HealthContract) ProtoMessage() {}
 
 func (x *HealthContract) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[20]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1767,7 +1892,7 @@ func (x *HealthContract) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HealthContract.ProtoReflect.Descriptor instead.
 func (*HealthContract) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{20}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *HealthContract) GetProfile() *HealthProfile {
@@ -1918,7 +2043,7 @@ type HealthLatency struct {
 
 func (x *HealthLatency) Reset() {
 	*x = HealthLatency{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[21]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1930,7 +2055,7 @@ func (x *HealthLatency) String() string {
 func (*HealthLatency) ProtoMessage() {}
 
 func (x *HealthLatency) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[21]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1943,7 +2068,7 @@ func (x *HealthLatency) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HealthLatency.ProtoReflect.Descriptor instead.
 func (*HealthLatency) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{21}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *HealthLatency) GetDisabled() bool {
@@ -1980,7 +2105,7 @@ type HealthFailureCodes struct {
 
 func (x *HealthFailureCodes) Reset() {
 	*x = HealthFailureCodes{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[22]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1992,7 +2117,7 @@ func (x *HealthFailureCodes) String() string {
 func (*HealthFailureCodes) ProtoMessage() {}
 
 func (x *HealthFailureCodes) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[22]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2005,7 +2130,7 @@ func (x *HealthFailureCodes) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HealthFailureCodes.ProtoReflect.Descriptor instead.
 func (*HealthFailureCodes) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{22}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *HealthFailureCodes) GetHttp() []*structpb.Value {
@@ -2039,7 +2164,7 @@ type HealthCheck struct {
 
 func (x *HealthCheck) Reset() {
 	*x = HealthCheck{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[23]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2051,7 +2176,7 @@ func (x *HealthCheck) String() string {
 func (*HealthCheck) ProtoMessage() {}
 
 func (x *HealthCheck) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[23]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2064,7 +2189,7 @@ func (x *HealthCheck) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HealthCheck.ProtoReflect.Descriptor instead.
 func (*HealthCheck) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{23}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *HealthCheck) GetKind() string {
@@ -2107,7 +2232,7 @@ type HealthProfile struct {
 
 func (x *HealthProfile) Reset() {
 	*x = HealthProfile{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[24]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2119,7 +2244,7 @@ func (x *HealthProfile) String() string {
 func (*HealthProfile) ProtoMessage() {}
 
 func (x *HealthProfile) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[24]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2132,7 +2257,7 @@ func (x *HealthProfile) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HealthProfile.ProtoReflect.Descriptor instead.
 func (*HealthProfile) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{24}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *HealthProfile) GetProbe() bool {
@@ -2163,14 +2288,16 @@ type HealthDependency struct {
 	// The effect of a degraded dependency: informational, weight (the default) or unready.
 	Effect string `protobuf:"bytes,2,opt,name=effect,proto3" json:"effect,omitempty"`
 	// Whether all instances share the dependency. The default is true.
-	Shared        *bool `protobuf:"varint,3,opt,name=shared,proto3,oneof" json:"shared,omitempty"`
+	Shared *bool `protobuf:"varint,3,opt,name=shared,proto3,oneof" json:"shared,omitempty"`
+	// The names of the routing rules that need the dependency. If set, it affects no other requests.
+	Routes        []string `protobuf:"bytes,4,rep,name=routes,proto3" json:"routes,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *HealthDependency) Reset() {
 	*x = HealthDependency{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[25]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2182,7 +2309,7 @@ func (x *HealthDependency) String() string {
 func (*HealthDependency) ProtoMessage() {}
 
 func (x *HealthDependency) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[25]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2195,7 +2322,7 @@ func (x *HealthDependency) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HealthDependency.ProtoReflect.Descriptor instead.
 func (*HealthDependency) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{25}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *HealthDependency) GetName() string {
@@ -2219,6 +2346,13 @@ func (x *HealthDependency) GetShared() bool {
 	return false
 }
 
+func (x *HealthDependency) GetRoutes() []string {
+	if x != nil {
+		return x.Routes
+	}
+	return nil
+}
+
 type ListProbersRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	unknownFields protoimpl.UnknownFields
@@ -2227,7 +2361,7 @@ type ListProbersRequest struct {
 
 func (x *ListProbersRequest) Reset() {
 	*x = ListProbersRequest{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[26]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2239,7 +2373,7 @@ func (x *ListProbersRequest) String() string {
 func (*ListProbersRequest) ProtoMessage() {}
 
 func (x *ListProbersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[26]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2252,7 +2386,7 @@ func (x *ListProbersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListProbersRequest.ProtoReflect.Descriptor instead.
 func (*ListProbersRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{26}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{27}
 }
 
 type ListProbersResponse struct {
@@ -2268,7 +2402,7 @@ type ListProbersResponse struct {
 
 func (x *ListProbersResponse) Reset() {
 	*x = ListProbersResponse{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[27]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2280,7 +2414,7 @@ func (x *ListProbersResponse) String() string {
 func (*ListProbersResponse) ProtoMessage() {}
 
 func (x *ListProbersResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[27]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2293,7 +2427,7 @@ func (x *ListProbersResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListProbersResponse.ProtoReflect.Descriptor instead.
 func (*ListProbersResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{27}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *ListProbersResponse) GetProbers() []*ProberStatus {
@@ -2341,7 +2475,7 @@ type ProberStatus struct {
 
 func (x *ProberStatus) Reset() {
 	*x = ProberStatus{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[28]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2353,7 +2487,7 @@ func (x *ProberStatus) String() string {
 func (*ProberStatus) ProtoMessage() {}
 
 func (x *ProberStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[28]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2366,7 +2500,7 @@ func (x *ProberStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ProberStatus.ProtoReflect.Descriptor instead.
 func (*ProberStatus) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{28}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *ProberStatus) GetName() string {
@@ -2463,7 +2597,7 @@ type PrepareDrillRequest struct {
 
 func (x *PrepareDrillRequest) Reset() {
 	*x = PrepareDrillRequest{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[29]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2475,7 +2609,7 @@ func (x *PrepareDrillRequest) String() string {
 func (*PrepareDrillRequest) ProtoMessage() {}
 
 func (x *PrepareDrillRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[29]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2488,7 +2622,7 @@ func (x *PrepareDrillRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PrepareDrillRequest.ProtoReflect.Descriptor instead.
 func (*PrepareDrillRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{29}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *PrepareDrillRequest) GetDuration() *durationpb.Duration {
@@ -2511,7 +2645,7 @@ type PrepareDrillResponse struct {
 
 func (x *PrepareDrillResponse) Reset() {
 	*x = PrepareDrillResponse{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[30]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2523,7 +2657,7 @@ func (x *PrepareDrillResponse) String() string {
 func (*PrepareDrillResponse) ProtoMessage() {}
 
 func (x *PrepareDrillResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[30]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2536,7 +2670,7 @@ func (x *PrepareDrillResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PrepareDrillResponse.ProtoReflect.Descriptor instead.
 func (*PrepareDrillResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{30}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *PrepareDrillResponse) GetDuration() *durationpb.Duration {
@@ -2570,7 +2704,7 @@ type StartDrillRequest struct {
 
 func (x *StartDrillRequest) Reset() {
 	*x = StartDrillRequest{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[31]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2582,7 +2716,7 @@ func (x *StartDrillRequest) String() string {
 func (*StartDrillRequest) ProtoMessage() {}
 
 func (x *StartDrillRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[31]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2595,7 +2729,7 @@ func (x *StartDrillRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StartDrillRequest.ProtoReflect.Descriptor instead.
 func (*StartDrillRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{31}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *StartDrillRequest) GetDuration() *durationpb.Duration {
@@ -2614,7 +2748,7 @@ type StartDrillResponse struct {
 
 func (x *StartDrillResponse) Reset() {
 	*x = StartDrillResponse{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[32]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2626,7 +2760,7 @@ func (x *StartDrillResponse) String() string {
 func (*StartDrillResponse) ProtoMessage() {}
 
 func (x *StartDrillResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[32]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2639,7 +2773,7 @@ func (x *StartDrillResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StartDrillResponse.ProtoReflect.Descriptor instead.
 func (*StartDrillResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{32}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *StartDrillResponse) GetDrill() *Drill {
@@ -2657,7 +2791,7 @@ type GetDrillRequest struct {
 
 func (x *GetDrillRequest) Reset() {
 	*x = GetDrillRequest{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[33]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2669,7 +2803,7 @@ func (x *GetDrillRequest) String() string {
 func (*GetDrillRequest) ProtoMessage() {}
 
 func (x *GetDrillRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[33]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2682,7 +2816,7 @@ func (x *GetDrillRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetDrillRequest.ProtoReflect.Descriptor instead.
 func (*GetDrillRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{33}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{34}
 }
 
 type GetDrillResponse struct {
@@ -2694,7 +2828,7 @@ type GetDrillResponse struct {
 
 func (x *GetDrillResponse) Reset() {
 	*x = GetDrillResponse{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[34]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2706,7 +2840,7 @@ func (x *GetDrillResponse) String() string {
 func (*GetDrillResponse) ProtoMessage() {}
 
 func (x *GetDrillResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[34]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2719,7 +2853,7 @@ func (x *GetDrillResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetDrillResponse.ProtoReflect.Descriptor instead.
 func (*GetDrillResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{34}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *GetDrillResponse) GetDrill() *Drill {
@@ -2737,7 +2871,7 @@ type StopDrillRequest struct {
 
 func (x *StopDrillRequest) Reset() {
 	*x = StopDrillRequest{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[35]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2749,7 +2883,7 @@ func (x *StopDrillRequest) String() string {
 func (*StopDrillRequest) ProtoMessage() {}
 
 func (x *StopDrillRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[35]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2762,7 +2896,7 @@ func (x *StopDrillRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StopDrillRequest.ProtoReflect.Descriptor instead.
 func (*StopDrillRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{35}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{36}
 }
 
 type StopDrillResponse struct {
@@ -2773,7 +2907,7 @@ type StopDrillResponse struct {
 
 func (x *StopDrillResponse) Reset() {
 	*x = StopDrillResponse{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[36]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2785,7 +2919,7 @@ func (x *StopDrillResponse) String() string {
 func (*StopDrillResponse) ProtoMessage() {}
 
 func (x *StopDrillResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[36]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2798,7 +2932,7 @@ func (x *StopDrillResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StopDrillResponse.ProtoReflect.Descriptor instead.
 func (*StopDrillResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{36}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{37}
 }
 
 // Drill is the status of a simulated control-plane outage.
@@ -2830,7 +2964,7 @@ type Drill struct {
 
 func (x *Drill) Reset() {
 	*x = Drill{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[37]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2842,7 +2976,7 @@ func (x *Drill) String() string {
 func (*Drill) ProtoMessage() {}
 
 func (x *Drill) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[37]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2855,7 +2989,7 @@ func (x *Drill) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Drill.ProtoReflect.Descriptor instead.
 func (*Drill) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{37}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *Drill) GetId() string {
@@ -2965,7 +3099,7 @@ type DrillRouter struct {
 
 func (x *DrillRouter) Reset() {
 	*x = DrillRouter{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[38]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2977,7 +3111,7 @@ func (x *DrillRouter) String() string {
 func (*DrillRouter) ProtoMessage() {}
 
 func (x *DrillRouter) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[38]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2990,7 +3124,7 @@ func (x *DrillRouter) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DrillRouter.ProtoReflect.Descriptor instead.
 func (*DrillRouter) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{38}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *DrillRouter) GetRole() string {
@@ -3079,7 +3213,7 @@ type DrillParticipant struct {
 
 func (x *DrillParticipant) Reset() {
 	*x = DrillParticipant{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[39]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3091,7 +3225,7 @@ func (x *DrillParticipant) String() string {
 func (*DrillParticipant) ProtoMessage() {}
 
 func (x *DrillParticipant) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[39]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3104,7 +3238,7 @@ func (x *DrillParticipant) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DrillParticipant.ProtoReflect.Descriptor instead.
 func (*DrillParticipant) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{39}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *DrillParticipant) GetRole() string {
@@ -3202,7 +3336,7 @@ type DrillVerdict struct {
 
 func (x *DrillVerdict) Reset() {
 	*x = DrillVerdict{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[40]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3214,7 +3348,7 @@ func (x *DrillVerdict) String() string {
 func (*DrillVerdict) ProtoMessage() {}
 
 func (x *DrillVerdict) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[40]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3227,7 +3361,7 @@ func (x *DrillVerdict) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DrillVerdict.ProtoReflect.Descriptor instead.
 func (*DrillVerdict) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{40}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *DrillVerdict) GetPassed() bool {
@@ -3311,7 +3445,7 @@ type ListSubscribersRequest struct {
 
 func (x *ListSubscribersRequest) Reset() {
 	*x = ListSubscribersRequest{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[41]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3323,7 +3457,7 @@ func (x *ListSubscribersRequest) String() string {
 func (*ListSubscribersRequest) ProtoMessage() {}
 
 func (x *ListSubscribersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[41]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3336,7 +3470,7 @@ func (x *ListSubscribersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListSubscribersRequest.ProtoReflect.Descriptor instead.
 func (*ListSubscribersRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{41}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *ListSubscribersRequest) GetService() string {
@@ -3375,7 +3509,7 @@ type ListSubscribersResponse struct {
 
 func (x *ListSubscribersResponse) Reset() {
 	*x = ListSubscribersResponse{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[42]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3387,7 +3521,7 @@ func (x *ListSubscribersResponse) String() string {
 func (*ListSubscribersResponse) ProtoMessage() {}
 
 func (x *ListSubscribersResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[42]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3400,7 +3534,7 @@ func (x *ListSubscribersResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListSubscribersResponse.ProtoReflect.Descriptor instead.
 func (*ListSubscribersResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{42}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *ListSubscribersResponse) GetService() string {
@@ -3472,7 +3606,7 @@ type AcknowledgedVersion struct {
 
 func (x *AcknowledgedVersion) Reset() {
 	*x = AcknowledgedVersion{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[43]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3484,7 +3618,7 @@ func (x *AcknowledgedVersion) String() string {
 func (*AcknowledgedVersion) ProtoMessage() {}
 
 func (x *AcknowledgedVersion) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[43]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3497,7 +3631,7 @@ func (x *AcknowledgedVersion) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AcknowledgedVersion.ProtoReflect.Descriptor instead.
 func (*AcknowledgedVersion) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{43}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *AcknowledgedVersion) GetVersion() string {
@@ -3554,7 +3688,7 @@ type SubscriberStatus struct {
 
 func (x *SubscriberStatus) Reset() {
 	*x = SubscriberStatus{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[44]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3566,7 +3700,7 @@ func (x *SubscriberStatus) String() string {
 func (*SubscriberStatus) ProtoMessage() {}
 
 func (x *SubscriberStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[44]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3579,7 +3713,7 @@ func (x *SubscriberStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SubscriberStatus.ProtoReflect.Descriptor instead.
 func (*SubscriberStatus) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{44}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *SubscriberStatus) GetRole() string {
@@ -3698,7 +3832,7 @@ type ListRoutersRequest struct {
 
 func (x *ListRoutersRequest) Reset() {
 	*x = ListRoutersRequest{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[45]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3710,7 +3844,7 @@ func (x *ListRoutersRequest) String() string {
 func (*ListRoutersRequest) ProtoMessage() {}
 
 func (x *ListRoutersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[45]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3723,7 +3857,7 @@ func (x *ListRoutersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListRoutersRequest.ProtoReflect.Descriptor instead.
 func (*ListRoutersRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{45}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *ListRoutersRequest) GetService() string {
@@ -3764,7 +3898,7 @@ type ListRoutersResponse struct {
 
 func (x *ListRoutersResponse) Reset() {
 	*x = ListRoutersResponse{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[46]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3776,7 +3910,7 @@ func (x *ListRoutersResponse) String() string {
 func (*ListRoutersResponse) ProtoMessage() {}
 
 func (x *ListRoutersResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[46]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3789,7 +3923,7 @@ func (x *ListRoutersResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListRoutersResponse.ProtoReflect.Descriptor instead.
 func (*ListRoutersResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{46}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *ListRoutersResponse) GetService() string {
@@ -3882,7 +4016,7 @@ type Router struct {
 
 func (x *Router) Reset() {
 	*x = Router{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[47]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3894,7 +4028,7 @@ func (x *Router) String() string {
 func (*Router) ProtoMessage() {}
 
 func (x *Router) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[47]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3907,7 +4041,7 @@ func (x *Router) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Router.ProtoReflect.Descriptor instead.
 func (*Router) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{47}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *Router) GetRole() string {
@@ -4003,7 +4137,7 @@ type GetPropagationRequest struct {
 
 func (x *GetPropagationRequest) Reset() {
 	*x = GetPropagationRequest{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[48]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4015,7 +4149,7 @@ func (x *GetPropagationRequest) String() string {
 func (*GetPropagationRequest) ProtoMessage() {}
 
 func (x *GetPropagationRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[48]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4028,7 +4162,7 @@ func (x *GetPropagationRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetPropagationRequest.ProtoReflect.Descriptor instead.
 func (*GetPropagationRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{48}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *GetPropagationRequest) GetService() string {
@@ -4060,7 +4194,7 @@ type GetPropagationResponse struct {
 
 func (x *GetPropagationResponse) Reset() {
 	*x = GetPropagationResponse{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[49]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4072,7 +4206,7 @@ func (x *GetPropagationResponse) String() string {
 func (*GetPropagationResponse) ProtoMessage() {}
 
 func (x *GetPropagationResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[49]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4085,7 +4219,7 @@ func (x *GetPropagationResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetPropagationResponse.ProtoReflect.Descriptor instead.
 func (*GetPropagationResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{49}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *GetPropagationResponse) GetService() string {
@@ -4175,7 +4309,7 @@ type PropagationLatency struct {
 
 func (x *PropagationLatency) Reset() {
 	*x = PropagationLatency{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[50]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4187,7 +4321,7 @@ func (x *PropagationLatency) String() string {
 func (*PropagationLatency) ProtoMessage() {}
 
 func (x *PropagationLatency) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[50]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4200,7 +4334,7 @@ func (x *PropagationLatency) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PropagationLatency.ProtoReflect.Descriptor instead.
 func (*PropagationLatency) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{50}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *PropagationLatency) GetKind() string {
@@ -4254,7 +4388,7 @@ type PropagationObjective struct {
 
 func (x *PropagationObjective) Reset() {
 	*x = PropagationObjective{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[51]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4266,7 +4400,7 @@ func (x *PropagationObjective) String() string {
 func (*PropagationObjective) ProtoMessage() {}
 
 func (x *PropagationObjective) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[51]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4279,7 +4413,7 @@ func (x *PropagationObjective) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PropagationObjective.ProtoReflect.Descriptor instead.
 func (*PropagationObjective) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{51}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *PropagationObjective) GetKind() string {
@@ -4333,7 +4467,7 @@ type ListFlapsRequest struct {
 
 func (x *ListFlapsRequest) Reset() {
 	*x = ListFlapsRequest{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[52]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4345,7 +4479,7 @@ func (x *ListFlapsRequest) String() string {
 func (*ListFlapsRequest) ProtoMessage() {}
 
 func (x *ListFlapsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[52]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4358,7 +4492,7 @@ func (x *ListFlapsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListFlapsRequest.ProtoReflect.Descriptor instead.
 func (*ListFlapsRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{52}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *ListFlapsRequest) GetService() string {
@@ -4383,7 +4517,7 @@ type ListFlapsResponse struct {
 
 func (x *ListFlapsResponse) Reset() {
 	*x = ListFlapsResponse{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[53]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4395,7 +4529,7 @@ func (x *ListFlapsResponse) String() string {
 func (*ListFlapsResponse) ProtoMessage() {}
 
 func (x *ListFlapsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[53]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4408,7 +4542,7 @@ func (x *ListFlapsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListFlapsResponse.ProtoReflect.Descriptor instead.
 func (*ListFlapsResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{53}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *ListFlapsResponse) GetService() string {
@@ -4454,7 +4588,7 @@ type Quarantine struct {
 
 func (x *Quarantine) Reset() {
 	*x = Quarantine{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[54]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4466,7 +4600,7 @@ func (x *Quarantine) String() string {
 func (*Quarantine) ProtoMessage() {}
 
 func (x *Quarantine) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[54]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4479,7 +4613,7 @@ func (x *Quarantine) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Quarantine.ProtoReflect.Descriptor instead.
 func (*Quarantine) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{54}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *Quarantine) GetInstance() string {
@@ -4525,7 +4659,7 @@ type DiffRuntimeRequest struct {
 
 func (x *DiffRuntimeRequest) Reset() {
 	*x = DiffRuntimeRequest{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[55]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4537,7 +4671,7 @@ func (x *DiffRuntimeRequest) String() string {
 func (*DiffRuntimeRequest) ProtoMessage() {}
 
 func (x *DiffRuntimeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[55]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4550,7 +4684,7 @@ func (x *DiffRuntimeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DiffRuntimeRequest.ProtoReflect.Descriptor instead.
 func (*DiffRuntimeRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{55}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{56}
 }
 
 type DiffRuntimeResponse struct {
@@ -4565,7 +4699,7 @@ type DiffRuntimeResponse struct {
 
 func (x *DiffRuntimeResponse) Reset() {
 	*x = DiffRuntimeResponse{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[56]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4577,7 +4711,7 @@ func (x *DiffRuntimeResponse) String() string {
 func (*DiffRuntimeResponse) ProtoMessage() {}
 
 func (x *DiffRuntimeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[56]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4590,7 +4724,7 @@ func (x *DiffRuntimeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DiffRuntimeResponse.ProtoReflect.Descriptor instead.
 func (*DiffRuntimeResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{56}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *DiffRuntimeResponse) GetSources() []*RuntimeSource {
@@ -4635,7 +4769,7 @@ type RuntimeSource struct {
 
 func (x *RuntimeSource) Reset() {
 	*x = RuntimeSource{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[57]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4647,7 +4781,7 @@ func (x *RuntimeSource) String() string {
 func (*RuntimeSource) ProtoMessage() {}
 
 func (x *RuntimeSource) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[57]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4660,7 +4794,7 @@ func (x *RuntimeSource) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RuntimeSource.ProtoReflect.Descriptor instead.
 func (*RuntimeSource) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{57}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *RuntimeSource) GetSource() string {
@@ -4722,7 +4856,7 @@ type RuntimeDifference struct {
 
 func (x *RuntimeDifference) Reset() {
 	*x = RuntimeDifference{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[58]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4734,7 +4868,7 @@ func (x *RuntimeDifference) String() string {
 func (*RuntimeDifference) ProtoMessage() {}
 
 func (x *RuntimeDifference) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[58]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4747,7 +4881,7 @@ func (x *RuntimeDifference) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RuntimeDifference.ProtoReflect.Descriptor instead.
 func (*RuntimeDifference) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{58}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *RuntimeDifference) GetSource() string {
@@ -4811,7 +4945,7 @@ type TestContractRequest struct {
 
 func (x *TestContractRequest) Reset() {
 	*x = TestContractRequest{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[59]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4823,7 +4957,7 @@ func (x *TestContractRequest) String() string {
 func (*TestContractRequest) ProtoMessage() {}
 
 func (x *TestContractRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[59]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4836,7 +4970,7 @@ func (x *TestContractRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TestContractRequest.ProtoReflect.Descriptor instead.
 func (*TestContractRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{59}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *TestContractRequest) GetService() string {
@@ -4893,7 +5027,7 @@ type TestContractResponse struct {
 
 func (x *TestContractResponse) Reset() {
 	*x = TestContractResponse{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[60]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4905,7 +5039,7 @@ func (x *TestContractResponse) String() string {
 func (*TestContractResponse) ProtoMessage() {}
 
 func (x *TestContractResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[60]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4918,7 +5052,7 @@ func (x *TestContractResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TestContractResponse.ProtoReflect.Descriptor instead.
 func (*TestContractResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{60}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *TestContractResponse) GetService() string {
@@ -5033,7 +5167,7 @@ type ReplayedEjection struct {
 
 func (x *ReplayedEjection) Reset() {
 	*x = ReplayedEjection{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[61]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5045,7 +5179,7 @@ func (x *ReplayedEjection) String() string {
 func (*ReplayedEjection) ProtoMessage() {}
 
 func (x *ReplayedEjection) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[61]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5058,7 +5192,7 @@ func (x *ReplayedEjection) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReplayedEjection.ProtoReflect.Descriptor instead.
 func (*ReplayedEjection) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{61}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *ReplayedEjection) GetInstance() string {
@@ -5112,7 +5246,7 @@ type GuardActivation struct {
 
 func (x *GuardActivation) Reset() {
 	*x = GuardActivation{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[62]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5124,7 +5258,7 @@ func (x *GuardActivation) String() string {
 func (*GuardActivation) ProtoMessage() {}
 
 func (x *GuardActivation) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[62]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5137,7 +5271,7 @@ func (x *GuardActivation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GuardActivation.ProtoReflect.Descriptor instead.
 func (*GuardActivation) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{62}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *GuardActivation) GetAt() *timestamppb.Timestamp {
@@ -5193,7 +5327,7 @@ type StaticEndpoint struct {
 
 func (x *StaticEndpoint) Reset() {
 	*x = StaticEndpoint{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[63]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5205,7 +5339,7 @@ func (x *StaticEndpoint) String() string {
 func (*StaticEndpoint) ProtoMessage() {}
 
 func (x *StaticEndpoint) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[63]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5218,7 +5352,7 @@ func (x *StaticEndpoint) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StaticEndpoint.ProtoReflect.Descriptor instead.
 func (*StaticEndpoint) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{63}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *StaticEndpoint) GetAddress() string {
@@ -5266,7 +5400,7 @@ type ServicePolicy struct {
 
 func (x *ServicePolicy) Reset() {
 	*x = ServicePolicy{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[64]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5278,7 +5412,7 @@ func (x *ServicePolicy) String() string {
 func (*ServicePolicy) ProtoMessage() {}
 
 func (x *ServicePolicy) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[64]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5291,7 +5425,7 @@ func (x *ServicePolicy) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ServicePolicy.ProtoReflect.Descriptor instead.
 func (*ServicePolicy) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{64}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *ServicePolicy) GetOwner() string {
@@ -5385,7 +5519,7 @@ type FailoverPolicy struct {
 
 func (x *FailoverPolicy) Reset() {
 	*x = FailoverPolicy{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[65]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5397,7 +5531,7 @@ func (x *FailoverPolicy) String() string {
 func (*FailoverPolicy) ProtoMessage() {}
 
 func (x *FailoverPolicy) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[65]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5410,7 +5544,7 @@ func (x *FailoverPolicy) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FailoverPolicy.ProtoReflect.Descriptor instead.
 func (*FailoverPolicy) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{65}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *FailoverPolicy) GetRegions() []string {
@@ -5440,7 +5574,7 @@ type DisruptionBudget struct {
 
 func (x *DisruptionBudget) Reset() {
 	*x = DisruptionBudget{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[66]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5452,7 +5586,7 @@ func (x *DisruptionBudget) String() string {
 func (*DisruptionBudget) ProtoMessage() {}
 
 func (x *DisruptionBudget) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[66]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5465,7 +5599,7 @@ func (x *DisruptionBudget) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DisruptionBudget.ProtoReflect.Descriptor instead.
 func (*DisruptionBudget) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{66}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *DisruptionBudget) GetMaxUnavailable() int32 {
@@ -5496,7 +5630,7 @@ type GuardPolicy struct {
 
 func (x *GuardPolicy) Reset() {
 	*x = GuardPolicy{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[67]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5508,7 +5642,7 @@ func (x *GuardPolicy) String() string {
 func (*GuardPolicy) ProtoMessage() {}
 
 func (x *GuardPolicy) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[67]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5521,7 +5655,7 @@ func (x *GuardPolicy) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GuardPolicy.ProtoReflect.Descriptor instead.
 func (*GuardPolicy) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{67}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *GuardPolicy) GetFraction() float64 {
@@ -5550,7 +5684,7 @@ type RampPolicy struct {
 
 func (x *RampPolicy) Reset() {
 	*x = RampPolicy{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[68]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5562,7 +5696,7 @@ func (x *RampPolicy) String() string {
 func (*RampPolicy) ProtoMessage() {}
 
 func (x *RampPolicy) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[68]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5575,7 +5709,7 @@ func (x *RampPolicy) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RampPolicy.ProtoReflect.Descriptor instead.
 func (*RampPolicy) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{68}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *RampPolicy) GetSeconds() int32 {
@@ -5607,7 +5741,7 @@ type DecideGuardRequest struct {
 
 func (x *DecideGuardRequest) Reset() {
 	*x = DecideGuardRequest{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[69]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5619,7 +5753,7 @@ func (x *DecideGuardRequest) String() string {
 func (*DecideGuardRequest) ProtoMessage() {}
 
 func (x *DecideGuardRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[69]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5632,7 +5766,7 @@ func (x *DecideGuardRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DecideGuardRequest.ProtoReflect.Descriptor instead.
 func (*DecideGuardRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{69}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *DecideGuardRequest) GetService() string {
@@ -5672,7 +5806,7 @@ type DecideGuardResponse struct {
 
 func (x *DecideGuardResponse) Reset() {
 	*x = DecideGuardResponse{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[70]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5684,7 +5818,7 @@ func (x *DecideGuardResponse) String() string {
 func (*DecideGuardResponse) ProtoMessage() {}
 
 func (x *DecideGuardResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[70]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5697,7 +5831,7 @@ func (x *DecideGuardResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DecideGuardResponse.ProtoReflect.Descriptor instead.
 func (*DecideGuardResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{70}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *DecideGuardResponse) GetDecided() []*FractionGuardStatus {
@@ -5720,7 +5854,7 @@ type FieldChange struct {
 
 func (x *FieldChange) Reset() {
 	*x = FieldChange{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[71]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5732,7 +5866,7 @@ func (x *FieldChange) String() string {
 func (*FieldChange) ProtoMessage() {}
 
 func (x *FieldChange) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[71]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5745,7 +5879,7 @@ func (x *FieldChange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FieldChange.ProtoReflect.Descriptor instead.
 func (*FieldChange) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{71}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *FieldChange) GetField() string {
@@ -5794,7 +5928,7 @@ type EvidenceSummary struct {
 
 func (x *EvidenceSummary) Reset() {
 	*x = EvidenceSummary{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[72]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5806,7 +5940,7 @@ func (x *EvidenceSummary) String() string {
 func (*EvidenceSummary) ProtoMessage() {}
 
 func (x *EvidenceSummary) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[72]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5819,7 +5953,7 @@ func (x *EvidenceSummary) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EvidenceSummary.ProtoReflect.Descriptor instead.
 func (*EvidenceSummary) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{72}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{73}
 }
 
 func (x *EvidenceSummary) GetProbeAge() *durationpb.Duration {
@@ -5945,7 +6079,7 @@ const file_fairlead_v1_discovery_proto_rawDesc = "" +
 	"\bverdicts\x18\x03 \x03(\v2(.fairlead.v1.ZoneInstances.VerdictsEntryR\bverdicts\x1a;\n" +
 	"\rVerdictsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\x05R\x05value:\x028\x01\"\xbf\x03\n" +
+	"\x05value\x18\x02 \x01(\x05R\x05value:\x028\x01\"\xf1\x03\n" +
 	"\x15ListInstancesResponse\x12\x18\n" +
 	"\aservice\x18\x01 \x01(\tR\aservice\x129\n" +
 	"\tinstances\x18\x02 \x03(\v2\x1b.fairlead.v1.InstanceHealthR\tinstances\x12\x1c\n" +
@@ -5955,7 +6089,22 @@ const file_fairlead_v1_discovery_proto_rawDesc = "" +
 	"\atraffic\x18\x06 \x03(\v2\x1c.fairlead.v1.RevisionTrafficR\atraffic\x12\x18\n" +
 	"\aomitted\x18\a \x01(\x05R\aomitted\x120\n" +
 	"\x05zones\x18\b \x03(\v2\x1a.fairlead.v1.ZoneInstancesR\x05zones\x12A\n" +
-	"\x0esource_traffic\x18\t \x01(\v2\x1a.fairlead.v1.SourceTrafficR\rsourceTraffic\"\xed\x02\n" +
+	"\x0esource_traffic\x18\t \x01(\v2\x1a.fairlead.v1.SourceTrafficR\rsourceTraffic\x120\n" +
+	"\x06routes\x18\n" +
+	" \x03(\v2\x18.fairlead.v1.RouteHealthR\x06routes\"\x90\x02\n" +
+	"\vRouteHealth\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x125\n" +
+	"\brequests\x18\x02 \x01(\v2\x19.fairlead.v1.RequestRatesR\brequests\x12\x1f\n" +
+	"\vreason_code\x18\x03 \x01(\tR\n" +
+	"reasonCode\x12\x1c\n" +
+	"\tinstances\x18\x04 \x01(\x05R\tinstances\x12\x18\n" +
+	"\afailing\x18\x05 \x01(\x05R\afailing\x12\x1c\n" +
+	"\twithdrawn\x18\x06 \x01(\x05R\twithdrawn\x12\x1f\n" +
+	"\verror_ratio\x18\a \x01(\x01R\n" +
+	"errorRatio\x12\x1e\n" +
+	"\n" +
+	"dependency\x18\b \x01(\tR\n" +
+	"dependency\"\xed\x02\n" +
 	"\x0fRevisionTraffic\x12\x1a\n" +
 	"\brevision\x18\x01 \x01(\tR\brevision\x12.\n" +
 	"\x13requests_per_second\x18\x02 \x01(\x01R\x11requestsPerSecond\x12*\n" +
@@ -5975,7 +6124,7 @@ const file_fairlead_v1_discovery_proto_rawDesc = "" +
 	"\bdecision\x18\a \x01(\tR\bdecision\x12\x1d\n" +
 	"\n" +
 	"decided_by\x18\b \x01(\tR\tdecidedBy\x120\n" +
-	"\x05since\x18\t \x01(\v2\x1a.google.protobuf.TimestampR\x05since\"\x94\x04\n" +
+	"\x05since\x18\t \x01(\v2\x1a.google.protobuf.TimestampR\x05since\"\xbb\x04\n" +
 	"\x0eInstanceHealth\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x1a\n" +
 	"\brevision\x18\x02 \x01(\tR\brevision\x12\x12\n" +
@@ -5996,7 +6145,8 @@ const file_fairlead_v1_discovery_proto_rawDesc = "" +
 	"\x10host_unreachable\x18\x0e \x01(\bR\x0fhostUnreachable\x12\x16\n" +
 	"\x06source\x18\x0f \x01(\tR\x06source\x12\x12\n" +
 	"\x04name\x18\x10 \x01(\tR\x04name\x12\x1b\n" +
-	"\thost_name\x18\x11 \x01(\tR\bhostName\x12\x1f\n" +
+	"\thost_name\x18\x11 \x01(\tR\bhostName\x12%\n" +
+	"\x0efailing_routes\x18\x12 \x03(\tR\rfailingRoutes\x12\x1f\n" +
 	"\n" +
 	"evacuation\x18\xaa\x01 \x01(\tR\n" +
 	"evacuation\"z\n" +
@@ -6111,11 +6261,12 @@ const file_fairlead_v1_discovery_proto_rawDesc = "" +
 	"\rHealthProfile\x12\x14\n" +
 	"\x05probe\x18\x01 \x01(\bR\x05probe\x12\x12\n" +
 	"\x04self\x18\x02 \x01(\bR\x04self\x12\x1a\n" +
-	"\boutcomes\x18\x03 \x01(\bR\boutcomes\"f\n" +
+	"\boutcomes\x18\x03 \x01(\bR\boutcomes\"~\n" +
 	"\x10HealthDependency\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x16\n" +
 	"\x06effect\x18\x02 \x01(\tR\x06effect\x12\x1b\n" +
-	"\x06shared\x18\x03 \x01(\bH\x00R\x06shared\x88\x01\x01B\t\n" +
+	"\x06shared\x18\x03 \x01(\bH\x00R\x06shared\x88\x01\x01\x12\x16\n" +
+	"\x06routes\x18\x04 \x03(\tR\x06routesB\t\n" +
 	"\a_shared\"\x14\n" +
 	"\x12ListProbersRequest\"\x84\x01\n" +
 	"\x13ListProbersResponse\x123\n" +
@@ -6497,7 +6648,7 @@ func file_fairlead_v1_discovery_proto_rawDescGZIP() []byte {
 }
 
 var file_fairlead_v1_discovery_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_fairlead_v1_discovery_proto_msgTypes = make([]protoimpl.MessageInfo, 75)
+var file_fairlead_v1_discovery_proto_msgTypes = make([]protoimpl.MessageInfo, 76)
 var file_fairlead_v1_discovery_proto_goTypes = []any{
 	(SyncState)(0),                     // 0: fairlead.v1.SyncState
 	(*GetEvidenceHistoryRequest)(nil),  // 1: fairlead.v1.GetEvidenceHistoryRequest
@@ -6509,231 +6660,234 @@ var file_fairlead_v1_discovery_proto_goTypes = []any{
 	(*ListInstancesRequest)(nil),       // 7: fairlead.v1.ListInstancesRequest
 	(*ZoneInstances)(nil),              // 8: fairlead.v1.ZoneInstances
 	(*ListInstancesResponse)(nil),      // 9: fairlead.v1.ListInstancesResponse
-	(*RevisionTraffic)(nil),            // 10: fairlead.v1.RevisionTraffic
-	(*FractionGuardStatus)(nil),        // 11: fairlead.v1.FractionGuardStatus
-	(*InstanceHealth)(nil),             // 12: fairlead.v1.InstanceHealth
-	(*Confidence)(nil),                 // 13: fairlead.v1.Confidence
-	(*ExplainInstanceRequest)(nil),     // 14: fairlead.v1.ExplainInstanceRequest
-	(*ExplainInstanceResponse)(nil),    // 15: fairlead.v1.ExplainInstanceResponse
-	(*RequestStats)(nil),               // 16: fairlead.v1.RequestStats
-	(*ListTransitionsRequest)(nil),     // 17: fairlead.v1.ListTransitionsRequest
-	(*ListTransitionsResponse)(nil),    // 18: fairlead.v1.ListTransitionsResponse
-	(*PolicyChange)(nil),               // 19: fairlead.v1.PolicyChange
-	(*Transition)(nil),                 // 20: fairlead.v1.Transition
-	(*HealthContract)(nil),             // 21: fairlead.v1.HealthContract
-	(*HealthLatency)(nil),              // 22: fairlead.v1.HealthLatency
-	(*HealthFailureCodes)(nil),         // 23: fairlead.v1.HealthFailureCodes
-	(*HealthCheck)(nil),                // 24: fairlead.v1.HealthCheck
-	(*HealthProfile)(nil),              // 25: fairlead.v1.HealthProfile
-	(*HealthDependency)(nil),           // 26: fairlead.v1.HealthDependency
-	(*ListProbersRequest)(nil),         // 27: fairlead.v1.ListProbersRequest
-	(*ListProbersResponse)(nil),        // 28: fairlead.v1.ListProbersResponse
-	(*ProberStatus)(nil),               // 29: fairlead.v1.ProberStatus
-	(*PrepareDrillRequest)(nil),        // 30: fairlead.v1.PrepareDrillRequest
-	(*PrepareDrillResponse)(nil),       // 31: fairlead.v1.PrepareDrillResponse
-	(*StartDrillRequest)(nil),          // 32: fairlead.v1.StartDrillRequest
-	(*StartDrillResponse)(nil),         // 33: fairlead.v1.StartDrillResponse
-	(*GetDrillRequest)(nil),            // 34: fairlead.v1.GetDrillRequest
-	(*GetDrillResponse)(nil),           // 35: fairlead.v1.GetDrillResponse
-	(*StopDrillRequest)(nil),           // 36: fairlead.v1.StopDrillRequest
-	(*StopDrillResponse)(nil),          // 37: fairlead.v1.StopDrillResponse
-	(*Drill)(nil),                      // 38: fairlead.v1.Drill
-	(*DrillRouter)(nil),                // 39: fairlead.v1.DrillRouter
-	(*DrillParticipant)(nil),           // 40: fairlead.v1.DrillParticipant
-	(*DrillVerdict)(nil),               // 41: fairlead.v1.DrillVerdict
-	(*ListSubscribersRequest)(nil),     // 42: fairlead.v1.ListSubscribersRequest
-	(*ListSubscribersResponse)(nil),    // 43: fairlead.v1.ListSubscribersResponse
-	(*AcknowledgedVersion)(nil),        // 44: fairlead.v1.AcknowledgedVersion
-	(*SubscriberStatus)(nil),           // 45: fairlead.v1.SubscriberStatus
-	(*ListRoutersRequest)(nil),         // 46: fairlead.v1.ListRoutersRequest
-	(*ListRoutersResponse)(nil),        // 47: fairlead.v1.ListRoutersResponse
-	(*Router)(nil),                     // 48: fairlead.v1.Router
-	(*GetPropagationRequest)(nil),      // 49: fairlead.v1.GetPropagationRequest
-	(*GetPropagationResponse)(nil),     // 50: fairlead.v1.GetPropagationResponse
-	(*PropagationLatency)(nil),         // 51: fairlead.v1.PropagationLatency
-	(*PropagationObjective)(nil),       // 52: fairlead.v1.PropagationObjective
-	(*ListFlapsRequest)(nil),           // 53: fairlead.v1.ListFlapsRequest
-	(*ListFlapsResponse)(nil),          // 54: fairlead.v1.ListFlapsResponse
-	(*Quarantine)(nil),                 // 55: fairlead.v1.Quarantine
-	(*DiffRuntimeRequest)(nil),         // 56: fairlead.v1.DiffRuntimeRequest
-	(*DiffRuntimeResponse)(nil),        // 57: fairlead.v1.DiffRuntimeResponse
-	(*RuntimeSource)(nil),              // 58: fairlead.v1.RuntimeSource
-	(*RuntimeDifference)(nil),          // 59: fairlead.v1.RuntimeDifference
-	(*TestContractRequest)(nil),        // 60: fairlead.v1.TestContractRequest
-	(*TestContractResponse)(nil),       // 61: fairlead.v1.TestContractResponse
-	(*ReplayedEjection)(nil),           // 62: fairlead.v1.ReplayedEjection
-	(*GuardActivation)(nil),            // 63: fairlead.v1.GuardActivation
-	(*StaticEndpoint)(nil),             // 64: fairlead.v1.StaticEndpoint
-	(*ServicePolicy)(nil),              // 65: fairlead.v1.ServicePolicy
-	(*FailoverPolicy)(nil),             // 66: fairlead.v1.FailoverPolicy
-	(*DisruptionBudget)(nil),           // 67: fairlead.v1.DisruptionBudget
-	(*GuardPolicy)(nil),                // 68: fairlead.v1.GuardPolicy
-	(*RampPolicy)(nil),                 // 69: fairlead.v1.RampPolicy
-	(*DecideGuardRequest)(nil),         // 70: fairlead.v1.DecideGuardRequest
-	(*DecideGuardResponse)(nil),        // 71: fairlead.v1.DecideGuardResponse
-	(*FieldChange)(nil),                // 72: fairlead.v1.FieldChange
-	(*EvidenceSummary)(nil),            // 73: fairlead.v1.EvidenceSummary
-	nil,                                // 74: fairlead.v1.ZoneInstances.VerdictsEntry
-	nil,                                // 75: fairlead.v1.ServicePolicy.LabelsEntry
-	(*durationpb.Duration)(nil),        // 76: google.protobuf.Duration
-	(*timestamppb.Timestamp)(nil),      // 77: google.protobuf.Timestamp
-	(*RequestRates)(nil),               // 78: fairlead.v1.RequestRates
-	(*ServiceHealth)(nil),              // 79: fairlead.v1.ServiceHealth
-	(*SourceTraffic)(nil),              // 80: fairlead.v1.SourceTraffic
-	(*ViewSubscriber)(nil),             // 81: fairlead.v1.ViewSubscriber
-	(*structpb.Value)(nil),             // 82: google.protobuf.Value
-	(*Condition)(nil),                  // 83: fairlead.v1.Condition
-	(*PendingStop)(nil),                // 84: fairlead.v1.PendingStop
+	(*RouteHealth)(nil),                // 10: fairlead.v1.RouteHealth
+	(*RevisionTraffic)(nil),            // 11: fairlead.v1.RevisionTraffic
+	(*FractionGuardStatus)(nil),        // 12: fairlead.v1.FractionGuardStatus
+	(*InstanceHealth)(nil),             // 13: fairlead.v1.InstanceHealth
+	(*Confidence)(nil),                 // 14: fairlead.v1.Confidence
+	(*ExplainInstanceRequest)(nil),     // 15: fairlead.v1.ExplainInstanceRequest
+	(*ExplainInstanceResponse)(nil),    // 16: fairlead.v1.ExplainInstanceResponse
+	(*RequestStats)(nil),               // 17: fairlead.v1.RequestStats
+	(*ListTransitionsRequest)(nil),     // 18: fairlead.v1.ListTransitionsRequest
+	(*ListTransitionsResponse)(nil),    // 19: fairlead.v1.ListTransitionsResponse
+	(*PolicyChange)(nil),               // 20: fairlead.v1.PolicyChange
+	(*Transition)(nil),                 // 21: fairlead.v1.Transition
+	(*HealthContract)(nil),             // 22: fairlead.v1.HealthContract
+	(*HealthLatency)(nil),              // 23: fairlead.v1.HealthLatency
+	(*HealthFailureCodes)(nil),         // 24: fairlead.v1.HealthFailureCodes
+	(*HealthCheck)(nil),                // 25: fairlead.v1.HealthCheck
+	(*HealthProfile)(nil),              // 26: fairlead.v1.HealthProfile
+	(*HealthDependency)(nil),           // 27: fairlead.v1.HealthDependency
+	(*ListProbersRequest)(nil),         // 28: fairlead.v1.ListProbersRequest
+	(*ListProbersResponse)(nil),        // 29: fairlead.v1.ListProbersResponse
+	(*ProberStatus)(nil),               // 30: fairlead.v1.ProberStatus
+	(*PrepareDrillRequest)(nil),        // 31: fairlead.v1.PrepareDrillRequest
+	(*PrepareDrillResponse)(nil),       // 32: fairlead.v1.PrepareDrillResponse
+	(*StartDrillRequest)(nil),          // 33: fairlead.v1.StartDrillRequest
+	(*StartDrillResponse)(nil),         // 34: fairlead.v1.StartDrillResponse
+	(*GetDrillRequest)(nil),            // 35: fairlead.v1.GetDrillRequest
+	(*GetDrillResponse)(nil),           // 36: fairlead.v1.GetDrillResponse
+	(*StopDrillRequest)(nil),           // 37: fairlead.v1.StopDrillRequest
+	(*StopDrillResponse)(nil),          // 38: fairlead.v1.StopDrillResponse
+	(*Drill)(nil),                      // 39: fairlead.v1.Drill
+	(*DrillRouter)(nil),                // 40: fairlead.v1.DrillRouter
+	(*DrillParticipant)(nil),           // 41: fairlead.v1.DrillParticipant
+	(*DrillVerdict)(nil),               // 42: fairlead.v1.DrillVerdict
+	(*ListSubscribersRequest)(nil),     // 43: fairlead.v1.ListSubscribersRequest
+	(*ListSubscribersResponse)(nil),    // 44: fairlead.v1.ListSubscribersResponse
+	(*AcknowledgedVersion)(nil),        // 45: fairlead.v1.AcknowledgedVersion
+	(*SubscriberStatus)(nil),           // 46: fairlead.v1.SubscriberStatus
+	(*ListRoutersRequest)(nil),         // 47: fairlead.v1.ListRoutersRequest
+	(*ListRoutersResponse)(nil),        // 48: fairlead.v1.ListRoutersResponse
+	(*Router)(nil),                     // 49: fairlead.v1.Router
+	(*GetPropagationRequest)(nil),      // 50: fairlead.v1.GetPropagationRequest
+	(*GetPropagationResponse)(nil),     // 51: fairlead.v1.GetPropagationResponse
+	(*PropagationLatency)(nil),         // 52: fairlead.v1.PropagationLatency
+	(*PropagationObjective)(nil),       // 53: fairlead.v1.PropagationObjective
+	(*ListFlapsRequest)(nil),           // 54: fairlead.v1.ListFlapsRequest
+	(*ListFlapsResponse)(nil),          // 55: fairlead.v1.ListFlapsResponse
+	(*Quarantine)(nil),                 // 56: fairlead.v1.Quarantine
+	(*DiffRuntimeRequest)(nil),         // 57: fairlead.v1.DiffRuntimeRequest
+	(*DiffRuntimeResponse)(nil),        // 58: fairlead.v1.DiffRuntimeResponse
+	(*RuntimeSource)(nil),              // 59: fairlead.v1.RuntimeSource
+	(*RuntimeDifference)(nil),          // 60: fairlead.v1.RuntimeDifference
+	(*TestContractRequest)(nil),        // 61: fairlead.v1.TestContractRequest
+	(*TestContractResponse)(nil),       // 62: fairlead.v1.TestContractResponse
+	(*ReplayedEjection)(nil),           // 63: fairlead.v1.ReplayedEjection
+	(*GuardActivation)(nil),            // 64: fairlead.v1.GuardActivation
+	(*StaticEndpoint)(nil),             // 65: fairlead.v1.StaticEndpoint
+	(*ServicePolicy)(nil),              // 66: fairlead.v1.ServicePolicy
+	(*FailoverPolicy)(nil),             // 67: fairlead.v1.FailoverPolicy
+	(*DisruptionBudget)(nil),           // 68: fairlead.v1.DisruptionBudget
+	(*GuardPolicy)(nil),                // 69: fairlead.v1.GuardPolicy
+	(*RampPolicy)(nil),                 // 70: fairlead.v1.RampPolicy
+	(*DecideGuardRequest)(nil),         // 71: fairlead.v1.DecideGuardRequest
+	(*DecideGuardResponse)(nil),        // 72: fairlead.v1.DecideGuardResponse
+	(*FieldChange)(nil),                // 73: fairlead.v1.FieldChange
+	(*EvidenceSummary)(nil),            // 74: fairlead.v1.EvidenceSummary
+	nil,                                // 75: fairlead.v1.ZoneInstances.VerdictsEntry
+	nil,                                // 76: fairlead.v1.ServicePolicy.LabelsEntry
+	(*durationpb.Duration)(nil),        // 77: google.protobuf.Duration
+	(*timestamppb.Timestamp)(nil),      // 78: google.protobuf.Timestamp
+	(*RequestRates)(nil),               // 79: fairlead.v1.RequestRates
+	(*ServiceHealth)(nil),              // 80: fairlead.v1.ServiceHealth
+	(*SourceTraffic)(nil),              // 81: fairlead.v1.SourceTraffic
+	(*ViewSubscriber)(nil),             // 82: fairlead.v1.ViewSubscriber
+	(*structpb.Value)(nil),             // 83: google.protobuf.Value
+	(*Condition)(nil),                  // 84: fairlead.v1.Condition
+	(*PendingStop)(nil),                // 85: fairlead.v1.PendingStop
 }
 var file_fairlead_v1_discovery_proto_depIdxs = []int32{
-	76,  // 0: fairlead.v1.GetEvidenceHistoryRequest.since:type_name -> google.protobuf.Duration
+	77,  // 0: fairlead.v1.GetEvidenceHistoryRequest.since:type_name -> google.protobuf.Duration
 	3,   // 1: fairlead.v1.GetEvidenceHistoryResponse.samples:type_name -> fairlead.v1.EvidenceSample
-	77,  // 2: fairlead.v1.EvidenceSample.at:type_name -> google.protobuf.Timestamp
-	73,  // 3: fairlead.v1.EvidenceSample.evidence:type_name -> fairlead.v1.EvidenceSummary
+	78,  // 2: fairlead.v1.EvidenceSample.at:type_name -> google.protobuf.Timestamp
+	74,  // 3: fairlead.v1.EvidenceSample.evidence:type_name -> fairlead.v1.EvidenceSummary
 	6,   // 4: fairlead.v1.GetTrafficHistoryResponse.samples:type_name -> fairlead.v1.TrafficSample
-	77,  // 5: fairlead.v1.TrafficSample.at:type_name -> google.protobuf.Timestamp
-	78,  // 6: fairlead.v1.TrafficSample.requests:type_name -> fairlead.v1.RequestRates
-	74,  // 7: fairlead.v1.ZoneInstances.verdicts:type_name -> fairlead.v1.ZoneInstances.VerdictsEntry
-	12,  // 8: fairlead.v1.ListInstancesResponse.instances:type_name -> fairlead.v1.InstanceHealth
-	11,  // 9: fairlead.v1.ListInstancesResponse.guards:type_name -> fairlead.v1.FractionGuardStatus
-	79,  // 10: fairlead.v1.ListInstancesResponse.health:type_name -> fairlead.v1.ServiceHealth
-	10,  // 11: fairlead.v1.ListInstancesResponse.traffic:type_name -> fairlead.v1.RevisionTraffic
+	78,  // 5: fairlead.v1.TrafficSample.at:type_name -> google.protobuf.Timestamp
+	79,  // 6: fairlead.v1.TrafficSample.requests:type_name -> fairlead.v1.RequestRates
+	75,  // 7: fairlead.v1.ZoneInstances.verdicts:type_name -> fairlead.v1.ZoneInstances.VerdictsEntry
+	13,  // 8: fairlead.v1.ListInstancesResponse.instances:type_name -> fairlead.v1.InstanceHealth
+	12,  // 9: fairlead.v1.ListInstancesResponse.guards:type_name -> fairlead.v1.FractionGuardStatus
+	80,  // 10: fairlead.v1.ListInstancesResponse.health:type_name -> fairlead.v1.ServiceHealth
+	11,  // 11: fairlead.v1.ListInstancesResponse.traffic:type_name -> fairlead.v1.RevisionTraffic
 	8,   // 12: fairlead.v1.ListInstancesResponse.zones:type_name -> fairlead.v1.ZoneInstances
-	80,  // 13: fairlead.v1.ListInstancesResponse.source_traffic:type_name -> fairlead.v1.SourceTraffic
-	77,  // 14: fairlead.v1.FractionGuardStatus.since:type_name -> google.protobuf.Timestamp
-	77,  // 15: fairlead.v1.InstanceHealth.since:type_name -> google.protobuf.Timestamp
-	13,  // 16: fairlead.v1.InstanceHealth.confidence:type_name -> fairlead.v1.Confidence
-	76,  // 17: fairlead.v1.Confidence.age:type_name -> google.protobuf.Duration
-	12,  // 18: fairlead.v1.ExplainInstanceResponse.instance:type_name -> fairlead.v1.InstanceHealth
-	81,  // 19: fairlead.v1.ExplainInstanceResponse.subscribers:type_name -> fairlead.v1.ViewSubscriber
-	11,  // 20: fairlead.v1.ExplainInstanceResponse.guards:type_name -> fairlead.v1.FractionGuardStatus
-	16,  // 21: fairlead.v1.ExplainInstanceResponse.request_stats:type_name -> fairlead.v1.RequestStats
-	73,  // 22: fairlead.v1.ExplainInstanceResponse.evidence_summary:type_name -> fairlead.v1.EvidenceSummary
-	76,  // 23: fairlead.v1.RequestStats.p50:type_name -> google.protobuf.Duration
-	76,  // 24: fairlead.v1.RequestStats.p99:type_name -> google.protobuf.Duration
-	76,  // 25: fairlead.v1.RequestStats.busy:type_name -> google.protobuf.Duration
-	20,  // 26: fairlead.v1.ListTransitionsResponse.transitions:type_name -> fairlead.v1.Transition
-	19,  // 27: fairlead.v1.ListTransitionsResponse.policies:type_name -> fairlead.v1.PolicyChange
-	77,  // 28: fairlead.v1.PolicyChange.at:type_name -> google.protobuf.Timestamp
-	72,  // 29: fairlead.v1.PolicyChange.changes:type_name -> fairlead.v1.FieldChange
-	77,  // 30: fairlead.v1.Transition.at:type_name -> google.protobuf.Timestamp
-	25,  // 31: fairlead.v1.HealthContract.profile:type_name -> fairlead.v1.HealthProfile
-	26,  // 32: fairlead.v1.HealthContract.dependencies:type_name -> fairlead.v1.HealthDependency
-	24,  // 33: fairlead.v1.HealthContract.check:type_name -> fairlead.v1.HealthCheck
-	22,  // 34: fairlead.v1.HealthContract.latency:type_name -> fairlead.v1.HealthLatency
-	23,  // 35: fairlead.v1.HealthContract.failure_codes:type_name -> fairlead.v1.HealthFailureCodes
-	82,  // 36: fairlead.v1.HealthFailureCodes.http:type_name -> google.protobuf.Value
-	29,  // 37: fairlead.v1.ListProbersResponse.probers:type_name -> fairlead.v1.ProberStatus
-	76,  // 38: fairlead.v1.ProberStatus.last_seen_age:type_name -> google.protobuf.Duration
-	76,  // 39: fairlead.v1.ProberStatus.last_probe_age:type_name -> google.protobuf.Duration
-	77,  // 40: fairlead.v1.ProberStatus.suspect_since:type_name -> google.protobuf.Timestamp
-	76,  // 41: fairlead.v1.PrepareDrillRequest.duration:type_name -> google.protobuf.Duration
-	76,  // 42: fairlead.v1.PrepareDrillResponse.duration:type_name -> google.protobuf.Duration
-	83,  // 43: fairlead.v1.PrepareDrillResponse.warnings:type_name -> fairlead.v1.Condition
-	76,  // 44: fairlead.v1.StartDrillRequest.duration:type_name -> google.protobuf.Duration
-	38,  // 45: fairlead.v1.StartDrillResponse.drill:type_name -> fairlead.v1.Drill
-	38,  // 46: fairlead.v1.GetDrillResponse.drill:type_name -> fairlead.v1.Drill
-	77,  // 47: fairlead.v1.Drill.at:type_name -> google.protobuf.Timestamp
-	76,  // 48: fairlead.v1.Drill.duration:type_name -> google.protobuf.Duration
-	76,  // 49: fairlead.v1.Drill.elapsed:type_name -> google.protobuf.Duration
-	40,  // 50: fairlead.v1.Drill.participant_details:type_name -> fairlead.v1.DrillParticipant
-	41,  // 51: fairlead.v1.Drill.verdict:type_name -> fairlead.v1.DrillVerdict
-	83,  // 52: fairlead.v1.Drill.warnings:type_name -> fairlead.v1.Condition
-	39,  // 53: fairlead.v1.Drill.routers:type_name -> fairlead.v1.DrillRouter
-	76,  // 54: fairlead.v1.DrillRouter.last_seen_age:type_name -> google.protobuf.Duration
-	83,  // 55: fairlead.v1.DrillRouter.violations:type_name -> fairlead.v1.Condition
-	76,  // 56: fairlead.v1.DrillParticipant.reconnected_after:type_name -> google.protobuf.Duration
-	76,  // 57: fairlead.v1.DrillParticipant.disconnected_for:type_name -> google.protobuf.Duration
-	83,  // 58: fairlead.v1.DrillVerdict.violations:type_name -> fairlead.v1.Condition
-	83,  // 59: fairlead.v1.DrillVerdict.notes:type_name -> fairlead.v1.Condition
-	76,  // 60: fairlead.v1.DrillVerdict.max_staleness:type_name -> google.protobuf.Duration
-	76,  // 61: fairlead.v1.DrillVerdict.recovery_time:type_name -> google.protobuf.Duration
-	76,  // 62: fairlead.v1.DrillVerdict.max_last_seen_age:type_name -> google.protobuf.Duration
-	44,  // 63: fairlead.v1.ListSubscribersResponse.versions:type_name -> fairlead.v1.AcknowledgedVersion
-	45,  // 64: fairlead.v1.ListSubscribersResponse.subscribers:type_name -> fairlead.v1.SubscriberStatus
-	76,  // 65: fairlead.v1.AcknowledgedVersion.behind:type_name -> google.protobuf.Duration
-	76,  // 66: fairlead.v1.SubscriberStatus.behind:type_name -> google.protobuf.Duration
-	76,  // 67: fairlead.v1.SubscriberStatus.last_seen_age:type_name -> google.protobuf.Duration
-	76,  // 68: fairlead.v1.SubscriberStatus.denied_for:type_name -> google.protobuf.Duration
-	0,   // 69: fairlead.v1.SubscriberStatus.state:type_name -> fairlead.v1.SyncState
-	48,  // 70: fairlead.v1.ListRoutersResponse.routers:type_name -> fairlead.v1.Router
-	84,  // 71: fairlead.v1.ListRoutersResponse.stops:type_name -> fairlead.v1.PendingStop
-	76,  // 72: fairlead.v1.Router.last_seen_age:type_name -> google.protobuf.Duration
-	0,   // 73: fairlead.v1.Router.state:type_name -> fairlead.v1.SyncState
-	51,  // 74: fairlead.v1.GetPropagationResponse.latencies:type_name -> fairlead.v1.PropagationLatency
-	52,  // 75: fairlead.v1.GetPropagationResponse.objectives:type_name -> fairlead.v1.PropagationObjective
-	45,  // 76: fairlead.v1.GetPropagationResponse.behind:type_name -> fairlead.v1.SubscriberStatus
-	76,  // 77: fairlead.v1.GetPropagationResponse.shed_delay:type_name -> google.protobuf.Duration
-	76,  // 78: fairlead.v1.GetPropagationResponse.expected_within:type_name -> google.protobuf.Duration
-	76,  // 79: fairlead.v1.PropagationLatency.p50:type_name -> google.protobuf.Duration
-	76,  // 80: fairlead.v1.PropagationLatency.p99:type_name -> google.protobuf.Duration
-	76,  // 81: fairlead.v1.PropagationLatency.p999:type_name -> google.protobuf.Duration
-	76,  // 82: fairlead.v1.PropagationObjective.within:type_name -> google.protobuf.Duration
-	55,  // 83: fairlead.v1.ListFlapsResponse.quarantines:type_name -> fairlead.v1.Quarantine
-	77,  // 84: fairlead.v1.Quarantine.at:type_name -> google.protobuf.Timestamp
-	76,  // 85: fairlead.v1.Quarantine.duration:type_name -> google.protobuf.Duration
-	20,  // 86: fairlead.v1.Quarantine.caused_by:type_name -> fairlead.v1.Transition
-	58,  // 87: fairlead.v1.DiffRuntimeResponse.sources:type_name -> fairlead.v1.RuntimeSource
-	59,  // 88: fairlead.v1.DiffRuntimeResponse.differences:type_name -> fairlead.v1.RuntimeDifference
-	76,  // 89: fairlead.v1.RuntimeSource.lag:type_name -> google.protobuf.Duration
-	21,  // 90: fairlead.v1.TestContractRequest.contract:type_name -> fairlead.v1.HealthContract
-	76,  // 91: fairlead.v1.TestContractRequest.since:type_name -> google.protobuf.Duration
-	77,  // 92: fairlead.v1.TestContractResponse.from:type_name -> google.protobuf.Timestamp
-	77,  // 93: fairlead.v1.TestContractResponse.to:type_name -> google.protobuf.Timestamp
-	62,  // 94: fairlead.v1.TestContractResponse.removals:type_name -> fairlead.v1.ReplayedEjection
-	62,  // 95: fairlead.v1.TestContractResponse.avoided_removals:type_name -> fairlead.v1.ReplayedEjection
-	63,  // 96: fairlead.v1.TestContractResponse.trips:type_name -> fairlead.v1.GuardActivation
-	77,  // 97: fairlead.v1.ReplayedEjection.at:type_name -> google.protobuf.Timestamp
-	77,  // 98: fairlead.v1.GuardActivation.at:type_name -> google.protobuf.Timestamp
-	68,  // 99: fairlead.v1.ServicePolicy.guard:type_name -> fairlead.v1.GuardPolicy
-	69,  // 100: fairlead.v1.ServicePolicy.ramp:type_name -> fairlead.v1.RampPolicy
-	75,  // 101: fairlead.v1.ServicePolicy.labels:type_name -> fairlead.v1.ServicePolicy.LabelsEntry
-	66,  // 102: fairlead.v1.ServicePolicy.failover:type_name -> fairlead.v1.FailoverPolicy
-	11,  // 103: fairlead.v1.DecideGuardResponse.decided:type_name -> fairlead.v1.FractionGuardStatus
-	76,  // 104: fairlead.v1.EvidenceSummary.probe_age:type_name -> google.protobuf.Duration
-	76,  // 105: fairlead.v1.EvidenceSummary.self_report_age:type_name -> google.protobuf.Duration
-	76,  // 106: fairlead.v1.EvidenceSummary.outcome_age:type_name -> google.protobuf.Duration
-	76,  // 107: fairlead.v1.EvidenceSummary.latency:type_name -> google.protobuf.Duration
-	76,  // 108: fairlead.v1.EvidenceSummary.peer_latency:type_name -> google.protobuf.Duration
-	7,   // 109: fairlead.v1.DiscoveryAPIService.ListInstances:input_type -> fairlead.v1.ListInstancesRequest
-	14,  // 110: fairlead.v1.DiscoveryAPIService.ExplainInstance:input_type -> fairlead.v1.ExplainInstanceRequest
-	1,   // 111: fairlead.v1.DiscoveryAPIService.GetEvidenceHistory:input_type -> fairlead.v1.GetEvidenceHistoryRequest
-	4,   // 112: fairlead.v1.DiscoveryAPIService.GetTrafficHistory:input_type -> fairlead.v1.GetTrafficHistoryRequest
-	17,  // 113: fairlead.v1.DiscoveryAPIService.ListTransitions:input_type -> fairlead.v1.ListTransitionsRequest
-	27,  // 114: fairlead.v1.DiscoveryAPIService.ListProbers:input_type -> fairlead.v1.ListProbersRequest
-	53,  // 115: fairlead.v1.DiscoveryAPIService.ListFlaps:input_type -> fairlead.v1.ListFlapsRequest
-	56,  // 116: fairlead.v1.DiscoveryAPIService.DiffRuntime:input_type -> fairlead.v1.DiffRuntimeRequest
-	60,  // 117: fairlead.v1.DiscoveryAPIService.TestContract:input_type -> fairlead.v1.TestContractRequest
-	70,  // 118: fairlead.v1.DiscoveryAPIService.DecideGuard:input_type -> fairlead.v1.DecideGuardRequest
-	42,  // 119: fairlead.v1.DiscoveryAPIService.ListSubscribers:input_type -> fairlead.v1.ListSubscribersRequest
-	46,  // 120: fairlead.v1.DiscoveryAPIService.ListRouters:input_type -> fairlead.v1.ListRoutersRequest
-	49,  // 121: fairlead.v1.DiscoveryAPIService.GetPropagation:input_type -> fairlead.v1.GetPropagationRequest
-	30,  // 122: fairlead.v1.DiscoveryAPIService.PrepareDrill:input_type -> fairlead.v1.PrepareDrillRequest
-	32,  // 123: fairlead.v1.DiscoveryAPIService.StartDrill:input_type -> fairlead.v1.StartDrillRequest
-	34,  // 124: fairlead.v1.DiscoveryAPIService.GetDrill:input_type -> fairlead.v1.GetDrillRequest
-	36,  // 125: fairlead.v1.DiscoveryAPIService.StopDrill:input_type -> fairlead.v1.StopDrillRequest
-	9,   // 126: fairlead.v1.DiscoveryAPIService.ListInstances:output_type -> fairlead.v1.ListInstancesResponse
-	15,  // 127: fairlead.v1.DiscoveryAPIService.ExplainInstance:output_type -> fairlead.v1.ExplainInstanceResponse
-	2,   // 128: fairlead.v1.DiscoveryAPIService.GetEvidenceHistory:output_type -> fairlead.v1.GetEvidenceHistoryResponse
-	5,   // 129: fairlead.v1.DiscoveryAPIService.GetTrafficHistory:output_type -> fairlead.v1.GetTrafficHistoryResponse
-	18,  // 130: fairlead.v1.DiscoveryAPIService.ListTransitions:output_type -> fairlead.v1.ListTransitionsResponse
-	28,  // 131: fairlead.v1.DiscoveryAPIService.ListProbers:output_type -> fairlead.v1.ListProbersResponse
-	54,  // 132: fairlead.v1.DiscoveryAPIService.ListFlaps:output_type -> fairlead.v1.ListFlapsResponse
-	57,  // 133: fairlead.v1.DiscoveryAPIService.DiffRuntime:output_type -> fairlead.v1.DiffRuntimeResponse
-	61,  // 134: fairlead.v1.DiscoveryAPIService.TestContract:output_type -> fairlead.v1.TestContractResponse
-	71,  // 135: fairlead.v1.DiscoveryAPIService.DecideGuard:output_type -> fairlead.v1.DecideGuardResponse
-	43,  // 136: fairlead.v1.DiscoveryAPIService.ListSubscribers:output_type -> fairlead.v1.ListSubscribersResponse
-	47,  // 137: fairlead.v1.DiscoveryAPIService.ListRouters:output_type -> fairlead.v1.ListRoutersResponse
-	50,  // 138: fairlead.v1.DiscoveryAPIService.GetPropagation:output_type -> fairlead.v1.GetPropagationResponse
-	31,  // 139: fairlead.v1.DiscoveryAPIService.PrepareDrill:output_type -> fairlead.v1.PrepareDrillResponse
-	33,  // 140: fairlead.v1.DiscoveryAPIService.StartDrill:output_type -> fairlead.v1.StartDrillResponse
-	35,  // 141: fairlead.v1.DiscoveryAPIService.GetDrill:output_type -> fairlead.v1.GetDrillResponse
-	37,  // 142: fairlead.v1.DiscoveryAPIService.StopDrill:output_type -> fairlead.v1.StopDrillResponse
-	126, // [126:143] is the sub-list for method output_type
-	109, // [109:126] is the sub-list for method input_type
-	109, // [109:109] is the sub-list for extension type_name
-	109, // [109:109] is the sub-list for extension extendee
-	0,   // [0:109] is the sub-list for field type_name
+	81,  // 13: fairlead.v1.ListInstancesResponse.source_traffic:type_name -> fairlead.v1.SourceTraffic
+	10,  // 14: fairlead.v1.ListInstancesResponse.routes:type_name -> fairlead.v1.RouteHealth
+	79,  // 15: fairlead.v1.RouteHealth.requests:type_name -> fairlead.v1.RequestRates
+	78,  // 16: fairlead.v1.FractionGuardStatus.since:type_name -> google.protobuf.Timestamp
+	78,  // 17: fairlead.v1.InstanceHealth.since:type_name -> google.protobuf.Timestamp
+	14,  // 18: fairlead.v1.InstanceHealth.confidence:type_name -> fairlead.v1.Confidence
+	77,  // 19: fairlead.v1.Confidence.age:type_name -> google.protobuf.Duration
+	13,  // 20: fairlead.v1.ExplainInstanceResponse.instance:type_name -> fairlead.v1.InstanceHealth
+	82,  // 21: fairlead.v1.ExplainInstanceResponse.subscribers:type_name -> fairlead.v1.ViewSubscriber
+	12,  // 22: fairlead.v1.ExplainInstanceResponse.guards:type_name -> fairlead.v1.FractionGuardStatus
+	17,  // 23: fairlead.v1.ExplainInstanceResponse.request_stats:type_name -> fairlead.v1.RequestStats
+	74,  // 24: fairlead.v1.ExplainInstanceResponse.evidence_summary:type_name -> fairlead.v1.EvidenceSummary
+	77,  // 25: fairlead.v1.RequestStats.p50:type_name -> google.protobuf.Duration
+	77,  // 26: fairlead.v1.RequestStats.p99:type_name -> google.protobuf.Duration
+	77,  // 27: fairlead.v1.RequestStats.busy:type_name -> google.protobuf.Duration
+	21,  // 28: fairlead.v1.ListTransitionsResponse.transitions:type_name -> fairlead.v1.Transition
+	20,  // 29: fairlead.v1.ListTransitionsResponse.policies:type_name -> fairlead.v1.PolicyChange
+	78,  // 30: fairlead.v1.PolicyChange.at:type_name -> google.protobuf.Timestamp
+	73,  // 31: fairlead.v1.PolicyChange.changes:type_name -> fairlead.v1.FieldChange
+	78,  // 32: fairlead.v1.Transition.at:type_name -> google.protobuf.Timestamp
+	26,  // 33: fairlead.v1.HealthContract.profile:type_name -> fairlead.v1.HealthProfile
+	27,  // 34: fairlead.v1.HealthContract.dependencies:type_name -> fairlead.v1.HealthDependency
+	25,  // 35: fairlead.v1.HealthContract.check:type_name -> fairlead.v1.HealthCheck
+	23,  // 36: fairlead.v1.HealthContract.latency:type_name -> fairlead.v1.HealthLatency
+	24,  // 37: fairlead.v1.HealthContract.failure_codes:type_name -> fairlead.v1.HealthFailureCodes
+	83,  // 38: fairlead.v1.HealthFailureCodes.http:type_name -> google.protobuf.Value
+	30,  // 39: fairlead.v1.ListProbersResponse.probers:type_name -> fairlead.v1.ProberStatus
+	77,  // 40: fairlead.v1.ProberStatus.last_seen_age:type_name -> google.protobuf.Duration
+	77,  // 41: fairlead.v1.ProberStatus.last_probe_age:type_name -> google.protobuf.Duration
+	78,  // 42: fairlead.v1.ProberStatus.suspect_since:type_name -> google.protobuf.Timestamp
+	77,  // 43: fairlead.v1.PrepareDrillRequest.duration:type_name -> google.protobuf.Duration
+	77,  // 44: fairlead.v1.PrepareDrillResponse.duration:type_name -> google.protobuf.Duration
+	84,  // 45: fairlead.v1.PrepareDrillResponse.warnings:type_name -> fairlead.v1.Condition
+	77,  // 46: fairlead.v1.StartDrillRequest.duration:type_name -> google.protobuf.Duration
+	39,  // 47: fairlead.v1.StartDrillResponse.drill:type_name -> fairlead.v1.Drill
+	39,  // 48: fairlead.v1.GetDrillResponse.drill:type_name -> fairlead.v1.Drill
+	78,  // 49: fairlead.v1.Drill.at:type_name -> google.protobuf.Timestamp
+	77,  // 50: fairlead.v1.Drill.duration:type_name -> google.protobuf.Duration
+	77,  // 51: fairlead.v1.Drill.elapsed:type_name -> google.protobuf.Duration
+	41,  // 52: fairlead.v1.Drill.participant_details:type_name -> fairlead.v1.DrillParticipant
+	42,  // 53: fairlead.v1.Drill.verdict:type_name -> fairlead.v1.DrillVerdict
+	84,  // 54: fairlead.v1.Drill.warnings:type_name -> fairlead.v1.Condition
+	40,  // 55: fairlead.v1.Drill.routers:type_name -> fairlead.v1.DrillRouter
+	77,  // 56: fairlead.v1.DrillRouter.last_seen_age:type_name -> google.protobuf.Duration
+	84,  // 57: fairlead.v1.DrillRouter.violations:type_name -> fairlead.v1.Condition
+	77,  // 58: fairlead.v1.DrillParticipant.reconnected_after:type_name -> google.protobuf.Duration
+	77,  // 59: fairlead.v1.DrillParticipant.disconnected_for:type_name -> google.protobuf.Duration
+	84,  // 60: fairlead.v1.DrillVerdict.violations:type_name -> fairlead.v1.Condition
+	84,  // 61: fairlead.v1.DrillVerdict.notes:type_name -> fairlead.v1.Condition
+	77,  // 62: fairlead.v1.DrillVerdict.max_staleness:type_name -> google.protobuf.Duration
+	77,  // 63: fairlead.v1.DrillVerdict.recovery_time:type_name -> google.protobuf.Duration
+	77,  // 64: fairlead.v1.DrillVerdict.max_last_seen_age:type_name -> google.protobuf.Duration
+	45,  // 65: fairlead.v1.ListSubscribersResponse.versions:type_name -> fairlead.v1.AcknowledgedVersion
+	46,  // 66: fairlead.v1.ListSubscribersResponse.subscribers:type_name -> fairlead.v1.SubscriberStatus
+	77,  // 67: fairlead.v1.AcknowledgedVersion.behind:type_name -> google.protobuf.Duration
+	77,  // 68: fairlead.v1.SubscriberStatus.behind:type_name -> google.protobuf.Duration
+	77,  // 69: fairlead.v1.SubscriberStatus.last_seen_age:type_name -> google.protobuf.Duration
+	77,  // 70: fairlead.v1.SubscriberStatus.denied_for:type_name -> google.protobuf.Duration
+	0,   // 71: fairlead.v1.SubscriberStatus.state:type_name -> fairlead.v1.SyncState
+	49,  // 72: fairlead.v1.ListRoutersResponse.routers:type_name -> fairlead.v1.Router
+	85,  // 73: fairlead.v1.ListRoutersResponse.stops:type_name -> fairlead.v1.PendingStop
+	77,  // 74: fairlead.v1.Router.last_seen_age:type_name -> google.protobuf.Duration
+	0,   // 75: fairlead.v1.Router.state:type_name -> fairlead.v1.SyncState
+	52,  // 76: fairlead.v1.GetPropagationResponse.latencies:type_name -> fairlead.v1.PropagationLatency
+	53,  // 77: fairlead.v1.GetPropagationResponse.objectives:type_name -> fairlead.v1.PropagationObjective
+	46,  // 78: fairlead.v1.GetPropagationResponse.behind:type_name -> fairlead.v1.SubscriberStatus
+	77,  // 79: fairlead.v1.GetPropagationResponse.shed_delay:type_name -> google.protobuf.Duration
+	77,  // 80: fairlead.v1.GetPropagationResponse.expected_within:type_name -> google.protobuf.Duration
+	77,  // 81: fairlead.v1.PropagationLatency.p50:type_name -> google.protobuf.Duration
+	77,  // 82: fairlead.v1.PropagationLatency.p99:type_name -> google.protobuf.Duration
+	77,  // 83: fairlead.v1.PropagationLatency.p999:type_name -> google.protobuf.Duration
+	77,  // 84: fairlead.v1.PropagationObjective.within:type_name -> google.protobuf.Duration
+	56,  // 85: fairlead.v1.ListFlapsResponse.quarantines:type_name -> fairlead.v1.Quarantine
+	78,  // 86: fairlead.v1.Quarantine.at:type_name -> google.protobuf.Timestamp
+	77,  // 87: fairlead.v1.Quarantine.duration:type_name -> google.protobuf.Duration
+	21,  // 88: fairlead.v1.Quarantine.caused_by:type_name -> fairlead.v1.Transition
+	59,  // 89: fairlead.v1.DiffRuntimeResponse.sources:type_name -> fairlead.v1.RuntimeSource
+	60,  // 90: fairlead.v1.DiffRuntimeResponse.differences:type_name -> fairlead.v1.RuntimeDifference
+	77,  // 91: fairlead.v1.RuntimeSource.lag:type_name -> google.protobuf.Duration
+	22,  // 92: fairlead.v1.TestContractRequest.contract:type_name -> fairlead.v1.HealthContract
+	77,  // 93: fairlead.v1.TestContractRequest.since:type_name -> google.protobuf.Duration
+	78,  // 94: fairlead.v1.TestContractResponse.from:type_name -> google.protobuf.Timestamp
+	78,  // 95: fairlead.v1.TestContractResponse.to:type_name -> google.protobuf.Timestamp
+	63,  // 96: fairlead.v1.TestContractResponse.removals:type_name -> fairlead.v1.ReplayedEjection
+	63,  // 97: fairlead.v1.TestContractResponse.avoided_removals:type_name -> fairlead.v1.ReplayedEjection
+	64,  // 98: fairlead.v1.TestContractResponse.trips:type_name -> fairlead.v1.GuardActivation
+	78,  // 99: fairlead.v1.ReplayedEjection.at:type_name -> google.protobuf.Timestamp
+	78,  // 100: fairlead.v1.GuardActivation.at:type_name -> google.protobuf.Timestamp
+	69,  // 101: fairlead.v1.ServicePolicy.guard:type_name -> fairlead.v1.GuardPolicy
+	70,  // 102: fairlead.v1.ServicePolicy.ramp:type_name -> fairlead.v1.RampPolicy
+	76,  // 103: fairlead.v1.ServicePolicy.labels:type_name -> fairlead.v1.ServicePolicy.LabelsEntry
+	67,  // 104: fairlead.v1.ServicePolicy.failover:type_name -> fairlead.v1.FailoverPolicy
+	12,  // 105: fairlead.v1.DecideGuardResponse.decided:type_name -> fairlead.v1.FractionGuardStatus
+	77,  // 106: fairlead.v1.EvidenceSummary.probe_age:type_name -> google.protobuf.Duration
+	77,  // 107: fairlead.v1.EvidenceSummary.self_report_age:type_name -> google.protobuf.Duration
+	77,  // 108: fairlead.v1.EvidenceSummary.outcome_age:type_name -> google.protobuf.Duration
+	77,  // 109: fairlead.v1.EvidenceSummary.latency:type_name -> google.protobuf.Duration
+	77,  // 110: fairlead.v1.EvidenceSummary.peer_latency:type_name -> google.protobuf.Duration
+	7,   // 111: fairlead.v1.DiscoveryAPIService.ListInstances:input_type -> fairlead.v1.ListInstancesRequest
+	15,  // 112: fairlead.v1.DiscoveryAPIService.ExplainInstance:input_type -> fairlead.v1.ExplainInstanceRequest
+	1,   // 113: fairlead.v1.DiscoveryAPIService.GetEvidenceHistory:input_type -> fairlead.v1.GetEvidenceHistoryRequest
+	4,   // 114: fairlead.v1.DiscoveryAPIService.GetTrafficHistory:input_type -> fairlead.v1.GetTrafficHistoryRequest
+	18,  // 115: fairlead.v1.DiscoveryAPIService.ListTransitions:input_type -> fairlead.v1.ListTransitionsRequest
+	28,  // 116: fairlead.v1.DiscoveryAPIService.ListProbers:input_type -> fairlead.v1.ListProbersRequest
+	54,  // 117: fairlead.v1.DiscoveryAPIService.ListFlaps:input_type -> fairlead.v1.ListFlapsRequest
+	57,  // 118: fairlead.v1.DiscoveryAPIService.DiffRuntime:input_type -> fairlead.v1.DiffRuntimeRequest
+	61,  // 119: fairlead.v1.DiscoveryAPIService.TestContract:input_type -> fairlead.v1.TestContractRequest
+	71,  // 120: fairlead.v1.DiscoveryAPIService.DecideGuard:input_type -> fairlead.v1.DecideGuardRequest
+	43,  // 121: fairlead.v1.DiscoveryAPIService.ListSubscribers:input_type -> fairlead.v1.ListSubscribersRequest
+	47,  // 122: fairlead.v1.DiscoveryAPIService.ListRouters:input_type -> fairlead.v1.ListRoutersRequest
+	50,  // 123: fairlead.v1.DiscoveryAPIService.GetPropagation:input_type -> fairlead.v1.GetPropagationRequest
+	31,  // 124: fairlead.v1.DiscoveryAPIService.PrepareDrill:input_type -> fairlead.v1.PrepareDrillRequest
+	33,  // 125: fairlead.v1.DiscoveryAPIService.StartDrill:input_type -> fairlead.v1.StartDrillRequest
+	35,  // 126: fairlead.v1.DiscoveryAPIService.GetDrill:input_type -> fairlead.v1.GetDrillRequest
+	37,  // 127: fairlead.v1.DiscoveryAPIService.StopDrill:input_type -> fairlead.v1.StopDrillRequest
+	9,   // 128: fairlead.v1.DiscoveryAPIService.ListInstances:output_type -> fairlead.v1.ListInstancesResponse
+	16,  // 129: fairlead.v1.DiscoveryAPIService.ExplainInstance:output_type -> fairlead.v1.ExplainInstanceResponse
+	2,   // 130: fairlead.v1.DiscoveryAPIService.GetEvidenceHistory:output_type -> fairlead.v1.GetEvidenceHistoryResponse
+	5,   // 131: fairlead.v1.DiscoveryAPIService.GetTrafficHistory:output_type -> fairlead.v1.GetTrafficHistoryResponse
+	19,  // 132: fairlead.v1.DiscoveryAPIService.ListTransitions:output_type -> fairlead.v1.ListTransitionsResponse
+	29,  // 133: fairlead.v1.DiscoveryAPIService.ListProbers:output_type -> fairlead.v1.ListProbersResponse
+	55,  // 134: fairlead.v1.DiscoveryAPIService.ListFlaps:output_type -> fairlead.v1.ListFlapsResponse
+	58,  // 135: fairlead.v1.DiscoveryAPIService.DiffRuntime:output_type -> fairlead.v1.DiffRuntimeResponse
+	62,  // 136: fairlead.v1.DiscoveryAPIService.TestContract:output_type -> fairlead.v1.TestContractResponse
+	72,  // 137: fairlead.v1.DiscoveryAPIService.DecideGuard:output_type -> fairlead.v1.DecideGuardResponse
+	44,  // 138: fairlead.v1.DiscoveryAPIService.ListSubscribers:output_type -> fairlead.v1.ListSubscribersResponse
+	48,  // 139: fairlead.v1.DiscoveryAPIService.ListRouters:output_type -> fairlead.v1.ListRoutersResponse
+	51,  // 140: fairlead.v1.DiscoveryAPIService.GetPropagation:output_type -> fairlead.v1.GetPropagationResponse
+	32,  // 141: fairlead.v1.DiscoveryAPIService.PrepareDrill:output_type -> fairlead.v1.PrepareDrillResponse
+	34,  // 142: fairlead.v1.DiscoveryAPIService.StartDrill:output_type -> fairlead.v1.StartDrillResponse
+	36,  // 143: fairlead.v1.DiscoveryAPIService.GetDrill:output_type -> fairlead.v1.GetDrillResponse
+	38,  // 144: fairlead.v1.DiscoveryAPIService.StopDrill:output_type -> fairlead.v1.StopDrillResponse
+	128, // [128:145] is the sub-list for method output_type
+	111, // [111:128] is the sub-list for method input_type
+	111, // [111:111] is the sub-list for extension type_name
+	111, // [111:111] is the sub-list for extension extendee
+	0,   // [0:111] is the sub-list for field type_name
 }
 
 func init() { file_fairlead_v1_discovery_proto_init() }
@@ -6744,19 +6898,19 @@ func file_fairlead_v1_discovery_proto_init() {
 	file_fairlead_v1_operator_proto_init()
 	file_fairlead_v1_options_proto_init()
 	file_fairlead_v1_rollout_proto_init()
-	file_fairlead_v1_discovery_proto_msgTypes[20].OneofWrappers = []any{}
 	file_fairlead_v1_discovery_proto_msgTypes[21].OneofWrappers = []any{}
-	file_fairlead_v1_discovery_proto_msgTypes[25].OneofWrappers = []any{}
-	file_fairlead_v1_discovery_proto_msgTypes[65].OneofWrappers = []any{}
+	file_fairlead_v1_discovery_proto_msgTypes[22].OneofWrappers = []any{}
+	file_fairlead_v1_discovery_proto_msgTypes[26].OneofWrappers = []any{}
 	file_fairlead_v1_discovery_proto_msgTypes[66].OneofWrappers = []any{}
 	file_fairlead_v1_discovery_proto_msgTypes[67].OneofWrappers = []any{}
+	file_fairlead_v1_discovery_proto_msgTypes[68].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_fairlead_v1_discovery_proto_rawDesc), len(file_fairlead_v1_discovery_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   75,
+			NumMessages:   76,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

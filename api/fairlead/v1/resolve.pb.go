@@ -426,6 +426,8 @@ type ResolvedEndpoint struct {
 	Ports map[string]int32 `protobuf:"bytes,14,rep,name=ports,proto3" json:"ports,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"varint,2,opt,name=value"`
 	// Set if it differs from the service's.
 	Protocol string `protobuf:"bytes,15,opt,name=protocol,proto3" json:"protocol,omitempty"`
+	// The names of the routing rules whose requests should go to other instances.
+	FailingRoutes []string `protobuf:"bytes,16,rep,name=failing_routes,json=failingRoutes,proto3" json:"failing_routes,omitempty"`
 	// Clients must use mutual TLS, and accept only spiffe://TRUST_DOMAIN/service/SERVICE.
 	Mtls bool `protobuf:"varint,130,opt,name=mtls,proto3" json:"mtls,omitempty"`
 	// Set on an agent while gateways choose the region. Use this instance only for a tag, or if no
@@ -563,6 +565,13 @@ func (x *ResolvedEndpoint) GetProtocol() string {
 	return ""
 }
 
+func (x *ResolvedEndpoint) GetFailingRoutes() []string {
+	if x != nil {
+		return x.FailingRoutes
+	}
+	return nil
+}
+
 func (x *ResolvedEndpoint) GetMtls() bool {
 	if x != nil {
 		return x.Mtls
@@ -620,7 +629,7 @@ const file_fairlead_v1_resolve_proto_rawDesc = "" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"V\n" +
 	"\vRegionShare\x121\n" +
 	"\x06region\x18\x01 \x01(\v2\x19.fairlead.v1.RegionStatusR\x06region\x12\x14\n" +
-	"\x05share\x18\x02 \x01(\x01R\x05share\"\xa1\x04\n" +
+	"\x05share\x18\x02 \x01(\x01R\x05share\"\xc8\x04\n" +
 	"\x10ResolvedEndpoint\x12\x1a\n" +
 	"\binstance\x18\x01 \x01(\tR\binstance\x12\x18\n" +
 	"\aaddress\x18\x02 \x01(\tR\aaddress\x12\x12\n" +
@@ -636,7 +645,8 @@ const file_fairlead_v1_resolve_proto_rawDesc = "" +
 	"\x04kept\x18\f \x01(\bR\x04kept\x12\x1b\n" +
 	"\thost_name\x18\r \x01(\tR\bhostName\x12>\n" +
 	"\x05ports\x18\x0e \x03(\v2(.fairlead.v1.ResolvedEndpoint.PortsEntryR\x05ports\x12\x1a\n" +
-	"\bprotocol\x18\x0f \x01(\tR\bprotocol\x12\x13\n" +
+	"\bprotocol\x18\x0f \x01(\tR\bprotocol\x12%\n" +
+	"\x0efailing_routes\x18\x10 \x03(\tR\rfailingRoutes\x12\x13\n" +
 	"\x04mtls\x18\x82\x01 \x01(\bR\x04mtls\x12\x19\n" +
 	"\astandby\x18\xa0\x01 \x01(\bR\astandby\x1a8\n" +
 	"\n" +

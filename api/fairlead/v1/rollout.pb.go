@@ -521,7 +521,9 @@ type RevisionSample struct {
 	// Unexpected exits of the revision's instances.
 	Crashes int32 `protobuf:"varint,5,opt,name=crashes,proto3" json:"crashes,omitempty"`
 	// Responses with a 4xx status, or its gRPC equivalent.
-	ClientErrors  uint64 `protobuf:"varint,6,opt,name=client_errors,json=clientErrors,proto3" json:"client_errors,omitempty"`
+	ClientErrors uint64 `protobuf:"varint,6,opt,name=client_errors,json=clientErrors,proto3" json:"client_errors,omitempty"`
+	// Set if the requests are only those of the routing rules with this name.
+	Route         string `protobuf:"bytes,10,opt,name=route,proto3" json:"route,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -596,6 +598,13 @@ func (x *RevisionSample) GetClientErrors() uint64 {
 		return x.ClientErrors
 	}
 	return 0
+}
+
+func (x *RevisionSample) GetRoute() string {
+	if x != nil {
+		return x.Route
+	}
+	return ""
 }
 
 type GetRolloutRequest struct {
@@ -882,14 +891,16 @@ const file_fairlead_v1_rollout_proto_rawDesc = "" +
 	"\x0fdesired_percent\x18\x04 \x01(\x05R\x0edesiredPercent\x12\x10\n" +
 	"\x03tag\x18\x05 \x01(\tR\x03tag\x12\x1c\n" +
 	"\tinstances\x18\x06 \x01(\x05R\tinstances\x12\x18\n" +
-	"\ahealthy\x18\a \x01(\x05R\ahealthy\"\xdd\x01\n" +
+	"\ahealthy\x18\a \x01(\x05R\ahealthy\"\xf3\x01\n" +
 	"\x0eRevisionSample\x12\x1a\n" +
 	"\brequests\x18\x01 \x01(\x04R\brequests\x12\x16\n" +
 	"\x06errors\x18\x02 \x01(\x04R\x06errors\x12+\n" +
 	"\x03p50\x18\x03 \x01(\v2\x19.google.protobuf.DurationR\x03p50\x12+\n" +
 	"\x03p95\x18\x04 \x01(\v2\x19.google.protobuf.DurationR\x03p95\x12\x18\n" +
 	"\acrashes\x18\x05 \x01(\x05R\acrashes\x12#\n" +
-	"\rclient_errors\x18\x06 \x01(\x04R\fclientErrors\"-\n" +
+	"\rclient_errors\x18\x06 \x01(\x04R\fclientErrors\x12\x14\n" +
+	"\x05route\x18\n" +
+	" \x01(\tR\x05route\"-\n" +
 	"\x11GetRolloutRequest\x12\x18\n" +
 	"\aservice\x18\x01 \x01(\tR\aservice\"\x87\x01\n" +
 	"\x12GetRolloutResponse\x12.\n" +
