@@ -15,7 +15,10 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/gateway/headers"
 )
 
-var errBadBody = errors.New("cannot read request body")
+var (
+	errBadBody      = errors.New("cannot read request body")
+	errBodyTooLarge = errors.New("the request body exceeds its route's limit")
+)
 
 // requestBody supplies a request's body to each attempt. A small body of known length is read before
 // an instance is assigned, and any other is streamed.
@@ -47,7 +50,11 @@ func (b *requestBody) prepare() error {
 		b.trailer = http.Header{}
 		b.copyTrailers(b.trailer)
 	}
-	b.stream = newUploadStream(r.Body, x.g.cfg.BodyTimeout, b)
+	source := r.Body
+	if p := x.protection; p != nil && p.MaxBodyBytes > 0 {
+		source = http.MaxBytesReader(nil, source, p.MaxBodyBytes)
+	}
+	b.stream = newUploadStream(source, x.g.cfg.BodyTimeout, b)
 	if !b.awaitsContinue {
 		b.stream.Start()
 	}
@@ -58,7 +65,7 @@ func (b *requestBody) buffer() error {
 	x := b.x
 	limit := x.g.cfg.BodyTimeout + timeAtMinUploadRate(x.r.ContentLength)
 	rc := http.NewResponseController(x.w)
-	_ = rc.SetReadDeadline(x.start.Add(limit)) // if this fails, so does the read
+	_ = rc.SetReadDeadline(time.Now().Add(limit)) // if this fails, so does the read
 	data := make([]byte, x.r.ContentLength)
 	if _, err := io.ReadFull(x.r.Body, data); errors.Is(err, os.ErrDeadlineExceeded) {
 		return uploadTimeout
@@ -89,7 +96,9 @@ func (b *requestBody) Received(err error) {
 	if err == nil || err == io.EOF {
 		return
 	}
-	if _, network := errors.AsType[net.Error](err); network || errors.Is(err, io.ErrUnexpectedEOF) || b.x.r.ProtoMajor == 2 {
+	if _, tooLarge := errors.AsType[*http.MaxBytesError](err); tooLarge {
+		d.cancel(errBodyTooLarge)
+	} else if _, network := errors.AsType[net.Error](err); network || errors.Is(err, io.ErrUnexpectedEOF) || b.x.r.ProtoMajor == 2 {
 		d.cancel(nil) // the connection or stream is gone
 	} else {
 		d.cancel(fmt.Errorf("%w: %w", errBadBody, err))
@@ -98,7 +107,7 @@ func (b *requestBody) Received(err error) {
 
 func (b *requestBody) copyTrailers(dst http.Header) {
 	for name, values := range b.x.r.Trailer {
-		if headers.AllowedTrailer(name, b.connection) {
+		if headers.AllowedTrailer(name, b.connection) && !headers.Names(b.x.vouched, name) {
 			dst[name] = values
 		}
 	}

@@ -96,6 +96,10 @@ func WriteError(w http.ResponseWriter, r *http.Request, status int, code, text s
 // grpcCodeFor returns the gRPC status for the HTTP status of one of the gateway's own errors.
 func grpcCodeFor(status int) codes.Code {
 	switch status {
+	case http.StatusUnauthorized:
+		return codes.Unauthenticated
+	case http.StatusRequestEntityTooLarge, http.StatusTooManyRequests:
+		return codes.ResourceExhausted
 	case http.StatusForbidden:
 		return codes.PermissionDenied
 	case http.StatusNotFound, http.StatusNotImplemented:
@@ -114,6 +118,8 @@ func (x *exchange) failCanceled(cause error) {
 	case errors.Is(cause, uploadTimeout):
 		x.fail(http.StatusRequestTimeout, "slow-body",
 			fmt.Sprintf("request body stalled or arrived at less than %d bytes per second", minUploadRate))
+	case errors.Is(cause, errBodyTooLarge):
+		x.refuseBody()
 	case errors.Is(cause, errBadBody):
 		x.fail(http.StatusBadRequest, "bad-request", cause.Error())
 	case errors.Is(cause, callTimeout):

@@ -37,6 +37,12 @@ type exchange struct {
 	crossing *crossing     // nil unless the request may go to another region, or came from one
 	tunnel   *tcpTunnel    // nil for a request
 	trace    *requestTrace // nil if tracing is off
+
+	protection *protection // nil unless a rule or its guard has any
+	// An authentication service has set vouched for the request, and authCookies for the response.
+	vouched     http.Header
+	authCookies []string
+	fromGateway bool // this gateway made the request, so its forwarding fields are final
 }
 
 // result is how a request ended.
@@ -46,6 +52,7 @@ type result struct {
 	bytes      int64  // of the instance's response body
 	errorCode  string // set if the gateway failed the request
 	unroutable bool   // no route or instance was available
+	refused    bool   // by a rule's protection, which says nothing about the service
 	aborted    bool   // the response is incomplete
 }
 
@@ -69,6 +76,15 @@ func (g *Gateway) proxy(w http.ResponseWriter, r *http.Request, fromPeer *crossi
 		c.streams.Add(1)
 		defer c.streams.Add(-1)
 	}
+	x := g.newExchange(w, r, fromPeer, to)
+	defer x.finish()
+	if x.serve(); x.result.aborted {
+		panic(http.ErrAbortHandler)
+	}
+}
+
+// newExchange starts an exchange, on which the caller must call finish.
+func (g *Gateway) newExchange(w http.ResponseWriter, r *http.Request, fromPeer *crossing, to selection) *exchange {
 	x := &exchange{g: g, w: w, r: r, svc: to.svc, decision: to.decision, start: time.Now()}
 	x.entry.Tag = to.tag
 	if fromPeer != nil {
@@ -78,10 +94,7 @@ func (g *Gateway) proxy(w http.ResponseWriter, r *http.Request, fromPeer *crossi
 	x.info = inspectRequest(r, x.start)
 	x.trace = startTrace(x)
 	x.ctx = x.watchdog.start(w, r, x.start)
-	defer x.finish()
-	if x.serve(); x.result.aborted {
-		panic(http.ErrAbortHandler)
-	}
+	return x
 }
 
 // finish stops all background work for the request, and records it.
@@ -112,8 +125,8 @@ func (x *exchange) serve() {
 		return
 	}
 	arrived := x.start
-	if x.body.buffered != nil {
-		arrived = time.Now() // upload time does not count towards the deadline
+	if x.body.buffered != nil || x.protection != nil {
+		arrived = time.Now() // uploading and authentication do not count towards the deadline
 	}
 	x.dispatch(arrived)
 }
@@ -148,9 +161,9 @@ func (x *exchange) route(ix *routeIndex) bool {
 		return x.crossing.routeGuest(ix)
 	}
 	to := ix.selectTarget(x.r)
-	x.svc, x.entry.Tag, x.decision = to.svc, to.tag, to.decision
+	x.svc, x.entry.Tag, x.decision, x.protection = to.svc, to.tag, to.decision, to.protection
 	switch {
-	case to.protection != nil && !x.admit(to.protection):
+	case to.protection != nil && !x.admit():
 	case x.svc != nil:
 		return true
 	case x.decision != nil:

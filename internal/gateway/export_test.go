@@ -60,3 +60,12 @@ func (g *Gateway) MaintainViewBackends() int {
 	defer g.router.mu.Unlock()
 	return len(g.router.viewBackends)
 }
+
+// FlushOutcomes returns and resets the totals of all instances.
+func (g *Gateway) FlushOutcomes() (ok, failed uint32) {
+	rows, _ := g.router.flushOutcomes(false, 0)
+	for _, r := range rows {
+		ok, failed = ok+r.GetOk(), failed+r.GetFailed()
+	}
+	return ok, failed
+}

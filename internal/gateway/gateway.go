@@ -43,6 +43,7 @@ type Gateway struct {
 	peerServer   *http.Server
 	workloads    workloadServer
 	traceLimit   *rate.Limiter
+	passwords    *passwordChecker
 	tunnels      tunnels
 	tcpPorts     tcpPorts
 	// forCaller is set in a Dispatcher, whose clients are trusted as if they called the instances directly.
@@ -68,10 +69,10 @@ func New(cfg Config) (*Gateway, error) {
 		metrics: newMetrics(cfg.Metrics), router: newRequestRouter(cfg.Views, cfg.Zone), stopping: make(chan struct{}),
 		traceLimit: rate.NewLimiter(rate.Limit(cfg.TraceLimit), cfg.TraceLimit), tcpPorts: tcpPorts{byService: map[string]*tcpPort{}},
 	}
-	g.regions = crossregion.New(cfg.Regions)
+	g.regions, g.passwords = crossregion.New(cfg.Regions), newPasswordChecker()
 	g.router.handshaker, g.router.start, g.router.setFailover = cfg.MTLS, g.start, g.regions.SetFailover
 	if cfg.Metrics != nil {
-		cfg.Metrics.MustRegister(append(g.regions.Collectors(), newGauges(g.router))...)
+		cfg.Metrics.MustRegister(append(g.regions.Collectors(), newGauges(g.router), g.metrics.byRule.collector())...)
 	}
 	var err error
 	if g.dirLock, err = lockDir(cfg.Dir); err != nil {

@@ -15,6 +15,7 @@ import (
 // metrics contains the gateway's Prometheus metrics.
 type metrics struct {
 	byRevision      requestMetrics
+	byRule          ruleMetrics
 	retries         prometheus.Counter
 	droppedOutcomes prometheus.Counter // per-instance outcome summaries that could not be sent
 	ejections       prometheus.Counter
@@ -47,6 +48,7 @@ func newMetrics(r prometheus.Registerer) *metrics {
 			}, []string{"service", "revision"}),
 			series: map[seriesKey]series{},
 		},
+		byRule:  ruleMetrics{counts: map[ruleSeries]*atomic.Uint64{}},
 		retries: single("fairlead_gateway_retries_total", "Request attempts that failed and were retried."),
 		droppedOutcomes: single("fairlead_gateway_dropped_outcomes_total",
 			"Request result summaries (one per instance per second) that could not be sent to the control plane."),
@@ -71,15 +73,16 @@ func newMetrics(r prometheus.Registerer) *metrics {
 	return m
 }
 
-// RequestTotals counts the requests since startup, except those for unknown host names. unroutable
-// counts those with no route or available instance. failed counts the other server errors.
+// RequestTotals counts the requests since startup, except those for unknown host names and those that a
+// rule's protection refused. unroutable counts those with no route or available instance. failed counts the
+// other server errors.
 func (g *Gateway) RequestTotals() (total, failed, unroutable uint64) {
 	c := &g.metrics.totals
 	return c.all.Load(), c.failed.Load(), c.unroutable.Load()
 }
 
 func (m *metrics) recordRequest(x *exchange, elapsed time.Duration) {
-	if x.svc != nil || x.result.unroutable {
+	if x.svc != nil && !x.result.refused || x.result.unroutable {
 		m.totals.all.Add(1)
 		switch {
 		case x.result.unroutable:
@@ -102,6 +105,7 @@ func (m *metrics) recordRequest(x *exchange, elapsed time.Duration) {
 		k.grpcCode = x.result.grpcCode.String()
 	}
 	m.byRevision.record(k, elapsed)
+	m.byRule.record(x)
 	if c := x.crossing; c != nil && c.policy != nil {
 		c.policy.Record(c.region, x.result.status, x.result.failed())
 	}

@@ -54,6 +54,9 @@ func (b *backend) countFailure() {
 
 // failed reports whether the result is a server error.
 func (r *result) failed() bool {
+	if r.refused {
+		return false
+	}
 	switch r.grpcCode {
 	case codes.Unavailable, codes.Internal, codes.Unknown, codes.DataLoss, codes.DeadlineExceeded:
 		return true

@@ -66,11 +66,12 @@ func (x *exchange) prepareRequest() bool {
 		x.failCanceled(err)
 		return false
 	}
-	if x.g.forCaller || x.crossing != nil && x.crossing.guest != nil {
+	if x.g.forCaller || x.fromGateway || x.crossing != nil && x.crossing.guest != nil {
 		headers.RewriteFromGateway(r.Header)
 	} else {
 		x.g.cfg.TrustedProxies.Rewrite(r)
 	}
+	headers.Replace(r.Header, x.vouched) // after the cleaning, which the client can influence
 	if r.Header["X-Request-Id"] = x.info.id; x.decision != nil {
 		x.decision.EditRequest(r.Header)
 	}

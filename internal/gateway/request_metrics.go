@@ -90,6 +90,7 @@ func (m *requestMetrics) remove(k revisionKey) {
 }
 
 func (g *Gateway) pruneMetrics() {
+	g.metrics.byRule.prune(g.router.index)
 	for k := range g.metrics.byRevision.revisions() {
 		if k.service != "" && !g.router.isLive(k) {
 			g.metrics.byRevision.remove(k)

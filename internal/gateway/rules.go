@@ -26,6 +26,7 @@ type ruleTables struct {
 	guards     map[string]*rules.Table // see rules.Guards
 	// publicHosts maps the host names on the public listeners to a service that each leads to, or else to its set.
 	publicHosts map[string]string
+	protections protections
 }
 
 // ruleSetOf returns the rules that an entry of the route table holds or implies, or nil.
@@ -88,7 +89,9 @@ func (t *ruleTables) with(previous *routing.Table, changed []routing.Route, drop
 	if sets == nil {
 		return nil
 	}
-	return newRuleTables(sets)
+	next := newRuleTables(sets)
+	next.protections = t.protections.next(sets)
+	return next
 }
 
 func hasPaths(r routing.Route) bool {
@@ -133,8 +136,8 @@ func newRuleTables(sets map[string]*rules.Set) *ruleTables {
 // selection is what a request's host name and the rules select.
 type selection struct {
 	target
-	decision   *rules.Decision   // nil unless a rule applies, or the path is ambiguous
-	protection *rules.Protection // may be nil
+	decision   *rules.Decision // nil unless a rule applies, or the path is ambiguous
+	protection *protection     // may be nil
 }
 
 // selectTarget returns what serves r. It has neither a service nor a decision if nothing does.
@@ -152,7 +155,7 @@ func (ix *routeIndex) selectTarget(r *http.Request) (out selection) {
 		} else if named.svc != nil && named.kind < declaredName && listener != rules.Internal {
 			request.MinSpecificity = 0
 			if d = ix.rules.guards[named.svc.name].Decide(&request, 0); d.Entry != nil {
-				out.protection = d.Rule.Protection
+				out.protection = ix.rules.protections.of[d.Rule.Protection]
 			} else if d.Reason == rules.ReasonAmbiguous {
 				out = selection{decision: new(d)}
 			}
@@ -171,7 +174,7 @@ func (ix *routeIndex) selectTarget(r *http.Request) (out selection) {
 func (ix *routeIndex) selectBackend(hosts *hostIndex, d *rules.Decision) selection {
 	out := selection{decision: d}
 	if d.Entry != nil {
-		out.protection = d.Rule.Protection
+		out.protection = ix.rules.protections.of[d.Rule.Protection]
 	}
 	if b := d.Backend; b != nil {
 		if s := ix.services[b.Service]; s != nil && !s.deleted && s.visibility <= hosts.limit && b.Port == "" {
@@ -237,6 +240,9 @@ func (x *exchange) rule() *rules.Rule {
 }
 
 func (x *exchange) editResponse(h http.Header) {
+	if x.authCookies != nil {
+		h["Set-Cookie"] = slices.Concat(h["Set-Cookie"], x.authCookies)
+	}
 	if x.decision != nil {
 		x.decision.EditResponse(h)
 	}

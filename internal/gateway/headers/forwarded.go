@@ -1,6 +1,7 @@
 package headers
 
 import (
+	"maps"
 	"net/http"
 	"net/netip"
 	"slices"
@@ -28,6 +29,9 @@ func (t TrustedProxies) ContainsPeer(address string) bool { return t.contains(pe
 func (t TrustedProxies) ClientIP(r *http.Request) string {
 	ip := peerIP(r.RemoteAddr)
 	for _, previous := range slices.Backward(slices.Collect(elements(r.Header["X-Forwarded-For"]))) {
+		if a, err := netip.ParseAddrPort(previous); err == nil { // some proxies add the port
+			previous = a.Addr().String()
+		}
 		if _, err := netip.ParseAddr(previous); err != nil || !t.contains(ip) {
 			break
 		}
@@ -105,11 +109,53 @@ func appendElement(values []string, element string) string {
 
 // setByProxies reports whether applications expect a field to come from a proxy.
 func setByProxies(name string) bool {
-	if strings.Contains(name, "_") { // CGI and WSGI do not distinguish it from a hyphen
-		name = http.CanonicalHeaderKey(strings.ReplaceAll(name, "_", "-"))
-	}
+	name = hyphenate(name)
 	return name == "Forwarded" || name == "X-Real-Ip" ||
 		strings.HasPrefix(name, "X-Forwarded-") || strings.HasPrefix(name, reservedPrefix)
+}
+
+// hyphenate replaces the underscores in a field name, because CGI and WSGI do not distinguish them from hyphens.
+func hyphenate(name string) string {
+	if strings.Contains(name, "_") {
+		return http.CanonicalHeaderKey(strings.ReplaceAll(name, "_", "-"))
+	}
+	return name
+}
+
+// Names reports whether an application could take name for that of one of the fields.
+func Names(fields http.Header, name string) bool {
+	for other := range fields {
+		if hyphenate(other) == hyphenate(name) {
+			return true
+		}
+	}
+	return false
+}
+
+// Replace sets fields in h, and removes any that could be taken for them. A field without values is only removed.
+func Replace(h, fields http.Header) {
+	if len(fields) == 0 {
+		return
+	}
+	maps.DeleteFunc(h, func(name string, _ []string) bool { return Names(fields, name) })
+	for name, values := range fields {
+		if len(values) > 0 {
+			h[name] = values
+		}
+	}
+}
+
+// ForAuthentication returns the part of a request header that an authentication service receives. It lacks the
+// fields about the body or the resource, and those with which a client could describe another request.
+func ForAuthentication(request http.Header) http.Header {
+	h := request.Clone()
+	clean(h, false)
+	maps.DeleteFunc(h, func(name string, _ []string) bool {
+		return slices.ContainsFunc([]string{"X-Original-", "Content-", "If-", "Range", "Expect"}, func(prefix string) bool {
+			return strings.HasPrefix(hyphenate(name), prefix)
+		})
+	})
+	return h
 }
 
 // Proxied reports whether a request header claims to have passed through a proxy.
