@@ -58,7 +58,8 @@ type Config struct {
 	// The outcomes of requests to these addresses are not reported to the control plane.
 	Fallback map[string][]string
 	// RequireMTLS lists services that are always called with mutual TLS, even at fallback addresses or if
-	// their view allows plaintext. Other services use it for the endpoints that require it.
+	// their view allows plaintext. So are the back ends of their routing rules. Other services use it for
+	// the endpoints that require it.
 	RequireMTLS []string
 	// InitialFetchTimeout limits how long Open waits for services with no cached view and no fallback.
 	// The default is 1s; a negative value disables waiting. Open does not fail on timeout.

@@ -21,7 +21,7 @@ var (
 // MTLS reports whether the request must use mutual TLS, with the configuration from
 // [Resolver.ClientTLS]. Packages httpresolver and grpcresolver do that automatically.
 func (p *Pick) MTLS() bool {
-	return p.endpoint != nil && (p.endpoint.MTLS || p.balancer.requireMTLS)
+	return p.endpoint != nil && (p.endpoint.MTLS || p.requireMTLS)
 }
 
 // RequiresMTLS reports whether Config.RequireMTLS lists the service.

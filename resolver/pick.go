@@ -42,6 +42,9 @@ type Pick struct {
 	balancer *serviceBalancer
 	tag      string // that an activator must select
 	wait     *Wait  // nil unless BeginWait was called
+
+	route       string // see Route
+	requireMTLS bool
 }
 
 // Endpoint returns the picked endpoint. If it is from Config.Fallback, only Address is meaningful.
@@ -152,7 +155,7 @@ func (p *Pick) DoneWith(o Outcome, measured Measurement) {
 // Option restricts or modifies a call to [Resolver.Pick].
 type Option struct {
 	kind  uint8  // one of the opt constants
-	value string // instance ID, address, revision, tag or port, depending on kind
+	value string // instance ID, address, revision, tag, port or route, depending on kind
 }
 
 const (
@@ -165,6 +168,8 @@ const (
 	optRetry                  // charge the pick to the retry budget
 	optTag                    // pick only from revisions with the given tag
 	optPort                   // pick the address of the given port
+	optRoute                  // the request belongs to the routing rule with the given name
+	optRequireMTLS            // the service whose rule chose this one is in Config.RequireMTLS
 )
 
 // Exclude skips the instance with the given ID, typically because it was already tried.
@@ -187,6 +192,11 @@ func Revision(name string) Option { return Option{optRevision, name} }
 // Tag selects the instances of the revisions with the given route tag, such as "canary". An unknown
 // tag matches nothing, and fallback addresses have no tags.
 func Tag(name string) Option { return Option{optTag, name} }
+
+// Route says that the request belongs to the routing rule with the given name, such as "checkout". The pick
+// avoids endpoints that fail this route while another is usable, and its outcome counts for the route.
+// Packages httpresolver and grpcresolver add it when they apply a named rule.
+func Route(name string) Option { return Option{optRoute, name} }
 
 // RequireVerified selects only endpoints whose health has been confirmed; see [Verified].
 func RequireVerified() Option { return Option{kind: optRequireVerified} }
@@ -211,6 +221,7 @@ type pickFilter struct {
 	taggedRevisions    []string
 	byTag              bool // match only taggedRevisions
 	avoidedRevisions   []string
+	route              string // match only endpoints that do not fail it
 }
 
 func (f *pickFilter) matches(m *lbEndpoint) bool {
@@ -224,11 +235,15 @@ func (f *pickFilter) matches(m *lbEndpoint) bool {
 	if f.byTag && !slices.Contains(f.taggedRevisions, m.Revision) || slices.Contains(f.avoidedRevisions, m.Revision) {
 		return false
 	}
+	if f.route != "" && m.FailsRoute(f.route) {
+		return false
+	}
 	return !f.verified || Verified(*m.Endpoint)
 }
 
 // Pick chooses an endpoint of the service by traffic split, zone, weight and load. The caller must
-// call [Pick.Done] when the request finishes. Errors are of type [*PickError].
+// call [Pick.Done] when the request finishes. Errors are of type [*PickError]. Pick sees no request, so
+// it does not apply the service's routing rules; packages httpresolver and grpcresolver do.
 //
 // Pick never waits for the control plane. It does not lock or allocate, except that a service's first
 // pick builds its load-balancing table, and may have to decode the persisted view. So does a port's.
@@ -272,12 +287,21 @@ func (r *Resolver) Pick(service string, options ...Option) (Pick, error) {
 			return Pick{}, p.errs.noMatch
 		}
 	}
-	if t.revoked && (m.MTLS || p.requireMTLS) { // this also covers connections that are already open
+	out := Pick{endpoint: m, balancer: p, tag: tag, requireMTLS: p.requireMTLS}
+	for i := range options {
+		switch options[i].kind {
+		case optRoute:
+			out.route = options[i].value
+		case optRequireMTLS:
+			out.requireMTLS = true
+		}
+	}
+	if t.revoked && out.MTLS() { // this also covers connections that are already open
 		p.requests.unroutable.Add(1)
 		return Pick{}, p.errs.revoked
 	}
 	m.inflight.Add(1)
-	return Pick{endpoint: m, balancer: p, tag: tag}, nil
+	return out, nil
 }
 
 // activatorTag returns the tag that makes a gateway choose the revision that options ask for, if they
@@ -324,6 +348,8 @@ func (sb *serviceBalancer) pickWithOptions(t *pickTable, options []Option) (*lbE
 			f.taggedRevisions, f.byTag, f.ignoreTrafficSplit = named, true, true
 		case optRetry:
 			retry = true
+		case optRoute:
+			f.route = options[i].value
 		}
 	}
 	if t.hasSources && !f.ignoreTrafficSplit {
@@ -332,6 +358,10 @@ func (sb *serviceBalancer) pickWithOptions(t *pickTable, options []Option) (*lbE
 	m := t.pickFiltered(&f, requested)
 	if m == nil && len(f.avoidedRevisions) > 0 {
 		f.avoidedRevisions = nil
+		m = t.pickFiltered(&f, requested)
+	}
+	if m == nil && f.route != "" {
+		f.route = ""
 		m = t.pickFiltered(&f, requested)
 	}
 	if m == nil && f.verified && !required {

@@ -98,7 +98,8 @@ func (r *Resolver) applyView(v *view.Service) {
 }
 
 // runMaintenance does the resolver's background work until ctx is done. Every second it queues
-// request outcomes for the control plane. After an ejection it rebuilds the load-balancing tables.
+// request outcomes for the control plane. After an ejection it rebuilds the load-balancing tables, and
+// after a change of routing rules it follows them.
 func (r *Resolver) runMaintenance(ctx context.Context) {
 	tick := time.Tick(tickInterval)
 	for {
@@ -107,8 +108,10 @@ func (r *Resolver) runMaintenance(ctx context.Context) {
 			for _, p := range *r.balancers.Load() {
 				p.rebuildIfDirty()
 			}
+			r.followRules()
 		case <-tick:
 			r.enqueueOutcomes(r.tick(), r.sampleLoads())
+			r.releaseBackends()
 		case <-ctx.Done():
 			return
 		}

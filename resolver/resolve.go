@@ -22,8 +22,8 @@ type Resolution struct {
 	Age       time.Duration
 	// DegradedZones lists the zones in which health is ignored because too few endpoints are healthy.
 	DegradedZones []string
-	// NackReason explains why the client did not apply the server's latest view as sent. It is normally
-	// empty.
+	// NackReason explains why the client did not apply the server's latest view as sent, or which of its
+	// routing rules an adapter cannot apply. It is normally empty.
 	NackReason string
 	// Kept lists the IDs of the endpoints that the server removed, but that View keeps for that reason.
 	// Their verdicts are out of date.

@@ -25,12 +25,15 @@ import (
 // Resolver picks service endpoints from cached views, and keeps working while the control plane is
 // unavailable. It is safe for concurrent use. Only Open, Await and Close wait for the network. Panics
 // in its background goroutines are recovered and reported in [Status].
+//
+// If a service has routing rules, the resolver also subscribes to their back ends, with the same identity,
+// until 30 seconds after no rule names them. They appear in [Status] and [Resolver.Watch].
 type Resolver struct {
 	cfg        Config
 	identity   *credential.Dir // nil with custom credentials
 	viewClient *viewclient.Client
 	startedAt  time.Time
-	rebuild    chan struct{} // signaled when the load-balancing tables are out of date
+	rebuild    chan struct{} // signaled when load-balancing tables or compiled rules are out of date
 	outcomes   *viewclient.OutcomeSender
 	events     chan Event
 	cancel     context.CancelFunc
@@ -143,6 +146,11 @@ func (r *Resolver) Subscribe(services ...string) error {
 func (r *Resolver) subscribe(services []string) error {
 	r.mu.Lock()
 	defer r.mu.Unlock()
+	return r.subscribeLocked(services, false)
+}
+
+// subscribeLocked adds subscriptions for the application or, if asBackends is set, for routing rules.
+func (r *Resolver) subscribeLocked(services []string, asBackends bool) error {
 	next := maps.Clone(*r.balancers.Load())
 	for _, s := range services {
 		if s == "" {
@@ -150,20 +158,27 @@ func (r *Resolver) subscribe(services []string) error {
 		}
 		if next[s] == nil {
 			next[s] = r.newBalancer(s)
+			next[s].backendOnly.Store(asBackends)
 		}
 	}
 	if len(next) > MaxServices {
 		return fmt.Errorf("cannot subscribe to %d services: the limit is %d", len(next), MaxServices)
 	}
+	for _, s := range services {
+		if next[s].neededAt = r.sinceOpen(); !asBackends {
+			next[s].backendOnly.Store(false)
+		}
+	}
 	r.balancers.Store(&next)
 	r.viewClient.Subscribe(services...)
+	r.requestRebuild() // a cached view may have rules
 	return nil
 }
 
 // newBalancer returns a balancer for the service, which reads the disk cache on first use.
 func (r *Resolver) newBalancer(service string) *serviceBalancer {
 	p := newServiceBalancer(service, &r.cfg, &r.requests, r.sinceOpen, r.requestRebuild, r.emit)
-	p.onRefused = r.viewClient.ReportRefused
+	p.onRefused, p.subscribedAt = r.viewClient.ReportRefused, r.sinceOpen()
 	if !r.viewClient.Has(service) {
 		return p
 	}
@@ -176,16 +191,20 @@ func (r *Resolver) newBalancer(service string) *serviceBalancer {
 	return p
 }
 
-// Unsubscribe stops tracking the services and deletes their endpoints from memory and disk.
+// Unsubscribe stops tracking the services and deletes their endpoints from memory and disk. One that is a
+// back end in another service's routing rules is kept for those.
 func (r *Resolver) Unsubscribe(services ...string) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	next := maps.Clone(*r.balancers.Load())
 	for _, s := range services {
-		delete(next, s)
+		if sb := (*r.balancers.Load())[s]; sb != nil {
+			sb.backendOnly.Store(true)
+			sb.rules.Store(nil)
+			r.viewClient.SetUnapplied(s, "")
+		}
 	}
-	r.balancers.Store(&next)
-	r.viewClient.Unsubscribe(services...)
+	named := r.namedBackendsLocked()
+	r.unsubscribeLocked(slices.DeleteFunc(slices.Clone(services), func(s string) bool { return named[s] }))
 }
 
 // Await waits until each service's endpoint list is known. If ctx is done first, the error wraps

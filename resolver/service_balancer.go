@@ -23,7 +23,7 @@ type serviceBalancer struct {
 	ejection       Ejection
 	errs           pickErrors
 	budget         *retryBucket
-	requestRebuild func() // schedules a call to rebuildIfDirty
+	requestRebuild func() // schedules calls to rebuildIfDirty and Resolver.followRules
 	emit           func(Event)
 	onRefused      func(service, instance string) // may be nil
 	requests       *requestCounters               // shared by all services
@@ -36,6 +36,12 @@ type serviceBalancer struct {
 	detector   outlier.Detector
 	dirty      atomic.Bool                                 // endpoints were ejected since the table was built
 	ports      atomic.Pointer[map[string]*serviceBalancer] // see furtherPorts; copy-on-write under mu
+
+	ruleText     atomic.Pointer[string]       // the view's rules; nil until it has had some
+	rules        atomic.Pointer[serviceRules] // see Resolver.currentRules
+	backendOnly  atomic.Bool                  // only another service's rules have subscribed to it
+	subscribedAt time.Duration                // time since Open
+	neededAt     time.Duration                // when a rule last named it; guarded by Resolver.mu
 
 	mu            sync.Mutex
 	view          *view.Service
@@ -84,6 +90,10 @@ func (sb *serviceBalancer) setView(v *view.Service) {
 }
 
 func (sb *serviceBalancer) setViewLocked(v *view.Service) {
+	if v.Rules != *cmp.Or(sb.ruleText.Load(), new(string)) { // before the table, which tells readers that there is a view
+		sb.ruleText.Store(new(v.Rules))
+		sb.requestRebuild()
+	}
 	sb.view = v
 	sb.updatePortsLocked()
 	// Tables and statistics take more memory than the view, and a program may pick from few of its services.

@@ -125,7 +125,7 @@ func (b *connBalancer) newConnection(addresses []grpcresolver.Address, k endpoin
 	if host := naming.InternalHost(k.service); k.mtls && (view.Endpoint{ID: k.id}).IsActivator() {
 		creds.transport = gatewayCredentials{credentials.NewTLS(b.target.r.ClientTLS(host)), host}
 	} else if k.mtls {
-		creds.transport = credentials.NewTLS(b.target.r.ClientTLS(b.target.service))
+		creds.transport = credentials.NewTLS(b.target.r.ClientTLS(k.service))
 	} else if own := b.dial.CredsBundle; own != nil {
 		creds = bundle{own.TransportCredentials(), own.PerRPCCredentials()}
 	}
@@ -192,7 +192,7 @@ func (b *connBalancer) ExitIdle() {
 	if err != nil {
 		return
 	}
-	if c := b.conns[b.target.endpointKeyOf(&pick)]; c != nil {
+	if c := b.conns[b.target.direct.endpointKeyOf(&pick)]; c != nil {
 		c.sub.Connect()
 	}
 	pick.Done(resolver.Unknown)
@@ -201,8 +201,8 @@ func (b *connBalancer) ExitIdle() {
 // Close does nothing, because grpc-go closes the connections.
 func (b *connBalancer) Close() {}
 
-func (t *serviceTarget) endpointKeyOf(p *resolver.Pick) endpointKey {
-	return endpointKey{p.ID(), p.Address(), t.service, p.MTLS()}
+func (d destination) endpointKeyOf(p *resolver.Pick) endpointKey {
+	return endpointKey{d, p.ID(), p.Address(), p.MTLS()}
 }
 
 // hostPort returns the host:port of an address that may be a URL.

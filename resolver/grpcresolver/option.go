@@ -1,6 +1,12 @@
-// Package grpcresolver load-balances grpc-go calls with a Fairlead resolver. Pass [Option] or
-// [WithRetries] to grpc.NewClient, with a target such as "fairlead:///payments". Each instance gets
-// one connection, opened on first use, and call outcomes are reported automatically.
+// Package grpcresolver load-balances grpc-go calls with a Fairlead resolver. Pass [DialOptions],
+// [WithRetries] or [Option] to grpc.NewClient, with a target such as "fairlead:///payments". Each
+// instance gets one connection, opened on first use, and call outcomes are reported automatically.
+//
+// If a GRPCRoute or HTTPRoute is attached to the service, its rules choose each call's back end by method
+// and outgoing metadata, unless the channel selects a tag, revision, instance or further port. Metadata
+// from per-RPC credentials is added later, so rules do not see it. A call that matches no rule fails with
+// Unimplemented, and one whose rule redirects or rewrites it or has no back end with Unavailable. Whatever
+// a channel cannot apply appears in `fairlead explain SERVICE` and [resolver.Resolution.NackReason].
 package grpcresolver
 
 import (
@@ -8,6 +14,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"slices"
 	"strconv"
 	"strings"
@@ -17,6 +24,9 @@ import (
 	"google.golang.org/grpc/attributes"
 	grpcresolver "google.golang.org/grpc/resolver"
 
+	"github.com/fairlead-platform/fairlead/internal/base/notify"
+	"github.com/fairlead-platform/fairlead/internal/schema/rules"
+	"github.com/fairlead-platform/fairlead/internal/stream/viewclient"
 	"github.com/fairlead-platform/fairlead/resolver"
 	"github.com/fairlead-platform/fairlead/view"
 )
@@ -33,44 +43,82 @@ const Scheme = "fairlead"
 //
 // Unavailable, Internal, Unknown, DataLoss and DeadlineExceeded count as endpoint failures. Canceled
 // is not counted, and all other codes count as successes.
+//
+// A single dial option cannot add interceptors, so a routing rule's timeouts and retries do not apply, and a
+// call fails with Unavailable if it has metadata that its rule replaces or removes. [DialOptions] applies them.
 func Option(r *resolver.Resolver, options ...resolver.Option) grpc.DialOption {
 	return grpc.WithResolvers(&resolverBuilder{r: r, options: options})
 }
 
+// DialOptions is like [Option], and also applies the timeouts, retries and metadata changes of the service's
+// routing rules. A rule's retries apply to unary calls that fail with Unavailable or reach its attempt timeout.
+//
+//	grpc.NewClient("fairlead:///payments", append(grpcresolver.DialOptions(r), credentials)...)
+func DialOptions(r *resolver.Resolver, options ...resolver.Option) []grpc.DialOption {
+	return WithRetries(r, Retries{}, options...)
+}
+
 // resolverBuilder creates the gRPC resolvers for fairlead:/// targets.
 type resolverBuilder struct {
-	r       *resolver.Resolver
-	options []resolver.Option
-	retries Retries
+	r           *resolver.Resolver
+	options     []resolver.Option
+	retries     Retries
+	intercepted bool     // its interceptors are installed
+	targets     sync.Map // the latest *serviceTarget for each canonical target, for the interceptors
 }
 
 func (b *resolverBuilder) Scheme() string { return Scheme }
 
 // Build starts sending the target's endpoints to cc.
-func (b *resolverBuilder) Build(target grpcresolver.Target, cc grpcresolver.ClientConn, _ grpcresolver.BuildOptions) (grpcresolver.Resolver, error) {
+func (b *resolverBuilder) Build(target grpcresolver.Target, cc grpcresolver.ClientConn, build grpcresolver.BuildOptions) (grpcresolver.Resolver, error) {
 	service, port, hasPort := strings.Cut(target.Endpoint(), ":")
 	if service == "" || target.URL.Host != "" {
 		return nil, fmt.Errorf("cannot resolve %q: expected fairlead:///SERVICE, with three slashes", target.URL.String())
-	}
-	if hasPort {
-		b = &resolverBuilder{b.r, append(slices.Clip(b.options), resolver.Port(port)), b.retries}
 	}
 	config := cc.ParseServiceConfig(b.retries.serviceConfig())
 	if config.Err != nil {
 		return nil, config.Err
 	}
+	t := &serviceTarget{
+		resolverBuilder: b, service: service, options: slices.Clip(b.options), authority: build.Authority,
+		router: viewclient.RouterOf(b.r).(viewclient.Router[resolver.Option]), backendAdded: make(chan struct{}, 1),
+	}
+	if hasPort {
+		t.options = append(t.options, resolver.Port(port))
+	}
+	t.direct = route{destination: destination{service: service}, options: t.options}
+	b.targets.Store(target.URL.String(), t)
 	ctx, cancel := context.WithCancel(context.Background())
-	w := &serviceWatcher{builder: b, service: service, cc: cc, baseState: grpcresolver.State{
-		ServiceConfig: config, Attributes: attributes.New(targetAttrKey{}, &serviceTarget{b, service}),
+	w := &serviceWatcher{serviceTarget: t, cc: cc, baseState: grpcresolver.State{
+		ServiceConfig: config, Attributes: attributes.New(targetAttrKey{}, t),
 	}, cancel: cancel}
 	w.running.Go(func() { w.forwardUpdates(ctx) })
 	return w, nil
 }
 
-// serviceTarget passes the resolver and service name to the balancer.
+// serviceTarget is what a channel's gRPC resolver, balancer and interceptors share.
 type serviceTarget struct {
 	*resolverBuilder
-	service string
+	router             viewclient.Router[resolver.Option]
+	service, authority string
+	options            []resolver.Option // the builder's, and the target's port
+	direct             route             // that of calls without rules
+	backends           sync.Map          // the pick options of each other destination that rules have chosen
+	backendAdded       chan struct{}
+}
+
+// destination is the target's service or a rule's back end. Each has its own connections, because a call falls back
+// on any that is ready.
+type destination struct{ service, tag, port string }
+
+// require makes the channel's endpoints include those of r.
+func (t *serviceTarget) require(r *route) {
+	if r.destination == t.direct.destination {
+		return
+	}
+	if _, known := t.backends.LoadOrStore(r.destination, r.options); !known {
+		notify.Signal(t.backendAdded)
+	}
 }
 
 type (
@@ -81,18 +129,19 @@ type (
 
 // endpointKey identifies an endpoint. id is empty for a fallback address.
 type endpointKey struct {
-	id, address, service string
-	mtls                 bool
+	destination
+	id, address string
+	mtls        bool
 }
 
 // serviceWatcher is a gRPC resolver that sends each change to a service's endpoints to a ClientConn.
 type serviceWatcher struct {
-	builder   *resolverBuilder
-	service   string
+	*serviceTarget
 	cc        grpcresolver.ClientConn
 	baseState grpcresolver.State
 	cancel    context.CancelFunc
 	running   sync.WaitGroup
+	reported  *rules.Table // the latest rules that were checked
 }
 
 // ResolveNow does nothing, because the control plane pushes updates.
@@ -104,49 +153,93 @@ func (w *serviceWatcher) Close() {
 }
 
 func (w *serviceWatcher) forwardUpdates(ctx context.Context) {
-	var last *view.Service
-	for first := true; ; first = false {
-		changed := w.builder.r.Changed()
-		got, err := w.builder.r.Resolve(w.service)
-		if first || err == nil && got.View != last {
-			last = got.View
-			w.updateState(got, err)
+	var last map[destination]*view.Service
+	for force := true; ; {
+		changed := w.r.Changed()
+		switch got, err := w.r.Resolve(w.service); {
+		case errors.Is(err, resolver.ErrNotSubscribed): // each RPC gets the other errors when it picks an endpoint
+			if force {
+				w.cc.ReportError(err)
+			}
+		case force || err == nil:
+			last = w.update(got, last, force)
 		}
 		select {
 		case <-changed:
+			force = false
+		case <-w.backendAdded:
+			force = true
 		case <-ctx.Done():
 			return
 		}
 	}
 }
 
-// updateState passes a result of Resolver.Resolve to gRPC. The only error that it passes on is
-// ErrNotSubscribed, because each RPC gets the others when it picks an endpoint.
-func (w *serviceWatcher) updateState(resolution resolver.Resolution, err error) {
-	if errors.Is(err, resolver.ErrNotSubscribed) {
-		w.cc.ReportError(err)
-		return
+// update returns the views of all destinations, and passes their endpoints to gRPC if force is set or they differ
+// from last. own is the resolution of the target's service.
+func (w *serviceWatcher) update(own resolver.Resolution, last map[destination]*view.Service, force bool) map[destination]*view.Service {
+	type source struct {
+		resolver.Resolution
+		options []resolver.Option
 	}
-	s, requireMTLS := w.baseState, w.builder.r.RequiresMTLS(w.service)
-	for _, a := range resolution.Fallback {
-		s.Endpoints = append(s.Endpoints, toGRPCEndpoint(endpointKey{address: a, service: w.service, mtls: requireMTLS}, a))
+	sources := map[destination]source{w.direct.destination: {own, w.options}}
+	views := map[destination]*view.Service{w.direct.destination: own.View}
+	for key, options := range w.backends.Range {
+		to := key.(destination)
+		// A back end stays while picks can succeed, because a call may have been routed by earlier rules.
+		if got, err := w.r.Resolve(to.service); err != nil || to.tag != "" && len(got.View.TaggedRevisions(to.tag)) == 0 {
+			w.backends.Delete(to)
+		} else {
+			sources[to], views[to] = source{got, options.([]resolver.Option)}, got.View
+		}
 	}
-	if v := w.builder.portView(resolution.View); v != nil {
-		for _, e := range v.Endpoints {
-			if e.InRotation() && w.builder.mayUse(v, e) {
-				k := endpointKey{e.ID, resolver.DialAddress(e.Address), w.service, e.MTLS || requireMTLS}
-				s.Endpoints = append(s.Endpoints, toGRPCEndpoint(k, resolver.DialAddress(e.Origin())))
+	if force || !maps.Equal(views, last) {
+		s := w.baseState
+		for to, from := range sources {
+			s.Endpoints = append(s.Endpoints, w.endpoints(to, from.Resolution, from.options)...)
+		}
+		_ = w.cc.UpdateState(s) // the error matters only to resolvers that poll
+	}
+	if own.View != nil {
+		w.reportUnapplied()
+	}
+	return views
+}
+
+// reportUnapplied checks each version of the service's rules once.
+func (w *serviceWatcher) reportUnapplied() {
+	if table, _ := w.router.Rules(w.service, w.options); table != w.reported {
+		w.reported = table
+		for _, e := range table.Entries() {
+			for _, reason := range w.unapplied(e) {
+				w.router.ReportUnapplied(w.service, table, e, reason)
 			}
 		}
 	}
-	_ = w.cc.UpdateState(s) // the error matters only to resolvers that poll
+}
+
+// endpoints lists those that picks with the options can return.
+func (w *serviceWatcher) endpoints(to destination, from resolver.Resolution, options []resolver.Option) (out []grpcresolver.Endpoint) {
+	requireMTLS := w.r.RequiresMTLS(w.service) || w.r.RequiresMTLS(to.service)
+	for _, a := range from.Fallback {
+		out = append(out, toGRPCEndpoint(endpointKey{destination: to, address: a, mtls: requireMTLS}, a))
+	}
+	if v := portView(from.View, options); v != nil {
+		for _, e := range v.Endpoints {
+			if e.InRotation() && mayUse(v, e, options) {
+				k := endpointKey{to, e.ID, resolver.DialAddress(e.Address), e.MTLS || requireMTLS}
+				out = append(out, toGRPCEndpoint(k, resolver.DialAddress(e.Origin())))
+			}
+		}
+	}
+	return out
 }
 
 // portView returns v, which may be nil, for the port that the options select.
-func (b *resolverBuilder) portView(v *view.Service) *view.Service {
-	for i := len(b.options) - 1; v != nil && i >= 0; i-- {
+func portView(v *view.Service, options []resolver.Option) *view.Service {
+	for i := len(options) - 1; v != nil && i >= 0; i-- {
 		for _, p := range v.Ports {
-			if o := b.options[i]; o == resolver.Port(p.Name) || o == resolver.Port(strconv.Itoa(p.Number)) {
+			if o := options[i]; o == resolver.Port(p.Name) || o == resolver.Port(strconv.Itoa(p.Number)) {
 				return v.ForPort(p.Name)
 			}
 		}
@@ -156,7 +249,7 @@ func (b *resolverBuilder) portView(v *view.Service) *view.Service {
 
 // mayUse reports whether e has a share of the traffic, or the options could select it. A call falls back on
 // any connection that is ready, so there must be none to a source or revision that has lost its share.
-func (b *resolverBuilder) mayUse(v *view.Service, e view.Endpoint) bool {
+func mayUse(v *view.Service, e view.Endpoint, options []resolver.Option) bool {
 	listed := false
 	for _, s := range cmp.Or(v.Standby, v).Shares {
 		if slices.Contains(s.Revisions, e.Revision) {
@@ -165,8 +258,8 @@ func (b *resolverBuilder) mayUse(v *view.Service, e view.Endpoint) bool {
 			}
 		}
 	}
-	return !listed || slices.Contains(b.options, resolver.Instance(e.ID)) || slices.Contains(b.options, resolver.Revision(e.Revision)) ||
-		slices.ContainsFunc(v.Tags, func(t view.Tag) bool { return slices.Contains(b.options, resolver.Tag(t.Name)) })
+	return !listed || slices.Contains(options, resolver.Instance(e.ID)) || slices.Contains(options, resolver.Revision(e.Revision)) ||
+		slices.ContainsFunc(v.Tags, func(t view.Tag) bool { return slices.Contains(options, resolver.Tag(t.Name)) })
 }
 
 // toGRPCEndpoint lists the endpoint's address and then, if it differs, its origin. grpc-go tries them in

@@ -2,6 +2,7 @@ package grpcresolver
 
 import (
 	"cmp"
+	"context"
 	"errors"
 	"fmt"
 	"math/rand/v2"
@@ -37,38 +38,86 @@ type picker struct {
 	ready  []endpointKey
 }
 
-// Pick returns a ready connection. If the chosen endpoint is idle, Pick starts connecting to it and
-// tries another.
+// Pick returns a ready connection to the call's destination.
 func (p *picker) Pick(info balancer.PickInfo) (balancer.PickResult, error) {
-	attempts, _ := info.Ctx.Value(rpcAttemptsKey{}).(*rpcAttempts)
-	unary := isUnary(info.FullMethodName)
-	options := slices.Clip(p.target.options)
-	if attempts != nil {
-		if retryOpts := attempts.retryOptions(); retryOpts != nil {
-			// This delays only the one call: grpc-go holds no shared lock while it picks.
-			if !p.target.r.AwaitRetry(info.Ctx, p.target.service, attempts.drops()) {
-				return balancer.PickResult{}, status.Errorf(codes.Unavailable, "cannot retry the failed call: it may crash the last instance of %s", p.target.service)
-			}
-			return p.pickForRetry(attempts, unary, append(options, retryOpts...))
+	a := attempt{picker: p, unary: isUnary(info.FullMethodName)}
+	// The context of another channel's call may have been passed on, for example by an interceptor.
+	c, _ := info.Ctx.Value(callKey{}).(*call)
+	if c == nil || c.target.resolverBuilder != p.target.resolverBuilder || c.target.service != p.target.service {
+		var err error
+		if a.route, err = p.target.decide(info.Ctx, info.FullMethodName); err == nil {
+			a.metadata, err = a.addedMetadata()
+		}
+		if err != nil {
+			return balancer.PickResult{}, err
+		}
+		return a.pickReady(a.options)
+	}
+	if a.route = c.route; a.rule().Retry == nil && len(p.target.retries.Idempotent) == 0 {
+		return a.pickReady(a.options)
+	}
+	a.call = c
+	exclusions, droppedBy, isNew := c.nextAttempt()
+	if len(exclusions) == 0 {
+		return a.pickReady(a.options)
+	}
+	if isNew {
+		if err := a.allowRetry(info.Ctx, droppedBy); err != nil { // a status error stops grpc-go from retrying
+			return balancer.PickResult{}, status.Errorf(codes.Unavailable, "cannot retry the failed call: %v", err)
 		}
 	}
-	connecting := false
+	result, err := a.pickReady(slices.Concat(a.options, exclusions))
+	switch {
+	case err == nil:
+	case a.rule().Retry == nil: // the application's own retries do not wait for a connection
+		err = status.Errorf(codes.Unavailable, "cannot retry the failed call: no other instance of %s is connected", a.service)
+	case !errors.Is(err, balancer.ErrNoSubConnAvailable):
+		return a.pickReady(a.options)
+	}
+	return result, err
+}
+
+// attempt is the state of one call to Pick.
+type attempt struct {
+	*route
+	picker   *picker
+	call     *call // nil unless failures may be retried
+	unary    bool
+	metadata metadata.MD // to add to the call's
+}
+
+// allowRetry spends one retry from the service's budget, unless the retry could crash its last instance.
+func (a *attempt) allowRetry(ctx context.Context, droppedBy []string) error {
+	r := a.picker.target.r
+	if !r.AwaitRetry(ctx, a.service, droppedBy) { // this delays only the one call: grpc-go holds no shared lock
+		return fmt.Errorf("it may crash the last instance of %s", a.service)
+	}
+	pick, err := r.Pick(a.service, append(slices.Clip(a.options), resolver.Retry())...)
+	pick.Done(resolver.Unknown)
+	return err
+}
+
+// pickReady returns a ready connection that satisfies options. If the chosen endpoint is idle, it starts connecting to
+// it and tries another.
+func (a *attempt) pickReady(options []resolver.Option) (balancer.PickResult, error) {
+	p, remaining, connecting := a.picker, slices.Clip(options), false
 	var last error
 	for range maxCandidates {
-		pick, err := p.target.r.Pick(p.target.service, options...)
+		pick, err := p.target.r.Pick(a.service, remaining...)
 		if err != nil {
-			if len(options) == len(p.target.options) { // nothing was excluded, so connection state is not the cause
+			if len(remaining) == len(options) { // nothing was excluded, so connection state is not the cause
 				return balancer.PickResult{}, err
 			}
 			break
 		}
-		options = append(options, pick.Exclude())
-		c := p.conns[p.target.endpointKeyOf(&pick)]
+		remaining = append(remaining, pick.Exclude())
+		c := p.conns[a.endpointKeyOf(&pick)]
 		switch {
 		case c == nil: // the balancer has not received this view yet
+			p.target.require(a.route)
 			connecting = true
 		case c.loadState() == connectivity.Ready:
-			return newPickResult(c, pick, attempts, unary), nil
+			return a.newPickResult(c, pick), nil
 		case c.loadState() == connectivity.TransientFailure:
 			f, _ := c.failure.Load().(connFailure)
 			last = f.err
@@ -80,18 +129,18 @@ func (p *picker) Pick(info balancer.PickInfo) (balancer.PickResult, error) {
 		}
 		pick.Done(resolver.Unknown)
 	}
-	if r, ok := p.pickAnyReady(attempts, unary); ok {
+	if r, ok := a.pickAnyReady(options); ok {
 		return r, nil
 	}
 	if connecting {
 		return balancer.PickResult{}, balancer.ErrNoSubConnAvailable
 	}
-	return balancer.PickResult{}, fmt.Errorf("cannot reach an instance of %s: %w", p.target.service, cmp.Or(last, errClosing))
+	return balancer.PickResult{}, fmt.Errorf("cannot reach an instance of %s: %w", a.service, cmp.Or(last, errClosing))
 }
 
-// pickAnyReady returns any connected endpoint that matches the target's options, or false if none
-// does. attempts is nil if retries are not configured.
-func (p *picker) pickAnyReady(attempts *rpcAttempts, unary bool) (balancer.PickResult, bool) {
+// pickAnyReady returns any connected endpoint of the destination that matches options, or false if none does.
+func (a *attempt) pickAnyReady(options []resolver.Option) (balancer.PickResult, bool) {
+	p := a.picker
 	if len(p.ready) == 0 {
 		return balancer.PickResult{}, false
 	}
@@ -99,59 +148,31 @@ func (p *picker) pickAnyReady(attempts *rpcAttempts, unary bool) (balancer.PickR
 	for i := range p.ready {
 		k := p.ready[(at+i)%len(p.ready)]
 		c := p.conns[k]
-		if c == nil || k.id == "" || c.loadState() != connectivity.Ready {
+		if c == nil || k.id == "" || k.destination != a.destination || c.loadState() != connectivity.Ready {
 			continue
 		}
-		options := append(slices.Clip(p.target.options), resolver.Instance(k.id))
-		if pick, err := p.target.r.Pick(p.target.service, options...); err == nil {
-			return newPickResult(c, pick, attempts, unary), true
+		if pick, err := p.target.r.Pick(a.service, append(slices.Clip(options), resolver.Instance(k.id))...); err == nil {
+			return a.newPickResult(c, pick), true
 		}
 	}
 	return balancer.PickResult{}, false
 }
 
-// pickForRetry picks an endpoint for another attempt at a failed RPC, spending one retry from the service's
-// retry budget. If no untried endpoint is connected, it fails instead of waiting.
-func (p *picker) pickForRetry(attempts *rpcAttempts, unary bool, options []resolver.Option) (balancer.PickResult, error) {
-	pick, err := p.target.r.Pick(p.target.service, options...)
-	if err != nil { // a status error stops grpc-go from retrying
-		return balancer.PickResult{}, status.Errorf(codes.Unavailable, "cannot retry the failed call: %v", err)
-	}
-	if c := p.conns[p.target.endpointKeyOf(&pick)]; c != nil && c.loadState() == connectivity.Ready {
-		return newPickResult(c, pick, attempts, unary), nil
-	} else if c != nil {
-		c.sub.Connect()
-	}
-	pick.Done(resolver.Unknown)
-	options = slices.Concat(p.target.options, attempts.retryOptions()[1:]) // skip Retry: the budget is already charged
-	for range maxCandidates {
-		pick, err := p.target.r.Pick(p.target.service, options...)
-		if err != nil {
-			break
-		}
-		if c := p.conns[p.target.endpointKeyOf(&pick)]; c != nil && c.loadState() == connectivity.Ready {
-			return newPickResult(c, pick, attempts, unary), nil
-		}
-		options = append(options, pick.Exclude())
-		pick.Done(resolver.Unknown)
-	}
-	return balancer.PickResult{}, status.Errorf(codes.Unavailable, "cannot retry the failed call: no other instance of %s is connected", p.target.service)
-}
-
-// newPickResult tells gRPC to send an RPC over c and then report its outcome to pick. A failure is
-// also added to attempts, if not nil. Latency is measured only for unary (non-streaming) RPCs.
-func newPickResult(c *connection, pick resolver.Pick, attempts *rpcAttempts, unary bool) balancer.PickResult {
-	id, start := pick.ID(), time.Now()
-	var authority metadata.MD
+// newPickResult tells gRPC to send an RPC over c and then report its outcome to pick. Latency is measured only for
+// unary (non-streaming) RPCs.
+func (a *attempt) newPickResult(c *connection, pick resolver.Pick) balancer.PickResult {
+	id, start, md, call := pick.ID(), time.Now(), a.metadata, a.call
 	if host := pick.Host(); host != "" { // a gateway, which may answer with any instance
-		id, authority = "", metadata.Pairs(":authority", host)
+		id, md = "", metadata.Join(md, metadata.Pairs(":authority", host))
 	}
-	if unary { // a picker sees only the end of a call, which for unary calls is the response
+	if a.unary { // a picker sees only the end of a call, which for unary calls is the response
 		pick.BeginWait().Sent()
 	}
-	return balancer.PickResult{SubConn: c.sub, Metadata: authority, Done: func(d balancer.DoneInfo) {
-		if attempts != nil && d.Err != nil && d.BytesSent {
-			attempts.recordFailure(&pick, id != "" && !d.BytesReceived)
+	timesOut := a.rule().AttemptTimeout > 0
+	return balancer.PickResult{SubConn: c.sub, Metadata: md, Done: func(d balancer.DoneInfo) {
+		if call != nil && d.Err != nil && d.BytesSent {
+			timedOut := timesOut && status.Code(d.Err) == codes.DeadlineExceeded
+			call.recordFailure(&pick, id != "" && !d.BytesReceived && !timedOut)
 		}
 		pick.DoneWith(classifyRPC(d, id, pick.FailureCodes()), resolver.Measurement{Busy: time.Since(start), ClientError: d.Err != nil})
 	}}

@@ -2,7 +2,6 @@ package grpcresolver
 
 import (
 	"cmp"
-	"context"
 	"encoding/json"
 	"strings"
 	"sync"
@@ -22,21 +21,16 @@ type Retries struct {
 	Attempts int
 }
 
-// WithRetries is like [Option], but retries idempotent calls on another instance if they fail with
+// WithRetries is like [DialOptions], but retries idempotent calls on another instance if they fail with
 // Unavailable before any response arrives. If the service's [resolver.RetryBudget] is exhausted, the
 // call fails with Unavailable. A call whose connection was lost is retried only as
 // [resolver.Resolver.AwaitRetry] allows.
 //
 //	grpc.NewClient("fairlead:///payments", append(grpcresolver.WithRetries(r, retries), credentials)...)
 func WithRetries(r *resolver.Resolver, retries Retries, options ...resolver.Option) []grpc.DialOption {
+	b := &resolverBuilder{r: r, options: options, retries: retries, intercepted: true}
 	return []grpc.DialOption{
-		grpc.WithResolvers(&resolverBuilder{r: r, options: options, retries: retries}),
-		grpc.WithChainUnaryInterceptor(func(ctx context.Context, method string, req, reply any, cc *grpc.ClientConn, invoke grpc.UnaryInvoker, opts ...grpc.CallOption) error {
-			return invoke(context.WithValue(ctx, rpcAttemptsKey{}, &rpcAttempts{}), method, req, reply, cc, opts...)
-		}),
-		grpc.WithChainStreamInterceptor(func(ctx context.Context, desc *grpc.StreamDesc, cc *grpc.ClientConn, method string, stream grpc.Streamer, opts ...grpc.CallOption) (grpc.ClientStream, error) {
-			return stream(context.WithValue(ctx, rpcAttemptsKey{}, &rpcAttempts{}), desc, cc, method, opts...)
-		}),
+		grpc.WithResolvers(b), grpc.WithChainUnaryInterceptor(b.interceptUnary), grpc.WithChainStreamInterceptor(b.interceptStream),
 	}
 }
 
@@ -59,38 +53,40 @@ func (r Retries) serviceConfig() string {
 	return string(b)
 }
 
-type rpcAttemptsKey struct{} // context key for an RPC's *rpcAttempts
+type callKey struct{} // context key for an RPC's *call
 
-// rpcAttempts tracks the failed attempts of one RPC.
-type rpcAttempts struct {
+// call passes an RPC's route from the interceptor to the picker, and tracks its failed attempts.
+type call struct {
+	*route
+	target *serviceTarget
+
 	mu         sync.Mutex
 	exclusions []resolver.Option // excludes the endpoints that failed
 	droppedBy  []string          // IDs of the instances that failed without answering
+	paidFor    int               // the number of exclusions when the latest retry was allowed
 }
 
 // recordFailure excludes the picked endpoint from later attempts.
-func (a *rpcAttempts) recordFailure(pick *resolver.Pick, dropped bool) {
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	a.exclusions = append(a.exclusions, pick.Exclude())
+func (c *call) recordFailure(pick *resolver.Pick, dropped bool) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.exclusions = append(c.exclusions, pick.Exclude())
 	if dropped {
-		a.droppedBy = append(a.droppedBy, pick.ID())
+		c.droppedBy = append(c.droppedBy, pick.ID())
 	}
 }
 
-func (a *rpcAttempts) drops() []string {
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	return a.droppedBy
+func (c *call) failures() int {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return len(c.exclusions)
 }
 
-// retryOptions returns the pick options for the next attempt, or nil if no attempt has failed. The
-// first option is [resolver.Retry], and the others exclude the failed endpoints.
-func (a *rpcAttempts) retryOptions() []resolver.Option {
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	if len(a.exclusions) == 0 {
-		return nil
-	}
-	return append([]resolver.Option{resolver.Retry()}, a.exclusions...)
+// nextAttempt returns the options that exclude the failed endpoints, and the instances that dropped the call. isNew
+// is set only for the first pick after a failure; grpc-go repeats picks while it waits for a connection.
+func (c *call) nextAttempt() (exclusions []resolver.Option, droppedBy []string, isNew bool) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	isNew, c.paidFor = len(c.exclusions) > c.paidFor, len(c.exclusions)
+	return c.exclusions, c.droppedBy, isNew
 }

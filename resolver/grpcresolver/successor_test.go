@@ -22,7 +22,7 @@ func TestPicker_AcceptsSuccessorInSameSlot(t *testing.T) {
 			t.Errorf("trailer %s: outcome = %v, want %v", responder, got, want)
 		}
 		id := &url.URL{Path: "/service/web/" + responder}
-		if got := identityMismatch(id, endpointKey{service: "web", id: picked}); got != (want == resolver.Stale) {
+		if got := identityMismatch(id, endpointKey{destination: destination{service: "web"}, id: picked}); got != (want == resolver.Stale) {
 			t.Errorf("certificate %s: rejected = %v", responder, got)
 		}
 	}

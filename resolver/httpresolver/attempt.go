@@ -49,7 +49,13 @@ func (a *attempt) reportOutcome(o resolver.Outcome, bodyBytes uint64) {
 
 // send performs the round trip, subject to the attempt timeout.
 func (a *attempt) send(out *http.Request) {
-	ctx, cancel := context.WithCancel(out.Context())
+	var ctx context.Context
+	var cancel context.CancelFunc
+	if d := a.exchange.rule.AttemptTimeout; d > 0 { // unlike the transport's, it includes the response's body
+		ctx, cancel = context.WithTimeoutCause(out.Context(), d, errRuleTimeout)
+	} else {
+		ctx, cancel = context.WithCancel(out.Context())
+	}
 	a.cancel = cancel
 	expired := func() bool { return false }
 	if d := a.exchange.transport.attemptTimeout; d > 0 {
@@ -79,6 +85,9 @@ func (a *attempt) send(out *http.Request) {
 	wait.End()
 	if a.timedOut = expired(); a.timedOut && a.resp != nil { // the context is canceled, so the body is unreadable
 		a.resp, a.err = nil, errors.Join(context.Canceled, a.resp.Body.Close())
+	}
+	if a.err != nil && errors.Is(context.Cause(ctx), errRuleTimeout) {
+		a.timedOut, a.err = true, errRuleTimeout
 	}
 	if a.err != nil {
 		cancel()
@@ -144,14 +153,7 @@ func (a *attempt) isFinal() bool {
 	if a.err != nil {
 		return a.outcome == resolver.Unknown && !a.unsent
 	}
-	if a.outcome == resolver.Stale {
-		return false
-	}
-	switch a.resp.StatusCode {
-	case http.StatusBadGateway, http.StatusServiceUnavailable, http.StatusGatewayTimeout:
-		return false // another instance may succeed
-	}
-	return true
+	return a.outcome != resolver.Stale && !a.exchange.retriesStatus(a.resp.StatusCode)
 }
 
 // discard reports the outcome and releases a response that will not be returned.

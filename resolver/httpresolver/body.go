@@ -102,6 +102,7 @@ func (b *responseBody) Close() error {
 func (b *responseBody) finish(o resolver.Outcome) {
 	b.once.Do(func() {
 		b.attempt.cancel()
+		b.attempt.exchange.release()
 		b.attempt.reportOutcome(o, b.bytes.Load()+uint64(max(0, b.attempt.exchange.req.ContentLength)))
 	})
 }

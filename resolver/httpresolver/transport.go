@@ -4,6 +4,9 @@
 //
 //	client := &http.Client{Transport: httpresolver.New(r)}
 //	resp, err := client.Get("http://payments/path")
+//
+// If an HTTPRoute or GRPCRoute is attached to the service, its rules choose each request's back end, and may
+// change or answer the request; see [New].
 package httpresolver
 
 import (
@@ -16,6 +19,9 @@ import (
 	"sync"
 	"time"
 
+	"github.com/fairlead-platform/fairlead/internal/base/retry"
+	"github.com/fairlead-platform/fairlead/internal/schema/rules"
+	"github.com/fairlead-platform/fairlead/internal/stream/viewclient"
 	"github.com/fairlead-platform/fairlead/resolver"
 )
 
@@ -39,6 +45,7 @@ var ErrStale = errors.New("the address now belongs to a different instance")
 // for concurrent use.
 type Transport struct {
 	r              *resolver.Resolver
+	router         viewclient.Router[resolver.Option]
 	base           http.RoundTripper
 	derived        sync.Map // *http.Transport by service or namedKey; see mtlsTransport and forName
 	maxAttempts    int
@@ -87,8 +94,16 @@ func Idempotent(f func(*http.Request) bool) Option { return func(x *Transport) {
 // Transport errors, truncated responses, timeouts and the failure codes of the service's health
 // contract (by default 429 and 5xx) count as endpoint failures. The codes do not affect which requests
 // are retried. Canceled requests are not failures.
+//
+// The service's routing rules apply unless the request selects a tag, revision, instance or further port. They
+// never modify the caller's request. A redirect, a request that has no rule or back end, and a rule's timeout
+// yield a response, not an error; see [ErrorHeader]. If the timeout expires later, reading the body fails with
+// [context.DeadlineExceeded]. A rule's retry policy replaces [Attempts], [Idempotent] and the statuses above,
+// and may use an instance again. For the first 5 seconds after a rule names a new back end, its requests wait
+// for that service's view. If there is none, as when this caller is denied, they fail with [resolver.ErrNoView].
 func New(r *resolver.Resolver, options ...Option) *Transport {
 	t := &Transport{r: r, maxAttempts: DefaultAttempts, idempotent: isIdempotent}
+	t.router = viewclient.RouterOf(r).(viewclient.Router[resolver.Option])
 	for _, o := range options {
 		o(t)
 	}
@@ -129,7 +144,7 @@ func isIdempotent(r *http.Request) bool {
 
 // RoundTrip sends req to an instance of the service named by the URL's host.
 func (t *Transport) RoundTrip(req *http.Request) (*http.Response, error) {
-	x := &exchange{transport: t, req: req, service: req.URL.Hostname(), pickOptions: t.pickOptions}
+	x := &exchange{transport: t, req: req, service: req.URL.Hostname(), pickOptions: t.pickOptions, rule: &noRule, release: func() {}}
 	if port := req.URL.Port(); port != "" {
 		x.pickOptions = append(slices.Clip(x.pickOptions), resolver.Port(port))
 	}
@@ -140,11 +155,13 @@ func (t *Transport) RoundTrip(req *http.Request) (*http.Response, error) {
 	if x.service == "" {
 		return nil, errors.New("cannot send the request: the URL has no host to use as the service name")
 	}
-	pick, err := t.r.Pick(x.service, x.pickOptions...)
+	table, err := t.router.Rules(x.service, x.pickOptions)
 	if err != nil {
 		return nil, err
+	} else if table != nil {
+		return x.applyRules(table)
 	}
-	return x.run(pick)
+	return x.run()
 }
 
 // exchange is one request and all its attempts.
@@ -157,42 +174,71 @@ type exchange struct {
 	exclusions      []resolver.Option // excludes the instances already tried
 	countedAttempts int               // attempts that count toward the transport's maxAttempts
 	droppedBy       []string          // IDs of the instances that closed the connection instead of responding
+
+	rule    *rules.Rule        // never nil
+	release context.CancelFunc // ends the rule's timeout
 }
 
-// run sends the request to the picked instance, and retries failures on others while allowed.
-func (x *exchange) run(pick resolver.Pick) (*http.Response, error) {
-	for {
+// run sends the request to an instance, and retries failures on others while allowed.
+func (x *exchange) run() (*http.Response, error) {
+	pick, err := x.transport.r.Pick(x.service, x.pickOptions...)
+	for err == nil {
 		a := x.attempt(pick)
-		if a.isFinal() {
+		if a.isFinal() || !x.mayRetry(a) {
 			return a.deliver()
 		}
-		next, ok := x.pickRetry(a)
-		if !ok {
+		if pick, err = x.pickAgain(!a.isFree(), !a.isFree()); err != nil {
 			return a.deliver()
 		}
 		a.discard()
-		pick = next
-	}
-}
-
-// pickRetry picks another instance after a failed attempt. It returns false if it cannot retry.
-func (x *exchange) pickRetry(failed *attempt) (resolver.Pick, bool) {
-	free := failed.outcome == resolver.Refused || failed.outcome == resolver.Stale || failed.unsent
-	retryable := failed.unsent || x.transport.idempotent(x.req)
-	if !retryable || !x.canReplay() || x.req.Context().Err() != nil || len(x.exclusions) >= maxCandidates || !free && x.countedAttempts >= x.transport.maxAttempts {
-		return resolver.Pick{}, false
-	}
-	if failed.dropped() {
-		if x.droppedBy = append(x.droppedBy, failed.pick.ID()); !x.transport.r.AwaitRetry(x.req.Context(), x.service, x.droppedBy) {
-			return resolver.Pick{}, false
+		if r := x.rule.Retry; r != nil && r.Backoff > 0 && !a.isFree() {
+			pick.Done(resolver.Unknown) // the instance may leave in the meantime
+			if !retry.Sleep(x.req.Context(), r.Backoff) {
+				return nil, x.req.Context().Err()
+			}
+			pick, err = x.pickAgain(false, true)
 		}
 	}
-	options := slices.Concat(x.pickOptions, x.exclusions)
-	if !free { // only attempts that put load on the service use the budget
+	return nil, err
+}
+
+// isFree reports whether the attempt put no load on the service, so that its retry is not counted.
+func (a *attempt) isFree() bool {
+	return a.outcome == resolver.Refused || a.outcome == resolver.Stale || a.unsent
+}
+
+// mayRetry reports whether the request can be sent again after a failed attempt.
+func (x *exchange) mayRetry(failed *attempt) bool {
+	ctx, limit, candidates := x.req.Context(), x.transport.maxAttempts, maxCandidates
+	if r := x.rule.Retry; r != nil {
+		if deadline, ok := ctx.Deadline(); ok && time.Until(deadline) <= r.Backoff && !failed.isFree() {
+			return false
+		}
+		limit, candidates = 1+r.Attempts, candidates+r.Attempts
+	} else if errors.Is(failed.err, errRuleTimeout) || !failed.unsent && !x.transport.idempotent(x.req) {
+		return false
+	}
+	if !x.canReplay() || ctx.Err() != nil || len(x.exclusions) >= candidates || !failed.isFree() && x.countedAttempts >= limit {
+		return false
+	}
+	if failed.dropped() {
+		x.droppedBy = append(x.droppedBy, failed.pick.ID())
+		return x.transport.r.AwaitRetry(ctx, x.service, x.droppedBy)
+	}
+	return true
+}
+
+// pickAgain picks an instance that has not been tried. If there is none, mayRepeat lets a rule's retry use any.
+func (x *exchange) pickAgain(useBudget, mayRepeat bool) (resolver.Pick, error) {
+	options := slices.Clip(x.pickOptions)
+	if useBudget {
 		options = append(options, resolver.Retry())
 	}
-	pick, err := x.transport.r.Pick(x.service, options...)
-	return pick, err == nil
+	pick, err := x.transport.r.Pick(x.service, slices.Concat(options, x.exclusions)...)
+	if mayRepeat && x.rule.Retry != nil && errors.Is(err, resolver.ErrNoMatch) {
+		return x.transport.r.Pick(x.service, options...)
+	}
+	return pick, err
 }
 
 // attempt sends the request to one instance.

@@ -156,6 +156,22 @@ func (srv *Server) publishLocked(s *view.Service) {
 	srv.running.views.Views.Publish(&v, viewdiff.Withdraws)
 }
 
+// NackReasons returns what the service's subscribers have reported that they do not apply, such as a part
+// of a routing rule. It is empty while the server is stopped.
+func (srv *Server) NackReasons(service string) (reasons []string) {
+	srv.mu.Lock()
+	defer srv.mu.Unlock()
+	if srv.running == nil {
+		return nil
+	}
+	for _, s := range srv.running.views.Inspector.Subscriptions(context.Background(), service, 0).Subscribers {
+		if s.NackReason != "" {
+			reasons = append(reasons, s.NackReason)
+		}
+	}
+	return reasons
+}
+
 // Stop simulates an outage by closing the listener and all streams.
 func (srv *Server) Stop() {
 	srv.mu.Lock()

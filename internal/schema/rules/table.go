@@ -6,6 +6,7 @@ import (
 	"net/http"
 	"net/url"
 	"slices"
+	"strconv"
 	"strings"
 )
 
@@ -26,6 +27,17 @@ type Entry struct {
 	Host  string // empty for any
 
 	rank int // its index in Table.entries
+}
+
+// Describe names the entry's rule for a message, by its index if it has no name.
+func (e *Entry) Describe() string {
+	name := e.Rule.Name
+	for i := 0; name == "" && i < len(e.Set.Rules); i++ {
+		if &e.Set.Rules[i] == e.Rule {
+			name = strconv.Itoa(i)
+		}
+	}
+	return "rule " + name + " of " + e.Set.Name
 }
 
 // NewTable returns a table of compiled sets, or nil if there are none.

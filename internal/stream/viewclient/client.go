@@ -131,6 +131,7 @@ type serviceState struct {
 	applied       *CacheEntry // processed by all consumers
 	acked         *CacheEntry // acknowledged on the current stream
 	fromDisk      bool        // current was read from disk
+	unapplied     string      // see SetUnapplied
 	rejectReason  string      // set if the server rejected the subscription
 	limitExceeded bool        // the rejection was caused by a capacity limit
 	concealed     bool        // the rejection was caused by default deny; the view is then not kept on disk

@@ -489,7 +489,7 @@ func (t *serviceTable) takeAcks(serverEpoch view.Epoch) (applied []*pb.AppliedVi
 		}
 		x.acked = x.applied
 		applied = append(applied, &pb.AppliedView{
-			Service: service, Epoch: v.Version.Epoch, Counter: v.Version.Counter, NackReason: x.applied.NackReason(),
+			Service: service, Epoch: v.Version.Epoch, Counter: v.Version.Counter, NackReason: x.withUnapplied(x.applied.NackReason()),
 		})
 	}
 	return applied

@@ -88,7 +88,8 @@ func (c *Client) KeptEndpoints(service string) (ids []string) {
 }
 
 func (s *serviceState) status(service string) ViewStatus {
-	v := ViewStatus{Service: service, NackReason: s.current.NackReason(), RejectReason: s.rejectReason, LimitExceeded: s.limitExceeded, Concealed: s.concealed}
+	v := ViewStatus{Service: service, RejectReason: s.rejectReason, LimitExceeded: s.limitExceeded, Concealed: s.concealed}
+	v.NackReason = s.withUnapplied(s.current.NackReason())
 	if d := s.undecoded; d != nil {
 		v.Version, v.PersistedVersion, v.Source, v.NackReason = d.Received.Version, d.Received.Version, cachefile.SourceDisk, d.NackReason
 		return v
