@@ -251,6 +251,7 @@ type requestFlags struct {
 	Concurrency    *int           `name:"concurrency" placeholder:"N" help:"Maximum concurrent requests per instance. Default: 100."`
 	RequestTimeout *time.Duration `name:"request-timeout" placeholder:"DURATION" help:"Maximum time to the first byte of a response, and maximum pause in its body. Default: 60s."`
 	RequestGroup   *string        `name:"request-group" placeholder:"GROUP" help:"Name of a group of revisions that share one request queue. Only one revision in a group serves requests at a time. Default (empty): a separate group per revision."`
+	Affinity       *bool          `name:"session-affinity" negatable:"" help:"Keep the requests of a session on one instance, with a cookie."`
 }
 
 func (f requestFlags) apply(t *service.Template) {
@@ -260,6 +261,7 @@ func (f requestFlags) apply(t *service.Template) {
 	setIfGiven(&t.Concurrency, f.Concurrency)
 	setIfGiven(&t.RequestTimeout, f.RequestTimeout)
 	setIfGiven(&t.Group, f.RequestGroup)
+	setIfGiven(&t.SessionAffinity, f.Affinity)
 }
 
 type replacementFlags struct {

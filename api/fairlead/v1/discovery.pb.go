@@ -5393,9 +5393,11 @@ type ServicePolicy struct {
 	Readiness string `protobuf:"bytes,170,opt,name=readiness,proto3" json:"readiness,omitempty"`
 	// How long a proxy keeps TCP connections to an instance that has left rotation. The default is 30. A
 	// deployed service that lists no other source has its template's drain time.
-	DrainSeconds  int32 `protobuf:"varint,8,opt,name=drain_seconds,json=drainSeconds,proto3" json:"drain_seconds,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	DrainSeconds int32 `protobuf:"varint,8,opt,name=drain_seconds,json=drainSeconds,proto3" json:"drain_seconds,omitempty"`
+	// A cookie keeps the requests of a session on one instance.
+	SessionAffinity bool `protobuf:"varint,9,opt,name=session_affinity,json=sessionAffinity,proto3" json:"session_affinity,omitempty"`
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
 }
 
 func (x *ServicePolicy) Reset() {
@@ -5503,6 +5505,13 @@ func (x *ServicePolicy) GetDrainSeconds() int32 {
 		return x.DrainSeconds
 	}
 	return 0
+}
+
+func (x *ServicePolicy) GetSessionAffinity() bool {
+	if x != nil {
+		return x.SessionAffinity
+	}
+	return false
 }
 
 // FailoverPolicy lists the other regions that serve a service's requests when this region cannot.
@@ -6527,7 +6536,7 @@ const file_fairlead_v1_discovery_proto_rawDesc = "" +
 	"\x12also_under_current\x18\x06 \x01(\bR\x10alsoUnderCurrent\">\n" +
 	"\x0eStaticEndpoint\x12\x18\n" +
 	"\aaddress\x18\x01 \x01(\tR\aaddress\x12\x12\n" +
-	"\x04zone\x18\x02 \x01(\tR\x04zone\"\xf6\x03\n" +
+	"\x04zone\x18\x02 \x01(\tR\x04zone\"\xa1\x04\n" +
 	"\rServicePolicy\x12\x14\n" +
 	"\x05owner\x18\x01 \x01(\tR\x05owner\x12\x1f\n" +
 	"\vzone_policy\x18\x02 \x01(\tR\n" +
@@ -6540,7 +6549,8 @@ const file_fairlead_v1_discovery_proto_rawDesc = "" +
 	"\x04mtls\x18\x82\x01 \x01(\bR\x04mtls\x128\n" +
 	"\bfailover\x18\xa0\x01 \x01(\v2\x1b.fairlead.v1.FailoverPolicyR\bfailover\x12\x1d\n" +
 	"\treadiness\x18\xaa\x01 \x01(\tR\treadiness\x12#\n" +
-	"\rdrain_seconds\x18\b \x01(\x05R\fdrainSeconds\x1a9\n" +
+	"\rdrain_seconds\x18\b \x01(\x05R\fdrainSeconds\x12)\n" +
+	"\x10session_affinity\x18\t \x01(\bR\x0fsessionAffinity\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"q\n" +

@@ -26,34 +26,35 @@ const (
 type Template struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The program and its arguments. In a container it is optional, and replaces the entrypoint.
-	Command        []string             `protobuf:"bytes,1,rep,name=command,proto3" json:"command,omitempty"`
-	Artifact       string               `protobuf:"bytes,2,opt,name=artifact,proto3" json:"artifact,omitempty"` // The digest of the uploaded program, if any.
-	Env            map[string]string    `protobuf:"bytes,3,rep,name=env,proto3" json:"env,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
-	Dir            string               `protobuf:"bytes,4,opt,name=dir,proto3" json:"dir,omitempty"`
-	Source         string               `protobuf:"bytes,5,opt,name=source,proto3" json:"source,omitempty"` // The digest of the uploaded source directory, if any.
-	User           string               `protobuf:"bytes,6,opt,name=user,proto3" json:"user,omitempty"`
-	Concurrency    int32                `protobuf:"varint,7,opt,name=concurrency,proto3" json:"concurrency,omitempty"`
-	RequestTimeout *durationpb.Duration `protobuf:"bytes,8,opt,name=request_timeout,json=requestTimeout,proto3" json:"request_timeout,omitempty"`
-	Drain          *durationpb.Duration `protobuf:"bytes,9,opt,name=drain,proto3" json:"drain,omitempty"`
-	ReadyTimeout   *durationpb.Duration `protobuf:"bytes,10,opt,name=ready_timeout,json=readyTimeout,proto3" json:"ready_timeout,omitempty"`
-	Group          string               `protobuf:"bytes,11,opt,name=group,proto3" json:"group,omitempty"`                                // A request group to share with other revisions, if any.
-	Handover       string               `protobuf:"bytes,12,opt,name=handover,proto3" json:"handover,omitempty"`                          // Either exclusive, or empty if revisions may run at the same time.
-	Idempotent     bool                 `protobuf:"varint,13,opt,name=idempotent,proto3" json:"idempotent,omitempty"`                     // All requests are safe to retry.
-	Protocol       string               `protobuf:"bytes,14,opt,name=protocol,proto3" json:"protocol,omitempty"`                          // One of http, http2, grpc and tcp.
-	GracePeriod    *durationpb.Duration `protobuf:"bytes,15,opt,name=grace_period,json=gracePeriod,proto3" json:"grace_period,omitempty"` // The time from SIGTERM to SIGKILL.
-	Metadata       *RevisionMetadata    `protobuf:"bytes,16,opt,name=metadata,proto3" json:"metadata,omitempty"`
-	Container      *Container           `protobuf:"bytes,17,opt,name=container,proto3" json:"container,omitempty"`
-	Resources      *Resources           `protobuf:"bytes,18,opt,name=resources,proto3" json:"resources,omitempty"`
-	StartupProbe   *Probe               `protobuf:"bytes,19,opt,name=startup_probe,json=startupProbe,proto3" json:"startup_probe,omitempty"`
-	ReadinessProbe *Probe               `protobuf:"bytes,20,opt,name=readiness_probe,json=readinessProbe,proto3" json:"readiness_probe,omitempty"`
-	LivenessProbe  *Probe               `protobuf:"bytes,21,opt,name=liveness_probe,json=livenessProbe,proto3" json:"liveness_probe,omitempty"`
-	Secrets        []*SecretRef         `protobuf:"bytes,22,rep,name=secrets,proto3" json:"secrets,omitempty"`
-	Kind           string               `protobuf:"bytes,23,opt,name=kind,proto3" json:"kind,omitempty"`                                   // Either pool or job, or empty for a service.
-	Queue          string               `protobuf:"bytes,24,opt,name=queue,proto3" json:"queue,omitempty"`                                 // The queue from which a pool's workers lease tasks, if any.
-	Mtls           bool                 `protobuf:"varint,25,opt,name=mtls,proto3" json:"mtls,omitempty"`                                  // The host accepts only mutual TLS for the instances, with the service's certificate.
-	ServicePort    int32                `protobuf:"varint,26,opt,name=service_port,json=servicePort,proto3" json:"service_port,omitempty"` // The port on which programs call the service by name. 0 selects the default.
-	unknownFields  protoimpl.UnknownFields
-	sizeCache      protoimpl.SizeCache
+	Command         []string             `protobuf:"bytes,1,rep,name=command,proto3" json:"command,omitempty"`
+	Artifact        string               `protobuf:"bytes,2,opt,name=artifact,proto3" json:"artifact,omitempty"` // The digest of the uploaded program, if any.
+	Env             map[string]string    `protobuf:"bytes,3,rep,name=env,proto3" json:"env,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	Dir             string               `protobuf:"bytes,4,opt,name=dir,proto3" json:"dir,omitempty"`
+	Source          string               `protobuf:"bytes,5,opt,name=source,proto3" json:"source,omitempty"` // The digest of the uploaded source directory, if any.
+	User            string               `protobuf:"bytes,6,opt,name=user,proto3" json:"user,omitempty"`
+	Concurrency     int32                `protobuf:"varint,7,opt,name=concurrency,proto3" json:"concurrency,omitempty"`
+	RequestTimeout  *durationpb.Duration `protobuf:"bytes,8,opt,name=request_timeout,json=requestTimeout,proto3" json:"request_timeout,omitempty"`
+	Drain           *durationpb.Duration `protobuf:"bytes,9,opt,name=drain,proto3" json:"drain,omitempty"`
+	ReadyTimeout    *durationpb.Duration `protobuf:"bytes,10,opt,name=ready_timeout,json=readyTimeout,proto3" json:"ready_timeout,omitempty"`
+	Group           string               `protobuf:"bytes,11,opt,name=group,proto3" json:"group,omitempty"`                                // A request group to share with other revisions, if any.
+	Handover        string               `protobuf:"bytes,12,opt,name=handover,proto3" json:"handover,omitempty"`                          // Either exclusive, or empty if revisions may run at the same time.
+	Idempotent      bool                 `protobuf:"varint,13,opt,name=idempotent,proto3" json:"idempotent,omitempty"`                     // All requests are safe to retry.
+	Protocol        string               `protobuf:"bytes,14,opt,name=protocol,proto3" json:"protocol,omitempty"`                          // One of http, http2, grpc and tcp.
+	GracePeriod     *durationpb.Duration `protobuf:"bytes,15,opt,name=grace_period,json=gracePeriod,proto3" json:"grace_period,omitempty"` // The time from SIGTERM to SIGKILL.
+	Metadata        *RevisionMetadata    `protobuf:"bytes,16,opt,name=metadata,proto3" json:"metadata,omitempty"`
+	Container       *Container           `protobuf:"bytes,17,opt,name=container,proto3" json:"container,omitempty"`
+	Resources       *Resources           `protobuf:"bytes,18,opt,name=resources,proto3" json:"resources,omitempty"`
+	StartupProbe    *Probe               `protobuf:"bytes,19,opt,name=startup_probe,json=startupProbe,proto3" json:"startup_probe,omitempty"`
+	ReadinessProbe  *Probe               `protobuf:"bytes,20,opt,name=readiness_probe,json=readinessProbe,proto3" json:"readiness_probe,omitempty"`
+	LivenessProbe   *Probe               `protobuf:"bytes,21,opt,name=liveness_probe,json=livenessProbe,proto3" json:"liveness_probe,omitempty"`
+	Secrets         []*SecretRef         `protobuf:"bytes,22,rep,name=secrets,proto3" json:"secrets,omitempty"`
+	Kind            string               `protobuf:"bytes,23,opt,name=kind,proto3" json:"kind,omitempty"`                                               // Either pool or job, or empty for a service.
+	Queue           string               `protobuf:"bytes,24,opt,name=queue,proto3" json:"queue,omitempty"`                                             // The queue from which a pool's workers lease tasks, if any.
+	Mtls            bool                 `protobuf:"varint,25,opt,name=mtls,proto3" json:"mtls,omitempty"`                                              // The host accepts only mutual TLS for the instances, with the service's certificate.
+	ServicePort     int32                `protobuf:"varint,26,opt,name=service_port,json=servicePort,proto3" json:"service_port,omitempty"`             // The port on which programs call the service by name. 0 selects the default.
+	SessionAffinity bool                 `protobuf:"varint,27,opt,name=session_affinity,json=sessionAffinity,proto3" json:"session_affinity,omitempty"` // A cookie keeps the requests of a session on one instance.
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
 }
 
 func (x *Template) Reset() {
@@ -266,6 +267,13 @@ func (x *Template) GetServicePort() int32 {
 		return x.ServicePort
 	}
 	return 0
+}
+
+func (x *Template) GetSessionAffinity() bool {
+	if x != nil {
+		return x.SessionAffinity
+	}
+	return false
 }
 
 // RevisionMetadata describes a revision. Changing it creates a new revision.
@@ -823,7 +831,7 @@ var File_fairlead_v1_template_proto protoreflect.FileDescriptor
 
 const file_fairlead_v1_template_proto_rawDesc = "" +
 	"\n" +
-	"\x1afairlead/v1/template.proto\x12\vfairlead.v1\x1a\x1egoogle/protobuf/duration.proto\"\xdb\b\n" +
+	"\x1afairlead/v1/template.proto\x12\vfairlead.v1\x1a\x1egoogle/protobuf/duration.proto\"\x86\t\n" +
 	"\bTemplate\x12\x18\n" +
 	"\acommand\x18\x01 \x03(\tR\acommand\x12\x1a\n" +
 	"\bartifact\x18\x02 \x01(\tR\bartifact\x125\n" +
@@ -853,7 +861,8 @@ const file_fairlead_v1_template_proto_rawDesc = "" +
 	"\x04kind\x18\x17 \x01(\tR\x04kind\x12\x14\n" +
 	"\x05queue\x18\x18 \x01(\tR\x05queue\x12\x12\n" +
 	"\x04mtls\x18\x19 \x01(\bR\x04mtls\x12!\n" +
-	"\fservice_port\x18\x1a \x01(\x05R\vservicePort\x1a6\n" +
+	"\fservice_port\x18\x1a \x01(\x05R\vservicePort\x12)\n" +
+	"\x10session_affinity\x18\x1b \x01(\bR\x0fsessionAffinity\x1a6\n" +
 	"\bEnvEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xbb\x02\n" +

@@ -72,7 +72,9 @@ func (s State) ViewAttributes(service string, a view.Attributes, gateways routin
 	a.TimeoutMillis = int(cmp.Or(limits.FirstByte, routing.DefaultFirstByteTimeout).Milliseconds())
 	for _, split := range snapshot.Routes.Value.Current.Splits {
 		for _, name := range split.Allowed {
-			if r := snapshot.Revision(name); r.Exists() && r.Value.Template.EffectiveProtocol() != a.ProtocolOf(name) {
+			r := snapshot.Revision(name)
+			a.SessionAffinity = a.SessionAffinity || r.Value.Template.SessionAffinity
+			if r.Exists() && r.Value.Template.EffectiveProtocol() != a.ProtocolOf(name) {
 				a.Protocols = append(a.Protocols, view.RevisionProtocol{Revision: name, Protocol: r.Value.Template.EffectiveProtocol()})
 			}
 		}

@@ -264,6 +264,7 @@ func (c converter) extensions() {
 	in, t := c.doc.Fairlead, c.t
 	t.User, t.Drain, t.Idempotent = in.User, in.Drain, in.Idempotent
 	t.Group, t.Handover, t.MTLS, t.ServicePort = in.RequestGroup, in.Handover, in.MTLS, in.ServicePort
+	t.SessionAffinity = t.SessionAffinity || in.SessionAffinity
 	t.Protocol = cmp.Or(view.Protocol(in.Protocol), t.Protocol)
 	t.ReadyTimeout = cmp.Or(in.ReadyTimeout, t.ReadyTimeout)
 	c.out.Instances = cmp.Or(in.Instances, c.out.Instances)

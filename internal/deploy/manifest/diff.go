@@ -131,6 +131,7 @@ func Fields(s *fairleadv1.Service) [][2]string {
 		{"request group", t.Group},
 		{"handover", emptyIf(service.HandoverExclusive, !t.Exclusive())},
 		{"idempotent", emptyIf("every method", !t.Idempotent)},
+		{"session affinity", emptyIf("by cookie", !t.SessionAffinity)},
 		{"startup probe", probeText(t.Probes.Startup)},
 		{"readiness probe", probeText(t.Probes.Readiness)},
 		{"liveness probe", probeText(t.Probes.Liveness)},

@@ -72,6 +72,7 @@ func drawTemplate(t *rapid.T) service.Template {
 	out.Env = map[string]string{"A": drawText(t), "b.c": drawText(t)}
 	out.User, out.Group, out.Handover = oneOf(t, "", "0"), oneOf(t, "", "g"), oneOf(t, "", service.HandoverExclusive)
 	out.Protocol, out.Concurrency, out.Idempotent = oneOf(t, "", view.HTTP, view.GRPC), oneOf(t, 0, 5), flag()
+	out.SessionAffinity = flag()
 	out.RequestTimeout, out.Drain, out.GracePeriod = drawDuration(t), drawDuration(t), drawDuration(t)/100
 	out.ReadyTimeout = drawDuration(t)
 	out.Probes = service.Probes{Startup: drawProbe(t), Readiness: drawProbe(t), Liveness: drawProbe(t)}

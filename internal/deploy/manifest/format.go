@@ -370,6 +370,8 @@ type fairleadSpec struct {
 	SharedVolumes []string      `yaml:"sharedVolumes" doc:"Names of volumes that several instances and workloads may write at once. Any other writable volume allows one writer."`
 	Idempotent    bool          `yaml:"idempotent" doc:"Lets the gateway retry requests of any method."`
 	Rollout       rolloutSpec   `yaml:"rollout" doc:"How a new revision takes over the traffic. Changing it creates no revision."`
+
+	SessionAffinity bool `yaml:"sessionAffinity" doc:"A cookie keeps the requests of a session on one instance."`
 	settingsSpec
 }
 

@@ -55,6 +55,7 @@ var keyRules = []struct {
 	{cloudRun, "scalingMode", converter.scalingMode},
 	{cloudRun, "manualInstanceCount", converter.manualScale},
 	{serving, "progress-deadline", converter.progressDeadline},
+	{cloudRun, "sessionAffinity", converter.sessionAffinity},
 
 	{autoscaling, "activation-scale initial-scale", ignores(": a revision starts with the instances that its demand needs")},
 	{autoscaling, "metric-aggregation-algorithm panic-threshold-percentage panic-window-percentage scale-down-delay " +
@@ -63,7 +64,7 @@ var keyRules = []struct {
 	{cloudRun, "network-interfaces vpc-access-connector vpc-access-egress", ignores(": instances use their host's network")},
 	{cloudRun, "secrets", ignores(": create each secret under its alias")},
 	{cloudRun, "binary-authorization-breakglass container-dependencies cpu-throttling custom-audiences " +
-		"encryption-key-shutdown-hours execution-environment sessionAffinity startup-cpu-boost", ignores("")},
+		"encryption-key-shutdown-hours execution-environment startup-cpu-boost", ignores("")},
 	{networking, "certificate-class disable-auto-tls disable-external-domain-tls", ignores("")},
 	{networking, "ingress-class", converter.ingressClass},
 	{serving, "no-gc rollout-duration", ignores("")},
@@ -223,6 +224,16 @@ func (c converter) ingressClass(at, value string) bool {
 func (c converter) refuseRestriction(at string) {
 	c.add(Unsupported, at, "appears to be a restriction, which Fairlead cannot enforce; "+
 		"to hide the service, use the label %s: %s", visibilityLabel, clusterLocal)
+}
+
+// sessionAffinity does not store the annotation, which `deploy --no-session-affinity` would contradict.
+func (c converter) sessionAffinity(at, value string) bool {
+	if value = strings.ToLower(value); value == "true" {
+		c.t.SessionAffinity = true
+	} else if value != "false" {
+		c.add(Invalid, at, "must be true or false")
+	}
+	return false
 }
 
 func (c converter) progressDeadline(at, value string) bool {

@@ -49,6 +49,7 @@ func (d Desired) UnusedSettings() (out alert.List) {
 	}{
 		{tcp && t.Concurrency != 0 && !a.Enabled(), "concurrency limit", noRequests},
 		{tcp && t.Idempotent, "idempotent setting", noRequests},
+		{tcp && t.SessionAffinity, "session affinity", noRequests},
 		{tcp && len(d.HostNames) > 0, "list of host names", noRequests},
 		{a.Min > 0 && a.IdleTimeout >= autoscale.ScaleDownDelay, "idle timeout", "the minimum instance count is not 0"},
 		{a.TargetConcurrency > t.MaxConcurrency(), "target concurrency", "the concurrency limit is lower, and is used instead"},

@@ -61,6 +61,7 @@ func (t Template) checkKind() error {
 		{"a drain time", t.Drain != 0},
 		{"a request group", t.Group != ""},
 		{"idempotent requests", t.Idempotent},
+		{"session affinity", t.SessionAffinity},
 	} {
 		if s.set {
 			return naming.Invalidf("remove the setting", "a %s has no port, so it cannot have %s", t.Kind, s.name)

@@ -64,6 +64,8 @@ type Template struct {
 	// Handover is [HandoverExclusive], or empty for the default; see [Template.Exclusive].
 	Handover   string `json:"handover,omitempty"`
 	Idempotent bool   `json:"idempotent,omitempty"` // every HTTP method is safe to retry
+	// SessionAffinity applies to the whole service while the revision is routed.
+	SessionAffinity bool `json:"sessionAffinity,omitempty"`
 }
 
 // Metadata describes a revision. As in Knative, changing it creates a new revision.
@@ -181,7 +183,7 @@ func (t Template) encode() canonical.Message {
 		m = m.Nested(22, empty.Text(1, s.Name).Text(2, s.Key).Bool(3, s.AllKeys).Int(4, int64(s.Version)).
 			Int(5, int64(s.ResolvedVersion)).Text(6, s.Env).Text(7, s.Path).Bool(8, s.Optional))
 	}
-	return m.Text(23, string(t.Kind)).Text(24, t.Queue).Bool(25, t.MTLS).Int(26, int64(t.ServicePort))
+	return m.Text(23, string(t.Kind)).Text(24, t.Queue).Bool(25, t.MTLS).Int(26, int64(t.ServicePort)).Bool(27, t.SessionAffinity)
 }
 
 func (c Container) encode() canonical.Message {

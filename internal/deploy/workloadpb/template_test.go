@@ -19,7 +19,7 @@ func TestTemplate_RoundTrip(t *testing.T) {
 		"all": {
 			Command: []string{"serve", "$(PORT)"}, Artifact: "sha256:ab", Env: map[string]string{"A": "b"}, Dir: "/srv",
 			Probes: service.Probes{Readiness: fleet.HTTPProbe("/ready")}, User: "www", Concurrency: 7, RequestTimeout: time.Minute, Drain: 3 * time.Second,
-			ReadyTimeout: 1500 * time.Millisecond, Group: "g", Handover: "exclusive", Idempotent: true,
+			ReadyTimeout: 1500 * time.Millisecond, Group: "g", Handover: "exclusive", Idempotent: true, SessionAffinity: true,
 		},
 	} {
 		t.Run(name, func(t *testing.T) {

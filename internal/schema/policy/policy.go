@@ -58,6 +58,8 @@ type Policy struct {
 	// DrainSeconds is how long proxies keep TCP connections to an instance that has left rotation. Zero
 	// selects the default.
 	DrainSeconds int `json:"drainSeconds,omitempty"`
+	// SessionAffinity keeps the requests of a session on one instance. A deployment can turn it on too.
+	SessionAffinity bool `json:"sessionAffinity,omitempty"`
 	// Ports, Aliases and ConsulTags are fields of the service itself, which are stored with its policy.
 	Ports      []view.Port `json:"ports,omitempty"`
 	Aliases    []string    `json:"aliases,omitempty"` // sorted
@@ -101,7 +103,7 @@ func DefaultPolicy() Policy {
 func (p Policy) Attributes() view.Attributes {
 	return view.Attributes{
 		Protocol: p.Protocol, Owner: p.Owner, Labels: p.Labels, Callers: p.AllowedCallers, AnyZone: p.Zones == AnyZone,
-		Ports: p.Ports, Aliases: p.Aliases, ConsulTags: p.ConsulTags, DrainSeconds: p.DrainSeconds,
+		Ports: p.Ports, Aliases: p.Aliases, ConsulTags: p.ConsulTags, DrainSeconds: p.DrainSeconds, SessionAffinity: p.SessionAffinity,
 	}
 }
 
