@@ -24,6 +24,7 @@ const (
 type comparison struct {
 	members     []*History // not ejected
 	ejected     int
+	absent      int // instances that are in use, but have no History for the route
 	clock       uint32
 	weighted    bool // see Policy.Weighted
 	peers       []peer
@@ -195,7 +196,7 @@ func (c *comparison) isOutlier(h *History, own samples, s symptom) bool {
 // limit removes the penalties that would leave less than half of the group with its normal share.
 // Existing penalties take precedence over new ones.
 func (c *comparison) limit(penalties []Penalty) {
-	allowed := (len(c.members)+c.ejected)/2 - c.ejected
+	allowed := (len(c.members)+c.absent+c.ejected)/2 - c.ejected
 	for _, existing := range []bool{true, false} {
 		for i, h := range c.members {
 			if penalties[i] != None && h.Penalized() == existing {

@@ -89,6 +89,8 @@ type Member struct {
 	Group   Group
 	// Ejected is set if the client has ejected the instance, which counts toward the limit on penalties.
 	Ejected bool
+	// FailsRoute, if set, reports whether the client already avoids the instance for a route. That counts like Ejected.
+	FailsRoute func(name string) bool
 }
 
 // Group identifies instances that are compared with each other.
@@ -109,25 +111,43 @@ type Policy struct {
 }
 
 // Evaluate starts and ends penalties, and reports whether the set of penalized instances changed. At
-// most half of each group is penalized or ejected.
+// most half of each group is penalized or ejected, for any one route.
 func (d *Detector) Evaluate(members iter.Seq[Member], policy Policy, uptime time.Duration) (changed bool) {
 	if !d.active.Swap(false) {
 		return false
 	}
-	groups, size := map[Group]*comparison{}, 0
-	for m := range members {
-		c := groups[m.Group]
+	type key struct {
+		Group
+		route string
+	}
+	groups, size := map[key]*comparison{}, 0
+	add := func(k key, h *History, ejected bool) {
+		c := groups[k]
 		if c == nil {
 			c = &comparison{clock: d.clock.Load(), weighted: policy.Weighted}
-			groups[m.Group] = c
+			groups[k] = c
 		}
-		if m.History.Penalized() {
+		if h.Penalized() {
 			d.active.Store(true)
 		}
-		if size++; m.Ejected {
+		if size++; ejected {
 			c.ejected++
 		} else {
-			c.members = append(c.members, m.History)
+			c.members = append(c.members, h)
+		}
+	}
+	for m := range members {
+		if add(key{Group: m.Group}, m.History, m.Ejected); m.Ejected {
+			continue
+		}
+		m.History.expireRoutes(uptime)
+		for name, h := range m.History.routeMap() {
+			add(key{m.Group, name}, h, m.FailsRoute != nil && m.FailsRoute(name))
+		}
+	}
+	for k, c := range groups {
+		if whole := groups[key{Group: k.Group}]; c != whole {
+			c.absent, c.ejected = len(whole.members)-len(c.members)-c.ejected, c.ejected+whole.ejected
 		}
 	}
 	d.dueAt.Store(int64(uptime + max(minInterval, time.Duration(size)*intervalPerInstance)))

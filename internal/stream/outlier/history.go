@@ -35,7 +35,7 @@ const (
 )
 
 // History holds one instance's latest results and its penalty. The zero value is ready to use. Its
-// methods are safe for concurrent use, and do not lock or allocate.
+// methods are safe for concurrent use, and do not lock. Only [History.ForRoute] allocates.
 type History struct {
 	count      atomic.Uint32 // results so far
 	cleanAfter atomic.Uint32 // the count at which the latest failure is forgotten
@@ -44,6 +44,7 @@ type History struct {
 	skips      atomic.Int32 // picks left until a penalized instance receives a request
 	evaluated  uint32       // count at the last evaluation
 	ring       [historySize]atomic.Uint32
+	routes     atomic.Pointer[map[string]*History] // by rule name; copy-on-write
 
 	// Like evaluated, these are used only by [Detector.Evaluate].
 	normalAt      [2]uint32     // count when it last failed no more than its peers, and was last no slower

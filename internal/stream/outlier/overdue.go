@@ -21,6 +21,9 @@ type Request interface {
 
 // Wait is a request's wait for its first response byte. The zero value has not begun.
 type Wait struct {
+	// Route, if set before the wait begins, replaces the instance's History. See [History.ForRoute].
+	Route *History
+
 	request           Request // nil unless the wait is in a list
 	prev, next        *Wait
 	sampled, reported bool // already counted in the history, and in the latency histogram
@@ -94,10 +97,11 @@ func (d *Detector) RecordOverdue(h *History, l *Waits, timing *outcome.Recorder,
 		if !sent {
 			continue
 		}
-		slow := h.isSlow(age)
+		own := cmp.Or(w.Route, h)
+		slow := own.isSlow(age)
 		if slow && !w.sampled {
 			w.sampled = true
-			h.add(newSample(d.clock.Load(), levelOf(age))) // all in this tick are simultaneous
+			own.add(newSample(d.clock.Load(), levelOf(age))) // all in this tick are simultaneous
 			d.active.Store(true)
 		}
 		if !w.reported && age >= minReportedAge && (slow || levelOf(age) > l.threshold) {
