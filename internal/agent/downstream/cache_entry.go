@@ -134,7 +134,11 @@ func (e *Entry[K, V]) sendAcks(client *Client, now time.Time) (next time.Time) {
 		if e.acks[0].due.After(now) {
 			return e.acks[0].due
 		}
-		client.Ack(e.name, e.acks[0].version, "")
+		problem := ""
+		if e.view.Rules != "" {
+			problem = "clients of " + client.library + " discovery apply no HTTPRoute or GRPCRoute, and send every request to the service's own instances"
+		}
+		client.Ack(e.name, e.acks[0].version, problem)
 	}
 	return time.Time{}
 }

@@ -9,6 +9,7 @@ import (
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/base/authz"
 	"github.com/fairlead-platform/fairlead/internal/schema/outcome"
+	"github.com/fairlead-platform/fairlead/internal/schema/rules"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -19,6 +20,8 @@ type Counts struct{ OK, Failed, InFlight uint64 }
 // covers a whole revision, and is not evidence about any instance.
 type Load struct {
 	Service, Revision, Instance string
+	// Route is the name of the routing rule that sent the requests to Instance, if any.
+	Route string
 	Counts
 	// Latency, if positive, is the time to first byte of one successful request to Instance. If Overdue is
 	// set, it is the age of a request that has had no response.
@@ -71,9 +74,19 @@ type instanceOutcomes struct {
 	ok, failed uint32
 	refused    uint32
 	timing     outcome.Recorder
+	routes     map[string]*instanceOutcomes // the parts of the above
 }
 
 func (o *instanceOutcomes) add(l *Load) {
+	if o.routes == nil && l.Route != "" {
+		o.routes = map[string]*instanceOutcomes{}
+	}
+	if o.count(l); l.Route != "" && (o.routes[l.Route] != nil || len(o.routes) < rules.MaxNames) {
+		findOrAdd(o.routes, l.Route).count(l)
+	}
+}
+
+func (o *instanceOutcomes) count(l *Load) {
 	o.ok, o.failed = addCount(o.ok, l.OK), addCount(o.failed, l.Failed)
 	if l.Refused {
 		o.refused = addCount(o.refused, 1)
@@ -93,6 +106,12 @@ func (o *instanceOutcomes) row(instance string) *pb.InstanceOutcomes {
 	row.Refused = o.refused
 	_, row.Latency = o.timing.Flush()
 	row.ClientErrors = o.timing.FlushClientErrors()
+	for _, name := range slices.Sorted(maps.Keys(o.routes)) {
+		r := o.routes[name].row(instance)
+		row.Routes = append(row.Routes, &pb.RouteOutcomes{
+			Route: name, Ok: r.GetOk(), Failed: r.GetFailed(), ClientErrors: r.GetClientErrors(), Latency: r.GetLatency(),
+		})
+	}
 	return row
 }
 

@@ -155,8 +155,8 @@ func (l *attemptLog) report(batch []byte) (entries int) {
 	var avoided []downstream.Load
 	for _, v := range views {
 		if v != nil {
-			a, _ := l.server.adjust(l.node, v)
-			avoided = append(avoided, a.avoided(v)...)
+			byRule, _ := l.server.adjust(l.node, v)
+			avoided = append(avoided, byRule[""].avoided(v)...) // it still uses the others for other rules
 		}
 	}
 	if l.node.identity.Anonymous {
@@ -171,7 +171,7 @@ func (l *attemptLog) report(batch []byte) (entries int) {
 }
 
 // decode returns the outcome in an encoded entry, if it has one and concerns an instance that the client
-// may call. It also records it for the client's penalties. views caches the results of viewOf.
+// may call. It also records it for the client's penalties. views caches the hub's views.
 func (l *attemptLog) decode(encoded []byte, views map[string]*view.Service) (load downstream.Load, ok bool) {
 	entry := new(logdatav3.HTTPAccessLogEntry)
 	if proto.Unmarshal(encoded, entry) != nil {
@@ -179,9 +179,12 @@ func (l *attemptLog) decode(encoded []byte, views map[string]*view.Service) (loa
 	}
 	cluster := entry.GetCommonProperties().GetUpstreamCluster()
 	t, _ := parseCluster(cluster)
+	if !l.node.logs(t) {
+		return load, false
+	}
 	v, cached := views[t.service]
 	if !cached {
-		v = l.viewOf(t.service)
+		v = l.server.cfg.Hub.View(l.node.identity, t.service)
 		views[t.service] = v
 	}
 	if v == nil {
@@ -195,20 +198,12 @@ func (l *attemptLog) decode(encoded []byte, views map[string]*view.Service) (loa
 	if e == nil || load == (downstream.Load{}) {
 		return load, false
 	}
-	load.Service, load.Revision, load.Instance = v.Name, e.Revision, e.ID
+	load.Service, load.Revision, load.Instance, load.Route = v.Name, e.Revision, e.ID, t.rule
 	// A late success has been recorded as overdue, and must not look like a recovery.
 	if load.OK == 0 || entry.GetCommonProperties().GetTimeToFirstUpstreamRxByte().AsDuration() < overdueAfter {
 		l.node.proxy.record(v, &load)
 	}
 	return load, true
-}
-
-// viewOf returns the view of a service, or nil if the client may not log attempts for it.
-func (l *attemptLog) viewOf(service string) *view.Service {
-	if l.node.logs(service) {
-		return l.server.cfg.Hub.View(l.node.identity, service)
-	}
-	return nil
 }
 
 // parseAddress returns the zero value unless a has an IP address and a port.

@@ -20,6 +20,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/agent/xds/bootstrap"
 	"github.com/fairlead-platform/fairlead/internal/schema/naming"
 	"github.com/fairlead-platform/fairlead/internal/schema/routing"
+	"github.com/fairlead-platform/fairlead/internal/schema/rules"
 	"github.com/fairlead-platform/fairlead/internal/stream/balance"
 	"github.com/fairlead-platform/fairlead/internal/stream/viewclient"
 	"github.com/fairlead-platform/fairlead/view"
@@ -66,6 +67,7 @@ type assignmentBuilder struct {
 	localities map[localityKey]int      // indexes in out.Endpoints and encoded
 	omitted    int                      // endpoints that the cluster cannot call
 	needsMTLS  bool                     // it omits others, because the client cannot use mutual TLS
+	needsHost  bool                     // it omits gateways; see direct
 	states     map[endpointState][]byte // encoded
 	recent     []precedent              // of the current priority
 }
@@ -115,6 +117,10 @@ func (b *assignmentBuilder) resource() *resource {
 	if b.omitted > 0 {
 		r.warning = fmt.Sprintf("xDS omits endpoints that are revoked or have no IP address, and except for Envoy's HTTP routes, "+
 			"those with TLS or a path (%d omitted)", b.omitted)
+	}
+	if b.needsHost {
+		r.warning = "gRPC cannot change a call's authority, so the calls that a routing rule sends here cannot pass through " +
+			"gateways, which wake the service or fail it over"
 	}
 	if b.needsMTLS {
 		r.warning = "this client cannot reach the service's mTLS endpoints: of the xDS clients, only an Envoy with an identity can. " +
@@ -197,12 +203,14 @@ func (b *assignmentBuilder) addTargets(targets []balance.Target) {
 	b.destinations = slices.Grow(b.destinations[:0], len(targets))[:len(targets)]
 	for i, t := range targets {
 		d := &b.destinations[i]
-		if *d = destinationOf(t.Endpoint); b.part.accepts(b.view, *d) {
+		switch *d = destinationOf(t.Endpoint); {
+		case b.part.traits&direct != 0 && t.IsActivator():
+			b.needsHost = true
+		case b.part.accepts(b.view, *d):
 			continue
-		}
-		if d.peer != "" && d.socket.IsValid() && !b.part.mtls {
+		case d.peer != "" && d.socket.IsValid() && !b.part.mtls:
 			b.needsMTLS = true
-		} else {
+		default:
 			b.omitted++
 		}
 		*d = destination{}
@@ -327,6 +335,8 @@ func addressProto(a netip.AddrPort) *corev3.Address {
 // for all streams. Streams do not all learn of a view at the same moment, so the previous
 // results stay until the next garbage collection.
 type serviceEndpoints struct {
+	rules ruleCache
+
 	mu       sync.Mutex
 	latest   *computed
 	previous weak.Pointer[computed]
@@ -335,7 +345,7 @@ type serviceEndpoints struct {
 // computed holds the results for one view.
 type computed struct {
 	view      *view.Service
-	ports     map[string]*view.Service
+	ports     map[target]*view.Service
 	layouts   map[target]layout
 	lists     map[listKey]*resource
 	instances map[part]map[netip.AddrPort]*view.Endpoint
@@ -346,17 +356,20 @@ type listKey struct {
 	clientZone string
 }
 
-// with calls f with the results for v and with the view of t's port, which may be nil. Clients choose their
-// targets, so nothing is kept for one that v does not declare.
+// maxRuleTargets limits the targets of a view for which results are kept, unless it declares them.
+const maxRuleTargets = 8 * rules.MaxNames
+
+// with calls f with the results for v and with the view of t's port and rule, which may be nil. Clients choose
+// their targets, so nothing is kept for one that v does not declare.
 func (s *serviceEndpoints) with(v *view.Service, t target, f func(c *computed, port *view.Service)) {
 	newComputed := func() *computed {
 		return &computed{
-			view: v, ports: map[string]*view.Service{}, layouts: map[target]layout{},
+			view: v, ports: map[target]*view.Service{}, layouts: map[target]layout{},
 			lists: map[listKey]*resource{}, instances: map[part]map[netip.AddrPort]*view.Endpoint{},
 		}
 	}
 	if !t.declaredIn(v) {
-		f(newComputed(), portView(v, t.port))
+		f(newComputed(), avoidFailing(portView(v, t.port), t))
 		return
 	}
 	s.mu.Lock()
@@ -368,10 +381,18 @@ func (s *serviceEndpoints) with(v *view.Service, t target, f func(c *computed, p
 			s.latest, s.previous = c, weak.Make(s.latest)
 		}
 	}
-	if c.ports[t.port] == nil {
-		c.ports[t.port] = portView(v, t.port)
+	port := target{port: t.port}
+	if c.ports[port] == nil {
+		c.ports[port] = portView(v, t.port)
 	}
-	f(c, c.ports[t.port])
+	if c.ports[t] == nil {
+		routed := avoidFailing(c.ports[port], t)
+		if t.rule != "" && len(c.ports) > maxRuleTargets {
+			c = newComputed()
+		}
+		c.ports[t] = routed
+	}
+	f(c, c.ports[t])
 }
 
 func (c *computed) layout(port *view.Service, t target) layout {
@@ -424,6 +445,9 @@ func (s *serviceEndpoints) instanceAt(v *view.Service, t target, cluster string,
 			}
 		}
 	})
+	if e == nil && t.rule != "" { // it may have begun to fail the rule
+		return s.instanceAt(v, target{service: t.service, tag: t.tag, port: t.port}, cluster, address)
+	}
 	return e
 }
 

@@ -4,7 +4,6 @@ package xds_test
 
 import (
 	"bufio"
-	"cmp"
 	"context"
 	"crypto/ecdsa"
 	"crypto/elliptic"
@@ -17,7 +16,6 @@ import (
 	"io"
 	"log"
 	"maps"
-	"math"
 	"net"
 	"net/http"
 	"net/http/httptest"
@@ -42,51 +40,6 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/testutil/porttest"
 	"github.com/fairlead-platform/fairlead/view"
 )
-
-func eachEnvoyVariant(t *testing.T, test func(*testing.T, *realEnvoy, bootstrap.Config)) {
-	t.Parallel()
-	for name, sotw := range map[string]bool{"delta": false, "sotw": true} {
-		t.Run(name, func(t *testing.T) { test(t, newRealEnvoy(t), bootstrap.Config{StateOfTheWorld: sotw}) })
-	}
-}
-
-func (e *realEnvoy) publish(name string, a view.Attributes, endpoints ...view.Endpoint) {
-	e.counter++
-	slices.SortFunc(endpoints, func(a, b view.Endpoint) int { return cmp.Compare(a.ID, b.ID) })
-	version := view.Version{Incarnation: "i", Epoch: 1, Counter: e.counter}
-	e.views.Deliver(&view.Service{Name: name, Attributes: a, Endpoints: endpoints, Version: version}, viewdiff.Removes, nil)
-}
-
-// call returns the body of a successful response, or else the status.
-func (e *realEnvoy) call(method, host, path string) string {
-	req, _ := http.NewRequest(method, e.url+path, nil)
-	req.Host = host
-	resp, err := http.DefaultClient.Do(req)
-	if err != nil {
-		return err.Error()
-	}
-	defer resp.Body.Close()
-	if body, _ := io.ReadAll(resp.Body); resp.StatusCode == http.StatusOK {
-		return string(body)
-	}
-	return fmt.Sprint(resp.StatusCode)
-}
-
-// awaitShares waits until the results of call have the given percentages, and no others.
-func (e *realEnvoy) awaitShares(want map[string]float64, call func() string) {
-	e.t.Helper()
-	for deadline := time.Now().Add(time.Minute); ; {
-		got := map[string]float64{}
-		for range 200 {
-			got[call()] += 0.5
-		}
-		if maps.EqualFunc(got, want, func(a, b float64) bool { return math.Abs(a-b) < 7 }) {
-			return
-		} else if time.Now().After(deadline) {
-			e.t.Fatalf("got the percentages %v, want %v", got, want)
-		}
-	}
-}
 
 // certificate returns a self-signed certificate for names and IP addresses, and adds it to a bundle file.
 func (e *realEnvoy) certificate(bundle string, names ...string) *tls.Certificate {
@@ -256,8 +209,6 @@ func TestEnvoy_VerifiesCertificates(t *testing.T) {
 		e.await(name+" has outcomes", func() bool { return e.stats(name).Requests > 0 })
 	}
 }
-
-func portOf(address string) int { return int(netip.MustParseAddrPort(address).Port()) }
 
 func TestEnvoy_ReachesPortsAliasesAndNewUpstreams(t *testing.T) {
 	eachEnvoyVariant(t, func(t *testing.T, e *realEnvoy, c bootstrap.Config) {

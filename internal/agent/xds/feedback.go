@@ -9,6 +9,7 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/agent/downstream"
 	"github.com/fairlead-platform/fairlead/internal/base/notify"
+	"github.com/fairlead-platform/fairlead/internal/schema/rules"
 	"github.com/fairlead-platform/fairlead/internal/stream/balance"
 	"github.com/fairlead-platform/fairlead/internal/stream/outlier"
 	"github.com/fairlead-platform/fairlead/internal/stream/viewclient"
@@ -32,7 +33,7 @@ type proxy struct {
 	changed notify.Broadcast
 
 	mu       sync.Mutex
-	services map[string]*feedback
+	services map[string]map[string]*feedback // by service and rule name, which may be empty
 }
 
 type proxyKey struct {
@@ -40,7 +41,7 @@ type proxyKey struct {
 	session, zone string
 }
 
-// feedback is what one Envoy's attempts have shown about the instances of one service.
+// feedback is what one Envoy's attempts have shown about the instances of one service, for one rule name.
 type feedback struct {
 	started    time.Time
 	detector   outlier.Detector
@@ -79,12 +80,15 @@ func (p *proxy) record(v *view.Service, load *downstream.Load) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.services == nil {
-		p.services = map[string]*feedback{}
+		p.services = map[string]map[string]*feedback{}
 	}
-	f := p.services[v.Name]
+	f := p.services[v.Name][load.Route]
 	if f == nil {
+		if n := len(p.services[v.Name]); n == 0 || n > 2*rules.MaxNames { // most of the names are no longer in use
+			p.services[v.Name] = map[string]*feedback{}
+		}
 		f = &feedback{started: time.Now(), instances: map[string]*instanceResults{}}
-		p.services[v.Name] = f
+		p.services[v.Name][load.Route] = f
 	}
 	r := f.instances[load.Instance]
 	if r == nil {
@@ -104,16 +108,25 @@ func (p *proxy) record(v *view.Service, load *downstream.Load) {
 	}
 }
 
-// adjust applies the results so far, and returns the adjustment of v. pending is set if that can change
-// without further attempts.
-func (s *Server) adjust(n *node, v *view.Service) (a *adjustment, pending bool) {
-	p := n.proxy
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	f := p.services[v.Name]
-	if f == nil {
-		return nil, false
+// adjust applies the results so far, and returns the adjustments of v by rule name. pending is set if they can
+// change without further attempts.
+func (s *Server) adjust(n *node, v *view.Service) (byRule map[string]*adjustment, pending bool) {
+	n.proxy.mu.Lock()
+	defer n.proxy.mu.Unlock()
+	for rule, f := range n.proxy.services[v.Name] {
+		if s.updateAdjustment(f, n, v); f.adjustment != nil {
+			if byRule == nil {
+				byRule = map[string]*adjustment{}
+			}
+			byRule[rule] = f.adjustment
+		}
+		pending = pending || f.adjustment != nil || f.refusals.Pending()
 	}
+	return byRule, pending
+}
+
+func (s *Server) updateAdjustment(f *feedback, n *node, v *view.Service) {
+	var a *adjustment
 	next, uptime := adjustment{}, time.Since(f.started)
 	if f.adjustment != nil {
 		next = *f.adjustment
@@ -129,9 +142,8 @@ func (s *Server) adjust(n *node, v *view.Service) (a *adjustment, pending bool) 
 	}
 	if !a.equal(f.adjustment) {
 		f.adjustment = a
-		p.changed.Notify()
+		n.proxy.changed.Notify()
 	}
-	return f.adjustment, a != nil || f.refusals.Pending()
 }
 
 // evaluate starts and ends penalties. An instance is normally compared with those of its revision and

@@ -9,6 +9,7 @@ import (
 	"net/url"
 	"slices"
 	"strings"
+	"unicode/utf8"
 
 	"github.com/fairlead-platform/fairlead/internal/stream/balance"
 	"github.com/fairlead-platform/fairlead/view"
@@ -125,12 +126,29 @@ func (p part) listName() string {
 	return name
 }
 
+// maxRuleName is the length that Gateway API allows.
+const maxRuleName = 253
+
 // parseCluster returns the target in the name of a cluster or endpoint list.
 func parseCluster(name string) (target, bool) {
 	if i := strings.IndexAny(name, "/@"); i >= 0 {
 		name = name[:i]
 	}
-	return parseTarget(name)
+	fields := strings.Split(name, "|")
+	t, ok := parseTarget(fields[0])
+	if len(fields) > 1 && ok {
+		t.rule, _ = url.QueryUnescape(fields[1])
+		for _, trait := range fields[2:] {
+			if i := slices.Index(traitNames, trait); i >= 0 {
+				t.traits |= 1 << i
+			}
+		}
+		ok = t.String() == name && len(t.rule) <= maxRuleName && utf8.ValidString(t.rule)
+	}
+	if !ok {
+		return target{}, false
+	}
+	return t, true
 }
 
 func shortHash(text string) string {

@@ -98,7 +98,10 @@ func (s *Server) report(n *node, clusters []*endpointv3.ClusterStats) {
 			if n.isEnvoy {
 				v = layoutOf(v, t).find(c.GetClusterName()).subset(v)
 			}
-			loads = append(loads, loadsOf(v, c, n.reportsFromLog(t.service))...)
+			for _, load := range loadsOf(v, c, n.reportsFromLog(t)) {
+				load.Route = t.rule
+				loads = append(loads, load)
+			}
 		}
 	}
 	if len(loads) == 0 {

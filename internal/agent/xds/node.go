@@ -54,17 +54,17 @@ func (n *node) added() []proxyListener {
 	return n.upstreams.of(n.identity)
 }
 
-// logs reports whether Envoy logs its attempts for a service, as it does for those of its listeners.
-func (n *node) logs(service string) bool {
+// logs reports whether Envoy logs its attempts for a target, as it does for those that its listeners lead to.
+func (n *node) logs(to target) bool {
 	serves := func(l proxyListener) bool {
-		return l.all || slices.ContainsFunc(l.targets, func(t target) bool { return t.service == service })
+		return l.all || to.traits&logged != 0 || slices.ContainsFunc(l.targets, func(t target) bool { return t.service == to.service })
 	}
 	return slices.ContainsFunc(n.listeners, serves) || slices.ContainsFunc(n.added(), serves)
 }
 
-// reportsFromLog reports whether a service's outcomes come from Envoy's access log, and not from its load
+// reportsFromLog reports whether a target's outcomes come from Envoy's access log, and not from its load
 // reports. An anonymous client's log is not evidence.
-func (n *node) reportsFromLog(service string) bool { return !n.identity.Anonymous && n.logs(service) }
+func (n *node) reportsFromLog(t target) bool { return !n.identity.Anonymous && n.logs(t) }
 
 // identify authenticates the client that sent n in its first request.
 func (s *Server) identify(ctx context.Context, n *corev3.Node) (*node, error) {

@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"net/http"
 	"net/netip"
+	"net/url"
 	"runtime"
 	"slices"
 	"strings"
@@ -55,7 +56,22 @@ func pack(m proto.Message) *anypb.Any {
 
 // target is a service or one of its tags, and the name or number of a port, or "" for the first. A target is
 // normally one cluster, so deploys and traffic changes alter only endpoint lists; see layout.
-type target struct{ service, tag, port string }
+type target struct {
+	service, tag, port string
+	// A rule's name gives its requests their own cluster, so that their failures eject no instance for others.
+	rule   string
+	traits traits
+}
+
+// traits distinguish the clusters of a rule's back end from those of a service that the client addresses.
+type traits uint8
+
+const (
+	logged traits = 1 << iota // Envoy logs the attempts, although no listener has the service
+	direct                    // gRPC sends another authority than the target's, so it must not call gateways
+)
+
+var traitNames = []string{"logged", "direct"}
 
 // parseTarget parses [TAG---]SERVICE[:PORT].
 func parseTarget(name string) (t target, ok bool) {
@@ -74,7 +90,7 @@ func parseAuthority(name string) (target, bool) {
 	}
 	tag, alias, tagged := naming.CutTag(host)
 	_, err := naming.NormalizeHostName("", alias)
-	return target{alias, tag, port}, err == nil && (!tagged || naming.CheckTag("", tag) == nil) && (port == "" || naming.IsDNSLabel(port))
+	return target{service: alias, tag: tag, port: port}, err == nil && (!tagged || naming.CheckTag("", tag) == nil) && (port == "" || naming.IsDNSLabel(port))
 }
 
 func (t target) isAlias() bool { return strings.Contains(t.service, ".") }
@@ -87,11 +103,21 @@ func (t target) host() string {
 	return t.tag + naming.TagSeparator + t.service
 }
 
+// String returns [TAG---]SERVICE[:PORT][|RULE[|TRAIT]...].
 func (t target) String() string {
-	if t.port == "" {
-		return t.host()
+	name := t.host()
+	if t.port != "" {
+		name += ":" + t.port
 	}
-	return t.host() + ":" + t.port
+	if t.rule != "" || t.traits != 0 {
+		name += "|" + url.QueryEscape(t.rule)
+	}
+	for i, trait := range traitNames {
+		if t.traits&(1<<i) != 0 {
+			name += "|" + trait
+		}
+	}
+	return name
 }
 
 // declaredIn reports whether v has the target's tag and port. v may be nil.
@@ -206,14 +232,12 @@ func httpFilter(name string, config proto.Message) *hcmv3.HttpFilter {
 // apiListener returns the listener of a gRPC channel. If the client is denied, its calls fail at once.
 // Withholding the listener would make them time out instead.
 func apiListener(name string, t target, denied bool) *listenerv3.Listener {
-	var filters []*hcmv3.HttpFilter
+	fault := &faultv3.HTTPFault{} // routes can configure it; see failCalls
 	if denied {
-		filters = append(filters, httpFilter("envoy.filters.http.fault", &faultv3.HTTPFault{Abort: &faultv3.FaultAbort{
-			ErrorType:  &faultv3.FaultAbort_GrpcStatus{GrpcStatus: uint32(codes.PermissionDenied)},
-			Percentage: &typev3.FractionalPercent{Numerator: 100},
-		}}))
+		fault = abort(codes.PermissionDenied)
 	}
-	return &listenerv3.Listener{Name: name, ApiListener: &listenerv3.ApiListener{ApiListener: pack(connectionManager(t.String(), &routerv3.Router{}, filters...))}}
+	m := connectionManager(t.String(), &routerv3.Router{}, httpFilter(faultFilter, fault))
+	return &listenerv3.Listener{Name: name, ApiListener: &listenerv3.ApiListener{ApiListener: pack(m)}}
 }
 
 // proxyListener is a port on which Envoy accepts requests for some targets.

@@ -1,6 +1,7 @@
 package xds
 
 import (
+	"math"
 	"net/http"
 	"net/netip"
 	"slices"
@@ -22,6 +23,7 @@ import (
 	"google.golang.org/protobuf/types/known/durationpb"
 	"google.golang.org/protobuf/types/known/wrapperspb"
 
+	"github.com/fairlead-platform/fairlead/internal/schema/rules"
 	"github.com/fairlead-platform/fairlead/internal/stream/balance"
 	"github.com/fairlead-platform/fairlead/view"
 )
@@ -39,8 +41,19 @@ func countForRetries(v *view.Service, tag string) int {
 	return max(balance.CountUsable(v, tag, maxAttempts+1), maxAttempts-1)
 }
 
-// forwardWithRetries returns Envoy's routes to the clusters of a target. A request is
-// retried on another instance if it was never sent, or if it is safe to repeat and was dropped.
+// branch is a target that gets a share of some requests.
+type branch struct {
+	layout
+	weight  float64
+	edits   rules.Edits
+	refusal []*routev3.Route // if set, its one route answers instead
+}
+
+// noRule stands for the entry of a target without rules.
+var noRule = &rules.Entry{Rule: &rules.Rule{}, Match: &rules.Match{}}
+
+// forwardWithRetries returns Envoy's routes to the clusters of some targets, for the requests that satisfy an entry.
+// A request is retried on another instance if it was never sent, or if it is safe to repeat and was dropped.
 //
 // A request may have crashed the instance that dropped it, so it must not reach them all. But a route has
 // one limit for both kinds of retry. In a small service, a safe request therefore passes through the listener
@@ -48,48 +61,143 @@ func countForRetries(v *view.Service, tag string) int {
 // the second once after a drop. loop is empty if the listener is the user's own.
 //
 // Envoy does not restore a Host that it has rewritten, so a layout with mixed hosts also needs the first pass.
-func forwardWithRetries(l layout, loop string) (routes []*routev3.Route) {
-	onlySafe := func(r *routev3.Route) *routev3.Route {
-		r.Match.Headers = append(r.Match.Headers, headerMatches(":method", "GET|HEAD|OPTIONS"))
-		return r
+// So does a timeout for each attempt, which Envoy would take for a drop. Only the second pass changes the request.
+func forwardWithRetries(branches []branch, e *rules.Entry, loop string) (routes []*routev3.Route) {
+	var total, upTo float64
+	for _, b := range branches {
+		if total += b.weight; len(routes) == 0 && slices.ContainsFunc(b.parts, func(p part) bool { return p.path != "" }) {
+			routes = reject(http.StatusBadRequest, "the path has a .. segment, which could leave the path of the service's URL")
+			routes[0].Match.Headers = []*routev3.HeaderMatcher{headerMatches(":path", `(?i)[^?]*(/|%2f)(\.|%2e){2}(([/?]|%2f).*)?`)}
+		}
 	}
-	if slices.ContainsFunc(l.parts, func(p part) bool { return p.path != "" }) {
-		routes = reject(http.StatusBadRequest, "the path has a .. segment, which could leave the path of the service's URL")
-		routes[0].Match.Headers = []*routev3.HeaderMatcher{headerMatches(":path", `(?i)[^?]*(/|%2f)(\.|%2e){2}(([/?]|%2f).*)?`)}
+	first := firstPass(branches, e.Rule, loop)
+	if first != nil {
+		routes = append(routes, first)
 	}
-	var safeRetries uint32
-	switch {
-	case l.instances > maxAttempts && !l.mixedHosts:
-		safeRetries = maxAttempts - 1
-	case loop != "" && l.instances >= maxAttempts:
-		routes = append(routes, onlySafe(loopRoute(loop, exitPauseHeader)))
-	case loop != "":
-		routes = append(routes, onlySafe(loopRoute(loop, replacementPauseHeader)))
-	case l.instances == maxAttempts && !l.mixedHosts:
-		safeRetries = 1
-	}
-	// Envoy compares the same random number with each route's fraction, so the fractions accumulate.
-	var upTo uint32
-	for i, p := range l.parts {
-		var fraction *corev3.RuntimeFractionalPercent
-		if upTo += p.weight; i < len(l.parts)-1 {
-			fraction = &corev3.RuntimeFractionalPercent{
-				DefaultValue: &typev3.FractionalPercent{Numerator: upTo, Denominator: typev3.FractionalPercent_TEN_THOUSAND},
+	for i, b := range branches {
+		for k, p := range b.parts {
+			next := b.refusal
+			if next == nil {
+				next = b.routes(p, e, first != nil)
+			} else if k < len(b.parts)-1 {
+				continue
 			}
+			// Envoy compares the same random number with each route's fraction, so the fractions accumulate.
+			for _, r := range next {
+				if i < len(branches)-1 || k < len(b.parts)-1 {
+					r.Match.RuntimeFraction = fraction((upTo + b.weight*b.shareThrough(k)) / total)
+				}
+				editHeaders(r, e.Rule.Edits)
+				editHeaders(r, b.edits)
+			}
+			routes = append(routes, next...)
 		}
-		if safeRetries > 0 {
-			routes = append(routes, onlySafe(forwardAndRetry(p, fraction, "reset", safeRetries)))
-		}
-		routes = append(routes, forwardAndRetry(p, fraction, "reset-before-request", maxAttempts-1))
+		upTo += b.weight
 	}
 	return routes
 }
 
-// forwardAndRetry returns a route that retries failures to connect, and the condition retryOn. fraction may
-// be nil.
-func forwardAndRetry(p part, fraction *corev3.RuntimeFractionalPercent, retryOn string, retries uint32) *routev3.Route {
+// shareThrough returns the share of the requests that go to the parts up to the one with an index.
+func (l layout) shareThrough(index int) float64 {
+	var sum, total float64
+	for i, p := range l.parts {
+		if total += float64(p.weight); i == index {
+			sum = total
+		}
+	}
+	return sum / total
+}
+
+func fraction(share float64) *corev3.RuntimeFractionalPercent {
+	return &corev3.RuntimeFractionalPercent{
+		DefaultValue: &typev3.FractionalPercent{Numerator: uint32(math.Ceil(share * 1e6)), Denominator: typev3.FractionalPercent_MILLION},
+	}
+}
+
+func onlySafe(r *routev3.Route) *routev3.Route {
+	r.Match.Headers = append(r.Match.Headers, headerMatches(":method", "GET|HEAD|OPTIONS"))
+	return r
+}
+
+// repeatsInOnePass reports whether the route to a cluster may repeat a request that an instance has received.
+func (b *branch) repeatsInOnePass(r *rules.Rule) bool {
+	return !b.mixedHosts && (r.Retry != nil || r.AttemptTimeout <= 0)
+}
+
+// firstPassMargin lets the second pass time out first, which logs that as the instance's failure.
+const firstPassMargin = 20 * time.Millisecond
+
+// firstPass returns the route to the cluster named loop, or nil if no branch needs it.
+func firstPass(branches []branch, rule *rules.Rule, loop string) (r *routev3.Route) {
+	needed, pause := false, exitPauseHeader
+	for _, b := range branches {
+		if b.refusal == nil && (!b.repeatsInOnePass(rule) || rule.Retry == nil && b.instances <= maxAttempts) {
+			if needed = true; b.instances < maxAttempts {
+				pause = replacementPauseHeader
+			}
+		}
+	}
+	switch {
+	case !needed || loop == "" || rule.Retry != nil && !retries(rule):
+		return nil
+	case rule.Retry == nil:
+		r = onlySafe(loopRoute(loop, pause))
+	default:
+		r = loopRoute(loop, pause)
+		policy := r.GetRoute().GetRetryPolicy()
+		policy.RetryOn, policy.RateLimitedRetryBackOff = policy.GetRetryOn()+",reset", nil
+		policy.PerTryTimeout = durationpb.New(max(0, rule.AttemptTimeout))
+		followRetry(policy, rule.Retry)
+	}
+	if rule.Timeout > 0 {
+		r.GetRoute().Timeout = durationpb.New(rule.Timeout + firstPassMargin)
+	}
+	return r
+}
+
+// routes returns the routes to one of the branch's clusters. looped is set if there is a first pass.
+func (b *branch) routes(p part, e *rules.Entry, looped bool) []*routev3.Route {
+	rule, routes := e.Rule, []*routev3.Route{forwardAndRetry(p, "reset-before-request", maxAttempts-1)}
+	switch {
+	case looped || !b.repeatsInOnePass(rule):
+	case retries(rule):
+		routes[0] = forwardAndRetry(p, "reset", uint32(rule.Retry.Attempts))
+		followRetry(routes[0].GetRoute().GetRetryPolicy(), rule.Retry)
+	case rule.Retry == nil && b.instances >= maxAttempts:
+		routes = slices.Insert(routes, 0, onlySafe(forwardAndRetry(p, "reset", uint32(min(b.instances-2, maxAttempts-1)))))
+	}
+	for _, r := range routes {
+		if action := r.GetRoute(); e != noRule {
+			rewrite(action, e, p.path)
+			action.Timeout = durationpb.New(max(0, rule.Timeout))
+			action.RetryPolicy.PerTryTimeout = durationpb.New(max(0, rule.AttemptTimeout))
+		}
+	}
+	return routes
+}
+
+// retries reports whether a rule asks for retries of all its requests.
+func retries(r *rules.Rule) bool { return r.Retry != nil && r.Retry.Attempts > 0 }
+
+func followRetry(policy *routev3.RetryPolicy, r *rules.Retry) {
+	policy.RetryOn += ",retriable-status-codes"
+	policy.NumRetries, policy.RetryBackOff = wrapperspb.UInt32(uint32(r.Attempts)), backOff(r)
+	for _, code := range r.Codes {
+		policy.RetriableStatusCodes = append(policy.RetriableStatusCodes, uint32(code))
+	}
+}
+
+// backOff returns nil for the client's default. Clients randomize the pause, and lengthen it with each retry.
+func backOff(r *rules.Retry) *routev3.RetryPolicy_RetryBackOff {
+	if r.Backoff <= 0 {
+		return nil
+	}
+	return &routev3.RetryPolicy_RetryBackOff{BaseInterval: durationpb.New(max(r.Backoff, time.Millisecond))}
+}
+
+// forwardAndRetry returns a route that retries failures to connect, and the condition retryOn.
+func forwardAndRetry(p part, retryOn string, retries uint32) *routev3.Route {
 	r := forward(p.target)
-	r.Match.RuntimeFraction = fraction
 	r.GetRoute().ClusterSpecifier, r.GetRoute().PrefixRewrite = eitherSchedule(p.clusterName()), p.path
 	r.RequestHeadersToRemove = []string{loopHeader}
 	// This affects only activators and URLs, because no other endpoint has a host name.
@@ -172,7 +280,7 @@ func hasHeader(name string, present bool) *routev3.HeaderMatcher {
 
 func headerMatches(name, pattern string) *routev3.HeaderMatcher {
 	return &routev3.HeaderMatcher{Name: name, HeaderMatchSpecifier: &routev3.HeaderMatcher_StringMatch{
-		StringMatch: &matcherv3.StringMatcher{MatchPattern: &matcherv3.StringMatcher_SafeRegex{SafeRegex: &matcherv3.RegexMatcher{Regex: pattern}}},
+		StringMatch: &matcherv3.StringMatcher{MatchPattern: &matcherv3.StringMatcher_SafeRegex{SafeRegex: regex(pattern)}},
 	}}
 }
 

@@ -37,14 +37,19 @@ type snapshot struct {
 
 // service is the state of a service that a stream needs.
 type service struct {
-	view       *view.Service // nil unless state is Ready
-	state      downstream.State
-	subscribed bool // false while a limit prevents the subscription
-	endpoints  *serviceEndpoints
-	layouts    map[target]layout // those on which the current routes and clusters depend
-	lists      []string          // the names of the endpoint lists that the client subscribes to
-	adjustment *adjustment
-	applied    view.Version // the last view whose endpoints the client acknowledged
+	view        *view.Service // nil unless state is Ready
+	state       downstream.State
+	subscribed  bool // false while a limit prevents the subscription
+	endpoints   *serviceEndpoints
+	layouts     map[target]layout      // those on which the current routes and clusters depend
+	lists       []string               // the names of the endpoint lists that the client subscribes to
+	adjustments map[string]*adjustment // by rule name, which may be empty
+	applied     view.Version           // the last view whose endpoints the client acknowledged
+	// addressed is set if the client sends requests to the service's name. Otherwise its rules do not matter.
+	addressed bool
+	rules     ruleState
+	// unsupported describes what a gRPC client cannot apply.
+	unsupported string
 }
 
 // known reports whether there is something to send: a view, or a denial, which has no endpoints.
@@ -71,6 +76,7 @@ func (s *service) setView(v *view.Service) (changed bool) {
 		}
 	}
 	return old.Protocol != v.Protocol || old.Deleted != v.Deleted || !viewdiff.EqualFailureCodes(&old.FailureCodes, &v.FailureCodes) ||
+		old.Rules != v.Rules || old.SessionAffinity != v.SessionAffinity ||
 		!slices.Equal(old.Ports, v.Ports) || !slices.Equal(old.Aliases, v.Aliases) ||
 		!slices.EqualFunc(old.Tags, v.Tags, func(x, y view.Tag) bool { return x.Name == y.Name })
 }
@@ -132,11 +138,11 @@ func (s *snapshot) expand(l proxyListener) (all []target) {
 			continue
 		}
 		for _, tag := range v.Tags {
-			add(target{t.service, cmp.Or(t.tag, tag.Name), t.port})
+			add(target{service: t.service, tag: cmp.Or(t.tag, tag.Name), port: t.port})
 		}
 		for k, p := range v.Ports {
 			if k > 0 && p.Protocol != view.TCP {
-				add(target{t.service, t.tag, cmp.Or(t.port, strconv.Itoa(p.Number))})
+				add(target{service: t.service, tag: t.tag, port: cmp.Or(t.port, strconv.Itoa(p.Number))})
 			}
 		}
 	}
@@ -236,11 +242,10 @@ func (s *snapshot) routes(w *watch) map[string]*resource {
 		case s.node.isEnvoy:
 			config.VirtualHosts = append(config.VirtualHosts, defaultHost(s.proxyRoutes(t, "")))
 			out[name] = newResource(config, t.service)
-		case s.services[t.service].known():
-			config.VirtualHosts = append(config.VirtualHosts, defaultHost([]*routev3.Route{forward(t)}))
-			out[name] = newResource(config, t.service)
 		default:
-			out[name] = nil
+			if out[name], config.VirtualHosts = nil, s.grpcHosts(t); config.VirtualHosts != nil {
+				out[name] = newResource(config, t.service)
+			}
 		}
 	}
 	return out
@@ -269,7 +274,10 @@ func (s *snapshot) virtualHosts(l proxyListener) (hosts []*routev3.VirtualHost) 
 		}
 		hosts = append(hosts, host)
 	}
-	if l.dedicated { // clients can simply connect to the port
+	anyHost := l.dedicated && s.rulesOf(l.targets[0]) != nil // rules decide which host names they serve
+	if anyHost {
+		add("_port", s.proxyRoutes(l.targets[0], l.name()), "*")
+	} else if l.dedicated { // clients can simply connect to the port
 		add("_port", s.proxyRoutes(l.targets[0], l.name()), "localhost", "127.0.0.1", "[::1]", l.address.Addr().String())
 	}
 	byHost := map[string][]target{}
@@ -285,6 +293,9 @@ func (s *snapshot) virtualHosts(l proxyListener) (hosts []*routev3.VirtualHost) 
 			}
 		}
 		add(name, s.portRoutes(l, byHost[name]), domains...)
+	}
+	if anyHost {
+		return hosts
 	}
 	return append(hosts, defaultHost(reject(http.StatusNotFound, "the Host header does not name a service or tag of this listener")))
 }
@@ -325,17 +336,28 @@ func (s *snapshot) portRoutes(l proxyListener, targets []target) (routes []*rout
 // proxyRoutes returns Envoy's routes for a target. Without a view, they still lead to the cluster,
 // which Envoy may have from an earlier stream. See forwardWithRetries for loop.
 func (s *snapshot) proxyRoutes(t target, loop string) []*routev3.Route {
+	_, l := s.services[t.service].resolve(t)
+	if refusal := s.refusal(t, http.StatusNotFound); refusal != nil {
+		return refusal
+	}
+	if set := s.rulesOf(t); set != nil {
+		return s.ruleRoutes(t, set, loop)
+	}
+	return forwardWithRetries([]branch{{layout: l, weight: 1}}, noRule, loop)
+}
+
+// refusal returns the route for a target that Envoy cannot call, or nil. missing is the status if it does not exist.
+func (s *snapshot) refusal(t target, missing int) []*routev3.Route {
 	svc := s.services[t.service]
-	port, l := svc.resolve(t)
-	switch {
+	switch port, _ := svc.resolve(t); {
 	case svc.state == downstream.Denied:
 		return reject(http.StatusForbidden, "service %s does not allow %s; run `fairlead get %s --settings` to see the allowed callers", t.service, s.node.identity, t.service)
 	case svc.view != nil && svc.view.Deleted:
-		return reject(http.StatusNotFound, "service %s was deleted", t.service)
+		return reject(missing, "service %s was deleted", t.service)
 	case svc.view != nil && port == nil:
-		return reject(http.StatusNotFound, "service %s has no port %s; run `fairlead get %s --settings` to see its ports", t.service, t.port, t.service)
+		return reject(missing, "service %s has no port %s; run `fairlead get %s --settings` to see its ports", t.service, t.port, t.service)
 	}
-	return forwardWithRetries(l, loop)
+	return nil
 }
 
 // clusters returns the clusters of the targets that w names. A wildcard also covers those that routes can
@@ -358,13 +380,21 @@ func (s *snapshot) clusters(w, routes *watch) map[string]*resource {
 		maps.DeleteFunc(out, func(name string, _ *resource) bool { _, wanted := w.names[name]; return !wanted })
 		return out
 	}
-	for _, t := range routes.names {
+	addRouted := func(t target, generated bool) {
 		add(t)
+		for _, backend := range s.backendTargets(t, generated) {
+			add(backend)
+		}
+	}
+	for _, t := range routes.names {
+		if t != (target{}) {
+			addRouted(t, false)
+		}
 	}
 	for _, l := range s.opened {
 		out[l.name()] = newResource(l.loopCluster(), l.services()...)
 		for _, t := range s.expand(l) {
-			add(t)
+			addRouted(t, true)
 		}
 	}
 	for name := range w.sent { // without a view, the service's clusters are unknown
@@ -414,5 +444,5 @@ func (s *snapshot) endpoints(name string, t target) *resource {
 		v, _ := svc.resolve(t)
 		return s.node.tcpEndpoints(v, p, s.drains[t])
 	}
-	return svc.endpoints.get(svc.view, p, s.node.zone, svc.adjustment)
+	return svc.endpoints.get(svc.view, p, s.node.zone, svc.adjustments[t.rule])
 }

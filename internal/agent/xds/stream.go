@@ -199,7 +199,7 @@ func (s *stream) handle(r *request) error {
 
 // trackServices makes s.services hold the services that the client's subscriptions need.
 func (s *stream) trackServices() {
-	needed := map[string]bool{}
+	needed, addressed := map[string]bool{}, map[string]bool{}
 	s.opened = s.node.currentListeners()
 	for i := range s.opened {
 		l := &s.opened[i]
@@ -212,7 +212,21 @@ func (s *stream) trackServices() {
 			}
 		}
 		for _, t := range l.targets {
-			needed[t.service] = true
+			needed[t.service], addressed[t.service] = true, addressed[t.service] || t.tag == ""
+		}
+	}
+	for _, t := range s.watches[rds].names {
+		addressed[t.service] = addressed[t.service] || t.tag == ""
+	}
+	for name, svc := range s.services {
+		if addressed[name] {
+			for _, set := range []*ruleSet{svc.rules.applied, svc.rules.latest} {
+				for backend := range set.services() {
+					needed[backend] = true
+				}
+			}
+		} else {
+			svc.rules = ruleState{}
 		}
 	}
 	for _, w := range s.watches {
@@ -240,6 +254,7 @@ func (s *stream) trackServices() {
 		if s.services[name] == nil {
 			s.services[name] = &service{state: downstream.Unavailable, layouts: map[target]layout{}, endpoints: s.server.endpoints.Acquire(name, 0)}
 		}
+		s.services[name].addressed = addressed[name]
 	}
 	s.routesChanged = true
 }
@@ -357,8 +372,12 @@ func (s *stream) refresh() {
 		s.trackServices()
 		changed = s.refreshViews()
 	}
-	for slices.Contains(changed, view.DirectoryName) && s.services[view.DirectoryName].view != nil {
-		s.directory = s.services[view.DirectoryName].view.Directory
+	for {
+		if slices.Contains(changed, view.DirectoryName) && s.services[view.DirectoryName].view != nil {
+			s.directory = s.services[view.DirectoryName].view.Directory
+		} else if !s.routesChanged || !s.updateRules() {
+			break
+		}
 		s.trackServices() // rebuilds all resources
 		changed = s.refreshViews()
 	}
@@ -369,7 +388,7 @@ func (s *stream) refresh() {
 	if s.routesChanged {
 		for _, svc := range s.services {
 			clear(svc.layouts)
-			svc.lists = nil
+			svc.lists, svc.unsupported = nil, ""
 		}
 		for _, x := range w {
 			x.compared = false
@@ -380,13 +399,13 @@ func (s *stream) refresh() {
 		} else {
 			s.drained = time.After(time.Until(next))
 		}
-		w[cds].desired, w[lds].desired, w[rds].desired = s.clusters(w[cds], w[rds]), s.listeners(w[lds]), s.routes(w[rds])
 		w[eds].desired, w[sds].desired = map[string]*resource{}, map[string]*resource{}
 		for name, t := range w[eds].names {
 			if w[eds].desired[name] = nil; s.services[t.service] != nil {
 				s.services[t.service].lists = append(s.services[t.service].lists, name)
 			}
 		}
+		w[cds].desired, w[lds].desired, w[rds].desired = s.clusters(w[cds], w[rds]), s.listeners(w[lds]), s.routes(w[rds])
 		for name := range w[sds].names {
 			w[sds].desired[name] = s.secrets[name]
 		}
@@ -429,9 +448,9 @@ func (s *stream) refreshAdjustments() (changed []string) {
 		if svc.view == nil {
 			continue
 		}
-		a, pending := s.server.adjust(s.node, svc.view)
-		if a != svc.adjustment {
-			svc.adjustment, changed = a, append(changed, name)
+		byRule, pending := s.server.adjust(s.node, svc.view)
+		if !maps.Equal(byRule, svc.adjustments) {
+			svc.adjustments, changed = byRule, append(changed, name)
 		}
 		if pending && s.readjust == nil {
 			s.readjust = time.After(feedbackInterval)
@@ -490,6 +509,9 @@ func (s *stream) pushType(kind resourceType, remove bool) error {
 	if kind != eds && kind != sds && !w.answered && (s.anyIn(downstream.Loading) || w.resuming && s.anyIn(downstream.Unavailable)) {
 		return nil
 	}
+	if (kind == cds || kind == rds) && !w.answered && w.resuming && s.mayLoseRules() {
+		return nil
+	}
 	r := w.next(s.lastNonce+1, remove)
 	if r == nil {
 		return nil
@@ -509,6 +531,18 @@ func (s *stream) pushType(kind resourceType, remove bool) error {
 	return s.send(r)
 }
 
+// mayLoseRules reports whether the client has routes from rules, which could be those of a service whose view a new
+// leader has yet to send.
+func (s *stream) mayLoseRules() (lacksView bool) {
+	hasRules := false
+	for _, t := range s.watches[eds].names {
+		svc := s.services[t.service]
+		hasRules = hasRules || t.rule != "" || t.traits != 0
+		lacksView = lacksView || svc.addressed && !svc.known() && !s.gone(t.service)
+	}
+	return hasRules && lacksView
+}
+
 // report passes the client's progress to the hub. A view is applied once the client has accepted all
 // endpoint lists that it needs from that view.
 func (s *stream) report() {
@@ -520,6 +554,9 @@ func (s *stream) report() {
 	}
 	for name, svc := range s.unreported {
 		accepted, problem := len(svc.lists) > 0 && s.unencoded[name] == nil, ""
+		if len(svc.lists) == 0 && !svc.addressed && s.watches[eds].requested && s.isBackend(name) {
+			accepted = true // none of the client's routes leads to it
+		}
 		for _, list := range svc.lists {
 			accepted = accepted && s.watches[eds].accepted(list)
 			if r := s.watches[eds].desired[list]; r != nil {
@@ -538,7 +575,7 @@ func (s *stream) report() {
 		if accepted {
 			svc.applied = svc.view.Version
 		}
-		s.client.Ack(name, svc.applied, cmp.Or(rejections[name], problem))
+		s.client.Ack(name, svc.applied, cmp.Or(rejections[name], problem, s.ruleProblem(svc)))
 	}
 }
 

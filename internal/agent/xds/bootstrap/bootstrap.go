@@ -233,6 +233,11 @@ admin:
   address:
     socket_address: {address: {{json .Admin.Addr}}, port_value: {{.Admin.Port}}}
 {{- end}}
+layered_runtime:
+  layers:
+  - name: fairlead
+    static_layer: {re2.max_program_size.error_level: 1000000} # the patterns of routing rules exceed the default
+  - {name: admin, admin_layer: {}}
 dynamic_resources:
   ads_config:
     api_type: {{if .StateOfTheWorld}}GRPC{{else}}DELTA_GRPC{{end}}

@@ -1,0 +1,226 @@
+package xds
+
+import (
+	"cmp"
+	"fmt"
+	"net/http"
+	"reflect"
+	"regexp"
+	"slices"
+	"strings"
+
+	routev3 "github.com/envoyproxy/go-control-plane/envoy/config/route/v3"
+	faultv3 "github.com/envoyproxy/go-control-plane/envoy/extensions/filters/http/fault/v3"
+	typev3 "github.com/envoyproxy/go-control-plane/envoy/type/v3"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/protobuf/types/known/anypb"
+	"google.golang.org/protobuf/types/known/durationpb"
+	"google.golang.org/protobuf/types/known/wrapperspb"
+
+	"github.com/fairlead-platform/fairlead/internal/agent/downstream"
+	"github.com/fairlead-platform/fairlead/internal/schema/naming"
+	"github.com/fairlead-platform/fairlead/internal/schema/rules"
+)
+
+const (
+	faultFilter = "envoy.filters.http.fault"
+	// maxGRPCRetries is the limit that gRPC's libraries impose.
+	maxGRPCRetries = 4
+	// maxListedRules limits the rules that the description of a client's problems names.
+	maxListedRules = 3
+)
+
+// grpcHosts returns a gRPC client's virtual hosts for a target, or nil to withhold them. It sets the service's
+// unsupported field.
+func (s *snapshot) grpcHosts(t target) (hosts []*routev3.VirtualHost) {
+	svc, set := s.services[t.service], s.rulesOf(t)
+	if !svc.known() {
+		return nil
+	}
+	if set == nil {
+		return []*routev3.VirtualHost{defaultHost([]*routev3.Route{forward(t)})}
+	}
+	for name := range set.backends {
+		if s.services[name].state == downstream.Loading {
+			return nil
+		}
+	}
+	// gRPC matches no header against the authority, but a channel can have only the service's names.
+	var problems []string
+	for _, name := range slices.Concat([]string{t.service, naming.InternalHost(t.service)}, svc.view.Aliases) {
+		host := &routev3.VirtualHost{Name: name, Domains: []string{name, name + ".", name + ":*", name + ".:*"}}
+		for _, e := range set.entries {
+			if !hasHost(e.Host, name) || cmp.Or(e.Match.Method, http.MethodPost) != http.MethodPost || len(e.Match.Query) > 0 {
+				continue // no call satisfies it
+			}
+			routes, problem := s.grpcRoutes(t, e.Entry)
+			if host.Routes = append(host.Routes, routes...); problem != "" && !slices.Contains(problems, problem) {
+				problems = append(problems, problem)
+			}
+		}
+		// This route also keeps the client subscribed to the service's endpoints.
+		host.Routes = append(host.Routes, failCalls(t, codes.Unimplemented))
+		if len(hosts) == 0 {
+			host.Domains = []string{"*"}
+		}
+		if len(hosts) == 0 || slices.ContainsFunc(set.entries, func(e ruleEntry) bool { return e.Host != "" }) {
+			hosts = append(hosts, host)
+		}
+	}
+	if more := len(problems) - maxListedRules; more > 0 {
+		problems = append(problems[:maxListedRules], fmt.Sprintf("and %d more rules", more))
+	}
+	svc.unsupported = strings.Join(problems, "; ")
+	return hosts
+}
+
+// hasHost reports whether an entry's host name, which may be empty or a wildcard, covers a name.
+func hasHost(host, name string) bool {
+	suffix, wildcard := strings.CutPrefix(host, "*")
+	return host == "" || host == name || wildcard && strings.HasSuffix(name, suffix)
+}
+
+// grpcRoutes returns the routes for an entry, and describes what they do not apply. Calls fail if they could
+// otherwise reach another destination than the rule's.
+func (s *snapshot) grpcRoutes(parent target, e *rules.Entry) (routes []*routev3.Route, problem string) {
+	conditions, fatal := matchAll(), ""
+	for _, f := range e.Match.Headers {
+		if hiddenMetadata.MatchString(f.Name) {
+			fatal = "the match on " + f.Name
+		} else {
+			conditions.Headers = append(conditions.Headers, fieldMatcher(f))
+		}
+	}
+	if e.Rule.Redirect != nil {
+		fatal = "the redirect"
+	} else if e.Rule.Rewrite != nil {
+		fatal = "the rewrite"
+	}
+	actions := []*routev3.Route{failCalls(parent, codes.Unimplemented)}
+	if fatal != "" {
+		problem = fmt.Sprintf("gRPC cannot apply %s in %s, and fails its calls", fatal, describeRule(e))
+	} else if actions = s.grpcActions(parent, e.Rule); len(s.ignoredByGRPC(e.Rule)) > 0 {
+		problem = fmt.Sprintf("gRPC ignores %s in %s", strings.Join(s.ignoredByGRPC(e.Rule), " and "), describeRule(e))
+	}
+	for _, path := range grpcPaths(e.Match) {
+		for _, a := range actions {
+			match := narrowed(narrowed(path, conditions), a.GetMatch())
+			routes = append(routes, &routev3.Route{Match: match, Action: a.GetAction(), TypedPerFilterConfig: a.GetTypedPerFilterConfig()})
+		}
+	}
+	return routes, problem
+}
+
+// hiddenMetadata matches the headers that gRPC's libraries send, but do not all show to their routes.
+var hiddenMetadata = regexp.MustCompile(`(?i)^(grpc-.*|.*-bin|te|user-agent)$`)
+
+func describeRule(e *rules.Entry) string {
+	for i := range e.Set.Rules {
+		if &e.Set.Rules[i] == e.Rule && e.Rule.Name == "" {
+			return fmt.Sprintf("rules[%d] of %s", i, e.Set.Name)
+		}
+	}
+	return "rule " + e.Rule.Name + " of " + e.Set.Name
+}
+
+// grpcPaths returns matches for a path. Those of calls need no decoding.
+func grpcPaths(m *rules.Match) []*routev3.RouteMatch {
+	exact := func(path string) *routev3.RouteMatch {
+		return &routev3.RouteMatch{PathSpecifier: &routev3.RouteMatch_Path{Path: path}}
+	}
+	switch prefix := strings.TrimRight(m.Path, "/"); {
+	case m.PathType == rules.Exact:
+		return []*routev3.RouteMatch{exact(m.Path)}
+	case m.PathType == rules.Regexp:
+		return []*routev3.RouteMatch{pathMatches(`(?:` + m.Path + `)`)}
+	case strings.Count(prefix, "/") < 2:
+		return []*routev3.RouteMatch{{PathSpecifier: &routev3.RouteMatch_Prefix{Prefix: prefix + "/"}}}
+	default: // a call's path has two segments
+		return []*routev3.RouteMatch{exact(prefix)}
+	}
+}
+
+// grpcActions returns routes that divide all calls between a rule's back ends.
+func (s *snapshot) grpcActions(parent target, r *rules.Rule) (routes []*routev3.Route) {
+	var remaining float64
+	for _, b := range weighted(r) {
+		remaining += float64(b.Weight)
+	}
+	var clusters []*routev3.WeightedCluster_ClusterWeight
+	for _, b := range weighted(r) {
+		t := s.backendTarget(parent, r, &b, false)
+		if code := s.grpcRefusal(t); code != codes.OK {
+			route := failCalls(parent, code) // gRPC draws a new number for each route's fraction
+			route.Match.RuntimeFraction, remaining = fraction(float64(b.Weight)/remaining), remaining-float64(b.Weight)
+			routes = append(routes, route)
+		} else if i := slices.IndexFunc(clusters, func(c *routev3.WeightedCluster_ClusterWeight) bool { return c.GetName() == t.String() }); i >= 0 {
+			clusters[i].Weight.Value += uint32(b.Weight)
+		} else {
+			clusters = append(clusters, &routev3.WeightedCluster_ClusterWeight{Name: t.String(), Weight: wrapperspb.UInt32(uint32(b.Weight))})
+		}
+	}
+	if len(clusters) == 0 {
+		return append(routes, failCalls(parent, codes.Unavailable))
+	}
+	action := &routev3.RouteAction{
+		ClusterSpecifier: &routev3.RouteAction_WeightedClusters{WeightedClusters: &routev3.WeightedCluster{Clusters: clusters}},
+	}
+	timeout := r.Timeout
+	if retries(r) {
+		action.RetryPolicy = &routev3.RetryPolicy{
+			RetryOn: "unavailable", NumRetries: wrapperspb.UInt32(uint32(r.Retry.Attempts)), RetryBackOff: backOff(r.Retry),
+		}
+	} else if r.AttemptTimeout > 0 && (timeout <= 0 || r.AttemptTimeout < timeout) {
+		timeout = r.AttemptTimeout
+	}
+	if timeout > 0 {
+		action.MaxStreamDuration = &routev3.RouteAction_MaxStreamDuration{MaxStreamDuration: durationpb.New(timeout)}
+	}
+	return append(routes, &routev3.Route{Match: matchAll(), Action: &routev3.Route_Route{Route: action}})
+}
+
+// grpcRefusal returns the status of the calls for a back end that cannot get them, or OK. A route must not name a
+// cluster that the client lacks and cannot get, because the whole channel would wait for it.
+func (s *snapshot) grpcRefusal(t target) codes.Code {
+	switch svc := s.services[t.service]; {
+	case svc.state == downstream.Denied:
+		return codes.PermissionDenied
+	case svc.view == nil && svc.lists == nil:
+		return codes.Unavailable
+	}
+	return codes.OK
+}
+
+// ignoredByGRPC lists the features of a rule without which its calls still reach its back ends.
+func (s *snapshot) ignoredByGRPC(r *rules.Rule) (features []string) {
+	edits := func(e rules.Edits) bool { return !reflect.ValueOf(e).IsZero() }
+	if edits(r.Edits) || slices.ContainsFunc(weighted(r), func(b rules.Backend) bool { return edits(b.Edits) }) {
+		features = append(features, "the header changes")
+	}
+	if retries(r) {
+		if r.AttemptTimeout > 0 {
+			features = append(features, "the timeout of each attempt")
+		}
+		if r.Retry.Attempts > maxGRPCRetries {
+			features = append(features, fmt.Sprintf("the retries after the first %d", maxGRPCRetries))
+		}
+		unavailable := []int{http.StatusTooManyRequests, http.StatusBadGateway, http.StatusServiceUnavailable, http.StatusGatewayTimeout}
+		if slices.ContainsFunc(r.Retry.Codes, func(code int) bool { return !slices.Contains(unavailable, code) }) {
+			features = append(features, "the retry codes that do not mean UNAVAILABLE")
+		}
+	}
+	return features
+}
+
+// failCalls returns a route that fails every call. Not all of gRPC's libraries accept a route without a cluster.
+func failCalls(t target, code codes.Code) *routev3.Route {
+	r := forward(t)
+	r.TypedPerFilterConfig = map[string]*anypb.Any{faultFilter: pack(abort(code))}
+	return r
+}
+
+func abort(code codes.Code) *faultv3.HTTPFault {
+	return &faultv3.HTTPFault{Abort: &faultv3.FaultAbort{
+		ErrorType: &faultv3.FaultAbort_GrpcStatus{GrpcStatus: uint32(code)}, Percentage: &typev3.FractionalPercent{Numerator: 100},
+	}}
+}
