@@ -22,6 +22,7 @@ type aliasTable struct {
 	// peers has a table for each revision, of the endpoints that may take a request from another one.
 	// It is nil if that table would equal this one.
 	peers []aliasTable
+	route string // as in pickTable
 }
 
 // aliasEntry is one equally likely entry of an aliasTable. Once it is drawn, a random number up to
@@ -36,7 +37,7 @@ type aliasEntry struct {
 }
 
 // newAliasTable builds a weighted sampler over the included endpoints whose share is positive.
-func newAliasTable(endpoints []*lbEndpoint, shares []float64, include func(i int) bool) aliasTable {
+func newAliasTable(endpoints []*lbEndpoint, shares []float64, route string, include func(i int) bool) aliasTable {
 	var entries []aliasEntry
 	var weights []float64
 	uniform := true // every endpoint may take a request from any other
@@ -47,23 +48,25 @@ func newAliasTable(endpoints []*lbEndpoint, shares []float64, include func(i int
 			}
 			entries = append(entries, aliasEntry{endpoint: m, stats: m.endpointStats, weight: int32(m.effectiveWeight), threshold: ^uint32(0)})
 			weights = append(weights, w)
-			uniform = uniform && m.Revision == entries[0].endpoint.Revision && m.isSubstitute()
+			uniform = uniform && m.Revision == entries[0].endpoint.Revision && m.isSubstitute(route)
 		}
 	}
 	var peers []aliasTable
 	if !uniform {
-		peers = tablesByRevision(entries, weights)
+		peers = tablesByRevision(entries, weights, route)
 	}
 	d := linkAliases(entries, weights)
-	d.peers = peers
+	d.peers, d.route = peers, route
 	return d
 }
 
-// isSubstitute reports whether the endpoint may receive more than its share of requests.
-func (m *lbEndpoint) isSubstitute() bool { return !m.Capped && !m.history.Penalized() }
+// isSubstitute reports whether the endpoint may receive more than its share of a route's requests.
+func (m *lbEndpoint) isSubstitute(route string) bool {
+	return !m.Capped && !m.history.Route(route).Penalized()
+}
 
 // tablesByRevision builds a table of each revision's substitutes, and stores its index in the entries.
-func tablesByRevision(entries []aliasEntry, weights []float64) []aliasTable {
+func tablesByRevision(entries []aliasEntry, weights []float64, route string) []aliasTable {
 	var tables []aliasTable
 	var tableWeights [][]float64
 	index := map[string]uint32{}
@@ -74,7 +77,7 @@ func tablesByRevision(entries []aliasEntry, weights []float64) []aliasTable {
 			at = uint32(len(tables))
 			index[e.endpoint.Revision], tables, tableWeights = at, append(tables, aliasTable{}), append(tableWeights, nil)
 		}
-		if e.revision = at; e.endpoint.isSubstitute() {
+		if e.revision = at; e.endpoint.isSubstitute(route) {
 			tables[at].entries, tableWeights[at] = append(tables[at].entries, *e), append(tableWeights[at], weights[i])
 		}
 	}
@@ -152,8 +155,8 @@ func (t *aliasTable) pick(random uint64) *lbEndpoint {
 		}
 		y := x
 		if random = nextRandom(random); len(peers.entries) > 0 {
-			if x.stats.history.Penalized() {
-				if !x.stats.ejected.Load() && x.stats.history.Admit() {
+			if history := x.stats.history.Route(t.route); history.Penalized() {
+				if !x.stats.ejected.Load() && history.Admit() {
 					return x.endpoint
 				}
 				x, random = peers.sample(random), nextRandom(random)
@@ -169,7 +172,7 @@ func (t *aliasTable) pick(random uint64) *lbEndpoint {
 		case xOut:
 			return y.endpoint
 		}
-		if y.stats.inflight.Load()*int64(x.weight) < x.stats.inflight.Load()*int64(y.weight) && !y.stats.history.FailedRecently() {
+		if y.stats.inflight.Load()*int64(x.weight) < x.stats.inflight.Load()*int64(y.weight) && !y.stats.history.Route(t.route).FailedRecently() {
 			return y.endpoint
 		}
 		return x.endpoint

@@ -25,6 +25,9 @@ import (
 // revisions, so that each revision keeps its share. If the service has weighted sources, an endpoint that
 // cannot be reached is ejected too, so that the others take the share of a source that is cut off.
 //
+// Failures of a [Route] eject an endpoint only for that route. This is checked once a second, and takes
+// ConsecutiveFailures recent failures at FailureRate.
+//
 // A pod or task that refuses a connection while the control plane or its source is unavailable is not
 // merely ejected. Its address may pass to another application, so it is unused until they confirm it.
 //
@@ -228,6 +231,8 @@ type EjectedEndpoint struct {
 	Reason      EjectionReason
 	// Remaining is the time until the ejection expires.
 	Remaining time.Duration
+	// Route is set if the endpoint is avoided only for that [Route]. It is then listed once for each.
+	Route string
 }
 
 // ejectedEndpoints returns the endpoints that this client has ejected, sorted by ID.
@@ -238,7 +243,11 @@ func (sb *serviceBalancer) ejectedEndpoints() []EjectedEndpoint {
 	var out []EjectedEndpoint
 	for _, m := range sb.endpoints {
 		if m.ejected.Load() {
-			out = append(out, EjectedEndpoint{m.ID, m.Address, m.ejectReason, max(0, m.ejections.Until-now)})
+			out = append(out, EjectedEndpoint{m.ID, m.Address, m.ejectReason, max(0, m.ejections.Until-now), ""})
+		} else if routes := m.ejectedRoutes.Load(); routes != nil {
+			for _, name := range *routes {
+				out = append(out, EjectedEndpoint{m.ID, m.Address, EjectedRate, max(0, m.failingRoutes[name].ejections.Until-now), name})
+			}
 		}
 	}
 	return out

@@ -27,34 +27,44 @@ type endpointStats struct {
 	timing              outcome.Recorder
 	id                  string // instance ID; empty for a fallback address
 
+	routes        outcome.RouteRecorder
+	ejectedRoutes atomic.Pointer[[]string] // the names in failingRoutes that are ejected
+	routeFailed   atomic.Uint32            // the part of failed that counts only against a route
+
 	// Guarded by the serviceBalancer's lock.
 
 	recent      outlier.Counts    // successes and failures; older ones count for less
 	ejections   outlier.Ejections // times are measured from Open
 	ejectReason EjectionReason
 
-	_ [40]byte
+	failingRoutes map[string]*failingRoute // by name
+
+	_ [56]byte
 }
 
 // recentCounts returns the endpoint's recent successes and failures; older ones count for less.
 func (s *endpointStats) recentCounts() outlier.Counts {
-	return s.recent.Plus(outlier.Counts{OK: float64(s.ok.Load()), Failed: float64(s.failed.Load())})
+	pending := outlier.Counts{OK: float64(s.ok.Load()), Failed: float64(s.failed.Load())}
+	return s.recent.Plus(pending.Minus(outlier.Counts{Failed: float64(s.routeFailed.Load())}))
 }
 
 // flush returns and resets the endpoint's request counts. It returns nil if there were no requests.
 // It also updates the recent counts on which ejection is based.
 func (s *endpointStats) flush() *pb.InstanceOutcomes {
 	s.recent = s.recent.Decayed()
+	// These parts are read before the totals and recorded after them, so that they never run ahead of those.
+	routes, routeFailed := s.flushRoutes(), s.routeFailed.Swap(0)
 	overdue := s.timing.FlushOverdue()
-	if s.ok.Load() == 0 && s.failed.Load() == 0 && overdue == 0 {
+	if s.ok.Load() == 0 && s.failed.Load() == 0 && overdue == 0 && len(routes) == 0 {
 		return nil
 	}
 	// Swap refused first, so that a concurrent update is seen as an ordinary failure.
 	r := &pb.InstanceOutcomes{Instance: s.id, Refused: s.refused.Swap(0), Ok: s.ok.Swap(0), Failed: s.failed.Swap(0)}
 	r.Refused, r.Bytes, r.Overdue = min(r.Refused, r.Failed), s.bytes.Swap(0), overdue
 	r.BusyMicros, r.Latency = s.timing.Flush()
-	r.ClientErrors = s.timing.FlushClientErrors()
+	r.ClientErrors, r.Routes = s.timing.FlushClientErrors(), routes
 	s.recent = s.recent.Plus(outlier.Counts{OK: float64(r.GetOk()), Failed: float64(r.GetFailed())})
+	s.recent = s.recent.Minus(outlier.Counts{Failed: float64(routeFailed)})
 	return r
 }
 

@@ -35,6 +35,7 @@ const (
 type Event struct {
 	Kind              EventKind
 	Service, Instance string
+	Route             string // set if an ejection applies only to the requests of this [Route]
 	Version           view.Version
 	Server            string // control-plane address
 	Reason            string

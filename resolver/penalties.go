@@ -18,7 +18,7 @@ const (
 // PenalizedEndpoint is an endpoint that is clearly slower, or fails clearly more often, than the others
 // of its revision. It receives 1% of its share (10% if it fails fewer than half of its requests), and a
 // request at least every four seconds, until three in a row succeed in time. The others of its revision
-// receive the rest.
+// receive the rest. Each [Route] is compared separately, and its penalty applies only to its own requests.
 type PenalizedEndpoint struct {
 	ID, Address string
 	Reason      PenaltyReason
@@ -41,6 +41,9 @@ func (p *Pick) BeginWait() *Wait {
 	w := &Wait{begun: time.Now()}
 	if p.endpoint != nil {
 		p.wait, w.list = w, &p.endpoint.waits
+		if p.route != "" {
+			w.entry.Route = p.endpoint.history.ForRoute(p.route)
+		}
 		w.list.Begin(&w.entry, (*sentRequest)(w))
 	}
 	return w
@@ -68,20 +71,23 @@ func (r *sentRequest) SentAt() (at time.Time, sent bool) {
 	return r.begun.Add(d), d > 0
 }
 
-// recordResult adds a finished request to the endpoint's history, and updates the penalties if that may
-// change them. wait is nil unless the request had a [Wait], which must have ended.
-func (sb *serviceBalancer) recordResult(s *endpointStats, o Outcome, latency time.Duration, wait *outlier.Wait) {
+// recordResult adds a finished request to the history of the endpoint's route, and updates the penalties if
+// that may change them. wait is nil unless the request had a [Wait], which must have ended.
+func (sb *serviceBalancer) recordResult(s *endpointStats, route string, o Outcome, measured *Measurement, wait *outlier.Wait) {
+	history, latency := s.history.ForRoute(route), measured.Latency
 	if o == Good && wait != nil {
 		s.waits.RecordResponse()
 	}
 	evaluate := false
 	switch {
-	case o == Failed, o == Refused:
-		evaluate = sb.detector.RecordFailure(&s.history)
+	case o == Refused, o == Failed && measured.connectionFailed():
+		evaluate = sb.detector.RecordConnectionFailure(&s.history)
+	case o == Failed:
+		evaluate = sb.detector.RecordFailure(history)
 	case o == Good && (wait == nil || !wait.Sampled()):
-		evaluate = sb.detector.RecordSuccess(&s.history, latency)
+		evaluate = sb.detector.RecordSuccess(history, latency)
 	case o == Unknown && wait != nil:
-		evaluate = sb.detector.RecordCanceled(&s.history, wait, latency)
+		evaluate = sb.detector.RecordCanceled(history, wait, latency)
 	}
 	if !evaluate {
 		return
@@ -116,6 +122,9 @@ func (sb *serviceBalancer) evaluatePenaltiesLocked(uptime time.Duration) (change
 	return sb.detector.Evaluate(func(yield func(outlier.Member) bool) {
 		for _, m := range sb.endpoints {
 			member := outlier.Member{History: &m.history, Group: outlier.Group{Revision: m.Revision}, Ejected: m.ejected.Load()}
+			if m.FailingRoutes != "" || m.ejectedRoutes.Load() != nil {
+				member.FailsRoute = m.failsRoute
+			}
 			if zone != "" && m.Zone != zone {
 				member.Group.Tier = 1
 			}
@@ -131,7 +140,7 @@ func (sb *serviceBalancer) penalizedEndpoints() (out []PenalizedEndpoint) {
 	sb.mu.Lock()
 	defer sb.mu.Unlock()
 	for _, m := range sb.endpoints {
-		if p := m.history.Penalty(); p != outlier.None && !m.ejected.Load() {
+		if p := m.history.AnyPenalty(); p != outlier.None && !m.ejected.Load() {
 			out = append(out, PenalizedEndpoint{m.ID, m.Address, PenaltyReason(p.String())})
 		}
 	}

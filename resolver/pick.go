@@ -118,7 +118,12 @@ type Measurement struct {
 	ClientError bool
 	// Unreachable marks a Failed attempt for which no connection could be made.
 	Unreachable bool
+	// ConnectionLost marks a Failed attempt whose connection broke. Like Unreachable, it counts against the
+	// whole endpoint even if the pick has a [Route].
+	ConnectionLost bool
 }
+
+func (m *Measurement) connectionFailed() bool { return m.Unreachable || m.ConnectionLost }
 
 // DoneWith is like Done, and also reports the attempt's size and timing.
 func (p *Pick) DoneWith(o Outcome, measured Measurement) {
@@ -136,8 +141,22 @@ func (p *Pick) DoneWith(o Outcome, measured Measurement) {
 		w.End()
 		wait, measured.Latency = &w.entry, time.Duration(w.waited.Load())
 	}
-	p.balancer.recordResult(m.endpointStats, o, measured.Latency, wait) // first, because a penalty prevents ejection
-	p.balancer.recordOutcome(m.endpointStats, o)
+	p.balancer.recordResult(m.endpointStats, p.route, o, &measured, wait) // first, because a penalty prevents ejection
+	if o == Failed && p.route != "" && !measured.connectionFailed() {
+		m.failed.Add(1)
+		m.routeFailed.Add(1)
+	} else {
+		p.balancer.recordOutcome(m.endpointStats, o)
+	}
+	switch {
+	case p.route == "":
+	case o == Failed, o == Refused:
+		m.routes.RecordFailure(p.route)
+	case o == Good && measured.ClientError:
+		m.routes.RecordClientError(p.route)
+	case o == Good:
+		m.routes.RecordSuccess(p.route, measured.Latency)
+	}
 	if o == Failed && measured.Unreachable && p.balancer.table.Load().hasSources {
 		p.balancer.maybeEject(m.endpointStats, EjectedUnreachable)
 	}
@@ -194,8 +213,10 @@ func Revision(name string) Option { return Option{optRevision, name} }
 func Tag(name string) Option { return Option{optTag, name} }
 
 // Route says that the request belongs to the routing rule with the given name, such as "checkout". The pick
-// avoids endpoints that fail this route while another is usable, and its outcome counts for the route.
-// Packages httpresolver and grpcresolver add it when they apply a named rule.
+// avoids endpoints that fail this route while another is usable, and its outcome is reported for the route.
+// Error responses and timeouts then cost an endpoint only this route's requests; see [Measurement] for other
+// failures. Packages httpresolver and grpcresolver add the option when they apply a named rule. The resolver
+// keeps state for each name, so do not derive one from a request's path.
 func Route(name string) Option { return Option{optRoute, name} }
 
 // RequireVerified selects only endpoints whose health has been confirmed; see [Verified].
@@ -235,7 +256,7 @@ func (f *pickFilter) matches(m *lbEndpoint) bool {
 	if f.byTag && !slices.Contains(f.taggedRevisions, m.Revision) || slices.Contains(f.avoidedRevisions, m.Revision) {
 		return false
 	}
-	if f.route != "" && m.FailsRoute(f.route) {
+	if f.route != "" && m.failsRoute(f.route) {
 		return false
 	}
 	return !f.verified || Verified(*m.Endpoint)
@@ -246,7 +267,8 @@ func (f *pickFilter) matches(m *lbEndpoint) bool {
 // it does not apply the service's routing rules; packages httpresolver and grpcresolver do.
 //
 // Pick never waits for the control plane. It does not lock or allocate, except that a service's first
-// pick builds its load-balancing table, and may have to decode the persisted view. So does a port's.
+// pick builds its load-balancing table, and may have to decode the persisted view. So does a port's,
+// and a [Route]'s after each change of the endpoints.
 func (r *Resolver) Pick(service string, options ...Option) (Pick, error) {
 	p := (*r.balancers.Load())[service]
 	if p == nil {
@@ -349,7 +371,7 @@ func (sb *serviceBalancer) pickWithOptions(t *pickTable, options []Option) (*lbE
 		case optRetry:
 			retry = true
 		case optRoute:
-			f.route = options[i].value
+			f.route, t = options[i].value, t.forRoute(options[i].value, sb.zone)
 		}
 	}
 	if t.hasSources && !f.ignoreTrafficSplit {
@@ -360,7 +382,7 @@ func (sb *serviceBalancer) pickWithOptions(t *pickTable, options []Option) (*lbE
 		f.avoidedRevisions = nil
 		m = t.pickFiltered(&f, requested)
 	}
-	if m == nil && f.route != "" {
+	if (m == nil || m.ejected.Load()) && f.route != "" {
 		f.route = ""
 		m = t.pickFiltered(&f, requested)
 	}

@@ -9,6 +9,7 @@ import (
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/base/notify"
 	"github.com/fairlead-platform/fairlead/internal/schema/outcome"
+	"github.com/fairlead-platform/fairlead/internal/stream/outlier"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -67,7 +68,7 @@ func (sb *serviceBalancer) sampleLoads() (loads []*pb.RevisionLoad) {
 		}
 	}
 	for _, m := range sb.endpoints {
-		if m.id == "" || !m.history.Penalized() {
+		if m.id == "" || m.history.AnyPenalty() == outlier.None {
 			continue
 		}
 		i := slices.IndexFunc(loads, func(l *pb.RevisionLoad) bool { return l.GetRevision() == m.Revision })

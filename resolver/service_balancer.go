@@ -75,7 +75,7 @@ func newServiceBalancer(
 				&endpointStats{}, view.FullWeight, view.FullWeight,
 			})
 		}
-		p.table.Store(newPickTable(nil, p.endpoints, ""))
+		p.table.Store(newPickTable(nil, p.endpoints, "", ""))
 	}
 	return p
 }
@@ -107,7 +107,7 @@ func (sb *serviceBalancer) setViewLocked(v *view.Service) {
 
 func (sb *serviceBalancer) buildTableLocked() {
 	sb.endpoints = sb.buildEndpointsLocked(sb.view)
-	sb.table.Store(newPickTable(sb.view, sb.endpoints, sb.zone))
+	sb.table.Store(newPickTable(sb.view, sb.endpoints, sb.zone, ""))
 	sb.needsTable.Store(false)
 }
 
@@ -236,7 +236,8 @@ func (sb *serviceBalancer) tick(uptime time.Duration) (outcomes []*pb.InstanceOu
 	}
 	sb.budget.refill(requests)
 	restored, penalized := sb.restoreExpiredLocked(uptime), sb.evaluatePenaltiesLocked(uptime)
-	if ejected := sb.ejectByRateLocked(uptime); hung || restored || penalized || ejected {
+	ejected, routesChanged := sb.ejectByRateLocked(uptime), sb.ejectRoutesLocked(uptime)
+	if hung || restored || penalized || ejected || routesChanged {
 		sb.rebuildPickTableLocked()
 	}
 	return outcomes
@@ -258,7 +259,7 @@ func (sb *serviceBalancer) rebuildIfDirty() {
 // rebuildPickTableLocked recomputes the load-balancing table to reflect penalties and ejections.
 func (sb *serviceBalancer) rebuildPickTableLocked() {
 	if sb.table.Load() != nil {
-		sb.table.Store(newPickTable(sb.view, sb.endpoints, sb.zone))
+		sb.table.Store(newPickTable(sb.view, sb.endpoints, sb.zone, ""))
 	}
 }
 

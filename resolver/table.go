@@ -5,6 +5,7 @@ import (
 	"math"
 	"math/rand/v2"
 	"slices"
+	"sync/atomic"
 
 	"github.com/fairlead-platform/fairlead/internal/schema/federation"
 	"github.com/fairlead-platform/fairlead/internal/stream/balance"
@@ -22,33 +23,40 @@ type pickTable struct {
 	revoked     bool       // the service's identity is revoked
 	hasSources  bool       // the traffic is divided between weighted sources
 	standby     *pickTable // the local instances, while gateways choose the region
+
+	route  string                                // the named route whose requests it is for, if any
+	routes atomic.Pointer[map[string]*pickTable] // see forRoute; copy-on-write
 }
 
 // alwaysLocal is the value of pickTable.localChance at which no request goes to another zone.
 const alwaysLocal = math.MaxUint32
 
-// newPickTable builds the load-balancing table over v's endpoints for a client in the given zone.
-func newPickTable(v *view.Service, endpoints []*lbEndpoint, zone string) *pickTable {
-	t := newZonedTable(v, endpoints, zone)
+// newPickTable builds the load-balancing table over v's endpoints for a client in the given zone. route
+// is empty for the requests that have none.
+func newPickTable(v *view.Service, endpoints []*lbEndpoint, zone, route string) *pickTable {
+	t := newZonedTable(v, endpoints, zone, route)
 	if v != nil && v.Standby != nil {
 		t.addStandby(zone)
 	}
 	return t
 }
 
-func newZonedTable(v *view.Service, endpoints []*lbEndpoint, zone string) *pickTable {
-	t := &pickTable{view: v, endpoints: endpoints, localChance: alwaysLocal, hasSources: balance.HasSources(v)}
+func newZonedTable(v *view.Service, endpoints []*lbEndpoint, zone, route string) *pickTable {
+	t := &pickTable{view: v, endpoints: endpoints, localChance: alwaysLocal, hasSources: balance.HasSources(v), route: route}
 	t.revoked = v != nil && slices.Contains(v.Revoked, "service/"+v.Name)
 	endpoints = withoutEjected(endpoints)
 	weights := make([]float64, len(endpoints))
 	for i, m := range endpoints {
 		weights[i] = float64(m.effectiveWeight)
 	}
+	if route != "" {
+		avoidFailing(endpoints, weights, route)
+	}
 	weights, local := balance.PreferZone(v, weights, func(i int) *view.Endpoint { return endpoints[i].Endpoint }, zone)
 	isLocal := func(i int) bool { return !local || endpoints[i].Zone == zone }
-	t.local = newAliasTable(endpoints, weights, isLocal)
+	t.local = newAliasTable(endpoints, weights, route, isLocal)
 	if local {
-		t.spillover = newAliasTable(endpoints, weights, func(i int) bool { return !isLocal(i) })
+		t.spillover = newAliasTable(endpoints, weights, route, func(i int) bool { return !isLocal(i) })
 		t.localChance = uint32(t.local.total / (t.local.total + t.spillover.total) * alwaysLocal)
 	}
 	return t
@@ -83,7 +91,7 @@ func (t *pickTable) pick() *lbEndpoint {
 // another match.
 func (t *pickTable) pickByScan(f *pickFilter) *lbEndpoint {
 	m := t.scan(f, nil)
-	if m == nil || !m.history.Penalized() || m.history.Admit() {
+	if m == nil || !m.history.Route(t.route).Penalized() || m.history.Route(t.route).Admit() {
 		return m
 	}
 	return cmp.Or(t.scan(f, m), m)
@@ -102,7 +110,7 @@ func (t *pickTable) scan(f *pickFilter, replaced *lbEndpoint) *lbEndpoint {
 		if w == 0 || f != nil && !f.matches(m) {
 			continue
 		}
-		if replaced != nil && (m.Revision != replaced.Revision || !m.isSubstitute() || m.ejected.Load()) {
+		if replaced != nil && (m.Revision != replaced.Revision || !m.isSubstitute(t.route) || m.ejected.Load()) {
 			continue
 		}
 		if m.ejected.Load() {
@@ -174,7 +182,7 @@ func (t *pickTable) addStandby(zone string) {
 		instances = append(instances, &instance)
 	}
 	setEffectiveWeights(t.view.Standby, instances)
-	t.standby = newPickTable(t.view.Standby, instances, zone)
+	t.standby = newPickTable(t.view.Standby, instances, zone, t.route)
 	if !reachable && slices.ContainsFunc(instances, func(m *lbEndpoint) bool { return m.effectiveWeight > 0 }) {
 		t.local, t.spillover, t.localChance = t.standby.local, t.standby.spillover, t.standby.localChance
 	}

@@ -107,7 +107,7 @@ func TestTable_MatchesBalanceTargets(t *testing.T) {
 		endpoints := new(serviceBalancer).buildEndpointsLocked(v)
 		for _, zone := range []string{"", "z1", "z2", "z3", "elsewhere"} {
 			got, want := map[string]float64{}, map[string]float64{}
-			newPickTable(v, endpoints, zone).shares(got, 1)
+			newPickTable(v, endpoints, zone, "").shares(got, 1)
 			for _, target := range balance.Targets(v, "", zone) {
 				if !target.Standby {
 					want[target.ID] = target.Share

@@ -121,7 +121,7 @@ func (a *attempt) pickReady(options []resolver.Option) (balancer.PickResult, err
 		case c.loadState() == connectivity.TransientFailure:
 			f, _ := c.failure.Load().(connFailure)
 			last = f.err
-			pick.Done(c.failureOutcome())
+			pick.DoneWith(c.failureOutcome(), resolver.Measurement{ConnectionLost: true})
 			continue
 		default:
 			c.sub.Connect() // no-op if already connecting
@@ -174,7 +174,8 @@ func (a *attempt) newPickResult(c *connection, pick resolver.Pick) balancer.Pick
 			timedOut := timesOut && status.Code(d.Err) == codes.DeadlineExceeded
 			call.recordFailure(&pick, id != "" && !d.BytesReceived && !timedOut)
 		}
-		pick.DoneWith(classifyRPC(d, id, pick.FailureCodes()), resolver.Measurement{Busy: time.Since(start), ClientError: d.Err != nil})
+		lost := !d.BytesReceived && status.Code(d.Err) != codes.DeadlineExceeded
+		pick.DoneWith(classifyRPC(d, id, pick.FailureCodes()), resolver.Measurement{Busy: time.Since(start), ClientError: d.Err != nil, ConnectionLost: lost})
 	}}
 }
 

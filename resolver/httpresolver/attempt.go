@@ -44,7 +44,8 @@ func (a *attempt) reportOutcome(o resolver.Outcome, bodyBytes uint64) {
 	rejected := a.resp != nil && outcome.IsClientError(a.resp.StatusCode, 0)
 	busy := time.Since(a.start)
 	unreachable := a.unsent || a.err != nil && !a.connected.Load() && busy > balance.SlowConnect // a deadline can come first
-	a.pick.DoneWith(o, resolver.Measurement{Bytes: bodyBytes, Busy: busy, ClientError: rejected, Unreachable: unreachable})
+	lost := a.err != nil && !a.timedOut && !errors.Is(a.err, context.DeadlineExceeded) && a.exchange.req.Context().Err() == nil
+	a.pick.DoneWith(o, resolver.Measurement{Bytes: bodyBytes, Busy: busy, ClientError: rejected, Unreachable: unreachable, ConnectionLost: lost})
 }
 
 // send performs the round trip, subject to the attempt timeout.

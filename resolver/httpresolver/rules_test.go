@@ -182,3 +182,25 @@ func TestRules_TimeoutIncludesTheBody(t *testing.T) {
 		t.Errorf("got %d: %v", status, err)
 	}
 }
+
+func TestRules_NamedRuleIsAUnitOfHealth(t *testing.T) {
+	w := newFixture(t)
+	statuses, next := []int{200, 200, 404, 500}, new(atomic.Int32)
+	w.addInstance("used", func(rw http.ResponseWriter, _ *http.Request) { rw.WriteHeader(statuses[next.Add(1)-1]) })
+	w.addInstance("failing", func(http.ResponseWriter, *http.Request) { t.Error("the failing instance received a request") })
+	w.endpoints[1].FailingRoutes = "checkout"
+	w.publishRules(rules.Rule{Name: "checkout"})
+	for _, want := range statuses {
+		if status, _, err := w.do(http.MethodGet, ""); status != want {
+			t.Errorf("got %d (%v), want %d", status, err, want)
+		}
+	}
+	ctx, cancel := context.WithTimeout(t.Context(), waitTimeout)
+	defer cancel()
+	if err := w.server.AwaitOutcomes(ctx, func(map[string]resolvertest.Outcomes) bool {
+		o := w.server.RouteOutcomes("used", "checkout")
+		return o.OK == 3 && o.ClientErrors == 1 && o.Failed == 1 && o.MaxLatency > 0
+	}); err != nil {
+		t.Error(err)
+	}
+}

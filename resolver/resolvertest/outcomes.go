@@ -44,6 +44,14 @@ func (srv *Server) recordOutcomes(m *pb.ReportOutcomesRequest) {
 		o.MaxLatency = max(o.MaxLatency, outcome.Histogram(r.GetLatency()).Quantile(1))
 		o.Zone, o.Revision = m.GetZone(), m.GetRevision()
 		srv.outcomes[r.GetInstance()] = o
+		for _, part := range r.GetRoutes() {
+			key := [2]string{r.GetInstance(), part.GetRoute()}
+			o = srv.routeOutcomes[key]
+			o.OK, o.Failed = o.OK+uint64(part.GetOk()), o.Failed+uint64(part.GetFailed())
+			o.ClientErrors += uint64(part.GetClientErrors())
+			o.MaxLatency = max(o.MaxLatency, outcome.Histogram(part.GetLatency()).Quantile(1))
+			srv.routeOutcomes[key] = o
+		}
 	}
 	srv.changed.Notify()
 }
@@ -53,6 +61,14 @@ func (srv *Server) Outcomes() map[string]Outcomes {
 	srv.mu.Lock()
 	defer srv.mu.Unlock()
 	return maps.Clone(srv.outcomes)
+}
+
+// RouteOutcomes returns the part of an instance's totals that belongs to a named route. Only OK, Failed,
+// ClientErrors and MaxLatency are set.
+func (srv *Server) RouteOutcomes(instance, route string) Outcomes {
+	srv.mu.Lock()
+	defer srv.mu.Unlock()
+	return srv.routeOutcomes[[2]string{instance, route}]
 }
 
 // AwaitOutcomes waits until ok returns true for the reported totals, or ctx is done. Resolvers report

@@ -44,6 +44,8 @@ type Server struct {
 	running  *serverRun               // nil while stopped
 	outcomes map[string]Outcomes      // keyed by instance ID
 	changed  notify.Broadcast         // notified when outcomes change
+
+	routeOutcomes map[[2]string]Outcomes // keyed by instance ID and route
 }
 
 // Outcomes sums the results and durations that clients reported for requests to one instance.
@@ -78,7 +80,7 @@ func Start() (*Server, error) {
 	}
 	p := &Server{
 		dir: dir, services: map[string]*view.Service{}, outcomes: map[string]Outcomes{},
-		epoch: view.Epoch{Incarnation: rand.Text()}, address: "127.0.0.1:0",
+		epoch: view.Epoch{Incarnation: rand.Text()}, address: "127.0.0.1:0", routeOutcomes: map[[2]string]Outcomes{},
 	}
 	if err = p.issueCertificates(); err == nil {
 		err = p.Restart()
