@@ -75,3 +75,23 @@ func TestACME_Renewal(t *testing.T) {
 	w.awaitReason("status", "shop", "CertificateIssuanceFailed")
 	t.Log(w.must("status", "shop").stdout)
 }
+
+func TestACME_Wildcards(t *testing.T) {
+	t.Parallel()
+	w, addr := newFixture(t), porttest.Free(t)
+	nameServer, key := acmetest.StartKnot(t)
+	ca, root := acmetest.Start(t, acmetest.Options{DNS: nameServer, Lifetime: 15 * time.Second})
+	w.up("--https", addr, "--acme-email", "ops@example.com", "--acme-ca", ca, "--acme-ca-root", root,
+		"--acme-dns-server", nameServer, "--acme-dns-key", key, "--acme-dns-domain", "example.com,example.org", "--acme-dns-delay", "0s")
+	w.must("deploy", "shop", "--host-name", "*.example.com", "--host-name", "*.example.org", "--host-name", "*.example.net", "--", testapp)
+	serials := map[string]bool{}
+	eventually(t, "the certificate is renewed", func() bool {
+		if serial := tlstest.Serial(addr, "any.example.com"); serial != "" {
+			serials[serial] = true
+		}
+		return len(serials) > 1
+	})
+	w.wantHTTP2(addr, "any.example.com")
+	w.awaitReason("explain", "shop", "CertificateIssuanceFailed")
+	t.Log(w.must("explain", "shop").stdout)
+}

@@ -37,8 +37,11 @@ func newCertificateManager(o options.Listeners, cfg https.Config, acmeCfg https.
 	if o.ACMEEmail != "" {
 		acmeCfg.Email, acmeCfg.RootsFile = o.ACMEEmail, o.ACMECARoot
 		acmeCfg.CA = cmp.Or(o.ACMECA, certmagic.LetsEncryptProductionCA)
+		if o.ACMEDNSServer != "" {
+			acmeCfg.DNS = &https.DNSConfig{Server: o.ACMEDNSServer, KeyFile: o.ACMEDNSKey, Domains: o.ACMEDNSDomains, Delay: o.ACMEDNSDelay}
+		}
 		if cfg.ACME, err = https.NewACMEClient(acmeCfg); err != nil {
-			return nil, errcode.Wrap(errcode.Invalid, "check --acme-email, --acme-ca and --acme-ca-root", err)
+			return nil, errcode.Wrap(errcode.Invalid, "check --acme-email and the other --acme flags", err)
 		}
 	}
 	for i, cert := range o.TLSCerts {

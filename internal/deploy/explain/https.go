@@ -59,12 +59,17 @@ func (h *HTTPS) add(c routing.HostCertificate, gateways []string, now time.Time)
 		a := alert.New(reason, "{host} on {gateways}: ", c.Host, gateways).Append(template, values...)
 		*list = append(*list, a.AppendIf(c.Error != "", " Last error: {error}", c.Error))
 	}
-	switch missing := c.NotAfter.IsZero(); {
+	switch missing, wildcard := c.NotAfter.IsZero(), strings.HasPrefix(c.Host, naming.WildcardPrefix); {
+	case missing && wildcard && c.Error != "":
+		add(&h.Alerts, "CertificateIssuanceFailed",
+			"cannot obtain a certificate. Check that --acme-dns-key may update the _acme-challenge record at --acme-dns-server.")
 	case missing && c.Error != "":
 		add(&h.Alerts, "CertificateIssuanceFailed",
 			"cannot obtain a certificate. Check that the name leads to a gateway on port 80 or 443.")
 	case missing && c.ACME:
 		add(&h.States, "CertificatePending", "obtaining a certificate.")
+	case missing && wildcard:
+		add(&h.States, "CertificateMissing", "no certificate. A wildcard needs --acme-dns-server and its --acme-dns-domain, or --tls-cert.")
 	case missing:
 		add(&h.States, "CertificateMissing", "no certificate. To serve HTTPS, add one with --tls-cert.")
 	case !now.Before(c.NotAfter):

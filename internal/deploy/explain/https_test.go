@@ -26,6 +26,7 @@ func TestDescribeHTTPS(t *testing.T) {
 		{certs{{ACME: true, Error: "x", NotAfter: soon}}, url, "RenewalFailed"},
 		{certs{{NotAfter: soon}}, url, "Expiring"},
 		{certs{{NotAfter: now}}, "", "Expired"},
+		{certs{{Host: "*.example.com"}, {Host: "*.example.com", ACME: true, Error: "x"}}, "", "Missing IssuanceFailed"},
 		{certs{{NotAfter: later, Host: "*.example.com"}}, "", "Ready"},
 		{certs{{NotAfter: later, Host: "shop.localhost"}, {NotAfter: later}}, url, "Ready Ready"},
 		{certs{{NotAfter: later, Service: "other"}}, "", ""},

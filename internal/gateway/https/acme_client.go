@@ -38,12 +38,13 @@ import (
 
 const maxConcurrentOrders = 8
 
-// ACMEConfig configures a [ACMEClient]. Only RootsFile is optional.
+// ACMEConfig configures a [ACMEClient]. Only RootsFile and DNS are optional.
 type ACMEConfig struct {
 	Email     string // the account's contact address
 	CA        string // directory URL
 	RootsFile string // PEM roots that verify the CA's server; empty selects the system's
 	Dir       string // where certificates are cached
+	DNS       *DNSConfig
 	Storage   certmagic.Storage
 	Log       *slog.Logger
 }
@@ -51,13 +52,14 @@ type ACMEConfig struct {
 // ACMEClient maintains one certificate for each of a set of host names. After Start, it is safe for
 // concurrent use.
 type ACMEClient struct {
-	cfg      ACMEConfig
-	roots    *x509.CertPool
-	cache    *certmagic.Cache // required by certmagic, but always empty
-	magic    *certmagic.Config
-	issuer   *certmagic.ACMEIssuer
-	renewals *renewalEnv
-	running  sync.WaitGroup
+	cfg            ACMEConfig
+	roots          *x509.CertPool
+	cache          *certmagic.Cache // required by certmagic, but always empty
+	magic          *certmagic.Config
+	issuer         *certmagic.ACMEIssuer
+	wildcardIssuer *certmagic.ACMEIssuer // nil without DNS; it uses the same account
+	renewals       *renewalEnv
+	running        sync.WaitGroup
 
 	mu    sync.Mutex                          // serializes SetNames
 	names atomic.Pointer[map[string]*renewer] // copied on write
@@ -70,6 +72,11 @@ func NewACMEClient(cfg ACMEConfig) (*ACMEClient, error) {
 	}
 	if u, err := url.Parse(cfg.CA); err != nil || u.Scheme != "https" || u.Host == "" {
 		return nil, fmt.Errorf("the ACME directory %q is not an https URL", cfg.CA)
+	}
+	if cfg.DNS != nil {
+		if err := cfg.DNS.validate(); err != nil {
+			return nil, err
+		}
 	}
 	c := &ACMEClient{cfg: cfg}
 	if cfg.RootsFile != "" {
@@ -98,6 +105,11 @@ func (c *ACMEClient) Start(addr *net.TCPAddr) {
 		// certmagic opens its own challenge listeners unless it finds their address in use.
 		ListenHost: addr.IP.String(), AltHTTPPort: addr.Port, AltTLSALPNPort: addr.Port,
 	})
+	if c.cfg.DNS != nil {
+		c.wildcardIssuer = certmagic.NewACMEIssuer(c.magic, certmagic.ACMEIssuer{
+			CA: c.cfg.CA, TrustedRoots: c.roots, Email: c.cfg.Email, Agreed: true, Logger: log, DNS01Solver: c.cfg.DNS.solver(log),
+		})
+	}
 	c.magic.Issuers = []certmagic.Issuer{c.issuer}
 	// Certificates are kept per CA, so that those from a staging CA are not used in production.
 	ca := certmagic.StorageKeys.Safe(c.issuer.IssuerKey())
@@ -120,8 +132,8 @@ func (c *ACMEClient) Stop() {
 	c.cache.Stop()
 }
 
-// SetNames replaces the set of managed host names, ignoring wildcards and names under .localhost
-// and .fairlead.internal.
+// SetNames replaces the set of managed host names, ignoring names under .localhost and
+// .fairlead.internal, and wildcards that [DNSConfig] does not allow.
 // Cached certificates are available when it returns. Others are obtained in the background.
 func (c *ACMEClient) SetNames(hosts []string) {
 	c.mu.Lock()
@@ -130,7 +142,7 @@ func (c *ACMEClient) SetNames(hosts []string) {
 	for _, host := range hosts {
 		if r := old[host]; r != nil {
 			next[host] = r
-		} else if eligible(host) {
+		} else if c.eligible(host) {
 			next[host] = newRenewer(c.renewals, host)
 		}
 	}
@@ -149,9 +161,11 @@ func (c *ACMEClient) SetNames(hosts []string) {
 	}
 }
 
-func eligible(host string) bool {
-	return !naming.IsLocalHost(host) && !naming.IsInternalHost(host) && !strings.Contains(host, "*")
+func (c *ACMEClient) eligible(host string) bool {
+	return !naming.IsLocalHost(host) && !naming.IsInternalHost(host) && (!isWildcard(host) || c.cfg.DNS.allows(host))
 }
+
+func isWildcard(host string) bool { return strings.HasPrefix(host, naming.WildcardPrefix) }
 
 // ACMEState is the state of one host name.
 type ACMEState struct {
@@ -191,7 +205,11 @@ func (c *ACMEClient) ChallengeConfig(hello *tls.ClientHelloInfo) (*tls.Config, e
 
 // issue orders a certificate for host with a new key, and returns both in PEM format.
 func (c *ACMEClient) issue(ctx context.Context, host string) ([]byte, error) {
-	if err := c.issuer.PreCheck(ctx, []string{host}, false); err != nil {
+	issuer := c.issuer
+	if isWildcard(host) {
+		issuer = c.wildcardIssuer
+	}
+	if err := issuer.PreCheck(ctx, []string{host}, false); err != nil {
 		return nil, err
 	}
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
@@ -206,7 +224,7 @@ func (c *ACMEClient) issue(ctx context.Context, host string) ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
-	issued, err := c.issuer.Issue(ctx, csr)
+	issued, err := issuer.Issue(ctx, csr)
 	if problem, ok := errors.AsType[rfc8555.Problem](err); ok {
 		return nil, fmt.Errorf("the CA reported %s: %s", problem.Type, problem.Detail)
 	}

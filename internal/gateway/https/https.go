@@ -164,8 +164,13 @@ func (m *Manager) find(host string, hello *tls.ClientHelloInfo) *tls.Certificate
 	if cert := m.files.find(host, hello); cert != nil || m.cfg.ACME == nil {
 		return cert
 	}
-	state, _ := m.cfg.ACME.State(host)
-	return state.Certificate
+	own, _ := m.cfg.ACME.State(host)
+	if _, parent, _ := strings.Cut(host, "."); !unexpired(own.Certificate) {
+		if wildcard, _ := m.cfg.ACME.State(naming.WildcardPrefix + parent); unexpired(wildcard.Certificate) {
+			return wildcard.Certificate
+		}
+	}
+	return own.Certificate
 }
 
 // Covers reports whether there is an unexpired certificate for host.

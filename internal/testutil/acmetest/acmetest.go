@@ -1,4 +1,4 @@
-// Package acmetest runs pebble, the ACME test server, from PATH.
+// Package acmetest runs pebble, the ACME test server, and a name server, from PATH.
 package acmetest
 
 import (
@@ -30,6 +30,8 @@ type Options struct {
 	// Management is an optional address at which the CA serves the root of the certificates that it
 	// issues, as /roots/0 over HTTPS.
 	Management string
+	// DNS is an optional name server for the CA, such as that of [StartKnot].
+	DNS string
 }
 
 // Start runs a CA until the test ends. Names under example.com resolve to 127.0.0.1, and others do not
@@ -44,7 +46,7 @@ func Start(t *testing.T, o Options) (directory, rootFile string) {
 	config := fmt.Appendf(nil, `{"pebble": {"listenAddress": %q, "certificate": %q, "privateKey": %q,
 		"httpPort": %d, "tlsPort": %d, "certificateValidityPeriod": %d, "managementListenAddress": %q}}`,
 		addr, cert, key, port(o.HTTP), port(o.HTTPS), o.Lifetime/time.Second, o.Management)
-	cmd := exec.CommandContext(t.Context(), "pebble", "-config", file, "-dnsserver", serveDNS(t))
+	cmd := exec.CommandContext(t.Context(), "pebble", "-config", file, "-dnsserver", cmp.Or(o.DNS, serveDNS(t)))
 	cmd.Env = []string{"PEBBLE_VA_NOSLEEP=1", "PEBBLE_WFE_NONCEREJECT=0", "PEBBLE_AUTHZREUSE=0"}
 	cmd.Stderr = t.Output()
 	if err := errors.Join(os.WriteFile(file, config, 0o600), cmd.Start()); err != nil {
