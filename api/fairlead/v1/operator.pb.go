@@ -1829,7 +1829,9 @@ type GetStatusResponse struct {
 	// The division of requests between regions, if the service's policy lists other regions.
 	Regions []*Condition `protobuf:"bytes,160,rep,name=regions,proto3" json:"regions,omitempty"`
 	// Unset if the latest revision replaced no other.
-	Rollout       *Rollout `protobuf:"bytes,60,opt,name=rollout,proto3" json:"rollout,omitempty"`
+	Rollout *Rollout `protobuf:"bytes,60,opt,name=rollout,proto3" json:"rollout,omitempty"`
+	// The HTTPRoutes and GRPCRoutes that name the service.
+	NamedBy       []*Condition `protobuf:"bytes,161,rep,name=named_by,json=namedBy,proto3" json:"named_by,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2098,6 +2100,13 @@ func (x *GetStatusResponse) GetRegions() []*Condition {
 func (x *GetStatusResponse) GetRollout() *Rollout {
 	if x != nil {
 		return x.Rollout
+	}
+	return nil
+}
+
+func (x *GetStatusResponse) GetNamedBy() []*Condition {
+	if x != nil {
+		return x.NamedBy
 	}
 	return nil
 }
@@ -3311,8 +3320,10 @@ func (x *RestartServiceResponse) GetGeneration() int32 {
 }
 
 type DeleteServiceRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Service       string                 `protobuf:"bytes,1,opt,name=service,proto3" json:"service,omitempty"`
+	state   protoimpl.MessageState `protogen:"open.v1"`
+	Service string                 `protobuf:"bytes,1,opt,name=service,proto3" json:"service,omitempty"`
+	// Deletes it although an HTTPRoute or GRPCRoute names it.
+	Force         bool `protobuf:"varint,2,opt,name=force,proto3" json:"force,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3352,6 +3363,13 @@ func (x *DeleteServiceRequest) GetService() string {
 		return x.Service
 	}
 	return ""
+}
+
+func (x *DeleteServiceRequest) GetForce() bool {
+	if x != nil {
+		return x.Force
+	}
+	return false
 }
 
 type DeleteServiceResponse struct {
@@ -6472,7 +6490,7 @@ const file_fairlead_v1_operator_proto_rawDesc = "" +
 	"\x03tag\x18\x03 \x01(\tR\x03tag\"S\n" +
 	"\x10GetStatusRequest\x12\x18\n" +
 	"\aservice\x18\x01 \x01(\tR\aservice\x12%\n" +
-	"\x0eomit_instances\x18\x02 \x01(\bR\romitInstances\"\x90\f\n" +
+	"\x0eomit_instances\x18\x02 \x01(\bR\romitInstances\"\xc4\f\n" +
 	"\x11GetStatusResponse\x12\x18\n" +
 	"\aservice\x18\x01 \x01(\tR\aservice\x12\x1e\n" +
 	"\n" +
@@ -6514,7 +6532,8 @@ const file_fairlead_v1_operator_proto_rawDesc = "" +
 	"\ascaling\x188 \x03(\v2\x16.fairlead.v1.ConditionR\ascaling\x12A\n" +
 	"\x0esource_traffic\x189 \x01(\v2\x1a.fairlead.v1.SourceTrafficR\rsourceTraffic\x121\n" +
 	"\aregions\x18\xa0\x01 \x03(\v2\x16.fairlead.v1.ConditionR\aregions\x12.\n" +
-	"\arollout\x18< \x01(\v2\x14.fairlead.v1.RolloutR\arollout\"\xdd\x01\n" +
+	"\arollout\x18< \x01(\v2\x14.fairlead.v1.RolloutR\arollout\x122\n" +
+	"\bnamed_by\x18\xa1\x01 \x03(\v2\x16.fairlead.v1.ConditionR\anamedBy\"\xdd\x01\n" +
 	"\x0eViewSubscriber\x12\x1e\n" +
 	"\n" +
 	"subscriber\x18\x01 \x01(\tR\n" +
@@ -6623,9 +6642,10 @@ const file_fairlead_v1_operator_proto_rawDesc = "" +
 	"\x16RestartServiceResponse\x12\x1e\n" +
 	"\n" +
 	"generation\x18\x01 \x01(\x05R\n" +
-	"generation\"0\n" +
+	"generation\"F\n" +
 	"\x14DeleteServiceRequest\x12\x18\n" +
-	"\aservice\x18\x01 \x01(\tR\aservice\"7\n" +
+	"\aservice\x18\x01 \x01(\tR\aservice\x12\x14\n" +
+	"\x05force\x18\x02 \x01(\bR\x05force\"7\n" +
 	"\x15DeleteServiceResponse\x12\x1e\n" +
 	"\n" +
 	"generation\x18\x01 \x01(\x05R\n" +
@@ -7101,111 +7121,112 @@ var file_fairlead_v1_operator_proto_depIdxs = []int32{
 	101, // 56: fairlead.v1.GetStatusResponse.source_traffic:type_name -> fairlead.v1.SourceTraffic
 	1,   // 57: fairlead.v1.GetStatusResponse.regions:type_name -> fairlead.v1.Condition
 	100, // 58: fairlead.v1.GetStatusResponse.rollout:type_name -> fairlead.v1.Rollout
-	99,  // 59: fairlead.v1.ViewSubscriber.denied_for:type_name -> google.protobuf.Duration
-	26,  // 60: fairlead.v1.RoutesStatus.traffic:type_name -> fairlead.v1.RouteTraffic
-	25,  // 61: fairlead.v1.RoutesStatus.unreachable:type_name -> fairlead.v1.UnreachableGateway
-	96,  // 62: fairlead.v1.RoutesStatus.queuing_since:type_name -> google.protobuf.Timestamp
-	99,  // 63: fairlead.v1.UnreachableGateway.last_seen_age:type_name -> google.protobuf.Duration
-	96,  // 64: fairlead.v1.RevisionStatus.created_at:type_name -> google.protobuf.Timestamp
-	96,  // 65: fairlead.v1.DeploymentStatus.retry_at:type_name -> google.protobuf.Timestamp
-	27,  // 66: fairlead.v1.ListRevisionsResponse.revisions:type_name -> fairlead.v1.RevisionStatus
-	33,  // 67: fairlead.v1.ScaleServiceRequest.autoscaling:type_name -> fairlead.v1.Autoscaling
-	99,  // 68: fairlead.v1.Autoscaling.idle_timeout:type_name -> google.protobuf.Duration
-	18,  // 69: fairlead.v1.SetTrafficRequest.traffic:type_name -> fairlead.v1.TrafficTarget
-	94,  // 70: fairlead.v1.SetTrafficRequest.tags:type_name -> fairlead.v1.SetTrafficRequest.TagsEntry
-	98,  // 71: fairlead.v1.SetTrafficRequest.strategy:type_name -> fairlead.v1.RolloutStrategy
-	1,   // 72: fairlead.v1.ExplainServiceResponse.summary:type_name -> fairlead.v1.Condition
-	56,  // 73: fairlead.v1.ExplainServiceResponse.sections:type_name -> fairlead.v1.ExplainSection
-	14,  // 74: fairlead.v1.ExplainServiceResponse.health:type_name -> fairlead.v1.ServiceHealth
-	55,  // 75: fairlead.v1.ExplainServiceResponse.callers:type_name -> fairlead.v1.CallRate
-	55,  // 76: fairlead.v1.ExplainServiceResponse.callees:type_name -> fairlead.v1.CallRate
-	1,   // 77: fairlead.v1.ExplainSection.lines:type_name -> fairlead.v1.Condition
-	59,  // 78: fairlead.v1.ListEventsResponse.events:type_name -> fairlead.v1.Event
-	96,  // 79: fairlead.v1.Event.at:type_name -> google.protobuf.Timestamp
-	95,  // 80: fairlead.v1.Event.details:type_name -> fairlead.v1.Event.DetailsEntry
-	96,  // 81: fairlead.v1.StreamLogsRequest.since:type_name -> google.protobuf.Timestamp
-	64,  // 82: fairlead.v1.StreamLogsResponse.entries:type_name -> fairlead.v1.LogEntry
-	96,  // 83: fairlead.v1.LogEntry.time:type_name -> google.protobuf.Timestamp
-	66,  // 84: fairlead.v1.UploadArtifactRequest.header:type_name -> fairlead.v1.ArtifactHeader
-	99,  // 85: fairlead.v1.CreateTokenRequest.ttl:type_name -> google.protobuf.Duration
-	96,  // 86: fairlead.v1.CreateTokenResponse.expires_at:type_name -> google.protobuf.Timestamp
-	74,  // 87: fairlead.v1.ListGatewaysResponse.gateways:type_name -> fairlead.v1.GatewayStatus
-	99,  // 88: fairlead.v1.GatewayStatus.last_seen_age:type_name -> google.protobuf.Duration
-	1,   // 89: fairlead.v1.DrainHostResponse.detail:type_name -> fairlead.v1.Condition
-	85,  // 90: fairlead.v1.ListHostsResponse.hosts:type_name -> fairlead.v1.HostStatus
-	1,   // 91: fairlead.v1.ListHostsResponse.notes:type_name -> fairlead.v1.Condition
-	99,  // 92: fairlead.v1.HostStatus.last_seen_age:type_name -> google.protobuf.Duration
-	1,   // 93: fairlead.v1.HostStatus.detail:type_name -> fairlead.v1.Condition
-	1,   // 94: fairlead.v1.GetInfoResponse.alerts:type_name -> fairlead.v1.Condition
-	4,   // 95: fairlead.v1.ServiceAPIService.Deploy:input_type -> fairlead.v1.DeployRequest
-	6,   // 96: fairlead.v1.ServiceAPIService.WatchDeployment:input_type -> fairlead.v1.WatchDeploymentRequest
-	10,  // 97: fairlead.v1.ServiceAPIService.GetService:input_type -> fairlead.v1.GetServiceRequest
-	12,  // 98: fairlead.v1.ServiceAPIService.ListServices:input_type -> fairlead.v1.ListServicesRequest
-	19,  // 99: fairlead.v1.ServiceAPIService.GetStatus:input_type -> fairlead.v1.GetStatusRequest
-	30,  // 100: fairlead.v1.ServiceAPIService.ListRevisions:input_type -> fairlead.v1.ListRevisionsRequest
-	32,  // 101: fairlead.v1.ServiceAPIService.ScaleService:input_type -> fairlead.v1.ScaleServiceRequest
-	35,  // 102: fairlead.v1.ServiceAPIService.RestartService:input_type -> fairlead.v1.RestartServiceRequest
-	37,  // 103: fairlead.v1.ServiceAPIService.DeleteService:input_type -> fairlead.v1.DeleteServiceRequest
-	39,  // 104: fairlead.v1.ServiceAPIService.SetTraffic:input_type -> fairlead.v1.SetTrafficRequest
-	41,  // 105: fairlead.v1.ServiceAPIService.RollbackService:input_type -> fairlead.v1.RollbackServiceRequest
-	43,  // 106: fairlead.v1.ServiceAPIService.AbortService:input_type -> fairlead.v1.AbortServiceRequest
-	102, // 107: fairlead.v1.ServiceAPIService.PromoteService:input_type -> fairlead.v1.PromoteServiceRequest
-	103, // 108: fairlead.v1.ServiceAPIService.GetRollout:input_type -> fairlead.v1.GetRolloutRequest
-	45,  // 109: fairlead.v1.ServiceAPIService.RetryService:input_type -> fairlead.v1.RetryServiceRequest
-	47,  // 110: fairlead.v1.ServiceAPIService.PauseService:input_type -> fairlead.v1.PauseServiceRequest
-	49,  // 111: fairlead.v1.ServiceAPIService.ResumeService:input_type -> fairlead.v1.ResumeServiceRequest
-	51,  // 112: fairlead.v1.ServiceAPIService.DeleteRevision:input_type -> fairlead.v1.DeleteRevisionRequest
-	53,  // 113: fairlead.v1.ServiceAPIService.ExplainService:input_type -> fairlead.v1.ExplainServiceRequest
-	57,  // 114: fairlead.v1.ServiceAPIService.ListEvents:input_type -> fairlead.v1.ListEventsRequest
-	62,  // 115: fairlead.v1.ServiceAPIService.StreamLogs:input_type -> fairlead.v1.StreamLogsRequest
-	60,  // 116: fairlead.v1.ServiceAPIService.PortForward:input_type -> fairlead.v1.PortForwardRequest
-	65,  // 117: fairlead.v1.ServiceAPIService.UploadArtifact:input_type -> fairlead.v1.UploadArtifactRequest
-	68,  // 118: fairlead.v1.ServiceAPIService.HasArtifact:input_type -> fairlead.v1.HasArtifactRequest
-	70,  // 119: fairlead.v1.AdminAPIService.CreateToken:input_type -> fairlead.v1.CreateTokenRequest
-	72,  // 120: fairlead.v1.AdminAPIService.ListGateways:input_type -> fairlead.v1.ListGatewaysRequest
-	75,  // 121: fairlead.v1.AdminAPIService.RetireGateway:input_type -> fairlead.v1.RetireGatewayRequest
-	83,  // 122: fairlead.v1.AdminAPIService.ListHosts:input_type -> fairlead.v1.ListHostsRequest
-	77,  // 123: fairlead.v1.AdminAPIService.RetireHost:input_type -> fairlead.v1.RetireHostRequest
-	79,  // 124: fairlead.v1.AdminAPIService.DrainHost:input_type -> fairlead.v1.DrainHostRequest
-	81,  // 125: fairlead.v1.AdminAPIService.UndrainHost:input_type -> fairlead.v1.UndrainHostRequest
-	86,  // 126: fairlead.v1.AdminAPIService.GetInfo:input_type -> fairlead.v1.GetInfoRequest
-	5,   // 127: fairlead.v1.ServiceAPIService.Deploy:output_type -> fairlead.v1.DeployResponse
-	7,   // 128: fairlead.v1.ServiceAPIService.WatchDeployment:output_type -> fairlead.v1.WatchDeploymentResponse
-	11,  // 129: fairlead.v1.ServiceAPIService.GetService:output_type -> fairlead.v1.GetServiceResponse
-	13,  // 130: fairlead.v1.ServiceAPIService.ListServices:output_type -> fairlead.v1.ListServicesResponse
-	20,  // 131: fairlead.v1.ServiceAPIService.GetStatus:output_type -> fairlead.v1.GetStatusResponse
-	31,  // 132: fairlead.v1.ServiceAPIService.ListRevisions:output_type -> fairlead.v1.ListRevisionsResponse
-	34,  // 133: fairlead.v1.ServiceAPIService.ScaleService:output_type -> fairlead.v1.ScaleServiceResponse
-	36,  // 134: fairlead.v1.ServiceAPIService.RestartService:output_type -> fairlead.v1.RestartServiceResponse
-	38,  // 135: fairlead.v1.ServiceAPIService.DeleteService:output_type -> fairlead.v1.DeleteServiceResponse
-	40,  // 136: fairlead.v1.ServiceAPIService.SetTraffic:output_type -> fairlead.v1.SetTrafficResponse
-	42,  // 137: fairlead.v1.ServiceAPIService.RollbackService:output_type -> fairlead.v1.RollbackServiceResponse
-	44,  // 138: fairlead.v1.ServiceAPIService.AbortService:output_type -> fairlead.v1.AbortServiceResponse
-	104, // 139: fairlead.v1.ServiceAPIService.PromoteService:output_type -> fairlead.v1.PromoteServiceResponse
-	105, // 140: fairlead.v1.ServiceAPIService.GetRollout:output_type -> fairlead.v1.GetRolloutResponse
-	46,  // 141: fairlead.v1.ServiceAPIService.RetryService:output_type -> fairlead.v1.RetryServiceResponse
-	48,  // 142: fairlead.v1.ServiceAPIService.PauseService:output_type -> fairlead.v1.PauseServiceResponse
-	50,  // 143: fairlead.v1.ServiceAPIService.ResumeService:output_type -> fairlead.v1.ResumeServiceResponse
-	52,  // 144: fairlead.v1.ServiceAPIService.DeleteRevision:output_type -> fairlead.v1.DeleteRevisionResponse
-	54,  // 145: fairlead.v1.ServiceAPIService.ExplainService:output_type -> fairlead.v1.ExplainServiceResponse
-	58,  // 146: fairlead.v1.ServiceAPIService.ListEvents:output_type -> fairlead.v1.ListEventsResponse
-	63,  // 147: fairlead.v1.ServiceAPIService.StreamLogs:output_type -> fairlead.v1.StreamLogsResponse
-	61,  // 148: fairlead.v1.ServiceAPIService.PortForward:output_type -> fairlead.v1.PortForwardResponse
-	67,  // 149: fairlead.v1.ServiceAPIService.UploadArtifact:output_type -> fairlead.v1.UploadArtifactResponse
-	69,  // 150: fairlead.v1.ServiceAPIService.HasArtifact:output_type -> fairlead.v1.HasArtifactResponse
-	71,  // 151: fairlead.v1.AdminAPIService.CreateToken:output_type -> fairlead.v1.CreateTokenResponse
-	73,  // 152: fairlead.v1.AdminAPIService.ListGateways:output_type -> fairlead.v1.ListGatewaysResponse
-	76,  // 153: fairlead.v1.AdminAPIService.RetireGateway:output_type -> fairlead.v1.RetireGatewayResponse
-	84,  // 154: fairlead.v1.AdminAPIService.ListHosts:output_type -> fairlead.v1.ListHostsResponse
-	78,  // 155: fairlead.v1.AdminAPIService.RetireHost:output_type -> fairlead.v1.RetireHostResponse
-	80,  // 156: fairlead.v1.AdminAPIService.DrainHost:output_type -> fairlead.v1.DrainHostResponse
-	82,  // 157: fairlead.v1.AdminAPIService.UndrainHost:output_type -> fairlead.v1.UndrainHostResponse
-	87,  // 158: fairlead.v1.AdminAPIService.GetInfo:output_type -> fairlead.v1.GetInfoResponse
-	127, // [127:159] is the sub-list for method output_type
-	95,  // [95:127] is the sub-list for method input_type
-	95,  // [95:95] is the sub-list for extension type_name
-	95,  // [95:95] is the sub-list for extension extendee
-	0,   // [0:95] is the sub-list for field type_name
+	1,   // 59: fairlead.v1.GetStatusResponse.named_by:type_name -> fairlead.v1.Condition
+	99,  // 60: fairlead.v1.ViewSubscriber.denied_for:type_name -> google.protobuf.Duration
+	26,  // 61: fairlead.v1.RoutesStatus.traffic:type_name -> fairlead.v1.RouteTraffic
+	25,  // 62: fairlead.v1.RoutesStatus.unreachable:type_name -> fairlead.v1.UnreachableGateway
+	96,  // 63: fairlead.v1.RoutesStatus.queuing_since:type_name -> google.protobuf.Timestamp
+	99,  // 64: fairlead.v1.UnreachableGateway.last_seen_age:type_name -> google.protobuf.Duration
+	96,  // 65: fairlead.v1.RevisionStatus.created_at:type_name -> google.protobuf.Timestamp
+	96,  // 66: fairlead.v1.DeploymentStatus.retry_at:type_name -> google.protobuf.Timestamp
+	27,  // 67: fairlead.v1.ListRevisionsResponse.revisions:type_name -> fairlead.v1.RevisionStatus
+	33,  // 68: fairlead.v1.ScaleServiceRequest.autoscaling:type_name -> fairlead.v1.Autoscaling
+	99,  // 69: fairlead.v1.Autoscaling.idle_timeout:type_name -> google.protobuf.Duration
+	18,  // 70: fairlead.v1.SetTrafficRequest.traffic:type_name -> fairlead.v1.TrafficTarget
+	94,  // 71: fairlead.v1.SetTrafficRequest.tags:type_name -> fairlead.v1.SetTrafficRequest.TagsEntry
+	98,  // 72: fairlead.v1.SetTrafficRequest.strategy:type_name -> fairlead.v1.RolloutStrategy
+	1,   // 73: fairlead.v1.ExplainServiceResponse.summary:type_name -> fairlead.v1.Condition
+	56,  // 74: fairlead.v1.ExplainServiceResponse.sections:type_name -> fairlead.v1.ExplainSection
+	14,  // 75: fairlead.v1.ExplainServiceResponse.health:type_name -> fairlead.v1.ServiceHealth
+	55,  // 76: fairlead.v1.ExplainServiceResponse.callers:type_name -> fairlead.v1.CallRate
+	55,  // 77: fairlead.v1.ExplainServiceResponse.callees:type_name -> fairlead.v1.CallRate
+	1,   // 78: fairlead.v1.ExplainSection.lines:type_name -> fairlead.v1.Condition
+	59,  // 79: fairlead.v1.ListEventsResponse.events:type_name -> fairlead.v1.Event
+	96,  // 80: fairlead.v1.Event.at:type_name -> google.protobuf.Timestamp
+	95,  // 81: fairlead.v1.Event.details:type_name -> fairlead.v1.Event.DetailsEntry
+	96,  // 82: fairlead.v1.StreamLogsRequest.since:type_name -> google.protobuf.Timestamp
+	64,  // 83: fairlead.v1.StreamLogsResponse.entries:type_name -> fairlead.v1.LogEntry
+	96,  // 84: fairlead.v1.LogEntry.time:type_name -> google.protobuf.Timestamp
+	66,  // 85: fairlead.v1.UploadArtifactRequest.header:type_name -> fairlead.v1.ArtifactHeader
+	99,  // 86: fairlead.v1.CreateTokenRequest.ttl:type_name -> google.protobuf.Duration
+	96,  // 87: fairlead.v1.CreateTokenResponse.expires_at:type_name -> google.protobuf.Timestamp
+	74,  // 88: fairlead.v1.ListGatewaysResponse.gateways:type_name -> fairlead.v1.GatewayStatus
+	99,  // 89: fairlead.v1.GatewayStatus.last_seen_age:type_name -> google.protobuf.Duration
+	1,   // 90: fairlead.v1.DrainHostResponse.detail:type_name -> fairlead.v1.Condition
+	85,  // 91: fairlead.v1.ListHostsResponse.hosts:type_name -> fairlead.v1.HostStatus
+	1,   // 92: fairlead.v1.ListHostsResponse.notes:type_name -> fairlead.v1.Condition
+	99,  // 93: fairlead.v1.HostStatus.last_seen_age:type_name -> google.protobuf.Duration
+	1,   // 94: fairlead.v1.HostStatus.detail:type_name -> fairlead.v1.Condition
+	1,   // 95: fairlead.v1.GetInfoResponse.alerts:type_name -> fairlead.v1.Condition
+	4,   // 96: fairlead.v1.ServiceAPIService.Deploy:input_type -> fairlead.v1.DeployRequest
+	6,   // 97: fairlead.v1.ServiceAPIService.WatchDeployment:input_type -> fairlead.v1.WatchDeploymentRequest
+	10,  // 98: fairlead.v1.ServiceAPIService.GetService:input_type -> fairlead.v1.GetServiceRequest
+	12,  // 99: fairlead.v1.ServiceAPIService.ListServices:input_type -> fairlead.v1.ListServicesRequest
+	19,  // 100: fairlead.v1.ServiceAPIService.GetStatus:input_type -> fairlead.v1.GetStatusRequest
+	30,  // 101: fairlead.v1.ServiceAPIService.ListRevisions:input_type -> fairlead.v1.ListRevisionsRequest
+	32,  // 102: fairlead.v1.ServiceAPIService.ScaleService:input_type -> fairlead.v1.ScaleServiceRequest
+	35,  // 103: fairlead.v1.ServiceAPIService.RestartService:input_type -> fairlead.v1.RestartServiceRequest
+	37,  // 104: fairlead.v1.ServiceAPIService.DeleteService:input_type -> fairlead.v1.DeleteServiceRequest
+	39,  // 105: fairlead.v1.ServiceAPIService.SetTraffic:input_type -> fairlead.v1.SetTrafficRequest
+	41,  // 106: fairlead.v1.ServiceAPIService.RollbackService:input_type -> fairlead.v1.RollbackServiceRequest
+	43,  // 107: fairlead.v1.ServiceAPIService.AbortService:input_type -> fairlead.v1.AbortServiceRequest
+	102, // 108: fairlead.v1.ServiceAPIService.PromoteService:input_type -> fairlead.v1.PromoteServiceRequest
+	103, // 109: fairlead.v1.ServiceAPIService.GetRollout:input_type -> fairlead.v1.GetRolloutRequest
+	45,  // 110: fairlead.v1.ServiceAPIService.RetryService:input_type -> fairlead.v1.RetryServiceRequest
+	47,  // 111: fairlead.v1.ServiceAPIService.PauseService:input_type -> fairlead.v1.PauseServiceRequest
+	49,  // 112: fairlead.v1.ServiceAPIService.ResumeService:input_type -> fairlead.v1.ResumeServiceRequest
+	51,  // 113: fairlead.v1.ServiceAPIService.DeleteRevision:input_type -> fairlead.v1.DeleteRevisionRequest
+	53,  // 114: fairlead.v1.ServiceAPIService.ExplainService:input_type -> fairlead.v1.ExplainServiceRequest
+	57,  // 115: fairlead.v1.ServiceAPIService.ListEvents:input_type -> fairlead.v1.ListEventsRequest
+	62,  // 116: fairlead.v1.ServiceAPIService.StreamLogs:input_type -> fairlead.v1.StreamLogsRequest
+	60,  // 117: fairlead.v1.ServiceAPIService.PortForward:input_type -> fairlead.v1.PortForwardRequest
+	65,  // 118: fairlead.v1.ServiceAPIService.UploadArtifact:input_type -> fairlead.v1.UploadArtifactRequest
+	68,  // 119: fairlead.v1.ServiceAPIService.HasArtifact:input_type -> fairlead.v1.HasArtifactRequest
+	70,  // 120: fairlead.v1.AdminAPIService.CreateToken:input_type -> fairlead.v1.CreateTokenRequest
+	72,  // 121: fairlead.v1.AdminAPIService.ListGateways:input_type -> fairlead.v1.ListGatewaysRequest
+	75,  // 122: fairlead.v1.AdminAPIService.RetireGateway:input_type -> fairlead.v1.RetireGatewayRequest
+	83,  // 123: fairlead.v1.AdminAPIService.ListHosts:input_type -> fairlead.v1.ListHostsRequest
+	77,  // 124: fairlead.v1.AdminAPIService.RetireHost:input_type -> fairlead.v1.RetireHostRequest
+	79,  // 125: fairlead.v1.AdminAPIService.DrainHost:input_type -> fairlead.v1.DrainHostRequest
+	81,  // 126: fairlead.v1.AdminAPIService.UndrainHost:input_type -> fairlead.v1.UndrainHostRequest
+	86,  // 127: fairlead.v1.AdminAPIService.GetInfo:input_type -> fairlead.v1.GetInfoRequest
+	5,   // 128: fairlead.v1.ServiceAPIService.Deploy:output_type -> fairlead.v1.DeployResponse
+	7,   // 129: fairlead.v1.ServiceAPIService.WatchDeployment:output_type -> fairlead.v1.WatchDeploymentResponse
+	11,  // 130: fairlead.v1.ServiceAPIService.GetService:output_type -> fairlead.v1.GetServiceResponse
+	13,  // 131: fairlead.v1.ServiceAPIService.ListServices:output_type -> fairlead.v1.ListServicesResponse
+	20,  // 132: fairlead.v1.ServiceAPIService.GetStatus:output_type -> fairlead.v1.GetStatusResponse
+	31,  // 133: fairlead.v1.ServiceAPIService.ListRevisions:output_type -> fairlead.v1.ListRevisionsResponse
+	34,  // 134: fairlead.v1.ServiceAPIService.ScaleService:output_type -> fairlead.v1.ScaleServiceResponse
+	36,  // 135: fairlead.v1.ServiceAPIService.RestartService:output_type -> fairlead.v1.RestartServiceResponse
+	38,  // 136: fairlead.v1.ServiceAPIService.DeleteService:output_type -> fairlead.v1.DeleteServiceResponse
+	40,  // 137: fairlead.v1.ServiceAPIService.SetTraffic:output_type -> fairlead.v1.SetTrafficResponse
+	42,  // 138: fairlead.v1.ServiceAPIService.RollbackService:output_type -> fairlead.v1.RollbackServiceResponse
+	44,  // 139: fairlead.v1.ServiceAPIService.AbortService:output_type -> fairlead.v1.AbortServiceResponse
+	104, // 140: fairlead.v1.ServiceAPIService.PromoteService:output_type -> fairlead.v1.PromoteServiceResponse
+	105, // 141: fairlead.v1.ServiceAPIService.GetRollout:output_type -> fairlead.v1.GetRolloutResponse
+	46,  // 142: fairlead.v1.ServiceAPIService.RetryService:output_type -> fairlead.v1.RetryServiceResponse
+	48,  // 143: fairlead.v1.ServiceAPIService.PauseService:output_type -> fairlead.v1.PauseServiceResponse
+	50,  // 144: fairlead.v1.ServiceAPIService.ResumeService:output_type -> fairlead.v1.ResumeServiceResponse
+	52,  // 145: fairlead.v1.ServiceAPIService.DeleteRevision:output_type -> fairlead.v1.DeleteRevisionResponse
+	54,  // 146: fairlead.v1.ServiceAPIService.ExplainService:output_type -> fairlead.v1.ExplainServiceResponse
+	58,  // 147: fairlead.v1.ServiceAPIService.ListEvents:output_type -> fairlead.v1.ListEventsResponse
+	63,  // 148: fairlead.v1.ServiceAPIService.StreamLogs:output_type -> fairlead.v1.StreamLogsResponse
+	61,  // 149: fairlead.v1.ServiceAPIService.PortForward:output_type -> fairlead.v1.PortForwardResponse
+	67,  // 150: fairlead.v1.ServiceAPIService.UploadArtifact:output_type -> fairlead.v1.UploadArtifactResponse
+	69,  // 151: fairlead.v1.ServiceAPIService.HasArtifact:output_type -> fairlead.v1.HasArtifactResponse
+	71,  // 152: fairlead.v1.AdminAPIService.CreateToken:output_type -> fairlead.v1.CreateTokenResponse
+	73,  // 153: fairlead.v1.AdminAPIService.ListGateways:output_type -> fairlead.v1.ListGatewaysResponse
+	76,  // 154: fairlead.v1.AdminAPIService.RetireGateway:output_type -> fairlead.v1.RetireGatewayResponse
+	84,  // 155: fairlead.v1.AdminAPIService.ListHosts:output_type -> fairlead.v1.ListHostsResponse
+	78,  // 156: fairlead.v1.AdminAPIService.RetireHost:output_type -> fairlead.v1.RetireHostResponse
+	80,  // 157: fairlead.v1.AdminAPIService.DrainHost:output_type -> fairlead.v1.DrainHostResponse
+	82,  // 158: fairlead.v1.AdminAPIService.UndrainHost:output_type -> fairlead.v1.UndrainHostResponse
+	87,  // 159: fairlead.v1.AdminAPIService.GetInfo:output_type -> fairlead.v1.GetInfoResponse
+	128, // [128:160] is the sub-list for method output_type
+	96,  // [96:128] is the sub-list for method input_type
+	96,  // [96:96] is the sub-list for extension type_name
+	96,  // [96:96] is the sub-list for extension extendee
+	0,   // [0:96] is the sub-list for field type_name
 }
 
 func init() { file_fairlead_v1_operator_proto_init() }

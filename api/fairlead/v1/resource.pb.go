@@ -166,6 +166,8 @@ type Resource struct {
 	//	*Resource_OidcGroup
 	//	*Resource_Queue
 	//	*Resource_Service
+	//	*Resource_HttpRoute
+	//	*Resource_GrpcRoute
 	//	*Resource_Binding
 	//	*Resource_Export
 	//	*Resource_Sink
@@ -333,6 +335,24 @@ func (x *Resource) GetService() *ServiceSettings {
 	if x != nil {
 		if x, ok := x.Spec.(*Resource_Service); ok {
 			return x.Service
+		}
+	}
+	return nil
+}
+
+func (x *Resource) GetHttpRoute() *HTTPRouteSpec {
+	if x != nil {
+		if x, ok := x.Spec.(*Resource_HttpRoute); ok {
+			return x.HttpRoute
+		}
+	}
+	return nil
+}
+
+func (x *Resource) GetGrpcRoute() *GRPCRouteSpec {
+	if x != nil {
+		if x, ok := x.Spec.(*Resource_GrpcRoute); ok {
+			return x.GrpcRoute
 		}
 	}
 	return nil
@@ -509,6 +529,14 @@ type Resource_Service struct {
 	Service *ServiceSettings `protobuf:"bytes,25,opt,name=service,proto3,oneof"`
 }
 
+type Resource_HttpRoute struct {
+	HttpRoute *HTTPRouteSpec `protobuf:"bytes,33,opt,name=http_route,json=httpRoute,proto3,oneof"`
+}
+
+type Resource_GrpcRoute struct {
+	GrpcRoute *GRPCRouteSpec `protobuf:"bytes,34,opt,name=grpc_route,json=grpcRoute,proto3,oneof"`
+}
+
 type Resource_Binding struct {
 	Binding *BindingSpec `protobuf:"bytes,26,opt,name=binding,proto3,oneof"`
 }
@@ -548,6 +576,10 @@ func (*Resource_OidcGroup) isResource_Spec() {}
 func (*Resource_Queue) isResource_Spec() {}
 
 func (*Resource_Service) isResource_Spec() {}
+
+func (*Resource_HttpRoute) isResource_Spec() {}
+
+func (*Resource_GrpcRoute) isResource_Spec() {}
 
 func (*Resource_Binding) isResource_Spec() {}
 
@@ -1344,6 +1376,7 @@ type ServiceSettingsStatus struct {
 	Regions       []*Condition    `protobuf:"bytes,5,rep,name=regions,proto3" json:"regions,omitempty"`                                  // How its requests are divided between regions.
 	BoundSources  []string        `protobuf:"bytes,6,rep,name=bound_sources,json=boundSources,proto3" json:"bound_sources,omitempty"`    // The sources and namespaces to which its name is bound.
 	SourceTraffic *SourceTraffic  `protobuf:"bytes,7,opt,name=source_traffic,json=sourceTraffic,proto3" json:"source_traffic,omitempty"` // Unset unless the service lists sources.
+	NamedBy       []*Condition    `protobuf:"bytes,8,rep,name=named_by,json=namedBy,proto3" json:"named_by,omitempty"`                   // The HTTPRoutes and GRPCRoutes that name the service.
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1423,6 +1456,13 @@ func (x *ServiceSettingsStatus) GetBoundSources() []string {
 func (x *ServiceSettingsStatus) GetSourceTraffic() *SourceTraffic {
 	if x != nil {
 		return x.SourceTraffic
+	}
+	return nil
+}
+
+func (x *ServiceSettingsStatus) GetNamedBy() []*Condition {
+	if x != nil {
+		return x.NamedBy
 	}
 	return nil
 }
@@ -2192,7 +2232,7 @@ var File_fairlead_v1_resource_proto protoreflect.FileDescriptor
 
 const file_fairlead_v1_resource_proto_rawDesc = "" +
 	"\n" +
-	"\x1afairlead/v1/resource.proto\x12\vfairlead.v1\x1a\x17fairlead/v1/alert.proto\x1a\x18fairlead/v1/attest.proto\x1a\x19fairlead/v1/callers.proto\x1a\x1bfairlead/v1/discovery.proto\x1a\x15fairlead/v1/job.proto\x1a\x1afairlead/v1/operator.proto\x1a\x19fairlead/v1/options.proto\x1a\x19fairlead/v1/peering.proto\x1a\x17fairlead/v1/queue.proto\x1a\x19fairlead/v1/rebuild.proto\x1a\x19fairlead/v1/rollout.proto\x1a\x18fairlead/v1/secret.proto\x1a\x18fairlead/v1/signal.proto\x1a\x16fairlead/v1/sink.proto\x1a\x18fairlead/v1/source.proto\x1a\x16fairlead/v1/user.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\x8c\x1b\n" +
+	"\x1afairlead/v1/resource.proto\x12\vfairlead.v1\x1a\x17fairlead/v1/alert.proto\x1a\x18fairlead/v1/attest.proto\x1a\x19fairlead/v1/callers.proto\x1a\x1bfairlead/v1/discovery.proto\x1a\x15fairlead/v1/job.proto\x1a\x1afairlead/v1/operator.proto\x1a\x19fairlead/v1/options.proto\x1a\x19fairlead/v1/peering.proto\x1a\x17fairlead/v1/queue.proto\x1a\x19fairlead/v1/rebuild.proto\x1a\x19fairlead/v1/rollout.proto\x1a\x17fairlead/v1/route.proto\x1a\x18fairlead/v1/secret.proto\x1a\x18fairlead/v1/signal.proto\x1a\x16fairlead/v1/sink.proto\x1a\x18fairlead/v1/source.proto\x1a\x16fairlead/v1/user.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\x84\x1e\n" +
 	"\bResource\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1d\n" +
 	"\aversion\x18\x02 \x01(\x04H\x02R\aversion\x88\x01\x01\x12\x1d\n" +
@@ -2216,7 +2256,13 @@ const file_fairlead_v1_resource_proto_rawDesc = "" +
 	"\x05queue\x18\x18 \x01(\v2\x1a.fairlead.v1.QueueSettingsB\x9c\x01\xf2\xe0\x18\x97\x01\n" +
 	"\x05Queue\x1a\vqueues.read\"\fqueues.write(\x01:\x12READY=status.ready:\x14LEASED=status.leased:\x18RETRYING=status.retrying:\x14FAILED=status.failed:\x17OLDEST=status.oldestAgeH\x00R\x05queue\x12y\n" +
 	"\aservice\x18\x19 \x01(\v2\x1c.fairlead.v1.ServiceSettingsB?\xf2\xe0\x18;\n" +
-	"\aService\x1a\rservices.read\"\x0fservices.deploy(\x01:\x0eURL=status.urlH\x00R\aservice\x12\xe4\x01\n" +
+	"\aService\x1a\rservices.read\"\x0fservices.deploy(\x01:\x0eURL=status.urlH\x00R\aservice\x12\xb9\x01\n" +
+	"\n" +
+	"http_route\x18! \x01(\v2\x1a.fairlead.v1.HTTPRouteSpecB|\xf2\xe0\x18x\n" +
+	"\tHTTPRoute\x1a\rservices.read\"\x0fservices.deploy(\x01:\x18HOSTNAMES=spec.hostnames:\x1cPARENTS=spec.parentRefs.name:\x11RULES=#spec.rulesH\x00R\thttpRoute\x12\xb9\x01\n" +
+	"\n" +
+	"grpc_route\x18\" \x01(\v2\x1a.fairlead.v1.GRPCRouteSpecB|\xf2\xe0\x18x\n" +
+	"\tGRPCRoute\x1a\rservices.read\"\x0fservices.deploy(\x01:\x18HOSTNAMES=spec.hostnames:\x1cPARENTS=spec.parentRefs.name:\x11RULES=#spec.rulesH\x00R\tgrpcRoute\x12\xe4\x01\n" +
 	"\abinding\x18\x1a \x01(\v2\x18.fairlead.v1.BindingSpecB\xad\x01\xf2\xe0\x18\xa8\x01\n" +
 	"\x0fIdentityBinding\x12\abinding\x1a\fcluster.read\"\x11identities.manage:\x1aKUBERNETES=spec.kubernetes:\x15AWS-ROLE=spec.awsRole:\x14SERVICE=spec.service:\x12CALLER=spec.caller:\x0eROLE=spec.roleH\x00R\abinding\x12\x8c\x01\n" +
 	"\x06export\x18\x1b \x01(\v2\x17.fairlead.v1.ExportSpecBY\xf2\xe0\x18U\n" +
@@ -2316,7 +2362,7 @@ const file_fairlead_v1_resource_proto_rawDesc = "" +
 	"\n" +
 	"idempotent\x18\x05 \x01(\bR\n" +
 	"idempotent\x12\x19\n" +
-	"\btcp_port\x18\x06 \x01(\x05R\atcpPort\"\xdc\x02\n" +
+	"\btcp_port\x18\x06 \x01(\x05R\atcpPort\"\x8f\x03\n" +
 	"\x15ServiceSettingsStatus\x123\n" +
 	"\x06health\x18\x01 \x01(\v2\x1b.fairlead.v1.HealthContractR\x06health\x122\n" +
 	"\x06policy\x18\x02 \x01(\v2\x1a.fairlead.v1.ServicePolicyR\x06policy\x12\x10\n" +
@@ -2324,7 +2370,8 @@ const file_fairlead_v1_resource_proto_rawDesc = "" +
 	"\x06access\x18\x04 \x01(\v2\x16.fairlead.v1.ConditionR\x06access\x120\n" +
 	"\aregions\x18\x05 \x03(\v2\x16.fairlead.v1.ConditionR\aregions\x12#\n" +
 	"\rbound_sources\x18\x06 \x03(\tR\fboundSources\x12A\n" +
-	"\x0esource_traffic\x18\a \x01(\v2\x1a.fairlead.v1.SourceTrafficR\rsourceTraffic\"\x8b\x03\n" +
+	"\x0esource_traffic\x18\a \x01(\v2\x1a.fairlead.v1.SourceTrafficR\rsourceTraffic\x121\n" +
+	"\bnamed_by\x18\b \x03(\v2\x16.fairlead.v1.ConditionR\anamedBy\"\x8b\x03\n" +
 	"\x0eResourceResult\x12\x12\n" +
 	"\x04kind\x18\x01 \x01(\tR\x04kind\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12:\n" +
@@ -2453,34 +2500,36 @@ var file_fairlead_v1_resource_proto_goTypes = []any{
 	(*OIDCProvider)(nil),           // 30: fairlead.v1.OIDCProvider
 	(*OIDCGroupSpec)(nil),          // 31: fairlead.v1.OIDCGroupSpec
 	(*QueueSettings)(nil),          // 32: fairlead.v1.QueueSettings
-	(*BindingSpec)(nil),            // 33: fairlead.v1.BindingSpec
-	(*ExportSpec)(nil),             // 34: fairlead.v1.ExportSpec
-	(*SinkSpec)(nil),               // 35: fairlead.v1.SinkSpec
-	(*AlertReceiverSpec)(nil),      // 36: fairlead.v1.AlertReceiverSpec
-	(*SignalSourcesSpec)(nil),      // 37: fairlead.v1.SignalSourcesSpec
-	(*DrillScheduleSpec)(nil),      // 38: fairlead.v1.DrillScheduleSpec
-	(*DefaultAccessSpec)(nil),      // 39: fairlead.v1.DefaultAccessSpec
-	(*SourceStatus)(nil),           // 40: fairlead.v1.SourceStatus
-	(*UserStatus)(nil),             // 41: fairlead.v1.UserStatus
-	(*OIDCProviderStatus)(nil),     // 42: fairlead.v1.OIDCProviderStatus
-	(*QueueStatus)(nil),            // 43: fairlead.v1.QueueStatus
-	(*SinkStatus)(nil),             // 44: fairlead.v1.SinkStatus
-	(*AlertReceiverStatus)(nil),    // 45: fairlead.v1.AlertReceiverStatus
-	(*DefaultAccessStatus)(nil),    // 46: fairlead.v1.DefaultAccessStatus
-	(*HealthContract)(nil),         // 47: fairlead.v1.HealthContract
-	(*ServicePolicy)(nil),          // 48: fairlead.v1.ServicePolicy
-	(*DisruptionBudget)(nil),       // 49: fairlead.v1.DisruptionBudget
-	(*StaticEndpoint)(nil),         // 50: fairlead.v1.StaticEndpoint
-	(*RolloutStrategy)(nil),        // 51: fairlead.v1.RolloutStrategy
-	(*durationpb.Duration)(nil),    // 52: google.protobuf.Duration
-	(*Condition)(nil),              // 53: fairlead.v1.Condition
-	(*SourceTraffic)(nil),          // 54: fairlead.v1.SourceTraffic
-	(*FieldChange)(nil),            // 55: fairlead.v1.FieldChange
-	(*SetSecretRequest)(nil),       // 56: fairlead.v1.SetSecretRequest
-	(*DeployJobRequest)(nil),       // 57: fairlead.v1.DeployJobRequest
-	(*DeployRequest)(nil),          // 58: fairlead.v1.DeployRequest
-	(*DeployJobResponse)(nil),      // 59: fairlead.v1.DeployJobResponse
-	(*DeployResponse)(nil),         // 60: fairlead.v1.DeployResponse
+	(*HTTPRouteSpec)(nil),          // 33: fairlead.v1.HTTPRouteSpec
+	(*GRPCRouteSpec)(nil),          // 34: fairlead.v1.GRPCRouteSpec
+	(*BindingSpec)(nil),            // 35: fairlead.v1.BindingSpec
+	(*ExportSpec)(nil),             // 36: fairlead.v1.ExportSpec
+	(*SinkSpec)(nil),               // 37: fairlead.v1.SinkSpec
+	(*AlertReceiverSpec)(nil),      // 38: fairlead.v1.AlertReceiverSpec
+	(*SignalSourcesSpec)(nil),      // 39: fairlead.v1.SignalSourcesSpec
+	(*DrillScheduleSpec)(nil),      // 40: fairlead.v1.DrillScheduleSpec
+	(*DefaultAccessSpec)(nil),      // 41: fairlead.v1.DefaultAccessSpec
+	(*SourceStatus)(nil),           // 42: fairlead.v1.SourceStatus
+	(*UserStatus)(nil),             // 43: fairlead.v1.UserStatus
+	(*OIDCProviderStatus)(nil),     // 44: fairlead.v1.OIDCProviderStatus
+	(*QueueStatus)(nil),            // 45: fairlead.v1.QueueStatus
+	(*SinkStatus)(nil),             // 46: fairlead.v1.SinkStatus
+	(*AlertReceiverStatus)(nil),    // 47: fairlead.v1.AlertReceiverStatus
+	(*DefaultAccessStatus)(nil),    // 48: fairlead.v1.DefaultAccessStatus
+	(*HealthContract)(nil),         // 49: fairlead.v1.HealthContract
+	(*ServicePolicy)(nil),          // 50: fairlead.v1.ServicePolicy
+	(*DisruptionBudget)(nil),       // 51: fairlead.v1.DisruptionBudget
+	(*StaticEndpoint)(nil),         // 52: fairlead.v1.StaticEndpoint
+	(*RolloutStrategy)(nil),        // 53: fairlead.v1.RolloutStrategy
+	(*durationpb.Duration)(nil),    // 54: google.protobuf.Duration
+	(*Condition)(nil),              // 55: fairlead.v1.Condition
+	(*SourceTraffic)(nil),          // 56: fairlead.v1.SourceTraffic
+	(*FieldChange)(nil),            // 57: fairlead.v1.FieldChange
+	(*SetSecretRequest)(nil),       // 58: fairlead.v1.SetSecretRequest
+	(*DeployJobRequest)(nil),       // 59: fairlead.v1.DeployJobRequest
+	(*DeployRequest)(nil),          // 60: fairlead.v1.DeployRequest
+	(*DeployJobResponse)(nil),      // 61: fairlead.v1.DeployJobResponse
+	(*DeployResponse)(nil),         // 62: fairlead.v1.DeployResponse
 }
 var file_fairlead_v1_resource_proto_depIdxs = []int32{
 	26, // 0: fairlead.v1.Resource.updated_at:type_name -> google.protobuf.Timestamp
@@ -2492,72 +2541,75 @@ var file_fairlead_v1_resource_proto_depIdxs = []int32{
 	31, // 6: fairlead.v1.Resource.oidc_group:type_name -> fairlead.v1.OIDCGroupSpec
 	32, // 7: fairlead.v1.Resource.queue:type_name -> fairlead.v1.QueueSettings
 	3,  // 8: fairlead.v1.Resource.service:type_name -> fairlead.v1.ServiceSettings
-	33, // 9: fairlead.v1.Resource.binding:type_name -> fairlead.v1.BindingSpec
-	34, // 10: fairlead.v1.Resource.export:type_name -> fairlead.v1.ExportSpec
-	35, // 11: fairlead.v1.Resource.sink:type_name -> fairlead.v1.SinkSpec
-	36, // 12: fairlead.v1.Resource.alert_receiver:type_name -> fairlead.v1.AlertReceiverSpec
-	37, // 13: fairlead.v1.Resource.region_signal:type_name -> fairlead.v1.SignalSourcesSpec
-	38, // 14: fairlead.v1.Resource.drill_schedule:type_name -> fairlead.v1.DrillScheduleSpec
-	39, // 15: fairlead.v1.Resource.default_access:type_name -> fairlead.v1.DefaultAccessSpec
-	40, // 16: fairlead.v1.Resource.source_status:type_name -> fairlead.v1.SourceStatus
-	41, // 17: fairlead.v1.Resource.user_status:type_name -> fairlead.v1.UserStatus
-	42, // 18: fairlead.v1.Resource.oidc_provider_status:type_name -> fairlead.v1.OIDCProviderStatus
-	43, // 19: fairlead.v1.Resource.queue_status:type_name -> fairlead.v1.QueueStatus
-	12, // 20: fairlead.v1.Resource.service_status:type_name -> fairlead.v1.ServiceSettingsStatus
-	44, // 21: fairlead.v1.Resource.sink_status:type_name -> fairlead.v1.SinkStatus
-	45, // 22: fairlead.v1.Resource.alert_receiver_status:type_name -> fairlead.v1.AlertReceiverStatus
-	46, // 23: fairlead.v1.Resource.default_access_status:type_name -> fairlead.v1.DefaultAccessStatus
-	47, // 24: fairlead.v1.ServiceSettings.health:type_name -> fairlead.v1.HealthContract
-	48, // 25: fairlead.v1.ServiceSettings.policy:type_name -> fairlead.v1.ServicePolicy
-	11, // 26: fairlead.v1.ServiceSettings.exposure:type_name -> fairlead.v1.Exposure
-	49, // 27: fairlead.v1.ServiceSettings.disruption_budget:type_name -> fairlead.v1.DisruptionBudget
-	50, // 28: fairlead.v1.ServiceSettings.endpoints:type_name -> fairlead.v1.StaticEndpoint
-	5,  // 29: fairlead.v1.ServiceSettings.sources:type_name -> fairlead.v1.ServiceSource
-	4,  // 30: fairlead.v1.ServiceSettings.ports:type_name -> fairlead.v1.ServicePort
-	51, // 31: fairlead.v1.ServiceSettings.source_rollout:type_name -> fairlead.v1.RolloutStrategy
-	6,  // 32: fairlead.v1.ServiceSource.static:type_name -> fairlead.v1.StaticInstances
-	7,  // 33: fairlead.v1.ServiceSource.kubernetes:type_name -> fairlead.v1.KubernetesInstances
-	8,  // 34: fairlead.v1.ServiceSource.aws:type_name -> fairlead.v1.AWSInstances
-	9,  // 35: fairlead.v1.ServiceSource.registered:type_name -> fairlead.v1.RegisteredInstances
-	10, // 36: fairlead.v1.ServiceSource.deployed:type_name -> fairlead.v1.DeployedInstances
-	24, // 37: fairlead.v1.ServiceSource.ports:type_name -> fairlead.v1.ServiceSource.PortsEntry
-	50, // 38: fairlead.v1.StaticInstances.endpoints:type_name -> fairlead.v1.StaticEndpoint
-	25, // 39: fairlead.v1.KubernetesInstances.labels:type_name -> fairlead.v1.KubernetesInstances.LabelsEntry
-	52, // 40: fairlead.v1.Exposure.request_timeout:type_name -> google.protobuf.Duration
-	47, // 41: fairlead.v1.ServiceSettingsStatus.health:type_name -> fairlead.v1.HealthContract
-	48, // 42: fairlead.v1.ServiceSettingsStatus.policy:type_name -> fairlead.v1.ServicePolicy
-	53, // 43: fairlead.v1.ServiceSettingsStatus.access:type_name -> fairlead.v1.Condition
-	53, // 44: fairlead.v1.ServiceSettingsStatus.regions:type_name -> fairlead.v1.Condition
-	54, // 45: fairlead.v1.ServiceSettingsStatus.source_traffic:type_name -> fairlead.v1.SourceTraffic
-	1,  // 46: fairlead.v1.ResourceResult.action:type_name -> fairlead.v1.ResourceResult.Action
-	55, // 47: fairlead.v1.ResourceResult.changes:type_name -> fairlead.v1.FieldChange
-	53, // 48: fairlead.v1.ResourceResult.notes:type_name -> fairlead.v1.Condition
-	2,  // 49: fairlead.v1.GetResourceResponse.resource:type_name -> fairlead.v1.Resource
-	2,  // 50: fairlead.v1.ListResourcesResponse.resources:type_name -> fairlead.v1.Resource
-	2,  // 51: fairlead.v1.WatchResourcesResponse.resources:type_name -> fairlead.v1.Resource
-	2,  // 52: fairlead.v1.ApplyResourcesRequest.resources:type_name -> fairlead.v1.Resource
-	56, // 53: fairlead.v1.ApplyResourcesRequest.secrets:type_name -> fairlead.v1.SetSecretRequest
-	57, // 54: fairlead.v1.ApplyResourcesRequest.jobs:type_name -> fairlead.v1.DeployJobRequest
-	58, // 55: fairlead.v1.ApplyResourcesRequest.deploys:type_name -> fairlead.v1.DeployRequest
-	13, // 56: fairlead.v1.ApplyResourcesResponse.results:type_name -> fairlead.v1.ResourceResult
-	59, // 57: fairlead.v1.ApplyResourcesResponse.jobs:type_name -> fairlead.v1.DeployJobResponse
-	60, // 58: fairlead.v1.ApplyResourcesResponse.deploys:type_name -> fairlead.v1.DeployResponse
-	13, // 59: fairlead.v1.DeleteResourceResponse.result:type_name -> fairlead.v1.ResourceResult
-	14, // 60: fairlead.v1.ResourceService.GetResource:input_type -> fairlead.v1.GetResourceRequest
-	16, // 61: fairlead.v1.ResourceService.ListResources:input_type -> fairlead.v1.ListResourcesRequest
-	18, // 62: fairlead.v1.ResourceService.WatchResources:input_type -> fairlead.v1.WatchResourcesRequest
-	20, // 63: fairlead.v1.ResourceService.ApplyResources:input_type -> fairlead.v1.ApplyResourcesRequest
-	22, // 64: fairlead.v1.ResourceService.DeleteResource:input_type -> fairlead.v1.DeleteResourceRequest
-	15, // 65: fairlead.v1.ResourceService.GetResource:output_type -> fairlead.v1.GetResourceResponse
-	17, // 66: fairlead.v1.ResourceService.ListResources:output_type -> fairlead.v1.ListResourcesResponse
-	19, // 67: fairlead.v1.ResourceService.WatchResources:output_type -> fairlead.v1.WatchResourcesResponse
-	21, // 68: fairlead.v1.ResourceService.ApplyResources:output_type -> fairlead.v1.ApplyResourcesResponse
-	23, // 69: fairlead.v1.ResourceService.DeleteResource:output_type -> fairlead.v1.DeleteResourceResponse
-	65, // [65:70] is the sub-list for method output_type
-	60, // [60:65] is the sub-list for method input_type
-	60, // [60:60] is the sub-list for extension type_name
-	60, // [60:60] is the sub-list for extension extendee
-	0,  // [0:60] is the sub-list for field type_name
+	33, // 9: fairlead.v1.Resource.http_route:type_name -> fairlead.v1.HTTPRouteSpec
+	34, // 10: fairlead.v1.Resource.grpc_route:type_name -> fairlead.v1.GRPCRouteSpec
+	35, // 11: fairlead.v1.Resource.binding:type_name -> fairlead.v1.BindingSpec
+	36, // 12: fairlead.v1.Resource.export:type_name -> fairlead.v1.ExportSpec
+	37, // 13: fairlead.v1.Resource.sink:type_name -> fairlead.v1.SinkSpec
+	38, // 14: fairlead.v1.Resource.alert_receiver:type_name -> fairlead.v1.AlertReceiverSpec
+	39, // 15: fairlead.v1.Resource.region_signal:type_name -> fairlead.v1.SignalSourcesSpec
+	40, // 16: fairlead.v1.Resource.drill_schedule:type_name -> fairlead.v1.DrillScheduleSpec
+	41, // 17: fairlead.v1.Resource.default_access:type_name -> fairlead.v1.DefaultAccessSpec
+	42, // 18: fairlead.v1.Resource.source_status:type_name -> fairlead.v1.SourceStatus
+	43, // 19: fairlead.v1.Resource.user_status:type_name -> fairlead.v1.UserStatus
+	44, // 20: fairlead.v1.Resource.oidc_provider_status:type_name -> fairlead.v1.OIDCProviderStatus
+	45, // 21: fairlead.v1.Resource.queue_status:type_name -> fairlead.v1.QueueStatus
+	12, // 22: fairlead.v1.Resource.service_status:type_name -> fairlead.v1.ServiceSettingsStatus
+	46, // 23: fairlead.v1.Resource.sink_status:type_name -> fairlead.v1.SinkStatus
+	47, // 24: fairlead.v1.Resource.alert_receiver_status:type_name -> fairlead.v1.AlertReceiverStatus
+	48, // 25: fairlead.v1.Resource.default_access_status:type_name -> fairlead.v1.DefaultAccessStatus
+	49, // 26: fairlead.v1.ServiceSettings.health:type_name -> fairlead.v1.HealthContract
+	50, // 27: fairlead.v1.ServiceSettings.policy:type_name -> fairlead.v1.ServicePolicy
+	11, // 28: fairlead.v1.ServiceSettings.exposure:type_name -> fairlead.v1.Exposure
+	51, // 29: fairlead.v1.ServiceSettings.disruption_budget:type_name -> fairlead.v1.DisruptionBudget
+	52, // 30: fairlead.v1.ServiceSettings.endpoints:type_name -> fairlead.v1.StaticEndpoint
+	5,  // 31: fairlead.v1.ServiceSettings.sources:type_name -> fairlead.v1.ServiceSource
+	4,  // 32: fairlead.v1.ServiceSettings.ports:type_name -> fairlead.v1.ServicePort
+	53, // 33: fairlead.v1.ServiceSettings.source_rollout:type_name -> fairlead.v1.RolloutStrategy
+	6,  // 34: fairlead.v1.ServiceSource.static:type_name -> fairlead.v1.StaticInstances
+	7,  // 35: fairlead.v1.ServiceSource.kubernetes:type_name -> fairlead.v1.KubernetesInstances
+	8,  // 36: fairlead.v1.ServiceSource.aws:type_name -> fairlead.v1.AWSInstances
+	9,  // 37: fairlead.v1.ServiceSource.registered:type_name -> fairlead.v1.RegisteredInstances
+	10, // 38: fairlead.v1.ServiceSource.deployed:type_name -> fairlead.v1.DeployedInstances
+	24, // 39: fairlead.v1.ServiceSource.ports:type_name -> fairlead.v1.ServiceSource.PortsEntry
+	52, // 40: fairlead.v1.StaticInstances.endpoints:type_name -> fairlead.v1.StaticEndpoint
+	25, // 41: fairlead.v1.KubernetesInstances.labels:type_name -> fairlead.v1.KubernetesInstances.LabelsEntry
+	54, // 42: fairlead.v1.Exposure.request_timeout:type_name -> google.protobuf.Duration
+	49, // 43: fairlead.v1.ServiceSettingsStatus.health:type_name -> fairlead.v1.HealthContract
+	50, // 44: fairlead.v1.ServiceSettingsStatus.policy:type_name -> fairlead.v1.ServicePolicy
+	55, // 45: fairlead.v1.ServiceSettingsStatus.access:type_name -> fairlead.v1.Condition
+	55, // 46: fairlead.v1.ServiceSettingsStatus.regions:type_name -> fairlead.v1.Condition
+	56, // 47: fairlead.v1.ServiceSettingsStatus.source_traffic:type_name -> fairlead.v1.SourceTraffic
+	55, // 48: fairlead.v1.ServiceSettingsStatus.named_by:type_name -> fairlead.v1.Condition
+	1,  // 49: fairlead.v1.ResourceResult.action:type_name -> fairlead.v1.ResourceResult.Action
+	57, // 50: fairlead.v1.ResourceResult.changes:type_name -> fairlead.v1.FieldChange
+	55, // 51: fairlead.v1.ResourceResult.notes:type_name -> fairlead.v1.Condition
+	2,  // 52: fairlead.v1.GetResourceResponse.resource:type_name -> fairlead.v1.Resource
+	2,  // 53: fairlead.v1.ListResourcesResponse.resources:type_name -> fairlead.v1.Resource
+	2,  // 54: fairlead.v1.WatchResourcesResponse.resources:type_name -> fairlead.v1.Resource
+	2,  // 55: fairlead.v1.ApplyResourcesRequest.resources:type_name -> fairlead.v1.Resource
+	58, // 56: fairlead.v1.ApplyResourcesRequest.secrets:type_name -> fairlead.v1.SetSecretRequest
+	59, // 57: fairlead.v1.ApplyResourcesRequest.jobs:type_name -> fairlead.v1.DeployJobRequest
+	60, // 58: fairlead.v1.ApplyResourcesRequest.deploys:type_name -> fairlead.v1.DeployRequest
+	13, // 59: fairlead.v1.ApplyResourcesResponse.results:type_name -> fairlead.v1.ResourceResult
+	61, // 60: fairlead.v1.ApplyResourcesResponse.jobs:type_name -> fairlead.v1.DeployJobResponse
+	62, // 61: fairlead.v1.ApplyResourcesResponse.deploys:type_name -> fairlead.v1.DeployResponse
+	13, // 62: fairlead.v1.DeleteResourceResponse.result:type_name -> fairlead.v1.ResourceResult
+	14, // 63: fairlead.v1.ResourceService.GetResource:input_type -> fairlead.v1.GetResourceRequest
+	16, // 64: fairlead.v1.ResourceService.ListResources:input_type -> fairlead.v1.ListResourcesRequest
+	18, // 65: fairlead.v1.ResourceService.WatchResources:input_type -> fairlead.v1.WatchResourcesRequest
+	20, // 66: fairlead.v1.ResourceService.ApplyResources:input_type -> fairlead.v1.ApplyResourcesRequest
+	22, // 67: fairlead.v1.ResourceService.DeleteResource:input_type -> fairlead.v1.DeleteResourceRequest
+	15, // 68: fairlead.v1.ResourceService.GetResource:output_type -> fairlead.v1.GetResourceResponse
+	17, // 69: fairlead.v1.ResourceService.ListResources:output_type -> fairlead.v1.ListResourcesResponse
+	19, // 70: fairlead.v1.ResourceService.WatchResources:output_type -> fairlead.v1.WatchResourcesResponse
+	21, // 71: fairlead.v1.ResourceService.ApplyResources:output_type -> fairlead.v1.ApplyResourcesResponse
+	23, // 72: fairlead.v1.ResourceService.DeleteResource:output_type -> fairlead.v1.DeleteResourceResponse
+	68, // [68:73] is the sub-list for method output_type
+	63, // [63:68] is the sub-list for method input_type
+	63, // [63:63] is the sub-list for extension type_name
+	63, // [63:63] is the sub-list for extension extendee
+	0,  // [0:63] is the sub-list for field type_name
 }
 
 func init() { file_fairlead_v1_resource_proto_init() }
@@ -2576,6 +2628,7 @@ func file_fairlead_v1_resource_proto_init() {
 	file_fairlead_v1_queue_proto_init()
 	file_fairlead_v1_rebuild_proto_init()
 	file_fairlead_v1_rollout_proto_init()
+	file_fairlead_v1_route_proto_init()
 	file_fairlead_v1_secret_proto_init()
 	file_fairlead_v1_signal_proto_init()
 	file_fairlead_v1_sink_proto_init()
@@ -2588,6 +2641,8 @@ func file_fairlead_v1_resource_proto_init() {
 		(*Resource_OidcGroup)(nil),
 		(*Resource_Queue)(nil),
 		(*Resource_Service)(nil),
+		(*Resource_HttpRoute)(nil),
+		(*Resource_GrpcRoute)(nil),
 		(*Resource_Binding)(nil),
 		(*Resource_Export)(nil),
 		(*Resource_Sink)(nil),
