@@ -35,13 +35,19 @@ func (a *accessReader) lookup(ctx context.Context, name string) (url string, acc
 // describe explains a decision. url is empty unless public listeners serve the service.
 func (a *accessReader) describe(decision exposure.Access) (url string, access *fairleadv1.Condition) {
 	if decision.Visibility == routing.Public {
-		url = cmp.Or(a.https(decision.Service).URL, a.publicURL(naming.LocalHost(decision.Service)))
+		url = cmp.Or(a.certificates(decision).URL, a.publicURL(naming.LocalHost(decision.Service)))
 	}
 	return url, wire.ConditionProto(decision.Condition())
 }
 
-func (a *accessReader) https(service string) explain.HTTPS {
-	return explain.DescribeHTTPS(service, a.gateways.States(), time.Now())
+func (a *accessReader) https(ctx context.Context, name string) explain.HTTPS {
+	decision, _ := a.state.Access(ctx, name) // without it, only the shared host names are missing
+	decision.Service = name
+	return a.certificates(decision)
+}
+
+func (a *accessReader) certificates(decision exposure.Access) explain.HTTPS {
+	return explain.DescribeHTTPS(decision.Service, decision.HostNames, a.gateways.States(), time.Now())
 }
 
 // publicURL returns the URL at which clients reach hostName through a gateway. The port is that of a

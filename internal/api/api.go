@@ -337,6 +337,8 @@ func New(c Config) *API {
 	a.Registry = &RegistryAPI{deps: d, challenges: &lease.Verifier{AllowLoopback: c.AllowLoopback, IsOwnAddress: c.IsOwnAddress, Log: d.Log}}
 
 	resource.Register(a.Kinds, ownership.KindSettings, &serviceSettings{d})
+	resource.Register(a.Kinds, kindHTTPRoute, routeHandler[*fairleadv1.HTTPRouteSpec]{d})
+	resource.Register(a.Kinds, kindGRPCRoute, routeHandler[*fairleadv1.GRPCRouteSpec]{d})
 	resource.Register(a.Kinds, taskqueue.KindResource, a.Queues)
 	resource.Register(a.Kinds, defaultaccess.Kind, d.defaults)
 	resource.Register(a.Kinds, enrollment.KindBinding, a.Attestation)

@@ -1,100 +1,209 @@
 package api
 
 import (
+	"cmp"
 	"context"
-	"encoding/json"
 	"fmt"
+	"slices"
 	"strings"
 
 	"github.com/fairlead-platform/fairlead/internal/access/users"
 	"github.com/fairlead-platform/fairlead/internal/base/authz/rbac"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/deploy/workloadpb"
 	"github.com/fairlead-platform/fairlead/internal/schema/naming"
+	"github.com/fairlead-platform/fairlead/internal/schema/rules"
 	"github.com/fairlead-platform/fairlead/internal/store"
 	"github.com/fairlead-platform/fairlead/internal/store/records"
 )
+
+// hostUse is a host name that a service or a gateway route has, or asks for.
+type hostUse struct {
+	host, path string
+	name       string     // of the service or route
+	route      *rules.Set // nil for a service
+}
+
+func routeUse(s *rules.Set, host string) hostUse {
+	_, name, _ := strings.Cut(s.Name, ".")
+	return hostUse{host: host, name: name, route: s}
+}
+
+// isAbove reports whether u is a wildcard for a domain that host is in, at any depth.
+func (u hostUse) isAbove(host string) bool {
+	domain, wildcard := strings.CutPrefix(u.host, "*")
+	return wildcard && host != u.host && strings.HasSuffix(host, domain)
+}
+
+// matches is like isAbove, but a service's wildcard stands for only one label.
+func (u hostUse) matches(host string) bool {
+	return u.isAbove(host) && (u.route != nil || strings.Count(host, ".") == strings.Count(u.host, "."))
+}
+
+// hostUses returns the host names of all services and gateway routes.
+func (p *permissions) hostUses(ctx context.Context) (uses []hostUse, _ error) {
+	claims, _, err := p.store.List(ctx, store.Query{Kind: service.KindHostName.Name})
+	for _, d := range claims {
+		claim, _ := service.KindHostName.Decode(d.Body) // a corrupt one names no service, and so needs an unscoped grant
+		host, path := naming.CutPath(d.Name)
+		uses = append(uses, hostUse{host: host, path: path, name: claim.Service})
+	}
+	sets, setsErr := records.List(ctx, p.store, rules.Kind, "")
+	for i, s := range sets {
+		for j := 0; j < len(s.Hosts) && len(s.Listeners) > 0; j++ {
+			uses = append(uses, routeUse(&sets[i], s.Hosts[j]))
+		}
+	}
+	return uses, cmp.Or(err, setsErr)
+}
+
+func (p *permissions) deploysAnything() bool {
+	return p.grants.Allow(rbac.DeployServices, rbac.Object{})
+}
 
 // checkHostNames authorizes the host names that a request adds to the named service. The service may
 // keep those that it has, so an administrator can give it any name once.
 func (p *permissions) checkHostNames(ctx context.Context, name string, hosts []string) error {
 	hosts, err := service.NormalizeHostNames(name, hosts)
-	if err != nil || p.grants.Allow(rbac.DeployServices, rbac.Object{}) {
+	if err != nil || len(hosts) == 0 || p.deploysAnything() {
 		return err
 	}
-	for _, host := range hosts {
-		claim, _, _, err := records.Get(ctx, p.store, service.KindHostName, host)
-		if err == nil && claim.Service != name {
-			if err = p.checkDomain(ctx, name, host); err == nil {
-				err = p.checkOverlaps(ctx, host)
-			}
+	uses, err := p.hostUses(ctx)
+	for _, text := range hosts {
+		host, path := naming.CutPath(text)
+		if u := (hostUse{host: host, path: path, name: name}); err == nil && !slices.Contains(uses, u) {
+			err = cmp.Or(p.checkDomain(ctx, u), p.checkOverlaps(ctx, u, uses))
 		}
-		if err != nil {
+	}
+	return err
+}
+
+// checkServicesOf requires a permission for each service that a route names.
+func (p *permissions) checkServicesOf(ctx context.Context, s *rules.Set) error {
+	for _, name := range s.References() {
+		if err := p.check(ctx, rbac.DeployServices, name); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// checkDomain applies the domains of all users' grants to a new host name of the named service.
-func (p *permissions) checkDomain(ctx context.Context, name, host string) error {
-	if naming.IsLocalHost(host) || naming.IsInternalHost(host) { // these can only be the service's own
+// checkRoute authorizes the route that replaces old. hostnames is its spec's list. same is set if the spec stays as it is.
+func (p *permissions) checkRoute(ctx context.Context, route *workloadpb.Route, old *rules.Set, hostnames []string, same bool) error {
+	if p.deploysAnything() {
+		return nil
+	}
+	for _, ref := range route.References {
+		if err := p.check(ctx, rbac.DeployServices, ref.Service); err != nil {
+			return fmt.Errorf("%s: %w", ref.Path, err)
+		}
+	}
+	s := &route.Set
+	if !same {
+		if err := p.checkKeptHosts(ctx, old); err != nil {
+			return err
+		}
+	}
+	if len(s.Listeners) == 0 {
+		return nil
+	} else if len(s.Hosts) == 0 && !(same && len(old.Listeners) > 0) {
+		return fmt.Errorf("spec.hostnames: %w", p.denied(rbac.DeployServices, "for every host name"))
+	}
+	uses, err := p.hostUses(ctx)
+	for i := 0; i < len(hostnames) && err == nil; i++ {
+		u := routeUse(s, strings.TrimSuffix(strings.ToLower(hostnames[i]), "."))
+		if len(old.Listeners) > 0 && slices.Contains(old.Hosts, u.host) {
+			continue
+		}
+		if err = cmp.Or(p.checkDomain(ctx, u), p.checkOverlaps(ctx, u, uses)); err != nil {
+			return fmt.Errorf("spec.hostnames[%d]: %w", i, err)
+		}
+	}
+	return err
+}
+
+// checkKeptHosts authorizes a change to a route for the host names that it has. Like a service, it may keep them.
+// But other rules could take the requests, or end the protection, of whatever shares one of the names.
+func (p *permissions) checkKeptHosts(ctx context.Context, s *rules.Set) error {
+	if len(s.Listeners) == 0 || p.deploysAnything() {
+		return nil
+	} else if len(s.Hosts) == 0 {
+		return p.denied(rbac.DeployServices, "for every host name")
+	}
+	uses, err := p.hostUses(ctx)
+	for _, host := range s.Hosts {
+		if owner := workloadpb.LocalHostOwner(host); owner != "" {
+			err = cmp.Or(err, p.check(ctx, rbac.DeployServices, owner))
+		}
+		sharing := slices.DeleteFunc(slices.Clone(uses), func(other hostUse) bool { return other.host != host })
+		err = cmp.Or(err, p.checkOverlaps(ctx, routeUse(s, host), sharing))
+	}
+	return err
+}
+
+// checkDomain applies the domains of all users' grants to a new host name.
+func (p *permissions) checkDomain(ctx context.Context, u hostUse) error {
+	if u.route != nil && naming.IsLocalHost(u.host) {
+		return p.check(ctx, rbac.DeployServices, workloadpb.LocalHostOwner(u.host))
+	} else if naming.IsLocalHost(u.host) || naming.IsInternalHost(u.host) { // these can only be the service's own
 		return nil
 	}
 	reserved, err := users.ReservedDomains(ctx, p.store)
 	if err != nil {
 		return err
 	}
-	object := rbac.Object{Name: name}
+	object := rbac.Object{Name: u.name}
 	if p.grants.AllowByOwner(rbac.DeployServices) {
-		if object.Owner, err = p.owner(ctx, name); err != nil {
+		if object.Owner, err = p.owner(ctx, u.name); err != nil {
 			return err
 		}
 	}
-	if p.grants.AllowHostName(object, host, reserved) {
+	lacks := func(host string) bool { return !p.grants.AllowHostName(object, host, reserved) }
+	if !lacks(u.host) && !slices.ContainsFunc(reserved, func(domain string) bool { return u.matches(domain) && lacks(domain) }) {
 		return nil
 	}
-	denial := p.denied(rbac.DeployServices, "for the host name "+host)
+	denial := p.denied(rbac.DeployServices, "for the host name "+u.host)
 	denial.Hint = fmt.Sprintf("ask an administrator to add its domain to the domains of your role; you have: %s", p.grants)
 	return denial
 }
 
-// checkOverlaps requires a permission for each service whose requests a new host name could take: the
-// one that has the name or the closest wildcard above it and, for a wildcard, those that have the names
-// it matches. The wildcard would get their requests on any listener that does not serve them.
-func (p *permissions) checkOverlaps(ctx context.Context, host string) error {
-	check := func(other string, claim service.HostNameClaim) error {
-		if ok, err := p.allows(ctx, rbac.DeployServices, claim.Service); ok || err != nil {
-			return err
+// checkOverlaps requires a permission for each service and route whose requests a new host name could take: those that
+// have the name or a wildcard above it, up to the closest service that has all of its paths, and, for a wildcard, those
+// that have the names it matches. The wildcard would get their requests on any listener that does not serve them.
+func (p *permissions) checkOverlaps(ctx context.Context, u hostUse, uses []hostUse) error {
+	closest := 0
+	for _, other := range uses {
+		if other.route == nil && other.path == "" && (other.host == u.host || other.isAbove(u.host)) {
+			closest = max(closest, rules.Specificity(other.host))
 		}
-		owner := "that service"
-		if visible, _ := p.allows(ctx, rbac.ReadServices, claim.Service); visible { // it is not after an error
-			owner = claim.Service
-		}
-		return fmt.Errorf("cannot use host name %s, because another service has %s: %w", host, other, p.denied(rbac.DeployServices, "for "+owner))
 	}
-	if domain, wildcard := strings.CutPrefix(host, naming.WildcardPrefix); wildcard {
-		docs, _, err := p.store.List(ctx, store.Query{Kind: service.KindHostName.Name})
-		for _, d := range docs {
-			var claim service.HostNameClaim
-			if _, parent, _ := strings.Cut(d.Name, "."); err == nil && parent == domain && json.Unmarshal(d.Body, &claim) == nil {
-				err = check(d.Name, claim)
+	for _, other := range uses {
+		takes := other.host == u.host || u.matches(other.host) || other.isAbove(u.host) && rules.Specificity(other.host) >= closest
+		if !takes || u.route != nil && other.route != nil && u.route.Name == other.route.Name {
+			continue
+		}
+		names, what, owner := []string{other.name}, "service", "that service"
+		if other.route != nil {
+			names, what, owner = append(names, other.route.References()...), "route", p.describeRoute(ctx, other.route.Name)+" and its services"
+		} else if visible, _ := p.allows(ctx, rbac.ReadServices, other.name); visible { // it is not after an error
+			owner = other.name
+		}
+		for _, name := range names {
+			if ok, err := p.allows(ctx, rbac.DeployServices, name); err != nil {
+				return err
+			} else if !ok {
+				return fmt.Errorf("cannot use host name %s, because another %s has %s: %w", u.host, what, other.host, p.denied(rbac.DeployServices, "for "+owner))
 			}
-		}
-		if err != nil {
-			return err
-		}
-	}
-	candidates := []string{host}
-	for _, domain, _ := strings.Cut(host, "."); domain != ""; _, domain, _ = strings.Cut(domain, ".") {
-		candidates = append(candidates, naming.WildcardPrefix+domain)
-	}
-	for _, candidate := range candidates {
-		claim, _, found, err := records.Get(ctx, p.store, service.KindHostName, candidate)
-		if err != nil {
-			return err
-		} else if found {
-			return check(candidate, claim)
 		}
 	}
 	return nil
+}
+
+// describeRoute names the route of a set, if the caller may read it.
+func (p *permissions) describeRoute(ctx context.Context, setName string) string {
+	_, name, _ := strings.Cut(setName, ".")
+	if visible, _ := p.allows(ctx, rbac.ReadServices, name); !visible { // it is not after an error
+		return "another team's route"
+	}
+	return setRef(setName)
 }

@@ -166,7 +166,13 @@ func (b *batch) deleteResource(req *pb.DeleteResourceRequest) (*pb.ResourceResul
 	o := resource.Options{Version: req.Version, Force: req.GetForce(), Orphan: req.GetOrphan()}
 	return b.changeResource(req.GetKind(), req.GetName(), fairleadv1connect.ResourceServiceDeleteResourceProcedure, req, o,
 		func(k resource.Kind, name string, o resource.Options) (*pb.ResourceResult, error) {
-			return k.Delete(b.ctx, name, o)
+			result, err := k.Delete(b.ctx, name, o)
+			if errors.Is(err, errcode.NotFound) {
+				if orphaned, err := b.dropOrphanedRoute(b.ctx, req.GetKind(), name); orphaned {
+					return &pb.ResourceResult{Kind: req.GetKind(), Name: name, Action: pb.ResourceResult_ACTION_DELETED}, err
+				}
+			}
+			return result, err
 		})
 }
 
@@ -477,7 +483,7 @@ func (b *batch) pruneOne(r *pb.ResourceResult, force bool) (hasData bool, err er
 		if err := b.dropFailover(r.Name); err != nil {
 			return false, err
 		}
-		req := &pb.DeleteServiceRequest{Service: r.Name}
+		req := &pb.DeleteServiceRequest{Service: r.Name, Force: force}
 		return writes(d.Template), b.change("service "+r.Name, fairleadv1connect.ServiceAPIServiceDeleteServiceProcedure, req, noDetails, func() error {
 			_, err := b.services.DeleteService(b.ctx, req)
 			return err

@@ -9,11 +9,13 @@ import (
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
+	"github.com/fairlead-platform/fairlead/internal/control/ownership"
 	"github.com/fairlead-platform/fairlead/internal/deploy/desired"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/deploy/state"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workloadpb"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
+	"github.com/fairlead-platform/fairlead/internal/schema/naming"
 	"github.com/fairlead-platform/fairlead/internal/schema/wire"
 )
 
@@ -165,6 +167,11 @@ func targetFromProto(t *fairleadv1.TrafficTarget) service.Target {
 // DeleteService writes a service's tombstone. The service may be missing from the store, as long as a
 // gateway still has routes for it.
 func (a *serviceAPI) DeleteService(ctx context.Context, req *fairleadv1.DeleteServiceRequest) (*fairleadv1.DeleteServiceResponse, error) {
+	if name := req.GetService(); !req.GetForce() && naming.CheckServiceName(name) == nil && !ownership.Outlives(ctx, a.Store, name) {
+		if err := a.checkNotRouted(ctx, name); err != nil {
+			return nil, err
+		}
+	}
 	generation, err := a.writer.Delete(ctx, desiredStateRequest(ctx, req))
 	return &fairleadv1.DeleteServiceResponse{Generation: generation}, err
 }

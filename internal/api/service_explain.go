@@ -129,10 +129,11 @@ func (a *serviceAPI) explainExternal(ctx context.Context, name string) (*fairlea
 
 // commonSections returns the sections that a service has whatever the source of its instances.
 func (a *serviceAPI) commonSections(ctx context.Context, name string) []*fairleadv1.ExplainSection {
-	https := a.access.https(name)
+	https := a.access.https(ctx, name)
 	plaintext, _ := a.defaults.MTLS.Plaintext(ctx, name) // only informative
 	return slices.Concat(
 		section("sources", a.explainSources(ctx, name)),
+		section("routing rules", a.routesNaming(ctx, name)),
 		section("mtls", plaintext),
 		section("regions", a.failover.conditions(ctx, name)),
 		section("callers", explainCallers(ctx, a.defaults, name)),

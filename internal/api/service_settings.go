@@ -143,7 +143,7 @@ func (h *serviceSettings) ReportStatus(ctx context.Context, _ *pb.ServiceSetting
 	}
 	status.Url, status.Access = h.access.lookup(ctx, name)
 	traffic, trafficErr := h.sourceTraffic(ctx, name)
-	status.SourceTraffic = traffic
+	status.SourceTraffic, status.NamedBy = traffic, conditionsProto(h.routesNaming(ctx, name))
 	apikind.SetStatus(r, status)
 	return cmp.Or(contractErr, policyErr, err, sourcesErr, trafficErr)
 }
@@ -180,7 +180,7 @@ func (h *serviceSettings) Apply(ctx context.Context, c *settingsChange) error {
 	}
 	before, err := h.state.Access(ctx, c.Name)
 	if err == nil && !c.Exists {
-		err = h.declare(ctx, c.Name)
+		err = cmp.Or(h.unroute(ctx, c.Name), h.declare(ctx, c.Name))
 	}
 	if err == nil {
 		err = h.store(ctx, c, c.New, owner)
@@ -350,11 +350,21 @@ func (h *serviceSettings) Delete(ctx context.Context, c *settingsChange) error {
 		access, err := h.state.Access(ctx, c.Name)
 		c.Add(access.Condition())
 		return err
+	case !c.Force:
+		if err := h.checkNotRouted(ctx, c.Name); err != nil {
+			return err
+		}
 	}
 	var tx records.Tx
 	tx.Add(records.Removal(ownership.KindDeclared, c.Name), records.Removal(policy.Kind, c.Name), records.Removal(engine.KindContract, c.Name),
 		store.Write{Key: ownership.RegisteredSettingsKey(c.Name), Unconditional: true, Delete: true}, ownership.DeleteExport(c.Name))
-	return tx.Commit(ctx, h.Store)
+	return cmp.Or(tx.Commit(ctx, h.Store), h.unroute(ctx, c.Name))
+}
+
+// unroute keeps the routes that name a service from the name's next owner.
+func (h *serviceSettings) unroute(ctx context.Context, name string) error {
+	tx := records.Tx{Transaction: store.Transaction{Essential: true}}
+	return cmp.Or(ownership.Unroute(ctx, h.Store, &tx, name), tx.Commit(ctx, h.Store))
 }
 
 // awaitGateways waits briefly until the gateways have a service's new route and, if asked, its view.

@@ -46,6 +46,7 @@ func (a *serviceAPI) GetStatus(ctx context.Context, req *fairleadv1.GetStatusReq
 	}
 	out.Autoscaling, out.Scaling = workloadpb.AutoscalingProto(d.Autoscaling), conditionsProto(a.Leader.ScalingReasons(name))
 	out.Url, out.Access = a.access.lookup(ctx, name)
+	out.NamedBy = conditionsProto(a.routesNaming(ctx, name))
 	out.Regions = conditionsProto(a.failover.conditions(ctx, name))
 	cluster, err := a.state.ClusterState(ctx)
 	sources, sourcesErr := a.sourceTraffic(ctx, name)
@@ -61,7 +62,7 @@ func (a *serviceAPI) GetStatus(ctx context.Context, req *fairleadv1.GetStatusReq
 	}
 	out.Health = healthProto(a.health.withOtherSources(name, a.health.deployedHealth(catalog, routes, revisions, cluster)))
 	alerts, _ := a.alertsOf(name)
-	out.Alerts, out.Certificates = conditionsProto(alerts), conditionsProto(a.access.https(name).States)
+	out.Alerts, out.Certificates = conditionsProto(alerts), conditionsProto(a.access.https(ctx, name).States)
 	out.Revisions = revisionsProto(revisions, catalog)
 	out.Notes = placementWarnings(revisions, map[string]service.Catalog{name: catalog}, cluster)
 	for _, r := range revisions {

@@ -13,7 +13,7 @@ type deleteCmd struct {
 	Name     string `arg:"" name:"name|kind/name" noun:"service" help:"Name of a service, pool or job, or KIND/NAME. A pool's queue is kept."`
 	Revision string `name:"revision" placeholder:"REV" help:"Delete only this revision. Fails if it is still in use."`
 	DryRun   bool   `name:"dry-run" help:"For a resource other than a workload or secret, show the effect but change nothing."`
-	Force    bool   `name:"force" help:"Allow a deletion that loses instances, entries or tasks."`
+	Force    bool   `name:"force" help:"Allow a deletion that loses instances, entries or tasks, or that of a service that a route names."`
 	Orphan   bool   `name:"orphan" help:"Leave a sink's entries in its destination."`
 	waitFlags
 }
@@ -40,7 +40,7 @@ func (cmd *deleteCmd) Run(c *invocation, cl *client) error {
 		req := &pb.DeleteRevisionRequest{Service: cmd.Name, Revision: cmd.Revision}
 		return callAndPrint(c, cl.DeleteRevision, req, func(*pb.DeleteRevisionResponse) { c.out.line("%s deleted", cmd.Revision) })
 	}
-	resp, err := cl.DeleteService(c.ctx, &pb.DeleteServiceRequest{Service: cmd.Name})
+	resp, err := cl.DeleteService(c.ctx, &pb.DeleteServiceRequest{Service: cmd.Name, Force: cmd.Force})
 	if err = apiError(err); err == nil {
 		err = c.waitFor(cl, operation{service: cmd.Name, verb: "delete", wait: cmd.waitFlags, generation: resp.GetGeneration()})
 		if sources, _ := getSourceTraffic(c.ctx, cl, cmd.Name); len(sources.GetSources()) > 1 {

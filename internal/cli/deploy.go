@@ -33,7 +33,7 @@ type deployCmd struct {
 	Environment environmentFlags `embed:"" group:"Environment"`
 
 	Instances  *int32   `name:"instances" group:"Service" placeholder:"N" help:"Fixed number of instances, which may be 0 for a pool. Turns autoscaling off. Default: 1."`
-	HostName   []string `name:"host-name" group:"Service" sep:"none" placeholder:"HOST" help:"Additional host name to route to the service. May be repeated. Replaces the current list; an empty value clears it."`
+	HostName   []string `name:"host-name" group:"Service" sep:"none" placeholder:"HOST[/PATH]" help:"Additional host name to route to the service. With a path, only the requests below it, unchanged. May be repeated. Replaces the current list; an empty value clears it."`
 	Visibility *string  `name:"visibility" group:"Service" enum:"public,cluster-local" placeholder:"MODE" help:"Either public, or cluster-local to hide the service from the gateways' public listeners. Default: public."`
 	Label      []string `name:"label" group:"Service" sep:"none" placeholder:"K=V" help:"Set a label of the service; K- removes it. May be repeated."`
 	Readiness  *string  `name:"readiness" group:"Service" enum:"evidence,follow" placeholder:"MODE" help:"Set the readiness in the service's policy. Use follow for a primary with standbys: one ready instance is enough, and the handover is exclusive unless --handover is given."`

@@ -54,7 +54,9 @@ func (set manifestSet) dryRun(c *invocation, cl *client, complete, force bool) (
 	req := set.request(force)
 	if req.DryRun = true; !complete {
 		req.Deploys, req.Jobs, req.Prune = nil, nil, false
-		req.Resources = slices.DeleteFunc(req.Resources, func(r *fairleadv1.Resource) bool { return r.GetService() != nil || r.GetExport() != nil })
+		req.Resources = slices.DeleteFunc(req.Resources, func(r *fairleadv1.Resource) bool {
+			return r.GetService() != nil || r.GetExport() != nil || r.GetHttpRoute() != nil || r.GetGrpcRoute() != nil
+		})
 	}
 	resp, err := cl.ApplyResources(c.ctx, req)
 	onlyWorkloads := !req.Prune && len(req.Secrets) == 0 && !slices.ContainsFunc(req.Resources, func(r *fairleadv1.Resource) bool {

@@ -15,7 +15,7 @@ import (
 type exposeCmd struct {
 	serviceArg
 	Visibility     *string        `name:"visibility" enum:"public,cluster-local" placeholder:"MODE" help:"Either public, or cluster-local to use only the gateways' internal listener. Default: public."`
-	HostName       []string       `name:"host-name" sep:"none" placeholder:"NAME" help:"Additional host name, such as shop.example.com or *.example.com. May be repeated. Replaces the list; an empty value clears it."`
+	HostName       []string       `name:"host-name" sep:"none" placeholder:"HOST[/PATH]" help:"Additional host name, such as shop.example.com, shop.example.com/api or *.example.com. May be repeated. Replaces the list; an empty value clears it."`
 	Concurrency    *int32         `name:"concurrency" placeholder:"N" help:"Concurrent requests from each gateway to each instance. Default: 100."`
 	RequestTimeout *time.Duration `name:"request-timeout" placeholder:"DURATION" help:"Time limit for the first response byte, including queueing. Default: 60s."`
 	Idempotent     *bool          `name:"idempotent" help:"Declare requests of every HTTP method safe to retry."`

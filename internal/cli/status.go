@@ -38,6 +38,7 @@ func printStatus(p *printer, s *fairleadv1.GetStatusResponse) {
 	if len(s.GetHostNames()) > 1 {
 		p.line("aliases        %s", strings.Join(s.GetHostNames()[1:], " "))
 	}
+	printMessages(p, "route          ", s.GetNamedBy())
 	printMessages(p, "certificate    ", s.GetCertificates())
 	printHealth(p, s.GetHealth())
 	applied := cmp.Or(formatIfSet("%d", s.GetObservedGeneration()), "none")

@@ -61,7 +61,7 @@ func (r statusReader) Observe(only string) (out []alerting.Alert, ok bool) {
 	}
 	for name := range certified {
 		if only == "" || name == only {
-			add(name, explain.DescribeHTTPS(name, states, time.Now()).Alerts...)
+			add(name, explain.DescribeHTTPS(name, nil, states, time.Now()).Alerts...)
 		}
 	}
 	for _, a := range r.Sinks.ServiceAlerts(only) {

@@ -88,6 +88,10 @@ var checkedByHandler = map[string]bool{
 	"AlertReceiverSpec.webhook":      true,
 	"AlertReceiverSpec.ca":           true,
 
+	"RouteUser.password":               true, // errors must not quote a credential
+	"RouteHeader.value":                true,
+	"RouteProtection.maintenance_page": true,
+
 	"KubernetesProof.jwt":   true, // errors must not quote a credential
 	"LoginRequest.id_token": true,
 	"OIDCProvider.ca_pem":   true,

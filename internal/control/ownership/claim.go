@@ -27,6 +27,7 @@ const (
 //   - A name that is still exposed for an earlier service is refused.
 //   - Settings that were declared while the name had no service stay.
 //   - Any other policy, contract or override is deleted.
+//   - Routes keep only a declared service, and a registered one, which loses its name while it has no instances.
 func Claim(ctx context.Context, st store.Store, tx *records.Tx, service, source string) error {
 	r, version, found, err := records.Get(ctx, st, Kind, service)
 	if err != nil {
@@ -51,7 +52,11 @@ func Claim(ctx context.Context, st store.Store, tx *records.Tx, service, source 
 		if err := s.checkAvailable(source); err != nil {
 			return err
 		}
-		s.handOver(tx, source)
+		if s.handOver(tx, source); source != Lease && !s.awaitsService() {
+			if err := Unroute(ctx, st, tx, service); err != nil {
+				return err
+			}
+		}
 	}
 	records.Put(tx, Kind, service, version, Record{Service: service, Source: source})
 	return nil
@@ -67,6 +72,7 @@ func Reclaim(ctx context.Context, st store.Store, tx *records.Tx, service string
 		s.policy.Failover = nil // it is the deleted service's
 		tx.Add(resource.Forget(resource.WorkloadMember, service))
 		s.handOver(tx, Host)
+		err = Unroute(ctx, st, tx, service)
 	}
 	return err
 }

@@ -123,5 +123,6 @@ func ReleaseDeployed(ctx context.Context, st store.Store, service string) ([]sto
 	}
 	disown, err := DropPolicyOwner(ctx, st, service)
 	tx.Add(append(disown, Release(service), store.Write{Key: RegisteredSettingsKey(service), Delete: true, Unconditional: true})...)
+	err = cmp.Or(err, Unroute(ctx, st, &tx, service))
 	return tx.Writes, err
 }

@@ -58,11 +58,11 @@ func (s State) GatewayListeners() routing.GatewayListeners {
 	return service.GatewayListeners(s.cluster.knownGateways())
 }
 
-// ViewAttributes returns a with the protocol and labels of the service, if it is deployed, and those
-// of the gateways' listeners that serve it. A change in the service also triggers RoutesChanged.
+// ViewAttributes returns a with the service's routing rules and, if it is deployed, its protocol, its labels and
+// the gateways' listeners that serve it. A change in the service also triggers RoutesChanged.
 func (s State) ViewAttributes(service string, a view.Attributes, gateways routing.GatewayListeners) view.Attributes {
 	snapshot := s.cache.snapshot(service)
-	if !snapshot.Deployed() {
+	if a.Rules = s.cache.attachedRules(service); !snapshot.Deployed() {
 		return a
 	}
 	t := snapshot.MainTemplate()

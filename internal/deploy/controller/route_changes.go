@@ -60,12 +60,15 @@ func (sc *storeCache) takeGatewayRoutes() routing.Changes {
 	defer sc.mu.Unlock()
 	names, all := sc.staleRoutes.gateways.take()
 	if all {
-		names = slices.AppendSeq(sc.access.Exposed(), maps.Keys(sc.services))
+		names = slices.AppendSeq(slices.AppendSeq(sc.access.Exposed(), maps.Keys(sc.services)), maps.Keys(sc.rules.entries))
 	}
 	c := routing.Changes{Sequence: sc.routesSequence, Full: all}
 	for _, name := range names {
-		r, routed := sc.routeLocked(name)
-		r, routed = sc.access.Route(sc.snapshotLocked(name), r, routed)
+		r, routed := sc.rules.entries[name]
+		if !routed {
+			r, routed = sc.routeLocked(name)
+			r, routed = sc.access.Route(sc.snapshotLocked(name), r, routed)
+		}
 		c.Add(name, r, routed)
 	}
 	return c

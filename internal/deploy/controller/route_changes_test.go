@@ -14,6 +14,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/schema/policy"
 	"github.com/fairlead-platform/fairlead/internal/schema/routing"
+	"github.com/fairlead-platform/fairlead/internal/schema/rules"
 	"github.com/fairlead-platform/fairlead/internal/store"
 	"github.com/fairlead-platform/fairlead/view"
 )
@@ -22,7 +23,7 @@ import (
 func randomRouteRecord(t *testing.T, random *rand.Rand, version uint64) store.Change {
 	name, either := fmt.Sprint("s", random.IntN(5)), func() bool { return random.IntN(2) == 0 }
 	k, value := store.Key{Name: name}, any(nil)
-	switch random.IntN(5) {
+	switch random.IntN(6) {
 	case 0:
 		k.Kind, value = service.KindRoutes.Name, service.Routes{Current: routing.Route{Service: name, Deleted: either()}, Withheld: either()}
 	case 1:
@@ -33,6 +34,15 @@ func randomRouteRecord(t *testing.T, random *rand.Rand, version uint64) store.Ch
 		k.Kind, value = service.KindDesired.Name, service.Desired{Service: name}
 	case 4:
 		k, value = store.Key{Kind: authz.KindMode.Name, Name: "region"}, "corrupt, which denies"
+	case 5:
+		s := rules.Set{Name: "httproute." + name, Rules: []rules.Rule{{Name: fmt.Sprint(version)}}}
+		if either() {
+			s.Listeners = []rules.Listener{rules.HTTP}
+		}
+		if either() {
+			s.Services = []string{"s0", fmt.Sprint("s", 1+random.IntN(4))}
+		}
+		k, value = store.Key{Kind: rules.Kind.Name, Name: s.Name}, s
 	}
 	body, err := json.Marshal(value)
 	if err != nil {
@@ -62,6 +72,11 @@ func TestRouteChanges_MatchFullLoad(t *testing.T) {
 		if diff := cmp.Diff(discovery.With(view.Epoch{}, State{cache: loaded}.TakeRouteChanges(true)).Routes(), discovery.Routes()); diff != "" {
 			t.Fatalf("commit %d: discovery's routes differ:\n%s", version, diff)
 		}
+		for _, name := range []string{"s0", "s1"} {
+			if got, want := cache.attachedRules(name), loaded.attachedRules(name); got != want {
+				t.Fatalf("commit %d: the rules of %s are %s, want %s", version, name, got, want)
+			}
+		}
 	}
 }
 
@@ -77,5 +92,30 @@ func TestRouteChanges_ListOnlyChangedServices(t *testing.T) {
 		if c.Full || len(c.Routes) != 1 || len(c.Unrouted) != 0 {
 			t.Errorf("full %v, %d routes and %d unrouted services; want one route", c.Full, len(c.Routes), len(c.Unrouted))
 		}
+	}
+}
+
+func TestRouteChanges_CorruptRulesAreNotWithdrawn(t *testing.T) {
+	const body = `{"name": "httproute.a", "listeners": ["http"], "services": ["web"], "rules": [{"matches": [{}]}]}`
+	valid := store.Document{Key: store.Key{Kind: rules.Kind.Name, Name: "httproute.a"}, Version: 1, Body: []byte(body)}
+	corrupt := store.Document{Key: valid.Key, Version: 2, Body: []byte("{")}
+	cache := newStoreCache("")
+	cache.takeGatewayRoutes()
+	State{cache: cache}.TakeRouteChanges(false)
+	cache.apply(store.Commit{Sequence: 1, Changes: []store.Change{{Document: valid}}})
+	published, attached := cache.takeGatewayRoutes().Routes, cache.attachedRules("web")
+	if touched := (State{cache: cache}).TakeRouteChanges(false).Unrouted; len(published) != 1 || published[0].Validate() != nil ||
+		attached == "" || !slices.Equal(touched, []string{"web"}) {
+		t.Fatalf("published %v, attached %q, and touched the views of %v", published, attached, touched)
+	}
+	cache.load([]store.Document{corrupt}, 2)
+	if got := cache.takeGatewayRoutes().Routes; !cmp.Equal(got, published) || cache.attachedRules("web") != attached {
+		t.Errorf("a corrupt record is published as %v", got)
+	}
+	// Gateways keep their rules if an entry is invalid, but not if it is missing.
+	next := newStoreCache("")
+	next.load([]store.Document{corrupt}, 2)
+	if got := next.takeGatewayRoutes().Routes; len(got) != 1 || got[0].Validate() == nil {
+		t.Errorf("a new leader publishes %v, want an invalid entry", got)
 	}
 }

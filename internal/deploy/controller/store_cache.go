@@ -15,6 +15,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
 	"github.com/fairlead-platform/fairlead/internal/schema/policy"
 	"github.com/fairlead-platform/fairlead/internal/schema/routing"
+	"github.com/fairlead-platform/fairlead/internal/schema/rules"
 	"github.com/fairlead-platform/fairlead/internal/store"
 )
 
@@ -35,6 +36,7 @@ type storeCache struct {
 	volumes        map[string]service.Doc[service.Volume]  // by name
 	claims         map[string]string                       // owning service by DNS name
 	access         *exposure.Index
+	rules          *ruleSets
 	jobRuns        map[string]service.Revision // placements of the runs that have workers, by record name
 	corrupt        map[store.Key]string        // decode errors of records that belong to no service
 	dirty          map[string]bool             // services changed since the last takeDirty
@@ -62,6 +64,7 @@ func newStoreCache(digestKey string) *storeCache {
 		volumes:      map[string]service.Doc[service.Volume]{},
 		claims:       map[string]string{},
 		access:       exposure.NewIndex(),
+		rules:        newRuleSets(),
 		jobRuns:      map[string]service.Revision{},
 		corrupt:      map[store.Key]string{},
 		dirty:        map[string]bool{},
@@ -90,6 +93,7 @@ func (sc *storeCache) load(documents []store.Document, sequence uint64) {
 	sc.gateways, sc.hosts = map[string]service.Doc[service.Gateway]{}, map[string]service.Doc[fleet.Host]{}
 	sc.claims, sc.corrupt = map[string]string{}, map[store.Key]string{}
 	sc.access = exposure.NewIndex()
+	sc.rules.load(documents, &sc.staleRoutes)
 	clear(sc.volumes)
 	staleRuns := maps.Clone(sc.jobRuns)
 	u := &cacheUpdate{cache: sc, original: before, edited: map[string]*service.Snapshot{}}
@@ -128,6 +132,14 @@ func (sc *storeCache) apply(commit store.Commit) (routes, gateways, hosts bool) 
 	defer sc.mu.Unlock()
 	u := &cacheUpdate{cache: sc, original: sc.services, edited: map[string]*service.Snapshot{}}
 	for _, change := range commit.Changes {
+		if change.Kind == rules.Kind.Name {
+			if routes = true; change.Deleted {
+				sc.rules.remove(change.Name, &sc.staleRoutes)
+			} else {
+				sc.rules.put(change.Document, &sc.staleRoutes)
+			}
+			continue
+		}
 		routes = routes || change.Kind == service.KindRoutes.Name || change.Kind == policy.KindExposure.Name ||
 			change.Kind == policy.Kind.Name || change.Kind == policy.KindSources.Name || change.Kind == authz.KindMode.Name
 		gateways = gateways || change.Kind == service.KindGateway.Name

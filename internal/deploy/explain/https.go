@@ -2,6 +2,7 @@ package explain
 
 import (
 	"cmp"
+	"slices"
 	"strings"
 	"time"
 
@@ -21,10 +22,30 @@ type HTTPS struct {
 	URL    string
 	States alert.List // host names that need no action
 	Alerts alert.List
+
+	host string // of URL
 }
 
-// DescribeHTTPS combines the gateways' reports about a service. Gateways that agree share one line.
-func DescribeHTTPS(service string, gateways []routing.GatewayState, now time.Time) (out HTTPS) {
+// DescribeHTTPS combines the gateways' reports about a service, which has the given host names. Without any, it
+// takes those that the gateways report for the service.
+func DescribeHTTPS(service string, hostNames []string, gateways []routing.GatewayState, now time.Time) HTTPS {
+	paths := map[string]string{} // by host; empty if the service has all of it
+	for _, name := range hostNames {
+		if host, path := naming.CutPath(name); path == "" || !slices.Contains(hostNames, host) {
+			paths[host] = cmp.Or(paths[host], path)
+		}
+	}
+	// Gateways report a name that several share for one of them, and that of a route for one of its back ends.
+	out := DescribeCertificates(func(c routing.HostCertificate) bool {
+		_, own := paths[c.Host]
+		return own || c.Service == service && len(hostNames) == 0
+	}, gateways, now)
+	out.URL += strings.TrimPrefix(paths[out.host], "/")
+	return out
+}
+
+// DescribeCertificates combines the gateways' reports about some certificates. Gateways that agree share one line.
+func DescribeCertificates(selected func(routing.HostCertificate) bool, gateways []routing.GatewayState, now time.Time) (out HTTPS) {
 	var certs []routing.HostCertificate
 	reporters := map[routing.HostCertificate][]string{}
 	ports, unusable := map[string]uint16{}, map[string]bool{}
@@ -33,7 +54,7 @@ func DescribeHTTPS(service string, gateways []routing.GatewayState, now time.Tim
 			continue
 		}
 		for _, c := range g.HTTPS.Certificates {
-			if c.Service != service {
+			if !selected(c) {
 				continue
 			}
 			if reporters[c] == nil {
@@ -44,11 +65,10 @@ func DescribeHTTPS(service string, gateways []routing.GatewayState, now time.Tim
 			unusable[c.Host] = unusable[c.Host] || !now.Before(c.NotAfter) || strings.HasPrefix(c.Host, "*")
 		}
 	}
-	urlHost := ""
 	for _, c := range certs {
 		out.add(c, reporters[c], now)
-		if !unusable[c.Host] && (urlHost == "" || naming.IsLocalHost(urlHost)) {
-			urlHost, out.URL = c.Host, naming.HTTPSURL(c.Host, ports[c.Host])
+		if !unusable[c.Host] && (out.host == "" || naming.IsLocalHost(out.host)) {
+			out.host, out.URL = c.Host, naming.HTTPSURL(c.Host, ports[c.Host])
 		}
 	}
 	return out

@@ -37,7 +37,7 @@ func TestDescribeHTTPS(t *testing.T) {
 			report := &routing.HTTPSReport{Port: 443, Certificates: certs{c}}
 			gateways = append(gateways, routing.GatewayState{Connected: true, HTTPS: report})
 		}
-		got := DescribeHTTPS("shop", gateways, now)
+		got := DescribeHTTPS("shop", nil, gateways, now)
 		var reasons []string
 		for _, a := range slices.Concat(got.States, got.Alerts) {
 			reasons = append(reasons, strings.TrimPrefix(string(a.Reason), "Certificate"))

@@ -130,8 +130,10 @@ func (f *File) addDocument(n *yaml.Node) (reports []*report) {
 		f.addJob(r, n)
 	case kind == "WorkerPool":
 		f.addPool(r, n)
-	case header.APIVersion == nativeAPIVersion && known >= 0:
+	case (header.APIVersion == nativeAPIVersion || isGatewayAPI(header.APIVersion)) && known >= 0:
 		f.addResourceDocument(r, n, resourceKinds()[known])
+	case isGatewayAPI(header.APIVersion) && hasWord("Gateway GatewayClass ReferenceGrant", kind):
+		r.add(NoEffect, "kind", "%s is skipped: routes attach to Fairlead's gateways, whose flags set their listeners and certificates", kind)
 	case core && (kind == "Secret" || kind == "ConfigMap"):
 		f.addSecret(r, n, kind == "ConfigMap")
 	case hasWord(skippedKinds, kind):
@@ -147,10 +149,12 @@ func (f *File) addDocument(n *yaml.Node) (reports []*report) {
 	default:
 		var kinds []string
 		for _, k := range apikind.All() {
-			kinds = append(kinds, k.GetName())
+			if routeType(k) == nil {
+				kinds = append(kinds, k.GetName())
+			}
 		}
 		r.add(Unsupported, "kind", "%s %s is not supported; use a Service of Knative, a Job or WorkerPool of Cloud Run, a Secret, a ConfigMap, "+
-			"or one of these kinds of %s: %s", header.APIVersion, kind, nativeAPIVersion, strings.Join(kinds, ", "))
+			"an HTTPRoute, a GRPCRoute, or one of these kinds of %s: %s", header.APIVersion, kind, nativeAPIVersion, strings.Join(kinds, ", "))
 	}
 	return append(reports, r)
 }

@@ -53,7 +53,7 @@ func (r *report) decodeMessage(parent string, n *yaml.Node, m protoreflect.Messa
 		r.decodeField(path, &value, m, f)
 	}
 	for name, value := range values {
-		r.checkForeignField(parent, name, &value, foreignFields{}, known, sectionWith(parent, name, fields))
+		r.checkForeignField(parent, name, &value, foreignRouteFields[m.Descriptor().Name()], known, sectionWith(parent, name, fields))
 	}
 }
 
@@ -78,6 +78,8 @@ func (r *report) decodeField(path string, n *yaml.Node, m protoreflect.Message, 
 	case f.IsList() && n.Kind == yaml.SequenceNode:
 		if len(n.Content) == 0 && m.Descriptor().Name() == "HealthFailureCodes" { // it would mean the default
 			r.add(Invalid, path, "is empty: list at least one code, or omit it for the default")
+		} else if len(n.Content) == 0 && m.Descriptor().Name() == "RouteProtection" { // it would not deny everybody
+			r.add(Invalid, path, "is empty: list at least one, or omit it")
 		}
 		for i, item := range n.Content {
 			r.lines[elementPath(path, i)] = item.Line

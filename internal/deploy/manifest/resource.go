@@ -22,6 +22,9 @@ import (
 
 // documentType returns the format type of a kind's documents.
 func documentType(k *apikind.Kind) reflect.Type {
+	if t := routeType(k); t != nil {
+		return t
+	}
 	text := reflect.TypeFor[string]()
 	return reflect.StructOf([]reflect.StructField{
 		{Name: "APIVersion", Type: text, Tag: `yaml:"apiVersion" required:"true" enum:"` + nativeAPIVersion + `"`},
@@ -50,8 +53,13 @@ func (f *File) addResourceDocument(r *report, n *yaml.Node, k *apikind.Kind) {
 	if r.decode("", n, doc); r.failed() {
 		return
 	}
-	meta, spec := doc.FieldByName("Metadata").Interface().(resourceMeta), k.NewSpec()
+	spec := k.NewSpec()
 	proto.Merge(spec, doc.FieldByName("Spec").Interface().(proto.Message))
+	if meta, ok := doc.FieldByName("Metadata").Interface().(routeMeta); ok {
+		f.addRoute(r, meta, spec)
+		return
+	}
+	meta := doc.FieldByName("Metadata").Interface().(resourceMeta)
 	if k.GetSingleton() {
 		meta.Name = cmp.Or(meta.Name, apikind.Singleton)
 	}
@@ -160,14 +168,21 @@ func ExportResource(w io.Writer, r *pb.Resource) error {
 		})
 	}
 	apikind.EditCredentials(spec, func(path, _ string) string {
-		return variableFor(k.String(), r.GetName(), strings.ToLower(path[strings.LastIndex(path, ".")+1:]))
+		if !strings.Contains(path, "[") { // otherwise the last field's name is not unique
+			path = strings.ToLower(path[strings.LastIndex(path, ".")+1:])
+		}
+		return variableFor(k.String(), r.GetName(), path)
 	})
 	meta := resourceMeta{Name: r.GetName()}
 	if r.Version != nil {
 		meta.Version = strconv.FormatUint(r.GetVersion(), 10)
 	}
 	doc := reflect.New(documentType(k)).Elem()
-	for i, value := range []any{nativeAPIVersion, k.GetName(), meta, spec} {
+	values := []any{nativeAPIVersion, k.GetName(), meta, spec}
+	if routeType(k) != nil {
+		values[0], values[2] = gatewayAPIVersion, routeMeta{resourceMeta: meta}
+	}
+	for i, value := range values {
 		doc.Field(i).Set(reflect.ValueOf(value))
 	}
 	return writeDocument(w, doc.Interface())

@@ -62,7 +62,7 @@ func (d Desired) checkHostNames() error {
 		return naming.Invalidf("", "too many host names: %d (the limit is %d per service)", len(d.HostNames), maxHostNames)
 	}
 	for _, h := range d.HostNames {
-		if _, err := naming.NormalizeHostName(d.Service, h); err != nil {
+		if _, err := normalizeHostAndPath(d.Service, h); err != nil {
 			return err
 		}
 	}

@@ -2,6 +2,7 @@ package service
 
 import (
 	"cmp"
+	"regexp"
 	"slices"
 	"strings"
 	"time"
@@ -110,7 +111,7 @@ func (d Desired) WithMTLS(c Catalog, revs []Revision) (Desired, error) {
 func NormalizeHostNames(service string, names []string) ([]string, error) {
 	var out []string
 	for _, h := range names {
-		n, err := naming.NormalizeHostName(service, h)
+		n, err := normalizeHostAndPath(service, h)
 		if err != nil {
 			return nil, err
 		}
@@ -120,6 +121,41 @@ func NormalizeHostNames(service string, names []string) ([]string, error) {
 	}
 	slices.Sort(out)
 	return slices.Compact(out), nil
+}
+
+// normalizeHostAndPath is like [naming.NormalizeHostName], but a path may follow. It keeps its case, and loses
+// a trailing slash.
+func normalizeHostAndPath(service, name string) (string, error) {
+	host, path := naming.CutPath(name)
+	if strings.HasSuffix(host, ":") { // a URL, which the error should quote in full
+		host = name
+	}
+	host, err := naming.NormalizeHostName(service, host)
+	switch path = strings.TrimSuffix(path, "/"); {
+	case err != nil || path == "":
+		return host, err
+	case len(path) > maxHostPath || strings.ContainsAny(path, "*%"): // escapes would give one path several names
+		return "", naming.Invalidf("the path is a prefix, such as shop.example.com/api; for anything else, use an HTTPRoute",
+			"the path of host name %.100q has a * or %%, or is longer than %d bytes", name, maxHostPath)
+	}
+	return host + path, CheckURLPath(path + "/")
+}
+
+const maxHostPath = 200
+
+var (
+	urlPath       = regexp.MustCompile(`^/([-A-Za-z0-9/._~!$&'()*+,;=:@]|%[0-9a-fA-F]{2})*$`)
+	ambiguousPath = regexp.MustCompile(`(?i)//|%2f|/(\.|%2e){1,2}(/|$)`)
+)
+
+// CheckURLPath returns an error unless Gateway API allows path in a match.
+func CheckURLPath(path string) error {
+	if !urlPath.MatchString(path) {
+		return naming.Invalidf("begin it with /, omit any query, and percent-encode other characters", "invalid path %.100q", path)
+	} else if ambiguousPath.MatchString(path) {
+		return naming.Invalidf("servers read these differently", "the path %.100q has //, %%2F or a dot segment", path)
+	}
+	return nil
 }
 
 // applyTrafficFlags applies e.NoTraffic and e.Tag to the traffic targets.

@@ -112,6 +112,7 @@ func (s *Snapshot) ProbeHostNames() []string {
 	local := naming.LocalHost(s.Service)
 	for _, list := range [][]string{s.Desired.Value.HostNames, s.Catalog.Value.HostNames} {
 		for _, name := range list[:min(len(list), maxProbeHostNames)] {
+			name, _ = naming.CutPath(name)
 			if name = strings.Replace(name, "*", s.Service, 1); name != local && !slices.Contains(names, name) {
 				names = append(names, name)
 			}

@@ -46,7 +46,7 @@ type Desired struct {
 	// Instances is the fixed instance count. With Autoscaling, it is the minimum, but at least 1.
 	Instances   int         `json:"instances"`
 	Autoscaling Autoscaling `json:"autoscaling,omitzero"`
-	// HostNames lists the service's DNS names in addition to NAME.localhost.
+	// HostNames lists the service's DNS names in addition to NAME.localhost. A path may follow each.
 	HostNames []string `json:"hostNames,omitempty"`
 	// Labels are published in the service's view. Annotations are only stored. The maps are shared
 	// between generations, and must only be replaced.

@@ -175,9 +175,7 @@ func (sh *shard) applyRoutes(changes routing.Changes) {
 	for _, name := range unrouted {
 		if s := sh.services[name]; s != nil {
 			s.route, s.routed = routing.Route{}, false
-			if sh.failover.services[name] || s.sources.External() { // its exposure or the gateways may have changed
-				sh.applyAttributes(name)
-			}
+			sh.applyAttributes(name) // its rules, its exposure or the gateways may have changed
 			if s.sources.External() {
 				sh.services.updateViewRoute(sh.eval, name)
 			}

@@ -260,6 +260,6 @@ func (s *sender) serviceUpdate(name string, pollHealth bool) *pb.PeerServiceUpda
 
 // sharedAttributes omits what only local clients need. Failover would disclose the state of third regions.
 func sharedAttributes(a view.Attributes) view.Attributes {
-	a.Failover, a.Gateways, a.Revoked = view.Failover{}, nil, nil
+	a.Failover, a.Gateways, a.Revoked, a.Rules = view.Failover{}, nil, nil, ""
 	return a
 }

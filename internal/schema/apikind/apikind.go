@@ -7,6 +7,7 @@ import (
 	"encoding/json"
 	"regexp"
 	"slices"
+	"strconv"
 	"strings"
 	"sync"
 
@@ -140,14 +141,23 @@ func (k *Kind) NewSpec() proto.Message {
 }
 
 // EditCredentials replaces each credential that is set in spec with the result of edit. path joins the
-// fields' JSON names with dots.
+// fields' JSON names with dots. An element of a list is identified by its first field, or else by its index.
 func EditCredentials(spec proto.Message, edit func(path, value string) string) {
 	m := spec.ProtoReflect()
 	for f, v := range m.Range {
 		switch {
 		case proto.GetExtension(f.Options(), pb.E_Credential).(bool):
 			m.Set(f, protoreflect.ValueOf(edit(f.JSONName(), v.String())))
-		case f.Message() != nil && !f.IsList() && !f.IsMap():
+		case f.Message() == nil || f.IsMap():
+		case f.IsList():
+			for i := range v.List().Len() {
+				element, key := v.List().Get(i).Message(), "#"+strconv.Itoa(i)
+				if fields := element.Descriptor().Fields(); fields.Len() > 0 && fields.Get(0).Kind() == protoreflect.StringKind {
+					key = cmp.Or(element.Get(fields.Get(0)).String(), key)
+				}
+				EditCredentials(element.Interface(), func(path, value string) string { return edit(f.JSONName()+"["+key+"]."+path, value) })
+			}
+		default:
 			EditCredentials(v.Message().Interface(), func(path, value string) string { return edit(f.JSONName()+"."+path, value) })
 		}
 	}

@@ -1,0 +1,87 @@
+package e2e
+
+import (
+	"io"
+	"net/http"
+	"strings"
+	"testing"
+)
+
+const shopRoute = `
+apiVersion: gateway.networking.k8s.io/v1
+kind: HTTPRoute
+metadata: {name: shop}
+spec:
+  parentRefs: [{name: edge}]
+  hostnames: [shop.example.com]
+  rules:
+  - matches: [{path: {value: /v2}}]
+    backendRefs: [{name: api, port: 8080}]
+  - matches: [{path: {value: /admin}}]
+    backendRefs: [{name: web}]
+    protection: {basicAuth: [{user: ann, password: hunter2}]}
+---
+apiVersion: gateway.networking.k8s.io/v1
+kind: GRPCRoute
+metadata: {name: calls}
+spec:
+  parentRefs: [{name: web, kind: Service, group: ""}]
+  rules: [{backendRefs: [{name: api}]}]
+`
+
+func TestRoutes_ShareAHostNameAndOutliveControl(t *testing.T) {
+	t.Parallel()
+	w := newSmallCluster(t)
+	// get returns the response's status, and the revision that served it.
+	get := func(path string) string {
+		req, _ := http.NewRequestWithContext(t.Context(), http.MethodGet, "http://"+w.gateway+path, nil)
+		req.Host = "shop.example.com"
+		resp, err := http.DefaultClient.Do(req)
+		if err != nil {
+			return err.Error()
+		}
+		defer resp.Body.Close()
+		body, _ := io.ReadAll(resp.Body)
+		revision, _, _ := strings.Cut(string(body), " ")
+		return resp.Status[:4] + revision
+	}
+	expect := func(responses map[string]string) {
+		t.Helper()
+		for path, want := range responses {
+			if got := get(path); !strings.HasPrefix(got, want) {
+				t.Errorf("GET %s = %s, want %s", path, got, want)
+			}
+		}
+	}
+	w.must("deploy", "web", "--host-name", "shop.example.com", "--", testapp)
+	w.must("deploy", "api", "--host-name", "shop.example.com/api/", "--", testapp)
+	expect(map[string]string{"/": "200 web", "/api": "200 api", "/api/x": "200 api", "/apix": "200 web", "/v2": "200 web"})
+
+	file := writeProgram(t, "routes.yaml", shopRoute)
+	w.must("apply", "-f", file)
+	routed := map[string]string{"/": "200 web", "/api/x": "200 api", "/v2/x": "200 api", "/admin": "401"}
+	eventually(t, "the gateway has the route", func() bool { return get("/v2") == "200 api-00001" })
+	eventually(t, "the view has its rules", func() bool {
+		return strings.Contains(w.must("resolve", "web", "-o", "json").stdout, "grpcroute.calls")
+	})
+	w.must("diff", "-f", file)
+	w.must("diff", "-f", writeProgram(t, "exported.yaml", w.must("get", "httproute/shop", "-o", "yaml").stdout))
+	if r := w.run("apply", "-f", writeProgram(t, "bad.yaml", strings.ReplaceAll(shopRoute, "name: api", "name: nope"))); r.code == 0 ||
+		!strings.Contains(r.stderr, "spec.rules[0].backendRefs[0].name") {
+		t.Errorf("a missing back end is not refused by field:\n%s", r.all())
+	}
+	if out := w.must("explain", "api").stdout; !strings.Contains(out, "httproute/shop") || w.run("delete", "api").code == 0 {
+		t.Errorf("api is not known as a back end:\n%s", out)
+	}
+	expect(routed)
+
+	w.control.kill()
+	w.gw.kill()
+	w.gw = w.startGateway()
+	eventually(t, "the gateway serves from its cache", func() bool { return get("/v2") == "200 api-00001" && get("/") == "200 web-00001" })
+	expect(routed)
+
+	w.control = w.startControl()
+	eventually(t, "the route is deleted", func() bool { return w.run("delete", "httproute/shop").code == 0 })
+	eventually(t, "the gateway has dropped it", func() bool { return get("/admin") == "200 web-00001" })
+}

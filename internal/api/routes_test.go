@@ -1,0 +1,227 @@
+package api
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+	"testing"
+
+	"golang.org/x/crypto/bcrypt"
+
+	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/base/authz/rbac"
+	"github.com/fairlead-platform/fairlead/internal/base/errcode"
+	"github.com/fairlead-platform/fairlead/internal/schema/routing"
+	"github.com/fairlead-platform/fairlead/internal/schema/rules"
+	"github.com/fairlead-platform/fairlead/internal/schema/wire"
+	"github.com/fairlead-platform/fairlead/internal/store/records"
+)
+
+func httpRoute(name string, fields ...string) string {
+	return fmt.Sprintf(`{"name": %q, "httpRoute": {%s}}`, name, strings.Join(fields, ", "))
+}
+
+func onHost(host string) string { return `"hostnames": ["` + host + `"]` }
+func onService(name string) string {
+	return `"parentRefs": [{"kind": "Service", "name": "` + name + `"}]`
+}
+
+func toBackend(name string) string { return `"rules": [{"backendRefs": [{"name": "` + name + `"}]}]` }
+
+func toPort(port int) string {
+	return fmt.Sprintf(`"rules": [{"backendRefs": [{"name": "vm", "port": %d}]}]`, port)
+}
+
+func authenticatedBy(s string) string {
+	return `"protection": {"forwardAuth": {"service": "` + s + `"}}`
+}
+
+func deploys(name, fields string) string {
+	return fmt.Sprintf(`"deploys": [{"service": %q, "template": {"command": ["app"]}, %s}]`, name, fields)
+}
+
+func (w resourceFixture) storedSet(name string) *rules.Set {
+	s, _, _, _ := records.Get(w.ctx, w.st, rules.Kind, "httproute."+name)
+	return &s
+}
+
+func (w resourceFixture) expectProblems(name string, want ...string) {
+	w.t.Helper()
+	r, err := w.get("httproute/" + name)
+	if err != nil || !slices.Equal(wire.MapSlice(r.GetProblems(), (*pb.IntegrationProblem).GetReason), want) {
+		w.t.Errorf("%s has the problems %v (%v), want %v", name, r.GetProblems(), err, want)
+	}
+}
+
+const (
+	vmService = `{"name": "vm", "service": {"endpoints": [{"address": "192.0.2.1:80"}],
+		"ports": [{"name": "web", "port": 80}, {"name": "admin", "port": 81}, {"name": "sql", "port": 82, "protocol": "tcp"}]}}`
+	onInternal = `"parentRefs": [{"name": "g", "sectionName": "internal"}]`
+)
+
+func TestRoutes_CheckTheirServices(t *testing.T) {
+	w, shop := newResourceFixture(t), onHost("shop.example")
+	w.mustApply(deploys("local", `"clusterLocal": true`), resources(vmService))
+	w.mustApply(deploys("web", `"tag": "blue"`), resources(httpRoute("r", shop, toBackend("blue---web"))))
+	var named []string
+	for i := range rules.MaxNames + 1 {
+		named = append(named, fmt.Sprintf(`{"name": "n%d", "backendRefs": [{"name": "web"}]}`, i))
+	}
+	w.mustApply(resources(httpRoute("named", onHost("b.example"), `"rules": [`+strings.Join(named[1:], ",")+`]`)))
+	for _, tc := range [][]string{
+		{reasonServiceNotFound, shop, toBackend("missing")},
+		{reasonServiceNotFound, onService("missing"), toBackend("web")},
+		{reasonTagNotFound, shop, toBackend("green---web")},
+		{reasonNotServed, shop, toBackend("local")},
+		{reasonNotServed, onInternal, toBackend("vm")},
+		{reasonNotServed, shop, toBackend("web"), authenticatedBy("vm")},
+		{reasonFurtherPort, shop, toPort(81)},
+		{reasonNotHTTP, onService("web"), toPort(82)},
+		{reasonInvalidRoute, toBackend("web")},
+		{reasonTooManyNames, shop, `"rules": [` + named[0] + `]`},
+		{reasonInvalidRoute, shop, `"protection": {"basicAuth": [{"user": "a", "password": "$apr1$x$y"}]}`},
+		{"", onInternal, toBackend("local")},
+		{"", shop, toBackend("web"), authenticatedBy("local")},
+		{"", onService("web"), toPort(81)},
+	} {
+		before := w.state()
+		_, err := w.apply(resources(httpRoute("r", tc[1:]...)))
+		if (err == nil) != (tc[0] == "") || err != nil && (!errcode.HasReason(err, tc[0]) || w.state() != before) {
+			t.Errorf("%s: %v, want the reason %q", tc[1:], err, tc[0])
+		}
+	}
+	if port := w.storedSet("r").Rules[0].Backends[0].Port; port != "admin" {
+		t.Errorf("the back end's port is %q", port)
+	}
+}
+
+func TestRoutes_KeepPasswordsAndAge(t *testing.T) {
+	w := newResourceFixture(t)
+	route := func(first, second string) string {
+		return resources(httpRoute("r", onHost("a.example"), `"protection": {"basicAuth": [`+first+`, `+second+`]}`))
+	}
+	user := func(name, password string) string { return fmt.Sprintf(`{"user": %q, "password": %q}`, name, password) }
+	hash, _ := bcrypt.GenerateFromPassword([]byte("b"), bcrypt.MinCost)
+	w.expectApply("HTTPRoute/r created", route(user("ann", "hunter2"), user("bob", string(hash))))
+	first := w.storedSet("r")
+	if users := first.Rules[0].Protection.Users; users["bob"] != string(hash) || bcrypt.CompareHashAndPassword([]byte(users["ann"]), []byte("hunter2")) != nil {
+		t.Errorf("stored %v", users)
+	}
+	w.expectApply("HTTPRoute/r unchanged", route(user("ann", "hunter2"), user("bob", "b")))
+	w.expectApply("HTTPRoute/r updated", route(user("bob", "(hidden)"), user("ann", "(hidden)")))
+	if r, _ := w.get("httproute/r"); rules.Encode(w.storedSet("r")) != rules.Encode(first) || strings.Contains(r.String(), "$2") {
+		t.Errorf("the route is %v, and its set %v", r, w.storedSet("r"))
+	}
+}
+
+func TestRoutes_Authorization(t *testing.T) {
+	w := newResourceFixture(t)
+	w.mustApply(deploys("pay-api", `"hostNames": ["pay.example/api", "given.example"]`))
+	w.mustApply(deploys("web", `"hostNames": ["web.example", "a.b.deep.example", "path.example/x", "*.wild.example"]`), resources(
+		`{"name": "eve", "user": {"grants": [{"role": "deployer", "services": ["eve-*"], "domains": ["x.y.reserved.example"]}]}}`,
+		httpRoute("web-r", `"hostnames": ["route.example", "*.routes.example"]`, toBackend("web")),
+		httpRoute("pay-to-web", onService("pay-api"), toBackend("web")),
+		httpRoute("pay-shared", onHost("web.example"), toBackend("pay-api")),
+		httpRoute("pay-given", onHost("a.wild.example"), toBackend("pay-api")),
+		httpRoute("pay-any", `"parentRefs": [{"name": "g"}]`, toBackend("pay-api")),
+	))
+	pay := w.as(rbac.Grant{Role: rbac.Deployer, Services: []string{"pay-*"}})
+	route := func(name string, fields ...string) string { return resources(httpRoute(name, fields...)) }
+	on := func(host string) string { return route("pay-r", onHost(host), toBackend("pay-api")) }
+	claim := func(host string) string { return deploys("pay-new", `"hostNames": ["`+host+`"]`) }
+	for allowed, requests := range map[bool][]string{
+		true: {
+			on("pay.example"), on("*.pay.example"), on("pay-api.localhost"), route("pay-r", onService("pay-api"), toBackend("pay-api")),
+			route("pay-given", onHost("a.wild.example")), route("pay-shared", onHost("web.example"), toBackend("pay-api")),
+			claim("pay.example/v2"), claim("given.example/x"), claim("*.deep.example"),
+		},
+		false: {
+			route("web-new", onHost("pay.example"), toBackend("pay-api")), route("pay-r", onHost("pay.example"), toBackend("web")),
+			route("pay-r", onService("web"), toBackend("pay-api")), route("pay-r", onHost("pay.example"), authenticatedBy("web")),
+			route("pay-r", onInternal, toBackend("pay-api")), route("pay-to-web", onService("pay-api"), toBackend("pay-api")),
+			route("pay-shared", onHost("web.example")), route("pay-any", onHost("pay.example")),
+			on("web.example"), on("path.example"), on("route.example"), on("a.b.routes.example"), on("b.wild.example"),
+			on("*.deep.example"), on("*.reserved.example"), on("web.localhost"), on("*.web.localhost"),
+			claim("web.example/x"), claim("path.example"), claim("path.example/y"), claim("route.example"), claim("route.example/x"),
+			claim("a.b.routes.example"), claim("b.wild.example/x"),
+		},
+	} {
+		for _, request := range requests {
+			if _, err := pay.apply(request, `"dryRun": true`); (err == nil) != allowed || err != nil && errcode.CodeOf(err) != errcode.Forbidden {
+				t.Errorf("%s: %v, want allowed = %v", request, err, allowed)
+			}
+		}
+	}
+	for name, allowed := range map[string]bool{"pay-given": true, "pay-to-web": false, "pay-shared": false, "pay-any": false} {
+		if _, err := pay.client.DeleteResource(w.ctx, &pb.DeleteResourceRequest{Kind: "httproute", Name: name}); (err == nil) != allowed {
+			t.Errorf("deleting %s: %v, want allowed = %v", name, err, allowed)
+		}
+	}
+}
+
+func TestRoutes_DoNotPassToANewOwner(t *testing.T) {
+	w := newResourceFixture(t)
+	routes := resources(
+		httpRoute("to", onHost("a.example"), toBackend("web")), httpRoute("auth", onHost("b.example"), authenticatedBy("web")),
+		httpRoute("local", onHost("web.localhost")), httpRoute("parent", onService("web"), toBackend("vm")),
+	)
+	w.mustApply(resources(vmService))
+	w.mustApply(deploys("web", `"instances": 1`), routes)
+	_, err := w.services.DeleteService(w.ctx, &pb.DeleteServiceRequest{Service: "web"})
+	for _, err := range []error{errcode.FromConnect(err), w.remove("service/vm")} {
+		if !errcode.HasReason(err, reasonNamedByRoute) {
+			t.Errorf("deleting a service that a route names: %v", err)
+		}
+	}
+	if _, err := w.services.DeleteService(w.ctx, &pb.DeleteServiceRequest{Service: "web", Force: true}); err != nil {
+		t.Fatal(err)
+	}
+	w.expectProblems("to", reasonServiceNotFound)
+	w.mustApply(deploys("web", `"instances": 1`))
+	for _, name := range []string{"to", "auth", "local", "parent"} {
+		if w.expectProblems(name, "ServiceReplaced"); slices.Contains(w.storedSet(name).References(), "web") {
+			t.Errorf("%s names the new service", name)
+		}
+	}
+	if len(w.storedSet("local").Listeners) > 0 || !w.storedSet("auth").Rules[0].Protection.Restricts() {
+		t.Error("a route admits more requests than before")
+	}
+	w.mustApply(routes)
+	w.expectProblems("to")
+	w.expectProblems("local")
+
+	if _, err := w.client.DeleteResource(w.ctx, &pb.DeleteResourceRequest{Kind: "service", Name: "vm", Force: true}); err != nil {
+		t.Fatal(err)
+	}
+	w.mustApply(resources(vmService))
+	w.expectProblems("parent", "ServiceReplaced")
+}
+
+func TestRoutes_ArePrunedBeforeTheirServices(t *testing.T) {
+	w := newResourceFixture(t)
+	w.mustApply(`"set": "s"`, resources(httpRoute("r", onService("vm"), toBackend("vm")), vmService))
+	w.expectApply("Queue/mail created, HTTPRoute/r deleted, Service/vm deleted", `"set": "s", "prune": true`, resources(mailQueue))
+	if s := w.storedSet("r"); s.Name != "" {
+		t.Errorf("the set remains: %v", s)
+	}
+}
+
+func TestRoutes_Status(t *testing.T) {
+	w := newResourceFixture(t)
+	w.mustApply(deploys("web", `"instances": 1`), resources(httpRoute("old", onHost("a.example"), toBackend("web"))))
+	w.mustApply(resources(httpRoute("new", onHost("a.example"), toBackend("web"))))
+	w.expectProblems("old")
+	w.expectProblems("new", "RuleShadowed")
+	if s, err := w.services.GetStatus(w.ctx, &pb.GetStatusRequest{Service: "web"}); err != nil || len(s.GetNamedBy()) != 2 {
+		t.Errorf("the service's routes are %v (%v)", s.GetNamedBy(), err)
+	}
+	w.mu.Lock()
+	w.gateways = []routing.GatewayState{{
+		Name: "g", Connected: true, Rejected: map[string]string{"httproute.old": "unknown field"}, Orphaned: []string{"httproute.lost"},
+	}}
+	w.mu.Unlock()
+	w.expectProblems("old", "RejectedByGateway")
+	if err := w.remove("httproute/lost"); err != nil || w.storedSet("lost").Name == "" {
+		t.Errorf("deleting an orphan: %v", err)
+	}
+}

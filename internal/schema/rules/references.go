@@ -1,0 +1,43 @@
+package rules
+
+import (
+	"slices"
+
+	"github.com/fairlead-platform/fairlead/internal/schema/naming"
+)
+
+// References returns the sorted names of the set's parents, back ends and authentication services.
+func (s *Set) References() []string {
+	names := slices.Clone(s.Services)
+	for i := range s.Rules {
+		for _, b := range s.Rules[i].Backends {
+			names = append(names, b.Service)
+		}
+		if p := s.Rules[i].Protection; p != nil && p.ForwardAuth != nil && p.ForwardAuth.Service != "" {
+			names = append(names, p.ForwardAuth.Service)
+		}
+	}
+	slices.Sort(names)
+	return slices.Compact(names)
+}
+
+// Forget removes a service and its default host name from s, which must not be shared, so that the name's next owner
+// gets none of its requests or rules. A rule that the service authenticated then admits nobody. Forget reports
+// whether s has changed.
+func (s *Set) Forget(service string) (changed bool) {
+	changed = slices.Contains(s.References(), service)
+	if i := slices.Index(s.Hosts, naming.LocalHost(service)); i >= 0 && len(s.Listeners) > 0 {
+		if s.Hosts, changed = slices.Delete(s.Hosts, i, i+1), true; len(s.Hosts) == 0 { // that would mean any host
+			s.Listeners, s.Services = nil, nil
+		}
+	}
+	s.Services = slices.DeleteFunc(s.Services, func(name string) bool { return name == service })
+	for i := range s.Rules {
+		r := &s.Rules[i]
+		r.Backends = slices.DeleteFunc(r.Backends, func(b Backend) bool { return b.Service == service })
+		if p := r.Protection; p != nil && p.ForwardAuth != nil && p.ForwardAuth.Service == service {
+			p.ForwardAuth.Service = ""
+		}
+	}
+	return changed
+}
