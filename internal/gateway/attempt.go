@@ -130,6 +130,7 @@ func (a *attempt) roundTrip() error {
 	var req http.Request
 	a.buildRequest(&req)
 	x.watchdog.set(instanceTimeout, x.deadline)
+	a.wait.Route = a.history()
 	b.waits.Begin(&a.wait, &a.call)
 	resp, err := a.call.Do(a.ctx, b.pool, &req)
 	b.waits.End(&a.wait)
@@ -205,6 +206,9 @@ func (a *attempt) handleError(err error) (retry bool) {
 func (a *attempt) prepareRetry() bool {
 	x := a.exchange
 	x.failures.queues = append(x.failures.queues, a.backend.queue)
+	if x.session != nil && a.call.Delivery() == upstream.Declined {
+		x.session.excused = 1
+	}
 	nothingSent := a.call.Delivery() != upstream.Delivered
 	if nothingSent {
 		x.failures.unsent++

@@ -3,7 +3,6 @@ package gateway
 import (
 	"context"
 	"log/slog"
-	"math/rand/v2"
 	"net/http"
 	"time"
 
@@ -37,6 +36,7 @@ type exchange struct {
 	crossing *crossing     // nil unless the request may go to another region, or came from one
 	tunnel   *tcpTunnel    // nil for a request
 	trace    *requestTrace // nil if tracing is off
+	session  *session      // nil without session affinity
 
 	protection *protection // nil unless a rule or its guard has any
 	// An authentication service has set vouched for the request, and authCookies for the response.
@@ -135,6 +135,7 @@ func (x *exchange) serve() {
 func (x *exchange) dispatch(arrived time.Time) {
 	x.deadline = arrived.Add(x.firstByteTimeout())
 	x.entry.Arrived = arrived.Sub(x.g.start)
+	x.entry.Route = x.decision.RuleName()
 	x.entry.Deadline = x.deadline.Sub(x.g.start)
 	if timeout := x.rule().Timeout; timeout > 0 && (x.info.callDeadline.IsZero() || x.deadline.Before(x.info.callDeadline)) {
 		x.watchdog.set(callTimeout, x.deadline)
@@ -160,7 +161,7 @@ func (x *exchange) route(ix *routeIndex) bool {
 	if x.crossing != nil {
 		return x.crossing.routeGuest(ix)
 	}
-	to := ix.selectTarget(x.r)
+	to := ix.followSession(x.r, ix.selectTarget(x.r))
 	x.svc, x.entry.Tag, x.decision, x.protection = to.svc, to.tag, to.decision, to.protection
 	switch {
 	case to.protection != nil && !x.admit():
@@ -221,11 +222,11 @@ func (x *exchange) selectQueue() (gq *groupQueue, deleted bool) {
 		return nil, true
 	}
 	x.svc = svc
-	i := svc.chooser.Choose(x.entry.Tag, rand.Uint32())
+	i, held := x.chooseSplit()
 	if i < 0 {
 		return nil, false
 	}
-	if chosen := i; x.spills() {
+	if chosen := i; !held && x.spills() {
 		if i = x.spill(chosen); i != chosen {
 			svc.queues[chosen].spilled.Add(1)
 		}
@@ -254,8 +255,17 @@ func (x *exchange) awaitDecision(gq *groupQueue) (decided bool) {
 	if x.crossing != nil || x.spills() {
 		recheck = time.Tick(supplyInterval)
 	}
+	var impatient <-chan time.Time
+	if t.Session != (dispatch.Session{}) {
+		impatient = time.After(min(maxSessionWait, time.Until(x.deadline)/2))
+	}
 	for {
 		select {
+		case <-impatient:
+			if gq.cancel(t) {
+				t.Session, t.decision = dispatch.Session{}, dispatch.Reroute
+				return true
+			}
 		case <-recheck:
 			// Another region or source may be able to serve it.
 			if (x.crossing != nil && gq.supply() != dispatch.Available || x.canSpill(gq)) && gq.cancel(t) {

@@ -230,7 +230,7 @@ func (rt *requestRouter) forgetBackendLocked(b *backend) {
 	b.queue.mu.Lock()
 	defer b.queue.mu.Unlock()
 	if b.usage != nil {
-		if r := b.flushOutcomes(); r != nil && len(rt.finalOutcomes) < maxInstancesPerBatch {
+		if r, _ := b.flushOutcomes(); r != nil && len(rt.finalOutcomes) < maxInstancesPerBatch {
 			rt.finalOutcomes = append(rt.finalOutcomes, r)
 		}
 	}

@@ -119,7 +119,7 @@ func newGauges(rt *requestRouter) prometheus.Collector {
 	credits := c.Desc("credits", "Concurrent requests that hosts allow this gateway to send, including those in flight.", "service", "group")
 	upgrades := c.Desc("upgrades", "Open WebSockets, other upgraded connections and TCP connections.", "service", "group")
 	penalized := c.Desc("penalized_instances",
-		"Instances that receive only a trickle of requests from this gateway. The reason is slow or failing.", "service", "group", "reason")
+		"Instances that receive only a trickle of requests from this gateway, on any route. The reason is slow or failing.", "service", "group", "reason")
 	penalties := c.Desc("penalties_total", "Times that this gateway started to avoid a slow or failing instance.", "service", "group")
 	spilled := c.Desc("spilled_total", "Request attempts that went to another source because the group had no healthy instance.", "service", "group")
 	views := c.Desc("view", "Version of the service's endpoint list that this gateway uses.", "service", "incarnation", "epoch")
@@ -135,8 +135,8 @@ func newGauges(rt *requestRouter) prometheus.Collector {
 				inFlight += in.InFlight()
 				upgraded += in.Upgrades()
 				allowed += in.Credits()
-				if in.History != nil && in.History.Penalized() && gq.q.Selectable(in) {
-					byPenalty[in.History.Penalty()]++
+				if in.History != nil && gq.q.Selectable(in) {
+					byPenalty[in.History.AnyPenalty()]++
 				}
 			}
 			gq.mu.Unlock()

@@ -12,7 +12,9 @@ import (
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/gateway/dispatch"
+	"github.com/fairlead-platform/fairlead/internal/gateway/upstream"
 	"github.com/fairlead-platform/fairlead/internal/schema/outcome"
+	"github.com/fairlead-platform/fairlead/internal/stream/outlier"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -20,6 +22,9 @@ import (
 type outcomeCounters struct {
 	ok, failed, refused, unanswered atomic.Uint32
 	timing                          outcome.Recorder
+	routes                          outcome.RouteRecorder
+	// routeFailed is the part of failed that says nothing about the instance's other routes.
+	routeFailed atomic.Uint32
 }
 
 // recordResponse counts a complete response as a success or failure of the instance. The service's
@@ -28,26 +33,47 @@ func (a *attempt) recordResponse(r *result) {
 	if a.backend == nil {
 		return
 	}
-	b := a.backend
+	b, route := a.backend, a.exchange.entry.Route
 	switch failures := &b.queue.attributes().FailureCodes; {
 	case failures.HTTPFailure(r.status), a.exchange.info.grpc && failures.GRPCFailure(uint32(r.grpcCode)):
-		b.countFailure()
+		a.countRouteFailure()
 	case r.grpcCode != codes.Canceled:
 		b.outcomes.ok.Add(1)
 		if outcome.IsClientError(r.status, uint32(r.grpcCode)) {
 			b.outcomes.timing.RecordClientErrors(1)
-		} else if !a.wait.Reported() {
+			b.outcomes.routes.RecordClientError(route)
+		} else if b.outcomes.routes.RecordSuccess(route, a.latency); !a.wait.Reported() {
 			b.outcomes.timing.Record(a.latency, 0)
 		}
-		if !a.wait.Sampled() && b.queue.detector.RecordSuccess(b.inst.History, a.latency) {
+		if !a.wait.Sampled() && b.queue.detector.RecordSuccess(a.history(), a.latency) {
 			b.queue.evaluatePenaltiesIfDue()
 		}
 	}
 }
 
-func (b *backend) countFailure() {
+// history returns the instance's results for the request's route.
+func (a *attempt) history() *outlier.History {
+	return a.backend.inst.History.ForRoute(a.exchange.entry.Route)
+}
+
+// countRouteFailure counts an error response or a timeout, which a dependency of one route can cause.
+func (a *attempt) countRouteFailure() {
+	b, route := a.backend, a.exchange.entry.Route
+	if b.outcomes.failed.Add(1); route != "" {
+		b.outcomes.routeFailed.Add(1)
+		b.outcomes.routes.RecordFailure(route)
+	}
+	if b.queue.detector.RecordFailure(a.history()) {
+		b.queue.evaluatePenaltiesIfDue()
+	}
+}
+
+// countInstanceFailure counts a failure of the connection or the process, which affects every route.
+func (a *attempt) countInstanceFailure() {
+	b := a.backend
 	b.outcomes.failed.Add(1)
-	if b.queue.detector.RecordFailure(b.inst.History) {
+	b.outcomes.routes.RecordFailure(a.exchange.entry.Route)
+	if b.queue.detector.RecordConnectionFailure(b.inst.History) {
 		b.queue.evaluatePenaltiesIfDue()
 	}
 }
@@ -72,7 +98,11 @@ func (a *attempt) recordFailure(err error) {
 	if a.refused {
 		a.backend.outcomes.refused.Add(1)
 	}
-	a.backend.countFailure()
+	if a.ctx != nil && a.call.Delivery() == upstream.Delivered && a.ctx.Err() != nil { // it timed out
+		a.countRouteFailure()
+	} else {
+		a.countInstanceFailure()
+	}
 }
 
 // recordAbandoned counts a request that the client gave up on. It is a failure only if the instance is
@@ -82,27 +112,32 @@ func (a *attempt) recordAbandoned() {
 	if a.abandonedDuringStall(now) {
 		a.exchange.g.metrics.unanswered.Inc()
 		b.outcomes.unanswered.Add(1)
-		b.countFailure()
+		a.countInstanceFailure()
 		return
 	}
 	sentAt, sent := a.call.SentAt()
-	if sent && !a.responded && b.queue.detector.RecordCanceled(b.inst.History, &a.wait, now.Sub(sentAt)) {
+	if sent && !a.responded && b.queue.detector.RecordCanceled(a.history(), &a.wait, now.Sub(sentAt)) {
 		b.queue.evaluatePenaltiesIfDue()
 	}
 }
 
-// flushOutcomes returns the instance's counts, or nil if there are none, and resets them.
-func (b *backend) flushOutcomes() *pb.InstanceOutcomes {
+// flushOutcomes returns the instance's counts, or nil if there are none, and resets them. It returns
+// them in the form for local ejection too.
+func (b *backend) flushOutcomes() (*pb.InstanceOutcomes, dispatch.Results) {
 	c, id := &b.outcomes, b.inst.ID
-	// Read the subsets of failed first, so that a concurrent update counts as a plain failure.
+	// Read the subsets first, so that a concurrent update counts as a plain result.
+	routes, routeFailed := c.routes.Flush(), c.routeFailed.Swap(0)
 	r := &pb.InstanceOutcomes{Instance: id, Refused: c.refused.Swap(0), Unanswered: c.unanswered.Swap(0), Ok: c.ok.Swap(0), Failed: c.failed.Swap(0)}
 	if r.Overdue = c.timing.FlushOverdue(); r.Ok == 0 && r.Failed == 0 && r.Overdue == 0 {
-		return nil
+		return nil, dispatch.Results{}
 	}
 	r.Refused, r.Unanswered, r.Bytes = min(r.Refused, r.Failed), min(r.Unanswered, r.Failed), b.pool.FlushBytes()
 	r.BusyMicros, r.Latency = c.timing.Flush()
 	r.ClientErrors = c.timing.FlushClientErrors()
-	return r
+	for _, x := range routes {
+		r.Routes = append(r.Routes, &pb.RouteOutcomes{Route: x.Route, Ok: x.OK, Failed: x.Failed, ClientErrors: x.ClientErrors, Latency: x.Latency})
+	}
+	return r, dispatch.Results{OK: r.Ok, Failed: r.Failed - min(routeFailed, r.Failed), Routes: routes}
 }
 
 // flushOutcomes returns and resets the outcome counts of all instances. If the gateway is
@@ -118,7 +153,7 @@ func (rt *requestRouter) flushOutcomes(disconnected bool, uptime time.Duration) 
 		if _, fromView := rt.viewBackends[m]; !fromView && rt.backends[id] != m {
 			continue
 		}
-		r := m.flushOutcomes()
+		r, results := m.flushOutcomes()
 		if r == nil {
 			continue
 		}
@@ -126,7 +161,7 @@ func (rt *requestRouter) flushOutcomes(disconnected bool, uptime time.Duration) 
 		if byQueue[m.queue] == nil {
 			byQueue[m.queue] = map[string]dispatch.Results{}
 		}
-		byQueue[m.queue][id] = dispatch.Results{OK: r.GetOk(), Failed: r.GetFailed()}
+		byQueue[m.queue][id] = results
 	}
 	rt.mu.Unlock()
 	var ejections []dispatch.Ejection

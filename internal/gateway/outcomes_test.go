@@ -49,6 +49,7 @@ func (w *fakeIngest) ReportOutcomes(s pb.EvidenceService_ReportOutcomesServer) e
 			x.BusyMicros, x.Latency = x.BusyMicros+r.GetBusyMicros(), append(x.Latency, r.GetLatency()...)
 			x.Overdue, x.ClientErrors = x.Overdue+r.GetOverdue(), x.ClientErrors+r.GetClientErrors()
 			x.Bytes, x.Unanswered = x.Bytes+r.GetBytes(), x.Unanswered+r.GetUnanswered()
+			x.Routes = append(x.Routes, r.GetRoutes()...)
 		}
 		w.mu.Unlock()
 	}

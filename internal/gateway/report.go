@@ -54,7 +54,8 @@ func (g *Gateway) Report(ctx context.Context, cfg ReportConfig) error {
 		rows, ejections := g.router.flushOutcomes(cfg.Disconnected(), time.Since(g.start))
 		for _, a := range ejections {
 			g.metrics.ejections.Inc()
-			g.log.Warn("ejected a failing instance locally while the control plane is unreachable", "instance", a.Instance, "duration", a.Duration)
+			g.log.Warn("ejected a failing instance locally while the control plane is unreachable",
+				"instance", a.Instance, "rule", a.Route, "duration", a.Duration)
 		}
 		now := time.Since(g.start)
 		loads := g.router.flushLoads(flushed, now)

@@ -66,12 +66,14 @@ func (x *exchange) prepareRequest() bool {
 		x.failCanceled(err)
 		return false
 	}
+	relayed := r.Header[sessionHeader]
 	if x.g.forCaller || x.fromGateway || x.crossing != nil && x.crossing.guest != nil {
 		headers.RewriteFromGateway(r.Header)
 	} else {
 		x.g.cfg.TrustedProxies.Rewrite(r)
 	}
 	headers.Replace(r.Header, x.vouched) // after the cleaning, which the client can influence
+	x.startSession(relayed)
 	if r.Header["X-Request-Id"] = x.info.id; x.decision != nil {
 		x.decision.EditRequest(r.Header)
 	}
@@ -103,6 +105,10 @@ func (a *attempt) buildRequest(out *http.Request) {
 	case !x.info.callDeadline.IsZero() && a.start.Sub(x.start) > time.Millisecond:
 		out.Header = maps.Clone(r.Header)
 		headers.SetGRPCTimeout(out.Header, x.info.callDeadline.Sub(a.start))
+	}
+	if s := x.session; s != nil && s.ofRule && a.relays() {
+		out.Header = maps.Clone(out.Header)
+		out.Header.Set(sessionHeader, s.value)
 	}
 	out.Header = x.trace.startAttempt(a, out.Header)
 }

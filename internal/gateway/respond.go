@@ -106,6 +106,7 @@ func (a *attempt) writeHeader(resp *http.Response) {
 	if x.editResponse(h); h["Content-Type"] == nil {
 		h["Content-Type"] = nil // disables content sniffing
 	}
+	a.renewSession(h, resp.Header)
 	for name := range resp.Trailer {
 		if headers.AllowedTrailer(name, resp.Header["Connection"]) {
 			h["Trailer"] = append(h["Trailer"], name)

@@ -312,6 +312,12 @@ func (c *Caller) serveHTTP(w http.ResponseWriter, r *http.Request, to destinatio
 		if decision = gateway.ApplyRules(w, r, table); decision == nil {
 			return
 		}
+		gateway.FollowSession(r, decision, func(b *rules.Backend) *gateway.Dispatcher {
+			if e, err := c.callee(b.Service); err == nil {
+				return c.dispatcher(e, b.Port)
+			}
+			return nil
+		})
 		e, err := c.callee(decision.Backend.Service)
 		if err != nil {
 			gateway.WriteError(w, r, http.StatusServiceUnavailable, "no-view", err.Error())

@@ -8,7 +8,7 @@ import (
 // Register adds an instance to the queue. It gets no requests until [Queue.AddCredits] is called.
 // Its ID must be new to the queue.
 func (q *Queue) Register(inst *Instance) {
-	inst.routed = q.rules.routes(inst)
+	inst.routed, q.byToken = q.rules.routes(inst), nil
 	q.instances[inst.ID], q.ordered = inst, slices.Insert(q.ordered, q.position(inst.ID), inst)
 	if status, listed := q.unregistered[inst.ID]; listed {
 		q.setStatus(inst, status, true)
@@ -125,7 +125,7 @@ func (q *Queue) Remove(id string) []Command {
 		q.unregistered[id] = inst.status
 	}
 	i := q.position(id)
-	q.ordered = slices.Delete(q.ordered, i, i+1)
+	q.ordered, q.byToken = slices.Delete(q.ordered, i, i+1), nil
 	q.invalidate()
 	q.appendCommand(Command{Verb: Close, Instance: inst})
 	return q.dispatch()

@@ -1,19 +1,26 @@
 package dispatch
 
 import (
+	"maps"
 	"slices"
 	"time"
 
+	"github.com/fairlead-platform/fairlead/internal/schema/outcome"
 	"github.com/fairlead-platform/fairlead/internal/stream/outlier"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
 // Results counts one second of request results for one instance.
-type Results struct{ OK, Failed uint32 }
+type Results struct {
+	// Failed omits the failures that concern only a named route.
+	OK, Failed uint32
+	Routes     []outcome.RouteCounts
+}
 
 // Ejection reports that this gateway temporarily stopped using an instance.
 type Ejection struct {
 	Instance string
+	Route    string // empty for all
 	Duration time.Duration
 }
 
@@ -38,7 +45,7 @@ type histories map[string]*requestHistory
 // The caller must execute the returned commands.
 func (q *Queue) EvaluateOutliers(results map[string]Results, disconnected bool, uptime time.Duration) (ejections []Ejection, commands []Command) {
 	q.resetCommands()
-	if len(results) == 0 && len(q.histories) == 0 {
+	if len(results) == 0 && len(q.histories)+len(q.routeHistories) == 0 {
 		return nil, nil
 	}
 	if disconnected {
@@ -46,12 +53,61 @@ func (q *Queue) EvaluateOutliers(results map[string]Results, disconnected bool, 
 	}
 	changed := q.histories.update(results, q.instances, uptime)
 	if disconnected { // otherwise the control plane decides, and needs the outcomes to do so
-		ejections = q.histories.ejectOutliers(q.ordered, q.rules, uptime)
+		ejections = q.ejectOutliers(q.histories, "", uptime)
+	}
+	byRoute := q.failingRouteResults(results)
+	for _, route := range slices.Sorted(maps.Keys(q.routeHistories)) {
+		h := q.routeHistories[route]
+		if changed = h.update(byRoute[route], q.instances, uptime) || changed; disconnected {
+			ejections = append(ejections, q.ejectOutliers(h, route, uptime)...)
+		}
+		if h.clean(uptime) {
+			delete(q.routeHistories, route)
+		}
 	}
 	if len(ejections) > 0 || changed {
 		q.invalidate()
 	}
 	return ejections, q.dispatch()
+}
+
+// failingRouteResults starts histories for the routes that have failures, and returns the results of all that have
+// histories, by route and instance ID.
+func (q *Queue) failingRouteResults(results map[string]Results) map[string]map[string]Results {
+	for _, r := range results {
+		for _, c := range r.Routes {
+			if c.Failed == 0 || q.routeHistories[c.Route] != nil {
+				continue
+			}
+			if q.routeHistories == nil {
+				q.routeHistories = map[string]histories{}
+			}
+			q.routeHistories[c.Route] = histories{}
+		}
+	}
+	byRoute := map[string]map[string]Results{}
+	for route := range q.routeHistories {
+		byRoute[route] = map[string]Results{}
+	}
+	for id, r := range results {
+		for _, c := range r.Routes {
+			if own := byRoute[c.Route]; own != nil {
+				own[id] = Results{OK: c.OK, Failed: c.Failed}
+			}
+		}
+	}
+	return byRoute
+}
+
+// clean reports whether h has no recent failure or ejection.
+func (h histories) clean(uptime time.Duration) bool {
+	for _, r := range h {
+		onProbation := r.ejections.Count > 0 && !r.ejections.Forgiven(uptime, outlier.BaseEjectionTime, outlier.MaxEjectionTime)
+		if r.Failed >= 0.25 || r.ejected || onProbation {
+			return false
+		}
+	}
+	return true
 }
 
 // update adds one second of request results to each instance's success and failure counts.
@@ -89,21 +145,21 @@ func (h histories) update(results map[string]Results, instances map[string]*Inst
 }
 
 // ejectOutliers ejects instances that fail more than their peers, worst first. At most half of the
-// queue's instances are ejected, and never the last one.
-func (h histories) ejectOutliers(instances []*Instance, rules *Rules, uptime time.Duration) (ejections []Ejection) {
+// queue's instances are ejected, and never the last one. h is for a route, or for whole instances if that is empty.
+func (q *Queue) ejectOutliers(h histories, route string, uptime time.Duration) (ejections []Ejection) {
 	active, ejected, sum := 0, 0, outlier.Counts{}
 	var candidates []string
-	for _, x := range instances {
-		r := h[x.ID]
+	for _, x := range q.ordered {
+		r, whole := h[x.ID], q.histories[x.ID]
 		switch {
-		case x.state != Live || rules == nil || !rules.allows(x):
-		case r != nil && r.ejected:
+		case x.state != Live || q.rules == nil || !q.rules.allows(x):
+		case r != nil && r.ejected, whole != nil && whole.ejected, x.selectable && x.failsRoute(route):
 			ejected++
 		case x.selectable:
 			active++
 			if r != nil {
 				sum = sum.Plus(r.Counts)
-				if r.failing() && !x.History.Penalized() { // a penalty keeps the trickle that shows recovery
+				if r.failing() && !x.History.Route(route).Penalized() { // a penalty keeps the trickle that shows recovery
 					candidates = append(candidates, x.ID)
 				}
 			}
@@ -122,7 +178,7 @@ func (h histories) ejectOutliers(instances []*Instance, rules *Rules, uptime tim
 		r.ejected = true
 		r.ejections.Begin(uptime, outlier.BaseEjectionTime, outlier.MaxEjectionTime)
 		active, ejected, sum = active-1, ejected+1, others
-		ejections = append(ejections, Ejection{id, r.ejections.Until - uptime})
+		ejections = append(ejections, Ejection{id, route, r.ejections.Until - uptime})
 	}
 	return ejections
 }
@@ -139,7 +195,11 @@ func (q *Queue) members(yield func(outlier.Member) bool) {
 	q.refresh()
 	member := func(inst *Instance) outlier.Member {
 		group := outlier.Group{Revision: inst.Revision, Tier: int(inst.priority)}
-		return outlier.Member{History: inst.History, Group: group, Ejected: !inst.selectable}
+		m := outlier.Member{History: inst.History, Group: group, Ejected: !inst.selectable}
+		if len(inst.failingRoutes) > 0 {
+			m.FailsRoute = func(route string) bool { return inst.failsRoute(route) && q.picker.avoids(route) }
+		}
+		return m
 	}
 	for _, inst := range q.picker.members {
 		if !yield(member(inst)) {

@@ -3,6 +3,7 @@ package dispatch
 import (
 	"cmp"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/schema/viewdiff"
@@ -27,6 +28,10 @@ type EndpointStatus struct {
 	Overridden bool
 	// Evacuated is set if the instance has no weight because of its zone.
 	Evacuated bool
+	// Unhealthy is set if the instance has a Weight only because of the fraction guard.
+	Unhealthy bool
+	// FailingRoutes is as in [view.Endpoint].
+	FailingRoutes string
 }
 
 // priority returns the instance's load-balancing tier. Lower tiers receive requests first.
@@ -69,6 +74,7 @@ func (c viewContext) status(e *view.Endpoint) EndpointStatus {
 		RemoteZone: c.preferredZone != "" && e.Zone != c.preferredZone,
 		Excluded:   !e.InRotation() && !e.IsLastResort() && (c.view.GuardFloor == view.NoFloor || e.RemovalReason == view.RemovedByEvacuation),
 		Overridden: e.IsForbidden(), Evacuated: e.RemovalReason == view.RemovedByEvacuation,
+		Unhealthy: e.InRotation() && !e.Verdict.InRotation(), FailingRoutes: e.FailingRoutes,
 	}
 }
 
@@ -294,10 +300,25 @@ func (q *Queue) updateSelectable() {
 			if inst.History == nil {
 				inst.History = new(outlier.History)
 			}
+			inst.failingRoutes = q.failingRoutes(inst)
 			q.picker.add(inst)
 			q.freeCredits += max(0, inst.credits-inst.inFlight) // including the credit that upgrades retain
 		}
 	}
+}
+
+// failingRoutes returns the routes whose requests should avoid inst, each once.
+func (q *Queue) failingRoutes(inst *Instance) (names []string) {
+	if inst.status.FailingRoutes != "" {
+		names = slices.DeleteFunc(strings.Split(inst.status.FailingRoutes, ","), func(name string) bool { return name == "" })
+	}
+	for name, h := range q.routeHistories {
+		if r := h[inst.ID]; r != nil && r.ejected {
+			names = append(names, name)
+		}
+	}
+	slices.Sort(names)
+	return slices.Compact(names)
 }
 
 // weightedCredits returns the instance's relative capacity for load balancing.

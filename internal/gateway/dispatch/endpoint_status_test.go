@@ -62,10 +62,10 @@ func TestEndpointStatuses_ReflectView(t *testing.T) {
 		},
 		Zones: []view.ZoneStatus{{Group: "g", Zone: "x", DegradedConfidence: true}, {Group: "g", Zone: ""}, {Group: "h", Zone: "", DegradedConfidence: true}},
 	}
-	if got := fmt.Sprint(dispatch.EndpointStatuses(s, "g", "")); got != "map[a:{1000 r1 true false false false false} b:{300  false false false false false} c:{0  false false false false false}]" {
+	if got := fmt.Sprint(dispatch.EndpointStatuses(s, "g", "")); got != "map[a:{1000 r1 true false false false false false } b:{300  false false false false false false } c:{0  false false false false false false }]" {
 		t.Errorf("g: %s", got)
 	}
-	if got := fmt.Sprint(dispatch.EndpointStatuses(s, "h", "")); got != "map[a:{1000 r1 true false false false false} b:{300  true false false false false} c:{0  false false false false false}]" {
+	if got := fmt.Sprint(dispatch.EndpointStatuses(s, "h", "")); got != "map[a:{1000 r1 true false false false false false } b:{300  true false false false false false } c:{0  false false false false false false }]" {
 		t.Errorf("h, whose zones are pooled: %s", got)
 	}
 	if dispatch.EndpointStatuses(nil, "g", "") != nil {

@@ -1,6 +1,10 @@
 package dispatch
 
-import "github.com/fairlead-platform/fairlead/internal/stream/outlier"
+import (
+	"slices"
+
+	"github.com/fairlead-platform/fairlead/internal/stream/outlier"
+)
 
 // State is an instance's lifecycle state at this gateway. A Live instance becomes Refused when it
 // refuses a connection, and Live again when its host grants new credits. It becomes Terminating when
@@ -48,6 +52,8 @@ type Instance struct {
 	status EndpointStatus
 	weight int // effective load-balancing weight, in thousandths
 	entry  tierEntry
+	// failingRoutes has the names that the view or a local ejection says it fails. It is valid while selectable is set.
+	failingRoutes []string
 	// credits is how many concurrent requests the host lets this gateway send. inFlight is the current
 	// number, which exceeds credits only in state Gone.
 	credits, inFlight int
@@ -55,6 +61,7 @@ type Instance struct {
 	creditsToReturn int
 	// upgrades counts upgraded connections. See [Queue.BeginUpgrade].
 	upgrades int
+	token    uint64 // see [Token]; zero until it is needed
 }
 
 // State returns the instance's lifecycle state.
@@ -65,6 +72,8 @@ func (inst *Instance) Credits() int { return inst.credits }
 
 // InFlight returns the number of requests in flight to the instance.
 func (inst *Instance) InFlight() int { return inst.inFlight }
+
+func (inst *Instance) failsRoute(name string) bool { return slices.Contains(inst.failingRoutes, name) }
 
 // idleCredits returns the number of the instance's credits that can go back to its host.
 func (inst *Instance) idleCredits() int {

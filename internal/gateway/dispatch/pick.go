@@ -3,6 +3,8 @@ package dispatch
 import (
 	"cmp"
 	"math/rand/v2"
+
+	"github.com/fairlead-platform/fairlead/internal/stream/outlier"
 )
 
 // picker holds a queue's selectable instances, and chooses among them.
@@ -12,10 +14,17 @@ type picker struct {
 	uneven       bool                // the members differ in weight or priority
 	random       *rand.Rand          // nil means the runtime's unpredictable generator
 	ties, sample []*Instance         // scratch space for leastBusy and compared
+	failing      map[string]int      // the number of members that fail each route, if any do
+
+	// These describe the request of the current pick.
+	route         string
+	avoidsFailing bool // see picker.avoids
+	excluded      *Instance
 }
 
 func (p *picker) reset() {
 	p.members, p.uneven = p.members[:0], false
+	clear(p.failing)
 	for i := range p.tiers {
 		p.tiers[i].reset()
 	}
@@ -24,6 +33,12 @@ func (p *picker) reset() {
 func (p *picker) add(inst *Instance) {
 	p.members = append(p.members, inst)
 	p.tiers[inst.priority].add(inst)
+	for _, route := range inst.failingRoutes {
+		if p.failing == nil {
+			p.failing = map[string]int{}
+		}
+		p.failing[route]++
+	}
 	p.uneven = p.uneven || inst.weight != p.members[0].weight || inst.priority != p.members[0].priority
 }
 
@@ -34,52 +49,69 @@ func (p *picker) randomBelow(n uint64) uint64 {
 	return rand.Uint64N(n)
 }
 
+// avoids reports whether a route's requests must keep away from some members, because others do not fail it.
+func (p *picker) avoids(route string) bool {
+	n := p.failing[route]
+	return n > 0 && n < len(p.members)
+}
+
 // pick chooses an instance with a free credit, preferring healthy and local ones. Apart from their
 // trickle, penalized instances are chosen only if no other has a free credit. lastResort comes after
-// them.
-func (p *picker) pick(lastResort *Instance) *Instance {
+// them. Some member must have a free credit. The result is nil if the route avoids all that do.
+func (p *picker) pick(route string, lastResort *Instance) *Instance {
+	p.route, p.avoidsFailing, p.excluded = route, p.avoids(route), lastResort
 	for prio := range priority(numPriorities) {
-		if inst := p.pickAtPriority(prio, lastResort); inst != nil {
+		if inst := p.pickAtPriority(prio); inst != nil {
 			return inst
 		}
 	}
 	for prio := range priority(numPriorities) {
-		if inst := p.weightedRandom(p.compared(prio), func(inst *Instance) bool { return inst.isFree(prio, lastResort) }); inst != nil {
+		if inst := p.weightedRandom(p.compared(prio), func(inst *Instance) bool { return p.isFree(inst, prio) }); inst != nil {
 			return inst
 		}
 	}
-	return lastResort
+	if !p.avoidsFailing {
+		return lastResort
+	}
+	for _, p.excluded = range []*Instance{lastResort, nil} {
+		for prio := range priority(numPriorities) { // a sample may have had only failing instances
+			if inst := p.weightedRandom(p.tiers[prio].free, func(inst *Instance) bool { return p.isFree(inst, prio) }); inst != nil {
+				return inst
+			}
+		}
+	}
+	return nil
 }
 
 // pickAtPriority chooses an instance with the given priority and a free credit, by weight and load.
 // It never chooses the excluded instance, and returns nil if there is no other without a penalty.
-func (p *picker) pickAtPriority(prio priority, excluded *Instance) *Instance {
+func (p *picker) pickAtPriority(prio priority) *Instance {
 	// Start at random. With a fixed order, a periodic pattern of failing requests would reach the
 	// same instance every time and make it look unhealthy.
 	drawn, maxWeight := p.randomCandidate(prio)
 	if drawn == nil {
 		return nil
 	}
-	if drawn.History.Penalized() {
-		if drawn.isFree(prio, excluded) && drawn.History.Admit() {
+	if p.history(drawn).Penalized() {
+		if p.isFree(drawn, prio) && p.history(drawn).Admit() {
 			return drawn
 		}
 		drawn = p.substitute(drawn)
 	}
 	reduced := drawn.weight < maxWeight // if so, it gets only its share, however idle it is
-	usable := drawn.isCandidate(prio, excluded) && (!reduced || drawn.inFlight < drawn.softLimit())
+	usable := p.isCandidate(drawn, prio) && (!reduced || drawn.inFlight < drawn.softLimit())
 	if usable && (reduced || drawn.inFlight == 0) {
 		return drawn
 	}
 	compared := p.compared(prio)
-	best := p.leastBusy(compared, prio, maxWeight, excluded)
+	best := p.leastBusy(compared, prio, maxWeight)
 	if usable && (best == nil || drawn.lessBusy(best)) { // a sample may omit it
 		return drawn
 	}
 	if best == nil {
-		return p.leastBusy(compared, prio, 0, excluded)
+		return p.leastBusy(compared, prio, 0)
 	}
-	if !best.History.FailedRecently() {
+	if !p.history(best).FailedRecently() {
 		return best
 	}
 	// Fast failures keep an instance idle, so its load would attract the next failure too. Keep
@@ -87,14 +119,14 @@ func (p *picker) pickAtPriority(prio priority, excluded *Instance) *Instance {
 	if usable {
 		return drawn
 	}
-	return p.weightedRandom(compared, func(inst *Instance) bool { return inst.weight == maxWeight && inst.isCandidate(prio, excluded) })
+	return p.weightedRandom(compared, func(inst *Instance) bool { return inst.weight == maxWeight && p.isCandidate(inst, prio) })
 }
 
 // substitute draws an instance of the same revision and priority to take a penalized instance's place.
 // It returns penalized if there is none.
 func (p *picker) substitute(penalized *Instance) *Instance {
 	return cmp.Or(p.weightedRandom(p.compared(penalized.priority), func(inst *Instance) bool {
-		return inst.Revision == penalized.Revision && !inst.History.Penalized()
+		return inst.Revision == penalized.Revision && !p.history(inst).Penalized()
 	}), penalized)
 }
 
@@ -111,11 +143,11 @@ func (p *picker) randomCandidate(prio priority) (drawn *Instance, maxWeight int)
 
 // leastBusy returns the least loaded of the instances with the given priority, a free credit and at
 // least minWeight, or nil. It skips the excluded instance and breaks ties at random.
-func (p *picker) leastBusy(instances []*Instance, prio priority, minWeight int, excluded *Instance) *Instance {
+func (p *picker) leastBusy(instances []*Instance, prio priority, minWeight int) *Instance {
 	ties := p.ties[:0]
 	for _, inst := range instances {
 		switch {
-		case !inst.isCandidate(prio, excluded) || inst.weight < minWeight:
+		case !p.isCandidate(inst, prio) || inst.weight < minWeight:
 		case len(ties) == 0 || inst.lessBusy(ties[0]):
 			ties = append(ties[:0], inst)
 		case !ties[0].lessBusy(inst):
@@ -150,15 +182,19 @@ func (p *picker) weightedRandom(instances []*Instance, matches func(*Instance) b
 	return nil
 }
 
-// isFree reports whether inst has the given priority and a free credit, and is not excluded.
-func (inst *Instance) isFree(prio priority, excluded *Instance) bool {
-	return inst.priority == prio && inst.inFlight < inst.credits && inst != excluded
+// isFree reports whether inst has the given priority and a free credit, and is not excluded or avoided.
+func (p *picker) isFree(inst *Instance, prio priority) bool {
+	return inst.priority == prio && inst.inFlight < inst.credits && inst != p.excluded &&
+		(!p.avoidsFailing || !inst.failsRoute(p.route))
 }
 
 // isCandidate reports whether inst is free and has no penalty.
-func (inst *Instance) isCandidate(prio priority, excluded *Instance) bool {
-	return inst.isFree(prio, excluded) && !inst.History.Penalized()
+func (p *picker) isCandidate(inst *Instance, prio priority) bool {
+	return p.isFree(inst, prio) && !p.history(inst).Penalized()
 }
+
+// history returns inst's results for the route of the current pick.
+func (p *picker) history(inst *Instance) *outlier.History { return inst.History.Route(p.route) }
 
 // reindex records a change in inst's credits or requests in flight.
 func (p *picker) reindex(inst *Instance) {

@@ -7,8 +7,8 @@ import (
 )
 
 // Queue assigns requests to the instances of one request group, by weight and load. Requests wait in
-// arrival order while no credit is free. A Queue is not safe for concurrent use. Its methods return
-// commands for the caller to execute, which are valid until the next call.
+// arrival order while no credit that they may use is free. A Queue is not safe for concurrent use. Its methods
+// return commands for the caller to execute, which are valid until the next call.
 type Queue struct {
 	rules          *Rules // nil if the group has no route
 	instances      map[string]*Instance
@@ -22,6 +22,8 @@ type Queue struct {
 	unregistered   map[string]EndpointStatus // of the view's endpoints that are not in instances, by ID
 	failingOpen    bool                      // unhealthy instances are used as a last resort
 	histories      histories
+	routeHistories map[string]histories      // of the named routes that have had recent failures
+	byToken        map[uint64]*Instance      // built when a session needs it
 	withdrawnSlots map[string]EndpointStatus // the status of unlisted instances, by slot
 	anyWithdrawn   bool                      // withdrawnSlots may need an update
 	upgrades       int                       // summed over all instances
@@ -121,14 +123,13 @@ func (q *Queue) Resubmit(r *Request, uptime time.Duration) []Command {
 func (q *Queue) enqueue(r *Request, uptime time.Duration, retry bool) []Command {
 	q.resetCommands()
 	q.refresh()
-	q.eagerChanges = maxEagerChanges
+	q.eagerChanges, r.pinned = maxEagerChanges, nil
 	switch {
 	case q.rules == nil || !q.rules.AcceptsTag(r.Tag):
 		return q.appendCommand(Command{Verb: Reroute, Request: r})
 	case uptime >= r.Deadline:
 		return q.appendCommand(Command{Verb: Reject, Reason: DeadlineExceeded, Request: r})
-	case q.freeCredits > 0 && q.waiting.n == 0:
-		q.assign(r)
+	case q.freeCredits > 0 && q.assign(r): // any that are waiting cannot use these credits
 		return q.commands
 	case !retry && q.waiting.n >= q.rules.MaxWaiting:
 		return q.appendCommand(Command{Verb: Reject, Reason: Full, Request: r})
@@ -197,10 +198,13 @@ func (q *Queue) appendCommand(c Command) []Command {
 // dispatch assigns queued requests to instances while credits are free. It returns all the commands
 // that the current Queue operation has produced for its caller.
 func (q *Queue) dispatch() []Command {
-	for q.freeCredits > 0 && q.waiting.n > 0 {
-		r := q.waiting.head
-		q.waiting.remove(r)
-		q.assign(r)
+	blocked := make([]string, 0, 4) // routes that avoid every instance with a free credit
+	for r := q.waiting.head; r != nil && q.freeCredits > 0; {
+		next := r.next
+		if !slices.Contains(blocked, r.Route) && !q.assign(r) && r.pinned == nil {
+			blocked = append(blocked, r.Route)
+		}
+		r = next
 	}
 	if q.rules != nil && q.rules.FromView {
 		return q.rejectIfNoInstances()
@@ -213,13 +217,24 @@ func (q *Queue) dispatch() []Command {
 	return q.commands
 }
 
-// assign gives r to an instance. At least one selectable instance must have a free credit.
-func (q *Queue) assign(r *Request) {
-	inst := q.picker.pick(r.Avoid)
+// assign gives r to an instance, unless it must wait for others than those with a free credit. At least one
+// selectable instance must have a free credit.
+func (q *Queue) assign(r *Request) bool {
+	inst := q.pin(r)
+	if inst == nil {
+		inst = q.picker.pick(r.Route, r.Avoid)
+	}
+	if inst == nil || inst.inFlight >= inst.credits {
+		return false
+	}
+	if r.waiting {
+		q.waiting.remove(r)
+	}
 	inst.inFlight++
 	q.freeCredits--
 	q.picker.reindex(inst)
 	q.appendCommand(Command{Verb: Grant, Request: r, Instance: inst, Rules: q.rules})
+	return true
 }
 
 // Supply is a queue's ability to serve requests, regardless of its load.
@@ -287,11 +302,17 @@ type Request struct {
 	Tag string
 	// Avoid is the instance that failed the previous attempt. It is used only if no other is free.
 	Avoid *Instance
+	// Route is the name of the request's routing rule, if any. The request waits rather than use an instance that
+	// fails that route, unless all do.
+	Route string
+	// Session, if set, may select an instance, for which the request then waits even if it is Avoid.
+	Session Session
 	// UserData is for the caller's use. The queue ignores it.
 	UserData any
 
 	waiting    bool
 	prev, next *Request
+	pinned     *Instance // the latest that Session selected
 }
 
 // fifo is a doubly linked list in order of arrival.

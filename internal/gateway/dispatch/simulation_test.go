@@ -26,6 +26,8 @@ type simulation struct {
 	now      time.Duration
 	nextTick time.Duration
 	open     requestHeap
+	routes   []string // each request takes one of these, if there are any
+	route    string   // that of the latest request
 }
 
 type server struct {
@@ -78,9 +80,13 @@ func (s *simulation) run(d time.Duration, rate float64, respond behavior) []int 
 		if s.advance(min(arrival, end)); arrival >= end {
 			return received
 		}
-		to := s.queue.Submit(&dispatch.Request{Deadline: math.MaxInt64}, s.now)[0].Instance.UserData.(*server)
+		if len(s.routes) > 0 {
+			s.route = s.routes[s.random.IntN(len(s.routes))]
+		}
+		to := s.queue.Submit(&dispatch.Request{Deadline: math.MaxInt64, Route: s.route}, s.now)[0].Instance.UserData.(*server)
 		latency, failed := respond(to.index, s.now, s.random)
 		r := &simulatedRequest{server: to, start: s.now, end: s.now + latency, failed: failed}
+		r.wait.Route = to.History.ForRoute(s.route)
 		to.waits.Begin(&r.wait, r)
 		heap.Push(&s.open, r)
 		received[to.index]++
@@ -113,9 +119,9 @@ func (s *simulation) finish(r *simulatedRequest) {
 	r.server.waits.RecordResponse()
 	evaluate := false
 	if r.failed {
-		evaluate = s.detector.RecordFailure(r.server.History)
+		evaluate = s.detector.RecordFailure(r.wait.Route)
 	} else if !r.wait.Sampled() {
-		evaluate = s.detector.RecordSuccess(r.server.History, r.end-r.start)
+		evaluate = s.detector.RecordSuccess(r.wait.Route, r.end-r.start)
 	}
 	if evaluate && s.detector.Due(s.now) {
 		s.queue.EvaluatePenalties(&s.detector, s.slow, s.now)
@@ -126,7 +132,7 @@ func (s *simulation) finish(r *simulatedRequest) {
 // penalties lists the first letter of each instance's penalty, or "-".
 func (s *simulation) penalties() (letters string) {
 	for _, one := range s.servers {
-		letters += [...]string{outlier.None: "-", outlier.Slow: "s", outlier.Failing: "f"}[one.History.Penalty()]
+		letters += [...]string{outlier.None: "-", outlier.Slow: "s", outlier.Failing: "f"}[one.History.AnyPenalty()]
 	}
 	return letters
 }

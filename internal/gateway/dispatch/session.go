@@ -1,0 +1,95 @@
+package dispatch
+
+import (
+	"crypto/sha256"
+	"encoding/binary"
+	"math"
+
+	"github.com/fairlead-platform/fairlead/internal/stream/outlier"
+)
+
+// Session selects the same instance in every process, without shared state. Zero means unset in both fields.
+type Session struct {
+	// Token is that of the session's instance.
+	Token uint64
+	// Key is the [Hash] of a value from the client. It selects an instance by rendezvous hashing if Token does not.
+	Key uint64
+}
+
+// Hash returns a nonzero hash that is the same in every process and version.
+func Hash(text string) uint64 {
+	sum := sha256.Sum256([]byte(text))
+	return binary.BigEndian.Uint64(sum[:]) | 1
+}
+
+// Score ranks a candidate for a key, both of which are hashes. Each candidate has the highest score for a share of
+// the keys that is proportional to its weight, and a change in one moves keys only to or from that one.
+func Score(key, candidate uint64, weight int) float64 {
+	uniform := (float64(mix(key, candidate)>>12) + 0.5) / (1 << 52)
+	return -float64(weight) / math.Log(uniform)
+}
+
+// mix combines two hashes with the finalizer of SplitMix64.
+func mix(a, b uint64) uint64 {
+	x := a + b
+	x = (x ^ x>>30) * 0xbf58476d1ce4e5b9
+	x = (x ^ x>>27) * 0x94d049bb133111eb
+	return x ^ x>>31
+}
+
+// Token identifies the instance with an ID in a [Session].
+func Token(id string) uint64 { return Hash("instance/" + id) }
+
+func (inst *Instance) cachedToken() uint64 {
+	if inst.token == 0 {
+		inst.token = Token(inst.ID)
+	}
+	return inst.token
+}
+
+// HoldsSession reports whether the queue has a healthy instance with a token, which would get a route's requests.
+func (q *Queue) HoldsSession(token uint64, route string) bool {
+	q.refresh()
+	return q.anyHealthy && q.keepsSession(q.withToken(token), route)
+}
+
+func (q *Queue) withToken(token uint64) *Instance {
+	if token != 0 && q.byToken == nil {
+		q.byToken = make(map[uint64]*Instance, len(q.ordered))
+		for _, inst := range q.ordered {
+			q.byToken[inst.cachedToken()] = inst
+		}
+	}
+	return q.byToken[token]
+}
+
+// keepsSession reports whether sessions may use inst, which may be nil. Zones, weights and slowness do not count:
+// they differ between gateways, and long polls make an instance look slow.
+func (q *Queue) keepsSession(inst *Instance, route string) bool {
+	if inst == nil || !inst.selectable || inst.state == Gone {
+		return false
+	}
+	tiers := &q.picker.tiers
+	guarded := inst.status.Unhealthy && inst.status.HealthIgnored && len(tiers[0].members)+len(tiers[1].members) > 0
+	return !guarded && (!inst.failsRoute(route) || !q.picker.avoids(route)) &&
+		(inst.History.Route(route).Penalty() != outlier.Failing || len(q.picker.members) == 1)
+}
+
+// pin returns the instance that r's session selects, or nil.
+func (q *Queue) pin(r *Request) *Instance {
+	if r.Session == (Session{}) || q.keepsSession(r.pinned, r.Route) {
+		return r.pinned
+	}
+	if r.pinned = q.withToken(r.Session.Token); q.keepsSession(r.pinned, r.Route) {
+		return r.pinned
+	}
+	if r.pinned = nil; r.Session.Key != 0 {
+		var best uint64
+		for _, inst := range q.picker.members {
+			if score := mix(r.Session.Key, inst.cachedToken()); score >= best && q.keepsSession(inst, r.Route) {
+				r.pinned, best = inst, score
+			}
+		}
+	}
+	return r.pinned
+}
