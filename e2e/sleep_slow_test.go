@@ -196,3 +196,39 @@ func TestXDS_FirstRequestWakesWithoutControl(t *testing.T) {
 		l.finish()
 	}
 }
+
+const authenticatedRoute = `
+apiVersion: gateway.networking.k8s.io/v1
+kind: HTTPRoute
+metadata: {name: admin}
+spec:
+  parentRefs: [{name: edge}]
+  hostnames: [admin.example.com]
+  rules:
+  - backendRefs: [{name: web}]
+    protection: {basicAuth: [{user: ann, password: hunter2}], forwardAuth: {service: auth}}
+`
+
+func TestSleep_ProtectionAppliesOnlyToOutsiders(t *testing.T) {
+	t.Parallel()
+	w := newFixture(t)
+	w.up("--min-ready", "200ms")
+	w.deploySleepy("web", "--", testapp)
+	w.deploySleepy("auth", "--visibility", "cluster-local", "--", testapp)
+	w.waitAsleep("web")
+	w.must("apply", "-f", writeProgram(t, "route.yaml", authenticatedRoute))
+	w.must("job", "deploy", "check", "--wait", "--", "curl", "-sSf", "http://web")
+
+	w.waitAsleep("auth")
+	for password, want := range map[string]int{"wrong": http.StatusUnauthorized, "hunter2": http.StatusOK} {
+		req, _ := http.NewRequestWithContext(t.Context(), http.MethodGet, "http://ann:"+password+"@"+w.gateway, nil)
+		req.Host = "web.fairlead.internal"
+		resp, err := http.DefaultClient.Do(req)
+		if err != nil {
+			t.Fatal(err)
+		}
+		if resp.Body.Close(); resp.StatusCode != want {
+			t.Errorf("password %s: %s, want %d", password, resp.Status, want)
+		}
+	}
+}

@@ -98,7 +98,7 @@ func (s State) ViewAttributes(service string, a view.Attributes, gateways routin
 func (s State) FailoverGateways(service string, gateways routing.GatewayListeners) (addresses []string, cause string) {
 	snapshot := s.cache.snapshot(service)
 	access := s.cache.accessOf(snapshot)
-	switch addresses = activators(snapshot, access, gateways); {
+	switch addresses = s.cache.activators(snapshot, access, gateways); {
 	case !access.Routed:
 		return nil, "Gateways have no route to the service. Run `fairlead expose " + service + " --visibility cluster-local`."
 	case len(addresses) == 0:

@@ -10,6 +10,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/controller"
 	"github.com/fairlead-platform/fairlead/internal/schema/policy"
 	"github.com/fairlead-platform/fairlead/internal/schema/routing"
+	"github.com/fairlead-platform/fairlead/internal/schema/rules"
 	"github.com/fairlead-platform/fairlead/internal/store"
 )
 
@@ -34,6 +35,22 @@ func TestFailoverGateways(t *testing.T) {
 		want("hello", public, "[public]")
 		want("hello", both, "[internal]")
 		want("unexposed", both, "[]")
+		for _, tc := range []struct {
+			listener   rules.Listener
+			protection *rules.Protection
+			want       string
+		}{
+			{rules.Internal, &rules.Protection{MaxBodyBytes: 1}, "[public]"},
+			{rules.HTTP, nil, "[public]"},
+			{rules.HTTPS, &rules.Protection{MaxBodyBytes: 1}, "[secure]"},
+		} {
+			key := store.Key{Kind: rules.Kind.Name, Name: "httproute." + string(tc.listener)}
+			r.put(key, 0, rules.Set{Name: key.Name, Listeners: []rules.Listener{tc.listener}, Rules: []rules.Rule{{
+				Matches: []rules.Match{{}}, Backends: []rules.Backend{{Service: "hello", Weight: 1}}, Protection: tc.protection,
+			}}})
+			want("hello", public, tc.want)
+			want("hello", both, "[internal]")
+		}
 		r.putRaw(store.Key{Kind: policy.Kind.Name, Name: "hello"}, 0, []byte(`{"allowedCallers": ["caller/a"]}`))
 		want("hello", both, "[secure]")
 		r.put(store.Key{Kind: policy.KindExposure.Name, Name: "hello"}, 0, policy.Exposure{Service: "hello", ClusterLocal: true})

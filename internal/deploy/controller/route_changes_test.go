@@ -42,6 +42,9 @@ func randomRouteRecord(t *testing.T, random *rand.Rand, version uint64) store.Ch
 		if either() {
 			s.Services = []string{"s0", fmt.Sprint("s", 1+random.IntN(4))}
 		}
+		if either() {
+			s.Rules[0].Protection, s.Rules[0].Backends = &rules.Protection{}, []rules.Backend{{Service: "s0"}}
+		}
 		k, value = store.Key{Kind: rules.Kind.Name, Name: s.Name}, s
 	}
 	body, err := json.Marshal(value)
@@ -75,6 +78,9 @@ func TestRouteChanges_MatchFullLoad(t *testing.T) {
 		for _, name := range []string{"s0", "s1"} {
 			if got, want := cache.attachedRules(name), loaded.attachedRules(name); got != want {
 				t.Fatalf("commit %d: the rules of %s are %s, want %s", version, name, got, want)
+			}
+			if want := loaded.isGuarded(name); cache.isGuarded(name) != want {
+				t.Fatalf("commit %d: isGuarded(%s) is not %t", version, name, want)
 			}
 		}
 	}

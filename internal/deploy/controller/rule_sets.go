@@ -17,10 +17,15 @@ type ruleSets struct {
 	parents   map[string][]string              // by set
 	attached  map[string]map[string]*rules.Set // by service and set
 	published map[string]string                // view.Attributes.Rules, by service; filled on demand
+	guards    map[string][]string              // by set, the services whose built-in names it protects; see rules.Guards
+	guarded   map[string]int                   // by service, the number of such sets
 }
 
 func newRuleSets() *ruleSets {
-	return &ruleSets{map[string]routing.Route{}, map[string][]string{}, map[string]map[string]*rules.Set{}, map[string]string{}}
+	return &ruleSets{
+		entries: map[string]routing.Route{}, parents: map[string][]string{}, attached: map[string]map[string]*rules.Set{},
+		published: map[string]string{}, guards: map[string][]string{}, guarded: map[string]int{},
+	}
 }
 
 // load replaces the sets with those among all documents.
@@ -59,6 +64,13 @@ func (rs *ruleSets) put(d store.Document, stale *staleRoutes) {
 		rs.entries[s.Name] = routing.Route{Service: s.Name, Sequence: d.Version, Rules: rules.Encode(&forGateways)}
 		stale.gateways.add(s.Name)
 	}
+	if slices.Contains(s.Listeners, rules.HTTP) || slices.Contains(s.Listeners, rules.HTTPS) {
+		for service := range rules.Guards(sets) {
+			rs.guards[s.Name] = append(rs.guards[s.Name], service)
+			rs.guarded[service]++
+			stale.discovery.add(service)
+		}
+	}
 	for _, service := range sets[0].Services {
 		if s.Listeners, s.Services = nil, []string{service}; rs.attached[service] == nil {
 			rs.attached[service] = map[string]*rules.Set{}
@@ -80,6 +92,13 @@ func (rs *ruleSets) remove(name string, stale *staleRoutes) {
 		delete(rs.published, service)
 		stale.discovery.add(service)
 	}
+	for _, service := range rs.guards[name] {
+		if rs.guarded[service]--; rs.guarded[service] == 0 {
+			delete(rs.guarded, service)
+		}
+		stale.discovery.add(service)
+	}
+	delete(rs.guards, name)
 	delete(rs.entries, name)
 	delete(rs.parents, name)
 }
@@ -93,4 +112,11 @@ func (sc *storeCache) attachedRules(service string) string {
 		rs.published[service] = rules.Encode(slices.SortedFunc(maps.Values(sets), func(a, b *rules.Set) int { return cmp.Compare(a.Name, b.Name) })...)
 	}
 	return rs.published[service]
+}
+
+// isGuarded reports whether the public listeners enforce a rule's protection on the service's built-in names.
+func (sc *storeCache) isGuarded(service string) bool {
+	sc.mu.Lock()
+	defer sc.mu.Unlock()
+	return sc.rules.guarded[service] > 0
 }

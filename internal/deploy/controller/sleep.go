@@ -119,15 +119,16 @@ func (sl *sleeper) send(ctx context.Context, s *service.Snapshot, cs *service.Cl
 
 // activators returns the gateway listeners that stand in for a service's instances. Plaintext ones are
 // preferred where they are safe, because every kind of client can use them. Of those, internal ones are
-// preferred, because public ones may expect a load balancer in front of them.
-func activators(s *service.Snapshot, a exposure.Access, gateways routing.GatewayListeners) []string {
+// preferred, because public ones may expect a load balancer in front of them. A public one would also treat
+// internal callers as outsiders if a rule protects the service.
+func (sc *storeCache) activators(s *service.Snapshot, a exposure.Access, gateways routing.GatewayListeners) []string {
 	switch {
 	case !a.Routed:
 		return nil
 	case a.Visibility == routing.Hidden || s.UsesMTLS():
 	case len(gateways.Internal) > 0:
 		return gateways.Internal
-	case len(gateways.Public) > 0 && a.Visibility == routing.Public:
+	case len(gateways.Public) > 0 && a.Visibility == routing.Public && !sc.isGuarded(s.Service):
 		return gateways.Public
 	}
 	return gateways.Secure
@@ -140,7 +141,7 @@ func (s State) Activators(service string, gateways routing.GatewayListeners) []s
 	if access.HasOtherSources { // clients would call them instead of those sources
 		return nil
 	}
-	return activators(snapshot, access, gateways)
+	return s.cache.activators(snapshot, access, gateways)
 }
 
 // ActivatorProblem implements [service.TrafficObserver].
@@ -148,7 +149,7 @@ func (o *observer) ActivatorProblem(name string) (alert.Alert, bool) {
 	problem := func(cause string) (alert.Alert, bool) { return alert.New(service.ReasonNoActivator, cause), true }
 	s, gateways := o.cache.snapshot(name), o.state.Gateways
 	access := o.cache.accessOf(s)
-	switch listeners := activators(s, access, service.GatewayListeners(gateways)); {
+	switch listeners := o.cache.activators(s, access, service.GatewayListeners(gateways)); {
 	case access.HasOtherSources:
 		return problem("it shares its traffic with other sources")
 	case !access.Routed:
