@@ -29,6 +29,7 @@ type endpointStats struct {
 
 	routes        outcome.RouteRecorder
 	ejectedRoutes atomic.Pointer[[]string] // the names in failingRoutes that are ejected
+	token         atomic.Uint64            // see sessionToken
 	routeFailed   atomic.Uint32            // the part of failed that counts only against a route
 
 	// Guarded by the serviceBalancer's lock.
@@ -39,7 +40,7 @@ type endpointStats struct {
 
 	failingRoutes map[string]*failingRoute // by name
 
-	_ [56]byte
+	_ [48]byte
 }
 
 // recentCounts returns the endpoint's recent successes and failures; older ones count for less.

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/schema/naming"
+	"github.com/fairlead-platform/fairlead/internal/schema/rules"
 	"github.com/fairlead-platform/fairlead/internal/stream/outlier"
 	"github.com/fairlead-platform/fairlead/view"
 )
@@ -189,6 +190,8 @@ const (
 	optPort                   // pick the address of the given port
 	optRoute                  // the request belongs to the routing rule with the given name
 	optRequireMTLS            // the service whose rule chose this one is in Config.RequireMTLS
+	optSessionToken           // prefer the instance that a session's value names
+	optSessionKey             // or else the one that the value hashes to
 )
 
 // Exclude skips the instance with the given ID, typically because it was already tried.
@@ -243,6 +246,8 @@ type pickFilter struct {
 	byTag              bool // match only taggedRevisions
 	avoidedRevisions   []string
 	route              string // match only endpoints that do not fail it
+
+	sessionToken, sessionKey uint64 // zero if unset; see sessionEndpoint
 }
 
 func (f *pickFilter) matches(m *lbEndpoint) bool {
@@ -370,6 +375,10 @@ func (sb *serviceBalancer) pickWithOptions(t *pickTable, options []Option) (*lbE
 			f.taggedRevisions, f.byTag, f.ignoreTrafficSplit = named, true, true
 		case optRetry:
 			retry = true
+		case optSessionToken:
+			f.sessionToken = rules.TokenInstance(options[i].value)
+		case optSessionKey:
+			f.sessionKey = rules.Hash(options[i].value)
 		case optRoute:
 			f.route, t = options[i].value, t.forRoute(options[i].value, sb.zone)
 		}
@@ -429,6 +438,11 @@ func (t *pickTable) find(id string) *lbEndpoint {
 func (t *pickTable) pickFiltered(f *pickFilter, preferred *lbEndpoint) *lbEndpoint {
 	if preferred != nil && f.matches(preferred) {
 		return preferred
+	}
+	if f.sessionToken != 0 || f.sessionKey != 0 {
+		if m := t.sessionEndpoint(f); m != nil {
+			return m
+		}
 	}
 	for range maxSamples {
 		if m := t.pick(); m != nil && f.matches(m) {

@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"maps"
+	"net/http"
 	"slices"
 	"strings"
 	"sync"
@@ -165,14 +166,18 @@ func (r router) Rules(service string, options []Option) (*rules.Table, error) {
 	return current.table, nil
 }
 
-func (r router) BackendOptions(ctx context.Context, service string, d *rules.Decision, options []Option) ([]Option, error) {
-	b := d.Backend
-	if err := r.awaitBackend(ctx, b); err != nil {
+func (r router) BackendOptions(ctx context.Context, service string, d *rules.Decision, h http.Header, options []Option) ([]Option, error) {
+	r.followSession(service, d, h, options)
+	if err := r.awaitBackend(ctx, d.Backend); err != nil {
 		return nil, fmt.Errorf("cannot follow %s of service %s: %w", d.Set.Name, service, err)
 	}
+	return r.backendOptions(service, d.Rule, d.Backend, options), nil
+}
+
+func (r router) backendOptions(service string, rule *rules.Rule, b *rules.Backend, options []Option) []Option {
 	out := append(make([]Option, 0, len(options)+4), options...)
 	out = slices.DeleteFunc(out, func(o Option) bool { return o.kind == optPort })
-	for _, o := range []Option{Tag(b.Tag), Port(b.Port), Route(d.Rule.Name)} {
+	for _, o := range []Option{Tag(b.Tag), Port(b.Port), Route(rule.Name)} {
 		if o.value != "" {
 			out = append(out, o)
 		}
@@ -180,7 +185,7 @@ func (r router) BackendOptions(ctx context.Context, service string, d *rules.Dec
 	if r.RequiresMTLS(service) {
 		out = append(out, Option{kind: optRequireMTLS})
 	}
-	return out, nil
+	return out
 }
 
 // awaitBackend waits for the first view of a back end, unless that is rejected or overdue.

@@ -31,7 +31,7 @@ func routedPick(t *testing.T, r *Resolver, options ...Option) (Pick, error) {
 	table, err := router{r}.Rules(service, options)
 	if table != nil {
 		d := table.Decide(&rules.Request{Path: "/"}, 0)
-		options, err = router{r}.BackendOptions(t.Context(), service, &d, options)
+		options, err = router{r}.BackendOptions(t.Context(), service, &d, nil, options)
 		service = d.Backend.Service
 	}
 	if err != nil {

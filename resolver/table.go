@@ -24,6 +24,8 @@ type pickTable struct {
 	hasSources  bool       // the traffic is divided between weighted sources
 	standby     *pickTable // the local instances, while gateways choose the region
 
+	usesStandby bool // every gateway is ejected
+
 	route  string                                // the named route whose requests it is for, if any
 	routes atomic.Pointer[map[string]*pickTable] // see forRoute; copy-on-write
 }
@@ -185,6 +187,7 @@ func (t *pickTable) addStandby(zone string) {
 	t.standby = newPickTable(t.view.Standby, instances, zone, t.route)
 	if !reachable && slices.ContainsFunc(instances, func(m *lbEndpoint) bool { return m.effectiveWeight > 0 }) {
 		t.local, t.spillover, t.localChance = t.standby.local, t.standby.spillover, t.standby.localChance
+		t.usesStandby = true
 	}
 }
 

@@ -11,6 +11,7 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/gateway/headers"
 	"github.com/fairlead-platform/fairlead/internal/schema/naming"
+	"github.com/fairlead-platform/fairlead/internal/schema/rules"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -66,7 +67,7 @@ func (x *exchange) prepareRequest() bool {
 		x.failCanceled(err)
 		return false
 	}
-	relayed := r.Header[sessionHeader]
+	relayed := r.Header[rules.SessionHeader]
 	if x.g.forCaller || x.fromGateway || x.crossing != nil && x.crossing.guest != nil {
 		headers.RewriteFromGateway(r.Header)
 	} else {
@@ -106,9 +107,9 @@ func (a *attempt) buildRequest(out *http.Request) {
 		out.Header = maps.Clone(r.Header)
 		headers.SetGRPCTimeout(out.Header, x.info.callDeadline.Sub(a.start))
 	}
-	if s := x.session; s != nil && s.ofRule && a.relays() {
+	if s := x.session; s != nil && s.OfRule && a.relays() {
 		out.Header = maps.Clone(out.Header)
-		out.Header.Set(sessionHeader, s.value)
+		out.Header.Set(rules.SessionHeader, s.Value)
 	}
 	out.Header = x.trace.startAttempt(a, out.Header)
 }

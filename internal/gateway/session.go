@@ -2,11 +2,8 @@ package gateway
 
 import (
 	"cmp"
-	"fmt"
 	"math/rand/v2"
 	"net/http"
-	"slices"
-	"strconv"
 	"strings"
 	"time"
 
@@ -16,107 +13,46 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/schema/rules"
 )
 
-// This file implements session affinity. A session's token is only a preference among the instances that the
-// request could reach anyway, so it needs no signature.
+// This file implements session affinity, with the tokens and hashes of package rules.
 
-const (
-	// sessionHeader carries a rule's session to an activator or another region, which do not know the rule, and
-	// the new token back.
-	sessionHeader = "Fairlead-Session"
-	// maxSessionWait limits how long a request waits for its session's instance before it takes any.
-	maxSessionWait = 10 * time.Second
-)
+// maxSessionWait limits how long a request waits for its session's instance before it takes any.
+const maxSessionWait = 10 * time.Second
 
 // session is a request's part in a session.
 type session struct {
-	rules.Affinity
-	ofRule bool   // Affinity is that of the request's rule
-	value  string // from the client; may be empty
+	rules.Session
 	// excused is the number of failed attempts that do not move the session. Healthy servers retire connections.
 	excused int
-}
-
-// token is the value that a client gets for its session. Both parts are hashes.
-type token struct {
-	backend  uint32
-	instance uint64
-}
-
-const tokenPrefix = "fl1-"
-
-// encode adds a random part, so that the sessions of an instance that has gone hash to different ones.
-func (t token) encode() string {
-	return fmt.Sprintf("%s%08x%016x%08x", tokenPrefix, t.backend, t.instance, rand.Uint32())
-}
-
-// parseToken returns the zero token if text is not one.
-func parseToken(text string) token {
-	digits, ok := strings.CutPrefix(text, tokenPrefix)
-	if !ok || len(digits) != 32 {
-		return token{}
-	}
-	backend, err1 := strconv.ParseUint(digits[:8], 16, 32)
-	instance, err2 := strconv.ParseUint(digits[8:24], 16, 64)
-	if err1 != nil || err2 != nil {
-		return token{}
-	}
-	return token{uint32(backend), instance}
-}
-
-// backendName identifies a service and tag, in a form that is valid in a cookie's name.
-func backendName(service, tag string) string { return strings.TrimSuffix(service+"."+tag, ".") }
-
-func backendHash(service, tag string) uint32 {
-	return uint32(dispatch.Hash(backendName(service, tag)) >> 32)
-}
-
-// serviceAffinity returns the affinity of a service that has the setting. Services can share a host name, so each
-// has its own cookie.
-func serviceAffinity(service, tag string) rules.Affinity {
-	return rules.Affinity{Cookie: "fairlead-session-" + backendName(service, tag)}
-}
-
-func sessionValue(r *http.Request, a rules.Affinity) string {
-	if a.Header != "" {
-		return r.Header.Get(a.Header)
-	}
-	if c, err := r.Cookie(a.Cookie); err == nil {
-		return c.Value
-	}
-	return ""
 }
 
 func (s *service) hasAffinity() bool {
 	return len(s.queues) > 0 && s.queues[0].attributes().SessionAffinity
 }
 
-// startSession finds the request's session, if affinity applies. relayed is its original sessionHeader.
+// startSession finds the request's session, if affinity applies. relayed is its original rules.SessionHeader.
 func (x *exchange) startSession(relayed []string) {
 	if relayed != nil {
-		delete(x.r.Header, sessionHeader)
+		delete(x.r.Header, rules.SessionHeader)
 	}
 	switch a := x.rule().Affinity; {
 	case x.fromGateway: // its response is not for the client
 		return
 	case a != nil:
-		x.session = &session{Affinity: *a, ofRule: true, value: sessionValue(x.r, *a)}
+		x.session = &session{Session: rules.FindSession(x.r.Header, a, x.svc.name, x.entry.Tag)}
 	case len(relayed) > 0 && !x.g.forCaller:
-		x.session = &session{Affinity: rules.Affinity{Header: sessionHeader}, ofRule: true}
+		x.session = &session{Session: rules.FindSession(nil, &rules.Affinity{Header: rules.SessionHeader}, x.svc.name, x.entry.Tag)}
 		// A public client must not be able to aim at one instance of a service that has no affinity.
 		if isInternalRequest(x.r) || x.crossing != nil {
-			x.session.value = relayed[0]
+			x.session.Value = relayed[0]
 		}
 	case x.svc.hasAffinity():
-		a := serviceAffinity(x.svc.name, x.entry.Tag)
-		x.session = &session{Affinity: a, value: sessionValue(x.r, a)}
+		x.session = &session{Session: rules.FindSession(x.r.Header, nil, x.svc.name, x.entry.Tag)}
 	default:
 		return
 	}
 	s := x.session
-	if x.entry.Session.Token = parseToken(s.value).instance; s.Header != "" && s.value != "" {
-		x.entry.Session.Key = dispatch.Hash(s.value)
-	} else if x.entry.Session.Token == 0 {
-		s.value = "" // a cookie holds only tokens
+	if x.entry.Session.Token = rules.TokenInstance(s.Value); s.HasKey() {
+		x.entry.Session.Key = rules.Hash(s.Value)
 	}
 }
 
@@ -132,7 +68,7 @@ func (x *exchange) chooseSplit() (i int, held bool) {
 	if t.Session.Key == 0 || t.Tag != "" {
 		return x.svc.chooser.Choose(t.Tag, rand.Uint32()), false
 	}
-	return rendezvous(t.Session.Key, x.svc.splits, func(s routing.Split) (string, int) {
+	return rules.Rendezvous(t.Session.Key, x.svc.splits, func(s routing.Split) (string, int) {
 		return strings.TrimPrefix(s.Group, revisionGroupPrefix), s.Percent
 	}), false
 }
@@ -154,49 +90,13 @@ func (s *service) splitHolding(token uint64, tag, route string) int {
 	return -1
 }
 
-// rendezvous returns the index of the candidate that a key selects, or -1 if none has a positive weight.
-func rendezvous[T any](key uint64, candidates []T, describe func(T) (name string, weight int)) int {
-	chosen, best, seen := -1, 0.0, map[string]uint64{}
-	for i, c := range candidates {
-		name, weight := describe(c)
-		if score := dispatch.Score(key, dispatch.Hash(name)+seen[name], weight); score > best {
-			chosen, best = i, score
-		}
-		if weight > 0 {
-			seen[name]++ // candidates with one name must score independently
-		}
-	}
-	return chosen
-}
-
 // sessionBackend returns the back end of a rule that the request's session selects, or nil. serviceOf returns nil
 // for one that the request cannot reach.
 func sessionBackend(r *http.Request, rule *rules.Rule, serviceOf func(*rules.Backend) *service) *rules.Backend {
-	if rule.Affinity == nil && r.Header["Cookie"] == nil {
-		return nil
-	}
-	var value string
-	for i := range rule.Backends {
-		b := &rule.Backends[i]
-		if rule.Affinity == nil {
-			value = sessionValue(r, serviceAffinity(b.Service, b.Tag))
-		} else if i == 0 {
-			value = sessionValue(r, *rule.Affinity)
-		}
-		if t := parseToken(value); t.instance != 0 && b.Weight > 0 && t.backend == backendHash(b.Service, b.Tag) {
-			if s := serviceOf(b); s != nil && (rule.Affinity != nil || s.hasAffinity()) && s.splitHolding(t.instance, b.Tag, rule.Name) >= 0 {
-				return b
-			}
-		}
-	}
-	if rule.Affinity == nil || rule.Affinity.Header == "" || value == "" {
-		return nil
-	}
-	describe := func(b rules.Backend) (string, int) { return "backend/" + backendName(b.Service, b.Tag), b.Weight }
-	if i := rendezvous(dispatch.Hash(value), rule.Backends, describe); i >= 0 {
-		return &rule.Backends[i]
-	}
-	return nil
+	return rule.SessionBackend(r.Header, func(b *rules.Backend, instance uint64) bool {
+		s := serviceOf(b)
+		return s != nil && (rule.Affinity != nil || s.hasAffinity()) && s.splitHolding(instance, b.Tag, rule.Name) >= 0
+	})
 }
 
 // followSession replaces the back end that a rule has drawn with that of the request's session, if there is one.
@@ -247,30 +147,11 @@ func (a *attempt) renewSession(h, received http.Header) {
 		if a.relays() || x.fromGateway || !a.backend.queue.attributes().SessionAffinity {
 			return
 		}
-		s = &session{Affinity: serviceAffinity(x.svc.name, x.entry.Tag)} // the view arrived after the request
+		s = &session{Session: rules.FindSession(nil, nil, x.svc.name, x.entry.Tag)} // the view arrived after the request
 	}
-	old, next := parseToken(s.value), token{backend: backendHash(x.svc.name, x.entry.Tag)}
-	if s.Header != "" && s.value != "" && old.instance == 0 {
-		return // the client has its own value
+	instance := rules.TokenInstance(received.Get(rules.SessionHeader)) // another gateway sets the service's cookie itself
+	if !a.relays() {
+		instance = rules.InstanceToken(a.backend.inst.ID)
 	}
-	if a.relays() { // the other gateway sets the service's cookie itself
-		next.instance = parseToken(received.Get(sessionHeader)).instance
-	} else {
-		next.instance = dispatch.Token(a.backend.inst.ID)
-	}
-	switch {
-	case next == old || next.instance == 0:
-	case s.Header != "":
-		h.Set(s.Header, next.encode())
-	default:
-		c := http.Cookie{
-			Name: s.Cookie, Value: next.encode(), Path: "/", HttpOnly: true, SameSite: http.SameSiteLaxMode,
-			MaxAge: int((s.MaxAge + time.Second - 1) / time.Second),
-		}
-		// The cookie grants nothing, and pages of other sites need it for their calls. Browsers allow that only with TLS.
-		if x.r.Header.Get("X-Forwarded-Proto") == "https" {
-			c.Secure, c.SameSite = true, http.SameSiteNoneMode
-		}
-		h["Set-Cookie"] = append(slices.Clip(h["Set-Cookie"]), c.String())
-	}
+	s.Renew(h, instance, x.r.Header.Get("X-Forwarded-Proto") == "https")
 }

@@ -50,7 +50,7 @@ type connBalancer struct {
 type connection struct {
 	sub     balancer.SubConn
 	state   atomic.Int32 // a connectivity.State
-	failure atomic.Value // a connFailure: the cause of TransientFailure
+	failure atomic.Value // a connFailure: the cause of the latest TransientFailure, until it is Ready
 	moved   atomic.Bool  // it connects to the endpoint's DNS name instead of its address
 }
 
@@ -58,13 +58,18 @@ type connFailure struct{ err error }
 
 func (c *connection) loadState() connectivity.State { return connectivity.State(c.state.Load()) }
 
+// lastFailure returns nil unless the latest attempt to connect has failed.
+func (c *connection) lastFailure() error {
+	f, _ := c.failure.Load().(connFailure)
+	return f.err
+}
+
 // failureOutcome classifies the last connection error as Stale (wrong instance), Refused or Failed.
 func (c *connection) failureOutcome() resolver.Outcome {
-	f, _ := c.failure.Load().(connFailure)
-	switch {
-	case errors.Is(f.err, errStale):
+	switch err := c.lastFailure(); {
+	case errors.Is(err, errStale):
 		return resolver.Stale
-	case errors.Is(f.err, syscall.ECONNREFUSED), f.err != nil && strings.Contains(f.err.Error(), "connection refused"):
+	case errors.Is(err, syscall.ECONNREFUSED), err != nil && strings.Contains(err.Error(), "connection refused"):
 		return resolver.Refused
 	}
 	return resolver.Failed
@@ -110,7 +115,7 @@ func (b *connBalancer) newConnection(addresses []grpcresolver.Address, k endpoin
 	c = &connection{}
 	c.state.Store(int32(connectivity.Idle))
 	options := balancer.NewSubConnOptions{StateListener: func(s balancer.SubConnState) {
-		if s.ConnectivityState == connectivity.TransientFailure {
+		if s.ConnectivityState == connectivity.TransientFailure || s.ConnectivityState == connectivity.Ready {
 			c.failure.Store(connFailure{s.ConnectionError})
 		}
 		c.state.Store(int32(s.ConnectivityState))

@@ -7,6 +7,9 @@
 // from per-RPC credentials is added later, so rules do not see it. A call that matches no rule fails with
 // Unimplemented, and one whose rule redirects or rewrites it or has no back end with Unavailable. Whatever
 // a channel cannot apply appears in `fairlead explain SERVICE` and [resolver.Resolution.NackReason].
+//
+// If a rule names a header for session affinity, calls with the same value of that metadata go to the same
+// instance, as through a gateway. The caller chooses the value. Affinity by cookie does not apply.
 package grpcresolver
 
 import (

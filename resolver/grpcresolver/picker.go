@@ -20,6 +20,7 @@ import (
 	"google.golang.org/protobuf/reflect/protoregistry"
 
 	"github.com/fairlead-platform/fairlead/internal/schema/naming"
+	"github.com/fairlead-platform/fairlead/internal/schema/rules"
 	"github.com/fairlead-platform/fairlead/resolver"
 	"github.com/fairlead-platform/fairlead/view"
 )
@@ -119,8 +120,7 @@ func (a *attempt) pickReady(options []resolver.Option) (balancer.PickResult, err
 		case c.loadState() == connectivity.Ready:
 			return a.newPickResult(c, pick), nil
 		case c.loadState() == connectivity.TransientFailure:
-			f, _ := c.failure.Load().(connFailure)
-			last = f.err
+			last = c.lastFailure()
 			pick.DoneWith(c.failureOutcome(), resolver.Measurement{ConnectionLost: true})
 			continue
 		default:
@@ -128,6 +128,9 @@ func (a *attempt) pickReady(options []resolver.Option) (balancer.PickResult, err
 			connecting = true
 		}
 		pick.Done(resolver.Unknown)
+		if a.session != nil && (c == nil || c.lastFailure() == nil) { // a session waits for its instance
+			return balancer.PickResult{}, balancer.ErrNoSubConnAvailable
+		}
 	}
 	if r, ok := a.pickAnyReady(options); ok {
 		return r, nil
@@ -164,6 +167,9 @@ func (a *attempt) newPickResult(c *connection, pick resolver.Pick) balancer.Pick
 	id, start, md, call := pick.ID(), time.Now(), a.metadata, a.call
 	if host := pick.Host(); host != "" { // a gateway, which may answer with any instance
 		id, md = "", metadata.Join(md, metadata.Pairs(":authority", host))
+		if a.session != nil { // the gateway does not know the rule
+			md.Set(rules.SessionHeader, a.session.Value)
+		}
 	}
 	if a.unary { // a picker sees only the end of a call, which for unary calls is the response
 		pick.BeginWait().Sent()

@@ -28,7 +28,8 @@ type route struct {
 	// These are zero unless routing rules apply.
 	decision rules.Decision
 	table    *rules.Table
-	header   http.Header // the call's metadata
+	header   http.Header    // the call's metadata
+	session  *rules.Session // nil unless the call has the header that its rule names for affinity
 }
 
 // rule returns the call's rule, or one without settings.
@@ -64,11 +65,17 @@ func (t *serviceTarget) decide(ctx context.Context, method string) (*route, erro
 	case d.Backend == nil:
 		return nil, status.Errorf(codes.Unavailable, "cannot call %s: %s", t.service, d.Explain())
 	}
-	options, err := t.router.BackendOptions(ctx, t.service, &d, t.options)
+	options, err := t.router.BackendOptions(ctx, t.service, &d, header, t.options)
 	if err != nil && ctx.Err() != nil {
 		err = status.FromContextError(ctx.Err()).Err()
 	}
-	return &route{destination{d.Backend.Service, d.Backend.Tag, d.Backend.Port}, options, d, table, header}, err
+	r := &route{destination{d.Backend.Service, d.Backend.Tag, d.Backend.Port}, options, d, table, header, nil}
+	if a := d.Rule.Affinity; a != nil && a.Header != "" {
+		if s, options := t.router.Session(r.service, a, header, options); s.HasKey() {
+			r.session, r.options = s, options
+		}
+	}
+	return r, err
 }
 
 // The reasons for which a rule is not applied in full.
@@ -95,6 +102,9 @@ func (t *serviceTarget) unapplied(e *rules.Entry) (reasons []string) {
 		if !strings.EqualFold(f.Name, "Content-Type") {
 			names = append(names, f.Name)
 		}
+	}
+	if r.Affinity != nil {
+		names = append(names, r.Affinity.Header)
 	}
 	for _, edit := range edits {
 		replaces = replaces || len(edit.Request.Remove)+len(edit.Request.Set) > 0

@@ -3,7 +3,9 @@ package grpcresolver_test
 import (
 	"cmp"
 	"context"
+	"maps"
 	"slices"
+	"strconv"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -203,5 +205,27 @@ func TestRules_StreamIsRoutedAndItsRetriesReportedUntilTheRulesChange(t *testing
 		if time.Now().After(end) {
 			t.Fatalf("the rules are still in use: %q", w.server.NackReasons("payments"))
 		}
+	}
+}
+
+func TestRules_HeaderAffinity(t *testing.T) {
+	sets := []*rules.Set{{Name: "grpcroute.payments", Rules: []rules.Rule{{
+		Matches: []rules.Match{{}}, Affinity: &rules.Affinity{Header: "user"},
+		Backends: []rules.Backend{{Service: "pool", Weight: 3}, toAPI[0]},
+	}}}}
+	chosen, used := map[string]string{}, map[string]bool{}
+	for _, intercept := range []bool{true, false} { // each starts without connections
+		w := newRulesFixture(t, intercept, sets)
+		w.server.Set("pool", echo(t, "a"), echo(t, "b"), dead(t).endpoint)
+		for i := range 80 {
+			user := strconv.Itoa(i % 40)
+			got := w.describe("user", user)
+			if chosen[user], used[got] = cmp.Or(chosen[user], got), true; got != chosen[user] {
+				t.Errorf("user %s moved from %s to %s", user, chosen[user], got)
+			}
+		}
+	}
+	if got := slices.Sorted(maps.Keys(used)); !slices.Equal(got, []string{"a", "api", "b"}) {
+		t.Errorf("the results are %v", got)
 	}
 }

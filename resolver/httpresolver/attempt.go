@@ -178,6 +178,9 @@ func (a *attempt) deliver() (*http.Response, error) {
 		return nil, a.err
 	}
 	a.resp.Request = a.exchange.req
+	if a.exchange.session != nil {
+		a.exchange.answeredBy = a.instanceToken()
+	}
 	b := &responseBody{ReadCloser: a.resp.Body, attempt: a}
 	if a.resp.Body == http.NoBody || a.exchange.req.Method == http.MethodHead {
 		b.finish(a.outcome)

@@ -71,9 +71,10 @@ func (x *exchange) forward(d *rules.Decision) (resp *http.Response, err error) {
 			}
 		}()
 	}
-	if x.pickOptions, err = x.transport.router.BackendOptions(ctx, x.service, d, x.pickOptions); err != nil {
+	if x.pickOptions, err = x.transport.router.BackendOptions(ctx, x.service, d, x.req.Header, x.pickOptions); err != nil {
 		return nil, err
 	}
+	x.session, x.pickOptions = x.transport.router.Session(d.Backend.Service, d.Rule.Affinity, x.req.Header, x.pickOptions)
 	out := x.req.Clone(ctx)
 	if out.Host = cmp.Or(d.Authority, out.Host); out.Header == nil {
 		out.Header = http.Header{}
@@ -84,6 +85,17 @@ func (x *exchange) forward(d *rules.Decision) (resp *http.Response, err error) {
 	d.EditRequest(out.Header)
 	x.req, x.service, x.rule = out, d.Backend.Service, d.Rule
 	return x.run()
+}
+
+// instanceToken returns the [rules.InstanceToken] of the instance that has responded, or zero if that is unknown.
+func (a *attempt) instanceToken() uint64 {
+	if a.pick.Host() != "" { // a gateway, which sets the service's cookie itself
+		defer a.resp.Header.Del(rules.SessionHeader)
+		return rules.TokenInstance(a.resp.Header.Get(rules.SessionHeader))
+	} else if id := a.pick.ID(); id != "" {
+		return rules.InstanceToken(id)
+	}
+	return 0
 }
 
 // retriesStatus reports whether a response with the status is a reason to try again.

@@ -101,6 +101,9 @@ func Idempotent(f func(*http.Request) bool) Option { return func(x *Transport) {
 // [context.DeadlineExceeded]. A rule's retry policy replaces [Attempts], [Idempotent] and the statuses above,
 // and may use an instance again. For the first 5 seconds after a rule names a new back end, its requests wait
 // for that service's view. If there is none, as when this caller is denied, they fail with [resolver.ErrNoView].
+//
+// If the service or the rule has session affinity, responses carry the same cookie or header as from a gateway, and
+// requests that return it go to the same instance while that is usable. For cookies, set [http.Client.Jar].
 func New(r *resolver.Resolver, options ...Option) *Transport {
 	t := &Transport{r: r, maxAttempts: DefaultAttempts, idempotent: isIdempotent}
 	t.router = viewclient.RouterOf(r).(viewclient.Router[resolver.Option])
@@ -158,10 +161,18 @@ func (t *Transport) RoundTrip(req *http.Request) (*http.Response, error) {
 	table, err := t.router.Rules(x.service, x.pickOptions)
 	if err != nil {
 		return nil, err
-	} else if table != nil {
-		return x.applyRules(table)
 	}
-	return x.run()
+	var resp *http.Response
+	if table != nil {
+		resp, err = x.applyRules(table)
+	} else {
+		x.session, x.pickOptions = t.router.Session(x.service, nil, req.Header, x.pickOptions)
+		resp, err = x.run()
+	}
+	if x.answeredBy != 0 && resp.Header != nil {
+		x.session.Renew(resp.Header, x.answeredBy, req.URL.Scheme == "https")
+	}
+	return resp, err
 }
 
 // exchange is one request and all its attempts.
@@ -175,8 +186,10 @@ type exchange struct {
 	countedAttempts int               // attempts that count toward the transport's maxAttempts
 	droppedBy       []string          // IDs of the instances that closed the connection instead of responding
 
-	rule    *rules.Rule        // never nil
-	release context.CancelFunc // ends the rule's timeout
+	rule       *rules.Rule        // never nil
+	session    *rules.Session     // nil unless affinity applies
+	answeredBy uint64             // see attempt.instanceToken; set only with a session and a response
+	release    context.CancelFunc // ends the rule's timeout
 }
 
 // run sends the request to an instance, and retries failures on others while allowed.
@@ -251,6 +264,9 @@ func (x *exchange) attempt(pick resolver.Pick) *attempt {
 		return a
 	}
 	out.Host = cmp.Or(pick.Host(), out.Host)
+	if s := x.session; s != nil && s.OfRule && pick.Host() != "" { // the gateway does not know the rule
+		out.Header.Set(rules.SessionHeader, s.Value)
+	}
 	body, err := x.nextBody()
 	if err != nil {
 		a.err = fmt.Errorf("cannot replay the request body: %w", err)

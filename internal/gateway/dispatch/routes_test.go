@@ -10,6 +10,7 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/gateway/dispatch"
 	"github.com/fairlead-platform/fairlead/internal/schema/outcome"
+	"github.com/fairlead-platform/fairlead/internal/schema/rules"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -117,7 +118,7 @@ func failing(routes string) dispatch.EndpointStatus {
 func TestQueue_RestrictedRequestsWaitWithoutBlockingOthers(t *testing.T) {
 	for name, restricted := range map[string]dispatch.Request{
 		"a failing route": {Route: "checkout"},
-		"a session":       {Session: dispatch.Session{Token: dispatch.Token("i0")}},
+		"a session":       {Session: dispatch.Session{Token: rules.InstanceToken("i0")}},
 	} {
 		for _, size := range []int{2, 100} { // picks compare only a sample of the larger
 			t.Run(fmt.Sprint(name, size), func(t *testing.T) {
@@ -195,7 +196,7 @@ func TestSession_Yields(t *testing.T) {
 		"overridden":             {dispatch.EndpointStatus{Overridden: true}, false},
 		"kept only by the guard": {dispatch.EndpointStatus{Weight: view.FullWeight, HealthIgnored: true, Unhealthy: true}, false},
 	} {
-		q, session := queueWithInstances(3), dispatch.Session{Token: dispatch.Token("i0")}
+		q, session := queueWithInstances(3), dispatch.Session{Token: rules.InstanceToken("i0")}
 		q.SetStatuses(map[string]dispatch.EndpointStatus{"i0": c.status})
 		want := map[bool]string{true: "[i0]", false: "[i1 i2]"}[c.stays]
 		if got := fmt.Sprint(used(q, dispatch.Request{Route: "chat", Session: session})); got != want || q.HoldsSession(session.Token, "chat") != c.stays {
@@ -207,7 +208,7 @@ func TestSession_Yields(t *testing.T) {
 func TestSession_KeysMoveOnlyToANewInstance(t *testing.T) {
 	before, after, moved := queueWithInstances(3), queueWithInstances(4), 0
 	for user := range 1000 {
-		r := dispatch.Request{Session: dispatch.Session{Key: dispatch.Hash(fmt.Sprint(user))}}
+		r := dispatch.Request{Session: dispatch.Session{Key: rules.Hash(fmt.Sprint(user))}}
 		a, b := grant(before, new(r)), grant(after, new(r))
 		before.Release(a)
 		if after.Release(b); b.ID == "i3" {

@@ -1,48 +1,21 @@
 package dispatch
 
 import (
-	"crypto/sha256"
-	"encoding/binary"
-	"math"
-
+	"github.com/fairlead-platform/fairlead/internal/schema/rules"
 	"github.com/fairlead-platform/fairlead/internal/stream/outlier"
 )
 
 // Session selects the same instance in every process, without shared state. Zero means unset in both fields.
 type Session struct {
-	// Token is that of the session's instance.
+	// Token is the [rules.InstanceToken] of the session's instance.
 	Token uint64
-	// Key is the [Hash] of a value from the client. It selects an instance by rendezvous hashing if Token does not.
+	// Key is the [rules.Hash] of a value from the client. It selects an instance by rendezvous hashing if Token does not.
 	Key uint64
 }
 
-// Hash returns a nonzero hash that is the same in every process and version.
-func Hash(text string) uint64 {
-	sum := sha256.Sum256([]byte(text))
-	return binary.BigEndian.Uint64(sum[:]) | 1
-}
-
-// Score ranks a candidate for a key, both of which are hashes. Each candidate has the highest score for a share of
-// the keys that is proportional to its weight, and a change in one moves keys only to or from that one.
-func Score(key, candidate uint64, weight int) float64 {
-	uniform := (float64(mix(key, candidate)>>12) + 0.5) / (1 << 52)
-	return -float64(weight) / math.Log(uniform)
-}
-
-// mix combines two hashes with the finalizer of SplitMix64.
-func mix(a, b uint64) uint64 {
-	x := a + b
-	x = (x ^ x>>30) * 0xbf58476d1ce4e5b9
-	x = (x ^ x>>27) * 0x94d049bb133111eb
-	return x ^ x>>31
-}
-
-// Token identifies the instance with an ID in a [Session].
-func Token(id string) uint64 { return Hash("instance/" + id) }
-
 func (inst *Instance) cachedToken() uint64 {
 	if inst.token == 0 {
-		inst.token = Token(inst.ID)
+		inst.token = rules.InstanceToken(inst.ID)
 	}
 	return inst.token
 }
@@ -86,7 +59,7 @@ func (q *Queue) pin(r *Request) *Instance {
 	if r.pinned = nil; r.Session.Key != 0 {
 		var best uint64
 		for _, inst := range q.picker.members {
-			if score := mix(r.Session.Key, inst.cachedToken()); score >= best && q.keepsSession(inst, r.Route) {
+			if score := rules.Rank(r.Session.Key, inst.cachedToken()); score >= best && q.keepsSession(inst, r.Route) {
 				r.pinned, best = inst, score
 			}
 		}

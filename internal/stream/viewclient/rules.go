@@ -2,6 +2,7 @@ package viewclient
 
 import (
 	"context"
+	"net/http"
 
 	"github.com/fairlead-platform/fairlead/internal/base/notify"
 	"github.com/fairlead-platform/fairlead/internal/schema/rules"
@@ -13,9 +14,13 @@ type Router[Option any] interface {
 	// Rules returns the rules for a call to a service with the given pick options, or nil if none apply. The
 	// pointer changes only with the rules. Any error is one that Pick could return.
 	Rules(service string, options []Option) (*rules.Table, error)
-	// BackendOptions returns the pick options for the back end that the service's rules have chosen. If that has
-	// only just been subscribed to, it waits for its view.
-	BackendOptions(ctx context.Context, service string, d *rules.Decision, options []Option) ([]Option, error)
+	// BackendOptions returns the pick options for the back end that the service's rules have chosen for a request
+	// with the header h. It first replaces d.Backend with that of the request's session, if there is one. If the
+	// back end has only just been subscribed to, it waits for its view.
+	BackendOptions(ctx context.Context, service string, d *rules.Decision, h http.Header, options []Option) ([]Option, error)
+	// Session returns a request's session, or nil if no affinity applies, and the options with those that keep it
+	// on its instance. ofRule is nil unless the request's rule has its own affinity.
+	Session(service string, ofRule *rules.Affinity, h http.Header, options []Option) (*rules.Session, []Option)
 	// ReportUnapplied tells the control plane about a part of e that the adapter cannot apply. The report ends
 	// when t, which has e, is replaced.
 	ReportUnapplied(service string, t *rules.Table, e *rules.Entry, reason string)
