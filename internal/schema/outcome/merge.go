@@ -54,11 +54,12 @@ type Merger struct {
 	accepted   uint64
 
 	// Reused buffers.
-	rows     []*instanceTotals
-	reported []*serviceTotals
-	result   Accepted
-	report   ServiceReport
-	encoded  []byte
+	rows      []*instanceTotals
+	routeRows []routeObservation
+	reported  []*serviceTotals
+	result    Accepted
+	report    ServiceReport
+	encoded   []byte
 }
 
 // serviceTotals accumulates what was reported about a service since it was last flushed.
@@ -74,6 +75,8 @@ type serviceTotals struct {
 	tallies   [NumDimensions][]Tally
 	unlabeled [NumDimensions]bool // some caller's zone or revision is unknown
 	calls     []Calls
+	routes    map[string]*routeTotals
+	routesBy  map[uint64]int // the number of routes that each identity has added
 
 	// The remaining fields describe the report that passID identifies.
 	passID  uint64
@@ -200,7 +203,7 @@ func (m *Merger) Add(stream *Stream, r Report) *Accepted {
 }
 
 func (m *Merger) addRows(stream *Stream, rows []Observation) {
-	m.rows, m.reported = m.rows[:0], m.reported[:0]
+	m.rows, m.reported, m.routeRows = m.rows[:0], m.reported[:0], m.routeRows[:0]
 	for i := range rows { // in a loop of their own, the cache misses of these lookups overlap
 		m.rows = append(m.rows, m.lookUp(rows[i].Instance))
 	}
@@ -212,8 +215,11 @@ func (m *Merger) addRows(stream *Stream, rows []Observation) {
 		}
 		n, failed := rows[i].capped()
 		x.service.capped.Add(Counts{uint64(n), uint64(failed)})
+		if len(rows[i].Routes) > 0 {
+			m.checkRoutes(stream, x, &rows[i])
+		}
 	}
-	sharesQuota := m.identities.RecordReport(stream, m.tick)
+	sharesQuota, routeRows := m.identities.RecordReport(stream, m.tick), m.routeRows
 	for i, x := range m.rows {
 		if x == nil {
 			continue
@@ -224,7 +230,9 @@ func (m *Merger) addRows(stream *Stream, rows []Observation) {
 		s.failing = s.failing || row.Refused > 0 || IsFailing(row.OK, row.Failed)
 		x.tick = m.tick
 		x.addStats(stream, row)
-		x.addEvidence(stream, sharesQuota, row)
+		if counted := x.addEvidence(stream, sharesQuota, row); len(routeRows) > 0 {
+			routeRows = m.addRouteEvidence(stream, sharesQuota, row, counted, routeRows)
+		}
 	}
 	for _, s := range m.reported {
 		if s.addTallies(stream); s.failing {
@@ -271,15 +279,16 @@ func (t *instanceTotals) addStats(stream *Stream, row *Observation) {
 	}
 }
 
-// addEvidence adds a client's capped counts. sharesQuota is true if other streams have the same identity.
-func (t *instanceTotals) addEvidence(stream *Stream, sharesQuota bool, row *Observation) {
+// addEvidence adds a client's capped counts, and returns them. sharesQuota is true if other streams have the same
+// identity.
+func (t *instanceTotals) addEvidence(stream *Stream, sharesQuota bool, row *Observation) (counted Counts) {
 	if !t.called {
 		t.called, t.service.called = true, append(t.service.called, t)
 	}
 	stream.sampleLatency(&t.Samples, row)
 	n, failed := row.capped()
 	if n == 0 {
-		return
+		return counted
 	}
 	x := stream.compareWithPeers(t.service.capped, n, failed, row.Refused > 0)
 	x.Unanswered = min(row.Unanswered, failed)
@@ -289,6 +298,8 @@ func (t *instanceTotals) addEvidence(stream *Stream, sharesQuota bool, row *Obse
 	if x.OK+x.Failed > 0 {
 		stream.record(&t.Row, t.service.capped, x)
 	}
+	counted.AddOutcomes(&x)
+	return counted
 }
 
 // maxGroups limits the groups of clients per service and report. Further ones are omitted rather than merged,
@@ -393,13 +404,13 @@ func (m *Merger) flush(s *serviceTotals, withStats bool, emit func(EncodedReport
 	r := &m.report
 	r.Reset()
 	s.takeTotals(r)
-	called, stats := s.called, s.withStats
+	called, stats, routes := s.called, s.withStats, s.takeRoutes(s.routeNames(), r)
 	if s.called = s.called[:0]; withStats {
 		s.withStats = s.withStats[:0]
 	} else {
 		stats = nil
 	}
-	for reports := r.Reports; len(called)+len(stats)+len(r.Revisions)+len(r.Loads)+len(r.Calls) > 0; r.Reset() {
+	for reports := r.Reports; len(called)+len(stats)+len(r.Revisions)+len(r.Loads)+len(r.Calls)+len(r.Routes) > 0; {
 		refused := false
 		n := min(len(called), maxReportElements)
 		for _, x := range prefetch.All(called[:n]) {
@@ -412,6 +423,8 @@ func (m *Merger) flush(s *serviceTotals, withStats bool, emit func(EncodedReport
 		r.Reports = reports
 		m.encoded = r.Append(m.encoded[:0])
 		emit(EncodedReport{Service: s.name, Refused: refused, Rows: len(r.Rows), Data: m.encoded})
+		r.Reset()
+		routes = s.takeRoutes(routes, r)
 	}
 }
 
@@ -452,6 +465,7 @@ func (m *Merger) expire() {
 	}
 	maps.DeleteFunc(m.services, func(_ string, s *serviceTotals) bool {
 		s.revisions = slices.DeleteFunc(s.revisions, func(r *revisionTotals) bool { return r.known == 0 })
+		s.expireRoutes(m.tick - expiryInterval)
 		return s.known == 0
 	})
 }

@@ -65,6 +65,8 @@ type Observation struct {
 	// Unanswered counts requests that clients abandoned while the instance was unresponsive.
 	Unanswered uint32
 	Timing     *Timing // nil if not measured
+	// Routes has the parts of the counts that belong to named routing rules.
+	Routes []RouteCounts
 }
 
 // Counts totals request results across a service's instances.

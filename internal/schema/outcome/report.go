@@ -14,8 +14,8 @@ type InstanceKey uint64
 // KeyOf returns the key of the instance with the given ID.
 func KeyOf(instanceID string) InstanceKey { return InstanceKey(stableHash(instanceID)) }
 
-// ServiceReport sums what a relay's clients reported about one service in one second. Only Rows and
-// Tallies are health evidence.
+// ServiceReport sums what a relay's clients reported about one service in one second. Only Rows,
+// Tallies and the rows of Routes are health evidence.
 type ServiceReport struct {
 	Reports uint32 // the number of clients' reports that were merged, which bounds the plausible counts
 	Rows    []Row
@@ -30,10 +30,13 @@ type ServiceReport struct {
 	Instances []InstanceStats // since the previous report that had any, up to MaxStatsSeconds ago
 	Loads     []Load          // one for each revision
 	Calls     []Calls         // of the last CallPeriodTicks seconds, or none
+	Routes    []RouteReport
 
-	// They hold the elements of the rows' samples and of the histograms.
+	// They hold the elements of the rows' samples, of the histograms and of the routes.
 	samples    SampleSet
 	histograms Histogram
+	routeStats []RevisionStats
+	routeRows  RouteRows
 }
 
 // Row sums the requests to one instance, capped per client.
@@ -81,6 +84,7 @@ const (
 	instancesSection
 	loadsSection
 	callsSection
+	routesSection
 )
 
 // maxReportElements limits each list in a report. A Merger divides the rows of a larger service.
@@ -91,7 +95,7 @@ func (r *ServiceReport) Reset() {
 	*r = ServiceReport{
 		Rows: r.Rows[:0], Tallies: [...][]Tally{r.Tallies[ByZone][:0], r.Tallies[ByRevision][:0]},
 		Revisions: r.Revisions[:0], Groups: r.Groups[:0], Instances: r.Instances[:0], Loads: r.Loads[:0], Calls: r.Calls[:0],
-		samples: r.samples[:0], histograms: r.histograms[:0],
+		samples: r.samples[:0], histograms: r.histograms[:0], Routes: r.Routes[:0], routeStats: r.routeStats[:0], routeRows: r.routeRows[:0],
 	}
 }
 
@@ -112,6 +116,7 @@ func (r *ServiceReport) Append(b []byte) []byte {
 	b = appendSection(b, loadsSection, r.Loads, func(b []byte, l *Load) []byte {
 		return AppendNumbers(AppendText(AppendText(b, l.Revision), l.AvoidedInstance), l.OK, l.Failed, l.InFlight, l.MilliConcurrency)
 	})
+	b = appendSection(b, routesSection, r.Routes, appendRouteReport)
 	return appendSection(b, callsSection, r.Calls, func(b []byte, c *Calls) []byte {
 		return AppendNumbers(AppendText(b, c.Caller.String()), c.Requests, c.Errors, c.Denied)
 	})
@@ -157,8 +162,8 @@ func appendRevisionStats(b []byte, x *RevisionStats) []byte {
 
 var errMalformedReport = errors.New("malformed report of request outcomes")
 
-// Decode replaces r with an encoded report about the service. It does not retain data, and does not check
-// that the counts are plausible.
+// Decode replaces r with an encoded report about the service. Only the rows of r.Routes refer to data. It does
+// not check that the counts are plausible.
 func (r *ServiceReport) Decode(service string, data []byte) error {
 	return r.decode(service, data, nil)
 }
@@ -207,6 +212,8 @@ func (r *ServiceReport) decodeElement(kind byte, d *Decoder, service string) int
 			Service: service, Revision: d.Text(), AvoidedInstance: d.Text(),
 			OK: d.Uint32(), Failed: d.Uint32(), InFlight: d.Uint32(), MilliConcurrency: d.Uint32(),
 		})
+	case routesSection:
+		return push(&r.Routes, r.decodeRoute(d))
 	case callsSection:
 		return push(&r.Calls, Calls{authz.ParseCaller(d.Text()), service, d.Uint32(), d.Uint32(), d.Uint32()})
 	}

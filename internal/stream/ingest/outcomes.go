@@ -60,6 +60,7 @@ func Submit(m *pb.ReportOutcomesRequest, s Sink) bool {
 type rowBuffer struct {
 	rows    []outcome.Observation
 	timings []outcome.Timing
+	routes  []outcome.RouteCounts
 }
 
 var rowBuffers = sync.Pool{New: func() any { return new(rowBuffer) }}
@@ -67,15 +68,21 @@ var rowBuffers = sync.Pool{New: func() any { return new(rowBuffer) }}
 // decode converts a client's per-instance request outcomes, and sums their traffic in bytes.
 func (b *rowBuffer) decode(messages []*pb.InstanceOutcomes) (out []outcome.Observation, trafficBytes uint64) {
 	out, timings := slices.Grow(b.rows[:0], len(messages))[:len(messages)], slices.Grow(b.timings[:0], len(messages))[:len(messages)]
-	b.rows, b.timings = out, timings
+	b.rows, b.timings, b.routes = out, timings, b.routes[:0]
 	for i, r := range messages {
 		trafficBytes += min(r.GetBytes(), maxInstanceBytes)
 		timings[i] = outcome.Timing{
 			BusyMicros: r.GetBusyMicros(), Latency: r.GetLatency(), Overdue: r.GetOverdue(), ClientErrors: r.GetClientErrors(),
 		}
+		start := len(b.routes)
+		for _, x := range r.GetRoutes() {
+			b.routes = append(b.routes, outcome.RouteCounts{
+				Route: x.GetRoute(), OK: x.GetOk(), Failed: x.GetFailed(), ClientErrors: x.GetClientErrors(), Latency: x.GetLatency(),
+			})
+		}
 		out[i] = outcome.Observation{
 			Instance: r.GetInstance(), OK: r.GetOk(), Failed: r.GetFailed(),
-			Refused: r.GetRefused(), Unanswered: r.GetUnanswered(), Timing: &timings[i],
+			Refused: r.GetRefused(), Unanswered: r.GetUnanswered(), Timing: &timings[i], Routes: tail(b.routes, start),
 		}
 	}
 	return out, trafficBytes

@@ -162,6 +162,8 @@ type Decoder struct {
 	report    pb.ReportOutcomesRequest
 	rows      []pb.InstanceOutcomes
 	latencies []uint64
+	routes    []*pb.RouteOutcomes // the rows' routes; the messages beyond its length are reused
+	encoded   [][]byte            // the routes of one row
 }
 
 // Limits on Decoder.headers.
@@ -183,7 +185,7 @@ func (d *Decoder) header() (*pb.ReportOutcomesRequest, error) {
 }
 
 // Decode decodes and validates a ReportOutcomesRequest. The result is valid until the next call, or until report
-// changes: its instance IDs are not copied. Nor are they validated, so they are only fit for looking up known ones.
+// changes: its instance IDs and route names are not copied. Nor are they validated, so the receiver must check them.
 func (d *Decoder) Decode(report []byte) (*pb.ReportOutcomesRequest, error) {
 	if err := d.outline.read(report); err != nil {
 		return nil, err
@@ -196,9 +198,10 @@ func (d *Decoder) Decode(report []byte) (*pb.ReportOutcomesRequest, error) {
 	m.Sequence, m.Zone, m.Revision, m.Workload, m.Loads, m.Unsent = d.outline.sequence, h.Zone, h.Revision, h.Workload, h.Loads, h.Unsent
 	m.Rows, d.rows, d.latencies = m.Rows[:0], slices.Grow(d.rows[:0], n)[:n], d.latencies[:0]
 	clear(d.rows)
+	d.routes = d.routes[:0]
 	for i, row := range d.outline.rows {
 		x, start, r := &d.rows[i], len(d.latencies), fieldReader{rest: row}
-		for r.next() {
+		for d.encoded = d.encoded[:0]; r.next(); {
 			switch r.tag {
 			case 1<<3 | delimited:
 				x.Instance = unsafe.String(unsafe.SliceData(r.bytes), len(r.bytes))
@@ -220,14 +223,56 @@ func (d *Decoder) Decode(report []byte) (*pb.ReportOutcomesRequest, error) {
 				x.Overdue = uint32(r.number)
 			case 10<<3 | varint:
 				x.ClientErrors = uint32(r.number)
+			case 11<<3 | delimited:
+				if len(d.encoded) <= maxRows {
+					d.encoded = append(d.encoded, r.bytes)
+				}
 			}
 		}
 		if r.malformed {
 			return nil, errMalformed
 		}
 		x.Latency, m.Rows = tail(d.latencies, start), append(m.Rows, x)
+		if len(d.encoded) > 0 {
+			if x.Routes, err = d.decodeRoutes(); err != nil {
+				return nil, err
+			}
+		}
 	}
 	return m, nil
+}
+
+// decodeRoutes decodes d.encoded.
+func (d *Decoder) decodeRoutes() ([]*pb.RouteOutcomes, error) {
+	first := len(d.routes)
+	if first+len(d.encoded) > maxRows {
+		return nil, fmt.Errorf("report has more than %d rows for routes", maxRows)
+	}
+	d.routes = slices.Grow(d.routes, len(d.encoded))[:first+len(d.encoded)]
+	for i, route := range d.encoded {
+		if d.routes[first+i] == nil {
+			d.routes[first+i] = &pb.RouteOutcomes{}
+		}
+		x, start, r := d.routes[first+i], len(d.latencies), fieldReader{rest: route}
+		for x.Route, x.Ok, x.Failed, x.ClientErrors = "", 0, 0, 0; r.next(); {
+			switch r.tag {
+			case 1<<3 | delimited:
+				x.Route = unsafe.String(unsafe.SliceData(r.bytes), len(r.bytes))
+			case 2<<3 | varint:
+				x.Ok = uint32(r.number)
+			case 3<<3 | varint:
+				x.Failed = uint32(r.number)
+			case 4<<3 | varint:
+				x.ClientErrors = uint32(r.number)
+			case 5<<3 | delimited, 5<<3 | varint:
+				d.latencies = r.appendRepeated(d.latencies)
+			}
+		}
+		if x.Latency = tail(d.latencies, start); r.malformed {
+			return nil, errMalformed
+		}
+	}
+	return tail(d.routes, first), nil
 }
 
 // tail returns the elements of s from start on, without spare capacity, or nil if there are none.
