@@ -127,7 +127,15 @@ func (j *judge) failure() (reason alert.Reason, cause string) {
 		cause = fmt.Sprintf("latency %s against %s on %s (%d requests)",
 			latencyText(a.Revision), latencyText(a.Baseline), j.Baseline, a.Revision.Requests)
 	}
-	return alert.Reason(a.Regression), cause
+	return alert.Reason(a.Regression), onRoute(a.Revision.Route, cause)
+}
+
+// onRoute returns a finding with the route to which it applies, if any.
+func onRoute(route, finding string) string {
+	if route == "" {
+		return finding
+	}
+	return "on route " + route + ", " + finding
 }
 
 func errorRate(s canary.Summary) float64 { return float64(s.Errors) / float64(max(s.Requests, 1)) }

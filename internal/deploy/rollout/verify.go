@@ -213,7 +213,7 @@ func (j *judge) watchResult(obstacle string, past canary.Summary, split, over bo
 		return j.bothFailing() // no worse than its baseline, but not to be called verified
 	case !over && a.Slower:
 		return j.explain(service.ReasonSlower, "%s is slower than %s (%s), which does not roll it back. To undo it, run `fairlead rollback %s`.",
-			j.Revision, j.Baseline, latencyText(a.Revision), j.s.Service)
+			j.Revision, j.Baseline, onRoute(a.Revision.Route, latencyText(a.Revision)), j.s.Service)
 	case !over:
 		return j.explain(service.ReasonWatching, "%s is rolled back to %s if it crashes or fails requests in the next %s.",
 			j.Revision, j.Baseline, max(j.watchLeft, time.Second).Round(time.Second))
@@ -326,18 +326,20 @@ func (j *judge) suspected(obstacle string) service.Rollout {
 		figures += ", latency " + latencyText(j.Analysis.Revision)
 	}
 	return j.explain(service.ReasonSuspected, "%s may have regressed (%s), but is not rolled back: %s. To undo it, run `fairlead rollback %s`.",
-		j.Revision, figures, obstacle, j.s.Service)
+		j.Revision, onRoute(j.Analysis.Revision.Route, figures), obstacle, j.s.Service)
 }
 
 // doubt says why the comparison is undecided.
 func (j *judge) doubt() string {
 	switch a := j.Analysis; {
+	case a.Rejecting && a.DoubtedRoute != "":
+		return onRoute(a.DoubtedRoute, "it answers far more requests with 4xx than "+j.Baseline+", which may be intended")
 	case a.Rejecting:
 		return fmt.Sprintf("it answers far more requests with 4xx than %s (%d of %d), which may be intended", j.Baseline, a.Revision.ClientErrors, a.Revision.Requests)
 	case a.BaselineUnfit || j.BaselineUnfit:
 		return j.Baseline + " would be no better, because it answers 4xx to requests that " + j.Revision + " accepts"
 	case a.Dissenter != "":
-		return "the caller " + a.Dissenter + " reports a regression, but no other caller confirms it"
+		return onRoute(a.DoubtedRoute, "the caller "+a.Dissenter+" reports a regression, but no other caller confirms it")
 	}
-	return "there are signs of a regression, but too few to be certain"
+	return onRoute(j.Analysis.DoubtedRoute, "there are signs of a regression, but too few to be certain")
 }

@@ -69,7 +69,7 @@ func (g *groupComparison) tick(test latencyTest) {
 	if g.window.revision.size()+g.window.baseline.size() >= minWindow {
 		g.endWindow(test)
 	}
-	if g.conclusive() || g.trend.significant() {
+	if g.conclusive() || g.trend.significant(g.strictness) {
 		g.convinced = true
 	} else if !g.hasSigns() && g.total.revision.size() >= minSuspectRequests {
 		g.convinced = false
@@ -101,14 +101,18 @@ func (g *groupComparison) conclusive() bool {
 
 func (g *groupComparison) hasSigns() bool {
 	slow := g.latency.level > none && !g.allowSlower
-	return g.errors.level > none || slow || g.silent != "" || g.hangs || g.trend.leaning() || g.rejecting()
+	// Among many routes, some would always be leaning.
+	leaning := g.strictness == 0 && g.trend.leaning() || g.strictness > 0 && g.trend.significant(g.strictness/2)
+	return g.errors.level > none || slow || g.silent != "" || g.hangs || leaning || g.rejecting()
 }
 
 func (g *groupComparison) current() bool { return g.currentFor > 0 }
 
 func (g *groupComparison) slower() bool { return g.latency.level == conclusive }
 
-func (g *groupComparison) rejecting() bool { return g.mix.revisionRejects(rejectionMargin) }
+func (g *groupComparison) rejecting() bool {
+	return g.mix.revisionRejects(rejectionMargin, g.strictness)
+}
 
 func (g *groupComparison) baselineUnfit() bool { return g.mix.baselineUnfit() == conclusive }
 
@@ -143,12 +147,19 @@ type comparison struct {
 	result  Result
 	// countedLargest is the part of result.Compared that comes from the largest workload.
 	countedLargest uint64
+
+	// These apply to a service with routes, and to its routes.
+	strictness    float64
+	held          groups[pair] // the requests of this tick
+	split         split
+	comparedApart uint64 // the requests compared on the routes that are not pooled
+	credited      uint64 // a route's Compared when it was last pooled or left out
 }
 
 // newComparison starts a comparison. It takes over the service's current callers, the revision's
 // unanswered requests, and a suspicion that one workload has raised alone.
 func newComparison(key Key, past map[string]groups[history], w *watch, now int) *comparison {
-	c := &comparison{key: key, groups: groups[groupComparison]{}}
+	c := &comparison{key: key, groups: groups[groupComparison]{}, held: groups[pair]{}}
 	for revision, callers := range past {
 		for name, h := range callers {
 			if left := h.calledAt + currentTicks - now; name != Relayed && left > 0 {
@@ -204,7 +215,7 @@ func (c *comparison) tick(firstSlow int, http bool) {
 		// Among many callers, a few will have called only an instance or zone that has just failed.
 		g.worksForOthers = works && name != Gateways
 		g.silence.worked = g.silence.worked || g.worksForOthers
-		g.allowSlower = c.options.AllowSlower
+		g.allowSlower, g.strictness = c.options.AllowSlower, c.strictness
 		g.mix.hidesRejections = http && name != Gateways && g.total.baseline.timed+g.total.baseline.clientErrors == 0
 		g.tick(latencyTest{firstSlow, c.options.WarmingUp})
 		fresh = fresh || g.fresh
@@ -281,7 +292,7 @@ func (c *comparison) undecided() bool {
 		if name == Gateways {
 			votes = 2
 		}
-		if g.hasSigns() || g.bothFailing() && !c.result.BothFailing {
+		if g.hasSigns() || g.bothFailing() && !c.result.BothFailing && c.strictness == 0 {
 			objecting += votes
 		} else if g.compared() >= minContrary && g.activity >= minActivity {
 			contrary += votes
@@ -341,7 +352,7 @@ func (c *comparison) conclude(names []Group) {
 
 func (c *comparison) current() Result {
 	r := c.result
-	if r.Regression == "" {
+	if r.Compared += c.comparedApart; r.Regression == "" {
 		var total pair
 		for _, g := range c.groups {
 			total.merge(&g.total)

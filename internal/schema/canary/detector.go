@@ -121,6 +121,7 @@ type detector struct {
 	// rejectionsFail counts the baseline's 4xx responses as its failures, so that the test of errors also
 	// bounds the chance of rolling back to a baseline that lacks the failing endpoint.
 	rejectionsFail bool
+	strictness     float64 // is added to the thresholds of hints and conclusions
 }
 
 // latencyTest says how to score the latencies of a window.
@@ -163,7 +164,7 @@ func (d *detector) observe(m *method, w *pair, test latencyTest) {
 	}
 	limit := d.threshold(&m.latency) + overshoot
 	if test.provisional {
-		limit = m.latency.hint + 1
+		limit = m.latency.hint + d.strictness + 1
 	}
 	if r.timed == 0 || b.timed == 0 {
 		return
@@ -186,7 +187,7 @@ func (d *detector) observe(m *method, w *pair, test latencyTest) {
 // threshold rises slowly with time, which keeps the chance of a false alarm bounded however long a
 // comparison lasts.
 func (d *detector) threshold(r *rules) float64 {
-	return r.threshold + 1.1*math.Log1p(float64(d.windows)/600)
+	return r.threshold + d.strictness + 1.1*math.Log1p(float64(d.windows)/600)
 }
 
 // update scores a table for each bet, and returns the highest score, which is at most limit.
@@ -233,7 +234,7 @@ func (d *detector) conclude(f *finding, r *rules, w *pair, best float64) {
 	f.period.merge(w)
 	if best >= d.threshold(r) {
 		f.level = conclusive
-	} else if best >= r.hint {
+	} else if best >= r.hint+d.strictness {
 		f.level = hinted
 	}
 }

@@ -117,6 +117,7 @@ func (m *mix) baselineUnproven() bool {
 }
 
 // revisionRejects reports whether the revision's share of 4xx responses exceeds the baseline's by margin.
-func (m *mix) revisionRejects(margin float64) bool {
-	return rejections(m.revision, m.baseline).excess(margin) == conclusive
+func (m *mix) revisionRejects(margin, strictness float64) bool {
+	t := rejections(m.revision, m.baseline)
+	return t.excess(margin) == conclusive && t.separation() >= mixThreshold+strictness
 }

@@ -41,11 +41,19 @@ type Monitor struct {
 	comparison *comparison
 	comparedAt int               // the tick of the last request for its result
 	watches    map[string]*watch // by revision
+
+	routes     map[string]*Monitor // by name
+	strictness float64             // raises the thresholds of a route's monitor
 }
 
 // Add records a group's requests to a revision.
 func (m *Monitor) Add(revision string, g Group, c Counts) {
 	m.AddBreakdown(revision, g, c)
+	if c.Route != "" {
+		if m = m.routes[c.Route]; m == nil {
+			return
+		}
+	}
 	if w := m.watches[revision]; w != nil {
 		w.total.add(c)
 	}
@@ -55,6 +63,11 @@ func (m *Monitor) Add(revision string, g Group, c Counts) {
 func (m *Monitor) AddBreakdown(revision string, g Group, c Counts) {
 	if c.empty() {
 		return
+	}
+	if c.Route != "" {
+		if m = m.route(c.Route); m == nil {
+			return
+		}
 	}
 	if m.last == nil || revision != m.lastRevision || g != m.lastGroup {
 		if m.past == nil {
@@ -68,11 +81,16 @@ func (m *Monitor) AddBreakdown(revision string, g Group, c Counts) {
 	m.last.add(c)
 	m.last.idle, m.last.calledAt = 0, m.ticks
 	if m.comparison != nil && g != Relayed {
-		m.comparison.add(revision, g, c)
+		if len(m.routes) > 0 || c.Route != "" {
+			m.comparison.hold(revision, g, c)
+		}
+		if len(m.routes) == 0 {
+			m.comparison.add(revision, g, c)
+		}
 	}
 	if w := m.watches[revision]; w != nil {
 		watched := w.groups.findOrAdd(g)
-		watched.calledAt = m.ticks
+		watched.calledAt, watched.strictness = m.ticks, m.strictness
 		watched.window.add(c)
 		watched.silence.addRevision(c)
 	}
@@ -88,7 +106,14 @@ func (m *Monitor) Tick(slow view.SlowThreshold) {
 		m.comparison = nil
 	}
 	maps.DeleteFunc(m.watches, func(_ string, w *watch) bool { return m.ticks-w.askedAt > maxIdleTicks })
+	for _, r := range m.routes {
+		r.HTTP = m.HTTP
+		r.Tick(slow)
+	}
 	if m.comparison != nil {
+		if len(m.routes) > 0 {
+			m.comparison.pool(m.routes)
+		}
 		m.comparison.tick(firstSlowBucket(slow), m.HTTP)
 	}
 	for _, w := range m.watches {
@@ -110,6 +135,7 @@ func firstSlowBucket(slow view.SlowThreshold) int {
 
 func (m *Monitor) age() {
 	m.last = nil
+	maps.DeleteFunc(m.routes, func(_ string, r *Monitor) bool { return len(r.past) == 0 })
 	watches := slices.Collect(maps.Values(m.watches))
 	for revision, past := range m.past {
 		if slices.ContainsFunc(watches, func(w *watch) bool { return w.baseline == revision }) {
@@ -133,12 +159,15 @@ func (m *Monitor) Compare(key Key, o Options) Result {
 	w := m.watches[key.Revision]
 	if m.comparison == nil || m.comparison.key != key {
 		m.comparison = newComparison(key, m.past, w, m.ticks)
+		if w == nil || !w.raised { // a suspicion has already singled the route out
+			m.comparison.strictness = m.strictness
+		}
 	}
 	if w != nil && w.raised {
 		w.check = m.comparison
 	}
 	m.comparison.options, m.comparedAt = o, m.ticks
-	return m.comparison.current()
+	return m.withRoutes(m.comparison.current(), key, o)
 }
 
 // Suspect reports whether a revision seems worse than its baseline was before it lost its traffic. The first
@@ -155,9 +184,13 @@ func (m *Monitor) Suspect(revision, baseline string, o Options) Suspicion {
 		m.watches[revision] = w
 	}
 	w.warmingUp, w.askedAt = o.WarmingUp, m.ticks
-	var past sample
-	for _, h := range m.past[baseline] {
+	past := m.pastOf(baseline)
+	return m.suspectRoutes(Suspicion{Kind: w.suspicion(), Revision: w.total.summary(), Baseline: past.summary()}, revision, baseline, o)
+}
+
+func (m *Monitor) pastOf(revision string) (past sample) {
+	for _, h := range m.past[revision] {
 		past.merge(&h.sample)
 	}
-	return Suspicion{Kind: w.suspicion(), Revision: w.total.summary(), Baseline: past.summary()}
+	return past
 }

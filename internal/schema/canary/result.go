@@ -48,6 +48,8 @@ type Suspicion struct {
 
 // Summary describes the requests that one revision served during a comparison.
 type Summary struct {
+	// Route is set if the requests are only those of the routing rules with this name.
+	Route    string `json:"route,omitempty"`
 	Requests uint64 `json:"requests,omitempty"`
 	Errors   uint64 `json:"errors,omitempty"`
 	// ClientErrors counts 4xx responses.
@@ -73,6 +75,8 @@ type Result struct {
 	// Dissenter names a workload that reports a regression which the other clients do not confirm, if any.
 	// Undecided is then set.
 	Dissenter string `json:"dissenter,omitempty"`
+	// DoubtedRoute names the route that sets Undecided or Rejecting, if the other requests would not.
+	DoubtedRoute string `json:"doubtedRoute,omitempty"`
 	// BothFailing is set while both revisions fail a large share of their requests, and neither clearly
 	// more. The revision must not be passed meanwhile, and a rollback would not help.
 	BothFailing bool `json:"bothFailing,omitempty"`

@@ -62,6 +62,8 @@ type Counts struct {
 	Latency outcome.Histogram
 	// ClientErrors counts 4xx responses. They are part of Requests, but not of Errors.
 	ClientErrors uint64
+	// Route, if set, names the routing rules of these requests. They must be added without it too.
+	Route string
 }
 
 func (c Counts) empty() bool { return c.Requests == 0 && len(c.Latency) == 0 }
@@ -119,6 +121,19 @@ func (s *sample) merge(o *sample) {
 	for i, n := range &o.latency {
 		s.latency[i] += n
 	}
+}
+
+func (s *sample) subtract(o *sample) {
+	s.requests, s.errors, s.timed = s.requests-min(o.requests, s.requests), s.errors-min(o.errors, s.errors), 0
+	s.clientErrors -= min(o.clientErrors, s.clientErrors)
+	for i, n := range &o.latency {
+		s.latency[i] -= min(n, s.latency[i])
+		s.timed += s.latency[i]
+	}
+}
+
+func (s *sample) counts() Counts {
+	return Counts{Requests: s.requests, Errors: s.errors, ClientErrors: s.clientErrors, Latency: s.histogram()}
 }
 
 func (s *sample) halve() {

@@ -112,3 +112,34 @@ func TestSimulation_UnluckyBaselineDoesNotRollBackNewEndpoint(t *testing.T) {
 		}
 	}
 }
+
+func TestSimulation_Routes(t *testing.T) {
+	const runs = 10
+	small := func(f sim.Fault) sim.Scenario {
+		return sim.Scenario{Rate: 300, BaselineErrors: 0.02, Routes: 4, FirstRoute: 0.01, Fault: f, NoOutages: true}
+	}
+	for name, c := range map[string]struct {
+		scenario sim.Scenario
+		simulate func(sim.Scenario, uint64) sim.Run
+		want     canary.Regression
+		route    string
+	}{
+		"errors on a small route":   {small(sim.Fault{Errors: 0.5}), sim.Canary, canary.ErrorRate, "0"},
+		"the same, after a deploy":  {small(sim.Fault{Errors: 0.9}), sim.Deploy, canary.ErrorRate, "0"},
+		"a small route is slow":     {small(sim.Fault{Slowdown: 10}), sim.Canary, canary.Latency, "0"},
+		"5% errors on 32 routes":    {sim.Scenario{Rate: 100, Routes: 32, Fault: sim.Fault{Errors: 0.05}}, sim.Canary, canary.ErrorRate, ""},
+		"32 identical routes":       {sim.Scenario{Rate: 300, Routes: 32, BaselineErrors: 0.05, NotFound: 0.1}, sim.Canary, "", ""},
+		"32 routes, after a deploy": {sim.Scenario{Rate: 100, Routes: 32, BaselineErrors: 0.01}, sim.Deploy, "", ""},
+		"a new route":               {sim.Scenario{Rate: 100, Routes: 4, FirstRoute: 0.3, NewEndpoint: 1, BaselineErrors: 0.01}, sim.Canary, "", ""},
+		"a route for the tag only":  {sim.Scenario{Rate: 100, Routes: 4, FirstRoute: 0.1, FirstRouteShare: 1, FirstRouteCostly: true}, sim.Canary, "", ""},
+		"a different mix":           {sim.Scenario{Rate: 100, Routes: 4, FirstRoute: 0.2, FirstRouteShare: 0.7, FirstRouteCostly: true}, sim.Canary, "", ""},
+	} {
+		all := sim.Repeat(c.simulate, c.scenario, firstSeed, runs)
+		right := all.Where(func(r sim.Run) bool {
+			return r.Regression == c.want && r.Route == c.route && r.Promoted == (c.want == "")
+		})
+		if len(right) < runs-1 || c.want == "" && len(all.RolledBack()) > 0 {
+			t.Errorf("%s: %d of %d runs ended as expected: %+v", name, len(right), runs, all)
+		}
+	}
+}

@@ -35,7 +35,9 @@ func (t *trend) add(w *pair) {
 }
 
 // significant reports whether chance can hardly explain the revision's errors.
-func (t *trend) significant() bool { return t.all.evidence() >= significantEvidence }
+func (t *trend) significant(strictness float64) bool {
+	return t.all.evidence() >= significantEvidence+strictness
+}
 
 // leaning reports whether the errors suggest a regression, or the baseline has yet to explain them.
 func (t *trend) leaning() bool {

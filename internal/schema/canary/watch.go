@@ -32,7 +32,7 @@ func (g *groupWatch) suspicion() Regression {
 		return ErrorRate
 	case g.hangs:
 		return Unresponsive
-	case enough && g.mix.revisionRejects(historicalRejectionMargin):
+	case enough && g.mix.revisionRejects(historicalRejectionMargin, g.strictness):
 		return ClientErrors
 	case enough && g.latency.level == conclusive:
 		return Latency

@@ -24,6 +24,7 @@ const (
 // Run is the result of one rollout. One that is neither rolled back nor promoted is inconclusive.
 type Run struct {
 	Regression canary.Regression
+	Route      string // the one with the regression, if any
 	Promoted   bool
 	// Requests and Seconds count from the start of the fault to the rollback. Requests is the revision's.
 	Requests, Seconds int
@@ -34,8 +35,8 @@ type Run struct {
 	SuspectedAfter    int   // seconds from the start of the fault to the first suspicion
 }
 
-func (w *world) rollBack(run Run, kind canary.Regression) Run {
-	run.Regression, run.Requests, run.Seconds = kind, w.faulty, w.now-w.Fault.After
+func (w *world) rollBack(run Run, r canary.Result) Run {
+	run.Regression, run.Route, run.Requests, run.Seconds = r.Regression, r.Revision.Route, w.faulty, w.now-w.Fault.After
 	return run
 }
 
@@ -57,7 +58,7 @@ func Canary(s Scenario, seed uint64) (run Run) {
 		for {
 			w.second(share)
 			if r = w.monitor.Compare(key, w.options(false)); r.Regression != "" {
-				return w.rollBack(run, r.Regression)
+				return w.rollBack(run, r)
 			}
 			if w.now-start >= stepSeconds && r.Compared-compared >= minRequests {
 				if !r.Undecided && !r.BothFailing {
@@ -106,7 +107,7 @@ func Deploy(s Scenario, seed uint64) (run Run) {
 			w.second(0.9)
 			run.Rejected = w.rejected
 			if r = w.monitor.Compare(key, w.options(!s.RollbackOnLatency)); r.Regression != "" {
-				return w.rollBack(run, r.Regression)
+				return w.rollBack(run, r)
 			}
 		}
 		nextCheck, unfit = w.now+checkSeconds, r.BaselineUnfit

@@ -6,6 +6,7 @@ import (
 	"math"
 	"math/rand/v2"
 	"slices"
+	"strconv"
 
 	"github.com/fairlead-platform/fairlead/internal/schema/canary"
 	"github.com/fairlead-platform/fairlead/view"
@@ -68,6 +69,14 @@ type Scenario struct {
 	RollbackOnLatency bool
 	// NoHistory starts an ordinary deploy without the baseline's past, as after a leader change.
 	NoHistory bool
+	// Routes, if not zero, divides the gateways' requests between that many named routes. The first has the share
+	// FirstRoute, if that is set, and then it alone has the fault and is the new endpoint.
+	Routes     int
+	FirstRoute float64
+	// FirstRouteShare, if not zero, is the part of the first route that the new revision gets, as with a tag.
+	FirstRouteShare float64
+	// FirstRouteCostly makes 20% of the first route's requests fail, and the others take 30 times longer, in either revision.
+	FirstRouteCostly bool
 }
 
 // costs holds equally likely latencies, in histogram buckets. They are a mix of cheap, medium and
@@ -187,6 +196,7 @@ func (w *world) second(share float64) {
 	w.applyRelease(&both[0], &both[1])
 	c, f, fullShare := &both[0], w.Fault, share
 	c.shift += w.hostShift
+	healthy := *c
 	if w.now >= f.After && (f.Period == 0 || w.now%f.Period < 2) {
 		c.errors, c.tail, c.hung = c.errors+f.Errors, c.tail+f.Tail, f.Hung
 		if f.Slowdown > 0 {
@@ -196,7 +206,10 @@ func (w *world) second(share float64) {
 			share /= 10
 		}
 	}
-	for i := range max(1, w.Workloads) {
+	if w.Routes > 0 {
+		w.sendByRoute(rate, share, healthy, both)
+	}
+	for i := 0; i < max(1, w.Workloads) && w.Routes == 0; i++ {
 		group, rate := canary.Gateways, rate/float64(max(1, w.Workloads))
 		if w.Workloads > 0 {
 			group = canary.Group(rune('a' + i))
@@ -232,6 +245,36 @@ func (w *world) second(share float64) {
 	w.monitor.Tick(view.SlowThreshold{})
 	w.now++
 	w.coldSeconds--
+}
+
+// sendByRoute adds one second of requests to named routes. healthy is both[0] without the fault.
+func (w *world) sendByRoute(rate, share float64, healthy conditions, both [2]conditions) {
+	for i := range w.Routes {
+		part, share, both := (1-w.FirstRoute)/float64(w.Routes), share, both
+		switch {
+		case w.FirstRoute == 0:
+		case i > 0:
+			both[0] = healthy
+			both[0].added, both[0].addedFailing, both[1].notFound = 0, 0, w.NotFound
+		default:
+			if part = w.FirstRoute; w.FirstRouteShare > 0 && w.now >= 0 {
+				share = w.FirstRouteShare
+			}
+			for k := 0; k < len(both) && w.FirstRouteCostly; k++ {
+				both[k].errors, both[k].tail = both[k].errors+0.2, 1
+			}
+		}
+		shares := [...]float64{share, 1 - share}
+		for k, name := range [...]string{revision, baseline} {
+			counts := w.requests(w.poisson(rate*part*shares[k]), 0, both[k])
+			if k == 0 && w.now >= w.Fault.After && (i == 0 || w.FirstRoute == 0) {
+				w.faulty += int(counts.Requests)
+			}
+			w.monitor.Add(name, canary.Gateways, counts)
+			counts.Route = strconv.Itoa(i)
+			w.monitor.Add(name, canary.Gateways, counts)
+		}
+	}
 }
 
 // requests returns the results of n requests, of which the first cold ones take 8 times longer.
