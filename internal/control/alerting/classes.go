@@ -64,6 +64,7 @@ var classes = map[alert.Reason]class{
 	"RegressionSuspected":   {Warning, 30 * time.Second, "revision", "release-problem"},
 	"CanaryInconclusive":    {Warning, 0, "revision", "release-problem"},
 	"ClientsFailing":        {Warning, time.Minute, "", "requests-are-failing"},
+	"RouteFailing":          {Warning, 30 * time.Second, "", "requests-are-failing"},
 	"SpillingToRegion":      {Warning, 30 * time.Second, "", "spilling-to-another-region"},
 	"FailoverUnavailable":   {Warning, 5 * time.Minute, "", "spilling-to-another-region"},
 	"MTLSHandshakeFailed":   {Warning, 2 * time.Minute, "gateway", "requests-are-failing"},

@@ -5,6 +5,7 @@ package assemble
 import (
 	"cmp"
 	"slices"
+	"strings"
 
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
 	"github.com/fairlead-platform/fairlead/internal/schema/policy"
@@ -24,6 +25,8 @@ type Instance struct {
 	Static          bool // the instance is a declared address
 	// HalfOpen is set while it is tested after an ejection. SlowStartFactor then always applies.
 	HalfOpen bool
+	// Fails lists the routes that the instance should lose, if the fraction guard allows it.
+	Fails []string
 	eligibility.Standing
 }
 
@@ -81,7 +84,7 @@ type Assembler struct {
 type guardKey struct{ group, zone string }
 
 // Assemble builds a service's view from its route and its instances, which must be sorted by ID. The
-// version, epoch and digest of Result.View are left unset.
+// version, epoch and digest of Result.View are left unset. It sets the instances' FailingRoutes.
 func (a *Assembler) Assemble(r routing.Route, instances []Instance) Result {
 	out := Result{View: view.Service{Name: r.Service, Deleted: r.Deleted}}
 	weights := slices.Repeat([]int{notInView}, len(instances)) // per instance: published weight, or notInView
@@ -89,6 +92,10 @@ func (a *Assembler) Assemble(r routing.Route, instances []Instance) Result {
 	counted, healthy := 0, 0
 	groups := requestGroups(r)
 	limits := a.ZoneLimits.forInstances(groups, instances, a.Policy.Mode)
+	failsRoutes, sets := false, []zoneInstances(nil)
+	for i := range instances {
+		failsRoutes = failsRoutes || len(instances[i].Fails) > 0
+	}
 	for _, group := range groups {
 		indexes := limits.withoutEvacuated(indexesForRevisions(instances, group.revisions), instances, weights)
 		if slices.ContainsFunc(indexes, func(i int32) bool { return instances[i].unreached() }) {
@@ -112,8 +119,16 @@ func (a *Assembler) Assemble(r routing.Route, instances []Instance) Result {
 			}
 			counted, healthy = counted+status.Counted, healthy+status.InRotation
 			out.View.Zones = append(out.View.Zones, status)
+			if failsRoutes {
+				sets = append(sets, set)
+			}
 		}
 		serveUnprobed(indexes, instances, weights)
+	}
+	if failsRoutes {
+		for i, names := range a.withdrawRoutes(sets, instances, states) {
+			instances[i].FailingRoutes = strings.Join(names, ",")
+		}
 	}
 	a.guards = states
 	out.NoneHealthy = counted > 0 && healthy == 0
@@ -278,8 +293,8 @@ func (a *Assembler) GuardFloor() view.GuardFloor {
 	if a.Policy.Mode == policy.HonorVerdicts {
 		return view.NoFloor
 	}
-	for _, state := range a.guards {
-		if state.active && !state.status.DegradedConfidence { // an operator accepted the removals
+	for key, state := range a.guards {
+		if state.active && !state.status.DegradedConfidence && !key.isOfRoute() { // an operator accepted the removals
 			return view.NoFloor
 		}
 	}

@@ -215,6 +215,12 @@ func (s *State) nextEvaluationTick(c *Params, nowTick int64) int64 {
 		at((s.Outcomes.At/windowSeconds + 2) * windowSeconds)
 	}
 	at(s.Quarantine.Until)
+	for i := range s.Routes {
+		r := &s.Routes[i]
+		at(c.afterReconnection(r.Until))
+		at(c.afterReconnection(r.DependencyUntil))
+		at(max(r.Last, r.ReturnedAt) + maxFailureRunGap + 1)
+	}
 	if s.Latency.Run != nil {
 		at(s.Latency.Run.Last + maxFailureRunGap + 1)
 	}

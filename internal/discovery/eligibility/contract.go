@@ -4,7 +4,10 @@ import (
 	"errors"
 	"fmt"
 	"net/url"
+	"slices"
 	"strings"
+
+	ruleset "github.com/fairlead-platform/fairlead/internal/schema/rules"
 )
 
 // DependencyEffect specifies how a degraded dependency affects the instance that reports it.
@@ -21,7 +24,11 @@ type Dependency struct {
 	Name   string           `json:"name"`
 	Effect DependencyEffect `json:"effect,omitempty"` // the default is to lower the instance's weight
 	Shared *bool            `json:"shared,omitempty"` // whether all instances use the same one; default true
+	// Routes, if set, names the routing rules that need it. It then affects no other requests.
+	Routes []string `json:"routes,omitempty"`
 }
+
+func (d *Dependency) isShared() bool { return d.Shared == nil || *d.Shared }
 
 // SignalSet is a set of health signals: probes, instances' self-reports and request outcomes.
 type SignalSet struct {
@@ -219,7 +226,7 @@ func (c Contract) validateDependencies() (errs []error) {
 		switch d.Effect {
 		case "", EffectInformational, EffectWeight:
 		case EffectUnready:
-			if d.Shared == nil || *d.Shared {
+			if d.isShared() {
 				errs = append(errs, fmt.Errorf("shared dependency %q cannot have effect: unready, because its failure would eject every instance: use effect: weight, or set shared: false if each instance has its own", d.Name))
 			}
 		default:
@@ -227,6 +234,9 @@ func (c Contract) validateDependencies() (errs []error) {
 		}
 		if d.Name == "" || seen[d.Name] {
 			errs = append(errs, fmt.Errorf("dependency name %q is empty or duplicated", d.Name))
+		}
+		if len(d.Routes) > ruleset.MaxNames || slices.ContainsFunc(d.Routes, func(name string) bool { return name == "" || strings.ContainsAny(name, ", /") }) {
+			errs = append(errs, fmt.Errorf("dependency %q has invalid routes %q: list up to %d names of HTTPRoute or GRPCRoute rules, such as checkout", d.Name, d.Routes, ruleset.MaxNames))
 		}
 		seen[d.Name] = true
 	}

@@ -29,6 +29,7 @@ type Change struct {
 	From, To           Verdict
 	FromRule, Rule     Rule
 	Quarantined        bool // this change started a quarantine
+	Routes             bool // the withdrawn routes changed
 	FromWeight, Weight Permille
 }
 
@@ -68,6 +69,9 @@ func (s *State) Evaluate(c *Params, f ForcedEjection, nowTick int64) (ch Change,
 	}
 	changed = moved || ch.Weight != ch.FromWeight
 	s.Verdict, s.Rule, s.Weight = ch.To, ch.Rule, ch.Weight
+	if ch.Routes = s.evaluateRoutes(c, nowTick); ch.Routes {
+		s.Since, changed = nowTick, true
+	}
 	if s.advanceSlowStart(c, &a, nowTick) {
 		changed = true
 	}
@@ -169,7 +173,7 @@ func (s *State) decide(c *Params, f ForcedEjection, a *assessment, nowTick int64
 // and requests on purpose.
 func (s *State) forgetFailures(nowTick int64) {
 	s.Probes, s.Latency, s.Flaps, s.Quarantine = ProbeState{}, LatencyState{}, Flaps{}, Quarantine{}
-	s.NeedsHalfOpen = false
+	s.NeedsHalfOpen, s.Routes = false, nil
 	s.Outcomes.reset(nowTick)
 }
 

@@ -50,6 +50,9 @@ type Evidence struct {
 	Self   *SelfReport
 	// Outcomes holds request counts, oldest first. Successes can arrive late, because they are batched.
 	Outcomes []outcome.Outcomes
+	// Routes has this tick's outcomes of the routes that fail or did recently, sorted by name. The last element of
+	// Outcomes includes them.
+	Routes []outcome.RouteOutcomes
 	// Latency holds latency samples, oldest first. Those at normal latency are batched too.
 	Latency []outcome.Latency
 	// CallerFault counts requests left out of Outcomes because their callers are faulty. It may be nil.

@@ -70,6 +70,11 @@ func (s *State) Explain(c *Params, nowTick int64) Explanation {
 			reason += s.Outcomes.Episode.Sources.Attribution()
 		}
 	}
+	if routes := strings.Join(s.describeRoutes(c, nowTick), "; "); routes != "" && s.Rule == Serving && blocker == NotBlocked {
+		reason = routes + "; serves other requests"
+	} else if routes != "" {
+		reason += "; " + routes
+	}
 	summary := s.summarizeEvidence(&a, nowTick)
 	out := Explanation{
 		Reason: reason, Blocker: blocker, Summary: summary,

@@ -34,6 +34,16 @@ func (r *FailureRun) extend(c *Params, outcomes *outcome.Outcomes, nowTick int64
 	if r == nil && outcomes.Failed == 0 {
 		return nil
 	}
+	next := r.plus(outcomes, nowTick)
+	if failureRate(next.Sample) < max(c.RecoveryThreshold, next.baseline(next.Sample)+c.OutlierMargin/2) {
+		return nil
+	}
+	next.Sources = next.Sources.Merge(outcomes.TopFailingClients)
+	return new(next)
+}
+
+// plus returns a copy of r, which may be nil, with the counts of outcomes added, except those by client.
+func (r *FailureRun) plus(outcomes *outcome.Outcomes, nowTick int64) FailureRun {
 	next := FailureRun{Start: nowTick}
 	if r != nil {
 		next = *r
@@ -44,11 +54,7 @@ func (r *FailureRun) extend(c *Params, outcomes *outcome.Outcomes, nowTick int64
 	next.Sample = next.Plus(outcomes.Sample())
 	next.PeerResults += uint64(outcomes.PeerResults)
 	next.PeerFailed += uint64(outcomes.PeerFailed)
-	if failureRate(next.Sample) < max(c.RecoveryThreshold, next.baseline(next.Sample)+c.OutlierMargin/2) {
-		return nil
-	}
-	next.Sources = next.Sources.Merge(outcomes.TopFailingClients)
-	return new(next)
+	return next
 }
 
 // halve halves all counts, so that older results weigh less.

@@ -24,6 +24,9 @@ type State struct {
 	Outcomes OutcomeState `json:",omitzero"`
 	Latency  LatencyState `json:",omitzero"`
 
+	Routes         []RouteState `json:",omitempty"` // sorted by name; copies of a State share it
+	OthersServedAt int64        `json:",omitempty"` // when requests outside the failing routes last succeeded, or 0
+
 	ReadyAt       int64 // when the instance first entered rotation, or 0
 	HealthySince  int64 // start of the recovery period or of the wait for the first probe, or 0
 	HalfOpenSince int64 // start of the recovery test with limited traffic (half-open), or 0
@@ -115,6 +118,10 @@ func (s *State) Observe(c *Params, e Evidence, nowTick int64) {
 	}
 	if e.Self != nil && c.Profile.Self {
 		s.Self.observe(c, *e.Self, nowTick)
+		s.observeRouteDependencies(c, e.Self, nowTick)
+	}
+	if c.Profile.Outcomes {
+		e.Outcomes = s.observeRoutes(c, &e, nowTick)
 	}
 	for _, o := range e.Outcomes {
 		if c.Profile.Outcomes {
@@ -199,6 +206,9 @@ func (s *SelfReportState) observe(c *Params, x SelfReport, nowTick int64) {
 	for i, d := range c.Dependencies {
 		if i >= len(x.Dependencies) {
 			break
+		}
+		if len(d.Routes) > 0 {
+			continue
 		}
 		degradation := min(x.Dependencies[i], 1000)
 		switch d.Effect {

@@ -39,7 +39,7 @@ const (
 // serviceAlertReasons is ordered by severity.
 var serviceAlertReasons = []alert.Reason{
 	ReasonNoHealthyInstances, ReasonSourceUnavailable, ReasonRevisionBypassed, ReasonGuardTripped, ReasonHealthUnknown, ReasonHighErrorRate,
-	ReasonSpilling, ReasonClientsFailing, ReasonInstanceAvoided,
+	ReasonRouteFailing, ReasonSpilling, ReasonClientsFailing, ReasonInstanceAvoided,
 	ReasonSlowInstance, ReasonRemovalUnconfirmed, ReasonNameNotResolved, ReasonSlowPropagation, ReasonFailoverUnavailable,
 }
 

@@ -253,6 +253,8 @@ type InstanceStatus struct {
 	EnabledSignals eligibility.SignalSet
 	// PublishedWeight is the routing weight sent to clients, in thousandths; 0 if it is not listed.
 	PublishedWeight int
+	// FailingRoutes is as published in the instance's [view.Endpoint].
+	FailingRoutes string
 	// RequestStats summarizes the instance's recent requests.
 	RequestStats outcome.Stats
 	// Evacuation is empty unless an evacuation of its zone affects the instance.
@@ -295,6 +297,7 @@ func instanceStatuses(e *Engine, name string, explain bool) (out []InstanceStatu
 	for i := range out {
 		endpoint, _ := published.Endpoint(out[i].ID)
 		out[i].ChangedAt, out[i].PublishedWeight = changedAt[out[i].NumericID], endpoint.Weight
+		out[i].FailingRoutes = endpoint.FailingRoutes
 	}
 	explainSkippedSlowStart(out, published)
 	explainEvacuation(out, published, zoneLimits)

@@ -238,6 +238,9 @@ func (sh *shard) applyChangedSettings(old *settings) {
 	}
 	sh.failover.setPolicies(next.policies)
 	for name := range sh.services {
+		if !slices.Equal(old.routeNames[name], next.routeNames[name]) {
+			sh.eval.SetRouteNames(name, next.routeNames[name])
+		}
 		if old.noProbers != next.noProbers || !reflect.DeepEqual(old.contracts[name], next.contracts[name]) ||
 			!reflect.DeepEqual(old.policies[name], next.policies[name]) {
 			sh.reconfigure(name)

@@ -144,6 +144,7 @@ func (sh *shard) takeReports(name string) {
 			sh.counters.Discarded.Add(outcome.OutOfRange, max(len(r.Rows), 1))
 			return
 		}
+		r.Routes = slices.DeleteFunc(r.Routes, func(x outcome.RouteReport) bool { return !slices.Contains(sh.inputs.routeNames[name], x.Route) })
 		sh.ingest.AddOutcomes(name, r, func(numericID uint32) { sh.latency.recordFailure(numericID, q.at) })
 		relayed := q.relay != reporterID{}
 		s.addRequests(r, relayed, q.at)

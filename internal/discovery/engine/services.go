@@ -37,7 +37,8 @@ type serviceState struct {
 	errors          errorRate
 	avoided         map[string]avoidance // by instance ID
 	traffic         serviceTraffic
-	meanTraffic     []RevisionTraffic // as of the last tick
+	routeTraffic    map[string]*routeTraffic // by name
+	meanTraffic     []RevisionTraffic        // as of the last tick
 	// trafficHistory is sorted by time.
 	trafficHistory []TrafficSample
 	monitor        canary.Monitor // compares revisions
@@ -74,6 +75,7 @@ func (sh *shard) applySettings(name string) {
 	s.contract = sh.inputs.adjust(name, sh.inputs.baseContract(name), s.declared.FollowReadiness)
 	sh.eval.SetPorts(name, defaultPorts(s.sources, sh.inputs.policy(name).Ports))
 	sh.eval.SetService(name, s.contract, sh.inputs.policy(name).Guard)
+	sh.eval.SetRouteNames(name, sh.inputs.routeNames[name])
 	sh.eval.SetMTLSPolicy(name, sh.inputs.policy(name).MTLS)
 	sh.applyAttributes(name)
 	sh.eval.MarkDirty(name)

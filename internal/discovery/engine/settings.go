@@ -13,6 +13,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/discovery/registry"
 	"github.com/fairlead-platform/fairlead/internal/discovery/source"
 	"github.com/fairlead-platform/fairlead/internal/schema/policy"
+	"github.com/fairlead-platform/fairlead/internal/schema/rules"
 	"github.com/fairlead-platform/fairlead/internal/store"
 )
 
@@ -24,11 +25,14 @@ type settings struct {
 	declared  *source.Declarations
 	mode      authz.Mode // for policies that list no callers
 	noProbers bool
+	// routeNames has the sorted names of the routing rules that lead to each service.
+	routeNames map[string][]string
 }
 
 func loadSettings(snapshot *table.Snapshot, log *slog.Logger) *settings {
 	s := &settings{contracts: settingsOfKind(snapshot, KindContract, log), policies: settingsOfKind(snapshot, policy.Kind, log)}
 	s.mode, _, _ = LoadDefaultAccess(context.Background(), snapshot) // a snapshot cannot fail
+	s.routeNames = loadRouteNames(snapshot)
 	s.declared = &source.Declarations{Sources: map[string]policy.Sources{}, Policies: s.policies, Unreadable: map[string]bool{}}
 	for r := range table.All(snapshot, policy.KindSources, "") {
 		s.declared.Sources[r.Name], s.declared.Unreadable[r.Name] = r.Value, r.Err != nil && !r.Value.Declared()
@@ -38,7 +42,7 @@ func loadSettings(snapshot *table.Snapshot, log *slog.Logger) *settings {
 
 // reload returns the settings in a snapshot. It returns s if they are as in the one from which s was read.
 func (s *settings) reload(snapshot, read *table.Snapshot, log *slog.Logger) *settings {
-	if !snapshot.ChangedSince(read, KindContract, policy.Kind, policy.KindSources, authz.KindMode) {
+	if !snapshot.ChangedSince(read, KindContract, policy.Kind, policy.KindSources, authz.KindMode, rules.Kind) {
 		return s
 	}
 	next := loadSettings(snapshot, log)

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"fmt"
 	"slices"
+	"strings"
 
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
 	"github.com/fairlead-platform/fairlead/internal/discovery/source"
@@ -91,6 +92,9 @@ func describeSelfReport(r source.Readiness, declared []eligibility.Dependency) (
 		}
 		if i := slices.IndexFunc(declared, func(c eligibility.Dependency) bool { return c.Name == d.Name }); i >= 0 {
 			line += fmt.Sprintf("; configured effect: %s", cmp.Or(declared[i].Effect, eligibility.EffectWeight))
+			if routes := declared[i].Routes; len(routes) > 0 {
+				line += ", only on the routes " + strings.Join(routes, ", ")
+			}
 		} else {
 			line += "; ignored because the health contract does not declare it"
 		}

@@ -122,6 +122,7 @@ func (sh *shard) tick(slowPropagation map[string]string) evidence.Tick {
 		sh.cleanUp()
 	}
 	for name := range sh.services {
+		sh.checkRoutes(name) // after the publication, which it describes
 		sh.summarize(name)
 	}
 	if len(sh.transitions) == 0 {

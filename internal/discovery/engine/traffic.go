@@ -134,6 +134,9 @@ func (s *serviceState) addRequests(r *outcome.ServiceReport, relayed bool, at ti
 			s.analyze(x.Revision, canary.Group(x.Group), canary.CountsOfStats(&x.Stats), relayed)
 		}
 	}
+	for i := range r.Routes {
+		s.addRouteRequests(&r.Routes[i], relayed)
+	}
 }
 
 // addLoad is like addRequests for a load, which must name a revision of the service.
@@ -158,6 +161,7 @@ func (s *serviceState) endTrafficTick(earlierTicks uint64, now time.Time) {
 	ticks := earlierTicks + 1
 	if s.meanTraffic = s.traffic.means(ticks); ticks%trafficSampleTicks == 0 {
 		s.sampleTraffic(ticks, now)
+		s.rotateRouteTraffic()
 	}
 }
 

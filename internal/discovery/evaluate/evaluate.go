@@ -85,7 +85,7 @@ func New(version view.Version, epoch view.Epoch, lastTick int64) *Evaluator {
 // Now returns the number of the last tick that was evaluated.
 func (e *Evaluator) Now() int64 { return e.now }
 
-// Transition is a change of one instance's verdict, or of the rule behind it.
+// Transition is a change of one instance's verdict, of the rule behind it, or of the routes that it fails.
 type Transition struct {
 	Service, Instance string
 	NumericID         uint32
@@ -424,6 +424,9 @@ func (e *Evaluator) evaluate(numericID uint32, x *instance, ev eligibility.Evide
 	if x.dueTick <= e.now {
 		x.dueTick = 0
 	}
+	if len(x.state.Routes) > 0 {
+		s.hasRouteStates = true
+	}
 	if due <= e.now+scheduleHorizon {
 		e.schedule(numericID, x, max(due, e.now+1))
 	}
@@ -434,7 +437,7 @@ func (e *Evaluator) evaluate(numericID uint32, x *instance, ev eligibility.Evide
 	x.record.EverReady = x.record.EverReady || ready
 	s.invalidate(x)
 	e.dirty[s.name] = true
-	if ch.From == ch.To && ch.FromRule == ch.Rule && !ch.Quarantined {
+	if ch.From == ch.To && ch.FromRule == ch.Rule && !ch.Quarantined && !ch.Routes {
 		return out // weight changes affect the view but are not transitions
 	}
 	t := x.transition(e.now, ch)

@@ -246,6 +246,8 @@ type service struct {
 	shares            []view.Share // the route's traffic split
 	instances         []*instance  // sorted by ID
 	counts            healthCounts
+	routeNames        []string // see [Evaluator.SetRouteNames]
+	hasRouteStates    bool     // some instance may have any
 	publishTogether   bool
 	defaultPorts      map[string]map[string]int // see [Evaluator.SetPorts]
 	published         *view.Service
@@ -295,6 +297,7 @@ func (inst *instance) healthCounts() (c healthCounts) {
 func (s *service) invalidate(x *instance) {
 	s.setCounted(x, x.healthCounts())
 	x.standing = x.state.Standing(x.params())
+	s.hasRouteStates = s.hasRouteStates || len(x.state.Routes) > 0
 }
 
 // search returns where an ID is or belongs in s.instances.
@@ -308,6 +311,7 @@ func (e *Evaluator) assemble(s *service) assemble.Result {
 		s.fillViewInput(&e.viewInputs[i], x)
 		e.viewInputs[i].Region = e.Version.Region
 	}
+	s.markFailingRoutes(e.viewInputs)
 	e.endpoints = slices.Grow(e.endpoints[:0], len(s.instances)+1)[:1]
 	s.assembler.ZoneLimits, s.assembler.Buffer = e.zoneLimits, e.endpoints
 	defer func() { s.assembler.Buffer = nil }()

@@ -29,6 +29,10 @@ type Instance struct {
 // An instance costs nothing in a tick in which nothing is reported about it. A Collector is not safe for
 // concurrent use.
 type Collector struct {
+	// FollowsRoute, if set, reports whether an instance's verdict on a route depends on its further successes.
+	// Otherwise a route has evidence only in the ticks in which it has failures.
+	FollowsRoute func(numericID uint32, route string) bool
+
 	counters  *Counters
 	isSuspect func(prober uint32) bool
 
@@ -89,6 +93,7 @@ type tickOutcomes struct {
 	failing          outcome.FailingCallers
 	samples          outcome.SampleSet
 	callerFault      *eligibility.CallerFault // outcomes that were ignored because the clients are at fault
+	routes           []outcome.RouteOutcomes
 }
 
 func (t *tickOutcomes) total() outcome.Outcomes { return t.failing.Plus(t.Outcomes) }
@@ -110,6 +115,7 @@ type service struct {
 	lastLabeled     int64                                 // last tick with a caller of known zone or revision
 	lastOutcomeTick int64
 	peers           map[peerKey]*peerGroup
+	routes          map[string]*routeBuffer // by name
 
 	lastDroppedTick struct{ self, outcomes int64 } // when a report of each kind was last dropped because that signal is disabled
 }

@@ -42,6 +42,9 @@ func (c *Collector) AddOutcomes(name string, r *outcome.ServiceReport, onFailing
 			}
 		}
 	}
+	for i := range r.Routes {
+		s.addRoute(&r.Routes[i], r.Reports)
+	}
 	for x, stats := range prefetch.Each(r.Instances, s.statsOf) {
 		if stats != nil {
 			stats.advanceTo(c.tick)
@@ -109,20 +112,25 @@ const maxPeerRatio = 4
 // countPeerRequests records the other instances' requests, as a baseline for this instance's failure
 // rate. The service's total must already include the current tick.
 func (b *instanceBuffer) countPeerRequests() {
+	countPeers(&b.current.Outcomes, b.service.total, &b.lastServiceTotal, len(b.service.byKey))
+}
+
+// countPeers sets the peers' counts in x, from the growth of all instances' total since *last, which it updates.
+func countPeers(x *outcome.Outcomes, total outcome.Counts, last *outcome.Counts, instances int) {
 	var own outcome.Counts
-	if own.AddOutcomes(&b.current.Outcomes); own.Results == 0 {
+	if own.AddOutcomes(x); own.Results == 0 {
 		return
 	}
 	// Count since this instance's last outcomes: at low traffic, two are rarely called in the same tick.
-	peers := b.service.total
-	peers.Sub(b.lastServiceTotal)
+	peers := total
+	peers.Sub(*last)
 	peers.Sub(own)
-	b.lastServiceTotal = b.service.total
+	*last = total
 	// Scale down, so that old requests do not dominate after this instance was idle.
-	if limit := min(maxPeerRatio*own.Results*uint64(len(b.service.byKey)), outcome.MaxCount); peers.Results > limit {
+	if limit := min(maxPeerRatio*own.Results*uint64(instances), outcome.MaxCount); peers.Results > limit {
 		peers = outcome.Counts{Results: limit, Failed: (peers.Failed*limit + peers.Results/2) / peers.Results}
 	}
-	b.current.PeerResults, b.current.PeerFailed = uint32(peers.Results), uint32(peers.Failed)
+	x.PeerResults, x.PeerFailed = uint32(peers.Results), uint32(peers.Failed)
 }
 
 // successes is the part of [outcome.Outcomes] that requests without a failure use.

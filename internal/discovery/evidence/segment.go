@@ -149,11 +149,19 @@ const (
 	selfDraining
 	hasCallerFault
 	revisionAtFault
+	hasRoutes
 )
 
 func appendEvidence(b []byte, e *eligibility.Evidence) []byte {
 	self, fault := e.Self, e.CallerFault
-	b = outcome.AppendFlags(b, self != nil, self != nil && self.Ready, self != nil && self.Draining, fault != nil, fault != nil && fault.Revision)
+	b = outcome.AppendFlags(b, self != nil, self != nil && self.Ready, self != nil && self.Draining, fault != nil, fault != nil && fault.Revision,
+		len(e.Routes) > 0)
+	if len(e.Routes) > 0 {
+		b = outcome.AppendNumbers(b, len(e.Routes))
+		for i := range e.Routes {
+			b = outcome.AppendRouteOutcomes(outcome.AppendText(b, e.Routes[i].Route), &e.Routes[i])
+		}
+	}
 	if self != nil {
 		b = outcome.AppendNumbers(b, len(self.Dependencies))
 		for _, d := range self.Dependencies {
@@ -181,6 +189,12 @@ func appendEvidence(b []byte, e *eligibility.Evidence) []byte {
 
 func readEvidence(d *outcome.Decoder) (e eligibility.Evidence) {
 	flags := d.Byte()
+	if flags&hasRoutes != 0 {
+		for i := range d.Length(maxReserved) {
+			e.Routes = append(e.Routes, outcome.RouteOutcomes{Route: d.Text()})
+			d.RouteOutcomes(&e.Routes[i])
+		}
+	}
 	if flags&hasSelfReport != 0 {
 		self := eligibility.SelfReport{Ready: flags&selfReady != 0, Draining: flags&selfDraining != 0}
 		for range d.Length(maxDependencies) {

@@ -87,6 +87,7 @@ func (c *Collector) compareInstances(s *service) {
 	}
 	s.current = outcome.Counts{}
 	s.compareLatencies(c.tick)
+	c.compareRoutes(s)
 }
 
 // emitService appends a service's evidence for this tick to out.
@@ -100,7 +101,7 @@ func (c *Collector) emitService(s *service, out []InstanceEvidence) []InstanceEv
 		case o.earlyEjectionTick == c.tick: // evidence that arrived after EmitEarly belongs to the next tick
 			s.current.AddOutcomes(new(x.total()))
 			stillCalled = append(stillCalled, o)
-		case o.dirty || x.Failed > 0 || x.callerFault != nil || o.latencyChanged:
+		case o.dirty || x.Failed > 0 || x.callerFault != nil || o.latencyChanged || len(x.routes) > 0:
 			o.markDirty()
 		default:
 			o.batchStart = cmp.Or(o.batchStart, c.tick)
@@ -150,7 +151,7 @@ func isEmpty(e *eligibility.Evidence) bool {
 func (c *Collector) takeEvidence(b *instanceBuffer) (e eligibility.Evidence, batchEnded bool) {
 	var now outcome.Outcomes
 	if b.current != nil {
-		now, e.CallerFault = b.current.Outcomes, b.current.callerFault
+		now, e.CallerFault, e.Routes = b.current.Outcomes, b.current.callerFault, b.current.routes
 	}
 	unbatched, selfPending := c.tick <= b.unbatchedUntil, b.profile.Self && b.self.isPending()
 	if b.current != nil || selfPending || unbatched {
@@ -159,7 +160,7 @@ func (c *Collector) takeEvidence(b *instanceBuffer) (e eligibility.Evidence, bat
 	if now.Refused != 0 && now.OK > 0 {
 		b.unbatchedUntil = c.tick + 2 // further successes would show that the port is open, so emit them at once
 	}
-	bad := now.Failed > 0 || unbatched && now.OK == 0 && b.service.lastOutcomeTick == c.tick
+	bad := now.Failed > 0 || len(e.Routes) > 0 || unbatched && now.OK == 0 && b.service.lastOutcomeTick == c.tick
 	if !bad {
 		b.batched.add(&now)
 	}

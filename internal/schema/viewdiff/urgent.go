@@ -84,8 +84,12 @@ func (u *UrgentChanges) View() *view.Service {
 	return out
 }
 
-// healthLoweredWeight reports whether an endpoint's weight fell because of its health or an override.
+// healthLoweredWeight reports whether an endpoint's weight fell because of its health or an override, or the
+// routes that it fails have changed. One that returns may be needed for another's withdrawal.
 func healthLoweredWeight(oldValue, newValue *view.Endpoint) bool {
+	if newValue.FailingRoutes != oldValue.FailingRoutes {
+		return true
+	}
 	if newValue.IsForbidden() && !oldValue.IsForbidden() {
 		return true // even at weight 0, clients may have been using it as a last resort
 	}

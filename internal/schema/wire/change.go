@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"math"
 	"slices"
+	"strings"
 
 	"google.golang.org/protobuf/proto"
 
@@ -297,7 +298,7 @@ func resolvedEndpointProto(e *view.Endpoint) *pb.ResolvedEndpoint {
 		ports[name] = ClampInt32(number)
 	}
 	return &pb.ResolvedEndpoint{
-		HostName: metadata.HostName, Ports: ports,
+		HostName: metadata.HostName, Ports: ports, FailingRoutes: strings.FieldsFunc(e.FailingRoutes, func(r rune) bool { return r == ',' }),
 		Instance: e.ID, Address: e.Address, Zone: e.Zone, Revision: e.Revision, Weight: clampUint32(e.Weight),
 		Verdict: string(e.Verdict), HealthUnknown: e.HealthUnknown,
 		Region: e.Region, RemovalReason: e.RemovalReason.String(), Mtls: e.MTLS, Stopped: e.Stopped,
