@@ -191,6 +191,8 @@ type Discovery interface {
 	AwaitSources(service string)
 	// Traffic returns the recent traffic of a service's revisions.
 	Traffic(service string) []engine.RevisionTraffic
+	// Routes returns the health and traffic of the named routing rules that lead to a service.
+	Routes(service string) []engine.RouteStatus
 	// Probers returns all probers, and the number of instances that no prober checks. observing is
 	// false if the control plane has no health data yet.
 	Probers() (probers []scheduler.ProberState, unprobed int, observing bool)

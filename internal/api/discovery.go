@@ -5,6 +5,7 @@ import (
 	"context"
 	"math"
 	"slices"
+	"strings"
 	"time"
 
 	"google.golang.org/protobuf/types/known/durationpb"
@@ -47,8 +48,16 @@ func (a *discoveryAPI) ListInstances(ctx context.Context, req *fairleadv1.ListIn
 	out.Omitted, out.Zones = int32(omitted), countByZone(all)
 	out.Guards = wire.MapSlice(a.Discovery.FractionGuards(name), fractionGuardProto)
 	out.Traffic = wire.MapSlice(a.Discovery.Traffic(name), revisionTrafficProto)
+	out.Routes = wire.MapSlice(a.Discovery.Routes(name), routeHealthProto)
 	out.SourceTraffic, err = a.sourceTraffic(ctx, name)
 	return out, records.IgnoreCorrupt(err)
+}
+
+func routeHealthProto(r engine.RouteStatus) *fairleadv1.RouteHealth {
+	return &fairleadv1.RouteHealth{
+		Name: r.Name, Requests: requestRatesProto(r.Requests), ReasonCode: string(r.Reason), ErrorRatio: r.ErrorRatio(), Dependency: r.Dependency,
+		Instances: int32(r.Instances), Failing: int32(r.Failing), Withdrawn: int32(r.Withdrawn),
+	}
 }
 
 func revisionTrafficProto(t engine.RevisionTraffic) *fairleadv1.RevisionTraffic {
@@ -66,6 +75,7 @@ func instanceHealthProto(s engine.InstanceStatus, cluster *service.ClusterState)
 		Verdict: string(s.Verdict), Rule: s.Rule.String(), Weight: float64(s.PublishedWeight) / view.FullWeight,
 		Since: wire.TimestampProto(s.ChangedAt), Terminating: s.Terminating, Changes: int32(s.Flaps), Confidence: confidenceProto(s),
 		HostUnreachable: s.Host != "" && cluster.HostUnreachable(s.Host), Evacuation: string(s.Evacuation),
+		FailingRoutes: strings.FieldsFunc(s.FailingRoutes, func(r rune) bool { return r == ',' }),
 	}
 }
 

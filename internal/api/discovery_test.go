@@ -70,6 +70,7 @@ func (b *fakeDiscovery) SourceHealth(string) map[string]policy.SourceHealth { re
 func (b *fakeDiscovery) SourceSettings(string) engine.SourceSettings        { return engine.SourceSettings{} }
 func (b *fakeDiscovery) SignalMismatches(string) []engine.SignalMismatch    { return b.mismatches }
 func (b *fakeDiscovery) OverridesChanged()                                  {}
+func (b *fakeDiscovery) Routes(string) []engine.RouteStatus                 { return nil }
 func (b *fakeDiscovery) Traffic(string) []engine.RevisionTraffic            { return b.traffic }
 func (b *fakeDiscovery) FractionGuards(string) []engine.FractionGuardStatus { return b.guards }
 func (b *fakeDiscovery) DecideEjections(_ context.Context, _ string, d engine.EjectionDecision) ([]engine.FractionGuardStatus, error) {

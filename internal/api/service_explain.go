@@ -132,6 +132,7 @@ func (a *serviceAPI) commonSections(ctx context.Context, name string) []*fairlea
 	https := a.access.https(ctx, name)
 	plaintext, _ := a.defaults.MTLS.Plaintext(ctx, name) // only informative
 	return slices.Concat(
+		section("route health", a.explainRouteHealth(name)),
 		section("sources", a.explainSources(ctx, name)),
 		section("routing rules", a.routesNaming(ctx, name)),
 		section("mtls", plaintext),
@@ -140,6 +141,16 @@ func (a *serviceAPI) commonSections(ctx context.Context, name string) []*fairlea
 		section("https", slices.Concat(https.Alerts, https.States)),
 		section("sinks", a.Sinks.Explain(name)),
 	)
+}
+
+// explainRouteHealth describes the routes that some of a service's instances fail.
+func (a *serviceAPI) explainRouteHealth(name string) (lines alert.List) {
+	for _, r := range a.Discovery.Routes(name) {
+		if r.Reason != "" {
+			lines = append(lines, engine.DescribeRoute(r.RouteHealth))
+		}
+	}
+	return lines
 }
 
 // explainSources describes the traffic and health of the sources that a service names, and its latest move.

@@ -37,7 +37,7 @@ func (cmd *instancesCmd) Run(c *invocation, cl *client) error {
 			}
 			zone := i.GetZone() + formatIfSet(" (%s)", i.GetEvacuation())
 			rows = append(rows, append(row, verdictText(i), formatPercent(i.GetWeight()), zone,
-				formatTime(i.GetSince()), signalsText(i.GetConfidence()), i.GetRule()))
+				formatTime(i.GetSince()), signalsText(i.GetConfidence()), i.GetRule()+failingRoutesText(i.GetFailingRoutes())))
 		}
 		if discovered { // their IDs are hashes
 			slices.SortFunc(rows, func(a, b []string) int { return slices.Compare(a[1:], b[1:]) })
@@ -46,6 +46,10 @@ func (cmd *instancesCmd) Run(c *invocation, cl *client) error {
 		c.out.line("")
 		if len(m.GetTraffic()) > 0 {
 			printRows(c.out, "REVISION REQUESTS/S ERRORS IN-FLIGHT", m.GetTraffic(), trafficRow)
+			c.out.line("")
+		}
+		if len(m.GetRoutes()) > 0 {
+			printRows(c.out, "ROUTE REQUESTS/S ERRORS 4XX P50 P99 FAILING", m.GetRoutes(), routeHealthRow)
 			c.out.line("")
 		}
 		printHealth(c.out, m.GetHealth())
@@ -60,6 +64,26 @@ func trafficRow(t *fairleadv1.RevisionTraffic) []string {
 		failed = fmt.Sprintf("%.1f%%", 100*t.GetErrorsPerSecond()/rate)
 	}
 	return []string{orDash(t.GetRevision()), fmt.Sprintf("%.1f", rate), failed, fmt.Sprintf("%.1f", t.GetInFlight())}
+}
+
+func routeHealthRow(r *fairleadv1.RouteHealth) []string {
+	rates := r.GetRequests()
+	row := []string{r.GetName(), fmt.Sprintf("%.1f", rates.GetRequestsPerSecond()), "-", "-", "-", "-", "-"}
+	if n := rates.GetRequestsPerSecond(); n > 0 {
+		row[2], row[3] = fmt.Sprintf("%.1f%%", 100*rates.GetErrorsPerSecond()/n), fmt.Sprintf("%.1f%%", 100*rates.GetClientErrorsPerSecond()/n)
+	}
+	if rates.GetP50() != nil {
+		const precision = 100 * time.Microsecond
+		row[4], row[5] = rates.GetP50().AsDuration().Round(precision).String(), rates.GetP99().AsDuration().Round(precision).String()
+	}
+	if r.GetFailing() > 0 {
+		row[6] = fmt.Sprintf("%d of %d instances, %d withdrawn", r.GetFailing(), r.GetInstances(), r.GetWithdrawn())
+	}
+	return row
+}
+
+func failingRoutesText(names []string) string {
+	return formatIfSet(" (except for %s)", strings.Join(names, ", "))
 }
 
 // signalsText formats the kinds of evidence that are arriving, such as "probes, requests (1s ago)".

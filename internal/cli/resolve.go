@@ -98,7 +98,7 @@ func printView(p *printer, m *fairleadv1.ResolveResponse) {
 		if e.GetMtls() {
 			address += " (mTLS)"
 		}
-		return []string{e.GetInstance(), address, orDash(e.GetZone()), verdict, weightText(e), healthDataText(e), e.GetRevision()}
+		return []string{e.GetInstance(), address, orDash(e.GetZone()), verdict + failingRoutesText(e.GetFailingRoutes()), weightText(e), healthDataText(e), e.GetRevision()}
 	})
 }
 

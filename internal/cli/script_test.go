@@ -385,6 +385,8 @@ func (p *fakeServer) SignalMismatches(string) []engine.SignalMismatch { return n
 
 func (p *fakeServer) OverridesChanged() {}
 
+func (p *fakeServer) Routes(string) []engine.RouteStatus { return nil }
+
 func (p *fakeServer) Traffic(string) []engine.RevisionTraffic {
 	return []engine.RevisionTraffic{{Revision: "hello-00001", Requests: 50, Errors: 2, InFlight: 3, UnattributedRequests: 40}}
 }

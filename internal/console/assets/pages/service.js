@@ -81,6 +81,7 @@ function Summary({ service, status, instances }) {
       <//>`}
     ${status?.rollout && status.rollout.phase !== "Canceled" && html`<${Rollout} rollout=${status.rollout} />`}
     ${!isPool && html`<${Traffic} service=${service} url=${status?.url} />`}
+    ${instances.data?.routes && html`<${Routes} routes=${instances.data.routes} />`}
     <${Calls} workload=${service} calleesOnly=${isPool} />
     <div class="columns">
       ${status && html`<${Revisions} status=${status} />`}
@@ -110,7 +111,7 @@ function Rollout({ rollout }) {
         </ol>`}
       ${rows.some((r) => r.requests || r.crashes) && html`
         <${Table} label="New revision against baseline" rows=${rows} columns=${[
-          ["Revision", (r) => html`${r.name} <span class="muted">${r.role.toLowerCase()}</span>`],
+          ["Revision", (r) => html`${r.name} <span class="muted">${r.role.toLowerCase()}${r.route && `, route ${r.route}`}</span>`],
           ["Errors", (r) => fmt.percent((r.errors ?? 0) / r.requests), "number"],
           ["4xx", (r) => fmt.percent((r.clientErrors ?? 0) / r.requests), "number"],
           ["p50", (r) => fmt.duration(r.p50), "number"],
@@ -147,6 +148,20 @@ function Traffic({ service, url }) {
   return html`<${Card} title="Traffic">${loaded(history, charts)}<//>`;
 }
 
+const Routes = ({ routes }) => html`
+  <${Card} title="Routes" note="Requests by the name of their routing rule, in about the last 30 seconds.">
+    <${Table} label="Routes" rows=${routes} rowKey=${(r) => r.name} pageSize=${10} columns=${[
+      ["Route", (r) => r.name],
+      ["Requests/s", (r) => fmt.rate(r.requests?.requestsPerSecond ?? 0), "number"],
+      ["2xx and 3xx", (r) => fmt.percent(r.requests && Math.max(0, 1 - fmt.errorRatio(r.requests) - fmt.clientErrorRatio(r.requests))), "number wide"],
+      ["4xx", (r) => fmt.percent(fmt.clientErrorRatio(r.requests)), "number"],
+      ["Errors", (r) => fmt.percent(fmt.errorRatio(r.requests)), "number"],
+      ["p50", (r) => fmt.duration(r.requests?.p50), "number wide"],
+      ["p99", (r) => fmt.duration(r.requests?.p99), "number"],
+      ["Failing instances", (r) => r.failing && `${r.failing} of ${r.instances}, ${r.withdrawn ?? 0} withdrawn${r.dependency ? ` (${r.dependency})` : ""}`],
+    ]} />
+  <//>`;
+
 function Revisions({ status: { traffic = [], revisions = [] } }) {
   const shares = (r) => traffic.filter((t) => t.revision === r.name);
   return html`
@@ -181,7 +196,7 @@ const InstanceTable = ({ service, rows, empty }) => html`
   <${Table} label="Instances" rows=${rows} rowKey=${(i) => i.id} empty=${empty} columns=${[
     ["Instance", (i) => html`<a href=${href("services", service, "instances", i.id)}>${i.name ?? i.id}</a>`],
     ["Verdict", (i) => html`<${Badge} state=${i.terminating ? "stopping" : i.verdict} />`],
-    ["Rule", (i) => i.rule + (i.hostUnreachable ? ", host unreachable" : "") + (i.evacuation ? ", " + i.evacuation : "") + (isStandby(i) ? ", standby" : "")],
+    ["Rule", (i) => i.rule + (i.hostUnreachable ? ", host unreachable" : "") + (i.evacuation ? ", " + i.evacuation : "") + (isStandby(i) ? ", standby" : "") + (i.failingRoutes ? ", except for " + i.failingRoutes.join(", ") : "")],
     ["Weight", (i) => fmt.percent(i.weight ?? 0), "number"],
     ["Revision", (i) => i.revision, "wide"],
     ["Zone", (i) => i.zone, "wide"],
