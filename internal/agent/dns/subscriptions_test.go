@@ -165,3 +165,18 @@ func TestIdleSubscriptions_End(t *testing.T) {
 		}
 	})
 }
+
+func TestAck_ReportsRoutingRules(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		v := largeService("web", 1)
+		f := newFixture(t, v)
+		f.ask("web", dns.TypeA)
+		for _, v.Rules = range []string{"[{}]", ""} {
+			f.publish(v)
+			sleep(0)
+			if problem := f.hub.TakeUpdates(true, "i")[0].GetViews()[0].GetNackReason(); (problem == "") != (v.Rules == "") {
+				t.Errorf("with the rules %q, the server reports %q", v.Rules, problem)
+			}
+		}
+	})
+}

@@ -136,7 +136,7 @@ func (e *Entry[K, V]) sendAcks(client *Client, now time.Time) (next time.Time) {
 		}
 		problem := ""
 		if e.view.Rules != "" {
-			problem = "clients of " + client.library + " discovery apply no HTTPRoute or GRPCRoute, and send every request to the service's own instances"
+			problem = "its " + client.library + " clients apply no HTTPRoute or GRPCRoute, and send all requests to the service's own instances"
 		}
 		client.Ack(e.name, e.acks[0].version, problem)
 	}

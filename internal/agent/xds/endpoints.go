@@ -50,6 +50,12 @@ func loadAssignment(v *view.Service, p part, clientZone string, a *adjustment) *
 	}
 	b := newAssignmentBuilder(v, p)
 	if v != nil {
+		if p.traits&hashed != 0 { // a session's callers may be in any zone
+			clientZone = ""
+		}
+		if a != nil {
+			b.penalized = a.weights
+		}
 		b.addTargets(a.targets(v, p.tag, clientZone))
 		b.addTargets(balance.LastResorts(v, p.tag))
 	}
@@ -69,6 +75,7 @@ type assignmentBuilder struct {
 	needsMTLS  bool                     // it omits others, because the client cannot use mutual TLS
 	needsHost  bool                     // it omits gateways; see direct
 	states     map[endpointState][]byte // encoded
+	penalized  map[string]float64       // by ID
 	recent     []precedent              // of the current priority
 }
 
@@ -84,9 +91,10 @@ var scratches = sync.Pool{New: func() any { return &scratch{listed: map[netip.Ad
 // precedent is how an endpoint was listed. Most others differ from one of a few only in ID and address.
 type precedent struct {
 	*view.Endpoint
-	weight   uint32
-	locality int
-	state    []byte
+	weight       uint32
+	locality     int
+	state        []byte
+	endsSessions bool
 }
 
 const maxPrecedents = 16
@@ -109,7 +117,9 @@ func newAssignmentBuilder(v *view.Service, p part) *assignmentBuilder {
 // resource returns the list. The builder must not be used afterwards.
 func (b *assignmentBuilder) resource() *resource {
 	for i, l := range b.out.GetEndpoints() {
-		l.ProtoReflect().SetUnknown(b.encoded[i])
+		if l.ProtoReflect().SetUnknown(b.encoded[i]); b.part.traits&hashed != 0 {
+			l.LoadBalancingWeight.Value = 1 // gRPC's ring multiplies it by the weight of each endpoint
+		}
 	}
 	r := newResource(b.out, b.part.service)
 	clear(b.listed)
@@ -137,6 +147,7 @@ type endpointState struct {
 	healthUnknown bool
 	serverName    string
 	draining      bool // it gets no new connections
+	endsSessions  bool // a cookie cannot select it; see sessionFilter
 }
 
 // groupState is common to the endpoints of one revision in one zone.
@@ -164,9 +175,11 @@ func (s endpointState) encode() []byte {
 	if metadata.FilterMetadata[bootstrap.MetadataKey] = (&structpb.Struct{Fields: fields}); s.serverName != "" {
 		metadata.FilterMetadata[socketMatchNamespace] = socketMatch(s.serverName)
 	}
-	return pack(&endpointv3.LbEndpoint{
-		HealthStatus: corev3.HealthStatus_HEALTHY, LoadBalancingWeight: wrapperspb.UInt32(s.weight), Metadata: metadata,
-	}).GetValue()
+	health := corev3.HealthStatus_HEALTHY
+	if s.endsSessions {
+		health = corev3.HealthStatus_UNKNOWN
+	}
+	return pack(&endpointv3.LbEndpoint{HealthStatus: health, LoadBalancingWeight: wrapperspb.UInt32(s.weight), Metadata: metadata}).GetValue()
 }
 
 func groupStateOf(v *view.Service, revision, zone string) groupState {
@@ -244,9 +257,9 @@ func (b *assignmentBuilder) claim(address netip.AddrPort) bool {
 }
 
 func (b *assignmentBuilder) add(e *view.Endpoint, d *destination, weight uint32) {
-	ordinary := d.origin == "" && !e.IsActivator()
+	ordinary, endsSessions := d.origin == "" && !e.IsActivator(), b.endsSessions(e)
 	for i := 0; ordinary && i < len(b.recent); i++ {
-		if p := &b.recent[i]; p.matches(e, weight) {
+		if p := &b.recent[i]; p.matches(e, weight) && p.endsSessions == endsSessions {
 			b.append(p, d)
 			return
 		}
@@ -263,12 +276,21 @@ func (b *assignmentBuilder) add(e *view.Endpoint, d *destination, weight uint32)
 	}
 	p := b.place(key, endpointState{
 		groupState: groupStateOf(b.view, e.Revision, e.Zone), weight: weight, verdict: e.Verdict, healthUnknown: e.HealthUnknown,
-		serverName: cmp.Or(d.peer, d.serverName),
+		serverName: cmp.Or(d.peer, d.serverName), endsSessions: endsSessions,
 	})
 	if b.append(&p, d); ordinary {
 		p.Endpoint = e
 		b.recent = append(b.recent[max(0, len(b.recent)+1-maxPrecedents):], p)
 	}
+}
+
+// endsSessions reports whether an endpoint is listed only for trials or emergencies.
+func (b *assignmentBuilder) endsSessions(e *view.Endpoint) bool {
+	if !b.part.hasCookies(&b.view.Attributes) {
+		return false
+	}
+	_, penalized := b.penalized[e.ID]
+	return penalized || b.priority > 0 && (e.IsLastResort() || b.view.Standby != nil)
 }
 
 // place finds or creates a locality and an encoded state.
@@ -285,7 +307,7 @@ func (b *assignmentBuilder) place(key localityKey, state endpointState) preceden
 	if b.states[state] == nil {
 		b.states[state] = state.encode()
 	}
-	return precedent{weight: state.weight, locality: i, state: b.states[state]}
+	return precedent{weight: state.weight, locality: i, state: b.states[state], endsSessions: state.endsSessions}
 }
 
 func (b *assignmentBuilder) append(p *precedent, d *destination) {

@@ -193,12 +193,13 @@ func (p part) subset(v *view.Service) *view.Service {
 type layout struct {
 	parts     []part // at least one
 	instances int    // from countForRetries
+	empty     bool   // no endpoint is usable, and the target has cookies
 	// mixedHosts is set if some endpoints get their URL's Host, and others the request's.
 	mixedHosts bool
 }
 
 func (l layout) equal(o layout) bool {
-	return l.instances == o.instances && l.mixedHosts == o.mixedHosts && slices.Equal(l.parts, o.parts)
+	return l.instances == o.instances && l.empty == o.empty && l.mixedHosts == o.mixedHosts && slices.Equal(l.parts, o.parts)
 }
 
 // find returns the part that has a cluster name, or else one with all of the target's endpoints.
@@ -213,6 +214,7 @@ func (l layout) find(cluster string) part {
 // for each variant that gets requests.
 func layoutOf(v *view.Service, t target) layout {
 	l := layout{instances: countForRetries(v, t.tag)}
+	l.empty = v != nil && t.hasCookies(&v.Attributes) && balance.CountUsable(v, t.tag, 1) == 0
 	if v != nil && v.Protocol != view.TCP && (len(v.Protocols) > 0 || slices.ContainsFunc(v.Endpoints, isURL)) {
 		l.parts = divide(v, t)
 		l.mixedHosts = slices.ContainsFunc(v.Endpoints, isURL) && slices.ContainsFunc(v.Endpoints, func(e view.Endpoint) bool { return !isURL(e) })

@@ -69,9 +69,11 @@ type traits uint8
 const (
 	logged traits = 1 << iota // Envoy logs the attempts, although no listener has the service
 	direct                    // gRPC sends another authority than the target's, so it must not call gateways
+	sticky                    // a rule's cookie names an endpoint
+	hashed                    // a rule's header selects an endpoint
 )
 
-var traitNames = []string{"logged", "direct"}
+var traitNames = []string{"logged", "direct", "sticky", "hashed"}
 
 // parseTarget parses [TAG---]SERVICE[:PORT].
 func parseTarget(name string) (t target, ok bool) {
@@ -187,6 +189,7 @@ func cluster(p part, service *view.Attributes, n *node) *clusterv3.Cluster {
 		alpn = "h2"
 	}
 	c.LbSubsetConfig = subsetConfig()
+	allowSessions(c, p.target, service)
 	c.TransportSocketMatches = append(tlsMatches(p, n.caBundle, alpn), mtlsMatches(p, n.trustDomain, alpn)...)
 	version := &upstreamv3.HttpProtocolOptions_ExplicitHttpConfig{
 		ProtocolConfig: &upstreamv3.HttpProtocolOptions_ExplicitHttpConfig_HttpProtocolOptions{HttpProtocolOptions: &corev3.Http1ProtocolOptions{}},
@@ -288,7 +291,7 @@ func newListener(name string, address *corev3.Address, filter string, config pro
 }
 
 func (l proxyListener) http() *listenerv3.Listener {
-	m := connectionManager(l.name(), loggingRouter())
+	m := connectionManager(l.name(), loggingRouter(), idleSessionFilter())
 	m.SchemeHeaderTransformation = &corev3.SchemeHeaderTransformation{MatchUpstream: true}
 	m.StripTrailingHostDot = true
 	m.LocalReplyConfig = markDrops()

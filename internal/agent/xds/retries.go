@@ -44,9 +44,10 @@ func countForRetries(v *view.Service, tag string) int {
 // branch is a target that gets a share of some requests.
 type branch struct {
 	layout
-	weight  float64
-	edits   rules.Edits
-	refusal []*routev3.Route // if set, its one route answers instead
+	weight   float64
+	edits    rules.Edits
+	affinity *rules.Affinity
+	refusal  []*routev3.Route // if set, its one route answers instead
 }
 
 // noRule stands for the entry of a target without rules.
@@ -74,6 +75,7 @@ func forwardWithRetries(branches []branch, e *rules.Entry, loop string) (routes 
 	if first != nil {
 		routes = append(routes, first)
 	}
+	cookie, unpinned := clusterCookie(branches), len(routes) // the index of the first route that has a fraction
 	for i, b := range branches {
 		for k, p := range b.parts {
 			next := b.refusal
@@ -88,7 +90,9 @@ func forwardWithRetries(branches []branch, e *rules.Entry, loop string) (routes 
 					r.Match.RuntimeFraction = fraction((upTo + b.weight*b.shareThrough(k)) / total)
 				}
 				editHeaders(r, e.Rule.Edits)
-				editHeaders(r, b.edits)
+				if editHeaders(r, b.edits); cookie != nil && b.refusal == nil && !b.empty {
+					routes, unpinned = slices.Insert(routes, unpinned, pin(r, p, *cookie)), unpinned+1
+				}
 			}
 			routes = append(routes, next...)
 		}
@@ -167,6 +171,7 @@ func (b *branch) routes(p part, e *rules.Entry, looped bool) []*routev3.Route {
 		routes = slices.Insert(routes, 0, onlySafe(forwardAndRetry(p, "reset", uint32(min(b.instances-2, maxAttempts-1)))))
 	}
 	for _, r := range routes {
+		keepSession(r, b.affinity)
 		if action := r.GetRoute(); e != noRule {
 			rewrite(action, e, p.path)
 			action.Timeout = durationpb.New(max(0, rule.Timeout))
@@ -188,11 +193,12 @@ func followRetry(policy *routev3.RetryPolicy, r *rules.Retry) {
 }
 
 // backOff returns nil for the client's default. Clients randomize the pause, and lengthen it with each retry.
+// gRPC's C library never ends a pause that it has rounded down to zero.
 func backOff(r *rules.Retry) *routev3.RetryPolicy_RetryBackOff {
 	if r.Backoff <= 0 {
 		return nil
 	}
-	return &routev3.RetryPolicy_RetryBackOff{BaseInterval: durationpb.New(max(r.Backoff, time.Millisecond))}
+	return &routev3.RetryPolicy_RetryBackOff{BaseInterval: durationpb.New(max(r.Backoff, 10*time.Millisecond))}
 }
 
 // forwardAndRetry returns a route that retries failures to connect, and the condition retryOn.

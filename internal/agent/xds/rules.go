@@ -6,6 +6,7 @@ import (
 	"iter"
 	"maps"
 	"slices"
+	"strings"
 	"sync"
 
 	routev3 "github.com/envoyproxy/go-control-plane/envoy/config/route/v3"
@@ -154,7 +155,27 @@ func (s *snapshot) ruleProblem(svc *service) string {
 			return "the client keeps the previous routing rules until the endpoints of " + name + " can be loaded"
 		}
 	}
-	return svc.unsupported
+	const maxListed = 3
+	if more := len(svc.unsupported) - maxListed; more > 0 {
+		return fmt.Sprintf("%s; and %d more", strings.Join(svc.unsupported[:maxListed], "; "), more)
+	}
+	return strings.Join(svc.unsupported, "; ")
+}
+
+// cannotApply records a difference between the client's routes and the service's settings.
+func (s *service) cannotApply(format string, args ...any) {
+	if text := fmt.Sprintf(format, args...); !slices.Contains(s.unsupported, text) {
+		s.unsupported = append(s.unsupported, text)
+	}
+}
+
+func describeRule(e *rules.Entry) string {
+	for i := range e.Set.Rules {
+		if &e.Set.Rules[i] == e.Rule && e.Rule.Name == "" {
+			return fmt.Sprintf("rules[%d] of %s", i, e.Set.Name)
+		}
+	}
+	return "rule " + e.Rule.Name + " of " + e.Set.Name
 }
 
 // backendTarget returns the target for a back end of one of parent's rules. generated is set if the request has
@@ -166,6 +187,11 @@ func (s *snapshot) backendTarget(parent target, r *rules.Rule, b *rules.Backend,
 	}
 	if !s.node.isEnvoy && t.host() != parent.host() {
 		t.traits |= direct
+	}
+	if s.node.hashes(r) {
+		t.traits |= hashed
+	} else if r.Affinity != nil && s.node.isEnvoy {
+		t.traits |= sticky
 	}
 	return t
 }

@@ -51,7 +51,12 @@ func (s *snapshot) entryRoutes(parent target, e *rules.Entry, loop string) []*ro
 		if v != nil && v.Protocol == view.TCP {
 			refusal = reject(http.StatusInternalServerError, "back end %s of %s is a TCP service", t.service, e.Set.Name)
 		}
-		branches = append(branches, branch{layout: l, weight: float64(b.Weight), edits: b.Edits, refusal: refusal})
+		branches = append(branches, branch{
+			layout: l, weight: float64(b.Weight), edits: b.Edits, affinity: affinityOf(parent, t, v, e.Rule), refusal: refusal,
+		})
+	}
+	if splitsSessions(e.Rule) {
+		s.services[parent.service].cannotApply("Envoy ignores the session header when it chooses a back end in %s", describeRule(e))
 	}
 	if len(branches) == 0 {
 		routes := reject(http.StatusInternalServerError, "%s", (&rules.Decision{Entry: e, Reason: rules.ReasonNoBackend}).Explain())

@@ -65,7 +65,7 @@ func TestEnvoy_ComposesRulesWithHostsPortsAndURLs(t *testing.T) {
 		{Name: "httproute.wild", Hosts: []string{"*.example.com"}, Rules: []rules.Rule{{Matches: prefix("/host"), Backends: to("shop")}}},
 		{Name: "httproute.any", Rules: []rules.Rule{
 			{Matches: prefix("/caf%C3%A9/a%2Fb"), Backends: to("api")},
-			{Matches: []rules.Match{{Path: "/n/[0-9]+", PathType: rules.Regexp}}, Backends: to("api")},
+			{Matches: []rules.Match{{Path: `^/(?i:n)/([0-9]{1,3}|x\.y?)$`, PathType: rules.Regexp}}, Backends: to("api")},
 			{Matches: []rules.Match{{Path: "/q", Query: []rules.Field{{Name: "v", Value: "a b+"}}}}, Backends: to("api")},
 			{Matches: prefix("/port"), Backends: []rules.Backend{{Service: "api", Port: "admin", Weight: 1}}},
 			{Matches: prefix("/no-port"), Backends: []rules.Backend{{Service: "api", Port: "other", Weight: 1}}},
@@ -104,6 +104,7 @@ func TestEnvoy_ComposesRulesWithHostsPortsAndURLs(t *testing.T) {
 		"A.example.com:8080/host": "api A.example.com:8080/host", "b.a.example.com/host": "shop b.a.example.com/host",
 		"example.com/host": "404", "a.example.com/port": "admin a.example.com/port",
 		"h/caf%c3%a9/%61%2fb/c": "api h/caf%c3%a9/%61%2fb/c", "h/n/%342": "api h/n/%342",
+		"h/%4E/x%2e": "api h/%4E/x%2e", "h/n/1234": "404", "h/n/xa": "404",
 		"h//n/42": "400", "h/n/42;x": "400", "h/port%2Fx": "400", "h/port;x/y": "400", "h/port/x;y": "admin h/port/x;y",
 		"h/q?v=a+b%2B": "api h/q?v=a+b%2B", "h/q?v=a%20b+": "404",
 		"h/no-port": "500", "h/private": "403", "h/url/x?y": "api " + urlHost + "/v1/url/x?y", "h/url/old/x": "api " + urlHost + "/v1/new/x",
@@ -206,5 +207,117 @@ func TestEnvoy_KeepsHealthByRoute(t *testing.T) {
 	e.awaitShares(map[string]float64{"bad": 33, "good": 33, "other": 33}, func() string { return e.call("POST", "shop", "/") })
 	if all, route := e.stats("bad"), e.stats("bad|pay"); route.Errors != route.Requests || all.Errors < 5 {
 		t.Errorf("the instance has the outcomes %+v, and its route %+v", all, route)
+	}
+}
+
+// browser sends requests with the cookies that it has received.
+type browser struct {
+	e       *realEnvoy
+	cookies map[string]string
+}
+
+func (b browser) get(path string) string {
+	var pairs []string
+	for name, value := range b.cookies {
+		pairs = append(pairs, name+"="+value)
+	}
+	got, header := b.e.exchange("shop", path, http.Header{"Cookie": {strings.Join(pairs, "; ")}})
+	for _, c := range (&http.Response{Header: header}).Cookies() {
+		b.cookies[c.Name] = c.Value
+	}
+	name, _, _ := strings.Cut(got, " ")
+	return name
+}
+
+// settled returns the one instance that answers a series of requests.
+func (b browser) settled(path string) string {
+	b.e.t.Helper()
+	first := b.get(path)
+	for range 20 {
+		if got := b.get(path); got != first {
+			b.e.t.Fatalf("a session for %s moved from %s to %s", path, first, got)
+		}
+	}
+	return first
+}
+
+func TestEnvoy_KeepsSessions(t *testing.T) {
+	e := newRealEnvoy(t)
+	var broken atomic.Value
+	all := map[string]view.Endpoint{}
+	add := func(name string) {
+		all[name] = e.httpInstance(name, "", http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+			if broken.Load() == name {
+				w.WriteHeader(http.StatusInternalServerError)
+			}
+			describing(name)(w, r)
+		}))
+	}
+	for name := range strings.FieldsSeq("s1 s2 s3 s4 s5 s6 s7 a1 a2 a3") {
+		add(name)
+	}
+	endpoints := func(service string) (list []view.Endpoint) {
+		for name, x := range all {
+			if name[0] == service[0] {
+				list = append(list, x)
+			}
+		}
+		return list
+	}
+	shop := withRules(
+		rules.Rule{Name: "main", Matches: prefix("/"), Backends: to("shop")},
+		rules.Rule{Matches: prefix("/api"), Backends: to("api")},
+		rules.Rule{Matches: prefix("/split"), Backends: append(to("shop"), to("api")...), Affinity: &rules.Affinity{Cookie: "own", MaxAge: time.Hour}},
+		rules.Rule{Matches: prefix("/user"), Backends: to("api"), Affinity: &rules.Affinity{Header: "X-User"}},
+	)
+	shop.SessionAffinity, shop.Slow.Disabled = true, true
+	e.publish("shop", shop, endpoints("shop")...)
+	e.publish("api", view.Attributes{SessionAffinity: true, Slow: shop.Slow}, endpoints("api")...)
+	e.start(bootstrap.Config{}, "shop")
+
+	b := browser{e, map[string]string{}}
+	sessions := map[string]string{"/": b.settled("/"), "/api": b.settled("/api"), "/split": b.settled("/split")}
+	forged := browser{e, map[string]string{"fairlead-session": b.cookies["fairlead-session.api"]}}
+	if got := forged.get("/"); got[0] != 's' || len(b.cookies) != 4 {
+		t.Errorf("the cookie of another service reached %s; the cookies are %v", got, b.cookies)
+	}
+	users := map[string]bool{}
+	for i := range 40 {
+		header := http.Header{"X-User": {fmt.Sprint(i)}}
+		first, _ := e.exchange("shop", "/user", header)
+		if second, _ := e.exchange("shop", "/user", header); first != second {
+			t.Errorf("a header's session moved from %s to %s", first, second)
+		}
+		users[first] = true
+	}
+	if len(users) < 2 {
+		t.Errorf("all values of the header lead to %v", users)
+	}
+
+	change := func(name string, edit func(*view.Endpoint)) {
+		x := all[name]
+		edit(&x)
+		all[name] = x
+		e.publish("shop", shop, endpoints("shop")...)
+	}
+	add("s8")
+	change(sessions["/"], func(x *view.Endpoint) { x.Weight = 10 })
+	e.await("the new instance gets requests", func() bool { return browser{e, map[string]string{}}.get("/") == "s8" })
+	for path, want := range sessions {
+		if got := b.settled(path); got != want {
+			t.Errorf("new endpoints and weights moved the session for %s from %s to %s", path, want, got)
+		}
+	}
+	for _, step := range []struct {
+		reason string
+		end    func(*view.Endpoint)
+	}{
+		{"fails the route", func(x *view.Endpoint) { x.FailingRoutes = "main" }},
+		{"is evacuated", func(x *view.Endpoint) { x.Weight, x.RemovalReason = 0, view.RemovedByEvacuation }},
+		{"is ejected", func(x *view.Endpoint) { broken.Store(x.ID) }},
+	} {
+		old := b.get("/")
+		change(old, step.end)
+		e.await("the session leaves an instance that "+step.reason, func() bool { got := b.get("/"); return got != old && got[0] == 's' })
 	}
 }

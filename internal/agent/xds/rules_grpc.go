@@ -26,16 +26,16 @@ const (
 	faultFilter = "envoy.filters.http.fault"
 	// maxGRPCRetries is the limit that gRPC's libraries impose.
 	maxGRPCRetries = 4
-	// maxListedRules limits the rules that the description of a client's problems names.
-	maxListedRules = 3
 )
 
-// grpcHosts returns a gRPC client's virtual hosts for a target, or nil to withhold them. It sets the service's
-// unsupported field.
+// grpcHosts returns a gRPC client's virtual hosts for a target, or nil to withhold them.
 func (s *snapshot) grpcHosts(t target) (hosts []*routev3.VirtualHost) {
 	svc, set := s.services[t.service], s.rulesOf(t)
 	if !svc.known() {
 		return nil
+	}
+	if svc.view != nil && svc.view.SessionAffinity {
+		svc.cannotApply("gRPC keeps no cookies, so it ignores the service's session affinity")
 	}
 	if set == nil {
 		return []*routev3.VirtualHost{defaultHost([]*routev3.Route{forward(t)})}
@@ -46,17 +46,13 @@ func (s *snapshot) grpcHosts(t target) (hosts []*routev3.VirtualHost) {
 		}
 	}
 	// gRPC matches no header against the authority, but a channel can have only the service's names.
-	var problems []string
 	for _, name := range slices.Concat([]string{t.service, naming.InternalHost(t.service)}, svc.view.Aliases) {
-		host := &routev3.VirtualHost{Name: name, Domains: []string{name, name + ".", name + ":*", name + ".:*"}}
+		host := &routev3.VirtualHost{Name: name, Domains: []string{name, name + ":*", name + ".*"}} // Java rejects a final dot
 		for _, e := range set.entries {
 			if !hasHost(e.Host, name) || cmp.Or(e.Match.Method, http.MethodPost) != http.MethodPost || len(e.Match.Query) > 0 {
 				continue // no call satisfies it
 			}
-			routes, problem := s.grpcRoutes(t, e.Entry)
-			if host.Routes = append(host.Routes, routes...); problem != "" && !slices.Contains(problems, problem) {
-				problems = append(problems, problem)
-			}
+			host.Routes = append(host.Routes, s.grpcRoutes(t, e.Entry)...)
 		}
 		// This route also keeps the client subscribed to the service's endpoints.
 		host.Routes = append(host.Routes, failCalls(t, codes.Unimplemented))
@@ -67,10 +63,6 @@ func (s *snapshot) grpcHosts(t target) (hosts []*routev3.VirtualHost) {
 			hosts = append(hosts, host)
 		}
 	}
-	if more := len(problems) - maxListedRules; more > 0 {
-		problems = append(problems[:maxListedRules], fmt.Sprintf("and %d more rules", more))
-	}
-	svc.unsupported = strings.Join(problems, "; ")
 	return hosts
 }
 
@@ -80,9 +72,9 @@ func hasHost(host, name string) bool {
 	return host == "" || host == name || wildcard && strings.HasSuffix(name, suffix)
 }
 
-// grpcRoutes returns the routes for an entry, and describes what they do not apply. Calls fail if they could
+// grpcRoutes returns the routes for an entry, and records what they do not apply. Calls fail if they could
 // otherwise reach another destination than the rule's.
-func (s *snapshot) grpcRoutes(parent target, e *rules.Entry) (routes []*routev3.Route, problem string) {
+func (s *snapshot) grpcRoutes(parent target, e *rules.Entry) (routes []*routev3.Route) {
 	conditions, fatal := matchAll(), ""
 	for _, f := range e.Match.Headers {
 		if hiddenMetadata.MatchString(f.Name) {
@@ -97,10 +89,13 @@ func (s *snapshot) grpcRoutes(parent target, e *rules.Entry) (routes []*routev3.
 		fatal = "the rewrite"
 	}
 	actions := []*routev3.Route{failCalls(parent, codes.Unimplemented)}
-	if fatal != "" {
-		problem = fmt.Sprintf("gRPC cannot apply %s in %s, and fails its calls", fatal, describeRule(e))
-	} else if actions = s.grpcActions(parent, e.Rule); len(s.ignoredByGRPC(e.Rule)) > 0 {
-		problem = fmt.Sprintf("gRPC ignores %s in %s", strings.Join(s.ignoredByGRPC(e.Rule), " and "), describeRule(e))
+	if svc := s.services[parent.service]; fatal != "" {
+		svc.cannotApply("gRPC cannot apply %s in %s, and fails its calls", fatal, describeRule(e))
+	} else {
+		actions = s.grpcActions(parent, e.Rule)
+		if features := s.ignoredByGRPC(parent, e.Rule); len(features) > 0 {
+			svc.cannotApply("gRPC ignores %s in %s", strings.Join(features, " and "), describeRule(e))
+		}
 	}
 	for _, path := range grpcPaths(e.Match) {
 		for _, a := range actions {
@@ -108,20 +103,11 @@ func (s *snapshot) grpcRoutes(parent target, e *rules.Entry) (routes []*routev3.
 			routes = append(routes, &routev3.Route{Match: match, Action: a.GetAction(), TypedPerFilterConfig: a.GetTypedPerFilterConfig()})
 		}
 	}
-	return routes, problem
+	return routes
 }
 
 // hiddenMetadata matches the headers that gRPC's libraries send, but do not all show to their routes.
 var hiddenMetadata = regexp.MustCompile(`(?i)^(grpc-.*|.*-bin|te|user-agent)$`)
-
-func describeRule(e *rules.Entry) string {
-	for i := range e.Set.Rules {
-		if &e.Set.Rules[i] == e.Rule && e.Rule.Name == "" {
-			return fmt.Sprintf("rules[%d] of %s", i, e.Set.Name)
-		}
-	}
-	return "rule " + e.Rule.Name + " of " + e.Set.Name
-}
 
 // grpcPaths returns matches for a path. Those of calls need no decoding.
 func grpcPaths(m *rules.Match) []*routev3.RouteMatch {
@@ -176,7 +162,11 @@ func (s *snapshot) grpcActions(parent target, r *rules.Rule) (routes []*routev3.
 	if timeout > 0 {
 		action.MaxStreamDuration = &routev3.RouteAction_MaxStreamDuration{MaxStreamDuration: durationpb.New(timeout)}
 	}
-	return append(routes, &routev3.Route{Match: matchAll(), Action: &routev3.Route_Route{Route: action}})
+	route := &routev3.Route{Match: matchAll(), Action: &routev3.Route_Route{Route: action}}
+	if s.node.hashes(r) {
+		keepSession(route, r.Affinity)
+	}
+	return append(routes, route)
 }
 
 // grpcRefusal returns the status of the calls for a back end that cannot get them, or OK. A route must not name a
@@ -192,10 +182,21 @@ func (s *snapshot) grpcRefusal(t target) codes.Code {
 }
 
 // ignoredByGRPC lists the features of a rule without which its calls still reach its back ends.
-func (s *snapshot) ignoredByGRPC(r *rules.Rule) (features []string) {
+func (s *snapshot) ignoredByGRPC(parent target, r *rules.Rule) (features []string) {
 	edits := func(e rules.Edits) bool { return !reflect.ValueOf(e).IsZero() }
 	if edits(r.Edits) || slices.ContainsFunc(weighted(r), func(b rules.Backend) bool { return edits(b.Edits) }) {
 		features = append(features, "the header changes")
+	}
+	if slices.ContainsFunc(weighted(r), func(b rules.Backend) bool {
+		a := affinityOf(parent, target{service: b.Service}, s.services[b.Service].view, r)
+		return a != nil && a.Cookie != ""
+	}) {
+		features = append(features, "the session cookie")
+	}
+	if r.Affinity != nil && r.Affinity.Header != "" && !s.node.hashes(r) {
+		features = append(features, "the session header")
+	} else if splitsSessions(r) {
+		features = append(features, "the session header when it chooses a back end")
 	}
 	if retries(r) {
 		if r.AttemptTimeout > 0 {

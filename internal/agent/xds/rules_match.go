@@ -28,9 +28,12 @@ const (
 	dotSegment = `.*` + anySlash + `(?:\.|%2[Ee]){1,2}` + pathParameters + `(?:` + anySlash + `.*)?` + pathRemainder
 )
 
+// endOfText is the key of what may precede a "$".
+const endOfText = -1
+
 var (
 	pathSpellings    = map[rune]string{'/': `/`}
-	misreadSpellings = map[rune]string{'/': `(?:` + pathParameters + anySlash + `)+`}
+	misreadSpellings = map[rune]string{'/': `(?:` + pathParameters + anySlash + `)+`, endOfText: pathParameters + pathRemainder}
 	querySpellings   = map[rune]string{' ': `(?:\+|%20)`, '+': `%2[Bb]`}
 )
 
@@ -112,45 +115,52 @@ func quotePath(path string) string {
 // encoded turns a valid pattern for decoded text into one for the same text with any characters percent-encoded.
 // spellings has the patterns of the exceptions. A class accepts only the escapes of its ASCII characters.
 func encoded(pattern string, spellings map[rune]string) string {
-	parse := func(pattern string) *syntax.Regexp {
-		re, err := syntax.Parse(pattern, syntax.Perl|syntax.DotNL)
-		if err != nil { // it has outgrown a limit
-			return &syntax.Regexp{Op: syntax.OpNoMatch}
-		}
-		return re
+	re, err := syntax.Parse(pattern, syntax.Perl|syntax.DotNL)
+	if err != nil { // a literal has outgrown the parser's limits
+		re = &syntax.Regexp{Op: syntax.OpNoMatch}
 	}
+	return spell(re, spellings)
+}
+
+// spell returns the result of encoded as a single term.
+func spell(re *syntax.Regexp, spellings map[rune]string) string {
 	escape := func(r rune) string {
 		return cmp.Or(spellings[r], "(?i:"+strings.ReplaceAll(fmt.Sprintf(" % X", string(r)), " ", "%")+")")
 	}
-	var widen func(*syntax.Regexp) *syntax.Regexp
-	widen = func(re *syntax.Regexp) *syntax.Regexp {
-		var text strings.Builder
-		switch re.Op {
-		case syntax.OpLiteral:
-			for _, r := range re.Rune {
-				ways := []string{escape(r)}
-				if spellings[r] == "" {
-					ways = append(ways, regexp.QuoteMeta(string(r)))
-				}
-				for other := unicode.SimpleFold(r); re.Flags&syntax.FoldCase != 0 && other != r; other = unicode.SimpleFold(other) {
-					ways = append(ways, escape(other), string(other))
-				}
-				text.WriteString("(?:" + strings.Join(ways, "|") + ")")
-			}
-		case syntax.OpCharClass:
-			text.WriteString(re.String())
-			for i := 0; i < len(re.Rune); i += 2 {
-				for r := max(re.Rune[i], ' '); r <= min(re.Rune[i+1], '~'); r++ {
-					text.WriteString("|" + escape(r))
-				}
-			}
-		default:
-			for i, sub := range re.Sub {
-				re.Sub[i] = widen(sub)
-			}
-			return re
-		}
-		return parse(text.String())
+	var terms []string
+	for _, sub := range re.Sub {
+		terms = append(terms, spell(sub, spellings))
 	}
-	return "(?:" + widen(parse(pattern)).String() + ")"
+	separator := ""
+	switch re.Op {
+	case syntax.OpConcat, syntax.OpCapture:
+	case syntax.OpAlternate:
+		separator = "|"
+	case syntax.OpStar, syntax.OpPlus, syntax.OpQuest, syntax.OpRepeat:
+		repeated := syntax.Regexp{Op: re.Op, Min: re.Min, Max: re.Max, Sub: []*syntax.Regexp{{Op: syntax.OpLiteral, Rune: []rune{'0'}}}}
+		terms = append(terms, strings.TrimPrefix(repeated.String(), "0"))
+	case syntax.OpLiteral:
+		for _, r := range re.Rune {
+			ways := []string{escape(r)}
+			if spellings[r] == "" {
+				ways = append(ways, regexp.QuoteMeta(string(r)))
+			}
+			for other := unicode.SimpleFold(r); re.Flags&syntax.FoldCase != 0 && other != r; other = unicode.SimpleFold(other) {
+				ways = append(ways, escape(other), string(other))
+			}
+			terms = append(terms, "(?:"+strings.Join(ways, "|")+")")
+		}
+	case syntax.OpCharClass:
+		terms, separator = []string{re.String()}, "|"
+		for i := 0; i < len(re.Rune); i += 2 {
+			for r := max(re.Rune[i], ' '); r <= min(re.Rune[i+1], '~'); r++ {
+				terms = append(terms, escape(r))
+			}
+		}
+	case syntax.OpEndText:
+		terms = []string{spellings[endOfText], "$"}
+	default:
+		terms = []string{re.String()}
+	}
+	return "(?:" + strings.Join(terms, separator) + ")"
 }

@@ -48,8 +48,8 @@ type service struct {
 	// addressed is set if the client sends requests to the service's name. Otherwise its rules do not matter.
 	addressed bool
 	rules     ruleState
-	// unsupported describes what a gRPC client cannot apply.
-	unsupported string
+	// unsupported describes what the client cannot apply.
+	unsupported []string
 }
 
 // known reports whether there is something to send: a view, or a denial, which has no endpoints.
@@ -286,6 +286,9 @@ func (s *snapshot) virtualHosts(l proxyListener) (hosts []*routev3.VirtualHost) 
 	}
 	for _, name := range slices.Sorted(maps.Keys(byHost)) {
 		t := byHost[name][0]
+		if anyHost && len(byHost[name]) == 1 && t == l.targets[0] {
+			continue // the same routes, which may be many
+		}
 		domains := []string{name, naming.LocalHost(name), naming.InternalHost(name)}
 		if v := s.services[t.service].view; v != nil && !v.Deleted {
 			for _, alias := range v.Aliases {
@@ -336,14 +339,14 @@ func (s *snapshot) portRoutes(l proxyListener, targets []target) (routes []*rout
 // proxyRoutes returns Envoy's routes for a target. Without a view, they still lead to the cluster,
 // which Envoy may have from an earlier stream. See forwardWithRetries for loop.
 func (s *snapshot) proxyRoutes(t target, loop string) []*routev3.Route {
-	_, l := s.services[t.service].resolve(t)
+	v, l := s.services[t.service].resolve(t)
 	if refusal := s.refusal(t, http.StatusNotFound); refusal != nil {
 		return refusal
 	}
 	if set := s.rulesOf(t); set != nil {
 		return s.ruleRoutes(t, set, loop)
 	}
-	return forwardWithRetries([]branch{{layout: l, weight: 1}}, noRule, loop)
+	return forwardWithRetries([]branch{{layout: l, weight: 1, affinity: affinityOf(t, t, v, noRule.Rule)}}, noRule, loop)
 }
 
 // refusal returns the route for a target that Envoy cannot call, or nil. missing is the status if it does not exist.

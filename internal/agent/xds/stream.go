@@ -388,7 +388,7 @@ func (s *stream) refresh() {
 	if s.routesChanged {
 		for _, svc := range s.services {
 			clear(svc.layouts)
-			svc.lists, svc.unsupported = nil, ""
+			svc.lists, svc.unsupported = nil, nil
 		}
 		for _, x := range w {
 			x.compared = false
