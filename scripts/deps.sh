@@ -33,7 +33,7 @@ esac
 installed_last=(envoy)
 [[ $1 != bench && $1 != region ]] || installed_last+=(browser-node)
 if [ "$1" = all ]; then
-  need+=(qemu-system-x86_64 qemu-img qemu-execve-aarch64 mmdebstrap mke2fs chromium grpcurl javac mvn) installed_last+=(grpc-python grpc-node grpc-java spring-java oidc-node browser-node psycopg)
+  need+=(qemu-system-x86_64 qemu-img qemu-execve-aarch64 mmdebstrap mke2fs chromium grpcurl javac mvn) installed_last+=(grpc-python grpc-node grpc-java spring-java oidc-node socketio-node browser-node psycopg)
 fi
 
 # A program that is not listed here comes from the Debian package of the same name.
@@ -156,6 +156,12 @@ install_oidc-node() {
   local dir=$cache/oidc-node
   quietly npm install --prefix "$dir" --ignore-scripts --no-audit oidc-provider@9.16.1 &&
     write_launcher oidc-node "env NODE_PATH='$dir/node_modules' node"
+}
+
+install_socketio-node() {
+  local dir=$cache/socketio-node
+  quietly npm install --prefix "$dir" --ignore-scripts --no-audit socket.io@4.8.4 socket.io-client@4.8.4 &&
+    write_launcher socketio-node "env NODE_PATH='$dir/node_modules' node"
 }
 
 install_browser-node() {
