@@ -287,12 +287,9 @@ func TestSession_StartsAtAnActivator(t *testing.T) {
 			for _, id := range []string{"a", "b", "c"} {
 				awake.Endpoints = append(awake.Endpoints, view.Endpoint{ID: id, Revision: revision("hello", 1), Address: r.backend(named(id)), Weight: view.FullWeight})
 			}
-			d := gateway.NewDispatcher(gateway.DispatcherConfig{
-				OnRefused: func(string, string) {}, Retries: prometheus.NewCounter(prometheus.CounterOpts{Name: "n"}), Log: slog.New(slog.DiscardHandler),
-			}, &callers)
+			d := newDispatcher(t, &callers)
 			decision := &rules.Decision{Entry: &rules.Entry{Set: &rules.Set{}, Rule: &rules.Rule{Affinity: affinity}}, Backend: &rules.Backend{}}
 			proxy := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, q *http.Request) { d.ServeHTTP(w, q, "", decision) }))
-			defer d.Close()
 			defer proxy.Close()
 
 			c := r.sessionClient()
@@ -307,5 +304,47 @@ func TestSession_StartsAtAnActivator(t *testing.T) {
 				t.Errorf("%q answered, after %d tokens", got, c.renewed)
 			}
 		})
+	}
+}
+
+func newDispatcher(t *testing.T, v *view.Service) *gateway.Dispatcher {
+	d := gateway.NewDispatcher(gateway.DispatcherConfig{
+		OnRefused: func(string, string) {}, Retries: prometheus.NewCounter(prometheus.CounterOpts{Name: "n"}), Log: slog.New(slog.DiscardHandler),
+	}, v)
+	t.Cleanup(d.Close)
+	return d
+}
+
+func TestSession_CallerAgreesWithGateway(t *testing.T) {
+	r := newFixture(t)
+	r.offerPairs("shop", "api")
+	rule, dispatchers := prefixRule("/", "shop"), map[string]*gateway.Dispatcher{}
+	rule.Affinity, rule.Backends = &rules.Affinity{Header: "X-Session"}, append(rule.Backends, rules.Backend{Service: "api", Weight: 1})
+	set := &rules.Set{Name: "httproute.a", Rules: []rules.Rule{rule}}
+	r.tables.publish(2, canary("shop", 0), canary("api", 0), ruleEntry(set))
+	for _, service := range []string{"shop", "api"} {
+		v := &view.Service{Name: service}
+		v.Protocol = view.HTTP
+		for _, id := range []string{service + "-1a", service + "-1b"} {
+			v.Endpoints = append(v.Endpoints, view.Endpoint{ID: id, Revision: revision(service, 1), Address: r.backend(named(id)), Weight: view.FullWeight})
+		}
+		dispatchers[service] = newDispatcher(t, v)
+	}
+	table := rules.NewTable([]*rules.Set{set})
+	proxy := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, q *http.Request) {
+		d := gateway.ApplyRules(w, q, table)
+		gateway.FollowSession(q, d, func(b *rules.Backend) *gateway.Dispatcher { return dispatchers[b.Service] })
+		dispatchers[d.Backend.Service].ServeHTTP(w, q, "", d)
+	}))
+	defer proxy.Close()
+	for user := range 20 {
+		c := r.sessionClient()
+		if user%2 == 0 { // the others get a token
+			c.header = fmt.Sprint("user-", user)
+		}
+		want := c.get("a.test", "/")
+		if c.url = proxy.URL; c.stays(t, "a.test", "/") != want {
+			t.Errorf("only the gateway sends session %q to %s", c.header, want)
+		}
 	}
 }

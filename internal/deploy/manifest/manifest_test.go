@@ -158,6 +158,7 @@ func TestParse_ReportsProblemsByField(t *testing.T) {
 		{annotated("run.googleapis.com/scalingMode: manual"), NoEffect, "annotations"},
 		{annotated("run.googleapis.com/manualInstanceCount: 2") + "\nfairlead: {instances: 1}", NoEffect, "Count]"},
 		{annotated("serving.knative.dev/progress-deadline: 5m") + "\nfairlead: {readyTimeout: 1m}", NoEffect, "deadline]"},
+		{annotated("run.googleapis.com/sessionAffinity: sticky"), Invalid, "sessionAffinity]"},
 		{mounting("configMap: {name: c}", ""), Differs, "volumeMounts[0]"},
 		{inContainer("resources: {limits: {memory: 512m}}"), Invalid, "resources"},
 		{inContainer("securityContext: {capabilities: {drop: [CHWON]}}"), Invalid, "drop"},
@@ -230,6 +231,18 @@ func TestParse_HasNoNeedlessWarnings(t *testing.T) {
 	} {
 		if _, problems := parseOne([]byte(text)); len(problems) > 0 {
 			t.Errorf("problems = %v in:\n%s", problems, text)
+		}
+	}
+}
+
+func TestParse_SessionAffinity(t *testing.T) {
+	for text, want := range map[string]bool{
+		annotated("run.googleapis.com/sessionAffinity: 'true'"):  true,
+		annotated("run.googleapis.com/sessionAffinity: 'false'"): false,
+		minimal + "\nfairlead: {sessionAffinity: true}":          true,
+	} {
+		if got := mustParse(t, text).Services[0].template; got.SessionAffinity != want || len(got.Metadata.Annotations) > 0 {
+			t.Errorf("%s gives %+v", text, got)
 		}
 	}
 }
