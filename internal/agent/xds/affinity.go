@@ -13,6 +13,7 @@ import (
 	sessionv3 "github.com/envoyproxy/go-control-plane/envoy/extensions/filters/http/stateful_session/v3"
 	hcmv3 "github.com/envoyproxy/go-control-plane/envoy/extensions/filters/network/http_connection_manager/v3"
 	cookiev3 "github.com/envoyproxy/go-control-plane/envoy/extensions/http/stateful_session/cookie/v3"
+	headerv3 "github.com/envoyproxy/go-control-plane/envoy/extensions/http/stateful_session/header/v3"
 	httpv3 "github.com/envoyproxy/go-control-plane/envoy/type/http/v3"
 	"google.golang.org/protobuf/types/known/anypb"
 	"google.golang.org/protobuf/types/known/durationpb"
@@ -26,7 +27,7 @@ import (
 // Envoy's session cookie holds an address, which it uses only if the route's cluster lists that as HEALTHY and has
 // not ejected it. An endpoint that sessions should leave is listed as UNKNOWN, which changes nothing else.
 //
-// The caller chooses the value of a session header, so Envoy and gRPC hash it.
+// A session header works in the same way. If the caller chooses its value instead, Envoy and gRPC hash that.
 const (
 	sessionFilter = "envoy.filters.http.stateful_session"
 	serviceCookie = "fairlead-session"
@@ -47,7 +48,7 @@ func affinityOf(parent, t target, v *view.Service, r *rules.Rule) *rules.Affinit
 	return &rules.Affinity{Cookie: strings.TrimSuffix(serviceCookie+"."+t.host()+"."+t.port, ".")}
 }
 
-// hasCookies reports whether cookies can name the target's endpoints.
+// hasCookies reports whether cookies or headers can name the target's endpoints.
 func (t target) hasCookies(a *view.Attributes) bool { return a.SessionAffinity || t.traits&sticky != 0 }
 
 // idleSessionFilter returns the filter for keepSession. Adding it on demand would drain the listener's connections.
@@ -57,22 +58,27 @@ func idleSessionFilter() *hcmv3.HttpFilter {
 	return f
 }
 
-// keepSession makes a route apply an affinity, which may be nil.
+// keepSession makes a route of Envoy's apply an affinity, which may be nil.
 func keepSession(r *routev3.Route, a *rules.Affinity) {
-	switch {
-	case a == nil:
-	case a.Header != "":
-		r.GetRoute().HashPolicy = []*routev3.RouteAction_HashPolicy{{PolicySpecifier: &routev3.RouteAction_HashPolicy_Header_{
-			Header: &routev3.RouteAction_HashPolicy_Header{HeaderName: strings.ToLower(a.Header)},
-		}}}
-	case a.Cookie != "":
-		state := &cookiev3.CookieBasedSessionState{Cookie: &httpv3.Cookie{Name: a.Cookie, Path: "/", Ttl: durationpb.New(a.MaxAge)}}
-		r.TypedPerFilterConfig = map[string]*anypb.Any{sessionFilter: pack(&sessionv3.StatefulSessionPerRoute{
-			Override: &sessionv3.StatefulSessionPerRoute_StatefulSession{StatefulSession: &sessionv3.StatefulSession{
-				SessionState: &corev3.TypedExtensionConfig{Name: "envoy.http.stateful_session.cookie", TypedConfig: pack(state)},
-			}},
-		})}
+	if a == nil {
+		return
 	}
+	state := &corev3.TypedExtensionConfig{Name: "envoy.http.stateful_session.cookie", TypedConfig: pack(&cookiev3.CookieBasedSessionState{
+		Cookie: &httpv3.Cookie{Name: a.Cookie, Path: "/", Ttl: durationpb.New(a.MaxAge)},
+	})}
+	if a.Header != "" {
+		state.Name, state.TypedConfig = "envoy.http.stateful_session.header", pack(&headerv3.HeaderBasedSessionState{Name: a.Header})
+		r.GetRoute().HashPolicy = hashPolicy(a.Header)
+	}
+	r.TypedPerFilterConfig = map[string]*anypb.Any{sessionFilter: pack(&sessionv3.StatefulSessionPerRoute{
+		Override: &sessionv3.StatefulSessionPerRoute_StatefulSession{StatefulSession: &sessionv3.StatefulSession{SessionState: state}},
+	})}
+}
+
+func hashPolicy(header string) []*routev3.RouteAction_HashPolicy {
+	return []*routev3.RouteAction_HashPolicy{{PolicySpecifier: &routev3.RouteAction_HashPolicy_Header_{
+		Header: &routev3.RouteAction_HashPolicy_Header{HeaderName: strings.ToLower(header)},
+	}}}
 }
 
 // allowSessions prepares a target's cluster for keepSession.

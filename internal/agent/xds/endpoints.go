@@ -54,7 +54,7 @@ func loadAssignment(v *view.Service, p part, clientZone string, a *adjustment) *
 			clientZone = ""
 		}
 		if a != nil {
-			b.penalized = a.weights
+			b.failing = a.failing
 		}
 		b.addTargets(a.targets(v, p.tag, clientZone))
 		b.addTargets(balance.LastResorts(v, p.tag))
@@ -75,7 +75,7 @@ type assignmentBuilder struct {
 	needsMTLS  bool                     // it omits others, because the client cannot use mutual TLS
 	needsHost  bool                     // it omits gateways; see direct
 	states     map[endpointState][]byte // encoded
-	penalized  map[string]float64       // by ID
+	failing    map[string]bool          // from the adjustment
 	recent     []precedent              // of the current priority
 }
 
@@ -284,13 +284,13 @@ func (b *assignmentBuilder) add(e *view.Endpoint, d *destination, weight uint32)
 	}
 }
 
-// endsSessions reports whether an endpoint is listed only for trials or emergencies.
+// endsSessions reports whether an endpoint is listed only for trials or emergencies. Slowness does not count,
+// because long polls look slow.
 func (b *assignmentBuilder) endsSessions(e *view.Endpoint) bool {
 	if !b.part.hasCookies(&b.view.Attributes) {
 		return false
 	}
-	_, penalized := b.penalized[e.ID]
-	return penalized || b.priority > 0 && (e.IsLastResort() || b.view.Standby != nil)
+	return b.failing[e.ID] || b.priority > 0 && (e.IsLastResort() || b.view.Standby != nil)
 }
 
 // place finds or creates a locality and an encoded state.

@@ -64,6 +64,7 @@ func (r *instanceResults) weightFactor() float64 {
 // do not differ.
 type adjustment struct {
 	weights map[string]float64 // the weight factors of penalized instances, by ID
+	failing map[string]bool    // the IDs among those that are not merely slow
 	anyZone bool               // the Envoy's own zone is failing, so it is not preferred
 	omitted []string           // the sorted IDs of instances whose addresses are not trusted
 }
@@ -72,7 +73,8 @@ func (a *adjustment) equal(b *adjustment) bool {
 	if a == nil || b == nil {
 		return a == b
 	}
-	return a.anyZone == b.anyZone && maps.Equal(a.weights, b.weights) && slices.Equal(a.omitted, b.omitted)
+	return a.anyZone == b.anyZone && maps.Equal(a.weights, b.weights) && maps.Equal(a.failing, b.failing) &&
+		slices.Equal(a.omitted, b.omitted)
 }
 
 // record adds the outcome of one attempt at an instance of v.
@@ -134,6 +136,12 @@ func (s *Server) updateAdjustment(f *feedback, n *node, v *view.Service) {
 	if f.detector.Due(uptime) {
 		before := f.detector.Penalties()
 		next.weights, next.anyZone = f.evaluate(v, n.zone, uptime)
+		next.failing = map[string]bool{}
+		for id := range next.weights {
+			if f.instances[id].history.Penalty() == outlier.Failing {
+				next.failing[id] = true
+			}
+		}
 		s.metrics.penalties.Add(float64(f.detector.Penalties() - before))
 	}
 	next.omitted = f.refusals.Update(v, f.refusals.Pending() && s.cfg.Hub.Stale(v.Name), uptime)

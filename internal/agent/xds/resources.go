@@ -69,7 +69,7 @@ type traits uint8
 const (
 	logged traits = 1 << iota // Envoy logs the attempts, although no listener has the service
 	direct                    // gRPC sends another authority than the target's, so it must not call gateways
-	sticky                    // a rule's cookie names an endpoint
+	sticky                    // a rule's cookie or header can name an endpoint
 	hashed                    // a rule's header selects an endpoint
 )
 

@@ -190,7 +190,8 @@ func (s *snapshot) backendTarget(parent target, r *rules.Rule, b *rules.Backend,
 	}
 	if s.node.hashes(r) {
 		t.traits |= hashed
-	} else if r.Affinity != nil && s.node.isEnvoy {
+	}
+	if r.Affinity != nil && s.node.isEnvoy {
 		t.traits |= sticky
 	}
 	return t

@@ -289,6 +289,10 @@ func TestEnvoy_KeepsSessions(t *testing.T) {
 			t.Errorf("a header's session moved from %s to %s", first, second)
 		}
 		users[first] = true
+		first, header = e.exchange("shop", "/user", nil)
+		if second, _ := e.exchange("shop", "/user", http.Header{"X-User": header["X-User"]}); first != second {
+			t.Errorf("the session that Envoy named moved from %s to %s", first, second)
+		}
 	}
 	if len(users) < 2 {
 		t.Errorf("all values of the header lead to %v", users)

@@ -162,11 +162,10 @@ func (s *snapshot) grpcActions(parent target, r *rules.Rule) (routes []*routev3.
 	if timeout > 0 {
 		action.MaxStreamDuration = &routev3.RouteAction_MaxStreamDuration{MaxStreamDuration: durationpb.New(timeout)}
 	}
-	route := &routev3.Route{Match: matchAll(), Action: &routev3.Route_Route{Route: action}}
 	if s.node.hashes(r) {
-		keepSession(route, r.Affinity)
+		action.HashPolicy = hashPolicy(r.Affinity.Header)
 	}
-	return append(routes, route)
+	return append(routes, &routev3.Route{Match: matchAll(), Action: &routev3.Route_Route{Route: action}})
 }
 
 // grpcRefusal returns the status of the calls for a back end that cannot get them, or OK. A route must not name a
