@@ -8,6 +8,7 @@ import (
 	"regexp"
 	"slices"
 	"strings"
+	"time"
 
 	routev3 "github.com/envoyproxy/go-control-plane/envoy/config/route/v3"
 	faultv3 "github.com/envoyproxy/go-control-plane/envoy/extensions/filters/http/fault/v3"
@@ -27,6 +28,84 @@ const (
 	// maxGRPCRetries is the limit that gRPC's libraries impose.
 	maxGRPCRetries = 4
 )
+
+// grpc-go uses new routes a moment before it has their clusters, and fails the calls in between. A client therefore
+// first gets its old routes with the new clusters in a route that no call reaches.
+const minPreparation, maxPreparation = 200 * time.Millisecond, 5 * time.Second
+
+// channel is the state of a gRPC client's route configuration.
+type channel struct {
+	hosts     []*routev3.VirtualHost // those in effect
+	preparing string                 // the version of the configuration that adds clusters, if there is one
+	since     time.Time
+}
+
+// update returns the next configuration on the way to hosts. If it sets c.preparing, call it again later.
+func (c *channel) update(t target, hosts []*routev3.VirtualHost, routes, endpoints *watch) *resource {
+	config := func(hosts []*routev3.VirtualHost) *resource {
+		return newResource(&routev3.RouteConfiguration{Name: t.String(), VirtualHosts: hosts}, t.service)
+	}
+	if added := addedClusters(c.hosts, hosts); len(added) > 0 {
+		var prepared []*routev3.VirtualHost
+		for _, h := range c.hosts {
+			prepared = append(prepared, &routev3.VirtualHost{
+				Name: h.GetName(), Domains: h.GetDomains(), Routes: append(slices.Clip(h.GetRoutes()), &routev3.Route{
+					Match: matchAll(), Action: &routev3.Route_Route{Route: split(added)},
+				}),
+			})
+		}
+		r := config(prepared)
+		if r.version != c.preparing {
+			c.preparing, c.since = r.version, time.Now()
+		}
+		unanswered := func(w *watch, name string) bool { return w.sent[name] == nil || w.sent[name].nonce != 0 }
+		waiting := unanswered(routes, t.String()) || routes.sent[t.String()].version != r.version ||
+			slices.ContainsFunc(added, func(c *weightedCluster) bool { return unanswered(endpoints, c.GetName()) })
+		if elapsed := time.Since(c.since); elapsed < minPreparation || waiting && elapsed < maxPreparation {
+			return r
+		}
+	}
+	*c = channel{hosts: hosts}
+	return config(hosts)
+}
+
+type weightedCluster = routev3.WeightedCluster_ClusterWeight
+
+func split(clusters []*weightedCluster) *routev3.RouteAction {
+	return &routev3.RouteAction{ClusterSpecifier: &routev3.RouteAction_WeightedClusters{WeightedClusters: &routev3.WeightedCluster{Clusters: clusters}}}
+}
+
+// addedClusters returns the back ends that some virtual host gains, or nothing if there are no old ones.
+func addedClusters(old, hosts []*routev3.VirtualHost) (added []*weightedCluster) {
+	clustersOf := func(h *routev3.VirtualHost) map[string]bool {
+		names := map[string]bool{}
+		for _, r := range h.GetRoutes() {
+			names[r.GetRoute().GetCluster()] = true
+			for _, c := range r.GetRoute().GetWeightedClusters().GetClusters() {
+				names[c.GetName()] = true
+			}
+		}
+		return names
+	}
+	// A name without its own virtual host gets the first.
+	find := func(hosts []*routev3.VirtualHost, name string) *routev3.VirtualHost {
+		return hosts[max(0, slices.IndexFunc(hosts, func(h *routev3.VirtualHost) bool { return h.GetName() == name }))]
+	}
+	var names []string
+	for i, all := 0, slices.Concat(old, hosts); i < len(all) && len(old) > 0; i++ {
+		before := clustersOf(find(old, all[i].GetName()))
+		for name := range clustersOf(find(hosts, all[i].GetName())) {
+			if !before[name] && name != "" {
+				names = append(names, name)
+			}
+		}
+	}
+	slices.Sort(names)
+	for _, name := range slices.Compact(names) {
+		added = append(added, &weightedCluster{Name: name, Weight: wrapperspb.UInt32(1)})
+	}
+	return added
+}
 
 // grpcHosts returns a gRPC client's virtual hosts for a target, or nil to withhold them.
 func (s *snapshot) grpcHosts(t target) (hosts []*routev3.VirtualHost) {
@@ -132,25 +211,23 @@ func (s *snapshot) grpcActions(parent target, r *rules.Rule) (routes []*routev3.
 	for _, b := range weighted(r) {
 		remaining += float64(b.Weight)
 	}
-	var clusters []*routev3.WeightedCluster_ClusterWeight
+	var clusters []*weightedCluster
 	for _, b := range weighted(r) {
 		t := s.backendTarget(parent, r, &b, false)
 		if code := s.grpcRefusal(t); code != codes.OK {
 			route := failCalls(parent, code) // gRPC draws a new number for each route's fraction
 			route.Match.RuntimeFraction, remaining = fraction(float64(b.Weight)/remaining), remaining-float64(b.Weight)
 			routes = append(routes, route)
-		} else if i := slices.IndexFunc(clusters, func(c *routev3.WeightedCluster_ClusterWeight) bool { return c.GetName() == t.String() }); i >= 0 {
+		} else if i := slices.IndexFunc(clusters, func(c *weightedCluster) bool { return c.GetName() == t.String() }); i >= 0 {
 			clusters[i].Weight.Value += uint32(b.Weight)
 		} else {
-			clusters = append(clusters, &routev3.WeightedCluster_ClusterWeight{Name: t.String(), Weight: wrapperspb.UInt32(uint32(b.Weight))})
+			clusters = append(clusters, &weightedCluster{Name: t.String(), Weight: wrapperspb.UInt32(uint32(b.Weight))})
 		}
 	}
 	if len(clusters) == 0 {
 		return append(routes, failCalls(parent, codes.Unavailable))
 	}
-	action := &routev3.RouteAction{
-		ClusterSpecifier: &routev3.RouteAction_WeightedClusters{WeightedClusters: &routev3.WeightedCluster{Clusters: clusters}},
-	}
+	action := split(clusters)
 	timeout := r.Timeout
 	if retries(r) {
 		action.RetryPolicy = &routev3.RetryPolicy{

@@ -96,6 +96,32 @@ func TestRules_FailingEndpointsLoseOnlyTheirRoute(t *testing.T) {
 	})
 }
 
+func TestRules_GRPCClientGetsClustersBeforeTheirRoutes(t *testing.T) {
+	eachVariant(t, func(t *testing.T, c *cluster, delta bool) {
+		c.publish("a", plain, endpoint(1))
+		c.publish("b", plain, endpoint(2))
+		c.startAgent(t.TempDir(), "leader")
+		x := c.connect("agent", delta, newNode("web-token"))
+		x.subscribe("RDS", "a")
+		x.acceptAll()
+		expect := func(want ...string) {
+			t.Helper()
+			x.acceptAll()
+			var got []string
+			for _, r := range x.resources["RDS"]["a"].(*routev3.RouteConfiguration).GetVirtualHosts()[0].GetRoutes() {
+				got = append(got, r.GetRoute().GetCluster()+clusterOf(r))
+			}
+			if !slices.Equal(got, want) {
+				t.Fatalf("the routes lead to %q, want %q", got, want)
+			}
+		}
+		c.publish("a", withRules(rules.Rule{Matches: prefix("/"), Backends: to("b")}), endpoint(1))
+		expect("a", "b||direct")
+		x.subscribe("EDS", "b||direct")
+		expect("b||direct", "a")
+	})
+}
+
 func TestRules_GRPCClientReportsWhatItCannotApply(t *testing.T) {
 	eachVariant(t, func(t *testing.T, c *cluster, delta bool) {
 		c.publish("a", plain, endpoint(1))

@@ -33,6 +33,7 @@ type snapshot struct {
 	// their targets.
 	lists     map[string]part
 	clustered map[target]bool
+	channels  map[string]*channel // by the name of a gRPC client's route configuration
 }
 
 // service is the state of a service that a stream needs.
@@ -226,8 +227,9 @@ func (s *snapshot) drainedServices() (names []string) {
 	return names
 }
 
-func (s *snapshot) routes(w *watch) map[string]*resource {
-	out := map[string]*resource{}
+func (s *snapshot) routes(w, endpoints *watch) map[string]*resource {
+	out, channels := map[string]*resource{}, s.channels
+	s.channels = map[string]*channel{}
 	for name, t := range w.names {
 		config := &routev3.RouteConfiguration{Name: name}
 		switch i := slices.IndexFunc(s.opened, func(l proxyListener) bool { return l.name() == name }); {
@@ -243,8 +245,11 @@ func (s *snapshot) routes(w *watch) map[string]*resource {
 			config.VirtualHosts = append(config.VirtualHosts, defaultHost(s.proxyRoutes(t, "")))
 			out[name] = newResource(config, t.service)
 		default:
-			if out[name], config.VirtualHosts = nil, s.grpcHosts(t); config.VirtualHosts != nil {
-				out[name] = newResource(config, t.service)
+			s.channels[name], out[name] = cmp.Or(channels[name], &channel{}), nil
+			if hosts := s.grpcHosts(t); hosts != nil {
+				out[name] = s.channels[name].update(t, hosts, w, endpoints)
+			} else {
+				s.channels[name].preparing = ""
 			}
 		}
 	}

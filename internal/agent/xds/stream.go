@@ -61,6 +61,7 @@ type stream struct {
 	adjusted   <-chan struct{}  // closed when an adjustment has changed
 	readjust   <-chan time.Time // set while an adjustment can change by itself
 	drained    <-chan time.Time // set while some TCP connections are draining
+	prepared   <-chan time.Time // set while a gRPC client is getting the clusters for new routes
 	resumed    <-chan time.Time // set while the endpoints may wait for the first routes
 	renewed    <-chan struct{}  // closed when the secrets may have changed
 	loggedNACK bool
@@ -119,6 +120,8 @@ func (s *stream) run(ctx context.Context, requests <-chan *request) error {
 			s.adjusted = nil
 		case <-s.drained:
 			s.routesChanged = true
+		case <-s.prepared:
+			s.prepared, s.routesChanged = nil, true
 		case <-s.resumed:
 			s.resumed = nil
 		case <-upstreamsChanged:
@@ -405,7 +408,12 @@ func (s *stream) refresh() {
 				s.services[t.service].lists = append(s.services[t.service].lists, name)
 			}
 		}
-		w[cds].desired, w[lds].desired, w[rds].desired = s.clusters(w[cds], w[rds]), s.listeners(w[lds]), s.routes(w[rds])
+		w[cds].desired, w[lds].desired, w[rds].desired = s.clusters(w[cds], w[rds]), s.listeners(w[lds]), s.routes(w[rds], w[eds])
+		for _, c := range s.channels {
+			if c.preparing != "" && s.prepared == nil {
+				s.prepared = time.After(minPreparation)
+			}
+		}
 		for name := range w[sds].names {
 			w[sds].desired[name] = s.secrets[name]
 		}
