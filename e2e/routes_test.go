@@ -3,6 +3,8 @@ package e2e
 import (
 	"io"
 	"net/http"
+	"os/exec"
+	"path/filepath"
 	"strings"
 	"testing"
 )
@@ -21,11 +23,15 @@ spec:
     backendRefs: [{name: web}]
     protection: {basicAuth: [{user: ann, password: hunter2}]}
 ---
+apiVersion: fairlead.dev/v1
+kind: Service
+metadata: {name: front}
+---
 apiVersion: gateway.networking.k8s.io/v1
-kind: GRPCRoute
+kind: HTTPRoute
 metadata: {name: calls}
 spec:
-  parentRefs: [{name: web, kind: Service, group: ""}]
+  parentRefs: [{name: front, kind: Service, group: ""}]
   rules: [{backendRefs: [{name: api}]}]
 `
 
@@ -61,9 +67,12 @@ func TestRoutes_ShareAHostNameAndOutliveControl(t *testing.T) {
 	w.must("apply", "-f", file)
 	routed := map[string]string{"/": "200 web", "/api/x": "200 api", "/v2/x": "200 api", "/admin": "401"}
 	eventually(t, "the gateway has the route", func() bool { return get("/v2") == "200 api-00001" })
-	eventually(t, "the view has its rules", func() bool {
-		return strings.Contains(w.must("resolve", "web", "-o", "json").stdout, "grpcroute.calls")
-	})
+	identity := filepath.Join(w.data, "caller")
+	w.must("identity", "caller", "batch", "--out", identity)
+	call := exec.Command(testcaller, "-state", t.TempDir(), "-service", "front", "-workers", "1") // front has no instances
+	call.Env = []string{"FAIRLEAD_SERVERS=" + w.api, "FAIRLEAD_IDENTITY=" + identity}
+	caller := w.startCommand(call)
+	caller.waitFor("first 200 OK")
 	w.must("diff", "-f", file)
 	w.must("diff", "-f", writeProgram(t, "exported.yaml", w.must("get", "httproute/shop", "-o", "yaml").stdout))
 	if r := w.run("apply", "-f", writeProgram(t, "bad.yaml", strings.ReplaceAll(shopRoute, "name: api", "name: nope"))); r.code == 0 ||
@@ -84,4 +93,7 @@ func TestRoutes_ShareAHostNameAndOutliveControl(t *testing.T) {
 	w.control = w.startControl()
 	eventually(t, "the route is deleted", func() bool { return w.run("delete", "httproute/shop").code == 0 })
 	eventually(t, "the gateway has dropped it", func() bool { return get("/admin") == "200 web-00001" })
+	eventually(t, "the new leader publishes the view", func() bool { return w.run("resolve", "front").code == 0 })
+	w.must("apply", "-f", writeProgram(t, "calls.yaml", strings.Replace(shopRoute, "[{backendRefs:", "[{matches: [{method: PUT}], backendRefs:", 1)))
+	caller.waitFor("first 404")
 }

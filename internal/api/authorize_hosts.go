@@ -94,7 +94,7 @@ func (p *permissions) checkRoute(ctx context.Context, route *workloadpb.Route, o
 		return nil
 	}
 	for _, ref := range route.References {
-		if err := p.check(ctx, rbac.DeployServices, ref.Service); err != nil {
+		if err := cmp.Or(p.check(ctx, rbac.DeployServices, ref.Service), p.checkVacantName(ctx, ref.Service, false)); err != nil {
 			return fmt.Errorf("%s: %w", ref.Path, err)
 		}
 	}

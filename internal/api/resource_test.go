@@ -500,7 +500,7 @@ func TestResources_RolesOfEveryKind(t *testing.T) {
 	}
 	ofService, ofCluster, ofAdmin := roles{rbac.Viewer, rbac.Deployer, true}, roles{rbac.Viewer, rbac.Admin, false}, roles{rbac.Admin, rbac.Admin, false}
 	kinds := map[string]roles{
-		"Queue": ofService, "Service": ofService, "Export": ofService,
+		"Queue": ofService, "Service": ofService, "Export": ofService, "HTTPRoute": ofService, "GRPCRoute": ofService,
 		"Source": ofCluster, "IdentityBinding": ofCluster, "Sink": ofCluster, "RegionSignal": ofCluster, "DrillSchedule": ofCluster, "DefaultAccess": ofCluster,
 		"User": ofAdmin, "OIDCProvider": ofAdmin, "OIDCGroup": ofAdmin, "AlertReceiver": ofAdmin,
 	}

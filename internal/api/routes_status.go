@@ -9,7 +9,6 @@ import (
 	"time"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
-	"github.com/fairlead-platform/fairlead/internal/control/resource"
 	"github.com/fairlead-platform/fairlead/internal/control/table"
 	"github.com/fairlead-platform/fairlead/internal/deploy/explain"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workloadpb"
@@ -30,7 +29,7 @@ func (h routeHandler[S]) ReportStatus(ctx context.Context, spec S, r *pb.Resourc
 		r.Problems = append(r.Problems, &pb.IntegrationProblem{Reason: reason, Subject: subject, Message: fmt.Sprintf(format, args...), Remedy: remedy})
 	}
 	if r.Problems, err = h.resolveRoute(h.Store.At(ctx, snapshot), route, &records.Tx{}); err != nil {
-		add(resource.ReasonCorrupt, "", "run `fairlead explain` for its services", "cannot read a service that it names: %v", err)
+		add("ServiceUnreadable", "", "run `fairlead explain` for its services", "cannot read a service that it names: %v", err)
 	}
 	stored := table.Get(snapshot, rules.Kind, route.Set.Name)
 	switch s := &stored.Value; {

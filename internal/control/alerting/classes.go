@@ -89,7 +89,7 @@ var classes = map[alert.Reason]class{
 	"ConcurrencySaturated":  {Warning, 2 * time.Minute, "", "not-enough-capacity"},
 	"UpgradesSaturated":     {Warning, 2 * time.Minute, "", "not-enough-capacity"},
 	"NeedsOperator":         {Warning, time.Minute, "", "operator-action-needed"},
-	"OrphanedService":       {Warning, time.Minute, "service", "operator-action-needed"},
+	"OrphanedService":       {Warning, time.Minute, "service route", "operator-action-needed"},
 	"CrashLoop":             {Warning, time.Minute, "", "jobs-or-workers-failing"},
 	"ScheduledJobFailed":    {Warning, 0, "job", "jobs-or-workers-failing"},
 	"ScheduleAheadOfClock":  {Warning, time.Minute, "job", "jobs-or-workers-failing"},

@@ -11,6 +11,8 @@ import (
 	"google.golang.org/protobuf/types/descriptorpb"
 	"google.golang.org/protobuf/types/known/durationpb"
 	"google.golang.org/protobuf/types/known/timestamppb"
+
+	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 )
 
 const (
@@ -21,7 +23,7 @@ const (
 )
 
 // Redact returns a request as JSON. It replaces bytes and the values of fields that have the option
-// debug_redact, but keeps the keys of maps. It shortens long strings, lists and maps until the result
+// debug_redact or credential, but keeps the keys of maps. It shortens long strings, lists and maps until the result
 // fits, so that padding one field cannot hide the others.
 func Redact(request proto.Message) json.RawMessage {
 	for _, l := range []limits{{1024, 32}, {256, 8}, {64, 2}, {16, 0}} {
@@ -51,7 +53,7 @@ func (l limits) message(m protoreflect.Message) any {
 
 func (l limits) field(f protoreflect.FieldDescriptor, v protoreflect.Value) any {
 	options, _ := f.Options().(*descriptorpb.FieldOptions)
-	switch sensitive := options.GetDebugRedact(); {
+	switch sensitive := options.GetDebugRedact() || proto.GetExtension(options, pb.E_Credential).(bool); {
 	case f.IsMap():
 		out, n := map[string]any{}, 0
 		for key, value := range v.Map().Range {

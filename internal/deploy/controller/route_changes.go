@@ -103,6 +103,11 @@ func (s State) TakeRouteChanges(all bool) routing.Changes {
 	c := routing.Changes{Sequence: sc.routesSequence, Full: all || overflowed}
 	if c.Full {
 		names = slices.Collect(maps.Keys(sc.services))
+		for name := range sc.rules.attached {
+			if sc.services[name] == nil {
+				names = append(names, name)
+			}
+		}
 	}
 	for _, name := range names {
 		r, routed := sc.routeLocked(name)

@@ -196,14 +196,15 @@ type fakeLeader struct {
 	backlog *atomic.Pointer[[]byte]
 	outage  atomic.Bool // reported as such; see also blockCommits
 
-	mu        sync.Mutex
-	commits   int
-	rejected  int
-	stopping  []string
-	current   []string
-	readyPath string        // for every revision
-	deleted   bool          // whether the service was deleted
-	blocked   chan struct{} // if set, commits wait until it is closed
+	mu                sync.Mutex
+	commits           int
+	rejected          int
+	stopping          []string
+	current           []string
+	rules, takenRules string        // those of the service "front", which has no instances
+	readyPath         string        // for every revision
+	deleted           bool          // whether the service was deleted
+	blocked           chan struct{} // if set, commits wait until it is closed
 	// crashAfter, if set, selects a write after whose commit no other succeeds.
 	crashAfter func(store.Write) bool
 }
@@ -276,7 +277,11 @@ func (l *fakeLeader) TakeRouteChanges(all bool) routing.Changes {
 	}
 	r := routeTo("s-00001")
 	r.Revoked = l.revoked
-	return l.changesAt(uint64(1+len(l.revoked)), all, r)
+	changes := l.changesAt(uint64(1+len(l.revoked)), all, r)
+	if l.rules != l.takenRules || l.rules != "" && changes.Full {
+		changes.Unrouted, l.takenRules = []string{"front"}, l.rules
+	}
+	return changes
 }
 
 // changesAt returns all routes if the engine has not received the sequence yet, and otherwise none.
@@ -316,7 +321,12 @@ func (l *fakeLeader) IsExposed(string) bool { return false }
 
 func (l *fakeLeader) GatewayListeners() routing.GatewayListeners { return routing.GatewayListeners{} }
 
-func (l *fakeLeader) ViewAttributes(_ string, a view.Attributes, _ routing.GatewayListeners) view.Attributes {
+func (l *fakeLeader) ViewAttributes(name string, a view.Attributes, _ routing.GatewayListeners) view.Attributes {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if name == "front" {
+		a.Rules = l.rules
+	}
 	return a
 }
 

@@ -166,6 +166,13 @@ func (sh *shard) applyRoutes(changes routing.Changes) {
 	for _, r := range changes.Routes {
 		sh.applyRoute(r)
 	}
+	for _, name := range changes.Unrouted {
+		if sh.hasRules(name) { // it may have no instances of its own
+			sh.ensureService(name)
+		} else if v := sh.eval.View(name); v != nil && v.Rules != "" && len(v.Endpoints)+sh.eval.Health(name).Len() == 0 {
+			sh.eval.ConfirmRemoval(name) // its tombstone ends the rules for the clients that are disconnected now
+		}
+	}
 	unrouted := changes.Unrouted
 	if changes.Full {
 		others := maps.Clone(sh.services)
@@ -187,6 +194,11 @@ func (sh *shard) applyRoutes(changes routing.Changes) {
 	}
 }
 
+// hasRules reports whether an HTTPRoute or GRPCRoute is attached to a service.
+func (sh *shard) hasRules(name string) bool {
+	return sh.leader.ViewAttributes(name, view.Attributes{}, *sh.inputs.gateways).Rules != ""
+}
+
 // applyRoute passes on a service's route, and the settings that are published with it.
 func (sh *shard) applyRoute(r routing.Route) {
 	sh.ensureService(r.Service)
@@ -206,9 +218,12 @@ func (sh *shard) applyRoute(r routing.Route) {
 
 // forgetIfUnused drops a service that has neither a route nor an instance. Instances can outlive the
 // route, and some services never have one. An exposed service keeps its empty view for gateways,
-// and one that fails over keeps it for all clients.
+// and one that fails over or has routing rules keeps it for all clients.
 func (sh *shard) forgetIfUnused(name string) {
-	if !sh.services[name].routed && sh.eval.Health(name).Len() == 0 && !sh.leader.IsExposed(name) && !sh.failover.services[name] {
+	if v := sh.eval.View(name); v != nil && v.Rules != "" { // even if they have just been removed, which is yet to be published
+		return
+	}
+	if !sh.services[name].routed && sh.eval.Health(name).Len() == 0 && !sh.leader.IsExposed(name) && !sh.failover.services[name] && !sh.hasRules(name) {
 		sh.eval.RemoveService(name)
 		if sh.tombstones[name].publishedIn != sh.eval.Epoch {
 			sh.engine.cfg.Publisher.Forget(name)

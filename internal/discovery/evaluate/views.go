@@ -62,7 +62,7 @@ func (e *Evaluator) Publish(name string, includeNonUrgent bool) PublishResult {
 	attributes.Revoked = s.ownRevocations(e.revoked)
 	attributes.Failover = e.failover(s)
 	failoverChanged := !viewdiff.EqualFailover(&target.Failover, &attributes.Failover)
-	includeNonUrgent = includeNonUrgent || failoverChanged
+	includeNonUrgent = includeNonUrgent || failoverChanged || target.Rules != attributes.Rules
 	sameAttributes := viewdiff.EqualAttributes(&target.Attributes, &attributes)
 	diff := viewdiff.Between(s.published, target)
 	diff.StoreDigest()
@@ -74,7 +74,7 @@ func (e *Evaluator) Publish(name string, includeNonUrgent bool) PublishResult {
 			out.View, out.Changed, out.Kind = target, true, viewdiff.Adds
 		}
 		return out
-	case attributes.Failover.Enabled(): // clients need it even without instances
+	case attributes.Failover.Enabled(), attributes.Rules != "" && !attributes.Deployed: // clients need these even without instances
 	case s.published == nil && len(target.Endpoints) == 0 && !target.Deleted && (!target.Empty || !s.hasRoute) && !s.allTerminating():
 		return out // no instances known yet; do not publish an empty view
 	}
