@@ -173,7 +173,7 @@ type Protection struct {
 	ForwardAuth  *ForwardAuth      `json:"forwardAuth,omitempty"`
 	RateLimit    *RateLimit        `json:"rateLimit,omitempty"`
 	MaxBodyBytes int64             `json:"maxBodyBytes,omitempty"`
-	// Maintenance, if set, is the HTML page that every request gets, with status 503.
+	// Maintenance, if set, is the HTML page that clients outside AllowFrom get, with status 503.
 	Maintenance string `json:"maintenance,omitempty"`
 }
 
