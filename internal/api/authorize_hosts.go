@@ -35,9 +35,9 @@ func (u hostUse) isAbove(host string) bool {
 	return wildcard && host != u.host && strings.HasSuffix(host, domain)
 }
 
-// matches is like isAbove, but a service's wildcard stands for only one label.
+// matches is like isAbove, but a service's wildcard without a path stands for only one label.
 func (u hostUse) matches(host string) bool {
-	return u.isAbove(host) && (u.route != nil || strings.Count(host, ".") == strings.Count(u.host, "."))
+	return u.isAbove(host) && (u.route != nil || u.path != "" || strings.Count(host, ".") == strings.Count(u.host, "."))
 }
 
 // hostUses returns the host names of all services and gateway routes.

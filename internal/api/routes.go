@@ -58,6 +58,9 @@ func (d *deps) storedSet(ctx context.Context, setName string) (s rules.Set, vers
 	if err != nil { // it could concern any service
 		return s, version, cmp.Or(records.IgnoreCorrupt(err), user.check(ctx, rbac.DeployServices, ""))
 	}
+	if version == 0 && d.state.GatewayWithOrphanedRoute(setName) != "" { // so could the rules that gateways have kept
+		return s, version, user.check(ctx, rbac.DeployServices, "")
+	}
 	return s, version, user.checkServicesOf(ctx, &s)
 }
 
@@ -170,15 +173,20 @@ var (
 func hashPasswords(users, old []*pb.RouteUser) error {
 	type login struct{ user, password string }
 	hashes := map[login]string{}
-	for _, u := range users {
+	for position, u := range users {
 		given := login{u.GetUser(), u.GetPassword()}
 		if cost, err := bcrypt.Cost([]byte(given.password)); err == nil && cost <= maxPasswordCost && bcryptHash.MatchString(given.password) {
 			continue
 		}
-		for i := 0; i < len(old) && hashes[given] == ""; i++ {
-			if old[i].GetUser() == given.user && len(given.password) <= 72 && // bcrypt would ignore the rest
-				bcrypt.CompareHashAndPassword([]byte(old[i].GetPassword()), []byte(given.password)) == nil {
-				hashes[given] = old[i].GetPassword()
+		// Only one cheap hash is tried, which bounds the work. bcrypt would ignore a password's bytes after 72.
+		i := slices.IndexFunc(old, func(o *pb.RouteUser) bool { return o.GetUser() == given.user })
+		if position < len(old) && old[position].GetUser() == given.user {
+			i = position
+		}
+		if i >= 0 && hashes[given] == "" && len(given.password) <= 72 {
+			hash := []byte(old[i].GetPassword())
+			if cost, _ := bcrypt.Cost(hash); cost <= bcrypt.DefaultCost && bcrypt.CompareHashAndPassword(hash, []byte(given.password)) == nil {
+				hashes[given] = string(hash)
 			}
 		}
 		if hashes[given] == "" {

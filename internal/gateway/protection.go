@@ -14,7 +14,7 @@ import (
 )
 
 // protection is a rule's [rules.Protection] with the state that enforces it. The rule's host names and the
-// guard on its back ends' built-in names share one. It is immutable.
+// guards of its back ends share one. It is immutable.
 type protection struct {
 	*rules.Protection
 	ruleKey

@@ -31,7 +31,7 @@ func (m *ruleMetrics) record(x *exchange) {
 	var k ruleKey
 	if d := x.decision; d != nil && d.Entry != nil {
 		k = ruleKey{d.Set.Name, d.Rule.Name}
-	} else if x.protection != nil { // on a built-in name
+	} else if x.protection != nil { // that of a guard
 		k = x.protection.ruleKey
 	} else {
 		return

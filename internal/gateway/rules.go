@@ -23,7 +23,7 @@ type ruleTables struct {
 	// sets is keyed by the name in the route table. That of a service stands for its host names with a path.
 	sets       map[string]*rules.Set
 	byListener map[rules.Listener]*rules.Table
-	guards     map[string]*rules.Table // see rules.Guards
+	guards     map[string]*rules.Guard // by service
 	// publicHosts maps the host names on the public listeners to a service that each leads to, or else to its set.
 	publicHosts map[string]string
 	protections protections
@@ -142,40 +142,57 @@ type selection struct {
 
 // selectTarget returns what serves r. It has neither a service nor a decision if nothing does.
 func (ix *routeIndex) selectTarget(r *http.Request) (out selection) {
-	ix.mu.RLock()
-	defer ix.mu.RUnlock()
-	hosts := ix.hostsFor(r)
 	tag, name, tagged := naming.CutTag(normalizeHostname(r.Host))
-	named, specificity := hosts.find(name)
-	if out.svc = named.svc; len(ix.rules.sets) > 0 {
-		request, listener := ruleRequest(r, name)
-		request.MinSpecificity = specificity
-		if d := ix.rules.byListener[listener].Decide(&request, rand.Uint32()); d.Reason != rules.ReasonNoRule {
-			out = ix.selectBackend(hosts, new(d))
-		} else if named.svc != nil && named.kind < declaredName && listener != rules.Internal {
-			request.MinSpecificity = 0
-			if d = ix.rules.guards[named.svc.name].Decide(&request, 0); d.Entry != nil {
-				out.protection = ix.rules.protections.of[d.Rule.Protection]
-			} else if d.Reason == rules.ReasonAmbiguous {
-				out = selection{decision: new(d)}
-			}
+	for current := false; !current; {
+		ix.mu.RLock()
+		named, specificity := ix.hostsFor(r).find(name)
+		tables := ix.rules
+		ix.mu.RUnlock()
+		if out, current = (selection{target: target{svc: named.svc}}), true; len(tables.sets) > 0 {
+			out, current = ix.selectByRules(tables, r, name, tag, named, specificity)
 		}
 	}
 	if tagged && out.svc != nil {
-		if out.tag = tag; tag == "" || out.svc.deleted || out.svc.chooser.Choose(tag, 0) < 0 {
+		if cmp.Or(out.tag, tag) != tag || tag == "" || out.svc.deleted || out.svc.chooser.Choose(tag, 0) < 0 {
 			return selection{}
 		}
+		out.tag = tag
 	}
 	return out
+}
+
+// selectByRules applies tables to a request whose host name has a claim, which may be zero. current is false if the
+// rules have changed meanwhile. They are matched without the lock, because regular expressions can be slow.
+func (ix *routeIndex) selectByRules(
+	tables *ruleTables, r *http.Request, name, tag string, named claim, specificity int,
+) (out selection, current bool) {
+	request, listener := ruleRequest(r, name)
+	request.MinSpecificity = specificity
+	via, own := rules.ViaHostName, (*rules.Protection)(nil)
+	if d := tables.byListener[listener].Decide(&request, rand.Uint32()); d.Reason != rules.ReasonNoRule {
+		ix.mu.RLock()
+		out, current = ix.selectBackend(ix.hostsFor(r), new(d)), ix.rules == tables
+		ix.mu.RUnlock()
+		if d.Entry != nil && d.Set.Created != lastCreated {
+			via, own, request.Path = rules.ViaRule, d.Rule.Protection, cmp.Or(d.Path, request.Path)
+		}
+	} else if out.svc, current = named.svc, true; named.kind < declaredName {
+		via = rules.ViaBuiltInName
+	}
+	if out.svc != nil && listener != rules.Internal {
+		var unambiguous bool
+		if own, unambiguous = tables.guards[out.svc.name].Protection(request, via, tag, own); !unambiguous {
+			return selection{decision: &rules.Decision{Status: http.StatusBadRequest, Reason: rules.ReasonAmbiguous}}, current
+		}
+	}
+	out.protection = tables.protections.of[own]
+	return out, current
 }
 
 // selectBackend finds the service that a rule has chosen. One that the listener does not serve counts as missing,
 // because it may have become private since the rule was accepted.
 func (ix *routeIndex) selectBackend(hosts *hostIndex, d *rules.Decision) selection {
 	out := selection{decision: d}
-	if d.Entry != nil {
-		out.protection = ix.rules.protections.of[d.Rule.Protection]
-	}
 	if b := d.Backend; b != nil {
 		if s := ix.services[b.Service]; s != nil && !s.deleted && s.visibility <= hosts.limit && b.Port == "" {
 			out.target = target{s, b.Tag}

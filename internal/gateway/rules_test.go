@@ -104,7 +104,7 @@ func TestRules_ShareHostNamesWithServices(t *testing.T) {
 func TestRules_ProtectionCannotBeBypassed(t *testing.T) {
 	r := newFixture(t)
 	shop, api := r.serveRuleBackends()
-	shop.Hosts, api.Hosts = []string{"shop.example.com"}, []string{"shop.example.com/private"}
+	shop.Hosts, api.Hosts = []string{"shop.example.com", "www.example.com", "shop.example.com/admin/x"}, []string{"shop.example.com/private"}
 	protected := []rules.Rule{prefixRule("/admin", "shop"), prefixRule("/private", "api")}
 	protected[1].Rewrite = &rules.Rewrite{Prefix: "/internal"}
 	for i := range protected {
@@ -118,9 +118,9 @@ func TestRules_ProtectionCannotBeBypassed(t *testing.T) {
 		{"next---api.localhost", "/internal"}:   "denied",
 		{"api.localhost", "/private"}:           "api",
 	}
-	for _, host := range []string{"shop.example.com", "shop.localhost", "shop.fairlead.internal", "shop"} {
+	for _, host := range []string{"shop.example.com", "www.example.com", "shop.localhost", "shop.fairlead.internal", "shop"} {
 		for path, answer := range map[string]string{
-			"/": "shop", "/administrator": "shop", "/a/../b": "shop", "/admin": "denied", "/%61dmin/": "denied",
+			"/": "shop", "/administrator": "shop", "/a/../b": "shop", "/admin": "denied", "/admin/x": "denied", "/%61dmin/": "denied",
 			"/ADMIN": rules.ReasonAmbiguous, "//admin": rules.ReasonAmbiguous, "/admin;x": rules.ReasonAmbiguous,
 			"/public/..%2fadmin": rules.ReasonAmbiguous, "/public/..%5cAdmin": rules.ReasonAmbiguous, "/admin%23": rules.ReasonAmbiguous,
 		} {
@@ -166,4 +166,24 @@ func TestRules_TimeoutsAndRetries(t *testing.T) {
 			}
 		})
 	}
+}
+
+func TestRules_ProtectionOfAWholeService(t *testing.T) {
+	r := newFixture(t)
+	shop, api := r.serveRuleBackends()
+	shop.Hosts, api.Hosts = []string{"shop.example.com", "shop.corp.test"}, []string{"api.example.com"}
+	entry := func(name, host, service, tag string, protected bool) routing.Route {
+		rule := prefixRule("/", service)
+		if rule.Backends[0].Tag = tag; protected {
+			rule.Protection = &rules.Protection{AllowFrom: []netip.Prefix{netip.MustParsePrefix("192.0.2.0/24")}}
+		}
+		return ruleEntry(&rules.Set{Name: "httproute." + name, Rules: []rules.Rule{rule}}, host)
+	}
+	r.tables.publish(2, shop, api, entry("corp", "*.corp.test", "shop", "", true),
+		entry("preview", "preview.example.com", "api", "next", true), entry("open", "open.example.com", "api", "", false))
+	r.wantServed(map[[2]string]string{
+		{"shop.corp.test", "/"}: "denied", {"shop.localhost", "/"}: "denied", {"shop.example.com", "/"}: "shop",
+		{"preview.example.com", "/"}: "denied", {"next---api.example.com", "/"}: "denied", {"next---open.example.com", "/"}: "denied",
+		{"api.example.com", "/"}: "api", {"open.example.com", "/"}: "api",
+	})
 }

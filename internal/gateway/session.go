@@ -118,7 +118,7 @@ func (ix *routeIndex) followSession(r *http.Request, drawn selection) selection 
 		return drawn
 	}
 	out := with(b)
-	out.protection = drawn.protection // the index may have newer rules by now
+	out.protection = drawn.protection
 	return out
 }
 

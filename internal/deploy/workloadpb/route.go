@@ -275,7 +275,7 @@ func (c *Route) httpMatch(path string, m *pb.HTTPRouteMatch) rules.Match {
 }
 
 func (c *Route) checkRegexp(path, expression string) {
-	_, err := regexp.Compile(expression)
+	_, err := rules.CheckRegexp(expression)
 	c.check(path, err)
 }
 
@@ -368,9 +368,9 @@ func (c *Route) preferServices(spec *pb.GRPCRouteSpec) {
 }
 
 func (c *Route) checkSize() {
-	s, matches := &c.Set, 0
-	for i := range s.Rules {
-		matches += len(s.Rules[i].Matches)
+	s, matches, size := &c.Set, 0, 0
+	for i := 0; i < len(s.Rules) && size <= maxRouteBytes; i++ { // rules share their defaults, but not once encoded
+		matches, size = matches+len(s.Rules[i].Matches), size+len(rules.Encode(&rules.Set{Rules: s.Rules[i : i+1]}))
 	}
 	switch {
 	case len(s.Hosts) > maxRouteHosts:
@@ -379,7 +379,7 @@ func (c *Route) checkSize() {
 		c.Refuse("spec.rules", "has more than %d rules; divide the route", rules.MaxRules)
 	case matches*max(1, len(s.Hosts)) > maxRouteEntries:
 		c.Refuse("spec.rules", "its matches times its host names exceed %d; divide the route", maxRouteEntries)
-	case len(rules.Encode(s)) > maxRouteBytes:
+	case size > maxRouteBytes:
 		c.Refuse("spec.rules", "is larger than %d bytes when each rule has its protection; divide the route", maxRouteBytes)
 	case len(c.Problems) == 0:
 		c.check("spec.rules", s.Compile())

@@ -5,6 +5,7 @@ import (
 	"maps"
 	"slices"
 
+	"github.com/fairlead-platform/fairlead/internal/schema/rules"
 	"github.com/fairlead-platform/fairlead/internal/schema/viewdiff"
 	"github.com/fairlead-platform/fairlead/view"
 )
@@ -48,6 +49,11 @@ func (s *servingBuilder) add(e *entry, validate func(Route) error) {
 
 // restrict makes the route that is served in place of a rejected one no more visible than that.
 func (s *servingBuilder) restrict(rejected Route) {
+	if _, served := s.t.Route(rejected.Service); !served && rejected.Rules != "" {
+		if r := (Route{Service: rejected.Service, Rules: rules.DenyProtected(rejected.Rules)}); r.Rules != "" {
+			s.put(&entry{route: r, digest: DigestOf(r)})
+		}
+	}
 	if r, served := s.t.Route(rejected.Service); served && (r.Visibility < rejected.Visibility || r.TCP != rejected.TCP) {
 		if r.Visibility = max(r.Visibility, rejected.Visibility); r.TCP != rejected.TCP {
 			r.TCP = TCPPort{}

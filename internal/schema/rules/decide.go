@@ -191,38 +191,3 @@ func (e *HeaderEdit) apply(h http.Header) {
 		h[name] = append(slices.Clip(h[name]), f.Value)
 	}
 }
-
-// Guards returns, by service, the protection of the rules that lead to it, in terms of the paths that the
-// service receives. A gateway enforces it on the names that every service has, such as NAME.localhost, which would
-// otherwise bypass the rules.
-func Guards(sets []*Set) map[string]*Table {
-	byService := map[string][]*Set{}
-	for _, s := range sets {
-		for _, r := range s.Rules {
-			if r.Protection == nil {
-				continue
-			}
-			guard := &Set{Name: s.Name, Created: s.Created, Rules: []Rule{{Matches: r.forwardedMatches(), Protection: r.Protection}}}
-			for _, b := range r.Backends {
-				byService[b.Service] = append(byService[b.Service], guard)
-			}
-		}
-	}
-	tables := map[string]*Table{}
-	for service, guards := range byService {
-		tables[service] = NewTable(guards)
-	}
-	return tables
-}
-
-func (r *Rule) forwardedMatches() []Match {
-	matches := slices.Clone(r.Matches)
-	for i := 0; i < len(matches) && r.Rewrite != nil; i++ {
-		if m := &matches[i]; r.Rewrite.Path != "" {
-			m.PathType, m.path = Exact, decodePath(r.Rewrite.Path)
-		} else if r.Rewrite.Prefix != "" {
-			m.path = strings.TrimRight(decodePath(r.Rewrite.Prefix), "/")
-		}
-	}
-	return matches
-}

@@ -9,6 +9,7 @@ import (
 	"fmt"
 	"net/netip"
 	"regexp"
+	"regexp/syntax"
 	"slices"
 	"strings"
 	"time"
@@ -24,6 +25,8 @@ const (
 	MaxRules = 1000 // in one Set
 	// MaxNames limits the rule names that lead to one service, because its health is tracked for each.
 	MaxNames = 32
+	// These limit the instructions of a regular expression, and of all those in a Set. A short one can have millions.
+	maxRegexpSize, maxRegexpTotal = 1000, 20_000
 )
 
 // Set is one HTTPRoute or GRPCRoute. It is immutable after [Set.Compile].
@@ -83,8 +86,9 @@ type Match struct {
 	Headers  []Field  `json:"headers,omitempty"`
 	Query    []Field  `json:"query,omitempty"`
 
-	path    string // Path as [decodePath] reads it; a prefix has no trailing slash
-	pattern *regexp.Regexp
+	path string // Path as [decodePath] reads it; a prefix has no trailing slash
+	// pattern and anyCase are set for a regular expression, the latter only if the rule restricts clients.
+	pattern, anyCase *regexp.Regexp
 }
 
 // PathType says how a path is compared. Greater values take precedence.
@@ -199,11 +203,12 @@ func (p *Protection) Restricts() bool {
 
 // Compile prepares s for a [Table]. It returns an error for the mistakes that would break a client.
 func (s *Set) Compile() error {
+	budget := regexpBudget(maxRegexpTotal)
 	for i := range s.Rules {
 		r := &s.Rules[i]
 		var errs []error
-		for j := range r.Matches {
-			errs = append(errs, r.Matches[j].compile())
+		for j := 0; j < len(r.Matches) && budget >= 0; j++ {
+			errs = append(errs, r.Matches[j].compile(&budget, r.Protection.Restricts()))
 		}
 		if slices.ContainsFunc(r.Backends, func(b Backend) bool { return b.Service == "" || b.Weight < 0 || b.Weight > MaxWeight }) {
 			errs = append(errs, errors.New("a back end has no service, or an invalid weight"))
@@ -221,12 +226,14 @@ func (s *Set) Compile() error {
 // MaxWeight is the greatest weight of a back end.
 const MaxWeight = 1_000_000
 
-func (m *Match) compile() (err error) {
+func (m *Match) compile(budget *regexpBudget, restricted bool) (err error) {
 	switch m.path = decodePath(m.Path); m.PathType {
 	case Prefix:
 		m.path = strings.TrimRight(m.path, "/")
 	case Regexp:
-		m.pattern, err = compileWhole(m.Path)
+		if m.pattern, err = budget.compile("s", m.Path); err == nil && restricted {
+			m.anyCase, err = budget.compile("si", m.Path)
+		}
 	case Exact:
 	default:
 		return fmt.Errorf("unknown path type %d", m.PathType)
@@ -234,18 +241,48 @@ func (m *Match) compile() (err error) {
 	for _, fields := range [][]Field{m.Headers, m.Query} {
 		for i := 0; i < len(fields) && err == nil; i++ {
 			if fields[i].Regexp {
-				fields[i].pattern, err = compileWhole(fields[i].Value)
+				fields[i].pattern, err = budget.compile("s", fields[i].Value)
 			}
 		}
 	}
 	return err
 }
 
-func compileWhole(expression string) (*regexp.Regexp, error) {
-	if _, err := regexp.Compile(expression); err != nil { // "a)(b" would be valid in parentheses
+// regexpBudget is the size that a set's remaining regular expressions may have.
+type regexpBudget int
+
+// compile returns an expression that matches whole values.
+func (b *regexpBudget) compile(flags, expression string) (*regexp.Regexp, error) {
+	size, err := CheckRegexp(expression) // "a)(b" would be valid in parentheses
+	if err != nil {
 		return nil, err
+	} else if *b -= regexpBudget(size); *b < 0 {
+		return nil, errors.New("the route has too many regular expressions; divide it, or match prefixes instead")
 	}
-	return regexp.Compile(`^(?s:` + expression + `)$`)
+	return regexp.Compile("^(?" + flags + ":" + expression + ")$")
+}
+
+// CheckRegexp returns roughly how many instructions an RE2 expression needs, or an error if it is invalid or too large.
+func CheckRegexp(expression string) (size int, err error) {
+	var measure func(*syntax.Regexp) int
+	measure = func(re *syntax.Regexp) int {
+		n := 1 + len(re.Rune)
+		for _, sub := range re.Sub {
+			n += measure(sub)
+		}
+		return min(n*max(1, re.Min, re.Max), maxRegexpSize+1)
+	}
+	if size = len(expression); size <= maxRegexpSize {
+		re, err := syntax.Parse(expression, syntax.Perl)
+		if err != nil {
+			return 0, err
+		}
+		size = measure(re)
+	}
+	if size > maxRegexpSize {
+		return 0, errors.New("the regular expression is too large; shorten it, or repeat with + instead of {N}")
+	}
+	return size, nil
 }
 
 // Encode returns the text that carries sets in a route table or view. It is empty if there are none.

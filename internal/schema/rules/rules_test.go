@@ -75,11 +75,12 @@ func TestDecide_LenientServersCannotEvadeARestriction(t *testing.T) {
 	to := []Backend{{Service: "web", Weight: 1}}
 	table := NewTable([]*Set{compiled(t, &Set{Rules: []Rule{
 		{Name: "open", Matches: []Match{{}, {Path: "/admin/Health"}}, Backends: to},
-		{Name: "closed", Matches: []Match{{Path: "/admin"}, {Path: "/export", PathType: Exact, Method: "GET"}}, Backends: to, Protection: restricted},
+		{Name: "closed", Matches: []Match{{Path: "/admin"}, {Path: "/export", PathType: Exact, Method: "GET"}, {Path: "/Db/.*", PathType: Regexp}}, Backends: to, Protection: restricted},
 	}})})
 	for request, want := range map[string]string{
 		"GET /export": "closed", "POST /export": "open", "GET /admin/Health": "open", "GET /admin/health": "closed", "GET /%": "open",
 		"HEAD /export": ReasonAmbiguous, "get /export": ReasonAmbiguous, "GET /export/": ReasonAmbiguous, "GET /Export": ReasonAmbiguous,
+		"GET /Db/x": "closed", "GET /db/x": ReasonAmbiguous, "GET /db": ReasonAmbiguous,
 		"GET /admin#": ReasonAmbiguous, "GET /./admin": ReasonAmbiguous, "GET /admin/Health/..": ReasonAmbiguous,
 	} {
 		method, path, _ := strings.Cut(request, " ")
@@ -94,6 +95,8 @@ func TestDecode_RefusesWhatItCannotEnforce(t *testing.T) {
 		`[null]`, `[{"rules": [{"protection": {"future": true}}]}]`, `[{"rules": [{"matches": [{"pathType": 7}]}]}]`,
 		`[{"rules": [{"matches": [{"pathType": 1, "path": "a)|(b"}]}]}]`, `[{"rules": [{"redirect": {"status": 0}}]}]`,
 		`[{"rules": [{"backends": [{"service": "a", "weight": -1}]}]}]`,
+		`[{"rules": [{"matches": [{"pathType": 1, "path": "(abcdefgh){1000}"}]}]}]`,
+		`[{"rules": [{"matches": [` + strings.Repeat(`{"pathType": 1, "path": "a{300}"},`, 100) + `{}]}]}]`,
 	} {
 		if _, err := Decode(text); err == nil {
 			t.Errorf("%s is accepted", text)

@@ -55,7 +55,9 @@ func NewTable(sets []*Set) *Table {
 	for rank, e := range t.entries {
 		e.rank = rank
 		if t.hosts.add(e, e.Match.path); e.Rule.Protection.Restricts() {
-			t.restricted.add(e, foldPath(e.Match.path))
+			folded := *e.Match
+			folded.pattern = folded.anyCase
+			t.restricted.add(&Entry{e.Set, e.Rule, &folded, e.Host, rank}, foldPath(folded.path))
 		}
 	}
 	return t
@@ -233,6 +235,9 @@ func (t *Table) evadesRestriction(r *Request, path string, matched *Entry) bool 
 	lenient := *r
 	for _, lenient.Method = range []string{r.Method, strings.Replace(strings.ToUpper(r.Method), "HEAD", "GET", 1)} {
 		e := t.restricted.find(&lenient, foldPath(path))
+		if e == nil { // a regular expression may require the slash
+			e = t.restricted.find(&lenient, foldPath(path)+"/")
+		}
 		if e != nil && (matched == nil || e.Rule != matched.Rule && e.rank < matched.rank) {
 			return true
 		}

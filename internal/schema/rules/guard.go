@@ -1,0 +1,123 @@
+package rules
+
+import (
+	"encoding/json"
+	"net/netip"
+	"slices"
+	"strings"
+)
+
+// Guard is the protection of the rules that lead to one service, in terms of the paths that the service receives.
+// A gateway enforces it on the requests that reach the service without those rules.
+type Guard struct {
+	// paths has the matches on a part of the service. They apply to all of its names.
+	paths *Table
+	// A match on the whole service makes some of its names private, and leaves the rest to their owner. builtIn
+	// has those matches for the names that every service has, and hosts for their route's names. tags has all
+	// matches, by the tag that they lead to.
+	builtIn, hosts *Table
+	tags           map[string]*Table
+}
+
+// Guards returns the guard of each service that a rule with protection leads to.
+func Guards(sets []*Set) map[string]*Guard {
+	type key struct{ service, table, tag string }
+	members := map[key][]*Set{}
+	for _, s := range sets {
+		for i := range s.Rules {
+			r := &s.Rules[i]
+			if r.Protection == nil {
+				continue
+			}
+			add := func(k key, hosts []string, matches []Match) {
+				guard := Rule{Matches: matches, Protection: r.Protection}
+				members[k] = append(members[k], &Set{Name: s.Name, Created: s.Created, Hosts: hosts, Rules: []Rule{guard}})
+			}
+			whole, parts := r.forwardedMatches()
+			for _, b := range r.Backends {
+				add(key{b.Service, "paths", ""}, nil, parts)
+				add(key{b.Service, "builtIn", ""}, nil, whole)
+				add(key{b.Service, "hosts", ""}, s.Hosts, whole)
+				add(key{b.Service, "tags", b.Tag}, nil, slices.Concat(whole, parts))
+			}
+		}
+	}
+	guards := map[string]*Guard{}
+	for k, own := range members {
+		if guards[k.service] == nil {
+			table := func(name string) *Table { return NewTable(members[key{k.service, name, ""}]) }
+			guards[k.service] = &Guard{table("paths"), table("builtIn"), table("hosts"), map[string]*Table{}}
+		}
+		if k.tag != "" {
+			guards[k.service].tags[k.tag] = NewTable(own)
+		}
+	}
+	return guards
+}
+
+// forwardedMatches returns the matches as they are after the rule's rewrite: those on every path, and the rest.
+func (r *Rule) forwardedMatches() (whole, parts []Match) {
+	for _, m := range r.Matches {
+		switch w := r.Rewrite; {
+		case w != nil && w.Path != "":
+			m.PathType, m.path = Exact, decodePath(w.Path)
+		case w != nil && w.Prefix != "":
+			m.path = strings.TrimRight(decodePath(w.Prefix), "/")
+		}
+		if m.PathType == Prefix && m.path == "" {
+			whole = append(whole, m)
+		} else {
+			parts = append(parts, m)
+		}
+	}
+	return whole, parts
+}
+
+// Via says how a request has reached a service.
+type Via int
+
+const (
+	ViaRule        Via = iota // an HTTPRoute or GRPCRoute, which has decided about everything but the client's tag
+	ViaHostName               // one that the service declares
+	ViaBuiltInName            // such as NAME.localhost
+)
+
+// Protection returns what applies to a request, given that of its rule and the tag in its host name. It prefers a
+// protection that restricts clients. ok is false if the path is ambiguous. g may be nil.
+func (g *Guard) Protection(r Request, via Via, tag string, own *Protection) (_ *Protection, ok bool) {
+	if g == nil {
+		return own, true
+	}
+	tables := []*Table{g.paths, g.hosts, g.tags[tag]}
+	if r.MinSpecificity = 0; via == ViaBuiltInName {
+		tables[1] = g.builtIn
+	} else if via == ViaRule {
+		tables = tables[2:]
+	}
+	for i := 0; i < len(tables) && !own.Restricts(); i++ {
+		if d := tables[i].Decide(&r, 0); d.Reason == ReasonAmbiguous {
+			return nil, false
+		} else if d.Entry != nil && (own == nil || d.Rule.Protection.Restricts()) {
+			own = d.Rule.Protection
+		}
+	}
+	return own, true
+}
+
+// DenyProtected returns rules that refuse the requests to which the sets in text, which [Decode] has rejected,
+// seem to apply protection. It returns "" if it finds none.
+func DenyProtected(text string) string {
+	var sets []*Set
+	_ = json.Unmarshal([]byte(text), &sets) // whatever can be read is of use
+	sets = slices.DeleteFunc(sets, func(s *Set) bool {
+		if s == nil {
+			return true
+		}
+		s.Rules = slices.DeleteFunc(s.Rules, func(r Rule) bool { return r.Protection == nil })
+		for i := range s.Rules {
+			s.Rules[i].Protection = &Protection{AllowFrom: []netip.Prefix{netip.PrefixFrom(netip.IPv4Unspecified(), 32)}}
+		}
+		return len(s.Rules) == 0 || s.Compile() != nil
+	})
+	return Encode(sets...)
+}
