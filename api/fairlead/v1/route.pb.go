@@ -1434,7 +1434,7 @@ type RouteProtection struct {
 	ForwardAuth     *RouteForwardAuth      `protobuf:"bytes,3,opt,name=forward_auth,json=forwardAuth,proto3" json:"forward_auth,omitempty"`
 	RateLimit       *RouteRateLimit        `protobuf:"bytes,4,opt,name=rate_limit,json=rateLimit,proto3" json:"rate_limit,omitempty"`
 	MaxBodyBytes    *int64                 `protobuf:"varint,5,opt,name=max_body_bytes,json=maxBodyBytes,proto3,oneof" json:"max_body_bytes,omitempty"` // Zero is unlimited.
-	Maintenance     *bool                  `protobuf:"varint,6,opt,name=maintenance,proto3,oneof" json:"maintenance,omitempty"`                         // Every request gets the maintenance page, with status 503.
+	Maintenance     *bool                  `protobuf:"varint,6,opt,name=maintenance,proto3,oneof" json:"maintenance,omitempty"`                         // Clients outside allow_from get the maintenance page, with status 503.
 	MaintenancePage string                 `protobuf:"bytes,7,opt,name=maintenance_page,json=maintenancePage,proto3" json:"maintenance_page,omitempty"` // HTML.
 	unknownFields   protoimpl.UnknownFields
 	sizeCache       protoimpl.SizeCache
