@@ -150,6 +150,11 @@ scenarios: ## run random operations and faults against a whole region (needs roo
 	go test -C $(SCENARIO) -vet=off -tags cloud,xds -timeout 0 -v -run '^TestScenario$$' \
 	  -seed $(or $(SEED),0) -duration $(or $(DURATION),10m) -shorten $(or $(SHORTEN),15m) -plan '$(abspath $(PLAN))'
 
+.PHONY: conformance
+conformance: build ## run the route cases of Gateway API's conformance suite against the gateway and Envoy
+	@scripts/deps.sh conformance
+	go test -C e2e/testdata/conformance -count=1 -timeout 45m $(TESTFLAGS)
+
 .PHONY: soak
 soak: ## deploy repeatedly under load while killing each role in turn (needs root; SOAK=1000x200ms,100x3s); a short form runs in make test-all
 	@scripts/deps.sh integration

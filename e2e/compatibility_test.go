@@ -257,12 +257,15 @@ func (m *matrix) comparePage() {
 	for i, g := range gaps {
 		fmt.Fprintf(&page, "%d. %s\n", i+1, g.reason)
 	}
+	const suiteHeading = "\n## Gateway API's conformance suite\n" // `make conformance` checks this last section
+	old, err := os.ReadFile(compatibilityPage)
+	_, suiteResults, _ := strings.Cut(string(old), suiteHeading)
+	page.WriteString(suiteHeading + suiteResults)
 	if os.Getenv(updateEnv) != "" {
 		if err := os.WriteFile(compatibilityPage, []byte(page.String()), 0o644); err != nil {
 			m.t.Fatal(err)
 		}
-	}
-	if old, err := os.ReadFile(compatibilityPage); err != nil || string(old) != page.String() {
+	} else if err != nil || string(old) != page.String() {
 		m.t.Errorf("%s is out of date (%v); run this test with %s=1", compatibilityPage, err, updateEnv)
 	}
 }

@@ -2,7 +2,7 @@
 # Installs the programs that a test tier or the benchmarks need, unless they are on PATH. Programs that
 # do not come from Debian go into a cache directory, which the Makefile adds to PATH. Without root, apt
 # or micromamba, it prints instructions instead.
-# Usage: scripts/deps.sh integration|smoke|all|scenarios|bench|region|faults|upgrade|release
+# Usage: scripts/deps.sh integration|smoke|all|scenarios|conformance|bench|region|faults|upgrade|release
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
@@ -23,10 +23,11 @@ case "${1:-}" in
   bench) need=(chromium node npm gcc postgres sqlite3 wrk h2load haproxy caddy traefik consul dnsperf coredns envoy ip etcd kube-apiserver kube-controller-manager "${containers[@]}") ;;
   region) need=("${integration[@]}" chromium npm) ;;
   scenarios) need=(postgres unshare ip nft etcd kube-apiserver kube-controller-manager) ;;
+  conformance) need=(python3 unshare ip) ;;
   faults) need=(postgres weed) ;;
   upgrade) need=(postgres python3) ;;
   release) need=(zip) ;;
-  *) echo "usage: scripts/deps.sh integration|smoke|all|scenarios|bench|region|faults|upgrade|release" >&2; exit 2 ;;
+  *) echo "usage: scripts/deps.sh integration|smoke|all|scenarios|conformance|bench|region|faults|upgrade|release" >&2; exit 2 ;;
 esac
 
 # These are installed last, because they need package managers from Debian.
