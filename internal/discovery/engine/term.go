@@ -230,7 +230,8 @@ func (ls *leaderState) orphanedSettingsDeletes(names []string) map[string][]stor
 	out := map[string][]store.Write{}
 	ls.queryAll(func(sh *shard) {
 		for _, name := range names {
-			if sh.owns(name) && sh.eval.Health(name).Len() == 0 && !sh.failover.services[name] && !ls.leader.HasService(name) && !ls.leader.IsExposed(name) {
+			if sh.owns(name) && sh.eval.Health(name).Len() == 0 && !sh.failover.services[name] &&
+				!ls.leader.HasService(name) && !ls.leader.IsExposed(name) && !sh.hasRules(name) {
 				out[name] = []store.Write{records.Removal(KindContract, name), records.Removal(policy.Kind, name)}
 			}
 		}
