@@ -19,6 +19,9 @@ func TestRules_ArePublishedWithoutInstances(t *testing.T) {
 			if set(rules); l.View("front") == nil || l.View("front").Rules != rules {
 				t.Fatalf("the view is %v, want the rules %s", l.View("front"), rules)
 			}
+			if l.View("front").Empty {
+				t.Error("the view tells clients to drop their endpoints, although no instance is known to be gone")
+			}
 		}
 		set("")
 		l.inspect("front", func(sh *shard) {

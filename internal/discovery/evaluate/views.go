@@ -47,6 +47,9 @@ func (e *Evaluator) Publish(name string, includeNonUrgent bool) PublishResult {
 		includeNonUrgent = true // a promotion is as urgent as a failure
 		target.Empty = target.Empty || s.published != nil && len(target.Endpoints) == 0 && !target.Deleted
 	}
+	if s.policyAttrs.Rules != "" && !s.hasRoute && len(s.instances) == 0 && (s.published == nil || len(s.published.Endpoints) == 0) {
+		target.Empty = false // it is published only for its rules; a restored store may lack instances that clients know
+	}
 	target.Empty = target.Empty || len(target.Endpoints) == 0 && (s.removalConfirmed || s.awaitingReplacements || s.anyDistrusted())
 	if was := s.published; was != nil && (was.Empty || was.Deleted) && len(target.Endpoints) == 0 && !target.Deleted {
 		target.Empty = true // a client that missed the previous view must not keep its endpoints either
