@@ -137,7 +137,7 @@ func (d *deps) routesNaming(ctx context.Context, name string) (lines alert.List)
 		lines = append(lines, alert.New(reasonNamedByRoute, "{route}", route).
 			AppendIf(len(s.Hosts) > 0 && route == setRef(s.Name), " for {hosts}", s.Hosts).Append(":").
 			AppendIf(attached, " It routes the calls to {service}.", name).
-			AppendIf(leading > 0, " Rules that lead to {service}: {count} of {total}.", name, leading, len(s.Rules)).
+			AppendIf(leading > 0, " Rules that lead to {backend}: {count} of {total}.", name, leading, len(s.Rules)).
 			AppendIf(!attached && leading == 0, " It asks {service} to authenticate requests.", name))
 	}
 	return lines
