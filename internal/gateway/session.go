@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"math/rand/v2"
 	"net/http"
+	"slices"
 	"strings"
 	"time"
 
@@ -66,11 +67,36 @@ func (x *exchange) chooseSplit() (i int, held bool) {
 		return i, true
 	}
 	if t.Session.Key == 0 || t.Tag != "" {
-		return x.svc.chooser.Choose(t.Tag, rand.Uint32()), false
+		i = x.svc.chooser.Choose(t.Tag, rand.Uint32())
+	} else {
+		i = rules.Rendezvous(t.Session.Key, x.svc.splits, describeSplit)
 	}
-	return rules.Rendezvous(t.Session.Key, x.svc.splits, func(s routing.Split) (string, int) {
-		return strings.TrimPrefix(s.Group, revisionGroupPrefix), s.Percent
-	}), false
+	if x.g.forCaller && i >= 0 && t.Route != "" && t.Tag == "" && x.svc.splitFails(i, t.Route) {
+		// A caller has a split for each revision, but a route is withdrawn from an instance if any revision in its
+		// request group still serves it.
+		others := slices.Clone(x.svc.splits)
+		for j := range others {
+			if x.svc.splitFails(j, t.Route) {
+				others[j].Percent = 0
+			}
+		}
+		if j := rules.Rendezvous(cmp.Or(t.Session.Key, rand.Uint64()), others, describeSplit); j >= 0 {
+			i = j
+		}
+	}
+	return i, false
+}
+
+func describeSplit(s routing.Split) (name string, weight int) {
+	return strings.TrimPrefix(s.Group, revisionGroupPrefix), s.Percent
+}
+
+// splitFails reports whether all instances of a split fail a route.
+func (s *service) splitFails(i int, route string) bool {
+	gq := s.queues[i]
+	gq.mu.Lock()
+	defer gq.mu.Unlock()
+	return gq.q.FailsRoute(route)
 }
 
 // splitHolding returns the index of a split that gets requests with the tag and has the instance with a token, or -1.

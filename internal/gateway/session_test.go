@@ -315,6 +315,35 @@ func newDispatcher(t *testing.T, v *view.Service) *gateway.Dispatcher {
 	return d
 }
 
+// The pods or tasks of one request group can have several revisions.
+func TestRouteHealth_CallerAvoidsARevisionsOnlyInstance(t *testing.T) {
+	r := newFixture(t)
+	v := &view.Service{Name: "shop"}
+	v.Protocol = view.HTTP
+	for _, id := range []string{"a", "b"} {
+		v.Endpoints = append(v.Endpoints, view.Endpoint{ID: id, Revision: id, Address: r.backend(named(id)), Weight: view.FullWeight})
+	}
+	v.Endpoints[0].FailingRoutes = "checkout"
+	d := newDispatcher(t, v)
+	for name, want := range map[string]int{"checkout": 1, "search": 2} {
+		rule := prefixRule("/", "shop")
+		rule.Name = name
+		table, used := rules.NewTable([]*rules.Set{{Name: "httproute.a", Rules: []rules.Rule{rule}}}), map[string]bool{}
+		proxy := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, q *http.Request) {
+			d.ServeHTTP(w, q, "", gateway.ApplyRules(w, q, table))
+		}))
+		defer proxy.Close()
+		c := r.sessionClient()
+		c.url = proxy.URL
+		for range 40 {
+			used[c.get("shop", "/")] = true
+		}
+		if len(used) != want || !used["b"] {
+			t.Errorf("route %s used %v", name, used)
+		}
+	}
+}
+
 func TestSession_CallerAgreesWithGateway(t *testing.T) {
 	r := newFixture(t)
 	r.offerPairs("shop", "api")

@@ -58,6 +58,13 @@ func (q *Queue) Selectable(inst *Instance) bool {
 	return inst.selectable
 }
 
+// FailsRoute reports whether some instances may receive requests, and all of those fail a route.
+func (q *Queue) FailsRoute(route string) bool {
+	q.refresh()
+	n := q.picker.failing[route]
+	return n > 0 && n == len(q.picker.members)
+}
+
 // SelectableExcept returns how many instances may receive requests, apart from those with the given IDs.
 func (q *Queue) SelectableExcept(ids []string) int {
 	q.refresh()
