@@ -40,15 +40,40 @@ type client struct {
 	// dials is set if the application, and not Fairlead, opens or configures the connections to instances.
 	dials    bool
 	grpcOnly bool
-	// send makes a request. It returns the ID of the process that answered, if any.
-	send func(ctx context.Context, r request) (process string, err error)
+	// appliesRules is set unless it only looks up addresses.
+	appliesRules bool
+	sessions     map[string]session // by service
+	send         sender
 }
 
-type request struct{ service, path string }
+type sender func(context.Context, request) (reply, error)
+
+type request struct {
+	service, path string
+	host          string // at a gateway; empty for the service's built-in name
+	header        http.Header
+}
+
+// reply is empty if no process answered.
+type reply struct {
+	process string
+	version int // see [routing]
+	cookies []*http.Cookie
+}
+
+func newReply(h http.Header) reply {
+	version, _ := strconv.Atoi(h.Get("Routes"))
+	return reply{h.Get("Process"), version, (&http.Response{Header: h}).Cookies()}
+}
 
 func speaksGRPC(service string) bool { return strings.HasPrefix(service, "rpc") }
 
 func (c *client) calls(service string) bool { return !c.grpcOnly || speaksGRPC(service) }
+
+// editsHeaders is false for gRPC's xDS client, which ignores a rule's header filters.
+func (c *client) editsHeaders() bool { return !c.grpcOnly }
+
+func (c *client) keepsSessions(service string) bool { return !c.dials && !speaksGRPC(service) }
 
 // requestInterval is the mean time between one client's requests to one service.
 const requestInterval = 300 * time.Millisecond
@@ -70,6 +95,9 @@ func (w *world) startClients() {
 		&client{name: "resolver", informedBy: relays, avoids: true, send: w.resolverClient()},
 		&client{name: "dns", needs: agentB[:1], informedBy: agentB, dials: true, send: dnsClient()},
 		&client{name: "grpc-xds", informedBy: agentB, grpcOnly: true, dials: true, send: grpcClient("xds:///")})
+	for _, c := range w.clients {
+		c.appliesRules, c.sessions = c.name != "dns", map[string]session{}
+	}
 	w.must("discovery", "bootstrap", "grpc", "--data", w.path("agent-b"), "--xds", xdsAddressB, "--workload", "grpc", "--out", w.path(XDSBootstrapFile))
 }
 
@@ -86,25 +114,26 @@ func (w *world) generateLoad(c *client, s *service) {
 }
 
 func (w *world) sendRequest(c *client, s *service) {
-	r, path, timeout := response{service: s.name, client: c}, "/app/home", s.requestTimeout()
+	r, timeout := response{service: s.name, called: s.name, client: c, path: "/app/home", canSleep: s.canSleep}, s.requestTimeout()
 	if r.feature = rand.IntN(2) * s.newestFeature(); r.feature > 0 {
-		path = fmt.Sprint("/app/feature-", r.feature)
+		r.path = fmt.Sprint("/app/feature-", r.feature)
 	}
-	var by string
+	req := w.chooseRoute(&r)
+	var got reply
 	var err error
 	w.unlocked(func() {
 		lateness := w.lateness.Load()
 		r.from = w.now() // before the timeout starts, because a busy machine can pause this goroutine for seconds
 		ctx, cancel := context.WithTimeout(context.Background(), timeout)
 		defer cancel()
-		by, err = c.send(ctx, request{s.name, path})
+		got, err = c.send(ctx, req)
 		r.to = w.now()
 		r.starved = r.to-r.from >= timeout-time.Second && time.Duration(w.lateness.Load()-lateness) > timeout/2
 	})
 	if err != nil && strings.HasSuffix(err.Error(), "idle connection timeout") {
 		return // on a busy machine, the idle timer of this process's transport can discard a response
 	}
-	if i, errID := strconv.Atoi(by); errID == nil {
+	if i, errID := strconv.Atoi(got.process); errID == nil {
 		r.by = w.processes[i]
 	} else if err == nil {
 		err = errors.New("a response that no process sent")
@@ -112,7 +141,9 @@ func (w *world) sendRequest(c *client, s *service) {
 	if err != nil {
 		r.failure = err.Error()
 	}
-	w.responses = append(w.responses, r)
+	if w.recordRoute(&r, got) {
+		w.responses = append(w.responses, r)
+	}
 }
 
 // transports holds a connection pool for HTTP/1.1 and one for gRPC.
@@ -125,7 +156,7 @@ func newTransports() transports {
 	return t
 }
 
-func (t transports) send(ctx context.Context, address, host string, r request) (string, error) {
+func (t transports) send(ctx context.Context, address, host string, r request) (reply, error) {
 	if speaksGRPC(r.service) {
 		return roundTrip(ctx, t.grpc, address, host, r)
 	}
@@ -146,21 +177,21 @@ func (e statusError) Error() string {
 }
 
 // roundTrip sends a gRPC call, or at random a GET or a POST.
-func roundTrip(ctx context.Context, transport http.RoundTripper, address, host string, r request) (process string, err error) {
+func roundTrip(ctx context.Context, transport http.RoundTripper, address, host string, r request) (reply, error) {
 	method, body := http.MethodGet, io.Reader(nil)
 	if speaksGRPC(r.service) || rand.IntN(2) == 0 {
 		method, body = http.MethodPost, bytes.NewReader(make([]byte, 5)) // an empty gRPC message
 	}
 	req, err := http.NewRequestWithContext(ctx, method, "http://"+address+r.path, body)
 	if err != nil {
-		return "", err
+		return reply{}, err
 	}
-	if req.Host = host; speaksGRPC(r.service) {
-		req.Header = http.Header{"Content-Type": {"application/grpc"}, "Te": {"trailers"}}
+	if req.Host, req.Header = host, r.header; speaksGRPC(r.service) {
+		req.Header["Content-Type"], req.Header["Te"] = []string{"application/grpc"}, []string{"trailers"}
 	}
 	resp, err := transport.RoundTrip(req)
 	if err != nil {
-		return "", err
+		return reply{}, err
 	}
 	defer resp.Body.Close()
 	text, err := io.ReadAll(resp.Body)
@@ -168,18 +199,18 @@ func roundTrip(ctx context.Context, transport http.RoundTripper, address, host s
 	if err == nil && (resp.StatusCode != http.StatusOK || code != 0) {
 		err = statusError{resp.StatusCode, code, cmp.Or(resp.Header.Get("Grpc-Message"), string(text))}
 	}
-	return resp.Header.Get("Process"), err
+	return newReply(resp.Header), err
 }
 
-func proxyClient(address string) func(context.Context, request) (string, error) {
+func proxyClient(address string) sender {
 	pool := newTransports()
-	return func(ctx context.Context, r request) (string, error) {
-		return pool.send(ctx, address, r.service+".localhost", r)
+	return func(ctx context.Context, r request) (reply, error) {
+		return pool.send(ctx, address, cmp.Or(r.host, r.service+".localhost"), r)
 	}
 }
 
 // nodeProxyClient calls services by name, from an instance.
-func nodeProxyClient() func(context.Context, request) (string, error) {
+func nodeProxyClient() sender {
 	pool := newTransports()
 	pool.http.DialContext = func(ctx context.Context, network, target string) (net.Conn, error) {
 		conn, err := new(net.Dialer).DialContext(ctx, network, relayAddress)
@@ -189,10 +220,10 @@ func nodeProxyClient() func(context.Context, request) (string, error) {
 		return conn, err
 	}
 	pool.grpc.DialContext = pool.http.DialContext
-	return func(ctx context.Context, r request) (string, error) { return pool.send(ctx, r.service, "", r) }
+	return func(ctx context.Context, r request) (reply, error) { return pool.send(ctx, r.service, "", r) }
 }
 
-func (w *world) startEnvoy() func(context.Context, request) (string, error) {
+func (w *world) startEnvoy() sender {
 	w.must("discovery", "bootstrap", "envoy", "--data", w.path("agent-a"), "--xds", xdsAddressA, "--workload", "envoy", "--listen", envoyAddress,
 		"--service", strings.Join(w.Plan.services(), ","), "--out", w.path("envoy.yaml"))
 	log, err := os.Create(w.path("envoy.log"))
@@ -204,15 +235,15 @@ func (w *world) startEnvoy() func(context.Context, request) (string, error) {
 	return proxyClient(envoyAddress)
 }
 
-func (w *world) resolverClient() func(context.Context, request) (string, error) {
+func (w *world) resolverClient() sender {
 	w.must("identity", "caller", "resolver", "--out", w.path("resolver-identity"))
 	library, err := resolver.Open(context.Background(), resolver.Config{
 		Servers: w.relayAddresses(), IdentityDir: w.path("resolver-identity"), StateDir: w.path("resolver"),
 		Zone: "b", Services: w.Plan.services(),
 	})
 	w.check(err)
-	transport, call := httpresolver.New(library), grpcClient("fairlead:///", grpcresolver.Option(library))
-	return func(ctx context.Context, r request) (string, error) {
+	transport, call := httpresolver.New(library), grpcClient("fairlead:///", grpcresolver.DialOptions(library)...)
+	return func(ctx context.Context, r request) (reply, error) {
 		if speaksGRPC(r.service) {
 			return call(ctx, r)
 		}
@@ -220,26 +251,30 @@ func (w *world) resolverClient() func(context.Context, request) (string, error) 
 	}
 }
 
-func grpcClient(prefix string, options ...grpc.DialOption) func(context.Context, request) (string, error) {
+func grpcClient(prefix string, options ...grpc.DialOption) sender {
 	options = append(options, grpc.WithTransportCredentials(insecure.NewCredentials()))
 	var channels sync.Map
-	return func(ctx context.Context, r request) (string, error) {
+	return func(ctx context.Context, r request) (reply, error) {
 		open, _ := channels.LoadOrStore(r.service, sync.OnceValues(func() (*grpc.ClientConn, error) {
 			return grpc.NewClient(prefix+r.service, options...)
 		}))
 		conn, err := open.(func() (*grpc.ClientConn, error))()
 		if err != nil {
-			return "", err
+			return reply{}, err
 		}
 		var header, trailer metadata.MD
 		err = conn.Invoke(ctx, r.path, &emptypb.Empty{}, &emptypb.Empty{}, grpc.Header(&header), grpc.Trailer(&trailer))
-		return strings.Join(metadata.Join(header, trailer).Get("process"), ""), err
+		all := http.Header{}
+		for name, values := range metadata.Join(header, trailer) {
+			all[http.CanonicalHeaderKey(name)] = values
+		}
+		return newReply(all), err
 	}
 }
 
 // dnsClient looks up SRV records, keeps them for less than their TTL, and tries them in order until one
 // accepts the connection.
-func dnsClient() func(context.Context, request) (string, error) {
+func dnsClient() sender {
 	type answer struct {
 		records []*net.SRV
 		expires time.Time
@@ -249,24 +284,24 @@ func dnsClient() func(context.Context, request) (string, error) {
 	dns := &net.Resolver{PreferGo: true, Dial: func(ctx context.Context, network, _ string) (net.Conn, error) {
 		return new(net.Dialer).DialContext(ctx, network, dnsAddress)
 	}}
-	return func(ctx context.Context, r request) (process string, err error) {
+	return func(ctx context.Context, r request) (got reply, err error) {
 		name := r.service + ".fairlead.internal"
 		cached, _ := cache.Load(name)
 		a, _ := cached.(answer)
 		if now := time.Now(); now.After(a.expires) {
 			if _, a.records, err = dns.LookupSRV(ctx, "", "", name+"."); err != nil {
-				return "", err
+				return reply{}, err
 			}
 			a.expires = now.Add(2 * time.Second)
 			cache.Store(name, a)
 		}
 		for _, record := range a.records {
 			label, _, _ := strings.Cut(record.Target, ".")
-			process, err = pool.send(ctx, fmt.Sprint(strings.ReplaceAll(label, "-", "."), ":", record.Port), name, r)
+			got, err = pool.send(ctx, fmt.Sprint(strings.ReplaceAll(label, "-", "."), ":", record.Port), name, r)
 			if !errors.Is(err, syscall.ECONNREFUSED) {
 				break
 			}
 		}
-		return process, err
+		return got, err
 	}
 }

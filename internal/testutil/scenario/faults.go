@@ -33,6 +33,7 @@ var faults = []action{
 	{name: "bad-host", targets: wholeRegion, variants: []string{"host-2", "host-3"}, run: call.badHost},
 	{name: "full-disk", targets: wholeRegion, variants: []string{"host-3", "gateway", "agent-a", "control-1", "relay-1"}, run: call.fillDisk},
 	{name: "instance", targets: deployed | pods, variants: []string{"grey", "hung"}, weight: 1, run: call.sicken},
+	{name: "route", targets: deployed | pods, run: call.failRoute},
 	{name: "crash", targets: deployed | exclusive, run: call.crash},
 	{name: "dependency", targets: anyService, run: call.failDependency},
 	{name: "address-reuse", targets: pods, run: call.reuseAddress},

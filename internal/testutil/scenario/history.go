@@ -68,7 +68,16 @@ func (p *process) String() string {
 // response is the result of a request, after any retries by its client.
 type response struct {
 	span
-	service string
+	// called is the service that the client asked for. It differs from service if a rule chose its partner.
+	service, called string
+	path            string
+	// routed is set if rules apply to the request, and anonymous if it lacks the credentials that adminPath needs.
+	routed, anonymous bool
+	version           int  // of the routes, as the process saw it
+	canSleep          bool // its service may scale to zero
+	inSession         bool
+	previous          *process // the one that answered the session's previous request
+
 	client  *client
 	feature int      // the endpoint; 0 is the one that every release has
 	by      *process // nil if no process answered
@@ -87,6 +96,9 @@ func (r response) String() string {
 	if text += r.failure; r.by != nil {
 		text += " from " + r.by.String()
 	}
+	if r.version > 0 || r.path == reportPath || r.path == adminPath {
+		text += fmt.Sprintf(", for %s with routes %d", r.path, r.version)
+	}
 	return text
 }
 
@@ -102,6 +114,8 @@ const (
 	stale effect = "stale"
 	// sick: the processes that the subject names fail requests. It is a process, host or service.
 	sick effect = "sick"
+	// failingRoute: a process fails the requests for reportPath.
+	failingRoute effect = "failing-route"
 	// backoff: TCP connections to a host may wait for a retransmission, although its partition has ended.
 	backoff effect = "backoff"
 	// absent: the user has removed the service.
@@ -132,17 +146,20 @@ type condition struct {
 type history struct {
 	processes  []*process
 	conditions []*condition
+	routings   []*routing
 	responses  []response // those that have not been judged, by the time at which they ended
 }
 
-// about returns the processes and conditions that can bear on a service's requests since a time.
+// about returns the processes and conditions that can bear on a service's requests since a time, including
+// those of its partner.
 func (h *history) about(service string, since time.Duration) *history {
 	const longestEffect = 5 * time.Minute
 	recent := span{since - longestEffect, forever}
 	return &history{
-		processes: h.processesOf(service, recent),
+		processes: union(h.processesOf(service, recent), h.processesOf(partnerOf(service), recent)),
+		routings:  slices.DeleteFunc(slices.Clone(h.routings), func(x *routing) bool { return !x.overlaps(recent) }),
 		conditions: slices.DeleteFunc(slices.Clone(h.conditions), func(c *condition) bool {
-			return !c.overlaps(recent) || c.subject != service && kindOf(c.subject)&anyService != 0
+			return !c.overlaps(recent) || c.subject != service && c.subject != partnerOf(service) && kindOf(c.subject)&anyService != 0
 		}),
 	}
 }

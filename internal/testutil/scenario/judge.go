@@ -12,15 +12,19 @@ type Rule string
 
 // The rules.
 const (
-	RuleRequests  Rule = "no request fails while a good instance is reachable"
-	RuleRouting   Rule = "no request reaches another service"
-	RuleGood      Rule = "a good release is never rolled back"
-	RuleBad       Rule = "a bad release never stays"
-	RuleCommands  Rule = "an accepted command takes effect"
-	RuleAlerts    Rule = "every outage has an alert"
-	RuleStatus    Rule = "status matches the processes"
-	RuleProgress  Rule = "nothing is stuck or leaked"
-	RuleNoCrashes Rule = "no role crashes"
+	RuleRequests    Rule = "no request fails while a good instance is reachable"
+	RuleRouting     Rule = "no request reaches another service"
+	RuleRules       Rule = "requests follow the routes that are in force"
+	RuleProtection  Rule = "a protected path is never served without credentials"
+	RuleRouteHealth Rule = "an instance that fails one route loses only that route"
+	RuleAffinity    Rule = "a session stays with its instance"
+	RuleGood        Rule = "a good release is never rolled back"
+	RuleBad         Rule = "a bad release never stays"
+	RuleCommands    Rule = "an accepted command takes effect"
+	RuleAlerts      Rule = "every outage has an alert"
+	RuleStatus      Rule = "status matches the processes"
+	RuleProgress    Rule = "nothing is stuck or leaked"
+	RuleNoCrashes   Rule = "no role crashes"
 )
 
 // Violation is a broken rule.
@@ -66,8 +70,11 @@ func (h *history) judge(service string) (found []Violation) {
 		if r.service != service {
 			continue
 		}
+		all, r = append(all, r), h.blamePartner(r)
 		responses[i].excuse = h.excuse(r)
-		switch all = append(all, r); {
+		switch broken := h.brokenRoutingRule(r); {
+		case broken != "":
+			failed[broken] = append(failed[broken], r)
 		case r.by != nil && r.by.service != service:
 			if !h.mayReachStranger(r) {
 				failed[RuleRouting] = append(failed[RuleRouting], r)
@@ -93,7 +100,7 @@ func (h *history) judge(service string) (found []Violation) {
 	if s, ok := h.silentOutage(service, all); ok {
 		found = append(found, Violation{RuleAlerts, service, fmt.Sprintf("no request succeeded from %s to %s", clock(s.from), clock(s.to))})
 	}
-	return found
+	return slices.Concat(found, h.judgeFailingRoutes(service, all), h.judgeSessions(service, all))
 }
 
 // summarize describes each client's first and last response.
@@ -122,6 +129,8 @@ func (h *history) excuse(r response) string {
 		return "bad release"
 	case r.by != nil && r.feature > r.by.release.features:
 		return "new endpoint"
+	case r.by != nil && r.path == reportPath && h.during(r.span, reportDelay, failingRoute, r.by.id): // see judgeFailingRoutes
+		return "failing route"
 	case r.starved || h.during(r.span, propagationTime, down, machine):
 		return "machine overloaded"
 	case h.during(r.span, propagationTime, down, r.client.needs...):
@@ -135,6 +144,8 @@ func (h *history) excuse(r response) string {
 			return p.running.overlaps(r.span) && h.during(r.span, 0, backoff, p.host)
 		}):
 		return "stalled connection"
+	case h.cannotWake(r):
+		return "asleep and protected"
 	case anyProcess(h.leftUnnoticed):
 		return "stale view"
 	case kindOf(r.service) == exclusive && (!r.client.queues || r.timedOut() && h.during(r.span, 0, impaired, region)) && h.inHandover(r):

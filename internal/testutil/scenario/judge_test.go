@@ -92,3 +92,75 @@ func TestSilentOutage_JudgesExclusiveServiceByItsGateways(t *testing.T) {
 		}
 	}
 }
+
+// Each case has a service with three processes, whose routes change from version 1 to 2 at 100 s. A gateway sends
+// four requests a second, which change can spoil.
+func TestJudge_Routes(t *testing.T) {
+	gateway := &client{name: "gateway", informedBy: []string{"gateway"}, avoids: true, queues: true, appliesRules: true}
+	failing := []*condition{{seconds(120, 300), failingRoute, "0"}}
+	staleUntil := func(end int) func(int, *response, []*process) {
+		return func(second int, r *response, _ []*process) {
+			if second < end {
+				r.version = 1
+			}
+		}
+	}
+	// avoid keeps requests away from the failing process, from a time on.
+	avoid := func(from int, paths ...string) func(int, *response, []*process) {
+		return func(second int, r *response, processes []*process) {
+			if r.by == processes[0] && second >= from && slices.Contains(paths, r.path) {
+				r.by = processes[1]
+			} else if r.by == processes[0] && second >= 120 && r.path == reportPath {
+				r.failure = "status 500"
+			}
+		}
+	}
+	sessions := func(sticky bool) func(int, *response, []*process) {
+		return func(_ int, r *response, processes []*process) {
+			if r.path == reportPath {
+				if r.path, r.inSession, r.previous = "/app/home", true, processes[0]; sticky {
+					r.by = r.previous
+				}
+			}
+		}
+	}
+	for _, tc := range []struct {
+		name       string
+		conditions []*condition
+		change     func(second int, r *response, processes []*process)
+		want       []Rule
+	}{
+		{name: "a change takes a moment", change: staleUntil(105)},
+		{name: "stale routes", change: staleUntil(130), want: []Rule{RuleRules}},
+		{name: "stale routes in a partition", conditions: []*condition{{seconds(90, 130), stale, "gateway"}}, change: staleUntil(130)},
+		{name: "no credentials", change: func(second int, r *response, _ []*process) { r.anonymous = second == 101 }, want: []Rule{RuleProtection}},
+		{name: "a failing route is avoided", conditions: failing, change: avoid(135, reportPath)},
+		{name: "a failing route is not avoided", conditions: failing, change: avoid(300), want: []Rule{RuleRouteHealth}},
+		{name: "the instance is ejected", conditions: failing, change: avoid(135, reportPath, "/app/home"), want: []Rule{RuleRouteHealth}},
+		{name: "sessions stay", change: sessions(true)},
+		{name: "sessions move", change: sessions(false), want: []Rule{RuleAffinity}},
+	} {
+		h := &history{conditions: tc.conditions, routings: []*routing{
+			{span: seconds(0, 100), service: "web-1", version: 1, sticky: true},
+			{span: span{100 * time.Second, forever}, service: "web-1", version: 2, sticky: true},
+		}}
+		for i := range 3 {
+			h.processes = append(h.processes, &process{id: strconv.Itoa(i), service: "web-1", running: span{0, forever}, listening: span{0, forever}})
+		}
+		for i := range 4 * 300 {
+			r := response{
+				span: seconds(i/4, i/4), service: "web-1", called: "web-1", client: gateway, routed: true, by: h.processes[i%3],
+				path: []string{"/app/home", reportPath}[i%2], version: min(2, 1+i/400),
+			}
+			tc.change(i/4, &r, h.processes)
+			h.responses = append(h.responses, r)
+		}
+		var got []Rule
+		for _, v := range h.judge("web-1") {
+			got = append(got, v.Rule)
+		}
+		if !slices.Equal(got, tc.want) {
+			t.Errorf("%s: got %q, want %q", tc.name, got, tc.want)
+		}
+	}
+}

@@ -169,7 +169,7 @@ func (in inspection) sample() (sample []response) {
 
 // unsettled returns the first way in which a service differs from the user's intent, or nil.
 func (in inspection) unsettled() *Violation {
-	for _, check := range []func() (Rule, string){in.checkRelease, in.checkProgress, in.checkTraffic, in.checkProcesses, in.checkStatus} {
+	for _, check := range []func() (Rule, string){in.checkRelease, in.checkProgress, in.checkTraffic, in.checkRouting, in.checkProcesses, in.checkStatus} {
 		if rule, problem := check(); problem != "" {
 			return &Violation{rule, in.service.name, problem}
 		}
@@ -235,6 +235,7 @@ func (in inspection) possibleReleases() []release {
 	w, s := in.world, in.service
 	for _, p := range w.processesOf(s.name, span{w.roundStart, forever}) {
 		if slices.Contains(s.want, p.release) && (w.during(p.running, 0, impaired, s.name) ||
+			w.during(span{w.roundStart, forever}, 0, failingRoute, p.id) ||
 			slices.ContainsFunc(w.harm(p), span{w.roundStart, forever}.overlaps)) {
 			return union(s.want, s.fallbacks)
 		}
@@ -320,7 +321,7 @@ func (in inspection) checkNoReturn() {
 	possible, streak := in.possibleReleases(), 0
 	for _, r := range w.responses {
 		switch {
-		case len(possible) != 1 || r.service != s.name || r.by == nil || r.by.service != s.name || r.from < s.lastCommand:
+		case len(possible) != 1 || r.service != s.name || r.by == nil || r.by.service != s.name || r.from < s.lastCommand || r.inSession:
 		case w.during(r.span, recoveryTime, stale, append([]string{control}, r.client.informedBy...)...):
 			streak = 0
 		case r.by.release == possible[0]:

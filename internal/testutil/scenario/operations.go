@@ -63,6 +63,9 @@ var operations = []action{
 	{name: "recreate", targets: deployed | exclusive, run: call.recreate},
 	{name: "override", targets: deployed | pods, run: call.override},
 	{name: "contract", targets: anyService, variants: []string{"tcp", "strict"}, run: call.setContract},
+	{name: "routes", targets: deployed | pods, variants: []string{"own", "moved"}, weight: 1, run: call.applyRoutes},
+	{name: "delete-routes", targets: deployed | pods, run: call.deleteRoutes},
+	{name: "affinity", targets: deployed | pods, variants: []string{"on", "on", "off"}, run: call.setAffinity},
 
 	{name: "rollout", targets: pods, weight: 3, run: call.rollOutPods},
 	{name: "move", targets: pods, variants: []string{"default", "canary"}, weight: 1, run: call.movePods},
@@ -147,7 +150,7 @@ func (c call) create() {
 	r, args := c.newRelease(good)
 	c.intent = intent{want: []release{r}, fallbacks: []release{r}, goodReleases: []release{r}, counts: []int{3}}
 	c.verified, c.mustSleep = nil, false
-	flags := []string{"deploy", c.name, "--no-wait", "--ready-path", "/healthz"}
+	flags := []string{"deploy", c.name, "--no-wait", "--ready-path", "/healthz", "--host-name", sharedHost + "/" + c.name}
 	if kindOf(c.name) == exclusive {
 		flags, c.counts = append(flags, "--handover", "exclusive"), []int{1}
 	} else if speaksGRPC(c.name) {
@@ -166,10 +169,14 @@ func (c call) create() {
 }
 
 func (c call) recreate() {
-	defer c.begin(absent, c.name)()
-	c.must("delete", c.name, "--no-wait")
-	c.sleep(c.At % (3 * time.Second))
-	c.create()
+	c.changeRouting(func(next *routing) {
+		next.sticky = false  // its settings are deleted with it
+		c.removeRoutes(next) // or the deletion would be refused
+		defer c.begin(absent, c.name)()
+		c.must("delete", c.name, "--no-wait")
+		c.sleep(c.At % (3 * time.Second))
+		c.create()
+	})
 }
 
 // duringCanary starts a canary that waits for approval, unless there is one, before it calls then.
@@ -326,7 +333,7 @@ func (c call) createPods() {
 	c.addKubernetesService("default", c.name)
 	c.Variant = "4"
 	c.scalePods()
-	c.await(hangTimeout, func() bool { return c.try("expose", c.name).accepted })
+	c.await(hangTimeout, func() bool { return c.try("expose", c.name, "--host-name", sharedHost+"/"+c.name).accepted })
 	c.sleep(2 * time.Second) // the oldest Service gets the name, and timestamps are in seconds
 	c.addKubernetesService(staging, c.name)
 	c.addPod(staging, c.service, "a")
@@ -482,7 +489,11 @@ func (c call) applyAndPrune() {
 		c.check(os.WriteFile(filepath.Join(dir, file), fmt.Appendf(nil, manifestFormat, kind, name, body), 0o600))
 	}
 	apply := func(declared bool) {
-		if r := c.try("apply", "-f", dir, "--prune"); !r.accepted {
+		r := c.try("apply", "-f", dir, "--prune")
+		for _, x := range c.routings { // the manifest replaces the whole policy
+			x.sticky = x.sticky && (x.service != name || x.to < start)
+		}
+		if !r.accepted {
 			if !r.uncertain && !recreated() { // a service has no settings while it is being deleted
 				c.violate(RuleProgress, region, "fairlead apply was refused: %s", r.output)
 			}
@@ -513,13 +524,16 @@ func (w *world) backUp() (restore func()) {
 	w.check(err)
 	w.check(os.WriteFile(w.path("backup.key"), []byte(key.String()), 0o600))
 	w.must("cluster", "backup", w.path("backup"), "--recipient", key.Recipient().String())
-	saved := map[*service]service{}
+	saved, routings := map[*service]service{}, []routing{}
 	for _, s := range w.services {
-		saved[s] = *s
+		saved[s], routings = *s, append(routings, *w.routingOf(s.name))
 	}
 	return func() {
 		defer w.begin(stale, control)()
 		w.logf("restoring the backup")
+		for _, x := range routings {
+			defer w.beginRouting(x)()
+		}
 		w.stopRoles(kill, "control-1", "control-2")
 		args := []string{w.path("backup"), "--identity-file", w.path("backup.key"), "--replace"}
 		w.unlocked(func() { w.check(w.cluster.Restore(context.Background(), args...)) })

@@ -270,6 +270,9 @@ func (p Plan) services() (names []string) {
 		if s.Target != region && !slices.Contains(names, s.Target) {
 			names = append(names, s.Target)
 		}
+		if s.Variant == "moved" {
+			names = union(names, []string{partnerOf(s.Target)})
+		}
 	}
 	if slices.Sort(names); len(names) == 0 {
 		return serviceNames[:1]

@@ -122,6 +122,7 @@ func (w *world) createServices() {
 	for _, name := range w.Plan.services() {
 		c := call{world: w, service: &service{name: name}}
 		w.services[name] = c.service
+		w.routings = append(w.routings, &routing{span: span{0, forever}, service: name})
 		w.background(new(sync.WaitGroup), func() { w.observe(c.service) })
 		if kindOf(name) == pods {
 			w.background(&created, c.createPods)

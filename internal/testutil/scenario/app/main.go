@@ -15,6 +15,7 @@ import (
 	"net/http"
 	"os"
 	"os/signal"
+	"path"
 	"strconv"
 	"strings"
 	"sync/atomic"
@@ -78,7 +79,7 @@ type server struct {
 	id       string // assigned by the tester
 	features int    // it serves /app/feature-1 up to this number
 	erroring bool
-	mode     atomic.Value // healthy, grey or hung
+	mode     atomic.Value // healthy, grey, hung or failing-route
 }
 
 func (s *server) readMode(lines *bufio.Scanner) {
@@ -110,18 +111,20 @@ func (s *server) serve(tester io.Writer) {
 func (s *server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	_, _ = io.Copy(io.Discard, r.Body)
 	w.Header().Set("Process", s.id)
-	feature, _ := strconv.Atoi(strings.TrimPrefix(r.URL.Path, "/app/feature-"))
+	w.Header()["Routes"] = r.Header["Routes"]
+	_, page, _ := strings.Cut(path.Clean(r.URL.Path), "/app/") // a gateway passes on the path of a host name
+	feature, _ := strconv.Atoi(strings.TrimPrefix(page, "feature-"))
 	httpStatus, grpcStatus := http.StatusOK, "0"
 	switch mode := s.mode.Load(); {
 	case r.URL.Path == "/healthz":
 	case mode == "hung":
 		<-r.Context().Done()
 		panic(http.ErrAbortHandler)
-	case mode == "grey" || s.erroring:
+	case mode == "grey" || s.erroring || mode == "failing-route" && page == "report":
 		httpStatus, grpcStatus = http.StatusInternalServerError, "13"
 	case feature > 0 && feature <= s.features:
 		time.Sleep(featureLatency)
-	case r.URL.Path != "/app/home":
+	case page != "home" && page != "report" && page != "admin":
 		httpStatus, grpcStatus = http.StatusNotFound, "12"
 	}
 	if !strings.HasPrefix(r.Header.Get("Content-Type"), "application/grpc") {
