@@ -28,7 +28,7 @@ var sensitiveName = regexp.MustCompile(`token|secret|password|jwt|authorization|
 
 var notSensitive = []string{
 	"SecretRef.key", "SecretRef.env", "FetchSecretRequest.key", "Container.pull_secret", "ApplyResourcesRequest.kept_secrets", // names
-	"RoutePathMatch.value", "RouteForwardAuth.response_headers", "RouteHeader.value", "RouteFieldMatch.value", // viewers may read them
+	"RoutePathMatch.value", "RouteForwardAuth.response_headers",
 	"OIDCProviderStatus.api_url", "ServiceSettingsStatus.url",
 	"PublishTasksRequest.idempotency_key", "KubernetesSource.kubeconfig_path", "ECSSource.queue_url", "AutoScalingSource.queue_url",
 	"AlertReceiverSpec.runbook_url", "SignalSourcesSpec.public_keys",

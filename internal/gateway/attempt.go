@@ -196,10 +196,19 @@ func (a *attempt) handleError(err error) (retry bool) {
 	default:
 		x.fail(http.StatusBadGateway, "instance-failed", a.describeTarget()+a.describeFailure(err))
 	}
-	if !retry || a.call.Delivery() != upstream.Declined { // healthy servers retire connections too
+	if a.timedOutForClient() {
+		a.recordAbandoned()
+	} else if !retry || a.call.Delivery() != upstream.Declined { // healthy servers retire connections too
 		a.recordFailure(err)
 	}
 	return retry
+}
+
+// timedOutForClient reports whether a rule's timeout ended the attempt while its client could delay it, by sending or
+// reading slowly. That is no evidence against the instance.
+func (a *attempt) timedOutForClient() bool {
+	cause := context.Cause(a.ctx)
+	return (errors.Is(cause, errAttemptTimeout) || errors.Is(cause, callTimeout)) && (a.responded || !a.exchange.body.complete())
 }
 
 // prepareRetry counts the failed attempt, and reports whether another one is safe and allowed.

@@ -1,6 +1,7 @@
 package gateway_test
 
 import (
+	"io"
 	"net/http"
 	"net/netip"
 	"sync/atomic"
@@ -186,4 +187,26 @@ func TestRules_ProtectionOfAWholeService(t *testing.T) {
 		{"preview.example.com", "/"}: "denied", {"next---api.example.com", "/"}: "denied", {"next---open.example.com", "/"}: "denied",
 		{"api.example.com", "/"}: "api", {"open.example.com", "/"}: "api",
 	})
+}
+
+func TestRules_SlowUploadIsNoFailureOfTheInstance(t *testing.T) {
+	r := newFixture(t)
+	w := r.startReporting(sameAddress)
+	r.serve("hello", 2, http.HandlerFunc(func(_ http.ResponseWriter, q *http.Request) { io.Copy(io.Discard, q.Body) }))
+	whole, attempt := prefixRule("/whole", "hello"), prefixRule("/attempt", "hello")
+	whole.Timeout, attempt.AttemptTimeout = 50*time.Millisecond, 50*time.Millisecond
+	r.tables.publish(2, route("hello", 1), ruleEntry(&rules.Set{Name: "httproute.a", Rules: []rules.Rule{whole, attempt}}))
+	for _, path := range []string{"/whole", "/attempt"} {
+		body, stalled := io.Pipe()
+		defer stalled.Close()
+		go io.WriteString(stalled, "start")
+		resp, text := r.do(r.request(http.MethodPost, "a.test", path, body))
+		wantResponse(t, resp, text, http.StatusGatewayTimeout, "deadline")
+	}
+	r.awaitPermits(0)
+	r.get("hello.localhost", "/")
+	until(t, "the report of one good request", func() bool { return w.counts("hello-a")[0] > 0 })
+	if got := w.counts("hello-a"); got != [3]uint32{1, 0, 0} {
+		t.Errorf("[ok failed refused] = %v, want [1 0 0]", got)
+	}
 }

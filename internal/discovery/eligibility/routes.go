@@ -133,13 +133,14 @@ func (s *State) observeRoutes(c *Params, e *Evidence, nowTick int64) []outcome.O
 	for i := range e.Routes {
 		x := &e.Routes[i]
 		r := s.route(x.Route)
-		// A route's first failures count for the instance, which may be about to fail all of them.
+		// A route's first failures count for the instance, which may be about to fail all of them. So do those
+		// that are too few to withdraw the route.
 		wasFailing := r.Run != nil
 		if x.OK+x.Failed > 0 {
 			r.observe(c, clampCounts(x.Outcomes), nowTick)
 		}
 		if r.Run != nil {
-			if others = without(others, x); wasFailing {
+			if others = without(others, x); wasFailing && (r.Until != 0 || failureRate(r.Run.Sample) >= c.ErrorRateThreshold) {
 				counted = without(counted, x)
 			}
 		}

@@ -139,7 +139,7 @@ func (m *Monitor) withRoutes(result Result, key Key, o Options) Result {
 			m.comparison.comparedApart = 0
 		case c.isNewRoute():
 			_, failing := c.quorum(func(g *groupComparison) bool { return g.recent.failing() })
-			failsNewRoute = failsNewRoute || failing
+			failsNewRoute, result.BaselineUnfit = failsNewRoute || failing, result.BaselineUnfit || r.BaselineUnfit
 		case r.Baseline.Requests == 0: // only the revision gets the route
 		default:
 			if r.Undecided && !result.Undecided {

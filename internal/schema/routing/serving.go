@@ -49,7 +49,7 @@ func (s *servingBuilder) add(e *entry, validate func(Route) error) {
 
 // restrict makes the route that is served in place of a rejected one no more visible than that.
 func (s *servingBuilder) restrict(rejected Route) {
-	if _, served := s.t.Route(rejected.Service); !served && rejected.Rules != "" {
+	if old, _ := s.t.Route(rejected.Service); old.Sequence == 0 && rejected.Rules != "" { // it has no rules but these denials
 		if r := (Route{Service: rejected.Service, Rules: rules.DenyProtected(rejected.Rules)}); r.Rules != "" {
 			s.put(&entry{route: r, digest: DigestOf(r)})
 		}

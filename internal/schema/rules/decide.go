@@ -21,6 +21,7 @@ type Request struct {
 	MinSpecificity int
 
 	query url.Values
+	steps int // see maxSteps
 }
 
 // NewRequest describes r, which a server received or a client is about to send. host is as in [Request].
@@ -45,6 +46,7 @@ func NewRequest(r *http.Request, host string) Request {
 const (
 	ReasonNoRule     = "no-rule"
 	ReasonAmbiguous  = "ambiguous-path"
+	ReasonTooLong    = "too-long"
 	ReasonNoBackend  = "no-backend"
 	ReasonRedirected = "redirected"
 )
@@ -69,6 +71,8 @@ func (t *Table) Decide(r *Request, random uint32) Decision {
 		e, unambiguous = t.find(r)
 	}
 	switch {
+	case r.steps > maxSteps:
+		return Decision{Status: http.StatusBadRequest, Reason: ReasonTooLong}
 	case !unambiguous:
 		return Decision{Status: http.StatusBadRequest, Reason: ReasonAmbiguous}
 	case e == nil:
@@ -92,6 +96,8 @@ func (d *Decision) Explain() string {
 		return "no routing rule matches the request; run `fairlead get httproutes`"
 	case ReasonAmbiguous:
 		return "servers could read the request's path in ways that match different routing rules; send it in its normal form"
+	case ReasonTooLong:
+		return "the request's path or headers are too long for the regular expressions of its routing rules"
 	case ReasonNoBackend:
 		return "the rule of " + d.Set.Name + " that matches the request has no back end"
 	}

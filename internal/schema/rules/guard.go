@@ -2,6 +2,7 @@ package rules
 
 import (
 	"encoding/json"
+	"net/http"
 	"net/netip"
 	"slices"
 	"strings"
@@ -83,7 +84,7 @@ const (
 )
 
 // Protection returns what applies to a request, given that of its rule and the tag in its host name. It prefers a
-// protection that restricts clients. ok is false if the path is ambiguous. g may be nil.
+// protection that restricts clients. ok is false if the path is ambiguous or too long. g may be nil.
 func (g *Guard) Protection(r Request, via Via, tag string, own *Protection) (_ *Protection, ok bool) {
 	if g == nil {
 		return own, true
@@ -95,9 +96,9 @@ func (g *Guard) Protection(r Request, via Via, tag string, own *Protection) (_ *
 		tables = tables[2:]
 	}
 	for i := 0; i < len(tables) && !own.Restricts(); i++ {
-		if d := tables[i].Decide(&r, 0); d.Reason == ReasonAmbiguous {
+		if d := tables[i].Decide(&r, 0); d.Status == http.StatusBadRequest {
 			return nil, false
-		} else if d.Entry != nil && (own == nil || d.Rule.Protection.Restricts()) {
+		} else if d.Entry != nil && (own == nil || d.Rule.Protection.Restricts() || d.Rule.Protection.Maintenance != "" && via != ViaRule) {
 			own = d.Rule.Protection
 		}
 	}
@@ -115,7 +116,11 @@ func DenyProtected(text string) string {
 		}
 		s.Rules = slices.DeleteFunc(s.Rules, func(r Rule) bool { return r.Protection == nil })
 		for i := range s.Rules {
-			s.Rules[i].Protection = &Protection{AllowFrom: []netip.Prefix{netip.PrefixFrom(netip.IPv4Unspecified(), 32)}}
+			r := &s.Rules[i]
+			r.Redirect, r.Protection = nil, &Protection{AllowFrom: []netip.Prefix{netip.PrefixFrom(netip.IPv4Unspecified(), 32)}}
+			if (&Set{Rules: []Rule{{Matches: r.Matches}}}).Compile() != nil {
+				r.Matches = []Match{{}}
+			}
 		}
 		return len(s.Rules) == 0 || s.Compile() != nil
 	})

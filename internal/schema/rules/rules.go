@@ -88,7 +88,7 @@ type Match struct {
 
 	path string // Path as [decodePath] reads it; a prefix has no trailing slash
 	// pattern and anyCase are set for a regular expression, the latter only if the rule restricts clients.
-	pattern, anyCase *regexp.Regexp
+	pattern, anyCase *pattern
 }
 
 // PathType says how a path is compared. Greater values take precedence.
@@ -106,7 +106,7 @@ type Field struct {
 	Value  string `json:"value"`
 	Regexp bool   `json:"regexp,omitempty"` // Value is an RE2 expression for the whole value
 
-	pattern *regexp.Regexp
+	pattern *pattern
 }
 
 // Backend is a destination for a share of a rule's requests.
@@ -248,25 +248,35 @@ func (m *Match) compile(budget *regexpBudget, restricted bool) (err error) {
 	return err
 }
 
+// pattern is a regular expression, with its result from [CheckRegexp].
+type pattern struct {
+	*regexp.Regexp
+	size int
+}
+
 // regexpBudget is the size that a set's remaining regular expressions may have.
 type regexpBudget int
 
 // compile returns an expression that matches whole values.
-func (b *regexpBudget) compile(flags, expression string) (*regexp.Regexp, error) {
+func (b *regexpBudget) compile(flags, expression string) (*pattern, error) {
 	size, err := CheckRegexp(expression) // "a)(b" would be valid in parentheses
 	if err != nil {
 		return nil, err
 	} else if *b -= regexpBudget(size); *b < 0 {
 		return nil, errors.New("the route has too many regular expressions; divide it, or match prefixes instead")
 	}
-	return regexp.Compile("^(?" + flags + ":" + expression + ")$")
+	re, err := regexp.Compile("^(?" + flags + ":" + expression + ")$")
+	return &pattern{re, size}, err
 }
 
 // CheckRegexp returns roughly how many instructions an RE2 expression needs, or an error if it is invalid or too large.
 func CheckRegexp(expression string) (size int, err error) {
 	var measure func(*syntax.Regexp) int
 	measure = func(re *syntax.Regexp) int {
-		n := 1 + len(re.Rune)
+		n := 1
+		if re.Op == syntax.OpLiteral {
+			n = len(re.Rune)
+		}
 		for _, sub := range re.Sub {
 			n += measure(sub)
 		}

@@ -80,12 +80,13 @@ func TestDecide_LenientServersCannotEvadeARestriction(t *testing.T) {
 	for request, want := range map[string]string{
 		"GET /export": "closed", "POST /export": "open", "GET /admin/Health": "open", "GET /admin/health": "closed", "GET /%": "open",
 		"HEAD /export": ReasonAmbiguous, "get /export": ReasonAmbiguous, "GET /export/": ReasonAmbiguous, "GET /Export": ReasonAmbiguous,
-		"GET /Db/x": "closed", "GET /db/x": ReasonAmbiguous, "GET /db": ReasonAmbiguous,
+		"GET /" + strings.Repeat("x", maxSteps): ReasonTooLong,
+		"GET /Db/x":                             "closed", "GET /db/x": ReasonAmbiguous, "GET /db": ReasonAmbiguous,
 		"GET /admin#": ReasonAmbiguous, "GET /./admin": ReasonAmbiguous, "GET /admin/Health/..": ReasonAmbiguous,
 	} {
 		method, path, _ := strings.Cut(request, " ")
 		if d := table.Decide(&Request{Method: method, Path: path}, 0); d.RuleName()+d.Reason != want {
-			t.Errorf("%s: got %s%s, want %s", request, d.RuleName(), d.Reason, want)
+			t.Errorf("%.40s: got %s%s, want %s", request, d.RuleName(), d.Reason, want)
 		}
 	}
 }
@@ -96,7 +97,7 @@ func TestDecode_RefusesWhatItCannotEnforce(t *testing.T) {
 		`[{"rules": [{"matches": [{"pathType": 1, "path": "a)|(b"}]}]}]`, `[{"rules": [{"redirect": {"status": 0}}]}]`,
 		`[{"rules": [{"backends": [{"service": "a", "weight": -1}]}]}]`,
 		`[{"rules": [{"matches": [{"pathType": 1, "path": "(abcdefgh){1000}"}]}]}]`,
-		`[{"rules": [{"matches": [` + strings.Repeat(`{"pathType": 1, "path": "a{300}"},`, 100) + `{}]}]}]`,
+		`[{"rules": [{"matches": [` + strings.Repeat(`{"pathType": 1, "path": "[^/]{1,255}"},`, 100) + `{}]}]}]`,
 	} {
 		if _, err := Decode(text); err == nil {
 			t.Errorf("%s is accepted", text)

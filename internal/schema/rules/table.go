@@ -154,7 +154,7 @@ func (p *pathIndex) find(r *Request, path string) *Entry {
 		return e
 	}
 	for _, e := range p.patterns {
-		if e.Match.pattern.MatchString(path) && e.Match.accepts(r) {
+		if r.matches(e.Match.pattern, path) && e.Match.accepts(r) {
 			return e
 		}
 	}
@@ -186,7 +186,7 @@ func (m *Match) accepts(r *Request) bool {
 	}
 	for i := range m.Headers {
 		values := r.Header[http.CanonicalHeaderKey(m.Headers[i].Name)]
-		if len(values) == 0 || !m.Headers[i].accepts(strings.Join(values, ",")) {
+		if len(values) == 0 || !m.Headers[i].accepts(r, strings.Join(values, ",")) {
 			return false
 		}
 	}
@@ -194,18 +194,27 @@ func (m *Match) accepts(r *Request) bool {
 		r.query, _ = url.ParseQuery(r.Query) // the valid parameters are returned regardless
 	}
 	for i := range m.Query {
-		if values := r.query[m.Query[i].Name]; len(values) == 0 || !m.Query[i].accepts(values[0]) {
+		if values := r.query[m.Query[i].Name]; len(values) == 0 || !m.Query[i].accepts(r, values[0]) {
 			return false
 		}
 	}
 	return true
 }
 
-func (f *Field) accepts(value string) bool {
+func (f *Field) accepts(r *Request, value string) bool {
 	if f.pattern != nil {
-		return f.pattern.MatchString(value)
+		return r.matches(f.pattern, value)
 	}
 	return value == f.Value
+}
+
+// maxSteps limits the work that regular expressions do for one request to tens of milliseconds at worst.
+const maxSteps = 1 << 23
+
+// matches returns false once the request has used up maxSteps. It must then be refused.
+func (r *Request) matches(p *pattern, text string) bool {
+	r.steps += p.size * len(text)
+	return r.steps <= maxSteps && p.MatchString(text)
 }
 
 // find returns the entry for r, or nil. ok is false if a server could read r as matching another rule.
@@ -232,14 +241,13 @@ func (t *Table) evadesRestriction(r *Request, path string, matched *Entry) bool 
 	if len(t.restricted) == 0 {
 		return false
 	}
-	lenient := *r
-	for _, lenient.Method = range []string{r.Method, strings.Replace(strings.ToUpper(r.Method), "HEAD", "GET", 1)} {
-		e := t.restricted.find(&lenient, foldPath(path))
-		if e == nil { // a regular expression may require the slash
-			e = t.restricted.find(&lenient, foldPath(path)+"/")
-		}
-		if e != nil && (matched == nil || e.Rule != matched.Rule && e.rank < matched.rank) {
-			return true
+	method, path := r.Method, foldPath(path)
+	defer func() { r.Method = method }()
+	for _, r.Method = range slices.Compact([]string{method, strings.Replace(strings.ToUpper(method), "HEAD", "GET", 1)}) {
+		for _, slash := range []string{"", "/"} { // a regular expression may require one
+			if e := t.restricted.find(r, path+slash); e != nil && (matched == nil || e.Rule != matched.Rule && e.rank < matched.rank) {
+				return true
+			}
 		}
 	}
 	return false
