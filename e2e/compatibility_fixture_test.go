@@ -7,11 +7,13 @@ import (
 	"encoding/json"
 	"fmt"
 	"io"
+	"maps"
 	"math/rand/v2"
 	"net"
 	"net/http"
 	"net/http/httptest"
 	"net/netip"
+	"net/url"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -311,15 +313,16 @@ func (r *mixedRegion) envoyClient(services ...string) testClient {
 	return listeningAt("Envoy", (&xdsCluster{fixture: r.fixture, xds: r.xds}).startClient(kind, flags...).route.address, "")
 }
 
-// relayingClient serves each request with the result of call, which gets the host name.
-func (r *mixedRegion) relayingClient(name string, call func(service string) (*http.Response, error)) testClient {
+// relayingClient serves each request with the result of call, which gets the host name and the header.
+func (r *mixedRegion) relayingClient(name string, call func(service string, h http.Header) (*http.Response, error)) testClient {
 	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, req *http.Request) {
-		resp, err := call(req.Host)
+		resp, err := call(req.Host, req.Header)
 		if err != nil {
 			http.Error(w, err.Error(), http.StatusBadGateway)
 			return
 		}
 		defer resp.Body.Close()
+		maps.Copy(w.Header(), resp.Header)
 		w.WriteHeader(resp.StatusCode)
 		io.Copy(w, resp.Body)
 	}))
@@ -334,7 +337,9 @@ func (r *mixedRegion) resolverClient(services []string) testClient {
 	r.require(err)
 	r.t.Cleanup(func() { res.Close() })
 	client := &http.Client{Transport: httpresolver.New(res)}
-	return r.relayingClient("Go resolver", func(service string) (*http.Response, error) { return client.Get("http://" + service) })
+	return r.relayingClient("Go resolver", func(service string, h http.Header) (*http.Response, error) {
+		return client.Do(&http.Request{URL: &url.URL{Scheme: "http", Host: service}, Header: h})
+	})
 }
 
 func getJSON(client *http.Client, url string, out any) error {
@@ -353,7 +358,7 @@ func getJSON(client *http.Client, url string, out any) error {
 func (r *mixedRegion) dnsClient() testClient {
 	res := &net.Resolver{PreferGo: true, Dial: func(_ context.Context, network, _ string) (net.Conn, error) { return net.Dial(network, r.dns) }}
 	client := &http.Client{Transport: &http.Transport{DialContext: (&net.Dialer{Resolver: res}).DialContext}}
-	return r.relayingClient("DNS (SRV)", func(service string) (*http.Response, error) {
+	return r.relayingClient("DNS (SRV)", func(service string, _ http.Header) (*http.Response, error) {
 		_, records, err := res.LookupSRV(context.Background(), "", "", service+".fairlead.internal.")
 		if err != nil {
 			return nil, err
@@ -364,7 +369,7 @@ func (r *mixedRegion) dnsClient() testClient {
 
 // consulClient chooses among the passing instances by their weights.
 func (r *mixedRegion) consulClient() testClient {
-	return r.relayingClient("Consul API", func(service string) (*http.Response, error) {
+	return r.relayingClient("Consul API", func(service string, _ http.Header) (*http.Response, error) {
 		var entries []struct {
 			Service struct {
 				Address string

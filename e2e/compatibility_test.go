@@ -33,6 +33,17 @@ var gaps = []gap{
 		clients: []string{"Traefik"}, behaviors: []string{"weights", "slow start", "weights in an outage"},
 		reason: "Traefik ignores the weights in Consul's API. It gives equal shares to the instances of all sources that have traffic.",
 	},
+	{
+		clients: []string{"DNS (SRV)", "Consul API", "Traefik", "HAProxy sink"},
+		behaviors: []string{
+			"routing rules", "header filters", "affinity by header", "health per route", "affinity by cookie", "rules in an outage",
+		},
+		reason: "These clients receive only addresses and weights. They use the service's own instances, whatever its routes say.",
+	},
+	{
+		clients: []string{"gRPC with xDS"}, behaviors: []string{"header filters", "affinity by cookie"},
+		reason: "gRPC's xDS client does not change headers, and has no cookies.",
+	},
 }
 
 // gapOf returns the index of the gap that has a cell, or -1.
@@ -70,13 +81,17 @@ func TestCompatibility(t *testing.T) {
 	m.check("routing", usesExactlyItsBackends)
 	m.checkSlowStart()
 	m.checkPlannedStops()
+	m.checkRoutes()
 	m.checkEjection()
 	m.checkWeights()
 
+	m.applyRoutes()
+	m.eachCell("rules in an outage", func(s *testSource, c testClient) { m.followsRules(t, s, c.to(s.service)) })
 	m.control.kill()
 	m.restartCaches()
 	m.check("outage", usesExactlyItsBackends)
 	m.check("weights in an outage", lastBackendGetsItsShare)
+	m.check("rules in an outage", m.followsRules)
 	if !t.Failed() && !strings.Contains(flag.Lookup("test.run").Value.String(), "/") {
 		m.comparePage()
 	}
@@ -103,11 +118,11 @@ func (m *matrix) eachCell(behavior string, f func(*testSource, testClient)) {
 	}
 }
 
-// sample counts n responses by instance. A failure counts under its text.
-func (r route) sample(n int) map[string]int {
+// sample counts n responses by instance. A failure counts under its text. For header, see exchange.
+func (r route) sample(n int, header ...string) map[string]int {
 	counts := map[string]int{}
 	for range n {
-		code, body := r.send(http.MethodGet)
+		code, body, _ := r.exchange(http.MethodGet, "/", header...)
 		if words := strings.Fields(body); code == http.StatusOK && len(words) > 1 {
 			counts[words[1]]++
 		} else {
@@ -119,7 +134,7 @@ func (r route) sample(n int) map[string]int {
 }
 
 // awaitSample waits until a sample of n responses satisfies ok, twice in a row.
-func (r route) awaitSample(t *testing.T, n int, description string, ok func(map[string]int) bool) {
+func (r route) awaitSample(t *testing.T, n int, description string, ok func(map[string]int) bool, header ...string) {
 	t.Helper()
 	var last map[string]int
 	defer func() {
@@ -129,7 +144,7 @@ func (r route) awaitSample(t *testing.T, n int, description string, ok func(map[
 	}()
 	eventually(t, description, func() bool {
 		for range 2 {
-			if last = r.sample(n); !ok(last) {
+			if last = r.sample(n, header...); !ok(last) {
 				return false
 			}
 		}
@@ -137,11 +152,13 @@ func (r route) awaitSample(t *testing.T, n int, description string, ok func(map[
 	})
 }
 
-func usesExactlyItsBackends(t *testing.T, s *testSource, r route) {
-	want := s.names()
+func usesExactlyItsBackends(t *testing.T, s *testSource, r route) { r.awaitExactly(t, s.names()) }
+
+func (r route) awaitExactly(t *testing.T, want []string, header ...string) {
+	t.Helper()
 	r.awaitSample(t, 100, fmt.Sprint("requests reach exactly ", want), func(counts map[string]int) bool {
 		return slices.Equal(slices.Sorted(maps.Keys(counts)), want)
-	})
+	}, header...)
 }
 
 // checkSlowStart adds a fourth instance, which starts with a tenth of the others' weight.
@@ -247,15 +264,16 @@ func (m *matrix) comparePage() {
 			var missing []string
 			for _, behavior := range m.behaviors {
 				if i := gapOf(s.name, c.name, behavior); i >= 0 {
-					missing = append(missing, fmt.Sprintf("%s (%d)", behavior, i+1))
+					missing = append(missing, fmt.Sprintf("(%d)", i+1))
 				}
 			}
-			page.WriteString(strings.TrimSuffix(" All but "+strings.Join(missing, ", "), " but ") + " |")
+			slices.Sort(missing)
+			page.WriteString(strings.TrimSuffix(" All but "+strings.Join(slices.Compact(missing), ", "), " but ") + " |")
 		}
 	}
 	page.WriteString("\n\n")
 	for i, g := range gaps {
-		fmt.Fprintf(&page, "%d. %s\n", i+1, g.reason)
+		fmt.Fprintf(&page, "%d. **No %s.** %s\n", i+1, strings.Join(g.behaviors, ", "), g.reason)
 	}
 	const suiteHeading = "\n## Gateway API's conformance suite\n" // `make conformance` checks this last section
 	old, err := os.ReadFile(compatibilityPage)

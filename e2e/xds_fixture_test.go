@@ -73,23 +73,32 @@ func (r route) send(method string) (code int, body string) { return r.request(me
 
 // request is like send, for any path.
 func (r route) request(method, path string) (code int, body string) {
+	code, body, _ = r.exchange(method, path)
+	return code, body
+}
+
+// exchange is like request, with headers. Those of the request are pairs of a name and a value.
+func (r route) exchange(method, path string, header ...string) (code int, body string, _ http.Header) {
 	req, err := http.NewRequest(method, "http://"+r.address+path, nil)
 	if err != nil {
-		return 0, err.Error()
+		return 0, err.Error(), nil
+	}
+	for pair := range slices.Chunk(header, 2) {
+		req.Header.Set(pair[0], pair[1])
 	}
 	if req.Host = r.host; method == http.MethodPost {
 		req.Body, req.ContentLength = io.NopCloser(strings.NewReader("data")), 4
 	}
 	resp, err := routeClient.Do(req)
 	if err != nil {
-		return 0, err.Error()
+		return 0, err.Error(), nil
 	}
 	defer resp.Body.Close()
 	text, err := io.ReadAll(resp.Body)
 	if err != nil {
-		return 0, err.Error()
+		return 0, err.Error(), nil
 	}
-	return resp.StatusCode, strings.TrimSpace(string(text))
+	return resp.StatusCode, strings.TrimSpace(string(text)), resp.Header
 }
 
 // waitFor waits for a response that has the given status and contains text.

@@ -206,7 +206,8 @@ func newHandler() http.Handler {
 		if slow.Load() {
 			time.Sleep(2 * time.Second)
 		}
-		if r.URL.Path != "/check" && (failing.Load() && n%3 == 0 || failEvery > 0 && n%failEvery == 0) {
+		if on := r.Header.Get("X-Fail-On"); on != "" && on == os.Getenv("FAIRLEAD_INSTANCE") ||
+			r.URL.Path != "/check" && (failing.Load() && n%3 == 0 || failEvery > 0 && n%failEvery == 0) {
 			http.Error(w, "injected failure", http.StatusInternalServerError)
 			return
 		}
