@@ -46,7 +46,7 @@ func pathSets(r routing.Route) map[string]*rules.Set {
 	sets := map[string]*rules.Set{}
 	for _, name := range r.Hosts {
 		if host, path := naming.CutPath(name); path != "" && !r.Deleted && r.Visibility <= routing.Internal {
-			s := &rules.Set{Name: r.Service, Created: lastCreated, Hosts: []string{host}, Listeners: listeners, Rules: []rules.Rule{{
+			s := &rules.Set{Name: r.Service, Created: rules.Implied, Hosts: []string{host}, Listeners: listeners, Rules: []rules.Rule{{
 				Matches: []rules.Match{{Path: path}}, Backends: []rules.Backend{{Service: r.Service, Weight: 1}},
 			}}}
 			if s.Compile() == nil {
@@ -56,9 +56,6 @@ func pathSets(r routing.Route) map[string]*rules.Set {
 	}
 	return sets
 }
-
-// lastCreated makes a host name with a path yield to an HTTPRoute for the same path, which may protect it.
-const lastCreated = 1<<63 - 1
 
 // with returns the tables after some entries of the route table have changed, or nil if they are the same.
 func (t *ruleTables) with(previous *routing.Table, changed []routing.Route, dropped []string) *ruleTables {
@@ -168,24 +165,21 @@ func (ix *routeIndex) selectByRules(
 ) (out selection, current bool) {
 	request, listener := ruleRequest(r, name)
 	request.MinSpecificity = specificity
-	via, own := rules.ViaHostName, (*rules.Protection)(nil)
 	if d := tables.byListener[listener].Decide(&request, rand.Uint32()); d.Reason != rules.ReasonNoRule {
 		ix.mu.RLock()
 		out, current = ix.selectBackend(ix.hostsFor(r), new(d)), ix.rules == tables
 		ix.mu.RUnlock()
-		if d.Entry != nil && d.Set.Created != lastCreated {
-			via, own, request.Path = rules.ViaRule, d.Rule.Protection, cmp.Or(d.Path, request.Path)
-		}
-	} else if out.svc, current = named.svc, true; named.kind < declaredName {
-		via = rules.ViaBuiltInName
+	} else {
+		out.svc, current = named.svc, true
 	}
+	var guard *rules.Guard
 	if out.svc != nil && listener != rules.Internal {
-		var unambiguous bool
-		if own, unambiguous = tables.guards[out.svc.name].Protection(request, via, tag, own); !unambiguous {
-			return selection{decision: &rules.Decision{Status: http.StatusBadRequest, Reason: rules.ReasonAmbiguous}}, current
-		}
+		guard = tables.guards[out.svc.name]
 	}
-	out.protection = tables.protections.of[own]
+	p, ok := guard.Protection(request, tag, out.decision, out.decision == nil && named.kind < declaredName)
+	if out.protection = tables.protections.of[p]; !ok {
+		out = selection{decision: &rules.Decision{Status: http.StatusBadRequest, Reason: rules.ReasonAmbiguous}}
+	}
 	return out, current
 }
 

@@ -210,3 +210,30 @@ func TestRules_SlowUploadIsNoFailureOfTheInstance(t *testing.T) {
 		t.Errorf("[ok failed refused] = %v, want [1 0 0]", got)
 	}
 }
+
+func TestRules_OnlyAnExceptionInItsRouteOpensAProtectedPath(t *testing.T) {
+	r := newFixture(t)
+	shop, api := r.serveRuleBackends()
+	api.Hosts = []string{"closed.test/api"}
+	closed := func(path string) rules.Rule {
+		rule := prefixRule(path, "shop")
+		rule.Protection = &rules.Protection{AllowFrom: []netip.Prefix{netip.MustParsePrefix("192.0.2.0/24")}}
+		return rule
+	}
+	entry := func(name, host string, list ...rules.Rule) routing.Route {
+		return ruleEntry(&rules.Set{Name: "httproute." + name, Rules: list}, host)
+	}
+	strip, pattern, limited := prefixRule("/v1", "shop"), prefixRule(`.*\.json`, "shop"), prefixRule("/", "shop")
+	strip.Rewrite, pattern.Matches[0].PathType = &rules.Rewrite{Prefix: "/"}, rules.Regexp
+	limited.Protection = &rules.Protection{MaxBodyBytes: 1}
+	r.tables.publish(2, shop, api,
+		entry("shop", "shop.test", closed("/admin"), prefixRule("/admin/health", "shop"), strip, pattern),
+		entry("unrelated", "shop.test", prefixRule("/admin/users", "api")), entry("second", "second.test", limited),
+		entry("closed", "closed.test", closed("/")), entry("beside", "closed.test", prefixRule("/beside", "api")))
+	r.wantServed(map[[2]string]string{
+		{"shop.test", "/admin/health"}: "shop", {"shop.test", "/v1/x"}: "shop", {"shop.test", "/x.json"}: "shop", {"second.test", "/"}: "shop",
+		{"shop.test", "/v1/admin"}: "denied", {"shop.test", "/admin/x.json"}: "denied", {"shop.test", "/ADMIN/x.json"}: "denied",
+		{"shop.test", "/admin/users"}: "denied", {"second.test", "/admin"}: "denied", {"shop.test", "/v1/ADMIN"}: rules.ReasonAmbiguous,
+		{"closed.test", "/api/x"}: "denied", {"closed.test", "/beside"}: "denied", {"api.localhost", "/"}: "api",
+	})
+}

@@ -55,6 +55,8 @@ const (
 type Decision struct {
 	// Entry is nil if no rule applies.
 	*Entry
+	// Protection is that of the rule or, if that admits everyone, of a closed one on the same host name that it overlaps.
+	Protection *Protection
 	// Backend is nil if the response is Status, for Reason. A redirect also has a Location.
 	Backend          *Backend
 	Status           int
@@ -66,9 +68,10 @@ type Decision struct {
 // Decide applies the table to r. random must be uniformly distributed.
 func (t *Table) Decide(r *Request, random uint32) Decision {
 	var e *Entry
+	var p *Protection
 	unambiguous := true
 	if t != nil {
-		e, unambiguous = t.find(r)
+		e, p, unambiguous = t.find(r)
 	}
 	switch {
 	case r.steps > maxSteps:
@@ -78,9 +81,9 @@ func (t *Table) Decide(r *Request, random uint32) Decision {
 	case e == nil:
 		return Decision{Status: http.StatusNotFound, Reason: ReasonNoRule}
 	case e.Rule.Redirect != nil:
-		return Decision{Entry: e, Status: e.Rule.Redirect.Status, Reason: ReasonRedirected, Location: e.location(r)}
+		return Decision{Entry: e, Protection: p, Status: e.Rule.Redirect.Status, Reason: ReasonRedirected, Location: e.location(r)}
 	}
-	d := Decision{Entry: e, Backend: e.Rule.choose(random)}
+	d := Decision{Entry: e, Protection: p, Backend: e.Rule.choose(random)}
 	if d.Backend == nil {
 		d.Status, d.Reason = http.StatusInternalServerError, ReasonNoBackend
 	} else if w := e.Rule.Rewrite; w != nil {

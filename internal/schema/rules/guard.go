@@ -1,7 +1,9 @@
 package rules
 
 import (
+	"cmp"
 	"encoding/json"
+	"math"
 	"net/http"
 	"net/netip"
 	"slices"
@@ -74,36 +76,46 @@ func (r *Rule) forwardedMatches() (whole, parts []Match) {
 	return whole, parts
 }
 
-// Via says how a request has reached a service.
-type Via int
-
-const (
-	ViaRule        Via = iota // an HTTPRoute or GRPCRoute, which has decided about everything but the client's tag
-	ViaHostName               // one that the service declares
-	ViaBuiltInName            // such as NAME.localhost
-)
-
-// Protection returns what applies to a request, given that of its rule and the tag in its host name. It prefers a
-// protection that restricts clients. ok is false if the path is ambiguous or too long. g may be nil.
-func (g *Guard) Protection(r Request, via Via, tag string, own *Protection) (_ *Protection, ok bool) {
+// Protection returns what applies to a request with a tag in its host name, or "". It prefers a protection that
+// closes the request. by is the decision that chose the service, if any. builtIn is set if one of the names that
+// every service has chose it. ok is false if the path is ambiguous or too long. g may be nil.
+func (g *Guard) Protection(r Request, tag string, by *Decision, builtIn bool) (p *Protection, ok bool) {
+	if by != nil {
+		p, r.Path = by.Protection, cmp.Or(by.Path, r.Path)
+	}
 	if g == nil {
-		return own, true
+		return p, true
 	}
-	tables := []*Table{g.paths, g.hosts, g.tags[tag]}
-	if r.MinSpecificity = 0; via == ViaBuiltInName {
-		tables[1] = g.builtIn
-	} else if via == ViaRule {
-		tables = tables[2:]
+	tables, byRoute := []*Table{g.paths, g.tags[tag], g.hosts}, by != nil && by.Set.Created != Implied
+	if r.MinSpecificity = 0; builtIn {
+		tables[2] = g.builtIn
+	} else if byRoute { // it decides about the whole service on its own names
+		tables = tables[:2]
 	}
-	for i := 0; i < len(tables) && !own.Restricts(); i++ {
-		if d := tables[i].Decide(&r, 0); d.Status == http.StatusBadRequest {
+	for i := 0; i < len(tables) && !p.Restricts(); i++ {
+		switch d := tables[i].Decide(&r, 0); {
+		case d.Status == http.StatusBadRequest:
 			return nil, false
-		} else if d.Entry != nil && (own == nil || d.Rule.Protection.Restricts() || d.Rule.Protection.Maintenance != "" && via != ViaRule) {
-			own = d.Rule.Protection
+		case d.Entry == nil, byRoute && (!d.Protection.Restricts() || i == 0 && by.opens(d.Entry)):
+		case p == nil || d.Protection.closes():
+			p = d.Protection
 		}
 	}
-	return own, true
+	return p, true
 }
+
+// opens reports whether d's rule is an exception to an entry of a guard.
+func (d *Decision) opens(guarded *Entry) bool {
+	forwarded := d.Match.path
+	if w := d.Rule.Rewrite; w != nil {
+		forwarded = strings.TrimRight(decodePath(cmp.Or(w.Path, w.Prefix, forwarded)), "/")
+	}
+	return d.isExceptionTo(guarded) && len(forwarded) >= len(guarded.Match.path)
+}
+
+// Implied is the [Set.Created] of the set for a service's host name with a path. That makes it yield to a route for
+// the same path.
+const Implied = math.MaxInt64
 
 // DenyProtected returns rules that refuse the requests to which the sets in text, which [Decode] has rejected,
 // seem to apply protection. It returns "" if it finds none.

@@ -87,7 +87,7 @@ type Match struct {
 	Query    []Field  `json:"query,omitempty"`
 
 	path string // Path as [decodePath] reads it; a prefix has no trailing slash
-	// pattern and anyCase are set for a regular expression, the latter only if the rule restricts clients.
+	// pattern and anyCase are set for a regular expression, the latter only if the rule's protection closes it.
 	pattern, anyCase *pattern
 }
 
@@ -201,6 +201,9 @@ func (p *Protection) Restricts() bool {
 	return p != nil && (len(p.AllowFrom)+len(p.Users) > 0 || p.ForwardAuth != nil)
 }
 
+// closes reports whether p, which may be nil, keeps some clients out, whatever they send.
+func (p *Protection) closes() bool { return p.Restricts() || p != nil && p.Maintenance != "" }
+
 // Compile prepares s for a [Table]. It returns an error for the mistakes that would break a client.
 func (s *Set) Compile() error {
 	budget := regexpBudget(maxRegexpTotal)
@@ -208,7 +211,7 @@ func (s *Set) Compile() error {
 		r := &s.Rules[i]
 		var errs []error
 		for j := 0; j < len(r.Matches) && budget >= 0; j++ {
-			errs = append(errs, r.Matches[j].compile(&budget, r.Protection.Restricts()))
+			errs = append(errs, r.Matches[j].compile(&budget, r.Protection.closes()))
 		}
 		if slices.ContainsFunc(r.Backends, func(b Backend) bool { return b.Service == "" || b.Weight < 0 || b.Weight > MaxWeight }) {
 			errs = append(errs, errors.New("a back end has no service, or an invalid weight"))
@@ -226,12 +229,12 @@ func (s *Set) Compile() error {
 // MaxWeight is the greatest weight of a back end.
 const MaxWeight = 1_000_000
 
-func (m *Match) compile(budget *regexpBudget, restricted bool) (err error) {
+func (m *Match) compile(budget *regexpBudget, closed bool) (err error) {
 	switch m.path = decodePath(m.Path); m.PathType {
 	case Prefix:
 		m.path = strings.TrimRight(m.path, "/")
 	case Regexp:
-		if m.pattern, err = budget.compile("s", m.Path); err == nil && restricted {
+		if m.pattern, err = budget.compile("s", m.Path); err == nil && closed {
 			m.anyCase, err = budget.compile("si", m.Path)
 		}
 	case Exact:

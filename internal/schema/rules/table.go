@@ -2,6 +2,7 @@ package rules
 
 import (
 	"cmp"
+	"iter"
 	"math"
 	"net/http"
 	"net/url"
@@ -15,8 +16,8 @@ import (
 type Table struct {
 	entries []*Entry
 	hosts   hostIndex
-	// restricted has the entries that admit only some clients, with their paths in lower case.
-	restricted hostIndex
+	// closed has the entries whose protection closes them, with their paths in lower case.
+	closed hostIndex
 }
 
 // Entry is one match of a rule, for one host name.
@@ -45,7 +46,7 @@ func NewTable(sets []*Set) *Table {
 	if len(sets) == 0 {
 		return nil
 	}
-	t := &Table{hosts: hostIndex{}, restricted: hostIndex{}}
+	t := &Table{hosts: hostIndex{}, closed: hostIndex{}}
 	for _, s := range slices.SortedFunc(slices.Values(sets), compareSets) {
 		for i := range max(1, len(s.Hosts)) {
 			t.addSet(s, s.Hosts[i:min(i+1, len(s.Hosts))])
@@ -54,10 +55,10 @@ func NewTable(sets []*Set) *Table {
 	slices.SortFunc(t.entries, compareEntries)
 	for rank, e := range t.entries {
 		e.rank = rank
-		if t.hosts.add(e, e.Match.path); e.Rule.Protection.Restricts() {
+		if t.hosts.add(e, e.Match.path); e.Rule.Protection.closes() {
 			folded := *e.Match
 			folded.pattern = folded.anyCase
-			t.restricted.add(&Entry{e.Set, e.Rule, &folded, e.Host, rank}, foldPath(folded.path))
+			t.closed.add(&Entry{e.Set, e.Rule, &folded, e.Host, rank}, foldPath(folded.path))
 		}
 	}
 	return t
@@ -217,40 +218,59 @@ func (r *Request) matches(p *pattern, text string) bool {
 	return r.steps <= maxSteps && p.MatchString(text)
 }
 
-// find returns the entry for r, or nil. ok is false if a server could read r as matching another rule.
-func (t *Table) find(r *Request) (e *Entry, ok bool) {
+// find returns the entry for r, or nil, and its protection. ok is false if a server could read r as matching
+// another rule.
+func (t *Table) find(r *Request) (e *Entry, p *Protection, ok bool) {
 	path := decodePath(r.Path)
-	e = t.hosts.find(r, path)
-	if t.evadesRestriction(r, path, e) || e != nil && e.Rule.replacesPrefix() && leavesPrefix(path) {
-		return e, false
-	}
-	for reading := range otherReadings(path) {
-		other := t.hosts.find(r, reading)
-		if (other == nil) != (e == nil) || e != nil && other.Rule != e.Rule || t.evadesRestriction(r, reading, e) {
-			return e, false
+	if e = t.hosts.find(r, path); e != nil {
+		if p = e.Rule.Protection; e.Rule.replacesPrefix() && leavesPrefix(path) {
+			return e, p, false
 		}
 	}
-	return e, true
+	agrees := func(reading string) bool {
+		for closed := range t.closedEntries(r, reading) {
+			if e == nil || closed.Rule != e.Rule && closed.rank < e.rank {
+				return false
+			} else if !p.closes() && closed.Host == e.Host && !e.isExceptionTo(closed) {
+				p = closed.Rule.Protection
+			}
+		}
+		return true
+	}
+	for reading := range otherReadings(path) {
+		if other := t.hosts.find(r, reading); (other == nil) != (e == nil) || e != nil && other.Rule != e.Rule || !agrees(reading) {
+			return e, p, false
+		}
+	}
+	ok = agrees(path)
+	return e, p, ok
+}
+
+// isExceptionTo reports whether e, which takes precedence, deliberately opens a part of what another entry closes.
+// An unrelated route, or a regular expression for something else, must not do so by accident.
+func (e *Entry) isExceptionTo(closed *Entry) bool {
+	return e.Set.Name == closed.Set.Name && e.Match.PathType != Regexp
 }
 
 func (r *Rule) replacesPrefix() bool { return r.Rewrite != nil && r.Rewrite.Prefix != "" }
 
-// evadesRestriction reports whether a lenient server would serve r as a request that a restricted rule
-// matches. Express, for one, ignores case and a trailing slash, and answers HEAD with the handler for GET.
-func (t *Table) evadesRestriction(r *Request, path string, matched *Entry) bool {
-	if len(t.restricted) == 0 {
-		return false
-	}
-	method, path := r.Method, foldPath(path)
-	defer func() { r.Method = method }()
-	for _, r.Method = range slices.Compact([]string{method, strings.Replace(strings.ToUpper(method), "HEAD", "GET", 1)}) {
-		for _, slash := range []string{"", "/"} { // a regular expression may require one
-			if e := t.restricted.find(r, path+slash); e != nil && (matched == nil || e.Rule != matched.Rule && e.rank < matched.rank) {
-				return true
+// closedEntries yields the entries in t.closed that r matches as a lenient server would read it. Express, for one,
+// ignores case and a trailing slash, and answers HEAD with the handler for GET.
+func (t *Table) closedEntries(r *Request, path string) iter.Seq[*Entry] {
+	return func(yield func(*Entry) bool) {
+		if len(t.closed) == 0 {
+			return
+		}
+		method, path := r.Method, foldPath(path)
+		defer func() { r.Method = method }()
+		for _, r.Method = range slices.Compact([]string{method, strings.Replace(strings.ToUpper(method), "HEAD", "GET", 1)}) {
+			for _, slash := range []string{"", "/"} { // a regular expression may require one
+				if e := t.closed.find(r, path+slash); e != nil && !yield(e) {
+					return
+				}
 			}
 		}
 	}
-	return false
 }
 
 func foldPath(path string) string { return strings.ToLower(strings.TrimRight(path, "/")) }
