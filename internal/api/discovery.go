@@ -56,7 +56,7 @@ func (a *discoveryAPI) ListInstances(ctx context.Context, req *fairleadv1.ListIn
 func routeHealthProto(r engine.RouteStatus) *fairleadv1.RouteHealth {
 	return &fairleadv1.RouteHealth{
 		Name: r.Name, Requests: requestRatesProto(r.Requests), ReasonCode: string(r.Reason), ErrorRatio: r.ErrorRatio(), Dependency: r.Dependency,
-		Instances: int32(r.Instances), Failing: int32(r.Failing), Withdrawn: int32(r.Withdrawn),
+		Instances: int32(r.Instances), Failing: int32(r.Failing), Withdrawn: int32(r.Withdrawn + r.Stale),
 	}
 }
 

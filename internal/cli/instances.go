@@ -76,7 +76,7 @@ func routeHealthRow(r *fairleadv1.RouteHealth) []string {
 		const precision = 100 * time.Microsecond
 		row[4], row[5] = rates.GetP50().AsDuration().Round(precision).String(), rates.GetP99().AsDuration().Round(precision).String()
 	}
-	if r.GetFailing() > 0 {
+	if r.GetFailing()+r.GetWithdrawn() > 0 {
 		row[6] = fmt.Sprintf("%d of %d instances, %d withdrawn", r.GetFailing(), r.GetInstances(), r.GetWithdrawn())
 	}
 	return row

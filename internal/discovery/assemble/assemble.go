@@ -25,8 +25,9 @@ type Instance struct {
 	Static          bool // the instance is a declared address
 	// HalfOpen is set while it is tested after an ejection. SlowStartFactor then always applies.
 	HalfOpen bool
-	// Fails lists the routes that the instance should lose, if the fraction guard allows it.
-	Fails []string
+	// Fails has the routes that the instance should lose, if the fraction guard allows it. The values are
+	// [eligibility.RouteDecision.StaleSince].
+	Fails map[string]int64
 	eligibility.Standing
 }
 

@@ -217,6 +217,7 @@ func (s *State) nextEvaluationTick(c *Params, nowTick int64) int64 {
 	at(s.Quarantine.Until)
 	for i := range s.Routes {
 		r := &s.Routes[i]
+		at(r.FailedAt + stale)
 		at(c.afterReconnection(r.Until))
 		at(c.afterReconnection(r.DependencyUntil))
 		at(max(r.Last, r.ReturnedAt) + maxFailureRunGap + 1)

@@ -2,6 +2,7 @@ package eligibility
 
 import (
 	"cmp"
+	"fmt"
 	"slices"
 
 	"github.com/fairlead-platform/fairlead/internal/schema/outcome"
@@ -18,6 +19,8 @@ const (
 	// fail for seconds if it has not recovered. Each repetition doubles that, up to maxRouteWithdrawal seconds.
 	routeRecoveryFactor = 4
 	maxRouteWithdrawal  = 600
+	// minRouteWithdrawal is how many seconds after its last failure successes can end a withdrawal. It limits flapping.
+	minRouteWithdrawal = 10
 	// routeDegradation is how degraded a dependency with EffectWeight must be. A route has no weight of its own.
 	routeDegradation = 500
 )
@@ -34,27 +37,59 @@ type RouteState struct {
 	Until       int64 `json:",omitempty"` // end of a withdrawal for failing requests, or 0 if there is none
 	Withdrawals uint8 `json:",omitempty"` // recent ones
 	ReturnedAt  int64 `json:",omitempty"` // when the last one ended
+	FailedAt    int64 `json:",omitempty"` // when requests last confirmed a withdrawal, or its dependency recovered
 
 	// Dependency names what the instance has reported as degraded. That withdraws it up to DependencyUntil.
 	Dependency      string `json:",omitempty"`
 	Shared          bool   `json:",omitempty"` // other instances use the same one
 	DependencyUntil int64  `json:",omitempty"`
+	Recovered       bool   `json:",omitempty"` // the latest report no longer has it as degraded
 
 	Decided RouteDecision `json:",omitzero"` // as of the last evaluation
 }
 
 // RouteDecision says why an instance is withdrawn from a route. It is zero if it is not.
-type RouteDecision struct{ Requests, Dependency, Shared bool }
+type RouteDecision struct {
+	Requests, Dependency, Shared, Recovered bool
+	// StaleSince is the tick of the last evidence for the withdrawal, or 0 while there is current evidence. A withdrawn
+	// instance gets no requests, so it may have recovered since.
+	StaleSince int64 `json:",omitempty"`
+}
 
 // Withdrawn reports whether the instance should get none of the route's requests, if the fraction guard allows that.
 func (r *RouteState) Withdrawn() bool { return r.Until != 0 || r.Dependency != "" }
 
-// Failures returns the route's requests since they began to fail, if enough of them have.
+// DegradedDependency returns the dependency of the route that the instance still reports as degraded, if any.
+func (r *RouteState) DegradedDependency() string {
+	if r.Recovered {
+		return ""
+	}
+	return r.Dependency
+}
+
+// Failures returns the route's requests since they began to fail, if enough of them have, and either they did so
+// recently or their dependency is still degraded.
 func (r *RouteState) Failures(c *Params, nowTick int64) outcome.Sample {
-	if r.Run == nil || r.Until == 0 && !(r.keepsFailing(c) && (r.Dependency != "" || c.isFresh(r.LastFailure, nowTick))) {
+	enough, last := r.keepsFailing(c), r.LastFailure
+	if r.Until != 0 {
+		enough, last = r.confirmsWithdrawal(), r.FailedAt
+	}
+	if !enough || r.DegradedDependency() == "" && !c.isFresh(last, nowTick) {
 		return outcome.Sample{}
 	}
 	return r.Run.Sample
+}
+
+func (r *RouteState) confirmsWithdrawal() bool {
+	return r.Until != 0 && r.Run != nil && r.Run.Failed >= halfOpenFailures
+}
+
+func (r *RouteState) decision(c *Params, nowTick int64) RouteDecision {
+	d := RouteDecision{Requests: r.Until != 0, Dependency: r.Dependency != "", Shared: r.Shared, Recovered: r.Recovered}
+	if r.Withdrawn() && r.DegradedDependency() == "" && !(r.confirmsWithdrawal() && c.isFresh(r.FailedAt, nowTick)) {
+		d.StaleSince = r.FailedAt
+	}
+	return d
 }
 
 func (r *RouteState) keepsFailing(c *Params) bool {
@@ -80,7 +115,7 @@ func (r *RouteState) isOutlier(c *Params) bool {
 
 // FollowsRoute reports whether the route's further outcomes matter, even if they are all successes.
 func (s *State) FollowsRoute(name string) bool {
-	return slices.ContainsFunc(s.Routes, func(r RouteState) bool { return r.Name == name && r.Run != nil })
+	return slices.ContainsFunc(s.Routes, func(r RouteState) bool { return r.Name == name && (r.Run != nil || r.Until != 0) })
 }
 
 // route returns the state of a route, which it adds if necessary. The caller must have cloned s.Routes.
@@ -95,6 +130,9 @@ func (s *State) route(name string) *RouteState {
 // observe adds one tick's outcomes. Unlike an instance's failures, a route's are followed even if the peers share
 // them, so that the route can be reported.
 func (r *RouteState) observe(c *Params, x outcome.Outcomes, nowTick int64) {
+	if r.Until != 0 && r.Run != nil && r.Run.Start <= r.FailedAt && !c.isFresh(r.FailedAt, nowTick) {
+		r.Run = nil // on probation, it is judged by its new requests alone
+	}
 	if r.Last = nowTick; failureRate(x.Sample()) < c.RecoveryThreshold {
 		r.Passed += x.OK
 	} else {
@@ -105,15 +143,18 @@ func (r *RouteState) observe(c *Params, x outcome.Outcomes, nowTick int64) {
 	}
 	r.Run, r.Reporters, r.Failing = new(r.Run.plus(&x, nowTick)), r.Reporters|x.Reporters, r.Failing|x.Failing
 	r.Run.Sources = r.Run.Sources.Merge(x.TopFailingClients)
-	// A withdrawn route gets requests while the fraction guard is active, and they show whether it has recovered.
+	// A withdrawn route gets requests on probation or while the fraction guard is active. They show if it has recovered.
 	severalClients := x.Failing.Count() > 1 || slices.ContainsFunc(x.TopFailingClients, outcome.ClientFailures.IsGateway)
 	switch {
 	case r.Passed >= routeSuccesses:
-		r.Run, r.Until = nil, min(r.Until, nowTick+int64(c.RecoveryPeriod))
+		r.Run, r.Until = nil, min(r.Until, max(nowTick, r.FailedAt+minRouteWithdrawal))
 	case failureRate(r.Run.Sample) < c.DegradedThreshold:
 		r.Run = nil
 	case r.Until != 0 && r.LastFailure == nowTick && severalClients:
 		r.Until = max(r.Until, nowTick+int64(c.RecoveryPeriod))
+	}
+	if r.LastFailure == nowTick && r.confirmsWithdrawal() {
+		r.FailedAt = nowTick
 	}
 }
 
@@ -135,7 +176,7 @@ func (s *State) observeRoutes(c *Params, e *Evidence, nowTick int64) []outcome.O
 		r := s.route(x.Route)
 		// A route's first failures count for the instance, which may be about to fail all of them. So do those
 		// that are too few to withdraw the route.
-		wasFailing := r.Run != nil
+		wasFailing := r.Run != nil || r.Until != 0
 		if x.OK+x.Failed > 0 {
 			r.observe(c, clampCounts(x.Outcomes), nowTick)
 		}
@@ -177,8 +218,9 @@ func without(x outcome.Outcomes, route *outcome.RouteOutcomes) outcome.Outcomes 
 }
 
 // observeRouteDependencies withdraws the routes whose dependencies are degraded. That ends a recovery period after
-// the last such report, which damps a dependency that flaps.
+// the last such report, which damps a dependency that flaps. So does a withdrawal for the requests that failed with it.
 func (s *State) observeRouteDependencies(c *Params, x *SelfReport, nowTick int64) {
+	until := nowTick + int64(max(c.RecoveryPeriod, c.StaleAfter))
 	for i, d := range c.Dependencies[:min(len(c.Dependencies), len(x.Dependencies))] {
 		limit := Permille(routeDegradation)
 		if d.Effect == EffectUnready {
@@ -188,11 +230,17 @@ func (s *State) observeRouteDependencies(c *Params, x *SelfReport, nowTick int64
 			continue
 		}
 		s.Routes = slices.Clone(s.Routes)
-		until := nowTick + int64(max(c.RecoveryPeriod, c.StaleAfter))
 		for _, name := range d.Routes {
 			if r := s.route(name); r.DependencyUntil != until || r.Shared { // of several, one that is not shared decides
-				r.Dependency, r.Shared, r.DependencyUntil = d.Name, d.isShared(), until
+				r.Dependency, r.Shared, r.DependencyUntil, r.Recovered = d.Name, d.isShared(), until, false
 			}
+		}
+	}
+	for i := range s.Routes {
+		if s.Routes[i].DegradedDependency() != "" && s.Routes[i].DependencyUntil != until {
+			s.Routes = slices.Clone(s.Routes)
+			r := &s.Routes[i]
+			r.Recovered, r.FailedAt, r.Run, r.Until = true, nowTick, nil, min(r.Until, r.DependencyUntil)
 		}
 	}
 }
@@ -207,7 +255,7 @@ func (s *State) evaluateRoutes(c *Params, nowTick int64) (changed bool) {
 	for i := range s.Routes {
 		r := &s.Routes[i]
 		if r.Dependency != "" && nowTick >= c.afterReconnection(r.DependencyUntil) {
-			r.Dependency, r.Shared, r.DependencyUntil = "", false, 0
+			r.Dependency, r.Shared, r.DependencyUntil, r.Recovered = "", false, 0, false
 			if r.Until == 0 {
 				r.Run = nil
 			}
@@ -223,9 +271,9 @@ func (s *State) evaluateRoutes(c *Params, nowTick int64) (changed bool) {
 			r.Run = nil
 		case r.LastFailure == nowTick && r.keepsFailing(c) && r.isOutlier(c) && s.servesOthers(c, nowTick):
 			r.Until = nowTick + int64(max(min(routeRecoveryFactor*c.RecoveryPeriod<<r.Withdrawals, maxRouteWithdrawal), c.RecoveryPeriod))
-			r.Withdrawals = min(r.Withdrawals+1, 8)
+			r.Withdrawals, r.FailedAt = min(r.Withdrawals+1, 8), nowTick
 		}
-		if d := (RouteDecision{r.Until != 0, r.Dependency != "", r.Shared}); d != r.Decided {
+		if d := r.decision(c, nowTick); d != r.Decided {
 			r.Decided, changed = d, true
 		}
 	}
@@ -247,11 +295,15 @@ func (s *State) describeRoutes(c *Params, nowTick int64) (clauses []string) {
 		if !r.Withdrawn() {
 			continue
 		}
+		if since := r.Decided.StaleSince; since != 0 {
+			clauses = append(clauses, fmt.Sprintf("failed route %s until %d s ago", r.Name, nowTick-since))
+			continue
+		}
 		text := "fails route " + r.Name
 		if f := r.Failures(c, nowTick); f.Failed > 0 {
 			text += " (" + formatPercent(failureRate(f)) + " of requests)"
 		}
-		if r.Dependency != "" {
+		if r.DegradedDependency() != "" {
 			text += " and reports dependency " + r.Dependency + " as degraded"
 		}
 		clauses = append(clauses, text)

@@ -110,25 +110,32 @@ func (sh *shard) checkRoutes(service string) {
 	sh.alerts.raise(service, a.AppendIf(len(failing) > 1, " Failing routes: {count}.", len(failing)).Append(" Run `fairlead instances {service}`.", service))
 }
 
-// DescribeRoute explains a route that some instances fail.
+// DescribeRoute explains a route that some instances fail, or are withdrawn from because they did.
 func DescribeRoute(r evaluate.RouteHealth) alert.Alert {
 	a := alert.New(r.Reason, "route {route}: ", r.Name)
 	switch {
-	case r.Failures.Failed > 0:
-		a = a.Append("{percent}% of requests fail on {failing} of {total} instances", math.Round(100*r.ErrorRatio()), r.Failing, r.Instances).
-			AppendIf(r.Dependency != "", " (dependency {dependency})", r.Dependency)
-	case r.Dependency != "":
-		a = a.Append("{failing} of {total} instances report that dependency {dependency} is degraded", r.Failing, r.Instances, r.Dependency)
+	case r.Failing == 0:
+		return a.Append("{stale} of {total} instances failed it until {seconds} s ago, and are withdrawn until they are tried again. "+
+			"They still serve the other routes.", r.Stale, r.Instances, r.StaleSeconds)
+	case r.Erring == 0:
+		a = a.Append("{failing} of {total} instances report that dependency {dependency} is degraded", r.Reporting, r.Instances, r.Dependency)
 	default:
-		a = a.Append("requests failed recently on {failing} of {total} instances", r.Failing, r.Instances)
+		a = a.Append("{percent}% of requests fail on {failing} of {total} instances", math.Round(100*r.ErrorRatio()), r.Erring, r.Instances)
+		if r.Erring == r.Failing && r.Reporting == r.Failing {
+			a = a.Append(" (dependency {dependency})", r.Dependency)
+		} else if r.Reporting > 0 {
+			a = a.Append(", and dependency {dependency} is degraded on {reporting}", r.Dependency, r.Reporting)
+		}
 	}
 	switch r.Reason {
 	case evaluate.RouteFailsEverywhere:
-		return a.Append(". No instance does better, so all keep the route. Check the latest release and shared dependencies.")
+		a = a.Append(". No instance does better, so all keep the route. Check the latest release and shared dependencies.")
 	case evaluate.RouteGuarded:
-		return a.Append(". Too few instances would remain, so {kept} of them keep the route.", r.Failing-r.Withdrawn)
+		a = a.Append(". Too few instances would remain, so {kept} of them keep the route.", r.Failing-r.Withdrawn)
 	case evaluate.RouteUnconfirmed:
-		return a.Append(". They keep the route until a gateway or several clients confirm that they do worse than the others.")
+		a = a.Append(". They keep the route until a gateway or several clients confirm that they do worse than the others.")
+	default:
+		a = a.Append(". They still serve the other routes.")
 	}
-	return a.Append(". They still serve the other routes.")
+	return a.AppendIf(r.Stale > 0, " Also withdrawn: {stale} that failed it until {seconds} s ago.", r.Stale, r.StaleSeconds)
 }

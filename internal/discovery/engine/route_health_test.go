@@ -154,6 +154,10 @@ func TestRouteHealth_Verdicts(t *testing.T) {
 			func(s *shop) { s.routes = append(slices.Repeat([]string{"checkout"}, 9), "cart") },
 			failing(1, "checkout", two...), 20, both, evaluate.RouteWithdrawn,
 		},
+		"too little of the busiest route to withdraw it": {
+			func(s *shop) { s.rate, s.routes = 1200, append(slices.Repeat([]string{"checkout"}, 19), "cart") },
+			failing(0.2, "checkout", "i1"), 30, "i1:degraded", "",
+		},
 		"all routes":         {nil, failing(1, "", "i1"), 5, "i1:ineligible", ""},
 		"half of all routes": {nil, failing(0.5, "", "i1"), 10, "i1:ineligible", ""},
 		"the only route":     {func(s *shop) { s.routes = []string{"checkout"} }, failing(1, "checkout", "i1"), 5, "i1:ineligible", ""},
@@ -266,12 +270,108 @@ func TestRouteHealth_Dependencies(t *testing.T) {
 	})
 }
 
-func TestDescribeRoute(t *testing.T) {
-	got := DescribeRoute(evaluate.RouteHealth{
-		Name: "checkout", Reason: evaluate.RouteWithdrawn, Instances: 6, Failing: 2, Withdrawn: 2, Dependency: "payments-db",
-		Failures: outcome.Sample{Results: 100, Failed: 96},
+// Two instances fail the route and recover unseen. Then two others fail it, which leaves too few unless the first return.
+func TestRouteHealth_OldEvidenceYields(t *testing.T) {
+	for name, c := range map[string]struct {
+		mode        policy.GuardMode
+		pause       int // seconds between the failures
+		dependency  bool
+		maxFailures int // 15 per second until detection, and 10 per second while the guard is active
+	}{
+		"requests":           {policy.ServeAll, 40, false, 75},
+		"dependency":         {policy.ServeAll, 40, true, 30},
+		"hold for operator":  {policy.HoldForOperator, 40, false, 75},
+		"before it is stale": {policy.ServeAll, 5, false, 180},
+	} {
+		t.Run(name, func(t *testing.T) {
+			withShop(t, func(s *shop) {
+				contract := contractWith(eligibility.Dependency{Name: "payments-db", Shared: new(false), Routes: []string{"checkout"}})
+				s.setContract(contract)
+				p := policy.DefaultPolicy()
+				p.Guard.Mode = c.mode
+				s.setPolicy(p)
+				s.rate, s.fails = 120, failing(1, "checkout", "i1", "i2")
+				s.run(10)
+				s.fails = failing(0, "")
+				s.run(c.pause)
+				s.want("i1:checkout i2:checkout", evaluate.RouteWithdrawn)
+				if r := s.l.Routes("s")[2]; c.pause > contract.StaleAfter && (r.Failing != 0 || r.Stale != 2 || r.StaleSeconds < c.pause) {
+					t.Errorf("the route has %+v, want two instances with old evidence", r)
+				}
+				s.bad, s.fails = 0, failing(1, "checkout", "i3", "i4")
+				if c.dependency {
+					s.hosts.reportDependency("i3", "payments-db", 1000)
+					s.hosts.reportDependency("i4", "payments-db", 1000)
+				}
+				s.run(15)
+				r := s.l.Routes("s")[2]
+				if r.Reason != evaluate.RouteWithdrawn || r.Failing != 2 || r.Withdrawn != 2 || r.Stale > 1 || s.bad > c.maxFailures {
+					t.Errorf("the route has %+v, and %d requests failed", r, s.bad)
+				}
+				statuses, _ := s.l.InstanceStatuses("s")
+				if strings.Contains(statuses[0].Explanation.Reason, "checkout") && strings.Contains(statuses[1].Explanation.Reason, "checkout") {
+					t.Errorf("neither of the first instances was cleared: %+v", statuses[:2])
+				}
+				s.run(30) // enough evidence for a drill
+				s.wantDrill(s.l, rebuild.Passed, "")
+				if r := s.l.mustReplay(t, contract, time.Hour); r.ReproducedChanges != r.RecordedChanges {
+					t.Errorf("a replay reproduced %d of %d changes", r.ReproducedChanges, r.RecordedChanges)
+				}
+			})
+		})
+	}
+}
+
+func TestRouteHealth_ProbationFails(t *testing.T) {
+	withShop(t, func(s *shop) {
+		s.rate, s.fails = 120, failing(1, "checkout", "i1", "i2")
+		s.run(45)
+		s.fails = failing(1, "checkout", "i1", "i2", "i3", "i4")
+		for range 3 {
+			s.run(20)
+			s.want("", evaluate.RouteGuarded)
+		}
 	})
-	if got.Message != "route checkout: 96% of requests fail on 2 of 6 instances (dependency payments-db). They still serve the other routes." {
-		t.Error(got.Message)
+}
+
+func TestRouteHealth_ReturnsWithItsDependency(t *testing.T) {
+	withShop(t, func(s *shop) {
+		s.setContract(contractWith(eligibility.Dependency{Name: "payments-db", Routes: []string{"checkout"}}))
+		s.rate, s.fails = 120, failing(1, "checkout", "i1")
+		s.run(8)
+		s.want("i1:checkout", evaluate.RouteWithdrawn)
+		s.hosts.reportDependency("i1", "payments-db", 1000)
+		s.run(30)
+		if r := s.l.Routes("s")[2]; r.Erring != 1 || r.Reporting != 1 {
+			t.Errorf("the route has %+v while the dependency is degraded", r)
+		}
+		s.fails = failing(0, "")
+		s.hosts.reportDependency("i1", "payments-db", 0)
+		s.run(3)
+		if r := s.l.Routes("s")[2]; r.Failing != 0 || r.Stale != 1 || r.Dependency != "" {
+			t.Errorf("the route has %+v after the dependency recovered", r)
+		}
+		s.run(30)
+		s.want("", "")
+	})
+}
+
+func TestDescribeRoute(t *testing.T) {
+	const rest = ". They still serve the other routes."
+	for want, c := range map[string]struct{ failing, erring, reporting, stale int }{
+		"96% of requests fail on 2 of 6 instances (dependency payments-db)" + rest:                              {2, 2, 2, 0},
+		"96% of requests fail on 3 of 6 instances, and dependency payments-db is degraded on 1" + rest:          {3, 3, 1, 0},
+		"2 of 6 instances report that dependency payments-db is degraded" + rest:                                {2, 0, 2, 0},
+		"2 of 6 instances failed it until 45 s ago, and are withdrawn until they are tried again" + rest:        {0, 0, 0, 2},
+		"96% of requests fail on 2 of 6 instances" + rest + " Also withdrawn: 1 that failed it until 45 s ago.": {2, 2, 0, 1},
+	} {
+		got := DescribeRoute(evaluate.RouteHealth{
+			Name: "checkout", Reason: evaluate.RouteWithdrawn, Instances: 6, Failing: c.failing, Withdrawn: c.failing,
+			Erring: c.erring, Reporting: c.reporting, Stale: c.stale, StaleSeconds: 45,
+			Dependency: "payments-db", Failures: outcome.Sample{Results: 100, Failed: 96},
+		})
+		if got.Message != "route checkout: "+want {
+			t.Errorf("got %q, want %q", got.Message, want)
+		}
 	}
 }

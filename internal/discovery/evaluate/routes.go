@@ -5,7 +5,6 @@ import (
 	"slices"
 
 	"github.com/fairlead-platform/fairlead/internal/discovery/assemble"
-	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
 	"github.com/fairlead-platform/fairlead/internal/schema/alert"
 	"github.com/fairlead-platform/fairlead/internal/schema/outcome"
 )
@@ -27,27 +26,36 @@ func (inst *instance) takesRequests() bool {
 }
 
 // markFailingRoutes lists the withdrawn routes in the inputs of a view. A shared dependency withdraws nobody once most
-// instances report it, whatever the fraction guard's policy, because the others would do no better.
+// instances report it, whatever the fraction guard's policy, because the others would do no better. Those that
+// have stopped reporting it do not count against the withdrawal of those that still do.
 func (s *service) markFailingRoutes(inputs []assemble.Instance) {
 	if !s.hasRouteStates {
 		return
 	}
-	serving, reporting := 0, map[string]int{}
+	serving, reported, reporting := 0, map[string]int{}, map[string]int{}
 	for _, x := range s.instances {
 		if x.takesRequests() {
 			serving++
 			for _, r := range x.state.Routes {
 				if r.Decided.Shared {
-					reporting[r.Name]++
+					if reported[r.Name]++; !r.Decided.Recovered {
+						reporting[r.Name]++
+					}
 				}
 			}
 		}
 	}
 	for i, x := range s.instances {
 		for _, r := range x.state.Routes {
-			d := r.Decided
-			if (d.Requests || d.Dependency && !(d.Shared && 2*reporting[r.Name] > serving)) && slices.Contains(s.routeNames, r.Name) {
-				inputs[i].Fails = append(inputs[i].Fails, r.Name)
+			d, sharing := r.Decided, reporting[r.Name]
+			if d.Recovered {
+				sharing = reported[r.Name]
+			}
+			if (d.Requests || d.Dependency && !(d.Shared && 2*sharing > serving)) && slices.Contains(s.routeNames, r.Name) {
+				if inputs[i].Fails == nil {
+					inputs[i].Fails = map[string]int64{}
+				}
+				inputs[i].Fails[r.Name] = d.StaleSince
 			}
 		}
 	}
@@ -64,11 +72,27 @@ const (
 // RouteHealth is a service's health for the routing rules with one name.
 type RouteHealth struct {
 	Name   string
-	Reason alert.Reason // empty if no instance fails it
-	// Instances counts those in rotation. Withdrawn counts the failing ones that get none of the route's requests.
+	Reason alert.Reason // empty if no instance fails it or is withdrawn from it
+	// Instances counts those in rotation, and Failing those with current evidence against them. Withdrawn counts the
+	// failing ones that get none of the route's requests.
 	Instances, Failing, Withdrawn int
 	Failures                      outcome.Sample // the route's requests on the failing instances
 	Dependency                    string         // one that they report as degraded, if any
+	// Erring counts the failing instances that contribute to Failures, and Reporting those that report Dependency.
+	Erring, Reporting int
+	// Stale counts the instances that are withdrawn on old evidence alone, the latest of it StaleSeconds old.
+	Stale, StaleSeconds int
+}
+
+// addFailing counts an instance that fails the route now.
+func (r *RouteHealth) addFailing(failures outcome.Sample, dependency string) {
+	r.Failing, r.Failures, r.Dependency = r.Failing+1, r.Failures.Plus(failures), cmp.Or(r.Dependency, dependency)
+	if failures.Failed > 0 {
+		r.Erring++
+	}
+	if dependency != "" && dependency == r.Dependency {
+		r.Reporting++
+	}
 }
 
 // ErrorRatio returns the share of the requests that fail on the failing instances.
@@ -88,16 +112,25 @@ func (h ServiceHealth) Routes() []RouteHealth {
 		serving++
 		for _, r := range x.state.Routes {
 			i, known := slices.BinarySearch(s.routeNames, r.Name)
-			failures := r.Failures(x.params(), h.now)
-			if !known || failures.Failed == 0 && r.Decided == (eligibility.RouteDecision{}) {
+			if !known {
 				continue
 			}
-			route := &out[i]
-			route.Failing, route.Failures, route.Dependency = route.Failing+1, route.Failures.Plus(failures), cmp.Or(route.Dependency, r.Dependency)
-			if s.published == nil {
+			route, listed, withdrawn := &out[i], false, false
+			if s.published != nil {
+				endpoint, found := s.published.Endpoint(x.record.ID)
+				listed, withdrawn = found, endpoint.FailsRoute(r.Name)
+			}
+			failures, dependency := r.Failures(x.params(), h.now), r.DegradedDependency()
+			if failures.Failed == 0 && dependency == "" {
+				if withdrawn {
+					if age := int(h.now - r.FailedAt); route.Stale == 0 || age < route.StaleSeconds {
+						route.StaleSeconds = age
+					}
+					route.Stale++
+				}
 				continue
 			}
-			if endpoint, listed := s.published.Endpoint(x.record.ID); endpoint.FailsRoute(r.Name) {
+			if route.addFailing(failures, dependency); withdrawn {
 				route.Withdrawn++
 			} else if listed && r.Withdrawn() {
 				guarded[i] = true
@@ -107,12 +140,12 @@ func (h ServiceHealth) Routes() []RouteHealth {
 	for i := range out {
 		r := &out[i]
 		switch r.Name, r.Instances = s.routeNames[i], serving; {
-		case r.Failing == 0:
+		case r.Failing+r.Stale == 0:
 		case r.Failing == serving && r.Withdrawn == 0:
 			r.Reason = RouteFailsEverywhere
 		case guarded[i]:
 			r.Reason = RouteGuarded
-		case r.Withdrawn > 0:
+		case r.Withdrawn > 0 || r.Failing == 0:
 			r.Reason = RouteWithdrawn
 		default:
 			r.Reason = RouteUnconfirmed

@@ -158,7 +158,7 @@ const Routes = ({ routes }) => html`
       ["Errors", (r) => fmt.percent(fmt.errorRatio(r.requests)), "number"],
       ["p50", (r) => fmt.duration(r.requests?.p50), "number wide"],
       ["p99", (r) => fmt.duration(r.requests?.p99), "number"],
-      ["Failing instances", (r) => r.failing && `${r.failing} of ${r.instances}, ${r.withdrawn ?? 0} withdrawn${r.dependency ? ` (${r.dependency})` : ""}`],
+      ["Failing instances", (r) => (r.failing || r.withdrawn) && `${r.failing ?? 0} of ${r.instances}, ${r.withdrawn ?? 0} withdrawn${r.dependency ? ` (at least one reports ${r.dependency})` : ""}`],
     ]} />
   <//>`;
 
