@@ -7,6 +7,7 @@ import (
 	"math/rand/v2"
 	"net/http"
 	"slices"
+	"strconv"
 	"sync"
 	"time"
 )
@@ -27,17 +28,19 @@ type brownout struct {
 	instances int
 	rate      float64 // requests per second from each client
 	faults    []fault
+	routes    int // if set, the number of named routes; faults affect only the first
 }
 
 var (
-	oneSlow    = brownout{"one-slow", 4, 40, []fault{slowFault}}
-	threeOfTen = brownout{"three-of-ten", 10, 200, []fault{slowFault, failingFault, rejectingFault}}
+	oneSlow    = brownout{"one-slow", 4, 40, []fault{slowFault}, 0}
+	threeOfTen = brownout{"three-of-ten", 10, 200, []fault{slowFault, failingFault, rejectingFault}, 0}
 )
 
 // sentRequest is the result of one request.
 type sentRequest struct {
-	due, latency time.Duration // due is relative to the start of the faults
-	failed       bool
+	due, latency    time.Duration // due is relative to the start of the faults
+	failed          bool
+	route, instance int
 }
 
 // benchBrownout compares how well the gateway, the resolver, Envoy and HAProxy avoid bad instances.
@@ -95,37 +98,40 @@ func (s brownout) run(ctx context.Context, clients []*brownoutClient, warmUp, fa
 		if err := sleep(ctx, time.Until(onset.Add(due))); err != nil {
 			return err
 		}
+		route := random.IntN(max(1, s.routes))
 		for _, c := range clients {
 			c.faulty.Store(due >= 0)
 			requests.Go(func() {
 				start := time.Now()
-				err := c.get(ctx)
+				instance, err := c.get(ctx, route)
 				c.mu.Lock()
 				defer c.mu.Unlock()
-				c.responses = append(c.responses, sentRequest{due, time.Since(start), err != nil})
+				c.responses = append(c.responses, sentRequest{due, time.Since(start), err != nil, route, instance})
 			})
 		}
 	}
 	return nil
 }
 
-func (c *brownoutClient) get(ctx context.Context) error {
+// get sends a request, and returns the index of the instance that answered it.
+func (c *brownoutClient) get(ctx context.Context, route int) (instance int, _ error) {
 	ctx, cancel := context.WithTimeout(ctx, 10*time.Second)
 	defer cancel()
-	req, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://"+c.address+workPath, nil)
+	req, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://"+c.address+routePath(route), nil)
 	if err != nil {
-		return err
+		return 0, err
 	}
 	req.Host = c.host
 	resp, err := c.transport.RoundTrip(req)
 	if err != nil {
-		return err
+		return 0, err
 	}
 	defer resp.Body.Close()
+	instance, _ = strconv.Atoi(resp.Header.Get("Instance"))
 	if _, err := io.Copy(io.Discard, resp.Body); err != nil || resp.StatusCode == http.StatusOK {
-		return err
+		return instance, err
 	}
-	return fmt.Errorf("%s returned %s", c.name, resp.Status)
+	return instance, fmt.Errorf("%s returned %s", c.name, resp.Status)
 }
 
 // p99 returns the 99th percentile of the latency of the requests that were due in a period.

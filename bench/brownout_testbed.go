@@ -9,6 +9,7 @@ import (
 	"net/http/httptest"
 	"os"
 	"path/filepath"
+	"strconv"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -95,8 +96,11 @@ func (t *brownoutTestbed) newClients(ctx context.Context, prefix string, s brown
 		default:
 			err = t.usePeer(ctx, c, backends)
 		}
+		if err == nil && s.routes > 0 && !c.peer {
+			err = t.applyRoutes(ctx, c, prefix+"-"+name, s.routes)
+		}
 		if err == nil {
-			err = t.fleet.await(ctx, "a response through "+name, func() bool { return c.get(ctx) == nil })
+			err = t.fleet.await(ctx, "a response through "+name, func() bool { _, err := c.get(ctx, 0); return err == nil })
 		}
 		if err != nil {
 			return nil, fmt.Errorf("cannot start %s: %w", name, err)
@@ -114,6 +118,7 @@ func (t *brownoutTestbed) startInstances(s brownout, faulty *atomic.Bool) (addre
 			if i < len(s.faults) && faulty.Load() && r.URL.Path == workPath {
 				f = s.faults[i]
 			}
+			w.Header().Set("Instance", strconv.Itoa(i))
 			f.respond(w)
 		}))
 		t.cleanup.add(server.Close)
@@ -143,6 +148,19 @@ func (t *brownoutTestbed) createService(ctx context.Context, service string, bac
 		args = append(args, "endpoints+="+address)
 	}
 	_, err := t.fleet.runCLI(ctx, args...)
+	return err
+}
+
+// applyRoutes gives a client's service n named routes.
+func (t *brownoutTestbed) applyRoutes(ctx context.Context, c *brownoutClient, service string, n int) error {
+	file, parent := filepath.Join(t.fleet.data, service+".yaml"), "parentRefs: [{kind: Service, name: "+service+"}]"
+	if c.name == "gateway" {
+		parent = "hostnames: [" + c.host + "]"
+	}
+	if err := os.WriteFile(file, namedRoutes(service, parent, n), 0o600); err != nil {
+		return err
+	}
+	_, err := t.fleet.runCLI(ctx, "apply", "-f", file)
 	return err
 }
 

@@ -71,7 +71,7 @@ func (l load) wrk(ctx context.Context, dir string, p *proxy, d time.Duration) (r
 	}
 	out, err := runCommand(ctx, dir, "wrk", "-t", fmt.Sprint(min(2, l.connections)),
 		"-c", fmt.Sprint(l.connections), "-d", fmt.Sprint(d.Seconds()), "-s", script,
-		"-H", "Host: "+httpHost, "http://"+p.http+"/")
+		"-H", "Host: "+httpHost, "http://"+p.http+"/"+p.path)
 	if err != nil {
 		return r, err
 	}

@@ -46,6 +46,8 @@ var benchmarks = []benchmark{
 	{"autoscale", "a step from 0 to 200 concurrent requests", benchAutoscale},
 	{"wake", "first request to a service that is scaled to zero", benchWake},
 	{"routes", "one route change among 50 and among 5,000", benchRoutes},
+	{"rules", "gateway throughput with 1,000 routing rules, and a change among 5,000", benchRules},
+	{"routehealth", "one failing route on two of six instances, compared with Envoy and HAProxy", benchRouteHealth},
 	{"heal", "recovery from a corrupt route table", benchRouteRepair},
 	{"crashpoints", "crash-point test throughput", benchCrashpoints},
 	{"relay", "relay memory per subscriber", benchRelayMemory},

@@ -47,6 +47,7 @@ type proxy struct {
 	*process
 	name        string
 	http, https string // listen addresses
+	path        string // that wrk requests, without the first slash
 	ops         string // address of the profiler; only Fairlead has one
 }
 

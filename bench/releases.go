@@ -89,7 +89,7 @@ func (r realRelease) run(ctx context.Context, c *cluster, service, program strin
 	client := &brownoutClient{address: c.gateway, host: service + ".localhost", transport: &http.Transport{MaxIdleConnsPerHost: 16}}
 	requests.Go(func() {
 		for sleep(load, time.Duration(rand.ExpFloat64()/rate*float64(time.Second))) == nil {
-			requests.Go(func() { _ = client.get(load) }) // the gateway counts the failures
+			requests.Go(func() { _, _ = client.get(load, 0) }) // the gateway counts the failures
 		}
 	})
 	if _, err := c.runCLI(ctx, "deploy", service, "--env", r.env, "--canary", "10,50", "--no-wait"); err != nil {

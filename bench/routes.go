@@ -30,6 +30,7 @@ type routesBench struct {
 	backend   string // address
 	routes    int
 	changes   int
+	submitted time.Time // the latest call of applyRules
 }
 
 // benchRoutes times single route changes in a small table and in a large one.
