@@ -128,6 +128,8 @@ var kindAccess = map[string]struct {
 	"OIDCGroup":       {"admin", "admin", false},
 	"Queue":           {"viewer", "deployer", true},
 	"Service":         {"viewer", "deployer", true},
+	"HTTPRoute":       {"viewer", "deployer", true},
+	"GRPCRoute":       {"viewer", "deployer", true},
 	"IdentityBinding": {"viewer", "admin", false},
 	"Export":          {"viewer", "deployer", true},
 	"Sink":            {"viewer", "admin", false},

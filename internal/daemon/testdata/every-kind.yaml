@@ -126,6 +126,33 @@ spec:
                 - name: DATABASE_URL
                   valueFrom: {secretKeyRef: {name: db, key: url}}
 ---
+apiVersion: gateway.networking.k8s.io/v1
+kind: HTTPRoute
+metadata: {name: shop}
+spec:
+  hostnames: [shop.example.com]
+  rules:
+    - name: admin
+      matches: [{path: {value: /admin}}]
+      backendRefs: [{name: web}]
+      timeouts: {request: 5s}
+      protection:
+        allowFrom: [10.0.0.0/8]
+        basicAuth:
+          - user: ada
+            password: ${env:FAIRLEAD_HTTP_ROUTE_SHOP__RULES_ADMIN_PROTECTION_BASICAUTH_ADA_PASSWORD_47BF12}
+---
+apiVersion: gateway.networking.k8s.io/v1
+kind: GRPCRoute
+metadata: {name: pay}
+spec:
+  hostnames: [pay.example.com]
+  protection:
+    rateLimit: {requests: 10}
+  rules:
+    - matches: [{method: {service: shop.Pay}}]
+      backendRefs: [{name: pay}]
+---
 apiVersion: fairlead.dev/v1
 kind: IdentityBinding
 metadata: {name: batch}
