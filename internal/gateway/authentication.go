@@ -114,6 +114,9 @@ func (x *exchange) refuseUndecided(text string) bool {
 // askAuthService performs forward authentication. If that fails, it responds and returns false.
 func (x *exchange) askAuthService(client netip.Addr) bool {
 	auth := x.protection.ForwardAuth
+	if auth.Service == "" {
+		return x.refuseUndecided("cannot authenticate the request: the route's authentication service was deleted")
+	}
 	answer, problem := x.callAuthService(client)
 	switch {
 	case problem != "":

@@ -190,6 +190,7 @@ func (k *typedKind[S]) Apply(ctx context.Context, name string, spec proto.Messag
 		for _, field := range slices.Sorted(maps.Keys(next.Merged)) {
 			isOwn := func(set string) bool { return related(set, opts.Set) }
 			if sets := next.Merged[field]; len(sets) > 1 || slices.ContainsFunc(o.Merged[field], isOwn) && !isOwn(sets[0]) {
+				sets = wire.MapSlice(sets, func(set string) string { return cmp.Or(set, "an apply without a set") })
 				c.Note("DeclaredTwice", "{field} is declared by {sets}. The last value applied stays until none of them declares it.", field, sets)
 			}
 		}
