@@ -84,15 +84,29 @@ func TestRoutes_ShareAHostNameAndOutliveControl(t *testing.T) {
 	}
 	expect(routed)
 
+	for _, args := range [][]string{
+		{"delete", "web", "--force"},
+		{"deploy", "web", "--host-name", "shop.example.com", "--", testapp},
+		{"deploy", "api", "--visibility", "cluster-local", "--host-name", ""},
+	} {
+		if r := w.must(args...); !strings.Contains(r.stderr, "httproute/shop") {
+			t.Errorf("%v does not mention the route:\n%s", args, r.all())
+		}
+	}
+	w.must("deploy", "api", "--visibility", "public", "--host-name", "shop.example.com/api/")
+	if code, _, _ := w.get("web", "/admin"); code != http.StatusUnauthorized {
+		t.Errorf("the new service's /admin responds with %d", code)
+	}
+
 	w.control.kill()
 	w.gw.kill()
 	w.gw = w.startGateway()
-	eventually(t, "the gateway serves from its cache", func() bool { return get("/v2") == "200 api-00001" && get("/") == "200 web-00001" })
+	eventually(t, "the gateway serves from its cache", func() bool { return get("/v2") == "200 api-00001" && strings.HasPrefix(get("/"), "200 web") })
 	expect(routed)
 
 	w.control = w.startControl()
 	eventually(t, "the route is deleted", func() bool { return w.run("delete", "httproute/shop").code == 0 })
-	eventually(t, "the gateway has dropped it", func() bool { return get("/admin") == "200 web-00001" })
+	eventually(t, "the gateway has dropped it", func() bool { return strings.HasPrefix(get("/admin"), "200 web") })
 	eventually(t, "the new leader publishes the view", func() bool { return w.run("resolve", "front").code == 0 })
 	w.must("apply", "-f", writeProgram(t, "calls.yaml", strings.Replace(shopRoute, "[{backendRefs:", "[{matches: [{method: PUT}], backendRefs:", 1)))
 	caller.waitFor("first 404")

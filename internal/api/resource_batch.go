@@ -20,6 +20,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 	"github.com/fairlead-platform/fairlead/internal/base/identity"
 	"github.com/fairlead-platform/fairlead/internal/control/audit"
+	"github.com/fairlead-platform/fairlead/internal/control/ownership"
 	"github.com/fairlead-platform/fairlead/internal/control/resource"
 	"github.com/fairlead-platform/fairlead/internal/control/table"
 	"github.com/fairlead-platform/fairlead/internal/deploy/desired"
@@ -482,6 +483,9 @@ func (b *batch) pruneOne(r *pb.ResourceResult, force bool) (hasData bool, err er
 		}
 		if err := b.dropFailover(r.Name); err != nil {
 			return false, err
+		}
+		if !ownership.Outlives(b.ctx, b.Store, r.Name) {
+			r.Notes = conditionsProto(b.endingProtection(b.ctx, r.Name))
 		}
 		req := &pb.DeleteServiceRequest{Service: r.Name, Force: force}
 		return writes(d.Template), b.change("service "+r.Name, fairleadv1connect.ServiceAPIServiceDeleteServiceProcedure, req, noDetails, func() error {

@@ -38,7 +38,8 @@ func (h routeHandler[S]) ReportStatus(ctx context.Context, spec S, r *pb.Resourc
 	case len(r.Problems) > 0:
 	case !slices.Equal(s.References(), route.Set.References()) || !slices.Equal(s.Hosts, route.Set.Hosts):
 		add("ServiceReplaced", "", "if the new service should have these requests, apply the route again",
-			"a service that it names, or whose host name it has, was deleted or created since it was applied, and is left out")
+			"a service that it names, or whose host name it has, was deleted or created since it was applied, and is left out; "+
+				"no protection of this route applies to that service")
 	case !slices.Equal(backendPorts(s), backendPorts(&route.Set)):
 		add("PortsChanged", "", "apply it again", "the ports of a back end have changed since it was applied")
 	}
@@ -48,13 +49,15 @@ func (h routeHandler[S]) ReportStatus(ctx context.Context, spec S, r *pb.Resourc
 			add("RejectedByGateway", "", "upgrade the gateway, or change the route", "gateway %s keeps the previous rules: %s", g.Name, cause)
 		}
 	}
+	failing := len(r.Problems) > 0
 	if s := &stored.Value; slices.Contains(s.Listeners, rules.HTTPS) {
 		covered := func(c routing.HostCertificate) bool { return slices.Contains(s.Hosts, c.Host) }
 		for _, a := range explain.DescribeCertificates(covered, gateways, time.Now()).Alerts {
 			add(string(a.Reason), "spec.hostnames", "", "%s", a.Message)
+			failing = failing || a.Reason != "CertificateExpiring" && a.Reason != "CertificateRenewalFailed" // these are still valid
 		}
 	}
-	if len(r.Problems) > 0 {
+	if failing {
 		r.State = pb.Resource_STATE_FAILING
 	}
 	// Gateway API defines which of two identical matches wins, so this is no failure.
@@ -129,7 +132,7 @@ func (d *deps) routesNaming(ctx context.Context, name string) (lines alert.List)
 		}
 		leading := 0
 		for i := range s.Rules {
-			if slices.ContainsFunc(s.Rules[i].Backends, func(b rules.Backend) bool { return b.Service == name }) {
+			if leadsTo(&s.Rules[i], name) {
 				leading++
 			}
 		}
@@ -138,6 +141,7 @@ func (d *deps) routesNaming(ctx context.Context, name string) (lines alert.List)
 			AppendIf(len(s.Hosts) > 0 && route == setRef(s.Name), " for {hosts}", s.Hosts).Append(":").
 			AppendIf(attached, " It routes the calls to {service}.", name).
 			AppendIf(leading > 0, " Rules that lead to {backend}: {count} of {total}.", name, leading, len(s.Rules)).
+			AppendIf(protects(s, name), " It protects {protected}.", name).
 			AppendIf(!attached && leading == 0, " It asks {service} to authenticate requests.", name))
 	}
 	return lines

@@ -5,6 +5,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"golang.org/x/crypto/bcrypt"
 
@@ -223,5 +224,123 @@ func TestRoutes_Status(t *testing.T) {
 	w.expectProblems("old", "RejectedByGateway")
 	if err := w.remove("httproute/lost"); err != nil || w.storedSet("lost").Name == "" {
 		t.Errorf("deleting an orphan: %v", err)
+	}
+}
+
+func TestRoutes_ProtectTheNextServiceOfAnAuthorizedCaller(t *testing.T) {
+	route := resources(httpRoute("r", `"hostnames": ["a.example", "web.localhost"]`, `"protection": {"basicAuth": [{"user": "a", "password": "b"}]}`,
+		`"rules": [{"backendRefs": [{"name": "web"}, {"name": "other"}]}]`))
+	deploy := func(w resourceFixture) (*pb.ApplyResourcesResponse, error) {
+		return w.apply(deploys("web", `"instances": 1`))
+	}
+	for name, tc := range map[string]struct {
+		create func(resourceFixture) (*pb.ApplyResourcesResponse, error)
+		bound  bool
+	}{
+		"deploy": {func(w resourceFixture) (*pb.ApplyResourcesResponse, error) {
+			resp, err := w.services.Deploy(w.ctx, &pb.DeployRequest{Service: "web", Template: &pb.Template{Command: []string{"app"}}})
+			return &pb.ApplyResourcesResponse{Deploys: []*pb.DeployResponse{resp}}, err
+		}, true},
+		"apply": {deploy, true},
+		"apply with the route": {func(w resourceFixture) (*pb.ApplyResourcesResponse, error) {
+			return w.apply(deploys("web", `"instances": 1`), resources(httpRoute("r", onHost("a.example"), toBackend("web"), authenticatedBy("web"))))
+		}, true},
+		"another team": {func(w resourceFixture) (*pb.ApplyResourcesResponse, error) {
+			return deploy(w.as(rbac.Grant{Role: rbac.Deployer, Services: []string{"web"}}))
+		}, false},
+	} {
+		t.Run(name, func(t *testing.T) {
+			w := newResourceFixture(t)
+			w.mustApply(deploys("other", `"instances": 1`))
+			w.mustApply(deploys("web", `"instances": 1`), route)
+			users := w.storedSet("r").Rules[0].Protection.Users
+			for _, name := range []string{"web", "other"} {
+				if _, err := w.services.DeleteService(w.ctx, &pb.DeleteServiceRequest{Service: name, Force: true}); err != nil {
+					t.Fatal(err)
+				}
+			}
+			if _, err := w.as(rbac.Grant{Role: rbac.Deployer, Services: []string{"other"}}).apply(deploys("other", `"instances": 1`)); err != nil {
+				t.Fatal(err)
+			}
+			resp, err := tc.create(w)
+			if err != nil || !strings.Contains(resp.GetDeploys()[0].GetMessage(), "route") {
+				t.Fatalf("%v (%v), want a note about the route", resp, err)
+			}
+			s := w.storedSet("r")
+			if protects(s, "web") != tc.bound || slices.Contains(s.References(), "web") != tc.bound || slices.Contains(s.References(), "other") {
+				t.Errorf("the set is %s", rules.Encode(s))
+			}
+			if p := s.Rules[0].Protection; p.ForwardAuth == nil && (p.Users["a"] != users["a"] || slices.Contains(s.Hosts, "web.localhost") != tc.bound) {
+				t.Errorf("the set is %s", rules.Encode(s))
+			}
+		})
+	}
+}
+
+func TestRoutes_AreNotedWhenTheirServicesChange(t *testing.T) {
+	w := newResourceFixture(t)
+	has := func(notes []*pb.Condition, reason string) {
+		t.Helper()
+		if !slices.ContainsFunc(notes, func(c *pb.Condition) bool { return c.GetReason() == reason && c.GetDetails()["route"] == "httproute/r" }) {
+			t.Errorf("the notes are %v, want %s", notes, reason)
+		}
+	}
+	settings := func(exposure string) []*pb.Condition {
+		t.Helper()
+		resp, err := w.apply(resources(`{"name": "vm", "service": {"endpoints": [{"address": "192.0.2.1:80"}]` + exposure + `}}`))
+		if err != nil {
+			t.Fatal(err)
+		}
+		return resp.GetResults()[0].GetNotes()
+	}
+	settings(`, "exposure": {}`)
+	w.mustApply(deploys("web", `"instances": 1`), resources(httpRoute("r", onHost("a.example"), `"protection": {"allowFrom": ["10.0.0.0/8"]}`,
+		`"rules": [{"backendRefs": [{"name": "web"}, {"name": "vm"}]}]`)))
+	deleted, err := w.client.DeleteResource(w.ctx, &pb.DeleteResourceRequest{Kind: "service", Name: "vm", Force: true})
+	if err != nil {
+		t.Fatal(err)
+	}
+	has(deleted.GetResult().GetNotes(), "ProtectionLost")
+	has(settings(`, "exposure": {}`), "ProtectionRestored")
+	w.expectProblems("r")
+	has(settings(`, "exposure": {"clusterLocal": true}`), "RouteBroken")
+	has(settings(""), "RouteBroken")
+
+	w.mustApply(deploys("web", `"clusterLocal": true, "expectedGeneration": 1`))
+	status, err := w.services.GetStatus(w.ctx, &pb.GetStatusRequest{Service: "web"})
+	if has(status.GetNotes(), "RouteBroken"); err != nil || status.GetNamedBy()[0].GetDetails()["protected"] == "" {
+		t.Errorf("the service's routes are %v (%v)", status.GetNamedBy(), err)
+	}
+}
+
+func TestRoutes_FailOnlyWithoutAValidCertificate(t *testing.T) {
+	w := newResourceFixture(t)
+	w.mustApply(resources(httpRoute("r", onHost("a.example"))))
+	for _, tc := range []struct {
+		left        time.Duration
+		err, reason string
+		want        pb.Resource_State
+	}{
+		{5 * 24 * time.Hour, "", "CertificateExpiring", pb.Resource_STATE_READY},
+		{5 * 24 * time.Hour, "refused", "CertificateRenewalFailed", pb.Resource_STATE_READY},
+		{-time.Hour, "", "CertificateExpired", pb.Resource_STATE_FAILING},
+	} {
+		certificates := []routing.HostCertificate{{Host: "a.example", NotAfter: time.Now().Add(tc.left), Error: tc.err}}
+		w.mu.Lock()
+		w.gateways = []routing.GatewayState{{Name: "g", Connected: true, HTTPS: &routing.HTTPSReport{Certificates: certificates}}}
+		w.mu.Unlock()
+		w.expectProblems("r", tc.reason)
+		if r, _ := w.get("httproute/r"); r.GetState() != tc.want {
+			t.Errorf("with %s, the state is %v", tc.reason, r.GetState())
+		}
+	}
+}
+
+func TestSettings_NameAnApplyWithoutASet(t *testing.T) {
+	w := newResourceFixture(t)
+	w.mustApply(`"merge": true`, resources(payHealth))
+	resp, err := w.apply(`"merge": true, "set": "s"`, resources(payHealth))
+	if err != nil || !strings.Contains(resp.String(), "declared by an apply without a set, s") {
+		t.Errorf("%v (%v)", resp, err)
 	}
 }

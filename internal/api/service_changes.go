@@ -2,6 +2,7 @@ package api
 
 import (
 	"context"
+	"strings"
 
 	"connectrpc.com/connect"
 	"github.com/oklog/ulid/v2"
@@ -17,6 +18,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
 	"github.com/fairlead-platform/fairlead/internal/schema/naming"
 	"github.com/fairlead-platform/fairlead/internal/schema/wire"
+	"github.com/fairlead-platform/fairlead/internal/store/records"
 )
 
 // Deploy stores a service's new desired state. It fails if the stored state has changed since the
@@ -25,7 +27,39 @@ func (a *serviceAPI) Deploy(ctx context.Context, req *fairleadv1.DeployRequest) 
 	return a.deploy(ctx, desiredStateRequest(ctx, req), req)
 }
 
-func (a *serviceAPI) deploy(ctx context.Context, request desired.Request, req *fairleadv1.DeployRequest) (*fairleadv1.DeployResponse, error) {
+// deploy also gives a new service the protection that routes declare for its name, in the same transaction.
+func (a *serviceAPI) deploy(ctx context.Context, request desired.Request, req *fairleadv1.DeployRequest) (resp *fairleadv1.DeployResponse, err error) {
+	name, template := req.GetService(), workloadpb.TemplateFromProto(req.GetTemplate())
+	var routes []declaredRoute
+	if naming.CheckServiceName(name) == nil && template.Kind != service.PoolWorkload {
+		exists, owner, err := (&serviceSettings{a.deps}).exists(ctx, name)
+		if err == nil && (owner == "" || owner == ownership.Host && !exists) {
+			routes, err = a.routesProtecting(ctx, name)
+		}
+		if err = records.IgnoreCorrupt(err); err != nil {
+			return nil, err
+		}
+	}
+	if len(routes) > 0 && !request.Batch {
+		request.Batch = true
+		err = (&resourceAPI{deps: a.deps}).transact(ctx, false, func(b *batch) (err error) {
+			b.templates, b.audited = append(b.templates, template), append(b.audited, ctx) // the commit has the call's record
+			resp, err = a.deploy(b.ctx, request, req)
+			return err
+		})
+		return resp, err
+	}
+	if resp, err = a.storeDeployment(ctx, request, req); err != nil || len(routes) == 0 {
+		return resp, err
+	}
+	notes, err := a.restoreProtection(ctx, name, routes)
+	for _, n := range notes {
+		resp.Message = strings.TrimSpace(resp.Message + "\n" + n.Message)
+	}
+	return resp, err
+}
+
+func (a *serviceAPI) storeDeployment(ctx context.Context, request desired.Request, req *fairleadv1.DeployRequest) (*fairleadv1.DeployResponse, error) {
 	d := desired.Deployment{
 		DeployEdit: service.DeployEdit{
 			Template: workloadpb.TemplateFromProto(req.GetTemplate()), Instances: int(req.GetInstances()),

@@ -185,6 +185,9 @@ func (h *serviceSettings) Apply(ctx context.Context, c *settingsChange) error {
 	if err == nil {
 		err = h.store(ctx, c, c.New, owner)
 	}
+	if err == nil && (!c.Exists || c.Old.GetExposure() == nil && c.New.GetExposure() != nil) {
+		err = h.protect(ctx, c)
+	}
 	if err != nil {
 		return err
 	}
@@ -209,6 +212,7 @@ func (h *serviceSettings) Apply(ctx context.Context, c *settingsChange) error {
 			return err
 		}
 	}
+	h.noteBrokenRoutes(ctx, c)
 	if before.Reason != after.Reason || !proto.Equal(c.Old.GetExposure(), c.New.GetExposure()) {
 		c.Add(after.Condition())
 		h.Store.OnCommit(ctx, func() {
@@ -222,6 +226,21 @@ func (h *serviceSettings) Apply(ctx context.Context, c *settingsChange) error {
 		return err
 	}
 	return nil
+}
+
+func (h *serviceSettings) protect(ctx context.Context, c *settingsChange) error {
+	routes, err := h.routesProtecting(ctx, c.Name)
+	if err != nil {
+		return err
+	}
+	notes, err := h.restoreProtection(ctx, c.Name, routes)
+	c.Add(notes...)
+	return err
+}
+
+// noteBrokenRoutes looks after the commit, because the same request may change the routes too.
+func (h *serviceSettings) noteBrokenRoutes(ctx context.Context, c *settingsChange) {
+	h.Store.OnCommit(ctx, func() { c.Add(h.brokenRoutes(h.Store.At(ctx, nil), c.Name)...) })
 }
 
 // checkReleased returns an error if an older revision serves in place of the one that was last requested.
@@ -349,12 +368,14 @@ func (h *serviceSettings) Delete(ctx context.Context, c *settingsChange) error {
 		c.Note("InstancesRemain", "Only its settings are deleted. Its instances remain, with the default settings.")
 		access, err := h.state.Access(ctx, c.Name)
 		c.Add(access.Condition())
+		h.noteBrokenRoutes(ctx, c)
 		return err
 	case !c.Force:
 		if err := h.checkNotRouted(ctx, c.Name); err != nil {
 			return err
 		}
 	}
+	c.Add(h.endingProtection(ctx, c.Name)...)
 	var tx records.Tx
 	tx.Add(records.Removal(ownership.KindDeclared, c.Name), records.Removal(policy.Kind, c.Name), records.Removal(engine.KindContract, c.Name),
 		store.Write{Key: ownership.RegisteredSettingsKey(c.Name), Unconditional: true, Delete: true}, ownership.DeleteExport(c.Name))

@@ -74,6 +74,9 @@ func (a *serviceAPI) GetStatus(ctx context.Context, req *fairleadv1.GetStatusReq
 		}
 	}
 	out.Notes = append(out.Notes, conditionsProto(d.SleepWarnings(cluster), d.ListenerWarnings(catalog, cluster))...)
+	if !d.Deleted {
+		out.Notes = append(out.Notes, conditionsProto(a.brokenRoutes(ctx, name))...)
+	}
 	if !req.GetOmitInstances() {
 		out.Instances = a.instanceStatuses(name, revisions, cluster)
 	}

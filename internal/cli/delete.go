@@ -40,11 +40,22 @@ func (cmd *deleteCmd) Run(c *invocation, cl *client) error {
 		req := &pb.DeleteRevisionRequest{Service: cmd.Name, Revision: cmd.Revision}
 		return callAndPrint(c, cl.DeleteRevision, req, func(*pb.DeleteRevisionResponse) { c.out.line("%s deleted", cmd.Revision) })
 	}
+	var before *pb.GetStatusResponse
+	if cmd.Force {
+		before, _ = cl.GetStatus(c.ctx, &pb.GetStatusRequest{Service: cmd.Name, OmitInstances: true}) // only for the warning
+	}
 	resp, err := cl.DeleteService(c.ctx, &pb.DeleteServiceRequest{Service: cmd.Name, Force: cmd.Force})
 	if err = apiError(err); err == nil {
 		err = c.waitFor(cl, operation{service: cmd.Name, verb: "delete", wait: cmd.waitFlags, generation: resp.GetGeneration()})
 		if sources, _ := getSourceTraffic(c.ctx, cl, cmd.Name); len(sources.GetSources()) > 1 {
 			fmt.Fprintf(c.env.Stderr, "Only the deployment of %s is deleted. To delete its other sources and its settings, run this command again.\n", cmd.Name)
+			return err
+		}
+		for _, route := range before.GetNamedBy() {
+			if details := route.GetDetails(); details["protected"] != "" {
+				fmt.Fprintf(c.env.Stderr, "warning: The protection of %s no longer applies to the name %s. "+
+					"A new service gets it only if its creator may apply the route.\n", sanitize(details["route"]), cmd.Name)
+			}
 		}
 		return err
 	}

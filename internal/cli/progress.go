@@ -17,6 +17,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/base/retry"
 	"github.com/fairlead-platform/fairlead/internal/deploy/exposure"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/deploy/workloadpb"
 	"github.com/fairlead-platform/fairlead/internal/schema/naming"
 )
 
@@ -51,6 +52,9 @@ func (op operation) sagaKind() string {
 // as needed.
 func (inv *invocation) waitFor(cl *client, op operation) error {
 	if op.wait.NoWait {
+		if op.verb == "deploy" {
+			warnOfListeners(inv, cl, op.service)
+		}
 		return printAccepted(inv.out, op)
 	}
 	follower := newRolloutFollower(inv, cl, op) // the default timeout does not apply to it
@@ -277,6 +281,8 @@ func printOperationSuccess(inv *invocation, cl *client, op operation, result *fa
 	inv.out.line("%s", result.GetServing())
 	if op.verb == "deploy" {
 		inv.printURL(cl, op, result)
+	} else if op.verb == "traffic" { // a route may need a tag that it removes
+		warnOfListeners(inv, cl, op.service)
 	}
 	printIfSet(inv.out, "%s", result.GetHint())
 	return nil
@@ -368,15 +374,15 @@ func printFailure(inv *invocation, op operation, result *fairleadv1.DeploymentRe
 	printIfSet(err, "%s", result.GetHint())
 }
 
-// warnOfListeners warns if a workload that is not public can be reached directly, or if it redirects
-// clients to HTTPS that no gateway serves.
+// warnOfListeners warns if a workload that is not public can be reached directly, if it redirects
+// clients to HTTPS that no gateway serves, or if a route can no longer use it.
 func warnOfListeners(inv *invocation, cl *client, name string) {
 	status, err := cl.GetStatus(inv.ctx, &fairleadv1.GetStatusRequest{Service: name, OmitInstances: true})
 	if err != nil {
 		return // the deploy has succeeded
 	}
 	for _, a := range status.GetNotes() {
-		if r := a.GetReason(); r == service.ReasonListensOnAllAddresses || r == service.ReasonRedirectsToHTTPS {
+		if r := a.GetReason(); r == service.ReasonListensOnAllAddresses || r == service.ReasonRedirectsToHTTPS || r == workloadpb.ReasonRouteBroken {
 			fmt.Fprintln(inv.env.Stderr, "warning:", sanitize(a.GetMessage()))
 		}
 	}

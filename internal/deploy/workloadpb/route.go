@@ -27,6 +27,9 @@ const (
 // GatewayAPIGroup is the API group of HTTPRoute and GRPCRoute.
 const GatewayAPIGroup = "gateway.networking.k8s.io"
 
+// ReasonRouteBroken is the reason of a service's note that a route can no longer use it.
+const ReasonRouteBroken = "RouteBroken"
+
 // RouteSpec is a [*pb.HTTPRouteSpec] or a [*pb.GRPCRouteSpec].
 type RouteSpec interface {
 	proto.Message
