@@ -29,8 +29,8 @@ const (
 	renewInterval  = time.Second
 	releaseTimeout = time.Second
 
-	// A leader whose goroutines wait to run takes a lease of leasePerDelay times that wait, up to maxLeaseDuration. One
-	// renewal waits about ten times.
+	// A leader that is short of CPU time takes a longer lease: leasePerDelay times the scheduler's latency, up to
+	// maxLeaseDuration. A renewal is scheduled about ten times, so that leaves room for five.
 	leasePerDelay    = 50
 	maxLeaseDuration = 30 * time.Second
 

@@ -46,8 +46,8 @@ type serverList struct {
 	mu        sync.Mutex
 	announced relayList
 	failed    map[string]bool // addresses that have failed since the last connection
-	// A server that has stopped responding is left out for a while, or given less time if it is a replica. Its kernel
-	// may still accept connections, and each would be awaited for the whole admission timeout.
+	// silent is the server that last stopped responding. Its kernel may still accept connections, each of which would
+	// wait for the whole admission timeout. So for a while, a relay is skipped and a replica gets a shorter timeout.
 	silent      string
 	silentSince time.Time
 }
