@@ -25,7 +25,7 @@ func TemplateProto(t service.Template) *pb.Template {
 		ReadyTimeout: wire.DurationProto(t.ReadyTimeout), GracePeriod: wire.DurationProto(t.GracePeriod),
 		Group: t.Group, Handover: t.Handover, Idempotent: t.Idempotent, Mtls: t.MTLS, ServicePort: wire.ClampInt32(t.ServicePort),
 		SessionAffinity: t.SessionAffinity,
-		Metadata: omitEmpty(&pb.RevisionMetadata{Name: md.Name, Labels: md.Labels, Annotations: md.Annotations}),
+		Metadata:        omitEmpty(&pb.RevisionMetadata{Name: md.Name, Labels: md.Labels, Annotations: md.Annotations}),
 		Container: omitEmpty(&pb.Container{
 			Image: c.Image, Digest: c.Digest, PullSecret: c.PullSecret, Args: c.Args, Port: wire.ClampInt32(c.Port),
 			EmptyDirs: c.EmptyDirs, ReadOnlyRoot: c.ReadOnlyRoot, RunAsNonRoot: c.RunAsNonRoot,
@@ -67,7 +67,7 @@ func TemplateFromProto(p *pb.Template) service.Template {
 		ReadyTimeout: p.GetReadyTimeout().AsDuration(), GracePeriod: p.GetGracePeriod().AsDuration(),
 		Group: p.GetGroup(), Handover: p.GetHandover(), Idempotent: p.GetIdempotent(), MTLS: p.GetMtls(), ServicePort: int(p.GetServicePort()),
 		SessionAffinity: p.GetSessionAffinity(),
-		Metadata: service.Metadata{Name: md.GetName(), Labels: md.GetLabels(), Annotations: md.GetAnnotations()},
+		Metadata:        service.Metadata{Name: md.GetName(), Labels: md.GetLabels(), Annotations: md.GetAnnotations()},
 		Container: service.Container{
 			Image: c.GetImage(), Digest: c.GetDigest(), PullSecret: c.GetPullSecret(), Args: c.GetArgs(),
 			Port: int(c.GetPort()), EmptyDirs: c.GetEmptyDirs(), ReadOnlyRoot: c.GetReadOnlyRoot(),
