@@ -226,14 +226,18 @@ func TestRules_OnlyAnExceptionInItsRouteOpensAProtectedPath(t *testing.T) {
 	strip, pattern, limited := prefixRule("/v1", "shop"), prefixRule(`.*\.json`, "shop"), prefixRule("/", "shop")
 	strip.Rewrite, pattern.Matches[0].PathType = &rules.Rewrite{Prefix: "/"}, rules.Regexp
 	limited.Protection = &rules.Protection{MaxBodyBytes: 1}
-	r.tables.publish(2, shop, api,
+	staging, ownAdmin := prefixRule("/", "shop"), prefixRule("/admin", "shop")
+	staging.Protection = &rules.Protection{AllowFrom: []netip.Prefix{netip.MustParsePrefix("127.0.0.0/8")}}
+	ownAdmin.Protection = staging.Protection
+	r.tables.publish(2, shop, api, entry("staging", "staging.test", staging), entry("tenant", "tenant.test", ownAdmin),
 		entry("shop", "shop.test", closed("/admin"), prefixRule("/admin/health", "shop"), strip, pattern),
 		entry("unrelated", "shop.test", prefixRule("/admin/users", "api")), entry("second", "second.test", limited),
 		entry("closed", "closed.test", closed("/")), entry("beside", "closed.test", prefixRule("/beside", "api")))
 	r.wantServed(map[[2]string]string{
 		{"shop.test", "/admin/health"}: "shop", {"shop.test", "/v1/x"}: "shop", {"shop.test", "/x.json"}: "shop", {"second.test", "/"}: "shop",
-		{"shop.test", "/v1/admin"}: "denied", {"shop.test", "/admin/x.json"}: "denied", {"shop.test", "/ADMIN/x.json"}: "denied",
+		{"shop.test", "/v1/admin"}: "denied", {"shop.test", "/admin/x.json"}: "denied", {"shop.test", "/ADMIN/x.json"}: rules.ReasonAmbiguous,
 		{"shop.test", "/admin/users"}: "denied", {"second.test", "/admin"}: "denied", {"shop.test", "/v1/ADMIN"}: rules.ReasonAmbiguous,
+		{"staging.test", "/"}: "shop", {"staging.test", "/admin"}: "denied", {"tenant.test", "/admin"}: "shop",
 		{"closed.test", "/api/x"}: "denied", {"closed.test", "/beside"}: "denied", {"api.localhost", "/"}: "api",
 	})
 }

@@ -92,11 +92,11 @@ func (g *Guard) Protection(r Request, tag string, by *Decision, builtIn bool) (p
 	} else if byRoute { // it decides about the whole service on its own names
 		tables = tables[:2]
 	}
-	for i := 0; i < len(tables) && !p.Restricts(); i++ {
+	for i := 0; i < len(tables) && (i == 0 || !p.Restricts()); i++ {
 		switch d := tables[i].Decide(&r, 0); {
 		case d.Status == http.StatusBadRequest:
 			return nil, false
-		case d.Entry == nil, byRoute && (!d.Protection.Restricts() || i == 0 && by.opens(d.Entry)):
+		case d.Entry == nil, (byRoute || p.Restricts()) && !d.Protection.Restricts(), byRoute && i == 0 && by.overrides(d.Entry):
 		case p == nil || d.Protection.closes():
 			p = d.Protection
 		}
@@ -104,13 +104,15 @@ func (g *Guard) Protection(r Request, tag string, by *Decision, builtIn bool) (p
 	return p, true
 }
 
-// opens reports whether d's rule is an exception to an entry of a guard.
-func (d *Decision) opens(guarded *Entry) bool {
+// overrides reports whether d's rule is meant to decide instead of an entry of a guard: it concerns that path or a
+// part of it, and is an exception in the same route or restricts clients itself.
+func (d *Decision) overrides(guarded *Entry) bool {
 	forwarded := d.Match.path
 	if w := d.Rule.Rewrite; w != nil {
 		forwarded = strings.TrimRight(decodePath(cmp.Or(w.Path, w.Prefix, forwarded)), "/")
 	}
-	return d.isExceptionTo(guarded) && len(forwarded) >= len(guarded.Match.path)
+	within := forwarded == guarded.Match.path || d.Match.PathType != Regexp && len(forwarded) > len(guarded.Match.path)
+	return within && (d.isExceptionTo(guarded) || d.Rule.Protection.Restricts())
 }
 
 // Implied is the [Set.Created] of the set for a service's host name with a path. That makes it yield to a route for
