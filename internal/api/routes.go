@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"maps"
 	"regexp"
 	"slices"
 	"strings"
@@ -100,7 +101,7 @@ func (h routeHandler[S]) Apply(ctx context.Context, c *resource.Change[S]) error
 	if rules.Encode(s) == rules.Encode(&old) {
 		return nil
 	}
-	notes, err := h.checkOtherRoutes(ctx, s)
+	notes, err := h.checkOtherRoutes(ctx, s, &old)
 	if c.Add(notes...); err != nil {
 		return err
 	}
@@ -293,8 +294,8 @@ func (t routeTarget) resolve(ref workloadpb.RouteReference, listeners []rules.Li
 }
 
 // checkOtherRoutes applies the limits that a set shares with others, and returns notes on their combined effect.
-func (d *deps) checkOtherRoutes(ctx context.Context, s *rules.Set) (notes alert.List, _ error) {
-	if len(s.Services) == 0 && !slices.ContainsFunc(s.Rules, func(r rules.Rule) bool { return r.Name != "" }) {
+func (d *deps) checkOtherRoutes(ctx context.Context, s, old *rules.Set) (notes alert.List, _ error) {
+	if len(s.Services) == 0 && maps.Equal(namedBackends(s), namedBackends(old)) { // reading every route is slow
 		return nil, nil
 	}
 	all, err := records.List(ctx, d.Store, rules.Kind, "")
@@ -342,4 +343,15 @@ func (d *deps) checkNotRouted(ctx context.Context, name string) error {
 		}
 	}
 	return err
+}
+
+// namedBackends returns the pairs of a rule's name and a service that it leads to.
+func namedBackends(s *rules.Set) map[[2]string]bool {
+	pairs := map[[2]string]bool{}
+	for _, r := range s.Rules {
+		for i := 0; i < len(r.Backends) && r.Name != ""; i++ {
+			pairs[[2]string{r.Name, r.Backends[i].Service}] = true
+		}
+	}
+	return pairs
 }

@@ -322,7 +322,10 @@ func (c *Change[S]) restoreCredentials() (err error) {
 // diff returns the fields that differ, with credentials hidden.
 func diff(old, spec proto.Message) (changes []*pb.FieldChange) {
 	before, after := apikind.Fields(old), apikind.Fields(spec)
-	shownBefore, shownAfter := apikind.Fields(hide(old)), apikind.Fields(hide(spec))
+	shownBefore, shownAfter := before, after
+	if len(apikind.Credentials(old))+len(apikind.Credentials(spec)) > 0 {
+		shownBefore, shownAfter = apikind.Fields(hide(old)), apikind.Fields(hide(spec))
+	}
 	paths := maps.Clone(before)
 	maps.Copy(paths, after)
 	for _, path := range slices.Sorted(maps.Keys(paths)) {
