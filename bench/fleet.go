@@ -2,6 +2,7 @@ package main
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"encoding/json"
 	"fmt"
@@ -24,6 +25,7 @@ type fleet struct {
 type fleetGateway struct {
 	*process
 	name, address, hostListen string // clients connect to address, and hosts to hostListen
+	ops                       string // empty for any port
 }
 
 // startFleet starts a control plane, two gateways and a host, and deploys service "bench" twice.
@@ -80,10 +82,10 @@ func (f *fleet) setUp(ctx context.Context, backend string) error {
 }
 
 func (f *fleet) startRole(ctx context.Context, role string, args ...string) (*process, error) {
-	if role != "control" {
+	if !slices.Contains(args, "--ops") {
 		args = append(args, "--ops", "127.0.0.1:0")
 	}
-	p, err := startProcess(f.env(), f.program, append([]string{role, "--data", f.data}, args...)...)
+	p, err := startProcess(f.env(), f.program, append([]string{role, "--data", f.data, "--pprof"}, args...)...)
 	if err != nil {
 		return nil, err
 	}
@@ -97,7 +99,7 @@ func (f *fleet) startControl(ctx context.Context) (err error) {
 
 // startGateway starts g, creating a join token on its first start.
 func (f *fleet) startGateway(ctx context.Context, g *fleetGateway) error {
-	args := []string{"--name", g.name, "--control", f.api, "--listen", g.address, "--host-listen", g.hostListen}
+	args := []string{"--name", g.name, "--control", f.api, "--listen", g.address, "--host-listen", g.hostListen, "--ops", cmp.Or(g.ops, "127.0.0.1:0")}
 	if g.process == nil {
 		token, err := f.runCLI(ctx, "token", "create", "--role", "gateway")
 		if err != nil {

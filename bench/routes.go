@@ -70,13 +70,13 @@ func (b *bench) startRoutesBench(ctx context.Context, backend string) (*routesBe
 	if err != nil {
 		return nil, err
 	}
-	free, err := freeAddresses(4)
+	free, err := freeAddresses(5)
 	if err != nil {
 		return nil, err
 	}
 	f := &fleet{
 		cluster:  &cluster{program: program, api: free[0], ops: free[1], gateway: free[2]},
-		gateways: []*fleetGateway{{name: "gw1", address: free[2], hostListen: free[3]}},
+		gateways: []*fleetGateway{{name: "gw1", address: free[2], hostListen: free[3], ops: free[4]}},
 	}
 	if f.data, err = os.MkdirTemp(b.dir, "data"); err != nil {
 		return nil, err

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io"
 	"net/http"
+	"path/filepath"
 	"slices"
 	"strings"
 	"sync"
@@ -47,7 +48,7 @@ func benchRules(ctx context.Context, b *bench) (*section, error) {
 		return nil, err
 	}
 	for _, perRoute := range []int{1000, 10} {
-		if err := r.measureRuleChanges(ctx, &t, perRoute); err != nil {
+		if err := r.measureRuleChanges(ctx, b, &t, perRoute); err != nil {
 			return nil, err
 		}
 	}
@@ -80,8 +81,8 @@ func (r *routesBench) applyRules(ctx context.Context, name string, n, version in
 
 func (r *routesBench) measureRuleThroughput(ctx context.Context, b *bench, t *table) error {
 	rates := map[int][]float64{}
-	for range 2 * b.runs {
-		for _, n := range []int{1, 1000} {
+	for range b.runs {
+		for _, n := range []int{1, 1000, 1000, 1} { // neither always follows the other
 			if err := r.applyRules(ctx, "r0", n, n); err != nil {
 				return err
 			}
@@ -100,7 +101,7 @@ func (r *routesBench) measureRuleThroughput(ctx context.Context, b *bench, t *ta
 }
 
 // measureRuleChanges divides 5,000 rules between routes, and changes one rule at a time.
-func (r *routesBench) measureRuleChanges(ctx context.Context, t *table, perRoute int) error {
+func (r *routesBench) measureRuleChanges(ctx context.Context, b *bench, t *table, perRoute int) error {
 	const total, changes = 5000, 100
 	for i := range total / perRoute {
 		if err := r.applyRules(ctx, fmt.Sprint("r", i), perRoute, 0); err != nil {
@@ -122,6 +123,14 @@ func (r *routesBench) measureRuleChanges(ctx context.Context, t *table, perRoute
 	}
 	defer clients.Wait()
 	defer done.Store(true)
+	var profiles errgroup.Group
+	for role, ops := range map[string]string{"control": r.ops, "gateway": r.gateways[0].ops} {
+		if b.profileDir != "" {
+			profiles.Go(func() error {
+				return saveCPUProfile(ops, filepath.Join(b.profileDir, fmt.Sprint("rules-", perRoute, "-", role, ".pprof")))
+			})
+		}
+	}
 	var times []time.Duration
 	for version := 1; version <= changes; version++ {
 		var call errgroup.Group
@@ -142,7 +151,7 @@ func (r *routesBench) measureRuleChanges(ctx context.Context, t *table, perRoute
 	t.addResult("a change among 5,000 rules "+label+", median and p99", formatMillis(median(times))+", "+formatMillis(p99),
 		"≤ "+formatMillis(maxRouteChangeTime), p99 <= maxRouteChangeTime)
 	t.addResult("failed requests meanwhile", fmt.Sprint(failed.Load(), " of ", sent.Load()), "0", failed.Load() == 0)
-	return nil
+	return profiles.Wait()
 }
 
 var ruleTransport = &http.Transport{MaxIdleConnsPerHost: 8}

@@ -23,3 +23,19 @@ func TestKeepOtherFields(t *testing.T) {
 		}
 	}
 }
+
+func TestDiff_ShowsOnlyTheChangedPartOfALongList(t *testing.T) {
+	old := &pb.HTTPRouteSpec{}
+	for range 2 * longList {
+		old.Rules = append(old.Rules, &pb.HTTPRouteRule{Name: "same"})
+	}
+	next := proto.CloneOf(old)
+	next.Rules[7].Name = "new"
+	want := &pb.FieldChange{Field: "rules[7:]", Old: `[{"name":"same"}]`, New: `[{"name":"new"}]`}
+	if got := diff(old, next); len(got) != 1 || !proto.Equal(got[0], want) || len(next.Rules) != 2*longList {
+		t.Errorf("diff = %v, want %v", got, want)
+	}
+	if got := diff(old, old); len(got) > 0 {
+		t.Errorf("diff of equal specs = %v", got)
+	}
+}

@@ -321,6 +321,7 @@ func (c *Change[S]) restoreCredentials() (err error) {
 
 // diff returns the fields that differ, with credentials hidden.
 func diff(old, spec proto.Message) (changes []*pb.FieldChange) {
+	old, spec, labels := withoutSameElements(old.ProtoReflect(), spec.ProtoReflect())
 	before, after := apikind.Fields(old), apikind.Fields(spec)
 	shownBefore, shownAfter := before, after
 	if len(apikind.Credentials(old))+len(apikind.Credentials(spec)) > 0 {
@@ -330,8 +331,46 @@ func diff(old, spec proto.Message) (changes []*pb.FieldChange) {
 	maps.Copy(paths, after)
 	for _, path := range slices.Sorted(maps.Keys(paths)) {
 		if before[path] != after[path] {
-			changes = append(changes, &pb.FieldChange{Field: path, Old: shownBefore[path], New: shownAfter[path]})
+			changes = append(changes, &pb.FieldChange{Field: path + labels[path], Old: shownBefore[path], New: shownAfter[path]})
 		}
 	}
 	return changes
+}
+
+// longList is the length above which a diff shows only the part of a list that has changed.
+const longList = 20
+
+// withoutSameElements returns shallow copies of two specs, whose long lists of messages lack the first and last
+// elements that they have in common. labels says where the rest of each such list starts, as in "[7:]".
+func withoutSameElements(a, b protoreflect.Message) (_, _ proto.Message, labels map[string]string) {
+	copies, labels := [2]protoreflect.Message{a.New(), b.New()}, map[string]string{}
+	for i, m := range []protoreflect.Message{a, b} {
+		for f, v := range m.Range {
+			copies[i].Set(f, v)
+		}
+	}
+	for f := range a.Range {
+		if !f.IsList() || f.Message() == nil || min(a.Get(f).List().Len(), b.Get(f).List().Len()) <= longList {
+			continue
+		}
+		x, y := a.Get(f).List(), b.Get(f).List()
+		same := func(i, j int) bool {
+			return proto.Equal(x.Get(i).Message().Interface(), y.Get(j).Message().Interface())
+		}
+		first, last, shorter := 0, 0, min(x.Len(), y.Len())
+		for first < shorter && same(first, first) {
+			first++
+		}
+		for first+last < shorter && same(x.Len()-1-last, y.Len()-1-last) {
+			last++
+		}
+		for i, list := range []protoreflect.List{x, y} {
+			copies[i].Clear(f)
+			for j := first; j < list.Len()-last; j++ {
+				copies[i].Mutable(f).List().Append(list.Get(j))
+			}
+		}
+		labels[f.JSONName()] = fmt.Sprintf("[%d:]", first)
+	}
+	return copies[0].Interface(), copies[1].Interface(), labels
 }

@@ -144,11 +144,13 @@ func (k *Kind) NewSpec() proto.Message {
 // fields' JSON names with dots. An element of a list is identified by its first field, or else by its index.
 func EditCredentials(spec proto.Message, edit func(path, value string) string) {
 	m := spec.ProtoReflect()
-	for f, v := range m.Range {
-		switch {
-		case proto.GetExtension(f.Options(), pb.E_Credential).(bool):
-			m.Set(f, protoreflect.ValueOf(edit(f.JSONName(), v.String())))
-		case f.Message() == nil || f.IsMap():
+	for _, f := range credentialFields(m.Descriptor()) {
+		switch v := m.Get(f); {
+		case !m.Has(f):
+		case f.Message() == nil:
+			if edited := edit(f.JSONName(), v.String()); edited != v.String() {
+				m.Set(f, protoreflect.ValueOf(edited))
+			}
 		case f.IsList():
 			for i := range v.List().Len() {
 				element, key := v.List().Get(i).Message(), "#"+strconv.Itoa(i)
@@ -166,7 +168,7 @@ func EditCredentials(spec proto.Message, edit func(path, value string) string) {
 // Credentials returns the credentials that are set in spec, by path.
 func Credentials(spec proto.Message) map[string]string {
 	all := map[string]string{}
-	EditCredentials(proto.Clone(spec), func(path, value string) string {
+	EditCredentials(spec, func(path, value string) string {
 		all[path] = value
 		return value
 	})
@@ -217,4 +219,22 @@ func Declared(req *pb.ApplyResourcesRequest) (keys []string) {
 		keys = append(keys, "Workload/"+d.GetService())
 	}
 	return keys
+}
+
+var credentialFieldCache sync.Map // by message descriptor
+
+// credentialFields returns the fields of a message that are credentials, or may contain some. No spec is recursive.
+func credentialFields(d protoreflect.MessageDescriptor) (fields []protoreflect.FieldDescriptor) {
+	if known, ok := credentialFieldCache.Load(d); ok {
+		return known.([]protoreflect.FieldDescriptor)
+	}
+	for i := range d.Fields().Len() {
+		f := d.Fields().Get(i)
+		if proto.GetExtension(f.Options(), pb.E_Credential).(bool) || f.Message() != nil && !f.IsMap() &&
+			f.Message().ParentFile().Package() == d.ParentFile().Package() && len(credentialFields(f.Message())) > 0 {
+			fields = append(fields, f)
+		}
+	}
+	credentialFieldCache.Store(d, fields)
+	return fields
 }
