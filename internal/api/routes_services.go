@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"slices"
+	"strings"
 
 	"github.com/fairlead-platform/fairlead/internal/base/authz/rbac"
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
@@ -151,4 +152,24 @@ func (d *deps) brokenRoutes(ctx context.Context, name string) (notes alert.List)
 		}
 	}
 	return notes
+}
+
+// RecompileRoute returns what the stored spec of a set's route compiles to, without passwords or ports. It returns nil
+// if no readable spec is among the documents.
+func RecompileRoute(set string, documents []store.Document) *rules.Set {
+	for _, d := range documents {
+		if strings.HasSuffix(set, "."+d.Name) {
+			if s := cmp.Or(compileDocument(kindHTTPRoute, d), compileDocument(kindGRPCRoute, d)); s != nil && s.Name == set {
+				return s
+			}
+		}
+	}
+	return nil
+}
+
+func compileDocument[S workloadpb.RouteSpec](k kind.Of[resource.Record[S]], d store.Document) *rules.Set {
+	if r, err := k.Decode(d.Body); d.Kind == k.Name && err == nil {
+		return &workloadpb.CompileRoute(d.Name, r.Spec).Set
+	}
+	return nil
 }

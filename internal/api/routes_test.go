@@ -15,6 +15,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/schema/routing"
 	"github.com/fairlead-platform/fairlead/internal/schema/rules"
 	"github.com/fairlead-platform/fairlead/internal/schema/wire"
+	"github.com/fairlead-platform/fairlead/internal/store"
 	"github.com/fairlead-platform/fairlead/internal/store/records"
 )
 
@@ -112,6 +113,10 @@ func TestRoutes_KeepPasswordsAndAge(t *testing.T) {
 	w.expectApply("HTTPRoute/r updated", route(user("bob", "(hidden)"), user("ann", "(hidden)")))
 	if r, _ := w.get("httproute/r"); rules.Encode(w.storedSet("r")) != rules.Encode(first) || strings.Contains(r.String(), "$2") {
 		t.Errorf("the route is %v, and its set %v", r, w.storedSet("r"))
+	}
+	documents, _, _ := w.st.List(w.ctx, store.Query{Kind: kindHTTPRoute.Name})
+	if s := RecompileRoute("httproute.r", documents); s == nil || rules.DenyProtected(rules.Encode(s)) == "" || RecompileRoute("grpcroute.r", documents) != nil {
+		t.Errorf("the stored spec compiles to %v", s)
 	}
 }
 

@@ -183,10 +183,10 @@ func (c *controlRole) wireComponents() {
 		Store: c.store, Hosts: c.hosts, Gateways: c.gateways, Verdicts: verdictAdapter{c.discovery}, Callers: c.discovery,
 		SetGateways: c.hosts.SetGateways,
 		Requests:    c.discovery,
-		Analyzer:    c.discovery,
-		Tracer:      controller.NewTracer(c.p.traces.Tracer),
-		Federation:  &c.federation,
-		MinReady:    c.opts.MinReady, RollbackWindow: c.opts.RollbackWindow, Logger: c.p.log.With("component", "control"), Metrics: c.p.ops.Registry(),
+		Analyzer:    c.discovery, RecompileRoute: api.RecompileRoute,
+		Tracer:     controller.NewTracer(c.p.traces.Tracer),
+		Federation: &c.federation,
+		MinReady:   c.opts.MinReady, RollbackWindow: c.opts.RollbackWindow, Logger: c.p.log.With("component", "control"), Metrics: c.p.ops.Registry(),
 	})
 	c.elector = leader.New(leader.Config{
 		Store: deploy.Store, Tables: c.db, Name: processName(), Address: advertiseAddr(c.opts.Advertise, c.listenAddr),

@@ -122,7 +122,9 @@ func (x *exchange) askAuthService(client netip.Addr) bool {
 	case problem != "":
 		return x.refuseUndecided("cannot ask service " + auth.Service + " to authenticate the request: " + problem)
 	case answer.status/100 == 2:
-		x.vouched, x.authCookies = http.Header{}, answer.header["Set-Cookie"] // they renew a session
+		if x.authCookies = append(x.authCookies, answer.header["Set-Cookie"]...); x.vouched == nil { // the cookies renew a session
+			x.vouched = http.Header{}
+		}
 		for _, name := range auth.ResponseHeaders {
 			x.vouched[http.CanonicalHeaderKey(name)] = answer.header.Values(name)
 		}

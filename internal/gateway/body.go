@@ -51,7 +51,7 @@ func (b *requestBody) prepare() error {
 		b.copyTrailers(b.trailer)
 	}
 	source := r.Body
-	if p := x.protection; p != nil && p.MaxBodyBytes > 0 {
+	if p := x.bodyLimit; p != nil {
 		source = http.MaxBytesReader(nil, source, p.MaxBodyBytes)
 	}
 	b.stream = newUploadStream(source, x.g.cfg.BodyTimeout, b)

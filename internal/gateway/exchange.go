@@ -38,7 +38,8 @@ type exchange struct {
 	trace    *requestTrace // nil if tracing is off
 	session  *session      // nil without session affinity
 
-	protection *protection // nil unless a rule or its guard has any
+	protection *protection // the one that has refused the request, or else the last that applied; may be nil
+	bodyLimit  *protection // the one with the lowest limit on the body; may be nil
 	// An authentication service has set vouched for the request, and authCookies for the response.
 	vouched     http.Header
 	authCookies []string
@@ -162,9 +163,9 @@ func (x *exchange) route(ix *routeIndex) bool {
 		return x.crossing.routeGuest(ix)
 	}
 	to := ix.followSession(x.r, ix.selectTarget(x.r))
-	x.svc, x.entry.Tag, x.decision, x.protection = to.svc, to.tag, to.decision, to.protection
+	x.svc, x.entry.Tag, x.decision = to.svc, to.tag, to.decision
 	switch {
-	case to.protection != nil && !x.admit():
+	case len(to.protections) > 0 && !x.admit(to.protections):
 	case x.svc != nil:
 		return true
 	case x.decision != nil:

@@ -81,28 +81,51 @@ func carryOver[K comparable, V any](old, next map[K]*V, k K) *V {
 	return next[k]
 }
 
-// admit enforces x.protection. If it refuses the request, it responds and returns false. The rate limit precedes
-// authentication, so that it limits guessing.
-func (x *exchange) admit() bool {
-	p := x.protection
+// applied is the part of a protection that applies to a request; see [rules.Applied].
+type applied struct {
+	*protection
+	only rules.Controls
+}
+
+// admit enforces a request's protections. If one refuses it, admit responds and returns false. Rate limits precede
+// authentication, so that they limit guessing.
+func (x *exchange) admit(list []applied) bool {
 	client, _ := netip.ParseAddr(x.g.cfg.TrustedProxies.ClientIP(x.r)) // an invalid one is in no network
 	client = client.Unmap().WithZone("")
-	switch listed := slices.ContainsFunc(p.AllowFrom, func(n netip.Prefix) bool { return unmapPrefix(n).Contains(client) }); {
-	case !listed && p.Maintenance != "":
-		return x.showMaintenancePage()
-	case !listed && len(p.AllowFrom) > 0:
-		return x.refuse(http.StatusForbidden, "denied", "does not allow requests from "+client.String())
-	}
-	if p.buckets != nil {
-		if wait := p.buckets.take(p, clientKey(client), time.Now()); wait > 0 {
-			x.finalHeader().Set("Retry-After", strconv.Itoa(int(math.Ceil(wait.Seconds()))))
-			return x.refuse(http.StatusTooManyRequests, "rate-limited", "limits the rate of requests from "+client.String())
+	for _, p := range list {
+		x.protection = p.protection
+		switch listed := slices.ContainsFunc(p.AllowFrom, func(n netip.Prefix) bool { return unmapPrefix(n).Contains(client) }); {
+		case !listed && p.only&rules.Maintenance != 0:
+			return x.showMaintenancePage()
+		case !listed && p.only&rules.Access != 0 && len(p.AllowFrom) > 0:
+			return x.refuse(http.StatusForbidden, "denied", "does not allow requests from "+client.String())
 		}
 	}
-	if p.MaxBodyBytes > 0 && x.r.ContentLength > p.MaxBodyBytes {
+	for _, p := range list {
+		if x.protection = p.protection; p.only&rules.Rate != 0 {
+			if wait := p.buckets.take(p.protection, clientKey(client), time.Now()); wait > 0 {
+				x.finalHeader().Set("Retry-After", strconv.Itoa(int(math.Ceil(wait.Seconds()))))
+				return x.refuse(http.StatusTooManyRequests, "rate-limited", "limits the rate of requests from "+client.String())
+			}
+		}
+		if p.only&rules.Body != 0 && (x.bodyLimit == nil || p.MaxBodyBytes < x.bodyLimit.MaxBodyBytes) {
+			x.bodyLimit = p.protection
+		}
+	}
+	if x.bodyLimit != nil && x.r.ContentLength > x.bodyLimit.MaxBodyBytes {
 		return x.refuseBody()
 	}
-	return (len(p.Users) == 0 || x.checkPassword(clientKey(client))) && (p.ForwardAuth == nil || x.askAuthService(client))
+	hasPassword := false
+	for _, p := range list {
+		if x.protection = p.protection; p.only&rules.Access == 0 {
+			continue
+		}
+		if len(p.Users) > 0 && !hasPassword && !x.checkPassword(clientKey(client)) || p.ForwardAuth != nil && !x.askAuthService(client) {
+			return false
+		}
+		hasPassword = hasPassword || len(p.Users) > 0
+	}
+	return true
 }
 
 func unmapPrefix(p netip.Prefix) netip.Prefix {
@@ -150,6 +173,7 @@ func (x *exchange) showMaintenancePage() bool {
 }
 
 func (x *exchange) refuseBody() bool {
+	x.protection = x.bodyLimit
 	return x.refuse(http.StatusRequestEntityTooLarge, "body-too-large",
 		"limits request bodies to "+strconv.FormatInt(x.protection.MaxBodyBytes, 10)+" bytes")
 }

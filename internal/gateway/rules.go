@@ -133,8 +133,8 @@ func newRuleTables(sets map[string]*rules.Set) *ruleTables {
 // selection is what a request's host name and the rules select.
 type selection struct {
 	target
-	decision   *rules.Decision // nil unless a rule applies, or the path is ambiguous
-	protection *protection     // may be nil
+	decision    *rules.Decision // nil unless a rule applies, or the path is ambiguous
+	protections []applied
 }
 
 // selectTarget returns what serves r. It has neither a service nor a decision if nothing does.
@@ -176,8 +176,11 @@ func (ix *routeIndex) selectByRules(
 	if out.svc != nil && listener != rules.Internal {
 		guard = tables.guards[out.svc.name]
 	}
-	p, ok := guard.Protection(request, tag, out.decision, out.decision == nil && named.kind < declaredName)
-	if out.protection = tables.protections.of[p]; !ok {
+	protections, ok := guard.Protections(request, tag, out.decision, out.decision == nil && named.kind < declaredName)
+	for _, p := range protections {
+		out.protections = append(out.protections, applied{tables.protections.of[p.Protection], p.Only})
+	}
+	if !ok {
 		out = selection{decision: &rules.Decision{Status: http.StatusBadRequest, Reason: rules.ReasonAmbiguous}}
 	}
 	return out, current

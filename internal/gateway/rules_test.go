@@ -4,6 +4,7 @@ import (
 	"io"
 	"net/http"
 	"net/netip"
+	"strings"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -117,7 +118,7 @@ func TestRules_ProtectionCannotBeBypassed(t *testing.T) {
 		{"next---shop.example.com", "/private"}: "denied",
 		{"api.localhost", "/internal/x"}:        "denied",
 		{"next---api.localhost", "/internal"}:   "denied",
-		{"api.localhost", "/private"}:           "api",
+		{"api.localhost", "/other"}:             "api",
 	}
 	for _, host := range []string{"shop.example.com", "www.example.com", "shop.localhost", "shop.fairlead.internal", "shop"} {
 		for path, answer := range map[string]string{
@@ -239,5 +240,56 @@ func TestRules_OnlyAnExceptionInItsRouteOpensAProtectedPath(t *testing.T) {
 		{"shop.test", "/admin/users"}: "denied", {"second.test", "/admin"}: "denied", {"shop.test", "/v1/ADMIN"}: rules.ReasonAmbiguous,
 		{"staging.test", "/"}: "shop", {"staging.test", "/admin"}: "denied", {"tenant.test", "/admin"}: "shop",
 		{"closed.test", "/api/x"}: "denied", {"closed.test", "/beside"}: "denied", {"api.localhost", "/"}: "api",
+		{"api.localhost", "/api/x"}: "denied", {"api.localhost", "/beside"}: "denied", {"api.localhost", "/admin/users"}: "denied",
 	})
+}
+
+func TestRules_OverlappingProtectionsCombine(t *testing.T) {
+	r := newFixture(t)
+	shop, api := r.serveRuleBackends()
+	with := func(path string, p rules.Protection) rules.Rule {
+		rule := prefixRule(path, "shop")
+		rule.Protection = &p
+		return rule
+	}
+	entry := func(name, host string, list ...rules.Rule) routing.Route {
+		return ruleEntry(&rules.Set{Name: "httproute." + name, Rules: list}, host)
+	}
+	strip := prefixRule("/v1", "shop")
+	strip.Rewrite = &rules.Rewrite{Prefix: "/"}
+	r.tables.publish(2, shop, api,
+		entry("shop", "shop.test", prefixRule("/", "shop"), with("/cart", rules.Protection{Maintenance: "Soon"}),
+			with("/form", rules.Protection{MaxBodyBytes: 1}), prefixRule("/form/free", "shop"), with("/admin", rules.Protection{Users: users("ann", "admin")}),
+			with("/login", rules.Protection{RateLimit: &rules.RateLimit{Requests: 1, Per: time.Hour, Burst: 1}})),
+		entry("other", "shop.test", strip, prefixRule("/form/a", "shop"), with("/form/large", rules.Protection{MaxBodyBytes: 9}),
+			with("/admin/form", rules.Protection{MaxBodyBytes: 1}), with("/cart/a", rules.Protection{Users: users("ann", "admin")})),
+		entry("tenant", "tenant.test", prefixRule("/", "shop")),
+		entry("staging", "staging.test", with("/", rules.Protection{Users: users("ann", "staging")})),
+		entry("office", "office.test", with("/", rules.Protection{AllowFrom: networks("192.0.2.0/24")})))
+	for _, c := range []struct{ host, path, password, want string }{
+		{"shop.test", "/v1/cart", "", "maintenance"},
+		{"shop.test", "/cart/a", "admin", "maintenance"},
+		{"shop.test", "/v1/form", "", "body-too-large"},
+		{"shop.test", "/FORM", "", "body-too-large"},
+		{"shop.test", "/form/a", "", "body-too-large"},
+		{"shop.test", "/form/free", "", "shop"},
+		{"shop.test", "/form/large", "", "shop"},
+		{"shop.test", "/admin/form", "admin", "body-too-large"},
+		{"shop.test", "/login", "", "shop"},
+		{"shop.test", "/Login/", "", "rate-limited"},
+		{"shop.test", "/v1/login", "", "rate-limited"},
+		{"tenant.test", "/cart", "", "shop"},
+		{"tenant.test", "/form", "", "shop"},
+		{"tenant.test", "/admin/form", "", "unauthenticated"},
+		{"staging.test", "/", "staging", "shop"},
+		{"staging.test", "/admin", "staging", "unauthenticated"},
+		{"staging.test", "/admin", "admin", "shop"},
+		{"office.test", "/admin", "admin", "denied"},
+	} {
+		q := r.request(http.MethodPost, c.host, c.path, strings.NewReader("text"))
+		q.SetBasicAuth("ann", c.password)
+		if resp, _ := r.do(q); resp.Header.Get("Echo-Name")+resp.Header.Get("Fairlead-Error") != c.want {
+			t.Errorf("%+v: got %s %s", c, resp.Status, resp.Header.Get("Fairlead-Error"))
+		}
+	}
 }

@@ -144,7 +144,7 @@ func (ix *routeIndex) followSession(r *http.Request, drawn selection) selection 
 		return drawn
 	}
 	out := with(b)
-	out.protection = drawn.protection
+	out.protections = drawn.protections
 	return out
 }
 

@@ -20,6 +20,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/schema/federation"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
 	"github.com/fairlead-platform/fairlead/internal/schema/routing"
+	"github.com/fairlead-platform/fairlead/internal/schema/rules"
 	"github.com/fairlead-platform/fairlead/internal/store"
 	"github.com/fairlead-platform/fairlead/view"
 )
@@ -56,6 +57,9 @@ type Config struct {
 	SetGateways func(view.Epoch, []service.Gateway)
 	Logger      *slog.Logger
 	Metrics     *prometheus.Registry
+	// RecompileRoute returns the set that a route's spec, which is among the documents, compiles to, or nil. It is
+	// called for a set whose record is corrupt, and is optional.
+	RecompileRoute func(set string, documents []store.Document) *rules.Set
 	// Tracer is optional.
 	Tracer *Tracer
 	// Rand supplies the randomness for IDs. It defaults to crypto/rand.

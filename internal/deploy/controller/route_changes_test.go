@@ -79,7 +79,7 @@ func TestRouteChanges_MatchFullLoad(t *testing.T) {
 			if got, want := cache.attachedRules(name), loaded.attachedRules(name); got != want {
 				t.Fatalf("commit %d: the rules of %s are %s, want %s", version, name, got, want)
 			}
-			if want := loaded.isGuarded(name); cache.isGuarded(name) != want {
+			if want := loaded.isGuarded(name, nil); cache.isGuarded(name, nil) != want {
 				t.Fatalf("commit %d: isGuarded(%s) is not %t", version, name, want)
 			}
 		}
@@ -123,5 +123,29 @@ func TestRouteChanges_CorruptRulesAreNotWithdrawn(t *testing.T) {
 	next.load([]store.Document{corrupt}, 2)
 	if got := next.takeGatewayRoutes().Routes; len(got) != 1 || got[0].Validate() == nil {
 		t.Errorf("a new leader publishes %v, want an invalid entry", got)
+	}
+	// A gateway without previous rules needs to know what to refuse.
+	next.rules.recompile = func(name string, _ []store.Document) *rules.Set {
+		return &rules.Set{Name: name, Rules: []rules.Rule{{Matches: []rules.Match{{}}, Protection: &rules.Protection{Maintenance: "Soon"}}}}
+	}
+	next.load([]store.Document{corrupt}, 2)
+	if got := next.takeGatewayRoutes().Routes; len(got) != 1 || got[0].Validate() == nil || rules.DenyProtected(got[0].Rules) == "" {
+		t.Errorf("a new leader publishes %v, want an invalid entry that shows the protection", got)
+	}
+}
+
+func TestIsGuarded_ByAHostNameThatAnotherRouteCloses(t *testing.T) {
+	cache := newStoreCache("")
+	put := func(name, rule string) {
+		body := `{"name": "` + name + `", "listeners": ["http"], "hosts": ["a.test"], "rules": [{"matches": [{}], ` + rule + `}]}`
+		cache.apply(store.Commit{Changes: []store.Change{{Document: store.Document{Key: store.Key{Kind: rules.Kind.Name, Name: name}, Body: []byte(body)}}}})
+	}
+	put("httproute.api", `"backends": [{"service": "api"}]`)
+	for _, protection := range []string{`{"users": {"a": "b"}}`, "null"} {
+		put("httproute.web", `"protection": `+protection)
+		if want := protection != "null"; cache.isGuarded("api", nil) != want || cache.isGuarded("docs", []string{"a.test/docs"}) != want ||
+			cache.isGuarded("docs", []string{"b.test/docs"}) {
+			t.Errorf("wrong result with the protection %s", protection)
+		}
 	}
 }

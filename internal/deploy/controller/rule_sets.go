@@ -4,7 +4,9 @@ import (
 	"cmp"
 	"maps"
 	"slices"
+	"strings"
 
+	"github.com/fairlead-platform/fairlead/internal/schema/naming"
 	"github.com/fairlead-platform/fairlead/internal/schema/routing"
 	"github.com/fairlead-platform/fairlead/internal/schema/rules"
 	"github.com/fairlead-platform/fairlead/internal/store"
@@ -17,14 +19,19 @@ type ruleSets struct {
 	parents   map[string][]string              // by set
 	attached  map[string]map[string]*rules.Set // by service and set
 	published map[string]string                // view.Attributes.Rules, by service; filled on demand
-	guards    map[string][]string              // by set, the services whose built-in names it protects; see rules.Guards
-	guarded   map[string]int                   // by service, the number of such sets
+	// These tell which built-in names the public listeners may protect; see rules.Guards.
+	public   map[string]*rules.Set      // by name
+	backends map[string]map[string]bool // by service and public set, whether a rule with protection leads there
+	closed   map[string]int             // by host name, the number of public sets that restrict its clients
+	// recompile is Config.RecompileRoute.
+	recompile func(set string, documents []store.Document) *rules.Set
 }
 
 func newRuleSets() *ruleSets {
 	return &ruleSets{
 		entries: map[string]routing.Route{}, parents: map[string][]string{}, attached: map[string]map[string]*rules.Set{},
-		published: map[string]string{}, guards: map[string][]string{}, guarded: map[string]int{},
+		published: map[string]string{}, public: map[string]*rules.Set{}, backends: map[string]map[string]bool{},
+		closed: map[string]int{},
 	}
 }
 
@@ -34,7 +41,9 @@ func (rs *ruleSets) load(documents []store.Document, stale *staleRoutes) {
 	for _, d := range documents {
 		if d.Kind == rules.Kind.Name {
 			delete(gone, d.Name)
-			rs.put(d, stale)
+			if !rs.put(d, stale) && rs.entries[d.Name].Rules == unreadableRules && rs.recompile != nil {
+				rs.describeUnreadable(d, rs.recompile(d.Name, documents))
+			}
 		}
 	}
 	for name := range gone {
@@ -46,15 +55,24 @@ func (rs *ruleSets) load(documents []store.Document, stale *staleRoutes) {
 // protection.
 const unreadableRules = "the stored record is corrupt"
 
-// put adds or replaces a set. A corrupt record keeps its last valid value.
-func (rs *ruleSets) put(d store.Document, stale *staleRoutes) {
+// describeUnreadable adds what a corrupt record should hold, unless that is nil, to its entry. The entry stays invalid,
+// but a gateway without previous rules can now refuse the requests that the set protects.
+func (rs *ruleSets) describeUnreadable(d store.Document, s *rules.Set) {
+	if s != nil {
+		text := strings.Replace(rules.Encode(s), "{", `{"`+unreadableRules+`":true,`, 1)
+		rs.entries[d.Name] = routing.Route{Service: d.Name, Sequence: d.Version, Rules: text}
+	}
+}
+
+// put adds or replaces a set, and reports whether it is valid. A corrupt record keeps its last valid value.
+func (rs *ruleSets) put(d store.Document, stale *staleRoutes) bool {
 	sets, err := rules.Decode("[" + string(d.Body) + "]")
 	if err != nil || len(sets) != 1 || sets[0].Name != d.Name {
 		if _, known := rs.parents[d.Name]; !known {
 			rs.parents[d.Name], rs.entries[d.Name] = nil, routing.Route{Service: d.Name, Sequence: d.Version, Rules: unreadableRules}
 			stale.gateways.add(d.Name)
 		}
-		return
+		return false
 	}
 	rs.remove(d.Name, stale)
 	s := *sets[0]
@@ -65,11 +83,8 @@ func (rs *ruleSets) put(d store.Document, stale *staleRoutes) {
 		stale.gateways.add(s.Name)
 	}
 	if slices.Contains(s.Listeners, rules.HTTP) || slices.Contains(s.Listeners, rules.HTTPS) {
-		for service := range rules.Guards(sets) {
-			rs.guards[s.Name] = append(rs.guards[s.Name], service)
-			rs.guarded[service]++
-			stale.discovery.add(service)
-		}
+		rs.public[s.Name] = sets[0]
+		rs.indexPublic(sets[0], 1, stale)
 	}
 	for _, service := range sets[0].Services {
 		if s.Listeners, s.Services = nil, []string{service}; rs.attached[service] == nil {
@@ -78,6 +93,34 @@ func (rs *ruleSets) put(d store.Document, stale *staleRoutes) {
 		rs.attached[service][s.Name] = new(s)
 		delete(rs.published, service)
 		stale.discovery.add(service)
+	}
+	return true
+}
+
+// indexPublic adds a set to rs.backends and rs.closed if delta is 1, and removes it if that is -1.
+func (rs *ruleSets) indexPublic(s *rules.Set, delta int, stale *staleRoutes) {
+	for i := range s.Rules {
+		for _, b := range s.Rules[i].Backends {
+			sets := rs.backends[b.Service]
+			if sets == nil {
+				sets = map[string]bool{}
+			}
+			if sets[s.Name] = sets[s.Name] || s.Rules[i].Protection != nil; delta < 0 {
+				delete(sets, s.Name)
+			}
+			if rs.backends[b.Service] = sets; len(sets) == 0 {
+				delete(rs.backends, b.Service)
+			}
+			stale.discovery.add(b.Service)
+		}
+	}
+	if slices.ContainsFunc(s.Rules, func(r rules.Rule) bool { return r.Protection.Restricts() }) {
+		for _, host := range s.HostsOrAny() {
+			if rs.closed[host] += delta; rs.closed[host] == 0 {
+				delete(rs.closed, host)
+			}
+		}
+		stale.discovery = nil // any service may share those names
 	}
 }
 
@@ -92,13 +135,10 @@ func (rs *ruleSets) remove(name string, stale *staleRoutes) {
 		delete(rs.published, service)
 		stale.discovery.add(service)
 	}
-	for _, service := range rs.guards[name] {
-		if rs.guarded[service]--; rs.guarded[service] == 0 {
-			delete(rs.guarded, service)
-		}
-		stale.discovery.add(service)
+	if s := rs.public[name]; s != nil {
+		rs.indexPublic(s, -1, stale)
 	}
-	delete(rs.guards, name)
+	delete(rs.public, name)
 	delete(rs.entries, name)
 	delete(rs.parents, name)
 }
@@ -114,9 +154,19 @@ func (sc *storeCache) attachedRules(service string) string {
 	return rs.published[service]
 }
 
-// isGuarded reports whether the public listeners enforce a rule's protection on the service's built-in names.
-func (sc *storeCache) isGuarded(service string) bool {
+// isGuarded reports whether the public listeners may enforce a rule's protection on the built-in names of a service,
+// given its own host names.
+func (sc *storeCache) isGuarded(service string, hostNames []string) bool {
 	sc.mu.Lock()
 	defer sc.mu.Unlock()
-	return sc.rules.guarded[service] > 0
+	rs := sc.rules
+	for name, protected := range rs.backends[service] {
+		if protected || slices.ContainsFunc(rs.public[name].HostsOrAny(), func(host string) bool { return rs.closed[host] > 0 }) {
+			return true
+		}
+	}
+	return slices.ContainsFunc(hostNames, func(name string) bool {
+		host, path := naming.CutPath(name)
+		return path != "" && rs.closed[host] > 0
+	})
 }

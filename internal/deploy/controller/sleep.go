@@ -128,7 +128,7 @@ func (sc *storeCache) activators(s *service.Snapshot, a exposure.Access, gateway
 	case a.Visibility == routing.Hidden || s.UsesMTLS():
 	case len(gateways.Internal) > 0:
 		return gateways.Internal
-	case len(gateways.Public) > 0 && a.Visibility == routing.Public && !sc.isGuarded(s.Service):
+	case len(gateways.Public) > 0 && a.Visibility == routing.Public && !sc.isGuarded(s.Service, a.HostNames):
 		return gateways.Public
 	}
 	return gateways.Secure

@@ -57,6 +57,7 @@ func (sh *shared) warn(ctx context.Context, err error, message string, attrs ...
 
 func (c *Controller) newTerm(leadership *leader.Term) *leaderTerm {
 	cfg, cache := &c.cfg, newStoreCache(c.cfg.Store.Incarnation())
+	cache.rules.recompile = cfg.RecompileRoute
 	sh := &shared{
 		cfg: cfg, writer: &writer{leadership, cache, c.ids}, timers: new(newTimers()),
 		hosts: cfg.Hosts, gateways: cfg.Gateways, callers: cfg.Callers, verdicts: cfg.Verdicts,

@@ -55,8 +55,8 @@ const (
 type Decision struct {
 	// Entry is nil if no rule applies.
 	*Entry
-	// Protection is that of the rule or, if that admits everyone, of a closed one on the same host name that it overlaps.
-	Protection *Protection
+	// Protections has that of the rule, and what it inherits from the rules on its host name that it overlaps.
+	Protections Protections
 	// Backend is nil if the response is Status, for Reason. A redirect also has a Location.
 	Backend          *Backend
 	Status           int
@@ -67,12 +67,7 @@ type Decision struct {
 
 // Decide applies the table to r. random must be uniformly distributed.
 func (t *Table) Decide(r *Request, random uint32) Decision {
-	var e *Entry
-	var p *Protection
-	unambiguous := true
-	if t != nil {
-		e, p, unambiguous = t.find(r)
-	}
+	e, protected, unambiguous := t.find(r)
 	switch {
 	case r.steps > maxSteps:
 		return Decision{Status: http.StatusBadRequest, Reason: ReasonTooLong}
@@ -81,9 +76,9 @@ func (t *Table) Decide(r *Request, random uint32) Decision {
 	case e == nil:
 		return Decision{Status: http.StatusNotFound, Reason: ReasonNoRule}
 	case e.Rule.Redirect != nil:
-		return Decision{Entry: e, Protection: p, Status: e.Rule.Redirect.Status, Reason: ReasonRedirected, Location: e.location(r)}
+		return Decision{Entry: e, Protections: e.inherit(protected), Status: e.Rule.Redirect.Status, Reason: ReasonRedirected, Location: e.location(r)}
 	}
-	d := Decision{Entry: e, Protection: p, Backend: e.Rule.choose(random)}
+	d := Decision{Entry: e, Protections: e.inherit(protected), Backend: e.Rule.choose(random)}
 	if d.Backend == nil {
 		d.Status, d.Reason = http.StatusInternalServerError, ReasonNoBackend
 	} else if w := e.Rule.Rewrite; w != nil {

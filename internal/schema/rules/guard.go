@@ -3,45 +3,90 @@ package rules
 import (
 	"cmp"
 	"encoding/json"
+	"iter"
 	"math"
-	"net/http"
 	"net/netip"
 	"slices"
 	"strings"
 )
 
+// Applied is the part of a protection that applies to a request.
+type Applied struct {
+	*Protection
+	Only Controls
+}
+
+// Protections lists what a request must pass. A request has only one password, so only the first that asks for one
+// checks it.
+type Protections []Applied
+
+func (ps Protections) with(p *Protection, c Controls) Protections {
+	if i := slices.IndexFunc(ps, func(a Applied) bool { return a.Protection == p }); i >= 0 {
+		ps[i].Only |= c
+	} else if c != 0 {
+		ps = append(ps, Applied{p, c})
+	}
+	return ps
+}
+
+// inherit returns the protection of e. What that leaves open stays closed if one of the protected entries on the same
+// host name closes it.
+func (e *Entry) inherit(protected []*Entry) Protections {
+	taken := e.controls()
+	ps := Protections(nil).with(e.Rule.Protection, taken)
+	for _, p := range protected {
+		if p.Host == e.Host && !e.isExceptionTo(p) {
+			ps, taken = ps.with(p.Rule.Protection, p.controls()&closing&^taken), taken|p.controls()
+		}
+	}
+	return ps
+}
+
 // Guard is the protection of the rules that lead to one service, in terms of the paths that the service receives.
-// A gateway enforces it on the requests that reach the service without those rules.
+// A gateway enforces it on the requests that reach those paths without those rules.
 type Guard struct {
 	// paths has the matches on a part of the service. They apply to all of its names.
 	paths *Table
 	// A match on the whole service makes some of its names private, and leaves the rest to their owner. builtIn
-	// has those matches for the names that every service has, and hosts for their route's names. tags has all
-	// matches, by the tag that they lead to.
+	// has those matches for the names that every service has. hosts has all matches for their route's names, and tags
+	// has them by the tag that they lead to.
 	builtIn, hosts *Table
 	tags           map[string]*Table
 }
 
-// Guards returns the guard of each service that a rule with protection leads to.
+// Guards returns the guard of each service that a rule with protection leads to, or that shares a closed host name.
 func Guards(sets []*Set) map[string]*Guard {
 	type key struct{ service, table, tag string }
 	members := map[key][]*Set{}
-	for _, s := range sets {
-		for i := range s.Rules {
-			r := &s.Rules[i]
-			if r.Protection == nil {
-				continue
+	add := func(k key, s *Set, p *Protection, hosts []string, matches ...Match) {
+		guard := Rule{Matches: matches, Protection: p}
+		members[k] = append(members[k], &Set{Name: s.Name, Created: s.Created, Hosts: hosts, Rules: []Rule{guard}})
+	}
+	closed := hostIndex{}
+	for s, r := range allRules(sets) {
+		if r.Protection == nil {
+			continue
+		}
+		whole, parts := r.forwardedMatches()
+		for _, b := range r.Backends {
+			add(key{b.Service, "paths", ""}, s, r.Protection, nil, parts...)
+			add(key{b.Service, "builtIn", ""}, s, r.Protection, nil, whole...)
+			add(key{b.Service, "hosts", ""}, s, r.Protection, s.Hosts, slices.Concat(whole, parts)...)
+			add(key{b.Service, "tags", b.Tag}, s, r.Protection, nil, slices.Concat(whole, parts)...)
+		}
+		for i := 0; i < len(r.Matches) && r.Protection.Restricts(); i++ {
+			for _, host := range s.HostsOrAny() {
+				closed.add(&Entry{Set: s, Rule: r, Match: &r.Matches[i], Host: host}, foldPath(r.Matches[i].path))
 			}
-			add := func(k key, hosts []string, matches []Match) {
-				guard := Rule{Matches: matches, Protection: r.Protection}
-				members[k] = append(members[k], &Set{Name: s.Name, Created: s.Created, Hosts: hosts, Rules: []Rule{guard}})
-			}
-			whole, parts := r.forwardedMatches()
+		}
+	}
+	for s, r := range allRules(sets) {
+		if len(closed) == 0 {
+			break
+		}
+		for c, m := range closed.above(s, r) {
 			for _, b := range r.Backends {
-				add(key{b.Service, "paths", ""}, nil, parts)
-				add(key{b.Service, "builtIn", ""}, nil, whole)
-				add(key{b.Service, "hosts", ""}, s.Hosts, whole)
-				add(key{b.Service, "tags", b.Tag}, nil, slices.Concat(whole, parts))
+				add(key{b.Service, "builtIn", ""}, c.Set, c.Rule.Protection, nil, m)
 			}
 		}
 	}
@@ -58,16 +103,69 @@ func Guards(sets []*Set) map[string]*Guard {
 	return guards
 }
 
+// HostsOrAny returns s.Hosts or, if the set applies to any host name, one empty name.
+func (s *Set) HostsOrAny() []string {
+	if len(s.Hosts) == 0 {
+		return []string{""}
+	}
+	return s.Hosts
+}
+
+func allRules(sets []*Set) iter.Seq2[*Set, *Rule] {
+	return func(yield func(*Set, *Rule) bool) {
+		for _, s := range sets {
+			for i := range s.Rules {
+				if !yield(s, &s.Rules[i]) {
+					return
+				}
+			}
+		}
+	}
+}
+
+// above yields the entries of ix whose restriction r, a rule of s, inherits. With each, it yields the match for those
+// requests as r's back ends receive them.
+func (ix hostIndex) above(s *Set, r *Rule) iter.Seq2[*Entry, Match] {
+	return func(yield func(*Entry, Match) bool) {
+		for _, host := range s.HostsOrAny() {
+			paths := ix[strings.TrimPrefix(host, "*")]
+			for i := 0; paths != nil && i < len(r.Matches) && !r.Protection.Restricts(); i++ {
+				own, stopped := Entry{Set: s, Match: &r.Matches[i]}, false
+				paths.searchPrefixes(foldPath(own.Match.path), func(closed *Entry) bool {
+					if own.isExceptionTo(closed) {
+						return false
+					}
+					m := r.forwarded(*own.Match)
+					m.Method, m.Headers, m.Query = closed.Match.Method, closed.Match.Headers, closed.Match.Query
+					if m.PathType == Regexp { // it was compiled for a rule without protection
+						m.anyCase = cmp.Or(m.anyCase, m.pattern)
+					}
+					stopped = !yield(closed, m)
+					return stopped
+				})
+				if stopped {
+					return
+				}
+			}
+		}
+	}
+}
+
+// forwarded returns one of the rule's matches as it is after the rule's rewrite.
+func (r *Rule) forwarded(m Match) Match {
+	switch w := r.Rewrite; {
+	case w != nil && w.Path != "":
+		m.PathType, m.path = Exact, decodePath(w.Path)
+	case w != nil && w.Prefix != "":
+		m.path = strings.TrimRight(decodePath(w.Prefix), "/")
+	}
+	return m
+}
+
 // forwardedMatches returns the matches as they are after the rule's rewrite: those on every path, and the rest.
 func (r *Rule) forwardedMatches() (whole, parts []Match) {
 	for _, m := range r.Matches {
-		switch w := r.Rewrite; {
-		case w != nil && w.Path != "":
-			m.PathType, m.path = Exact, decodePath(w.Path)
-		case w != nil && w.Prefix != "":
-			m.path = strings.TrimRight(decodePath(w.Prefix), "/")
-		}
-		if m.PathType == Prefix && m.path == "" {
+		if m = r.forwarded(m); m.PathType == Prefix && m.path == "" {
 			whole = append(whole, m)
 		} else {
 			parts = append(parts, m)
@@ -76,43 +174,76 @@ func (r *Rule) forwardedMatches() (whole, parts []Match) {
 	return whole, parts
 }
 
-// Protection returns what applies to a request with a tag in its host name, or "". It prefers a protection that
-// closes the request. by is the decision that chose the service, if any. builtIn is set if one of the names that
-// every service has chose it. ok is false if the path is ambiguous or too long. g may be nil.
-func (g *Guard) Protection(r Request, tag string, by *Decision, builtIn bool) (p *Protection, ok bool) {
+// Protections returns what applies to a request with a tag in its host name, or "". by is the decision that chose the
+// service, if any. builtIn is set if one of the names that every service has chose it. ok is false if the path is
+// ambiguous or too long. g may be nil.
+//
+// Access is a property of the service's paths. The other controls do not reach the host names of another route.
+func (g *Guard) Protections(r Request, tag string, by *Decision, builtIn bool) (ps Protections, ok bool) {
+	var own Protections
 	if by != nil {
-		p, r.Path = by.Protection, cmp.Or(by.Path, r.Path)
+		own, r.Path = by.Protections, cmp.Or(by.Path, r.Path)
 	}
 	if g == nil {
-		return p, true
+		return own, true
 	}
-	tables, byRoute := []*Table{g.paths, g.tags[tag], g.hosts}, by != nil && by.Set.Created != Implied
+	type source struct {
+		*Table
+		only Controls
+	}
+	const all = closing | limits
+	sources, byRoute := []source{{g.paths, all}, {g.tags[tag], all}, {g.hosts, all}}, by != nil && by.Set.Created != Implied
 	if r.MinSpecificity = 0; builtIn {
-		tables[2] = g.builtIn
-	} else if byRoute { // it decides about the whole service on its own names
-		tables = tables[:2]
+		sources[2].Table = g.builtIn
+	} else if byRoute {
+		sources[0].only, sources[1].only, sources[2].only = Access, Access, all&^Access
 	}
-	for i := 0; i < len(tables) && (i == 0 || !p.Restricts()); i++ {
-		switch d := tables[i].Decide(&r, 0); {
-		case d.Status == http.StatusBadRequest:
+	var taken Controls // the most specific limit of each kind replaces the others
+	for i, s := range sources {
+		first, protected, ok := s.find(&r)
+		if !ok || r.steps > maxSteps {
 			return nil, false
-		case d.Entry == nil, (byRoute || p.Restricts()) && !d.Protection.Restricts(), byRoute && i == 0 && by.overrides(d.Entry):
-		case p == nil || d.Protection.closes():
-			p = d.Protection
+		}
+		for _, e := range protected {
+			c := e.controls() & s.only &^ (taken & limits)
+			if first != nil && first.Rule != e.Rule && first.rank < e.rank {
+				c &^= first.replaces(e)
+			}
+			if byRoute && s.Table == g.hosts && e.Host != by.Host {
+				c = 0
+			} else if byRoute && s.Table != g.tags[tag] {
+				c &^= by.overrides(e)
+			} else if byRoute && by.Rule.Protection.Restricts() {
+				c = 0
+			}
+			ps, taken = ps.with(e.Rule.Protection, c), taken|c
+		}
+		for j := 0; i == 0 && j < len(own); j++ { // a password for the path precedes one for the whole host name
+			ps = ps.with(own[j].Protection, own[j].Only)
 		}
 	}
-	return p, true
+	return ps, true
 }
 
-// overrides reports whether d's rule is meant to decide instead of an entry of a guard: it concerns that path or a
-// part of it, and is an exception in the same route or restricts clients itself.
-func (d *Decision) overrides(guarded *Entry) bool {
-	forwarded := d.Match.path
-	if w := d.Rule.Rewrite; w != nil {
-		forwarded = strings.TrimRight(decodePath(cmp.Or(w.Path, w.Prefix, forwarded)), "/")
+// replaces returns the controls of a protected entry that do not apply where e takes precedence over it.
+func (e *Entry) replaces(protected *Entry) Controls {
+	if e.isExceptionTo(protected) {
+		return closing | limits
 	}
-	within := forwarded == guarded.Match.path || d.Match.PathType != Regexp && len(forwarded) > len(guarded.Match.path)
-	return within && (d.isExceptionTo(guarded) || d.Rule.Protection.Restricts())
+	return e.controls()
+}
+
+// overrides returns the controls of a guard's entry about which d's rule is meant to decide instead, because it
+// concerns that path or a part of it.
+func (d *Decision) overrides(guarded *Entry) Controls {
+	forwarded := strings.TrimRight(d.Rule.forwarded(*d.Match).path, "/")
+	switch path := strings.TrimRight(guarded.Match.path, "/"); {
+	case forwarded == path, d.Match.PathType != Regexp && len(forwarded) > len(path):
+		return d.replaces(guarded)
+	case d.Match.PathType == Regexp:
+		return d.controls() & limits
+	}
+	return 0
 }
 
 // Implied is the [Set.Created] of the set for a service's host name with a path. That makes it yield to a route for

@@ -87,7 +87,7 @@ type Match struct {
 	Query    []Field  `json:"query,omitempty"`
 
 	path string // Path as [decodePath] reads it; a prefix has no trailing slash
-	// pattern and anyCase are set for a regular expression, the latter only if the rule's protection closes it.
+	// pattern and anyCase are set for a regular expression, the latter only if the rule has protection.
 	pattern, anyCase *pattern
 }
 
@@ -196,13 +196,35 @@ type RateLimit struct {
 	Burst    int           `json:"burst"`
 }
 
-// Restricts reports whether p, which may be nil, admits only some clients.
-func (p *Protection) Restricts() bool {
-	return p != nil && (len(p.AllowFrom)+len(p.Users) > 0 || p.ForwardAuth != nil)
+// Controls is a set of the parts of a [Protection] that apply to a request independently.
+type Controls uint8
+
+// The controls.
+const (
+	Access Controls = 1 << iota // the allow list and authentication
+	Maintenance
+	Rate
+	Body
+
+	closing = Access | Maintenance // they keep some clients out, whatever those send
+	limits  = Rate | Body
+)
+
+// Controls returns the controls that p, which may be nil, sets.
+func (p *Protection) Controls() (c Controls) {
+	if p == nil {
+		return 0
+	}
+	for i, set := range []bool{len(p.AllowFrom)+len(p.Users) > 0 || p.ForwardAuth != nil, p.Maintenance != "", p.RateLimit != nil, p.MaxBodyBytes > 0} {
+		if set {
+			c |= 1 << i
+		}
+	}
+	return c
 }
 
-// closes reports whether p, which may be nil, keeps some clients out, whatever they send.
-func (p *Protection) closes() bool { return p.Restricts() || p != nil && p.Maintenance != "" }
+// Restricts reports whether p, which may be nil, admits only some clients.
+func (p *Protection) Restricts() bool { return p.Controls()&Access != 0 }
 
 // Compile prepares s for a [Table]. It returns an error for the mistakes that would break a client.
 func (s *Set) Compile() error {
@@ -211,7 +233,7 @@ func (s *Set) Compile() error {
 		r := &s.Rules[i]
 		var errs []error
 		for j := 0; j < len(r.Matches) && budget >= 0; j++ {
-			errs = append(errs, r.Matches[j].compile(&budget, r.Protection.closes()))
+			errs = append(errs, r.Matches[j].compile(&budget, r.Protection != nil))
 		}
 		if slices.ContainsFunc(r.Backends, func(b Backend) bool { return b.Service == "" || b.Weight < 0 || b.Weight > MaxWeight }) {
 			errs = append(errs, errors.New("a back end has no service, or an invalid weight"))
@@ -229,12 +251,12 @@ func (s *Set) Compile() error {
 // MaxWeight is the greatest weight of a back end.
 const MaxWeight = 1_000_000
 
-func (m *Match) compile(budget *regexpBudget, closed bool) (err error) {
+func (m *Match) compile(budget *regexpBudget, protected bool) (err error) {
 	switch m.path = decodePath(m.Path); m.PathType {
 	case Prefix:
 		m.path = strings.TrimRight(m.path, "/")
 	case Regexp:
-		if m.pattern, err = budget.compile("s", m.Path); err == nil && closed {
+		if m.pattern, err = budget.compile("s", m.Path); err == nil && protected {
 			m.anyCase, err = budget.compile("si", m.Path)
 		}
 	case Exact:

@@ -2,7 +2,6 @@ package rules
 
 import (
 	"cmp"
-	"iter"
 	"math"
 	"net/http"
 	"net/url"
@@ -16,8 +15,8 @@ import (
 type Table struct {
 	entries []*Entry
 	hosts   hostIndex
-	// closed has the entries whose protection closes them, with their paths in lower case.
-	closed hostIndex
+	// protected has the entries with protection, with their paths in lower case.
+	protected hostIndex
 }
 
 // Entry is one match of a rule, for one host name.
@@ -46,29 +45,29 @@ func NewTable(sets []*Set) *Table {
 	if len(sets) == 0 {
 		return nil
 	}
-	t := &Table{hosts: hostIndex{}, closed: hostIndex{}}
+	t := &Table{hosts: hostIndex{}, protected: hostIndex{}}
 	for _, s := range slices.SortedFunc(slices.Values(sets), compareSets) {
-		for i := range max(1, len(s.Hosts)) {
-			t.addSet(s, s.Hosts[i:min(i+1, len(s.Hosts))])
+		for _, host := range s.HostsOrAny() {
+			t.addSet(s, host)
 		}
 	}
 	slices.SortFunc(t.entries, compareEntries)
 	for rank, e := range t.entries {
 		e.rank = rank
-		if t.hosts.add(e, e.Match.path); e.Rule.Protection.closes() {
+		if t.hosts.add(e, e.Match.path); e.Rule.Protection != nil {
 			folded := *e.Match
 			folded.pattern = folded.anyCase
-			t.closed.add(&Entry{e.Set, e.Rule, &folded, e.Host, rank}, foldPath(folded.path))
+			t.protected.add(&Entry{e.Set, e.Rule, &folded, e.Host, rank}, foldPath(folded.path))
 		}
 	}
 	return t
 }
 
-// addSet adds the entries of s for the name in host or, if that is empty, for any.
-func (t *Table) addSet(s *Set, host []string) {
+// addSet adds the entries of s for a host name or, if that is empty, for any.
+func (t *Table) addSet(s *Set, host string) {
 	for i := range s.Rules {
 		for j := range s.Rules[i].Matches {
-			t.entries = append(t.entries, &Entry{s, &s.Rules[i], &s.Rules[i].Matches[j], cmp.Or(host...), len(t.entries)})
+			t.entries = append(t.entries, &Entry{s, &s.Rules[i], &s.Rules[i].Matches[j], host, len(t.entries)})
 		}
 	}
 }
@@ -82,9 +81,8 @@ func compareSets(a, b *Set) int {
 func compareEntries(a, b *Entry) int {
 	x, y := a.Match, b.Match
 	return cmp.Or(
-		cmp.Compare(Specificity(b.Host), Specificity(a.Host)), cmp.Compare(y.PathType, x.PathType),
-		cmp.Compare(len(y.path), len(x.path)), cmp.Compare(min(1, len(y.Method)), min(1, len(x.Method))),
-		cmp.Compare(len(y.Headers), len(x.Headers)), cmp.Compare(len(y.Query), len(x.Query)), cmp.Compare(a.rank, b.rank),
+		Specificity(b.Host)-Specificity(a.Host), int(y.PathType-x.PathType), len(y.path)-len(x.path),
+		min(1, len(y.Method))-min(1, len(x.Method)), len(y.Headers)-len(x.Headers), len(y.Query)-len(x.Query), a.rank-b.rank,
 	)
 }
 
@@ -131,15 +129,16 @@ func (ix hostIndex) add(e *Entry, path string) {
 }
 
 // find returns the first entry that matches r with a decoded path, or nil.
-func (ix hostIndex) find(r *Request, path string) *Entry {
+func (ix hostIndex) find(r *Request, path string) (first *Entry) {
+	ix.search(r, path, func(e *Entry) bool { first = e; return true })
+	return first
+}
+
+// search passes the entries that match r with a decoded path to found, in order of precedence, until that returns true.
+func (ix hostIndex) search(r *Request, path string, found func(*Entry) bool) {
 	for host, exact := r.Host, true; exact || len(host)+min(1, len(host)) >= r.MinSpecificity; exact = false {
-		if p := ix[host]; p != nil {
-			if e := p.find(r, path); e != nil {
-				return e
-			}
-		}
-		if host == "" {
-			break
+		if p := ix[host]; p != nil && p.search(r, path, found) || host == "" {
+			return
 		}
 		if dot := strings.IndexByte(host[1:], '.'); dot >= 0 {
 			host = host[dot+1:]
@@ -147,37 +146,27 @@ func (ix hostIndex) find(r *Request, path string) *Entry {
 			host = ""
 		}
 	}
-	return nil
 }
 
-func (p *pathIndex) find(r *Request, path string) *Entry {
-	if e := firstMatch(p.exact[path], r); e != nil {
-		return e
-	}
-	for _, e := range p.patterns {
-		if r.matches(e.Match.pattern, path) && e.Match.accepts(r) {
-			return e
-		}
-	}
+func (p *pathIndex) search(r *Request, path string, found func(*Entry) bool) bool {
+	accept := func(e *Entry) bool { return e.Match.accepts(r) && found(e) }
+	return slices.ContainsFunc(p.exact[path], accept) ||
+		slices.ContainsFunc(p.patterns, func(e *Entry) bool { return r.matches(e.Match.pattern, path) && accept(e) }) ||
+		p.searchPrefixes(path, accept)
+}
+
+// searchPrefixes is like search for the prefixes of a path, whatever else their entries require.
+func (p *pathIndex) searchPrefixes(path string, found func(*Entry) bool) bool {
 	end := len(path)
 	if end > p.longestPrefix {
 		end = strings.LastIndexByte(path[:p.longestPrefix+1], '/')
 	}
 	for ; end >= 0; end = strings.LastIndexByte(path[:end], '/') {
-		if e := firstMatch(p.prefixes[path[:end]], r); e != nil {
-			return e
+		if slices.ContainsFunc(p.prefixes[path[:end]], found) {
+			return true
 		}
 	}
-	return nil
-}
-
-func firstMatch(entries []*Entry, r *Request) *Entry {
-	for _, e := range entries {
-		if e.Match.accepts(r) {
-			return e
-		}
-	}
-	return nil
+	return false
 }
 
 // accepts checks everything but the path.
@@ -218,59 +207,54 @@ func (r *Request) matches(p *pattern, text string) bool {
 	return r.steps <= maxSteps && p.MatchString(text)
 }
 
-// find returns the entry for r, or nil, and its protection. ok is false if a server could read r as matching
-// another rule.
-func (t *Table) find(r *Request) (e *Entry, p *Protection, ok bool) {
-	path := decodePath(r.Path)
-	if e = t.hosts.find(r, path); e != nil {
-		if p = e.Rule.Protection; e.Rule.replacesPrefix() && leavesPrefix(path) {
-			return e, p, false
-		}
+// find returns the entry for r, or nil, and the entries with protection that any reading of r matches, in order of
+// precedence. ok is false if a server could read r as matching another rule.
+func (t *Table) find(r *Request) (e *Entry, protected []*Entry, ok bool) {
+	if t == nil {
+		return nil, nil, true
 	}
-	agrees := func(reading string) bool {
-		for closed := range t.closedEntries(r, reading) {
-			if e == nil || closed.Rule != e.Rule && closed.rank < e.rank {
-				return false
-			} else if !p.closes() && closed.Host == e.Host && !e.isExceptionTo(closed) {
-				p = closed.Rule.Protection
-			}
-		}
-		return true
+	path := decodePath(r.Path)
+	if e = t.hosts.find(r, path); e != nil && e.Rule.replacesPrefix() && leavesPrefix(path) {
+		return e, nil, false
 	}
 	for reading := range otherReadings(path) {
-		if other := t.hosts.find(r, reading); (other == nil) != (e == nil) || e != nil && other.Rule != e.Rule || !agrees(reading) {
-			return e, p, false
+		if other := t.hosts.find(r, reading); (other == nil) != (e == nil) || e != nil && other.Rule != e.Rule {
+			return e, nil, false
 		}
+		protected = t.appendProtected(protected, r, reading)
 	}
-	ok = agrees(path)
-	return e, p, ok
+	protected = t.appendProtected(protected, r, path)
+	slices.SortFunc(protected, func(a, b *Entry) int { return cmp.Compare(a.rank, b.rank) })
+	protected = slices.Compact(protected)
+	return e, protected, !slices.ContainsFunc(protected, func(p *Entry) bool {
+		return p.controls()&closing != 0 && (e == nil || p.Rule != e.Rule && p.rank < e.rank)
+	})
 }
 
-// isExceptionTo reports whether e, which takes precedence, deliberately opens a part of what another entry closes.
+func (e *Entry) controls() Controls { return e.Rule.Protection.Controls() }
+
+// isExceptionTo reports whether e, which takes precedence, deliberately opens a part of what another entry protects.
 // An unrelated route, or a regular expression for something else, must not do so by accident.
-func (e *Entry) isExceptionTo(closed *Entry) bool {
-	return e.Set.Name == closed.Set.Name && e.Match.PathType != Regexp
+func (e *Entry) isExceptionTo(protected *Entry) bool {
+	return e.Set.Name == protected.Set.Name && e.Match.PathType != Regexp
 }
 
 func (r *Rule) replacesPrefix() bool { return r.Rewrite != nil && r.Rewrite.Prefix != "" }
 
-// closedEntries yields the entries in t.closed that r matches as a lenient server would read it. Express, for one,
-// ignores case and a trailing slash, and answers HEAD with the handler for GET.
-func (t *Table) closedEntries(r *Request, path string) iter.Seq[*Entry] {
-	return func(yield func(*Entry) bool) {
-		if len(t.closed) == 0 {
-			return
-		}
-		method, path := r.Method, foldPath(path)
-		defer func() { r.Method = method }()
-		for _, r.Method = range slices.Compact([]string{method, strings.Replace(strings.ToUpper(method), "HEAD", "GET", 1)}) {
-			for _, slash := range []string{"", "/"} { // a regular expression may require one
-				if e := t.closed.find(r, path+slash); e != nil && !yield(e) {
-					return
-				}
-			}
+// appendProtected appends the entries in t.protected that r matches as a lenient server would read it. Express, for
+// one, ignores case and a trailing slash, and answers HEAD with the handler for GET.
+func (t *Table) appendProtected(list []*Entry, r *Request, path string) []*Entry {
+	if len(t.protected) == 0 {
+		return list
+	}
+	method, path := r.Method, foldPath(path)
+	for _, r.Method = range slices.Compact([]string{method, strings.Replace(strings.ToUpper(method), "HEAD", "GET", 1)}) {
+		for _, slash := range []string{"", "/"} { // a regular expression may require one
+			t.protected.search(r, path+slash, func(e *Entry) bool { list = append(list, e); return false })
 		}
 	}
+	r.Method = method
+	return list
 }
 
 func foldPath(path string) string { return strings.ToLower(strings.TrimRight(path, "/")) }
