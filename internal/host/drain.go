@@ -7,7 +7,6 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/host/process"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
-	"github.com/fairlead-platform/fairlead/view"
 )
 
 // withdrawLocked marks an instance as draining and asks all gateways to stop using it.
@@ -76,15 +75,24 @@ func (sv *supervisor) awaitDrained(inst *instance, deadline time.Time) bool {
 	}
 }
 
-const connectionPollInterval = 250 * time.Millisecond
+const (
+	connectionPollInterval = 250 * time.Millisecond
+	// handoverConnectionWait limits the wait for connections while gateways queue requests for a successor. Other
+	// clients keep using the address that it takes over, so their connections may never close.
+	handoverConnectionWait = time.Second
+)
 
 // awaitConnectionsClosed waits for the requests that node proxies, resolvers and xDS clients sent directly
 // to an instance. The host cannot see these requests, so it waits for their connections. It returns false at
 // the deadline.
 func (sv *supervisor) awaitConnectionsClosed(inst *instance, reason string, deadline time.Time) bool {
+	started := time.Now()
 	for sv.table.mayAwaitConnections(inst, reason) && process.HasConnection(inst.addr) && !sv.table.exceedsDrainLimit(inst) {
 		if !time.Now().Before(deadline) {
 			return false
+		}
+		if time.Since(started) >= handoverConnectionWait && sv.table.delaysHandover(inst, reason) {
+			break
 		}
 		if !retry.Sleep(sv.ctx, connectionPollInterval) {
 			break
@@ -94,8 +102,7 @@ func (sv *supervisor) awaitConnectionsClosed(inst *instance, reason string, dead
 }
 
 // mayAwaitConnections reports whether the instance's stop was planned, and neither the host's shutdown
-// nor the slot's next process is waiting for it to exit. Clients keep TCP connections for any time, so those
-// must not delay an exclusive instance's successor.
+// nor the slot's next process is waiting for it to exit.
 func (t *slotTable) mayAwaitConnections(inst *instance, reason string) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -104,10 +111,17 @@ func (t *slotTable) mayAwaitConnections(inst *instance, reason string) bool {
 	case s == nil || t.closing || !inst.hasPort():
 		return false
 	case reason != reasonSleep:
-		delaysSuccessor := exclusive && inst.rec.Assignment.Template.Protocol == view.TCP
-		return reason == service.StopScaledDown || s.rec.Stop != nil && inst.failedCheck == "" && !delaysSuccessor
+		return reason == service.StopScaledDown || s.rec.Stop != nil && inst.failedCheck == ""
 	}
 	return s.rec.Stop == nil && (s.asleep() || !exclusive && s.countStoppingLocked() == 1)
+}
+
+// delaysHandover reports whether a successor, on this host or another, may be waiting for the instance to exit.
+func (t *slotTable) delaysHandover(inst *instance, reason string) bool {
+	t.mu.Lock()
+	a := inst.rec.Assignment
+	t.mu.Unlock()
+	return reason != reasonSleep && reason != service.StopScaledDown && (a.Template.Exclusive() || t.successorOf(a) != nil)
 }
 
 // maxDrainingRevisions limits how many revisions of a service can drain at once, for example because

@@ -108,6 +108,39 @@ func TestDrain_PlannedStopWaitsForDirectConnections(t *testing.T) {
 	}
 }
 
+// Clients keep their connections during a handover, because the successor takes over the address.
+func TestDrain_DirectConnectionsDoNotDelayAHandover(t *testing.T) {
+	for name, exclusive := range map[string]bool{"successor on another host": true, "only the successor is exclusive": false} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			r, old := startHost(t), assignment(tenCreditTemplate())
+			next := old
+			next.Slot, next.Revision, next.Template.Handover = "hello-00002.0", "hello-00002", service.HandoverExclusive
+			if exclusive {
+				old.Template = next.Template
+			}
+			r.assign(t, old.Template)
+			first := r.awaitLive(t)
+			conn, err := net.Dial("tcp", first.GetAddress())
+			if err != nil {
+				t.Fatal(err)
+			}
+			defer conn.Close()
+			if next.Replaces = []service.Stop{{Slot: old.Slot, Drain: time.Hour}}; exclusive {
+				err = r.Stop(next.Replaces[0])
+			} else {
+				err = r.Assign(next)
+			}
+			if err != nil {
+				t.Fatal(err)
+			}
+			waitFor(t, "the process exits", func() bool {
+				return !slices.ContainsFunc(r.Reports(), func(i *pb.InstanceReport) bool { return i.GetId() == first.GetId() })
+			})
+		})
+	}
+}
+
 // An exclusive handover starts the next revision once a stopped slot reports no process.
 func TestStop_ReportsProcessThatWasBeingLaunched(t *testing.T) {
 	r := startHost(t)
