@@ -54,17 +54,23 @@ func (p *publisher) publish(ctx context.Context, r *saga.Run, route routing.Rout
 // must do so. If r is nil, an abort or a newer request cannot interrupt the wait.
 func (p *publisher) awaitAcks(ctx context.Context, r *saga.Run) (service.AckStatus, error) {
 	var last service.AckStatus
+	var withheld bool
 	if p.op.snapshot().IsPool() {
 		return last, nil
 	}
 	err := p.op.await(ctx, r, publishTimeout, func() (bool, time.Duration, error) {
-		last = p.checkAcks()
+		if last, withheld = p.checkAcks(); withheld {
+			return false, pollInterval, nil // a restore was detected meanwhile, so gateways report them as orphaned
+		}
 		if len(last.Rejected) > 0 {
 			return false, 0, fmt.Errorf("the routes were rejected by %s", formatRejections(last.Rejected))
 		}
 		return last.Done, pollInterval, nil
 	})
 	if errors.Is(err, errWaitTimeout) {
+		if withheld {
+			return last, fmt.Errorf("the routes are withheld after a restore; run `fairlead explain %s`", p.op.service)
+		}
 		if len(last.Acknowledged)+len(last.Waiting) == 0 {
 			if len(last.Stale) == 0 {
 				return last, fmt.Errorf("the routes were not acknowledged within %s: "+
@@ -141,7 +147,7 @@ func (p *publisher) awaitReachableAcks(ctx context.Context) error {
 	}
 	var last service.AckStatus
 	err := p.op.await(ctx, nil, publishTimeout, func() (bool, time.Duration, error) {
-		last = p.checkAcks()
+		last, _ = p.checkAcks()
 		return len(last.Waiting) == 0, pollInterval, nil
 	})
 	if errors.Is(err, errWaitTimeout) {
@@ -151,10 +157,12 @@ func (p *publisher) awaitReachableAcks(ctx context.Context) error {
 }
 
 // checkAcks reports which gateways have a route table that contains the service's current routes.
-func (p *publisher) checkAcks() service.AckStatus {
+// If those are withheld, the table omits them.
+func (p *publisher) checkAcks() (_ service.AckStatus, withheld bool) {
 	gateways, e := p.op.cluster.knownGateways(), p.op.leadership.Epoch()
-	first := view.Version{Incarnation: e.Incarnation, Epoch: e.Number, Counter: p.op.snapshot().Routes.Version}
-	return service.CheckAcks(gateways, first, p.op.service)
+	routes := p.op.snapshot().Routes
+	first := view.Version{Incarnation: e.Incarnation, Epoch: e.Number, Counter: routes.Version}
+	return service.CheckAcks(gateways, first, p.op.service), routes.Value.Withheld
 }
 
 // stopQueueing restores the service's normal routes if this saga made gateways queue requests.

@@ -218,6 +218,63 @@ func TestRestore_ExclusiveRevisionsDoNotOverlap(t *testing.T) {
 	})
 }
 
+// The backup dates from before the deploy or from any of its steps, and is restored at any later one.
+func TestRestore_DuringExclusiveHandover(t *testing.T) {
+	const drain, start = 8 * time.Second, time.Second
+	steps := []time.Duration{0, 4 * time.Second, drain + start/2, drain + 3*start, 2*drain + start/2, 2*drain + 3*start}
+	for name, tc := range map[string]struct {
+		instances int
+		template  service.Template
+	}{
+		"local volume":   {1, volumeTemplate(localVolume)},
+		"network volume": {1, volumeTemplate(networkVolume)},
+		"two hosts":      {2, service.Template{Handover: service.HandoverExclusive}},
+	} {
+		for i, backupAt := range steps[:1+2*tc.instances] {
+			for _, restoreAt := range steps[i+1 : 2+2*tc.instances] {
+				t.Run(fmt.Sprint(name, "/", backupAt, "/", restoreAt), func(t *testing.T) {
+					withVolumes(t, func(r *volumeFixture) {
+						r.hosts.SetBehaviour(func(string, service.Assignment) hosttest.Behaviour {
+							return hosttest.Behaviour{ReadyAfter: start, DrainFor: drain}
+						})
+						deploy := func(release string) {
+							r.write("solo", func(d *service.Desired) {
+								d.Template, d.Instances = tc.template, tc.instances
+								d.Template.Command = []string{release}
+							})
+						}
+						deploy("one")
+						time.Sleep(25 * time.Second)
+						want := "solo-00002"
+						if backupAt == 0 {
+							want = "solo-00001"
+							r.saveBackup()
+						}
+						defer r.forbidOverlap(tc.instances)()
+						deploy("two")
+						began := time.Now()
+						if time.Sleep(backupAt); backupAt > 0 {
+							r.saveBackup()
+						}
+						time.Sleep(time.Until(began.Add(restoreAt)))
+						r.loadBackup()
+						r.leader = r.start(options{})
+						serves := func() bool {
+							route, _ := r.gateways.Gateway("g1").Table().Route("solo")
+							return !route.Held() && r.liveCount(want) == tc.instances && r.inconsistency("solo") == ""
+						}
+						// At worst, the rest of one drain is followed by that of the lost successor.
+						r.within(2*drain+6*time.Second, want+" serves", serves)
+						if time.Sleep(drain); !serves() {
+							t.Errorf("%s was interrupted again\n%s", want, r.dump())
+						}
+					})
+				})
+			}
+		}
+	}
+}
+
 // afterRestoreWithAbsentHost restores a backup in which an exclusive service runs on host a. It has
 // since moved to host b, which is not in the backup and does not reach the new leader.
 func afterRestoreWithAbsentHost(t *testing.T, seenByGateway bool, f func(*restoreFixture)) {

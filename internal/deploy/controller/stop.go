@@ -312,13 +312,39 @@ func (st *stopper) awaitAllReports(ctx context.Context, r *saga.Run) error {
 			hosts = append(hosts, service.Slot{Host: name})
 		}
 	}
-	if err := st.op.awaitReportsAfterElection(ctx, r, hosts); err != nil || !st.op.snapshot().Routes.Value.Withheld {
+	if err := st.op.awaitReportsAfterElection(ctx, r, hosts); err != nil {
+		return err
+	}
+	if err := st.awaitLostHandover(ctx, r); err != nil || !st.op.snapshot().Routes.Value.Withheld {
 		return err
 	}
 	if missing := st.op.cluster.unreportedHosts(st.op.clusterState()); len(missing) > 0 {
 		return newFailure(service.FailureHostUnreachable, "%s", unreportedHostAdvice(missing[0]))
 	}
 	return nil
+}
+
+// successorReportDelay is the time that a host gets to launch and report the successor of a process that has exited.
+const successorReportDelay = 2 * time.Second
+
+// awaitLostHandover waits while a process drains although its slot is not marked to stop. A restore may have lost
+// the handover that stops it. Its host then starts a successor, which it does not report until then.
+func (st *stopper) awaitLostHandover(ctx context.Context, r *saga.Run) error {
+	if !st.op.cluster.wasRestored(st.op.clusterState()) {
+		return nil
+	}
+	draining := false
+	var until time.Time
+	return st.op.awaitAtMost(ctx, r, st.stopTimeout(""), func() (bool, time.Duration, error) {
+		w, slots, wasDraining := st.op.clusterState(), st.op.snapshot().SlotFinder(), draining
+		draining = slices.ContainsFunc(w.InstancesOf(st.op.service), func(i fleet.Instance) bool {
+			return i.State == fleet.InstanceDraining && slots.IsCurrent(i) && w.Hosts[i.Host].Reachable()
+		})
+		if draining || wasDraining {
+			until = time.Now().Add(successorReportDelay)
+		}
+		return !time.Now().Before(until), time.Until(until), nil
+	})
 }
 
 // stopPredecessors stops the instances that rev replaces and waits for them to exit. It leaves out the

@@ -50,7 +50,8 @@ func (t *teardownSaga) withdrawRoutes(ctx context.Context, r *saga.Run) error {
 	if err := t.publisher.awaitReachableAcks(ctx); err != nil {
 		return err
 	}
-	r.SetText("routes withdrawn; %s", t.publisher.checkAcks().Text())
+	acks, _ := t.publisher.checkAcks()
+	r.SetText("routes withdrawn; %s", acks.Text())
 	return nil
 }
 

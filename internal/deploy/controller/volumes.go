@@ -79,9 +79,14 @@ func (st *starter) awaitVolumes(ctx context.Context, t service.Template, host st
 	return err
 }
 
+// wasRestored reports whether the store is known to have been restored from a backup, however long ago.
+func (c *cluster) wasRestored(w *service.ClusterState) bool {
+	return w.LostPeriod.To != "" || c.restoreDetected.Load()
+}
+
 // checkReconciled implements [service.PlacementObserver.CheckReconciled].
 func (c *cluster) checkReconciled(w *service.ClusterState) error {
-	if w.LostPeriod.To == "" && !c.restoreDetected.Load() {
+	if !c.wasRestored(w) {
 		return nil
 	}
 	if c.tracker.arrivalTimeLeft() > 0 { // the store does not list the hosts that joined after the backup

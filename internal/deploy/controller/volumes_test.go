@@ -110,6 +110,18 @@ type volumeFixture struct {
 
 const localVolume, networkVolume = "data", "nas:/data"
 
+func withVolumes(t *testing.T, f func(*volumeFixture)) {
+	withCluster(t, 1, func(base *fixture) {
+		r := &volumeFixture{fixture: base, leader: base.start(options{})}
+		r.within(time.Second, "the replica is the leader", r.leader.Leading)
+		for _, host := range []string{"a", "b"} {
+			r.hosts.SetVolumes(host, localVolume, networkVolume)
+			r.admit(r.leader, host)
+		}
+		f(r)
+	})
+}
+
 func volumeTemplate(volume string) service.Template {
 	return service.Template{
 		Command:   []string{"run"},
@@ -141,11 +153,15 @@ func (r *volumeFixture) saveBackup() {
 
 // restore starts a leader on the backup. The absent hosts do not connect to it.
 func (r *volumeFixture) restore(absent ...string) {
+	r.loadBackup()
+	r.elect(absent...)
+}
+
+func (r *volumeFixture) loadBackup() {
 	r.leader.stop()
 	r.disk, r.store = r.backup, r.backup.Open()
 	lost := service.LostPeriod{From: r.backupTime, To: ulid.Make().String()}
 	r.put(store.Key{Kind: service.KindRestore.Name, Name: service.RestoreName}, 0, lost)
-	r.elect(absent...)
 }
 
 func (r *volumeFixture) elect(absent ...string) {
@@ -405,13 +421,7 @@ func TestVolume_SurvivesTheLossOfItsRecords(t *testing.T) {
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			withCluster(t, 1, func(base *fixture) {
-				r := &volumeFixture{fixture: base, leader: base.start(options{})}
-				r.within(time.Second, "the replica is the leader", r.leader.Leading)
-				for _, host := range []string{"a", "b"} {
-					r.hosts.SetVolumes(host, localVolume, networkVolume)
-					r.admit(r.leader, host)
-				}
+			withVolumes(t, func(r *volumeFixture) {
 				defer r.forbidOverlap(1)()
 				test(r)
 			})
