@@ -84,6 +84,17 @@ func TestRoutes_ShareAHostNameAndOutliveControl(t *testing.T) {
 	}
 	expect(routed)
 
+	w.must("traffic", "api", "--tag", "next=LATEST")
+	w.must("apply", "-f", writeProgram(t, "tagged.yaml", strings.Replace(shopRoute, "name: api", "name: next---api", 1)))
+	if r := w.must("traffic", "api", "--tag", "next-", "--no-wait"); !strings.Contains(r.stderr, "httproute/shop") {
+		t.Errorf("the removal of a tag does not mention the route:\n%s", r.all())
+	}
+	w.must("apply", "-f", file)
+	if r := w.run("get", "HTTPRoute/nope"); !strings.Contains(r.stderr, "httproute/nope") || !strings.Contains(r.stderr, "fairlead get httproute") {
+		t.Errorf("the error spells the kind differently:\n%s", r.all())
+	}
+	w.must("get", "httproute")
+
 	for _, args := range [][]string{
 		{"delete", "web", "--force"},
 		{"deploy", "web", "--host-name", "shop.example.com", "--", testapp},

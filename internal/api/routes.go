@@ -231,8 +231,10 @@ func (d *deps) readTarget(ctx context.Context, name string, tx *records.Tx) (t r
 	for _, target := range s.Desired.Value.Traffic {
 		t.tags = append(t.tags, target.Tag)
 	}
-	for _, share := range s.Catalog.Value.Traffic {
-		t.tags = append(t.tags, share.Tag)
+	if c := s.Catalog.Value; c.ObservedGeneration >= s.Desired.Value.TrafficGeneration { // otherwise they are being replaced
+		for _, share := range c.Traffic {
+			t.tags = append(t.tags, share.Tag)
+		}
 	}
 	for _, source := range sources.List {
 		t.tags = append(t.tags, source.Tag)
@@ -282,7 +284,7 @@ func (t routeTarget) resolve(ref workloadpb.RouteReference, listeners []rules.Li
 		return problem(reasonNotServed, "", "run `fairlead expose "+name+" --visibility cluster-local`", "gateways have no route to %s", name)
 	case b == nil:
 	case b.Tag != "" && !slices.Contains(t.tags, b.Tag):
-		return problem(reasonTagNotFound, "name", "add it with `fairlead traffic "+name+" --tag`", "%s has no tag %s", name, b.Tag)
+		return problem(reasonTagNotFound, "name", "add it with `fairlead traffic "+name+" --tag "+b.Tag+"=REVISION`", "%s has no tag %s", name, b.Tag)
 	case public && a.Visibility == routing.Internal:
 		return problem(reasonNotServed, "name", "make it public, or give the route's Gateway the sectionName internal", "%s is cluster-local", name)
 	case len(listeners) > 0 && a.Visibility > routing.Internal:

@@ -281,8 +281,6 @@ func printOperationSuccess(inv *invocation, cl *client, op operation, result *fa
 	inv.out.line("%s", result.GetServing())
 	if op.verb == "deploy" {
 		inv.printURL(cl, op, result)
-	} else if op.verb == "traffic" { // a route may need a tag that it removes
-		warnOfListeners(inv, cl, op.service)
 	}
 	printIfSet(inv.out, "%s", result.GetHint())
 	return nil

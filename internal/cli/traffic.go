@@ -54,7 +54,10 @@ func (cmd *trafficCmd) Run(c *invocation) error {
 	defer cl.close()
 	op := cmd.operation(cmd.Name, "traffic", 0)
 	op.follow = cmd.Verify
-	return submitAndWait(c, cl, cl.SetTraffic, req, op)
+	if err = submitAndWait(c, cl, cl.SetTraffic, req, op); err == nil {
+		warnOfListeners(c, cl, cmd.Name) // a route may need a tag that it removes
+	}
+	return err
 }
 
 // moveFlags override the service's sourceRollout for one move.

@@ -119,8 +119,12 @@ func SetStatus(r *pb.Resource, status proto.Message) {
 
 var wordStart = regexp.MustCompile(`(.)([A-Z][a-z])`)
 
-// String returns the kind as it is written on the command line, such as "alert-receiver".
+// String returns the kind as it is written on the command line, such as "alert-receiver". Gateway API's kinds
+// are written as for kubectl.
 func (k *Kind) String() string {
+	if strings.HasSuffix(k.GetName(), "Route") {
+		return strings.ToLower(k.GetName())
+	}
 	return strings.ToLower(wordStart.ReplaceAllString(k.GetName(), "$1-$2"))
 }
 
