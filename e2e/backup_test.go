@@ -74,11 +74,28 @@ func (p *cluster) assertSecretIsReadable(service string) {
 	}
 }
 
+// getAs returns the status of a gateway's response to the user of shopRoute.
+func (p *cluster) getAs(password, host, path string) int {
+	p.t.Helper()
+	req, _ := http.NewRequestWithContext(p.t.Context(), http.MethodGet, "http://"+p.gateway+path, nil)
+	req.Host = host
+	req.SetBasicAuth("ann", password)
+	resp, err := http.DefaultClient.Do(req)
+	if err != nil {
+		p.t.Fatal(err)
+	}
+	defer resp.Body.Close()
+	return resp.StatusCode
+}
+
 func TestBackup_RebuildsLostControlPlaneUnderLoad(t *testing.T) {
 	t.Parallel()
 	p, b := newCluster(t, clusterOptions{controlArgs: []string{"--region", "eu"}}), newBackupFiles(t)
 	p.must("secret", "set", "password", "--from-file", b.passphrase)
 	p.deployAll("1", "hello", "still")
+	routes := strings.NewReplacer("name: api", "name: still", "name: web", "name: hello").Replace(shopRoute)
+	p.must("apply", "-f", writeProgram(t, "routes.yaml", routes))
+	p.must("identity", "caller", "batch", "--out", filepath.Join(p.data, "caller"))
 	p.must("identity", "caller", "former", "--out", filepath.Join(t.TempDir(), "former"))
 	p.must("identity", "revoke", "caller/former")
 	p.must("cluster", "audit", "verify") // seals a segment
@@ -109,6 +126,19 @@ func TestBackup_RebuildsLostControlPlaneUnderLoad(t *testing.T) {
 	p.waitServing("hello", rev3("hello"))
 	p.waitCollected("hello", rev1("hello"))
 
+	// They also see later versions of both routes, and a route that the backup lacks.
+	later := strings.NewReplacer("hunter2", "later", "[{backendRefs:", "[{matches: [{method: PUT}], backendRefs:").Replace(routes)
+	p.must("apply", "-f", writeProgram(t, "later.yaml", later))
+	added, _, _ := strings.Cut(strings.ReplaceAll(routes, "shop", "added"), "---")
+	p.must("apply", "-f", writeProgram(t, "added.yaml", strings.ReplaceAll(added, "/admin", "/private")))
+	eventually(t, "the gateway has them", func() bool {
+		return p.getAs("later", "shop.example.com", "/admin") == http.StatusOK && p.getAs("", "added.example.com", "/v2") == http.StatusOK
+	})
+	call := exec.Command(testcaller, "-state", t.TempDir(), "-service", "front", "-workers", "1")
+	call.Env = []string{"FAIRLEAD_SERVERS=" + p.api, "FAIRLEAD_IDENTITY=" + filepath.Join(p.data, "caller")}
+	caller := p.startCommand(call)
+	caller.waitFor("first 404")
+
 	restore := []string{"cluster", "restore", b.file, "--identity-file", b.identity}
 	t.Log(p.must(append(restore, "--dry-run")...).stdout)
 	p.refused("control plane is running", append(restore, "--replace")...)
@@ -119,7 +149,25 @@ func TestBackup_RebuildsLostControlPlaneUnderLoad(t *testing.T) {
 	p.must(restore...)
 	p.control.start()
 
+	eventually(t, "the restored password applies", func() bool {
+		for _, host := range []string{"shop.example.com", "hello.localhost"} {
+			if code := p.getAs("wrong", host, "/admin"); code != http.StatusUnauthorized {
+				t.Fatalf("%s responds to a wrong password with %d", host, code)
+			}
+		}
+		return p.getAs("hunter2", "shop.example.com", "/admin") == http.StatusOK
+	})
+	caller.waitFor("first 200 OK")
 	p.waitServing("hello", rev1("hello"))
+	for _, host := range []string{"shop.example.com", "hello.localhost"} {
+		if restored, lost := p.getAs("hunter2", host, "/admin"), p.getAs("later", host, "/admin"); restored != http.StatusOK || lost != http.StatusUnauthorized {
+			t.Errorf("%s responds to the restored password with %d, and to the later one with %d", host, restored, lost)
+		}
+	}
+	if kept, added := p.getAs("", "shop.example.com", "/v2"), p.getAs("", "added.example.com", "/v2"); kept != http.StatusOK || added != http.StatusNotFound {
+		t.Errorf("the restored route responds with %d, and the one that the backup lacks with %d", kept, added)
+	}
+	p.must("diff", "-f", writeProgram(t, "routes.yaml", routes)) // decrypts the stored password
 	hello.waitMore(50)
 	if now := p.status("still").Instances; len(now) != 1 || now[0].Pid != pid {
 		t.Errorf("instances of the unchanged service = %+v, want only pid %d", now, pid)
