@@ -47,7 +47,7 @@ func (e *Evaluator) Publish(name string, includeNonUrgent bool) PublishResult {
 		includeNonUrgent = true // a promotion is as urgent as a failure
 		target.Empty = target.Empty || s.published != nil && len(target.Endpoints) == 0 && !target.Deleted
 	}
-	if s.policyAttrs.Rules != "" && !s.hasRoute && len(s.instances) == 0 && (s.published == nil || len(s.published.Endpoints) == 0) {
+	if s.policyAttrs.Rules != "" && !s.hasRoute && (s.published == nil || len(s.published.Endpoints) == 0) {
 		target.Empty = false // it is published only for its rules; a restored store may lack instances that clients know
 	}
 	target.Empty = target.Empty || len(target.Endpoints) == 0 && (s.removalConfirmed || s.awaitingReplacements || s.anyDistrusted())
@@ -77,7 +77,8 @@ func (e *Evaluator) Publish(name string, includeNonUrgent bool) PublishResult {
 			out.View, out.Changed, out.Kind = target, true, viewdiff.Adds
 		}
 		return out
-	case attributes.Failover.Enabled(), attributes.Rules != "" && !attributes.Deployed: // clients need these even without instances
+	case attributes.Failover.Enabled(), attributes.Rules != "" && !attributes.Deployed && !s.awaitsRoute():
+		// Clients need these even without instances.
 	case s.published == nil && len(target.Endpoints) == 0 && !target.Deleted && (!target.Empty || !s.hasRoute) && !s.allTerminating():
 		return out // no instances known yet; do not publish an empty view
 	}
@@ -185,6 +186,11 @@ func (e *Evaluator) SetEpoch(epoch view.Epoch) (reissued []*view.Service) {
 
 func (s *service) anyDistrusted() bool {
 	return slices.ContainsFunc(s.instances, func(x *instance) bool { return x.record.Distrusted })
+}
+
+// awaitsRoute reports whether the view lacks running instances only because it has no route yet.
+func (s *service) awaitsRoute() bool {
+	return !s.hasRoute && slices.ContainsFunc(s.instances, func(x *instance) bool { return !x.record.Gone })
 }
 
 // allTerminating reports whether all remaining instances are stopping as planned. A view is then
