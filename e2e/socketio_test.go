@@ -29,14 +29,23 @@ func TestSessionAffinity_SocketIO(t *testing.T) {
 	w.must("deploy", "chat", "--session-affinity", "--instances", "2", "--env", "VERSION=1", "--", "sh", "-c", `exec "$0" "$1"`, node, server)
 	clients := startClients()
 	clients.waitFor("all clients use version 1 on 2 instances")
-	if out := clients.out.String(); strings.Contains(out, "broken session") {
-		t.Errorf("the clients printed:\n%s", out)
-	}
+
+	// The sessions stay on the replaced revision, but not on one that is rolled back.
 	w.must("deploy", "chat", "--env", "VERSION=2")
-	clients.waitFor("all clients use version 2")
+	later := startClients()
+	if later.waitFor("all clients use version 2 on 2 instances"); strings.Contains(later.out.String(), "broken session") {
+		t.Errorf("the later clients printed:\n%s", later.out.String())
+	}
+	w.must("rollback", "chat")
+	later.waitFor("all clients use version 1")
+	later.kill()
+	if out := clients.out.String(); strings.Contains(out, "broken session") || strings.Contains(out, "version 2") {
+		t.Errorf("the first clients printed:\n%s", out)
+	}
 	clients.kill()
 
 	w.must("deploy", "chat", "--no-session-affinity")
+	w.must("traffic", "chat", "LATEST=100") // the rollback pinned it
 	eventually(t, "responses have no cookie", func() bool {
 		_, _, header := w.get("chat", "/socket.io/")
 		return header.Get("Set-Cookie") == ""

@@ -66,6 +66,10 @@ func (t *pickTable) sessionEndpoint(f *pickFilter) *lbEndpoint {
 	if t.usesStandby {
 		t = t.standby
 	}
+	// Zones, weights and slowness do not count: they differ between clients, and long polls look slow.
+	usable := func(m *lbEndpoint) bool {
+		return f.matches(m) && !m.ejected.Load() && m.history.Route(t.route).Penalty() != outlier.Failing
+	}
 	type revision struct {
 		name   string
 		weight int64
@@ -78,7 +82,13 @@ func (t *pickTable) sessionEndpoint(f *pickFilter) *lbEndpoint {
 		if f.ignoreTrafficSplit {
 			weight = m.weight
 		}
-		if weight == 0 || m.id == "" || m.isActivator() {
+		if m.id == "" || m.isActivator() {
+			continue
+		}
+		if weight == 0 {
+			if m.sessionToken() == f.sessionToken && t.view != nil && t.view.IsSessionsOnly(m.Revision) && m.Verdict.InRotation() && usable(m) {
+				return m
+			}
 			continue
 		}
 		i := slices.IndexFunc(revisions, func(r revision) bool { return r.name == m.Revision })
@@ -91,8 +101,7 @@ func (t *pickTable) sessionEndpoint(f *pickFilter) *lbEndpoint {
 		if token != f.sessionToken && (f.sessionKey == 0 || rank < own.rank) {
 			continue
 		}
-		// Zones, weights and slowness do not count: they differ between clients, and long polls look slow.
-		if !f.matches(m) || m.ejected.Load() || m.history.Route(t.route).Penalty() == outlier.Failing {
+		if !usable(m) {
 			continue
 		}
 		if token == f.sessionToken {

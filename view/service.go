@@ -152,10 +152,17 @@ type Tag struct {
 // Share is a percentage of a service's requests and the revisions that serve it. A share of 0%
 // receives only requests that select its tag or revision.
 type Share struct {
-	Percent      int       `json:"percent"`
-	Revisions    []string  `json:"revisions"`              // sorted; empty if a source has no instances
-	Source       string    `json:"source,omitempty"`       // the weighted source that has it; empty if deployed
+	Percent   int      `json:"percent"`
+	Revisions []string `json:"revisions"`        // sorted; empty if a source has no instances
+	Source    string   `json:"source,omitempty"` // the weighted source that has it; empty if deployed
+	// SessionsOnly marks the 0% share of a replaced revision whose healthy instances keep their sessions.
+	SessionsOnly bool      `json:"sessionsOnly,omitempty"`
 	Unrecognized RawFields `json:"unrecognized,omitempty"` // fields added by a newer server
+}
+
+// IsSessionsOnly reports whether the revision has a share with [Share.SessionsOnly].
+func (a *Attributes) IsSessionsOnly(revision string) bool {
+	return slices.ContainsFunc(a.Shares, func(s Share) bool { return s.SessionsOnly && slices.Contains(s.Revisions, revision) })
 }
 
 // ZoneStatus is the state of the fraction guard for one request group in one zone.

@@ -68,7 +68,9 @@ func printView(p *printer, m *fairleadv1.ResolveResponse) {
 		p.line("zones     clients have no zone preference")
 	}
 	for _, s := range m.GetShares() {
-		if len(m.GetShares()) > 1 && !slices.Contains(m.GetShares()[0].GetRevisions(), view.FailoverRevision) {
+		if s.GetSessionsOnly() {
+			p.line("share     only existing sessions to %s", strings.Join(s.GetRevisions(), ", "))
+		} else if len(m.GetShares()) > 1 && !slices.Contains(m.GetShares()[0].GetRevisions(), view.FailoverRevision) {
 			p.line("share     %d%% to %s", s.GetPercent(), cmp.Or(s.GetSource(), strings.Join(s.GetRevisions(), ", ")))
 		}
 	}

@@ -83,7 +83,7 @@ func (d *Dispatcher) SetView(v *view.Service) {
 	rt.views[v.Name] = v
 	r := routeOf(v)
 	s := rt.applyRouteLocked(t, r)
-	s.hasSources = len(r.Splits)-len(v.Tags) > 1
+	s.hasSources = len(r.Splits) > 1 && r.Splits[1].Percent != 0 // those for tags and sessions come last
 	if slices.ContainsFunc(v.Endpoints, func(e view.Endpoint) bool { return e.Stopped }) {
 		s.restartWait = s.firstByteTimeout() // an exclusive handover
 	} else if v.Deployed && !v.Empty {
@@ -142,6 +142,14 @@ func routeOf(v *view.Service) routing.Route {
 			revision = slices.MaxFunc(tag.Revisions, func(a, b string) int { return cmp.Compare(weights[a], weights[b]) })
 		}
 		add(revision, tag.Name, 0)
+	}
+	for _, share := range v.Shares {
+		for _, revision := range share.Revisions {
+			if share.SessionsOnly && !inUse[revision] {
+				add(revision, "", 0)
+				r.Splits[len(r.Splits)-1].SessionsOnly = true
+			}
+		}
 	}
 	return r
 }

@@ -102,7 +102,7 @@ func (s *service) splitFails(i int, route string) bool {
 // splitHolding returns the index of a split that gets requests with the tag and has the instance with a token, or -1.
 func (s *service) splitHolding(token uint64, tag, route string) int {
 	for i := 0; i < len(s.splits) && token != 0; i++ {
-		if split := &s.splits[i]; tag == "" && split.Percent <= 0 || tag != "" && split.Tag != tag {
+		if split := &s.splits[i]; tag == "" && split.Percent <= 0 && !split.SessionsOnly || tag != "" && split.Tag != tag {
 			continue
 		}
 		gq := s.queues[i]

@@ -202,6 +202,103 @@ func TestSession_ServicesShareAHostName(t *testing.T) {
 	}
 }
 
+func TestSession_StaysOnAStandbyRevision(t *testing.T) {
+	for _, client := range []string{"gateway", "gateway with sources", "node proxy"} {
+		for name, affinity := range map[string]*rules.Affinity{"service": nil, "cookie": {Cookie: "cart"}, "header": {Header: "X-Session"}} {
+			t.Run(client+"/"+name, func(t *testing.T) {
+				views := &fakeViews{}
+				r := newFixture(t, func(c *gateway.Config) { c.Views = views })
+				h, url := r.host("h1"), r.url
+				started, release := make(chan struct{}), make(chan struct{})
+				var endpoints []view.Endpoint
+				for i, id := range []string{"1a", "1b", "2a"} {
+					e := view.Endpoint{ID: id, Revision: revision("hello", 1+i/2), Weight: view.FullWeight}
+					e.Address = r.backend(http.HandlerFunc(func(w http.ResponseWriter, q *http.Request) {
+						if q.URL.Path == "/slow" {
+							close(started)
+							<-release
+						}
+						fmt.Fprint(w, id)
+					}))
+					h.offer(instance{ID: id, Service: "hello", Revision: e.Revision, Address: e.Address}, 4)
+					endpoints = append(endpoints, e)
+				}
+				set := &rules.Set{Name: "httproute.a", Listeners: []rules.Listener{rules.HTTP}, Hosts: []string{"chat.example"}, Rules: []rules.Rule{{
+					Matches: []rules.Match{{}}, Backends: []rules.Backend{{Service: "hello", Weight: 1}}, Affinity: affinity,
+				}}}
+				d := newDispatcher(t, affinityView("hello"))
+				if client == "node proxy" {
+					proxy := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, q *http.Request) {
+						d.ServeHTTP(w, q, "", gateway.ApplyRules(w, q, rules.NewTable([]*rules.Set{set})))
+					}))
+					defer proxy.Close()
+					url = proxy.URL
+				}
+				publish := func(primary int, others ...routing.Split) {
+					next, counter := route("hello", primary), r.g.TableVersion().Counter+1
+					if next.Splits = append(next.Splits, others...); client == "gateway with sources" {
+						next.ViewConcurrency = 4
+					}
+					v := weightedView(counter, nil)
+					v.Endpoints, v.Shares, v.Deployed, v.SessionAffinity = slices.Clone(endpoints), next.Shares(), true, affinity == nil
+					v.Endpoints = slices.DeleteFunc(v.Endpoints, func(e view.Endpoint) bool {
+						return !slices.ContainsFunc(next.Splits, func(s routing.Split) bool { return s.Revision == e.Revision })
+					})
+					r.tables.publish(counter, next, routing.Route{Service: set.Name, Rules: rules.Encode(set)})
+					views.publish(v)
+					d.SetView(v)
+				}
+				sessions := map[string]*sessionClient{}
+				start := func() (*sessionClient, string) {
+					c := r.sessionClient()
+					c.url = url
+					return c, c.stays(t, "chat.example", "/")
+				}
+				want := func(c *sessionClient, id, when string) {
+					t.Helper()
+					if got := c.stays(t, "chat.example", "/"); got != id {
+						t.Fatalf("%s, %q answered instead of %s", when, got, id)
+					}
+				}
+				publish(1)
+				for h.synced(); len(sessions) < 2; {
+					c, id := start()
+					sessions[id] = c
+				}
+				a, b, old := sessions["1a"], sessions["1b"], route("hello", 1).Splits[0]
+				saved := *a
+				saved.cookies = maps.Clone(a.cookies)
+
+				old.Percent, old.SessionsOnly = 0, true
+				publish(2, old)
+				want(a, "1a", "on standby")
+				want(b, "1b", "on standby")
+				for i := range 10 {
+					c := r.sessionClient()
+					c.url, c.header = url, strings.Repeat("user", i)
+					want(c, "2a", "for a new session")
+				}
+				endpoints[1].Weight = 0
+				publish(2, old)
+				want(b, "2a", "after an ejection")
+
+				inFlight := make(chan string)
+				go func() { inFlight <- a.get("chat.example", "/slow") }()
+				<-started
+				publish(2)
+				close(release)
+				if got := <-inFlight; got != "1a" {
+					t.Errorf("the request in flight got %q", got)
+				}
+				want(a, "2a", "after the standby")
+				old.SessionsOnly, old.Tag = false, "other"
+				publish(2, old)
+				want(&saved, "2a", "for the token of a revision that has only a tag")
+			})
+		}
+	}
+}
+
 func TestSession_MovesAfterARetryOrALongWait(t *testing.T) {
 	r := newFixture(t, withViews(affinityView("hello")))
 	h, c, release := r.host("h1"), r.sessionClient(), make(chan struct{})

@@ -114,6 +114,9 @@ func (a *attempt) pickReady(options []resolver.Option) (balancer.PickResult, err
 		remaining = append(remaining, pick.Exclude())
 		c := p.conns[a.endpointKeyOf(&pick)]
 		switch {
+		case c == nil && a.session != nil && a.isSessionsOnly(&pick):
+			pick.Done(resolver.Unknown)
+			continue
 		case c == nil: // the balancer has not received this view yet
 			p.target.require(a.route)
 			connecting = true
@@ -139,6 +142,13 @@ func (a *attempt) pickReady(options []resolver.Option) (balancer.PickResult, err
 		return balancer.PickResult{}, balancer.ErrNoSubConnAvailable
 	}
 	return balancer.PickResult{}, fmt.Errorf("cannot reach an instance of %s: %w", a.service, cmp.Or(last, errClosing))
+}
+
+// isSessionsOnly reports whether a token from another client has selected an instance of a replaced revision. The
+// channel has no connection to it; see mayUse.
+func (a *attempt) isSessionsOnly(pick *resolver.Pick) bool {
+	current, _ := a.picker.target.r.Resolve(a.service)
+	return current.View != nil && cmp.Or(current.View.Standby, current.View).IsSessionsOnly(pick.Endpoint().Revision)
 }
 
 // pickAnyReady returns any connected endpoint of the destination that matches options, or false if none does.

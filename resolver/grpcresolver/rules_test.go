@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"maps"
+	"net/http"
 	"slices"
 	"strconv"
 	"strings"
@@ -227,5 +228,21 @@ func TestRules_HeaderAffinity(t *testing.T) {
 	}
 	if got := slices.Sorted(maps.Keys(used)); !slices.Equal(got, []string{"a", "api", "b"}) {
 		t.Errorf("the results are %v", got)
+	}
+}
+
+func TestRules_TokenOfAStandbyInstanceMovesTheSession(t *testing.T) {
+	user := &rules.Affinity{Header: "user"}
+	w := newRulesFixture(t, true, []*rules.Set{{Name: "grpcroute.payments", Rules: []rules.Rule{{
+		Matches: []rules.Match{{}}, Affinity: user, Backends: []rules.Backend{{Service: "pool", Weight: 1}},
+	}}}})
+	old := echo(t, "old")
+	w.server.Publish(view.Service{Name: "pool", Endpoints: []view.Endpoint{echo(t, "new"), old}, Attributes: view.Attributes{
+		Shares: []view.Share{{Percent: 100, Revisions: []string{"new"}}, {Revisions: []string{"old"}, SessionsOnly: true}},
+	}})
+	issued, session := http.Header{}, rules.FindSession(nil, user, "pool", "")
+	session.Renew(issued, rules.InstanceToken(old.ID), false)
+	if got := w.describe("user", issued.Get("user")); got != "new" {
+		t.Errorf("got %q, want new", got)
 	}
 }

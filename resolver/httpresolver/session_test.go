@@ -76,6 +76,38 @@ func TestSession_CookieFollowsItsInstance(t *testing.T) {
 	}
 }
 
+func TestSession_StaysOnAStandbyRevision(t *testing.T) {
+	for name, c := range map[string]struct {
+		sessionsOnly bool
+		verdict      view.Verdict
+		want         string
+	}{
+		"on standby": {true, view.Eligible, "old"},
+		"unhealthy":  {true, view.Ineligible, "new"},
+		"no traffic": {false, view.Eligible, "new"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			w := newFixture(t)
+			jar, _ := cookiejar.New(nil)
+			w.addNamed("new", "old")
+			w.endpoints[0].Revision, w.endpoints[1].Revision = "new", "old"
+			publish := func(primary string, other view.Share) {
+				w.publishView(view.Attributes{SessionAffinity: true, Shares: []view.Share{{Percent: 100, Revisions: []string{primary}}, other}})
+			}
+			publish("old", view.Share{Revisions: []string{"new"}})
+			w.client.Jar = jar
+			w.wantOneInstance()
+			w.endpoints[1].Verdict = c.verdict
+			if publish("new", view.Share{Revisions: []string{"old"}, SessionsOnly: c.sessionsOnly}); w.wantOneInstance() != c.want {
+				t.Errorf("the session is not on %s", c.want)
+			}
+			if w.client.Jar = nil; w.wantOneInstance() != "new" {
+				t.Error("requests without a session went to the old revision")
+			}
+		})
+	}
+}
+
 func TestSession_HeaderSelectsTheSameInstanceAsTheNodeProxy(t *testing.T) {
 	w := newFixture(t)
 	w.addNamed("a", "b", "c", "d")

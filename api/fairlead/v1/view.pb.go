@@ -3828,7 +3828,9 @@ type RouteShare struct {
 	Percent   uint32                 `protobuf:"varint,1,opt,name=percent,proto3" json:"percent,omitempty"`
 	Revisions []string               `protobuf:"bytes,2,rep,name=revisions,proto3" json:"revisions,omitempty"`
 	// The name of the weighted source that has the share. It is empty for deployed revisions.
-	Source        string `protobuf:"bytes,3,opt,name=source,proto3" json:"source,omitempty"`
+	Source string `protobuf:"bytes,3,opt,name=source,proto3" json:"source,omitempty"`
+	// The share is 0%, and its revisions serve only the sessions that their instances already have.
+	SessionsOnly  bool `protobuf:"varint,4,opt,name=sessions_only,json=sessionsOnly,proto3" json:"sessions_only,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3882,6 +3884,13 @@ func (x *RouteShare) GetSource() string {
 		return x.Source
 	}
 	return ""
+}
+
+func (x *RouteShare) GetSessionsOnly() bool {
+	if x != nil {
+		return x.SessionsOnly
+	}
+	return false
 }
 
 // RelayTally reports the versions that a relay's subscribers have acknowledged. It omits unchanged
@@ -4932,12 +4941,13 @@ const file_fairlead_v1_view_proto_rawDesc = "" +
 	"\x06reason\x18\x02 \x01(\x0e2\x1a.fairlead.v1.RemovalReasonR\x06reason\"<\n" +
 	"\bRouteTag\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1c\n" +
-	"\trevisions\x18\x02 \x03(\tR\trevisions\"\\\n" +
+	"\trevisions\x18\x02 \x03(\tR\trevisions\"\x81\x01\n" +
 	"\n" +
 	"RouteShare\x12\x18\n" +
 	"\apercent\x18\x01 \x01(\rR\apercent\x12\x1c\n" +
 	"\trevisions\x18\x02 \x03(\tR\trevisions\x12\x16\n" +
-	"\x06source\x18\x03 \x01(\tR\x06source\"\x85\x01\n" +
+	"\x06source\x18\x03 \x01(\tR\x06source\x12#\n" +
+	"\rsessions_only\x18\x04 \x01(\bR\fsessionsOnly\"\x85\x01\n" +
 	"\n" +
 	"RelayTally\x129\n" +
 	"\bservices\x18\x01 \x03(\v2\x1d.fairlead.v1.SubscriberCountsR\bservices\x12<\n" +

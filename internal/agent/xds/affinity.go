@@ -25,7 +25,8 @@ import (
 )
 
 // Envoy's session cookie holds an address, which it uses only if the route's cluster lists that as HEALTHY and has
-// not ejected it. An endpoint that sessions should leave is listed as UNKNOWN, which changes nothing else.
+// not ejected it. An endpoint that sessions should leave is listed as UNKNOWN, which changes nothing else. One
+// that only keeps its sessions is listed as DRAINING, which a cookie can select too.
 //
 // A session header works in the same way. If the caller chooses its value instead, Envoy and gRPC hash that.
 const (
@@ -84,7 +85,12 @@ func hashPolicy(header string) []*routev3.RouteAction_HashPolicy {
 // allowSessions prepares a target's cluster for keepSession.
 func allowSessions(c *clusterv3.Cluster, t target, service *view.Attributes) {
 	if t.hasCookies(service) {
-		c.CommonLbConfig.OverrideHostStatus = &corev3.HealthStatusSet{Statuses: []corev3.HealthStatus{corev3.HealthStatus_HEALTHY}}
+		c.CommonLbConfig.OverrideHostStatus = &corev3.HealthStatusSet{
+			Statuses: []corev3.HealthStatus{corev3.HealthStatus_HEALTHY, corev3.HealthStatus_DRAINING},
+		}
+		// Panic mode ignores DRAINING, so such endpoints are also left out of the subset that Envoy balances over.
+		c.LbSubsetConfig.FallbackPolicy = clusterv3.Cluster_LbSubsetConfig_DEFAULT_SUBSET
+		c.LbSubsetConfig.DefaultSubset = subsetMetadata().GetFilterMetadata()[subsetNamespace]
 	}
 	if t.traits&hashed != 0 {
 		c.LbPolicy, c.LbConfig = clusterv3.Cluster_RING_HASH, &clusterv3.Cluster_RingHashLbConfig_{

@@ -58,6 +58,7 @@ func loadAssignment(v *view.Service, p part, clientZone string, a *adjustment) *
 		}
 		b.addTargets(a.targets(v, p.tag, clientZone))
 		b.addTargets(balance.LastResorts(v, p.tag))
+		b.addTargets(b.sessionTargets())
 	}
 	return b.resource()
 }
@@ -148,6 +149,7 @@ type endpointState struct {
 	serverName    string
 	draining      bool // it gets no new connections
 	endsSessions  bool // a cookie cannot select it; see sessionFilter
+	sessionsOnly  bool // only a cookie can select it
 }
 
 // groupState is common to the endpoints of one revision in one zone.
@@ -169,7 +171,7 @@ func (s endpointState) encode() []byte {
 		}
 	}
 	metadata := subsetMetadata()
-	if s.draining {
+	if s.draining || s.sessionsOnly {
 		clear(metadata.FilterMetadata)
 	}
 	if metadata.FilterMetadata[bootstrap.MetadataKey] = (&structpb.Struct{Fields: fields}); s.serverName != "" {
@@ -178,6 +180,8 @@ func (s endpointState) encode() []byte {
 	health := corev3.HealthStatus_HEALTHY
 	if s.endsSessions {
 		health = corev3.HealthStatus_UNKNOWN
+	} else if s.sessionsOnly {
+		health = corev3.HealthStatus_DRAINING
 	}
 	return pack(&endpointv3.LbEndpoint{HealthStatus: health, LoadBalancingWeight: wrapperspb.UInt32(s.weight), Metadata: metadata}).GetValue()
 }
@@ -277,11 +281,27 @@ func (b *assignmentBuilder) add(e *view.Endpoint, d *destination, weight uint32)
 	p := b.place(key, endpointState{
 		groupState: groupStateOf(b.view, e.Revision, e.Zone), weight: weight, verdict: e.Verdict, healthUnknown: e.HealthUnknown,
 		serverName: cmp.Or(d.peer, d.serverName), endsSessions: endsSessions,
+		sessionsOnly: b.part.tag == "" && b.view.IsSessionsOnly(e.Revision),
 	})
 	if b.append(&p, d); ordinary {
 		p.Endpoint = e
 		b.recent = append(b.recent[max(0, len(b.recent)+1-maxPrecedents):], p)
 	}
+}
+
+// sessionTargets returns the healthy endpoints of a replaced revision that keep their sessions.
+func (b *assignmentBuilder) sessionTargets() (targets []balance.Target) {
+	v := b.view
+	if b.part.tag != "" || !b.part.hasCookies(&v.Attributes) {
+		return nil
+	}
+	for i := range v.Endpoints {
+		if e := &v.Endpoints[i]; v.IsSessionsOnly(e.Revision) && e.InRotation() && e.Verdict.InRotation() &&
+			!e.IsActivator() && !e.FailsRoute(b.part.rule) && !b.failing[e.ID] {
+			targets = append(targets, balance.Target{Endpoint: e, Share: 1})
+		}
+	}
+	return targets
 }
 
 // endsSessions reports whether an endpoint is listed only for trials or emergencies. Slowness does not count,

@@ -325,3 +325,54 @@ func TestEnvoy_KeepsSessions(t *testing.T) {
 		e.await("the session leaves an instance that "+step.reason, func() bool { got := b.get("/"); return got != old && got[0] == 's' })
 	}
 }
+
+func TestEnvoy_KeepsSessionsOnAStandbyRevision(t *testing.T) {
+	e := newRealEnvoy(t)
+	var broken atomic.Value
+	endpoint := func(name string) view.Endpoint {
+		return e.httpInstance(name, name[:3], http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+			if broken.Load() == name {
+				w.WriteHeader(http.StatusInternalServerError)
+			}
+			describing(name)(w, r)
+		}))
+	}
+	next, old1, old2 := endpoint("new"), endpoint("old1"), endpoint("old2")
+	shop := withRules(
+		rules.Rule{Matches: prefix("/"), Backends: to("shop")},
+		rules.Rule{Matches: prefix("/user"), Backends: to("shop"), Affinity: &rules.Affinity{Header: "X-User"}},
+	)
+	shop.SessionAffinity, shop.Slow.Disabled = true, true
+	e.publish("shop", shop, old1, old2)
+	e.start(bootstrap.Config{}, "shop")
+	fresh, sessions := func() browser { return browser{e, map[string]string{}} }, map[string]browser{}
+	for len(sessions) < 2 {
+		b := fresh()
+		sessions[b.settled("/")] = b
+	}
+	first, issued := e.exchange("shop", "/user", nil)
+
+	shop.Shares = []view.Share{{Percent: 100, Revisions: []string{"new"}}, {Revisions: []string{"old"}, SessionsOnly: true}}
+	e.publish("shop", shop, next, old1, old2)
+	e.await("new sessions go to the new revision", func() bool { return fresh().get("/") == "new" && fresh().get("/user") == "new" })
+	for want, b := range sessions {
+		if got := b.settled("/"); got != want {
+			t.Errorf("the deploy moved a session from %s to %s", want, got)
+		}
+	}
+	if got, _ := e.exchange("shop", "/user", http.Header{"X-User": issued["X-User"]}); got != first {
+		t.Errorf("the deploy moved a header's session from %s to %s", first, got)
+	}
+	broken.Store("old2")
+	e.await("the session leaves an ejected instance", func() bool { return sessions["old2"].get("/") == "new" })
+	broken.Store("new") // its ejection causes panic mode
+	for range 40 {
+		if got := fresh().get("/"); strings.HasPrefix(got, "old") {
+			t.Fatalf("a new session went to %s", got)
+		}
+	}
+	broken.Store("")
+	shop.Shares = shop.Shares[:1]
+	e.publish("shop", shop, next)
+	e.await("the session moves when the standby ends", func() bool { return sessions["old1"].get("/") == "new" })
+}

@@ -87,7 +87,7 @@ func addedClusters(old, hosts []*routev3.VirtualHost) (added []*weightedCluster)
 		}
 		return names
 	}
-	// A name without its own virtual host gets the first.
+	// find returns the virtual host with the given name, or else the default one, which is always first.
 	find := func(hosts []*routev3.VirtualHost, name string) *routev3.VirtualHost {
 		return hosts[max(0, slices.IndexFunc(hosts, func(h *routev3.VirtualHost) bool { return h.GetName() == name }))]
 	}
@@ -135,7 +135,7 @@ func (s *snapshot) grpcHosts(t target) (hosts []*routev3.VirtualHost) {
 		}
 		// This route also keeps the client subscribed to the service's endpoints.
 		host.Routes = append(host.Routes, failCalls(t, codes.Unimplemented))
-		if len(hosts) == 0 {
+		if len(hosts) == 0 { // the default virtual host serves every authority that no other one matches
 			host.Domains = []string{"*"}
 		}
 		if len(hosts) == 0 || slices.ContainsFunc(set.entries, func(e ruleEntry) bool { return e.Host != "" }) {

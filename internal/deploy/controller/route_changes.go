@@ -5,6 +5,7 @@ import (
 	"slices"
 
 	"github.com/fairlead-platform/fairlead/internal/base/authz"
+	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/schema/policy"
 	"github.com/fairlead-platform/fairlead/internal/schema/routing"
 	"github.com/fairlead-platform/fairlead/internal/store"
@@ -82,8 +83,20 @@ func (sc *storeCache) routeLocked(name string) (routing.Route, bool) {
 		return routing.Route{}, false
 	}
 	r, ok := publishedRoute(s)
+	if split, found := sc.sessionSplits[name]; found {
+		r.Splits = append(slices.Clip(r.Splits), split)
+	}
 	r.Revoked = sc.revokedSlots[name]
 	return r, ok && r.Service == name
+}
+
+// sessionSplitLocked returns the result of [service.Routing.SessionSplit] if the service has session affinity.
+func (sc *storeCache) sessionSplitLocked(s *service.Snapshot, route routing.Route) (_ routing.Split, ok bool) {
+	hasAffinity := func(p routing.Split) bool { return s.Revision(p.Revision).Value.Template.SessionAffinity }
+	if !slices.ContainsFunc(route.Splits, hasAffinity) && !sc.access.SessionAffinity(s.Service) && !sc.rules.hasAffinity(s.Service) {
+		return routing.Split{}, false
+	}
+	return s.Routing().SessionSplit(route)
 }
 
 // routesSequenceNumber returns the sequence number of the last commit that changed the route table.

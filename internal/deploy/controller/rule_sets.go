@@ -19,6 +19,7 @@ type ruleSets struct {
 	parents   map[string][]string              // by set
 	attached  map[string]map[string]*rules.Set // by service and set
 	published map[string]string                // view.Attributes.Rules, by service; filled on demand
+	sticky    map[string][]string              // by set, the back ends of its rules with session affinity, if any
 	// These tell which built-in names the public listeners may protect; see rules.Guards.
 	public   map[string]*rules.Set      // by name
 	backends map[string]map[string]bool // by service and public set, whether a rule with protection leads there
@@ -31,7 +32,7 @@ func newRuleSets() *ruleSets {
 	return &ruleSets{
 		entries: map[string]routing.Route{}, parents: map[string][]string{}, attached: map[string]map[string]*rules.Set{},
 		published: map[string]string{}, public: map[string]*rules.Set{}, backends: map[string]map[string]bool{},
-		closed: map[string]int{},
+		closed: map[string]int{}, sticky: map[string][]string{},
 	}
 }
 
@@ -77,6 +78,11 @@ func (rs *ruleSets) put(d store.Document, stale *staleRoutes) bool {
 	rs.remove(d.Name, stale)
 	s := *sets[0]
 	rs.parents[s.Name] = s.Services
+	for _, r := range s.Rules {
+		for i := 0; r.Affinity != nil && i < len(r.Backends); i++ {
+			rs.sticky[s.Name] = append(rs.sticky[s.Name], r.Backends[i].Service)
+		}
+	}
 	if forGateways := s; len(s.Listeners) > 0 || len(s.Rules) == 0 { // an empty set replaces an orphan
 		forGateways.Services = nil
 		rs.entries[s.Name] = routing.Route{Service: s.Name, Sequence: d.Version, Rules: rules.Encode(&forGateways)}
@@ -139,8 +145,19 @@ func (rs *ruleSets) remove(name string, stale *staleRoutes) {
 		rs.indexPublic(s, -1, stale)
 	}
 	delete(rs.public, name)
+	delete(rs.sticky, name)
 	delete(rs.entries, name)
 	delete(rs.parents, name)
+}
+
+// hasAffinity reports whether a rule with session affinity sends requests to the service.
+func (rs *ruleSets) hasAffinity(service string) bool {
+	for _, backends := range rs.sticky {
+		if slices.Contains(backends, service) {
+			return true
+		}
+	}
+	return false
 }
 
 // attachedRules returns the encoded sets that a service's callers apply.

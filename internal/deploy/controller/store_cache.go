@@ -31,6 +31,7 @@ type storeCache struct {
 	staleRoutes    staleRoutes
 	services       map[string]*service.Snapshot            // snapshots are replaced, never modified
 	revokedSlots   map[string][]routing.SlotRange          // slots barred from traffic, by service
+	sessionSplits  map[string]routing.Split                // added to the stored routes, by service
 	gateways       map[string]service.Doc[service.Gateway] // by name
 	hosts          map[string]service.Doc[fleet.Host]      // by name
 	volumes        map[string]service.Doc[service.Volume]  // by name
@@ -54,21 +55,22 @@ type storeCache struct {
 // newStoreCache returns an empty cache. digestKey is the HMAC key for hashing revision settings.
 func newStoreCache(digestKey string) *storeCache {
 	return &storeCache{
-		digestKey:    digestKey,
-		usage:        newHostUsage(),
-		wake:         make(chan struct{}, 1),
-		revokedSlots: map[string][]routing.SlotRange{},
-		services:     map[string]*service.Snapshot{},
-		gateways:     map[string]service.Doc[service.Gateway]{},
-		hosts:        map[string]service.Doc[fleet.Host]{},
-		volumes:      map[string]service.Doc[service.Volume]{},
-		claims:       map[string]string{},
-		access:       exposure.NewIndex(),
-		rules:        newRuleSets(),
-		jobRuns:      map[string]service.Revision{},
-		corrupt:      map[store.Key]string{},
-		dirty:        map[string]bool{},
-		watchers:     map[string]chan struct{}{},
+		digestKey:     digestKey,
+		usage:         newHostUsage(),
+		wake:          make(chan struct{}, 1),
+		revokedSlots:  map[string][]routing.SlotRange{},
+		sessionSplits: map[string]routing.Split{},
+		services:      map[string]*service.Snapshot{},
+		gateways:      map[string]service.Doc[service.Gateway]{},
+		hosts:         map[string]service.Doc[fleet.Host]{},
+		volumes:       map[string]service.Doc[service.Volume]{},
+		claims:        map[string]string{},
+		access:        exposure.NewIndex(),
+		rules:         newRuleSets(),
+		jobRuns:       map[string]service.Revision{},
+		corrupt:       map[store.Key]string{},
+		dirty:         map[string]bool{},
+		watchers:      map[string]chan struct{}{},
 
 		revokedHosts:    map[string]bool{},
 		onExcludedHosts: map[string]bool{},
@@ -117,8 +119,9 @@ func (sc *storeCache) load(documents []store.Document, sequence uint64) {
 	sc.hostsVersion++
 	sc.sequence = sequence
 	clear(sc.revokedSlots)
+	clear(sc.sessionSplits)
 	clear(sc.onExcludedHosts)
-	sc.updateRevokedSlotsLocked(u.edited)
+	sc.deriveRoutesLocked(u.edited)
 	sc.routesSequence = sequence
 	sc.staleRoutes.addAll()
 	sc.routesChanged.Notify()
@@ -131,14 +134,20 @@ func (sc *storeCache) apply(commit store.Commit) (routes, gateways, hosts bool) 
 	sc.mu.Lock()
 	defer sc.mu.Unlock()
 	u := &cacheUpdate{cache: sc, original: sc.services, edited: map[string]*service.Snapshot{}}
+	var affinity []string // services whose session affinity may have changed
 	for _, change := range commit.Changes {
 		if change.Kind == rules.Kind.Name {
+			affinity = append(affinity, sc.rules.sticky[change.Name]...)
 			if routes = true; change.Deleted {
 				sc.rules.remove(change.Name, &sc.staleRoutes)
 			} else {
 				sc.rules.put(change.Document, &sc.staleRoutes)
 			}
+			affinity = append(affinity, sc.rules.sticky[change.Name]...)
 			continue
+		}
+		if change.Kind == policy.Kind.Name {
+			affinity = append(affinity, change.Name)
 		}
 		routes = routes || change.Kind == service.KindRoutes.Name || change.Kind == policy.KindExposure.Name ||
 			change.Kind == policy.Kind.Name || change.Kind == policy.KindSources.Name || change.Kind == authz.KindMode.Name
@@ -158,13 +167,18 @@ func (sc *storeCache) apply(commit store.Commit) (routes, gateways, hosts bool) 
 	sc.sequence = commit.Sequence
 	if hosts { // a host may have been retired or revoked
 		sc.hostsVersion++
-		routes = sc.updateRevokedSlotsLocked(sc.services) || routes
+		routes = sc.deriveRoutesLocked(sc.services) || routes
 	}
 	placed := u.placementEdits()
 	for name, s := range placed {
 		sc.usage.replaceService(u.original[name], s)
 	}
-	routes = sc.updateRevokedSlotsLocked(placed) || routes
+	for _, name := range affinity {
+		if s := sc.services[name]; s != nil && placed[name] == nil {
+			placed[name] = s
+		}
+	}
+	routes = sc.deriveRoutesLocked(placed) || routes
 	routes = routes || u.changesPublishedSettings()
 	if routes {
 		sc.routesSequence = commit.Sequence
@@ -325,13 +339,18 @@ func (sc *storeCache) lastSequence() uint64 {
 
 func (sc *storeCache) wakeReconciler() { notify.Signal(sc.wake) }
 
-// updateRevokedSlotsLocked recomputes which of the services' slots are barred from traffic. It
-// reports whether the route table changes as a result.
-func (sc *storeCache) updateRevokedSlotsLocked(services map[string]*service.Snapshot) (changed bool) {
+// deriveRoutesLocked recomputes the services' session splits, and which of their slots are barred from
+// traffic. It reports whether the route table changes as a result.
+func (sc *storeCache) deriveRoutesLocked(services map[string]*service.Snapshot) (changed bool) {
 	for name, s := range services {
 		route, _ := publishedRoute(s)
+		before := sc.sessionSplits[name].Revision
+		delete(sc.sessionSplits, name)
+		if split, ok := sc.sessionSplitLocked(s, route); ok {
+			sc.sessionSplits[name], route.Splits = split, append(slices.Clip(route.Splits), split)
+		}
 		revoked, evicted := s.Routing().RevokedSlots(route, sc.isHostExcludedLocked)
-		if !slices.Equal(revoked, sc.revokedSlots[name]) || evicted != sc.onExcludedHosts[name] {
+		if before != sc.sessionSplits[name].Revision || !slices.Equal(revoked, sc.revokedSlots[name]) || evicted != sc.onExcludedHosts[name] {
 			changed = true
 			sc.staleRoutes.add(name)
 		}

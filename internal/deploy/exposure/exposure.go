@@ -99,6 +99,9 @@ func (ix *Index) Exposure(name string) service.Doc[policy.Exposure] { return ix.
 // that a deploy cannot make its other instances public.
 func (ix *Index) ListsSources(name string) bool { return ix.sources[name].Exists() }
 
+// SessionAffinity reports whether a service's policy turns session affinity on.
+func (ix *Index) SessionAffinity(name string) bool { return ix.policies[name].Value.SessionAffinity }
+
 // Exposed returns the sorted names of the services that have an exposure.
 func (ix *Index) Exposed() []string { return slices.Sorted(maps.Keys(ix.exposures)) }
 

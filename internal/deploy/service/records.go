@@ -231,6 +231,8 @@ type Catalog struct {
 	// for display only; the leader's own clock determines the expiry.
 	Warm      string    `json:"warm,omitempty"`
 	WarmUntil time.Time `json:"warmUntil,omitzero"`
+	// WarmSuperseded is set if Warm lost its traffic to a new release, and not because it was rejected.
+	WarmSuperseded bool `json:"warmSuperseded,omitempty"`
 	// Verified is the last verified revision. It stays the fallback, whatever is deployed, until another is
 	// verified. It may be retired. See [Releases.Fallback].
 	Verified string `json:"verified,omitempty"`

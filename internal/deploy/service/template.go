@@ -64,7 +64,8 @@ type Template struct {
 	// Handover is [HandoverExclusive], or empty for the default; see [Template.Exclusive].
 	Handover   string `json:"handover,omitempty"`
 	Idempotent bool   `json:"idempotent,omitempty"` // every HTTP method is safe to retry
-	// SessionAffinity applies to the whole service while the revision is routed.
+	// SessionAffinity makes a cookie keep the requests of a session on one instance. It is on for all of the
+	// service's revisions while any revision that sets it has a share of the traffic or a tag.
 	SessionAffinity bool `json:"sessionAffinity,omitempty"`
 }
 

@@ -4,7 +4,46 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
+	"slices"
+	"time"
+
+	"github.com/fairlead-platform/fairlead/internal/schema/routing"
+	"github.com/fairlead-platform/fairlead/view"
 )
+
+// supersedes reports whether primary replaces c.Warm as its successor. It does not if the traffic returns to an older
+// revision or a former primary, or if the rollout of c.Warm was left unfinished.
+func (s *Snapshot) supersedes(c Catalog, primary string) bool {
+	unfinished := c.Rollout.Revision == c.Warm && (c.Rollout.SetsTraffic() || c.Rollout.Phase == PhaseCanceled)
+	return !unfinished && s.Revision(c.Warm).Value.Number < s.Revision(primary).Value.Number &&
+		!slices.ContainsFunc(c.PastPrimaries, func(p PastPrimary) bool { return p.Revision == primary })
+}
+
+// SessionSplit returns the split that keeps sessions on the warm revision while route is published, if they may stay
+// there. It is not stored with the route, so it never delays the end of the standby.
+func (s Routing) SessionSplit(route routing.Route) (_ routing.Split, ok bool) {
+	var shares []TrafficShare
+	for _, p := range route.Splits {
+		shares = append(shares, TrafficShare{Revision: p.Revision, Percent: p.Percent})
+	}
+	// A route is published before the catalog records it, and sessions must not move in between.
+	stored, c := s.Catalog.Value, s.UpdatedCatalog(shares, "", time.Time{}, 1)
+	warm := s.Revision(c.Warm).Value
+	conflicts := func(p routing.Split) bool {
+		r := s.Revision(p.Revision).Value
+		return p.Hold || r.Name != warm.Name && (!r.CanShareTraffic(warm) || r.Template.MTLS != warm.Template.MTLS ||
+			r.Template.EffectiveProtocol() != warm.Template.EffectiveProtocol())
+	}
+	switch {
+	case warm.Name == "", !c.WarmSuperseded, warm.Template.EffectiveProtocol() == view.TCP, slices.ContainsFunc(route.Splits, conflicts):
+		return routing.Split{}, false
+	case stored.Warm == warm.Name && stored.Referenced(warm.Name) && s.Scaling().Autoscaled():
+		return routing.Split{}, false // a tag keeps it active, so its sessions would scale it up
+	}
+	split := s.BuildRoute([]TrafficShare{{Revision: warm.Name, Percent: 100, Group: warm.RequestGroup()}}, nil).Splits[0]
+	split.Percent, split.SessionsOnly = 0, true
+	return split, true
+}
 
 // planExpireWarm plans to release the warm revision once its time is up or its memory is needed.
 // The warm revision is the previous one, which is kept running for a fast rollback.

@@ -99,6 +99,10 @@ func (a *Assembler) Assemble(r routing.Route, instances []Instance) Result {
 	}
 	for _, group := range groups {
 		indexes := limits.withoutEvacuated(indexesForRevisions(instances, group.revisions), instances, weights)
+		if group.sessionsOnly {
+			listWithoutGuard(indexes, instances, weights)
+			continue
+		}
 		if slices.ContainsFunc(indexes, func(i int32) bool { return instances[i].unreached() }) {
 			indexes = a.withoutUnreached(group.name, indexes, instances, weights)
 		}
@@ -142,6 +146,19 @@ func (a *Assembler) Assemble(r routing.Route, instances []Instance) Result {
 		limits.apply(groups, instances, weights, out.View.Endpoints)
 	}
 	return out
+}
+
+// listWithoutGuard gives weights to the healthy instances of a request group that only keeps sessions. The others'
+// sessions can move to the revisions that have the traffic, so the group needs no fraction guard, and has no part in
+// the health of the service or its zones.
+func listWithoutGuard(indexes []int32, instances []Instance, weights []int) {
+	for _, i := range indexes {
+		if inst := &instances[i]; inst.ejected() {
+			weights[i] = 0
+		} else if inst.countsForGuard() {
+			weights[i] = inst.weight(false, false)
+		}
+	}
 }
 
 // unreached reports whether the instance is a declared address that has neither passed a probe nor served requests.
@@ -222,8 +239,9 @@ func (inst *Instance) ejected() bool {
 
 // requestGroup names a request group and the revisions that may serve it.
 type requestGroup struct {
-	name      string
-	revisions []string
+	name         string
+	revisions    []string
+	sessionsOnly bool // see [routing.Split.SessionsOnly]
 }
 
 // requestGroups returns the distinct request groups of a route.
@@ -231,10 +249,11 @@ func requestGroups(r routing.Route) (groups []requestGroup) {
 	for _, s := range r.Splits {
 		i := slices.IndexFunc(groups, func(x requestGroup) bool { return x.name == s.Group })
 		if i < 0 {
-			groups = append(groups, requestGroup{s.Group, s.Allowed})
+			groups = append(groups, requestGroup{s.Group, s.Allowed, s.SessionsOnly})
 			continue
 		}
 		groups[i].revisions = slices.Concat(groups[i].revisions, s.Allowed)
+		groups[i].sessionsOnly = groups[i].sessionsOnly && s.SessionsOnly
 	}
 	return groups
 }

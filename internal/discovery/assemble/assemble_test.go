@@ -469,3 +469,16 @@ func TestGuard_FailedCanaryTripsOnlyItsGroup(t *testing.T) {
 		t.Errorf("tripped zones = %v, %d in rotation, want none, 13", degradedZones(out.View), out.View.InRotation())
 	}
 }
+
+func TestAssemble_SessionsOnlyGroupHasNoGuardAndHidesNoOutage(t *testing.T) {
+	r := route("new", "old")
+	r.Splits[1].SessionsOnly = true
+	got := new(Assembler).Assemble(r, append(eject(healthyInstances("new", "a", 1), 1), eject(healthyInstances("old", "a", 4), 3)...))
+	var weights []int
+	for _, e := range got.View.Endpoints[1:] {
+		weights = append(weights, e.Weight)
+	}
+	if !slices.Equal(weights, []int{0, 0, 0, view.FullWeight}) || !got.NoneHealthy || len(got.View.Zones) != 1 {
+		t.Errorf("weights %v, NoneHealthy %t, zones %+v", weights, got.NoneHealthy, got.View.Zones)
+	}
+}

@@ -13,9 +13,9 @@ import (
 // allows for a restart or a failover.
 const emptyViewTicks = 5
 
-// isServing reports whether v, which may be nil, has an endpoint in rotation.
+// isServing reports whether v, which may be nil, has an endpoint in rotation that takes new sessions.
 func isServing(v *view.Service) bool {
-	return v != nil && slices.ContainsFunc(v.Endpoints, view.Endpoint.InRotation)
+	return v != nil && slices.ContainsFunc(v.Endpoints, func(e view.Endpoint) bool { return e.InRotation() && !v.IsSessionsOnly(e.Revision) })
 }
 
 // checkEmptyView counts the ticks for which a service has had nothing to serve its requests, whatever

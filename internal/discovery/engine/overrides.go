@@ -67,7 +67,9 @@ func (set *overrideSet) explain(x *registry.Instance, rule eligibility.Rule, rea
 // outageOverride returns an override of one of a service's endpoints if no other endpoint is healthy.
 // The fraction guard does not count overridden instances, so NoneHealthy is false if all of them are.
 func (set *overrideSet) outageOverride(service string, v evaluate.PublishResult) (policy.Override, bool) {
-	serving := func(e view.Endpoint) bool { return e.Weight > 0 }
+	serving := func(e view.Endpoint) bool {
+		return e.Weight > 0 && (v.View == nil || !v.View.IsSessionsOnly(e.Revision))
+	}
 	if len(set.active[service]) > 0 && (v.NoneHealthy || !slices.ContainsFunc(v.Result.View.Endpoints, serving)) {
 		for _, e := range v.Result.View.Endpoints {
 			x := cmp.Or(set.sh.eval.Health(service).Find(e.ID), &registry.Instance{})

@@ -245,7 +245,7 @@ func (g firstViewGate) lacksInstances(name string) bool {
 	}
 	return slices.ContainsFunc(g.services.get(name).route.Splits, func(s routing.Split) bool {
 		desired, _, _ := g.leader.InstanceCounts(name, s.Revision)
-		return ready[s.Revision] < desired
+		return ready[s.Revision] < desired && !s.SessionsOnly
 	})
 }
 

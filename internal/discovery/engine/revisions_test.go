@@ -8,6 +8,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/schema/canary"
 	"github.com/fairlead-platform/fairlead/internal/schema/outcome"
 	"github.com/fairlead-platform/fairlead/internal/schema/policy"
+	"github.com/fairlead-platform/fairlead/internal/schema/routing"
 )
 
 // In these tests, i1 belongs to the routed revision, which is under test, and i2 to the baseline.
@@ -67,6 +68,24 @@ func TestCompare_CountsOnlyAllowedCallersAndRestartsWithTheLeader(t *testing.T) 
 			t.Errorf("new leader: got %+v, want a regression", got)
 		}
 	})
+}
+
+func TestCompare_IgnoresSessionsOnAReplacedRevision(t *testing.T) {
+	for _, sessionsOnly := range []bool{false, true} {
+		withFixture(t, func(r *fixture) {
+			l := r.startWithBaseline()
+			defer l.stop()
+			l.inspect("s", func(x *shard) {
+				route, old := &x.services["s"].route, canaryKey.Baseline
+				route.Splits = append(slices.Clip(route.Splits), routing.Split{Revision: old, Group: old, Allowed: []string{old}, SessionsOnly: sessionsOnly})
+			})
+			l.Compare(canaryKey, canary.Options{})
+			reportFailing(l.NewClientReceiver("gateway/g"))
+			if got := l.Compare(canaryKey, canary.Options{}); got.Baseline.Requests == 0 != sessionsOnly {
+				t.Errorf("with SessionsOnly %t, the baseline has %d requests", sessionsOnly, got.Baseline.Requests)
+			}
+		})
+	}
 }
 
 func TestCompare_KeepsGroupsApartThroughRelays(t *testing.T) {

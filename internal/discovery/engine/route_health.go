@@ -110,7 +110,8 @@ func (sh *shard) checkRoutes(service string) {
 	sh.alerts.raise(service, a.AppendIf(len(failing) > 1, " Failing routes: {count}.", len(failing)).Append(" Run `fairlead instances {service}`.", service))
 }
 
-// DescribeRoute explains a route that some instances fail, or are withdrawn from because they did.
+// DescribeRoute returns an alert that says how many instances fail a route, and why. If none fails it now, the alert
+// says how many are still withdrawn from the route after earlier failures.
 func DescribeRoute(r evaluate.RouteHealth) alert.Alert {
 	a := alert.New(r.Reason, "route {route}: ", r.Name)
 	switch {

@@ -110,7 +110,8 @@ func (e *Evaluator) SetActivators(name string, addresses []string) {
 func (s *service) substituteActivators(r *assemble.Result, region string) bool {
 	before := s.usesActivators
 	unserved := func(share view.Share) bool {
-		return !slices.ContainsFunc(r.View.Endpoints, func(e view.Endpoint) bool { return e.InRotation() && slices.Contains(share.Revisions, e.Revision) })
+		serves := func(e view.Endpoint) bool { return e.InRotation() && slices.Contains(share.Revisions, e.Revision) }
+		return !share.SessionsOnly && !slices.ContainsFunc(r.View.Endpoints, serves)
 	}
 	s.usesActivators = len(s.activators) > 0 && len(s.shares) > 0 && !r.View.Deleted &&
 		(s.policyAttrs.ScaledToZero || before && slices.ContainsFunc(s.shares, unserved))

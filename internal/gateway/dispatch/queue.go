@@ -104,15 +104,25 @@ func (q *Queue) SetRules(r *Rules) []Command {
 	}
 	q.updateWithdrawnSlots()
 	q.invalidate()
+	q.rerouteWaiting()
+	return q.dispatch()
+}
+
+// accepts reports whether r belongs in the queue.
+func (q *Queue) accepts(r *Request) bool {
+	return q.rules != nil && (q.rules.AcceptsTag(r.Tag) || q.rules.SessionsOnly && r.Tag == "" && q.HoldsSession(r.Session.Token, r.Route))
+}
+
+// rerouteWaiting hands back the requests that no longer belong in the queue.
+func (q *Queue) rerouteWaiting() {
 	for w := q.waiting.head; w != nil; {
 		next := w.next
-		if r == nil || !r.AcceptsTag(w.Tag) {
+		if !q.accepts(w) {
 			q.waiting.remove(w)
 			q.appendCommand(Command{Verb: Reroute, Request: w})
 		}
 		w = next
 	}
-	return q.dispatch()
 }
 
 // Submit adds a new request. Unless it has to wait, the returned commands tell the caller to send it
@@ -132,7 +142,7 @@ func (q *Queue) enqueue(r *Request, uptime time.Duration, retry bool) []Command 
 	q.refresh()
 	q.eagerChanges, r.pinned = maxEagerChanges, nil
 	switch {
-	case q.rules == nil || !q.rules.AcceptsTag(r.Tag):
+	case !q.accepts(r):
 		return q.appendCommand(Command{Verb: Reroute, Request: r})
 	case uptime >= r.Deadline:
 		return q.appendCommand(Command{Verb: Reject, Reason: DeadlineExceeded, Request: r})
@@ -205,6 +215,9 @@ func (q *Queue) appendCommand(c Command) []Command {
 // dispatch assigns queued requests to instances while credits are free. It returns all the commands
 // that the current Queue operation has produced for its caller.
 func (q *Queue) dispatch() []Command {
+	if q.rules != nil && q.rules.SessionsOnly { // a session that loses its instance must not move to another one here
+		q.rerouteWaiting()
+	}
 	blocked := make([]string, 0, 4) // routes that avoid every instance with a free credit
 	for r := q.waiting.head; r != nil && q.freeCredits > 0; {
 		next := r.next
@@ -228,6 +241,9 @@ func (q *Queue) dispatch() []Command {
 // selectable instance must have a free credit.
 func (q *Queue) assign(r *Request) bool {
 	inst := q.pin(r)
+	if q.rules.SessionsOnly && r.Tag == "" && (inst == nil || inst.cachedToken() != r.Session.Token) {
+		return false // penalties change without the queue's lock; the next dispatch reroutes r
+	}
 	if inst == nil {
 		inst = q.picker.pick(r.Route, r.Avoid)
 	}

@@ -205,6 +205,40 @@ func TestSession_Yields(t *testing.T) {
 	}
 }
 
+func TestSession_OnStandbyIsReroutedWithoutItsInstance(t *testing.T) {
+	rerouted := func(commands []dispatch.Command) bool {
+		return slices.ContainsFunc(commands, func(c dispatch.Command) bool { return c.Verb == dispatch.Reroute })
+	}
+	status := func(s dispatch.EndpointStatus) func(*dispatch.Queue) []dispatch.Command {
+		return func(q *dispatch.Queue) []dispatch.Command {
+			return q.SetStatuses(map[string]dispatch.EndpointStatus{"i0": s, "i1": s})
+		}
+	}
+	for name, lose := range map[string]func(*dispatch.Queue) []dispatch.Command{
+		"stopping":               func(q *dispatch.Queue) []dispatch.Command { return q.Terminate("i0") },
+		"the standby ends":       func(q *dispatch.Queue) []dispatch.Command { return q.SetRules(nil) },
+		"ejected":                status(dispatch.EndpointStatus{}),
+		"all fail the route":     status(failing("chat")),
+		"kept only by the guard": status(dispatch.EndpointStatus{Weight: view.FullWeight, HealthIgnored: true, Unhealthy: true}),
+	} {
+		q, r := queueWithInstances(2), dispatch.Request{Route: "chat", Session: dispatch.Session{Token: rules.InstanceToken("i0"), Key: 1}}
+		for range 4 {
+			grant(q, new(r))
+		}
+		standby := *q.Rules()
+		standby.Untagged, standby.SessionsOnly = false, true
+		if grant(q, new(r)) != nil || rerouted(q.SetRules(&standby)) || q.Waiting() != 1 {
+			t.Fatal("the request does not wait for its instance across the cut-over")
+		}
+		if !rerouted(q.Submit(&dispatch.Request{Deadline: 1, Session: dispatch.Session{Key: 1}}, 0)) {
+			t.Error("a request without a token was accepted")
+		}
+		if !rerouted(lose(q)) || q.Waiting() != 0 {
+			t.Errorf("%s: the request was not rerouted", name)
+		}
+	}
+}
+
 func TestSession_KeysMoveOnlyToANewInstance(t *testing.T) {
 	before, after, moved := queueWithInstances(3), queueWithInstances(4), 0
 	for user := range 1000 {

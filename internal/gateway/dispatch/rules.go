@@ -27,6 +27,8 @@ type Rules struct {
 	MaxWaiting int
 	// Untagged is set if the queue receives a percentage of the requests that have no tag.
 	Untagged bool
+	// SessionsOnly is set if the queue receives the untagged requests of its instances' sessions, and no others.
+	SessionsOnly bool
 	// Tags lists the host name prefixes (TAG---HOST) that route to the queue.
 	Tags []string
 	// Revoked lists the slots whose instances must receive no requests.
@@ -89,6 +91,7 @@ func RulesByGroup(tableVersion view.Version, route routing.Route) map[string]*Ru
 		r.FromView = route.FromView() && IsFromView(s)
 		r.Hold = r.Hold || s.Hold
 		r.Untagged = r.Untagged || s.Percent != 0
+		r.SessionsOnly = r.SessionsOnly || s.SessionsOnly
 		if s.Tag != "" {
 			r.Tags = append(r.Tags, s.Tag)
 		}

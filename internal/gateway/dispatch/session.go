@@ -42,6 +42,9 @@ func (q *Queue) keepsSession(inst *Instance, route string) bool {
 	if inst == nil || !inst.selectable || inst.state == Gone {
 		return false
 	}
+	if q.rules.SessionsOnly { // another revision can take the session, so there is no need for a last resort
+		return !inst.status.Unhealthy && !inst.failsRoute(route) && inst.History.Route(route).Penalty() != outlier.Failing
+	}
 	tiers := &q.picker.tiers
 	guarded := inst.status.Unhealthy && inst.status.HealthIgnored && len(tiers[0].members)+len(tiers[1].members) > 0
 	return !guarded && (!inst.failsRoute(route) || !q.picker.avoids(route)) &&

@@ -23,7 +23,8 @@ func SameRouting(a, b Route) bool {
 
 func equalSplits(a, b Split) bool {
 	return a.Revision == b.Revision && a.Percent == b.Percent && a.Group == b.Group && a.Tag == b.Tag &&
-		a.Hold == b.Hold && slices.Equal(a.Allowed, b.Allowed) && slices.Equal(a.RevisionUIDs, b.RevisionUIDs)
+		a.Hold == b.Hold && a.SessionsOnly == b.SessionsOnly &&
+		slices.Equal(a.Allowed, b.Allowed) && slices.Equal(a.RevisionUIDs, b.RevisionUIDs)
 }
 
 // DigestOf returns a hash of the route's content.
@@ -33,7 +34,7 @@ func DigestOf(r Route) viewdiff.Digest {
 		Text(1, r.Service).Int(2, int64(r.Sequence)).Bool(3, r.Deleted).List(4, r.Hosts)
 	for _, s := range r.Splits {
 		m = m.Nested(5, buf.Text(1, s.Revision).Int(2, int64(s.Percent)).Text(3, s.Group).
-			List(4, s.Allowed).Text(5, s.Tag).Bool(6, s.Hold).List(7, s.RevisionUIDs).Raw(s.Unrecognized))
+			List(4, s.Allowed).Text(5, s.Tag).Bool(6, s.Hold).List(7, s.RevisionUIDs).Bool(8, s.SessionsOnly).Raw(s.Unrecognized))
 	}
 	if l := r.Limits; l != (Limits{}) {
 		m = m.Nested(6, buf.Int(1, int64(l.MaxWaiting)).Duration(2, l.FirstByte).Duration(3, l.Drain).
@@ -130,7 +131,7 @@ func (v Visibility) String() string {
 type Split struct {
 	// Revision is the revision that the percentage was assigned to.
 	Revision string `json:"revision"`
-	// Percent is 0 to 100. A split with 0 is reachable only by tag.
+	// Percent is 0 to 100. A split with 0 is reachable only by tag, or by sessions; see SessionsOnly.
 	Percent int `json:"percent"`
 	// Group names the request group in which the requests are queued.
 	Group string `json:"group"`
@@ -143,7 +144,10 @@ type Split struct {
 	Tag string `json:"tag,omitempty"`
 	// Hold keeps all requests queued. It is set during a handover between revisions that cannot run
 	// concurrently, and Allowed then also lists the outgoing ones. See [Route.Released].
-	Hold         bool           `json:"hold,omitempty"`
+	Hold bool `json:"hold,omitempty"`
+	// SessionsOnly marks a split without a percentage or tag, for a replaced revision on standby. It gets only the
+	// untagged requests whose session token names one of its healthy instances.
+	SessionsOnly bool           `json:"sessionsOnly,omitempty"`
 	Unrecognized view.RawFields `json:"unrecognized,omitempty"`
 }
 
@@ -196,7 +200,9 @@ const (
 // Shares returns the traffic share of each split, in order, or nil if there are none.
 func (r Route) Shares() (shares []view.Share) {
 	for _, s := range r.Splits {
-		shares = append(shares, view.Share{Percent: s.Percent, Revisions: slices.Sorted(slices.Values(s.Allowed)), Source: SourceOfGroup(s.Group)})
+		shares = append(shares, view.Share{
+			Percent: s.Percent, Revisions: slices.Sorted(slices.Values(s.Allowed)), Source: SourceOfGroup(s.Group), SessionsOnly: s.SessionsOnly,
+		})
 	}
 	return shares
 }

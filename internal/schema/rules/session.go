@@ -15,7 +15,7 @@ import (
 
 // This file has the tokens and hashes of session affinity, by which gateways, node proxies and resolvers select the
 // same instance without shared state. A token is only a preference among the instances that the request could reach
-// anyway, so it needs no signature.
+// anyway, or could before the last deploy, so it needs no signature.
 
 // SessionHeader carries a rule's session to an activator or another region, which do not know the rule, and the new
 // token back.
@@ -124,7 +124,7 @@ func parseToken(text string) token {
 	return token{uint32(backend), instance}
 }
 
-// InstanceToken identifies the instance with an ID in a session's value.
+// InstanceToken returns the nonzero hash of an instance ID that session tokens carry. All processes compute the same.
 func InstanceToken(id string) uint64 { return Hash("instance/" + id) }
 
 // TokenInstance returns the [InstanceToken] in a session's value, or zero.

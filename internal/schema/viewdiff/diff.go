@@ -141,5 +141,6 @@ func equalTag(a, b view.Tag) bool {
 }
 
 func equalShare(a, b view.Share) bool {
-	return a.Percent == b.Percent && a.Source == b.Source && slices.Equal(a.Revisions, b.Revisions) && a.Unrecognized == b.Unrecognized
+	return a.Percent == b.Percent && a.Source == b.Source && a.SessionsOnly == b.SessionsOnly &&
+		slices.Equal(a.Revisions, b.Revisions) && a.Unrecognized == b.Unrecognized
 }

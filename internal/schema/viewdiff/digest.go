@@ -110,7 +110,8 @@ func attributesDigest(a *view.Attributes) Digest {
 		m = m.Nested(7, canonical.Message{}.Text(1, t.Name).List(2, t.Revisions).Raw(t.Unrecognized))
 	}
 	for _, s := range a.Shares {
-		m = m.Nested(8, canonical.Message{}.Int(1, int64(s.Percent)).List(2, s.Revisions).Text(3, s.Source).Raw(s.Unrecognized))
+		m = m.Nested(8, canonical.Message{}.Int(1, int64(s.Percent)).List(2, s.Revisions).Text(3, s.Source).
+			Bool(4, s.SessionsOnly).Raw(s.Unrecognized))
 	}
 	m = m.Bool(9, a.Deployed).List(10, a.Gateways).Bool(11, a.ScaledToZero).List(12, a.Revoked)
 	codes, slow := &a.FailureCodes, &a.Slow

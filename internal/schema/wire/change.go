@@ -146,11 +146,15 @@ func decodeTag(p *pb.RouteTag) view.Tag {
 }
 
 func shareProto(s view.Share) *pb.RouteShare {
-	return withUnknownFields(s.Unrecognized, &pb.RouteShare{Percent: clampUint32(s.Percent), Revisions: s.Revisions, Source: s.Source})
+	return withUnknownFields(s.Unrecognized, &pb.RouteShare{
+		Percent: clampUint32(s.Percent), Revisions: s.Revisions, Source: s.Source, SessionsOnly: s.SessionsOnly,
+	})
 }
 
 func decodeShare(p *pb.RouteShare) view.Share {
-	return view.Share{Percent: int(min(p.Percent, 100)), Revisions: p.Revisions, Source: p.Source, Unrecognized: unknownFields(p)}
+	return view.Share{
+		Percent: int(min(p.Percent, 100)), Revisions: p.Revisions, Source: p.Source, SessionsOnly: p.SessionsOnly, Unrecognized: unknownFields(p),
+	}
 }
 
 func portProto(p view.Port) *pb.ViewPort {

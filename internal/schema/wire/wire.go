@@ -68,7 +68,7 @@ func RouteProto(r routing.Route) *pb.Route {
 	for _, s := range r.Splits {
 		p.Splits = append(p.Splits, withUnknownFields(s.Unrecognized, &pb.Split{
 			Revision: s.Revision, Percent: ClampInt32(s.Percent), Group: s.Group,
-			Allowed: s.Allowed, RevisionUids: s.RevisionUIDs, Tag: s.Tag, Hold: s.Hold,
+			Allowed: s.Allowed, RevisionUids: s.RevisionUIDs, Tag: s.Tag, Hold: s.Hold, SessionsOnly: s.SessionsOnly,
 		}))
 	}
 	return p
@@ -103,7 +103,7 @@ func Route(p *pb.Route) routing.Route {
 		r.Splits = append(r.Splits, routing.Split{
 			Revision: s.GetRevision(), Percent: int(s.GetPercent()), Group: s.GetGroup(),
 			Allowed: NilIfEmpty(s.GetAllowed()), RevisionUIDs: NilIfEmpty(s.GetRevisionUids()), Tag: s.GetTag(), Hold: s.GetHold(),
-			Unrecognized: unknownFields(s),
+			SessionsOnly: s.GetSessionsOnly(), Unrecognized: unknownFields(s),
 		})
 	}
 	return r

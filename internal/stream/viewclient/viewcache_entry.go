@@ -103,7 +103,12 @@ func (entry *CacheEntry) limitEndpointRemovals(oldEntry *CacheEntry, change *vie
 	if len(removed) == 0 {
 		return
 	}
-	in := entry.received.InRotation()
+	in := 0
+	for _, e := range entry.received.Endpoints {
+		if e.InRotation() && !entry.received.IsSessionsOnly(e.Revision) {
+			in++
+		}
+	}
 	var retained []view.Endpoint
 	for _, e := range removed {
 		floor := entry.received.GuardFloor
@@ -161,13 +166,15 @@ func (entry *CacheEntry) trackOrphans(oldEntry *CacheEntry) {
 }
 
 // trackRemovals returns the endpoints that have left rotation since oldEntry, and records their
-// removal time. Deregistered endpoints, evacuations, standbys and overrides do not count.
+// removal time. Deregistered endpoints, evacuations, standbys, overrides and endpoints that only keep sessions
+// do not count.
 func (entry *CacheEntry) trackRemovals(oldEntry *CacheEntry, change *viewdiff.Change, uptime time.Duration) (removed []view.Endpoint) {
 	entry.removedAt = map[string]time.Duration{}
 	exempt := func(id string) bool {
 		// A listed endpoint with a missing or unrecognized reason counts as a health removal.
 		e, listed := entry.received.Endpoint(id)
-		return e.IsForbidden() || e.RemovalReason == view.RemovedByEvacuation || !listed && !entry.orphans[id]
+		return e.IsForbidden() || e.RemovalReason == view.RemovedByEvacuation || !listed && !entry.orphans[id] ||
+			entry.received.IsSessionsOnly(e.Revision)
 	}
 	for id, at := range oldEntry.removedAt {
 		if t, _ := entry.received.Endpoint(id); !t.InRotation() && !exempt(id) && uptime-at <= removalLimitWindow {

@@ -347,3 +347,15 @@ func TestEntry_ChangesApplyToReceivedView(t *testing.T) {
 		t.Errorf("the next change: %v", err)
 	}
 }
+
+func TestShrinkCap_KeepsNoEndpointForItsSessions(t *testing.T) {
+	p := newPublisher("a", 1)
+	views := []*view.Service{p.view(6, 0), p.view(1, 5)}
+	for _, v := range views {
+		v.Shares = []view.Share{{Percent: 100, Revisions: []string{"new"}}, {Revisions: []string{""}, SessionsOnly: true}}
+		v.Endpoints[0].Revision = "new"
+	}
+	if got := applyViews(t, nil, 0, views...).Serving().InRotation(); got != 1 {
+		t.Errorf("%d endpoints are in rotation, want 1", got)
+	}
+}
