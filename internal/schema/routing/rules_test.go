@@ -1,6 +1,7 @@
 package routing
 
 import (
+	"slices"
 	"testing"
 
 	"github.com/fairlead-platform/fairlead/internal/schema/rules"
@@ -17,5 +18,30 @@ func TestRejectedRules_DenyWhatTheyProtect(t *testing.T) {
 	r, _ := RestoreTable(c.Snapshot(), Route.Validate).Serving().Route("httproute.a")
 	if sets, _ := rules.Decode(r.Rules); len(sets) != 1 || len(sets[0].Rules) != 1 || !sets[0].Rules[0].Protection.Restricts() {
 		t.Errorf("the gateway serves %s", r.Rules)
+	}
+}
+
+func TestLostRules_StayWhileTheyProtectAnOrphan(t *testing.T) {
+	set := func(name, host, backend, protection string) Route {
+		return Route{Service: "httproute." + name, Rules: `[{"hosts": ["` + host + `"], "rules": [{"matches": [{}], "backends": [{"service": "` +
+			backend + `"}], "protection": ` + protection + `}]}]`}
+	}
+	old, newer := Route{Service: "old"}, Route{Service: "newer", Hosts: []string{"b.test/api"}}
+	var c *TableCache
+	for i, step := range []struct {
+		routes  []Route
+		orphans []string
+	}{
+		{[]Route{old, newer, set("a", "a.test", "newer", "{}"), set("b", "b.test", "old", "{}"), set("c", "c.test", "old", "{}"), set("d", "a.test", "newer", "null")}, nil},
+		{[]Route{old}, []string{"httproute.a", "httproute.b", "newer"}},
+		{[]Route{old}, []string{"httproute.a", "httproute.b", "newer"}},
+		{[]Route{old, newer}, nil},
+	} {
+		table := NewTable(view.Version{Incarnation: "i", Epoch: 1, Counter: uint64(i + 1)}, view.Epoch{Incarnation: "i", Number: 1}, step.routes)
+		var err error
+		if c, _, err = c.Apply(table.FullDelta(), ApplyOptions{Authenticated: true}); err != nil || !slices.Equal(c.Orphaned(), step.orphans) ||
+			len(c.Serving().Routes()) != len(step.routes)+len(step.orphans) {
+			t.Fatalf("step %d: the orphans are %v (%v), want %v", i, c.Orphaned(), err, step.orphans)
+		}
 	}
 }

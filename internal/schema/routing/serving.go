@@ -4,7 +4,9 @@ import (
 	"errors"
 	"maps"
 	"slices"
+	"strings"
 
+	"github.com/fairlead-platform/fairlead/internal/schema/naming"
 	"github.com/fairlead-platform/fairlead/internal/schema/rules"
 	"github.com/fairlead-platform/fairlead/internal/schema/viewdiff"
 	"github.com/fairlead-platform/fairlead/view"
@@ -76,22 +78,52 @@ func validateRoute(r Route, extraCheck func(Route) error) error {
 
 // dropOrOrphan handles services that have disappeared since oldTable. A service with a tombstone is
 // dropped, and so is one that is no longer exposed as of version. Any other becomes an orphan, which
-// keeps its old route. It returns the new orphans, sorted.
+// keeps its old route. Rules from this incarnation stay only while they protect one. It returns the new orphans, sorted.
 func (s *servingBuilder) dropOrOrphan(services []string, oldTable *Table, version view.Version) []string {
 	var orphans []string
 	for _, service := range services {
 		delete(s.rejected, service)
 		_, isOrphan := s.orphaned[service]
 		switch r, served := s.t.Route(service); {
-		case r.Deleted, !isOrphan && (r.FromView() || r.Rules != "") && version.Incarnation == oldTable.Version.Incarnation:
+		case r.Deleted, !isOrphan && r.FromView() && version.Incarnation == oldTable.Version.Incarnation:
 			s.drop(service)
 		case served && !isOrphan:
 			s.orphaned[service] = oldTable.Version
 			orphans = append(orphans, service)
 		}
 	}
+	for name, since := range s.orphaned {
+		if r, _ := s.t.Route(name); r.Rules != "" && since.Incarnation == version.Incarnation && !s.protectsOrphan(r.Rules) {
+			s.drop(name)
+			delete(s.orphaned, name)
+		}
+	}
+	orphans = slices.DeleteFunc(orphans, func(name string) bool { _, kept := s.orphaned[name]; return !kept })
 	slices.Sort(orphans)
 	return orphans
+}
+
+// protectsOrphan reports whether encoded rules have protection, and lead to an orphan or share a host name with one.
+// A restore can lose both a service and its route, and must not leave the service exposed.
+func (s *servingBuilder) protectsOrphan(text string) bool {
+	sets, _ := rules.Decode(text) // they are being served, so they are valid
+	for _, set := range sets {
+		if !slices.ContainsFunc(set.Rules, func(r rules.Rule) bool { return r.Protection != nil }) {
+			continue
+		}
+		references, sharesHost := set.References(), func(name string) bool {
+			host, _ := naming.CutPath(name)
+			return len(set.Hosts) == 0 || slices.ContainsFunc(set.Hosts, func(own string) bool {
+				return own == host || strings.HasPrefix(own, "*") && strings.HasSuffix(host, own[1:])
+			})
+		}
+		for name := range s.orphaned {
+			if r, _ := s.t.Route(name); slices.Contains(references, name) || slices.ContainsFunc(r.Hosts, sharesHost) {
+				return true
+			}
+		}
+	}
+	return false
 }
 
 // releaseClaimedHosts removes the host names of changedRoutes from the outdated routes that are still
