@@ -164,6 +164,12 @@ func (x *exchange) route(ix *routeIndex) bool {
 	}
 	to := ix.followSession(x.r, ix.selectTarget(x.r))
 	x.svc, x.entry.Tag, x.decision = to.svc, to.tag, to.decision
+	if to.vouched != nil {
+		x.vouched = http.Header{}
+		for _, name := range to.vouched {
+			x.vouched[name] = nil
+		}
+	}
 	switch {
 	case len(to.protections) > 0 && !x.admit(to.protections):
 	case x.svc != nil:

@@ -97,7 +97,7 @@ func (x *exchange) admit(list []applied) bool {
 		switch listed := slices.ContainsFunc(p.AllowFrom, func(n netip.Prefix) bool { return unmapPrefix(n).Contains(client) }); {
 		case !listed && p.only&rules.Maintenance != 0:
 			return x.showMaintenancePage()
-		case !listed && p.only&rules.Access != 0 && len(p.AllowFrom) > 0:
+		case !listed && p.only&rules.Addresses != 0:
 			return x.refuse(http.StatusForbidden, "denied", "does not allow requests from "+client.String())
 		}
 	}
@@ -115,15 +115,15 @@ func (x *exchange) admit(list []applied) bool {
 	if x.bodyLimit != nil && x.r.ContentLength > x.bodyLimit.MaxBodyBytes {
 		return x.refuseBody()
 	}
-	hasPassword := false
-	for _, p := range list {
-		if x.protection = p.protection; p.only&rules.Access == 0 {
-			continue
-		}
-		if len(p.Users) > 0 && !hasPassword && !x.checkPassword(clientKey(client)) || p.ForwardAuth != nil && !x.askAuthService(client) {
+	if i := slices.IndexFunc(list, func(p applied) bool { return p.only&rules.Password != 0 }); i >= 0 {
+		if x.protection = list[i].protection; !x.checkPassword(clientKey(client)) {
 			return false
 		}
-		hasPassword = hasPassword || len(p.Users) > 0
+	}
+	for _, p := range list {
+		if x.protection = p.protection; p.only&rules.Approval != 0 && !x.askAuthService(client) {
+			return false
+		}
 	}
 	return true
 }

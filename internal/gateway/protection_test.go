@@ -233,6 +233,12 @@ func TestForwardAuth(t *testing.T) {
 		"Echo-Remote-Groups": "", "Echo-Remote_Groups": "", "Echo-Remote_email": "", "Echo-Other": "", "Echo-X-Forwarded-Uri": "",
 	})
 
+	open := route("hello", 1)
+	open.Hosts = []string{"open.example.com"}
+	r.protect(p, open)
+	resp, _ = r.ask("open.example.com", "/", "X-Forwarded-User", "root", "Remote_Groups", "admins")
+	wantFields(t, resp, map[string]string{"Echo-Name": "hello", "Echo-X-Forwarded-User": "", "Echo-Remote_Groups": ""})
+
 	for _, session := range []string{"crash", "truncate", "hang"} {
 		if session == "hang" {
 			impatient := route("auth", 1)

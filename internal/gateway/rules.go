@@ -135,6 +135,7 @@ type selection struct {
 	target
 	decision    *rules.Decision // nil unless a rule applies, or the path is ambiguous
 	protections []applied
+	vouched     []string // see rules.Guard
 }
 
 // selectTarget returns what serves r. It has neither a service nor a decision if nothing does.
@@ -174,7 +175,9 @@ func (ix *routeIndex) selectByRules(
 	}
 	var guard *rules.Guard
 	if out.svc != nil && listener != rules.Internal {
-		guard = tables.guards[out.svc.name]
+		if guard = tables.guards[out.svc.name]; guard != nil {
+			out.vouched = guard.Vouched
+		}
 	}
 	protections, ok := guard.Protections(request, tag, out.decision, out.decision == nil && named.kind < declaredName)
 	for _, p := range protections {

@@ -257,8 +257,13 @@ func TestRules_OverlappingProtectionsCombine(t *testing.T) {
 	}
 	strip := prefixRule("/v1", "shop")
 	strip.Rewrite = &rules.Rewrite{Prefix: "/"}
+	alias, local := with("/alias", rules.Protection{MaxBodyBytes: 9}), rules.Protection{AllowFrom: networks("127.0.0.0/8")}
+	alias.Rewrite, api.Hosts = &rules.Rewrite{Path: "/admin"}, []string{"a.wild.test/api"}
 	r.tables.publish(2, shop, api,
-		entry("shop", "shop.test", prefixRule("/", "shop"), with("/cart", rules.Protection{Maintenance: "Soon"}),
+		entry("wild", "*.wild.test", with("/", rules.Protection{Users: users("ann", "wild")})), entry("own", "own.wild.test", prefixRule("/", "shop")),
+		entry("local", "local.test", with("/admin", local)), entry("below", "shop.test", with("/admin/local", local)),
+		entry("inner", "office.test", with("/inner", rules.Protection{Users: users("ann", "admin")})),
+		entry("shop", "shop.test", alias, prefixRule("/", "shop"), with("/cart", rules.Protection{Maintenance: "Soon"}),
 			with("/form", rules.Protection{MaxBodyBytes: 1}), prefixRule("/form/free", "shop"), with("/admin", rules.Protection{Users: users("ann", "admin")}),
 			with("/login", rules.Protection{RateLimit: &rules.RateLimit{Requests: 1, Per: time.Hour, Burst: 1}})),
 		entry("other", "shop.test", strip, prefixRule("/form/a", "shop"), with("/form/large", rules.Protection{MaxBodyBytes: 9}),
@@ -285,6 +290,16 @@ func TestRules_OverlappingProtectionsCombine(t *testing.T) {
 		{"staging.test", "/admin", "staging", "unauthenticated"},
 		{"staging.test", "/admin", "admin", "shop"},
 		{"office.test", "/admin", "admin", "denied"},
+		{"office.test", "/inner", "admin", "denied"},
+		{"local.test", "/admin", "", "unauthenticated"},
+		{"local.test", "/admin", "admin", "shop"},
+		{"shop.test", "/admin/local", "", "unauthenticated"},
+		{"shop.test", "/alias", "", "unauthenticated"},
+		{"tenant.test", "/admin", "", "unauthenticated"},
+		{"a.wild.test", "/api", "", "unauthenticated"},
+		{"api.localhost", "/api", "", "unauthenticated"},
+		{"api.localhost", "/api", "wild", "api"},
+		{"own.wild.test", "/", "", "shop"},
 	} {
 		q := r.request(http.MethodPost, c.host, c.path, strings.NewReader("text"))
 		q.SetBasicAuth("ann", c.password)

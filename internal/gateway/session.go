@@ -144,7 +144,7 @@ func (ix *routeIndex) followSession(r *http.Request, drawn selection) selection 
 		return drawn
 	}
 	out := with(b)
-	out.protections = drawn.protections
+	out.protections, out.vouched = drawn.protections, drawn.vouched
 	return out
 }
 

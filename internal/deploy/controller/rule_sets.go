@@ -177,13 +177,16 @@ func (sc *storeCache) isGuarded(service string, hostNames []string) bool {
 	sc.mu.Lock()
 	defer sc.mu.Unlock()
 	rs := sc.rules
+	isClosed := func(host string) bool {
+		return slices.ContainsFunc(slices.Collect(rules.HostsCovering(host)), func(name string) bool { return rs.closed[name] > 0 })
+	}
 	for name, protected := range rs.backends[service] {
-		if protected || slices.ContainsFunc(rs.public[name].HostsOrAny(), func(host string) bool { return rs.closed[host] > 0 }) {
+		if protected || slices.ContainsFunc(rs.public[name].HostsOrAny(), isClosed) {
 			return true
 		}
 	}
 	return slices.ContainsFunc(hostNames, func(name string) bool {
 		host, path := naming.CutPath(name)
-		return path != "" && rs.closed[host] > 0
+		return path != "" && isClosed(host)
 	})
 }

@@ -76,9 +76,9 @@ func (t *Table) Decide(r *Request, random uint32) Decision {
 	case e == nil:
 		return Decision{Status: http.StatusNotFound, Reason: ReasonNoRule}
 	case e.Rule.Redirect != nil:
-		return Decision{Entry: e, Protections: e.inherit(protected), Status: e.Rule.Redirect.Status, Reason: ReasonRedirected, Location: e.location(r)}
+		return Decision{Entry: e, Protections: t.protectionsOf(e, protected), Status: e.Rule.Redirect.Status, Reason: ReasonRedirected, Location: e.location(r)}
 	}
-	d := Decision{Entry: e, Protections: e.inherit(protected), Backend: e.Rule.choose(random)}
+	d := Decision{Entry: e, Protections: t.protectionsOf(e, protected), Backend: e.Rule.choose(random)}
 	if d.Backend == nil {
 		d.Status, d.Reason = http.StatusInternalServerError, ReasonNoBackend
 	} else if w := e.Rule.Rewrite; w != nil {

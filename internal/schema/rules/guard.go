@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"iter"
 	"math"
+	"net/http"
 	"net/netip"
 	"slices"
 	"strings"
@@ -29,13 +30,14 @@ func (ps Protections) with(p *Protection, c Controls) Protections {
 	return ps
 }
 
-// inherit returns the protection of e. What that leaves open stays closed if one of the protected entries on the same
-// host name closes it.
-func (e *Entry) inherit(protected []*Entry) Protections {
+// protectionsOf returns the protection of e. What that leaves open stays closed if one of the protected entries closes
+// it. Those of a less specific host name count too, unless some entry takes all of the requests for e's.
+func (t *Table) protectionsOf(e *Entry, protected []*Entry) Protections {
 	taken := e.controls()
 	ps := Protections(nil).with(e.Rule.Protection, taken)
+	takesAll := func(e *Entry) bool { return e.Match.Method == "" && len(e.Match.Headers)+len(e.Match.Query) == 0 }
 	for _, p := range protected {
-		if p.Host == e.Host && !e.isExceptionTo(p) {
+		if (p.Host == e.Host || !slices.ContainsFunc(t.hosts[strings.TrimPrefix(e.Host, "*")].prefixes[""], takesAll)) && !e.isExceptionTo(p) {
 			ps, taken = ps.with(p.Rule.Protection, p.controls()&closing&^taken), taken|p.controls()
 		}
 	}
@@ -52,6 +54,8 @@ type Guard struct {
 	// has them by the tag that they lead to.
 	builtIn, hosts *Table
 	tags           map[string]*Table
+	// Vouched lists the headers that an authentication service sets. Clients must not send them to any path.
+	Vouched []string
 }
 
 // Guards returns the guard of each service that a rule with protection leads to, or that shares a closed host name.
@@ -62,7 +66,7 @@ func Guards(sets []*Set) map[string]*Guard {
 		guard := Rule{Matches: matches, Protection: p}
 		members[k] = append(members[k], &Set{Name: s.Name, Created: s.Created, Hosts: hosts, Rules: []Rule{guard}})
 	}
-	closed := hostIndex{}
+	closed, vouched := hostIndex{}, map[string][]string{}
 	for s, r := range allRules(sets) {
 		if r.Protection == nil {
 			continue
@@ -73,6 +77,11 @@ func Guards(sets []*Set) map[string]*Guard {
 			add(key{b.Service, "builtIn", ""}, s, r.Protection, nil, whole...)
 			add(key{b.Service, "hosts", ""}, s, r.Protection, s.Hosts, slices.Concat(whole, parts)...)
 			add(key{b.Service, "tags", b.Tag}, s, r.Protection, nil, slices.Concat(whole, parts)...)
+			for _, name := range cmp.Or(r.Protection.ForwardAuth, &ForwardAuth{}).ResponseHeaders {
+				if name = http.CanonicalHeaderKey(name); name != "Authorization" && name != "Cookie" { // servers verify these
+					vouched[b.Service] = append(vouched[b.Service], name)
+				}
+			}
 		}
 		for i := 0; i < len(r.Matches) && r.Protection.Restricts(); i++ {
 			for _, host := range s.HostsOrAny() {
@@ -80,13 +89,16 @@ func Guards(sets []*Set) map[string]*Guard {
 			}
 		}
 	}
-	for s, r := range allRules(sets) {
-		if len(closed) == 0 {
-			break
-		}
-		for c, m := range closed.above(s, r) {
-			for _, b := range r.Backends {
-				add(key{b.Service, "builtIn", ""}, c.Set, c.Rule.Protection, nil, m)
+	if len(closed) > 0 {
+		all := NewTable(sets)
+		for _, e := range all.entries {
+			for _, c := range all.closedAbove(e, closed) {
+				m := e.Rule.forwarded(*e.Match)
+				m.Method, m.Headers, m.Query = c.Match.Method, c.Match.Headers, c.Match.Query
+				m.anyCase = cmp.Or(m.anyCase, m.pattern) // it may have been compiled for a rule without protection
+				for _, b := range e.Rule.Backends {
+					add(key{b.Service, "builtIn", ""}, c.Set, c.Rule.Protection, nil, m)
+				}
 			}
 		}
 	}
@@ -94,7 +106,8 @@ func Guards(sets []*Set) map[string]*Guard {
 	for k, own := range members {
 		if guards[k.service] == nil {
 			table := func(name string) *Table { return NewTable(members[key{k.service, name, ""}]) }
-			guards[k.service] = &Guard{table("paths"), table("builtIn"), table("hosts"), map[string]*Table{}}
+			guards[k.service] = &Guard{table("paths"), table("builtIn"), table("hosts"), map[string]*Table{}, nil}
+			guards[k.service].Vouched = slices.Compact(slices.Sorted(slices.Values(vouched[k.service])))
 		}
 		if k.tag != "" {
 			guards[k.service].tags[k.tag] = NewTable(own)
@@ -123,32 +136,19 @@ func allRules(sets []*Set) iter.Seq2[*Set, *Rule] {
 	}
 }
 
-// above yields the entries of ix whose restriction r, a rule of s, inherits. With each, it yields the match for those
-// requests as r's back ends receive them.
-func (ix hostIndex) above(s *Set, r *Rule) iter.Seq2[*Entry, Match] {
-	return func(yield func(*Entry, Match) bool) {
-		for _, host := range s.HostsOrAny() {
-			paths := ix[strings.TrimPrefix(host, "*")]
-			for i := 0; paths != nil && i < len(r.Matches) && !r.Protection.Restricts(); i++ {
-				own, stopped := Entry{Set: s, Match: &r.Matches[i]}, false
-				paths.searchPrefixes(foldPath(own.Match.path), func(closed *Entry) bool {
-					if own.isExceptionTo(closed) {
-						return false
-					}
-					m := r.forwarded(*own.Match)
-					m.Method, m.Headers, m.Query = closed.Match.Method, closed.Match.Headers, closed.Match.Query
-					if m.PathType == Regexp { // it was compiled for a rule without protection
-						m.anyCase = cmp.Or(m.anyCase, m.pattern)
-					}
-					stopped = !yield(closed, m)
-					return stopped
-				})
-				if stopped {
-					return
+// closedAbove returns the entries of closed that are for a prefix of e's path, and from which e inherits a restriction.
+func (t *Table) closedAbove(e *Entry, closed hostIndex) (list []*Entry) {
+	for host := range HostsCovering(e.Host) {
+		if paths := closed[strings.TrimPrefix(host, "*")]; paths != nil {
+			paths.searchPrefixes(foldPath(e.Match.path), func(c *Entry) bool {
+				if slices.ContainsFunc(t.protectionsOf(e, []*Entry{c}), func(a Applied) bool { return a.Protection != e.Rule.Protection }) {
+					list = append(list, c)
 				}
-			}
+				return false
+			})
 		}
 	}
+	return list
 }
 
 // forwarded returns one of the rule's matches as it is after the rule's rewrite.
@@ -178,7 +178,7 @@ func (r *Rule) forwardedMatches() (whole, parts []Match) {
 // service, if any. builtIn is set if one of the names that every service has chose it. ok is false if the path is
 // ambiguous or too long. g may be nil.
 //
-// Access is a property of the service's paths. The other controls do not reach the host names of another route.
+// Who has access is a property of the service's paths. The other controls do not reach the host names of another route.
 func (g *Guard) Protections(r Request, tag string, by *Decision, builtIn bool) (ps Protections, ok bool) {
 	var own Protections
 	if by != nil {
@@ -196,7 +196,7 @@ func (g *Guard) Protections(r Request, tag string, by *Decision, builtIn bool) (
 	if r.MinSpecificity = 0; builtIn {
 		sources[2].Table = g.builtIn
 	} else if byRoute {
-		sources[0].only, sources[1].only, sources[2].only = Access, Access, all&^Access
+		sources[0].only, sources[1].only, sources[2].only = access, access, all&^access
 	}
 	var taken Controls // the most specific limit of each kind replaces the others
 	for i, s := range sources {
@@ -213,8 +213,8 @@ func (g *Guard) Protections(r Request, tag string, by *Decision, builtIn bool) (
 				c = 0
 			} else if byRoute && s.Table != g.tags[tag] {
 				c &^= by.overrides(e)
-			} else if byRoute && by.Rule.Protection.Restricts() {
-				c = 0
+			} else if byRoute {
+				c &^= by.controls()
 			}
 			ps, taken = ps.with(e.Rule.Protection, c), taken|c
 		}
@@ -236,10 +236,11 @@ func (e *Entry) replaces(protected *Entry) Controls {
 // overrides returns the controls of a guard's entry about which d's rule is meant to decide instead, because it
 // concerns that path or a part of it.
 func (d *Decision) overrides(guarded *Entry) Controls {
-	forwarded := strings.TrimRight(d.Rule.forwarded(*d.Match).path, "/")
+	own := Entry{Set: d.Set, Rule: d.Rule, Match: new(d.Rule.forwarded(*d.Match))}
+	forwarded := strings.TrimRight(own.Match.path, "/")
 	switch path := strings.TrimRight(guarded.Match.path, "/"); {
 	case forwarded == path, d.Match.PathType != Regexp && len(forwarded) > len(path):
-		return d.replaces(guarded)
+		return own.replaces(guarded)
 	case d.Match.PathType == Regexp:
 		return d.controls() & limits
 	}

@@ -201,12 +201,15 @@ type Controls uint8
 
 // The controls.
 const (
-	Access Controls = 1 << iota // the allow list and authentication
+	Addresses Controls = 1 << iota
+	Password
+	Approval // by forward authentication
 	Maintenance
 	Rate
 	Body
 
-	closing = Access | Maintenance // they keep some clients out, whatever those send
+	access  = Addresses | Password | Approval
+	closing = access | Maintenance // they keep some clients out, whatever those send
 	limits  = Rate | Body
 )
 
@@ -215,7 +218,9 @@ func (p *Protection) Controls() (c Controls) {
 	if p == nil {
 		return 0
 	}
-	for i, set := range []bool{len(p.AllowFrom)+len(p.Users) > 0 || p.ForwardAuth != nil, p.Maintenance != "", p.RateLimit != nil, p.MaxBodyBytes > 0} {
+	for i, set := range []bool{
+		len(p.AllowFrom) > 0, len(p.Users) > 0, p.ForwardAuth != nil, p.Maintenance != "", p.RateLimit != nil, p.MaxBodyBytes > 0,
+	} {
 		if set {
 			c |= 1 << i
 		}
@@ -224,7 +229,7 @@ func (p *Protection) Controls() (c Controls) {
 }
 
 // Restricts reports whether p, which may be nil, admits only some clients.
-func (p *Protection) Restricts() bool { return p.Controls()&Access != 0 }
+func (p *Protection) Restricts() bool { return p.Controls()&access != 0 }
 
 // Compile prepares s for a [Table]. It returns an error for the mistakes that would break a client.
 func (s *Set) Compile() error {

@@ -2,6 +2,7 @@ package rules
 
 import (
 	"cmp"
+	"iter"
 	"math"
 	"net/http"
 	"net/url"
@@ -101,6 +102,19 @@ func (t *Table) Entries() []*Entry {
 		return nil
 	}
 	return t.entries
+}
+
+// HostsCovering yields a host name, and then the wildcards and the empty name that match whatever it does.
+func HostsCovering(host string) iter.Seq[string] {
+	return func(yield func(string) bool) {
+		for yield(host) && host != "" {
+			if _, domain, found := strings.Cut(strings.TrimPrefix(host, "*."), "."); found {
+				host = "*." + domain
+			} else {
+				host = ""
+			}
+		}
+	}
 }
 
 // hostIndex is keyed by host name, by a wildcard without its "*", or by "" for any host.
@@ -234,9 +248,11 @@ func (t *Table) find(r *Request) (e *Entry, protected []*Entry, ok bool) {
 func (e *Entry) controls() Controls { return e.Rule.Protection.Controls() }
 
 // isExceptionTo reports whether e, which takes precedence, deliberately opens a part of what another entry protects.
-// An unrelated route, or a regular expression for something else, must not do so by accident.
+// An unrelated route, a rewrite from elsewhere, or a regular expression for something else must not do so by accident.
 func (e *Entry) isExceptionTo(protected *Entry) bool {
-	return e.Set.Name == protected.Set.Name && e.Match.PathType != Regexp
+	own, outer := foldPath(decodePath(e.Match.Path)), foldPath(decodePath(protected.Match.Path))
+	within := strings.HasPrefix(own+"/", outer+"/") || protected.Match.PathType == Regexp && own == foldPath(e.Match.path)
+	return e.Set.Name == protected.Set.Name && e.Match.PathType != Regexp && within
 }
 
 func (r *Rule) replacesPrefix() bool { return r.Rewrite != nil && r.Rewrite.Prefix != "" }
