@@ -164,6 +164,11 @@ func TestBackup_RebuildsLostControlPlaneUnderLoad(t *testing.T) {
 			t.Errorf("%s responds to the restored password with %d, and to the later one with %d", host, restored, lost)
 		}
 	}
+	if code := p.getAs("", "added.example.com", "/private"); code != http.StatusUnauthorized {
+		t.Errorf("the protected route that the backup lacks responds with %d before it is deleted", code)
+	}
+	p.must("delete", "httproute/added")
+	eventually(t, "the gateway drops it", func() bool { return p.getAs("", "added.example.com", "/private") == http.StatusNotFound })
 	if kept, added := p.getAs("", "shop.example.com", "/v2"), p.getAs("", "added.example.com", "/v2"); kept != http.StatusOK || added != http.StatusNotFound {
 		t.Errorf("the restored route responds with %d, and the one that the backup lacks with %d", kept, added)
 	}

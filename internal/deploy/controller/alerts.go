@@ -187,7 +187,7 @@ func gatewayAlerts(cache *storeCache, w *service.ClusterState) (out alert.List) 
 	for name, gateways := range orphans {
 		if kind, route, isRoute := strings.Cut(name, "."); isRoute {
 			out.Add(ReasonOrphanedService, "The route {route} is not in the store, but gateway {gateways} still applies it. "+
-				"Apply it again, or run `fairlead delete {route}`.", kind+"/"+route, strings.Join(gateways, ", "))
+				"Apply it again once its services are deployed, or run `fairlead delete {route}`.", kind+"/"+route, strings.Join(gateways, ", "))
 			continue
 		}
 		out.Add(ReasonOrphanedService,

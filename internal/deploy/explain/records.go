@@ -232,7 +232,7 @@ func (e *explainer) describeRetention(r service.Revision) (out alert.List) {
 	case c.Referenced(r.Name):
 		add("Referenced", "is retained while it is tagged or the latest revision.")
 	case c.Warm == r.Name:
-		add("Warm", "keeps running without traffic, for a fast rollback, until {until}.", c.WarmUntil)
+		add("Warm", "keeps running until {until}, for a fast rollback and for any sessions that it still has.", c.WarmUntil)
 	case e.stored.RetentionReason(r) != "":
 		add("InRollout", "is retained because {cause}.", e.stored.RetentionReason(r))
 	}

@@ -21,7 +21,7 @@ func TestRejectedRules_DenyWhatTheyProtect(t *testing.T) {
 	}
 }
 
-func TestLostRules_StayWhileTheyProtectAnOrphan(t *testing.T) {
+func TestLostRules_StayIfTheyProtectAnOrphan(t *testing.T) {
 	set := func(name, host, backend, protection string) Route {
 		return Route{Service: "httproute." + name, Rules: `[{"hosts": ["` + host + `"], "rules": [{"matches": [{}], "backends": [{"service": "` +
 			backend + `"}], "protection": ` + protection + `}]}]`}
@@ -35,6 +35,8 @@ func TestLostRules_StayWhileTheyProtectAnOrphan(t *testing.T) {
 		{[]Route{old, newer, set("a", "a.test", "newer", "{}"), set("b", "b.test", "old", "{}"), set("c", "c.test", "old", "{}"), set("d", "a.test", "newer", "null")}, nil},
 		{[]Route{old}, []string{"httproute.a", "httproute.b", "newer"}},
 		{[]Route{old}, []string{"httproute.a", "httproute.b", "newer"}},
+		{[]Route{old, newer}, []string{"httproute.a", "httproute.b"}},
+		{[]Route{old, newer, set("a", "a.test", "newer", "{}"), {Service: "httproute.b", Rules: "[{}]"}}, nil},
 		{[]Route{old, newer}, nil},
 	} {
 		table := NewTable(view.Version{Incarnation: "i", Epoch: 1, Counter: uint64(i + 1)}, view.Epoch{Incarnation: "i", Number: 1}, step.routes)

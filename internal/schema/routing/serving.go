@@ -78,7 +78,8 @@ func validateRoute(r Route, extraCheck func(Route) error) error {
 
 // dropOrOrphan handles services that have disappeared since oldTable. A service with a tombstone is
 // dropped, and so is one that is no longer exposed as of version. Any other becomes an orphan, which
-// keeps its old route. Rules from this incarnation stay only while they protect one. It returns the new orphans, sorted.
+// keeps its old route. Rules from this incarnation become one only if they protect another.
+// It returns the new orphans, sorted.
 func (s *servingBuilder) dropOrOrphan(services []string, oldTable *Table, version view.Version) []string {
 	var orphans []string
 	for _, service := range services {
@@ -92,19 +93,21 @@ func (s *servingBuilder) dropOrOrphan(services []string, oldTable *Table, versio
 			orphans = append(orphans, service)
 		}
 	}
-	for name, since := range s.orphaned {
-		if r, _ := s.t.Route(name); r.Rules != "" && since.Incarnation == version.Incarnation && !s.protectsOrphan(r.Rules) {
+	orphans = slices.DeleteFunc(orphans, func(name string) bool {
+		r, _ := s.t.Route(name)
+		deleted := r.Rules != "" && version.Incarnation == oldTable.Version.Incarnation && !s.protectsOrphan(r.Rules)
+		if deleted {
 			s.drop(name)
 			delete(s.orphaned, name)
 		}
-	}
-	orphans = slices.DeleteFunc(orphans, func(name string) bool { _, kept := s.orphaned[name]; return !kept })
+		return deleted
+	})
 	slices.Sort(orphans)
 	return orphans
 }
 
 // protectsOrphan reports whether encoded rules have protection, and lead to an orphan or share a host name with one.
-// A restore can lose both a service and its route, and must not leave the service exposed.
+// A restore can lose both a service and its route, and must not leave the service exposed, even once it is deployed again.
 func (s *servingBuilder) protectsOrphan(text string) bool {
 	sets, _ := rules.Decode(text) // they are being served, so they are valid
 	for _, set := range sets {

@@ -531,7 +531,11 @@ func (w *world) backUp() (restore func()) {
 	return func() {
 		defer w.begin(stale, control)()
 		w.logf("restoring the backup")
+		var lost []string // protected routes, which gateways may keep until the user deletes them
 		for _, x := range routings {
+			if x.version == 0 && w.routingOf(x.service).version > 0 {
+				lost = append(lost, "httproute/"+x.service+"-public")
+			}
 			defer w.beginRouting(x)()
 		}
 		w.stopRoles(kill, "control-1", "control-2")
@@ -550,5 +554,12 @@ func (w *world) backUp() (restore func()) {
 		}
 		w.followUps = nil
 		clear(w.busy)
+		w.await(recoveryTime, func() bool {
+			lost = slices.DeleteFunc(lost, func(route string) (deleted bool) {
+				w.unlocked(func() { _, err := w.cluster.CLI(context.Background(), "delete", route); deleted = err == nil })
+				return deleted
+			})
+			return len(lost) == 0
+		})
 	}
 }
