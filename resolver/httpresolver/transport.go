@@ -31,6 +31,8 @@ const (
 	DefaultAttempts = 3
 	// maxCandidates limits the instances tried per request, even if connecting to them fails.
 	maxCandidates = 8
+	// idleTimeout is short, because a host waits for an instance's connections to close before it stops it.
+	idleTimeout = 5 * time.Second
 	// InstanceHeader is the response header in which a server can return its instance ID. It lets the
 	// client detect that an unrelated instance has taken over the address. The request is then retried
 	// if possible, and no failure is reported.
@@ -58,7 +60,8 @@ type Transport struct {
 type Option func(*Transport)
 
 // Base sets the underlying transport. The default is a clone of [http.DefaultTransport] with no
-// proxy. Requests to mTLS endpoints use a clone of t with other TLS settings or, if t is not an
+// proxy, which closes idle connections after 5 seconds. One that keeps them longer delays planned stops.
+// Requests to mTLS endpoints use a clone of t with other TLS settings or, if t is not an
 // [*http.Transport], of the default. To instrument all requests, wrap the [Transport] instead.
 func Base(t http.RoundTripper) Option { return func(x *Transport) { x.base = t } }
 
@@ -119,11 +122,12 @@ func New(r *resolver.Resolver, options ...Option) *Transport {
 func defaultBaseTransport() *http.Transport {
 	d, ok := http.DefaultTransport.(*http.Transport)
 	if !ok { // the application replaced DefaultTransport
-		return &http.Transport{}
+		d = &http.Transport{}
 	}
 	c := d.Clone()
 	c.Proxy = nil
 	c.MaxIdleConns, c.MaxIdleConnsPerHost = 0, 64
+	c.IdleConnTimeout = idleTimeout
 	return c
 }
 

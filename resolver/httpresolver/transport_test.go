@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"net"
 	"net/http"
 	"net/http/httptest"
 	"strings"
@@ -465,5 +466,31 @@ func TestLatency_ExcludesResponseBody(t *testing.T) {
 		return o.MaxLatency > 0 && o.MaxLatency < limit && o.Busy > limit
 	}); err != nil {
 		t.Error(err)
+	}
+}
+
+// A host waits for an instance's connections before it stops it. net/http would keep this one for 90 s.
+func TestTransport_ClosesIdleConnections(t *testing.T) {
+	t.Parallel()
+	w, closed := newFixture(t), make(chan struct{})
+	s := httptest.NewUnstartedServer(http.NotFoundHandler())
+	s.Config.ConnState = func(_ net.Conn, state http.ConnState) {
+		if state == http.StateClosed {
+			close(closed)
+		}
+	}
+	s.Start()
+	defer s.Close()
+	w.endpoints = append(w.endpoints, resolvertest.Endpoint("a", s.Listener.Addr().String()))
+	w.publish()
+	resp, err := w.client.Head("http://payments/")
+	if err != nil {
+		t.Fatal(err)
+	}
+	resp.Body.Close()
+	select {
+	case <-closed:
+	case <-time.After(time.Minute):
+		t.Error("the connection is still open")
 	}
 }
