@@ -46,12 +46,8 @@ func pathSets(r routing.Route) map[string]*rules.Set {
 	sets := map[string]*rules.Set{}
 	for _, name := range r.Hosts {
 		if host, path := naming.CutPath(name); path != "" && !r.Deleted && r.Visibility <= routing.Internal {
-			s := &rules.Set{Name: r.Service, Created: rules.Implied, Hosts: []string{host}, Listeners: listeners, Rules: []rules.Rule{{
-				Matches: []rules.Match{{Path: path}}, Backends: []rules.Backend{{Service: r.Service, Weight: 1}},
-			}}}
-			if s.Compile() == nil {
-				sets[r.Service+"/"+name] = s
-			}
+			s := rules.PathSet(r.Service, host, path)
+			s.Listeners, sets[r.Service+"/"+name] = listeners, s
 		}
 	}
 	return sets

@@ -148,4 +148,8 @@ func TestIsGuarded_ByAHostNameThatAnotherRouteCloses(t *testing.T) {
 			t.Errorf("wrong result with the protection %s", protection)
 		}
 	}
+	put("httproute.web", `"matches": [{"path": "/admin"}], "protection": {"users": {"a": "b"}}`)
+	if cache.isGuarded("api", nil) || cache.isGuarded("docs", []string{"a.test/docs"}) || !cache.isGuarded("docs", []string{"a.test/admin/docs"}) {
+		t.Error("wrong result with a protected path")
+	}
 }

@@ -23,7 +23,7 @@ type ruleSets struct {
 	// These tell which built-in names the public listeners may protect; see rules.Guards.
 	public   map[string]*rules.Set      // by name
 	backends map[string]map[string]bool // by service and public set, whether a rule with protection leads there
-	closed   map[string]int             // by host name, the number of public sets that restrict its clients
+	closed   map[string]*rules.Set      // by name, the public sets that restrict clients
 	// recompile is Config.RecompileRoute.
 	recompile func(set string, documents []store.Document) *rules.Set
 }
@@ -32,7 +32,7 @@ func newRuleSets() *ruleSets {
 	return &ruleSets{
 		entries: map[string]routing.Route{}, parents: map[string][]string{}, attached: map[string]map[string]*rules.Set{},
 		published: map[string]string{}, public: map[string]*rules.Set{}, backends: map[string]map[string]bool{},
-		closed: map[string]int{}, sticky: map[string][]string{},
+		closed: map[string]*rules.Set{}, sticky: map[string][]string{},
 	}
 }
 
@@ -121,12 +121,10 @@ func (rs *ruleSets) indexPublic(s *rules.Set, delta int, stale *staleRoutes) {
 		}
 	}
 	if slices.ContainsFunc(s.Rules, func(r rules.Rule) bool { return r.Protection.Restricts() }) {
-		for _, host := range s.HostsOrAny() {
-			if rs.closed[host] += delta; rs.closed[host] == 0 {
-				delete(rs.closed, host)
-			}
+		if rs.closed[s.Name] = s; delta < 0 {
+			delete(rs.closed, s.Name)
 		}
-		stale.discovery = nil // any service may share those names
+		stale.discovery = nil // any service may share its host names
 	}
 }
 
@@ -171,22 +169,27 @@ func (sc *storeCache) attachedRules(service string) string {
 	return rs.published[service]
 }
 
-// isGuarded reports whether the public listeners may enforce a rule's protection on the built-in names of a service,
+// isGuarded reports whether the public listeners enforce a rule's protection on the built-in names of a service,
 // given its own host names.
 func (sc *storeCache) isGuarded(service string, hostNames []string) bool {
 	sc.mu.Lock()
 	defer sc.mu.Unlock()
 	rs := sc.rules
-	isClosed := func(host string) bool {
-		return slices.ContainsFunc(slices.Collect(rules.HostsCovering(host)), func(name string) bool { return rs.closed[name] > 0 })
-	}
+	var sets []*rules.Set
 	for name, protected := range rs.backends[service] {
-		if protected || slices.ContainsFunc(rs.public[name].HostsOrAny(), isClosed) {
+		if protected {
 			return true
+		} else if rs.closed[name] == nil {
+			sets = append(sets, rs.public[name])
 		}
 	}
-	return slices.ContainsFunc(hostNames, func(name string) bool {
-		host, path := naming.CutPath(name)
-		return path != "" && isClosed(host)
-	})
+	for _, name := range hostNames {
+		if host, path := naming.CutPath(name); path != "" {
+			sets = append(sets, rules.PathSet(service, host, path))
+		}
+	}
+	if len(rs.closed) == 0 || len(sets)+len(rs.backends[service]) == 0 {
+		return false
+	}
+	return rules.Guards(slices.AppendSeq(sets, maps.Values(rs.closed)))[service] != nil
 }

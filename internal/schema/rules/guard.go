@@ -84,7 +84,7 @@ func Guards(sets []*Set) map[string]*Guard {
 			}
 		}
 		for i := 0; i < len(r.Matches) && r.Protection.Restricts(); i++ {
-			for _, host := range s.HostsOrAny() {
+			for _, host := range s.hostsOrAny() {
 				closed.add(&Entry{Set: s, Rule: r, Match: &r.Matches[i], Host: host}, foldPath(r.Matches[i].path))
 			}
 		}
@@ -116,8 +116,8 @@ func Guards(sets []*Set) map[string]*Guard {
 	return guards
 }
 
-// HostsOrAny returns s.Hosts or, if the set applies to any host name, one empty name.
-func (s *Set) HostsOrAny() []string {
+// hostsOrAny returns s.Hosts or, if the set applies to any host name, one empty name.
+func (s *Set) hostsOrAny() []string {
 	if len(s.Hosts) == 0 {
 		return []string{""}
 	}
@@ -138,7 +138,7 @@ func allRules(sets []*Set) iter.Seq2[*Set, *Rule] {
 
 // closedAbove returns the entries of closed that are for a prefix of e's path, and from which e inherits a restriction.
 func (t *Table) closedAbove(e *Entry, closed hostIndex) (list []*Entry) {
-	for host := range HostsCovering(e.Host) {
+	for host := range hostsCovering(e.Host) {
 		if paths := closed[strings.TrimPrefix(host, "*")]; paths != nil {
 			paths.searchPrefixes(foldPath(e.Match.path), func(c *Entry) bool {
 				if slices.ContainsFunc(t.protectionsOf(e, []*Entry{c}), func(a Applied) bool { return a.Protection != e.Rule.Protection }) {
@@ -250,6 +250,13 @@ func (d *Decision) overrides(guarded *Entry) Controls {
 // Implied is the [Set.Created] of the set for a service's host name with a path. That makes it yield to a route for
 // the same path.
 const Implied = math.MaxInt64
+
+// PathSet returns the set that a service's host name with a path implies, without listeners.
+func PathSet(service, host, path string) *Set {
+	match := Match{Path: path, path: strings.TrimRight(decodePath(path), "/")}
+	rule := Rule{Matches: []Match{match}, Backends: []Backend{{Service: service, Weight: 1}}}
+	return &Set{Name: service, Created: Implied, Hosts: []string{host}, Rules: []Rule{rule}}
+}
 
 // DenyProtected returns rules that refuse the requests to which the sets in text, which [Decode] has rejected,
 // seem to apply protection. It returns "" if it finds none.

@@ -48,7 +48,7 @@ func NewTable(sets []*Set) *Table {
 	}
 	t := &Table{hosts: hostIndex{}, protected: hostIndex{}}
 	for _, s := range slices.SortedFunc(slices.Values(sets), compareSets) {
-		for _, host := range s.HostsOrAny() {
+		for _, host := range s.hostsOrAny() {
 			t.addSet(s, host)
 		}
 	}
@@ -104,8 +104,8 @@ func (t *Table) Entries() []*Entry {
 	return t.entries
 }
 
-// HostsCovering yields a host name, and then the wildcards and the empty name that match whatever it does.
-func HostsCovering(host string) iter.Seq[string] {
+// hostsCovering yields a host name, and then the wildcards and the empty name that match whatever it does.
+func hostsCovering(host string) iter.Seq[string] {
 	return func(yield func(string) bool) {
 		for yield(host) && host != "" {
 			if _, domain, found := strings.Cut(strings.TrimPrefix(host, "*."), "."); found {
