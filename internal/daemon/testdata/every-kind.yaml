@@ -140,7 +140,7 @@ spec:
         allowFrom: [10.0.0.0/8]
         basicAuth:
           - user: ada
-            password: ${env:FAIRLEAD_HTTP_ROUTE_SHOP__RULES_ADMIN_PROTECTION_BASICAUTH_ADA_PASSWORD_47BF12}
+            password: ${env:FAIRLEAD_HTTPROUTE_SHOP__RULES_ADMIN_PROTECTION_BASICAUTH_ADA_PASSWORD_47BF12}
 ---
 apiVersion: gateway.networking.k8s.io/v1
 kind: GRPCRoute
