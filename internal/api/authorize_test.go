@@ -54,7 +54,7 @@ func TestAuthorize_UserCannotReachOtherObjects(t *testing.T) {
 	w.configure(func(c *Config) { c.Region = "eu" })
 	shared := service.Template{
 		Secrets: []service.SecretRef{{Name: "db", Key: "user"}}, Queue: "orders",
-		Container: service.Container{Image: "app", PullSecret: "registry", Volumes: []service.VolumeMount{{Name: "media", ReadOnly: true}, {Name: "uploads"}}},
+		Container: service.Container{Image: "app", PullSecret: "registry"}, Volumes: []service.VolumeMount{{Name: "media", ReadOnly: true}, {Name: "uploads"}},
 	}
 	w.put(service.KindDesired.Name, "pay-api", service.Desired{Generation: 3, Attachments: shared.Attachments()})
 	w.put(service.KindDesired.Name, "pay-old", service.Desired{Generation: 3, Attachments: shared.Attachments(), Deleted: true})

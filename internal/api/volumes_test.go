@@ -17,7 +17,7 @@ func TestVolumes_RefusesASecondWriter(t *testing.T) {
 	template := func(v mount) service.Template {
 		v.Path = "/data"
 		digest := "sha256:0000000000000000000000000000000000000000000000000000000000000000"
-		return service.Template{Container: service.Container{Image: "db", Digest: digest, Volumes: []mount{v}}}
+		return service.Template{Container: service.Container{Image: "db", Digest: digest}, Volumes: []mount{v}}
 	}
 	deploy := func(name string, v mount, edit func(*fairleadv1.DeployRequest)) func(*fixture) error {
 		return func(w *fixture) error {

@@ -74,15 +74,15 @@ func (f programFlags) apply(t *service.Template, words []string, source string) 
 	if len(words) > 0 {
 		t.Container.Args = words
 	}
-	return editVolumes(&t.Container, f.Volume)
+	return editVolumes(t, f.Volume)
 }
 
 // volumeFlagSyntax allows colons in the name, which is SERVER:PATH for an NFS export.
 var volumeFlagSyntax = regexp.MustCompile(`^(?:([^/].*):(/[^:]*)(:ro|:rw|:shared)?|(/.*)-)$`)
 
 // editVolumes applies the --volume flags. A replaced mount keeps its position.
-func editVolumes(c *service.Container, flags []string) error {
-	c.Volumes = slices.Clone(c.Volumes)
+func editVolumes(t *service.Template, flags []string) error {
+	t.Volumes = slices.Clone(t.Volumes)
 	for _, flag := range flags {
 		m := volumeFlagSyntax.FindStringSubmatch(flag)
 		if m == nil {
@@ -91,13 +91,13 @@ func editVolumes(c *service.Container, flags []string) error {
 		}
 		mount := service.VolumeMount{Name: m[1], Path: cmp.Or(m[2], m[4]), ReadOnly: m[3] == ":ro", Shared: m[3] == ":shared"}
 		samePath := func(v service.VolumeMount) bool { return path.Clean(v.Path) == path.Clean(mount.Path) }
-		switch i := slices.IndexFunc(c.Volumes, samePath); {
+		switch i := slices.IndexFunc(t.Volumes, samePath); {
 		case mount.Name == "":
-			c.Volumes = slices.DeleteFunc(c.Volumes, samePath)
+			t.Volumes = slices.DeleteFunc(t.Volumes, samePath)
 		case i >= 0:
-			c.Volumes[i] = mount
+			t.Volumes[i] = mount
 		default:
-			c.Volumes = append(c.Volumes, mount)
+			t.Volumes = append(t.Volumes, mount)
 		}
 	}
 	return nil
@@ -115,7 +115,7 @@ func (f programFlags) selectProgram(t *service.Template, source string) error {
 		return naming.Invalidf("choose one", "cannot use both --image and --source")
 	}
 	if (image != "") != t.IsContainer() {
-		t.Command, t.Artifact, t.Source, t.Container = nil, "", "", service.Container{}
+		t.Command, t.Artifact, t.Source, t.Container, t.Volumes = nil, "", "", service.Container{}, nil
 		t.Dir, t.User = "", ""
 	}
 	if f.Image != nil {

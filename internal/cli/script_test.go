@@ -637,7 +637,8 @@ func (p *fakeServer) do(args []string) error {
 	case "add-volume": // SERVICE: as if it had been deployed from an image, which would need a registry
 		var d service.Desired
 		err := p.read(service.KindDesired.Name, args[1], &d)
-		d.Template.Container = service.Container{Image: "store", Volumes: []service.VolumeMount{{Name: "data", Path: "/data"}}}
+		d.Template.Container = service.Container{Image: "store"}
+		d.Template.Volumes = []service.VolumeMount{{Name: "data", Path: "/data"}}
 		return cmp.Or(err, p.put(service.KindDesired.Name, args[1], d))
 	case "add-instance":
 		p.mu.Lock()

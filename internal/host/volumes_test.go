@@ -13,7 +13,7 @@ import (
 func TestClaimVolumes(t *testing.T) {
 	type mount = service.VolumeMount
 	record := func(id string, v mount) instanceRecord {
-		template := service.Template{Container: service.Container{Volumes: []mount{v}}}
+		template := service.Template{Volumes: []mount{v}}
 		return instanceRecord{ID: id, Assignment: service.Assignment{Template: template}}
 	}
 	for name, tc := range map[string]struct {
@@ -51,7 +51,7 @@ func TestClaimVolumes(t *testing.T) {
 
 func TestClaimVolumes_TellsWhetherWaitingHelps(t *testing.T) {
 	assignment := func(workload, volume string) service.Assignment {
-		template := service.Template{Container: service.Container{Volumes: []service.VolumeMount{{Name: volume}}}}
+		template := service.Template{Volumes: []service.VolumeMount{{Name: volume}}}
 		return service.Assignment{Service: workload, Slot: workload + ".0", Template: template}
 	}
 	for name, tc := range map[string]struct {
@@ -85,7 +85,7 @@ func TestWrittenVolumes_SavesThoseWithALocalSingleWriter(t *testing.T) {
 	for _, v := range []service.VolumeMount{
 		{Name: "data"}, {Name: "data"}, {Name: "removed"}, {Name: "nas:/a"}, {Name: "media", ReadOnly: true}, {Name: "media", Shared: true},
 	} {
-		if err := before.add(dir, service.Template{Container: service.Container{Volumes: []service.VolumeMount{v}}}); err != nil {
+		if err := before.add(dir, service.Template{Volumes: []service.VolumeMount{v}}); err != nil {
 			t.Fatal(err)
 		}
 	}

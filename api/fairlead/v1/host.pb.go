@@ -372,6 +372,12 @@ type HostCapacity struct {
 	// Those of volumes whose data is on this host, because a single writer has started here.
 	WrittenVolumes []string        `protobuf:"bytes,7,rep,name=written_volumes,json=writtenVolumes,proto3" json:"written_volumes,omitempty"`
 	VolumeWriters  []*VolumeWriter `protobuf:"bytes,8,rep,name=volume_writers,json=volumeWriters,proto3" json:"volume_writers,omitempty"`
+	// The labels that a template's host_selector can require.
+	Labels map[string]string `protobuf:"bytes,9,rep,name=labels,proto3" json:"labels,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	// The CPU that instances may reserve in total, in thousandths of a core. Zero if unknown.
+	MilliCpu int64 `protobuf:"varint,10,opt,name=milli_cpu,json=milliCpu,proto3" json:"milli_cpu,omitempty"`
+	// The volumes that the host has created in its own data directory.
+	ManagedVolumes []string `protobuf:"bytes,11,rep,name=managed_volumes,json=managedVolumes,proto3" json:"managed_volumes,omitempty"`
 	unknownFields  protoimpl.UnknownFields
 	sizeCache      protoimpl.SizeCache
 }
@@ -458,6 +464,27 @@ func (x *HostCapacity) GetWrittenVolumes() []string {
 func (x *HostCapacity) GetVolumeWriters() []*VolumeWriter {
 	if x != nil {
 		return x.VolumeWriters
+	}
+	return nil
+}
+
+func (x *HostCapacity) GetLabels() map[string]string {
+	if x != nil {
+		return x.Labels
+	}
+	return nil
+}
+
+func (x *HostCapacity) GetMilliCpu() int64 {
+	if x != nil {
+		return x.MilliCpu
+	}
+	return 0
+}
+
+func (x *HostCapacity) GetManagedVolumes() []string {
+	if x != nil {
+		return x.ManagedVolumes
 	}
 	return nil
 }
@@ -1227,8 +1254,10 @@ type HostHeartbeat struct {
 	// The leader cannot write to the store, so it can neither end a handover nor move instances. Set
 	// only by the control plane.
 	StoreUnavailable bool `protobuf:"varint,4,opt,name=store_unavailable,json=storeUnavailable,proto3" json:"store_unavailable,omitempty"`
-	unknownFields    protoimpl.UnknownFields
-	sizeCache        protoimpl.SizeCache
+	// The usage of each running instance, by its ID. Set only by the host, and only in some heartbeats.
+	Usage         map[string]*ResourceUsage `protobuf:"bytes,5,rep,name=usage,proto3" json:"usage,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *HostHeartbeat) Reset() {
@@ -1289,6 +1318,13 @@ func (x *HostHeartbeat) GetStoreUnavailable() bool {
 	return false
 }
 
+func (x *HostHeartbeat) GetUsage() map[string]*ResourceUsage {
+	if x != nil {
+		return x.Usage
+	}
+	return nil
+}
+
 type AttachResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Types that are valid to be assigned to Message:
@@ -1299,6 +1335,7 @@ type AttachResponse struct {
 	//	*AttachResponse_Log
 	//	*AttachResponse_Heartbeat
 	//	*AttachResponse_Rejection
+	//	*AttachResponse_Session
 	Message       isAttachResponse_Message `protobuf_oneof:"message"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1395,6 +1432,15 @@ func (x *AttachResponse) GetRejection() *HostRejection {
 	return nil
 }
 
+func (x *AttachResponse) GetSession() *SessionStart {
+	if x != nil {
+		if x, ok := x.Message.(*AttachResponse_Session); ok {
+			return x.Session
+		}
+	}
+	return nil
+}
+
 type isAttachResponse_Message interface {
 	isAttachResponse_Message()
 }
@@ -1423,6 +1469,10 @@ type AttachResponse_Rejection struct {
 	Rejection *HostRejection `protobuf:"bytes,6,opt,name=rejection,proto3,oneof"`
 }
 
+type AttachResponse_Session struct {
+	Session *SessionStart `protobuf:"bytes,7,opt,name=session,proto3,oneof"`
+}
+
 func (*AttachResponse_Welcome) isAttachResponse_Message() {}
 
 func (*AttachResponse_Command) isAttachResponse_Message() {}
@@ -1434,6 +1484,8 @@ func (*AttachResponse_Log) isAttachResponse_Message() {}
 func (*AttachResponse_Heartbeat) isAttachResponse_Message() {}
 
 func (*AttachResponse_Rejection) isAttachResponse_Message() {}
+
+func (*AttachResponse_Session) isAttachResponse_Message() {}
 
 type HostWelcome struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -2762,6 +2814,257 @@ func (*SendLogResponse) Descriptor() ([]byte, []int) {
 	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{31}
 }
 
+// SessionStart asks the host to call Session with this ID, and to perform an action in that call.
+type SessionStart struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Id    string                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
+	// Types that are valid to be assigned to Action:
+	//
+	//	*SessionStart_Exec
+	//	*SessionStart_Volume
+	Action        isSessionStart_Action `protobuf_oneof:"action"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SessionStart) Reset() {
+	*x = SessionStart{}
+	mi := &file_fairlead_v1_host_proto_msgTypes[32]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SessionStart) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SessionStart) ProtoMessage() {}
+
+func (x *SessionStart) ProtoReflect() protoreflect.Message {
+	mi := &file_fairlead_v1_host_proto_msgTypes[32]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SessionStart.ProtoReflect.Descriptor instead.
+func (*SessionStart) Descriptor() ([]byte, []int) {
+	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{32}
+}
+
+func (x *SessionStart) GetId() string {
+	if x != nil {
+		return x.Id
+	}
+	return ""
+}
+
+func (x *SessionStart) GetAction() isSessionStart_Action {
+	if x != nil {
+		return x.Action
+	}
+	return nil
+}
+
+func (x *SessionStart) GetExec() *ExecCommand {
+	if x != nil {
+		if x, ok := x.Action.(*SessionStart_Exec); ok {
+			return x.Exec
+		}
+	}
+	return nil
+}
+
+func (x *SessionStart) GetVolume() *VolumeCommand {
+	if x != nil {
+		if x, ok := x.Action.(*SessionStart_Volume); ok {
+			return x.Volume
+		}
+	}
+	return nil
+}
+
+type isSessionStart_Action interface {
+	isSessionStart_Action()
+}
+
+type SessionStart_Exec struct {
+	Exec *ExecCommand `protobuf:"bytes,2,opt,name=exec,proto3,oneof"`
+}
+
+type SessionStart_Volume struct {
+	Volume *VolumeCommand `protobuf:"bytes,3,opt,name=volume,proto3,oneof"`
+}
+
+func (*SessionStart_Exec) isSessionStart_Action() {}
+
+func (*SessionStart_Volume) isSessionStart_Action() {}
+
+// VolumeCommand acts on the data of a volume.
+type VolumeCommand struct {
+	state  protoimpl.MessageState `protogen:"open.v1"`
+	Volume string                 `protobuf:"bytes,1,opt,name=volume,proto3" json:"volume,omitempty"`
+	// One of export, import, delete and measure.
+	Action string `protobuf:"bytes,2,opt,name=action,proto3" json:"action,omitempty"`
+	// Lets an import replace existing data, or an export read a volume that is being written.
+	Force         bool `protobuf:"varint,3,opt,name=force,proto3" json:"force,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *VolumeCommand) Reset() {
+	*x = VolumeCommand{}
+	mi := &file_fairlead_v1_host_proto_msgTypes[33]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *VolumeCommand) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*VolumeCommand) ProtoMessage() {}
+
+func (x *VolumeCommand) ProtoReflect() protoreflect.Message {
+	mi := &file_fairlead_v1_host_proto_msgTypes[33]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use VolumeCommand.ProtoReflect.Descriptor instead.
+func (*VolumeCommand) Descriptor() ([]byte, []int) {
+	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{33}
+}
+
+func (x *VolumeCommand) GetVolume() string {
+	if x != nil {
+		return x.Volume
+	}
+	return ""
+}
+
+func (x *VolumeCommand) GetAction() string {
+	if x != nil {
+		return x.Action
+	}
+	return ""
+}
+
+func (x *VolumeCommand) GetForce() bool {
+	if x != nil {
+		return x.Force
+	}
+	return false
+}
+
+type SessionRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Set only in the first message.
+	Id            string         `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
+	Output        *SessionOutput `protobuf:"bytes,2,opt,name=output,proto3" json:"output,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SessionRequest) Reset() {
+	*x = SessionRequest{}
+	mi := &file_fairlead_v1_host_proto_msgTypes[34]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SessionRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SessionRequest) ProtoMessage() {}
+
+func (x *SessionRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_fairlead_v1_host_proto_msgTypes[34]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SessionRequest.ProtoReflect.Descriptor instead.
+func (*SessionRequest) Descriptor() ([]byte, []int) {
+	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{34}
+}
+
+func (x *SessionRequest) GetId() string {
+	if x != nil {
+		return x.Id
+	}
+	return ""
+}
+
+func (x *SessionRequest) GetOutput() *SessionOutput {
+	if x != nil {
+		return x.Output
+	}
+	return nil
+}
+
+type SessionResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Input         *SessionInput          `protobuf:"bytes,1,opt,name=input,proto3" json:"input,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SessionResponse) Reset() {
+	*x = SessionResponse{}
+	mi := &file_fairlead_v1_host_proto_msgTypes[35]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SessionResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SessionResponse) ProtoMessage() {}
+
+func (x *SessionResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_fairlead_v1_host_proto_msgTypes[35]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SessionResponse.ProtoReflect.Descriptor instead.
+func (*SessionResponse) Descriptor() ([]byte, []int) {
+	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{35}
+}
+
+func (x *SessionResponse) GetInput() *SessionInput {
+	if x != nil {
+		return x.Input
+	}
+	return nil
+}
+
 type FetchSecretRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
@@ -2775,7 +3078,7 @@ type FetchSecretRequest struct {
 
 func (x *FetchSecretRequest) Reset() {
 	*x = FetchSecretRequest{}
-	mi := &file_fairlead_v1_host_proto_msgTypes[32]
+	mi := &file_fairlead_v1_host_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2787,7 +3090,7 @@ func (x *FetchSecretRequest) String() string {
 func (*FetchSecretRequest) ProtoMessage() {}
 
 func (x *FetchSecretRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_host_proto_msgTypes[32]
+	mi := &file_fairlead_v1_host_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2800,7 +3103,7 @@ func (x *FetchSecretRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FetchSecretRequest.ProtoReflect.Descriptor instead.
 func (*FetchSecretRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{32}
+	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *FetchSecretRequest) GetName() string {
@@ -2833,7 +3136,7 @@ type FetchSecretResponse struct {
 
 func (x *FetchSecretResponse) Reset() {
 	*x = FetchSecretResponse{}
-	mi := &file_fairlead_v1_host_proto_msgTypes[33]
+	mi := &file_fairlead_v1_host_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2845,7 +3148,7 @@ func (x *FetchSecretResponse) String() string {
 func (*FetchSecretResponse) ProtoMessage() {}
 
 func (x *FetchSecretResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_host_proto_msgTypes[33]
+	mi := &file_fairlead_v1_host_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2858,7 +3161,7 @@ func (x *FetchSecretResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FetchSecretResponse.ProtoReflect.Descriptor instead.
 func (*FetchSecretResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{33}
+	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *FetchSecretResponse) GetValues() map[string][]byte {
@@ -2877,7 +3180,7 @@ type FetchArtifactRequest struct {
 
 func (x *FetchArtifactRequest) Reset() {
 	*x = FetchArtifactRequest{}
-	mi := &file_fairlead_v1_host_proto_msgTypes[34]
+	mi := &file_fairlead_v1_host_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2889,7 +3192,7 @@ func (x *FetchArtifactRequest) String() string {
 func (*FetchArtifactRequest) ProtoMessage() {}
 
 func (x *FetchArtifactRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_host_proto_msgTypes[34]
+	mi := &file_fairlead_v1_host_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2902,7 +3205,7 @@ func (x *FetchArtifactRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FetchArtifactRequest.ProtoReflect.Descriptor instead.
 func (*FetchArtifactRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{34}
+	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *FetchArtifactRequest) GetDigest() string {
@@ -2921,7 +3224,7 @@ type FetchArtifactResponse struct {
 
 func (x *FetchArtifactResponse) Reset() {
 	*x = FetchArtifactResponse{}
-	mi := &file_fairlead_v1_host_proto_msgTypes[35]
+	mi := &file_fairlead_v1_host_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2933,7 +3236,7 @@ func (x *FetchArtifactResponse) String() string {
 func (*FetchArtifactResponse) ProtoMessage() {}
 
 func (x *FetchArtifactResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_host_proto_msgTypes[35]
+	mi := &file_fairlead_v1_host_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2946,7 +3249,7 @@ func (x *FetchArtifactResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FetchArtifactResponse.ProtoReflect.Descriptor instead.
 func (*FetchArtifactResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{35}
+	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *FetchArtifactResponse) GetChunk() []byte {
@@ -2960,7 +3263,7 @@ var File_fairlead_v1_host_proto protoreflect.FileDescriptor
 
 const file_fairlead_v1_host_proto_rawDesc = "" +
 	"\n" +
-	"\x16fairlead/v1/host.proto\x12\vfairlead.v1\x1a\x18fairlead/v1/common.proto\x1a\x19fairlead/v1/options.proto\x1a\x1afairlead/v1/template.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xa5\x02\n" +
+	"\x16fairlead/v1/host.proto\x12\vfairlead.v1\x1a\x18fairlead/v1/common.proto\x1a\x16fairlead/v1/exec.proto\x1a\x19fairlead/v1/options.proto\x1a\x1afairlead/v1/template.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xa5\x02\n" +
 	"\rAttachRequest\x12.\n" +
 	"\x05hello\x18\x01 \x01(\v2\x16.fairlead.v1.HostHelloH\x00R\x05hello\x121\n" +
 	"\x06report\x18\x02 \x01(\v2\x17.fairlead.v1.HostReportH\x00R\x06report\x124\n" +
@@ -2987,7 +3290,7 @@ const file_fairlead_v1_host_proto_rawDesc = "" +
 	"\aservice\x18\x02 \x01(\tR\aservice\x12\x1a\n" +
 	"\brevision\x18\x03 \x01(\tR\brevision\x12!\n" +
 	"\frevision_uid\x18\x04 \x01(\tR\vrevisionUid\x12\x18\n" +
-	"\arunning\x18\x05 \x01(\bR\arunning\"\xe4\x02\n" +
+	"\arunning\x18\x05 \x01(\bR\arunning\"\xa4\x04\n" +
 	"\fHostCapacity\x12\x1d\n" +
 	"\n" +
 	"free_bytes\x18\x01 \x01(\x03R\tfreeBytes\x121\n" +
@@ -2997,7 +3300,14 @@ const file_fairlead_v1_host_proto_rawDesc = "" +
 	"\x14no_container_runtime\x18\x05 \x01(\bR\x12noContainerRuntime\x12\x18\n" +
 	"\avolumes\x18\x06 \x03(\tR\avolumes\x12'\n" +
 	"\x0fwritten_volumes\x18\a \x03(\tR\x0ewrittenVolumes\x12@\n" +
-	"\x0evolume_writers\x18\b \x03(\v2\x19.fairlead.v1.VolumeWriterR\rvolumeWriters\"\xc6\x01\n" +
+	"\x0evolume_writers\x18\b \x03(\v2\x19.fairlead.v1.VolumeWriterR\rvolumeWriters\x12=\n" +
+	"\x06labels\x18\t \x03(\v2%.fairlead.v1.HostCapacity.LabelsEntryR\x06labels\x12\x1b\n" +
+	"\tmilli_cpu\x18\n" +
+	" \x01(\x03R\bmilliCpu\x12'\n" +
+	"\x0fmanaged_volumes\x18\v \x03(\tR\x0emanagedVolumes\x1a9\n" +
+	"\vLabelsEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xc6\x01\n" +
 	"\fVolumeWriter\x12\x16\n" +
 	"\x06volume\x18\x01 \x01(\tR\x06volume\x12\x19\n" +
 	"\bsub_path\x18\x02 \x01(\tR\asubPath\x12\x16\n" +
@@ -3068,19 +3378,25 @@ const file_fairlead_v1_host_proto_rawDesc = "" +
 	"\rCommandResult\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x14\n" +
 	"\x05error\x18\x02 \x01(\tR\x05error\x12\x12\n" +
-	"\x04code\x18\x03 \x01(\tR\x04code\"\xbb\x01\n" +
+	"\x04code\x18\x03 \x01(\tR\x04code\"\xce\x02\n" +
 	"\rHostHeartbeat\x125\n" +
 	"\bcapacity\x18\x01 \x01(\v2\x19.fairlead.v1.HostCapacityR\bcapacity\x12\x16\n" +
 	"\x06relays\x18\x02 \x03(\tR\x06relays\x12.\n" +
 	"\x04time\x18\x03 \x01(\v2\x1a.google.protobuf.TimestampR\x04time\x12+\n" +
-	"\x11store_unavailable\x18\x04 \x01(\bR\x10storeUnavailable\"\xe4\x02\n" +
+	"\x11store_unavailable\x18\x04 \x01(\bR\x10storeUnavailable\x12;\n" +
+	"\x05usage\x18\x05 \x03(\v2%.fairlead.v1.HostHeartbeat.UsageEntryR\x05usage\x1aT\n" +
+	"\n" +
+	"UsageEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x120\n" +
+	"\x05value\x18\x02 \x01(\v2\x1a.fairlead.v1.ResourceUsageR\x05value:\x028\x01\"\x9b\x03\n" +
 	"\x0eAttachResponse\x124\n" +
 	"\awelcome\x18\x01 \x01(\v2\x18.fairlead.v1.HostWelcomeH\x00R\awelcome\x124\n" +
 	"\acommand\x18\x02 \x01(\v2\x18.fairlead.v1.HostCommandH\x00R\acommand\x126\n" +
 	"\bgateways\x18\x03 \x01(\v2\x18.fairlead.v1.GatewayListH\x00R\bgateways\x12+\n" +
 	"\x03log\x18\x04 \x01(\v2\x17.fairlead.v1.LogRequestH\x00R\x03log\x12:\n" +
 	"\theartbeat\x18\x05 \x01(\v2\x1a.fairlead.v1.HostHeartbeatH\x00R\theartbeat\x12:\n" +
-	"\trejection\x18\x06 \x01(\v2\x1a.fairlead.v1.HostRejectionH\x00R\trejectionB\t\n" +
+	"\trejection\x18\x06 \x01(\v2\x1a.fairlead.v1.HostRejectionH\x00R\trejection\x125\n" +
+	"\asession\x18\a \x01(\v2\x19.fairlead.v1.SessionStartH\x00R\asessionB\t\n" +
 	"\amessage\"v\n" +
 	"\vHostWelcome\x12(\n" +
 	"\x05epoch\x18\x01 \x01(\v2\x12.fairlead.v1.EpochR\x05epoch\x12\x16\n" +
@@ -3181,7 +3497,21 @@ const file_fairlead_v1_host_proto_rawDesc = "" +
 	"\x04time\x18\x05 \x01(\v2\x1a.google.protobuf.TimestampR\x04time\x12\x12\n" +
 	"\x04task\x18- \x01(\x05R\x04task\x12\x18\n" +
 	"\aattempt\x18. \x01(\x05R\aattempt\"\x11\n" +
-	"\x0fSendLogResponse\"T\n" +
+	"\x0fSendLogResponse\"\x8e\x01\n" +
+	"\fSessionStart\x12\x0e\n" +
+	"\x02id\x18\x01 \x01(\tR\x02id\x12.\n" +
+	"\x04exec\x18\x02 \x01(\v2\x18.fairlead.v1.ExecCommandH\x00R\x04exec\x124\n" +
+	"\x06volume\x18\x03 \x01(\v2\x1a.fairlead.v1.VolumeCommandH\x00R\x06volumeB\b\n" +
+	"\x06action\"U\n" +
+	"\rVolumeCommand\x12\x16\n" +
+	"\x06volume\x18\x01 \x01(\tR\x06volume\x12\x16\n" +
+	"\x06action\x18\x02 \x01(\tR\x06action\x12\x14\n" +
+	"\x05force\x18\x03 \x01(\bR\x05force\"T\n" +
+	"\x0eSessionRequest\x12\x0e\n" +
+	"\x02id\x18\x01 \x01(\tR\x02id\x122\n" +
+	"\x06output\x18\x02 \x01(\v2\x1a.fairlead.v1.SessionOutputR\x06output\"B\n" +
+	"\x0fSessionResponse\x12/\n" +
+	"\x05input\x18\x01 \x01(\v2\x19.fairlead.v1.SessionInputR\x05input\"T\n" +
 	"\x12FetchSecretRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x18\n" +
 	"\aversion\x18\x02 \x01(\x05R\aversion\x12\x10\n" +
@@ -3194,13 +3524,14 @@ const file_fairlead_v1_host_proto_rawDesc = "" +
 	"\x14FetchArtifactRequest\x12\x16\n" +
 	"\x06digest\x18\x01 \x01(\tR\x06digest\"-\n" +
 	"\x15FetchArtifactResponse\x12\x14\n" +
-	"\x05chunk\x18\x01 \x01(\fR\x05chunk2\x8c\x04\n" +
+	"\x05chunk\x18\x01 \x01(\fR\x05chunk2\xd6\x04\n" +
 	"\x12HostControlService\x12E\n" +
 	"\x06Attach\x12\x1a.fairlead.v1.AttachRequest\x1a\x1b.fairlead.v1.AttachResponse(\x010\x01\x12X\n" +
 	"\rFetchArtifact\x12!.fairlead.v1.FetchArtifactRequest\x1a\".fairlead.v1.FetchArtifactResponse0\x01\x12`\n" +
 	"\vFetchSecret\x12\x1f.fairlead.v1.FetchSecretRequest\x1a .fairlead.v1.FetchSecretResponse\"\x0e\xea\xe0\x18\n" +
 	"\x12\x04name \x020\x01\x12F\n" +
-	"\aSendLog\x12\x1b.fairlead.v1.SendLogRequest\x1a\x1c.fairlead.v1.SendLogResponse(\x01\x12S\n" +
+	"\aSendLog\x12\x1b.fairlead.v1.SendLogRequest\x1a\x1c.fairlead.v1.SendLogResponse(\x01\x12H\n" +
+	"\aSession\x12\x1b.fairlead.v1.SessionRequest\x1a\x1c.fairlead.v1.SessionResponse(\x010\x01\x12S\n" +
 	"\fLeaseJobTask\x12 .fairlead.v1.LeaseJobTaskRequest\x1a!.fairlead.v1.LeaseJobTaskResponse\x12V\n" +
 	"\rFinishJobTask\x12!.fairlead.v1.FinishJobTaskRequest\x1a\".fairlead.v1.FinishJobTaskResponseBBZ@github.com/fairlead-platform/fairlead/api/fairlead/v1;fairleadv1b\x06proto3"
 
@@ -3216,7 +3547,7 @@ func file_fairlead_v1_host_proto_rawDescGZIP() []byte {
 	return file_fairlead_v1_host_proto_rawDescData
 }
 
-var file_fairlead_v1_host_proto_msgTypes = make([]protoimpl.MessageInfo, 37)
+var file_fairlead_v1_host_proto_msgTypes = make([]protoimpl.MessageInfo, 43)
 var file_fairlead_v1_host_proto_goTypes = []any{
 	(*AttachRequest)(nil),           // 0: fairlead.v1.AttachRequest
 	(*HostHello)(nil),               // 1: fairlead.v1.HostHello
@@ -3250,15 +3581,25 @@ var file_fairlead_v1_host_proto_goTypes = []any{
 	(*SendLogRequest)(nil),          // 29: fairlead.v1.SendLogRequest
 	(*LogLine)(nil),                 // 30: fairlead.v1.LogLine
 	(*SendLogResponse)(nil),         // 31: fairlead.v1.SendLogResponse
-	(*FetchSecretRequest)(nil),      // 32: fairlead.v1.FetchSecretRequest
-	(*FetchSecretResponse)(nil),     // 33: fairlead.v1.FetchSecretResponse
-	(*FetchArtifactRequest)(nil),    // 34: fairlead.v1.FetchArtifactRequest
-	(*FetchArtifactResponse)(nil),   // 35: fairlead.v1.FetchArtifactResponse
-	nil,                             // 36: fairlead.v1.FetchSecretResponse.ValuesEntry
-	(*Epoch)(nil),                   // 37: fairlead.v1.Epoch
-	(*durationpb.Duration)(nil),     // 38: google.protobuf.Duration
-	(*timestamppb.Timestamp)(nil),   // 39: google.protobuf.Timestamp
-	(*Template)(nil),                // 40: fairlead.v1.Template
+	(*SessionStart)(nil),            // 32: fairlead.v1.SessionStart
+	(*VolumeCommand)(nil),           // 33: fairlead.v1.VolumeCommand
+	(*SessionRequest)(nil),          // 34: fairlead.v1.SessionRequest
+	(*SessionResponse)(nil),         // 35: fairlead.v1.SessionResponse
+	(*FetchSecretRequest)(nil),      // 36: fairlead.v1.FetchSecretRequest
+	(*FetchSecretResponse)(nil),     // 37: fairlead.v1.FetchSecretResponse
+	(*FetchArtifactRequest)(nil),    // 38: fairlead.v1.FetchArtifactRequest
+	(*FetchArtifactResponse)(nil),   // 39: fairlead.v1.FetchArtifactResponse
+	nil,                             // 40: fairlead.v1.HostCapacity.LabelsEntry
+	nil,                             // 41: fairlead.v1.HostHeartbeat.UsageEntry
+	nil,                             // 42: fairlead.v1.FetchSecretResponse.ValuesEntry
+	(*Epoch)(nil),                   // 43: fairlead.v1.Epoch
+	(*durationpb.Duration)(nil),     // 44: google.protobuf.Duration
+	(*timestamppb.Timestamp)(nil),   // 45: google.protobuf.Timestamp
+	(*Template)(nil),                // 46: fairlead.v1.Template
+	(*ExecCommand)(nil),             // 47: fairlead.v1.ExecCommand
+	(*SessionOutput)(nil),           // 48: fairlead.v1.SessionOutput
+	(*SessionInput)(nil),            // 49: fairlead.v1.SessionInput
+	(*ResourceUsage)(nil),           // 50: fairlead.v1.ResourceUsage
 }
 var file_fairlead_v1_host_proto_depIdxs = []int32{
 	1,  // 0: fairlead.v1.AttachRequest.hello:type_name -> fairlead.v1.HostHello
@@ -3266,59 +3607,69 @@ var file_fairlead_v1_host_proto_depIdxs = []int32{
 	11, // 2: fairlead.v1.AttachRequest.result:type_name -> fairlead.v1.CommandResult
 	12, // 3: fairlead.v1.AttachRequest.heartbeat:type_name -> fairlead.v1.HostHeartbeat
 	5,  // 4: fairlead.v1.AttachRequest.leaving:type_name -> fairlead.v1.HostLeaving
-	37, // 5: fairlead.v1.HostHello.epoch:type_name -> fairlead.v1.Epoch
+	43, // 5: fairlead.v1.HostHello.epoch:type_name -> fairlead.v1.Epoch
 	3,  // 6: fairlead.v1.HostHello.capacity:type_name -> fairlead.v1.HostCapacity
 	2,  // 7: fairlead.v1.HostHello.stored_slots:type_name -> fairlead.v1.StoredSlot
 	4,  // 8: fairlead.v1.HostCapacity.volume_writers:type_name -> fairlead.v1.VolumeWriter
-	7,  // 9: fairlead.v1.HostReport.instances:type_name -> fairlead.v1.InstanceReport
-	38, // 10: fairlead.v1.InstanceReport.live_for:type_name -> google.protobuf.Duration
-	8,  // 11: fairlead.v1.InstanceReport.stranded_credits:type_name -> fairlead.v1.InstanceStrandedCredits
-	9,  // 12: fairlead.v1.InstanceReport.self_report:type_name -> fairlead.v1.SelfReport
-	10, // 13: fairlead.v1.SelfReport.dependencies:type_name -> fairlead.v1.DependencyReport
-	3,  // 14: fairlead.v1.HostHeartbeat.capacity:type_name -> fairlead.v1.HostCapacity
-	39, // 15: fairlead.v1.HostHeartbeat.time:type_name -> google.protobuf.Timestamp
-	14, // 16: fairlead.v1.AttachResponse.welcome:type_name -> fairlead.v1.HostWelcome
-	18, // 17: fairlead.v1.AttachResponse.command:type_name -> fairlead.v1.HostCommand
-	16, // 18: fairlead.v1.AttachResponse.gateways:type_name -> fairlead.v1.GatewayList
-	28, // 19: fairlead.v1.AttachResponse.log:type_name -> fairlead.v1.LogRequest
-	12, // 20: fairlead.v1.AttachResponse.heartbeat:type_name -> fairlead.v1.HostHeartbeat
-	15, // 21: fairlead.v1.AttachResponse.rejection:type_name -> fairlead.v1.HostRejection
-	37, // 22: fairlead.v1.HostWelcome.epoch:type_name -> fairlead.v1.Epoch
-	37, // 23: fairlead.v1.GatewayList.epoch:type_name -> fairlead.v1.Epoch
-	17, // 24: fairlead.v1.GatewayList.gateways:type_name -> fairlead.v1.GatewayAddress
-	37, // 25: fairlead.v1.HostCommand.epoch:type_name -> fairlead.v1.Epoch
-	19, // 26: fairlead.v1.HostCommand.prepare:type_name -> fairlead.v1.PrepareCommand
-	20, // 27: fairlead.v1.HostCommand.assign:type_name -> fairlead.v1.AssignCommand
-	26, // 28: fairlead.v1.HostCommand.stop:type_name -> fairlead.v1.StopCommand
-	27, // 29: fairlead.v1.HostCommand.release:type_name -> fairlead.v1.ReleaseCommand
-	40, // 30: fairlead.v1.PrepareCommand.template:type_name -> fairlead.v1.Template
-	40, // 31: fairlead.v1.AssignCommand.template:type_name -> fairlead.v1.Template
-	38, // 32: fairlead.v1.AssignCommand.min_ready:type_name -> google.protobuf.Duration
-	21, // 33: fairlead.v1.AssignCommand.tasks:type_name -> fairlead.v1.TaskSource
-	26, // 34: fairlead.v1.AssignCommand.replaces:type_name -> fairlead.v1.StopCommand
-	38, // 35: fairlead.v1.TaskSource.timeout:type_name -> google.protobuf.Duration
-	38, // 36: fairlead.v1.StopCommand.drain:type_name -> google.protobuf.Duration
-	39, // 37: fairlead.v1.LogRequest.since:type_name -> google.protobuf.Timestamp
-	30, // 38: fairlead.v1.SendLogRequest.lines:type_name -> fairlead.v1.LogLine
-	39, // 39: fairlead.v1.LogLine.time:type_name -> google.protobuf.Timestamp
-	36, // 40: fairlead.v1.FetchSecretResponse.values:type_name -> fairlead.v1.FetchSecretResponse.ValuesEntry
-	0,  // 41: fairlead.v1.HostControlService.Attach:input_type -> fairlead.v1.AttachRequest
-	34, // 42: fairlead.v1.HostControlService.FetchArtifact:input_type -> fairlead.v1.FetchArtifactRequest
-	32, // 43: fairlead.v1.HostControlService.FetchSecret:input_type -> fairlead.v1.FetchSecretRequest
-	29, // 44: fairlead.v1.HostControlService.SendLog:input_type -> fairlead.v1.SendLogRequest
-	22, // 45: fairlead.v1.HostControlService.LeaseJobTask:input_type -> fairlead.v1.LeaseJobTaskRequest
-	24, // 46: fairlead.v1.HostControlService.FinishJobTask:input_type -> fairlead.v1.FinishJobTaskRequest
-	13, // 47: fairlead.v1.HostControlService.Attach:output_type -> fairlead.v1.AttachResponse
-	35, // 48: fairlead.v1.HostControlService.FetchArtifact:output_type -> fairlead.v1.FetchArtifactResponse
-	33, // 49: fairlead.v1.HostControlService.FetchSecret:output_type -> fairlead.v1.FetchSecretResponse
-	31, // 50: fairlead.v1.HostControlService.SendLog:output_type -> fairlead.v1.SendLogResponse
-	23, // 51: fairlead.v1.HostControlService.LeaseJobTask:output_type -> fairlead.v1.LeaseJobTaskResponse
-	25, // 52: fairlead.v1.HostControlService.FinishJobTask:output_type -> fairlead.v1.FinishJobTaskResponse
-	47, // [47:53] is the sub-list for method output_type
-	41, // [41:47] is the sub-list for method input_type
-	41, // [41:41] is the sub-list for extension type_name
-	41, // [41:41] is the sub-list for extension extendee
-	0,  // [0:41] is the sub-list for field type_name
+	40, // 9: fairlead.v1.HostCapacity.labels:type_name -> fairlead.v1.HostCapacity.LabelsEntry
+	7,  // 10: fairlead.v1.HostReport.instances:type_name -> fairlead.v1.InstanceReport
+	44, // 11: fairlead.v1.InstanceReport.live_for:type_name -> google.protobuf.Duration
+	8,  // 12: fairlead.v1.InstanceReport.stranded_credits:type_name -> fairlead.v1.InstanceStrandedCredits
+	9,  // 13: fairlead.v1.InstanceReport.self_report:type_name -> fairlead.v1.SelfReport
+	10, // 14: fairlead.v1.SelfReport.dependencies:type_name -> fairlead.v1.DependencyReport
+	3,  // 15: fairlead.v1.HostHeartbeat.capacity:type_name -> fairlead.v1.HostCapacity
+	45, // 16: fairlead.v1.HostHeartbeat.time:type_name -> google.protobuf.Timestamp
+	41, // 17: fairlead.v1.HostHeartbeat.usage:type_name -> fairlead.v1.HostHeartbeat.UsageEntry
+	14, // 18: fairlead.v1.AttachResponse.welcome:type_name -> fairlead.v1.HostWelcome
+	18, // 19: fairlead.v1.AttachResponse.command:type_name -> fairlead.v1.HostCommand
+	16, // 20: fairlead.v1.AttachResponse.gateways:type_name -> fairlead.v1.GatewayList
+	28, // 21: fairlead.v1.AttachResponse.log:type_name -> fairlead.v1.LogRequest
+	12, // 22: fairlead.v1.AttachResponse.heartbeat:type_name -> fairlead.v1.HostHeartbeat
+	15, // 23: fairlead.v1.AttachResponse.rejection:type_name -> fairlead.v1.HostRejection
+	32, // 24: fairlead.v1.AttachResponse.session:type_name -> fairlead.v1.SessionStart
+	43, // 25: fairlead.v1.HostWelcome.epoch:type_name -> fairlead.v1.Epoch
+	43, // 26: fairlead.v1.GatewayList.epoch:type_name -> fairlead.v1.Epoch
+	17, // 27: fairlead.v1.GatewayList.gateways:type_name -> fairlead.v1.GatewayAddress
+	43, // 28: fairlead.v1.HostCommand.epoch:type_name -> fairlead.v1.Epoch
+	19, // 29: fairlead.v1.HostCommand.prepare:type_name -> fairlead.v1.PrepareCommand
+	20, // 30: fairlead.v1.HostCommand.assign:type_name -> fairlead.v1.AssignCommand
+	26, // 31: fairlead.v1.HostCommand.stop:type_name -> fairlead.v1.StopCommand
+	27, // 32: fairlead.v1.HostCommand.release:type_name -> fairlead.v1.ReleaseCommand
+	46, // 33: fairlead.v1.PrepareCommand.template:type_name -> fairlead.v1.Template
+	46, // 34: fairlead.v1.AssignCommand.template:type_name -> fairlead.v1.Template
+	44, // 35: fairlead.v1.AssignCommand.min_ready:type_name -> google.protobuf.Duration
+	21, // 36: fairlead.v1.AssignCommand.tasks:type_name -> fairlead.v1.TaskSource
+	26, // 37: fairlead.v1.AssignCommand.replaces:type_name -> fairlead.v1.StopCommand
+	44, // 38: fairlead.v1.TaskSource.timeout:type_name -> google.protobuf.Duration
+	44, // 39: fairlead.v1.StopCommand.drain:type_name -> google.protobuf.Duration
+	45, // 40: fairlead.v1.LogRequest.since:type_name -> google.protobuf.Timestamp
+	30, // 41: fairlead.v1.SendLogRequest.lines:type_name -> fairlead.v1.LogLine
+	45, // 42: fairlead.v1.LogLine.time:type_name -> google.protobuf.Timestamp
+	47, // 43: fairlead.v1.SessionStart.exec:type_name -> fairlead.v1.ExecCommand
+	33, // 44: fairlead.v1.SessionStart.volume:type_name -> fairlead.v1.VolumeCommand
+	48, // 45: fairlead.v1.SessionRequest.output:type_name -> fairlead.v1.SessionOutput
+	49, // 46: fairlead.v1.SessionResponse.input:type_name -> fairlead.v1.SessionInput
+	42, // 47: fairlead.v1.FetchSecretResponse.values:type_name -> fairlead.v1.FetchSecretResponse.ValuesEntry
+	50, // 48: fairlead.v1.HostHeartbeat.UsageEntry.value:type_name -> fairlead.v1.ResourceUsage
+	0,  // 49: fairlead.v1.HostControlService.Attach:input_type -> fairlead.v1.AttachRequest
+	38, // 50: fairlead.v1.HostControlService.FetchArtifact:input_type -> fairlead.v1.FetchArtifactRequest
+	36, // 51: fairlead.v1.HostControlService.FetchSecret:input_type -> fairlead.v1.FetchSecretRequest
+	29, // 52: fairlead.v1.HostControlService.SendLog:input_type -> fairlead.v1.SendLogRequest
+	34, // 53: fairlead.v1.HostControlService.Session:input_type -> fairlead.v1.SessionRequest
+	22, // 54: fairlead.v1.HostControlService.LeaseJobTask:input_type -> fairlead.v1.LeaseJobTaskRequest
+	24, // 55: fairlead.v1.HostControlService.FinishJobTask:input_type -> fairlead.v1.FinishJobTaskRequest
+	13, // 56: fairlead.v1.HostControlService.Attach:output_type -> fairlead.v1.AttachResponse
+	39, // 57: fairlead.v1.HostControlService.FetchArtifact:output_type -> fairlead.v1.FetchArtifactResponse
+	37, // 58: fairlead.v1.HostControlService.FetchSecret:output_type -> fairlead.v1.FetchSecretResponse
+	31, // 59: fairlead.v1.HostControlService.SendLog:output_type -> fairlead.v1.SendLogResponse
+	35, // 60: fairlead.v1.HostControlService.Session:output_type -> fairlead.v1.SessionResponse
+	23, // 61: fairlead.v1.HostControlService.LeaseJobTask:output_type -> fairlead.v1.LeaseJobTaskResponse
+	25, // 62: fairlead.v1.HostControlService.FinishJobTask:output_type -> fairlead.v1.FinishJobTaskResponse
+	56, // [56:63] is the sub-list for method output_type
+	49, // [49:56] is the sub-list for method input_type
+	49, // [49:49] is the sub-list for extension type_name
+	49, // [49:49] is the sub-list for extension extendee
+	0,  // [0:49] is the sub-list for field type_name
 }
 
 func init() { file_fairlead_v1_host_proto_init() }
@@ -3327,6 +3678,7 @@ func file_fairlead_v1_host_proto_init() {
 		return
 	}
 	file_fairlead_v1_common_proto_init()
+	file_fairlead_v1_exec_proto_init()
 	file_fairlead_v1_options_proto_init()
 	file_fairlead_v1_template_proto_init()
 	file_fairlead_v1_host_proto_msgTypes[0].OneofWrappers = []any{
@@ -3343,6 +3695,7 @@ func file_fairlead_v1_host_proto_init() {
 		(*AttachResponse_Log)(nil),
 		(*AttachResponse_Heartbeat)(nil),
 		(*AttachResponse_Rejection)(nil),
+		(*AttachResponse_Session)(nil),
 	}
 	file_fairlead_v1_host_proto_msgTypes[18].OneofWrappers = []any{
 		(*HostCommand_Prepare)(nil),
@@ -3351,13 +3704,17 @@ func file_fairlead_v1_host_proto_init() {
 		(*HostCommand_Release)(nil),
 	}
 	file_fairlead_v1_host_proto_msgTypes[28].OneofWrappers = []any{}
+	file_fairlead_v1_host_proto_msgTypes[32].OneofWrappers = []any{
+		(*SessionStart_Exec)(nil),
+		(*SessionStart_Volume)(nil),
+	}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_fairlead_v1_host_proto_rawDesc), len(file_fairlead_v1_host_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   37,
+			NumMessages:   43,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

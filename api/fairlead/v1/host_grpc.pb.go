@@ -23,6 +23,7 @@ const (
 	HostControlService_FetchArtifact_FullMethodName = "/fairlead.v1.HostControlService/FetchArtifact"
 	HostControlService_FetchSecret_FullMethodName   = "/fairlead.v1.HostControlService/FetchSecret"
 	HostControlService_SendLog_FullMethodName       = "/fairlead.v1.HostControlService/SendLog"
+	HostControlService_Session_FullMethodName       = "/fairlead.v1.HostControlService/Session"
 	HostControlService_LeaseJobTask_FullMethodName  = "/fairlead.v1.HostControlService/LeaseJobTask"
 	HostControlService_FinishJobTask_FullMethodName = "/fairlead.v1.HostControlService/FinishJobTask"
 )
@@ -42,6 +43,8 @@ type HostControlServiceClient interface {
 	FetchSecret(ctx context.Context, in *FetchSecretRequest, opts ...grpc.CallOption) (*FetchSecretResponse, error)
 	// SendLog uploads the lines requested by a LogRequest on the Attach stream.
 	SendLog(ctx context.Context, opts ...grpc.CallOption) (grpc.ClientStreamingClient[SendLogRequest, SendLogResponse], error)
+	// Session carries the data of the session that a SessionStart on the Attach stream requested.
+	Session(ctx context.Context, opts ...grpc.CallOption) (grpc.BidiStreamingClient[SessionRequest, SessionResponse], error)
 	// LeaseJobTask returns the task that a job's worker must run next. Until FinishJobTask, it returns the
 	// same attempt again. It fails with PermissionDenied if the worker must stop.
 	LeaseJobTask(ctx context.Context, in *LeaseJobTaskRequest, opts ...grpc.CallOption) (*LeaseJobTaskResponse, error)
@@ -112,6 +115,19 @@ func (c *hostControlServiceClient) SendLog(ctx context.Context, opts ...grpc.Cal
 // This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
 type HostControlService_SendLogClient = grpc.ClientStreamingClient[SendLogRequest, SendLogResponse]
 
+func (c *hostControlServiceClient) Session(ctx context.Context, opts ...grpc.CallOption) (grpc.BidiStreamingClient[SessionRequest, SessionResponse], error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	stream, err := c.cc.NewStream(ctx, &HostControlService_ServiceDesc.Streams[3], HostControlService_Session_FullMethodName, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	x := &grpc.GenericClientStream[SessionRequest, SessionResponse]{ClientStream: stream}
+	return x, nil
+}
+
+// This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
+type HostControlService_SessionClient = grpc.BidiStreamingClient[SessionRequest, SessionResponse]
+
 func (c *hostControlServiceClient) LeaseJobTask(ctx context.Context, in *LeaseJobTaskRequest, opts ...grpc.CallOption) (*LeaseJobTaskResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(LeaseJobTaskResponse)
@@ -147,6 +163,8 @@ type HostControlServiceServer interface {
 	FetchSecret(context.Context, *FetchSecretRequest) (*FetchSecretResponse, error)
 	// SendLog uploads the lines requested by a LogRequest on the Attach stream.
 	SendLog(grpc.ClientStreamingServer[SendLogRequest, SendLogResponse]) error
+	// Session carries the data of the session that a SessionStart on the Attach stream requested.
+	Session(grpc.BidiStreamingServer[SessionRequest, SessionResponse]) error
 	// LeaseJobTask returns the task that a job's worker must run next. Until FinishJobTask, it returns the
 	// same attempt again. It fails with PermissionDenied if the worker must stop.
 	LeaseJobTask(context.Context, *LeaseJobTaskRequest) (*LeaseJobTaskResponse, error)
@@ -173,6 +191,9 @@ func (UnimplementedHostControlServiceServer) FetchSecret(context.Context, *Fetch
 }
 func (UnimplementedHostControlServiceServer) SendLog(grpc.ClientStreamingServer[SendLogRequest, SendLogResponse]) error {
 	return status.Error(codes.Unimplemented, "method SendLog not implemented")
+}
+func (UnimplementedHostControlServiceServer) Session(grpc.BidiStreamingServer[SessionRequest, SessionResponse]) error {
+	return status.Error(codes.Unimplemented, "method Session not implemented")
 }
 func (UnimplementedHostControlServiceServer) LeaseJobTask(context.Context, *LeaseJobTaskRequest) (*LeaseJobTaskResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method LeaseJobTask not implemented")
@@ -243,6 +264,13 @@ func _HostControlService_SendLog_Handler(srv interface{}, stream grpc.ServerStre
 
 // This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
 type HostControlService_SendLogServer = grpc.ClientStreamingServer[SendLogRequest, SendLogResponse]
+
+func _HostControlService_Session_Handler(srv interface{}, stream grpc.ServerStream) error {
+	return srv.(HostControlServiceServer).Session(&grpc.GenericServerStream[SessionRequest, SessionResponse]{ServerStream: stream})
+}
+
+// This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
+type HostControlService_SessionServer = grpc.BidiStreamingServer[SessionRequest, SessionResponse]
 
 func _HostControlService_LeaseJobTask_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(LeaseJobTaskRequest)
@@ -315,6 +343,12 @@ var HostControlService_ServiceDesc = grpc.ServiceDesc{
 		{
 			StreamName:    "SendLog",
 			Handler:       _HostControlService_SendLog_Handler,
+			ClientStreams: true,
+		},
+		{
+			StreamName:    "Session",
+			Handler:       _HostControlService_Session_Handler,
+			ServerStreams: true,
 			ClientStreams: true,
 		},
 	},

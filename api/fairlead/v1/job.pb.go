@@ -104,9 +104,13 @@ type JobSpec struct {
 	// Unset if the job runs only on request.
 	Schedule *JobSchedule `protobuf:"bytes,7,opt,name=schedule,proto3" json:"schedule,omitempty"`
 	// The number of finished runs to keep, up to 1,000. Zero means 20.
-	HistoryLimit  int32             `protobuf:"varint,8,opt,name=history_limit,json=historyLimit,proto3" json:"history_limit,omitempty"`
-	Labels        map[string]string `protobuf:"bytes,9,rep,name=labels,proto3" json:"labels,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
-	Annotations   map[string]string `protobuf:"bytes,10,rep,name=annotations,proto3" json:"annotations,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	HistoryLimit int32             `protobuf:"varint,8,opt,name=history_limit,json=historyLimit,proto3" json:"history_limit,omitempty"`
+	Labels       map[string]string `protobuf:"bytes,9,rep,name=labels,proto3" json:"labels,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	Annotations  map[string]string `protobuf:"bytes,10,rep,name=annotations,proto3" json:"annotations,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	// Starts a run whenever the template changes, as part of that release.
+	RunOnDeploy bool `protobuf:"varint,11,opt,name=run_on_deploy,json=runOnDeploy,proto3" json:"run_on_deploy,omitempty"`
+	// Services, pools and jobs whose pending releases must succeed before such a run starts.
+	DependsOn     []string `protobuf:"bytes,12,rep,name=depends_on,json=dependsOn,proto3" json:"depends_on,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -207,6 +211,20 @@ func (x *JobSpec) GetLabels() map[string]string {
 func (x *JobSpec) GetAnnotations() map[string]string {
 	if x != nil {
 		return x.Annotations
+	}
+	return nil
+}
+
+func (x *JobSpec) GetRunOnDeploy() bool {
+	if x != nil {
+		return x.RunOnDeploy
+	}
+	return false
+}
+
+func (x *JobSpec) GetDependsOn() []string {
+	if x != nil {
+		return x.DependsOn
 	}
 	return nil
 }
@@ -1774,7 +1792,7 @@ var File_fairlead_v1_job_proto protoreflect.FileDescriptor
 
 const file_fairlead_v1_job_proto_rawDesc = "" +
 	"\n" +
-	"\x15fairlead/v1/job.proto\x12\vfairlead.v1\x1a\x1afairlead/v1/operator.proto\x1a\x19fairlead/v1/options.proto\x1a\x1afairlead/v1/template.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xe5\x04\n" +
+	"\x15fairlead/v1/job.proto\x12\vfairlead.v1\x1a\x1afairlead/v1/operator.proto\x1a\x19fairlead/v1/options.proto\x1a\x1afairlead/v1/template.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xa8\x05\n" +
 	"\aJobSpec\x121\n" +
 	"\btemplate\x18\x01 \x01(\v2\x15.fairlead.v1.TemplateR\btemplate\x12\x14\n" +
 	"\x05tasks\x18\x02 \x01(\x05R\x05tasks\x12 \n" +
@@ -1788,7 +1806,10 @@ const file_fairlead_v1_job_proto_rawDesc = "" +
 	"\rhistory_limit\x18\b \x01(\x05R\fhistoryLimit\x128\n" +
 	"\x06labels\x18\t \x03(\v2 .fairlead.v1.JobSpec.LabelsEntryR\x06labels\x12L\n" +
 	"\vannotations\x18\n" +
-	" \x03(\v2%.fairlead.v1.JobSpec.AnnotationsEntryB\x03\x80\x01\x01R\vannotations\x1a9\n" +
+	" \x03(\v2%.fairlead.v1.JobSpec.AnnotationsEntryB\x03\x80\x01\x01R\vannotations\x12\"\n" +
+	"\rrun_on_deploy\x18\v \x01(\bR\vrunOnDeploy\x12\x1d\n" +
+	"\n" +
+	"depends_on\x18\f \x03(\tR\tdependsOn\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\x1a>\n" +

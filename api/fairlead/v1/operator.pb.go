@@ -328,8 +328,10 @@ type DeployRequest struct {
 	Strategy *RolloutStrategy `protobuf:"bytes,60,opt,name=strategy,proto3" json:"strategy,omitempty"`
 	// The fields that are set replace those of strategy, for this deploy only.
 	StrategyOverride *RolloutStrategy `protobuf:"bytes,61,opt,name=strategy_override,json=strategyOverride,proto3" json:"strategy_override,omitempty"`
-	unknownFields    protoimpl.UnknownFields
-	sizeCache        protoimpl.SizeCache
+	// Services, pools and jobs whose pending releases must succeed before this one starts.
+	DependsOn     []string `protobuf:"bytes,62,rep,name=depends_on,json=dependsOn,proto3" json:"depends_on,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *DeployRequest) Reset() {
@@ -477,6 +479,13 @@ func (x *DeployRequest) GetStrategy() *RolloutStrategy {
 func (x *DeployRequest) GetStrategyOverride() *RolloutStrategy {
 	if x != nil {
 		return x.StrategyOverride
+	}
+	return nil
+}
+
+func (x *DeployRequest) GetDependsOn() []string {
+	if x != nil {
+		return x.DependsOn
 	}
 	return nil
 }
@@ -635,7 +644,9 @@ type WatchDeploymentResponse struct {
 	// Progress lines since the last message.
 	Steps []*StepProgress `protobuf:"bytes,1,rep,name=steps,proto3" json:"steps,omitempty"`
 	// Set in the last message.
-	Result        *DeploymentResult `protobuf:"bytes,2,opt,name=result,proto3" json:"result,omitempty"`
+	Result *DeploymentResult `protobuf:"bytes,2,opt,name=result,proto3" json:"result,omitempty"`
+	// Lines that the release command has written since the last message.
+	Output        []string `protobuf:"bytes,3,rep,name=output,proto3" json:"output,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -680,6 +691,13 @@ func (x *WatchDeploymentResponse) GetSteps() []*StepProgress {
 func (x *WatchDeploymentResponse) GetResult() *DeploymentResult {
 	if x != nil {
 		return x.Result
+	}
+	return nil
+}
+
+func (x *WatchDeploymentResponse) GetOutput() []string {
+	if x != nil {
+		return x.Output
 	}
 	return nil
 }
@@ -1282,7 +1300,12 @@ type ServiceSummary struct {
 	// The requests to all revisions in the last 30 seconds. Unset if there were none.
 	Requests *RequestRates `protobuf:"bytes,14,opt,name=requests,proto3" json:"requests,omitempty"`
 	// Rollout.phase of the latest revision, if it replaced another.
-	RolloutPhase  string `protobuf:"bytes,15,opt,name=rollout_phase,json=rolloutPhase,proto3" json:"rollout_phase,omitempty"`
+	RolloutPhase  string         `protobuf:"bytes,15,opt,name=rollout_phase,json=rolloutPhase,proto3" json:"rollout_phase,omitempty"`
+	Application   string         `protobuf:"bytes,16,opt,name=application,proto3" json:"application,omitempty"` // As in Template.
+	Image         string         `protobuf:"bytes,17,opt,name=image,proto3" json:"image,omitempty"`             // The container image of the active revision, if any, as NAME[:TAG]@DIGEST.
+	Volumes       []*VolumeMount `protobuf:"bytes,18,rep,name=volumes,proto3" json:"volumes,omitempty"`         // Those of the active revision.
+	Usage         *ResourceUsage `protobuf:"bytes,19,opt,name=usage,proto3" json:"usage,omitempty"`             // The sum over all instances. Unset if no host has measured it.
+	Resources     *Resources     `protobuf:"bytes,20,opt,name=resources,proto3" json:"resources,omitempty"`     // The limits of each instance of the active revision.
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1415,6 +1438,41 @@ func (x *ServiceSummary) GetRolloutPhase() string {
 	return ""
 }
 
+func (x *ServiceSummary) GetApplication() string {
+	if x != nil {
+		return x.Application
+	}
+	return ""
+}
+
+func (x *ServiceSummary) GetImage() string {
+	if x != nil {
+		return x.Image
+	}
+	return ""
+}
+
+func (x *ServiceSummary) GetVolumes() []*VolumeMount {
+	if x != nil {
+		return x.Volumes
+	}
+	return nil
+}
+
+func (x *ServiceSummary) GetUsage() *ResourceUsage {
+	if x != nil {
+		return x.Usage
+	}
+	return nil
+}
+
+func (x *ServiceSummary) GetResources() *Resources {
+	if x != nil {
+		return x.Resources
+	}
+	return nil
+}
+
 // RequestRates summarizes the requests that all clients reported during a period.
 type RequestRates struct {
 	state             protoimpl.MessageState `protogen:"open.v1"`
@@ -1517,7 +1575,9 @@ type Service struct {
 	// Hides the service from the gateways' public listeners.
 	ClusterLocal bool `protobuf:"varint,14,opt,name=cluster_local,json=clusterLocal,proto3" json:"cluster_local,omitempty"`
 	// How new revisions take over the traffic, unless a deploy overrides it.
-	Strategy      *RolloutStrategy `protobuf:"bytes,60,opt,name=strategy,proto3" json:"strategy,omitempty"`
+	Strategy *RolloutStrategy `protobuf:"bytes,60,opt,name=strategy,proto3" json:"strategy,omitempty"`
+	// As in DeployRequest.
+	DependsOn     []string `protobuf:"bytes,62,rep,name=depends_on,json=dependsOn,proto3" json:"depends_on,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1660,6 +1720,13 @@ func (x *Service) GetClusterLocal() bool {
 func (x *Service) GetStrategy() *RolloutStrategy {
 	if x != nil {
 		return x.Strategy
+	}
+	return nil
+}
+
+func (x *Service) GetDependsOn() []string {
+	if x != nil {
+		return x.DependsOn
 	}
 	return nil
 }
@@ -2693,7 +2760,9 @@ type InstanceStatus struct {
 	// Set to leaving if the slot is due to stop, or stray if no record requires it.
 	SlotState string `protobuf:"bytes,13,opt,name=slot_state,json=slotState,proto3" json:"slot_state,omitempty"`
 	// As in InstanceReport.
-	ExitReason    string `protobuf:"bytes,15,opt,name=exit_reason,json=exitReason,proto3" json:"exit_reason,omitempty"`
+	ExitReason string `protobuf:"bytes,15,opt,name=exit_reason,json=exitReason,proto3" json:"exit_reason,omitempty"`
+	// Unset if its host has not measured it recently.
+	Usage         *ResourceUsage `protobuf:"bytes,16,opt,name=usage,proto3" json:"usage,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2824,6 +2893,13 @@ func (x *InstanceStatus) GetExitReason() string {
 		return x.ExitReason
 	}
 	return ""
+}
+
+func (x *InstanceStatus) GetUsage() *ResourceUsage {
+	if x != nil {
+		return x.Usage
+	}
+	return nil
 }
 
 type DeploymentStatus struct {
@@ -5188,8 +5264,10 @@ func (x *UploadArtifactResponse) GetDigest() string {
 }
 
 type HasArtifactRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Digest        string                 `protobuf:"bytes,1,opt,name=digest,proto3" json:"digest,omitempty"`
+	state  protoimpl.MessageState `protogen:"open.v1"`
+	Digest string                 `protobuf:"bytes,1,opt,name=digest,proto3" json:"digest,omitempty"`
+	// Further digests to look up in the same call.
+	Others        []string `protobuf:"bytes,2,rep,name=others,proto3" json:"others,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -5231,9 +5309,18 @@ func (x *HasArtifactRequest) GetDigest() string {
 	return ""
 }
 
+func (x *HasArtifactRequest) GetOthers() []string {
+	if x != nil {
+		return x.Others
+	}
+	return nil
+}
+
 type HasArtifactResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Present       bool                   `protobuf:"varint,1,opt,name=present,proto3" json:"present,omitempty"`
+	state   protoimpl.MessageState `protogen:"open.v1"`
+	Present bool                   `protobuf:"varint,1,opt,name=present,proto3" json:"present,omitempty"`
+	// Those of the request's others that are not stored.
+	Missing       []string `protobuf:"bytes,2,rep,name=missing,proto3" json:"missing,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -5273,6 +5360,13 @@ func (x *HasArtifactResponse) GetPresent() bool {
 		return x.Present
 	}
 	return false
+}
+
+func (x *HasArtifactResponse) GetMissing() []string {
+	if x != nil {
+		return x.Missing
+	}
+	return nil
 }
 
 type CreateTokenRequest struct {
@@ -6049,9 +6143,13 @@ type HostStatus struct {
 	UnschedulableReason string `protobuf:"bytes,9,opt,name=unschedulable_reason,json=unschedulableReason,proto3" json:"unschedulable_reason,omitempty"`
 	MemoryBytes         int64  `protobuf:"varint,10,opt,name=memory_bytes,json=memoryBytes,proto3" json:"memory_bytes,omitempty"`
 	// The part of memory_bytes that instances have reserved.
-	ReservedMemoryBytes int64 `protobuf:"varint,11,opt,name=reserved_memory_bytes,json=reservedMemoryBytes,proto3" json:"reserved_memory_bytes,omitempty"`
-	unknownFields       protoimpl.UnknownFields
-	sizeCache           protoimpl.SizeCache
+	ReservedMemoryBytes int64             `protobuf:"varint,11,opt,name=reserved_memory_bytes,json=reservedMemoryBytes,proto3" json:"reserved_memory_bytes,omitempty"`
+	Labels              map[string]string `protobuf:"bytes,12,rep,name=labels,proto3" json:"labels,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	MilliCpu            int64             `protobuf:"varint,13,opt,name=milli_cpu,json=milliCpu,proto3" json:"milli_cpu,omitempty"`
+	// The part of milli_cpu that instances have reserved.
+	ReservedMilliCpu int64 `protobuf:"varint,14,opt,name=reserved_milli_cpu,json=reservedMilliCpu,proto3" json:"reserved_milli_cpu,omitempty"`
+	unknownFields    protoimpl.UnknownFields
+	sizeCache        protoimpl.SizeCache
 }
 
 func (x *HostStatus) Reset() {
@@ -6157,6 +6255,27 @@ func (x *HostStatus) GetMemoryBytes() int64 {
 func (x *HostStatus) GetReservedMemoryBytes() int64 {
 	if x != nil {
 		return x.ReservedMemoryBytes
+	}
+	return 0
+}
+
+func (x *HostStatus) GetLabels() map[string]string {
+	if x != nil {
+		return x.Labels
+	}
+	return nil
+}
+
+func (x *HostStatus) GetMilliCpu() int64 {
+	if x != nil {
+		return x.MilliCpu
+	}
+	return 0
+}
+
+func (x *HostStatus) GetReservedMilliCpu() int64 {
+	if x != nil {
+		return x.ReservedMilliCpu
 	}
 	return 0
 }
@@ -6327,7 +6446,7 @@ const file_fairlead_v1_operator_proto_rawDesc = "" +
 	"\aclients\x18\x02 \x01(\x05R\aclients\x12!\n" +
 	"\fclient_names\x18\x03 \x03(\tR\vclientNames\x126\n" +
 	"\bdeadline\x18\x04 \x01(\v2\x1a.google.protobuf.TimestampR\bdeadline\x12\x18\n" +
-	"\amessage\x18\x05 \x01(\tR\amessage\"\x84\a\n" +
+	"\amessage\x18\x05 \x01(\tR\amessage\"\xa3\a\n" +
 	"\rDeployRequest\x12\x18\n" +
 	"\aservice\x18\x01 \x01(\tR\aservice\x12/\n" +
 	"\x13expected_generation\x18\x02 \x01(\x05R\x12expectedGeneration\x121\n" +
@@ -6349,7 +6468,9 @@ const file_fairlead_v1_operator_proto_rawDesc = "" +
 	"\rcluster_local\x18\x0e \x01(\bR\fclusterLocal\x12%\n" +
 	"\x0ezero_instances\x182 \x01(\bR\rzeroInstances\x128\n" +
 	"\bstrategy\x18< \x01(\v2\x1c.fairlead.v1.RolloutStrategyR\bstrategy\x12I\n" +
-	"\x11strategy_override\x18= \x01(\v2\x1c.fairlead.v1.RolloutStrategyR\x10strategyOverride\x1a9\n" +
+	"\x11strategy_override\x18= \x01(\v2\x1c.fairlead.v1.RolloutStrategyR\x10strategyOverride\x12\x1d\n" +
+	"\n" +
+	"depends_on\x18> \x03(\tR\tdependsOn\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\x1a>\n" +
@@ -6372,10 +6493,11 @@ const file_fairlead_v1_operator_proto_rawDesc = "" +
 	"\n" +
 	"generation\x18\x02 \x01(\x05R\n" +
 	"generation\x12\x12\n" +
-	"\x04kind\x18\x03 \x01(\tR\x04kind\"\x81\x01\n" +
+	"\x04kind\x18\x03 \x01(\tR\x04kind\"\x99\x01\n" +
 	"\x17WatchDeploymentResponse\x12/\n" +
 	"\x05steps\x18\x01 \x03(\v2\x19.fairlead.v1.StepProgressR\x05steps\x125\n" +
-	"\x06result\x18\x02 \x01(\v2\x1d.fairlead.v1.DeploymentResultR\x06result\"\xf4\x01\n" +
+	"\x06result\x18\x02 \x01(\v2\x1d.fairlead.v1.DeploymentResultR\x06result\x12\x16\n" +
+	"\x06output\x18\x03 \x03(\tR\x06output\"\xf4\x01\n" +
 	"\fStepProgress\x12\x12\n" +
 	"\x04step\x18\x01 \x01(\tR\x04step\x12\x14\n" +
 	"\x05state\x18\x02 \x01(\tR\x05state\x12\x12\n" +
@@ -6427,7 +6549,7 @@ const file_fairlead_v1_operator_proto_rawDesc = "" +
 	"overridden\x18n \x01(\x05R\n" +
 	"overridden\x12\x18\n" +
 	"\aunknown\x18o \x01(\x05R\aunknown\x12\x18\n" +
-	"\astandby\x18p \x01(\x05R\astandby\"\xc1\x04\n" +
+	"\astandby\x18p \x01(\x05R\astandby\"\x95\x06\n" +
 	"\x0eServiceSummary\x12\x18\n" +
 	"\aservice\x18\x01 \x01(\tR\aservice\x12\x1e\n" +
 	"\n" +
@@ -6445,7 +6567,12 @@ const file_fairlead_v1_operator_proto_rawDesc = "" +
 	"\x04kind\x182 \x01(\tR\x04kind\x12\x14\n" +
 	"\x05queue\x183 \x01(\tR\x05queue\x125\n" +
 	"\brequests\x18\x0e \x01(\v2\x19.fairlead.v1.RequestRatesR\brequests\x12#\n" +
-	"\rrollout_phase\x18\x0f \x01(\tR\frolloutPhase\x1a9\n" +
+	"\rrollout_phase\x18\x0f \x01(\tR\frolloutPhase\x12 \n" +
+	"\vapplication\x18\x10 \x01(\tR\vapplication\x12\x14\n" +
+	"\x05image\x18\x11 \x01(\tR\x05image\x122\n" +
+	"\avolumes\x18\x12 \x03(\v2\x18.fairlead.v1.VolumeMountR\avolumes\x120\n" +
+	"\x05usage\x18\x13 \x01(\v2\x1a.fairlead.v1.ResourceUsageR\x05usage\x124\n" +
+	"\tresources\x18\x14 \x01(\v2\x16.fairlead.v1.ResourcesR\tresources\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xfd\x01\n" +
@@ -6454,7 +6581,7 @@ const file_fairlead_v1_operator_proto_rawDesc = "" +
 	"\x11errors_per_second\x18\x02 \x01(\x02R\x0ferrorsPerSecond\x12+\n" +
 	"\x03p50\x18\x03 \x01(\v2\x19.google.protobuf.DurationR\x03p50\x12+\n" +
 	"\x03p99\x18\x04 \x01(\v2\x19.google.protobuf.DurationR\x03p99\x127\n" +
-	"\x18client_errors_per_second\x18\x05 \x01(\x02R\x15clientErrorsPerSecond\"\xc2\x06\n" +
+	"\x18client_errors_per_second\x18\x05 \x01(\x02R\x15clientErrorsPerSecond\"\xe1\x06\n" +
 	"\aService\x12\x18\n" +
 	"\aservice\x18\x01 \x01(\tR\aservice\x12\x1e\n" +
 	"\n" +
@@ -6477,7 +6604,9 @@ const file_fairlead_v1_operator_proto_rawDesc = "" +
 	"\x06labels\x18\f \x03(\v2 .fairlead.v1.Service.LabelsEntryR\x06labels\x12L\n" +
 	"\vannotations\x18\r \x03(\v2%.fairlead.v1.Service.AnnotationsEntryB\x03\x80\x01\x01R\vannotations\x12#\n" +
 	"\rcluster_local\x18\x0e \x01(\bR\fclusterLocal\x128\n" +
-	"\bstrategy\x18< \x01(\v2\x1c.fairlead.v1.RolloutStrategyR\bstrategy\x1a9\n" +
+	"\bstrategy\x18< \x01(\v2\x1c.fairlead.v1.RolloutStrategyR\bstrategy\x12\x1d\n" +
+	"\n" +
+	"depends_on\x18> \x03(\tR\tdependsOn\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\x1a>\n" +
@@ -6583,7 +6712,7 @@ const file_fairlead_v1_operator_proto_rawDesc = "" +
 	"reasonCode\x12\x14\n" +
 	"\x05alias\x18\n" +
 	" \x01(\tR\x05alias\x12\x14\n" +
-	"\x05image\x18\v \x01(\tR\x05image\"\xf1\x02\n" +
+	"\x05image\x18\v \x01(\tR\x05image\"\xa3\x03\n" +
 	"\x0eInstanceStatus\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x12\n" +
 	"\x04slot\x18\x02 \x01(\tR\x04slot\x12\x1a\n" +
@@ -6602,7 +6731,8 @@ const file_fairlead_v1_operator_proto_rawDesc = "" +
 	"\n" +
 	"slot_state\x18\r \x01(\tR\tslotState\x12\x1f\n" +
 	"\vexit_reason\x18\x0f \x01(\tR\n" +
-	"exitReason\"\xa8\x02\n" +
+	"exitReason\x120\n" +
+	"\x05usage\x18\x10 \x01(\v2\x1a.fairlead.v1.ResourceUsageR\x05usage\"\xa8\x02\n" +
 	"\x10DeploymentStatus\x12\x1a\n" +
 	"\brevision\x18\x01 \x01(\tR\brevision\x12\x18\n" +
 	"\aattempt\x18\x02 \x01(\x05R\aattempt\x12\x14\n" +
@@ -6785,11 +6915,13 @@ const file_fairlead_v1_operator_proto_rawDesc = "" +
 	"\x04size\x18\x02 \x01(\x03R\x04size\x12\x1b\n" +
 	"\tfile_name\x18\x03 \x01(\tR\bfileName\"0\n" +
 	"\x16UploadArtifactResponse\x12\x16\n" +
-	"\x06digest\x18\x01 \x01(\tR\x06digest\",\n" +
+	"\x06digest\x18\x01 \x01(\tR\x06digest\"D\n" +
 	"\x12HasArtifactRequest\x12\x16\n" +
-	"\x06digest\x18\x01 \x01(\tR\x06digest\"/\n" +
+	"\x06digest\x18\x01 \x01(\tR\x06digest\x12\x16\n" +
+	"\x06others\x18\x02 \x03(\tR\x06others\"I\n" +
 	"\x13HasArtifactResponse\x12\x18\n" +
-	"\apresent\x18\x01 \x01(\bR\apresent\"i\n" +
+	"\apresent\x18\x01 \x01(\bR\apresent\x12\x18\n" +
+	"\amissing\x18\x02 \x03(\tR\amissing\"i\n" +
 	"\x12CreateTokenRequest\x12\x12\n" +
 	"\x04role\x18\x01 \x01(\tR\x04role\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12+\n" +
@@ -6832,7 +6964,7 @@ const file_fairlead_v1_operator_proto_rawDesc = "" +
 	"\x10ListHostsRequest\"p\n" +
 	"\x11ListHostsResponse\x12-\n" +
 	"\x05hosts\x18\x01 \x03(\v2\x17.fairlead.v1.HostStatusR\x05hosts\x12,\n" +
-	"\x05notes\x18\x02 \x03(\v2\x16.fairlead.v1.ConditionR\x05notes\"\x9e\x03\n" +
+	"\x05notes\x18\x02 \x03(\v2\x16.fairlead.v1.ConditionR\x05notes\"\xe1\x04\n" +
 	"\n" +
 	"HostStatus\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x12\n" +
@@ -6847,7 +6979,13 @@ const file_fairlead_v1_operator_proto_rawDesc = "" +
 	"\x14unschedulable_reason\x18\t \x01(\tR\x13unschedulableReason\x12!\n" +
 	"\fmemory_bytes\x18\n" +
 	" \x01(\x03R\vmemoryBytes\x122\n" +
-	"\x15reserved_memory_bytes\x18\v \x01(\x03R\x13reservedMemoryBytes\"\x10\n" +
+	"\x15reserved_memory_bytes\x18\v \x01(\x03R\x13reservedMemoryBytes\x12;\n" +
+	"\x06labels\x18\f \x03(\v2#.fairlead.v1.HostStatus.LabelsEntryR\x06labels\x12\x1b\n" +
+	"\tmilli_cpu\x18\r \x01(\x03R\bmilliCpu\x12,\n" +
+	"\x12reserved_milli_cpu\x18\x0e \x01(\x03R\x10reservedMilliCpu\x1a9\n" +
+	"\vLabelsEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\x10\n" +
 	"\x0eGetInfoRequest\"\x9a\x02\n" +
 	"\x0fGetInfoResponse\x12\x18\n" +
 	"\aversion\x18\x01 \x01(\tR\aversion\x12 \n" +
@@ -6952,7 +7090,7 @@ func file_fairlead_v1_operator_proto_rawDescGZIP() []byte {
 }
 
 var file_fairlead_v1_operator_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_fairlead_v1_operator_proto_msgTypes = make([]protoimpl.MessageInfo, 95)
+var file_fairlead_v1_operator_proto_msgTypes = make([]protoimpl.MessageInfo, 96)
 var file_fairlead_v1_operator_proto_goTypes = []any{
 	(HealthState)(0),                // 0: fairlead.v1.HealthState
 	(*Condition)(nil),               // 1: fairlead.v1.Condition
@@ -7050,183 +7188,192 @@ var file_fairlead_v1_operator_proto_goTypes = []any{
 	nil,                             // 93: fairlead.v1.Service.AnnotationsEntry
 	nil,                             // 94: fairlead.v1.SetTrafficRequest.TagsEntry
 	nil,                             // 95: fairlead.v1.Event.DetailsEntry
-	(*timestamppb.Timestamp)(nil),   // 96: google.protobuf.Timestamp
-	(*Template)(nil),                // 97: fairlead.v1.Template
-	(*RolloutStrategy)(nil),         // 98: fairlead.v1.RolloutStrategy
-	(*durationpb.Duration)(nil),     // 99: google.protobuf.Duration
-	(*Rollout)(nil),                 // 100: fairlead.v1.Rollout
-	(*SourceTraffic)(nil),           // 101: fairlead.v1.SourceTraffic
-	(*PromoteServiceRequest)(nil),   // 102: fairlead.v1.PromoteServiceRequest
-	(*GetRolloutRequest)(nil),       // 103: fairlead.v1.GetRolloutRequest
-	(*PromoteServiceResponse)(nil),  // 104: fairlead.v1.PromoteServiceResponse
-	(*GetRolloutResponse)(nil),      // 105: fairlead.v1.GetRolloutResponse
+	nil,                             // 96: fairlead.v1.HostStatus.LabelsEntry
+	(*timestamppb.Timestamp)(nil),   // 97: google.protobuf.Timestamp
+	(*Template)(nil),                // 98: fairlead.v1.Template
+	(*RolloutStrategy)(nil),         // 99: fairlead.v1.RolloutStrategy
+	(*durationpb.Duration)(nil),     // 100: google.protobuf.Duration
+	(*Rollout)(nil),                 // 101: fairlead.v1.Rollout
+	(*VolumeMount)(nil),             // 102: fairlead.v1.VolumeMount
+	(*ResourceUsage)(nil),           // 103: fairlead.v1.ResourceUsage
+	(*Resources)(nil),               // 104: fairlead.v1.Resources
+	(*SourceTraffic)(nil),           // 105: fairlead.v1.SourceTraffic
+	(*PromoteServiceRequest)(nil),   // 106: fairlead.v1.PromoteServiceRequest
+	(*GetRolloutRequest)(nil),       // 107: fairlead.v1.GetRolloutRequest
+	(*PromoteServiceResponse)(nil),  // 108: fairlead.v1.PromoteServiceResponse
+	(*GetRolloutResponse)(nil),      // 109: fairlead.v1.GetRolloutResponse
 }
 var file_fairlead_v1_operator_proto_depIdxs = []int32{
 	88,  // 0: fairlead.v1.Condition.details:type_name -> fairlead.v1.Condition.DetailsEntry
-	96,  // 1: fairlead.v1.Condition.since:type_name -> google.protobuf.Timestamp
+	97,  // 1: fairlead.v1.Condition.since:type_name -> google.protobuf.Timestamp
 	2,   // 2: fairlead.v1.Condition.actions:type_name -> fairlead.v1.Action
-	96,  // 3: fairlead.v1.PendingStop.deadline:type_name -> google.protobuf.Timestamp
-	97,  // 4: fairlead.v1.DeployRequest.template:type_name -> fairlead.v1.Template
+	97,  // 3: fairlead.v1.PendingStop.deadline:type_name -> google.protobuf.Timestamp
+	98,  // 4: fairlead.v1.DeployRequest.template:type_name -> fairlead.v1.Template
 	33,  // 5: fairlead.v1.DeployRequest.autoscaling:type_name -> fairlead.v1.Autoscaling
 	18,  // 6: fairlead.v1.DeployRequest.traffic:type_name -> fairlead.v1.TrafficTarget
 	89,  // 7: fairlead.v1.DeployRequest.labels:type_name -> fairlead.v1.DeployRequest.LabelsEntry
 	90,  // 8: fairlead.v1.DeployRequest.annotations:type_name -> fairlead.v1.DeployRequest.AnnotationsEntry
-	98,  // 9: fairlead.v1.DeployRequest.strategy:type_name -> fairlead.v1.RolloutStrategy
-	98,  // 10: fairlead.v1.DeployRequest.strategy_override:type_name -> fairlead.v1.RolloutStrategy
+	99,  // 9: fairlead.v1.DeployRequest.strategy:type_name -> fairlead.v1.RolloutStrategy
+	99,  // 10: fairlead.v1.DeployRequest.strategy_override:type_name -> fairlead.v1.RolloutStrategy
 	1,   // 11: fairlead.v1.DeployResponse.access:type_name -> fairlead.v1.Condition
 	8,   // 12: fairlead.v1.WatchDeploymentResponse.steps:type_name -> fairlead.v1.StepProgress
 	9,   // 13: fairlead.v1.WatchDeploymentResponse.result:type_name -> fairlead.v1.DeploymentResult
-	99,  // 14: fairlead.v1.StepProgress.duration:type_name -> google.protobuf.Duration
-	96,  // 15: fairlead.v1.StepProgress.started_at:type_name -> google.protobuf.Timestamp
-	96,  // 16: fairlead.v1.DeploymentResult.retry_at:type_name -> google.protobuf.Timestamp
+	100, // 14: fairlead.v1.StepProgress.duration:type_name -> google.protobuf.Duration
+	97,  // 15: fairlead.v1.StepProgress.started_at:type_name -> google.protobuf.Timestamp
+	97,  // 16: fairlead.v1.DeploymentResult.retry_at:type_name -> google.protobuf.Timestamp
 	23,  // 17: fairlead.v1.DeploymentResult.traffic:type_name -> fairlead.v1.TrafficShare
 	1,   // 18: fairlead.v1.DeploymentResult.access:type_name -> fairlead.v1.Condition
-	100, // 19: fairlead.v1.DeploymentResult.rollout:type_name -> fairlead.v1.Rollout
+	101, // 19: fairlead.v1.DeploymentResult.rollout:type_name -> fairlead.v1.Rollout
 	17,  // 20: fairlead.v1.GetServiceResponse.service:type_name -> fairlead.v1.Service
 	17,  // 21: fairlead.v1.GetServiceResponse.last_successful:type_name -> fairlead.v1.Service
 	15,  // 22: fairlead.v1.ListServicesResponse.services:type_name -> fairlead.v1.ServiceSummary
-	99,  // 23: fairlead.v1.ListServicesResponse.age:type_name -> google.protobuf.Duration
+	100, // 23: fairlead.v1.ListServicesResponse.age:type_name -> google.protobuf.Duration
 	0,   // 24: fairlead.v1.ServiceHealth.state:type_name -> fairlead.v1.HealthState
 	14,  // 25: fairlead.v1.ServiceSummary.health:type_name -> fairlead.v1.ServiceHealth
 	91,  // 26: fairlead.v1.ServiceSummary.labels:type_name -> fairlead.v1.ServiceSummary.LabelsEntry
 	1,   // 27: fairlead.v1.ServiceSummary.access:type_name -> fairlead.v1.Condition
 	16,  // 28: fairlead.v1.ServiceSummary.requests:type_name -> fairlead.v1.RequestRates
-	99,  // 29: fairlead.v1.RequestRates.p50:type_name -> google.protobuf.Duration
-	99,  // 30: fairlead.v1.RequestRates.p99:type_name -> google.protobuf.Duration
-	97,  // 31: fairlead.v1.Service.template:type_name -> fairlead.v1.Template
-	33,  // 32: fairlead.v1.Service.autoscaling:type_name -> fairlead.v1.Autoscaling
-	18,  // 33: fairlead.v1.Service.traffic:type_name -> fairlead.v1.TrafficTarget
-	96,  // 34: fairlead.v1.Service.updated_at:type_name -> google.protobuf.Timestamp
-	92,  // 35: fairlead.v1.Service.labels:type_name -> fairlead.v1.Service.LabelsEntry
-	93,  // 36: fairlead.v1.Service.annotations:type_name -> fairlead.v1.Service.AnnotationsEntry
-	98,  // 37: fairlead.v1.Service.strategy:type_name -> fairlead.v1.RolloutStrategy
-	1,   // 38: fairlead.v1.GetStatusResponse.access:type_name -> fairlead.v1.Condition
-	23,  // 39: fairlead.v1.GetStatusResponse.traffic:type_name -> fairlead.v1.TrafficShare
-	24,  // 40: fairlead.v1.GetStatusResponse.routes:type_name -> fairlead.v1.RoutesStatus
-	27,  // 41: fairlead.v1.GetStatusResponse.revisions:type_name -> fairlead.v1.RevisionStatus
-	28,  // 42: fairlead.v1.GetStatusResponse.instances:type_name -> fairlead.v1.InstanceStatus
-	29,  // 43: fairlead.v1.GetStatusResponse.deployment:type_name -> fairlead.v1.DeploymentStatus
-	29,  // 44: fairlead.v1.GetStatusResponse.failed_release:type_name -> fairlead.v1.DeploymentStatus
-	1,   // 45: fairlead.v1.GetStatusResponse.alerts:type_name -> fairlead.v1.Condition
-	18,  // 46: fairlead.v1.GetStatusResponse.desired_traffic:type_name -> fairlead.v1.TrafficTarget
-	96,  // 47: fairlead.v1.GetStatusResponse.warm_until:type_name -> google.protobuf.Timestamp
-	22,  // 48: fairlead.v1.GetStatusResponse.missing_credits:type_name -> fairlead.v1.StrandedCredits
-	1,   // 49: fairlead.v1.GetStatusResponse.notes:type_name -> fairlead.v1.Condition
-	21,  // 50: fairlead.v1.GetStatusResponse.subscribers:type_name -> fairlead.v1.ViewSubscriber
-	3,   // 51: fairlead.v1.GetStatusResponse.stops:type_name -> fairlead.v1.PendingStop
-	14,  // 52: fairlead.v1.GetStatusResponse.health:type_name -> fairlead.v1.ServiceHealth
-	1,   // 53: fairlead.v1.GetStatusResponse.certificates:type_name -> fairlead.v1.Condition
-	33,  // 54: fairlead.v1.GetStatusResponse.autoscaling:type_name -> fairlead.v1.Autoscaling
-	1,   // 55: fairlead.v1.GetStatusResponse.scaling:type_name -> fairlead.v1.Condition
-	101, // 56: fairlead.v1.GetStatusResponse.source_traffic:type_name -> fairlead.v1.SourceTraffic
-	1,   // 57: fairlead.v1.GetStatusResponse.regions:type_name -> fairlead.v1.Condition
-	100, // 58: fairlead.v1.GetStatusResponse.rollout:type_name -> fairlead.v1.Rollout
-	1,   // 59: fairlead.v1.GetStatusResponse.named_by:type_name -> fairlead.v1.Condition
-	99,  // 60: fairlead.v1.ViewSubscriber.denied_for:type_name -> google.protobuf.Duration
-	26,  // 61: fairlead.v1.RoutesStatus.traffic:type_name -> fairlead.v1.RouteTraffic
-	25,  // 62: fairlead.v1.RoutesStatus.unreachable:type_name -> fairlead.v1.UnreachableGateway
-	96,  // 63: fairlead.v1.RoutesStatus.queuing_since:type_name -> google.protobuf.Timestamp
-	99,  // 64: fairlead.v1.UnreachableGateway.last_seen_age:type_name -> google.protobuf.Duration
-	96,  // 65: fairlead.v1.RevisionStatus.created_at:type_name -> google.protobuf.Timestamp
-	96,  // 66: fairlead.v1.DeploymentStatus.retry_at:type_name -> google.protobuf.Timestamp
-	27,  // 67: fairlead.v1.ListRevisionsResponse.revisions:type_name -> fairlead.v1.RevisionStatus
-	33,  // 68: fairlead.v1.ScaleServiceRequest.autoscaling:type_name -> fairlead.v1.Autoscaling
-	99,  // 69: fairlead.v1.Autoscaling.idle_timeout:type_name -> google.protobuf.Duration
-	18,  // 70: fairlead.v1.SetTrafficRequest.traffic:type_name -> fairlead.v1.TrafficTarget
-	94,  // 71: fairlead.v1.SetTrafficRequest.tags:type_name -> fairlead.v1.SetTrafficRequest.TagsEntry
-	98,  // 72: fairlead.v1.SetTrafficRequest.strategy:type_name -> fairlead.v1.RolloutStrategy
-	1,   // 73: fairlead.v1.ExplainServiceResponse.summary:type_name -> fairlead.v1.Condition
-	56,  // 74: fairlead.v1.ExplainServiceResponse.sections:type_name -> fairlead.v1.ExplainSection
-	14,  // 75: fairlead.v1.ExplainServiceResponse.health:type_name -> fairlead.v1.ServiceHealth
-	55,  // 76: fairlead.v1.ExplainServiceResponse.callers:type_name -> fairlead.v1.CallRate
-	55,  // 77: fairlead.v1.ExplainServiceResponse.callees:type_name -> fairlead.v1.CallRate
-	1,   // 78: fairlead.v1.ExplainSection.lines:type_name -> fairlead.v1.Condition
-	59,  // 79: fairlead.v1.ListEventsResponse.events:type_name -> fairlead.v1.Event
-	96,  // 80: fairlead.v1.Event.at:type_name -> google.protobuf.Timestamp
-	95,  // 81: fairlead.v1.Event.details:type_name -> fairlead.v1.Event.DetailsEntry
-	96,  // 82: fairlead.v1.StreamLogsRequest.since:type_name -> google.protobuf.Timestamp
-	64,  // 83: fairlead.v1.StreamLogsResponse.entries:type_name -> fairlead.v1.LogEntry
-	96,  // 84: fairlead.v1.LogEntry.time:type_name -> google.protobuf.Timestamp
-	66,  // 85: fairlead.v1.UploadArtifactRequest.header:type_name -> fairlead.v1.ArtifactHeader
-	99,  // 86: fairlead.v1.CreateTokenRequest.ttl:type_name -> google.protobuf.Duration
-	96,  // 87: fairlead.v1.CreateTokenResponse.expires_at:type_name -> google.protobuf.Timestamp
-	74,  // 88: fairlead.v1.ListGatewaysResponse.gateways:type_name -> fairlead.v1.GatewayStatus
-	99,  // 89: fairlead.v1.GatewayStatus.last_seen_age:type_name -> google.protobuf.Duration
-	1,   // 90: fairlead.v1.DrainHostResponse.detail:type_name -> fairlead.v1.Condition
-	85,  // 91: fairlead.v1.ListHostsResponse.hosts:type_name -> fairlead.v1.HostStatus
-	1,   // 92: fairlead.v1.ListHostsResponse.notes:type_name -> fairlead.v1.Condition
-	99,  // 93: fairlead.v1.HostStatus.last_seen_age:type_name -> google.protobuf.Duration
-	1,   // 94: fairlead.v1.HostStatus.detail:type_name -> fairlead.v1.Condition
-	1,   // 95: fairlead.v1.GetInfoResponse.alerts:type_name -> fairlead.v1.Condition
-	4,   // 96: fairlead.v1.ServiceAPIService.Deploy:input_type -> fairlead.v1.DeployRequest
-	6,   // 97: fairlead.v1.ServiceAPIService.WatchDeployment:input_type -> fairlead.v1.WatchDeploymentRequest
-	10,  // 98: fairlead.v1.ServiceAPIService.GetService:input_type -> fairlead.v1.GetServiceRequest
-	12,  // 99: fairlead.v1.ServiceAPIService.ListServices:input_type -> fairlead.v1.ListServicesRequest
-	19,  // 100: fairlead.v1.ServiceAPIService.GetStatus:input_type -> fairlead.v1.GetStatusRequest
-	30,  // 101: fairlead.v1.ServiceAPIService.ListRevisions:input_type -> fairlead.v1.ListRevisionsRequest
-	32,  // 102: fairlead.v1.ServiceAPIService.ScaleService:input_type -> fairlead.v1.ScaleServiceRequest
-	35,  // 103: fairlead.v1.ServiceAPIService.RestartService:input_type -> fairlead.v1.RestartServiceRequest
-	37,  // 104: fairlead.v1.ServiceAPIService.DeleteService:input_type -> fairlead.v1.DeleteServiceRequest
-	39,  // 105: fairlead.v1.ServiceAPIService.SetTraffic:input_type -> fairlead.v1.SetTrafficRequest
-	41,  // 106: fairlead.v1.ServiceAPIService.RollbackService:input_type -> fairlead.v1.RollbackServiceRequest
-	43,  // 107: fairlead.v1.ServiceAPIService.AbortService:input_type -> fairlead.v1.AbortServiceRequest
-	102, // 108: fairlead.v1.ServiceAPIService.PromoteService:input_type -> fairlead.v1.PromoteServiceRequest
-	103, // 109: fairlead.v1.ServiceAPIService.GetRollout:input_type -> fairlead.v1.GetRolloutRequest
-	45,  // 110: fairlead.v1.ServiceAPIService.RetryService:input_type -> fairlead.v1.RetryServiceRequest
-	47,  // 111: fairlead.v1.ServiceAPIService.PauseService:input_type -> fairlead.v1.PauseServiceRequest
-	49,  // 112: fairlead.v1.ServiceAPIService.ResumeService:input_type -> fairlead.v1.ResumeServiceRequest
-	51,  // 113: fairlead.v1.ServiceAPIService.DeleteRevision:input_type -> fairlead.v1.DeleteRevisionRequest
-	53,  // 114: fairlead.v1.ServiceAPIService.ExplainService:input_type -> fairlead.v1.ExplainServiceRequest
-	57,  // 115: fairlead.v1.ServiceAPIService.ListEvents:input_type -> fairlead.v1.ListEventsRequest
-	62,  // 116: fairlead.v1.ServiceAPIService.StreamLogs:input_type -> fairlead.v1.StreamLogsRequest
-	60,  // 117: fairlead.v1.ServiceAPIService.PortForward:input_type -> fairlead.v1.PortForwardRequest
-	65,  // 118: fairlead.v1.ServiceAPIService.UploadArtifact:input_type -> fairlead.v1.UploadArtifactRequest
-	68,  // 119: fairlead.v1.ServiceAPIService.HasArtifact:input_type -> fairlead.v1.HasArtifactRequest
-	70,  // 120: fairlead.v1.AdminAPIService.CreateToken:input_type -> fairlead.v1.CreateTokenRequest
-	72,  // 121: fairlead.v1.AdminAPIService.ListGateways:input_type -> fairlead.v1.ListGatewaysRequest
-	75,  // 122: fairlead.v1.AdminAPIService.RetireGateway:input_type -> fairlead.v1.RetireGatewayRequest
-	83,  // 123: fairlead.v1.AdminAPIService.ListHosts:input_type -> fairlead.v1.ListHostsRequest
-	77,  // 124: fairlead.v1.AdminAPIService.RetireHost:input_type -> fairlead.v1.RetireHostRequest
-	79,  // 125: fairlead.v1.AdminAPIService.DrainHost:input_type -> fairlead.v1.DrainHostRequest
-	81,  // 126: fairlead.v1.AdminAPIService.UndrainHost:input_type -> fairlead.v1.UndrainHostRequest
-	86,  // 127: fairlead.v1.AdminAPIService.GetInfo:input_type -> fairlead.v1.GetInfoRequest
-	5,   // 128: fairlead.v1.ServiceAPIService.Deploy:output_type -> fairlead.v1.DeployResponse
-	7,   // 129: fairlead.v1.ServiceAPIService.WatchDeployment:output_type -> fairlead.v1.WatchDeploymentResponse
-	11,  // 130: fairlead.v1.ServiceAPIService.GetService:output_type -> fairlead.v1.GetServiceResponse
-	13,  // 131: fairlead.v1.ServiceAPIService.ListServices:output_type -> fairlead.v1.ListServicesResponse
-	20,  // 132: fairlead.v1.ServiceAPIService.GetStatus:output_type -> fairlead.v1.GetStatusResponse
-	31,  // 133: fairlead.v1.ServiceAPIService.ListRevisions:output_type -> fairlead.v1.ListRevisionsResponse
-	34,  // 134: fairlead.v1.ServiceAPIService.ScaleService:output_type -> fairlead.v1.ScaleServiceResponse
-	36,  // 135: fairlead.v1.ServiceAPIService.RestartService:output_type -> fairlead.v1.RestartServiceResponse
-	38,  // 136: fairlead.v1.ServiceAPIService.DeleteService:output_type -> fairlead.v1.DeleteServiceResponse
-	40,  // 137: fairlead.v1.ServiceAPIService.SetTraffic:output_type -> fairlead.v1.SetTrafficResponse
-	42,  // 138: fairlead.v1.ServiceAPIService.RollbackService:output_type -> fairlead.v1.RollbackServiceResponse
-	44,  // 139: fairlead.v1.ServiceAPIService.AbortService:output_type -> fairlead.v1.AbortServiceResponse
-	104, // 140: fairlead.v1.ServiceAPIService.PromoteService:output_type -> fairlead.v1.PromoteServiceResponse
-	105, // 141: fairlead.v1.ServiceAPIService.GetRollout:output_type -> fairlead.v1.GetRolloutResponse
-	46,  // 142: fairlead.v1.ServiceAPIService.RetryService:output_type -> fairlead.v1.RetryServiceResponse
-	48,  // 143: fairlead.v1.ServiceAPIService.PauseService:output_type -> fairlead.v1.PauseServiceResponse
-	50,  // 144: fairlead.v1.ServiceAPIService.ResumeService:output_type -> fairlead.v1.ResumeServiceResponse
-	52,  // 145: fairlead.v1.ServiceAPIService.DeleteRevision:output_type -> fairlead.v1.DeleteRevisionResponse
-	54,  // 146: fairlead.v1.ServiceAPIService.ExplainService:output_type -> fairlead.v1.ExplainServiceResponse
-	58,  // 147: fairlead.v1.ServiceAPIService.ListEvents:output_type -> fairlead.v1.ListEventsResponse
-	63,  // 148: fairlead.v1.ServiceAPIService.StreamLogs:output_type -> fairlead.v1.StreamLogsResponse
-	61,  // 149: fairlead.v1.ServiceAPIService.PortForward:output_type -> fairlead.v1.PortForwardResponse
-	67,  // 150: fairlead.v1.ServiceAPIService.UploadArtifact:output_type -> fairlead.v1.UploadArtifactResponse
-	69,  // 151: fairlead.v1.ServiceAPIService.HasArtifact:output_type -> fairlead.v1.HasArtifactResponse
-	71,  // 152: fairlead.v1.AdminAPIService.CreateToken:output_type -> fairlead.v1.CreateTokenResponse
-	73,  // 153: fairlead.v1.AdminAPIService.ListGateways:output_type -> fairlead.v1.ListGatewaysResponse
-	76,  // 154: fairlead.v1.AdminAPIService.RetireGateway:output_type -> fairlead.v1.RetireGatewayResponse
-	84,  // 155: fairlead.v1.AdminAPIService.ListHosts:output_type -> fairlead.v1.ListHostsResponse
-	78,  // 156: fairlead.v1.AdminAPIService.RetireHost:output_type -> fairlead.v1.RetireHostResponse
-	80,  // 157: fairlead.v1.AdminAPIService.DrainHost:output_type -> fairlead.v1.DrainHostResponse
-	82,  // 158: fairlead.v1.AdminAPIService.UndrainHost:output_type -> fairlead.v1.UndrainHostResponse
-	87,  // 159: fairlead.v1.AdminAPIService.GetInfo:output_type -> fairlead.v1.GetInfoResponse
-	128, // [128:160] is the sub-list for method output_type
-	96,  // [96:128] is the sub-list for method input_type
-	96,  // [96:96] is the sub-list for extension type_name
-	96,  // [96:96] is the sub-list for extension extendee
-	0,   // [0:96] is the sub-list for field type_name
+	102, // 29: fairlead.v1.ServiceSummary.volumes:type_name -> fairlead.v1.VolumeMount
+	103, // 30: fairlead.v1.ServiceSummary.usage:type_name -> fairlead.v1.ResourceUsage
+	104, // 31: fairlead.v1.ServiceSummary.resources:type_name -> fairlead.v1.Resources
+	100, // 32: fairlead.v1.RequestRates.p50:type_name -> google.protobuf.Duration
+	100, // 33: fairlead.v1.RequestRates.p99:type_name -> google.protobuf.Duration
+	98,  // 34: fairlead.v1.Service.template:type_name -> fairlead.v1.Template
+	33,  // 35: fairlead.v1.Service.autoscaling:type_name -> fairlead.v1.Autoscaling
+	18,  // 36: fairlead.v1.Service.traffic:type_name -> fairlead.v1.TrafficTarget
+	97,  // 37: fairlead.v1.Service.updated_at:type_name -> google.protobuf.Timestamp
+	92,  // 38: fairlead.v1.Service.labels:type_name -> fairlead.v1.Service.LabelsEntry
+	93,  // 39: fairlead.v1.Service.annotations:type_name -> fairlead.v1.Service.AnnotationsEntry
+	99,  // 40: fairlead.v1.Service.strategy:type_name -> fairlead.v1.RolloutStrategy
+	1,   // 41: fairlead.v1.GetStatusResponse.access:type_name -> fairlead.v1.Condition
+	23,  // 42: fairlead.v1.GetStatusResponse.traffic:type_name -> fairlead.v1.TrafficShare
+	24,  // 43: fairlead.v1.GetStatusResponse.routes:type_name -> fairlead.v1.RoutesStatus
+	27,  // 44: fairlead.v1.GetStatusResponse.revisions:type_name -> fairlead.v1.RevisionStatus
+	28,  // 45: fairlead.v1.GetStatusResponse.instances:type_name -> fairlead.v1.InstanceStatus
+	29,  // 46: fairlead.v1.GetStatusResponse.deployment:type_name -> fairlead.v1.DeploymentStatus
+	29,  // 47: fairlead.v1.GetStatusResponse.failed_release:type_name -> fairlead.v1.DeploymentStatus
+	1,   // 48: fairlead.v1.GetStatusResponse.alerts:type_name -> fairlead.v1.Condition
+	18,  // 49: fairlead.v1.GetStatusResponse.desired_traffic:type_name -> fairlead.v1.TrafficTarget
+	97,  // 50: fairlead.v1.GetStatusResponse.warm_until:type_name -> google.protobuf.Timestamp
+	22,  // 51: fairlead.v1.GetStatusResponse.missing_credits:type_name -> fairlead.v1.StrandedCredits
+	1,   // 52: fairlead.v1.GetStatusResponse.notes:type_name -> fairlead.v1.Condition
+	21,  // 53: fairlead.v1.GetStatusResponse.subscribers:type_name -> fairlead.v1.ViewSubscriber
+	3,   // 54: fairlead.v1.GetStatusResponse.stops:type_name -> fairlead.v1.PendingStop
+	14,  // 55: fairlead.v1.GetStatusResponse.health:type_name -> fairlead.v1.ServiceHealth
+	1,   // 56: fairlead.v1.GetStatusResponse.certificates:type_name -> fairlead.v1.Condition
+	33,  // 57: fairlead.v1.GetStatusResponse.autoscaling:type_name -> fairlead.v1.Autoscaling
+	1,   // 58: fairlead.v1.GetStatusResponse.scaling:type_name -> fairlead.v1.Condition
+	105, // 59: fairlead.v1.GetStatusResponse.source_traffic:type_name -> fairlead.v1.SourceTraffic
+	1,   // 60: fairlead.v1.GetStatusResponse.regions:type_name -> fairlead.v1.Condition
+	101, // 61: fairlead.v1.GetStatusResponse.rollout:type_name -> fairlead.v1.Rollout
+	1,   // 62: fairlead.v1.GetStatusResponse.named_by:type_name -> fairlead.v1.Condition
+	100, // 63: fairlead.v1.ViewSubscriber.denied_for:type_name -> google.protobuf.Duration
+	26,  // 64: fairlead.v1.RoutesStatus.traffic:type_name -> fairlead.v1.RouteTraffic
+	25,  // 65: fairlead.v1.RoutesStatus.unreachable:type_name -> fairlead.v1.UnreachableGateway
+	97,  // 66: fairlead.v1.RoutesStatus.queuing_since:type_name -> google.protobuf.Timestamp
+	100, // 67: fairlead.v1.UnreachableGateway.last_seen_age:type_name -> google.protobuf.Duration
+	97,  // 68: fairlead.v1.RevisionStatus.created_at:type_name -> google.protobuf.Timestamp
+	103, // 69: fairlead.v1.InstanceStatus.usage:type_name -> fairlead.v1.ResourceUsage
+	97,  // 70: fairlead.v1.DeploymentStatus.retry_at:type_name -> google.protobuf.Timestamp
+	27,  // 71: fairlead.v1.ListRevisionsResponse.revisions:type_name -> fairlead.v1.RevisionStatus
+	33,  // 72: fairlead.v1.ScaleServiceRequest.autoscaling:type_name -> fairlead.v1.Autoscaling
+	100, // 73: fairlead.v1.Autoscaling.idle_timeout:type_name -> google.protobuf.Duration
+	18,  // 74: fairlead.v1.SetTrafficRequest.traffic:type_name -> fairlead.v1.TrafficTarget
+	94,  // 75: fairlead.v1.SetTrafficRequest.tags:type_name -> fairlead.v1.SetTrafficRequest.TagsEntry
+	99,  // 76: fairlead.v1.SetTrafficRequest.strategy:type_name -> fairlead.v1.RolloutStrategy
+	1,   // 77: fairlead.v1.ExplainServiceResponse.summary:type_name -> fairlead.v1.Condition
+	56,  // 78: fairlead.v1.ExplainServiceResponse.sections:type_name -> fairlead.v1.ExplainSection
+	14,  // 79: fairlead.v1.ExplainServiceResponse.health:type_name -> fairlead.v1.ServiceHealth
+	55,  // 80: fairlead.v1.ExplainServiceResponse.callers:type_name -> fairlead.v1.CallRate
+	55,  // 81: fairlead.v1.ExplainServiceResponse.callees:type_name -> fairlead.v1.CallRate
+	1,   // 82: fairlead.v1.ExplainSection.lines:type_name -> fairlead.v1.Condition
+	59,  // 83: fairlead.v1.ListEventsResponse.events:type_name -> fairlead.v1.Event
+	97,  // 84: fairlead.v1.Event.at:type_name -> google.protobuf.Timestamp
+	95,  // 85: fairlead.v1.Event.details:type_name -> fairlead.v1.Event.DetailsEntry
+	97,  // 86: fairlead.v1.StreamLogsRequest.since:type_name -> google.protobuf.Timestamp
+	64,  // 87: fairlead.v1.StreamLogsResponse.entries:type_name -> fairlead.v1.LogEntry
+	97,  // 88: fairlead.v1.LogEntry.time:type_name -> google.protobuf.Timestamp
+	66,  // 89: fairlead.v1.UploadArtifactRequest.header:type_name -> fairlead.v1.ArtifactHeader
+	100, // 90: fairlead.v1.CreateTokenRequest.ttl:type_name -> google.protobuf.Duration
+	97,  // 91: fairlead.v1.CreateTokenResponse.expires_at:type_name -> google.protobuf.Timestamp
+	74,  // 92: fairlead.v1.ListGatewaysResponse.gateways:type_name -> fairlead.v1.GatewayStatus
+	100, // 93: fairlead.v1.GatewayStatus.last_seen_age:type_name -> google.protobuf.Duration
+	1,   // 94: fairlead.v1.DrainHostResponse.detail:type_name -> fairlead.v1.Condition
+	85,  // 95: fairlead.v1.ListHostsResponse.hosts:type_name -> fairlead.v1.HostStatus
+	1,   // 96: fairlead.v1.ListHostsResponse.notes:type_name -> fairlead.v1.Condition
+	100, // 97: fairlead.v1.HostStatus.last_seen_age:type_name -> google.protobuf.Duration
+	1,   // 98: fairlead.v1.HostStatus.detail:type_name -> fairlead.v1.Condition
+	96,  // 99: fairlead.v1.HostStatus.labels:type_name -> fairlead.v1.HostStatus.LabelsEntry
+	1,   // 100: fairlead.v1.GetInfoResponse.alerts:type_name -> fairlead.v1.Condition
+	4,   // 101: fairlead.v1.ServiceAPIService.Deploy:input_type -> fairlead.v1.DeployRequest
+	6,   // 102: fairlead.v1.ServiceAPIService.WatchDeployment:input_type -> fairlead.v1.WatchDeploymentRequest
+	10,  // 103: fairlead.v1.ServiceAPIService.GetService:input_type -> fairlead.v1.GetServiceRequest
+	12,  // 104: fairlead.v1.ServiceAPIService.ListServices:input_type -> fairlead.v1.ListServicesRequest
+	19,  // 105: fairlead.v1.ServiceAPIService.GetStatus:input_type -> fairlead.v1.GetStatusRequest
+	30,  // 106: fairlead.v1.ServiceAPIService.ListRevisions:input_type -> fairlead.v1.ListRevisionsRequest
+	32,  // 107: fairlead.v1.ServiceAPIService.ScaleService:input_type -> fairlead.v1.ScaleServiceRequest
+	35,  // 108: fairlead.v1.ServiceAPIService.RestartService:input_type -> fairlead.v1.RestartServiceRequest
+	37,  // 109: fairlead.v1.ServiceAPIService.DeleteService:input_type -> fairlead.v1.DeleteServiceRequest
+	39,  // 110: fairlead.v1.ServiceAPIService.SetTraffic:input_type -> fairlead.v1.SetTrafficRequest
+	41,  // 111: fairlead.v1.ServiceAPIService.RollbackService:input_type -> fairlead.v1.RollbackServiceRequest
+	43,  // 112: fairlead.v1.ServiceAPIService.AbortService:input_type -> fairlead.v1.AbortServiceRequest
+	106, // 113: fairlead.v1.ServiceAPIService.PromoteService:input_type -> fairlead.v1.PromoteServiceRequest
+	107, // 114: fairlead.v1.ServiceAPIService.GetRollout:input_type -> fairlead.v1.GetRolloutRequest
+	45,  // 115: fairlead.v1.ServiceAPIService.RetryService:input_type -> fairlead.v1.RetryServiceRequest
+	47,  // 116: fairlead.v1.ServiceAPIService.PauseService:input_type -> fairlead.v1.PauseServiceRequest
+	49,  // 117: fairlead.v1.ServiceAPIService.ResumeService:input_type -> fairlead.v1.ResumeServiceRequest
+	51,  // 118: fairlead.v1.ServiceAPIService.DeleteRevision:input_type -> fairlead.v1.DeleteRevisionRequest
+	53,  // 119: fairlead.v1.ServiceAPIService.ExplainService:input_type -> fairlead.v1.ExplainServiceRequest
+	57,  // 120: fairlead.v1.ServiceAPIService.ListEvents:input_type -> fairlead.v1.ListEventsRequest
+	62,  // 121: fairlead.v1.ServiceAPIService.StreamLogs:input_type -> fairlead.v1.StreamLogsRequest
+	60,  // 122: fairlead.v1.ServiceAPIService.PortForward:input_type -> fairlead.v1.PortForwardRequest
+	65,  // 123: fairlead.v1.ServiceAPIService.UploadArtifact:input_type -> fairlead.v1.UploadArtifactRequest
+	68,  // 124: fairlead.v1.ServiceAPIService.HasArtifact:input_type -> fairlead.v1.HasArtifactRequest
+	70,  // 125: fairlead.v1.AdminAPIService.CreateToken:input_type -> fairlead.v1.CreateTokenRequest
+	72,  // 126: fairlead.v1.AdminAPIService.ListGateways:input_type -> fairlead.v1.ListGatewaysRequest
+	75,  // 127: fairlead.v1.AdminAPIService.RetireGateway:input_type -> fairlead.v1.RetireGatewayRequest
+	83,  // 128: fairlead.v1.AdminAPIService.ListHosts:input_type -> fairlead.v1.ListHostsRequest
+	77,  // 129: fairlead.v1.AdminAPIService.RetireHost:input_type -> fairlead.v1.RetireHostRequest
+	79,  // 130: fairlead.v1.AdminAPIService.DrainHost:input_type -> fairlead.v1.DrainHostRequest
+	81,  // 131: fairlead.v1.AdminAPIService.UndrainHost:input_type -> fairlead.v1.UndrainHostRequest
+	86,  // 132: fairlead.v1.AdminAPIService.GetInfo:input_type -> fairlead.v1.GetInfoRequest
+	5,   // 133: fairlead.v1.ServiceAPIService.Deploy:output_type -> fairlead.v1.DeployResponse
+	7,   // 134: fairlead.v1.ServiceAPIService.WatchDeployment:output_type -> fairlead.v1.WatchDeploymentResponse
+	11,  // 135: fairlead.v1.ServiceAPIService.GetService:output_type -> fairlead.v1.GetServiceResponse
+	13,  // 136: fairlead.v1.ServiceAPIService.ListServices:output_type -> fairlead.v1.ListServicesResponse
+	20,  // 137: fairlead.v1.ServiceAPIService.GetStatus:output_type -> fairlead.v1.GetStatusResponse
+	31,  // 138: fairlead.v1.ServiceAPIService.ListRevisions:output_type -> fairlead.v1.ListRevisionsResponse
+	34,  // 139: fairlead.v1.ServiceAPIService.ScaleService:output_type -> fairlead.v1.ScaleServiceResponse
+	36,  // 140: fairlead.v1.ServiceAPIService.RestartService:output_type -> fairlead.v1.RestartServiceResponse
+	38,  // 141: fairlead.v1.ServiceAPIService.DeleteService:output_type -> fairlead.v1.DeleteServiceResponse
+	40,  // 142: fairlead.v1.ServiceAPIService.SetTraffic:output_type -> fairlead.v1.SetTrafficResponse
+	42,  // 143: fairlead.v1.ServiceAPIService.RollbackService:output_type -> fairlead.v1.RollbackServiceResponse
+	44,  // 144: fairlead.v1.ServiceAPIService.AbortService:output_type -> fairlead.v1.AbortServiceResponse
+	108, // 145: fairlead.v1.ServiceAPIService.PromoteService:output_type -> fairlead.v1.PromoteServiceResponse
+	109, // 146: fairlead.v1.ServiceAPIService.GetRollout:output_type -> fairlead.v1.GetRolloutResponse
+	46,  // 147: fairlead.v1.ServiceAPIService.RetryService:output_type -> fairlead.v1.RetryServiceResponse
+	48,  // 148: fairlead.v1.ServiceAPIService.PauseService:output_type -> fairlead.v1.PauseServiceResponse
+	50,  // 149: fairlead.v1.ServiceAPIService.ResumeService:output_type -> fairlead.v1.ResumeServiceResponse
+	52,  // 150: fairlead.v1.ServiceAPIService.DeleteRevision:output_type -> fairlead.v1.DeleteRevisionResponse
+	54,  // 151: fairlead.v1.ServiceAPIService.ExplainService:output_type -> fairlead.v1.ExplainServiceResponse
+	58,  // 152: fairlead.v1.ServiceAPIService.ListEvents:output_type -> fairlead.v1.ListEventsResponse
+	63,  // 153: fairlead.v1.ServiceAPIService.StreamLogs:output_type -> fairlead.v1.StreamLogsResponse
+	61,  // 154: fairlead.v1.ServiceAPIService.PortForward:output_type -> fairlead.v1.PortForwardResponse
+	67,  // 155: fairlead.v1.ServiceAPIService.UploadArtifact:output_type -> fairlead.v1.UploadArtifactResponse
+	69,  // 156: fairlead.v1.ServiceAPIService.HasArtifact:output_type -> fairlead.v1.HasArtifactResponse
+	71,  // 157: fairlead.v1.AdminAPIService.CreateToken:output_type -> fairlead.v1.CreateTokenResponse
+	73,  // 158: fairlead.v1.AdminAPIService.ListGateways:output_type -> fairlead.v1.ListGatewaysResponse
+	76,  // 159: fairlead.v1.AdminAPIService.RetireGateway:output_type -> fairlead.v1.RetireGatewayResponse
+	84,  // 160: fairlead.v1.AdminAPIService.ListHosts:output_type -> fairlead.v1.ListHostsResponse
+	78,  // 161: fairlead.v1.AdminAPIService.RetireHost:output_type -> fairlead.v1.RetireHostResponse
+	80,  // 162: fairlead.v1.AdminAPIService.DrainHost:output_type -> fairlead.v1.DrainHostResponse
+	82,  // 163: fairlead.v1.AdminAPIService.UndrainHost:output_type -> fairlead.v1.UndrainHostResponse
+	87,  // 164: fairlead.v1.AdminAPIService.GetInfo:output_type -> fairlead.v1.GetInfoResponse
+	133, // [133:165] is the sub-list for method output_type
+	101, // [101:133] is the sub-list for method input_type
+	101, // [101:101] is the sub-list for extension type_name
+	101, // [101:101] is the sub-list for extension extendee
+	0,   // [0:101] is the sub-list for field type_name
 }
 
 func init() { file_fairlead_v1_operator_proto_init() }
@@ -7248,7 +7395,7 @@ func file_fairlead_v1_operator_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_fairlead_v1_operator_proto_rawDesc), len(file_fairlead_v1_operator_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   95,
+			NumMessages:   96,
 			NumExtensions: 0,
 			NumServices:   2,
 		},

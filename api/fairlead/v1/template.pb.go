@@ -53,8 +53,20 @@ type Template struct {
 	Mtls            bool                 `protobuf:"varint,25,opt,name=mtls,proto3" json:"mtls,omitempty"`                                              // The host accepts only mutual TLS for the instances, with the service's certificate.
 	ServicePort     int32                `protobuf:"varint,26,opt,name=service_port,json=servicePort,proto3" json:"service_port,omitempty"`             // The port on which programs call the service by name. 0 selects the default.
 	SessionAffinity bool                 `protobuf:"varint,27,opt,name=session_affinity,json=sessionAffinity,proto3" json:"session_affinity,omitempty"` // A cookie keeps the requests of a session on one instance.
-	unknownFields   protoimpl.UnknownFields
-	sizeCache       protoimpl.SizeCache
+	// The application to which the workload belongs, if any. The workload is then named APPLICATION-NAME, and
+	// the application's other workloads can call it as NAME.
+	Application string `protobuf:"bytes,28,opt,name=application,proto3" json:"application,omitempty"`
+	// Further names by which the instances call services. Each key is a host name, and its value a service.
+	ServiceAliases map[string]string `protobuf:"bytes,29,rep,name=service_aliases,json=serviceAliases,proto3" json:"service_aliases,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	// A program and its arguments. It runs once with a new revision, before the revision gets instances.
+	ReleaseCommand []string             `protobuf:"bytes,30,rep,name=release_command,json=releaseCommand,proto3" json:"release_command,omitempty"`
+	ReleaseTimeout *durationpb.Duration `protobuf:"bytes,31,opt,name=release_timeout,json=releaseTimeout,proto3" json:"release_timeout,omitempty"` // The time limit of the release command.
+	Volumes        []*VolumeMount       `protobuf:"bytes,32,rep,name=volumes,proto3" json:"volumes,omitempty"`
+	Sidecars       []*Sidecar           `protobuf:"bytes,33,rep,name=sidecars,proto3" json:"sidecars,omitempty"`                                                                                                       // In the order in which they start.
+	HostSelector   map[string]string    `protobuf:"bytes,34,rep,name=host_selector,json=hostSelector,proto3" json:"host_selector,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"` // Instances run only on hosts that have all of these labels.
+	SourceParts    []string             `protobuf:"bytes,35,rep,name=source_parts,json=sourceParts,proto3" json:"source_parts,omitempty"`                                                                              // The artifacts that hold the contents of source.
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *Template) Reset() {
@@ -276,6 +288,204 @@ func (x *Template) GetSessionAffinity() bool {
 	return false
 }
 
+func (x *Template) GetApplication() string {
+	if x != nil {
+		return x.Application
+	}
+	return ""
+}
+
+func (x *Template) GetServiceAliases() map[string]string {
+	if x != nil {
+		return x.ServiceAliases
+	}
+	return nil
+}
+
+func (x *Template) GetReleaseCommand() []string {
+	if x != nil {
+		return x.ReleaseCommand
+	}
+	return nil
+}
+
+func (x *Template) GetReleaseTimeout() *durationpb.Duration {
+	if x != nil {
+		return x.ReleaseTimeout
+	}
+	return nil
+}
+
+func (x *Template) GetVolumes() []*VolumeMount {
+	if x != nil {
+		return x.Volumes
+	}
+	return nil
+}
+
+func (x *Template) GetSidecars() []*Sidecar {
+	if x != nil {
+		return x.Sidecars
+	}
+	return nil
+}
+
+func (x *Template) GetHostSelector() map[string]string {
+	if x != nil {
+		return x.HostSelector
+	}
+	return nil
+}
+
+func (x *Template) GetSourceParts() []string {
+	if x != nil {
+		return x.SourceParts
+	}
+	return nil
+}
+
+// Sidecar is a further container of each instance. It shares the instance's network, volumes and fate.
+// The fields that it has in common with Template have the same meaning.
+type Sidecar struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	Init          bool                   `protobuf:"varint,2,opt,name=init,proto3" json:"init,omitempty"`                            // It must exit successfully before the next container starts.
+	AfterMain     bool                   `protobuf:"varint,3,opt,name=after_main,json=afterMain,proto3" json:"after_main,omitempty"` // It starts after the main container, instead of before it.
+	Command       []string               `protobuf:"bytes,4,rep,name=command,proto3" json:"command,omitempty"`
+	Env           map[string]string      `protobuf:"bytes,5,rep,name=env,proto3" json:"env,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	Dir           string                 `protobuf:"bytes,6,opt,name=dir,proto3" json:"dir,omitempty"`
+	User          string                 `protobuf:"bytes,7,opt,name=user,proto3" json:"user,omitempty"`
+	Container     *Container             `protobuf:"bytes,8,opt,name=container,proto3" json:"container,omitempty"`
+	Resources     *Resources             `protobuf:"bytes,9,opt,name=resources,proto3" json:"resources,omitempty"`
+	StartupProbe  *Probe                 `protobuf:"bytes,10,opt,name=startup_probe,json=startupProbe,proto3" json:"startup_probe,omitempty"`
+	LivenessProbe *Probe                 `protobuf:"bytes,11,opt,name=liveness_probe,json=livenessProbe,proto3" json:"liveness_probe,omitempty"`
+	Secrets       []*SecretRef           `protobuf:"bytes,12,rep,name=secrets,proto3" json:"secrets,omitempty"`
+	Volumes       []*VolumeMount         `protobuf:"bytes,13,rep,name=volumes,proto3" json:"volumes,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Sidecar) Reset() {
+	*x = Sidecar{}
+	mi := &file_fairlead_v1_template_proto_msgTypes[1]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Sidecar) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Sidecar) ProtoMessage() {}
+
+func (x *Sidecar) ProtoReflect() protoreflect.Message {
+	mi := &file_fairlead_v1_template_proto_msgTypes[1]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Sidecar.ProtoReflect.Descriptor instead.
+func (*Sidecar) Descriptor() ([]byte, []int) {
+	return file_fairlead_v1_template_proto_rawDescGZIP(), []int{1}
+}
+
+func (x *Sidecar) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *Sidecar) GetInit() bool {
+	if x != nil {
+		return x.Init
+	}
+	return false
+}
+
+func (x *Sidecar) GetAfterMain() bool {
+	if x != nil {
+		return x.AfterMain
+	}
+	return false
+}
+
+func (x *Sidecar) GetCommand() []string {
+	if x != nil {
+		return x.Command
+	}
+	return nil
+}
+
+func (x *Sidecar) GetEnv() map[string]string {
+	if x != nil {
+		return x.Env
+	}
+	return nil
+}
+
+func (x *Sidecar) GetDir() string {
+	if x != nil {
+		return x.Dir
+	}
+	return ""
+}
+
+func (x *Sidecar) GetUser() string {
+	if x != nil {
+		return x.User
+	}
+	return ""
+}
+
+func (x *Sidecar) GetContainer() *Container {
+	if x != nil {
+		return x.Container
+	}
+	return nil
+}
+
+func (x *Sidecar) GetResources() *Resources {
+	if x != nil {
+		return x.Resources
+	}
+	return nil
+}
+
+func (x *Sidecar) GetStartupProbe() *Probe {
+	if x != nil {
+		return x.StartupProbe
+	}
+	return nil
+}
+
+func (x *Sidecar) GetLivenessProbe() *Probe {
+	if x != nil {
+		return x.LivenessProbe
+	}
+	return nil
+}
+
+func (x *Sidecar) GetSecrets() []*SecretRef {
+	if x != nil {
+		return x.Secrets
+	}
+	return nil
+}
+
+func (x *Sidecar) GetVolumes() []*VolumeMount {
+	if x != nil {
+		return x.Volumes
+	}
+	return nil
+}
+
 // RevisionMetadata describes a revision. Changing it creates a new revision.
 type RevisionMetadata struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -288,7 +498,7 @@ type RevisionMetadata struct {
 
 func (x *RevisionMetadata) Reset() {
 	*x = RevisionMetadata{}
-	mi := &file_fairlead_v1_template_proto_msgTypes[1]
+	mi := &file_fairlead_v1_template_proto_msgTypes[2]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -300,7 +510,7 @@ func (x *RevisionMetadata) String() string {
 func (*RevisionMetadata) ProtoMessage() {}
 
 func (x *RevisionMetadata) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_template_proto_msgTypes[1]
+	mi := &file_fairlead_v1_template_proto_msgTypes[2]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -313,7 +523,7 @@ func (x *RevisionMetadata) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevisionMetadata.ProtoReflect.Descriptor instead.
 func (*RevisionMetadata) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_template_proto_rawDescGZIP(), []int{1}
+	return file_fairlead_v1_template_proto_rawDescGZIP(), []int{2}
 }
 
 func (x *RevisionMetadata) GetName() string {
@@ -350,14 +560,19 @@ type Container struct {
 	RunAsNonRoot     bool                   `protobuf:"varint,8,opt,name=run_as_non_root,json=runAsNonRoot,proto3" json:"run_as_non_root,omitempty"`
 	DropCapabilities []string               `protobuf:"bytes,9,rep,name=drop_capabilities,json=dropCapabilities,proto3" json:"drop_capabilities,omitempty"`
 	ReadOnlyDirs     []string               `protobuf:"bytes,10,rep,name=read_only_dirs,json=readOnlyDirs,proto3" json:"read_only_dirs,omitempty"` // Directories that hold only the secret files below them.
-	Volumes          []*VolumeMount         `protobuf:"bytes,11,rep,name=volumes,proto3" json:"volumes,omitempty"`
-	unknownFields    protoimpl.UnknownFields
-	sizeCache        protoimpl.SizeCache
+	// Names some of empty_dirs, by path. The containers of an instance share directories that have one name.
+	EmptyDirNames map[string]string `protobuf:"bytes,11,rep,name=empty_dir_names,json=emptyDirNames,proto3" json:"empty_dir_names,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	ShmBytes      int64             `protobuf:"varint,12,opt,name=shm_bytes,json=shmBytes,proto3" json:"shm_bytes,omitempty"` // The size of /dev/shm. Zero selects the default.
+	// Set if the image was uploaded, and is in no registry: the artifacts that hold its configuration and
+	// layers. The digest field then names the artifact that holds its manifest.
+	Blobs         []string `protobuf:"bytes,13,rep,name=blobs,proto3" json:"blobs,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Container) Reset() {
 	*x = Container{}
-	mi := &file_fairlead_v1_template_proto_msgTypes[2]
+	mi := &file_fairlead_v1_template_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -369,7 +584,7 @@ func (x *Container) String() string {
 func (*Container) ProtoMessage() {}
 
 func (x *Container) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_template_proto_msgTypes[2]
+	mi := &file_fairlead_v1_template_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -382,7 +597,7 @@ func (x *Container) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Container.ProtoReflect.Descriptor instead.
 func (*Container) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_template_proto_rawDescGZIP(), []int{2}
+	return file_fairlead_v1_template_proto_rawDescGZIP(), []int{3}
 }
 
 func (x *Container) GetImage() string {
@@ -455,14 +670,28 @@ func (x *Container) GetReadOnlyDirs() []string {
 	return nil
 }
 
-func (x *Container) GetVolumes() []*VolumeMount {
+func (x *Container) GetEmptyDirNames() map[string]string {
 	if x != nil {
-		return x.Volumes
+		return x.EmptyDirNames
 	}
 	return nil
 }
 
-// VolumeMount gives a container a directory that its host declares as a volume.
+func (x *Container) GetShmBytes() int64 {
+	if x != nil {
+		return x.ShmBytes
+	}
+	return 0
+}
+
+func (x *Container) GetBlobs() []string {
+	if x != nil {
+		return x.Blobs
+	}
+	return nil
+}
+
+// VolumeMount gives an instance a directory whose contents outlive it.
 type VolumeMount struct {
 	state    protoimpl.MessageState `protogen:"open.v1"`
 	Name     string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
@@ -477,7 +706,7 @@ type VolumeMount struct {
 
 func (x *VolumeMount) Reset() {
 	*x = VolumeMount{}
-	mi := &file_fairlead_v1_template_proto_msgTypes[3]
+	mi := &file_fairlead_v1_template_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -489,7 +718,7 @@ func (x *VolumeMount) String() string {
 func (*VolumeMount) ProtoMessage() {}
 
 func (x *VolumeMount) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_template_proto_msgTypes[3]
+	mi := &file_fairlead_v1_template_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -502,7 +731,7 @@ func (x *VolumeMount) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VolumeMount.ProtoReflect.Descriptor instead.
 func (*VolumeMount) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_template_proto_rawDescGZIP(), []int{3}
+	return file_fairlead_v1_template_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *VolumeMount) GetName() string {
@@ -547,13 +776,14 @@ type Resources struct {
 	MemoryRequestBytes int64                  `protobuf:"varint,2,opt,name=memory_request_bytes,json=memoryRequestBytes,proto3" json:"memory_request_bytes,omitempty"` // The memory that placement reserves. Defaults to the limit.
 	MilliCpu           int64                  `protobuf:"varint,3,opt,name=milli_cpu,json=milliCpu,proto3" json:"milli_cpu,omitempty"`
 	MaxProcesses       int64                  `protobuf:"varint,4,opt,name=max_processes,json=maxProcesses,proto3" json:"max_processes,omitempty"`
+	MilliCpuRequest    int64                  `protobuf:"varint,5,opt,name=milli_cpu_request,json=milliCpuRequest,proto3" json:"milli_cpu_request,omitempty"` // The CPU that placement reserves.
 	unknownFields      protoimpl.UnknownFields
 	sizeCache          protoimpl.SizeCache
 }
 
 func (x *Resources) Reset() {
 	*x = Resources{}
-	mi := &file_fairlead_v1_template_proto_msgTypes[4]
+	mi := &file_fairlead_v1_template_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -565,7 +795,7 @@ func (x *Resources) String() string {
 func (*Resources) ProtoMessage() {}
 
 func (x *Resources) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_template_proto_msgTypes[4]
+	mi := &file_fairlead_v1_template_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -578,7 +808,7 @@ func (x *Resources) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Resources.ProtoReflect.Descriptor instead.
 func (*Resources) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_template_proto_rawDescGZIP(), []int{4}
+	return file_fairlead_v1_template_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *Resources) GetMemoryBytes() int64 {
@@ -609,6 +839,66 @@ func (x *Resources) GetMaxProcesses() int64 {
 	return 0
 }
 
+func (x *Resources) GetMilliCpuRequest() int64 {
+	if x != nil {
+		return x.MilliCpuRequest
+	}
+	return 0
+}
+
+// ResourceUsage is what instances have recently used.
+type ResourceUsage struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	MilliCpu      int64                  `protobuf:"varint,1,opt,name=milli_cpu,json=milliCpu,proto3" json:"milli_cpu,omitempty"` // Thousandths of a core.
+	MemoryBytes   int64                  `protobuf:"varint,2,opt,name=memory_bytes,json=memoryBytes,proto3" json:"memory_bytes,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ResourceUsage) Reset() {
+	*x = ResourceUsage{}
+	mi := &file_fairlead_v1_template_proto_msgTypes[6]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ResourceUsage) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ResourceUsage) ProtoMessage() {}
+
+func (x *ResourceUsage) ProtoReflect() protoreflect.Message {
+	mi := &file_fairlead_v1_template_proto_msgTypes[6]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ResourceUsage.ProtoReflect.Descriptor instead.
+func (*ResourceUsage) Descriptor() ([]byte, []int) {
+	return file_fairlead_v1_template_proto_rawDescGZIP(), []int{6}
+}
+
+func (x *ResourceUsage) GetMilliCpu() int64 {
+	if x != nil {
+		return x.MilliCpu
+	}
+	return 0
+}
+
+func (x *ResourceUsage) GetMemoryBytes() int64 {
+	if x != nil {
+		return x.MemoryBytes
+	}
+	return 0
+}
+
 // Probe is a periodic check of an instance, with the fields of a Kubernetes probe.
 type Probe struct {
 	state            protoimpl.MessageState `protogen:"open.v1"`
@@ -628,7 +918,7 @@ type Probe struct {
 
 func (x *Probe) Reset() {
 	*x = Probe{}
-	mi := &file_fairlead_v1_template_proto_msgTypes[5]
+	mi := &file_fairlead_v1_template_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -640,7 +930,7 @@ func (x *Probe) String() string {
 func (*Probe) ProtoMessage() {}
 
 func (x *Probe) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_template_proto_msgTypes[5]
+	mi := &file_fairlead_v1_template_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -653,7 +943,7 @@ func (x *Probe) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Probe.ProtoReflect.Descriptor instead.
 func (*Probe) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_template_proto_rawDescGZIP(), []int{5}
+	return file_fairlead_v1_template_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *Probe) GetType() string {
@@ -743,7 +1033,7 @@ type SecretRef struct {
 
 func (x *SecretRef) Reset() {
 	*x = SecretRef{}
-	mi := &file_fairlead_v1_template_proto_msgTypes[6]
+	mi := &file_fairlead_v1_template_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -755,7 +1045,7 @@ func (x *SecretRef) String() string {
 func (*SecretRef) ProtoMessage() {}
 
 func (x *SecretRef) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_template_proto_msgTypes[6]
+	mi := &file_fairlead_v1_template_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -768,7 +1058,7 @@ func (x *SecretRef) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SecretRef.ProtoReflect.Descriptor instead.
 func (*SecretRef) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_template_proto_rawDescGZIP(), []int{6}
+	return file_fairlead_v1_template_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *SecretRef) GetName() string {
@@ -831,7 +1121,7 @@ var File_fairlead_v1_template_proto protoreflect.FileDescriptor
 
 const file_fairlead_v1_template_proto_rawDesc = "" +
 	"\n" +
-	"\x1afairlead/v1/template.proto\x12\vfairlead.v1\x1a\x1egoogle/protobuf/duration.proto\"\x86\t\n" +
+	"\x1afairlead/v1/template.proto\x12\vfairlead.v1\x1a\x1egoogle/protobuf/duration.proto\"\xc4\r\n" +
 	"\bTemplate\x12\x18\n" +
 	"\acommand\x18\x01 \x03(\tR\acommand\x12\x1a\n" +
 	"\bartifact\x18\x02 \x01(\tR\bartifact\x125\n" +
@@ -862,7 +1152,40 @@ const file_fairlead_v1_template_proto_rawDesc = "" +
 	"\x05queue\x18\x18 \x01(\tR\x05queue\x12\x12\n" +
 	"\x04mtls\x18\x19 \x01(\bR\x04mtls\x12!\n" +
 	"\fservice_port\x18\x1a \x01(\x05R\vservicePort\x12)\n" +
-	"\x10session_affinity\x18\x1b \x01(\bR\x0fsessionAffinity\x1a6\n" +
+	"\x10session_affinity\x18\x1b \x01(\bR\x0fsessionAffinity\x12 \n" +
+	"\vapplication\x18\x1c \x01(\tR\vapplication\x12R\n" +
+	"\x0fservice_aliases\x18\x1d \x03(\v2).fairlead.v1.Template.ServiceAliasesEntryR\x0eserviceAliases\x12'\n" +
+	"\x0frelease_command\x18\x1e \x03(\tR\x0ereleaseCommand\x12B\n" +
+	"\x0frelease_timeout\x18\x1f \x01(\v2\x19.google.protobuf.DurationR\x0ereleaseTimeout\x122\n" +
+	"\avolumes\x18  \x03(\v2\x18.fairlead.v1.VolumeMountR\avolumes\x120\n" +
+	"\bsidecars\x18! \x03(\v2\x14.fairlead.v1.SidecarR\bsidecars\x12L\n" +
+	"\rhost_selector\x18\" \x03(\v2'.fairlead.v1.Template.HostSelectorEntryR\fhostSelector\x12!\n" +
+	"\fsource_parts\x18# \x03(\tR\vsourceParts\x1a6\n" +
+	"\bEnvEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\x1aA\n" +
+	"\x13ServiceAliasesEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\x1a?\n" +
+	"\x11HostSelectorEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xc4\x04\n" +
+	"\aSidecar\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x12\n" +
+	"\x04init\x18\x02 \x01(\bR\x04init\x12\x1d\n" +
+	"\n" +
+	"after_main\x18\x03 \x01(\bR\tafterMain\x12\x18\n" +
+	"\acommand\x18\x04 \x03(\tR\acommand\x124\n" +
+	"\x03env\x18\x05 \x03(\v2\x1d.fairlead.v1.Sidecar.EnvEntryB\x03\x80\x01\x01R\x03env\x12\x10\n" +
+	"\x03dir\x18\x06 \x01(\tR\x03dir\x12\x12\n" +
+	"\x04user\x18\a \x01(\tR\x04user\x124\n" +
+	"\tcontainer\x18\b \x01(\v2\x16.fairlead.v1.ContainerR\tcontainer\x124\n" +
+	"\tresources\x18\t \x01(\v2\x16.fairlead.v1.ResourcesR\tresources\x127\n" +
+	"\rstartup_probe\x18\n" +
+	" \x01(\v2\x12.fairlead.v1.ProbeR\fstartupProbe\x129\n" +
+	"\x0eliveness_probe\x18\v \x01(\v2\x12.fairlead.v1.ProbeR\rlivenessProbe\x120\n" +
+	"\asecrets\x18\f \x03(\v2\x16.fairlead.v1.SecretRefR\asecrets\x122\n" +
+	"\avolumes\x18\r \x03(\v2\x18.fairlead.v1.VolumeMountR\avolumes\x1a6\n" +
 	"\bEnvEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xbb\x02\n" +
@@ -875,7 +1198,7 @@ const file_fairlead_v1_template_proto_rawDesc = "" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\x1a>\n" +
 	"\x10AnnotationsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xf5\x02\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\x89\x04\n" +
 	"\tContainer\x12\x14\n" +
 	"\x05image\x18\x01 \x01(\tR\x05image\x12\x16\n" +
 	"\x06digest\x18\x02 \x01(\tR\x06digest\x12\x1f\n" +
@@ -889,19 +1212,28 @@ const file_fairlead_v1_template_proto_rawDesc = "" +
 	"\x0frun_as_non_root\x18\b \x01(\bR\frunAsNonRoot\x12+\n" +
 	"\x11drop_capabilities\x18\t \x03(\tR\x10dropCapabilities\x12$\n" +
 	"\x0eread_only_dirs\x18\n" +
-	" \x03(\tR\freadOnlyDirs\x122\n" +
-	"\avolumes\x18\v \x03(\v2\x18.fairlead.v1.VolumeMountR\avolumes\"\x85\x01\n" +
+	" \x03(\tR\freadOnlyDirs\x12Q\n" +
+	"\x0fempty_dir_names\x18\v \x03(\v2).fairlead.v1.Container.EmptyDirNamesEntryR\remptyDirNames\x12\x1b\n" +
+	"\tshm_bytes\x18\f \x01(\x03R\bshmBytes\x12\x14\n" +
+	"\x05blobs\x18\r \x03(\tR\x05blobs\x1a@\n" +
+	"\x12EmptyDirNamesEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\x85\x01\n" +
 	"\vVolumeMount\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x12\n" +
 	"\x04path\x18\x02 \x01(\tR\x04path\x12\x19\n" +
 	"\bsub_path\x18\x03 \x01(\tR\asubPath\x12\x1b\n" +
 	"\tread_only\x18\x04 \x01(\bR\breadOnly\x12\x16\n" +
-	"\x06shared\x18\x05 \x01(\bR\x06shared\"\xa2\x01\n" +
+	"\x06shared\x18\x05 \x01(\bR\x06shared\"\xce\x01\n" +
 	"\tResources\x12!\n" +
 	"\fmemory_bytes\x18\x01 \x01(\x03R\vmemoryBytes\x120\n" +
 	"\x14memory_request_bytes\x18\x02 \x01(\x03R\x12memoryRequestBytes\x12\x1b\n" +
 	"\tmilli_cpu\x18\x03 \x01(\x03R\bmilliCpu\x12#\n" +
-	"\rmax_processes\x18\x04 \x01(\x03R\fmaxProcesses\"\xea\x03\n" +
+	"\rmax_processes\x18\x04 \x01(\x03R\fmaxProcesses\x12*\n" +
+	"\x11milli_cpu_request\x18\x05 \x01(\x03R\x0fmilliCpuRequest\"O\n" +
+	"\rResourceUsage\x12\x1b\n" +
+	"\tmilli_cpu\x18\x01 \x01(\x03R\bmilliCpu\x12!\n" +
+	"\fmemory_bytes\x18\x02 \x01(\x03R\vmemoryBytes\"\xea\x03\n" +
 	"\x05Probe\x12\x12\n" +
 	"\x04type\x18\x01 \x01(\tR\x04type\x12\x12\n" +
 	"\x04path\x18\x02 \x01(\tR\x04path\x12>\n" +
@@ -939,46 +1271,64 @@ func file_fairlead_v1_template_proto_rawDescGZIP() []byte {
 	return file_fairlead_v1_template_proto_rawDescData
 }
 
-var file_fairlead_v1_template_proto_msgTypes = make([]protoimpl.MessageInfo, 11)
+var file_fairlead_v1_template_proto_msgTypes = make([]protoimpl.MessageInfo, 17)
 var file_fairlead_v1_template_proto_goTypes = []any{
 	(*Template)(nil),            // 0: fairlead.v1.Template
-	(*RevisionMetadata)(nil),    // 1: fairlead.v1.RevisionMetadata
-	(*Container)(nil),           // 2: fairlead.v1.Container
-	(*VolumeMount)(nil),         // 3: fairlead.v1.VolumeMount
-	(*Resources)(nil),           // 4: fairlead.v1.Resources
-	(*Probe)(nil),               // 5: fairlead.v1.Probe
-	(*SecretRef)(nil),           // 6: fairlead.v1.SecretRef
-	nil,                         // 7: fairlead.v1.Template.EnvEntry
-	nil,                         // 8: fairlead.v1.RevisionMetadata.LabelsEntry
-	nil,                         // 9: fairlead.v1.RevisionMetadata.AnnotationsEntry
-	nil,                         // 10: fairlead.v1.Probe.HeadersEntry
-	(*durationpb.Duration)(nil), // 11: google.protobuf.Duration
+	(*Sidecar)(nil),             // 1: fairlead.v1.Sidecar
+	(*RevisionMetadata)(nil),    // 2: fairlead.v1.RevisionMetadata
+	(*Container)(nil),           // 3: fairlead.v1.Container
+	(*VolumeMount)(nil),         // 4: fairlead.v1.VolumeMount
+	(*Resources)(nil),           // 5: fairlead.v1.Resources
+	(*ResourceUsage)(nil),       // 6: fairlead.v1.ResourceUsage
+	(*Probe)(nil),               // 7: fairlead.v1.Probe
+	(*SecretRef)(nil),           // 8: fairlead.v1.SecretRef
+	nil,                         // 9: fairlead.v1.Template.EnvEntry
+	nil,                         // 10: fairlead.v1.Template.ServiceAliasesEntry
+	nil,                         // 11: fairlead.v1.Template.HostSelectorEntry
+	nil,                         // 12: fairlead.v1.Sidecar.EnvEntry
+	nil,                         // 13: fairlead.v1.RevisionMetadata.LabelsEntry
+	nil,                         // 14: fairlead.v1.RevisionMetadata.AnnotationsEntry
+	nil,                         // 15: fairlead.v1.Container.EmptyDirNamesEntry
+	nil,                         // 16: fairlead.v1.Probe.HeadersEntry
+	(*durationpb.Duration)(nil), // 17: google.protobuf.Duration
 }
 var file_fairlead_v1_template_proto_depIdxs = []int32{
-	7,  // 0: fairlead.v1.Template.env:type_name -> fairlead.v1.Template.EnvEntry
-	11, // 1: fairlead.v1.Template.request_timeout:type_name -> google.protobuf.Duration
-	11, // 2: fairlead.v1.Template.drain:type_name -> google.protobuf.Duration
-	11, // 3: fairlead.v1.Template.ready_timeout:type_name -> google.protobuf.Duration
-	11, // 4: fairlead.v1.Template.grace_period:type_name -> google.protobuf.Duration
-	1,  // 5: fairlead.v1.Template.metadata:type_name -> fairlead.v1.RevisionMetadata
-	2,  // 6: fairlead.v1.Template.container:type_name -> fairlead.v1.Container
-	4,  // 7: fairlead.v1.Template.resources:type_name -> fairlead.v1.Resources
-	5,  // 8: fairlead.v1.Template.startup_probe:type_name -> fairlead.v1.Probe
-	5,  // 9: fairlead.v1.Template.readiness_probe:type_name -> fairlead.v1.Probe
-	5,  // 10: fairlead.v1.Template.liveness_probe:type_name -> fairlead.v1.Probe
-	6,  // 11: fairlead.v1.Template.secrets:type_name -> fairlead.v1.SecretRef
-	8,  // 12: fairlead.v1.RevisionMetadata.labels:type_name -> fairlead.v1.RevisionMetadata.LabelsEntry
-	9,  // 13: fairlead.v1.RevisionMetadata.annotations:type_name -> fairlead.v1.RevisionMetadata.AnnotationsEntry
-	3,  // 14: fairlead.v1.Container.volumes:type_name -> fairlead.v1.VolumeMount
-	10, // 15: fairlead.v1.Probe.headers:type_name -> fairlead.v1.Probe.HeadersEntry
-	11, // 16: fairlead.v1.Probe.initial_delay:type_name -> google.protobuf.Duration
-	11, // 17: fairlead.v1.Probe.period:type_name -> google.protobuf.Duration
-	11, // 18: fairlead.v1.Probe.timeout:type_name -> google.protobuf.Duration
-	19, // [19:19] is the sub-list for method output_type
-	19, // [19:19] is the sub-list for method input_type
-	19, // [19:19] is the sub-list for extension type_name
-	19, // [19:19] is the sub-list for extension extendee
-	0,  // [0:19] is the sub-list for field type_name
+	9,  // 0: fairlead.v1.Template.env:type_name -> fairlead.v1.Template.EnvEntry
+	17, // 1: fairlead.v1.Template.request_timeout:type_name -> google.protobuf.Duration
+	17, // 2: fairlead.v1.Template.drain:type_name -> google.protobuf.Duration
+	17, // 3: fairlead.v1.Template.ready_timeout:type_name -> google.protobuf.Duration
+	17, // 4: fairlead.v1.Template.grace_period:type_name -> google.protobuf.Duration
+	2,  // 5: fairlead.v1.Template.metadata:type_name -> fairlead.v1.RevisionMetadata
+	3,  // 6: fairlead.v1.Template.container:type_name -> fairlead.v1.Container
+	5,  // 7: fairlead.v1.Template.resources:type_name -> fairlead.v1.Resources
+	7,  // 8: fairlead.v1.Template.startup_probe:type_name -> fairlead.v1.Probe
+	7,  // 9: fairlead.v1.Template.readiness_probe:type_name -> fairlead.v1.Probe
+	7,  // 10: fairlead.v1.Template.liveness_probe:type_name -> fairlead.v1.Probe
+	8,  // 11: fairlead.v1.Template.secrets:type_name -> fairlead.v1.SecretRef
+	10, // 12: fairlead.v1.Template.service_aliases:type_name -> fairlead.v1.Template.ServiceAliasesEntry
+	17, // 13: fairlead.v1.Template.release_timeout:type_name -> google.protobuf.Duration
+	4,  // 14: fairlead.v1.Template.volumes:type_name -> fairlead.v1.VolumeMount
+	1,  // 15: fairlead.v1.Template.sidecars:type_name -> fairlead.v1.Sidecar
+	11, // 16: fairlead.v1.Template.host_selector:type_name -> fairlead.v1.Template.HostSelectorEntry
+	12, // 17: fairlead.v1.Sidecar.env:type_name -> fairlead.v1.Sidecar.EnvEntry
+	3,  // 18: fairlead.v1.Sidecar.container:type_name -> fairlead.v1.Container
+	5,  // 19: fairlead.v1.Sidecar.resources:type_name -> fairlead.v1.Resources
+	7,  // 20: fairlead.v1.Sidecar.startup_probe:type_name -> fairlead.v1.Probe
+	7,  // 21: fairlead.v1.Sidecar.liveness_probe:type_name -> fairlead.v1.Probe
+	8,  // 22: fairlead.v1.Sidecar.secrets:type_name -> fairlead.v1.SecretRef
+	4,  // 23: fairlead.v1.Sidecar.volumes:type_name -> fairlead.v1.VolumeMount
+	13, // 24: fairlead.v1.RevisionMetadata.labels:type_name -> fairlead.v1.RevisionMetadata.LabelsEntry
+	14, // 25: fairlead.v1.RevisionMetadata.annotations:type_name -> fairlead.v1.RevisionMetadata.AnnotationsEntry
+	15, // 26: fairlead.v1.Container.empty_dir_names:type_name -> fairlead.v1.Container.EmptyDirNamesEntry
+	16, // 27: fairlead.v1.Probe.headers:type_name -> fairlead.v1.Probe.HeadersEntry
+	17, // 28: fairlead.v1.Probe.initial_delay:type_name -> google.protobuf.Duration
+	17, // 29: fairlead.v1.Probe.period:type_name -> google.protobuf.Duration
+	17, // 30: fairlead.v1.Probe.timeout:type_name -> google.protobuf.Duration
+	31, // [31:31] is the sub-list for method output_type
+	31, // [31:31] is the sub-list for method input_type
+	31, // [31:31] is the sub-list for extension type_name
+	31, // [31:31] is the sub-list for extension extendee
+	0,  // [0:31] is the sub-list for field type_name
 }
 
 func init() { file_fairlead_v1_template_proto_init() }
@@ -992,7 +1342,7 @@ func file_fairlead_v1_template_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_fairlead_v1_template_proto_rawDesc), len(file_fairlead_v1_template_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   11,
+			NumMessages:   17,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -26,7 +26,8 @@ func TestVolume_HasOneWriterOnOneHost(t *testing.T) {
 	deploy := func(r *fixture, volume, release string) {
 		r.write("solo", func(d *service.Desired) {
 			d.Template.Command = []string{release}
-			d.Template.Container = service.Container{Image: "db", Volumes: []service.VolumeMount{{Name: volume, Path: "/data"}}}
+			d.Template.Container = service.Container{Image: "db"}
+			d.Template.Volumes = []service.VolumeMount{{Name: volume, Path: "/data"}}
 		})
 	}
 	remove := func(r *fixture) {
@@ -125,7 +126,7 @@ func withVolumes(t *testing.T, f func(*volumeFixture)) {
 func volumeTemplate(volume string) service.Template {
 	return service.Template{
 		Command:   []string{"run"},
-		Container: service.Container{Image: "db", Volumes: []service.VolumeMount{{Name: volume, Path: "/data"}}},
+		Container: service.Container{Image: "db"}, Volumes: []service.VolumeMount{{Name: volume, Path: "/data"}},
 	}
 }
 

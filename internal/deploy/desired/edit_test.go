@@ -16,7 +16,7 @@ import (
 
 func TestCommit_ReversesAVolumeMoveOnlyIfForced(t *testing.T) {
 	mounting := func(volume string) service.Template {
-		return service.Template{Container: service.Container{Volumes: []service.VolumeMount{{Name: volume, Path: "/data"}}}}
+		return service.Template{Volumes: []service.VolumeMount{{Name: volume, Path: "/data"}}}
 	}
 	for _, tc := range []struct {
 		name    string

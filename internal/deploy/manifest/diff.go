@@ -116,7 +116,7 @@ func (s side) fieldMap() map[string]string {
 func Fields(s *fairleadv1.Service) [][2]string {
 	t := workloadpb.TemplateFromProto(s.GetTemplate())
 	a := workloadpb.AutoscalingFromProto(s.GetAutoscaling())
-	return slices.Concat(programFields(t), secretFields(t.Secrets), volumeFields(t.Container.Volumes), [][2]string{
+	return slices.Concat(programFields(t), secretFields(t.Secrets), volumeFields(t.Volumes), [][2]string{
 		{"instances", cmp.Or(emptyIf(a.String(), !a.Enabled()), fmt.Sprint(s.GetInstances()))},
 		{"target concurrency", textIfSet(a.TargetConcurrency)},
 		{"target backlog", textIfSet(a.TargetBacklog)},

@@ -95,7 +95,7 @@ func exportRevision(t service.Template) revisionSpec {
 	for _, dir := range t.Container.ReadOnlyDirs {
 		pod.mount(volume{EmptyDir: &emptyDir{}}, volumeMount{MountPath: dir, ReadOnly: true})
 	}
-	for _, v := range t.Container.Volumes {
+	for _, v := range t.Volumes {
 		pod.mount(volume{Claim: &claimVolume{Name: v.Name}},
 			volumeMount{MountPath: v.Path, SubPath: v.SubPath, ReadOnly: v.ReadOnly})
 	}
@@ -104,8 +104,8 @@ func exportRevision(t service.Template) revisionSpec {
 
 // sharedVolumes returns the names under which pod, the export of t, lists t's shared volumes.
 func (pod revisionSpec) sharedVolumes(t service.Template) (names []string) {
-	last := pod.Volumes[len(pod.Volumes)-len(t.Container.Volumes):]
-	for i, v := range t.Container.Volumes {
+	last := pod.Volumes[len(pod.Volumes)-len(t.Volumes):]
+	for i, v := range t.Volumes {
 		if v.Shared {
 			names = append(names, last[i].Name)
 		}

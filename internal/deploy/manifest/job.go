@@ -64,7 +64,7 @@ func (f *File) addJob(r *report, n *yaml.Node) {
 	job := Job{convertTask(r, doc), spec}
 	job.template.Kind = service.JobWorkload
 	if s := workloadpb.JobSpecFromProto(spec); !r.failed() {
-		s.Template.Container = service.Container{Image: "image", Volumes: job.template.Container.Volumes}
+		s.Template.Container, s.Template.Volumes = service.Container{Image: "image"}, job.template.Volumes
 		r.check(executionPath, s.Validate())
 	}
 	f.Jobs = append(f.Jobs, job)
@@ -236,7 +236,7 @@ func JobFields(spec *fairleadv1.JobSpec) [][2]string {
 	}
 	s := workloadpb.JobSpecFromProto(spec).WithDefaults()
 	t := s.Template
-	return slices.Concat(programFields(t), secretFields(t.Secrets), volumeFields(t.Container.Volumes), [][2]string{
+	return slices.Concat(programFields(t), secretFields(t.Secrets), volumeFields(t.Volumes), [][2]string{
 		{"tasks", strconv.Itoa(s.Tasks)},
 		{"parallelism", textIfSet(spec.GetParallelism())}, // its default depends on the tasks
 		{"max retries", strconv.Itoa(s.MaxRetries)},

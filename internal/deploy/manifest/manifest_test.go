@@ -254,7 +254,7 @@ func TestParse_HostVolumes(t *testing.T) {
 		{"persistentVolumeClaim: {claimName: data}", "subPath: a", "data, path a"},
 		{"persistentVolumeClaim: {claimName: data}", "readOnly: true", "data, read-only"},
 	} {
-		got := mustParse(t, mounting(c.volume, c.options)).Services[0].template.Container.Volumes
+		got := mustParse(t, mounting(c.volume, c.options)).Services[0].template.Volumes
 		if len(got) != 1 || got[0].Source() != c.want || got[0].Path != "/v" {
 			t.Errorf("%s: volumes = %v, want %s", c.volume, got, c.want)
 		}

@@ -103,9 +103,9 @@ func (c converter) mountHostVolume(at string, m volumeMount, v volume) {
 	}
 	out.Path, out.SubPath, out.ReadOnly = m.MountPath, cmp.Or(m.SubPath, out.SubPath), out.ReadOnly || m.ReadOnly
 	out.Shared = !out.ReadOnly && slices.Contains(c.doc.Fairlead.SharedVolumes, m.Name)
-	c.checkPart(at, service.Template{Container: service.Container{Volumes: []service.VolumeMount{out}}})
+	c.checkPart(at, service.Template{Volumes: []service.VolumeMount{out}})
 	c.add(NeedsVolume, at, "needs a host volume: mount the storage on a host, and start it with --volume %s=DIR", out.Name)
-	c.t.Container.Volumes = append(c.t.Container.Volumes, out)
+	c.t.Volumes = append(c.t.Volumes, out)
 }
 
 // bucketMount applies the gcsfuse options that limit access to a bucket.

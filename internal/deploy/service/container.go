@@ -30,7 +30,7 @@ func (c Container) PinnedImage() string {
 func (t Template) checkContainer() error {
 	c := t.Container
 	switch {
-	case !t.IsContainer() && (Template{Container: c}).Equal(Template{}):
+	case !t.IsContainer() && (Template{Container: c, Volumes: t.Volumes}).Equal(Template{}):
 		return nil
 	case !t.IsContainer():
 		return naming.Invalidf("add --image, or remove the container settings",
@@ -48,7 +48,7 @@ func (t Template) checkContainer() error {
 			return naming.Invalidf("use a name such as NET_RAW, or ALL", "unknown capability %q", capability)
 		}
 	}
-	return cmp.Or(c.checkImage(), c.checkMounts(), checkArguments(slices.Concat(t.Command, c.Args)))
+	return cmp.Or(c.checkImage(), t.checkMounts(), checkArguments(slices.Concat(t.Command, c.Args)))
 }
 
 func (c Container) checkImage() error {

@@ -13,7 +13,7 @@ func TestTemplate_RefusesMountsOverRuntimeDirectories(t *testing.T) {
 		for kind, tmpl := range map[string]Template{
 			"empty directory":     {Container: Container{EmptyDirs: []string{target}}},
 			"read-only directory": {Container: Container{ReadOnlyDirs: []string{target}}},
-			"volume":              {Container: Container{Volumes: []VolumeMount{{Name: "v", Path: target}}}},
+			"volume":              {Volumes: []VolumeMount{{Name: "v", Path: target}}},
 			"secret":              {Secrets: []SecretRef{{Name: "s", Path: target}}},
 		} {
 			tmpl.Container.Image = "app"

@@ -38,6 +38,8 @@ type Template struct {
 	Artifact string `json:"artifact,omitempty"`
 	// Source is the digest of an uploaded source directory, in a copy of which each instance runs.
 	Source string `json:"source,omitempty"`
+	// SourceParts lists the artifacts that hold the contents of Source.
+	SourceParts []string `json:"sourceParts,omitempty"`
 	// Container is set if instances run from a container image.
 	Container Container         `json:"container,omitzero"`
 	Env       map[string]string `json:"env,omitempty"`
@@ -67,6 +69,39 @@ type Template struct {
 	// SessionAffinity makes a cookie keep the requests of a session on one instance. It is on for all of the
 	// service's revisions while any revision that sets it has a share of the traffic or a tag.
 	SessionAffinity bool `json:"sessionAffinity,omitempty"`
+	// Application is optional. The workload is then named APPLICATION-NAME, and the application's other
+	// workloads can call it as NAME.
+	Application string `json:"application,omitempty"`
+	// ServiceAliases maps further host names to the services that the instances call by them.
+	ServiceAliases map[string]string `json:"serviceAliases,omitempty"`
+	// ReleaseCommand is a program and its arguments. It runs once with a new revision, before the revision
+	// gets instances.
+	ReleaseCommand []string      `json:"releaseCommand,omitempty"`
+	ReleaseTimeout time.Duration `json:"releaseTimeout,omitempty"`
+	Volumes        []VolumeMount `json:"volumes,omitempty"`
+	Sidecars       []Sidecar     `json:"sidecars,omitempty"` // in the order in which they start
+	// HostSelector lists the labels that a host must have to run the instances.
+	HostSelector map[string]string `json:"hostSelector,omitempty"`
+}
+
+// Sidecar is a further container of each instance. It shares the instance's network, volumes and fate. The
+// fields that it has in common with [Template] have the same meaning.
+type Sidecar struct {
+	Name string `json:"name"`
+	// Init means that the container must exit successfully before the next one starts.
+	Init bool `json:"init,omitempty"`
+	// AfterMain starts it after the main container, instead of before it.
+	AfterMain bool              `json:"afterMain,omitempty"`
+	Command   []string          `json:"command,omitempty"`
+	Env       map[string]string `json:"env,omitempty"`
+	Dir       string            `json:"dir,omitempty"`
+	User      string            `json:"user,omitempty"`
+	Container Container         `json:"container"`
+	Resources Resources         `json:"resources,omitzero"`
+	Startup   fleet.Probe       `json:"startup,omitzero"`
+	Liveness  fleet.Probe       `json:"liveness,omitzero"`
+	Secrets   []SecretRef       `json:"secrets,omitempty"`
+	Volumes   []VolumeMount     `json:"volumes,omitempty"`
 }
 
 // Metadata describes a revision. As in Knative, changing it creates a new revision.
@@ -97,8 +132,15 @@ type Container struct {
 	// DropCapabilities lists Linux capabilities to remove, such as "NET_RAW" or "ALL".
 	DropCapabilities []string `json:"dropCapabilities,omitempty"`
 	// ReadOnlyDirs lists the absolute paths of directories that hold only the secret files below them.
-	ReadOnlyDirs []string      `json:"readOnlyDirs,omitempty"`
-	Volumes      []VolumeMount `json:"volumes,omitempty"`
+	ReadOnlyDirs []string `json:"readOnlyDirs,omitempty"`
+	// EmptyDirNames names some of EmptyDirs, by path. The containers of an instance share directories that
+	// have one name.
+	EmptyDirNames map[string]string `json:"emptyDirNames,omitempty"`
+	// ShmBytes is the size of /dev/shm. Zero selects the default.
+	ShmBytes int64 `json:"shmBytes,omitempty"`
+	// Blobs is set if the image was uploaded, and is in no registry. It lists the artifacts that hold its
+	// configuration and layers, and Digest names the one that holds its manifest.
+	Blobs []string `json:"blobs,omitempty"`
 }
 
 // SecretRef delivers a secret to instances: as a file if Path is set, and otherwise as an environment
@@ -126,6 +168,8 @@ type Resources struct {
 	MemoryRequestBytes int64 `json:"memoryRequestBytes,omitempty"`
 	MilliCPU           int64 `json:"milliCPU,omitempty"`     // thousandths of a core
 	MaxProcesses       int64 `json:"maxProcesses,omitempty"` // processes and threads
+	// MilliCPURequest is the CPU that placement reserves.
+	MilliCPURequest int64 `json:"milliCPURequest,omitempty"`
 }
 
 // Probes holds a revision's health checks. Each is optional.
@@ -168,7 +212,7 @@ func (t Template) Equal(o Template) bool { return bytes.Equal(t.encode(), o.enco
 // encode returns the canonical encoding of t, with the field numbers of template.proto.
 func (t Template) encode() canonical.Message {
 	var empty canonical.Message
-	r, md := t.Resources, t.Metadata
+	md := t.Metadata
 	m := make(canonical.Message, 0, 256).List(1, t.Command).Text(2, t.Artifact).Map(3, t.Env).Text(4, t.Dir).
 		Text(5, t.Source).Text(6, t.User).Int(7, int64(t.Concurrency)).
 		Duration(8, t.RequestTimeout).Duration(9, t.Drain).Duration(10, t.ReadyTimeout).
@@ -176,26 +220,55 @@ func (t Template) encode() canonical.Message {
 		Text(14, string(t.nonDefaultProtocol())).Duration(15, t.GracePeriod).
 		Optional(16, empty.Text(1, md.Name).Map(2, md.Labels).Map(3, md.Annotations)).
 		Optional(17, t.Container.encode()).
-		Optional(18, empty.Int(1, r.MemoryBytes).Int(2, r.MemoryRequestBytes).Int(3, r.MilliCPU).Int(4, r.MaxProcesses)).
+		Optional(18, t.Resources.encode()).
 		Optional(19, encodeProbe(t.Probes.Startup)).
 		Optional(20, encodeProbe(t.Probes.Readiness)).
 		Optional(21, encodeProbe(t.Probes.Liveness))
 	for _, s := range t.Secrets {
-		m = m.Nested(22, empty.Text(1, s.Name).Text(2, s.Key).Bool(3, s.AllKeys).Int(4, int64(s.Version)).
-			Int(5, int64(s.ResolvedVersion)).Text(6, s.Env).Text(7, s.Path).Bool(8, s.Optional))
+		m = m.Nested(22, s.encode())
 	}
-	return m.Text(23, string(t.Kind)).Text(24, t.Queue).Bool(25, t.MTLS).Int(26, int64(t.ServicePort)).Bool(27, t.SessionAffinity)
+	m = m.Text(23, string(t.Kind)).Text(24, t.Queue).Bool(25, t.MTLS).Int(26, int64(t.ServicePort)).Bool(27, t.SessionAffinity).
+		Text(28, t.Application).Map(29, t.ServiceAliases).List(30, t.ReleaseCommand).Duration(31, t.ReleaseTimeout)
+	for _, v := range t.Volumes {
+		m = m.Nested(32, v.encode())
+	}
+	for _, s := range t.Sidecars {
+		m = m.Nested(33, s.encode())
+	}
+	return m.Map(34, t.HostSelector).List(35, t.SourceParts)
+}
+
+func (s Sidecar) encode() canonical.Message {
+	m := canonical.Message{}.Text(1, s.Name).Bool(2, s.Init).Bool(3, s.AfterMain).List(4, s.Command).Map(5, s.Env).
+		Text(6, s.Dir).Text(7, s.User).Optional(8, s.Container.encode()).Optional(9, s.Resources.encode()).
+		Optional(10, encodeProbe(s.Startup)).Optional(11, encodeProbe(s.Liveness))
+	for _, ref := range s.Secrets {
+		m = m.Nested(12, ref.encode())
+	}
+	for _, v := range s.Volumes {
+		m = m.Nested(13, v.encode())
+	}
+	return m
 }
 
 func (c Container) encode() canonical.Message {
-	var empty canonical.Message
-	m := empty.Text(1, c.Image).Text(2, c.Digest).Text(3, c.PullSecret).List(4, c.Args).
+	return canonical.Message{}.Text(1, c.Image).Text(2, c.Digest).Text(3, c.PullSecret).List(4, c.Args).
 		Int(5, int64(c.Port)).List(6, c.EmptyDirs).Bool(7, c.ReadOnlyRoot).Bool(8, c.RunAsNonRoot).
-		List(9, c.DropCapabilities).List(10, c.ReadOnlyDirs)
-	for _, v := range c.Volumes {
-		m = m.Nested(11, empty.Text(1, v.Name).Text(2, v.Path).Text(3, v.SubPath).Bool(4, v.ReadOnly).Bool(5, v.Shared))
-	}
-	return m
+		List(9, c.DropCapabilities).List(10, c.ReadOnlyDirs).Map(11, c.EmptyDirNames).Int(12, c.ShmBytes).List(13, c.Blobs)
+}
+
+func (r Resources) encode() canonical.Message {
+	return canonical.Message{}.Int(1, r.MemoryBytes).Int(2, r.MemoryRequestBytes).Int(3, r.MilliCPU).
+		Int(4, r.MaxProcesses).Int(5, r.MilliCPURequest)
+}
+
+func (s SecretRef) encode() canonical.Message {
+	return canonical.Message{}.Text(1, s.Name).Text(2, s.Key).Bool(3, s.AllKeys).Int(4, int64(s.Version)).
+		Int(5, int64(s.ResolvedVersion)).Text(6, s.Env).Text(7, s.Path).Bool(8, s.Optional)
+}
+
+func (v VolumeMount) encode() canonical.Message {
+	return canonical.Message{}.Text(1, v.Name).Text(2, v.Path).Text(3, v.SubPath).Bool(4, v.ReadOnly).Bool(5, v.Shared)
 }
 
 func encodeProbe(p fleet.Probe) canonical.Message {
@@ -278,7 +351,7 @@ func (t Template) Attachments() []Attachment {
 	if name := t.Container.PullSecret; name != "" {
 		all = append(all, Attachment{Kind: AttachedPullSecret, Name: name})
 	}
-	for _, v := range t.Container.Volumes {
+	for _, v := range t.Volumes {
 		all = append(all, Attachment{AttachedVolume, v.Name, fmt.Sprintf("subPath=%q readOnly=%t shared=%t", v.SubPath, v.ReadOnly, v.Shared)})
 	}
 	if t.Queue != "" {

@@ -51,18 +51,18 @@ func (v VolumeMount) ConflictsWith(o VolumeMount) bool {
 
 // SingleWriter reports whether t's instance must be the only writer of one of its volumes.
 func (t Template) SingleWriter() bool {
-	return slices.ContainsFunc(t.Container.Volumes, VolumeMount.SingleWriter)
+	return slices.ContainsFunc(t.Volumes, VolumeMount.SingleWriter)
 }
 
 // WritesNetworkVolume reports whether t's instance is the only writer of a volume that it could also
 // reach from another host. Its exit must then be confirmed, even if its host is lost.
 func (t Template) WritesNetworkVolume() bool {
-	return slices.ContainsFunc(t.Container.Volumes, func(v VolumeMount) bool { return v.SingleWriter() && v.OnNetwork() })
+	return slices.ContainsFunc(t.Volumes, func(v VolumeMount) bool { return v.SingleWriter() && v.OnNetwork() })
 }
 
 // LocalVolumes returns the names of the volumes that tie t's instance to one host.
 func (t Template) LocalVolumes() (names []string) {
-	for _, v := range t.Container.Volumes {
+	for _, v := range t.Volumes {
 		if v.SingleWriter() && !v.OnNetwork() && !slices.Contains(names, v.Name) {
 			names = append(names, v.Name)
 		}
@@ -76,11 +76,11 @@ const SharingHint = "if several writers are safe, mount it with --volume NAME:PA
 // CheckWriters returns an error if t allows one writer, and a setting asks for n. setting describes it,
 // as in "3 instances", and fix is the change that makes it safe.
 func (t Template) CheckWriters(n int, setting, fix string) error {
-	i := slices.IndexFunc(t.Container.Volumes, VolumeMount.SingleWriter)
+	i := slices.IndexFunc(t.Volumes, VolumeMount.SingleWriter)
 	if n <= 1 || i < 0 {
 		return nil
 	}
-	return naming.Invalidf(fix+"; "+SharingHint, "cannot have %s: volume %s is writable, so it allows one writer", setting, t.Container.Volumes[i].Name)
+	return naming.Invalidf(fix+"; "+SharingHint, "cannot have %s: volume %s is writable, so it allows one writer", setting, t.Volumes[i].Name)
 }
 
 // CheckInstanceCount returns an error if d's count or range is more than the volumes of t allow.
@@ -93,8 +93,8 @@ func (d Desired) CheckInstanceCount(t Template) error {
 
 // exclusiveCause returns a phrase that names the volume that makes t exclusive, or "" if none does.
 func (t Template) exclusiveCause() string {
-	if i := slices.IndexFunc(t.Container.Volumes, VolumeMount.SingleWriter); i >= 0 {
-		return " (volume " + t.Container.Volumes[i].Name + " allows one writer)"
+	if i := slices.IndexFunc(t.Volumes, VolumeMount.SingleWriter); i >= 0 {
+		return " (volume " + t.Volumes[i].Name + " allows one writer)"
 	}
 	return ""
 }
@@ -156,9 +156,9 @@ func reservedPathError(target string) error {
 		"cannot mount anything at %s, which the container runtime provides", target)
 }
 
-func (c Container) checkMounts() error {
-	targets := slices.Concat(c.EmptyDirs, c.ReadOnlyDirs)
-	for _, v := range c.Volumes {
+func (t Template) checkMounts() error {
+	targets := slices.Concat(t.Container.EmptyDirs, t.Container.ReadOnlyDirs)
+	for _, v := range t.Volumes {
 		if err := v.checkSource(); err != nil {
 			return err
 		}
@@ -188,7 +188,7 @@ const RetiredVolumeHint = "declare a volume with a new name, holding the restore
 
 // missingVolume describes the first of the revision's volumes that a host lacks, or returns "".
 func (f hostFilter) missingVolume(host string) string {
-	for _, v := range f.template.Container.Volumes {
+	for _, v := range f.template.Volumes {
 		if home := f.cluster.HostOfVolume(v.Name); home != "" && home != host {
 			if f.cluster.IsRetired(home) {
 				return fmt.Sprintf("volume %s was on the retired host %s: %s", v.Name, home, RetiredVolumeHint)
@@ -225,7 +225,7 @@ func (cs *ClusterState) checkVolumeKnown(v VolumeMount) error {
 
 // VolumeWriters returns what a host reports about the writable mounts of a slot with this assignment.
 func (a Assignment) VolumeWriters() (out []fleet.VolumeWriter) {
-	for _, v := range a.Template.Container.Volumes {
+	for _, v := range a.Template.Volumes {
 		if !v.ReadOnly {
 			out = append(out, fleet.VolumeWriter{
 				Volume: v.Name, SubPath: v.SubPath, Shared: v.Shared,
@@ -240,7 +240,7 @@ func (a Assignment) VolumeWriters() (out []fleet.VolumeWriter) {
 // data. It relies on hosts' reports, because a restored store does not know every writer. It disregards
 // the writers for which isOwn is true. Another writer is a [saga.Failure] with [FailureVolumeInUse].
 func (cs *ClusterState) CheckVolumes(t Template, isOwn func(host string, w fleet.VolumeWriter) bool) error {
-	for _, v := range t.Container.Volumes {
+	for _, v := range t.Volumes {
 		if err := cs.checkVolumeKnown(v); err != nil {
 			return err
 		}

@@ -7,7 +7,7 @@ import (
 
 func TestGrow_UsesOnlyHostsWithTheVolumes(t *testing.T) {
 	cs := twoHosts()
-	r := Revision{Template: Template{Container: Container{Image: "web", Volumes: []VolumeMount{{Name: "data", Shared: true}}}}}
+	r := Revision{Template: Template{Container: Container{Image: "web"}, Volumes: []VolumeMount{{Name: "data", Shared: true}}}}
 	if _, err := r.Grow(1, cs); !errors.Is(err, ErrNoCapacity) {
 		t.Errorf("Grow = %v, want ErrNoCapacity", err)
 	}

@@ -12,40 +12,63 @@ import (
 
 // TemplateProto converts a template to its protobuf form.
 func TemplateProto(t service.Template) *pb.Template {
-	c, r, md := t.Container, t.Resources, t.Metadata
-	var volumes []*pb.VolumeMount
-	for _, v := range c.Volumes {
-		volumes = append(volumes, &pb.VolumeMount{Name: v.Name, Path: v.Path, SubPath: v.SubPath, ReadOnly: v.ReadOnly, Shared: v.Shared})
-	}
-	p := &pb.Template{
-		Kind: string(t.Kind), Queue: t.Queue,
-		Command: t.Command, Artifact: t.Artifact, Source: t.Source, Env: t.Env, Dir: t.Dir,
+	md := t.Metadata
+	return &pb.Template{
+		Kind: string(t.Kind), Queue: t.Queue, Application: t.Application, ServiceAliases: t.ServiceAliases,
+		Command: t.Command, Artifact: t.Artifact, Source: t.Source, SourceParts: t.SourceParts, Env: t.Env, Dir: t.Dir,
 		User: t.User, Protocol: string(t.Protocol), Concurrency: wire.ClampInt32(t.Concurrency),
 		RequestTimeout: wire.DurationProto(t.RequestTimeout), Drain: wire.DurationProto(t.Drain),
 		ReadyTimeout: wire.DurationProto(t.ReadyTimeout), GracePeriod: wire.DurationProto(t.GracePeriod),
 		Group: t.Group, Handover: t.Handover, Idempotent: t.Idempotent, Mtls: t.MTLS, ServicePort: wire.ClampInt32(t.ServicePort),
-		SessionAffinity: t.SessionAffinity,
-		Metadata:        omitEmpty(&pb.RevisionMetadata{Name: md.Name, Labels: md.Labels, Annotations: md.Annotations}),
-		Container: omitEmpty(&pb.Container{
-			Image: c.Image, Digest: c.Digest, PullSecret: c.PullSecret, Args: c.Args, Port: wire.ClampInt32(c.Port),
-			EmptyDirs: c.EmptyDirs, ReadOnlyRoot: c.ReadOnlyRoot, RunAsNonRoot: c.RunAsNonRoot,
-			DropCapabilities: c.DropCapabilities, ReadOnlyDirs: c.ReadOnlyDirs, Volumes: volumes,
-		}),
-		Resources: omitEmpty(&pb.Resources{
-			MemoryBytes: r.MemoryBytes, MemoryRequestBytes: r.MemoryRequestBytes,
-			MilliCpu: r.MilliCPU, MaxProcesses: r.MaxProcesses,
-		}),
+		SessionAffinity: t.SessionAffinity, HostSelector: t.HostSelector,
+		ReleaseCommand: t.ReleaseCommand, ReleaseTimeout: wire.DurationProto(t.ReleaseTimeout),
+		Metadata:       omitEmpty(&pb.RevisionMetadata{Name: md.Name, Labels: md.Labels, Annotations: md.Annotations}),
+		Container:      containerProto(t.Container),
+		Resources:      ResourcesProto(t.Resources),
 		StartupProbe:   wire.ProbeProto(t.Probes.Startup),
 		ReadinessProbe: wire.ProbeProto(t.Probes.Readiness),
 		LivenessProbe:  wire.ProbeProto(t.Probes.Liveness),
+		Secrets:        wire.MapSlice(t.Secrets, secretProto),
+		Volumes:        wire.MapSlice(t.Volumes, VolumeMountProto),
+		Sidecars:       wire.MapSlice(t.Sidecars, sidecarProto),
 	}
-	for _, s := range t.Secrets {
-		p.Secrets = append(p.Secrets, &pb.SecretRef{
-			Name: s.Name, Key: s.Key, AllKeys: s.AllKeys, Env: s.Env, Path: s.Path, Optional: s.Optional,
-			Version: wire.ClampInt32(s.Version), ResolvedVersion: wire.ClampInt32(s.ResolvedVersion),
-		})
+}
+
+func sidecarProto(s service.Sidecar) *pb.Sidecar {
+	return &pb.Sidecar{
+		Name: s.Name, Init: s.Init, AfterMain: s.AfterMain, Command: s.Command, Env: s.Env, Dir: s.Dir, User: s.User,
+		Container: containerProto(s.Container), Resources: ResourcesProto(s.Resources),
+		StartupProbe: wire.ProbeProto(s.Startup), LivenessProbe: wire.ProbeProto(s.Liveness),
+		Secrets: wire.MapSlice(s.Secrets, secretProto), Volumes: wire.MapSlice(s.Volumes, VolumeMountProto),
 	}
-	return p
+}
+
+func containerProto(c service.Container) *pb.Container {
+	return omitEmpty(&pb.Container{
+		Image: c.Image, Digest: c.Digest, Blobs: c.Blobs, PullSecret: c.PullSecret, Args: c.Args, Port: wire.ClampInt32(c.Port),
+		EmptyDirs: c.EmptyDirs, EmptyDirNames: c.EmptyDirNames, ReadOnlyRoot: c.ReadOnlyRoot, RunAsNonRoot: c.RunAsNonRoot,
+		DropCapabilities: c.DropCapabilities, ReadOnlyDirs: c.ReadOnlyDirs, ShmBytes: c.ShmBytes,
+	})
+}
+
+// ResourcesProto converts an instance's limits to their protobuf form. It returns nil if there are none.
+func ResourcesProto(r service.Resources) *pb.Resources {
+	return omitEmpty(&pb.Resources{
+		MemoryBytes: r.MemoryBytes, MemoryRequestBytes: r.MemoryRequestBytes,
+		MilliCpu: r.MilliCPU, MilliCpuRequest: r.MilliCPURequest, MaxProcesses: r.MaxProcesses,
+	})
+}
+
+func secretProto(s service.SecretRef) *pb.SecretRef {
+	return &pb.SecretRef{
+		Name: s.Name, Key: s.Key, AllKeys: s.AllKeys, Env: s.Env, Path: s.Path, Optional: s.Optional,
+		Version: wire.ClampInt32(s.Version), ResolvedVersion: wire.ClampInt32(s.ResolvedVersion),
+	}
+}
+
+// VolumeMountProto converts a mount to its protobuf form.
+func VolumeMountProto(v service.VolumeMount) *pb.VolumeMount {
+	return &pb.VolumeMount{Name: v.Name, Path: v.Path, SubPath: v.SubPath, ReadOnly: v.ReadOnly, Shared: v.Shared}
 }
 
 // omitEmpty returns m, or nil if none of its fields is set.
@@ -58,44 +81,65 @@ func omitEmpty[M proto.Message](m M) (result M) {
 
 // TemplateFromProto converts a template from its protobuf form. A nil message yields the zero value.
 func TemplateFromProto(p *pb.Template) service.Template {
-	c, r, md := p.GetContainer(), p.GetResources(), p.GetMetadata()
-	t := service.Template{
-		Kind: service.WorkloadKind(p.GetKind()), Queue: p.GetQueue(),
-		Command: p.GetCommand(), Artifact: p.GetArtifact(), Source: p.GetSource(), Env: p.GetEnv(), Dir: p.GetDir(),
+	md := p.GetMetadata()
+	return service.Template{
+		Kind: service.WorkloadKind(p.GetKind()), Queue: p.GetQueue(), Application: p.GetApplication(), ServiceAliases: p.GetServiceAliases(),
+		Command: p.GetCommand(), Artifact: p.GetArtifact(), Source: p.GetSource(), SourceParts: p.GetSourceParts(), Env: p.GetEnv(), Dir: p.GetDir(),
 		User: p.GetUser(), Protocol: view.Protocol(p.GetProtocol()), Concurrency: int(p.GetConcurrency()),
 		RequestTimeout: p.GetRequestTimeout().AsDuration(), Drain: p.GetDrain().AsDuration(),
 		ReadyTimeout: p.GetReadyTimeout().AsDuration(), GracePeriod: p.GetGracePeriod().AsDuration(),
 		Group: p.GetGroup(), Handover: p.GetHandover(), Idempotent: p.GetIdempotent(), MTLS: p.GetMtls(), ServicePort: int(p.GetServicePort()),
-		SessionAffinity: p.GetSessionAffinity(),
-		Metadata:        service.Metadata{Name: md.GetName(), Labels: md.GetLabels(), Annotations: md.GetAnnotations()},
-		Container: service.Container{
-			Image: c.GetImage(), Digest: c.GetDigest(), PullSecret: c.GetPullSecret(), Args: c.GetArgs(),
-			Port: int(c.GetPort()), EmptyDirs: c.GetEmptyDirs(), ReadOnlyRoot: c.GetReadOnlyRoot(),
-			RunAsNonRoot: c.GetRunAsNonRoot(), DropCapabilities: c.GetDropCapabilities(),
-			ReadOnlyDirs: c.GetReadOnlyDirs(),
-		},
-		Resources: service.Resources{
-			MemoryBytes: r.GetMemoryBytes(), MemoryRequestBytes: r.GetMemoryRequestBytes(),
-			MilliCPU: r.GetMilliCpu(), MaxProcesses: r.GetMaxProcesses(),
-		},
+		SessionAffinity: p.GetSessionAffinity(), HostSelector: p.GetHostSelector(),
+		ReleaseCommand: p.GetReleaseCommand(), ReleaseTimeout: p.GetReleaseTimeout().AsDuration(),
+		Metadata:  service.Metadata{Name: md.GetName(), Labels: md.GetLabels(), Annotations: md.GetAnnotations()},
+		Container: containerFromProto(p.GetContainer()),
+		Resources: resourcesFromProto(p.GetResources()),
 		Probes: service.Probes{
 			Startup:   wire.ProbeFromProto(p.GetStartupProbe()),
 			Readiness: wire.ProbeFromProto(p.GetReadinessProbe()),
 			Liveness:  wire.ProbeFromProto(p.GetLivenessProbe()),
 		},
+		Secrets:  wire.MapSlice(p.GetSecrets(), secretFromProto),
+		Volumes:  wire.MapSlice(p.GetVolumes(), volumeMountFromProto),
+		Sidecars: wire.MapSlice(p.GetSidecars(), sidecarFromProto),
 	}
-	for _, s := range p.GetSecrets() {
-		t.Secrets = append(t.Secrets, service.SecretRef{
-			Name: s.GetName(), Key: s.GetKey(), AllKeys: s.GetAllKeys(), Env: s.GetEnv(), Path: s.GetPath(),
-			Optional: s.GetOptional(), Version: int(s.GetVersion()), ResolvedVersion: int(s.GetResolvedVersion()),
-		})
+}
+
+func sidecarFromProto(s *pb.Sidecar) service.Sidecar {
+	return service.Sidecar{
+		Name: s.GetName(), Init: s.GetInit(), AfterMain: s.GetAfterMain(),
+		Command: s.GetCommand(), Env: s.GetEnv(), Dir: s.GetDir(), User: s.GetUser(),
+		Container: containerFromProto(s.GetContainer()), Resources: resourcesFromProto(s.GetResources()),
+		Startup: wire.ProbeFromProto(s.GetStartupProbe()), Liveness: wire.ProbeFromProto(s.GetLivenessProbe()),
+		Secrets: wire.MapSlice(s.GetSecrets(), secretFromProto), Volumes: wire.MapSlice(s.GetVolumes(), volumeMountFromProto),
 	}
-	for _, v := range c.GetVolumes() {
-		t.Container.Volumes = append(t.Container.Volumes, service.VolumeMount{
-			Name: v.GetName(), Path: v.GetPath(), SubPath: v.GetSubPath(), ReadOnly: v.GetReadOnly(), Shared: v.GetShared(),
-		})
+}
+
+func containerFromProto(c *pb.Container) service.Container {
+	return service.Container{
+		Image: c.GetImage(), Digest: c.GetDigest(), Blobs: c.GetBlobs(), PullSecret: c.GetPullSecret(), Args: c.GetArgs(),
+		Port: int(c.GetPort()), EmptyDirs: c.GetEmptyDirs(), EmptyDirNames: c.GetEmptyDirNames(), ReadOnlyRoot: c.GetReadOnlyRoot(),
+		RunAsNonRoot: c.GetRunAsNonRoot(), DropCapabilities: c.GetDropCapabilities(),
+		ReadOnlyDirs: c.GetReadOnlyDirs(), ShmBytes: c.GetShmBytes(),
 	}
-	return t
+}
+
+func resourcesFromProto(r *pb.Resources) service.Resources {
+	return service.Resources{
+		MemoryBytes: r.GetMemoryBytes(), MemoryRequestBytes: r.GetMemoryRequestBytes(),
+		MilliCPU: r.GetMilliCpu(), MilliCPURequest: r.GetMilliCpuRequest(), MaxProcesses: r.GetMaxProcesses(),
+	}
+}
+
+func secretFromProto(s *pb.SecretRef) service.SecretRef {
+	return service.SecretRef{
+		Name: s.GetName(), Key: s.GetKey(), AllKeys: s.GetAllKeys(), Env: s.GetEnv(), Path: s.GetPath(),
+		Optional: s.GetOptional(), Version: int(s.GetVersion()), ResolvedVersion: int(s.GetResolvedVersion()),
+	}
+}
+
+func volumeMountFromProto(v *pb.VolumeMount) service.VolumeMount {
+	return service.VolumeMount{Name: v.GetName(), Path: v.GetPath(), SubPath: v.GetSubPath(), ReadOnly: v.GetReadOnly(), Shared: v.GetShared()}
 }
 
 // AutoscalingProto converts autoscaling settings to their protobuf form. It returns nil for a fixed count.

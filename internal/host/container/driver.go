@@ -131,7 +131,7 @@ func (d *Driver) newBundle(spec driver.Spec, img imagecache.Image) (bundle, erro
 		ID: runtimeID(spec.Ref), Runc: runcCommand(spec.Ref), IDs: d.IDs, Block: block, Network: net,
 		Layers: img.Layers, ImplicitDirs: img.ImplicitDirs,
 		EmptyDirs: len(c.EmptyDirs), Mounts: spec.Mounts,
-		Volumes: c.Volumes, VolumeDirs: d.Volumes,
+		Volumes: spec.Template.Volumes, VolumeDirs: d.Volumes,
 		User: cmp.Or(spec.Template.User, img.Config.User), RunAsNonRoot: c.RunAsNonRoot,
 		StopSignal: stopSignal(img.Config.StopSignal),
 		Spec: specs.Spec{

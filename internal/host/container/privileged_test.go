@@ -116,7 +116,7 @@ func TestVolume_StaysWritableAcrossDeploys(t *testing.T) {
 			}
 			must(t, errors.Join(os.Chown(dir, uid, uid), os.Chmod(dir, 0o700)))
 			d.Volumes, tmpl.User = map[string]string{"data": dir}, fmt.Sprint(uid)
-			tmpl.Container.Volumes = []service.VolumeMount{{Name: "data", Path: "/data"}}
+			tmpl.Volumes = []service.VolumeMount{{Name: "data", Path: "/data"}}
 			for _, workload := range workloads {
 				c := newContainer(t, d, tmpl, "sh", "-ec", "echo >>/data/file; test -O /data/file")
 				c.spec.UserNumber.Index = workload

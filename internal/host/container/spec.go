@@ -158,7 +158,7 @@ func mounts(spec driver.Spec) []specs.Mount {
 	for i, target := range spec.Template.Container.EmptyDirs {
 		all = append(all, mount("bind", emptyDirName(i), target, "rbind nodev"))
 	}
-	for i, v := range spec.Template.Container.Volumes {
+	for i, v := range spec.Template.Volumes {
 		options := "bind nodev"
 		if v.ReadOnly {
 			options += " ro"

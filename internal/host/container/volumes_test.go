@@ -22,7 +22,7 @@ func TestDriver_Volumes(t *testing.T) {
 	d.Volumes = map[string]string{"data": dir}
 
 	c := newContainer(t, d, tmpl, httpd...)
-	c.spec.Template.Container.Volumes = []service.VolumeMount{
+	c.spec.Template.Volumes = []service.VolumeMount{
 		{Name: "data", Path: "/rw"},
 		{Name: "data", Path: "/ro", ReadOnly: true},
 		{Name: "data", Path: "/sub", SubPath: "a/b"},
@@ -46,14 +46,14 @@ func TestDriver_Volumes(t *testing.T) {
 		{Name: "undeclared", Path: "/v"},
 	} {
 		spec := newContainer(t, d, tmpl, httpd...).spec
-		spec.Template.Container.Volumes = []service.VolumeMount{v}
+		spec.Template.Volumes = []service.VolumeMount{v}
 		if _, err := d.Start(t.Context(), spec); !errors.Is(err, errcode.Invalid) { // anything else would be retried
 			t.Errorf("mounting %+v: error = %v, want Invalid", v, err)
 		}
 	}
 
 	reader := newContainer(t, d, tmpl, httpd...)
-	reader.spec.Template.Container.Volumes = []service.VolumeMount{{Name: "data", Path: "/v", SubPath: "inside", ReadOnly: true}}
+	reader.spec.Template.Volumes = []service.VolumeMount{{Name: "data", Path: "/v", SubPath: "inside", ReadOnly: true}}
 	reader.start().await(reader.listening)
 	reader.check("test -e /v/b/kept")
 
@@ -71,7 +71,7 @@ func TestDriver_RejectsMountsRedirectedByOtherMounts(t *testing.T) {
 	must(t, os.Symlink("/dev", dir+"/link"))
 	for _, parent := range []string{"/a", "/dev/shm"} { // mounted before and after /dev
 		spec := newContainer(t, d, tmpl, httpd...).spec
-		spec.Template.Container.Volumes = []service.VolumeMount{{Name: "data", Path: parent}, {Name: "data", Path: parent + "/link", SubPath: "fake"}}
+		spec.Template.Volumes = []service.VolumeMount{{Name: "data", Path: parent}, {Name: "data", Path: parent + "/link", SubPath: "fake"}}
 		if _, err := d.Start(t.Context(), spec); !errors.Is(err, errcode.Invalid) {
 			t.Errorf("through %s: error = %v, want Invalid", parent, err)
 		}
@@ -81,7 +81,7 @@ func TestDriver_RejectsMountsRedirectedByOtherMounts(t *testing.T) {
 func TestDriver_MissingMountPointIsNotTheHostsFault(t *testing.T) {
 	d, tmpl := newDriver(t, imagetest.Image(t, imagetest.Config{}, imagetest.Busybox(t)))
 	d.Volumes = map[string]string{"data": t.TempDir()}
-	tmpl.Container.Volumes = []service.VolumeMount{{Name: "data", Path: "/data", ReadOnly: true}}
+	tmpl.Volumes = []service.VolumeMount{{Name: "data", Path: "/data", ReadOnly: true}}
 	tmpl.Container.EmptyDirs = []string{"/data/missing"}
 	if _, err := d.Start(t.Context(), newContainer(t, d, tmpl, httpd...).spec); !errors.Is(err, errcode.Invalid) {
 		t.Errorf("error = %v, want Invalid", err)

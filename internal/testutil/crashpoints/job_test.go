@@ -63,7 +63,7 @@ func jobScenarios() []jobScenario {
 			}
 		}},
 		{"volume taken", job.Spec{MaxRetries: 1, Template: service.Template{
-			Command: []string{"run"}, Container: service.Container{Image: "job", Volumes: []service.VolumeMount{{Name: "alias", Path: "/data", Shared: true}}},
+			Command: []string{"run"}, Container: service.Container{Image: "job"}, Volumes: []service.VolumeMount{{Name: "alias", Path: "/data", Shared: true}},
 		}}, func(c *jobCluster) {
 			c.task = func(service.Assignment, service.TaskAttempt) (time.Duration, string) { return time.Hour, "" }
 			c.locked(func() { c.refusal = fleet.ExitVolumeTaken })

@@ -13,6 +13,9 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/schema/viewdiff"
 )
 
+// knownMaps names the map fields that every client knows.
+var knownMaps = []string{"labels", "annotations", "env", "headers", "service_aliases", "host_selector", "empty_dir_names"}
+
 // FillAsNewerServer fills m as a later version of the server might, and returns m. It sets every
 // field, uses undefined enum values and adds unknown fields. It fails the test if m has a field with
 // no stable encoding order, such as a oneof.
@@ -20,7 +23,7 @@ func FillAsNewerServer[M proto.Message](t testing.TB, m M) M {
 	r := m.ProtoReflect()
 	for i := range r.Descriptor().Fields().Len() {
 		switch f := r.Descriptor().Fields().Get(i); {
-		case f.IsMap() && slices.Contains([]string{"labels", "annotations", "env", "headers"}, string(f.Name())): // maps that every client knows
+		case f.IsMap() && slices.Contains(knownMaps, string(f.Name())):
 			for _, k := range []string{"b", "", "a"} {
 				r.Mutable(f).Map().Set(protoreflect.ValueOf(k).MapKey(), protoreflect.ValueOf(k))
 			}

@@ -45,6 +45,9 @@ const (
 	// HostControlServiceSendLogProcedure is the fully-qualified name of the HostControlService's
 	// SendLog RPC.
 	HostControlServiceSendLogProcedure = "/fairlead.v1.HostControlService/SendLog"
+	// HostControlServiceSessionProcedure is the fully-qualified name of the HostControlService's
+	// Session RPC.
+	HostControlServiceSessionProcedure = "/fairlead.v1.HostControlService/Session"
 	// HostControlServiceLeaseJobTaskProcedure is the fully-qualified name of the HostControlService's
 	// LeaseJobTask RPC.
 	HostControlServiceLeaseJobTaskProcedure = "/fairlead.v1.HostControlService/LeaseJobTask"
@@ -64,6 +67,8 @@ type HostControlServiceClient interface {
 	FetchSecret(context.Context, *v1.FetchSecretRequest) (*v1.FetchSecretResponse, error)
 	// SendLog uploads the lines requested by a LogRequest on the Attach stream.
 	SendLog(context.Context) (*connect.ClientStreamForClientSimple[v1.SendLogRequest, v1.SendLogResponse], error)
+	// Session carries the data of the session that a SessionStart on the Attach stream requested.
+	Session(context.Context) (*connect.BidiStreamForClientSimple[v1.SessionRequest, v1.SessionResponse], error)
 	// LeaseJobTask returns the task that a job's worker must run next. Until FinishJobTask, it returns the
 	// same attempt again. It fails with PermissionDenied if the worker must stop.
 	LeaseJobTask(context.Context, *v1.LeaseJobTaskRequest) (*v1.LeaseJobTaskResponse, error)
@@ -106,6 +111,12 @@ func NewHostControlServiceClient(httpClient connect.HTTPClient, baseURL string, 
 			connect.WithSchema(hostControlServiceMethods.ByName("SendLog")),
 			connect.WithClientOptions(opts...),
 		),
+		session: connect.NewClient[v1.SessionRequest, v1.SessionResponse](
+			httpClient,
+			baseURL+HostControlServiceSessionProcedure,
+			connect.WithSchema(hostControlServiceMethods.ByName("Session")),
+			connect.WithClientOptions(opts...),
+		),
 		leaseJobTask: connect.NewClient[v1.LeaseJobTaskRequest, v1.LeaseJobTaskResponse](
 			httpClient,
 			baseURL+HostControlServiceLeaseJobTaskProcedure,
@@ -127,6 +138,7 @@ type hostControlServiceClient struct {
 	fetchArtifact *connect.Client[v1.FetchArtifactRequest, v1.FetchArtifactResponse]
 	fetchSecret   *connect.Client[v1.FetchSecretRequest, v1.FetchSecretResponse]
 	sendLog       *connect.Client[v1.SendLogRequest, v1.SendLogResponse]
+	session       *connect.Client[v1.SessionRequest, v1.SessionResponse]
 	leaseJobTask  *connect.Client[v1.LeaseJobTaskRequest, v1.LeaseJobTaskResponse]
 	finishJobTask *connect.Client[v1.FinishJobTaskRequest, v1.FinishJobTaskResponse]
 }
@@ -153,6 +165,11 @@ func (c *hostControlServiceClient) FetchSecret(ctx context.Context, req *v1.Fetc
 // SendLog calls fairlead.v1.HostControlService.SendLog.
 func (c *hostControlServiceClient) SendLog(ctx context.Context) (*connect.ClientStreamForClientSimple[v1.SendLogRequest, v1.SendLogResponse], error) {
 	return c.sendLog.CallClientStreamSimple(ctx)
+}
+
+// Session calls fairlead.v1.HostControlService.Session.
+func (c *hostControlServiceClient) Session(ctx context.Context) (*connect.BidiStreamForClientSimple[v1.SessionRequest, v1.SessionResponse], error) {
+	return c.session.CallBidiStreamSimple(ctx)
 }
 
 // LeaseJobTask calls fairlead.v1.HostControlService.LeaseJobTask.
@@ -184,6 +201,8 @@ type HostControlServiceHandler interface {
 	FetchSecret(context.Context, *v1.FetchSecretRequest) (*v1.FetchSecretResponse, error)
 	// SendLog uploads the lines requested by a LogRequest on the Attach stream.
 	SendLog(context.Context, *connect.ClientStream[v1.SendLogRequest]) (*v1.SendLogResponse, error)
+	// Session carries the data of the session that a SessionStart on the Attach stream requested.
+	Session(context.Context, *connect.BidiStream[v1.SessionRequest, v1.SessionResponse]) error
 	// LeaseJobTask returns the task that a job's worker must run next. Until FinishJobTask, it returns the
 	// same attempt again. It fails with PermissionDenied if the worker must stop.
 	LeaseJobTask(context.Context, *v1.LeaseJobTaskRequest) (*v1.LeaseJobTaskResponse, error)
@@ -222,6 +241,12 @@ func NewHostControlServiceHandler(svc HostControlServiceHandler, opts ...connect
 		connect.WithSchema(hostControlServiceMethods.ByName("SendLog")),
 		connect.WithHandlerOptions(opts...),
 	)
+	hostControlServiceSessionHandler := connect.NewBidiStreamHandler(
+		HostControlServiceSessionProcedure,
+		svc.Session,
+		connect.WithSchema(hostControlServiceMethods.ByName("Session")),
+		connect.WithHandlerOptions(opts...),
+	)
 	hostControlServiceLeaseJobTaskHandler := connect.NewUnaryHandlerSimple(
 		HostControlServiceLeaseJobTaskProcedure,
 		svc.LeaseJobTask,
@@ -244,6 +269,8 @@ func NewHostControlServiceHandler(svc HostControlServiceHandler, opts ...connect
 			hostControlServiceFetchSecretHandler.ServeHTTP(w, r)
 		case HostControlServiceSendLogProcedure:
 			hostControlServiceSendLogHandler.ServeHTTP(w, r)
+		case HostControlServiceSessionProcedure:
+			hostControlServiceSessionHandler.ServeHTTP(w, r)
 		case HostControlServiceLeaseJobTaskProcedure:
 			hostControlServiceLeaseJobTaskHandler.ServeHTTP(w, r)
 		case HostControlServiceFinishJobTaskProcedure:
@@ -271,6 +298,10 @@ func (UnimplementedHostControlServiceHandler) FetchSecret(context.Context, *v1.F
 
 func (UnimplementedHostControlServiceHandler) SendLog(context.Context, *connect.ClientStream[v1.SendLogRequest]) (*v1.SendLogResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.HostControlService.SendLog is not implemented"))
+}
+
+func (UnimplementedHostControlServiceHandler) Session(context.Context, *connect.BidiStream[v1.SessionRequest, v1.SessionResponse]) error {
+	return connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.HostControlService.Session is not implemented"))
 }
 
 func (UnimplementedHostControlServiceHandler) LeaseJobTask(context.Context, *v1.LeaseJobTaskRequest) (*v1.LeaseJobTaskResponse, error) {

@@ -40,6 +40,7 @@ const (
 
 	DeployServices Permission = "services.deploy"
 	ForwardPorts   Permission = "services.portForward" // connect to instances, whatever their caller policy
+	ExecCommands   Permission = "services.exec"        // run commands in instances, and copy volumes
 	WriteQueues    Permission = "queues.write"         // includes reading the payloads of tasks
 	WriteSecrets   Permission = "secrets.write"
 	ReadSecrets    Permission = "secrets.read" // pass a secret's values to a workload
@@ -58,7 +59,7 @@ const (
 // addedPermissions lists the permissions that each role adds to those of the previous role.
 var addedPermissions = map[Role][]Permission{
 	Viewer:   {ReadServices, ReadLogs, ReadQueues, ListSecrets, ReadCluster},
-	Deployer: {DeployServices, ForwardPorts, WriteQueues, WriteSecrets, ReadSecrets},
+	Deployer: {DeployServices, ForwardPorts, ExecCommands, WriteQueues, WriteSecrets, ReadSecrets},
 	Operator: {OperateServices, OperateCluster, ReadAudit},
 	Admin:    {RunAsRoot, ConfigureCluster, ManageIdentities, ManageUsers, CreateBackups},
 }
