@@ -229,6 +229,7 @@ type limitFlags struct {
 	Memory       *string `name:"memory" placeholder:"SIZE" help:"Memory limit per instance, such as 512Mi; 0 removes it."`
 	CPU          *string `name:"cpu" placeholder:"CORES" help:"CPU limit per instance, such as 1 or 500m; 0 removes it."`
 	MaxProcesses *int64  `name:"max-processes" placeholder:"N" help:"Limit on processes and threads per instance; 0 removes it."`
+	ShmSize      *string `name:"shm-size" placeholder:"SIZE" help:"Size of a container's /dev/shm, whose contents count toward --memory. Default (0): 64Mi."`
 }
 
 func (f limitFlags) apply(t *service.Template) error {
@@ -237,6 +238,7 @@ func (f limitFlags) apply(t *service.Template) error {
 	err := cmp.Or(
 		parseIfGiven(&r.MemoryBytes, "--memory", f.Memory, manifest.ParseMemory),
 		parseIfGiven(&r.MilliCPU, "--cpu", f.CPU, manifest.ParseCPU),
+		parseIfGiven(&t.Container.ShmBytes, "--shm-size", f.ShmSize, manifest.ParseMemory),
 	)
 	if r.MemoryBytes > 0 {
 		r.MemoryRequestBytes = min(r.MemoryRequestBytes, r.MemoryBytes)

@@ -271,6 +271,9 @@ func (c converter) extensions() {
 	var err error
 	c.out.HostNames, err = service.NormalizeHostNames(c.out.Name, in.HostNames)
 	c.check("fairlead.hostNames", err)
+	t.Container.ShmBytes, err = ParseMemory(in.ShmSize)
+	c.check("fairlead.shmSize", err)
+	c.checkPart("fairlead.shmSize", service.Template{Container: service.Container{ShmBytes: t.Container.ShmBytes}})
 }
 
 // unusedFields reports the fields that another overrides, and the zeros that stand for a default.

@@ -162,6 +162,7 @@ func programFields(t service.Template) [][2]string {
 		{"directory", t.Dir},
 		{"empty dirs", service.ShellQuote(c.EmptyDirs)},
 		{"read-only dirs", service.ShellQuote(c.ReadOnlyDirs)},
+		{"shm size", formatMemory(c.ShmBytes)},
 		{"user", t.User},
 		{"non-root", textIfSet(c.RunAsNonRoot)},
 		{"read-only root", textIfSet(c.ReadOnlyRoot)},

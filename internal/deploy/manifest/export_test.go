@@ -63,7 +63,7 @@ func drawTemplate(t *rapid.T) service.Template {
 			Image: "web:1", Digest: testDigest, PullSecret: oneOf(t, "", "login"), Args: []string{drawText(t)},
 			Port: oneOf(t, 0, 80), EmptyDirs: []string{"/b", "/a"}, ReadOnlyRoot: flag(), RunAsNonRoot: flag(),
 			DropCapabilities: oneOf(t, nil, []string{"ALL"}),
-			ReadOnlyDirs:     []string{"/keys"},
+			ReadOnlyDirs:     []string{"/keys"}, ShmBytes: 1 << 30,
 		}, Volumes: []service.VolumeMount{{Name: "nas:/a", Path: "/v", SubPath: oneOf(t, "", "x/y"), ReadOnly: flag()}, {Name: "b", Path: "/w", Shared: true}}})
 	out.Metadata = oneOf(t, service.Metadata{}, service.Metadata{
 		Name: "web-blue", Labels: map[string]string{"a": "1"}, Annotations: map[string]string{autoscaling + "window": "7s"},

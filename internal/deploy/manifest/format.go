@@ -363,6 +363,7 @@ type fairleadSpec struct {
 	ServicePort   int           `yaml:"servicePort" doc:"The port on which programs call the service by name. The default is the container's port."`
 	User          string        `yaml:"user" doc:"The user that runs the instances."`
 	MaxProcesses  int           `yaml:"maxProcesses" doc:"The limit on processes and threads per instance."`
+	ShmSize       string        `yaml:"shmSize" doc:"The size of the main container's /dev/shm. Default: 64Mi."`
 	Drain         time.Duration `yaml:"drain" doc:"Time for requests to finish on the old revision. Default: 30s."`
 	ReadyTimeout  time.Duration `yaml:"readyTimeout" doc:"Time for a new revision to become ready. Default: 60s."`
 	RequestGroup  string        `yaml:"requestGroup" doc:"A queue that revisions share. One serves it at a time."`

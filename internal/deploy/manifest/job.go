@@ -156,7 +156,7 @@ func convertTask(r *report, doc jobDocument) Service {
 			ImagePullSecrets: task.ImagePullSecrets, SecurityContext: task.SecurityContext, ServiceAccount: task.ServiceAccount,
 		}}},
 		Fairlead: fairleadSpec{
-			Source: ext.Source, Artifact: ext.Artifact, User: ext.User, MaxProcesses: ext.MaxProcesses, SharedVolumes: ext.SharedVolumes,
+			Source: ext.Source, Artifact: ext.Artifact, User: ext.User, MaxProcesses: ext.MaxProcesses, ShmSize: ext.ShmSize, SharedVolumes: ext.SharedVolumes,
 		},
 	})
 	for _, p := range inner.problems {
@@ -218,7 +218,7 @@ func ExportJob(w io.Writer, job *fairleadv1.Job) error {
 			Metadata: objectMeta{Labels: t.Metadata.Labels, Annotations: t.Metadata.Annotations},
 			Spec:     executionSpec{int(spec.GetTasks()), int(spec.GetParallelism()), taskTemplate{task}},
 		}},
-		Fairlead: taskExtensions{t.Source, t.Artifact, t.User, int(t.Resources.MaxProcesses), pod.sharedVolumes(t)},
+		Fairlead: taskExtensions{t.Source, t.Artifact, t.User, int(t.Resources.MaxProcesses), formatMemory(t.Container.ShmBytes), pod.sharedVolumes(t)},
 	})
 }
 

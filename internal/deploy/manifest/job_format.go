@@ -57,6 +57,7 @@ type taskExtensions struct {
 	Artifact      string   `yaml:"artifact" doc:"The digest of an uploaded executable. A command with a slash replaces it."`
 	User          string   `yaml:"user" doc:"The user that runs the tasks."`
 	MaxProcesses  int      `yaml:"maxProcesses" doc:"The limit on processes and threads per task."`
+	ShmSize       string   `yaml:"shmSize" doc:"The size of the main container's /dev/shm. Default: 64Mi."`
 	SharedVolumes []string `yaml:"sharedVolumes" doc:"Names of volumes that several instances and workloads may write at once. Any other writable volume allows one writer."`
 }
 

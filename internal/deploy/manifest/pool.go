@@ -43,6 +43,7 @@ type poolExtensions struct {
 	Artifact      string        `yaml:"artifact" doc:"The digest of an uploaded executable. A command with a slash replaces it."`
 	User          string        `yaml:"user" doc:"The user that runs the instances."`
 	MaxProcesses  int           `yaml:"maxProcesses" doc:"The limit on processes and threads per instance."`
+	ShmSize       string        `yaml:"shmSize" doc:"The size of the main container's /dev/shm. Default: 64Mi."`
 	ReadyTimeout  time.Duration `yaml:"readyTimeout" doc:"Time for a new revision to become ready. Default: 60s."`
 	Handover      string        `yaml:"handover" enum:"exclusive" doc:"Stops the old revision before the new one starts."`
 	SharedVolumes []string      `yaml:"sharedVolumes" doc:"Names of volumes that several instances and workloads may write at once. Any other writable volume allows one writer."`
@@ -85,7 +86,7 @@ func (f *File) addPool(r *report, n *yaml.Node) {
 	s := convert(r, serviceDocument{
 		APIVersion: nativeAPIVersion, Metadata: doc.Metadata, Spec: serviceSpec{Template: doc.Spec.Template},
 		Fairlead: fairleadSpec{
-			Source: ext.Source, Artifact: ext.Artifact, User: ext.User, MaxProcesses: ext.MaxProcesses,
+			Source: ext.Source, Artifact: ext.Artifact, User: ext.User, MaxProcesses: ext.MaxProcesses, ShmSize: ext.ShmSize,
 			ReadyTimeout: ext.ReadyTimeout, Handover: ext.Handover, SharedVolumes: ext.SharedVolumes,
 		},
 	})
@@ -213,6 +214,6 @@ func exportPool(w io.Writer, s *fairleadv1.Service, t service.Template) error {
 			Metadata: objectMeta{Name: t.Metadata.Name, Labels: t.Metadata.Labels, Annotations: t.Metadata.Annotations},
 			Spec:     exportRevision(t),
 		}},
-		Fairlead: poolExtensions{t.Source, t.Artifact, t.User, int(t.Resources.MaxProcesses), t.ReadyTimeout, t.Handover, exportRevision(t).sharedVolumes(t)},
+		Fairlead: poolExtensions{t.Source, t.Artifact, t.User, int(t.Resources.MaxProcesses), formatMemory(t.Container.ShmBytes), t.ReadyTimeout, t.Handover, exportRevision(t).sharedVolumes(t)},
 	})
 }

@@ -9,6 +9,8 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/schema/naming"
 )
 
+const minShmBytes = 4 << 10 // one page
+
 var (
 	capabilityNames = strings.Fields(`ALL AUDIT_CONTROL AUDIT_READ AUDIT_WRITE BLOCK_SUSPEND BPF
 		CHECKPOINT_RESTORE CHOWN DAC_OVERRIDE DAC_READ_SEARCH FOWNER FSETID IPC_LOCK IPC_OWNER KILL LEASE
@@ -40,6 +42,9 @@ func (t Template) checkContainer() error {
 			"an image cannot be combined with a source directory or an uploaded executable")
 	case c.Port < 0 || c.Port > 65535:
 		return naming.Invalidf("", "invalid container port %d: must be between 1 and 65535", c.Port)
+	case c.ShmBytes != 0 && (c.ShmBytes < minShmBytes || c.ShmBytes > maxMemoryBytes):
+		return naming.Invalidf("use a size with a unit, such as 256Mi",
+			"invalid shared memory size of %d bytes: must be between 4Ki and 64Ti", c.ShmBytes)
 	case len(t.Command) > 0 && t.Command[0] == "":
 		return naming.Invalidf("omit the command to use the image's entrypoint", "the command is empty")
 	}

@@ -23,6 +23,8 @@ import (
 
 const defaultPath = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
 
+const defaultShmBytes = 64 << 20
+
 // defaultCapabilities is enough for an entrypoint to prepare files and switch users.
 var defaultCapabilities = []string{
 	"CHOWN", "DAC_OVERRIDE", "FOWNER", "FSETID", "KILL", "NET_BIND_SERVICE", "SETGID", "SETPCAP", "SETUID", "SYS_CHROOT",
@@ -139,13 +141,14 @@ func mounts(spec driver.Spec) []specs.Mount {
 		}
 	}
 	readOnly := func(source, target string) specs.Mount { return mount("bind", source, target, "rbind ro nodev noexec") }
+	shmBytes := cmp.Or(spec.Template.Container.ShmBytes, defaultShmBytes)
 	all := []specs.Mount{
 		mount("sysfs", "sysfs", "/sys", "ro nodev noexec"),
 		mount("cgroup", "cgroup", "/sys/fs/cgroup", "ro nodev noexec"),
 		mount("proc", "proc", "/proc", "nodev noexec"),
 		mount("tmpfs", "tmpfs", "/dev", "mode=755 size=64m"),
 		mount("devpts", "devpts", "/dev/pts", "noexec newinstance ptmxmode=0666 mode=0620"),
-		mount("tmpfs", "shm", "/dev/shm", "nodev noexec mode=1777 size=64m"),
+		mount("tmpfs", "shm", "/dev/shm", "nodev noexec mode=1777 size="+strconv.FormatInt(shmBytes, 10)),
 		mount("mqueue", "mqueue", "/dev/mqueue", "nodev noexec"),
 	}
 	access := "rw"
