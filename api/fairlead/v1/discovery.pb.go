@@ -998,7 +998,9 @@ type InstanceHealth struct {
 	FailingRoutes []string `protobuf:"bytes,18,rep,name=failing_routes,json=failingRoutes,proto3" json:"failing_routes,omitempty"`
 	// Set in an evacuated zone: evacuated, restoring, or last-resort if the instance receives its usual
 	// traffic because no other zone has a healthy one.
-	Evacuation    string `protobuf:"bytes,170,opt,name=evacuation,proto3" json:"evacuation,omitempty"`
+	Evacuation string `protobuf:"bytes,170,opt,name=evacuation,proto3" json:"evacuation,omitempty"`
+	// Unset unless Fairlead runs the instance, and its host has measured it recently.
+	Usage         *ResourceUsage `protobuf:"bytes,171,opt,name=usage,proto3" json:"usage,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1164,6 +1166,13 @@ func (x *InstanceHealth) GetEvacuation() string {
 		return x.Evacuation
 	}
 	return ""
+}
+
+func (x *InstanceHealth) GetUsage() *ResourceUsage {
+	if x != nil {
+		return x.Usage
+	}
+	return nil
 }
 
 // Confidence describes how much recent evidence supports a verdict.
@@ -6060,7 +6069,7 @@ var File_fairlead_v1_discovery_proto protoreflect.FileDescriptor
 
 const file_fairlead_v1_discovery_proto_rawDesc = "" +
 	"\n" +
-	"\x1bfairlead/v1/discovery.proto\x12\vfairlead.v1\x1a\x1afairlead/v1/operator.proto\x1a\x19fairlead/v1/options.proto\x1a\x19fairlead/v1/rollout.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1cgoogle/protobuf/struct.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\x82\x01\n" +
+	"\x1bfairlead/v1/discovery.proto\x12\vfairlead.v1\x1a\x1afairlead/v1/operator.proto\x1a\x19fairlead/v1/options.proto\x1a\x19fairlead/v1/rollout.proto\x1a\x1afairlead/v1/template.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1cgoogle/protobuf/struct.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\x82\x01\n" +
 	"\x19GetEvidenceHistoryRequest\x12\x18\n" +
 	"\aservice\x18\x01 \x01(\tR\aservice\x12\x1a\n" +
 	"\binstance\x18\x02 \x01(\tR\binstance\x12/\n" +
@@ -6133,7 +6142,7 @@ const file_fairlead_v1_discovery_proto_rawDesc = "" +
 	"\bdecision\x18\a \x01(\tR\bdecision\x12\x1d\n" +
 	"\n" +
 	"decided_by\x18\b \x01(\tR\tdecidedBy\x120\n" +
-	"\x05since\x18\t \x01(\v2\x1a.google.protobuf.TimestampR\x05since\"\xbb\x04\n" +
+	"\x05since\x18\t \x01(\v2\x1a.google.protobuf.TimestampR\x05since\"\xee\x04\n" +
 	"\x0eInstanceHealth\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x1a\n" +
 	"\brevision\x18\x02 \x01(\tR\brevision\x12\x12\n" +
@@ -6158,7 +6167,8 @@ const file_fairlead_v1_discovery_proto_rawDesc = "" +
 	"\x0efailing_routes\x18\x12 \x03(\tR\rfailingRoutes\x12\x1f\n" +
 	"\n" +
 	"evacuation\x18\xaa\x01 \x01(\tR\n" +
-	"evacuation\"z\n" +
+	"evacuation\x121\n" +
+	"\x05usage\x18\xab\x01 \x01(\v2\x1a.fairlead.v1.ResourceUsageR\x05usage\"z\n" +
 	"\n" +
 	"Confidence\x12#\n" +
 	"\rfresh_classes\x18\x01 \x03(\tR\ffreshClasses\x12\x1a\n" +
@@ -6742,10 +6752,11 @@ var file_fairlead_v1_discovery_proto_goTypes = []any{
 	(*RequestRates)(nil),               // 79: fairlead.v1.RequestRates
 	(*ServiceHealth)(nil),              // 80: fairlead.v1.ServiceHealth
 	(*SourceTraffic)(nil),              // 81: fairlead.v1.SourceTraffic
-	(*ViewSubscriber)(nil),             // 82: fairlead.v1.ViewSubscriber
-	(*structpb.Value)(nil),             // 83: google.protobuf.Value
-	(*Condition)(nil),                  // 84: fairlead.v1.Condition
-	(*PendingStop)(nil),                // 85: fairlead.v1.PendingStop
+	(*ResourceUsage)(nil),              // 82: fairlead.v1.ResourceUsage
+	(*ViewSubscriber)(nil),             // 83: fairlead.v1.ViewSubscriber
+	(*structpb.Value)(nil),             // 84: google.protobuf.Value
+	(*Condition)(nil),                  // 85: fairlead.v1.Condition
+	(*PendingStop)(nil),                // 86: fairlead.v1.PendingStop
 }
 var file_fairlead_v1_discovery_proto_depIdxs = []int32{
 	77,  // 0: fairlead.v1.GetEvidenceHistoryRequest.since:type_name -> google.protobuf.Duration
@@ -6767,137 +6778,138 @@ var file_fairlead_v1_discovery_proto_depIdxs = []int32{
 	78,  // 16: fairlead.v1.FractionGuardStatus.since:type_name -> google.protobuf.Timestamp
 	78,  // 17: fairlead.v1.InstanceHealth.since:type_name -> google.protobuf.Timestamp
 	14,  // 18: fairlead.v1.InstanceHealth.confidence:type_name -> fairlead.v1.Confidence
-	77,  // 19: fairlead.v1.Confidence.age:type_name -> google.protobuf.Duration
-	13,  // 20: fairlead.v1.ExplainInstanceResponse.instance:type_name -> fairlead.v1.InstanceHealth
-	82,  // 21: fairlead.v1.ExplainInstanceResponse.subscribers:type_name -> fairlead.v1.ViewSubscriber
-	12,  // 22: fairlead.v1.ExplainInstanceResponse.guards:type_name -> fairlead.v1.FractionGuardStatus
-	17,  // 23: fairlead.v1.ExplainInstanceResponse.request_stats:type_name -> fairlead.v1.RequestStats
-	74,  // 24: fairlead.v1.ExplainInstanceResponse.evidence_summary:type_name -> fairlead.v1.EvidenceSummary
-	77,  // 25: fairlead.v1.RequestStats.p50:type_name -> google.protobuf.Duration
-	77,  // 26: fairlead.v1.RequestStats.p99:type_name -> google.protobuf.Duration
-	77,  // 27: fairlead.v1.RequestStats.busy:type_name -> google.protobuf.Duration
-	21,  // 28: fairlead.v1.ListTransitionsResponse.transitions:type_name -> fairlead.v1.Transition
-	20,  // 29: fairlead.v1.ListTransitionsResponse.policies:type_name -> fairlead.v1.PolicyChange
-	78,  // 30: fairlead.v1.PolicyChange.at:type_name -> google.protobuf.Timestamp
-	73,  // 31: fairlead.v1.PolicyChange.changes:type_name -> fairlead.v1.FieldChange
-	78,  // 32: fairlead.v1.Transition.at:type_name -> google.protobuf.Timestamp
-	26,  // 33: fairlead.v1.HealthContract.profile:type_name -> fairlead.v1.HealthProfile
-	27,  // 34: fairlead.v1.HealthContract.dependencies:type_name -> fairlead.v1.HealthDependency
-	25,  // 35: fairlead.v1.HealthContract.check:type_name -> fairlead.v1.HealthCheck
-	23,  // 36: fairlead.v1.HealthContract.latency:type_name -> fairlead.v1.HealthLatency
-	24,  // 37: fairlead.v1.HealthContract.failure_codes:type_name -> fairlead.v1.HealthFailureCodes
-	83,  // 38: fairlead.v1.HealthFailureCodes.http:type_name -> google.protobuf.Value
-	30,  // 39: fairlead.v1.ListProbersResponse.probers:type_name -> fairlead.v1.ProberStatus
-	77,  // 40: fairlead.v1.ProberStatus.last_seen_age:type_name -> google.protobuf.Duration
-	77,  // 41: fairlead.v1.ProberStatus.last_probe_age:type_name -> google.protobuf.Duration
-	78,  // 42: fairlead.v1.ProberStatus.suspect_since:type_name -> google.protobuf.Timestamp
-	77,  // 43: fairlead.v1.PrepareDrillRequest.duration:type_name -> google.protobuf.Duration
-	77,  // 44: fairlead.v1.PrepareDrillResponse.duration:type_name -> google.protobuf.Duration
-	84,  // 45: fairlead.v1.PrepareDrillResponse.warnings:type_name -> fairlead.v1.Condition
-	77,  // 46: fairlead.v1.StartDrillRequest.duration:type_name -> google.protobuf.Duration
-	39,  // 47: fairlead.v1.StartDrillResponse.drill:type_name -> fairlead.v1.Drill
-	39,  // 48: fairlead.v1.GetDrillResponse.drill:type_name -> fairlead.v1.Drill
-	78,  // 49: fairlead.v1.Drill.at:type_name -> google.protobuf.Timestamp
-	77,  // 50: fairlead.v1.Drill.duration:type_name -> google.protobuf.Duration
-	77,  // 51: fairlead.v1.Drill.elapsed:type_name -> google.protobuf.Duration
-	41,  // 52: fairlead.v1.Drill.participant_details:type_name -> fairlead.v1.DrillParticipant
-	42,  // 53: fairlead.v1.Drill.verdict:type_name -> fairlead.v1.DrillVerdict
-	84,  // 54: fairlead.v1.Drill.warnings:type_name -> fairlead.v1.Condition
-	40,  // 55: fairlead.v1.Drill.routers:type_name -> fairlead.v1.DrillRouter
-	77,  // 56: fairlead.v1.DrillRouter.last_seen_age:type_name -> google.protobuf.Duration
-	84,  // 57: fairlead.v1.DrillRouter.violations:type_name -> fairlead.v1.Condition
-	77,  // 58: fairlead.v1.DrillParticipant.reconnected_after:type_name -> google.protobuf.Duration
-	77,  // 59: fairlead.v1.DrillParticipant.disconnected_for:type_name -> google.protobuf.Duration
-	84,  // 60: fairlead.v1.DrillVerdict.violations:type_name -> fairlead.v1.Condition
-	84,  // 61: fairlead.v1.DrillVerdict.notes:type_name -> fairlead.v1.Condition
-	77,  // 62: fairlead.v1.DrillVerdict.max_staleness:type_name -> google.protobuf.Duration
-	77,  // 63: fairlead.v1.DrillVerdict.recovery_time:type_name -> google.protobuf.Duration
-	77,  // 64: fairlead.v1.DrillVerdict.max_last_seen_age:type_name -> google.protobuf.Duration
-	45,  // 65: fairlead.v1.ListSubscribersResponse.versions:type_name -> fairlead.v1.AcknowledgedVersion
-	46,  // 66: fairlead.v1.ListSubscribersResponse.subscribers:type_name -> fairlead.v1.SubscriberStatus
-	77,  // 67: fairlead.v1.AcknowledgedVersion.behind:type_name -> google.protobuf.Duration
-	77,  // 68: fairlead.v1.SubscriberStatus.behind:type_name -> google.protobuf.Duration
-	77,  // 69: fairlead.v1.SubscriberStatus.last_seen_age:type_name -> google.protobuf.Duration
-	77,  // 70: fairlead.v1.SubscriberStatus.denied_for:type_name -> google.protobuf.Duration
-	0,   // 71: fairlead.v1.SubscriberStatus.state:type_name -> fairlead.v1.SyncState
-	49,  // 72: fairlead.v1.ListRoutersResponse.routers:type_name -> fairlead.v1.Router
-	85,  // 73: fairlead.v1.ListRoutersResponse.stops:type_name -> fairlead.v1.PendingStop
-	77,  // 74: fairlead.v1.Router.last_seen_age:type_name -> google.protobuf.Duration
-	0,   // 75: fairlead.v1.Router.state:type_name -> fairlead.v1.SyncState
-	52,  // 76: fairlead.v1.GetPropagationResponse.latencies:type_name -> fairlead.v1.PropagationLatency
-	53,  // 77: fairlead.v1.GetPropagationResponse.objectives:type_name -> fairlead.v1.PropagationObjective
-	46,  // 78: fairlead.v1.GetPropagationResponse.behind:type_name -> fairlead.v1.SubscriberStatus
-	77,  // 79: fairlead.v1.GetPropagationResponse.shed_delay:type_name -> google.protobuf.Duration
-	77,  // 80: fairlead.v1.GetPropagationResponse.expected_within:type_name -> google.protobuf.Duration
-	77,  // 81: fairlead.v1.PropagationLatency.p50:type_name -> google.protobuf.Duration
-	77,  // 82: fairlead.v1.PropagationLatency.p99:type_name -> google.protobuf.Duration
-	77,  // 83: fairlead.v1.PropagationLatency.p999:type_name -> google.protobuf.Duration
-	77,  // 84: fairlead.v1.PropagationObjective.within:type_name -> google.protobuf.Duration
-	56,  // 85: fairlead.v1.ListFlapsResponse.quarantines:type_name -> fairlead.v1.Quarantine
-	78,  // 86: fairlead.v1.Quarantine.at:type_name -> google.protobuf.Timestamp
-	77,  // 87: fairlead.v1.Quarantine.duration:type_name -> google.protobuf.Duration
-	21,  // 88: fairlead.v1.Quarantine.caused_by:type_name -> fairlead.v1.Transition
-	59,  // 89: fairlead.v1.DiffRuntimeResponse.sources:type_name -> fairlead.v1.RuntimeSource
-	60,  // 90: fairlead.v1.DiffRuntimeResponse.differences:type_name -> fairlead.v1.RuntimeDifference
-	77,  // 91: fairlead.v1.RuntimeSource.lag:type_name -> google.protobuf.Duration
-	22,  // 92: fairlead.v1.TestContractRequest.contract:type_name -> fairlead.v1.HealthContract
-	77,  // 93: fairlead.v1.TestContractRequest.since:type_name -> google.protobuf.Duration
-	78,  // 94: fairlead.v1.TestContractResponse.from:type_name -> google.protobuf.Timestamp
-	78,  // 95: fairlead.v1.TestContractResponse.to:type_name -> google.protobuf.Timestamp
-	63,  // 96: fairlead.v1.TestContractResponse.removals:type_name -> fairlead.v1.ReplayedEjection
-	63,  // 97: fairlead.v1.TestContractResponse.avoided_removals:type_name -> fairlead.v1.ReplayedEjection
-	64,  // 98: fairlead.v1.TestContractResponse.trips:type_name -> fairlead.v1.GuardActivation
-	78,  // 99: fairlead.v1.ReplayedEjection.at:type_name -> google.protobuf.Timestamp
-	78,  // 100: fairlead.v1.GuardActivation.at:type_name -> google.protobuf.Timestamp
-	69,  // 101: fairlead.v1.ServicePolicy.guard:type_name -> fairlead.v1.GuardPolicy
-	70,  // 102: fairlead.v1.ServicePolicy.ramp:type_name -> fairlead.v1.RampPolicy
-	76,  // 103: fairlead.v1.ServicePolicy.labels:type_name -> fairlead.v1.ServicePolicy.LabelsEntry
-	67,  // 104: fairlead.v1.ServicePolicy.failover:type_name -> fairlead.v1.FailoverPolicy
-	12,  // 105: fairlead.v1.DecideGuardResponse.decided:type_name -> fairlead.v1.FractionGuardStatus
-	77,  // 106: fairlead.v1.EvidenceSummary.probe_age:type_name -> google.protobuf.Duration
-	77,  // 107: fairlead.v1.EvidenceSummary.self_report_age:type_name -> google.protobuf.Duration
-	77,  // 108: fairlead.v1.EvidenceSummary.outcome_age:type_name -> google.protobuf.Duration
-	77,  // 109: fairlead.v1.EvidenceSummary.latency:type_name -> google.protobuf.Duration
-	77,  // 110: fairlead.v1.EvidenceSummary.peer_latency:type_name -> google.protobuf.Duration
-	7,   // 111: fairlead.v1.DiscoveryAPIService.ListInstances:input_type -> fairlead.v1.ListInstancesRequest
-	15,  // 112: fairlead.v1.DiscoveryAPIService.ExplainInstance:input_type -> fairlead.v1.ExplainInstanceRequest
-	1,   // 113: fairlead.v1.DiscoveryAPIService.GetEvidenceHistory:input_type -> fairlead.v1.GetEvidenceHistoryRequest
-	4,   // 114: fairlead.v1.DiscoveryAPIService.GetTrafficHistory:input_type -> fairlead.v1.GetTrafficHistoryRequest
-	18,  // 115: fairlead.v1.DiscoveryAPIService.ListTransitions:input_type -> fairlead.v1.ListTransitionsRequest
-	28,  // 116: fairlead.v1.DiscoveryAPIService.ListProbers:input_type -> fairlead.v1.ListProbersRequest
-	54,  // 117: fairlead.v1.DiscoveryAPIService.ListFlaps:input_type -> fairlead.v1.ListFlapsRequest
-	57,  // 118: fairlead.v1.DiscoveryAPIService.DiffRuntime:input_type -> fairlead.v1.DiffRuntimeRequest
-	61,  // 119: fairlead.v1.DiscoveryAPIService.TestContract:input_type -> fairlead.v1.TestContractRequest
-	71,  // 120: fairlead.v1.DiscoveryAPIService.DecideGuard:input_type -> fairlead.v1.DecideGuardRequest
-	43,  // 121: fairlead.v1.DiscoveryAPIService.ListSubscribers:input_type -> fairlead.v1.ListSubscribersRequest
-	47,  // 122: fairlead.v1.DiscoveryAPIService.ListRouters:input_type -> fairlead.v1.ListRoutersRequest
-	50,  // 123: fairlead.v1.DiscoveryAPIService.GetPropagation:input_type -> fairlead.v1.GetPropagationRequest
-	31,  // 124: fairlead.v1.DiscoveryAPIService.PrepareDrill:input_type -> fairlead.v1.PrepareDrillRequest
-	33,  // 125: fairlead.v1.DiscoveryAPIService.StartDrill:input_type -> fairlead.v1.StartDrillRequest
-	35,  // 126: fairlead.v1.DiscoveryAPIService.GetDrill:input_type -> fairlead.v1.GetDrillRequest
-	37,  // 127: fairlead.v1.DiscoveryAPIService.StopDrill:input_type -> fairlead.v1.StopDrillRequest
-	9,   // 128: fairlead.v1.DiscoveryAPIService.ListInstances:output_type -> fairlead.v1.ListInstancesResponse
-	16,  // 129: fairlead.v1.DiscoveryAPIService.ExplainInstance:output_type -> fairlead.v1.ExplainInstanceResponse
-	2,   // 130: fairlead.v1.DiscoveryAPIService.GetEvidenceHistory:output_type -> fairlead.v1.GetEvidenceHistoryResponse
-	5,   // 131: fairlead.v1.DiscoveryAPIService.GetTrafficHistory:output_type -> fairlead.v1.GetTrafficHistoryResponse
-	19,  // 132: fairlead.v1.DiscoveryAPIService.ListTransitions:output_type -> fairlead.v1.ListTransitionsResponse
-	29,  // 133: fairlead.v1.DiscoveryAPIService.ListProbers:output_type -> fairlead.v1.ListProbersResponse
-	55,  // 134: fairlead.v1.DiscoveryAPIService.ListFlaps:output_type -> fairlead.v1.ListFlapsResponse
-	58,  // 135: fairlead.v1.DiscoveryAPIService.DiffRuntime:output_type -> fairlead.v1.DiffRuntimeResponse
-	62,  // 136: fairlead.v1.DiscoveryAPIService.TestContract:output_type -> fairlead.v1.TestContractResponse
-	72,  // 137: fairlead.v1.DiscoveryAPIService.DecideGuard:output_type -> fairlead.v1.DecideGuardResponse
-	44,  // 138: fairlead.v1.DiscoveryAPIService.ListSubscribers:output_type -> fairlead.v1.ListSubscribersResponse
-	48,  // 139: fairlead.v1.DiscoveryAPIService.ListRouters:output_type -> fairlead.v1.ListRoutersResponse
-	51,  // 140: fairlead.v1.DiscoveryAPIService.GetPropagation:output_type -> fairlead.v1.GetPropagationResponse
-	32,  // 141: fairlead.v1.DiscoveryAPIService.PrepareDrill:output_type -> fairlead.v1.PrepareDrillResponse
-	34,  // 142: fairlead.v1.DiscoveryAPIService.StartDrill:output_type -> fairlead.v1.StartDrillResponse
-	36,  // 143: fairlead.v1.DiscoveryAPIService.GetDrill:output_type -> fairlead.v1.GetDrillResponse
-	38,  // 144: fairlead.v1.DiscoveryAPIService.StopDrill:output_type -> fairlead.v1.StopDrillResponse
-	128, // [128:145] is the sub-list for method output_type
-	111, // [111:128] is the sub-list for method input_type
-	111, // [111:111] is the sub-list for extension type_name
-	111, // [111:111] is the sub-list for extension extendee
-	0,   // [0:111] is the sub-list for field type_name
+	82,  // 19: fairlead.v1.InstanceHealth.usage:type_name -> fairlead.v1.ResourceUsage
+	77,  // 20: fairlead.v1.Confidence.age:type_name -> google.protobuf.Duration
+	13,  // 21: fairlead.v1.ExplainInstanceResponse.instance:type_name -> fairlead.v1.InstanceHealth
+	83,  // 22: fairlead.v1.ExplainInstanceResponse.subscribers:type_name -> fairlead.v1.ViewSubscriber
+	12,  // 23: fairlead.v1.ExplainInstanceResponse.guards:type_name -> fairlead.v1.FractionGuardStatus
+	17,  // 24: fairlead.v1.ExplainInstanceResponse.request_stats:type_name -> fairlead.v1.RequestStats
+	74,  // 25: fairlead.v1.ExplainInstanceResponse.evidence_summary:type_name -> fairlead.v1.EvidenceSummary
+	77,  // 26: fairlead.v1.RequestStats.p50:type_name -> google.protobuf.Duration
+	77,  // 27: fairlead.v1.RequestStats.p99:type_name -> google.protobuf.Duration
+	77,  // 28: fairlead.v1.RequestStats.busy:type_name -> google.protobuf.Duration
+	21,  // 29: fairlead.v1.ListTransitionsResponse.transitions:type_name -> fairlead.v1.Transition
+	20,  // 30: fairlead.v1.ListTransitionsResponse.policies:type_name -> fairlead.v1.PolicyChange
+	78,  // 31: fairlead.v1.PolicyChange.at:type_name -> google.protobuf.Timestamp
+	73,  // 32: fairlead.v1.PolicyChange.changes:type_name -> fairlead.v1.FieldChange
+	78,  // 33: fairlead.v1.Transition.at:type_name -> google.protobuf.Timestamp
+	26,  // 34: fairlead.v1.HealthContract.profile:type_name -> fairlead.v1.HealthProfile
+	27,  // 35: fairlead.v1.HealthContract.dependencies:type_name -> fairlead.v1.HealthDependency
+	25,  // 36: fairlead.v1.HealthContract.check:type_name -> fairlead.v1.HealthCheck
+	23,  // 37: fairlead.v1.HealthContract.latency:type_name -> fairlead.v1.HealthLatency
+	24,  // 38: fairlead.v1.HealthContract.failure_codes:type_name -> fairlead.v1.HealthFailureCodes
+	84,  // 39: fairlead.v1.HealthFailureCodes.http:type_name -> google.protobuf.Value
+	30,  // 40: fairlead.v1.ListProbersResponse.probers:type_name -> fairlead.v1.ProberStatus
+	77,  // 41: fairlead.v1.ProberStatus.last_seen_age:type_name -> google.protobuf.Duration
+	77,  // 42: fairlead.v1.ProberStatus.last_probe_age:type_name -> google.protobuf.Duration
+	78,  // 43: fairlead.v1.ProberStatus.suspect_since:type_name -> google.protobuf.Timestamp
+	77,  // 44: fairlead.v1.PrepareDrillRequest.duration:type_name -> google.protobuf.Duration
+	77,  // 45: fairlead.v1.PrepareDrillResponse.duration:type_name -> google.protobuf.Duration
+	85,  // 46: fairlead.v1.PrepareDrillResponse.warnings:type_name -> fairlead.v1.Condition
+	77,  // 47: fairlead.v1.StartDrillRequest.duration:type_name -> google.protobuf.Duration
+	39,  // 48: fairlead.v1.StartDrillResponse.drill:type_name -> fairlead.v1.Drill
+	39,  // 49: fairlead.v1.GetDrillResponse.drill:type_name -> fairlead.v1.Drill
+	78,  // 50: fairlead.v1.Drill.at:type_name -> google.protobuf.Timestamp
+	77,  // 51: fairlead.v1.Drill.duration:type_name -> google.protobuf.Duration
+	77,  // 52: fairlead.v1.Drill.elapsed:type_name -> google.protobuf.Duration
+	41,  // 53: fairlead.v1.Drill.participant_details:type_name -> fairlead.v1.DrillParticipant
+	42,  // 54: fairlead.v1.Drill.verdict:type_name -> fairlead.v1.DrillVerdict
+	85,  // 55: fairlead.v1.Drill.warnings:type_name -> fairlead.v1.Condition
+	40,  // 56: fairlead.v1.Drill.routers:type_name -> fairlead.v1.DrillRouter
+	77,  // 57: fairlead.v1.DrillRouter.last_seen_age:type_name -> google.protobuf.Duration
+	85,  // 58: fairlead.v1.DrillRouter.violations:type_name -> fairlead.v1.Condition
+	77,  // 59: fairlead.v1.DrillParticipant.reconnected_after:type_name -> google.protobuf.Duration
+	77,  // 60: fairlead.v1.DrillParticipant.disconnected_for:type_name -> google.protobuf.Duration
+	85,  // 61: fairlead.v1.DrillVerdict.violations:type_name -> fairlead.v1.Condition
+	85,  // 62: fairlead.v1.DrillVerdict.notes:type_name -> fairlead.v1.Condition
+	77,  // 63: fairlead.v1.DrillVerdict.max_staleness:type_name -> google.protobuf.Duration
+	77,  // 64: fairlead.v1.DrillVerdict.recovery_time:type_name -> google.protobuf.Duration
+	77,  // 65: fairlead.v1.DrillVerdict.max_last_seen_age:type_name -> google.protobuf.Duration
+	45,  // 66: fairlead.v1.ListSubscribersResponse.versions:type_name -> fairlead.v1.AcknowledgedVersion
+	46,  // 67: fairlead.v1.ListSubscribersResponse.subscribers:type_name -> fairlead.v1.SubscriberStatus
+	77,  // 68: fairlead.v1.AcknowledgedVersion.behind:type_name -> google.protobuf.Duration
+	77,  // 69: fairlead.v1.SubscriberStatus.behind:type_name -> google.protobuf.Duration
+	77,  // 70: fairlead.v1.SubscriberStatus.last_seen_age:type_name -> google.protobuf.Duration
+	77,  // 71: fairlead.v1.SubscriberStatus.denied_for:type_name -> google.protobuf.Duration
+	0,   // 72: fairlead.v1.SubscriberStatus.state:type_name -> fairlead.v1.SyncState
+	49,  // 73: fairlead.v1.ListRoutersResponse.routers:type_name -> fairlead.v1.Router
+	86,  // 74: fairlead.v1.ListRoutersResponse.stops:type_name -> fairlead.v1.PendingStop
+	77,  // 75: fairlead.v1.Router.last_seen_age:type_name -> google.protobuf.Duration
+	0,   // 76: fairlead.v1.Router.state:type_name -> fairlead.v1.SyncState
+	52,  // 77: fairlead.v1.GetPropagationResponse.latencies:type_name -> fairlead.v1.PropagationLatency
+	53,  // 78: fairlead.v1.GetPropagationResponse.objectives:type_name -> fairlead.v1.PropagationObjective
+	46,  // 79: fairlead.v1.GetPropagationResponse.behind:type_name -> fairlead.v1.SubscriberStatus
+	77,  // 80: fairlead.v1.GetPropagationResponse.shed_delay:type_name -> google.protobuf.Duration
+	77,  // 81: fairlead.v1.GetPropagationResponse.expected_within:type_name -> google.protobuf.Duration
+	77,  // 82: fairlead.v1.PropagationLatency.p50:type_name -> google.protobuf.Duration
+	77,  // 83: fairlead.v1.PropagationLatency.p99:type_name -> google.protobuf.Duration
+	77,  // 84: fairlead.v1.PropagationLatency.p999:type_name -> google.protobuf.Duration
+	77,  // 85: fairlead.v1.PropagationObjective.within:type_name -> google.protobuf.Duration
+	56,  // 86: fairlead.v1.ListFlapsResponse.quarantines:type_name -> fairlead.v1.Quarantine
+	78,  // 87: fairlead.v1.Quarantine.at:type_name -> google.protobuf.Timestamp
+	77,  // 88: fairlead.v1.Quarantine.duration:type_name -> google.protobuf.Duration
+	21,  // 89: fairlead.v1.Quarantine.caused_by:type_name -> fairlead.v1.Transition
+	59,  // 90: fairlead.v1.DiffRuntimeResponse.sources:type_name -> fairlead.v1.RuntimeSource
+	60,  // 91: fairlead.v1.DiffRuntimeResponse.differences:type_name -> fairlead.v1.RuntimeDifference
+	77,  // 92: fairlead.v1.RuntimeSource.lag:type_name -> google.protobuf.Duration
+	22,  // 93: fairlead.v1.TestContractRequest.contract:type_name -> fairlead.v1.HealthContract
+	77,  // 94: fairlead.v1.TestContractRequest.since:type_name -> google.protobuf.Duration
+	78,  // 95: fairlead.v1.TestContractResponse.from:type_name -> google.protobuf.Timestamp
+	78,  // 96: fairlead.v1.TestContractResponse.to:type_name -> google.protobuf.Timestamp
+	63,  // 97: fairlead.v1.TestContractResponse.removals:type_name -> fairlead.v1.ReplayedEjection
+	63,  // 98: fairlead.v1.TestContractResponse.avoided_removals:type_name -> fairlead.v1.ReplayedEjection
+	64,  // 99: fairlead.v1.TestContractResponse.trips:type_name -> fairlead.v1.GuardActivation
+	78,  // 100: fairlead.v1.ReplayedEjection.at:type_name -> google.protobuf.Timestamp
+	78,  // 101: fairlead.v1.GuardActivation.at:type_name -> google.protobuf.Timestamp
+	69,  // 102: fairlead.v1.ServicePolicy.guard:type_name -> fairlead.v1.GuardPolicy
+	70,  // 103: fairlead.v1.ServicePolicy.ramp:type_name -> fairlead.v1.RampPolicy
+	76,  // 104: fairlead.v1.ServicePolicy.labels:type_name -> fairlead.v1.ServicePolicy.LabelsEntry
+	67,  // 105: fairlead.v1.ServicePolicy.failover:type_name -> fairlead.v1.FailoverPolicy
+	12,  // 106: fairlead.v1.DecideGuardResponse.decided:type_name -> fairlead.v1.FractionGuardStatus
+	77,  // 107: fairlead.v1.EvidenceSummary.probe_age:type_name -> google.protobuf.Duration
+	77,  // 108: fairlead.v1.EvidenceSummary.self_report_age:type_name -> google.protobuf.Duration
+	77,  // 109: fairlead.v1.EvidenceSummary.outcome_age:type_name -> google.protobuf.Duration
+	77,  // 110: fairlead.v1.EvidenceSummary.latency:type_name -> google.protobuf.Duration
+	77,  // 111: fairlead.v1.EvidenceSummary.peer_latency:type_name -> google.protobuf.Duration
+	7,   // 112: fairlead.v1.DiscoveryAPIService.ListInstances:input_type -> fairlead.v1.ListInstancesRequest
+	15,  // 113: fairlead.v1.DiscoveryAPIService.ExplainInstance:input_type -> fairlead.v1.ExplainInstanceRequest
+	1,   // 114: fairlead.v1.DiscoveryAPIService.GetEvidenceHistory:input_type -> fairlead.v1.GetEvidenceHistoryRequest
+	4,   // 115: fairlead.v1.DiscoveryAPIService.GetTrafficHistory:input_type -> fairlead.v1.GetTrafficHistoryRequest
+	18,  // 116: fairlead.v1.DiscoveryAPIService.ListTransitions:input_type -> fairlead.v1.ListTransitionsRequest
+	28,  // 117: fairlead.v1.DiscoveryAPIService.ListProbers:input_type -> fairlead.v1.ListProbersRequest
+	54,  // 118: fairlead.v1.DiscoveryAPIService.ListFlaps:input_type -> fairlead.v1.ListFlapsRequest
+	57,  // 119: fairlead.v1.DiscoveryAPIService.DiffRuntime:input_type -> fairlead.v1.DiffRuntimeRequest
+	61,  // 120: fairlead.v1.DiscoveryAPIService.TestContract:input_type -> fairlead.v1.TestContractRequest
+	71,  // 121: fairlead.v1.DiscoveryAPIService.DecideGuard:input_type -> fairlead.v1.DecideGuardRequest
+	43,  // 122: fairlead.v1.DiscoveryAPIService.ListSubscribers:input_type -> fairlead.v1.ListSubscribersRequest
+	47,  // 123: fairlead.v1.DiscoveryAPIService.ListRouters:input_type -> fairlead.v1.ListRoutersRequest
+	50,  // 124: fairlead.v1.DiscoveryAPIService.GetPropagation:input_type -> fairlead.v1.GetPropagationRequest
+	31,  // 125: fairlead.v1.DiscoveryAPIService.PrepareDrill:input_type -> fairlead.v1.PrepareDrillRequest
+	33,  // 126: fairlead.v1.DiscoveryAPIService.StartDrill:input_type -> fairlead.v1.StartDrillRequest
+	35,  // 127: fairlead.v1.DiscoveryAPIService.GetDrill:input_type -> fairlead.v1.GetDrillRequest
+	37,  // 128: fairlead.v1.DiscoveryAPIService.StopDrill:input_type -> fairlead.v1.StopDrillRequest
+	9,   // 129: fairlead.v1.DiscoveryAPIService.ListInstances:output_type -> fairlead.v1.ListInstancesResponse
+	16,  // 130: fairlead.v1.DiscoveryAPIService.ExplainInstance:output_type -> fairlead.v1.ExplainInstanceResponse
+	2,   // 131: fairlead.v1.DiscoveryAPIService.GetEvidenceHistory:output_type -> fairlead.v1.GetEvidenceHistoryResponse
+	5,   // 132: fairlead.v1.DiscoveryAPIService.GetTrafficHistory:output_type -> fairlead.v1.GetTrafficHistoryResponse
+	19,  // 133: fairlead.v1.DiscoveryAPIService.ListTransitions:output_type -> fairlead.v1.ListTransitionsResponse
+	29,  // 134: fairlead.v1.DiscoveryAPIService.ListProbers:output_type -> fairlead.v1.ListProbersResponse
+	55,  // 135: fairlead.v1.DiscoveryAPIService.ListFlaps:output_type -> fairlead.v1.ListFlapsResponse
+	58,  // 136: fairlead.v1.DiscoveryAPIService.DiffRuntime:output_type -> fairlead.v1.DiffRuntimeResponse
+	62,  // 137: fairlead.v1.DiscoveryAPIService.TestContract:output_type -> fairlead.v1.TestContractResponse
+	72,  // 138: fairlead.v1.DiscoveryAPIService.DecideGuard:output_type -> fairlead.v1.DecideGuardResponse
+	44,  // 139: fairlead.v1.DiscoveryAPIService.ListSubscribers:output_type -> fairlead.v1.ListSubscribersResponse
+	48,  // 140: fairlead.v1.DiscoveryAPIService.ListRouters:output_type -> fairlead.v1.ListRoutersResponse
+	51,  // 141: fairlead.v1.DiscoveryAPIService.GetPropagation:output_type -> fairlead.v1.GetPropagationResponse
+	32,  // 142: fairlead.v1.DiscoveryAPIService.PrepareDrill:output_type -> fairlead.v1.PrepareDrillResponse
+	34,  // 143: fairlead.v1.DiscoveryAPIService.StartDrill:output_type -> fairlead.v1.StartDrillResponse
+	36,  // 144: fairlead.v1.DiscoveryAPIService.GetDrill:output_type -> fairlead.v1.GetDrillResponse
+	38,  // 145: fairlead.v1.DiscoveryAPIService.StopDrill:output_type -> fairlead.v1.StopDrillResponse
+	129, // [129:146] is the sub-list for method output_type
+	112, // [112:129] is the sub-list for method input_type
+	112, // [112:112] is the sub-list for extension type_name
+	112, // [112:112] is the sub-list for extension extendee
+	0,   // [0:112] is the sub-list for field type_name
 }
 
 func init() { file_fairlead_v1_discovery_proto_init() }
@@ -6908,6 +6920,7 @@ func file_fairlead_v1_discovery_proto_init() {
 	file_fairlead_v1_operator_proto_init()
 	file_fairlead_v1_options_proto_init()
 	file_fairlead_v1_rollout_proto_init()
+	file_fairlead_v1_template_proto_init()
 	file_fairlead_v1_discovery_proto_msgTypes[21].OneofWrappers = []any{}
 	file_fairlead_v1_discovery_proto_msgTypes[22].OneofWrappers = []any{}
 	file_fairlead_v1_discovery_proto_msgTypes[26].OneofWrappers = []any{}

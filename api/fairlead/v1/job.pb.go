@@ -325,7 +325,8 @@ type Job struct {
 	LatestRun      *Run  `protobuf:"bytes,8,opt,name=latest_run,json=latestRun,proto3" json:"latest_run,omitempty"`
 	UnfinishedRuns int32 `protobuf:"varint,9,opt,name=unfinished_runs,json=unfinishedRuns,proto3" json:"unfinished_runs,omitempty"`
 	// Explains the job's state, such as why a scheduled time was skipped.
-	Conditions    []*Condition `protobuf:"bytes,10,rep,name=conditions,proto3" json:"conditions,omitempty"`
+	Conditions    []*Condition   `protobuf:"bytes,10,rep,name=conditions,proto3" json:"conditions,omitempty"`
+	Usage         *ResourceUsage `protobuf:"bytes,11,opt,name=usage,proto3" json:"usage,omitempty"` // The sum over all running tasks. Unset if no host has measured it.
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -426,6 +427,13 @@ func (x *Job) GetUnfinishedRuns() int32 {
 func (x *Job) GetConditions() []*Condition {
 	if x != nil {
 		return x.Conditions
+	}
+	return nil
+}
+
+func (x *Job) GetUsage() *ResourceUsage {
+	if x != nil {
+		return x.Usage
 	}
 	return nil
 }
@@ -1822,7 +1830,7 @@ const file_fairlead_v1_job_proto_rawDesc = "" +
 	"\ttime_zone\x18\x02 \x01(\tR\btimeZone\x12\x18\n" +
 	"\aoverlap\x18\x03 \x01(\tR\aoverlap\x12\x19\n" +
 	"\bcatch_up\x18\x04 \x01(\tR\acatchUp\x12\x1c\n" +
-	"\tsuspended\x18\x05 \x01(\bR\tsuspended\"\xad\x03\n" +
+	"\tsuspended\x18\x05 \x01(\bR\tsuspended\"\xdf\x03\n" +
 	"\x03Job\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1e\n" +
 	"\n" +
@@ -1841,7 +1849,8 @@ const file_fairlead_v1_job_proto_rawDesc = "" +
 	"\n" +
 	"conditions\x18\n" +
 	" \x03(\v2\x16.fairlead.v1.ConditionR\n" +
-	"conditions\"\xaa\x04\n" +
+	"conditions\x120\n" +
+	"\x05usage\x18\v \x01(\v2\x1a.fairlead.v1.ResourceUsageR\x05usage\"\xaa\x04\n" +
 	"\x03Run\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x10\n" +
 	"\x03job\x18\x02 \x01(\tR\x03job\x12+\n" +
@@ -2020,6 +2029,7 @@ var file_fairlead_v1_job_proto_goTypes = []any{
 	(*durationpb.Duration)(nil),   // 32: google.protobuf.Duration
 	(*timestamppb.Timestamp)(nil), // 33: google.protobuf.Timestamp
 	(*Condition)(nil),             // 34: fairlead.v1.Condition
+	(*ResourceUsage)(nil),         // 35: fairlead.v1.ResourceUsage
 }
 var file_fairlead_v1_job_proto_depIdxs = []int32{
 	31, // 0: fairlead.v1.JobSpec.template:type_name -> fairlead.v1.Template
@@ -2032,53 +2042,54 @@ var file_fairlead_v1_job_proto_depIdxs = []int32{
 	33, // 7: fairlead.v1.Job.next_run_times:type_name -> google.protobuf.Timestamp
 	4,  // 8: fairlead.v1.Job.latest_run:type_name -> fairlead.v1.Run
 	34, // 9: fairlead.v1.Job.conditions:type_name -> fairlead.v1.Condition
-	0,  // 10: fairlead.v1.Run.state:type_name -> fairlead.v1.RunState
-	1,  // 11: fairlead.v1.Run.spec:type_name -> fairlead.v1.JobSpec
-	33, // 12: fairlead.v1.Run.scheduled_for:type_name -> google.protobuf.Timestamp
-	33, // 13: fairlead.v1.Run.created_at:type_name -> google.protobuf.Timestamp
-	33, // 14: fairlead.v1.Run.started_at:type_name -> google.protobuf.Timestamp
-	33, // 15: fairlead.v1.Run.finished_at:type_name -> google.protobuf.Timestamp
-	5,  // 16: fairlead.v1.Run.counts:type_name -> fairlead.v1.TaskCounts
-	6,  // 17: fairlead.v1.Run.tasks:type_name -> fairlead.v1.RunTask
-	34, // 18: fairlead.v1.Run.conditions:type_name -> fairlead.v1.Condition
-	33, // 19: fairlead.v1.RunTask.retry_at:type_name -> google.protobuf.Timestamp
-	1,  // 20: fairlead.v1.DeployJobRequest.spec:type_name -> fairlead.v1.JobSpec
-	3,  // 21: fairlead.v1.DeployJobResponse.job:type_name -> fairlead.v1.Job
-	3,  // 22: fairlead.v1.GetJobResponse.job:type_name -> fairlead.v1.Job
-	3,  // 23: fairlead.v1.ListJobsResponse.jobs:type_name -> fairlead.v1.Job
-	3,  // 24: fairlead.v1.SuspendJobResponse.job:type_name -> fairlead.v1.Job
-	32, // 25: fairlead.v1.RunJobRequest.task_timeout:type_name -> google.protobuf.Duration
-	30, // 26: fairlead.v1.RunJobRequest.env:type_name -> fairlead.v1.RunJobRequest.EnvEntry
-	4,  // 27: fairlead.v1.RunJobResponse.run:type_name -> fairlead.v1.Run
-	4,  // 28: fairlead.v1.GetRunResponse.run:type_name -> fairlead.v1.Run
-	4,  // 29: fairlead.v1.ListRunsResponse.runs:type_name -> fairlead.v1.Run
-	27, // 30: fairlead.v1.StreamRunLogsResponse.entries:type_name -> fairlead.v1.TaskLogEntry
-	33, // 31: fairlead.v1.TaskLogEntry.time:type_name -> google.protobuf.Timestamp
-	7,  // 32: fairlead.v1.JobAPIService.DeployJob:input_type -> fairlead.v1.DeployJobRequest
-	9,  // 33: fairlead.v1.JobAPIService.GetJob:input_type -> fairlead.v1.GetJobRequest
-	11, // 34: fairlead.v1.JobAPIService.ListJobs:input_type -> fairlead.v1.ListJobsRequest
-	13, // 35: fairlead.v1.JobAPIService.SuspendJob:input_type -> fairlead.v1.SuspendJobRequest
-	15, // 36: fairlead.v1.JobAPIService.DeleteJob:input_type -> fairlead.v1.DeleteJobRequest
-	17, // 37: fairlead.v1.JobAPIService.RunJob:input_type -> fairlead.v1.RunJobRequest
-	19, // 38: fairlead.v1.JobAPIService.GetRun:input_type -> fairlead.v1.GetRunRequest
-	21, // 39: fairlead.v1.JobAPIService.ListRuns:input_type -> fairlead.v1.ListRunsRequest
-	23, // 40: fairlead.v1.JobAPIService.CancelRun:input_type -> fairlead.v1.CancelRunRequest
-	25, // 41: fairlead.v1.JobAPIService.StreamRunLogs:input_type -> fairlead.v1.StreamRunLogsRequest
-	8,  // 42: fairlead.v1.JobAPIService.DeployJob:output_type -> fairlead.v1.DeployJobResponse
-	10, // 43: fairlead.v1.JobAPIService.GetJob:output_type -> fairlead.v1.GetJobResponse
-	12, // 44: fairlead.v1.JobAPIService.ListJobs:output_type -> fairlead.v1.ListJobsResponse
-	14, // 45: fairlead.v1.JobAPIService.SuspendJob:output_type -> fairlead.v1.SuspendJobResponse
-	16, // 46: fairlead.v1.JobAPIService.DeleteJob:output_type -> fairlead.v1.DeleteJobResponse
-	18, // 47: fairlead.v1.JobAPIService.RunJob:output_type -> fairlead.v1.RunJobResponse
-	20, // 48: fairlead.v1.JobAPIService.GetRun:output_type -> fairlead.v1.GetRunResponse
-	22, // 49: fairlead.v1.JobAPIService.ListRuns:output_type -> fairlead.v1.ListRunsResponse
-	24, // 50: fairlead.v1.JobAPIService.CancelRun:output_type -> fairlead.v1.CancelRunResponse
-	26, // 51: fairlead.v1.JobAPIService.StreamRunLogs:output_type -> fairlead.v1.StreamRunLogsResponse
-	42, // [42:52] is the sub-list for method output_type
-	32, // [32:42] is the sub-list for method input_type
-	32, // [32:32] is the sub-list for extension type_name
-	32, // [32:32] is the sub-list for extension extendee
-	0,  // [0:32] is the sub-list for field type_name
+	35, // 10: fairlead.v1.Job.usage:type_name -> fairlead.v1.ResourceUsage
+	0,  // 11: fairlead.v1.Run.state:type_name -> fairlead.v1.RunState
+	1,  // 12: fairlead.v1.Run.spec:type_name -> fairlead.v1.JobSpec
+	33, // 13: fairlead.v1.Run.scheduled_for:type_name -> google.protobuf.Timestamp
+	33, // 14: fairlead.v1.Run.created_at:type_name -> google.protobuf.Timestamp
+	33, // 15: fairlead.v1.Run.started_at:type_name -> google.protobuf.Timestamp
+	33, // 16: fairlead.v1.Run.finished_at:type_name -> google.protobuf.Timestamp
+	5,  // 17: fairlead.v1.Run.counts:type_name -> fairlead.v1.TaskCounts
+	6,  // 18: fairlead.v1.Run.tasks:type_name -> fairlead.v1.RunTask
+	34, // 19: fairlead.v1.Run.conditions:type_name -> fairlead.v1.Condition
+	33, // 20: fairlead.v1.RunTask.retry_at:type_name -> google.protobuf.Timestamp
+	1,  // 21: fairlead.v1.DeployJobRequest.spec:type_name -> fairlead.v1.JobSpec
+	3,  // 22: fairlead.v1.DeployJobResponse.job:type_name -> fairlead.v1.Job
+	3,  // 23: fairlead.v1.GetJobResponse.job:type_name -> fairlead.v1.Job
+	3,  // 24: fairlead.v1.ListJobsResponse.jobs:type_name -> fairlead.v1.Job
+	3,  // 25: fairlead.v1.SuspendJobResponse.job:type_name -> fairlead.v1.Job
+	32, // 26: fairlead.v1.RunJobRequest.task_timeout:type_name -> google.protobuf.Duration
+	30, // 27: fairlead.v1.RunJobRequest.env:type_name -> fairlead.v1.RunJobRequest.EnvEntry
+	4,  // 28: fairlead.v1.RunJobResponse.run:type_name -> fairlead.v1.Run
+	4,  // 29: fairlead.v1.GetRunResponse.run:type_name -> fairlead.v1.Run
+	4,  // 30: fairlead.v1.ListRunsResponse.runs:type_name -> fairlead.v1.Run
+	27, // 31: fairlead.v1.StreamRunLogsResponse.entries:type_name -> fairlead.v1.TaskLogEntry
+	33, // 32: fairlead.v1.TaskLogEntry.time:type_name -> google.protobuf.Timestamp
+	7,  // 33: fairlead.v1.JobAPIService.DeployJob:input_type -> fairlead.v1.DeployJobRequest
+	9,  // 34: fairlead.v1.JobAPIService.GetJob:input_type -> fairlead.v1.GetJobRequest
+	11, // 35: fairlead.v1.JobAPIService.ListJobs:input_type -> fairlead.v1.ListJobsRequest
+	13, // 36: fairlead.v1.JobAPIService.SuspendJob:input_type -> fairlead.v1.SuspendJobRequest
+	15, // 37: fairlead.v1.JobAPIService.DeleteJob:input_type -> fairlead.v1.DeleteJobRequest
+	17, // 38: fairlead.v1.JobAPIService.RunJob:input_type -> fairlead.v1.RunJobRequest
+	19, // 39: fairlead.v1.JobAPIService.GetRun:input_type -> fairlead.v1.GetRunRequest
+	21, // 40: fairlead.v1.JobAPIService.ListRuns:input_type -> fairlead.v1.ListRunsRequest
+	23, // 41: fairlead.v1.JobAPIService.CancelRun:input_type -> fairlead.v1.CancelRunRequest
+	25, // 42: fairlead.v1.JobAPIService.StreamRunLogs:input_type -> fairlead.v1.StreamRunLogsRequest
+	8,  // 43: fairlead.v1.JobAPIService.DeployJob:output_type -> fairlead.v1.DeployJobResponse
+	10, // 44: fairlead.v1.JobAPIService.GetJob:output_type -> fairlead.v1.GetJobResponse
+	12, // 45: fairlead.v1.JobAPIService.ListJobs:output_type -> fairlead.v1.ListJobsResponse
+	14, // 46: fairlead.v1.JobAPIService.SuspendJob:output_type -> fairlead.v1.SuspendJobResponse
+	16, // 47: fairlead.v1.JobAPIService.DeleteJob:output_type -> fairlead.v1.DeleteJobResponse
+	18, // 48: fairlead.v1.JobAPIService.RunJob:output_type -> fairlead.v1.RunJobResponse
+	20, // 49: fairlead.v1.JobAPIService.GetRun:output_type -> fairlead.v1.GetRunResponse
+	22, // 50: fairlead.v1.JobAPIService.ListRuns:output_type -> fairlead.v1.ListRunsResponse
+	24, // 51: fairlead.v1.JobAPIService.CancelRun:output_type -> fairlead.v1.CancelRunResponse
+	26, // 52: fairlead.v1.JobAPIService.StreamRunLogs:output_type -> fairlead.v1.StreamRunLogsResponse
+	43, // [43:53] is the sub-list for method output_type
+	33, // [33:43] is the sub-list for method input_type
+	33, // [33:33] is the sub-list for extension type_name
+	33, // [33:33] is the sub-list for extension extendee
+	0,  // [0:33] is the sub-list for field type_name
 }
 
 func init() { file_fairlead_v1_job_proto_init() }
