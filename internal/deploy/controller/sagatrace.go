@@ -59,7 +59,7 @@ func (t *Tracer) traceStep(name string, step stepFunc) stepFunc {
 		_, span := t.tracer.Start(trace.ContextWithRemoteSpanContext(ctx, rootIn(ctx)), name, attributesOf(r.Record))
 		defer span.End()
 		err := step(ctx, r)
-		if err != nil {
+		if err != nil && !errors.Is(err, saga.ErrSuspended) {
 			setError(span, reasonOf(ctx, err))
 		}
 		return err

@@ -267,6 +267,8 @@ func (c converter) extensions() {
 	t.SessionAffinity = t.SessionAffinity || in.SessionAffinity
 	t.Protocol = cmp.Or(view.Protocol(in.Protocol), t.Protocol)
 	t.ReadyTimeout = cmp.Or(in.ReadyTimeout, t.ReadyTimeout)
+	t.ReleaseCommand, t.ReleaseTimeout = in.Release.Command, in.Release.Timeout
+	c.checkPart("fairlead.release", service.Template{ReleaseCommand: t.ReleaseCommand, ReleaseTimeout: t.ReleaseTimeout})
 	c.out.Instances = cmp.Or(in.Instances, c.out.Instances)
 	var err error
 	c.out.HostNames, err = service.NormalizeHostNames(c.out.Name, in.HostNames)

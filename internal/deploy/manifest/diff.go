@@ -140,6 +140,8 @@ func Fields(s *fairleadv1.Service) [][2]string {
 		{"drain", textIfSet(t.Drain)},
 		{"grace period", textIfSet(t.GracePeriod)},
 		{"ready timeout", textIfSet(t.ReadyTimeout)},
+		{"release command", service.ShellQuote(t.ReleaseCommand)},
+		{"release timeout", textIfSet(t.ReleaseTimeout)},
 		{"revision name", t.Metadata.Name},
 	},
 		strategyFields(workloadpb.StrategyFromProto(s.GetStrategy())),

@@ -370,10 +370,16 @@ type fairleadSpec struct {
 	Handover      string        `yaml:"handover" enum:"exclusive" doc:"Stops the old revision before the new one starts."`
 	SharedVolumes []string      `yaml:"sharedVolumes" doc:"Names of volumes that several instances and workloads may write at once. Any other writable volume allows one writer."`
 	Idempotent    bool          `yaml:"idempotent" doc:"Lets the gateway retry requests of any method."`
+	Release       releaseSpec   `yaml:"release" doc:"A command that runs once with each new revision, before the revision gets instances."`
 	Rollout       rolloutSpec   `yaml:"rollout" doc:"How a new revision takes over the traffic. Changing it creates no revision."`
 
 	SessionAffinity bool `yaml:"sessionAffinity" doc:"A cookie keeps the requests of a session on one instance."`
 	settingsSpec
+}
+
+type releaseSpec struct {
+	Command []string      `yaml:"command" doc:"In a container, the arguments of the image's entrypoint, unless the container's command replaces that."`
+	Timeout time.Duration `yaml:"timeout" doc:"Default: 1h."`
 }
 
 // dataDocument is a Kubernetes Secret or ConfigMap.

@@ -61,4 +61,4 @@ type taskExtensions struct {
 	SharedVolumes []string `yaml:"sharedVolumes" doc:"Names of volumes that several instances and workloads may write at once. Any other writable volume allows one writer."`
 }
 
-func (taskExtensions) foreign() foreignFields { return foreignFields{unsupported: "rollout"} }
+func (taskExtensions) foreign() foreignFields { return foreignFields{unsupported: "release rollout"} }

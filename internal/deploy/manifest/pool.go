@@ -44,6 +44,7 @@ type poolExtensions struct {
 	User          string        `yaml:"user" doc:"The user that runs the instances."`
 	MaxProcesses  int           `yaml:"maxProcesses" doc:"The limit on processes and threads per instance."`
 	ShmSize       string        `yaml:"shmSize" doc:"The size of the main container's /dev/shm. Default: 64Mi."`
+	Release       releaseSpec   `yaml:"release" doc:"A command that runs once with each new revision, before the revision gets instances."`
 	ReadyTimeout  time.Duration `yaml:"readyTimeout" doc:"Time for a new revision to become ready. Default: 60s."`
 	Handover      string        `yaml:"handover" enum:"exclusive" doc:"Stops the old revision before the new one starts."`
 	SharedVolumes []string      `yaml:"sharedVolumes" doc:"Names of volumes that several instances and workloads may write at once. Any other writable volume allows one writer."`
@@ -87,6 +88,7 @@ func (f *File) addPool(r *report, n *yaml.Node) {
 		APIVersion: nativeAPIVersion, Metadata: doc.Metadata, Spec: serviceSpec{Template: doc.Spec.Template},
 		Fairlead: fairleadSpec{
 			Source: ext.Source, Artifact: ext.Artifact, User: ext.User, MaxProcesses: ext.MaxProcesses, ShmSize: ext.ShmSize,
+			Release:      ext.Release,
 			ReadyTimeout: ext.ReadyTimeout, Handover: ext.Handover, SharedVolumes: ext.SharedVolumes,
 		},
 	})
@@ -214,6 +216,6 @@ func exportPool(w io.Writer, s *fairleadv1.Service, t service.Template) error {
 			Metadata: objectMeta{Name: t.Metadata.Name, Labels: t.Metadata.Labels, Annotations: t.Metadata.Annotations},
 			Spec:     exportRevision(t),
 		}},
-		Fairlead: poolExtensions{t.Source, t.Artifact, t.User, int(t.Resources.MaxProcesses), formatMemory(t.Container.ShmBytes), t.ReadyTimeout, t.Handover, exportRevision(t).sharedVolumes(t)},
+		Fairlead: poolExtensions{t.Source, t.Artifact, t.User, int(t.Resources.MaxProcesses), formatMemory(t.Container.ShmBytes), releaseSpec{t.ReleaseCommand, t.ReleaseTimeout}, t.ReadyTimeout, t.Handover, exportRevision(t).sharedVolumes(t)},
 	})
 }

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 )
 
 // Definition lists the steps of one kind of saga. It is immutable.
@@ -30,6 +31,8 @@ type Definition struct {
 // StepDefinition specifies how to run, verify and undo one step.
 type StepDefinition struct {
 	Name string
+	// Needed, if set, makes the step optional. It is called once, to decide whether a new saga has the step.
+	Needed func() bool
 	// Do runs the step. It must be idempotent, because it may be called again after partial or full
 	// completion.
 	Do func(ctx context.Context, r *Run) error
@@ -55,6 +58,8 @@ var (
 	ErrParked = errors.New("parked")
 	// ErrSuperseded is wrapped by Engine.Interrupt when a newer request replaces the saga.
 	ErrSuperseded = errors.New("superseded")
+	// ErrSuspended is the result of [Run.Suspend].
+	ErrSuspended = errors.New("suspended")
 	// ErrAborted is wrapped by Engine.Interrupt when an operator aborts the saga.
 	ErrAborted = errors.New("aborted")
 )
@@ -81,9 +86,17 @@ func (d Definition) NewRecord(id Identity, generation int32) Record {
 		Generation: generation, Attempt: 1, State: Running,
 	}
 	for _, s := range d.Steps {
-		r.Steps = append(r.Steps, Step{Name: s.Name})
+		if s.Needed == nil || s.Needed() {
+			r.Steps = append(r.Steps, Step{Name: s.Name})
+		}
 	}
 	return r
+}
+
+// forRecord returns d without the optional steps that r does not have.
+func (d Definition) forRecord(r Record) Definition {
+	d.Steps = slices.DeleteFunc(slices.Clone(d.Steps), func(s StepDefinition) bool { return s.Needed != nil && r.Step(s.Name).Name == "" })
+	return d
 }
 
 // CheckCompatible returns an error wrapping ErrParked unless r has d's kind, version and step names.
@@ -92,7 +105,7 @@ func (d Definition) CheckCompatible(r Record) error {
 		return fmt.Errorf("%w: operation %s is %s version %d, but this build supports %s version %d",
 			ErrParked, r.ID, r.Kind, r.DefinitionVersion, d.Kind, d.Version)
 	}
-	if len(r.Steps) != len(d.Steps) {
+	if d = d.forRecord(r); len(r.Steps) != len(d.Steps) {
 		return fmt.Errorf("%w: operation %s has %d steps, but its definition has %d", ErrParked, r.ID, len(r.Steps), len(d.Steps))
 	}
 	for i, s := range r.Steps {

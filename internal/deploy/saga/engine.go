@@ -31,7 +31,7 @@ type Engine struct {
 // Drive runs a saga until it finishes, pauses or fails an attempt, and returns the updated record.
 // version is rec's version in the journal, or zero for a new saga. The error is:
 //
-//   - nil if the saga finished or awaits a retry (see State), or is paused (see PauseReason);
+//   - nil if the saga finished or awaits a retry (see State), is paused (see PauseReason) or is Suspended;
 //   - ErrParked, wrapped, if this build cannot run the saga;
 //   - ctx's error if ctx is done; nothing is undone, and a later call resumes the saga;
 //   - another error if the result could not be saved or the undo failed (State is Compensating).
@@ -41,6 +41,9 @@ func (e *Engine) Drive(ctx context.Context, d Definition, rec Record, version ui
 	}
 	// Clone the record, because the caller's copy may be shared.
 	r := &Run{Record: rec.clone(), version: version, engine: e}
+	if d = d.forRecord(rec); rec.Suspended {
+		r.Record.Suspended, r.suspendedVersion = false, version
+	}
 	switch rec.State {
 	case Running, Waiting:
 		return e.runAttempt(ctx, d, r)
@@ -78,7 +81,9 @@ func (e *Engine) runAttempt(ctx context.Context, d Definition, r *Run) (Record, 
 		if paused, err := e.checkPaused(ctx, r); paused || err != nil {
 			return r.Record, err
 		}
-		if err := r.repeatIfStale(func() error { return e.runStep(ctx, d, r) }); err != nil {
+		if err := r.repeatIfStale(func() error { return e.runStep(ctx, d, r) }); errors.Is(err, ErrSuspended) {
+			return r.Record, nil
+		} else if err != nil {
 			return e.failAttempt(ctx, d, r, err)
 		}
 	}
@@ -248,6 +253,8 @@ type Run struct {
 	staged  []any  // writes to commit with the next save
 	step    int    // index of the current step
 	engine  *Engine
+	// suspendedVersion is the version from which the run was resumed, if that record was suspended.
+	suspendedVersion uint64
 }
 
 // SetText sets the human-readable result of the current step. It is persisted by the next save.
@@ -273,6 +280,20 @@ func (r *Run) SetEffect(name, value string) {
 func (r *Run) Checkpoint(ctx context.Context, writes ...any) error {
 	r.Stage(writes...)
 	return r.engine.save(ctx, r)
+}
+
+// Suspend records that the current step waits for what text describes. The step must return the result, which
+// ends the run without undoing anything. The step runs again when the saga is next driven.
+func (r *Run) Suspend(ctx context.Context, text string) error {
+	unchanged := r.version > 0 && r.version == r.suspendedVersion && r.Record.Steps[r.step].Text == text && len(r.staged) == 0
+	r.Record.Suspended, r.Record.Steps[r.step].Text = true, text
+	if !unchanged {
+		if err := r.Checkpoint(ctx); err != nil {
+			r.Record.Suspended = false
+			return err
+		}
+	}
+	return ErrSuspended
 }
 
 // Interrupted returns an error wrapping ErrSuperseded or ErrAborted if the run must stop.

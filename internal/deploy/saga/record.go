@@ -59,6 +59,8 @@ type Record struct {
 	Backoff time.Duration `json:"backoff,omitempty"`
 	// PauseReason is non-empty while an operator has paused the saga.
 	PauseReason string `json:"pauseReason,omitempty"`
+	// Suspended is set while the current step waits for something, and no worker runs the saga.
+	Suspended bool `json:"suspended,omitempty"`
 	// Effects records this attempt's side effects by name, such as the routes that it published.
 	Effects map[string]string `json:"effects,omitempty"`
 	Started time.Time         `json:"started"`
@@ -97,6 +99,20 @@ func (r Record) CurrentStep() string {
 		}
 	}
 	return ""
+}
+
+// Step returns the named step, or the zero value if the saga has none.
+func (r Record) Step(name string) Step {
+	if i := slices.IndexFunc(r.Steps, func(s Step) bool { return s.Name == name }); i >= 0 {
+		return r.Steps[i]
+	}
+	return Step{}
+}
+
+// Pending reports whether the saga has the named step, and has yet to complete it.
+func (r Record) Pending(name string) bool {
+	s := r.Step(name)
+	return s.Name != "" && s.State != stepDone
 }
 
 // clone returns a copy that a run can modify without affecting r.

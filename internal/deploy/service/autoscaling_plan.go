@@ -194,6 +194,6 @@ func (s Operations) InstancesInUseBySaga() bool {
 func (s Operations) anySagaRunning(match func(saga.Record) bool) bool {
 	return slices.ContainsFunc(s.Sagas, func(d Doc[saga.Record]) bool {
 		r := d.Value
-		return r.Open() && r.State != saga.Waiting && r.PauseReason == "" && match(r)
+		return r.Open() && r.State != saga.Waiting && r.PauseReason == "" && !r.Suspended && match(r)
 	})
 }

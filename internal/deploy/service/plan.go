@@ -188,6 +188,8 @@ func (p planner) planResumeSaga() (work Work, blocking bool) {
 			return Work{}, true // paused after publishing routes, which must not be repaired
 		case p.snapshot.Operations().YieldsToRollout(r, p.cluster):
 			continue
+		case r.Suspended && p.stillWaits(r):
+			continue
 		case r.State == saga.Running:
 			return newResumeSagaWork(doc, "the operation is in progress"), true
 		case r.State == saga.Compensating:

@@ -72,7 +72,7 @@ func (s Routing) RoutesMayBeCorrupt(cs *ClusterState) bool {
 		return true
 	}
 	inFlight := func(d Doc[saga.Record]) bool {
-		return d.Value.Open() && d.Value.State != saga.Waiting && d.Value.Kind != WorkCollect
+		return d.Value.Open() && d.Value.State != saga.Waiting && !d.Value.Suspended && d.Value.Kind != WorkCollect
 	}
 	if slices.ContainsFunc(s.Sagas, inFlight) {
 		return false
