@@ -35,6 +35,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/control/table"
 	"github.com/fairlead-platform/fairlead/internal/deploy/artifact"
 	"github.com/fairlead-platform/fairlead/internal/deploy/desired"
+	"github.com/fairlead-platform/fairlead/internal/deploy/hostrpc"
 	"github.com/fairlead-platform/fairlead/internal/deploy/image"
 	"github.com/fairlead-platform/fairlead/internal/deploy/jobcontroller"
 	"github.com/fairlead-platform/fairlead/internal/deploy/rollout"
@@ -65,6 +66,11 @@ type Logs interface {
 	// Logs passes log lines to emit until none remain or, if q.Follow is set, until ctx is done. It
 	// stops at the first error from emit.
 	Logs(ctx context.Context, q service.LogQuery, emit func(service.LogBatch) error) error
+}
+
+// Sessions performs actions on hosts; see [hostrpc.Server.OpenSession].
+type Sessions interface {
+	OpenSession(ctx context.Context, host string, start *fairleadv1.SessionStart) (*hostrpc.Session, error)
 }
 
 // Leader provides this replica's leadership status and the leader-only operations.
@@ -106,6 +112,7 @@ type Config struct {
 	Hosts       state.HostLister
 	Gateways    state.GatewayLister
 	Logs        Logs
+	Sessions    Sessions
 	Jobs        *jobcontroller.Controller
 	Leader      Leader
 	CA          enrollment.CA

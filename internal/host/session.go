@@ -32,7 +32,7 @@ type session struct {
 	ctx          context.Context
 	cancel       context.CancelFunc
 	stream       controlStream
-	logRequests  sync.Map // cancel functions by request ID
+	cancels      sync.Map // cancel functions of log requests and actions, by ID
 	lastCommands sync.Map // by commandTarget, a channel that is closed when its latest command has run
 	work         sync.WaitGroup
 
@@ -132,6 +132,8 @@ func (s *session) receive(idleTimer *time.Timer) error {
 			s.client.setManaged(!m.GetHeartbeat().GetStoreUnavailable())
 		case m.GetLog() != nil:
 			s.handleLogRequest(m.GetLog())
+		case m.GetSession() != nil:
+			s.handleSessionStart(m.GetSession())
 		case m.GetRejection() != nil:
 			return fmt.Errorf("the control plane closed the stream: %s", m.GetRejection().GetReason())
 		}
@@ -199,7 +201,7 @@ func commandTarget(cmd *pb.HostCommand) string {
 
 // handleLogRequest starts answering a request, or cancels the one that has the same ID.
 func (s *session) handleLogRequest(req *pb.LogRequest) {
-	if cancel, ok := s.logRequests.Load(req.GetId()); ok {
+	if cancel, ok := s.cancels.Load(req.GetId()); ok {
 		cancel.(context.CancelFunc)()
 		return
 	}
@@ -207,9 +209,9 @@ func (s *session) handleLogRequest(req *pb.LogRequest) {
 		return
 	}
 	ctx, cancel := context.WithCancel(s.ctx)
-	s.logRequests.Store(req.GetId(), cancel)
+	s.cancels.Store(req.GetId(), cancel)
 	s.work.Go(func() {
-		defer s.logRequests.Delete(req.GetId())
+		defer s.cancels.Delete(req.GetId())
 		defer cancel()
 		if err := s.client.logs.Send(ctx, pb.NewHostControlServiceClient(s.conn), req); err != nil && ctx.Err() == nil {
 			s.client.log.Warn("cannot send logs", "service", req.GetService(), "error", err)

@@ -129,7 +129,7 @@ func (x *ExecResponse) GetOutput() *SessionOutput {
 // ExecCommand says what to run, and where.
 type ExecCommand struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The program and its arguments.
+	// The program and its arguments. Empty selects a shell.
 	Arguments []string `protobuf:"bytes,1,rep,name=arguments,proto3" json:"arguments,omitempty"`
 	// The ID of an instance or slot. Empty selects a running instance.
 	Instance string `protobuf:"bytes,2,opt,name=instance,proto3" json:"instance,omitempty"`
@@ -347,9 +347,11 @@ type SessionOutput struct {
 	// Set in the last message of a session that ran to its end: the exit code, or 128 plus the number of the
 	// fatal signal.
 	ExitCode *int32 `protobuf:"varint,3,opt,name=exit_code,json=exitCode,proto3,oneof" json:"exit_code,omitempty"`
-	// Set, with its code, in the last message of a session that failed.
-	Error     string `protobuf:"bytes,4,opt,name=error,proto3" json:"error,omitempty"`
-	ErrorCode string `protobuf:"bytes,5,opt,name=error_code,json=errorCode,proto3" json:"error_code,omitempty"`
+	// Set by a host in the last message of a session that failed. A client receives the call's error instead.
+	Error       string `protobuf:"bytes,4,opt,name=error,proto3" json:"error,omitempty"`
+	ErrorCode   string `protobuf:"bytes,5,opt,name=error_code,json=errorCode,proto3" json:"error_code,omitempty"`
+	ErrorHint   string `protobuf:"bytes,7,opt,name=error_hint,json=errorHint,proto3" json:"error_hint,omitempty"`
+	ErrorReason string `protobuf:"bytes,8,opt,name=error_reason,json=errorReason,proto3" json:"error_reason,omitempty"`
 	// A remark for the user, for display only.
 	Notice        string `protobuf:"bytes,6,opt,name=notice,proto3" json:"notice,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -421,6 +423,20 @@ func (x *SessionOutput) GetErrorCode() string {
 	return ""
 }
 
+func (x *SessionOutput) GetErrorHint() string {
+	if x != nil {
+		return x.ErrorHint
+	}
+	return ""
+}
+
+func (x *SessionOutput) GetErrorReason() string {
+	if x != nil {
+		return x.ErrorReason
+	}
+	return ""
+}
+
 func (x *SessionOutput) GetNotice() string {
 	if x != nil {
 		return x.Notice
@@ -456,7 +472,7 @@ const file_fairlead_v1_exec_proto_rawDesc = "" +
 	"\x04data\x18\x01 \x01(\fB\x03\x80\x01\x01R\x04data\x12\x10\n" +
 	"\x03end\x18\x02 \x01(\bR\x03end\x121\n" +
 	"\x06resize\x18\x03 \x01(\v2\x19.fairlead.v1.TerminalSizeR\x06resize\x12\x16\n" +
-	"\x06signal\x18\x04 \x01(\x05R\x06signal\"\xc9\x01\n" +
+	"\x06signal\x18\x04 \x01(\x05R\x06signal\"\x8b\x02\n" +
 	"\rSessionOutput\x12\x17\n" +
 	"\x04data\x18\x01 \x01(\fB\x03\x80\x01\x01R\x04data\x12\"\n" +
 	"\n" +
@@ -464,7 +480,10 @@ const file_fairlead_v1_exec_proto_rawDesc = "" +
 	"\texit_code\x18\x03 \x01(\x05H\x00R\bexitCode\x88\x01\x01\x12\x14\n" +
 	"\x05error\x18\x04 \x01(\tR\x05error\x12\x1d\n" +
 	"\n" +
-	"error_code\x18\x05 \x01(\tR\terrorCode\x12\x16\n" +
+	"error_code\x18\x05 \x01(\tR\terrorCode\x12\x1d\n" +
+	"\n" +
+	"error_hint\x18\a \x01(\tR\terrorHint\x12!\n" +
+	"\ferror_reason\x18\b \x01(\tR\verrorReason\x12\x16\n" +
 	"\x06notice\x18\x06 \x01(\tR\x06noticeB\f\n" +
 	"\n" +
 	"_exit_code2o\n" +

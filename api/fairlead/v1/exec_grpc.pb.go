@@ -28,8 +28,9 @@ const (
 //
 // ExecAPIService lets operators run commands with a workload's settings.
 type ExecAPIServiceClient interface {
-	// Exec runs a command, and carries its input and output until it exits. It needs HTTP/2. The command is
-	// stopped if the call ends first.
+	// Exec runs a command, and carries its input and output until it exits. It needs HTTP/2. The client
+	// must send a message, which may be empty, at least every 30 seconds, and must not close its side of the
+	// stream. The command is killed if the call ends first.
 	Exec(ctx context.Context, opts ...grpc.CallOption) (grpc.BidiStreamingClient[ExecRequest, ExecResponse], error)
 }
 
@@ -60,8 +61,9 @@ type ExecAPIService_ExecClient = grpc.BidiStreamingClient[ExecRequest, ExecRespo
 //
 // ExecAPIService lets operators run commands with a workload's settings.
 type ExecAPIServiceServer interface {
-	// Exec runs a command, and carries its input and output until it exits. It needs HTTP/2. The command is
-	// stopped if the call ends first.
+	// Exec runs a command, and carries its input and output until it exits. It needs HTTP/2. The client
+	// must send a message, which may be empty, at least every 30 seconds, and must not close its side of the
+	// stream. The command is killed if the call ends first.
 	Exec(grpc.BidiStreamingServer[ExecRequest, ExecResponse]) error
 	mustEmbedUnimplementedExecAPIServiceServer()
 }

@@ -2822,7 +2822,12 @@ type SessionStart struct {
 	//
 	//	*SessionStart_Exec
 	//	*SessionStart_Volume
-	Action        isSessionStart_Action `protobuf_oneof:"action"`
+	Action isSessionStart_Action `protobuf_oneof:"action"`
+	// Ends the session with this ID.
+	Cancel bool `protobuf:"varint,4,opt,name=cancel,proto3" json:"cancel,omitempty"`
+	// The instance to start for an ExecCommand with new_instance. Its template has the command. The host keeps no
+	// slot for it, and does not report it.
+	NewInstance   *AssignCommand `protobuf:"bytes,5,opt,name=new_instance,json=newInstance,proto3" json:"new_instance,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2885,6 +2890,20 @@ func (x *SessionStart) GetVolume() *VolumeCommand {
 		if x, ok := x.Action.(*SessionStart_Volume); ok {
 			return x.Volume
 		}
+	}
+	return nil
+}
+
+func (x *SessionStart) GetCancel() bool {
+	if x != nil {
+		return x.Cancel
+	}
+	return false
+}
+
+func (x *SessionStart) GetNewInstance() *AssignCommand {
+	if x != nil {
+		return x.NewInstance
 	}
 	return nil
 }
@@ -3497,11 +3516,13 @@ const file_fairlead_v1_host_proto_rawDesc = "" +
 	"\x04time\x18\x05 \x01(\v2\x1a.google.protobuf.TimestampR\x04time\x12\x12\n" +
 	"\x04task\x18- \x01(\x05R\x04task\x12\x18\n" +
 	"\aattempt\x18. \x01(\x05R\aattempt\"\x11\n" +
-	"\x0fSendLogResponse\"\x8e\x01\n" +
+	"\x0fSendLogResponse\"\xe5\x01\n" +
 	"\fSessionStart\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12.\n" +
 	"\x04exec\x18\x02 \x01(\v2\x18.fairlead.v1.ExecCommandH\x00R\x04exec\x124\n" +
-	"\x06volume\x18\x03 \x01(\v2\x1a.fairlead.v1.VolumeCommandH\x00R\x06volumeB\b\n" +
+	"\x06volume\x18\x03 \x01(\v2\x1a.fairlead.v1.VolumeCommandH\x00R\x06volume\x12\x16\n" +
+	"\x06cancel\x18\x04 \x01(\bR\x06cancel\x12=\n" +
+	"\fnew_instance\x18\x05 \x01(\v2\x1a.fairlead.v1.AssignCommandR\vnewInstanceB\b\n" +
 	"\x06action\"U\n" +
 	"\rVolumeCommand\x12\x16\n" +
 	"\x06volume\x18\x01 \x01(\tR\x06volume\x12\x16\n" +
@@ -3647,29 +3668,30 @@ var file_fairlead_v1_host_proto_depIdxs = []int32{
 	45, // 42: fairlead.v1.LogLine.time:type_name -> google.protobuf.Timestamp
 	47, // 43: fairlead.v1.SessionStart.exec:type_name -> fairlead.v1.ExecCommand
 	33, // 44: fairlead.v1.SessionStart.volume:type_name -> fairlead.v1.VolumeCommand
-	48, // 45: fairlead.v1.SessionRequest.output:type_name -> fairlead.v1.SessionOutput
-	49, // 46: fairlead.v1.SessionResponse.input:type_name -> fairlead.v1.SessionInput
-	42, // 47: fairlead.v1.FetchSecretResponse.values:type_name -> fairlead.v1.FetchSecretResponse.ValuesEntry
-	50, // 48: fairlead.v1.HostHeartbeat.UsageEntry.value:type_name -> fairlead.v1.ResourceUsage
-	0,  // 49: fairlead.v1.HostControlService.Attach:input_type -> fairlead.v1.AttachRequest
-	38, // 50: fairlead.v1.HostControlService.FetchArtifact:input_type -> fairlead.v1.FetchArtifactRequest
-	36, // 51: fairlead.v1.HostControlService.FetchSecret:input_type -> fairlead.v1.FetchSecretRequest
-	29, // 52: fairlead.v1.HostControlService.SendLog:input_type -> fairlead.v1.SendLogRequest
-	34, // 53: fairlead.v1.HostControlService.Session:input_type -> fairlead.v1.SessionRequest
-	22, // 54: fairlead.v1.HostControlService.LeaseJobTask:input_type -> fairlead.v1.LeaseJobTaskRequest
-	24, // 55: fairlead.v1.HostControlService.FinishJobTask:input_type -> fairlead.v1.FinishJobTaskRequest
-	13, // 56: fairlead.v1.HostControlService.Attach:output_type -> fairlead.v1.AttachResponse
-	39, // 57: fairlead.v1.HostControlService.FetchArtifact:output_type -> fairlead.v1.FetchArtifactResponse
-	37, // 58: fairlead.v1.HostControlService.FetchSecret:output_type -> fairlead.v1.FetchSecretResponse
-	31, // 59: fairlead.v1.HostControlService.SendLog:output_type -> fairlead.v1.SendLogResponse
-	35, // 60: fairlead.v1.HostControlService.Session:output_type -> fairlead.v1.SessionResponse
-	23, // 61: fairlead.v1.HostControlService.LeaseJobTask:output_type -> fairlead.v1.LeaseJobTaskResponse
-	25, // 62: fairlead.v1.HostControlService.FinishJobTask:output_type -> fairlead.v1.FinishJobTaskResponse
-	56, // [56:63] is the sub-list for method output_type
-	49, // [49:56] is the sub-list for method input_type
-	49, // [49:49] is the sub-list for extension type_name
-	49, // [49:49] is the sub-list for extension extendee
-	0,  // [0:49] is the sub-list for field type_name
+	20, // 45: fairlead.v1.SessionStart.new_instance:type_name -> fairlead.v1.AssignCommand
+	48, // 46: fairlead.v1.SessionRequest.output:type_name -> fairlead.v1.SessionOutput
+	49, // 47: fairlead.v1.SessionResponse.input:type_name -> fairlead.v1.SessionInput
+	42, // 48: fairlead.v1.FetchSecretResponse.values:type_name -> fairlead.v1.FetchSecretResponse.ValuesEntry
+	50, // 49: fairlead.v1.HostHeartbeat.UsageEntry.value:type_name -> fairlead.v1.ResourceUsage
+	0,  // 50: fairlead.v1.HostControlService.Attach:input_type -> fairlead.v1.AttachRequest
+	38, // 51: fairlead.v1.HostControlService.FetchArtifact:input_type -> fairlead.v1.FetchArtifactRequest
+	36, // 52: fairlead.v1.HostControlService.FetchSecret:input_type -> fairlead.v1.FetchSecretRequest
+	29, // 53: fairlead.v1.HostControlService.SendLog:input_type -> fairlead.v1.SendLogRequest
+	34, // 54: fairlead.v1.HostControlService.Session:input_type -> fairlead.v1.SessionRequest
+	22, // 55: fairlead.v1.HostControlService.LeaseJobTask:input_type -> fairlead.v1.LeaseJobTaskRequest
+	24, // 56: fairlead.v1.HostControlService.FinishJobTask:input_type -> fairlead.v1.FinishJobTaskRequest
+	13, // 57: fairlead.v1.HostControlService.Attach:output_type -> fairlead.v1.AttachResponse
+	39, // 58: fairlead.v1.HostControlService.FetchArtifact:output_type -> fairlead.v1.FetchArtifactResponse
+	37, // 59: fairlead.v1.HostControlService.FetchSecret:output_type -> fairlead.v1.FetchSecretResponse
+	31, // 60: fairlead.v1.HostControlService.SendLog:output_type -> fairlead.v1.SendLogResponse
+	35, // 61: fairlead.v1.HostControlService.Session:output_type -> fairlead.v1.SessionResponse
+	23, // 62: fairlead.v1.HostControlService.LeaseJobTask:output_type -> fairlead.v1.LeaseJobTaskResponse
+	25, // 63: fairlead.v1.HostControlService.FinishJobTask:output_type -> fairlead.v1.FinishJobTaskResponse
+	57, // [57:64] is the sub-list for method output_type
+	50, // [50:57] is the sub-list for method input_type
+	50, // [50:50] is the sub-list for extension type_name
+	50, // [50:50] is the sub-list for extension extendee
+	0,  // [0:50] is the sub-list for field type_name
 }
 
 func init() { file_fairlead_v1_host_proto_init() }

@@ -64,6 +64,8 @@ var stringRules = map[string]stringRule{
 	"no_limits_reason":               singleLine(maxTextBytes),
 	"unschedulable_reason":           singleLine(maxTextBytes),
 	"error":                          multiLine(maxTextBytes),
+	"error_hint":                     multiLine(maxTextBytes),
+	"notice":                         multiLine(maxTextBytes),
 	"last_lines":                     multiLine(maxTextBytes),
 }
 
@@ -76,6 +78,8 @@ var checkedByHandler = map[string]bool{
 	"JobSpec.template":            true,
 	"JobSpec.annotations":         true,
 	"RunJobRequest.env":           true,
+	"ExecCommand.arguments":       true,
+	"ExecCommand.env":             true,
 	"Subscription.service":        true, // one bad name must not end the client's other subscriptions
 	"SubscriptionEdit.drop":       true,
 	"SubscribeRequest.outcomes":   true,

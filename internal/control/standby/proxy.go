@@ -18,7 +18,6 @@ import (
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/emptypb"
 
-	"github.com/fairlead-platform/fairlead/api/fairlead/v1/fairleadv1connect"
 	"github.com/fairlead-platform/fairlead/internal/base/authz/rpcauth"
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 	"github.com/fairlead-platform/fairlead/internal/base/identity"
@@ -97,7 +96,7 @@ func (px *Proxy) Wrap(localHandler http.Handler) http.Handler {
 			r = r.WithContext(ctx)
 		}
 		proxy := px.reverseProxyTo(leader.Address, r)
-		if r.URL.Path == fairleadv1connect.ServiceAPIServicePortForwardProcedure {
+		if rpcauth.IsTunnel(r.URL.Path) {
 			// On a shared connection, data that an instance does not read would block all other requests.
 			conn, err := px.transport.NewClientConn(ctx, "https", leader.Address)
 			if err != nil {

@@ -126,11 +126,14 @@ func resultError(r *pb.CommandResult) error {
 	if r.GetError() == "" {
 		return nil
 	}
-	code := errcode.Code(r.GetCode())
-	if !code.Known() {
-		code = errcode.Internal
+	return errcode.New(knownCode(r.GetCode()), "", "%s", r.GetError())
+}
+
+func knownCode(name string) errcode.Code {
+	if code := errcode.Code(name); code.Known() {
+		return code
 	}
-	return errcode.New(code, "", "%s", r.GetError())
+	return errcode.Internal
 }
 
 // SetGateways sends the gateway list to every connected host, and to those that connect later. It has

@@ -43,6 +43,7 @@ type conn struct {
 	contact *contact
 
 	pendingCommands sync.Map // pendingCommand by command ID
+	sessions        sync.Map // *Session by ID
 }
 
 // close signals the sender to close the stream. Only the first call has an effect.

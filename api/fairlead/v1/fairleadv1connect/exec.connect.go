@@ -39,8 +39,9 @@ const (
 
 // ExecAPIServiceClient is a client for the fairlead.v1.ExecAPIService service.
 type ExecAPIServiceClient interface {
-	// Exec runs a command, and carries its input and output until it exits. It needs HTTP/2. The command is
-	// stopped if the call ends first.
+	// Exec runs a command, and carries its input and output until it exits. It needs HTTP/2. The client
+	// must send a message, which may be empty, at least every 30 seconds, and must not close its side of the
+	// stream. The command is killed if the call ends first.
 	Exec(context.Context) (*connect.BidiStreamForClientSimple[v1.ExecRequest, v1.ExecResponse], error)
 }
 
@@ -76,8 +77,9 @@ func (c *execAPIServiceClient) Exec(ctx context.Context) (*connect.BidiStreamFor
 
 // ExecAPIServiceHandler is an implementation of the fairlead.v1.ExecAPIService service.
 type ExecAPIServiceHandler interface {
-	// Exec runs a command, and carries its input and output until it exits. It needs HTTP/2. The command is
-	// stopped if the call ends first.
+	// Exec runs a command, and carries its input and output until it exits. It needs HTTP/2. The client
+	// must send a message, which may be empty, at least every 30 seconds, and must not close its side of the
+	// stream. The command is killed if the call ends first.
 	Exec(context.Context, *connect.BidiStream[v1.ExecRequest, v1.ExecResponse]) error
 }
 

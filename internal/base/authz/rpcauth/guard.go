@@ -168,7 +168,7 @@ func (g Guard) authorizeAndServe(w http.ResponseWriter, r *http.Request, p ident
 	defer cancel()
 	stop := g.Revoked.OnRevoke(p, cancel)
 	defer stop()
-	if r.URL.Path == "/"+procPortForward && p.Serial != "" && !p.NotAfter.IsZero() {
+	if IsTunnel(r.URL.Path) && p.Serial != "" && !p.NotAfter.IsZero() {
 		defer time.AfterFunc(p.NotAfter.Sub(g.now()), cancel).Stop() // Authenticate does this for tokens
 	}
 	if err := g.authorize(r.URL.Path, p); err != nil {

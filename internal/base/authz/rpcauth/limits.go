@@ -42,7 +42,15 @@ const (
 
 	procUpload      = "fairlead.v1.ServiceAPIService/UploadArtifact"
 	procPortForward = "fairlead.v1.ServiceAPIService/PortForward"
+	procExec        = "fairlead.v1.ExecAPIService/Exec"
+	procImport      = "fairlead.v1.VolumeAPIService/ImportVolume"
 )
+
+// IsTunnel reports whether the request with the given path carries data to an instance or host. Such a call may last
+// for days, and stalls whenever the other end does not read.
+func IsTunnel(path string) bool {
+	return path == "/"+procPortForward || path == "/"+procExec || path == "/"+procImport
+}
 
 // bulkMethods are the methods of the user API that carry templates, secrets, tasks or files.
 var bulkMethods = []string{"ApplyResources", "Deploy", "DeployJob", "RunJob", "SetSecret", "PublishTasks", "UploadArtifact"}
@@ -137,7 +145,7 @@ func (l *Limiter) HTTP(next http.Handler) http.Handler {
 			}
 		}
 		body := &limitedBody{ReadCloser: r.Body, ctx: r.Context(), procedure: r.URL.Path, limit: MaxRequestBytes(r.URL.Path)}
-		if r.URL.Path == "/"+procUpload || r.URL.Path == "/"+procPortForward {
+		if r.URL.Path == "/"+procUpload || IsTunnel(r.URL.Path) {
 			body.upload = http.NewResponseController(w)
 		} else if r.ContentLength > int64(body.limit) {
 			WriteError(w, r, errTooLarge(r.URL.Path))
