@@ -1,6 +1,7 @@
 package api
 
 import (
+	"strings"
 	"cmp"
 	"context"
 	"fmt"
@@ -175,7 +176,7 @@ func (p *permissions) checkTemplate(ctx context.Context, m *fairleadv1.Template,
 		}
 	}
 	for _, a := range t.Attachments() {
-		denial := p.check(ctx, attachmentPermissions[a.Kind], a.Name)
+		denial := p.check(ctx, attachmentPermissions[a.Kind], strings.TrimPrefix(a.Name, service.BucketVolumePrefix))
 		if denial == nil {
 			continue
 		}

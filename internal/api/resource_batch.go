@@ -453,7 +453,7 @@ func (b *batch) dropFailover(name string) error {
 // that writes to a volume, and a job with unfinished runs.
 func (b *batch) pruneOne(r *pb.ResourceResult, force bool) (hasData bool, err error) {
 	writes := func(t service.Template) bool {
-		return slices.ContainsFunc(t.Volumes, func(v service.VolumeMount) bool { return !v.ReadOnly })
+		return slices.ContainsFunc(t.AllVolumes(), func(v service.VolumeMount) bool { return !v.ReadOnly })
 	}
 	switch r.Action = pb.ResourceResult_ACTION_DELETING; r.Kind {
 	case resource.SecretMember:

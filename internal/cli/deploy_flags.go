@@ -44,7 +44,7 @@ type programFlags struct {
 	PullSecret *string  `name:"pull-secret" placeholder:"SECRET" help:"Secret with registry credentials, in the format of Docker's config.json."`
 	Dir        *string  `name:"dir" placeholder:"DIR" help:"Working directory in the source directory, in the container or on the host. Default: the source directory, the image's directory, or an empty one."`
 	User       *string  `name:"user" placeholder:"USER" help:"User that the instances run as."`
-	Volume     []string `name:"volume" sep:"none" placeholder:"NAME:PATH[:ro|:shared]" help:"Mount a host volume in the container, and run only on hosts that have it; PATH- removes it. Unless it is read-only or shared, it allows one writer: one instance, with an exclusive handover. May be repeated."`
+	Volume     []string `name:"volume" sep:"none" placeholder:"NAME:PATH[:ro|:shared]" help:"Mount a volume, which is created unless hosts declare it; PATH- removes the mount. Without an image, PATH is relative to the working directory. Unless it is read-only or shared, it allows one writer: one instance, with an exclusive handover. May be repeated."`
 
 	port *int // a flag that only services have
 }
@@ -57,14 +57,14 @@ func (f programFlags) apply(t *service.Template, words []string, source string) 
 	setIfGiven(&t.Dir, f.Dir)
 	setIfGiven(&t.User, f.User)
 	if !t.IsContainer() {
-		if f.Entrypoint != nil || f.port != nil || f.PullSecret != nil || f.Volume != nil {
+		if f.Entrypoint != nil || f.port != nil || f.PullSecret != nil {
 			return naming.Invalidf("other programs listen on $PORT, and use the host's files directly",
-				"--entrypoint, --port, --pull-secret and --volume need --image")
+				"--entrypoint, --port and --pull-secret need --image")
 		}
 		if len(words) > 0 {
 			t.Command, t.Artifact = slices.Clone(words), ""
 		}
-		return nil
+		return editVolumes(t, f.Volume)
 	}
 	setIfGiven(&t.Container.Port, f.port)
 	setIfGiven(&t.Container.PullSecret, f.PullSecret)
@@ -78,16 +78,16 @@ func (f programFlags) apply(t *service.Template, words []string, source string) 
 }
 
 // volumeFlagSyntax allows colons in the name, which is SERVER:PATH for an NFS export.
-var volumeFlagSyntax = regexp.MustCompile(`^(?:([^/].*):(/[^:]*)(:ro|:rw|:shared)?|(/.*)-)$`)
+var volumeFlagSyntax = regexp.MustCompile(`^(?:(\w[^:]*(?::[^:]+)??):([^:]+)(:ro|:rw|:shared)?|(/.*|[^:]+)-)$`)
 
 // editVolumes applies the --volume flags. A replaced mount keeps its position.
 func editVolumes(t *service.Template, flags []string) error {
 	t.Volumes = slices.Clone(t.Volumes)
 	for _, flag := range flags {
 		m := volumeFlagSyntax.FindStringSubmatch(flag)
-		if m == nil {
-			return naming.Invalidf("use NAME:/PATH[:ro|:shared] for a volume that hosts declare with --volume NAME=DIR, "+
-				"or /PATH- to remove it", "invalid --volume value %q", flag)
+		if m == nil || slices.Contains([]string{"ro", "rw", "shared"}, m[2]) {
+			return naming.Invalidf("use NAME:PATH[:ro|:shared], or PATH- to remove it; to mount a host's directory, "+
+				"start the host with --volume NAME=DIR", "invalid --volume value %q", flag)
 		}
 		mount := service.VolumeMount{Name: m[1], Path: cmp.Or(m[2], m[4]), ReadOnly: m[3] == ":ro", Shared: m[3] == ":shared"}
 		samePath := func(v service.VolumeMount) bool { return path.Clean(v.Path) == path.Clean(mount.Path) }
@@ -142,6 +142,8 @@ type environmentFlags struct {
 	Env     []string `name:"env" sep:"none" placeholder:"K=V" help:"Set an environment variable; K- removes it. May be repeated."`
 	EnvFile []string `name:"env-file" sep:"none" placeholder:"FILE" help:"Set the variables in a .env file, without expanding variables in their values. PORT is skipped, and --env takes precedence. May be repeated."`
 	Secret  []string `name:"secret" sep:"none" placeholder:"ENV|PATH=SECRET" help:"Deliver the secret NAME[/KEY][:VERSION] as a variable, or as a file if the target contains a slash; ENV- or PATH- removes it. May be repeated."`
+
+	SecretEnv []string `name:"secret-env" sep:"none" placeholder:"NAME[:VERSION]" help:"Deliver every key of a secret as a variable; NAME- removes them. --env and --secret take precedence. May be repeated."`
 }
 
 func (f environmentFlags) apply(t *service.Template) error {
@@ -167,6 +169,11 @@ func (f environmentFlags) apply(t *service.Template) error {
 		_, replaced := env[s.Env]
 		return replaced && !s.AllKeys
 	})
+	for _, flag := range f.SecretEnv {
+		if err := editSecretEnv(t, flag); err != nil {
+			return err
+		}
+	}
 	for _, flag := range f.Secret {
 		if err := editSecrets(t, flag); err != nil {
 			return err
@@ -221,6 +228,27 @@ func editSecrets(t *service.Template, flag string) error {
 		t.Secrets[i] = ref
 	} else {
 		t.Secrets = append(t.Secrets, ref)
+	}
+	return nil
+}
+
+var secretEnvFlagSyntax = regexp.MustCompile(`^([^=/:]+?)(?:(-)|:(?:latest|([1-9][0-9]{0,8})))?$`)
+
+// editSecretEnv applies one --secret-env flag. As in editSecrets, a replaced reference keeps its position.
+func editSecretEnv(t *service.Template, flag string) error {
+	m := secretEnvFlagSyntax.FindStringSubmatch(flag)
+	if m == nil { // it is not quoted, because it may be a secret value
+		return naming.Invalidf("use NAME[:VERSION], or NAME- to remove it; for one key, use --secret", "invalid --secret-env value")
+	}
+	version, _ := strconv.Atoi(m[3]) // zero for the latest
+	same := func(s service.SecretRef) bool { return s.AllKeys && s.Path == "" && s.Name == m[1] }
+	switch i := slices.IndexFunc(t.Secrets, same); {
+	case m[2] != "":
+		t.Secrets = slices.DeleteFunc(t.Secrets, same)
+	case i >= 0:
+		t.Secrets[i].Version, t.Secrets[i].ResolvedVersion = version, 0
+	default:
+		t.Secrets = append(t.Secrets, service.SecretRef{Name: m[1], AllKeys: true, Version: version})
 	}
 	return nil
 }

@@ -107,7 +107,7 @@ func (sv *supervisor) claimVolumes(r instanceRecord) error {
 	defer sv.table.mu.Unlock()
 	others := slices.Clone(sv.table.claims)
 	for _, inst := range sv.table.instances {
-		if inst.running() && len(inst.rec.Assignment.Template.Volumes) > 0 {
+		if inst.running() && len(inst.rec.Assignment.Template.AllVolumes()) > 0 {
 			others = append(others, inst.rec)
 		}
 	}
@@ -122,7 +122,7 @@ func (sv *supervisor) claimVolumes(r instanceRecord) error {
 				cause = errVolumeTaken
 			}
 			return fmt.Errorf("cannot mount volume %s: instance %s writes to the same directory as volume %s, and %w",
-				r.Assignment.Template.Volumes[i].Name, a.Slot, a.Template.Volumes[k].Name, cause)
+				r.Assignment.Template.AllVolumes()[i].Name, a.Slot, a.Template.AllVolumes()[k].Name, cause)
 		}
 	}
 	sv.table.claims = append(sv.table.claims, r)
@@ -132,7 +132,7 @@ func (sv *supervisor) claimVolumes(r instanceRecord) error {
 // hostMounts returns an instance's mounts as paths in the host's file system, so that they can be
 // compared whatever their names.
 func (sv *supervisor) hostMounts(r instanceRecord) []service.VolumeMount {
-	mounts := slices.Clone(r.Assignment.Template.Volumes)
+	mounts := slices.Clone(r.Assignment.Template.AllVolumes())
 	for i, v := range mounts {
 		if dir, declared := sv.cfg.Volumes[v.Name]; declared {
 			mounts[i].Name, mounts[i].SubPath = "", filepath.Join(dir, v.SubPath)

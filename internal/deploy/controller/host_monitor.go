@@ -106,7 +106,7 @@ func (m *hostMonitor) mayExit(h fleet.HostState) (service.ExitPermission, bool) 
 // allTiedToHost reports whether none of the host's running instances can move, because of their volumes.
 func (m *hostMonitor) allTiedToHost(h fleet.HostState) bool {
 	return !slices.ContainsFunc(h.Instances, func(i *fleet.Instance) bool {
-		mounts := m.cache.snapshot(i.Service).Revision(i.Revision).Value.Template.Volumes
+		mounts := m.cache.snapshot(i.Service).Revision(i.Revision).Value.Template.AllVolumes()
 		return !hasExited(i) && !slices.ContainsFunc(mounts, func(v service.VolumeMount) bool { return m.cache.volume(v.Name).Value.Host == h.Name })
 	})
 }

@@ -65,7 +65,7 @@ func (op *operation) checkVolumeMove(revision string) error {
 // awaitVolumes returns the error of [service.Snapshot.CheckVolumes], unless it ends within reportTimeout.
 // Hosts report the end of a writer only with their next heartbeat.
 func (st *starter) awaitVolumes(ctx context.Context, t service.Template, host string) error {
-	if len(t.Volumes) == 0 {
+	if len(t.AllVolumes()) == 0 {
 		return nil
 	}
 	var problem error

@@ -17,8 +17,8 @@ const ReasonVolumeInUse = "VolumeInUse"
 // would write to a volume that another workload writes, or whose host is retired. Otherwise it adds a
 // write of each new volume's record to tx, so that of two concurrent claims only one is committed.
 func (w *Writer) claimVolumes(ctx context.Context, tx *records.Tx, name string, before, after service.Template) error {
-	added := slices.DeleteFunc(slices.Clone(after.Volumes), func(v service.VolumeMount) bool {
-		return v.ReadOnly || slices.Contains(before.Volumes, v)
+	added := slices.DeleteFunc(slices.Clone(after.AllVolumes()), func(v service.VolumeMount) bool {
+		return v.ReadOnly || slices.Contains(before.AllVolumes(), v)
 	})
 	if len(added) == 0 {
 		return nil
@@ -32,7 +32,7 @@ func (w *Writer) claimVolumes(ctx context.Context, tx *records.Tx, name string, 
 		if err != nil {
 			return err
 		}
-		if volume.Host != "" && !slices.ContainsFunc(before.Volumes, sameName) {
+		if volume.Host != "" && !slices.ContainsFunc(before.AllVolumes(), sameName) {
 			host, _, _, err := records.Get(ctx, w.Store, service.KindHost, volume.Host)
 			if err != nil {
 				return err
@@ -61,7 +61,7 @@ func (w *Writer) checkOtherWriters(ctx context.Context, name string, mounts []se
 	}
 	for _, other := range others {
 		for _, v := range mounts {
-			if other.Name == name || other.Deleted || !slices.ContainsFunc(other.Template.Volumes, v.ConflictsWith) {
+			if other.Name == name || other.Deleted || !slices.ContainsFunc(other.Template.AllVolumes(), v.ConflictsWith) {
 				continue
 			}
 			return errcode.New(errcode.Invalid, "mount it read-only, use another subPath, or remove it from "+other.Name+

@@ -68,7 +68,7 @@ type change struct {
 // checkVolumeMove refuses a change that would reverse a [service.VolumeMove].
 func (w *Writer) checkVolumeMove(ctx context.Context, c *change) error {
 	d := c.newState
-	if d.Deleted || c.action == "abort" || len(d.Template.Volumes) == 0 {
+	if d.Deleted || c.action == "abort" || len(d.Template.AllVolumes()) == 0 {
 		return nil
 	}
 	catalog, _, _, err := records.Get(ctx, w.Store, service.KindCatalog, d.Service)

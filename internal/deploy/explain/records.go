@@ -205,7 +205,7 @@ func (e *explainer) describeRevisions() (out alert.List) {
 		out = append(out, e.describeRetention(doc.Value)...)
 		if r := doc.Value; r.Template.IsContainer() && len(r.Slots) > 0 {
 			out.Add("RevisionImage", "{revision} runs the image {image}.", r.Name, r.Template.Container.PinnedImage())
-			for _, v := range r.Template.Volumes {
+			for _, v := range r.Template.AllVolumes() {
 				home := e.cluster.HostOfVolume(v.Name)
 				out = append(out, alert.New("RevisionVolume", "{revision} runs only on hosts with the volume that it mounts at {path}: {volume}.",
 					r.Name, v.Path, v.Source()).

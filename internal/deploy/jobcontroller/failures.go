@@ -90,7 +90,7 @@ func (m *workerManager) recordPrepareFailures(r job.Run, cs *service.ClusterStat
 // volumeFailure reports whether a host has refused a task because a service or pool writes to its volume, which
 // the host may know under another name. No other host is tried, since it would not see that writer.
 func (m *workerManager) volumeFailure(r job.Run) (cause alert.Alert, failed bool) {
-	if len(r.Spec.Template.Volumes) == 0 {
+	if len(r.Spec.Template.AllVolumes()) == 0 {
 		return alert.Alert{}, false
 	}
 	for _, h := range m.HostStates() {

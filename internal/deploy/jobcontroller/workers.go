@@ -194,7 +194,7 @@ func (m *workerManager) prepare(r job.Run, host string, c *hostCommands) {
 	defer cancel()
 	err := m.Hosts.Prepare(ctx, m.leadership.Epoch(), host, r.Name, r.Spec.Template)
 	installed := err == nil
-	if installed && len(r.Spec.Template.Volumes) > 0 {
+	if installed && len(r.Spec.Template.AllVolumes()) > 0 {
 		err = m.Placer.BindVolumes(ctx, r.Revision(), host)
 	}
 	m.mu.Lock()

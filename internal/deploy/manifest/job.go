@@ -1,6 +1,7 @@
 package manifest
 
 import (
+	"fmt"
 	"cmp"
 	"io"
 	"maps"
@@ -64,7 +65,11 @@ func (f *File) addJob(r *report, n *yaml.Node) {
 	job := Job{convertTask(r, doc), spec}
 	job.template.Kind = service.JobWorkload
 	if s := workloadpb.JobSpecFromProto(spec); !r.failed() {
-		s.Template.Container, s.Template.Volumes = service.Container{Image: "image"}, job.template.Volumes
+		s.Template.Container = service.Container{Image: "image"}
+		for i, v := range job.template.AllVolumes() { // only the number of writers matters here
+			v.Path = fmt.Sprint("/", i)
+			s.Template.Volumes = append(s.Template.Volumes, v)
+		}
 		r.check(executionPath, s.Validate())
 	}
 	f.Jobs = append(f.Jobs, job)

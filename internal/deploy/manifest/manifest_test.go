@@ -249,7 +249,7 @@ func TestParse_SessionAffinity(t *testing.T) {
 
 func TestParse_HostVolumes(t *testing.T) {
 	for _, c := range []struct{ volume, options, want string }{
-		{bucketWith("implicit-dirs, only-dir=/a/b/,ro"), "", "b, path a/b, read-only"},
+		{bucketWith("implicit-dirs, only-dir=/a/b/,ro"), "", "gs:b, path a/b, read-only"},
 		{"nfs: {server: nas, path: /export/, readOnly: true}", "", "nas:/export, read-only"},
 		{"persistentVolumeClaim: {claimName: data}", "subPath: a", "data, path a"},
 		{"persistentVolumeClaim: {claimName: data}", "readOnly: true", "data, read-only"},

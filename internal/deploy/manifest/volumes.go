@@ -41,10 +41,10 @@ func (c converter) volumes() {
 			c.mountFiles(at, m, *v.Secret, false)
 		case v.ConfigMap != nil:
 			c.mountFiles(at, m, secretVolume(*v.ConfigMap), true)
-		case !c.t.IsContainer():
-			c.add(Unsupported, at, "without an image, only secret and configMap volumes can be mounted")
 		case v.isOnHost():
 			c.mountHostVolume(at, m, v)
+		case !c.t.IsContainer():
+			c.add(Unsupported, at, "an emptyDir volume needs an image; a process has its own working directory")
 		case mounted[dir]:
 			c.add(Unsupported, at, "an emptyDir volume can be mounted only once")
 		case m.ReadOnly:
@@ -103,14 +103,24 @@ func (c converter) mountHostVolume(at string, m volumeMount, v volume) {
 	}
 	out.Path, out.SubPath, out.ReadOnly = m.MountPath, cmp.Or(m.SubPath, out.SubPath), out.ReadOnly || m.ReadOnly
 	out.Shared = !out.ReadOnly && slices.Contains(c.doc.Fairlead.SharedVolumes, m.Name)
-	c.checkPart(at, service.Template{Volumes: []service.VolumeMount{out}})
-	c.add(NeedsVolume, at, "needs a host volume: mount the storage on a host, and start it with --volume %s=DIR", out.Name)
+	if part := (service.Template{Volumes: []service.VolumeMount{out}}); c.t.IsContainer() {
+		c.checkPart(at, part)
+	} else {
+		part.Command = []string{"program"}
+		c.check(at, part.Validate())
+	}
+	if !service.CanManageVolume(out.Name) {
+		c.add(NeedsVolume, at, "needs a host volume: mount the storage on a host, and start it with --volume %s=DIR", out.Name)
+	}
 	c.t.Volumes = append(c.t.Volumes, out)
 }
 
 // bucketMount applies the gcsfuse options that limit access to a bucket.
 func (c converter) bucketMount(at string, v csiVolume) service.VolumeMount {
-	out := service.VolumeMount{Name: v.Bucket.Name, ReadOnly: v.ReadOnly}
+	out := service.VolumeMount{Name: service.BucketVolumePrefix + v.Bucket.Name, ReadOnly: v.ReadOnly}
+	if v.Bucket.Name == "" {
+		c.add(Invalid, at, "the volume has no bucketName")
+	}
 	for option := range strings.SplitSeq(v.Bucket.MountOptions, ",") {
 		option = strings.TrimLeft(strings.TrimSpace(option), "-")
 		switch dir, isOnlyDir := strings.CutPrefix(option, "only-dir="); {

@@ -32,11 +32,11 @@ func (c Container) PinnedImage() string {
 func (t Template) checkContainer() error {
 	c := t.Container
 	switch {
-	case !t.IsContainer() && (Template{Container: c, Volumes: t.Volumes}).Equal(Template{}):
-		return nil
+	case !t.IsContainer() && (Template{Container: c}).Equal(Template{}):
+		return t.checkProcessMounts()
 	case !t.IsContainer():
 		return naming.Invalidf("add --image, or remove the container settings",
-			"container settings, such as a port, a volume or a pull secret, require an image")
+			"container settings, such as a port or a pull secret, require an image")
 	case t.Source != "" || t.Artifact != "":
 		return naming.Invalidf("add the files to the image",
 			"an image cannot be combined with a source directory or an uploaded executable")

@@ -178,8 +178,8 @@ type VolumeMove struct {
 
 // reversedBy reports whether t writes to the old volume without using the newer one.
 func (m VolumeMove) reversedBy(t Template) bool {
-	return slices.ContainsFunc(t.Volumes, func(v VolumeMount) bool { return v.Name == m.From && !v.ReadOnly }) &&
-		!slices.ContainsFunc(t.Volumes, func(v VolumeMount) bool { return v.Name == m.To })
+	return slices.ContainsFunc(t.AllVolumes(), func(v VolumeMount) bool { return v.Name == m.From && !v.ReadOnly }) &&
+		!slices.ContainsFunc(t.AllVolumes(), func(v VolumeMount) bool { return v.Name == m.To })
 }
 
 // Forbids reports whether d would return the service to the old volume without having been forced to.
@@ -201,7 +201,7 @@ func (s Restoration) VolumeMove(cs *ClusterState) VolumeMove {
 		return m
 	}
 	r := s.Revision(s.Catalog.Value.Latest).Value
-	if r.UID >= cs.LostPeriod.From || len(r.Template.Volumes) == 0 {
+	if r.UID >= cs.LostPeriod.From || len(r.Template.AllVolumes()) == 0 {
 		return VolumeMove{}
 	}
 	added := map[string]bool{}
@@ -212,8 +212,8 @@ func (s Restoration) VolumeMove(cs *ClusterState) VolumeMove {
 			}
 		}
 	}
-	dropped := filter(r.Template.Volumes, func(v VolumeMount) bool { return !v.ReadOnly && !added[v.Name] })
-	for _, v := range r.Template.Volumes {
+	dropped := filter(r.Template.AllVolumes(), func(v VolumeMount) bool { return !v.ReadOnly && !added[v.Name] })
+	for _, v := range r.Template.AllVolumes() {
 		delete(added, v.Name)
 	}
 	if len(added) == 0 || len(dropped) == 0 {

@@ -351,7 +351,7 @@ func (t Template) Attachments() []Attachment {
 	if name := t.Container.PullSecret; name != "" {
 		all = append(all, Attachment{Kind: AttachedPullSecret, Name: name})
 	}
-	for _, v := range t.Volumes {
+	for _, v := range t.AllVolumes() {
 		all = append(all, Attachment{AttachedVolume, v.Name, fmt.Sprintf("subPath=%q readOnly=%t shared=%t", v.SubPath, v.ReadOnly, v.Shared)})
 	}
 	if t.Queue != "" {

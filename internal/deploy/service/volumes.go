@@ -17,10 +17,12 @@ import (
 // maxMounts limits the total number of volumes and empty directories in a container.
 const maxMounts = 64
 
-// VolumeMount gives a container a directory that its host declares as a volume.
+// VolumeMount gives an instance a directory whose contents outlive it. Hosts declare the volume, or else it is
+// managed: one host creates it on first use.
 type VolumeMount struct {
 	Name string `json:"name"`
-	Path string `json:"path"` // absolute, in the container
+	// Path is absolute in a container. For a process, it is relative to the working directory.
+	Path string `json:"path"`
 	// SubPath is an optional relative path in the volume, to mount instead of its root.
 	SubPath  string `json:"subPath,omitempty"`
 	ReadOnly bool   `json:"readOnly,omitempty"`
@@ -39,8 +41,24 @@ type Volume struct {
 func (v VolumeMount) SingleWriter() bool { return !v.ReadOnly && !v.Shared }
 
 // OnNetwork reports whether every host that declares the volume sees the same data. The name of such
-// a volume has the form SERVER:PATH.
+// a volume has the form SERVER:PATH, or begins with [BucketVolumePrefix].
 func (v VolumeMount) OnNetwork() bool { return strings.Contains(v.Name, ":") }
+
+// BucketVolumePrefix precedes the name of a Cloud Storage bucket that is mounted as a volume.
+const BucketVolumePrefix = "gs:"
+
+// CanManageVolume reports whether a volume with this name is managed if no host declares it. Other names refer to
+// storage that exists elsewhere.
+func CanManageVolume(name string) bool {
+	return CheckVolumeName(name) == nil && !strings.ContainsAny(name, ":/")
+}
+
+// EnvName returns the variable that gives a process the absolute path of the mount.
+func (v VolumeMount) EnvName() string {
+	return "FAIRLEAD_VOLUME_" + strings.ToUpper(nonWord.ReplaceAllString(path.Clean(v.Path), "_"))
+}
+
+var nonWord = regexp.MustCompile(`\W`)
 
 // ConflictsWith reports whether two instances cannot have these mounts at the same time.
 func (v VolumeMount) ConflictsWith(o VolumeMount) bool {
@@ -49,20 +67,30 @@ func (v VolumeMount) ConflictsWith(o VolumeMount) bool {
 	return overlap && !v.ReadOnly && !o.ReadOnly && (!v.Shared || !o.Shared)
 }
 
+// AllVolumes returns the mounts of the main container and the sidecars. Together they count as one writer. The
+// caller must not modify the result.
+func (t Template) AllVolumes() []VolumeMount {
+	all := slices.Clip(t.Volumes)
+	for _, s := range t.Sidecars {
+		all = append(all, s.Volumes...)
+	}
+	return all
+}
+
 // SingleWriter reports whether t's instance must be the only writer of one of its volumes.
 func (t Template) SingleWriter() bool {
-	return slices.ContainsFunc(t.Volumes, VolumeMount.SingleWriter)
+	return slices.ContainsFunc(t.AllVolumes(), VolumeMount.SingleWriter)
 }
 
 // WritesNetworkVolume reports whether t's instance is the only writer of a volume that it could also
 // reach from another host. Its exit must then be confirmed, even if its host is lost.
 func (t Template) WritesNetworkVolume() bool {
-	return slices.ContainsFunc(t.Volumes, func(v VolumeMount) bool { return v.SingleWriter() && v.OnNetwork() })
+	return slices.ContainsFunc(t.AllVolumes(), func(v VolumeMount) bool { return v.SingleWriter() && v.OnNetwork() })
 }
 
 // LocalVolumes returns the names of the volumes that tie t's instance to one host.
 func (t Template) LocalVolumes() (names []string) {
-	for _, v := range t.Volumes {
+	for _, v := range t.AllVolumes() {
 		if v.SingleWriter() && !v.OnNetwork() && !slices.Contains(names, v.Name) {
 			names = append(names, v.Name)
 		}
@@ -76,11 +104,11 @@ const SharingHint = "if several writers are safe, mount it with --volume NAME:PA
 // CheckWriters returns an error if t allows one writer, and a setting asks for n. setting describes it,
 // as in "3 instances", and fix is the change that makes it safe.
 func (t Template) CheckWriters(n int, setting, fix string) error {
-	i := slices.IndexFunc(t.Volumes, VolumeMount.SingleWriter)
+	i := slices.IndexFunc(t.AllVolumes(), VolumeMount.SingleWriter)
 	if n <= 1 || i < 0 {
 		return nil
 	}
-	return naming.Invalidf(fix+"; "+SharingHint, "cannot have %s: volume %s is writable, so it allows one writer", setting, t.Volumes[i].Name)
+	return naming.Invalidf(fix+"; "+SharingHint, "cannot have %s: volume %s is writable, so it allows one writer", setting, t.AllVolumes()[i].Name)
 }
 
 // CheckInstanceCount returns an error if d's count or range is more than the volumes of t allow.
@@ -93,8 +121,8 @@ func (d Desired) CheckInstanceCount(t Template) error {
 
 // exclusiveCause returns a phrase that names the volume that makes t exclusive, or "" if none does.
 func (t Template) exclusiveCause() string {
-	if i := slices.IndexFunc(t.Volumes, VolumeMount.SingleWriter); i >= 0 {
-		return " (volume " + t.Volumes[i].Name + " allows one writer)"
+	if i := slices.IndexFunc(t.AllVolumes(), VolumeMount.SingleWriter); i >= 0 {
+		return " (volume " + t.AllVolumes()[i].Name + " allows one writer)"
 	}
 	return ""
 }
@@ -183,12 +211,39 @@ func (t Template) checkMounts() error {
 	return nil
 }
 
+// checkProcessMounts validates the volumes of a template without an image.
+func (t Template) checkProcessMounts() error {
+	if len(t.Volumes) > maxMounts {
+		return naming.Invalidf("", "too many mounts: %d (the limit is %d)", len(t.Volumes), maxMounts)
+	}
+	for i, v := range t.Volumes {
+		dir := path.Clean(v.Path) + "/"
+		overlaps := func(p string) bool {
+			p = path.Clean(p) + "/"
+			return strings.HasPrefix(p, dir) || strings.HasPrefix(dir, p)
+		}
+		switch err := v.checkSource(); {
+		case err != nil:
+			return err
+		case !filepath.IsLocal(v.Path) || dir == "./" || !isValidPath(v.Path):
+			return naming.Invalidf("without an image, use a path in the working directory, such as data",
+				"invalid mount path %q for volume %s", v.Path, v.Name)
+		case path.IsAbs(t.Dir):
+			return naming.Invalidf("use --source instead of --dir", "cannot mount volume %s in %s, which instances share", v.Name, t.Dir)
+		case slices.ContainsFunc(t.Volumes[:i], func(o VolumeMount) bool { return overlaps(o.Path) || o.EnvName() == v.EnvName() }),
+			slices.ContainsFunc(t.Secrets, func(s SecretRef) bool { return s.Path != "" && overlaps(s.Path) }):
+			return naming.Invalidf("choose another path", "the mount path %s conflicts with another volume or a secret file", v.Path)
+		}
+	}
+	return nil
+}
+
 // RetiredVolumeHint tells the user what to do about a volume whose host was retired.
 const RetiredVolumeHint = "declare a volume with a new name, holding the restored data or empty to start afresh, and mount that"
 
 // missingVolume describes the first of the revision's volumes that a host lacks, or returns "".
 func (f hostFilter) missingVolume(host string) string {
-	for _, v := range f.template.Volumes {
+	for _, v := range f.template.AllVolumes() {
 		if home := f.cluster.HostOfVolume(v.Name); home != "" && home != host {
 			if f.cluster.IsRetired(home) {
 				return fmt.Sprintf("volume %s was on the retired host %s: %s", v.Name, home, RetiredVolumeHint)
@@ -225,7 +280,7 @@ func (cs *ClusterState) checkVolumeKnown(v VolumeMount) error {
 
 // VolumeWriters returns what a host reports about the writable mounts of a slot with this assignment.
 func (a Assignment) VolumeWriters() (out []fleet.VolumeWriter) {
-	for _, v := range a.Template.Volumes {
+	for _, v := range a.Template.AllVolumes() {
 		if !v.ReadOnly {
 			out = append(out, fleet.VolumeWriter{
 				Volume: v.Name, SubPath: v.SubPath, Shared: v.Shared,
@@ -240,7 +295,7 @@ func (a Assignment) VolumeWriters() (out []fleet.VolumeWriter) {
 // data. It relies on hosts' reports, because a restored store does not know every writer. It disregards
 // the writers for which isOwn is true. Another writer is a [saga.Failure] with [FailureVolumeInUse].
 func (cs *ClusterState) CheckVolumes(t Template, isOwn func(host string, w fleet.VolumeWriter) bool) error {
-	for _, v := range t.Volumes {
+	for _, v := range t.AllVolumes() {
 		if err := cs.checkVolumeKnown(v); err != nil {
 			return err
 		}
