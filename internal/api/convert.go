@@ -31,6 +31,7 @@ func serviceProto(d service.Desired) *fairleadv1.Service {
 		RestartGeneration: d.RestartGeneration,
 		UpdatedBy:         d.By,
 		UpdatedAt:         wire.TimestampProto(d.At),
+		DependsOn:         d.DependsOn,
 		Paused:            d.Paused,
 		Traffic:           wire.MapSlice(d.Traffic, trafficTargetProto),
 	}

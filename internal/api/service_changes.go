@@ -63,7 +63,7 @@ func (a *serviceAPI) storeDeployment(ctx context.Context, request desired.Reques
 	d := desired.Deployment{
 		DeployEdit: service.DeployEdit{
 			Template: workloadpb.TemplateFromProto(req.GetTemplate()), Instances: int(req.GetInstances()),
-			HostNames: req.GetHostNames(), NoTraffic: req.GetNoTraffic(), Tag: req.GetTag(),
+			HostNames: req.GetHostNames(), NoTraffic: req.GetNoTraffic(), Tag: req.GetTag(), DependsOn: req.GetDependsOn(),
 			Labels: req.GetLabels(), Annotations: req.GetAnnotations(), ClusterLocal: req.GetClusterLocal(),
 			Autoscaling: workloadpb.AutoscalingFromProto(req.GetAutoscaling()), ZeroInstances: req.GetZeroInstances(),
 			Strategy: workloadpb.StrategyFromProto(req.GetStrategy()), StrategyOverride: workloadpb.StrategyFromProto(req.GetStrategyOverride()),

@@ -7,6 +7,7 @@ import (
 	"cmp"
 	"fmt"
 	"maps"
+	"slices"
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
@@ -102,6 +103,9 @@ type Spec struct {
 	HistoryLimit int               `json:"historyLimit,omitempty"`
 	Labels       map[string]string `json:"labels,omitempty"`
 	Annotations  map[string]string `json:"annotations,omitempty"`
+	// RunOnDeploy starts one run for each new template, once the releases of DependsOn have succeeded.
+	RunOnDeploy bool     `json:"runOnDeploy,omitempty"`
+	DependsOn   []string `json:"dependsOn,omitempty"`
 }
 
 // WithDefaults fills in the unset fields, and limits Parallelism to the number of tasks.
@@ -125,6 +129,7 @@ func (s Spec) Equal(o Spec) bool {
 	return s.Template.Equal(o.Template) && s.Tasks == o.Tasks && s.Parallelism == o.Parallelism &&
 		s.MaxRetries == o.MaxRetries && s.TaskTimeout == o.TaskTimeout && s.QueueMode == o.QueueMode &&
 		s.Schedule == o.Schedule && s.HistoryLimit == o.HistoryLimit &&
+		s.RunOnDeploy == o.RunOnDeploy && slices.Equal(s.DependsOn, o.DependsOn) &&
 		maps.Equal(s.Labels, o.Labels) && maps.Equal(s.Annotations, o.Annotations)
 }
 

@@ -60,6 +60,7 @@ func convert(r *report, doc serviceDocument) Service {
 	c.limits()
 	c.probes()
 	c.extensions()
+	c.application()
 	c.rollout()
 	c.autoscaling()
 	c.security()

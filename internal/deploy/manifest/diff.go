@@ -92,7 +92,7 @@ func applyRequest(base *fairleadv1.Service, req *fairleadv1.DeployRequest) *fair
 		scaling = base.GetAutoscaling()
 	}
 	return &fairleadv1.Service{
-		Template: req.GetTemplate(), HostNames: req.GetHostNames(),
+		Template: req.GetTemplate(), HostNames: req.GetHostNames(), DependsOn: req.GetDependsOn(),
 		Labels: req.GetLabels(), Annotations: req.GetAnnotations(), ClusterLocal: req.GetClusterLocal(),
 		Instances: instances, Traffic: traffic, Autoscaling: scaling, Strategy: req.GetStrategy(),
 	}
@@ -128,6 +128,8 @@ func Fields(s *fairleadv1.Service) [][2]string {
 		{"mTLS", emptyIf("required", !t.MTLS)},
 		{"traffic", emptyIf(trafficText(s.GetTraffic()), !t.HasPort())},
 		{"queue", t.Queue},
+		{"application", t.Application},
+		{"depends on", strings.Join(s.GetDependsOn(), " ")},
 		{"request group", t.Group},
 		{"handover", emptyIf(service.HandoverExclusive, !t.Exclusive())},
 		{"idempotent", emptyIf("every method", !t.Idempotent)},

@@ -374,6 +374,7 @@ type fairleadSpec struct {
 	Rollout       rolloutSpec   `yaml:"rollout" doc:"How a new revision takes over the traffic. Changing it creates no revision."`
 
 	SessionAffinity bool `yaml:"sessionAffinity" doc:"A cookie keeps the requests of a session on one instance."`
+	applicationSpec
 	settingsSpec
 }
 

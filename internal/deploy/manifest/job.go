@@ -64,6 +64,7 @@ func (f *File) addJob(r *report, n *yaml.Node) {
 	dropServiceSettings(r, &doc)
 	job := Job{convertTask(r, doc), spec}
 	job.template.Kind = service.JobWorkload
+	spec.RunOnDeploy, spec.DependsOn = doc.Fairlead.RunOnDeploy, job.DependsOn
 	if s := workloadpb.JobSpecFromProto(spec); !r.failed() {
 		s.Template.Container = service.Container{Image: "image"}
 		for i, v := range job.template.AllVolumes() { // only the number of writers matters here
@@ -161,7 +162,8 @@ func convertTask(r *report, doc jobDocument) Service {
 			ImagePullSecrets: task.ImagePullSecrets, SecurityContext: task.SecurityContext, ServiceAccount: task.ServiceAccount,
 		}}},
 		Fairlead: fairleadSpec{
-			Source: ext.Source, Artifact: ext.Artifact, User: ext.User, MaxProcesses: ext.MaxProcesses, ShmSize: ext.ShmSize, SharedVolumes: ext.SharedVolumes,
+			applicationSpec: ext.applicationSpec,
+			Source:          ext.Source, Artifact: ext.Artifact, User: ext.User, MaxProcesses: ext.MaxProcesses, ShmSize: ext.ShmSize, SharedVolumes: ext.SharedVolumes,
 		},
 	})
 	for _, p := range inner.problems {
@@ -223,7 +225,7 @@ func ExportJob(w io.Writer, job *fairleadv1.Job) error {
 			Metadata: objectMeta{Labels: t.Metadata.Labels, Annotations: t.Metadata.Annotations},
 			Spec:     executionSpec{int(spec.GetTasks()), int(spec.GetParallelism()), taskTemplate{task}},
 		}},
-		Fairlead: taskExtensions{t.Source, t.Artifact, t.User, int(t.Resources.MaxProcesses), formatMemory(t.Container.ShmBytes), pod.sharedVolumes(t)},
+		Fairlead: taskExtensions{t.Source, t.Artifact, t.User, int(t.Resources.MaxProcesses), formatMemory(t.Container.ShmBytes), pod.sharedVolumes(t), applicationSpec{t.Application, spec.GetDependsOn()}, spec.GetRunOnDeploy()},
 	})
 }
 
@@ -249,6 +251,9 @@ func JobFields(spec *fairleadv1.JobSpec) [][2]string {
 		{"grace period", textIfSet(t.GracePeriod)},
 		{"queue mode", string(s.QueueMode)},
 		{"history limit", strconv.Itoa(s.HistoryLimit)},
+		{"application", t.Application},
+		{"depends on", strings.Join(s.DependsOn, " ")},
+		{"run on deploy", textIfSet(s.RunOnDeploy)},
 		{"schedule", s.Schedule.Cron},
 		{"time zone", s.Schedule.TimeZone},
 		{"overlap", string(s.Schedule.Overlap)},

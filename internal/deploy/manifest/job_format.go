@@ -59,6 +59,9 @@ type taskExtensions struct {
 	MaxProcesses  int      `yaml:"maxProcesses" doc:"The limit on processes and threads per task."`
 	ShmSize       string   `yaml:"shmSize" doc:"The size of the main container's /dev/shm. Default: 64Mi."`
 	SharedVolumes []string `yaml:"sharedVolumes" doc:"Names of volumes that several instances and workloads may write at once. Any other writable volume allows one writer."`
+
+	applicationSpec
+	RunOnDeploy bool `yaml:"runOnDeploy" doc:"Starts one run whenever the template changes. Workloads that depend on the job wait for its success."`
 }
 
 func (taskExtensions) foreign() foreignFields { return foreignFields{unsupported: "release rollout"} }

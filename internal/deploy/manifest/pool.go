@@ -48,6 +48,8 @@ type poolExtensions struct {
 	ReadyTimeout  time.Duration `yaml:"readyTimeout" doc:"Time for a new revision to become ready. Default: 60s."`
 	Handover      string        `yaml:"handover" enum:"exclusive" doc:"Stops the old revision before the new one starts."`
 	SharedVolumes []string      `yaml:"sharedVolumes" doc:"Names of volumes that several instances and workloads may write at once. Any other writable volume allows one writer."`
+
+	applicationSpec
 }
 
 func (poolExtensions) foreign() foreignFields { return foreignFields{unsupported: "rollout"} }
@@ -87,7 +89,8 @@ func (f *File) addPool(r *report, n *yaml.Node) {
 	s := convert(r, serviceDocument{
 		APIVersion: nativeAPIVersion, Metadata: doc.Metadata, Spec: serviceSpec{Template: doc.Spec.Template},
 		Fairlead: fairleadSpec{
-			Source: ext.Source, Artifact: ext.Artifact, User: ext.User, MaxProcesses: ext.MaxProcesses, ShmSize: ext.ShmSize,
+			applicationSpec: ext.applicationSpec,
+			Source:          ext.Source, Artifact: ext.Artifact, User: ext.User, MaxProcesses: ext.MaxProcesses, ShmSize: ext.ShmSize,
 			Release:      ext.Release,
 			ReadyTimeout: ext.ReadyTimeout, Handover: ext.Handover, SharedVolumes: ext.SharedVolumes,
 		},
@@ -216,6 +219,6 @@ func exportPool(w io.Writer, s *fairleadv1.Service, t service.Template) error {
 			Metadata: objectMeta{Name: t.Metadata.Name, Labels: t.Metadata.Labels, Annotations: t.Metadata.Annotations},
 			Spec:     exportRevision(t),
 		}},
-		Fairlead: poolExtensions{t.Source, t.Artifact, t.User, int(t.Resources.MaxProcesses), formatMemory(t.Container.ShmBytes), releaseSpec{t.ReleaseCommand, t.ReleaseTimeout}, t.ReadyTimeout, t.Handover, exportRevision(t).sharedVolumes(t)},
+		Fairlead: poolExtensions{t.Source, t.Artifact, t.User, int(t.Resources.MaxProcesses), formatMemory(t.Container.ShmBytes), releaseSpec{t.ReleaseCommand, t.ReleaseTimeout}, t.ReadyTimeout, t.Handover, exportRevision(t).sharedVolumes(t), applicationSpec{t.Application, s.GetDependsOn()}},
 	})
 }

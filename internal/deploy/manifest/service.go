@@ -21,7 +21,8 @@ const namespaceLabel = "fairlead.dev/namespace"
 type Service struct {
 	Name string
 	service.Settings
-	Strategy service.Strategy
+	Strategy  service.Strategy
+	DependsOn []string
 	// SourceDir or Executable is a local path to upload, as written in the manifest. At most one is set.
 	SourceDir, Executable string
 
@@ -77,7 +78,7 @@ func (s Service) Request(deployed *fairleadv1.GetServiceResponse, digest string,
 		Labels: s.Labels, Annotations: s.Annotations, ClusterLocal: s.ClusterLocal, SetTraffic: len(s.Traffic) > 0,
 		Autoscaling: workloadpb.AutoscalingProto(s.Autoscaling), Strategy: workloadpb.StrategyProto(s.Strategy),
 	}
-	req.ZeroInstances = s.zeroInstances
+	req.ZeroInstances, req.DependsOn = s.zeroInstances, s.DependsOn
 	if deployed.GetService().GetDeleted() {
 		req.ExpectedGeneration = 0 // the deletion may finish before the request arrives
 	}

@@ -34,7 +34,7 @@ func (d Desired) Validate() error {
 	if d.Deleted {
 		return nil
 	}
-	if err := cmp.Or(d.checkPool(), d.Autoscaling.validate(d.Template)); err != nil {
+	if err := cmp.Or(CheckApplication(d.Service, d.Template.Application), d.checkPool(), d.Autoscaling.validate(d.Template)); err != nil {
 		return err
 	}
 	// A service needs an instance: routes cannot fail requests immediately, so clients would wait

@@ -27,6 +27,7 @@ type DeployEdit struct {
 	HostNames           []string
 	Labels, Annotations map[string]string
 	ClusterLocal        bool
+	DependsOn           []string
 	// NoTraffic pins traffic to the serving revisions, so the new revision gets 0%.
 	NoTraffic bool
 	// Tag is an optional tag for the new revision.
@@ -75,6 +76,9 @@ func Deploy(current *Desired, name string, request DeployEdit, catalog Catalog, 
 	if next.HostNames, err = NormalizeHostNames(name, request.HostNames); err != nil {
 		return Desired{}, err
 	}
+	if next.DependsOn, err = NormalizeDependencies(name, next.Template.Application, request.DependsOn); err != nil {
+		return Desired{}, err
+	}
 	if err := next.applyTrafficFlags(request, catalog); err != nil {
 		return Desired{}, err
 	}
@@ -103,6 +107,7 @@ func (d Desired) WithMTLS(c Catalog, revs []Revision) (Desired, error) {
 	t.MTLS, t.Metadata.Name = true, "" // a name belongs to one revision
 	return Deploy(&d, d.Service, DeployEdit{
 		Template: t, HostNames: d.HostNames, Labels: d.Labels, Annotations: d.Annotations, ClusterLocal: d.ClusterLocal, Strategy: d.Strategy,
+		DependsOn: d.DependsOn,
 	}, c, revs)
 }
 

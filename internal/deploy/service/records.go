@@ -61,6 +61,8 @@ type Desired struct {
 	// replace its fields for the last deploy only.
 	Strategy         Strategy `json:"strategy,omitzero"`
 	StrategyOverride Strategy `json:"strategyOverride,omitzero"`
+	// DependsOn lists the workloads of the application whose pending releases must succeed before a deploy starts.
+	DependsOn []string `json:"dependsOn,omitempty"`
 	// Promotion is the last approval of a canary step. AbortedRollout is the revision whose canary or
 	// gradual rollout an operator aborted.
 	Promotion      Promotion `json:"promotion,omitzero"`

@@ -15,6 +15,7 @@ func JobSpecFromProto(m *fairleadv1.JobSpec) job.Spec {
 		Template: TemplateFromProto(m.GetTemplate()), Tasks: int(m.GetTasks()), Parallelism: int(m.GetParallelism()),
 		MaxRetries: job.DefaultMaxRetries, TaskTimeout: m.GetTaskTimeout().AsDuration(), QueueMode: job.QueueMode(m.GetQueueMode()),
 		HistoryLimit: int(m.GetHistoryLimit()), Labels: m.GetLabels(), Annotations: m.GetAnnotations(),
+		RunOnDeploy: m.GetRunOnDeploy(), DependsOn: m.GetDependsOn(),
 		Schedule: job.Schedule{
 			Cron: schedule.GetCron(), TimeZone: schedule.GetTimeZone(), Suspended: schedule.GetSuspended(),
 			Overlap: job.OverlapPolicy(schedule.GetOverlap()), CatchUp: job.CatchUpPolicy(schedule.GetCatchUp()),
@@ -32,6 +33,7 @@ func JobSpecProto(s job.Spec) *fairleadv1.JobSpec {
 		Template: TemplateProto(s.Template), Tasks: int32(s.Tasks), Parallelism: int32(s.Parallelism),
 		MaxRetries: new(int32(s.MaxRetries)), QueueMode: string(s.QueueMode), HistoryLimit: int32(s.HistoryLimit),
 		Labels: s.Labels, Annotations: s.Annotations, TaskTimeout: wire.DurationProto(s.TaskTimeout),
+		RunOnDeploy: s.RunOnDeploy, DependsOn: s.DependsOn,
 	}
 	if c := s.Schedule; c.Cron != "" {
 		out.Schedule = &fairleadv1.JobSchedule{
