@@ -52,6 +52,7 @@ func convert(r *report, doc serviceDocument) Service {
 		return s
 	}
 	c := converter{report: r, doc: doc, pod: pod, container: pod.Containers[0], out: &s, t: &s.template, scaling: &scalingAnnotations{}}
+	c.container.Image = c.localImage()
 	c.metadata()
 	c.program()
 	c.port()

@@ -354,6 +354,7 @@ type capabilities struct {
 func (capabilities) foreign() foreignFields { return foreignFields{ignored: "add"} }
 
 type fairleadSpec struct {
+	localImageSpec
 	Source        string        `yaml:"source" doc:"A directory to upload, relative to the manifest, or the digest of an uploaded one."`
 	Artifact      string        `yaml:"artifact" doc:"The digest of an uploaded executable. A command with a slash replaces it."`
 	Instances     int           `yaml:"instances" doc:"A fixed count, which overrides the autoscaling annotations. With neither, the current settings are kept."`

@@ -1,8 +1,8 @@
 package manifest
 
 import (
-	"fmt"
 	"cmp"
+	"fmt"
 	"io"
 	"maps"
 	"reflect"
@@ -162,6 +162,7 @@ func convertTask(r *report, doc jobDocument) Service {
 			ImagePullSecrets: task.ImagePullSecrets, SecurityContext: task.SecurityContext, ServiceAccount: task.ServiceAccount,
 		}}},
 		Fairlead: fairleadSpec{
+			localImageSpec:  ext.localImageSpec,
 			applicationSpec: ext.applicationSpec,
 			Source:          ext.Source, Artifact: ext.Artifact, User: ext.User, MaxProcesses: ext.MaxProcesses, ShmSize: ext.ShmSize, SharedVolumes: ext.SharedVolumes,
 		},
@@ -180,7 +181,8 @@ func convertTask(r *report, doc jobDocument) Service {
 // digest is as for [Service.Template]. force resolves the image again. A suspended schedule stays
 // suspended.
 func (j Job) Request(deployed *fairleadv1.Job, digest string, force bool) (*fairleadv1.DeployJobRequest, error) {
-	t, current := j.Template(digest), deployed.GetSpec()
+	current := deployed.GetSpec()
+	t := j.Template(j.assumeImage(digest, workloadpb.TemplateFromProto(current.GetTemplate())))
 	if have := cmp.Or(current.GetLabels()[namespaceLabel], service.DefaultNamespace); deployed != nil && have != j.Namespace() {
 		return nil, errcode.New(errcode.Exists, "choose another name, or move the existing job: fairlead job deploy "+
 			j.Name+" --label "+namespaceLabel+"="+j.Namespace(), "the name is taken by a job in namespace %s", have)
@@ -225,7 +227,7 @@ func ExportJob(w io.Writer, job *fairleadv1.Job) error {
 			Metadata: objectMeta{Labels: t.Metadata.Labels, Annotations: t.Metadata.Annotations},
 			Spec:     executionSpec{int(spec.GetTasks()), int(spec.GetParallelism()), taskTemplate{task}},
 		}},
-		Fairlead: taskExtensions{t.Source, t.Artifact, t.User, int(t.Resources.MaxProcesses), formatMemory(t.Container.ShmBytes), pod.sharedVolumes(t), applicationSpec{t.Application, spec.GetDependsOn()}, spec.GetRunOnDeploy()},
+		Fairlead: taskExtensions{localImageSpec{}, t.Source, t.Artifact, t.User, int(t.Resources.MaxProcesses), formatMemory(t.Container.ShmBytes), pod.sharedVolumes(t), applicationSpec{t.Application, spec.GetDependsOn()}, spec.GetRunOnDeploy()},
 	})
 }
 

@@ -53,6 +53,7 @@ type taskSpec struct {
 func (taskSpec) foreign() foreignFields { return revisionSpec{}.foreign() }
 
 type taskExtensions struct {
+	localImageSpec
 	Source        string   `yaml:"source" doc:"A directory to upload, relative to the manifest, or the digest of an uploaded one."`
 	Artifact      string   `yaml:"artifact" doc:"The digest of an uploaded executable. A command with a slash replaces it."`
 	User          string   `yaml:"user" doc:"The user that runs the tasks."`

@@ -39,6 +39,7 @@ type instanceSplit struct {
 }
 
 type poolExtensions struct {
+	localImageSpec
 	Source        string        `yaml:"source" doc:"A directory to upload, relative to the manifest, or the digest of an uploaded one."`
 	Artifact      string        `yaml:"artifact" doc:"The digest of an uploaded executable. A command with a slash replaces it."`
 	User          string        `yaml:"user" doc:"The user that runs the instances."`
@@ -89,6 +90,7 @@ func (f *File) addPool(r *report, n *yaml.Node) {
 	s := convert(r, serviceDocument{
 		APIVersion: nativeAPIVersion, Metadata: doc.Metadata, Spec: serviceSpec{Template: doc.Spec.Template},
 		Fairlead: fairleadSpec{
+			localImageSpec:  ext.localImageSpec,
 			applicationSpec: ext.applicationSpec,
 			Source:          ext.Source, Artifact: ext.Artifact, User: ext.User, MaxProcesses: ext.MaxProcesses, ShmSize: ext.ShmSize,
 			Release:      ext.Release,
@@ -219,6 +221,6 @@ func exportPool(w io.Writer, s *fairleadv1.Service, t service.Template) error {
 			Metadata: objectMeta{Name: t.Metadata.Name, Labels: t.Metadata.Labels, Annotations: t.Metadata.Annotations},
 			Spec:     exportRevision(t),
 		}},
-		Fairlead: poolExtensions{t.Source, t.Artifact, t.User, int(t.Resources.MaxProcesses), formatMemory(t.Container.ShmBytes), releaseSpec{t.ReleaseCommand, t.ReleaseTimeout}, t.ReadyTimeout, t.Handover, exportRevision(t).sharedVolumes(t), applicationSpec{t.Application, s.GetDependsOn()}},
+		Fairlead: poolExtensions{localImageSpec{}, t.Source, t.Artifact, t.User, int(t.Resources.MaxProcesses), formatMemory(t.Container.ShmBytes), releaseSpec{t.ReleaseCommand, t.ReleaseTimeout}, t.ReadyTimeout, t.Handover, exportRevision(t).sharedVolumes(t), applicationSpec{t.Application, s.GetDependsOn()}},
 	})
 }

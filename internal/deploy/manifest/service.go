@@ -25,16 +25,21 @@ type Service struct {
 	DependsOn []string
 	// SourceDir or Executable is a local path to upload, as written in the manifest. At most one is set.
 	SourceDir, Executable string
+	// Build or ImageArchive is set instead if the image comes from this machine.
+	Build        *Build
+	ImageArchive string
 
 	template      service.Template
 	zeroInstances bool // a pool's Instances is zero, rather than unset
 }
 
-// Template returns the revision template, given the digest of SourceDir or Executable, if any.
+// Template returns the revision template, given the digest of the local program or image, if any.
 func (s Service) Template(digest string) service.Template {
 	t := s.template
 	t.Command, t.Env = slices.Clone(t.Command), maps.Clone(t.Env)
 	switch {
+	case s.UploadsImage():
+		t.Container.Image = service.UploadedImage(digest)
 	case s.SourceDir != "":
 		t.Source = digest
 	case s.Executable != "":
@@ -48,8 +53,8 @@ func (s Service) Template(digest string) service.Template {
 // deployed service is in another namespace, lacks a variable whose value s has [Redacted], or has
 // different settings under the same revision name.
 func (s Service) Request(deployed *fairleadv1.GetServiceResponse, digest string, force bool) (*fairleadv1.DeployRequest, error) {
-	t := s.Template(digest)
 	current := deployed.GetService()
+	t := s.Template(s.assumeImage(digest, workloadpb.TemplateFromProto(cmp.Or(deployed.GetLastSuccessful(), current).GetTemplate())))
 	if current != nil {
 		d := service.Desired{Service: s.Name, Deleted: current.GetDeleted(), Template: workloadpb.TemplateFromProto(current.GetTemplate())}
 		if err := d.CheckKind(t.Kind, "deploy"); err != nil {

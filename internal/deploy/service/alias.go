@@ -43,7 +43,7 @@ const maxReservedNumber = 9_999_999
 func (t Template) Equivalent(o Template) bool { return t.asRequested().Equal(o.asRequested()) }
 
 func (t Template) asRequested() Template {
-	t = t.clone()
+	t = t.clone().WithoutUploadLists()
 	t.Container.Digest = ""
 	for i := range t.Secrets {
 		t.Secrets[i].ResolvedVersion = 0

@@ -360,11 +360,6 @@ func (t Template) Attachments() []Attachment {
 	return all
 }
 
-// Artifacts returns the digests of the uploads that t needs: its executable and its source directory.
-func (t Template) Artifacts() []string {
-	return slices.DeleteFunc([]string{t.Artifact, t.Source}, func(d string) bool { return d == "" })
-}
-
 // SourceCommand returns the path of the program within the source directory, or "" if the program
 // comes from elsewhere.
 func (t Template) SourceCommand() string {
