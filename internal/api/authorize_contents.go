@@ -166,10 +166,13 @@ func (p *permissions) checkTemplate(ctx context.Context, m *fairleadv1.Template,
 	if err := p.checkAccount(t); err != nil {
 		return err
 	}
-	if registry := p.registry.LocalRegistry(t.Container.Image); registry != "" && !p.grants.Allow(rbac.OperateCluster, rbac.Object{}) {
+	for _, registry := range p.localRegistries(t) {
+		if p.grants.Allow(rbac.OperateCluster, rbac.Object{}) {
+			break
+		}
 		if current, err := loadCurrent(); err != nil {
 			return err
-		} else if p.registry.LocalRegistry(current.Template.Container.Image) != registry {
+		} else if !slices.Contains(p.localRegistries(current.Template), registry) {
 			err := p.denied(rbac.OperateCluster, "to use the loopback registry "+registry)
 			err.Hint = "use another registry, or ask an administrator to start the control plane and hosts with --insecure-registry " + registry
 			return err
@@ -187,6 +190,16 @@ func (p *permissions) checkTemplate(ctx context.Context, m *fairleadv1.Template,
 		}
 	}
 	return nil
+}
+
+// localRegistries returns the loopback registries of t's images.
+func (p *permissions) localRegistries(t service.Template) (registries []string) {
+	for _, c := range t.Containers() {
+		if registry := p.registry.LocalRegistry(c.Container.Image); registry != "" {
+			registries = append(registries, registry)
+		}
+	}
+	return registries
 }
 
 // checkAccount requires RunAsRoot for a process that runs under a chosen account. Only the host knows

@@ -67,7 +67,10 @@ func (f programFlags) apply(t *service.Template, words []string, source string) 
 		return editVolumes(t, f.Volume)
 	}
 	setIfGiven(&t.Container.Port, f.port)
-	setIfGiven(&t.Container.PullSecret, f.PullSecret)
+	_ = t.EditContainers(func(_ string, c *service.Template) error { // as in a manifest, they share the secret
+		setIfGiven(&c.Container.PullSecret, f.PullSecret)
+		return nil
+	})
 	if f.Entrypoint != nil {
 		t.Command, t.Container.Args = nonEmpty([]string{*f.Entrypoint}), nil
 	}

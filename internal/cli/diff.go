@@ -119,7 +119,7 @@ func (set manifestSet) printDifferences(c *invocation, cl *client, showEnv bool,
 func compareSecrets(inv *invocation, cl *client, name string, base, requested *fairleadv1.Template) (diffs []manifest.Difference, _ error) {
 	t := workloadpb.TemplateFromProto(requested)
 	keepsTemplate := t.Metadata.Name == "" && t.Equal(workloadpb.TemplateFromProto(base))
-	for _, ref := range t.Secrets {
+	for _, ref := range t.AllSecrets() {
 		resp, err := cl.secrets.GetSecret(inv.ctx, &fairleadv1.GetSecretRequest{Name: ref.Name})
 		if err = apiError(err); errors.Is(err, errcode.NotFound) || errors.Is(err, errcode.Forbidden) {
 			continue

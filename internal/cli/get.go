@@ -323,6 +323,11 @@ func redactEnv(t *fairleadv1.Template) {
 	for name := range t.GetEnv() {
 		t.Env[name] = manifest.Redacted
 	}
+	for _, s := range t.GetSidecars() {
+		for name := range s.GetEnv() {
+			s.Env[name] = manifest.Redacted
+		}
+	}
 }
 
 func listServices(inv *invocation, cl *client, terms []string, onlyPools bool) error {

@@ -66,10 +66,11 @@ func isHiddenSecret(c *invocation, cl *client, name string) bool {
 // secretRefs returns the service's references to secrets, including its pull secret.
 func (s *manifestService) secretRefs() []service.SecretRef {
 	t := s.Template(s.digest)
-	if name := t.Container.PullSecret; name != "" {
-		return append(slices.Clone(t.Secrets), service.SecretRef{Name: name})
+	refs := t.AllSecrets()
+	for _, name := range t.PullSecrets() {
+		refs = append(refs, service.SecretRef{Name: name})
 	}
-	return t.Secrets
+	return refs
 }
 
 // missingPart describes what ref selects but a secret would lack once added is set, or returns "".

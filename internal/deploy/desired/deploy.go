@@ -39,7 +39,7 @@ func (w *Writer) Deploy(ctx context.Context, r Request, d Deployment) (result Re
 	if err := cmp.Or(naming.CheckServiceName(r.Service), d.Template.Validate()); err != nil {
 		return Result{}, err
 	}
-	if err := w.pinImage(ctx, r, &d.Template); err != nil {
+	if err := w.pinImages(ctx, r, &d.Template); err != nil {
 		return Result{}, err
 	}
 	required, err := w.State.RequiresMTLS(ctx)
@@ -212,6 +212,11 @@ func deployNotes(d service.Desired, catalog service.Catalog, revisions []service
 	return notes
 }
 
+// pinImages applies pinImage to each container of t.
+func (w *Writer) pinImages(ctx context.Context, r Request, t *service.Template) error {
+	return t.EditContainers(func(_ string, c *service.Template) error { return w.pinImage(ctx, r, c) })
+}
+
 // pinImage sets the digest of t's image, unless it has one, so that every host and every later rollback
 // runs the same content even if the tag moves.
 //
@@ -249,7 +254,12 @@ func (w *Writer) hasImage(ctx context.Context, name string, c service.Container)
 		return false, nil
 	}
 	same := func(t service.Template) bool {
-		return t.Container.Image == c.Image && t.Container.Digest == c.Digest && t.Container.PullSecret == c.PullSecret
+		for _, other := range t.Containers() {
+			if o := other.Container; o.Image == c.Image && o.Digest == c.Digest && o.PullSecret == c.PullSecret {
+				return true
+			}
+		}
+		return false
 	}
 	j, _, _, jobErr := records.Get(ctx, w.Store, job.KindJob, name)
 	d, _, _, desiredErr := records.Get(ctx, w.Store, service.KindDesired, name)

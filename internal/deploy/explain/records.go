@@ -205,6 +205,10 @@ func (e *explainer) describeRevisions() (out alert.List) {
 		out = append(out, e.describeRetention(doc.Value)...)
 		if r := doc.Value; r.Template.IsContainer() && len(r.Slots) > 0 {
 			out.Add("RevisionImage", "{revision} runs the image {image}.", r.Name, r.Template.Container.PinnedImage())
+			for _, s := range r.Template.Sidecars {
+				out.Add("RevisionSidecar", "{revision} also runs the container {container}, from the image {image}.",
+					r.Name, s.Name, s.Container.PinnedImage())
+			}
 			for _, v := range r.Template.AllVolumes() {
 				home := e.cluster.HostOfVolume(v.Name)
 				out = append(out, alert.New("RevisionVolume", "{revision} runs only on hosts with the volume that it mounts at {path}: {volume}.",

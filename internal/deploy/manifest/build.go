@@ -32,7 +32,7 @@ func (c converter) localImage() string {
 	}
 	c.exactlyOne("fairlead", "build, imageArchive and source", in.Build != nil, in.ImageArchive != "", c.doc.Fairlead.Source != "")
 	if image != "" {
-		c.add(NoEffect, containerPath+".image", "has no effect: the image is uploaded from this machine")
+		c.add(NoEffect, c.path+".image", "has no effect: the image is uploaded from this machine")
 	}
 	if b := in.Build; b != nil {
 		if b.Context = cmp.Or(b.Context, "."); strings.Contains(b.Context, "://") || strings.HasPrefix(b.Context, "git@") {

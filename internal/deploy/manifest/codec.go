@@ -152,7 +152,7 @@ func usualParent(name string) string {
 		value any
 	}{{"spec", serviceSpec{}}, {containerPath, container{}}, {podPath, revisionSpec{}}, {"fairlead", fairleadSpec{}}} {
 		for _, f := range fieldsOf(reflect.TypeOf(parent.value)) {
-			if f.Tag.Get("yaml") == name {
+			if f.Tag.Get("yaml") == name && name != "name" { // too many things have a name
 				return parent.path
 			}
 		}

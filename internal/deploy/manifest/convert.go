@@ -34,30 +34,31 @@ type converter struct {
 	*report
 	doc       serviceDocument
 	pod       revisionSpec
-	container container
+	container container // the one that is being converted
+	path      string    // of container
+	isSidecar bool
 	out       *Service
-	t         *service.Template // part of out
+	t         *service.Template // part of out, or else the settings of a sidecar
 	scaling   *scalingAnnotations
 }
 
 func convert(r *report, doc serviceDocument) Service {
 	s, pod := Service{Name: doc.Metadata.Name}, doc.Spec.Template.Spec
 	r.check("metadata.name", naming.CheckServiceName(s.Name))
-	switch n := len(pod.Containers); {
-	case n == 0:
-		r.add(Invalid, podPath+".containers", "must list one container")
-		return s
-	case n > 1:
-		r.add(Unsupported, podPath+".containers[1]", "sidecars are not supported; deploy each container as its own service")
+	if len(pod.Containers) == 0 {
+		r.add(Invalid, podPath+".containers", "must list a container")
 		return s
 	}
-	c := converter{report: r, doc: doc, pod: pod, container: pod.Containers[0], out: &s, t: &s.template, scaling: &scalingAnnotations{}}
+	c := converter{report: r, doc: doc, pod: pod, out: &s, t: &s.template, scaling: &scalingAnnotations{}}
+	c.container, c.path = pod.Containers[pod.mainIndex()], elementPath(podPath+".containers", pod.mainIndex())
 	c.container.Image = c.localImage()
 	c.metadata()
 	c.program()
 	c.port()
 	c.environment()
 	c.volumes()
+	c.mounts()
+	c.resources()
 	c.limits()
 	c.probes()
 	c.extensions()
@@ -65,6 +66,7 @@ func convert(r *report, doc serviceDocument) Service {
 	c.rollout()
 	c.autoscaling()
 	c.security()
+	c.sidecars()
 	c.traffic()
 	c.unusedFields()
 	c.validate()
@@ -118,7 +120,7 @@ func (c converter) program() {
 	}
 	switch c.t.Command = slices.Concat(in.Command, in.Args); {
 	case len(c.t.Command) == 0:
-		c.add(Invalid, containerPath, "set an image or a command")
+		c.add(Invalid, c.path, "set an image or a command")
 	case source == "" && strings.Contains(c.t.Command[0], "/"):
 		c.out.Executable = c.t.Command[0]
 	}
@@ -129,7 +131,7 @@ func (c converter) program() {
 var upperCaseRepository = regexp.MustCompile(`^[^/:]*[A-Z][^/]*$|/[^:]*[A-Z]`)
 
 func (c converter) image() {
-	const path = containerPath + ".image"
+	path := c.path + ".image"
 	in := c.container
 	c.t.Container.Image = in.Image
 	if strings.ContainsAny(in.Image, "${<") || strings.HasPrefix(in.Image, "ko://") {
@@ -145,7 +147,7 @@ func (c converter) image() {
 	for i, secret := range c.pod.ImagePullSecrets {
 		if i == 0 {
 			c.t.Container.PullSecret = secret.Name
-		} else {
+		} else if !c.isSidecar {
 			c.add(NoEffect, elementPath(podPath+".imagePullSecrets", i), "has no effect: only the first secret is used")
 		}
 	}
@@ -155,14 +157,14 @@ func (c converter) declaredPort() port { return cmp.Or(c.container.Ports...) }
 
 func (c converter) port() {
 	if len(c.container.Ports) > 1 {
-		c.add(Unsupported, containerPath+".ports[1]", "more than one port is not supported")
+		c.add(Unsupported, c.path+".ports[1]", "more than one port is not supported")
 	}
 	declared := c.declaredPort()
 	c.t.Protocol = map[string]view.Protocol{"h2c": view.HTTP2, "grpc": view.GRPC}[declared.Name]
 	number := declared.ContainerPort
 	if !c.t.IsContainer() {
 		if number != 0 {
-			c.add(NoEffect, containerPath+".ports[0].containerPort", "has no effect without an image: listen on $PORT")
+			c.add(NoEffect, c.path+".ports[0].containerPort", "has no effect without an image: listen on $PORT")
 		}
 		return
 	}
@@ -175,13 +177,13 @@ func (c converter) port() {
 		number = knativePort
 	}
 	c.t.Container.Port = number
-	c.checkPart(containerPath+".ports", service.Template{Container: service.Container{Port: number}})
+	c.checkPart(c.path+".ports", service.Template{Container: service.Container{Port: number}})
 }
 
-func (c converter) limits() {
+func (c converter) resources() {
 	quantity := func(field, text string, parse func(string) (int64, error)) int64 {
 		n, err := parse(text)
-		c.check(containerPath+".resources."+field, err)
+		c.check(c.path+".resources."+field, err)
 		return n
 	}
 	in := c.container.Resources
@@ -190,7 +192,10 @@ func (c converter) limits() {
 		MemoryRequestBytes: quantity("requests.memory", in.Requests.Memory, ParseMemory),
 		MilliCPU:           quantity("limits.cpu", in.Limits.CPU, ParseCPU),
 	}
-	c.checkPart(containerPath+".resources", service.Template{Resources: c.t.Resources})
+	c.checkPart(c.path+".resources", service.Template{Resources: c.t.Resources})
+}
+
+func (c converter) limits() {
 	c.t.Resources.MaxProcesses = int64(c.doc.Fairlead.MaxProcesses)
 	c.t.GracePeriod = c.pod.GracePeriod.duration()
 	c.t.RequestTimeout = cmp.Or(c.pod.ResponseStartTimeout, c.pod.Timeout).duration()
@@ -206,12 +211,12 @@ func (c converter) limits() {
 
 func (c converter) probes() {
 	c.t.Probes = service.Probes{
-		Startup:   c.probe(containerPath+".startupProbe", c.container.StartupProbe),
-		Readiness: c.probe(containerPath+".readinessProbe", c.container.ReadinessProbe),
-		Liveness:  c.probe(containerPath+".livenessProbe", c.container.LivenessProbe),
+		Startup:   c.probe(c.path+".startupProbe", c.container.StartupProbe),
+		Readiness: c.probe(c.path+".readinessProbe", c.container.ReadinessProbe),
+		Liveness:  c.probe(c.path+".livenessProbe", c.container.LivenessProbe),
 	}
 	if !c.failed() {
-		c.checkPart(containerPath, service.Template{Probes: c.t.Probes})
+		c.checkPart(c.path, service.Template{Probes: c.t.Probes})
 	}
 }
 
@@ -251,7 +256,9 @@ func (c converter) probe(path string, in *probe) fleet.Probe {
 func (c converter) checkProbePort(path, port string) {
 	declared := c.declaredPort()
 	number := strconv.Itoa(cmp.Or(c.t.Container.Port, declared.ContainerPort))
-	if !slices.Contains([]string{"", "0", "user-port", declared.Name, number}, port) {
+	if c.isSidecar {
+		c.setSidecarPort(path, port)
+	} else if !slices.Contains([]string{"", "0", "user-port", declared.Name, number}, port) {
 		c.add(Unsupported, path, "a probe can only use the serving port; omit the port, or declare it as containerPort")
 	} else if !c.t.IsContainer() && port == number && port != "0" {
 		c.add(NoEffect, path, "has no effect without an image: the probe uses $PORT")
@@ -287,7 +294,7 @@ func (c converter) unusedFields() {
 		c.add(NoEffect, podPath+".timeoutSeconds", "has no effect: responseStartTimeoutSeconds overrides it")
 	}
 	if name := c.declaredPort().Name; (name == "h2c" || name == "grpc") && (own.Protocol == "http" || own.Protocol == "tcp") {
-		c.add(NoEffect, containerPath+".ports[0].name", "has no effect: fairlead.protocol overrides it")
+		c.add(NoEffect, c.path+".ports[0].name", "has no effect: fairlead.protocol overrides it")
 	}
 	if path := podPath + ".terminationGracePeriodSeconds"; c.lines[path] != 0 && pod.GracePeriod == 0 {
 		c.add(Differs, path, "0 stands for the default of %s; to kill instances at once, use 0.001", service.DefaultGracePeriod)
@@ -301,9 +308,9 @@ func (c converter) unusedFields() {
 }
 
 func (c converter) security() {
-	const path = containerPath + ".securityContext"
+	path := c.path + ".securityContext"
 	pod, own := c.pod.SecurityContext, c.container.SecurityContext
-	if shared := c.pod.HostUsers; shared != nil && *shared && c.t.IsContainer() {
+	if shared := c.pod.HostUsers; shared != nil && *shared && c.t.IsContainer() && !c.isSidecar {
 		c.add(NoEffect, podPath+".hostUsers", "has no effect: a container always has a user namespace of its own")
 	} else if shared != nil && !*shared && !c.t.IsContainer() {
 		c.add(Unsupported, podPath+".hostUsers", "cannot be enforced without an image")

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"fmt"
 	"maps"
+	"regexp"
 	"slices"
 	"strings"
 
@@ -47,11 +48,17 @@ type side struct {
 	template *fairleadv1.Template
 }
 
+// envField matches the fields that hold the value of a variable.
+var envField = regexp.MustCompile(`^([a-z0-9-]+: )?env `)
+
 func compare(name string, before, after side, showEnv bool) []Difference {
 	current, desired := before.fieldMap(), after.fieldMap()
-	if from, to := before.template.GetContainer(), after.template.GetContainer(); from.GetDigest() != "" &&
-		to.GetDigest() == "" && from.GetImage() == to.GetImage() && !strings.Contains(to.GetImage(), "@") {
-		current["image digest"], desired["image digest"] = from.GetDigest(), "(the tag is resolved again)"
+	deployed := maps.Collect(workloadpb.TemplateFromProto(before.template).Containers())
+	for container, c := range workloadpb.TemplateFromProto(after.template).Containers() {
+		from, to, field := deployed[container].Container, c.Container, containerField(container, "image digest")
+		if from.Digest != "" && to.Digest == "" && from.Image == to.Image && !strings.Contains(to.Image, "@") {
+			current[field], desired[field] = from.Digest, "(the tag is resolved again)"
+		}
 	}
 	all := maps.Clone(current)
 	maps.Copy(all, desired)
@@ -61,7 +68,7 @@ func compare(name string, before, after side, showEnv bool) []Difference {
 		if from == to {
 			continue
 		}
-		if !showEnv && strings.HasPrefix(field, "env ") {
+		if !showEnv && envField.MatchString(field) {
 			from, to = emptyIf(Redacted, from == ""), emptyIf(Redacted, to == "")
 		}
 		out = append(out, Difference{name, field, from, to})
@@ -104,10 +111,12 @@ func (s side) fieldMap() map[string]string {
 	for _, f := range s.fields {
 		out[f[0]] = f[1]
 	}
-	delete(out, "env")
-	delete(out, "image digest") // not known until the deploy
-	for k, v := range s.template.GetEnv() {
-		out["env "+k] = cmp.Or(v, `""`)
+	for container, c := range workloadpb.TemplateFromProto(s.template).Containers() {
+		delete(out, containerField(container, "env"))
+		delete(out, containerField(container, "image digest")) // not known until the deploy
+		for k, v := range c.Env {
+			out[containerField(container, "env "+k)] = cmp.Or(v, `""`)
+		}
 	}
 	return out
 }
@@ -146,7 +155,7 @@ func Fields(s *fairleadv1.Service) [][2]string {
 		{"release timeout", textIfSet(t.ReleaseTimeout)},
 		{"revision name", t.Metadata.Name},
 	},
-		strategyFields(workloadpb.StrategyFromProto(s.GetStrategy())),
+		sidecarFields(t), strategyFields(workloadpb.StrategyFromProto(s.GetStrategy())),
 		mapFields("label", s.GetLabels()), mapFields("annotation", s.GetAnnotations()),
 		mapFields("revision label", t.Metadata.Labels), mapFields("revision annotation", t.Metadata.Annotations),
 	)
@@ -166,6 +175,7 @@ func programFields(t service.Template) [][2]string {
 		{"directory", t.Dir},
 		{"empty dirs", service.ShellQuote(c.EmptyDirs)},
 		{"read-only dirs", service.ShellQuote(c.ReadOnlyDirs)},
+		{"shared dirs", sharedDirsText(c.EmptyDirNames)},
 		{"shm size", formatMemory(c.ShmBytes)},
 		{"user", t.User},
 		{"non-root", textIfSet(c.RunAsNonRoot)},

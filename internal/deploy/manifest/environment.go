@@ -14,7 +14,7 @@ import (
 func (c converter) environment() {
 	c.t.Env = map[string]string{}
 	for i, in := range c.container.EnvFrom {
-		at := elementPath(containerPath+".envFrom", i)
+		at := elementPath(c.path+".envFrom", i)
 		if !c.exactlyOne(at, "secretRef and configMapRef", in.Secret != nil, in.ConfigMap != nil) {
 			continue
 		}
@@ -25,12 +25,14 @@ func (c converter) environment() {
 	}
 	seen := map[string]bool{}
 	for i, in := range c.container.Env {
-		at := elementPath(containerPath+".env", i)
+		at := elementPath(c.path+".env", i)
 		if seen[in.Name] {
 			c.add(NoEffect, at, "%s is defined again, which replaces the earlier value", in.Name)
 		}
 		seen[in.Name] = true
-		if in.Name != "PORT" {
+		if in.Name == "PORT" && c.isSidecar && in.ValueFrom == nil {
+			c.t.Env[in.Name] = c.expand(at+".value", in.Value)
+		} else if in.Name != "PORT" || c.isSidecar {
 			c.variable(at, in)
 		} else if port := c.t.Container.Port; port == 0 || in.Value != strconv.Itoa(port) {
 			c.add(Invalid, at, "PORT is always the port to listen on; remove it, or make it equal the image's containerPort")
@@ -75,7 +77,7 @@ func (c converter) expand(at, value string) string {
 			return earlier
 		case name == "PORT" && c.t.Container.Port != 0:
 			return strconv.Itoa(c.t.Container.Port)
-		case name == "PORT" || slices.ContainsFunc(c.t.Secrets, mayDefine):
+		case name == "PORT" && !c.isSidecar || slices.ContainsFunc(c.t.Secrets, mayDefine):
 			c.add(Unsupported, at, "cannot expand %s, which only the host knows; use it in args, "+
 				"or store the whole value as a secret", reference)
 		}

@@ -37,13 +37,13 @@ func Export(w io.Writer, s *fairleadv1.Service, settings *fairleadv1.ServiceSett
 	}
 	doc.Fairlead.applicationSpec = applicationSpec{t.Application, s.GetDependsOn()}
 	doc.Spec.Template = revisionTemplate{
-		Metadata: objectMeta{Name: t.Metadata.Name, Labels: t.Metadata.Labels, Annotations: t.Metadata.Annotations},
+		Metadata: objectMeta{Name: t.Metadata.Name, Labels: t.Metadata.Labels, Annotations: exportAnnotations(t)},
 		Spec:     exportRevision(t),
 	}
 	doc.Fairlead.SharedVolumes = doc.Spec.Template.Spec.sharedVolumes(t)
 	if a := workloadpb.AutoscalingFromProto(s.GetAutoscaling()); a.Enabled() {
 		doc.Fairlead.Instances = 0
-		doc.Spec.Template.Metadata.Annotations = withScalingAnnotations(t.Metadata.Annotations, a)
+		doc.Spec.Template.Metadata.Annotations = withScalingAnnotations(exportAnnotations(t), a)
 	}
 	for _, target := range s.GetTraffic() {
 		doc.Spec.Traffic = append(doc.Spec.Traffic, trafficTarget{
@@ -83,39 +83,55 @@ func exportMetadata(s *fairleadv1.Service) objectMeta {
 func exportRevision(t service.Template) revisionSpec {
 	pod := revisionSpec{
 		Concurrency: nilIfZero(t.Concurrency), Timeout: toSeconds(t.RequestTimeout), GracePeriod: toSeconds(t.GracePeriod),
-		Containers: []container{exportContainer(t)},
 	}
-	if name := t.Container.PullSecret; name != "" {
-		pod.ImagePullSecrets = []objectName{{name}}
+	for _, name := range t.PullSecrets() {
+		pod.ImagePullSecrets = append(pod.ImagePullSecrets, objectName{name})
 	}
-	for _, ref := range t.Secrets {
-		pod.addSecret(ref)
+	for _, c := range t.Containers() { // first, so that generated names avoid these
+		for _, name := range slices.Sorted(maps.Values(c.Container.EmptyDirNames)) {
+			if !pod.hasVolume(name) {
+				pod.Volumes = append(pod.Volumes, volume{Name: name, EmptyDir: &emptyDir{}})
+			}
+		}
 	}
-	for _, dir := range t.Container.EmptyDirs {
-		pod.mount(volume{EmptyDir: &emptyDir{}}, volumeMount{MountPath: dir})
-	}
-	for _, dir := range t.Container.ReadOnlyDirs {
-		pod.mount(volume{EmptyDir: &emptyDir{}}, volumeMount{MountPath: dir, ReadOnly: true})
-	}
-	for _, v := range t.Volumes {
-		pod.mount(volume{Claim: &claimVolume{Name: v.Name}},
-			volumeMount{MountPath: v.Path, SubPath: v.SubPath, ReadOnly: v.ReadOnly})
-	}
+	pod.Containers = []container{pod.exportContainer(t)}
+	pod.exportSidecars(t)
 	return pod
 }
 
 // sharedVolumes returns the names under which pod, the export of t, lists t's shared volumes.
 func (pod revisionSpec) sharedVolumes(t service.Template) (names []string) {
-	last := pod.Volumes[len(pod.Volumes)-len(t.Volumes):]
-	for i, v := range t.Volumes {
+	mounts := slices.Clone(t.Volumes) // in the order of their export
+	for _, s := range t.Sidecars {
+		mounts = append(mounts, s.Volumes...)
+	}
+	claims := slices.DeleteFunc(slices.Clone(pod.Volumes), func(v volume) bool { return v.Claim == nil })
+	for i, v := range mounts {
 		if v.Shared {
-			names = append(names, last[i].Name)
+			names = append(names, claims[i].Name)
 		}
 	}
 	return names
 }
 
-func exportContainer(t service.Template) container {
+// exportContainer returns t's main container, and adds its volumes to pod.
+func (pod *revisionSpec) exportContainer(t service.Template) container {
+	c := exportProgram(t)
+	for _, ref := range t.Secrets {
+		pod.addSecret(&c, ref)
+	}
+	for i, dir := range slices.Concat(t.Container.EmptyDirs, t.Container.ReadOnlyDirs) {
+		m := volumeMount{Name: t.Container.EmptyDirNames[dir], MountPath: dir, ReadOnly: i >= len(t.Container.EmptyDirs)}
+		pod.mount(&c, volume{EmptyDir: &emptyDir{}}, m)
+	}
+	for _, v := range t.Volumes {
+		pod.mount(&c, volume{Claim: &claimVolume{Name: v.Name}},
+			volumeMount{MountPath: v.Path, SubPath: v.SubPath, ReadOnly: v.ReadOnly})
+	}
+	return c
+}
+
+func exportProgram(t service.Template) container {
 	c := container{
 		Image: t.Container.Image, Command: t.Command, Args: t.Container.Args, WorkingDir: t.Dir,
 		Resources: resources{
@@ -144,18 +160,18 @@ func exportContainer(t service.Template) container {
 	return c
 }
 
-func (pod *revisionSpec) addSecret(ref service.SecretRef) {
+func (pod *revisionSpec) addSecret(c *container, ref service.SecretRef) {
 	key := keyRef{Name: ref.Name, Key: ref.Key, Version: nilIfZero(ref.Version), Optional: ref.Optional}
 	if _, ambiguous := keyAsVersion(ref.Key); ambiguous {
 		key.Version = &ref.Version
 	}
 	files := volumeFiles{Version: key.Version, Optional: ref.Optional}
-	switch c := &pod.Containers[0]; {
+	switch {
 	case ref.Path != "" && ref.AllKeys:
-		pod.mount(volume{Secret: &secretVolume{ref.Name, files}}, volumeMount{MountPath: ref.Path})
+		pod.mount(c, volume{Secret: &secretVolume{ref.Name, files}}, volumeMount{MountPath: ref.Path})
 	case ref.Path != "":
 		files.Items = []volumeItem{{Key: ref.Key, Path: "file"}}
-		pod.mount(volume{Secret: &secretVolume{ref.Name, files}}, volumeMount{MountPath: ref.Path, SubPath: "file"})
+		pod.mount(c, volume{Secret: &secretVolume{ref.Name, files}}, volumeMount{MountPath: ref.Path, SubPath: "file"})
 	case ref.AllKeys:
 		c.EnvFrom = append(c.EnvFrom, envSource{Prefix: ref.Env, Secret: &allKeysRef{ref.Name, ref.Version, ref.Optional}})
 	default:
@@ -163,12 +179,18 @@ func (pod *revisionSpec) addSecret(ref service.SecretRef) {
 	}
 }
 
-func (pod *revisionSpec) mount(v volume, m volumeMount) {
-	v.Name = fmt.Sprintf("volume-%d", len(pod.Volumes)+1)
-	m.Name = v.Name
-	pod.Volumes = append(pod.Volumes, v)
-	c := &pod.Containers[0]
+// mount adds m to c. Unless m names a volume, it adds v to pod.
+func (pod *revisionSpec) mount(c *container, v volume, m volumeMount) {
+	for n := len(pod.Volumes) + 1; m.Name == ""; n++ {
+		if v.Name = fmt.Sprintf("volume-%d", n); !pod.hasVolume(v.Name) {
+			m.Name, pod.Volumes = v.Name, append(pod.Volumes, v)
+		}
+	}
 	c.VolumeMounts = append(c.VolumeMounts, m)
+}
+
+func (pod *revisionSpec) hasVolume(name string) bool {
+	return slices.ContainsFunc(pod.Volumes, func(v volume) bool { return v.Name == name })
 }
 
 func exportProbe(p fleet.Probe) *probe {

@@ -73,7 +73,8 @@ type revisionSpec struct {
 	Timeout              seconds      `yaml:"timeoutSeconds" doc:"Time to the first byte of a response, including queueing."`
 	ResponseStartTimeout seconds      `yaml:"responseStartTimeoutSeconds" doc:"Overrides timeoutSeconds."`
 	GracePeriod          seconds      `yaml:"terminationGracePeriodSeconds" doc:"Time from SIGTERM to SIGKILL. Default: 10."`
-	Containers           []container  `yaml:"containers" required:"true" single:"true" doc:"Exactly one."`
+	Containers           []container  `yaml:"containers" required:"true" doc:"The one with ports, or else the first, is the main container. The others are sidecars."`
+	InitContainers       []container  `yaml:"initContainers" doc:"Each runs to success, in order, before the containers start."`
 	Volumes              []volume     `yaml:"volumes"`
 	ImagePullSecrets     []objectName `yaml:"imagePullSecrets" doc:"Only the first is used."`
 	SecurityContext      podSecurity  `yaml:"securityContext"`
@@ -88,7 +89,7 @@ func (revisionSpec) foreign() foreignFields {
 			"priorityClassName restartPolicy schedulerName serviceAccount " +
 			"setHostnameAsFQDN shareProcessNamespace subdomain tolerations topologySpreadConstraints",
 		unsupported: "activeDeadlineSeconds dnsConfig ephemeralContainers hostAliases hostIPC hostNetwork " +
-			"hostPID initContainers readinessGates resourceClaims resources runtimeClassName schedulingGates",
+			"hostPID readinessGates resourceClaims resources runtimeClassName schedulingGates",
 	}
 }
 
@@ -97,6 +98,7 @@ type objectName struct {
 }
 
 type container struct {
+	Name            string            `yaml:"name" doc:"Identifies a sidecar or init container in logs, errors and dependencies."`
 	Image           string            `yaml:"image" doc:"If omitted, the command runs as a process on the host."`
 	Command         []string          `yaml:"command" doc:"Without an image or a source, a program with a slash is a local file to upload."`
 	Args            []string          `yaml:"args"`
@@ -110,12 +112,12 @@ type container struct {
 	ReadinessProbe  *probe            `yaml:"readinessProbe" doc:"Decides whether an instance receives traffic."`
 	LivenessProbe   *probe            `yaml:"livenessProbe" doc:"Restarts an instance when it fails."`
 	SecurityContext containerSecurity `yaml:"securityContext"`
+	RestartPolicy   string            `yaml:"restartPolicy" doc:"Always makes one of the initContainers a sidecar."`
 }
 
 func (container) foreign() foreignFields {
 	return foreignFields{
-		descriptive: "name",
-		ignored: "imagePullPolicy resizePolicy restartPolicy stdin stdinOnce terminationMessagePath " +
+		ignored: "imagePullPolicy resizePolicy stdin stdinOnce terminationMessagePath " +
 			"terminationMessagePolicy tty",
 		unsupported: "lifecycle volumeDevices",
 	}
@@ -292,7 +294,7 @@ func (probe) foreign() foreignFields { return foreignFields{ignored: "terminatio
 
 type probeAddress struct {
 	Host string `yaml:"host" enum:"127.0.0.1 localhost"`
-	Port string `yaml:"port" doc:"If set, it must be the serving port."`
+	Port string `yaml:"port" doc:"In the main container, it can only be the serving port. A sidecar's probe must set it."`
 }
 
 type httpAction struct {

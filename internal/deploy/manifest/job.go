@@ -134,14 +134,22 @@ func dropServiceSettings(r *report, doc *jobDocument) {
 	}
 	drop("spec.template.metadata.name", inner.Name != "")
 	inner.Name = ""
-	containers := doc.Spec.Template.Spec.Template.Spec.Containers
-	for i := range containers {
-		c, at := &containers[i], elementPath(taskPath+".containers", i)
+	task := &doc.Spec.Template.Spec.Template.Spec
+	for i := range task.InitContainers {
+		c := &task.InitContainers[i]
+		drop(elementPath(taskPath+".initContainers", i)+".livenessProbe", c.LivenessProbe != nil)
+		c.LivenessProbe = nil
+	}
+	for i := range task.Containers {
+		c, at := &task.Containers[i], elementPath(taskPath+".containers", i)
 		drop(at+".ports", len(c.Ports) > 0)
-		drop(at+".startupProbe", c.StartupProbe != nil)
 		drop(at+".readinessProbe", c.ReadinessProbe != nil)
 		drop(at+".livenessProbe", c.LivenessProbe != nil)
-		c.Ports, c.StartupProbe, c.ReadinessProbe, c.LivenessProbe = nil, nil, nil, nil
+		c.Ports, c.ReadinessProbe, c.LivenessProbe = nil, nil, nil
+		if i == 0 { // a sidecar's delays the next container
+			drop(at+".startupProbe", c.StartupProbe != nil)
+			c.StartupProbe = nil
+		}
 	}
 }
 
@@ -158,7 +166,7 @@ func convertTask(r *report, doc jobDocument) Service {
 	s := convert(inner, serviceDocument{
 		APIVersion: nativeAPIVersion, Metadata: doc.Metadata,
 		Spec: serviceSpec{Template: revisionTemplate{Metadata: doc.Spec.Template.Metadata, Spec: revisionSpec{
-			GracePeriod: task.GracePeriod, Containers: task.Containers, Volumes: task.Volumes,
+			GracePeriod: task.GracePeriod, Containers: task.Containers, InitContainers: task.InitContainers, Volumes: task.Volumes,
 			ImagePullSecrets: task.ImagePullSecrets, SecurityContext: task.SecurityContext, ServiceAccount: task.ServiceAccount,
 		}}},
 		Fairlead: fairleadSpec{
@@ -187,7 +195,7 @@ func (j Job) Request(deployed *fairleadv1.Job, digest string, force bool) (*fair
 		return nil, errcode.New(errcode.Exists, "choose another name, or move the existing job: fairlead job deploy "+
 			j.Name+" --label "+namespaceLabel+"="+j.Namespace(), "the name is taken by a job in namespace %s", have)
 	}
-	if err := restoreRedacted(t.Env, current.GetTemplate()); err != nil {
+	if err := restoreRedacted(&t, current.GetTemplate()); err != nil {
 		return nil, err
 	}
 	if base := workloadpb.TemplateFromProto(current.GetTemplate()); t.Equivalent(base) && !force {
@@ -215,7 +223,7 @@ func ExportJob(w io.Writer, job *fairleadv1.Job) error {
 	pod := exportRevision(t)
 	task := taskSpec{
 		Timeout: toSeconds(spec.GetTaskTimeout().AsDuration()), GracePeriod: pod.GracePeriod,
-		Containers: pod.Containers, Volumes: pod.Volumes, ImagePullSecrets: pod.ImagePullSecrets,
+		Containers: pod.Containers, InitContainers: pod.InitContainers, Volumes: pod.Volumes, ImagePullSecrets: pod.ImagePullSecrets,
 	}
 	if spec.MaxRetries != nil {
 		task.MaxRetries = new(int(spec.GetMaxRetries()))
@@ -224,7 +232,7 @@ func ExportJob(w io.Writer, job *fairleadv1.Job) error {
 		APIVersion: cloudRunAPIVersion, Kind: "Job",
 		Metadata: exportMetadata(&fairleadv1.Service{Service: job.GetName(), Labels: spec.GetLabels(), Annotations: annotations}),
 		Spec: jobSpec{executionTemplate{
-			Metadata: objectMeta{Labels: t.Metadata.Labels, Annotations: t.Metadata.Annotations},
+			Metadata: objectMeta{Labels: t.Metadata.Labels, Annotations: exportAnnotations(t)},
 			Spec:     executionSpec{int(spec.GetTasks()), int(spec.GetParallelism()), taskTemplate{task}},
 		}},
 		Fairlead: taskExtensions{localImageSpec{}, t.Source, t.Artifact, t.User, int(t.Resources.MaxProcesses), formatMemory(t.Container.ShmBytes), pod.sharedVolumes(t), applicationSpec{t.Application, spec.GetDependsOn()}, spec.GetRunOnDeploy()},
@@ -262,6 +270,7 @@ func JobFields(spec *fairleadv1.JobSpec) [][2]string {
 		{"catch-up", string(s.Schedule.CatchUp)},
 		{"suspended", textIfSet(s.Schedule.Suspended)},
 	},
+		sidecarFields(t),
 		mapFields("label", spec.GetLabels()), mapFields("annotation", spec.GetAnnotations()),
 		mapFields("run label", t.Metadata.Labels), mapFields("run annotation", t.Metadata.Annotations),
 	)

@@ -43,7 +43,8 @@ type taskSpec struct {
 	MaxRetries       *int         `yaml:"maxRetries" doc:"Retries of a failed task. Default: 3."`
 	Timeout          seconds      `yaml:"timeoutSeconds" doc:"Time limit of each attempt. Default: 600."`
 	GracePeriod      seconds      `yaml:"terminationGracePeriodSeconds" doc:"Time from SIGTERM to SIGKILL. Default: 10."`
-	Containers       []container  `yaml:"containers" required:"true" single:"true" doc:"Exactly one."`
+	Containers       []container  `yaml:"containers" required:"true" doc:"The one with ports, or else the first, is the main container. The others are sidecars."`
+	InitContainers   []container  `yaml:"initContainers" doc:"Each runs to success, in order, before the containers start."`
 	Volumes          []volume     `yaml:"volumes"`
 	ImagePullSecrets []objectName `yaml:"imagePullSecrets" doc:"Only the first is used."`
 	SecurityContext  podSecurity  `yaml:"securityContext"`

@@ -86,7 +86,7 @@ spec: {template: {spec: {template: {spec: {containers: [{image: web}]}}}}}
 		{edit("containers:", "taskCount: 2, containers:"), UnknownField, taskPath + ".taskCount"},
 		{edit("containers:", "timeoutSeconds: 10m, containers:"), Invalid, taskPath + ".timeoutSeconds"},
 		{edit("image: web", "image: '${IMAGE}'"), Invalid, container + ".image"},
-		{edit("{image: web}", "{image: a}, {image: b}"), Unsupported, taskPath + ".containers[1]"},
+		{edit("{image: web}", "{image: a}, {command: [b]}"), Invalid, taskPath + ".containers[1].image"},
 		{edit("image: web", "image: web, ports: [{containerPort: 80}]"), NoEffect, container + ".ports"},
 		{edit("image: web", "image: web, startupProbe: {}"), NoEffect, container + ".startupProbe"},
 		{edit("image: web", "image: web, envFrom: [{configMapRef: {name: c}}]"), Differs, container + ".envFrom[0]"},

@@ -56,6 +56,7 @@ var keyRules = []struct {
 	{cloudRun, "manualInstanceCount", converter.manualScale},
 	{serving, "progress-deadline", converter.progressDeadline},
 	{cloudRun, "sessionAffinity", converter.sessionAffinity},
+	{cloudRun, "container-dependencies", discards}, // see dependenciesKey
 
 	{autoscaling, "activation-scale initial-scale", ignores(": a revision starts with the instances that its demand needs")},
 	{autoscaling, "metric-aggregation-algorithm panic-threshold-percentage panic-window-percentage scale-down-delay " +
@@ -63,7 +64,7 @@ var keyRules = []struct {
 	{cloudRun, "cloudsql-instances", ignores(": there are no /cloudsql sockets, so connect to the database over TCP")},
 	{cloudRun, "network-interfaces vpc-access-connector vpc-access-egress", ignores(": instances use their host's network")},
 	{cloudRun, "secrets", ignores(": create each secret under its alias")},
-	{cloudRun, "binary-authorization-breakglass container-dependencies cpu-throttling custom-audiences " +
+	{cloudRun, "binary-authorization-breakglass cpu-throttling custom-audiences " +
 		"encryption-key-shutdown-hours execution-environment startup-cpu-boost", ignores("")},
 	{networking, "certificate-class disable-auto-tls disable-external-domain-tls", ignores("")},
 	{networking, "ingress-class", converter.ingressClass},

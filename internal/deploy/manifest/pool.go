@@ -191,7 +191,9 @@ func dropPortSettings(r *report, doc *poolDocument) {
 	for i := range pod.Containers {
 		c, at := &pod.Containers[i], elementPath(podPath+".containers", i)
 		drop(at+".ports", len(c.Ports) > 0)
-		c.Ports = nil
+		if c.Ports = nil; i > 0 {
+			continue // a sidecar's probes have their own port
+		}
 		for name, p := range map[string]**probe{
 			"startupProbe": &c.StartupProbe, "readinessProbe": &c.ReadinessProbe, "livenessProbe": &c.LivenessProbe,
 		} {
@@ -218,7 +220,7 @@ func exportPool(w io.Writer, s *fairleadv1.Service, t service.Template) error {
 		APIVersion: cloudRunAPIVersion, Kind: "WorkerPool",
 		Metadata: exportMetadata(&fairleadv1.Service{Service: s.GetService(), Labels: s.GetLabels(), Annotations: settings}),
 		Spec: poolSpec{Template: revisionTemplate{
-			Metadata: objectMeta{Name: t.Metadata.Name, Labels: t.Metadata.Labels, Annotations: t.Metadata.Annotations},
+			Metadata: objectMeta{Name: t.Metadata.Name, Labels: t.Metadata.Labels, Annotations: exportAnnotations(t)},
 			Spec:     exportRevision(t),
 		}},
 		Fairlead: poolExtensions{localImageSpec{}, t.Source, t.Artifact, t.User, int(t.Resources.MaxProcesses), formatMemory(t.Container.ShmBytes), releaseSpec{t.ReleaseCommand, t.ReleaseTimeout}, t.ReadyTimeout, t.Handover, exportRevision(t).sharedVolumes(t), applicationSpec{t.Application, s.GetDependsOn()}},

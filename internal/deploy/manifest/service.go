@@ -64,7 +64,7 @@ func (s Service) Request(deployed *fairleadv1.GetServiceResponse, digest string,
 	if current.GetDeleted() {
 		current = nil
 	}
-	if err := cmp.Or(s.checkNamespace(current), restoreRedacted(t.Env, current.GetTemplate())); err != nil {
+	if err := cmp.Or(s.checkNamespace(current), restoreRedacted(&t, current.GetTemplate())); err != nil {
 		return nil, err
 	}
 	base := workloadpb.TemplateFromProto(cmp.Or(deployed.GetLastSuccessful(), current).GetTemplate())
@@ -75,7 +75,7 @@ func (s Service) Request(deployed *fairleadv1.GetServiceResponse, digest string,
 	if t.Equivalent(base) && !force {
 		t = base
 	} else if pending := workloadpb.TemplateFromProto(current.GetTemplate()); t.Equivalent(pending) {
-		t.Secrets = pending.Secrets // keeps their order
+		t = t.WithSecretsOf(pending) // keeps their order
 	}
 	req := &fairleadv1.DeployRequest{
 		Service: s.Name, ExpectedGeneration: deployed.GetService().GetGeneration(), Force: force,
@@ -111,16 +111,21 @@ func (s Service) checkNamespace(current *fairleadv1.Service) error {
 	return errcode.New(errcode.Exists, hint, "the name is taken by a service in namespace %s", have)
 }
 
-func restoreRedacted(env map[string]string, current *fairleadv1.Template) error {
-	for _, name := range slices.Sorted(maps.Keys(env)) {
-		if env[name] != Redacted {
-			continue
+// restoreRedacted replaces each [Redacted] value in t with the one that the same container has in current.
+func restoreRedacted(t *service.Template, current *fairleadv1.Template) error {
+	deployed := maps.Collect(workloadpb.TemplateFromProto(current).Containers())
+	return t.EditContainers(func(container string, c *service.Template) error {
+		c.Env = maps.Clone(c.Env)
+		for _, name := range slices.Sorted(maps.Keys(c.Env)) {
+			if c.Env[name] != Redacted {
+				continue
+			}
+			var ok bool
+			if c.Env[name], ok = deployed[container].Env[name]; !ok {
+				return errcode.New(errcode.Invalid, "fill in the value, or export the manifest with --show-env",
+					"the value of %s is hidden, and there is no deployed value to keep", name)
+			}
 		}
-		var ok bool
-		if env[name], ok = current.GetEnv()[name]; !ok {
-			return errcode.New(errcode.Invalid, "fill in the value, or export the manifest with --show-env",
-				"the value of %s is hidden, and there is no deployed value to keep", name)
-		}
-	}
-	return nil
+		return nil
+	})
 }

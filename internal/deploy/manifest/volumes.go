@@ -22,7 +22,7 @@ func (c converter) volumes() {
 			c.exactlyOne(at, "secret, configMap, emptyDir, csi, nfs and persistentVolumeClaim",
 				v.Secret != nil, v.ConfigMap != nil, v.EmptyDir != nil, v.CSI != nil, v.NFS != nil, v.Claim != nil)
 		}
-		if !slices.ContainsFunc(c.container.VolumeMounts, func(m volumeMount) bool { return m.Name == v.Name }) {
+		if c.pod.mountCount(v.Name) == 0 {
 			c.add(NoEffect, at, "has no effect, because it is not mounted")
 		}
 	}
@@ -31,9 +31,16 @@ func (c converter) volumes() {
 			c.add(Invalid, elementPath("fairlead.sharedVolumes", i), "there is no persistentVolumeClaim, nfs or csi volume %q", name)
 		}
 	}
+}
+
+func (c converter) mounts() {
+	byName := map[string]volume{}
+	for _, v := range c.pod.Volumes {
+		byName[v.Name] = v
+	}
 	mounted := map[[2]string]bool{} // by volume and subPath
 	for i, m := range c.container.VolumeMounts {
-		at, dir := elementPath(containerPath+".volumeMounts", i), [2]string{m.Name, m.SubPath}
+		at, dir := elementPath(c.path+".volumeMounts", i), [2]string{m.Name, m.SubPath}
 		switch v, ok := byName[m.Name]; {
 		case !ok:
 			c.add(Invalid, at+".name", "there is no volume %q", m.Name)
@@ -46,15 +53,31 @@ func (c converter) volumes() {
 		case !c.t.IsContainer():
 			c.add(Unsupported, at, "an emptyDir volume needs an image; a process has its own working directory")
 		case mounted[dir]:
-			c.add(Unsupported, at, "an emptyDir volume can be mounted only once")
-		case m.ReadOnly:
-			mounted[dir] = true
-			c.t.Container.ReadOnlyDirs = append(c.t.Container.ReadOnlyDirs, m.MountPath)
+			c.add(Unsupported, at, "an emptyDir volume can be mounted only once in each container")
 		default:
 			mounted[dir] = true
-			c.t.Container.EmptyDirs = append(c.t.Container.EmptyDirs, m.MountPath)
+			c.mountEmptyDir(at, m)
 		}
 	}
+}
+
+func (c converter) mountEmptyDir(at string, m volumeMount) {
+	out := &c.t.Container
+	if m.ReadOnly {
+		out.ReadOnlyDirs = append(out.ReadOnlyDirs, m.MountPath)
+	} else {
+		out.EmptyDirs = append(out.EmptyDirs, m.MountPath)
+	}
+	if c.pod.mountCount(m.Name) == 1 {
+		return
+	}
+	if m.SubPath != "" {
+		c.add(Unsupported, at+".subPath", "is not supported in an emptyDir volume that containers share; mount the whole volume")
+	}
+	if out.EmptyDirNames == nil {
+		out.EmptyDirNames = map[string]string{}
+	}
+	out.EmptyDirNames[m.MountPath] = m.Name
 }
 
 func (c converter) mountFiles(at string, m volumeMount, v secretVolume, isConfigMap bool) {

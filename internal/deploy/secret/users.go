@@ -79,25 +79,29 @@ func (s *Store) freezeUsers(ctx context.Context, tx *records.Tx, name string) ([
 // secret, version or key is missing, or if the values cannot be delivered as t specifies.
 func (s *Store) Resolve(ctx context.Context, t service.Template) (service.Template, error) {
 	secrets := map[string]Secret{} // read once, so that all references get the same latest version
-	t.Secrets = slices.Clone(t.Secrets)
-	for i, ref := range t.Secrets {
-		var err error
+	err := t.EditContainers(func(_ string, c *service.Template) error { return s.resolveContainer(ctx, c, secrets) })
+	return t, err
+}
+
+func (s *Store) resolveContainer(ctx context.Context, c *service.Template, secrets map[string]Secret) (err error) {
+	c.Secrets = slices.Clone(c.Secrets)
+	for i, ref := range c.Secrets {
 		secret, loaded := secrets[ref.Name]
 		if !loaded {
 			if secret, _, err = s.load(ctx, ref.Name); err != nil {
-				return t, err
+				return err
 			}
 			secrets[ref.Name] = secret
 		}
 		requested := service.SecretSelector{Name: ref.Name, Version: ref.Version, Key: ref.Key}
-		if t.Secrets[i].ResolvedVersion, err = secret.find(requested); err != nil && !ref.Optional {
-			return t, err
+		if c.Secrets[i].ResolvedVersion, err = secret.find(requested); err != nil && !ref.Optional {
+			return err
 		}
 	}
-	_, err := t.ExpandSecrets(func(sel service.SecretSelector) (service.SecretValues, error) {
+	_, err = c.ExpandSecrets(func(sel service.SecretSelector) (service.SecretValues, error) {
 		return s.Read(ctx, sel)
 	})
-	return t, err
+	return err
 }
 
 // Claim returns an [errcode.NotFound] error unless the secrets of the resolved template t exist. It
@@ -141,7 +145,7 @@ func (s *Store) Authorize(ctx context.Context, host string, sel service.SecretSe
 // Alerts reports the secrets of a service that cannot be read, or that a deploy would update.
 func (s *Store) Alerts(ctx context.Context, d service.Desired) (alerts alert.List) {
 	reported := map[string]bool{}
-	for _, ref := range d.Template.Secrets {
+	for _, ref := range d.Template.AllSecrets() {
 		if reported[ref.Name] {
 			continue
 		}

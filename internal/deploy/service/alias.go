@@ -43,7 +43,15 @@ const maxReservedNumber = 9_999_999
 func (t Template) Equivalent(o Template) bool { return t.asRequested().Equal(o.asRequested()) }
 
 func (t Template) asRequested() Template {
-	t = t.clone().WithoutUploadLists()
+	_ = t.EditContainers(func(_ string, c *Template) error {
+		*c = c.containerAsRequested()
+		return nil
+	})
+	return t.WithoutUploadLists()
+}
+
+func (t Template) containerAsRequested() Template {
+	t = t.clone()
 	t.Container.Digest = ""
 	for i := range t.Secrets {
 		t.Secrets[i].ResolvedVersion = 0
@@ -80,7 +88,7 @@ func (e DeployEdit) bindAlias(base, pending Template, revs []Revision) (Template
 	err := bound.CheckAliasReuse(t, e.Force != "")
 	// A new revision gets the latest secrets, because the earlier ones may have been revoked.
 	if revision.State != RevisionServing || !bound.Equal(base) {
-		bound.Secrets = t.Secrets
+		bound = bound.WithSecretsOf(t)
 	}
 	return bound, err
 }

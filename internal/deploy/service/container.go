@@ -53,7 +53,7 @@ func (t Template) checkContainer() error {
 			return naming.Invalidf("use a name such as NET_RAW, or ALL", "unknown capability %q", capability)
 		}
 	}
-	return cmp.Or(c.checkImage(), t.checkMounts(), checkArguments(slices.Concat(t.Command, c.Args)))
+	return cmp.Or(c.checkImage(), t.checkMounts(), c.checkEmptyDirNames(), checkArguments(slices.Concat(t.Command, c.Args)))
 }
 
 func (c Container) checkImage() error {

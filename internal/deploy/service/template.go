@@ -133,8 +133,8 @@ type Container struct {
 	DropCapabilities []string `json:"dropCapabilities,omitempty"`
 	// ReadOnlyDirs lists the absolute paths of directories that hold only the secret files below them.
 	ReadOnlyDirs []string `json:"readOnlyDirs,omitempty"`
-	// EmptyDirNames names some of EmptyDirs, by path. The containers of an instance share directories that
-	// have one name.
+	// EmptyDirNames names some of EmptyDirs and ReadOnlyDirs, by path. The containers of an instance share
+	// directories that have one name.
 	EmptyDirNames map[string]string `json:"emptyDirNames,omitempty"`
 	// ShmBytes is the size of /dev/shm. Zero selects the default.
 	ShmBytes int64 `json:"shmBytes,omitempty"`
@@ -285,10 +285,10 @@ func (t Template) clone() Template {
 }
 
 // EffectiveReadyTimeout returns how long instances may take to become ready. Unless ReadyTimeout is
-// set, that is a minute, or longer if the probes allow a slower start.
+// set, that is a minute, or longer if the probes or init containers allow a slower start.
 func (t Template) EffectiveReadyTimeout() time.Duration {
 	const margin = 30 * time.Second // to launch the instance, and for it to stay live
-	return cmp.Or(max(t.ReadyTimeout, 0), max(time.Minute, t.Probes.timeToReady()+margin))
+	return cmp.Or(max(t.ReadyTimeout, 0), max(time.Minute, t.sidecarStartTime()+t.Probes.timeToReady()+margin))
 }
 
 // MaxConcurrency returns Concurrency or its default.
@@ -345,10 +345,10 @@ const (
 // Attachments lists the secrets, volumes and queue that t uses.
 func (t Template) Attachments() []Attachment {
 	var all []Attachment
-	for _, s := range t.Secrets {
+	for _, s := range t.AllSecrets() {
 		all = append(all, Attachment{AttachedSecret, s.Name, fmt.Sprintf("key=%q allKeys=%t version=%d", s.Key, s.AllKeys, s.Version)})
 	}
-	if name := t.Container.PullSecret; name != "" {
+	for _, name := range t.PullSecrets() {
 		all = append(all, Attachment{Kind: AttachedPullSecret, Name: name})
 	}
 	for _, v := range t.AllVolumes() {

@@ -101,9 +101,9 @@ func (r SecretRef) Selector() SecretSelector {
 	return SecretSelector{Name: r.Name, Version: r.ResolvedVersion, Key: r.Key}
 }
 
-// ResolvedSecrets returns t.Secrets without the optional secrets that did not exist at the deploy.
+// ResolvedSecrets returns [Template.AllSecrets] without the optional ones that did not exist at the deploy.
 func (t Template) ResolvedSecrets() []SecretRef {
-	return filter(t.Secrets, func(r SecretRef) bool { return r.ResolvedVersion > 0 })
+	return filter(t.AllSecrets(), func(r SecretRef) bool { return r.ResolvedVersion > 0 })
 }
 
 // SecretSelectors returns every secret that a host needs to run t, including the pull secret.
@@ -111,8 +111,8 @@ func (t Template) SecretSelectors() (all []SecretSelector) {
 	for _, r := range t.ResolvedSecrets() {
 		all = append(all, r.Selector())
 	}
-	if t.Container.PullSecret != "" {
-		all = append(all, SecretSelector{Name: t.Container.PullSecret})
+	for _, name := range t.PullSecrets() {
+		all = append(all, SecretSelector{Name: name})
 	}
 	return all
 }
@@ -123,11 +123,12 @@ type InstanceSecrets struct {
 	Files map[string][]byte // by path
 }
 
-// ExpandSecrets converts t's resolved references to variables and files. As with Kubernetes' envFrom,
+// ExpandSecrets converts the main container's references to variables and files. As with Kubernetes' envFrom,
 // a reference to all keys omits invalid variable names and those that t sets explicitly.
 func (t Template) ExpandSecrets(read func(SecretSelector) (SecretValues, error)) (InstanceSecrets, error) {
 	out := InstanceSecrets{Env: map[string]string{}, Files: map[string][]byte{}}
 	named := map[string]string{}
+	t.Sidecars = nil
 	for _, r := range t.ResolvedSecrets() {
 		values, err := read(r.Selector())
 		if err != nil {
