@@ -68,9 +68,11 @@ type Logs interface {
 	Logs(ctx context.Context, q service.LogQuery, emit func(service.LogBatch) error) error
 }
 
-// Sessions performs actions on hosts; see [hostrpc.Server.OpenSession].
+// Sessions performs actions on hosts; see [hostrpc.Server].
 type Sessions interface {
 	OpenSession(ctx context.Context, host string, start *fairleadv1.SessionStart) (*hostrpc.Session, error)
+	AssignCommand(host string, a service.Assignment) (*fairleadv1.AssignCommand, error)
+	RunsOneOff(host, workload, revisionUID string) bool
 }
 
 // Leader provides this replica's leadership status and the leader-only operations.
@@ -119,6 +121,8 @@ type Config struct {
 	Discovery   Discovery
 	Views       Views
 	Drills      Drills
+	// BindVolumes is [jobcontroller.Placer.BindVolumes], for a one-off instance.
+	BindVolumes func(ctx context.Context, r service.Revision, host string) error
 	// Audit, if set, records calls. Store must then wrap an [audit.Store].
 	Audit *audit.Recorder
 	// AuditLog is optional. The default reads Store and Bucket.
@@ -284,7 +288,8 @@ type deps struct {
 	access     *accessReader
 	settings   *settingsStore
 	failover   failoverPolicies
-	forwards   forwardCounts
+	forwards   callCounts
+	execs      callCounts
 }
 
 // newDeps applies the defaults of c, and builds the shared components.
@@ -306,7 +311,14 @@ func newDeps(c Config) *deps {
 	}
 	d.enrollment = &enrollment.Service{
 		Store: c.Store, CA: c.CA, Revocations: c.Revocations, Now: time.Now, Log: c.Log,
-		CheckAssigned: d.state.CheckAssigned, IsControlPlaneHost: c.IsControlPlaneHost,
+		IsControlPlaneHost: c.IsControlPlaneHost,
+		CheckAssigned: func(ctx context.Context, host, workload, revisionUID string) error {
+			err := d.state.CheckAssigned(ctx, host, workload, revisionUID)
+			if err != nil && c.Sessions != nil && c.Sessions.RunsOneOff(host, workload, revisionUID) {
+				_, err = (&execAPI{d}).workload(ctx, workload) // it must not be deleted
+			}
+			return err
+		},
 		Subscribed: func(role identity.Role, name string) bool {
 			_, ok := subscribersByName(c.Views, role)[name]
 			return ok
@@ -363,6 +375,7 @@ func (a *API) Handler(features ...leader.RPCServer) http.Handler {
 	mux.Handle(fairleadv1connect.NewServiceAPIServiceHandler(a.resources.services, opts...))
 	mux.Handle(fairleadv1connect.NewResourceServiceHandler(a.resources, opts...))
 	mux.Handle(fairleadv1connect.NewJobAPIServiceHandler(&jobAPI{d}, opts...))
+	mux.Handle(fairleadv1connect.NewExecAPIServiceHandler(&execAPI{d}, opts...))
 	mux.Handle(fairleadv1connect.NewSecretAPIServiceHandler(&secretAPI{d}, opts...))
 	mux.Handle(fairleadv1connect.NewQueueAPIServiceHandler(&queueAPI{d}, opts...))
 	mux.Handle(fairleadv1connect.NewAdminAPIServiceHandler(&adminAPI{d}, opts...))

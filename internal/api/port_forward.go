@@ -62,14 +62,18 @@ func (a *serviceAPI) PortForward(ctx context.Context, stream *forwardStream) err
 		return err
 	}
 	defer release()
-	// The record cannot wait for the end of the call, which may last for days.
+	a.auditStart(ctx, instance)
+	return forward(ctx, stream, conn)
+}
+
+// auditStart records a call now, instead of at its end, which may be days away.
+func (d *deps) auditStart(ctx context.Context, object string) {
 	var record audit.Record
 	audit.Annotate(ctx, func(r *audit.Record) { record = *r })
-	if record.Object = instance; a.Audit != nil {
-		a.Audit.Record(ctx, record, nil)
+	if record.Object = object; d.Audit != nil {
+		d.Audit.Record(ctx, record, nil)
 		audit.Skip(ctx)
 	}
-	return forward(ctx, stream, conn)
 }
 
 // forward copies data until both directions have ended, and closes conn.
@@ -219,15 +223,15 @@ func (a *serviceAPI) dialEndpoint(ctx context.Context, service string, e *view.E
 	return conn, release, err
 }
 
-// forwardCounts counts forwarded connections. The zero value is empty. It is safe for concurrent use.
-type forwardCounts struct {
+// callCounts counts open calls. The zero value is empty. It is safe for concurrent use.
+type callCounts struct {
 	mu     sync.Mutex
 	byUser map[identity.ID]int
 	total  int
 }
 
 // add changes a user's count, and returns the result.
-func (c *forwardCounts) add(user identity.ID, n int) int {
+func (c *callCounts) add(user identity.ID, n int) int {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.byUser == nil {
@@ -240,9 +244,11 @@ func (c *forwardCounts) add(user identity.ID, n int) int {
 	return c.byUser[user]
 }
 
-// ForwardedConnections returns the number of open PortForward calls.
-func (a *API) ForwardedConnections() float64 {
-	a.deps.forwards.mu.Lock()
-	defer a.deps.forwards.mu.Unlock()
-	return float64(a.deps.forwards.total)
+func (c *callCounts) sum() float64 {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return float64(c.total)
 }
+
+// ForwardedConnections returns the number of open PortForward calls.
+func (a *API) ForwardedConnections() float64 { return a.deps.forwards.sum() }

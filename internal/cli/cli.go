@@ -75,6 +75,8 @@ type commands struct {
 	Instances   instancesCmd   `cmd:"" group:"Inspect" help:"List a service's instances and their health."`
 	Resolve     resolveCmd     `cmd:"" group:"Inspect" help:"Show the endpoints that clients route to."`
 	PortForward portForwardCmd `cmd:"" name:"port-forward" group:"Inspect" help:"Forward local ports to a service, through the API."`
+	Exec        execCmd        `cmd:"" group:"Inspect" help:"Run a command or a shell in a running instance, and exit with its code, or else 255."`
+	RunOnce     runCmd         `cmd:"" name:"run" group:"Inspect" help:"Run a command or a shell in a new instance that gets no traffic, and exit with its code, or else 255."`
 
 	Apply  applyCmd  `cmd:"" group:"Configure" help:"Create, update or prune what YAML files declare, all or nothing."`
 	Diff   diffCmd   `cmd:"" group:"Configure" help:"Show the changes that apply would make; exit 1 if there are any."`

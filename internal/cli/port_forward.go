@@ -81,15 +81,9 @@ func (cmd *portForwardCmd) Run(c *invocation, cl *client) error {
 	return context.Cause(ctx)
 }
 
-// forward carries local, which is nil for a dry run, to an instance. Each call has its own connection to the
-// API, so that one that stalls cannot exhaust the flow control window of others.
-func (cl *client) forward(ctx context.Context, req *pb.PortForwardRequest, local *net.TCPConn) error {
-	ended := false // the instance has sent all of its data
-	defer func() {
-		if local != nil && !ended {
-			_ = local.SetLinger(0) // so that the program does not take a failure for the end of the data
-		}
-	}()
+// tunnel returns the context and client for one bidirectional call. It has its own connection to the API, so that
+// it cannot exhaust the flow control window of others if it stalls. The connection closes when ctx is done.
+func (cl *client) tunnel(ctx context.Context) (context.Context, *http.Client, error) {
 	t := cl.transport.(interface{ Clone() *http.Transport }).Clone()
 	t.Protocols = new(http.Protocols)
 	t.Protocols.SetHTTP2(true)
@@ -101,20 +95,33 @@ func (cl *client) forward(ctx context.Context, req *pb.PortForwardRequest, local
 	}
 	conn, err := t.NewClientConn(ctx, scheme, host)
 	if err != nil {
-		return &unreachableError{errcode.New(errcode.Unavailable, unreachableHint, "cannot reach the API over HTTP/2: %w", err)}
+		return nil, nil, &unreachableError{errcode.New(errcode.Unavailable, unreachableHint, "cannot reach the API over HTTP/2: %w", err)}
 	}
-	ctx, abort := context.WithCancel(ctx)
-	defer abort()
-	context.AfterFunc(ctx, func() {
-		if conn.Close(); local != nil {
-			_ = local.SetWriteDeadline(time.Now())
-		}
-	})
+	context.AfterFunc(ctx, func() { conn.Close() })
 	call, info := connect.NewClientContext(ctx)
 	if bearer, ok := cl.transport.(bearerTransport); ok {
 		info.RequestHeader().Set("Authorization", "Bearer "+bearer.token)
 	}
-	hc := &http.Client{Transport: conn, CheckRedirect: refuseRedirect}
+	return call, &http.Client{Transport: conn, CheckRedirect: refuseRedirect}, nil
+}
+
+// forward carries local, which is nil for a dry run, to an instance.
+func (cl *client) forward(ctx context.Context, req *pb.PortForwardRequest, local *net.TCPConn) error {
+	ended := false // the instance has sent all of its data
+	defer func() {
+		if local != nil && !ended {
+			_ = local.SetLinger(0) // so that the program does not take a failure for the end of the data
+		}
+	}()
+	ctx, abort := context.WithCancel(ctx)
+	defer abort()
+	call, hc, err := cl.tunnel(ctx)
+	if err != nil {
+		return err
+	}
+	if local != nil {
+		context.AfterFunc(ctx, func() { _ = local.SetWriteDeadline(time.Now()) })
+	}
 	stream, err := fairleadv1connect.NewServiceAPIServiceClient(hc, cl.baseURL, connect.WithAcceptCompression("gzip", nil, nil)).PortForward(call)
 	if err != nil {
 		return apiError(err)

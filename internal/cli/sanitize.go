@@ -83,11 +83,14 @@ func (t terminalWriter) Write(p []byte) (int, error) {
 }
 
 // writeControl writes a control sequence of the CLI's own.
-func writeControl(w io.Writer, sequence string) {
+func writeControl(w io.Writer, sequence string) { fmt.Fprint(unprotected(w), sequence) }
+
+// unprotected undoes [protectTerminal].
+func unprotected(w io.Writer) io.Writer {
 	if t, ok := w.(terminalWriter); ok {
-		w = t.raw
+		return t.raw
 	}
-	fmt.Fprint(w, sequence)
+	return w
 }
 
 // sanitizeFields escapes the control characters in the string fields of msg, in place.

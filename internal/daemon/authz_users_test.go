@@ -33,7 +33,7 @@ var userAccess = []struct {
 	{"viewer", "cluster", `GetRegionSignal`},
 	{"deployer", "object", `
 		Deploy ScaleService RestartService DeleteService SetTraffic RollbackService AbortService PromoteService
-		RetryService PauseService ResumeService DeleteRevision Register PortForward
+		RetryService PauseService ResumeService DeleteRevision Register PortForward Exec
 		DeployJob SuspendJob DeleteJob RunJob CancelRun SetSecret DeleteSecret
 		PublishTasks ListQueueTasks RequeueTasks PurgeQueue`},
 	{"viewer", "cluster", `ListRebuildDrills`},

@@ -229,7 +229,7 @@ func (c *controlRole) wireComponents() {
 		Audit: c.audit, AuditLog: c.auditLog, Backups: c.newBackupSource(),
 		Drills: c.drills, MinReady: c.opts.MinReady, Secrets: secrets, Queues: c.queues,
 		Store: c.db, Keyring: c.keyring, Bucket: c.bucket, Hosts: c.hosts, Gateways: gatewayLister{c}, Logs: c.hosts, Jobs: c.jobs,
-		Leader: leaderStatus, StoreOutage: storeOutage, Sessions: c.hosts,
+		Leader: leaderStatus, StoreOutage: storeOutage, Sessions: c.hosts, BindVolumes: c.deploy.BindVolumes,
 		Discovery: c.discovery, Views: subscriberStatus{c.views.Inspector, c.views.Acks}, Diagnostics: c.discovery, Registry: leases,
 		CachedServices: c.deploy.Services, Published: c.discovery, ConsoleLink: c.consoleLink, GatewayURL: c.opts.GatewayURL,
 		Alerts: alerts, Sources: sources, Static: endpoints, Sinks: sinkManager, Address: advertiseAddr(c.opts.Advertise, c.listenAddr),
@@ -242,7 +242,9 @@ func (c *controlRole) wireComponents() {
 	})
 	c.p.ops.Registry().MustRegister(telemetry.GaugeFunc(prometheus.GaugeOpts{
 		Name: "fairlead_port_forward_connections", Help: "Open connections that this replica forwards to instances for `fairlead port-forward`.",
-	}, c.api.ForwardedConnections))
+	}, c.api.ForwardedConnections), telemetry.GaugeFunc(prometheus.GaugeOpts{
+		Name: "fairlead_exec_sessions", Help: "Commands that are running for `fairlead exec` and `fairlead run`.",
+	}, c.api.ExecSessions))
 	c.api.Enrollment.SyncCA = c.rotation.Sync
 	c.peerDiff.Editor = c.api.RegionEditor(evacuations)
 

@@ -17,6 +17,10 @@ const maxChunkBytes = 32 << 10
 // perform runs the action of a SessionStart, and returns its exit code. ctx ends with the session.
 func (c *controlClient) perform(ctx context.Context, start *pb.SessionStart, stream *actionStream) (int, error) {
 	switch {
+	case start.GetExec().GetNewInstance():
+		return c.supervisor.runOnce(ctx, assignmentFromProto(start.GetNewInstance()), start.GetExec(), stream)
+	case start.GetExec() != nil:
+		return c.supervisor.exec(ctx, start.GetExec(), stream)
 	default:
 		return 0, errcode.New(errcode.Invalid, "upgrade the host", "host %s does not support this action", c.cfg.Name)
 	}

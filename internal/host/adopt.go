@@ -216,7 +216,7 @@ func inferSlots(instances []foundInstance, corruptSlots map[string]bool, host st
 	slots := map[string]slotRecord{}
 	for _, f := range instances {
 		a := f.rec.Assignment
-		if !corruptSlots[a.Slot] && (f.restored || !f.running()) {
+		if f.rec.OneOff || !corruptSlots[a.Slot] && (f.restored || !f.running()) {
 			continue
 		}
 		if best := slots[a.Slot].Assignment; !sameRevisionUID(a, best) || a.RestartGeneration >= best.RestartGeneration {

@@ -34,6 +34,9 @@ type instance struct {
 	recheck  chan struct{}   // requests an immediate readiness check
 	done     chan struct{}   // closed when the process and its descendants have exited
 
+	// attached has the variables and streams of the user's command, if this host process started a one-off instance.
+	attached *driver.Command
+
 	renewedToken atomic.Pointer[string] // if set, supersedes rec.Assignment.Token
 
 	// The fields below are guarded by slotTable.mu. Those above are set before the instance is shared.

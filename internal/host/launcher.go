@@ -166,6 +166,10 @@ func (l *launcher) start(ctx context.Context, inst *instance) (err error) {
 		UserNumber: inst.rec.Assignment.UserNumber, LogPath: inst.output.Path, MaxLogSize: l.cfg.MaxLogSize,
 		Intercept: l.cfg.AgentSocket != "" && !l.cfg.NoIntercept,
 	}
+	if cmd := inst.attached; cmd != nil {
+		maps.Copy(spec.Env, cmd.Env)
+		spec.Streams, spec.Env[driver.EnvInstance] = cmd.Streams, inst.rec.ID
+	}
 	if spec.Record, err = json.Marshal(inst.rec); err != nil {
 		return err
 	}

@@ -127,6 +127,8 @@ type instanceRecord struct {
 	User       *driver.User       `json:"user,omitempty"` // nil means the host's user
 	Cgroup     cgroup.Group       `json:"cgroup,omitempty"`
 	Task       taskRecord         `json:"task,omitzero"`
+	// OneOff is set if the instance runs a user's command. It has no slot, and is not reported.
+	OneOff bool `json:"oneOff,omitempty"`
 	// BackendPort is the port on which the instance accepts plaintext from the agent, if Port has mutual TLS.
 	BackendPort int `json:"backendPort,omitempty"`
 	// FailedLaunches is the value of [slotRecord.FailedLaunches] when this instance was launched.

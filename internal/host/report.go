@@ -31,11 +31,16 @@ func newPendingReport() pendingReport {
 }
 
 func (r *pendingReport) markChangedLocked(inst *instance) {
-	r.changed[inst.rec.ID] = true
-	notify.Signal(r.ready)
+	if !inst.rec.OneOff {
+		r.changed[inst.rec.ID] = true
+		notify.Signal(r.ready)
+	}
 }
 
 func (r *pendingReport) markRemovedLocked(inst *instance) {
+	if inst.rec.OneOff {
+		return
+	}
 	delete(r.changed, inst.rec.ID)
 	r.removed[inst.rec.ID] = true
 	if inst.exit.GraceExpired {
@@ -62,7 +67,7 @@ func (t *slotTable) takeReport(full bool) *pb.HostReport {
 		clear(t.pending.killed)
 	}
 	for _, id := range slices.Sorted(ids) {
-		if inst := t.instances[id]; inst != nil {
+		if inst := t.instances[id]; inst != nil && !inst.rec.OneOff {
 			r.Instances = append(r.Instances, instanceReport(inst, t.strandedCredits(id)))
 		}
 	}

@@ -9,6 +9,7 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/host/driver"
 	"github.com/fairlead-platform/fairlead/internal/host/process"
 	"github.com/fairlead-platform/fairlead/internal/host/statedir"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
@@ -21,7 +22,7 @@ func (sv *supervisor) startInstance(s *slot) {
 	r, previous := s.rec.nextInstance(sv.cfg.Name, sv.bootID), lastFailedInstance(s)
 	sv.table.mu.Unlock()
 	launched := time.Now()
-	inst, err := sv.launch(s, r)
+	inst, err := sv.launch(s, r, nil)
 	if err != nil {
 		inst.detail, inst.lastLines = inst.redactor.Redact(err.Error()), inst.output.LastLines(reportedLogLines)
 	} else if previous != nil {
@@ -76,11 +77,11 @@ func lastFailedInstance(s *slot) *instance {
 }
 
 // launch records an instance and starts its process. On error it returns an exited instance, so that the
-// failure can be reported.
-func (sv *supervisor) launch(s *slot, r instanceRecord) (*instance, error) {
+// failure can be reported. attached is nil except for a one-off instance.
+func (sv *supervisor) launch(s *slot, r instanceRecord, attached *driver.Command) (*instance, error) {
 	err := sv.allocate(s, &r)
 	inst := sv.launcher.newInstance(r)
-	if err == nil {
+	if inst.attached = attached; err == nil {
 		err = sv.launcher.start(sv.ctx, inst)
 	}
 	if statedir.IsDiskFull(err) {

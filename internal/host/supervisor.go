@@ -140,6 +140,9 @@ func (t *slotTable) instanceLogs() map[string]logs.InstanceLog {
 	defer t.mu.Unlock()
 	sources := make(map[string]logs.InstanceLog, len(t.instances))
 	for id, inst := range t.instances {
+		if inst.rec.OneOff {
+			continue
+		}
 		log := inst.instanceLog()
 		log.Crashed = !inst.running() && !inst.stopping
 		sources[id] = log

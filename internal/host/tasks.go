@@ -125,7 +125,7 @@ func (w *taskWorker) launchTask(attempt service.TaskAttempt) {
 	inst, err := w.launch(s, instanceRecord{
 		ID: fleet.InstanceID(newID(), w.cfg.Name, a.Slot, a.RevisionUID), Assignment: a, Boot: w.bootID,
 		Task: taskRecord{TaskAttempt: attempt, Started: time.Now()},
-	})
+	}, nil)
 	if err == nil {
 		w.launchBackoff = 0
 		w.files.recordAnnounced(inst) // from here on, the attempt counts even if its exit status is lost

@@ -23,22 +23,29 @@ func (s *Server) Prepare(ctx context.Context, e view.Epoch, host, revision strin
 
 // Assign asks a host to start the instance that the assignment describes, and to keep it running.
 func (s *Server) Assign(ctx context.Context, e view.Epoch, host string, a service.Assignment) error {
-	token, err := s.assignmentToken(host, a)
+	assign, err := s.AssignCommand(host, a)
 	if err != nil {
 		return err
+	}
+	return s.sendCommand(ctx, e, host, &pb.HostCommand{Command: &pb.HostCommand_Assign{Assign: assign}})
+}
+
+// AssignCommand returns the message for an assignment to host, with the token that proves it.
+func (s *Server) AssignCommand(host string, a service.Assignment) (*pb.AssignCommand, error) {
+	token, err := s.assignmentToken(host, a)
+	if err != nil {
+		return nil, err
 	}
 	var replaces []*pb.StopCommand
 	for _, st := range a.Replaces {
 		replaces = append(replaces, stopProto(st))
 	}
-	return s.sendCommand(ctx, e, host, &pb.HostCommand{
-		Command: &pb.HostCommand_Assign{Assign: &pb.AssignCommand{
-			Slot: a.Slot, Service: a.Service, Revision: a.Revision, RevisionUid: a.RevisionUID, Group: a.Group,
-			Template: workloadpb.TemplateProto(a.Template), RestartGeneration: a.RestartGeneration, MinReady: durationpb.New(a.MinReady),
-			AssignmentToken: token, ProbeHostNames: a.ProbeHostNames, SleepGeneration: uint64(a.Sleep), Tasks: taskSourceProto(a),
-			Replaces: replaces, KeepInstance: a.KeepInstance, UserNumber: a.UserNumber.Index, UserHolder: a.UserNumber.Holder,
-		}},
-	})
+	return &pb.AssignCommand{
+		Slot: a.Slot, Service: a.Service, Revision: a.Revision, RevisionUid: a.RevisionUID, Group: a.Group,
+		Template: workloadpb.TemplateProto(a.Template), RestartGeneration: a.RestartGeneration, MinReady: durationpb.New(a.MinReady),
+		AssignmentToken: token, ProbeHostNames: a.ProbeHostNames, SleepGeneration: uint64(a.Sleep), Tasks: taskSourceProto(a),
+		Replaces: replaces, KeepInstance: a.KeepInstance, UserNumber: a.UserNumber.Index, UserHolder: a.UserNumber.Holder,
+	}, nil
 }
 
 // Stop asks a host to drain and stop the instance that it runs for an earlier Assign.
@@ -95,8 +102,8 @@ type pendingCommand struct {
 	result    chan *pb.CommandResult // buffered
 }
 
-// isPreparing reports whether host is executing a Prepare command for a matching template. The host
-// has then been chosen to run the template, but the store does not show that yet.
+// isPreparing reports whether host is executing a Prepare command for a matching template, or runs a one-off
+// instance of one. The host has then been chosen to run the template, but the store does not show that.
 func (s *Server) isPreparing(host string, match func(service.Template) bool) bool {
 	if c := s.hostConn(host); c != nil {
 		for _, pending := range c.pendingCommands.Range {
@@ -105,7 +112,7 @@ func (s *Server) isPreparing(host string, match func(service.Template) bool) boo
 			}
 		}
 	}
-	return false
+	return s.hasOneOff(host, func(a *pb.AssignCommand) bool { return match(workloadpb.TemplateFromProto(a.GetTemplate())) })
 }
 
 func unreachableError(host string, cause error) error {

@@ -138,3 +138,19 @@ func (s *Server) findSession(host, id string) *Session {
 	}
 	return nil
 }
+
+// RunsOneOff reports whether an open session has made the host run an instance of the workload's revision.
+func (s *Server) RunsOneOff(host, workload, revisionUID string) bool {
+	return s.hasOneOff(host, func(a *pb.AssignCommand) bool { return a.GetService() == workload && a.GetRevisionUid() == revisionUID })
+}
+
+func (s *Server) hasOneOff(host string, match func(*pb.AssignCommand) bool) bool {
+	if c := s.hostConn(host); c != nil {
+		for _, session := range c.sessions.Range {
+			if a := session.(*Session).start.GetNewInstance(); a != nil && match(a) {
+				return true
+			}
+		}
+	}
+	return false
+}

@@ -22,6 +22,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/host/container/userns"
 	"github.com/fairlead-platform/fairlead/internal/host/driver"
+	"github.com/fairlead-platform/fairlead/internal/host/shim"
 )
 
 // The shim runs this program under creatorName, in the bundle directory, with a [bundle] at
@@ -50,6 +51,7 @@ type bundle struct {
 	StopSignal   syscall.Signal
 	IDs          userns.Mapping
 	Block        userns.Block
+	Attachment   attachment // zero unless a user is attached to the container
 
 	shifter *userns.Shifter // set by mountRoot if Block is not zero
 }
@@ -197,10 +199,18 @@ func (b *bundle) runcCreate() error {
 		return err
 	}
 	args := slices.Concat(b.Runc, []string{
-		"--log", "/proc/self/fd/4", "--log-format", "json", "create", "--no-new-keyring", "--pid-file", filePID, b.ID,
-	})
+		"--log", "/proc/self/fd/4", "--log-format", "json", "create", "--no-new-keyring", "--pid-file", filePID,
+	}, b.Attachment.Flags, []string{b.ID})
 	cmd := exec.Command(args[0], args[1:]...)
 	cmd.Stdout, cmd.Stderr, cmd.ExtraFiles = os.Stdout, os.Stderr, []*os.File{config, log}
+	stdio, closeStdio, err := shim.OpenStdio(b.Attachment.Stdio, false)
+	if err != nil {
+		return err
+	}
+	defer closeStdio()
+	if len(stdio) > 0 {
+		cmd.Stdin, cmd.Stdout, cmd.Stderr = stdio[0], stdio[1], stdio[2]
+	}
 	if err := cmd.Run(); err != nil {
 		message := cmp.Or(lastRuncMessage(log), err.Error())
 		if settingsError.MatchString(message) {

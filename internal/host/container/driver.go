@@ -107,11 +107,18 @@ func (d *Driver) Start(ctx context.Context, spec driver.Spec) (driver.Instance, 
 	if err != nil {
 		return nil, err
 	}
+	var pipes *process.Pipes
+	if spec.Streams != nil {
+		if pipes, b.Attachment, err = attach(b.Spec.Process, spec.Streams, spec.StateDir); err != nil {
+			return nil, err
+		}
+	}
 	steps, err := startSteps(spec, b)
 	if err := cmp.Or(err, os.Mkdir(bundlePath(spec.StateDir), 0o700)); err != nil {
+		pipes.Close()
 		return nil, err
 	}
-	main, err := process.Launch(ctx, spec, steps...)
+	main, err := process.LaunchAttached(ctx, spec, pipes, steps...)
 	if err != nil {
 		return nil, startError(spec.StateDir, err)
 	}

@@ -109,7 +109,7 @@ func (c *testContainer) listening() bool { return c.CheckListening(false).Listen
 func (c *testContainer) check(commands ...string) {
 	c.t.Helper()
 	script := `for c; do eval "$c" || { echo "failed: $c"; exit 1; }; done`
-	res, err := c.Exec(c.t.Context(), append([]string{"sh", "-c", script, "sh"}, commands...))
+	res, err := c.Exec(c.t.Context(), driver.Command{Args: append([]string{"sh", "-c", script, "sh"}, commands...)})
 	if err != nil || res.Code != 0 {
 		c.t.Errorf("Exec = %d, %v: %s", res.Code, err, res.Output)
 	}

@@ -7,7 +7,9 @@ import (
 	"encoding/json"
 	"fmt"
 	"os"
+	"slices"
 	"strconv"
+	"strings"
 	"sync/atomic"
 	"syscall"
 	"time"
@@ -81,7 +83,7 @@ func (inst *instance) CheckListening(diagnose bool) driver.SocketState {
 	return state
 }
 
-func (inst *instance) Exec(ctx context.Context, command []string) (_ driver.ExecResult, err error) {
+func (inst *instance) Exec(ctx context.Context, c driver.Command) (_ driver.ExecResult, err error) {
 	if inst.PID() == 0 {
 		return driver.ExecResult{}, os.ErrProcessDone
 	}
@@ -89,14 +91,16 @@ func (inst *instance) Exec(ctx context.Context, command []string) (_ driver.Exec
 	if err := readJSON(bundlePath(inst.ref.StateDir, fileProcess), &p); err != nil {
 		return driver.ExecResult{}, err
 	}
-	p.Args, p.Env = command, inst.bundle.Spec.Process.Env
-	pidFile := bundlePath(inst.ref.StateDir, "exec-"+rand.Text())
-	defer os.Remove(pidFile)
-	args := runcCommand(inst.ref, "exec", "--process", fmt.Sprint("/proc/self/fd/", inputFD), "--pid-file", pidFile, inst.bundle.ID)
-	if inst.bundle.IDs.Rootless {
-		args = append(nsenterCommand(inst.bundle.IDs, strconv.Itoa(inst.PID())), args...)
+	p.Args, p.Env, p.Terminal = c.Args, slices.Clone(inst.bundle.Spec.Process.Env), false
+	for name, value := range c.Env {
+		p.Env = append(slices.DeleteFunc(p.Env, func(v string) bool { return strings.HasPrefix(v, name+"=") }), name+"="+value)
 	}
-	cmd := hostCommand(inst.ref, args...)
+	pidFile := bundlePath(inst.ref.StateDir, "exec-"+rand.Text())
+	if c.Streams != nil {
+		return inst.execAttached(ctx, p, pidFile, c.Streams)
+	}
+	defer os.Remove(pidFile)
+	cmd := inst.execCommand(pidFile, nil, nil)
 	if cmd.Input, err = json.Marshal(p); err != nil {
 		return driver.ExecResult{}, err
 	}
@@ -109,6 +113,16 @@ func (inst *instance) Exec(ctx context.Context, command []string) (_ driver.Exec
 	})()
 	result, err := inst.Run(runcCtx, cmd)
 	return result, cmp.Or(ctx.Err(), err)
+}
+
+// execCommand returns a `runc exec` that reads the process's settings from its input.
+func (inst *instance) execCommand(pidFile string, globalFlags, flags []string) shim.Command {
+	args := slices.Concat(runcCommand(inst.ref, globalFlags...), []string{"exec"}, flags,
+		[]string{"--process", fmt.Sprint("/proc/self/fd/", inputFD), "--pid-file", pidFile, inst.bundle.ID})
+	if inst.bundle.IDs.Rootless {
+		args = append(nsenterCommand(inst.bundle.IDs, strconv.Itoa(inst.PID())), args...)
+	}
+	return hostCommand(inst.ref, args...)
 }
 
 // killOnceStarted waits until pidFile exists, and then kills the group of the process that it names.

@@ -47,7 +47,7 @@ type Instance interface {
 	CheckListening(diagnose bool) SocketState
 	// Exec runs a command with the instance's user, environment, files and limits, and kills it when
 	// ctx is done. A nonzero exit code is not an error.
-	Exec(ctx context.Context, command []string) (ExecResult, error)
+	Exec(ctx context.Context, cmd Command) (ExecResult, error)
 }
 
 // Ref is the part of a [Spec] that the host stores, and so still has after a restart.
@@ -88,6 +88,9 @@ type Spec struct {
 	Network shim.Network
 	// Intercept lets the instance call services by name. It requires Network.Agent.
 	Intercept bool
+	// Streams, if set, attaches a user to the main process, whose output is then not logged. Such an instance
+	// does not outlive the host process, or a canceled Wait.
+	Streams *Streams
 }
 
 // EnvInstance is the environment variable that holds the instance's ID. [Spec.Env] must include it,
@@ -117,7 +120,7 @@ type SocketState struct {
 // ExecResult is the result of [Instance.Exec].
 type ExecResult struct {
 	Code   int    // the exit code, or 128 plus the number of the fatal signal
-	Output []byte // the first 4 KiB of standard output and standard error
+	Output []byte // the first 4 KiB of standard output and standard error, unless the command had Streams
 }
 
 // Exit describes how an instance ended.

@@ -26,7 +26,7 @@ const diagnosisInterval = time.Second
 // Instance is the part of [driver.Instance] that probes use.
 type Instance interface {
 	CheckListening(diagnose bool) driver.SocketState
-	Exec(ctx context.Context, command []string) (driver.ExecResult, error)
+	Exec(ctx context.Context, cmd driver.Command) (driver.ExecResult, error)
 }
 
 // Config describes the checks of one instance.
@@ -159,7 +159,7 @@ func (m *monitor) probe(ctx context.Context, p fleet.Probe, socket driver.Socket
 // exec runs a probe's command. Its output is left out of the error, because the command can read
 // the instance's secrets and the error appears in events.
 func (m *monitor) exec(ctx context.Context, command []string) error {
-	r, err := m.Instance.Exec(ctx, command)
+	r, err := m.Instance.Exec(ctx, driver.Command{Args: command})
 	if err == nil && r.Code != 0 {
 		return fmt.Errorf("%s exited with status %d", command[0], r.Code)
 	}

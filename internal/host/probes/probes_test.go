@@ -38,7 +38,7 @@ func (p program) CheckListening(bool) driver.SocketState {
 	return driver.SocketState{Listening: !p.during(p.closed)}
 }
 
-func (p program) Exec(ctx context.Context, _ []string) (r driver.ExecResult, err error) {
+func (p program) Exec(ctx context.Context, _ driver.Command) (r driver.ExecResult, err error) {
 	retry.Sleep(ctx, p.latency)
 	for p.during(p.stalls) && ctx.Err() == nil {
 		retry.Sleep(ctx, 100*time.Millisecond)

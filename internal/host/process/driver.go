@@ -83,7 +83,13 @@ func (d *Driver) Start(ctx context.Context, spec driver.Spec) (driver.Instance, 
 	if err != nil {
 		return nil, err
 	}
-	inst, err := Launch(ctx, spec, shim.Step{Command: cmd})
+	var pipes *Pipes
+	if spec.Streams != nil {
+		if pipes, err = connect(&cmd, spec.Streams, spec.StateDir); err != nil {
+			return nil, err
+		}
+	}
+	inst, err := LaunchAttached(ctx, spec, pipes, shim.Step{Command: cmd})
 	if err != nil {
 		return nil, err
 	}

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"os"
 	"path/filepath"
 	"strings"
@@ -35,6 +36,7 @@ type Instance struct {
 	status shim.Status
 	conn   *shimConn   // nil if the shim had exited before Attach
 	child  *os.Process // the shim; nil if it is not a child of this process
+	pipes  *Pipes      // nil unless a user is attached to the main process
 
 	mu              sync.Mutex
 	socket          *instanceSocket // nil unless the last check found it
@@ -53,6 +55,7 @@ func Launch(ctx context.Context, spec driver.Spec, steps ...shim.Step) (*Instanc
 	err = conn.call(ctx, shim.Spec{
 		Steps: steps, GracePeriod: spec.Template.GracePeriodOrDefault(), Record: spec.Record, Network: spec.Network,
 		LogPath: spec.LogPath, MaxLogSize: spec.MaxLogSize, ExitPath: filepath.Join(spec.StateDir, fileExit),
+		Transient: spec.Streams != nil,
 	}, &inst.status)
 	switch failure := inst.status.Failure; {
 	case err != nil:
@@ -111,6 +114,7 @@ func (inst *Instance) MainInput() []byte { return inst.status.Main.Input }
 
 // Wait implements [driver.Instance]. If the shim was killed, it kills the instance's processes.
 func (inst *Instance) Wait(ctx context.Context) (driver.Exit, error) {
+	defer inst.pipes.Close()
 	var exit shim.Exit
 	err := os.ErrProcessDone
 	if inst.conn != nil {
@@ -170,21 +174,41 @@ func (inst *Instance) stop(op shim.Op, grace time.Duration) error {
 }
 
 // Exec implements [driver.Instance]. It starts the command like that of the main step.
-func (inst *Instance) Exec(ctx context.Context, command []string) (_ driver.ExecResult, err error) {
-	if len(command) == 0 {
+func (inst *Instance) Exec(ctx context.Context, c driver.Command) (_ driver.ExecResult, err error) {
+	if len(c.Args) == 0 {
 		return driver.ExecResult{}, errEmptyCommand
 	}
-	cmd, searchPath := inst.status.Main, ""
+	cmd, env := inst.status.Main, map[string]string{}
 	for _, v := range cmd.Env {
-		if value, ok := strings.CutPrefix(string(v), "PATH="); ok {
-			searchPath = value
-		}
+		name, value, _ := strings.Cut(string(v), "=")
+		env[name] = value
 	}
-	cmd.Args = command
-	if cmd.Path, err = FindCommand(command[0], cmd.Dir, searchPath, cmd.Credential); err != nil {
+	maps.Copy(env, c.Env)
+	cmd.Args, cmd.Env, cmd.Stdio, cmd.Terminal = c.Args, FormatEnv(env), nil, false
+	if c.Streams == nil {
+		if cmd.Path, err = FindCommand(c.Args[0], cmd.Dir, env["PATH"], cmd.Credential); err != nil {
+			return driver.ExecResult{}, err
+		}
+		return inst.Run(ctx, cmd)
+	}
+	switch t := inst.ref.Template; {
+	case t.Artifact != "" && filepath.Base(c.Args[0]) == filepath.Base(t.Command[0]): // the uploaded program
+	case strings.Contains(c.Args[0], "/"):
+		cmd.Path = c.Args[0] // the host does not see the instance's /tmp
+	default:
+		err = asUser(cmd.Credential, func() (err error) {
+			cmd.Path, err = FindCommand(c.Args[0], cmd.Dir, env["PATH"], cmd.Credential)
+			return err
+		})
+	}
+	if err != nil {
 		return driver.ExecResult{}, err
 	}
-	return inst.Run(ctx, cmd)
+	pipes, err := connect(&cmd, c.Streams, inst.ref.StateDir)
+	if err != nil {
+		return driver.ExecResult{}, err
+	}
+	return inst.RunAttached(ctx, cmd, "", pipes)
 }
 
 // Run runs a command as a child of the shim. It is killed when ctx is done or the instance exits.

@@ -13,6 +13,7 @@
 package shim
 
 import (
+	"os"
 	"syscall"
 	"time"
 )
@@ -33,6 +34,8 @@ type Spec struct {
 	ExitPath    string // the file that receives the [Exit]
 	Record      []byte // returned in [Status]
 	Network     Network
+	// Transient kills the instance when the first connection closes, so that it does not outlive its host.
+	Transient bool
 }
 
 // Command describes a process, which runs in a new Unix session.
@@ -52,6 +55,12 @@ type Command struct {
 	Cgroups []string
 	// Input, if set, can be read once from a pipe at file descriptor 4.
 	Input []byte
+	// Stdio, if set, has the paths of the FIFOs or the terminal for standard input, output and error.
+	Stdio []string
+	// Terminal means that Stdio is a terminal, which then controls the process.
+	Terminal bool
+
+	stdio []*os.File // at Stdio
 }
 
 // ThisProgram is a path to the running version of the program, even after its file is replaced or
@@ -106,12 +115,21 @@ const (
 	OpTerminate Op = "terminate" // starts the grace period; no reply
 	OpKill      Op = "kill"      // no reply
 	OpExec      Op = "exec"      // replies with an ExecResult; disconnecting kills the command
+	// OpAttach runs a command that has [Command.Stdio]. It replies with an ExecResult when the command has started
+	// or failed to, and with another when it has exited. Its Unix session is killed then, or on disconnection.
+	OpAttach Op = "attach"
+	// OpSignal signals the command of the connection's OpAttach, or else the main process; no reply.
+	OpSignal Op = "signal"
 )
 
 // Request is a message from the host.
 type Request struct {
 	Op      Op
-	Command Command `json:",omitzero"` // for OpExec
+	Command Command        `json:",omitzero"` // for OpExec and OpAttach
+	PIDFile string         `json:",omitzero"` // for OpAttach; see [Step.PIDFile]
+	Signal  syscall.Signal `json:",omitzero"` // for OpSignal
+	// Delivered means that the main process's terminal has already sent Signal.
+	Delivered bool `json:",omitzero"`
 }
 
 // Status describes a running instance, or why it could not start.

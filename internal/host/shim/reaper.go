@@ -31,6 +31,9 @@ type reaper struct {
 	awaited  map[int]chan syscall.WaitStatus // by PID
 	closed   bool                            // killAll has been called
 	confined confinedThread                  // nil until a command needs it
+
+	unclaimed map[int]syscall.WaitStatus // by PID; see keepExits
+	keepers   int
 }
 
 func newReaper() (*reaper, error) {
@@ -68,6 +71,8 @@ func (r *reaper) reapLocked() bool {
 		if exited := r.awaited[pid]; exited != nil && !status.Stopped() {
 			exited <- status
 			delete(r.awaited, pid)
+		} else if r.keepers > 0 && !status.Stopped() {
+			r.unclaimed[pid] = status
 		}
 	}
 }
@@ -79,6 +84,12 @@ func (r *reaper) spawn(cmd Command, outputFD, readyFD uintptr) (int, <-chan sysc
 	if r.closed {
 		return 0, nil, errors.New("the instance has exited")
 	}
+	stdio, closeStdio, err := OpenStdio(cmd.Stdio, cmd.Terminal) // here, because a confined thread may not see them
+	if err != nil {
+		return 0, nil, err
+	}
+	defer closeStdio()
+	cmd.stdio = stdio
 	pid, err := r.startLocked(cmd, outputFD, readyFD)
 	if err != nil {
 		return 0, nil, err
@@ -104,6 +115,11 @@ func (r *reaper) startLocked(cmd Command, outputFD, readyFD uintptr) (pid int, e
 func (r *reaper) follow(pid int) <-chan syscall.WaitStatus {
 	r.mu.Lock()
 	defer r.mu.Unlock()
+	if status, ok := r.unclaimed[pid]; ok {
+		exited := make(chan syscall.WaitStatus, 1)
+		exited <- status
+		return exited
+	}
 	if !slices.Contains(Children(os.Getpid()), pid) {
 		return nil
 	}

@@ -62,6 +62,11 @@ func (s *shim) serve(conn *os.File, requests *json.Decoder) {
 		case OpExec:
 			_ = reply(conn, s.exec(req.Command, conn)) // the host may have stopped waiting
 			return
+		case OpAttach:
+			_ = reply(conn, s.attach(req, conn, requests))
+			return
+		case OpSignal:
+			s.signalMain(req)
 		}
 	}
 }

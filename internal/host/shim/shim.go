@@ -9,6 +9,7 @@ import (
 	"strconv"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"syscall"
 	"time"
 )
@@ -52,8 +53,9 @@ type shim struct {
 	stopSignal   syscall.Signal
 	mainIsInit   bool
 	mainExited   <-chan syscall.WaitStatus
-	helperFailed chan string // receives a description
-	stops        chan Op     // OpTerminate or OpKill
+	helperFailed chan string   // receives a description
+	stops        chan Op       // OpTerminate or OpKill
+	fatalSignal  atomic.Uint32 // see signalMain
 
 	mu       sync.Mutex
 	watchers map[*os.File]bool // connections that await the Exit
@@ -88,7 +90,11 @@ func run() error {
 		return reply(host, Status{Failure: asFailure(err)})
 	}
 	s.watch(host)
-	go s.serve(host, requests)
+	go func() {
+		if s.serve(host, requests); s.spec.Transient {
+			s.stops <- OpKill
+		}
+	}()
 	go acceptEach(listener, func(fd int) {
 		conn := os.NewFile(uintptr(fd), "host")
 		go s.serve(conn, json.NewDecoder(conn))
@@ -151,6 +157,8 @@ func (s *shim) awaitExit() (exit Exit) {
 	}
 	if exit.Status.Signal() != syscall.SIGKILL {
 		exit.Detail = "" // a helper may exit because the workload did
+	} else if sig := s.fatalSignal.Load(); sig != 0 {
+		exit.Status, exit.Detail = syscall.WaitStatus(sig), ""
 	}
 	if graceEnd == nil && exit.Status == 0 {
 		exit.Detail = s.children.describeDaemon()

@@ -40,6 +40,10 @@ func startProcess(cmd Command, outputFD, readyFD uintptr) (int, error) {
 			Setsid: true, Credential: cmd.Credential, Pdeathsig: syscall.SIGKILL, Ptrace: len(cmd.Cgroups) > 0,
 		},
 	}
+	for i, f := range cmd.stdio {
+		attr.Files[i] = f.Fd()
+	}
+	attr.Sys.Setctty = cmd.Terminal
 	if cmd.PrivateMounts {
 		attr.Sys.Unshareflags = syscall.CLONE_NEWNS // package syscall also makes every mount private
 	}

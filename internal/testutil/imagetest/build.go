@@ -96,7 +96,7 @@ func Busybox(t testing.TB) Layer {
 		Dir("tmp", 0o1777, 0), Dir("home/app", 0o700, 101),
 		File("etc/passwd", "root:x:0:0::/root:/bin/sh\napp:x:101:101::/home/app:/bin/sh\n"),
 		File("etc/group", "root:x:0:\napp:x:101:\n"))
-	for tool := range strings.FieldsSeq("sh cat echo env grep head hostname httpd id ls nc setsid sleep tail test touch wget") {
+	for tool := range strings.FieldsSeq("sh cat echo env grep head hostname httpd id ls nc setsid sleep stty tail test touch wget") {
 		layer = append(layer, Symlink("bin/"+tool, "busybox"))
 	}
 	return layer

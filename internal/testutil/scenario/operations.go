@@ -61,6 +61,7 @@ var operations = []action{
 	{name: "restart", targets: deployed | exclusive, run: call.restart},
 	{name: "restart-impatiently", targets: deployed | exclusive, run: call.restartImpatiently},
 	{name: "recreate", targets: deployed | exclusive, run: call.recreate},
+	{name: "command", targets: deployed | exclusive, variants: []string{"exec", "run"}, weight: 1, run: call.runCommand},
 	{name: "override", targets: deployed | pods, run: call.override},
 	{name: "contract", targets: anyService, variants: []string{"tcp", "strict"}, run: call.setContract},
 	{name: "routes", targets: deployed | pods, variants: []string{"own", "moved"}, weight: 1, run: call.applyRoutes},

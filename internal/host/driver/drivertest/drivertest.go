@@ -29,8 +29,8 @@ import (
 // Config describes the driver under test.
 type Config struct {
 	Driver driver.Driver
-	// Template is the base of every instance's template. Instances must find sh, cat, env, setsid and
-	// sleep in their PATH.
+	// Template is the base of every instance's template. Instances must find sh, cat, env, setsid,
+	// sleep and stty in their PATH.
 	Template service.Template
 	// Server is a command that listens on $(PORT).
 	Server []string
@@ -51,6 +51,8 @@ func Run(t *testing.T, cfg Config) {
 		"ShimKilledWhileHostIsDown":      func(f *fixture) { testShimKilled(f, true) },
 		"Listening":                      testListening,
 		"Exec":                           testExec,
+		"ExecAttached":                   func(f *fixture) { testAttached(f, false) },
+		"StartAttached":                  func(f *fixture) { testAttached(f, true) },
 	} {
 		t.Run(name, func(t *testing.T) { test(newFixture(t, cfg)) })
 	}
@@ -182,7 +184,7 @@ func testExec(f *fixture) {
 	f.run(idle)
 	f.detach()
 	f.adopt()
-	got, err := f.Exec(f.t.Context(), []string{"sh", "-c", "echo $WORD; exit 3"})
+	got, err := f.Exec(f.t.Context(), driver.Command{Args: []string{"sh", "-c", "echo $WORD; exit 3"}})
 	if err != nil || got.Code != 3 || string(got.Output) != "hello\n" {
 		f.t.Errorf("Exec = %d, %q, %v; want 3 and hello", got.Code, got.Output, err)
 	}
@@ -193,7 +195,7 @@ func testExec(f *fixture) {
 	before := count()
 	ctx, cancel := context.WithTimeout(f.t.Context(), 100*time.Millisecond)
 	defer cancel()
-	if _, err := f.Exec(ctx, []string{"sleep", "700"}); !errors.Is(err, context.DeadlineExceeded) {
+	if _, err := f.Exec(ctx, driver.Command{Args: []string{"sleep", "700"}}); !errors.Is(err, context.DeadlineExceeded) {
 		f.t.Errorf("Exec of a slow command = %v, want DeadlineExceeded", err)
 	}
 	f.await("the command to be killed", func() bool { return count() <= before })

@@ -1,0 +1,135 @@
+package host
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"math"
+	"slices"
+	"strings"
+	"syscall"
+
+	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/base/errcode"
+	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/host/driver"
+	"github.com/fairlead-platform/fairlead/internal/host/process"
+	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
+)
+
+// exec runs a user's command in one of the host's instances, and returns its exit code.
+func (sv *supervisor) exec(ctx context.Context, cmd *pb.ExecCommand, stream *actionStream) (int, error) {
+	sv.table.mu.Lock()
+	inst := sv.table.instances[cmd.GetInstance()]
+	running := inst != nil && inst.running()
+	sv.table.mu.Unlock()
+	if !running {
+		return 0, errcode.New(errcode.Unavailable, "", "instance %s has exited", cmd.GetInstance()).WithReason(process.ReasonInstanceExited)
+	}
+	result, err := inst.proc.Exec(ctx, driver.Command{
+		Args: cmd.GetArguments(), Env: cmd.GetEnv(), Container: cmd.GetContainer(), Streams: commandStreams(ctx, cmd, stream),
+	})
+	if result.Code == 128+int(syscall.SIGKILL) {
+		sv.table.mu.Lock()
+		stopped := inst.stopping || !inst.running()
+		sv.table.mu.Unlock()
+		if stopped {
+			stream.notify("the command was killed, because its instance has stopped")
+		}
+	}
+	return result.Code, err
+}
+
+// runOnce runs a user's command as the main process of a new instance, which it then removes. The instance has no
+// slot, and the leader never learns of it. Its shim kills it if the host exits first.
+func (sv *supervisor) runOnce(ctx context.Context, a service.Assignment, cmd *pb.ExecCommand, stream *actionStream) (int, error) {
+	if err := sv.launcher.prepare(ctx, a.Template); err != nil {
+		return 0, err
+	}
+	r := instanceRecord{ID: fleet.InstanceID(newID(), sv.cfg.Name, a.Slot, a.RevisionUID), Assignment: a, Boot: sv.bootID, OneOff: true}
+	s := newSlot(slotRecord{Assignment: a}) // not in the table
+	inst, err := sv.launch(s, r, &driver.Command{Env: cmd.GetEnv(), Streams: commandStreams(ctx, cmd, stream)})
+	sv.table.mu.Lock()
+	if sv.table.listLocked(s, inst); err == nil {
+		sv.startMonitoring(inst)
+	}
+	sv.table.mu.Unlock()
+	if err != nil {
+		sv.removeInstance(s, inst)
+		return 0, err
+	}
+	select {
+	case <-inst.done:
+	case <-ctx.Done():
+		if err := inst.proc.Kill(); err != nil {
+			sv.log.Error("cannot kill a one-off instance", "instance", r.ID, "error", err)
+		}
+		select {
+		case <-inst.done:
+		case <-sv.ctx.Done():
+			return 0, ctx.Err() // the next host process removes its files
+		}
+	}
+	sv.table.mu.Lock()
+	exit, lines := inst.exit, inst.redactor.RedactLines(inst.lastLines)
+	sv.table.mu.Unlock()
+	sv.removeInstance(s, inst)
+	return oneOffResult(exit, lines, stream)
+}
+
+// oneOffResult returns the exit code of a one-off instance. lines is the end of its log, which has the output of
+// everything but the command.
+func oneOffResult(exit driver.Exit, lines []string, stream *actionStream) (int, error) {
+	switch {
+	case exit.Unknown:
+		return 0, errors.New("the command's exit code is unknown, because the instance's shim was killed")
+	case exit.Signal == 0:
+		return exit.Code, nil
+	case exit.Detail != "" || exit.OutOfMemory:
+		stream.notify("the instance has ended: " + strings.ToValidUTF8(service.ExitText(cmp.Or(exit.Detail, exit.String()), lines), "?"))
+	}
+	return 128 + int(exit.Signal), nil
+}
+
+// userSignals are the signals that a client may send to its command.
+var userSignals = []syscall.Signal{syscall.SIGHUP, syscall.SIGINT, syscall.SIGQUIT, syscall.SIGKILL, syscall.SIGTERM}
+
+// commandStreams connects a command to its session, until ctx is done.
+func commandStreams(ctx context.Context, cmd *pb.ExecCommand, stream *actionStream) *driver.Streams {
+	input := make(chan driver.Input)
+	go func() {
+		for {
+			m, err := stream.receive()
+			if err != nil {
+				return
+			}
+			in := driver.Input{Data: m.GetData(), End: m.GetEnd(), Resize: terminalSize(m.GetResize())}
+			if sig := syscall.Signal(m.GetSignal()); slices.Contains(userSignals, sig) {
+				in.Signal = sig
+			}
+			select {
+			case input <- in:
+			case <-ctx.Done():
+				return
+			}
+		}
+	}()
+	return &driver.Streams{
+		Terminal: terminalSize(cmd.GetTerminal()), Input: input, Out: stream, Err: errorWriter{stream},
+		Started: func() { _ = stream.send(&pb.SessionOutput{}) }, // ctx reports a failure
+	}
+}
+
+func terminalSize(m *pb.TerminalSize) *driver.TerminalSize {
+	if m == nil {
+		return nil
+	}
+	return &driver.TerminalSize{Columns: uint16(min(m.GetColumns(), math.MaxUint16)), Rows: uint16(min(m.GetRows(), math.MaxUint16))}
+}
+
+// errorWriter sends standard error.
+type errorWriter struct{ stream *actionStream }
+
+func (w errorWriter) Write(p []byte) (int, error) {
+	return len(p), w.stream.send(&pb.SessionOutput{ErrorData: p})
+}
