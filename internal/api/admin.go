@@ -227,7 +227,9 @@ func (a *adminAPI) ListHosts(ctx context.Context, _ *fairleadv1.ListHostsRequest
 	failures := w.Failures.Alerts("")
 	for _, h := range known {
 		status := hostProto(h, w, failures)
-		status.MemoryBytes, status.ReservedMemoryBytes = w.Hosts[h.Name].MemoryBytes, reservations.OnHost(h.Name)
+		reported, reserved := w.Hosts[h.Name], reservations.OnHost(h.Name)
+		status.MemoryBytes, status.ReservedMemoryBytes = reported.MemoryBytes, reserved.MemoryBytes
+		status.MilliCpu, status.ReservedMilliCpu, status.Labels = reported.MilliCPU, reserved.MilliCPU, reported.Labels
 		out.Hosts = append(out.Hosts, status)
 	}
 	byService := make(map[string]service.Catalog, len(catalogs))

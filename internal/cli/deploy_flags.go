@@ -260,17 +260,28 @@ type limitFlags struct {
 	Memory       *string `name:"memory" placeholder:"SIZE" help:"Memory limit per instance, such as 512Mi; 0 removes it."`
 	CPU          *string `name:"cpu" placeholder:"CORES" help:"CPU limit per instance, such as 1 or 500m; 0 removes it."`
 	MaxProcesses *int64  `name:"max-processes" placeholder:"N" help:"Limit on processes and threads per instance; 0 removes it."`
-	ShmSize      *string `name:"shm-size" placeholder:"SIZE" help:"Size of a container's /dev/shm, whose contents count toward --memory. Default (0): 64Mi."`
+
+	CPURequest   *string  `name:"cpu-request" placeholder:"CORES" help:"CPU that each instance reserves on its host; 0 removes it."`
+	HostSelector []string `name:"host-selector" sep:"none" placeholder:"K=V" help:"Run only on hosts with this label; K- removes it. May be repeated."`
+	ShmSize      *string  `name:"shm-size" placeholder:"SIZE" help:"Size of a container's /dev/shm, whose contents count toward --memory. Default (0): 64Mi."`
 }
 
 func (f limitFlags) apply(t *service.Template) error {
 	r := &t.Resources
 	setIfGiven(&r.MaxProcesses, f.MaxProcesses)
+	selector := map[string]string{}
+	maps.Copy(selector, t.HostSelector)
+	t.HostSelector = selector
 	err := cmp.Or(
 		parseIfGiven(&r.MemoryBytes, "--memory", f.Memory, manifest.ParseMemory),
 		parseIfGiven(&r.MilliCPU, "--cpu", f.CPU, manifest.ParseCPU),
+		parseIfGiven(&r.MilliCPURequest, "--cpu-request", f.CPURequest, manifest.ParseCPU),
+		editMap(selector, "--host-selector", f.HostSelector),
 		parseIfGiven(&t.Container.ShmBytes, "--shm-size", f.ShmSize, manifest.ParseMemory),
 	)
+	if r.MilliCPU > 0 && f.CPURequest == nil {
+		r.MilliCPURequest = min(r.MilliCPURequest, r.MilliCPU)
+	}
 	if r.MemoryBytes > 0 {
 		r.MemoryRequestBytes = min(r.MemoryRequestBytes, r.MemoryBytes)
 	}

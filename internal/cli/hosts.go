@@ -2,6 +2,9 @@ package cli
 
 import (
 	"fmt"
+	"maps"
+	"slices"
+	"strings"
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
@@ -52,11 +55,12 @@ func (cmd *hostsUndrainCmd) Run(c *invocation, cl *client) error {
 func listHosts(c *invocation, cl *client) error {
 	req := &fairleadv1.ListHostsRequest{}
 	return callAndPrint(c, cl.admin.ListHosts, req, func(m *fairleadv1.ListHostsResponse) {
-		printRows(c.out, "HOST ZONE CONNECTED LAST-SEEN INSTANCES STATE DISK-FREE MEMORY-RESERVED", m.GetHosts(), func(h *fairleadv1.HostStatus) []string {
+		printRows(c.out, "HOST ZONE CONNECTED LAST-SEEN INSTANCES STATE DISK-FREE MEMORY-RESERVED CPU-RESERVED LABELS", m.GetHosts(), func(h *fairleadv1.HostStatus) []string {
 			return []string{
 				h.GetName(), h.GetZone(), yesNo(h.GetConnected()), lastSeenText(h.GetConnected(), h.GetLastSeenAge()), fmt.Sprint(h.GetInstances()),
 				orDash(h.GetState()), formatBytes(h.GetFreeBytes()),
 				service.FormatMemory(h.GetReservedMemoryBytes()) + "/" + service.FormatMemory(h.GetMemoryBytes()),
+				fmt.Sprintf("%dm/%dm", h.GetReservedMilliCpu(), h.GetMilliCpu()), orDash(operatorLabels(h.GetLabels())),
 			}
 		})
 		for _, h := range m.GetHosts() {
@@ -69,4 +73,15 @@ func listHosts(c *invocation, cl *client) error {
 		}
 		printMessages(c.out, "", m.GetNotes())
 	})
+}
+
+// operatorLabels lists a host's labels, except the well-known ones that every host has.
+func operatorLabels(labels map[string]string) string {
+	var pairs []string
+	for _, key := range slices.Sorted(maps.Keys(labels)) {
+		if !strings.Contains(key, "kubernetes.io/") {
+			pairs = append(pairs, key+"="+labels[key])
+		}
+	}
+	return strings.Join(pairs, ",")
 }

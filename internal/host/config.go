@@ -7,6 +7,7 @@ import (
 	"net/netip"
 	"os"
 	"path/filepath"
+	"runtime"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
@@ -19,6 +20,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/host/container"
 	"github.com/fairlead-platform/fairlead/internal/host/container/userns"
 	"github.com/fairlead-platform/fairlead/internal/host/statedir"
+	"github.com/fairlead-platform/fairlead/internal/schema/naming"
 )
 
 // Config configures a Host.
@@ -38,6 +40,10 @@ type Config struct {
 	UIDFirst, UIDLast uint32
 	// MemoryBytes is the memory that instances may reserve in total. The default is all of the machine's.
 	MemoryBytes int64
+	// MilliCPU is the CPU that they may reserve, in thousandths of a core. The default is all of the machine's.
+	MilliCPU int64
+	// Labels can be required by a template. The host adds the well-known labels of a Kubernetes node.
+	Labels map[string]string
 	// Volumes holds the existing directories that containers can mount, by volume name.
 	Volumes map[string]string
 
@@ -138,6 +144,20 @@ func (c Config) withDefaults() (Config, error) {
 		return c, err
 	}
 	c.Zone = cmp.Or(c.Zone, "default")
+	if err := naming.CheckLabels(c.Labels); err != nil {
+		return c, fmt.Errorf("invalid --host-label: %w", err)
+	}
+	labels := map[string]string{
+		"kubernetes.io/hostname": c.Name, "topology.kubernetes.io/zone": c.Zone,
+		"kubernetes.io/os": runtime.GOOS, "kubernetes.io/arch": runtime.GOARCH,
+	}
+	for key, value := range c.Labels {
+		if own, reserved := labels[key]; reserved && own != value {
+			return c, errcode.New(errcode.Invalid, "choose another key", "the host sets the label %s itself", key)
+		}
+		labels[key] = value
+	}
+	c.Labels, c.MilliCPU = labels, cmp.Or(c.MilliCPU, 1000*int64(runtime.NumCPU()))
 	c.Advertise = cmp.Or(c.Advertise, netip.MustParseAddr("127.0.0.1"))
 	c.PortFirst = cmp.Or(c.PortFirst, 20000)
 	c.PortLast = cmp.Or(c.PortLast, 31999)

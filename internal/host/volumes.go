@@ -66,6 +66,7 @@ func (v *writtenVolumes) among(declared map[string]string) []string {
 func (sv *supervisor) capacity() *pb.HostCapacity {
 	c, box := sv.launcher.diskCapacity(), sv.launcher.sandbox
 	c.MemoryBytes, c.NoLimitsReason, c.NoContainerRuntime = box.memoryBytes, box.noLimitsReason, !box.runsContainers
+	c.MilliCpu, c.Labels = sv.cfg.MilliCPU, sv.cfg.Labels
 	c.Volumes = slices.Sorted(maps.Keys(sv.cfg.Volumes))
 	if len(sv.cfg.Volumes) == 0 {
 		return c

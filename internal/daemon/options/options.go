@@ -113,14 +113,16 @@ func (l registryList) Validate() error {
 
 // Instances contains the options shared by `fairlead up` and `fairlead host`.
 type Instances struct {
-	Isolate     *bool  `name:"isolate" negatable:"" help:"Run each service as its own unprivileged user. Needs root. Default: on for 'fairlead host' run as root, otherwise off."`
-	UIDRange    Range  `name:"uid-range" placeholder:"FIRST-LAST" default:"1900000000-1999999999" help:"User IDs for --isolate. Default: ${default}."`
-	InstanceDir string `name:"instance-dir" placeholder:"DIR" help:"Directory for the source copies and secret files of services that run as other users. Only root may be able to write to it and its parents. Default: /var/lib/fairlead-instances."`
-	PortRange   Range  `name:"port-range" placeholder:"FIRST-LAST" default:"20000-31999" help:"Ports to give to instances. A released port is not reused for 10 minutes, because callers may have cached it, so allow for every instance started in that time. Default: ${default}."`
-	Memory      Bytes  `name:"allocatable-memory" placeholder:"SIZE" help:"Memory that instances may reserve in total, such as 14Gi. Default: all of the machine's memory."`
-	ImageCache  Bytes  `name:"image-cache-size" placeholder:"SIZE" default:"10Gi" help:"Disk space for container images on each host. Above it, the least recently used images that no instance needs are deleted. 0 selects the default. Default: ${default}."`
-	NoIntercept bool   `name:"no-intercept" help:"Do not intercept instances' lookups and connections. They then cannot call services by name, and only containers can use mutual TLS."`
+	Isolate     *bool    `name:"isolate" negatable:"" help:"Run each service as its own unprivileged user. Needs root. Default: on for 'fairlead host' run as root, otherwise off."`
+	UIDRange    Range    `name:"uid-range" placeholder:"FIRST-LAST" default:"1900000000-1999999999" help:"User IDs for --isolate. Default: ${default}."`
+	InstanceDir string   `name:"instance-dir" placeholder:"DIR" help:"Directory for the source copies and secret files of services that run as other users. Only root may be able to write to it and its parents. Default: /var/lib/fairlead-instances."`
+	PortRange   Range    `name:"port-range" placeholder:"FIRST-LAST" default:"20000-31999" help:"Ports to give to instances. A released port is not reused for 10 minutes, because callers may have cached it, so allow for every instance started in that time. Default: ${default}."`
+	Memory      Bytes    `name:"allocatable-memory" placeholder:"SIZE" help:"Memory that instances may reserve in total, such as 14Gi. Default: all of the machine's memory."`
+	CPU         MilliCPU `name:"allocatable-cpu" placeholder:"CORES" help:"CPU that instances may reserve in total, such as 6 or 3500m. Default: all of the machine's cores."`
+	ImageCache  Bytes    `name:"image-cache-size" placeholder:"SIZE" default:"10Gi" help:"Disk space for container images on each host. Above it, the least recently used images that no instance needs are deleted. 0 selects the default. Default: ${default}."`
+	NoIntercept bool     `name:"no-intercept" help:"Do not intercept instances' lookups and connections. They then cannot call services by name, and only containers can use mutual TLS."`
 
+	Labels  map[string]string `name:"host-label" mapsep:"none" placeholder:"K=V" help:"Label that a workload's --host-selector can require. May be repeated."`
 	Volumes map[string]string `name:"volume" mapsep:"none" placeholder:"NAME=DIR" help:"Let containers mount an existing directory as the volume NAME. May be repeated."`
 }
 

@@ -55,6 +55,16 @@ func (r *Range) UnmarshalText(text []byte) error {
 	return nil
 }
 
+// MilliCPU is a number of thousandths of a core, written as a Kubernetes quantity.
+type MilliCPU int64
+
+// UnmarshalText parses a quantity.
+func (m *MilliCPU) UnmarshalText(text []byte) error {
+	n, err := manifest.ParseCPU(string(text))
+	*m = MilliCPU(n)
+	return err
+}
+
 // Bytes is a number of bytes, written as a Kubernetes quantity.
 type Bytes int64
 

@@ -89,7 +89,8 @@ func (x *hostIndex) removeHostsExcept(keep []fleet.HostState) {
 func sameCondition(a, b *fleet.HostState) bool {
 	return a.Host == b.Host && a.Connected == b.Connected && a.Reachable() == b.Reachable() && a.Reported == b.Reported &&
 		a.Leaving == b.Leaving && a.Left == b.Left && a.UnschedulableReason == b.UnschedulableReason &&
-		a.MemoryBytes == b.MemoryBytes && a.NoLimitsReason == b.NoLimitsReason && len(a.Rejected) == len(b.Rejected)
+		a.MemoryBytes == b.MemoryBytes && a.MilliCPU == b.MilliCPU && maps.Equal(a.Labels, b.Labels) &&
+		a.NoLimitsReason == b.NoLimitsReason && len(a.Rejected) == len(b.Rejected)
 }
 
 // replaceInstances replaces a host's list. Services whose instances are unchanged keep their reports.

@@ -13,7 +13,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/store"
 )
 
-// hostUsage totals the slots and the memory that stored revisions and runs occupy on each host. It is
+// hostUsage totals the slots and the capacity that stored revisions and runs occupy on each host. It is
 // safe for concurrent use.
 type hostUsage struct {
 	mu           sync.Mutex
@@ -113,7 +113,7 @@ func (o *operation) commitPlacement(ctx context.Context, s *service.Snapshot, st
 			continue
 		}
 		before := s.Revision(w.Name).Value
-		if before.Template.Resources.ReservedMemory() == 0 {
+		if before.Template.Reserved().IsZero() {
 			continue
 		}
 		var r service.Revision
@@ -133,8 +133,8 @@ func (o *operation) commitPlacement(ctx context.Context, s *service.Snapshot, st
 	defer o.cluster.placing.Release(1)
 	state := o.clusterState()
 	for _, r := range placed {
-		if !service.FitsInMemory(s.Revision(r.Name).Value, r, state) {
-			return 0, fmt.Errorf("%w: the memory for %s was reserved by another service", saga.ErrStale, r.Name)
+		if !service.Fits(s.Revision(r.Name).Value, r, state) {
+			return 0, fmt.Errorf("%w: the capacity for %s was reserved by another service", saga.ErrStale, r.Name)
 		}
 	}
 	return o.apply(ctx, staged...)

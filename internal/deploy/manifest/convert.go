@@ -191,12 +191,15 @@ func (c converter) resources() {
 		MemoryBytes:        quantity("limits.memory", in.Limits.Memory, ParseMemory),
 		MemoryRequestBytes: quantity("requests.memory", in.Requests.Memory, ParseMemory),
 		MilliCPU:           quantity("limits.cpu", in.Limits.CPU, ParseCPU),
+		MilliCPURequest:    quantity("requests.cpu", in.Requests.CPU, ParseCPU),
 	}
 	c.checkPart(c.path+".resources", service.Template{Resources: c.t.Resources})
 }
 
 func (c converter) limits() {
 	c.t.Resources.MaxProcesses = int64(c.doc.Fairlead.MaxProcesses)
+	c.t.HostSelector = c.pod.NodeSelector
+	c.check(podPath+".nodeSelector", naming.CheckLabels(c.t.HostSelector))
 	c.t.GracePeriod = c.pod.GracePeriod.duration()
 	c.t.RequestTimeout = cmp.Or(c.pod.ResponseStartTimeout, c.pod.Timeout).duration()
 	if c.isKnative() {

@@ -184,6 +184,8 @@ func programFields(t service.Template) [][2]string {
 		{"memory", formatMemory(r.MemoryBytes)},
 		{"memory request", formatMemory(r.MemoryRequestBytes)},
 		{"cpu", formatCPU(r.MilliCPU)},
+		{"cpu request", formatCPU(r.MilliCPURequest)},
+		{"host selector", selectorText(t.HostSelector)},
 		{"max processes", textIfSet(r.MaxProcesses)},
 		{"env", envText(t.Env)},
 	}
@@ -205,6 +207,14 @@ func volumeFields(volumes []service.VolumeMount) (fields [][2]string) {
 		fields = append(fields, [2]string{"volume " + v.Path, v.Source()})
 	}
 	return fields
+}
+
+func selectorText(labels map[string]string) string {
+	var pairs []string
+	for _, key := range slices.Sorted(maps.Keys(labels)) {
+		pairs = append(pairs, key+"="+labels[key])
+	}
+	return strings.Join(pairs, " ")
 }
 
 func mapFields(kind string, m map[string]string) (fields [][2]string) {

@@ -83,6 +83,7 @@ func exportMetadata(s *fairleadv1.Service) objectMeta {
 func exportRevision(t service.Template) revisionSpec {
 	pod := revisionSpec{
 		Concurrency: nilIfZero(t.Concurrency), Timeout: toSeconds(t.RequestTimeout), GracePeriod: toSeconds(t.GracePeriod),
+		NodeSelector: t.HostSelector,
 	}
 	for _, name := range t.PullSecrets() {
 		pod.ImagePullSecrets = append(pod.ImagePullSecrets, objectName{name})
@@ -136,7 +137,7 @@ func exportProgram(t service.Template) container {
 		Image: t.Container.Image, Command: t.Command, Args: t.Container.Args, WorkingDir: t.Dir,
 		Resources: resources{
 			Limits:   limits{CPU: formatCPU(t.Resources.MilliCPU), Memory: formatMemory(t.Resources.MemoryBytes)},
-			Requests: requests{Memory: formatMemory(t.Resources.MemoryRequestBytes)},
+			Requests: requests{CPU: formatCPU(t.Resources.MilliCPURequest), Memory: formatMemory(t.Resources.MemoryRequestBytes)},
 		},
 		StartupProbe:   exportProbe(t.Probes.Startup),
 		ReadinessProbe: exportProbe(t.Probes.Readiness),

@@ -80,12 +80,14 @@ type revisionSpec struct {
 	SecurityContext      podSecurity  `yaml:"securityContext"`
 	ServiceAccount       string       `yaml:"serviceAccountName" doc:"Has no effect, and causes a warning."`
 	HostUsers            *bool        `yaml:"hostUsers" doc:"A container always has a user namespace of its own, and a process never has."`
+
+	NodeSelector map[string]string `yaml:"nodeSelector" doc:"Labels that a host must have."`
 }
 
 func (revisionSpec) foreign() foreignFields {
 	return foreignFields{
 		ignored: "affinity automountServiceAccountToken dnsPolicy enableServiceLinks hostname " +
-			"idleTimeoutSeconds nodeName nodeSelector os overhead preemptionPolicy priority " +
+			"idleTimeoutSeconds nodeName os overhead preemptionPolicy priority " +
 			"priorityClassName restartPolicy schedulerName serviceAccount " +
 			"setHostnameAsFQDN shareProcessNamespace subdomain tolerations topologySpreadConstraints",
 		unsupported: "activeDeadlineSeconds dnsConfig ephemeralContainers hostAliases hostIPC hostNetwork " +
@@ -272,10 +274,11 @@ func (limits) foreign() foreignFields {
 
 type requests struct {
 	Memory string `yaml:"memory" doc:"The memory that placement reserves. Default: the limit."`
+	CPU    string `yaml:"cpu" doc:"The cores that placement reserves. Default: none."`
 }
 
 func (requests) foreign() foreignFields {
-	return foreignFields{ignored: "cpu ephemeral-storage", unsupported: deviceResources}
+	return foreignFields{ignored: "ephemeral-storage", unsupported: deviceResources}
 }
 
 type probe struct {

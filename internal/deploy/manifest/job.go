@@ -168,6 +168,7 @@ func convertTask(r *report, doc jobDocument) Service {
 		Spec: serviceSpec{Template: revisionTemplate{Metadata: doc.Spec.Template.Metadata, Spec: revisionSpec{
 			GracePeriod: task.GracePeriod, Containers: task.Containers, InitContainers: task.InitContainers, Volumes: task.Volumes,
 			ImagePullSecrets: task.ImagePullSecrets, SecurityContext: task.SecurityContext, ServiceAccount: task.ServiceAccount,
+			NodeSelector: task.NodeSelector,
 		}}},
 		Fairlead: fairleadSpec{
 			localImageSpec:  ext.localImageSpec,
@@ -222,7 +223,7 @@ func ExportJob(w io.Writer, job *fairleadv1.Job) error {
 	maps.Copy(annotations, spec.GetAnnotations())
 	pod := exportRevision(t)
 	task := taskSpec{
-		Timeout: toSeconds(spec.GetTaskTimeout().AsDuration()), GracePeriod: pod.GracePeriod,
+		Timeout: toSeconds(spec.GetTaskTimeout().AsDuration()), GracePeriod: pod.GracePeriod, NodeSelector: pod.NodeSelector,
 		Containers: pod.Containers, InitContainers: pod.InitContainers, Volumes: pod.Volumes, ImagePullSecrets: pod.ImagePullSecrets,
 	}
 	if spec.MaxRetries != nil {

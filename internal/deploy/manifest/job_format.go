@@ -49,6 +49,8 @@ type taskSpec struct {
 	ImagePullSecrets []objectName `yaml:"imagePullSecrets" doc:"Only the first is used."`
 	SecurityContext  podSecurity  `yaml:"securityContext"`
 	ServiceAccount   string       `yaml:"serviceAccountName" doc:"Has no effect, and causes a warning."`
+
+	NodeSelector map[string]string `yaml:"nodeSelector" doc:"Labels that a host must have."`
 }
 
 func (taskSpec) foreign() foreignFields { return revisionSpec{}.foreign() }

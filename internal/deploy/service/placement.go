@@ -36,7 +36,7 @@ func (l ZoneLimits) withheld(zone string) int {
 }
 
 // Grow returns the revision with instances added until it has n. Existing ones do not move. Among
-// the hosts with enough memory, it prefers those outside evacuated zones, then healthy ones, then
+// the hosts with its labels and enough memory and CPU, it prefers those outside evacuated zones, then healthy ones, then
 // spreads across zones and hosts, and breaks ties by load and name.
 func (r Revision) Grow(n int, cs *ClusterState) (Revision, error) {
 	r.Slots = slices.Clone(r.Slots)

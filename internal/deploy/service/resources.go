@@ -22,8 +22,43 @@ const (
 // Limited reports whether any limit is set.
 func (r Resources) Limited() bool { return r.MemoryBytes > 0 || r.MilliCPU > 0 || r.MaxProcesses > 0 }
 
-// ReservedMemory returns the bytes that each instance reserves on its host.
-func (r Resources) ReservedMemory() int64 { return cmp.Or(r.MemoryRequestBytes, r.MemoryBytes) }
+// Capacity is an amount of the resources that placement accounts for.
+type Capacity struct {
+	MemoryBytes int64
+	MilliCPU    int64 // thousandths of a core
+}
+
+// plus returns c with n times o added.
+func (c Capacity) plus(n int, o Capacity) Capacity {
+	return Capacity{c.MemoryBytes + int64(n)*o.MemoryBytes, c.MilliCPU + int64(n)*o.MilliCPU}
+}
+
+// IsZero reports whether c is nothing.
+func (c Capacity) IsZero() bool { return c == Capacity{} }
+
+// reserved returns what one container or process reserves. A CPU limit reserves nothing, because an instance
+// that lacks CPU is only slower.
+func (r Resources) reserved() Capacity {
+	return Capacity{cmp.Or(r.MemoryRequestBytes, r.MemoryBytes), r.MilliCPURequest}
+}
+
+// Reserved returns what each instance reserves on its host: the sum for the containers that run together, or
+// more if an init container needs more.
+func (t Template) Reserved() Capacity {
+	var sidecars, initPeak Capacity
+	for _, s := range t.Sidecars {
+		if sum := sidecars.plus(1, s.Resources.reserved()); s.Init {
+			initPeak = larger(initPeak, sum)
+		} else {
+			sidecars = sum
+		}
+	}
+	return larger(initPeak, sidecars.plus(1, t.Resources.reserved()))
+}
+
+func larger(a, b Capacity) Capacity {
+	return Capacity{max(a.MemoryBytes, b.MemoryBytes), max(a.MilliCPU, b.MilliCPU)}
+}
 
 func (r Resources) validate() error {
 	switch {
@@ -35,8 +70,18 @@ func (r Resources) validate() error {
 			"invalid memory request %s: must be positive and at most the limit", FormatMemory(r.MemoryRequestBytes))
 	case r.MilliCPU < 0 || r.MilliCPU > maxMilliCPU:
 		return naming.Invalidf("use a number of cores, such as 2 or 500m", "invalid CPU limit %dm", r.MilliCPU)
+	case r.MilliCPURequest < 0 || r.MilliCPURequest > cmp.Or(r.MilliCPU, maxMilliCPU):
+		return naming.Invalidf("lower the request or raise the limit",
+			"invalid CPU request %dm: must be positive and at most the limit", r.MilliCPURequest)
 	case r.MaxProcesses < 0 || r.MaxProcesses > maxProcesses:
 		return naming.Invalidf("", "invalid process limit %d: must be between 1 and %d", r.MaxProcesses, maxProcesses)
+	}
+	return nil
+}
+
+func (t Template) checkHostSelector() error {
+	if err := naming.CheckLabels(t.HostSelector); err != nil {
+		return fmt.Errorf("invalid host selector: %w", err)
 	}
 	return nil
 }
@@ -44,34 +89,34 @@ func (r Resources) validate() error {
 // FormatMemory formats a number of bytes as whole mebibytes, such as "512Mi".
 func FormatMemory(bytes int64) string { return fmt.Sprintf("%dMi", bytes>>20) }
 
-// reservation is the memory that one revision's instances hold on their hosts.
+// reservation is the capacity that one revision's instances hold on their hosts.
 type reservation struct {
-	service      string
-	slots        []Slot
-	bytesPerSlot int64
+	service string
+	slots   []Slot
+	perSlot Capacity
 	// preemptible is set for a standby revision, which runs only to make a rollback fast. It does not
-	// block placement, and is stopped if its memory is needed.
+	// block placement, and is stopped if its capacity is needed.
 	preemptible bool
 }
 
-// addTo adds the reservation to bytesByHost. A sign of -1 subtracts it.
-func (res reservation) addTo(bytesByHost map[string]int64, sign int64) {
+// addTo adds the reservation to byHost. A sign of -1 subtracts it.
+func (res reservation) addTo(byHost map[string]Capacity, sign int) {
 	for _, s := range res.slots {
-		if bytesByHost[s.Host] += sign * res.bytesPerSlot; bytesByHost[s.Host] == 0 {
-			delete(bytesByHost, s.Host)
+		if byHost[s.Host] = byHost[s.Host].plus(sign, res.perSlot); byHost[s.Host].IsZero() {
+			delete(byHost, s.Host)
 		}
 	}
 }
 
-// Reservations holds the cluster's memory reservations.
+// Reservations holds the cluster's reservations of memory and CPU.
 type Reservations struct {
 	byRevision        map[string]reservation
-	firm, preemptible map[string]int64 // bytes by host
+	firm, preemptible map[string]Capacity // by host
 }
 
 // NewReservations returns an empty set of reservations.
 func NewReservations() *Reservations {
-	return &Reservations{map[string]reservation{}, map[string]int64{}, map[string]int64{}}
+	return &Reservations{map[string]reservation{}, map[string]Capacity{}, map[string]Capacity{}}
 }
 
 // Clone returns an independent copy.
@@ -82,8 +127,8 @@ func (rs *Reservations) Clone() *Reservations {
 // Set records r's current placement.
 func (rs *Reservations) Set(r Revision, preemptible bool) {
 	rs.Remove(r.Name)
-	if bytes := r.Template.Resources.ReservedMemory(); bytes > 0 {
-		res := reservation{service: r.Service, slots: r.Slots, bytesPerSlot: bytes, preemptible: preemptible}
+	if each := r.Template.Reserved(); !each.IsZero() {
+		res := reservation{service: r.Service, slots: r.Slots, perSlot: each, preemptible: preemptible}
 		rs.byRevision[r.Name] = res
 		res.addTo(rs.totals(res), 1)
 	}
@@ -96,7 +141,7 @@ func (rs *Reservations) Remove(revision string) {
 	delete(rs.byRevision, revision)
 }
 
-func (rs *Reservations) totals(res reservation) map[string]int64 {
+func (rs *Reservations) totals(res reservation) map[string]Capacity {
 	if res.preemptible {
 		return rs.preemptible
 	}
@@ -115,23 +160,25 @@ func (rs *Reservations) AddService(s *Snapshot) {
 	}
 }
 
-// OnHost returns the reserved bytes on a host, including preemptible reservations.
-func (rs *Reservations) OnHost(host string) int64 { return rs.firm[host] + rs.preemptible[host] }
+// OnHost returns the reserved capacity on a host, including preemptible reservations.
+func (rs *Reservations) OnHost(host string) Capacity {
+	return rs.firm[host].plus(1, rs.preemptible[host])
+}
 
 // hostFilter decides which hosts can run instances of one revision.
 type hostFilter struct {
 	cluster  *ClusterState
 	template Template
-	serving  bool             // the revision has been deployed successfully
-	reserved map[string]int64 // bytes that other revisions need, by host
-	failing  map[string]bool  // see [FailureLog.Avoided]
+	serving  bool                // the revision has been deployed successfully
+	reserved map[string]Capacity // what other revisions need, by host
+	failing  map[string]bool     // see [FailureLog.Avoided]
 }
 
 func (f hostFilter) avoids(host string) bool { return f.failing[host] || f.cluster.avoided[host] }
 
 func newHostFilter(r Revision, cs *ClusterState) hostFilter {
 	f := hostFilter{cluster: cs, template: r.Template, serving: r.State == RevisionServing, failing: cs.Failures.Avoided(r)}
-	if r.Template.Resources.ReservedMemory() == 0 {
+	if r.Template.Reserved().IsZero() {
 		return f
 	}
 	all, exclusive := cs.Reservations(), r.Exclusive()
@@ -150,21 +197,48 @@ func (f hostFilter) rejection(host string, n int) string {
 	if f.serving && f.lacksRuntime(host) {
 		return "no container runtime"
 	}
-	return cmp.Or(f.cluster.UnschedulableReason(host), f.missingVolume(host), f.memoryShortage(host, n))
+	return cmp.Or(f.cluster.UnschedulableReason(host), f.missingLabel(host), f.missingVolume(host), f.shortage(host, n))
 }
 
 func (f hostFilter) lacksRuntime(host string) bool {
 	return f.template.IsContainer() && f.cluster.Hosts[host].NoContainerRuntime
 }
 
-func (f hostFilter) memoryShortage(host string, n int) string {
-	need, total := f.template.Resources.ReservedMemory(), f.cluster.Hosts[host].MemoryBytes
-	free := total - f.reserved[host] - int64(n)*need
-	if need == 0 || total == 0 || free >= need {
+// missingLabel describes a label that the revision requires and a host lacks, or returns "".
+func (f hostFilter) missingLabel(host string) string {
+	missing := ""
+	for key, want := range f.template.HostSelector {
+		if got, ok := f.cluster.Hosts[host].Labels[key]; (!ok || got != want) && (missing == "" || key < missing) {
+			missing = key
+		}
+	}
+	if missing == "" {
 		return ""
 	}
-	return fmt.Sprintf("insufficient memory: the next instance needs %s, and %s of %s is unreserved",
-		FormatMemory(need), FormatMemory(max(free, 0)), FormatMemory(total))
+	return fmt.Sprintf("missing label: start the host with --host-label %s=%s", missing, f.template.HostSelector[missing])
+}
+
+// shortage describes what a host that has n of the revision's instances lacks for another, or returns "". A host
+// whose capacity is unknown lacks nothing.
+func (f hostFilter) shortage(host string, n int) string {
+	need := f.template.Reserved()
+	if need.IsZero() {
+		return ""
+	}
+	total := f.cluster.capacityOf(host)
+	switch free := total.plus(-1, f.reserved[host]).plus(-n, need); {
+	case need.MemoryBytes > 0 && total.MemoryBytes > 0 && free.MemoryBytes < need.MemoryBytes:
+		return fmt.Sprintf("insufficient memory: the next instance needs %s, and %s of %s is unreserved",
+			FormatMemory(need.MemoryBytes), FormatMemory(max(free.MemoryBytes, 0)), FormatMemory(total.MemoryBytes))
+	case need.MilliCPU > 0 && total.MilliCPU > 0 && free.MilliCPU < need.MilliCPU:
+		return fmt.Sprintf("insufficient CPU: the next instance needs %dm, and %dm of %dm is unreserved",
+			need.MilliCPU, max(free.MilliCPU, 0), total.MilliCPU)
+	}
+	return ""
+}
+
+func (cs *ClusterState) capacityOf(host string) Capacity {
+	return Capacity{cs.Hosts[host].MemoryBytes, cs.Hosts[host].MilliCPU}
 }
 
 // maxMinorPenalty is the highest penalty of a host that can run the revision, in a zone that is not evacuated.
@@ -192,29 +266,31 @@ func (f hostFilter) penalty(host string) int {
 	return zone
 }
 
-// FitsInMemory reports whether each host on which placed has more instances than before still has
-// enough memory for them. Another service may have taken it since the hosts were chosen.
-func FitsInMemory(before, placed Revision, cs *ClusterState) bool {
+// Fits reports whether each host on which placed has more instances than before still has
+// enough memory and CPU for them. Another service may have taken it since the hosts were chosen.
+func Fits(before, placed Revision, cs *ClusterState) bool {
 	f := newHostFilter(placed, cs)
 	_, previous := countSlots(before.Slots)
 	_, current := countSlots(placed.Slots)
 	for host, n := range current {
-		if n > previous[host] && f.memoryShortage(host, n-1) != "" {
+		if n > previous[host] && f.shortage(host, n-1) != "" {
 			return false
 		}
 	}
 	return true
 }
 
-// onOvercommittedHost reports whether r reserves memory on a host whose reservations exceed its memory.
+// onOvercommittedHost reports whether r reserves a resource on a host that has less of it than is reserved.
 func onOvercommittedHost(r Revision, cs *ClusterState) bool {
-	if r.Template.Resources.ReservedMemory() == 0 {
+	own := r.Template.Reserved()
+	if own.IsZero() {
 		return false
 	}
-	reserved := cs.Reservations()
+	reservations := cs.Reservations()
 	return slices.ContainsFunc(r.Slots, func(s Slot) bool {
-		total := cs.Hosts[s.Host].MemoryBytes
-		return total > 0 && reserved.OnHost(s.Host) > total
+		total, reserved := cs.capacityOf(s.Host), reservations.OnHost(s.Host)
+		return own.MemoryBytes > 0 && total.MemoryBytes > 0 && reserved.MemoryBytes > total.MemoryBytes ||
+			own.MilliCPU > 0 && total.MilliCPU > 0 && reserved.MilliCPU > total.MilliCPU
 	})
 }
 

@@ -43,6 +43,7 @@ func TestResources_RejectsInvalidLimits(t *testing.T) {
 		{MemoryBytes: 1 << 30, MemoryRequestBytes: 2 << 30},
 		{MemoryRequestBytes: -1},
 		{MilliCPU: -1},
+		{MilliCPU: 500, MilliCPURequest: 600},
 		{MaxProcesses: -1},
 	} {
 		if (Template{Command: []string{"web"}, Resources: r}).Validate() == nil {
@@ -58,5 +59,36 @@ func TestGrow_ServingContainerNeedsRuntime(t *testing.T) {
 	r := Revision{State: RevisionServing, Template: Template{Container: Container{Image: "web"}}}
 	if _, err := r.Grow(1, cs); !errors.Is(err, ErrNoCapacity) {
 		t.Errorf("Grow = %v, want ErrNoCapacity", err)
+	}
+}
+
+func TestGrow_ByLabelsAndCPU(t *testing.T) {
+	cs := twoHosts()
+	a, b := cs.Hosts["a"], cs.Hosts["b"]
+	a.MilliCPU, a.Labels = 1000, map[string]string{"disk": "hdd", "spot": ""}
+	b.MilliCPU, b.Labels = 4000, map[string]string{"disk": "ssd"}
+	cs.Hosts["a"], cs.Hosts["b"] = a, b
+	request := func(n int64) Resources { return Resources{MilliCPURequest: n} }
+	const unplaceable = -1
+	for name, c := range map[string]struct {
+		template Template
+		wantOnB  int // of four
+	}{
+		"label":            {Template{HostSelector: map[string]string{"disk": "ssd"}}, 4},
+		"empty value":      {Template{HostSelector: map[string]string{"spot": ""}}, 0},
+		"no host has both": {Template{HostSelector: map[string]string{"disk": "ssd", "spot": ""}}, unplaceable},
+		"limit only":       {Template{Resources: Resources{MilliCPU: 8000}}, 2},
+		"request":          {Template{Resources: request(1000)}, 3},
+		"too much":         {Template{Resources: request(1001)}, unplaceable},
+		"sidecar":          {Template{Resources: request(500), Sidecars: []Sidecar{{Resources: request(500)}}}, 3},
+		"small init":       {Template{Resources: request(500), Sidecars: []Sidecar{{Init: true, Resources: request(500)}}}, 2},
+		"large init":       {Template{Resources: request(500), Sidecars: []Sidecar{{Init: true, Resources: request(900)}}}, 3},
+		"label and CPU":    {Template{Resources: request(500), HostSelector: map[string]string{"disk": "hdd"}}, unplaceable},
+	} {
+		r, err := Revision{Name: "web-00001", Template: c.template}.Grow(4, cs)
+		_, hosts := countSlots(r.Slots)
+		if c.wantOnB == unplaceable && !errors.Is(err, ErrNoCapacity) || c.wantOnB != unplaceable && (err != nil || hosts["b"] != c.wantOnB) {
+			t.Errorf("%s: placement = %v, %v; want %d on b", name, hosts, err, c.wantOnB)
+		}
 	}
 }

@@ -24,7 +24,7 @@ func (s Scaling) ResizeActive(cs *ClusterState) ([]Revision, error) {
 
 // withReservation returns cs as it will be once r's placement is stored.
 func (cs *ClusterState) withReservation(r Revision) *ClusterState {
-	if r.Template.Resources.ReservedMemory() == 0 {
+	if r.Template.Reserved().IsZero() {
 		return cs
 	}
 	next, reservations := *cs, cs.Reservations().Clone()

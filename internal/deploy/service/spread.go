@@ -110,7 +110,7 @@ func newPlacer(r Revision, cs *ClusterState) *placer {
 
 // next returns the best host for one more instance, and counts the instance.
 func (p *placer) next() (fleet.Host, error) {
-	best, ok := p.spread.step(func(h *hostRank) bool { return p.filter.memoryShortage(h.name, h.slots) == "" })
+	best, ok := p.spread.step(func(h *hostRank) bool { return p.filter.shortage(h.name, h.slots) == "" })
 	if !ok {
 		return fleet.Host{}, p.filter.placementError(p.slotsByHost)
 	}

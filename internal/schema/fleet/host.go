@@ -70,6 +70,10 @@ type HostState struct {
 	UnschedulableReason string
 	// MemoryBytes is the memory that instances may reserve in total, or zero if unknown.
 	MemoryBytes int64
+	// MilliCPU is the CPU that they may reserve, in thousandths of a core, or zero if unknown.
+	MilliCPU int64
+	// Labels can be required by a template. The map is shared, and must not be modified.
+	Labels map[string]string
 	// NoLimitsReason is set if the host cannot enforce resource limits.
 	NoLimitsReason string
 	// NoContainerRuntime is true if the host cannot run container images.
