@@ -19,7 +19,7 @@ consul=(consul traefik consul-prometheus consul-go-client)
 case "${1:-}" in
   integration) need=("${integration[@]}") ;;
   smoke) need=("${integration[@]}" "${kubernetes[@]}" weed) ;;
-  all) need=("${integration[@]}" sqlite3 redis-server npm gunicorn django-admin musl-gcc caddy h2spec coredns "${consul[@]}" "${cloud[@]}") ;;
+  all) need=("${integration[@]}" buildah sqlite3 redis-server npm gunicorn django-admin musl-gcc caddy h2spec coredns "${consul[@]}" "${cloud[@]}") ;;
   bench) need=(chromium node npm gcc postgres sqlite3 wrk h2load haproxy caddy traefik consul dnsperf coredns envoy ip etcd kube-apiserver kube-controller-manager "${containers[@]}") ;;
   region) need=("${integration[@]}" chromium npm) ;;
   scenarios) need=(postgres unshare ip nft etcd kube-apiserver kube-controller-manager) ;;

@@ -12,10 +12,14 @@ import (
 )
 
 // HasArtifact reports whether an artifact is stored. If so, it is temporarily protected from garbage
-// collection, so that a deploy can refer to it.
+// collection, so that a deploy can refer to it. A request with others may omit the digest.
 func (a *serviceAPI) HasArtifact(ctx context.Context, req *fairleadv1.HasArtifactRequest) (*fairleadv1.HasArtifactResponse, error) {
-	present, err := a.artifacts.Has(ctx, req.GetDigest())
-	return &fairleadv1.HasArtifactResponse{Present: present}, err
+	missing, err := a.artifacts.Missing(ctx, req.GetOthers())
+	resp := &fairleadv1.HasArtifactResponse{Missing: missing}
+	if err == nil && (req.GetDigest() != "" || len(req.GetOthers()) == 0) {
+		resp.Present, err = a.artifacts.Has(ctx, req.GetDigest())
+	}
+	return resp, err
 }
 
 // UploadArtifact stores a file if it matches the digest and size in the first message.

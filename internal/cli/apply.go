@@ -191,16 +191,17 @@ func (cmd *applyCmd) apply(c *invocation, cl *client, set manifestSet) error {
 	req := set.request(cmd.Yes || cmd.Force && !cmd.Prune)
 	// What is pruned may be serving in place of a new service, so it stays until the rollouts have succeeded.
 	pruneLater := req.Prune && len(set.services) > 0
-	if req.DryRun = true; pruneLater || slices.ContainsFunc(set.programs(), func(s *manifestService) bool { return s.digest != "" }) {
+	if req.DryRun = true; pruneLater || slices.ContainsFunc(set.programs(), func(s *manifestService) bool { return s.digest != "" || s.image != nil }) {
 		if _, err := cl.ApplyResources(c.ctx, req); err != nil { // an invalid set must not even upload
 			return applyError(err)
 		}
 	}
-	for _, s := range set.programs() {
-		if err := s.uploadProgram(c, cl); err != nil {
-			return fmt.Errorf("%s: %w", s.Name, err)
-		}
+	uploads := c.newUploader(cl)
+	err := set.uploadPrograms(uploads, cmd.Force)
+	if uploads.close(); err != nil {
+		return err
 	}
+	req = set.request(req.GetForce())
 	req.DryRun, req.DeferPrune = false, pruneLater
 	resp, err := cl.ApplyResources(c.ctx, req)
 	if err != nil {

@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"context"
 	"crypto/sha256"
 	"encoding/hex"
 	"errors"
@@ -141,10 +142,15 @@ func (a *artifact) fileChangedError() error {
 	return errcode.New(errcode.Invalid, "wait until the file is completely written, then deploy again", "%s changed while it was being read; nothing was deployed", a.path)
 }
 
-// upload sends an executable unless the server already has it.
-func (inv *invocation) upload(cl *client, a *artifact) error {
+// executable sends a file unless the server already has it.
+func (u *uploader) executable(a *artifact) error {
+	u.hold(blob{digest: a.digest, size: a.state.Size()})
+	has, err := u.cl.HasArtifact(u.ctx, &fairleadv1.HasArtifactRequest{Digest: a.digest})
+	if err != nil || has.GetPresent() {
+		return apiError(err)
+	}
 	header := &fairleadv1.ArtifactHeader{Digest: a.digest, Size: a.state.Size(), FileName: a.path}
-	return inv.uploadIfAbsent(cl, header, func(send func([]byte) error) error {
+	return sendArtifact(u.ctx, u.cl, header, func(send func([]byte) error) error {
 		state, err := a.readChunks(send)
 		if err == nil && !sameVersion(state, a.state) {
 			return a.fileChangedError()
@@ -153,14 +159,9 @@ func (inv *invocation) upload(cl *client, a *artifact) error {
 	})
 }
 
-// uploadIfAbsent uploads the chunks that produce sends, unless the server already has the artifact.
-// The server discards an upload that does not match the header.
-func (inv *invocation) uploadIfAbsent(cl *client, header *fairleadv1.ArtifactHeader, produce func(send func([]byte) error) error) error {
-	has, err := cl.HasArtifact(inv.ctx, &fairleadv1.HasArtifactRequest{Digest: header.GetDigest()})
-	if err != nil || has.GetPresent() {
-		return apiError(err)
-	}
-	s, err := cl.UploadArtifact(inv.ctx)
+// sendArtifact uploads the chunks that produce sends. The server discards an upload that does not match the header.
+func sendArtifact(ctx context.Context, cl *client, header *fairleadv1.ArtifactHeader, produce func(send func([]byte) error) error) error {
+	s, err := cl.UploadArtifact(ctx)
 	if err != nil {
 		return apiError(err)
 	}
@@ -174,7 +175,7 @@ func (inv *invocation) uploadIfAbsent(cl *client, header *fairleadv1.ArtifactHea
 	if _, closeErr := s.CloseAndReceive(); closeErr != nil && (err == nil || errors.Is(err, io.EOF)) {
 		err = closeErr
 	}
-	if isUnreachable(err) || err != nil && inv.ctx.Err() != nil {
+	if isUnreachable(err) || err != nil && ctx.Err() != nil {
 		return fmt.Errorf("the upload was interrupted, and nothing was deployed: %w", err)
 	}
 	return apiError(err)

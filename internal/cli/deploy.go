@@ -87,9 +87,9 @@ func (cmd *deployCmd) Run(c *invocation) error {
 		return err
 	}
 	var req *fairleadv1.DeployRequest
-	err = c.buildAndUpload(cl, cmd.Program, func(source string) (executable *artifact, err error) {
+	err = c.buildAndUpload(cl, &cmd.Program, func(source string) (_ *fairleadv1.Template, executable *artifact, err error) {
 		req, executable, err = cmd.buildRequest(base, source)
-		return executable, err
+		return req.GetTemplate(), executable, err
 	})
 	if err != nil {
 		return err
@@ -125,25 +125,40 @@ func deployContext(ctx context.Context, req *fairleadv1.DeployRequest) context.C
 	return ctx
 }
 
-// buildAndUpload calls build with the digest of --source, if any. If that succeeds, it uploads the
-// source directory, or else the executable that build returns.
-func (inv *invocation) buildAndUpload(cl *client, f programFlags, build func(source string) (*artifact, error)) error {
-	if f.Source == nil || *f.Source == "" {
-		executable, err := build("")
-		if err != nil || executable == nil {
-			return err
-		}
-		return inv.upload(cl, executable)
+// buildAndUpload calls build with the digest of --source, if any. If that succeeds, it uploads the source
+// directory, the local image, or the executable that build returns. After uploading an image, it sets f.Image
+// to its reference and calls build again.
+func (inv *invocation) buildAndUpload(cl *client, f *programFlags, build func(source string) (*fairleadv1.Template, *artifact, error)) error {
+	local, err := f.localImage(inv.env.Getenv)
+	if local != nil && err == nil {
+		f.Image, err = new(service.UploadedImage("")), local.check()
 	}
-	src, err := inv.packSource(*f.Source)
+	src := &sourceArchive{}
+	if f.Source != nil && *f.Source != "" && err == nil {
+		src, err = inv.packSource(*f.Source)
+		defer src.close()
+	}
 	if err != nil {
 		return err
 	}
-	defer src.close()
-	if _, err := build(src.digest); err != nil {
+	u := inv.newUploader(cl)
+	defer u.close()
+	switch t, executable, err := build(src.digest); {
+	case err != nil:
+		return err
+	case src.digest != "":
+		return u.source(src)
+	case executable != nil:
+		return u.executable(executable)
+	case local != nil:
+		digest, err := u.image(local, t.GetHostSelector())
+		if err == nil {
+			f.Image = new(service.UploadedImage(digest))
+			_, _, err = build("")
+		}
 		return err
 	}
-	return inv.uploadSource(cl, src)
+	return nil
 }
 
 func readyTimeout(t *fairleadv1.Template) time.Duration {

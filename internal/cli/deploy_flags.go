@@ -38,8 +38,9 @@ func parseIfGiven[T any](setting *T, name string, flag *string, parse func(strin
 }
 
 type programFlags struct {
+	buildFlags
 	Source     *string  `name:"source" placeholder:"DIR" help:"Upload a directory, except what its .fairleadignore lists, and run the command in it. An empty value removes it."`
-	Image      *string  `name:"image" placeholder:"IMAGE" help:"Run a container image. Its tag is resolved each time that this flag is given. An empty value removes it."`
+	Image      *string  `name:"image" placeholder:"IMAGE" help:"Run a container image. Its tag is resolved each time that this flag is given. A path such as ./app.tar, oci-archive:PATH or docker-archive:PATH uploads an archive or OCI layout. An empty value removes it."`
 	Entrypoint *string  `name:"entrypoint" placeholder:"PROGRAM" help:"Replace the image's entrypoint and default arguments. An empty value restores them."`
 	PullSecret *string  `name:"pull-secret" placeholder:"SECRET" help:"Secret with registry credentials, in the format of Docker's config.json."`
 	Dir        *string  `name:"dir" placeholder:"DIR" help:"Working directory in the source directory, in the container or on the host. Default: the source directory, the image's directory, or an empty one."`

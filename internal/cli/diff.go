@@ -90,6 +90,7 @@ func (set manifestSet) dryRun(c *invocation, cl *client, complete, force bool) (
 
 // printDifferences prints what the set would change in its workloads, and the result of dryRun.
 func (set manifestSet) printDifferences(c *invocation, cl *client, showEnv bool, others []manifest.Difference) (changed bool, err error) {
+	set.noteUnbuiltImages(c.env.Stderr)
 	diffs := []manifest.Difference{} // print [] rather than null
 	for _, j := range set.jobs {
 		rotated, err := compareSecrets(c, cl, j.Name, j.base.GetSpec().GetTemplate(), j.request.GetSpec().GetTemplate())

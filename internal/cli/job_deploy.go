@@ -65,9 +65,9 @@ func (cmd *jobDeployCmd) Run(c *invocation) error {
 		return err
 	}
 	req := &fairleadv1.DeployJobRequest{Job: cmd.Name, ExpectedGeneration: base.GetGeneration()}
-	err = c.buildAndUpload(cl, cmd.Program, func(source string) (executable *artifact, err error) {
+	err = c.buildAndUpload(cl, &cmd.Program, func(source string) (_ *fairleadv1.Template, executable *artifact, err error) {
 		req.Spec, executable, err = cmd.buildSpec(base.GetSpec(), source)
-		return executable, err
+		return req.GetSpec().GetTemplate(), executable, err
 	})
 	if err != nil {
 		return err

@@ -12,6 +12,7 @@ import (
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
+	"github.com/fairlead-platform/fairlead/internal/deploy/image"
 	"github.com/fairlead-platform/fairlead/internal/deploy/manifest"
 	"github.com/fairlead-platform/fairlead/internal/schema/apikind"
 )
@@ -74,7 +75,8 @@ type manifestService struct {
 	manifest.Service
 	executable *artifact      // nil unless Executable is set
 	source     *sourceArchive // nil unless SourceDir is set
-	digest     string         // of either
+	image      *imageSource   // nil unless Build or ImageArchive is set
+	digest     string         // of whichever is set; that of an image only after uploadPrograms
 
 	// Set by buildRequests.
 	base    *fairleadv1.Service // the last successful settings; nil for a new service
@@ -210,12 +212,15 @@ func (set manifestSet) close() {
 }
 
 // loadProgram hashes the service's executable or source directory, whose path is relative to dir.
+// It only locates an image.
 func (s *manifestService) loadProgram(c *invocation, dir string) (err error) {
 	path := cmp.Or(s.SourceDir, s.Executable)
 	if !filepath.IsAbs(path) {
 		path = dir + "/" + filepath.Clean(path) // Join could drop the slash that marks a local file
 	}
 	switch {
+	case s.UploadsImage():
+		s.image, err = newImageSource(dir, s.ImageArchive, image.Build(*cmp.Or(s.Build, &manifest.Build{})))
 	case s.SourceDir != "":
 		if s.source, err = c.packSource(path); err == nil {
 			s.digest = s.source.digest
@@ -226,16 +231,6 @@ func (s *manifestService) loadProgram(c *invocation, dir string) (err error) {
 		}
 	}
 	return err
-}
-
-func (s *manifestService) uploadProgram(c *invocation, cl *client) error {
-	switch {
-	case s.source != nil:
-		return c.uploadSource(cl, s.source)
-	case s.executable != nil:
-		return c.upload(cl, s.executable)
-	}
-	return nil
 }
 
 // buildRequests reads each deployed service, and builds the request that would replace it. With force,

@@ -1,16 +1,11 @@
 package cli
 
 import (
-	"bufio"
-	"cmp"
-	"crypto/sha256"
 	"fmt"
 	"io"
 	"os"
 	"path/filepath"
-	"time"
 
-	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/base/dataformat"
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 	"github.com/fairlead-platform/fairlead/internal/base/identity"
@@ -22,6 +17,7 @@ type sourceArchive struct {
 	file     *os.File
 	unlinked bool // so that an interrupted command leaves nothing behind; Windows does not allow it
 	digest   string
+	blobs    []blob // in file
 	summary  sourcedir.Summary
 }
 
@@ -39,18 +35,34 @@ func (inv *invocation) packSource(dir string) (*sourceArchive, error) {
 	if err != nil {
 		return nil, fmt.Errorf("cannot archive %s: %w", dir, err)
 	}
-	src, sum := &sourceArchive{file: file, unlinked: os.Remove(file.Name()) == nil}, sha256.New()
-	out := bufio.NewWriterSize(io.MultiWriter(file, sum), uploadChunkBytes)
-	src.summary, err = sourcedir.Pack(inv.ctx, out, dir, func(dir string) bool { return isDataDir(inv, dir) })
-	if err = cmp.Or(err, out.Flush()); err == nil && src.summary.Files == 0 {
+	src := &sourceArchive{file: file, unlinked: os.Remove(file.Name()) == nil}
+	if err = src.pack(inv, dir); err == nil && src.summary.Files == 0 {
 		err = errcode.New(errcode.Invalid, hint, "it has no files, or %s excludes them all", sourcedir.IgnoreFile)
 	}
 	if err != nil {
 		src.close()
 		return nil, fmt.Errorf("cannot archive %s: %w", dir, err)
 	}
-	src.digest = fmt.Sprintf("sha256:%x", sum.Sum(nil))
 	return src, nil
+}
+
+func (s *sourceArchive) pack(inv *invocation, dir string) error {
+	var offset int64
+	parts, err := sourcedir.NewSplitter(func(digest string, content []byte) error {
+		size := int64(len(content))
+		s.blobs = append(s.blobs, blob{digest, size, io.NewSectionReader(s.file, offset, size)})
+		offset += size
+		_, err := s.file.Write(content)
+		return err
+	})
+	if err != nil {
+		return err
+	}
+	if s.summary, err = sourcedir.Pack(inv.ctx, parts, dir, func(dir string) bool { return isDataDir(inv, dir) }); err != nil {
+		return err
+	}
+	s.digest, err = parts.Finish()
+	return err
 }
 
 // close releases the snapshot. s may be nil.
@@ -72,39 +84,13 @@ func isDataDir(inv *invocation, dir string) bool {
 		dataformat.IsRoleDir(filepath.Join(dir, string(identity.Control)))
 }
 
-// uploadSource sends a snapshot and reports the progress, unless the server already has it.
-func (inv *invocation) uploadSource(cl *client, src *sourceArchive) error {
-	info, err := src.file.Stat()
-	if err != nil {
-		return err
+// source sends the parts of a snapshot that the server lacks.
+func (u *uploader) source(src *sourceArchive) error {
+	changed, err := u.send(countText(src.summary.Files, "file"), src.blobs)
+	if changed {
+		printSourceNotes(u.env.Stderr, src.summary)
 	}
-	header := &fairleadv1.ArtifactHeader{Digest: src.digest, Size: info.Size()}
-	return inv.uploadIfAbsent(cl, header, func(send func([]byte) error) error {
-		printSourceNotes(inv.env.Stderr, src.summary)
-		w, interval, start, end := inv.env.Stderr, 5*time.Second, "", "\n"
-		if isTerminal(w) { // rewrite one line
-			interval, start, end = 100*time.Millisecond, "\r", ""
-			defer fmt.Fprintln(w)
-		}
-		subject := fmt.Sprintf("%s (%s)", countText(src.summary.Files, "file"), formatBytes(info.Size()))
-		buf := make([]byte, uploadChunkBytes)
-		var printed time.Time
-		for sent := int64(0); sent < info.Size(); {
-			n, err := src.file.ReadAt(buf[:min(uploadChunkBytes, info.Size()-sent)], sent)
-			if err != nil {
-				return err
-			}
-			if err := send(buf[:n]); err != nil {
-				return err
-			}
-			if sent += int64(n); sent == info.Size() || time.Since(printed) >= interval {
-				printed = time.Now()
-				writeControl(w, start)
-				fmt.Fprintf(w, "Uploading %s: %d%%%s", subject, 100*sent/info.Size(), end)
-			}
-		}
-		return nil
-	})
+	return err
 }
 
 // printSourceNotes points out the files that will not be the same on a host.

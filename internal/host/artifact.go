@@ -154,7 +154,12 @@ func (a *artifactCache) download(ctx context.Context, digest, path string) error
 func digestsOf(templates []service.Template) map[string]bool {
 	digests := map[string]bool{}
 	for _, t := range templates {
-		digests[t.Artifact], digests[t.Source], digests[t.Container.Digest] = true, true, true
+		for _, c := range t.Containers() {
+			digests[c.Container.Digest] = true
+		}
+		for _, digest := range t.Artifacts() {
+			digests[digest] = true
+		}
 	}
 	return digests
 }

@@ -1,6 +1,7 @@
 package host
 
 import (
+	"bufio"
 	"context"
 	"errors"
 	"fmt"
@@ -8,6 +9,8 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+
+	"golang.org/x/sync/errgroup"
 
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
@@ -24,8 +27,28 @@ func (l *launcher) download(ctx context.Context, t service.Template) error {
 	if err := l.driverFor(t).Prepare(ctx, t); err != nil || t.Source == "" {
 		return err
 	}
-	_, err := l.artifacts.get(ctx, t.Source)
-	return err
+	var group errgroup.Group
+	group.SetLimit(4)
+	for _, digest := range append([]string{t.Source}, t.SourceParts...) {
+		group.Go(func() error {
+			_, err := l.artifacts.get(ctx, digest)
+			return err
+		})
+	}
+	return group.Wait()
+}
+
+// installedSize returns the disk space that an instance's copy of the artifact in a file needs.
+func installedSize(path string) (int64, error) {
+	f, err := os.Open(path)
+	if err != nil {
+		return 0, err
+	}
+	defer f.Close()
+	if parts, err := sourcedir.ReadParts(bufio.NewReader(f)); err != nil || len(parts.Digests) > 0 {
+		return parts.Size, err
+	}
+	return f.Seek(0, io.SeekEnd)
 }
 
 // installFiles creates an instance's copy of its source directory and its secret files, and adds them
@@ -72,11 +95,14 @@ func (l *launcher) extractSource(ctx context.Context, digest string, root *os.Ro
 	if digest == "" {
 		return nil
 	}
-	return l.artifacts.read(ctx, digest, func(archive io.Reader) error {
+	read := func(digest string, consume func(io.Reader) error) error {
+		return l.artifacts.read(ctx, digest, consume)
+	}
+	return read(digest, func(source io.Reader) error {
 		if err := removeContents(root); err != nil { // the files of a corrupt archive
 			return err
 		}
-		return sourcedir.Extract(ctx, archive, root, uid, gid)
+		return sourcedir.Read(source, read, func(archive io.Reader) error { return sourcedir.Extract(ctx, archive, root, uid, gid) })
 	})
 }
 

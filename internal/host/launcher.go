@@ -279,7 +279,7 @@ func (h *Host) newContainerDriver(metrics promauto.Factory) *container.Driver {
 	ids := userns.Detect()
 	images := imagecache.Open(h.ctx, imagecache.Config{
 		Dir: h.dir.Path(dirImages), MaxBytes: h.cfg.Images.CacheBytes, Registry: h.cfg.Images.Registry, IDs: ids,
-		Log: h.log, Metrics: metrics,
+		FetchArtifact: h.control.fetchArtifact, Log: h.log, Metrics: metrics,
 		MinFreeBytes: 4 * minFreeBytes, // evict before the host has to refuse instances
 		InUse: func() map[string]bool {
 			_, templates := h.supervisor.table.resourcesInUse()
@@ -351,13 +351,13 @@ func (l *launcher) prepareInstanceDir(ctx context.Context, t service.Template) e
 	if err != nil {
 		return err
 	}
-	info, err := os.Stat(path)
+	size, err := installedSize(path)
 	if err != nil {
 		return err
 	}
-	if free, err := l.freeBytes(dir); err == nil && free < info.Size() {
+	if free, err := l.freeBytes(dir); err == nil && free < size {
 		return errcode.New(errcode.Exhausted, "free up disk space for "+dir,
-			"cannot install the revision: %s", diskFullMessage(dir, free, info.Size()))
+			"cannot install the revision: %s", diskFullMessage(dir, free, size))
 	}
 	return nil
 }

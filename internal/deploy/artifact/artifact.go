@@ -1,5 +1,5 @@
-// Package artifact stores uploaded executables and source archives, and deletes those that are no
-// longer referenced.
+// Package artifact stores uploaded executables, source archives and images, and deletes those that are
+// no longer referenced.
 package artifact
 
 import (
@@ -59,6 +59,7 @@ type Store struct {
 
 	gcMu          sync.RWMutex // held for writing by Collect
 	lastRequested sync.Map     // digest to the time.Time of the last Has or Put
+	verified      sync.Map     // digest to the bucket.Info of a copy that was intact
 }
 
 // PauseGC prevents the deletion of artifacts until resume is called. Call it before CheckUploaded,
@@ -72,28 +73,26 @@ func (s *Store) PauseGC() (resume func()) {
 // contains the paths that t refers to.
 func (s *Store) CheckUploaded(ctx context.Context, t service.Template) error {
 	for _, digest := range t.Artifacts() {
-		_, err := s.Bucket.Stat(ctx, BlobName(digest))
-		if errors.Is(err, bucket.ErrNotFound) {
-			return errcode.New(errcode.Invalid, "use `"+t.Kind.Command("deploy")+"` with the program to upload it",
-				"artifact %s has not been uploaded", digest)
-		}
-		if err != nil {
+		if err := service.CheckDigest(digest); err != nil {
 			return err
+		}
+		if _, err := s.Bucket.Stat(ctx, BlobName(digest)); err != nil {
+			return explainAbsence(t, digest, err)
 		}
 	}
 	if t.Source == "" {
 		return nil
 	}
-	archive, _, err := s.Bucket.Open(ctx, BlobName(t.Source))
-	if err != nil {
-		return err
-	}
-	defer archive.Close()
-	index, err := sourcedir.Scan(ctx, archive)
-	if err != nil {
-		return err
-	}
-	return index.CheckPaths(t.Dir, t.SourceCommand())
+	read := func(digest string, consume func(io.Reader) error) error { return s.read(ctx, t, digest, consume) }
+	return read(t.Source, func(source io.Reader) error {
+		return sourcedir.Read(source, read, func(archive io.Reader) error {
+			index, err := sourcedir.Scan(ctx, archive)
+			if err != nil {
+				return err
+			}
+			return index.CheckPaths(t.Dir, t.SourceCommand())
+		})
+	})
 }
 
 // Has reports whether an artifact is stored intact, and if so postpones its garbage collection.
@@ -104,10 +103,12 @@ func (s *Store) Has(ctx context.Context, digest string) (bool, error) {
 	defer s.PauseGC()()
 	err := Verify(ctx, s.Bucket, digest)
 	if errors.Is(err, bucket.ErrNotFound) || errors.Is(err, ErrCorrupt) {
+		s.verified.Delete(digest)
 		return false, nil
 	}
 	if err == nil {
 		s.lastRequested.Store(digest, s.Now())
+		s.markVerified(ctx, digest)
 	}
 	return err == nil, err
 }
@@ -127,6 +128,8 @@ func (s *Store) Put(ctx context.Context, digest string, size int64, content io.R
 	if err != nil {
 		// An HTTP/1.1 client may never read a response that precedes the end of its request.
 		_, _ = io.CopyN(io.Discard, content, in.remaining+1)
+	} else {
+		s.markVerified(ctx, digest)
 	}
 	if errors.Is(err, bucket.ErrExists) {
 		return nil

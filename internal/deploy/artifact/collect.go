@@ -60,6 +60,7 @@ func (s *Store) Collect(ctx context.Context, gracePeriod time.Duration) (Collect
 		if err := s.Bucket.Delete(ctx, b.Name); err != nil {
 			return c, fmt.Errorf("cannot delete artifact %s: %w", digest, err)
 		}
+		s.verified.Delete(digest)
 		c.Deleted, c.FreedBytes, c.RemainingBytes = c.Deleted+1, c.FreedBytes+b.Size, c.RemainingBytes-b.Size
 		if !expired {
 			c.DeletedEarly++

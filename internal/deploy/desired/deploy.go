@@ -39,6 +39,9 @@ func (w *Writer) Deploy(ctx context.Context, r Request, d Deployment) (result Re
 	if err := cmp.Or(naming.CheckServiceName(r.Service), d.Template.Validate()); err != nil {
 		return Result{}, err
 	}
+	if d.Template, err = w.resolveUploads(ctx, r, d.Template); err != nil {
+		return Result{}, err
+	}
 	if err := w.pinImages(ctx, r, &d.Template); err != nil {
 		return Result{}, err
 	}
@@ -116,6 +119,14 @@ func (w *Writer) tryDeploy(ctx context.Context, r Request, d Deployment) (Result
 	}
 	notes := append(deployNotes(c.newState, catalog, revisions), w.State.ConnectivityWarnings(ctx, !c.newState.IsPool())...)
 	return Result{Generation: c.newState.Generation, Message: strings.Join(notes, "\n")}, nil
+}
+
+// resolveUploads adds the lists of t's artifacts, except in a dry run, which precedes the upload.
+func (w *Writer) resolveUploads(ctx context.Context, r Request, t service.Template) (service.Template, error) {
+	if r.DryRun {
+		return t, nil
+	}
+	return w.Artifacts.Resolve(ctx, t)
 }
 
 func (w *Writer) checkUploaded(ctx context.Context, r Request, t service.Template) error {
@@ -224,7 +235,7 @@ func (w *Writer) pinImages(ctx context.Context, r Request, t *service.Template) 
 // digest, unless the named workload already has it.
 func (w *Writer) pinImage(ctx context.Context, r Request, t *service.Template) (err error) {
 	c := &t.Container
-	if r.DryRun || !t.IsContainer() || c.Digest != "" && c.PullSecret == "" {
+	if r.DryRun || !t.IsContainer() || c.IsUploaded() || c.Digest != "" && c.PullSecret == "" {
 		return nil
 	}
 	if has, err := w.hasImage(ctx, r.Service, *c); has || err != nil {

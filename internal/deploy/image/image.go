@@ -1,5 +1,5 @@
 // Package image is the container registry client of the control plane, which resolves tags to digests,
-// and of hosts, which download images by digest.
+// and of hosts, which download images by digest. It also builds and exports images that are uploaded instead.
 package image
 
 import (
@@ -90,8 +90,8 @@ func (c Client) Open(ctx context.Context, reference string, creds Credentials) (
 	if err != nil {
 		return nil, Corrupt(errcode.Invalid, "its configuration is invalid: %w", err)
 	}
-	if !runsHere(config.Platform()) {
-		return nil, wrongPlatform(config.Platform().String())
+	if err := CheckPlatform(config); err != nil {
+		return nil, err
 	}
 	return img, nil
 }

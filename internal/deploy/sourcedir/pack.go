@@ -1,7 +1,8 @@
 // Package sourcedir converts a source directory to an archive and back.
 //
 // An archive is an uncompressed tar file. It records only paths, contents, link targets and whether
-// files are executable, so equal directories produce identical archives on any machine.
+// files are executable, so equal directories produce identical archives on any machine. It is uploaded
+// in compressed [Parts].
 package sourcedir
 
 import (

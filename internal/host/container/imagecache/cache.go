@@ -7,7 +7,7 @@
 //	layers/NAME/info    its size and diff ID
 //	tmp/                layers that are being unpacked or deleted
 //
-// A name is a digest and, for what was pulled with a secret, a suffix; see entryName.
+// A name is a digest and, for what was uploaded or pulled with a secret, a suffix; see entryName.
 package imagecache
 
 import (
@@ -16,6 +16,7 @@ import (
 	"crypto/sha256"
 	"encoding/json"
 	"fmt"
+	"io"
 	"log/slog"
 	"os"
 	"path/filepath"
@@ -59,6 +60,8 @@ type Config struct {
 	MinFreeBytes int64
 	Registry     image.Client
 	IDs          userns.Mapping
+	// FetchArtifact downloads a blob of an uploaded image from the control plane.
+	FetchArtifact func(ctx context.Context, digest string, to io.Writer) error
 	// InUse returns the digests of the images that must not be deleted.
 	InUse   func() map[string]bool
 	Log     *slog.Logger
@@ -147,8 +150,11 @@ func (c *Cache) Get(ctx context.Context, ref service.Container, credentials Cred
 
 // entryName returns the name under which ref's image, or one of its layers, is cached. Digests are not
 // secret, so what was pulled with a secret serves only the workloads that may use that secret. A secret's name can be reused, so the
-// repository counts too: a deploy proves that its secret has access to that.
+// repository counts too: a deploy proves that its secret has access to that. Uploads are kept apart from both.
 func entryName(digest string, ref service.Container) string {
+	if ref.IsUploaded() {
+		return digest + ".uploaded"
+	}
 	if ref.PullSecret == "" {
 		return digest
 	}

@@ -1,24 +1,17 @@
 package imagecache
 
 import (
-	"bufio"
-	"bytes"
 	"cmp"
-	"compress/gzip"
 	"encoding/hex"
 	"errors"
 	"hash"
 	"io"
 
 	v1 "github.com/google/go-containerregistry/pkg/v1"
-	"github.com/klauspost/compress/zstd"
 
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 	"github.com/fairlead-platform/fairlead/internal/deploy/image"
 )
-
-// maxZstdWindow limits a decoder's memory, in bytes. It is also the default limit of the zstd command.
-const maxZstdWindow = 128 << 20
 
 // layerSpec is what an image's manifest and configuration say about one layer.
 type layerSpec struct {
@@ -40,7 +33,7 @@ func (l layerSpec) read(blob io.Reader, limit int64, consume func(archive io.Rea
 	}
 	received := &measuredReader{r: io.LimitReader(blob, l.Size+1), sum: blobSum, limit: l.Size + 1}
 	archive := &measuredReader{sum: archiveSum, limit: limit}
-	err := decompress(received, func(r io.Reader) error {
+	err := image.Decompress(received, func(r io.Reader) error {
 		archive.r = r
 		if err := consume(archive); err != nil {
 			return err
@@ -76,28 +69,6 @@ func (l layerSpec) checkDiffID(actual string) error {
 var errAboveLimit = &errcode.Error{
 	Code: errcode.Invalid, Reason: image.ReasonTooLarge, Message: "the image is larger than the host's image cache",
 	Hint: "if this size is intended, start the host with a larger --image-cache-size",
-}
-
-// decompress passes the decompressed content of blob to use. It ignores the layer's media type, which
-// the digest does not cover: one digest must always give the same files.
-func decompress(blob io.Reader, use func(io.Reader) error) error {
-	in := bufio.NewReaderSize(blob, 64<<10)
-	switch magic, _ := in.Peek(4); { // the next read repeats an error
-	case bytes.HasPrefix(magic, []byte("\x1f\x8b")):
-		r, err := gzip.NewReader(in)
-		if err != nil {
-			return err
-		}
-		return use(r)
-	case bytes.Equal(magic, []byte("\x28\xb5\x2f\xfd")):
-		r, err := zstd.NewReader(in, zstd.WithDecoderConcurrency(1), zstd.WithDecoderMaxWindow(maxZstdWindow))
-		if err != nil {
-			return err
-		}
-		defer r.Close()
-		return use(r)
-	}
-	return use(in)
 }
 
 // measuredReader counts and hashes what it reads, and fails above limit bytes. It repeats its first

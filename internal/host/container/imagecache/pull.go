@@ -25,7 +25,6 @@ import (
 
 const (
 	parallelLayers = 3
-	maxLayers      = 500 // the limit of overlayfs
 	// stallTimeout limits the wait for more data from the registry.
 	stallTimeout = time.Minute
 )
@@ -101,7 +100,7 @@ func (c *Cache) download(ref service.Container, credentials CredentialsFunc) err
 	return writeJSON(c.path(dirImages, entryName(ref.Digest, ref)), rec)
 }
 
-// remoteLayer is a layer in a registry.
+// remoteLayer is a layer in a registry or in the control plane.
 type remoteLayer struct {
 	layerSpec
 	open func() (io.ReadCloser, error) // returns the blob
@@ -109,6 +108,9 @@ type remoteLayer struct {
 
 // fetchManifest returns an image's record, and its layers in the same order.
 func (c *Cache) fetchManifest(ctx context.Context, ref service.Container, credentials CredentialsFunc) (*record, []remoteLayer, error) {
+	if ref.IsUploaded() {
+		return c.fetchUploadedManifest(ctx, ref)
+	}
 	creds, err := credentials(ctx)
 	if err != nil {
 		return nil, nil, err
@@ -122,11 +124,8 @@ func (c *Cache) fetchManifest(ctx context.Context, ref service.Container, creden
 	if err := cmp.Or(configErr, err); err != nil {
 		return nil, nil, err
 	}
-	switch n := len(manifest.Layers); {
-	case n == 0 || n > maxLayers:
-		return nil, nil, errcode.New(errcode.Invalid, "", "it has %d layers, but must have 1 to %d", n, maxLayers)
-	case n != len(config.RootFS.DiffIDs):
-		return nil, nil, image.Corrupt(errcode.Invalid, "it has %d layers, but %d diff IDs", n, len(config.RootFS.DiffIDs))
+	if err := image.CheckLayerCount(len(manifest.Layers), config); err != nil {
+		return nil, nil, err
 	}
 	rec := &record{Config: config.Config}
 	var layers []remoteLayer
