@@ -1,7 +1,6 @@
 package controller
 
 import (
-	"cmp"
 	"maps"
 	"slices"
 	"sync"
@@ -116,10 +115,6 @@ func (o *observer) UnhealthyReason(host string) string {
 
 func (o *observer) Shortage(name string) error {
 	return o.cache.snapshot(name).Scaling().Shortage(&o.state)
-}
-
-func (o *observer) HostOfVolume(name string) string {
-	return cmp.Or(o.cache.volume(name).Value.Host, o.table.writtenOn[name])
 }
 
 func (o *observer) StaleCallers(name string, instances []string) routing.StaleCallers {

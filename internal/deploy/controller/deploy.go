@@ -122,7 +122,10 @@ func (ds *deploySaga) placeAndPrepare(ctx context.Context, r *saga.Run, rev serv
 			return placed, err
 		}
 		if err = ds.starter.prepare(ctx, r, placed); err == nil {
-			return placed, nil
+			if again, err := ds.starter.pinVolumes(ctx, placed); !again {
+				return placed, err
+			}
+			continue
 		}
 		if cause := r.Interrupted(); cause != nil {
 			return placed, cause

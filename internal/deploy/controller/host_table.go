@@ -35,7 +35,7 @@ type hostTable struct {
 	gatewayByHost              map[string]string
 	expired, revoked, draining map[string]bool
 	retired                    map[string]bool
-	writtenOn                  map[string]string // the host that reports having each volume's data
+	volumes                    map[string]service.Volume // what hosts declare and report, by name
 
 	massOutage bool
 
@@ -135,7 +135,7 @@ func (tr *hostTracker) buildLocked(recordVersion uint64) *hostTable {
 	t := &hostTable{
 		hosts: tr.index.copyHosts(), gatewayByHost: tr.cluster.timers.refreshHostContacts(tr.cluster.knownGateways()),
 		revoked: tr.cluster.cache.copyRevokedHosts(), draining: map[string]bool{}, retired: map[string]bool{},
-		writtenOn: map[string]string{}, builtAt: time.Now(), recordVersion: recordVersion,
+		builtAt: time.Now(), recordVersion: recordVersion,
 	}
 	if last := tr.table.builtAt; !last.IsZero() && t.builtAt.Sub(last) >= fleet.UnreachableAfter {
 		tr.resumedAt = t.builtAt // the leader normally builds a table every second
@@ -152,13 +152,12 @@ func (tr *hostTracker) buildLocked(recordVersion uint64) *hostTable {
 			tr.arrived[name], tr.lastArrival = true, t.builtAt
 		}
 		noteSilence(name, min(h.SinceLastSeen, termAge))
-		for _, volume := range h.WrittenVolumes {
-			t.writtenOn[volume] = max(t.writtenOn[volume], name)
-		}
 	}
 	t.reported = len(tr.arrived)
 	expected, reachable := 0, 0
-	for name, h := range tr.cluster.cache.hostRecords() {
+	stored := tr.cluster.cache.hostRecords()
+	t.volumes = volumesOfHosts(t.hosts, stored)
+	for name, h := range stored {
 		if _, seen := t.hosts[name]; !seen {
 			noteSilence(name, termAge)
 		}

@@ -120,7 +120,8 @@ func (o *operation) isExclusive(revision string) bool {
 func (o *operation) place(rev service.Revision, n int, exclusive bool, w *service.ClusterState) (service.Revision, error) {
 	// The rollout must not wait for disconnected hosts. Their instances are stopped when they reconnect.
 	disconnected := slices.DeleteFunc(slices.Clone(rev.Slots), func(s service.Slot) bool { return w.Hosts[s.Host].Connected })
-	rev = rev.Evict(disconnected).ShrinkUnhealthyFirst(n, w)
+	rev = rev.Evict(disconnected)
+	rev = rev.Evict(w.SlotsAwayFromVolumes(rev.Template, rev.Slots)).ShrinkUnhealthyFirst(n, w)
 	if exclusive {
 		return o.snapshot().GrowBesidePredecessor(rev, n, w)
 	}

@@ -227,15 +227,17 @@ func (st *starter) sendAssignments(ctx context.Context, r *saga.Run, rev service
 		if err := st.awaitVolumes(ctx, rev.Template, s.Host); err != nil {
 			return err
 		}
-		if err := st.op.writer.bindVolumes(ctx, rev.Template, s.Host, cs); err != nil {
-			return err
-		}
 		a := rev.Assignment(s.ID, st.op.minReady)
 		a.ProbeHostNames, a.Sleep = hostNames, sleep
 		if edit != nil {
 			edit(&a)
 		}
 		err := st.send(ctx, r, s.Host, commandTimeout, func(ctx context.Context) error {
+			if len(rev.Template.AllVolumes()) > 0 { // for each attempt, since the host may have returned without its data
+				if err := st.op.writer.bindVolumes(ctx, rev.Template, s.Host, st.op.clusterState()); err != nil {
+					return err
+				}
+			}
 			return st.op.hosts.Assign(ctx, st.op.leadership.Epoch(), s.Host, a)
 		})
 		if err != nil {

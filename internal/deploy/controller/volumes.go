@@ -1,6 +1,7 @@
 package controller
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -9,8 +10,10 @@ import (
 	"strings"
 	"time"
 
+	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/deploy/state"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
 )
 
@@ -20,20 +23,115 @@ func (sc *storeCache) volume(name string) service.Doc[service.Volume] {
 	return sc.volumes[name]
 }
 
-// bindVolumes records that host has the data of t's local volumes. It must succeed before an instance
-// of t is assigned there, and fails if the data is on another host.
-func (w *writer) bindVolumes(ctx context.Context, t service.Template, host string, cs *service.ClusterState) error {
-	var writes []any
-	for _, name := range t.LocalVolumes() {
-		v := w.cache.volume(name)
-		if home := cs.HostOfVolume(name); home != "" && home != host {
-			return fmt.Errorf("cannot use volume %s on host %s: its data is on host %s", name, host, home)
-		}
-		if v.Value.Host == "" {
-			writes = append(writes, put(service.KindVolume, name, v.Version, service.Volume{Host: host}))
+// volumesOfHosts returns what hosts declare and report about volumes. Only a connected host can reveal a managed
+// volume, because an operator may have given up those of the others.
+func volumesOfHosts(hosts map[string]fleet.HostState, stored map[string]service.Doc[fleet.Host]) map[string]service.Volume {
+	all := map[string]service.Volume{}
+	declare := func(name string) { all[name] = service.Volume{Host: all[name].Host, Declared: true} }
+	for host, record := range stored {
+		if !hosts[host].Connected && !record.Value.Retired {
+			for name := range strings.FieldsSeq(record.Value.DeclaredVolumes) {
+				declare(name)
+			}
 		}
 	}
-	return w.commit(ctx, writes...)
+	for host, h := range hosts {
+		for _, name := range h.WrittenVolumes {
+			all[name] = service.Volume{Host: max(all[name].Host, host), Declared: true}
+		}
+		for _, name := range h.Volumes {
+			if h.Connected || !stored[host].Value.Retired {
+				declare(name)
+			}
+		}
+	}
+	for host, h := range hosts {
+		for _, name := range h.ManagedVolumes {
+			if h.Connected && host > all[name].Host {
+				all[name] = service.Volume{Host: host, Managed: true}
+			}
+		}
+	}
+	return all
+}
+
+func (o *observer) Volume(name string) service.Volume {
+	stored, reported := o.cache.volume(name).Value, o.table.volumes[name]
+	if stored.Host != "" || stored.Declared && !reported.Declared {
+		return stored
+	}
+	return reported
+}
+
+// pinNewVolumes chooses the host of t's new volumes, and of the new ones that other workloads mount with them. That
+// is the given host, unless one of those volumes already has another. All are pinned in one commit, so concurrent
+// deploys agree.
+func (w *writer) pinNewVolumes(ctx context.Context, t service.Template, host string, cs *service.ClusterState) error {
+	names := slices.DeleteFunc(t.VolumeNames(), func(name string) bool { return !cs.IsNewVolume(name) })
+	if len(names) == 0 {
+		return nil
+	}
+	if err := cs.CheckReconciled(); err != nil {
+		return fmt.Errorf("cannot create volume %s yet: %w", names[0], err)
+	}
+	definitions, _, err := state.References(ctx, w.leadership.Reader())
+	if err != nil {
+		return err
+	}
+	return retryStale(func() error {
+		group, home := cs.VolumeGroup(names, append(state.Templates(definitions), t))
+		var writes []any
+		for _, name := range group {
+			if version := w.cache.volume(name).Version; cs.IsNewVolume(name) {
+				writes = append(writes, put(service.KindVolume, name, version, service.Volume{Host: cmp.Or(home, host), Managed: true}))
+			} else if home == "" && !cs.IsRetired(cs.HostOfVolume(name)) && cs.HostOfVolume(name) != "" {
+				return saga.ErrStale // it was pinned just now
+			}
+		}
+		return w.commit(ctx, writes...)
+	})
+}
+
+// bindVolumes records that host has the data of t's managed and local volumes. It must succeed just before an
+// instance of t is assigned there, and fails as [service.ClusterState.CheckVolumeHost] does.
+func (w *writer) bindVolumes(ctx context.Context, t service.Template, host string, cs *service.ClusterState) error {
+	if err := w.pinNewVolumes(ctx, t, host, cs); err != nil {
+		return err
+	}
+	return retryStale(func() error {
+		var writes []any
+		for _, name := range t.VolumeNames() {
+			old := w.cache.volume(name)
+			next := cs.Volume(name)
+			if next.Host == "" && slices.Contains(t.LocalVolumes(), name) {
+				next.Host = host
+			}
+			if next != old.Value && (next.Host != "" || service.CanManageVolume(name)) {
+				writes = append(writes, put(service.KindVolume, name, old.Version, next))
+			}
+		}
+		if err := cs.CheckVolumeHost(t, host); errors.Is(err, service.ErrVolumeHostAway) {
+			return errcode.Wrap(errcode.Unavailable, "", err)
+		} else if err != nil {
+			return err
+		}
+		return w.commit(ctx, writes...)
+	})
+}
+
+// pinVolumes chooses the host of the new volumes of a revision that has been placed and prepared. It reports whether
+// the revision must be placed again, because that is another host.
+func (st *starter) pinVolumes(ctx context.Context, rev service.Revision) (again bool, err error) {
+	if len(rev.Template.AllVolumes()) == 0 {
+		return false, nil
+	}
+	cs := st.op.clusterState()
+	if first, err := rev.Grow(1, cs); err == nil { // a revision without instances may get some later
+		if err := st.op.writer.pinNewVolumes(ctx, rev.Template, first.Slots[0].Host, cs); err != nil {
+			return false, err
+		}
+	}
+	return len(cs.SlotsAwayFromVolumes(rev.Template, rev.Slots)) > 0, nil
 }
 
 // BindVolumes records that host has the data of the local volumes of a job's run, whose worker another
@@ -133,9 +231,19 @@ func (r *recovery) recordVolumes(ctx context.Context) {
 	o := r.cluster.newObserver()
 	w, table := &o.state, o.table
 	var writes []any
-	for name, host := range table.writtenOn {
-		if v := r.cache.volume(name); v.Value.Host == "" {
-			writes = append(writes, put(service.KindVolume, name, v.Version, service.Volume{Host: host}))
+	for name := range table.volumes {
+		old := r.cache.volume(name)
+		next := o.Volume(name)
+		switch home := w.Hosts[next.Host]; {
+		case next.Host == "":
+			continue
+		case next.Managed && next.Created.IsZero() && home.Connected && slices.Contains(home.ManagedVolumes, name):
+			next.Created = w.Now
+		case next.Managed && slices.Contains(home.Volumes, name): // an operator has moved the data out
+			next = service.Volume{Host: next.Host, Declared: true}
+		}
+		if next != old.Value {
+			writes = append(writes, put(service.KindVolume, name, old.Version, next))
 		}
 	}
 	for name, h := range w.Hosts {

@@ -38,7 +38,7 @@ func (w *Writer) claimVolumes(ctx context.Context, tx *records.Tx, name string, 
 				return err
 			}
 			if host.Retired {
-				return errcode.New(errcode.Invalid, service.RetiredVolumeHint,
+				return errcode.New(errcode.Invalid, volume.LostDataHint(v.Name),
 					"cannot write to volume %s: its data was on the retired host %s; nothing was changed", v.Name, volume.Host)
 			}
 		}

@@ -209,12 +209,16 @@ func (e *explainer) describeRevisions() (out alert.List) {
 				out.Add("RevisionSidecar", "{revision} also runs the container {container}, from the image {image}.",
 					r.Name, s.Name, s.Container.PinnedImage())
 			}
+		}
+		if r := doc.Value; len(r.Slots) > 0 {
 			for _, v := range r.Template.AllVolumes() {
-				home := e.cluster.HostOfVolume(v.Name)
+				volume, problem := e.cluster.Volume(v.Name), e.cluster.VolumeProblem(v.Name)
+				lost := problem == service.VolumeDataMissing || problem == service.VolumeHostRetired
 				out = append(out, alert.New("RevisionVolume", "{revision} runs only on hosts with the volume that it mounts at {path}: {volume}.",
 					r.Name, v.Path, v.Source()).
 					AppendIf(v.SingleWriter(), " It allows one writer, so the handover is exclusive.").
-					AppendIf(home != "", " Its data is on host {host}.", home))
+					AppendIf(volume.Host != "" && !lost, " Its data is on host {host}.", volume.Host).
+					AppendIf(lost, " Its data was on host {host}, and is gone: {advice}.", volume.Host, volume.LostDataHint(v.Name)))
 			}
 		}
 	}

@@ -345,7 +345,7 @@ func (e *hostEntry) state(now time.Time) fleet.HostState {
 		MilliCPU: capacity.GetMilliCpu(), Labels: capacity.GetLabels(),
 		MemoryBytes: capacity.GetMemoryBytes(), NoLimitsReason: capacity.GetNoLimitsReason(),
 		NoContainerRuntime: capacity.GetNoContainerRuntime(), Volumes: capacity.GetVolumes(),
-		WrittenVolumes: capacity.GetWrittenVolumes(), VolumeWriters: volumeWriters(capacity),
+		WrittenVolumes: capacity.GetWrittenVolumes(), ManagedVolumes: capacity.GetManagedVolumes(), VolumeWriters: volumeWriters(capacity),
 		FullReports: e.fullReports, ConnectedAt: e.connectedAt, ClockOffset: time.Duration(e.contact.clockOffset.Load()),
 		Instances: slices.Clip(l.instances), Tasks: slices.Clip(l.tasks), RecentlyExited: slices.Clip(l.exitedIDs),
 		Rejected: slices.Clone(l.rejected),

@@ -86,6 +86,7 @@ func (m *workerManager) maintain(ctx context.Context, r runDoc, unfinished int) 
 		m.hostChoices.Store(r.Value.UID, choice)
 		misplaced, failedOn := choice.misplacedWorkers(tasks, cs)
 		r.Value.Workers = r.Value.Evict(misplaced)
+		r.Value.Workers = r.Value.Evict(cs.SlotsAwayFromVolumes(r.Value.Spec.Template, r.Value.Workers.Slots))
 		placed, shortage := r.Value.Place(unfinished, cs.Avoiding(failedOn))
 		if shortage != nil {
 			conditions.Add("WaitingForCapacity", "Only {placed} of {wanted} tasks can run at once: {error}.",
@@ -171,6 +172,9 @@ func (m *workerManager) sendCommands(r job.Run, hosts map[string]fleet.HostState
 		if c == nil {
 			c = &hostCommands{stopped: map[string]bool{}}
 			m.hosts[name] = c
+		}
+		if c.connection != h.FullReports && len(r.Spec.Template.AllVolumes()) > 0 {
+			c.prepared = false // the host may have returned without its data
 		}
 		if c.connection != h.FullReports || time.Since(c.clearedAt) >= reassignInterval {
 			c.assigned, c.connection, c.clearedAt = map[string]bool{}, h.FullReports, time.Now()

@@ -83,9 +83,8 @@ type PlacementObserver interface {
 	UnhealthyReason(host string) string
 	// Shortage returns the [Scaling.Shortage] of the named service.
 	Shortage(service string) error
-	// HostOfVolume returns the [Volume.Host] of the named volume, or else a host that reports having its
-	// data. It returns "" if any host that declares the volume will do.
-	HostOfVolume(name string) string
+	// Volume returns the record of the named volume, completed by what hosts declare and report.
+	Volume(name string) Volume
 	// CheckReconciled returns an error while a host's use of volumes is unknown, because it has not
 	// reported since the store was restored.
 	CheckReconciled() error
@@ -174,7 +173,7 @@ func (ReportsOnly) AssignedSlots() map[string]int               { return nil }
 func (ReportsOnly) Reservations() *Reservations                 { return NewReservations() }
 func (ReportsOnly) UnhealthyReason(string) string               { return "" }
 func (ReportsOnly) Shortage(string) error                       { return nil }
-func (ReportsOnly) HostOfVolume(string) string                  { return "" }
+func (ReportsOnly) Volume(string) Volume                        { return Volume{} }
 func (ReportsOnly) CheckReconciled() error                      { return nil }
 func (ReportsOnly) DoubtfulVolumes() map[string]string          { return nil }
 func (ReportsOnly) Demand(*Snapshot) Demand                     { return Demand{} }

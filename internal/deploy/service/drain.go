@@ -146,7 +146,8 @@ func (cs *ClusterState) DrainStatus(host string) alert.Alert {
 		}
 	}
 	if len(running) == 0 {
-		return alert.New("HostDrained", "Drain complete: the host runs no instances and accepts no new ones (reason: {cause}).", reason)
+		return alert.New("HostDrained", "Drain complete: the host runs no instances and accepts no new ones (reason: {cause}).", reason).
+			AppendIf(len(h.ManagedVolumes) > 0, " It still has the data of these volumes, so move them before you retire it: {volumes}.", h.ManagedVolumes)
 	}
 	var counts []string
 	err := cs.CheckCapacity()

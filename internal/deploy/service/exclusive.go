@@ -213,7 +213,10 @@ func (p planner) planLostExclusive() Work {
 		return Work{}
 	}
 	for _, slot := range slices.Concat(r.Slots, r.Leaving) {
-		switch local, expired := r.Template.LocalVolumes(), p.cluster.Expired[slot.Host]; {
+		local := filter(r.Template.VolumeNames(), func(name string) bool {
+			return p.cluster.Volume(name).Managed || slices.Contains(r.Template.LocalVolumes(), name)
+		})
+		switch expired := p.cluster.Expired[slot.Host]; {
 		case p.cluster.IsRetired(slot.Host):
 		case p.cluster.Revoked[slot.Host]:
 			return Work{NeedsOperator: fmt.Sprintf(

@@ -86,16 +86,26 @@ func (s spread) step(update func(*hostRank) bool) (hostRank, bool) {
 	return chosen, true
 }
 
+// remove drops a host from the candidates.
+func (s spread) remove(host hostRank) {
+	for _, h := range s.hosts {
+		if i := slices.IndexFunc(*h, func(r hostRank) bool { return r.name == host.name }); i >= 0 {
+			heap.Remove(h, i)
+		}
+	}
+}
+
 // placer chooses the hosts for a revision's new slots.
 type placer struct {
 	filter      hostFilter
 	spread      spread
 	slotsByHost map[string]int
+	oneHost     bool // the revision creates a volume, so its first slot decides the host
 }
 
 func newPlacer(r Revision, cs *ClusterState) *placer {
 	zones, hosts := countSlots(r.Slots)
-	p := &placer{filter: newHostFilter(r, cs), slotsByHost: hosts}
+	p := &placer{filter: newHostFilter(r, cs), slotsByHost: hosts, oneHost: cs.HasNewVolume(r.Template)}
 	assigned := cs.AssignedSlots()
 	ranks := make([]hostRank, 0, len(cs.Hosts))
 	for name, h := range cs.Hosts {
@@ -113,6 +123,10 @@ func (p *placer) next() (fleet.Host, error) {
 	best, ok := p.spread.step(func(h *hostRank) bool { return p.filter.shortage(h.name, h.slots) == "" })
 	if !ok {
 		return fleet.Host{}, p.filter.placementError(p.slotsByHost)
+	}
+	if p.oneHost && len(p.slotsByHost) > 0 && p.slotsByHost[best.name] == 0 {
+		p.spread.remove(best)
+		return p.next()
 	}
 	p.slotsByHost[best.name]++
 	return fleet.Host{Name: best.name, Zone: best.zone}, nil

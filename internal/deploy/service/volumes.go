@@ -8,6 +8,7 @@ import (
 	"regexp"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
@@ -30,11 +31,18 @@ type VolumeMount struct {
 	Shared bool `json:"shared,omitempty"`
 }
 
-// Volume is the record of a volume that a workload has asked to write. It outlives its workloads.
+// Volume is the record of a volume that a workload has asked for. It outlives its workloads.
 type Volume struct {
-	// Host has the volume's data. It is set before the first single writer starts, except on network
-	// storage, and never changes. All instances that mount the volume are then placed there.
+	// Host has the volume's data. It is set before the first use of a managed volume, and before the first single
+	// writer of a declared one starts, except on network storage. All instances that mount the volume are then
+	// placed there. Only an import changes it.
 	Host string `json:"host,omitempty"`
+	// Managed means that Host keeps the data in its own directory.
+	Managed bool `json:"managed,omitempty"`
+	// Created is when Host first reported having the managed volume. From then on, it is never created again.
+	Created time.Time `json:"created,omitzero"`
+	// Declared means that a host declares the volume, or did when it was used. It is then never created.
+	Declared bool `json:"declared,omitempty"`
 }
 
 // SingleWriter reports whether nothing else may write to what v mounts.
@@ -244,16 +252,18 @@ const RetiredVolumeHint = "declare a volume with a new name, holding the restore
 // missingVolume describes the first of the revision's volumes that a host lacks, or returns "".
 func (f hostFilter) missingVolume(host string) string {
 	for _, v := range f.template.AllVolumes() {
-		if home := f.cluster.HostOfVolume(v.Name); home != "" && home != host {
-			if f.cluster.IsRetired(home) {
-				return fmt.Sprintf("volume %s was on the retired host %s: %s", v.Name, home, RetiredVolumeHint)
-			}
+		volume := f.cluster.Volume(v.Name)
+		switch home := volume.Host; {
+		case home == "" || home == host:
+		case f.cluster.IsRetired(home):
+			return fmt.Sprintf("volume %s was on the retired host %s: %s", v.Name, home, volume.LostDataHint(v.Name))
+		default:
 			return fmt.Sprintf("the data of volume %s is on host %s", v.Name, home)
 		}
 		if err := f.cluster.checkVolumeKnown(v); err != nil && !v.OnNetwork() {
 			return err.Error()
 		}
-		if !slices.Contains(f.cluster.Hosts[host].Volumes, v.Name) {
+		if !volume.Managed && !f.cluster.IsNewVolume(v.Name) && !slices.Contains(f.cluster.Hosts[host].Volumes, v.Name) {
 			return fmt.Sprintf("missing volume: start the host with --volume %s=DIR", v.Name)
 		}
 	}
@@ -263,14 +273,17 @@ func (f hostFilter) missingVolume(host string) string {
 // ErrHostsReconnecting is the error of a check that must wait until hosts have had time to connect.
 var ErrHostsReconnecting = errors.New("hosts are still reconnecting")
 
-// checkVolumeKnown returns an error if v needs a single writer, and a host that has not reported may
-// write to the volume or have its data.
+// checkVolumeKnown returns an error if v's data is missing. It also does if v needs a single writer or would be
+// created, and a host that has not reported may write to the volume or have its data.
 func (cs *ClusterState) checkVolumeKnown(v VolumeMount) error {
-	if !v.SingleWriter() || !v.OnNetwork() && cs.HostOfVolume(v.Name) != "" {
-		return nil // the host that has the data admits one writer
+	if !v.OnNetwork() && cs.HostOfVolume(v.Name) != "" {
+		return cs.checkDataPresent(v.Name) // the host that has the data admits one writer
+	}
+	if !v.SingleWriter() && !cs.IsNewVolume(v.Name) {
+		return nil
 	}
 	if err := cs.CheckReconciled(); err != nil {
-		return fmt.Errorf("cannot write to volume %s yet: %w", v.Name, err)
+		return fmt.Errorf("cannot use volume %s yet: %w", v.Name, err)
 	}
 	if host := cs.DoubtfulVolumes()[v.Name]; host != "" {
 		return fmt.Errorf("volume %s may have been written on the retired host %s after the restored backup: %s", v.Name, host, RetiredVolumeHint)

@@ -7,12 +7,12 @@ import (
 
 func TestGrow_UsesOnlyHostsWithTheVolumes(t *testing.T) {
 	cs := twoHosts()
-	r := Revision{Template: Template{Container: Container{Image: "web"}, Volumes: []VolumeMount{{Name: "data", Shared: true}}}}
+	r := Revision{Template: Template{Container: Container{Image: "web"}, Volumes: []VolumeMount{{Name: "nas:/data", Shared: true}}}}
 	if _, err := r.Grow(1, cs); !errors.Is(err, ErrNoCapacity) {
 		t.Errorf("Grow = %v, want ErrNoCapacity", err)
 	}
 	b := cs.Hosts["b"]
-	b.Volumes = []string{"data"}
+	b.Volumes = []string{"nas:/data"}
 	cs.Hosts["b"] = b
 	r, err := r.Grow(2, cs)
 	if _, hosts := countSlots(r.Slots); err != nil || hosts["b"] != 2 {

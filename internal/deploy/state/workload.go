@@ -20,6 +20,16 @@ type Definition struct {
 	Deleted  bool // the workload is being deleted
 }
 
+// Templates returns the templates of the workloads that are not being deleted.
+func Templates(definitions []Definition) (templates []service.Template) {
+	for _, d := range definitions {
+		if !d.Deleted {
+			templates = append(templates, d.Template)
+		}
+	}
+	return templates
+}
+
 // References returns every record that refers to artifacts and secrets. Unfinished runs are included
 // as revisions. It fails if any record is unreadable.
 func References(ctx context.Context, st store.Store) ([]Definition, []service.Revision, error) {

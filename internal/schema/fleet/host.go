@@ -78,10 +78,12 @@ type HostState struct {
 	NoLimitsReason string
 	// NoContainerRuntime is true if the host cannot run container images.
 	NoContainerRuntime bool
-	// Volumes names the volumes that the host's containers can mount.
+	// Volumes names the volumes that the host declares.
 	Volumes []string
 	// WrittenVolumes names those whose data is on the host, because a single writer has started there.
 	WrittenVolumes []string
+	// ManagedVolumes names the volumes that the host has in its own directory.
+	ManagedVolumes []string
 	// VolumeWriters may be a heartbeat older than Instances.
 	VolumeWriters []VolumeWriter
 }

@@ -99,6 +99,7 @@ type simHost struct {
 	memoryBytes         int64
 	volumes             []string
 	writtenVolumes      []string
+	managedVolumes      []string
 }
 
 // NewSim returns a fleet of connected hosts with no instances.
@@ -167,6 +168,7 @@ func (s *Sim) ChangesSince(uint64) fleet.HostChanges {
 func (h *simHost) state() fleet.HostState {
 	st := fleet.HostState{Host: h.Host, Connected: h.connected, Reported: h.reported, Leaving: h.leaving, Left: h.left, UnschedulableReason: h.unschedulableReason}
 	st.MemoryBytes, st.Volumes, st.WrittenVolumes = h.memoryBytes, h.volumes, h.writtenVolumes
+	st.ManagedVolumes = h.managedVolumes
 	for _, slot := range h.slots {
 		st.VolumeWriters = append(st.VolumeWriters, slot.assignment.VolumeWriters()...)
 	}

@@ -96,6 +96,11 @@ func (s *Sim) SetVolumes(hostName string, names ...string) {
 	s.updateHost(hostName, func(h *simHost) { h.volumes = names })
 }
 
+// EraseDisk makes a host that is powered off lose its slots and managed volumes.
+func (s *Sim) EraseDisk(hostName string) {
+	s.updateHost(hostName, func(h *simHost) { h.slots, h.managedVolumes = map[string]*simSlot{}, nil })
+}
+
 // KilledOnRelease returns the IDs of instances that died because the controller wrongly considered
 // their host empty and let it shut down.
 func (s *Sim) KilledOnRelease() []string {

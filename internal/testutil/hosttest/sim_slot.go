@@ -201,7 +201,14 @@ func (s *Sim) drainSlotLocked(h *simHost, slot *simSlot) {
 func (s *Sim) startProcessLocked(h *simHost, slot *simSlot) {
 	s.started++
 	a := slot.assignment
-	h.writtenVolumes = slices.Compact(slices.Concat(h.writtenVolumes, a.Template.LocalVolumes()))
+	for _, name := range a.Template.VolumeNames() {
+		switch declared := slices.Contains(h.volumes, name); {
+		case !declared && !slices.Contains(h.managedVolumes, name):
+			h.managedVolumes = append(slices.Clip(h.managedVolumes), name)
+		case declared && slices.Contains(a.Template.LocalVolumes(), name) && !slices.Contains(h.writtenVolumes, name):
+			h.writtenVolumes = append(slices.Clip(h.writtenVolumes), name)
+		}
+	}
 	port := 20000 + s.started%12000
 	p := &simProc{behaviour: s.behaviourFor(h.Name, a), template: a.Template, inst: fleet.Instance{
 		ID: fmt.Sprintf("SIM%010d", s.started), Slot: a.Slot, Service: a.Service, Revision: a.Revision, RevisionUID: a.RevisionUID,

@@ -1,0 +1,128 @@
+package service
+
+import (
+	"errors"
+	"fmt"
+	"slices"
+)
+
+// Errors of [ClusterState.CheckVolumeHost].
+var (
+	// ErrVolumeElsewhere means that placing the instance again would choose another host.
+	ErrVolumeElsewhere = errors.New("its data belongs on another host")
+	// ErrVolumeHostAway means that the check must be repeated once the host has connected.
+	ErrVolumeHostAway = errors.New("the host is not connected")
+)
+
+// Reasons why the data of a managed volume is not available.
+const (
+	VolumeHostUnreachable = "HostUnreachable"
+	VolumeHostRetired     = "HostRetired"
+	VolumeDataMissing     = "DataMissing" // its host had it, and no longer does
+)
+
+// HostOfVolume returns the host that must run everything that mounts the named volume. It returns "" if the
+// volume is new, or if any host that declares it will do.
+func (cs *ClusterState) HostOfVolume(name string) string { return cs.Volume(name).Host }
+
+// IsNewVolume reports whether nothing is known of the named volume, so that its first use creates it.
+func (cs *ClusterState) IsNewVolume(name string) bool {
+	v := cs.Volume(name)
+	return v.Host == "" && !v.Declared && CanManageVolume(name) && cs.DoubtfulVolumes()[name] == ""
+}
+
+// HasNewVolume reports whether t mounts a volume whose host has yet to be chosen.
+func (cs *ClusterState) HasNewVolume(t Template) bool {
+	return slices.ContainsFunc(t.AllVolumes(), func(v VolumeMount) bool { return cs.IsNewVolume(v.Name) })
+}
+
+// VolumeProblem returns the reason why the data of a volume that is tied to a host is not available, or "".
+func (cs *ClusterState) VolumeProblem(name string) string {
+	switch v := cs.Volume(name); {
+	case v.Host == "":
+		return ""
+	case cs.IsRetired(v.Host):
+		return VolumeHostRetired
+	case !cs.Hosts[v.Host].Connected:
+		return VolumeHostUnreachable
+	case !v.Created.IsZero() && !slices.Contains(cs.Hosts[v.Host].ManagedVolumes, name) && !slices.Contains(cs.Hosts[v.Host].Volumes, name):
+		return VolumeDataMissing
+	}
+	return ""
+}
+
+// LostDataHint tells the user what to do about the named volume, if its data cannot be used again.
+func (v Volume) LostDataHint(name string) string {
+	if !v.Managed {
+		return RetiredVolumeHint
+	}
+	return fmt.Sprintf("restore it with `fairlead volume import %s FILE --force`, or start afresh with `fairlead volume delete %[1]s --force`", name)
+}
+
+func (cs *ClusterState) checkDataPresent(name string) error {
+	if v := cs.Volume(name); cs.VolumeProblem(name) == VolumeDataMissing {
+		return fmt.Errorf("host %s no longer has the data of volume %s: %s", v.Host, name, v.LostDataHint(name))
+	}
+	return nil
+}
+
+// CheckVolumeHost returns an error unless host has the data of each of t's volumes, or was chosen to create it.
+// It must precede every command that starts an instance, because a host creates a volume that it does not know.
+func (cs *ClusterState) CheckVolumeHost(t Template, host string) error {
+	for _, m := range t.AllVolumes() {
+		switch v := cs.Volume(m.Name); {
+		case v.Host != "" && v.Host != host && (v.Managed || m.SingleWriter()):
+			return fmt.Errorf("cannot use volume %s on host %s: %w (%s)", m.Name, host, ErrVolumeElsewhere, v.Host)
+		case !CanManageVolume(m.Name):
+		case !cs.Hosts[host].Connected: // it may return without its data
+			return fmt.Errorf("cannot use volume %s on host %s: %w", m.Name, host, ErrVolumeHostAway)
+		case cs.IsNewVolume(m.Name):
+			return fmt.Errorf("volume %s does not exist yet; it is created when a workload that mounts it is deployed or run", m.Name)
+		case !v.Managed && !slices.Contains(cs.Hosts[host].Volumes, m.Name):
+			return fmt.Errorf("missing volume: start host %s with --volume %s=DIR", host, m.Name)
+		}
+		if err := cs.checkDataPresent(m.Name); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// SlotsAwayFromVolumes returns the slots that were placed before a managed volume of t got another host.
+func (cs *ClusterState) SlotsAwayFromVolumes(t Template, slots []Slot) []Slot {
+	return filter(slots, func(s Slot) bool {
+		return slices.ContainsFunc(t.AllVolumes(), func(m VolumeMount) bool {
+			v := cs.Volume(m.Name)
+			return v.Managed && v.Host != s.Host
+		})
+	})
+}
+
+// VolumeNames returns the distinct names of the volumes that t mounts.
+func (t Template) VolumeNames() (names []string) {
+	for _, v := range t.AllVolumes() {
+		if !slices.Contains(names, v.Name) {
+			names = append(names, v.Name)
+		}
+	}
+	return names
+}
+
+// VolumeGroup returns the named volumes, and those that must be on one host with them, because the templates
+// mount them together, directly or through others. host is that of the first member whose host is not retired.
+func (cs *ClusterState) VolumeGroup(names []string, templates []Template) (group []string, host string) {
+	group = slices.Clone(names)
+	for i := 0; i < len(group); i++ {
+		if v := cs.Volume(group[i]); host == "" && !cs.IsRetired(v.Host) {
+			host = v.Host
+		}
+		for _, t := range templates {
+			if mounted := t.VolumeNames(); slices.Contains(mounted, group[i]) {
+				group = append(group, filter(mounted, func(name string) bool {
+					return !slices.Contains(group, name) && (cs.HostOfVolume(name) != "" || cs.IsNewVolume(name))
+				})...)
+			}
+		}
+	}
+	return group, host
+}
