@@ -429,7 +429,7 @@ func (b *batch) prune(obsolete []*pb.ResourceResult, emptySet, force bool) (resu
 	case emptySet:
 		return nil, errcode.New(errcode.Invalid, hint, "there are no manifests, so pruning would delete %s", strings.Join(names, ", "))
 	case len(withData) > 0:
-		return nil, errcode.New(errcode.Invalid, hint, "pruning would delete %s, which includes the data or unfinished runs of %s",
+		return nil, errcode.New(errcode.Invalid, hint, "pruning would delete %s; that loses the values or unfinished runs, or leaves the volumes unused, of %s",
 			strings.Join(names, ", "), strings.Join(withData, ", "))
 	}
 	return results, nil
@@ -453,6 +453,9 @@ func (b *batch) dropFailover(name string) error {
 // that writes to a volume, and a job with unfinished runs.
 func (b *batch) pruneOne(r *pb.ResourceResult, force bool) (hasData bool, err error) {
 	writes := func(t service.Template) bool {
+		if names := t.VolumeNames(); len(names) > 0 {
+			r.Notes = append(r.Notes, conditionsProto(alert.List{alert.New("VolumesKept", "The data in its volumes is kept: {volumes}.", names)})...)
+		}
 		return slices.ContainsFunc(t.AllVolumes(), func(v service.VolumeMount) bool { return !v.ReadOnly })
 	}
 	switch r.Action = pb.ResourceResult_ACTION_DELETING; r.Kind {

@@ -63,6 +63,7 @@ type commands struct {
 	Abort    abortCmd    `cmd:"" group:"Deploy" help:"Cancel and undo a rollout, or discard a failed release."`
 	Rollout  rolloutCmd  `cmd:"" group:"Deploy" help:"Follow, pause or resume a rollout, and list revisions."`
 	Secret   secretCmd   `cmd:"" group:"Deploy" help:"Store passwords and keys for services."`
+	Volume   volumeCmd   `cmd:"" group:"Deploy" help:"List, export, import and delete volumes."`
 	Job      jobCmd      `cmd:"" group:"Deploy" help:"Run tasks to completion, on request or on a schedule."`
 	Queue    queueCmd    `cmd:"" group:"Deploy" help:"Publish and inspect the tasks that worker pools run."`
 

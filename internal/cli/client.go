@@ -51,6 +51,7 @@ type client struct {
 	backups  fairleadv1connect.BackupAPIServiceClient
 	peering  fairleadv1connect.PeeringAPIServiceClient
 	secrets  fairleadv1connect.SecretAPIServiceClient
+	volumes  fairleadv1connect.VolumeAPIServiceClient
 	rebuild  fairleadv1connect.RebuildAPIServiceClient
 	jobs     fairleadv1connect.JobAPIServiceClient
 	queues   fairleadv1connect.QueueAPIServiceClient
@@ -186,6 +187,7 @@ func (inv *invocation) newClient(t closableTransport, baseURL string) *client {
 		backups:                   fairleadv1connect.NewBackupAPIServiceClient(hc, baseURL),
 		peering:                   fairleadv1connect.NewPeeringAPIServiceClient(hc, baseURL),
 		secrets:                   fairleadv1connect.NewSecretAPIServiceClient(hc, baseURL),
+		volumes: fairleadv1connect.NewVolumeAPIServiceClient(hc, baseURL),
 		rebuild:                   fairleadv1connect.NewRebuildAPIServiceClient(hc, baseURL),
 		jobs:                      fairleadv1connect.NewJobAPIServiceClient(hc, baseURL),
 		queues:                    fairleadv1connect.NewQueueAPIServiceClient(hc, baseURL),

@@ -10,7 +10,7 @@ import (
 )
 
 type deleteCmd struct {
-	Name     string `arg:"" name:"name|kind/name" noun:"service" help:"Name of a service, pool or job, or KIND/NAME. A pool's queue is kept."`
+	Name     string `arg:"" name:"name|kind/name" noun:"service" help:"Name of a service, pool or job, or KIND/NAME. Volumes and a pool's queue are kept."`
 	Revision string `name:"revision" placeholder:"REV" help:"Delete only this revision. Fails if it is still in use."`
 	DryRun   bool   `name:"dry-run" help:"For a resource other than a workload or secret, show the effect but change nothing."`
 	Force    bool   `name:"force" help:"Allow a deletion that loses instances, entries or tasks, or that of a service that a route names."`
@@ -19,6 +19,12 @@ type deleteCmd struct {
 }
 
 func (cmd *deleteCmd) Run(c *invocation, cl *client) error {
+	if volume, ok := cutKind(cmd.Name, "volume"); ok {
+		if cmd.DryRun || cmd.Orphan || cmd.Revision != "" {
+			return errcode.New(errcode.Invalid, "", "--dry-run, --orphan and --revision do not apply to volumes")
+		}
+		return (&volumeDeleteCmd{volumeArg{volume}, cmd.Force}).Run(c, cl)
+	}
 	secret, isSecret := cutKind(cmd.Name, "secret")
 	r, bare, err := parseRef(cmd.Name)
 	switch {
@@ -44,8 +50,10 @@ func (cmd *deleteCmd) Run(c *invocation, cl *client) error {
 	if cmd.Force {
 		before, _ = cl.GetStatus(c.ctx, &pb.GetStatusRequest{Service: cmd.Name, OmitInstances: true}) // only for the warning
 	}
+	current, _ := cl.GetService(c.ctx, &pb.GetServiceRequest{Service: cmd.Name}) // only for the note
 	resp, err := cl.DeleteService(c.ctx, &pb.DeleteServiceRequest{Service: cmd.Name, Force: cmd.Force})
 	if err = apiError(err); err == nil {
+		defer noteKeptVolumes(c, current.GetService().GetTemplate())
 		err = c.waitFor(cl, operation{service: cmd.Name, verb: "delete", wait: cmd.waitFlags, generation: resp.GetGeneration()})
 		if sources, _ := getSourceTraffic(c.ctx, cl, cmd.Name); len(sources.GetSources()) > 1 {
 			fmt.Fprintf(c.env.Stderr, "Only the deployment of %s is deleted. To delete its other sources and its settings, run this command again.\n", cmd.Name)

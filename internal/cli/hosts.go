@@ -26,6 +26,7 @@ func (cmd *hostsRetireCmd) Run(c *invocation, cl *client) error {
 	if _, err := cl.admin.RetireHost(c.ctx, &fairleadv1.RetireHostRequest{Name: cmd.Name}); err != nil {
 		return apiError(err)
 	}
+	warnOfLostVolumes(c, cl, cmd.Name)
 	return printRetired(c.out, "host", cmd.Name)
 }
 

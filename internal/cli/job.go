@@ -72,10 +72,12 @@ func (cmd *jobCancelCmd) Run(c *invocation, cl *client) error {
 
 // deleteJob cancels a job's runs, and deletes the job with its history.
 func (cmd *deleteCmd) deleteJob(c *invocation, cl *client) error {
+	current, _ := c.findJob(cl, cmd.Name) // only for the note
 	resp, err := cl.jobs.DeleteJob(c.ctx, &fairleadv1.DeleteJobRequest{Job: cmd.Name})
 	if err != nil {
 		return apiError(err)
 	}
+	defer noteKeptVolumes(c, current.GetSpec().GetTemplate())
 	outcome := "is being deleted"
 	if !cmd.NoWait {
 		outcome = "deleted"

@@ -21,6 +21,8 @@ func (c *controlClient) perform(ctx context.Context, start *pb.SessionStart, str
 		return c.supervisor.runOnce(ctx, assignmentFromProto(start.GetNewInstance()), start.GetExec(), stream)
 	case start.GetExec() != nil:
 		return c.supervisor.exec(ctx, start.GetExec(), stream)
+	case start.GetVolume() != nil:
+		return 0, c.launcher.volumes.perform(ctx, start.GetVolume(), stream, stream.notify)
 	default:
 		return 0, errcode.New(errcode.Invalid, "upgrade the host", "host %s does not support this action", c.cfg.Name)
 	}

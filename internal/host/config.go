@@ -44,7 +44,7 @@ type Config struct {
 	MilliCPU int64
 	// Labels can be required by a template. The host adds the well-known labels of a Kubernetes node.
 	Labels map[string]string
-	// Volumes holds the existing directories that containers can mount, by volume name.
+	// Volumes holds the existing directories that instances can mount, by volume name.
 	Volumes map[string]string
 
 	// Control lists control-plane addresses, tried in order. If empty, the host only runs its stored

@@ -119,6 +119,9 @@ func (h *Host) assemble(cfg Config) error {
 	if err := sv.written.load(h.dir); err != nil {
 		return err
 	}
+	if l.volumes, err = openManagedVolumes(h.dir, cfg.Volumes, table); err != nil {
+		return err
+	}
 	sv.credits, err = credits.Open(h.ctx, credits.Config{
 		Hello:       &pb.CreditHello{Host: cfg.Name, Zone: cfg.Zone, Session: session},
 		DialOptions: cfg.DialGateway, Revoked: cfg.GatewayRevoked, MaxRedialDelay: cfg.Timing.Redial, Dir: h.dir,
@@ -178,6 +181,8 @@ func (h *Host) Run(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+	leftovers := h.launcher.volumes.store.Leftovers()
+	h.workers.Go(func() { h.launcher.volumes.discard(leftovers...) })
 	h.credits.Start()
 	h.workers.Go(h.control.run)
 	h.workers.Go(func() { h.launcher.instanceAPI.Serve(h.ctx) })

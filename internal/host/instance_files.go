@@ -60,7 +60,7 @@ func (l *launcher) installFiles(ctx context.Context, spec *driver.Spec, secretFi
 		spec.Mounts = append(spec.Mounts, mounts...)
 		return err
 	}
-	if t.Source == "" && len(secretFiles) == 0 {
+	if t.Source == "" && len(secretFiles)+len(t.Volumes) == 0 {
 		return nil
 	}
 	dir := filepath.Join(spec.Dir, "app")
@@ -85,6 +85,9 @@ func (l *launcher) installFiles(ctx context.Context, spec *driver.Spec, secretFi
 		if err := writeSecretFile(root, filepath.Join(t.Dir, name), value, uid, gid); err != nil {
 			return secretFileError(name, err)
 		}
+	}
+	if err := linkVolumes(root, spec, uid, gid); err != nil {
+		return err
 	}
 	// Until now, other processes of the user could not interfere with the files.
 	return os.Chown(dir, uid, gid)

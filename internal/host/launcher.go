@@ -61,6 +61,7 @@ type launcher struct {
 	instanceAPI *instanceapi.Server
 	queues      *instanceapi.QueueProxy
 	relays      *relayList
+	volumes *managedVolumes
 }
 
 // driverFor returns the driver that runs a template's instances.
@@ -179,6 +180,10 @@ func (l *launcher) start(ctx context.Context, inst *instance) (err error) {
 	if err := cmp.Or(fsutil.MkdirExact(spec.Dir, 0o711), os.Mkdir(spec.StateDir, 0o700)); err != nil {
 		return fmt.Errorf("cannot create the instance's directory: %w", err)
 	}
+	defer spec.CloseVolumes()
+	if err := l.volumes.addProcessVolumes(&spec); err != nil {
+		return err
+	}
 	if err := l.installFiles(ctx, &spec, secretValues.Files); err != nil {
 		return err
 	}
@@ -288,7 +293,7 @@ func (h *Host) newContainerDriver(metrics promauto.Factory) *container.Driver {
 	})
 	return &container.Driver{
 		Images: images, IDs: ids, BlockDir: h.dir.Path(dirImages, "users"), MachineDir: h.cfg.PortDir,
-		PullSecret: h.control.pullCredentials, Volumes: h.cfg.Volumes,
+		PullSecret: h.control.pullCredentials, Volumes: h.cfg.Volumes, ManagedDir: h.launcher.volumes.store,
 	}
 }
 

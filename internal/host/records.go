@@ -36,6 +36,8 @@ const (
 	dirUsers      = "users"
 	dirImages     = "containers"
 	dirIdentities = "identities"
+	dirVolumes = "volumes" // see managedVolumes; unlike the rest, they cannot be recreated
+	fileKnownVolumes = "known-volumes.json"
 	fileFence     = "fence.json" // highest accepted leader epochs, for rejecting stale leaders
 	fileRelays    = "relays.json"
 	fileVolumes   = "volumes.json" // see writtenVolumes

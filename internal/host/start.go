@@ -103,6 +103,9 @@ func (sv *supervisor) allocate(s *slot, r *instanceRecord) (err error) {
 	if err := sv.claimVolumes(*r); err != nil {
 		return err
 	}
+	if err := sv.launcher.volumes.provide(t); err != nil {
+		return err
+	}
 	if err := sv.written.add(sv.dir, t); err != nil {
 		return err
 	}

@@ -68,7 +68,7 @@ func (sv *supervisor) capacity() *pb.HostCapacity {
 	c.MemoryBytes, c.NoLimitsReason, c.NoContainerRuntime = box.memoryBytes, box.noLimitsReason, !box.runsContainers
 	c.MilliCpu, c.Labels = sv.cfg.MilliCPU, sv.cfg.Labels
 	c.Volumes = slices.Sorted(maps.Keys(sv.cfg.Volumes))
-	if len(sv.cfg.Volumes) == 0 {
+	if c.ManagedVolumes = sv.launcher.volumes.store.Names(); len(c.Volumes)+len(c.ManagedVolumes) == 0 {
 		return c
 	}
 	c.WrittenVolumes = sv.written.among(sv.cfg.Volumes)
@@ -106,13 +106,7 @@ func (sv *supervisor) claimVolumes(r instanceRecord) error {
 	}
 	sv.table.mu.Lock()
 	defer sv.table.mu.Unlock()
-	others := slices.Clone(sv.table.claims)
-	for _, inst := range sv.table.instances {
-		if inst.running() && len(inst.rec.Assignment.Template.AllVolumes()) > 0 {
-			others = append(others, inst.rec)
-		}
-	}
-	for _, other := range others {
+	for _, other := range sv.table.volumeUsersLocked() {
 		for k, mount := range sv.hostMounts(other) {
 			i := slices.IndexFunc(own, mount.ConflictsWith)
 			if i < 0 {
@@ -128,6 +122,17 @@ func (sv *supervisor) claimVolumes(r instanceRecord) error {
 	}
 	sv.table.claims = append(sv.table.claims, r)
 	return nil
+}
+
+// volumeUsersLocked returns the instances with volumes that are running or being launched.
+func (t *slotTable) volumeUsersLocked() []instanceRecord {
+	users := slices.Clone(t.claims)
+	for _, inst := range t.instances {
+		if inst.running() && len(inst.rec.Assignment.Template.AllVolumes()) > 0 {
+			users = append(users, inst.rec)
+		}
+	}
+	return users
 }
 
 // hostMounts returns an instance's mounts as paths in the host's file system, so that they can be

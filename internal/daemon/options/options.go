@@ -123,7 +123,7 @@ type Instances struct {
 	NoIntercept bool     `name:"no-intercept" help:"Do not intercept instances' lookups and connections. They then cannot call services by name, and only containers can use mutual TLS."`
 
 	Labels  map[string]string `name:"host-label" mapsep:"none" placeholder:"K=V" help:"Label that a workload's --host-selector can require. May be repeated."`
-	Volumes map[string]string `name:"volume" mapsep:"none" placeholder:"NAME=DIR" help:"Let containers mount an existing directory as the volume NAME. May be repeated."`
+	Volumes map[string]string `name:"volume" mapsep:"none" placeholder:"NAME=DIR" help:"Let instances mount an existing directory as the volume NAME. Other volumes are created in the data directory. May be repeated."`
 }
 
 // UIDs returns the user IDs to give to services. If it is zero, they run as the host's user.

@@ -50,18 +50,13 @@ func (w *Writer) claimVolumes(ctx context.Context, tx *records.Tx, name string, 
 // checkOtherWriters returns an error if a mount conflicts with one that another workload has or may
 // return to.
 func (w *Writer) checkOtherWriters(ctx context.Context, name string, mounts []service.VolumeMount) error {
-	others, revisions, err := state.References(ctx, w.Store)
+	definitions, revisions, err := state.References(ctx, w.Store)
 	if err != nil {
 		return err
 	}
-	for _, r := range revisions {
-		if r.State == service.RevisionServing || r.State == service.RevisionPending || len(r.Slots)+len(r.Leaving) > 0 {
-			others = append(others, state.Definition{Name: r.Service, Template: r.Template})
-		}
-	}
-	for _, other := range others {
+	for _, other := range state.InUse(definitions, revisions) {
 		for _, v := range mounts {
-			if other.Name == name || other.Deleted || !slices.ContainsFunc(other.Template.AllVolumes(), v.ConflictsWith) {
+			if other.Name == name || !slices.ContainsFunc(other.Template.AllVolumes(), v.ConflictsWith) {
 				continue
 			}
 			return errcode.New(errcode.Invalid, "mount it read-only, use another subPath, or remove it from "+other.Name+

@@ -21,6 +21,14 @@ const (
 	VolumeDataMissing     = "DataMissing" // its host had it, and no longer does
 )
 
+// Actions that a host performs on a managed volume.
+const (
+	VolumeExport  = "export"
+	VolumeImport  = "import"
+	VolumeDelete  = "delete"
+	VolumeMeasure = "measure" // its output is the size in bytes, in decimal
+)
+
 // HostOfVolume returns the host that must run everything that mounts the named volume. It returns "" if the
 // volume is new, or if any host that declares it will do.
 func (cs *ClusterState) HostOfVolume(name string) string { return cs.Volume(name).Host }

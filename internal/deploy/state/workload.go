@@ -30,6 +30,17 @@ func Templates(definitions []Definition) (templates []service.Template) {
 	return templates
 }
 
+// InUse returns the templates that workloads have, still run or may return to, given the result of [References].
+func InUse(definitions []Definition, revisions []service.Revision) []Definition {
+	all := slices.DeleteFunc(slices.Clone(definitions), func(d Definition) bool { return d.Deleted })
+	for _, r := range revisions {
+		if r.State == service.RevisionServing || r.State == service.RevisionPending || len(r.Slots)+len(r.Leaving) > 0 {
+			all = append(all, Definition{Name: r.Service, Template: r.Template})
+		}
+	}
+	return all
+}
+
 // References returns every record that refers to artifacts and secrets. Unfinished runs are included
 // as revisions. It fails if any record is unreadable.
 func References(ctx context.Context, st store.Store) ([]Definition, []service.Revision, error) {

@@ -65,6 +65,8 @@ type Driver struct {
 	PullSecret func(ctx context.Context, name string) ([]byte, error)
 	// Volumes is the result of [ResolveVolumes].
 	Volumes map[string]string
+	// ManagedDir has the other volumes, which the caller creates.
+	ManagedDir ManagedVolumes
 }
 
 func bundlePath(stateDir string, elem ...string) string {
@@ -138,7 +140,7 @@ func (d *Driver) newBundle(spec driver.Spec, img imagecache.Image) (bundle, erro
 		ID: runtimeID(spec.Ref), Runc: runcCommand(spec.Ref), IDs: d.IDs, Block: block, Network: net,
 		Layers: img.Layers, ImplicitDirs: img.ImplicitDirs,
 		EmptyDirs: len(c.EmptyDirs), Mounts: spec.Mounts,
-		Volumes: spec.Template.Volumes, VolumeDirs: d.Volumes,
+		Volumes: spec.Template.Volumes, VolumeDirs: d.Volumes, ManagedDir: d.ManagedDir,
 		User: cmp.Or(spec.Template.User, img.Config.User), RunAsNonRoot: c.RunAsNonRoot,
 		StopSignal: stopSignal(img.Config.StopSignal),
 		Spec: specs.Spec{

@@ -66,11 +66,15 @@ func volumeMountPoint(i int) string { return "volume-" + strconv.Itoa(i) }
 // the bundle cannot reach a volume's contents.
 func (b *bundle) mountVolumes() error {
 	for i, v := range b.Volumes {
-		dir, ok := b.VolumeDirs[v.Name]
-		if !ok {
+		var source *os.File
+		var err error
+		if dir, declared := b.VolumeDirs[v.Name]; declared {
+			source, err = openVolume(dir, v)
+		} else if b.ManagedDir.Has(v.Name) {
+			source, err = b.openManagedVolume(v)
+		} else {
 			return errcode.New(errcode.Invalid, "", "missing volume: start the host with --volume %s=DIR", v.Name)
 		}
-		source, err := openVolume(dir, v)
 		if err == nil {
 			err = cmp.Or(b.bindVolume(source, v, volumeMountPoint(i)), source.Close(), b.keepNoExec(volumeMountPoint(i)))
 		}

@@ -63,6 +63,29 @@ func TestDriver_Volumes(t *testing.T) {
 	must(t, err)
 }
 
+func TestDriver_SeedsManagedVolumes(t *testing.T) {
+	files := imagetest.Layer{imagetest.Dir("db", 0o750, 999), imagetest.File("db/f", "text"), imagetest.Dir("roots", 0o755, 0)}
+	d, tmpl := newDriver(t, imagetest.Image(t, imagetest.Config{}, imagetest.Busybox(t), files))
+	d.ManagedDir = ManagedVolumes(t.TempDir())
+	t.Cleanup(func() { must(t, userns.RemoveAll(string(d.ManagedDir))) })
+	start := func(user string, volumes ...service.VolumeMount) func(...string) {
+		c := newContainer(t, d, tmpl, httpd...)
+		c.spec.Template.User, c.spec.Template.Volumes = user, volumes
+		c.start().await(c.listening)
+		return c.check
+	}
+	for _, name := range []string{"db", "roots", "absent", "shared", "parts"} {
+		must(t, d.ManagedDir.Create(name))
+	}
+	shared := service.VolumeMount{Name: "shared", Path: "/shared", Shared: true}
+	reader := start("0", service.VolumeMount{Name: "db", Path: "/early", ReadOnly: true}, service.VolumeMount{Name: "absent", Path: "/absent"}, shared)
+	start("999", service.VolumeMount{Name: "db", Path: "/db"}, service.VolumeMount{Name: "roots", Path: "/roots"},
+		service.VolumeMount{Name: "absent", Path: "/absent"}, service.VolumeMount{Name: "parts", Path: "/part", SubPath: "a"}, shared,
+	)("grep text /db/f", `test "$(busybox stat -c %a /db)" = 750`, "touch /db/new /roots/new /absent/new /part/new /shared/new", "rm /db/f")
+	start("1000", service.VolumeMount{Name: "db", Path: "/db"}, shared)("touch /shared/other")
+	reader("test -e /early/new", "! test -e /early/f", "test -e /shared/other")
+}
+
 func TestDriver_RejectsMountsRedirectedByOtherMounts(t *testing.T) {
 	d, tmpl := newDriver(t, imagetest.Image(t, imagetest.Config{}, imagetest.Busybox(t)))
 	dir := t.TempDir()

@@ -3,6 +3,7 @@
 package driver
 
 import (
+	"os"
 	"context"
 	"fmt"
 	"net/netip"
@@ -77,6 +78,8 @@ type Spec struct {
 	// Mounts lists host files that the instance needs. A driver whose instances share the host's file
 	// system leaves them at their source paths.
 	Mounts []Mount
+	// Volumes has an element for each of the template's volumes, unless it has an image.
+	Volumes []Volume
 	// Cgroups lists the cgroup directories that the workload joins before it runs any of its own code.
 	Cgroups []string
 	// LogPath is the file for the instance's output. It is rotated at MaxLogSize bytes.
@@ -106,6 +109,22 @@ type User struct {
 
 // Mount exposes the host's file or directory Source at Target, read-only.
 type Mount struct{ Source, Target string }
+
+// Volume is where a process finds one of its volumes.
+type Volume struct {
+	Path string
+	// Mount, if set, is a mount that is not attached anywhere. The process alone sees it at Path.
+	Mount *os.File
+}
+
+// CloseVolumes closes the mounts of s.Volumes. A process that has started keeps them.
+func (s *Spec) CloseVolumes() {
+	for _, v := range s.Volumes {
+		if v.Mount != nil {
+			v.Mount.Close()
+		}
+	}
+}
 
 // SocketState describes whether an instance is listening on its assigned address.
 type SocketState struct {

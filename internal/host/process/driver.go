@@ -133,6 +133,9 @@ func (d *Driver) command(ctx context.Context, spec driver.Spec) (cmd shim.Comman
 		cmd.Credential, env["HOME"] = spec.User.Credential, cmp.Or(spec.User.Home, work)
 		env["USER"], env["LOGNAME"] = spec.User.Name, spec.User.Name
 		cmd.PrivateTemp = temp
+		for _, v := range spec.Volumes {
+			cmd.Mounts = append(cmd.Mounts, shim.Mount{Source: fmt.Sprintf("/proc/%d/fd/%d", os.Getpid(), v.Mount.Fd()), Target: v.Path})
+		}
 	}
 	if err := asUser(cmd.Credential, func() error { return checkWorkDir(cmd.Dir) }); err != nil {
 		return cmd, err

@@ -1,6 +1,7 @@
 package shim
 
 import (
+	"unsafe"
 	"cmp"
 	"encoding/json"
 	"errors"
@@ -26,8 +27,25 @@ var TempDirs = []string{"/tmp", "/var/tmp"}
 // The thread never exits, because that would kill its children.
 type confinedThread chan func()
 
-// newConfinedThread applies temp unless it is empty, and n unless it is nil.
-func newConfinedThread(temp string, n *network) (confinedThread, error) {
+// Mount attaches a mount that is not attached anywhere at Target. Source is a link in /proc to its descriptor.
+type Mount struct{ Source, Target string }
+
+func (m Mount) attach() error {
+	const sysMoveMount, followSourceLink = 429, 1 // see move_mount(2); all architectures use this number
+	source, sourceErr := syscall.BytePtrFromString(m.Source)
+	target, targetErr := syscall.BytePtrFromString(m.Target)
+	if err := cmp.Or(sourceErr, targetErr); err != nil {
+		return err
+	}
+	_, _, errno := syscall.Syscall6(sysMoveMount, 0, uintptr(unsafe.Pointer(source)), 0, uintptr(unsafe.Pointer(target)), followSourceLink, 0)
+	if errno != 0 {
+		return &os.PathError{Op: "move_mount", Path: m.Target, Err: errno}
+	}
+	return nil
+}
+
+// newConfinedThread applies temp and mounts unless temp is empty, and n unless it is nil.
+func newConfinedThread(temp string, mounts []Mount, n *network) (confinedThread, error) {
 	t := make(confinedThread)
 	go func() {
 		runtime.LockOSThread()
@@ -45,7 +63,7 @@ func newConfinedThread(temp string, n *network) (confinedThread, error) {
 			n.resolvConf, err = os.Create(n.ResolvConf)
 		}
 		if err == nil && temp != "" {
-			err = confineThread(temp)
+			err = confineThread(temp, mounts)
 		}
 	})
 	if err != nil {
@@ -150,13 +168,16 @@ func unshareMounts() error {
 	return os.NewSyscallError("mount", syscall.Mount("", "/", "", syscall.MS_REC|syscall.MS_SLAVE, ""))
 }
 
-func confineThread(temp string) error {
+func confineThread(temp string, mounts []Mount) error {
 	const restricted = syscall.MS_NOSUID | syscall.MS_NODEV
 	var errs []error
 	mount := func(source, target, kind string, flags uintptr, options string) {
 		if err := syscall.Mount(source, target, kind, flags, options); err != nil && !errors.Is(err, syscall.ENOENT) {
 			errs = append(errs, &os.PathError{Op: "mount", Path: target, Err: err})
 		}
+	}
+	for _, m := range mounts {
+		errs = append(errs, m.attach())
 	}
 	mount("proc", "/proc", "proc", restricted|syscall.MS_NOEXEC, "hidepid=invisible")
 	mount("shm", "/dev/shm", "tmpfs", restricted, "mode=1777")

@@ -49,6 +49,8 @@ type Command struct {
 	// own /dev/shm, sees no other user's processes, and cannot gain privileges. This needs root, and must
 	// be the same for all commands of a shim that set it.
 	PrivateTemp string
+	// Mounts accompanies PrivateTemp. Those of the shim's first such command apply to all.
+	Mounts []Mount `json:",omitempty"`
 	// PrivateMounts gives the process a mount namespace whose changes reach no other. This needs root.
 	PrivateMounts bool
 	// Cgroups lists cgroup directories that the process joins before its first instruction.

@@ -103,7 +103,7 @@ func (r *reaper) startLocked(cmd Command, outputFD, readyFD uintptr) (pid int, e
 		return startProcess(cmd, outputFD, readyFD)
 	}
 	if r.confined == nil {
-		if r.confined, err = newConfinedThread(cmd.PrivateTemp, r.names); err != nil {
+		if r.confined, err = newConfinedThread(cmd.PrivateTemp, cmd.Mounts, r.names); err != nil {
 			return 0, err
 		}
 	}

@@ -64,6 +64,17 @@ type Shifter struct{ namespace *os.File }
 
 // NewShifter returns a Shifter for b, which the caller must close. It needs root.
 func (b Block) NewShifter() (*Shifter, error) {
+	ids := []syscall.SysProcIDMap{{HostID: int(b), Size: BlockSize}}
+	return newShifter(ids, ids)
+}
+
+// NewOwnerShifter is like [Block.NewShifter], but the files of one user and group belong to the given user instead.
+func NewOwnerShifter(uid, gid uint32, to *syscall.Credential) (*Shifter, error) {
+	return newShifter([]syscall.SysProcIDMap{{ContainerID: int(uid), HostID: int(to.Uid), Size: 1}},
+		[]syscall.SysProcIDMap{{ContainerID: int(gid), HostID: int(to.Gid), Size: 1}})
+}
+
+func newShifter(uids, gids []syscall.SysProcIDMap) (*Shifter, error) {
 	input, hold, err := os.Pipe()
 	if err != nil {
 		return nil, err
@@ -71,9 +82,8 @@ func (b Block) NewShifter() (*Shifter, error) {
 	defer input.Close()
 	defer hold.Close()
 	// Only a process can create a user namespace. This one waits for its input.
-	ids := []syscall.SysProcIDMap{{HostID: int(b), Size: BlockSize}}
 	p, err := os.StartProcess("/proc/self/exe", []string{probe.name}, &os.ProcAttr{
-		Files: []*os.File{input}, Sys: &syscall.SysProcAttr{Cloneflags: unix.CLONE_NEWUSER, UidMappings: ids, GidMappings: ids},
+		Files: []*os.File{input}, Sys: &syscall.SysProcAttr{Cloneflags: unix.CLONE_NEWUSER, UidMappings: uids, GidMappings: gids},
 	})
 	if err != nil {
 		// The code keeps ENOSPC, which the limit on namespaces causes, from meaning a full disk.
@@ -97,9 +107,14 @@ func (s *Shifter) Bind(source, target string) error {
 		return os.NewSyscallError("open_tree", err)
 	}
 	defer unix.Close(tree)
-	attr := &unix.MountAttr{Attr_set: unix.MOUNT_ATTR_IDMAP, Userns_fd: uint64(s.namespace.Fd())}
-	if err := unix.MountSetattr(tree, "", unix.AT_EMPTY_PATH, attr); err != nil {
-		return os.NewSyscallError("mount_setattr", err)
+	if err := s.Apply(tree); err != nil {
+		return err
 	}
 	return os.NewSyscallError("move_mount", unix.MoveMount(tree, "", unix.AT_FDCWD, target, unix.MOVE_MOUNT_F_EMPTY_PATH))
+}
+
+// Apply maps the IDs of a mount that has never been attached, given its descriptor.
+func (s *Shifter) Apply(tree int) error {
+	attr := &unix.MountAttr{Attr_set: unix.MOUNT_ATTR_IDMAP, Userns_fd: uint64(s.namespace.Fd())}
+	return os.NewSyscallError("mount_setattr", unix.MountSetattr(tree, "", unix.AT_EMPTY_PATH, attr))
 }

@@ -1,0 +1,206 @@
+package cli
+
+import (
+	"archive/tar"
+	"bufio"
+	"cmp"
+	"compress/gzip"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"slices"
+	"strings"
+
+	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/base/errcode"
+	"github.com/fairlead-platform/fairlead/internal/base/fsutil"
+	"github.com/fairlead-platform/fairlead/internal/deploy/sourcedir"
+	"github.com/fairlead-platform/fairlead/internal/deploy/workloadpb"
+)
+
+// volumeChunkBytes limits the data in one message of an import.
+const volumeChunkBytes = 32 << 10
+
+type volumeCmd struct {
+	List   volumeListCmd   `cmd:"" help:"List volumes, with their hosts and workloads."`
+	Export volumeExportCmd `cmd:"" help:"Copy a managed volume to a tar archive."`
+	Import volumeImportCmd `cmd:"" help:"Fill a managed volume from a tar archive or a directory, and create it if necessary."`
+	Delete volumeDeleteCmd `cmd:"" help:"Delete a managed volume and its data."`
+}
+
+type volumeListCmd struct{}
+
+func (*volumeListCmd) Run(c *invocation, cl *client) error { return listVolumes(c, cl) }
+
+func listVolumes(c *invocation, cl *client) error {
+	return callAndPrint(c, cl.volumes.ListVolumes, &pb.ListVolumesRequest{}, func(m *pb.ListVolumesResponse) {
+		ifEmpty := "No volumes found. To create one, deploy with --volume NAME:PATH."
+		printList(c.out, "VOLUME KIND HOST SIZE USED-BY PROBLEM", ifEmpty, m.GetVolumes(), func(v *pb.VolumeStatus) []string {
+			kind, size := "declared", "-"
+			if v.GetManaged() {
+				kind = "managed"
+			}
+			if v.SizeBytes != nil {
+				size = formatBytes(v.GetSizeBytes())
+			}
+			return []string{v.GetName(), kind, orDash(v.GetHost()), size, orDash(strings.Join(v.GetWorkloads(), ",")), orDash(v.GetProblem())}
+		})
+	})
+}
+
+type volumeArg struct {
+	Name string `arg:"" help:"Name of the volume."`
+}
+
+type volumeExportCmd struct {
+	volumeArg
+	File  string `arg:"" help:"File to write, or - for standard output. A name that ends in .tgz or .gz selects gzip."`
+	Force bool   `name:"force" help:"Export the volume although an instance may write to it. The copy can be inconsistent."`
+}
+
+func (cmd *volumeExportCmd) Run(c *invocation, cl *client) error {
+	if _, isTerminal := c.env.Stdout.(terminalWriter); cmd.File == "-" && isTerminal {
+		return errcode.New(errcode.Invalid, "name a file, or redirect the output", "cannot write an archive to a terminal")
+	} else if cmd.File == "-" {
+		return cmd.download(c, cl, c.env.Stdout)
+	}
+	if info, err := os.Lstat(cmd.File); err == nil && !info.Mode().IsRegular() {
+		return errcode.New(errcode.Invalid, "name a file, or - for standard output", "%s is not a regular file", cmd.File)
+	}
+	var downloadErr error
+	err := fsutil.Write(cmd.File, func(f *os.File) error {
+		if !strings.HasSuffix(cmd.File, ".tgz") && !strings.HasSuffix(cmd.File, ".gz") {
+			downloadErr = cmd.download(c, cl, f)
+			return downloadErr
+		}
+		compressed := gzip.NewWriter(f)
+		downloadErr = cmd.download(c, cl, compressed)
+		return cmp.Or(downloadErr, compressed.Close())
+	})
+	if err != nil {
+		return cmp.Or(downloadErr, err)
+	}
+	return c.out.printValueOrLine(map[string]string{"volume": cmd.Name, "file": cmd.File}, "volume %s exported to %s", cmd.Name, cmd.File)
+}
+
+func (cmd *volumeExportCmd) download(c *invocation, cl *client, w io.Writer) error {
+	stream, err := cl.volumes.ExportVolume(c.ctx, &pb.ExportVolumeRequest{Volume: cmd.Name, Force: cmd.Force})
+	if err != nil {
+		return apiError(err)
+	}
+	defer stream.Close()
+	for stream.Receive() {
+		if notice := stream.Msg().GetNotice(); notice != "" {
+			fmt.Fprintln(c.env.Stderr, "warning: "+sanitize(notice))
+		}
+		if _, err := w.Write(stream.Msg().GetData()); err != nil {
+			return fmt.Errorf("cannot write the archive: %w", err)
+		}
+	}
+	return apiError(stream.Err())
+}
+
+type volumeImportCmd struct {
+	volumeArg
+	Source string `arg:"" name:"file|dir" help:"A tar archive, which may be compressed with gzip, a directory, or - for standard input."`
+	Host   string `name:"host" placeholder:"HOST" help:"Host that is to have the volume. Default: its present host, that of the volumes that are mounted with it, or the one with the most free space."`
+	Force  bool   `name:"force" help:"Replace the volume's data, also if it is on another host."`
+}
+
+func (cmd *volumeImportCmd) Run(c *invocation, cl *client) error {
+	source := c.env.Stdin
+	if cmd.Source != "-" {
+		f, err := os.Open(cmd.Source)
+		if err != nil {
+			return errcode.New(errcode.Invalid, "", "cannot import: %w", err)
+		}
+		defer f.Close()
+		source = f
+	}
+	stream, err := cl.volumes.ImportVolume(c.ctx)
+	if err != nil {
+		return apiError(err)
+	}
+	if err = stream.Send(&pb.ImportVolumeRequest{Volume: cmd.Name, Host: cmd.Host, Force: cmd.Force}); err == nil {
+		out := bufio.NewWriterSize(importWriter(stream.Send), volumeChunkBytes)
+		if err = cmp.Or(cmd.writeArchive(c, out, source), out.Flush()); err == nil {
+			err = stream.Send(&pb.ImportVolumeRequest{End: true})
+		}
+	}
+	resp, responseErr := stream.CloseAndReceive()
+	if err != nil && !errors.Is(err, io.EOF) { // otherwise the response has the cause
+		return fmt.Errorf("cannot import %s; nothing was changed: %w", cmd.Source, err)
+	} else if responseErr != nil {
+		return apiError(responseErr)
+	}
+	return printMessage(c.out, resp, func(m *pb.ImportVolumeResponse) { c.out.line("volume %s imported on host %s", cmd.Name, m.GetHost()) })
+}
+
+// writeArchive writes the source as an uncompressed tar archive.
+func (cmd *volumeImportCmd) writeArchive(c *invocation, w io.Writer, source io.Reader) error {
+	if info, err := os.Stat(cmd.Source); err == nil && info.IsDir() && cmd.Source != "-" {
+		root, err := os.OpenRoot(cmd.Source)
+		if err != nil {
+			return err
+		}
+		defer root.Close()
+		archive := tar.NewWriter(w)
+		if err := sourcedir.WriteTree(c.ctx, archive, root, nil); err != nil {
+			return err
+		}
+		return archive.Close()
+	}
+	buffered := bufio.NewReader(source)
+	source = buffered
+	if magic, _ := buffered.Peek(2); string(magic) == "\x1f\x8b" { // the next read repeats an error
+		decompressed, err := gzip.NewReader(buffered)
+		if err != nil {
+			return fmt.Errorf("invalid gzip header: %v", err)
+		}
+		source = decompressed
+	}
+	_, err := io.Copy(w, source)
+	return err
+}
+
+// importWriter sends what is written as the data of an import.
+type importWriter func(*pb.ImportVolumeRequest) error
+
+func (send importWriter) Write(p []byte) (n int, _ error) {
+	for chunk := range slices.Chunk(p, volumeChunkBytes) {
+		if err := send(&pb.ImportVolumeRequest{Data: chunk}); err != nil {
+			return n, err
+		}
+		n += len(chunk)
+	}
+	return n, nil
+}
+
+type volumeDeleteCmd struct {
+	volumeArg
+	Force bool `name:"force" help:"Forget a volume whose host is unreachable, or let the workloads of one whose data is lost start afresh."`
+}
+
+func (cmd *volumeDeleteCmd) Run(c *invocation, cl *client) error {
+	req := &pb.DeleteVolumeRequest{Volume: cmd.Name, Force: cmd.Force}
+	return callAndPrint(c, cl.volumes.DeleteVolume, req, func(*pb.DeleteVolumeResponse) { c.out.line("volume %s deleted", cmd.Name) })
+}
+
+// noteKeptVolumes tells the user that deleting a workload with this template has left its volumes.
+func noteKeptVolumes(c *invocation, t *pb.Template) {
+	if names := workloadpb.TemplateFromProto(t).VolumeNames(); len(names) > 0 {
+		fmt.Fprintf(c.env.Stderr, "The data in its volumes is kept: %s. See `fairlead volume list`.\n", sanitize(strings.Join(names, ", ")))
+	}
+}
+
+// warnOfLostVolumes names the managed volumes of a host that has been retired.
+func warnOfLostVolumes(c *invocation, cl *client, host string) {
+	resp, _ := cl.volumes.ListVolumes(c.ctx, &pb.ListVolumesRequest{}) // the host is retired either way
+	for _, v := range resp.GetVolumes() {
+		if v.GetManaged() && v.GetHost() == host {
+			fmt.Fprintf(c.env.Stderr, "warning: The data of volume %s is on this host, in volumes/%[1]s/data of its state directory. "+
+				"To use it again, run `fairlead volume import %[1]s FILE|DIR --force`.\n", sanitize(v.GetName()))
+		}
+	}
+}
