@@ -57,11 +57,8 @@ exec postgres -D /data/pg -h '*' -p 5432 -k /tmp -c shared_buffers=8MB`
 
 func TestVolume_RedeployKeepsCommittedRows(t *testing.T) {
 	t.Parallel()
-	w, registry, dir := newFixture(t), imagetest.StartRegistry(t), t.TempDir()
-	if err := os.Chmod(dir, 0o777); err != nil {
-		t.Fatal(err)
-	}
-	up := w.up("--min-ready", "200ms", "--volume", "data="+dir)
+	w, registry := newFixture(t), imagetest.StartRegistry(t)
+	up := w.up("--min-ready", "200ms")
 	defer func() { // killing the host would leave its containers and their cgroups behind
 		up.signal(syscall.SIGTERM)
 		if err := up.wait(); err != nil {

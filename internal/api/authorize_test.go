@@ -142,6 +142,15 @@ func TestAuthorize_UserCannotReachOtherObjects(t *testing.T) {
 		{payDeployer, "Deploy", deploy("pay-old", "0", `{"queue": "orders"}`), denied},
 		{payDeployer, "Deploy", deploy("pay-rolled-back", "3", `{"queue": "orders"}`), denied},
 
+		// Volumes.
+		{payDeployer, "Deploy", deploy("pay-new", "0", `{"volumes": [{"name": "pay-data"}, {"name": "gs:pay-media"}]}`), allowed},
+		{payDeployer, "Deploy", deploy("pay-new", "0", `{"sidecars": [{"volumes": [{"name": "media"}]}]}`), denied},
+		{payDeployer, "ExportVolume", `{"volume": "pay-data"}`, allowed},
+		{payDeployer, "ExportVolume", `{"volume": "media"}`, denied},
+		{payDeployer, "ImportVolume", `{"volume": "media"}`, denied},
+		{payDeployer, "DeleteVolume", `{"volume": "media"}`, denied},
+		{rbac.Grant{Role: rbac.Viewer}, "ExportVolume", `{"volume": "media"}`, denied},
+
 		// Host names under another service's wildcard.
 		{payDeployer, "Deploy", `{"service": "pay-new", "hostNames": ["Login.shop.example.com."]}`, denied},
 		{payDeployer, "Deploy", `{"service": "pay-new", "hostNames": ["*.eu.shop.example.com"]}`, denied},
@@ -269,7 +278,7 @@ func TestAuthorize_UserCannotReachOtherObjects(t *testing.T) {
 // parseRequest returns the rule of the named method and its request, which is given as JSON.
 func parseRequest(t *testing.T, method, text string) (rpcauth.MethodRule, any) {
 	t.Helper()
-	for _, api := range []string{"ServiceAPI", "JobAPI", "Resource"} {
+	for _, api := range []string{"ServiceAPI", "JobAPI", "VolumeAPI", "Resource"} {
 		if rule, ok := rpcauth.RuleFor("fairlead.v1." + api + "Service/" + method); ok {
 			messageType, err := protoregistry.GlobalTypes.FindMessageByName(protoreflect.FullName("fairlead.v1." + method + "Request"))
 			if err != nil {

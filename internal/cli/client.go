@@ -187,7 +187,7 @@ func (inv *invocation) newClient(t closableTransport, baseURL string) *client {
 		backups:                   fairleadv1connect.NewBackupAPIServiceClient(hc, baseURL),
 		peering:                   fairleadv1connect.NewPeeringAPIServiceClient(hc, baseURL),
 		secrets:                   fairleadv1connect.NewSecretAPIServiceClient(hc, baseURL),
-		volumes: fairleadv1connect.NewVolumeAPIServiceClient(hc, baseURL),
+		volumes:                   fairleadv1connect.NewVolumeAPIServiceClient(hc, baseURL),
 		rebuild:                   fairleadv1connect.NewRebuildAPIServiceClient(hc, baseURL),
 		jobs:                      fairleadv1connect.NewJobAPIServiceClient(hc, baseURL),
 		queues:                    fairleadv1connect.NewQueueAPIServiceClient(hc, baseURL),

@@ -40,7 +40,7 @@ var listers = map[string]func(c *invocation, cl *client, name string) error{
 	"overrides":  listOverrides,
 	"alerts":     func(c *invocation, cl *client, name string) error { return (&alertsListCmd{Service: name}).Run(c, cl) },
 	"jobs":       listOnly(listJobs),
-	"volumes": listOnly(listVolumes),
+	"volumes":    listOnly(listVolumes),
 	"hosts":      listOnly(listHosts),
 	"gateways":   listOnly(listGateways),
 	"probers":    listOnly(listProbers),

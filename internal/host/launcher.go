@@ -61,7 +61,7 @@ type launcher struct {
 	instanceAPI *instanceapi.Server
 	queues      *instanceapi.QueueProxy
 	relays      *relayList
-	volumes *managedVolumes
+	volumes     *managedVolumes
 }
 
 // driverFor returns the driver that runs a template's instances.

@@ -43,7 +43,9 @@ func TestManagedVolumes_NeverLoseOrInventData(t *testing.T) {
 		}{in, out}, func(string) {})
 	}
 	var archive bytes.Buffer
-	restore := func(force bool) error { return perform(service.VolumeImport, force, bytes.NewReader(archive.Bytes()), nil) }
+	restore := func(force bool) error {
+		return perform(service.VolumeImport, force, bytes.NewReader(archive.Bytes()), nil)
+	}
 	expect := func(step string, err, want error) {
 		t.Helper()
 		if !errors.Is(err, want) {

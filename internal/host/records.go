@@ -24,24 +24,24 @@ import (
 
 // Entries of the state directory that this package owns.
 const (
-	dirSlots      = "slots"
-	dirInstances  = "instances"
-	dirLogs       = "logs"
-	dirFailedLogs = "failed-logs"
-	dirTaskLogs   = "task-logs"
-	dirShims      = "shims"
-	dirWork       = "work"
-	dirArtifacts  = "artifacts"
-	dirSecrets    = "secrets"
-	dirUsers      = "users"
-	dirImages     = "containers"
-	dirIdentities = "identities"
-	dirVolumes = "volumes" // see managedVolumes; unlike the rest, they cannot be recreated
+	dirSlots         = "slots"
+	dirInstances     = "instances"
+	dirLogs          = "logs"
+	dirFailedLogs    = "failed-logs"
+	dirTaskLogs      = "task-logs"
+	dirShims         = "shims"
+	dirWork          = "work"
+	dirArtifacts     = "artifacts"
+	dirSecrets       = "secrets"
+	dirUsers         = "users"
+	dirImages        = "containers"
+	dirIdentities    = "identities"
+	dirVolumes       = "volumes" // see managedVolumes; unlike the rest, they cannot be recreated
 	fileKnownVolumes = "known-volumes.json"
-	fileFence     = "fence.json" // highest accepted leader epochs, for rejecting stale leaders
-	fileRelays    = "relays.json"
-	fileVolumes   = "volumes.json" // see writtenVolumes
-	fileHostID    = "marker.json"  // the state directory's random ID
+	fileFence        = "fence.json" // highest accepted leader epochs, for rejecting stale leaders
+	fileRelays       = "relays.json"
+	fileVolumes      = "volumes.json" // see writtenVolumes
+	fileHostID       = "marker.json"  // the state directory's random ID
 )
 
 func openStateDir(root string, log *slog.Logger) (*statedir.Dir, error) {

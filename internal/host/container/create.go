@@ -47,7 +47,7 @@ type bundle struct {
 	Mounts       []driver.Mount
 	Volumes      []service.VolumeMount
 	VolumeDirs   map[string]string // by volume name
-	ManagedDir ManagedVolumes
+	ManagedDir   ManagedVolumes
 	Network      network
 	StopSignal   syscall.Signal
 	IDs          userns.Mapping

@@ -208,7 +208,7 @@ func TestRootless(t *testing.T) {
 	const script = `mount -t tmpfs tmpfs /dev/net && cd /dev/net && mknod -m 666 tun c 10 200 &&
 		echo "$1" >ids && mount --bind ids /etc/subuid && mount --bind ids /etc/subgid &&
 		touch test && mount --bind "$0" test &&
-		exec setpriv --reuid 65534 --regid 65534 --clear-groups ./test -test.run ^TestDriver_`
+		exec setpriv --reuid 65534 --regid 65534 --clear-groups ./test -test.run '^Test(Driver|ManagedVolumes)_'`
 	self, err := os.Executable()
 	must(t, err)
 	for name, ids := range map[string]string{"SubordinateIDs": "nobody:900000:65536", "SingleID": ""} {

@@ -81,7 +81,7 @@ func TestDriver_SeedsManagedVolumes(t *testing.T) {
 	reader := start("0", service.VolumeMount{Name: "db", Path: "/early", ReadOnly: true}, service.VolumeMount{Name: "absent", Path: "/absent"}, shared)
 	start("999", service.VolumeMount{Name: "db", Path: "/db"}, service.VolumeMount{Name: "roots", Path: "/roots"},
 		service.VolumeMount{Name: "absent", Path: "/absent"}, service.VolumeMount{Name: "parts", Path: "/part", SubPath: "a"}, shared,
-	)("grep text /db/f", `test "$(busybox stat -c %a /db)" = 750`, "touch /db/new /roots/new /absent/new /part/new /shared/new", "rm /db/f")
+	)("grep text /db/f", `test "$(busybox stat -c %a /db)" = 750`, "touch /db/new /roots/new /absent/new /part/new /shared/new", "busybox rm /db/f")
 	start("1000", service.VolumeMount{Name: "db", Path: "/db"}, shared)("touch /shared/other")
 	reader("test -e /early/new", "! test -e /early/f", "test -e /shared/other")
 }

@@ -3,10 +3,10 @@
 package driver
 
 import (
-	"os"
 	"context"
 	"fmt"
 	"net/netip"
+	"os"
 	"regexp"
 	"syscall"
 

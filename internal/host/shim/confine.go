@@ -1,7 +1,6 @@
 package shim
 
 import (
-	"unsafe"
 	"cmp"
 	"encoding/json"
 	"errors"
@@ -10,6 +9,7 @@ import (
 	"runtime"
 	"syscall"
 	"time"
+	"unsafe"
 )
 
 const (

@@ -1,0 +1,99 @@
+//go:build slow
+
+package e2e
+
+import (
+	"encoding/json"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+)
+
+type volumeStatus struct{ Name, Host, Problem string }
+
+func (w *fixture) volumes() []volumeStatus {
+	var list struct{ Volumes []volumeStatus }
+	if err := json.Unmarshal([]byte(w.must("volume", "list", "-o", "json").stdout), &list); err != nil {
+		w.t.Fatal(err)
+	}
+	return list.Volumes
+}
+
+// runScript runs a shell script as a new job with the given flags, and fails the test unless it succeeds.
+func (w *fixture) runScript(job, script string, flags ...string) {
+	w.t.Helper()
+	args := append([]string{"job", "deploy", job, "--wait", "--max-retries", "0"}, flags...)
+	if r := w.run(append(args, "--", "sh", "-exc", script)...); r.code != 0 {
+		w.t.Fatalf("%s: exit %d\n%s\n%s", job, r.code, r.all(), w.run("logs", job).all())
+	}
+}
+
+func TestVolume_MovesBetweenHosts(t *testing.T) {
+	t.Parallel()
+	c, dir := newCluster(t, clusterOptions{}), t.TempDir()
+	archive := filepath.Join(dir, "data.tgz")
+	refuse := func(args ...string) {
+		t.Helper()
+		if r := c.run(args...); r.code == 0 {
+			t.Fatalf("%v succeeded", args)
+		} else {
+			t.Log(r.stderr)
+		}
+	}
+	expect := func(want volumeStatus) {
+		t.Helper()
+		eventually(t, "the volume's state", func() bool { got := c.volumes(); return len(got) == 1 && got[0] == want })
+	}
+	check := func(job string) { c.runScript(job, "test $(wc -c <data/big) = 3000000", "--volume", "v:data:ro") }
+
+	c.runScript("fill", `head -c 3000000 /dev/urandom >"$FAIRLEAD_VOLUME_VAR_DATA/big"; test -s var/data/big`, "--volume", "v:var/data")
+	c.must("delete", "fill")
+	first := c.volumes()[0].Host
+	second := map[string]string{"h1": "h2", "h2": "h1"}[first]
+	c.deploy("web", "--instances", "2", "--volume", "v:data:shared")
+	refuse("volume", "export", "v", archive)
+	if entries, _ := os.ReadDir(dir); len(entries) > 0 {
+		t.Errorf("a failed export left %v", entries)
+	}
+	c.must("volume", "export", "v", archive, "--force")
+	refuse("volume", "delete", "v", "--force")
+	refuse("volume", "import", "v", archive, "--force")
+	refuse("volume", "import", "v", archive, "--force", "--host", second)
+	c.must("scale", "web", "0")
+	refuse("volume", "import", "v", archive)
+	refuse("volume", "import", "v", archive, "--host", second)
+	c.must("volume", "import", "v", archive, "--force", "--host", second)
+	expect(volumeStatus{"v", second, ""})
+	c.must("scale", "web", "1")
+	check("moved")
+
+	c.must("delete", "web")
+	c.stopHostOf(second)
+	c.must("cluster", "hosts", "retire", second)
+	expect(volumeStatus{"v", second, "HostRetired"})
+	c.must("volume", "import", "v", archive, "--force")
+	expect(volumeStatus{"v", first, ""})
+	check("restored")
+	if records := c.must("cluster", "audit", "list").stdout; !strings.Contains(records, "ExportVolume") || !strings.Contains(records, "ImportVolume") {
+		t.Errorf("the audit log lacks the copies:\n%s", records)
+	}
+
+	c.must("delete", "moved")
+	c.must("delete", "restored")
+	c.must("delete", "volume/v")
+	c.must("volume", "import", "other", dir)
+	expect(volumeStatus{"other", first, ""})
+	c.runScript("directory", "test -s data/data.tgz", "--volume", "other:data")
+}
+
+func (p *cluster) stopHostOf(name string) {
+	for _, m := range p.hosts {
+		if m.name == name {
+			m.signal(os.Interrupt)
+			if err := m.wait(); err != nil {
+				p.t.Fatal(err)
+			}
+		}
+	}
+}
