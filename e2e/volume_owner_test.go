@@ -36,5 +36,5 @@ func TestVolume_SuitsEveryWorkloadsUser(t *testing.T) {
 
 	w.runScript("first", "umask 77; echo one >data/f", "--volume", "files:data:shared")
 	w.runScript("second", "echo two >>data/f", "--volume", "files:data:shared")
-	w.runScript("stranger", "if ls "+w.data+"/hosts/*/volumes/files; then exit 1; fi")
+	w.runScript("stranger", "if ls "+w.data+"/host/*/volumes/files; then exit 1; fi")
 }

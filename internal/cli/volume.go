@@ -199,8 +199,8 @@ func warnOfLostVolumes(c *invocation, cl *client, host string) {
 	resp, _ := cl.volumes.ListVolumes(c.ctx, &pb.ListVolumesRequest{}) // the host is retired either way
 	for _, v := range resp.GetVolumes() {
 		if v.GetManaged() && v.GetHost() == host {
-			fmt.Fprintf(c.env.Stderr, "warning: The data of volume %s is on this host, in volumes/%[1]s/data of its state directory. "+
-				"To use it again, run `fairlead volume import %[1]s FILE|DIR --force`.\n", sanitize(v.GetName()))
+			fmt.Fprintf(c.env.Stderr, "warning: The data of volume %s is on this host, in DATA/host/%s/volumes/%[1]s/data. "+
+				"To use it again, run `fairlead volume import %[1]s FILE|DIR --force`.\n", sanitize(v.GetName()), host)
 		}
 	}
 }
