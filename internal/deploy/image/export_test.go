@@ -202,6 +202,10 @@ func pushWhenAsked(dir string, img v1.Image) {
 	if err == nil {
 		err = remote.Write(ref, img)
 	}
+	if config, _ := img.ConfigName(); err == nil { // Docker checks that what it has sent exists
+		blob, _ := remote.Layer(ref.Context().Digest(config.String()))
+		_, err = blob.Size()
+	}
 	if answer, _ = img.Digest(); err != nil {
 		answer = err
 	}

@@ -20,7 +20,7 @@ import (
 // control plane has, so that the builder does not read them. It serves no content.
 type receiver struct {
 	exporter *Exporter
-	files    sync.Map // the path of each blob that has arrived, by its name in an OCI layout
+	files    sync.Map // each Blob that has arrived, by its name in an OCI layout
 	uploads  sync.Map // the Blob that each unfinished upload has so far, by its ID
 }
 
@@ -29,7 +29,7 @@ func (r *receiver) open(name string) (io.ReadCloser, error) {
 	if !ok {
 		return nil, &fs.PathError{Op: "open", Path: name, Err: fs.ErrNotExist}
 	}
-	return os.Open(file.(string))
+	return os.Open(file.(Blob).Path)
 }
 
 func (r *receiver) ServeHTTP(w http.ResponseWriter, req *http.Request) {
@@ -51,18 +51,26 @@ func (r *receiver) ServeHTTP(w http.ResponseWriter, req *http.Request) {
 	}
 }
 
-// describe answers whether a layer exists. Podman and Buildah ask by diff ID, and Docker by compressed digest.
-func (r *receiver) describe(w http.ResponseWriter, digest string) {
-	if diffID, err := v1.NewHash(digest); err == nil {
-		r.exporter.recall("alias", diffID, &diffID)
-		if blob, ok := r.exporter.storedLayer(diffID); ok {
-			w.Header().Set("Content-Length", strconv.FormatInt(blob.Size, 10))
-			w.Header().Set("Content-Type", "application/octet-stream")
-			w.Header().Set("Docker-Content-Digest", digest)
-			return
-		}
+// describe answers whether a blob exists. Podman and Buildah ask about a layer by its diff ID. Docker asks by
+// its compressed digest, also after sending it.
+func (r *receiver) describe(w http.ResponseWriter, name string) {
+	digest, err := v1.NewHash(name)
+	if err != nil {
+		w.WriteHeader(http.StatusNotFound)
+		return
 	}
-	w.WriteHeader(http.StatusNotFound)
+	blob, found := r.files.Load(blobFile(digest))
+	if diffID := digest; !found {
+		r.exporter.recall("alias", digest, &diffID)
+		blob, found = r.exporter.storedLayer(diffID)
+	}
+	if !found {
+		w.WriteHeader(http.StatusNotFound)
+		return
+	}
+	w.Header().Set("Content-Length", strconv.FormatInt(blob.(Blob).Size, 10))
+	w.Header().Set("Content-Type", "application/octet-stream")
+	w.Header().Set("Docker-Content-Digest", name)
 }
 
 // receive stores a manifest or blob under the digest of its content. Builders send that in one request: either
@@ -88,7 +96,7 @@ func (r *receiver) receive(w http.ResponseWriter, req *http.Request, id string) 
 	if claimed := cmp.Or(req.URL.Query().Get("digest"), blob.Digest); claimed != blob.Digest {
 		return fmt.Errorf("received %s instead of %s", blob.Digest, claimed)
 	}
-	r.files.Store(blobFile(blob.descriptor("").Digest), blob.Path)
+	r.files.Store(blobFile(blob.descriptor("").Digest), blob)
 	w.Header().Set("Docker-Content-Digest", blob.Digest)
 	w.WriteHeader(http.StatusCreated)
 	return nil
