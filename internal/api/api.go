@@ -376,6 +376,7 @@ func (a *API) Handler(features ...leader.RPCServer) http.Handler {
 	mux.Handle(fairleadv1connect.NewResourceServiceHandler(a.resources, opts...))
 	mux.Handle(fairleadv1connect.NewJobAPIServiceHandler(&jobAPI{d}, opts...))
 	mux.Handle(fairleadv1connect.NewExecAPIServiceHandler(&execAPI{d}, opts...))
+	mux.Handle(fairleadv1connect.NewApplicationAPIServiceHandler(&applicationAPI{d}, opts...))
 	mux.Handle(fairleadv1connect.NewSecretAPIServiceHandler(&secretAPI{d}, opts...))
 	mux.Handle(fairleadv1connect.NewVolumeAPIServiceHandler(volumeAPI{d}, opts...))
 	mux.Handle(fairleadv1connect.NewQueueAPIServiceHandler(&queueAPI{d}, opts...))

@@ -1,12 +1,12 @@
 package api
 
 import (
-	"strings"
 	"cmp"
 	"context"
 	"fmt"
 	"maps"
 	"slices"
+	"strings"
 
 	"google.golang.org/protobuf/proto"
 
@@ -45,7 +45,7 @@ func (p *permissions) checkContents(ctx context.Context, request any) error {
 		}
 		// Variables such as LD_PRELOAD choose the code that a program runs.
 		j, _, _, err := records.Get(ctx, p.store, job.KindJob, m.GetJob())
-		return cmp.Or(err, p.checkAccount(j.Spec.Template))
+		return cmp.Or(err, p.checkAccount(j.Spec.Template), p.checkAccount(j.EffectiveSpec().Template))
 	case *fairleadv1.SetTrafficRequest:
 		targets := slices.AppendSeq(revisionNames(m.GetTraffic()), maps.Values(m.GetTags()))
 		return p.checkRevisions(ctx, m.GetService(), targets)

@@ -163,7 +163,7 @@ func (a *execAPI) workload(ctx context.Context, name string) (w execWorkload, er
 				"Fairlead does not run %s, so it cannot run commands in it", name).WithReason(naming.ReasonDiscovered)
 		}
 	}
-	w.main = service.Revision{Service: name, Template: j.Spec.Template, UserNumber: j.UserNumber}
+	w.main = service.Revision{Service: name, Template: j.EffectiveSpec().Template, UserNumber: j.UserNumber}
 	return w, cmp.Or(err, j.CheckNotDeleted())
 }
 

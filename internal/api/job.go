@@ -19,6 +19,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workloadpb"
 	"github.com/fairlead-platform/fairlead/internal/schema/wire"
+	"github.com/fairlead-platform/fairlead/internal/store/records"
 )
 
 // runPollInterval is how often a request that follows logs checks whether the run has finished.
@@ -46,7 +47,7 @@ func (a *jobAPI) DeployJob(ctx context.Context, req *fairleadv1.DeployJobRequest
 	if err := a.Jobs.Sync(ctx, 0); err != nil { // a standby must change nothing
 		return nil, err
 	}
-	version, changed, err := a.writer.DeployJob(ctx, r, workloadpb.JobSpecFromProto(req.GetSpec()))
+	version, changed, err := a.storeJob(ctx, r, workloadpb.JobSpecFromProto(req.GetSpec()))
 	if err != nil {
 		return nil, err
 	}
@@ -56,6 +57,23 @@ func (a *jobAPI) DeployJob(ctx context.Context, req *fairleadv1.DeployJobRequest
 	}
 	err = errcode.Wrap(errcode.Unknown, "the job was stored; check `fairlead status "+req.GetJob()+"`", err)
 	return &fairleadv1.DeployJobResponse{Job: j, Unchanged: !changed}, err
+}
+
+// storeJob is like [desired.Writer.DeployJob], and makes the change a release of the job's application, if any.
+func (a *jobAPI) storeJob(ctx context.Context, r desired.Request, spec job.Spec) (version uint64, changed bool, err error) {
+	if spec.Template.Application == "" {
+		return a.writer.DeployJob(ctx, r, spec)
+	}
+	r.Batch = true
+	err = a.release(ctx, spec.Template.Application, func(b *batch) (err error) {
+		b.templates = append(b.templates, spec.Template)
+		_, changed, err = a.writer.DeployJob(b.ctx, r, spec)
+		return err
+	})
+	if err == nil {
+		_, version, _, err = records.Get(ctx, a.Store, job.KindJob, r.Service)
+	}
+	return version, changed, err
 }
 
 // GetJob describes a job.

@@ -117,6 +117,7 @@ func (a *serviceAPI) summaryProto(s *service.Snapshot, source string, ix *exposu
 		Generation: d.Generation, ObservedGeneration: c.ObservedGeneration,
 		Revision: cmp.Or(service.Primary(c.Traffic), c.Latest), RolloutPhase: string(c.Rollout.Phase),
 	}
+	out.Application = d.Template.Application
 	out.Kind, out.Queue = string(d.Template.Kind), s.Revision(out.Revision).Value.Template.Queue
 	out.Url, out.Access = a.access.describe(ix.Access(s))
 	if s.Desired.Exists() {

@@ -40,10 +40,10 @@ func (a *serviceAPI) deploy(ctx context.Context, request desired.Request, req *f
 			return nil, err
 		}
 	}
-	if len(routes) > 0 && !request.Batch {
+	if (len(routes) > 0 || template.Application != "") && !request.Batch {
 		request.Batch = true
-		err = (&resourceAPI{deps: a.deps}).transact(ctx, false, func(b *batch) (err error) {
-			b.templates, b.audited = append(b.templates, template), append(b.audited, ctx) // the commit has the call's record
+		err = a.release(ctx, template.Application, func(b *batch) (err error) {
+			b.templates = append(b.templates, template)
 			resp, err = a.deploy(b.ctx, request, req)
 			return err
 		})
@@ -174,7 +174,7 @@ func (a *serviceAPI) RetryService(ctx context.Context, req *fairleadv1.RetryServ
 	if handled, err := a.retryMove(ctx, req.GetService()); handled {
 		return &fairleadv1.RetryServiceResponse{}, err
 	}
-	generation, err := a.writer.Retry(ctx, desiredStateRequest(ctx, req))
+	generation, err := a.retry(ctx, desiredStateRequest(ctx, req))
 	return &fairleadv1.RetryServiceResponse{Generation: generation}, err
 }
 

@@ -38,7 +38,7 @@ func (a *serviceAPI) GetStatus(ctx context.Context, req *fairleadv1.GetStatusReq
 		HostNames:          d.AllHostNames(),
 		Paused:             d.Paused,
 		DesiredTraffic:     wire.MapSlice(d.Traffic, trafficTargetProto),
-		Pinned:             d.PinnedTrafficText() != "" && !d.IsPool(),
+		Pinned:             d.PinnedTrafficText() != "" && !d.IsPool() && !d.Release.Rollback,
 		Warm:               catalog.Warm,
 		WarmUntil:          wire.TimestampProto(catalog.WarmUntil),
 		Traffic:            wire.MapSlice(catalog.Traffic, trafficShareProto),
@@ -143,7 +143,7 @@ func deploymentProto(sagas []saga.Record) *fairleadv1.DeploymentStatus {
 	return &fairleadv1.DeploymentStatus{
 		Revision: r.Subject, Attempt: r.Attempt, State: deploymentState(r.State), Step: state.CurrentStep(r),
 		Error: r.Error, RetryAt: wire.TimestampProto(r.RetryAt), Generation: r.Generation, Kind: r.Kind,
-		Held: r.PauseReason, ReasonCode: string(r.Code),
+		Held: cmp.Or(r.PauseReason, r.SuspendReason()), ReasonCode: string(r.Code),
 	}
 }
 

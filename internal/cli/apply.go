@@ -223,9 +223,9 @@ func (cmd *applyCmd) apply(c *invocation, cl *client, set manifestSet) error {
 			fmt.Fprintf(c.env.Stderr, "%s: %s\n", set.services[i].Name, sanitize(d.GetMessage()))
 		}
 	}
-	for i, d := range resp.GetDeploys() {
-		failed = cmp.Or(failed, cmd.waitFor(c, cl, set.services[i].Name, d))
-	}
+	op := cmd.operation("", "deploy", 0)
+	op.follow = !cmd.watching
+	failed = cmp.Or(failed, c.followRelease(cl, op, appliedMembers(req, resp)))
 	failed = cmp.Or(failed, cmd.followAppliedMoves(c, cl, req, resp))
 	if pruneLater = resp.GetPruneToken() != ""; pruneLater && failed != nil {
 		fmt.Fprintln(c.env.Stderr, "Nothing was pruned, because a rollout did not succeed.")
@@ -286,13 +286,4 @@ func (inv *invocation) applyExitError(written bool, err error) error {
 	}
 	reportError(inv.env, err) // ExitInvalid would wrongly imply that nothing changed
 	return exitError{ExitFailed}
-}
-
-func (cmd *applyCmd) waitFor(c *invocation, cl *client, name string, result *fairleadv1.DeployResponse) error {
-	op := cmd.operation(name, "deploy", result.GetGeneration())
-	op.follow = !cmd.watching
-	if result.GetUnchanged() && !result.GetInProgress() {
-		return c.reportUnchanged(cl, op, result)
-	}
-	return c.waitFor(cl, op)
 }

@@ -47,6 +47,7 @@ type client struct {
 	fairleadv1connect.OverrideAPIServiceClient
 	fairleadv1connect.PeerDiffAPIServiceClient
 	fairleadv1connect.FailoverAPIServiceClient
+	fairleadv1connect.ApplicationAPIServiceClient
 	audit    fairleadv1connect.AuditAPIServiceClient
 	backups  fairleadv1connect.BackupAPIServiceClient
 	peering  fairleadv1connect.PeeringAPIServiceClient
@@ -169,6 +170,8 @@ func (inv *invocation) newClient(t closableTransport, baseURL string) *client {
 	})}}
 	hc.CheckRedirect = refuseRedirect
 	return &client{
+		ApplicationAPIServiceClient: fairleadv1connect.NewApplicationAPIServiceClient(hc, baseURL),
+
 		ResourceServiceClient:     fairleadv1connect.NewResourceServiceClient(hc, baseURL),
 		ServiceAPIServiceClient:   fairleadv1connect.NewServiceAPIServiceClient(hc, baseURL),
 		DiscoveryAPIServiceClient: fairleadv1connect.NewDiscoveryAPIServiceClient(hc, baseURL),

@@ -10,12 +10,18 @@ import (
 )
 
 type deleteCmd struct {
-	Name     string `arg:"" name:"name|kind/name" noun:"service" help:"Name of a service, pool or job, or KIND/NAME. Volumes and a pool's queue are kept."`
+	Name     string `arg:"" optional:"" name:"name|kind/name" noun:"service" help:"Name of a service, pool or job, or KIND/NAME. Volumes and a pool's queue are kept."`
+	App      string `name:"app" placeholder:"APP" help:"Delete all services, pools and jobs of this application instead. Its volumes, secrets and queues are kept."`
 	Revision string `name:"revision" placeholder:"REV" help:"Delete only this revision. Fails if it is still in use."`
 	DryRun   bool   `name:"dry-run" help:"For a resource other than a workload or secret, show the effect but change nothing."`
 	Force    bool   `name:"force" help:"Allow a deletion that loses instances, entries or tasks, or that of a service that a route names."`
 	Orphan   bool   `name:"orphan" help:"Leave a sink's entries in its destination."`
 	waitFlags
+}
+
+// Validate requires a name or --app.
+func (cmd *deleteCmd) Validate() error {
+	return checkNameOrApp(cmd.Name, cmd.App, "--revision, --dry-run or --orphan", cmd.Revision != "" || cmd.DryRun || cmd.Orphan)
 }
 
 func (cmd *deleteCmd) Run(c *invocation, cl *client) error {
@@ -24,6 +30,9 @@ func (cmd *deleteCmd) Run(c *invocation, cl *client) error {
 			return errcode.New(errcode.Invalid, "", "--dry-run, --orphan and --revision do not apply to volumes")
 		}
 		return (&volumeDeleteCmd{volumeArg{volume}, cmd.Force}).Run(c, cl)
+	}
+	if cmd.App != "" {
+		return cmd.deleteApplication(c, cl)
 	}
 	secret, isSecret := cutKind(cmd.Name, "secret")
 	r, bare, err := parseRef(cmd.Name)

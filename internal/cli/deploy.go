@@ -38,6 +38,9 @@ type deployCmd struct {
 	Label      []string `name:"label" group:"Service" sep:"none" placeholder:"K=V" help:"Set a label of the service; K- removes it. May be repeated."`
 	Readiness  *string  `name:"readiness" group:"Service" enum:"evidence,follow" placeholder:"MODE" help:"Set the readiness in the service's policy. Use follow for a primary with standbys: one ready instance is enough, and the handover is exclusive unless --handover is given."`
 
+	Application applicationFlags `embed:"" group:"Application"`
+	Only        bool             `name:"only" group:"Application" help:"Do not give a new image, source directory or executable to the application's other workloads that run the same one. Implied by --no-traffic."`
+
 	Autoscaling autoscalingFlags `embed:"" group:"Autoscaling"`
 	Requests    requestFlags     `embed:"" group:"Requests"`
 	Limits      limitFlags       `embed:"" group:"Limits"`
@@ -92,6 +95,9 @@ func (cmd *deployCmd) Run(c *invocation) error {
 		return req.GetTemplate(), executable, err
 	})
 	if err != nil {
+		return err
+	}
+	if handled, err := cmd.deployTogether(c, cl, req, &notice); handled {
 		return err
 	}
 	resp, err := cmd.submit(c, cl, req)
@@ -240,6 +246,7 @@ func (cmd *deployCmd) buildRequest(base *fairleadv1.Service, source string) (*fa
 		NoTraffic: cmd.NoTraffic, Tag: cmd.Tag, Force: cmd.Force,
 		Strategy: base.GetStrategy(), StrategyOverride: workloadpb.StrategyProto(override),
 	}
+	req.DependsOn = cmd.Application.dependencies(base.GetDependsOn())
 	setIfGiven(&req.Instances, cmd.Instances)
 	req.ZeroInstances = cmd.Instances != nil && *cmd.Instances == 0
 	req.Autoscaling = cmd.Autoscaling.apply(base)
@@ -260,6 +267,7 @@ func (cmd *deployCmd) editTemplate(t *service.Template, source string) (executab
 		setIfGiven(&t.Queue, cmd.Queue)
 	}
 	cmd.Program.port = cmd.Port
+	setIfGiven(&t.Application, cmd.Application.App)
 	cmd.Requests.apply(t)
 	cmd.Replacement.apply(t)
 	err = cmp.Or(cmd.Program.apply(t, cmd.Command, source), cmd.Environment.apply(t), cmd.Limits.apply(t), cmd.Probes.apply(t))
@@ -311,6 +319,22 @@ func (cmd *deployCmd) submit(c *invocation, cl *client, req *fairleadv1.DeployRe
 	if cmd.Readiness == nil {
 		return cl.Deploy(deployContext(c.ctx, req), req)
 	}
+	resources, err := cmd.readinessChange(c, cl)
+	if err != nil {
+		return nil, err
+	}
+	resp, err := cl.ApplyResources(c.ctx, &fairleadv1.ApplyResourcesRequest{Deploys: []*fairleadv1.DeployRequest{req}, Resources: resources})
+	if err != nil {
+		return nil, err
+	}
+	return resp.GetDeploys()[0], nil
+}
+
+// readinessChange returns the settings that --readiness asks for, if any.
+func (cmd *deployCmd) readinessChange(c *invocation, cl *client) ([]*fairleadv1.Resource, error) {
+	if cmd.Readiness == nil {
+		return nil, nil
+	}
 	r, err := c.resourceToEdit(cl, ref{serviceKind, cmd.Name}, true)
 	if err != nil {
 		return nil, err
@@ -318,9 +342,5 @@ func (cmd *deployCmd) submit(c *invocation, cl *client, req *fairleadv1.DeployRe
 	settings := r.GetService()
 	settings.Policy = cmp.Or(settings.Policy, &fairleadv1.ServicePolicy{})
 	settings.Policy.Readiness = *cmd.Readiness
-	resp, err := cl.ApplyResources(c.ctx, &fairleadv1.ApplyResourcesRequest{Deploys: []*fairleadv1.DeployRequest{req}, Resources: []*fairleadv1.Resource{r}})
-	if err != nil {
-		return nil, err
-	}
-	return resp.GetDeploys()[0], nil
+	return []*fairleadv1.Resource{r}, nil
 }

@@ -27,6 +27,7 @@ type getCmd struct {
 	Settings bool     `name:"settings" help:"Show only a service's health contract, policy and other settings, with their defaults."`
 	ShowEnv  bool     `name:"show-env" help:"Show the values of environment variables."`
 	Selector []string `short:"l" name:"selector" placeholder:"KEY=VALUE" help:"List only services with these labels. Also accepts KEY!=VALUE, KEY and !KEY."`
+	App      string   `name:"app" placeholder:"APP" help:"List only the services, pools and jobs of this application."`
 }
 
 // listers has the commands for what can be listed but is not configuration. name may be empty.
@@ -61,6 +62,8 @@ func (cmd *getCmd) Run(c *invocation) error {
 	switch {
 	case cmd.Name != "" && cmd.All, len(cmd.Selector) > 0 && (cmd.All || cmd.Of != "" || cmd.Name != "" && cmd.Name != "services" && cmd.Name != "pools"):
 		return naming.Invalidf("omit one of them", "cannot combine a name, --all and --selector")
+	case cmd.App != "" && (cmd.All || cmd.Of != "" || !slices.Contains([]string{"", "services", "pools", "jobs"}, cmd.Name)):
+		return naming.Invalidf("omit one of them", "cannot combine --app with a name or --all")
 	case cmd.Name == "kinds":
 		printKinds(c.out)
 		return nil
@@ -74,8 +77,16 @@ func (cmd *getCmd) Run(c *invocation) error {
 		return err
 	}
 	defer cl.close()
-	if cmd.All {
+	switch {
+	case cmd.All:
 		return exportAll(c, cl)
+	case cmd.App == "":
+	case cmd.Name == "jobs":
+		return listJobsOf(c, cl, cmd.App)
+	case cmd.Name == "" && len(cmd.Selector) == 0:
+		return showApplication(c, cl, cmd.App)
+	default:
+		return listServices(c, cl, cmd.Selector, cmd.App, cmd.Name == "pools")
 	}
 	kind, name, qualified := strings.Cut(cmd.Name, "/")
 	if name = cmp.Or(name, cmd.Of); kind != "" && !qualified && name == "" && len(cmd.Selector) == 0 {
@@ -89,7 +100,7 @@ func (cmd *getCmd) Run(c *invocation) error {
 	case name != "" && (plural == "services" || plural == "pools" || plural == "jobs"):
 		return cmd.showWorkload(c, cl, name)
 	case kind == "" || plural == "services" || plural == "pools":
-		return listServices(c, cl, cmd.Selector, plural == "pools")
+		return listServices(c, cl, cmd.Selector, "", plural == "pools")
 	case list != nil:
 		return list(c, cl, name)
 	case k != nil:
@@ -331,7 +342,7 @@ func redactEnv(t *fairleadv1.Template) {
 	}
 }
 
-func listServices(inv *invocation, cl *client, terms []string, onlyPools bool) error {
+func listServices(inv *invocation, cl *client, terms []string, application string, onlyPools bool) error {
 	selector, err := naming.ParseSelector(terms)
 	if err != nil {
 		return err
@@ -341,7 +352,8 @@ func listServices(inv *invocation, cl *client, terms []string, onlyPools bool) e
 		return apiError(err)
 	}
 	resp.Services = slices.DeleteFunc(resp.Services, func(s *fairleadv1.ServiceSummary) bool {
-		return !selector.Matches(s.GetLabels()) || onlyPools && s.GetKind() != string(service.PoolWorkload)
+		return !selector.Matches(s.GetLabels()) || application != "" && s.GetApplication() != application ||
+			onlyPools && s.GetKind() != string(service.PoolWorkload)
 	})
 	return printMessage(inv.out, resp, func(m *fairleadv1.ListServicesResponse) {
 		heading, ifEmpty := "SERVICE HEALTH REVISION HEALTHY ROLLOUT SOURCE URL",
@@ -353,9 +365,16 @@ func listServices(inv *invocation, cl *client, terms []string, onlyPools bool) e
 		if len(selector) > 0 {
 			ifEmpty = "No services match the selector."
 		}
+		showApp := application == "" && slices.ContainsFunc(m.GetServices(), func(s *fairleadv1.ServiceSummary) bool { return s.GetApplication() != "" })
+		if showApp {
+			heading = strings.Replace(heading, " ", " APP ", 1)
+		}
 		printList(inv.out, heading, ifEmpty, m.GetServices(), func(s *fairleadv1.ServiceSummary) []string {
 			h := s.GetHealth()
 			row := []string{s.GetService(), healthStateText(h), orDash(s.GetRevision()), healthyCountText(h), orDash(s.GetRollout())}
+			if showApp {
+				row = slices.Insert(row, 1, orDash(s.GetApplication()))
+			}
 			if onlyPools {
 				return append(row, orDash(s.GetQueue()))
 			}

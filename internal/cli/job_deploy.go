@@ -33,6 +33,9 @@ type jobDeployCmd struct {
 	Limits   limitFlags    `embed:"" group:"Limits"`
 	Schedule scheduleFlags `embed:"" group:"Schedule"`
 
+	Application applicationFlags `embed:"" group:"Application"`
+	RunOnDeploy *bool            `name:"run-on-deploy" group:"Application" negatable:"" help:"Start one run whenever the template changes. Workloads that depend on the job wait for its success."`
+
 	Queue        *string  `name:"queue" group:"Job" enum:"shared,per-run" placeholder:"MODE" help:"Either shared, under which runs take turns, or per-run, which lets them overlap. Default: shared."`
 	HistoryLimit *int32   `name:"history-limit" group:"Job" placeholder:"N" help:"Number of finished runs to keep. Default: 20."`
 	Label        []string `name:"label" group:"Job" sep:"none" placeholder:"K=V" help:"Set a label of the job; K- removes it. May be repeated."`
@@ -83,6 +86,13 @@ func (cmd *jobDeployCmd) Run(c *invocation) error {
 		sanitizeFields(resp)
 		c.out.line("%s", deployedJobText(resp))
 	}
+	m := jobMember(resp.GetJob())
+	// A run that started now would use the previous template, or repeat the run on deploy.
+	if changed := !proto.Equal(m.template, base.GetSpec().GetTemplate()); changed || deploymentCondition(m.job) != nil {
+		if err := c.awaitJobDeployment(cl, m, waitFlags{Wait: cmd.Wait}); err != nil || !m.isPassive() {
+			return c.applyExitError(true, err)
+		}
+	}
 	return c.applyExitError(true, (&jobRunCmd{jobName: jobName{cmd.Name}, Wait: cmd.Wait}).Run(c, cl))
 }
 
@@ -117,6 +127,8 @@ func (cmd *jobDeployCmd) buildSpec(base *fairleadv1.JobSpec, source string) (*fa
 	setIfGiven(&spec.Parallelism, cmd.Parallelism)
 	setIfGiven(&spec.QueueMode, cmd.Queue)
 	setIfGiven(&spec.HistoryLimit, cmd.HistoryLimit)
+	setIfGiven(&spec.RunOnDeploy, cmd.RunOnDeploy)
+	spec.DependsOn = cmd.Application.dependencies(spec.GetDependsOn())
 	spec.MaxRetries = cmp.Or(cmd.MaxRetries, spec.MaxRetries)
 	if cmd.TaskTimeout != nil {
 		spec.TaskTimeout = durationpb.New(*cmd.TaskTimeout)
@@ -127,6 +139,7 @@ func (cmd *jobDeployCmd) buildSpec(base *fairleadv1.JobSpec, source string) (*fa
 	t := workloadpb.TemplateFromProto(spec.GetTemplate())
 	t.Kind = service.JobWorkload
 	setIfGiven(&t.GracePeriod, cmd.GracePeriod)
+	setIfGiven(&t.Application, cmd.Application.App)
 	err := cmp.Or(editMap(spec.Labels, "--label", cmd.Label), cmd.Schedule.apply(spec),
 		cmd.Program.apply(&t, cmd.Command, source), cmd.Environment.apply(&t), cmd.Limits.apply(&t))
 	if err != nil {
@@ -164,6 +177,7 @@ func printDeployedJob(inv *invocation, resp *fairleadv1.DeployJobResponse) error
 	return printMessage(inv.out, resp, func(m *fairleadv1.DeployJobResponse) {
 		inv.out.line("%s", deployedJobText(m))
 		switch job := m.GetJob(); {
+		case deploymentCondition(job) != nil, job.GetSpec().GetRunOnDeploy() && job.GetSpec().GetSchedule() == nil:
 		case job.GetSpec().GetSchedule() == nil:
 			inv.out.line("To run it: fairlead job run %s --wait", job.GetName())
 		case job.GetSpec().GetSchedule().GetSuspended():

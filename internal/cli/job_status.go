@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
 	"time"
 
@@ -13,11 +14,17 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/workloadpb"
 )
 
-func listJobs(c *invocation, cl *client) error {
+func listJobs(c *invocation, cl *client) error { return listJobsOf(c, cl, "") }
+
+// listJobsOf lists the jobs of an application, or all if it is empty.
+func listJobsOf(c *invocation, cl *client, application string) error {
 	resp, err := cl.jobs.ListJobs(c.ctx, &fairleadv1.ListJobsRequest{})
 	if err != nil {
 		return apiError(err)
 	}
+	resp.Jobs = slices.DeleteFunc(resp.Jobs, func(j *fairleadv1.Job) bool {
+		return application != "" && j.GetSpec().GetTemplate().GetApplication() != application
+	})
 	for _, job := range resp.GetJobs() {
 		redactEnv(job.GetSpec().GetTemplate())
 	}

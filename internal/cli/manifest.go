@@ -249,7 +249,7 @@ func (set *manifestSet) buildRequests(c *invocation, cl *client, force bool) err
 			return err
 		}
 		pinned := func(t *fairleadv1.TrafficTarget) bool { return t.GetRevision() != "" && t.GetPercent() > 0 }
-		if len(s.Traffic) == 0 && slices.ContainsFunc(s.base.GetTraffic(), pinned) {
+		if len(s.Traffic) == 0 && slices.ContainsFunc(s.base.GetTraffic(), pinned) && !c.nextDeployUnpins(cl, s.base) {
 			fmt.Fprintf(c.env.Stderr, "warning: the traffic of %s is pinned, so this manifest's template may not be what serves; "+
 				"to end that, run: fairlead traffic %[1]s LATEST=100\n", s.Name)
 		}

@@ -70,7 +70,7 @@ func redirect(inv *invocation, command *kong.Node, err error) error {
 		return err
 	}
 	name, path := command.Positional[0].Target.String(), command.Path()
-	if command.Positional[0].Tag.Get("noun") != "service" || strings.Contains(name, "/") || path == "get" || path == "set" {
+	if command.Positional[0].Tag.Get("noun") != "service" || name == "" || strings.Contains(name, "/") || path == "get" || path == "set" {
 		return err
 	}
 	cl, dialErr := inv.dial()
@@ -98,6 +98,8 @@ func redirectToJob(inv *invocation, cl *client, name, path string, err error) er
 		return (&jobRunsCmd{jobName{name}}).Run(inv, cl)
 	case "logs":
 		return printRunLogs(inv, cl, name)
+	case "retry":
+		return err
 	case "delete":
 		if inv.opts.Delete.Revision == "" {
 			return err // it concerns the job

@@ -112,6 +112,9 @@ type retryCmd struct {
 }
 
 func (cmd *retryCmd) Run(c *invocation, cl *client) error {
+	if handled, err := cmd.retryRelease(c, cl); handled {
+		return err
+	}
 	req := &fairleadv1.RetryServiceRequest{Service: cmd.Name}
 	return submitAndWait(c, cl, cl.RetryService, req, cmd.operation(cmd.Name, "retry", 0))
 }

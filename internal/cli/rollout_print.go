@@ -114,7 +114,7 @@ func comparisonText(r *fairleadv1.Rollout) string {
 // rolloutHint returns the commands that can follow the state r, unless its message has them.
 func rolloutHint(op operation, r *fairleadv1.Rollout) string {
 	switch name := op.service; {
-	case phaseOf(r) == service.PhaseRolledBack && op.move:
+	case phaseOf(r) == service.PhaseRolledBack && (op.move || r.GetReasonCode() == string(service.FailureRelease)):
 		return "To try it again: fairlead retry " + name
 	case phaseOf(r) == service.PhaseRolledBack && reasonOf(r) != service.ReasonAborted:
 		return fmt.Sprintf("To see its output: fairlead logs %s --revision %s. To try it again: fairlead retry %[1]s", name, r.GetRevision())

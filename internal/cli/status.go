@@ -14,11 +14,17 @@ import (
 )
 
 type statusCmd struct {
-	Name string `arg:"" name:"name|kind/name" noun:"service" help:"Name of a service, pool, job or run, or KIND/NAME."`
+	Name string `arg:"" optional:"" name:"name|kind/name" noun:"service" help:"Name of a service, pool, job or run, or KIND/NAME."`
+	App  string `name:"app" placeholder:"APP" help:"Summarize the workloads of this application instead."`
 }
 
+// Validate requires a name or --app.
+func (cmd *statusCmd) Validate() error { return checkNameOrApp(cmd.Name, cmd.App, "", false) }
+
 func (cmd *statusCmd) Run(c *invocation, cl *client) error {
-	if name, ok := cutKind(cmd.Name, "secret"); ok {
+	if cmd.App != "" {
+		return showApplication(c, cl, cmd.App)
+	} else if name, ok := cutKind(cmd.Name, "secret"); ok {
 		return describeSecret(c, cl, name)
 	} else if r, bare, err := parseRef(cmd.Name); err != nil {
 		return err

@@ -81,13 +81,22 @@ func parseTrafficTarget(s string) (*fairleadv1.TrafficTarget, error) {
 }
 
 type rollbackCmd struct {
-	Name   string `arg:"" noun:"service" help:"Name of the service or pool."`
+	Name   string `arg:"" optional:"" noun:"service" help:"Name of the service or pool."`
+	App    string `name:"app" placeholder:"APP" help:"Undo the latest release of this application instead, except for databases and new workloads. The next deploy gets all traffic."`
 	To     string `name:"to" placeholder:"REV" help:"Revision to roll back to. Default: the previously serving revision."`
 	DryRun bool   `name:"dry-run" help:"Show which revision would be chosen, without rolling back."`
 	waitFlags
 }
 
+// Validate requires a name or --app.
+func (cmd *rollbackCmd) Validate() error {
+	return checkNameOrApp(cmd.Name, cmd.App, "--to", cmd.To != "")
+}
+
 func (cmd *rollbackCmd) Run(c *invocation, cl *client) error {
+	if cmd.App != "" {
+		return cmd.rollBackApplication(c, cl)
+	}
 	req := &fairleadv1.RollbackServiceRequest{Service: cmd.Name, To: cmd.To, DryRun: true}
 	choice, err := cl.RollbackService(c.ctx, req)
 	if err != nil {
@@ -101,6 +110,7 @@ func (cmd *rollbackCmd) Run(c *invocation, cl *client) error {
 		return apiError(err)
 	}
 	printRollbackPlan(c, cmd.Name, service.WorkloadKind(current.GetService().GetTemplate().GetKind()), choice)
+	c.mentionSiblings(cl, current.GetService(), choice.GetRevision())
 	if cmd.DryRun {
 		return nil
 	}

@@ -235,10 +235,11 @@ func (c *Controller) PoolSpansHosts(p fleet.Placement) bool {
 	return t != nil && slices.ContainsFunc(t.cache.snapshot(p.Service).Revision(p.Revision).Value.Slots, func(s service.Slot) bool { return s.Host != p.Host })
 }
 
-// RecordPoolTask notes that worker p has completed or failed a task, to find hosts on which tasks fail.
+// RecordPoolTask notes that worker p has completed or failed a task, to find hosts and revisions on which tasks fail.
 func (c *Controller) RecordPoolTask(p fleet.Placement, failed bool) {
 	if t := c.term.Load(); t != nil {
 		// Without a digest, these results are kept apart from those of starting the workers.
 		t.cluster.failures.RecordTask(service.Revision{Service: p.Service}, p.Host, failed, time.Now())
+		t.pools.record(p.Service, p.Revision, failed)
 	}
 }

@@ -22,6 +22,7 @@ func (ds *deploySaga) definition() saga.Definition {
 		Kind: service.WorkDeploy, Version: 1,
 		Steps: []saga.StepDefinition{
 			{Name: "queue", Do: ds.createRevision, NoUndoReason: "the revision is retained for a retry and collected later"},
+			{Name: service.StepDepends, Needed: ds.hasDependencies, Do: ds.awaitDependencies, NoUndoReason: "read-only"},
 			{Name: "install", Do: ds.install, Verify: ds.verifyInstalled, Undo: ds.stopRevision},
 			{Name: "instances", Do: ds.startInstances, Verify: ds.verifyInstances, NoUndoReason: "undoing install stops the instances"},
 			{Name: "ready", Do: ds.awaitReady, Verify: ds.verifyReady, NoUndoReason: "read-only"},
@@ -56,6 +57,9 @@ func (ds *deploySaga) createRevision(_ context.Context, r *saga.Run) error {
 	}
 	if rev.Name != service.RevisionName(s.Service, rev.Number) {
 		return fmt.Errorf("%s is no longer the next revision of service %s", rev.Name, s.Service)
+	}
+	if len(d.Release.Dependencies()) > 0 && !r.Record.Pending(service.StepDepends) {
+		return fmt.Errorf("generation %d has dependencies that this operation would not wait for", d.Generation)
 	}
 	c := s.Catalog
 	c.Value.Service, c.Value.LastRevision = s.Service, rev.Number
@@ -291,11 +295,13 @@ func (ds *deploySaga) finalize(ctx context.Context, r *saga.Run) error {
 	}
 	rev, c := s.Revision(r.Record.Subject), s.Catalog
 	rev.Value.State, rev.Value.Reason, rev.Value.Code = service.RevisionServing, "", ""
+	rev.Value.PartOf = s.ReleaseOfNewRevision()
 	c.Value = s.UpdatedCatalog(shares, rev.Value.Name, time.Now(), ds.op.rollbackWindow)
 	c.Value.HostNames = s.Desired.Value.AllHostNames()
 	c.Value.ObservedGeneration = max(c.Value.ObservedGeneration, r.Record.Generation)
 	c.Value.Instances, c.Value.Autoscaling = len(rev.Value.Slots), s.Desired.Value.Autoscaling
 	c.Value = rollout.Start(s, c.Value, rev.Value.Name, ds.op.clusterState(), ds.op.rollbackWindow, time.Now())
+	c.Value.Rollout.BaselineTasks = ds.op.pools.summary(s.Service, c.Value.Rollout.Baseline)
 	if c.Value.Autoscaling.Enabled() || c.Value.Rollout.Phase == service.PhaseProgressing {
 		c.Value.Instances = s.Desired.Value.Instances
 	}

@@ -147,6 +147,9 @@ func (e *executor) checkInterrupted(r saga.Record) error {
 	if reason := e.op.snapshot().Operations().SupersededReason(r); reason != "" {
 		return fmt.Errorf("%w: %s", saga.ErrSuperseded, reason)
 	}
+	if err := releaseFailure(e.op.snapshot(), r); err != nil {
+		return err
+	}
 	if r.Kind == service.WorkDeploy || r.Kind == service.WorkTraffic {
 		if i, ok := e.op.snapshot().RestoredInstance(e.op.clusterState); ok && r.State == saga.Running {
 			return undoneHandoverError(i)

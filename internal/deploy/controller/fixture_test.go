@@ -84,6 +84,7 @@ type options struct {
 	edit    func(*controller.Config)
 	elect   func(*leader.Config)
 	peer    func(context.Context, *leader.Term, controller.State) // runs as a second leader task
+	also    func(*leader.Elector) leader.Component
 }
 
 func (r *fixture) start(o options) *replica {
@@ -122,6 +123,9 @@ func (r *fixture) start(o options) *replica {
 	c.Elector = leader.New(election)
 	c.Controller = controller.NewForTest(c.Elector, cfg)
 	tasks := []leader.Component{c}
+	if o.also != nil {
+		tasks = append(tasks, o.also(c.Elector))
+	}
 	if o.peer != nil {
 		tasks = append(tasks, leader.Func(func(ctx context.Context, t *leader.Term) { o.peer(ctx, t, c.State()) }))
 	}

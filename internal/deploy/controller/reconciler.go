@@ -244,6 +244,7 @@ func (r *reconciler) updateWorkloadGauges() {
 func (r *reconciler) prune() {
 	r.cluster.rollouts.prune()
 	r.resting.prune()
+	r.pools.prune()
 	r.timers.prune(
 		func(revision string) bool {
 			return r.cache.snapshot(state.OwnerOf(records.Key(service.KindRevision, revision))).Revision(revision).Exists()

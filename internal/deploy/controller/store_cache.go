@@ -38,6 +38,7 @@ type storeCache struct {
 	claims         map[string]string                       // owning service by DNS name
 	access         *exposure.Index
 	rules          *ruleSets
+	applications   *applications
 	jobRuns        map[string]service.Revision // placements of the runs that have workers, by record name
 	corrupt        map[store.Key]string        // decode errors of records that belong to no service
 	dirty          map[string]bool             // services changed since the last takeDirty
@@ -67,6 +68,7 @@ func newStoreCache(digestKey string) *storeCache {
 		claims:        map[string]string{},
 		access:        exposure.NewIndex(),
 		rules:         newRuleSets(),
+		applications:  newApplications(),
 		jobRuns:       map[string]service.Revision{},
 		corrupt:       map[store.Key]string{},
 		dirty:         map[string]bool{},
@@ -97,6 +99,7 @@ func (sc *storeCache) load(documents []store.Document, sequence uint64) {
 	sc.access = exposure.NewIndex()
 	sc.rules.load(documents, &sc.staleRoutes)
 	clear(sc.volumes)
+	sc.applications.reset()
 	staleRuns := maps.Clone(sc.jobRuns)
 	u := &cacheUpdate{cache: sc, original: before, edited: map[string]*service.Snapshot{}}
 	for _, d := range documents {
@@ -191,12 +194,18 @@ func (sc *storeCache) apply(commit store.Commit) (routes, gateways, hosts bool) 
 // commitLocked installs the edited snapshots and marks their services as changed.
 func (sc *storeCache) commitLocked(u *cacheUpdate) {
 	for name, s := range u.edited {
+		if old := sc.services[name]; old != nil {
+			sc.applications.touch(old.Desired.Value.Template.Application, name)
+		}
+		sc.applications.touch(s.Desired.Value.Template.Application, name)
+		s.Hold = service.Hold{}
 		if sc.services[name] = s; s.Empty() {
 			delete(sc.services, name)
 		}
 		sc.staleRoutes.add(name)
 		sc.markChangedLocked(name)
 	}
+	sc.deriveHoldsLocked()
 }
 
 func (sc *storeCache) markChangedLocked(serviceName string) {

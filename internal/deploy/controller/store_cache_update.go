@@ -106,6 +106,8 @@ func (u *cacheUpdate) addDocument(d store.Document) {
 		}
 		v.Value.Name = d.Name
 		u.cache.gateways[d.Name] = v
+	case job.KindJob.Name:
+		u.cache.applications.putJob(d)
 	case job.KindRun.Name:
 		var r job.Run // the job controller reports one that is corrupt
 		if json.Unmarshal(d.Body, &r) == nil && len(r.Workers.Slots)+len(r.Workers.Leaving) > 0 {
@@ -143,6 +145,8 @@ func (u *cacheUpdate) removeDocument(k store.Key) {
 		}
 	case service.KindGateway.Name:
 		delete(u.cache.gateways, k.Name)
+	case job.KindJob.Name:
+		u.cache.applications.removeJob(k.Name)
 	case job.KindRun.Name:
 		u.setRun(k.Name, service.Revision{})
 	case service.KindVolume.Name:

@@ -9,6 +9,7 @@ import (
 	"golang.org/x/sync/semaphore"
 
 	"github.com/fairlead-platform/fairlead/internal/control/leader"
+	"github.com/fairlead-platform/fairlead/internal/schema/canary"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
 	"github.com/fairlead-platform/fairlead/internal/store"
 )
@@ -37,6 +38,7 @@ type shared struct {
 	feed                     *routeFeed
 	recovery                 *recovery
 	timers                   *timers
+	pools                    *poolAnalyzer
 	stops                    sync.Map // service.PendingStop by stopKey, for status output
 	running                  sync.WaitGroup
 	hosts                    Hosts
@@ -63,10 +65,11 @@ func (c *Controller) newTerm(leadership *leader.Term) *leaderTerm {
 		hosts: cfg.Hosts, gateways: cfg.Gateways, callers: cfg.Callers, verdicts: cfg.Verdicts,
 		minReady: cfg.MinReady, rollbackWindow: cfg.RollbackWindow, metrics: c.metrics, log: cfg.Logger,
 	}
+	sh.pools = &poolAnalyzer{Analyzer: cfg.Analyzer, cache: cache, tasks: map[poolRevision]canary.Summary{}}
 	sh.cluster = &cluster{
 		shared: sh, commands: make(commandWindow, maxCommandsInFlight), placing: semaphore.NewWeighted(1),
 		idle: idleClocks{clocks: map[string]idleClock{}}, waits: waitPacer{waits: map[string]int{}},
-		rollouts: &rolloutObserver{Analyzer: cfg.Analyzer, watchPeriod: cfg.RollbackWindow, stages: map[rolloutTimer]rolloutStage{}},
+		rollouts: &rolloutObserver{Analyzer: sh.pools, watchPeriod: cfg.RollbackWindow, stages: map[rolloutTimer]rolloutStage{}},
 	}
 	sh.cluster.tracker = newHostTracker(cfg.Hosts, sh.cluster)
 	newAlertSet := func() *alertSet { return &alertSet{log: cfg.Logger, done: leadership.Done()} }
@@ -96,6 +99,7 @@ func (t *leaderTerm) run(ctx context.Context) {
 	t.running.Go(func() { t.kills.run(ctx) })
 	t.running.Go(func() { t.reconciler.run(ctx) })
 	t.running.Go(func() { t.autoscaler.run(ctx) })
+	t.running.Go(func() { t.storeJobHolds(ctx) })
 	<-ctx.Done()
 	t.metrics.setLeader(false)
 	t.running.Wait()

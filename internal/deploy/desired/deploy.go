@@ -80,6 +80,11 @@ func (w *Writer) tryDeploy(ctx context.Context, r Request, d Deployment) (Result
 		return Result{}, err
 	}
 	current := c.oldState
+	if current != nil && !current.Deleted {
+		if err := checkTakeover(r.Service, current.Template, d.Template); err != nil {
+			return Result{}, err
+		}
+	}
 	if current != nil {
 		current = new(current.WithoutFailedSplit(catalog, revisions, sagas))
 	}

@@ -16,7 +16,10 @@ import (
 // and whether that record is new.
 func (w *Writer) DeployJob(ctx context.Context, r Request, spec job.Spec) (version uint64, changed bool, err error) {
 	spec.Template.Kind = service.JobWorkload
-	if err := cmp.Or(naming.CheckServiceName(r.Service), spec.Validate()); err != nil {
+	if err := cmp.Or(naming.CheckServiceName(r.Service), service.CheckApplication(r.Service, spec.Template.Application), spec.Validate()); err != nil {
+		return 0, false, err
+	}
+	if spec.DependsOn, err = service.NormalizeDependencies(r.Service, spec.Template.Application, spec.DependsOn); err != nil {
 		return 0, false, err
 	}
 	if job.IsRunName(r.Service) {
@@ -39,7 +42,7 @@ func (w *Writer) DeployJob(ctx context.Context, r Request, spec job.Spec) (versi
 
 func (w *Writer) tryDeployJob(ctx context.Context, r Request, spec job.Spec) (version uint64, changed bool, err error) {
 	old, version, found, err := records.Get(ctx, w.Store, job.KindJob, r.Service)
-	if err := cmp.Or(err, old.CheckNotDeleted()); err != nil {
+	if err := cmp.Or(err, old.CheckNotDeleted(), checkTakeover(r.Service, old.Spec.Template, spec.Template)); err != nil {
 		return 0, false, err
 	}
 	if old.Generation != r.ExpectedGeneration {
@@ -49,7 +52,7 @@ func (w *Writer) tryDeployJob(ctx context.Context, r Request, spec job.Spec) (ve
 	if spec.Template, err = w.Secrets.Resolve(ctx, spec.Template); err != nil {
 		return 0, false, err
 	}
-	if found && old.Spec.Equal(spec) {
+	if found && old.Spec.Equal(spec) && old.Deployment.Stage != job.StageFailed {
 		return version, false, nil
 	}
 	var tx records.Tx
@@ -68,7 +71,7 @@ func (w *Writer) tryDeployJob(ctx context.Context, r Request, spec job.Spec) (ve
 		}
 	}
 	old.Name = r.Service
-	records.Put(&tx, job.KindJob, r.Service, version, old.WithSpec(spec, r.Author))
+	records.Put(&tx, job.KindJob, r.Service, version, old.Deploy(spec, spec.Template.Digest(w.Store.Incarnation()), r.Author))
 	err = tx.Commit(ctx, w.Store)
 	return tx.Sequence, true, err
 }

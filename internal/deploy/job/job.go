@@ -40,9 +40,10 @@ const (
 
 // Job is the requested state of a job. Every change increments Generation.
 type Job struct {
-	Name       string `json:"name"`
-	Generation int32  `json:"generation"`
-	Spec       Spec   `json:"spec"`
+	Name       string     `json:"name"`
+	Generation int32      `json:"generation"`
+	Spec       Spec       `json:"spec"`
+	Deployment Deployment `json:"deployment,omitzero"`
 	// UserNumber never changes until the job is deleted.
 	UserNumber service.UserNumber `json:"userNumber,omitzero"`
 	// ScheduleSince is when the schedule's times last changed or it was resumed. Earlier times create no

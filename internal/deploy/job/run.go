@@ -52,6 +52,9 @@ type Run struct {
 	RequestID string `json:"requestID,omitempty"`
 	By        string `json:"by,omitempty"`
 
+	// DeployDigest is set for a run on deploy. It is the [Deployment.Digest] of its template.
+	DeployDigest string `json:"deployDigest,omitempty"`
+
 	UserNumber service.UserNumber `json:"userNumber,omitzero"` // of the job
 
 	ScheduledFor time.Time `json:"scheduledFor,omitzero"`

@@ -76,7 +76,7 @@ func (c *Controller) Run(ctx context.Context, name string, req RunRequest) (crea
 			return errcode.New(errcode.Exhausted, "wait for them, or run: fairlead job cancel "+name,
 				"job %s already has %d unfinished runs", name, job.MaxUnfinishedRuns)
 		}
-		spec, err := req.Overrides.Apply(s.job.Value.Spec)
+		spec, err := req.Overrides.Apply(s.job.Value.EffectiveSpec())
 		if err != nil {
 			return err
 		}

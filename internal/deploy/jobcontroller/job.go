@@ -34,6 +34,9 @@ func (t *term) manageJob(ctx context.Context, name string) {
 		if err := t.trimHistory(ctx, s, s.job.Value.Spec.WithDefaults().HistoryLimit); err != nil {
 			return 0, false, err
 		}
+		if started, err := t.runOnDeploy(ctx, s); started || s.job.Value.AwaitsFirstTemplate() {
+			return time.Hour, false, err
+		}
 		j := s.job.Value
 		if now := time.Now().Round(0); !j.ScheduleSince.After(now) {
 			since = time.Time{}
@@ -66,7 +69,7 @@ func (t *term) followSchedule(ctx context.Context, s *snapshot, j job.Job) (time
 	var tx records.Tx
 	for _, at := range decision.Start {
 		status.LastNumber++
-		r := job.NewRun(j.Name, j.Spec, status.LastNumber, ulid.Make().String(), at, now)
+		r := job.NewRun(j.Name, j.EffectiveSpec(), status.LastNumber, ulid.Make().String(), at, now)
 		r.UserNumber = j.UserNumber
 		records.Put(&tx, job.KindRun, r.Key(), 0, r)
 		if decision.Replace {

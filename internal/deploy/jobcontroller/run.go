@@ -130,7 +130,7 @@ func (rn runner) settle(ctx context.Context, r runDoc) (err error) {
 		return err
 	}
 	r.Value.Phase, r.Value.FinishedAt = job.Finished, time.Now()
-	if err := rn.saveRun(ctx, r); err != nil {
+	if err := rn.finishRun(ctx, r); err != nil {
 		return err
 	}
 	rn.metrics.runs.WithLabelValues(r.Value.Job, string(r.Value.Result)).Inc()

@@ -127,6 +127,9 @@ func (t *term) jobStatus(ctx context.Context, s *snapshot) JobStatus {
 	if len(s.runs) > 0 {
 		out.LatestRun = new(t.runStatus(ctx, s, s.runs[len(s.runs)-1].Value, 0))
 	}
+	if out.Deployment.Stage != job.InEffect {
+		out.Conditions = append(out.Conditions, out.Condition())
+	}
 	switch schedule := out.Spec.Schedule; {
 	case out.SuspendedByRestore:
 		out.Conditions = append(out.Conditions, scheduleRestoredAlert(s.name))

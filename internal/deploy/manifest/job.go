@@ -16,8 +16,10 @@ import (
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
+	"github.com/fairlead-platform/fairlead/internal/deploy/job"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workloadpb"
+	"github.com/fairlead-platform/fairlead/internal/schema/alert"
 	"github.com/fairlead-platform/fairlead/internal/schema/wire"
 )
 
@@ -201,6 +203,11 @@ func (j Job) Request(deployed *fairleadv1.Job, digest string, force bool) (*fair
 	}
 	if base := workloadpb.TemplateFromProto(current.GetTemplate()); t.Equivalent(base) && !force {
 		t = base // keeps its image even if the tag has moved
+		for _, c := range deployed.GetConditions() {
+			if job.IsDeployFailure(alert.Reason(c.GetReason())) { // as for a service, only an image that has succeeded is kept
+				t.Container.Digest = c.GetDetails()[job.DetailEquivalent]
+			}
+		}
 	}
 	spec := proto.CloneOf(j.spec)
 	spec.Template, spec.Labels, spec.Annotations = workloadpb.TemplateProto(t), j.Labels, j.Annotations

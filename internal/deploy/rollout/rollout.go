@@ -55,7 +55,7 @@ func Unsettled(s *service.Snapshot) bool {
 	if c.Rollout.Revision == "" || s.Desired.Value.Deleted || s.Routes.Value.Withheld || !s.Desired.Exists() {
 		return false
 	}
-	return c.Rollout.Active() || unresolved(s) || len(otherWatched(s)) > 0
+	return c.Rollout.Active() || s.Hold.Baseline != "" || unresolved(s) || len(otherWatched(s)) > 0
 }
 
 // unresolved reports whether the rollout's window has ended without a result, and its revision still serves.
@@ -202,6 +202,9 @@ func newJudge(s *service.Snapshot, r service.Rollout, cs *service.ClusterState, 
 
 func (j *judge) decide() service.Rollout {
 	switch {
+	case j.s.Hold.Baseline != "":
+		j.Baseline = j.s.Hold.Baseline
+		return j.rollBack(alert.Reason(service.FailureRelease), j.s.Hold.Cause)
 	case unresolved(j.s):
 		return j.watchAfterWindow()
 	case !j.Active():

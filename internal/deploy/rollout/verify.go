@@ -39,8 +39,8 @@ func (j *judge) watching() service.Rollout {
 		return j.enter(service.PhaseComplete, service.ReasonNotVerified, "%s is deployed. Automatic rollback is off.", j.Revision)
 	}
 	j.useFallback()
-	return j.enter(service.PhaseWatching, service.ReasonWatching, "%s is rolled back to %s if it crashes or fails requests in the next %s.",
-		j.Revision, j.Baseline, j.watchPeriod)
+	return j.enter(service.PhaseWatching, service.ReasonWatching, "%s is rolled back to %s if it crashes or fails %s in the next %s.",
+		j.Revision, j.Baseline, j.workNoun(), j.watchPeriod)
 }
 
 // reference returns the revision whose past requests show what is normal: the last verified one, if it can be
@@ -96,6 +96,9 @@ func (j *judge) markVerified() {
 
 // watch judges a revision that has the share that an operator requested.
 func (j *judge) watch() service.Rollout {
+	if j.s.IsPool() {
+		return j.watchPool()
+	}
 	late := j.Phase == service.PhaseComplete
 	if !late {
 		j.useFallback()

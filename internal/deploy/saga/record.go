@@ -115,6 +115,14 @@ func (r Record) Pending(name string) bool {
 	return s.Name != "" && s.State != stepDone
 }
 
+// SuspendReason returns what a suspended saga waits for, or "".
+func (r Record) SuspendReason() string {
+	if !r.Suspended {
+		return ""
+	}
+	return r.Step(r.CurrentStep()).Text
+}
+
 // clone returns a copy that a run can modify without affecting r.
 func (r Record) clone() Record {
 	r.Steps = slices.Clone(r.Steps)

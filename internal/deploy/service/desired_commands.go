@@ -36,6 +36,9 @@ func SetTraffic(d Desired, split []Target, tags map[string]string, revs []Revisi
 	next.Traffic, next.TrafficGeneration = list, next.Generation
 	if len(split) > 0 {
 		next.withdrawAbort(revs)
+		if next.Release.Rollback {
+			next.Release = Release{} // the operator's split outlasts the next deploy
+		}
 	}
 	if err := next.checkRevisionConflicts(revs); err != nil {
 		return Desired{}, err
@@ -372,7 +375,7 @@ func Rollback(d Desired, c Catalog, choice RollbackChoice, revs []Revision) Desi
 	next := d.nextGeneration(Author{})
 	next.Paused, next.AbortedGeneration, next.PreviousSettings = false, 0, d.settings()
 	next.Traffic = []Target{{Revision: choice.Revision, Percent: 100}}
-	next.TrafficGeneration, next.AbortedRollout = next.Generation, ""
+	next.TrafficGeneration, next.AbortedRollout, next.Release = next.Generation, "", Release{}
 	for _, t := range pinAliases(d.Traffic, revs) {
 		if t.Tag != "" {
 			next.Traffic = addTag(next.Traffic, t.Tag, t.Revision)
@@ -453,6 +456,9 @@ func Abort(d Desired, c Catalog, revs []Revision, sagas []saga.Record) (Desired,
 	}
 	next := d.nextGeneration(Author{})
 	next.AbortedGeneration, next.Paused = d.Generation, false
+	if kinds[WorkDeploy] || d.rolloutPending(c, revs) {
+		next.Release.Aborted = !d.Release.withdrawn()
+	}
 	if latest, ok := findRevision(revs, c.Latest); ok && (kinds[WorkDeploy] || d.rolloutPending(c, revs)) {
 		next = next.revertedTo(latest)
 	}

@@ -73,6 +73,7 @@ func Deploy(current *Desired, name string, request DeployEdit, catalog Catalog, 
 	if request.Force != "" {
 		next.Force = request.Force
 	}
+	next.leaveRelease(current, catalog)
 	if next.HostNames, err = NormalizeHostNames(name, request.HostNames); err != nil {
 		return Desired{}, err
 	}

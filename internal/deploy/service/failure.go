@@ -16,11 +16,16 @@ const (
 	FailureCrashLoop   saga.Code = "CrashLoop"   // an instance exited repeatedly
 	FailureNotReady    saga.Code = "NotReady"    // an instance missed the ready timeout
 
+	// These come from other workloads of the application.
+	FailureDependency saga.Code = "DependencyFailed" // one that had to come first failed
+	FailureRelease    saga.Code = "ReleaseFailed"    // one of the same release and program failed
+
 	// The remaining codes are those of rollbacks.
-	FailureErrorRate    = saga.Code(canary.ErrorRate)
-	FailureLatency      = saga.Code(canary.Latency)
-	FailureUnresponsive = saga.Code(canary.Unresponsive)
-	FailureInconclusive = saga.Code(ReasonInconclusive)
+	FailureTasks        saga.Code = "TaskFailures" // of a pool
+	FailureErrorRate              = saga.Code(canary.ErrorRate)
+	FailureLatency                = saga.Code(canary.Latency)
+	FailureUnresponsive           = saga.Code(canary.Unresponsive)
+	FailureInconclusive           = saga.Code(ReasonInconclusive)
 )
 
 // Platform failures, including [saga.CodePlatformError], are retried with the same revision.
@@ -41,6 +46,8 @@ func IsReleaseFailure(code saga.Code) bool {
 	switch code {
 	case FailureCannotStart, FailureCrashLoop, FailureNotReady, FailureErrorRate, FailureLatency, FailureUnresponsive, FailureInconclusive:
 		return true
+	case FailureTasks, FailureDependency, FailureRelease:
+		return true
 	}
 	return false
 }
@@ -50,6 +57,9 @@ func FailedReleaseHint(service string, code saga.Code) string {
 	check := "`fairlead logs " + service + "`"
 	if code == FailureCannotStart { // nothing ran, so there are no logs
 		check = "the image or command, directory and user"
+	}
+	if code == FailureDependency || code == FailureRelease {
+		check = "the workload that failed first"
 	}
 	return fmt.Sprintf("The release is not retried automatically. Check %s, then "+
 		"deploy a fix, run `fairlead retry %s`, or discard it with `fairlead abort %[2]s`.", check, service)

@@ -188,7 +188,12 @@ func (p planner) planResumeSaga() (work Work, blocking bool) {
 			return Work{}, true // paused after publishing routes, which must not be repaired
 		case p.snapshot.Operations().YieldsToRollout(r, p.cluster):
 			continue
-		case r.Suspended && p.stillWaits(r):
+		case r.Suspended && r.CurrentStep() == StepDepends:
+			if r.Step(StepDepends).Text == p.snapshot.Hold.Waiting {
+				continue
+			}
+			return newResumeSagaWork(doc, "a workload that it waits for has changed"), true
+		case r.Suspended && p.snapshot.Hold.Code == "" && p.stillWaits(r):
 			continue
 		case r.State == saga.Running:
 			return newResumeSagaWork(doc, "the operation is in progress"), true
@@ -318,6 +323,9 @@ func (p planner) hasWaitingSaga(kind string) bool {
 func (p planner) planTrafficChange() Work {
 	c := p.snapshot.Catalog.Value
 	if _, failed := p.snapshot.Operations().FailedTrafficChange(); failed || c.Latest == "" {
+		return Work{}
+	}
+	if p.snapshot.Desired.Value.Release.Rollback && p.snapshot.Hold.Waiting != "" {
 		return Work{}
 	}
 	latest := p.snapshot.EffectiveLatestRevision()

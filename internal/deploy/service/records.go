@@ -63,6 +63,10 @@ type Desired struct {
 	StrategyOverride Strategy `json:"strategyOverride,omitzero"`
 	// DependsOn lists the workloads of the application whose pending releases must succeed before a deploy starts.
 	DependsOn []string `json:"dependsOn,omitempty"`
+	// Release is the part of the requested template in a release of the application. KeptRelease is the last release
+	// in which a rollback of the application left the service as it was.
+	Release     Release `json:"release,omitzero"`
+	KeptRelease int32   `json:"keptRelease,omitempty"`
 	// Promotion is the last approval of a canary step. AbortedRollout is the revision whose canary or
 	// gradual rollout an operator aborted.
 	Promotion      Promotion `json:"promotion,omitzero"`
@@ -134,6 +138,8 @@ type Revision struct {
 	UserNumber UserNumber `json:"userNumber,omitzero"`
 	// Strategy is how the revision takes over the traffic. It is fixed when the revision is created.
 	Strategy Strategy `json:"strategy,omitzero"`
+	// PartOf identifies the release of the application that deployed it. It is set when the deploy finishes.
+	PartOf Release `json:"partOf,omitzero"`
 	// Slots assigns the revision's instances to hosts.
 	Slots []Slot `json:"slots,omitempty"`
 	// AutoscaledCount is the instance count that the autoscaler chose. Zero means the number of slots.

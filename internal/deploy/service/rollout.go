@@ -79,6 +79,8 @@ type Rollout struct {
 	CheckGeneration int32 `json:"checkGeneration,omitempty"`
 	// BaselineUnfit is set once a check has shown that the baseline cannot serve the current requests.
 	BaselineUnfit bool `json:"baselineUnfit,omitempty"`
+	// BaselineTasks counts the recent attempts at tasks that a pool's baseline had made when the rollout began.
+	BaselineTasks canary.Summary `json:"baselineTasks,omitzero"`
 	// ExitsBefore holds the unexpected exits of each slot of both revisions when the rollout began.
 	ExitsBefore map[string]int `json:"exitsBefore,omitempty"`
 }

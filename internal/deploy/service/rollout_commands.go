@@ -34,7 +34,7 @@ func (d *Desired) applyStrategy(e DeployEdit, c Catalog, revs []Revision) error 
 	baseline, replaces := findRevision(revs, c.baseline())
 	replaces = replaces && d.rolloutPending(c, revs)
 	switch {
-	case d.IsPool() && !s.IsZero():
+	case d.IsPool() && !s.Equal(Strategy{AutoRollback: s.AutoRollback}):
 		return naming.Invalidf("remove the rollout settings", "%s is a pool, which has no requests to compare or divide", d.Service)
 	case e.NoTraffic && c.Rollout.SetsTraffic() && c.Rollout.Phase != PhaseRollingBack:
 		return naming.Invalidf("wait for it to finish, or run: fairlead abort "+d.Service,
@@ -135,7 +135,7 @@ func (d Desired) abortRollout(c Catalog, revs []Revision) (_ Desired, ok bool, _
 		return Desired{}, false, nil
 	}
 	next := d.nextGeneration(Author{}).revertedTo(baseline)
-	next.Traffic = slices.Clone(d.Traffic)
+	next.Traffic, next.Release.Aborted = slices.Clone(d.Traffic), !d.Release.withdrawn()
 	next.AbortedGeneration, next.AbortedRollout, next.Paused = d.Generation, r.Revision, false
 	return next, true, next.Validate()
 }
@@ -151,6 +151,7 @@ func (d *Desired) withdrawAbort(revs []Revision) {
 		return r.Number < aborted.Number && r.Force == d.Force && r.Template.Equal(d.Template)
 	}) {
 		d.Template, d.Force, d.AbortedRollout = aborted.Template.clone(), aborted.Force, ""
+		d.Release.Aborted = false
 	}
 }
 

@@ -74,7 +74,7 @@ func (s *Snapshot) RolloutOf(revision string) RolloutView {
 		return s.CurrentRollout()
 	}
 	baseline := c.baseline()
-	if rev.State != RevisionPending || baseline == "" || s.IsPool() {
+	if rev.State != RevisionPending || baseline == "" {
 		return RolloutView{s: s}
 	}
 	old := s.Revision(baseline).Value
@@ -291,6 +291,8 @@ func (v RolloutView) countAt(revision string, share int) int {
 	full, slots := v.fullCount(revision), len(v.s.Revision(revision).Value.Slots)
 	bounded, isNew := v.Strategy.MaxSurge != "", revision == v.Revision
 	switch {
+	case v.s.IsPool():
+		return full
 	case v.Phase == PhaseConfirming && !isNew:
 		return max(percentOfCount(full, share), slots)
 	case v.Phase == PhaseRollingBack && isNew && !bounded:

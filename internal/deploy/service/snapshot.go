@@ -44,6 +44,8 @@ type Snapshot struct {
 	LastRoutes *routing.Route
 	// DesiredDigest is the digest of Desired.Template.
 	DesiredDigest string
+	// Hold is derived from the other workloads of the application. Only the controller sets it.
+	Hold Hold
 }
 
 // Revision returns the named revision, or the zero Doc.

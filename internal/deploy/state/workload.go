@@ -17,7 +17,7 @@ import (
 type Definition struct {
 	Name     string
 	Template service.Template
-	Deleted  bool // the workload is being deleted
+	Deleted  bool // the workload is being deleted, or only a rollback would use the template
 }
 
 // Templates returns the templates of the workloads that are not being deleted.
@@ -59,6 +59,9 @@ func References(ctx context.Context, st store.Store) ([]Definition, []service.Re
 	}
 	for _, j := range jobs {
 		definitions = append(definitions, Definition{j.Name, j.Spec.Template, j.Deleted})
+		for i, e := range j.Deployment.Earlier {
+			definitions = append(definitions, Definition{j.Name, e.Template, j.Deleted || i > 0 || j.Deployment.Stage == job.InEffect})
+		}
 	}
 	revisions, err := records.ListStrict(ctx, st, service.KindRevision)
 	if err != nil {
@@ -105,7 +108,11 @@ func Artifacts(d store.Document) []string {
 		return r.Template.Artifacts()
 	case job.KindJob.Name:
 		j, _ := job.KindJob.Decode(d.Body)
-		return j.Spec.Template.Artifacts()
+		digests := j.Spec.Template.Artifacts()
+		for _, e := range j.Deployment.Earlier {
+			digests = append(digests, e.Template.Artifacts()...)
+		}
+		return digests
 	case job.KindRun.Name:
 		if run, _ := job.KindRun.Decode(d.Body); run.Phase != job.Finished {
 			return run.Revision().Template.Artifacts()

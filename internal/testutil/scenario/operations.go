@@ -77,6 +77,7 @@ var operations = []action{
 	{name: "evacuate", targets: wholeRegion, variants: []string{"a", "b"}, run: call.evacuate},
 	{name: "job", targets: wholeRegion, run: call.runJob},
 	{name: "apply", targets: wholeRegion, run: call.applyAndPrune},
+	{name: "release-application", targets: wholeRegion, variants: []string{"good", "crashing"}, weight: 1, run: call.releaseApplication},
 	{name: "restore", targets: wholeRegion, run: func(call) {}}, // undoes the whole round; see runRound
 }
 

@@ -1,0 +1,214 @@
+package service
+
+import (
+	"cmp"
+	"slices"
+
+	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
+	"github.com/fairlead-platform/fairlead/view"
+)
+
+// StepDepends is the step at which a deploy waits for other workloads of its application.
+const StepDepends = "depends"
+
+// Release is a workload's part in a release of its application: the new templates that one request asked for.
+type Release struct {
+	// Number orders the releases of an application. It is zero if the template belongs to none.
+	Number int32 `json:"number,omitempty"`
+	// Program is the [Template.Program] that the release asked for.
+	Program string `json:"program,omitempty"`
+	// After lists the workloads whose releases must succeed first, and AfterCommand those whose release
+	// commands must.
+	After        []string `json:"after,omitempty"`
+	AfterCommand []string `json:"afterCommand,omitempty"`
+	Aborted      bool     `json:"aborted,omitempty"`
+	// Rollback is set if a rollback of the application returned to this release. After then lists the workloads
+	// that return first, and the traffic is pinned only until the template changes.
+	Rollback bool `json:"rollback,omitempty"`
+}
+
+// Identity returns r without the fields that apply only while it is requested.
+func (r Release) Identity() Release { return Release{Number: r.Number, Program: r.Program} }
+
+// Dependencies lists the workloads that r waits for.
+func (r Release) Dependencies() []string { return slices.Concat(r.After, r.AfterCommand) }
+
+// withdrawn reports whether the workload no longer asks for the template of a release.
+func (r Release) withdrawn() bool { return r.Number == 0 || r.Rollback }
+
+// Program identifies the image, source directory or executable that t runs. It is empty for a program on the hosts.
+func (t Template) Program() string { return cmp.Or(t.Container.Digest, t.Source, t.Artifact) }
+
+// IsDatabase reports whether t looks like a database, whose data an earlier version may not be able to read.
+func (t Template) IsDatabase() bool { return t.SingleWriter() && t.Protocol == view.TCP }
+
+// MemberState is the progress of a workload toward its requested template.
+type MemberState int
+
+const (
+	MemberSucceeded MemberState = iota
+	MemberWaiting               // it has not begun to change
+	MemberRunning
+	MemberFailed    // or aborted, or rolled back automatically
+	MemberReturning // an operator's rollback is in progress
+)
+
+// Member describes a service, pool or job to the rules of [Application]. Its templates must not be modified.
+type Member struct {
+	Name       string
+	Generation int32
+	Version    uint64 // of the desired state or the job
+	Template   *Template
+	DependsOn  []string
+	Release    Release
+	State      MemberState
+	// History lists what the workload runs or is returning to, and then what it ran before.
+	History []Version
+	// Abandoned lists the releases that its failure undoes. It is empty if the failure came from the release.
+	Abandoned []Release
+	// Kept is the last release in which a rollback of the application left the workload as it was.
+	Kept int32
+	// LastRelease is the highest release number in its records.
+	LastRelease int32
+	// CommandDone is set once its release command, or its run on deploy, has succeeded with Template.
+	CommandDone bool
+	// Passive marks a job that does not run on deploy, so nothing waits for it.
+	Passive bool
+	// Stays is set if its settings, or an operator, exclude an automatic rollback of History[0].
+	Stays bool
+	// Undoing is set while it is being rolled back automatically.
+	Undoing bool
+}
+
+// Version is a template that a workload has run.
+type Version struct {
+	Revision string // empty for a job
+	Release  Release
+	Template *Template
+}
+
+func (m *Member) isJob() bool { return m.Template.Kind == JobWorkload }
+
+func (m *Member) pending() bool { return m.State == MemberWaiting || m.State == MemberRunning }
+
+// sharesProgram reports whether both workloads run, or were asked to run, the same program.
+func (m *Member) sharesProgram(other *Member) bool {
+	p := cmp.Or(m.Release.Program, m.Template.Program())
+	return p != "" && p == cmp.Or(other.Release.Program, other.Template.Program())
+}
+
+// currentRelease returns the number of the release that m runs, is deploying or has failed to deploy.
+func (m *Member) currentRelease() int32 {
+	if len(m.History) > 0 && (m.State == MemberSucceeded || m.Release.withdrawn()) {
+		return m.History[0].Release.Number
+	}
+	return m.Release.Number
+}
+
+// Member returns the state of a service or pool within its application.
+func (s *Snapshot) Member() *Member {
+	d, c := &s.Desired.Value, &s.Catalog.Value
+	m := &Member{
+		Name: s.Service, Generation: d.Generation, Version: s.Desired.Version, Template: &d.Template, DependsOn: d.DependsOn,
+		Release: d.Release, Kept: d.KeptRelease, LastRelease: max(d.Release.Number, d.KeptRelease),
+	}
+	for i := range s.Revisions {
+		m.LastRelease = max(m.LastRelease, s.Revisions[i].Value.PartOf.Number)
+	}
+	r, latest := c.Rollout, s.EffectiveLatestRevision()
+	undoing := s.Releases().rollingBack() && latest == r.Revision
+	if m.History = s.history(latest, 0); undoing {
+		m.History, m.Undoing = s.history(r.Baseline, 0), !s.CurrentRollout().rollbackStalled()
+	}
+	auto := s.Revision(latest).Value.Strategy.AutoRollback
+	m.Stays = undoing || r.Revision != latest || r.RollbackGeneration != 0 || auto != nil && !*auto
+
+	var deploy saga.Record
+	stalled := false
+	for i := range s.Sagas {
+		op := &s.Sagas[i].Value
+		if op.Kind == WorkDeploy && (op.Open() || d.BlockedBy(*op)) && s.IsDesired(op.Subject) {
+			deploy = *op
+		}
+		stalled = stalled || op.Kind == WorkTraffic && (d.BlockedBy(*op) || op.Open() && !op.RetryAt.IsZero())
+	}
+	m.CommandDone = deploy.ID != "" && !deploy.Pending("instances") || s.IsDesired(latest) && !d.Release.Aborted
+	switch {
+	case d.Release.Aborted:
+		s.failMember(m, "")
+	case undoing && s.IsDesired(latest):
+		s.failMember(m, saga.Code(r.Reason))
+	case d.BlockedBy(deploy):
+		s.failMember(m, deploy.Code)
+	case !s.IsDesired(latest) && (deploy.ID == "" || deploy.Pending(StepDepends)):
+		m.State = MemberWaiting
+	case !s.IsDesired(latest), r.Phase == PhaseProgressing && r.Revision == latest:
+		m.State = MemberRunning
+	case latest != c.Latest && stalled:
+		m.State = MemberFailed
+	case latest != c.Latest:
+		m.State = MemberReturning
+	}
+	return m
+}
+
+// failMember records that m's deploy has failed with code. An automatic rollback may have gone back several
+// releases, to the last verified revision.
+func (s *Snapshot) failMember(m *Member, code saga.Code) {
+	if m.State = MemberFailed; code == FailureRelease || m.Release.withdrawn() {
+		return
+	}
+	m.Abandoned = []Release{m.Release.Identity()}
+	r := s.Catalog.Value.Rollout
+	if r.Phase != PhaseRollingBack && r.Phase != PhaseRolledBack || s.Revision(r.Revision).Value.PartOf.Number != m.Release.Number {
+		return
+	}
+	baseline := s.Revision(r.Baseline).Value
+	for _, v := range s.history(r.Revision, baseline.Number) {
+		if v.Release.Number > baseline.PartOf.Number {
+			m.Abandoned = append(m.Abandoned, v.Release)
+		}
+	}
+}
+
+// history returns the named revision and those that served before it, as far as their numbers exceed floor. Each
+// is older than the one before, so a revision that was rolled back is not among them.
+func (s *Snapshot) history(head string, floor int32) (out []Version) {
+	names := []string{head, s.Catalog.Value.baseline()}
+	for _, p := range s.Catalog.Value.PastPrimaries {
+		names = append(names, p.Revision)
+	}
+	older := s.Revisions
+	for _, name := range names {
+		for i := range older {
+			r := &older[i].Value
+			if r.Name == name && r.Number > floor && (name == head || r.State != RevisionFailed) {
+				out, older = append(out, Version{name, r.PartOf, &r.Template}), older[:i]
+				break
+			}
+		}
+	}
+	return out
+}
+
+// ReleaseOfNewRevision returns the release to record in a revision that finishes its deploy. One that the control
+// plane requested by itself counts as part of the release that it modifies.
+func (s *Snapshot) ReleaseOfNewRevision() Release {
+	if r := s.Desired.Value.Release; r.Number != 0 {
+		return r.Identity()
+	}
+	return s.Revision(s.Catalog.Value.Latest).Value.PartOf
+}
+
+// leaveRelease prepares d, which follows current, for a deploy request. The request's release is recorded later.
+func (d *Desired) leaveRelease(current *Desired, c Catalog) {
+	if current == nil || !current.Release.Aborted && d.Force == current.Force && d.Template.Equal(current.Template) {
+		return
+	}
+	if d.Release.Rollback {
+		if d.Traffic = unpinned(d.Traffic, c.Latest); d.PreviousSettings != nil {
+			d.PreviousSettings.Traffic = unpinned(d.PreviousSettings.Traffic, c.Latest)
+		}
+	}
+	d.Release = Release{}
+}

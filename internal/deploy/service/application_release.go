@@ -1,0 +1,304 @@
+package service
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/fairlead-platform/fairlead/internal/base/errcode"
+	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
+	"github.com/fairlead-platform/fairlead/internal/schema/alert"
+	"github.com/fairlead-platform/fairlead/internal/schema/naming"
+)
+
+// Application lists the workloads of one application that are not being deleted, sorted by name. It has no
+// record of its own: its releases are derived from those of its members.
+type Application []*Member
+
+// Find returns the named member, or nil.
+func (a Application) Find(name string) *Member {
+	i, found := slices.BinarySearchFunc(a, name, func(m *Member, name string) int { return cmp.Compare(m.Name, name) })
+	if !found {
+		return nil
+	}
+	return a[i]
+}
+
+// Sort orders the members by name.
+func (a Application) Sort() {
+	slices.SortFunc(a, func(x, y *Member) int { return cmp.Compare(x.Name, y.Name) })
+}
+
+// reachable returns the names to which one or more edges lead from m.
+func (a Application) reachable(m *Member, edges func(*Member) []string) map[string]bool {
+	seen := map[string]bool{}
+	for todo := slices.Clone(edges(m)); len(todo) > 0; todo = todo[1:] {
+		if next := a.Find(todo[0]); next != nil && !seen[next.Name] {
+			seen[next.Name], todo = true, append(todo, edges(next)...)
+		}
+	}
+	return seen
+}
+
+func declaredDependencies(m *Member) []string { return m.DependsOn }
+
+func awaitedDependencies(m *Member) []string {
+	if m.State != MemberWaiting {
+		return nil
+	}
+	return m.Release.Dependencies()
+}
+
+// StartRelease forms a release of the members that have begun to wait for a deploy since before, sets their
+// Release and returns them. It fails if the dependencies are invalid.
+func (a Application) StartRelease(before Application) (members []*Member, _ error) {
+	var last int32
+	for _, m := range slices.Concat(a, before) {
+		last = max(last, m.LastRelease)
+	}
+	continues := false
+	for _, m := range a {
+		old := before.Find(m.Name)
+		if old != nil && old.Generation == m.Generation {
+			continue
+		}
+		if err := a.checkDependencies(m, old); err != nil {
+			return nil, err
+		}
+		if m.State == MemberWaiting {
+			members = append(members, m)
+		}
+		if old == nil || old.Release.withdrawn() {
+			continue
+		}
+		resumes := old.State == MemberFailed && m.State == MemberWaiting && old.Template.Equal(*m.Template)
+		if busy := a.stillUndoing(before, old); resumes && busy != "" {
+			return nil, errcode.New(errcode.Conflict, "wait until `fairlead status "+busy+"` shows that it has finished, then try again",
+				"cannot resume the release of %s while %s is being rolled back; nothing was changed", m.Name, busy)
+		}
+		continues = continues || old.Release.Number == last && (resumes || old.pending() && !old.Passive)
+	}
+	// A request that amends or resumes the latest release joins it, so that its members still roll back together.
+	number := last + 1
+	if continues && !slices.ContainsFunc(a, func(m *Member) bool { return m.State == MemberFailed && m.Release.Number == last }) {
+		number = last
+	}
+	for _, m := range members {
+		m.Release = Release{Number: number, Program: m.Template.Program()}
+	}
+	a.order(members)
+	return members, nil
+}
+
+// stillUndoing names a member that the request leaves unchanged, and that is about to fail with the release of
+// failed. Resuming that release would leave it behind.
+func (a Application) stillUndoing(before Application, failed *Member) string {
+	for _, old := range before {
+		m := a.Find(old.Name)
+		if m != nil && m.Generation == old.Generation && old.Release.Number == failed.Release.Number && (old.Undoing || before.Hold(old).Code != "") {
+			return m.Name
+		}
+	}
+	return ""
+}
+
+// checkDependencies rejects a cycle, and a dependency that old, which may be nil, lacks and that does not exist.
+func (a Application) checkDependencies(m, old *Member) error {
+	for _, name := range m.DependsOn {
+		switch d := a.Find(name); {
+		case d == nil && (old == nil || !slices.Contains(old.DependsOn, name)):
+			return naming.Invalidf("deploy it first or in the same apply, or remove the dependency",
+				"%s depends on %s, which is not a workload of application %s", m.Name, name, m.Template.Application)
+		case d != nil && a.reachable(d, declaredDependencies)[m.Name]:
+			return naming.Invalidf("remove one of the dependencies", "%s cannot depend on %s, which depends on it", m.Name, name)
+		}
+	}
+	return nil
+}
+
+// order decides what the members of a new release wait for. Declared dependencies come first, and no member
+// waits for one that waits for it.
+func (a Application) order(members []*Member) {
+	wait := func(m *Member, list *[]string, match func(*Member) bool) {
+		for _, d := range a {
+			// An earlier failure matters only if m would run its program without its migration.
+			unfinished := d.pending() || d.State == MemberFailed && !d.CommandDone && d.sharesProgram(m)
+			if d != m && unfinished && !d.Passive && !d.Release.withdrawn() && match(d) &&
+				!slices.Contains(m.Release.Dependencies(), d.Name) && !a.reachable(d, awaitedDependencies)[m.Name] {
+				*list = append(*list, d.Name)
+			}
+		}
+	}
+	for _, m := range members {
+		declared := a.reachable(m, declaredDependencies)
+		wait(m, &m.Release.After, func(d *Member) bool {
+			return declared[d.Name] || m.Passive && (d.Release.Number == m.Release.Number || d.sharesProgram(m))
+		})
+	}
+	for _, m := range members {
+		wait(m, &m.Release.AfterCommand, func(d *Member) bool {
+			return len(d.Template.ReleaseCommand) > 0 && d.sharesProgram(m) && !a.reachable(d, declaredDependencies)[m.Name]
+		})
+	}
+}
+
+// Hold is what the other workloads of its application require of a member. The zero value lets it proceed.
+type Hold struct {
+	// Waiting says what its deploy or rollback waits for.
+	Waiting string
+	// Code and Cause are set if its release must fail.
+	Code  saga.Code
+	Cause string
+	// If Back is positive, it must return to that entry of its history, whose revision is Baseline.
+	Back     int
+	Baseline string
+}
+
+// Hold returns what the other members require of m.
+func (a Application) Hold(m *Member) (h Hold) {
+	switch {
+	case m.State == MemberReturning && m.Release.Rollback:
+		first := filter(m.Release.After, func(name string) bool {
+			d := a.Find(name)
+			return d != nil && d.State == MemberReturning && d.Release.Rollback
+		})
+		if len(first) > 0 {
+			h.Waiting = "waiting for the rollback of " + strings.Join(first, ", ")
+		}
+		return h
+	case m.Release.withdrawn():
+		return h
+	case m.State == MemberWaiting:
+		h = a.awaitDependencies(m)
+	}
+	failed, ok := find(a, func(f *Member) bool {
+		return slices.ContainsFunc(f.Abandoned, func(r Release) bool { return r.Number == m.Release.Number && r.Program == m.Release.Program })
+	})
+	if !ok || m.Release.Program == "" || a.holdsData(m) {
+		return h
+	}
+	if h.Back = m.stepsBack(failed.Abandoned); h.Back > 0 {
+		h.Baseline = m.History[h.Back].Revision
+	}
+	// A new service has nothing to return to, so it is left to finish.
+	if h.Code == "" && (h.Back > 0 || m.pending() && (len(m.History) > 0 || m.isJob())) {
+		h.Waiting, h.Code = "", FailureRelease
+		h.Cause = fmt.Sprintf("the release of %s, which runs the same program, did not succeed", failed.Name)
+	}
+	return h
+}
+
+func (a Application) awaitDependencies(m *Member) Hold {
+	var waits []string
+	for i, name := range m.Release.Dependencies() {
+		switch d := a.Find(name); {
+		case d == nil || d.Release.withdrawn() || d.State == MemberFailed:
+			return Hold{Code: FailureDependency, Cause: fmt.Sprintf("the release of %s, which had to come first, did not succeed", name)}
+		case d.State == MemberSucceeded:
+		case i < len(m.Release.After):
+			waits = append(waits, name)
+		case !d.CommandDone:
+			waits = append(waits, "the release command of "+name)
+		}
+	}
+	if len(waits) == 0 {
+		return Hold{}
+	}
+	return Hold{Waiting: "waiting for " + strings.Join(waits, ", ")}
+}
+
+// stepsBack returns the index of the newest version in m's history that belongs to none of the releases. As in
+// [Releases.Fallback], it does not bring back an account, or plaintext, that an earlier release gave up.
+func (m *Member) stepsBack(abandoned []Release) (n int) {
+	for ; n+1 < len(m.History) && !m.Stays; n++ {
+		from, to := m.History[n], m.History[n+1].Template
+		weaker := to.Account() != "" && to.Account() != from.Template.Account() || from.Template.MTLS && !to.MTLS
+		if n > 0 && weaker || !slices.ContainsFunc(abandoned, func(r Release) bool { return r.Number == from.Release.Number }) {
+			break
+		}
+	}
+	return n
+}
+
+// holdsData reports whether m's earlier version may be unable to read its volume. That is assumed of a volume's only
+// writer, unless it runs the application's own program: one that a workload without such a volume also runs.
+func (a Application) holdsData(m *Member) bool {
+	return m.Template.IsDatabase() || m.Template.SingleWriter() &&
+		!slices.ContainsFunc(a, func(other *Member) bool { return !other.Template.SingleWriter() && other.sharesProgram(m) })
+}
+
+// Reasons why a rollback of an application leaves a workload as it is.
+const (
+	KeptHoldsData alert.Reason = "HoldsData"
+	KeptNoEarlier alert.Reason = "NoEarlierRevision"
+)
+
+// Undo is the part of an application's rollback that concerns one workload.
+type Undo struct {
+	*Member
+	// Undone is the number of the release that is rolled back.
+	Undone int32
+	// KeptReason is set if the workload is left as it is. Otherwise it returns to History[Back], and Next becomes
+	// its release.
+	KeptReason alert.Reason
+	Back       int
+	Next       Release
+}
+
+// PlanRollback returns the steps that undo the newest release that has not been rolled back, dependents first. A
+// release that has failed counts, so that an operator who reacts to the failure does not go back too far.
+func (a Application) PlanRollback(name string) (plan []Undo, _ error) {
+	var number int32
+	for _, m := range a {
+		if m.State == MemberReturning && m.Release.Rollback {
+			return nil, errcode.New(errcode.Conflict, "to go back further, wait until `fairlead status "+m.Name+"` shows that it has finished",
+				"application %s is already being rolled back; nothing was changed", name)
+		}
+		if n := m.currentRelease(); n != m.Kept {
+			number = max(number, n)
+		}
+	}
+	hasEarlier := false
+	for _, m := range a {
+		if n := m.currentRelease(); n != number || n == m.Kept {
+			hasEarlier = hasEarlier || n < number && n != m.Kept
+			continue
+		}
+		u := Undo{Member: m, Undone: number, Back: slices.IndexFunc(m.History, func(v Version) bool { return v.Release.Number < number })}
+		switch hasEarlier = hasEarlier || u.Back >= 0; {
+		case u.Back < 0:
+			u.KeptReason = KeptNoEarlier
+		case a.holdsData(m) && (u.Back > 0 || m.State != MemberFailed):
+			u.KeptReason = KeptHoldsData
+		default:
+			u.Next = m.History[u.Back].Release
+			u.Next.Rollback = true
+		}
+		plan = append(plan, u)
+	}
+	if number == 0 || !hasEarlier {
+		return nil, naming.Invalidf("to choose a revision of one workload, run: fairlead rollback NAME --to REVISION",
+			"cannot roll back application %s: it has no earlier release", name)
+	}
+	depth := map[string]int{}
+	for _, dependent := range plan {
+		needs := a.reachable(dependent.Member, declaredDependencies)
+		depth[dependent.Name] = len(needs)
+		for i := range plan {
+			if needs[plan[i].Name] && dependent.KeptReason == "" {
+				plan[i].Next.After = append(plan[i].Next.After, dependent.Name)
+			}
+		}
+	}
+	slices.SortStableFunc(plan, func(x, y Undo) int { return cmp.Compare(depth[y.Name], depth[x.Name]) })
+	return plan, nil
+}
+
+// FailedWith returns the other members that failed in the same release as m, or with the same program.
+func (a Application) FailedWith(m *Member) []*Member {
+	return filter(a, func(other *Member) bool {
+		return other != m && m.State == MemberFailed && other.State == MemberFailed && !other.Release.Aborted && !other.Release.withdrawn() &&
+			(other.Release.Number == m.Release.Number || other.sharesProgram(m))
+	})
+}

@@ -1,0 +1,84 @@
+package service
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+
+	"github.com/fairlead-platform/fairlead/view"
+)
+
+// testApplication builds members from words such as "web:app+release>db". The program follows the colon, and
+// the dependencies follow ">". Each has had release 1, and runs release 2.
+func testApplication(words string) (a Application) {
+	for _, word := range strings.Fields(words) {
+		word, dependsOn, _ := strings.Cut(word, ">")
+		word, options, _ := strings.Cut(word, "+")
+		name, program, _ := strings.Cut(word, ":")
+		t := &Template{Artifact: program}
+		if strings.Contains(options, "release") {
+			t.ReleaseCommand = []string{"migrate"}
+		}
+		if strings.Contains(options, "volume") {
+			t.Volumes = []VolumeMount{{Name: name, Path: "/data"}}
+		}
+		if strings.Contains(options, "tcp") {
+			t.Protocol = view.TCP
+		}
+		r := Release{Number: 2, Program: program}
+		a = append(a, &Member{
+			Name: name, Generation: 2, Template: t, DependsOn: strings.Fields(strings.ReplaceAll(dependsOn, ",", " ")), Release: r,
+			History: []Version{{"new", r, t}, {"old", Release{Number: 1}, t}},
+		})
+	}
+	a.Sort()
+	return a
+}
+
+func TestStartRelease_Order(t *testing.T) {
+	for workloads, want := range map[string]string{
+		"db:pg web:app>db worker:app":                 "db[][] web[db][] worker[][]",
+		"api:x>db db:pg web:app>api":                  "api[db][] db[][] web[api db][]",
+		"cache:redis web:app+release worker:app":      "cache[][] web[][] worker[][web]",
+		"web:app+release>worker worker:app":           "web[worker][] worker[][]",
+		"api:app+release web:app+release worker:app":  "api[][web] web[][] worker[][api web]",
+		"a:app+release>b b:app c:app+release>d d:app": "a[b][c] b[][c] c[d][] d[][]",
+		"a:x>b b:x>c c:x>a":                           "error",
+	} {
+		a := testApplication(workloads)
+		for _, m := range a {
+			m.State = MemberWaiting
+		}
+		members, err := a.StartRelease(nil)
+		var got []string
+		for _, m := range members {
+			got = append(got, m.Name+fmt.Sprint(m.Release.After)+fmt.Sprint(m.Release.AfterCommand))
+		}
+		if err != nil {
+			got = []string{"error"}
+		}
+		if strings.Join(got, " ") != want {
+			t.Errorf("%s: the order is %v, want %s", workloads, got, want)
+		}
+	}
+}
+
+func TestApplication_NeverDowngradesADatabase(t *testing.T) {
+	for workloads, kept := range map[string]bool{
+		"x:pg+volume,tcp failed:app":           true,
+		"x:pg+volume,tcp failed:pg":            true,
+		"x:search+volume failed:search+volume": true,
+		"x:app+volume failed:app":              false,
+		"x:app failed:app+volume":              false,
+	} {
+		a := testApplication(workloads)
+		failed := a.Find("failed")
+		failed.State, failed.Abandoned, failed.History = MemberFailed, []Release{failed.Release}, failed.History[1:]
+		if h := a.Hold(a.Find("x")); (h.Baseline == "") != kept {
+			t.Errorf("%s: the hold is %+v", workloads, h)
+		}
+		if plan, err := a.PlanRollback("shop"); err != nil || plan[0].KeptReason != "" || (plan[1].KeptReason == KeptHoldsData) != kept {
+			t.Errorf("%s: the rollback is %+v, %v", workloads, plan, err)
+		}
+	}
+}
