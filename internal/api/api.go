@@ -125,6 +125,8 @@ type Config struct {
 	BindVolumes func(ctx context.Context, r service.Revision, host string) error
 	// Audit, if set, records calls. Store must then wrap an [audit.Store].
 	Audit *audit.Recorder
+	// Usage is optional.
+	Usage Usage
 	// AuditLog is optional. The default reads Store and Bucket.
 	AuditLog *auditlog.Log
 	// Backups makes backups. If it is nil, BackupAPIService is not served.
@@ -296,6 +298,7 @@ type deps struct {
 func newDeps(c Config) *deps {
 	c.Log = cmp.Or(c.Log, slog.New(slog.DiscardHandler))
 	c.Revocations = cmp.Or(c.Revocations, &identity.RevocationList{})
+	c.Usage = cmp.Or[Usage](c.Usage, noUsage{})
 	c.Unlisted = cmp.Or(c.Unlisted, &defaultaccess.Observer{})
 	if c.AuditLog == nil {
 		c.AuditLog = auditlog.New(auditlog.Config{Store: c.Store, Bucket: c.Bucket, Recorder: c.Audit})

@@ -43,7 +43,7 @@ func (a *discoveryAPI) ListInstances(ctx context.Context, req *fairleadv1.ListIn
 	}
 	selected, omitted := selectInstances(all, req.GetSearch(), int(req.GetLimit()))
 	for _, s := range selected {
-		out.Instances = append(out.Instances, instanceHealthProto(*s, w))
+		out.Instances = append(out.Instances, a.instanceHealthProto(*s, w))
 	}
 	out.Omitted, out.Zones = int32(omitted), countByZone(all)
 	out.Guards = wire.MapSlice(a.Discovery.FractionGuards(name), fractionGuardProto)
@@ -68,7 +68,7 @@ func revisionTrafficProto(t engine.RevisionTraffic) *fairleadv1.RevisionTraffic 
 	}
 }
 
-func instanceHealthProto(s engine.InstanceStatus, cluster *service.ClusterState) *fairleadv1.InstanceHealth {
+func (a *discoveryAPI) instanceHealthProto(s engine.InstanceStatus, cluster *service.ClusterState) *fairleadv1.InstanceHealth {
 	return &fairleadv1.InstanceHealth{
 		Source: orchestrator.SourceOf(s.Instance), Name: s.Name, HostName: s.Metadata.Decode().HostName,
 		Id: s.ID, Revision: s.Revision, Slot: s.Slot, Host: s.Host, Zone: s.Zone, Address: s.Address,
@@ -76,6 +76,7 @@ func instanceHealthProto(s engine.InstanceStatus, cluster *service.ClusterState)
 		Since: wire.TimestampProto(s.ChangedAt), Terminating: s.Terminating, Changes: int32(s.Flaps), Confidence: confidenceProto(s),
 		HostUnreachable: s.Host != "" && cluster.HostUnreachable(s.Host), Evacuation: string(s.Evacuation),
 		FailingRoutes: strings.FieldsFunc(s.FailingRoutes, func(r rune) bool { return r == ',' }),
+		Usage:         a.Usage.InstanceUsage(s.Host, s.ID),
 	}
 }
 
@@ -117,7 +118,7 @@ func (a *discoveryAPI) ExplainInstance(ctx context.Context, req *fairleadv1.Expl
 	}
 	s := all[i]
 	out := &fairleadv1.ExplainInstanceResponse{
-		Service: name, Instance: instanceHealthProto(s, w), Explanation: s.Explanation.Reason, Evidence: slices.Concat(s.Explanation.Signals, s.SelfReports, s.SignalWarnings), Next: s.Explanation.Next,
+		Service: name, Instance: a.instanceHealthProto(s, w), Explanation: s.Explanation.Reason, Evidence: slices.Concat(s.Explanation.Signals, s.SelfReports, s.SignalWarnings), Next: s.Explanation.Next,
 		RequestStats: requestStatsProto(s.RequestStats), EvidenceSummary: evidenceSummaryProto(s.Explanation.Summary),
 		EjectionBlocker: string(s.Explanation.Blocker),
 	}

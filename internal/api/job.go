@@ -38,7 +38,7 @@ func (a *jobAPI) describe(ctx context.Context, name string) (*fairleadv1.Job, er
 		return nil, err
 	}
 	j.Conditions = append(j.Conditions, a.Secrets.Alerts(ctx, service.Desired{Service: name, Template: j.Spec.Template})...)
-	return jobProto(j), nil
+	return jobProto(j, a.Usage.WorkloadUsage(name)), nil
 }
 
 // DeployJob creates or replaces a job.
@@ -85,7 +85,12 @@ func (a *jobAPI) GetJob(ctx context.Context, req *fairleadv1.GetJobRequest) (*fa
 // ListJobs describes all jobs.
 func (a *jobAPI) ListJobs(ctx context.Context, _ *fairleadv1.ListJobsRequest) (*fairleadv1.ListJobsResponse, error) {
 	jobs, err := a.Jobs.ListJobs(ctx)
-	return &fairleadv1.ListJobsResponse{Jobs: wire.MapSlice(jobs, jobProto)}, err
+	out := &fairleadv1.ListJobsResponse{}
+	if len(jobs) > 0 {
+		usage := a.Usage.WorkloadUsage("")
+		out.Jobs = wire.MapSlice(jobs, func(j jobcontroller.JobStatus) *fairleadv1.Job { return jobProto(j, usage) })
+	}
+	return out, err
 }
 
 // SuspendJob suspends or resumes a job's schedule.

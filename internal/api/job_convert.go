@@ -8,11 +8,11 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/schema/wire"
 )
 
-func jobProto(j jobcontroller.JobStatus) *fairleadv1.Job {
+func jobProto(j jobcontroller.JobStatus, usage map[string]*fairleadv1.ResourceUsage) *fairleadv1.Job {
 	out := &fairleadv1.Job{
 		Name: j.Name, Generation: j.Generation, Spec: workloadpb.JobSpecProto(j.Spec), Deleting: j.Deleted,
 		UpdatedBy: j.By, UpdatedAt: wire.TimestampProto(j.At), NextRunTimes: wire.MapSlice(j.NextTimes, wire.TimestampProto),
-		UnfinishedRuns: int32(j.UnfinishedRuns), Conditions: conditionsProto(j.Conditions),
+		UnfinishedRuns: int32(j.UnfinishedRuns), Conditions: conditionsProto(j.Conditions), Usage: usage[j.Name],
 	}
 	if j.LatestRun != nil {
 		out.LatestRun = runSummaryProto(*j.LatestRun)

@@ -20,6 +20,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/deploy/state"
+	"github.com/fairlead-platform/fairlead/internal/deploy/workloadpb"
 	"github.com/fairlead-platform/fairlead/internal/schema/alert"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
 	"github.com/fairlead-platform/fairlead/internal/schema/wire"
@@ -100,11 +101,11 @@ func (a *serviceAPI) summarize(ctx context.Context, deployed map[string]*service
 	for name := range deployed {
 		sources[name] = ownership.Host
 	}
-	rates := a.Diagnostics.RequestRates()
+	rates, usage := a.Diagnostics.RequestRates(), a.Usage.WorkloadUsage("")
 	for _, name := range slices.Sorted(maps.Keys(sources)) {
 		s := cmp.Or(deployed[name], &service.Snapshot{Service: name})
 		summary := a.summaryProto(s, sources[name], ix, w)
-		summary.Requests = requestRatesProto(rates[name])
+		summary.Requests, summary.Usage = requestRatesProto(rates[name]), usage[name]
 		out = append(out, summary)
 	}
 	return out, nil
@@ -119,6 +120,12 @@ func (a *serviceAPI) summaryProto(s *service.Snapshot, source string, ix *exposu
 	}
 	out.Application = d.Template.Application
 	out.Kind, out.Queue = string(d.Template.Kind), s.Revision(out.Revision).Value.Template.Queue
+	t := s.Revision(out.Revision).Value.Template
+	if !s.Revision(out.Revision).Exists() { // the first release is pending, or has failed
+		t = d.Template
+	}
+	out.Image, out.Resources = t.Container.PinnedImage(), workloadpb.ResourcesProto(instanceLimits(t))
+	out.Volumes = wire.MapSlice(t.AllVolumes(), workloadpb.VolumeMountProto)
 	out.Url, out.Access = a.access.describe(ix.Access(s))
 	if s.Desired.Exists() {
 		out.Rollout = state.ProgressState(d, c, wire.MapSlice(s.Sagas, func(r service.Doc[saga.Record]) saga.Record { return r.Value }))

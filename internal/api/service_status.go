@@ -43,6 +43,7 @@ func (a *serviceAPI) GetStatus(ctx context.Context, req *fairleadv1.GetStatusReq
 		WarmUntil:          wire.TimestampProto(catalog.WarmUntil),
 		Traffic:            wire.MapSlice(catalog.Traffic, trafficShareProto),
 		Rollout:            rolloutProto(a.Leader, name, catalog),
+		Usage:              a.Usage.WorkloadUsage(name)[name],
 	}
 	out.Autoscaling, out.Scaling = workloadpb.AutoscalingProto(d.Autoscaling), conditionsProto(a.Leader.ScalingReasons(name))
 	out.Url, out.Access = a.access.lookup(ctx, name)
@@ -209,7 +210,7 @@ func (a *serviceAPI) instanceStatuses(name string, revisions []service.Revision,
 	verdicts, slots := byInstance(a.health, name, func(s *engine.InstanceStatus) engine.InstanceStatus { return *s }), service.NewSlotFinder(revisions...)
 	for _, i := range cluster.InstancesOf(name) {
 		s := instanceProto(i, verdicts[i.ID], cluster)
-		s.SlotState = slotState(i, slots)
+		s.SlotState, s.Usage = slotState(i, slots), a.Usage.InstanceUsage(i.Host, i.ID)
 		out = append(out, s)
 	}
 	slices.SortFunc(out, func(x, y *fairleadv1.InstanceStatus) int {

@@ -42,7 +42,7 @@ func printHelp(options kong.HelpOptions, ctx *kong.Context) error {
 			group = n.Group.Title
 			fmt.Fprintf(w, "\n%s:\n", group)
 		}
-		fmt.Fprintf(w, "  %-11s%s\n", n.Name, n.Help)
+		fmt.Fprintf(w, "  %-12s  %s\n", n.Name, n.Help)
 	}
 	_, err := fmt.Fprintf(w, "\nRun `fairlead help COMMAND` for flags and examples, `fairlead completion SHELL` for shell\n"+
 		"completion, and `fairlead --version` for the version.\n%s\n", exitCodesHelp)

@@ -21,6 +21,11 @@ func TestHelp_FitsOnOneScreen(t *testing.T) {
 	if n := strings.Count(out.String(), "\n"); code != 0 || n > 70 {
 		t.Errorf("exit code %d and %d lines, want 0 and at most 70:\n%s", code, n, &out)
 	}
+	for line := range strings.Lines(out.String()) {
+		if command, ok := strings.CutPrefix(line, "  "); ok && !strings.Contains(command, "  ") {
+			t.Errorf("the command runs into its description: %s", line)
+		}
+	}
 }
 
 func TestHelp_EveryCommandHasValidExamples(t *testing.T) {

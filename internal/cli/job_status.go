@@ -105,6 +105,7 @@ func printJob(p *printer, job *fairleadv1.Job) {
 	if n := job.GetUnfinishedRuns(); n > 1 {
 		p.field("unfinished", fmt.Sprintf("%d runs; see `fairlead job runs %s`", n, job.GetName()))
 	}
+	printUsage(p, job.GetUsage())
 	for _, c := range job.GetConditions() {
 		p.field("note", c.GetMessage())
 	}

@@ -65,6 +65,7 @@ func printStatus(p *printer, s *fairleadv1.GetStatusResponse) {
 		printRollout(p, r)
 	}
 	printScaling(p, s)
+	printUsage(p, s.GetUsage())
 	failed := s.GetFailedRelease()
 	if !proto.Equal(failed, s.GetDeployment()) {
 		if d := s.GetDeployment(); pool && d.GetKind() == service.WorkTraffic {
@@ -241,7 +242,7 @@ func printInstances(p *printer, instances []*fairleadv1.InstanceStatus, withVerd
 			rows[i] = slices.Delete(row, len(row)-2, len(row)-1)
 		}
 	}
-	p.printTable(header, rows)
+	p.printTable(insertUsageColumns(header, rows, instances), rows)
 }
 
 func alertText(a *fairleadv1.Condition) string {

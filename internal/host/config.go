@@ -113,6 +113,7 @@ type Timing struct {
 	FirstContactTimeout time.Duration // wait for the leader before starting the slots on disk (5s)
 	NotListeningTimeout time.Duration // before replacing an instance that stopped listening (30s)
 	CertCheckInterval   time.Duration // between checks for certificates to renew (5s)
+	UsageInterval       time.Duration // between measurements of CPU and memory (10s)
 }
 
 func (c Config) withDefaults() (Config, error) {
@@ -181,6 +182,7 @@ func (c Config) withDefaults() (Config, error) {
 
 func (t Timing) withDefaults() Timing {
 	t.InitialBackoff = cmp.Or(t.InitialBackoff, 100*time.Millisecond)
+	t.UsageInterval = cmp.Or(t.UsageInterval, 10*time.Second)
 	t.MaxBackoff = cmp.Or(t.MaxBackoff, 30*time.Second)
 	t.BackoffReset = cmp.Or(t.BackoffReset, 10*time.Second)
 	t.WithdrawTimeout = cmp.Or(t.WithdrawTimeout, 15*time.Second)

@@ -113,6 +113,8 @@ func (h *Host) assemble(cfg Config) error {
 		table: table, files: &slotFiles{dir: h.dir, table: table, log: h.log, seed: maphash.MakeSeed()}, started: make(chan struct{}),
 		probeMetrics: probes.NewMetrics(metrics), wakeLatency: metrics.NewHistogram(wakeLatencyOpts),
 	}
+	sv.usage = newUsageMeter(table, cfg.Name)
+	cfg.Metrics.MustRegister(sv.usage)
 	for name, r := range slots {
 		sv.table.slots[name] = newSlot(r)
 	}
@@ -234,6 +236,7 @@ func (h *Host) startMaintenance() {
 		})
 	}
 	every(oomCheckInterval, h.supervisor.killAfterOOM)
+	every(h.cfg.Timing.UsageInterval/usageTicks, h.supervisor.usage.measure)
 	every(diskCheckInterval, h.dir.Ballast.Refill)
 	every(time.Minute, h.launcher.containers.Images.Trim)
 	every(time.Hour, h.deleteExpiredTaskLogs)

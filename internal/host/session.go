@@ -77,6 +77,7 @@ func (s *session) sendLoop() {
 	heartbeat := time.Tick(heartbeatInterval)
 	shuttingDown := s.client.shutdown.leaving
 	var lastCapacity *pb.HostCapacity
+	var lastUsage *usageReport
 	for {
 		if sent, err := s.flushReport(); err != nil || sent && !retry.Sleep(s.ctx, reportBatchDelay) {
 			return // receive returns the stream's error
@@ -87,6 +88,9 @@ func (s *session) sendLoop() {
 			beat := &pb.HostHeartbeat{Time: timestamppb.Now()}
 			if capacity := s.client.supervisor.capacity(); !similarCapacity(capacity, lastCapacity) {
 				beat.Capacity, lastCapacity = capacity, capacity
+			}
+			if usage := s.client.supervisor.usage.latest.Load(); usage != lastUsage {
+				beat.Usage, lastUsage = usage.byInstance, usage
 			}
 			if s.send(&pb.AttachRequest{Message: &pb.AttachRequest_Heartbeat{Heartbeat: beat}}) != nil {
 				return

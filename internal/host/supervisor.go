@@ -33,6 +33,7 @@ type supervisor struct {
 	taskLogs *logs.TaskArchive
 	bootID   string // the machine's boot ID
 	written  writtenVolumes
+	usage    *usageMeter
 
 	probeMetrics *probes.Metrics
 	wakeLatency  prometheus.Histogram

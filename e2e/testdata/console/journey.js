@@ -100,7 +100,7 @@ async function healthyCluster(page) {
   await fairlead("job", "run", "report");
   await page.getByText(/^\d\d+\/s$/).waitFor();
   await visit(page, "", "services", "mailer", "billing");
-  await visit(page, "services/shop", "service", "Requests per second", "eligible", "Memory limit", "service/mailer");
+  await visit(page, "services/shop", "service", "Requests per second", "eligible", "used by all instances; no limit", "service/mailer");
   await visit(page, "services/mailer", "callees", "Callees");
   await page.getByRole("group", { name: "Callees" }).getByRole("link", { name: "shop" }).waitFor();
   await visit(page, "services/shop/instances", "instances", "serving");
@@ -199,6 +199,26 @@ async function otherActions(page) {
   await fairlead("delete", "flaky");
 }
 
+async function application(page) {
+  const container = (command, limits) => ({ containers: [{ command, resources: { limits } }] });
+  const manifest = (kind, name, template) => JSON.stringify({
+    apiVersion: "fairlead.dev/v1", kind, metadata: { name }, spec: { template }, fairlead: { application: "wiki" },
+  });
+  execFileSync(binary, ["apply", "-f", "-"], { input: [
+    manifest("Service", "wiki-web", { spec: container(workload.slice(1), { memory: "256Mi" }) }),
+    manifest("WorkerPool", "wiki-worker", { spec: container(["sleep", "3600"]) }),
+    manifest("Job", "wiki-backup", { spec: { template: { spec: container(["true"]) } } }),
+  ].join("\n---\n") });
+  await visit(page, "", "application", "1 service, 1 pool, 1 job", "Other services");
+  const table = page.getByRole("group", { name: "Application wiki" });
+  await table.getByRole("row", { name: /wiki-web.* \d+ MiB limit 256 MiB each/ }).waitFor();
+  await table.getByRole("row", { name: /wiki-backup.*not run yet/ }).waitFor();
+  await visit(page, "services/wiki-web/instances", "application-instances", /\d+% of 256 MiB/);
+  await page.getByRole("link", { name: "wiki", exact: true }).click();
+  await table.waitFor();
+  assert.equal(await page.getByRole("group", { name: "Services" }).count(), 0);
+}
+
 async function viewer(browser) {
   const env = { FAIRLEAD_API: api, FAIRLEAD_TOKEN: await fairlead("auth", "add-user", "guest", "--role", "viewer", "--service", "shop", "--quiet") };
   const page = await newPage(browser, await run(env, "cluster", "console", "--print-url"));
@@ -240,7 +260,7 @@ async function main() {
     await inspect(second, "sign-in");
     await second.close();
     try {
-      for (const step of [emptyCluster, healthyCluster, incident, otherActions]) await step(page);
+      for (const step of [emptyCluster, healthyCluster, incident, otherActions, application]) await step(page);
       await viewer(browser);
       await outage(page);
     } catch (error) {

@@ -33,7 +33,16 @@ export function duration(s) {
   return s < 172800 ? Math.round(s / 3600) + " h" : Math.round(s / 86400) + " d";
 }
 
-export const bytes = (n) => (n >= 2 ** 30 ? +(n / 2 ** 30).toFixed(1) + " GiB" : Math.round((n ?? 0) / 2 ** 20) + " MiB");
+export const bytes = (n) => (n >= 2 ** 30 ? +(n / 2 ** 30).toFixed(1) + " GiB" : Math.ceil((n ?? 0) / 2 ** 20) + " MiB");
+export const cores = (milli = 0) => (milli > 0 && milli < 10 ? "<0.01" : String(+(milli / 1000).toFixed(2)));
+
+// image shortens a reference of the form NAME[:TAG][@DIGEST]. The digest appears only if there is no tag.
+export function image(reference = "") {
+  const [name, digest] = reference.split(/@(?:sha256:)?/);
+  return !digest || /:[^/]*$/.test(name) ? name : `${name}@${digest.slice(0, 12)}`;
+}
+
+export const labels = (map = {}) => Object.entries(map).map((label) => label.join("="));
 
 export const clock = (time) => new Date(time).toLocaleTimeString("en-GB");
 export const dateTime = (time) => new Date(time).toLocaleString("sv-SE"); // as 2030-01-31 23:59:59

@@ -21,8 +21,8 @@ export function Page({ title, parents = [], subtitle, badge, actions, children }
     ${children}`;
 }
 
-export const Card = ({ title, note, tools, children }) => html`
-  <section class="card">
+export const Card = ({ title, note, tools, style, children }) => html`
+  <section class="card ${style}">
     <header><div><h2>${title}</h2>${note && html`<p class="muted">${note}</p>`}</div><div class="row">${tools}</div></header>
     ${children}
   </section>`;
@@ -76,7 +76,7 @@ export function Ago({ time }) {
 }
 
 // Table shows rows in columns of the form [heading, cell function, class]. The class "number" aligns a column
-// to the right, "text" lets it wrap, and "wide" hides it on phones.
+// to the right, "text" and "name" let it wrap, and on phones "wide" hides it and "id" shortens it.
 export function Table({ label, rows = [], columns, empty, rowKey, pageSize = 100 }) {
   const [shown, setShown] = useState(pageSize);
   if (rows.length === 0) return empty;

@@ -73,6 +73,7 @@ func (l *listing) forgetExit(id string) {
 type contact struct {
 	lastSeen atomic.Pointer[time.Time]
 	capacity atomic.Pointer[pb.HostCapacity]
+	usage    atomic.Pointer[hostUsage]
 	// verifying is true while a report is being checked. The host's next messages wait meanwhile, so it
 	// must not count as silent.
 	verifying atomic.Bool
@@ -160,6 +161,7 @@ func (s *Server) updateHost(c *conn, beat *pb.HostHeartbeat, leaving *pb.HostLea
 	if capacity := beat.GetCapacity(); capacity != nil && c.contact.capacity.Swap(capacity).GetUnschedulableReason() != capacity.GetUnschedulableReason() {
 		changed = true
 	}
+	c.recordUsage(beat.GetUsage())
 	if !changed && leaving == nil {
 		return
 	}

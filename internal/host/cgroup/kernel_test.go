@@ -50,3 +50,28 @@ func TestGroup_KernelEnforcesLimits(t *testing.T) {
 		}
 	}
 }
+
+func TestWorkingSet_CountsSharedMemoryFiles(t *testing.T) {
+	h, err := Detect()
+	if err != nil {
+		t.Fatal(err)
+	}
+	g, file := h.Group(rand.Text()), "/dev/shm/"+rand.Text()
+	defer os.Remove(file)
+	if err := h.Create(g, service.Resources{MemoryBytes: 64 << 20}); err != nil {
+		t.Error(err)
+	}
+	const script = `echo $$ >$1/cgroup.procs && dd if=/dev/zero of=$2 bs=1M count=16 && { sleep 60 >/dev/null 2>&1 & }`
+	if out, err := exec.Command("sh", "-c", script, "sh", g[0], file).CombinedOutput(); err != nil {
+		t.Errorf("%v: %s", err, out)
+	}
+	if bytes, pids := g.WorkingSet(); bytes < 16<<20 || bytes > 64<<20 || len(pids) != 1 {
+		t.Errorf("WorkingSet = %d, %v; want 16 to 64 MiB and one process", bytes, pids)
+	}
+	if err := g.Remove(); err != nil {
+		t.Error(err)
+	}
+	if bytes, pids := g.WorkingSet(); bytes != 0 || pids != nil {
+		t.Errorf("WorkingSet of a removed group = %d, %v; want nothing", bytes, pids)
+	}
+}

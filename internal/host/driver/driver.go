@@ -9,6 +9,7 @@ import (
 	"os"
 	"regexp"
 	"syscall"
+	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/host/shim"
@@ -35,6 +36,8 @@ type Driver interface {
 type Instance interface {
 	// PID returns the ID of the main process in the host's PID namespace.
 	PID() int
+	// Processes returns the IDs of the workload's processes, and the CPU time of those and of all that have exited.
+	Processes() (pids []int, cpuTime time.Duration)
 	// Wait blocks until all of the instance's processes have exited. It must be called exactly once.
 	// It fails only if ctx is done first, which leaves the instance running for a later Adopt.
 	Wait(ctx context.Context) (Exit, error)

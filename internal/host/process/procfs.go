@@ -10,6 +10,7 @@ import (
 	"strconv"
 	"strings"
 	"syscall"
+	"time"
 )
 
 // Info holds fields of /proc/PID/stat.
@@ -20,6 +21,9 @@ type Info struct {
 	Parent  int
 	session int
 	Start   uint64 // clock ticks since boot
+
+	ownTime, reapedTime time.Duration // CPU time of the process, and of the children that it has waited for
+	residentPages       int64
 }
 
 // Exited reports whether the process is a zombie or dead.
@@ -57,7 +61,9 @@ func parseStat(s string) (Info, error) {
 	if err := errors.Join(err, perr, serr, terr); err != nil {
 		return Info{}, fmt.Errorf("cannot parse process status %q: %w", s, err)
 	}
-	return Info{PID: pid, Name: s[open+1 : end], State: f[0][0], Parent: parent, session: session, Start: start}, nil
+	info := Info{PID: pid, Name: s[open+1 : end], State: f[0][0], Parent: parent, session: session, Start: start}
+	info.parseUsage(f)
+	return info, nil
 }
 
 // List returns all visible processes, omitting those that exit during the scan.

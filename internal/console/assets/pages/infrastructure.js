@@ -17,8 +17,10 @@ const kinds = {
     columns: [
       ["Zone", (h) => h.zone],
       ["Instances", (h) => fmt.count(h.instances), "number"],
+      ["CPU reserved", (h) => h.milliCpu && `${(h.reservedMilliCpu ?? 0) / 1000} of ${h.milliCpu / 1000}`, "number wide"],
       ["Memory reserved", (h) => h.memoryBytes && `${fmt.bytes(h.reservedMemoryBytes)} of ${fmt.bytes(h.memoryBytes)}`, "number wide"],
       ["Free disk", (h) => h.freeBytes && fmt.bytes(h.freeBytes), "number wide"],
+      ["Labels", (h) => h.labels && fmt.labels(h.labels).map((label) => html`<small>${label}</small>`), "wide"],
       lastSeen,
       ["Detail", (h) => h.detail?.message ?? h.unschedulableReason, "text wide"],
     ],
@@ -72,7 +74,7 @@ export function Infrastructure({ tab }) {
   const [search] = useParam("q");
   const isGood = (x) => toneOf(kind.state(x)) === "good";
   const all = list.data?.[id] ?? list.data?.resources?.map((r) => ({ ...r, ...r.sourceStatus, ...r.sinkStatus })) ?? [];
-  const rows = all.filter((x) => fmt.matches(search, x.name, x.zone, kind.state(x))).sort((a, b) => isGood(a) - isGood(b));
+  const rows = all.filter((x) => fmt.matches(search, x.name, x.zone, kind.state(x), ...fmt.labels(x.labels))).sort((a, b) => isGood(a) - isGood(b));
   const empty = all.length ? html`<${Empty} text="Nothing matches the filter." />` : html`<${Empty} text="There are no ${id}. To add one, start with:" command=${kind.command} />`;
   return html`
     <${Page} title="Infrastructure" subtitle=${info && `Fairlead ${info.version} · store ${info.store} · this replica is ${info.leading ? "the leader" : "a standby"}`}>

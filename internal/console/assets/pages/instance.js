@@ -24,7 +24,8 @@ export function Instance({ service, instance: name }) {
   return html`
     <${Page} title=${current?.name ?? name} parents=${[["Services", href()], [service, href("services", service)], ["Instances", href("services", service, "instances")]]}
       badge=${current && html`<${Badge} state=${current.verdict} />`} actions=${actions}
-      subtitle=${current && [current.slot, current.address, current.host ?? current.source, current.zone && "zone " + current.zone, current.revision].filter(Boolean).join(" · ")}>
+      subtitle=${current && [current.slot, current.address, current.host ?? current.source, current.zone && "zone " + current.zone, current.revision,
+        current.usage && fmt.cores(current.usage.milliCpu) + " CPU", current.usage && fmt.bytes(current.usage.memoryBytes)].filter(Boolean).join(" · ")}>
       ${explained.error?.code === "not_found" && transitions.length > 0
         ? html`<${Notice}>This instance no longer exists. Its recorded history follows.<//>`
         : loaded(explained, (data) => html`<${Verdict} ...${data} />`)}

@@ -5,9 +5,9 @@ import { Ago, Badge, Bar, Card, Conditions, Empty, Filter, Page, Stat, Table, ht
 import * as fmt from "../format.js";
 import { Calls } from "./calls.js";
 import { RunLogs } from "./logs.js";
-import { Settings } from "./settings.js";
+import { Settings, applicationLink } from "./settings.js";
 
-const RunState = ({ run }) => html`<${Badge} state=${fmt.enumName(run.state)} />`;
+export const RunState = ({ run }) => html`<${Badge} state=${fmt.enumName(run.state)} />`;
 const runTime = (run) => fmt.duration(run.startedAt ? (new Date(run.finishedAt ?? Date.now()) - new Date(run.startedAt)) / 1000 : null);
 const schedule = ({ spec: { schedule: s } }) => (s ? `${s.cron} ${s.timeZone ?? "UTC"}${s.suspended ? " (suspended)" : ""}` : "on request");
 
@@ -41,7 +41,7 @@ export function Job({ job: name }) {
   const { job } = useQuery("JobAPIService/GetJob", { job: name }, { interval: 5 }).data ?? {};
   const list = useQuery("JobAPIService/ListRuns", { job: name });
   return html`
-    <${Page} title=${name} parents=${[["Jobs", href("jobs")]]} subtitle=${job && `${fmt.plural(job.spec.tasks ?? 1, "task")} · ${schedule(job)}`}>
+    <${Page} title=${name} parents=${[["Jobs", href("jobs")], ...applicationLink(job?.spec.template)]} subtitle=${job && `${fmt.plural(job.spec.tasks ?? 1, "task")} · ${schedule(job)}`}>
       <${Conditions} list=${job?.conditions} />
       <${Card} title="Runs">
         ${loaded(list, ({ runs }) => html`
@@ -55,7 +55,7 @@ export function Job({ job: name }) {
           ]} />`)}
       <//>
       <${Calls} workload=${name} calleesOnly />
-      ${job && html`<${Settings} template=${job.spec.template} />`}
+      ${job && html`<${Settings} template=${job.spec.template} usage=${job.usage} unit="task" />`}
     <//>`;
 }
 

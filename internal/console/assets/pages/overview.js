@@ -1,9 +1,12 @@
 // Is anything wrong?
+import { useState } from "../lib/hooks.js";
 import { Suggestions } from "../actions.js";
 import { useQuery } from "../api.js";
 import { href, useParam } from "../state.js";
-import { Ago, Badge, Bar, Card, Empty, Filter, Page, Prose, Stat, Table, html, loaded } from "../ui.js";
+import { Ago, Badge, Bar, Card, Empty, Filter, Page, Prose, Stat, Table, html, loaded, toneOf } from "../ui.js";
 import * as fmt from "../format.js";
+import { RunState } from "./jobs.js";
+import { limitsOf, volumeText, volumesOf, workloadUsageColumns } from "./settings.js";
 
 const worstFirst = ["down", "degraded", "unknown", "ready"];
 const stateOf = (service) => fmt.enumName(service.health?.state);
@@ -47,39 +50,92 @@ function Totals({ services, alerts }) {
     </div>`;
 }
 
+const InstanceMeter = ({ health: { healthy = 0, desired = 0, pending = 0, unknown = 0 } = {} }) => html`
+  <div class="meter"><${Bar} parts=${[[healthy, "good"], [desired - healthy - pending - unknown, "bad"], [pending, "info"], [unknown, "neutral"]]} />${healthy} / ${desired}${unknown > 0 && `, ${unknown} unknown`}</div>`;
+
+const ErrorRatio = ({ requests }) => html`<span class=${errorTone(fmt.errorRatio(requests))}>${fmt.percent(fmt.errorRatio(requests))}</span>`;
+
+// jobRow gives a job the fields of a ServiceSummary.
+const jobRow = ({ name, usage, latestRun, spec: { template = {}, labels } }) => ({
+  service: name, kind: "job", application: template.application, image: template.container?.image,
+  volumes: volumesOf(template), resources: limitsOf(template), labels, usage, latestRun,
+});
+
+function Application({ name, rows }) {
+  const sum = (field) => rows.reduce((total, w) => total + Number(w.usage?.[field] ?? 0), 0);
+  const byKind = Map.groupBy(rows, (w) => w.kind ?? "service");
+  const counts = ["service", "pool", "job"].filter((kind) => byKind.has(kind)).map((kind) => fmt.plural(byKind.get(kind).length, kind));
+  const usage = rows.some((w) => w.usage) ? [fmt.cores(sum("milliCpu")) + " CPU", fmt.bytes(sum("memoryBytes"))] : [];
+  const image = (w) => fmt.image(w.image).split("/").at(-1);
+  const volumes = (w) => [...Map.groupBy(w.volumes ?? [], (v) => v.name)];
+  return html`
+    <${Card} title=${name} note=${[counts.join(", "), ...usage].join(" · ")} style="application">
+      <${Table} label="Application ${name}" rows=${rows} rowKey=${(w) => w.service} pageSize=${30} columns=${[
+        ["Workload", (w) => html`
+          <a href=${href(w.kind === "job" ? "jobs" : "services", w.service)}>${w.service}</a> <span class="muted">${w.kind}</span>
+          <small class="muted narrow">${image(w)}</small>
+          ${volumes(w).map(([volume]) => html`<small class="muted narrow">volume ${volume}</small>`)}`, "name"],
+        ["State", (w) => html`
+          <div class="row">
+            ${w.kind !== "job" ? html`<${HealthBadge} health=${w.health} />` : w.latestRun ? html`<${RunState} run=${w.latestRun} />` : html`<${Badge} state="not run yet" />`}
+            ${release(w) && html`<${Badge} state=${release(w) === "failed" ? "release failed" : release(w)} tone=${toneOf(release(w))} />`}
+          </div>`],
+        ["Instances", (w) => (w.kind === "job" ? w.latestRun && html`<span class="muted">run <${Ago} time=${w.latestRun.createdAt} /></span>` : html`<${InstanceMeter} health=${w.health} />`), "wide"],
+        ["Image", (w) => w.image && html`<span title=${w.image}>${image(w)}</span>`, "name wide"],
+        ["Volumes", (w) => w.volumes?.[0] && volumes(w).map(([volume, mounts]) => html`<p title=${mounts.map(volumeText).join(", ")}>${volume}</p>`), "name wide"],
+        ...workloadUsageColumns,
+        ["Req/s", (w) => fmt.rate(w.requests?.requestsPerSecond), "number wide"],
+        ["Errors", (w) => html`<${ErrorRatio} requests=${w.requests} />`, "number wide"],
+      ]} />
+    <//>`;
+}
+
+const ServiceTable = ({ rows, empty }) => html`
+  <${Table} label="Services" rows=${rows} rowKey=${(s) => s.service} pageSize=${30} empty=${empty} columns=${[
+    ["Service", (s) => html`<a href=${href("services", s.service)}>${s.service}</a> <span class="muted wide">${s.kind ?? (s.source !== "host" && s.source)}</span>`],
+    ["Health", (s) => html`<${HealthBadge} health=${s.health} />`],
+    ["Instances", (s) => html`<${InstanceMeter} health=${s.health} />`, "wide"],
+    ["Serving revision", (s) => s.revision, "wide"],
+    ["Latest release", (s) => (release(s) ? html`<${Badge} state=${release(s)} />` : fmt.none), "wide"],
+    ["Req/s", (s) => fmt.rate(s.requests?.requestsPerSecond), "number"],
+    ["Errors", (s) => html`<${ErrorRatio} requests=${s.requests} />`, "number"],
+    ["4xx", (s) => fmt.percent(fmt.clientErrorRatio(s.requests)), "number wide"],
+    ["p50", (s) => fmt.duration(s.requests?.p50), "number wide"],
+    ["p99", (s) => fmt.duration(s.requests?.p99), "number wide"],
+  ]} />`;
+
 export function Overview() {
   const list = useQuery("ServiceAPIService/ListServices", { allowStale: true });
   const alertList = useQuery("AlertAPIService/ListAlerts", {}, { maxInterval: 10 });
+  const jobs = useQuery("JobAPIService/ListJobs", {}, { interval: 5 }).data?.jobs ?? [];
   const [search] = useParam("q");
+  const [shown, setShown] = useState(10);
   const alerts = alertList.data && (alertList.data.alerts ?? []);
   const services = list.data?.services ?? [];
+  const workloads = list.data ? [...services, ...jobs.map(jobRow).filter((j) => j.application)] : [];
   const alerting = new Set(alerts?.map((a) => a.service));
-  const rank = (s) => 2 * worstFirst.indexOf(stateOf(s)) - alerting.has(s.service);
-  const rows = services
-    .filter((s) => fmt.matches(search, s.service, stateOf(s), s.source, ...Object.entries(s.labels ?? {}).map((label) => label.join("="))))
+  const healthOf = (w) => (w.kind !== "job" ? stateOf(w) : fmt.enumName(w.latestRun?.state) === "failed" ? "degraded" : "ready");
+  const rank = (w) => 2 * worstFirst.indexOf(healthOf(w)) - alerting.has(w.service);
+  const rows = workloads
+    .filter((w) => fmt.matches(search, w.service, healthOf(w), w.source, fmt.image(w.image), ...fmt.labels(w.labels)))
     .sort((a, b) => rank(a) - rank(b));
-  const empty = services.length
+  // Groups are in the order of their worst workloads. Those without an application form the group "".
+  const groups = [...Map.groupBy(rows, (w) => w.application ?? "")].sort(([a, [x]], [b, [y]]) => rank(x) - rank(y) || !a - !b || a.localeCompare(b));
+  const hasApplications = workloads.some((w) => w.application);
+  const visible = groups.filter(([name], i) => i < shown || !name);
+  const filter = html`<${Filter} label="Filter by name or label" />`;
+  const empty = workloads.length
     ? html`<${Empty} text="No service matches the filter." />`
     : html`<${Empty} text="There are no services yet. Deploy any program that listens on $PORT:" command="fairlead deploy hello -- python3 -m http.server '$(PORT)'" />`;
   return html`
-    <${Page} title="Services" subtitle="Health and traffic in this region, with problems first.">
+    <${Page} title="Services" subtitle="Health and traffic in this region, with problems first." actions=${hasApplications && filter}>
       ${list.data && html`<${Totals} services=${services} alerts=${alerts} />`}
       ${(alerts?.length > 0 || alertList.error) && html`<${Card} title="Alerts">${loaded(alertList, () => html`<${AlertList} alerts=${alerts} showService />`)}<//>`}
-      <${Card} title="All services" tools=${html`<${Filter} label="Filter by name or label" />`}>
-        ${loaded(list, () => html`
-          <${Table} label="Services" rows=${rows} rowKey=${(s) => s.service} pageSize=${30} empty=${empty} columns=${[
-            ["Service", (s) => html`<a href=${href("services", s.service)}>${s.service}</a> <span class="muted wide">${s.kind ?? (s.source !== "host" && s.source)}</span>`],
-            ["Health", (s) => html`<${HealthBadge} health=${s.health} />`],
-            ["Instances", ({ health: { healthy = 0, desired = 0, pending = 0, unknown = 0 } = {} }) => html`
-              <div class="meter"><${Bar} parts=${[[healthy, "good"], [desired - healthy - pending - unknown, "bad"], [pending, "info"], [unknown, "neutral"]]} />${healthy} / ${desired}${unknown > 0 && `, ${unknown} unknown`}</div>`, "wide"],
-            ["Serving revision", (s) => s.revision, "wide"],
-            ["Latest release", (s) => (release(s) ? html`<${Badge} state=${release(s)} />` : fmt.none), "wide"],
-            ["Req/s", (s) => fmt.rate(s.requests?.requestsPerSecond), "number"],
-            ["Errors", (s) => html`<span class=${errorTone(fmt.errorRatio(s.requests))}>${fmt.percent(fmt.errorRatio(s.requests))}</span>`, "number"],
-            ["4xx", (s) => fmt.percent(fmt.clientErrorRatio(s.requests)), "number wide"],
-            ["p50", (s) => fmt.duration(s.requests?.p50), "number wide"],
-            ["p99", (s) => fmt.duration(s.requests?.p99), "number wide"],
-          ]} />`)}
-      <//>
+      ${hasApplications && groups.length > 0
+        ? visible.map(([name, own]) => (name
+          ? html`<${Application} key=${name} name=${name} rows=${own} />`
+          : html`<${Card} key="" title="Other services"><${ServiceTable} rows=${own} /><//>`))
+        : html`<${Card} title="All services" tools=${!hasApplications && filter}>${loaded(list, () => html`<${ServiceTable} rows=${rows} empty=${empty} />`)}<//>`}
+      ${visible.length < groups.length && html`<p><button onClick=${() => setShown(shown + 50)}>Show more applications (${fmt.count(groups.length - visible.length)} left)</button></p>`}
     <//>`;
 }

@@ -11,10 +11,11 @@ import { Clients } from "./clients.js";
 import { Contract } from "./contract.js";
 import { Overrides, isStandby } from "./instance.js";
 import { ServiceLogs } from "./logs.js";
-import { Settings } from "./settings.js";
+import { Settings, applicationLink, instanceUsageColumns, useRelease } from "./settings.js";
 
 const verdicts = ["eligible", "degraded", "unknown", "ineligible"];
 const operations = { traffic: "traffic change", scale: "scaling", delete: "deletion", collect: "cleanup" };
+const steps = { depends: "is waiting for its dependencies", release: "is running its release command" };
 // A revision has the same color in every chart and bar.
 const colorOf = (revision = "") => "series" + (Number(revision.match(/\d*$/)[0]) % 5);
 
@@ -22,6 +23,7 @@ export function Service({ service, tab = "" }) {
   // A service that Fairlead does not deploy has no status, and a worker pool has no instances in discovery.
   const statusQuery = useQuery("ServiceAPIService/GetStatus", { service, omitInstances: true });
   const status = statusQuery.data;
+  const release = useRelease(service, status);
   const isPool = status?.kind === "pool";
   const instances = useQuery("DiscoveryAPIService/ListInstances", isPool ? null : { service, limit: 5 });
   const health = status?.health ?? instances.data?.health;
@@ -41,11 +43,11 @@ export function Service({ service, tab = "" }) {
     ${status?.queue && ` · queue ${status.queue}`}${statusQuery.error?.code === "not_found" && " · discovered, not deployed by Fairlead"}`;
   const settled = status ? statusQuery : statusQuery.error && instances;
   return html`
-    <${Page} title=${service} parents=${[["Services", href()]]} subtitle=${subtitle} badge=${health && html`<${HealthBadge} health=${health} />`} actions=${status && html`<${Actions} status=${status} />`}>
+    <${Page} title=${service} parents=${[["Services", href()], ...applicationLink(release.template)]} subtitle=${subtitle} badge=${health && html`<${HealthBadge} health=${health} />`} actions=${status && html`<${Actions} status=${status} />`}>
       ${loaded(settled ?? {}, () => html`
         ${statusQuery.error && !status && statusQuery.error.code !== "not_found" && html`<${Failure} error=${statusQuery.error} />`}
         <${Tabs} label="Service" links=${tabs.map(([id, text]) => [text, link(id)])} current=${link(current)} />
-        <${Content} service=${service} status=${status} instances=${instances} />`)}
+        <${Content} service=${service} status=${status} instances=${instances} release=${release} />`)}
     <//>`;
 }
 
@@ -60,7 +62,7 @@ function Actions({ status }) {
     <${Action} action=${() => scale(status)}>Scale<//>`;
 }
 
-function Summary({ service, status, instances }) {
+function Summary({ service, status, instances, release }) {
   const alerts = useQuery("AlertAPIService/ListAlerts", { service }).data?.alerts;
   const isPool = status?.kind === "pool";
   const deployment = status?.failedRelease ?? status?.deployment;
@@ -71,30 +73,24 @@ function Summary({ service, status, instances }) {
     ${status?.pinned && html`<${Notice} tone="info">Traffic is pinned, so new revisions get none. To end that, run <code>${unpinCommand(service)}</code>.<//>`}
     ${["running", "waiting", "failed"].includes(deployment?.state) && html`
       <${Notice} tone=${toneOf(deployment.state)}>
-        <b>${fmt.sentence(`${operations[deployment.kind] ?? deployment.kind} of ${deployment.revision ?? service} ${failed ? "failed" : deployment.attempt ? `is in progress (step: ${deployment.step})` : "is pending"}`)}</b>${" "}
+        <b>${fmt.sentence(`${operations[deployment.kind] ?? deployment.kind} of ${deployment.revision ?? service} ${failed ? "failed" : deployment.attempt ? steps[deployment.step] ?? `is in progress (step: ${deployment.step})` : "is pending"}`)}</b>${" "}
         ${deployment.error !== status.rollout?.message && html`<${Prose} text=${deployment.error} />`} <${Prose} text=${deployment.held} />
         ${status.failedRelease && html`<p>Read its <a href="${href("services", service, "logs")}?revision=${deployment.revision}">logs</a>, then deploy a fix, retry or discard the release.</p>`}
       <//>`}
     ${troubled.length > 0 && html`
       <${Card} title="Instances that need attention" tools=${html`<a href=${href("services", service, "instances")}>All instances</a>`}>
-        <${InstanceTable} service=${service} rows=${troubled} />
+        <${InstanceTable} service=${service} rows=${troubled} release=${release} />
       <//>`}
     ${status?.rollout && status.rollout.phase !== "Canceled" && html`<${Rollout} rollout=${status.rollout} />`}
     ${!isPool && html`<${Traffic} service=${service} url=${status?.url} />`}
+    ${release.template && html`<${Settings} template=${release.template} usage=${status.usage} note=${release.outdated && "Of the last successful release."} />`}
     ${instances.data?.routes && html`<${Routes} routes=${instances.data.routes} />`}
     <${Calls} workload=${service} calleesOnly=${isPool} />
     <div class="columns">
       ${status && html`<${Revisions} status=${status} />`}
       ${!isPool && html`<${Zones} service=${service} instances=${instances} />`}
     </div>
-    ${status && html`<${ServiceSettings} service=${service} />`}
     <${Conditions} list=${[...(status?.scaling ?? []), ...(status?.regions ?? []), ...(status?.notes ?? [])]} />`;
-}
-
-function ServiceSettings({ service }) {
-  const data = useQuery("ServiceAPIService/GetService", { service }, { interval: 10 }).data;
-  const template = (data?.lastSuccessful ?? data?.service)?.template;
-  return template && html`<${Settings} template=${template} note=${data.lastSuccessful && "Of the last successful release."} />`;
 }
 
 function Rollout({ rollout }) {
@@ -192,12 +188,13 @@ const Zones = ({ service, instances }) => html`
       ]} />`)}
   <//>`;
 
-const InstanceTable = ({ service, rows, empty }) => html`
+const InstanceTable = ({ service, rows, empty, release }) => html`
   <${Table} label="Instances" rows=${rows} rowKey=${(i) => i.id} empty=${empty} columns=${[
-    ["Instance", (i) => html`<a href=${href("services", service, "instances", i.id)}>${i.name ?? i.id}</a>`],
+    ["Instance", (i) => html`<a href=${href("services", service, "instances", i.id)}>${i.name ?? i.id}</a>`, "id"],
     ["Verdict", (i) => html`<${Badge} state=${i.terminating ? "stopping" : i.verdict} />`],
     ["Rule", (i) => i.rule + (i.hostUnreachable ? ", host unreachable" : "") + (i.evacuation ? ", " + i.evacuation : "") + (isStandby(i) ? ", standby" : "") + (i.failingRoutes ? ", except for " + i.failingRoutes.join(", ") : "")],
-    ["Weight", (i) => fmt.percent(i.weight ?? 0), "number"],
+    ["Weight", (i) => fmt.percent(i.weight ?? 0), rows?.some((i) => i.usage) ? "number wide" : "number"],
+    ...(rows?.some((i) => i.usage) ? instanceUsageColumns(release) : []),
     ["Revision", (i) => i.revision, "wide"],
     ["Zone", (i) => i.zone, "wide"],
     ["Host", (i) => i.host ?? i.source, "wide"],
@@ -205,7 +202,7 @@ const InstanceTable = ({ service, rows, empty }) => html`
     ["Since", (i) => html`<${Ago} time=${i.since} />`, "number wide"],
   ]} />`;
 
-function Instances({ service }) {
+function Instances({ service, release }) {
   const [search] = useParam("q");
   const list = useQuery("DiscoveryAPIService/ListInstances", { service, search: search.trim(), limit: 100 });
   const empty = html`<${Empty} text=${search ? "No instance matches the filter." : "The service has no instances."} command=${!search && fmt.command("explain", service)} />`;
@@ -213,22 +210,23 @@ function Instances({ service }) {
     <${Overrides} service=${service} />
     <${Card} title="Instances" note="The least healthy come first." tools=${html`<${Filter} label="Filter by ID, zone, host or rule" />`}>
       ${loaded(observed(list), ({ instances, omitted }) => html`
-        <${InstanceTable} service=${service} rows=${instances} empty=${empty} />
+        <${InstanceTable} service=${service} rows=${instances} empty=${empty} release=${release} />
         ${omitted && html`<p class="more muted">${fmt.count(omitted)} more are not shown. Use the filter to find them.</p>`}`)}
     <//>`;
 }
 
-function Workers({ service }) {
+function Workers({ service, release }) {
   const status = useQuery("ServiceAPIService/GetStatus", { service });
   return html`
     <${Card} title="Instances">
       ${loaded(status, ({ instances }) => html`
         <${Table} label="Instances" rows=${instances} rowKey=${(i) => i.id} empty=${html`<${Empty} text="The pool has no instances." />`} columns=${[
-          ["Instance", (i) => html`<a href="${href("services", service, "logs")}?instance=${encodeURIComponent(i.id)}">${i.id}</a>`],
+          ["Instance", (i) => html`<a href="${href("services", service, "logs")}?instance=${encodeURIComponent(i.id)}">${i.id}</a>`, "id"],
           ["State", (i) => html`<${Badge} state=${i.state} />`],
+          ...instanceUsageColumns(release),
           ["Host", (i) => i.host, "wide"],
-          ["Restarts", (i) => fmt.count(i.restarts), "number"],
-          ["Detail", (i) => i.detail ?? i.exitStatus, "text"],
+          ["Restarts", (i) => fmt.count(i.restarts), "number wide"],
+          ["Detail", (i) => i.detail ?? i.exitStatus, instances?.some((i) => i.detail ?? i.exitStatus) ? "text" : "wide"],
         ]} />`)}
     <//>`;
 }

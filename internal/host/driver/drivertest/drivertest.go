@@ -22,6 +22,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/host/driver"
+	"github.com/fairlead-platform/fairlead/internal/host/process"
 	"github.com/fairlead-platform/fairlead/internal/host/shim"
 	"github.com/fairlead-platform/fairlead/internal/testutil/porttest"
 )
@@ -49,6 +50,7 @@ func Run(t *testing.T, cfg Config) {
 		"AdoptExited":                    testAdoptExited,
 		"ShimKilled":                     func(f *fixture) { testShimKilled(f, false) },
 		"ShimKilledWhileHostIsDown":      func(f *fixture) { testShimKilled(f, true) },
+		"Processes":                      testProcesses,
 		"Listening":                      testListening,
 		"Exec":                           testExec,
 		"ExecAttached":                   func(f *fixture) { testAttached(f, false) },
@@ -71,6 +73,26 @@ func testOutputAndExitCode(f *fixture) {
 	f.wantExit(driver.Exit{Code: 7})
 	if got, want := f.lines(), []string{"one", "two", "three"}; !slices.Equal(got, want) {
 		f.t.Errorf("log = %q, want %q", got, want)
+	}
+}
+
+func testProcesses(f *fixture) {
+	// The time of the loops remains visible only through the shell that waited for them.
+	f.run(`(setsid env -i sleep 700 &); while read -r stat </proc/self/stat; set -- $stat; [ ${16} -lt 3 ]; do
+		(i=0; while [ $((i += 1)) -lt 5000 ]; do :; done); done; echo ready; exec sleep 700`)
+	f.detach()
+	f.adopt()
+	pids, cpuTime := f.Processes()
+	if len(pids) != 2 || cpuTime < 30*time.Millisecond {
+		f.t.Errorf("Processes = %v, %v; want the main process and the orphan, and at least 30ms", pids, cpuTime)
+	}
+	if one, both := process.ResidentBytes([]int{f.PID()}), process.ResidentBytes(pids); one <= 0 || both <= 0 {
+		f.t.Errorf("ResidentBytes = %d for the main process and %d for both, want more than 0", one, both)
+	}
+	f.must(f.Kill())
+	f.wait()
+	if pids, _ := f.Processes(); len(pids) > 0 {
+		f.t.Errorf("Processes = %v after the exit, want none", pids)
 	}
 }
 

@@ -1,0 +1,37 @@
+package api
+
+import (
+	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+)
+
+// Usage reports the CPU and memory that hosts have recently measured.
+type Usage interface {
+	// InstanceUsage returns nil if there is no measurement.
+	InstanceUsage(host, id string) *fairleadv1.ResourceUsage
+	// WorkloadUsage returns the sum for the named workload, or for each if the name is empty.
+	WorkloadUsage(name string) map[string]*fairleadv1.ResourceUsage
+}
+
+type noUsage struct{}
+
+func (noUsage) InstanceUsage(_, _ string) *fairleadv1.ResourceUsage       { return nil }
+func (noUsage) WorkloadUsage(string) map[string]*fairleadv1.ResourceUsage { return nil }
+
+// instanceLimits returns the CPU and memory limits of a whole instance. It has a limit only if each of its
+// long-running containers does.
+func instanceLimits(t service.Template) service.Resources {
+	add := func(a, b int64) int64 {
+		if a == 0 || b == 0 {
+			return 0
+		}
+		return a + b
+	}
+	total := service.Resources{MilliCPU: t.Resources.MilliCPU, MemoryBytes: t.Resources.MemoryBytes}
+	for _, s := range t.Sidecars {
+		if !s.Init {
+			total.MilliCPU, total.MemoryBytes = add(total.MilliCPU, s.Resources.MilliCPU), add(total.MemoryBytes, s.Resources.MemoryBytes)
+		}
+	}
+	return total
+}
