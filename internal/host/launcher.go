@@ -117,6 +117,7 @@ func (l *launcher) ref(r instanceRecord) driver.Ref {
 func (l *launcher) network(r instanceRecord) (n shim.Network, err error) {
 	a := fleet.Attachment{
 		Instance: r.ID, Workload: r.Assignment.Service, Revision: r.Assignment.Revision, Identity: l.certs.CacheDir(certHolder(r.Assignment)),
+		Application: r.Assignment.Template.Application, Aliases: r.Assignment.Template.ServiceAliases,
 	}
 	if a.Container = r.Assignment.Template.IsContainer(); !a.Container && r.User != nil && r.User.Credential != nil {
 		a.User = r.User.Credential.Uid

@@ -30,6 +30,10 @@ import (
 type CallerConfig struct {
 	Identity downstream.Identity
 	Revision string
+	// Application, if set, makes the name of a service in it take precedence: NAME stands for APPLICATION-NAME.
+	Application string
+	// Aliases maps host names to services. They take precedence over all other names.
+	Aliases map[string]string
 	// MTLS presents the workload's certificate. If it is nil, calls to instances with mutual TLS fail.
 	MTLS upstream.Handshaker
 	// Report sends the workload's outcomes, at most once a second. It must not block.

@@ -82,7 +82,7 @@ func (h *Host) Serve(ctx, accepting context.Context, l *net.UnixListener) {
 func (h *Host) serveLink(ctx, accepting context.Context, link *net.UnixConn) {
 	defer link.Close()
 	defer context.AfterFunc(accepting, func() { _ = link.CloseRead() })() // queued messages remain readable
-	buf := make([]byte, 2*syscall.PathMax)
+	buf := make([]byte, fleet.MaxAttachmentBytes)
 	message, file, err := receive(link, buf)
 	var a fleet.Attachment
 	if err != nil || message[0] != shim.MessageHello || json.Unmarshal(message[1:], &a) != nil {

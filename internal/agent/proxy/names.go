@@ -102,13 +102,16 @@ func (c *Caller) respond(q *dns.Msg, transport string) *dns.Msg {
 	question := q.Question[0]
 	name := strings.ToLower(question.Name)
 	label, inZone := strings.CutSuffix(name, "."+zone)
+	aliased := c.cfg.Aliases[strings.TrimSuffix(label, ".")]
 	switch isAddress := question.Qtype == dns.TypeA || question.Qtype == dns.TypeAAAA; {
+	case aliased != "": // even if the service does not exist yet, or the resolver would search other domains
+		return c.answerWithAddress(q, aliased)
 	case name == zone:
 		return reply(q, dns.RcodeSuccess)
 	case inZone:
-		return c.answer(q, label)
+		return c.answer(q, c.qualify(label))
 	case dns.CountLabel(name) == 1 && isAddress: // other types are for top-level domains
-		if r := c.answer(q, strings.TrimSuffix(name, ".")); r.Rcode == dns.RcodeSuccess {
+		if r := c.answer(q, c.qualify(strings.TrimSuffix(name, "."))); r.Rcode == dns.RcodeSuccess {
 			return r
 		} else if outside := c.forward(q, transport, labelTimeout); outside.Rcode == dns.RcodeSuccess {
 			return outside
@@ -154,18 +157,40 @@ func (c *Caller) answer(q *dns.Msg, name string) *dns.Msg {
 		count("failed")
 		return reply(q, dns.RcodeServerFailure)
 	default:
-		count("service")
-		r := reply(q, dns.RcodeSuccess)
-		if address := c.p.addresses.assign(name); !address.IsValid() {
-			r.Rcode = dns.RcodeServerFailure
-		} else if question.Qtype == dns.TypeA || question.Qtype == dns.TypeANY {
-			header := dns.RR_Header{Name: question.Name, Rrtype: dns.TypeA, Class: dns.ClassINET, Ttl: ttlSeconds}
-			r.Answer = []dns.RR{&dns.A{Hdr: header, A: address.AsSlice()}}
-		}
-		return r
+		return c.answerWithAddress(q, name)
 	}
 	count("unknown")
 	return reply(q, dns.RcodeNameError)
+}
+
+func (c *Caller) answerWithAddress(q *dns.Msg, name string) *dns.Msg {
+	c.p.metrics.lookups.WithLabelValues("service").Inc()
+	r, question := reply(q, dns.RcodeSuccess), q.Question[0]
+	if address := c.p.addresses.assign(name); !address.IsValid() {
+		r.Rcode = dns.RcodeServerFailure
+	} else if question.Qtype == dns.TypeA || question.Qtype == dns.TypeANY {
+		header := dns.RR_Header{Name: question.Name, Rrtype: dns.TypeA, Class: dns.ClassINET, Ttl: ttlSeconds}
+		r.Answer = []dns.RR{&dns.A{Hdr: header, A: address.AsSlice()}}
+	}
+	return r
+}
+
+// qualify returns the name that SERVICE or TAG---SERVICE stands for in the workload's application. Without a
+// directory it cannot tell that the application lacks a service, so it never falls back to another.
+func (c *Caller) qualify(name string) string {
+	_, short, _ := naming.CutTag(name)
+	prefix, own := strings.TrimSuffix(name, short), c.cfg.Application+"-"+strings.ReplaceAll(short, "_", "-")
+	if aliased := c.cfg.Aliases[short]; aliased != "" {
+		return prefix + aliased
+	}
+	if c.cfg.Application == "" || naming.CheckServiceName(own) != nil {
+		return name
+	}
+	known := c.p.awaitDirectory()
+	if _, exists := c.p.describe(own); known && !exists {
+		return name
+	}
+	return prefix + own
 }
 
 // listen fetches the view that has a name's ports, and calls [CallerConfig.Listen]. If counts is set, a failure

@@ -188,6 +188,7 @@ func programFields(t service.Template) [][2]string {
 		{"host selector", selectorText(t.HostSelector)},
 		{"max processes", textIfSet(r.MaxProcesses)},
 		{"env", envText(t.Env)},
+		{"service aliases", envText(t.ServiceAliases)},
 	}
 }
 

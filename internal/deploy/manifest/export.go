@@ -35,7 +35,7 @@ func Export(w io.Writer, s *fairleadv1.Service, settings *fairleadv1.ServiceSett
 			Rollout: exportRollout(workloadpb.StrategyFromProto(s.GetStrategy())), settingsSpec: exportSettings(settings),
 		},
 	}
-	doc.Fairlead.applicationSpec = applicationSpec{t.Application, s.GetDependsOn()}
+	doc.Fairlead.applicationSpec = applicationSpec{t.Application, s.GetDependsOn(), t.ServiceAliases}
 	doc.Spec.Template = revisionTemplate{
 		Metadata: objectMeta{Name: t.Metadata.Name, Labels: t.Metadata.Labels, Annotations: exportAnnotations(t)},
 		Spec:     exportRevision(t),

@@ -48,6 +48,9 @@ func (s Service) Template(digest string) service.Template {
 	return t
 }
 
+// EditTemplate lets edit change the revision template.
+func (s *Service) EditTemplate(edit func(*service.Template)) { edit(&s.template) }
+
 // Request returns the request that applies s over the deployed service, which is nil if there is
 // none. digest is as for [Service.Template]. force asks for a new revision. Request fails if the
 // deployed service is in another namespace, lacks a variable whose value s has [Redacted], or has

@@ -98,7 +98,7 @@ func (t Template) Validate() error {
 	return cmp.Or(
 		t.checkKind(), t.checkCommand(), t.checkEnv(), t.checkSource(), t.checkSecrets(), t.checkProtocol(),
 		t.Resources.validate(), t.checkHostSelector(), t.checkPathsAndUser(), t.checkConcurrencyAndTimeouts(),
-		t.checkHandoverAndGroup(), t.checkSidecars(), t.checkRelease(), t.checkReleaseProgram(),
+		t.checkHandoverAndGroup(), t.checkSidecars(), t.checkServiceAliases(), t.checkRelease(), t.checkReleaseProgram(),
 	)
 }
 

@@ -146,4 +146,10 @@ type Attachment struct {
 	Backend string `json:"backend,omitempty"`
 	// HTTP1 is set if the backend's protocol is HTTP/1.1.
 	HTTP1 bool `json:"http1,omitempty"`
+	// Application and Aliases give the instance's lookups other names for services.
+	Application string            `json:"application,omitempty"`
+	Aliases     map[string]string `json:"aliases,omitempty"`
 }
+
+// MaxAttachmentBytes exceeds the size of any [Attachment] in JSON.
+const MaxAttachmentBytes = 64 << 10
