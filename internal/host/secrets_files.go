@@ -1,6 +1,7 @@
 package host
 
 import (
+	"bytes"
 	"cmp"
 	"errors"
 	"fmt"
@@ -47,16 +48,20 @@ func mkdirAll(root *os.Root, dir string, uid, gid int) error {
 }
 
 // writeSecretMounts stores a container's secret files in dir, and returns the mounts that expose them. Any
-// user in the container can read the files, so other users of the host must have no access to dir.
+// user in the container can read the files, so other users of the host must have no access to dir. Scripts are
+// executable.
 func writeSecretMounts(dir string, files map[string][]byte) (mounts []driver.Mount, err error) {
-	const mode = 0o444
 	for i, target := range slices.Sorted(maps.Keys(files)) {
 		source := filepath.Join(dir, fmt.Sprintf("secret-%d", i))
+		mode, isScript := fs.FileMode(0o444), bytes.HasPrefix(files[target], []byte("#!"))
+		if isScript {
+			mode = 0o555
+		}
 		// Chmod undoes the effect of the umask.
 		if err := cmp.Or(os.WriteFile(source, files[target], mode), os.Chmod(source, mode)); err != nil {
 			return nil, fmt.Errorf("cannot create secret file %s: %w", target, err)
 		}
-		mounts = append(mounts, driver.Mount{Source: source, Target: target})
+		mounts = append(mounts, driver.Mount{Source: source, Target: target, Executable: isScript})
 	}
 	return mounts, nil
 }

@@ -21,6 +21,12 @@ var (
 	imageReference = regexp.MustCompile(`^([\w.:\[\]-]+/)?\w[\w./-]*(:\w[\w.-]*)?(@sha256:[0-9a-f]+)?$`)
 )
 
+// DefaultCapabilities lists those that a container has unless it drops them. They are enough for an entrypoint
+// to prepare files and switch users.
+var DefaultCapabilities = []string{
+	"CHOWN", "DAC_OVERRIDE", "FOWNER", "FSETID", "KILL", "NET_BIND_SERVICE", "SETGID", "SETPCAP", "SETUID", "SYS_CHROOT",
+}
+
 // PinnedImage returns the image reference followed by its digest, such as "nginx:1.27@sha256:…".
 func (c Container) PinnedImage() string {
 	if c.Digest == "" || strings.Contains(c.Image, "@") {

@@ -93,12 +93,12 @@ func (b *bundle) create() error {
 	if err := cmp.Or(b.restoreImplicitDirs(), b.writeFiles()); err != nil {
 		return err
 	}
-	if err := cmp.Or(checkAccountFiles(), b.checkMountTargets(), b.setUser(), findProgram(b.Spec.Process, b.Volumes), b.setSeccomp()); err != nil {
+	if err := cmp.Or(checkAccountFiles(), b.checkMountTargets(), b.setUser(), findProgram(b.Spec.Process, b.Volumes, b.Mounts), b.setSeccomp()); err != nil {
 		return err
 	}
 	owner := fileOwnerIDs{b.Block, b.Spec.Process.User}
 	for _, m := range b.Mounts {
-		if err := grantFiles(m.Source, owner); err != nil {
+		if err := cmp.Or(grantFiles(m.Source, owner), b.keepNoExec(m.Source)); err != nil {
 			return err
 		}
 	}

@@ -22,6 +22,7 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/host/driver"
 )
 
 const maxAccountFileBytes = 4 << 20
@@ -188,8 +189,8 @@ func lookupUser(name string) (specs.User, error) {
 }
 
 // findProgram returns an error unless the mounted image contains the process's program, or a
-// volume may.
-func findProgram(p *specs.Process, volumes []service.VolumeMount) error {
+// volume or a mounted file may.
+func findProgram(p *specs.Process, volumes []service.VolumeMount, files []driver.Mount) error {
 	program, dirs := p.Args[0], []string{""}
 	for _, entry := range p.Env {
 		if list, ok := strings.CutPrefix(entry, "PATH="); ok && !strings.Contains(program, "/") {
@@ -205,6 +206,9 @@ func findProgram(p *specs.Process, volumes []service.VolumeMount) error {
 			if isWithin(file, v.Path) {
 				return nil
 			}
+		}
+		if slices.ContainsFunc(files, func(m driver.Mount) bool { return m.Executable && m.Target == file }) {
+			return nil
 		}
 		if _, info := statFile(file); info != nil && info.Mode()&0o111 != 0 {
 			return nil

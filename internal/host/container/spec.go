@@ -25,11 +25,6 @@ const defaultPath = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bi
 
 const defaultShmBytes = 64 << 20
 
-// defaultCapabilities is enough for an entrypoint to prepare files and switch users.
-var defaultCapabilities = []string{
-	"CHOWN", "DAC_OVERRIDE", "FOWNER", "FSETID", "KILL", "NET_BIND_SERVICE", "SETGID", "SETPCAP", "SETUID", "SYS_CHROOT",
-}
-
 // newProcess combines the image's defaults with the instance's settings. The user is set later, once
 // the image is mounted.
 func newProcess(spec driver.Spec, config v1.Config, net network) (*specs.Process, error) {
@@ -79,7 +74,7 @@ func command(t service.Template, config v1.Config, env map[string]string) []stri
 }
 
 func capabilities(drop []string) (kept []string) {
-	for _, name := range defaultCapabilities {
+	for _, name := range service.DefaultCapabilities {
 		if !slices.ContainsFunc(drop, func(d string) bool {
 			d = strings.TrimPrefix(strings.ToUpper(d), "CAP_")
 			return d == name || d == "ALL"
@@ -140,7 +135,6 @@ func mounts(spec driver.Spec) []specs.Mount {
 			Type: kind, Source: source, Destination: path.Clean(target), Options: strings.Fields("nosuid " + options),
 		}
 	}
-	readOnly := func(source, target string) specs.Mount { return mount("bind", source, target, "rbind ro nodev noexec") }
 	shmBytes := cmp.Or(spec.Template.Container.ShmBytes, defaultShmBytes)
 	all := []specs.Mount{
 		mount("sysfs", "sysfs", "/sys", "ro nodev noexec"),
@@ -172,7 +166,11 @@ func mounts(spec driver.Spec) []specs.Mount {
 		all = append(all, mount("tmpfs", "tmpfs", target, "ro nodev noexec mode=755"))
 	}
 	for _, m := range spec.Mounts {
-		all = append(all, readOnly(m.Source, m.Target))
+		options := "rbind ro nodev"
+		if !m.Executable {
+			options += " noexec"
+		}
+		all = append(all, mount("bind", m.Source, m.Target, options))
 	}
 	slices.SortStableFunc(all, func(a, b specs.Mount) int { return strings.Compare(a.Destination, b.Destination) })
 	return all

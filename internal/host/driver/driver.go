@@ -111,7 +111,10 @@ type User struct {
 }
 
 // Mount exposes the host's file or directory Source at Target, read-only.
-type Mount struct{ Source, Target string }
+type Mount struct {
+	Source, Target string
+	Executable     bool
+}
 
 // Volume is where a process finds one of its volumes.
 type Volume struct {
