@@ -40,7 +40,7 @@ var allowed = map[string]string{
 	"daemon":    framework + " stream deploy discovery access region backup api console gateway agent relay prober host",
 
 	"cli": "base schema bucket stream agent host prober/netprobe console backup/backupfile daemon/options " +
-		"deploy/manifest deploy/exposure deploy/image deploy/sourcedir " + workloadTypes,
+		"deploy/manifest deploy/compose deploy/exposure deploy/image deploy/sourcedir " + workloadTypes,
 }
 
 const (

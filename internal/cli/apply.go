@@ -15,15 +15,17 @@ import (
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
+	"github.com/fairlead-platform/fairlead/internal/deploy/compose"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/schema/apikind"
 )
 
 // fileFlags select a set of manifests.
 type fileFlags struct {
-	File  string `short:"f" name:"file" required:"" placeholder:"FILE|DIR|-" help:"YAML file, a directory to search for .yaml, .yml and .json files, or - for standard input."`
-	Prune bool   `name:"prune" help:"Delete what an earlier apply of this set created, and its manifests no longer declare."`
-	Set   string `name:"set" placeholder:"NAME" help:"Name of the set. Default: the path, after its Git repository's origin or else this machine's name."`
+	Files []string `short:"f" name:"file" required:"" sep:"none" placeholder:"FILE|DIR|-" help:"YAML file, a directory to search for .yaml, .yml and .json files, or - for standard input. For a Compose file, it may be repeated to merge others into it."`
+	Prune bool     `name:"prune" help:"Delete what an earlier apply of this set created, and its manifests no longer declare."`
+	Set   string   `name:"set" placeholder:"NAME" help:"Name of the set. Default: the path, after its Git repository's origin or else this machine's name. For a Compose file, application/APP."`
+	composeFlags
 }
 
 // readInput returns the contents of a file, or of standard input for "-".
@@ -46,11 +48,13 @@ func (inv *invocation) readInput(name string) ([]byte, error) {
 
 // read returns the names and contents of the files.
 func (f fileFlags) read(c *invocation) (names []string, texts [][]byte, err error) {
-	names = []string{f.File}
-	if info, _ := os.Stat(f.File); f.File != "-" && info != nil && info.IsDir() {
-		if names, err = findManifests(f.File, map[string]bool{}); err != nil {
-			return nil, nil, errcode.New(errcode.Invalid, "", "cannot read %s: %w", f.File, err)
+	names, first := f.Files, f.Files[0]
+	if info, _ := os.Stat(first); len(names) == 1 && first != "-" && info != nil && info.IsDir() {
+		if names, err = findManifests(first, map[string]bool{}); err != nil {
+			return nil, nil, errcode.New(errcode.Invalid, "", "cannot read %s: %w", first, err)
 		}
+	} else if override := compose.OverrideFile(first); len(names) == 1 && override != "" {
+		names = []string{first, override}
 	}
 	for _, name := range names {
 		text, readErr := c.readInput(name)
@@ -86,8 +90,8 @@ func findManifests(dir string, visited map[string]bool) (names []string, _ error
 // setName returns a name that is the same wherever a repository is checked out, and differs between
 // repositories. It is empty for standard input.
 func (f fileFlags) setName(c *invocation) string {
-	path, err := filepath.EvalSymlinks(f.File)
-	if f.Set != "" || f.File == "-" || err != nil {
+	path, err := filepath.EvalSymlinks(f.Files[0])
+	if f.Set != "" || f.Files[0] == "-" || err != nil {
 		return f.Set
 	}
 	path, _ = filepath.Abs(path) // fails only without a working directory
@@ -139,6 +143,11 @@ func (cmd *applyCmd) Run(c *invocation) error {
 		return err
 	}
 	defer set.close()
+	if cmd.DryRun && set.compose != nil {
+		if _, err := c.env.Stdout.Write(set.compose.Printable); err != nil {
+			return err
+		}
+	}
 	cl, err := c.dial()
 	if err == nil {
 		defer cl.close()
@@ -170,7 +179,7 @@ func (cmd *applyCmd) Run(c *invocation) error {
 
 func (set manifestSet) printDryRun(c *invocation, cl *client, complete, force bool) error {
 	others, denied, err := set.dryRun(c, cl, complete, force)
-	if err == nil {
+	if err == nil && set.compose == nil { // otherwise the output is the manifests
 		_, err = set.printDifferences(c, cl, false, others)
 	}
 	if err != nil {

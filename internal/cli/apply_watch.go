@@ -3,6 +3,7 @@ package cli
 import (
 	"bytes"
 	"context"
+	"slices"
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
@@ -16,7 +17,7 @@ const (
 
 // watch applies the files whenever they change, until the command is interrupted.
 func (cmd *applyCmd) watch(c *invocation) error {
-	if cmd.File == "-" || cmd.DryRun || cmd.Force || cmd.Verify {
+	if slices.Contains(cmd.Files, "-") || cmd.DryRun || cmd.Force || cmd.Verify {
 		return errcode.New(errcode.Invalid, "", "--watch cannot be combined with standard input, --dry-run, --force or --verify")
 	}
 	read := func() ([]byte, error) {

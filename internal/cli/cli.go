@@ -221,6 +221,9 @@ func (inv *invocation) run(kctx *kong.Context) error {
 		return errcode.New(errcode.Invalid, "run it on a Linux machine, and connect from this one with `fairlead auth login URL`",
 			"`%s` runs only on Linux", n.FullPath())
 	}
+	if err := expandShortName(inv, kctx.Selected()); err != nil {
+		return err
+	}
 	if err := removeKind(inv, kctx.Selected()); err != nil {
 		return err
 	}

@@ -12,6 +12,7 @@ import (
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
+	"github.com/fairlead-platform/fairlead/internal/deploy/compose"
 	"github.com/fairlead-platform/fairlead/internal/deploy/image"
 	"github.com/fairlead-platform/fairlead/internal/deploy/manifest"
 	"github.com/fairlead-platform/fairlead/internal/schema/apikind"
@@ -27,6 +28,7 @@ type manifestSet struct {
 	keptSecrets []string // declared without their values
 	keep        []string // see ApplyResourcesRequest
 	resources   []*fairleadv1.Resource
+	compose     *compose.Application // nil unless the manifests are its translation
 }
 
 type manifestJob struct {
@@ -93,6 +95,13 @@ func (f fileFlags) loadManifests(c *invocation) (set manifestSet, err error) {
 		return set, err
 	}
 	set = manifestSet{name: f.setName(c), prune: f.Prune, secrets: map[string]manifest.Secret{}}
+	if set.compose, err = f.translateCompose(c, names, texts); err != nil {
+		return set, err
+	} else if set.compose != nil {
+		// One file can be applied as several applications, which must not prune each other.
+		set.name = cmp.Or(f.Set, "application/"+set.compose.Name)
+		names, texts = names[:1], [][]byte{set.compose.Manifests}
+	}
 	dirs := map[any]string{} // the directory of the file that declares each workload, secret and resource
 	file, problems := manifest.ParseAll(texts, func(i int, file *manifest.File) {
 		for _, s := range file.Services[len(set.services):] {
@@ -112,24 +121,29 @@ func (f fileFlags) loadManifests(c *invocation) (set manifestSet, err error) {
 			declare(name)
 		}
 	})
-	label := func(name string) string { return cmp.Or(map[string]string{"-": "stdin"}[name], name) }
 	for i, name := range names {
 		for _, p := range problems[i] {
-			fmt.Fprintln(c.env.Stderr, sanitize(p.Describe(label(name))))
+			if set.compose == nil || p.IsError() { // the translation has reported the warnings
+				fmt.Fprintln(c.env.Stderr, sanitize(p.Describe(fileLabel(name))))
+			}
 		}
 	}
 	switch hint := "see docs/reference/manifest.md, or run `fairlead get schema`"; {
 	case file == nil:
-		return set, errcode.New(errcode.Invalid, hint, "%s has errors; nothing was changed", label(f.File))
+		return set, errcode.New(errcode.Invalid, hint, "%s has errors; nothing was changed", fileLabel(f.Files[0]))
 	case file.Empty() && !f.Prune:
-		return set, errcode.New(errcode.Invalid, hint, "%s contains no manifests", label(f.File))
+		return set, errcode.New(errcode.Invalid, hint, "%s contains no manifests", fileLabel(f.Files[0]))
 	}
 	if set.resources = file.Resources; !file.Empty() {
 		for _, name := range file.Skipped {
 			set.keep = append(set.keep, "Service/"+name)
 		}
 	}
-	err = set.resolveReferences(c, file, dirs)
+	if set.compose != nil {
+		set.secrets = file.Secrets // the values are literal, even if they look like references
+	} else {
+		err = set.resolveReferences(c, file, dirs)
+	}
 	for _, s := range set.programs() {
 		if err != nil {
 			break
@@ -143,6 +157,8 @@ func (f fileFlags) loadManifests(c *invocation) (set manifestSet, err error) {
 	}
 	return set, err
 }
+
+func fileLabel(name string) string { return cmp.Or(map[string]string{"-": "stdin"}[name], name) }
 
 // resolveReference returns what a value such as ${env:NAME} stands for, or [apikind.Hidden] to keep the stored
 // value if the variable is not set. Paths are relative to dir. field is empty for the value of a secret.
@@ -239,6 +255,9 @@ func (set *manifestSet) buildRequests(c *invocation, cl *client, force bool) err
 	for _, s := range set.services {
 		deployed, err := c.findService(cl, s.Name)
 		if err == nil {
+			err = set.keepSettings(c, cl, &s.Service, cmp.Or(deployed.GetLastSuccessful(), deployed.GetService()))
+		}
+		if err == nil {
 			s.request, err = s.Request(deployed, s.digest, force)
 		}
 		if err != nil {
@@ -259,7 +278,12 @@ func (set *manifestSet) buildRequests(c *invocation, cl *client, force bool) err
 	}
 	for _, j := range set.jobs {
 		var err error
-		if j.base, err = c.findJob(cl, j.Name); err == nil {
+		if j.base, err = c.findJob(cl, j.Name); err == nil && j.base != nil {
+			spec := j.base.GetSpec()
+			err = set.keepSettings(c, cl, &j.Service,
+				&fairleadv1.Service{Template: spec.GetTemplate(), Labels: spec.GetLabels(), Annotations: spec.GetAnnotations()})
+		}
+		if err == nil {
 			j.request, err = j.Request(j.base, j.program.digest, force)
 		}
 		if err != nil {

@@ -72,6 +72,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/stream/acks"
 	"github.com/fairlead-platform/fairlead/internal/stream/viewstream"
 	"github.com/fairlead-platform/fairlead/internal/testutil/hosttest"
+	"github.com/fairlead-platform/fairlead/internal/testutil/imagetest"
 	"github.com/fairlead-platform/fairlead/internal/testutil/porttest"
 	"github.com/fairlead-platform/fairlead/view"
 )
@@ -129,6 +130,10 @@ func TestScripts(t *testing.T) {
 		Cmds: map[string]func(*testscript.TestScript, bool, []string){
 			"server": func(ts *testscript.TestScript, _ bool, args []string) {
 				ts.Check(ts.Value("server").(*fakeServer).do(args))
+			},
+			// "image" sets $IMAGE to an empty image in a registry.
+			"image": func(ts *testscript.TestScript, _ bool, _ []string) {
+				ts.Setenv("IMAGE", imagetest.StartRegistry(t).Push(t, "app:1", imagetest.Image(t, imagetest.Config{})).Image)
 			},
 			// "exits CODE ARGS..." runs fairlead and checks its exit code.
 			"exits": func(ts *testscript.TestScript, _ bool, args []string) {

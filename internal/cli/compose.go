@@ -1,0 +1,131 @@
+package cli
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"os"
+	"slices"
+	"strings"
+
+	"github.com/alecthomas/kong"
+
+	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/base/errcode"
+	"github.com/fairlead-platform/fairlead/internal/deploy/compose"
+	"github.com/fairlead-platform/fairlead/internal/deploy/manifest"
+	"github.com/fairlead-platform/fairlead/internal/schema/apikind"
+	"github.com/fairlead-platform/fairlead/internal/schema/naming"
+)
+
+// composeFlags select a Compose project, as those of `docker compose` do.
+type composeFlags struct {
+	App     string   `name:"app" placeholder:"NAME" help:"Name of a Compose file's application. Default: $$FAIRLEAD_APP, then Compose's project name."`
+	Profile []string `name:"profile" placeholder:"NAME" help:"Also deploy the Compose services that have this profile. May be repeated."`
+	EnvFile []string `name:"env-file" sep:"none" placeholder:"FILE" help:"Read a Compose file's variables from this file instead of .env. May be repeated."`
+}
+
+// translateCompose translates the files that f has read and prints their problems. It returns nil if they are
+// manifests.
+func (f fileFlags) translateCompose(c *invocation, names []string, texts [][]byte) (*compose.Application, error) {
+	switch i := slices.IndexFunc(texts, compose.IsCompose); {
+	case i < 0 && (len(f.Files) > 1 || f.App != "" || len(f.Profile)+len(f.EnvFile) > 0):
+		return nil, errcode.New(errcode.Invalid, "to apply several manifests, put them in a directory",
+			"--app, --profile, --env-file and a second --file need a Compose file")
+	case i < 0:
+		return nil, nil
+	case i > 0 || names[0] != f.Files[0]:
+		return nil, errcode.New(errcode.Invalid, "apply it by itself, with -f "+names[i], "%s is a Compose file, not a manifest", names[i])
+	}
+	if len(names) > len(f.Files) {
+		fmt.Fprintf(c.env.Stderr, "Merging %s into %s.\n", sanitize(names[1]), sanitize(names[0]))
+	}
+	var files []compose.File
+	for i, name := range names {
+		files = append(files, compose.File{Name: name, Text: texts[i]})
+	}
+	app, problems := compose.Translate(c.ctx, files, compose.Options{
+		Application: cmp.Or(f.App, c.env.Getenv("FAIRLEAD_APP")), Profiles: f.Profile, EnvFiles: f.EnvFile, Environ: os.Environ(),
+	})
+	for _, p := range problems {
+		fmt.Fprintln(c.env.Stderr, sanitize(p.Describe(fileLabel(names[0]))))
+	}
+	if app == nil {
+		return nil, errcode.New(errcode.Invalid, "see docs/howto/compose.md", "%s has errors; nothing was changed", fileLabel(names[0]))
+	}
+	return app, nil
+}
+
+// keepSettings gives a workload from a Compose file the deployed settings that the file cannot know.
+func (set *manifestSet) keepSettings(c *invocation, cl *client, s *manifest.Service, deployed *fairleadv1.Service) error {
+	if set.compose == nil {
+		return nil
+	}
+	for _, r := range set.resources {
+		if r.GetName() == s.Name && r.GetService().GetPolicy() != nil && deployed != nil && !deployed.GetDeleted() {
+			stored, err := c.getResource(cl, ref{serviceKind, s.Name})
+			if err != nil && !errors.Is(err, errcode.NotFound) {
+				return err
+			}
+			set.compose.KeepPolicy(s.Name, r.GetService(), stored.GetService().GetPolicy())
+		}
+	}
+	return set.compose.Keep(s, deployed)
+}
+
+// namesWorkload reports whether a command's first argument is a workload's name, or begins with one.
+func namesWorkload(command *kong.Node) bool {
+	if len(command.Positional) == 0 {
+		return false
+	}
+	arg := command.Positional[0]
+	noun := arg.Tag.Get("noun")
+	return noun == "service" || noun == "job" || strings.HasPrefix(arg.Name, "service") || command.Name == "port-forward"
+}
+
+// expandShortName replaces NAME in a command's argument with APP-NAME, if that is a workload of the application
+// that $FAIRLEAD_APP or the Compose file in the working directory selects.
+func expandShortName(inv *invocation, command *kong.Node) error {
+	namesApplication := func(f *kong.Flag) bool { return f.Name == "app" && !f.Target.IsZero() }
+	if !namesWorkload(command) || slices.ContainsFunc(command.Flags, namesApplication) {
+		return nil
+	}
+	arg := command.Positional[0].Target
+	short, rest, qualified := strings.Cut(arg.String(), "/")
+	if short == "" || qualified && (apikind.Lookup(short) != nil || slices.Contains([]string{"pool", "job", "run", "secret", "volume"}, short)) ||
+		command.Name == "get" && inv.opts.Get.Of != "" {
+		return nil
+	}
+	app, origin := inv.env.Getenv("FAIRLEAD_APP"), "$FAIRLEAD_APP"
+	if app == "" {
+		var err error
+		if app, err = compose.ApplicationIn(".", os.Environ()); err != nil {
+			return errcode.New(errcode.Invalid, "set $FAIRLEAD_APP, or use another directory", "cannot tell the Compose file's application: %w", err)
+		}
+		origin = "the Compose file in this directory"
+	}
+	name := app + "-" + strings.NewReplacer("_", "-", ".", "-").Replace(strings.ToLower(short))
+	if app == "" || naming.CheckServiceName(name) != nil {
+		return nil
+	}
+	cl, err := inv.dial()
+	if err != nil {
+		return err
+	}
+	defer cl.close()
+	deployed, err := inv.findService(cl, name)
+	owner := deployed.GetService().GetTemplate().GetApplication()
+	if deployed == nil && err == nil {
+		var job *fairleadv1.Job
+		job, err = inv.findJob(cl, name)
+		owner = job.GetSpec().GetTemplate().GetApplication()
+	}
+	if err != nil && !errors.Is(err, errcode.Forbidden) {
+		return err // the short name may belong to another workload
+	}
+	if owner == app {
+		fmt.Fprintf(inv.env.Stderr, "Using %s, because of %s.\n", name, origin)
+		arg.SetString(strings.TrimSuffix(name+"/"+rest, "/"))
+	}
+	return nil
+}

@@ -1,0 +1,145 @@
+package compose
+
+import (
+	"cmp"
+	"reflect"
+	"slices"
+	"strings"
+
+	"github.com/compose-spec/compose-go/v2/types"
+
+	"github.com/fairlead-platform/fairlead/internal/deploy/manifest"
+)
+
+// fieldRules classifies the fields of one of Compose's types, by lists of names that are separated by spaces.
+// A field in neither list is refused, so that one that Compose adds later is never silently ignored.
+type fieldRules struct {
+	accepted string // translated, or harmless
+	ignored  string // accepted with a warning
+}
+
+var (
+	serviceFields = fieldRules{
+		accepted: "annotations attach build cap_add cap_drop command configs container_name cpus depends_on deploy develop " +
+			"entrypoint env_file environment expose extends healthcheck hostname image label_file labels links log_driver " +
+			"log_opt logging mem_limit mem_reservation name network_mode networks pids_limit ports profiles pull_policy " +
+			"read_only restart scale secrets security_opt shm_size stop_grace_period stop_signal tmpfs user volumes working_dir",
+		ignored: "blkio_config cpu_shares cpuset domainname init mem_swappiness memswap_limit oom_kill_disable oom_score_adj " +
+			"platform pull_refresh_after stdin_open storage_opt tty ulimits",
+	}
+	deployFields = fieldRules{
+		accepted: "endpoint_mode labels mode replicas resources restart_policy", ignored: "rollback_config update_config",
+	}
+	resourceFields = fieldRules{accepted: "cpus memory pids"}
+	buildFields    = fieldRules{
+		accepted: "args cache_from cache_to context dockerfile labels provenance sbom tags target",
+		ignored:  "network no_cache no_cache_filter platforms pull shm_size ulimits",
+	}
+	attachmentFields = fieldRules{accepted: "aliases gw_priority priority"}
+	volumeFields     = fieldRules{accepted: "driver external labels name"}
+	fileFields       = fieldRules{accepted: "content environment external file labels name"}
+)
+
+// advice replaces the general advice for some of the fields that are refused or ignored.
+var advice = map[string]string{
+	"dockerfile_inline": "put it in a file",
+	"driver_opts":       externalVolumeAdvice,
+	"external_links":    "call the other service by its name, or use x-fairlead.serviceAliases",
+	"extra_hosts":       "containers reach their host as host.containers.internal",
+	"init":              "stop signals reach the program anyway, but it must reap its own orphans",
+	"ipv4_address":      "call the service by its name",
+	"placement":         "use x-fairlead.nodeSelector",
+	"platform":          "hosts run the image for their own platform",
+	"update_config":     "use x-fairlead.rollout",
+	"volumes_from":      "mount the same named volume in both services",
+}
+
+const externalVolumeAdvice = "mount the storage on a host, start that with --volume NAME=DIR, and use an external volume NAME"
+
+// check reports the fields that are set in value, which is a struct or a pointer to one.
+func (t *translator) check(parent string, value any, rules fieldRules) {
+	v := reflect.Indirect(reflect.ValueOf(value))
+	if !v.IsValid() {
+		return
+	}
+	for _, f := range reflect.VisibleFields(v.Type()) {
+		name, _, _ := strings.Cut(f.Tag.Get("yaml"), ",")
+		switch {
+		case name == "" || name == "-" || name[0] == '#' || hasWord(rules.accepted, name) || isEmpty(v.FieldByIndex(f.Index)):
+		case hasWord(rules.ignored, name):
+			t.add(manifest.NoEffect, parent+"."+name, "%s", strings.TrimSuffix("has no effect: "+advice[name], ": "))
+		default:
+			t.refuse(parent+"."+name, "", advice[name])
+		}
+	}
+}
+
+func isEmpty(v reflect.Value) bool {
+	v = reflect.Indirect(v)
+	return !v.IsValid() || v.IsZero() || (v.Kind() == reflect.Map || v.Kind() == reflect.Slice) && v.Len() == 0
+}
+
+// refuse reports an unsupported field, or one of its values. value and advice may be empty.
+func (t *translator) refuse(path, value, advice string) {
+	t.add(manifest.Unsupported, path, "%s; %s", strings.TrimSpace(value+" is not supported"),
+		cmp.Or(advice, "remove it if the service can run without it"))
+}
+
+// checkFields reports the settings of w that are not translated.
+func (t *translator) checkFields(w *workload) {
+	t.check(w.at(""), w.ServiceConfig, serviceFields)
+	t.check(w.at("build"), w.Build, buildFields)
+	if d := w.Deploy; d != nil {
+		t.check(w.at("deploy"), d, deployFields)
+		t.check(w.at("deploy.resources.limits"), d.Resources.Limits, resourceFields)
+		t.check(w.at("deploy.resources.reservations"), d.Resources.Reservations, resourceFields)
+		if strings.HasPrefix(d.Mode, "global") {
+			t.refuse(w.at("deploy.mode"), d.Mode, "set deploy.replicas")
+		}
+	}
+	if !slices.Contains([]string{"", "bridge", "default"}, w.NetworkMode) {
+		t.refuse(w.at("network_mode"), w.NetworkMode, "each container has its own network, and calls services by name")
+	}
+	for _, option := range w.SecurityOpt {
+		if !strings.HasPrefix(option, "no-new-privileges") { // which always applies
+			t.refuse(w.at("security_opt"), option, "")
+		}
+	}
+	if w.StopSignal != "" && !hasWord("SIGTERM TERM 15", w.StopSignal) {
+		t.add(manifest.NoEffect, w.at("stop_signal"), "has no effect: the image's STOPSIGNAL applies")
+	}
+	if !slices.Contains([]string{"", types.PullPolicyMissing, types.PullPolicyIfNotPresent}, w.PullPolicy) && w.Build == nil {
+		t.add(manifest.NoEffect, w.at("pull_policy"), "has no effect: a tag is resolved when the service changes, or with --force")
+	}
+	if w.hasProxyLabels() {
+		t.add(manifest.NotEnforced, w.at("labels"), "a reverse proxy's labels have no effect, including any that restrict access")
+	}
+	for name, attachment := range w.Networks {
+		t.check(w.at("networks."+name), attachment, attachmentFields)
+		if n := t.project.Networks[name]; n.Internal {
+			t.add(manifest.NotEnforced, "networks."+name+".internal", "is not enforced: containers can make outbound connections")
+		} else if n.External {
+			t.add(manifest.Differs, "networks."+name+".external", "other applications' services are called as APP-NAME, if they allow it")
+		}
+	}
+	for _, other := range t.workloads {
+		shared := false
+		for name := range w.Networks {
+			_, attached := other.Networks[name]
+			shared = shared || attached
+		}
+		if !shared && len(w.Networks) > 0 && len(other.Networks) > 0 {
+			t.add(manifest.NotEnforced, "networks", "do not separate services: all of an application's can call each other, "+
+				"unless x-fairlead.policy.allowedCallers says otherwise")
+		}
+	}
+}
+
+func (w *workload) hasProxyLabels() bool {
+	for key, value := range w.Labels {
+		if key == "caddy" || strings.HasPrefix(key, "traefik.") && (key != "traefik.enable" || value != "false") {
+			return true
+		}
+	}
+	return false
+}

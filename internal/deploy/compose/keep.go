@@ -1,0 +1,75 @@
+package compose
+
+import (
+	"cmp"
+	"slices"
+
+	"google.golang.org/protobuf/proto"
+
+	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/deploy/manifest"
+	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/deploy/workloadpb"
+	"github.com/fairlead-platform/fairlead/internal/schema/naming"
+)
+
+// Keep gives one of a's workloads the deployed settings for which Compose has no field, unless its x-fairlead
+// has them. A manifest would reset them. deployed may be nil, or describe a job.
+func (a *Application) Keep(s *manifest.Service, deployed *pb.Service) error {
+	if deployed == nil || deployed.GetDeleted() {
+		return nil
+	}
+	old, ext := workloadpb.TemplateFromProto(deployed.GetTemplate()), a.extensions[s.Name]
+	if old.Application != "" && old.Application != a.Name {
+		return naming.Invalidf("rename the service, or choose another --app", "the name is taken by the application %s", old.Application)
+	}
+	keep := func(key string, restore func()) {
+		if _, given := ext.Settings[key]; !given {
+			restore()
+		}
+	}
+	s.EditTemplate(func(t *service.Template) {
+		if t.Kind != old.Kind {
+			return // the request reports that
+		}
+		if ext.PullSecret == nil && s.Build == nil {
+			t.Container.PullSecret = old.Container.PullSecret
+		}
+		if ext.NodeSelector == nil {
+			t.HostSelector = old.HostSelector
+		}
+		keep("release", func() { t.ReleaseCommand, t.ReleaseTimeout = old.ReleaseCommand, old.ReleaseTimeout })
+		keep("mtls", func() { t.MTLS = old.MTLS })
+		keep("drain", func() { t.Drain = old.Drain })
+		if t.Queue = old.Queue; t.EffectiveProtocol() != old.EffectiveProtocol() {
+			return
+		}
+		if ext.Timeout == nil {
+			t.RequestTimeout = old.RequestTimeout
+		}
+		if ext.Concurrency == nil {
+			t.Concurrency = old.Concurrency
+		}
+		keep("sessionAffinity", func() { t.SessionAffinity = old.SessionAffinity })
+		keep("idempotent", func() { t.Idempotent = old.Idempotent })
+		keep("hostNames", func() { s.HostNames = deployed.GetHostNames() })
+		keep("rollout", func() { s.Strategy = workloadpb.StrategyFromProto(deployed.GetStrategy()) })
+	})
+	s.Labels, s.Annotations = deployed.GetLabels(), deployed.GetAnnotations()
+	return nil
+}
+
+// KeepPolicy is like [Application.Keep] for the policy of a private service. The callers that the translation
+// allows are added to the stored policy, which may be nil.
+func (a *Application) KeepPolicy(name string, settings *pb.ServiceSettings, stored *pb.ServicePolicy) {
+	if _, given := a.extensions[name].Settings["policy"]; given || settings.GetPolicy() == nil {
+		return
+	}
+	policy := proto.CloneOf(cmp.Or(stored, &pb.ServicePolicy{}))
+	for _, caller := range settings.GetPolicy().GetAllowedCallers() {
+		if !slices.Contains(policy.AllowedCallers, caller) {
+			policy.AllowedCallers = append(policy.AllowedCallers, caller)
+		}
+	}
+	settings.Policy = policy
+}

@@ -1,0 +1,331 @@
+package compose
+
+import (
+	"bytes"
+	"cmp"
+	"errors"
+	"fmt"
+	"io/fs"
+	"maps"
+	"os"
+	"path"
+	"path/filepath"
+	"slices"
+	"strings"
+
+	"github.com/compose-spec/compose-go/v2/types"
+
+	"github.com/fairlead-platform/fairlead/internal/deploy/manifest"
+	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+)
+
+// mount is a volume, a secret, files of the project or, if it is none of these, an empty directory.
+type mount struct {
+	field    string // in the service
+	target   string
+	readOnly bool
+
+	volume, subPath string
+	dataDir         string // the directory of the project that the volume stands for
+
+	secret string            // one that has a single value
+	files  map[string][]byte // by path below target; a single file has the path "."
+}
+
+// Limits on the files of one mount. They become a secret, and each is mounted separately.
+const (
+	maxFiles     = 100
+	maxFileBytes = service.MaxSecretBytes
+)
+
+// findMounts collects w's volumes, files, secrets and configs.
+func (t *translator) findMounts(w *workload) {
+	for i, v := range w.Volumes {
+		m := mount{field: fmt.Sprintf("volumes[%d]", i), target: path.Clean(v.Target), readOnly: v.ReadOnly}
+		if v.Volume != nil {
+			m.subPath = v.Volume.Subpath
+		}
+		switch {
+		case v.Type == types.VolumeTypeBind:
+			if !t.bind(w, &m, v.Source) {
+				continue
+			}
+		case v.Type == types.VolumeTypeTmpfs:
+		case v.Type != types.VolumeTypeVolume:
+			t.refuse(w.at(m.field), "the type "+v.Type, "")
+		case v.Source != "":
+			m.volume = t.namedVolume(v.Source)
+		case w.GetScale() > 1:
+			t.add(manifest.Differs, w.at(m.field), "each replica gets an empty directory, which is lost when it exits; "+
+				"to keep the data, name the volume")
+		default:
+			m.volume = t.claim("volume", w.Name+m.target, w.at(m.field), w.at(m.field))
+		}
+		w.mounts = append(w.mounts, m)
+	}
+	for _, entry := range w.Tmpfs {
+		target, _, _ := strings.Cut(entry, ":")
+		w.mounts = append(w.mounts, mount{field: "tmpfs", target: path.Clean(target)})
+	}
+	t.keepServerData(w)
+	for _, s := range w.Secrets {
+		t.mountObject(w, "secrets", types.FileReferenceConfig(s), types.FileObjectConfig(t.project.Secrets[s.Source]))
+	}
+	for _, c := range w.Configs {
+		t.mountObject(w, "configs", types.FileReferenceConfig(c), types.FileObjectConfig(t.project.Configs[c.Source]))
+	}
+}
+
+// keepServerData adds the anonymous volume that Docker would create for a well-known image.
+func (t *translator) keepServerData(w *workload) {
+	writable := func(m mount) bool {
+		return !m.readOnly && (m.volume+m.dataDir != "" || strings.HasPrefix(m.target, w.server.dataDir))
+	}
+	if w.server.dataDir == "" || w.GetScale() > 1 || slices.ContainsFunc(w.mounts, writable) {
+		return
+	}
+	m := mount{field: "volumes", target: w.server.dataDir}
+	m.volume = t.claim("volume", w.Name+m.target, w.at(m.field), w.at(m.field))
+	t.add(manifest.Differs, w.at(""), "has no volume, so %s is kept in the volume %s", m.target, m.volume)
+	w.mounts = append(w.mounts, m)
+}
+
+func (t *translator) namedVolume(key string) string {
+	v, at := t.project.Volumes[key], "volumes."+key
+	if t.check(at, v, volumeFields); v.Driver != "" && v.Driver != "local" {
+		t.refuse(at+".driver", v.Driver, externalVolumeAdvice)
+	}
+	if v.External {
+		return cmp.Or(v.Name, key)
+	}
+	return t.claim("volume", key, at, at)
+}
+
+// mountObject mounts a secret or a config. Both become secrets.
+func (t *translator) mountObject(w *workload, section string, ref types.FileReferenceConfig, o types.FileObjectConfig) {
+	at, dir, suffix := section+"."+ref.Source, "/run/secrets", ""
+	if section == "configs" {
+		dir, suffix = "/", ".config"
+	}
+	m := mount{field: section, target: cmp.Or(ref.Target, ref.Source), readOnly: true, secret: cmp.Or(o.Name, ref.Source)}
+	if !path.IsAbs(m.target) {
+		m.target = path.Join(dir, m.target)
+	}
+	if t.check(at, o, fileFields); !o.External {
+		value := []byte(o.Content)
+		if o.File != "" {
+			files, err := readFiles(o.File)
+			if value = files["."]; err != nil || value == nil {
+				t.add(manifest.Invalid, at+".file", "cannot read %s: %v", t.relative(o.File), cmp.Or(err, errors.New("it is not a file")))
+			}
+		} else if o.Environment != "" && o.Content == "" {
+			t.add(manifest.Invalid, at+".environment", "the variable %s is not set", o.Environment)
+		}
+		m.secret = t.claim(strings.TrimSuffix(section, "s"), ref.Source, at, at) + suffix
+		if t.secrets[m.secret] = (service.SecretValues{"value": value}); section == "configs" {
+			m.files = map[string][]byte{".": value} // for findCalls
+		}
+	}
+	w.mounts = append(w.mounts, m)
+}
+
+// relative returns a path relative to the project's directory, for messages and names.
+func (t *translator) relative(name string) string {
+	if rel, err := filepath.Rel(t.project.WorkingDir, name); err == nil {
+		return filepath.ToSlash(rel)
+	}
+	return name
+}
+
+func isWithin(name, dir string) bool {
+	rel, err := filepath.Rel(dir, name)
+	return err == nil && filepath.IsLocal(rel)
+}
+
+// inProject reports whether name is in the project's directory, or in the Git repository around that.
+func (t *translator) inProject(name string) bool {
+	root := t.project.WorkingDir
+	for dir := root; dir != filepath.Dir(dir); dir = filepath.Dir(dir) {
+		if _, err := os.Stat(filepath.Join(dir, ".git")); err == nil {
+			root = dir
+			break
+		}
+	}
+	return isWithin(name, root)
+}
+
+// configDirs are the directories of a container that programs only read, even if the file lets them write.
+var configDirs = lazyRegexp(`^/(etc|usr/local/etc|usr/share/nginx|docker-entrypoint[^/]*)(/|$)`)
+
+// bind completes m for a bind mount, and reports whether to mount it. The path is on the user's machine, so the
+// container can get a read-only copy of what it holds, or a volume in its place, but never both.
+func (t *translator) bind(w *workload, m *mount, source string) bool {
+	at, rel := w.at(m.field), t.relative(source)
+	switch {
+	case source == "/etc/localtime" || source == "/etc/timezone":
+		if w.Environment["TZ"] == nil {
+			t.add(manifest.NoEffect, at, "%s is not mounted; for a time zone other than UTC, set the variable TZ", source)
+		}
+		return false
+	case hasWord("docker.sock podman.sock containerd.sock", filepath.Base(source)):
+		t.refuse(at, "the Docker socket", "")
+		return false
+	case !t.inProject(source):
+		t.refuse(at, "the host path "+source, "use a named volume, or "+externalVolumeAdvice)
+		return false
+	}
+	files, err := readFiles(source)
+	content, isFile := files["."]
+	absent := errors.Is(err, fs.ErrNotExist) && len(files) == 0
+	if info, _ := os.Stat(source); info != nil {
+		absent, isFile = false, !info.IsDir()
+	}
+	ext := path.Ext(strings.TrimPrefix(path.Base(m.target), "."))
+	switch {
+	case absent && ext != "" && ext != ".d":
+		t.add(manifest.Invalid, at, "the file %s does not exist; if it is a directory, create it", rel)
+	case absent || err == nil && len(files) == 0:
+		m.dataDir = source
+		return true
+	case isFile && !m.readOnly && err == nil && (len(content) == 0 || bytes.IndexByte(content, 0) >= 0):
+		t.add(manifest.Unsupported, at, "%s appears to hold data, but a mounted file is read-only; "+
+			"mount a named volume on its directory, or add :ro", rel)
+	case err == nil && (m.readOnly || isFile || configDirs().MatchString(m.target)):
+		if m.files = files; !m.readOnly {
+			t.add(manifest.Differs, at, "%s is copied, and is read-only; to confirm that, add :ro", rel)
+		}
+		m.readOnly = true
+		return true
+	case isFile:
+		t.add(manifest.Unsupported, at, "cannot copy %s: %v; add it to the image", rel, err)
+	default:
+		t.refuseDirectory(w, at, source, err == nil)
+	}
+	return false
+}
+
+func (t *translator) refuseDirectory(w *workload, at, source string, small bool) {
+	rel := t.relative(source)
+	key := cmp.Or(dnsLabel(rel), "data")
+	advice := fmt.Sprintf("If it is data, run `fairlead volume import %s-%s %s`, and mount the named volume %[2]s instead",
+		t.application, key, service.ShellQuote([]string{source}))
+	if b := t.buildOf(w); b != nil && isWithin(source, b.Context) {
+		advice = "If the image is built with these files, remove the mount. " + advice
+	}
+	if small {
+		advice += ". If the service only reads it, add :ro"
+	}
+	t.add(manifest.Unsupported, at, "the directory %s is not empty, and is not on the hosts. %s", rel, advice)
+}
+
+// readFiles returns the contents of a file, under the path ".", or of the files below a directory.
+func readFiles(root string) (map[string][]byte, error) {
+	files, size := map[string][]byte{}, int64(0)
+	root, err := filepath.EvalSymlinks(root)
+	if err != nil {
+		return nil, err
+	}
+	return files, filepath.WalkDir(root, func(name string, entry fs.DirEntry, err error) error {
+		if err != nil || entry.IsDir() || name != root && hasWord(".gitkeep .gitignore .keep .DS_Store", entry.Name()) {
+			return err
+		}
+		info, err := os.Stat(name)
+		if err != nil {
+			return err
+		} else if !info.Mode().IsRegular() {
+			return errors.New("it is not a regular file")
+		} else if size += info.Size(); size > maxFileBytes || len(files) == maxFiles {
+			return errors.New("it is too large")
+		}
+		rel, _ := filepath.Rel(root, name) // name is below root
+		files[filepath.ToSlash(rel)], err = os.ReadFile(name)
+		return err
+	})
+}
+
+// nameVolumes gives each data directory a volume. One that is inside another becomes a part of that one's volume.
+func (t *translator) nameVolumes() {
+	var dirs []string
+	for _, w := range t.workloads {
+		for _, m := range w.mounts {
+			if m.dataDir != "" {
+				dirs = append(dirs, m.dataDir)
+			}
+		}
+	}
+	slices.Sort(dirs)
+	for _, w := range t.workloads {
+		for i := range w.mounts {
+			m := &w.mounts[i]
+			if m.dataDir == "" {
+				continue
+			}
+			outer := dirs[slices.IndexFunc(dirs, func(dir string) bool { return isWithin(m.dataDir, dir) })]
+			m.volume = t.claim("volume", t.relative(outer), "the directory "+t.relative(outer), w.at(m.field))
+			if inner, _ := filepath.Rel(outer, m.dataDir); inner != "." {
+				m.subPath = filepath.ToSlash(inner)
+			}
+			t.add(manifest.Differs, w.at(m.field), "the data is kept in the volume %s, not in %s", m.volume, t.relative(m.dataDir))
+		}
+	}
+}
+
+// writers counts the instances that write to a volume: all of them, and those that keep running.
+func (t *translator) writers(volume string) (all, lasting int) {
+	for _, w := range t.workloads {
+		if slices.ContainsFunc(w.mounts, func(m mount) bool { return m.volume == volume && !m.readOnly }) {
+			if all += w.GetScale(); w.kind != service.JobWorkload {
+				lasting += w.GetScale()
+			}
+		}
+	}
+	return all, lasting
+}
+
+// addMounts puts w's mounts in its manifest.
+func (t *translator) addMounts(w *workload, pod, container, settings object) {
+	var volumes, mounts []object
+	var shared []string
+	declared, files := map[string]bool{}, service.SecretValues{}
+	for i, m := range w.mounts {
+		name := cmp.Or(m.volume, fmt.Sprint("mount-", i+1))
+		volume, use := object{"name": name}, object{"name": name, "mountPath": m.target}
+		switch {
+		case m.volume != "":
+			volume["persistentVolumeClaim"] = object{"claimName": name}
+			use.set("subPath", m.subPath).set("readOnly", m.readOnly)
+			if all, lasting := t.writers(name); all > 1 && !m.readOnly {
+				shared = append(shared, name)
+				// Sharing with a job or a backup must not let two revisions of a database open the same files.
+				if w.kind != service.JobWorkload && w.GetScale() == 1 && (lasting == 1 || w.server.port != 0) {
+					settings["handover"] = service.HandoverExclusive
+				}
+			}
+		case m.secret != "":
+			volume["secret"], use["subPath"] = object{"secretName": m.secret, "items": []object{{"path": "file"}}}, "file"
+		case m.files != nil:
+			var items []object
+			for _, file := range slices.Sorted(maps.Keys(m.files)) {
+				key := fmt.Sprintf("%d-%s", len(files)+1, strings.Join(words(path.Base(path.Join(m.target, file))), "."))
+				if files[key] = m.files[file]; file == "." {
+					file, use["subPath"] = "file", "file"
+				}
+				items = append(items, object{"key": key, "path": file})
+			}
+			volume["secret"] = object{"secretName": w.name + ".files", "items": items}
+			t.secrets[w.name+".files"] = files
+		default:
+			volume["emptyDir"] = object{}
+		}
+		if mounts = append(mounts, use); !declared[name] {
+			declared[name], volumes = true, append(volumes, volume)
+		}
+	}
+	if err := files.Validate(); len(files) > 0 && err != nil {
+		t.add(manifest.Unsupported, w.at("volumes"), "cannot copy the mounted files: %v; add some of them to the image", err)
+	}
+	slices.Sort(shared)
+	pod.set("volumes", volumes)
+	container.set("volumeMounts", mounts)
+	settings.set("sharedVolumes", slices.Compact(shared))
+}

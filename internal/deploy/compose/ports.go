@@ -1,0 +1,385 @@
+package compose
+
+import (
+	"cmp"
+	"maps"
+	"net/netip"
+	"path"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/compose-spec/compose-go/v2/types"
+
+	"github.com/fairlead-platform/fairlead/internal/deploy/manifest"
+	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/view"
+)
+
+// knownServer describes a well-known back end, for which Compose files declare no port, and which must not
+// become public even if they publish one.
+type knownServer struct {
+	images  string // the last elements of their names
+	port    int
+	dataDir string // what the official image declares as a volume
+}
+
+var knownServers = []knownServer{
+	{"postgres postgresql postgis pgvector pgvecto-rs pgautoupgrade timescaledb", 5432, "/var/lib/postgresql"},
+	{"mysql mysql-server mariadb percona percona-server", 3306, "/var/lib/mysql"},
+	{"mongo mongodb mongodb-community-server", 27017, "/data/db"},
+	{"redis redis-stack redis-stack-server valkey keydb dragonfly", 6379, "/data"},
+	{"memcached", 11211, ""},
+	{"rabbitmq", 5672, "/var/lib/rabbitmq"},
+	{"nats", 4222, ""},
+	{"kafka cp-kafka", 9092, ""},
+	{"zookeeper cp-zookeeper", 2181, ""},
+	{"pgbouncer", 5432, ""},
+	{"cassandra", 9042, "/var/lib/cassandra"},
+	{"couchdb", 5984, "/opt/couchdb/data"},
+	{"clickhouse clickhouse-server", 8123, "/var/lib/clickhouse"},
+	{"influxdb", 8086, ""},
+	{"elasticsearch opensearch", 9200, ""},
+	{"meilisearch", 7700, ""},
+	{"typesense", 8108, ""},
+	{"solr", 8983, "/var/solr"},
+	{"qdrant", 6333, ""},
+	{"minio", 9000, "/data"},
+	{"smtp postfix", 25, ""},
+	{"mailhog mailpit maildev mailcatcher", 1025, ""},
+	{"gotenberg", 3000, ""},
+	{"tika", 9998, ""},
+	{"immich-machine-learning", 3003, ""},
+}
+
+// imageName returns the last element of an image's repository.
+func imageName(image string) string {
+	image, _, _ = strings.Cut(image, "@")
+	name, _, _ := strings.Cut(path.Base(image), ":")
+	return name
+}
+
+func findServer(image string) knownServer {
+	for _, s := range knownServers {
+		if hasWord(s.images, imageName(image)) {
+			if strings.Contains(image, "bitnami") && s.dataDir != "" {
+				s.dataDir = "/bitnami"
+			}
+			return s
+		}
+	}
+	return knownServer{}
+}
+
+const (
+	// adminImages give their visitors access to data, often without a login.
+	adminImages = "adminer flower kibana mongo-express pgadmin4 pgweb phpmyadmin redis-commander redisinsight"
+	// otherPorts are the usual ports of protocols other than HTTP, and of debuggers.
+	otherPorts = "21 22 25 53 110 143 389 443 465 587 636 993 995 1025 1433 1521 1883 2181 2222 2345 3306 4222 5005 5432 " +
+		"5671 5672 6379 6432 7687 8443 8883 9042 9092 9200 9229 9300 11211 26257 27017"
+)
+
+var (
+	// clientCommand matches the commands that use a server's image only for its tools.
+	clientCommand = lazyRegexp(`\b(psql|pg_dump|pg_dumpall|mysqldump|mariadb-dump|mongodump|mongosh|\w+-cli|mc|sleep)\b`)
+	// hostVariable matches the end of the name of a variable that holds a host, and may have a sibling for the port.
+	hostVariable    = lazyRegexp(`(?i)(HOSTS?|HOSTNAME|SERVER|ADDR|ADDRESS)$`)
+	addressVariable = lazyRegexp(`(?i)HOST|SERVER|ADDR|ENDPOINT|URL|URI|BROKER|UPSTREAM`)
+	localPort       = lazyRegexp(`(?:localhost|127\.0\.0\.1):(\d+)`)
+)
+
+// call is a place where a service's settings name another as a host.
+type call struct {
+	to           *workload
+	host, scheme string
+	port         int    // zero if not given
+	path         string // of the field
+	certain      bool   // the text can hardly be anything but an address
+}
+
+// hostNames returns the names under which all services reach w in Compose, beginning with its own.
+func (w *workload) hostNames() (names []string) {
+	all := []string{w.Name, w.ContainerName}
+	if !strings.Contains(w.Hostname, ".") { // a domain is usually the application's public name
+		all = append(all, w.Hostname)
+	}
+	for _, network := range slices.Sorted(maps.Keys(w.Networks)) {
+		all = append(all, cmp.Or(w.Networks[network], &types.ServiceNetworkConfig{}).Aliases...)
+	}
+	for _, name := range all {
+		if name = strings.ToLower(name); name != "" && !slices.Contains(names, name) {
+			names = append(names, name)
+		}
+	}
+	return names
+}
+
+// hosts returns the services that w can name, by host name.
+func (t *translator) hosts(w *workload) map[string]*workload {
+	hosts := map[string]*workload{}
+	for _, other := range t.workloads {
+		for i, name := range other.hostNames() {
+			if i == 0 || hosts[name] == nil {
+				hosts[name] = other
+			}
+		}
+	}
+	for _, link := range w.Links {
+		if name, alias, ok := strings.Cut(link, ":"); ok && t.find(name) != nil {
+			hosts[strings.ToLower(alias)] = t.find(name)
+		}
+	}
+	return hosts
+}
+
+// findCalls searches w's variables, command and files for the addresses of other services.
+func (t *translator) findCalls(w *workload) {
+	hosts, env := t.hosts(w), w.Environment.ToMapping()
+	for _, host := range slices.Sorted(maps.Keys(hosts)) {
+		if hosts[host] == w {
+			continue
+		}
+		address := regexp.MustCompile(`(?i)(?:([a-z][a-z0-9+]*)://(?:[^\s/]*@)?|^|[^\w./-])` + regexp.QuoteMeta(host) +
+			`(?::(\d{1,5}))?(?:$|[^\w.@:-])`)
+		search := func(field, text string, inVariable, isAddress bool) {
+			for _, m := range address.FindAllStringSubmatch(text, -1) {
+				port, _ := strconv.Atoi(m[2])
+				// A small number is more likely an image's tag.
+				if isURL := m[1] != ""; isURL || port >= 80 || isAddress && port > 0 {
+					w.calls = append(w.calls, call{hosts[host], host, strings.ToLower(m[1]), port, w.at(field), isAddress || inVariable && isURL})
+				}
+			}
+		}
+		for _, name := range slices.Sorted(maps.Keys(env)) {
+			isAddress := addressVariable().MatchString(name)
+			if search("environment."+name, env[name], true, isAddress); !isAddress || !strings.EqualFold(env[name], host) {
+				continue
+			}
+			c := call{to: hosts[host], host: host, path: w.at("environment." + name), certain: true}
+			for sibling, value := range env {
+				if strings.EqualFold(sibling, hostVariable().ReplaceAllString(name, "PORT")) && sibling != "PORT" {
+					c.port, _ = strconv.Atoi(value)
+				}
+			}
+			w.calls = append(w.calls, c)
+		}
+		search("command", strings.Join(w.commandLine(), " "), false, false)
+		for _, m := range w.mounts {
+			for _, name := range slices.Sorted(maps.Keys(m.files)) {
+				search(m.field, string(m.files[name]), false, false)
+			}
+		}
+	}
+}
+
+// callsTo returns the calls to w, beginning with the certain ones.
+func (t *translator) callsTo(w *workload) (calls []call) {
+	for _, certain := range []bool{true, false} {
+		for _, other := range t.workloads {
+			for _, c := range other.calls {
+				if c.to == w && c.certain == certain {
+					calls = append(calls, c)
+				}
+			}
+		}
+	}
+	return calls
+}
+
+// webPorts returns the published ports of w that appear to carry plain HTTP, beginning with the likeliest.
+func (w *workload) webPorts() (ports []types.ServicePortConfig) {
+	for _, p := range w.Ports {
+		byNumber := !hasWord(otherPorts, strconv.Itoa(int(p.Target))) && !hasWord(otherPorts, p.Published)
+		switch isWeb := hasWord("http http2 h2c grpc", p.AppProtocol) || p.AppProtocol == "" && byNumber; {
+		case p.Protocol == "udp" || !isWeb || w.server.port != 0 || w.kind == service.JobWorkload:
+		case p.Published == "80":
+			ports = slices.Insert(ports, 0, p)
+		default:
+			ports = append(ports, p)
+		}
+	}
+	return ports
+}
+
+func isLoopback(p types.ServicePortConfig) bool {
+	ip, err := netip.ParseAddr(p.HostIP)
+	return err == nil && ip.IsLoopback()
+}
+
+// declaredPorts returns the TCP ports that w publishes or exposes.
+func (w *workload) declaredPorts() (ports []int) {
+	for _, p := range w.Ports {
+		if p.Protocol != "udp" {
+			ports = append(ports, int(p.Target))
+		}
+	}
+	for _, text := range w.Expose {
+		first, _, _ := strings.Cut(strings.TrimSuffix(text, "/tcp"), "-")
+		if port, err := strconv.Atoi(first); err == nil {
+			ports = append(ports, port)
+		}
+	}
+	return ports
+}
+
+// hintedPort returns the port that w tells a reverse proxy, its program or its health check, or zero.
+func (w *workload) hintedPort() int {
+	env := w.Environment.ToMapping()
+	var hints []string
+	for _, key := range slices.Sorted(maps.Keys(w.Labels)) {
+		if strings.HasSuffix(strings.ToLower(key), ".loadbalancer.server.port") {
+			hints = append(hints, w.Labels[key])
+		}
+	}
+	hints = append(hints, env["VIRTUAL_PORT"])
+	if w.HealthCheck != nil {
+		if m := localPort().FindStringSubmatch(strings.Join(w.HealthCheck.Test, " ")); m != nil {
+			hints = append(hints, m[1])
+		}
+	}
+	port, _ := strconv.Atoi(cmp.Or(append(hints, env["PORT"])...))
+	return port
+}
+
+// runsDefault reports whether w runs a published image as it is, which suggests a server rather than a worker.
+func (t *translator) runsDefault(w *workload) bool {
+	return len(w.commandLine()) == 0 && t.buildOf(w) == nil && w.kind != service.JobWorkload && w.server.port == 0
+}
+
+// expectsProxy reports whether w appears to be a web server that publishes no port. Unless it says so,
+// it must be the only candidate in a project that publishes none.
+func (t *translator) expectsProxy(w *workload) bool {
+	rival := func(o *workload) bool { return len(o.webPorts()) > 0 || o != w && t.runsDefault(o) }
+	return len(w.Ports) == 0 && (w.hasProxyLabels() || w.Environment["VIRTUAL_HOST"] != nil ||
+		t.runsDefault(w) && !slices.ContainsFunc(t.workloads, rival))
+}
+
+// choosePort decides whether w is a service or a pool, and a service's port, protocol and visibility.
+func (t *translator) choosePort(w *workload) {
+	calls, web, declared := t.callsTo(w), w.webPorts(), w.declaredPorts()
+	var called, surelyCalled int
+	var calledByHTTP bool
+	for _, c := range calls {
+		called, calledByHTTP = cmp.Or(called, c.port), calledByHTTP || c.scheme == "http"
+		if c.certain {
+			surelyCalled = cmp.Or(surelyCalled, c.port)
+		}
+	}
+	hostNames, _ := w.ext.Settings["hostNames"].([]any)
+	wantsPublic := *cmp.Or(w.ext.Public, new(len(hostNames) > 0))
+	expectsProxy := t.expectsProxy(w)
+	serves := w.ext.Kind == "service" || wantsPublic || expectsProxy || w.ext.Port+w.server.port+len(declared)+len(calls) > 0 ||
+		t.runsDefault(w) && t.hasDependent(w, "")
+	if w.kind != service.JobWorkload && (w.ext.Kind == "pool" || !serves) {
+		if w.kind = service.PoolWorkload; w.ext.Kind == "" && len(w.commandLine()) == 0 {
+			t.add(manifest.Differs, w.at(""), "has no port, so it becomes a worker pool; if other services call it, add expose")
+		}
+	}
+	if w.kind != service.ServiceWorkload {
+		t.reportUnserved(w, nil)
+		return
+	}
+
+	switch {
+	case w.ext.Port != 0:
+		w.port = w.ext.Port
+	case len(web) > 0:
+		i := slices.IndexFunc(web, func(p types.ServicePortConfig) bool { return int(p.Target) == surelyCalled })
+		w.port = int(web[max(i, 0)].Target)
+	case w.server.port != 0 && (len(declared) == 0 || slices.Contains(declared, w.server.port)):
+		w.port = cmp.Or(surelyCalled, w.server.port)
+	default:
+		w.port = cmp.Or(called, cmp.Or(declared...), w.hintedPort())
+	}
+	web = slices.DeleteFunc(web, func(p types.ServicePortConfig) bool { return int(p.Target) != w.port })
+	if w.public = wantsPublic; w.ext.Public == nil && !wantsPublic {
+		w.public = t.publishes(w, web)
+	}
+	switch {
+	case len(web) > 0 && web[0].AppProtocol != "":
+		w.protocol = view.Protocol(strings.Replace(web[0].AppProtocol, "h2c", "http2", 1))
+	case len(web) > 0 || w.public || w.server.port == 0 && (calledByHTTP || expectsProxy):
+		w.protocol = view.HTTP
+	default:
+		w.protocol = view.TCP // which carries any protocol
+	}
+	if w.port == 0 {
+		t.add(manifest.Differs, w.at(""), "declares no port, so it must listen on the only one that its image exposes, or on $PORT; "+
+			"otherwise add expose, or set x-fairlead.kind to pool")
+	}
+	if expectsProxy && len(calls) == 0 && !w.public && w.ext.Public == nil {
+		t.add(manifest.Differs, w.at(""), "publishes no port, so it is private; to serve it through gateways, set x-fairlead.hostNames")
+	}
+	t.reportUnserved(w, calls)
+}
+
+// publishes reports whether gateways should serve w, given the web ports that it publishes for its port.
+func (t *translator) publishes(w *workload, web []types.ServicePortConfig) bool {
+	const advice = "reach it with `fairlead port-forward %s PORT`"
+	open := func(ports []types.ServicePortConfig) bool {
+		return len(slices.DeleteFunc(slices.Clone(ports), isLoopback)) > 0
+	}
+	switch {
+	case len(w.Ports) == 0:
+	case len(web) == 0:
+		t.add(manifest.Differs, w.at("ports"), "stays private, because it is not a plain HTTP front end; "+advice, w.name)
+	case hasWord(adminImages, imageName(w.Image)):
+		t.add(manifest.Differs, w.at("ports"), "an administration tool stays private unless x-fairlead.public is true; "+advice, w.name)
+	case open(web):
+		return true
+	case slices.ContainsFunc(t.workloads, func(o *workload) bool { return open(o.webPorts()) }):
+		t.add(manifest.Differs, w.at("ports"), "a loopback port stays private unless x-fairlead.public is true; "+advice, w.name)
+	default: // the file expects a reverse proxy on the machine
+		t.add(manifest.Differs, w.at("ports"), "gateways serve this loopback port to all their clients; "+
+			"to keep it private, set x-fairlead.public to false")
+		return true
+	}
+	return false
+}
+
+// reportUnserved reports the ports that are published or called, but that w does not have.
+func (t *translator) reportUnserved(w *workload, calls []call) {
+	var ignored []string
+	for _, p := range w.Ports {
+		if int(p.Target) != w.port || p.Protocol == "udp" {
+			ignored = append(ignored, strconv.Itoa(int(p.Target))+"/"+cmp.Or(p.Protocol, "tcp"))
+		}
+	}
+	switch {
+	case len(ignored) == 0:
+	case w.kind == service.ServiceWorkload:
+		t.add(manifest.NoEffect, w.at("ports"), "%s has no effect: a service has one port, here %d, and gateways terminate TLS; "+
+			"x-fairlead.port selects another", strings.Join(slices.Compact(ignored), ", "), w.port)
+	case len(w.declaredPorts()) == 0:
+		t.refuse(w.at("ports"), "UDP", "")
+	default:
+		t.add(manifest.NoEffect, w.at("ports"), "has no effect: a %s has no port", w.kind.Noun())
+	}
+	for _, c := range calls {
+		switch {
+		case c.port == 0 || c.port == w.port:
+		case c.certain && w.ext.Port == 0:
+			t.add(manifest.Unsupported, c.path, "calls %s on port %d, but a service has one port, here %d; "+
+				"if the call is not needed, remove it or set %s", c.host, c.port, w.port, w.at("x-fairlead.port"))
+		default:
+			t.add(manifest.Differs, c.path, "a call to %s on port %d would fail: its only port is %d", c.host, c.port, w.port)
+		}
+	}
+}
+
+// aliases returns the host names that w needs besides those that its application gives it. It also lists the services
+// that w is known to call, so that their names never reach another service, even before they are deployed. It lists
+// no more than that, because a change restarts w.
+func (t *translator) aliases(w *workload) object {
+	aliases := object{}
+	for host, to := range t.hosts(w) {
+		_, depends := w.DependsOn[to.Name]
+		calls := slices.ContainsFunc(w.calls, func(c call) bool { return c.host == host })
+		implied := t.application+"-"+strings.ReplaceAll(host, "_", "-") == to.name || host == to.name
+		if to.kind == service.ServiceWorkload && (depends || calls || !implied && w.server.port == 0) {
+			aliases[host] = to.name
+		}
+	}
+	return aliases
+}

@@ -1,0 +1,211 @@
+package compose
+
+import (
+	"cmp"
+	"fmt"
+	"maps"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/compose-spec/compose-go/v2/types"
+
+	"github.com/fairlead-platform/fairlead/internal/deploy/manifest"
+	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+)
+
+// buildOf returns how w's image is built, by w or by a service that gives its image the same name, or nil.
+func (t *translator) buildOf(w *workload) *types.BuildConfig {
+	build := w.Build
+	for _, name := range t.project.ServiceNames() {
+		if s := t.project.Services[name]; w.Image != "" && strings.TrimSuffix(s.Image, ":latest") == strings.TrimSuffix(w.Image, ":latest") {
+			build = cmp.Or(build, s.Build)
+		}
+	}
+	return build
+}
+
+func (t *translator) addImage(w *workload, container, settings object) {
+	b := t.buildOf(w)
+	if b == nil {
+		container["image"] = w.Image
+		return
+	}
+	if !filepath.IsAbs(b.Context) {
+		t.refuse(w.at("build.context"), "a remote context", "clone it, and use the directory")
+	}
+	build, args := object{"context": t.relative(b.Context)}, object{}
+	if name := b.Dockerfile; filepath.IsAbs(name) {
+		build["dockerfile"] = t.relative(name)
+	} else if filepath.Clean(name) != "Dockerfile" && name != "" {
+		build["dockerfile"] = t.relative(filepath.Join(b.Context, name))
+	}
+	for name, value := range b.Args.ToMapping() {
+		args[name] = t.text(value, isCredential(name, value) || t.credentialIn(value) != "")
+	}
+	settings["build"] = build.set("target", b.Target).set("args", args)
+}
+
+var (
+	credentialName = lazyRegexp(`(?i)PASS|(_|\w)PWD|_PW$|SECRET|TOKEN|KEY|CREDENTIAL|SALT|PEPPER|PRIVATE|AUTH$|_DSN|WEBHOOK|LICENSE|COOKIE$`)
+	// credentialValue matches a URL with a user or a query, a connection string with a password, and a private key.
+	credentialValue = lazyRegexp(`(?i)://[^/\s]*@|://\S*\?\S*=|\w:\S+@tcp\(|(password|pwd|secret|token)"?\s*[=:]|PRIVATE KEY`)
+)
+
+// isCredential guesses whether a variable's value must be kept from those who may only view the service.
+func isCredential(name, value string) bool {
+	harmless := value == "" || hasWord("true false", strings.ToLower(value)) || strings.HasSuffix(name, "_FILE")
+	return !harmless && credentialName().MatchString(name) || credentialValue().MatchString(value)
+}
+
+// credentialIn returns the name of an interpolated credential that text contains, or "".
+func (t *translator) credentialIn(text string) string {
+	const minLength = 4 // a shorter value is more likely a coincidence
+	for _, name := range slices.Sorted(maps.Keys(t.interpolated)) {
+		if value := t.interpolated[name]; len(value) >= minLength && strings.Contains(text, value) && isCredential(name, value) {
+			return name
+		}
+	}
+	return ""
+}
+
+// escape keeps Fairlead from expanding $(NAME) and $$ in text.
+func escape(text string) string {
+	if strings.Contains(text, "$(") || strings.Contains(text, "$$") {
+		return strings.ReplaceAll(text, "$", "$$")
+	}
+	return text
+}
+
+// addCommandAndVariables puts w's command and environment in its manifest, and its credentials in a secret.
+func (t *translator) addCommandAndVariables(w *workload, container object) {
+	secret, env := service.SecretValues{}, w.Environment.ToMapping()
+	var plain []object
+	for _, name := range slices.Sorted(maps.Keys(env)) {
+		switch value, at := env[name], w.at("environment."+name); {
+		case name == "PORT" && (value == strconv.Itoa(w.port) || w.server.port != 0):
+		case name == "PORT":
+			t.add(manifest.NoEffect, at, "has no effect: PORT is the port on which a service must listen, and is not set for others")
+		case strings.HasPrefix(name, "FAIRLEAD_"):
+			t.add(manifest.NoEffect, at, "has no effect: the name is reserved")
+		case service.CheckEnvName(name) != nil:
+			t.add(manifest.Invalid, at, "invalid name; use letters, digits, '_', '.' and '-'")
+		case isCredential(name, value) || t.credentialIn(value) != "":
+			secret[name] = []byte(value)
+		default:
+			plain = append(plain, object{"name": name, "value": t.text(escape(value), false)})
+		}
+	}
+
+	entrypoint, args := w.Entrypoint, w.Command
+	if entrypoint != nil && strings.Join(entrypoint, "") == "" { // it removes the image's
+		entrypoint, args = args, nil
+	}
+	var line []text
+	for i, word := range slices.Concat(entrypoint, args) {
+		if i > 0 && t.credentialIn(word) != "" {
+			name := fmt.Sprint("COMPOSE_ARG_", i)
+			secret[name], word = []byte(word), "$("+name+")"
+		} else if i > 0 || len(entrypoint) == 0 { // hosts do not expand the program's name
+			word = escape(word)
+		}
+		line = append(line, t.text(word, i == 0 && credentialValue().MatchString(word)))
+	}
+	container.set("command", line[:len(entrypoint)]).set("args", line[len(entrypoint):]).set("env", plain)
+	if len(secret) > 0 {
+		t.secrets[w.name+".env"] = secret
+		container["envFrom"] = []object{{"secretRef": object{"name": w.name + ".env"}}}
+	}
+}
+
+// minReadyTimeout is generous, because Compose sets no limit, and many images migrate their data when they start.
+const minReadyTimeout = 5 * time.Minute
+
+// addHealthCheck makes w's health check a readiness probe, because Compose restarts nothing when it fails.
+func (t *translator) addHealthCheck(w *workload, container, settings object) {
+	settings["readyTimeout"] = manifest.FormatDuration(minReadyTimeout)
+	h := w.HealthCheck
+	if h == nil || h.Disable || len(h.Test) < 2 {
+		return
+	}
+	or := func(d *types.Duration, fallback time.Duration) time.Duration {
+		return cmp.Or(time.Duration(*cmp.Or(d, new(types.Duration))), fallback)
+	}
+	interval, timeout := max(or(h.Interval, 30*time.Second), 100*time.Millisecond), or(h.Timeout, 30*time.Second)
+	retries := min(cmp.Or(*cmp.Or(h.Retries, new(uint64)), 3), 10_000)
+	words := h.Test[1:]
+	if h.Test[0] == "CMD-SHELL" {
+		words = []string{"/bin/sh", "-c", strings.Join(words, " ")}
+	}
+	var command []text
+	for _, word := range words {
+		name := t.credentialIn(word)
+		if command = append(command, t.text(word, name != "")); name != "" {
+			t.add(manifest.Differs, w.at("healthcheck.test"), "contains the value of %s, which anyone who may view the service can read; "+
+				"let a shell read it from the container's environment, as in $$%[1]s", name)
+		}
+	}
+	container["readinessProbe"] = object{
+		"exec": object{"command": command}, "periodSeconds": interval.Seconds(), "timeoutSeconds": timeout.Seconds(), "failureThreshold": retries,
+	}
+	patience := or(h.StartPeriod, 0) + time.Duration(retries)*interval + timeout
+	settings["readyTimeout"] = manifest.FormatDuration(min(max(patience, minReadyTimeout), time.Hour))
+}
+
+// addLimits puts w's limits and security settings in its manifest.
+func (t *translator) addLimits(w *workload, container, settings object) {
+	in := cmp.Or(w.Deploy, &types.DeployConfig{}).Resources
+	limits, reserved := cmp.Or(in.Limits, &types.Resource{}), cmp.Or(in.Reservations, &types.Resource{})
+	container.set("resources", object{}.
+		set("limits", object{}.set("cpu", cores(cmp.Or(float32(limits.NanoCPUs), w.CPUS))).set("memory", size(cmp.Or(limits.MemoryBytes, w.MemLimit)))).
+		set("requests", object{}.set("cpu", cores(float32(reserved.NanoCPUs))).set("memory", size(cmp.Or(reserved.MemoryBytes, w.MemReservation)))))
+	settings.set("maxProcesses", max(cmp.Or(limits.Pids, w.PidsLimit), 0)).set("shmSize", size(w.ShmSize)).set("user", w.User)
+	container.set("securityContext", object{}.set("readOnlyRootFilesystem", w.ReadOnly).
+		set("capabilities", object{}.set("drop", t.droppedCapabilities(w))))
+}
+
+func cores(n float32) string {
+	if n <= 0 {
+		return ""
+	}
+	return strconv.FormatFloat(float64(n), 'f', -1, 32)
+}
+
+func size(n types.UnitBytes) string {
+	switch {
+	case n <= 0:
+		return ""
+	case n%(1<<20) == 0:
+		return fmt.Sprintf("%dMi", n>>20)
+	}
+	return strconv.FormatInt(int64(n), 10)
+}
+
+// optionalCapabilities are those that files often add although their programs run without them.
+const optionalCapabilities = "AUDIT_WRITE IPC_LOCK MKNOD NET_RAW SETFCAP SYS_NICE SYS_PTRACE SYS_RESOURCE"
+
+func (t *translator) droppedCapabilities(w *workload) []string {
+	normalize := func(in []string) (out []string) {
+		for _, name := range in {
+			out = append(out, strings.TrimPrefix(strings.ToUpper(name), "CAP_"))
+		}
+		return out
+	}
+	drop := normalize(w.CapDrop)
+	for _, name := range normalize(w.CapAdd) {
+		switch {
+		case slices.Contains(service.DefaultCapabilities, name):
+			if slices.Contains(drop, "ALL") {
+				drop = slices.Clone(service.DefaultCapabilities)
+			}
+			drop = slices.DeleteFunc(drop, func(dropped string) bool { return dropped == name })
+		case hasWord(optionalCapabilities, name):
+			t.add(manifest.NoEffect, w.at("cap_add"), "%s is not granted", name)
+		default:
+			t.refuse(w.at("cap_add"), name, "")
+		}
+	}
+	return drop
+}

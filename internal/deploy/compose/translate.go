@@ -1,0 +1,206 @@
+package compose
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+
+	"github.com/compose-spec/compose-go/v2/types"
+	"go.yaml.in/yaml/v3"
+
+	"github.com/fairlead-platform/fairlead/internal/deploy/manifest"
+	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/schema/naming"
+	"github.com/fairlead-platform/fairlead/view"
+)
+
+// Application is the translation of a Compose project.
+type Application struct {
+	Name string
+	// Manifests is a stream of YAML documents. Its paths are relative to the first file's directory.
+	Manifests []byte
+	// Printable is like Manifests, but hides credentials and the values of secrets.
+	Printable []byte
+
+	extensions map[string]extension // by workload
+}
+
+// extension holds the fields of a service's x-fairlead.
+type extension struct {
+	Kind         string            `yaml:"kind"`
+	Port         int               `yaml:"port"`
+	Public       *bool             `yaml:"public"`
+	Schedule     string            `yaml:"schedule"`
+	TimeZone     string            `yaml:"timeZone"`
+	PullSecret   *string           `yaml:"pullSecret"`
+	NodeSelector map[string]string `yaml:"nodeSelector"`
+	Timeout      *int              `yaml:"timeoutSeconds"`
+	Concurrency  *int              `yaml:"containerConcurrency"`
+	// Settings has the remaining fields, which go under the manifest's "fairlead".
+	Settings object `yaml:",inline"`
+}
+
+// workload is a Compose service, and what the translator has decided about it.
+type workload struct {
+	types.ServiceConfig
+	name   string // APP-NAME
+	ext    extension
+	kind   service.WorkloadKind
+	server knownServer // zero unless it runs a well-known one
+	mounts []mount
+	calls  []call
+
+	port     int // zero selects the one that the image exposes
+	protocol view.Protocol
+	public   bool
+}
+
+// at returns the path of one of the service's fields.
+func (w *workload) at(field string) string {
+	return strings.TrimSuffix("services."+w.Name+"."+field, ".")
+}
+
+// translator holds the state of one translation.
+type translator struct {
+	project      *types.Project
+	application  string
+	interpolated types.Mapping
+	workloads    []*workload                     // ordered by name
+	secrets      map[string]service.SecretValues // by name
+	owners       map[[2]string]string            // what in the file has each kind and name
+	problems     []manifest.Problem
+	hiding       bool // makes each sensitive text print as hidden
+}
+
+// Translate loads a project from files, of which later ones override earlier ones. It returns all
+// problems, with the paths of Compose's fields. If any is an error, the Application is nil.
+func Translate(ctx context.Context, files []File, o Options) (*Application, []manifest.Problem) {
+	t := &translator{secrets: map[string]service.SecretValues{}, owners: map[[2]string]string{}}
+	if o.Application != "" && naming.CheckServiceName(o.Application) != nil {
+		t.add(manifest.Invalid, "", "invalid application name %q; use lower-case letters, digits and hyphens", o.Application)
+		return nil, t.problems
+	}
+	var err error
+	for _, message := range collectWarnings(func() { t.project, t.interpolated, err = load(ctx, files, o) }) {
+		t.add(manifest.Differs, "", "%s", message)
+	}
+	if err != nil {
+		t.add(manifest.Invalid, "", "%v", err)
+		return nil, t.problems
+	}
+	t.application = cmp.Or(o.Application, dnsLabel(t.project.Name))
+	t.addWorkloads()
+	for _, w := range t.workloads {
+		t.checkFields(w)
+		t.findMounts(w)
+		t.findCalls(w)
+	}
+	t.nameVolumes()
+	for _, w := range t.workloads {
+		t.choosePort(w)
+	}
+	app := t.render()
+	slices.SortStableFunc(t.problems, func(a, b manifest.Problem) int { return cmp.Compare(a.Path, b.Path) })
+	if slices.ContainsFunc(t.problems, manifest.Problem.IsError) {
+		app = nil
+	}
+	return app, t.problems
+}
+
+func (t *translator) add(reason manifest.Reason, path, format string, args ...any) {
+	if p := (manifest.Problem{Path: path, Reason: reason, Message: fmt.Sprintf(format, args...)}); !slices.Contains(t.problems, p) {
+		t.problems = append(t.problems, p)
+	}
+}
+
+// claim returns the name in the cluster of something that the file calls short, and refuses a second owner
+// of that name.
+func (t *translator) claim(kind, short, owner, path string) string {
+	name := t.application + "-" + dnsLabel(short)
+	if first := t.owners[[2]string{kind, name}]; first != "" && first != owner {
+		t.add(manifest.Invalid, path, "%s and %s would both become the %s %s; rename one", first, owner, kind, name)
+	} else {
+		t.owners[[2]string{kind, name}] = owner
+	}
+	return name
+}
+
+// find returns the workload of a Compose service, or nil if it is not deployed.
+func (t *translator) find(name string) *workload {
+	if i := slices.IndexFunc(t.workloads, func(w *workload) bool { return w.Name == name }); i >= 0 {
+		return t.workloads[i]
+	}
+	return nil
+}
+
+func (t *translator) addWorkloads() {
+	for name := range t.project.Jobs {
+		t.add(manifest.Unsupported, "jobs."+name, "is not supported; declare a service with x-fairlead.schedule or x-fairlead.kind")
+	}
+	for _, name := range t.project.ServiceNames() {
+		w := &workload{ServiceConfig: t.project.Services[name]}
+		text, err := yaml.Marshal(w.Extensions["x-fairlead"])
+		if err = cmp.Or(err, yaml.Unmarshal(text, &w.ext)); err != nil {
+			t.add(manifest.Invalid, w.at("x-fairlead"), "%s", strings.Join(strings.Fields(err.Error()), " "))
+		}
+		switch {
+		case w.GetScale() == 0:
+			t.add(manifest.NoEffect, w.at(""), "is skipped, because it has 0 replicas")
+			continue
+		case t.isOnlyBase(w):
+			t.add(manifest.NoEffect, w.at(""), "is skipped, because it appears to be only a base for other services; "+
+				"to run it, set x-fairlead.kind")
+			continue
+		case !slices.Contains([]string{"", "service", "pool", "job"}, w.ext.Kind):
+			t.add(manifest.Invalid, w.at("x-fairlead.kind"), "must be service, pool or job")
+		case t.isOneShot(w):
+			w.kind = service.JobWorkload
+		case !clientCommand().MatchString(strings.Join(w.commandLine(), " ")) || t.hasDependent(w, ""):
+			w.server = findServer(w.Image)
+		}
+		w.name = t.claim("workload", name, w.at(""), w.at(""))
+		t.workloads = append(t.workloads, w)
+	}
+	if len(t.workloads) == 0 {
+		t.add(manifest.Invalid, "services", "has nothing to deploy; select a profile with --profile")
+	}
+}
+
+func (w *workload) commandLine() []string { return slices.Concat(w.Entrypoint, w.Command) }
+
+// hasDependent reports whether a service waits for w with the condition, or with any if that is empty.
+func (t *translator) hasDependent(w *workload, condition string) bool {
+	return slices.ContainsFunc(slices.Collect(maps.Values(t.project.Services)), func(s types.ServiceConfig) bool {
+		d, ok := s.DependsOn[w.Name]
+		return ok && (condition == "" || d.Condition == condition)
+	})
+}
+
+// mayExit reports whether nothing in the file says that w keeps running.
+func (w *workload) mayExit() bool {
+	return w.ext.Kind == "" && len(w.Ports)+len(w.Expose) == 0 && w.ext.Port == 0 &&
+		w.Restart != types.RestartPolicyAlways && w.Restart != types.RestartPolicyUnlessStopped
+}
+
+// isOnlyBase recognizes a service that exists for others to copy. In Compose, its container exits unnoticed.
+func (t *translator) isOnlyBase(w *workload) bool {
+	copied := func(s types.ServiceConfig) bool { return s.Name != w.Name && s.Image == w.Image }
+	return w.mayExit() && slices.Contains(words(w.Name), "base") && len(w.commandLine()) == 0 && w.Build == nil &&
+		!t.hasDependent(w, "") && slices.ContainsFunc(slices.Collect(maps.Values(t.project.Services)), copied)
+}
+
+// oneShotWords are the words in the names of services that prepare something and exit.
+const oneShotWords = "bootstrap collectstatic createbucket createbuckets init initdb migrate migration migrations migrator seed setup"
+
+func (t *translator) isOneShot(w *workload) bool {
+	if w.ext.Kind != "" {
+		return w.ext.Kind == "job"
+	}
+	named := slices.ContainsFunc(words(w.Name), func(word string) bool { return hasWord(oneShotWords, word) })
+	return w.ext.Schedule != "" || t.hasDependent(w, types.ServiceConditionCompletedSuccessfully) ||
+		w.Deploy != nil && w.Deploy.Mode == "replicated-job" ||
+		named && w.mayExit() && !t.hasDependent(w, types.ServiceConditionHealthy)
+}
