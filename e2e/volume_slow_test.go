@@ -35,10 +35,9 @@ func TestVolume_MovesBetweenHosts(t *testing.T) {
 	archive := filepath.Join(dir, "data.tgz")
 	refuse := func(args ...string) {
 		t.Helper()
-		if r := c.run(args...); r.code == 0 {
+		r := c.run(args...)
+		if t.Log(r.stderr); r.code == 0 {
 			t.Fatalf("%v succeeded", args)
-		} else {
-			t.Log(r.stderr)
 		}
 	}
 	expect := func(want volumeStatus) {
@@ -60,25 +59,28 @@ func TestVolume_MovesBetweenHosts(t *testing.T) {
 	refuse("volume", "delete", "v", "--force")
 	refuse("volume", "import", "v", archive, "--force")
 	refuse("volume", "import", "v", archive, "--force", "--host", second)
-	c.must("scale", "web", "0")
+	if note := c.must("delete", "web").stderr; !strings.Contains(note, "volume list") {
+		t.Errorf("the deletion does not mention the volume: %q", note)
+	}
 	refuse("volume", "import", "v", archive)
 	refuse("volume", "import", "v", archive, "--host", second)
 	c.must("volume", "import", "v", archive, "--force", "--host", second)
 	expect(volumeStatus{"v", second, ""})
-	c.must("scale", "web", "1")
+	c.deploy("web", "--volume", "v:data:shared")
 	check("moved")
 
-	c.must("delete", "web")
-	c.stopHostOf(second)
+	c.stopHost(second)
 	c.must("cluster", "hosts", "retire", second)
 	expect(volumeStatus{"v", second, "HostRetired"})
 	c.must("volume", "import", "v", archive, "--force")
 	expect(volumeStatus{"v", first, ""})
 	check("restored")
+	eventually(t, "the service to follow its volume", func() bool { _, code := c.getVia(c.gateway, "web"); return code == 200 })
 	if records := c.must("cluster", "audit", "list").stdout; !strings.Contains(records, "ExportVolume") || !strings.Contains(records, "ImportVolume") {
 		t.Errorf("the audit log lacks the copies:\n%s", records)
 	}
 
+	c.must("delete", "web")
 	c.must("delete", "moved")
 	c.must("delete", "restored")
 	c.must("delete", "volume/v")
@@ -87,7 +89,7 @@ func TestVolume_MovesBetweenHosts(t *testing.T) {
 	c.runScript("directory", "test -s data/data.tgz", "--volume", "other:data")
 }
 
-func (p *cluster) stopHostOf(name string) {
+func (p *cluster) stopHost(name string) {
 	for _, m := range p.hosts {
 		if m.name == name {
 			m.signal(os.Interrupt)

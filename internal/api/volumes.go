@@ -375,7 +375,7 @@ func (s *volumeState) checkNoSlotsElsewhere(name, host string) error {
 	for _, r := range s.revisions {
 		for _, slot := range slices.Concat(r.Slots, r.Leaving) {
 			if slot.Host != host && !s.IsRetired(slot.Host) && slices.Contains(r.Template.VolumeNames(), name) {
-				return errcode.New(errcode.Conflict, "first stop it: run `fairlead scale "+r.Service+" 0`, or wait for a job's run to finish",
+				return errcode.New(errcode.Conflict, r.Template.StopHint(r.Service),
 					"cannot move volume %s: %s uses it on host %s", name, r.Service, slot.Host).WithReason(desired.ReasonVolumeInUse)
 			}
 		}

@@ -19,8 +19,8 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/workloadpb"
 )
 
-// volumeChunkBytes limits the data in one message of an import.
-const volumeChunkBytes = 32 << 10
+// volumeChunkBytes limits the data in one message of an import, so that the message fits a 32 KiB buffer.
+const volumeChunkBytes = 31 << 10
 
 type volumeCmd struct {
 	List   volumeListCmd   `cmd:"" help:"List volumes, with their hosts and workloads."`

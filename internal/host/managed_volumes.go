@@ -146,11 +146,8 @@ func (m *managedVolumes) checkUnused(name string, onlyWriters bool, alternative 
 		if a := r.Assignment; slices.ContainsFunc(a.Template.AllVolumes(), func(v service.VolumeMount) bool {
 			return v.Name == name && (!onlyWriters || !v.ReadOnly)
 		}) {
-			hint := "first stop it, with `fairlead scale " + a.Service + " 0`"
-			if a.RunsTasks() {
-				hint = "wait for its task to finish"
-			}
-			return errcode.New(errcode.Conflict, hint+alternative, "volume %s is in use by %s", name, a.Service).WithReason(reasonVolumeInUse)
+			return errcode.New(errcode.Conflict, a.Template.StopHint(a.Service)+alternative, "volume %s is in use by %s", name, a.Service).
+				WithReason(reasonVolumeInUse)
 		}
 	}
 	return nil
@@ -164,7 +161,7 @@ func (m *managedVolumes) writeCount(name string) int {
 
 // export refuses a volume that may be written at any time before the archive is complete, unless it is forced.
 func (m *managedVolumes) export(ctx context.Context, name string, force bool, w io.Writer, notify func(string)) error {
-	const alternative = ", or add --force to accept a copy that may be inconsistent"
+	const alternative = "; or add --force to accept a copy that may be inconsistent"
 	before := m.writeCount(name)
 	inUse := m.checkUnused(name, true, alternative)
 	if inUse != nil && !force {

@@ -67,6 +67,17 @@ func (v Volume) LostDataHint(name string) string {
 	return fmt.Sprintf("restore it with `fairlead volume import %s FILE --force`, or start afresh with `fairlead volume delete %[1]s --force`", name)
 }
 
+// StopHint tells the user how to end the use of a volume by the named workload, which has this template.
+func (t Template) StopHint(name string) string {
+	switch t.Kind {
+	case JobWorkload:
+		return "wait for its task or command to finish"
+	case PoolWorkload:
+		return "first run `fairlead scale " + name + " 0`"
+	}
+	return fmt.Sprintf("save its settings with `fairlead get %s -o yaml` and run `fairlead delete %[1]s`, which keeps the volume", name)
+}
+
 func (cs *ClusterState) checkDataPresent(name string) error {
 	if v := cs.Volume(name); cs.VolumeProblem(name) == VolumeDataMissing {
 		return fmt.Errorf("host %s no longer has the data of volume %s: %s", v.Host, name, v.LostDataHint(name))

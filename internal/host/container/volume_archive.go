@@ -39,7 +39,7 @@ func (t volumeTree) pack(ctx context.Context, w io.Writer) error {
 		return err
 	}
 	defer root.Close()
-	buffer := bufio.NewWriterSize(w, 32<<10)
+	buffer := bufio.NewWriterSize(w, 31<<10) // one message of a session
 	archive := tar.NewWriter(buffer)
 	err = sourcedir.WriteTree(ctx, archive, root, func(h *tar.Header) {
 		h.Uid, h.Gid = t.owner(h.Uid-int(t.Shift), h.Gid-int(t.Shift))
