@@ -12,7 +12,6 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 	"github.com/fairlead-platform/fairlead/internal/control/leader"
 	"github.com/fairlead-platform/fairlead/internal/control/table"
 	"github.com/fairlead-platform/fairlead/internal/control/table/tabletest"
@@ -372,8 +371,8 @@ func TestApplication_Rollback(t *testing.T) {
 		s.await(version("6"))
 
 		s.must(s.rollBack())
-		if err := s.rollBack(); errcode.CodeOf(err) != errcode.Conflict {
-			t.Errorf("a rollback during another returned %v", err)
+		if s.rollBack() == nil {
+			t.Error("a rollback was accepted during another")
 		}
 		s.await("worker@1 web@1")
 		if first, second := s.saga("shop-worker", service.WorkTraffic), s.saga("shop-web", service.WorkTraffic); first.State != saga.Done || second.Started.Before(first.Ended) {

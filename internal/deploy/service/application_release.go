@@ -6,7 +6,6 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/schema/alert"
 	"github.com/fairlead-platform/fairlead/internal/schema/naming"
@@ -74,7 +73,7 @@ func (a Application) StartRelease(before Application) (members []*Member, _ erro
 		}
 		resumes := old.State == MemberFailed && m.State == MemberWaiting && old.Template.Equal(*m.Template)
 		if busy := a.stillUndoing(before, old); resumes && busy != "" {
-			return nil, errcode.New(errcode.Conflict, "wait until `fairlead status "+busy+"` shows that it has finished, then try again",
+			return nil, naming.Invalidf("wait until `fairlead status "+busy+"` shows that it has finished, then try again",
 				"cannot resume the release of %s while %s is being rolled back; nothing was changed", m.Name, busy)
 		}
 		continues = continues || old.Release.Number == last && (resumes || old.pending() && !old.Passive)
@@ -252,7 +251,7 @@ func (a Application) PlanRollback(name string) (plan []Undo, _ error) {
 	var number int32
 	for _, m := range a {
 		if m.State == MemberReturning && m.Release.Rollback {
-			return nil, errcode.New(errcode.Conflict, "to go back further, wait until `fairlead status "+m.Name+"` shows that it has finished",
+			return nil, naming.Invalidf("to go back further, wait until `fairlead status "+m.Name+"` shows that it has finished",
 				"application %s is already being rolled back; nothing was changed", name)
 		}
 		if n := m.currentRelease(); n != m.Kept {
