@@ -3,6 +3,7 @@ package api
 import (
 	"context"
 	"strings"
+	"sync"
 
 	"connectrpc.com/connect"
 	"github.com/oklog/ulid/v2"
@@ -94,7 +95,20 @@ func desiredStateRequest(ctx context.Context, m interface{ GetService() string }
 // WatchDeployment streams the progress and result of rolling out one generation of a service.
 func (a *serviceAPI) WatchDeployment(ctx context.Context, req *fairleadv1.WatchDeploymentRequest, stream *connect.ServerStream[fairleadv1.WatchDeploymentResponse]) error {
 	target := state.Target{Service: req.GetService(), Generation: req.GetGeneration(), Kind: req.GetKind()}
+	var sending sync.Mutex
+	send := func(m *fairleadv1.WatchDeploymentResponse) error {
+		sending.Lock()
+		defer sending.Unlock()
+		return stream.Send(m)
+	}
+	output := releaseOutput{api: a, service: target.Service, send: func(lines []string) error {
+		return send(&fairleadv1.WatchDeploymentResponse{Output: lines})
+	}}
+	defer output.stop()
 	return state.Watch(ctx, a.Store, a.Leader, target, func(p state.Progress) error {
+		if target.Kind != "abort" && target.Kind != "pause" {
+			output.update(ctx, p)
+		}
 		out := &fairleadv1.WatchDeploymentResponse{}
 		for _, s := range p.Steps {
 			out.Steps = append(out.Steps, &fairleadv1.StepProgress{
@@ -119,7 +133,7 @@ func (a *serviceAPI) WatchDeployment(ctx context.Context, req *fairleadv1.WatchD
 				}
 			}
 		}
-		return stream.Send(out)
+		return send(out)
 	})
 }
 

@@ -47,6 +47,7 @@ type deployCmd struct {
 	Probes      probeFlags       `embed:"" group:"Probes"`
 	Strategy    strategyFlags    `embed:"" group:"Canary and rollback"`
 	Replacement replacementFlags `embed:"" group:"Rollout"`
+	Release     releaseFlags     `embed:"" group:"Rollout"`
 
 	NoTraffic   bool   `name:"no-traffic" group:"Rollout" help:"Deploy the revision without sending traffic to it."`
 	Tag         string `name:"tag" group:"Rollout" placeholder:"TAG" help:"Make the latest revision reachable at the host name TAG---NAME. The tag follows later deploys and rollbacks."`
@@ -270,6 +271,7 @@ func (cmd *deployCmd) editTemplate(t *service.Template, source string) (executab
 	setIfGiven(&t.Application, cmd.Application.App)
 	cmd.Requests.apply(t)
 	cmd.Replacement.apply(t)
+	cmd.Release.apply(t)
 	err = cmp.Or(cmd.Program.apply(t, cmd.Command, source), cmd.Environment.apply(t), cmd.Limits.apply(t), cmd.Probes.apply(t))
 	if err != nil {
 		return nil, err

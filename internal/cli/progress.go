@@ -7,12 +7,14 @@ import (
 	"fmt"
 	"net"
 	neturl "net/url"
+	"slices"
 	"strings"
 	"time"
 
 	"connectrpc.com/connect"
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/base/authz/rpcauth"
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 	"github.com/fairlead-platform/fairlead/internal/base/retry"
 	"github.com/fairlead-platform/fairlead/internal/deploy/exposure"
@@ -22,7 +24,7 @@ import (
 )
 
 type waitFlags struct {
-	Wait   waitFlag `name:"wait" xor:"wait" help:"Wait for the operation to finish, as by default. A duration after the flag limits the wait. Default: 2m, or longer if the service's ready timeout requires it."`
+	Wait   waitFlag `name:"wait" xor:"wait" help:"Wait for the operation to finish, as by default. A duration after the flag limits the wait. Default: 2m, or longer if the service's ready timeout requires it, not counting the time of a release command."`
 	NoWait bool     `name:"no-wait" xor:"wait" help:"Return without waiting for the operation to finish."`
 }
 
@@ -36,6 +38,7 @@ type operation struct {
 	follow     bool // follow the rollout that continues after the deploy
 	move       bool // the rollout is a move between sources
 	verify     bool // follow it until the rollback window ends
+	hasOutput  bool // it runs a release command
 }
 
 // sagaKind returns the kind of saga to wait for, such as "scale". An empty result means all the work for
@@ -58,12 +61,19 @@ func (inv *invocation) waitFor(cl *client, op operation) error {
 		return printAccepted(inv.out, op)
 	}
 	follower := newRolloutFollower(inv, cl, op) // the default timeout does not apply to it
-	if op.wait.Wait.limit == 0 {
-		op.wait.Wait.limit = defaultWait(inv, cl, op.service)
+	p, template := inv.newProgressPrinter(), requestedTemplate(inv, cl, op.service)
+	op.hasOutput = len(template.GetReleaseCommand()) > 0 && op.sagaKind() == "" && op.verb != "delete"
+	isDefault := op.wait.Wait.limit == 0
+	if isDefault {
+		op.wait.Wait.limit = defaultWait(template)
 	}
-	ctx, cancel := context.WithTimeout(inv.ctx, op.wait.Wait.limit)
+	ctx, cancel := context.WithCancel(inv.ctx)
 	defer cancel()
-	p := inv.newProgressPrinter()
+	clock := &waitClock{timer: time.AfterFunc(op.wait.Wait.limit, cancel), limit: op.wait.Wait.limit}
+	defer clock.timer.Stop()
+	if isDefault {
+		p.clock = clock
+	}
 	var connErr error
 	warned := false
 	for ctx.Err() == nil {
@@ -84,6 +94,7 @@ func (inv *invocation) waitFor(cl *client, op operation) error {
 			p.stderr.line("lost connection to the API; reconnecting")
 		}
 		connErr = err
+		clock.hold(false)
 		retry.Sleep(ctx, reconnectDelay)
 		if cl = inv.reconnect(ctx); cl != nil {
 			connErr = nil
@@ -101,17 +112,44 @@ func (inv *invocation) waitFor(cl *client, op operation) error {
 	return waitTimeoutError(op, p.currentStep)
 }
 
-// defaultWait returns how long to wait for an operation if --wait is not given.
-func defaultWait(inv *invocation, cl *client, name string) time.Duration {
-	const minWait = 2 * time.Minute
+// openEndedSteps may take long, and have limits of their own. They do not count toward the default --wait.
+var openEndedSteps = []string{service.StepRelease}
+
+// waitClock ends a wait when its timer fires.
+type waitClock struct {
+	timer *time.Timer
+	limit time.Duration
+	held  bool
+}
+
+// hold stops the clock, or starts it again from zero. c may be nil.
+func (c *waitClock) hold(held bool) {
+	if c == nil || c.held == held {
+		return
+	}
+	if c.held = held; held {
+		c.timer.Stop()
+	} else {
+		c.timer.Reset(c.limit)
+	}
+}
+
+// requestedTemplate returns the template of a service's desired state, or nil. The watch reports any lasting error.
+func requestedTemplate(inv *invocation, cl *client, name string) *fairleadv1.Template {
 	ctx, cancel := context.WithTimeout(inv.ctx, 5*time.Second)
 	defer cancel()
-	resp, err := cl.GetService(ctx, &fairleadv1.GetServiceRequest{Service: name})
-	if err != nil {
-		return minWait // the watch reports any lasting error
+	resp, _ := cl.GetService(ctx, &fairleadv1.GetServiceRequest{Service: name})
+	return resp.GetService().GetTemplate()
+}
+
+// defaultWait returns how long to wait for an operation if --wait is not given. t may be nil.
+func defaultWait(t *fairleadv1.Template) time.Duration {
+	const minWait = 2 * time.Minute
+	if t == nil {
+		return minWait
 	}
 	// An instance that is not ready in time is tried once more, on another host.
-	return max(minWait, 2*readyTimeout(resp.GetService().GetTemplate())+30*time.Second)
+	return max(minWait, 2*readyTimeout(t)+30*time.Second)
 }
 
 // printAccepted confirms an operation submitted with --no-wait.
@@ -150,12 +188,23 @@ const reconnectDelay = 200 * time.Millisecond
 
 // watch streams progress over one connection and returns the operation's result.
 func (inv *invocation) watch(ctx context.Context, cl *client, op operation, p *progressPrinter) (*fairleadv1.DeploymentResult, error) {
+	if op.hasOutput { // only the leader can read it
+		var call connect.CallInfo
+		ctx, call = connect.NewClientContext(ctx)
+		call.RequestHeader().Set(rpcauth.LeaderRequiredHeader, "true")
+	}
 	s, err := cl.WatchDeployment(ctx, &fairleadv1.WatchDeploymentRequest{Service: op.service, Generation: op.generation, Kind: op.sagaKind()})
 	if err != nil {
 		return nil, err
 	}
 	defer s.Close()
+	received := 0 // each stream sends the output from its first line
 	for s.Receive() {
+		for _, line := range s.Msg().GetOutput() {
+			if received++; received > p.outputLines {
+				p.printOutput(line)
+			}
+		}
 		for _, step := range s.Msg().GetSteps() {
 			p.printStep(step)
 		}
@@ -179,6 +228,8 @@ type progressPrinter struct {
 	shown       map[string]bool // keyed by attempt/step/state
 	lineOpen    bool            // the last line is temporary and must be cleared
 	currentStep string          // the running step and its message
+	outputLines int             // of the release command, printed so far
+	clock       *waitClock      // if set, it is held during openEndedSteps
 }
 
 func (inv *invocation) newProgressPrinter() *progressPrinter {
@@ -196,8 +247,16 @@ func (p *progressPrinter) printStep(s *fairleadv1.StepProgress) {
 	if s.GetState() == "running" || s.GetState() == "waiting" {
 		p.currentStep = strings.TrimSuffix(s.GetStep()+" ("+s.GetText()+")", " ()")
 	}
+	openEnded := slices.Contains(openEndedSteps, s.GetStep())
+	if openEnded {
+		p.clock.hold(s.GetState() == "running")
+	}
 	if s.GetState() == "running" {
-		if p.out.terminal {
+		if key += s.GetText(); openEnded && s.GetText() != "" && !p.shown[key] { // say why nothing happens, also in a CI log
+			p.shown[key] = true
+			p.clearLine()
+			p.out.line("%-10s %s  %s", s.GetStep(), p.out.colorize(faint, ".."), s.GetText())
+		} else if p.out.terminal {
 			p.clearLine()
 			fmt.Fprintf(p.out, "%-10s %s  %s", s.GetStep(), p.out.colorize(faint, ".."), s.GetText())
 			p.lineOpen = true
@@ -222,6 +281,13 @@ func (p *progressPrinter) printStep(s *fairleadv1.StepProgress) {
 		took = "  " + formatDuration(s.GetDuration().AsDuration())
 	}
 	p.out.line("%s", strings.TrimRight(fmt.Sprintf("%-10s %s%s  %s", s.GetStep(), state, took, text), " "))
+}
+
+// printOutput prints a line of the release command's output.
+func (p *progressPrinter) printOutput(line string) {
+	p.clearLine()
+	p.out.line("  | %s", sanitize(line))
+	p.outputLines++
 }
 
 // clearLine erases the temporary line that shows the running step.

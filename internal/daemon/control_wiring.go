@@ -40,6 +40,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/image"
 	"github.com/fairlead-platform/fairlead/internal/deploy/jobcontroller"
 	"github.com/fairlead-platform/fairlead/internal/deploy/secret"
+	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/deploy/taskqueue"
 	"github.com/fairlead-platform/fairlead/internal/discovery/drill"
 	"github.com/fairlead-platform/fairlead/internal/discovery/engine"
@@ -105,7 +106,12 @@ func (c *controlRole) wireComponents() {
 		AuthorizeArtifact: func(ctx context.Context, host, digest string) error {
 			return api.WithErrorCode(c.api.Artifacts.Authorize(ctx, host, digest))
 		},
-		JobTasks:         func() hostrpc.JobTasks { return c.jobs },
+		JobTasks: func(grant fleet.Placement) hostrpc.JobTasks {
+			if grant.QueueID == service.ReleaseQueueID {
+				return c.deploy
+			}
+			return c.jobs
+		},
 		Relays:           func() []string { return c.views.Admission.Params().Relays },
 		StoreUnavailable: func() bool { return c.elector.StoreOutage() > 0 },
 		Admit: func(ctx context.Context, h fleet.Host, persisted view.Epoch) (view.Epoch, error) {

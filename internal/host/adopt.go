@@ -111,7 +111,7 @@ func (sv *supervisor) adoptExited(f foundInstance) (finished *instance, err erro
 	r := f.rec
 	sv.log.Info("instance exited while the host was down", "instance", r.ID, "slot", r.Assignment.Slot)
 	ranSinceBoot := f.proc != nil && (!exit.Unknown || r.Announced)
-	taskRan := r.Assignment.RunsTasks() && (r.Announced || r.Task.Result != nil)
+	taskRan := r.Assignment.RunsTasks() && (r.Announced || r.Task.Result != nil || r.Assignment.RunsRelease())
 	if f.proc == nil {
 		exit = driver.Exit{Unknown: true, Detail: "the machine restarted"}
 	}

@@ -157,11 +157,18 @@ func (w *taskWorker) finish(inst *instance) bool {
 	// task after another. A volume's other writer is awaited, because another host would not see it.
 	taken := inst.exitReason == fleet.ExitVolumeTaken
 	retryLaunch := inst.hostError && (w.launchBackoff < w.cfg.Timing.MaxBackoff || taken || inst.exitReason == fleet.ExitVolumeInUse)
+	release := inst.rec.Assignment.RunsRelease()
+	if release && retryLaunch && w.ctx.Err() != nil {
+		return false // the launch was cut short, perhaps after the process had started
+	}
 	if taken { // keep reporting the instance, for which the leader fails the run
 		w.slot.wait(w.ctx, w.cfg.Timing.MaxBackoff)
 	}
 	if !result.Interrupted && !retryLaunch && !w.deliver(inst, result) {
 		return false
+	}
+	if a := inst.rec.Assignment; release && !retryLaunch { // it must not run again, even if its result was rejected
+		w.stopSlots([]string{a.Slot}, "the release command has ended")
 	}
 	if err := w.taskLogs.Add(inst.instanceLog(), result.Failure != ""); err != nil {
 		w.log.Warn("cannot retain the log of a task", "instance", inst.rec.ID, "error", err)
@@ -186,6 +193,8 @@ func (w *taskWorker) awaitResult(inst *instance) (_ taskResult, ok bool) {
 		if result == nil && (timedOut || stopping) {
 			if result = (&taskResult{Interrupted: true}); timedOut {
 				result = &taskResult{Failure: fmt.Sprintf("timed out after %s", timeout)}
+			} else if inst.rec.Assignment.RunsRelease() {
+				result = &taskResult{Failure: "its host stopped it before it had finished"}
 			}
 			w.saveResult(inst, *result)
 		}
@@ -208,6 +217,11 @@ func (w *taskWorker) awaitResult(inst *instance) (_ taskResult, ok bool) {
 	defer w.table.mu.Unlock()
 	if e := inst.exit; e.Code == 0 && e.Signal == 0 && !e.Unknown && !e.OutOfMemory {
 		return taskResult{}, true
+	}
+	if inst.rec.Assignment.RunsRelease() && inst.exit.Unknown && inst.adopted {
+		return taskResult{Failure: "its result is unknown: " + inst.redactor.Redact(inst.detail)}, true
+	} else if inst.rec.Assignment.RunsRelease() {
+		return taskResult{Failure: cmp.Or(inst.redactor.Redact(inst.detail), "failed")}, true
 	}
 	lines := slices.DeleteFunc(slices.Clone(inst.lastLines), func(line string) bool { return strings.TrimSpace(line) == "" })
 	failure := service.ExitText(inst.redactor.Redact(inst.detail), inst.redactor.RedactLines(lines))
@@ -236,9 +250,14 @@ func (w *taskWorker) saveResult(inst *instance, result taskResult) {
 // deliver sends a result until the leader accepts or rejects it. It returns false if the host stops
 // first.
 func (w *taskWorker) deliver(inst *instance, result taskResult) bool {
+	failure := result.Failure
+	if failure != "" && inst.rec.Assignment.RunsRelease() { // see [service.ReleaseRun.End]
+		lines := append([]string{failure}, inst.redactor.RedactLines(inst.output.LastLines(exitLogLines))...)
+		failure = strings.ToValidUTF8(strings.Join(lines, "\n"), "?")
+	}
 	for first := true; ; first = false {
 		ctx, cancel := context.WithTimeout(w.ctx, taskReportTimeout)
-		err := w.control.finishTask(ctx, inst.assignmentToken(), inst.rec.Task.Lease, result.Failure)
+		err := w.control.finishTask(ctx, inst.assignmentToken(), inst.rec.Task.Lease, failure)
 		cancel()
 		switch errcode.CodeOf(err) {
 		case "", errcode.Conflict, errcode.Forbidden, errcode.NotFound, errcode.Invalid:
@@ -269,6 +288,10 @@ func (t *slotTable) awaitLaunch(slotID string) {
 // setTaskEnv sets the variables that identify a task, under Fairlead's and Cloud Run's names.
 func setTaskEnv(env map[string]string, r instanceRecord) {
 	a := r.Assignment
+	if a.RunsRelease() {
+		env["FAIRLEAD_RELEASE"] = a.Service
+		return
+	}
 	for name, value := range map[string]int{"INDEX": r.Task.Index, "COUNT": a.Tasks.Count, "ATTEMPT": r.Task.Attempt} {
 		env["FAIRLEAD_TASK_"+name], env["CLOUD_RUN_TASK_"+name] = strconv.Itoa(value), strconv.Itoa(value)
 	}

@@ -24,6 +24,7 @@ func (ds *deploySaga) definition() saga.Definition {
 			{Name: "queue", Do: ds.createRevision, NoUndoReason: "the revision is retained for a retry and collected later"},
 			{Name: service.StepDepends, Needed: ds.hasDependencies, Do: ds.awaitDependencies, NoUndoReason: "read-only"},
 			{Name: "install", Do: ds.install, Verify: ds.verifyInstalled, Undo: ds.stopRevision},
+			(&releaser{ds.actions}).step(),
 			{Name: "instances", Do: ds.startInstances, Verify: ds.verifyInstances, NoUndoReason: "undoing install stops the instances"},
 			{Name: "ready", Do: ds.awaitReady, Verify: ds.verifyReady, NoUndoReason: "read-only"},
 			{Name: "routes", Do: ds.publishRoutes, Verify: ds.verifyRoutes, Undo: ds.restorePreviousRoutes},
@@ -335,7 +336,7 @@ func (ds *deploySaga) resumeDeploy(ctx context.Context, r *saga.Run) error {
 		return ds.handover.awaitHosts(ctx, r, r.Record.Subject) // only the handover may start an exclusive revision
 	}
 	rev = ds.op.targetRevision(r)
-	if lost := rev.Value.In(ds.op.clusterState()).MissingSlots(); len(lost) > 0 {
+	if lost := rev.Value.In(ds.op.clusterState()).MissingSlots(); len(lost) > 0 && !r.Record.Pending(service.StepRelease) {
 		return ds.starter.assign(ctx, r, rev.Value, lost)
 	}
 	return nil
@@ -375,7 +376,7 @@ func (ds *deploySaga) recordFailure(r *saga.Run, endState saga.State) {
 		return
 	}
 	rev.Value.State, rev.Value.Reason, rev.Value.Code = service.RevisionFailed, r.Record.Error, string(r.Record.Code)
-	if endState == saga.Superseded && len(rev.Value.Slots)+len(rev.Value.Leaving) == 0 {
+	if endState == saga.Superseded && len(rev.Value.Slots)+len(rev.Value.Leaving) == 0 && !rev.Value.Release.MayRun() {
 		rev.Value.State = service.RevisionRetired
 	}
 	r.Stage(putRevision(rev))

@@ -72,6 +72,8 @@ func (e *executor) execute(ctx context.Context, s *service.Snapshot, work servic
 		return chores.recordExits(ctx)
 	case service.WorkStopStrays:
 		return repair.stopStrays(ctx, work)
+	case service.WorkStopRelease:
+		return (&releaser{e.actions}).stop(ctx, work.Revision)
 	case service.WorkSleep:
 		return (&sleeper{e.actions}).sleep(ctx)
 	case service.WorkWake:

@@ -19,6 +19,7 @@ type metrics struct {
 	rollouts          *prometheus.CounterVec
 	autoscales        *prometheus.CounterVec
 
+	releaseCommands  *prometheus.CounterVec
 	sagaFailures     *prometheus.CounterVec
 	failedReleases   prometheus.Gauge // services whose rollout failed and will not be retried
 	unreachableHosts prometheus.Gauge
@@ -54,6 +55,7 @@ func newMetrics(r *prometheus.Registry) *metrics {
 
 		sagaFailures: counter("operation_failures_total",
 			"Failed attempts at rollouts and other service changes, by kind and reason code.", "kind", "reason"),
+		releaseCommands:  counter("release_commands_total", "Release commands that have ended, by result: succeeded or failed.", "result"),
 		failedReleases:   gauge("failed_releases", "Services with a failed release that is not retried automatically."),
 		unreachableHosts: gauge("unreachable_hosts", "Hosts that are unreachable and not retired."),
 		crashingPools:    gauge("crash_looping_pools", "Worker pools with an instance that keeps exiting."),

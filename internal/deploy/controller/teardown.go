@@ -77,6 +77,9 @@ func (t *teardownSaga) stopAll(ctx context.Context, r *saga.Run) error {
 			return err
 		}
 	}
+	if err := (&releaser{t.actions}).stopAll(ctx); err != nil {
+		return err
+	}
 	orphans, err := t.stopOrphans(ctx, r)
 	if err != nil {
 		return err

@@ -58,7 +58,11 @@ func (u *hostUsage) replaceRun(before, after service.Revision) {
 }
 
 func (u *hostUsage) countLocked(r *service.Revision, sign int) {
-	for _, list := range [][]service.Slot{r.Slots, r.Leaving} {
+	var release []service.Slot
+	if r.Release.MayRun() {
+		release = []service.Slot{r.Release.Slot}
+	}
+	for _, list := range [][]service.Slot{r.Slots, r.Leaving, release} {
 		for _, s := range list {
 			if u.slots[s.Host] += sign; u.slots[s.Host] == 0 {
 				delete(u.slots, s.Host)

@@ -38,6 +38,10 @@ func (e *explainer) describeDesiredState() (out alert.List) {
 	if d.AbortedGeneration > 0 {
 		out.Add("Aborted", "Rollouts up to generation {generation} are aborted.", d.AbortedGeneration)
 	}
+	if t := d.Template; len(t.ReleaseCommand) > 0 {
+		out.Add("ReleaseCommand", "Each new revision first runs `{command}`, for at most {timeout}.",
+			service.ShellQuote(t.ReleaseCommand), t.EffectiveReleaseTimeout())
+	}
 	if d.Template.Handover != "" {
 		out.Add("Handover", "The handover mode is {mode}: the old revision stops before the new one starts.", d.Template.Handover)
 	}

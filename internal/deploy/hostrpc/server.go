@@ -48,8 +48,8 @@ type Config struct {
 	Secrets Secrets
 	// OnSecretFetch is called with the result of each request for a secret.
 	OnSecretFetch func(err error)
-	// JobTasks returns the source of the tasks of jobs.
-	JobTasks func() JobTasks
+	// JobTasks returns the source of a worker's tasks: those of a job, or a release command.
+	JobTasks func(grant fleet.Placement) JobTasks
 	// Relays returns the relay addresses that hosts pass to their instances.
 	Relays func() []string
 	// StoreUnavailable reports whether the leader cannot write to the store. Hosts then act as if they had no leader.

@@ -25,7 +25,7 @@ func (s *Server) LeaseJobTask(ctx context.Context, r *pb.LeaseJobTaskRequest) (*
 	if err != nil {
 		return nil, errcode.ToGRPC(err)
 	}
-	attempt, err := s.cfg.JobTasks().LeaseTask(ctx, grant)
+	attempt, err := s.cfg.JobTasks(grant).LeaseTask(ctx, grant)
 	if attempt == nil {
 		return &pb.LeaseJobTaskResponse{}, errcode.ToGRPC(err)
 	}
@@ -36,7 +36,7 @@ func (s *Server) LeaseJobTask(ctx context.Context, r *pb.LeaseJobTaskRequest) (*
 func (s *Server) FinishJobTask(ctx context.Context, r *pb.FinishJobTaskRequest) (*pb.FinishJobTaskResponse, error) {
 	grant, err := s.verifyGrant(ctx, r.GetAssignmentToken())
 	if err == nil {
-		err = s.cfg.JobTasks().FinishTask(ctx, grant, r.GetLease(), r.GetError())
+		err = s.cfg.JobTasks(grant).FinishTask(ctx, grant, r.GetLease(), r.GetError())
 	}
 	return &pb.FinishJobTaskResponse{}, errcode.ToGRPC(err)
 }

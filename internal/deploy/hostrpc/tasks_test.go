@@ -61,7 +61,7 @@ func TestJobTasks_RequireTheHostsOwnGrant(t *testing.T) {
 		jobs := &grantRecorder{}
 		s := hostrpc.New(hostrpc.Config{
 			PeerName: func(context.Context) (string, error) { return "alpha", nil },
-			Signer:   c.signer, JobTasks: func() hostrpc.JobTasks { return jobs },
+			Signer:   c.signer, JobTasks: func(fleet.Placement) hostrpc.JobTasks { return jobs },
 		})
 		grant, token := placement(t, c.host, "resize", c.queueID)
 		_, leaseErr := s.LeaseJobTask(t.Context(), &pb.LeaseJobTaskRequest{AssignmentToken: token})

@@ -134,6 +134,9 @@ func (t *term) stopStrays(ctx context.Context) {
 	for k := range hosts {
 		h := &hosts[k]
 		for _, i := range h.Tasks {
+			if service.IsReleaseSlot(i.Slot) {
+				continue // it belongs to a deploy
+			}
 			r := t.index.get(i.Service).run(i.Revision).Value
 			if t.noteOrphan(i.Service, i.Revision, i.RevisionUID) || r.Suspended && r.UID == i.RevisionUID {
 				continue // it was started after the restored backup, and may finish

@@ -318,6 +318,9 @@ func chooseNamedRollback(d Desired, c Catalog, revs []Revision, target string) (
 	case r.State == RevisionPending:
 		return RollbackChoice{}, naming.Invalidf("wait for the deploy to finish, or run: fairlead abort "+d.Service,
 			"revision %s is still being deployed", target)
+	case r.lacksRelease():
+		return RollbackChoice{}, naming.Invalidf("deploy it again, or choose another revision",
+			"cannot roll back to %s: its release command has not succeeded", target)
 	case c.sendsAllTrafficTo(target) && d.pinsAllTrafficTo(target):
 		return RollbackChoice{}, naming.Invalidf("", "all traffic is already pinned to revision %s", target)
 	}
@@ -442,7 +445,9 @@ func Abort(d Desired, c Catalog, revs []Revision, sagas []saga.Record) (Desired,
 			kinds[kind] = true
 		}
 	}
-	if len(kinds) == 0 {
+	// A release command outlasts a deploy that a rollback has replaced.
+	releasing := slices.ContainsFunc(revs, func(r Revision) bool { return r.Release.State == ReleaseRunning && r.Generation > d.AbortedGeneration })
+	if len(kinds) == 0 && !releasing {
 		if aborting {
 			return Desired{}, naming.Invalidf("", "the operation on service %s is already being aborted", d.Service)
 		}

@@ -15,6 +15,8 @@ const (
 	FailureCannotStart saga.Code = "CannotStart" // missing command, directory or user
 	FailureCrashLoop   saga.Code = "CrashLoop"   // an instance exited repeatedly
 	FailureNotReady    saga.Code = "NotReady"    // an instance missed the ready timeout
+	// FailureReleaseCommand means that the release command failed or timed out, or that its result is unknown.
+	FailureReleaseCommand saga.Code = "ReleaseCommandFailed"
 
 	// These come from other workloads of the application.
 	FailureDependency saga.Code = "DependencyFailed" // one that had to come first failed
@@ -44,7 +46,7 @@ const MaxRestartsInRollout = 3
 // IsReleaseFailure reports whether code blames the program or its settings, not the platform.
 func IsReleaseFailure(code saga.Code) bool {
 	switch code {
-	case FailureCannotStart, FailureCrashLoop, FailureNotReady, FailureErrorRate, FailureLatency, FailureUnresponsive, FailureInconclusive:
+	case FailureReleaseCommand, FailureCannotStart, FailureCrashLoop, FailureNotReady, FailureErrorRate, FailureLatency, FailureUnresponsive, FailureInconclusive:
 		return true
 	case FailureTasks, FailureDependency, FailureRelease:
 		return true

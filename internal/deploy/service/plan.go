@@ -33,6 +33,7 @@ const (
 	WorkReleaseHostNames = "claims"         // release unused host names
 	WorkRecordExits      = "record-exits"   // add events for unexpected exits
 	WorkStopStrays       = "stop-strays"    // stop processes that have no slot
+	WorkStopRelease      = "stop-release"   // end a release command that is cancelled or lost
 	WorkExpireWarm       = "expire-warm"    // stop keeping the previous revision for a rollback
 	WorkMoveWarm         = "move-warm"      // move the revision kept for a rollback to other hosts
 	WorkNeedsOperator    = "needs-operator" // set or clear Catalog.NeedsOperator
@@ -110,7 +111,7 @@ func (p planner) nextWork() Work {
 		p.planLostExclusive, p.planRollout, p.planDeployAfterCleanup, p.planTrafficChange, p.planScaleIfPossible,
 		p.planReplaceLost, p.planRestart, p.planMarkApplied, p.planRepairRoutes, p.planRejectedRoute,
 		p.planExpireWarm, p.planMoveFailing, p.planRepairSlots, p.planEndRestart, p.planExitEvents,
-		p.planMoveWarm, p.planRevisionCleanup, p.planStopStrays, p.planReleaseHostNames, p.planHistoryCleanup,
+		p.planMoveWarm, p.planStopRelease, p.planRevisionCleanup, p.planStopStrays, p.planReleaseHostNames, p.planHistoryCleanup,
 	} {
 		work := next()
 		needs = cmp.Or(work.NeedsOperator, needs)
@@ -182,6 +183,8 @@ func (p planner) planResumeSaga() (work Work, blocking bool) {
 		switch {
 		case cancelReason != "" && r.State != saga.Compensating:
 			return newResumeSagaWork(doc, cancelReason), true
+		case r.Suspended && p.snapshot.Operations().PauseReason(r) != "":
+			return newResumeSagaWork(doc, "the pause must be recorded"), true
 		case r.State != saga.Compensating && p.snapshot.Operations().PauseReason(r) != "" && p.snapshot.Routes.Value.Saga != r.ID:
 			continue // paused; maintenance of the serving revisions continues
 		case r.State != saga.Compensating && p.snapshot.Operations().PauseReason(r) != "":
@@ -436,7 +439,7 @@ func (s *Snapshot) AtRest(cs *ClusterState) bool {
 	for i := range s.Revisions {
 		r := &s.Revisions[i].Value
 		unused := len(r.Slots) == 0 && (r.State == RevisionRetired || s.Operations().IsFailedRelease(r.Name))
-		if !unused && !c.Referenced(r.Name) || r.HasStoppableSlots(cs) {
+		if !unused && !c.Referenced(r.Name) || r.HasStoppableSlots(cs) || r.Release.MayRun() {
 			return false
 		}
 		for k, slot := range slices.Concat(r.Slots, r.Leaving) {

@@ -157,15 +157,18 @@ type Revision struct {
 	NextIndex int `json:"nextIndex,omitempty"`
 	// RestartGeneration is the last Desired.RestartGeneration applied to the instances.
 	RestartGeneration int32 `json:"restartGeneration,omitempty"`
+	// Release is the run of Template.ReleaseCommand.
+	Release ReleaseRun `json:"release,omitzero"`
 	// Reason is a human-readable explanation of State.
 	Reason string `json:"reason,omitempty"`
 	// Code is the reason code of its failed deploy, if any.
 	Code string `json:"code,omitempty"`
 }
 
-// AssignedTo reports whether one of the revision's slots, including those that are leaving, is on host.
+// AssignedTo reports whether one of the revision's slots, including those that are leaving, or its release
+// command is on host.
 func (r Revision) AssignedTo(host string) bool {
-	return slices.ContainsFunc(slices.Concat(r.Slots, r.Leaving), func(s Slot) bool { return s.Host == host })
+	return r.Release.Holds(host) || slices.ContainsFunc(slices.Concat(r.Slots, r.Leaving), func(s Slot) bool { return s.Host == host })
 }
 
 // Slot is the placement of one instance on a host. Its ID is "REVISION.INDEX". A restarted process

@@ -346,6 +346,9 @@ func (s *Snapshot) RetentionReason(r Revision) string {
 	if s.Catalog.Value.Referenced(r.Name) {
 		return "it is the latest revision or a traffic target"
 	}
+	if r.Release.MayRun() {
+		return "its release command has not ended"
+	}
 	if rollout := s.Catalog.Value.Rollout; rollout.SetsTraffic() && rollout.Baseline == r.Name {
 		return "it is the baseline of " + rollout.Revision
 	}

@@ -46,7 +46,7 @@ func (s Operations) takesOver(r saga.Record) bool {
 	}
 	exclusive := s.Revision(r.Subject).Value.Exclusive() || s.Revision(Primary(s.Catalog.Value.Traffic)).Value.Exclusive()
 	step := r.CurrentStep()
-	return step == "routes" || step == "finalize" || exclusive && step != "queue" && step != StepDepends && step != "install"
+	return step == "routes" || step == "finalize" || exclusive && step != "queue" && step != StepDepends && step != "install" && step != StepRelease
 }
 
 // RolloutFrozen reports whether no decision about the service's rollout may be stored now: a deploy is about

@@ -74,7 +74,7 @@ func (p planner) planSleep(next Work) Work {
 // compatibleWithSleep lists the kinds of work that need no running instance.
 var compatibleWithSleep = []string{
 	WorkNone, WorkCollect, WorkRepairRoutes, WorkMarkApplied, WorkTrimHistory, WorkReleaseHostNames, WorkRecordExits,
-	WorkStopStrays, WorkExpireWarm, WorkRenumberSlots,
+	WorkStopStrays, WorkStopRelease, WorkExpireWarm, WorkRenumberSlots,
 }
 
 // wakeCause returns why the service, or a slot that missed its wake-up, must be woken before next.

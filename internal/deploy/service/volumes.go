@@ -347,7 +347,11 @@ func (cs *ClusterState) volumeInUseError(host string, w fleet.VolumeWriter) erro
 // now. If host is "", the exclusive handover is still to come, and will stop the service's other writers.
 func (s *Snapshot) CheckVolumes(t Template, host string, cs *ClusterState) error {
 	return cs.CheckVolumes(t, func(writerHost string, w fleet.VolumeWriter) bool {
-		recorded := s.Revision(w.Revision).Value.UID == w.RevisionUID
+		writer := s.Revision(w.Revision).Value
+		recorded := writer.UID == w.RevisionUID
+		if w.Task && recorded && writer.Release.Slot.Host == writerHost { // deploys wait for a release command
+			return host == "" || !writer.Release.MayRun()
+		}
 		return !w.Task && w.Service == s.Service && (recorded || t.Exclusive() && (host == "" || host == writerHost))
 	})
 }

@@ -229,7 +229,14 @@ func (wt *watcher) currentSaga() (saga.Record, bool) {
 	if len(candidates) == 0 {
 		return saga.Record{}, false
 	}
-	return slices.MaxFunc(candidates, saga.Record.Compare), true
+	newest := slices.MaxFunc(candidates, saga.Record.Compare)
+	for _, r := range candidates { // other sagas come and go while a deploy is suspended
+		if wt.kind == "" && r.Kind == service.WorkDeploy && (r.State == saga.Running || r.State == saga.Compensating || r.Ended.After(newest.Started)) &&
+			r.Step(service.StepRelease).Name != "" && newest.Kind != service.WorkDeploy {
+			return r, true
+		}
+	}
+	return newest, true
 }
 
 // sendProgress sends any new progress and reports whether the change has finished.

@@ -75,7 +75,7 @@ func (rd *Reader) CheckAssigned(ctx context.Context, host, name, revisionUID str
 		return err
 	}
 	for _, r := range all {
-		if r.Service == name && r.UID == revisionUID && slices.ContainsFunc(r.ActiveSlots(), func(s service.Slot) bool { return s.Host == host }) {
+		if r.Service == name && r.UID == revisionUID && (r.Release.Holds(host) || slices.ContainsFunc(r.ActiveSlots(), func(s service.Slot) bool { return s.Host == host })) {
 			return nil
 		}
 	}

@@ -33,6 +33,8 @@ type InstanceLog struct {
 	Task, Attempt                      int  // for a job
 	Complete                           bool `json:"-"` // no more lines will be written
 	Crashed                            bool // the instance failed and has not been replaced yet
+
+	Redact func(line string) string `json:"-"` // optional; an archived log loses it when the host restarts
 }
 
 // Sender answers the control plane's log requests.
@@ -91,7 +93,7 @@ func (s Sender) matchingLogs(req *pb.LogRequest) ([]InstanceLog, error) {
 			continue // after a restore, a run can have the name of one that is still running
 		}
 		if log.Service == req.GetService() && (req.GetInstance() == "" || req.GetInstance() == id) &&
-			(req.GetRevision() == "" || req.GetRevision() == log.Revision) && (req.Task == nil || int(req.GetTask()) == log.Task) {
+			(req.GetRevision() == "" || req.GetRevision() == log.Revision) && (req.Task == nil || log.IsTask && int(req.GetTask()) == log.Task) {
 			out = append(out, log)
 		}
 	}
@@ -200,6 +202,9 @@ func (src *source) nextSince(since *timestamppb.Timestamp) (*pb.LogLine, bool) {
 	for src.err == nil {
 		var l line
 		if l, src.err = src.next(src.final); src.err == nil && (since == nil || !l.time.Before(since.AsTime())) {
+			if src.log.Redact != nil {
+				l.text = []byte(src.log.Redact(string(l.text)))
+			}
 			return &pb.LogLine{
 				Instance: src.log.ID, Revision: src.log.Revision, AssignmentToken: src.log.Token,
 				Time: timestamppb.New(l.time), Text: l.text, Task: int32(src.log.Task), Attempt: int32(src.log.Attempt),

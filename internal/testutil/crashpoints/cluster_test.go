@@ -20,6 +20,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/bucket"
 	"github.com/fairlead-platform/fairlead/internal/control/leader"
 	"github.com/fairlead-platform/fairlead/internal/deploy/controller"
+	"github.com/fairlead-platform/fairlead/internal/deploy/hostrpc"
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/discovery/engine"
@@ -67,6 +68,7 @@ type cluster struct {
 	partitioned  bool            // gateway g2 is unreachable
 	misreported  map[string]bool // gateways whose reports have injected faults
 	current      *replica
+	leader       atomic.Pointer[controller.Controller] // of current, for the hosts
 	log          *syncBuffer
 	violations   syncBuffer
 	closed       chan struct{}
@@ -129,6 +131,7 @@ func newCluster(t *testing.T, s store.Store, points *crashpoints.PlanInjector, o
 	w.hosts.SetObserver(w.clients)
 	w.hosts.SetBehaviour(func(string, service.Assignment) hosttest.Behaviour { return hosttest.Behaviour{ReadyAfter: readyAfter} })
 	w.start()
+	w.hosts.ServeTasks(t.Context(), func() hostrpc.JobTasks { return w.leader.Load() })
 	return w
 }
 
@@ -197,6 +200,7 @@ func (w *cluster) start() {
 		l.Run(ctx, l, leader.Func(peer))
 	}()
 	w.current = l
+	w.leader.Store(l.Controller)
 }
 
 // engineVerdicts exposes the discovery engine's verdicts to the controller.

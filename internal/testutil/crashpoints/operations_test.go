@@ -28,7 +28,9 @@ type operation struct {
 	job *jobScenario
 }
 
-func allOperations() []operation { return append(operations(), jobOperations()...) }
+func allOperations() []operation {
+	return slices.Concat(operations(), releaseFailureOperations(), jobOperations())
+}
 
 func allTrafficTo(release string, instances, revisions int) expected {
 	return expected{traffic: map[string]int{release: 100}, instances: instances, revisions: revisions}
@@ -252,5 +254,5 @@ func operations() []operation {
 				})
 			}, wantFinal: allTrafficTo("one", 1, 1),
 		},
-	}, slices.Concat(autoscalingOperations(), sleepOperations(), rolloutOperations())...)
+	}, slices.Concat(autoscalingOperations(), sleepOperations(), rolloutOperations(), releaseOperations())...)
 }

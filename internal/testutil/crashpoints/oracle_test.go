@@ -118,6 +118,9 @@ func (w *cluster) checkInvariants(o operation) string {
 			return fmt.Sprintf("old and new processes overlap: %s restart %d and %s restart %d", first.Revision, first.RestartGeneration, i.Revision, i.RestartGeneration)
 		}
 	}
+	if problem := w.checkReleaseCommands(running); problem != "" {
+		return problem
+	}
 	if o.pool {
 		return w.checkPool(o, live)
 	}
@@ -180,6 +183,8 @@ type expected struct {
 	asleep bool
 	// partitioned means that gateway g2 is unreachable, so the revision it routes to keeps running.
 	partitioned bool
+	// releaseResults is the value of [cluster.releaseResults].
+	releaseResults string
 }
 
 // reachableGateways returns the gateways that must have the current routes.
@@ -267,6 +272,9 @@ func (w *cluster) checkState(e expected) string {
 			return fmt.Sprintf("%d documents and %d processes remain", f.remaining, len(w.hosts.Running()))
 		}
 		return ""
+	}
+	if got := w.releaseResults(); got != e.releaseResults {
+		return fmt.Sprintf("the results of release commands are %q, want %q", got, e.releaseResults)
 	}
 	for _, check := range []func(snapshot, expected) string{w.checkRecords, w.checkRoutes, w.checkProcesses} {
 		if problem := check(f, e); problem != "" {
@@ -378,6 +386,9 @@ func (w *cluster) checkProcesses(f snapshot, e expected) string {
 		return fmt.Sprintf("unexpected process count %d", total)
 	}
 	for n, r := range f.revisions {
+		if r.Release.MayRun() {
+			return fmt.Sprintf("the release command of %s has not ended", n)
+		}
 		if len(r.Leaving) > 0 {
 			return fmt.Sprintf("slots of %s are leaving", n)
 		}

@@ -79,7 +79,7 @@ func (h *history) checkEvent(e alert.Event) error {
 		}
 	case "RolloutProgressing", "RolloutWatching", "RolloutConfirming", "RolloutRollingBack", "RolloutComplete", "RolloutCanceled":
 	case "ChangeRequested", "RevisionDeleted", "SlotsReassigned", "SlotsMoved", "RoutesRestored",
-		"RetryingElsewhere", "FallbackChanged",
+		"RetryingElsewhere", "FallbackChanged", "ReleaseCommandEnded",
 		"StoreRestored", "GatewayRouteDrift", "InstanceExited", "GracePeriodExpired", "ScaledToZero", "WokeUp":
 	// Valid at any time.
 	default:
@@ -149,6 +149,8 @@ func (h *history) activeDeploy(e alert.Event) (*deploy, error) {
 // checkStepDone records e, a saga's StepDone event. It returns an error if e is out of order.
 func (h *history) checkStepDone(e alert.Event, operation, step string) error {
 	switch {
+	case operation == "deploy" && step == service.StepRelease: // optional, so it counts as a repeat of the step before
+		return h.recordDeployStep(e, slices.Index(deploySteps[:], "install"))
 	case operation == "deploy":
 		return h.recordDeployStep(e, slices.Index(deploySteps[:], step))
 	case operation == "traffic" && step == "record":

@@ -77,8 +77,10 @@ type Sim struct {
 	started         int // number of processes started
 	commandLog      []Command
 	observer        InstanceObserver
-	demand          map[string]int // queued requests by request group
-	killedOnRelease []string       // IDs of instances killed because their host was wrongly considered empty
+	demand          map[string]int             // queued requests by request group
+	killedOnRelease []string                   // IDs of instances killed because their host was wrongly considered empty
+	startWorker     func(*simHost, *simWorker) // see ServeTasks
+	taskRuns        []*TaskRun
 }
 
 type simHost struct {
@@ -89,12 +91,13 @@ type simHost struct {
 	stalled             bool     // connected, but no messages are delivered
 	stalledCommands     []func() // command deliveries postponed while stalled
 	lastSeen            time.Time
-	slots               map[string]*simSlot // keyed by slot ID
-	lastReport          []fleet.Instance    // used while disconnected or stalled
-	reported            bool                // has sent a report since it connected
-	forgotten           bool                // omitted from States until it connects
-	leaving             bool                // graceful shutdown has started
-	left                bool                // graceful shutdown has finished
+	slots               map[string]*simSlot   // keyed by slot ID
+	workers             map[string]*simWorker // the slots that run tasks
+	lastReport          []fleet.Instance      // used while disconnected or stalled
+	reported            bool                  // has sent a report since it connected
+	forgotten           bool                  // omitted from States until it connects
+	leaving             bool                  // graceful shutdown has started
+	left                bool                  // graceful shutdown has finished
 	unschedulableReason string
 	memoryBytes         int64
 	volumes             []string
@@ -111,7 +114,7 @@ func NewSim(hosts ...fleet.Host) *Sim {
 	for _, h := range hosts {
 		s.hosts[h.Name] = &simHost{
 			Host: h, connected: true, running: true, reported: true, lastSeen: time.Now(),
-			slots: map[string]*simSlot{},
+			slots: map[string]*simSlot{}, workers: map[string]*simWorker{},
 		}
 	}
 	return s
@@ -172,6 +175,7 @@ func (h *simHost) state() fleet.HostState {
 	for _, slot := range h.slots {
 		st.VolumeWriters = append(st.VolumeWriters, slot.assignment.VolumeWriters()...)
 	}
+	st.Tasks = h.tasks()
 	if !h.connected || h.stalled {
 		st.SinceLastSeen = time.Since(h.lastSeen)
 		st.Instances = Pointers(h.lastReport)

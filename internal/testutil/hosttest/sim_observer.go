@@ -75,6 +75,7 @@ func (s *Sim) notifyExitLocked(p *simProc) {
 
 // killAllLocked removes all of a host's processes without draining them.
 func (s *Sim) killAllLocked(h *simHost) {
+	h.interruptTasks("the machine restarted")
 	for _, slot := range h.slots {
 		for _, p := range slices.Clone(slot.procs) {
 			for _, t := range p.timers {

@@ -49,6 +49,10 @@ func (p *simProc) snapshot() fleet.Instance {
 func (p *simProc) running() bool { return p.inst.State.HasProcess() }
 
 func (s *Sim) assignLocked(h *simHost, a service.Assignment) {
+	if a.RunsTasks() {
+		s.assignWorkerLocked(h, a)
+		return
+	}
 	for _, other := range h.slots {
 		if other.assignment.Supersedes(a) {
 			return
@@ -85,6 +89,10 @@ func (s *Sim) assignLocked(h *simHost, a service.Assignment) {
 }
 
 func (s *Sim) stopSlotLocked(h *simHost, st service.Stop) {
+	if w := h.workers[st.Slot]; w != nil {
+		w.stopped = true
+		w.interrupt("stopped", s.behaviourFor(h.Name, w.assignment).DrainFor)
+	}
 	for _, heir := range h.slots {
 		if heir.fallback != nil && heir.fallback.Slot == st.Slot && st.Reason != service.StopOnTrial {
 			heir.fallback = nil

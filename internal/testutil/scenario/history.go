@@ -24,12 +24,14 @@ func instant(t time.Duration) span { return span{t, t} }
 type behavior string
 
 const (
-	good           behavior = "good"
-	slow           behavior = "slow"            // good, but slow to start
-	addingEndpoint behavior = "adding-endpoint" // good, with a new and slower endpoint that clients call at once
-	crashing       behavior = "crashing"
-	crashingLater  behavior = "crashing-later" // it becomes ready first
-	erroring       behavior = "erroring"
+	good             behavior = "good"
+	slow             behavior = "slow"            // good, but slow to start
+	addingEndpoint   behavior = "adding-endpoint" // good, with a new and slower endpoint that clients call at once
+	crashing         behavior = "crashing"
+	crashingLater    behavior = "crashing-later" // it becomes ready first
+	erroring         behavior = "erroring"
+	migrating        behavior = "migrating"         // good, with a release command
+	migrationFailing behavior = "migration-failing" // its release command fails
 )
 
 // release is a version of a service's program. A repeated deploy can give it several revisions.
@@ -40,7 +42,7 @@ type release struct {
 }
 
 func (r release) bad() bool {
-	return r.behavior == crashing || r.behavior == crashingLater || r.behavior == erroring
+	return r.behavior == crashing || r.behavior == crashingLater || r.behavior == erroring || r.behavior == migrationFailing
 }
 
 func (r release) String() string { return fmt.Sprintf("release %d (%s)", r.number, r.behavior) }

@@ -240,6 +240,11 @@ func (in inspection) possibleReleases() []release {
 			return union(s.want, s.fallbacks)
 		}
 	}
+	for _, p := range w.processesOf(releaseCommandOf(s.name), span{w.roundStart, forever}) {
+		if slices.Contains(s.want, p.release) && (!p.finished || w.during(p.running.plus(recoveryTime), 0, down, p.host)) { // a fault ended it, or lost its result
+			return union(s.want, s.fallbacks)
+		}
+	}
 	return s.want
 }
 

@@ -46,6 +46,8 @@ var operations = []action{
 	{name: "deploy-crashing", targets: deployed, variants: strategyNames, run: deploy(crashing)},
 	{name: "deploy-crashing-later", targets: deployed, variants: strategyNames, run: deploy(crashingLater)},
 	{name: "deploy-erroring", targets: deployed, variants: strategyNames, run: deploy(erroring)},
+	{name: "deploy-migrating", targets: deployed | exclusive, run: deployMigrating(migrating)},
+	{name: "deploy-migration-failing", targets: deployed | exclusive, run: deployMigrating(migrationFailing)},
 	{name: "fix-badly", targets: deployed, run: call.fixBadly},
 	{name: "deploy-unnoticed", targets: deployed, weight: 1, run: call.deployUnnoticed},
 	{name: "deploy-good", targets: exclusive, run: deploy(good)},
@@ -108,6 +110,32 @@ func deploy(b behavior) func(call) {
 	}
 }
 
+// deployMigrating deploys a release with a release command. That must run at most once and alone, and
+// finish before the release has an instance.
+func deployMigrating(b behavior) func(call) {
+	return func(c call) {
+		deploy(b)(c)
+		number, always := c.releases, span{0, forever}
+		c.afterRound(func() string {
+			const exitDelay = time.Second // until the tester notices an exit
+			runs, finished := c.processesOf(releaseCommandOf(c.name), always), false
+			for i, p := range runs {
+				finished = finished || p.release.number == number && p.finished
+				if i > 0 && p.release.number == number && (runs[i-1].release == p.release || runs[i-1].running.to > p.running.from+exitDelay) {
+					return fmt.Sprintf("the release command %s repeats or overlaps %s", p, runs[i-1])
+				}
+			}
+			if !finished && slices.ContainsFunc(c.processesOf(c.name, always), func(p *process) bool { return p.release.number == number }) {
+				return fmt.Sprintf("release %d of %s has an instance, but its release command has not succeeded", number, c.name)
+			}
+			return ""
+		})
+	}
+}
+
+// releaseCommandOf returns the service name under which the processes of a release command are recorded.
+func releaseCommandOf(service string) string { return service + "/release" }
+
 // fixBadly deploys a release that fails requests, and as soon as clients notice, a fix that does too.
 func (c call) fixBadly() {
 	c.Variant = "default"
@@ -144,7 +172,11 @@ func (c call) newRelease(b behavior) (r release, args []string) {
 	for _, variable := range r.env() {
 		args = append(args, "--env", variable)
 	}
-	return r, append(args, "--", c.App)
+	command := "" // or a deploy would inherit the last one
+	if b == migrating || b == migrationFailing {
+		command = filepath.Base(c.App)
+	}
+	return r, append(args, "--release="+command, "--", c.App)
 }
 
 // create deploys a service from nothing, and waits until it serves.

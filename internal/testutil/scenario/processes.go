@@ -76,6 +76,9 @@ func newProcess(id string, env map[string]string, now time.Duration) *process {
 		release: release{behavior: behavior(env["BEHAVIOR"])},
 		running: span{now, forever}, listening: span{forever, forever},
 	}
+	if name := env["FAIRLEAD_RELEASE"]; name != "" {
+		p.service = releaseCommandOf(name)
+	}
 	p.release.number, _ = strconv.Atoi(env["RELEASE"])
 	p.release.features, _ = strconv.Atoi(env["FEATURES"])
 	for host := range hostZones {

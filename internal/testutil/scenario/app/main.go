@@ -58,7 +58,13 @@ func main() {
 		}
 	}()
 
-	switch os.Getenv("BEHAVIOR") {
+	behavior := os.Getenv("BEHAVIOR")
+	if os.Getenv("FAIRLEAD_RELEASE") != "" && behavior == "migration-failing" {
+		log.Fatal("this migration fails")
+	} else if os.Getenv("FAIRLEAD_RELEASE") != "" {
+		behavior = "task"
+	}
+	switch behavior {
 	case "task":
 		time.Sleep(taskDuration)
 		fmt.Fprintln(tester, "finished")

@@ -1,0 +1,226 @@
+package service
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
+	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
+)
+
+const (
+	// StepRelease names the step of a deploy that runs the release command, or waits for an earlier one.
+	StepRelease = "release"
+	// ReleaseQueueID is the [TaskSource.QueueID] of the slot that runs a release command. It names no queue.
+	ReleaseQueueID = "release"
+
+	releaseSlotInfix = ".release."
+	// releaseLaunchTimeout is how long a host may take to report a command that it was allowed to start.
+	releaseLaunchTimeout = 5 * time.Minute
+	maxReleaseFailure    = 8 << 10 // bytes
+)
+
+// ReleaseState is the progress of a revision's release command.
+//
+//	"" ⇄ assigned ──► running ──► stopping
+//	                     └───────────┴──► succeeded, failed
+type ReleaseState string
+
+const (
+	ReleaseAssigned  ReleaseState = "assigned" // its host has not asked to start it yet
+	ReleaseRunning   ReleaseState = "running"  // its host may have started it
+	ReleaseStopping  ReleaseState = "stopping"
+	ReleaseSucceeded ReleaseState = "succeeded"
+	ReleaseFailed    ReleaseState = "failed"
+)
+
+// ReleaseRun is the one run of a revision's release command. It can outlast the revision's deploy.
+type ReleaseRun struct {
+	State ReleaseState `json:"state"`
+	// Slot is not one of the revision's Slots. It is unset if an earlier revision's success counts for this one.
+	Slot Slot `json:"slot,omitzero"`
+	// ReadOnly lists the volumes that it cannot write, because an instance may do so.
+	ReadOnly  []string  `json:"readOnly,omitempty"`
+	StartedAt time.Time `json:"startedAt,omitzero"`
+	// Failure says why it failed, or why it is being stopped.
+	Failure   string   `json:"failure,omitempty"`
+	LastLines []string `json:"lastLines,omitempty"`
+}
+
+// Started reports whether the command's host was allowed to start it.
+func (run ReleaseRun) Started() bool { return run.State != "" && run.State != ReleaseAssigned }
+
+// MayRun reports whether the command may have a process.
+func (run ReleaseRun) MayRun() bool {
+	return run.State == ReleaseRunning || run.State == ReleaseStopping
+}
+
+// Holds reports whether the run needs the revision's program, secrets and identity on host.
+func (run ReleaseRun) Holds(host string) bool {
+	return run.Slot.Host == host && (run.State == ReleaseAssigned || run.MayRun())
+}
+
+// HostGone reports whether the run's host has shut down or was retired, so that it has no processes.
+func (run ReleaseRun) HostGone(cs *ClusterState) bool {
+	return cs.IsRetired(run.Slot.Host) || cs.Hosts[run.Slot.Host].Left
+}
+
+// Absent reports whether the run's host says that it has neither a process nor a result for it.
+func (run ReleaseRun) Absent(cs *ClusterState) bool {
+	h := cs.LatestReport(run.Slot.Host)
+	return h.Reachable() && h.Reported && !slices.ContainsFunc(h.Tasks, func(i *fleet.Instance) bool { return i.Slot == run.Slot.ID })
+}
+
+// End returns the run with its result. failure is empty for a success. Otherwise its first line is the cause,
+// and any others are the command's last output.
+func (run ReleaseRun) End(failure string) ReleaseRun {
+	if failure == "" {
+		run.State, run.Failure = ReleaseSucceeded, ""
+		return run
+	}
+	lines := strings.Split(strings.ToValidUTF8(failure[:min(len(failure), maxReleaseFailure)], ""), "\n")
+	run.State, run.Failure, run.LastLines = ReleaseFailed, cmp.Or(run.Failure, lines[0]), lines[1:]
+	return run
+}
+
+// NewReleaseRun returns the run of r's release command on the host of the given slot.
+func (s *Snapshot) NewReleaseRun(r Revision, on Slot) ReleaseRun {
+	on.ID = r.Name + releaseSlotInfix + r.UID // a later service of this name must not get the same ID
+	run := ReleaseRun{State: ReleaseAssigned, Slot: on}
+	_, singleWriter := r.Template.OneOff(r.Template.ReleaseCommand, true)
+	writesOne := func(v VolumeMount) bool { return !v.ReadOnly && slices.Contains(singleWriter, v.Name) }
+	for _, doc := range s.Revisions {
+		if other := doc.Value; other.Name != r.Name && len(other.Slots)+len(other.Leaving) > 0 && slices.ContainsFunc(other.Template.AllVolumes(), writesOne) {
+			run.ReadOnly = singleWriter
+		}
+	}
+	return run
+}
+
+// IsReleaseSlot reports whether the slot with this ID runs a release command.
+func IsReleaseSlot(id string) bool { return strings.Contains(id, releaseSlotInfix) }
+
+// ReleaseAssignment returns the command that makes a host run r's release command.
+func (r Revision) ReleaseAssignment() Assignment {
+	a := r.Assignment(r.Release.Slot.ID, 0)
+	a.Template, _ = r.Template.OneOff(r.Template.ReleaseCommand, len(r.Release.ReadOnly) > 0)
+	a.Tasks = TaskSource{QueueID: ReleaseQueueID, Count: 1, Timeout: r.Template.EffectiveReleaseTimeout()}
+	return a
+}
+
+// RunsRelease reports whether the slot's only task is a release command, which must never start twice.
+func (a Assignment) RunsRelease() bool { return a.Tasks.QueueID == ReleaseQueueID }
+
+// ReleaseText describes r's release command, and where it runs.
+func (r Revision) ReleaseText() string {
+	text := fmt.Sprintf("`%s` on host %s", ShellQuote(r.Template.ReleaseCommand), r.Release.Slot.Host)
+	if names := r.Release.ReadOnly; len(names) > 0 {
+		text += fmt.Sprintf(", with volume %s read-only because the serving revision writes to it", strings.Join(names, ", "))
+	}
+	return text
+}
+
+// ReleaseFailure returns the error of r's failed release command.
+func (r Revision) ReleaseFailure() error {
+	return &saga.Failure{
+		Code: FailureReleaseCommand, LastLines: r.Release.LastLines,
+		Reason: fmt.Sprintf("the release command failed: %s (%s)", r.Release.Failure, r.ReleaseText()),
+	}
+}
+
+// lacksRelease reports whether r must not get instances, because its release command has not succeeded.
+func (r Revision) lacksRelease() bool {
+	return len(r.Template.ReleaseCommand) > 0 && r.Release.State != ReleaseSucceeded
+}
+
+// runningRelease returns the revision whose release command may have a process. There is at most one.
+func (s *Snapshot) runningRelease() (Revision, bool) {
+	for i := range s.Revisions {
+		if r := &s.Revisions[i].Value; r.Release.MayRun() {
+			return *r, true
+		}
+	}
+	return Revision{}, false
+}
+
+// NeedsReleaseStep reports whether a deploy that starts now has a release command to run or to wait for.
+func (s *Snapshot) NeedsReleaseStep() bool {
+	_, running := s.runningRelease()
+	return running || len(s.Desired.Value.Template.ReleaseCommand) > 0
+}
+
+// ReleasedAs returns the previous revision if r only retries its deploy, which failed after the release command.
+// Otherwise it returns "".
+func (s *Snapshot) ReleasedAs(r Revision) string {
+	before := s.Revision(RevisionName(s.Service, r.Number-1)).Value
+	if before.Release.State == ReleaseSucceeded && IsReleaseFailure(saga.Code(before.Code)) && before.Digest == r.Digest && before.Force == r.Force {
+		return before.Name
+	}
+	return ""
+}
+
+// ReleaseWait describes the running release command that holds up the deploy of r, or returns "".
+func (s *Snapshot) ReleaseWait(r Revision, cs *ClusterState) string {
+	if running, ok := s.runningRelease(); ok {
+		text := "running " + r.ReleaseText()
+		if running.Name != r.Name {
+			text = fmt.Sprintf("waiting for the release command of %s to end; to stop it, run `fairlead abort %s`", running.Name, s.Service)
+		}
+		if cs.Lost(running.Release.Slot.Host) {
+			text += "; " + running.lostReleaseAdvice()
+		}
+		return text
+	}
+	unrecorded := func(i *fleet.Instance) bool { // as after a restore from a backup
+		return i.Service == s.Service && i.State.HasProcess() && IsReleaseSlot(i.Slot) &&
+			s.Revision(i.Revision).Value.Release.Slot.ID != i.Slot
+	}
+	for name, h := range cs.Hosts {
+		if !r.Release.Started() && !cs.IsRetired(name) && slices.ContainsFunc(h.Tasks, unrecorded) {
+			return "waiting for a release command that the store does not know to end on host " + name
+		}
+	}
+	return ""
+}
+
+func (r Revision) lostReleaseAdvice() string {
+	return fmt.Sprintf("host %s is unreachable and may still run the release command of %s; if it is shut down permanently, "+
+		"run `fairlead cluster hosts retire %[1]s`", r.Release.Slot.Host, r.Name)
+}
+
+// ReleaseCancelled reports whether an operator has aborted r's deploy, or a later one, or deleted the service.
+// A newer deploy or a rollback does not cancel a release command, because a half-done migration is worse than a wait.
+func (s *Snapshot) ReleaseCancelled(r Revision) bool {
+	return s.Desired.Value.Deleted || r.Generation <= s.Desired.Value.AbortedGeneration
+}
+
+// MayStartRelease reports whether the host of r's release command may start it, given that it has not yet.
+func (s *Snapshot) MayStartRelease(r Revision) bool {
+	if _, running := s.runningRelease(); r.Release.State == ReleaseAssigned {
+		return !running && !s.ReleaseCancelled(r) && s.matchesDesired(r)
+	}
+	return r.Release.State == ReleaseRunning
+}
+
+// planStopRelease plans to end a release command that is cancelled, or whose result can no longer arrive.
+func (p planner) planStopRelease() Work {
+	r, ok := p.snapshot.runningRelease()
+	if !ok {
+		return Work{}
+	}
+	run, cs := r.Release, p.cluster
+	due := cs.Hosts[run.Slot.Host].Reachable()
+	if run.State == ReleaseRunning {
+		due = p.snapshot.ReleaseCancelled(r) || cs.Now.Sub(run.StartedAt) >= releaseLaunchTimeout && run.Absent(cs)
+	}
+	switch {
+	case due, run.HostGone(cs):
+		return Work{Kind: WorkStopRelease, Revision: r.Name, Reason: "the release command is cancelled, or its result is lost"}
+	case cs.Lost(run.Slot.Host):
+		return Work{NeedsOperator: r.lostReleaseAdvice()}
+	}
+	return Work{}
+}
