@@ -148,6 +148,9 @@ func sessionError(err error, started bool) error {
 	if err = apiError(err); !started || errcode.ReasonOf(err) != "" && !errors.Is(err, errcode.Unavailable) {
 		return err
 	}
+	if errcode.ReasonOf(err) == "" {
+		err = fmt.Errorf("the connection to the API failed: %w", err)
+	}
 	return errcode.New(errcode.Unknown, "the command is killed if it is still running; its output may be incomplete",
 		"lost contact with the command: %w", err)
 }
@@ -184,7 +187,7 @@ func (s execSession) sendInput(ctx context.Context, size *pb.TerminalSize, input
 
 func readInput(ctx context.Context, r io.Reader, input chan<- *pb.SessionInput) error {
 	for {
-		buf := make([]byte, 32<<10)
+		buf := make([]byte, 31<<10) // a message that exceeds 32 KiB costs the server much more
 		n, err := r.Read(buf)
 		if err != nil && err != io.EOF {
 			return fmt.Errorf("cannot read standard input: %w", err)

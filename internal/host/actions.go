@@ -11,8 +11,8 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 )
 
-// maxChunkBytes limits the data in one message of an action.
-const maxChunkBytes = 32 << 10
+// maxChunkBytes limits the data in one message of an action. For a message above 32 KiB, gRPC clears a buffer of 1 MiB.
+const maxChunkBytes = 31 << 10
 
 // perform runs the action of a SessionStart, and returns its exit code. ctx ends with the session.
 func (c *controlClient) perform(ctx context.Context, start *pb.SessionStart, stream *actionStream) (int, error) {

@@ -46,6 +46,7 @@ func (sv *supervisor) runOnce(ctx context.Context, a service.Assignment, cmd *pb
 	if err := sv.launcher.prepare(ctx, a.Template); err != nil {
 		return 0, err
 	}
+	a.Tasks.Count = 1 // it has the variables of a job's only task
 	r := instanceRecord{ID: fleet.InstanceID(newID(), sv.cfg.Name, a.Slot, a.RevisionUID), Assignment: a, Boot: sv.bootID, OneOff: true}
 	s := newSlot(slotRecord{Assignment: a}) // not in the table
 	inst, err := sv.launch(s, r, &driver.Command{Env: cmd.GetEnv(), Streams: commandStreams(ctx, cmd, stream)})

@@ -223,8 +223,9 @@ func (p *Pipes) outputs() map[*os.File]io.Writer {
 func (p *Pipes) copyOutputs() {
 	for from, to := range p.outputs() {
 		p.copying.Go(func() {
-			if _, err := io.Copy(to, from); errors.Is(err, os.ErrDeadlineExceeded) {
-				_, _ = io.Copy(to, io.LimitReader(buffered{from}, maxUnreadBytes)) // the writer's owner sees its errors
+			buf := make([]byte, 31<<10) // fills one message of a session
+			if _, err := io.CopyBuffer(to, struct{ io.Reader }{from}, buf); errors.Is(err, os.ErrDeadlineExceeded) {
+				_, _ = io.CopyBuffer(to, io.LimitReader(buffered{from}, maxUnreadBytes), buf) // the writer's owner sees its errors
 			}
 		})
 	}
