@@ -7,6 +7,7 @@ import (
 	"io"
 	"slices"
 	"strings"
+	"time"
 
 	"connectrpc.com/connect"
 	"github.com/oklog/ulid/v2"
@@ -14,6 +15,7 @@ import (
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 	"github.com/fairlead-platform/fairlead/internal/base/identity"
+	"github.com/fairlead-platform/fairlead/internal/base/retry"
 	"github.com/fairlead-platform/fairlead/internal/deploy/hostrpc"
 	"github.com/fairlead-platform/fairlead/internal/deploy/job"
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
@@ -27,6 +29,8 @@ import (
 const (
 	maxExecsPerUser  = 32
 	reasonNoInstance = "NoRunningInstance"
+	// writerReportDelay exceeds the time that a host takes to report that a volume's writer has exited.
+	writerReportDelay = 2 * time.Second
 )
 
 // defaultShell is the command of a session that names none.
@@ -280,8 +284,10 @@ func (a *execAPI) planRun(ctx context.Context, w execWorkload, cmd *pb.ExecComma
 		return host, readOnly, err
 	}
 	host, readOnly, err := place(slices.ContainsFunc(w.revisions, func(r service.Revision) bool { return len(r.Slots)+len(r.Leaving) > 0 }))
-	if failure, ok := errors.AsType[*saga.Failure](err); ok && failure.Code == service.FailureVolumeInUse {
-		host, readOnly, err = place(true)
+	if isVolumeInUse(err) && retry.Sleep(ctx, writerReportDelay) { // the writer may be the user's previous command
+		if host, readOnly, err = place(false); isVolumeInUse(err) {
+			host, readOnly, err = place(true)
+		}
 	}
 	if errcode.CodeOf(WithErrorCode(err)) == errcode.Internal {
 		err = errcode.Wrap(errcode.Unavailable, "", err)
@@ -296,6 +302,11 @@ func (a *execAPI) planRun(ctx context.Context, w execWorkload, cmd *pb.ExecComma
 	assignment, err := a.Sessions.AssignCommand(host, r.Assignment(r.Service+".run", 0))
 	plan.start = &pb.SessionStart{Action: &pb.SessionStart_Exec{Exec: cmd}, NewInstance: assignment}
 	return plan, err
+}
+
+func isVolumeInUse(err error) bool {
+	failure, ok := errors.AsType[*saga.Failure](err)
+	return ok && failure.Code == service.FailureVolumeInUse
 }
 
 // ExecSessions returns the number of open Exec calls.

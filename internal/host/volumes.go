@@ -72,11 +72,11 @@ func (sv *supervisor) capacity() *pb.HostCapacity {
 		return c
 	}
 	c.WrittenVolumes = sv.written.among(sv.cfg.Volumes)
-	add := func(a service.Assignment) {
+	add := func(a service.Assignment, oneOff bool) {
 		for _, w := range a.VolumeWriters() {
 			c.VolumeWriters = append(c.VolumeWriters, &pb.VolumeWriter{
 				Volume: w.Volume, SubPath: w.SubPath, Shared: w.Shared,
-				Service: w.Service, Revision: w.Revision, RevisionUid: w.RevisionUID, Task: w.Task,
+				Service: w.Service, Revision: w.Revision, RevisionUid: w.RevisionUID, Task: w.Task || oneOff,
 			})
 		}
 	}
@@ -85,12 +85,17 @@ func (sv *supervisor) capacity() *pb.HostCapacity {
 	for _, id := range slices.Sorted(maps.Keys(sv.table.slots)) {
 		s := sv.table.slots[id]
 		if s.rec.Stop == nil {
-			add(s.rec.Assignment)
+			add(s.rec.Assignment, false)
 		}
 		for _, inst := range s.instances {
 			if inst.running() && (s.rec.Stop != nil || !sameRevisionUID(inst.rec.Assignment, s.rec.Assignment)) {
-				add(inst.rec.Assignment)
+				add(inst.rec.Assignment, false)
 			}
+		}
+	}
+	for _, r := range sv.table.volumeUsersLocked() {
+		if r.OneOff {
+			add(r.Assignment, true)
 		}
 	}
 	return c
