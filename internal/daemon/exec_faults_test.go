@@ -34,7 +34,7 @@ func TestExec_EndsWithHostOrLeader(t *testing.T) {
 		}
 	}
 	onlyWorkerRemains := func() bool {
-		shims, _ := filepath.Glob(filepath.Join(hostData, "*", "shims", "*"))
+		shims, _ := filepath.Glob(filepath.Join(hostData, "host", "h", "shims", "*"))
 		return len(shims) == 1
 	}
 
