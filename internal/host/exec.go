@@ -73,6 +73,9 @@ func (sv *supervisor) runOnce(ctx context.Context, a service.Assignment, cmd *pb
 	}
 	sv.table.mu.Lock()
 	exit, lines := inst.exit, inst.redactor.RedactLines(inst.lastLines)
+	if inst.failedCheck != "" { // a sidecar did not start
+		exit.Detail = inst.redactor.Redact(inst.detail)
+	}
 	sv.table.mu.Unlock()
 	sv.removeInstance(s, inst)
 	return oneOffResult(exit, lines, stream)
@@ -84,6 +87,8 @@ func oneOffResult(exit driver.Exit, lines []string, stream *actionStream) (int, 
 	switch {
 	case exit.Unknown:
 		return 0, errors.New("the command's exit code is unknown, because the instance's shim was killed")
+	case exit.Container != "":
+		return 0, errors.New(strings.ToValidUTF8(service.ExitText(exit.Detail, lines), "?"))
 	case exit.Signal == 0:
 		return exit.Code, nil
 	case exit.Detail != "" || exit.OutOfMemory:

@@ -8,6 +8,7 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/base/notify"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/host/cgroup"
 	"github.com/fairlead-platform/fairlead/internal/host/credits"
 	"github.com/fairlead-platform/fairlead/internal/host/driver"
 	"github.com/fairlead-platform/fairlead/internal/host/instanceapi"
@@ -82,7 +83,10 @@ func (sv *supervisor) startMonitoring(inst *instance) {
 		}, inst.wasLive)
 	}
 	ctx, cancel := context.WithCancel(sv.ctx)
-	if inst.rec.Assignment.RunsTasks() {
+	if t := inst.rec.Assignment.Template; t.Kind == service.JobWorkload && len(t.Sidecars) > 0 {
+		inst.state = fleet.InstanceLive
+		sv.workers.Go(func() { sv.startTaskContainers(ctx, inst) })
+	} else if inst.rec.Assignment.RunsTasks() {
 		inst.state = fleet.InstanceLive
 	} else {
 		sv.workers.Go(func() { sv.runProbes(ctx, inst) })
@@ -98,11 +102,11 @@ func (sv *supervisor) startMonitoring(inst *instance) {
 // handleExit records an instance's exit and notifies the gateways, the leader and the slot.
 func (sv *supervisor) handleExit(inst *instance, exit driver.Exit) {
 	exit = sv.launcher.sandbox.checkOOM(&inst.rec, exit)
-	if err := inst.rec.Cgroup.Kill(); err != nil { // processes can outlive a killed shim
+	if err := inst.rec.eachCgroup(cgroup.Group.Kill); err != nil { // processes can outlive a killed shim
 		sv.log.Error("cannot kill an instance's remaining processes", "instance", inst.rec.ID, "error", err)
 	}
 	status := exit.String()
-	lines := inst.output.LastLines(exitLogLines)
+	lines := inst.lastLinesOf(exit.Container, exitLogLines)
 	sv.table.mu.Lock()
 	defer sv.table.mu.Unlock()
 	inst.state, inst.exitStatus, inst.lastLines = fleet.InstanceExited, status, lines

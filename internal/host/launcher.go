@@ -21,6 +21,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/base/fsutil"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/host/certs"
+	"github.com/fairlead-platform/fairlead/internal/host/cgroup"
 	"github.com/fairlead-platform/fairlead/internal/host/container"
 	"github.com/fairlead-platform/fairlead/internal/host/container/imagecache"
 	"github.com/fairlead-platform/fairlead/internal/host/container/userns"
@@ -188,6 +189,9 @@ func (l *launcher) start(ctx context.Context, inst *instance) (err error) {
 	if err := l.installFiles(ctx, &spec, secretValues.Files); err != nil {
 		return err
 	}
+	if err := l.addSidecars(ctx, &spec, inst); err != nil {
+		return err
+	}
 	if l.certs.Enabled() {
 		recipient := inst.rec.certRecipient()
 		l.certs.Install(ctx, recipient)
@@ -211,7 +215,7 @@ func (l *launcher) cleanup(r instanceRecord) error {
 	if err := l.driverFor(ref.Template).Cleanup(ref); err != nil {
 		return errors.Join(err, removeTree(ref.Dir)) // a retry needs the state directory, but not the key
 	}
-	return errors.Join(r.Cgroup.Remove(), removeTree(ref.Dir), removeTree(ref.StateDir))
+	return errors.Join(r.eachCgroup(cgroup.Group.Remove), removeTree(ref.Dir), removeTree(ref.StateDir))
 }
 
 // environment returns the template's variables and those that the host sets, which take precedence.

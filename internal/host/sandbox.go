@@ -55,7 +55,7 @@ func physicalMemory() int64 {
 // confine sets the user and the cgroup of a new instance.
 func (s *sandbox) confine(r *instanceRecord) (err error) {
 	t := r.Assignment.Template
-	if t.Resources.Limited() && s.cgroups != nil {
+	if t.Limited() && s.cgroups != nil {
 		r.Cgroup = s.cgroups.Group(r.ID)
 	}
 	switch {
@@ -71,22 +71,30 @@ func (s *sandbox) confine(r *instanceRecord) (err error) {
 // assignsUser reports whether the processes of t run as their service's own user.
 func (s *sandbox) assignsUser(t service.Template) bool { return t.User == "" && s.users != nil }
 
-// createCgroup creates the cgroup that confine chose, if any.
+// createCgroup creates the cgroups that confine chose, if any.
 func (s *sandbox) createCgroup(r instanceRecord) error {
-	if r.Cgroup == nil {
-		return nil
+	for name, limits := range r.limits() {
+		if err := s.cgroups.Create(r.Cgroup.OfContainer(name), limits); err != nil {
+			return err
+		}
 	}
-	return s.cgroups.Create(r.Cgroup, r.Assignment.Template.Resources)
+	return nil
 }
 
-// checkOOM marks exit as an out-of-memory kill if the instance's cgroup recorded one.
+// checkOOM marks exit as an out-of-memory kill if one of the instance's cgroups recorded one.
 func (s *sandbox) checkOOM(r *instanceRecord, exit driver.Exit) driver.Exit {
-	if !r.Cgroup.OOMKilled() {
+	container, limit, found := r.outOfMemory()
+	if !found {
 		return exit
 	}
 	s.oomKills.Inc()
-	exit.OutOfMemory, exit.Detail = true, ""
-	if limit := r.Assignment.Template.Resources.MemoryBytes; limit > 0 {
+	exit.OutOfMemory, exit.Detail, exit.Container = true, "", container
+	switch {
+	case container != "" && limit > 0:
+		exit.Detail = fmt.Sprintf("container %s: out of memory (limit %s; raise it in the manifest)", container, service.FormatMemory(limit))
+	case container != "":
+		exit.Detail = fmt.Sprintf("container %s: out of memory", container)
+	case limit > 0:
 		exit.Detail = fmt.Sprintf("out of memory (limit %s; raise it with --memory)", service.FormatMemory(limit))
 	}
 	return exit
@@ -98,13 +106,13 @@ func (sv *supervisor) killAfterOOM() {
 	sv.table.mu.Lock()
 	var limited []*instance
 	for _, inst := range sv.table.instances {
-		if inst.running() && inst.rec.Assignment.Template.Resources.MemoryBytes > 0 {
+		if inst.running() && hasMemoryLimit(inst.rec.Assignment.Template) {
 			limited = append(limited, inst)
 		}
 	}
 	sv.table.mu.Unlock()
 	for _, inst := range limited {
-		if !inst.rec.Cgroup.OOMKilled() {
+		if _, _, found := inst.rec.outOfMemory(); !found {
 			continue
 		}
 		if err := inst.proc.Kill(); err != nil && !isClosed(inst.done) {

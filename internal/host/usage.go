@@ -108,8 +108,12 @@ func (s usageSample) next(inst *instance) usageSample {
 			milliCPU = int64(1000*(cpuTime-s.cpuTime).Seconds()/now.Sub(s.at).Seconds() + 0.5)
 		}
 		// A cgroup knows what counts toward the limit, such as files in /dev/shm.
-		limited, members := inst.rec.Cgroup.WorkingSet()
-		pids = slices.DeleteFunc(pids, func(pid int) bool { return slices.Contains(members, pid) })
+		var limited int64
+		for name := range inst.rec.limits() {
+			bytes, members := inst.rec.Cgroup.OfContainer(name).WorkingSet()
+			limited += bytes
+			pids = slices.DeleteFunc(pids, func(pid int) bool { return slices.Contains(members, pid) })
+		}
 		if start := time.Now(); start.After(s.residentExpires) {
 			s.residentBytes = process.ResidentBytes(pids)
 			s.residentExpires = start.Add(min(memoryReuseFactor*time.Since(start), maxMemoryAge))

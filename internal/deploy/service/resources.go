@@ -258,7 +258,7 @@ func (f hostFilter) penalty(host string) int {
 		return math.MaxInt - 1
 	case f.avoids(host):
 		return math.MaxInt - 2
-	case f.template.Resources.Limited() && h.NoLimitsReason != "":
+	case f.template.Limited() && h.NoLimitsReason != "":
 		return zone + 2
 	case f.cluster.UnhealthyReason(host) != "":
 		return zone + 1
@@ -296,7 +296,7 @@ func onOvercommittedHost(r Revision, cs *ClusterState) bool {
 
 // LimitWarnings returns warnings for the first hosts that run r without enforcing its resource limits.
 func LimitWarnings(r Revision, cs *ClusterState) (out alert.List) {
-	if !r.Template.Resources.Limited() {
+	if !r.Template.Limited() {
 		return nil
 	}
 	warned := map[string]bool{}

@@ -104,6 +104,14 @@ func (h *Hierarchy) Group(instanceID string) (g Group) {
 	return g
 }
 
+// OfContainer returns the group, beside g, of the instance's named sidecar. For the name "", it is g itself.
+func (g Group) OfContainer(name string) (own Group) {
+	for _, dir := range g {
+		own = append(own, strings.TrimSuffix(dir+"."+name, "."))
+	}
+	return own
+}
+
 // Create creates an empty group with the given limits. Swap counts toward the memory limit. The caller
 // must remove the group, even after an error.
 func (h *Hierarchy) Create(g Group, limits service.Resources) error {

@@ -37,6 +37,7 @@ const (
 // bundle is everything needed to create a container. It may contain secrets, and so is never on disk.
 type bundle struct {
 	ID           string
+	Name         string   // of a sidecar
 	Runc         []string // the program and its global options
 	Spec         specs.Spec
 	Layers       []string   // topmost first
@@ -60,7 +61,7 @@ type bundle struct {
 var create = userns.DefineAction("fairlead-container-create", (*bundle).create)
 
 func init() {
-	if os.Args[0] == creatorName {
+	if args := os.Args; len(args) == 1 && args[0] == creatorName || len(args) == 3 && args[1] == stageJoin {
 		syscall.Exit(runCreator()) // os.Exit sleeps under the race detector
 	}
 }
@@ -72,12 +73,17 @@ func runCreator() int {
 	input := os.NewFile(inputFD, "bundle")
 	err := cmp.Or(json.NewDecoder(input).Decode(&b), input.Close())
 	if err == nil {
-		_, err = create.Call(context.Background(), b.IDs, &b, userns.Stdio{Out: os.Stdout, Err: os.Stderr})
+		ids := b.IDs
+		if b.Name != "" {
+			b.join(os.Args[2])
+			ids = userns.Mapping{} // without root, this process has already entered a user namespace
+		}
+		_, err = create.Call(context.Background(), ids, &b, userns.Stdio{Out: os.Stdout, Err: os.Stderr})
 	}
 	if err == nil {
 		return 0
 	}
-	report := errcode.Error{Code: errcode.CodeOf(err), Message: err.Error()}
+	report := errcode.Error{Code: errcode.CodeOf(err), Message: service.InContainer(b.Name, err).Error()}
 	if json.NewEncoder(os.NewFile(reportFD, "report")).Encode(report) != nil {
 		fmt.Fprintln(os.Stderr, err)
 	}
@@ -90,10 +96,10 @@ func (b *bundle) create() error {
 	if err := b.mountRoot(); err != nil {
 		return err
 	}
-	if err := cmp.Or(b.restoreImplicitDirs(), b.writeFiles()); err != nil {
+	if err := cmp.Or(b.restoreImplicitDirs(), b.writeFiles(), b.makeSharedDirs()); err != nil {
 		return err
 	}
-	if err := cmp.Or(checkAccountFiles(), b.checkMountTargets(), b.setUser(), findProgram(b.Spec.Process, b.Volumes, b.Mounts), b.setSeccomp()); err != nil {
+	if err := cmp.Or(checkAccountFiles(), b.checkMountTargets(), b.setUser(), b.checkProgram(), b.setSeccomp()); err != nil {
 		return err
 	}
 	owner := fileOwnerIDs{b.Block, b.Spec.Process.User}
@@ -110,10 +116,10 @@ func (b *bundle) create() error {
 	if err := cmp.Or(writeJSON(fileProcess, forExec), writeJSON(fileOwner, owner), b.exposeRoot()); err != nil {
 		return err
 	}
-	if err := b.runcCreate(); err != nil {
+	if err := b.withStandIn(b.runcCreate); err != nil {
 		return err
 	}
-	if err := b.checkMounted(); err != nil || !b.Network.Names {
+	if err := b.checkMounted(); err != nil || !b.Network.Names || b.Name != "" {
 		return err
 	}
 	return passSockets()

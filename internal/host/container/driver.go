@@ -13,6 +13,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"strings"
 	"syscall"
 	"time"
 
@@ -75,11 +76,13 @@ func bundlePath(stateDir string, elem ...string) string {
 
 // runtimeID is the container's name in runc. With cgroup v1, runc names the container's cgroup after
 // it, which selects the group that package cgroup has created, so that the program can read its limits.
-func runtimeID(ref driver.Ref) string { return "fairlead-" + ref.ID }
+func runtimeID(ref driver.Ref) string {
+	return strings.TrimSuffix("fairlead-"+ref.ID+"."+ref.Container, ".")
+}
 
 // Prepare implements [driver.Driver].
 func (d *Driver) Prepare(ctx context.Context, t service.Template) error {
-	_, err := d.prepare(ctx, t)
+	_, err := d.prepareAll(ctx, t)
 	return err
 }
 
@@ -100,12 +103,12 @@ func (d *Driver) prepare(ctx context.Context, t service.Template) (imagecache.Im
 func (d *Driver) Start(ctx context.Context, spec driver.Spec) (driver.Instance, error) {
 	pullCtx, cancel := context.WithTimeout(ctx, startPullTimeout)
 	defer cancel()
-	img, err := d.prepare(pullCtx, spec.Template)
+	images, err := d.prepareAll(pullCtx, spec.Template)
 	if err != nil {
 		return nil, err
 	}
 	spec.Network.Container = spec.Intercept && process.NameSupport().Interception == ""
-	b, err := d.newBundle(spec, img)
+	b, err := d.newBundle(spec, images[""])
 	if err != nil {
 		return nil, err
 	}
@@ -116,7 +119,9 @@ func (d *Driver) Start(ctx context.Context, spec driver.Spec) (driver.Instance, 
 		}
 	}
 	steps, err := startSteps(spec, b)
-	if err := cmp.Or(err, os.Mkdir(bundlePath(spec.StateDir), 0o700)); err != nil {
+	mkdirErr := os.Mkdir(bundlePath(spec.StateDir), 0o700)
+	steps, sidecars, sidecarErr := d.addSidecars(steps, spec, images)
+	if err := cmp.Or(err, mkdirErr, sidecarErr); err != nil {
 		pipes.Close()
 		return nil, err
 	}
@@ -124,7 +129,7 @@ func (d *Driver) Start(ctx context.Context, spec driver.Spec) (driver.Instance, 
 	if err != nil {
 		return nil, startError(spec.StateDir, err)
 	}
-	return &instance{Instance: main, ref: spec.Ref, bundle: b}, nil
+	return &instance{Instance: main, ref: spec.Ref, bundle: b, sidecars: sidecars}, nil
 }
 
 func (d *Driver) newBundle(spec driver.Spec, img imagecache.Image) (bundle, error) {
@@ -198,7 +203,14 @@ func (*Driver) Adopt(ref driver.Ref) (driver.Instance, error) {
 	if err != nil {
 		return nil, err
 	}
-	inst := &instance{Instance: main, ref: ref}
+	inst := &instance{Instance: main, ref: ref, sidecars: map[string]bundle{}}
+	for _, s := range main.Sidecars() {
+		var b bundle
+		if err := json.Unmarshal(s.Input, &b); err != nil {
+			return nil, fmt.Errorf("cannot read the settings of sidecar %s of %s: %w", s.Name, ref.ID, err)
+		}
+		inst.sidecars[s.Name] = b
+	}
 	if main.PID() != 0 {
 		if err := json.Unmarshal(main.MainInput(), &inst.bundle); err != nil {
 			return nil, fmt.Errorf("cannot read the settings of container %s: %w", ref.ID, err)
@@ -209,7 +221,7 @@ func (*Driver) Adopt(ref driver.Ref) (driver.Instance, error) {
 
 // Cleanup implements [driver.Driver].
 func (*Driver) Cleanup(ref driver.Ref) error {
-	return errors.Join(deleteContainer(ref), userns.RemoveAll(bundlePath(ref.StateDir)))
+	return errors.Join(deleteContainers(ref), userns.RemoveAll(bundlePath(ref.StateDir)))
 }
 
 // deleteContainer kills the container, if it exists, and removes its cgroups.

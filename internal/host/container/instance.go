@@ -6,11 +6,11 @@ import (
 	"crypto/rand"
 	"encoding/json"
 	"fmt"
+	"net/netip"
 	"os"
 	"slices"
 	"strconv"
 	"strings"
-	"sync/atomic"
 	"syscall"
 	"time"
 
@@ -25,36 +25,15 @@ import (
 // instance implements [driver.Instance] for a container.
 type instance struct {
 	*process.Instance
-	ref    driver.Ref
-	bundle bundle // empty if the container exited before it was adopted
-
-	terminated     atomic.Bool
-	killedToSignal atomic.Bool // SIGKILL was sent in place of the stop signal
-}
-
-// Terminate sends the image's stop signal. The kernel discards a signal that a container's first
-// process does not handle, so a lone process without a handler is killed, as it would be elsewhere.
-func (inst *instance) Terminate() error {
-	pid := inst.PID()
-	if inst.terminated.Swap(true) || pid == 0 || expectsSignal(pid, inst.bundle.StopSignal) || len(shim.Children(pid)) > 0 {
-		return inst.Instance.Terminate()
-	}
-	inst.killedToSignal.Store(true)
-	return inst.Kill()
-}
-
-// expectsSignal reports whether a process may catch, block, ignore or be waiting for sig.
-func expectsSignal(pid int, sig syscall.Signal) bool {
-	return shim.HandlesSignal(pid, sig) || shim.IgnoresSignal(pid, sig)
+	ref      driver.Ref
+	bundle   bundle            // empty if the container exited before it was adopted
+	sidecars map[string]bundle // by name
 }
 
 func (inst *instance) Wait(ctx context.Context) (driver.Exit, error) {
 	exit, err := inst.Instance.Wait(ctx)
-	if exit.Signal == syscall.SIGKILL && inst.killedToSignal.Load() {
-		exit.Signal = inst.bundle.StopSignal
-	}
 	if exit.Unknown { // the container may have outlived its shim
-		if err := deleteContainer(inst.ref); err != nil {
+		if err := deleteContainers(inst.ref); err != nil {
 			exit.Detail = err.Error()
 		}
 	}
@@ -76,7 +55,10 @@ func (inst *instance) CheckListening(diagnose bool) driver.SocketState {
 	case state.OtherListener.IsValid():
 		state.Detail = wrongPortMessage(state.OtherListener, int(addr.Port()))
 	case diagnose:
-		state.Detail = cmp.Or(network.diagnose(inst.NamespaceListeners()), state.Detail)
+		listeners := slices.DeleteFunc(inst.NamespaceListeners(), func(a netip.AddrPort) bool {
+			return len(inst.sidecars) > 0 && a.Port() != addr.Port() // it may be a sidecar's
+		})
+		state.Detail = cmp.Or(network.diagnose(listeners), state.Detail)
 	case !state.Unknown:
 		state.Detail = "" // the caller keeps the last diagnosis
 	}
@@ -86,6 +68,9 @@ func (inst *instance) CheckListening(diagnose bool) driver.SocketState {
 func (inst *instance) Exec(ctx context.Context, c driver.Command) (_ driver.ExecResult, err error) {
 	if inst.PID() == 0 {
 		return driver.ExecResult{}, os.ErrProcessDone
+	}
+	if c.Container != "" {
+		inst = inst.sidecar(c.Container)
 	}
 	var p specs.Process
 	if err := readJSON(bundlePath(inst.ref.StateDir, fileProcess), &p); err != nil {

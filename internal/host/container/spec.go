@@ -153,7 +153,7 @@ func mounts(spec driver.Spec) []specs.Mount {
 		all = append(all, mount("bind", name, "/etc/"+name, "rbind nodev noexec "+access))
 	}
 	for i, target := range spec.Template.Container.EmptyDirs {
-		all = append(all, mount("bind", emptyDirName(i), target, "rbind nodev"))
+		all = append(all, mount("bind", cmp.Or(sharedDir(spec.Ref, target), emptyDirName(i)), target, "rbind nodev"))
 	}
 	for i, v := range spec.Template.Volumes {
 		options := "bind nodev"
@@ -163,7 +163,11 @@ func mounts(spec driver.Spec) []specs.Mount {
 		all = append(all, mount("bind", volumeMountPoint(i), v.Path, options))
 	}
 	for _, target := range readOnlyDirs(spec.Template) { // runc applies ro after mounting their files
-		all = append(all, mount("tmpfs", "tmpfs", target, "ro nodev noexec mode=755"))
+		if source := sharedDir(spec.Ref, target); source != "" {
+			all = append(all, mount("bind", source, target, "rbind ro nodev"))
+		} else {
+			all = append(all, mount("tmpfs", "tmpfs", target, "ro nodev noexec mode=755"))
+		}
 	}
 	for _, m := range spec.Mounts {
 		options := "rbind ro nodev"
@@ -176,7 +180,7 @@ func mounts(spec driver.Spec) []specs.Mount {
 	return all
 }
 
-// readOnlyDirs returns the directories that hold nothing but secret files.
+// readOnlyDirs returns the directories that the container cannot write. Unless shared, they hold only secret files.
 func readOnlyDirs(t service.Template) []string {
 	dirs := slices.Clone(t.Container.ReadOnlyDirs)
 	for _, s := range t.Secrets {

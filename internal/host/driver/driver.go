@@ -58,6 +58,8 @@ type Instance interface {
 type Ref struct {
 	ID       string
 	Template service.Template
+	// Container is set within a driver, if the other fields describe one of the instance's sidecars.
+	Container string
 	// Addr is where the instance accepts plaintext. Its port is zero if the instance serves nothing.
 	Addr netip.AddrPort
 	// Dir holds the instance's files. The host owns it, and other users can traverse it.
@@ -85,6 +87,8 @@ type Spec struct {
 	Volumes []Volume
 	// Cgroups lists the cgroup directories that the workload joins before it runs any of its own code.
 	Cgroups []string
+	// Sidecars has an entry for each of the template's sidecars, by name.
+	Sidecars map[string]Sidecar
 	// LogPath is the file for the instance's output. It is rotated at MaxLogSize bytes.
 	LogPath    string
 	MaxLogSize int64
@@ -160,6 +164,9 @@ type Exit struct {
 	Unknown bool
 	// Detail optionally explains the exit, for display.
 	Detail string
+	// Container names the sidecar or init container whose failure ended the instance. Code and Signal are then
+	// that container's, and are not both zero.
+	Container string
 }
 
 // String returns a short status such as "exit status 7".

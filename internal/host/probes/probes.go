@@ -50,6 +50,10 @@ type Config struct {
 	Report  func(s Status, requested bool)
 	Dial    netprobe.Dial
 	Metrics *Metrics
+
+	// These are set for the containers of a group.
+	container string
+	started   func() // called once the startup probe has passed
 }
 
 // monitor runs the checks that its state calls for.
@@ -68,8 +72,13 @@ type result struct {
 	err     error
 }
 
-// Run checks an instance until ctx is done. A slow probe does not delay the others.
+// Run checks an instance until ctx is done. A slow probe does not delay the others. If the instance has
+// sidecars, Run also starts its containers.
 func Run(ctx context.Context, cfg Config) {
+	if len(cfg.Template.Sidecars) > 0 {
+		runGroup(ctx, cfg)
+		return
+	}
 	m := &monitor{
 		Config: cfg, target: netprobe.Target{Address: cfg.Addr.String(), UserAgent: "fairlead-host"},
 		nextDiagnosis: time.Now().Add(diagnosisInterval / 2), results: make(chan result, 3),
@@ -100,6 +109,9 @@ func Run(ctx context.Context, cfg Config) {
 			status.Warning, status.RedirectsToHTTPS = m.target.Redirects(), m.target.RedirectsToHTTPS()
 		}
 		cfg.Report(status, requested)
+		if cfg.started != nil && m.state.startup.passing {
+			cfg.started()
+		}
 		m.startDueProbes(ctx, now)
 		timer.Reset(time.Until(m.state.nextDue()))
 	}
@@ -159,7 +171,7 @@ func (m *monitor) probe(ctx context.Context, p fleet.Probe, socket driver.Socket
 // exec runs a probe's command. Its output is left out of the error, because the command can read
 // the instance's secrets and the error appears in events.
 func (m *monitor) exec(ctx context.Context, command []string) error {
-	r, err := m.Instance.Exec(ctx, driver.Command{Args: command})
+	r, err := m.Instance.Exec(ctx, driver.Command{Args: command, Container: m.container})
 	if err == nil && r.Code != 0 {
 		return fmt.Errorf("%s exited with status %d", command[0], r.Code)
 	}

@@ -132,12 +132,12 @@ func (inst *Instance) findSocket(addr netip.AddrPort, diagnose bool) (socketMatc
 	return matchSockets(all, own, addr, accepts), err
 }
 
-// ownSockets returns the /proc paths of the workload's sockets by inode, excluding those of helpers.
+// ownSockets returns the /proc paths of the workload's sockets by inode, excluding those of helpers and sidecars.
 // For a shared socket it prefers the parent process, which tends to outlive its workers.
 func (inst *Instance) ownSockets() map[uint64]string {
 	own := map[uint64]string{}
 	for _, child := range slices.Backward(shim.Children(inst.status.ShimPID)) {
-		if slices.Contains(inst.status.Helpers, child) {
+		if slices.Contains(inst.status.Helpers, child) || inst.isSidecar(child) {
 			continue
 		}
 		for _, pid := range slices.Backward(withDescendants(child)) {

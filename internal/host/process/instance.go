@@ -127,7 +127,7 @@ func (inst *Instance) Wait(ctx context.Context) (driver.Exit, error) {
 	if err != nil {
 		exit, err = shim.ReadExit(filepath.Join(inst.ref.StateDir, fileExit))
 	}
-	result := driver.Exit{GraceExpired: exit.GraceExpired, Detail: exit.Detail, Unknown: err != nil}
+	result := driver.Exit{GraceExpired: exit.GraceExpired, Detail: exit.Detail, Container: exit.Container, Unknown: err != nil}
 	switch {
 	case result.Unknown:
 		if err := inst.killOrphans(); err != nil {

@@ -29,12 +29,16 @@ func (inst *Instance) killOrphans() error {
 	}
 }
 
-// recordSteps stores the identities of the main and helper processes. Nothing else identifies one that
+// recordSteps stores the identities of the steps' processes. Nothing else identifies one that
 // is exiting: it has lost its environment, but may still hold locks and ports.
 func (inst *Instance) recordSteps() {
 	var text strings.Builder
 	boot, _ := BootID() // a host does not start without it
-	for _, pid := range inst.stepPIDs() {
+	pids := inst.stepPIDs()
+	for _, s := range inst.status.Sidecars { // none has started, so none has exited
+		pids = append(pids, s.PID)
+	}
+	for _, pid := range pids {
 		if p, err := Stat(pid); err == nil {
 			fmt.Fprintln(&text, p.identity(boot))
 		}

@@ -101,7 +101,7 @@ func (r *reaper) killSession(pid int) {
 // namespace does not handle, so if that is alone, it is killed and the signal is reported as the cause.
 func (s *shim) signalMain(req Request) {
 	pid, sig := s.status.PID, req.Signal
-	if s.mainIsInit && !HandlesSignal(pid, sig) && !IgnoresSignal(pid, sig) && len(Children(pid)) == 0 {
+	if s.mainIsInit && discardsSignal(pid, sig) {
 		s.fatalSignal.Store(uint32(sig))
 		s.children.signalGroup(pid, syscall.SIGKILL)
 	} else if !req.Delivered {

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"io"
 	"os"
+	"sync"
 	"syscall"
 	"time"
 )
@@ -74,6 +75,7 @@ type logWriter struct {
 	path    string
 	maxSize int64
 
+	mu      sync.Mutex
 	file    *os.File // nil until the next flush
 	size    int64    // bytes in file
 	pending []byte   // formatted, but not yet written
@@ -84,6 +86,22 @@ type logWriter struct {
 }
 
 func (w *logWriter) Write(p []byte) (int, error) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	return w.writeLocked(p)
+}
+
+// writeLines writes whole lines, after ending one that Write has begun.
+func (w *logWriter) writeLines(p []byte) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if w.column > 0 {
+		p = append([]byte{'\n'}, p...)
+	}
+	_, _ = w.writeLocked(p) // the gap is marked
+}
+
+func (w *logWriter) writeLocked(p []byte) (int, error) {
 	now := time.Now().UTC()
 	if w.failure != nil {
 		w.markGap(now)

@@ -64,3 +64,16 @@ func TestLogWriter_MarksOutputLostToFullDisk(t *testing.T) {
 		t.Errorf("log = %q, want one notice between before and after", got)
 	}
 }
+
+func TestPrefixWriter_KeepsLinesApart(t *testing.T) {
+	main := &logWriter{path: filepath.Join(t.TempDir(), "log"), maxSize: 1 << 20}
+	sidecar, long := &prefixWriter{log: main, prefix: LogPrefix("s")}, strings.Repeat("x", MaxLineLength-len(LogPrefix("s")))
+	fmt.Fprint(sidecar, "a")
+	fmt.Fprint(main, "1\n2")
+	fmt.Fprint(sidecar, "b\n", long, "y")
+	fmt.Fprint(main, "3\n")
+	sidecar.flush()
+	if got := readLog(t, main.path); !slices.Equal(got, []string{"1", "2", "[s] ab", "[s] " + long, "3", "[s] y"}) {
+		t.Errorf("log = %.20q", got)
+	}
+}

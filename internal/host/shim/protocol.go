@@ -87,6 +87,12 @@ const (
 	Setup
 	// Helper runs alongside the workload and is killed after it. If it exits, the instance is killed.
 	Helper
+	// Sidecar is a container that is stopped after the workload. If it exits, the instance is stopped and fails.
+	Sidecar
+	// TaskSidecar is like Sidecar, but may exit successfully.
+	TaskSidecar
+	// InitContainer is like TaskSidecar, and [OpStart] waits for its exit.
+	InitContainer
 )
 
 // Step is a command that is part of starting an instance. Its output goes to the instance's log.
@@ -101,11 +107,15 @@ type Step struct {
 	AwaitReady bool
 	// OutputPath, if set, is a file that receives the command's output instead of the log.
 	OutputPath string
-	// StopSignal replaces SIGTERM for the [Main] step, if set.
+	// StopSignal replaces SIGTERM, if set.
 	StopSignal syscall.Signal
 	// Init means that the [Main] process is the first in a PID namespace. The stop signal then goes
 	// to the outermost processes that handle it, instead of to the process group.
 	Init bool
+	// Name identifies a step with one of the sidecar roles, which also needs PIDFile, StopSignal and Start.
+	Name string
+	// Start, if set, means that the process does not run its program until [OpStart] has run this command.
+	Start *Command
 }
 
 // Op is the operation of a [Request].
@@ -122,6 +132,8 @@ const (
 	OpAttach Op = "attach"
 	// OpSignal signals the command of the connection's OpAttach, or else the main process; no reply.
 	OpSignal Op = "signal"
+	// OpStart runs the [Step.Start] of the named step, unless it has been run, and replies with an ExecResult.
+	OpStart Op = "start"
 )
 
 // Request is a message from the host.
@@ -130,6 +142,7 @@ type Request struct {
 	Command Command        `json:",omitzero"` // for OpExec and OpAttach
 	PIDFile string         `json:",omitzero"` // for OpAttach; see [Step.PIDFile]
 	Signal  syscall.Signal `json:",omitzero"` // for OpSignal
+	Name    string         `json:",omitzero"` // for OpStart; empty for the main step
 	// Delivered means that the main process's terminal has already sent Signal.
 	Delivered bool `json:",omitzero"`
 }
@@ -139,8 +152,17 @@ type Status struct {
 	ShimPID, PID int
 	Helpers      []int   // process IDs
 	Main         Command // the command of the main step
+	Sidecars     []SidecarStatus
+	Started      []string // the names for which OpStart has been received
 	Record       []byte
 	Failure      *Failure
+}
+
+// SidecarStatus describes a step with one of the sidecar roles.
+type SidecarStatus struct {
+	Name  string
+	PID   int // it may have exited
+	Input []byte
 }
 
 // Failure is an error in a reply.
@@ -159,6 +181,8 @@ type Exit struct {
 	Status       syscall.WaitStatus // of the main process
 	GraceExpired bool
 	Detail       string // optional explanation, for display
+	// Container names the sidecar that ended the instance, if any. Status is then that container's, or 1 instead of 0.
+	Container string
 }
 
 // ExecResult is the reply to [OpExec].

@@ -65,6 +65,9 @@ func (s *shim) serve(conn *os.File, requests *json.Decoder) {
 		case OpAttach:
 			_ = reply(conn, s.attach(req, conn, requests))
 			return
+		case OpStart:
+			_ = reply(conn, ExecResult{Failure: s.group.startMember(req.Name)})
+			return
 		case OpSignal:
 			s.signalMain(req)
 		}
@@ -74,7 +77,9 @@ func (s *shim) serve(conn *os.File, requests *json.Decoder) {
 func (s *shim) watch(conn *os.File) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if reply(conn, s.status) == nil {
+	status := s.status
+	status.Started = s.group.started()
+	if reply(conn, status) == nil {
 		s.watchers[conn] = true
 	}
 }

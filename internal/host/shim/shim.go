@@ -1,6 +1,7 @@
 package shim
 
 import (
+	"cmp"
 	"encoding/json"
 	"fmt"
 	"os"
@@ -47,7 +48,9 @@ type shim struct {
 	spec     Spec
 	status   Status // constant once the instance has started
 	children *reaper
+	log      *logWriter
 	output   *outputCopier
+	group    group
 	exitFile *os.File
 
 	stopSignal   syscall.Signal
@@ -55,7 +58,7 @@ type shim struct {
 	mainExited   <-chan syscall.WaitStatus
 	helperFailed chan string   // receives a description
 	stops        chan Op       // OpTerminate or OpKill
-	fatalSignal  atomic.Uint32 // see signalMain
+	fatalSignal  atomic.Uint32 // the signal in place of which the main process was killed
 
 	mu       sync.Mutex
 	watchers map[*os.File]bool // connections that await the Exit
@@ -86,7 +89,7 @@ func run() error {
 	}
 	if err := s.start(); err != nil {
 		_ = s.children.killAll() // the first error is more useful
-		s.output.finish()
+		s.finishOutput()
 		return reply(host, Status{Failure: asFailure(err)})
 	}
 	s.watch(host)
@@ -115,7 +118,8 @@ func (s *shim) open() (err error) {
 	if err != nil {
 		return err
 	}
-	s.output = copyOutput(pipe, &logWriter{path: s.spec.LogPath, maxSize: s.spec.MaxLogSize})
+	s.log = &logWriter{path: s.spec.LogPath, maxSize: s.spec.MaxLogSize}
+	s.output = copyOutput(pipe, s.log)
 	n, err := startNetwork(s.spec.Network, s.spec.ExitPath[:strings.LastIndexByte(s.spec.ExitPath, '/')])
 	if s.spec.Network.Process {
 		s.children.names = n
@@ -125,16 +129,23 @@ func (s *shim) open() (err error) {
 
 // awaitExit handles requests to stop, and returns when the main process has exited. After
 // OpTerminate it also waits for the rest of the process group, because a wrapper such as sh or npm
-// may exit long before the application.
+// may exit long before the application. It then stops the sidecars.
 func (s *shim) awaitExit() (exit Exit) {
 	var (
 		pid            = s.status.PID
 		graceEnd       <-chan time.Time // nil until OpTerminate
 		exited, killed bool
+		failed         *member // the sidecar that began the stop
 	)
 	kill := func() {
 		killed = true
+		s.group.stopping.Store(true)
 		s.children.signalGroup(pid, syscall.SIGKILL)
+	}
+	terminate := func() {
+		graceEnd = time.After(s.spec.GracePeriod)
+		s.group.stopping.Store(true)
+		s.sendStopSignal()
 	}
 	for !exited || graceEnd != nil && !killed && groupExists(pid) {
 		select {
@@ -145,8 +156,12 @@ func (s *shim) awaitExit() (exit Exit) {
 			if op == OpKill {
 				kill()
 			} else if graceEnd == nil {
-				graceEnd = time.After(s.spec.GracePeriod)
-				s.sendStopSignal()
+				terminate()
+			}
+		case m := <-s.group.failed:
+			if graceEnd == nil && !killed {
+				failed = m
+				terminate()
 			}
 		case <-graceEnd:
 			exit.GraceExpired = groupExists(pid)
@@ -163,6 +178,12 @@ func (s *shim) awaitExit() (exit Exit) {
 	if graceEnd == nil && exit.Status == 0 {
 		exit.Detail = s.children.describeDaemon()
 	}
+	if !killed {
+		s.stopSidecars(cmp.Or(graceEnd, time.After(s.spec.GracePeriod)))
+	}
+	if failed != nil {
+		return failed.exit()
+	}
 	return exit
 }
 
@@ -171,7 +192,7 @@ func (s *shim) finish(exit Exit) error {
 	if err := s.children.killAll(); err != nil {
 		exit.Detail = err.Error()
 	}
-	s.output.finish()
+	s.finishOutput()
 	err := s.saveExit(exit)
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -214,14 +235,12 @@ func inherit(fd int) (*os.File, error) {
 
 // sendStopSignal asks the workload to exit, and resumes it if it is suspended.
 func (s *shim) sendStopSignal() {
-	if s.mainIsInit {
-		for _, pid := range stopTargets(s.status.PID, s.stopSignal) {
-			_ = syscall.Kill(pid, s.stopSignal) // it may have exited
-		}
-	} else {
+	if !s.mainIsInit {
 		s.children.signalGroup(s.status.PID, s.stopSignal)
+		s.children.signalGroup(s.status.PID, syscall.SIGCONT)
+	} else if m := s.group.members[""]; s.stopContainer(s.status.PID, s.stopSignal, m == nil || m.started.Load()) {
+		s.fatalSignal.Store(uint32(s.stopSignal))
 	}
-	s.children.signalGroup(s.status.PID, syscall.SIGCONT)
 }
 
 // stopTargets returns the processes to signal in the tree rooted at pid. One that handles sig is

@@ -22,6 +22,7 @@ func (s *shim) start() error {
 	deadline := time.Now().Add(StartTimeout)
 	s.status = Status{ShimPID: os.Getpid(), Record: s.spec.Record}
 	s.helperFailed = make(chan string, len(s.spec.Steps))
+	s.group.members, s.group.failed = map[string]*member{}, make(chan *member, len(s.spec.Steps))
 	for _, step := range s.spec.Steps {
 		if s.status.PID != 0 {
 			for i, arg := range step.Args {
@@ -36,6 +37,11 @@ func (s *shim) start() error {
 		case Main:
 			s.status.PID, s.status.Main, s.mainExited = pid, step.Command, exited
 			s.stopSignal, s.mainIsInit = cmp.Or(step.StopSignal, syscall.SIGTERM), step.Init
+			if step.Start != nil {
+				s.addMember(step).pid = pid
+			}
+		case Sidecar, TaskSidecar, InitContainer:
+			s.watchSidecar(step, pid, exited)
 		case Helper:
 			s.status.Helpers = append(s.status.Helpers, pid)
 			go func() {
@@ -108,6 +114,9 @@ func (s *shim) followDescendant(step Step, done <-chan syscall.WaitStatus, pipe 
 
 // spawnWithOutput starts a step's command with extraFD as its file descriptor 3.
 func (s *shim) spawnWithOutput(step Step, extraFD uintptr) (int, <-chan syscall.WaitStatus, error) {
+	if step.Name != "" {
+		return s.spawnSidecar(step, extraFD)
+	}
 	if step.OutputPath == "" {
 		return s.children.spawn(step.Command, outputWriteFD, extraFD)
 	}
