@@ -24,7 +24,7 @@ import (
 )
 
 type waitFlags struct {
-	Wait   waitFlag `name:"wait" xor:"wait" help:"Wait for the operation to finish, as by default. A duration after the flag limits the wait. Default: 2m, or longer if the service's ready timeout requires it, not counting the time of a release command."`
+	Wait   waitFlag `name:"wait" xor:"wait" help:"Wait for the operation to finish, as by default. A duration after the flag limits the wait. Default: 2m, or longer if the service's ready timeout requires it, not counting a release command or the wait for dependencies."`
 	NoWait bool     `name:"no-wait" xor:"wait" help:"Return without waiting for the operation to finish."`
 }
 
@@ -113,7 +113,7 @@ func (inv *invocation) waitFor(cl *client, op operation) error {
 }
 
 // openEndedSteps may take long, and have limits of their own. They do not count toward the default --wait.
-var openEndedSteps = []string{service.StepRelease}
+var openEndedSteps = []string{service.StepDepends, service.StepRelease}
 
 // waitClock ends a wait when its timer fires.
 type waitClock struct {
