@@ -49,7 +49,7 @@ func TestBuild_WithBuildah(t *testing.T) {
 	}{{"first", "for the image", 1}, {"first", "Uploaded nothing", 1}, {"second", "Uploaded 2 KiB", 2}} {
 		write(app+"/index.html", step.page)
 		out := w.must("deploy", "web", "--build", app).all()
-		if !strings.Contains(out, step.output) || strings.Contains(out, "Saving") || int(w.status("web").Generation) != step.generation {
+		if !strings.Contains(out, step.output) || strings.Contains(out, "Saving") || w.status("web").Generation != step.generation {
 			t.Errorf("want generation %d and %q, without a full export:\n%s", step.generation, step.output, out)
 		}
 		serves(step.page)

@@ -142,6 +142,7 @@ func (e *Exporter) Build(ctx context.Context, b Builder, spec Build, output io.W
 		defer cancel()
 		_ = b.cmd(ctx, "rmi", tag).Run() // removes only the tag, which is harmless if it stays
 	}()
+	fmt.Fprintln(output, "Compressing the layers that the control plane lacks")
 	// Elsewhere the builder runs in a virtual machine, which cannot reach the listener.
 	if runtime.GOOS == "linux" {
 		if blobs, err := e.push(ctx, b, tag, listener); err == nil || ctx.Err() != nil || errcode.HasReason(err, ReasonWrongPlatform) {
