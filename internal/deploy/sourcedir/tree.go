@@ -11,7 +11,6 @@ import (
 	"os"
 	"slices"
 	"strings"
-	"syscall"
 	"time"
 )
 
@@ -32,7 +31,7 @@ func WriteTree(ctx context.Context, archive *tar.Writer, root *os.Root, edit fun
 		case info.Mode()&fs.ModeSymlink != 0:
 			target, err = dir.Readlink(info.Name())
 		case info.Mode().IsRegular():
-			if file, err = dir.OpenFile(info.Name(), os.O_RDONLY|syscall.O_NONBLOCK, 0); err == nil { // it may now be a pipe
+			if file, err = dir.OpenFile(info.Name(), openFlags, 0); err == nil { // it may now be a pipe
 				defer file.Close()
 				if info, err = file.Stat(); err == nil && !info.Mode().IsRegular() {
 					return nil
