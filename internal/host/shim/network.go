@@ -196,7 +196,8 @@ func (n *network) receiveDescriptors(path string) error {
 	return nil
 }
 
-// receiveRights reads a stream to its end, and returns the descriptors that came with it.
+// receiveRights reads a stream until descriptors arrive, and returns them. It must not wait for the end of the
+// stream, which `runc exec` keeps open while its command runs.
 func receiveRights(conn int) (fds []int) {
 	data, control := make([]byte, 4<<10), make([]byte, syscall.CmsgSpace(8))
 	_ = syscall.SetNonblock(conn, false) // otherwise the first read may fail
@@ -209,6 +210,7 @@ func receiveRights(conn int) (fds []int) {
 		}
 		if messages, _ := syscall.ParseSocketControlMessage(control[:controlSize]); len(messages) > 0 {
 			fds, _ = syscall.ParseUnixRights(&messages[0])
+			return fds
 		}
 	}
 }
