@@ -22,10 +22,9 @@ RACE := -race -cpu 1
 # the linker shares instances of generic code between packages, so uninstrumented copies of sync.Map
 # would cause false reports. GOFLAGS also applies to the programs that tests build.
 RACE_ENV := GOFLAGS='$(GOFLAGS) -gcflags=modernc.org/sqlite/lib=-race=false' GORACE=atexit_sleep_ms=0
-# This file lists the packages and tests that test-integration leaves to `make test`.
-RACE_EXEMPT := scripts/race-exempt.txt
-RACE_PKGS = $$(go list ./... | sed "s|^$$(go list -m)|.|" | grep -vxFf $(RACE_EXEMPT))
-RACE_SKIP = ^TestCrashpoints$$(awk '/^(Test|Fuzz)/ { printf "|^%s$$", $$1 }' $(RACE_EXEMPT))
+# The whole race tier is too slow for every change, so CI covers the packages with the most concurrency.
+CORE_RACE_PKGS := ./resolver/... $(addprefix ./internal/,agent/proxy control/leader control/table deploy/hostrpc \
+  gateway/dispatch gateway/upstream host/credits stream/acks stream/viewclient stream/viewstream)
 # The tag cloud marks tests that start Kubernetes, an S3 server or an AWS emulator. They need root.
 # The tag xds marks programs that import gRPC's xds package, which is slow to compile.
 ALL_TAGS := integration,slow,privileged,xds,cloud
@@ -61,13 +60,13 @@ demo-regions: build ## start three local regions, evacuate one under load and br
 
 .PHONY: test
 test: ## run the fast tests, which need only Go and no privileges
-	$(GOTEST) ./...
+	$(GOTEST) -tags '$(TAGS)' ./...
 
 .PHONY: test-integration
-test-integration: ## run most tests with the race detector and PostgreSQL, then single crash points
+test-integration: ## add the tests with PostgreSQL and other programs, single crash points, and the race detector on core packages
 	@scripts/deps.sh integration
-	$(RACE_ENV) $(GOTEST) -tags integration $(RACE) -skip "$(RACE_SKIP)" $(RACE_PKGS)
-	$(GOTEST) -tags integration -run '^TestCrashpoints' $(CRASHPOINTS)
+	$(MAKE) test TAGS=integration
+	$(RACE_ENV) $(GOTEST) $(RACE) $(CORE_RACE_PKGS)
 
 .PHONY: test-smoke
 test-smoke: ## run one short scenario, and one test each with Kubernetes, S3 and a root host (needs root)
@@ -92,8 +91,9 @@ test-crashpoints:
 	$(GOTEST) -tags $(ALL_TAGS) $(CRASHPOINTS) -sample=50
 
 .PHONY: test-race
-test-race: ## run the tests that test-integration exempts with the race detector too
-	$(MAKE) test-integration RACE_EXEMPT=/dev/null
+test-race: ## run the tests of test-integration with the race detector, also in the binary under test
+	@scripts/deps.sh integration
+	$(RACE_ENV) $(GOTEST) -tags integration $(RACE) -skip '^TestCrashpoints' ./...
 	$(RACE_ENV) $(GOTEST) -tags $(ALL_TAGS) $(RACE) -run '^TestCrashpoints$$/^(deploy|delete)$$' $(CRASHPOINTS)
 
 .PHONY: test-upgrade

@@ -72,14 +72,9 @@ func shortName(importPath string) string {
 	return strings.TrimPrefix(strings.TrimPrefix(importPath, module), "internal/")
 }
 
-func listPackages(t *testing.T) []goPackage {
+func listPackages(t *testing.T) (all []goPackage) {
 	t.Helper()
-	return listPackagesWithTags(t, "integration,slow,privileged,cloud,xds")
-}
-
-func listPackagesWithTags(t *testing.T, tags string) (all []goPackage) {
-	t.Helper()
-	out, err := exec.Command("go", "list", "-tags="+tags,
+	out, err := exec.Command("go", "list", "-tags=integration,slow,privileged,cloud,xds",
 		"-json=ImportPath,Dir,Doc,Deps,GoFiles,TestGoFiles,XTestGoFiles", "./...").Output()
 	if err != nil {
 		t.Fatalf("cannot list packages: %v", err)
@@ -229,35 +224,6 @@ func TestNoPrometheusValueFuncs(t *testing.T) {
 			if call.MatchString(readFile(t, filepath.Join(p.Dir, f))) {
 				t.Errorf("%s/%s: use telemetry.GaugeFunc or telemetry.CounterFunc", p.ImportPath, f)
 			}
-		}
-	}
-}
-
-// TestRaceExemptionsRunInFastTier checks that scripts/race-exempt.txt removes no test from CI.
-func TestRaceExemptionsRunInFastTier(t *testing.T) {
-	testFunc := regexp.MustCompile(`(?m)^func ((?:Test|Fuzz)\w+)\(`)
-	// count returns the number of tests for each name and for each package.
-	count := func(tags string) map[string]int {
-		n := map[string]int{}
-		for _, p := range listPackagesWithTags(t, tags) {
-			for _, m := range testFunc.FindAllStringSubmatch(p.testSource(t), -1) {
-				n[m[1]]++
-				n["./"+strings.TrimPrefix(p.ImportPath, module)]++
-			}
-		}
-		return n
-	}
-	fast, integration := count(""), count("integration")
-	for line := range strings.Lines(readFile(t, "scripts/race-exempt.txt")) {
-		switch entry := strings.TrimSuffix(line, "\n"); {
-		case entry == "" || entry[0] == '#':
-		case entry == ".": // this package, which listPackages omits
-		case fast[entry] == 0:
-			t.Errorf("%q matches no test that `make test` runs", entry)
-		case integration[entry] != fast[entry]:
-			t.Errorf("%s also matches a test with the tag integration, which would not run in CI", entry)
-		case entry[0] != '.' && fast[entry] > 1:
-			t.Errorf("%s matches tests in several packages: rename one", entry)
 		}
 	}
 }
