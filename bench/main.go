@@ -35,6 +35,7 @@ var benchmarks = []benchmark{
 	{"blackhole", "removal of a black-holed static endpoint from every client", benchBlackHole},
 	{"deploy", "deploy time for a program that starts instantly", benchDeploy},
 	{"image", "deploy time for a cached container image", benchImage},
+	{"application", "a one-line change to Wagtail, and a shell in it", benchApplication},
 	{"density", "CPU and memory cost of many instances", benchDensity},
 	{"reconcile", "one reconcile pass over unchanged services", benchReconcile},
 	{"up", "startup time and idle memory", benchUp},

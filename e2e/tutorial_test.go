@@ -13,11 +13,29 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/testutil/netns"
 )
 
-// Pebble takes the place of Let's Encrypt, and curl's configuration file that of public DNS.
 func TestTutorial_HTTPS(t *testing.T) {
 	if !netns.Enter(t) {
 		return
 	}
+	runTutorial(t, readTutorial(t, "docs/tutorials/https.md"), t.TempDir(), startTutorialCA(t)...)
+}
+
+func TestTutorial_Compose(t *testing.T) {
+	if !netns.Enter(t) {
+		return
+	}
+	steps := readTutorial(t, "docs/tutorials/compose.md")
+	if len(steps) > 10 {
+		t.Errorf("the tutorial promises ten commands, and has %d", len(steps))
+	}
+	dir, builder := stageApps(t, "../examples/shop")
+	env := append(startTutorialCA(t), "FAIRLEAD_BUILDER="+builder, "XDG_CACHE_HOME="+dir, "DB_PASSWORD=marker")
+	runTutorial(t, steps, filepath.Join(dir, "shop"), env...)
+}
+
+// startTutorialCA returns the environment of a tutorial that orders a certificate. Pebble takes the place of
+// Let's Encrypt, and curl's configuration file that of public DNS.
+func startTutorialCA(t *testing.T) (env []string) {
 	const management = "127.0.0.1:15000"
 	ca, serverRoot := acmetest.Start(t, acmetest.Options{HTTP: "127.0.0.1:80", HTTPS: "127.0.0.1:443", Management: management})
 	home := t.TempDir()
@@ -28,8 +46,7 @@ func TestTutorial_HTTPS(t *testing.T) {
 	if err := os.WriteFile(filepath.Join(home, ".curlrc"), fmt.Appendf(nil, "connect-to %q\ncacert %q\n", "::127.0.0.1:", root), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	runTutorial(t, readTutorial(t, "docs/tutorials/https.md"), t.TempDir(),
-		"DOMAIN=shop.example.com", "EMAIL=ops@example.com", "ACME_CA="+ca, "SSL_CERT_FILE="+serverRoot, "CURL_HOME="+home)
+	return []string{"DOMAIN=shop.example.com", "EMAIL=ops@example.com", "ACME_CA=" + ca, "SSL_CERT_FILE=" + serverRoot, "CURL_HOME=" + home}
 }
 
 func TestTutorial_Regions(t *testing.T) {

@@ -30,6 +30,8 @@ case "${1:-}" in
   *) echo "usage: scripts/deps.sh integration|smoke|all|scenarios|conformance|bench|region|faults|upgrade|release" >&2; exit 2 ;;
 esac
 
+[[ $1 != all && $1 != bench ]] || need+=(buildah skopeo umoci mmdebstrap docker-registry)
+
 # These are installed last, because they need package managers from Debian.
 installed_last=(envoy)
 [[ $1 != bench && $1 != region ]] || installed_last+=(browser-node)
@@ -203,4 +205,5 @@ for program in "${installed_last[@]}"; do
   have "$program" || { echo "installing: $program" && "install_$program"; } || status=1
 done
 [ "$1" != all ] || quietly scripts/machine-image.sh "$cache/machine" || status=1
+[[ $1 != all && $1 != bench ]] || quietly scripts/app-images.sh "$cache/images" || status=1
 exit "$status"
