@@ -89,13 +89,18 @@ func benchApplication(ctx context.Context, b *bench) (*section, error) {
 		}
 	}
 	t, err := compareTimings(b.runs, []timing{
-		{"one-line change, beyond its build, release command and readiness", maxChangeOverhead, change},
 		{"`exec` of a shell with a terminal, until it has exited", maxExecTime, shell("exec", "cms-web", "--tty")},
 		{"`run` of the same shell", 0, shell("run", "cms-web", "--tty")},
 	})
 	if err != nil {
 		return nil, err
 	}
+	// Stopping earlier revisions would disturb the shells, so the changes come last.
+	changes, err := compareTimings(b.runs, []timing{{"one-line change, beyond its build, release command and readiness", maxChangeOverhead, change}})
+	if err != nil {
+		return nil, err
+	}
+	t.rows = append(t.rows, changes.rows...)
 	t.addResult("upload for that change", formatMedianRange(sizes[1:], "%.0f KiB"), "< 1 MiB", median(sizes[1:]) < maxChangeKiB)
 	t.addRow("first `apply`, with no image built or cached", fmt.Sprintf("%.0f s (one run)", firstDeploy.Seconds()), "", "")
 	return &section{tables: []table{t}, notes: []string{
