@@ -90,6 +90,8 @@ type Attributes struct {
 	Rules string `json:"rules,omitempty"`
 	// SessionAffinity is set if a cookie keeps the requests of a session on one instance.
 	SessionAffinity bool `json:"sessionAffinity,omitempty"`
+	// Application is the application in which the service is deployed, if any. Only a deployed template sets it.
+	Application string `json:"application,omitempty"`
 	// Directory is set only in the view named [DirectoryName]. It is sorted by name.
 	Directory []DirectoryEntry `json:"directory,omitempty"`
 
@@ -139,6 +141,7 @@ type DirectoryEntry struct {
 	// Tags has the Consul tags of the service and its endpoints, and its traffic tags. It is sorted.
 	Tags         []string  `json:"tags,omitempty"`
 	Callers      []string  `json:"callers,omitempty"`      // see [Attributes.Callers]
+	Application  string    `json:"application,omitempty"`  // see [Attributes.Application]
 	Unrecognized RawFields `json:"unrecognized,omitempty"` // fields added by a newer server
 }
 

@@ -560,7 +560,8 @@ type Container struct {
 	RunAsNonRoot     bool                   `protobuf:"varint,8,opt,name=run_as_non_root,json=runAsNonRoot,proto3" json:"run_as_non_root,omitempty"`
 	DropCapabilities []string               `protobuf:"bytes,9,rep,name=drop_capabilities,json=dropCapabilities,proto3" json:"drop_capabilities,omitempty"`
 	ReadOnlyDirs     []string               `protobuf:"bytes,10,rep,name=read_only_dirs,json=readOnlyDirs,proto3" json:"read_only_dirs,omitempty"` // Directories that hold only the secret files below them.
-	// Names some of empty_dirs, by path. The containers of an instance share directories that have one name.
+	// Names some of empty_dirs and read_only_dirs, by path. The containers of an instance share directories that
+	// have one name.
 	EmptyDirNames map[string]string `protobuf:"bytes,11,rep,name=empty_dir_names,json=emptyDirNames,proto3" json:"empty_dir_names,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	ShmBytes      int64             `protobuf:"varint,12,opt,name=shm_bytes,json=shmBytes,proto3" json:"shm_bytes,omitempty"` // The size of /dev/shm. Zero selects the default.
 	// Set if the image was uploaded, and is in no registry: the artifacts that hold its configuration and

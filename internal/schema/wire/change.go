@@ -37,7 +37,7 @@ func ChangeProto(c viewdiff.Change, handshakeEpoch view.Epoch) *pb.ViewChange {
 			Protocols: MapSlice(a.Protocols, revisionProtocolProto), DrainSeconds: clampUint32(a.DrainSeconds),
 			Directory: MapSlice(a.Directory, directoryEntryProto), ServicePort: clampUint32(a.ServicePort),
 			Concurrency: clampUint32(a.Concurrency), TimeoutMillis: clampUint32(a.TimeoutMillis), Idempotent: a.Idempotent,
-			Rules: a.Rules, SessionAffinity: a.SessionAffinity,
+			Rules: a.Rules, SessionAffinity: a.SessionAffinity, Application: a.Application,
 		})
 	}
 	return p
@@ -72,7 +72,7 @@ func Change(p *pb.ViewChange, region string, e view.Epoch) (viewdiff.Change, err
 			Unconfirmed: a.Unconfirmed, Ports: MapSlice(a.Ports, decodePort), Aliases: a.Aliases, ConsulTags: a.ConsulTags,
 			Protocols: MapSlice(a.Protocols, decodeRevisionProtocol), DrainSeconds: int(a.DrainSeconds),
 			ServicePort: int(a.ServicePort), Concurrency: int(a.Concurrency), TimeoutMillis: int(a.TimeoutMillis), Idempotent: a.Idempotent,
-			Rules: a.Rules, SessionAffinity: a.SessionAffinity,
+			Rules: a.Rules, SessionAffinity: a.SessionAffinity, Application: a.Application,
 			Directory: MapSlice(a.Directory, decodeDirectoryEntry), Unrecognized: unknownFields(a),
 		}
 	}
@@ -174,11 +174,16 @@ func decodeRevisionProtocol(p *pb.RevisionProtocol) view.RevisionProtocol {
 }
 
 func directoryEntryProto(e view.DirectoryEntry) *pb.DirectoryEntry {
-	return withUnknownFields(e.Unrecognized, &pb.DirectoryEntry{Name: e.Name, Aliases: e.Aliases, Tags: e.Tags, AllowedCallers: e.Callers})
+	return withUnknownFields(e.Unrecognized, &pb.DirectoryEntry{
+		Name: e.Name, Aliases: e.Aliases, Tags: e.Tags, AllowedCallers: e.Callers, Application: e.Application,
+	})
 }
 
 func decodeDirectoryEntry(p *pb.DirectoryEntry) view.DirectoryEntry {
-	return view.DirectoryEntry{Name: p.Name, Aliases: p.Aliases, Tags: p.Tags, Callers: p.AllowedCallers, Unrecognized: unknownFields(p)}
+	return view.DirectoryEntry{
+		Name: p.Name, Aliases: p.Aliases, Tags: p.Tags, Callers: p.AllowedCallers, Application: p.Application,
+		Unrecognized: unknownFields(p),
+	}
 }
 
 // FailoverProto encodes f. It returns nil if failover is not enabled.
