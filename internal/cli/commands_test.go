@@ -330,7 +330,7 @@ func TestOutput_KeysAreStable(t *testing.T) {
 	for _, r := range append([][2]string{
 		{"deploy hello --env A=1 -- python3", resultKeys}, // the second run is a no-op
 		{"get hello", "annotations autoscaling clusterLocal deleted dependsOn generation hostNames instances labels paused restartGeneration service strategy template traffic updatedAt updatedBy"},
-		{"status hello", "access alerts autoscaling certificates deleting denied deployment desiredTraffic failedRelease generation health hostNames instances kind missingCredits namedBy notes observedGeneration paused pinned queue regions revisions rollout routes scaling service sourceTraffic stops subscribers traffic url view warm warmUntil"},
+		{"status hello", "access alerts autoscaling certificates deleting denied deployment desiredTraffic failedRelease generation health hostNames instances kind missingCredits namedBy notes observedGeneration paused pinned queue regions revisions rollout routes scaling service sourceTraffic stops subscribers traffic url usage view warm warmUntil"},
 		{"rollout history hello", "revisions"},
 		{"explain hello", "callees callers health sections service summary"},
 		{"events hello", "events"},
