@@ -337,6 +337,17 @@ Invalid services.c_d
 Unsupported services.c_d.environment.B_URL
 Unsupported volumes.nfs.driver_opts`,
 	}, {
+		name: "databases whose volumes do not hold their data",
+		archive: `
+services:
+  a: {image: postgres, volumes: ["backups:/backups"]}
+  b: {image: mysql, volumes: ["logs:/var/lib/mysql/logs"]}
+volumes: {backups: , logs: }`,
+		want: `
+shop-a volume /var/lib/postgresql = shop-a-var-lib-postgresql
+shop-b volume /var/lib/mysql = shop-b-var-lib-mysql`,
+		problems: "Differs services.a\nDiffers services.b",
+	}, {
 		name: "a misspelling", archive: `services: {a: {image: a, comand: a}}`, problems: "Invalid",
 	}} {
 		t.Run(c.name, func(t *testing.T) {
@@ -363,6 +374,32 @@ Unsupported volumes.nfs.driver_opts`,
 				t.Errorf("the printable manifests have a password:\n%s", app.Printable)
 			}
 		})
+	}
+}
+
+func TestTranslate_ReadsNothingOutsideTheProject(t *testing.T) {
+	outside := t.TempDir()
+	if err := os.WriteFile(filepath.Join(outside, "key"), []byte("A=private"), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	for text, field := range map[string]string{
+		`services: {a: {image: a, volumes: ["./link/key:/key:ro"]}}`:                 "services.a.volumes[0]",
+		`services: {a: {image: a, volumes: ["./dir:/dir:ro"]}}`:                      "services.a.volumes[0]",
+		`services: {a: {image: a, env_file: link/key}}`:                              "services.a.env_file",
+		"services: {a: {image: a, secrets: [s]}}\nsecrets: {s: {file: OUTSIDE/key}}": "secrets.s.file",
+		"services: {a: {image: a, configs: [c]}}\nconfigs: {c: {file: dir/key}}":     "configs.c.file",
+	} {
+		file := writeProject(t, strings.Replace(text, "OUTSIDE", outside, 1)+"\n-- dir/other --\ntext")
+		for link, target := range map[string]string{"link": outside, "dir/key": filepath.Join(outside, "key")} {
+			if err := os.Symlink(target, filepath.Join(filepath.Dir(file.Name), link)); err != nil {
+				t.Fatal(err)
+			}
+		}
+		app, problems := Translate(t.Context(), []File{file}, Options{})
+		refused := func(p manifest.Problem) bool { return p.Path == field && p.Reason == manifest.Unsupported }
+		if app != nil || !slices.ContainsFunc(problems, refused) {
+			t.Errorf("%s: problems = %v, want %s refused", text, problems, field)
+		}
 	}
 }
 

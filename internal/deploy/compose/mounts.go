@@ -68,6 +68,11 @@ func (t *translator) findMounts(w *workload) {
 		w.mounts = append(w.mounts, mount{field: "tmpfs", target: path.Clean(target)})
 	}
 	t.keepServerData(w)
+	for _, f := range w.EnvFiles {
+		if !t.inProject(f.Path) {
+			t.refuse(w.at("env_file"), "the host path "+f.Path, "move it into the project")
+		}
+	}
 	for _, s := range w.Secrets {
 		t.mountObject(w, "secrets", types.FileReferenceConfig(s), types.FileObjectConfig(t.project.Secrets[s.Source]))
 	}
@@ -78,15 +83,18 @@ func (t *translator) findMounts(w *workload) {
 
 // keepServerData adds the anonymous volume that Docker would create for a well-known image.
 func (t *translator) keepServerData(w *workload) {
-	writable := func(m mount) bool {
-		return !m.readOnly && (m.volume+m.dataDir != "" || strings.HasPrefix(m.target, w.server.dataDir))
+	dir := w.server.dataDir
+	// PostgreSQL's and Bitnami's images use a subdirectory, which depends on their version.
+	holdsData := func(m mount) bool {
+		usual := dir == "/bitnami" || dir == "/var/lib/postgresql" && hasWord("data pgdata docker", path.Base(m.target))
+		return isWithin(dir, m.target) || usual && isWithin(m.target, dir)
 	}
-	if w.server.dataDir == "" || w.GetScale() > 1 || slices.ContainsFunc(w.mounts, writable) {
+	if dir == "" || w.GetScale() > 1 || slices.ContainsFunc(w.mounts, holdsData) {
 		return
 	}
 	m := mount{field: "volumes", target: w.server.dataDir}
 	m.volume = t.claim("volume", w.Name+m.target, w.at(m.field), w.at(m.field))
-	t.add(manifest.Differs, w.at(""), "has no volume, so %s is kept in the volume %s", m.target, m.volume)
+	t.add(manifest.Differs, w.at(""), "has no volume for %s, so that is kept in the volume %s", m.target, m.volume)
 	w.mounts = append(w.mounts, m)
 }
 
@@ -113,8 +121,10 @@ func (t *translator) mountObject(w *workload, section string, ref types.FileRefe
 	}
 	if t.check(at, o, fileFields); !o.External {
 		value := []byte(o.Content)
-		if o.File != "" {
-			files, err := readFiles(o.File)
+		if o.File != "" && !t.inProject(o.File) {
+			t.refuse(at+".file", "the host path "+o.File, "move it into the project, or use `fairlead secret set` and mark it external")
+		} else if o.File != "" {
+			files, err := t.readFiles(o.File)
 			if value = files["."]; err != nil || value == nil {
 				t.add(manifest.Invalid, at+".file", "cannot read %s: %v", t.relative(o.File), cmp.Or(err, errors.New("it is not a file")))
 			}
@@ -142,7 +152,8 @@ func isWithin(name, dir string) bool {
 	return err == nil && filepath.IsLocal(rel)
 }
 
-// inProject reports whether name is in the project's directory, or in the Git repository around that.
+// inProject reports whether name is in the project's directory, or in the Git repository around that. It
+// follows links, because someone else's project must not send the user's other files to its own image.
 func (t *translator) inProject(name string) bool {
 	root := t.project.WorkingDir
 	for dir := root; dir != filepath.Dir(dir); dir = filepath.Dir(dir) {
@@ -151,7 +162,15 @@ func (t *translator) inProject(name string) bool {
 			break
 		}
 	}
-	return isWithin(name, root)
+	return isWithin(resolveLinks(name), resolveLinks(root))
+}
+
+// resolveLinks follows the symbolic links in the part of an absolute path that exists.
+func resolveLinks(name string) string {
+	if resolved, err := filepath.EvalSymlinks(name); err == nil || name == filepath.Dir(name) {
+		return resolved
+	}
+	return filepath.Join(resolveLinks(filepath.Dir(name)), filepath.Base(name))
 }
 
 // configDirs are the directories of a container that programs only read, even if the file lets them write.
@@ -174,7 +193,7 @@ func (t *translator) bind(w *workload, m *mount, source string) bool {
 		t.refuse(at, "the host path "+source, "use a named volume, or "+externalVolumeAdvice)
 		return false
 	}
-	files, err := readFiles(source)
+	files, err := t.readFiles(source)
 	content, isFile := files["."]
 	absent := errors.Is(err, fs.ErrNotExist) && len(files) == 0
 	if info, _ := os.Stat(source); info != nil {
@@ -219,7 +238,7 @@ func (t *translator) refuseDirectory(w *workload, at, source string, small bool)
 }
 
 // readFiles returns the contents of a file, under the path ".", or of the files below a directory.
-func readFiles(root string) (map[string][]byte, error) {
+func (t *translator) readFiles(root string) (map[string][]byte, error) {
 	files, size := map[string][]byte{}, int64(0)
 	root, err := filepath.EvalSymlinks(root)
 	if err != nil {
@@ -232,6 +251,8 @@ func readFiles(root string) (map[string][]byte, error) {
 		info, err := os.Stat(name)
 		if err != nil {
 			return err
+		} else if !t.inProject(name) {
+			return fmt.Errorf("%s is a link that leaves the project", t.relative(name))
 		} else if !info.Mode().IsRegular() {
 			return errors.New("it is not a regular file")
 		} else if size += info.Size(); size > maxFileBytes || len(files) == maxFiles {
