@@ -325,7 +325,7 @@ func (a volumeAPI) ImportVolume(ctx context.Context, stream *connect.ClientStrea
 		return nil, err
 	}
 	ctx = context.WithoutCancel(ctx) // the host has committed
-	if err := a.recordImport(ctx, name, host, old.Host); err != nil {
+	if err := a.recordImport(ctx, name, host, old.Host, force); err != nil {
 		return nil, fmt.Errorf("host %s has an unused copy of the archive, but the volume is unchanged: %w", host, err)
 	}
 	if old.Managed && old.Host != host && !s.IsRetired(old.Host) {
@@ -384,7 +384,7 @@ func (s *volumeState) checkNoSlotsElsewhere(name, host string) error {
 }
 
 // recordImport makes host the volume's, unless a workload has begun to use it elsewhere since it was on oldHost.
-func (a volumeAPI) recordImport(ctx context.Context, name, host, oldHost string) error {
+func (a volumeAPI) recordImport(ctx context.Context, name, host, oldHost string, force bool) error {
 	for {
 		v, version, _, err := records.Get(ctx, a.Store, service.KindVolume, name)
 		switch {
@@ -396,6 +396,10 @@ func (a volumeAPI) recordImport(ctx context.Context, name, host, oldHost string)
 		s, err := a.load(ctx)
 		if err == nil {
 			err = s.checkNoSlotsElsewhere(name, host)
+		}
+		if err == nil && !force && v.Host != host && s.hasData(name) {
+			err = errcode.New(errcode.Conflict, "to replace it, add --force", "volume %s was written on host %s meanwhile", name, v.Host).
+				WithReason("VolumeNotEmpty")
 		}
 		if err == nil {
 			err = records.Save(ctx, a.Store, service.KindVolume, name, version, service.Volume{Host: host, Managed: true})
