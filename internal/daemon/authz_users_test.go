@@ -26,7 +26,7 @@ var userAccess = []struct {
 		ListInstances ExplainInstance ListTransitions ListFlaps TestContract GetEvidenceHistory GetTrafficHistory
 		ListSubscribers ListRouters GetPropagation ListOverrides ListAlerts ResolvePeerService`},
 	{"viewer", "any", `
-		ListServices ListJobs ListSecrets GetInfo
+		ListServices ListJobs ListSecrets ListVolumes GetInfo
 		WhoAmI Logout GetTrustBundle CreateConsoleLink`},
 	{"viewer", "cluster", `
 		ListProbers DiffRuntime GetDrill ListPeers DiffPeer ListGateways ListHosts ListIdentities`},
@@ -34,13 +34,14 @@ var userAccess = []struct {
 	{"deployer", "object", `
 		Deploy ScaleService RestartService DeleteService SetTraffic RollbackService AbortService PromoteService
 		RetryService PauseService ResumeService DeleteRevision Register PortForward Exec
+		DeleteVolume ExportVolume ImportVolume
 		DeployJob SuspendJob DeleteJob RunJob CancelRun SetSecret DeleteSecret
 		PublishTasks ListQueueTasks RequeueTasks PurgeQueue`},
 	{"viewer", "cluster", `ListRebuildDrills`},
 	{"operator", "object", `PrepareRecompute Recompute`},
 	{"operator", "cluster", `RunRebuildDrill`},
 	{"viewer", "any", `GetResource ListResources WatchResources`}, // see also kindAccess
-	{"deployer", "any", `ApplyResources DeleteResource`},
+	{"deployer", "any", `ApplyResources DeleteResource RollbackApplication`},
 	{"deployer", "any", `UploadArtifact HasArtifact RenewLease Deregister`},
 	{"viewer", "cluster", `GetFailoverStatus`},
 	{"operator", "cluster", `StartFailover RestoreFailover ConfirmFailover`},
