@@ -63,6 +63,11 @@ func (b *batch) undo(u service.Undo) (*pb.WorkloadRollback, error) {
 		if err := b.user.check(b.ctx, rbac.DeployServices, u.Name); err != nil {
 			return out, err
 		}
+		if u.State == service.MemberWaiting { // its release will be withdrawn
+			if err := cmp.Or(b.user.checkAccountRemoval(u.Member), b.user.checkDependents(b.ctx, u.Name)); err != nil {
+				return out, err
+			}
+		}
 		return out, stage()
 	case kind == service.JobWorkload:
 		spec := &pb.JobSpec{Template: workloadpb.TemplateProto(*u.History[u.Back].Template)}
@@ -78,8 +83,12 @@ func (b *batch) undo(u service.Undo) (*pb.WorkloadRollback, error) {
 func (d *deps) release(ctx context.Context, application string, stage func(*batch) error) error {
 	return (&resourceAPI{deps: d}).transact(ctx, false, func(b *batch) error {
 		b.audited = append(b.audited, ctx)
-		return d.writer.Release(b.ctx, []string{application}, func() error { return stage(b) })
+		return d.writer.Release(b.ctx, []string{application}, b.mayDeploy, func() error { return stage(b) })
 	})
+}
+
+func (b *batch) mayDeploy(name string) (bool, error) {
+	return b.user.allows(b.ctx, rbac.DeployServices, name)
 }
 
 // applicationsIn lists the application of each workload in a request.
@@ -114,7 +123,7 @@ func (a *serviceAPI) retry(ctx context.Context, r desired.Request) (generation i
 			})
 			return generation, err
 		}
-		return a.writer.Release(b.ctx, []string{application}, func() error {
+		return a.writer.Release(b.ctx, []string{application}, b.mayDeploy, func() error {
 			members, err := a.state.Application(b.ctx, application)
 			if err == nil {
 				generation, err = retry(r, isJob)

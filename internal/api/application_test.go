@@ -1,11 +1,13 @@
 package api
 
 import (
+	"slices"
 	"testing"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/base/authz/rbac"
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
+	"github.com/fairlead-platform/fairlead/internal/deploy/job"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/store/memory"
 )
@@ -64,6 +66,74 @@ func TestRollbackApplication_NeedsThePermissionForEachWorkload(t *testing.T) {
 		a, _ := w.services.GetService(w.ctx, &pb.GetServiceRequest{Service: "shop-a"})
 		if got := a.GetService().GetGeneration(); got != tc.generation || (err == nil) != (tc.want == "") || err != nil && errcode.CodeOf(err) != tc.want {
 			t.Errorf("%+v: the result is %v, at generation %d", tc, err, got)
+		}
+	}
+}
+
+func TestDeploy_ScopeLimitsTheEffectOnAnApplication(t *testing.T) {
+	w := newFixture(t, memory.Open(memory.Options{}))
+	for _, tc := range []struct {
+		grant, name, command string
+		generation           int32
+		denied               bool
+		scope                []string
+	}{
+		{"shop-*", "shop-web", "v1", 0, false, nil},
+		{"shop-preview*", "shop-preview", "v1", 0, true, nil},
+		{"shop-*", "shop-preview", "v1", 0, false, nil},
+		{"shop-preview*", "shop-preview", "v2", 1, false, []string{"shop-preview"}},
+	} {
+		ctx := asUser(w.ctx, rbac.Grant{Role: rbac.Deployer, Services: []string{tc.grant}})
+		req := &pb.DeployRequest{Service: tc.name, ExpectedGeneration: tc.generation, Template: &pb.Template{Command: []string{tc.command}, Application: "shop"}}
+		_, err := w.api.resources.ApplyResources(ctx, &pb.ApplyResourcesRequest{Deploys: []*pb.DeployRequest{req}})
+		d, _, _ := w.api.deps.state.Desired(w.ctx, tc.name)
+		if (err != nil) != tc.denied || tc.denied && !errcode.HasReason(err, errcode.ReasonPermissionDenied) || !slices.Equal(d.Release.Scope, tc.scope) {
+			t.Errorf("%+v: the result is %v, with the scope %v", tc, err, d.Release.Scope)
+		}
+	}
+}
+
+func TestAuthorize_DeployerCannotFailTheRemovalOfAnAccount(t *testing.T) {
+	w := newFixture(t, memory.Open(memory.Options{}))
+	next := service.Template{Application: "pay", Kind: service.JobWorkload}
+	root := next
+	root.User = "root"
+	for name, stage := range map[string]job.Stage{"pay-waiting": job.StageWaiting, "pay-running": job.StageRunning, "pay-failed": job.StageFailed} {
+		w.put(job.KindJob.Name, name, job.Job{Name: name, Spec: job.Spec{Template: next}, Deployment: job.Deployment{
+			Stage: stage, Earlier: []job.EarlierTemplate{{Template: root}}, Release: service.Release{Number: 2, After: []string{"pay-db"}},
+		}})
+	}
+	w.put(job.KindRun.Name, "pay-running/pay-running-00001", job.Run{})
+	w.put(job.KindRun.Name, "pay-running/pay-running-00002", job.Run{DeployDigest: "x"})
+	for name, program := range map[string]string{"pay-db": "db", "pay-replica": "db", "pay-other": "other"} {
+		w.put(service.KindDesired.Name, name, service.Desired{
+			Service: name, Template: service.Template{Application: "pay"}, Release: service.Release{Number: 2, Program: program},
+		})
+	}
+	for _, tc := range []struct {
+		method, request string
+		allowed         bool
+	}{
+		{"DeployJob", `{"job": "pay-waiting"}`, false},
+		{"DeployJob", `{"job": "pay-running"}`, false},
+		{"DeployJob", `{"job": "pay-failed"}`, true},
+		{"DeleteJob", `{"job": "pay-waiting"}`, true},
+		{"CancelRun", `{"run": "pay-running"}`, false},
+		{"CancelRun", `{"run": "pay-running-00001"}`, true},
+		{"CancelRun", `{"run": "pay-running-00002"}`, false},
+		{"Deploy", `{"service": "pay-db"}`, false},
+		{"DeleteService", `{"service": "pay-db"}`, false},
+		{"PauseService", `{"service": "pay-db"}`, false},
+		{"AbortService", `{"service": "pay-replica"}`, false},
+		{"AbortService", `{"service": "pay-other"}`, true},
+	} {
+		rule, request := parseRequest(t, tc.method, tc.request)
+		for _, grant := range []rbac.Grant{payDeployer, {Role: rbac.Admin}} {
+			ctx, want := asUser(w.ctx, grant), tc.allowed || grant.Role == rbac.Admin
+			err := w.api.deps.authorizer.permissions(ctx).authorize(ctx, rule, request)
+			if want && err != nil || !want && !errcode.HasReason(err, errcode.ReasonPermissionDenied) {
+				t.Errorf("%s: %s %s: error %v, want allowed = %v", grant, tc.method, tc.request, err, want)
+			}
 		}
 	}
 }

@@ -25,11 +25,19 @@ import (
 
 // checkContents authorizes the parts of a request that reach beyond the object that it names.
 func (p *permissions) checkContents(ctx context.Context, request any) error {
+	switch request.(type) {
+	case *fairleadv1.DeployRequest, *fairleadv1.DeployJobRequest, *fairleadv1.DeleteServiceRequest, *fairleadv1.DeleteJobRequest,
+		*fairleadv1.SetTrafficRequest, *fairleadv1.RollbackServiceRequest, *fairleadv1.AbortServiceRequest, *fairleadv1.PauseServiceRequest,
+		*fairleadv1.RestartServiceRequest:
+		if err := p.checkDependents(ctx, cmp.Or(stringField(request, "service"), stringField(request, "job"))); err != nil {
+			return err
+		}
+	}
 	switch m := request.(type) {
 	case *fairleadv1.DeployRequest:
 		return p.checkDeploy(ctx, m)
 	case *fairleadv1.DeployJobRequest:
-		if err := p.checkCreate(ctx, m.GetJob(), m.GetExpectedGeneration() == 0); err != nil {
+		if err := cmp.Or(p.checkCreate(ctx, m.GetJob(), m.GetExpectedGeneration() == 0), p.checkJobInterruption(ctx, m.GetJob())); err != nil {
 			return err
 		}
 		return p.checkTemplate(ctx, m.GetSpec().GetTemplate(), func() (service.Desired, error) {
@@ -39,6 +47,8 @@ func (p *permissions) checkContents(ctx context.Context, request any) error {
 			}
 			return service.Desired{Template: j.Spec.Template, Attachments: j.Spec.Template.Attachments()}, err
 		})
+	case *fairleadv1.CancelRunRequest:
+		return p.checkCancel(ctx, m.GetRun())
 	case *fairleadv1.RunJobRequest:
 		if len(m.GetEnv()) == 0 {
 			return nil
@@ -163,7 +173,7 @@ var attachmentPermissions = map[string]rbac.Permission{
 // administrator share a secret with another team's service.
 func (p *permissions) checkTemplate(ctx context.Context, m *fairleadv1.Template, loadCurrent func() (service.Desired, error)) error {
 	t := workloadpb.TemplateFromProto(m)
-	if err := p.checkAccount(t); err != nil {
+	if err := cmp.Or(p.checkAccount(t), p.checkJoin(ctx, t.Application, loadCurrent)); err != nil {
 		return err
 	}
 	for _, registry := range p.localRegistries(t) {

@@ -206,7 +206,7 @@ func (b *batch) apply(req *pb.ApplyResourcesRequest) (*pb.ApplyResourcesResponse
 		if k == apikind.For(&pb.ServiceSettings{}) {
 			// A service must list its deployment as a source before that can join its others.
 			if err = applyAll(k, true); err == nil {
-				err = b.writer.Release(b.ctx, applicationsIn(req), func() error { return b.applyWorkloads(req, out) })
+				err = b.writer.Release(b.ctx, applicationsIn(req), b.mayDeploy, func() error { return b.applyWorkloads(req, out) })
 			}
 		}
 		if err == nil {

@@ -147,7 +147,7 @@ func (s *shop) elect() {
 func (s *shop) transact(stage func(ctx context.Context) error) (err error) {
 	for {
 		ctx, txn := s.db.Begin(s.t.Context())
-		if err = s.writer.Release(ctx, []string{"shop"}, func() error { return stage(ctx) }); err == nil {
+		if err = s.writer.Release(ctx, []string{"shop"}, func(string) (bool, error) { return true, nil }, func() error { return stage(ctx) }); err == nil {
 			_, err = txn.Commit(ctx)
 		}
 		if store.AsConflict(err) == nil {

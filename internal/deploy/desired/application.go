@@ -14,7 +14,8 @@ import (
 
 // Release calls stage, and makes the deploys that it requests in each of the applications a release. Invalid
 // names are ignored. ctx must have a transaction, so that no deploy can start before it knows what to wait for.
-func (w *Writer) Release(ctx context.Context, applications []string, stage func() error) (err error) {
+// mayDeploy has the author's permissions. For APP-*, it says whether they cover every such name.
+func (w *Writer) Release(ctx context.Context, applications []string, mayDeploy func(name string) (bool, error), stage func() error) (err error) {
 	before := map[string]service.Application{}
 	for _, name := range applications {
 		if _, read := before[name]; !read && naming.IsDNSLabel(name) {
@@ -31,7 +32,11 @@ func (w *Writer) Release(ctx context.Context, applications []string, stage func(
 		if err != nil {
 			return err
 		}
-		members, err := a.StartRelease(old)
+		scope, err := releaseScope(name, a, mayDeploy)
+		if err != nil {
+			return err
+		}
+		members, err := a.StartRelease(old, scope)
 		for _, m := range members {
 			err = cmp.Or(err, w.storeRelease(ctx, m, a.Hold(m)))
 		}
@@ -40,6 +45,21 @@ func (w *Writer) Release(ctx context.Context, applications []string, stage func(
 		}
 	}
 	return nil
+}
+
+// releaseScope returns the [service.Release.Scope] for an author.
+func releaseScope(name string, a service.Application, mayDeploy func(string) (bool, error)) (scope []string, _ error) {
+	if all, err := mayDeploy(name + "-*"); all || err != nil {
+		return nil, err
+	}
+	for _, m := range a {
+		if ok, err := mayDeploy(m.Name); err != nil {
+			return nil, err
+		} else if ok {
+			scope = append(scope, m.Name)
+		}
+	}
+	return scope, nil
 }
 
 // ReadApplication returns an application's workloads, and makes the transaction in ctx conditional on their

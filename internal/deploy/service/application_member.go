@@ -17,6 +17,8 @@ type Release struct {
 	Number int32 `json:"number,omitempty"`
 	// Program is the [Template.Program] that the release asked for.
 	Program string `json:"program,omitempty"`
+	// Scope lists the workloads that its author could deploy. It is empty if that is every name in the application.
+	Scope []string `json:"scope,omitempty"`
 	// After lists the workloads whose releases must succeed first, and AfterCommand those whose release
 	// commands must.
 	After        []string `json:"after,omitempty"`
@@ -28,7 +30,9 @@ type Release struct {
 }
 
 // Identity returns r without the fields that apply only while it is requested.
-func (r Release) Identity() Release { return Release{Number: r.Number, Program: r.Program} }
+func (r Release) Identity() Release {
+	return Release{Number: r.Number, Program: r.Program, Scope: r.Scope}
+}
 
 // Dependencies lists the workloads that r waits for.
 func (r Release) Dependencies() []string { return slices.Concat(r.After, r.AfterCommand) }
@@ -91,11 +95,35 @@ func (m *Member) isJob() bool { return m.Template.Kind == JobWorkload }
 
 func (m *Member) pending() bool { return m.State == MemberWaiting || m.State == MemberRunning }
 
-// sharesProgram reports whether both workloads run, or were asked to run, the same program.
+// sharesProgram reports whether both workloads run, or were asked to run, the same program. Anyone can deploy a
+// known digest, so that counts only if whoever deployed m could also deploy other.
 func (m *Member) sharesProgram(other *Member) bool {
-	p := cmp.Or(m.Release.Program, m.Template.Program())
-	return p != "" && p == cmp.Or(other.Release.Program, other.Template.Program())
+	p, scope := cmp.Or(m.Release.Program, m.Template.Program()), m.Release.Scope
+	if m.Release.Number == 0 && len(m.History) > 0 {
+		scope = m.History[0].Release.Scope
+	}
+	return p != "" && p == cmp.Or(other.Release.Program, other.Template.Program()) && (len(scope) == 0 || slices.Contains(scope, other.Name))
 }
+
+// weakens reports whether going from t to earlier would bring back an account, or plaintext.
+func (t Template) weakens(earlier Template) bool {
+	return t.givesUpAccount(earlier) || t.MTLS && !earlier.MTLS
+}
+
+func (t Template) givesUpAccount(earlier Template) bool {
+	return earlier.Account() != "" && earlier.Account() != t.Account()
+}
+
+// replaced returns the template that m's pending release takes out of service, or else m's own.
+func (m *Member) replaced() Template {
+	if v, ok := find(m.History, func(v Version) bool { return !v.Template.Equal(*m.Template) }); ok && m.pending() {
+		return *v.Template
+	}
+	return *m.Template
+}
+
+// RemovesAccount reports whether m has a pending release that gives up a process's account.
+func (m *Member) RemovesAccount() bool { return m.Template.givesUpAccount(m.replaced()) }
 
 // currentRelease returns the number of the release that m runs, is deploying or has failed to deploy.
 func (m *Member) currentRelease() int32 {

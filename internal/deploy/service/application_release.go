@@ -50,8 +50,8 @@ func awaitedDependencies(m *Member) []string {
 }
 
 // StartRelease forms a release of the members that have begun to wait for a deploy since before, sets their
-// Release and returns them. It fails if the dependencies are invalid.
-func (a Application) StartRelease(before Application) (members []*Member, _ error) {
+// Release and returns them. It fails if the dependencies are invalid. scope is the [Release.Scope].
+func (a Application) StartRelease(before Application, scope []string) (members []*Member, _ error) {
 	var last int32
 	for _, m := range slices.Concat(a, before) {
 		last = max(last, m.LastRelease)
@@ -84,7 +84,7 @@ func (a Application) StartRelease(before Application) (members []*Member, _ erro
 		number = last
 	}
 	for _, m := range members {
-		m.Release = Release{Number: number, Program: m.Template.Program()}
+		m.Release = Release{Number: number, Program: m.Template.Program(), Scope: scope}
 	}
 	a.order(members)
 	return members, nil
@@ -174,7 +174,7 @@ func (a Application) Hold(m *Member) (h Hold) {
 	failed, ok := find(a, func(f *Member) bool {
 		return slices.ContainsFunc(f.Abandoned, func(r Release) bool { return r.Number == m.Release.Number && r.Program == m.Release.Program })
 	})
-	if !ok || m.Release.Program == "" || a.holdsData(m) {
+	if !ok || m.Release.Program == "" || a.holdsData(m) || m.Template.weakens(m.replaced()) {
 		return h
 	}
 	if h.Back = m.stepsBack(failed.Abandoned); h.Back > 0 {
@@ -207,17 +207,34 @@ func (a Application) awaitDependencies(m *Member) Hold {
 	return Hold{Waiting: "waiting for " + strings.Join(waits, ", ")}
 }
 
-// stepsBack returns the index of the newest version in m's history that belongs to none of the releases. As in
-// [Releases.Fallback], it does not bring back an account, or plaintext, that an earlier release gave up.
+// stepsBack returns the index of the newest version in m's history that belongs to none of the releases. It never brings
+// back an account, or plaintext: any deployer can make another workload fail.
 func (m *Member) stepsBack(abandoned []Release) (n int) {
 	for ; n+1 < len(m.History) && !m.Stays; n++ {
-		from, to := m.History[n], m.History[n+1].Template
-		weaker := to.Account() != "" && to.Account() != from.Template.Account() || from.Template.MTLS && !to.MTLS
-		if n > 0 && weaker || !slices.ContainsFunc(abandoned, func(r Release) bool { return r.Number == from.Release.Number }) {
+		from, to := m.History[n], m.History[n+1]
+		if from.Template.weakens(*to.Template) || !slices.ContainsFunc(abandoned, func(r Release) bool { return r.Number == from.Release.Number }) {
 			break
 		}
 	}
 	return n
+}
+
+// AccountRemovalNeeds reports whether another member waits to give up an account, and could fail if the named one
+// were changed: it waits for that one, or for one that would be rolled back with it.
+func (a Application) AccountRemovalNeeds(name string) bool {
+	target := a.Find(name)
+	for _, m := range a {
+		if target == nil || m == target || !m.RemovesAccount() {
+			continue
+		}
+		for awaited := range a.reachable(m, awaitedDependencies) {
+			d := a.Find(awaited)
+			if d == target || d.Release.Number == target.Release.Number && d.Release.Program == target.Release.Program {
+				return true
+			}
+		}
+	}
+	return false
 }
 
 // holdsData reports whether m's earlier version may be unable to read its volume. That is assumed of a volume's only

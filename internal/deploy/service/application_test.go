@@ -49,7 +49,7 @@ func TestStartRelease_Order(t *testing.T) {
 		for _, m := range a {
 			m.State = MemberWaiting
 		}
-		members, err := a.StartRelease(nil)
+		members, err := a.StartRelease(nil, nil)
 		var got []string
 		for _, m := range members {
 			got = append(got, m.Name+fmt.Sprint(m.Release.After)+fmt.Sprint(m.Release.AfterCommand))
@@ -79,6 +79,49 @@ func TestApplication_NeverDowngradesADatabase(t *testing.T) {
 		}
 		if plan, err := a.PlanRollback("shop"); err != nil || plan[0].KeptReason != "" || (plan[1].KeptReason == KeptHoldsData) != kept {
 			t.Errorf("%s: the rollback is %+v, %v", workloads, plan, err)
+		}
+	}
+}
+
+func TestHold_SiblingCannotRestoreAnAccountOrPlaintext(t *testing.T) {
+	for _, tc := range []struct {
+		old, next Template
+		fails     bool
+	}{
+		{Template{User: "root"}, Template{}, false},
+		{Template{}, Template{MTLS: true}, false},
+		{Template{User: "root"}, Template{User: "root"}, true},
+		{Template{MTLS: true}, Template{}, true},
+	} {
+		for _, state := range []MemberState{MemberWaiting, MemberRunning, MemberSucceeded} {
+			a := testApplication("web:app worker:app")
+			web, worker := a[0], a[1]
+			worker.State, worker.Abandoned = MemberFailed, []Release{worker.Release}
+			*web.Template, web.History[1].Template, web.State = tc.next, &tc.old, state
+			if web.Template.Artifact = "app"; state == MemberWaiting {
+				web.History = web.History[1:]
+			}
+			if h := a.Hold(web); (h.Code != "") != tc.fails || !tc.fails && h.Back > 0 {
+				t.Errorf("user %q to %q, mTLS %v, state %d: the hold is %+v", tc.old.User, tc.next.User, tc.next.MTLS, state, h)
+			}
+		}
+	}
+}
+
+func TestApplication_SharedProgramCountsOnlyWithinTheAuthorsScope(t *testing.T) {
+	for scope, counts := range map[string]bool{"": true, "preview web": true, "preview": false} {
+		for _, state := range []MemberState{MemberRunning, MemberFailed} {
+			const workloads = "preview:app+release web:app+volume"
+			before, a := testApplication(workloads), testApplication(workloads)
+			preview, web := a[0], a[1]
+			preview.State, preview.Release.Scope = state, strings.Fields(scope)
+			web.State, web.Generation = MemberWaiting, 3
+			if _, err := a.StartRelease(before, nil); err != nil || (a.Hold(web).Waiting != "" || a.Hold(web).Code != "") != counts {
+				t.Errorf("scope %q, state %d: the hold is %+v, %v", scope, state, a.Hold(web), err)
+			}
+			if a.holdsData(web) == counts {
+				t.Errorf("scope %q: holdsData = %v", scope, counts)
+			}
 		}
 	}
 }
