@@ -104,7 +104,7 @@ func TestAuthorization_EveryMethodAndUserRole(t *testing.T) {
 // requestFor returns a request that names object, and has no lasting effect on the cluster.
 func requestFor(method, object string) string {
 	fields := map[string]string{}
-	for _, name := range []string{"service", "job", "run", "queue", "name"} {
+	for _, name := range []string{"service", "job", "run", "queue", "volume", "name"} {
 		if allRPCs()[method].Input().Fields().ByJSONName(name) != nil {
 			fields[name] = object
 			break
