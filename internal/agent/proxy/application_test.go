@@ -10,11 +10,12 @@ import (
 )
 
 func TestShortNames(t *testing.T) {
-	tcp := func(name string) view.Service {
-		return service(name, view.Attributes{Protocol: view.TCP}, tcpInstance(t, name+".1"))
+	tcp := func(name, application string) view.Service {
+		return service(name, view.Attributes{Protocol: view.TCP, Application: application}, tcpInstance(t, name+".1"))
 	}
-	web := service("shop-web-api", view.Attributes{Tags: []view.Tag{{Name: "next"}}}, httpInstance(t, "shop-web-api.1"))
-	b := newTestbed(t, tcp("db"), tcp("shop-db"), tcp("blog-db"), tcp("cache"), tcp("mail"), web)
+	web := service("shop-web-api", view.Attributes{Application: "shop", Tags: []view.Tag{{Name: "next"}}}, httpInstance(t, "shop-web-api.1"))
+	b := newTestbed(t, tcp("db", ""), tcp("shop-db", "shop"), tcp("blog-db", "blog"), tcp("cache", ""), tcp("mail", ""), web,
+		tcp("payments", ""), tcp("shop-payments", ""), tcp("eu-tax", ""), tcp("shop-eu-tax", "shop-eu"), tcp("shop-queue", ""))
 	member := func(application string, aliases map[string]string) *testCaller {
 		c := b.caller(application + "-worker")
 		c.cfg.Application, c.cfg.Aliases = application, aliases
@@ -27,7 +28,15 @@ func TestShortNames(t *testing.T) {
 		name, want string
 	}{
 		{shop, "db", "shop-db.1"},
-		{shop, "DB.fairlead.internal", "shop-db.1"},
+		{shop, "DB.short.fairlead.internal", "shop-db.1"},
+		{shop, "db.fairlead.internal", "db.1"},
+		{shop, "cache.fairlead.internal", "cache.1"},
+		{shop, "payments", "payments.1"}, // shop-payments is in no application
+		{shop, "payments.short.fairlead.internal", "payments.1"},
+		{shop, "payments.fairlead.internal", "payments.1"},
+		{shop, "eu-tax", "eu-tax.1"}, // shop-eu-tax is in another
+		{shop, "queue", "error"},
+		{shop, "cache.short.fairlead.internal", "error"},
 		{shop, "shop-db", "shop-db.1"},
 		{shop, "pg.corp.test", "shop-db.1"},
 		{blog, "db", "blog-db.1"},
@@ -36,7 +45,8 @@ func TestShortNames(t *testing.T) {
 		{shop, "mail", "mail.1"},
 		{shop, "cache", "error"}, // its own is not deployed yet
 	} {
-		if got, _ := c.caller.greeting(c.name + ":5432"); got != c.want {
+		fresh := member(c.caller.cfg.Application, c.caller.cfg.Aliases) // each may open only a few connections
+		if got, _ := fresh.greeting(c.name + ":5432"); got != c.want {
 			t.Errorf("%s calls %s and reaches %s, want %s", c.caller.cfg.Application, c.name, got, c.want)
 		}
 	}
@@ -56,7 +66,22 @@ func TestShortNames_DoNotFallBackWithoutDirectory(t *testing.T) {
 	c := b.caller("shop-web")
 	c.cfg.Application, b.started = "shop", time.Time{}
 	b.directory.Store(nil)
-	if got := c.lookUp("db.fairlead.internal", dns.TypeA); got != "SERVFAIL" {
+	if got := c.lookUp("db.short.fairlead.internal", dns.TypeA); got != "SERVFAIL" {
 		t.Errorf("db = %s, want SERVFAIL", got)
+	}
+}
+
+// The directory alone decides, as when it comes from the cache and the control plane is down.
+func TestShortNames_NeedNoView(t *testing.T) {
+	b := newTestbed(t)
+	c := b.caller("shop-web")
+	c.cfg.Application = "shop"
+	b.directory.Store(&view.Service{Attributes: view.Attributes{Directory: []view.DirectoryEntry{
+		{Name: "shop-db", Application: "shop"}, {Name: "shop-payments"},
+	}}})
+	for name, want := range map[string]string{"db": "shop-db", "payments": "payments"} {
+		if got := c.qualify(name); got != want {
+			t.Errorf("%s stands for %s, want %s", name, got, want)
+		}
 	}
 }

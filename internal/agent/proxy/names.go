@@ -19,6 +19,9 @@ import (
 
 const (
 	zone = naming.InternalDomain + "."
+	// shortZone is the first search domain of an instance (see shim.SearchList). It differs from zone so that a
+	// short name, which its resolver completes, can be told from a full one.
+	shortZone = "short." + zone
 	// ttlSeconds is short although addresses never change, because services come and go.
 	ttlSeconds = 5
 	// maxQueries limits the UDP queries in progress on one socket. The kernel queues or drops further ones.
@@ -102,14 +105,17 @@ func (c *Caller) respond(q *dns.Msg, transport string) *dns.Msg {
 	question := q.Question[0]
 	name := strings.ToLower(question.Name)
 	label, inZone := strings.CutSuffix(name, "."+zone)
-	aliased := c.cfg.Aliases[strings.TrimSuffix(label, ".")]
+	short, searched := strings.CutSuffix(name, "."+shortZone)
+	aliased := c.cfg.Aliases[strings.TrimSuffix(short, ".")]
 	switch isAddress := question.Qtype == dns.TypeA || question.Qtype == dns.TypeAAAA; {
 	case aliased != "": // even if the service does not exist yet, or the resolver would search other domains
 		return c.answerWithAddress(q, aliased)
 	case name == zone:
 		return reply(q, dns.RcodeSuccess)
+	case searched:
+		return c.answer(q, c.qualify(short))
 	case inZone:
-		return c.answer(q, c.qualify(label))
+		return c.answer(q, label)
 	case dns.CountLabel(name) == 1 && isAddress: // other types are for top-level domains
 		if r := c.answer(q, c.qualify(strings.TrimSuffix(name, "."))); r.Rcode == dns.RcodeSuccess {
 			return r
@@ -175,8 +181,9 @@ func (c *Caller) answerWithAddress(q *dns.Msg, name string) *dns.Msg {
 	return r
 }
 
-// qualify returns the name that SERVICE or TAG---SERVICE stands for in the workload's application. Without a
-// directory it cannot tell that the application lacks a service, so it never falls back to another.
+// qualify returns the name that SERVICE or TAG---SERVICE stands for in the workload's application. Only a service
+// that is deployed in the application counts, since others can take a vacant APP-NAME. Without a directory or a
+// view it cannot tell that the application lacks a service, so it never falls back to another.
 func (c *Caller) qualify(name string) string {
 	_, short, _ := naming.CutTag(name)
 	prefix, own := strings.TrimSuffix(name, short), c.cfg.Application+"-"+strings.ReplaceAll(short, "_", "-")
@@ -187,7 +194,7 @@ func (c *Caller) qualify(name string) string {
 		return name
 	}
 	known := c.p.awaitDirectory()
-	if _, exists := c.p.describe(own); known && !exists {
+	if e, exists := c.p.describe(own); (known || exists) && e.Application != c.cfg.Application {
 		return name
 	}
 	return prefix + own

@@ -33,8 +33,8 @@ func (sc *storeCache) exposureRecord(name string) service.Doc[policy.Exposure] {
 	return sc.access.Exposure(name)
 }
 
-// changesPublishedSettings reports whether the update changes the visibility, protocol, labels or
-// sleep state of a routed service. These are published with the routes, but derived from other records.
+// changesPublishedSettings reports whether the update changes the visibility, protocol, labels, application
+// or sleep state of a routed service. These are published with the routes, but derived from other records.
 func (u *cacheUpdate) changesPublishedSettings() bool {
 	for name, after := range u.edited {
 		before := u.original[name]
@@ -43,11 +43,21 @@ func (u *cacheUpdate) changesPublishedSettings() bool {
 		}
 		if before.ClusterLocal() != after.ClusterLocal() || before.Protocol() != after.Protocol() ||
 			before.Catalog.Value.Sleep.Asleep() != after.Catalog.Value.Sleep.Asleep() ||
+			publishedApplication(before) != publishedApplication(after) ||
 			!maps.Equal(before.EffectiveDesired().Labels, after.EffectiveDesired().Labels) {
 			return true
 		}
 	}
 	return false
+}
+
+// publishedApplication returns the application whose short names reach the service. Joining is authorized for
+// the requested template, so a routed revision does not count.
+func publishedApplication(s *service.Snapshot) string {
+	if s.Desired.Value.Deleted {
+		return ""
+	}
+	return s.Desired.Value.Template.Application
 }
 
 // IsExposed reports whether an operator has exposed the service.
@@ -67,6 +77,7 @@ func (s State) ViewAttributes(service string, a view.Attributes, gateways routin
 	}
 	t := snapshot.MainTemplate()
 	a.Deployed, a.Protocol, a.Labels = true, t.EffectiveProtocol(), snapshot.EffectiveDesired().Labels
+	a.Application = publishedApplication(snapshot)
 	limits := snapshot.Routes.Value.Current.Limits
 	a.ServicePort, a.Concurrency, a.Idempotent = cmp.Or(t.ServicePort, t.Container.Port), t.Concurrency, limits.Idempotent
 	a.TimeoutMillis = int(cmp.Or(limits.FirstByte, routing.DefaultFirstByteTimeout).Milliseconds())

@@ -9,6 +9,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/schema/routing"
 	"github.com/fairlead-platform/fairlead/internal/store"
 	"github.com/fairlead-platform/fairlead/internal/testutil/hosttest"
+	"github.com/fairlead-platform/fairlead/view"
 )
 
 // deployWithVisibility requests a release of hello as the API does.
@@ -88,5 +89,35 @@ func TestVisibility_RestrictedServiceNeedsExposure(t *testing.T) {
 		if _, found := get[policy.Exposure](r, policy.KindExposure.Name, "hello"); found {
 			t.Error("the exposure outlived its service")
 		}
+	})
+}
+
+func TestViewAttributes_Application(t *testing.T) {
+	withCluster(t, 1, func(r *fixture) {
+		leader := r.start(options{})
+		expect := func(name, want string) {
+			t.Helper()
+			if got := leader.State().ViewAttributes(name, view.Attributes{}, routing.GatewayListeners{}).Application; got != want {
+				t.Errorf("%s is published in application %q, want %q", name, got, want)
+			}
+		}
+		r.write("shop-db", func(d *service.Desired) { d.Template.Application = "shop" })
+		r.write("shop-payments", func(d *service.Desired) { d.Labels = map[string]string{"application": "shop"} })
+		r.awaitServing(10*time.Second, "shop-db", "shop-db-00001")
+		r.awaitServing(10*time.Second, "shop-payments", "shop-payments-00001")
+		expect("shop-db", "shop")
+		expect("shop-payments", "")
+		expect("shop-vacant", "")
+
+		// The first revision stays routed, because the second never starts.
+		r.hosts.SetBehaviour(func(string, service.Assignment) hosttest.Behaviour { return hosttest.Behaviour{NeverListens: true} })
+		changed := leader.State().RoutesChanged()
+		r.write("shop-db", func(d *service.Desired) { d.Template.Application = "" })
+		select {
+		case <-changed:
+		case <-time.After(time.Second):
+			t.Error("leaving the application was not announced")
+		}
+		expect("shop-db", "")
 	})
 }

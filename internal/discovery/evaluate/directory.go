@@ -67,5 +67,7 @@ func directoryEntry(v *view.Service) view.DirectoryEntry {
 		}
 	}
 	slices.Sort(tags)
-	return view.DirectoryEntry{Name: v.Name, Aliases: v.Aliases, Tags: slices.Compact(tags), Callers: v.Callers}
+	return view.DirectoryEntry{
+		Name: v.Name, Aliases: v.Aliases, Tags: slices.Compact(tags), Callers: v.Callers, Application: v.Application,
+	}
 }

@@ -319,8 +319,9 @@ func callMessage(ip []byte, port int) []byte {
 	return binary.BigEndian.AppendUint16(append([]byte{MessageCall}, ip...), uint16(port))
 }
 
-// searchDomain is the first in an instance's search list.
-const searchDomain = "fairlead.internal"
+// searchDomain is the first in an instance's search list. The node proxy takes the names in it for short names,
+// which depend on the caller's application, unlike those directly in fairlead.internal.
+const searchDomain = "short.fairlead.internal"
 
 // SearchList returns an instance's search domains, separated by spaces, given the machine's resolv.conf.
 func SearchList(machine []byte) string {

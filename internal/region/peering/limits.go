@@ -127,8 +127,8 @@ func viewSize(v *view.Service) int {
 		add(p.Revision, string(p.Protocol), string(p.Unrecognized))
 	}
 	for _, d := range v.Directory {
-		add(slices.Concat(d.Aliases, d.Tags, d.Callers, []string{d.Name, string(d.Unrecognized)})...)
+		add(slices.Concat(d.Aliases, d.Tags, d.Callers, []string{d.Name, d.Application, string(d.Unrecognized)})...)
 	}
-	add(slices.Concat(v.Callers, v.Aliases, v.ConsulTags)...)
+	add(slices.Concat(v.Callers, v.Aliases, v.ConsulTags, []string{v.Application})...)
 	return size
 }
