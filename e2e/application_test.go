@@ -69,6 +69,7 @@ func TestApplication_WagtailBesideNode(t *testing.T) {
 	t.Setenv("FAIRLEAD_BUILDER", builder)
 	t.Setenv("XDG_CACHE_HOME", t.TempDir())
 	p := newCluster(t, clusterOptions{})
+	p.commandTimeout = 5 * hangTimeout
 	defer func() { // killing the hosts would leave their containers and cgroups behind
 		p.run("delete", "--app", "cms")
 		p.run("delete", "--app", "shop")

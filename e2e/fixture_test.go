@@ -99,6 +99,8 @@ type fixture struct {
 	hostListen string
 	races      string   // directory for the race detector's reports
 	enter      []string // command prefix, e.g. nsenter
+	// commandTimeout replaces hangTimeout in run, for commands that build and unpack large images.
+	commandTimeout time.Duration
 }
 
 // commandLine prepends the fixture's command prefix.
@@ -346,7 +348,7 @@ func (r result) all() string { return r.stdout + r.stderr }
 // run runs a fairlead command to completion.
 func (w *fixture) run(args ...string) result {
 	w.t.Helper()
-	ctx, cancel := context.WithTimeout(w.t.Context(), hangTimeout)
+	ctx, cancel := context.WithTimeout(w.t.Context(), max(hangTimeout, w.commandTimeout))
 	defer cancel()
 	line := w.commandLine(append([]string{fairlead}, args...)...)
 	cmd := exec.CommandContext(ctx, line[0], line[1:]...)
