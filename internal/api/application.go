@@ -52,7 +52,7 @@ func (a *applicationAPI) RollbackApplication(ctx context.Context, req *pb.Rollba
 // undo stages one workload's part in a rollback, which is authorized and audited like a rollback of it alone.
 func (b *batch) undo(u service.Undo) (*pb.WorkloadRollback, error) {
 	kind := u.Template.Kind
-	out := &pb.WorkloadRollback{Name: u.Name, Kind: string(kind), KeptReason: string(u.KeptReason)}
+	out := &pb.WorkloadRollback{Name: u.Name, Kind: string(kind), KeptReason: string(u.Outcome())}
 	stage := func() (err error) {
 		out.Generation, err = b.writer.Undo(b.ctx, u, authorOf(b.ctx))
 		return err

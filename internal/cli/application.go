@@ -234,7 +234,7 @@ func (cmd *rollbackCmd) rollBackApplication(c *invocation, cl *client) error {
 	}
 	moves := false
 	for _, w := range resp.GetWorkloads() {
-		moves = moves || w.GetKeptReason() == ""
+		moves = moves || w.GetKeptReason() == "" || w.GetKeptReason() == string(service.KeptCanceled)
 	}
 	failed := printMessage(c.out, resp, func(*pb.RollbackApplicationResponse) {
 		for _, w := range resp.GetWorkloads() {
@@ -260,6 +260,10 @@ func rollbackText(w *pb.WorkloadRollback) string {
 	switch w.GetKeptReason() {
 	case "":
 		return "returns to " + cmp.Or(w.GetRevision(), "its previous template")
+	case string(service.KeptReturned):
+		return "already runs " + cmp.Or(w.GetRevision(), "its previous template")
+	case string(service.KeptCanceled):
+		return "keeps " + cmp.Or(w.GetRevision(), "its previous template") + ", and its deploy is canceled"
 	case string(service.KeptHoldsData):
 		text := "is left as it is, because an earlier version may not be able to read its volume"
 		if w.GetKind() != string(service.JobWorkload) {

@@ -16,6 +16,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/control/table"
 	"github.com/fairlead-platform/fairlead/internal/control/table/tabletest"
 	"github.com/fairlead-platform/fairlead/internal/deploy/artifact"
+	"github.com/fairlead-platform/fairlead/internal/deploy/controller"
 	"github.com/fairlead-platform/fairlead/internal/deploy/desired"
 	"github.com/fairlead-platform/fairlead/internal/deploy/job"
 	"github.com/fairlead-platform/fairlead/internal/deploy/jobcontroller"
@@ -24,6 +25,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/deploy/state"
 	"github.com/fairlead-platform/fairlead/internal/deploy/taskqueue"
+	"github.com/fairlead-platform/fairlead/internal/schema/canary"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
 	"github.com/fairlead-platform/fairlead/internal/schema/routing"
 	"github.com/fairlead-platform/fairlead/internal/store"
@@ -48,6 +50,7 @@ type shop struct {
 	log       []string
 	published map[string]time.Time // by run UID
 	runTime   time.Duration
+	analyzer  *rolloutFixture // if set, it reports the requests of every service
 }
 
 func withShop(t *testing.T, f func(s *shop)) {
@@ -138,7 +141,12 @@ func (s *shop) elect() {
 	if s.leader != nil {
 		s.leader.stop()
 	}
-	s.leader = s.start(options{warm: 10 * time.Minute, also: func(e *leader.Elector) leader.Component {
+	edit := func(c *controller.Config) {
+		if s.analyzer != nil {
+			c.Analyzer = shopAnalyzer{s.analyzer}
+		}
+	}
+	s.leader = s.start(options{warm: 10 * time.Minute, edit: edit, also: func(e *leader.Elector) leader.Component {
 		return jobcontroller.New(e, jobcontroller.Config{Queues: s, Placer: s, HostStates: func() []fleet.HostState { return nil }})
 	}})
 }
@@ -391,4 +399,90 @@ func TestApplication_FollowsARollbackToTheVerifiedRevision(t *testing.T) {
 		s.hosts.Kill(s.live("shop-web-00003")[0].ID)
 		s.await("web@1!CrashLoop worker@1!ReleaseFailed cron@1!ReleaseFailed")
 	})
+}
+
+// shopAnalyzer reports five requests for each revision. A bad one is suspected, and stays so while the
+// comparison is undecided.
+type shopAnalyzer struct{ *rolloutFixture }
+
+func (a shopAnalyzer) Suspect(_, revision, _ string, _ canary.Options) canary.Suspicion {
+	if h, n := a.observe(); h.fails(revision) {
+		return canary.Suspicion{Kind: canary.ErrorRate, Revision: canary.Summary{Requests: n, Errors: n}}
+	}
+	return canary.Suspicion{Revision: canary.Summary{Requests: 5}}
+}
+
+func (a shopAnalyzer) Compare(k canary.Key, _ canary.Options) canary.Result {
+	if h, _ := a.observe(); h.fails(k.Revision) && !h.undecided {
+		return canary.Result{Regression: canary.ErrorRate}
+	}
+	return canary.Result{Undecided: true}
+}
+
+// The second release is good, but is not verified and has had few requests. The third one's web server is bad.
+func TestApplication_BadReleasesEndOnOneGoodProgram(t *testing.T) {
+	version := func(n string) string { return strings.ReplaceAll("api@N web@N worker@N cron@N", "N", n) }
+	failRequests := func(s *shop) { s.analyzer.set(rolloutHealth{bad: "shop-web-00003"}) }
+	brokenFix := func(s *shop) {
+		s.breaks("worker@4")
+		s.apply(version("4"))
+	}
+	// Only one working predecessor is remembered, so a fourth release that seems to work displaces the second.
+	for name, tc := range map[string]struct {
+		want string
+		do   func(*shop)
+	}{
+		"errors": {"2", failRequests},
+		"it is suspected before a broken fix": {"2", func(s *shop) {
+			s.analyzer.set(rolloutHealth{bad: "shop-web-00003", undecided: true})
+			time.Sleep(10 * time.Second)
+			brokenFix(s)
+		}},
+		"it fails during a broken fix": {"2", func(s *shop) {
+			brokenFix(s)
+			failRequests(s)
+		}},
+		"it fails after a broken fix": {"1", func(s *shop) {
+			brokenFix(s)
+			s.await("api@3!ReleaseFailed web@3!ReleaseFailed worker@3!CrashLoop")
+			s.elect()
+			failRequests(s)
+		}},
+		"it fails after a rollback to it": {"1", func(s *shop) {
+			s.apply(version("4"))
+			s.await(version("4"))
+			s.must(s.rollBack())
+			s.await(version("3"))
+			failRequests(s)
+		}},
+	} {
+		t.Run(name, func(t *testing.T) {
+			withShop(t, func(s *shop) {
+				s.analyzer = &rolloutFixture{observed: time.Now()}
+				s.elect()
+				for _, n := range []string{"1", "2", "3"} {
+					s.apply(version(n))
+					s.await(version(n))
+					time.Sleep(5 * time.Second)
+				}
+				tc.do(s)
+				time.Sleep(90 * time.Second)
+				got := s.describe()
+				for _, w := range strings.Fields(version(tc.want)) {
+					if !slices.ContainsFunc(got, func(g string) bool { return strings.HasPrefix(g, w+"!") }) {
+						t.Fatalf("the state is %v, want %s\n%s", got, w, s.dump())
+					}
+				}
+				plan, err := s.members().PlanRollback("shop")
+				s.must(err)
+				for _, u := range plan {
+					if u.Outcome() == "" && strings.HasSuffix(u.History[u.Back].Template.Command[0], "@"+tc.want) {
+						t.Errorf("a rollback would return %s to what it runs", u.Name)
+					}
+				}
+				s.apply(version("5"))
+				s.await(version("5"))
+			})
+		})
+	}
 }

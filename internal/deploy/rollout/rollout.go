@@ -132,6 +132,9 @@ func Start(s *service.Snapshot, c service.Catalog, revision string, cs *service.
 	if c.Warm != "" && previous.SetsTraffic() && !c.Serves(previous.Baseline) {
 		c.Warm = previous.Baseline // in place of an unfinished canary that had most of the traffic
 	}
+	if previous.Phase == service.PhaseConfirming {
+		c.Rollout.Suspects = append(slices.Clone(previous.Suspects), previous.Revision)
+	}
 	c.Rollout.Since, c.Rollout.ExitsBefore = now, j.exitsBySlot()
 	return c
 }
@@ -203,6 +206,9 @@ func newJudge(s *service.Snapshot, r service.Rollout, cs *service.ClusterState, 
 func (j *judge) decide() service.Rollout {
 	switch {
 	case j.s.Hold.Baseline != "":
+		if latest := j.s.EffectiveLatestRevision(); j.Revision != latest { // an earlier rollback has returned to it
+			j.Rollout = j.s.Releases().NewWatch(latest)
+		}
 		j.Baseline = j.s.Hold.Baseline
 		return j.rollBack(alert.Reason(service.FailureRelease), j.s.Hold.Cause)
 	case unresolved(j.s):

@@ -153,7 +153,9 @@ func (j *judge) watch() service.Rollout {
 	}
 	next, a := j.watchResult(obstacle, past, split, over), j.Analysis.Revision
 	calm := next.Reason != service.ReasonSuspected && next.Reason != service.ReasonBothFailing && 4*a.Errors <= a.Requests
-	if works := calm && j.crashes.exits == 0; !works || a.Requests >= minBetterRequests && !late && j.verified != j.Revision {
+	// Few requests suffice: a predecessor that fails is given up, but one that is skipped takes its application along.
+	served := a.Requests >= minBetterRequests || a.Requests > 0 && a.Errors == 0
+	if works := calm && j.crashes.exits == 0; !works || served && !late && j.verified != j.Revision {
 		j.setWorking(j.Revision, works)
 	}
 	switch {

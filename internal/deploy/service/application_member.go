@@ -37,6 +37,11 @@ func (r Release) Identity() Release {
 // Dependencies lists the workloads that r waits for.
 func (r Release) Dependencies() []string { return slices.Concat(r.After, r.AfterCommand) }
 
+// same reports whether both are parts of one release, with one program.
+func (r Release) same(other Release) bool {
+	return r.Number == other.Number && r.Program == other.Program
+}
+
 // withdrawn reports whether the workload no longer asks for the template of a release.
 func (r Release) withdrawn() bool { return r.Number == 0 || r.Rollback }
 
@@ -68,8 +73,10 @@ type Member struct {
 	State      MemberState
 	// History lists what the workload runs or is returning to, and then what it ran before.
 	History []Version
-	// Abandoned lists the releases that its failure undoes. It is empty if the failure came from the release.
+	// Abandoned lists the releases that its own failures undo, which may be older than Release.
 	Abandoned []Release
+	// Suspects lists the releases that Release replaced while they were being checked for a regression.
+	Suspects []Release
 	// Kept is the last release in which a rollback of the application left the workload as it was.
 	Kept int32
 	// LastRelease is the highest release number in its records.
@@ -82,6 +89,8 @@ type Member struct {
 	Stays bool
 	// Undoing is set while it is being rolled back automatically.
 	Undoing bool
+	// Away is set if it has yet to return to History[0].
+	Away bool
 }
 
 // Version is a template that a workload has run.
@@ -145,21 +154,32 @@ func (s *Snapshot) Member() *Member {
 	}
 	r, latest := c.Rollout, s.EffectiveLatestRevision()
 	undoing := s.Releases().rollingBack() && latest == r.Revision
-	if m.History = s.history(latest, 0); undoing {
-		m.History, m.Undoing = s.history(r.Baseline, 0), !s.CurrentRollout().rollbackStalled()
+	if m.History = s.history(latest); undoing {
+		m.History, m.Undoing = s.history(r.Baseline), !s.CurrentRollout().rollbackStalled()
 	}
-	auto := s.Revision(latest).Value.Strategy.AutoRollback
-	m.Stays = undoing || r.Revision != latest || r.RollbackGeneration != 0 || auto != nil && !*auto
+	m.Away = undoing || latest != c.Latest
+	if s.Revision(r.Revision).Value.PartOf.same(d.Release) {
+		for _, name := range r.Suspects {
+			m.Suspects = append(m.Suspects, s.Revision(name).Value.PartOf)
+		}
+	}
 
 	var deploy saga.Record
-	stalled := false
+	stalled, recorded := false, false
 	for i := range s.Sagas {
 		op := &s.Sagas[i].Value
 		if op.Kind == WorkDeploy && (op.Open() || d.BlockedBy(*op)) && s.IsDesired(op.Subject) {
 			deploy = *op
 		}
+		recorded = recorded || op.Kind == WorkDeploy && op.Subject == latest
 		stalled = stalled || op.Kind == WorkTraffic && (d.BlockedBy(*op) || op.Open() && !op.RetryAt.IsZero())
 	}
+	// A revision to which the application has returned can fail like any other. Without a record of its deploy to
+	// mark as failed, the desired one would be deployed again.
+	returned := (r.Phase == PhaseRolledBack && r.Baseline == latest && r.Latest == "" || d.Release.Rollback && !r.SetsTraffic()) &&
+		(recorded || !s.IsDesired(latest))
+	auto := s.Revision(latest).Value.Strategy.AutoRollback
+	m.Stays = m.Away || !returned && (r.Revision != latest || r.RollbackGeneration != 0) || auto != nil && !*auto
 	m.CommandDone = deploy.ID != "" && !deploy.Pending("instances") || s.IsDesired(latest) && !d.Release.Aborted
 	switch {
 	case d.Release.Aborted:
@@ -180,28 +200,35 @@ func (s *Snapshot) Member() *Member {
 	return m
 }
 
-// failMember records that m's deploy has failed with code. An automatic rollback may have gone back several
-// releases, to the last verified revision.
+// failMember records that m's deploy has failed with code. Whatever the cause of that, its own automatic rollbacks
+// may have gone back several releases.
 func (s *Snapshot) failMember(m *Member, code saga.Code) {
-	if m.State = MemberFailed; code == FailureRelease || m.Release.withdrawn() {
+	if m.State = MemberFailed; m.Release.Number == 0 {
 		return
 	}
-	m.Abandoned = []Release{m.Release.Identity()}
-	r := s.Catalog.Value.Rollout
-	if r.Phase != PhaseRollingBack && r.Phase != PhaseRolledBack || s.Revision(r.Revision).Value.PartOf.Number != m.Release.Number {
-		return
+	if code != FailureRelease && !m.Release.Rollback {
+		m.Abandoned = []Release{m.Release.Identity()}
 	}
-	baseline := s.Revision(r.Baseline).Value
-	for _, v := range s.history(r.Revision, baseline.Number) {
-		if v.Release.Number > baseline.PartOf.Number {
-			m.Abandoned = append(m.Abandoned, v.Release)
+	r, failed := s.Catalog.Value.Rollout, false
+	for i := len(s.Revisions) - 1; i >= 0 && len(m.History) > 0; i-- {
+		rev := &s.Revisions[i].Value
+		if rev.PartOf.Number <= m.History[0].Release.Number {
+			continue
+		}
+		// A revision keeps its code when it is retired.
+		cause := rev.Code
+		if rev.Name == r.Revision && (r.Phase == PhaseRollingBack || r.Phase == PhaseRolledBack) {
+			cause = string(r.Reason)
+		}
+		if failed = failed || cause != "" && cause != string(FailureRelease); failed {
+			m.Abandoned = append(m.Abandoned, rev.PartOf)
 		}
 	}
 }
 
-// history returns the named revision and those that served before it, as far as their numbers exceed floor. Each
-// is older than the one before, so a revision that was rolled back is not among them.
-func (s *Snapshot) history(head string, floor int32) (out []Version) {
+// history returns the named revision and those that served before it. Each is older than the one before, so a
+// revision that was rolled back is not among them.
+func (s *Snapshot) history(head string) (out []Version) {
 	names := []string{head, s.Catalog.Value.baseline()}
 	for _, p := range s.Catalog.Value.PastPrimaries {
 		names = append(names, p.Revision)
@@ -210,7 +237,7 @@ func (s *Snapshot) history(head string, floor int32) (out []Version) {
 	for _, name := range names {
 		for i := range older {
 			r := &older[i].Value
-			if r.Name == name && r.Number > floor && (name == head || r.State != RevisionFailed) {
+			if r.Name == name && (name == head || r.State != RevisionFailed && r.Code == "") {
 				out, older = append(out, Version{name, r.PartOf, &r.Template}), older[:i]
 				break
 			}

@@ -166,18 +166,16 @@ func (a Application) Hold(m *Member) (h Hold) {
 			h.Waiting = "waiting for the rollback of " + strings.Join(first, ", ")
 		}
 		return h
-	case m.Release.withdrawn():
+	case m.Release.Number == 0, m.Release.Rollback && m.pending():
 		return h
 	case m.State == MemberWaiting:
 		h = a.awaitDependencies(m)
 	}
-	failed, ok := find(a, func(f *Member) bool {
-		return slices.ContainsFunc(f.Abandoned, func(r Release) bool { return r.Number == m.Release.Number && r.Program == m.Release.Program })
-	})
-	if !ok || m.Release.Program == "" || a.holdsData(m) || m.Template.weakens(m.replaced()) {
+	failed, abandoned := a.abandonedFor(m)
+	if failed == nil || m.Release.Program == "" || a.holdsData(m) || m.Template.weakens(m.replaced()) {
 		return h
 	}
-	if h.Back = m.stepsBack(failed.Abandoned); h.Back > 0 {
+	if h.Back = m.stepsBack(abandoned); h.Back > 0 {
 		h.Baseline = m.History[h.Back].Revision
 	}
 	// A new service has nothing to return to, so it is left to finish.
@@ -186,6 +184,25 @@ func (a Application) Hold(m *Member) (h Hold) {
 		h.Cause = fmt.Sprintf("the release of %s, which runs the same program, did not succeed", failed.Name)
 	}
 	return h
+}
+
+// abandonedFor returns the releases that m must leave or skip, and a member whose failure requires that. There is none
+// unless they include the release that m asks for, or the one that it has been left with.
+func (a Application) abandonedFor(m *Member) (failed *Member, abandoned []Release) {
+	for _, f := range a {
+		undoes := func(v Version) bool { return slices.ContainsFunc(f.Abandoned, v.Release.same) }
+		current := undoes(Version{Release: m.Release}) || !m.pending() && len(m.History) > 0 && undoes(m.History[0])
+		if current && (failed == nil || failed == m) {
+			failed = f
+		}
+		if current || slices.ContainsFunc(m.History, undoes) {
+			abandoned = append(abandoned, f.Abandoned...)
+		}
+		if f.Release.same(m.Release) {
+			abandoned = append(abandoned, f.Suspects...)
+		}
+	}
+	return failed, abandoned
 }
 
 func (a Application) awaitDependencies(m *Member) Hold {
@@ -248,6 +265,9 @@ func (a Application) holdsData(m *Member) bool {
 const (
 	KeptHoldsData alert.Reason = "HoldsData"
 	KeptNoEarlier alert.Reason = "NoEarlierRevision"
+	// These two only withdraw a request, so they are never an [Undo.KeptReason].
+	KeptReturned alert.Reason = "AlreadyReturned" // its deploy has failed
+	KeptCanceled alert.Reason = "DeployCanceled"  // its deploy has yet to take effect
 )
 
 // Undo is the part of an application's rollback that concerns one workload.
@@ -260,6 +280,17 @@ type Undo struct {
 	KeptReason alert.Reason
 	Back       int
 	Next       Release
+}
+
+// Outcome says why the workload keeps running what it runs now. It is empty if the workload moves.
+func (u Undo) Outcome() alert.Reason {
+	switch {
+	case u.KeptReason != "" || u.Back > 0 || u.Away:
+		return u.KeptReason
+	case u.pending():
+		return KeptCanceled
+	}
+	return KeptReturned
 }
 
 // PlanRollback returns the steps that undo the newest release that has not been rolled back, dependents first. A

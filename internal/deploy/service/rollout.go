@@ -81,6 +81,9 @@ type Rollout struct {
 	BaselineUnfit bool `json:"baselineUnfit,omitempty"`
 	// BaselineTasks counts the recent attempts at tasks that a pool's baseline had made when the rollout began.
 	BaselineTasks canary.Summary `json:"baselineTasks,omitzero"`
+	// Suspects lists the revisions that were replaced, one after another, while they were being checked for a
+	// regression. The failure of an application's release does not return to them.
+	Suspects []string `json:"suspects,omitempty"`
 	// ExitsBefore holds the unexpected exits of each slot of both revisions when the rollout began.
 	ExitsBefore map[string]int `json:"exitsBefore,omitempty"`
 }
