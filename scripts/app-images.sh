@@ -59,7 +59,8 @@ umoci config --image "$layout:debian" --tag redis --config.cmd redis-server --co
 
 python3 -m venv "$dir/extra/venv"
 "$dir/extra/venv/bin/pip" install --quiet --target "$dir/extra/python" --python-version 3.11 --only-binary :all: \
-  wagtail==8.1.1 'celery[redis]==5.7.0' 'psycopg[binary]==3.3.11' gunicorn==27.0.1
+  wagtail==8.1.1 'celery[redis]==5.7.0' 'psycopg[binary]==3.3.11' gunicorn==27.0.1 \
+  async-timeout # redis needs it on Debian's Python, but pip decides that by its own
 sed -i '1s|^#!.*|#!/usr/bin/python3|' "$dir"/extra/python/bin/*
 umoci insert --image "$layout:debian" --tag python "$dir/extra/python" /opt/python
 umoci config --image "$layout:python" --config.env PYTHONPATH=/opt/python --config.env PATH=/opt/python/bin:/usr/sbin:/usr/bin
