@@ -1893,7 +1893,10 @@ type ApplyResourcesRequest struct {
 	DeferPrune bool `protobuf:"varint,13,opt,name=defer_prune,json=deferPrune,proto3" json:"defer_prune,omitempty"`
 	// With prune, completes a deferred one. It deletes only what was obsolete then, and fails with the
 	// reason SetReapplied if the set, or one above or below it, has been applied since.
-	PruneToken    string `protobuf:"bytes,14,opt,name=prune_token,json=pruneToken,proto3" json:"prune_token,omitempty"`
+	PruneToken string `protobuf:"bytes,14,opt,name=prune_token,json=pruneToken,proto3" json:"prune_token,omitempty"`
+	// With dry_run, only returns what the images of jobs and deploys declare. It needs the permission to deploy
+	// them, and an image from the user's machine must have been uploaded.
+	InspectImages bool `protobuf:"varint,15,opt,name=inspect_images,json=inspectImages,proto3" json:"inspect_images,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2026,6 +2029,13 @@ func (x *ApplyResourcesRequest) GetPruneToken() string {
 	return ""
 }
 
+func (x *ApplyResourcesRequest) GetInspectImages() bool {
+	if x != nil {
+		return x.InspectImages
+	}
+	return false
+}
+
 type ApplyResourcesResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// For the resources and secrets, and for everything that is pruned.
@@ -2034,7 +2044,9 @@ type ApplyResourcesResponse struct {
 	Jobs    []*DeployJobResponse `protobuf:"bytes,2,rep,name=jobs,proto3" json:"jobs,omitempty"`
 	Deploys []*DeployResponse    `protobuf:"bytes,3,rep,name=deploys,proto3" json:"deploys,omitempty"`
 	// See defer_prune.
-	PruneToken    string `protobuf:"bytes,4,opt,name=prune_token,json=pruneToken,proto3" json:"prune_token,omitempty"`
+	PruneToken string `protobuf:"bytes,4,opt,name=prune_token,json=pruneToken,proto3" json:"prune_token,omitempty"`
+	// See inspect_images. Each key is a workload's name.
+	Images        map[string]*InspectedImage `protobuf:"bytes,5,rep,name=images,proto3" json:"images,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2097,6 +2109,67 @@ func (x *ApplyResourcesResponse) GetPruneToken() string {
 	return ""
 }
 
+func (x *ApplyResourcesResponse) GetImages() map[string]*InspectedImage {
+	if x != nil {
+		return x.Images
+	}
+	return nil
+}
+
+// InspectedImage describes the image of a workload's main container.
+type InspectedImage struct {
+	state  protoimpl.MessageState `protogen:"open.v1"`
+	Digest string                 `protobuf:"bytes,1,opt,name=digest,proto3" json:"digest,omitempty"`
+	// The fields Volumes, ExposedPorts, Healthcheck and Shell of its configuration, in Docker's JSON format.
+	Config        string `protobuf:"bytes,2,opt,name=config,proto3" json:"config,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *InspectedImage) Reset() {
+	*x = InspectedImage{}
+	mi := &file_fairlead_v1_resource_proto_msgTypes[20]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *InspectedImage) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*InspectedImage) ProtoMessage() {}
+
+func (x *InspectedImage) ProtoReflect() protoreflect.Message {
+	mi := &file_fairlead_v1_resource_proto_msgTypes[20]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use InspectedImage.ProtoReflect.Descriptor instead.
+func (*InspectedImage) Descriptor() ([]byte, []int) {
+	return file_fairlead_v1_resource_proto_rawDescGZIP(), []int{20}
+}
+
+func (x *InspectedImage) GetDigest() string {
+	if x != nil {
+		return x.Digest
+	}
+	return ""
+}
+
+func (x *InspectedImage) GetConfig() string {
+	if x != nil {
+		return x.Config
+	}
+	return ""
+}
+
 type DeleteResourceRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Kind  string                 `protobuf:"bytes,1,opt,name=kind,proto3" json:"kind,omitempty"`
@@ -2114,7 +2187,7 @@ type DeleteResourceRequest struct {
 
 func (x *DeleteResourceRequest) Reset() {
 	*x = DeleteResourceRequest{}
-	mi := &file_fairlead_v1_resource_proto_msgTypes[20]
+	mi := &file_fairlead_v1_resource_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2126,7 +2199,7 @@ func (x *DeleteResourceRequest) String() string {
 func (*DeleteResourceRequest) ProtoMessage() {}
 
 func (x *DeleteResourceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_resource_proto_msgTypes[20]
+	mi := &file_fairlead_v1_resource_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2139,7 +2212,7 @@ func (x *DeleteResourceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteResourceRequest.ProtoReflect.Descriptor instead.
 func (*DeleteResourceRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_resource_proto_rawDescGZIP(), []int{20}
+	return file_fairlead_v1_resource_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *DeleteResourceRequest) GetKind() string {
@@ -2193,7 +2266,7 @@ type DeleteResourceResponse struct {
 
 func (x *DeleteResourceResponse) Reset() {
 	*x = DeleteResourceResponse{}
-	mi := &file_fairlead_v1_resource_proto_msgTypes[21]
+	mi := &file_fairlead_v1_resource_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2205,7 +2278,7 @@ func (x *DeleteResourceResponse) String() string {
 func (*DeleteResourceResponse) ProtoMessage() {}
 
 func (x *DeleteResourceResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_resource_proto_msgTypes[21]
+	mi := &file_fairlead_v1_resource_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2218,7 +2291,7 @@ func (x *DeleteResourceResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteResourceResponse.ProtoReflect.Descriptor instead.
 func (*DeleteResourceResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_resource_proto_rawDescGZIP(), []int{21}
+	return file_fairlead_v1_resource_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *DeleteResourceResponse) GetResult() *ResourceResult {
@@ -2404,7 +2477,7 @@ const file_fairlead_v1_resource_proto_rawDesc = "" +
 	"\x04kind\x18\x01 \x01(\tR\x04kind\"g\n" +
 	"\x16WatchResourcesResponse\x123\n" +
 	"\tresources\x18\x01 \x03(\v2\x15.fairlead.v1.ResourceR\tresources\x12\x18\n" +
-	"\adeleted\x18\x02 \x03(\tR\adeleted\"\xec\x03\n" +
+	"\adeleted\x18\x02 \x03(\tR\adeleted\"\x93\x04\n" +
 	"\x15ApplyResourcesRequest\x123\n" +
 	"\tresources\x18\x01 \x03(\v2\x15.fairlead.v1.ResourceR\tresources\x127\n" +
 	"\asecrets\x18\x02 \x03(\v2\x1d.fairlead.v1.SetSecretRequestR\asecrets\x121\n" +
@@ -2422,13 +2495,21 @@ const file_fairlead_v1_resource_proto_rawDesc = "" +
 	"\vdefer_prune\x18\r \x01(\bR\n" +
 	"deferPrune\x12\x1f\n" +
 	"\vprune_token\x18\x0e \x01(\tR\n" +
-	"pruneToken\"\xdb\x01\n" +
+	"pruneToken\x12%\n" +
+	"\x0einspect_images\x18\x0f \x01(\bR\rinspectImages\"\xfc\x02\n" +
 	"\x16ApplyResourcesResponse\x125\n" +
 	"\aresults\x18\x01 \x03(\v2\x1b.fairlead.v1.ResourceResultR\aresults\x122\n" +
 	"\x04jobs\x18\x02 \x03(\v2\x1e.fairlead.v1.DeployJobResponseR\x04jobs\x125\n" +
 	"\adeploys\x18\x03 \x03(\v2\x1b.fairlead.v1.DeployResponseR\adeploys\x12\x1f\n" +
 	"\vprune_token\x18\x04 \x01(\tR\n" +
-	"pruneToken\"\xb1\x01\n" +
+	"pruneToken\x12G\n" +
+	"\x06images\x18\x05 \x03(\v2/.fairlead.v1.ApplyResourcesResponse.ImagesEntryR\x06images\x1aV\n" +
+	"\vImagesEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x121\n" +
+	"\x05value\x18\x02 \x01(\v2\x1b.fairlead.v1.InspectedImageR\x05value:\x028\x01\"E\n" +
+	"\x0eInspectedImage\x12\x16\n" +
+	"\x06digest\x18\x01 \x01(\tR\x06digest\x12\x1b\n" +
+	"\x06config\x18\x02 \x01(\tB\x03\x80\x01\x01R\x06config\"\xb1\x01\n" +
 	"\x15DeleteResourceRequest\x12\x12\n" +
 	"\x04kind\x18\x01 \x01(\tR\x04kind\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x1d\n" +
@@ -2465,7 +2546,7 @@ func file_fairlead_v1_resource_proto_rawDescGZIP() []byte {
 }
 
 var file_fairlead_v1_resource_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
-var file_fairlead_v1_resource_proto_msgTypes = make([]protoimpl.MessageInfo, 24)
+var file_fairlead_v1_resource_proto_msgTypes = make([]protoimpl.MessageInfo, 26)
 var file_fairlead_v1_resource_proto_goTypes = []any{
 	(Resource_State)(0),            // 0: fairlead.v1.Resource.State
 	(ResourceResult_Action)(0),     // 1: fairlead.v1.ResourceResult.Action
@@ -2489,127 +2570,131 @@ var file_fairlead_v1_resource_proto_goTypes = []any{
 	(*WatchResourcesResponse)(nil), // 19: fairlead.v1.WatchResourcesResponse
 	(*ApplyResourcesRequest)(nil),  // 20: fairlead.v1.ApplyResourcesRequest
 	(*ApplyResourcesResponse)(nil), // 21: fairlead.v1.ApplyResourcesResponse
-	(*DeleteResourceRequest)(nil),  // 22: fairlead.v1.DeleteResourceRequest
-	(*DeleteResourceResponse)(nil), // 23: fairlead.v1.DeleteResourceResponse
-	nil,                            // 24: fairlead.v1.ServiceSource.PortsEntry
-	nil,                            // 25: fairlead.v1.KubernetesInstances.LabelsEntry
-	(*timestamppb.Timestamp)(nil),  // 26: google.protobuf.Timestamp
-	(*IntegrationProblem)(nil),     // 27: fairlead.v1.IntegrationProblem
-	(*SourceSpec)(nil),             // 28: fairlead.v1.SourceSpec
-	(*UserSpec)(nil),               // 29: fairlead.v1.UserSpec
-	(*OIDCProvider)(nil),           // 30: fairlead.v1.OIDCProvider
-	(*OIDCGroupSpec)(nil),          // 31: fairlead.v1.OIDCGroupSpec
-	(*QueueSettings)(nil),          // 32: fairlead.v1.QueueSettings
-	(*HTTPRouteSpec)(nil),          // 33: fairlead.v1.HTTPRouteSpec
-	(*GRPCRouteSpec)(nil),          // 34: fairlead.v1.GRPCRouteSpec
-	(*BindingSpec)(nil),            // 35: fairlead.v1.BindingSpec
-	(*ExportSpec)(nil),             // 36: fairlead.v1.ExportSpec
-	(*SinkSpec)(nil),               // 37: fairlead.v1.SinkSpec
-	(*AlertReceiverSpec)(nil),      // 38: fairlead.v1.AlertReceiverSpec
-	(*SignalSourcesSpec)(nil),      // 39: fairlead.v1.SignalSourcesSpec
-	(*DrillScheduleSpec)(nil),      // 40: fairlead.v1.DrillScheduleSpec
-	(*DefaultAccessSpec)(nil),      // 41: fairlead.v1.DefaultAccessSpec
-	(*SourceStatus)(nil),           // 42: fairlead.v1.SourceStatus
-	(*UserStatus)(nil),             // 43: fairlead.v1.UserStatus
-	(*OIDCProviderStatus)(nil),     // 44: fairlead.v1.OIDCProviderStatus
-	(*QueueStatus)(nil),            // 45: fairlead.v1.QueueStatus
-	(*SinkStatus)(nil),             // 46: fairlead.v1.SinkStatus
-	(*AlertReceiverStatus)(nil),    // 47: fairlead.v1.AlertReceiverStatus
-	(*DefaultAccessStatus)(nil),    // 48: fairlead.v1.DefaultAccessStatus
-	(*HealthContract)(nil),         // 49: fairlead.v1.HealthContract
-	(*ServicePolicy)(nil),          // 50: fairlead.v1.ServicePolicy
-	(*DisruptionBudget)(nil),       // 51: fairlead.v1.DisruptionBudget
-	(*StaticEndpoint)(nil),         // 52: fairlead.v1.StaticEndpoint
-	(*RolloutStrategy)(nil),        // 53: fairlead.v1.RolloutStrategy
-	(*durationpb.Duration)(nil),    // 54: google.protobuf.Duration
-	(*Condition)(nil),              // 55: fairlead.v1.Condition
-	(*SourceTraffic)(nil),          // 56: fairlead.v1.SourceTraffic
-	(*FieldChange)(nil),            // 57: fairlead.v1.FieldChange
-	(*SetSecretRequest)(nil),       // 58: fairlead.v1.SetSecretRequest
-	(*DeployJobRequest)(nil),       // 59: fairlead.v1.DeployJobRequest
-	(*DeployRequest)(nil),          // 60: fairlead.v1.DeployRequest
-	(*DeployJobResponse)(nil),      // 61: fairlead.v1.DeployJobResponse
-	(*DeployResponse)(nil),         // 62: fairlead.v1.DeployResponse
+	(*InspectedImage)(nil),         // 22: fairlead.v1.InspectedImage
+	(*DeleteResourceRequest)(nil),  // 23: fairlead.v1.DeleteResourceRequest
+	(*DeleteResourceResponse)(nil), // 24: fairlead.v1.DeleteResourceResponse
+	nil,                            // 25: fairlead.v1.ServiceSource.PortsEntry
+	nil,                            // 26: fairlead.v1.KubernetesInstances.LabelsEntry
+	nil,                            // 27: fairlead.v1.ApplyResourcesResponse.ImagesEntry
+	(*timestamppb.Timestamp)(nil),  // 28: google.protobuf.Timestamp
+	(*IntegrationProblem)(nil),     // 29: fairlead.v1.IntegrationProblem
+	(*SourceSpec)(nil),             // 30: fairlead.v1.SourceSpec
+	(*UserSpec)(nil),               // 31: fairlead.v1.UserSpec
+	(*OIDCProvider)(nil),           // 32: fairlead.v1.OIDCProvider
+	(*OIDCGroupSpec)(nil),          // 33: fairlead.v1.OIDCGroupSpec
+	(*QueueSettings)(nil),          // 34: fairlead.v1.QueueSettings
+	(*HTTPRouteSpec)(nil),          // 35: fairlead.v1.HTTPRouteSpec
+	(*GRPCRouteSpec)(nil),          // 36: fairlead.v1.GRPCRouteSpec
+	(*BindingSpec)(nil),            // 37: fairlead.v1.BindingSpec
+	(*ExportSpec)(nil),             // 38: fairlead.v1.ExportSpec
+	(*SinkSpec)(nil),               // 39: fairlead.v1.SinkSpec
+	(*AlertReceiverSpec)(nil),      // 40: fairlead.v1.AlertReceiverSpec
+	(*SignalSourcesSpec)(nil),      // 41: fairlead.v1.SignalSourcesSpec
+	(*DrillScheduleSpec)(nil),      // 42: fairlead.v1.DrillScheduleSpec
+	(*DefaultAccessSpec)(nil),      // 43: fairlead.v1.DefaultAccessSpec
+	(*SourceStatus)(nil),           // 44: fairlead.v1.SourceStatus
+	(*UserStatus)(nil),             // 45: fairlead.v1.UserStatus
+	(*OIDCProviderStatus)(nil),     // 46: fairlead.v1.OIDCProviderStatus
+	(*QueueStatus)(nil),            // 47: fairlead.v1.QueueStatus
+	(*SinkStatus)(nil),             // 48: fairlead.v1.SinkStatus
+	(*AlertReceiverStatus)(nil),    // 49: fairlead.v1.AlertReceiverStatus
+	(*DefaultAccessStatus)(nil),    // 50: fairlead.v1.DefaultAccessStatus
+	(*HealthContract)(nil),         // 51: fairlead.v1.HealthContract
+	(*ServicePolicy)(nil),          // 52: fairlead.v1.ServicePolicy
+	(*DisruptionBudget)(nil),       // 53: fairlead.v1.DisruptionBudget
+	(*StaticEndpoint)(nil),         // 54: fairlead.v1.StaticEndpoint
+	(*RolloutStrategy)(nil),        // 55: fairlead.v1.RolloutStrategy
+	(*durationpb.Duration)(nil),    // 56: google.protobuf.Duration
+	(*Condition)(nil),              // 57: fairlead.v1.Condition
+	(*SourceTraffic)(nil),          // 58: fairlead.v1.SourceTraffic
+	(*FieldChange)(nil),            // 59: fairlead.v1.FieldChange
+	(*SetSecretRequest)(nil),       // 60: fairlead.v1.SetSecretRequest
+	(*DeployJobRequest)(nil),       // 61: fairlead.v1.DeployJobRequest
+	(*DeployRequest)(nil),          // 62: fairlead.v1.DeployRequest
+	(*DeployJobResponse)(nil),      // 63: fairlead.v1.DeployJobResponse
+	(*DeployResponse)(nil),         // 64: fairlead.v1.DeployResponse
 }
 var file_fairlead_v1_resource_proto_depIdxs = []int32{
-	26, // 0: fairlead.v1.Resource.updated_at:type_name -> google.protobuf.Timestamp
+	28, // 0: fairlead.v1.Resource.updated_at:type_name -> google.protobuf.Timestamp
 	0,  // 1: fairlead.v1.Resource.state:type_name -> fairlead.v1.Resource.State
-	27, // 2: fairlead.v1.Resource.problems:type_name -> fairlead.v1.IntegrationProblem
-	28, // 3: fairlead.v1.Resource.source:type_name -> fairlead.v1.SourceSpec
-	29, // 4: fairlead.v1.Resource.user:type_name -> fairlead.v1.UserSpec
-	30, // 5: fairlead.v1.Resource.oidc_provider:type_name -> fairlead.v1.OIDCProvider
-	31, // 6: fairlead.v1.Resource.oidc_group:type_name -> fairlead.v1.OIDCGroupSpec
-	32, // 7: fairlead.v1.Resource.queue:type_name -> fairlead.v1.QueueSettings
+	29, // 2: fairlead.v1.Resource.problems:type_name -> fairlead.v1.IntegrationProblem
+	30, // 3: fairlead.v1.Resource.source:type_name -> fairlead.v1.SourceSpec
+	31, // 4: fairlead.v1.Resource.user:type_name -> fairlead.v1.UserSpec
+	32, // 5: fairlead.v1.Resource.oidc_provider:type_name -> fairlead.v1.OIDCProvider
+	33, // 6: fairlead.v1.Resource.oidc_group:type_name -> fairlead.v1.OIDCGroupSpec
+	34, // 7: fairlead.v1.Resource.queue:type_name -> fairlead.v1.QueueSettings
 	3,  // 8: fairlead.v1.Resource.service:type_name -> fairlead.v1.ServiceSettings
-	33, // 9: fairlead.v1.Resource.http_route:type_name -> fairlead.v1.HTTPRouteSpec
-	34, // 10: fairlead.v1.Resource.grpc_route:type_name -> fairlead.v1.GRPCRouteSpec
-	35, // 11: fairlead.v1.Resource.binding:type_name -> fairlead.v1.BindingSpec
-	36, // 12: fairlead.v1.Resource.export:type_name -> fairlead.v1.ExportSpec
-	37, // 13: fairlead.v1.Resource.sink:type_name -> fairlead.v1.SinkSpec
-	38, // 14: fairlead.v1.Resource.alert_receiver:type_name -> fairlead.v1.AlertReceiverSpec
-	39, // 15: fairlead.v1.Resource.region_signal:type_name -> fairlead.v1.SignalSourcesSpec
-	40, // 16: fairlead.v1.Resource.drill_schedule:type_name -> fairlead.v1.DrillScheduleSpec
-	41, // 17: fairlead.v1.Resource.default_access:type_name -> fairlead.v1.DefaultAccessSpec
-	42, // 18: fairlead.v1.Resource.source_status:type_name -> fairlead.v1.SourceStatus
-	43, // 19: fairlead.v1.Resource.user_status:type_name -> fairlead.v1.UserStatus
-	44, // 20: fairlead.v1.Resource.oidc_provider_status:type_name -> fairlead.v1.OIDCProviderStatus
-	45, // 21: fairlead.v1.Resource.queue_status:type_name -> fairlead.v1.QueueStatus
+	35, // 9: fairlead.v1.Resource.http_route:type_name -> fairlead.v1.HTTPRouteSpec
+	36, // 10: fairlead.v1.Resource.grpc_route:type_name -> fairlead.v1.GRPCRouteSpec
+	37, // 11: fairlead.v1.Resource.binding:type_name -> fairlead.v1.BindingSpec
+	38, // 12: fairlead.v1.Resource.export:type_name -> fairlead.v1.ExportSpec
+	39, // 13: fairlead.v1.Resource.sink:type_name -> fairlead.v1.SinkSpec
+	40, // 14: fairlead.v1.Resource.alert_receiver:type_name -> fairlead.v1.AlertReceiverSpec
+	41, // 15: fairlead.v1.Resource.region_signal:type_name -> fairlead.v1.SignalSourcesSpec
+	42, // 16: fairlead.v1.Resource.drill_schedule:type_name -> fairlead.v1.DrillScheduleSpec
+	43, // 17: fairlead.v1.Resource.default_access:type_name -> fairlead.v1.DefaultAccessSpec
+	44, // 18: fairlead.v1.Resource.source_status:type_name -> fairlead.v1.SourceStatus
+	45, // 19: fairlead.v1.Resource.user_status:type_name -> fairlead.v1.UserStatus
+	46, // 20: fairlead.v1.Resource.oidc_provider_status:type_name -> fairlead.v1.OIDCProviderStatus
+	47, // 21: fairlead.v1.Resource.queue_status:type_name -> fairlead.v1.QueueStatus
 	12, // 22: fairlead.v1.Resource.service_status:type_name -> fairlead.v1.ServiceSettingsStatus
-	46, // 23: fairlead.v1.Resource.sink_status:type_name -> fairlead.v1.SinkStatus
-	47, // 24: fairlead.v1.Resource.alert_receiver_status:type_name -> fairlead.v1.AlertReceiverStatus
-	48, // 25: fairlead.v1.Resource.default_access_status:type_name -> fairlead.v1.DefaultAccessStatus
-	49, // 26: fairlead.v1.ServiceSettings.health:type_name -> fairlead.v1.HealthContract
-	50, // 27: fairlead.v1.ServiceSettings.policy:type_name -> fairlead.v1.ServicePolicy
+	48, // 23: fairlead.v1.Resource.sink_status:type_name -> fairlead.v1.SinkStatus
+	49, // 24: fairlead.v1.Resource.alert_receiver_status:type_name -> fairlead.v1.AlertReceiverStatus
+	50, // 25: fairlead.v1.Resource.default_access_status:type_name -> fairlead.v1.DefaultAccessStatus
+	51, // 26: fairlead.v1.ServiceSettings.health:type_name -> fairlead.v1.HealthContract
+	52, // 27: fairlead.v1.ServiceSettings.policy:type_name -> fairlead.v1.ServicePolicy
 	11, // 28: fairlead.v1.ServiceSettings.exposure:type_name -> fairlead.v1.Exposure
-	51, // 29: fairlead.v1.ServiceSettings.disruption_budget:type_name -> fairlead.v1.DisruptionBudget
-	52, // 30: fairlead.v1.ServiceSettings.endpoints:type_name -> fairlead.v1.StaticEndpoint
+	53, // 29: fairlead.v1.ServiceSettings.disruption_budget:type_name -> fairlead.v1.DisruptionBudget
+	54, // 30: fairlead.v1.ServiceSettings.endpoints:type_name -> fairlead.v1.StaticEndpoint
 	5,  // 31: fairlead.v1.ServiceSettings.sources:type_name -> fairlead.v1.ServiceSource
 	4,  // 32: fairlead.v1.ServiceSettings.ports:type_name -> fairlead.v1.ServicePort
-	53, // 33: fairlead.v1.ServiceSettings.source_rollout:type_name -> fairlead.v1.RolloutStrategy
+	55, // 33: fairlead.v1.ServiceSettings.source_rollout:type_name -> fairlead.v1.RolloutStrategy
 	6,  // 34: fairlead.v1.ServiceSource.static:type_name -> fairlead.v1.StaticInstances
 	7,  // 35: fairlead.v1.ServiceSource.kubernetes:type_name -> fairlead.v1.KubernetesInstances
 	8,  // 36: fairlead.v1.ServiceSource.aws:type_name -> fairlead.v1.AWSInstances
 	9,  // 37: fairlead.v1.ServiceSource.registered:type_name -> fairlead.v1.RegisteredInstances
 	10, // 38: fairlead.v1.ServiceSource.deployed:type_name -> fairlead.v1.DeployedInstances
-	24, // 39: fairlead.v1.ServiceSource.ports:type_name -> fairlead.v1.ServiceSource.PortsEntry
-	52, // 40: fairlead.v1.StaticInstances.endpoints:type_name -> fairlead.v1.StaticEndpoint
-	25, // 41: fairlead.v1.KubernetesInstances.labels:type_name -> fairlead.v1.KubernetesInstances.LabelsEntry
-	54, // 42: fairlead.v1.Exposure.request_timeout:type_name -> google.protobuf.Duration
-	49, // 43: fairlead.v1.ServiceSettingsStatus.health:type_name -> fairlead.v1.HealthContract
-	50, // 44: fairlead.v1.ServiceSettingsStatus.policy:type_name -> fairlead.v1.ServicePolicy
-	55, // 45: fairlead.v1.ServiceSettingsStatus.access:type_name -> fairlead.v1.Condition
-	55, // 46: fairlead.v1.ServiceSettingsStatus.regions:type_name -> fairlead.v1.Condition
-	56, // 47: fairlead.v1.ServiceSettingsStatus.source_traffic:type_name -> fairlead.v1.SourceTraffic
-	55, // 48: fairlead.v1.ServiceSettingsStatus.named_by:type_name -> fairlead.v1.Condition
+	25, // 39: fairlead.v1.ServiceSource.ports:type_name -> fairlead.v1.ServiceSource.PortsEntry
+	54, // 40: fairlead.v1.StaticInstances.endpoints:type_name -> fairlead.v1.StaticEndpoint
+	26, // 41: fairlead.v1.KubernetesInstances.labels:type_name -> fairlead.v1.KubernetesInstances.LabelsEntry
+	56, // 42: fairlead.v1.Exposure.request_timeout:type_name -> google.protobuf.Duration
+	51, // 43: fairlead.v1.ServiceSettingsStatus.health:type_name -> fairlead.v1.HealthContract
+	52, // 44: fairlead.v1.ServiceSettingsStatus.policy:type_name -> fairlead.v1.ServicePolicy
+	57, // 45: fairlead.v1.ServiceSettingsStatus.access:type_name -> fairlead.v1.Condition
+	57, // 46: fairlead.v1.ServiceSettingsStatus.regions:type_name -> fairlead.v1.Condition
+	58, // 47: fairlead.v1.ServiceSettingsStatus.source_traffic:type_name -> fairlead.v1.SourceTraffic
+	57, // 48: fairlead.v1.ServiceSettingsStatus.named_by:type_name -> fairlead.v1.Condition
 	1,  // 49: fairlead.v1.ResourceResult.action:type_name -> fairlead.v1.ResourceResult.Action
-	57, // 50: fairlead.v1.ResourceResult.changes:type_name -> fairlead.v1.FieldChange
-	55, // 51: fairlead.v1.ResourceResult.notes:type_name -> fairlead.v1.Condition
+	59, // 50: fairlead.v1.ResourceResult.changes:type_name -> fairlead.v1.FieldChange
+	57, // 51: fairlead.v1.ResourceResult.notes:type_name -> fairlead.v1.Condition
 	2,  // 52: fairlead.v1.GetResourceResponse.resource:type_name -> fairlead.v1.Resource
 	2,  // 53: fairlead.v1.ListResourcesResponse.resources:type_name -> fairlead.v1.Resource
 	2,  // 54: fairlead.v1.WatchResourcesResponse.resources:type_name -> fairlead.v1.Resource
 	2,  // 55: fairlead.v1.ApplyResourcesRequest.resources:type_name -> fairlead.v1.Resource
-	58, // 56: fairlead.v1.ApplyResourcesRequest.secrets:type_name -> fairlead.v1.SetSecretRequest
-	59, // 57: fairlead.v1.ApplyResourcesRequest.jobs:type_name -> fairlead.v1.DeployJobRequest
-	60, // 58: fairlead.v1.ApplyResourcesRequest.deploys:type_name -> fairlead.v1.DeployRequest
+	60, // 56: fairlead.v1.ApplyResourcesRequest.secrets:type_name -> fairlead.v1.SetSecretRequest
+	61, // 57: fairlead.v1.ApplyResourcesRequest.jobs:type_name -> fairlead.v1.DeployJobRequest
+	62, // 58: fairlead.v1.ApplyResourcesRequest.deploys:type_name -> fairlead.v1.DeployRequest
 	13, // 59: fairlead.v1.ApplyResourcesResponse.results:type_name -> fairlead.v1.ResourceResult
-	61, // 60: fairlead.v1.ApplyResourcesResponse.jobs:type_name -> fairlead.v1.DeployJobResponse
-	62, // 61: fairlead.v1.ApplyResourcesResponse.deploys:type_name -> fairlead.v1.DeployResponse
-	13, // 62: fairlead.v1.DeleteResourceResponse.result:type_name -> fairlead.v1.ResourceResult
-	14, // 63: fairlead.v1.ResourceService.GetResource:input_type -> fairlead.v1.GetResourceRequest
-	16, // 64: fairlead.v1.ResourceService.ListResources:input_type -> fairlead.v1.ListResourcesRequest
-	18, // 65: fairlead.v1.ResourceService.WatchResources:input_type -> fairlead.v1.WatchResourcesRequest
-	20, // 66: fairlead.v1.ResourceService.ApplyResources:input_type -> fairlead.v1.ApplyResourcesRequest
-	22, // 67: fairlead.v1.ResourceService.DeleteResource:input_type -> fairlead.v1.DeleteResourceRequest
-	15, // 68: fairlead.v1.ResourceService.GetResource:output_type -> fairlead.v1.GetResourceResponse
-	17, // 69: fairlead.v1.ResourceService.ListResources:output_type -> fairlead.v1.ListResourcesResponse
-	19, // 70: fairlead.v1.ResourceService.WatchResources:output_type -> fairlead.v1.WatchResourcesResponse
-	21, // 71: fairlead.v1.ResourceService.ApplyResources:output_type -> fairlead.v1.ApplyResourcesResponse
-	23, // 72: fairlead.v1.ResourceService.DeleteResource:output_type -> fairlead.v1.DeleteResourceResponse
-	68, // [68:73] is the sub-list for method output_type
-	63, // [63:68] is the sub-list for method input_type
-	63, // [63:63] is the sub-list for extension type_name
-	63, // [63:63] is the sub-list for extension extendee
-	0,  // [0:63] is the sub-list for field type_name
+	63, // 60: fairlead.v1.ApplyResourcesResponse.jobs:type_name -> fairlead.v1.DeployJobResponse
+	64, // 61: fairlead.v1.ApplyResourcesResponse.deploys:type_name -> fairlead.v1.DeployResponse
+	27, // 62: fairlead.v1.ApplyResourcesResponse.images:type_name -> fairlead.v1.ApplyResourcesResponse.ImagesEntry
+	13, // 63: fairlead.v1.DeleteResourceResponse.result:type_name -> fairlead.v1.ResourceResult
+	22, // 64: fairlead.v1.ApplyResourcesResponse.ImagesEntry.value:type_name -> fairlead.v1.InspectedImage
+	14, // 65: fairlead.v1.ResourceService.GetResource:input_type -> fairlead.v1.GetResourceRequest
+	16, // 66: fairlead.v1.ResourceService.ListResources:input_type -> fairlead.v1.ListResourcesRequest
+	18, // 67: fairlead.v1.ResourceService.WatchResources:input_type -> fairlead.v1.WatchResourcesRequest
+	20, // 68: fairlead.v1.ResourceService.ApplyResources:input_type -> fairlead.v1.ApplyResourcesRequest
+	23, // 69: fairlead.v1.ResourceService.DeleteResource:input_type -> fairlead.v1.DeleteResourceRequest
+	15, // 70: fairlead.v1.ResourceService.GetResource:output_type -> fairlead.v1.GetResourceResponse
+	17, // 71: fairlead.v1.ResourceService.ListResources:output_type -> fairlead.v1.ListResourcesResponse
+	19, // 72: fairlead.v1.ResourceService.WatchResources:output_type -> fairlead.v1.WatchResourcesResponse
+	21, // 73: fairlead.v1.ResourceService.ApplyResources:output_type -> fairlead.v1.ApplyResourcesResponse
+	24, // 74: fairlead.v1.ResourceService.DeleteResource:output_type -> fairlead.v1.DeleteResourceResponse
+	70, // [70:75] is the sub-list for method output_type
+	65, // [65:70] is the sub-list for method input_type
+	65, // [65:65] is the sub-list for extension type_name
+	65, // [65:65] is the sub-list for extension extendee
+	0,  // [0:65] is the sub-list for field type_name
 }
 
 func init() { file_fairlead_v1_resource_proto_init() }
@@ -2666,14 +2751,14 @@ func file_fairlead_v1_resource_proto_init() {
 		(*ServiceSource_Registered)(nil),
 		(*ServiceSource_Deployed)(nil),
 	}
-	file_fairlead_v1_resource_proto_msgTypes[20].OneofWrappers = []any{}
+	file_fairlead_v1_resource_proto_msgTypes[21].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_fairlead_v1_resource_proto_rawDesc), len(file_fairlead_v1_resource_proto_rawDesc)),
 			NumEnums:      2,
-			NumMessages:   24,
+			NumMessages:   26,
 			NumExtensions: 0,
 			NumServices:   1,
 		},
