@@ -4,6 +4,7 @@ import (
 	"context"
 	"encoding/json"
 	"maps"
+	"slices"
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/base/notify"
@@ -80,13 +81,13 @@ func (sc *storeCache) deriveHoldsLocked() {
 			delete(a.members, application)
 		}
 		for _, m := range members {
-			sc.setHoldLocked(m.Name, members.Hold(m))
+			sc.setHoldLocked(m.Name, members.Hold(m), members.Dependencies(m))
 		}
 	}
 	clear(a.stale)
 }
 
-func (sc *storeCache) setHoldLocked(name string, h service.Hold) {
+func (sc *storeCache) setHoldLocked(name string, h service.Hold, dependencies []string) {
 	a := sc.applications
 	if j, isJob := a.jobs[name]; isJob {
 		delete(a.heldJobs, name)
@@ -94,9 +95,9 @@ func (sc *storeCache) setHoldLocked(name string, h service.Hold) {
 			a.heldJobs[name] = service.Doc[job.Job]{Value: next, Version: j.Version}
 			notify.Signal(a.wake)
 		}
-	} else if s := sc.services[name]; s.Hold != h {
+	} else if s := sc.services[name]; s.Hold != h || !slices.Equal(s.Dependencies, dependencies) {
 		next := *s
-		next.Hold, sc.services[name] = h, &next
+		next.Hold, next.Dependencies, sc.services[name] = h, dependencies, &next
 		sc.markChangedLocked(name)
 	}
 }

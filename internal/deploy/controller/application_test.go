@@ -395,8 +395,12 @@ func TestApplication_FollowsARollbackToTheVerifiedRevision(t *testing.T) {
 			s.apply(programs)
 			s.await(programs)
 		}
+		time.Sleep(5 * time.Second)
 		s.breaks("web@3")
 		s.hosts.Kill(s.live("shop-web-00003")[0].ID)
+		s.await("web@2!CrashLoop worker@2!ReleaseFailed cron@2!ReleaseFailed") // although it has had no requests
+		s.breaks("web@2")
+		s.hosts.Kill(s.live("shop-web-00002")[0].ID)
 		s.await("web@1!CrashLoop worker@1!ReleaseFailed cron@1!ReleaseFailed")
 	})
 }
@@ -427,7 +431,6 @@ func TestApplication_BadReleasesEndOnOneGoodProgram(t *testing.T) {
 		s.breaks("worker@4")
 		s.apply(version("4"))
 	}
-	// Only one working predecessor is remembered, so a fourth release that seems to work displaces the second.
 	for name, tc := range map[string]struct {
 		want string
 		do   func(*shop)
@@ -442,13 +445,13 @@ func TestApplication_BadReleasesEndOnOneGoodProgram(t *testing.T) {
 			brokenFix(s)
 			failRequests(s)
 		}},
-		"it fails after a broken fix": {"1", func(s *shop) {
+		"it fails after a broken fix": {"2", func(s *shop) {
 			brokenFix(s)
 			s.await("api@3!ReleaseFailed web@3!ReleaseFailed worker@3!CrashLoop")
 			s.elect()
 			failRequests(s)
 		}},
-		"it fails after a rollback to it": {"1", func(s *shop) {
+		"it fails after a rollback to it": {"2", func(s *shop) {
 			s.apply(version("4"))
 			s.await(version("4"))
 			s.must(s.rollBack())
@@ -485,4 +488,79 @@ func TestApplication_BadReleasesEndOnOneGoodProgram(t *testing.T) {
 			})
 		})
 	}
+}
+
+// The database fails just after a good release. The web server then fails its requests and the pool its tasks, or both exit.
+func TestApplication_OutageOfADependencyRollsNothingBack(t *testing.T) {
+	dependsOn := map[string][]string{"web": {"db"}, "worker": {"web"}}
+	failTasks := func(s *shop) {
+		for range 20 {
+			s.leader.RecordPoolTask(placementOf(s.live("shop-worker-00002")[0]), true)
+		}
+	}
+	kill := func(s *shop, programs string, revisions ...string) {
+		s.breaks(programs)
+		for _, revision := range revisions {
+			s.hosts.Kill(s.live(revision)[0].ID)
+		}
+	}
+	for name, fail := range map[string]func(*shop){
+		"requests": func(s *shop) { s.analyzer.set(rolloutHealth{bad: "shop-web-00002"}) },
+		"tasks":    failTasks,
+		"exits":    func(s *shop) { kill(s, "db@1 worker@2", "shop-worker-00002") },
+	} {
+		t.Run(name, func(t *testing.T) {
+			withShop(t, func(s *shop) {
+				s.analyzer = &rolloutFixture{observed: time.Now()}
+				s.elect()
+				time.Sleep(5 * time.Second)
+				for range 20 {
+					s.leader.RecordPoolTask(placementOf(s.live("shop-worker-00001")[0]), false)
+				}
+				s.must(s.tryApply("web@2 worker@2", dependsOn))
+				s.await("web@2 worker@2")
+				s.hosts.SetBehaviour(func(_ string, a service.Assignment) hosttest.Behaviour {
+					if len(a.Template.Command) > 0 && s.started(a.Template) {
+						return hosttest.Behaviour{NeverListens: true, ExitAfter: time.Second}
+					}
+					return hosttest.Behaviour{}
+				})
+				kill(s, "db@1", "shop-db-00001")
+				time.Sleep(time.Second)
+				fail(s)
+				time.Sleep(30 * time.Second)
+				if r, _ := s.leader.Rollout("shop-web"); r.Reason != service.ReasonDependencyUnavailable {
+					t.Errorf("the rollout is %s: %s", r.Reason, r.Message)
+				}
+				s.breaks("")
+				s.within(time.Minute, "the database is back", func() bool { return len(s.live("shop-db-00001")) == 1 })
+				time.Sleep(5 * time.Second)
+				s.analyzer.set(rolloutHealth{})
+				time.Sleep(time.Minute)
+				if s.await("web@2 worker@2"); s.catalog("shop-web").Rollout.Checks > 0 {
+					t.Error("users were sent to the previous revision")
+				}
+
+				fail(s) // without an outage, the release is at fault
+				s.within(2*time.Minute, "the release is rolled back", func() bool {
+					return s.catalog("shop-web").Serves("shop-web-00001") && s.catalog("shop-worker").Serves("shop-worker-00001")
+				})
+			})
+		})
+	}
+}
+
+func TestApplication_DependencyThatWasAlreadyDownExcusesNothing(t *testing.T) {
+	withShop(t, func(s *shop) {
+		s.analyzer = &rolloutFixture{observed: time.Now()}
+		s.elect()
+		s.hosts.SetBehaviour(func(_ string, a service.Assignment) hosttest.Behaviour {
+			return hosttest.Behaviour{NeverListens: runs(a, "db@1")}
+		})
+		s.hosts.Kill(s.live("shop-db-00001")[0].ID)
+		s.apply("web@2")
+		s.await("web@2")
+		s.analyzer.set(rolloutHealth{bad: "shop-web-00002"})
+		s.within(10*time.Second, "the release is rolled back", func() bool { return !s.catalog("shop-web").Serves("shop-web-00002") })
+	})
 }

@@ -16,7 +16,12 @@ type poolAnalyzer struct {
 	cache *storeCache
 
 	mu    sync.Mutex
-	tasks map[poolRevision]canary.Summary
+	tasks map[poolRevision]poolTasks
+}
+
+type poolTasks struct {
+	canary.Summary
+	round string // see [canary.Options]
 }
 
 type poolRevision struct{ pool, name string }
@@ -37,7 +42,7 @@ func (a *poolAnalyzer) record(pool, revision string, failed bool) {
 func (a *poolAnalyzer) summary(pool, revision string) canary.Summary {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	return a.tasks[poolRevision{pool, revision}]
+	return a.tasks[poolRevision{pool, revision}].Summary
 }
 
 // Suspect implements [Analyzer]. For a pool, it returns only the counts.
@@ -45,14 +50,20 @@ func (a *poolAnalyzer) Suspect(name, revision, baseline string, o canary.Options
 	if !a.cache.snapshot(name).IsPool() {
 		return a.Analyzer.Suspect(name, revision, baseline, o)
 	}
-	return canary.Suspicion{Revision: a.summary(name, revision), Baseline: a.summary(name, baseline)}
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	key := poolRevision{name, revision}
+	if a.tasks[key].round != o.Round {
+		a.tasks[key] = poolTasks{round: o.Round}
+	}
+	return canary.Suspicion{Revision: a.tasks[key].Summary, Baseline: a.tasks[poolRevision{name, baseline}].Summary}
 }
 
 // prune forgets deleted revisions.
 func (a *poolAnalyzer) prune() {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	maps.DeleteFunc(a.tasks, func(r poolRevision, _ canary.Summary) bool {
+	maps.DeleteFunc(a.tasks, func(r poolRevision, _ poolTasks) bool {
 		return !a.cache.snapshot(r.pool).Revision(r.name).Exists()
 	})
 }

@@ -57,6 +57,20 @@ func (o *rolloutObserver) Progress(service, timer, stage string, requests uint64
 	return time.Since(s.since), requests - s.requests
 }
 
+func (o *rolloutObserver) Since(service, condition string, holds bool) (time.Duration, bool) {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	s, ok := o.stages[rolloutTimer{service, condition}]
+	if !ok && !holds {
+		return 0, false
+	}
+	if s.used = time.Now(); holds {
+		s.since = s.used
+	}
+	o.stages[rolloutTimer{service, condition}] = s
+	return s.used.Sub(s.since), true
+}
+
 // prune forgets the timers of revisions that are no longer judged. Every pass reads the others.
 func (o *rolloutObserver) prune() {
 	o.mu.Lock()

@@ -64,11 +64,20 @@ func TestAutoRollback_TriesAWorkingPredecessorFirst(t *testing.T) {
 		before, after func(r *rolloutFixture) // the third release
 		want          string
 	}{
-		"errors":               {after: errorsIn(rev3), want: rev2},
-		"crashes":              {after: crashes, want: rev2},
-		"both return errors":   {after: errorsIn(rev2 + rev3), want: rev1},
-		"it has crashed":       {before: func(r *rolloutFixture) { r.crashOnce(rev2) }, after: crashes, want: rev1},
-		"it crashes meanwhile": {after: func(r *rolloutFixture) { r.crashOnce(rev2); crashes(r) }, want: rev1},
+		"errors":                 {after: errorsIn(rev3), want: rev2},
+		"crashes":                {after: crashes, want: rev2},
+		"both return errors":     {after: errorsIn(rev2 + rev3), want: rev1},
+		"it has crashed once":    {before: func(r *rolloutFixture) { r.crashOnce(rev2) }, after: crashes, want: rev2},
+		"it has had no requests": {before: func(r *rolloutFixture) { r.set(rolloutHealth{idle: true}) }, after: crashes, want: rev2},
+		"it keeps crashing":      {after: func(r *rolloutFixture) { r.crashOnce(rev2); r.crashOnce(rev2); r.crashOnce(rev2); crashes(r) }, want: rev1},
+		"after an outage of all": {after: func(r *rolloutFixture) {
+			r.set(rolloutHealth{bothFailing: true})
+			r.awaitShare(30*time.Second, rev1, 10)
+			r.set(rolloutHealth{})
+			r.awaitShare(10*time.Second, rev3, 100)
+			time.Sleep(time.Minute)
+			errorsIn(rev3)(r)
+		}, want: rev2},
 		"it fails after the rollback": {after: func(r *rolloutFixture) {
 			crashes(r)
 			r.awaitShare(15*time.Second, rev2, 100)
@@ -109,7 +118,7 @@ func TestAutoRollback_TriesAWorkingPredecessorFirst(t *testing.T) {
 				return d, nil
 			})
 			r.awaitShare(15*time.Second, "hello-00004", 100)
-		}, after: errorsIn("hello-00004"), want: rev1},
+		}, after: errorsIn("hello-00004"), want: rev2},
 	} {
 		t.Run(name, func(t *testing.T) {
 			withRollout(t, 2, nil, func(r *rolloutFixture) {
@@ -128,6 +137,40 @@ func TestAutoRollback_TriesAWorkingPredecessorFirst(t *testing.T) {
 			})
 		})
 	}
+}
+
+func TestAutoRollback_CheckGoesNoFurtherBackWithoutCause(t *testing.T) {
+	for name, then := range map[string]rolloutHealth{"the errors have stopped": {}, "it lacks an endpoint": {bad: rev3, unfit: true}} {
+		t.Run(name, func(t *testing.T) {
+			withRollout(t, 1, nil, func(r *rolloutFixture) {
+				r.releaseAndServe("two")
+				time.Sleep(5 * time.Second)
+				r.releaseAndServe("three")
+				r.set(rolloutHealth{undecided: true})
+				r.awaitShare(15*time.Second, rev2, 10)
+				r.set(then)
+				for range 90 {
+					time.Sleep(time.Second)
+					r.awaitShare(0, rev1, 0)
+				}
+				r.awaitShare(0, rev3, 100)
+			})
+		})
+	}
+}
+
+func TestAutoRollback_ErrorsThatHaveStoppedStartNoCheck(t *testing.T) {
+	withRollout(t, 1, nil, func(r *rolloutFixture) {
+		r.startCheck()
+		r.update("hello", func(d service.Desired) (service.Desired, error) { return service.EndCheck(d), nil })
+		r.awaitStatus(5*time.Second, service.PhaseWatching, service.ReasonSuspected)
+		time.Sleep(50 * time.Second) // the next check is due after a minute
+		r.set(rolloutHealth{pastErrors: true})
+		time.Sleep(time.Minute)
+		if got := r.catalog("hello").Rollout.Checks; got != 1 {
+			t.Errorf("got %d checks, want 1", got)
+		}
+	})
 }
 
 // An operator's command fails because its target does not start, so the second revision keeps the traffic.

@@ -36,6 +36,7 @@ type rolloutFixture struct {
 
 type rolloutHealth struct {
 	fewErrors   bool   // too few for a suspicion
+	pastErrors  bool   // they have stopped, but the suspicion remains
 	idle        bool   // no requests arrive
 	bad         string // the revisions that fail their requests
 	bothFailing bool
@@ -102,6 +103,9 @@ func (r *rolloutFixture) Compare(k canary.Key, o canary.Options) canary.Result {
 	r.compared = k
 	r.mu.Unlock()
 	out := canary.Result{Compared: n, Revision: canary.Summary{Requests: n}, Baseline: canary.Summary{Requests: n}, BothFailing: h.bothFailing, Undecided: h.undecided, Dissenter: h.dissenter}
+	if h.fails(k.Revision) {
+		out.Revision.Errors = n / 2
+	}
 	switch out.Bypassed = h.bypassed && k.Revision == rev2; {
 	case r.share(k.Revision) == 0 || r.share(k.Baseline) == 0:
 	case h.unfit:
@@ -109,7 +113,7 @@ func (r *rolloutFixture) Compare(k canary.Key, o canary.Options) canary.Result {
 	case h.fails(k.Baseline):
 		out.Baseline.Errors, out.BothFailing = n/2, h.fails(k.Revision)
 	case h.fails(k.Revision):
-		out.Regression, out.Revision.Errors = canary.ErrorRate, n/2
+		out.Regression = canary.ErrorRate
 	case h.slow == k.Revision && o.WarmingUp:
 		out.Undecided = !o.AllowSlower
 	case h.slow == k.Revision && o.AllowSlower:
@@ -129,6 +133,9 @@ func (r *rolloutFixture) Suspect(_, revision, _ string, o canary.Options) canary
 		return canary.Suspicion{Kind: canary.ErrorRate, Revision: canary.Summary{Requests: n, Errors: n / 2}}
 	}
 	out := canary.Suspicion{Revision: canary.Summary{Requests: n}}
+	if h.pastErrors {
+		out.Kind, out.Revision.Errors = canary.ErrorRate, 30
+	}
 	if h.fewErrors {
 		out.Revision = canary.Summary{Requests: 6, Errors: 6}
 	}

@@ -198,7 +198,7 @@ func (sc *storeCache) commitLocked(u *cacheUpdate) {
 			sc.applications.touch(old.Desired.Value.Template.Application, name)
 		}
 		sc.applications.touch(s.Desired.Value.Template.Application, name)
-		s.Hold = service.Hold{}
+		s.Hold, s.Dependencies = service.Hold{}, nil
 		if sc.services[name] = s; s.Empty() {
 			delete(sc.services, name)
 		}

@@ -9,7 +9,6 @@ import (
 	"golang.org/x/sync/semaphore"
 
 	"github.com/fairlead-platform/fairlead/internal/control/leader"
-	"github.com/fairlead-platform/fairlead/internal/schema/canary"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
 	"github.com/fairlead-platform/fairlead/internal/store"
 )
@@ -65,7 +64,7 @@ func (c *Controller) newTerm(leadership *leader.Term) *leaderTerm {
 		hosts: cfg.Hosts, gateways: cfg.Gateways, callers: cfg.Callers, verdicts: cfg.Verdicts,
 		minReady: cfg.MinReady, rollbackWindow: cfg.RollbackWindow, metrics: c.metrics, log: cfg.Logger,
 	}
-	sh.pools = &poolAnalyzer{Analyzer: cfg.Analyzer, cache: cache, tasks: map[poolRevision]canary.Summary{}}
+	sh.pools = &poolAnalyzer{Analyzer: cfg.Analyzer, cache: cache, tasks: map[poolRevision]poolTasks{}}
 	sh.cluster = &cluster{
 		shared: sh, commands: make(commandWindow, maxCommandsInFlight), placing: semaphore.NewWeighted(1),
 		idle: idleClocks{clocks: map[string]idleClock{}}, waits: waitPacer{waits: map[string]int{}},

@@ -82,6 +82,7 @@ func (j *judge) options() canary.Options {
 	return canary.Options{
 		WarmingUp:   elapsed < j.Strategy.WarmUp || j.crashes.young > 0 && 10*j.crashes.young >= j.crashes.slots,
 		AllowSlower: !j.inCanary() && !j.Strategy.RollsBackOnLatency(),
+		Round:       j.outage.round(),
 	}
 }
 
@@ -94,6 +95,8 @@ func (j *judge) stageProgress(requests uint64) (time.Duration, uint64) {
 		stage += fmt.Sprint(j.Step, j.Baseline, j.Analysis.BothFailing)
 	} else if j.Phase == service.PhaseConfirming {
 		stage += j.Baseline
+	} else if j.Phase == service.PhaseWatching {
+		stage += j.outage.round()
 	}
 	return j.observer.Progress(j.s.Service, j.Revision, stage, requests)
 }
@@ -209,7 +212,7 @@ func (j *judge) countCrashes(revision string) crashCount {
 		}
 	}
 	c.hostSuspect = c.exits > 0 && j.suspectsHost(r)
-	return c
+	return j.excuseExits(revision, c)
 }
 
 // suspectsHost reports whether r's instances exit only on one host, soon after they start, while they run

@@ -33,7 +33,7 @@ func (j *judge) watchPool() service.Rollout {
 	if reason, cause := j.failure(); reason != "" {
 		return j.rollBack(reason, cause)
 	}
-	s := j.observer.Suspect(j.s.Service, j.Revision, j.Baseline, canary.Options{})
+	s := j.observer.Suspect(j.s.Service, j.Revision, j.Baseline, j.options())
 	tasks, past := s.Revision, s.Baseline
 	if past.Requests < j.BaselineTasks.Requests { // an earlier leader counted them
 		past = j.BaselineTasks
@@ -43,7 +43,7 @@ func (j *judge) watchPool() service.Rollout {
 		return j.rollBack(alert.Reason(service.FailureTasks), fmt.Sprintf("%s, against %s on %s", failures, errorRateText(past), j.Baseline))
 	}
 	suspected := tasks.Errors >= minFailedTasks && failsOften(tasks) && past.Requests < minBaselineTasks
-	j.setWorking(j.Revision, j.crashes.exits == 0 && !suspected)
+	j.setWorking(j.Revision, j.crashes.repeated == 0 && !suspected)
 	elapsed, _ := j.stageProgress(0)
 	switch j.watchLeft = j.watchPeriod - elapsed; {
 	case j.watchLeft <= 0 && !j.crashes.down:

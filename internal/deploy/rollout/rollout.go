@@ -25,6 +25,9 @@ type Observer interface {
 	// Progress returns how much time has passed, and by how much requests has grown, since the stage of the
 	// service's named timer last changed.
 	Progress(service, timer, stage string, requests uint64) (time.Duration, uint64)
+	// Since returns how long ago the service's named condition last held, given whether it does now. ok is false if
+	// it never has.
+	Since(service, condition string, holds bool) (ago time.Duration, ok bool)
 	// WatchPeriod returns how long a revision is watched. It is not positive if none is.
 	WatchPeriod() time.Duration
 }
@@ -135,7 +138,7 @@ func Start(s *service.Snapshot, c service.Catalog, revision string, cs *service.
 	if previous.Phase == service.PhaseConfirming {
 		c.Rollout.Suspects = append(slices.Clone(previous.Suspects), previous.Revision)
 	}
-	c.Rollout.Since, c.Rollout.ExitsBefore = now, j.exitsBySlot()
+	c.Rollout.Since, c.Rollout.ExitsBefore, c.Rollout.UnavailableBefore = now, j.exitsBySlot(), unavailableDependencies(s, cs)
 	return c
 }
 
@@ -186,6 +189,7 @@ type judge struct {
 	background               bool
 	crashes, baselineCrashes crashCount
 	overdue                  bool // see [Overdue]
+	outage                   outage
 
 	verified  string   // the service's last verified revision
 	working   []string // see [service.Catalog.Working]
@@ -198,8 +202,9 @@ type judge struct {
 func newJudge(s *service.Snapshot, r service.Rollout, cs *service.ClusterState, o Observer) *judge {
 	c := &s.Catalog.Value
 	j := &judge{RolloutView: s.ViewRollout(r), s: s, cs: cs, observer: o, watchPeriod: o.WatchPeriod(), verified: c.Verified, working: c.Working}
+	j.outage = j.findOutage()
 	j.crashes, j.baselineCrashes = j.countCrashes(r.Revision), j.countCrashes(r.Baseline)
-	j.overdue = Overdue(s, r.Revision, cs, o)
+	j.overdue = Overdue(s, r.Revision, cs, o) && !j.outage.recent
 	return j
 }
 
@@ -233,7 +238,7 @@ func (j *judge) decide() service.Rollout {
 		return j.watching() // an operator has set the traffic split
 	case j.Phase == service.PhaseProgressing:
 		return j.progress()
-	case j.Phase == service.PhaseConfirming:
+	case j.Phase == service.PhaseConfirming && !j.outage.ongoing:
 		return j.confirm()
 	}
 	return j.watch()

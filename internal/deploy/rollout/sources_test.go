@@ -48,6 +48,8 @@ func (w *moveWorld) Suspect(string, string, string, canary.Options) canary.Suspi
 	return s
 }
 
+func (w *moveWorld) Since(string, string, bool) (time.Duration, bool) { return 0, false }
+
 func (w *moveWorld) WatchPeriod() time.Duration { return 10 * time.Minute }
 
 func (w *moveWorld) Progress(_, timer, stage string, requests uint64) (time.Duration, uint64) {

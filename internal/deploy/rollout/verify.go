@@ -26,11 +26,14 @@ const lateWatchPeriod = 24 * time.Hour
 // A revision replaces a broken fallback after minBetterRequests, or after minBetterTime if that one is dead.
 const minBetterRequests, minBetterTime = 20, 30 * time.Second
 
-// maxWorking is the length of [service.Catalog.Working]: the serving revision and its predecessor.
-const maxWorking = 2
+// maxWorking is the length of [service.Catalog.Working]: the serving revision and its predecessors.
+const maxWorking = 4
 
 // A suspicion of errors is set aside after recoveredAfter and recoveredRequests without one.
 const recoveredAfter, recoveredRequests = 15 * time.Second, 100
+
+// No user is sent to another revision because of errors that pausedAfter and pausedRequests have followed.
+const pausedAfter, pausedRequests = 5 * time.Second, 10
 
 // watching returns the rollout after its last step.
 func (j *judge) watching() service.Rollout {
@@ -54,10 +57,12 @@ func (j *judge) reference() string {
 
 // useFallback makes a working predecessor the baseline, or else the last verified revision. During steps, that was
 // the one with the traffic.
-func (j *judge) useFallback() {
+func (j *judge) useFallback() { j.useFallbackAmong(j.working) }
+
+func (j *judge) useFallbackAmong(predecessors []string) {
 	former := j.Baseline
 	if j.Baseline = j.reference(); j.Baseline == j.verified && (j.Requested() == 100 || j.Serving(j.verified) == 0) {
-		j.Baseline = cmp.Or(j.s.Releases().WorkingPredecessor(j.Revision, j.verified, j.working), j.verified)
+		j.Baseline = cmp.Or(j.s.Releases().WorkingPredecessor(j.Revision, j.verified, predecessors), j.verified)
 	}
 	if j.Baseline != former {
 		j.baselineCrashes = j.countCrashes(j.Baseline)
@@ -77,14 +82,30 @@ func (j *judge) setWorking(revision string, works bool) {
 	}
 }
 
-// giveUpPredecessor replaces a baseline that was never verified by the next fallback. It reports whether it did.
-func (j *judge) giveUpPredecessor() bool {
-	if !slices.Contains(j.working, j.Baseline) || j.reference() == j.Baseline {
+// skipPredecessor replaces a baseline that was never verified by the next older fallback. It reports whether it did.
+func (j *judge) skipPredecessor() bool {
+	i := slices.Index(j.working, j.Baseline)
+	if i < 0 || j.reference() == j.Baseline {
 		return false
 	}
-	j.setWorking(j.Baseline, false)
-	j.useFallback()
+	j.useFallbackAmong(j.working[:i])
 	return true
+}
+
+// giveUpPredecessor is like skipPredecessor, for a baseline that is not tried again.
+func (j *judge) giveUpPredecessor() bool {
+	former := j.Baseline
+	if !j.skipPredecessor() {
+		return false
+	}
+	j.setWorking(former, false)
+	return true
+}
+
+// errorsStopped reports whether at least the given time and requests have passed since the last error in s.
+func (j *judge) errorsStopped(s canary.Summary, period time.Duration, requests uint64) bool {
+	quietFor, answered := j.observer.Progress(j.s.Service, j.Revision+" errors", fmt.Sprint(j.Phase, s.Errors), s.Requests)
+	return quietFor >= period && answered >= requests
 }
 
 // markVerified makes the revision the fallback, unless a newer one is.
@@ -96,14 +117,16 @@ func (j *judge) markVerified() {
 
 // watch judges a revision that has the share that an operator requested.
 func (j *judge) watch() service.Rollout {
-	if j.s.IsPool() {
+	if j.outage.ongoing {
+		return j.awaitRecovery()
+	} else if j.s.IsPool() {
 		return j.watchPool()
 	}
 	late := j.Phase == service.PhaseComplete
 	if !late {
 		j.useFallback()
 	}
-	if b := j.baselineCrashes; b.exits > 0 || b.dead || j.overdue && b.down {
+	if b := j.baselineCrashes; b.repeated > 0 || b.dead || j.bothCrash() || j.overdue && b.down {
 		j.giveUpPredecessor()
 	}
 	j.Analysis = canary.Result{}
@@ -118,6 +141,7 @@ func (j *judge) watch() service.Rollout {
 	}
 	over := j.watchLeft <= 0 && (late || !j.crashes.down) // a revision is not verified while it is down
 	var past canary.Summary
+	paused := false
 	split := requested < 100 && j.Serving(j.Baseline) > 0 && j.Checks == 0 && !late && !j.background
 	if split {
 		j.compare("split")
@@ -127,8 +151,8 @@ func (j *judge) watch() service.Rollout {
 		if s.Kind == "" && failsLikeBaseline(s) {
 			s.Kind, j.suspicion = canary.ErrorRate, canary.ErrorRate
 		}
-		quietFor, answered := j.observer.Progress(j.s.Service, j.Revision+" errors", fmt.Sprint(s.Revision.Errors), s.Revision.Requests)
-		if s.Kind == canary.ErrorRate && quietFor >= recoveredAfter && answered >= recoveredRequests {
+		paused = j.errorsStopped(s.Revision, pausedAfter, pausedRequests) && s.Kind == canary.ErrorRate
+		if paused && j.errorsStopped(s.Revision, recoveredAfter, recoveredRequests) {
 			j.suspicion = ""
 		}
 		j.Analysis = canary.Result{Revision: s.Revision, Compared: s.Revision.Requests, Slower: s.Kind == canary.Latency, Rejecting: s.Kind == canary.ClientErrors}
@@ -140,7 +164,9 @@ func (j *judge) watch() service.Rollout {
 	}
 	obstacle := ""
 	if j.suspicion.Justifies(j.Strategy.RollsBackOnLatency()) {
-		if obstacle = j.obstacleToCheck(elapsed, mayAct); obstacle == "" {
+		if obstacle = j.obstacleToCheck(elapsed, mayAct); obstacle == "" && paused {
+			obstacle = "its latest requests have succeeded"
+		} else if obstacle == "" {
 			if late && j.verified == j.Revision { // it became the fallback only for lack of requests
 				j.verified = j.Baseline
 			}
@@ -153,9 +179,8 @@ func (j *judge) watch() service.Rollout {
 	}
 	next, a := j.watchResult(obstacle, past, split, over), j.Analysis.Revision
 	calm := next.Reason != service.ReasonSuspected && next.Reason != service.ReasonBothFailing && 4*a.Errors <= a.Requests
-	// Few requests suffice: a predecessor that fails is given up, but one that is skipped takes its application along.
-	served := a.Requests >= minBetterRequests || a.Requests > 0 && a.Errors == 0
-	if works := calm && j.crashes.exits == 0; !works || served && !late && j.verified != j.Revision {
+	// No requests are needed: a predecessor that fails is given up, but one that is skipped takes its application along.
+	if works := calm && j.crashes.repeated == 0; !works || !late && j.verified != j.Revision {
 		j.setWorking(j.Revision, works)
 	}
 	switch {
@@ -295,7 +320,14 @@ func (j *judge) confirm() service.Rollout {
 	failed, baselineFailed := j.s.Operations().FailedTrafficChange()
 	pending := a.Undecided || a.Baseline.Requests == 0 && !a.BothFailing || j.Serving(j.Baseline) == 0
 	continues := !baselineFailed && !a.BaselineUnfit && (elapsed < confirmDuration || elapsed < confirmTimeout && pending)
-	if former := j.Baseline; (!continues || a.BothFailing || j.baselineCrashes.dead) && j.giveUpPredecessor() {
+	stopped := j.errorsStopped(a.Revision, pausedAfter, pausedRequests) && j.Reason == alert.Reason(canary.ErrorRate) && !a.BothFailing && !a.Undecided
+	if first := j.s.Releases().WorkingPredecessor(j.Revision, j.verified, j.working); stopped && first != "" && first != j.Baseline {
+		continues = false // the cause was a passing outage, and the older revision may lack what clients use
+	}
+	// A predecessor that fails with the revision may only share its outage. One that lacks an endpoint has no older
+	// revision that would do better.
+	former, broken := j.Baseline, baselineFailed || j.baselineCrashes.dead
+	if broken && j.giveUpPredecessor() || (a.BothFailing || !continues && !stopped && !a.BaselineUnfit) && j.skipPredecessor() {
 		return j.explain(j.Reason, "%s does no better than %s, so %s gets its share for the comparison.", former, j.Revision, j.Baseline)
 	}
 	if continues {

@@ -83,6 +83,8 @@ type Member struct {
 	LastRelease int32
 	// CommandDone is set once its release command, or its run on deploy, has succeeded with Template.
 	CommandDone bool
+	// AlwaysOn marks a service that has been deployed, and does not scale to zero by itself.
+	AlwaysOn bool
 	// Passive marks a job that does not run on deploy, so nothing waits for it.
 	Passive bool
 	// Stays is set if its settings, or an operator, exclude an automatic rollback of History[0].
@@ -148,6 +150,7 @@ func (s *Snapshot) Member() *Member {
 	m := &Member{
 		Name: s.Service, Generation: d.Generation, Version: s.Desired.Version, Template: &d.Template, DependsOn: d.DependsOn,
 		Release: d.Release, Kept: d.KeptRelease, LastRelease: max(d.Release.Number, d.KeptRelease),
+		AlwaysOn: !s.IsPool() && c.Latest != "" && !s.Scaling().MaySleep(),
 	}
 	for i := range s.Revisions {
 		m.LastRelease = max(m.LastRelease, s.Revisions[i].Value.PartOf.Number)

@@ -49,6 +49,18 @@ func awaitedDependencies(m *Member) []string {
 	return m.Release.Dependencies()
 }
 
+// Dependencies returns the services whose outage explains failures of m: those that it depends on, directly or not,
+// and the application's databases.
+func (a Application) Dependencies(m *Member) (names []string) {
+	declared := a.reachable(m, declaredDependencies)
+	for _, d := range a {
+		if d != m && d.AlwaysOn && (declared[d.Name] || d.Template.IsDatabase()) {
+			names = append(names, d.Name)
+		}
+	}
+	return names
+}
+
 // StartRelease forms a release of the members that have begun to wait for a deploy since before, sets their
 // Release and returns them. It fails if the dependencies are invalid. scope is the [Release.Scope].
 func (a Application) StartRelease(before Application, scope []string) (members []*Member, _ error) {
@@ -265,7 +277,8 @@ func (a Application) holdsData(m *Member) bool {
 const (
 	KeptHoldsData alert.Reason = "HoldsData"
 	KeptNoEarlier alert.Reason = "NoEarlierRevision"
-	// These two only withdraw a request, so they are never an [Undo.KeptReason].
+	// With these two, the workload keeps its revision, and its request for a newer one is withdrawn. Only
+	// [Undo.Outcome] returns them.
 	KeptReturned alert.Reason = "AlreadyReturned" // its deploy has failed
 	KeptCanceled alert.Reason = "DeployCanceled"  // its deploy has yet to take effect
 )

@@ -247,7 +247,7 @@ type Catalog struct {
 	// Verified is the last verified revision. It stays the fallback, whatever is deployed, until another is
 	// verified. It may be retired. See [Releases.Fallback].
 	Verified string `json:"verified,omitempty"`
-	// Working lists, oldest first, the last revisions since Verified that have served requests without trouble.
+	// Working lists, oldest first, the last revisions since Verified that have had the traffic without trouble.
 	// A rollback tries them first. See [Releases.WorkingPredecessor].
 	Working []string `json:"working,omitempty"`
 	// Rollout is the progress of the last revision that replaced another, if any.

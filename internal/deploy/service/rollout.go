@@ -23,19 +23,20 @@ const (
 // Reason codes of a rollout. A rollback may also have the code of a [canary.Regression] or of a release
 // failure, such as [FailureCrashLoop].
 const (
-	ReasonShifting          alert.Reason = "Shifting" // instances start or stop, or traffic moves
-	ReasonAnalyzing         alert.Reason = "Analyzing"
-	ReasonAwaitingPromotion alert.Reason = "AwaitingPromotion"
-	ReasonRolloutPaused     alert.Reason = "Paused"
-	ReasonInconclusive      alert.Reason = "Inconclusive"
-	ReasonBothFailing       alert.Reason = "BothRevisionsFailing"
-	ReasonWatching          alert.Reason = "Watching"
-	ReasonSuspected         alert.Reason = "RegressionSuspected" // but it cannot be confirmed
-	ReasonSlower            alert.Reason = "Slower"              // than its baseline, which is no reason for a rollback
-	ReasonNoTraffic         alert.Reason = "NoTraffic"
-	ReasonAborted           alert.Reason = "Aborted"
-	ReasonVerified          alert.Reason = "Verified"
-	ReasonNotVerified       alert.Reason = "NotVerified"
+	ReasonShifting              alert.Reason = "Shifting" // instances start or stop, or traffic moves
+	ReasonAnalyzing             alert.Reason = "Analyzing"
+	ReasonAwaitingPromotion     alert.Reason = "AwaitingPromotion"
+	ReasonRolloutPaused         alert.Reason = "Paused"
+	ReasonInconclusive          alert.Reason = "Inconclusive"
+	ReasonBothFailing           alert.Reason = "BothRevisionsFailing"
+	ReasonWatching              alert.Reason = "Watching"
+	ReasonSuspected             alert.Reason = "RegressionSuspected" // but it cannot be confirmed
+	ReasonSlower                alert.Reason = "Slower"              // than its baseline, which is no reason for a rollback
+	ReasonNoTraffic             alert.Reason = "NoTraffic"
+	ReasonDependencyUnavailable alert.Reason = "DependencyUnavailable" // the watch is suspended
+	ReasonAborted               alert.Reason = "Aborted"
+	ReasonVerified              alert.Reason = "Verified"
+	ReasonNotVerified           alert.Reason = "NotVerified"
 )
 
 // Rollout records the progress of a revision from the end of its deploy until it is verified or rolled
@@ -86,6 +87,8 @@ type Rollout struct {
 	Suspects []string `json:"suspects,omitempty"`
 	// ExitsBefore holds the unexpected exits of each slot of both revisions when the rollout began.
 	ExitsBefore map[string]int `json:"exitsBefore,omitempty"`
+	// UnavailableBefore lists the dependencies that were already down then. They do not suspend the watch.
+	UnavailableBefore []string `json:"unavailableBefore,omitempty"`
 }
 
 // Active reports whether the rollout may still change the traffic.

@@ -44,8 +44,9 @@ type Snapshot struct {
 	LastRoutes *routing.Route
 	// DesiredDigest is the digest of Desired.Template.
 	DesiredDigest string
-	// Hold is derived from the other workloads of the application. Only the controller sets it.
-	Hold Hold
+	// Hold and Dependencies are derived from the other workloads of the application. Only the controller sets them.
+	Hold         Hold
+	Dependencies []string // see [Application.Dependencies]
 }
 
 // Revision returns the named revision, or the zero Doc.

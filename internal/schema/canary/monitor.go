@@ -173,14 +173,14 @@ func (m *Monitor) Compare(key Key, o Options) Result {
 // Suspect reports whether a revision seems worse than its baseline was before it lost its traffic. The first
 // call starts a watch; several revisions can have one. Only [Monitor.Compare] can confirm a suspicion, and
 // calling it clears the suspicion unless both revisions are failing or a workload still dissents. Of o, only
-// WarmingUp applies.
+// WarmingUp and Round apply.
 func (m *Monitor) Suspect(revision, baseline string, o Options) Suspicion {
 	w := m.watches[revision]
-	if w == nil || w.baseline != baseline {
+	if w == nil || w.baseline != baseline || w.round != o.Round {
 		if m.watches == nil {
 			m.watches = map[string]*watch{}
 		}
-		w = &watch{baseline: baseline, groups: groups[groupWatch]{}}
+		w = &watch{baseline: baseline, round: o.Round, groups: groups[groupWatch]{}}
 		m.watches[revision] = w
 	}
 	w.warmingUp, w.askedAt = o.WarmingUp, m.ticks

@@ -215,6 +215,16 @@ func TestSuspect_OneWorkloadCannotUseUpTheChecks(t *testing.T) {
 	}
 }
 
+func TestSuspect_NewRoundDiscardsTheEvidence(t *testing.T) {
+	var m Monitor
+	if got := (traffic{Gateways: {broken, {}}}).suspect(&m, 10); got != ErrorRate {
+		t.Fatalf("got %q, want %q", got, ErrorRate)
+	}
+	if got := m.Suspect("new", "old", Options{Round: "next"}); got.Kind != "" || got.Revision.Errors > 0 {
+		t.Errorf("got %+v", got)
+	}
+}
+
 func TestSuspect_OutlastsACheckInWhichBothFail(t *testing.T) {
 	var m Monitor
 	traffic{Gateways: {broken, {}}}.suspect(&m, 10)

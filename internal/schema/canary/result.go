@@ -30,12 +30,14 @@ func (r Regression) Justifies(rollbackOnLatency bool) bool {
 	return r == ErrorRate || r == Unresponsive || r == Latency && rollbackOnLatency
 }
 
-// Options say how to judge latency. They may change during a comparison.
+// Options say how to judge requests. They may change during a comparison.
 type Options struct {
 	// WarmingUp lets slowness make a result undecided, but not conclusive.
 	WarmingUp bool
 	// AllowSlower reports slowness as Result.Slower instead of as a regression.
 	AllowSlower bool
+	// Round distinguishes watches of the same revision, as [Key.Round] does comparisons.
+	Round string
 }
 
 // Suspicion compares a revision with the requests that its baseline served earlier.

@@ -48,6 +48,7 @@ func severity(kind Regression) int {
 // watch looks for signs of a regression in a revision that has all the traffic.
 type watch struct {
 	baseline  string
+	round     string
 	groups    groups[groupWatch]
 	total     sample
 	warmingUp bool
