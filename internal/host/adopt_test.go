@@ -2,6 +2,7 @@ package host_test
 
 import (
 	"encoding/json"
+	"net/netip"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -94,4 +95,16 @@ func TestAdopt_ReportsExitDuringHostDowntime(t *testing.T) {
 	if err != nil || len(lines) == 0 || string(lines[0].GetText()) != "fatal" {
 		t.Errorf("previous log = %v, %v; want fatal", lines, err)
 	}
+}
+
+func TestAdopt_ReplacesAnInstanceOnTheFormerAddress(t *testing.T) {
+	dir := filepath.Join(t.TempDir(), "host")
+	r := startHostIn(t, dir, func(c *host.Config) { c.KeepInstances = true })
+	r.assign(t, hosttest.TemplateOf(hosttest.Serves))
+	old := r.awaitLive(t)
+	r.shutdown(t)
+	r = startHostIn(t, dir, func(c *host.Config) { c.Advertise = netip.MustParseAddr("127.0.0.9") })
+	r.await(t, "an instance on the new address", func(inst *pb.InstanceReport) bool {
+		return inst.GetId() != old.GetId() && strings.HasPrefix(inst.GetAddress(), "127.0.0.9:") && inst.GetRestarts() == 0
+	})
 }

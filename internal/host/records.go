@@ -7,6 +7,7 @@ import (
 	"hash/maphash"
 	"log/slog"
 	"maps"
+	"net/netip"
 	"path/filepath"
 	"slices"
 	"sync"
@@ -131,6 +132,8 @@ type instanceRecord struct {
 	Task       taskRecord         `json:"task,omitzero"`
 	// OneOff is set if the instance runs a user's command. It has no slot, and is not reported.
 	OneOff bool `json:"oneOff,omitempty"`
+	// IP is the host's address when Port was allocated.
+	IP netip.Addr `json:"ip,omitzero"`
 	// BackendPort is the port on which the instance accepts plaintext from the agent, if Port has mutual TLS.
 	BackendPort int `json:"backendPort,omitempty"`
 	// FailedLaunches is the value of [slotRecord.FailedLaunches] when this instance was launched.

@@ -112,6 +112,8 @@ func (s *slot) nextActionLocked(hostStopping bool, now time.Time) slotAction {
 			portBusy = portBusy || inst.failedProbe()
 		case other:
 			return slotAction{stop: inst, drain: drainTimeout(inst), reason: "the slot was reassigned to a different revision UID"}
+		case inst.rec.IP.IsValid() && inst.rec.IP != inst.addr.Addr(): // it was adopted, and listens on the former one
+			return slotAction{stop: inst, drain: drainTimeout(inst), reason: "the host's address has changed"}
 		case kept != nil && inst != kept:
 			return slotAction{stop: inst, drain: drainTimeout(inst), reason: "the restart was interrupted"}
 		case inst == kept, inst.rec.Assignment.RestartGeneration == s.rec.Assignment.RestartGeneration:

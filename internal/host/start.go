@@ -113,6 +113,7 @@ func (sv *supervisor) allocate(s *slot, r *instanceRecord) (err error) {
 		return err
 	}
 	if t.HasPort() {
+		r.IP = sv.cfg.Advertise
 		if r.Port, err = sv.claimPort(s, *r); err != nil {
 			return err
 		}

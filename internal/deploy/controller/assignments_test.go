@@ -10,6 +10,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/controller"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
+	"github.com/fairlead-platform/fairlead/internal/testutil/hosttest"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -70,6 +71,29 @@ func TestAdmitHost_AddressIsPinnedWhileItHasSlots(t *testing.T) {
 		admit("10.0.0.3", false, errcode.Forbidden)
 		admit("10.0.0.3", true, nil)
 	})
+}
+
+func TestAdmitHost_LoopbackAddressOnlyOnOneMachine(t *testing.T) {
+	loopback := fleet.Host{Name: "a", IP: "127.0.0.1", Local: true}
+	local, remote := fleet.Host{Name: "b", IP: "10.0.0.1", Local: true}, fleet.Host{Name: "c", IP: "10.0.0.2"}
+	for name, tc := range map[string]struct {
+		connected, joining fleet.Host
+		want               error
+	}{
+		"same machine":        {loopback, local, nil},
+		"no loopback address": {local, remote, nil},
+		"remote host joins":   {loopback, remote, errcode.Forbidden},
+		"loopback host joins": {remote, loopback, errcode.Forbidden},
+	} {
+		t.Run(name, func(t *testing.T) {
+			withCluster(t, 1, func(r *fixture) {
+				tc.joining.Name, r.hosts = "new", hosttest.NewSim(tc.connected)
+				if _, err := r.start(options{}).AdmitHost(r.t.Context(), tc.joining, view.Epoch{}); !errors.Is(err, tc.want) {
+					r.t.Errorf("got %v, want %v", err, tc.want)
+				}
+			})
+		})
+	}
 }
 
 // rejectingHosts rejects the reports of instances whose revision UID is "old".

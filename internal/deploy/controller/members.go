@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"net"
 	"slices"
 	"time"
 
@@ -96,7 +97,8 @@ func (c *Controller) AdmitHost(ctx context.Context, h fleet.Host, peerEpoch view
 	if err := t.recovery.detectRestoreByEpoch(ctx, "host "+h.Name, peerEpoch); err != nil {
 		return view.Epoch{}, err
 	}
-	if err := t.members.checkAddressChange(t.cache.hostRecord(h.Name).Value, h); err != nil {
+	recorded := t.cache.hostRecord(h.Name).Value
+	if err := cmp.Or(t.members.checkAddressChange(recorded, h), t.members.checkLoopbackHosts(recorded, h)); err != nil {
 		return view.Epoch{}, err
 	}
 	h.IPConfirmed, h.Local = false, false
@@ -289,6 +291,24 @@ func (m *membership) checkAddressChange(recorded, connecting fleet.Host) error {
 	return errcode.New(errcode.Forbidden, "",
 		"host %s has instances at %s and cannot change to the unverified address %s; start it with --advertise %[2]s and run "+
 			"`fairlead cluster hosts drain %[1]s` before changing its address", connecting.Name, recorded.IP, connecting.IP)
+}
+
+// checkLoopbackHosts rejects a new host, or a new address, if the cluster would then span several machines and have a
+// host with a loopback address. Callers on the other machines would look for its instances on their own.
+func (m *membership) checkLoopbackHosts(recorded, connecting fleet.Host) error {
+	if recorded.Name != "" && recorded.IP == connecting.IP {
+		return nil
+	}
+	loopback := func(h fleet.Host) bool { return net.ParseIP(h.IP).IsLoopback() }
+	for _, other := range m.cluster.clusterState().Hosts {
+		for _, pair := range [][2]fleet.Host{{connecting, other.Host}, {other.Host, connecting}} {
+			if local, remote := pair[0], pair[1]; other.Connected && other.Name != connecting.Name && loopback(local) && !loopback(remote) && !remote.Local {
+				return errcode.New(errcode.Forbidden, "", "host %s advertises %s, where host %s cannot reach its instances; "+
+					"start its `fairlead up` or `fairlead host` with --advertise and the machine's private address", local.Name, local.IP, remote.Name)
+			}
+		}
+	}
+	return nil
 }
 
 // updateClusterAlerts recomputes the alerts about hosts, gateways and corrupt store records.
