@@ -46,7 +46,7 @@ func (dir ArchiveDir) Add(log InstanceLog) error {
 	if err := os.WriteFile(dir.tokenPath(log.ID), []byte(log.Token), 0o600); err != nil {
 		return err
 	}
-	return errors.Join(os.WriteFile(filepath.Join(string(dir), name), text, 0o600), dir.prune())
+	return errors.Join(os.WriteFile(filepath.Join(string(dir), name), log.redacted(text), 0o600), dir.prune())
 }
 
 // list returns the saved logs, one per instance, oldest first.

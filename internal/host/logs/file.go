@@ -65,6 +65,19 @@ func (lf *File) Remove() (err error) {
 	return err
 }
 
+// redacted applies log.Redact, if any, to the contents of one of the log's files. It keeps the times.
+func (log InstanceLog) redacted(contents []byte) (out []byte) {
+	if log.Redact == nil {
+		return contents
+	}
+	for raw := range bytes.Lines(contents) {
+		raw = bytes.TrimSuffix(raw, []byte{'\n'})
+		text := parseLine(raw).text
+		out = fmt.Appendf(out, "%s%s\n", raw[:len(raw)-len(text)], log.Redact(string(text)))
+	}
+	return out
+}
+
 // readEnd returns up to limit bytes from the end of the concatenated files. If possible, the result
 // begins at the start of a line.
 func readEnd(paths []string, limit int64) ([]byte, error) {

@@ -34,7 +34,9 @@ type InstanceLog struct {
 	Complete                           bool `json:"-"` // no more lines will be written
 	Crashed                            bool // the instance failed and has not been replaced yet
 
-	Redact func(line string) string `json:"-"` // optional; an archived log loses it when the host restarts
+	// Redact is optional. Archives apply it to their copy, because the secrets may be gone when that is read.
+	Redact func(line string) string `json:"-"`
+	copied bool                     // File is an archive's copy, and not a link to the instance's files
 }
 
 // Sender answers the control plane's log requests.
@@ -132,6 +134,9 @@ func (u *upload) sendUnread(logs []InstanceLog) error {
 			u.sources[log.ID] = &source{}
 		}
 		src := u.sources[log.ID]
+		if log.copied && len(src.segments) > 0 { // finish the open files, or their lines would be sent again
+			log.File, log.Redact = src.log.File, src.log.Redact
+		}
 		src.log, src.final = log, log.Complete || !u.req.GetFollow() // the log's token may have been renewed
 	}
 	var streams []func() (*pb.LogLine, bool)

@@ -93,8 +93,8 @@ func (a *TaskArchive) countLocked(e *taskLog, sign int64) {
 	}
 }
 
-// Add retains the log of an exited attempt, unless it is empty or already retained. The files are
-// linked rather than copied, so that a reader that follows the log sees no line twice.
+// Add retains the log of an exited attempt, unless it is empty or already retained. Unless they must be
+// redacted, the files are linked rather than copied.
 func (a *TaskArchive) Add(log InstanceLog, failed bool) error {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -107,9 +107,10 @@ func (a *TaskArchive) Add(log InstanceLog, failed bool) error {
 	for i, path := range log.File.ownPaths() {
 		if info, statErr := os.Stat(path); statErr == nil && info.Size() > 0 {
 			e.Bytes += info.Size()
-			err = errors.Join(err, os.Link(path, target.ownPaths()[i]))
+			err = errors.Join(err, log.retain(path, target.ownPaths()[i]))
 		}
 	}
+	e.Redact, e.copied = nil, log.Redact != nil
 	if e.Bytes == 0 {
 		return nil
 	}
@@ -125,6 +126,18 @@ func (a *TaskArchive) Add(log InstanceLog, failed bool) error {
 		err = errors.Join(err, a.evictLocked(""))
 	}
 	return errors.Join(loadErr, err)
+}
+
+// retain makes the log's file at path available as target.
+func (log InstanceLog) retain(path, target string) error {
+	if log.Redact == nil {
+		return os.Link(path, target)
+	}
+	text, err := os.ReadFile(path)
+	if err != nil {
+		return err
+	}
+	return os.WriteFile(target, log.redacted(text), 0o600)
 }
 
 func (a *TaskArchive) metadataPath(id string) string { return filepath.Join(a.dir, id+metadataExt) }

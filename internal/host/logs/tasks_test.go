@@ -109,8 +109,26 @@ func TestTaskArchive_ExpiresInOrderOfArrival(t *testing.T) {
 	})
 }
 
+func TestTaskArchive_StaysRedactedAfterARestart(t *testing.T) {
+	a, failed, log := openTaskArchive(t, t.TempDir()), ArchiveDir(t.TempDir()), newTaskLog(t, "a1")
+	log.Redact = strings.NewReplacer("2", "hidden").Replace // the times contain it too
+	appendLines(t, log.File.Path, 2)
+	must(t, a.Add(log, false))
+	must(t, failed.Add(log))
+	retained, err := failed.list()
+	must(t, err)
+	startUpload(t, &pb.LogRequest{})("1 hidden", retained...)
+	startUpload(t, &pb.LogRequest{})("1 hidden", openTaskArchive(t, a.dir).list(testRun)...)
+}
+
 func TestTaskArchive_FollowerSeesEachLineOnce(t *testing.T) {
+	followArchivedLog(t, nil, "3 last")
+	followArchivedLog(t, strings.NewReplacer("last", "hidden").Replace, "3 hidden")
+}
+
+func followArchivedLog(t *testing.T, redact func(string) string, wantEnd string) {
 	a, log := openTaskArchive(t, t.TempDir()), newTaskLog(t, "a1")
+	log.Redact = redact
 	req := &pb.LogRequest{Service: log.Service, Retained: testRun, Follow: true}
 	current := []InstanceLog{log}
 	sender := Sender{Archive: ArchiveDir(t.TempDir()), Tasks: a, CurrentLogs: func() map[string]InstanceLog {
@@ -133,7 +151,7 @@ func TestTaskArchive_FollowerSeesEachLineOnce(t *testing.T) {
 	appendLines(t, log.File.Path, 3)
 	appendText(t, log.File.Path, "last")
 	must(t, a.Add(log, false))
-	expect("3 last")
+	expect(wantEnd)
 	current = nil
 	must(t, log.File.Remove())
 	expect("")
