@@ -106,7 +106,7 @@ func (a *serviceAPI) WatchDeployment(ctx context.Context, req *fairleadv1.WatchD
 	}}
 	defer output.stop()
 	return state.Watch(ctx, a.Store, a.Leader, target, func(p state.Progress) error {
-		if target.Kind != "abort" && target.Kind != "pause" {
+		if target.Kind == "" || target.Kind == service.WorkDeploy || target.Kind == "resume" {
 			output.update(ctx, p)
 		}
 		out := &fairleadv1.WatchDeploymentResponse{}

@@ -297,6 +297,47 @@ func TestWatch_ScaleFailsIfNeverDeployed(t *testing.T) {
 	})
 }
 
+// The first generation's deploy is suspended when a second is created.
+func TestWatch_FollowsAnEarlierDeployThatContinues(t *testing.T) {
+	for name, tc := range map[string]struct {
+		kind, step, command string // the revision's command
+		end                 saga.State
+		steps, outcome      string
+	}{
+		"release command":   {"", service.StepRelease, "", saga.Done, "queue done |release running waiting|release done ", "done"},
+		"dependencies":      {"", service.StepDepends, "", saga.Done, "queue done |" + service.StepDepends + " running waiting|" + service.StepDepends + " done ", "done"},
+		"it fails":          {"", service.StepRelease, "", saga.Failed, "queue done |release running waiting|release failed ", "failed"},
+		"scale has no work": {"scale", service.StepRelease, "", saga.Done, "release running waiting|release done ", "done"},
+		"scale outlasts it": {"scale", service.StepRelease, "", saga.Failed, "release running waiting|release failed ", "done"},
+		"it is replaced":    {"", service.StepRelease, "other", saga.Superseded, "", "done"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			w := newFixture(t, memory.Open(memory.Options{}))
+			d := service.Desired{Service: "hello", Generation: 2, RequestedGeneration: 1, Template: service.Template{Command: []string{""}}}
+			c := service.Catalog{Service: "hello", Latest: "hello-00009", Traffic: []service.TrafficShare{{Revision: "hello-00009", Percent: 100}}}
+			r := sagaRecord(1, saga.Running, step("queue", "done", ""), step(tc.step, "running", "waiting"))
+			r.ID = "hello.s1"
+			w.put(service.KindDesired.Name, "hello", d)
+			w.put(service.KindCatalog.Name, "hello", c)
+			w.put(service.KindRevision.Name, r.Subject, service.Revision{Template: service.Template{Command: []string{tc.command}}})
+			w.put(service.KindSaga.Name, "hello.s1", r)
+			p := w.watchKind(2, tc.kind)
+			if tc.steps != "" {
+				p.readUntil("running")
+			}
+			if r.State, r.Steps[1] = tc.end, step(tc.step, "done", ""); tc.end == saga.Failed {
+				r.Code, r.Steps[1].State = service.FailureReleaseCommand, "failed"
+			}
+			w.put(service.KindSaga.Name, "hello.s1", r)
+			c.ObservedGeneration = 2
+			w.put(service.KindCatalog.Name, "hello", c)
+			if p.readUntil(""); strings.Join(p.steps, "|") != tc.steps || p.result.Outcome != tc.outcome {
+				t.Errorf("steps = %q, result = %v", p.steps, p.result)
+			}
+		})
+	}
+}
+
 func TestWatch_UnknownGenerationIsNotFound(t *testing.T) {
 	w := newFixture(t, memory.Open(memory.Options{}))
 	w.mustDeploy(&fairleadv1.DeployRequest{Service: "hello"})

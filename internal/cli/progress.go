@@ -248,9 +248,7 @@ func (p *progressPrinter) printStep(s *fairleadv1.StepProgress) {
 		p.currentStep = strings.TrimSuffix(s.GetStep()+" ("+s.GetText()+")", " ()")
 	}
 	openEnded := slices.Contains(openEndedSteps, s.GetStep())
-	if openEnded {
-		p.clock.hold(s.GetState() == "running")
-	}
+	p.clock.hold(openEnded && s.GetState() == "running")
 	if s.GetState() == "running" {
 		if key += s.GetText(); openEnded && s.GetText() != "" && !p.shown[key] { // say why nothing happens, also in a CI log
 			p.shown[key] = true

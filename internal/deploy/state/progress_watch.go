@@ -70,6 +70,8 @@ type watcher struct {
 	desired service.Doc[service.Desired]
 	catalog service.Doc[service.Catalog]
 	sagas   map[string]saga.Record // keyed by saga ID
+	// continued is the ID of an earlier generation's deploy that the watched one did not replace, and must wait for.
+	continued string
 	// lastFailed is the newest failed saga up to the watched generation.
 	lastFailed saga.Record
 	// sentSteps has the last reported state of each step, keyed by saga, attempt and step name.
@@ -123,18 +125,36 @@ func (wt *watcher) loadSnapshot(ctx context.Context) (uint64, error) {
 		if err != nil {
 			return 0, err
 		}
-		wt.sagas = map[string]saga.Record{}
-		for _, d := range docs {
-			wt.applySaga(d)
-		}
 		if wt.desired.Value, wt.desired.Version, _, err = records.Get(ctx, wt.store, service.KindDesired, wt.service); err != nil {
 			return 0, err
+		}
+		wt.sagas = map[string]saga.Record{}
+		for _, d := range docs {
+			if err := wt.noteContinued(ctx, d); err != nil {
+				return 0, err
+			}
+			wt.applySaga(d)
 		}
 		wt.catalog.Value, wt.catalog.Version, _, err = records.Get(ctx, wt.store, service.KindCatalog, wt.service)
 		if err != nil || max(wt.desired.Version, wt.catalog.Version) <= sequence {
 			return sequence, err
 		}
 	}
+}
+
+// noteContinued sets wt.continued if d is such a deploy. None can begin once the watched generation exists.
+func (wt *watcher) noteContinued(ctx context.Context, doc store.Document) error {
+	var r saga.Record
+	d := wt.desired.Value
+	if json.Unmarshal(doc.Body, &r) != nil || r.Owner != wt.service || r.Kind != service.WorkDeploy || r.State != saga.Running ||
+		r.Generation >= wt.generation || r.Generation <= d.AbortedGeneration || d.Deleted {
+		return nil
+	}
+	rev, _, found, err := records.Get(ctx, wt.store, service.KindRevision, r.Subject)
+	if found && rev.Force == d.Force && rev.Template.Equal(d.Template) {
+		wt.continued = r.ID
+	}
+	return records.IgnoreCorrupt(err)
 }
 
 // applyCommit applies a store commit and reports whether it changed any watched record.
@@ -185,7 +205,7 @@ func (wt *watcher) applySaga(d store.Document) (changed bool) {
 	if r.Owner != wt.service || r.Kind == service.WorkCollect {
 		return false
 	}
-	if _, tracked := wt.sagas[d.Name]; r.Generation != wt.generation && !wt.affectsSaga(r, tracked) {
+	if _, tracked := wt.sagas[d.Name]; r.Generation != wt.generation && r.ID != wt.continued && !wt.affectsSaga(r, tracked) {
 		return changed
 	}
 	wt.sagas[d.Name] = r
@@ -221,6 +241,9 @@ func (wt *watcher) affectsSaga(r saga.Record, alreadyTracked bool) bool {
 // currentSaga returns the newest saga that applies the watched change, if any.
 func (wt *watcher) currentSaga() (saga.Record, bool) {
 	all := slices.Collect(maps.Values(wt.sagas))
+	if wt.runsBesideDeploy() {
+		all = slices.DeleteFunc(all, func(r saga.Record) bool { return r.ID == wt.continued && r.Generation != wt.generation })
+	}
 	candidates := slices.DeleteFunc(slices.Clone(all), func(r saga.Record) bool { return r.Kind != wt.kind })
 	// A service without traffic must finish its first deploy before any other kind of change.
 	if wt.kind == "" || wt.watchesPauseResumeOrAbort() || len(candidates) == 0 && len(wt.catalog.Value.Traffic) == 0 {
@@ -231,12 +254,20 @@ func (wt *watcher) currentSaga() (saga.Record, bool) {
 	}
 	newest := slices.MaxFunc(candidates, saga.Record.Compare)
 	for _, r := range candidates { // other sagas come and go while a deploy is suspended
-		if wt.kind == "" && r.Kind == service.WorkDeploy && (r.State == saga.Running || r.State == saga.Compensating || r.Ended.After(newest.Started)) &&
-			r.Step(service.StepRelease).Name != "" && newest.Kind != service.WorkDeploy {
+		if wt.kind != "" || r.Kind != service.WorkDeploy || newest.Kind == service.WorkDeploy ||
+			r.ID != wt.continued && r.Step(service.StepRelease).Name+r.Step(service.StepDepends).Name == "" {
+			continue
+		}
+		if r.State == saga.Running || r.State == saga.Compensating || r.Ended.After(newest.Started) && (r.State != saga.Done || newest.State == saga.Done) {
 			return r, true
 		}
 	}
 	return newest, true
+}
+
+// runsBesideDeploy reports whether the watched change applies to the serving revisions, whatever becomes of a deploy.
+func (wt *watcher) runsBesideDeploy() bool {
+	return wt.kind == service.WorkScale || wt.kind == service.WorkRestart || wt.kind == service.WorkTraffic
 }
 
 // sendProgress sends any new progress and reports whether the change has finished.
@@ -245,6 +276,14 @@ func (wt *watcher) sendProgress(send func(Progress) error) (bool, error) {
 	msg := Progress{Revision: r.Subject, Attempt: r.Attempt, Result: wt.result(r, hasSaga)}
 	if hasSaga {
 		msg.Steps = wt.changedSteps(r)
+	} else if deploy, ok := wt.sagas[wt.continued]; ok {
+		// A change that needs no saga of its own is applied after the deploy, so say what that waits for.
+		deploy.Steps = slices.DeleteFunc(slices.Clone(deploy.Steps), func(s saga.Step) bool {
+			sent := wt.sentSteps[stepKey(deploy, s)].Name != ""
+			return !sent && s.State != "running" || s.Name != service.StepRelease && s.Name != service.StepDepends
+		})
+		deploy.PauseReason = ""
+		msg.Revision, msg.Attempt, msg.Steps = deploy.Subject, deploy.Attempt, wt.changedSteps(deploy)
 	}
 	if len(msg.Steps) == 0 && msg.Result == nil {
 		return false, nil
@@ -255,11 +294,15 @@ func (wt *watcher) sendProgress(send func(Progress) error) (bool, error) {
 // routeSteps are the saga steps that do nothing for a pool.
 var routeSteps = map[string]bool{"routes": true, "publish": true, "withdraw": true}
 
+func stepKey(r saga.Record, s saga.Step) string {
+	return fmt.Sprintf("%s/%d/%s", r.ID, r.Attempt, s.Name)
+}
+
 // changedSteps returns the steps whose state or text changed since the last call, in order.
 func (wt *watcher) changedSteps(r saga.Record) []saga.Step {
 	var out []saga.Step
 	for _, s := range r.Steps {
-		key := fmt.Sprintf("%s/%d/%s", r.ID, r.Attempt, s.Name)
+		key := stepKey(r, s)
 		sent := wt.sentSteps[key]
 		if wt.isPool && routeSteps[s.Name] && s.State != "failed" {
 			continue
