@@ -70,6 +70,27 @@ func TestRollbackApplication_NeedsThePermissionForEachWorkload(t *testing.T) {
 	}
 }
 
+// A rollback withdraws a release that has not begun, which would leave a workload with the account that it removes.
+func TestRollbackApplication_DeployerCannotWithdrawTheRemovalOfAnAccount(t *testing.T) {
+	for _, tc := range []struct {
+		account string
+		grant   rbac.Grant
+		denied  bool
+	}{{"root", payDeployer, true}, {"root", rbac.Grant{Role: rbac.Admin}, false}, {"", payDeployer, false}} {
+		w := newFixture(t, memory.Open(memory.Options{}))
+		next := service.Template{Application: "pay", Kind: service.JobWorkload, Command: []string{"new"}}
+		earlier := next
+		earlier.User, earlier.Command = tc.account, []string{"old"}
+		w.put(job.KindJob.Name, "pay-job", job.Job{Name: "pay-job", Generation: 2, Spec: job.Spec{Template: next}, Deployment: job.Deployment{
+			Stage: job.StageWaiting, Earlier: []job.EarlierTemplate{{Template: earlier}}, Release: service.Release{Number: 2},
+		}})
+		_, err := (&applicationAPI{w.api.deps}).RollbackApplication(asUser(w.ctx, tc.grant), &pb.RollbackApplicationRequest{Application: "pay"})
+		if (err != nil) != tc.denied || tc.denied && !errcode.HasReason(err, errcode.ReasonPermissionDenied) {
+			t.Errorf("%+v: the result is %v", tc, err)
+		}
+	}
+}
+
 func TestDeploy_ScopeLimitsTheEffectOnAnApplication(t *testing.T) {
 	w := newFixture(t, memory.Open(memory.Options{}))
 	for _, tc := range []struct {
