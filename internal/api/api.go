@@ -73,6 +73,7 @@ type Sessions interface {
 	OpenSession(ctx context.Context, host string, start *fairleadv1.SessionStart) (*hostrpc.Session, error)
 	AssignCommand(host string, a service.Assignment) (*fairleadv1.AssignCommand, error)
 	RunsOneOff(host, workload, revisionUID string) bool
+	OneOffWithVolume(host, volume string) (workload string)
 }
 
 // Leader provides this replica's leadership status and the leader-only operations.
@@ -121,8 +122,8 @@ type Config struct {
 	Discovery   Discovery
 	Views       Views
 	Drills      Drills
-	// BindVolumes is [jobcontroller.Placer.BindVolumes], for a one-off instance.
-	BindVolumes func(ctx context.Context, r service.Revision, host string) error
+	// BindVolumes is [controller.Controller.BindOneOffVolumes].
+	BindVolumes func(ctx context.Context, r service.Revision, readOnly []string, host string) error
 	// Audit, if set, records calls. Store must then wrap an [audit.Store].
 	Audit *audit.Recorder
 	// Usage is optional.

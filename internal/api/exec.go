@@ -7,7 +7,6 @@ import (
 	"io"
 	"slices"
 	"strings"
-	"time"
 
 	"connectrpc.com/connect"
 	"github.com/oklog/ulid/v2"
@@ -15,10 +14,8 @@ import (
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 	"github.com/fairlead-platform/fairlead/internal/base/identity"
-	"github.com/fairlead-platform/fairlead/internal/base/retry"
 	"github.com/fairlead-platform/fairlead/internal/deploy/hostrpc"
 	"github.com/fairlead-platform/fairlead/internal/deploy/job"
-	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/deploy/state"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
@@ -29,8 +26,6 @@ import (
 const (
 	maxExecsPerUser  = 32
 	reasonNoInstance = "NoRunningInstance"
-	// writerReportDelay exceeds the time that a host takes to report that a volume's writer has exited.
-	writerReportDelay = 2 * time.Second
 )
 
 // defaultShell is the command of a session that names none.
@@ -266,28 +261,16 @@ func (a *execAPI) planRun(ctx context.Context, w execWorkload, cmd *pb.ExecComma
 	for i := 1; i < len(args); i++ {
 		args[i] = strings.ReplaceAll(args[i], "$", "$$") // the host expands $(VAR) in a template
 	}
-	base := r.Template
 	if len(args) == 0 { // not every entrypoint runs its arguments
-		base.Command, base.Container.Args, base.Artifact = defaultShell, nil, ""
+		r.Template.Command, r.Template.Container.Args, r.Template.Artifact = defaultShell, nil, ""
 	}
 	r.Name, r.UID = cmp.Or(r.Name, r.Service+"-run"), cmp.Or(r.UID, ulid.Make().String())
-	place := func(besideWriter bool) (host string, readOnly []string, err error) {
-		r.Template, readOnly = base.OneOff(args, besideWriter)
-		if host, err = r.PlaceOneOff(r.Template, w.cluster); err != nil {
-			return "", nil, errcode.New(errcode.Unavailable, "see `fairlead get hosts`", "cannot place an instance of %s: %w", r.Service, err)
-		}
-		if len(r.Template.AllVolumes()) > 0 {
-			oneOff := r
-			oneOff.UID = ulid.Make().String() // every other instance counts as another writer
-			err = a.BindVolumes(ctx, oneOff, host)
-		}
-		return host, readOnly, err
+	host, readOnly, err := r.PlaceOneOff(w.revisions, w.cluster)
+	if err != nil {
+		return execPlan{}, errcode.New(errcode.Unavailable, "see `fairlead get hosts`", "cannot place an instance of %s: %w", r.Service, err)
 	}
-	host, readOnly, err := place(slices.ContainsFunc(w.revisions, func(r service.Revision) bool { return len(r.Slots)+len(r.Leaving) > 0 }))
-	if isVolumeInUse(err) && retry.Sleep(ctx, writerReportDelay) { // the writer may be the user's previous command
-		if host, readOnly, err = place(false); isVolumeInUse(err) {
-			host, readOnly, err = place(true)
-		}
+	if len(r.Template.AllVolumes()) > 0 {
+		err = a.BindVolumes(ctx, r, readOnly, host)
 	}
 	if errcode.CodeOf(WithErrorCode(err)) == errcode.Internal {
 		err = errcode.Wrap(errcode.Unavailable, "", err)
@@ -297,16 +280,11 @@ func (a *execAPI) planRun(ctx context.Context, w execWorkload, cmd *pb.ExecComma
 	}
 	plan := execPlan{host: host, object: "a new instance on host " + host}
 	if len(readOnly) > 0 {
-		plan.notice = "mounted read-only, because another instance may be writing: volume " + strings.Join(readOnly, ", ")
+		plan.notice = "mounted " + service.ReadOnlyText(readOnly) + "; to write, use `fairlead exec " + r.Service + "`"
 	}
-	assignment, err := a.Sessions.AssignCommand(host, r.Assignment(r.Service+".run", 0))
+	assignment, err := a.Sessions.AssignCommand(host, r.OneOffAssignment(r.Service+".run", args, readOnly))
 	plan.start = &pb.SessionStart{Action: &pb.SessionStart_Exec{Exec: cmd}, NewInstance: assignment}
 	return plan, err
-}
-
-func isVolumeInUse(err error) bool {
-	failure, ok := errors.AsType[*saga.Failure](err)
-	return ok && failure.Code == service.FailureVolumeInUse
 }
 
 // ExecSessions returns the number of open Exec calls.

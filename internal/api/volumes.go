@@ -44,6 +44,7 @@ type volumeState struct {
 	users     map[string][]string // the sorted workloads that mount each volume, or may return to doing so
 	templates []service.Template
 	revisions []service.Revision
+	sessions  Sessions // may be nil
 }
 
 func (a volumeAPI) load(ctx context.Context) (*volumeState, error) {
@@ -67,7 +68,7 @@ func (a volumeAPI) load(ctx context.Context) (*volumeState, error) {
 		}
 	}
 	definitions, revisions, err := state.References(ctx, a.Store)
-	s.templates, s.revisions = state.Templates(definitions), revisions
+	s.templates, s.revisions, s.sessions = state.Templates(definitions), revisions, a.Sessions
 	for _, d := range state.InUse(definitions, revisions) {
 		for _, name := range d.Template.VolumeNames() {
 			if i, found := slices.BinarySearch(s.users[name], d.Name); !found {
@@ -372,8 +373,21 @@ func (s *volumeState) checkImport(name, host string, force bool) error {
 
 // checkNoSlotsElsewhere returns an error if another host than the given one may run an instance with the volume.
 func (s *volumeState) checkNoSlotsElsewhere(name, host string) error {
+	for other := range s.Hosts {
+		if other == host || s.sessions == nil {
+			continue
+		}
+		if workload := s.sessions.OneOffWithVolume(other, name); workload != "" {
+			return errcode.New(errcode.Conflict, "end that command", "cannot move volume %s: `fairlead run %s` uses it on host %s", name, workload, other).
+				WithReason(desired.ReasonVolumeInUse)
+		}
+	}
 	for _, r := range s.revisions {
-		for _, slot := range slices.Concat(r.Slots, r.Leaving) {
+		slots := slices.Concat(r.Slots, r.Leaving)
+		if r.Release.Holds(r.Release.Slot.Host) {
+			slots = append(slots, r.Release.Slot)
+		}
+		for _, slot := range slots {
 			if slot.Host != host && !s.IsRetired(slot.Host) && slices.Contains(r.Template.VolumeNames(), name) {
 				return errcode.New(errcode.Conflict, r.Template.StopHint(r.Service),
 					"cannot move volume %s: %s uses it on host %s", name, r.Service, slot.Host).WithReason(desired.ReasonVolumeInUse)

@@ -235,7 +235,7 @@ func (c *controlRole) wireComponents() {
 		Audit: c.audit, AuditLog: c.auditLog, Backups: c.newBackupSource(),
 		Drills: c.drills, MinReady: c.opts.MinReady, Secrets: secrets, Queues: c.queues,
 		Store: c.db, Keyring: c.keyring, Bucket: c.bucket, Hosts: c.hosts, Gateways: gatewayLister{c}, Logs: c.hosts, Usage: c.hosts, Jobs: c.jobs,
-		Leader: leaderStatus, StoreOutage: storeOutage, Sessions: c.hosts, BindVolumes: c.deploy.BindVolumes,
+		Leader: leaderStatus, StoreOutage: storeOutage, Sessions: c.hosts, BindVolumes: c.deploy.BindOneOffVolumes,
 		Discovery: c.discovery, Views: subscriberStatus{c.views.Inspector, c.views.Acks}, Diagnostics: c.discovery, Registry: leases,
 		CachedServices: c.deploy.Services, Published: c.discovery, ConsoleLink: c.consoleLink, GatewayURL: c.opts.GatewayURL,
 		Alerts: alerts, Sources: sources, Static: endpoints, Sinks: sinkManager, Address: advertiseAddr(c.opts.Advertise, c.listenAddr),

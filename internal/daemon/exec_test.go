@@ -54,7 +54,7 @@ func TestExec(t *testing.T) {
 	if code, out, errs := fairlead(t, data, "run", "batch", "--", "printenv", "KEY"); code != 0 || out != "hidden\n" {
 		t.Errorf("run of a job that has never run: exit %d, %q, %s", code, out, errs)
 	}
-	mustRun(t, data, "deploy", "worker", "--pool", "--secret", "KEY=key", "--", "sleep", "700")
+	mustRun(t, data, "deploy", "worker", "--pool", "--secret", "KEY=key", "--volume", "files:files", "--", "sleep", "700")
 	mustRun(t, data, "set", "outside", "endpoints=127.0.0.1:9")
 	binary := strings.Repeat("0123456789\x00\xff\r\n", 200_000)
 	const script = `echo $KEY $(echo $EXTRA); echo warning >&2; exit 7`
@@ -66,6 +66,8 @@ func TestExec(t *testing.T) {
 		{token: dev, args: "exec worker --env EXTRA=x", script: script, code: 7, out: "hidden x\n", errs: "warning\n"},
 		{token: dev, args: "run worker --env EXTRA=x", script: script, code: 7, out: "hidden x\n", errs: "warning\n"},
 		{args: "run batch --env KEY=other", script: "echo $KEY", out: "other\n"},
+		{args: "run worker", script: "echo written >$FAIRLEAD_VOLUME_FILES/f"},
+		{args: "exec worker", script: "cat $FAIRLEAD_VOLUME_FILES/f", out: "written\n"},
 		{token: dev, args: "exec worker", script: "cat", in: binary, out: binary},
 		{args: "exec worker -i worker-00001.0", in: "echo $FAIRLEAD_POOL", out: "worker\n"},
 		{args: "run worker --tty", script: "stty size", out: "24 80\r\n"},
@@ -96,6 +98,7 @@ func TestExec(t *testing.T) {
 	if status := mustRun(t, data, "status", "worker", "-o", "json"); strings.Contains(status, "worker.run") {
 		t.Errorf("the status shows the one-off instance:\n%s", status)
 	}
+	mustRun(t, data, "restart", "worker") // although the one-off instance writes to its volume
 	mustRun(t, data, "delete", "user/dev")
 	for _, wantEnd := range ends {
 		wantEnd()

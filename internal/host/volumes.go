@@ -113,7 +113,9 @@ func (sv *supervisor) claimVolumes(r instanceRecord) error {
 	defer sv.table.mu.Unlock()
 	for _, other := range sv.table.volumeUsersLocked() {
 		for k, mount := range sv.hostMounts(other) {
-			i := slices.IndexFunc(own, mount.ConflictsWith)
+			i := slices.IndexFunc(own, func(v service.VolumeMount) bool {
+				return v.ConflictsWith(mount) && !writesBeside(r, v, other) && !writesBeside(other, mount, r)
+			})
 			if i < 0 {
 				continue
 			}
@@ -127,6 +129,13 @@ func (sv *supervisor) claimVolumes(r instanceRecord) error {
 	}
 	sv.table.claims = append(sv.table.claims, r)
 	return nil
+}
+
+// writesBeside reports whether r is a one-off instance whose mount v may be written while other writes too. See
+// [service.Revision.OneOffAssignment].
+func writesBeside(r instanceRecord, v service.VolumeMount, other instanceRecord) bool {
+	return (r.OneOff || r.Assignment.RunsRelease()) && v.Shared &&
+		other.Assignment.Service == r.Assignment.Service && !other.Assignment.Template.IsDatabase()
 }
 
 // volumeUsersLocked returns the instances with volumes that are running or being launched.

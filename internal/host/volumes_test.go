@@ -8,6 +8,7 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
+	"github.com/fairlead-platform/fairlead/view"
 )
 
 func TestClaimVolumes(t *testing.T) {
@@ -46,6 +47,36 @@ func TestClaimVolumes(t *testing.T) {
 				sv.table.listLocked(&slot{}, second)
 			}
 		})
+	}
+}
+
+func TestClaimVolumes_LetsAWorkloadsCommandsWrite(t *testing.T) {
+	web := service.Revision{Service: "web", Template: service.Template{Volumes: []service.VolumeMount{{Name: "data"}}}}
+	other, db := web, web
+	other.Service, db.Template.Protocol = "other", view.TCP
+	instance := func(r service.Revision) instanceRecord { return instanceRecord{Assignment: r.Assignment("0", 0)} }
+	run := func(r service.Revision) instanceRecord {
+		return instanceRecord{Assignment: r.OneOffAssignment("run", nil, nil), OneOff: true}
+	}
+	for name, tc := range map[string]struct {
+		a, b     instanceRecord
+		conflict bool
+	}{
+		"run":                    {run(web), instance(web), false},
+		"release command":        {instanceRecord{Assignment: web.ReleaseAssignment()}, instance(web), false},
+		"two runs":               {run(web), run(web), false},
+		"two instances":          {instance(web), instance(web), true},
+		"another workload":       {run(web), instance(other), true},
+		"database":               {run(db), instance(db), true},
+		"now a database":         {run(web), instance(db), true},
+		"two runs of a database": {run(db), run(db), true},
+	} {
+		for _, order := range [][2]instanceRecord{{tc.a, tc.b}, {tc.b, tc.a}} {
+			sv := &supervisor{table: &slotTable{claims: order[:1]}}
+			if err := sv.claimVolumes(order[1]); (err != nil) != tc.conflict {
+				t.Errorf("%s: the second claim returns %v", name, err)
+			}
+		}
 	}
 }
 

@@ -70,7 +70,7 @@ func (rl *releaser) start(ctx context.Context, r *saga.Run) error {
 	}
 	rev.Value.Release = s.NewReleaseRun(rev.Value, slot)
 	a := rev.Value.ReleaseAssignment()
-	if err := rl.starter.awaitVolumes(ctx, a.Template, slot.Host); err != nil {
+	if err := rl.starter.awaitVolumes(ctx, rev.Value.Template.WithReadOnly(rev.Value.Release.ReadOnly), slot.Host); err != nil {
 		return err
 	}
 	if err := rl.op.commit(ctx, putRevision(rev)); err != nil {

@@ -138,18 +138,28 @@ func (st *starter) pinVolumes(ctx context.Context, rev service.Revision) (again 
 // controller is about to assign to it. It fails if the data is on another host, or as
 // [service.ClusterState.CheckVolumes] does.
 func (c *Controller) BindVolumes(ctx context.Context, run service.Revision, host string) error {
+	return c.bindVolumes(ctx, run.Template, host, func(w fleet.VolumeWriter) bool {
+		return w.RevisionUID == run.UID || service.IsCommandOf(run.Service, w)
+	})
+}
+
+// BindOneOffVolumes is [Controller.BindVolumes] for a one-off instance of r, which does not write the mounts in
+// readOnly. Its host decides whether it may run beside the workload's other instances there.
+func (c *Controller) BindOneOffVolumes(ctx context.Context, r service.Revision, readOnly []string, host string) error {
+	return c.bindVolumes(ctx, r.Template.WithReadOnly(readOnly), host, func(w fleet.VolumeWriter) bool { return w.Service == r.Service })
+}
+
+// bindVolumes disregards the writers on host for which isOwn is true.
+func (c *Controller) bindVolumes(ctx context.Context, t service.Template, host string, isOwn func(fleet.VolumeWriter) bool) error {
 	term, err := c.term.Await(ctx, c.elector)
 	if err != nil {
 		return err
 	}
 	cs := term.cluster.clusterState()
-	isOwn := func(writerHost string, w fleet.VolumeWriter) bool {
-		return w.RevisionUID == run.UID && writerHost == host
-	}
-	if err := cs.CheckVolumes(run.Template, isOwn); err != nil {
+	if err := cs.CheckVolumes(t, func(writerHost string, w fleet.VolumeWriter) bool { return writerHost == host && isOwn(w) }); err != nil {
 		return err
 	}
-	return term.writer.bindVolumes(ctx, run.Template, host, cs)
+	return term.writer.bindVolumes(ctx, t, host, cs)
 }
 
 // checkVolumeMove fails if starting the revision would reverse a [service.VolumeMove].

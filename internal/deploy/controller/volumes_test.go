@@ -211,6 +211,40 @@ func (r *volumeFixture) expectRunRefused(volume string, code saga.Code) {
 	}
 }
 
+func TestVolume_CommandWritesBesideTheInstanceOnItsHost(t *testing.T) {
+	for _, volume := range []string{localVolume, networkVolume} {
+		withVolumes(t, func(r *volumeFixture) {
+			wantOn := func(host, release string) {
+				t.Helper()
+				time.Sleep(time.Minute)
+				if got := r.hosts.Running(); len(got) != 1 || got[0].Host != host || got[0].Revision != release {
+					t.Fatalf("%s: %v are running, want %s on host %s\n%s", volume, got, release, host, r.dump())
+				}
+			}
+			r.mount("web", volume)
+			rev := r.revision("web-00001")
+			if err := r.leader.BindOneOffVolumes(r.t.Context(), rev, nil, "a"); err != nil {
+				t.Errorf("%s: a command on the instance's host: %v", volume, err)
+			}
+			if r.leader.BindOneOffVolumes(r.t.Context(), rev, nil, "b") == nil {
+				t.Errorf("%s: a command may write from another host", volume)
+			}
+			r.hosts.SetOneOff("a", rev.OneOffAssignment("web.run", nil, nil))
+			r.restart("web")
+			wantOn("a", "web-00001")
+			r.deploy("web", "two")
+			wantOn("a", "web-00002")
+			if err := r.leader.DrainHost(r.t.Context(), "a", true); err != nil {
+				t.Fatal(err)
+			}
+			wantOn("a", "web-00002")
+			if r.hosts.SetOneOff("a", service.Assignment{}); volume == networkVolume {
+				wantOn("b", "web-00002")
+			}
+		})
+	}
+}
+
 func TestVolume_SurvivesTheLossOfItsRecords(t *testing.T) {
 	replaceWriter := func(r *volumeFixture) {
 		r.mount("old", networkVolume)

@@ -4,12 +4,14 @@ import (
 	"context"
 	"crypto/rand"
 	"io"
+	"slices"
 	"time"
 
 	"google.golang.org/grpc"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
+	"github.com/fairlead-platform/fairlead/internal/deploy/workloadpb"
 )
 
 // sessionOpenTimeout is how long a host may take to answer a SessionStart.
@@ -142,6 +144,17 @@ func (s *Server) findSession(host, id string) *Session {
 // RunsOneOff reports whether an open session has made the host run an instance of the workload's revision.
 func (s *Server) RunsOneOff(host, workload, revisionUID string) bool {
 	return s.hasOneOff(host, func(a *pb.AssignCommand) bool { return a.GetService() == workload && a.GetRevisionUid() == revisionUID })
+}
+
+// OneOffWithVolume returns the workload of a one-off instance on the host that mounts the volume, or "".
+func (s *Server) OneOffWithVolume(host, volume string) (workload string) {
+	s.hasOneOff(host, func(a *pb.AssignCommand) bool {
+		if slices.Contains(workloadpb.TemplateFromProto(a.GetTemplate()).VolumeNames(), volume) {
+			workload = a.GetService()
+		}
+		return workload != ""
+	})
+	return workload
 }
 
 func (s *Server) hasOneOff(host string, match func(*pb.AssignCommand) bool) bool {

@@ -17,15 +17,23 @@ func (s *Snapshot) MainRevision() (Revision, bool) {
 	return r.Value, r.Exists()
 }
 
-// PlaceOneOff returns the host for a one-off instance of t beside the instances of r. It prefers their hosts, which
-// already have the program.
-func (r Revision) PlaceOneOff(t Template, cs *ClusterState) (string, error) {
-	others := map[string]bool{}
-	if len(r.Slots) > 0 {
+// PlaceOneOff returns the host for a one-off instance of r, and the mounts that it must not write there. It prefers the
+// hosts of r's instances, which already have the program, or else those of the workload's other revisions.
+func (r Revision) PlaceOneOff(revisions []Revision, cs *ClusterState) (host string, readOnly []string, _ error) {
+	beside, others := r.Slots, map[string]bool{}
+	for i := 0; i < len(revisions) && len(beside) == 0; i++ {
+		beside = revisions[i].Slots
+	}
+	if name := r.commandHost(cs); name != "" {
+		beside = []Slot{{Host: name}}
+	}
+	if len(beside) > 0 {
 		for name := range cs.Hosts {
-			others[name] = !slices.ContainsFunc(r.Slots, func(s Slot) bool { return s.Host == name })
+			others[name] = !slices.ContainsFunc(beside, func(s Slot) bool { return s.Host == name })
 		}
 	}
+	// An exclusive instance would be given the room of those that it replaces.
+	t := r.OneOffAssignment("", nil, r.Template.ReadOnlyMounts("", revisions)).Template
 	h, err := newPlacer(Revision{Service: r.Service, State: RevisionServing, Template: t}, cs.Avoiding(others)).next()
-	return h.Name, err
+	return h.Name, r.Template.ReadOnlyMounts(h.Name, revisions), err
 }

@@ -1,19 +1,19 @@
 package service
 
 import (
-	"slices"
 	"strings"
 	"testing"
+
+	"github.com/fairlead-platform/fairlead/view"
 )
 
 func TestOneOff(t *testing.T) {
 	digest := "sha256:" + strings.Repeat("0", 64)
 	data, media := VolumeMount{Name: "data", Path: "/data"}, VolumeMount{Name: "media", Path: "/media", Shared: true}
-	protected := VolumeMount{Name: "data", Path: "/data", ReadOnly: true}
 	for name, tc := range map[string]struct{ from, want Template }{
 		"an image keeps its entrypoint": {
 			Template{MTLS: true, Container: Container{Image: "i", Args: []string{"serve"}, Port: 80}, Volumes: []VolumeMount{data, media}},
-			Template{Container: Container{Image: "i", Args: []string{"./app", "up"}}, Volumes: []VolumeMount{protected, media}},
+			Template{Container: Container{Image: "i", Args: []string{"./app", "up"}}, Volumes: []VolumeMount{data, media}},
 		},
 		"a replaced entrypoint": {
 			Template{Command: []string{"serve"}, Container: Container{Image: "i", Args: []string{"-v"}}},
@@ -28,9 +28,9 @@ func TestOneOff(t *testing.T) {
 			Template{Command: []string{"./app", "up"}, Source: digest},
 		},
 	} {
-		got, readOnly := tc.from.OneOff([]string{"./app", "up"}, true)
-		if tc.want.Kind = JobWorkload; !got.Equal(tc.want) || got.Validate() != nil || slices.Contains(readOnly, "data") != (got.Volumes != nil) {
-			t.Errorf("%s: got %+v with %v read-only (%v), want %+v", name, got, readOnly, got.Validate(), tc.want)
+		got := tc.from.OneOff([]string{"./app", "up"})
+		if tc.want.Kind = JobWorkload; !got.Equal(tc.want) || got.Validate() != nil {
+			t.Errorf("%s: got %+v (%v), want %+v", name, got, got.Validate(), tc.want)
 		}
 	}
 }
@@ -49,21 +49,31 @@ func TestValidate_RejectsUnusableReleaseCommands(t *testing.T) {
 	}
 }
 
-func TestNewReleaseRun_WritesOnlyVolumesThatNoInstanceWrites(t *testing.T) {
-	next := Revision{Name: "web-00002", Template: Template{ReleaseCommand: []string{"x"}, Volumes: []VolumeMount{{Name: "data", Path: "/data"}}}}
+func TestNewReleaseRun_WritesBesideInstancesWhereThatIsSafe(t *testing.T) {
+	data := []VolumeMount{{Name: "data", Path: "/data"}}
+	web, db := Template{Volumes: data}, Template{Volumes: data, Protocol: view.TCP}
+	sidecar, initial := Template{Sidecars: []Sidecar{{Name: "s", Volumes: data}}}, Template{Sidecars: []Sidecar{{Name: "s", Init: true, Volumes: data}}}
+	here, elsewhere := []Slot{{Host: "a"}}, []Slot{{Host: "b"}}
 	for name, tc := range map[string]struct {
-		old      Revision
-		readOnly bool
+		next Template
+		old  Revision
+		want string
 	}{
-		"serving":    {Revision{Template: next.Template, Slots: []Slot{{}}}, true},
-		"stopping":   {Revision{Template: next.Template, Leaving: []Slot{{}}}, true},
-		"stopped":    {Revision{Template: next.Template}, false},
-		"new volume": {Revision{Slots: []Slot{{}}}, false},
+		"serving":           {web, Revision{Template: web, Slots: here}, "data, shared"},
+		"stopped":           {web, Revision{Template: web}, "data, shared"},
+		"on another host":   {web, Revision{Template: web, Slots: elsewhere}, "data, read-only"},
+		"database":          {db, Revision{Template: db, Slots: here}, "data, read-only"},
+		"former database":   {web, Revision{Template: db, Slots: here}, "data, read-only"},
+		"stopping database": {db, Revision{Template: db, Leaving: here}, "data, read-only"},
+		"stopped database":  {db, Revision{Template: db}, "data"},
+		"new volume":        {db, Revision{Slots: here}, "data"},
+		"sidecar":           {sidecar, Revision{Template: sidecar, Slots: here}, "data, read-only"},
+		"init container":    {initial, Revision{Template: initial, Slots: here}, "data, shared"},
 	} {
-		s := &Snapshot{Revisions: []Doc[Revision]{{Value: tc.old}}}
-		next.Release = s.NewReleaseRun(next, Slot{Host: "a"})
-		if got := next.ReleaseAssignment().Template.Volumes[0].ReadOnly; got != tc.readOnly {
-			t.Errorf("%s: read-only = %t", name, got)
+		s, next := &Snapshot{Revisions: []Doc[Revision]{{Value: tc.old}}}, Revision{Name: "web-00002", Template: tc.next}
+		next.Release = s.NewReleaseRun(next, here[0])
+		if got := next.ReleaseAssignment().Template.AllVolumes()[0].Source(); got != tc.want {
+			t.Errorf("%s: it mounts %q, want %q", name, got, tc.want)
 		}
 	}
 }

@@ -42,7 +42,7 @@ func (t Template) checkReleaseProgram() error {
 	if len(t.ReleaseCommand) == 0 || t.IsContainer() || len(t.Command) == 0 {
 		return nil
 	}
-	if oneOff, _ := t.OneOff(t.ReleaseCommand, false); cmp.Or(oneOff.checkCommand(), oneOff.checkSource()) != nil {
+	if oneOff := t.OneOff(t.ReleaseCommand); cmp.Or(oneOff.checkCommand(), oneOff.checkSource()) != nil {
 		return naming.Invalidf("name the uploaded executable, a file in the source directory, or a program on the hosts",
 			"release command %q is a relative path to a file that is not uploaded", t.ReleaseCommand[0])
 	}

@@ -42,7 +42,7 @@ type ReleaseRun struct {
 	State ReleaseState `json:"state"`
 	// Slot is not one of the revision's Slots. It is unset if an earlier revision's success counts for this one.
 	Slot Slot `json:"slot,omitzero"`
-	// ReadOnly lists the volumes that it cannot write, because an instance may do so.
+	// ReadOnly is the result of [Template.ReadOnlyMounts].
 	ReadOnly  []string  `json:"readOnly,omitempty"`
 	StartedAt time.Time `json:"startedAt,omitzero"`
 	// Failure says why it failed, or why it is being stopped.
@@ -89,15 +89,13 @@ func (run ReleaseRun) End(failure string) ReleaseRun {
 // NewReleaseRun returns the run of r's release command on the host of the given slot.
 func (s *Snapshot) NewReleaseRun(r Revision, on Slot) ReleaseRun {
 	on.ID = r.Name + releaseSlotInfix + r.UID // a later service of this name must not get the same ID
-	run := ReleaseRun{State: ReleaseAssigned, Slot: on}
-	_, singleWriter := r.Template.OneOff(r.Template.ReleaseCommand, true)
-	writesOne := func(v VolumeMount) bool { return !v.ReadOnly && slices.Contains(singleWriter, v.Name) }
+	var others []Revision
 	for _, doc := range s.Revisions {
-		if other := doc.Value; other.Name != r.Name && len(other.Slots)+len(other.Leaving) > 0 && slices.ContainsFunc(other.Template.AllVolumes(), writesOne) {
-			run.ReadOnly = singleWriter
+		if doc.Value.Name != r.Name {
+			others = append(others, doc.Value)
 		}
 	}
-	return run
+	return ReleaseRun{State: ReleaseAssigned, Slot: on, ReadOnly: r.Template.ReadOnlyMounts(on.Host, others)}
 }
 
 // IsReleaseSlot reports whether the slot with this ID runs a release command.
@@ -105,8 +103,7 @@ func IsReleaseSlot(id string) bool { return strings.Contains(id, releaseSlotInfi
 
 // ReleaseAssignment returns the command that makes a host run r's release command.
 func (r Revision) ReleaseAssignment() Assignment {
-	a := r.Assignment(r.Release.Slot.ID, 0)
-	a.Template, _ = r.Template.OneOff(r.Template.ReleaseCommand, len(r.Release.ReadOnly) > 0)
+	a := r.OneOffAssignment(r.Release.Slot.ID, r.Template.ReleaseCommand, r.Release.ReadOnly)
 	a.Tasks = TaskSource{QueueID: ReleaseQueueID, Count: 1, Timeout: r.Template.EffectiveReleaseTimeout()}
 	return a
 }
@@ -118,7 +115,7 @@ func (a Assignment) RunsRelease() bool { return a.Tasks.QueueID == ReleaseQueueI
 func (r Revision) ReleaseText() string {
 	text := fmt.Sprintf("`%s` on host %s", ShellQuote(r.Template.ReleaseCommand), r.Release.Slot.Host)
 	if names := r.Release.ReadOnly; len(names) > 0 {
-		text += fmt.Sprintf(", with volume %s read-only because the serving revision writes to it", strings.Join(names, ", "))
+		text += ", with " + ReadOnlyText(names)
 	}
 	return text
 }

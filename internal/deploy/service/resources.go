@@ -172,12 +172,15 @@ type hostFilter struct {
 	serving  bool                // the revision has been deployed successfully
 	reserved map[string]Capacity // what other revisions need, by host
 	failing  map[string]bool     // see [FailureLog.Avoided]
+
+	commandHost string // see [Revision.commandHost]
 }
 
 func (f hostFilter) avoids(host string) bool { return f.failing[host] || f.cluster.avoided[host] }
 
 func newHostFilter(r Revision, cs *ClusterState) hostFilter {
 	f := hostFilter{cluster: cs, template: r.Template, serving: r.State == RevisionServing, failing: cs.Failures.Avoided(r)}
+	f.commandHost = r.commandHost(cs)
 	if r.Template.Reserved().IsZero() {
 		return f
 	}

@@ -251,6 +251,9 @@ const RetiredVolumeHint = "declare a volume with a new name, holding the restore
 
 // missingVolume describes the first of the revision's volumes that a host lacks, or returns "".
 func (f hostFilter) missingVolume(host string) string {
+	if f.commandHost != "" && f.commandHost != host {
+		return "a command on host " + f.commandHost + " writes to its network volume"
+	}
 	for _, v := range f.template.AllVolumes() {
 		volume := f.cluster.Volume(v.Name)
 		switch home := volume.Host; {
@@ -335,7 +338,7 @@ func (cs *ClusterState) volumeInUseError(host string, w fleet.VolumeWriter) erro
 	if !cs.Hosts[host].Connected {
 		advice = fmt.Sprintf("reconnect the host, or shut it down and run `fairlead cluster hosts retire %s`", host)
 	} else if w.Task {
-		advice = "wait for its task to finish"
+		advice = "wait for its task or command to finish"
 	}
 	return &saga.Failure{
 		Code:   FailureVolumeInUse,
@@ -349,8 +352,11 @@ func (s *Snapshot) CheckVolumes(t Template, host string, cs *ClusterState) error
 	return cs.CheckVolumes(t, func(writerHost string, w fleet.VolumeWriter) bool {
 		writer := s.Revision(w.Revision).Value
 		recorded := writer.UID == w.RevisionUID
+		if IsCommandOf(s.Service, w) && !t.IsDatabase() {
+			return host == "" || host == writerHost // placement keeps the instance on that host
+		}
 		if w.Task && recorded && writer.Release.Slot.Host == writerHost { // deploys wait for a release command
-			return host == "" || !writer.Release.MayRun()
+			return host == "" || host == writerHost && !writer.Release.MayRun()
 		}
 		return !w.Task && w.Service == s.Service && (recorded || t.Exclusive() && (host == "" || host == writerHost))
 	})

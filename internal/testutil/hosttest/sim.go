@@ -103,6 +103,7 @@ type simHost struct {
 	volumes             []string
 	writtenVolumes      []string
 	managedVolumes      []string
+	oneOff              service.Assignment // see [Sim.SetOneOff]
 }
 
 // NewSim returns a fleet of connected hosts with no instances.
@@ -174,6 +175,10 @@ func (h *simHost) state() fleet.HostState {
 	st.ManagedVolumes = h.managedVolumes
 	for _, slot := range h.slots {
 		st.VolumeWriters = append(st.VolumeWriters, slot.assignment.VolumeWriters()...)
+	}
+	for _, w := range h.oneOff.VolumeWriters() {
+		w.Task = true
+		st.VolumeWriters = append(st.VolumeWriters, w)
 	}
 	st.Tasks = h.tasks()
 	if !h.connected || h.stalled {

@@ -96,6 +96,11 @@ func (s *Sim) SetVolumes(hostName string, names ...string) {
 	s.updateHost(hostName, func(h *simHost) { h.volumes = names })
 }
 
+// SetOneOff makes a host report the writable mounts of a one-off instance, in place of any earlier one's.
+func (s *Sim) SetOneOff(hostName string, a service.Assignment) {
+	s.updateHost(hostName, func(h *simHost) { h.oneOff = a })
+}
+
 // EraseDisk makes a host that is powered off lose its slots and managed volumes.
 func (s *Sim) EraseDisk(hostName string) {
 	s.updateHost(hostName, func(h *simHost) { h.slots, h.managedVolumes = map[string]*simSlot{}, nil })
