@@ -338,6 +338,24 @@ func TestWatch_FollowsAnEarlierDeployThatContinues(t *testing.T) {
 	}
 }
 
+// The watch begins late, as it does for all but the first workload of an apply.
+func TestWatch_FailedDeployIsNotHiddenByALaterRepair(t *testing.T) {
+	for _, state := range []saga.State{saga.Failed, saga.Waiting, saga.Parked} {
+		w := newFixture(t, memory.Open(memory.Options{}))
+		w.mustDeploy(&fairleadv1.DeployRequest{Service: "hello"})
+		deploy, repair := sagaRecord(1, state, step("ready", "failed", "")), sagaRecord(1, saga.Done)
+		deploy.ID, deploy.Code = "hello.s1", service.FailureDependency
+		repair.ID, repair.Kind, repair.Started = "hello.s2", service.WorkScale, time.Now().Add(time.Hour)
+		w.put(service.KindCatalog.Name, "hello", service.Catalog{Service: "hello", Latest: "hello-00009"})
+		w.put(service.KindSaga.Name, deploy.ID, deploy)
+		w.put(service.KindSaga.Name, repair.ID, repair)
+		p := w.watch(1)
+		if p.readUntil(""); p.result.Outcome != "failed" {
+			t.Errorf("%s: result = %v", state, p.result)
+		}
+	}
+}
+
 func TestWatch_UnknownGenerationIsNotFound(t *testing.T) {
 	w := newFixture(t, memory.Open(memory.Options{}))
 	w.mustDeploy(&fairleadv1.DeployRequest{Service: "hello"})

@@ -254,6 +254,10 @@ func (wt *watcher) currentSaga() (saga.Record, bool) {
 	}
 	newest := slices.MaxFunc(candidates, saga.Record.Compare)
 	for _, r := range candidates { // other sagas come and go while a deploy is suspended
+		failed := r.State == saga.Waiting || r.State == saga.Parked || wt.desired.Value.BlockedBy(r)
+		if wt.kind == "" && r.Kind == service.WorkDeploy && newest.Kind != service.WorkDeploy && failed {
+			return r, true // a later repair does not apply the generation
+		}
 		if wt.kind != "" || r.Kind != service.WorkDeploy || newest.Kind == service.WorkDeploy ||
 			r.ID != wt.continued && r.Step(service.StepRelease).Name+r.Step(service.StepDepends).Name == "" {
 			continue
