@@ -4,8 +4,10 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"net"
 	"net/netip"
 	"path/filepath"
+	"time"
 
 	"google.golang.org/grpc"
 
@@ -95,6 +97,32 @@ func (h *hostRole) stop() error {
 	return err
 }
 
+// parseInstanceIP parses the --advertise flag of a host, which may be empty.
+func parseInstanceIP(text string) (netip.Addr, error) {
+	ip, err := netip.ParseAddr(cmp.Or(text, "127.0.0.1"))
+	if err != nil || ip.IsUnspecified() {
+		return ip, errcode.New(errcode.Invalid, "use the IP address at which gateways reach this machine", "invalid --advertise address %q", text)
+	}
+	return ip, nil
+}
+
+// checkControlIsLocal returns an error if the control plane is known to be on another machine. Instances on a
+// loopback address would then be unreachable, and their callers would connect to their own machines.
+func checkControlIsLocal(servers []string) error {
+	for _, server := range servers {
+		conn, err := (&net.Dialer{Timeout: time.Second}).Dial("udp", server) // selects a route, and sends nothing
+		if err != nil {
+			continue
+		}
+		own, other := conn.LocalAddr().(*net.UDPAddr).IP, conn.RemoteAddr().(*net.UDPAddr).IP
+		if _ = conn.Close(); !other.IsLoopback() && !own.Equal(other) {
+			return errcode.New(errcode.Invalid, "if "+own.String()+" is on a private network, add --advertise "+own.String(),
+				"--advertise is required, because the control plane at %s is on another machine", server)
+		}
+	}
+	return nil
+}
+
 // Host runs a host until ctx is done.
 func (Roles) Host(ctx context.Context, o options.Host) (err error) {
 	p, err := newProcess(o.Process)
@@ -104,9 +132,9 @@ func (Roles) Host(ctx context.Context, o options.Host) (err error) {
 	ctx, cancel := p.cancelOnRestartSignal(ctx)
 	defer cancel()
 	// Validate the options before creating anything.
-	advertise, err := netip.ParseAddr(o.Advertise)
-	if err != nil {
-		err = errcode.New(errcode.Invalid, "use the IP address at which gateways reach this machine", "invalid --advertise address %q: %w", o.Advertise, err)
+	advertise, err := parseInstanceIP(o.Advertise)
+	if o.Advertise == "" {
+		err = checkControlIsLocal(o.Control)
 	}
 	if err := cmp.Or(checkName(o.Name), err, checkZone(o.Zone), checkListenable(listenFlag{"--ops", o.Ops})); err != nil {
 		return err

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"net"
 	"net/netip"
 	"os"
 	"slices"
@@ -34,6 +35,8 @@ type localCluster struct {
 	probers []*proberRole
 	agent   *agentRole // serves xDS, DNS and the Consul API; nil if none is enabled
 	opsAddr string     // address of the health and metrics server
+
+	instanceIP netip.Addr
 }
 
 // Up runs a control plane, a gateway, hosts and probers until ctx is done.
@@ -117,9 +120,29 @@ func (lc *localCluster) checkOptions() error {
 	if err := checkControlData(o.Data, o.Store); err != nil {
 		return err
 	}
-	return cmp.Or(checkListeners(o.Listeners, o.Proxy), checkOutputs(o.Outputs, xdsLocal), checkConsulAPI(o.ConsulAPI),
+	return cmp.Or(lc.checkInstanceIP(), checkListeners(o.Listeners, o.Proxy), checkOutputs(o.Outputs, xdsLocal), checkConsulAPI(o.ConsulAPI),
 		checkListenable(listenFlag{"--api", o.API}, listenFlag{"--ops", o.Ops},
 			listenFlag{"--gateway", o.Gateway}, listenFlag{"--host-listen", o.HostListen}))
+}
+
+// checkInstanceIP parses --advertise, and requires that other servers can then also join and serve.
+func (lc *localCluster) checkInstanceIP() (err error) {
+	o := lc.opts
+	if lc.instanceIP, err = parseInstanceIP(o.InstanceIP); err != nil || lc.instanceIP.IsLoopback() {
+		return err
+	}
+	var flags []string
+	for _, f := range [][2]string{{"--api", o.API}, {"--host-listen", o.HostListen}} {
+		host, port, _ := net.SplitHostPort(f[1])
+		// Hosts dial --host-listen as it is written, and confirm their address by connecting from it.
+		if ip := net.ParseIP(host); host == "" || host == "localhost" || ip.IsLoopback() || ip.IsUnspecified() {
+			flags = append(flags, f[0]+" "+net.JoinHostPort(o.InstanceIP, port))
+		}
+	}
+	if len(flags) > 0 {
+		return errcode.New(errcode.Invalid, "add "+strings.Join(flags, " "), "with --advertise, --api and --host-listen need an address that other servers can dial")
+	}
+	return nil
 }
 
 func hostNameForZone(zone string) string { return "host-" + zone }
@@ -161,7 +184,7 @@ func (lc *localCluster) open() error {
 		return err
 	}
 	for _, zone := range lc.opts.Zones {
-		h, err := openHost(lc.p, lc.member(identity.Host, hostNameForZone(zone)), netip.Addr{}, options.Host{
+		h, err := openHost(lc.p, lc.member(identity.Host, hostNameForZone(zone)), lc.instanceIP, options.Host{
 			Instances: o.Instances, Registries: o.Registries, Zone: zone, KeepInstances: o.KeepInstances,
 		})
 		if err != nil {

@@ -5,7 +5,7 @@
 #control: [10.0.0.5:7700]
 #zone: a
 
-# The IP address at which gateways reach instances. The default is 127.0.0.1.
+# The IP address at which gateways reach instances. It is required unless the control plane is on this machine.
 #advertise: 10.0.0.7
 
 # Directories that containers may mount.

@@ -12,3 +12,7 @@ isolate: true
 
 # Accept `fairlead auth login` from other machines.
 #api: 10.0.0.5:7700
+
+# Also let other servers join, over a private network.
+#host-listen: 10.0.0.5:7702
+#advertise: 10.0.0.5

@@ -165,6 +165,7 @@ type Up struct {
 	API           string        `kong:"-"` // listen address
 	Gateway       string        `name:"gateway" placeholder:"ADDR" default:"127.0.0.1:8080" help:"Listen address for application traffic. Default: ${default}."`
 	HostListen    string        `name:"host-listen" placeholder:"ADDR" default:"127.0.0.1:7702" help:"Address on which the gateway accepts connections from hosts. Default: ${default}."`
+	InstanceIP    string        `name:"advertise" placeholder:"IP" help:"Private IP address at which other servers reach the instances on this one. Default: 127.0.0.1."`
 	Ops           string        `name:"ops" placeholder:"ADDR" default:"127.0.0.1:7701" help:"Listen address for /healthz, /readyz and /metrics. Default: ${default}."`
 	Zones         []string      `name:"zones" placeholder:"a,b,c" help:"Run a host and a prober in each of these zones."`
 	KeepInstances bool          `name:"keep-instances" help:"Leave instances running on shutdown. They are adopted on the next start."`
@@ -215,7 +216,7 @@ type Host struct {
 	Instances
 	Join
 	Zone          string        `name:"zone" default:"default" help:"Zone of the host."`
-	Advertise     string        `name:"advertise" placeholder:"IP" default:"127.0.0.1" help:"IP address at which gateways reach this host's instances. Default: ${default}."`
+	Advertise     string        `name:"advertise" placeholder:"IP" help:"IP address at which gateways and other hosts reach this host's instances. Required unless --control is on this machine. Default: 127.0.0.1."`
 	Ops           string        `name:"ops" placeholder:"ADDR" default:"127.0.0.1:7704" help:"Listen address for /healthz, /readyz and /metrics. Default: ${default}."`
 	KeepInstances bool          `name:"keep-instances" help:"Leave instances running on shutdown. They are adopted on the next start."`
 	DrainTimeout  time.Duration `name:"drain-timeout" default:"60s" help:"How long shutdown waits for instances to move to other hosts. 0 stops them immediately. Default: ${default}."`

@@ -151,7 +151,8 @@ func (e *Enroller) Join(ctx context.Context) error {
 		}
 		if err.Error() != logged {
 			logged = err.Error()
-			e.log.Warn("cannot join the cluster; retrying", "error", err, "hint", errcode.HintOf(err))
+			const hint = "check --control, and that the control plane's --api is not a loopback address, as it is by default"
+			e.log.Warn("cannot join the cluster; retrying", "error", err, "hint", cmp.Or(errcode.HintOf(err), hint))
 		}
 		if !backoff.Sleep(ctx) {
 			return ctx.Err()
