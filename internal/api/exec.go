@@ -40,6 +40,7 @@ type execWorkload struct {
 	main      service.Revision   // has the settings of a new instance; it may not be stored
 	revisions []service.Revision // including unfinished runs
 	cluster   *service.ClusterState
+	stopped   bool
 }
 
 // execPlan is where and how a command runs.
@@ -141,7 +142,7 @@ func (a *execAPI) workload(ctx context.Context, name string) (w execWorkload, er
 	if err != nil {
 		return w, err
 	}
-	w.cluster = cs
+	w.cluster, w.stopped = cs, s.Stopped()
 	if w.revisions, err = state.WorkloadRevisions(ctx, a.Store, name); err != nil {
 		return w, err
 	}
@@ -237,6 +238,8 @@ func (w execWorkload) selectInstance(hosts []fleet.HostState, wanted string) (be
 		return nil, t, problem
 	case wanted != "":
 		return nil, t, errcode.New(errcode.NotFound, "run `fairlead status "+name+"`", "%s has no instance %q", name, wanted)
+	case w.stopped:
+		return nil, t, errcode.New(errcode.Unavailable, hint, "%s is stopped", name).WithReason(reasonNoInstance)
 	}
 	return nil, t, errcode.New(errcode.Unavailable, hint, "%s has no running instance", name).WithReason(reasonNoInstance)
 }

@@ -74,7 +74,7 @@ func (a *serviceAPI) GetStatus(ctx context.Context, req *fairleadv1.GetStatusReq
 			out.Notes = append(out.Notes, conditionsProto(service.LimitWarnings(r, cluster))...)
 		}
 	}
-	out.Notes = append(out.Notes, conditionsProto(d.SleepWarnings(cluster), d.ListenerWarnings(catalog, cluster))...)
+	out.Notes = append(out.Notes, conditionsProto(d.StoppedNotice(), d.SleepWarnings(cluster), d.ListenerWarnings(catalog, cluster))...)
 	if !d.Deleted {
 		out.Notes = append(out.Notes, conditionsProto(a.brokenRoutes(ctx, name))...)
 	}

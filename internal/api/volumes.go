@@ -252,7 +252,8 @@ func (a volumeAPI) DeleteVolume(ctx context.Context, req *pb.DeleteVolumeRequest
 	case v.Host == "" && !v.Declared:
 		return nil, errNoVolume(name)
 	case len(s.users[name]) > 0 && (!lost || !req.GetForce()):
-		hint := "delete them, or deploy them without the volume"
+		hint := "delete them, or deploy them without the volume; to replace its data instead, stop them and run `fairlead volume import " +
+			name + " FILE --force`"
 		if lost {
 			hint = "it has no data; to let them start with a new one, add --force"
 		}

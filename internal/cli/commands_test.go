@@ -88,7 +88,7 @@ func TestRun_ExitCodes(t *testing.T) {
 		{"deploy hello python3", ExitInvalid},
 		{"deploy Hello -- python3", ExitInvalid},
 		{"deploy hello -- ./no-such-file", ExitInvalid},
-		{"scale hello 0", ExitInvalid},
+		{"scale hello 10001", ExitInvalid},
 		{"scale hello two", ExitInvalid},
 		{"scale hello 4294967298", ExitInvalid}, // truncates to 2 in 32 bits
 		{"deploy hello --instances 4294967298", ExitInvalid},
@@ -269,7 +269,7 @@ func TestRun_InputErrorsHaveHints(t *testing.T) {
 		t.Fatal(stderr)
 	}
 	for _, line := range []string{
-		"nothing", "deploy hello python3", "deploy Hello -- python3", "deploy hello -- ./no-such-file", "scale hello 0", "status helo",
+		"nothing", "deploy hello python3", "deploy Hello -- python3", "deploy hello -- ./no-such-file", "scale hello 10001", "status helo",
 		"traffic hello LATEST=90", "traffic hello LATEST", "rollback hello --to hello-00009",
 		"cluster gateways retire unknown", "cluster hosts retire nobody", "token create --role king", "deploy other",
 	} {

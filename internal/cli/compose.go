@@ -92,19 +92,19 @@ func expandShortName(inv *invocation, command *kong.Node) error {
 	}
 	arg := command.Positional[0].Target
 	short, rest, qualified := strings.Cut(arg.String(), "/")
+	if short == "service" && qualified && command.Positional[0].Name == "name" { // this command takes no other kind
+		arg.SetString(rest)
+		return nil
+	}
 	if short == "" || qualified && (apikind.Lookup(short) != nil || slices.Contains([]string{"pool", "job", "run", "secret", "volume"}, short)) ||
 		command.Name == "get" && inv.opts.Get.Of != "" {
 		return nil
 	}
-	app, origin := inv.env.Getenv("FAIRLEAD_APP"), "$FAIRLEAD_APP"
-	if app == "" {
-		var err error
-		if app, err = compose.ApplicationIn(".", os.Environ()); err != nil {
-			return errcode.New(errcode.Invalid, "set $FAIRLEAD_APP, or use another directory", "cannot tell the Compose file's application: %w", err)
-		}
-		origin = "the Compose file in this directory"
+	app, origin, err := inv.currentApplication()
+	if err != nil {
+		return err
 	}
-	name := app + "-" + strings.NewReplacer("_", "-", ".", "-").Replace(strings.ToLower(short))
+	name := nameInApplication(app, short)
 	if app == "" || naming.CheckServiceName(name) != nil {
 		return nil
 	}
@@ -124,8 +124,48 @@ func expandShortName(inv *invocation, command *kong.Node) error {
 		return err // the short name may belong to another workload
 	}
 	if owner == app {
-		fmt.Fprintf(inv.env.Stderr, "Using %s, because of %s.\n", name, origin)
-		arg.SetString(strings.TrimSuffix(name+"/"+rest, "/"))
+		arg.SetString(strings.TrimSuffix(inv.useFullName(name, origin)+"/"+rest, "/"))
 	}
 	return nil
+}
+
+// currentApplication returns the application in which short names are looked up, or "", and what selects it.
+func (inv *invocation) currentApplication() (app, origin string, err error) {
+	if app = inv.env.Getenv("FAIRLEAD_APP"); app != "" {
+		return app, "$FAIRLEAD_APP", nil
+	}
+	if app, err = compose.ApplicationIn(".", os.Environ()); err != nil {
+		return "", "", errcode.New(errcode.Invalid, "set $FAIRLEAD_APP, or use another directory", "cannot tell the Compose file's application: %w", err)
+	}
+	return app, "the Compose file in this directory", nil
+}
+
+func nameInApplication(app, short string) string {
+	return app + "-" + strings.NewReplacer("_", "-", ".", "-").Replace(strings.ToLower(short))
+}
+
+// useFullName tells the user that a short name was expanded to name, and returns that.
+func (inv *invocation) useFullName(name, origin string) string {
+	fmt.Fprintf(inv.env.Stderr, "Using %s, because of %s.\n", name, origin)
+	return name
+}
+
+// expandSecretName returns the name of the current application's secret if only that exists, and otherwise short.
+// A secret that is marked as external keeps its name.
+func (inv *invocation) expandSecretName(cl *client, short string) (string, error) {
+	app, origin, err := inv.currentApplication()
+	if err != nil || app == "" {
+		return short, err
+	}
+	resp, err := cl.secrets.ListSecrets(inv.ctx, &fairleadv1.ListSecretsRequest{})
+	if err = apiError(err); err != nil && !errors.Is(err, errcode.Forbidden) {
+		return "", err
+	}
+	exists := func(name string) bool {
+		return slices.ContainsFunc(resp.GetSecrets(), func(s *fairleadv1.Secret) bool { return s.GetName() == name })
+	}
+	if full := nameInApplication(app, short); exists(full) && !exists(short) {
+		return inv.useFullName(full, origin), nil
+	}
+	return short, nil
 }

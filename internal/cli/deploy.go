@@ -306,8 +306,8 @@ func (cmd *deployCmd) selectKind(base *fairleadv1.Service) error {
 		}
 	}
 	switch n := cmd.Instances; {
-	case n != nil && (*n < 0 || *n == 0 && !cmd.Pool):
-		return errcode.New(errcode.Invalid, "set --instances to 1 or more", "invalid instance count %d", *n)
+	case n != nil && *n < 0:
+		return errcode.New(errcode.Invalid, "set --instances to 0 or more", "invalid instance count %d", *n)
 	case !cmd.Pool && (cmd.Queue != nil || cmd.Autoscaling.TargetBacklog != nil):
 		return errcode.New(errcode.Invalid, "to create a pool, add --pool", "--queue and --target-backlog apply only to a worker pool")
 	case cmd.Pool && (cmd.Readiness != nil || cmd.NoTraffic || cmd.Tag != "" || cmd.Verify):

@@ -31,6 +31,9 @@ var healthReasons = map[service.HealthReason]string{
 
 // healthStateText formats a service's health and its reason, such as "down (host unreachable)".
 func healthStateText(h *fairleadv1.ServiceHealth) string {
+	if h.GetReasonCode() == string(service.ReasonStopped) {
+		return "stopped"
+	}
 	text := strings.ToLower(strings.TrimPrefix(h.GetState().String(), "HEALTH_STATE_"))
 	if code := h.GetReasonCode(); code != "" {
 		text += " (" + cmp.Or(healthReasons[service.HealthReason(code)], code) + ")"

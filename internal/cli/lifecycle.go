@@ -7,7 +7,7 @@ import (
 
 type scaleCmd struct {
 	Name      string `arg:"" noun:"service" help:"Name of the service or pool."`
-	Instances *int32 `arg:"" optional:"" help:"Fixed number of instances. Turns autoscaling off."`
+	Instances *int32 `arg:"" optional:"" help:"Fixed number of instances; 0 stops it. Turns autoscaling off."`
 
 	Autoscaling autoscalingFlags `embed:"" group:"Autoscaling"`
 	waitFlags

@@ -26,14 +26,15 @@ type secretSetCmd struct {
 }
 
 func (cmd *secretSetCmd) Run(c *invocation, cl *client) error {
-	if err := service.CheckSecretName(cmd.Name); err != nil {
+	name, err := c.expandSecretName(cl, cmd.Name)
+	if err = cmp.Or(err, service.CheckSecretName(name)); err != nil {
 		return err
 	}
 	values, err := cmd.readValues(c.env.Stdin)
 	if err != nil {
 		return err
 	}
-	return setSecret(c, cl, cmd.Name, values)
+	return setSecret(c, cl, name, values)
 }
 
 func setSecret(c *invocation, cl *client, secret string, values service.SecretValues) error {

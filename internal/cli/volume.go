@@ -50,7 +50,40 @@ func listVolumes(c *invocation, cl *client) error {
 }
 
 type volumeArg struct {
-	Name string `arg:"" help:"Name of the volume."`
+	Name string `arg:"" help:"Name of the volume. volume/NAME is never taken for a short name."`
+}
+
+// resolve replaces a short name with that of the current application's volume. It never does so for a command that
+// removes data, which must name the volume.
+func (a *volumeArg) resolve(c *invocation, cl *client, removesData bool) error {
+	name, exact := strings.CutPrefix(a.Name, "volume/")
+	if a.Name = name; exact {
+		return nil
+	}
+	app, origin, err := c.currentApplication()
+	if err != nil || app == "" {
+		return err
+	}
+	resp, err := cl.volumes.ListVolumes(c.ctx, &pb.ListVolumesRequest{})
+	if err != nil {
+		return apiError(err)
+	}
+	exists := func(name string) bool {
+		return slices.ContainsFunc(resp.GetVolumes(), func(v *pb.VolumeStatus) bool { return v.GetName() == name })
+	}
+	switch full := nameInApplication(app, name); {
+	case !exists(full):
+		if !exists(name) && !strings.HasPrefix(name, app+"-") {
+			fmt.Fprintf(c.env.Stderr, "Using %s. A volume of application %s would be named %s.\n", name, app, full)
+		}
+	case exists(name):
+		return errcode.New(errcode.Invalid, "write "+full+" or volume/"+name, "%s may mean two volumes, because of %s", name, origin)
+	case removesData:
+		return errcode.New(errcode.Invalid, "write "+full, "this command removes data, so it needs the volume's full name; nothing was changed")
+	default:
+		a.Name = c.useFullName(full, origin)
+	}
+	return nil
 }
 
 type volumeExportCmd struct {
@@ -60,6 +93,9 @@ type volumeExportCmd struct {
 }
 
 func (cmd *volumeExportCmd) Run(c *invocation, cl *client) error {
+	if err := cmd.resolve(c, cl, false); err != nil {
+		return err
+	}
 	if _, isTerminal := c.env.Stdout.(terminalWriter); cmd.File == "-" && isTerminal {
 		return errcode.New(errcode.Invalid, "name a file, or redirect the output", "cannot write an archive to a terminal")
 	} else if cmd.File == "-" {
@@ -109,6 +145,9 @@ type volumeImportCmd struct {
 }
 
 func (cmd *volumeImportCmd) Run(c *invocation, cl *client) error {
+	if err := cmd.resolve(c, cl, cmd.Force); err != nil {
+		return err
+	}
 	source := c.env.Stdin
 	if cmd.Source != "-" {
 		f, err := os.Open(cmd.Source)
@@ -183,6 +222,9 @@ type volumeDeleteCmd struct {
 }
 
 func (cmd *volumeDeleteCmd) Run(c *invocation, cl *client) error {
+	if err := cmd.resolve(c, cl, true); err != nil {
+		return err
+	}
 	req := &pb.DeleteVolumeRequest{Volume: cmd.Name, Force: cmd.Force}
 	return callAndPrint(c, cl.volumes.DeleteVolume, req, func(*pb.DeleteVolumeResponse) { c.out.line("volume %s deleted", cmd.Name) })
 }

@@ -35,7 +35,7 @@ type class struct {
 // usually clear by themselves, or precede one of these, so a receiver must ask for them.
 var needPerson = []alert.Reason{
 	"ReleaseRolledBack", "NeedsOperator", "CrashLoop", "ScheduledJobFailed", "HostUnreachable", "GatewayUnreachable",
-	"InstanceQuarantined", "SourceFailing", "CertificateExpiring", "CAExpiring", ReasonReceiverFailing,
+	"InstanceQuarantined", "SourceFailing", "CertificateExpiring", "CAExpiring", "VolumeDataLost", ReasonReceiverFailing,
 }
 
 // allReasons is the element of a receiver's reasons that selects every warning.
@@ -101,6 +101,8 @@ var classes = map[alert.Reason]class{
 	"HostPartitioned":       {Warning, time.Minute, "host", "host-problem"},
 	"HostRevoked":           {Warning, time.Minute, "host", "host-problem"},
 	"HostUnhealthy":         {Warning, time.Minute, "host", "host-problem"},
+	"VolumeDataLost":        {Warning, time.Minute, "volume", "host-problem"},
+	"LoopbackAddress":       {Warning, time.Minute, "gateway", "host-problem"},
 	"HostUnschedulable":     {Warning, 30 * time.Second, "host", "host-problem"},
 	"InvalidAssignment":     {Warning, time.Minute, "host", "host-problem"},
 	"GatewayUnreachable":    {Warning, time.Minute, "gateway", "gateway-problem"},

@@ -292,8 +292,8 @@ shop-adminer visibility = cluster-local`,
 	}, {
 		name:     "a loopback port for a reverse proxy",
 		archive:  `services: {base: &b {image: a}, web: {<<: *b, ports: ["127.0.0.1:80:3000"]}, off: {image: a, scale: 0}}`,
-		want:     "shop-web port = 3000\nshop-web visibility =\nshop-base kind =\nshop-off kind =",
-		problems: "NoEffect services.base\nNoEffect services.off\nDiffers services.web.ports",
+		want:     "shop-web port = 3000\nshop-web visibility =\nshop-base kind =\nshop-off kind = pool\nshop-off instances = 0",
+		problems: "NoEffect services.base\nDiffers services.off\nDiffers services.web.ports",
 	}, {
 		name:     "no port for a reverse proxy",
 		options:  Options{Application: "blog"},

@@ -295,8 +295,9 @@ func (t *translator) nameVolumes() {
 func (t *translator) writers(volume string) (all, lasting int) {
 	for _, w := range t.workloads {
 		if slices.ContainsFunc(w.mounts, func(m mount) bool { return m.volume == volume && !m.readOnly }) {
-			if all += w.GetScale(); w.kind != service.JobWorkload {
-				lasting += w.GetScale()
+			n := max(w.GetScale(), 1) // stopping one writer must not change the others
+			if all += n; w.kind != service.JobWorkload {
+				lasting += n
 			}
 		}
 	}
@@ -318,7 +319,7 @@ func (t *translator) addMounts(w *workload, pod, container, settings object) {
 			if all, lasting := t.writers(name); all > 1 && !m.readOnly {
 				shared = append(shared, name)
 				// Sharing with a job or a backup must not let two revisions of a database open the same files.
-				if w.kind != service.JobWorkload && w.GetScale() == 1 && (lasting == 1 || w.server.port != 0) {
+				if w.kind != service.JobWorkload && w.GetScale() <= 1 && (lasting == 1 || w.server.port != 0) {
 					settings["handover"] = service.HandoverExclusive
 				}
 			}

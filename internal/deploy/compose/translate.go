@@ -147,7 +147,7 @@ func (t *translator) addWorkloads() {
 			t.add(manifest.Invalid, w.at("x-fairlead"), "%s", strings.Join(strings.Fields(err.Error()), " "))
 		}
 		switch {
-		case w.GetScale() == 0:
+		case w.GetScale() == 0 && (t.isOneShot(w) || t.isOnlyBase(w)): // a service or pool is deployed, but stopped
 			t.add(manifest.NoEffect, w.at(""), "is skipped, because it has 0 replicas")
 			continue
 		case t.isOnlyBase(w):

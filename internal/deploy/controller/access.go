@@ -34,7 +34,7 @@ func (sc *storeCache) exposureRecord(name string) service.Doc[policy.Exposure] {
 }
 
 // changesPublishedSettings reports whether the update changes the visibility, protocol, labels, application
-// or sleep state of a routed service. These are published with the routes, but derived from other records.
+// or sleep state of a routed service, or stops or starts it. These are published with the routes, but derived from other records.
 func (u *cacheUpdate) changesPublishedSettings() bool {
 	for name, after := range u.edited {
 		before := u.original[name]
@@ -42,7 +42,7 @@ func (u *cacheUpdate) changesPublishedSettings() bool {
 			continue
 		}
 		if before.ClusterLocal() != after.ClusterLocal() || before.Protocol() != after.Protocol() ||
-			before.Catalog.Value.Sleep.Asleep() != after.Catalog.Value.Sleep.Asleep() ||
+			before.Catalog.Value.Sleep.Asleep() != after.Catalog.Value.Sleep.Asleep() || before.Stopped() != after.Stopped() ||
 			publishedApplication(before) != publishedApplication(after) ||
 			!maps.Equal(before.EffectiveDesired().Labels, after.EffectiveDesired().Labels) {
 			return true
@@ -94,7 +94,7 @@ func (s State) ViewAttributes(service string, a view.Attributes, gateways routin
 	if drain := limits.Drain; drain > 0 {
 		a.DrainSeconds = int((drain + time.Second - 1) / time.Second)
 	}
-	a.ScaledToZero = snapshot.Catalog.Value.Sleep.Asleep()
+	a.ScaledToZero = snapshot.Catalog.Value.Sleep.Asleep() && !snapshot.Stopped()
 	switch s.cache.accessOf(snapshot).Visibility {
 	case routing.Public:
 		a.Gateways = gateways.Public
@@ -125,6 +125,9 @@ func (s State) InstanceCounts(service, revision string) (desired, reached int, o
 	r, c := snapshot.Revision(revision), snapshot.Catalog.Value
 	if !r.Exists() {
 		return 0, 0, false
+	}
+	if snapshot.Starting() {
+		return 0, 0, true // as before its first deploy
 	}
 	if reached = c.Instances; c.Autoscaling.Enabled() || snapshot.Scaling().Autoscaled() {
 		reached = 0 // the autoscaler does not wait for the instances that it adds

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"log/slog"
 	"maps"
+	"net/netip"
 	"slices"
 	"strings"
 	"sync"
@@ -33,6 +34,8 @@ const (
 	ReasonUnreadableRecord     alert.Reason = "UnreadableRecord"
 	ReasonStoreRestored        alert.Reason = "StoreRestored"
 	ReasonRestorePending       alert.Reason = "RestorePending"
+	ReasonVolumeDataLost       alert.Reason = "VolumeDataLost"
+	ReasonLoopbackAddress      alert.Reason = "LoopbackAddress"
 	ReasonNeedsOperator        alert.Reason = "NeedsOperator"
 )
 
@@ -41,7 +44,8 @@ func (c *Controller) Alerts() alert.List {
 	out := c.restoreAlert.list()
 	if t := c.term.Load(); t != nil {
 		out = slices.Concat(out, t.members.alerts.list(), t.recovery.alerts.list(), t.hostMonitor.alerts.list())
-		out = append(out, unschedulableAlerts(t.cluster.clusterState())...)
+		cs := t.cluster.clusterState()
+		out = slices.Concat(out, unschedulableAlerts(cs), t.cache.volumeAlerts(cs), loopbackAlerts(cs))
 		out = t.recovery.addOrphanAlerts(out)
 		unhealthy := t.cluster.unhealthyHosts()
 		out = append(out, slices.DeleteFunc(t.cluster.failures.Alerts(""), func(a alert.Alert) bool { return unhealthy[a.Details["host"]] != "" })...)
@@ -221,6 +225,26 @@ func hostAlerts(cache *storeCache, w *service.ClusterState, termAge time.Duratio
 		}
 	}
 	return out, unreachable
+}
+
+// loopbackAlerts returns an alert for each gateway that a host on another machine cannot reach.
+func loopbackAlerts(cs *service.ClusterState) (out alert.List) {
+	remote := ""
+	for name, h := range cs.Hosts {
+		if ip, err := netip.ParseAddr(h.IP); err == nil && !ip.IsLoopback() && h.Connected && !h.Local {
+			remote = max(remote, name)
+		}
+	}
+	if remote == "" {
+		return nil
+	}
+	for _, g := range cs.Gateways {
+		if a, err := netip.ParseAddrPort(g.HostAddress); err == nil && a.Addr().IsLoopback() {
+			out.Add(ReasonLoopbackAddress, "Gateway {gateway} accepts hosts only at {address}, so it sends no requests to host {host}. "+
+				"Restart it, or `fairlead up`, with --host-listen IP:PORT.", g.Name, g.HostAddress, remote)
+		}
+	}
+	return out
 }
 
 // unschedulableAlerts returns an alert for each host that refuses new instances, as it does when its

@@ -48,6 +48,10 @@ func TestManagedVolume_ExistsOnOneHostOnly(t *testing.T) {
 			if err := r.leader.DrainHost(r.t.Context(), "b", true); err != nil {
 				r.t.Fatal(err)
 			}
+			time.Sleep(time.Minute)
+			if a := r.leader.ClusterState().DrainStatus("b"); a.Reason != "DrainBlocked" || a.Details["volume"] != "x" {
+				r.t.Errorf("the drain's status does not name the volume: %v", a)
+			}
 		}, 2, "b"},
 		"host returns": {func(r *volumeFixture) {
 			onB(r)
@@ -101,6 +105,10 @@ func TestManagedVolume_ExistsOnOneHostOnly(t *testing.T) {
 					if len(h.ManagedVolumes) > 0 {
 						copies = append(copies, h.Name)
 					}
+				}
+				lost := name == "host retired" || name == "host lost its disk"
+				if got := r.leader.hasAlert("VolumeDataLost"); got != lost {
+					t.Errorf("VolumeDataLost is active = %t", got)
 				}
 				running := r.hosts.Running()
 				if len(running) != tc.running || strings.Join(copies, "") != tc.copies && (tc.copies != "1" || len(copies) != 1) {

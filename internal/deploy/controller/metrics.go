@@ -25,6 +25,8 @@ type metrics struct {
 	unreachableHosts prometheus.Gauge
 	crashingPools    prometheus.Gauge
 
+	unavailableVolumes prometheus.Gauge
+
 	sleeps, wakeUps  *prometheus.CounterVec
 	sleepingServices prometheus.Gauge
 }
@@ -60,6 +62,8 @@ func newMetrics(r *prometheus.Registry) *metrics {
 		unreachableHosts: gauge("unreachable_hosts", "Hosts that are unreachable and not retired."),
 		crashingPools:    gauge("crash_looping_pools", "Worker pools with an instance that keeps exiting."),
 
+		unavailableVolumes: gauge("unavailable_volumes", "Managed volumes whose host is unreachable or retired, or has lost their data."),
+
 		sleeps:           counter("sleeps_total", "Times that an idle service began to scale to zero."),
 		wakeUps:          counter("wakeups_total", "Times that a service stopped being scaled to zero, by reason code.", "reason"),
 		sleepingServices: gauge("sleeping_services", "Services that are scaled to zero."),
@@ -67,7 +71,7 @@ func newMetrics(r *prometheus.Registry) *metrics {
 }
 
 func (m *metrics) setLeader(isLeader bool) {
-	for _, g := range []prometheus.Gauge{m.isLeader, m.failedReleases, m.unreachableHosts, m.crashingPools, m.sleepingServices} {
+	for _, g := range []prometheus.Gauge{m.isLeader, m.failedReleases, m.unreachableHosts, m.crashingPools, m.sleepingServices, m.unavailableVolumes} {
 		g.Set(0)
 	}
 	if isLeader {

@@ -226,7 +226,7 @@ func (r *reconciler) reportFailures() {
 
 // updateWorkloadGauges counts the failed releases and the pools whose instances keep exiting.
 func (r *reconciler) updateWorkloadGauges() {
-	cs := sync.OnceValue(r.cluster.clusterState) // not needed without pools
+	cs := sync.OnceValue(r.cluster.clusterState) // not needed without pools or volumes
 	failed, crashing := 0, 0
 	for _, s := range r.cache.serviceSnapshots() {
 		if _, ok := s.Operations().FailedRelease(); ok {
@@ -238,6 +238,7 @@ func (r *reconciler) updateWorkloadGauges() {
 	}
 	r.metrics.failedReleases.Set(float64(failed))
 	r.metrics.crashingPools.Set(float64(crashing))
+	r.metrics.unavailableVolumes.Set(float64(len(r.cache.volumeProblems(cs))))
 }
 
 // prune drops the state of deleted services, revisions and sagas.

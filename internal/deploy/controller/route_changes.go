@@ -93,7 +93,7 @@ func (sc *storeCache) routeLocked(name string) (routing.Route, bool) {
 // sessionSplitLocked returns the result of [service.Routing.SessionSplit] if the service has session affinity.
 func (sc *storeCache) sessionSplitLocked(s *service.Snapshot, route routing.Route) (_ routing.Split, ok bool) {
 	hasAffinity := func(p routing.Split) bool { return s.Revision(p.Revision).Value.Template.SessionAffinity }
-	if !slices.ContainsFunc(route.Splits, hasAffinity) && !sc.access.SessionAffinity(s.Service) && !sc.rules.hasAffinity(s.Service) {
+	if s.Stopped() || !slices.ContainsFunc(route.Splits, hasAffinity) && !sc.access.SessionAffinity(s.Service) && !sc.rules.hasAffinity(s.Service) {
 		return routing.Split{}, false
 	}
 	return s.Routing().SessionSplit(route)

@@ -7,6 +7,7 @@ import (
 	"maps"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
@@ -154,6 +155,9 @@ func (sc *scaleSaga) recordCount(ctx context.Context, r *saga.Run) error {
 	}
 	c := s.Catalog
 	c.Value.Instances, c.Value.Autoscaling = n, s.EffectiveDesired().Autoscaling
+	if s.Stopped() {
+		c.Value.Warm, c.Value.WarmUntil = "", time.Time{}
+	}
 	r.SetText("saved the instance count")
 	r.Stage(putCatalog(c), requireUnchanged(service.KindDesired, sc.op.service, s.Desired))
 	return nil
@@ -173,5 +177,26 @@ func (sc *scaleSaga) stopSurplusInstances(ctx context.Context, r *saga.Run) erro
 		r.Stage(putRevision(service.Doc[service.Revision]{Value: left, Version: rev.Version}))
 	}
 	r.SetText("%s stopped", plural(stopped, "instance"))
+	if sc.op.snapshot().Stopped() {
+		return sc.finishStop(ctx, r)
+	}
 	return nil
+}
+
+// finishStop also stops the revisions without traffic, and waits for the processes to exit, because the operator's
+// next command may need their volumes.
+func (sc *scaleSaga) finishStop(ctx context.Context, r *saga.Run) error {
+	limit := commandTimeout
+	for _, doc := range sc.op.snapshot().Revisions {
+		limit = max(limit, doc.Value.Template.StopTime()+commandTimeout)
+		if doc.Value.State != service.RevisionServing {
+			continue // it belongs to a deploy
+		}
+		if err := sc.stopper.stopIfUnused(ctx, r, doc.Value.Name, "the service is stopped"); err != nil {
+			return err
+		}
+	}
+	return sc.op.awaitAtMost(ctx, r, limit, func() (bool, time.Duration, error) {
+		return !sc.op.snapshot().HasExitingProcess(sc.op.clusterState()), pollInterval, nil
+	})
 }

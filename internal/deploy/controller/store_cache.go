@@ -310,15 +310,19 @@ func (sc *storeCache) hostNames() []string {
 }
 
 // publishedRoute returns the service's route table entry. It returns false if the route is unknown,
-// or is being held back because the store was restored from a backup.
-func publishedRoute(s *service.Snapshot) (routing.Route, bool) {
+// or is being held back because the store was restored from a backup. The entry of a stopped service
+// has no splits, so that its requests are refused instead of queued.
+func publishedRoute(s *service.Snapshot) (r routing.Route, known bool) {
 	if s.Routes.Exists() {
-		r := s.Routes.Value.Current
+		r, known = s.Routes.Value.Current, !s.Routes.Value.Withheld
 		r.Sequence = s.Routes.Version
-		return r, !s.Routes.Value.Withheld
+	} else {
+		r, known = s.Routing().FallbackRoute()
+		r.Sequence = s.Routing().CorruptRoutes().Version
 	}
-	r, known := s.Routing().FallbackRoute()
-	r.Sequence = s.Routing().CorruptRoutes().Version
+	if s.Stopped() {
+		r.Splits = nil
+	}
 	return r, known
 }
 

@@ -110,7 +110,7 @@ func (t *trafficSaga) recordTraffic(ctx context.Context, r *saga.Run) error {
 	c.Value = s.UpdatedCatalog(shares, latest, time.Now(), t.op.rollbackWindow)
 	c.Value.HostNames = s.DesiredFor(latest).AllHostNames()
 	r.Stage(putCatalog(c), requireUnchanged(service.KindRoutes, t.op.service, s.Routes), requireUnchanged(service.KindDesired, t.op.service, s.Desired))
-	if rev := s.Revision(service.Primary(shares)); s.IsPool() && rev.Value.State != service.RevisionServing { // it needed no instances
+	if rev := s.Revision(service.Primary(shares)); (s.IsPool() || s.Stopped()) && rev.Value.State != service.RevisionServing { // it needed no instances
 		rev.Value.State, rev.Value.Reason, rev.Value.Code = service.RevisionServing, "", ""
 		r.Stage(putRevision(rev))
 	}

@@ -14,6 +14,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/deploy/state"
+	"github.com/fairlead-platform/fairlead/internal/schema/alert"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
 )
 
@@ -21,6 +22,36 @@ func (sc *storeCache) volume(name string) service.Doc[service.Volume] {
 	sc.mu.Lock()
 	defer sc.mu.Unlock()
 	return sc.volumes[name]
+}
+
+// volumeProblems returns the [service.ClusterState.VolumeProblem] of each managed volume that has one.
+func (sc *storeCache) volumeProblems(state func() *service.ClusterState) map[string]string {
+	sc.mu.Lock()
+	volumes := maps.Clone(sc.volumes)
+	sc.mu.Unlock()
+	out := map[string]string{}
+	for name, v := range volumes {
+		if !v.Value.Managed {
+			continue
+		}
+		cs := state()
+		unknown := cs.HostsArriving && !cs.Hosts[v.Value.Host].Reported
+		if problem := cs.VolumeProblem(name); problem != "" && !unknown {
+			out[name] = problem
+		}
+	}
+	return out
+}
+
+// volumeAlerts returns an alert for each managed volume whose data is gone. An unreachable host has its own.
+func (sc *storeCache) volumeAlerts(cs *service.ClusterState) (out alert.List) {
+	for name, problem := range sc.volumeProblems(func() *service.ClusterState { return cs }) {
+		if v := cs.Volume(name); problem != service.VolumeHostUnreachable {
+			out.Add(ReasonVolumeDataLost, "The data of volume {volume} was on host {host}, and is gone ({cause}): {advice}.",
+				name, v.Host, problem, v.LostDataHint(name))
+		}
+	}
+	return out
 }
 
 // volumesOfHosts returns what hosts declare and report about volumes. Only a connected host can reveal a managed

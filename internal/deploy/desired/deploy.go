@@ -190,7 +190,9 @@ func setTraffic(newState *service.Desired, d Deployment, revisions []service.Rev
 
 func noOpDeployMessage(d service.Desired, catalog service.Catalog) string {
 	text := fmt.Sprintf("%s is already up to date; nothing was changed (use --force to create a new revision)", catalog.Latest)
-	if usesHostDir(d.Template) {
+	if d.Instances == 0 {
+		text += "; it is stopped until you run `" + d.StartCommand() + "`"
+	} else if usesHostDir(d.Template) {
 		text += fmt.Sprintf("; changes to files in %s are not detected unless you deploy them with --source", d.Template.Dir)
 	}
 	return text

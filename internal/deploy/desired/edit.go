@@ -48,6 +48,9 @@ func (w *Writer) Scale(ctx context.Context, r Request, instances int, a service.
 // Restart requests the replacement of a service's instances and returns the new generation.
 func (w *Writer) Restart(ctx context.Context, r Request) (int32, error) {
 	return w.update(ctx, r, "restart", func(c *change) (service.Desired, error) {
+		if d := c.oldState; d.Instances == 0 {
+			return service.Desired{}, errcode.New(errcode.Invalid, "to start it, run: "+d.StartCommand(), "cannot restart %s: it is stopped", d.Service)
+		}
 		lost, _, _, err := records.Get(ctx, w.Store, service.KindRestore, service.RestoreName)
 		next := c.oldState.Restart(r.Author)
 		next.RestartGeneration = max(next.RestartGeneration, restartOffset(lost)+next.Generation)

@@ -141,6 +141,8 @@ func (e *explainer) summary() alert.Alert {
 		a = unreachableGatewayAlert(e.cluster.Gateways[behind])
 	case len(e.differences()) > 0:
 		a = alert.New("OutOfSync", "{cause}", append(e.unreachableHostAlerts(), e.differences()...)[0].Message)
+	case e.Health.Stopped && len(e.stored.Desired.Value.StoppedNotice()) > 0:
+		return e.stored.Desired.Value.StoppedNotice()[0]
 	case e.Health.Dormant > 0 && len(e.describeSleep()) > 0:
 		return e.describeSleep()[0].Append(" Traffic: {traffic}.", e.formatAppliedTraffic())
 	}

@@ -281,7 +281,9 @@ func (c converter) extensions() {
 	t.ReadyTimeout = cmp.Or(in.ReadyTimeout, t.ReadyTimeout)
 	t.ReleaseCommand, t.ReleaseTimeout = in.Release.Command, in.Release.Timeout
 	c.checkPart("fairlead.release", service.Template{ReleaseCommand: t.ReleaseCommand, ReleaseTimeout: t.ReleaseTimeout})
-	c.out.Instances = cmp.Or(in.Instances, c.out.Instances)
+	if n := in.Instances; n != nil {
+		c.out.Instances, c.out.zeroInstances = *n, *n == 0
+	}
 	var err error
 	c.out.HostNames, err = service.NormalizeHostNames(c.out.Name, in.HostNames)
 	c.check("fairlead.hostNames", err)
@@ -302,10 +304,7 @@ func (c converter) unusedFields() {
 	if path := podPath + ".terminationGracePeriodSeconds"; c.lines[path] != 0 && pod.GracePeriod == 0 {
 		c.add(Differs, path, "0 stands for the default of %s; to kill instances at once, use 0.001", service.DefaultGracePeriod)
 	}
-	if path := "fairlead.instances"; c.lines[path] != 0 && own.Instances == 0 {
-		c.add(NoEffect, path, "0 has no effect; to scale to zero, set the annotation %smin-scale", autoscaling)
-	}
-	if c.scaling.manual && c.out.Instances == 0 && !c.failed() {
+	if c.scaling.manual && c.out.Instances == 0 && !c.out.zeroInstances && !c.failed() {
 		c.add(NoEffect, "metadata.annotations", "manual scaling has no effect without %smanualInstanceCount", cloudRun)
 	}
 }

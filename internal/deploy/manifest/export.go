@@ -27,7 +27,7 @@ func Export(w io.Writer, s *fairleadv1.Service, settings *fairleadv1.ServiceSett
 	doc := serviceDocument{
 		APIVersion: nativeAPIVersion, Kind: "Service", Metadata: exportMetadata(s),
 		Fairlead: fairleadSpec{
-			Source: t.Source, Artifact: t.Artifact, Instances: int(s.GetInstances()), HostNames: s.GetHostNames(),
+			Source: t.Source, Artifact: t.Artifact, Instances: new(int(s.GetInstances())), HostNames: s.GetHostNames(),
 			Protocol: string(t.Protocol), User: t.User, MaxProcesses: int(t.Resources.MaxProcesses),
 			ShmSize: formatMemory(t.Container.ShmBytes),
 			Drain:   t.Drain, ReadyTimeout: t.ReadyTimeout, SessionAffinity: t.SessionAffinity, Release: releaseSpec{t.ReleaseCommand, t.ReleaseTimeout},
@@ -42,7 +42,7 @@ func Export(w io.Writer, s *fairleadv1.Service, settings *fairleadv1.ServiceSett
 	}
 	doc.Fairlead.SharedVolumes = doc.Spec.Template.Spec.sharedVolumes(t)
 	if a := workloadpb.AutoscalingFromProto(s.GetAutoscaling()); a.Enabled() {
-		doc.Fairlead.Instances = 0
+		doc.Fairlead.Instances = nil
 		doc.Spec.Template.Metadata.Annotations = withScalingAnnotations(exportAnnotations(t), a)
 	}
 	for _, target := range s.GetTraffic() {

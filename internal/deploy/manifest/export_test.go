@@ -98,7 +98,7 @@ func drawTemplate(t *rapid.T) service.Template {
 func TestExport_RoundTrip(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		deployed := &fairleadv1.Service{
-			Service: "web", Template: workloadpb.TemplateProto(drawTemplate(t)), Instances: oneOf[int32](t, 1, 3),
+			Service: "web", Template: workloadpb.TemplateProto(drawTemplate(t)), Instances: oneOf[int32](t, 0, 1, 3),
 			HostNames: oneOf(t, nil, []string{"*.example.com"}), ClusterLocal: oneOf(t, false, true),
 			Labels:      oneOf(t, nil, map[string]string{namespaceLabel: "prod", "empty": ""}),
 			Annotations: map[string]string{"note": drawText(t)},

@@ -362,7 +362,7 @@ type fairleadSpec struct {
 	localImageSpec
 	Source        string        `yaml:"source" doc:"A directory to upload, relative to the manifest, or the digest of an uploaded one."`
 	Artifact      string        `yaml:"artifact" doc:"The digest of an uploaded executable. A command with a slash replaces it."`
-	Instances     int           `yaml:"instances" doc:"A fixed count, which overrides the autoscaling annotations. With neither, the current settings are kept."`
+	Instances     *int          `yaml:"instances" doc:"A fixed count, which overrides the autoscaling annotations. 0 stops the service. With neither, the current settings are kept."`
 	HostNames     []string      `yaml:"hostNames" doc:"Host names in addition to NAME.localhost. With a path, such as shop.example.com/api, only the requests below it."`
 	Protocol      string        `yaml:"protocol" enum:"http http2 grpc tcp"`
 	MTLS          bool          `yaml:"mtls" doc:"Encrypt and authenticate all connections to the instances. The program does not change."`

@@ -152,7 +152,6 @@ func TestParse_ReportsProblemsByField(t *testing.T) {
 		{inPod("timeoutSeconds: 5, responseStartTimeoutSeconds: 3"), NoEffect, ".timeoutSeconds"},
 		{inPod("terminationGracePeriodSeconds: 0"), Differs, "terminationGracePeriodSeconds"},
 		{inContainer("ports: [{name: h2c}]") + "\nfairlead: {protocol: http}", NoEffect, "name"},
-		{minimal + "\nfairlead: {instances: 0}", NoEffect, "instances"},
 		{annotated("run.googleapis.com/scalingMode: manual"), NoEffect, "annotations"},
 		{annotated("run.googleapis.com/manualInstanceCount: 2") + "\nfairlead: {instances: 1}", NoEffect, "Count]"},
 		{annotated("serving.knative.dev/progress-deadline: 5m") + "\nfairlead: {readyTimeout: 1m}", NoEffect, "deadline]"},

@@ -81,10 +81,6 @@ func (f *File) addPool(r *report, n *yaml.Node) {
 	annotations := poolAnnotations{r, doc.Metadata.Annotations, doc.Spec.Template.Metadata.Annotations}
 	queue, queuePath := annotations.take(poolQueueKey)
 	backlog := annotations.backlogSettings()
-	disabled := doc.Metadata.Annotations[poolCountKey] == "0"
-	if disabled {
-		doc.Metadata.Annotations[poolCountKey] = "1" // the conversion refuses 0, as for a service
-	}
 	dropPortSettings(r, &doc)
 	ext := doc.Fairlead
 	s := convert(r, serviceDocument{
@@ -98,9 +94,6 @@ func (f *File) addPool(r *report, n *yaml.Node) {
 		},
 	})
 	s.template.Kind, s.template.Queue, s.template.Container.Port = service.PoolWorkload, queue, 0
-	if disabled {
-		s.Instances, s.zeroInstances = 0, true
-	}
 	s.applyBacklogSettings(r, backlog)
 	part := service.Template{Kind: service.PoolWorkload, Queue: queue, Container: service.Container{Image: "image"}}
 	if r.check(queuePath, part.Validate()); !r.failed() {

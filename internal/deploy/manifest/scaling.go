@@ -89,12 +89,11 @@ func (c converter) scalingMode(at, value string) bool {
 }
 
 func (c converter) manualScale(at, value string) bool {
-	if c.doc.Fairlead.Instances != 0 {
+	if c.doc.Fairlead.Instances != nil {
 		c.add(NoEffect, at, "has no effect: fairlead.instances overrides it")
 	}
-	if c.out.Instances = max(c.instanceCount(at, value), 0); value == "0" {
-		c.add(Unsupported, at, "a service cannot be disabled; it needs at least one instance")
-	}
+	n := c.instanceCount(at, value)
+	c.out.Instances, c.out.zeroInstances = max(n, 0), n == 0
 	return false
 }
 
@@ -121,7 +120,7 @@ func (c converter) positiveNumber(at, value string, limit float64) float64 {
 // the concurrency limit are known.
 func (c converter) autoscaling() {
 	in := c.scaling
-	if c.out.Instances != 0 || in.manual {
+	if c.out.Instances != 0 || c.out.zeroInstances || in.manual {
 		for _, at := range in.paths {
 			c.add(NoEffect, at, "has no effect: the instance count is fixed")
 		}

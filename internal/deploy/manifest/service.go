@@ -30,7 +30,7 @@ type Service struct {
 	ImageArchive string
 
 	template      service.Template
-	zeroInstances bool // a pool's Instances is zero, rather than unset
+	zeroInstances bool // Instances is zero, rather than unset
 }
 
 // Template returns the revision template, given the digest of the local program or image, if any.

@@ -66,7 +66,7 @@ func unresolved(s *service.Snapshot) bool {
 	c := &s.Catalog.Value
 	open := []alert.Reason{service.ReasonInconclusive, service.ReasonSuspected, service.ReasonBothFailing}
 	return c.Rollout.Phase == service.PhaseComplete && slices.Contains(open, c.Rollout.Reason) &&
-		c.Serves(c.Rollout.Revision) && s.CurrentRollout().IsCurrent()
+		c.Serves(c.Rollout.Revision) && s.CurrentRollout().IsCurrent() && !s.Stopped()
 }
 
 // otherWatched returns the unverified revisions that have traffic, and that the rollout does not cover.
@@ -74,7 +74,7 @@ func otherWatched(s *service.Snapshot) (names []string) {
 	c := &s.Catalog.Value
 	canceled := c.Rollout.Phase == service.PhaseCanceled && c.Rollout.Reason == service.ReasonAborted
 	for _, p := range c.Traffic {
-		if p.Percent > 0 && (p.Revision != c.Rollout.Revision || canceled) && s.Releases().AwaitsVerification(p.Revision) {
+		if p.Percent > 0 && (p.Revision != c.Rollout.Revision || canceled) && s.Releases().AwaitsVerification(p.Revision) && !s.Stopped() {
 			names = append(names, p.Revision)
 		}
 	}
@@ -236,12 +236,24 @@ func (j *judge) decide() service.Rollout {
 		return j.rollBack(service.ReasonAborted, "an operator aborted its rollout")
 	case j.SetsTraffic() && !j.InEffect():
 		return j.watching() // an operator has set the traffic split
+	case j.s.Stopped():
+		return j.awaitStart()
 	case j.Phase == service.PhaseProgressing:
 		return j.progress()
 	case j.Phase == service.PhaseConfirming && !j.outage.ongoing:
 		return j.confirm()
 	}
 	return j.watch()
+}
+
+// awaitStart holds the rollout of a stopped workload, whose step or watch begins again when it is started.
+func (j *judge) awaitStart() service.Rollout {
+	j.observer.Progress(j.s.Service, j.Revision, "stopped", 0)
+	if j.Phase == service.PhaseConfirming {
+		return j.watching()
+	}
+	j.waiting = j.Phase == service.PhaseProgressing
+	return j.explain(service.ReasonNoTraffic, "%s is judged once %s is started.", j.Revision, j.s.Service)
 }
 
 func (j *judge) revision(name string) service.Revision { return j.s.Revision(name).Value }

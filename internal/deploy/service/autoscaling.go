@@ -95,7 +95,7 @@ func (d Desired) Autoscale(a Autoscaling, author Author) (Desired, error) {
 // apply at once, even while a deploy is pending.
 func (d Desired) withScaling(instances int, a Autoscaling, author Author) (Desired, error) {
 	next := d.nextGenerationSameRollout(author)
-	next.Instances, next.Autoscaling = instances, a
+	next.resize(instances, a)
 	if d.PreviousSettings != nil {
 		before := *d.PreviousSettings
 		before.Instances, before.Autoscaling = instances, a
@@ -110,7 +110,7 @@ func (d *Desired) applyScaling(e DeployEdit) error {
 	case (e.Instances != 0 || e.ZeroInstances) && e.Autoscaling.Enabled():
 		return ErrCountAndAutoscaling
 	case e.Instances != 0 || e.ZeroInstances:
-		d.Instances, d.Autoscaling = e.Instances, Autoscaling{}
+		d.resize(e.Instances, Autoscaling{})
 	case e.Autoscaling.Enabled():
 		d.Instances, d.Autoscaling = max(e.Autoscaling.Min, 1), e.Autoscaling
 	}

@@ -37,18 +37,8 @@ func (d Desired) Validate() error {
 	if err := cmp.Or(CheckApplication(d.Service, d.Template.Application), d.checkPool(), d.Autoscaling.validate(d.Template)); err != nil {
 		return err
 	}
-	// A service needs an instance: routes cannot fail requests immediately, so clients would wait
-	// until they time out.
-	least := 1
-	if d.IsPool() {
-		least = 0
-	}
-	if d.Instances < least || d.Instances > MaxInstances {
-		hint := ""
-		if d.Instances < 1 && !d.IsPool() {
-			hint = "a service needs at least one instance; to remove it, run: fairlead delete " + d.Service
-		}
-		return naming.Invalidf(hint, "invalid instance count %d: must be between %d and %d", d.Instances, least, MaxInstances)
+	if d.Instances < 0 || d.Instances > MaxInstances {
+		return naming.Invalidf("", "invalid instance count %d: must be between 0 and %d", d.Instances, MaxInstances)
 	}
 	return cmp.Or(
 		d.checkHostNames(), naming.CheckLabels(d.Labels), naming.CheckAnnotations(d.Annotations),

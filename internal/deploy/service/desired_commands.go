@@ -454,7 +454,7 @@ func Abort(d Desired, c Catalog, revs []Revision, sagas []saga.Record) (Desired,
 		return Desired{}, naming.Invalidf("to see whether there is a revision to roll back to, run: "+
 			"fairlead rollout history "+d.Service, "service %s has no operation in progress to abort", d.Service)
 	}
-	hadCount := c.Instances > 0 || d.IsPool() && c.Latest != ""
+	hadCount := c.Instances > 0 || c.Latest != ""
 	if kinds[WorkScale] && len(kinds) == 1 && (!hadCount || c.Instances == d.Instances && c.Autoscaling == d.Autoscaling) {
 		return Desired{}, naming.Invalidf("set the instance count explicitly: "+d.Template.Kind.Command("scale")+" "+d.Service+" N",
 			"cannot abort scaling service %s to %d instances: there is no previous count to restore", d.Service, d.Instances)

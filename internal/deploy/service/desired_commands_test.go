@@ -237,13 +237,15 @@ func TestAbort_RestoresInstanceCount(t *testing.T) {
 	if err != nil || next.Instances != 2 || next.AbortedGeneration != 7 || next.Template.Command[0] != d.Template.Command[0] {
 		t.Errorf("%+v, %v", next, err)
 	}
-	for _, reached := range []int{0, 5} {
-		c.Instances = reached
-		_, err := Abort(d, c, revs, open)
-		var input *naming.InputError
-		if !errors.As(err, &input) || !strings.Contains(input.Problem, "no previous count") || !strings.Contains(input.Hint, "fairlead scale s N") {
-			t.Errorf("with %d instances in the catalog: %v", reached, err)
-		}
+	c.Instances = 0
+	if next, err := Abort(d, c, revs, open); err != nil || next.Instances != 0 {
+		t.Errorf("an aborted start leaves %d instances: %v", next.Instances, err)
+	}
+	c.Instances = 5
+	_, err = Abort(d, c, revs, open)
+	var input *naming.InputError
+	if !errors.As(err, &input) || !strings.Contains(input.Problem, "no previous count") || !strings.Contains(input.Hint, "fairlead scale s N") {
+		t.Errorf("with the count already recorded: %v", err)
 	}
 }
 

@@ -70,6 +70,7 @@ func Deploy(current *Desired, name string, request DeployEdit, catalog Catalog, 
 	if err := next.applyScaling(request); err != nil {
 		return Desired{}, err
 	}
+	next.startWithDeploy(catalog, revs)
 	if request.Force != "" {
 		next.Force = request.Force
 	}

@@ -201,10 +201,17 @@ func TestDesired_EditsReturnNextGeneration(t *testing.T) {
 	if err != nil || scaled.Instances != 5 || scaled.Generation != 8 || scaled.By != "ann" {
 		t.Errorf("scaled to %+v, %v", scaled, err)
 	}
-	for _, n := range []int{-1, 0, MaxInstances + 1} {
+	for _, n := range []int{-1, MaxInstances + 1} {
 		if _, err := old.Scale(n, at); err == nil {
 			t.Errorf("scaled to %d", n)
 		}
+	}
+	stopped, _ := old.Autoscale(Autoscaling{Min: 2, Max: 9, TargetConcurrency: 5}, at)
+	for range 2 {
+		stopped, _ = stopped.Scale(0, at)
+	}
+	if got := stopped.StartCommand(); got != "fairlead scale "+old.Service+" --min-instances 2 --max-instances 9 --target-concurrency 5" {
+		t.Errorf("the command %q does not restore autoscaling", got)
 	}
 	if r := old.Restart(at); r.RestartGeneration != 8 || r.Generation != 8 {
 		t.Errorf("restarted as %+v", r)

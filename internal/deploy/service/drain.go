@@ -157,8 +157,25 @@ func (cs *ClusterState) DrainStatus(host string) alert.Alert {
 			err = cs.Shortage(name)
 		}
 	}
+	if i := slices.IndexFunc(h.VolumeWriters, func(w fleet.VolumeWriter) bool { return !w.Task && cs.Volume(w.Volume).Managed }); i >= 0 && !h.Leaving {
+		return volumeBlocksDrain(h.VolumeWriters[i].Volume, h.VolumeWriters).Append(" Instances left per service: {instances}.", counts)
+	}
 	if err != nil {
 		return alert.New("DrainBlocked", "Draining is blocked ({cause}): {error}. Instances left per service: {instances}.", reason, err, counts)
 	}
 	return alert.New("HostDraining", "Moving instances to other hosts ({cause}). Instances left per service: {instances}.", reason, counts)
+}
+
+// volumeBlocksDrain says how to move a managed volume, which keeps its writers on a draining host.
+func volumeBlocksDrain(volume string, writers []fleet.VolumeWriter) alert.Alert {
+	var stops []string
+	for _, w := range writers {
+		if w.Volume == volume && !w.Task {
+			stops = append(stops, "`fairlead scale "+w.Service+" 0`")
+		}
+	}
+	slices.Sort(stops)
+	return alert.New("DrainBlocked", "Draining is blocked by volume {volume}, whose data is on this host. To move it, run {stop}, "+
+		"`fairlead volume export {volume} FILE` and `fairlead volume import {volume} FILE --force --host HOST`, then scale up again.",
+		volume, slices.Compact(stops))
 }

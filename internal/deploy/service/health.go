@@ -35,6 +35,7 @@ const (
 	ReasonInstancesNotReady   HealthReason = "InstancesNotReady"
 	ReasonNoEvidence          HealthReason = "NoEvidence"
 	ReasonScaledToZero        HealthReason = "ScaledToZero"
+	ReasonStopped             HealthReason = "Stopped"
 )
 
 // InstanceHealth classifies one desired instance. Higher values are better.
@@ -80,8 +81,9 @@ type Health struct {
 	Restoring bool
 	// NoRevision is true if no revision has traffic yet.
 	NoRevision bool
-	// Stopped is true for a pool that has no instances on purpose.
-	Stopped bool
+	// Stopped is true if the workload has no instances because its count is zero. Idle is true for an autoscaled
+	// pool that has none for lack of tasks.
+	Stopped, Idle bool
 	// NoneEligible is true if health results exist, and none of them shows a healthy instance.
 	NoneEligible bool
 }
@@ -147,7 +149,9 @@ func (h *Health) State() (HealthState, HealthReason) {
 		return impaired, ReasonInstancesOverridden
 	case h.Unknown > 0:
 		return HealthUnknown, ReasonNoEvidence
-	case h.Stopped:
+	case h.Stopped && h.Healthy == 0: // other sources may have instances
+		return HealthReady, ReasonStopped
+	case h.Idle:
 		return HealthReady, ReasonNoInstances
 	case h.Healthy == 0 && h.Dormant > 0:
 		return HealthReady, ReasonScaledToZero
@@ -177,7 +181,9 @@ func DeployedHealth(c Catalog, revisions []Revision, cs *ClusterState, verdicts 
 			continue
 		}
 		h.NoRevision = false
-		h.Stopped = r.Template.Kind == PoolWorkload && len(r.Slots) == 0 && (c.Instances == 0 || c.Autoscaling.ScalesToZero())
+		h.Stopped = len(r.Slots) == 0 && c.Instances == 0 &&
+			!slices.ContainsFunc(revisions, func(r Revision) bool { return r.State == RevisionPending && len(r.Slots) > 0 })
+		h.Idle = len(r.Slots) == 0 && r.Template.Kind == PoolWorkload && c.Autoscaling.ScalesToZero()
 		for _, slot := range r.Slots {
 			if revoked && r.Template.MTLS {
 				h.Unhealthy++
@@ -210,7 +216,7 @@ func DeployedHealth(c Catalog, revisions []Revision, cs *ClusterState, verdicts 
 			}
 		}
 	}
-	if h.Desired()+h.Dormant+h.Standby == 0 && !h.NoRevision && !h.Stopped {
+	if h.Desired()+h.Dormant+h.Standby == 0 && !h.NoRevision && !h.Stopped && !h.Idle {
 		h.addUnattendedHandover(revisions, cs)
 	}
 	slices.Sort(h.UnreachableHosts)

@@ -69,13 +69,10 @@ func (v Volume) LostDataHint(name string) string {
 
 // StopHint tells the user how to end the use of a volume by the named workload, which has this template.
 func (t Template) StopHint(name string) string {
-	switch t.Kind {
-	case JobWorkload:
+	if t.Kind == JobWorkload {
 		return "wait for its task or command to finish"
-	case PoolWorkload:
-		return "first run `fairlead scale " + name + " 0`"
 	}
-	return fmt.Sprintf("save its settings with `fairlead get %s -o yaml` and run `fairlead delete %[1]s`, which keeps the volume", name)
+	return "first stop it with `fairlead scale " + name + " 0`"
 }
 
 func (cs *ClusterState) checkDataPresent(name string) error {

@@ -170,7 +170,7 @@ func TestDeployedHealth_HandoverOnAnUnreachableHost(t *testing.T) {
 	for connected, want := range map[bool]HealthState{true: HealthDown, false: HealthUnknown} {
 		cs := &ClusterState{Observer: ReportsOnly{}, Hosts: map[string]fleet.HostState{"a1": {Connected: connected, Reported: true}}}
 		revisions := []Revision{{Name: "web-00001"}, {Name: "web-00002", Slots: []Slot{{ID: "web-00002.0", Host: "a1"}}}}
-		h := DeployedHealth(Catalog{Traffic: []TrafficShare{{Revision: "web-00001", Percent: 100}}}, revisions, cs, nil, false)
+		h := DeployedHealth(Catalog{Instances: 1, Traffic: []TrafficShare{{Revision: "web-00001", Percent: 100}}}, revisions, cs, nil, false)
 		if got, _ := h.State(); got != want {
 			t.Errorf("connected = %v: %s, want %s", connected, got, want)
 		}

@@ -85,9 +85,9 @@ func (s *Snapshot) UsesQueue(queue string) bool {
 }
 
 // CollectDelay returns how long a revision must be unused before it is stopped. A pool's is stopped at
-// once, because its workers may do work for as long as they run.
+// once, because its workers may do work for as long as they run. So is that of a stopped service.
 func (s *Snapshot) CollectDelay() time.Duration {
-	if s.IsPool() {
+	if s.IsPool() || s.Stopped() {
 		return 0
 	}
 	return CollectAfter

@@ -22,7 +22,7 @@ func TestValidate_SettingsByKind(t *testing.T) {
 		"container port": {func(d *Desired) { d.Template.Container = Container{Image: "i", Port: 80} }, true, false, false},
 		"HTTP probe":     {func(d *Desired) { d.Template.Probes.Liveness = fleet.HTTPProbe("/") }, true, false, false},
 		"exec probe":     {func(d *Desired) { d.Template.Probes.Liveness = exec }, true, true, false},
-		"no instances":   {func(d *Desired) { d.Instances = 0 }, false, true, true},
+		"no instances":   {func(d *Desired) { d.Instances = 0 }, true, true, true},
 		"host name":      {func(d *Desired) { d.HostNames = []string{"a.example"} }, true, false, true},
 		"tag":            {func(d *Desired) { d.Traffic = []Target{{Percent: 100, Tag: "t"}} }, true, false, true},
 	} {

@@ -43,9 +43,11 @@ type Desired struct {
 	// Attachments are those of the last deploy. A rollback does not change them, so it cannot restore a
 	// user's permission to deploy with a secret that has been detached.
 	Attachments []Attachment `json:"attachments,omitempty"`
-	// Instances is the fixed instance count. With Autoscaling, it is the minimum, but at least 1.
+	// Instances is the fixed instance count; zero stops the workload. With Autoscaling, it is the minimum, but at least 1.
 	Instances   int         `json:"instances"`
 	Autoscaling Autoscaling `json:"autoscaling,omitzero"`
+	// BeforeStop is the size that the last stop replaced, for display only.
+	BeforeStop Size `json:"beforeStop,omitzero"`
 	// HostNames lists the service's DNS names in addition to NAME.localhost. A path may follow each.
 	HostNames []string `json:"hostNames,omitempty"`
 	// Labels are published in the service's view. Annotations are only stored. The maps are shared
@@ -224,8 +226,7 @@ type Catalog struct {
 	RestartGeneration int32          `json:"restartGeneration,omitempty"`
 	// FinishedRestart is the last RestartGeneration whose saga ran to its end, instead of being overtaken by a deploy.
 	FinishedRestart int32 `json:"finishedRestart,omitempty"`
-	// Instances is the instance count per serving revision after the last successful deploy or scale,
-	// or zero if unknown.
+	// Instances is the instance count per serving revision after the last successful deploy or scale.
 	Instances int `json:"instances,omitempty"`
 	// Autoscaling holds the settings that were applied together with Instances.
 	Autoscaling Autoscaling `json:"autoscaling,omitzero"`

@@ -291,7 +291,7 @@ func (v RolloutView) countAt(revision string, share int) int {
 	full, slots := v.fullCount(revision), len(v.s.Revision(revision).Value.Slots)
 	bounded, isNew := v.Strategy.MaxSurge != "", revision == v.Revision
 	switch {
-	case v.s.IsPool():
+	case v.s.IsPool(), full == 0:
 		return full
 	case v.Phase == PhaseConfirming && !isNew:
 		return max(percentOfCount(full, share), slots)
@@ -324,7 +324,7 @@ func (v RolloutView) count(revision string) (n int, ok bool) {
 func (v RolloutView) NextPercent() int {
 	now, target, surge := v.Serving(v.Revision), v.Target(), v.Strategy.MaxSurge
 	forward := v.Phase != PhaseRollingBack
-	if surge == "" || now == target {
+	if surge == "" || now == target || v.fullCount(v.Revision) == 0 || v.fullCount(v.Baseline) == 0 {
 		return target
 	}
 	if d := v.s.DesiredFor(v.Revision); d.Autoscaling.Enabled() {

@@ -54,6 +54,9 @@ func (p planner) planSleep(next Work) Work {
 	if !s.Catalog.Exists() || !s.Desired.Exists() || s.Desired.Value.Deleted || next.Kind == WorkDelete || s.corruptRecordMessage() != "" {
 		return next
 	}
+	if next.Kind != WorkNone && s.Stopped() {
+		return next // dormant slots are removed without being started
+	}
 	if cause, ok := p.wakeCause(next); ok {
 		return Work{Kind: WorkWake, Reason: cause.Message, Cause: cause, NeedsOperator: next.NeedsOperator}
 	}
@@ -90,6 +93,8 @@ func (p planner) wakeCause(next Work) (alert.Alert, bool) {
 	switch {
 	case s.Scaling().LatestSleepGeneration(cs) > s.Catalog.Value.Sleep, p.awaitsSleepCommand() && p.cluster.IdleFor(p.snapshot.Service) < p.idleTimeout():
 		return alert.New(ReasonRequestArrived, "a request arrived"), true
+	case s.Stopped():
+		return alert.New(ReasonChangePending, "it was stopped, and no longer waits for requests"), true
 	case !s.Scaling().MaySleep():
 		return alert.New(ReasonMinimumRaised, "its minimum is no longer zero"), true
 	case s.Routes.Value.Withheld:

@@ -52,6 +52,9 @@ func (p planner) planExpireWarm() Work {
 	if c.Warm != "" && onOvercommittedHost(p.snapshot.Revision(c.Warm).Value, p.cluster) {
 		return Work{Kind: WorkExpireWarm, Revision: c.Warm, Reason: "other instances need the memory of " + c.Warm}
 	}
+	if c.Warm != "" && p.snapshot.Stopped() {
+		return Work{Kind: WorkExpireWarm, Revision: c.Warm, Reason: "the service is stopped"}
+	}
 	if c.Warm == "" || !p.cluster.WarmExpired(c.Warm) {
 		return Work{}
 	}

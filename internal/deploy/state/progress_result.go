@@ -177,6 +177,9 @@ func (wt *watcher) newResult(outcome string, r saga.Record, reason string) *Resu
 	e.Pool = wt.isPool
 	if outcome == "done" {
 		e.Hint = wt.pinnedTrafficHint(r)
+		if notice := wt.desired.Value.StoppedNotice(); len(notice) > 0 {
+			e.Serving = notice[0].Message
+		}
 	}
 	return e
 }

@@ -120,7 +120,7 @@ const (
 	failingRoute effect = "failing-route"
 	// backoff: TCP connections to a host may wait for a retransmission, although its partition has ended.
 	backoff effect = "backoff"
-	// absent: the user has removed the service.
+	// absent: the user has removed or stopped the service.
 	absent effect = "absent"
 	// impaired: new instances may be unable to start or to pass their checks. The subject is a
 	// service, or "region".

@@ -60,6 +60,7 @@ var operations = []action{
 	{name: "traffic", targets: deployed, run: call.splitTraffic},
 	{name: "scale", targets: deployed, variants: []string{"1", "2", "3", "4", "5"}, run: call.scale},
 	{name: "sleep", targets: deployed, run: call.scaleToZero},
+	{name: "stop", targets: deployed | exclusive, weight: 1, run: call.stopAndStart},
 	{name: "restart", targets: deployed | exclusive, run: call.restart},
 	{name: "restart-impatiently", targets: deployed | exclusive, run: call.restartImpatiently},
 	{name: "recreate", targets: deployed | exclusive, run: call.recreate},
@@ -315,6 +316,26 @@ func (c call) scale() {
 func (c call) scaleToZero() {
 	c.must("scale", c.name, "--min-instances", "0", "--max-instances", "3", "--idle-timeout", "5s", "--no-wait")
 	c.earlierCounts, c.counts, c.mustSleep, c.canSleep = union(c.earlierCounts, c.counts), []int{autoscaled}, true, true
+}
+
+// stopAndStart stops a service under load. Its processes must exit, and no request may start one.
+func (c call) stopAndStart() {
+	defer c.begin(absent, c.name)()
+	stopped := func() bool { return c.status.GetHealth().GetReasonCode() == "Stopped" && len(c.running(c.name)) == 0 }
+	if c.must("scale", c.name, "0", "--no-wait").accepted {
+		if !c.await(hangTimeout, stopped) {
+			c.violate(RuleProgress, c.name, "the service does not stop: %s", describe(c.status))
+		}
+		if c.sleep(3 * time.Second); len(c.running(c.name)) > 0 {
+			c.violate(RuleProgress, c.name, "the stopped service has a process: %s", describe(c.status))
+		}
+	}
+	c.Variant = "2"
+	if kindOf(c.name) == exclusive {
+		c.Variant = "1"
+	}
+	c.scale()
+	c.await(hangTimeout, func() bool { return c.status.GetHealth().GetHealthy() > 0 })
 }
 
 func (c call) restart() {

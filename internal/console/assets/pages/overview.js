@@ -12,8 +12,9 @@ const worstFirst = ["down", "degraded", "unknown", "ready"];
 const stateOf = (service) => fmt.enumName(service.health?.state);
 const errorTone = (ratio) => (ratio >= 0.05 ? "bad" : ratio >= 0.01 ? "warn" : undefined);
 
-export const HealthBadge = ({ health }) =>
-  health?.reasonCode === "ScaledToZero" ? html`<${Badge} state="scaled to zero" />` : html`<${Badge} state=${fmt.enumName(health?.state)} />`;
+const withoutInstances = { ScaledToZero: "scaled to zero", Stopped: "stopped" };
+
+export const HealthBadge = ({ health }) => html`<${Badge} state=${withoutInstances[health?.reasonCode] ?? fmt.enumName(health?.state)} />`;
 
 export const AlertList = ({ alerts, showService }) => html`
   <${Table} label="Alerts" rows=${alerts} rowKey=${(a) => a.id} pageSize=${5} columns=${[

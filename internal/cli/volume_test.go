@@ -1,0 +1,49 @@
+package cli
+
+import (
+	"context"
+	"io"
+	"strings"
+	"testing"
+
+	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/api/fairlead/v1/fairleadv1connect"
+)
+
+type volumeLister struct {
+	fairleadv1connect.VolumeAPIServiceClient
+	names string
+}
+
+func (l volumeLister) ListVolumes(context.Context, *pb.ListVolumesRequest) (*pb.ListVolumesResponse, error) {
+	out := &pb.ListVolumesResponse{}
+	for name := range strings.FieldsSeq(l.names) {
+		out.Volumes = append(out.Volumes, &pb.VolumeStatus{Name: name})
+	}
+	return out, nil
+}
+
+func TestVolumeArg_NeverExpandsANameToRemoveData(t *testing.T) {
+	for _, tc := range []struct {
+		arg, existing string
+		removesData   bool
+		want          string // empty if it is refused
+	}{
+		{"pg_data", "shop-pg-data", false, "shop-pg-data"},
+		{"data", "shop-data", true, ""},
+		{"shop-data", "shop-data data", true, "shop-data"},
+		{"data", "data", true, "data"},
+		{"data", "shop-data data", false, ""},
+		{"data", "shop-data data", true, ""},
+		{"volume/data", "shop-data data", true, "data"},
+		{"new", "shop-data", false, "new"},
+	} {
+		c := &invocation{ctx: t.Context()}
+		c.env.Stderr, c.env.Getenv = io.Discard, func(string) string { return "shop" }
+		arg := volumeArg{tc.arg}
+		err := arg.resolve(c, &client{volumes: volumeLister{names: tc.existing}}, tc.removesData)
+		if (err != nil) != (tc.want == "") || err == nil && arg.Name != tc.want {
+			t.Errorf("%+v: got %q and error %v", tc, arg.Name, err)
+		}
+	}
+}

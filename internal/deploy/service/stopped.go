@@ -1,0 +1,87 @@
+package service
+
+import (
+	"fmt"
+	"slices"
+
+	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
+	"github.com/fairlead-platform/fairlead/internal/schema/alert"
+	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
+)
+
+// A service or pool with a fixed count of zero is stopped. It keeps its revisions and its traffic split, and
+// changes to them run as usual, with no instances. Unlike one that sleeps, no request starts it.
+
+// Stopped reports whether the workload has a fixed count of zero.
+func (s *Snapshot) Stopped() bool {
+	d := &s.Desired.Value
+	possible := d.Instances == 0 || d.PreviousSettings != nil && d.PreviousSettings.Instances == 0
+	return possible && s.Desired.Exists() && !d.Deleted && s.EffectiveDesired().Instances == 0
+}
+
+// Starting reports whether the first attempt to start a stopped service is in progress.
+func (s *Snapshot) Starting() bool {
+	return s.Catalog.Value.Instances == 0 && s.Operations().anySagaRunning(func(r saga.Record) bool { return r.Kind == WorkScale && r.Attempt <= 1 })
+}
+
+// Size is a fixed instance count, or autoscaling settings with their minimum.
+type Size struct {
+	Instances   int         `json:"instances,omitempty"`
+	Autoscaling Autoscaling `json:"autoscaling,omitzero"`
+}
+
+// resize sets the count and the autoscaling settings. It remembers those that a stop replaces.
+func (d *Desired) resize(instances int, a Autoscaling) {
+	if instances == 0 && d.Instances > 0 {
+		d.BeforeStop = Size{d.Instances, d.Autoscaling}
+	}
+	d.Instances, d.Autoscaling = instances, a
+}
+
+// startWithDeploy makes the count of a deploy apply to a stopped workload's present revisions too. Otherwise a
+// rollback of that deploy would stop the workload again.
+func (d *Desired) startWithDeploy(c Catalog, revs []Revision) {
+	before := d.PreviousSettings
+	if before == nil || before.Instances > 0 {
+		return
+	}
+	before.Instances, before.Autoscaling = d.Instances, d.Autoscaling
+	if slices.ContainsFunc(revs, func(r Revision) bool { return c.Referenced(r.Name) && d.CheckInstanceCount(r.Template) != nil }) {
+		before.Instances, before.Autoscaling = 1, Autoscaling{}
+	}
+}
+
+// StartCommand returns the command that gives a stopped workload the size that it had before.
+func (d Desired) StartCommand() string {
+	command, a := "fairlead scale "+d.Service, d.BeforeStop.Autoscaling
+	if !a.Enabled() {
+		return fmt.Sprint(command, " ", max(d.BeforeStop.Instances, 1))
+	}
+	command += fmt.Sprintf(" --min-instances %d --max-instances %d", a.Min, a.Max)
+	if a.TargetConcurrency != 0 {
+		command += fmt.Sprint(" --target-concurrency ", a.TargetConcurrency)
+	}
+	if a.TargetBacklog != 0 {
+		command += fmt.Sprint(" --target-backlog ", a.TargetBacklog)
+	}
+	if a.IdleTimeout != 0 {
+		command += fmt.Sprint(" --idle-timeout ", a.IdleTimeout)
+	}
+	return command
+}
+
+// StoppedNotice says how to start the workload. It is empty unless d stops it.
+func (d Desired) StoppedNotice() (out alert.List) {
+	if d.Instances == 0 && d.Service != "" && !d.Deleted {
+		out.Add(alert.Reason(ReasonStopped), "{service} is stopped. To start it, run `{command}`.", d.Service, d.StartCommand())
+	}
+	return out
+}
+
+// HasExitingProcess reports whether a connected host still runs a process whose slot has been removed.
+func (s *Snapshot) HasExitingProcess(cs *ClusterState) bool {
+	slots := s.SlotFinder()
+	return slices.ContainsFunc(cs.InstancesOf(s.Service), func(i fleet.Instance) bool {
+		return i.State.HasProcess() && !slots.IsCurrent(i) && cs.Hosts[i.Host].Connected
+	})
+}
