@@ -50,7 +50,7 @@ func TestDeployFlags_ChangeOnlyWhatIsGiven(t *testing.T) {
 			changes{"startup probe": "tcp", "liveness probe": "http /up, period 2s"},
 		},
 		{image, "--volume a:/a --volume b:/b --volume nas:/x:/a:ro --volume /b-", changes{"volume /a": "nas:/x, read-only"}},
-		{image, "--volume a:/a", changes{"volume /a": "a", "handover": "exclusive"}},
+		{image, "--volume a:/a", changes{"volume /a": "a", "handover": "exclusive (a volume allows one writer)"}},
 		{image, "--volume a:/a:shared", changes{"volume /a": "a, shared"}},
 		{image, "--volume /srv:/a", nil},
 		{image, "--volume gs:b:/a:ro", changes{"volume /a": "gs:b, read-only"}},

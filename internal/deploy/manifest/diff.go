@@ -140,7 +140,7 @@ func Fields(s *fairleadv1.Service) [][2]string {
 		{"application", t.Application},
 		{"depends on", strings.Join(s.GetDependsOn(), " ")},
 		{"request group", t.Group},
-		{"handover", emptyIf(service.HandoverExclusive, !t.Exclusive())},
+		{"handover", cmp.Or(t.Handover, emptyIf(service.HandoverExclusive+" (a volume allows one writer)", !t.Exclusive()))},
 		{"idempotent", emptyIf("every method", !t.Idempotent)},
 		{"session affinity", emptyIf("by cookie", !t.SessionAffinity)},
 		{"startup probe", probeText(t.Probes.Startup)},
