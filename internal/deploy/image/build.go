@@ -169,7 +169,7 @@ func (e *Exporter) push(ctx context.Context, b Builder, tag string, listener net
 	go server.Serve(listener) //nolint:errcheck // the push fails too
 	defer server.Close()
 
-	// Any local user can reach the receiver, so only the builder is believed about which manifest is the image.
+	// Any local user can reach the receiver, so the image's digest comes from the builder's output, not from a request.
 	digestFile, args := filepath.Join(e.Dir, "digest"), []string{"push", tag}
 	if b.kind != "docker" {
 		args = []string{"push", "--quiet", "--tls-verify=false", "--digestfile", digestFile, tag}
