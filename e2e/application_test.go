@@ -110,6 +110,9 @@ func TestApplication_WagtailBesideNode(t *testing.T) {
 	if code, _, _ := p.get("cms-db", "/"); code != http.StatusNotFound {
 		t.Errorf("the gateway answers %d for a published database, want 404", code)
 	}
+	if out, _ := exec.Command("redis-cli", "-u", "redis://"+p.status("cms-redis").Instances[0].Address, "ping").CombinedOutput(); strings.Contains(string(out), "PONG") {
+		t.Error("a private service answers a direct connection to its host's port")
+	}
 	if out := p.must("exec", "cms-db", "--", "df", "--output=size", "-m", "/dev/shm").stdout; !strings.Contains(out, "256") {
 		t.Errorf("/dev/shm does not have 256 MiB:\n%s", out)
 	}

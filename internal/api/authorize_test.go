@@ -172,6 +172,8 @@ func TestAuthorize_UserCannotReachOtherObjects(t *testing.T) {
 		// Registries on the machine itself.
 		{payDeployer, "Deploy", deploy("pay-new", "0", `{"container": {"image": "127.0.0.1:22/a"}}`), denied},
 		{payDeployer, "DeployJob", `{"job": "pay-job", "spec": {"template": {"container": {"image": "localhost:22/a", "digest": "x"}}}}`, denied},
+		{payDeployer, "ApplyResources", `{"inspectImages": true, "deploys": [` + deploy("pay-new", "0", `{"container": {"image": "127.0.0.1:22/a"}}`) + `]}`, denied},
+		{payDeployer, "ApplyResources", `{"inspectImages": true, "deploys": [` + deploy("pay-new", "0", `{"container": {"image": "a", "pullSecret": "registry"}}`) + `]}`, denied},
 		{payDeployer, "Deploy", deploy("pay-local", "1", `{"container": {"image": "localhost:5000/a:v2"}}`), allowed},
 		{payDeployer, "Deploy", deploy("pay-local", "1", `{"container": {"image": "localhost:5001/a"}}`), denied},
 		{rbac.Grant{Role: rbac.Operator}, "Deploy", deploy("pay-new", "0", `{"container": {"image": "127.0.0.1:5000/a"}}`), allowed},

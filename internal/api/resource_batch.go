@@ -179,6 +179,9 @@ func (b *batch) deleteResource(req *pb.DeleteResourceRequest) (*pb.ResourceResul
 
 // apply stages a whole request: secrets, the resources that workloads may need, workloads, and the rest.
 func (b *batch) apply(req *pb.ApplyResourcesRequest) (*pb.ApplyResourcesResponse, error) {
+	if req.GetInspectImages() {
+		return b.inspectImages(req)
+	}
 	declared, err := declaredIn(req)
 	if err != nil {
 		return nil, err

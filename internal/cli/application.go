@@ -137,6 +137,7 @@ func (inv *invocation) withSiblings(cl *client, req *pb.DeployRequest) (_ *pb.Ap
 	}
 	self := all[i]
 	var moved []string
+	var users []imageUser
 	for _, m := range slices.Delete(all, i, i+1) {
 		t := withProgram(m.running(), self.running(), req.GetTemplate())
 		switch s := cmp.Or(m.service.GetLastSuccessful(), m.service.GetService()); {
@@ -149,18 +150,20 @@ func (inv *invocation) withSiblings(cl *client, req *pb.DeployRequest) (_ *pb.Ap
 			spec := proto.CloneOf(m.job.GetSpec())
 			spec.Template = t
 			apply.Jobs = append(apply.Jobs, &pb.DeployJobRequest{Job: m.name, ExpectedGeneration: m.generation, Spec: spec})
+			users = append(users, jobImageUser(apply.Jobs[len(apply.Jobs)-1], m.job))
 		default:
 			apply.Deploys = append(apply.Deploys, &pb.DeployRequest{
 				Service: m.name, ExpectedGeneration: m.generation, Template: t, DependsOn: s.GetDependsOn(), Strategy: s.GetStrategy(),
 				HostNames: s.GetHostNames(), ClusterLocal: s.GetClusterLocal(), Labels: s.GetLabels(), Annotations: s.GetAnnotations(),
 			})
+			users = append(users, serviceImageUser(apply.Deploys[len(apply.Deploys)-1], s))
 		}
 		moved = append(moved, m.name)
 	}
 	if len(moved) > 0 {
 		note += "Also deploying what runs the same program: " + strings.Join(moved, ", ") + ". To leave that out, use --only.\n"
 	}
-	return apply, note, nil
+	return apply, note, inv.useImages(cl, nil, users...)
 }
 
 // deployTogether submits req with the workloads that share its program, and waits for all of them. handled is false

@@ -147,6 +147,7 @@ func (cmd *applyCmd) Run(c *invocation) error {
 		if _, err := c.env.Stdout.Write(set.compose.Printable); err != nil {
 			return err
 		}
+		fmt.Fprintln(c.env.Stderr, "note: a dry run reads no images, so the manifests lack what apply takes from their VOLUME, HEALTHCHECK and EXPOSE")
 	}
 	cl, err := c.dial()
 	if err == nil {
@@ -208,6 +209,9 @@ func (cmd *applyCmd) apply(c *invocation, cl *client, set manifestSet) error {
 	uploads := c.newUploader(cl)
 	err := set.uploadPrograms(uploads, cmd.Force)
 	if uploads.close(); err != nil {
+		return err
+	}
+	if err := set.useImages(c, cl); err != nil {
 		return err
 	}
 	req = set.request(req.GetForce())

@@ -98,6 +98,9 @@ func (cmd *deployCmd) Run(c *invocation) error {
 	if err != nil {
 		return err
 	}
+	if err := c.useImages(cl, nil, serviceImageUser(req, base)); err != nil {
+		return err
+	}
 	if handled, err := cmd.deployTogether(c, cl, req, &notice); handled {
 		return err
 	}

@@ -75,6 +75,9 @@ func (cmd *jobDeployCmd) Run(c *invocation) error {
 	if err != nil {
 		return err
 	}
+	if err := c.useImages(cl, nil, jobImageUser(req, base)); err != nil {
+		return err
+	}
 	resp, err := cl.jobs.DeployJob(c.ctx, req)
 	if err != nil {
 		return apiError(err)

@@ -277,11 +277,14 @@ func (set *manifestSet) buildRequests(c *invocation, cl *client, force bool) err
 		}
 	}
 	for _, j := range set.jobs {
+		var deployed *fairleadv1.Service
 		var err error
-		if j.base, err = c.findJob(cl, j.Name); err == nil && j.base != nil {
+		if j.base, err = c.findJob(cl, j.Name); j.base != nil {
 			spec := j.base.GetSpec()
-			err = set.keepSettings(c, cl, &j.Service,
-				&fairleadv1.Service{Template: spec.GetTemplate(), Labels: spec.GetLabels(), Annotations: spec.GetAnnotations()})
+			deployed = &fairleadv1.Service{Template: spec.GetTemplate(), Labels: spec.GetLabels(), Annotations: spec.GetAnnotations()}
+		}
+		if err == nil {
+			err = set.keepSettings(c, cl, &j.Service, deployed)
 		}
 		if err == nil {
 			j.request, err = j.Request(j.base, j.program.digest, force)

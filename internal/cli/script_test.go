@@ -131,9 +131,14 @@ func TestScripts(t *testing.T) {
 			"server": func(ts *testscript.TestScript, _ bool, args []string) {
 				ts.Check(ts.Value("server").(*fakeServer).do(args))
 			},
-			// "image" sets $IMAGE to an empty image in a registry.
-			"image": func(ts *testscript.TestScript, _ bool, _ []string) {
-				ts.Setenv("IMAGE", imagetest.StartRegistry(t).Push(t, "app:1", imagetest.Image(t, imagetest.Config{})).Image)
+			// "image" sets $IMAGE to an empty image in a registry. For each argument /DIR, $IMAGE_DIR has that VOLUME.
+			"image": func(ts *testscript.TestScript, _ bool, args []string) {
+				registry := imagetest.StartRegistry(t)
+				ts.Setenv("IMAGE", registry.Push(t, "app:1", imagetest.Image(t, imagetest.Config{})).Image)
+				for _, volume := range args {
+					img := imagetest.Image(t, imagetest.Config{Volumes: map[string]struct{}{volume: {}}})
+					ts.Setenv("IMAGE_"+volume[1:], registry.Push(t, "app:"+volume[1:], img).Image)
+				}
 			},
 			// "exits CODE ARGS..." runs fairlead and checks its exit code.
 			"exits": func(ts *testscript.TestScript, _ bool, args []string) {

@@ -53,6 +53,13 @@ func (s *Store) Resolve(ctx context.Context, t service.Template) (service.Templa
 	return t, nil
 }
 
+// InspectImage returns the digest and settings of the uploaded image of t's main container.
+func (s *Store) InspectImage(ctx context.Context, t service.Template) (digest string, _ image.Settings, _ error) {
+	_, digest, _ = strings.Cut(t.Container.Image, "@")
+	_, config, err := image.ReadUploaded(digest, func(digest string) (io.ReadCloser, error) { return s.open(ctx, t, digest) })
+	return digest, image.SettingsOf(config.Config), err
+}
+
 func distinct(digests []string) []string {
 	return slices.Compact(slices.Sorted(slices.Values(digests)))
 }

@@ -141,10 +141,11 @@ shop-main-db readiness probe = exec /bin/sh -c 'pg_isready -U $USER', period 5s,
 shop-main-db liveness probe =
 shop-main-db ready timeout = 10m45s
 shop-redis port = 6379
-shop-redis volume /data = shop-redis-data
+shop-redis mTLS = required
+shop-web mTLS =
 shop-redis service aliases =
 shop-debug kind =`,
-		problems: "Differs services.main_db.ports\nDiffers services.redis\nNoEffect services.web.ports",
+		problems: "Differs services.main_db.ports\nNoEffect services.web.ports",
 	}, {
 		name:    "loading",
 		options: Options{Profiles: []string{"extra"}, Environ: []string{"TAG=2", "FAIRLEAD_TOKEN=own"}},
@@ -283,7 +284,6 @@ shop-index protocol = tcp
 shop-fpm port = 9000
 shop-fpm protocol = tcp
 shop-redis port = 6380
-shop-redis volume /data =
 shop-backup kind = pool
 shop-worker kind = pool
 shop-metrics visibility = cluster-local
@@ -336,17 +336,6 @@ Unsupported services.c-d.ports
 Invalid services.c_d
 Unsupported services.c_d.environment.B_URL
 Unsupported volumes.nfs.driver_opts`,
-	}, {
-		name: "databases whose volumes do not hold their data",
-		archive: `
-services:
-  a: {image: postgres, volumes: ["backups:/backups"]}
-  b: {image: mysql, volumes: ["logs:/var/lib/mysql/logs"]}
-volumes: {backups: , logs: }`,
-		want: `
-shop-a volume /var/lib/postgresql = shop-a-var-lib-postgresql
-shop-b volume /var/lib/mysql = shop-b-var-lib-mysql`,
-		problems: "Differs services.a\nDiffers services.b",
 	}, {
 		name: "a misspelling", archive: `services: {a: {image: a, comand: a}}`, problems: "Invalid",
 	}} {

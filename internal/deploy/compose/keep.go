@@ -14,9 +14,11 @@ import (
 )
 
 // Keep gives one of a's workloads the deployed settings for which Compose has no field, unless its x-fairlead
-// has them. A manifest would reset them. deployed may be nil, or describe a job.
+// has them. A manifest would reset them. Until [UseImage], it assumes that the image is the deployed one.
+// deployed may be nil, or describe a job.
 func (a *Application) Keep(s *manifest.Service, deployed *pb.Service) error {
 	if deployed == nil || deployed.GetDeleted() {
+		s.EditTemplate(func(t *service.Template) { *t = a.imageUses[s.Name].keepImage(s.Name, *t, service.Template{}) })
 		return nil
 	}
 	old, ext := workloadpb.TemplateFromProto(deployed.GetTemplate()), a.extensions[s.Name]
@@ -32,6 +34,7 @@ func (a *Application) Keep(s *manifest.Service, deployed *pb.Service) error {
 		if t.Kind != old.Kind {
 			return // the request reports that
 		}
+		*t = a.imageUses[s.Name].keepImage(s.Name, *t, old)
 		if ext.PullSecret == nil && s.Build == nil {
 			t.Container.PullSecret = old.Container.PullSecret
 		}
@@ -39,7 +42,7 @@ func (a *Application) Keep(s *manifest.Service, deployed *pb.Service) error {
 			t.HostSelector = old.HostSelector
 		}
 		keep("release", func() { t.ReleaseCommand, t.ReleaseTimeout = old.ReleaseCommand, old.ReleaseTimeout })
-		keep("mtls", func() { t.MTLS = old.MTLS })
+		keep("mtls", func() { t.MTLS = t.MTLS || old.MTLS })
 		keep("drain", func() { t.Drain = old.Drain })
 		if t.Queue = old.Queue; t.EffectiveProtocol() != old.EffectiveProtocol() {
 			return

@@ -67,7 +67,6 @@ func (t *translator) findMounts(w *workload) {
 		target, _, _ := strings.Cut(entry, ":")
 		w.mounts = append(w.mounts, mount{field: "tmpfs", target: path.Clean(target)})
 	}
-	t.keepServerData(w)
 	for _, f := range w.EnvFiles {
 		if !t.inProject(f.Path) {
 			t.refuse(w.at("env_file"), "the host path "+f.Path, "move it into the project")
@@ -79,23 +78,6 @@ func (t *translator) findMounts(w *workload) {
 	for _, c := range w.Configs {
 		t.mountObject(w, "configs", types.FileReferenceConfig(c), types.FileObjectConfig(t.project.Configs[c.Source]))
 	}
-}
-
-// keepServerData adds the anonymous volume that Docker would create for a well-known image.
-func (t *translator) keepServerData(w *workload) {
-	dir := w.server.dataDir
-	// PostgreSQL's and Bitnami's images use a subdirectory, which depends on their version.
-	holdsData := func(m mount) bool {
-		usual := dir == "/bitnami" || dir == "/var/lib/postgresql" && hasWord("data pgdata docker", path.Base(m.target))
-		return isWithin(dir, m.target) || usual && isWithin(m.target, dir)
-	}
-	if dir == "" || w.GetScale() > 1 || slices.ContainsFunc(w.mounts, holdsData) {
-		return
-	}
-	m := mount{field: "volumes", target: w.server.dataDir}
-	m.volume = t.claim("volume", w.Name+m.target, w.at(m.field), w.at(m.field))
-	t.add(manifest.Differs, w.at(""), "has no volume for %s, so that is kept in the volume %s", m.target, m.volume)
-	w.mounts = append(w.mounts, m)
 }
 
 func (t *translator) namedVolume(key string) string {

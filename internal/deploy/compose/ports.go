@@ -20,37 +20,37 @@ import (
 // knownServer describes a well-known back end, for which Compose files declare no port, and which must not
 // become public even if they publish one.
 type knownServer struct {
-	images  string // the last elements of their names
-	port    int
-	dataDir string // what the official image declares as a volume
+	images   string // the last elements of their names
+	port     int
+	database bool // an application would keep its records there
 }
 
 var knownServers = []knownServer{
-	{"postgres postgresql postgis pgvector pgvecto-rs pgautoupgrade timescaledb", 5432, "/var/lib/postgresql"},
-	{"mysql mysql-server mariadb percona percona-server", 3306, "/var/lib/mysql"},
-	{"mongo mongodb mongodb-community-server", 27017, "/data/db"},
-	{"redis redis-stack redis-stack-server valkey keydb dragonfly", 6379, "/data"},
-	{"memcached", 11211, ""},
-	{"rabbitmq", 5672, "/var/lib/rabbitmq"},
-	{"nats", 4222, ""},
-	{"kafka cp-kafka", 9092, ""},
-	{"zookeeper cp-zookeeper", 2181, ""},
-	{"pgbouncer", 5432, ""},
-	{"cassandra", 9042, "/var/lib/cassandra"},
-	{"couchdb", 5984, "/opt/couchdb/data"},
-	{"clickhouse clickhouse-server", 8123, "/var/lib/clickhouse"},
-	{"influxdb", 8086, ""},
-	{"elasticsearch opensearch", 9200, ""},
-	{"meilisearch", 7700, ""},
-	{"typesense", 8108, ""},
-	{"solr", 8983, "/var/solr"},
-	{"qdrant", 6333, ""},
-	{"minio", 9000, "/data"},
-	{"smtp postfix", 25, ""},
-	{"mailhog mailpit maildev mailcatcher", 1025, ""},
-	{"gotenberg", 3000, ""},
-	{"tika", 9998, ""},
-	{"immich-machine-learning", 3003, ""},
+	{"postgres postgresql postgis pgvector pgvecto-rs pgautoupgrade timescaledb", 5432, true},
+	{"mysql mysql-server mariadb percona percona-server", 3306, true},
+	{"mongo mongodb mongodb-community-server", 27017, true},
+	{"redis redis-stack redis-stack-server valkey keydb dragonfly", 6379, false},
+	{"memcached", 11211, false},
+	{"rabbitmq", 5672, false},
+	{"nats", 4222, false},
+	{"kafka cp-kafka", 9092, false},
+	{"zookeeper cp-zookeeper", 2181, false},
+	{"pgbouncer", 5432, true},
+	{"cassandra", 9042, true},
+	{"couchdb", 5984, true},
+	{"clickhouse clickhouse-server", 8123, false},
+	{"influxdb", 8086, false},
+	{"elasticsearch opensearch", 9200, false},
+	{"meilisearch", 7700, false},
+	{"typesense", 8108, false},
+	{"solr", 8983, false},
+	{"qdrant", 6333, false},
+	{"minio", 9000, false},
+	{"smtp postfix", 25, false},
+	{"mailhog mailpit maildev mailcatcher", 1025, false},
+	{"gotenberg", 3000, false},
+	{"tika", 9998, false},
+	{"immich-machine-learning", 3003, false},
 }
 
 // imageName returns the last element of an image's repository.
@@ -63,13 +63,22 @@ func imageName(image string) string {
 func findServer(image string) knownServer {
 	for _, s := range knownServers {
 		if hasWord(s.images, imageName(image)) {
-			if strings.Contains(image, "bitnami") && s.dataDir != "" {
-				s.dataDir = "/bitnami"
-			}
 			return s
 		}
 	}
 	return knownServer{}
+}
+
+// undeclaredDataDir returns where the server keeps its data, for the images that may declare no VOLUME.
+func (s knownServer) undeclaredDataDir(image string) string {
+	const redis = 6379
+	switch {
+	case s.port != 0 && strings.Contains(image, "bitnami"):
+		return "/bitnami"
+	case s.port == redis:
+		return "/data"
+	}
+	return ""
 }
 
 const (
@@ -305,7 +314,7 @@ func (t *translator) choosePort(w *workload) {
 		w.protocol = view.TCP // which carries any protocol
 	}
 	if w.port == 0 {
-		t.add(manifest.Differs, w.at(""), "declares no port, so it must listen on the only one that its image exposes, or on $PORT; "+
+		t.add(manifest.Differs, w.at(""), "declares no port, so it must listen on the lowest that its image exposes, or else on $PORT; "+
 			"otherwise add expose, or set x-fairlead.kind to pool")
 	}
 	if expectsProxy && len(calls) == 0 && !w.public && w.ext.Public == nil {

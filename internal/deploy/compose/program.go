@@ -14,6 +14,7 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/manifest"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
 )
 
 // buildOf returns how w's image is built, by w or by a service that gives its image the same name, or nil.
@@ -130,17 +131,9 @@ func (t *translator) addHealthCheck(w *workload, container, settings object) {
 	if h == nil || h.Disable || len(h.Test) < 2 {
 		return
 	}
-	or := func(d *types.Duration, fallback time.Duration) time.Duration {
-		return cmp.Or(time.Duration(*cmp.Or(d, new(types.Duration))), fallback)
-	}
-	interval, timeout := max(or(h.Interval, 30*time.Second), 100*time.Millisecond), or(h.Timeout, 30*time.Second)
-	retries := min(cmp.Or(*cmp.Or(h.Retries, new(uint64)), 3), 10_000)
-	words := h.Test[1:]
-	if h.Test[0] == "CMD-SHELL" {
-		words = []string{"/bin/sh", "-c", strings.Join(words, " ")}
-	}
+	probe, patience := readinessProbe(*h, nil)
 	var command []text
-	for _, word := range words {
+	for _, word := range probe.Command {
 		name := t.credentialIn(word)
 		if command = append(command, t.text(word, name != "")); name != "" {
 			t.add(manifest.Differs, w.at("healthcheck.test"), "contains the value of %s, which anyone who may view the service can read; "+
@@ -148,10 +141,30 @@ func (t *translator) addHealthCheck(w *workload, container, settings object) {
 		}
 	}
 	container["readinessProbe"] = object{
-		"exec": object{"command": command}, "periodSeconds": interval.Seconds(), "timeoutSeconds": timeout.Seconds(), "failureThreshold": retries,
+		"exec": object{"command": command}, "periodSeconds": probe.Period.Seconds(), "timeoutSeconds": probe.Timeout.Seconds(),
+		"failureThreshold": probe.FailureThreshold,
 	}
-	patience := or(h.StartPeriod, 0) + time.Duration(retries)*interval + timeout
-	settings["readyTimeout"] = manifest.FormatDuration(min(max(patience, minReadyTimeout), time.Hour))
+	settings["readyTimeout"] = manifest.FormatDuration(patience)
+}
+
+// readinessProbe translates a health check that has a command, and returns how long a release may take to pass it.
+// shell is optional.
+func readinessProbe(h types.HealthCheckConfig, shell []string) (_ fleet.Probe, patience time.Duration) {
+	or := func(d *types.Duration, fallback time.Duration) time.Duration {
+		return cmp.Or(time.Duration(*cmp.Or(d, new(types.Duration))), fallback)
+	}
+	p := fleet.Probe{
+		Type: fleet.ProbeExec, Command: h.Test[1:], Period: max(or(h.Interval, 30*time.Second), 100*time.Millisecond),
+		Timeout: or(h.Timeout, 30*time.Second), FailureThreshold: int(min(cmp.Or(*cmp.Or(h.Retries, new(uint64)), 3), 10_000)),
+	}
+	if len(shell) == 0 {
+		shell = []string{"/bin/sh", "-c"}
+	}
+	if h.Test[0] == "CMD-SHELL" {
+		p.Command = append(slices.Clip(shell), strings.Join(p.Command, " "))
+	}
+	patience = or(h.StartPeriod, 0) + time.Duration(p.FailureThreshold)*p.Period + p.Timeout
+	return p, min(max(patience, minReadyTimeout), time.Hour)
 }
 
 // addLimits puts w's limits and security settings in its manifest.

@@ -81,12 +81,12 @@ func (t *translator) encode(documents ...document) []byte {
 }
 
 func (t *translator) render() *Application {
-	app := &Application{Name: t.application, extensions: map[string]extension{}}
+	app := &Application{Name: t.application, extensions: map[string]extension{}, imageUses: map[string]imageUse{}}
 	var workloads, secrets, hidden []document
 	for _, w := range t.workloads {
 		d := t.document(w)
 		t.validate(w, d)
-		app.extensions[w.name], workloads = w.ext, append(workloads, d)
+		app.extensions[w.name], app.imageUses[w.name], workloads = w.ext, t.imageUseOf(w), append(workloads, d)
 	}
 	for _, name := range slices.Sorted(maps.Keys(t.secrets)) {
 		d := document{APIVersion: "v1", Kind: "Secret", Metadata: object{"name": name}, Data: object{}}
@@ -191,6 +191,7 @@ func (t *translator) completeService(w *workload, d *document, container object)
 		}
 		d.Metadata["labels"] = object{"networking.knative.dev/visibility": "cluster-local"}
 		d.Fairlead["policy"] = object{"allowedCallers": callers}
+		d.Fairlead["mtls"] = true // otherwise anyone who can reach a host's port could bypass the policy
 	}
 }
 

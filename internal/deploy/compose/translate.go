@@ -26,6 +26,7 @@ type Application struct {
 	Printable []byte
 
 	extensions map[string]extension // by workload
+	imageUses  map[string]imageUse  // by workload
 }
 
 // extension holds the fields of a service's x-fairlead.
@@ -39,6 +40,8 @@ type extension struct {
 	NodeSelector map[string]string `yaml:"nodeSelector"`
 	Timeout      *int              `yaml:"timeoutSeconds"`
 	Concurrency  *int              `yaml:"containerConcurrency"`
+	// IgnoreImageVolumes lists the image's VOLUME paths that get no volume.
+	IgnoreImageVolumes []string `yaml:"ignoreImageVolumes"`
 	// Settings has the remaining fields, which go under the manifest's "fairlead".
 	Settings object `yaml:",inline"`
 }

@@ -7,10 +7,8 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/fairlead-platform/fairlead/internal/base/authz/rbac"
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 	"github.com/fairlead-platform/fairlead/internal/base/identity"
-	"github.com/fairlead-platform/fairlead/internal/deploy/image"
 	"github.com/fairlead-platform/fairlead/internal/deploy/job"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/schema/naming"
@@ -248,22 +246,12 @@ func (w *Writer) pinImage(ctx context.Context, r Request, t *service.Template) (
 	if has, err := w.hasImage(ctx, r.Service, *c); has || err != nil {
 		return err
 	}
-	var creds image.Credentials
-	if c.PullSecret != "" {
-		if creds, err = w.Secrets.PullCredentials(ctx, c.PullSecret); err != nil {
-			return err
-		}
+	creds, err := w.pullCredentials(ctx, *c)
+	if err != nil {
+		return err
 	}
 	c.Digest, err = w.Registry.Resolve(ctx, c.PinnedImage(), creds)
-	if p := identity.PeerFromContext(ctx); errcode.HasReason(err, image.ReasonUnreachable) &&
-		p.User != nil && !p.Grants().Allow(rbac.OperateCluster, rbac.Object{}) {
-		// The cause would tell open ports from closed ones on the control plane's network.
-		return &errcode.Error{
-			Code: errcode.Unavailable, Reason: image.ReasonUnreachable, Message: "cannot resolve image " + c.Image + ": its registry is unreachable",
-			Hint: "check the registry's address and certificate; an operator who runs this command is shown the cause",
-		}
-	}
-	return err
+	return hideNetworkError(ctx, *c, err)
 }
 
 // hasImage reports whether an earlier deploy of the named service, pool or job pinned c's image with the same secret.

@@ -4,6 +4,7 @@ package image
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"crypto/tls"
 	"errors"
@@ -67,28 +68,13 @@ func (c Client) Resolve(ctx context.Context, reference string, creds Credentials
 // Open returns the variant of an image that can run on this machine. Its layers are downloaded when
 // they are read, until ctx is done, and the caller must verify them.
 func (c Client) Open(ctx context.Context, reference string, creds Credentials) (v1.Image, error) {
-	desc, err := c.getForHost(ctx, reference, creds)
+	desc, _, err := c.getVariant(ctx, reference, creds, runsHere)
 	if err != nil {
 		return nil, err
 	}
-	img, err := desc.Image()
+	img, config, err := openVariant(desc)
 	if err != nil {
-		return nil, classify(err)
-	}
-	manifest, err := img.Manifest()
-	if err != nil || manifest.Config.Size < 0 || manifest.Config.Size > maxConfigBytes {
-		return nil, errcode.New(errcode.Invalid, "", "its manifest is invalid")
-	}
-	raw, err := img.RawConfigFile()
-	if err != nil {
-		return nil, classify(err)
-	}
-	if actual, size, _ := v1.SHA256(bytes.NewReader(raw)); actual != manifest.Config.Digest || size != manifest.Config.Size {
-		return nil, Corrupt(errcode.Unavailable, "the registry sent a configuration of %d bytes with the digest %s", size, actual)
-	}
-	config, err := img.ConfigFile()
-	if err != nil {
-		return nil, Corrupt(errcode.Invalid, "its configuration is invalid: %w", err)
+		return nil, err
 	}
 	if err := CheckPlatform(config); err != nil {
 		return nil, err
@@ -96,29 +82,59 @@ func (c Client) Open(ctx context.Context, reference string, creds Credentials) (
 	return img, nil
 }
 
-// getForHost follows indexes to the manifest for this machine. It fetches each one with get, which
-// verifies it.
-func (c Client) getForHost(ctx context.Context, reference string, creds Credentials) (*remote.Descriptor, error) {
+// openVariant returns the image that a manifest describes, and its verified configuration.
+func openVariant(desc *remote.Descriptor) (v1.Image, *v1.ConfigFile, error) {
+	img, err := desc.Image()
+	if err != nil {
+		return nil, nil, classify(err)
+	}
+	manifest, err := img.Manifest()
+	if err != nil || manifest.Config.Size < 0 || manifest.Config.Size > maxConfigBytes {
+		return nil, nil, errcode.New(errcode.Invalid, "", "its manifest is invalid")
+	}
+	raw, err := img.RawConfigFile()
+	if err != nil {
+		return nil, nil, classify(err)
+	}
+	if actual, size, _ := v1.SHA256(bytes.NewReader(raw)); actual != manifest.Config.Digest || size != manifest.Config.Size {
+		return nil, nil, Corrupt(errcode.Unavailable, "the registry sent a configuration of %d bytes with the digest %s", size, actual)
+	}
+	config, err := img.ConfigFile()
+	if err != nil {
+		return nil, nil, Corrupt(errcode.Invalid, "its configuration is invalid: %w", err)
+	}
+	return img, config, nil
+}
+
+// getVariant follows indexes to a manifest whose platform suits the earliest of preferences, or else has none. It
+// fetches each one with get, which verifies it. It also returns the digest that reference itself names.
+func (c Client) getVariant(ctx context.Context, reference string, creds Credentials, preferences ...func(*v1.Platform) bool,
+) (_ *remote.Descriptor, digest string, _ error) {
 	for range maxIndexDepth {
 		desc, err := c.get(ctx, reference, creds)
-		if err != nil || !desc.MediaType.IsIndex() {
-			return desc, err
+		if err != nil {
+			return nil, "", err
+		}
+		if digest = cmp.Or(digest, desc.Digest.String()); !desc.MediaType.IsIndex() {
+			return desc, digest, nil
 		}
 		index, err := v1.ParseIndexManifest(bytes.NewReader(desc.Manifest))
 		if err != nil {
-			return nil, Corrupt(errcode.Invalid, "its index is invalid: %w", err)
+			return nil, "", Corrupt(errcode.Invalid, "its index is invalid: %w", err)
 		}
-		i := slices.IndexFunc(index.Manifests, func(d v1.Descriptor) bool { return d.Platform != nil && runsHere(d.Platform) })
-		if i < 0 {
-			i = slices.IndexFunc(index.Manifests, func(d v1.Descriptor) bool { return d.Platform == nil })
+		i := slices.IndexFunc(index.Manifests, func(d v1.Descriptor) bool { return d.Platform == nil })
+		for _, suits := range slices.Backward(preferences) {
+			if j := slices.IndexFunc(index.Manifests, func(d v1.Descriptor) bool { return d.Platform != nil && suits(d.Platform) }); j >= 0 {
+				i = j
+			}
 		}
 		if i < 0 {
-			return nil, wrongPlatform("other platforms")
+			return nil, "", wrongPlatform("other platforms")
 		}
 		repository, _, _ := strings.Cut(reference, "@")
 		reference = repository + "@" + index.Manifests[i].Digest.String()
 	}
-	return nil, Corrupt(errcode.Invalid, "its indexes are nested too deeply")
+	return nil, "", Corrupt(errcode.Invalid, "its indexes are nested too deeply")
 }
 
 var localPlatform = v1.Platform{OS: "linux", Architecture: runtime.GOARCH}

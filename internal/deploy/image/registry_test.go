@@ -24,7 +24,7 @@ func TestClient_PrivateRegistry(t *testing.T) {
 		var all v1.ImageIndex = empty.Index
 		for _, arch := range architectures {
 			all = mutate.AppendManifests(all, mutate.IndexAddendum{
-				Add:        imagetest.Image(t, imagetest.Config{User: arch}, nil),
+				Add:        imagetest.Image(t, imagetest.Config{User: arch, Shell: []string{arch}}, nil),
 				Descriptor: v1.Descriptor{Platform: &v1.Platform{OS: "linux", Architecture: arch}},
 			})
 		}
@@ -47,6 +47,12 @@ func TestClient_PrivateRegistry(t *testing.T) {
 	} {
 		if _, err := c.Open(t.Context(), tc.image, tc.creds); !errcode.HasReason(err, tc.reason) {
 			t.Errorf("Open(%s) = %v, want %s", tc.image, err, tc.reason)
+		}
+	}
+
+	for reference, want := range map[string]string{app.Image: app.Digest + runtime.GOARCH, foreign.Image: foreign.Digest + "mips"} {
+		if digest, settings, err := c.Inspect(t.Context(), reference, good); err != nil || digest+settings.Shell[0] != want {
+			t.Errorf("Inspect(%s) = %s, %v, %v; want %s", reference, digest, settings, err, want)
 		}
 	}
 

@@ -20,6 +20,9 @@ const (
 	clusterLocal    = "cluster-local"
 )
 
+// ComposeImageAnnotation is the annotation in which a revision from a Compose file records what it takes from its image.
+const ComposeImageAnnotation = "fairlead.dev/compose-image"
+
 // A keyRule applies a label or annotation, and reports whether to store it. Those that restrict
 // visibility are not stored, since `deploy --visibility` could then contradict them.
 type keyRule func(c converter, at, value string) (store bool)
@@ -71,6 +74,7 @@ var keyRules = []struct {
 	{serving, "no-gc rollout-duration", ignores("")},
 
 	{cloudRun, "client-name client-version description launch-stage startupProbeType", stores},
+	{"fairlead.dev/", "compose-image", stores},
 	{"client.knative.dev/", "nonce updateTimestamp user-image", stores},
 	{cloudRun, "creator ingress-status lastModifier lastUpdatedTime operation-id satisfiesPzs urls", discards},
 	{serving, "creator lastModifier", discards},
