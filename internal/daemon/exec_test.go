@@ -91,14 +91,15 @@ func TestExec(t *testing.T) {
 	}
 
 	// Running commands are already in the audit log, are not instances, and end with their user.
-	ends := []func(){startStalled(t, data, dev, "exec"), startStalled(t, data, dev, "run")}
+	ends := []func(){startStalled(t, data, dev, "run")}
+	mustRun(t, data, "restart", "worker") // although the one-off instance writes to its volume
+	ends = append(ends, startStalled(t, data, dev, "exec"))
 	if log := mustRun(t, data, "cluster", "audit", "list", "-o", "json"); strings.Count(log, "exec sleep 700") != 2 {
 		t.Errorf("the audit log lacks the running commands:\n%s", log)
 	}
 	if status := mustRun(t, data, "status", "worker", "-o", "json"); strings.Contains(status, "worker.run") {
 		t.Errorf("the status shows the one-off instance:\n%s", status)
 	}
-	mustRun(t, data, "restart", "worker") // although the one-off instance writes to its volume
 	mustRun(t, data, "delete", "user/dev")
 	for _, wantEnd := range ends {
 		wantEnd()
