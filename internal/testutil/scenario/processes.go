@@ -70,7 +70,7 @@ func (w *world) followProcess(conn net.Conn) {
 
 func newProcess(id string, env map[string]string, now time.Duration) *process {
 	p := &process{
-		id: id, service: cmp.Or(env["FAIRLEAD_SERVICE"], env["FAIRLEAD_JOB"]), zone: env["FAIRLEAD_ZONE"],
+		id: id, service: cmp.Or(env["FAIRLEAD_SERVICE"], env["FAIRLEAD_POOL"], env["FAIRLEAD_JOB"]), zone: env["FAIRLEAD_ZONE"],
 		revision: cmp.Or(env["FAIRLEAD_REVISION"], env["FAIRLEAD_RUN"]), instance: env["FAIRLEAD_INSTANCE"],
 		task:    env["FAIRLEAD_RUN"] + "/" + env["FAIRLEAD_TASK_INDEX"],
 		release: release{behavior: behavior(env["BEHAVIOR"])},
