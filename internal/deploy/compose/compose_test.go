@@ -367,28 +367,52 @@ Unsupported volumes.nfs.driver_opts`,
 }
 
 func TestTranslate_ReadsNothingOutsideTheProject(t *testing.T) {
-	outside := t.TempDir()
-	if err := os.WriteFile(filepath.Join(outside, "key"), []byte("A=private"), 0o600); err != nil {
-		t.Fatal(err)
-	}
-	for text, field := range map[string]string{
-		`services: {a: {image: a, volumes: ["./link/key:/key:ro"]}}`:                 "services.a.volumes[0]",
-		`services: {a: {image: a, volumes: ["./dir:/dir:ro"]}}`:                      "services.a.volumes[0]",
-		`services: {a: {image: a, env_file: link/key}}`:                              "services.a.env_file",
-		"services: {a: {image: a, secrets: [s]}}\nsecrets: {s: {file: OUTSIDE/key}}": "secrets.s.file",
-		"services: {a: {image: a, configs: [c]}}\nconfigs: {c: {file: dir/key}}":     "configs.c.file",
+	outside := filepath.Dir(writeProject(t, "services: {b: {image: b}}\n-- key --\nA=private").Name)
+	const a, inner = "services: {a: {image: a}}\n", "\n-- sub/c.yaml --\n"
+	for _, tc := range []struct{ text, link, field string }{ // link leads to the outside file that follows its colon
+		{`services: {a: {image: a, volumes: ["./link/key:/key:ro"]}}`, "link:", "services.a.volumes[0]"},
+		{`services: {a: {image: a, volumes: ["./dir:/dir:ro"]}}`, "dir/key:key", "services.a.volumes[0]"},
+		{`services: {a: {image: a, env_file: link/key}}`, "link:", "services.a.env_file"},
+		{`services: {a: {image: a, label_file: OUTSIDE/key}}`, "", "services.a.label_file"},
+		{"services: {a: {image: a, secrets: [s]}}\nsecrets: {s: {file: OUTSIDE/key}}", "", "secrets.s.file"},
+		{"services: {a: {image: a, configs: [c]}}\nconfigs: {c: {file: dir/key}}", "dir/key:key", "configs.c.file"},
+		{"services: {a: {image: a, configs: [c]}}\nconfigs: {c: {file: .git/config}}\n-- .git/config --\nx", "", "configs.c.file"},
+		{`services: {a: {build: OUTSIDE}}`, "", "services.a.build.context"},
+		{"services: {a: {build: OUTSIDE}}\n-- .env --\n" + rootVariable + "=/", "", "services.a.build.context"},
+		{`services: {a: {build: .}}`, "Dockerfile:key", "services.a.build.dockerfile"},
+		{a, ".env:key", ".env"},
+		{`services: {a: {extends: {file: OUTSIDE/compose.yaml, service: b}}}`, "", "services.a.extends.file"},
+		{"x-e: &e {extends: {file: c.yaml, service: b}}\nservices: {a: {<<: *e}}", "c.yaml:compose.yaml", "services.a.extends.file"},
+		{"services: {a: {image: a}, 1: {extends: {file: OUTSIDE/compose.yaml, service: b}}}", "", ""},
+		{
+			"services: {a: {extends: {file: sub/c.yaml, service: c}}}" + inner + "services: {c: {extends: {file: d.yaml, service: b}}}",
+			"sub/d.yaml:compose.yaml", "services.c.extends.file",
+		},
+		{a + "---\ninclude: [OUTSIDE/compose.yaml]", "", "include"},
+		{"include: ['${D}/compose.yaml']\n-- .env --\nD=OUTSIDE", "", "include"},
+		{"include: [{path: sub/c.yaml, env_file: OUTSIDE/key}]" + inner + a, "", "include.env_file"},
+		{"include: [{path: sub/c.yaml, project_directory: OUTSIDE}]" + inner + a, "", "include"},
+		{"include: [sub/c.yaml]" + inner + a, "sub/.env:key", "include"},
+		{"include: [sub/c.yaml]" + inner + "include: ['${D}/compose.yaml']\n-- sub/.env --\nD=OUTSIDE", "", "include"},
+		{"include: [sub/c.yaml]" + inner + "include: [{path: d.yaml, env_file: OUTSIDE/key}]\n-- sub/d.yaml --\n" + a, "", "include"},
 	} {
-		file := writeProject(t, strings.Replace(text, "OUTSIDE", outside, 1)+"\n-- dir/other --\ntext")
-		for link, target := range map[string]string{"link": outside, "dir/key": filepath.Join(outside, "key")} {
-			if err := os.Symlink(target, filepath.Join(filepath.Dir(file.Name), link)); err != nil {
+		file := writeProject(t, strings.Replace(tc.text, "OUTSIDE", outside, 1)+"\n-- dir/other --\ntext")
+		if link, target, ok := strings.Cut(tc.link, ":"); ok {
+			if err := os.Symlink(filepath.Join(outside, target), filepath.Join(filepath.Dir(file.Name), link)); err != nil {
 				t.Fatal(err)
 			}
 		}
 		app, problems := Translate(t.Context(), []File{file}, Options{})
-		refused := func(p manifest.Problem) bool { return p.Path == field && p.Reason == manifest.Unsupported }
-		if app != nil || !slices.ContainsFunc(problems, refused) {
-			t.Errorf("%s: problems = %v, want %s refused", text, problems, field)
+		refused := func(p manifest.Problem) bool {
+			return p.Path == tc.field && (p.Reason == manifest.Unsupported || tc.field == "")
 		}
+		if app != nil || !slices.ContainsFunc(problems, refused) {
+			t.Errorf("%s: problems = %v, want %s refused", tc.text, problems, tc.field)
+		}
+	}
+	file := writeProject(t, "services: {a: {build: "+outside+"}}")
+	if app, problems := Translate(t.Context(), []File{file}, Options{Environ: []string{rootVariable + "=/"}}); app == nil {
+		t.Errorf("with a wider root: %v", problems)
 	}
 }
 

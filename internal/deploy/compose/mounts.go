@@ -68,9 +68,10 @@ func (t *translator) findMounts(w *workload) {
 		w.mounts = append(w.mounts, mount{field: "tmpfs", target: path.Clean(target)})
 	}
 	for _, f := range w.EnvFiles {
-		if !t.inProject(f.Path) {
-			t.refuse(w.at("env_file"), "the host path "+f.Path, "move it into the project")
-		}
+		t.mayRead(w.at("env_file"), f.Path)
+	}
+	for _, name := range w.LabelFiles {
+		t.mayRead(w.at("label_file"), name)
 	}
 	for _, s := range w.Secrets {
 		t.mountObject(w, "secrets", types.FileReferenceConfig(s), types.FileObjectConfig(t.project.Secrets[s.Source]))
@@ -132,27 +133,6 @@ func (t *translator) relative(name string) string {
 func isWithin(name, dir string) bool {
 	rel, err := filepath.Rel(dir, name)
 	return err == nil && filepath.IsLocal(rel)
-}
-
-// inProject reports whether name is in the project's directory, or in the Git repository around that. It
-// follows links, because someone else's project must not send the user's other files to its own image.
-func (t *translator) inProject(name string) bool {
-	root := t.project.WorkingDir
-	for dir := root; dir != filepath.Dir(dir); dir = filepath.Dir(dir) {
-		if _, err := os.Stat(filepath.Join(dir, ".git")); err == nil {
-			root = dir
-			break
-		}
-	}
-	return isWithin(resolveLinks(name), resolveLinks(root))
-}
-
-// resolveLinks follows the symbolic links in the part of an absolute path that exists.
-func resolveLinks(name string) string {
-	if resolved, err := filepath.EvalSymlinks(name); err == nil || name == filepath.Dir(name) {
-		return resolved
-	}
-	return filepath.Join(resolveLinks(filepath.Dir(name)), filepath.Base(name))
 }
 
 // configDirs are the directories of a container that programs only read, even if the file lets them write.

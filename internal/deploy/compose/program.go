@@ -36,6 +36,11 @@ func (t *translator) addImage(w *workload, container, settings object) {
 	}
 	if !filepath.IsAbs(b.Context) {
 		t.refuse(w.at("build.context"), "a remote context", "clone it, and use the directory")
+	} else if name := b.Dockerfile; t.mayRead(w.at("build.context"), b.Context) {
+		if !filepath.IsAbs(name) {
+			name = filepath.Join(b.Context, name)
+		}
+		t.mayRead(w.at("build.dockerfile"), name)
 	}
 	build, args := object{"context": t.relative(b.Context)}, object{}
 	if name := b.Dockerfile; filepath.IsAbs(name) {

@@ -69,6 +69,8 @@ func (w *workload) at(field string) string {
 // translator holds the state of one translation.
 type translator struct {
 	project      *types.Project
+	root         string             // see [projectRoot]
+	followed     map[[2]string]bool // the included and extended files that have been checked, with their directories
 	application  string
 	interpolated types.Mapping
 	workloads    []*workload                     // ordered by name
@@ -95,6 +97,8 @@ func Translate(ctx context.Context, files []File, o Options) (*Application, []ma
 		return nil, t.problems
 	}
 	t.application = cmp.Or(o.Application, dnsLabel(t.project.Name))
+	t.root = projectRoot(t.project.WorkingDir, types.NewMapping(o.Environ))
+	t.checkLoadedFiles(files, o)
 	t.addWorkloads()
 	for _, w := range t.workloads {
 		t.checkFields(w)

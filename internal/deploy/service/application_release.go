@@ -144,7 +144,9 @@ func (a Application) order(members []*Member) {
 	for _, m := range members {
 		declared := a.reachable(m, declaredDependencies)
 		wait(m, &m.Release.After, func(d *Member) bool {
-			return declared[d.Name] || m.Passive && (d.Release.Number == m.Release.Number || d.sharesProgram(m))
+			// Someone who cannot deploy m must not be able to keep its account or plaintext by starting a release first.
+			obstructs := m.Template.weakens(m.replaced()) && len(d.Release.Scope) > 0 && !slices.Contains(d.Release.Scope, m.Name)
+			return declared[d.Name] && !obstructs || m.Passive && (d.Release.Number == m.Release.Number || d.sharesProgram(m))
 		})
 	}
 	for _, m := range members {

@@ -108,6 +108,28 @@ func TestHold_SiblingCannotRestoreAnAccountOrPlaintext(t *testing.T) {
 	}
 }
 
+func TestApplication_EarlierReleaseOfAScopedUserCannotHoldUpARestriction(t *testing.T) {
+	for _, tc := range []struct {
+		old, next Template
+		scope     string // of the dependency's release
+		waits     bool
+	}{
+		{Template{User: "root"}, Template{}, "api", false},
+		{Template{}, Template{MTLS: true}, "api", false},
+		{Template{User: "root"}, Template{}, "", true},
+		{Template{}, Template{Artifact: "next"}, "api", true},
+	} {
+		before, a := testApplication("api:one web:two"), testApplication("api:one web:two")
+		api, web := a[0], a[1]
+		api.State, api.Release.Scope = MemberRunning, strings.Fields(tc.scope)
+		web.State, web.Generation, web.DependsOn = MemberWaiting, 3, []string{"api"}
+		web.Template, web.History = &tc.next, []Version{{Template: &tc.old}}
+		if _, err := a.StartRelease(before, nil); err != nil || (a.Hold(web).Waiting != "") != tc.waits {
+			t.Errorf("user %q, mTLS %v, scope %q: the hold is %+v, %v", tc.old.User, tc.next.MTLS, tc.scope, a.Hold(web), err)
+		}
+	}
+}
+
 func TestApplication_SharedProgramCountsOnlyWithinTheAuthorsScope(t *testing.T) {
 	for scope, counts := range map[string]bool{"": true, "preview web": true, "preview": false} {
 		for _, state := range []MemberState{MemberRunning, MemberFailed} {

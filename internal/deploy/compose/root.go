@@ -1,0 +1,150 @@
+package compose
+
+import (
+	"bytes"
+	"cmp"
+	"errors"
+	"io"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+
+	"github.com/compose-spec/compose-go/v2/template"
+	"github.com/compose-spec/compose-go/v2/types"
+	"go.yaml.in/yaml/v3"
+
+	"github.com/fairlead-platform/fairlead/internal/deploy/manifest"
+)
+
+// This file keeps someone else's project from sending the user's other files to its own image.
+
+// rootVariable names the directory that the user lets a project read, in place of the default.
+const rootVariable = "FAIRLEAD_PROJECT_ROOT"
+
+// projectRoot returns the directory that holds what the project in dir may read: its Git repository, or else dir.
+// environ must not include the project's own variables.
+func projectRoot(dir string, environ types.Mapping) string {
+	if root := environ[rootVariable]; root != "" {
+		return resolveLinks(absolute(root))
+	}
+	for above := dir; above != filepath.Dir(above) && above != environ["HOME"]; above = filepath.Dir(above) {
+		if _, err := os.Stat(filepath.Join(above, ".git")); err == nil {
+			return resolveLinks(above)
+		}
+	}
+	return resolveLinks(dir)
+}
+
+// inProject reports whether the project may read name, wherever its links lead. Git's files may hold credentials.
+func (t *translator) inProject(name string) bool {
+	rel, err := filepath.Rel(t.root, resolveLinks(name))
+	return err == nil && filepath.IsLocal(rel) && !slices.Contains(strings.Split(filepath.ToSlash(rel), "/"), ".git")
+}
+
+// mayRead is like inProject, and refuses the field if not.
+func (t *translator) mayRead(field, name string) bool {
+	ok := t.inProject(name)
+	if !ok {
+		t.refuse(field, "the host path "+name, "move it into the project, or set $"+rootVariable+" to a directory that holds both")
+	}
+	return ok
+}
+
+// resolveLinks follows the symbolic links in the part of an absolute path that exists.
+func resolveLinks(name string) string {
+	if resolved, err := filepath.EvalSymlinks(name); err == nil || name == filepath.Dir(name) {
+		return resolved
+	}
+	return filepath.Join(resolveLinks(filepath.Dir(name)), filepath.Base(name))
+}
+
+// checkLoadedFiles checks the files that compose-go has read by itself, which it does not report.
+func (t *translator) checkLoadedFiles(files []File, o Options) {
+	dir := t.project.WorkingDir
+	if len(o.EnvFiles) == 0 {
+		t.mayRead(".env", filepath.Join(dir, ".env"))
+	}
+	t.followed = map[[2]string]bool{}
+	for _, f := range files {
+		// The user has chosen any other file, which may also be a pipe.
+		if name := absolute(f.Name); filepath.Dir(name) == dir && !strings.HasPrefix(name, "/dev/") {
+			t.mayRead(filepath.Base(name), name)
+		}
+		t.checkReferences(f.Text, dir, true)
+	}
+}
+
+// checkReferences checks the files that text includes or extends, whose paths are relative to dir. Below the top,
+// it refuses the forms for which it might find other files than compose-go does.
+func (t *translator) checkReferences(text []byte, dir string, top bool) {
+	resolve := func(field string, value any) string {
+		name, _ := value.(string)
+		if !top && strings.Contains(name, "$") {
+			t.refuse(field, "a variable in the path "+name+" of an included or extended file", "write the path out")
+		}
+		if name, _ = template.Substitute(name, t.project.Environment.Resolve); name == "" || filepath.IsAbs(name) {
+			return name
+		}
+		return filepath.Join(dir, name)
+	}
+	for decoder := yaml.NewDecoder(bytes.NewReader(text)); ; {
+		var document map[string]any
+		if err := decoder.Decode(&document); errors.Is(err, io.EOF) {
+			return
+		} else if err != nil {
+			t.add(manifest.Invalid, "", "%v", err)
+			return
+		}
+		services, _ := document["services"].(map[string]any)
+		for name, s := range services {
+			field := "services." + name + ".extends.file"
+			if file := resolve(field, fieldOf(fieldOf(s, "extends"), "file")); file != "" {
+				t.follow(field, file, filepath.Dir(file))
+			}
+		}
+		for _, entry := range listOf(document["include"]) {
+			if path, ok := entry.(string); ok {
+				entry = map[string]any{"path": path}
+			}
+			base, envFiles := resolve("include", fieldOf(entry, "project_directory")), listOf(fieldOf(entry, "env_file"))
+			if !top && (base != "" || len(envFiles) > 0) {
+				t.refuse("include", "env_file or project_directory in an included file's own include", "include it from the main file")
+			}
+			for _, path := range listOf(fieldOf(entry, "path")) {
+				file := resolve("include", path)
+				base = cmp.Or(base, filepath.Dir(file))
+				t.follow("include", file, base)
+			}
+			if len(envFiles) == 0 {
+				t.mayRead("include", filepath.Join(base, ".env"))
+			}
+			for _, path := range envFiles {
+				if file := resolve("include.env_file", path); file != os.DevNull {
+					t.mayRead("include.env_file", file)
+				}
+			}
+		}
+	}
+}
+
+func (t *translator) follow(field, file, dir string) {
+	if key := [2]string{file, dir}; t.mayRead(field, file) && !t.followed[key] {
+		t.followed[key] = true
+		text, _ := os.ReadFile(file) // compose-go reports one that it needs
+		t.checkReferences(text, dir, false)
+	}
+}
+
+func fieldOf(mapping any, name string) any {
+	fields, _ := mapping.(map[string]any)
+	return fields[name]
+}
+
+// listOf returns the items of a field that holds one value or a list.
+func listOf(value any) []any {
+	if list, ok := value.([]any); ok || value == nil {
+		return list
+	}
+	return []any{value}
+}
