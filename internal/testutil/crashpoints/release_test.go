@@ -215,7 +215,9 @@ func TestReleaseCommand(t *testing.T) {
 			}
 		}},
 		"retry after a failure": {command: "1s error", want: failedKeeping("one", 3).after("error, error"), interfere: func(w *cluster, _ string) {
-			wait(time.Minute)
+			if wait(time.Minute); len(w.hosts.TaskRuns()) != 1 { // a command that repeats forever would slow every later check
+				w.t.Fatalf("the release command ran %d times", len(w.hosts.TaskRuns()))
+			}
 			err := w.tryCommand(func(d service.Desired, c service.Catalog, revs []service.Revision, _ []saga.Record) (service.Desired, error) {
 				_, err := service.ChooseRollback(d, c, revs, "hello-00002")
 				return d, err
