@@ -216,7 +216,7 @@ func (f *tickFleet) populate(instances int) (writes []store.Write) {
 		}
 		split := routing.Split{Revision: rev.Name, Percent: 100, Group: rev.Name, Allowed: []string{rev.Name}}
 		route := routing.Route{Service: name, Splits: []routing.Split{split}}
-		add(service.KindDesired.Name, name, service.Desired{Service: name, Generation: 1})
+		add(service.KindDesired.Name, name, service.Desired{Service: name, Generation: 1, Instances: 1})
 		add(service.KindRevision.Name, rev.Name, rev)
 		add(service.KindRoutes.Name, name, service.Routes{Service: name, Current: route})
 		add(engine.KindContract.Name, name, eligibility.DefaultContract())

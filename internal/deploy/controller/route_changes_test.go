@@ -31,7 +31,7 @@ func randomRouteRecord(t *testing.T, random *rand.Rand, version uint64) store.Ch
 	case 2:
 		k.Kind, value = policy.Kind.Name, map[string][]string{"allowedCallers": {"service/web"}}
 	case 3:
-		k.Kind, value = service.KindDesired.Name, service.Desired{Service: name}
+		k.Kind, value = service.KindDesired.Name, service.Desired{Service: name, Instances: 1}
 	case 4:
 		k, value = store.Key{Kind: authz.KindMode.Name, Name: "region"}, "corrupt, which denies"
 	case 5:

@@ -53,7 +53,7 @@ func TestMirror_CorruptRoutesAreNotEmpty(t *testing.T) {
 	}
 	const corrupt = `{"service":`
 	u := &testCache{t: t, storeCache: newStoreCache("")}
-	u.commit(service.KindDesired.Name, service.Desired{Service: "hello", Generation: 1})
+	u.commit(service.KindDesired.Name, service.Desired{Service: "hello", Generation: 1, Instances: 1})
 	u.commit(service.KindCatalog.Name, service.Catalog{Service: "hello"})
 	u.commit(service.KindRoutes.Name, service.Routes{Service: "hello", Current: plan("hello-00001")})
 	u.commit(service.KindRoutes.Name, corrupt)
@@ -74,7 +74,7 @@ func TestMirror_CorruptRoutesAreNotEmpty(t *testing.T) {
 
 	// The fallback survives a reload within the term. A new leader has none, and treats the routes as
 	// unverified.
-	all := []store.Document{u.document(service.KindDesired.Name, service.Desired{Service: "hello", Generation: 1}), u.document(service.KindCatalog.Name, service.Catalog{Service: "hello"}), u.document(service.KindRoutes.Name, corrupt)}
+	all := []store.Document{u.document(service.KindDesired.Name, service.Desired{Service: "hello", Generation: 1, Instances: 1}), u.document(service.KindCatalog.Name, service.Catalog{Service: "hello"}), u.document(service.KindRoutes.Name, corrupt)}
 	u.load(all, u.at)
 	if got := u.routesText(); got != "100% to hello-00001" {
 		t.Errorf("routes after a reload = %s, want the last readable ones", got)
