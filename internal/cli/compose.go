@@ -96,10 +96,6 @@ func expandShortName(inv *invocation, command *kong.Node) error {
 		arg.SetString(rest)
 		return nil
 	}
-	if name := command.Positional[0].Name; qualified && short == "service" && !strings.Contains(name, "/") && !strings.Contains(name, "kind") {
-		arg.SetString(rest) // as kubectl accepts it
-		return nil
-	}
 	if short == "" || qualified && (apikind.Lookup(short) != nil || slices.Contains([]string{"pool", "job", "run", "secret", "volume"}, short)) ||
 		command.Name == "get" && inv.opts.Get.Of != "" {
 		return nil

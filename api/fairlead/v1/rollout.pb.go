@@ -186,8 +186,8 @@ type Rollout struct {
 	// A stable code. While progressing: Analyzing, Shifting, AwaitingPromotion, Paused, Inconclusive or
 	// BothRevisionsFailing. For a rollback: ErrorRateRegression, LatencyRegression, Unresponsive, CrashLoop,
 	// NotReady, CannotStart, Inconclusive or Aborted. While watching: Watching, NoTraffic, Slower,
-	// RegressionSuspected or BothRevisionsFailing. When complete: Verified, Inconclusive (too few requests so
-	// far), RegressionSuspected, BothRevisionsFailing or NotVerified (not watched).
+	// DependencyUnavailable, RegressionSuspected or BothRevisionsFailing. When complete: Verified, Inconclusive
+	// (too few requests so far), RegressionSuspected, BothRevisionsFailing or NotVerified (not watched).
 	ReasonCode string `protobuf:"bytes,4,opt,name=reason_code,json=reasonCode,proto3" json:"reason_code,omitempty"`
 	// For display only.
 	Message string `protobuf:"bytes,5,opt,name=message,proto3" json:"message,omitempty"`

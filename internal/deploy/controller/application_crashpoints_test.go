@@ -73,7 +73,7 @@ func (op applicationOperation) run(t *testing.T, plan crashpoints.Plan) (calls [
 		// A delayed call must have time to do harm.
 		stableFor, quiet, hidesCrash := time.Duration(0), 5*time.Second, false
 		for point, f := range plan {
-			// A host counts as reachable for longer than an instance must be live. So a revision whose crash it
+			// A host's instances count as live for two seconds after its last message. So a revision whose crash it
 			// has yet to report can get the traffic, and is then rolled back.
 			hidesCrash = op.crashes && strings.Contains(point, "report of host")
 			if f == crashpoints.Late || f == crashpoints.Reordered {

@@ -10,6 +10,20 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/testutil/hosttest"
 )
 
+func TestDeploy_SilenceOfAHostDoesNotCountAsReadyTime(t *testing.T) {
+	withCluster(t, 1, func(r *fixture) {
+		r.start(options{})
+		r.deploy("hello", "one")
+		r.within(10*time.Second, "the instance is live", func() bool { return len(r.live("hello-00001")) > 0 })
+		time.Sleep(200 * time.Millisecond)
+		r.hosts.Stall(r.live("hello-00001")[0].Host)
+		time.Sleep(4 * time.Second)
+		if s := r.deploySaga("hello"); s.CurrentStep() != "ready" {
+			t.Errorf("the deploy is at step %q", s.CurrentStep())
+		}
+	})
+}
+
 func TestDeploy_ServesAfterMinReady(t *testing.T) {
 	withCluster(t, 1, func(r *fixture) {
 		r.start(options{})

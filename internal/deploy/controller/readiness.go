@@ -114,6 +114,9 @@ func (t *readyTracker) countReady(slots []service.Slot, cs *service.ClusterState
 			t.liveInstances[s.ID] = seen
 		}
 		left := t.minReady - max(time.Since(seen.since), live.LiveFor)
+		if h := cs.Hosts[s.Host]; h.Silent() { // count only the time that the host has vouched for
+			left = t.minReady - max(time.Since(seen.since)-h.SinceLastSeen, live.LiveFor)
+		}
 		if left <= 0 {
 			if left += t.healthTimeout; t.checkHealth(s, live, cs) || t.healthTimeout > 0 && left <= 0 {
 				n++

@@ -117,13 +117,16 @@ type VolumeWriter struct {
 // send a heartbeat every second.
 const livenessGrace = 2 * time.Second
 
+// Silent reports whether the host has missed heartbeats, so that its instances may have exited unnoticed.
+func (h HostState) Silent() bool { return !h.Connected || h.SinceLastSeen > livenessGrace }
+
 // LiveFor returns how long the host's instance i has been live at now. The time keeps advancing between
 // reports for as long as the host sends heartbeats.
 func (h HostState) LiveFor(i Instance, now time.Time) time.Duration {
 	if i.State != InstanceLive || i.ReportedAt.IsZero() {
 		return i.LiveFor
 	}
-	if !h.Connected || h.SinceLastSeen > livenessGrace {
+	if h.Silent() {
 		now = now.Add(-h.SinceLastSeen)
 	}
 	return i.LiveFor + max(now.Sub(i.ReportedAt), 0)
