@@ -3,6 +3,7 @@ package e2e
 import (
 	"os"
 	"path/filepath"
+	"regexp"
 	"strings"
 	"testing"
 )
@@ -12,7 +13,9 @@ func TestCLI_RejectsInvalidInput(t *testing.T) {
 	w := newFixture(t)
 	w.up()
 	w.must("deploy", "hello", "--host-name", "shop.example.com", "--", testapp)
-	before := w.must("get", "-o", "json").stdout
+	usage := regexp.MustCompile(`"usage": (null|\{[^}]*\})`) // changes by itself
+	services := func() string { return usage.ReplaceAllString(w.must("get", "-o", "json").stdout, "") }
+	before := services()
 	notExecutable := filepath.Join(t.TempDir(), "data.txt")
 	if err := os.WriteFile(notExecutable, []byte("not a program"), 0o644); err != nil {
 		t.Fatal(err)
@@ -45,7 +48,7 @@ func TestCLI_RejectsInvalidInput(t *testing.T) {
 			}
 		})
 	}
-	if after := w.must("get", "-o", "json").stdout; after != before {
+	if after := services(); after != before {
 		t.Errorf("invalid input changed the services:\n%s\n%s", before, after)
 	}
 }

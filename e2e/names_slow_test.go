@@ -195,6 +195,37 @@ func TestNames_ApplicationWithDatabaseOnAnotherHost(t *testing.T) {
 	}
 }
 
+// It follows docs/howto/cluster.md, after the mistakes that a user can make.
+func TestNames_SecondServerJoinsUp(t *testing.T) {
+	if !netns.Enter(t) {
+		return
+	}
+	const near, far = "192.168.77.1", "192.168.77.2"
+	machine := newNamespace(t)
+	inside := []string{"nsenter", "-t", machine, "-n"}
+	mustRun(t, "sh", "-ec", "ip link add near type veth peer name far netns "+machine+"; ip address add "+near+"/24 dev near; ip link set near up")
+	mustRun(t, append(inside, "sh", "-ec", "ip link set lo up; ip address add "+far+"/24 dev far; ip link set far up")...)
+	first, second := newFixture(t), newFixture(t)
+	first.api, first.hostListen, second.enter = near+":7400", near+":7401", inside
+	flags := []string{"--min-ready", "200ms", "--keep-instances", "--allocatable-memory", "500Mi"}
+	up := first.up(flags...)
+	first.must("deploy", "api", "--", testapp)
+	join := []string{"host", "--no-isolate", "--name", "h2", "--control", first.api, "--token", first.token("host"), "--allocatable-memory", "8Gi"}
+	for _, args := range [][]string{join, append(slices.Clip(join), "--advertise", near), {"up", "--advertise", far}} {
+		if r := second.run(args...); r.code != 2 || !strings.Contains(r.stderr, "--advertise") {
+			t.Errorf("%v: exit %d\n%s", args, r.code, r.all())
+		}
+	}
+	second.start(append(join, "--advertise", far)...).waitFor("advertises 127.0.0.1")
+
+	up.signal(syscall.SIGTERM)
+	_ = up.wait()
+	first.up(append(flags, "--advertise", near)...)
+	eventually(t, "the second server has joined", func() bool { return strings.Count(first.must("get", "hosts").stdout, " yes ") == 2 })
+	api := route{first.deployCaller("web", "--memory", "1Gi"), "api"} // only h2 has room for it
+	eventually(t, "it calls the instance on the first", func() bool { code, _ := api.request(http.MethodGet, "/"); return code == http.StatusOK })
+}
+
 func TestNames_CurlLoopsEjectGreyInstance(t *testing.T) {
 	t.Parallel()
 	w := newFixture(t)

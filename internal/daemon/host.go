@@ -7,6 +7,7 @@ import (
 	"net"
 	"net/netip"
 	"path/filepath"
+	"syscall"
 	"time"
 
 	"google.golang.org/grpc"
@@ -102,6 +103,12 @@ func parseInstanceIP(text string) (netip.Addr, error) {
 	ip, err := netip.ParseAddr(cmp.Or(text, "127.0.0.1"))
 	if err != nil || ip.IsUnspecified() {
 		return ip, errcode.New(errcode.Invalid, "use the IP address at which gateways reach this machine", "invalid --advertise address %q", text)
+	}
+	// Instances listen on it. Any other error has nothing to do with the address.
+	if l, err := net.ListenTCP("tcp", &net.TCPAddr{IP: ip.AsSlice(), Zone: ip.Zone()}); err == nil {
+		_ = l.Close()
+	} else if errors.Is(err, syscall.EADDRNOTAVAIL) {
+		return ip, errcode.New(errcode.Invalid, "choose one that `ip address` lists", "--advertise %s is not an address of this machine", ip)
 	}
 	return ip, nil
 }

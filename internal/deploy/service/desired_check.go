@@ -38,7 +38,7 @@ func (d Desired) Validate() error {
 		return err
 	}
 	if d.Instances < 0 || d.Instances > MaxInstances {
-		return naming.Invalidf("", "invalid instance count %d: must be between 0 and %d", d.Instances, MaxInstances)
+		return naming.Invalidf("choose a count in that range; 0 stops the workload", "invalid instance count %d: must be between 0 and %d", d.Instances, MaxInstances)
 	}
 	return cmp.Or(
 		d.checkHostNames(), naming.CheckLabels(d.Labels), naming.CheckAnnotations(d.Annotations),
