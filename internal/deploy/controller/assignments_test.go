@@ -96,8 +96,11 @@ func TestAdmitHost_LoopbackAddressOnlyOnOneMachine(t *testing.T) {
 	}
 }
 
-// rejectingHosts rejects the reports of instances whose revision UID is "old".
-type rejectingHosts struct{ controller.Hosts }
+// rejectingHosts rejects the reports of the matching instances.
+type rejectingHosts struct {
+	controller.Hosts
+	matches func(*fleet.Instance) bool
+}
 
 func (h rejectingHosts) ChangesSince(version uint64) fleet.HostChanges {
 	changes := h.Hosts.ChangesSince(version)
@@ -105,7 +108,7 @@ func (h rejectingHosts) ChangesSince(version uint64) fleet.HostChanges {
 	for k, s := range states {
 		states[k].Instances = nil
 		for _, i := range s.Instances {
-			if i.RevisionUID == "old" {
+			if h.matches(i) {
 				states[k].Rejected = append(states[k].Rejected, *i)
 			} else {
 				states[k].Instances = append(states[k].Instances, i)
@@ -123,12 +126,25 @@ func TestRejectedInstance_RaisesAlertAndIsStopped(t *testing.T) {
 		if err := r.hosts.Assign(r.t.Context(), epoch, "a", old.Assignment("hello-00001.0", 0)); err != nil {
 			r.t.Fatal(err)
 		}
-		c := r.start(options{edit: func(c *controller.Config) { c.Hosts = rejectingHosts{c.Hosts} }})
+		isOld := func(i *fleet.Instance) bool { return i.RevisionUID == "old" }
+		c := r.start(options{edit: func(c *controller.Config) { c.Hosts = rejectingHosts{c.Hosts, isOld} }})
 		r.deploy("hello", "one")
 		r.awaitServing(20*time.Second, "hello", "hello-00002")
 		r.within(time.Minute, "an alert is raised", func() bool { return len(c.Alerts()) > 0 })
 		r.within(3*time.Minute, "the instance is stopped", func() bool {
 			return len(r.live("hello-00001")) == 0 && len(c.Alerts()) == 0
 		})
+	})
+}
+
+// The first assignment names an address that the host has given up.
+func TestRejectedInstance_IsAssignedAgainDuringADeploy(t *testing.T) {
+	withCluster(t, 1, func(r *fixture) {
+		assignedOnce := func(*fleet.Instance) bool {
+			return len(slices.DeleteFunc(r.hosts.Commands(), func(c hosttest.Command) bool { return c.Kind != "assign" })) < 2
+		}
+		r.start(options{edit: func(c *controller.Config) { c.Hosts = rejectingHosts{c.Hosts, assignedOnce} }})
+		r.deploy("hello", "one")
+		r.awaitServing(10*time.Second, "hello", "hello-00001")
 	})
 }

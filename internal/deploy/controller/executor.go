@@ -23,8 +23,9 @@ type actions struct {
 
 func newActions(sh *shared, serviceName string) *actions {
 	op := &operation{shared: sh, service: serviceName, started: time.Now()}
-	a := &actions{op: op, readiness: &readiness{op}, publisher: &publisher{op}, stopper: &stopper{op: op}}
+	a := &actions{op: op, readiness: &readiness{op: op}, publisher: &publisher{op}, stopper: &stopper{op: op}}
 	a.starter = &starter{op: op, stopper: a.stopper, fullHosts: map[string]string{}}
+	a.readiness.starter = a.starter
 	a.handover, a.provisioner = &handover{a}, &provisioner{a}
 	return a
 }

@@ -15,7 +15,10 @@ import (
 )
 
 // readiness decides whether instances are ready for traffic.
-type readiness struct{ op *operation }
+type readiness struct {
+	op      *operation
+	starter *starter
+}
 
 // readyTracker tracks which of a revision's slots are ready. A slot is ready once its process has
 // been live for minReady without interruption, or is a standby beside a primary.
@@ -198,11 +201,15 @@ func findLive(list []fleet.Instance, host string, minRestartGen int32) (fleet.In
 // awaitReady waits until every slot is ready, or returns an error that explains why one is not.
 func (rd *readiness) awaitReady(ctx context.Context, r *saga.Run, slots []service.Slot, tracker *readyTracker, timeout time.Duration) error {
 	var cs *service.ClusterState
+	renewedFor := map[string]string{}
 	ready := func() (bool, time.Duration, error) {
 		cs = rd.op.clusterState()
 		n, recheck := tracker.countReady(slots, cs)
 		if n == len(slots) {
 			return true, 0, nil
+		}
+		if stale := staleAssignments(tracker.rev, slots, cs, renewedFor); len(stale) > 0 {
+			return false, recheck, rd.starter.sendAssignments(ctx, r, tracker.rev, stale, nil)
 		}
 		return false, recheck, tracker.checkFatal(slots, cs)
 	}
@@ -233,6 +240,19 @@ func (rd *readiness) awaitReady(ctx context.Context, r *saga.Run, slots []servic
 	err = tracker.notReadyError(slots, cs, fmt.Sprintf("%d of %d instances became ready within %s (%s)",
 		n, len(slots), timeout.Round(time.Second), rule))
 	return rd.blameSlots(err, slots, tracker, cs)
+}
+
+// staleAssignments returns the slots whose instances are ignored, as they are once their host has another address than
+// their assignment names. It returns each once per address, which it notes in renewedFor by slot ID.
+func staleAssignments(rev service.Revision, slots []service.Slot, cs *service.ClusterState, renewedFor map[string]string) (stale []service.Slot) {
+	for _, s := range slots {
+		h := cs.Hosts[s.Host]
+		rejected := slices.ContainsFunc(h.Rejected, func(i fleet.Instance) bool { return i.Slot == s.ID && i.RevisionUID == rev.UID })
+		if ip, renewed := renewedFor[s.ID]; rejected && h.Connected && (!renewed || ip != h.IP) {
+			stale, renewedFor[s.ID] = append(stale, s), h.IP
+		}
+	}
+	return stale
 }
 
 func newFailure(code saga.Code, format string, args ...any) *saga.Failure {

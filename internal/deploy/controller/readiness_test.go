@@ -12,7 +12,7 @@ import (
 
 func TestReadyTracker_KeepsOutputAcrossRestarts(t *testing.T) {
 	slots := []service.Slot{{ID: "s.0", Host: "a"}}
-	w := (&readiness{&operation{shared: &shared{verdicts: noopVerdicts{}}}}).newReadyTracker(defaultMinReady, service.Revision{}, 0)
+	w := (&readiness{op: &operation{shared: &shared{verdicts: noopVerdicts{}}}}).newReadyTracker(defaultMinReady, service.Revision{}, 0)
 	seen := func(state fleet.InstanceState, lines ...string) *service.ClusterState {
 		return &service.ClusterState{
 			Observer: fakeInstances{all: []fleet.Instance{{ID: "i", Slot: "s.0", Host: "a", State: state, LastLines: lines}}},
