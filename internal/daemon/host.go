@@ -101,7 +101,7 @@ func (h *hostRole) stop() error {
 // parseInstanceIP parses the --advertise flag of a host, which may be empty.
 func parseInstanceIP(text string) (netip.Addr, error) {
 	ip, err := netip.ParseAddr(cmp.Or(text, "127.0.0.1"))
-	if err != nil || ip.IsUnspecified() {
+	if err != nil || ip.IsUnspecified() || ip.IsMulticast() {
 		return ip, errcode.New(errcode.Invalid, "use the IP address at which gateways reach this machine", "invalid --advertise address %q", text)
 	}
 	// Instances listen on it. Any other error has nothing to do with the address.

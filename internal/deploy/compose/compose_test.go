@@ -367,7 +367,7 @@ Unsupported volumes.nfs.driver_opts`,
 }
 
 func TestTranslate_ReadsNothingOutsideTheProject(t *testing.T) {
-	outside := filepath.Dir(writeProject(t, "services: {b: {image: b}}\n-- key --\nA=private").Name)
+	outside := filepath.Dir(writeProject(t, "services: {b: {image: b}}\n-- key --\nA=marker\n-- bad --\n!marker").Name)
 	const a, inner = "services: {a: {image: a}}\n", "\n-- sub/c.yaml --\n"
 	for _, tc := range []struct{ text, link, field string }{ // link leads to the outside file that follows its colon
 		{`services: {a: {image: a, volumes: ["./link/key:/key:ro"]}}`, "link:", "services.a.volumes[0]"},
@@ -380,7 +380,10 @@ func TestTranslate_ReadsNothingOutsideTheProject(t *testing.T) {
 		{`services: {a: {build: OUTSIDE}}`, "", "services.a.build.context"},
 		{"services: {a: {build: OUTSIDE}}\n-- .env --\n" + rootVariable + "=/", "", "services.a.build.context"},
 		{`services: {a: {build: .}}`, "Dockerfile:key", "services.a.build.dockerfile"},
-		{a, ".env:key", ".env"},
+		{`services: {a: {build: .}}`, "Containerfile:key", "services.a.build.dockerfile"},
+		{a, ".env:bad", ".env"},
+		{`services: {a: {image: a, env_file: OUTSIDE/bad}}`, "", "services.a.env_file"},
+		{"include: [{path: sub/c.yaml, env_file: OUTSIDE/key}]" + inner + "services: {a: {image: a, ports: ['${A}']}}", "", "include.env_file"},
 		{`services: {a: {extends: {file: OUTSIDE/compose.yaml, service: b}}}`, "", "services.a.extends.file"},
 		{"x-e: &e {extends: {file: c.yaml, service: b}}\nservices: {a: {<<: *e}}", "c.yaml:compose.yaml", "services.a.extends.file"},
 		{"services: {a: {image: a}, 1: {extends: {file: OUTSIDE/compose.yaml, service: b}}}", "", ""},
@@ -408,6 +411,8 @@ func TestTranslate_ReadsNothingOutsideTheProject(t *testing.T) {
 		}
 		if app != nil || !slices.ContainsFunc(problems, refused) {
 			t.Errorf("%s: problems = %v, want %s refused", tc.text, problems, tc.field)
+		} else if strings.Contains(fmt.Sprint(problems), "marker") {
+			t.Errorf("%s: the problems quote the file: %v", tc.text, problems)
 		}
 	}
 	file := writeProject(t, "services: {a: {build: "+outside+"}}")

@@ -145,6 +145,7 @@ func load(ctx context.Context, files []File, o Options) (_ *types.Project, inter
 	interpolated = types.Mapping{}
 	project, err := loader.LoadWithContext(ctx, details, func(l *loader.Options) {
 		l.SetProjectName(name, true)
+		l.SkipResolveEnvironment, l.SkipResolveLabels = true, true // see readServiceFiles
 		if l.Profiles = o.Profiles; len(l.Profiles) == 0 {
 			l.Profiles = strings.Fields(strings.ReplaceAll(env[consts.ComposeProfiles], ",", " "))
 		}

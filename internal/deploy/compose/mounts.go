@@ -67,12 +67,6 @@ func (t *translator) findMounts(w *workload) {
 		target, _, _ := strings.Cut(entry, ":")
 		w.mounts = append(w.mounts, mount{field: "tmpfs", target: path.Clean(target)})
 	}
-	for _, f := range w.EnvFiles {
-		t.mayRead(w.at("env_file"), f.Path)
-	}
-	for _, name := range w.LabelFiles {
-		t.mayRead(w.at("label_file"), name)
-	}
 	for _, s := range w.Secrets {
 		t.mountObject(w, "secrets", types.FileReferenceConfig(s), types.FileObjectConfig(t.project.Secrets[s.Source]))
 	}

@@ -41,6 +41,7 @@ func (t *translator) addImage(w *workload, container, settings object) {
 			name = filepath.Join(b.Context, name)
 		}
 		t.mayRead(w.at("build.dockerfile"), name)
+		t.mayRead(w.at("build.dockerfile"), filepath.Join(b.Context, "Containerfile")) // the builder's second choice
 	}
 	build, args := object{"context": t.relative(b.Context)}, object{}
 	if name := b.Dockerfile; filepath.IsAbs(name) {

@@ -59,31 +59,35 @@ func resolveLinks(name string) string {
 	return filepath.Join(resolveLinks(filepath.Dir(name)), filepath.Base(name))
 }
 
-// checkLoadedFiles checks the files that compose-go has read by itself, which it does not report.
+// checkLoadedFiles checks the files that compose-go will read by itself. It must not even open others, because its
+// errors quote them.
 func (t *translator) checkLoadedFiles(files []File, o Options) {
-	dir := t.project.WorkingDir
-	if len(o.EnvFiles) == 0 {
-		t.mayRead(".env", filepath.Join(dir, ".env"))
+	dir := absolute(filepath.Dir(files[0].Name))
+	t.root = projectRoot(dir, types.NewMapping(o.Environ))
+	if len(o.EnvFiles) == 0 && !t.mayRead(".env", filepath.Join(dir, ".env")) {
+		return
 	}
+	env, _ := o.environment(dir) // load reports the error
 	t.followed = map[[2]string]bool{}
 	for _, f := range files {
 		// The user has chosen any other file, which may also be a pipe.
 		if name := absolute(f.Name); filepath.Dir(name) == dir && !strings.HasPrefix(name, "/dev/") {
 			t.mayRead(filepath.Base(name), name)
 		}
-		t.checkReferences(f.Text, dir, true)
+		t.checkReferences(f.Text, dir, env)
 	}
 }
 
 // checkReferences checks the files that text includes or extends, whose paths are relative to dir. Below the top,
-// it refuses the forms for which it might find other files than compose-go does.
-func (t *translator) checkReferences(text []byte, dir string, top bool) {
+// env is nil, and it refuses the forms for which it might find other files than compose-go does.
+func (t *translator) checkReferences(text []byte, dir string, env types.Mapping) {
+	top := env != nil
 	resolve := func(field string, value any) string {
 		name, _ := value.(string)
 		if !top && strings.Contains(name, "$") {
 			t.refuse(field, "a variable in the path "+name+" of an included or extended file", "write the path out")
 		}
-		if name, _ = template.Substitute(name, t.project.Environment.Resolve); name == "" || filepath.IsAbs(name) {
+		if name, _ = template.Substitute(name, env.Resolve); name == "" || filepath.IsAbs(name) {
 			return name
 		}
 		return filepath.Join(dir, name)
@@ -132,9 +136,30 @@ func (t *translator) follow(field, file, dir string) {
 	if key := [2]string{file, dir}; t.mayRead(field, file) && !t.followed[key] {
 		t.followed[key] = true
 		text, _ := os.ReadFile(file) // compose-go reports one that it needs
-		t.checkReferences(text, dir, false)
+		t.checkReferences(text, dir, nil)
 	}
 }
+
+// readServiceFiles reads the files of variables and labels that the project's services name.
+func (t *translator) readServiceFiles() (err error) {
+	for name, s := range t.project.Services {
+		for _, f := range s.EnvFiles {
+			t.mayRead("services."+name+".env_file", f.Path)
+		}
+		for _, file := range s.LabelFiles {
+			t.mayRead("services."+name+".label_file", file)
+		}
+	}
+	if t.failed() {
+		return nil
+	}
+	if t.project, err = t.project.WithServicesEnvironmentResolved(false); err == nil {
+		t.project, err = t.project.WithServicesLabelsResolved(false)
+	}
+	return err
+}
+
+func (t *translator) failed() bool { return slices.ContainsFunc(t.problems, manifest.Problem.IsError) }
 
 func fieldOf(mapping any, name string) any {
 	fields, _ := mapping.(map[string]any)

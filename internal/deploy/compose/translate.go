@@ -89,16 +89,23 @@ func Translate(ctx context.Context, files []File, o Options) (*Application, []ma
 		return nil, t.problems
 	}
 	var err error
-	for _, message := range collectWarnings(func() { t.project, t.interpolated, err = load(ctx, files, o) }) {
+	for _, message := range collectWarnings(func() {
+		if t.checkLoadedFiles(files, o); t.failed() {
+			return
+		}
+		if t.project, t.interpolated, err = load(ctx, files, o); err == nil {
+			err = t.readServiceFiles()
+		}
+	}) {
 		t.add(manifest.Differs, "", "%s", message)
 	}
 	if err != nil {
 		t.add(manifest.Invalid, "", "%v", err)
+	}
+	if t.failed() {
 		return nil, t.problems
 	}
 	t.application = cmp.Or(o.Application, dnsLabel(t.project.Name))
-	t.root = projectRoot(t.project.WorkingDir, types.NewMapping(o.Environ))
-	t.checkLoadedFiles(files, o)
 	t.addWorkloads()
 	for _, w := range t.workloads {
 		t.checkFields(w)
@@ -111,7 +118,7 @@ func Translate(ctx context.Context, files []File, o Options) (*Application, []ma
 	}
 	app := t.render()
 	slices.SortStableFunc(t.problems, func(a, b manifest.Problem) int { return cmp.Compare(a.Path, b.Path) })
-	if slices.ContainsFunc(t.problems, manifest.Problem.IsError) {
+	if t.failed() {
 		app = nil
 	}
 	return app, t.problems

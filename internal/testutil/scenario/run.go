@@ -147,6 +147,7 @@ func (w *world) runRound(round Round) {
 	restore := func() {}
 	if slices.ContainsFunc(round, func(s Step) bool { return s.Action == "restore" }) {
 		restore = w.backUp()
+		w.busy["application"] = true // its workloads might be newer than the backup, and rightly be reported as orphans
 	}
 	w.roundStart = w.now()
 	var steps sync.WaitGroup
