@@ -86,9 +86,9 @@ func testProcesses(f *fixture) {
 	if len(pids) != 2 || cpuTime < 30*time.Millisecond {
 		f.t.Errorf("Processes = %v, %v; want the main process and the orphan, and at least 30ms", pids, cpuTime)
 	}
-	if one, both := process.ResidentBytes([]int{f.PID()}), process.ResidentBytes(pids); one <= 0 || both <= 0 {
-		f.t.Errorf("ResidentBytes = %d for the main process and %d for both, want more than 0", one, both)
-	}
+	f.await("resident memory, of which a process has none during exec", func() bool {
+		return process.ResidentBytes([]int{f.PID()}) > 0 && process.ResidentBytes(pids) > 0
+	})
 	f.must(f.Kill())
 	f.wait()
 	if pids, _ := f.Processes(); len(pids) > 0 {
