@@ -54,8 +54,17 @@ func openHost(p *process, cfg enroll.Config, advertise netip.Addr, o options.Hos
 		return nil, err
 	}
 	h.agent = newAgentSupervisor(p, hostAgentConfig{Name: cfg.Name, Zone: o.Zone, HostDir: absolute, Servers: cfg.Servers})
+	runtime, instanceAPI, err := runtimeConfig(o.Runtime, dir, advertise)
+	if err != nil {
+		return nil, err
+	}
+	onInstance := h.agent.need
+	if runtime != nil { // pods use the proxies on their nodes
+		h.keep, onInstance = true, nil
+	}
 	h.host, err = host.New(host.Config{
-		AgentSocket: h.agent.cfg.path(fileAgentShims), OnInstance: h.agent.need, NoIntercept: o.NoIntercept,
+		Kubernetes: runtime, InstanceAPI: instanceAPI,
+		AgentSocket: h.agent.cfg.path(fileAgentShims), OnInstance: onInstance, NoIntercept: o.NoIntercept,
 		Name: cfg.Name, Zone: o.Zone, Dir: dir, Control: cfg.Servers, DialControl: dialOptions(h.keys, identity.Control),
 		Identities: issuer, ViewServers: cfg.Servers,
 		Images:   host.ImageConfig{Registry: image.Client{Insecure: o.InsecureRegistries, SharedLogins: o.SharedLogins}, CacheBytes: int64(o.ImageCache)},
@@ -156,7 +165,7 @@ func (Roles) Host(ctx context.Context, o options.Host) (err error) {
 		p.reportUp("host is up: %s in zone %s, ops http://%s/", o.Name, o.Zone, ops)
 		return h.runTask
 	})
-	if ctx.Err() != nil && h.runTask != nil && !o.KeepInstances && !p.restarting.Load() && o.DrainTimeout > 0 {
+	if ctx.Err() != nil && h.runTask != nil && !h.keep && !p.restarting.Load() && o.DrainTimeout > 0 {
 		p.printLine("shutting down: waiting up to %s for instances to move to other hosts; press Ctrl-C again to exit now", o.DrainTimeout)
 	}
 	return err

@@ -1,6 +1,7 @@
 package host
 
 import (
+	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -10,6 +11,7 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/host/driver"
+	"github.com/fairlead-platform/fairlead/internal/host/kube"
 	"github.com/fairlead-platform/fairlead/internal/host/process"
 	"github.com/fairlead-platform/fairlead/internal/host/statedir"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
@@ -19,8 +21,8 @@ import (
 // adoptInstances takes over the instances that a previous host process left running. It records those
 // that have exited, and stops those no longer assigned. It first rebuilds the records of the slots in
 // corruptSlots. It deletes nothing, because that can take long: the caller runs cleanUp in the background.
-func (sv *supervisor) adoptInstances(corruptSlots map[string]bool) (cleanUp func(), err error) {
-	found, err := sv.launcher.findInstances(sv.bootID)
+func (sv *supervisor) adoptInstances(ctx context.Context, corruptSlots map[string]bool) (cleanUp func(), err error) {
+	found, err := sv.launcher.findInstances(ctx, sv.bootID, corruptSlots)
 	if err != nil {
 		return nil, err
 	}
@@ -136,6 +138,7 @@ func (sv *supervisor) adoptExited(f foundInstance) (finished *instance, err erro
 func (sv *supervisor) addAdoptedLocked(s *slot, f foundInstance) *instance {
 	inst := sv.launcher.newInstance(f.rec)
 	inst.proc, inst.adopted = f.proc, true
+	inst.pod, _ = f.proc.(*kube.Pod)
 	inst.wasLive = f.rec.Announced
 	sv.table.renewTokenLocked(inst, s.rec.Assignment)
 	sv.launcher.queues.Add(inst.queueCaller())
@@ -160,13 +163,18 @@ type foundInstance struct {
 	proc     driver.Instance // nil if the machine has restarted since
 }
 
-func (f foundInstance) running() bool { return f.proc != nil && f.proc.PID() != 0 }
+// running is true for any pod, because its Wait method decides whether it has ended.
+func (f foundInstance) running() bool {
+	return f.proc != nil && (f.proc.PID() != 0 || f.rec.Boot == podBootID)
+}
 
 // findInstances returns the instances that have a record or a shim's directory, oldest first.
-func (l *launcher) findInstances(bootID string) ([]foundInstance, error) {
+func (l *launcher) findInstances(ctx context.Context, bootID string, lostSlots map[string]bool) ([]foundInstance, error) {
 	records, _, err := statedir.ReadAll[instanceRecord](l.dir, dirInstances)
 	if err != nil {
 		return nil, err
+	} else if l.pods != nil {
+		return l.findPods(ctx, records, lostSlots)
 	}
 	shims, err := os.ReadDir(l.dir.Path(dirShims))
 	if err != nil {

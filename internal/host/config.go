@@ -19,6 +19,8 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/host/certs"
 	"github.com/fairlead-platform/fairlead/internal/host/container"
 	"github.com/fairlead-platform/fairlead/internal/host/container/userns"
+	"github.com/fairlead-platform/fairlead/internal/host/instanceapi"
+	"github.com/fairlead-platform/fairlead/internal/host/kube"
 	"github.com/fairlead-platform/fairlead/internal/host/statedir"
 	"github.com/fairlead-platform/fairlead/internal/schema/naming"
 )
@@ -46,6 +48,12 @@ type Config struct {
 	Labels map[string]string
 	// Volumes holds the existing directories that instances can mount, by volume name.
 	Volumes map[string]string
+
+	// Kubernetes, if set, makes the host a runtime that runs its instances as pods. The host sets its Name,
+	// PullSecret, Log and Metrics. KeepInstances is then implied.
+	Kubernetes *kube.Config
+	// InstanceAPI is where instances reach the host. Pods need it; the default is a free loopback port.
+	InstanceAPI instanceapi.Address
 
 	// Control lists control-plane addresses, tried in order. If empty, the host only runs its stored
 	// assignments.
@@ -162,6 +170,9 @@ func (c Config) withDefaults() (Config, error) {
 	c.Advertise = cmp.Or(c.Advertise, netip.MustParseAddr("127.0.0.1"))
 	c.PortFirst = cmp.Or(c.PortFirst, 20000)
 	c.PortLast = cmp.Or(c.PortLast, 31999)
+	if c.Kubernetes != nil {
+		c.KeepInstances, c.AgentSocket, c.PortDir = true, "", filepath.Join(c.Dir, "ports")
+	}
 	c.PortDir = cmp.Or(c.PortDir, DefaultPortDir())
 	c.Path = cmp.Or(c.Path, os.Getenv("PATH"), "/usr/local/bin:/usr/bin:/bin")
 	c.MaxLogSize = cmp.Or(c.MaxLogSize, 8<<20)

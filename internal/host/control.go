@@ -152,10 +152,14 @@ func (c *controlClient) handshake(stream controlStream) error {
 	if !c.welcomed {
 		stored = c.supervisor.table.storedSlots()
 	}
+	ip := c.cfg.Advertise.String()
+	if c.launcher.pods != nil { // each pod has its own
+		ip = ""
+	}
 	err := stream.Send(&pb.AttachRequest{Message: &pb.AttachRequest_Hello{Hello: &pb.HostHello{
 		Name: c.cfg.Name, Zone: c.cfg.Zone, Session: c.sessionID, Epoch: wire.EpochProto(c.fence.lastAcceptedEpoch()),
 		RunsAsRoot: os.Geteuid() == 0, Library: c.cfg.Version, Leaving: isClosed(c.shutdown.leaving), Capacity: c.supervisor.capacity(),
-		Ip: c.cfg.Advertise.String(), StoredSlots: stored,
+		Ip: ip, StoredSlots: stored, Kubernetes: c.launcher.pods != nil,
 	}}})
 	if err != nil && !errors.Is(err, io.EOF) {
 		return fmt.Errorf("cannot send the handshake to the control plane: %w", err)
@@ -215,7 +219,7 @@ func assignmentFromProto(a *pb.AssignCommand) service.Assignment {
 		Slot: a.GetSlot(), Service: a.GetService(), Revision: a.GetRevision(), RevisionUID: a.GetRevisionUid(), Group: a.GetGroup(),
 		Template: workloadpb.TemplateFromProto(a.GetTemplate()), RestartGeneration: a.GetRestartGeneration(), MinReady: a.GetMinReady().AsDuration(),
 		Token: a.GetAssignmentToken(), ProbeHostNames: a.GetProbeHostNames(), Sleep: fleet.SleepGeneration(a.GetSleepGeneration()),
-		Replaces: replaces, KeepInstance: a.GetKeepInstance(),
+		Replaces: replaces, KeepInstance: a.GetKeepInstance(), Budget: wire.Budget(a.GetDisruptionBudget()),
 		UserNumber: service.UserNumber{Holder: a.GetUserHolder(), Index: a.GetUserNumber()},
 		Tasks: service.TaskSource{
 			Queue: a.GetTasks().GetQueue(), QueueID: a.GetTasks().GetQueueId(), Count: int(a.GetTasks().GetCount()),

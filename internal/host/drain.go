@@ -5,6 +5,7 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/base/retry"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/host/kube"
 	"github.com/fairlead-platform/fairlead/internal/host/process"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
 )
@@ -20,6 +21,9 @@ func (sv *supervisor) withdrawLocked(inst *instance, drain time.Duration) {
 	inst.liveSince = time.Time{}
 	if inst.hasPort() {
 		sv.credits.Withdraw(inst.rec.ID, drain)
+	}
+	if inst.pod != nil {
+		inst.pod.SetReady(false)
 	}
 	sv.launcher.queues.Drain(inst.rec.ID)
 	sv.table.pending.markChangedLocked(inst)
@@ -45,9 +49,20 @@ func (sv *supervisor) drainAndStop(inst *instance, timeout time.Duration, reason
 	if sv.ctx.Err() != nil {
 		return // the next host process resumes the stop
 	}
-	if err := inst.proc.Terminate(); err != nil {
+	stop := inst.proc.Terminate
+	sv.table.mu.Lock()
+	if inst.pod != nil && inst.failedCheck != "" && kube.Hold(inst.rec.Assignment.Template) > time.Second { // it has no clients to wait for
+		stop = inst.proc.Kill
+	}
+	sv.table.mu.Unlock()
+	if err := stop(); err != nil {
 		sv.log.Error("cannot terminate an instance", "instance", inst.rec.ID, "error", err)
 	}
+}
+
+// hasConnection reports whether a client is connected to a process. A pod's clients get its [kube.Hold] instead.
+func (inst *instance) hasConnection() bool {
+	return inst.pod == nil && process.HasConnection(inst.addr)
 }
 
 // awaitDrained waits until gateways have finished their requests to the instance, and returns false
@@ -58,7 +73,7 @@ func (sv *supervisor) awaitDrained(inst *instance, deadline time.Time) bool {
 		if sv.credits.AwaitDrained(inst.rec.ID, min(sv.cfg.Timing.CheckInterval, time.Until(deadline))) {
 			return true
 		}
-		if _, connected := sv.credits.OutstandingCredits(inst.rec.ID); !connected && !process.HasConnection(inst.addr) {
+		if _, connected := sv.credits.OutstandingCredits(inst.rec.ID); !connected && !inst.hasConnection() {
 			sv.log.Info("instance has no open connections; not waiting for disconnected gateways to finish draining it", "instance", inst.rec.ID)
 			return true
 		}
@@ -87,7 +102,7 @@ const (
 // the deadline.
 func (sv *supervisor) awaitConnectionsClosed(inst *instance, reason string, deadline time.Time) bool {
 	started := time.Now()
-	for sv.table.mayAwaitConnections(inst, reason) && process.HasConnection(inst.addr) && !sv.table.exceedsDrainLimit(inst) {
+	for sv.table.mayAwaitConnections(inst, reason) && inst.hasConnection() && !sv.table.exceedsDrainLimit(inst) {
 		if !time.Now().Before(deadline) {
 			return false
 		}

@@ -23,6 +23,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/host/certs"
 	"github.com/fairlead-platform/fairlead/internal/host/credits"
 	"github.com/fairlead-platform/fairlead/internal/host/instanceapi"
+	"github.com/fairlead-platform/fairlead/internal/host/kube"
 	"github.com/fairlead-platform/fairlead/internal/host/logs"
 	"github.com/fairlead-platform/fairlead/internal/host/probes"
 	"github.com/fairlead-platform/fairlead/internal/host/process"
@@ -86,6 +87,10 @@ func (h *Host) assemble(cfg Config) error {
 		Now: time.Now, ReuseDelay: portReuseDelay,
 	}
 	boot, bootErr := process.BootID()
+	releasePort := registry.Release
+	if cfg.Kubernetes != nil {
+		boot, releasePort = podBootID, func(int, string, time.Time) error { return nil }
+	}
 	hostID, hostIDErr := loadHostID(h.dir)
 	fence, fenceErr := loadFence(h.dir)
 	slots, corrupt, err := statedir.ReadAll[slotRecord](h.dir, dirSlots)
@@ -127,7 +132,7 @@ func (h *Host) assemble(cfg Config) error {
 	sv.credits, err = credits.Open(h.ctx, credits.Config{
 		Hello:       &pb.CreditHello{Host: cfg.Name, Zone: cfg.Zone, Session: session},
 		DialOptions: cfg.DialGateway, Revoked: cfg.GatewayRevoked, MaxRedialDelay: cfg.Timing.Redial, Dir: h.dir,
-		ReleasePort: registry.Release, OnChange: sv.table.markAllChanged, OnDemand: sv.wakeGroup,
+		ReleasePort: releasePort, OnChange: sv.table.markAllChanged, OnDemand: sv.wakeGroup,
 	})
 	if err != nil {
 		return err
@@ -149,10 +154,20 @@ func (h *Host) assemble(cfg Config) error {
 	l.processes = &process.Driver{Path: cfg.Path, Isolated: cfg.UIDFirst != 0, Artifact: l.artifacts.get}
 	l.certs = &certs.Manager{Issuer: cfg.Identities, Dir: h.dir.Path(dirIdentities), Connected: h.control.connected, Renewed: l.certRenewed, Log: h.log}
 	l.containers = h.newContainerDriver(metrics)
+	if cfg.Kubernetes != nil {
+		pods := *cfg.Kubernetes
+		pods.Name, pods.PullSecret, pods.Log, pods.Metrics = cfg.Name, l.secrets.PullCredentials, h.log, metrics
+		if l.pods, err = kube.New(h.ctx, pods); err != nil {
+			return err
+		}
+		sv.disruptions = metrics.NewCounter(prometheus.CounterOpts{
+			Name: "fairlead_host_kubernetes_disruptions_total", Help: "Pods that were evicted, deleted or lost with their node.",
+		})
+	}
 	if l.queues, err = instanceapi.OpenQueueProxy(h.ctx, h.dir, pb.NewQueueWorkerServiceClient(&h.control.leader)); err != nil {
 		return err
 	}
-	l.instanceAPI, err = instanceapi.Open(h.dir, sv.table, l.queues, cfg.Metrics) // last, because it opens a listener
+	l.instanceAPI, err = instanceapi.Open(h.dir, cfg.InstanceAPI, sv.table, l.queues, cfg.Metrics) // last, because it opens a listener
 	return err
 }
 
@@ -176,11 +191,16 @@ func (h *Host) Run(ctx context.Context) error {
 	defer h.launcher.instanceAPI.Close()
 	defer h.launcher.queues.Wait()
 	defer h.credits.Wait()
+	if pods := h.launcher.pods; pods != nil {
+		defer pods.Wait()
+	}
 	defer h.supervisor.workers.Wait()
 	defer h.workers.Wait()
 	defer h.cancel()
-	cleanUp, err := h.supervisor.adoptInstances(h.corruptSlots)
-	if err != nil {
+	cleanUp, err := h.supervisor.adoptInstances(ctx, h.corruptSlots)
+	if err != nil && ctx.Err() != nil {
+		return nil // it was still waiting for Kubernetes
+	} else if err != nil {
 		return err
 	}
 	leftovers := h.launcher.volumes.store.Leftovers()
@@ -198,6 +218,9 @@ func (h *Host) Run(ctx context.Context) error {
 	case <-ctx.Done():
 	}
 	h.supervisor.startSupervising()
+	if pods := h.launcher.pods; pods != nil {
+		pods.KeepBudgets(h.supervisor.table.awakeSlots)
+	}
 	<-ctx.Done()
 	if !h.cfg.KeepInstances && !h.keep.Load() {
 		h.control.requestEvacuation()

@@ -1,6 +1,7 @@
 package host
 
 import (
+	"cmp"
 	"context"
 	"net/netip"
 	"sync/atomic"
@@ -12,6 +13,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/host/credits"
 	"github.com/fairlead-platform/fairlead/internal/host/driver"
 	"github.com/fairlead-platform/fairlead/internal/host/instanceapi"
+	"github.com/fairlead-platform/fairlead/internal/host/kube"
 	"github.com/fairlead-platform/fairlead/internal/host/logs"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
 )
@@ -27,11 +29,12 @@ const exitLogLines = 20
 //	exited → dormant (the slot sleeps)
 type instance struct {
 	rec      instanceRecord
-	addr     netip.AddrPort
+	addr     netip.AddrPort // a pod gets its IP address later, with slotTable.mu held, and before its probes begin
 	output   *logs.File
 	redactor redactor        // applied to all output that is reported
 	adopted  bool            // started by an earlier host process
 	proc     driver.Instance // nil if it never started
+	pod      *kube.Pod       // proc, if that is a pod
 	recheck  chan struct{}   // requests an immediate readiness check
 	done     chan struct{}   // closed when the process and its descendants have exited
 
@@ -61,6 +64,9 @@ type instance struct {
 	earlyExits    int                   // copied from the slot
 	hostError     bool                  // the launch failed because of the host, not the program
 	sleep         fleet.SleepGeneration // copied from the slot
+	podStatus     kube.Status
+	disruption    string // why it must be replaced through no fault of its own, if it must
+	overdue       bool   // its pod is about to be stopped, so it cannot wait for a successor
 	wasLive       bool
 	stopping      bool   // the host is draining or stopping it
 	drainSeq      uint64 // order in which instances began to stop; 0 if not stopping
@@ -73,23 +79,14 @@ func (inst *instance) running() bool { return inst.state.HasProcess() }
 // hasPort reports whether the instance receives requests. Gateways never learn of the others.
 func (inst *instance) hasPort() bool { return inst.rec.Assignment.Template.HasPort() }
 
-// startMonitoring registers a running instance with the credit broker. It starts the goroutines that
-// check the instance's readiness and wait for its exit.
+// startMonitoring starts the goroutines that check a running instance's readiness and wait for its exit. It
+// needs table.mu.
 func (sv *supervisor) startMonitoring(inst *instance) {
-	if inst.hasPort() {
-		sv.credits.Add(credits.Instance{
-			ID: inst.rec.ID, Assignment: inst.rec.Assignment, Addr: inst.addr, Drain: drainTimeout(inst),
-			Token: inst.assignmentToken, Recheck: func() { notify.Signal(inst.recheck) },
-		}, inst.wasLive)
-	}
 	ctx, cancel := context.WithCancel(sv.ctx)
-	if t := inst.rec.Assignment.Template; t.Kind == service.JobWorkload && len(t.Sidecars) > 0 {
-		inst.state = fleet.InstanceLive
-		sv.workers.Go(func() { sv.startTaskContainers(ctx, inst) })
-	} else if inst.rec.Assignment.RunsTasks() {
-		inst.state = fleet.InstanceLive
+	if inst.pod != nil {
+		sv.followPodLocked(ctx, inst)
 	} else {
-		sv.workers.Go(func() { sv.runProbes(ctx, inst) })
+		sv.startServingLocked(ctx, inst)
 	}
 	sv.workers.Go(func() {
 		defer cancel()
@@ -97,6 +94,24 @@ func (sv *supervisor) startMonitoring(inst *instance) {
 			sv.handleExit(inst, exit)
 		}
 	})
+}
+
+// startServingLocked registers an instance that has its address with the credit broker, and starts its probes.
+func (sv *supervisor) startServingLocked(ctx context.Context, inst *instance) {
+	if inst.hasPort() {
+		sv.credits.Add(credits.Instance{
+			ID: inst.rec.ID, Assignment: inst.rec.Assignment, Addr: inst.addr, Drain: drainTimeout(inst),
+			Token: inst.assignmentToken, Recheck: func() { notify.Signal(inst.recheck) },
+		}, inst.wasLive)
+	}
+	if t := inst.rec.Assignment.Template; t.Kind == service.JobWorkload && len(t.Sidecars) > 0 && inst.pod == nil {
+		inst.state = fleet.InstanceLive
+		sv.workers.Go(func() { sv.startTaskContainers(ctx, inst) })
+	} else if inst.rec.Assignment.RunsTasks() || inst.rec.OneOff && inst.pod != nil {
+		inst.state = fleet.InstanceLive
+	} else {
+		sv.workers.Go(func() { sv.runProbes(ctx, inst) })
+	}
 }
 
 // handleExit records an instance's exit and notifies the gateways, the leader and the slot.
@@ -116,15 +131,20 @@ func (sv *supervisor) handleExit(inst *instance, exit driver.Exit) {
 	case inst.failedCheck == "": // otherwise, keep the reason why the host stopped it
 		inst.detail = status
 	}
-	inst.exitReason = inst.failedCheck
-	if exit.OutOfMemory {
+	inst.exitReason = cmp.Or(inst.failedCheck, exit.Reason)
+	if exit.Disrupted {
+		sv.disruptLocked(inst, exit.Detail)
+	}
+	if inst.disruption != "" && inst.failedCheck == "" {
+		inst.stopping, inst.exitReason, inst.detail = true, fleet.ExitDisrupted, inst.disruption
+	} else if exit.OutOfMemory {
 		inst.exitReason = fleet.ExitOOMKilled
 	}
 	inst.exit = exit
 	liveFor := inst.liveFor()
 	inst.liveSince = time.Time{}
 	sv.credits.RecordExit(inst.rec.ID, inst.rec.Port, inst.wasLive)
-	planned := inst.stopping && inst.exitReason == ""
+	planned := inst.stopping && (inst.exitReason == "" || inst.exitReason == fleet.ExitDisrupted)
 	sv.launcher.queues.Exited(inst.rec.ID, planned, "the worker exited: "+inst.redactor.Redact(inst.detail))
 	close(inst.done)
 	sv.table.pending.markChangedLocked(inst)

@@ -27,6 +27,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/host/container/userns"
 	"github.com/fairlead-platform/fairlead/internal/host/driver"
 	"github.com/fairlead-platform/fairlead/internal/host/instanceapi"
+	"github.com/fairlead-platform/fairlead/internal/host/kube"
 	"github.com/fairlead-platform/fairlead/internal/host/logs"
 	"github.com/fairlead-platform/fairlead/internal/host/process"
 	"github.com/fairlead-platform/fairlead/internal/host/shim"
@@ -56,6 +57,7 @@ type launcher struct {
 	processes   driver.Driver
 	sandbox     *sandbox
 	containers  *container.Driver
+	pods        *kube.Driver // if set, it runs all instances
 	artifacts   *artifactCache
 	secrets     *secretCache
 	certs       *certs.Manager
@@ -67,7 +69,9 @@ type launcher struct {
 
 // driverFor returns the driver that runs a template's instances.
 func (l *launcher) driverFor(t service.Template) driver.Driver {
-	if t.IsContainer() {
+	if l.pods != nil {
+		return l.pods
+	} else if t.IsContainer() {
 		return l.containers
 	}
 	return l.processes
@@ -89,6 +93,9 @@ func (l *launcher) prepare(ctx context.Context, t service.Template) error {
 
 // checkTemplate checks the settings that the launcher applies, rather than the driver.
 func (l *launcher) checkTemplate(t service.Template) error {
+	if runtime := t.KubernetesRuntime(); (runtime != "") != (l.pods != nil) || runtime != "" && runtime != l.cfg.Name {
+		return errcode.New(errcode.Invalid, "", "host %s is not part of runtime %s", l.cfg.Name, cmp.Or(runtime, service.RuntimeHosts))
+	}
 	for k := range t.Env {
 		if k == "" || strings.ContainsAny(k, "=\x00") || strings.Contains(t.Env[k], "\x00") {
 			return errcode.New(errcode.Invalid, "", "cannot set environment variable %q", k)
@@ -168,13 +175,11 @@ func (l *launcher) start(ctx context.Context, inst *instance) (err error) {
 		Ref: l.ref(inst.rec), Env: l.environment(inst.rec, secretValues.Env), User: inst.rec.User, Cgroups: inst.rec.Cgroup,
 		UserNumber: inst.rec.Assignment.UserNumber, LogPath: inst.output.Path, MaxLogSize: l.cfg.MaxLogSize,
 		Intercept: l.cfg.AgentSocket != "" && !l.cfg.NoIntercept,
+		Workload:  inst.rec.Assignment.Service, Revision: inst.rec.Assignment.Revision, RevisionUID: inst.rec.Assignment.RevisionUID,
 	}
 	if cmd := inst.attached; cmd != nil {
 		maps.Copy(spec.Env, cmd.Env)
 		spec.Streams, spec.Env[driver.EnvInstance] = cmd.Streams, inst.rec.ID
-	}
-	if spec.Record, err = json.Marshal(inst.rec); err != nil {
-		return err
 	}
 	if spec.Network, err = l.network(inst.rec); err != nil {
 		return err
@@ -197,6 +202,9 @@ func (l *launcher) start(ctx context.Context, inst *instance) (err error) {
 		l.certs.Install(ctx, recipient)
 		spec.Mounts = append(spec.Mounts, driver.Mount{Source: recipient.CertDir(), Target: inst.rec.identityDir()})
 	}
+	if spec.Record, err = l.backupRecord(inst.rec); err != nil {
+		return err
+	}
 	if err := l.sandbox.createCgroup(inst.rec); err != nil {
 		return err
 	}
@@ -206,6 +214,7 @@ func (l *launcher) start(ctx context.Context, inst *instance) (err error) {
 		return err
 	}
 	inst.rec.Pid = inst.proc.PID()
+	inst.pod, _ = inst.proc.(*kube.Pod)
 	return nil
 }
 

@@ -6,6 +6,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/fairlead-platform/fairlead/internal/host/kube"
 	"github.com/fairlead-platform/fairlead/internal/host/probes"
 	"github.com/fairlead-platform/fairlead/internal/host/process"
 	"github.com/fairlead-platform/fairlead/internal/prober/netprobe"
@@ -24,8 +25,12 @@ func (sv *supervisor) runProbes(ctx context.Context, inst *instance) {
 	defer cancel()
 	logRead, announce := time.Now(), sync.OnceFunc(func() { sv.files.recordAnnounced(inst) })
 	var listeners listenerCheck
+	addr, template := sv.launcher.ref(inst.rec).Addr, inst.rec.Assignment.Template
+	if inst.pod != nil {
+		addr, template.Probes, template.Sidecars = inst.addr, kube.HostProbes(template), nil
+	}
 	probes.Run(ctx, probes.Config{
-		Instance: inst.proc, Addr: sv.launcher.ref(inst.rec).Addr, Template: inst.rec.Assignment.Template, WasReady: inst.rec.Announced,
+		Instance: inst.proc, Addr: addr, Template: template, WasReady: inst.rec.Announced,
 		SocketInterval: sv.cfg.Timing.CheckInterval, NotListeningTimeout: sv.cfg.Timing.NotListeningTimeout,
 		Urgent: sv.table.isWaking(inst), Recheck: inst.recheck, Dial: netprobe.DefaultDial, Metrics: sv.probeMetrics,
 		HostNames: func() []string {
@@ -42,6 +47,9 @@ func (sv *supervisor) runProbes(ctx context.Context, inst *instance) {
 			}
 			sv.table.mu.Lock()
 			defer sv.table.mu.Unlock()
+			if inst.pod != nil {
+				status = sv.podVerdictLocked(inst, status)
+			}
 			switch {
 			case inst.stopping || !inst.running():
 				cancel()

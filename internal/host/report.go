@@ -104,7 +104,12 @@ func instanceReport(inst *instance, strandedCredits map[string]int) *pb.Instance
 	}
 	// The detail can quote a status line or process name. Invalid UTF-8 would fail the whole report.
 	r.Detail = strings.ToValidUTF8(inst.redactor.Redact(r.Detail), "?")
-	if inst.rec.Port != 0 {
+	if p := inst.podStatus; inst.state != fleet.InstanceDormant {
+		if r.Pod, r.Node, r.Zone = p.Name, p.Node, p.Zone; inst.state == fleet.InstanceStarting {
+			r.WaitReason = string(p.Wait)
+		}
+	}
+	if inst.rec.Port != 0 && (inst.rec.Boot != podBootID || inst.podStatus.IP.IsValid()) {
 		r.Address = inst.addr.String()
 	}
 	if inst.state == fleet.InstanceDormant {

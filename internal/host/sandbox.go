@@ -35,6 +35,10 @@ func newSandbox(cfg Config, usersDir string, metrics promauto.Factory) *sandbox 
 			Help: "Instances that were killed for exceeding their memory limit.",
 		}),
 	}
+	if cfg.Kubernetes != nil { // the cluster schedules and confines pods
+		s.memoryBytes, s.runsContainers = 0, true
+		return s
+	}
 	if cfg.UIDFirst != 0 {
 		s.users = &users.Allocator{Dir: usersDir, MachineDir: cfg.PortDir, First: cfg.UIDFirst, Last: cfg.UIDLast}
 	}
@@ -84,6 +88,9 @@ func (s *sandbox) createCgroup(r instanceRecord) error {
 // checkOOM marks exit as an out-of-memory kill if one of the instance's cgroups recorded one.
 func (s *sandbox) checkOOM(r *instanceRecord, exit driver.Exit) driver.Exit {
 	container, limit, found := r.outOfMemory()
+	if !found && exit.OutOfMemory { // a pod's
+		s.oomKills.Inc()
+	}
 	if !found {
 		return exit
 	}

@@ -85,12 +85,53 @@ func (c *secretCache) download(ctx context.Context, sel service.SecretSelector) 
 	return values, fsutil.WriteFile(filepath.Join(c.Dir, fileName(sel)), data)
 }
 
+// pullSecretMaxAge is how long a pull secret is used before its latest version is fetched.
+const pullSecretMaxAge = 5 * time.Second
+
+// PullCredentials returns the Docker config.json file in a pull secret, or in its cached version if it cannot
+// be fetched.
+func (c *secretCache) PullCredentials(ctx context.Context, name string) ([]byte, error) {
+	sel := service.SecretSelector{Name: name}
+	values := c.cached(sel)
+	if info, err := os.Stat(filepath.Join(c.Dir, fileName(sel))); err != nil || values == nil || time.Since(info.ModTime()).Abs() > pullSecretMaxAge {
+		if latest, err := c.download(ctx, sel); err == nil {
+			values = latest
+		} else if values == nil {
+			return nil, err
+		}
+	}
+	return values.RegistryCredentials(name)
+}
+
+// Export returns the cached values that t needs, for Import.
+func (c *secretCache) Export(t service.Template) map[string]service.SecretValues {
+	all := map[string]service.SecretValues{}
+	for _, sel := range t.SecretSelectors() {
+		if values := c.cached(sel); values != nil {
+			all[fileName(sel)] = values
+		}
+	}
+	return all
+}
+
+// Import adds the values that the cache lacks.
+func (c *secretCache) Import(all map[string]service.SecretValues) (err error) {
+	for name, values := range all {
+		path := filepath.Join(c.Dir, filepath.Base(name))
+		if _, statErr := os.Stat(path); statErr != nil {
+			data, _ := json.Marshal(values) // cannot fail
+			err = errors.Join(err, fsutil.WriteFile(path, data))
+		}
+	}
+	return err
+}
+
 // DeleteUnused deletes the values that were fetched before cutoff and that no template in use needs.
 func (c *secretCache) DeleteUnused(inUse []service.Template, cutoff time.Time) error {
 	needed := map[string]bool{}
 	for _, t := range inUse {
-		for _, ref := range t.ResolvedSecrets() {
-			needed[fileName(ref.Selector())] = true
+		for _, sel := range t.SecretSelectors() {
+			needed[fileName(sel)] = true
 		}
 	}
 	entries, err := os.ReadDir(c.Dir)

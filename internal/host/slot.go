@@ -100,7 +100,7 @@ func (s *slot) nextActionLocked(hostStopping bool, now time.Time) slotAction {
 	exclusive := s.rec.Assignment.Template.Exclusive()
 	for i, inst := range s.instances {
 		if !inst.running() {
-			if inst.rec.Pid == 0 && inst.state == fleet.InstanceExited && i < len(s.instances)-1 { // keep only the latest failed launch
+			if inst.proc == nil && inst.state == fleet.InstanceExited && i < len(s.instances)-1 { // keep only the latest failed launch
 				return slotAction{remove: inst}
 			}
 			continue
@@ -108,12 +108,18 @@ func (s *slot) nextActionLocked(hostStopping bool, now time.Time) slotAction {
 		running++
 		other := !sameRevisionUID(inst.rec.Assignment, s.rec.Assignment)
 		switch {
+		case inst.stopping && inst.pod != nil: // it lingers for its hold
+			limit = min(limit+1, fleet.MaxProcessesPerSlot)
 		case inst.stopping:
 			portBusy = portBusy || inst.failedProbe()
 		case other:
 			return slotAction{stop: inst, drain: drainTimeout(inst), reason: "the slot was reassigned to a different revision UID"}
 		case inst.rec.IP.IsValid() && inst.rec.IP != inst.addr.Addr(): // it was adopted, and listens on the former one
 			return slotAction{stop: inst, drain: drainTimeout(inst), reason: "the host's address has changed"}
+		case inst.disruption != "" && (exclusive || inst.overdue || !inst.wasLive || old != nil):
+			return slotAction{stop: inst, drain: drainTimeout(inst), reason: inst.disruption}
+		case inst.disruption != "":
+			old = inst
 		case kept != nil && inst != kept:
 			return slotAction{stop: inst, drain: drainTimeout(inst), reason: "the restart was interrupted"}
 		case inst == kept, inst.rec.Assignment.RestartGeneration == s.rec.Assignment.RestartGeneration:
@@ -156,7 +162,7 @@ func (s *slot) nextActionLocked(hostStopping bool, now time.Time) slotAction {
 // is stopping.
 func (s *slot) keptInstanceLocked() *instance {
 	for _, inst := range s.instances {
-		if id := s.rec.Assignment.KeepInstance; id != "" && inst.rec.ID == id && inst.running() && !inst.stopping {
+		if id := s.rec.Assignment.KeepInstance; id != "" && inst.rec.ID == id && inst.running() && !inst.stopping && inst.disruption == "" {
 			return inst
 		}
 	}
@@ -237,6 +243,9 @@ func (sv *supervisor) supervise(s *slot) {
 		sv.updateSleepLocked(s)
 		action := s.nextActionLocked(sv.table.closing, time.Now())
 		action.start = action.start && !sv.table.awaitsPredecessorLocked(s)
+		if stop := action.stop; stop != nil && stop.state == fleet.InstanceLive && stop.rec.Assignment.Template.Exclusive() && sv.launcher.paused() != "" {
+			action = slotAction{wait: sv.cfg.Timing.CheckInterval} // it keeps serving, because no successor could start
+		}
 		if action.stop != nil {
 			sv.withdrawLocked(action.stop, action.drain)
 			if action.stop.failedCheck != "" {

@@ -40,7 +40,7 @@ func (sv *supervisor) startInstance(s *slot) {
 		}
 		return
 	}
-	if inst.hasPort() {
+	if inst.hasPort() && inst.pod == nil {
 		inst.detail = process.NotListeningMessage(cmp.Or(inst.rec.BackendPort, inst.rec.Port))
 	}
 	inst.earlyExits = s.earlyExits
@@ -102,6 +102,12 @@ func (sv *supervisor) allocate(s *slot, r *instanceRecord) (err error) {
 	}
 	if err := sv.claimVolumes(*r); err != nil {
 		return err
+	}
+	if sv.launcher.pods != nil {
+		if r.Dir = sv.dir.Path(dirWork, r.ID); t.HasPort() {
+			r.Port = sv.cfg.podPort(t)
+		}
+		return sv.dir.Write(instanceFile(r.ID), r)
 	}
 	if err := sv.launcher.volumes.provide(t); err != nil {
 		return err
@@ -173,7 +179,7 @@ func (sf *slotFiles) savePort(s *slot, a service.Assignment, port int) error {
 
 // reservePortLocked keeps other programs off a crashed instance's port until it is restarted.
 func (s *slot) reservePortLocked(crashed *instance) {
-	if !crashed.hasPort() || crashed.stopping && !crashed.failedProbe() || crashed.rec.Port != s.rec.Port {
+	if !crashed.hasPort() || crashed.pod != nil || crashed.stopping && !crashed.failedProbe() || crashed.rec.Port != s.rec.Port {
 		return
 	}
 	s.releaseReservedPortLocked()

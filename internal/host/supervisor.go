@@ -37,6 +37,7 @@ type supervisor struct {
 
 	probeMetrics *probes.Metrics
 	wakeLatency  prometheus.Histogram
+	disruptions  prometheus.Counter // nil unless the host runs pods
 
 	ctx         context.Context // cancelling it stops supervision and leaves the processes running
 	slotWorkers sync.WaitGroup  // one goroutine per slot

@@ -127,7 +127,9 @@ func (w *taskWorker) launchTask(attempt service.TaskAttempt) {
 		Task: taskRecord{TaskAttempt: attempt, Started: time.Now()},
 	}, nil)
 	if err == nil {
-		w.launchBackoff = 0
+		if inst.pod == nil { // a node may yet reject it
+			w.launchBackoff = 0
+		}
 		w.files.recordAnnounced(inst) // from here on, the attempt counts even if its exit status is lost
 	} else {
 		inst.detail, inst.exit.Unknown = "cannot start: "+err.Error(), true
@@ -174,9 +176,11 @@ func (w *taskWorker) finish(inst *instance) bool {
 		w.log.Warn("cannot retain the log of a task", "instance", inst.rec.ID, "error", err)
 	}
 	w.removeInstance(w.slot, inst)
-	if inst.hostError && !taken {
+	if inst.hostError && !taken || inst.exitReason == fleet.ExitDisrupted {
 		w.launchBackoff = retry.Double(w.launchBackoff, w.cfg.Timing.InitialBackoff, w.cfg.Timing.MaxBackoff)
 		w.slot.wait(w.ctx, w.launchBackoff)
+	} else if inst.pod != nil {
+		w.launchBackoff = 0
 	}
 	return true
 }
@@ -188,13 +192,11 @@ func (w *taskWorker) awaitResult(inst *instance) (_ taskResult, ok bool) {
 	defer deadline.Stop()
 	for timedOut := false; !isClosed(inst.done); {
 		w.table.mu.Lock()
-		stopping := w.stoppingLocked()
+		stopping, disruption, waiting := w.stoppingLocked(), inst.disruption, inst.podStatus.Detail
 		w.table.mu.Unlock()
-		if result == nil && (timedOut || stopping) {
-			if result = (&taskResult{Interrupted: true}); timedOut {
-				result = &taskResult{Failure: fmt.Sprintf("timed out after %s", timeout)}
-			} else if inst.rec.Assignment.RunsRelease() {
-				result = &taskResult{Failure: "its host stopped it before it had finished"}
+		if result == nil && (timedOut || stopping || disruption != "") {
+			if result = new(interruption(inst, disruption)); timedOut {
+				result = &taskResult{Failure: strings.TrimSuffix(fmt.Sprintf("timed out after %s: %s", timeout, waiting), ": ")}
 			}
 			w.saveResult(inst, *result)
 		}
@@ -205,7 +207,10 @@ func (w *taskWorker) awaitResult(inst *instance) (_ taskResult, ok bool) {
 		case <-inst.done:
 		case <-w.slot.wake:
 		case <-deadline.C:
-			timedOut = true
+			left := w.taskTimeLeft(inst)
+			if timedOut = left <= 0; !timedOut {
+				deadline.Reset(left)
+			}
 		case <-w.ctx.Done():
 			return taskResult{}, false
 		}
@@ -215,6 +220,9 @@ func (w *taskWorker) awaitResult(inst *instance) (_ taskResult, ok bool) {
 	}
 	w.table.mu.Lock()
 	defer w.table.mu.Unlock()
+	if inst.disruption != "" {
+		return interruption(inst, inst.disruption), true
+	}
 	if e := inst.exit; e.Code == 0 && e.Signal == 0 && !e.Unknown && !e.OutOfMemory {
 		return taskResult{}, true
 	}
@@ -226,6 +234,18 @@ func (w *taskWorker) awaitResult(inst *instance) (_ taskResult, ok bool) {
 	lines := slices.DeleteFunc(slices.Clone(inst.lastLines), func(line string) bool { return strings.TrimSpace(line) == "" })
 	failure := service.ExitText(inst.redactor.Redact(inst.detail), inst.redactor.RedactLines(lines))
 	return taskResult{Failure: cmp.Or(strings.ToValidUTF8(failure[:min(len(failure), maxFailureBytes)], ""), "failed")}, true
+}
+
+// interruption returns the result of an attempt that was stopped. A release command fails, because it must not run
+// again. disruption is empty if the host stopped it.
+func interruption(inst *instance, disruption string) taskResult {
+	switch {
+	case !inst.rec.Assignment.RunsRelease():
+		return taskResult{Interrupted: true}
+	case disruption != "":
+		return taskResult{Failure: "Kubernetes stopped it before it had finished: " + disruption}
+	}
+	return taskResult{Failure: "its host stopped it before it had finished"}
 }
 
 func (w *taskWorker) terminate(inst *instance) {

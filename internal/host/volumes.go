@@ -66,7 +66,9 @@ func (v *writtenVolumes) among(declared map[string]string) []string {
 func (sv *supervisor) capacity() *pb.HostCapacity {
 	c, box := sv.launcher.diskCapacity(), sv.launcher.sandbox
 	c.MemoryBytes, c.NoLimitsReason, c.NoContainerRuntime = box.memoryBytes, box.noLimitsReason, !box.runsContainers
-	c.MilliCpu, c.Labels = sv.cfg.MilliCPU, sv.cfg.Labels
+	if c.PausedReason = sv.launcher.paused(); sv.launcher.pods == nil {
+		c.MilliCpu, c.Labels = sv.cfg.MilliCPU, sv.cfg.Labels
+	}
 	c.Volumes = slices.Sorted(maps.Keys(sv.cfg.Volumes))
 	if c.ManagedVolumes = sv.launcher.volumes.store.Names(); len(c.Volumes)+len(c.ManagedVolumes) == 0 {
 		return c

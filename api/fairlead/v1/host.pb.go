@@ -171,7 +171,9 @@ type HostHello struct {
 	Ip string `protobuf:"bytes,9,opt,name=ip,proto3" json:"ip,omitempty"`
 	// The slots that the host found on its disk, except those of jobs. Set only until a leader has
 	// answered this host process.
-	StoredSlots   []*StoredSlot `protobuf:"bytes,10,rep,name=stored_slots,json=storedSlots,proto3" json:"stored_slots,omitempty"`
+	StoredSlots []*StoredSlot `protobuf:"bytes,10,rep,name=stored_slots,json=storedSlots,proto3" json:"stored_slots,omitempty"`
+	// Set if the host is a Kubernetes runtime: it runs slots as pods, each of which has its own address.
+	Kubernetes    bool `protobuf:"varint,11,opt,name=kubernetes,proto3" json:"kubernetes,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -276,6 +278,13 @@ func (x *HostHello) GetStoredSlots() []*StoredSlot {
 	return nil
 }
 
+func (x *HostHello) GetKubernetes() bool {
+	if x != nil {
+		return x.Kubernetes
+	}
+	return false
+}
+
 // StoredSlot is an assignment from before the host process started.
 type StoredSlot struct {
 	state       protoimpl.MessageState `protogen:"open.v1"`
@@ -378,8 +387,10 @@ type HostCapacity struct {
 	MilliCpu int64 `protobuf:"varint,10,opt,name=milli_cpu,json=milliCpu,proto3" json:"milli_cpu,omitempty"`
 	// The volumes that the host has created in its own data directory.
 	ManagedVolumes []string `protobuf:"bytes,11,rep,name=managed_volumes,json=managedVolumes,proto3" json:"managed_volumes,omitempty"`
-	unknownFields  protoimpl.UnknownFields
-	sizeCache      protoimpl.SizeCache
+	// Why a Kubernetes runtime cannot use its API server. It still accepts commands, and acts on them later.
+	PausedReason  string `protobuf:"bytes,12,opt,name=paused_reason,json=pausedReason,proto3" json:"paused_reason,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *HostCapacity) Reset() {
@@ -487,6 +498,13 @@ func (x *HostCapacity) GetManagedVolumes() []string {
 		return x.ManagedVolumes
 	}
 	return nil
+}
+
+func (x *HostCapacity) GetPausedReason() string {
+	if x != nil {
+		return x.PausedReason
+	}
+	return ""
 }
 
 // VolumeWriter is a writable mount of a slot that has a process or may start one.
@@ -753,8 +771,14 @@ type InstanceReport struct {
 	RestoredFrom string `protobuf:"bytes,151,opt,name=restored_from,json=restoredFrom,proto3" json:"restored_from,omitempty"`
 	// Set if the instance redirects probes that do not claim to have used HTTPS.
 	RedirectsToHttps bool `protobuf:"varint,152,opt,name=redirects_to_https,json=redirectsToHttps,proto3" json:"redirects_to_https,omitempty"`
-	unknownFields    protoimpl.UnknownFields
-	sizeCache        protoimpl.SizeCache
+	// The pod, as NAMESPACE/NAME, and its node. They are set only by a Kubernetes runtime.
+	Pod  string `protobuf:"bytes,160,opt,name=pod,proto3" json:"pod,omitempty"`
+	Node string `protobuf:"bytes,161,opt,name=node,proto3" json:"node,omitempty"`
+	Zone string `protobuf:"bytes,162,opt,name=zone,proto3" json:"zone,omitempty"` // Of the node. Empty means the host's.
+	// A reason code, such as Unschedulable, while the pod has yet to start. The detail has Kubernetes' message.
+	WaitReason    string `protobuf:"bytes,163,opt,name=wait_reason,json=waitReason,proto3" json:"wait_reason,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *InstanceReport) Reset() {
@@ -1002,6 +1026,34 @@ func (x *InstanceReport) GetRedirectsToHttps() bool {
 		return x.RedirectsToHttps
 	}
 	return false
+}
+
+func (x *InstanceReport) GetPod() string {
+	if x != nil {
+		return x.Pod
+	}
+	return ""
+}
+
+func (x *InstanceReport) GetNode() string {
+	if x != nil {
+		return x.Node
+	}
+	return ""
+}
+
+func (x *InstanceReport) GetZone() string {
+	if x != nil {
+		return x.Zone
+	}
+	return ""
+}
+
+func (x *InstanceReport) GetWaitReason() string {
+	if x != nil {
+		return x.WaitReason
+	}
+	return ""
 }
 
 // InstanceStrandedCredits counts an instance's credits held by an unreachable gateway.
@@ -1919,9 +1971,11 @@ type AssignCommand struct {
 	// Selects the user IDs of the slot's processes. No other workload of the cluster has it.
 	UserNumber uint32 `protobuf:"varint,70,opt,name=user_number,json=userNumber,proto3" json:"user_number,omitempty"`
 	// Identifies whose number it is. A machine never gives one holder's user IDs to another.
-	UserHolder    string `protobuf:"bytes,71,opt,name=user_holder,json=userHolder,proto3" json:"user_holder,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	UserHolder string `protobuf:"bytes,71,opt,name=user_holder,json=userHolder,proto3" json:"user_holder,omitempty"`
+	// The service's disruption budget, which a Kubernetes runtime applies to evictions. Unset means the default.
+	DisruptionBudget *DisruptionBudget `protobuf:"bytes,72,opt,name=disruption_budget,json=disruptionBudget,proto3" json:"disruption_budget,omitempty"`
+	unknownFields    protoimpl.UnknownFields
+	sizeCache        protoimpl.SizeCache
 }
 
 func (x *AssignCommand) Reset() {
@@ -2064,6 +2118,13 @@ func (x *AssignCommand) GetUserHolder() string {
 		return x.UserHolder
 	}
 	return ""
+}
+
+func (x *AssignCommand) GetDisruptionBudget() *DisruptionBudget {
+	if x != nil {
+		return x.DisruptionBudget
+	}
+	return nil
 }
 
 // TaskSource describes the tasks that a job's worker runs.
@@ -3282,14 +3343,14 @@ var File_fairlead_v1_host_proto protoreflect.FileDescriptor
 
 const file_fairlead_v1_host_proto_rawDesc = "" +
 	"\n" +
-	"\x16fairlead/v1/host.proto\x12\vfairlead.v1\x1a\x18fairlead/v1/common.proto\x1a\x16fairlead/v1/exec.proto\x1a\x19fairlead/v1/options.proto\x1a\x1afairlead/v1/template.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xa5\x02\n" +
+	"\x16fairlead/v1/host.proto\x12\vfairlead.v1\x1a\x18fairlead/v1/common.proto\x1a\x1bfairlead/v1/discovery.proto\x1a\x16fairlead/v1/exec.proto\x1a\x19fairlead/v1/options.proto\x1a\x1afairlead/v1/template.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xa5\x02\n" +
 	"\rAttachRequest\x12.\n" +
 	"\x05hello\x18\x01 \x01(\v2\x16.fairlead.v1.HostHelloH\x00R\x05hello\x121\n" +
 	"\x06report\x18\x02 \x01(\v2\x17.fairlead.v1.HostReportH\x00R\x06report\x124\n" +
 	"\x06result\x18\x03 \x01(\v2\x1a.fairlead.v1.CommandResultH\x00R\x06result\x12:\n" +
 	"\theartbeat\x18\x04 \x01(\v2\x1a.fairlead.v1.HostHeartbeatH\x00R\theartbeat\x124\n" +
 	"\aleaving\x18\x05 \x01(\v2\x18.fairlead.v1.HostLeavingH\x00R\aleavingB\t\n" +
-	"\amessage\"\xd0\x02\n" +
+	"\amessage\"\xf0\x02\n" +
 	"\tHostHello\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x12\n" +
 	"\x04zone\x18\x02 \x01(\tR\x04zone\x12\x18\n" +
@@ -3302,14 +3363,17 @@ const file_fairlead_v1_host_proto_rawDesc = "" +
 	"\bcapacity\x18\b \x01(\v2\x19.fairlead.v1.HostCapacityR\bcapacity\x12\x0e\n" +
 	"\x02ip\x18\t \x01(\tR\x02ip\x12:\n" +
 	"\fstored_slots\x18\n" +
-	" \x03(\v2\x17.fairlead.v1.StoredSlotR\vstoredSlots\"\x93\x01\n" +
+	" \x03(\v2\x17.fairlead.v1.StoredSlotR\vstoredSlots\x12\x1e\n" +
+	"\n" +
+	"kubernetes\x18\v \x01(\bR\n" +
+	"kubernetes\"\x93\x01\n" +
 	"\n" +
 	"StoredSlot\x12\x12\n" +
 	"\x04slot\x18\x01 \x01(\tR\x04slot\x12\x18\n" +
 	"\aservice\x18\x02 \x01(\tR\aservice\x12\x1a\n" +
 	"\brevision\x18\x03 \x01(\tR\brevision\x12!\n" +
 	"\frevision_uid\x18\x04 \x01(\tR\vrevisionUid\x12\x18\n" +
-	"\arunning\x18\x05 \x01(\bR\arunning\"\xa4\x04\n" +
+	"\arunning\x18\x05 \x01(\bR\arunning\"\xc9\x04\n" +
 	"\fHostCapacity\x12\x1d\n" +
 	"\n" +
 	"free_bytes\x18\x01 \x01(\x03R\tfreeBytes\x121\n" +
@@ -3323,7 +3387,8 @@ const file_fairlead_v1_host_proto_rawDesc = "" +
 	"\x06labels\x18\t \x03(\v2%.fairlead.v1.HostCapacity.LabelsEntryR\x06labels\x12\x1b\n" +
 	"\tmilli_cpu\x18\n" +
 	" \x01(\x03R\bmilliCpu\x12'\n" +
-	"\x0fmanaged_volumes\x18\v \x03(\tR\x0emanagedVolumes\x1a9\n" +
+	"\x0fmanaged_volumes\x18\v \x03(\tR\x0emanagedVolumes\x12#\n" +
+	"\rpaused_reason\x18\f \x01(\tR\fpausedReason\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xc6\x01\n" +
@@ -3342,7 +3407,7 @@ const file_fairlead_v1_host_proto_rawDesc = "" +
 	"\x04full\x18\x01 \x01(\bR\x04full\x129\n" +
 	"\tinstances\x18\x02 \x03(\v2\x1b.fairlead.v1.InstanceReportR\tinstances\x12\x18\n" +
 	"\aremoved\x18\x03 \x03(\tR\aremoved\x12\x14\n" +
-	"\x05slots\x18\x04 \x03(\tR\x05slots\"\xcf\b\n" +
+	"\x05slots\x18\x04 \x03(\tR\x05slots\"\xae\t\n" +
 	"\x0eInstanceReport\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x12\n" +
 	"\x04slot\x18\x02 \x01(\tR\x04slot\x12\x18\n" +
@@ -3381,7 +3446,12 @@ const file_fairlead_v1_host_proto_rawDesc = "" +
 	"\x11wildcard_listener\x18\x8c\x01 \x01(\tR\x10wildcardListener\x12*\n" +
 	"\x10awaits_readiness\x18\x96\x01 \x01(\bR\x0fawaitsReadiness\x12$\n" +
 	"\rrestored_from\x18\x97\x01 \x01(\tR\frestoredFrom\x12-\n" +
-	"\x12redirects_to_https\x18\x98\x01 \x01(\bR\x10redirectsToHttps\"M\n" +
+	"\x12redirects_to_https\x18\x98\x01 \x01(\bR\x10redirectsToHttps\x12\x11\n" +
+	"\x03pod\x18\xa0\x01 \x01(\tR\x03pod\x12\x13\n" +
+	"\x04node\x18\xa1\x01 \x01(\tR\x04node\x12\x13\n" +
+	"\x04zone\x18\xa2\x01 \x01(\tR\x04zone\x12 \n" +
+	"\vwait_reason\x18\xa3\x01 \x01(\tR\n" +
+	"waitReason\"M\n" +
 	"\x17InstanceStrandedCredits\x12\x18\n" +
 	"\agateway\x18\x01 \x01(\tR\agateway\x12\x18\n" +
 	"\acredits\x18\x02 \x01(\x05R\acredits\"\x85\x01\n" +
@@ -3440,7 +3510,7 @@ const file_fairlead_v1_host_proto_rawDesc = "" +
 	"\acommand\"_\n" +
 	"\x0ePrepareCommand\x12\x1a\n" +
 	"\brevision\x18\x01 \x01(\tR\brevision\x121\n" +
-	"\btemplate\x18\x02 \x01(\v2\x15.fairlead.v1.TemplateR\btemplate\"\xf8\x04\n" +
+	"\btemplate\x18\x02 \x01(\v2\x15.fairlead.v1.TemplateR\btemplate\"\xc4\x05\n" +
 	"\rAssignCommand\x12\x12\n" +
 	"\x04slot\x18\x01 \x01(\tR\x04slot\x12\x18\n" +
 	"\aservice\x18\x02 \x01(\tR\aservice\x12\x1a\n" +
@@ -3459,7 +3529,8 @@ const file_fairlead_v1_host_proto_rawDesc = "" +
 	"\vuser_number\x18F \x01(\rR\n" +
 	"userNumber\x12\x1f\n" +
 	"\vuser_holder\x18G \x01(\tR\n" +
-	"userHolder\"\xaf\x01\n" +
+	"userHolder\x12J\n" +
+	"\x11disruption_budget\x18H \x01(\v2\x1d.fairlead.v1.DisruptionBudgetR\x10disruptionBudget\"\xaf\x01\n" +
 	"\n" +
 	"TaskSource\x12\x14\n" +
 	"\x05queue\x18\x01 \x01(\tR\x05queue\x12\x19\n" +
@@ -3617,10 +3688,11 @@ var file_fairlead_v1_host_proto_goTypes = []any{
 	(*durationpb.Duration)(nil),     // 44: google.protobuf.Duration
 	(*timestamppb.Timestamp)(nil),   // 45: google.protobuf.Timestamp
 	(*Template)(nil),                // 46: fairlead.v1.Template
-	(*ExecCommand)(nil),             // 47: fairlead.v1.ExecCommand
-	(*SessionOutput)(nil),           // 48: fairlead.v1.SessionOutput
-	(*SessionInput)(nil),            // 49: fairlead.v1.SessionInput
-	(*ResourceUsage)(nil),           // 50: fairlead.v1.ResourceUsage
+	(*DisruptionBudget)(nil),        // 47: fairlead.v1.DisruptionBudget
+	(*ExecCommand)(nil),             // 48: fairlead.v1.ExecCommand
+	(*SessionOutput)(nil),           // 49: fairlead.v1.SessionOutput
+	(*SessionInput)(nil),            // 50: fairlead.v1.SessionInput
+	(*ResourceUsage)(nil),           // 51: fairlead.v1.ResourceUsage
 }
 var file_fairlead_v1_host_proto_depIdxs = []int32{
 	1,  // 0: fairlead.v1.AttachRequest.hello:type_name -> fairlead.v1.HostHello
@@ -3661,37 +3733,38 @@ var file_fairlead_v1_host_proto_depIdxs = []int32{
 	44, // 35: fairlead.v1.AssignCommand.min_ready:type_name -> google.protobuf.Duration
 	21, // 36: fairlead.v1.AssignCommand.tasks:type_name -> fairlead.v1.TaskSource
 	26, // 37: fairlead.v1.AssignCommand.replaces:type_name -> fairlead.v1.StopCommand
-	44, // 38: fairlead.v1.TaskSource.timeout:type_name -> google.protobuf.Duration
-	44, // 39: fairlead.v1.StopCommand.drain:type_name -> google.protobuf.Duration
-	45, // 40: fairlead.v1.LogRequest.since:type_name -> google.protobuf.Timestamp
-	30, // 41: fairlead.v1.SendLogRequest.lines:type_name -> fairlead.v1.LogLine
-	45, // 42: fairlead.v1.LogLine.time:type_name -> google.protobuf.Timestamp
-	47, // 43: fairlead.v1.SessionStart.exec:type_name -> fairlead.v1.ExecCommand
-	33, // 44: fairlead.v1.SessionStart.volume:type_name -> fairlead.v1.VolumeCommand
-	20, // 45: fairlead.v1.SessionStart.new_instance:type_name -> fairlead.v1.AssignCommand
-	48, // 46: fairlead.v1.SessionRequest.output:type_name -> fairlead.v1.SessionOutput
-	49, // 47: fairlead.v1.SessionResponse.input:type_name -> fairlead.v1.SessionInput
-	42, // 48: fairlead.v1.FetchSecretResponse.values:type_name -> fairlead.v1.FetchSecretResponse.ValuesEntry
-	50, // 49: fairlead.v1.HostHeartbeat.UsageEntry.value:type_name -> fairlead.v1.ResourceUsage
-	0,  // 50: fairlead.v1.HostControlService.Attach:input_type -> fairlead.v1.AttachRequest
-	38, // 51: fairlead.v1.HostControlService.FetchArtifact:input_type -> fairlead.v1.FetchArtifactRequest
-	36, // 52: fairlead.v1.HostControlService.FetchSecret:input_type -> fairlead.v1.FetchSecretRequest
-	29, // 53: fairlead.v1.HostControlService.SendLog:input_type -> fairlead.v1.SendLogRequest
-	34, // 54: fairlead.v1.HostControlService.Session:input_type -> fairlead.v1.SessionRequest
-	22, // 55: fairlead.v1.HostControlService.LeaseJobTask:input_type -> fairlead.v1.LeaseJobTaskRequest
-	24, // 56: fairlead.v1.HostControlService.FinishJobTask:input_type -> fairlead.v1.FinishJobTaskRequest
-	13, // 57: fairlead.v1.HostControlService.Attach:output_type -> fairlead.v1.AttachResponse
-	39, // 58: fairlead.v1.HostControlService.FetchArtifact:output_type -> fairlead.v1.FetchArtifactResponse
-	37, // 59: fairlead.v1.HostControlService.FetchSecret:output_type -> fairlead.v1.FetchSecretResponse
-	31, // 60: fairlead.v1.HostControlService.SendLog:output_type -> fairlead.v1.SendLogResponse
-	35, // 61: fairlead.v1.HostControlService.Session:output_type -> fairlead.v1.SessionResponse
-	23, // 62: fairlead.v1.HostControlService.LeaseJobTask:output_type -> fairlead.v1.LeaseJobTaskResponse
-	25, // 63: fairlead.v1.HostControlService.FinishJobTask:output_type -> fairlead.v1.FinishJobTaskResponse
-	57, // [57:64] is the sub-list for method output_type
-	50, // [50:57] is the sub-list for method input_type
-	50, // [50:50] is the sub-list for extension type_name
-	50, // [50:50] is the sub-list for extension extendee
-	0,  // [0:50] is the sub-list for field type_name
+	47, // 38: fairlead.v1.AssignCommand.disruption_budget:type_name -> fairlead.v1.DisruptionBudget
+	44, // 39: fairlead.v1.TaskSource.timeout:type_name -> google.protobuf.Duration
+	44, // 40: fairlead.v1.StopCommand.drain:type_name -> google.protobuf.Duration
+	45, // 41: fairlead.v1.LogRequest.since:type_name -> google.protobuf.Timestamp
+	30, // 42: fairlead.v1.SendLogRequest.lines:type_name -> fairlead.v1.LogLine
+	45, // 43: fairlead.v1.LogLine.time:type_name -> google.protobuf.Timestamp
+	48, // 44: fairlead.v1.SessionStart.exec:type_name -> fairlead.v1.ExecCommand
+	33, // 45: fairlead.v1.SessionStart.volume:type_name -> fairlead.v1.VolumeCommand
+	20, // 46: fairlead.v1.SessionStart.new_instance:type_name -> fairlead.v1.AssignCommand
+	49, // 47: fairlead.v1.SessionRequest.output:type_name -> fairlead.v1.SessionOutput
+	50, // 48: fairlead.v1.SessionResponse.input:type_name -> fairlead.v1.SessionInput
+	42, // 49: fairlead.v1.FetchSecretResponse.values:type_name -> fairlead.v1.FetchSecretResponse.ValuesEntry
+	51, // 50: fairlead.v1.HostHeartbeat.UsageEntry.value:type_name -> fairlead.v1.ResourceUsage
+	0,  // 51: fairlead.v1.HostControlService.Attach:input_type -> fairlead.v1.AttachRequest
+	38, // 52: fairlead.v1.HostControlService.FetchArtifact:input_type -> fairlead.v1.FetchArtifactRequest
+	36, // 53: fairlead.v1.HostControlService.FetchSecret:input_type -> fairlead.v1.FetchSecretRequest
+	29, // 54: fairlead.v1.HostControlService.SendLog:input_type -> fairlead.v1.SendLogRequest
+	34, // 55: fairlead.v1.HostControlService.Session:input_type -> fairlead.v1.SessionRequest
+	22, // 56: fairlead.v1.HostControlService.LeaseJobTask:input_type -> fairlead.v1.LeaseJobTaskRequest
+	24, // 57: fairlead.v1.HostControlService.FinishJobTask:input_type -> fairlead.v1.FinishJobTaskRequest
+	13, // 58: fairlead.v1.HostControlService.Attach:output_type -> fairlead.v1.AttachResponse
+	39, // 59: fairlead.v1.HostControlService.FetchArtifact:output_type -> fairlead.v1.FetchArtifactResponse
+	37, // 60: fairlead.v1.HostControlService.FetchSecret:output_type -> fairlead.v1.FetchSecretResponse
+	31, // 61: fairlead.v1.HostControlService.SendLog:output_type -> fairlead.v1.SendLogResponse
+	35, // 62: fairlead.v1.HostControlService.Session:output_type -> fairlead.v1.SessionResponse
+	23, // 63: fairlead.v1.HostControlService.LeaseJobTask:output_type -> fairlead.v1.LeaseJobTaskResponse
+	25, // 64: fairlead.v1.HostControlService.FinishJobTask:output_type -> fairlead.v1.FinishJobTaskResponse
+	58, // [58:65] is the sub-list for method output_type
+	51, // [51:58] is the sub-list for method input_type
+	51, // [51:51] is the sub-list for extension type_name
+	51, // [51:51] is the sub-list for extension extendee
+	0,  // [0:51] is the sub-list for field type_name
 }
 
 func init() { file_fairlead_v1_host_proto_init() }
@@ -3700,6 +3773,7 @@ func file_fairlead_v1_host_proto_init() {
 		return
 	}
 	file_fairlead_v1_common_proto_init()
+	file_fairlead_v1_discovery_proto_init()
 	file_fairlead_v1_exec_proto_init()
 	file_fairlead_v1_options_proto_init()
 	file_fairlead_v1_template_proto_init()

@@ -2659,6 +2659,7 @@ type RevisionStatus struct {
 	Alias string `protobuf:"bytes,10,opt,name=alias,proto3" json:"alias,omitempty"`
 	// Its container image, if any, as NAME[:TAG]@DIGEST.
 	Image         string `protobuf:"bytes,11,opt,name=image,proto3" json:"image,omitempty"`
+	Runtime       string `protobuf:"bytes,12,opt,name=runtime,proto3" json:"runtime,omitempty"` // As in Template.
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2749,6 +2750,13 @@ func (x *RevisionStatus) GetImage() string {
 	return ""
 }
 
+func (x *RevisionStatus) GetRuntime() string {
+	if x != nil {
+		return x.Runtime
+	}
+	return ""
+}
+
 type InstanceStatus struct {
 	state    protoimpl.MessageState `protogen:"open.v1"`
 	Id       string                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
@@ -2770,7 +2778,11 @@ type InstanceStatus struct {
 	// As in InstanceReport.
 	ExitReason string `protobuf:"bytes,15,opt,name=exit_reason,json=exitReason,proto3" json:"exit_reason,omitempty"`
 	// Unset if its host has not measured it recently.
-	Usage         *ResourceUsage `protobuf:"bytes,16,opt,name=usage,proto3" json:"usage,omitempty"`
+	Usage *ResourceUsage `protobuf:"bytes,16,opt,name=usage,proto3" json:"usage,omitempty"`
+	// As in InstanceReport.
+	Pod           string `protobuf:"bytes,17,opt,name=pod,proto3" json:"pod,omitempty"`
+	Node          string `protobuf:"bytes,18,opt,name=node,proto3" json:"node,omitempty"`
+	WaitReason    string `protobuf:"bytes,19,opt,name=wait_reason,json=waitReason,proto3" json:"wait_reason,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2908,6 +2920,27 @@ func (x *InstanceStatus) GetUsage() *ResourceUsage {
 		return x.Usage
 	}
 	return nil
+}
+
+func (x *InstanceStatus) GetPod() string {
+	if x != nil {
+		return x.Pod
+	}
+	return ""
+}
+
+func (x *InstanceStatus) GetNode() string {
+	if x != nil {
+		return x.Node
+	}
+	return ""
+}
+
+func (x *InstanceStatus) GetWaitReason() string {
+	if x != nil {
+		return x.WaitReason
+	}
+	return ""
 }
 
 type DeploymentStatus struct {
@@ -6155,7 +6188,9 @@ type HostStatus struct {
 	Labels              map[string]string `protobuf:"bytes,12,rep,name=labels,proto3" json:"labels,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	MilliCpu            int64             `protobuf:"varint,13,opt,name=milli_cpu,json=milliCpu,proto3" json:"milli_cpu,omitempty"`
 	// The part of milli_cpu that instances have reserved.
-	ReservedMilliCpu int64 `protobuf:"varint,14,opt,name=reserved_milli_cpu,json=reservedMilliCpu,proto3" json:"reserved_milli_cpu,omitempty"`
+	ReservedMilliCpu int64  `protobuf:"varint,14,opt,name=reserved_milli_cpu,json=reservedMilliCpu,proto3" json:"reserved_milli_cpu,omitempty"`
+	Kubernetes       bool   `protobuf:"varint,15,opt,name=kubernetes,proto3" json:"kubernetes,omitempty"`                        // As in HostHello.
+	PausedReason     string `protobuf:"bytes,16,opt,name=paused_reason,json=pausedReason,proto3" json:"paused_reason,omitempty"` // As in HostCapacity.
 	unknownFields    protoimpl.UnknownFields
 	sizeCache        protoimpl.SizeCache
 }
@@ -6286,6 +6321,20 @@ func (x *HostStatus) GetReservedMilliCpu() int64 {
 		return x.ReservedMilliCpu
 	}
 	return 0
+}
+
+func (x *HostStatus) GetKubernetes() bool {
+	if x != nil {
+		return x.Kubernetes
+	}
+	return false
+}
+
+func (x *HostStatus) GetPausedReason() string {
+	if x != nil {
+		return x.PausedReason
+	}
+	return ""
 }
 
 type GetInfoRequest struct {
@@ -6709,7 +6758,7 @@ const file_fairlead_v1_operator_proto_rawDesc = "" +
 	"\brevision\x18\x01 \x01(\tR\brevision\x12\x18\n" +
 	"\apercent\x18\x02 \x01(\x05R\apercent\x12#\n" +
 	"\rrequest_group\x18\x03 \x01(\tR\frequestGroup\x12\x10\n" +
-	"\x03tag\x18\x04 \x01(\tR\x03tag\"\xf2\x01\n" +
+	"\x03tag\x18\x04 \x01(\tR\x03tag\"\x8c\x02\n" +
 	"\x0eRevisionStatus\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
 	"\x05state\x18\x02 \x01(\tR\x05state\x12\x16\n" +
@@ -6721,7 +6770,8 @@ const file_fairlead_v1_operator_proto_rawDesc = "" +
 	"reasonCode\x12\x14\n" +
 	"\x05alias\x18\n" +
 	" \x01(\tR\x05alias\x12\x14\n" +
-	"\x05image\x18\v \x01(\tR\x05image\"\xa3\x03\n" +
+	"\x05image\x18\v \x01(\tR\x05image\x12\x18\n" +
+	"\aruntime\x18\f \x01(\tR\aruntime\"\xea\x03\n" +
 	"\x0eInstanceStatus\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x12\n" +
 	"\x04slot\x18\x02 \x01(\tR\x04slot\x12\x1a\n" +
@@ -6741,7 +6791,11 @@ const file_fairlead_v1_operator_proto_rawDesc = "" +
 	"slot_state\x18\r \x01(\tR\tslotState\x12\x1f\n" +
 	"\vexit_reason\x18\x0f \x01(\tR\n" +
 	"exitReason\x120\n" +
-	"\x05usage\x18\x10 \x01(\v2\x1a.fairlead.v1.ResourceUsageR\x05usage\"\xa8\x02\n" +
+	"\x05usage\x18\x10 \x01(\v2\x1a.fairlead.v1.ResourceUsageR\x05usage\x12\x10\n" +
+	"\x03pod\x18\x11 \x01(\tR\x03pod\x12\x12\n" +
+	"\x04node\x18\x12 \x01(\tR\x04node\x12\x1f\n" +
+	"\vwait_reason\x18\x13 \x01(\tR\n" +
+	"waitReason\"\xa8\x02\n" +
 	"\x10DeploymentStatus\x12\x1a\n" +
 	"\brevision\x18\x01 \x01(\tR\brevision\x12\x18\n" +
 	"\aattempt\x18\x02 \x01(\x05R\aattempt\x12\x14\n" +
@@ -6973,7 +7027,7 @@ const file_fairlead_v1_operator_proto_rawDesc = "" +
 	"\x10ListHostsRequest\"p\n" +
 	"\x11ListHostsResponse\x12-\n" +
 	"\x05hosts\x18\x01 \x03(\v2\x17.fairlead.v1.HostStatusR\x05hosts\x12,\n" +
-	"\x05notes\x18\x02 \x03(\v2\x16.fairlead.v1.ConditionR\x05notes\"\xe1\x04\n" +
+	"\x05notes\x18\x02 \x03(\v2\x16.fairlead.v1.ConditionR\x05notes\"\xa6\x05\n" +
 	"\n" +
 	"HostStatus\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x12\n" +
@@ -6991,7 +7045,11 @@ const file_fairlead_v1_operator_proto_rawDesc = "" +
 	"\x15reserved_memory_bytes\x18\v \x01(\x03R\x13reservedMemoryBytes\x12;\n" +
 	"\x06labels\x18\f \x03(\v2#.fairlead.v1.HostStatus.LabelsEntryR\x06labels\x12\x1b\n" +
 	"\tmilli_cpu\x18\r \x01(\x03R\bmilliCpu\x12,\n" +
-	"\x12reserved_milli_cpu\x18\x0e \x01(\x03R\x10reservedMilliCpu\x1a9\n" +
+	"\x12reserved_milli_cpu\x18\x0e \x01(\x03R\x10reservedMilliCpu\x12\x1e\n" +
+	"\n" +
+	"kubernetes\x18\x0f \x01(\bR\n" +
+	"kubernetes\x12#\n" +
+	"\rpaused_reason\x18\x10 \x01(\tR\fpausedReason\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\x10\n" +

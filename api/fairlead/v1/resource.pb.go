@@ -175,6 +175,7 @@ type Resource struct {
 	//	*Resource_RegionSignal
 	//	*Resource_DrillSchedule
 	//	*Resource_DefaultAccess
+	//	*Resource_DefaultRuntime
 	Spec isResource_Spec `protobuf_oneof:"spec"`
 	// The observed state, for the kinds that have one. It is ignored in requests.
 	//
@@ -421,6 +422,15 @@ func (x *Resource) GetDefaultAccess() *DefaultAccessSpec {
 	return nil
 }
 
+func (x *Resource) GetDefaultRuntime() *DefaultRuntimeSpec {
+	if x != nil {
+		if x, ok := x.Spec.(*Resource_DefaultRuntime); ok {
+			return x.DefaultRuntime
+		}
+	}
+	return nil
+}
+
 func (x *Resource) GetStatus() isResource_Status {
 	if x != nil {
 		return x.Status
@@ -565,6 +575,10 @@ type Resource_DefaultAccess struct {
 	DefaultAccess *DefaultAccessSpec `protobuf:"bytes,32,opt,name=default_access,json=defaultAccess,proto3,oneof"`
 }
 
+type Resource_DefaultRuntime struct {
+	DefaultRuntime *DefaultRuntimeSpec `protobuf:"bytes,40,opt,name=default_runtime,json=defaultRuntime,proto3,oneof"`
+}
+
 func (*Resource_Source) isResource_Spec() {}
 
 func (*Resource_User) isResource_Spec() {}
@@ -594,6 +608,8 @@ func (*Resource_RegionSignal) isResource_Spec() {}
 func (*Resource_DrillSchedule) isResource_Spec() {}
 
 func (*Resource_DefaultAccess) isResource_Spec() {}
+
+func (*Resource_DefaultRuntime) isResource_Spec() {}
 
 type isResource_Status interface {
 	isResource_Status()
@@ -2305,7 +2321,7 @@ var File_fairlead_v1_resource_proto protoreflect.FileDescriptor
 
 const file_fairlead_v1_resource_proto_rawDesc = "" +
 	"\n" +
-	"\x1afairlead/v1/resource.proto\x12\vfairlead.v1\x1a\x17fairlead/v1/alert.proto\x1a\x18fairlead/v1/attest.proto\x1a\x19fairlead/v1/callers.proto\x1a\x1bfairlead/v1/discovery.proto\x1a\x15fairlead/v1/job.proto\x1a\x1afairlead/v1/operator.proto\x1a\x19fairlead/v1/options.proto\x1a\x19fairlead/v1/peering.proto\x1a\x17fairlead/v1/queue.proto\x1a\x19fairlead/v1/rebuild.proto\x1a\x19fairlead/v1/rollout.proto\x1a\x17fairlead/v1/route.proto\x1a\x18fairlead/v1/secret.proto\x1a\x18fairlead/v1/signal.proto\x1a\x16fairlead/v1/sink.proto\x1a\x18fairlead/v1/source.proto\x1a\x16fairlead/v1/user.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\x84\x1e\n" +
+	"\x1afairlead/v1/resource.proto\x12\vfairlead.v1\x1a\x17fairlead/v1/alert.proto\x1a\x18fairlead/v1/attest.proto\x1a\x19fairlead/v1/callers.proto\x1a\x1bfairlead/v1/discovery.proto\x1a\x15fairlead/v1/job.proto\x1a\x1afairlead/v1/operator.proto\x1a\x19fairlead/v1/options.proto\x1a\x19fairlead/v1/peering.proto\x1a\x17fairlead/v1/queue.proto\x1a\x19fairlead/v1/rebuild.proto\x1a\x19fairlead/v1/rollout.proto\x1a\x17fairlead/v1/route.proto\x1a\x18fairlead/v1/secret.proto\x1a\x18fairlead/v1/signal.proto\x1a\x16fairlead/v1/sink.proto\x1a\x18fairlead/v1/source.proto\x1a\x1afairlead/v1/template.proto\x1a\x16fairlead/v1/user.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xa0\x1f\n" +
 	"\bResource\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1d\n" +
 	"\aversion\x18\x02 \x01(\x04H\x02R\aversion\x88\x01\x01\x12\x1d\n" +
@@ -2350,7 +2366,9 @@ const file_fairlead_v1_resource_proto_rawDesc = "" +
 	"\x0edrill_schedule\x18\x1f \x01(\v2\x1e.fairlead.v1.DrillScheduleSpecB\\\xf2\xe0\x18X\n" +
 	"\rDrillSchedule\x1a\fcluster.read\"\x11cluster.configure0\x01:\x16INTERVAL=spec.interval:\fOFF=spec.offH\x00R\rdrillSchedule\x12\xcb\x01\n" +
 	"\x0edefault_access\x18  \x01(\v2\x1e.fairlead.v1.DefaultAccessSpecB\x81\x01\xf2\xe0\x18}\n" +
-	"\rDefaultAccess\x1a\fcluster.read\"\x11cluster.configure0\x01:\x0eMODE=spec.mode:\x0eMTLS=spec.mtls:)AFFECTED-SERVICES=status.services.serviceH\x00R\rdefaultAccess\x12@\n" +
+	"\rDefaultAccess\x1a\fcluster.read\"\x11cluster.configure0\x01:\x0eMODE=spec.mode:\x0eMTLS=spec.mtls:)AFFECTED-SERVICES=status.services.serviceH\x00R\rdefaultAccess\x12\x99\x01\n" +
+	"\x0fdefault_runtime\x18( \x01(\v2\x1f.fairlead.v1.DefaultRuntimeSpecBM\xf2\xe0\x18I\n" +
+	"\x0eDefaultRuntime\x1a\fcluster.read\"\x11cluster.configure0\x01:\x14RUNTIME=spec.runtimeH\x00R\x0edefaultRuntime\x12@\n" +
 	"\rsource_status\x18x \x01(\v2\x19.fairlead.v1.SourceStatusH\x01R\fsourceStatus\x12:\n" +
 	"\vuser_status\x18y \x01(\v2\x17.fairlead.v1.UserStatusH\x01R\n" +
 	"userStatus\x12S\n" +
@@ -2592,27 +2610,28 @@ var file_fairlead_v1_resource_proto_goTypes = []any{
 	(*SignalSourcesSpec)(nil),      // 41: fairlead.v1.SignalSourcesSpec
 	(*DrillScheduleSpec)(nil),      // 42: fairlead.v1.DrillScheduleSpec
 	(*DefaultAccessSpec)(nil),      // 43: fairlead.v1.DefaultAccessSpec
-	(*SourceStatus)(nil),           // 44: fairlead.v1.SourceStatus
-	(*UserStatus)(nil),             // 45: fairlead.v1.UserStatus
-	(*OIDCProviderStatus)(nil),     // 46: fairlead.v1.OIDCProviderStatus
-	(*QueueStatus)(nil),            // 47: fairlead.v1.QueueStatus
-	(*SinkStatus)(nil),             // 48: fairlead.v1.SinkStatus
-	(*AlertReceiverStatus)(nil),    // 49: fairlead.v1.AlertReceiverStatus
-	(*DefaultAccessStatus)(nil),    // 50: fairlead.v1.DefaultAccessStatus
-	(*HealthContract)(nil),         // 51: fairlead.v1.HealthContract
-	(*ServicePolicy)(nil),          // 52: fairlead.v1.ServicePolicy
-	(*DisruptionBudget)(nil),       // 53: fairlead.v1.DisruptionBudget
-	(*StaticEndpoint)(nil),         // 54: fairlead.v1.StaticEndpoint
-	(*RolloutStrategy)(nil),        // 55: fairlead.v1.RolloutStrategy
-	(*durationpb.Duration)(nil),    // 56: google.protobuf.Duration
-	(*Condition)(nil),              // 57: fairlead.v1.Condition
-	(*SourceTraffic)(nil),          // 58: fairlead.v1.SourceTraffic
-	(*FieldChange)(nil),            // 59: fairlead.v1.FieldChange
-	(*SetSecretRequest)(nil),       // 60: fairlead.v1.SetSecretRequest
-	(*DeployJobRequest)(nil),       // 61: fairlead.v1.DeployJobRequest
-	(*DeployRequest)(nil),          // 62: fairlead.v1.DeployRequest
-	(*DeployJobResponse)(nil),      // 63: fairlead.v1.DeployJobResponse
-	(*DeployResponse)(nil),         // 64: fairlead.v1.DeployResponse
+	(*DefaultRuntimeSpec)(nil),     // 44: fairlead.v1.DefaultRuntimeSpec
+	(*SourceStatus)(nil),           // 45: fairlead.v1.SourceStatus
+	(*UserStatus)(nil),             // 46: fairlead.v1.UserStatus
+	(*OIDCProviderStatus)(nil),     // 47: fairlead.v1.OIDCProviderStatus
+	(*QueueStatus)(nil),            // 48: fairlead.v1.QueueStatus
+	(*SinkStatus)(nil),             // 49: fairlead.v1.SinkStatus
+	(*AlertReceiverStatus)(nil),    // 50: fairlead.v1.AlertReceiverStatus
+	(*DefaultAccessStatus)(nil),    // 51: fairlead.v1.DefaultAccessStatus
+	(*HealthContract)(nil),         // 52: fairlead.v1.HealthContract
+	(*ServicePolicy)(nil),          // 53: fairlead.v1.ServicePolicy
+	(*DisruptionBudget)(nil),       // 54: fairlead.v1.DisruptionBudget
+	(*StaticEndpoint)(nil),         // 55: fairlead.v1.StaticEndpoint
+	(*RolloutStrategy)(nil),        // 56: fairlead.v1.RolloutStrategy
+	(*durationpb.Duration)(nil),    // 57: google.protobuf.Duration
+	(*Condition)(nil),              // 58: fairlead.v1.Condition
+	(*SourceTraffic)(nil),          // 59: fairlead.v1.SourceTraffic
+	(*FieldChange)(nil),            // 60: fairlead.v1.FieldChange
+	(*SetSecretRequest)(nil),       // 61: fairlead.v1.SetSecretRequest
+	(*DeployJobRequest)(nil),       // 62: fairlead.v1.DeployJobRequest
+	(*DeployRequest)(nil),          // 63: fairlead.v1.DeployRequest
+	(*DeployJobResponse)(nil),      // 64: fairlead.v1.DeployJobResponse
+	(*DeployResponse)(nil),         // 65: fairlead.v1.DeployResponse
 }
 var file_fairlead_v1_resource_proto_depIdxs = []int32{
 	28, // 0: fairlead.v1.Resource.updated_at:type_name -> google.protobuf.Timestamp
@@ -2633,68 +2652,69 @@ var file_fairlead_v1_resource_proto_depIdxs = []int32{
 	41, // 15: fairlead.v1.Resource.region_signal:type_name -> fairlead.v1.SignalSourcesSpec
 	42, // 16: fairlead.v1.Resource.drill_schedule:type_name -> fairlead.v1.DrillScheduleSpec
 	43, // 17: fairlead.v1.Resource.default_access:type_name -> fairlead.v1.DefaultAccessSpec
-	44, // 18: fairlead.v1.Resource.source_status:type_name -> fairlead.v1.SourceStatus
-	45, // 19: fairlead.v1.Resource.user_status:type_name -> fairlead.v1.UserStatus
-	46, // 20: fairlead.v1.Resource.oidc_provider_status:type_name -> fairlead.v1.OIDCProviderStatus
-	47, // 21: fairlead.v1.Resource.queue_status:type_name -> fairlead.v1.QueueStatus
-	12, // 22: fairlead.v1.Resource.service_status:type_name -> fairlead.v1.ServiceSettingsStatus
-	48, // 23: fairlead.v1.Resource.sink_status:type_name -> fairlead.v1.SinkStatus
-	49, // 24: fairlead.v1.Resource.alert_receiver_status:type_name -> fairlead.v1.AlertReceiverStatus
-	50, // 25: fairlead.v1.Resource.default_access_status:type_name -> fairlead.v1.DefaultAccessStatus
-	51, // 26: fairlead.v1.ServiceSettings.health:type_name -> fairlead.v1.HealthContract
-	52, // 27: fairlead.v1.ServiceSettings.policy:type_name -> fairlead.v1.ServicePolicy
-	11, // 28: fairlead.v1.ServiceSettings.exposure:type_name -> fairlead.v1.Exposure
-	53, // 29: fairlead.v1.ServiceSettings.disruption_budget:type_name -> fairlead.v1.DisruptionBudget
-	54, // 30: fairlead.v1.ServiceSettings.endpoints:type_name -> fairlead.v1.StaticEndpoint
-	5,  // 31: fairlead.v1.ServiceSettings.sources:type_name -> fairlead.v1.ServiceSource
-	4,  // 32: fairlead.v1.ServiceSettings.ports:type_name -> fairlead.v1.ServicePort
-	55, // 33: fairlead.v1.ServiceSettings.source_rollout:type_name -> fairlead.v1.RolloutStrategy
-	6,  // 34: fairlead.v1.ServiceSource.static:type_name -> fairlead.v1.StaticInstances
-	7,  // 35: fairlead.v1.ServiceSource.kubernetes:type_name -> fairlead.v1.KubernetesInstances
-	8,  // 36: fairlead.v1.ServiceSource.aws:type_name -> fairlead.v1.AWSInstances
-	9,  // 37: fairlead.v1.ServiceSource.registered:type_name -> fairlead.v1.RegisteredInstances
-	10, // 38: fairlead.v1.ServiceSource.deployed:type_name -> fairlead.v1.DeployedInstances
-	25, // 39: fairlead.v1.ServiceSource.ports:type_name -> fairlead.v1.ServiceSource.PortsEntry
-	54, // 40: fairlead.v1.StaticInstances.endpoints:type_name -> fairlead.v1.StaticEndpoint
-	26, // 41: fairlead.v1.KubernetesInstances.labels:type_name -> fairlead.v1.KubernetesInstances.LabelsEntry
-	56, // 42: fairlead.v1.Exposure.request_timeout:type_name -> google.protobuf.Duration
-	51, // 43: fairlead.v1.ServiceSettingsStatus.health:type_name -> fairlead.v1.HealthContract
-	52, // 44: fairlead.v1.ServiceSettingsStatus.policy:type_name -> fairlead.v1.ServicePolicy
-	57, // 45: fairlead.v1.ServiceSettingsStatus.access:type_name -> fairlead.v1.Condition
-	57, // 46: fairlead.v1.ServiceSettingsStatus.regions:type_name -> fairlead.v1.Condition
-	58, // 47: fairlead.v1.ServiceSettingsStatus.source_traffic:type_name -> fairlead.v1.SourceTraffic
-	57, // 48: fairlead.v1.ServiceSettingsStatus.named_by:type_name -> fairlead.v1.Condition
-	1,  // 49: fairlead.v1.ResourceResult.action:type_name -> fairlead.v1.ResourceResult.Action
-	59, // 50: fairlead.v1.ResourceResult.changes:type_name -> fairlead.v1.FieldChange
-	57, // 51: fairlead.v1.ResourceResult.notes:type_name -> fairlead.v1.Condition
-	2,  // 52: fairlead.v1.GetResourceResponse.resource:type_name -> fairlead.v1.Resource
-	2,  // 53: fairlead.v1.ListResourcesResponse.resources:type_name -> fairlead.v1.Resource
-	2,  // 54: fairlead.v1.WatchResourcesResponse.resources:type_name -> fairlead.v1.Resource
-	2,  // 55: fairlead.v1.ApplyResourcesRequest.resources:type_name -> fairlead.v1.Resource
-	60, // 56: fairlead.v1.ApplyResourcesRequest.secrets:type_name -> fairlead.v1.SetSecretRequest
-	61, // 57: fairlead.v1.ApplyResourcesRequest.jobs:type_name -> fairlead.v1.DeployJobRequest
-	62, // 58: fairlead.v1.ApplyResourcesRequest.deploys:type_name -> fairlead.v1.DeployRequest
-	13, // 59: fairlead.v1.ApplyResourcesResponse.results:type_name -> fairlead.v1.ResourceResult
-	63, // 60: fairlead.v1.ApplyResourcesResponse.jobs:type_name -> fairlead.v1.DeployJobResponse
-	64, // 61: fairlead.v1.ApplyResourcesResponse.deploys:type_name -> fairlead.v1.DeployResponse
-	27, // 62: fairlead.v1.ApplyResourcesResponse.images:type_name -> fairlead.v1.ApplyResourcesResponse.ImagesEntry
-	13, // 63: fairlead.v1.DeleteResourceResponse.result:type_name -> fairlead.v1.ResourceResult
-	22, // 64: fairlead.v1.ApplyResourcesResponse.ImagesEntry.value:type_name -> fairlead.v1.InspectedImage
-	14, // 65: fairlead.v1.ResourceService.GetResource:input_type -> fairlead.v1.GetResourceRequest
-	16, // 66: fairlead.v1.ResourceService.ListResources:input_type -> fairlead.v1.ListResourcesRequest
-	18, // 67: fairlead.v1.ResourceService.WatchResources:input_type -> fairlead.v1.WatchResourcesRequest
-	20, // 68: fairlead.v1.ResourceService.ApplyResources:input_type -> fairlead.v1.ApplyResourcesRequest
-	23, // 69: fairlead.v1.ResourceService.DeleteResource:input_type -> fairlead.v1.DeleteResourceRequest
-	15, // 70: fairlead.v1.ResourceService.GetResource:output_type -> fairlead.v1.GetResourceResponse
-	17, // 71: fairlead.v1.ResourceService.ListResources:output_type -> fairlead.v1.ListResourcesResponse
-	19, // 72: fairlead.v1.ResourceService.WatchResources:output_type -> fairlead.v1.WatchResourcesResponse
-	21, // 73: fairlead.v1.ResourceService.ApplyResources:output_type -> fairlead.v1.ApplyResourcesResponse
-	24, // 74: fairlead.v1.ResourceService.DeleteResource:output_type -> fairlead.v1.DeleteResourceResponse
-	70, // [70:75] is the sub-list for method output_type
-	65, // [65:70] is the sub-list for method input_type
-	65, // [65:65] is the sub-list for extension type_name
-	65, // [65:65] is the sub-list for extension extendee
-	0,  // [0:65] is the sub-list for field type_name
+	44, // 18: fairlead.v1.Resource.default_runtime:type_name -> fairlead.v1.DefaultRuntimeSpec
+	45, // 19: fairlead.v1.Resource.source_status:type_name -> fairlead.v1.SourceStatus
+	46, // 20: fairlead.v1.Resource.user_status:type_name -> fairlead.v1.UserStatus
+	47, // 21: fairlead.v1.Resource.oidc_provider_status:type_name -> fairlead.v1.OIDCProviderStatus
+	48, // 22: fairlead.v1.Resource.queue_status:type_name -> fairlead.v1.QueueStatus
+	12, // 23: fairlead.v1.Resource.service_status:type_name -> fairlead.v1.ServiceSettingsStatus
+	49, // 24: fairlead.v1.Resource.sink_status:type_name -> fairlead.v1.SinkStatus
+	50, // 25: fairlead.v1.Resource.alert_receiver_status:type_name -> fairlead.v1.AlertReceiverStatus
+	51, // 26: fairlead.v1.Resource.default_access_status:type_name -> fairlead.v1.DefaultAccessStatus
+	52, // 27: fairlead.v1.ServiceSettings.health:type_name -> fairlead.v1.HealthContract
+	53, // 28: fairlead.v1.ServiceSettings.policy:type_name -> fairlead.v1.ServicePolicy
+	11, // 29: fairlead.v1.ServiceSettings.exposure:type_name -> fairlead.v1.Exposure
+	54, // 30: fairlead.v1.ServiceSettings.disruption_budget:type_name -> fairlead.v1.DisruptionBudget
+	55, // 31: fairlead.v1.ServiceSettings.endpoints:type_name -> fairlead.v1.StaticEndpoint
+	5,  // 32: fairlead.v1.ServiceSettings.sources:type_name -> fairlead.v1.ServiceSource
+	4,  // 33: fairlead.v1.ServiceSettings.ports:type_name -> fairlead.v1.ServicePort
+	56, // 34: fairlead.v1.ServiceSettings.source_rollout:type_name -> fairlead.v1.RolloutStrategy
+	6,  // 35: fairlead.v1.ServiceSource.static:type_name -> fairlead.v1.StaticInstances
+	7,  // 36: fairlead.v1.ServiceSource.kubernetes:type_name -> fairlead.v1.KubernetesInstances
+	8,  // 37: fairlead.v1.ServiceSource.aws:type_name -> fairlead.v1.AWSInstances
+	9,  // 38: fairlead.v1.ServiceSource.registered:type_name -> fairlead.v1.RegisteredInstances
+	10, // 39: fairlead.v1.ServiceSource.deployed:type_name -> fairlead.v1.DeployedInstances
+	25, // 40: fairlead.v1.ServiceSource.ports:type_name -> fairlead.v1.ServiceSource.PortsEntry
+	55, // 41: fairlead.v1.StaticInstances.endpoints:type_name -> fairlead.v1.StaticEndpoint
+	26, // 42: fairlead.v1.KubernetesInstances.labels:type_name -> fairlead.v1.KubernetesInstances.LabelsEntry
+	57, // 43: fairlead.v1.Exposure.request_timeout:type_name -> google.protobuf.Duration
+	52, // 44: fairlead.v1.ServiceSettingsStatus.health:type_name -> fairlead.v1.HealthContract
+	53, // 45: fairlead.v1.ServiceSettingsStatus.policy:type_name -> fairlead.v1.ServicePolicy
+	58, // 46: fairlead.v1.ServiceSettingsStatus.access:type_name -> fairlead.v1.Condition
+	58, // 47: fairlead.v1.ServiceSettingsStatus.regions:type_name -> fairlead.v1.Condition
+	59, // 48: fairlead.v1.ServiceSettingsStatus.source_traffic:type_name -> fairlead.v1.SourceTraffic
+	58, // 49: fairlead.v1.ServiceSettingsStatus.named_by:type_name -> fairlead.v1.Condition
+	1,  // 50: fairlead.v1.ResourceResult.action:type_name -> fairlead.v1.ResourceResult.Action
+	60, // 51: fairlead.v1.ResourceResult.changes:type_name -> fairlead.v1.FieldChange
+	58, // 52: fairlead.v1.ResourceResult.notes:type_name -> fairlead.v1.Condition
+	2,  // 53: fairlead.v1.GetResourceResponse.resource:type_name -> fairlead.v1.Resource
+	2,  // 54: fairlead.v1.ListResourcesResponse.resources:type_name -> fairlead.v1.Resource
+	2,  // 55: fairlead.v1.WatchResourcesResponse.resources:type_name -> fairlead.v1.Resource
+	2,  // 56: fairlead.v1.ApplyResourcesRequest.resources:type_name -> fairlead.v1.Resource
+	61, // 57: fairlead.v1.ApplyResourcesRequest.secrets:type_name -> fairlead.v1.SetSecretRequest
+	62, // 58: fairlead.v1.ApplyResourcesRequest.jobs:type_name -> fairlead.v1.DeployJobRequest
+	63, // 59: fairlead.v1.ApplyResourcesRequest.deploys:type_name -> fairlead.v1.DeployRequest
+	13, // 60: fairlead.v1.ApplyResourcesResponse.results:type_name -> fairlead.v1.ResourceResult
+	64, // 61: fairlead.v1.ApplyResourcesResponse.jobs:type_name -> fairlead.v1.DeployJobResponse
+	65, // 62: fairlead.v1.ApplyResourcesResponse.deploys:type_name -> fairlead.v1.DeployResponse
+	27, // 63: fairlead.v1.ApplyResourcesResponse.images:type_name -> fairlead.v1.ApplyResourcesResponse.ImagesEntry
+	13, // 64: fairlead.v1.DeleteResourceResponse.result:type_name -> fairlead.v1.ResourceResult
+	22, // 65: fairlead.v1.ApplyResourcesResponse.ImagesEntry.value:type_name -> fairlead.v1.InspectedImage
+	14, // 66: fairlead.v1.ResourceService.GetResource:input_type -> fairlead.v1.GetResourceRequest
+	16, // 67: fairlead.v1.ResourceService.ListResources:input_type -> fairlead.v1.ListResourcesRequest
+	18, // 68: fairlead.v1.ResourceService.WatchResources:input_type -> fairlead.v1.WatchResourcesRequest
+	20, // 69: fairlead.v1.ResourceService.ApplyResources:input_type -> fairlead.v1.ApplyResourcesRequest
+	23, // 70: fairlead.v1.ResourceService.DeleteResource:input_type -> fairlead.v1.DeleteResourceRequest
+	15, // 71: fairlead.v1.ResourceService.GetResource:output_type -> fairlead.v1.GetResourceResponse
+	17, // 72: fairlead.v1.ResourceService.ListResources:output_type -> fairlead.v1.ListResourcesResponse
+	19, // 73: fairlead.v1.ResourceService.WatchResources:output_type -> fairlead.v1.WatchResourcesResponse
+	21, // 74: fairlead.v1.ResourceService.ApplyResources:output_type -> fairlead.v1.ApplyResourcesResponse
+	24, // 75: fairlead.v1.ResourceService.DeleteResource:output_type -> fairlead.v1.DeleteResourceResponse
+	71, // [71:76] is the sub-list for method output_type
+	66, // [66:71] is the sub-list for method input_type
+	66, // [66:66] is the sub-list for extension type_name
+	66, // [66:66] is the sub-list for extension extendee
+	0,  // [0:66] is the sub-list for field type_name
 }
 
 func init() { file_fairlead_v1_resource_proto_init() }
@@ -2718,6 +2738,7 @@ func file_fairlead_v1_resource_proto_init() {
 	file_fairlead_v1_signal_proto_init()
 	file_fairlead_v1_sink_proto_init()
 	file_fairlead_v1_source_proto_init()
+	file_fairlead_v1_template_proto_init()
 	file_fairlead_v1_user_proto_init()
 	file_fairlead_v1_resource_proto_msgTypes[0].OneofWrappers = []any{
 		(*Resource_Source)(nil),
@@ -2735,6 +2756,7 @@ func file_fairlead_v1_resource_proto_init() {
 		(*Resource_RegionSignal)(nil),
 		(*Resource_DrillSchedule)(nil),
 		(*Resource_DefaultAccess)(nil),
+		(*Resource_DefaultRuntime)(nil),
 		(*Resource_SourceStatus)(nil),
 		(*Resource_UserStatus)(nil),
 		(*Resource_OidcProviderStatus)(nil),

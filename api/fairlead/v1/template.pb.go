@@ -65,8 +65,12 @@ type Template struct {
 	Sidecars       []*Sidecar           `protobuf:"bytes,33,rep,name=sidecars,proto3" json:"sidecars,omitempty"`                                                                                                       // In the order in which they start.
 	HostSelector   map[string]string    `protobuf:"bytes,34,rep,name=host_selector,json=hostSelector,proto3" json:"host_selector,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"` // Instances run only on hosts that have all of these labels.
 	SourceParts    []string             `protobuf:"bytes,35,rep,name=source_parts,json=sourceParts,proto3" json:"source_parts,omitempty"`                                                                              // The artifacts that hold the contents of source.
-	unknownFields  protoimpl.UnknownFields
-	sizeCache      protoimpl.SizeCache
+	// Where the instances run: "hosts", or the name of a Kubernetes runtime. In a request, empty keeps the
+	// workload's runtime, and gives a new workload the region's default.
+	Runtime       string              `protobuf:"bytes,36,opt,name=runtime,proto3" json:"runtime,omitempty"`
+	Kubernetes    *KubernetesSettings `protobuf:"bytes,37,opt,name=kubernetes,proto3" json:"kubernetes,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Template) Reset() {
@@ -344,6 +348,203 @@ func (x *Template) GetSourceParts() []string {
 	return nil
 }
 
+func (x *Template) GetRuntime() string {
+	if x != nil {
+		return x.Runtime
+	}
+	return ""
+}
+
+func (x *Template) GetKubernetes() *KubernetesSettings {
+	if x != nil {
+		return x.Kubernetes
+	}
+	return nil
+}
+
+// KubernetesSettings applies only on a Kubernetes runtime, whose operator must allow each value.
+type KubernetesSettings struct {
+	state             protoimpl.MessageState `protogen:"open.v1"`
+	Namespace         string                 `protobuf:"bytes,1,opt,name=namespace,proto3" json:"namespace,omitempty"`                                 // Empty selects the runtime's first namespace.
+	ServiceAccount    string                 `protobuf:"bytes,2,opt,name=service_account,json=serviceAccount,proto3" json:"service_account,omitempty"` // Without one, pods get no token for the Kubernetes API.
+	Tolerations       []*Toleration          `protobuf:"bytes,3,rep,name=tolerations,proto3" json:"tolerations,omitempty"`
+	ExtendedResources map[string]int64       `protobuf:"bytes,4,rep,name=extended_resources,json=extendedResources,proto3" json:"extended_resources,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"varint,2,opt,name=value"` // Of the main container, such as nvidia.com/gpu.
+	unknownFields     protoimpl.UnknownFields
+	sizeCache         protoimpl.SizeCache
+}
+
+func (x *KubernetesSettings) Reset() {
+	*x = KubernetesSettings{}
+	mi := &file_fairlead_v1_template_proto_msgTypes[1]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *KubernetesSettings) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*KubernetesSettings) ProtoMessage() {}
+
+func (x *KubernetesSettings) ProtoReflect() protoreflect.Message {
+	mi := &file_fairlead_v1_template_proto_msgTypes[1]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use KubernetesSettings.ProtoReflect.Descriptor instead.
+func (*KubernetesSettings) Descriptor() ([]byte, []int) {
+	return file_fairlead_v1_template_proto_rawDescGZIP(), []int{1}
+}
+
+func (x *KubernetesSettings) GetNamespace() string {
+	if x != nil {
+		return x.Namespace
+	}
+	return ""
+}
+
+func (x *KubernetesSettings) GetServiceAccount() string {
+	if x != nil {
+		return x.ServiceAccount
+	}
+	return ""
+}
+
+func (x *KubernetesSettings) GetTolerations() []*Toleration {
+	if x != nil {
+		return x.Tolerations
+	}
+	return nil
+}
+
+func (x *KubernetesSettings) GetExtendedResources() map[string]int64 {
+	if x != nil {
+		return x.ExtendedResources
+	}
+	return nil
+}
+
+// Toleration lets pods run on nodes that have a taint. Its fields are those of Kubernetes.
+type Toleration struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Key           string                 `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
+	Operator      string                 `protobuf:"bytes,2,opt,name=operator,proto3" json:"operator,omitempty"` // Either Equal (the default) or Exists.
+	Value         string                 `protobuf:"bytes,3,opt,name=value,proto3" json:"value,omitempty"`
+	Effect        string                 `protobuf:"bytes,4,opt,name=effect,proto3" json:"effect,omitempty"` // Empty matches all effects.
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Toleration) Reset() {
+	*x = Toleration{}
+	mi := &file_fairlead_v1_template_proto_msgTypes[2]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Toleration) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Toleration) ProtoMessage() {}
+
+func (x *Toleration) ProtoReflect() protoreflect.Message {
+	mi := &file_fairlead_v1_template_proto_msgTypes[2]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Toleration.ProtoReflect.Descriptor instead.
+func (*Toleration) Descriptor() ([]byte, []int) {
+	return file_fairlead_v1_template_proto_rawDescGZIP(), []int{2}
+}
+
+func (x *Toleration) GetKey() string {
+	if x != nil {
+		return x.Key
+	}
+	return ""
+}
+
+func (x *Toleration) GetOperator() string {
+	if x != nil {
+		return x.Operator
+	}
+	return ""
+}
+
+func (x *Toleration) GetValue() string {
+	if x != nil {
+		return x.Value
+	}
+	return ""
+}
+
+func (x *Toleration) GetEffect() string {
+	if x != nil {
+		return x.Effect
+	}
+	return ""
+}
+
+// DefaultRuntimeSpec selects the runtime of new workloads that name none.
+type DefaultRuntimeSpec struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Runtime       string                 `protobuf:"bytes,1,opt,name=runtime,proto3" json:"runtime,omitempty"` // As in Template. Empty means hosts.
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DefaultRuntimeSpec) Reset() {
+	*x = DefaultRuntimeSpec{}
+	mi := &file_fairlead_v1_template_proto_msgTypes[3]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DefaultRuntimeSpec) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DefaultRuntimeSpec) ProtoMessage() {}
+
+func (x *DefaultRuntimeSpec) ProtoReflect() protoreflect.Message {
+	mi := &file_fairlead_v1_template_proto_msgTypes[3]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DefaultRuntimeSpec.ProtoReflect.Descriptor instead.
+func (*DefaultRuntimeSpec) Descriptor() ([]byte, []int) {
+	return file_fairlead_v1_template_proto_rawDescGZIP(), []int{3}
+}
+
+func (x *DefaultRuntimeSpec) GetRuntime() string {
+	if x != nil {
+		return x.Runtime
+	}
+	return ""
+}
+
 // Sidecar is a further container of each instance. It shares the instance's network, volumes and fate.
 // The fields that it has in common with Template have the same meaning.
 type Sidecar struct {
@@ -367,7 +568,7 @@ type Sidecar struct {
 
 func (x *Sidecar) Reset() {
 	*x = Sidecar{}
-	mi := &file_fairlead_v1_template_proto_msgTypes[1]
+	mi := &file_fairlead_v1_template_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -379,7 +580,7 @@ func (x *Sidecar) String() string {
 func (*Sidecar) ProtoMessage() {}
 
 func (x *Sidecar) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_template_proto_msgTypes[1]
+	mi := &file_fairlead_v1_template_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -392,7 +593,7 @@ func (x *Sidecar) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Sidecar.ProtoReflect.Descriptor instead.
 func (*Sidecar) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_template_proto_rawDescGZIP(), []int{1}
+	return file_fairlead_v1_template_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *Sidecar) GetName() string {
@@ -498,7 +699,7 @@ type RevisionMetadata struct {
 
 func (x *RevisionMetadata) Reset() {
 	*x = RevisionMetadata{}
-	mi := &file_fairlead_v1_template_proto_msgTypes[2]
+	mi := &file_fairlead_v1_template_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -510,7 +711,7 @@ func (x *RevisionMetadata) String() string {
 func (*RevisionMetadata) ProtoMessage() {}
 
 func (x *RevisionMetadata) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_template_proto_msgTypes[2]
+	mi := &file_fairlead_v1_template_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -523,7 +724,7 @@ func (x *RevisionMetadata) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevisionMetadata.ProtoReflect.Descriptor instead.
 func (*RevisionMetadata) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_template_proto_rawDescGZIP(), []int{2}
+	return file_fairlead_v1_template_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *RevisionMetadata) GetName() string {
@@ -566,14 +767,18 @@ type Container struct {
 	ShmBytes      int64             `protobuf:"varint,12,opt,name=shm_bytes,json=shmBytes,proto3" json:"shm_bytes,omitempty"` // The size of /dev/shm. Zero selects the default.
 	// Set if the image was uploaded, and is in no registry: the artifacts that hold its configuration and
 	// layers. The digest field then names the artifact that holds its manifest.
-	Blobs         []string `protobuf:"bytes,13,rep,name=blobs,proto3" json:"blobs,omitempty"`
+	Blobs []string `protobuf:"bytes,13,rep,name=blobs,proto3" json:"blobs,omitempty"`
+	// The image's USER, and its exposed TCP port if it has exactly one. The server sets them for a Kubernetes
+	// runtime, which never downloads the image.
+	ImageUser     string `protobuf:"bytes,14,opt,name=image_user,json=imageUser,proto3" json:"image_user,omitempty"`
+	ExposedPort   int32  `protobuf:"varint,15,opt,name=exposed_port,json=exposedPort,proto3" json:"exposed_port,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Container) Reset() {
 	*x = Container{}
-	mi := &file_fairlead_v1_template_proto_msgTypes[3]
+	mi := &file_fairlead_v1_template_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -585,7 +790,7 @@ func (x *Container) String() string {
 func (*Container) ProtoMessage() {}
 
 func (x *Container) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_template_proto_msgTypes[3]
+	mi := &file_fairlead_v1_template_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -598,7 +803,7 @@ func (x *Container) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Container.ProtoReflect.Descriptor instead.
 func (*Container) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_template_proto_rawDescGZIP(), []int{3}
+	return file_fairlead_v1_template_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *Container) GetImage() string {
@@ -692,6 +897,20 @@ func (x *Container) GetBlobs() []string {
 	return nil
 }
 
+func (x *Container) GetImageUser() string {
+	if x != nil {
+		return x.ImageUser
+	}
+	return ""
+}
+
+func (x *Container) GetExposedPort() int32 {
+	if x != nil {
+		return x.ExposedPort
+	}
+	return 0
+}
+
 // VolumeMount gives an instance a directory whose contents outlive it.
 type VolumeMount struct {
 	state    protoimpl.MessageState `protogen:"open.v1"`
@@ -707,7 +926,7 @@ type VolumeMount struct {
 
 func (x *VolumeMount) Reset() {
 	*x = VolumeMount{}
-	mi := &file_fairlead_v1_template_proto_msgTypes[4]
+	mi := &file_fairlead_v1_template_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -719,7 +938,7 @@ func (x *VolumeMount) String() string {
 func (*VolumeMount) ProtoMessage() {}
 
 func (x *VolumeMount) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_template_proto_msgTypes[4]
+	mi := &file_fairlead_v1_template_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -732,7 +951,7 @@ func (x *VolumeMount) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VolumeMount.ProtoReflect.Descriptor instead.
 func (*VolumeMount) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_template_proto_rawDescGZIP(), []int{4}
+	return file_fairlead_v1_template_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *VolumeMount) GetName() string {
@@ -784,7 +1003,7 @@ type Resources struct {
 
 func (x *Resources) Reset() {
 	*x = Resources{}
-	mi := &file_fairlead_v1_template_proto_msgTypes[5]
+	mi := &file_fairlead_v1_template_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -796,7 +1015,7 @@ func (x *Resources) String() string {
 func (*Resources) ProtoMessage() {}
 
 func (x *Resources) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_template_proto_msgTypes[5]
+	mi := &file_fairlead_v1_template_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -809,7 +1028,7 @@ func (x *Resources) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Resources.ProtoReflect.Descriptor instead.
 func (*Resources) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_template_proto_rawDescGZIP(), []int{5}
+	return file_fairlead_v1_template_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *Resources) GetMemoryBytes() int64 {
@@ -858,7 +1077,7 @@ type ResourceUsage struct {
 
 func (x *ResourceUsage) Reset() {
 	*x = ResourceUsage{}
-	mi := &file_fairlead_v1_template_proto_msgTypes[6]
+	mi := &file_fairlead_v1_template_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -870,7 +1089,7 @@ func (x *ResourceUsage) String() string {
 func (*ResourceUsage) ProtoMessage() {}
 
 func (x *ResourceUsage) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_template_proto_msgTypes[6]
+	mi := &file_fairlead_v1_template_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -883,7 +1102,7 @@ func (x *ResourceUsage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResourceUsage.ProtoReflect.Descriptor instead.
 func (*ResourceUsage) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_template_proto_rawDescGZIP(), []int{6}
+	return file_fairlead_v1_template_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *ResourceUsage) GetMilliCpu() int64 {
@@ -919,7 +1138,7 @@ type Probe struct {
 
 func (x *Probe) Reset() {
 	*x = Probe{}
-	mi := &file_fairlead_v1_template_proto_msgTypes[7]
+	mi := &file_fairlead_v1_template_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -931,7 +1150,7 @@ func (x *Probe) String() string {
 func (*Probe) ProtoMessage() {}
 
 func (x *Probe) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_template_proto_msgTypes[7]
+	mi := &file_fairlead_v1_template_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -944,7 +1163,7 @@ func (x *Probe) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Probe.ProtoReflect.Descriptor instead.
 func (*Probe) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_template_proto_rawDescGZIP(), []int{7}
+	return file_fairlead_v1_template_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *Probe) GetType() string {
@@ -1034,7 +1253,7 @@ type SecretRef struct {
 
 func (x *SecretRef) Reset() {
 	*x = SecretRef{}
-	mi := &file_fairlead_v1_template_proto_msgTypes[8]
+	mi := &file_fairlead_v1_template_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1046,7 +1265,7 @@ func (x *SecretRef) String() string {
 func (*SecretRef) ProtoMessage() {}
 
 func (x *SecretRef) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_template_proto_msgTypes[8]
+	mi := &file_fairlead_v1_template_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1059,7 +1278,7 @@ func (x *SecretRef) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SecretRef.ProtoReflect.Descriptor instead.
 func (*SecretRef) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_template_proto_rawDescGZIP(), []int{8}
+	return file_fairlead_v1_template_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *SecretRef) GetName() string {
@@ -1122,7 +1341,7 @@ var File_fairlead_v1_template_proto protoreflect.FileDescriptor
 
 const file_fairlead_v1_template_proto_rawDesc = "" +
 	"\n" +
-	"\x1afairlead/v1/template.proto\x12\vfairlead.v1\x1a\x1egoogle/protobuf/duration.proto\"\xc4\r\n" +
+	"\x1afairlead/v1/template.proto\x12\vfairlead.v1\x1a\x1egoogle/protobuf/duration.proto\"\x9f\x0e\n" +
 	"\bTemplate\x12\x18\n" +
 	"\acommand\x18\x01 \x03(\tR\acommand\x12\x1a\n" +
 	"\bartifact\x18\x02 \x01(\tR\bartifact\x125\n" +
@@ -1161,7 +1380,11 @@ const file_fairlead_v1_template_proto_rawDesc = "" +
 	"\avolumes\x18  \x03(\v2\x18.fairlead.v1.VolumeMountR\avolumes\x120\n" +
 	"\bsidecars\x18! \x03(\v2\x14.fairlead.v1.SidecarR\bsidecars\x12L\n" +
 	"\rhost_selector\x18\" \x03(\v2'.fairlead.v1.Template.HostSelectorEntryR\fhostSelector\x12!\n" +
-	"\fsource_parts\x18# \x03(\tR\vsourceParts\x1a6\n" +
+	"\fsource_parts\x18# \x03(\tR\vsourceParts\x12\x18\n" +
+	"\aruntime\x18$ \x01(\tR\aruntime\x12?\n" +
+	"\n" +
+	"kubernetes\x18% \x01(\v2\x1f.fairlead.v1.KubernetesSettingsR\n" +
+	"kubernetes\x1a6\n" +
 	"\bEnvEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\x1aA\n" +
@@ -1170,7 +1393,23 @@ const file_fairlead_v1_template_proto_rawDesc = "" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\x1a?\n" +
 	"\x11HostSelectorEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xc4\x04\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xc3\x02\n" +
+	"\x12KubernetesSettings\x12\x1c\n" +
+	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x12'\n" +
+	"\x0fservice_account\x18\x02 \x01(\tR\x0eserviceAccount\x129\n" +
+	"\vtolerations\x18\x03 \x03(\v2\x17.fairlead.v1.TolerationR\vtolerations\x12e\n" +
+	"\x12extended_resources\x18\x04 \x03(\v26.fairlead.v1.KubernetesSettings.ExtendedResourcesEntryR\x11extendedResources\x1aD\n" +
+	"\x16ExtendedResourcesEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\x03R\x05value:\x028\x01\"h\n" +
+	"\n" +
+	"Toleration\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x1a\n" +
+	"\boperator\x18\x02 \x01(\tR\boperator\x12\x14\n" +
+	"\x05value\x18\x03 \x01(\tR\x05value\x12\x16\n" +
+	"\x06effect\x18\x04 \x01(\tR\x06effect\".\n" +
+	"\x12DefaultRuntimeSpec\x12\x18\n" +
+	"\aruntime\x18\x01 \x01(\tR\aruntime\"\xc4\x04\n" +
 	"\aSidecar\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x12\n" +
 	"\x04init\x18\x02 \x01(\bR\x04init\x12\x1d\n" +
@@ -1199,7 +1438,7 @@ const file_fairlead_v1_template_proto_rawDesc = "" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\x1a>\n" +
 	"\x10AnnotationsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\x89\x04\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xcb\x04\n" +
 	"\tContainer\x12\x14\n" +
 	"\x05image\x18\x01 \x01(\tR\x05image\x12\x16\n" +
 	"\x06digest\x18\x02 \x01(\tR\x06digest\x12\x1f\n" +
@@ -1216,7 +1455,10 @@ const file_fairlead_v1_template_proto_rawDesc = "" +
 	" \x03(\tR\freadOnlyDirs\x12Q\n" +
 	"\x0fempty_dir_names\x18\v \x03(\v2).fairlead.v1.Container.EmptyDirNamesEntryR\remptyDirNames\x12\x1b\n" +
 	"\tshm_bytes\x18\f \x01(\x03R\bshmBytes\x12\x14\n" +
-	"\x05blobs\x18\r \x03(\tR\x05blobs\x1a@\n" +
+	"\x05blobs\x18\r \x03(\tR\x05blobs\x12\x1d\n" +
+	"\n" +
+	"image_user\x18\x0e \x01(\tR\timageUser\x12!\n" +
+	"\fexposed_port\x18\x0f \x01(\x05R\vexposedPort\x1a@\n" +
 	"\x12EmptyDirNamesEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\x85\x01\n" +
@@ -1272,64 +1514,71 @@ func file_fairlead_v1_template_proto_rawDescGZIP() []byte {
 	return file_fairlead_v1_template_proto_rawDescData
 }
 
-var file_fairlead_v1_template_proto_msgTypes = make([]protoimpl.MessageInfo, 17)
+var file_fairlead_v1_template_proto_msgTypes = make([]protoimpl.MessageInfo, 21)
 var file_fairlead_v1_template_proto_goTypes = []any{
 	(*Template)(nil),            // 0: fairlead.v1.Template
-	(*Sidecar)(nil),             // 1: fairlead.v1.Sidecar
-	(*RevisionMetadata)(nil),    // 2: fairlead.v1.RevisionMetadata
-	(*Container)(nil),           // 3: fairlead.v1.Container
-	(*VolumeMount)(nil),         // 4: fairlead.v1.VolumeMount
-	(*Resources)(nil),           // 5: fairlead.v1.Resources
-	(*ResourceUsage)(nil),       // 6: fairlead.v1.ResourceUsage
-	(*Probe)(nil),               // 7: fairlead.v1.Probe
-	(*SecretRef)(nil),           // 8: fairlead.v1.SecretRef
-	nil,                         // 9: fairlead.v1.Template.EnvEntry
-	nil,                         // 10: fairlead.v1.Template.ServiceAliasesEntry
-	nil,                         // 11: fairlead.v1.Template.HostSelectorEntry
-	nil,                         // 12: fairlead.v1.Sidecar.EnvEntry
-	nil,                         // 13: fairlead.v1.RevisionMetadata.LabelsEntry
-	nil,                         // 14: fairlead.v1.RevisionMetadata.AnnotationsEntry
-	nil,                         // 15: fairlead.v1.Container.EmptyDirNamesEntry
-	nil,                         // 16: fairlead.v1.Probe.HeadersEntry
-	(*durationpb.Duration)(nil), // 17: google.protobuf.Duration
+	(*KubernetesSettings)(nil),  // 1: fairlead.v1.KubernetesSettings
+	(*Toleration)(nil),          // 2: fairlead.v1.Toleration
+	(*DefaultRuntimeSpec)(nil),  // 3: fairlead.v1.DefaultRuntimeSpec
+	(*Sidecar)(nil),             // 4: fairlead.v1.Sidecar
+	(*RevisionMetadata)(nil),    // 5: fairlead.v1.RevisionMetadata
+	(*Container)(nil),           // 6: fairlead.v1.Container
+	(*VolumeMount)(nil),         // 7: fairlead.v1.VolumeMount
+	(*Resources)(nil),           // 8: fairlead.v1.Resources
+	(*ResourceUsage)(nil),       // 9: fairlead.v1.ResourceUsage
+	(*Probe)(nil),               // 10: fairlead.v1.Probe
+	(*SecretRef)(nil),           // 11: fairlead.v1.SecretRef
+	nil,                         // 12: fairlead.v1.Template.EnvEntry
+	nil,                         // 13: fairlead.v1.Template.ServiceAliasesEntry
+	nil,                         // 14: fairlead.v1.Template.HostSelectorEntry
+	nil,                         // 15: fairlead.v1.KubernetesSettings.ExtendedResourcesEntry
+	nil,                         // 16: fairlead.v1.Sidecar.EnvEntry
+	nil,                         // 17: fairlead.v1.RevisionMetadata.LabelsEntry
+	nil,                         // 18: fairlead.v1.RevisionMetadata.AnnotationsEntry
+	nil,                         // 19: fairlead.v1.Container.EmptyDirNamesEntry
+	nil,                         // 20: fairlead.v1.Probe.HeadersEntry
+	(*durationpb.Duration)(nil), // 21: google.protobuf.Duration
 }
 var file_fairlead_v1_template_proto_depIdxs = []int32{
-	9,  // 0: fairlead.v1.Template.env:type_name -> fairlead.v1.Template.EnvEntry
-	17, // 1: fairlead.v1.Template.request_timeout:type_name -> google.protobuf.Duration
-	17, // 2: fairlead.v1.Template.drain:type_name -> google.protobuf.Duration
-	17, // 3: fairlead.v1.Template.ready_timeout:type_name -> google.protobuf.Duration
-	17, // 4: fairlead.v1.Template.grace_period:type_name -> google.protobuf.Duration
-	2,  // 5: fairlead.v1.Template.metadata:type_name -> fairlead.v1.RevisionMetadata
-	3,  // 6: fairlead.v1.Template.container:type_name -> fairlead.v1.Container
-	5,  // 7: fairlead.v1.Template.resources:type_name -> fairlead.v1.Resources
-	7,  // 8: fairlead.v1.Template.startup_probe:type_name -> fairlead.v1.Probe
-	7,  // 9: fairlead.v1.Template.readiness_probe:type_name -> fairlead.v1.Probe
-	7,  // 10: fairlead.v1.Template.liveness_probe:type_name -> fairlead.v1.Probe
-	8,  // 11: fairlead.v1.Template.secrets:type_name -> fairlead.v1.SecretRef
-	10, // 12: fairlead.v1.Template.service_aliases:type_name -> fairlead.v1.Template.ServiceAliasesEntry
-	17, // 13: fairlead.v1.Template.release_timeout:type_name -> google.protobuf.Duration
-	4,  // 14: fairlead.v1.Template.volumes:type_name -> fairlead.v1.VolumeMount
-	1,  // 15: fairlead.v1.Template.sidecars:type_name -> fairlead.v1.Sidecar
-	11, // 16: fairlead.v1.Template.host_selector:type_name -> fairlead.v1.Template.HostSelectorEntry
-	12, // 17: fairlead.v1.Sidecar.env:type_name -> fairlead.v1.Sidecar.EnvEntry
-	3,  // 18: fairlead.v1.Sidecar.container:type_name -> fairlead.v1.Container
-	5,  // 19: fairlead.v1.Sidecar.resources:type_name -> fairlead.v1.Resources
-	7,  // 20: fairlead.v1.Sidecar.startup_probe:type_name -> fairlead.v1.Probe
-	7,  // 21: fairlead.v1.Sidecar.liveness_probe:type_name -> fairlead.v1.Probe
-	8,  // 22: fairlead.v1.Sidecar.secrets:type_name -> fairlead.v1.SecretRef
-	4,  // 23: fairlead.v1.Sidecar.volumes:type_name -> fairlead.v1.VolumeMount
-	13, // 24: fairlead.v1.RevisionMetadata.labels:type_name -> fairlead.v1.RevisionMetadata.LabelsEntry
-	14, // 25: fairlead.v1.RevisionMetadata.annotations:type_name -> fairlead.v1.RevisionMetadata.AnnotationsEntry
-	15, // 26: fairlead.v1.Container.empty_dir_names:type_name -> fairlead.v1.Container.EmptyDirNamesEntry
-	16, // 27: fairlead.v1.Probe.headers:type_name -> fairlead.v1.Probe.HeadersEntry
-	17, // 28: fairlead.v1.Probe.initial_delay:type_name -> google.protobuf.Duration
-	17, // 29: fairlead.v1.Probe.period:type_name -> google.protobuf.Duration
-	17, // 30: fairlead.v1.Probe.timeout:type_name -> google.protobuf.Duration
-	31, // [31:31] is the sub-list for method output_type
-	31, // [31:31] is the sub-list for method input_type
-	31, // [31:31] is the sub-list for extension type_name
-	31, // [31:31] is the sub-list for extension extendee
-	0,  // [0:31] is the sub-list for field type_name
+	12, // 0: fairlead.v1.Template.env:type_name -> fairlead.v1.Template.EnvEntry
+	21, // 1: fairlead.v1.Template.request_timeout:type_name -> google.protobuf.Duration
+	21, // 2: fairlead.v1.Template.drain:type_name -> google.protobuf.Duration
+	21, // 3: fairlead.v1.Template.ready_timeout:type_name -> google.protobuf.Duration
+	21, // 4: fairlead.v1.Template.grace_period:type_name -> google.protobuf.Duration
+	5,  // 5: fairlead.v1.Template.metadata:type_name -> fairlead.v1.RevisionMetadata
+	6,  // 6: fairlead.v1.Template.container:type_name -> fairlead.v1.Container
+	8,  // 7: fairlead.v1.Template.resources:type_name -> fairlead.v1.Resources
+	10, // 8: fairlead.v1.Template.startup_probe:type_name -> fairlead.v1.Probe
+	10, // 9: fairlead.v1.Template.readiness_probe:type_name -> fairlead.v1.Probe
+	10, // 10: fairlead.v1.Template.liveness_probe:type_name -> fairlead.v1.Probe
+	11, // 11: fairlead.v1.Template.secrets:type_name -> fairlead.v1.SecretRef
+	13, // 12: fairlead.v1.Template.service_aliases:type_name -> fairlead.v1.Template.ServiceAliasesEntry
+	21, // 13: fairlead.v1.Template.release_timeout:type_name -> google.protobuf.Duration
+	7,  // 14: fairlead.v1.Template.volumes:type_name -> fairlead.v1.VolumeMount
+	4,  // 15: fairlead.v1.Template.sidecars:type_name -> fairlead.v1.Sidecar
+	14, // 16: fairlead.v1.Template.host_selector:type_name -> fairlead.v1.Template.HostSelectorEntry
+	1,  // 17: fairlead.v1.Template.kubernetes:type_name -> fairlead.v1.KubernetesSettings
+	2,  // 18: fairlead.v1.KubernetesSettings.tolerations:type_name -> fairlead.v1.Toleration
+	15, // 19: fairlead.v1.KubernetesSettings.extended_resources:type_name -> fairlead.v1.KubernetesSettings.ExtendedResourcesEntry
+	16, // 20: fairlead.v1.Sidecar.env:type_name -> fairlead.v1.Sidecar.EnvEntry
+	6,  // 21: fairlead.v1.Sidecar.container:type_name -> fairlead.v1.Container
+	8,  // 22: fairlead.v1.Sidecar.resources:type_name -> fairlead.v1.Resources
+	10, // 23: fairlead.v1.Sidecar.startup_probe:type_name -> fairlead.v1.Probe
+	10, // 24: fairlead.v1.Sidecar.liveness_probe:type_name -> fairlead.v1.Probe
+	11, // 25: fairlead.v1.Sidecar.secrets:type_name -> fairlead.v1.SecretRef
+	7,  // 26: fairlead.v1.Sidecar.volumes:type_name -> fairlead.v1.VolumeMount
+	17, // 27: fairlead.v1.RevisionMetadata.labels:type_name -> fairlead.v1.RevisionMetadata.LabelsEntry
+	18, // 28: fairlead.v1.RevisionMetadata.annotations:type_name -> fairlead.v1.RevisionMetadata.AnnotationsEntry
+	19, // 29: fairlead.v1.Container.empty_dir_names:type_name -> fairlead.v1.Container.EmptyDirNamesEntry
+	20, // 30: fairlead.v1.Probe.headers:type_name -> fairlead.v1.Probe.HeadersEntry
+	21, // 31: fairlead.v1.Probe.initial_delay:type_name -> google.protobuf.Duration
+	21, // 32: fairlead.v1.Probe.period:type_name -> google.protobuf.Duration
+	21, // 33: fairlead.v1.Probe.timeout:type_name -> google.protobuf.Duration
+	34, // [34:34] is the sub-list for method output_type
+	34, // [34:34] is the sub-list for method input_type
+	34, // [34:34] is the sub-list for extension type_name
+	34, // [34:34] is the sub-list for extension extendee
+	0,  // [0:34] is the sub-list for field type_name
 }
 
 func init() { file_fairlead_v1_template_proto_init() }
@@ -1343,7 +1592,7 @@ func file_fairlead_v1_template_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_fairlead_v1_template_proto_rawDesc), len(file_fairlead_v1_template_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   17,
+			NumMessages:   21,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

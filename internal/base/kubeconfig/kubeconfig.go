@@ -3,6 +3,7 @@ package kubeconfig
 
 import (
 	"cmp"
+	"errors"
 	"log/slog"
 	"sync"
 
@@ -42,6 +43,15 @@ func Load(spec *pb.KubernetesSource) (*rest.Config, error) {
 			"cannot use the control plane's service account: %w", err)
 	}
 	return cfg, nil
+}
+
+// LoadFile returns the client configuration in a kubeconfig file or, if path is empty, that of the pod's service account.
+func LoadFile(path string) (*rest.Config, error) {
+	cfg, err := Load(&pb.KubernetesSource{KubeconfigPath: path})
+	if errors.Is(err, rest.ErrNotInCluster) {
+		return nil, errcode.New(errcode.Invalid, "add --kubeconfig FILE", "this process does not run in a Kubernetes cluster")
+	}
+	return cfg, err
 }
 
 // Embed returns one context of a kubeconfig file, with the certificates that it refers to included.

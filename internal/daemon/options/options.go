@@ -220,7 +220,22 @@ type Host struct {
 	Ops           string        `name:"ops" placeholder:"ADDR" default:"127.0.0.1:7704" help:"Listen address for /healthz, /readyz and /metrics. Default: ${default}."`
 	KeepInstances bool          `name:"keep-instances" help:"Leave instances running on shutdown. They are adopted on the next start."`
 	DrainTimeout  time.Duration `name:"drain-timeout" default:"60s" help:"How long shutdown waits for instances to move to other hosts. 0 stops them immediately. Default: ${default}."`
+	Runtime       Runtime       `embed:"" group:"Kubernetes runtime"`
 	Process
+}
+
+// Runtime makes a host a Kubernetes runtime.
+type Runtime struct {
+	Enabled           bool     `name:"kubernetes" help:"Run instances as the pods of a Kubernetes cluster. Workloads select it with --runtime and this host's name."`
+	Kubeconfig        string   `name:"kubeconfig" placeholder:"FILE" help:"Credentials for the cluster. Default: the pod's service account."`
+	ClusterID         string   `name:"cluster-id" placeholder:"ID" help:"Labels the objects that this runtime owns, so it must never change. Default: a random ID, kept in the data directory."`
+	Namespaces        []string `name:"namespaces" placeholder:"NAME[=WORKLOAD]" default:"default" help:"Namespaces that workloads may use. The first is the default. In this and the --allow flags, =WORKLOAD limits an entry to the workloads that match a pattern."`
+	ServiceAccounts   []string `name:"allow-service-accounts" placeholder:"NAME[=WORKLOAD]" help:"Service accounts that workloads may use."`
+	NodeLabels        []string `name:"allow-node-labels" placeholder:"KEY[=WORKLOAD]" help:"Keys that node selectors may use, besides kubernetes.io/* and topology.kubernetes.io/*."`
+	Taints            []string `name:"allow-taints" placeholder:"KEY[=WORKLOAD]" help:"Taints that workloads may tolerate."`
+	ExtendedResources []string `name:"allow-extended-resources" placeholder:"NAME[=WORKLOAD]" help:"Extended resources that workloads may request, such as nvidia.com/gpu."`
+	APIPort           uint16   `name:"instance-api-port" placeholder:"PORT" default:"7707" help:"Port at the --advertise address on which pods reach the instance API and queues. Default: ${default}."`
+	APIURL            string   `name:"instance-api-url" placeholder:"URL" help:"URL of that port for pods, if the address can change."`
 }
 
 // Prober configures `fairlead prober`.

@@ -59,7 +59,7 @@ func (s *Server) assignmentToken(host string, a service.Assignment) (string, err
 	}
 	payload, err := json.Marshal(fleet.Placement{
 		Host: host, IP: c.host.IP, Service: a.Service, Revision: a.Revision, RevisionUID: a.RevisionUID, Slot: a.Slot,
-		NoPort: !a.Template.HasPort(), Queue: a.Tasks.Queue, QueueID: a.Tasks.QueueID,
+		PodNetwork: c.host.Kubernetes, NoPort: !a.Template.HasPort(), Queue: a.Tasks.Queue, QueueID: a.Tasks.QueueID,
 	})
 	if err != nil {
 		return "", err

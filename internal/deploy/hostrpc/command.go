@@ -45,6 +45,7 @@ func (s *Server) AssignCommand(host string, a service.Assignment) (*pb.AssignCom
 		Template: workloadpb.TemplateProto(a.Template), RestartGeneration: a.RestartGeneration, MinReady: durationpb.New(a.MinReady),
 		AssignmentToken: token, ProbeHostNames: a.ProbeHostNames, SleepGeneration: uint64(a.Sleep), Tasks: taskSourceProto(a),
 		Replaces: replaces, KeepInstance: a.KeepInstance, UserNumber: a.UserNumber.Index, UserHolder: a.UserNumber.Holder,
+		DisruptionBudget: wire.BudgetProto(a.Budget),
 	}, nil
 }
 

@@ -1,6 +1,7 @@
 package hostrpc
 
 import (
+	"cmp"
 	"container/list"
 	"slices"
 	"strings"
@@ -158,8 +159,9 @@ func (s *Server) updateHost(c *conn, beat *pb.HostHeartbeat, leaving *pb.HostLea
 	if t := beat.GetTime(); t != nil && c.contact.observeClock(time.Until(t.AsTime())) {
 		changed = true
 	}
-	if capacity := beat.GetCapacity(); capacity != nil && c.contact.capacity.Swap(capacity).GetUnschedulableReason() != capacity.GetUnschedulableReason() {
-		changed = true
+	if now := beat.GetCapacity(); now != nil {
+		old := c.contact.capacity.Swap(now)
+		changed = changed || old.GetUnschedulableReason() != now.GetUnschedulableReason() || old.GetPausedReason() != now.GetPausedReason()
 	}
 	c.recordUsage(beat.GetUsage())
 	if !changed && leaving == nil {
@@ -278,9 +280,9 @@ func (l *listing) clearInstances(now time.Time) {
 func instanceFromProto(r *pb.InstanceReport, h fleet.Host) fleet.Instance {
 	return fleet.Instance{
 		ID: r.GetId(), Slot: r.GetSlot(), Service: r.GetService(), Revision: r.GetRevision(), RevisionUID: r.GetRevisionUid(),
-		Host: h.Name, Zone: h.Zone, Address: r.GetAddress(), State: fleet.InstanceState(r.GetState()),
-		RedirectsToHTTPS: r.GetRedirectsToHttps(),
-		Task:             r.GetTask(), MTLS: r.GetMtls(), WildcardListener: r.GetWildcardListener(), Sleep: fleet.SleepGeneration(r.GetSleepGeneration()),
+		Host: h.Name, Zone: cmp.Or(r.GetZone(), h.Zone), Address: r.GetAddress(), State: fleet.InstanceState(r.GetState()),
+		RedirectsToHTTPS: r.GetRedirectsToHttps(), Pod: r.GetPod(), Node: r.GetNode(), WaitReason: fleet.WaitReason(r.GetWaitReason()),
+		Task: r.GetTask(), MTLS: r.GetMtls(), WildcardListener: r.GetWildcardListener(), Sleep: fleet.SleepGeneration(r.GetSleepGeneration()),
 		AwaitsReadiness: r.GetAwaitsReadiness(), RestoredFrom: r.GetRestoredFrom(),
 		Pid: int(r.GetPid()), Restarts: int(r.GetRestarts()), RestartGeneration: r.GetRestartGeneration(),
 		LiveFor: r.GetLiveFor().AsDuration(), Detail: r.GetDetail(), LastLines: r.GetLastLines(), FailedLaunches: int(r.GetFailedLaunches()),
@@ -344,7 +346,7 @@ func (e *hostEntry) state(now time.Time) fleet.HostState {
 	st := fleet.HostState{
 		Host: e.host, Connected: e.conn != nil, SinceLastSeen: max(now.Sub(*e.contact.lastSeen.Load()), 0), Reported: e.reported,
 		Leaving: e.leaving, Left: e.left, FreeBytes: capacity.GetFreeBytes(), UnschedulableReason: capacity.GetUnschedulableReason(),
-		MilliCPU: capacity.GetMilliCpu(), Labels: capacity.GetLabels(),
+		MilliCPU: capacity.GetMilliCpu(), Labels: capacity.GetLabels(), PausedReason: capacity.GetPausedReason(),
 		MemoryBytes: capacity.GetMemoryBytes(), NoLimitsReason: capacity.GetNoLimitsReason(),
 		NoContainerRuntime: capacity.GetNoContainerRuntime(), Volumes: capacity.GetVolumes(),
 		WrittenVolumes: capacity.GetWrittenVolumes(), ManagedVolumes: capacity.GetManagedVolumes(), VolumeWriters: volumeWriters(capacity),

@@ -125,6 +125,7 @@ func (s *Server) receiveHello(st attachStream) (fleet.Host, *pb.HostHello, error
 	}
 	ip := hello.GetIp()
 	h := fleet.Host{Name: hello.GetName(), Zone: hello.GetZone(), IP: ip, IPConfirmed: connectsFrom(st.Context(), ip), Local: connectsLocally(st.Context())}
+	h.Kubernetes = hello.GetKubernetes()
 	return h, hello, errcode.ToGRPC(err)
 }
 

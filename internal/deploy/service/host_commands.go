@@ -7,6 +7,7 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/base/kind"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
+	"github.com/fairlead-platform/fairlead/internal/schema/policy"
 )
 
 // DetailWithPreviousExit appends the previous process's exit status, if any, to a status text.
@@ -56,6 +57,8 @@ type Assignment struct {
 	Sleep fleet.SleepGeneration `json:"sleep,omitempty"`
 	// ProbeHostNames lists the host names that probes may send, in order of preference.
 	ProbeHostNames []string `json:"probeHostNames,omitempty"`
+	// Budget limits how many of the revision's pods a Kubernetes cluster may evict at once.
+	Budget policy.Budget `json:"budget,omitzero"`
 	// Token is signed proof that the host may run this instance. It is added just before sending.
 	Token string `json:"token,omitempty"`
 	// Tasks is set if the slot is a worker of a job's run, which Service and Revision then name.

@@ -82,6 +82,9 @@ type Template struct {
 	Sidecars       []Sidecar     `json:"sidecars,omitempty"` // in the order in which they start
 	// HostSelector lists the labels that a host must have to run the instances.
 	HostSelector map[string]string `json:"hostSelector,omitempty"`
+	// Runtime is [RuntimeHosts], or the name of a Kubernetes runtime. Empty means the former.
+	Runtime    string             `json:"runtime,omitempty"`
+	Kubernetes KubernetesSettings `json:"kubernetes,omitzero"`
 }
 
 // Sidecar is a further container of each instance. It shares the instance's network, volumes and fate. The
@@ -141,6 +144,10 @@ type Container struct {
 	// Blobs is set if the image was uploaded, and is in no registry. It lists the artifacts that hold its
 	// configuration and layers, and Digest names the one that holds its manifest.
 	Blobs []string `json:"blobs,omitempty"`
+	// ImageUser is the image's USER, and ExposedPort its TCP port if it exposes exactly one. The control plane sets
+	// them for a Kubernetes runtime, which never downloads the image.
+	ImageUser   string `json:"imageUser,omitempty"`
+	ExposedPort int    `json:"exposedPort,omitempty"`
 }
 
 // SecretRef delivers a secret to instances: as a file if Path is set, and otherwise as an environment
@@ -235,7 +242,7 @@ func (t Template) encode() canonical.Message {
 	for _, s := range t.Sidecars {
 		m = m.Nested(33, s.encode())
 	}
-	return m.Map(34, t.HostSelector).List(35, t.SourceParts)
+	return m.Map(34, t.HostSelector).List(35, t.SourceParts).Text(36, t.KubernetesRuntime()).Optional(37, t.Kubernetes.encode())
 }
 
 func (s Sidecar) encode() canonical.Message {
@@ -254,7 +261,8 @@ func (s Sidecar) encode() canonical.Message {
 func (c Container) encode() canonical.Message {
 	return canonical.Message{}.Text(1, c.Image).Text(2, c.Digest).Text(3, c.PullSecret).List(4, c.Args).
 		Int(5, int64(c.Port)).List(6, c.EmptyDirs).Bool(7, c.ReadOnlyRoot).Bool(8, c.RunAsNonRoot).
-		List(9, c.DropCapabilities).List(10, c.ReadOnlyDirs).Map(11, c.EmptyDirNames).Int(12, c.ShmBytes).List(13, c.Blobs)
+		List(9, c.DropCapabilities).List(10, c.ReadOnlyDirs).Map(11, c.EmptyDirNames).Int(12, c.ShmBytes).List(13, c.Blobs).
+		Text(14, c.ImageUser).Int(15, int64(c.ExposedPort))
 }
 
 func (r Resources) encode() canonical.Message {

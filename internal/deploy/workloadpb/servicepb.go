@@ -20,7 +20,7 @@ func TemplateProto(t service.Template) *pb.Template {
 		RequestTimeout: wire.DurationProto(t.RequestTimeout), Drain: wire.DurationProto(t.Drain),
 		ReadyTimeout: wire.DurationProto(t.ReadyTimeout), GracePeriod: wire.DurationProto(t.GracePeriod),
 		Group: t.Group, Handover: t.Handover, Idempotent: t.Idempotent, Mtls: t.MTLS, ServicePort: wire.ClampInt32(t.ServicePort),
-		SessionAffinity: t.SessionAffinity, HostSelector: t.HostSelector,
+		SessionAffinity: t.SessionAffinity, HostSelector: t.HostSelector, Runtime: t.Runtime, Kubernetes: kubernetesProto(t.Kubernetes),
 		ReleaseCommand: t.ReleaseCommand, ReleaseTimeout: wire.DurationProto(t.ReleaseTimeout),
 		Metadata:       omitEmpty(&pb.RevisionMetadata{Name: md.Name, Labels: md.Labels, Annotations: md.Annotations}),
 		Container:      containerProto(t.Container),
@@ -48,6 +48,7 @@ func containerProto(c service.Container) *pb.Container {
 		Image: c.Image, Digest: c.Digest, Blobs: c.Blobs, PullSecret: c.PullSecret, Args: c.Args, Port: wire.ClampInt32(c.Port),
 		EmptyDirs: c.EmptyDirs, EmptyDirNames: c.EmptyDirNames, ReadOnlyRoot: c.ReadOnlyRoot, RunAsNonRoot: c.RunAsNonRoot,
 		DropCapabilities: c.DropCapabilities, ReadOnlyDirs: c.ReadOnlyDirs, ShmBytes: c.ShmBytes,
+		ImageUser: c.ImageUser, ExposedPort: wire.ClampInt32(c.ExposedPort),
 	})
 }
 
@@ -90,6 +91,7 @@ func TemplateFromProto(p *pb.Template) service.Template {
 		ReadyTimeout: p.GetReadyTimeout().AsDuration(), GracePeriod: p.GetGracePeriod().AsDuration(),
 		Group: p.GetGroup(), Handover: p.GetHandover(), Idempotent: p.GetIdempotent(), MTLS: p.GetMtls(), ServicePort: int(p.GetServicePort()),
 		SessionAffinity: p.GetSessionAffinity(), HostSelector: p.GetHostSelector(),
+		Runtime: p.GetRuntime(), Kubernetes: kubernetesFromProto(p.GetKubernetes()),
 		ReleaseCommand: p.GetReleaseCommand(), ReleaseTimeout: p.GetReleaseTimeout().AsDuration(),
 		Metadata:  service.Metadata{Name: md.GetName(), Labels: md.GetLabels(), Annotations: md.GetAnnotations()},
 		Container: containerFromProto(p.GetContainer()),
@@ -120,7 +122,7 @@ func containerFromProto(c *pb.Container) service.Container {
 		Image: c.GetImage(), Digest: c.GetDigest(), Blobs: c.GetBlobs(), PullSecret: c.GetPullSecret(), Args: c.GetArgs(),
 		Port: int(c.GetPort()), EmptyDirs: c.GetEmptyDirs(), EmptyDirNames: c.GetEmptyDirNames(), ReadOnlyRoot: c.GetReadOnlyRoot(),
 		RunAsNonRoot: c.GetRunAsNonRoot(), DropCapabilities: c.GetDropCapabilities(),
-		ReadOnlyDirs: c.GetReadOnlyDirs(), ShmBytes: c.GetShmBytes(),
+		ReadOnlyDirs: c.GetReadOnlyDirs(), ShmBytes: c.GetShmBytes(), ImageUser: c.GetImageUser(), ExposedPort: int(c.GetExposedPort()),
 	}
 }
 
@@ -196,5 +198,23 @@ func StrategyFromProto(p *pb.RolloutStrategy) service.Strategy {
 		MinRequests: int(p.GetMinRequests()), OnInconclusive: service.InconclusivePolicy(p.GetOnInconclusive()),
 		SlowStart: p.GetSlowStart(), MaxSurge: service.Surge(p.GetMaxSurge()), AutoRollback: p.AutoRollback,
 		Immediate: p.GetImmediate(), RollbackOnLatency: p.RollbackOnLatency, WarmUp: p.GetWarmUp().AsDuration(),
+	}
+}
+
+func kubernetesProto(k service.KubernetesSettings) *pb.KubernetesSettings {
+	return omitEmpty(&pb.KubernetesSettings{
+		Namespace: k.Namespace, ServiceAccount: k.ServiceAccount, ExtendedResources: k.ExtendedResources,
+		Tolerations: wire.MapSlice(k.Tolerations, func(t service.Toleration) *pb.Toleration {
+			return &pb.Toleration{Key: t.Key, Operator: t.Operator, Value: t.Value, Effect: t.Effect}
+		}),
+	})
+}
+
+func kubernetesFromProto(k *pb.KubernetesSettings) service.KubernetesSettings {
+	return service.KubernetesSettings{
+		Namespace: k.GetNamespace(), ServiceAccount: k.GetServiceAccount(), ExtendedResources: k.GetExtendedResources(),
+		Tolerations: wire.MapSlice(k.GetTolerations(), func(t *pb.Toleration) service.Toleration {
+			return service.Toleration{Key: t.GetKey(), Operator: t.GetOperator(), Value: t.GetValue(), Effect: t.GetEffect()}
+		}),
 	}
 }

@@ -226,6 +226,9 @@ func (b *Broker) ConfirmReady(id string) {
 func (b *Broker) Withdraw(id string, drainTimeout time.Duration) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
+	if b.instances[id] == nil { // it never had an address
+		return
+	}
 	b.instances[id].withdrawing = true
 	b.ledger.withdraw(id)
 	for _, l := range b.links {

@@ -1,4 +1,4 @@
-// Package driver defines how a host runs instances. Packages process and container implement
+// Package driver defines how a host runs instances. Packages process, container and kube implement
 // [Driver], and package drivertest checks that they behave alike.
 package driver
 
@@ -13,6 +13,7 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/host/shim"
+	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
 )
 
 // Driver starts instances that outlive the host process. It is safe for concurrent use.
@@ -71,6 +72,8 @@ type Ref struct {
 // Spec describes an instance to start. The caller creates Dir and StateDir.
 type Spec struct {
 	Ref
+	// Workload and its Revision, or run, label the instance.
+	Workload, Revision, RevisionUID string
 	// UserNumber selects a container's user IDs on a root host.
 	UserNumber service.UserNumber
 	// Env is the environment, including the template's. The driver adds defaults such as PATH and HOME,
@@ -162,6 +165,10 @@ type Exit struct {
 	OutOfMemory bool
 	// Unknown is set if no status was recorded, because the shim was killed or the machine restarted.
 	Unknown bool
+	// Disrupted is set if a cluster evicted, deleted or lost the instance. The exit status then means nothing.
+	Disrupted bool
+	// Reason is set if a cluster stopped the instance for failing a probe.
+	Reason fleet.ExitReason
 	// Detail optionally explains the exit, for display.
 	Detail string
 	// Container names the sidecar or init container whose failure ended the instance. Code and Signal are then
@@ -174,6 +181,8 @@ func (e Exit) String() string {
 	switch {
 	case e.OutOfMemory:
 		return "out of memory"
+	case e.Disrupted:
+		return "stopped by Kubernetes"
 	case e.Unknown:
 		return "unknown (the shim was killed)"
 	case e.GraceExpired:

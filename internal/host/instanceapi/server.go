@@ -3,6 +3,7 @@
 package instanceapi
 
 import (
+	"cmp"
 	"context"
 	"crypto/hmac"
 	"crypto/rand"
@@ -55,12 +56,21 @@ const (
 // environment and can act only as itself. The port and signing key are persisted, because
 // instances can outlive the host process.
 type Server struct {
+	address    Address
+	adopted    map[string]string // tokens from an earlier key, by instance ID
 	instances  Instances
 	queues     *QueueProxy
 	log        *slog.Logger
 	ln         net.Listener // nil if listening failed
 	signingKey []byte
 	discarded  *prometheus.CounterVec
+}
+
+// Address is where the API is served to instances on other machines. The zero value selects a loopback port.
+type Address struct {
+	Listen string // HOST:PORT
+	// URL is its base for instances, which must stay valid when the host is replaced. The default follows from Listen.
+	URL string
 }
 
 // persistedState is the server's persisted port and token signing key.
@@ -71,8 +81,8 @@ type persistedState struct {
 
 // Open listens on the previously used port. If that is unavailable it picks another, and instances
 // that are already running can no longer reach the API.
-func Open(dir *statedir.Dir, instances Instances, queues *QueueProxy, metrics *prometheus.Registry) (*Server, error) {
-	w := &Server{instances: instances, queues: queues, log: dir.Log, discarded: prometheus.NewCounterVec(prometheus.CounterOpts{
+func Open(dir *statedir.Dir, address Address, instances Instances, queues *QueueProxy, metrics *prometheus.Registry) (*Server, error) {
+	w := &Server{address: address, adopted: map[string]string{}, instances: instances, queues: queues, log: dir.Log, discarded: prometheus.NewCounterVec(prometheus.CounterOpts{
 		Name: "fairlead_host_discarded_self_reports_total", Help: "Health reports from instances that were rejected as invalid or unauthorized, by reason.",
 	}, []string{"reason"})}
 	for _, reason := range []string{reasonUnknownToken, reasonWrongInstance, reasonOutOfRange} {
@@ -97,8 +107,10 @@ func Open(dir *statedir.Dir, instances Instances, queues *QueueProxy, metrics *p
 
 // listen opens the stored port, or else a free one. It saves the port and key in dir if they changed.
 func (sv *Server) listen(dir *statedir.Dir, stored persistedState) (err error) {
-	sv.ln, err = net.Listen("tcp", net.JoinHostPort("127.0.0.1", strconv.Itoa(stored.Port)))
-	if err != nil && stored.Port != 0 {
+	sv.ln, err = net.Listen("tcp", cmp.Or(sv.address.Listen, net.JoinHostPort("127.0.0.1", strconv.Itoa(stored.Port))))
+	if err != nil && sv.address.Listen != "" {
+		return fmt.Errorf("cannot start the instance API: %w", err)
+	} else if err != nil && stored.Port != 0 {
 		sv.log.Warn("cannot reuse the instance API's port; running instances cannot reach it until restarted", "error", err)
 		sv.ln, err = net.Listen("tcp", "127.0.0.1:0")
 	}
@@ -122,7 +134,7 @@ func (sv *Server) SetEnv(env map[string]string, id, queue string) {
 	if sv.ln == nil {
 		return
 	}
-	base := "http://" + sv.ln.Addr().String()
+	base := cmp.Or(sv.address.URL, "http://"+sv.ln.Addr().String())
 	env[EnvURL], env[EnvToken], env[EnvQueuesURL] = base+fleet.SelfReportPath, sv.Token(id), base+QueuePath
 	if queue != "" {
 		env[EnvQueue], env[EnvQueueURL] = queue, base+QueuePath+"/"+queue
@@ -135,6 +147,9 @@ func (sv *Server) Token(id string) string {
 	mac.Write([]byte(id)) // never fails
 	return id + "." + hex.EncodeToString(mac.Sum(nil)[:16])
 }
+
+// Accept makes a token valid that was signed with a lost key. It must not be called after Serve.
+func (sv *Server) Accept(id, token string) { sv.adopted[id] = token }
 
 // Close closes the listener.
 func (sv *Server) Close() {
@@ -190,7 +205,7 @@ func (sv *Server) handleGet(rw http.ResponseWriter, _ *http.Request, id string) 
 func (sv *Server) caller(r *http.Request) string {
 	token, bearer := strings.CutPrefix(r.Header.Get("Authorization"), "Bearer ")
 	id, _, _ := strings.Cut(token, ".")
-	if !bearer || !hmac.Equal([]byte(token), []byte(sv.Token(id))) {
+	if !bearer || !hmac.Equal([]byte(token), []byte(cmp.Or(sv.adopted[id], sv.Token(id)))) {
 		return ""
 	}
 	return id

@@ -105,7 +105,7 @@ func Run(ctx context.Context, cfg Config) {
 			m.checkSocket(now)
 		}
 		status := m.state.status(now)
-		if status.Ready {
+		if status.Unreachable = m.state.socket.Unknown; status.Ready {
 			status.Warning, status.RedirectsToHTTPS = m.target.Redirects(), m.target.RedirectsToHTTPS()
 		}
 		cfg.Report(status, requested)

@@ -30,6 +30,8 @@ type Status struct {
 	Warning string
 	// RedirectsToHTTPS is set if an instance that is ready does not serve requests that use plain HTTP.
 	RedirectsToHTTPS bool
+	// Unreachable is set if it is not known whether the instance listens.
+	Unreachable bool
 	// Restart is set if the instance must be replaced.
 	Restart fleet.ExitReason
 }

@@ -31,6 +31,8 @@ type Host struct {
 	DeclaredVolumes string `json:"declaredVolumes,omitempty"`
 	// IP is the address of the host's instances.
 	IP string `json:"ip,omitempty"`
+	// Kubernetes is true if the host is a Kubernetes runtime. Each of its instances has its own address.
+	Kubernetes bool `json:"kubernetes,omitempty"`
 	// IPConfirmed is true if the host's connection comes from IP. It is not stored.
 	IPConfirmed bool `json:"-"`
 	// Local is true if that connection comes from the leader's machine. It is not stored.
@@ -68,6 +70,8 @@ type HostState struct {
 	FreeBytes int64
 	// UnschedulableReason is set if the host does not accept new instances.
 	UnschedulableReason string
+	// PausedReason is set while a Kubernetes runtime cannot use its API server. Its reports may then be outdated.
+	PausedReason string
 	// MemoryBytes is the memory that instances may reserve in total, or zero if unknown.
 	MemoryBytes int64
 	// MilliCPU is the CPU that they may reserve, in thousandths of a core, or zero if unknown.

@@ -57,6 +57,21 @@ const (
 	ExitVolumeInUse ExitReason = "VolumeInUse"
 	// ExitVolumeTaken is like ExitVolumeInUse for a task, if the other writer is meant to keep running.
 	ExitVolumeTaken ExitReason = "VolumeTaken"
+	// ExitDisrupted is a pod that was evicted, deleted or lost with its node. It is not the program's fault.
+	ExitDisrupted ExitReason = "Disrupted"
+)
+
+// WaitReason is why a pod has yet to start.
+type WaitReason string
+
+const (
+	WaitStarting        WaitReason = "Starting" // Kubernetes is making progress, for example by pulling an image
+	WaitUnschedulable   WaitReason = "Unschedulable"
+	WaitImagePull       WaitReason = "ImagePullFailed"
+	WaitQuota           WaitReason = "QuotaExceeded"
+	WaitAdmission       WaitReason = "AdmissionRefused"
+	WaitContainerConfig WaitReason = "ContainerConfigError"
+	WaitAPIServer       WaitReason = "APIServerUnavailable" // it is unreachable, throttles or denies a permission
 )
 
 const (
@@ -86,6 +101,11 @@ type Instance struct {
 	Address     string        `json:"address"` // host:port that it listens on
 	State       InstanceState `json:"state"`
 	Pid         int           `json:"pid"`
+	// Pod, as NAMESPACE/NAME, and Node are set on a Kubernetes runtime, where Pid is not.
+	Pod  string `json:"pod,omitempty"`
+	Node string `json:"node,omitempty"`
+	// WaitReason is set while the pod has yet to start. Detail then has Kubernetes' message.
+	WaitReason WaitReason `json:"waitReason,omitempty"`
 	// Task is true for an attempt at a task of a job. Service and Revision then name the job and its run.
 	Task bool `json:"task,omitempty"`
 	// MTLS is true if the instance serves mutual TLS.

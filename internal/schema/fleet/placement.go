@@ -21,6 +21,8 @@ type Placement struct {
 	Revision    string `json:"revision"`
 	RevisionUID string `json:"uid"`
 	Slot        string `json:"slot"`
+	// PodNetwork is set for a Kubernetes runtime, whose instances have addresses that the cluster chooses.
+	PodNetwork bool `json:"podNetwork,omitempty"`
 	// NoPort is set for the instances of pools and jobs, which have no address.
 	NoPort bool `json:"noPort,omitempty"`
 	// Queue and QueueID are set for the worker of a job's run, and grant it the tasks of that queue only.
@@ -63,10 +65,13 @@ func (verify TokenVerifier) Authorize(token string, inst Instance) error {
 	if inst.Service != p.Service || inst.Revision != p.Revision || inst.RevisionUID != p.RevisionUID || inst.Slot != p.Slot || inst.Task != (p.QueueID != "") {
 		return errors.New("the assignment token is for another slot")
 	}
-	if inst.Address == "" && (p.NoPort || !inst.State.HasProcess()) {
+	if inst.Address == "" && (p.NoPort || p.PodNetwork && inst.State != InstanceLive || !inst.State.HasProcess()) {
 		return nil // it needs no port, or was never given one
 	}
 	addr, err := netip.ParseAddrPort(inst.Address)
+	if ip := addr.Addr(); p.PodNetwork && ip.IsGlobalUnicast() && ip.Zone() == "" && !ip.Is4In6() {
+		p.IP = ip.String() // never a gateway's own loopback address, or its cloud's link-local ones
+	}
 	if err != nil || addr.String() != inst.Address || addr.Addr().String() != p.IP {
 		return fmt.Errorf("the address is not a port on %s", p.IP)
 	}

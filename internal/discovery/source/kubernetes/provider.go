@@ -102,7 +102,7 @@ func New(spec *pb.KubernetesSource, log *slog.Logger) (orchestrator.Provider, er
 	return p, nil
 }
 
-func (p *provider) MaxLag() time.Duration { return pingInterval + requestTimeout }
+func (p *provider) MaxLag() time.Duration { return pingInterval + kubeconfig.RequestTimeout }
 
 func (p *provider) Run(ctx context.Context, r orchestrator.Reporter) {
 	p.mu.Lock()
@@ -176,7 +176,7 @@ func (p *provider) listAndWatch(ctx context.Context, r orchestrator.Reporter, he
 	pings := make(chan error)
 	wg.Go(func() {
 		for i := 0; retry.Sleep(ctx, pingInterval); i++ {
-			send(ctx, pings, streams[i%len(streams)].ping(ctx))
+			send(ctx, pings, streams[i%len(streams)].Ping(ctx))
 		}
 	})
 	empty := make(chan map[string][]*service)
@@ -185,7 +185,7 @@ func (p *provider) listAndWatch(ctx context.Context, r orchestrator.Reporter, he
 			select {
 			case all := <-empty:
 				for namespace, services := range all {
-					send(ctx, changes, findScaledToZero(ctx, streams[0].client, namespace, services))
+					send(ctx, changes, findScaledToZero(ctx, streams[0].Client, namespace, services))
 				}
 				retry.Sleep(ctx, replicasInterval)
 			case <-ctx.Done():

@@ -22,6 +22,7 @@ import (
 	"k8s.io/client-go/rest"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/base/kubeconfig"
 	"github.com/fairlead-platform/fairlead/internal/base/remote"
 )
 
@@ -50,7 +51,7 @@ func (f *fakeAPI) RoundTrip(req *http.Request) (*http.Response, error) {
 		}
 	}
 	if isWatch(req) {
-		return idleWatch(req, watchDuration), nil
+		return idleWatch(req, kubeconfig.WatchDuration), nil
 	}
 	resource := fakeResources[path.Base(req.URL.Path)]
 	page, _ := strconv.Atoi(req.URL.Query().Get("continue"))
@@ -87,8 +88,8 @@ func startFake(t *testing.T) (*fakeAPI, *recorder) {
 		namespaces: []string{""}, log: slog.New(slog.DiscardHandler),
 	}
 	go p.Run(t.Context(), r)
-	advance(2 * watchDuration)
-	if got := r.count(); r.String() != fakeState || got.replaces != 1 || got.failures != 0 || got.heartbeats < int(2*watchDuration/p.MaxLag()) {
+	advance(2 * kubeconfig.WatchDuration)
+	if got := r.count(); r.String() != fakeState || got.replaces != 1 || got.failures != 0 || got.heartbeats < int(2*kubeconfig.WatchDuration/p.MaxLag()) {
 		t.Fatalf("got %s after %+v", r, got)
 	}
 	return api, r
@@ -113,7 +114,7 @@ func TestRun_FaultsRemoveNothing(t *testing.T) {
 		<-req.Context().Done()
 		return nil, req.Context().Err()
 	}
-	const soon, nextWatch = pingInterval + requestTimeout, watchDuration + requestTimeout
+	const soon, nextWatch = pingInterval + kubeconfig.RequestTimeout, kubeconfig.WatchDuration + kubeconfig.RequestTimeout
 	for name, tc := range map[string]struct {
 		fault             roundTripFunc
 		relist            bool
@@ -181,7 +182,7 @@ func TestRun_ListsAgain(t *testing.T) {
 				if tc.watch == nil {
 					r.relist <- struct{}{}
 				}
-				advance(3 * watchDuration)
+				advance(3 * kubeconfig.WatchDuration)
 				if got := r.count(); r.String() != fakeState || got.replaces != 2 || got.failures != tc.failures {
 					t.Errorf("got %s after %+v", r, got)
 				}

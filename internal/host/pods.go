@@ -1,0 +1,206 @@
+package host
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"maps"
+	"math/rand/v2"
+	"net/netip"
+	"slices"
+	"time"
+
+	"github.com/fairlead-platform/fairlead/internal/base/notify"
+	"github.com/fairlead-platform/fairlead/internal/base/retry"
+	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/host/kube"
+	"github.com/fairlead-platform/fairlead/internal/host/probes"
+	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
+)
+
+// This file has what differs if the host is a Kubernetes runtime. A pod takes time to start, has an address of its
+// own, can be taken away, and outlives the host's state directory. See docs/adr/0104.
+
+// podBootID stands in for the machine's boot ID, because pods outlive a reboot.
+const podBootID = "kubernetes"
+
+// podRecord is what a host with an empty state directory needs to take over a pod. It is kept in the pod's Secret.
+type podRecord struct {
+	Instance instanceRecord `json:"instance"`
+	APIToken string         `json:"apiToken"`
+	// Secrets has the entries of the [secretCache] that the instance's template needs.
+	Secrets map[string]service.SecretValues `json:"secrets,omitempty"`
+}
+
+// backupRecord returns the copy of an instance's record that its driver keeps.
+func (l *launcher) backupRecord(r instanceRecord) ([]byte, error) {
+	if l.pods == nil {
+		return json.Marshal(r)
+	}
+	return json.Marshal(podRecord{Instance: r, APIToken: l.instanceAPI.Token(r.ID), Secrets: l.secrets.Export(r.Assignment.Template)})
+}
+
+// podPort returns the port on which a pod listens. As on a host, it is arbitrary unless the template or the image
+// has one. A client with an outdated view then rarely reaches another pod that has taken over the address.
+func (c Config) podPort(t service.Template) int {
+	return cmp.Or(t.Container.Port, t.Container.ExposedPort, c.PortFirst+rand.IntN(c.PortLast-c.PortFirst+1))
+}
+
+// findPods is like findInstances. It adds the slots that only the pods still know of to lostSlots.
+func (l *launcher) findPods(ctx context.Context, records map[string]instanceRecord, lostSlots map[string]bool) ([]foundInstance, error) {
+	backups, err := l.pods.Load(ctx)
+	if err != nil {
+		return nil, err
+	}
+	restored := map[string]bool{}
+	for id, content := range backups {
+		var backup podRecord
+		if json.Unmarshal(content, &backup) != nil || backup.Instance.Check(id) != nil {
+			backup = podRecord{Instance: instanceRecord{ID: id, Boot: podBootID}} // it serves only to clean up
+		}
+		l.instanceAPI.Accept(id, backup.APIToken)
+		if err := l.secrets.Import(backup.Secrets); err != nil {
+			return nil, err
+		}
+		if records[id].ID == "" {
+			records[id], restored[id] = backup.Instance, true
+		}
+	}
+	var found []foundInstance
+	for _, id := range slices.Sorted(maps.Keys(records)) {
+		f := foundInstance{rec: records[id], restored: restored[id]}
+		if f.proc, err = l.pods.Adopt(l.ref(f.rec)); err != nil {
+			return nil, err
+		}
+		status, _ := f.proc.(*kube.Pod).Status()
+		f.rec.Announced = f.rec.Announced || status.WasReady
+		if a := f.rec.Assignment; f.restored && a.Slot != "" && !f.rec.OneOff && !status.Deleted && (!status.Exited || a.RunsTasks()) {
+			lostSlots[a.Slot] = true
+		}
+		found = append(found, f)
+	}
+	return found, nil
+}
+
+// followPodLocked applies the pod's status to its instance, now and until ctx is done.
+func (sv *supervisor) followPodLocked(ctx context.Context, inst *instance) {
+	status, changed := inst.pod.Status()
+	sv.applyPodStatusLocked(ctx, inst, status)
+	sv.workers.Go(func() {
+		for {
+			select {
+			case <-changed:
+			case <-ctx.Done():
+				return
+			}
+			status, changed = inst.pod.Status()
+			sv.table.mu.Lock()
+			if inst.running() {
+				sv.applyPodStatusLocked(ctx, inst, status)
+			}
+			sv.table.mu.Unlock()
+		}
+	})
+}
+
+func (sv *supervisor) applyPodStatusLocked(ctx context.Context, inst *instance, status kube.Status) {
+	old, t := inst.podStatus, inst.rec.Assignment.Template
+	if status == old {
+		return
+	}
+	inst.podStatus = status
+	if status.Disruption != "" {
+		sv.disruptLocked(inst, status.Disruption)
+	}
+	if status.Deleted && !old.Deleted { // half of the time is for its successor to start, and half to drain it
+		sv.workers.Go(func() {
+			if retry.Sleep(ctx, kube.Hold(t)/2) {
+				sv.table.mu.Lock()
+				defer sv.table.mu.Unlock()
+				inst.overdue = true
+				sv.table.notifyChangeLocked(inst)
+			}
+		})
+	}
+	switch {
+	case inst.stopping:
+	case !status.IP.IsValid():
+		inst.detail = status.Detail
+	case !old.IP.IsValid():
+		inst.addr, inst.detail = netip.AddrPortFrom(status.IP, inst.addr.Port()), ""
+		sv.startServingLocked(ctx, inst)
+	case status.ContainersReady != old.ContainersReady:
+		notify.Signal(inst.recheck)
+	}
+	sv.table.notifyChangeLocked(inst)
+}
+
+// disruptLocked makes the slot replace an instance, without counting a restart.
+func (sv *supervisor) disruptLocked(inst *instance, cause string) {
+	if inst.disruption != "" || inst.stopping {
+		return
+	}
+	sv.log.Info("replacing a disrupted pod", "instance", inst.rec.ID, "slot", inst.slotID(), "cause", cause)
+	inst.disruption = cause
+	sv.disruptions.Inc()
+	if s := sv.table.slots[inst.slotID()]; s != nil && !inst.wasLive { // a node may reject one pod after another
+		s.backoff = retry.Double(s.backoff, sv.cfg.Timing.InitialBackoff, sv.cfg.Timing.MaxBackoff)
+		s.notBefore = time.Now().Add(s.backoff)
+	}
+}
+
+// podVerdictLocked combines the result of the host's probes with that of the kubelet's.
+func (sv *supervisor) podVerdictLocked(inst *instance, status probes.Status) probes.Status {
+	switch {
+	case status.Restart != "" && status.Unreachable && inst.wasLive: // its node, or the runtime's, may be at fault
+		sv.disruptLocked(inst, status.Detail)
+		sv.table.notifyChangeLocked(inst)
+		status.Restart = ""
+	case status.Ready && !inst.podStatus.ContainersReady:
+		status = probes.Status{Detail: "the kubelet reports that a container is not ready", AwaitsReadiness: true}
+	}
+	if !inst.stopping {
+		inst.pod.SetReady(status.Ready)
+	}
+	return status
+}
+
+// paused returns why the host cannot start or stop pods, or "".
+func (l *launcher) paused() string {
+	if l.pods == nil {
+		return ""
+	}
+	return l.pods.Paused()
+}
+
+// awakeSlots returns the assignments that should have an instance.
+func (t *slotTable) awakeSlots() (all []service.Assignment) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	for _, s := range t.slots {
+		if s.rec.Stop == nil && !s.asleep() {
+			all = append(all, s.rec.Assignment)
+		}
+	}
+	return all
+}
+
+// taskTimeLeft returns how much of its timeout an attempt has left once that has passed since its launch. The time
+// that a pod needed to start does not count, unless it never does.
+func (w *taskWorker) taskTimeLeft(inst *instance) time.Duration {
+	if inst.pod == nil {
+		return 0
+	}
+	status, _ := inst.pod.Status()
+	timeout := inst.rec.Assignment.Tasks.Timeout
+	switch {
+	case status.IP.IsValid():
+		return time.Until(status.Started.Add(timeout))
+	case w.launcher.paused() != "", status.Wait == fleet.WaitStarting && time.Since(inst.rec.Task.Started) < podStartTimeout:
+		return time.Second
+	}
+	return 0
+}
+
+// podStartTimeout is the default progress deadline of a Kubernetes Deployment.
+const podStartTimeout = 10 * time.Minute
