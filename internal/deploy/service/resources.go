@@ -197,6 +197,12 @@ func newHostFilter(r Revision, cs *ClusterState) hostFilter {
 
 // rejection returns why a host that has n of the revision's instances cannot take another, or "".
 func (f hostFilter) rejection(host string, n int) string {
+	switch runtime, h := f.template.KubernetesRuntime(), f.cluster.Hosts[host]; {
+	case h.Kubernetes != (runtime != "") || h.Kubernetes && host != runtime:
+		return "another runtime"
+	case h.Kubernetes: // the cluster checks the rest
+		return f.cluster.UnschedulableReason(host)
+	}
 	if f.serving && f.lacksRuntime(host) {
 		return "no container runtime"
 	}
