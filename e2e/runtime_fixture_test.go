@@ -78,7 +78,7 @@ func (c *podCluster) deployPods(service string, flags ...string) result {
 }
 
 func (c *podCluster) podArgs(service string, flags ...string) []string {
-	return append([]string{"deploy", service, "--image", c.image, "--runtime", runtimeName, "--drain", "6s", "--user", "101"}, flags...)
+	return append([]string{"deploy", service, "--image", c.image, "--runtime", runtimeName, "--drain", "6s"}, flags...)
 }
 
 // kubectl runs kubectl in the runtime's namespace.

@@ -4,12 +4,10 @@ import (
 	"cmp"
 	"context"
 	"fmt"
-	"slices"
 	"strings"
 
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 	"github.com/fairlead-platform/fairlead/internal/base/identity"
-	"github.com/fairlead-platform/fairlead/internal/deploy/job"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/schema/naming"
 	"github.com/fairlead-platform/fairlead/internal/store"
@@ -228,48 +226,3 @@ func deployNotes(d service.Desired, catalog service.Catalog, revisions []service
 	return notes
 }
 
-// pinImages applies pinImage to each container of t.
-func (w *Writer) pinImages(ctx context.Context, r Request, t *service.Template) error {
-	return t.EditContainers(func(_ string, c *service.Template) error { return w.pinImage(ctx, r, c) })
-}
-
-// pinImage sets the digest of t's image, unless it has one, so that every host and every later rollback
-// runs the same content even if the tag moves.
-//
-// Hosts do not ask the registry about a cached image. A private one is therefore resolved even if it has a
-// digest, unless the named workload already has it.
-func (w *Writer) pinImage(ctx context.Context, r Request, t *service.Template) (err error) {
-	c := &t.Container
-	if r.DryRun || !t.IsContainer() || c.IsUploaded() || c.Digest != "" && c.PullSecret == "" {
-		return nil
-	}
-	if has, err := w.hasImage(ctx, r.Service, *c); has || err != nil {
-		return err
-	}
-	creds, err := w.pullCredentials(ctx, *c)
-	if err != nil {
-		return err
-	}
-	c.Digest, err = w.Registry.Resolve(ctx, c.PinnedImage(), creds)
-	return hideNetworkError(ctx, *c, err)
-}
-
-// hasImage reports whether an earlier deploy of the named service, pool or job pinned c's image with the same secret.
-func (w *Writer) hasImage(ctx context.Context, name string, c service.Container) (bool, error) {
-	if c.Digest == "" {
-		return false, nil
-	}
-	same := func(t service.Template) bool {
-		for _, other := range t.Containers() {
-			if o := other.Container; o.Image == c.Image && o.Digest == c.Digest && o.PullSecret == c.PullSecret {
-				return true
-			}
-		}
-		return false
-	}
-	j, _, _, jobErr := records.Get(ctx, w.Store, job.KindJob, name)
-	d, _, _, desiredErr := records.Get(ctx, w.Store, service.KindDesired, name)
-	revisions, err := w.State.Revisions(ctx, name)
-	inService := same(d.Template) || slices.ContainsFunc(revisions, func(r service.Revision) bool { return same(r.Template) })
-	return same(j.Spec.Template) || inService && !d.Deleted, cmp.Or(jobErr, desiredErr, err)
-}

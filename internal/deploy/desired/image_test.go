@@ -26,7 +26,7 @@ func TestPinImage_DigestDoesNotProveAccessToAPrivateImage(t *testing.T) {
 		t.Fatal(err)
 	}
 	for name, accepted := range map[string]bool{"web": true, "report": true, "deleted": false, "other": false} {
-		if err := w.pinImage(t.Context(), Request{Service: name}, new(private)); (err == nil) != accepted {
+		if err := w.pinImage(t.Context(), Request{Service: name}, new(private.Container), false); (err == nil) != accepted {
 			t.Errorf("%s: error = %v, want accepted = %v", name, err, accepted)
 		}
 	}

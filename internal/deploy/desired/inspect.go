@@ -24,8 +24,8 @@ func (w *Writer) InspectImage(ctx context.Context, t service.Template) (digest s
 	if err != nil {
 		return "", settings, err
 	}
-	digest, settings, err = w.Registry.Inspect(ctx, c.PinnedImage(), creds)
-	return digest, settings, hideNetworkError(ctx, c, err)
+	digest, config, err := w.Registry.Inspect(ctx, c.PinnedImage(), creds)
+	return digest, image.SettingsOf(config), hideNetworkError(ctx, c, err)
 }
 
 func (w *Writer) pullCredentials(ctx context.Context, c service.Container) (image.Credentials, error) {

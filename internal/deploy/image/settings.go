@@ -3,6 +3,8 @@ package image
 import (
 	"context"
 	"fmt"
+	"strconv"
+	"strings"
 
 	v1 "github.com/google/go-containerregistry/pkg/v1"
 )
@@ -21,9 +23,9 @@ func SettingsOf(c v1.Config) Settings {
 	return Settings{Volumes: c.Volumes, ExposedPorts: c.ExposedPorts, Healthcheck: c.Healthcheck, Shell: c.Shell}
 }
 
-// Inspect is like [Client.Resolve], and also returns the image's settings. Those of a multi-platform image come
+// Inspect is like [Client.Resolve], and also returns the image's configuration. That of a multi-platform image comes
 // from any of its variants for Linux, because the hosts may have another architecture than this machine.
-func (c Client) Inspect(ctx context.Context, reference string, creds Credentials) (digest string, _ Settings, _ error) {
+func (c Client) Inspect(ctx context.Context, reference string, creds Credentials) (digest string, _ v1.Config, _ error) {
 	ctx, cancel := context.WithTimeout(ctx, resolveTimeout)
 	defer cancel()
 	desc, digest, err := c.getVariant(ctx, reference, creds, runsHere, func(p *v1.Platform) bool { return p.OS == "linux" })
@@ -32,7 +34,20 @@ func (c Client) Inspect(ctx context.Context, reference string, creds Credentials
 		_, config, err = openVariant(desc)
 	}
 	if err != nil {
-		return "", Settings{}, fmt.Errorf("cannot read image %s: %w", reference, err)
+		return "", v1.Config{}, fmt.Errorf("cannot read image %s: %w", reference, err)
 	}
-	return digest, SettingsOf(config.Config), nil
+	return digest, config.Config, nil
+}
+
+// OnlyPort returns the TCP port that an image exposes, or zero unless there is exactly one.
+func OnlyPort(c v1.Config) (only int) {
+	for entry := range c.ExposedPorts {
+		if port, err := strconv.ParseUint(strings.TrimSuffix(entry, "/tcp"), 10, 16); err == nil && port != 0 {
+			if only != 0 {
+				return 0
+			}
+			only = int(port)
+		}
+	}
+	return only
 }

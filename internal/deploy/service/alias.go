@@ -52,7 +52,7 @@ func (t Template) asRequested() Template {
 
 func (t Template) containerAsRequested() Template {
 	t = t.clone()
-	t.Container.Digest = ""
+	t.Container.Digest, t.Container.ImageUser, t.Container.ExposedPort = "", "", 0
 	for i := range t.Secrets {
 		t.Secrets[i].ResolvedVersion = 0
 	}

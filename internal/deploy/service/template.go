@@ -145,7 +145,7 @@ type Container struct {
 	// configuration and layers, and Digest names the one that holds its manifest.
 	Blobs []string `json:"blobs,omitempty"`
 	// ImageUser is the image's USER, and ExposedPort its TCP port if it exposes exactly one. The control plane sets
-	// them for a Kubernetes runtime, which never downloads the image.
+	// them for a Kubernetes runtime, which never downloads the image. ImageUser is empty if it could not read it.
 	ImageUser   string `json:"imageUser,omitempty"`
 	ExposedPort int    `json:"exposedPort,omitempty"`
 }

@@ -14,6 +14,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
+	"github.com/fairlead-platform/fairlead/internal/deploy/image"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/host/shim"
 )
@@ -77,19 +78,13 @@ func passSockets() error {
 // one, or else the only TCP port that the image exposes. Failing both, the program can listen on addr
 // itself, as a process does.
 func chooseNetwork(c service.Container, config v1.Config, addr netip.AddrPort) network {
-	var exposed []int
-	for entry := range config.ExposedPorts {
-		if port, err := strconv.ParseUint(strings.TrimSuffix(entry, "/tcp"), 10, 16); err == nil && port != 0 {
-			exposed = append(exposed, int(port))
-		}
-	}
-	switch {
+	switch exposed := image.OnlyPort(config); {
 	case addr.Port() == 0:
 		return network{}
 	case c.Port != 0:
 		return network{Port: c.Port}
-	case len(exposed) == 1:
-		return network{Port: exposed[0]}
+	case exposed != 0:
+		return network{Port: exposed}
 	}
 	return network{Port: int(addr.Port()), Loopback: addr.Addr().IsLoopback()}
 }

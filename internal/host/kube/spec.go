@@ -148,6 +148,9 @@ func (b podBuilder) addContainer(spec driver.Spec, name string, t service.Templa
 		Name: cmp.Or(name, mainName(spec.Template)), Image: t.Container.PinnedImage(), ImagePullPolicy: corev1.PullIfNotPresent,
 		Command: t.Command, Args: t.Container.Args, WorkingDir: t.Dir, Resources: resources(t),
 	}
+	if t.Container.ImageUser == "" { // nobody has checked access, and the node may have cached another tenant's image
+		c.ImagePullPolicy = corev1.PullAlways
+	}
 	if c.SecurityContext, err = securityContext(t); err != nil {
 		return err
 	}
