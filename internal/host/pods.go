@@ -151,11 +151,15 @@ func (sv *supervisor) disruptLocked(inst *instance, cause string) {
 
 // podVerdictLocked combines the result of the host's probes with that of the kubelet's.
 func (sv *supervisor) podVerdictLocked(inst *instance, status probes.Status) probes.Status {
+	// Two signals must agree, because the runtime's own network, or the API server, may be at fault.
+	nodeLost := inst.podStatus.NodeNotReady && !inst.rec.Assignment.Template.Exclusive()
 	switch {
-	case status.Restart != "" && status.Unreachable && inst.wasLive: // its node, or the runtime's, may be at fault
+	case status.Unreachable && inst.wasLive && (status.Restart != "" || nodeLost):
 		sv.disruptLocked(inst, status.Detail)
 		sv.table.notifyChangeLocked(inst)
 		status.Restart = ""
+	case inst.podStatus.NodeNotReady && !inst.hasPort(): // Kubernetes evicts it, unless the node returns
+		status = probes.Status{Detail: "node " + inst.podStatus.Node + " is not ready"}
 	case status.Ready && !inst.podStatus.ContainersReady:
 		status = probes.Status{Detail: "the kubelet reports that a container is not ready", AwaitsReadiness: true}
 	}

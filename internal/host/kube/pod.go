@@ -92,6 +92,8 @@ func (p *Pod) observe(pod *corev1.Pod, deleted bool) {
 		s.Node, s.Zone = pod.Spec.NodeName, pod.Labels[corev1.LabelTopologyZone]
 		s.WasReady = condition(pod, conditionReady).Status != ""
 		s.ContainersReady = condition(pod, corev1.ContainersReady).Status == corev1.ConditionTrue
+		ready := condition(pod, corev1.PodReady)
+		s.NodeNotReady = s.ContainersReady && ready.Status == corev1.ConditionFalse && ready.Reason == "" // a kubelet gives a reason
 		if ip, err := netip.ParseAddr(pod.Status.PodIP); err == nil && !s.IP.IsValid() && main.Started != nil && *main.Started {
 			s.IP, s.Started, s.Wait, s.Detail = ip, now, "", ""
 			if r := main.State.Running; r != nil && p.created.After(r.StartedAt.Time) && p.ref.ID == "" { // it is being adopted

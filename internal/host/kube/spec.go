@@ -159,7 +159,7 @@ func (b podBuilder) addContainer(spec driver.Spec, name string, t service.Templa
 		own = driver.Sidecar{Env: spec.Env, Mounts: spec.Mounts}
 		b.configureMain(&c, spec)
 	} else {
-		c.StartupProbe, c.LivenessProbe = probe(t.Probes.Startup.WithDefaults(), t), probe(t.Probes.Liveness.WithDefaults(), t)
+		c.StartupProbe, c.LivenessProbe = startupProbe(t), probe(t.Probes.Liveness.WithDefaults(), t)
 	}
 	if hold := Hold(spec.Template); hold > 0 && (name == "" || sidecar.AfterMain) { // the other sidecars stop after these
 		c.Lifecycle = &corev1.Lifecycle{PreStop: &corev1.LifecycleHandler{Sleep: &corev1.SleepAction{Seconds: seconds(hold)}}}
@@ -195,7 +195,7 @@ func (b podBuilder) configureMain(c *corev1.Container, spec driver.Spec) {
 		c.Ports = []corev1.ContainerPort{{ContainerPort: int32(port)}}
 	}
 	if p.Startup.Type == fleet.ProbeExec {
-		c.StartupProbe = probe(p.Startup.WithDefaults(), t)
+		c.StartupProbe = startupProbe(t)
 	} else {
 		p.Liveness.InitialDelay += p.Startup.StartupBudget() // the kubelet cannot know when it has passed
 	}
@@ -214,6 +214,13 @@ func (b podBuilder) configureMain(c *corev1.Container, spec driver.Spec) {
 		pod := b.pod.Spec.SecurityContext // a new volume belongs to root
 		pod.FSGroup, pod.FSGroupChangePolicy = group, new(corev1.FSGroupChangeOnRootMismatch)
 	}
+}
+
+// startupProbe runs every second for as long as the template's may fail. As on a host, a long period thus delays nothing.
+func startupProbe(t service.Template) *corev1.Probe {
+	p := t.Probes.Startup.WithDefaults()
+	p.Period, p.FailureThreshold = time.Second, int(seconds(p.StartupBudget()-p.InitialDelay))+1
+	return probe(p, t)
 }
 
 // probe returns nil if p has no type.

@@ -30,6 +30,8 @@ type Status struct {
 	Detail string
 	// ContainersReady is true if the kubelet's readiness probes pass.
 	ContainersReady bool
+	// NodeNotReady is true if Kubernetes has lost contact with the pod's node. The pod may still be serving.
+	NodeNotReady bool
 	// WasReady is true if the pod shows that [Pod.SetReady] was called with true at some time.
 	WasReady bool
 	// Disruption says why the pod must be replaced, through no fault of its own. Once set, it does not change.
@@ -108,7 +110,7 @@ func disruption(pod *corev1.Pod) string {
 		return t.Reason == "Unknown" || t.Reason == "ContainerStatusUnknown"
 	})
 	endedBefore := func(t time.Time) bool { return ended != nil && !lost && ended.FinishedAt.Time.Before(t) }
-	switch ready := condition(pod, corev1.PodReady); {
+	switch {
 	case target.Status == corev1.ConditionTrue && (target.Reason == corev1.PodReasonTerminationByKubelet || !endedBefore(target.LastTransitionTime.Time)):
 		return withMessage(target.Reason, target.Message)
 	case pod.DeletionTimestamp != nil && !endedBefore(deletedAt(pod)):
@@ -119,8 +121,6 @@ func disruption(pod *corev1.Pod) string {
 		return withMessage(pod.Status.Reason, pod.Status.Message)
 	case lost && (ended == nil || strings.HasSuffix(ended.Reason, "Unknown")) && !initFailed(pod):
 		return "node " + pod.Spec.NodeName + " has lost the pod's containers"
-	case ready.Status == corev1.ConditionFalse && ready.Reason == "" && condition(pod, corev1.ContainersReady).Status == corev1.ConditionTrue:
-		return "node " + pod.Spec.NodeName + " is not ready" // the kubelet would have given a reason
 	}
 	return ""
 }
