@@ -32,7 +32,7 @@ func (h *Host) Reports() []*pb.InstanceReport {
 	return h.supervisor.table.takeReport(true).GetInstances()
 }
 
-func (h *Host) Adopt() (cleanUp func(), err error) { return h.supervisor.adoptInstances(nil) }
+func (h *Host) Adopt() (cleanUp func(), err error) { return h.supervisor.adoptInstances(h.ctx, nil) }
 
 func (h *Host) ApplyGateways(l *pb.GatewayList) error {
 	h.control.credits.SetHasLeader(true) // only a leader sends a list

@@ -26,8 +26,10 @@ const (
 	// WatchDuration is when the API server ends each watch. One that outlasts it has stalled.
 	WatchDuration = time.Minute
 
-	pageSize    = 1000
-	pageTimeout = time.Minute
+	// PageTimeout limits a request for one page of a list.
+	PageTimeout = time.Minute
+
+	pageSize = 1000
 )
 
 // Clients has a client for each API group. They share their connections.
@@ -93,7 +95,7 @@ func (s *Stream) Ping(ctx context.Context) error {
 // List calls found for each object. It sets no resource version, so that the result is never older than an earlier one.
 func (s *Stream) List(ctx context.Context, found func(runtime.Object)) error {
 	for next := ""; ; {
-		req := s.get().Param("limit", strconv.Itoa(pageSize)).Timeout(pageTimeout).MaxRetries(2)
+		req := s.get().Param("limit", strconv.Itoa(pageSize)).Timeout(PageTimeout).MaxRetries(2)
 		if next != "" {
 			req.Param("continue", next)
 		}

@@ -130,7 +130,7 @@ func TestRun_FaultsRemoveNothing(t *testing.T) {
 		"refused":           {fail(&net.OpError{Op: "dial", Err: syscall.ECONNREFUSED}), false, remote.Unreachable, soon, maxReconnectDelay},
 		"bad gateway":       {status(502, nil), false, remote.Unreachable, soon, maxReconnectDelay},
 		"untrusted":         {fail(&tls.CertificateVerificationError{}), false, remote.Misconfigured, soon, maxRetryDelay},
-		"hung":              {hang, false, remote.Unreachable, soon, pageTimeout + maxRetryDelay},
+		"hung":              {hang, false, remote.Unreachable, soon, kubeconfig.PageTimeout + maxRetryDelay},
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
