@@ -7,7 +7,6 @@ import (
 	"os/exec"
 	"runtime"
 	"strings"
-	"testing"
 
 	v1 "github.com/google/go-containerregistry/pkg/v1"
 	"github.com/google/go-containerregistry/pkg/v1/empty"
@@ -45,7 +44,7 @@ func Symlink(name, target string) Entry {
 
 // Image returns an image for this machine, with the lowest layer first. To save time, the layers are
 // not compressed.
-func Image(t testing.TB, config Config, layers ...Layer) v1.Image {
+func Image(t TB, config Config, layers ...Layer) v1.Image {
 	t.Helper()
 	img, err := mutate.ConfigFile(empty.Image, &v1.ConfigFile{
 		OS: "linux", Architecture: runtime.GOARCH, Config: config, RootFS: v1.RootFS{Type: "layers"},
@@ -68,7 +67,7 @@ func Image(t testing.TB, config Config, layers ...Layer) v1.Image {
 }
 
 // Program returns a layer with a local program, installed as target, and its shared libraries.
-func Program(t testing.TB, program, target string) Layer {
+func Program(t TB, program, target string) Layer {
 	t.Helper()
 	copyOf := func(from, to string) Entry {
 		content, err := os.ReadFile(from)
@@ -90,7 +89,7 @@ func Program(t testing.TB, program, target string) Layer {
 }
 
 // Busybox returns a base layer with a shell, common tools, and the user "app", whose ID is 101.
-func Busybox(t testing.TB) Layer {
+func Busybox(t TB) Layer {
 	t.Helper()
 	layer := append(Program(t, "busybox", "/bin/busybox"),
 		Dir("tmp", 0o1777, 0), Dir("home/app", 0o700, 101),
@@ -114,7 +113,7 @@ http {
 
 // Nginx returns an image that serves /www and behaves like the official one: it starts as root, changes
 // the owner of its directories, runs workers as another user, and listens only on port 80.
-func Nginx(t testing.TB, content ...Entry) v1.Image {
+func Nginx(t TB, content ...Entry) v1.Image {
 	t.Helper()
 	config := Config{
 		Cmd: []string{"nginx", "-g", "daemon off;"}, StopSignal: "SIGQUIT",

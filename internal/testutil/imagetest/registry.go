@@ -9,7 +9,6 @@ import (
 	"path/filepath"
 	"sync"
 	"syscall"
-	"testing"
 	"time"
 
 	"github.com/google/go-containerregistry/pkg/authn"
@@ -28,6 +27,14 @@ const (
 	Password = "correct-horse"
 )
 
+// TB is the part of testing.TB that the package needs. The benchmarks and the scenario tester implement it too.
+type TB interface {
+	Helper()
+	Fatalf(format string, args ...any)
+	Cleanup(func())
+	TempDir() string
+}
+
 // Registry is a running docker-registry.
 type Registry struct {
 	// Address is "127.0.0.1:PORT".
@@ -37,13 +44,13 @@ type Registry struct {
 }
 
 // StartRegistry starts a registry that needs no credentials.
-func StartRegistry(t testing.TB) *Registry {
+func StartRegistry(t TB) *Registry {
 	t.Helper()
 	return start(t, "")
 }
 
 // StartPrivateRegistry starts a registry that requires [Username] and [Password].
-func StartPrivateRegistry(t testing.TB) *Registry {
+func StartPrivateRegistry(t TB) *Registry {
 	t.Helper()
 	hash, err := bcrypt.GenerateFromPassword([]byte(Password), bcrypt.MinCost)
 	check(t, err)
@@ -52,9 +59,12 @@ func StartPrivateRegistry(t testing.TB) *Registry {
 	return start(t, fmt.Sprintf("auth: {htpasswd: {realm: test, path: %q}}", file))
 }
 
-func start(t testing.TB, extraConfig string) *Registry {
+func start(t TB, extraConfig string) *Registry {
 	t.Helper()
-	dir, address := t.TempDir(), porttest.Free(t)
+	address, release, err := porttest.Reserve()
+	check(t, err)
+	t.Cleanup(release)
+	dir := t.TempDir()
 	file := filepath.Join(dir, "config.yml")
 	const config = "version: 0.1\nstorage: {filesystem: {rootdirectory: %q}}\nhttp: {addr: %q}\n%s\n"
 	check(t, os.WriteFile(file, fmt.Appendf(nil, config, dir, address, extraConfig), 0o600))
@@ -85,7 +95,7 @@ type Manifest interface {
 }
 
 // Push uploads an image under a name such as "web:1", and returns its full reference and digest.
-func (r *Registry) Push(t testing.TB, nameAndTag string, m Manifest) service.Container {
+func (r *Registry) Push(t TB, nameAndTag string, m Manifest) service.Container {
 	t.Helper()
 	ref, err := name.ParseReference(r.Address + "/" + nameAndTag)
 	check(t, err)
@@ -96,7 +106,7 @@ func (r *Registry) Push(t testing.TB, nameAndTag string, m Manifest) service.Con
 }
 
 // Tag adds a tag to an image of a public registry.
-func (r *Registry) Tag(t testing.TB, nameAndTag, newTag string) {
+func (r *Registry) Tag(t TB, nameAndTag, newTag string) {
 	t.Helper()
 	ref, err := name.ParseReference(r.Address + "/" + nameAndTag)
 	check(t, err)
@@ -105,9 +115,9 @@ func (r *Registry) Tag(t testing.TB, nameAndTag, newTag string) {
 	check(t, remote.Tag(ref.Context().Tag(newTag), manifest))
 }
 
-func check(t testing.TB, err error) {
+func check(t TB, err error) {
 	t.Helper()
 	if err != nil {
-		t.Fatal(err)
+		t.Fatalf("%v", err)
 	}
 }

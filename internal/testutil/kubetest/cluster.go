@@ -34,16 +34,12 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/fairlead-platform/fairlead/internal/testutil/imagetest"
 	"github.com/fairlead-platform/fairlead/internal/testutil/netns"
 )
 
-// TB is the part of testing.TB that the package needs. The benchmarks implement it too.
-type TB interface {
-	Helper()
-	Fatalf(format string, args ...any)
-	Cleanup(func())
-	TempDir() string
-}
+// TB is the part of testing.TB that the package needs.
+type TB = imagetest.TB
 
 // Object is a Kubernetes object, or a part of one, that is sent as JSON.
 type Object = map[string]any

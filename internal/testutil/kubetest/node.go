@@ -25,12 +25,13 @@ const (
 	NodeZone = "zone-a"
 	// NodeIP is an address of the test's network namespace that pods can reach.
 	NodeIP = "100.64.0.1"
+	// PodCIDR has the addresses of its pods. Package netns makes all of 10.0.0.0/8 local.
+	PodCIDR = "100.64.1.0/24"
 	// BusyboxImage is on every node. It has the programs of [imagetest.Busybox].
 	BusyboxImage = "busybox:1.37"
 )
 
 const (
-	podCIDR   = "100.64.1.0/24" // package netns makes all of 10.0.0.0/8 local
 	cniDir    = "/usr/lib/cni"
 	dnsServer = "cluster-dns" // CoreDNS with its kubernetes plugin
 )
@@ -44,15 +45,17 @@ type Node struct {
 	*Cluster
 	// Registry stands in for Docker Hub: an image that is pushed as "shop/web:1" runs under that name.
 	Registry *imagetest.Registry
+
+	scheduler *process
 }
 
 // StartNode starts a cluster with a real node, and waits until it can run pods. A network namespace can
 // have only one. Its processes, mounts and cgroups are removed when the test ends or is killed. If the
 // test fails, it logs the state of the pods.
-func StartNode(t testing.TB) *Node {
+func StartNode(t TB) *Node {
 	t.Helper()
 	if !netns.Inside() {
-		t.Fatal("kubetest needs a network namespace: call netns.Enter first")
+		t.Fatalf("kubetest needs a network namespace: call netns.Enter first")
 	}
 	for _, program := range []string{
 		"etcd", "kube-apiserver", "kube-controller-manager", "kube-scheduler", "kubelet", "kube-proxy", "kubectl",
@@ -74,13 +77,14 @@ func StartNode(t testing.TB) *Node {
 	n.await(n.apiServer, "/readyz")
 	n.Kubeconfig = n.KubeconfigForToken(AdminToken)
 	n.startControllers()
-	t.Cleanup(n.start("kube-scheduler", "--kubeconfig="+n.Kubeconfig, "--leader-elect=false", "--secure-port=0").kill)
+	n.startScheduler()
+	t.Cleanup(func() { n.scheduler.kill() })
 	corefile := fmt.Sprintf(". {\nbind %s\ncache 30\nkubernetes cluster.local {\nkubeconfig %s test\n}\n}\n", NodeIP, n.Kubeconfig)
 	t.Cleanup(n.start(dnsServer, "-conf", n.writeFile("Corefile", []byte(corefile))).kill)
 	n.writeNodeConfig()
 	sandbox := n.startSandbox()
 	t.Cleanup(func() {
-		if t.Failed() {
+		if t, ok := t.(testing.TB); ok && t.Failed() {
 			t.Log(n.describe())
 		}
 	})
@@ -93,8 +97,26 @@ func StartNode(t testing.TB) *Node {
 	return n
 }
 
+func (n *Node) startScheduler() {
+	n.scheduler = n.start("kube-scheduler", "--kubeconfig="+n.Kubeconfig, "--leader-elect=false", "--secure-port=0")
+}
+
+// RestartDaemons restarts the scheduler and the kubelet. Pods keep running. After a few restarts of the API server,
+// the backoff of these two would delay new pods by up to a minute.
+func (n *Node) RestartDaemons() {
+	n.scheduler.kill()
+	n.startScheduler()
+	files, _ := filepath.Glob("/proc/[0-9]*/cmdline")
+	for _, file := range files {
+		if args, _ := os.ReadFile(file); strings.HasPrefix(string(args), "kubelet\x00") && strings.Contains(string(args), filepath.Base(n.Kubeconfig)) {
+			pid, _ := strconv.Atoi(filepath.Base(filepath.Dir(file)))
+			_ = syscall.Kill(pid, syscall.SIGKILL) // node.sh starts another
+		}
+	}
+}
+
 // configureNetwork gives the test's namespace the node's address, and a route for cluster IPs.
-func configureNetwork(t testing.TB) {
+func configureNetwork(t TB) {
 	t.Helper()
 	cmd := exec.Command("ip", "-batch", "-")
 	cmd.Stdin = strings.NewReader("link add eth0 up type bridge\naddress add " + NodeIP + "/24 dev eth0\nroute add default dev eth0\n")
@@ -112,7 +134,7 @@ func (n *Node) writeNodeConfig() {
 	n.check(os.Mkdir(filepath.Join(n.dir, "cni"), 0o700))
 	// Unlike a bridge, ptp routes all traffic, so Services work without the br_netfilter module.
 	writeJSON("cni/pods.conflist", Object{"cniVersion": "1.0.0", "name": "pods", "plugins": []Object{{
-		"type": "ptp", "ipam": Object{"type": "host-local", "subnet": podCIDR, "routes": []Object{{"dst": "0.0.0.0/0"}}},
+		"type": "ptp", "ipam": Object{"type": "host-local", "subnet": PodCIDR, "routes": []Object{{"dst": "0.0.0.0/0"}}},
 	}}})
 	// Lowering an OOM score needs CAP_SYS_RESOURCE, which root may lack. All three daemons avoid it.
 	n.writeFile("containerd.toml", fmt.Appendf(nil, `version = 2
@@ -126,7 +148,7 @@ registry.mirrors."docker.io".endpoint = ["http://%s"]
 	writeJSON("kube-proxy.json", Object{
 		"apiVersion": "kubeproxy.config.k8s.io/v1alpha1", "kind": "KubeProxyConfiguration",
 		"clientConnection": Object{"kubeconfig": n.Kubeconfig}, "hostnameOverride": NodeName,
-		"mode": "nftables", "clusterCIDR": podCIDR, "oomScoreAdj": 0,
+		"mode": "nftables", "clusterCIDR": PodCIDR, "oomScoreAdj": 0,
 		"conntrack": Object{"maxPerCore": 0}, // the limit belongs to the machine
 	})
 	writeJSON("kubelet.json", Object{

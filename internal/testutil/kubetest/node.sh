@@ -105,7 +105,7 @@ case ${1:-} in
     containerd --config containerd.toml &>containerd.log &
     kube-proxy --config kube-proxy.json &>kube-proxy.log &
     until [ -S /run/containerd/containerd.sock ]; do kill -0 %1 && sleep 0.1 || exit; done
-    kubelet --config kubelet.json $(<kubelet.flags) &>kubelet.log &
+    while kubelet --config kubelet.json $(<kubelet.flags); [ $? = 137 ]; do :; done &>kubelet.log & # see RestartDaemons
     cat <&0 &
     wait -n
     ;;
