@@ -28,8 +28,20 @@ const (
 // inKubeNamespace runs the named benchmark again in a new network namespace. There, it starts a cluster
 // with the given number of Services and calls measure.
 func (b *bench) inKubeNamespace(ctx context.Context, name string, services int, measure func(*kubeCluster) (*section, error)) (*section, error) {
+	return b.inNamespace(ctx, name, func(k *kubeCluster) (*section, error) {
+		k.Cluster, k.endpoints = kubetest.Start(k), make([][]kubetest.Object, services)
+		k.StopControllers()
+		if err := k.populate(); err != nil {
+			return nil, err
+		}
+		return measure(k)
+	})
+}
+
+// inNamespace is like inKubeNamespace, but leaves it to measure to start the cluster.
+func (b *bench) inNamespace(ctx context.Context, name string, measure func(*kubeCluster) (*section, error)) (*section, error) {
 	if netns.Inside() {
-		return b.measureKube(services, measure)
+		return b.measureKube(measure)
 	}
 	program, err := b.buildFairlead(ctx)
 	if err != nil {
@@ -45,7 +57,7 @@ func (b *bench) inKubeNamespace(ctx context.Context, name string, services int, 
 	return &section{notes: []string{strings.TrimSpace(string(report))}}, err
 }
 
-func (b *bench) measureKube(services int, measure func(*kubeCluster) (*section, error)) (s *section, _ error) {
+func (b *bench) measureKube(measure func(*kubeCluster) (*section, error)) (s *section, _ error) {
 	if err := netns.Configure(); err != nil {
 		return nil, err
 	}
@@ -56,14 +68,9 @@ func (b *bench) measureKube(services int, measure func(*kubeCluster) (*section, 
 	defer l.Close()
 	go http.Serve(l, http.HandlerFunc(func(http.ResponseWriter, *http.Request) {}))
 
-	k := &kubeCluster{dir: b.dir, endpoints: make([][]kubetest.Object, services)}
+	k := &kubeCluster{dir: b.dir}
 	defer k.cleanup.run()
 	k.group.Go(func() (err error) {
-		k.Cluster = kubetest.Start(k)
-		k.StopControllers()
-		if err := k.populate(); err != nil {
-			return err
-		}
 		s, err = measure(k)
 		return err
 	})

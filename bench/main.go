@@ -64,6 +64,8 @@ var benchmarks = []benchmark{
 	{"regions", "evacuation, replication and the signal between two regions", benchRegions},
 	{"kubewithdraw", "an EndpointSlice change to a client's acknowledgement", benchKubeWithdrawal},
 	{"kubesync", "initial sync of a Kubernetes cluster compared with an informer", benchKubeSync},
+	{"runtime", "deploys and waking on a Kubernetes node, compared with Kubernetes alone", benchRuntime},
+	{"runtimepods", "API writes, memory and CPU of a Kubernetes runtime with 1,000 pods", benchRuntimePods},
 	{"queue", "durable no-op tasks per second compared with River", benchQueue},
 	{"audit", "cost of authorization and audit records for a mutation", benchAudit},
 	{"commits", "store commit throughput", benchStoreCommits},
