@@ -47,10 +47,10 @@ type mixedRegion struct {
 	registrations            string // the path of the agent's file
 }
 
-func newMixedRegion(t *testing.T) *mixedRegion {
+func newMixedRegion(t *testing.T, newRegion func(*testing.T) *kubeRegion) *mixedRegion {
 	r := &mixedRegion{aws: awstest.Start(t), xds: porttest.Free(t), dns: porttest.Free(t), consul: porttest.Free(t)}
 	r.aws.Setenv(t)
-	r.kubeRegion = newKubeRegion(t)
+	r.kubeRegion = newRegion(t)
 	r.socket, r.registrations = filepath.Join(r.data, "a1.sock"), filepath.Join(r.data, "services.yaml")
 	r.register(nil)
 	token := r.token("agent")
@@ -162,22 +162,29 @@ func (r *mixedRegion) newSource(name, service string, add func(i int) (string, f
 	return s
 }
 
-func (r *mixedRegion) allSources() []*testSource {
-	return []*testSource{r.deployedSource(), r.staticSource(), r.namedSource(), r.registeredSource(), r.kubernetesSource(), r.ecsSource()}
+func (r *mixedRegion) allSources(image string) []*testSource {
+	return []*testSource{
+		r.deployedSource("Deployed to hosts", "deployed", "--", testapp),
+		r.deployedSource("Deployed to Kubernetes", "runtime", "--runtime", runtimeName, "--image", image, "--", "/bin/testapp"),
+		r.staticSource(), r.namedSource(), r.registeredSource(), r.kubernetesSource(), r.ecsSource(),
+	}
 }
 
-func (r *mixedRegion) deployedSource() *testSource {
-	s := &testSource{name: "Deployed", service: "deployed", selector: func() string { return "deployed: {}" }}
+// deployedSource deploys a service with arguments that end with testapp's path.
+func (r *mixedRegion) deployedSource(name, service string, args ...string) *testSource {
+	s := &testSource{name: name, service: service, selector: func() string { return "deployed: {}" }}
 	s.resize = func(n int) {
 		if len(s.backends) == 0 {
-			r.must("deploy", s.service, "--instances", strconv.Itoa(n), "--", testapp, "-h2c", "-graceful")
+			r.must(slices.Concat([]string{"deploy", s.service, "--instances", strconv.Itoa(n)}, args, []string{"-h2c", "-graceful"})...)
 		}
 		r.must("scale", s.service, strconv.Itoa(n))
 		var live []backend
 		eventually(r.t, "the service is scaled", func() bool {
 			live = nil
 			for _, x := range r.status(s.service).Instances {
-				if x.State != "exited" {
+				if x.State == "starting" { // a pod has no address yet
+					return false
+				} else if x.State != "exited" {
 					live = append(live, backend{name: x.ID, address: x.Address})
 				}
 			}

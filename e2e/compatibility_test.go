@@ -68,8 +68,12 @@ func TestCompatibility(t *testing.T) {
 	if !netns.Enter(t) {
 		return
 	}
-	m := &matrix{mixedRegion: newMixedRegion(t)}
-	m.sources = m.allSources()
+	var pods *podCluster
+	m := &matrix{mixedRegion: newMixedRegion(t, func(t *testing.T) *kubeRegion {
+		pods = newPodCluster(t)
+		return joinKubernetes(pods.node.Cluster, pods.cluster)
+	})}
+	m.sources = m.allSources(pods.image)
 	for _, s := range m.sources {
 		m.must("set", "service/"+s.service, "health={check: {kind: http, path: /check}, ramp: 0, probeInterval: 1}",
 			"policy.zonePolicy=any") // or the node proxy would prefer its own zone

@@ -34,7 +34,12 @@ type kubeRegion struct {
 }
 
 func newKubeRegion(t *testing.T) *kubeRegion {
-	r := &kubeRegion{k: kubetest.Start(t), cluster: newCluster(t, clusterOptions{})}
+	return joinKubernetes(kubetest.Start(t), newCluster(t, clusterOptions{}))
+}
+
+// joinKubernetes adds a prober to a cluster, and k as a source.
+func joinKubernetes(k *kubetest.Cluster, c *cluster) *kubeRegion {
+	r := &kubeRegion{k: k, cluster: c}
 	r.start("prober", "--name", "p1", "--zone", "zone-a", "--data", r.data, "--control", r.api, "--token", r.token("prober"),
 		"--ops", "127.0.0.1:0").waitFor("prober is up")
 	r.must("set", "source/prod-1", "kubernetes.kubeconfig=@"+r.k.KubeconfigForToken(kubetest.AdminToken))

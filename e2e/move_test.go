@@ -32,7 +32,7 @@ func TestSources_MoveFromVMsToPodsToHosts(t *testing.T) {
 	if !netns.Enter(t) {
 		return
 	}
-	r, backends := newMixedRegion(t), map[string][]backend{}
+	r, backends := newMixedRegion(t, newKubeRegion), map[string][]backend{}
 	r.k.AddService("default", "ledger", 8080)
 	for i := range 2 {
 		backends["vms"] = append(backends["vms"], r.startBackend("vms", fmt.Sprintf("10.1.0.%d:8000", i+1)))
