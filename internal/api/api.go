@@ -366,6 +366,7 @@ func New(c Config) *API {
 	resource.Register(a.Kinds, kindGRPCRoute, routeHandler[*fairleadv1.GRPCRouteSpec]{d})
 	resource.Register(a.Kinds, taskqueue.KindResource, a.Queues)
 	resource.Register(a.Kinds, defaultaccess.Kind, d.defaults)
+	resource.Register(a.Kinds, desired.KindDefaultRuntime, desired.DefaultRuntime{State: d.state})
 	resource.Register(a.Kinds, enrollment.KindBinding, a.Attestation)
 	a.Users.Register(a.Kinds, a.users.URL)
 	return a

@@ -205,14 +205,16 @@ func (b *batch) apply(req *pb.ApplyResourcesRequest) (*pb.ApplyResourcesResponse
 		}
 		return nil
 	}
+	first := apikind.For(&pb.DefaultRuntimeSpec{}) // new workloads inherit it
+	err = applyAll(first, false)
 	for _, k := range apikind.All() {
-		if k == apikind.For(&pb.ServiceSettings{}) {
+		if k == apikind.For(&pb.ServiceSettings{}) && err == nil {
 			// A service must list its deployment as a source before that can join its others.
 			if err = applyAll(k, true); err == nil {
 				err = b.writer.Release(b.ctx, applicationsIn(req), b.mayDeploy, func() error { return b.applyWorkloads(req, out) })
 			}
 		}
-		if err == nil {
+		if err == nil && k != first {
 			err = applyAll(k, false)
 		}
 		if err != nil {

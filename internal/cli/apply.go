@@ -25,6 +25,8 @@ type fileFlags struct {
 	Files []string `short:"f" name:"file" required:"" sep:"none" placeholder:"FILE|DIR|-" help:"YAML file, a directory to search for .yaml, .yml and .json files, or - for standard input. For a Compose file, it may be repeated to merge others into it."`
 	Prune bool     `name:"prune" help:"Delete what an earlier apply of this set created, and its manifests no longer declare."`
 	Set   string   `name:"set" placeholder:"NAME" help:"Name of the set. Default: the path, after its Git repository's origin or else this machine's name. For a Compose file, application/APP."`
+
+	Runtime string `name:"runtime" placeholder:"NAME" help:"Run all workloads in the files on this runtime: hosts, or the name of a Kubernetes runtime."`
 	composeFlags
 }
 

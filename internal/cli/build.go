@@ -96,7 +96,7 @@ func (u *uploader) hostArchitectures(selector map[string]string) (all []string) 
 		for key, value := range selector {
 			matches = matches && h.GetLabels()[key] == value
 		}
-		if matches && arch != "" && !slices.Contains(all, arch) {
+		if matches && !h.GetKubernetes() && arch != "" && !slices.Contains(all, arch) {
 			all = append(all, arch)
 		}
 	}

@@ -32,7 +32,7 @@ func TestCompletion_Candidates(t *testing.T) {
 		"delete s":                     "secret/ sink/ source/",
 		"set q":                        "queue/",
 		"set queue/":                   "queue/mail",
-		"set d":                        "default-access drill-schedule",
+		"set d":                        "default-access default-runtime drill-schedule",
 		"get p":                        "peers pools probers",
 		"get qu":                       "queues",
 		"get queues ":                  "mail",

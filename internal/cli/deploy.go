@@ -90,6 +90,7 @@ func (cmd *deployCmd) Run(c *invocation) error {
 	if err := cmd.selectKind(base); err != nil {
 		return err
 	}
+	cmd.Limits.Runtime = cmp.Or(cmd.Limits.Runtime, c.inheritedRuntime(cl, liveTemplate(base)))
 	var req *fairleadv1.DeployRequest
 	err = c.buildAndUpload(cl, &cmd.Program, func(source string) (_ *fairleadv1.Template, executable *artifact, err error) {
 		req, executable, err = cmd.buildRequest(base, source)
@@ -98,6 +99,7 @@ func (cmd *deployCmd) Run(c *invocation) error {
 	if err != nil {
 		return err
 	}
+	c.warnOfRuntime(cmd.Name, req.GetTemplate(), liveTemplate(base))
 	if err := c.useImages(cl, nil, serviceImageUser(req, base)); err != nil {
 		return err
 	}

@@ -262,17 +262,17 @@ type limitFlags struct {
 	CPU          *string `name:"cpu" placeholder:"CORES" help:"CPU limit per instance, such as 1 or 500m; 0 removes it."`
 	MaxProcesses *int64  `name:"max-processes" placeholder:"N" help:"Limit on processes and threads per instance; 0 removes it."`
 
-	Runtime *string `name:"runtime" placeholder:"NAME" help:"Where instances run: hosts, or the name of a Kubernetes runtime."`
+	Runtime string `name:"runtime" placeholder:"NAME" help:"Where instances run: hosts, or the name of a Kubernetes runtime. Default: where they run now, or else the region's default."`
 
 	CPURequest   *string  `name:"cpu-request" placeholder:"CORES" help:"CPU that each instance reserves on its host; 0 removes it."`
-	HostSelector []string `name:"host-selector" sep:"none" placeholder:"K=V" help:"Run only on hosts with this label; K- removes it. May be repeated."`
+	HostSelector []string `name:"host-selector" sep:"none" placeholder:"K=V" help:"Run only on hosts or Kubernetes nodes with this label; K- removes it. May be repeated."`
 	ShmSize      *string  `name:"shm-size" placeholder:"SIZE" help:"Size of a container's /dev/shm, whose contents count toward --memory. Default (0): 64Mi."`
 }
 
 func (f limitFlags) apply(t *service.Template) error {
 	r := &t.Resources
 	setIfGiven(&r.MaxProcesses, f.MaxProcesses)
-	setIfGiven(&t.Runtime, f.Runtime)
+	t.Runtime = cmp.Or(f.Runtime, t.Runtime)
 	selector := map[string]string{}
 	maps.Copy(selector, t.HostSelector)
 	t.HostSelector = selector

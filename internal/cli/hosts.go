@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"cmp"
 	"fmt"
 	"maps"
 	"slices"
@@ -57,18 +58,27 @@ func listHosts(c *invocation, cl *client) error {
 	req := &fairleadv1.ListHostsRequest{}
 	return callAndPrint(c, cl.admin.ListHosts, req, func(m *fairleadv1.ListHostsResponse) {
 		printRows(c.out, "HOST ZONE CONNECTED LAST-SEEN INSTANCES STATE DISK-FREE MEMORY-RESERVED CPU-RESERVED LABELS", m.GetHosts(), func(h *fairleadv1.HostStatus) []string {
-			return []string{
+			row := []string{
 				h.GetName(), h.GetZone(), yesNo(h.GetConnected()), lastSeenText(h.GetConnected(), h.GetLastSeenAge()), fmt.Sprint(h.GetInstances()),
 				orDash(h.GetState()), formatBytes(h.GetFreeBytes()),
 				service.FormatMemory(h.GetReservedMemoryBytes()) + "/" + service.FormatMemory(h.GetMemoryBytes()),
 				fmt.Sprintf("%dm/%dm", h.GetReservedMilliCpu(), h.GetMilliCpu()), orDash(operatorLabels(h.GetLabels())),
 			}
+			if h.GetKubernetes() { // its cluster has the zones and capacity
+				row[1], row[6], row[7], row[8], row[9] = "-", "-", "-", "-", "(Kubernetes runtime)"
+			}
+			if h.GetPausedReason() != "" {
+				row[5] = cmp.Or(h.GetState(), "paused")
+			}
+			return row
 		})
 		for _, h := range m.GetHosts() {
 			if h.GetDetail().GetMessage() != "" {
 				c.out.line("%s: %s", h.GetName(), h.GetDetail().GetMessage())
 			}
-			if h.GetUnschedulableReason() != "" {
+			if h.GetPausedReason() != "" {
+				c.out.line("%s is paused, and cannot start or stop pods: %s", h.GetName(), h.GetPausedReason())
+			} else if h.GetUnschedulableReason() != "" {
 				c.out.line("%s is not accepting new instances: %s", h.GetName(), h.GetUnschedulableReason())
 			}
 		}

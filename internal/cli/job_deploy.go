@@ -67,6 +67,7 @@ func (cmd *jobDeployCmd) Run(c *invocation) error {
 	if err != nil {
 		return err
 	}
+	cmd.Limits.Runtime = cmp.Or(cmd.Limits.Runtime, c.inheritedRuntime(cl, base.GetSpec().GetTemplate()))
 	req := &fairleadv1.DeployJobRequest{Job: cmd.Name, ExpectedGeneration: base.GetGeneration()}
 	err = c.buildAndUpload(cl, &cmd.Program, func(source string) (_ *fairleadv1.Template, executable *artifact, err error) {
 		req.Spec, executable, err = cmd.buildSpec(base.GetSpec(), source)
@@ -75,6 +76,7 @@ func (cmd *jobDeployCmd) Run(c *invocation) error {
 	if err != nil {
 		return err
 	}
+	c.warnOfRuntime(cmd.Name, req.GetSpec().GetTemplate(), base.GetSpec().GetTemplate())
 	if err := c.useImages(cl, nil, jobImageUser(req, base)); err != nil {
 		return err
 	}

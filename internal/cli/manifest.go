@@ -22,6 +22,7 @@ import (
 type manifestSet struct {
 	name        string
 	prune       bool
+	runtime     string // overrides that of the workloads
 	services    []*manifestService
 	jobs        []*manifestJob
 	secrets     map[string]manifest.Secret
@@ -94,7 +95,7 @@ func (f fileFlags) loadManifests(c *invocation) (set manifestSet, err error) {
 	if err != nil {
 		return set, err
 	}
-	set = manifestSet{name: f.setName(c), prune: f.Prune, secrets: map[string]manifest.Secret{}}
+	set = manifestSet{name: f.setName(c), prune: f.Prune, runtime: f.Runtime, secrets: map[string]manifest.Secret{}}
 	if set.compose, err = f.translateCompose(c, names, texts); err != nil {
 		return set, err
 	} else if set.compose != nil {
@@ -255,7 +256,7 @@ func (set *manifestSet) buildRequests(c *invocation, cl *client, force bool) err
 	for _, s := range set.services {
 		deployed, err := c.findService(cl, s.Name)
 		if err == nil {
-			err = set.keepSettings(c, cl, &s.Service, cmp.Or(deployed.GetLastSuccessful(), deployed.GetService()))
+			err = set.complete(c, cl, &s.Service, cmp.Or(deployed.GetLastSuccessful(), deployed.GetService()))
 		}
 		if err == nil {
 			s.request, err = s.Request(deployed, s.digest, force)
@@ -284,7 +285,7 @@ func (set *manifestSet) buildRequests(c *invocation, cl *client, force bool) err
 			deployed = &fairleadv1.Service{Template: spec.GetTemplate(), Labels: spec.GetLabels(), Annotations: spec.GetAnnotations()}
 		}
 		if err == nil {
-			err = set.keepSettings(c, cl, &j.Service, deployed)
+			err = set.complete(c, cl, &j.Service, deployed)
 		}
 		if err == nil {
 			j.request, err = j.Request(j.base, j.program.digest, force)

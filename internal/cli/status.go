@@ -210,6 +210,14 @@ func printRevisions(p *printer, revisions []*fairleadv1.RevisionStatus) {
 			rows[i] = slices.Insert(rows[i], len(rows[i])-1, orDash(shortImage(r.GetImage())))
 		}
 	}
+	if slices.ContainsFunc(revisions, func(r *fairleadv1.RevisionStatus) bool {
+		return cmp.Or(r.GetRuntime(), service.RuntimeHosts) != service.RuntimeHosts
+	}) {
+		header = strings.Replace(header, "STATE", "STATE RUNTIME", 1)
+		for i, r := range revisions {
+			rows[i] = slices.Insert(rows[i], 2, cmp.Or(r.GetRuntime(), service.RuntimeHosts))
+		}
+	}
 	p.printTable(header, rows)
 }
 
@@ -240,6 +248,16 @@ func printInstances(p *printer, instances []*fairleadv1.InstanceStatus, withVerd
 		header = strings.Replace(header, " VERDICT", "", 1)
 		for i, row := range rows {
 			rows[i] = slices.Delete(row, len(row)-2, len(row)-1)
+		}
+	}
+	if slices.ContainsFunc(instances, func(i *fairleadv1.InstanceStatus) bool { return i.GetPod() != "" }) {
+		header = strings.Replace(header, "PID RESTARTS HOST/ZONE", "POD RESTARTS RUNTIME NODE/ZONE", 1)
+		for n, i := range instances {
+			runtime := service.RuntimeHosts
+			if rows[n][3] = orDash(i.GetPod()); i.GetPod() != "" {
+				runtime, rows[n][5] = i.GetHost(), orDash(i.GetNode())+"/"+i.GetZone()
+			}
+			rows[n] = slices.Insert(rows[n], 5, runtime)
 		}
 	}
 	p.printTable(insertUsageColumns(header, rows, instances), rows)

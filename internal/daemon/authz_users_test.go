@@ -138,6 +138,7 @@ var kindAccess = map[string]struct {
 	"RegionSignal":    {"viewer", "admin", false},
 	"DrillSchedule":   {"viewer", "admin", false},
 	"DefaultAccess":   {"viewer", "admin", false},
+	"DefaultRuntime":  {"viewer", "admin", false},
 }
 
 func TestAuthorization_EveryKindAndUserRole(t *testing.T) {

@@ -167,6 +167,9 @@ func checkHosts(r *report, hosts []*pb.HostStatus) {
 	for _, h := range hosts {
 		if !h.GetConnected() {
 			unreachable = append(unreachable, h.GetName())
+		} else if h.GetPausedReason() != "" {
+			r.warn("hosts", "RuntimePaused", "The runtime "+h.GetName()+" cannot start or stop pods: "+h.GetPausedReason(),
+				"Check its Kubernetes API server, and its Role there.")
 		} else if h.GetUnschedulableReason() != "" {
 			unschedulable = append(unschedulable, h.GetName())
 		}

@@ -195,6 +195,11 @@ metadata: {name: default}
 spec: {interval: 48h}
 ---
 apiVersion: fairlead.dev/v1
+kind: DefaultRuntime
+metadata: {name: default}
+spec: {runtime: hosts}
+---
+apiVersion: fairlead.dev/v1
 kind: DefaultAccess
 metadata: {name: default}
 spec: {mode: report}

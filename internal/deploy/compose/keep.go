@@ -41,6 +41,11 @@ func (a *Application) Keep(s *manifest.Service, deployed *pb.Service) error {
 		if ext.NodeSelector == nil {
 			t.HostSelector = old.HostSelector
 		}
+		namespace := t.Kubernetes.Namespace
+		t.Kubernetes = old.Kubernetes
+		if _, given := ext.Settings["kubernetesNamespace"]; given {
+			t.Kubernetes.Namespace = namespace
+		}
 		keep("release", func() { t.ReleaseCommand, t.ReleaseTimeout = old.ReleaseCommand, old.ReleaseTimeout })
 		keep("mtls", func() { t.MTLS = t.MTLS || old.MTLS })
 		keep("drain", func() { t.Drain = old.Drain })

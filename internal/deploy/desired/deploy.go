@@ -35,6 +35,9 @@ func (w *Writer) Deploy(ctx context.Context, r Request, d Deployment) (result Re
 	if err := cmp.Or(naming.CheckServiceName(r.Service), d.Template.Validate()); err != nil {
 		return Result{}, err
 	}
+	if err := w.chooseRuntime(ctx, r.Service, &d.Template); err != nil {
+		return Result{}, err
+	}
 	if d.Template, err = w.resolveUploads(ctx, r, d.Template); err != nil {
 		return Result{}, err
 	}
@@ -219,10 +222,12 @@ func deployNotes(d service.Desired, catalog service.Catalog, revisions []service
 	for _, unused := range d.UnusedSettings() {
 		notes = append(notes, "warning: "+unused.Message)
 	}
+	if t := d.Template; t.Runtime != "" && t.Container.Digest != "" && t.Container.ImageUser == "" && t.User == "" {
+		notes = append(notes, "warning: the control plane cannot read the image, so its USER and EXPOSE are unknown; set --user and --port")
+	}
 	if usesHostDir(d.Template) {
 		notes = append(notes, "files in "+d.Template.Dir+" are used in place and are not part of the revision; "+
 			"to upload them for other hosts and rollbacks, use --source instead of --dir")
 	}
 	return notes
 }
-

@@ -1,9 +1,12 @@
 package desired
 
 import (
+	"net/http"
+	"net/http/httptest"
 	"strings"
 	"testing"
 
+	"github.com/fairlead-platform/fairlead/internal/deploy/image"
 	"github.com/fairlead-platform/fairlead/internal/deploy/job"
 	"github.com/fairlead-platform/fairlead/internal/deploy/secret"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
@@ -28,6 +31,44 @@ func TestPinImage_DigestDoesNotProveAccessToAPrivateImage(t *testing.T) {
 	for name, accepted := range map[string]bool{"web": true, "report": true, "deleted": false, "other": false} {
 		if err := w.pinImage(t.Context(), Request{Service: name}, new(private.Container), false); (err == nil) != accepted {
 			t.Errorf("%s: error = %v, want accepted = %v", name, err, accepted)
+		}
+	}
+}
+
+func TestPinImage_ForPodsWithoutAccessToTheRegistry(t *testing.T) {
+	registry := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if r.URL.Path != "/v2/" {
+			w.WriteHeader(http.StatusForbidden)
+		}
+	}))
+	defer registry.Close()
+	st := memory.Open(memory.Options{})
+	defer st.Close()
+	address, digest := registry.Listener.Addr().String(), "sha256:"+strings.Repeat("a", 64)
+	w := &Writer{Store: st, State: &state.Reader{Store: st}, Secrets: &secret.Store{Records: st}, Registry: image.Client{Insecure: []string{address}}}
+	tagged, pinned := address+"/app:1", address+"/app@"+digest
+	var tx records.Tx
+	known := service.Container{Image: tagged, Digest: digest, ImageUser: "101"}
+	records.Put(&tx, service.KindDesired, "web", 0, service.Desired{Template: service.Template{Container: known}})
+	if err := tx.Commit(t.Context(), st); err != nil {
+		t.Fatal(err)
+	}
+	for name, tc := range map[string]struct {
+		workload string
+		in       service.Container
+		pods     bool
+		want     string // the image's user, or "error"
+	}{
+		"read by an earlier deploy": {"web", service.Container{Image: tagged, Digest: digest}, true, "101"},
+		"read for another workload": {"other", service.Container{Image: tagged, Digest: digest}, true, "error"},
+		"left to the nodes":         {"other", service.Container{Image: pinned}, true, ""},
+		"with a pull secret":        {"other", service.Container{Image: pinned, PullSecret: "login"}, true, "error"},
+		"moved to hosts":            {"web", known, false, ""},
+	} {
+		tc.in.ImageUser = "claimed"
+		err := w.pinImage(t.Context(), Request{Service: tc.workload}, &tc.in, tc.pods)
+		if (err != nil) != (tc.want == "error") || err == nil && (tc.in.ImageUser != tc.want || tc.in.Digest != digest) {
+			t.Errorf("%s: container = %+v, error = %v, want %q", name, tc.in, err, tc.want)
 		}
 	}
 }

@@ -26,6 +26,9 @@ func (w *Writer) DeployJob(ctx context.Context, r Request, spec job.Spec) (versi
 		return 0, false, errcode.New(errcode.Invalid, "choose a name that does not end in a hyphen and five or more digits, or a time",
 			"the name %s is reserved for a run of the job %s", r.Service, job.JobOf(r.Service))
 	}
+	if err := w.chooseRuntime(ctx, r.Service, &spec.Template); err != nil {
+		return 0, false, err
+	}
 	if spec.Template, err = w.resolveUploads(ctx, r, spec.Template); err != nil {
 		return 0, false, err
 	}

@@ -103,7 +103,10 @@ func (r *report) decodeStruct(parent string, n *yaml.Node, v reflect.Value) {
 	for _, f := range fieldsOf(v.Type()) {
 		name := f.Tag.Get("yaml")
 		value, path := values[name], fieldPath(parent, name)
-		known = append(known, name)
+		if known = append(known, name); name == qualifiedKeys {
+			v.FieldByIndex(f.Index).Set(reflect.ValueOf(r.takeQualified(parent, values)))
+			continue
+		}
 		delete(values, name)
 		if isNull(&value) {
 			if f.Tag.Get("required") != "" {
@@ -121,6 +124,20 @@ func (r *report) decodeStruct(parent string, n *yaml.Node, v reflect.Value) {
 	for name, value := range values {
 		r.checkForeignField(parent, name, &value, foreignFieldsOf(v.Type()), known, usualParent(name))
 	}
+}
+
+// takeQualified removes the keys that have a slash from values, and returns their text.
+func (r *report) takeQualified(parent string, values map[string]yaml.Node) map[string]string {
+	taken := map[string]string{}
+	for key, value := range values {
+		if text, path := "", fieldPath(parent, key); strings.Contains(key, "/") {
+			r.lines[path] = value.Line
+			r.decode(path, &value, reflect.ValueOf(&text).Elem())
+			taken[key] = cmp.Or(text, "0")
+			delete(values, key)
+		}
+	}
+	return taken
 }
 
 // checkForeignField reports a field that Fairlead does not act on. home is where it probably belongs, or "".
@@ -206,7 +223,9 @@ func encode(v reflect.Value) *yaml.Node {
 		return encodeText(v.String())
 	case reflect.Struct:
 		for _, f := range fieldsOf(v.Type()) {
-			if field := v.FieldByIndex(f.Index); !field.IsZero() {
+			if field := v.FieldByIndex(f.Index); f.Tag.Get("yaml") == qualifiedKeys {
+				n.Content = append(n.Content, encode(field).Content...)
+			} else if !field.IsZero() {
 				if value := encode(field); field.Kind() == reflect.Pointer || !isEmpty(value) {
 					n.Content = append(n.Content, encodeText(f.Tag.Get("yaml")), value)
 				}

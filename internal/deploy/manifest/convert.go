@@ -63,6 +63,7 @@ func convert(r *report, doc serviceDocument) Service {
 	c.probes()
 	c.extensions()
 	c.application()
+	c.runtime()
 	c.rollout()
 	c.autoscaling()
 	c.security()
@@ -194,6 +195,7 @@ func (c converter) resources() {
 		MilliCPURequest:    quantity("requests.cpu", in.Requests.CPU, ParseCPU),
 	}
 	c.checkPart(c.path+".resources", service.Template{Resources: c.t.Resources})
+	c.extendedResources()
 }
 
 func (c converter) limits() {

@@ -14,6 +14,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workloadpb"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
+	"github.com/fairlead-platform/fairlead/internal/schema/wire"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -162,7 +163,7 @@ func Fields(s *fairleadv1.Service) [][2]string {
 }
 
 func programFields(t service.Template) [][2]string {
-	c, r := t.Container, t.Resources
+	c, r, k := t.Container, t.Resources, t.Kubernetes
 	return [][2]string{
 		{"image", c.Image},
 		{"image digest", c.Digest},
@@ -185,6 +186,11 @@ func programFields(t service.Template) [][2]string {
 		{"memory request", formatMemory(r.MemoryRequestBytes)},
 		{"cpu", formatCPU(r.MilliCPU)},
 		{"cpu request", formatCPU(r.MilliCPURequest)},
+		{"runtime", t.KubernetesRuntime()},
+		{"pod namespace", k.Namespace},
+		{"service account", k.ServiceAccount},
+		{"tolerations", strings.Join(wire.MapSlice(k.Tolerations, tolerationText), ", ")},
+		{"extended limits", selectorText(exportExtended(t))},
 		{"host selector", selectorText(t.HostSelector)},
 		{"max processes", textIfSet(r.MaxProcesses)},
 		{"env", envText(t.Env)},
@@ -208,6 +214,10 @@ func volumeFields(volumes []service.VolumeMount) (fields [][2]string) {
 		fields = append(fields, [2]string{"volume " + v.Path, v.Source()})
 	}
 	return fields
+}
+
+func tolerationText(t service.Toleration) string {
+	return t.Key + prefixed("=", t.Value) + prefixed(":", t.Effect) + prefixed(" ", t.Operator)
 }
 
 func selectorText(labels map[string]string) string {

@@ -15,6 +15,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workloadpb"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
+	"github.com/fairlead-platform/fairlead/internal/schema/wire"
 )
 
 // Export writes a YAML manifest for s and its settings, which may be nil. Applying it to the same
@@ -36,6 +37,7 @@ func Export(w io.Writer, s *fairleadv1.Service, settings *fairleadv1.ServiceSett
 		},
 	}
 	doc.Fairlead.applicationSpec = applicationSpec{t.Application, s.GetDependsOn(), t.ServiceAliases}
+	doc.Fairlead.runtimeSpec = exportRuntime(t)
 	doc.Spec.Template = revisionTemplate{
 		Metadata: objectMeta{Name: t.Metadata.Name, Labels: t.Metadata.Labels, Annotations: exportAnnotations(t)},
 		Spec:     exportRevision(t),
@@ -83,7 +85,8 @@ func exportMetadata(s *fairleadv1.Service) objectMeta {
 func exportRevision(t service.Template) revisionSpec {
 	pod := revisionSpec{
 		Concurrency: nilIfZero(t.Concurrency), Timeout: toSeconds(t.RequestTimeout), GracePeriod: toSeconds(t.GracePeriod),
-		NodeSelector: t.HostSelector,
+		NodeSelector: t.HostSelector, ServiceAccount: t.Kubernetes.ServiceAccount,
+		Tolerations: wire.MapSlice(t.Kubernetes.Tolerations, func(t service.Toleration) toleration { return toleration(t) }),
 	}
 	for _, name := range t.PullSecrets() {
 		pod.ImagePullSecrets = append(pod.ImagePullSecrets, objectName{name})
@@ -136,7 +139,7 @@ func exportProgram(t service.Template) container {
 	c := container{
 		Image: t.Container.Image, Command: t.Command, Args: t.Container.Args, WorkingDir: t.Dir,
 		Resources: resources{
-			Limits:   limits{CPU: formatCPU(t.Resources.MilliCPU), Memory: formatMemory(t.Resources.MemoryBytes)},
+			Limits:   limits{CPU: formatCPU(t.Resources.MilliCPU), Memory: formatMemory(t.Resources.MemoryBytes), Extended: exportExtended(t)},
 			Requests: requests{CPU: formatCPU(t.Resources.MilliCPURequest), Memory: formatMemory(t.Resources.MemoryRequestBytes)},
 		},
 		StartupProbe:   exportProbe(t.Probes.Startup),

@@ -79,6 +79,13 @@ func drawTemplate(t *rapid.T) service.Template {
 		MemoryBytes: rapid.Int64Range(1<<30, 1<<40).Draw(t, "memory"), MemoryRequestBytes: 1000,
 		MilliCPU: rapid.Int64Range(0, 1e6).Draw(t, "cpu"), MaxProcesses: 50,
 	})
+	if out.IsContainer() && flag() {
+		out.Runtime, out.Container.ImageUser, out.Container.ExposedPort = "prod-1", "101", 80
+		out.Kubernetes = service.KubernetesSettings{
+			Namespace: "shop", ServiceAccount: "web", ExtendedResources: map[string]int64{"nvidia.com/gpu": 2},
+			Tolerations: []service.Toleration{{Key: "a", Operator: "Equal", Value: "b", Effect: "NoSchedule"}, {Operator: "Exists"}},
+		}
+	}
 	for _, i := range rapid.Permutation([]int{0, 1, 2}).Draw(t, "order") {
 		ref := oneOf(t, service.SecretRef{AllKeys: true}, service.SecretRef{Key: oneOf(t, "", "k", "latest", "2")})
 		ref.Name, ref.Version, ref.ResolvedVersion, ref.Optional = "db", oneOf(t, 0, 4), 4, flag()

@@ -78,10 +78,11 @@ type revisionSpec struct {
 	Volumes              []volume     `yaml:"volumes"`
 	ImagePullSecrets     []objectName `yaml:"imagePullSecrets" doc:"Only the first is used."`
 	SecurityContext      podSecurity  `yaml:"securityContext"`
-	ServiceAccount       string       `yaml:"serviceAccountName" doc:"Has no effect, and causes a warning."`
+	ServiceAccount       string       `yaml:"serviceAccountName" doc:"Applies only on a Kubernetes runtime."`
+	Tolerations          []toleration `yaml:"tolerations" doc:"Apply only on a Kubernetes runtime."`
 	HostUsers            *bool        `yaml:"hostUsers" doc:"A container always has a user namespace of its own, and a process never has."`
 
-	NodeSelector map[string]string `yaml:"nodeSelector" doc:"Labels that a host must have."`
+	NodeSelector map[string]string `yaml:"nodeSelector" doc:"Labels that a host or node must have."`
 }
 
 func (revisionSpec) foreign() foreignFields {
@@ -89,7 +90,7 @@ func (revisionSpec) foreign() foreignFields {
 		ignored: "affinity automountServiceAccountToken dnsPolicy enableServiceLinks hostname " +
 			"idleTimeoutSeconds nodeName os overhead preemptionPolicy priority " +
 			"priorityClassName restartPolicy schedulerName serviceAccount " +
-			"setHostnameAsFQDN shareProcessNamespace subdomain tolerations topologySpreadConstraints",
+			"setHostnameAsFQDN shareProcessNamespace subdomain topologySpreadConstraints",
 		unsupported: "activeDeadlineSeconds dnsConfig ephemeralContainers hostAliases hostIPC hostNetwork " +
 			"hostPID readinessGates resourceClaims resources runtimeClassName schedulingGates",
 	}
@@ -261,24 +262,28 @@ type resources struct {
 
 func (resources) foreign() foreignFields { return foreignFields{unsupported: "claims"} }
 
-const deviceResources = "amd.com/gpu hugepages-1Gi hugepages-2Mi nvidia.com/gpu"
+const hugePages = "hugepages-1Gi hugepages-2Mi"
 
 type limits struct {
 	CPU    string `yaml:"cpu" doc:"Cores, such as 2 or 500m."`
 	Memory string `yaml:"memory" doc:"A size such as 512Mi."`
+
+	Extended map[string]string `yaml:"DOMAIN/NAME"`
 }
 
 func (limits) foreign() foreignFields {
-	return foreignFields{ignored: "ephemeral-storage", unsupported: deviceResources}
+	return foreignFields{ignored: "ephemeral-storage", unsupported: hugePages}
 }
 
 type requests struct {
 	Memory string `yaml:"memory" doc:"The memory that placement reserves. Default: the limit."`
 	CPU    string `yaml:"cpu" doc:"The cores that placement reserves. Default: none."`
+
+	Extended map[string]string `yaml:"DOMAIN/NAME"`
 }
 
 func (requests) foreign() foreignFields {
-	return foreignFields{ignored: "ephemeral-storage", unsupported: deviceResources}
+	return foreignFields{ignored: "ephemeral-storage", unsupported: hugePages}
 }
 
 type probe struct {
@@ -381,6 +386,7 @@ type fairleadSpec struct {
 
 	SessionAffinity bool `yaml:"sessionAffinity" doc:"A cookie keeps the requests of a session on one instance."`
 	applicationSpec
+	runtimeSpec
 	settingsSpec
 }
 

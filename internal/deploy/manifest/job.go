@@ -170,12 +170,12 @@ func convertTask(r *report, doc jobDocument) Service {
 		Spec: serviceSpec{Template: revisionTemplate{Metadata: doc.Spec.Template.Metadata, Spec: revisionSpec{
 			GracePeriod: task.GracePeriod, Containers: task.Containers, InitContainers: task.InitContainers, Volumes: task.Volumes,
 			ImagePullSecrets: task.ImagePullSecrets, SecurityContext: task.SecurityContext, ServiceAccount: task.ServiceAccount,
-			NodeSelector: task.NodeSelector,
+			NodeSelector: task.NodeSelector, Tolerations: task.Tolerations,
 		}}},
 		Fairlead: fairleadSpec{
 			localImageSpec:  ext.localImageSpec,
-			applicationSpec: ext.applicationSpec,
-			Source:          ext.Source, Artifact: ext.Artifact, User: ext.User, MaxProcesses: ext.MaxProcesses, ShmSize: ext.ShmSize, SharedVolumes: ext.SharedVolumes,
+			applicationSpec: ext.applicationSpec, runtimeSpec: ext.runtimeSpec,
+			Source: ext.Source, Artifact: ext.Artifact, User: ext.User, MaxProcesses: ext.MaxProcesses, ShmSize: ext.ShmSize, SharedVolumes: ext.SharedVolumes,
 		},
 	})
 	for _, p := range inner.problems {
@@ -201,7 +201,7 @@ func (j Job) Request(deployed *fairleadv1.Job, digest string, force bool) (*fair
 	if err := restoreRedacted(&t, current.GetTemplate()); err != nil {
 		return nil, err
 	}
-	if base := workloadpb.TemplateFromProto(current.GetTemplate()); t.Equivalent(base) && !force {
+	if base := workloadpb.TemplateFromProto(current.GetTemplate()); withoutIdleSettings(t, base).Equivalent(base) && !force {
 		t = base // keeps its image even if the tag has moved
 		for _, c := range deployed.GetConditions() {
 			if job.IsDeployFailure(alert.Reason(c.GetReason())) { // as for a service, only an image that has succeeded is kept
@@ -232,6 +232,7 @@ func ExportJob(w io.Writer, job *fairleadv1.Job) error {
 	task := taskSpec{
 		Timeout: toSeconds(spec.GetTaskTimeout().AsDuration()), GracePeriod: pod.GracePeriod, NodeSelector: pod.NodeSelector,
 		Containers: pod.Containers, InitContainers: pod.InitContainers, Volumes: pod.Volumes, ImagePullSecrets: pod.ImagePullSecrets,
+		ServiceAccount: pod.ServiceAccount, Tolerations: pod.Tolerations,
 	}
 	if spec.MaxRetries != nil {
 		task.MaxRetries = new(int(spec.GetMaxRetries()))
@@ -243,7 +244,7 @@ func ExportJob(w io.Writer, job *fairleadv1.Job) error {
 			Metadata: objectMeta{Labels: t.Metadata.Labels, Annotations: exportAnnotations(t)},
 			Spec:     executionSpec{int(spec.GetTasks()), int(spec.GetParallelism()), taskTemplate{task}},
 		}},
-		Fairlead: taskExtensions{localImageSpec{}, t.Source, t.Artifact, t.User, int(t.Resources.MaxProcesses), formatMemory(t.Container.ShmBytes), pod.sharedVolumes(t), applicationSpec{t.Application, spec.GetDependsOn(), t.ServiceAliases}, spec.GetRunOnDeploy()},
+		Fairlead: taskExtensions{localImageSpec{}, t.Source, t.Artifact, t.User, int(t.Resources.MaxProcesses), formatMemory(t.Container.ShmBytes), pod.sharedVolumes(t), applicationSpec{t.Application, spec.GetDependsOn(), t.ServiceAliases}, exportRuntime(t), spec.GetRunOnDeploy()},
 	})
 }
 

@@ -48,9 +48,10 @@ type taskSpec struct {
 	Volumes          []volume     `yaml:"volumes"`
 	ImagePullSecrets []objectName `yaml:"imagePullSecrets" doc:"Only the first is used."`
 	SecurityContext  podSecurity  `yaml:"securityContext"`
-	ServiceAccount   string       `yaml:"serviceAccountName" doc:"Has no effect, and causes a warning."`
+	ServiceAccount   string       `yaml:"serviceAccountName" doc:"Applies only on a Kubernetes runtime."`
+	Tolerations      []toleration `yaml:"tolerations" doc:"Apply only on a Kubernetes runtime."`
 
-	NodeSelector map[string]string `yaml:"nodeSelector" doc:"Labels that a host must have."`
+	NodeSelector map[string]string `yaml:"nodeSelector" doc:"Labels that a host or node must have."`
 }
 
 func (taskSpec) foreign() foreignFields { return revisionSpec{}.foreign() }
@@ -65,6 +66,7 @@ type taskExtensions struct {
 	SharedVolumes []string `yaml:"sharedVolumes" doc:"Names of volumes that several instances and workloads may write at once. Any other writable volume allows one writer."`
 
 	applicationSpec
+	runtimeSpec
 	RunOnDeploy bool `yaml:"runOnDeploy" doc:"Starts one run whenever the template changes. Workloads that depend on the job wait for its success."`
 }
 

@@ -86,13 +86,15 @@ func TestParse_CloudRunService(t *testing.T) {
 				Startup:  fleet.Probe{Type: fleet.ProbeTCP, Period: 4 * time.Minute},
 				Liveness: fleet.Probe{Type: fleet.ProbeHTTP, Path: "/up", Headers: map[string]string{"Host": "shop"}},
 			},
+			Kubernetes: service.KubernetesSettings{ServiceAccount: "shop"},
 		},
+		ownUsers: true,
 	}}}
 	want.Resources = []*fairleadv1.Resource{apikind.New("shop", &fairleadv1.ServiceSettings{})}
 	if d := cmp.Diff(want, got, cmp.AllowUnexported(Service{}), cmpopts.EquateEmpty(), protocmp.Transform()); d != "" {
 		t.Error(d)
 	}
-	warnings := []Problem{{Line: 3, Reason: Unauthenticated}, {Line: 19, Reason: NoEffect}}
+	warnings := []Problem{{Line: 3, Reason: Unauthenticated}}
 	if d := cmp.Diff(warnings, problems, cmpopts.IgnoreFields(Problem{}, "Path", "Message")); d != "" {
 		t.Error(d)
 	}
@@ -166,7 +168,11 @@ func TestParse_ReportsProblemsByField(t *testing.T) {
 		{inContainer("envFrom: [{secretRef: {name: s}}], env: [{name: A, value: $(B)}]"), Unsupported, "value"},
 		{inContainer("env: [{name: A, valueFrom: {fieldRef: {fieldPath: status.podIP}}}]"), Unsupported, "fieldPath"},
 		{inContainer("resources: {limits: {memory: 1GB}}"), Invalid, "memory"},
-		{inContainer("resources: {limits: {nvidia.com/gpu: 1}}"), Unsupported, "gpu"},
+		{inContainer("resources: {limits: {nvidia.com/gpu: 0.5}}"), Invalid, "gpu"},
+		{inContainer("resources: {requests: {nvidia.com/gpu: 1}}"), Invalid, "gpu"},
+		{inContainer("resources: {limits: {hugepages-2Mi: 1Gi}}"), Unsupported, "hugepages-2Mi"},
+		{inPod("tolerations: [{key: a, operator: Exists, value: b}]"), Invalid, "tolerations"},
+		{inPod("tolerations: [{key: a, effect: Never}]"), Unsupported, "effect"},
 		{inContainer("livenessProbe: {httpGet: {port: 9090}}"), Unsupported, "httpGet.port"},
 		{inContainer("livenessProbe: {httpGet: {}, grpc: {}}"), Invalid, "livenessProbe"},
 		{inContainer("volumeMounts: [{name: a, mountPath: /a}]"), Invalid, "name"},

@@ -125,9 +125,6 @@ func (c converter) metadata() {
 	if inner.Namespace != "" && inner.Namespace != outer.Namespace {
 		c.add(NoEffect, "spec.template.metadata.namespace", "has no effect")
 	}
-	if c.pod.ServiceAccount != "" {
-		c.add(NoEffect, podPath+".serviceAccountName", "has no effect")
-	}
 	if c.isCloudRun() && !c.out.ClusterLocal && outer.Annotations[cloudRun+"invoker-iam-disabled"] != "true" {
 		c.add(Unauthenticated, "metadata", "Cloud Run requires IAM credentials by default, but here the service is open to "+
 			"anyone who can reach a gateway; to keep it private, add the annotation %singress: internal", cloudRun)

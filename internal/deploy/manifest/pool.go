@@ -51,6 +51,7 @@ type poolExtensions struct {
 	SharedVolumes []string      `yaml:"sharedVolumes" doc:"Names of volumes that several instances and workloads may write at once. Any other writable volume allows one writer."`
 
 	applicationSpec
+	runtimeSpec
 }
 
 func (poolExtensions) foreign() foreignFields { return foreignFields{unsupported: "rollout"} }
@@ -87,8 +88,8 @@ func (f *File) addPool(r *report, n *yaml.Node) {
 		APIVersion: nativeAPIVersion, Metadata: doc.Metadata, Spec: serviceSpec{Template: doc.Spec.Template},
 		Fairlead: fairleadSpec{
 			localImageSpec:  ext.localImageSpec,
-			applicationSpec: ext.applicationSpec,
-			Source:          ext.Source, Artifact: ext.Artifact, User: ext.User, MaxProcesses: ext.MaxProcesses, ShmSize: ext.ShmSize,
+			applicationSpec: ext.applicationSpec, runtimeSpec: ext.runtimeSpec,
+			Source: ext.Source, Artifact: ext.Artifact, User: ext.User, MaxProcesses: ext.MaxProcesses, ShmSize: ext.ShmSize,
 			Release:      ext.Release,
 			ReadyTimeout: ext.ReadyTimeout, Handover: ext.Handover, SharedVolumes: ext.SharedVolumes,
 		},
@@ -216,6 +217,6 @@ func exportPool(w io.Writer, s *fairleadv1.Service, t service.Template) error {
 			Metadata: objectMeta{Name: t.Metadata.Name, Labels: t.Metadata.Labels, Annotations: exportAnnotations(t)},
 			Spec:     exportRevision(t),
 		}},
-		Fairlead: poolExtensions{localImageSpec{}, t.Source, t.Artifact, t.User, int(t.Resources.MaxProcesses), formatMemory(t.Container.ShmBytes), releaseSpec{t.ReleaseCommand, t.ReleaseTimeout}, t.ReadyTimeout, t.Handover, exportRevision(t).sharedVolumes(t), applicationSpec{t.Application, s.GetDependsOn(), t.ServiceAliases}},
+		Fairlead: poolExtensions{localImageSpec{}, t.Source, t.Artifact, t.User, int(t.Resources.MaxProcesses), formatMemory(t.Container.ShmBytes), releaseSpec{t.ReleaseCommand, t.ReleaseTimeout}, t.ReadyTimeout, t.Handover, exportRevision(t).sharedVolumes(t), applicationSpec{t.Application, s.GetDependsOn(), t.ServiceAliases}, exportRuntime(t)},
 	})
 }

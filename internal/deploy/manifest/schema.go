@@ -109,7 +109,12 @@ func objectSchema(t reflect.Type, definitions schema) schema {
 	addForeign(foreign.ignored, "ignored", schema{"description": "Has no effect, and causes a warning."})
 	addForeign(foreign.unsupported, "unsupported",
 		schema{"description": "Not supported.", "enum": []any{nil, false, "", []any{}, schema{}}})
-	return schema{"type": orNull("object"), "properties": properties, "required": required, "additionalProperties": false}
+	out := schema{"type": orNull("object"), "properties": properties, "required": required, "additionalProperties": false}
+	if properties[qualifiedKeys] != nil {
+		out["patternProperties"] = schema{"/": typeSchema(reflect.TypeFor[string](), definitions)}
+		delete(properties, qualifiedKeys)
+	}
+	return out
 }
 
 func enumValues(f reflect.StructField) (values []any) {

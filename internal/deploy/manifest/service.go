@@ -31,6 +31,7 @@ type Service struct {
 
 	template      service.Template
 	zeroInstances bool // Instances is zero, rather than unset
+	ownUsers      bool // the manifest requires a user namespace
 }
 
 // Template returns the revision template, given the digest of the local program or image, if any.
@@ -71,6 +72,9 @@ func (s Service) Request(deployed *fairleadv1.GetServiceResponse, digest string,
 		return nil, err
 	}
 	base := workloadpb.TemplateFromProto(cmp.Or(deployed.GetLastSuccessful(), current).GetTemplate())
+	if !force {
+		t = withoutIdleSettings(t, base)
+	}
 	if err := base.CheckAliasReuse(t, force); err != nil {
 		return nil, err
 	}

@@ -86,7 +86,7 @@ func (d Desired) checkTrafficPercentsAndTags() error {
 // Validate returns an error if the template cannot be run.
 func (t Template) Validate() error {
 	return cmp.Or(
-		t.checkKind(), t.checkCommand(), t.checkEnv(), t.checkSource(), t.checkSecrets(), t.checkProtocol(),
+		t.checkKind(), t.CheckRuntime(), t.checkCommand(), t.checkEnv(), t.checkSource(), t.checkSecrets(), t.checkProtocol(),
 		t.Resources.validate(), t.checkHostSelector(), t.checkPathsAndUser(), t.checkConcurrencyAndTimeouts(),
 		t.checkHandoverAndGroup(), t.checkSidecars(), t.checkServiceAliases(), t.checkRelease(), t.checkReleaseProgram(),
 	)

@@ -1,10 +1,14 @@
 package service
 
 import (
+	"cmp"
 	"maps"
+	"regexp"
 	"slices"
+	"strings"
 
 	"github.com/fairlead-platform/fairlead/internal/base/canonical"
+	"github.com/fairlead-platform/fairlead/internal/schema/naming"
 )
 
 // RuntimeHosts is the runtime that consists of Fairlead's own hosts. Any other is a Kubernetes cluster, which
@@ -35,6 +39,59 @@ func (t Template) KubernetesRuntime() string {
 		return ""
 	}
 	return t.Runtime
+}
+
+// CheckRuntime returns an error if t's runtime cannot run it. A template that names none has yet to be given one.
+func (t Template) CheckRuntime() error {
+	switch runtime := t.KubernetesRuntime(); {
+	case t.Runtime == RuntimeHosts && len(t.Kubernetes.ExtendedResources) > 0:
+		return naming.Invalidf("choose a Kubernetes runtime with --runtime, or remove them from the manifest's limits",
+			"hosts cannot provide extended resources, such as GPUs")
+	case runtime == "":
+	case !t.IsContainer() || t.Container.IsUploaded() || len(t.Artifacts()) > 0:
+		return naming.Invalidf("push an image to a registry that the nodes can reach, and name it with --image or in the file; or use --runtime hosts",
+			"the Kubernetes runtime %.63s can run only images from a registry: not a process, a source directory or an image from this machine", runtime)
+	case !numericUser.MatchString(t.User):
+		return naming.Invalidf("use UID or UID:GID, or omit the user to get the image's", "Kubernetes cannot select the user %q by name", t.User)
+	}
+	return t.Kubernetes.Validate()
+}
+
+var kubernetesName = regexp.MustCompile(`^([a-z0-9]([-a-z0-9.]{0,251}[a-z0-9])?)?$`)
+
+// Validate returns an error if Kubernetes would refuse the settings.
+func (k KubernetesSettings) Validate() (err error) {
+	switch {
+	case !kubernetesName.MatchString(k.Namespace) || len(k.Namespace) > 63 || strings.Contains(k.Namespace, "."):
+		return naming.Invalidf("use up to 63 lower-case letters, digits and dashes", "invalid Kubernetes namespace %q", k.Namespace)
+	case !kubernetesName.MatchString(k.ServiceAccount):
+		return naming.Invalidf("use lower-case letters, digits, dots and dashes", "invalid Kubernetes service account %q", k.ServiceAccount)
+	}
+	for _, t := range k.Tolerations {
+		exists, equal := t.Operator == "Exists" && t.Value == "", cmp.Or(t.Operator, "Equal") == "Equal" && t.Key != ""
+		if !exists && !equal || !slices.Contains([]string{"", "NoSchedule", "PreferNoSchedule", "NoExecute"}, t.Effect) {
+			return naming.Invalidf("use the operator Equal with a key, or Exists without a value, and the effect NoSchedule, PreferNoSchedule or NoExecute",
+				"invalid toleration for the key %q", t.Key)
+		}
+		err = cmp.Or(err, naming.CheckLabels(map[string]string{cmp.Or(t.Key, "any"): t.Value}))
+	}
+	for name, amount := range k.ExtendedResources {
+		if amount < 1 || !strings.Contains(name, "/") || naming.CheckLabels(map[string]string{name: ""}) != nil {
+			return naming.Invalidf("use a name such as nvidia.com/gpu, and a whole number", "invalid extended resource %q", name)
+		}
+	}
+	return err
+}
+
+// RuntimeWarning describes the settings that t's runtime ignores, or returns "".
+func (t Template) RuntimeWarning() string {
+	switch pods := t.KubernetesRuntime() != ""; {
+	case !pods && len(t.Kubernetes.encode()) > 0:
+		return "serviceAccountName, tolerations and kubernetesNamespace have no effect on hosts"
+	case pods && t.Resources.MaxProcesses > 0:
+		return "the limit on processes is not enforced on Kubernetes, where the kubelet's podPidsLimit applies"
+	}
+	return ""
 }
 
 func (k KubernetesSettings) encode() canonical.Message {

@@ -82,7 +82,8 @@ type Template struct {
 	Sidecars       []Sidecar     `json:"sidecars,omitempty"` // in the order in which they start
 	// HostSelector lists the labels that a host must have to run the instances.
 	HostSelector map[string]string `json:"hostSelector,omitempty"`
-	// Runtime is [RuntimeHosts], or the name of a Kubernetes runtime. Empty means the former.
+	// Runtime is [RuntimeHosts], or the name of a Kubernetes runtime. A stored template has "" for the former. In a
+	// request, that keeps the current runtime.
 	Runtime    string             `json:"runtime,omitempty"`
 	Kubernetes KubernetesSettings `json:"kubernetes,omitzero"`
 }

@@ -14,16 +14,16 @@ const serviceLink = (name) => html`<a href=${href("services", name)}>${name}</a>
 const kinds = {
   hosts: {
     title: "Hosts", procedure: "AdminAPIService/ListHosts", purpose: "Hosts run instances.", command: "fairlead token create --role host",
-    state: (h) => h.state ?? connection(h),
+    state: (h) => h.state ?? (h.connected && h.pausedReason ? "paused" : connection(h)),
     columns: [
-      ["Zone", (h) => h.zone],
+      ["Zone", (h) => (h.kubernetes ? "Kubernetes runtime" : h.zone)],
       ["Instances", (h) => fmt.count(h.instances), "number"],
       ["CPU reserved", (h) => h.milliCpu && `${(h.reservedMilliCpu ?? 0) / 1000} of ${h.milliCpu / 1000}`, "number wide"],
       ["Memory reserved", (h) => h.memoryBytes && `${fmt.bytes(h.reservedMemoryBytes)} of ${fmt.bytes(h.memoryBytes)}`, "number wide"],
-      ["Free disk", (h) => h.freeBytes && fmt.bytes(h.freeBytes), "number wide"],
+      ["Free disk", (h) => h.freeBytes && !h.kubernetes ? fmt.bytes(h.freeBytes) : undefined, "number wide"],
       ["Labels", (h) => h.labels && fmt.labels(h.labels).filter((label) => !obviousLabel.test(label)).map((label) => html`<small>${label}</small>`), "wide"],
       lastSeen,
-      ["Detail", (h) => h.detail?.message ?? h.unschedulableReason, "text wide"],
+      ["Detail", (h) => h.detail?.message ?? h.pausedReason ?? h.unschedulableReason, "text wide"],
     ],
   },
   gateways: {

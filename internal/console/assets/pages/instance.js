@@ -17,6 +17,8 @@ export function Instance({ service, instance: name }) {
   // The name may be a slot or an address. An instance that is gone still has a history under its ID.
   const instance = current?.id ?? (explained.error && name);
   const changes = useQuery("DiscoveryAPIService/ListTransitions", instance ? { service, instance, limit: 50 } : null, { interval: current ? 3 : 300, maxInterval: 300, timeout: 120 });
+  const status = useQuery("ServiceAPIService/GetStatus", current?.slot ? { service } : null);
+  const { pod, node } = status.data?.instances?.find((i) => i.id === instance) ?? {};
   const transitions = changes.data?.transitions ?? [];
   const actions = current && html`
     ${current.slot && html`<a class="button" href="${href("services", service, "logs")}?instance=${encodeURIComponent(instance)}">Logs</a>`}
@@ -24,7 +26,7 @@ export function Instance({ service, instance: name }) {
   return html`
     <${Page} title=${current?.name ?? name} parents=${[["Services", href()], [service, href("services", service)], ["Instances", href("services", service, "instances")]]}
       badge=${current && html`<${Badge} state=${current.verdict} />`} actions=${actions}
-      subtitle=${current && [current.slot, current.address, current.host ?? current.source, current.zone && "zone " + current.zone, current.revision,
+      subtitle=${current && [current.slot, current.address, current.host ?? current.source, pod && "pod " + pod, node && "node " + node, current.zone && "zone " + current.zone, current.revision,
         current.usage && fmt.cores(current.usage.milliCpu) + " CPU", current.usage && fmt.bytes(current.usage.memoryBytes)].filter(Boolean).join(" · ")}>
       ${explained.error?.code === "not_found" && transitions.length > 0
         ? html`<${Notice}>This instance no longer exists. Its recorded history follows.<//>`

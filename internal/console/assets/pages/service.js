@@ -166,6 +166,7 @@ function Revisions({ status: { traffic = [], revisions = [] } }) {
       <${Table} label="Revisions" rows=${revisions.toReversed()} pageSize=${6} empty=${html`<${Empty} text="No revision has been created yet." />`} columns=${[
         ["Revision", (r) => html`<i class="swatch ${colorOf(r.name)}" /><span title=${r.image}>${r.name}</span> <span class="muted">${shares(r).map((t) => t.tag).join(" ")}</span>`],
         ["State", (r) => html`<span title=${r.reason}><${Badge} state=${r.state} /></span>`],
+        ...(revisions.some((r) => r.runtime && r.runtime !== "hosts") ? [["Runtime", (r) => r.runtime ?? "hosts"]] : []),
         ["Traffic", (r) => shares(r).reduce((sum, t) => sum + (t.percent ?? 0), 0) + "%", "number"],
         ["Created", (r) => html`<${Ago} time=${r.createdAt} />`, "number wide"],
       ]} />
@@ -225,6 +226,7 @@ function Workers({ service, release }) {
           ["State", (i) => html`<${Badge} state=${i.state} />`],
           ...instanceUsageColumns(release),
           ["Host", (i) => i.host, "wide"],
+          ...(instances?.some((i) => i.pod) ? [["Pod", (i) => i.pod, "wide"], ["Node", (i) => i.node, "wide"]] : []),
           ["Restarts", (i) => fmt.count(i.restarts), "number wide"],
           ["Detail", (i) => i.detail ?? i.exitStatus, instances?.some((i) => i.detail ?? i.exitStatus) ? "text" : "wide"],
         ]} />`)}

@@ -53,7 +53,8 @@ export function Settings({ template, usage, note, unit = "instance" }) {
     ["Release command", template.releaseCommand?.join(" ")],
     ...(template.sidecars ?? []).map((s) => [`${s.init ? "Init container" : "Sidecar"} ${s.name}`, html`${fmt.image(s.container?.image)} <span class="muted">${commandText(s)}</span>`]),
     ["Volumes", volumesOf(template).length > 0 && volumesOf(template).map((v) => html`<p>${volumeText(v)}</p>`)],
-    ["Hosts", fmt.labels(template.hostSelector).join(", ")],
+    ["Runtime", template.runtime],
+    [template.runtime ? "Nodes" : "Hosts", fmt.labels(template.hostSelector).join(", ")],
     ...meters.map(([name, field, format, suffix]) => [name, html`
       ${usage && html`<b>${format(usage[field]) + suffix}</b> used by all ${unit}s; `}${limits[field] ? `limit ${format(limits[field]) + suffix} per ${unit}` : "no limit"}`]),
   ].filter(([, value]) => value);
