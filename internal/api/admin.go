@@ -172,6 +172,13 @@ func (a *adminAPI) RetireHost(ctx context.Context, req *fairleadv1.RetireHostReq
 	if err := a.checkHostExists(ctx, name); err != nil {
 		return nil, err
 	}
+	attested, err := a.enrollment.IsAttested(ctx, identity.Host, name)
+	if err != nil {
+		return nil, err
+	}
+	if attested { // templates name the runtime, and only it can delete the pods that it has left
+		return &fairleadv1.RetireHostResponse{}, a.Leader.RetireHost(ctx, name)
+	}
 	retire := func(w ...store.Write) error { return a.Leader.RetireHost(ctx, name, w...) }
 	return &fairleadv1.RetireHostResponse{}, a.enrollment.RevokeInTransaction(ctx, identity.Host, name, "retired", retire)
 }

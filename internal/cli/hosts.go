@@ -14,7 +14,7 @@ import (
 type hostsCmd struct {
 	Drain   hostsDrainCmd   `cmd:"" help:"Move a host's instances to other hosts and stop placing new ones on it."`
 	Undrain hostsUndrainCmd `cmd:"" help:"Allow new instances on a drained host, and forget what has failed on it. Existing instances are not moved back."`
-	Retire  hostsRetireCmd  `cmd:"" help:"Remove a host and permanently revoke its name. Its instances move to other hosts."`
+	Retire  hostsRetireCmd  `cmd:"" help:"Remove a host and, unless it joined by attestation, permanently revoke its name. Its instances move to other hosts."`
 }
 
 type hostArg struct {
@@ -28,6 +28,13 @@ func (cmd *hostsRetireCmd) Run(c *invocation, cl *client) error {
 		return apiError(err)
 	}
 	warnOfLostVolumes(c, cl, cmd.Name)
+	identities, _ := cl.identity.ListIdentities(c.ctx, &fairleadv1.ListIdentitiesRequest{}) // the host is retired either way
+	for _, id := range identities.GetIdentities() {
+		if id.GetRole() == "host" && id.GetName() == cmd.Name && id.GetRevoked() == nil && c.out.isTable() {
+			c.out.line("host %s is retired; its binding lets it join again", cmd.Name)
+			return nil
+		}
+	}
 	return printRetired(c.out, "host", cmd.Name)
 }
 

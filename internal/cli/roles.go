@@ -106,7 +106,10 @@ type hostCmd struct {
 }
 
 func (cmd *hostCmd) Run(c *invocation) error {
-	if err := completeJoin(c.ctx, &cmd.Join, options.Attest{}); err != nil { // hosts cannot attest
+	if cmd.Attest.Method != "" && (!cmd.Runtime.Enabled || cmd.Name == "") {
+		return errcode.New(errcode.Invalid, "other hosts join with a token", "--attest needs --kubernetes, and the --name in the binding")
+	}
+	if err := completeJoin(c.ctx, &cmd.Join, cmd.Attest); err != nil {
 		return err
 	}
 	cmd.Process, cmd.Isolate = processOptions(c, cmd.Process), cmp.Or(cmd.Isolate, new(os.Geteuid() == 0))

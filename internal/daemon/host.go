@@ -155,7 +155,7 @@ func (Roles) Host(ctx context.Context, o options.Host) (err error) {
 	if err := cmp.Or(checkName(o.Name), err, checkZone(o.Zone), checkListenable(listenFlag{"--ops", o.Ops})); err != nil {
 		return err
 	}
-	h, err := openHost(p, joinConfig(identity.Host, o.Join, options.Attest{}), advertise, o)
+	h, err := openHost(p, joinConfig(identity.Host, o.Join, o.Attest), advertise, o)
 	if err != nil {
 		return err
 	}

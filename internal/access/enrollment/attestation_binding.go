@@ -66,7 +66,7 @@ func (a account) verifier() string {
 type mapping struct {
 	Account account       `json:"account"`
 	Role    identity.Role `json:"role"`
-	// Identity is the name of the service or caller. It is empty for other roles.
+	// Identity is the name of the service, caller or host. It is empty for other roles.
 	Identity string `json:"identity,omitempty"`
 }
 
@@ -103,8 +103,12 @@ func parseSpec(spec *pb.BindingSpec) (m mapping, err error) {
 		m.Role, m.Identity = identity.Caller, id.Caller
 		return m, errcode.Wrap(errcode.Invalid, "", identity.CheckName(id.Caller))
 	}
+	if name, ok := strings.CutPrefix(spec.GetRole(), "host/"); ok { // a host receives secrets, so it cannot choose its name
+		m.Role, m.Identity = identity.Host, name
+		return m, errcode.Wrap(errcode.Invalid, "", identity.CheckName(name))
+	}
 	if m.Role = identity.Role(spec.GetRole()); !slices.Contains(memberRoles, m.Role) {
-		return m, errcode.New(errcode.Invalid, "set a service, a caller, or the role relay, gateway, agent or prober", "cannot bind the role %q", m.Role)
+		return m, errcode.New(errcode.Invalid, "set a service, a caller, or the role relay, gateway, agent, prober or host/NAME", "cannot bind the role %q", m.Role)
 	}
 	return m, nil
 }
@@ -123,6 +127,9 @@ func (s *Attestor) Apply(ctx context.Context, c *resource.Change[*pb.BindingSpec
 		return errcode.New(errcode.Exists, "update that binding, or run: fairlead delete binding/"+holder.Name,
 			"%s already has the binding %s", m.Account, holder.Name)
 	}
+	if err := s.checkHostUnbound(ctx, c.Name, m); err != nil {
+		return err
+	}
 	if err := s.Delete(ctx, c); err != nil {
 		return err
 	}
@@ -132,6 +139,18 @@ func (s *Attestor) Apply(ctx context.Context, c *resource.Change[*pb.BindingSpec
 		err = s.enrollment.Reserve(ctx, &tx, m.Role, m.Identity)
 	}
 	return cmp.Or(err, tx.Commit(ctx, s.enrollment.Store))
+}
+
+// checkHostUnbound returns an error if another binding has m's host. Two runtimes would displace each other.
+func (s *Attestor) checkHostUnbound(ctx context.Context, name string, m mapping) error {
+	all, err := records.List(ctx, s.enrollment.Store, kindAccount, "")
+	for _, b := range all {
+		if m.Role == identity.Host && b.Role == m.Role && b.Identity == m.Identity && b.Name != name {
+			return errcode.New(errcode.Exists, "choose another name, or run: fairlead delete binding/"+b.Name,
+				"host %s already has the binding %s", m.Identity, b.Name)
+		}
+	}
+	return err
 }
 
 // Delete implements [resource.Deleter]. It frees the binding's account and revokes its certificates.
@@ -178,7 +197,7 @@ func (s *Attestor) bindingFor(ctx context.Context, a account) (binding, error) {
 func (s *Attestor) BoundIdentities(ctx context.Context) (ids []identity.ID, _ error) {
 	all, err := records.List(ctx, s.enrollment.Store, kindAccount, "")
 	for _, b := range all {
-		if b.Identity != "" {
+		if b.Identity != "" && b.Role != identity.Host {
 			ids = append(ids, identity.ID{Role: b.Role, Name: b.Identity})
 		}
 	}

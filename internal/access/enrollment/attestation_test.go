@@ -264,6 +264,38 @@ func TestAttest_AgentsOfOneNodeShareItsName(t *testing.T) {
 	f.want("prod agent a3 valid agent a3", "forbidden")
 }
 
+func TestAttest_HostHasOnlyTheBoundName(t *testing.T) {
+	f := newFixture(t)
+	if err := f.join(identity.Host, "machine"); err != nil {
+		t.Fatal(err)
+	}
+	for _, step := range [][4]string{
+		{"runtime", "prod", "host/", "invalid"},
+		{"runtime", "prod", "host/*", "invalid"},
+		{"runtime", "prod", "host/machine", "exists"},
+		{"runtime", "prod", "host/pods", "created"},
+		{"second", "staging", "host/pods", "exists"},
+	} {
+		if got := f.bind(step[0], kubernetesSpec(step[1], "runtime", `"role": "`+step[2]+`"`)); got != step[3] {
+			t.Errorf("binding %v: got %s", step, got)
+		}
+	}
+	if err := f.join(identity.Host, "pods"); !errors.Is(err, errcode.Exists) {
+		t.Errorf("a join token claimed a bound host: %v", err)
+	}
+	f.want("prod runtime a valid host pods", "host/pods prod/uid-a")
+	f.want("prod runtime b valid host pods", "host/pods prod/uid-b")
+	for _, request := range []string{"", "host a", "host machine", "gateway pods"} {
+		f.want("prod runtime a valid "+request, ReasonWrongIdentity)
+	}
+
+	f.bind("runtime", kubernetesSpec("staging", "runtime", `"role": "host/pods"`))
+	f.want("prod runtime a valid host pods", ReasonNotBound)
+	f.want("staging runtime a valid host pods", "host/pods staging/uid-a")
+	must(f.enrollment.Revoke(t.Context(), "host/pods", ""))
+	f.want("staging runtime a valid host pods", "forbidden")
+}
+
 func TestBinding_ChangeRevokesCertificates(t *testing.T) {
 	f := newFixture(t)
 	revoked := func(p identity.Peer) (revoked bool) {

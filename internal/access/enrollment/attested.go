@@ -17,6 +17,9 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/store/records"
 )
 
+// hostOwner owns the name of every bound host, so that the name follows its binding to another account.
+const hostOwner = "binding"
+
 // issue signs the short-lived certificate that b gives to a verified workload. [Service.Renew] does not renew it.
 func (s *Attestor) issue(ctx context.Context, b binding, w workload, req *pb.AttestRequest) ([]byte, error) {
 	id := identity.ID{TrustDomain: s.enrollment.CA.TrustDomain(), Role: b.Role, Name: b.Identity}
@@ -35,12 +38,15 @@ func (s *Attestor) issue(ctx context.Context, b binding, w workload, req *pb.Att
 			related = append(related, w.memberNames(w.node)...)
 		}
 	}
+	if b.Role == identity.Host {
+		id.Name, wantRole, owner = req.GetName(), string(b.Role), hostOwner
+	}
 	if req.GetRole() != wantRole {
 		return nil, refuse(errcode.Forbidden, ReasonWrongIdentity, "use another account, or check `fairlead get bindings`",
 			"%s is bound to the role %s, not to %s", w.account, b.Role, cmp.Or(req.GetRole(), "a service or caller"))
 	}
 	if !slices.Contains(names, id.Name) {
-		return nil, refuse(errcode.Forbidden, ReasonWrongIdentity, "omit --name, or set it to "+strings.Join(names, " or "),
+		return nil, refuse(errcode.Forbidden, ReasonWrongIdentity, "set --name to "+strings.Join(names, " or "),
 			"workload %s cannot join as %q", w.name, id.Name)
 	}
 	audit.Annotate(ctx, func(r *audit.Record) {
@@ -93,23 +99,30 @@ func (s *Service) claimForOwner(ctx context.Context, id identity.ID, owner strin
 	return records.Save(ctx, s.Store, KindIdentity, key, version, IssuedIdentity{Role: id.Role, Name: id.Name, At: s.Now(), By: "attestation", Owner: owner, Count: 1, CAVersion: caVersion})
 }
 
-// Reserve prepares to bind the name of a service or caller. It adds a write to tx if one is needed to
+// Reserve prepares to bind the name of a service, caller or host. It adds a write to tx if one is needed to
 // keep join tokens from claiming the name.
 func (s *Service) Reserve(ctx context.Context, tx *records.Tx, role identity.Role, name string) error {
-	if err := s.checkNotRevoked(ctx, role, name); err != nil || role != identity.Caller {
+	if err := s.checkNotRevoked(ctx, role, name); err != nil || role == identity.Service {
 		return err
 	}
-	key := recordName(role, name)
-	_, err := s.Store.Get(ctx, records.Key(KindIdentity, key))
-	if errors.Is(err, store.ErrNotFound) {
-		records.Put(tx, KindIdentity, key, 0, IssuedIdentity{Role: role, Name: name, At: s.Now(), By: peerName(ctx), Count: 1})
-		return nil
+	key, next := recordName(role, name), IssuedIdentity{Role: role, Name: name, At: s.Now(), By: peerName(ctx), Count: 1}
+	rec, _, found, err := records.Get(ctx, s.Store, KindIdentity, key)
+	if err == nil && role == identity.Host {
+		if next.Owner = hostOwner; rec.Owner != hostOwner {
+			err = s.checkNameUnused(ctx, role, name)
+		}
+	}
+	if errors.Is(err, errcode.Exists) {
+		return errcode.New(errcode.Exists, "choose another name", "host %s has joined with a token", name)
+	}
+	if err == nil && !found {
+		records.Put(tx, KindIdentity, key, 0, next)
 	}
 	return err
 }
 
 // ReleaseExpiredNames frees up to 100 names whose workloads have not attested for a day, so that
-// replaced pods do not accumulate. A gateway or prober keeps its name while it is a member.
+// replaced pods do not accumulate. A gateway, prober or host keeps its name while it is a member.
 func (s *Service) ReleaseExpiredNames(ctx context.Context) error {
 	return prune(ctx, s.Store, KindIdentity, func(rec IssuedIdentity) bool {
 		expired := rec.Owner != "" && s.Now().Sub(rec.At) >= 24*time.Hour

@@ -215,6 +215,7 @@ type Host struct {
 	Registries
 	Instances
 	Join
+	Attest        Attest        `embed:""`
 	Zone          string        `name:"zone" default:"default" help:"Zone of the host."`
 	Advertise     string        `name:"advertise" placeholder:"IP" help:"IP address at which gateways and other hosts reach this host's instances. Required unless --control is on this machine. Default: 127.0.0.1."`
 	Ops           string        `name:"ops" placeholder:"ADDR" default:"127.0.0.1:7704" help:"Listen address for /healthz, /readyz and /metrics. Default: ${default}."`

@@ -255,6 +255,9 @@ func (g Guard) authorize(procedure string, p identity.Peer) error {
 			switch id.Role {
 			case identity.Binding:
 				hint = "the binding was changed or deleted: attest again; see `fairlead get bindings`"
+				if p.ID.Role == identity.Host { // with the reason, it would stop its instances and never return
+					return errcode.New(errcode.Forbidden, hint, "%w: %s", identity.ErrRevoked, id)
+				}
 			case identity.Deleted:
 				id, hint = p.ID, "the workload that this certificate was issued for has been deleted; a new one with its name has other certificates"
 			}
