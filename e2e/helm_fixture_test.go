@@ -30,7 +30,8 @@ import (
 
 const (
 	chartDir              = "../deploy/helm/fairlead"
-	chartImageAndDatabase = "--set=image.repository=test/fairlead,image.tag=v1,database.secretName=database"
+	chartImage            = "--set=image.repository=test/fairlead,image.tag=v1"
+	chartImageAndDatabase = chartImage + ",database.secretName=database"
 	chartRequired         = chartImageAndDatabase + ",bucket.url=s3://fairlead"
 
 	helmPassword = "database-password"
@@ -134,13 +135,35 @@ func (r *helmRelease) kubectl(args ...string) string {
 	return r.Kubectl(append([]string{"--namespace=fairlead"}, args...)...)
 }
 
-func (r *helmRelease) helm(args ...string) {
+// startHelm runs Helm in the release's namespace, unless args name another.
+func (r *helmRelease) startHelm(args ...string) *process {
 	r.t.Helper()
-	cmd := exec.Command("helm", append(args, "--namespace=fairlead", "--kubeconfig="+r.Kubeconfig)...)
+	cmd := exec.Command("helm", append([]string{"--namespace=fairlead", "--kubeconfig=" + r.Kubeconfig}, args...)...)
 	cmd.Env = []string{"HOME=" + filepath.Dir(r.values)}
-	if p := r.w.startCommand(cmd); p.wait() != nil {
+	return r.w.startCommand(cmd)
+}
+
+// helm is like startHelm, but waits for success and returns the output.
+func (r *helmRelease) helm(args ...string) string {
+	r.t.Helper()
+	p := r.startHelm(args...)
+	if p.wait() != nil {
 		r.t.Fatalf("helm %v: %v", args, p.err)
 	}
+	return p.out.String()
+}
+
+// pushImage pushes the binary under test, because the static binary of `make image` takes minutes to compile.
+func (r *helmRelease) pushImage() {
+	config := imagetest.Config{Entrypoint: []string{"fairlead"}}
+	r.Registry.Push(r.t, "test/fairlead:v1", imagetest.Image(r.t, config, imagetest.Program(r.t, fairlead, "/usr/local/bin/fairlead")))
+}
+
+// exportOperator copies the operator credential to the fixture's data directory.
+func (r *helmRelease) exportOperator() {
+	extract := exec.Command("tar", "-x", "-C", r.w.data)
+	extract.Stdin = strings.NewReader(r.cli("identity export"))
+	r.check(extract.Run())
 }
 
 // deploy installs or upgrades the release, and waits until only its new pods remain.

@@ -46,6 +46,14 @@ func TestHelm_ChecksValues(t *testing.T) {
 		{"template", chartRequired + ",agent.upstreams={db}", "/agent/upstreams"},
 		{"template", chartRequired + ",proxy.enabled=true", ""},
 		{"template", chartRequired + ",proxy.enabled=true,agent.hostPath=", "proxy.enabled needs"},
+		{"lint", chartRequired + ",runtime.enabled=true,runtime.existingClaim=state,runtime.allow.namespaces={a=shop-*,a=web} --strict", ""},
+		{"template", chartRequired + ",runtime.enabled=true,agent.hostPath=", ""},
+		{"template", chartRequired + ",runtime.enabled=true,runtime.namespace=default", "in the release's namespace"},
+		{"template", chartRequired + ",runtime.enabled=true,runtime.allow.namespaces={default=web}", "in the release's namespace"},
+		{"template", chartRequired + ",runtime.enabled=true,runtime.allow.namespaces={*}", "/runtime/allow/namespaces"},
+		{"template", chartRequired + ",runtime.enabled=true,source.name=hosts", "set runtime.name"},
+		{"template", chartImage + ",control.external={a:7700}", "needs the control plane's CA"},
+		{"template", chartImage + ",control.external={a:7700} --set-file=keys.caCertificate=" + caFile, ""},
 		{"template", chartRequired + " --name-template=1a", "not a valid Service name"},
 		{"template", chartRequired + " --name-template=a.b", "not a valid Service name"},
 		{"template", chartRequired + ",relay.enabled=false,gateway.enabled=false,agent.enabled=false,prober.enabled=false", ""},
@@ -57,14 +65,12 @@ func TestHelm_ChecksValues(t *testing.T) {
 	}
 }
 
-// The image has the binary under test, because the static binary of `make image` takes minutes to compile.
 func TestSmoke_Kubernetes(t *testing.T) {
 	if !netns.Enter(t) {
 		return
 	}
 	r := newHelmRelease(t)
-	config := imagetest.Config{Entrypoint: []string{"fairlead"}}
-	r.Registry.Push(t, "test/fairlead:v1", imagetest.Image(t, config, imagetest.Program(t, fairlead, "/usr/local/bin/fairlead")))
+	r.pushImage()
 	r.startPayments()
 	r.deploy("install", "--set=control.replicas=1,gateway.replicas=1,prober.replicas=1")
 	r.cli("expose payments")
@@ -78,8 +84,7 @@ func TestHelm_AgentSurvivesReplacementDuringOutage(t *testing.T) {
 	}
 	r := newHelmRelease(t)
 	r.Kubectl("label", "namespace", "fairlead", "pod-security.kubernetes.io/enforce-")
-	config := imagetest.Config{Entrypoint: []string{"fairlead"}}
-	r.Registry.Push(t, "test/fairlead:v1", imagetest.Image(t, config, imagetest.Program(t, fairlead, "/usr/local/bin/fairlead")))
+	r.pushImage()
 	r.startPayments()
 	state := t.TempDir()
 	r.deploy("install", "--set=control.replicas=1,relay.enabled=false,gateway.enabled=false,prober.enabled=false,agent.hostPath="+state)
@@ -110,8 +115,7 @@ func TestHelm_PodsCallByName(t *testing.T) {
 	}
 	r := newHelmRelease(t)
 	r.Kubectl("label", "namespace", "fairlead", "pod-security.kubernetes.io/enforce-")
-	config := imagetest.Config{Entrypoint: []string{"fairlead"}}
-	r.Registry.Push(t, "test/fairlead:v1", imagetest.Image(t, config, imagetest.Program(t, fairlead, "/usr/local/bin/fairlead")))
+	r.pushImage()
 	r.startPayments()
 	r.deploy("install", "--set=control.replicas=1,relay.enabled=false,gateway.enabled=false,prober.enabled=false",
 		"--set=proxy.enabled=true,agent.hostPath="+t.TempDir())
@@ -204,9 +208,7 @@ func TestHelm_RunsCluster(t *testing.T) {
 	r.cli("discovery clients payments", "/shop")
 
 	r.step("an operator uses the API from outside")
-	extract := exec.Command("tar", "-x", "-C", r.w.data)
-	extract.Stdin = strings.NewReader(r.cli("identity export"))
-	r.check(extract.Run())
+	r.exportOperator()
 	for _, replica := range []string{"fairlead-control-0", "fairlead-control-1"} {
 		forward := r.w.startCommand(r.KubectlCommand("-n", "fairlead", "port-forward", replica, ":7700"))
 		address := regexp.MustCompile(`127\.0\.0\.1:\d+`).FindString(forward.waitFor("Forwarding from 127.0.0.1"))

@@ -64,6 +64,9 @@ securityContext:
 
 control:
   replicas: 3
+  # The addresses of an existing control plane, as HOST:PORT. The chart then runs none, and needs
+  # keys.caCertificate and a source.name of its own instead of a database and a bucket.
+  external: []
   resources:
     requests: {cpu: 250m, memory: 256Mi}
   # serviceAccountAnnotations:
@@ -116,7 +119,7 @@ agent:
 # Lets pods call services by name. It runs as root on each node's network, with NET_ADMIN, and lists pods. It
 # uses the agent's service account and hostPath.
 proxy:
-  enabled: false
+  # enabled: true    # by default, it runs if the runtime does and the namespace allows it
   # The addresses that each node takes for services. The name server for pods is at .53.
   network: 198.19.128.0/17
   # The port of /metrics and the probes, on the node's address.
@@ -134,3 +137,34 @@ prober:
   replicas: 2
   resources:
     requests: {cpu: 50m, memory: 64Mi}
+
+# Runs Fairlead's services, jobs and pools as pods; see docs/howto/kubernetes-runtime.md.
+runtime:
+  enabled: false
+  # The name for `fairlead deploy --runtime`. It cannot be changed. The default is source.name.
+  name: ""
+  # Whether it becomes the region's default runtime. This has no effect with control.external.
+  default: true
+  # An existing namespace for workloads that name none. By default, the chart creates RELEASE-apps, with the
+  # following Pod Security Standard, and does not delete it.
+  namespace: ""
+  podSecurityStandard: baseline
+  # What else workloads may use. An entry is VALUE, or VALUE=WORKLOAD for the workloads that match a pattern.
+  allow:
+    namespaces: []           # they must exist
+    serviceAccounts: []
+    nodeLabels: []           # keys, besides kubernetes.io/* and topology.kubernetes.io/*
+    taints: []               # keys
+    extendedResources: []    # such as nvidia.com/gpu
+    claims: []               # existing PersistentVolumeClaims, as [NAMESPACE/]NAME
+  # The claims that the runtime creates for volumes. The defaults are the cluster's class, and 10Gi.
+  volumes:
+    storageClass: ""
+    size: ""
+  # A PersistentVolumeClaim for the runtime's state. With one, a replaced runtime can start during a
+  # control-plane outage.
+  existingClaim: ""
+  # Labels the objects that the runtime owns. The default follows from the release's name and namespace.
+  clusterID: ""
+  resources:
+    requests: {cpu: 100m, memory: 128Mi}

@@ -27,6 +27,8 @@ const (
 	NodeIP = "100.64.0.1"
 	// PodCIDR has the addresses of its pods. Package netns makes all of 10.0.0.0/8 local.
 	PodCIDR = "100.64.1.0/24"
+	// RegistryAddress is where pods, and not only the node, reach the node's registry, by plain HTTP.
+	RegistryAddress = NodeIP + ":5000"
 	// BusyboxImage is on every node. It has the programs of [imagetest.Busybox].
 	BusyboxImage = "busybox:1.37"
 )
@@ -70,6 +72,7 @@ func StartNode(t TB) *Node {
 	n := &Node{Cluster: launch(t, NodeIP, "--endpoint-reconciler-type=lease", "--kubelet-preferred-address-types=InternalIP",
 		"--feature-gates=PodTopologyLabelsAdmission=true")}
 	n.Registry = imagetest.StartRegistry(t)
+	n.forward(RegistryAddress, "tcp", n.Registry.Address)
 	for name, command := range map[string][]string{BusyboxImage: {"/bin/sh"}, "pause:1": {"/bin/sleep", "inf"}} {
 		n.Registry.Push(t, "library/"+name, imagetest.Image(t, imagetest.Config{Cmd: command}, imagetest.Busybox(t)))
 	}
@@ -144,7 +147,8 @@ sandbox_image = "pause:1"
 restrict_oom_score_adj = true
 cni = {bin_dir = %q, conf_dir = %q}
 registry.mirrors."docker.io".endpoint = ["http://%s"]
-`, cniDir, filepath.Join(n.dir, "cni"), n.Registry.Address))
+registry.mirrors.%q.endpoint = ["http://%[3]s"]
+`, cniDir, filepath.Join(n.dir, "cni"), n.Registry.Address, RegistryAddress))
 	writeJSON("kube-proxy.json", Object{
 		"apiVersion": "kubeproxy.config.k8s.io/v1alpha1", "kind": "KubeProxyConfiguration",
 		"clientConnection": Object{"kubeconfig": n.Kubeconfig}, "hostnameOverride": NodeName,
@@ -210,7 +214,12 @@ func (n *Node) describe() string {
 // Forward makes a server on loopback or a Unix socket reachable from pods, and returns its address there.
 func (n *Node) Forward(network, address string) string {
 	n.t.Helper()
-	l, err := net.Listen("tcp", NodeIP+":0")
+	return n.forward(NodeIP+":0", network, address)
+}
+
+func (n *Node) forward(listen, network, address string) string {
+	n.t.Helper()
+	l, err := net.Listen("tcp", listen)
 	n.check(err)
 	n.t.Cleanup(func() { l.Close() })
 	go func() {

@@ -13,7 +13,8 @@
 {{/* The addresses of all replicas. Members fail over between them, whether or not they are ready. */}}
 {{- define "fairlead.controlAddresses" -}}
 {{- $name := include "fairlead.name" . -}}
-{{- range $i := until (int .Values.control.replicas) -}}
+{{- join "," .Values.control.external -}}
+{{- range $i := until (.Values.control.external | empty | ternary (int .Values.control.replicas) 0) -}}
 {{- if $i }},{{ end }}{{ $name }}-control-{{ $i }}.{{ $name }}-replicas.{{ $.Release.Namespace }}.svc.{{ $.Values.clusterDomain }}:7700
 {{- end -}}
 {{- end -}}
@@ -24,6 +25,20 @@
 {{- $level := lookup "v1" "Namespace" "" .Release.Namespace | dig "metadata" "labels" "pod-security.kubernetes.io/enforce" "privileged" -}}
 {{- if eq $level "privileged" }}{{ .Values.agent.hostPath | trimSuffix "/" }}/{{ .Release.Namespace }}/{{ include "fairlead.name" . }}{{ end -}}
 {{- end -}}
+{{- end -}}
+
+{{/* It is not empty if nodes run the proxy. Unless proxy.enabled is set, they do with the runtime, where they may. */}}
+{{- define "fairlead.proxyEnabled" -}}
+{{- if hasKey .Values.proxy "enabled" | ternary .Values.proxy.enabled (and .Values.runtime.enabled .Values.agent.enabled (include "fairlead.agentHostPath" .)) }}true{{ end -}}
+{{- end -}}
+
+{{- define "fairlead.runtimeName" -}}
+{{- .Values.runtime.name | default .Values.source.name -}}
+{{- end -}}
+
+{{/* The default namespace of the runtime's workloads. */}}
+{{- define "fairlead.runtimeNamespace" -}}
+{{- .Values.runtime.namespace | default (printf "%s-apps" (include "fairlead.name" .)) -}}
 {{- end -}}
 
 {{/* The templates below take a list of the root context and a component's name. */}}
@@ -62,11 +77,14 @@ annotations:
 {{- if hasKey $.Values.podSecurityContext "fsGroup" }}{{ fail "remove podSecurityContext.fsGroup: it makes private keys accessible to the group, and Fairlead refuses such keys" }}{{ end -}}
 {{- $role := eq $component "proxy" | ternary "agent" $component -}}
 serviceAccountName: {{ include "fairlead.name" $ }}-{{ $role }}
-automountServiceAccountToken: {{ has $component (list "control" "proxy") }}
+automountServiceAccountToken: {{ has $component (list "control" "proxy" "runtime") }}
 enableServiceLinks: false
 {{- if and (eq $role "agent") (include "fairlead.agentHostPath" $) }}
 {{- /* Only root can write to a directory that the kubelet creates. It needs no capability for that. */}}
 securityContext: {{ set (omit $.Values.podSecurityContext "runAsNonRoot") "runAsUser" 0 | toJson }}
+{{- else if $values.existingClaim }}
+{{- /* A new volume belongs to root. With this policy, the kubelet does not change the keys that are written later. */}}
+securityContext: {{ merge (dict "fsGroup" ($.Values.podSecurityContext.runAsGroup | default 65532) "fsGroupChangePolicy" "OnRootMismatch") $.Values.podSecurityContext | toJson }}
 {{- else }}
 securityContext: {{ toJson $.Values.podSecurityContext }}
 {{- end }}
@@ -77,7 +95,7 @@ nodeSelector: {{ merge (deepCopy ($values.nodeSelector | default dict)) (dict "k
 {{- with pick $values "tolerations" "affinity" "priorityClassName" }}
 {{ toYaml . }}
 {{- end }}
-{{- if ne $role "agent" }}
+{{- if not (has $role (list "agent" "runtime")) }}
 topologySpreadConstraints:
 {{- range list "topology.kubernetes.io/zone" "kubernetes.io/hostname" }}
 - topologyKey: {{ . }}
@@ -90,7 +108,11 @@ topologySpreadConstraints:
 {{- end }}
 volumes:
 - name: data
+  {{- with $values.existingClaim }}
+  persistentVolumeClaim: {claimName: {{ quote . }}}
+  {{- else }}
   emptyDir: {}
+  {{- end }}
 {{- if ne $component "control" }}
 - name: join
   projected:

@@ -1,3 +1,4 @@
+{{- if not .Values.control.external }}
 {{- $this := list . "control" }}
 {{- $name := include "fairlead.name" . }}
 apiVersion: apps/v1
@@ -92,3 +93,4 @@ spec:
     {{- include "fairlead.selector" $this | nindent 4 }}
   ports:
   - {name: api, port: 7700, targetPort: api}
+{{- end }}

@@ -1,5 +1,5 @@
 {{- range $component := list "control" "relay" "gateway" "prober" }}
-{{- if or (eq $component "control") (get $.Values $component).enabled }}
+{{- if or (and (eq $component "control") (not $.Values.control.external)) (get $.Values $component).enabled }}
 ---
 apiVersion: policy/v1
 kind: PodDisruptionBudget

@@ -1,6 +1,9 @@
 {{- $name := include "fairlead.keysSecret" . }}
 {{- $keys := (lookup "v1" "Secret" .Release.Namespace $name).data | default dict }}
-{{- if not .Values.keys.existingSecret }}
+{{- if and .Values.control.external (not .Values.keys.caCertificate) }}
+{{- fail "control.external needs the control plane's CA certificate: add --set-file keys.caCertificate=ca.crt" }}
+{{- end }}
+{{- if not (or .Values.keys.existingSecret .Values.control.external) }}
 {{- if not $keys }}
 {{- $ca := genCAWithKey "Fairlead CA" 3650 (genPrivateKey "ecdsa") }}
 {{- $keys = dict "ca.crt" (b64enc $ca.Cert) "ca.key" (b64enc $ca.Key) "secret.key" (randBytes 32 | b64enc) }}

@@ -1,4 +1,4 @@
-{{- if .Values.proxy.enabled }}
+{{- if include "fairlead.proxyEnabled" . }}
 {{- $this := list . "proxy" }}
 {{- $name := include "fairlead.name" . }}
 {{- $hostPath := include "fairlead.agentHostPath" . }}

@@ -1,5 +1,5 @@
 {{- $name := include "fairlead.name" . }}
-{{- range $component := list "control" "relay" "gateway" "agent" "prober" }}
+{{- range $component := list "control" "relay" "gateway" "agent" "prober" "runtime" }}
 {{- $values := get $.Values $component }}
 {{- if or (eq $component "control") $values.enabled }}
 ---
@@ -14,7 +14,7 @@ automountServiceAccountToken: false
 {{- end }}
 {{- end }}
 
-{{- /* Only the control plane and the proxy call the Kubernetes API. */}}
+{{- /* The control plane's permissions. An external one uses them through a kubeconfig. */}}
 {{- $prefix := printf "%s:%s" .Release.Namespace $name }}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
