@@ -263,6 +263,7 @@ func hostProto(h fleet.Host, cluster *service.ClusterState, failures alert.List)
 	out := &fairleadv1.HostStatus{
 		Name: h.Name, Zone: h.Zone, Connected: s.Connected, LastSeenAge: durationpb.New(s.SinceLastSeen),
 		Detail: wire.ConditionProto(cluster.DrainStatus(h.Name)), FreeBytes: s.FreeBytes, UnschedulableReason: s.UnschedulableReason,
+		Kubernetes: h.Kubernetes, PausedReason: s.PausedReason,
 	}
 	instances := cluster.LatestReport(h.Name).Instances
 	for _, i := range instances {

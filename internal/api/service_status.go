@@ -125,7 +125,7 @@ func revisionsProto(revisions []service.Revision, c service.Catalog) []*fairlead
 		return &fairleadv1.RevisionStatus{
 			Name: r.Name, State: string(c.RevisionState(r)), Digest: r.Digest, CreatedAt: wire.TimestampProto(r.CreatedAt),
 			Reason: r.Reason, ReasonCode: r.Code, Alias: r.Template.Metadata.Name,
-			Image: r.Template.Container.PinnedImage(),
+			Image: r.Template.Container.PinnedImage(), Runtime: r.Template.Runtime,
 		}
 	})
 }
@@ -144,7 +144,7 @@ func deploymentProto(sagas []saga.Record) *fairleadv1.DeploymentStatus {
 	return &fairleadv1.DeploymentStatus{
 		Revision: r.Subject, Attempt: r.Attempt, State: deploymentState(r.State), Step: state.CurrentStep(r),
 		Error: r.Error, RetryAt: wire.TimestampProto(r.RetryAt), Generation: r.Generation, Kind: r.Kind,
-		Held: cmp.Or(r.PauseReason, r.SuspendReason()), ReasonCode: string(r.Code),
+		Held: cmp.Or(r.PauseReason, r.WaitingFor(), r.SuspendReason()), ReasonCode: string(r.Code),
 	}
 }
 
@@ -224,7 +224,7 @@ func instanceProto(i fleet.Instance, health engine.InstanceStatus, cluster *serv
 		Id: i.ID, Slot: i.Slot, Revision: i.Revision, State: string(cluster.ProcessState(i, instanceHealth(&health))),
 		Pid: int32(i.Pid), Restarts: int32(i.Restarts), Host: i.Host, Zone: i.Zone,
 		Eligibility: cmp.Or(string(health.Verdict), "unknown"), ExitReason: string(i.ExitReason),
-		Address: i.Address, Detail: i.Detail, ExitStatus: i.ExitStatus,
+		Address: i.Address, Detail: i.Detail, ExitStatus: i.ExitStatus, Pod: i.Pod, Node: i.Node, WaitReason: string(i.WaitReason),
 	}
 	h := cluster.Hosts[i.Host]
 	if h.Reachable() || i.State == fleet.InstanceExited {
@@ -247,7 +247,7 @@ func slotState(i fleet.Instance, slots service.SlotFinder) string {
 	switch {
 	case slots.IsCurrent(i):
 		return ""
-	case slots.HasSlot(i):
+	case slots.HasSlot(i), i.Displaced():
 		return "leaving"
 	case i.State == fleet.InstanceExited:
 		return ""

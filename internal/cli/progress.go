@@ -244,11 +244,14 @@ func (inv *invocation) newProgressPrinter() *progressPrinter {
 func (p *progressPrinter) printStep(s *fairleadv1.StepProgress) {
 	sanitizeFields(s)
 	key := fmt.Sprintf("%d/%s/%s", s.GetAttempt(), s.GetStep(), s.GetState())
-	if s.GetState() == "running" || s.GetState() == "waiting" {
+	if s.GetState() == "running" || s.GetState() == "waiting" || s.GetState() == "pending" {
 		p.currentStep = strings.TrimSuffix(s.GetStep()+" ("+s.GetText()+")", " ()")
 	}
 	openEnded := slices.Contains(openEndedSteps, s.GetStep())
-	p.clock.hold(openEnded && s.GetState() == "running")
+	p.clock.hold(openEnded && s.GetState() == "running" || s.GetState() == "pending")
+	if s.GetState() == "pending" { // it waits for Kubernetes, whose reasons can change
+		key += s.GetText()
+	}
 	if s.GetState() == "running" {
 		if key += s.GetText(); openEnded && s.GetText() != "" && !p.shown[key] { // say why nothing happens, also in a CI log
 			p.shown[key] = true

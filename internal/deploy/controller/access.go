@@ -27,6 +27,12 @@ func (sc *storeCache) accessOf(s *service.Snapshot) exposure.Access {
 	return sc.access.Access(s)
 }
 
+func (sc *storeCache) policy(name string) service.Doc[policy.Policy] {
+	sc.mu.Lock()
+	defer sc.mu.Unlock()
+	return sc.access.Policy(name)
+}
+
 func (sc *storeCache) exposureRecord(name string) service.Doc[policy.Exposure] {
 	sc.mu.Lock()
 	defer sc.mu.Unlock()

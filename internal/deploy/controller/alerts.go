@@ -29,6 +29,7 @@ const (
 	ReasonHostRevoked          alert.Reason = "HostRevoked"
 	ReasonHostUnhealthy        alert.Reason = service.ReasonHostUnhealthy
 	ReasonHostUnschedulable    alert.Reason = "HostUnschedulable"
+	ReasonRuntimePaused        alert.Reason = "RuntimePaused"
 	ReasonInvalidAssignment    alert.Reason = "InvalidAssignment"
 	ReasonOrphanedService      alert.Reason = "OrphanedService"
 	ReasonUnreadableRecord     alert.Reason = "UnreadableRecord"
@@ -231,7 +232,7 @@ func hostAlerts(cache *storeCache, w *service.ClusterState, termAge time.Duratio
 func loopbackAlerts(cs *service.ClusterState) (out alert.List) {
 	remote := ""
 	for name, h := range cs.Hosts {
-		if ip, err := netip.ParseAddr(h.IP); err == nil && !ip.IsLoopback() && h.Connected && !h.Local {
+		if ip, err := netip.ParseAddr(h.IP); (h.Kubernetes || err == nil && !ip.IsLoopback()) && h.Connected && !h.Local {
 			remote = max(remote, name)
 		}
 	}
@@ -248,9 +249,12 @@ func loopbackAlerts(cs *service.ClusterState) (out alert.List) {
 }
 
 // unschedulableAlerts returns an alert for each host that refuses new instances, as it does when its
-// disk is full. They are not kept in an alertSet, which would log each change of the free space.
+// disk is full, and for each paused runtime. They are not kept in an alertSet, which would log each change of the free space.
 func unschedulableAlerts(w *service.ClusterState) (out alert.List) {
 	for name, h := range w.Hosts {
+		if h.Connected && h.PausedReason != "" {
+			out.Add(ReasonRuntimePaused, "Runtime {host} cannot start or stop pods: {cause}. Its pods keep running, and changes wait.", name, h.PausedReason)
+		}
 		if h.Connected && h.UnschedulableReason != "" {
 			out.Add(ReasonHostUnschedulable, "Host {host} accepts no new instances, and may fail to restart its own: {cause}. "+
 				"Free disk space there, or run `fairlead cluster hosts drain {host}`.", name, h.UnschedulableReason)

@@ -53,7 +53,7 @@ func (c *cluster) newObserver() *observer {
 		Observer: o, Now: time.Now(), Hosts: table.hosts, Expired: table.expired, Retired: table.retired, Draining: table.draining,
 		Revoked: table.revoked, MassOutage: table.massOutage, Gateways: c.knownGateways(), GatewayByHost: table.gatewayByHost,
 		ZoneLimits: c.zoneLimits(), Incarnation: c.leadership.Epoch().Incarnation, Sequence: sequence,
-		LostPeriod: c.cache.lastRestore(), Failures: &c.failures, HostsArriving: c.tracker.arrivalTimeLeft() > 0,
+		LostPeriod: c.cache.lastRestore(), Failures: &c.failures, OnlyRuntimes: table.onlyRuntimes, HostsArriving: c.tracker.arrivalTimeLeft() > 0,
 	}
 	o.assignedSlots, o.reservations = sync.OnceValue(c.cache.usage.assignedSlots), sync.OnceValue(c.cache.usage.copyReservations)
 	o.reconciled = sync.OnceValue(func() error { return c.checkReconciled(&o.state) })

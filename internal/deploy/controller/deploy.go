@@ -166,7 +166,9 @@ func plural(n int, noun string) string {
 // verifyInstalled reports whether every requested instance is placed on a connected host.
 func (ds *deploySaga) verifyInstalled(_ context.Context, r *saga.Run) (bool, error) {
 	rev, w := ds.op.targetRevision(r).Value, ds.op.clusterState()
-	return ds.hasDeployCount(rev) && !slices.ContainsFunc(rev.Slots, func(s service.Slot) bool { return !w.Hosts[s.Host].Connected }), nil
+	return ds.hasDeployCount(rev) && !slices.ContainsFunc(rev.Slots, func(s service.Slot) bool {
+		return !w.Hosts[s.Host].Connected && w.PauseReason(s.Host) == ""
+	}), nil
 }
 
 func (ds *deploySaga) startInstances(ctx context.Context, r *saga.Run) error {
@@ -335,7 +337,9 @@ func (ds *deploySaga) resumeDeploy(ctx context.Context, r *saga.Run) error {
 	if ds.op.isExclusive(r.Record.Subject) {
 		return ds.handover.awaitHosts(ctx, r, r.Record.Subject) // only the handover may start an exclusive revision
 	}
-	rev = ds.op.targetRevision(r)
+	if rev = ds.op.targetRevision(r); rev.Value.Template.KubernetesRuntime() != "" {
+		return nil // only a step can pause, so the one that starts them is repeated
+	}
 	if lost := rev.Value.In(ds.op.clusterState()).MissingSlots(); len(lost) > 0 && !r.Record.Pending(service.StepRelease) {
 		return ds.starter.assign(ctx, r, rev.Value, lost)
 	}

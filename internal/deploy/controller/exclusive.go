@@ -77,6 +77,13 @@ func (h *handover) queueRequests(ctx context.Context, r *saga.Run, keepRevision 
 	if err := h.stopper.awaitAllReports(ctx, r); err != nil {
 		return err
 	}
+	for _, rev := range h.op.snapshot().Revisions { // a paused runtime would prolong the outage
+		if len(rev.Value.Slots)+len(rev.Value.Leaving) > 0 {
+			if err := h.op.awaitRuntime(ctx, r, rev.Value); err != nil {
+				return err
+			}
+		}
+	}
 	if stale := h.publisher.unreachableGateways(); len(stale) > 0 {
 		return fmt.Errorf("cannot start the exclusive handover: gateway %s is unreachable and may still route to the old instances", strings.Join(stale, ", "))
 	}

@@ -44,6 +44,8 @@ func (e *executor) execute(ctx context.Context, s *service.Snapshot, work servic
 		return repair.repairSlots(ctx, work)
 	case service.WorkRenumberSlots:
 		return repair.renumberSlots(ctx, work)
+	case service.WorkAssignBudget:
+		return repair.assignBudget(ctx)
 	case service.WorkEndRestart:
 		return (&restartSaga{e.actions}).endInterrupted(ctx, work.Revision)
 	case service.WorkMarkApplied:
@@ -131,6 +133,9 @@ func (e *executor) runSaga(ctx context.Context, s *service.Snapshot, work servic
 	}
 	if ctx.Err() != nil {
 		return ctx.Err()
+	}
+	if end.Suspended && end.WaitingFor() != "" { // polling a runtime is no attempt
+		return err
 	}
 	if end.State == saga.Compensating {
 		e.op.clusterState().RetryDue(end) // notes the unreachable hosts now, so that their return is not missed

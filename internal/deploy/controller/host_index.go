@@ -90,7 +90,7 @@ func sameCondition(a, b *fleet.HostState) bool {
 	return a.Host == b.Host && a.Connected == b.Connected && a.Reachable() == b.Reachable() && a.Reported == b.Reported &&
 		a.Leaving == b.Leaving && a.Left == b.Left && a.UnschedulableReason == b.UnschedulableReason &&
 		a.MemoryBytes == b.MemoryBytes && a.MilliCPU == b.MilliCPU && maps.Equal(a.Labels, b.Labels) &&
-		a.NoLimitsReason == b.NoLimitsReason && len(a.Rejected) == len(b.Rejected)
+		a.NoLimitsReason == b.NoLimitsReason && a.PausedReason == b.PausedReason && len(a.Rejected) == len(b.Rejected)
 }
 
 // replaceInstances replaces a host's list. Services whose instances are unchanged keep their reports.
@@ -133,12 +133,13 @@ type occupant struct {
 	slot, revisionUID string
 	sleep             fleet.SleepGeneration
 	crashLooping      bool
+	wait              fleet.WaitReason
 }
 
 func occupancy(instances []*fleet.Instance) map[occupant]bool {
 	out := make(map[occupant]bool, len(instances))
 	for _, i := range instances {
-		out[occupant{i.Slot, i.RevisionUID, i.Sleep, i.CrashLooping()}] = true
+		out[occupant{i.Slot, i.RevisionUID, i.Sleep, i.CrashLooping(), i.WaitReason}] = true
 	}
 	return out
 }

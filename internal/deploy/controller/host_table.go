@@ -37,7 +37,7 @@ type hostTable struct {
 	retired                    map[string]bool
 	volumes                    map[string]service.Volume // what hosts declare and report, by name
 
-	massOutage bool
+	massOutage, onlyRuntimes bool
 
 	builtAt       time.Time
 	recordVersion uint64 // see storeCache.hostRecordVersion
@@ -143,7 +143,7 @@ func (tr *hostTracker) buildLocked(recordVersion uint64) *hostTable {
 	termAge := time.Since(tr.cluster.termStart)
 	silent := map[string]time.Duration{} // for hosts that are lost or about to be
 	noteSilence := func(host string, d time.Duration) {
-		if d >= hostLeaseTTL-lossWindow && t.gatewayByHost[host] == "" {
+		if d >= hostLeaseTTL-lossWindow && t.gatewayByHost[host] == "" && !t.hosts[host].Kubernetes {
 			silent[host] = d
 		}
 	}
@@ -154,11 +154,13 @@ func (tr *hostTracker) buildLocked(recordVersion uint64) *hostTable {
 		noteSilence(name, min(h.SinceLastSeen, termAge))
 	}
 	t.reported = len(tr.arrived)
-	expected, reachable := 0, 0
+	expected, reachable, runtimes := 0, 0, 0
 	stored := tr.cluster.cache.hostRecords()
 	t.volumes = volumesOfHosts(t.hosts, stored)
 	for name, h := range stored {
-		if _, seen := t.hosts[name]; !seen {
+		if _, seen := t.hosts[name]; !seen && h.Value.Kubernetes {
+			t.hosts[name] = fleet.HostState{Host: h.Value, SinceLastSeen: termAge}
+		} else if !seen {
 			noteSilence(name, termAge)
 		}
 		if h.Value.Retired {
@@ -168,6 +170,10 @@ func (tr *hostTracker) buildLocked(recordVersion uint64) *hostTable {
 		if t.stored++; h.Value.Draining {
 			t.draining[name] = true
 		}
+		if h.Value.Kubernetes {
+			runtimes++
+			continue
+		}
 		// An idle host that this leader has never seen may have left long ago.
 		if state, seen := t.hosts[name]; state.Reachable() {
 			expected, reachable = expected+1, reachable+1
@@ -175,6 +181,7 @@ func (tr *hostTracker) buildLocked(recordVersion uint64) *hostTable {
 			expected++
 		}
 	}
+	t.onlyRuntimes = runtimes > 0 && runtimes == t.stored
 	if expected < largeFleet || 4*reachable >= expected {
 		tr.outageSince = time.Time{}
 	} else if tr.outageSince.IsZero() {

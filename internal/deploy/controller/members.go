@@ -285,6 +285,10 @@ func (m *membership) watchMembers(ctx context.Context) {
 // checkAddressChange rejects an unverified change of IP address by a host that has instances. Such a
 // change could redirect the instances' traffic to another machine.
 func (m *membership) checkAddressChange(recorded, connecting fleet.Host) error {
+	if recorded.Kubernetes != connecting.Kubernetes && recorded.Name != "" && m.cache.usage.storedSlotsOn(connecting.Name) > 0 {
+		return errcode.New(errcode.Forbidden, "", "host %s has instances, so it cannot change between an ordinary host and a Kubernetes runtime; "+
+			"start it as before, or with another --name", connecting.Name)
+	}
 	if recorded.Name == "" || recorded.IP == connecting.IP || connecting.IPConfirmed || m.cache.usage.storedSlotsOn(connecting.Name) == 0 {
 		return nil
 	}
@@ -393,6 +397,10 @@ func (m *membership) checkRetirable(name string) error {
 	for _, h := range m.hosts.ChangesSince(0).Hosts {
 		if h.Name != name {
 			continue
+		}
+		if h.Connected && h.Kubernetes {
+			return errcode.New(errcode.Conflict, "deploy its workloads with another --runtime, or delete them, and then uninstall it",
+				"cannot retire runtime %s: it is connected", name)
 		}
 		if h.Connected {
 			return errcode.New(errcode.Conflict, "stop its `fairlead host` process first; its instances then move to other hosts",

@@ -119,7 +119,9 @@ func (o *operation) isExclusive(revision string) bool {
 // place returns rev, which is about to start, with n slots on connected hosts.
 func (o *operation) place(rev service.Revision, n int, exclusive bool, w *service.ClusterState) (service.Revision, error) {
 	// The rollout must not wait for disconnected hosts. Their instances are stopped when they reconnect.
-	disconnected := slices.DeleteFunc(slices.Clone(rev.Slots), func(s service.Slot) bool { return w.Hosts[s.Host].Connected })
+	disconnected := slices.DeleteFunc(slices.Clone(rev.Slots), func(s service.Slot) bool {
+		return w.Hosts[s.Host].Connected || w.PauseReason(s.Host) != ""
+	})
 	rev = rev.Evict(disconnected)
 	rev = rev.Evict(w.SlotsAwayFromVolumes(rev.Template, rev.Slots)).ShrinkUnhealthyFirst(n, w)
 	if exclusive {

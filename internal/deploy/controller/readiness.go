@@ -97,7 +97,7 @@ func (t *readyTracker) countReady(slots []service.Slot, cs *service.ClusterState
 				t.lastOutput[s.ID] = i.LastLines
 			}
 		}
-		if !reachable {
+		if !reachable && !cs.Hosts[s.Host].Kubernetes { // a runtime's pods get their time again
 			t.unreachableHosts[s.Host] = true
 		}
 		live, ok := findLive(processes, s.Host, t.restartGeneration)
@@ -201,19 +201,28 @@ func findLive(list []fleet.Instance, host string, minRestartGen int32) (fleet.In
 // awaitReady waits until every slot is ready, or returns an error that explains why one is not.
 func (rd *readiness) awaitReady(ctx context.Context, r *saga.Run, slots []service.Slot, tracker *readyTracker, timeout time.Duration) error {
 	var cs *service.ClusterState
-	renewedFor := map[string]string{}
+	renewedFor, runtime, assigned := map[string]string{}, tracker.rev.Template.KubernetesRuntime(), time.Now()
 	ready := func() (bool, time.Duration, error) {
 		cs = rd.op.clusterState()
 		n, recheck := tracker.countReady(slots, cs)
 		if n == len(slots) {
 			return true, 0, nil
 		}
-		if stale := staleAssignments(tracker.rev, slots, cs, renewedFor); len(stale) > 0 {
+		stale := staleAssignments(tracker.rev, slots, cs, renewedFor)
+		if runtime != "" && cs.PauseReason(runtime) == "" && time.Since(assigned) >= reportTimeout {
+			// A runtime that has lost its directory knows only of the slots that had a pod.
+			stale, assigned = append(stale, slices.DeleteFunc(slices.Clone(slots), func(s service.Slot) bool {
+				return len(tracker.rev.Processes(s.ID, cs)) > 0
+			})...), time.Now()
+		}
+		if len(stale) > 0 {
 			return false, recheck, rd.starter.sendAssignments(ctx, r, tracker.rev, stale, nil)
 		}
 		return false, recheck, tracker.checkFatal(slots, cs)
 	}
-	err := rd.op.await(ctx, r, timeout, ready)
+	err := rd.op.awaitPods(ctx, r, tracker.rev.Name, timeout, ready, func() (string, service.PodWait) {
+		return cs.PauseReason(runtime), tracker.rev.In(cs).PodWait(slots, tracker.restartGeneration)
+	})
 	if errors.Is(err, errWaitTimeout) && tracker.rev.Exclusive() {
 		// Nothing can be undone without the hosts, and each retry is an outage, so wait for their reports.
 		// The release may have been serving meanwhile. A host that is lost ends the wait.
@@ -232,6 +241,9 @@ func (rd *readiness) awaitReady(ctx context.Context, r *saga.Run, slots []servic
 	n, _ := tracker.countReady(slots, cs)
 	if n == len(slots) {
 		return nil
+	}
+	if w := tracker.rev.In(cs).PodWait(slots, tracker.restartGeneration); w.Blocked() {
+		return newFailure(saga.Code(w.Reason), "%d of %d instances became ready: %s", n, len(slots), w.Text)
 	}
 	rule := fmt.Sprintf("each must stay live for %s", tracker.minReady)
 	if timeout < tracker.minReady {
@@ -283,7 +295,7 @@ func (t *readyTracker) checkFatal(slots []service.Slot, cs *service.ClusterState
 
 // checkCrashLoop returns a failure if the slot's process has been restarted too often.
 func (t *readyTracker) checkCrashLoop(s service.Slot, cs *service.ClusterState) *saga.Failure {
-	replaced := func(i fleet.Instance) bool { return i.RestartGeneration < t.restartGeneration }
+	replaced := func(i fleet.Instance) bool { return i.RestartGeneration < t.restartGeneration || i.Displaced() }
 	i, ok := newestInstance(slices.DeleteFunc(slices.Clone(t.rev.Processes(s.ID, cs)), replaced))
 	if !ok {
 		return nil
@@ -305,8 +317,11 @@ func (t *readyTracker) checkCrashLoop(s service.Slot, cs *service.ClusterState) 
 	if exits <= service.MaxRestartsInRollout {
 		return nil
 	}
-	return newFailure(service.FailureCrashLoop, "instance %s on host %s exited %d times: %s",
-		s.ID, s.Host, exits, last)
+	code := service.FailureCrashLoop
+	if i.Pod != "" && i.ExitReason == fleet.ExitOOMKilled {
+		code = service.FailureOOMKilled
+	}
+	return newFailure(code, "instance %s on host %s exited %d times: %s", s.ID, s.Host, exits, last)
 }
 
 // notReadyError explains why the slots were not ready in time. If several failed, it prefers a
@@ -353,8 +368,10 @@ func (t *readyTracker) diagnoseSlot(s service.Slot, cs *service.ClusterState, me
 	if !ok {
 		return newFailure(service.FailureHostError, "%s: host %s does not report instance %s", messagePrefix, s.Host, s.ID)
 	}
-	if i.HostError {
+	if i.HostError || i.Displaced() {
 		code = service.FailureHostError
+	} else if i.Pod != "" && i.ExitReason == fleet.ExitOOMKilled {
+		code = service.FailureOOMKilled
 	}
 	text := describeInstance(s, i)
 	if seen, ok := t.liveInstances[s.ID]; ok && seen.id == i.ID {
@@ -368,7 +385,12 @@ func newestInstance(list []fleet.Instance) (fleet.Instance, bool) {
 	if len(list) == 0 {
 		return fleet.Instance{}, false
 	}
-	return slices.MaxFunc(list, func(a, b fleet.Instance) int { return a.Restarts - b.Restarts }), true
+	return slices.MaxFunc(list, func(a, b fleet.Instance) int {
+		if a.Restarts == b.Restarts && b.Displaced() { // its successor counts no restart
+			return 1
+		}
+		return a.Restarts - b.Restarts
+	}), true
 }
 
 func describeInstance(s service.Slot, i fleet.Instance) string {

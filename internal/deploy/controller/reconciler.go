@@ -79,7 +79,7 @@ func (r *reconciler) startWorkers(ctx context.Context, services []*service.Snaps
 	w := r.cluster.observe()
 	for _, s := range services {
 		r.rollouts.check(ctx, s, w.ClusterState)
-		if r.resting.has(s, w) || !r.canStartWorker(s) {
+		if r.resting.has(s, w) && !r.budgetOutdated(s, w.ClusterState) || !r.canStartWorker(s) {
 			continue
 		}
 		if work := r.planWork(s, w); work.Kind != service.WorkNone {
@@ -116,6 +116,9 @@ func (r *reconciler) canStartWorker(s *service.Snapshot) bool {
 func (r *reconciler) planWork(s *service.Snapshot, w observation) service.Work {
 	r.timers.clearObsolete(s)
 	work := service.Plan(s, w.ClusterState)
+	if work.Kind == service.WorkNone && r.budgetOutdated(s, w.ClusterState) {
+		work.Kind = service.WorkAssignBudget
+	}
 	if work.Kind == service.WorkNone && work.NeedsOperator == "" {
 		r.resting.add(s, w)
 	}
@@ -246,6 +249,11 @@ func (r *reconciler) prune() {
 	r.cluster.rollouts.prune()
 	r.resting.prune()
 	r.pools.prune()
+	for name := range r.budgets.Range {
+		if r.cache.snapshot(name.(string)).Empty() {
+			r.budgets.Delete(name)
+		}
+	}
 	r.timers.prune(
 		func(revision string) bool {
 			return r.cache.snapshot(state.OwnerOf(records.Key(service.KindRevision, revision))).Revision(revision).Exists()

@@ -59,6 +59,9 @@ func (rl *releaser) start(ctx context.Context, r *saga.Run) error {
 	if err := errors.Join(rl.stopper.awaitAllReports(ctx, r), rl.op.checkVolumeMove(r.Record.Subject)); err != nil {
 		return err
 	}
+	if err := rl.op.awaitRuntime(ctx, r, rl.op.targetRevision(r).Value); err != nil {
+		return err
+	}
 	s, cs := rl.op.snapshot(), rl.op.clusterState()
 	rev := s.Revision(r.Record.Subject)
 	if rev.Value.Release.Started() || s.ReleaseWait(rev.Value, cs) != "" {
@@ -76,7 +79,7 @@ func (rl *releaser) start(ctx context.Context, r *saga.Run) error {
 	if err := rl.op.commit(ctx, putRevision(rev)); err != nil {
 		return err
 	}
-	err = sendEach(ctx, rl.op, r, []string{slot.Host}, func(ctx context.Context, host string) error {
+	err = sendFor(ctx, rl.op, r, rev.Value, []string{slot.Host}, func(ctx context.Context, host string) error {
 		return rl.starter.send(ctx, r, host, commandTimeout, func(ctx context.Context) error {
 			if err := rl.op.writer.bindVolumes(ctx, rev.Value.Template, host, rl.op.clusterState()); err != nil {
 				return err
@@ -88,7 +91,7 @@ func (rl *releaser) start(ctx context.Context, r *saga.Run) error {
 		return fmt.Errorf("cannot assign the release command to host %s: %w", slot.Host, err)
 	}
 	err = rl.op.await(ctx, r, hostLeaseTTL, func() (bool, time.Duration, error) {
-		return rl.op.targetRevision(r).Value.Release.Started(), 0, nil
+		return rl.op.targetRevision(r).Value.Release.Started() || rl.op.clusterState().PauseReason(slot.Host) != "", 0, nil
 	})
 	if errors.Is(err, errWaitTimeout) {
 		return newFailure(service.FailureHostUnreachable, "host %s did not start the release command", slot.Host)
@@ -159,6 +162,8 @@ func (rl *releaser) stop(ctx context.Context, revision string) error {
 	case run.State == service.ReleaseRunning:
 		if run.State, run.Failure = service.ReleaseStopping, "its result is unknown, because the host has no record of it"; s.ReleaseCancelled(rev.Value) {
 			run.Failure = "it was stopped by an operator"
+		} else if w := rev.Value.ReleasePodWait(cs); w.Blocked() {
+			run.Failure, run.Wait = w.Text, w.Reason
 		}
 		if err := rl.op.commit(ctx, putRevision(rev)); err != nil {
 			return err

@@ -96,9 +96,6 @@ func (r *recovery) releaseRestoredRoutes(ctx context.Context) {
 // runs, unless alerts already has one because a gateway routes to it.
 func (r *recovery) addOrphanAlerts(alerts alert.List) alert.List {
 	w := r.cluster.clusterState()
-	if w.LostPeriod.To == "" {
-		return alerts
-	}
 	for _, name := range r.cluster.tracker.index.serviceNames() {
 		s := r.cache.snapshot(name)
 		if s.Desired.Exists() || slices.ContainsFunc(alerts, func(a alert.Alert) bool {
@@ -106,8 +103,8 @@ func (r *recovery) addOrphanAlerts(alerts alert.List) alert.List {
 		}) {
 			continue
 		}
-		if slices.ContainsFunc(w.InstancesOf(name), func(i fleet.Instance) bool { return s.Restoration().Orphaned(i, w) }) {
-			alerts.Add(ReasonOrphanedService, "The service or pool {service} was created after the restored backup, so it is not in the store. "+
+		if slices.ContainsFunc(w.InstancesOf(name), func(i fleet.Instance) bool { return s.Restoration().Orphaned(i, w) && !i.Displaced() }) {
+			alerts.Add(ReasonOrphanedService, "The service or pool {service} is not in the store, which was restored or replaced. "+
 				"It keeps running, but is not managed and leases no tasks. Deploy it again, or run `fairlead delete {service}`.", name)
 		}
 	}

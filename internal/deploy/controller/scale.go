@@ -110,6 +110,11 @@ func (sc *scaleSaga) awaitReady(ctx context.Context, r *saga.Run) error {
 		if err := sc.op.awaitFirstReports(ctx, r, rev.Value.Slots); err != nil {
 			return err
 		}
+		if len(rev.Value.Slots) > 0 { // only its runtime's report shows which are missing
+			if err := sc.op.awaitRuntime(ctx, r, rev.Value); err != nil {
+				return err
+			}
+		}
 		w := sc.op.clusterState()
 		if err := sc.starter.pullAndAssign(ctx, r, rev.Value, rev.Value.In(w).MissingSlots()); err != nil {
 			return err

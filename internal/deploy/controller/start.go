@@ -14,6 +14,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/base/retry"
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
 )
 
 // starter sends hosts the commands that prepare and start instances.
@@ -26,13 +27,14 @@ type starter struct {
 }
 
 // send runs an idempotent command on a host. It retries transient errors for up to hostRetryTimeout.
-// Outside a saga run (r is nil), it tries only once. The caller must cancel ctx if r is interrupted.
+// Outside a saga run (r is nil), and for a runtime (see [operation.onRuntime]), it tries only once. The caller must
+// cancel ctx if r is interrupted.
 func (st *starter) send(ctx context.Context, r *saga.Run, host string, attemptTimeout time.Duration, command func(context.Context) error) error {
 	var deadline time.Time
 	var delay time.Duration
 	for {
 		err := withTimeout(ctx, attemptTimeout, command)
-		if r == nil || !isRetryable(err) || ctx.Err() != nil {
+		if r == nil || !isRetryable(err) || ctx.Err() != nil || st.op.clusterState().Hosts[host].Kubernetes {
 			return err
 		}
 		if deadline.IsZero() {
@@ -82,6 +84,14 @@ func sendEach[T any](ctx context.Context, op *operation, r *saga.Run, items []T,
 	return cmp.Or(interrupted, err)
 }
 
+// sendFor is like sendEach for commands that concern rev. It pauses while rev's runtime is unavailable.
+func sendFor[T any](ctx context.Context, op *operation, r *saga.Run, rev service.Revision, items []T, send func(context.Context, T) error) error {
+	if len(items) == 0 {
+		return nil
+	}
+	return op.onRuntime(ctx, r, rev, func() error { return sendEach(ctx, op, r, items, send) })
+}
+
 // prepare has each of the revision's hosts fetch the artifact and check the command. It fails if the
 // revision's volumes are in use, so that no predecessor is stopped in vain.
 func (st *starter) prepare(ctx context.Context, r *saga.Run, rev service.Revision) error {
@@ -92,14 +102,16 @@ func (st *starter) prepare(ctx context.Context, r *saga.Run, rev service.Revisio
 	if needsPull(rev.Template) {
 		timeout = pullTimeout
 	}
-	return sendEach(ctx, st.op, r, distinctHosts(rev.Slots), func(ctx context.Context, host string) error {
+	return sendFor(ctx, st.op, r, rev, distinctHosts(rev.Slots), func(ctx context.Context, host string) error {
 		err := st.send(ctx, r, host, timeout, func(ctx context.Context) error {
 			return st.op.hosts.Prepare(ctx, st.op.leadership.Epoch(), host, rev.Name, rev.Template)
 		})
 		if err != nil && ctx.Err() == nil && !errors.Is(err, errcode.Exhausted) && st.op.clusterState().Hosts[host].Reachable() {
 			st.op.cluster.failures.Fail(rev, host, "the program cannot be installed", time.Now())
 		}
-		if errors.Is(err, errcode.Invalid) {
+		if errors.Is(err, errcode.Invalid) && rev.Template.KubernetesRuntime() != "" {
+			return newFailure(saga.Code(fleet.WaitAdmission), "cannot run on runtime %s: %v", host, err)
+		} else if errors.Is(err, errcode.Invalid) {
 			return newFailure(service.FailureCannotStart, "cannot start the program on host %s: %v", host, err)
 		}
 		if errors.Is(err, errcode.Exhausted) {
@@ -113,7 +125,9 @@ func (st *starter) prepare(ctx context.Context, r *saga.Run, rev service.Revisio
 }
 
 // needsPull reports whether hosts must download an image or a source directory, which can be slow.
-func needsPull(t service.Template) bool { return t.IsContainer() || t.Source != "" }
+func needsPull(t service.Template) bool {
+	return (t.IsContainer() || t.Source != "") && t.KubernetesRuntime() == ""
+}
 
 func distinctHosts(slots []service.Slot) (hosts []string) {
 	seen := map[string]bool{}
@@ -223,12 +237,15 @@ func (st *starter) sendAssignments(ctx context.Context, r *saga.Run, rev service
 	if rev.Template.HasPort() {
 		hostNames = st.op.snapshot().ProbeHostNames()
 	}
-	return sendEach(ctx, st.op, r, slots, func(ctx context.Context, s service.Slot) error {
+	return sendFor(ctx, st.op, r, rev, slots, func(ctx context.Context, s service.Slot) error {
 		if err := st.awaitVolumes(ctx, rev.Template, s.Host); err != nil {
 			return err
 		}
 		a := rev.Assignment(s.ID, st.op.minReady)
 		a.ProbeHostNames, a.Sleep = hostNames, sleep
+		if rev.Template.KubernetesRuntime() != "" {
+			a.Budget = st.op.cache.policy(rev.Service).Value.DisruptionBudget
+		}
 		if edit != nil {
 			edit(&a)
 		}

@@ -232,7 +232,7 @@ func (st *stopper) forgetStopsOnLostHosts(rev service.Revision) service.Revision
 	rev.Leaving = slices.DeleteFunc(slices.Clone(rev.Leaving), func(s service.Slot) bool {
 		h, known := hosts[s.Host]
 		lost := !h.Connected && h.SinceLastSeen >= hostLeaseTTL || !known && time.Since(st.op.cluster.termStart) >= hostLeaseTTL
-		if lost {
+		if lost = lost && !h.Kubernetes; lost { // nothing else would delete its pods
 			st.op.timers.endStrayGrace(s.ID, rev.UID)
 		}
 		return lost
@@ -413,7 +413,7 @@ func (st *stopper) awaitPredecessorExit(ctx context.Context, r *saga.Run, rev se
 	limit := st.stopTimeout("")
 	var left []fleet.Instance
 	var lastStop time.Time
-	err := st.op.await(ctx, r, limit, func() (bool, time.Duration, error) {
+	err := st.op.awaitPods(ctx, r, rev.Name, limit, func() (bool, time.Duration, error) {
 		w := st.op.clusterState()
 		if left = slices.DeleteFunc(rev.In(w).Predecessors(), isSpared); len(left) == 0 {
 			return true, 0, nil
@@ -428,6 +428,8 @@ func (st *stopper) awaitPredecessorExit(ctx context.Context, r *saga.Run, rev se
 		}
 		lastStop = time.Now()
 		return false, 0, st.stopStrays(ctx)
+	}, func() (string, service.PodWait) {
+		return st.op.clusterState().PauseReason(left[0].Host), service.PodWait{}
 	})
 	if errors.Is(err, errWaitTimeout) {
 		return fmt.Errorf("instance %s on host %s did not stop within %s", left[0].Slot, left[0].Host, limit)

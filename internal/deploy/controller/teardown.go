@@ -101,7 +101,7 @@ func (t *teardownSaga) stopAll(ctx context.Context, r *saga.Run) error {
 // may still route to them after reportTimeout, they keep running, and so does their alert.
 func (t *teardownSaga) stopOrphans(ctx context.Context, r *saga.Run) (n int, err error) {
 	w := t.op.clusterState()
-	if !slices.ContainsFunc(w.InstancesOf(t.op.service), func(i fleet.Instance) bool { return w.LostPeriod.Created(i.RevisionUID) }) {
+	if !slices.ContainsFunc(w.InstancesOf(t.op.service), func(i fleet.Instance) bool { return t.op.snapshot().Restoration().Unknown(i, w) }) {
 		return 0, nil
 	}
 	err = t.op.await(ctx, r, reportTimeout, func() (bool, time.Duration, error) {
@@ -118,7 +118,9 @@ func (t *teardownSaga) stopOrphans(ctx context.Context, r *saga.Run) (n int, err
 func (t *teardownSaga) awaitNone(ctx context.Context, r *saga.Run, timeout time.Duration, match func(fleet.Instance) bool) error {
 	return t.op.await(ctx, r, timeout, func() (bool, time.Duration, error) {
 		w := t.op.clusterState()
-		remains := func(i fleet.Instance) bool { return w.Hosts[i.Host].Connected && match(i) }
+		remains := func(i fleet.Instance) bool {
+			return w.Hosts[i.Host].Connected && match(i) && (!t.op.snapshot().Lingers(i) || w.PauseReason(i.Host) != "")
+		}
 		return !slices.ContainsFunc(w.InstancesOf(t.op.service), remains), 0, nil
 	})
 }

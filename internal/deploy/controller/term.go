@@ -39,6 +39,7 @@ type shared struct {
 	timers                   *timers
 	pools                    *poolAnalyzer
 	stops                    sync.Map // service.PendingStop by stopKey, for status output
+	budgets                  sync.Map // the budgetState that was last assigned, by service
 	running                  sync.WaitGroup
 	hosts                    Hosts
 	gateways                 Gateways

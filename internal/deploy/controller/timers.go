@@ -81,6 +81,13 @@ func (t *timers) retryDue(r saga.Record, generation int32, unreachable int) bool
 	return !time.Now().Before(w.backoffEnd)
 }
 
+// postpone makes a suspended saga due after the delay.
+func (t *timers) postpone(r saga.Record, delay time.Duration) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.retries[r.ID] = retryTimer{attempt: r.Attempt, storedRetryAt: r.RetryAt, backoffEnd: time.Now().Add(delay)}
+}
+
 // retryTime returns when the saga will be retried, or zero if no retry is scheduled.
 func (t *timers) retryTime(sagaID string) time.Time {
 	t.mu.Lock()

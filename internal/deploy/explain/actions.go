@@ -37,7 +37,9 @@ func (e *explainer) actions() (out alert.List) {
 	if release, failed := e.stored.Operations().FailedRelease(); failed {
 		out.Add("ReleaseFailed", service.FailedReleaseHint("{service}", release.Code), name)
 	}
-	if e.busy && r.FailedStep == "ready" {
+	if advice := service.PodAdvice(r.Code); advice != "" {
+		out.Add(alert.Reason(r.Code), advice)
+	} else if e.busy && r.FailedStep == "ready" {
 		out.Add("NotReady", "The instances did not become ready. Run `fairlead logs {service}`.", name)
 	}
 	for _, g := range e.cluster.Gateways {

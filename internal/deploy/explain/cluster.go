@@ -139,6 +139,7 @@ func (e *explainer) describeSlot(r service.Revision, slot service.Slot, leaving 
 	for _, i := range r.Processes(slot.ID, e.cluster) {
 		out = append(out, line(i.Host, e.cluster.ProcessState(i, e.Verdicts[i.ID])).
 			AppendIf(i.Pid != 0, ", pid {pid}", i.Pid).
+			AppendIf(i.Pod != "", ", pod {pod}", i.Pod).AppendIf(i.Node != "", " on node {node}", i.Node).
 			AppendIf(i.Restarts > 0, ", restarts {restarts}", i.Restarts).
 			AppendIf(i.Detail != "" && i.Detail != i.ExitStatus, ", {detail}", i.Detail).
 			AppendIf(i.ExitStatus != "", " ({exit_status})", i.ExitStatus).

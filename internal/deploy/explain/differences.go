@@ -124,12 +124,18 @@ func (e *explainer) explainInstanceProblems(r service.Revision) (out alert.List)
 		out = append(out, e.liveCountLine(reason, r).Append(" "+template, values...))
 	}
 	blocked := cmp.Or(e.cluster.CheckCapacity(), e.stored.Scaling().Shortage(e.cluster))
+	if r.Template.KubernetesRuntime() != "" {
+		draining = -1 // its instances stay
+	}
+	delay := cmp.Or(e.cluster.PauseReason(r.Template.KubernetesRuntime()), r.In(e.cluster).PodWait(r.Slots, 0).Text)
 	switch gone, lost := r.SlotsOnLostHosts(e.cluster), r.In(e.cluster).MissingSlots(); {
 	case draining >= 0 && blocked != nil:
 		short("DrainBlocked", "Cannot move instances off host {host}: {error}.", r.Slots[draining].Host, blocked)
 	case draining >= 0:
 		short("HostDraining", "Instances on host {host} stop when their replacements are live.", r.Slots[draining].Host)
 	case e.countLiveSlots(r) == len(r.Slots):
+	case delay != "":
+		short("AwaitingPods", "Cause: {cause}.", delay)
 	case !e.stored.Catalog.Value.Serves(r.Name):
 		if slices.ContainsFunc(e.openSagas, func(o saga.Record) bool { return o.Subject == r.Name }) {
 			short("InstancesStarting", "It receives no traffic until all are live.")

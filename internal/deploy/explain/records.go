@@ -125,7 +125,7 @@ func (e *explainer) sagaStepLines(r saga.Record) (out alert.List) {
 	out = append(out, describeSagaState(r).
 		AppendIf(r.Error != "" && !e.isRollbackMessage(r.Error), " Error: {error}.", strings.TrimSuffix(r.Error, ".")))
 	for _, s := range r.Steps {
-		if s.State == "running" && s.Text == "" && r.PauseReason == "" {
+		if s.Text = cmp.Or(s.Waiting, s.Text); s.State == "running" && s.Text == "" && r.PauseReason == "" {
 			s.Text = e.stepActivity(s.Name)
 		}
 		if s.State != "" {
@@ -143,7 +143,8 @@ func (e *explainer) sagaStepLines(r saga.Record) (out alert.List) {
 
 // stepActivity describes what a running step is doing, or returns "" if its name is enough.
 func (e *explainer) stepActivity(step string) string {
-	if err := e.cluster.CheckCapacity(); err != nil && e.IsLeader && (step == "install" || step == "place") {
+	onHosts := e.stored.Desired.Value.Template.KubernetesRuntime() == ""
+	if err := e.cluster.CheckCapacity(); err != nil && e.IsLeader && onHosts && (step == "install" || step == "place") {
 		return "waiting because " + err.Error()
 	}
 	const acks, ready = "waiting for gateways to apply the route change", "waiting for instances to become ready"
@@ -158,6 +159,8 @@ func describeSagaState(r saga.Record) alert.Alert {
 	switch {
 	case r.PauseReason != "":
 		return state("OperationPaused", "is on hold: {cause}.", r.PauseReason)
+	case r.WaitingFor() != "":
+		return state("OperationWaiting", "is at step {step}: {cause}.", r.CurrentStep(), strings.TrimSuffix(r.WaitingFor(), "."))
 	case r.State == saga.Failed:
 		return state("OperationFailed", "failed at step {step} ({code}) and will not be retried.", r.FailedStep, r.Code)
 	case r.State == saga.Waiting:

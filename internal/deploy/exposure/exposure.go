@@ -95,6 +95,9 @@ func (ix *Index) Delete(kind, name string) {
 // Exposure returns a service's exposure. The value of a corrupt record is zero.
 func (ix *Index) Exposure(name string) service.Doc[policy.Exposure] { return ix.exposures[name].Doc }
 
+// Policy returns a service's policy. The value of a corrupt record is zero.
+func (ix *Index) Policy(name string) service.Doc[policy.Policy] { return ix.policies[name].Doc }
+
 // ListsSources reports whether a service lists its sources. Gateways then serve it only if it is exposed, so
 // that a deploy cannot make its other instances public.
 func (ix *Index) ListsSources(name string) bool { return ix.sources[name].Exists() }

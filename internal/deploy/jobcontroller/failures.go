@@ -1,12 +1,16 @@
 package jobcontroller
 
 import (
+	"cmp"
 	"errors"
 	"maps"
 	"slices"
+	"strings"
+	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 	"github.com/fairlead-platform/fairlead/internal/deploy/job"
+	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/deploy/taskqueue"
 	"github.com/fairlead-platform/fairlead/internal/schema/alert"
@@ -104,6 +108,28 @@ func (m *workerManager) volumeFailure(r job.Run) (cause alert.Alert, failed bool
 	return alert.Alert{}, false
 }
 
+// podConditions returns what keeps the runtime h from starting r's tasks. It sets podFailure once all of r's pods have
+// had an obstacle for too long that room in the cluster would not remove.
+func (m *workerManager) podConditions(r job.Run, h fleet.HostState) (conditions alert.List) {
+	since, hopeless := cmp.Or(m.blockedSince, time.Now()), true
+	if m.blockedSince = (time.Time{}); h.PauseReason() != "" {
+		return alert.List{alert.New("RuntimePaused", "The run is {cause}.", h.PauseReason())}
+	}
+	for _, i := range h.Tasks {
+		if w := r.Spec.Template.WaitOf(*i); i.RevisionUID == r.UID {
+			if hopeless = hopeless && w.Blocked() && !w.Expected && w.Reason != fleet.WaitQuota; w.Blocked() && conditions == nil {
+				conditions.Add(alert.Reason(w.Reason), "A task cannot start: {error}. "+service.PodAdvice(saga.Code(w.Reason)), strings.TrimSuffix(w.Text, "."))
+			}
+		}
+	}
+	if hopeless && conditions != nil {
+		if m.blockedSince = since; time.Since(since) >= r.Spec.Template.EffectiveReadyTimeout() {
+			m.podFailure = conditions[0]
+		}
+	}
+	return conditions
+}
+
 // startFailure reports whether a host has found that the run's template cannot work, and no other host is
 // worth trying.
 func (m *workerManager) startFailure(r job.Run) (cause alert.Alert, failed bool) {
@@ -117,5 +143,5 @@ func (m *workerManager) startFailure(r job.Run) (cause alert.Alert, failed bool)
 			return alert.New("CannotStart", "Tasks cannot start on host {host}: {error}", name, c.prepareErr), true
 		}
 	}
-	return alert.Alert{}, false
+	return m.podFailure, m.podFailure.Reason != ""
 }

@@ -141,6 +141,9 @@ func (t *term) stopStrays(ctx context.Context) {
 			if t.noteOrphan(i.Service, i.Revision, i.RevisionUID) || r.Suspended && r.UID == i.RevisionUID {
 				continue // it was started after the restored backup, and may finish
 			}
+			if h.Kubernetes && r.UID != i.RevisionUID {
+				continue // a runtime is never lost, so the store has been replaced
+			}
 			_, assigned := r.Workers.Find(i.Slot)
 			if assigned || !h.Reachable() || i.State == fleet.InstanceDraining || t.index.get(i.Service).check() != nil {
 				continue

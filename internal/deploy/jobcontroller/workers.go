@@ -24,7 +24,9 @@ type workerManager struct {
 
 	// These are used only by maintain.
 	checkedAt      time.Time
-	checkedVersion uint64 // of the run's record
+	checkedVersion uint64    // of the run's record
+	blockedSince   time.Time // since when none of the run's pods can start; see podConditions
+	podFailure     alert.Alert
 
 	mu    sync.Mutex
 	hosts map[string]*hostCommands
@@ -164,8 +166,14 @@ func (m *workerManager) sendCommands(r job.Run, hosts map[string]fleet.HostState
 		if len(slots)+len(leaving) == 0 {
 			continue
 		}
+		if h.Kubernetes = r.Spec.Template.KubernetesRuntime() != ""; h.Kubernetes { // this leader may not have seen it
+			h.Name = name
+			conditions = append(conditions, m.podConditions(r, h)...)
+		}
 		if !h.Reachable() || !h.Reported {
-			conditions.Add("HostUnreachable", "Host {host} is unreachable. Its tasks keep running, and are given up if the host is lost.", name)
+			if !h.Kubernetes {
+				conditions.Add("HostUnreachable", "Host {host} is unreachable. Its tasks keep running, and are given up if the host is lost.", name)
+			}
 			continue
 		}
 		c := m.hosts[name]
@@ -179,9 +187,9 @@ func (m *workerManager) sendCommands(r job.Run, hosts map[string]fleet.HostState
 		if c.connection != h.FullReports || time.Since(c.clearedAt) >= reassignInterval {
 			c.assigned, c.connection, c.clearedAt = map[string]bool{}, h.FullReports, time.Now()
 		}
-		if err := errors.Join(c.prepareErr, c.err); err != nil {
+		if err := errors.Join(c.prepareErr, c.err); err != nil && h.PausedReason == "" {
 			conditions.Add("HostCommandFailed", "Retrying on host {host}: {error}", name, err)
-		} else if c.preparing {
+		} else if c.preparing && !h.Kubernetes {
 			conditions.Add("Preparing", "Host {host} is downloading the program.", name)
 		}
 		if !c.prepared && !c.preparing && len(slots) > 0 {

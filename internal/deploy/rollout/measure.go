@@ -56,6 +56,8 @@ func (j *judge) compare(round any) {
 	disconnectedFor, _ := j.observer.Progress(j.s.Service, j.Revision+" contact", fmt.Sprint(rev.UID, disconnected), 0)
 	outage := disconnected && disconnectedFor < gatewayNoticeTime ||
 		tenthOn(func(host string) bool { return !j.cs.Hosts[host].Reachable() && j.cs.ReachableOnlyVia(host) == "" })
+	disrupted := len(slices.DeleteFunc(slices.Clone(rev.Slots), func(s service.Slot) bool { return !rev.In(j.cs).Disrupted(s) }))
+	outage = outage || disrupted > 0 && 10*disrupted >= len(rev.Slots) // a lost node is like a lost host
 	key := canary.Key{Service: j.s.Service, Revision: j.Revision, Baseline: j.Baseline, Round: fmt.Sprint(rev.UID, " ", round, " ", outage)}
 	j.Analysis = j.observer.Compare(key, j.options())
 	regressedFor, _ := j.observer.Progress(j.s.Service, j.Revision+" regression", key.Round+string(j.Analysis.Regression), 0)
@@ -274,7 +276,8 @@ func isDown(s *service.Snapshot, r service.Revision, cs *service.ClusterState) b
 // the revision last connected, because it may have rebooted.
 func Overdue(s *service.Snapshot, revision string, cs *service.ClusterState, o Observer) bool {
 	r := s.Revision(revision).Value
-	down := s.Catalog.Value.Serves(revision) && !s.Routes.Value.Queueing() && isDown(s, r, cs)
+	down := s.Catalog.Value.Serves(revision) && !s.Routes.Value.Queueing() && isDown(s, r, cs) &&
+		cs.PauseReason(r.Template.KubernetesRuntime()) == "" && !r.In(cs).PodWait(r.Slots, 0).Expected
 	elapsed, _ := o.Progress(s.Service, revision+" down", fmt.Sprint(r.UID, down), 0)
 	timeout := r.Template.EffectiveReadyTimeout()
 	return down && elapsed > timeout && !slices.ContainsFunc(r.Slots, func(slot service.Slot) bool {

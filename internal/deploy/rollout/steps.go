@@ -50,6 +50,10 @@ func (j *judge) progress() service.Rollout {
 	if reason, cause := j.failure(); guarded && reason != "" {
 		return j.rollBack(reason, cause)
 	}
+	if reason := j.cs.PauseReason(j.revision(j.Revision).Template.KubernetesRuntime()); reason != "" {
+		j.observer.Progress(j.s.Service, j.Revision, "paused", 0) // the step begins again afterwards
+		return j.explain(service.ReasonShifting, "%s has %d%% of the traffic, and is %s.", j.Revision, serving, reason)
+	}
 	if j.Percent < 100 && !d.Paused && j.baselineCrashes.dead && j.crashes.healthy > 0 && !j.crashes.looping() {
 		j.Strategy.MaxSurge, j.Step, j.Percent = "", len(st.Canary), 100
 		return j.explain(service.ReasonShifting, "%s has no working instance, so %s gets all traffic without further steps.", j.Baseline, j.Revision)

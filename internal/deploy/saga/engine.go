@@ -151,7 +151,7 @@ func (e *Engine) runStep(ctx context.Context, d Definition, r *Run) error {
 func (r *Run) completeStep(e *Engine) {
 	rec, now := &r.Record, e.Now()
 	s := &rec.Steps[r.step]
-	s.State, s.Took = stepDone, now.Sub(s.Started)
+	s.State, s.Took, s.Waiting = stepDone, now.Sub(s.Started), ""
 	if r.step+1 < len(rec.Steps) {
 		e.markStepRunning(&rec.Steps[r.step+1])
 		return
@@ -284,9 +284,27 @@ func (r *Run) Checkpoint(ctx context.Context, writes ...any) error {
 
 // Suspend records that the current step waits for what text describes. The step must return the result, which
 // ends the run without undoing anything. The step runs again when the saga is next driven.
-func (r *Run) Suspend(ctx context.Context, text string) error {
-	unchanged := r.version > 0 && r.version == r.suspendedVersion && r.Record.Steps[r.step].Text == text && len(r.staged) == 0
-	r.Record.Suspended, r.Record.Steps[r.step].Text = true, text
+func (r *Run) Suspend(ctx context.Context, text string) error { return r.suspend(ctx, text, "") }
+
+// SuspendWaiting is like Suspend, but sets [Step.Waiting].
+func (r *Run) SuspendWaiting(ctx context.Context, text string) error {
+	r.Record.Backoff = 0 // a new leader would let it pass first
+	return r.suspend(ctx, r.Record.Steps[r.step].Text, text)
+}
+
+// SetWaiting saves [Step.Waiting], if it has changed.
+func (r *Run) SetWaiting(ctx context.Context, text string) error {
+	if r.Record.Steps[r.step].Waiting == text {
+		return nil
+	}
+	r.Record.Steps[r.step].Waiting = text
+	return r.Checkpoint(ctx)
+}
+
+func (r *Run) suspend(ctx context.Context, text, waiting string) error {
+	s := &r.Record.Steps[r.step]
+	unchanged := r.version > 0 && r.version == r.suspendedVersion && s.Text == text && s.Waiting == waiting && len(r.staged) == 0
+	r.Record.Suspended, s.Text, s.Waiting = true, text, waiting
 	if !unchanged {
 		if err := r.Checkpoint(ctx); err != nil {
 			r.Record.Suspended = false

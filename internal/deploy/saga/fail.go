@@ -71,7 +71,7 @@ func (r *Run) recordFailure(cause error) {
 	rec := &r.Record
 	rec.Error, rec.FailedStep, rec.LastLines = cause.Error(), rec.CurrentStep(), nil
 	if i := r.nextStep(); i < len(rec.Steps) {
-		rec.Steps[i].State, rec.Steps[i].Text = stepFailed, rec.Error
+		rec.Steps[i].State, rec.Steps[i].Text, rec.Steps[i].Waiting = stepFailed, rec.Error, ""
 	}
 	var f *Failure
 	switch {

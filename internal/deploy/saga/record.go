@@ -82,6 +82,8 @@ type Step struct {
 	Text    string        `json:"text,omitempty"`
 	Started time.Time     `json:"started,omitzero"`
 	Took    time.Duration `json:"took,omitempty"`
+	// Waiting says what a running step is waiting for, if that is out of Fairlead's hands.
+	Waiting string `json:"waiting,omitempty"`
 	// Details holds machine-readable results. Clones share the map, so it is never modified.
 	Details map[string]string `json:"details,omitempty"`
 }
@@ -114,6 +116,9 @@ func (r Record) Pending(name string) bool {
 	s := r.Step(name)
 	return s.Name != "" && s.State != stepDone
 }
+
+// WaitingFor returns [Step.Waiting] of the running step.
+func (r Record) WaitingFor() string { return r.Step(r.CurrentStep()).Waiting }
 
 // SuspendReason returns what a suspended saga waits for, or "".
 func (r Record) SuspendReason() string {

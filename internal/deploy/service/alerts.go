@@ -1,7 +1,10 @@
 package service
 
 import (
+	"strings"
+
 	"github.com/fairlead-platform/fairlead/internal/deploy/autoscale"
+	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/schema/alert"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
 	"github.com/fairlead-platform/fairlead/view"
@@ -9,6 +12,9 @@ import (
 
 // ReasonInstancesUnsupervised is the reason of the alert for a service with instances on unreachable hosts.
 const ReasonInstancesUnsupervised alert.Reason = "InstancesUnsupervised"
+
+// ReasonPodsPending is the reason of the alert for a deployed revision with pods that cannot start.
+const ReasonPodsPending alert.Reason = "PodsPending"
 
 // Alerts returns the service's alerts that need no verdicts from discovery.
 func (s *Snapshot) Alerts(cs *ClusterState) alert.List {
@@ -23,6 +29,12 @@ func (s *Snapshot) Alerts(cs *ClusterState) alert.List {
 	out := s.PoolAlerts(cs)
 	if !s.HandingOver() {
 		out = append(out, cs.ShortageAlerts(s.Service)...)
+	}
+	for _, r := range revisions {
+		if w := r.In(cs).PodWait(r.Slots, 0); w.Blocked() {
+			out.Add(ReasonPodsPending, "Kubernetes cannot start all instances of {revision}: {error}. "+PodAdvice(saga.Code(w.Reason)),
+				r.Name, strings.TrimSuffix(w.Text, "."))
+		}
 	}
 	if h.Unreachable > 0 {
 		out.Add(ReasonInstancesUnsupervised, "{unreachable} of {total} instances are on unreachable hosts. They may still be serving, "+

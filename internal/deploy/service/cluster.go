@@ -20,7 +20,7 @@ type ClusterState struct {
 	// Now is when the state was observed.
 	Now time.Time
 	// Hosts is keyed by host name. A host's list of instances and time since it was last seen may be a
-	// fraction of a second old.
+	// fraction of a second old. It has every Kubernetes runtime, even one that this leader has not seen.
 	Hosts map[string]fleet.HostState
 	// Expired is the set of hosts that count as lost because they are revoked or have long been
 	// unreachable. A host that a gateway can still reach does not time out.
@@ -31,6 +31,8 @@ type ClusterState struct {
 	Revoked map[string]bool
 	// MassOutage is set while so few hosts are reachable that none may receive new instances.
 	MassOutage bool
+	// OnlyRuntimes is set if the cluster has a Kubernetes runtime, and no ordinary host.
+	OnlyRuntimes bool
 	// HostsArriving is set while hosts may still be looking for a new leader.
 	HostsArriving bool
 	// Gateways lists the registered gateways, sorted by name.

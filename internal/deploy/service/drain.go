@@ -38,12 +38,15 @@ const maxListedHosts = 10
 // transient, or [ErrNoCapacity] with the hosts' reasons.
 func (f hostFilter) placementError(slotsByHost map[string]int) error {
 	cs := f.cluster
+	if f.template.KubernetesRuntime() != "" || cs.OnlyRuntimes {
+		return f.runtimeError()
+	}
 	if cs.MassOutage {
 		return ErrMassOutage
 	}
 	var reason []string
 	for _, name := range slices.Sorted(maps.Keys(cs.Hosts)) {
-		if h := cs.Hosts[name]; h.Reachable() && !h.Leaving {
+		if h := cs.Hosts[name]; h.Reachable() && !h.Leaving && !h.Kubernetes {
 			reason = append(reason, fmt.Sprintf("%s: %s", name, f.rejection(name, slotsByHost[name])))
 		}
 	}
@@ -56,10 +59,10 @@ func (f hostFilter) placementError(slotsByHost map[string]int) error {
 	return fmt.Errorf("%w (%s)", ErrNoCapacity, strings.Join(reason, "; "))
 }
 
-// CheckCapacity returns an error if no host accepts new instances.
+// CheckCapacity returns an error if no ordinary host accepts new instances.
 func (cs *ClusterState) CheckCapacity() error {
 	for name, h := range cs.Hosts {
-		if h.Reachable() && !cs.MassOutage && cs.UnschedulableReason(name) == "" {
+		if h.Reachable() && !h.Kubernetes && !cs.MassOutage && cs.UnschedulableReason(name) == "" {
 			return nil
 		}
 	}
@@ -73,7 +76,7 @@ func (r Revision) SlotsOnDrainingHosts(cs *ClusterState) []Slot {
 	out := filter(r.Slots, func(s Slot) bool {
 		return cs.DrainReason(s.Host) != "" && !cs.Lost(s.Host) && (!r.Exclusive() || cs.Hosts[s.Host].Reachable())
 	})
-	if len(out) == 0 || cs.CheckCapacity() != nil {
+	if len(out) == 0 || r.Template.KubernetesRuntime() != "" || cs.CheckCapacity() != nil {
 		return nil
 	}
 	return out
@@ -112,6 +115,9 @@ func (s Scaling) SlotsToAwait(r Revision, cs *ClusterState) []Slot {
 		return nil // a dead revision without a share must not hold up the others
 	}
 	staying, skip := r.SlotsStayingInPlace(cs), r.SlotsOnPartitionedHosts(cs)
+	if r.Template.KubernetesRuntime() != "" {
+		skip = nil // scaling pauses instead
+	}
 	losesCapacity := slices.ContainsFunc(r.slotsAwaitingReplacement(), func(slot Slot) bool {
 		return cs.Hosts[slot.Host].Reachable() && !r.In(cs).slotDown(slot)
 	})
@@ -151,6 +157,9 @@ func (cs *ClusterState) DrainStatus(host string) alert.Alert {
 	}
 	var counts []string
 	err := cs.CheckCapacity()
+	if h.Kubernetes {
+		err = errors.New("a runtime's workloads move only when they are deployed with another --runtime")
+	}
 	for _, name := range slices.Sorted(maps.Keys(running)) {
 		counts = append(counts, fmt.Sprintf("%s=%d", name, running[name]))
 		if err == nil {

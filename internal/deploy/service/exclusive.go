@@ -41,10 +41,13 @@ func (s *Snapshot) strayGracePeriod(i fleet.Instance, cs *ClusterState) time.Dur
 	switch primary := s.Revision(Primary(s.Catalog.Value.Traffic)).Value; {
 	case s.Restoration().startBlockedByRestore(primary, cs):
 		return 0 // requests are queued until the strays have stopped
-	case s.Desired.Value.Deleted && cs.LostPeriod.Created(i.RevisionUID):
+	case s.Desired.Value.Deleted && s.Restoration().Unknown(i, cs):
 		return 0 // it would count as orphaned once the deletion has finished
 	case i.State != fleet.InstanceDraining && (primary.Exclusive() || primary.Name == "" && s.Desired.Value.Template.Exclusive()):
 		return exclusiveStrayGracePeriod
+	case i.Displaced():
+		t := s.Revision(i.Revision).Value.Template
+		return StrayGracePeriod + t.ScaleDownDrainTime() + t.StopTime()
 	case i.State == fleet.InstanceDraining && s.Scaling().Autoscaled(): // it may have been scaled down
 		t := s.Revision(i.Revision).Value.Template
 		return max(StrayGracePeriod, t.ScaleDownDrainTime()+t.GracePeriodOrDefault())

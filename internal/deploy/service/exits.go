@@ -66,7 +66,7 @@ func latestProcess(list []fleet.Instance, host string) (last fleet.Instance, exi
 		last, ok = i, true
 	}
 	exits = last.Restarts
-	if last.State == fleet.InstanceExited {
+	if last.State == fleet.InstanceExited && !last.Displaced() {
 		exits++
 	}
 	return last, exits, ok

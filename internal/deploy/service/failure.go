@@ -1,6 +1,7 @@
 package service
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 
@@ -51,12 +52,12 @@ func IsReleaseFailure(code saga.Code) bool {
 	case FailureTasks, FailureDependency, FailureRelease:
 		return true
 	}
-	return false
+	return podAdvice[code] != ""
 }
 
 // FailedReleaseHint tells the operator what to do after the deployed program failed with code.
 func FailedReleaseHint(service string, code saga.Code) string {
-	check := "`fairlead logs " + service + "`"
+	check := cmp.Or(podAdvice[code], "`fairlead logs "+service+"`")
 	if code == FailureCannotStart { // nothing ran, so there are no logs
 		check = "the image or command, directory and user"
 	}

@@ -138,7 +138,7 @@ func (r Revision) SlotsOnLostHosts(cs *ClusterState) []Slot {
 		return nil
 	}
 	for _, h := range cs.Hosts {
-		if h.Reachable() {
+		if h.Reachable() && !h.Kubernetes {
 			return lost
 		}
 	}
@@ -186,7 +186,7 @@ func RevokedHostAdvice(host string) string {
 // or draining.
 func (r Revision) NextMove(cs *ClusterState) (from Slot, to fleet.Host, ok bool) {
 	unsettled := func(s Slot) bool { return !cs.Hosts[s.Host].Reachable() || cs.DrainReason(s.Host) != "" }
-	if r.Exclusive() || r.evenlySpread(cs) || slices.ContainsFunc(r.Slots, unsettled) {
+	if r.Exclusive() || r.Template.KubernetesRuntime() != "" || r.evenlySpread(cs) || slices.ContainsFunc(r.Slots, unsettled) {
 		return Slot{}, fleet.Host{}, false
 	}
 	surplus := surplusSlots(r.Slots, 1, nil)

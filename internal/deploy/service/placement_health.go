@@ -97,7 +97,7 @@ func (cs *ClusterState) UnhealthyHosts() map[string]string {
 		return healthyServices[name]
 	}
 	for host, h := range cs.Hosts {
-		if cs.Expired[host] || slices.ContainsFunc(h.Instances, func(i *fleet.Instance) bool { return healthy(*i) }) {
+		if cs.Expired[host] || h.Kubernetes || slices.ContainsFunc(h.Instances, func(i *fleet.Instance) bool { return healthy(*i) }) {
 			continue // that usually needs only one verdict
 		}
 		var services []string // of each ejected instance

@@ -27,6 +27,7 @@ const (
 	WorkEndRestart       = "end-restart"    // stop the extra processes of an interrupted restart
 	WorkReplaceLost      = "replace-lost"   // replace some of the instances on lost hosts
 	WorkMoveFailing      = "move-failing"   // replace instances that fail because of their host
+	WorkAssignBudget     = "assign-budget"  // give a Kubernetes runtime the current disruption budget
 	WorkMarkApplied      = "observe"        // mark the desired state as applied
 	WorkTrimHistory      = "trim"           // delete history beyond the retention limits
 	WorkDropRoutes       = "drop-routes"    // remove a deleted service's routes record
@@ -317,7 +318,7 @@ func (p planner) planDeploy() Work {
 // current generation.
 func (p planner) hasWaitingSaga(kind string) bool {
 	return slices.ContainsFunc(p.snapshot.Sagas, func(d Doc[saga.Record]) bool {
-		return d.Value.Kind == kind && d.Value.Open() && (d.Value.Generation >= p.snapshot.Desired.Value.Generation ||
+		return d.Value.Kind == kind && d.Value.Open() && (d.Value.Generation >= p.snapshot.Desired.Value.Generation || d.Value.Suspended ||
 			p.snapshot.Operations().PauseReason(d.Value) != "")
 	})
 }

@@ -51,6 +51,9 @@ func (t Template) checkReleaseProgram() error {
 
 // stillWaits reports whether a suspended saga has no reason to run yet.
 func (p planner) stillWaits(r saga.Record) bool {
+	if r.WaitingFor() != "" { // for a runtime, which only another try may show to be available
+		return !p.cluster.RetryDue(r)
+	}
 	if r.CurrentStep() == StepRelease { // it also runs to update its text
 		return p.snapshot.ReleaseWait(p.snapshot.Revision(r.Subject).Value, p.cluster) == r.Step(StepRelease).Text
 	}

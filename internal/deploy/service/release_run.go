@@ -48,6 +48,8 @@ type ReleaseRun struct {
 	// Failure says why it failed, or why it is being stopped.
 	Failure   string   `json:"failure,omitempty"`
 	LastLines []string `json:"lastLines,omitempty"`
+	// Wait is set if it was stopped because its pod could not start.
+	Wait fleet.WaitReason `json:"wait,omitempty"`
 }
 
 // Started reports whether the command's host was allowed to start it.
@@ -123,7 +125,7 @@ func (r Revision) ReleaseText() string {
 // ReleaseFailure returns the error of r's failed release command.
 func (r Revision) ReleaseFailure() error {
 	return &saga.Failure{
-		Code: FailureReleaseCommand, LastLines: r.Release.LastLines,
+		Code: cmp.Or(saga.Code(r.Release.Wait), FailureReleaseCommand), LastLines: r.Release.LastLines,
 		Reason: fmt.Sprintf("the release command failed: %s (%s)", r.Release.Failure, r.ReleaseText()),
 	}
 }
@@ -168,6 +170,8 @@ func (s *Snapshot) ReleaseWait(r Revision, cs *ClusterState) string {
 		}
 		if cs.Lost(running.Release.Slot.Host) {
 			text += "; " + running.lostReleaseAdvice()
+		} else if delay := cmp.Or(cs.PauseReason(running.Release.Slot.Host), running.ReleasePodWait(cs).Text); delay != "" {
+			text += "; " + delay
 		}
 		return text
 	}
@@ -181,6 +185,16 @@ func (s *Snapshot) ReleaseWait(r Revision, cs *ClusterState) string {
 		}
 	}
 	return ""
+}
+
+// ReleasePodWait returns the obstacle, if any, that keeps the pod of r's release command from starting.
+func (r Revision) ReleasePodWait(cs *ClusterState) PodWait {
+	for _, i := range cs.LatestReport(r.Release.Slot.Host).Tasks {
+		if w := r.Template.WaitOf(*i); i.Slot == r.Release.Slot.ID && w.Blocked() {
+			return w
+		}
+	}
+	return PodWait{}
 }
 
 func (r Revision) lostReleaseAdvice() string {
@@ -212,6 +226,10 @@ func (p planner) planStopRelease() Work {
 	due := cs.Hosts[run.Slot.Host].Reachable()
 	if run.State == ReleaseRunning {
 		due = p.snapshot.ReleaseCancelled(r) || cs.Now.Sub(run.StartedAt) >= releaseLaunchTimeout && run.Absent(cs)
+		if w := r.ReleasePodWait(cs); w.Blocked() && cs.PauseReason(run.Slot.Host) == "" {
+			blocked := cs.StrayDuration(SlotKey(run.Slot.ID+string(w.Reason), r.UID))
+			due = due || blocked >= r.Template.EffectiveReadyTimeout() && (!w.Expected || blocked >= MaxPodDelay)
+		}
 	}
 	switch {
 	case due, run.HostGone(cs):

@@ -205,7 +205,7 @@ func (p planner) planRepairSlots() Work {
 		if p.snapshot.Restoration().UsesOldVolume(r.Value.Name, p.cluster) || p.snapshot.Restoration().startBlockedByRestore(r.Value, p.cluster) {
 			continue
 		}
-		if p.cluster.RecentlyScaled(r.Value.Name) {
+		if p.cluster.RecentlyScaled(r.Value.Name) || p.cluster.PauseReason(r.Value.Template.KubernetesRuntime()) != "" {
 			continue
 		}
 		if lost := r.Value.In(p.cluster).MissingSlots(); len(lost) > 0 {

@@ -37,7 +37,13 @@ func (s *Snapshot) Restoration() Restoration { return Restoration{s} }
 // Orphaned reports whether instance i belongs to a workload that the store lacks only because it was
 // created after the restored backup. Such an instance runs until an operator decides otherwise.
 func (s Restoration) Orphaned(i fleet.Instance, cs *ClusterState) bool {
-	return !s.Desired.Exists() && !i.Ended() && cs.LostPeriod.Created(i.RevisionUID)
+	return !s.Desired.Exists() && !i.Ended() && s.Unknown(i, cs)
+}
+
+// Unknown reports whether the store may have lost the record of i's revision. That is so for every pod without one,
+// even in an empty store, because a deletion ends only once the runtime has accepted it.
+func (s Restoration) Unknown(i fleet.Instance, cs *ClusterState) bool {
+	return cs.LostPeriod.Created(i.RevisionUID) || cs.Hosts[i.Host].Kubernetes && !s.Revision(i.Revision).Value.Owns(i)
 }
 
 // ObsoleteSlot reports whether a host that has just started must give up a slot from its disk. i has
@@ -72,7 +78,7 @@ func (s Restoration) unroutedInstances(cs *ClusterState) []fleet.Instance {
 	slots := s.SlotFinder()
 	return filter(cs.InstancesOf(s.Service), func(i fleet.Instance) bool {
 		routed := RoutesTo(s.Routes.Value.Current, i.Revision) && slots.HasSlot(i)
-		return !routed && i.State != fleet.InstanceExited && !cs.IsRetired(i.Host)
+		return !routed && i.State != fleet.InstanceExited && !s.Lingers(i) && !cs.IsRetired(i.Host)
 	})
 }
 

@@ -368,7 +368,7 @@ func (s Releases) awaitsExit(cs *ClusterState) bool {
 	}
 	slots := s.SlotFinder()
 	return slices.ContainsFunc(cs.InstancesOf(s.Service), func(i fleet.Instance) bool {
-		return i.State != fleet.InstanceExited && !slots.HasSlot(i) && cs.Hosts[i.Host].Connected &&
+		return i.State != fleet.InstanceExited && !slots.HasSlot(i) && !s.Lingers(i) && cs.Hosts[i.Host].Connected &&
 			cs.StrayDuration(SlotKey(i.Slot, i.RevisionUID)) < s.Revision(i.Revision).Value.Template.StopTime()+StrayGracePeriod
 	})
 }

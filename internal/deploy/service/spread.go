@@ -109,7 +109,7 @@ func newPlacer(r Revision, cs *ClusterState) *placer {
 	assigned := cs.AssignedSlots()
 	ranks := make([]hostRank, 0, len(cs.Hosts))
 	for name, h := range cs.Hosts {
-		if h.Reachable() && !cs.MassOutage && p.filter.rejection(name, hosts[name]) == "" {
+		if (h.Reachable() && !cs.MassOutage || h.Kubernetes && !cs.Lost(name)) && p.filter.rejection(name, hosts[name]) == "" {
 			load := max(len(h.Instances)+len(h.Tasks), assigned[name])
 			ranks = append(ranks, hostRank{name: name, zone: h.Zone, penalty: p.filter.penalty(name), slots: hosts[name], tieBreak: load})
 		}

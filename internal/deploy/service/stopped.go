@@ -82,6 +82,6 @@ func (d Desired) StoppedNotice() (out alert.List) {
 func (s *Snapshot) HasExitingProcess(cs *ClusterState) bool {
 	slots := s.SlotFinder()
 	return slices.ContainsFunc(cs.InstancesOf(s.Service), func(i fleet.Instance) bool {
-		return i.State.HasProcess() && !slots.IsCurrent(i) && cs.Hosts[i.Host].Connected
+		return i.State.HasProcess() && !slots.IsCurrent(i) && !s.Lingers(i) && cs.Hosts[i.Host].Connected
 	})
 }

@@ -319,7 +319,12 @@ func (t Template) GracePeriodOrDefault() time.Duration {
 }
 
 // StopTime returns the longest time that an instance may take to drain and then exit.
-func (t Template) StopTime() time.Duration { return t.DrainTime() + t.GracePeriodOrDefault() }
+func (t Template) StopTime() time.Duration {
+	if t.KubernetesRuntime() != "" { // a pod is then held for up to the drain time
+		return 2*t.DrainTime() + t.GracePeriodOrDefault()
+	}
+	return t.DrainTime() + t.GracePeriodOrDefault()
+}
 
 // ScaleDownDrainTime returns the drain time of an instance that is stopped for lack of demand. Nothing
 // waits for such a stop, so it allows a request its whole timeout.

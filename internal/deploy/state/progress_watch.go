@@ -308,6 +308,9 @@ func (wt *watcher) changedSteps(r saga.Record) []saga.Step {
 	for _, s := range r.Steps {
 		key := stepKey(r, s)
 		sent := wt.sentSteps[key]
+		if s.Waiting != "" {
+			s.State, s.Text = "pending", s.Waiting
+		}
 		if wt.isPool && routeSteps[s.Name] && s.State != "failed" {
 			continue
 		}

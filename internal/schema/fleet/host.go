@@ -92,6 +92,17 @@ type HostState struct {
 	VolumeWriters []VolumeWriter
 }
 
+// PauseReason returns why a Kubernetes runtime cannot start or stop pods now. It returns "" for an ordinary host.
+func (h HostState) PauseReason() string {
+	switch {
+	case h.Kubernetes && (!h.Reachable() || !h.Reported):
+		return "waiting for runtime " + h.Name + ", which is disconnected; check its `fairlead host --kubernetes` process"
+	case h.Kubernetes && h.PausedReason != "":
+		return "waiting for runtime " + h.Name + " (" + string(WaitAPIServer) + "): " + h.PausedReason
+	}
+	return ""
+}
+
 // TrimCommon returns two versions of [HostState.Instances] without the pointers with which both begin or end.
 func TrimCommon(a, b []*Instance) (restOfA, restOfB []*Instance) {
 	for len(a) > 0 && len(b) > 0 && a[0] == b[0] {

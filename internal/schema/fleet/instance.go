@@ -86,6 +86,11 @@ func (i Instance) CrashLooping() bool {
 	return i.EarlyExits >= crashLoopExits && i.LiveFor < StableAfter
 }
 
+// Displaced reports whether the instance is a pod that is on its way out, or gone, without having failed.
+func (i Instance) Displaced() bool {
+	return i.Pod != "" && i.State == InstanceDraining || i.State == InstanceExited && i.ExitReason == ExitDisrupted
+}
+
 // Ended reports whether the process has exited, and not so early that its host is about to start another.
 func (i Instance) Ended() bool { return i.State == InstanceExited && i.EarlyExits == 0 }
 

@@ -40,6 +40,8 @@ type Behaviour struct {
 	ExitReason fleet.ExitReason
 	// NeverListens keeps the instance in the starting state.
 	NeverListens bool
+	// WaitReason is reported by a runtime's pod until it is ready.
+	WaitReason fleet.WaitReason
 	// WrongPort, if nonzero, is used instead of the assigned port.
 	WrongPort int
 	// DrainFor is how long draining takes, limited by the drain timeout.
@@ -99,6 +101,7 @@ type simHost struct {
 	leaving             bool                  // graceful shutdown has started
 	left                bool                  // graceful shutdown has finished
 	unschedulableReason string
+	pausedReason        string
 	memoryBytes         int64
 	volumes             []string
 	writtenVolumes      []string
@@ -113,12 +116,20 @@ func NewSim(hosts ...fleet.Host) *Sim {
 		behaviourFor: func(string, service.Assignment) Behaviour { return Behaviour{} },
 	}
 	for _, h := range hosts {
-		s.hosts[h.Name] = &simHost{
-			Host: h, connected: true, running: true, reported: true, lastSeen: time.Now(),
-			slots: map[string]*simSlot{}, workers: map[string]*simWorker{},
-		}
+		s.Add(h)
 	}
 	return s
+}
+
+// Add adds a connected host with no instances.
+func (s *Sim) Add(h fleet.Host) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.hosts[h.Name] = &simHost{
+		Host: h, connected: true, running: true, reported: true, lastSeen: time.Now(),
+		slots: map[string]*simSlot{}, workers: map[string]*simWorker{},
+	}
+	s.changed.Notify()
 }
 
 // AnnounceLeader sends a new epoch to the connected hosts, which then reject older ones.
@@ -172,7 +183,7 @@ func (s *Sim) ChangesSince(uint64) fleet.HostChanges {
 func (h *simHost) state() fleet.HostState {
 	st := fleet.HostState{Host: h.Host, Connected: h.connected, Reported: h.reported, Leaving: h.leaving, Left: h.left, UnschedulableReason: h.unschedulableReason}
 	st.MemoryBytes, st.Volumes, st.WrittenVolumes = h.memoryBytes, h.volumes, h.writtenVolumes
-	st.ManagedVolumes = h.managedVolumes
+	st.ManagedVolumes, st.PausedReason = h.managedVolumes, h.pausedReason
 	for _, slot := range h.slots {
 		st.VolumeWriters = append(st.VolumeWriters, slot.assignment.VolumeWriters()...)
 	}

@@ -86,6 +86,24 @@ func (s *Sim) SetUnschedulable(hostName, reason string) {
 	s.updateHost(hostName, func(h *simHost) { h.unschedulableReason = reason })
 }
 
+// SetPaused makes a Kubernetes runtime report that it cannot use its API server. An empty reason ends that.
+func (s *Sim) SetPaused(hostName, reason string) {
+	s.updateHost(hostName, func(h *simHost) { h.pausedReason = reason })
+}
+
+// Disrupt takes a pod away. Its successor starts at once, and counts no restart.
+func (s *Sim) Disrupt(in fleet.Instance) {
+	s.updateHost(in.Host, func(h *simHost) {
+		slot := h.slots[in.Slot]
+		for _, p := range slot.procs {
+			if p.inst.ID == in.ID {
+				s.startDrainLocked(h, slot, p, drainTimeout(p.template))
+			}
+		}
+		s.reconcileLocked(h, slot)
+	})
+}
+
 // SetMemory sets the number of bytes that instances may reserve on a host.
 func (s *Sim) SetMemory(hostName string, bytes int64) {
 	s.updateHost(hostName, func(h *simHost) { h.memoryBytes = bytes })

@@ -33,6 +33,7 @@ const drainCheckInterval = 50 * time.Millisecond
 
 func (s *Sim) markLiveLocked(slot *simSlot, p *simProc) {
 	p.inst.State, p.inst.Detail, p.liveSince = fleet.InstanceLive, service.DetailWithPreviousExit("", p.previousExit), time.Now()
+	p.inst.WaitReason = ""
 	if s.observer != nil {
 		s.observer.OnOffer(p.inst, slot.assignment.Group)
 	}
@@ -41,7 +42,7 @@ func (s *Sim) markLiveLocked(slot *simSlot, p *simProc) {
 // startDrainLocked stops new requests to process p, and gives it until timeout to finish the rest.
 func (s *Sim) startDrainLocked(h *simHost, slot *simSlot, p *simProc, timeout time.Duration) {
 	p.draining, p.drainStartedAt = true, time.Now()
-	p.inst.State = fleet.InstanceDraining
+	p.inst.State, p.inst.WaitReason = fleet.InstanceDraining, ""
 	p.liveSince = time.Time{}
 	if s.observer != nil {
 		s.observer.OnWithdraw(p.inst.ID)

@@ -132,6 +132,8 @@ func (s *Sim) reconcileLocked(h *simHost, slot *simSlot) {
 		switch {
 		case !p.running():
 			continue
+		case p.draining && h.Kubernetes:
+			limit = min(limit+1, fleet.MaxProcessesPerSlot)
 		case p.draining:
 		case p.inst.ID == keep:
 			current = p
@@ -225,6 +227,9 @@ func (s *Sim) startProcessLocked(h *simHost, slot *simSlot) {
 		Detail: fmt.Sprintf("does not listen on its PORT %d yet", port),
 	}}
 	p.inst.EarlyExits = p.behaviour.EarlyExits
+	if h.Kubernetes {
+		p.inst.Pod, p.inst.Pid, p.inst.WaitReason = "apps/"+p.inst.ID, 0, p.behaviour.WaitReason
+	}
 	if !a.Template.HasPort() {
 		p.inst.Address, p.inst.Detail = "", ""
 	}
@@ -277,7 +282,7 @@ func (s *Sim) schedule(h *simHost, slot *simSlot, p *simProc, delay time.Duratio
 
 // exitLocked marks a process as exited, and schedules a restart if the exit was unexpected.
 func (s *Sim) exitLocked(h *simHost, slot *simSlot, p *simProc, status string) {
-	p.inst.State, p.inst.ExitStatus, p.inst.Detail = fleet.InstanceExited, status, status
+	p.inst.State, p.inst.ExitStatus, p.inst.Detail, p.inst.WaitReason = fleet.InstanceExited, status, status, ""
 	p.inst.HostError, p.inst.ExitReason = p.behaviour.HostError, p.behaviour.ExitReason
 	for _, t := range p.timers {
 		t.Stop()

@@ -2,6 +2,7 @@
 package host
 
 import (
+	"cmp"
 	"context"
 	"slices"
 	"sync"
@@ -131,7 +132,7 @@ func convert(h *fleet.HostState, instances []*fleet.Instance) []source.Instance 
 		out = append(out, source.Instance{
 			Instance: registry.Instance{
 				ID: i.ID, Service: i.Service, Revision: i.Revision, RevisionUID: i.RevisionUID, Slot: i.Slot,
-				Host: h.Name, Zone: h.Zone, Address: i.Address, MTLS: i.MTLS,
+				Host: h.Name, Zone: cmp.Or(i.Zone, h.Zone), Address: i.Address, MTLS: i.MTLS,
 				Listening:   i.State == fleet.InstanceLive,
 				Terminating: i.State == fleet.InstanceDraining,
 				Gone:        !i.State.HasProcess(),
