@@ -38,16 +38,35 @@ func newPodCluster(t *testing.T, runtimeArgs ...string) *podCluster {
 	c.image = c.node.Registry.Push(t, "shop/web:1", app).Image
 	registry := []string{"--insecure-registry", c.node.Registry.Address}
 	c.cluster = newCluster(t, clusterOptions{controlArgs: registry, hostArgs: registry})
-	token := c.token("host")
+	token, kubeconfig := c.token("host"), c.grantChartRoles(runtimeArgs)
 	c.runtime = c.member(runtimeName, "host is up", func() *exec.Cmd {
 		return exec.Command(fairlead, slices.Concat([]string{
-			"host", "--kubernetes", "--kubeconfig", c.node.Kubeconfig, "--namespaces", runtimeNamespace, "--cluster-id", "test",
+			"host", "--kubernetes", "--kubeconfig", kubeconfig, "--namespaces", runtimeNamespace, "--cluster-id", "test",
 			"--name", runtimeName, "--advertise", kubetest.NodeIP, "--data", c.data, "--control", c.controlAddrs(),
 			"--pprof", "--ops", "127.0.0.1:0", "--token", token,
 		}, runtimeArgs)...)
 	})
 	c.startRuntime()
 	return c
+}
+
+// grantChartRoles returns a kubeconfig with exactly the permissions that the Helm chart gives a runtime. It creates
+// the further namespaces in runtimeArgs.
+func (c *podCluster) grantChartRoles(runtimeArgs []string) string {
+	c.t.Helper()
+	values := chartRequired + ",runtime.enabled=true,runtime.namespace=" + runtimeNamespace
+	if i := slices.Index(runtimeArgs, "--namespaces"); i >= 0 {
+		values += ",runtime.allow.namespaces={" + runtimeArgs[i+1] + "}"
+		c.node.AddNamespace(runtimeArgs[i+1])
+	}
+	out, err := exec.Command("helm", "template", "fairlead", chartDir, "--namespace=default", "--show-only=templates/runtime.yaml", values).CombinedOutput()
+	if err != nil {
+		c.t.Fatalf("helm template: %v\n%s", err, out)
+	}
+	roles := slices.DeleteFunc(strings.Split(string(out), "\n---"), func(object string) bool { return !strings.Contains(object, "\nkind: Role") })
+	c.node.Apply(strings.Join(roles, "\n---"))
+	c.node.AddServiceAccount("default", "fairlead-runtime")
+	return c.node.KubeconfigFor("default", "fairlead-runtime")
 }
 
 // startRuntime starts the runtime's process, and waits until it has reached the control plane.

@@ -254,7 +254,9 @@ func (c *Cluster) Try(method, path string, in, out any) (err error) {
 // AddNamespace creates a namespace, and waits until pods can be created in it.
 func (c *Cluster) AddNamespace(name string) {
 	c.t.Helper()
-	c.Do("POST", "/api/v1/namespaces", Object{"metadata": Object{"name": name}}, nil)
+	if c.Try("GET", "/api/v1/namespaces/"+name, nil, nil) != nil {
+		c.Do("POST", "/api/v1/namespaces", Object{"metadata": Object{"name": name}}, nil)
+	}
 	c.await(c.controllers, "/api/v1/namespaces/"+name+"/serviceaccounts/default")
 }
 

@@ -70,7 +70,7 @@ func StartNode(t TB) *Node {
 	configureNetwork(t)
 	// The feature gate copies a node's zone to its pods, as Kubernetes 1.35 does by default.
 	n := &Node{Cluster: launch(t, NodeIP, "--endpoint-reconciler-type=lease", "--kubelet-preferred-address-types=InternalIP",
-		"--feature-gates=PodTopologyLabelsAdmission=true")}
+		"--feature-gates=PodTopologyLabelsAdmission=true", "--enable-admission-plugins=OwnerReferencesPermissionEnforcement")}
 	n.Registry = imagetest.StartRegistry(t)
 	n.forward(RegistryAddress, "tcp", n.Registry.Address)
 	for name, command := range map[string][]string{BusyboxImage: {"/bin/sh"}, "pause:1": {"/bin/sleep", "inf"}} {
