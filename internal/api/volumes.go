@@ -346,7 +346,7 @@ func (s *volumeState) hostForImport(name string) string {
 		return best
 	}
 	for _, host := range slices.Sorted(maps.Keys(s.Hosts)) {
-		if h := s.Hosts[host]; h.Reachable() && s.UnschedulableReason(host) == "" && (best == "" || h.FreeBytes > s.Hosts[best].FreeBytes) {
+		if h := s.Hosts[host]; h.Reachable() && !h.Kubernetes && s.UnschedulableReason(host) == "" && (best == "" || h.FreeBytes > s.Hosts[best].FreeBytes) {
 			best = host
 		}
 	}

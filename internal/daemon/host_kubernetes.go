@@ -24,8 +24,11 @@ func runtimeConfig(o options.Runtime, dir string, advertise netip.Addr) (_ *kube
 	}
 	cfg := &kube.Config{ClusterID: o.ClusterID, Allow: kube.Policy{
 		Namespaces: o.Namespaces, ServiceAccounts: o.ServiceAccounts, NodeLabels: o.NodeLabels, Taints: o.Taints,
-		ExtendedResources: o.ExtendedResources,
+		ExtendedResources: o.ExtendedResources, Claims: o.Claims,
 	}}
+	if cfg.VolumeBytes = int64(o.VolumeSize); o.StorageClass != "" {
+		cfg.StorageClass = &o.StorageClass
+	}
 	if cfg.REST, err = kubeconfig.LoadFile(o.Kubeconfig); err != nil {
 		return nil, api, err
 	}

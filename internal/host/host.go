@@ -157,9 +157,11 @@ func (h *Host) assemble(cfg Config) error {
 	if cfg.Kubernetes != nil {
 		pods := *cfg.Kubernetes
 		pods.Name, pods.PullSecret, pods.Log, pods.Metrics = cfg.Name, l.secrets.PullCredentials, h.log, metrics
+		pods.KnownVolumes = l.volumes.remember
 		if l.pods, err = kube.New(h.ctx, pods); err != nil {
 			return err
 		}
+		l.volumes.pods = l.pods
 		sv.disruptions = metrics.NewCounter(prometheus.CounterOpts{
 			Name: "fairlead_host_kubernetes_disruptions_total", Help: "Pods that were evicted, deleted or lost with their node.",
 		})

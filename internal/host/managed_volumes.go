@@ -19,6 +19,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/host/container"
 	"github.com/fairlead-platform/fairlead/internal/host/driver"
+	"github.com/fairlead-platform/fairlead/internal/host/kube"
 	"github.com/fairlead-platform/fairlead/internal/host/statedir"
 )
 
@@ -29,6 +30,7 @@ type managedVolumes struct {
 	dir      *statedir.Dir
 	declared map[string]string
 	table    *slotTable
+	pods     *kube.Driver // if it is set, it has the volumes instead of store
 
 	mu sync.Mutex // taken before table.mu
 	// known lists the volumes that the host has ever declared or had. It never creates one of them, because
@@ -57,10 +59,18 @@ func openManagedVolumes(dir *statedir.Dir, declared map[string]string, table *sl
 				"cannot declare volume %s: the host already keeps its data in %s", name, m.store.Path(name))
 		}
 	}
-	if err := m.rememberLocked(slices.Collect(maps.Keys(declared))...); err != nil { // a full disk must not stop the host
-		dir.Log.Error("cannot record the host's volumes", "error", err)
-	}
+	m.remember(slices.Collect(maps.Keys(declared))...)
 	return m, nil
+}
+
+// remember adds to the known volumes, and returns them all.
+func (m *managedVolumes) remember(names ...string) []string {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if err := m.rememberLocked(names...); err != nil { // a full disk must not stop the host
+		m.dir.Log.Error("cannot record the host's volumes", "error", err)
+	}
+	return m.known
 }
 
 func (m *managedVolumes) rememberLocked(names ...string) error {
@@ -120,8 +130,18 @@ func (m *managedVolumes) perform(ctx context.Context, cmd *pb.VolumeCommand, str
 		return errcode.New(errcode.Invalid, "", "volume %s is not managed by its host", name)
 	}
 	switch action := cmd.GetAction(); {
+	case m.pods != nil && action != service.VolumeDelete: // only the workload's own image and user can be sure of access to the files
+		return errcode.New(errcode.Invalid, "use a snapshot of its claim, or "+service.VolumeCopyHint,
+			"cannot %s volume %s on a Kubernetes runtime", action, name)
 	case action == service.VolumeImport:
 		return m.replace(ctx, name, cmd.GetForce(), stream)
+	case action == service.VolumeDelete && m.pods != nil: // an instance that still waits for the claim is no obstacle
+		if err := m.pods.DeleteVolume(ctx, name); err != nil {
+			return err
+		}
+		m.mu.Lock()
+		defer m.mu.Unlock()
+		return m.saveLocked(slices.DeleteFunc(slices.Clone(m.known), func(known string) bool { return known == name }))
 	case action == service.VolumeDelete:
 		return m.remove(name)
 	case !m.store.Has(name):

@@ -107,7 +107,7 @@ func (sv *supervisor) allocate(s *slot, r *instanceRecord) (err error) {
 		if r.Dir = sv.dir.Path(dirWork, r.ID); t.HasPort() {
 			r.Port = sv.cfg.podPort(t)
 		}
-		return sv.dir.Write(instanceFile(r.ID), r)
+		return cmp.Or(sv.written.add(sv.dir, t), sv.dir.Write(instanceFile(r.ID), r)) // the pod provides its volumes
 	}
 	if err := sv.launcher.volumes.provide(t); err != nil {
 		return err

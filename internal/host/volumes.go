@@ -55,10 +55,10 @@ func (v *writtenVolumes) add(dir *statedir.Dir, t service.Template) error {
 }
 
 // among returns the written volumes that are in declared.
-func (v *writtenVolumes) among(declared map[string]string) []string {
+func (v *writtenVolumes) among(declared []string) []string {
 	v.mu.Lock()
 	defer v.mu.Unlock()
-	return slices.DeleteFunc(slices.Clone(v.names), func(name string) bool { return declared[name] == "" })
+	return slices.DeleteFunc(slices.Clone(v.names), func(name string) bool { return !slices.Contains(declared, name) })
 }
 
 // capacity returns the properties of the host that placement considers. As writers of volumes, it lists
@@ -69,11 +69,14 @@ func (sv *supervisor) capacity() *pb.HostCapacity {
 	if c.PausedReason = sv.launcher.paused(); sv.launcher.pods == nil {
 		c.MilliCpu, c.Labels = sv.cfg.MilliCPU, sv.cfg.Labels
 	}
-	c.Volumes = slices.Sorted(maps.Keys(sv.cfg.Volumes))
-	if c.ManagedVolumes = sv.launcher.volumes.store.Names(); len(c.Volumes)+len(c.ManagedVolumes) == 0 {
+	c.Volumes, c.ManagedVolumes = slices.Sorted(maps.Keys(sv.cfg.Volumes)), sv.launcher.volumes.store.Names()
+	if pods := sv.launcher.pods; pods != nil {
+		c.Volumes, c.ManagedVolumes = pods.Volumes()
+	}
+	if len(c.Volumes)+len(c.ManagedVolumes) == 0 {
 		return c
 	}
-	c.WrittenVolumes = sv.written.among(sv.cfg.Volumes)
+	c.WrittenVolumes = sv.written.among(c.Volumes)
 	add := func(a service.Assignment, oneOff bool) {
 		for _, w := range a.VolumeWriters() {
 			c.VolumeWriters = append(c.VolumeWriters, &pb.VolumeWriter{

@@ -121,7 +121,7 @@ func TestWrittenVolumes_SavesThoseWithALocalSingleWriter(t *testing.T) {
 		}
 	}
 	err = after.load(dir)
-	if got := after.among(map[string]string{"data": "/a", "nas:/a": "/b", "media": "/c"}); err != nil || !slices.Equal(got, []string{"data"}) {
+	if got := after.among([]string{"data", "nas:/a", "media"}); err != nil || !slices.Equal(got, []string{"data"}) {
 		t.Errorf("after a restart, the written volumes are %q (error: %v), want only data", got, err)
 	}
 }

@@ -235,6 +235,9 @@ type Runtime struct {
 	NodeLabels        []string `name:"allow-node-labels" placeholder:"KEY[=WORKLOAD]" help:"Keys that node selectors may use, besides kubernetes.io/* and topology.kubernetes.io/*."`
 	Taints            []string `name:"allow-taints" placeholder:"KEY[=WORKLOAD]" help:"Taints that workloads may tolerate."`
 	ExtendedResources []string `name:"allow-extended-resources" placeholder:"NAME[=WORKLOAD]" help:"Extended resources that workloads may request, such as nvidia.com/gpu."`
+	Claims            []string `name:"allow-claims" placeholder:"[NAMESPACE/]NAME[=WORKLOAD]" help:"Existing PersistentVolumeClaims that workloads may mount as volumes."`
+	StorageClass      string   `name:"storage-class" placeholder:"NAME" help:"Storage class of the claims for new volumes. Default: that of the cluster."`
+	VolumeSize        Bytes    `name:"volume-size" placeholder:"SIZE" default:"10Gi" help:"Size of the claims for new volumes. Default: ${default}."`
 	APIPort           uint16   `name:"instance-api-port" placeholder:"PORT" default:"7707" help:"Port at the --advertise address on which pods reach the instance API and queues. Default: ${default}."`
 	APIURL            string   `name:"instance-api-url" placeholder:"URL" help:"URL of that port for pods, if the address can change."`
 }

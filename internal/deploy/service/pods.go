@@ -29,7 +29,7 @@ var podAdvice = map[saga.Code]string{
 	saga.Code(fleet.WaitQuota):           "the namespace's ResourceQuota, which must fit old and new pods at once",
 	saga.Code(fleet.WaitAdmission):       "the refused setting, or ask the cluster's operator to allow it",
 	saga.Code(fleet.WaitContainerConfig): "the container's user, command and mounts, and the pod's events",
-	"VolumeUnavailable":                  "the volume's PersistentVolumeClaim and its storage class",
+	saga.Code(fleet.WaitVolume):          "the volume's PersistentVolumeClaim and its storage class",
 	FailureOOMKilled:                     "the program's use of memory against its --memory limit",
 }
 
@@ -92,7 +92,7 @@ func (t Template) WaitOf(i fleet.Instance) PodWait {
 		return PodWait{}
 	case fleet.WaitStarting, fleet.WaitAPIServer:
 		w.Expected = i.EarlyExits == 0 // or a crash loop would never time out
-	case fleet.WaitUnschedulable, "VolumeUnavailable": // the cluster may be adding a node or a disk
+	case fleet.WaitUnschedulable, fleet.WaitVolume: // the cluster may be adding a node or a disk
 		w.Expected = t.ReadyTimeout == 0
 	}
 	return w

@@ -201,7 +201,7 @@ func (f hostFilter) rejection(host string, n int) string {
 	case h.Kubernetes != (runtime != "") || h.Kubernetes && host != runtime:
 		return "another runtime"
 	case h.Kubernetes: // the cluster checks the rest
-		return f.cluster.UnschedulableReason(host)
+		return cmp.Or(f.cluster.UnschedulableReason(host), f.missingVolume(host))
 	}
 	if f.serving && f.lacksRuntime(host) {
 		return "no container runtime"

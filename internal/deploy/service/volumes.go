@@ -249,6 +249,13 @@ func (t Template) checkProcessMounts() error {
 // RetiredVolumeHint tells the user what to do about a volume whose host was retired.
 const RetiredVolumeHint = "declare a volume with a new name, holding the restored data or empty to start afresh, and mount that"
 
+// VolumeCopyHint tells the user how to copy the files of a volume on any runtime.
+const VolumeCopyHint = "copy the files with `fairlead run NAME -- tar -c -C PATH . >FILE` and `fairlead run NAME -- tar -x -C PATH <FILE`"
+
+// VolumeMoveHint tells the user how to take a workload's data to another runtime or namespace.
+const VolumeMoveHint = "to move it, stop the workload with `fairlead scale NAME 0`, and " + VolumeCopyHint +
+	"; between those commands, deploy it to its new place with a volume that has a new name"
+
 // missingVolume describes the first of the revision's volumes that a host lacks, or returns "".
 func (f hostFilter) missingVolume(host string) string {
 	if f.commandHost != "" && f.commandHost != host {
@@ -260,6 +267,8 @@ func (f hostFilter) missingVolume(host string) string {
 		case home == "" || home == host:
 		case f.cluster.IsRetired(home):
 			return fmt.Sprintf("volume %s was on the retired host %s: %s", v.Name, home, volume.LostDataHint(v.Name))
+		case f.cluster.Hosts[home].Kubernetes || f.cluster.Hosts[host].Kubernetes:
+			return fmt.Sprintf("the data of volume %s is on %s; %s", v.Name, home, VolumeMoveHint)
 		default:
 			return fmt.Sprintf("the data of volume %s is on host %s", v.Name, home)
 		}
@@ -267,6 +276,11 @@ func (f hostFilter) missingVolume(host string) string {
 			return err.Error()
 		}
 		if !volume.Managed && !f.cluster.IsNewVolume(v.Name) && !slices.Contains(f.cluster.Hosts[host].Volumes, v.Name) {
+			if h := f.cluster.Hosts[host]; h.Kubernetes && !h.Connected {
+				continue // the work waits for the runtime, which then has its claims checked
+			} else if h.Kubernetes {
+				return "missing volume: create a claim with the data of " + v.Name + ", and add it to runtime.allow.claims"
+			}
 			return fmt.Sprintf("missing volume: start the host with --volume %s=DIR", v.Name)
 		}
 	}

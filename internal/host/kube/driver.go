@@ -12,6 +12,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
@@ -54,6 +55,11 @@ type Config struct {
 	// ClusterID identifies the Fairlead cluster, and Name the runtime in it. Both must be valid label values.
 	ClusterID, Name string
 	Allow           Policy
+	// StorageClass, which is optional, and VolumeBytes describe the claims of new volumes.
+	StorageClass *string
+	VolumeBytes  int64
+	// KnownVolumes adds to the stored names of the volumes that must never be created again, and returns them all.
+	KnownVolumes func(add ...string) []string
 	// PullSecret returns the Docker config.json file in a secret.
 	PullSecret func(ctx context.Context, name string) ([]byte, error)
 	Log        *slog.Logger
@@ -63,13 +69,15 @@ type Config struct {
 // Driver implements [driver.Driver]. Start and Cleanup return at once, and their requests are retried for as long
 // as necessary, so an unavailable API server delays instances but fails none.
 type Driver struct {
-	cfg          Config
-	ctx          context.Context
-	core, policy *rest.RESTClient
-	disconnect   func()
-	workers      sync.WaitGroup
-	writing      chan struct{} // a semaphore
-	writes       *prometheus.CounterVec
+	cfg               Config
+	ctx               context.Context
+	core, policy      *rest.RESTClient
+	disconnect        func()
+	workers           sync.WaitGroup
+	writing           chan struct{} // a semaphore
+	writes            *prometheus.CounterVec
+	creating, listing sync.Mutex // of claims, in the order in which they are taken
+	claims            atomic.Pointer[[]claim]
 
 	mu       sync.Mutex
 	pods     map[string]*Pod // by instance ID
@@ -83,7 +91,7 @@ func New(ctx context.Context, cfg Config) (*Driver, error) {
 	}
 	core, policy := corev1.SchemeGroupVersion, policyv1.SchemeGroupVersion
 	clients, err := kubeconfig.NewClients(cfg.REST, map[schema.GroupVersion][]runtime.Object{
-		core:   {&corev1.Pod{}, &corev1.PodList{}, &corev1.Secret{}, &corev1.SecretList{}, &corev1.EventList{}},
+		core:   {&corev1.Pod{}, &corev1.PodList{}, &corev1.Secret{}, &corev1.SecretList{}, &corev1.EventList{}, &corev1.PersistentVolumeClaim{}, &corev1.PersistentVolumeClaimList{}},
 		policy: {&policyv1.PodDisruptionBudget{}, &policyv1.PodDisruptionBudgetList{}},
 	})
 	if err != nil {
@@ -128,7 +136,7 @@ func (d *Driver) Load(ctx context.Context) (records map[string][]byte, err error
 			}
 			p := d.pod(id)
 			if p == nil {
-				p = d.add(&Pod{id: id, namespace: namespace, name: meta.GetName(), created: time.Now()})
+				p = d.add(&Pod{id: id, namespace: namespace, name: meta.GetName(), revisionUID: meta.GetLabels()[LabelRevisionUID], created: time.Now()})
 				records[id] = nil
 			}
 			if secret, ok := object.(*corev1.Secret); ok {
@@ -144,6 +152,9 @@ func (d *Driver) Load(ctx context.Context) (records map[string][]byte, err error
 		}
 		d.workers.Go(func() { d.follow(pods) })
 	}
+	if !d.retry(ctx, func() error { return d.listClaims(ctx) }) {
+		return nil, ctx.Err()
+	}
 	d.workers.Go(d.ping)
 	return records, nil
 }
@@ -152,6 +163,12 @@ func (d *Driver) pod(id string) *Pod {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	return d.pods[id]
+}
+
+func (d *Driver) allPods() []*Pod {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	return slices.Collect(maps.Values(d.pods))
 }
 
 func (d *Driver) add(p *Pod) *Pod {
@@ -190,10 +207,7 @@ func (d *Driver) relist(ctx context.Context, pods *kubeconfig.Stream) error {
 	if err := pods.List(ctx, func(object runtime.Object) { listed[d.update(object, false)] = true }); err != nil {
 		return err
 	}
-	d.mu.Lock()
-	all := slices.Collect(maps.Values(d.pods))
-	d.mu.Unlock()
-	for _, p := range all {
+	for _, p := range d.allPods() {
 		if p.namespace == pods.Namespace && !listed[p] {
 			p.missing(began)
 		}
@@ -201,12 +215,11 @@ func (d *Driver) relist(ctx context.Context, pods *kubeconfig.Stream) error {
 	return nil
 }
 
-// ping notices an API server that has stopped answering, which a quiet watch would not.
+// ping notices an API server that has stopped answering, which a quiet watch would not. It also follows the claims.
 func (d *Driver) ping() {
-	stream := &kubeconfig.Stream{Client: d.core, Resource: "pods", Namespace: d.cfg.Allow.namespaces()[0]}
 	for retry.Sleep(d.ctx, pingInterval) {
 		d.retry(d.ctx, func() error {
-			err := stream.Ping(d.ctx)
+			err := d.listClaims(d.ctx)
 			if errors.Is(err, context.DeadlineExceeded) {
 				d.disconnect()
 			}
@@ -288,6 +301,8 @@ func (d *Driver) remove(ctx context.Context, client *rest.RESTClient, resource, 
 // quotas and admission, so only the message tells them apart.
 func classify(err error) fleet.WaitReason {
 	switch text := err.Error(); {
+	case errors.Is(err, errcode.Invalid):
+		return fleet.WaitVolume
 	case strings.Contains(text, "exceeded quota"), strings.Contains(text, "status unknown for quota"):
 		return fleet.WaitQuota
 	case isPermissionDenied(err):
@@ -322,6 +337,11 @@ func (d *Driver) Prepare(ctx context.Context, t service.Template) error {
 	if err != nil {
 		return err
 	}
+	for _, volume := range t.VolumeNames() {
+		if _, err := d.claimFor(ctx, "", pod.Namespace, volume, false); err != nil {
+			return err
+		}
+	}
 	pod.OwnerReferences = nil
 	for _, object := range []struct {
 		resource string
@@ -350,7 +370,7 @@ func (d *Driver) Start(ctx context.Context, spec driver.Spec) (driver.Instance, 
 	if err != nil {
 		return nil, err
 	}
-	return d.add(&Pod{id: spec.ID, namespace: pod.Namespace, name: pod.Name, ref: spec.Ref, secret: secret, spec: pod}), nil
+	return d.add(&Pod{id: spec.ID, namespace: pod.Namespace, name: pod.Name, revisionUID: spec.RevisionUID, ref: spec.Ref, secret: secret, spec: pod}), nil
 }
 
 // Adopt returns a [*Pod]. It must be called after [Driver.Load]. A pod that is missing is never created again.

@@ -37,6 +37,7 @@ const (
 type Pod struct {
 	d                   *Driver
 	id, namespace, name string
+	revisionUID         string
 	ref                 driver.Ref
 	changed             notify.Broadcast
 
@@ -57,6 +58,7 @@ type Pod struct {
 	gone    time.Time    // when it was found to be missing
 	exit    *driver.Exit // the first that was seen
 	warning string       // the latest event that explains why the pod does not start
+	unbound string       // explains why one of its claims has no storage yet
 	ready   *bool        // see SetReady
 	stop    *int64       // the grace period with which the host wants it deleted
 }
@@ -72,6 +74,9 @@ func (p *Pod) Status() (Status, <-chan struct{}) {
 	}
 	if s.Wait == fleet.WaitStarting && p.warning != "" {
 		s.Wait, s.Detail = fleet.WaitContainerConfig, p.warning
+	}
+	if s.Node == "" && p.unbound != "" {
+		s.Wait, s.Detail = fleet.WaitVolume, p.unbound+"; "+s.Detail
 	}
 	return s, p.changed.Wait()
 }
@@ -198,12 +203,12 @@ func (p *Pod) outcome(now time.Time) (_ *driver.Exit, recheck time.Duration) {
 	exit, grace := *cmp.Or(p.exit, &driver.Exit{Unknown: true, Detail: "the pod is gone"}), Hold(t)+t.GracePeriodOrDefault()
 	var end time.Time
 	switch {
-	case p.spec != nil && !p.attempted && p.stop != nil, p.object == nil && !p.gone.IsZero():
+	case p.spec != nil && !p.attempted && p.stop != nil, p.object == nil && !p.gone.IsZero() && !t.Exclusive():
 		end = now
 	case p.exit != nil && (!t.Exclusive() || len(t.Sidecars) == 0 || isFinished(p.object)):
 		end = now
-	case !p.gone.IsZero() && t.Exclusive() && p.object.Spec.NodeName != "": // its kubelet is only beginning to stop it
-		end = p.gone.Add(grace)
+	case !p.gone.IsZero() && t.Exclusive() && (p.object == nil && p.name != "" || p.status.Node != ""): // its kubelet is only beginning to stop it
+		end = p.gone.Add(grace + 5*time.Second) // it may be late, and allows two seconds after any hook
 	case !p.gone.IsZero():
 		end = now
 	case !p.deleted.IsZero() && !t.Exclusive() && p.d.Paused() == "":
@@ -263,6 +268,9 @@ func (p *Pod) reconcile(ctx context.Context) error {
 
 // create creates the Secret and the pod. Their names are unique to the instance, so an object that exists is its own.
 func (p *Pod) create(ctx context.Context) error {
+	if err := p.addClaims(ctx); err != nil {
+		return err
+	}
 	if owner := &p.spec.OwnerReferences[0]; owner.UID == "" {
 		var stored corev1.Secret
 		err := p.d.write(ctx, p.d.core.Post().Namespace(p.namespace).Resource("secrets").Body(p.secret), &stored)
@@ -318,10 +326,10 @@ func (p *Pod) removeObjects(ctx context.Context) error {
 	return p.d.remove(ctx, p.d.core, "secrets", p.namespace, p.name, nil)
 }
 
-// events returns the pod's events, oldest first. They only explain, so an error leaves them out.
-func (p *Pod) events(ctx context.Context) []corev1.Event {
+// events returns the selected events in the pod's namespace, oldest first. They only explain, so an error omits them.
+func (p *Pod) events(ctx context.Context, selector string) []corev1.Event {
 	var list corev1.EventList
-	_ = p.d.core.Get().Namespace(p.namespace).Resource("events").Param("fieldSelector", "involvedObject.name="+p.name).
+	_ = p.d.core.Get().Namespace(p.namespace).Resource("events").Param("fieldSelector", selector).
 		Timeout(2 * time.Second).MaxRetries(0).Do(ctx).Into(&list)
 	slices.SortStableFunc(list.Items, func(a, b corev1.Event) int { return a.LastTimestamp.Compare(b.LastTimestamp.Time) })
 	return list.Items
@@ -330,6 +338,9 @@ func (p *Pod) events(ctx context.Context) []corev1.Event {
 // readWarning looks for the cause of a slow start, at growing intervals, and reports whether the pod is still
 // starting. Only events show that a volume or the network could not be set up.
 func (p *Pod) readWarning(ctx context.Context) (starting bool) {
+	if p.explainClaims(ctx) {
+		return true
+	}
 	p.mu.Lock()
 	starting = p.status.Wait == fleet.WaitStarting && p.status.Node != "" && p.stop == nil
 	p.mu.Unlock()
@@ -338,7 +349,7 @@ func (p *Pod) readWarning(ctx context.Context) (starting bool) {
 	}
 	if !p.eventsDue.IsZero() {
 		warning := ""
-		for _, e := range p.events(ctx) {
+		for _, e := range p.events(ctx, "involvedObject.name="+p.name) {
 			if e.Source.Component == "default-scheduler" || e.Reason == "Scheduled" || e.Reason == "FailedScheduling" {
 				continue
 			}
@@ -360,7 +371,7 @@ func (p *Pod) explain(ctx context.Context, exit driver.Exit) driver.Exit {
 	if !probed || exit.Disrupted || exit.OutOfMemory || p.deletedWith != nil {
 		return exit
 	}
-	for _, e := range p.events(ctx) { // not the probe's own event, which has its output and may quote secrets
+	for _, e := range p.events(ctx, "involvedObject.name="+p.name) { // not the probe's own event, which has its output and may quote secrets
 		if e.Reason == "Killing" && strings.Contains(e.Message, "failed liveness probe") {
 			exit.Reason, exit.Detail = fleet.ExitLivenessProbe, e.Message
 		} else if e.Reason == "Killing" && strings.Contains(e.Message, "failed startup probe") {

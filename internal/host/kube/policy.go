@@ -22,6 +22,8 @@ type Policy struct {
 	// NodeLabels has the keys for node selectors, besides those under kubernetes.io, and Taints those for tolerations.
 	NodeLabels, Taints []string
 	ExtendedResources  []string
+	// Claims has the PersistentVolumeClaims that the runtime did not create, as NAME or NAMESPACE/NAME.
+	Claims []string
 }
 
 func (c Config) check() error {

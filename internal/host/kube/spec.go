@@ -173,7 +173,7 @@ func (b podBuilder) addContainer(spec driver.Spec, name string, t service.Templa
 		ref.Name, b.secret.Data[ref.Key] = b.secret.Name, []byte(own.Env[key])
 		c.Env = append(c.Env, corev1.EnvVar{Name: key, ValueFrom: &corev1.EnvVarSource{SecretKeyRef: ref}})
 	}
-	b.addDirectories(&c, t)
+	b.addDirectories(&c, t, spec.Template.AllVolumes())
 	if err := b.addFiles(&c, t, slices.Concat(own.Mounts, own.SharedMounts)); err != nil {
 		return err
 	}
@@ -209,10 +209,6 @@ func (b podBuilder) configureMain(c *corev1.Container, spec driver.Spec) {
 		if restarts != nil && Hold(t) > 0 {
 			restarts.TerminationGracePeriodSeconds = new(int64(1))
 		}
-	}
-	if group := cmp.Or(c.SecurityContext.RunAsGroup, c.SecurityContext.RunAsUser); group != nil && *group != 0 && len(t.AllVolumes()) > 0 {
-		pod := b.pod.Spec.SecurityContext // a new volume belongs to root
-		pod.FSGroup, pod.FSGroupChangePolicy = group, new(corev1.FSGroupChangeOnRootMismatch)
 	}
 }
 
@@ -302,12 +298,18 @@ func (b podBuilder) volume(name string, source corev1.VolumeSource) string {
 	return name
 }
 
-// addDirectories mounts a container's claims and empty directories.
-func (b podBuilder) addDirectories(c *corev1.Container, t service.Template) {
+// addDirectories mounts a container's claims and empty directories. all has the mounts of the whole pod.
+func (b podBuilder) addDirectories(c *corev1.Container, t service.Template, all []service.VolumeMount) {
 	for _, v := range t.Volumes {
+		// Kubernetes changes the group of a claim's files even for a read-only mount, unless the source is read-only too.
+		written := slices.ContainsFunc(all, func(o service.VolumeMount) bool { return o.Name == v.Name && !o.ReadOnly })
 		name := b.volume(objectName("claim", shortHash(v.Name)), corev1.VolumeSource{
-			PersistentVolumeClaim: &corev1.PersistentVolumeClaimVolumeSource{ClaimName: v.Name},
+			PersistentVolumeClaim: &corev1.PersistentVolumeClaimVolumeSource{ClaimName: v.Name, ReadOnly: !written},
 		})
+		if user, _, _ := strings.Cut(cmp.Or(t.User, t.Container.ImageUser), ":"); user != "root" && user != "0" {
+			pod := b.pod.Spec.SecurityContext // a new volume belongs to root
+			pod.FSGroup, pod.FSGroupChangePolicy = new(int64(volumeGroup)), new(corev1.FSGroupChangeOnRootMismatch)
+		}
 		c.VolumeMounts = append(c.VolumeMounts, corev1.VolumeMount{Name: name, MountPath: v.Path, SubPath: v.SubPath, ReadOnly: v.ReadOnly})
 	}
 	for _, dir := range slices.Concat(t.Container.EmptyDirs, t.Container.ReadOnlyDirs) {

@@ -71,6 +71,7 @@ const (
 	WaitQuota           WaitReason = "QuotaExceeded"
 	WaitAdmission       WaitReason = "AdmissionRefused"
 	WaitContainerConfig WaitReason = "ContainerConfigError"
+	WaitVolume          WaitReason = "VolumeUnavailable"    // its claim is pending, gone or not allowed
 	WaitAPIServer       WaitReason = "APIServerUnavailable" // it is unreachable, throttles or denies a permission
 )
 

@@ -143,7 +143,7 @@ func (c *Cluster) startControllers() {
 		"--secure-port=0", "--kube-api-qps=500", "--kube-api-burst=500",
 		"--root-ca-file="+c.CAFile, "--flex-volume-plugin-dir=plugins",
 		"--controllers=endpointslice,deployment,replicaset,statefulset,daemonset,serviceaccount,garbagecollector,"+
-			"namespace,disruption,root-ca-cert-publisher")
+			"namespace,disruption,root-ca-cert-publisher,persistentvolume-binder,pvc-protection")
 }
 
 // With returns the same cluster with methods that fail t. Pods added through it stop serving when t ends.

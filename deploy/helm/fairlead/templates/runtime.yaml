@@ -101,7 +101,7 @@ rules:
 - {apiGroups: [""], resources: [pods/status], verbs: [patch]}
 - {apiGroups: [""], resources: [pods/log], verbs: [get]}
 - {apiGroups: [""], resources: [pods/attach, pods/exec], verbs: [create, get]}
-- {apiGroups: [""], resources: [persistentvolumeclaims], verbs: [create, delete, list, watch]}
+- {apiGroups: [""], resources: [persistentvolumeclaims], verbs: [create, delete, list]}
 - {apiGroups: [""], resources: [secrets], verbs: [create, delete, get, list, patch]}
 - {apiGroups: [""], resources: [events], verbs: [list]}
 - {apiGroups: [policy], resources: [poddisruptionbudgets], verbs: [create, delete, list, patch]}
