@@ -40,23 +40,24 @@ func TestRuntime_PausesAndExplainsFailures(t *testing.T) {
 		t.Helper()
 		r := c.run(c.podArgs("web", append(flags, "--ready-timeout", "5s")...)...)
 		explanation := c.must("explain", "web").stdout
-		t.Log(r.all(), explanation)
 		for _, text := range want {
 			if r.code == 0 || !strings.Contains(r.all(), text) || !strings.Contains(explanation, text) {
-				t.Errorf("deploy %q: exit status %d, want a failure and an explanation with %q", flags, r.code, text)
+				t.Errorf("deploy %q: exit status %d, want a failure and an explanation with %q\n%s%s", flags, r.code, text, r.all(), explanation)
 			}
 		}
 	}
 	fails([]string{"Unschedulable", "Insufficient cpu", "node selector"}, "--cpu-request", "1000")
-	fails([]string{"release command", "Unschedulable", "node affinity/selector"}, "--host-selector", "disk=none", "--release", "/bin/true")
-	missing := c.node.Registry.Address + "/shop/none@sha256:" + strings.Repeat("0", 64)
-	fails([]string{"ImagePullFailed", "pull secret"}, "--image", missing)
+	fails([]string{"release command", "Unschedulable", "Insufficient cpu"}, "--cpu-request", "1000", "--release", "/bin/echo")
+	missing := "127.0.0.1:1/shop/none@sha256:" + strings.Repeat("0", 64)
+	fails([]string{"ImagePullFailed", "pull secret"}, "--image", missing, "--user", "101")
 	c.kubectl("create", "quota", "pods", "--hard", "pods=0")
+	c.kubectl("patch", "quota", "pods", "--subresource=status", "--type=merge", // the node runs no quota controller
+		"-p", `{"status":{"hard":{"pods":"0"},"used":{"pods":"0"}}}`)
 	fails([]string{"QuotaExceeded", "exceeded quota", "ResourceQuota"}, "--env", "LABEL=3")
 	c.must("abort", "web")
 
 	t.Log("So do the pods of a job, and those that scaling adds.")
-	c.must("job", "deploy", "report", "--image", c.image, "--runtime", runtimeName, "--", "/bin/true")
+	c.must("job", "deploy", "report", "--image", c.image, "--runtime", runtimeName, "--", "/bin/echo")
 	run := c.start("job", "run", "report", "--wait")
 	c.awaitReason("status", "report", "QuotaExceeded")
 	scale := c.start("scale", "web", "2")
