@@ -2,8 +2,11 @@ package e2e
 
 import (
 	"encoding/json"
+	"errors"
 	"fmt"
 	"net"
+	"net/http"
+	"net/http/httptest"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -263,6 +266,22 @@ func (p *cluster) deployArgs(service string, flags ...string) []string {
 
 // ledger returns the directory in which instances record the requests that they execute.
 func (p *cluster) ledger(service string) string { return filepath.Join(p.ledgers, service) }
+
+// serveLedger returns an address at which containers, which cannot open the ledger, append to it.
+func (p *cluster) serveLedger(service string) string {
+	server := httptest.NewServer(http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
+		f, err := os.OpenFile(filepath.Join(p.ledger(service), "executed"), os.O_WRONLY|os.O_APPEND|os.O_CREATE, 0o600)
+		if err == nil {
+			_, err = f.WriteString(r.FormValue("line"))
+			err = errors.Join(err, f.Close())
+		}
+		if err != nil {
+			p.t.Errorf("cannot append to the ledger: %v", err)
+		}
+	}))
+	p.t.Cleanup(server.Close)
+	return server.Listener.Addr().String()
+}
 
 // waitServing waits until the catalog, the routes and every gateway use only the given revision.
 func (p *cluster) waitServing(service, revision string) {

@@ -3,12 +3,6 @@
 package e2e
 
 import (
-	"errors"
-	"io"
-	"net/http"
-	"net/http/httptest"
-	"os"
-	"path/filepath"
 	"strings"
 
 	"github.com/fairlead-platform/fairlead/internal/testutil/imagetest"
@@ -22,7 +16,8 @@ type soakVariant struct {
 
 // newVariants returns a container on an assigned port, a process, and a container on a fixed port.
 func (s *soak) newVariants() []soakVariant {
-	config := imagetest.Config{Entrypoint: []string{"/testapp"}, Env: []string{"LEDGER_URL=" + s.serveLedger()}}
+	ledger := strings.Replace(s.serveLedger("hello"), "127.0.0.1", "host.containers.internal", 1)
+	config := imagetest.Config{Entrypoint: []string{"/testapp"}, Env: []string{"LEDGER_URL=http://" + ledger}}
 	image := imagetest.Image(s.t, config, imagetest.Program(s.t, testapp, "/testapp"))
 	ref := imagetest.StartRegistry(s.t).Push(s.t, "testapp:1", image).Image
 	return []soakVariant{
@@ -41,20 +36,4 @@ func soakRequestGroup(revision int) string {
 		return "shared"
 	}
 	return ""
-}
-
-// serveLedger returns a URL at which containers, which cannot open the ledger, append to it.
-func (s *soak) serveLedger() string {
-	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		f, err := os.OpenFile(filepath.Join(s.ledger("hello"), "executed"), os.O_WRONLY|os.O_APPEND|os.O_CREATE, 0o600)
-		if err == nil {
-			_, err = io.WriteString(f, r.FormValue("line"))
-			err = errors.Join(err, f.Close())
-		}
-		if err != nil {
-			s.t.Errorf("cannot append to the ledger: %v", err)
-		}
-	}))
-	s.t.Cleanup(server.Close)
-	return strings.Replace(server.URL, "127.0.0.1", "host.containers.internal", 1)
 }
