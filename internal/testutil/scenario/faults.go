@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/testutil/clustertest"
+	"github.com/fairlead-platform/fairlead/internal/testutil/kubetest"
 )
 
 var faultyRoles = []string{"leader", "control", "relay-1", "gateway", "host-1", "prober-a", "agent-a", "agent-b"}
@@ -28,7 +29,7 @@ var faults = []action{
 	{name: "partition", targets: wholeRegion, variants: []string{"relay-2", "gateway-2", "host-2", "agent-a"}, weight: 1, run: call.partition},
 	{name: "lose-machine", targets: wholeRegion, variants: []string{"host-1", "host-4"}, run: call.loseMachine},
 	{name: "block-probes", targets: wholeRegion, spans: "rollout", run: call.blockProbes},
-	{name: "wrong-check", targets: wholeRegion, weight: 2, spans: "rollout", run: call.wrongCheck},
+	{name: "wrong-check", targets: wholeRegion, weight: 4, spans: "rollout", run: call.wrongCheck},
 	{name: "unreadable-source", targets: wholeRegion, run: call.blockSource},
 	{name: "bad-host", targets: wholeRegion, variants: []string{"host-2", "host-3"}, run: call.badHost},
 	{name: "full-disk", targets: wholeRegion, variants: []string{"host-3", "gateway", "agent-a", "control-1", "relay-1"}, run: call.fillDisk},
@@ -37,6 +38,10 @@ var faults = []action{
 	{name: "crash", targets: deployed | exclusive, run: call.crash},
 	{name: "dependency", targets: anyService, run: call.failDependency},
 	{name: "address-reuse", targets: pods, run: call.reuseAddress},
+	{name: "restart-api-server", targets: wholeRegion, run: call.restartAPIServer},
+	{name: "kill-runtime", targets: wholeRegion, variants: []string{"in-place", "moved"}, run: call.killRuntime},
+	{name: "evict", targets: movable, run: call.evict},
+	{name: "force-delete", targets: movable, run: call.forceDelete},
 }
 
 // hold waits until the fault is due to be repaired.
@@ -186,7 +191,7 @@ func (c call) loseMachine() {
 
 func (c call) blockProbes() {
 	defer c.begin(impaired, append(c.Plan.services(), region)...)()
-	const instances = "ct original ip daddr 10.0.0.0/8"
+	const instances = "ct original ip daddr { 10.0.0.0/8, " + kubetest.PodCIDR + " }"
 	c.drop(from("prober-a")+instances, from("prober-b")+instances)
 }
 
@@ -286,6 +291,7 @@ func (c call) failDependency() {
 
 // reuseAddress replaces a pod that has died, and gives its address to another application.
 func (c call) reuseAddress() {
+	c.awaitAPIServer()
 	old := c.pods[0]
 	defer c.begin(sick, old.process.id)()
 	c.setMode("crashed", old.process)

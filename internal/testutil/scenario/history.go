@@ -57,6 +57,7 @@ type process struct {
 	task               string // RUN/INDEX
 	running, listening span   // listening starts at forever until it does
 	terminated         bool   // it received SIGTERM
+	evicted            bool   // Kubernetes deleted its pod, without asking the runtime
 	finished           bool   // a task did its work
 }
 

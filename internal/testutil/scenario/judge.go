@@ -51,6 +51,8 @@ const (
 	readmissionTime = 60 * time.Second
 	// drainTime is how long a host may keep an instance that was scaled down, while it has connections.
 	drainTime = 65 * time.Second
+	// evictionHold is how long an evicted pod keeps running.
+	evictionHold = 35 * time.Second
 	// alertTime is the longest outage that may pass without an alert.
 	alertTime = 25 * time.Second
 	// residualShare is the share of a client's requests that may test whether a sick instance has recovered.
@@ -227,7 +229,11 @@ func (h *history) hasSickProcess(r response) bool {
 // stops no instance without the control plane, nor one that a gateway may use.
 func (h *history) leftUnnoticed(p *process, r response) bool {
 	subjects, notice := path(r), podGracePeriod
-	if p.host != "" && p.terminated {
+	if p.evicted { // the runtime tells gateways itself
+		if subjects, notice = []string{source, runtimeName}, evictionHold; !r.client.queues {
+			subjects = append(subjects, path(r)...)
+		}
+	} else if p.host != "" && p.terminated {
 		if r.client.queues {
 			return false
 		}

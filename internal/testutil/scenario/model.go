@@ -58,6 +58,7 @@ type service struct {
 	idle        bool          // clients send no requests
 	quietUntil  time.Duration // nor do they before this time
 	canSleep    bool
+	onHosts     bool // where a movable service is deployed next
 	pods        []*pod
 	podCount    int
 	moves       int                   // between versions of the pods; it is the number of their release

@@ -70,6 +70,7 @@ var operations = []action{
 	{name: "routes", targets: deployed | pods, variants: []string{"own", "moved"}, weight: 1, run: call.applyRoutes},
 	{name: "delete-routes", targets: deployed | pods, run: call.deleteRoutes},
 	{name: "affinity", targets: deployed | pods, variants: []string{"on", "on", "off"}, run: call.setAffinity},
+	{name: "change-runtime", targets: movable, variants: strategyNames, weight: 5, run: call.changeRuntime},
 
 	{name: "rollout", targets: pods, weight: 3, run: call.rollOutPods},
 	{name: "move", targets: pods, variants: []string{"default", "canary"}, weight: 1, run: call.movePods},
@@ -177,7 +178,7 @@ func (c call) newRelease(b behavior) (r release, args []string) {
 	if b == migrating || b == migrationFailing {
 		command = filepath.Base(c.App)
 	}
-	return r, append(args, "--release="+command, "--", c.App)
+	return r, slices.Concat(args, []string{"--release=" + command}, c.program())
 }
 
 // create deploys a service from nothing, and waits until it serves.
@@ -452,6 +453,7 @@ func (c call) replacePod(i int) {
 // replaceKubernetesService does what `kubectl replace --force` does.
 func (c call) replaceKubernetesService() {
 	defer c.begin(absent, c.name)()
+	c.awaitAPIServer()
 	c.kube.Do("DELETE", "/api/v1/namespaces/default/services/"+c.name, nil, nil)
 	c.sleep(2 * time.Second)
 	c.addKubernetesService("default", c.name)

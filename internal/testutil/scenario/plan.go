@@ -43,6 +43,7 @@ const (
 	deployed  kind = 1 << iota // a service whose revisions overlap
 	exclusive                  // a service with one instance and an exclusive handover
 	pods                       // a service that is discovered in Kubernetes
+	movable                    // a deployed service that runs on the Kubernetes runtime, or on hosts
 	wholeRegion
 	anyService = deployed | exclusive | pods
 )
@@ -50,11 +51,14 @@ const (
 // serviceNames lists the services of a generated plan. The names of those that speak gRPC start with rpc.
 var serviceNames = []string{
 	"web-1", "web-2", "web-3", "web-4", "web-5", "web-6", "web-7", "web-8", "rpc-1", "rpc-2", "solo-1", "pods-1", "pods-2", "pods-3",
+	"kube-1", "kube-2",
 }
 
 func kindOf(target string) kind {
 	prefix, _, _ := strings.Cut(target, "-")
-	return map[string]kind{"web": deployed, "rpc": deployed, "solo": exclusive, "pods": pods, region: wholeRegion}[prefix]
+	return map[string]kind{
+		"web": deployed, "rpc": deployed, "kube": deployed | movable, "solo": exclusive, "pods": pods, region: wholeRegion,
+	}[prefix]
 }
 
 // action is an operation or a fault.
@@ -181,7 +185,7 @@ func (g generator) operations(target string) []Step {
 
 // faults returns faults that do not overlap each other, and the operations that they span.
 func (g generator) faults() (steps []Step) {
-	const all = anyService | wholeRegion
+	const all = anyService | movable | wholeRegion
 	for at := g.seconds(0, 8); at < 25*time.Second; {
 		a := lookUp(faults, g.draw("faults", deckOf(faults, all)), all)
 		targets := a.targetNames()
@@ -278,6 +282,11 @@ func (p Plan) services() (names []string) {
 		return serviceNames[:1]
 	}
 	return names
+}
+
+// has reports whether the plan has a service of a kind.
+func (p Plan) has(k kind) bool {
+	return slices.ContainsFunc(p.services(), func(name string) bool { return kindOf(name)&k != 0 })
 }
 
 // Shorten removes the parts of a plan that its failure does not need. The last round must be the one

@@ -19,7 +19,7 @@ import (
 
 // acceptProcesses records every process of the program in app.
 func (w *world) acceptProcesses() {
-	listener, err := net.Listen("tcp", testerAddress)
+	listener, err := net.Listen("tcp", testerPort)
 	w.check(err)
 	go func() {
 		for {
@@ -81,6 +81,9 @@ func newProcess(id string, env map[string]string, now time.Duration) *process {
 	}
 	p.release.number, _ = strconv.Atoi(env["RELEASE"])
 	p.release.features, _ = strconv.Atoi(env["FEATURES"])
+	if strings.HasPrefix(env["TESTER"], kubetest.NodeIP) {
+		p.host = runtimeName
+	}
 	for host := range hostZones {
 		if strings.Contains(env["dir"], "/"+host+"/") {
 			p.host = host
@@ -134,6 +137,7 @@ func (w *world) runAt(address, service, zone string) (*process, *exec.Cmd) {
 }
 
 func (w *world) addPod(namespace string, s *service, zone string) *pod {
+	w.awaitAPIServer()
 	s.podCount++
 	p := &pod{Pod: w.kube.AddPod(kubetest.PodSpec{
 		Name: fmt.Sprint(s.name, "-", s.podCount), Namespace: namespace, App: s.name, Revision: fmt.Sprint("r", s.releases),
@@ -145,23 +149,27 @@ func (w *world) addPod(namespace string, s *service, zone string) *pod {
 	}
 	p.process, p.cmd = w.runAt(p.Address(), name, zone)
 	p.process.release.number = moves
+	w.awaitAPIServer()
 	p.SetReady(true)
 	return p
 }
 
 // deletePod begins a graceful deletion, which the round waits for.
 func (w *world) deletePod(p *pod) {
+	w.awaitAPIServer()
 	p.Delete()
 	w.background(new(sync.WaitGroup), func() {
 		w.sleep(podGracePeriod)
 		_ = p.cmd.Process.Signal(syscall.SIGTERM) // a fault may have killed it
 		w.sleep(time.Second)
 		_ = p.cmd.Process.Kill() // it has usually exited
+		w.awaitAPIServer()
 		p.FinishDeletion()
 	})
 }
 
 func (w *world) addKubernetesService(namespace, name string) {
+	w.awaitAPIServer()
 	w.kube.Do("POST", "/api/v1/namespaces/"+namespace+"/services", kubetest.Object{
 		"metadata": kubetest.Object{"name": name, "annotations": kubetest.Object{"fairlead.dev/service": name}},
 		"spec":     kubetest.Object{"selector": kubetest.Object{"app": name}, "ports": []kubetest.Object{{"port": 80, "targetPort": 8080}}},

@@ -74,6 +74,7 @@ func Run(cfg Config) (report Report) {
 	w.prepareSandbox()
 	w.acceptProcesses()
 	w.startRegion()
+	defer w.cleanUp()
 	defer w.cluster.Close()
 	w.alertAPI = fairleadv1connect.NewAlertAPIServiceClient(w.cluster.API())
 	go w.watchForStalls()
@@ -173,7 +174,7 @@ func (w *world) runRound(round Round) {
 	for _, name := range w.Plan.services() {
 		w.violations = append(w.violations, w.judge(name)...)
 	}
-	for _, name := range roleNames {
+	for _, name := range slices.Sorted(maps.Keys(w.roles)) {
 		for _, crash := range clustertest.FindCrashes(w.roles[name].Log) {
 			w.violate(RuleNoCrashes, region, "%s", crash)
 		}
@@ -241,7 +242,10 @@ func (w *world) findProblems() (problems []Violation) {
 			problems = append(problems, *v)
 		}
 	}
-	for _, name := range roleNames {
+	if err := w.leakedPod(); err != nil {
+		problems = append(problems, Violation{RuleProgress, region, err.Error()})
+	}
+	for _, name := range slices.Sorted(maps.Keys(w.roles)) {
 		if p := w.roles[name]; p.PID() == 0 {
 			problems = append(problems, Violation{RuleNoCrashes, region, name + " has exited:\n" + p.LogTail(30)})
 		}

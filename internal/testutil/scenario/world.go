@@ -22,7 +22,8 @@ import (
 
 // Addresses in the sandbox. Hosts have addresses in 10.1.0.0/16, and pods in 10.244.0.0/14.
 const (
-	testerAddress = "127.0.0.1:7000"
+	testerPort    = ":7000"
+	testerAddress = "127.0.0.1" + testerPort
 	envoyAddress  = "127.0.0.1:7001"
 	xdsAddressA   = "127.0.0.1:7002"
 	xdsAddressB   = "127.0.0.1:7003"
@@ -47,12 +48,18 @@ type world struct {
 	started  time.Time
 	cluster  *clustertest.Cluster
 	kube     *kubetest.Cluster // nil if the plan has no pods
+	node     *kubetest.Node    // nil if it does not use the runtime
+	image    string            // of App, if there is a node
 	api      fairleadv1connect.ServiceAPIServiceClient
 	alertAPI fairleadv1connect.AlertAPIServiceClient
 	roles    map[string]*clustertest.Process
 	clients  []*client
 	// lateness is the total time, in nanoseconds, for which the tester was ready to run but had to wait.
 	lateness atomic.Int64
+	cleanups struct {
+		sync.Mutex
+		all []func()
+	}
 
 	mu sync.Mutex
 	history
@@ -127,14 +134,29 @@ func (w *world) check(err error) {
 // Fatalf implements kubetest.TB. Unlike a test's, it can be called from any goroutine.
 func (w *world) Fatalf(format string, args ...any) {
 	fmt.Fprintf(os.Stderr, format+"\n", args...)
+	w.cleanUp()
 	os.Exit(1)
 }
 
 // Helper implements kubetest.TB.
 func (*world) Helper() {}
 
-// Cleanup implements kubetest.TB. Everything ends with the sandbox.
-func (*world) Cleanup(func()) {}
+// Cleanup implements kubetest.TB.
+func (w *world) Cleanup(f func()) {
+	w.cleanups.Lock()
+	defer w.cleanups.Unlock()
+	w.cleanups.all = append(w.cleanups.all, f)
+}
+
+// cleanUp stops Kubernetes. Everything else ends with the sandbox, but a node's cgroups would not.
+func (w *world) cleanUp() {
+	w.cleanups.Lock()
+	defer w.cleanups.Unlock()
+	for _, f := range slices.Backward(w.cleanups.all) {
+		f()
+	}
+	w.cleanups.all = nil
+}
 
 // TempDir implements kubetest.TB.
 func (w *world) TempDir() string {
@@ -158,7 +180,7 @@ func (w *world) exec(input, program string, args ...string) {
 // mark of its connections.
 var roleNames = []string{
 	"control-1", "control-2", "relay-1", "relay-2", "gateway", "gateway-2", "host-1", "host-2", "host-3", "host-4",
-	"prober-a", "prober-b", "agent-a", "agent-b",
+	"prober-a", "prober-b", "agent-a", "agent-b", runtimeName,
 }
 
 func groupOf(role string) int { return 41000 + slices.Index(roleNames, role) }
@@ -184,9 +206,7 @@ func (w *world) startRegion() {
 	ctx, cancel := context.WithTimeout(context.Background(), hangTimeout)
 	defer cancel()
 	var kube sync.WaitGroup
-	if slices.ContainsFunc(w.Plan.services(), func(name string) bool { return kindOf(name) == pods }) {
-		kube.Go(func() { w.kube = kubetest.Start(w) })
-	}
+	kube.Go(w.startKubernetes)
 	var err error
 	w.cluster, err = clustertest.Start(ctx, clustertest.Config{
 		Binary: w.Binary, Dir: w.Dir,
@@ -220,6 +240,10 @@ func (w *world) startRegion() {
 	if kube.Wait(); w.kube != nil {
 		w.kube.AddNamespace(staging)
 		w.must("set", "source/prod", "kubernetes.kubeconfig=@"+w.kube.Kubeconfig)
+	}
+	if w.node != nil {
+		join("host", runtimeName, "--kubernetes", "--kubeconfig", w.kube.Kubeconfig, "--namespaces", runtimeName,
+			"--zone", "a", "--advertise", kubetest.NodeIP)
 	}
 }
 
