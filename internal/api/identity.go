@@ -106,9 +106,11 @@ func (a *identityAPI) ListIdentities(ctx context.Context, _ *fairleadv1.ListIden
 	return resp, nil
 }
 
-// WatchRevocations streams the revocation list to a relay, gateway or host.
+// WatchRevocations streams the revocation list to a relay, gateway, host or agent.
 func (a *identityAPI) WatchRevocations(m *fairleadv1.WatchRevocationsRequest, s grpc.ServerStreamingServer[fairleadv1.WatchRevocationsResponse]) error {
-	defer a.enrollment.TrackPeerRevocations(identity.PeerFromContext(s.Context()), m.GetEnforced())()
+	if peer := identity.PeerFromContext(s.Context()); peer.ID.Role != identity.Agent { // which must not raise alerts
+		defer a.enrollment.TrackPeerRevocations(peer, m.GetEnforced())()
+	}
 	for {
 		revoked, changed := a.enrollment.Revocations.List()
 		if err := s.Send(&fairleadv1.WatchRevocationsResponse{Revoked: revoked}); err != nil {

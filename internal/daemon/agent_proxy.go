@@ -8,6 +8,7 @@ import (
 	"io"
 	"net/http"
 	"net/netip"
+	"os"
 	"path/filepath"
 	"sync/atomic"
 	"syscall"
@@ -17,10 +18,13 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/agent"
 	"github.com/fairlead-platform/fairlead/internal/agent/proxy"
+	"github.com/fairlead-platform/fairlead/internal/base/authz"
+	"github.com/fairlead-platform/fairlead/internal/base/credential"
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 	"github.com/fairlead-platform/fairlead/internal/base/listen"
 	"github.com/fairlead-platform/fairlead/internal/base/retry"
 	"github.com/fairlead-platform/fairlead/internal/daemon/options"
+	"github.com/fairlead-platform/fairlead/internal/stream/viewclient"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -126,11 +130,27 @@ const (
 	maxHandover = time.Minute
 )
 
+// openAgentAs implements [proxy.MachineConfig.OpenAgent].
+func (a *hostAgent) openAgentAs(workload, dir string, own credential.Source) (*agent.Agent, error) {
+	return agent.New(agent.Config{Role: authz.RoleService, Name: workload, Views: viewclient.Config{
+		Name: workload, Library: proxy.Library + " " + a.cfg.Version, Dir: dir, Servers: a.cfg.Servers, Dial: dialAs(own),
+		Log: a.log.With("caller", workload),
+	}})
+}
+
 // serveMachine is the part of run that is specific to `fairlead agent`. release makes way for a successor.
 func (a *hostAgent) serveMachine(ctx context.Context, shared *agent.Agent, serve func(http.Handler) (release func())) (err error) {
 	c, p := a.cfg.Machine, a.host.Proxy
 	cfg := proxy.MachineConfig{
 		Network: c.Network, NamesDir: a.cfg.path("names"), Workloads: c.Workloads, Credential: a.cfg, NewReporter: shared.NewReporter,
+		Revoked: a.host.Revoked, ViewsDir: a.cfg.path("workloads"), OpenAgent: a.openAgentAs,
+	}
+	if _, err := os.Stat(proxy.KubeletPodsDir); err == nil && c.Node != "" { // it serves a runtime's pods
+		if cfg.Revoked, err = loadRevocations(a.cfg.path("")); err != nil {
+			return err
+		}
+		watcher := revocationWatcher{list: cfg.Revoked, dial: dialAs(a.cfg), servers: a.cfg.Servers, log: a.log, quiet: true}
+		new(taskGroup).start(ctx, watcher.run)
 	}
 	if c.Node != "" {
 		cluster, err := rest.InClusterConfig()

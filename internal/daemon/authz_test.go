@@ -57,7 +57,7 @@ var rpcAccess = []struct {
 	{methods: "GetLoginParameters Login", control: "anonymous"},
 	{methods: "ReportSelf WithdrawSelf", control: "service"},
 	{methods: "Renew", control: "operator host prober gateway relay agent caller"},
-	{methods: "WatchRevocations", control: "host gateway relay"},
+	{methods: "WatchRevocations", control: "host gateway relay agent"},
 	{methods: "IssueService FetchArtifact FetchSecret SendLog Session Attach", control: "host"},
 	{methods: "LeaseJobTask FinishJobTask SettleAndLease ReleaseLeases Enqueue", control: "host"},
 	{methods: "RenewAssignments", control: "host"},

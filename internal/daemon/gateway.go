@@ -148,7 +148,7 @@ func openGateway(p *process, cfg enroll.Config, o options.Gateway, onDrained fun
 	g.reportConfig = gateway.ReportConfig{Server: leader, Dial: controlDialOptions(g.keys, cfg.Servers), Disconnected: g.isIsolated}
 	g.enroller = enroll.New(cfg, g.keys, func() bool { return g.routes.Status().Connected }, p.log, p.ops)
 	g.revocations = revocationWatcher{
-		list: revoked, keys: g.keys, servers: cfg.Servers, log: p.log, evictHost: g.gateway.EvictHost,
+		list: revoked, dial: dialOptions(g.keys, identity.Control), servers: cfg.Servers, log: p.log, evictHost: g.gateway.EvictHost,
 	}
 	g.openSignal(filepath.Join(dir, "signal"))
 	g.registerAgeMetrics()

@@ -48,7 +48,7 @@ func openHost(p *process, cfg enroll.Config, advertise netip.Addr, o options.Hos
 	if err != nil {
 		return nil, err
 	}
-	h.revocations = revocationWatcher{list: revoked, keys: h.keys, servers: cfg.Servers, log: p.log, quiet: true}
+	h.revocations = revocationWatcher{list: revoked, dial: dialOptions(h.keys, identity.Control), servers: cfg.Servers, log: p.log, quiet: true}
 	absolute, err := filepath.Abs(dir)
 	if err != nil {
 		return nil, err

@@ -22,7 +22,7 @@ func runtimeConfig(o options.Runtime, dir string, advertise netip.Addr) (_ *kube
 	if !o.Enabled {
 		return nil, api, nil
 	}
-	cfg := &kube.Config{ClusterID: o.ClusterID, Allow: kube.Policy{
+	cfg := &kube.Config{ClusterID: o.ClusterID, NameServer: o.NameServer, Domain: o.ClusterDomain, Allow: kube.Policy{
 		Namespaces: o.Namespaces, ServiceAccounts: o.ServiceAccounts, NodeLabels: o.NodeLabels, Taints: o.Taints,
 		ExtendedResources: o.ExtendedResources, Claims: o.Claims,
 	}}

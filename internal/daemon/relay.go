@@ -60,7 +60,7 @@ func openRelay(p *process, o options.Relay) (*relayRole, error) {
 	if r.revoked, err = p.openRevocations(identity.Relay, dir); err != nil {
 		return nil, errors.Join(err, r.lock.Close())
 	}
-	r.revocations = revocationWatcher{list: r.revoked, keys: r.keys, servers: cfg.Servers, log: p.log}
+	r.revocations = revocationWatcher{list: r.revoked, dial: dialOptions(r.keys, identity.Control), servers: cfg.Servers, log: p.log}
 	// Listen first, because the relay advertises the bound address.
 	if r.listener, err = net.Listen("tcp", o.Listen); err != nil {
 		return nil, errors.Join(listenError("--listen", o.Listen, err), r.lock.Close())

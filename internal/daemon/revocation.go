@@ -47,10 +47,10 @@ func (p *process) openRevocations(role identity.Role, dir string) (*identity.Rev
 	return list, nil
 }
 
-// revocationWatcher keeps the revocation list of a gateway, relay or host up to date.
+// revocationWatcher keeps the revocation list of a gateway, relay, host or node proxy up to date.
 type revocationWatcher struct {
 	list    *identity.RevocationList
-	keys    *identity.Keystore
+	dial    []grpc.DialOption
 	servers []string
 	log     *slog.Logger
 	// quiet omits the list from requests. After a restore, each host would otherwise raise the same alert.
@@ -77,7 +77,7 @@ func (w revocationWatcher) run(ctx context.Context) error {
 
 // watch applies revocations streamed by the replica at address until receiving or saving fails.
 func (w revocationWatcher) watch(ctx context.Context, address string) error {
-	conn, err := grpc.NewClient(address, dialOptions(w.keys, identity.Control)...)
+	conn, err := grpc.NewClient(address, w.dial...)
 	if err != nil {
 		return err
 	}

@@ -162,6 +162,7 @@ func (h *Host) assemble(cfg Config) error {
 			return err
 		}
 		l.volumes.pods = l.pods
+		l.certs.Deliver = l.pods.KeepIdentity
 		sv.disruptions = metrics.NewCounter(prometheus.CounterOpts{
 			Name: "fairlead_host_kubernetes_disruptions_total", Help: "Pods that were evicted, deleted or lost with their node.",
 		})

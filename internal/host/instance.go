@@ -178,7 +178,7 @@ func (sv *supervisor) removeInstanceFiles(inst *instance) {
 			return
 		}
 	}
-	if port := inst.rec.BackendPort; port != 0 {
+	if port := inst.rec.BackendPort; port != 0 && sv.launcher.pods == nil {
 		if err := sv.ports.Release(port, inst.rec.ID, time.Now().Add(-portReuseDelay)); err != nil { // no client has cached it
 			sv.log.Error("cannot release an instance's port", "instance", inst.rec.ID, "error", err)
 		}

@@ -132,7 +132,7 @@ func (l *launcher) network(r instanceRecord) (n shim.Network, err error) {
 	}
 	if r.BackendPort != 0 {
 		a.Backend, n.InboundIP, n.InboundPort = l.ref(r).Addr.String(), l.cfg.Advertise.AsSlice(), r.Port
-		a.HTTP1 = r.Assignment.Template.EffectiveProtocol() == view.HTTP
+		a.InboundPort, a.HTTP1 = r.Port, r.Assignment.Template.EffectiveProtocol() == view.HTTP
 	}
 	n.Agent = l.cfg.AgentSocket
 	n.Hello, err = json.Marshal(a)
@@ -292,7 +292,7 @@ func removeTree(dir string) error {
 }
 
 // containerIdentityDir is where a container finds its service's certificate.
-const containerIdentityDir = "/run/fairlead/identity"
+const containerIdentityDir = kube.IdentityDir
 
 func (h *Host) newContainerDriver(metrics promauto.Factory) *container.Driver {
 	ids := userns.Detect()

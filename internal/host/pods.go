@@ -10,6 +10,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/fairlead-platform/fairlead/internal/base/credential"
 	"github.com/fairlead-platform/fairlead/internal/base/notify"
 	"github.com/fairlead-platform/fairlead/internal/base/retry"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
@@ -46,6 +47,39 @@ func (c Config) podPort(t service.Template) int {
 	return cmp.Or(t.Container.Port, t.Container.ExposedPort, c.PortFirst+rand.IntN(c.PortLast-c.PortFirst+1))
 }
 
+// firstNodePort is where the range of Kubernetes' NodePort services begins.
+const firstNodePort = 30000
+
+// nodePort returns the port on which the proxy on a new pod's node accepts mutual TLS for it. The node is not known
+// yet, so the port differs from those of all other instances if it can. Ports are taken in turn, because an
+// instance that is being launched is not listed.
+func (sv *supervisor) nodePort() int {
+	first, last := sv.cfg.PortFirst, sv.cfg.PortLast
+	if first < firstNodePort {
+		last = min(last, firstNodePort-1)
+	}
+	sv.table.mu.Lock()
+	defer sv.table.mu.Unlock()
+	taken, n := map[int]bool{}, last-first+1
+	for _, inst := range sv.table.instances {
+		taken[inst.rec.Port] = true
+	}
+	port := cmp.Or(sv.lastNodePort, first+rand.IntN(n))
+	for range n {
+		if port = first + (port-first+1)%n; !taken[port] {
+			break
+		}
+	}
+	sv.lastNodePort = port
+	return port
+}
+
+// probeAddr returns the address at which a pod that has started accepts plaintext.
+func (inst *instance) probeAddr() netip.AddrPort {
+	status, _ := inst.pod.Status()
+	return netip.AddrPortFrom(status.IP, uint16(cmp.Or(inst.rec.BackendPort, inst.rec.Port)))
+}
+
 // findPods is like findInstances. It adds the slots that only the pods still know of to lostSlots.
 func (l *launcher) findPods(ctx context.Context, records map[string]instanceRecord, lostSlots map[string]bool) ([]foundInstance, error) {
 	backups, err := l.pods.Load(ctx)
@@ -73,6 +107,11 @@ func (l *launcher) findPods(ctx context.Context, records map[string]instanceReco
 			return nil, err
 		}
 		status, _ := f.proc.(*kube.Pod).Status()
+		// The pod's successor needs the certificate, also while the control plane is down.
+		dir, files := l.certs.CacheDir(certHolder(f.rec.Assignment)), f.proc.(*kube.Pod).Identity()
+		if cached, _ := credential.Exists(dir); !cached && files.Cert != nil && f.rec.Assignment.Service != "" {
+			_ = files.Write(dir) // otherwise a new one is requested
+		}
 		f.rec.Announced = f.rec.Announced || status.WasReady
 		if a := f.rec.Assignment; f.restored && a.Slot != "" && !f.rec.OneOff && !status.Deleted && (!status.Exited || a.RunsTasks()) {
 			lostSlots[a.Slot] = true
@@ -128,6 +167,9 @@ func (sv *supervisor) applyPodStatusLocked(ctx context.Context, inst *instance, 
 		inst.detail = status.Detail
 	case !old.IP.IsValid():
 		inst.addr, inst.detail = netip.AddrPortFrom(status.IP, inst.addr.Port()), ""
+		if inst.rec.BackendPort != 0 {
+			inst.addr = netip.AddrPortFrom(status.NodeIP, inst.addr.Port())
+		}
 		sv.startServingLocked(ctx, inst)
 	case status.ContainersReady != old.ContainersReady:
 		notify.Signal(inst.recheck)

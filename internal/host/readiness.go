@@ -27,7 +27,7 @@ func (sv *supervisor) runProbes(ctx context.Context, inst *instance) {
 	var listeners listenerCheck
 	addr, template := sv.launcher.ref(inst.rec).Addr, inst.rec.Assignment.Template
 	if inst.pod != nil {
-		addr, template.Probes, template.Sidecars = inst.addr, kube.HostProbes(template), nil
+		addr, template.Probes, template.Sidecars = inst.probeAddr(), kube.HostProbes(template), nil
 	}
 	probes.Run(ctx, probes.Config{
 		Instance: inst.proc, Addr: addr, Template: template, WasReady: inst.rec.Announced,

@@ -107,6 +107,9 @@ func (sv *supervisor) allocate(s *slot, r *instanceRecord) (err error) {
 		if r.Dir = sv.dir.Path(dirWork, r.ID); t.HasPort() {
 			r.Port = sv.cfg.podPort(t)
 		}
+		if t.MTLS {
+			r.Port, r.BackendPort = sv.nodePort(), r.Port
+		}
 		return cmp.Or(sv.written.add(sv.dir, t), sv.dir.Write(instanceFile(r.ID), r)) // the pod provides its volumes
 	}
 	if err := sv.launcher.volumes.provide(t); err != nil {

@@ -38,6 +38,7 @@ type supervisor struct {
 	probeMetrics *probes.Metrics
 	wakeLatency  prometheus.Histogram
 	disruptions  prometheus.Counter // nil unless the host runs pods
+	lastNodePort int                // guarded by table.mu; see nodePort
 
 	ctx         context.Context // cancelling it stops supervision and leaves the processes running
 	slotWorkers sync.WaitGroup  // one goroutine per slot

@@ -122,6 +122,8 @@ proxy:
   # enabled: true    # by default, it runs if the runtime does and the namespace allows it
   # The addresses that each node takes for services. The name server for pods is at .53.
   network: 198.19.128.0/17
+  # The kubelet's --root-dir. With the runtime, the proxy reads the certificates of its pods there.
+  kubeletDir: /var/lib/kubelet
   # The port of /metrics and the probes, on the node's address.
   opsPort: 7706
   # How long connections stay open through a pod that an update has replaced.

@@ -43,13 +43,28 @@ type CallerConfig struct {
 	// Listen, if set, is called before a name is answered. It reports whether connections to the name's ports
 	// reach the proxy. If not, the lookup fails, because they could reach another program.
 	Listen func(name string) bool
+	// Views, if set, takes the place of the Proxy's.
+	Views *Views
 }
+
+// Views is a source of views.
+type Views struct {
+	Hub *downstream.Hub
+	// Self is the identity with which the hub subscribes.
+	Self      downstream.Identity
+	OnRefused func(service, instance string)
+	// Current, if set, is closed once calls may use the cached views.
+	Current <-chan struct{}
+}
+
+func (v *Views) get(service string) *view.Service { return v.Hub.View(v.Self, service) }
 
 // Caller serves one workload's lookups and connections. It shares no queue, connection or limit with
 // another, so that a workload's flood affects only itself. It is safe for concurrent use.
 type Caller struct {
 	p      *Proxy
 	cfg    CallerConfig
+	views  *Views
 	client *downstream.Client
 	open   atomic.Int64  // connections
 	added  chan struct{} // capacity 1; signaled when callees gets an entry
@@ -74,8 +89,9 @@ type callee struct {
 
 // NewCaller returns a Caller, whose Run method must be called.
 func (p *Proxy) NewCaller(cfg CallerConfig) *Caller {
-	client := p.cfg.Hub.Connect(cfg.Identity, rand.Text(), Library)
-	return &Caller{p: p, cfg: cfg, client: client, added: make(chan struct{}, 1), callees: map[string]*callee{}}
+	views := cmp.Or(cfg.Views, &Views{Hub: p.cfg.Hub, Self: p.cfg.Self, OnRefused: p.cfg.OnRefused})
+	client := views.Hub.Connect(cfg.Identity, rand.Text(), Library)
+	return &Caller{p: p, cfg: cfg, views: views, client: client, added: make(chan struct{}, 1), callees: map[string]*callee{}}
 }
 
 // Run applies views and reports outcomes until ctx is done. It then aborts the workload's calls.
@@ -120,7 +136,7 @@ const isolationThreshold = 5 * time.Second
 func (c *Caller) tick() *pb.ReportOutcomesRequest {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	_, age, _ := c.p.cfg.Hub.Status(view.DirectoryName)
+	_, age, _ := c.views.Hub.Status(view.DirectoryName)
 	m := &pb.ReportOutcomesRequest{Zone: c.p.cfg.Zone, Revision: c.cfg.Revision}
 	for service, e := range c.callees {
 		var ok, failed uint64
@@ -269,6 +285,9 @@ const maxLoadWait = 4 * time.Second
 
 // serve passes a connection on, unless it returns an error.
 func (c *Caller) serve(conn *net.TCPConn, to netip.AddrPort, done func()) error {
+	if c.views.Current != nil {
+		<-c.views.Current
+	}
 	tag, service, _ := naming.CutTag(c.p.addresses.name(to.Addr()))
 	e, err := c.callee(service)
 	if err != nil {
@@ -281,7 +300,7 @@ func (c *Caller) serve(conn *net.TCPConn, to netip.AddrPort, done func()) error 
 	}
 	c.awaitView(e, service)
 	// The agent's view has the protocol even if the workload is denied.
-	v := cmp.Or(c.p.cfg.Hub.View(c.p.cfg.Self, service), &view.Service{})
+	v := cmp.Or(c.views.get(service), &view.Service{})
 	port, protocol, ok := SelectPort(v, int(to.Port()))
 	switch {
 	case !ok || v.Name == "" && to.Port() != 80:
@@ -358,7 +377,7 @@ func (c *Caller) dispatcher(e *callee, port string) *gateway.Dispatcher {
 	if e.dispatchers[port] == nil && !c.closed && !c.revoked() && downstream.State(e.state.Load()) == downstream.Ready {
 		if v := e.view.ForPort(port); v != nil {
 			e.dispatchers[port] = gateway.NewDispatcher(gateway.DispatcherConfig{
-				Zone: c.p.cfg.Zone, MTLS: c.cfg.MTLS, OnRefused: c.p.cfg.OnRefused, Retries: c.p.metrics.retries.WithLabelValues(),
+				Zone: c.p.cfg.Zone, MTLS: c.cfg.MTLS, OnRefused: c.views.OnRefused, Retries: c.p.metrics.retries.WithLabelValues(),
 				Log: c.p.cfg.Log.With("caller", c.cfg.Identity.String()),
 			}, v)
 		}

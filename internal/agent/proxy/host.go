@@ -100,7 +100,7 @@ func (h *Host) serveLink(ctx, accepting context.Context, link *net.UnixConn) {
 	}
 	in := &inbound{
 		p: h.Proxy, service: a.Workload, backend: a.Backend, http1: a.HTTP1, credential: w.credential, revoked: h.Revoked,
-		open: map[*net.TCPConn]*inboundConn{},
+		open: inboundConns{},
 	}
 	if a.Container { // its port belongs to a forwarder
 		in.owner = new(uint32(os.Geteuid()))

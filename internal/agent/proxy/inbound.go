@@ -25,16 +25,19 @@ type inbound struct {
 	p                *Proxy
 	service, backend string
 	http1            bool
+	isPod            bool // the backend has an address of its own
 	// owner is the user whose socket the backend must be, or nil if the instance does not have its own.
 	owner      *uint32
 	credential credential.Source
 	revoked    *identity.RevocationList
 
 	mu   sync.Mutex
-	open map[*net.TCPConn]*inboundConn
+	open inboundConns
 	// handshakes holds the connections whose clients are not known yet, oldest first.
 	handshakes []*net.TCPConn
 }
+
+type inboundConns map[*net.TCPConn]*inboundConn
 
 type inboundConn struct {
 	client  authz.Caller
@@ -64,20 +67,32 @@ func (in *inbound) serve(socket *net.TCPConn) {
 		in.handshakes = in.handshakes[1:]
 	}
 	in.p.connections.Add(1)
-	go in.terminate(socket)
+	go in.terminate(socket, in.isPod && len(in.open) == 0)
 }
 
 // backendListens reports whether the instance has its port. While it does not, another workload could.
 func (in *inbound) backendListens() bool {
+	if in.isPod { // see terminate
+		return true
+	}
 	address, _ := netip.ParseAddrPort(in.backend) // the host wrote it
 	uid, listening := listenerOwner(address)
 	return listening && (in.owner == nil || uid == *in.owner) || !canFindListeners()
 }
 
-func (in *inbound) terminate(socket *net.TCPConn) {
+// terminate handles a connection. The sockets of a pod are not visible, so if it may have exited, probe is set.
+func (in *inbound) terminate(socket *net.TCPConn, probe bool) {
 	ctx, cancel := context.WithTimeout(context.Background(), handshakeTimeout)
 	defer cancel()
 	c, result, stopWatching := &inboundConn{}, "handshake", func() {}
+	if probe {
+		if conn, err := net.DialTimeout("tcp", in.backend, time.Second); err == nil {
+			conn.Close()
+		} else {
+			result = "unreachable"
+			splice.Reset(socket) // as in serve
+		}
+	}
 	cfg := &tls.Config{MinVersion: tls.VersionTLS13, ClientAuth: tls.RequireAnyClientCert, SessionTicketsDisabled: true}
 	cfg.GetConfigForClient = func(hello *tls.ClientHelloInfo) (*tls.Config, error) {
 		own, err := in.credential.Current()

@@ -103,9 +103,9 @@ func (ls *listeners) listen(name string) bool {
 func (ls *listeners) updateLocked(name string, n *listenedName) bool {
 	_, service, _ := naming.CutTag(name)
 	p := ls.m.p
-	v, address := p.cfg.Hub.View(p.cfg.Self, service), p.addresses.assign(name)
+	v, address := ls.m.view(service), p.addresses.assign(name)
 	if v != nil && len(v.Revoked) > 0 {
-		_ = ls.m.revoked.Add(v.Revoked) // it has no file
+		_ = ls.m.cfg.Revoked.Add(v.Revoked) // it applies even if it cannot be saved
 	}
 	if v == nil || v.Deleted || !address.IsValid() || ls.accepting.Err() != nil {
 		return len(n.closers) > 0 && n.failure == ""
@@ -176,18 +176,23 @@ func (ls *listeners) open(address netip.AddrPort) (closeListener func(), _ error
 	if err != nil {
 		return nil, listenError(address, err)
 	}
+	return ls.accept(l, func(conn *net.TCPConn) { ls.m.serve(conn, address) }), nil
+}
+
+// accept passes l's connections to serve, until the result is called or the machine stops accepting.
+func (ls *listeners) accept(l net.Listener, serve func(*net.TCPConn)) (closeListener func()) {
 	ctx, cancel := context.WithCancel(ls.accepting)
 	context.AfterFunc(ctx, func() { l.Close() })
 	ls.m.p.connections.Go(func() {
 		for ctx.Err() == nil {
 			if conn, err := l.Accept(); err == nil {
-				ls.m.serve(conn.(*net.TCPConn), address)
+				serve(conn.(*net.TCPConn))
 			} else { // no file descriptor is free, or it has stopped
 				time.Sleep(50 * time.Millisecond)
 			}
 		}
 	})
-	return cancel, nil
+	return cancel
 }
 
 func listenError(address netip.AddrPort, err error) error {

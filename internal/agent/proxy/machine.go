@@ -24,7 +24,6 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 	"github.com/fairlead-platform/fairlead/internal/base/identity"
 	"github.com/fairlead-platform/fairlead/internal/base/logthrottle"
-	"github.com/fairlead-platform/fairlead/internal/base/retry"
 	"github.com/fairlead-platform/fairlead/internal/base/splice"
 )
 
@@ -36,7 +35,8 @@ func SplitNetwork(network netip.Prefix) (nameServer netip.AddrPort, names netip.
 	return netip.AddrPortFrom(netip.AddrFrom4(server), 53), netip.PrefixFrom(netip.AddrFrom4(half), network.Bits()+1)
 }
 
-// MachineConfig configures a Machine. Only Workloads and Pods are optional.
+// MachineConfig configures a Machine. Only Workloads and Pods are optional, and only Pods needs
+// OpenAgent and ViewsDir.
 type MachineConfig struct {
 	// Network is divided by [SplitNetwork]. Without Pods, it must be a loopback network.
 	Network netip.Prefix
@@ -49,6 +49,10 @@ type MachineConfig struct {
 	// only the Machine keeps the others out.
 	Credential  credential.Source
 	NewReporter func(authz.Caller) func(*pb.ReportOutcomesRequest)
+	Revoked     *identity.RevocationList
+	// OpenAgent returns an agent that has a workload's identity, and caches its views in a directory in ViewsDir.
+	OpenAgent func(workload, dir string, own credential.Source) (*agent.Agent, error)
+	ViewsDir  string
 }
 
 // Machine serves programs that Fairlead did not start, on ordinary sockets at the services' addresses.
@@ -59,13 +63,18 @@ type Machine struct {
 	nameServer   netip.AddrPort
 	resolverUser string // the ID of the user of systemd-resolved, which looks up names for all others
 	listeners    *listeners
-	revoked      identity.RevocationList
+	runtime      *runtimePods    // nil without Pods
 	ctx          context.Context // of the calls
 	waiting      atomic.Int32    // lookups and connections from addresses that no pod has yet
 
 	mu       sync.Mutex
-	callers  map[downstream.Identity]*machineCaller
+	callers  map[callerID]*machineCaller
 	refusals logthrottle.Throttle
+}
+
+type callerID struct {
+	downstream.Identity
+	group *podGroup // nil except for the pods of a Kubernetes runtime
 }
 
 type machineCaller struct {
@@ -78,7 +87,7 @@ type machineCaller struct {
 // ServeMachine takes lookups and connections in the background until accepting is done. If an earlier process
 // has the same sockets, it gets no more of them. Calls go on until ctx is done.
 func (p *Proxy) ServeMachine(ctx, accepting context.Context, cfg MachineConfig) (*Machine, error) {
-	m := &Machine{p: p, cfg: cfg, id: rand.Text(), ctx: ctx, callers: map[downstream.Identity]*machineCaller{}}
+	m := &Machine{p: p, cfg: cfg, id: rand.Text(), ctx: ctx, callers: map[callerID]*machineCaller{}}
 	m.nameServer, _ = SplitNetwork(cfg.Network)
 	if u, err := user.Lookup("systemd-resolve"); err == nil {
 		m.resolverUser = u.Uid
@@ -89,6 +98,11 @@ func (p *Proxy) ServeMachine(ctx, accepting context.Context, cfg MachineConfig) 
 		}
 	}
 	m.listeners = newListeners(accepting, m)
+	var podsChanged <-chan struct{}
+	if cfg.Pods != nil {
+		m.runtime, podsChanged = &runtimePods{m: m, pods: map[string]*runtimePod{}, groups: map[string]*podGroup{}}, cfg.Pods.changed
+		m.runtime.refresh()
+	}
 	m.listeners.refresh() // before the name server, whose answer makes a predecessor close its sockets
 	if _, err := m.listeners.open(m.nameServer); err != nil {
 		return nil, err
@@ -103,8 +117,15 @@ func (p *Proxy) ServeMachine(ctx, accepting context.Context, cfg MachineConfig) 
 	context.AfterFunc(accepting, func() { _ = conn.SetReadDeadline(time.Now()) })
 	p.connections.Go(func() { m.serveLookups(accepting, conn.(*net.UDPConn)) })
 	go func() {
-		for retry.Sleep(ctx, time.Second) {
-			m.listeners.refresh()
+		for tick := time.Tick(time.Second); ctx.Err() == nil; {
+			select {
+			case <-podsChanged:
+			case <-tick:
+				m.listeners.refresh()
+			}
+			if m.runtime != nil {
+				m.runtime.refresh()
+			}
 			m.dropIdleCallers()
 		}
 	}()
@@ -184,10 +205,9 @@ func (m *Machine) withCaller(protocol uint8, from, to netip.AddrPort, f func(*ma
 	})
 }
 
-func (m *Machine) identify(protocol uint8, from, to netip.AddrPort) (id downstream.Identity, err error) {
-	if id = m.p.cfg.Self; m.cfg.Pods != nil {
-		id.Workload, err = m.cfg.Pods.workload(from.Addr())
-		return id, err
+func (m *Machine) identify(protocol uint8, from, to netip.AddrPort) (id callerID, err error) {
+	if id.Identity = m.p.cfg.Self; m.runtime != nil {
+		return m.runtime.identify(from.Addr().Unmap())
 	}
 	uid, known, err := socketOwner(protocol, from, to)
 	if err != nil || known && to == m.nameServer && strconv.Itoa(int(uid)) == m.resolverUser {
@@ -201,7 +221,7 @@ func (m *Machine) identify(protocol uint8, from, to netip.AddrPort) (id downstre
 }
 
 // caller returns the Caller of an identity. Given the error of identify, it logs that and returns nil.
-func (m *Machine) caller(id downstream.Identity, from netip.AddrPort, err error) *machineCaller {
+func (m *Machine) caller(id callerID, from netip.AddrPort, err error) *machineCaller {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if err != nil {
@@ -212,16 +232,23 @@ func (m *Machine) caller(id downstream.Identity, from netip.AddrPort, err error)
 	}
 	if m.callers[id] == nil {
 		send := m.cfg.NewReporter(id.Caller)
-		cfg := CallerConfig{Identity: id, Listen: m.listeners.listen, Report: func(r *pb.ReportOutcomesRequest) {
+		cfg := CallerConfig{Identity: id.Identity, Listen: m.listeners.listen, Report: func(r *pb.ReportOutcomesRequest) {
 			if id.Anonymous { // its calls are demand, but not evidence
 				r.Rows = nil
 			}
 			send(r)
 		}}
 		if !id.Anonymous || m.cfg.Workloads == nil { // otherwise it could be a user who is not allowed
-			cfg.MTLS = identity.ServiceClient{Credential: m.cfg.Credential, Revoked: &m.revoked}
+			cfg.MTLS = identity.ServiceClient{Credential: m.cfg.Credential, Revoked: m.cfg.Revoked}
 		}
 		ctx, stop := context.WithCancel(m.ctx)
+		if id.group != nil {
+			if err := id.group.configure(ctx, m, &cfg); err != nil {
+				m.p.cfg.Log.Error("cannot subscribe to views for a workload", "caller", id.String(), "error", err)
+				stop()
+				return nil
+			}
+		}
 		m.callers[id] = &machineCaller{Caller: m.p.NewCaller(cfg), stop: stop}
 		go m.callers[id].Run(ctx)
 	}
@@ -229,7 +256,8 @@ func (m *Machine) caller(id downstream.Identity, from netip.AddrPort, err error)
 	return m.callers[id]
 }
 
-// callerIdle is how long a workload without connections keeps its Caller.
+// callerIdle is how long a workload without connections keeps its Caller. That of a runtime's pods
+// lasts as long as they do, so that their cache stays current.
 const callerIdle = 10 * time.Minute
 
 func (m *Machine) dropIdleCallers() {
@@ -238,7 +266,12 @@ func (m *Machine) dropIdleCallers() {
 	for id, c := range m.callers {
 		if c.open.Load() > 0 {
 			c.used = time.Now()
-		} else if time.Since(c.used) > callerIdle {
+		}
+		ended := time.Since(c.used) > callerIdle
+		if g := id.group; g != nil {
+			ended = time.Since(g.seen) > exitGrace || time.Since(g.seen) > time.Second && time.Since(c.used) > time.Second
+		}
+		if ended {
 			c.stop()
 			delete(m.callers, id)
 		}

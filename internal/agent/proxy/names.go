@@ -14,6 +14,7 @@ import (
 	"github.com/miekg/dns"
 	"golang.org/x/sync/errgroup"
 
+	"github.com/fairlead-platform/fairlead/internal/base/authz"
 	"github.com/fairlead-platform/fairlead/internal/schema/naming"
 )
 
@@ -109,7 +110,7 @@ func (c *Caller) respond(q *dns.Msg, transport string) *dns.Msg {
 	aliased := c.cfg.Aliases[strings.TrimSuffix(short, ".")]
 	switch isAddress := question.Qtype == dns.TypeA || question.Qtype == dns.TypeAAAA; {
 	case aliased != "": // even if the service does not exist yet, or the resolver would search other domains
-		return c.answerWithAddress(q, aliased)
+		return c.answerAlias(q, aliased)
 	case name == zone:
 		return reply(q, dns.RcodeSuccess)
 	case searched:
@@ -169,6 +170,20 @@ func (c *Caller) answer(q *dns.Msg, name string) *dns.Msg {
 	return reply(q, dns.RcodeNameError)
 }
 
+// answerAlias responds to a query for one of [CallerConfig.Aliases].
+func (c *Caller) answerAlias(q *dns.Msg, service string) *dns.Msg {
+	if c.cfg.Listen != nil {
+		// A pod without a certificate chooses its aliases itself, and must not use up the addresses.
+		if e, exists := c.p.describe(service); exists && !c.conceals(e) || c.cfg.Identity.Role != authz.RoleService {
+			return c.answer(q, service)
+		} else if _, err := c.callee(service); err != nil {
+			return reply(q, dns.RcodeServerFailure)
+		}
+		c.cfg.Listen(service) // its ports open once it has a view
+	}
+	return c.answerWithAddress(q, service)
+}
+
 func (c *Caller) answerWithAddress(q *dns.Msg, name string) *dns.Msg {
 	c.p.metrics.lookups.WithLabelValues("service").Inc()
 	r, question := reply(q, dns.RcodeSuccess), q.Question[0]
@@ -209,7 +224,7 @@ func (c *Caller) listen(name, service string, counts bool) bool {
 	}
 	// The agent's view counts, so that the name resolves for a denied workload, whose call then explains why.
 	for deadline := time.Now().Add(maxLoadWait); time.Now().Before(deadline); time.Sleep(5 * time.Millisecond) {
-		if listed, _ := c.p.describe(service); c.p.cfg.Hub.View(c.p.cfg.Self, service) != nil || !c.p.cfg.Self.MayCall(listed) {
+		if listed, _ := c.p.describe(service); c.views.get(service) != nil || !c.views.Self.MayCall(listed) {
 			break
 		}
 	}

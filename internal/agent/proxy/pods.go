@@ -7,11 +7,14 @@ import (
 	"fmt"
 	"io"
 	"log/slog"
+	"net"
 	"net/http"
 	"net/netip"
 	"os"
+	"path/filepath"
 	"reflect"
 	"slices"
+	"strconv"
 	"sync/atomic"
 	"syscall"
 	"time"
@@ -21,7 +24,9 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/base/fsutil"
 	"github.com/fairlead-platform/fairlead/internal/base/logthrottle"
+	"github.com/fairlead-platform/fairlead/internal/base/notify"
 	"github.com/fairlead-platform/fairlead/internal/base/retry"
+	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
 )
 
 // Pods knows the pods of one Kubernetes node. It is safe for concurrent use.
@@ -29,11 +34,32 @@ type Pods struct {
 	client    *http.Client
 	url, path string
 	table     atomic.Pointer[podTable]
+	changed   chan struct{} // capacity 1
 }
 
 type podTable struct {
 	Workloads map[netip.Addr]string `json:"workloads"` // NAMESPACE.SERVICE_ACCOUNT, or "" if several pods have the address
 	HostPorts map[int]bool          `json:"hostPorts"` // those that Kubernetes redirects from all of the node's addresses
+	// Attachments describes the pods that claim to be instances of a Kubernetes runtime.
+	Attachments map[netip.Addr]podAttachment `json:"attachments"`
+}
+
+// podAttachment is a pod's annotation, with the directory and addresses that the proxy has determined itself.
+type podAttachment struct {
+	fleet.Attachment
+	Listen string `json:"listen,omitempty"` // for mutual TLS
+}
+
+// attachmentOf returns false if a pod has no annotation.
+func attachmentOf(pod *corev1.Pod) (a podAttachment, ok bool) {
+	if json.Unmarshal([]byte(pod.Annotations[fleet.AttachmentAnnotation]), &a.Attachment) != nil {
+		return a, false
+	}
+	a.Identity = filepath.Join(KubeletPodsDir, string(pod.UID), "volumes/kubernetes.io~secret", fleet.IdentityVolume)
+	if _, port, err := net.SplitHostPort(a.Backend); err == nil && a.InboundPort >= 1024 && pod.Status.HostIP != "" {
+		a.Backend, a.Listen = net.JoinHostPort(pod.Status.PodIP, port), net.JoinHostPort(pod.Status.HostIP, strconv.Itoa(a.InboundPort))
+	}
+	return a, true
 }
 
 // FollowPods follows a node's pods until ctx is done, and records them in a file. While Kubernetes does not
@@ -43,7 +69,7 @@ func FollowPods(ctx context.Context, cfg *rest.Config, node, path string, log *s
 	if err != nil {
 		return nil, err
 	}
-	p := &Pods{client: client, url: cfg.Host + "/api/v1/pods?fieldSelector=spec.nodeName%3D" + node, path: path}
+	p := &Pods{client: client, url: cfg.Host + "/api/v1/pods?fieldSelector=spec.nodeName%3D" + node, path: path, changed: make(chan struct{}, 1)}
 	list, err := p.list(ctx)
 	if err != nil && !p.load() {
 		return nil, fmt.Errorf("cannot list the pods of node %s: %w", node, err)
@@ -116,6 +142,7 @@ func (p *Pods) set(pods []corev1.Pod) {
 		since = boot
 	}
 	if t := newPodTable(pods, since); !reflect.DeepEqual(p.table.Swap(t), t) {
+		notify.Signal(p.changed)
 		if content, _ := json.Marshal(t); fsutil.RewriteFile(p.path, content) != nil {
 			_ = os.Remove(p.path) // it is out of date
 		}
@@ -140,7 +167,7 @@ func bootTime() time.Time {
 // newPodTable describes the pods that have a running container, which started after since. The status of any
 // other pod may list an address that it no longer has.
 func newPodTable(pods []corev1.Pod, since time.Time) *podTable {
-	t := &podTable{Workloads: map[netip.Addr]string{}, HostPorts: map[int]bool{}}
+	t := &podTable{Workloads: map[netip.Addr]string{}, HostPorts: map[int]bool{}, Attachments: map[netip.Addr]podAttachment{}}
 	running := func(c corev1.ContainerStatus) bool {
 		return c.State.Running != nil && c.State.Running.StartedAt.After(since)
 	}
@@ -153,6 +180,9 @@ func newPodTable(pods []corev1.Pod, since time.Time) *podTable {
 			_, shared := t.Workloads[address]
 			if t.Workloads[address] = pod.Namespace + "." + pod.Spec.ServiceAccountName; shared {
 				t.Workloads[address] = ""
+				delete(t.Attachments, address)
+			} else if a, ok := attachmentOf(&pod); ok {
+				t.Attachments[address] = a
 			}
 		}
 		for _, c := range slices.Concat(pod.Spec.InitContainers, pod.Spec.Containers) {

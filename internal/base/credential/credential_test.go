@@ -281,3 +281,26 @@ func TestOpen_WaitsForReplacementInProgress(t *testing.T) {
 		t.Fatal(err)
 	}
 }
+
+// The layout is that of the kubelet, which swaps all files at once.
+func TestDir_FollowsPodVolume(t *testing.T) {
+	ca, dir := newCA(t, identity.CAOptions{}), t.TempDir()
+	d, _ := credential.Open(dir)
+	for _, name := range []string{"first", "second"} {
+		err := errors.Join(issue(t, ca, idOf(ca, identity.Service, name)).Write(filepath.Join(dir, name)),
+			os.Chmod(filepath.Join(dir, name, credential.FileKey), 0o444),
+			os.Symlink(name, filepath.Join(dir, "next")), os.Rename(filepath.Join(dir, "next"), filepath.Join(dir, "..data")))
+		if err != nil {
+			t.Fatal(err)
+		}
+		for _, file := range []string{credential.FileKey, credential.FileCert, credential.FileBundle} {
+			_ = os.Symlink("..data/"+file, filepath.Join(dir, file)) // it exists the second time
+		}
+		if d.Name() != name {
+			t.Errorf("got %q, %v; want %s", d.Name(), d.Reload(), name)
+		}
+		if _, err := credential.Load(filepath.Join(dir, name)); err == nil {
+			t.Error("loaded an ordinary key that others can read")
+		}
+	}
+}

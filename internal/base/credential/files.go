@@ -47,7 +47,7 @@ func (n FileNames) Read(dir string) (*Credential, error) {
 			continue
 		}
 		read := ReadPrivate
-		if n.publicCerts && name != n.Key {
+		if n.publicCerts && (name != n.Key || inPodVolume(filepath.Join(dir, name))) {
 			read = os.ReadFile
 		}
 		content, err := read(filepath.Join(dir, name))
@@ -60,6 +60,13 @@ func (n FileNames) Read(dir string) (*Credential, error) {
 		parts[i] = content
 	}
 	return n.Parse(Files{Key: parts[0], Cert: parts[1], Bundle: parts[2]})
+}
+
+// inPodVolume reports whether Kubernetes provides a file. Only the pod can see it, and it belongs to root, so the
+// pod's user needs the permissions of others.
+func inPodVolume(path string) bool {
+	target, _ := os.Readlink(path)
+	return target == filepath.Join("..data", filepath.Base(path))
 }
 
 // ReadPrivate reads a file, and fails if users other than its owner have access to it.

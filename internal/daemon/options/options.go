@@ -5,6 +5,7 @@ package options
 import (
 	"errors"
 	"io"
+	"net/netip"
 	"path/filepath"
 	"runtime"
 	"time"
@@ -240,6 +241,9 @@ type Runtime struct {
 	VolumeSize        Bytes    `name:"volume-size" placeholder:"SIZE" default:"10Gi" help:"Size of the claims for new volumes. Default: ${default}."`
 	APIPort           uint16   `name:"instance-api-port" placeholder:"PORT" default:"7707" help:"Port at the --advertise address on which pods reach the instance API and queues. Default: ${default}."`
 	APIURL            string   `name:"instance-api-url" placeholder:"URL" help:"URL of that port for pods, if the address can change."`
+
+	NameServer    netip.Addr `name:"name-server" placeholder:"IP" help:"Name server of the node proxies, such as 198.19.128.53. Without it, pods have neither calls by name nor mutual TLS."`
+	ClusterDomain string     `name:"cluster-domain" placeholder:"DOMAIN" default:"cluster.local" help:"The cluster's DNS domain. Default: ${default}."`
 }
 
 // Prober configures `fairlead prober`.

@@ -69,6 +69,9 @@ type Manager struct {
 	Connected func() bool // reports whether the control plane is reachable
 	// Renewed is called after a running instance's copy has been replaced.
 	Renewed func(context.Context, Instance) error
+	// Deliver, if set, takes the place of copies and of Renewed. It is called repeatedly to give a running instance
+	// the certificate in dir, and reports whether the instance has it.
+	Deliver func(instance, dir string) bool
 	Log     *slog.Logger
 
 	mu     sync.Mutex           // serializes renewals
@@ -92,6 +95,9 @@ func (m *Manager) Enabled() bool { return m.Issuer.Issue != nil }
 func (m *Manager) Install(ctx context.Context, inst Instance) {
 	if cached, err := credential.Exists(m.CacheDir(inst.Holder)); err == nil && !cached && m.Connected() {
 		m.renew(ctx, inst.Holder, firstIssueTimeout)
+	}
+	if m.Deliver != nil {
+		return
 	}
 	err := cmp.Or(fsutil.MkdirExact(inst.CertDir(), 0o711), m.copyToInstance(inst))
 	if err != nil && !errors.Is(err, credential.ErrNotFound) { // the instance may watch the empty directory
@@ -127,7 +133,7 @@ func (m *Manager) Refresh(ctx context.Context, services map[Holder][]Instance) {
 		}
 		renewed := !now.Before(m.verifiedUntil[holder]) && m.renew(ctx, holder, issueTimeout)
 		for _, inst := range instances {
-			if !renewed && !m.missedRenewal(inst) {
+			if missed := m.missedRenewal(inst); m.Deliver != nil || !renewed && !missed {
 				continue
 			}
 			if err := errors.Join(m.copyToInstance(inst), m.Renewed(ctx, inst)); err != nil {
@@ -172,6 +178,9 @@ func (m *Manager) AdvanceRotation(ctx context.Context, services map[Holder][]Ins
 // missedRenewal reports whether the instance's copy differs from the cached certificate, as when
 // that was issued while the instance was starting, or just before the host crashed.
 func (m *Manager) missedRenewal(inst Instance) bool {
+	if m.Deliver != nil {
+		return !m.Deliver(inst.ID, m.CacheDir(inst.Holder))
+	}
 	cached, err := os.ReadFile(filepath.Join(m.CacheDir(inst.Holder), credential.FileCert))
 	return err == nil && inst.Dir != "" && !hasContent(filepath.Join(inst.CertDir(), credential.FileCert), cached)
 }

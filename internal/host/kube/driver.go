@@ -9,6 +9,7 @@ import (
 	"errors"
 	"log/slog"
 	"maps"
+	"net/netip"
 	"slices"
 	"strings"
 	"sync"
@@ -60,6 +61,9 @@ type Config struct {
 	VolumeBytes  int64
 	// KnownVolumes adds to the stored names of the volumes that must never be created again, and returns them all.
 	KnownVolumes func(add ...string) []string
+	// NameServer, if valid, is that of the node proxies, and Domain is the cluster's DNS domain.
+	NameServer netip.Addr
+	Domain     string
 	// PullSecret returns the Docker config.json file in a secret.
 	PullSecret func(ctx context.Context, name string) ([]byte, error)
 	Log        *slog.Logger
@@ -141,6 +145,7 @@ func (d *Driver) Load(ctx context.Context) (records map[string][]byte, err error
 			}
 			if secret, ok := object.(*corev1.Secret); ok {
 				records[id] = secret.Data[keyRecord]
+				p.update(func() { p.identity, p.renewed = identityIn(secret), time.Now() })
 			}
 		}
 		pods := d.owned(d.core, "pods", namespace)
@@ -370,7 +375,10 @@ func (d *Driver) Start(ctx context.Context, spec driver.Spec) (driver.Instance, 
 	if err != nil {
 		return nil, err
 	}
-	return d.add(&Pod{id: spec.ID, namespace: pod.Namespace, name: pod.Name, revisionUID: spec.RevisionUID, ref: spec.Ref, secret: secret, spec: pod}), nil
+	return d.add(&Pod{
+		id: spec.ID, namespace: pod.Namespace, name: pod.Name, revisionUID: spec.RevisionUID, ref: spec.Ref, secret: secret, spec: pod,
+		identity: identityIn(secret),
+	}), nil
 }
 
 // Adopt returns a [*Pod]. It must be called after [Driver.Load]. A pod that is missing is never created again.

@@ -17,6 +17,7 @@ import (
 	apierrors "k8s.io/apimachinery/pkg/api/errors"
 	"k8s.io/apimachinery/pkg/types"
 
+	"github.com/fairlead-platform/fairlead/internal/base/credential"
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 	"github.com/fairlead-platform/fairlead/internal/base/kubeconfig"
 	"github.com/fairlead-platform/fairlead/internal/base/notify"
@@ -61,6 +62,11 @@ type Pod struct {
 	unbound string       // explains why one of its claims has no storage yet
 	ready   *bool        // see SetReady
 	stop    *int64       // the grace period with which the host wants it deleted
+
+	identity credential.Files  // in the Secret
+	renewal  *credential.Files // to be stored there
+	renewed  time.Time         // when that may last have happened
+	proxied  bool              // see checkProxy
 }
 
 // Status returns the pod's status, and a channel that is closed when that may have changed.
@@ -101,6 +107,7 @@ func (p *Pod) observe(pod *corev1.Pod, deleted bool) {
 		s.NodeNotReady = s.ContainersReady && ready.Status == corev1.ConditionFalse && ready.Reason == "" // a kubelet gives a reason
 		if ip, err := netip.ParseAddr(pod.Status.PodIP); err == nil && !s.IP.IsValid() && main.Started != nil && *main.Started {
 			s.IP, s.Started, s.Wait, s.Detail = ip, now, "", ""
+			s.NodeIP, _ = netip.ParseAddr(pod.Status.HostIP)
 			if r := main.State.Running; r != nil && p.created.After(r.StartedAt.Time) && p.ref.ID == "" { // it is being adopted
 				s.Started = r.StartedAt.Time
 			}
@@ -230,6 +237,7 @@ func (p *Pod) outcome(now time.Time) (_ *driver.Exit, recheck time.Duration) {
 func (p *Pod) reconcile(ctx context.Context) error {
 	p.mu.Lock()
 	stop, ready, exists, deleted, gone := p.stop, p.ready, !p.created.IsZero(), !p.deleted.IsZero(), !p.gone.IsZero()
+	renewal := p.renewal
 	p.mu.Unlock()
 	if exists {
 		p.spec, p.secret = nil, nil
@@ -262,6 +270,8 @@ func (p *Pod) reconcile(ctx context.Context) error {
 		return err
 	case ready != nil && !deleted && stop == nil && (p.patchedReady == nil || *ready != *p.patchedReady):
 		return p.patchReady(ctx, ready)
+	case renewal != nil && exists:
+		return p.renew(ctx, renewal)
 	}
 	return nil
 }
@@ -389,7 +399,7 @@ func (p *Pod) CheckListening(bool) driver.SocketState {
 	switch {
 	case err == nil:
 		conn.Close()
-		return driver.SocketState{Listening: true}
+		return p.checkProxy()
 	case errors.Is(err, syscall.ECONNREFUSED):
 		return driver.SocketState{Detail: fmt.Sprintf("not listening on 0.0.0.0:%d; listen on $PORT, or declare the port with --port", addr.Port())}
 	}

@@ -107,7 +107,7 @@ func (d *Driver) objects(ctx context.Context, spec driver.Spec) (*corev1.Secret,
 	if err := b.addPullSecrets(ctx, t, d.cfg.PullSecret); err != nil {
 		return nil, nil, err
 	}
-	return b.secret, b.pod, nil
+	return b.secret, b.pod, b.attach(spec, d.cfg)
 }
 
 // mainName returns a name for the main container that no sidecar has.
@@ -339,6 +339,9 @@ func (b podBuilder) addFiles(c *corev1.Container, t service.Template, mounts []d
 	}
 	var single []corev1.KeyToPath
 	for _, m := range mounts {
+		if m.Target == IdentityDir { // see attach
+			continue
+		}
 		files, err := readFiles(m)
 		if err != nil {
 			return err

@@ -23,6 +23,8 @@ type Status struct {
 	Node, Zone string // empty if unknown
 	// IP is set once the main container has started, and has passed any startup probe of the kubelet.
 	IP netip.Addr
+	// NodeIP is set with IP.
+	NodeIP netip.Addr
 	// Started is when that happened.
 	Started time.Time
 	// Wait and Detail explain why that has not happened yet.

@@ -170,12 +170,17 @@ type Attachment struct {
 	User uint32 `json:"user,omitempty"`
 	// Backend is the address to which the agent forwards mutual TLS connections, if the revision has them.
 	Backend string `json:"backend,omitempty"`
+	// InboundPort is the port on which those connections arrive.
+	InboundPort int `json:"inboundPort,omitempty"`
 	// HTTP1 is set if the backend's protocol is HTTP/1.1.
 	HTTP1 bool `json:"http1,omitempty"`
 	// Application and Aliases give the instance's lookups other names for services.
 	Application string            `json:"application,omitempty"`
 	Aliases     map[string]string `json:"aliases,omitempty"`
 }
+
+// A pod has its [Attachment] in an annotation, and its certificate in a volume, for its node's proxy.
+const AttachmentAnnotation, IdentityVolume = "fairlead.dev/attachment", "fairlead-identity"
 
 // MaxAttachmentBytes exceeds the size of any [Attachment] in JSON.
 const MaxAttachmentBytes = 64 << 10

@@ -28,6 +28,10 @@ spec:
       {{- include "fairlead.podSpec" $this | nindent 6 }}
       - name: state
         hostPath: {path: {{ printf "%s.proxy" $hostPath | quote }}, type: DirectoryOrCreate}
+      {{- if .Values.runtime.enabled }}
+      - name: pods
+        hostPath: {path: {{ printf "%s/pods" .Values.proxy.kubeletDir | quote }}, type: Directory}
+      {{- end }}
       containers:
       {{- /* It declares no ports, because Kubernetes would then not run two of these pods on one node. */}}
       - {{ include "fairlead.container" $this | indent 8 | trim }}
@@ -46,6 +50,10 @@ spec:
         volumeMounts:
         {{- include "fairlead.volumeMounts" $this | nindent 8 }}
         - {name: state, mountPath: /var/lib/fairlead/data/agent}
+        {{- if .Values.runtime.enabled }}
+        {{- /* Each of the runtime's pods proves its identity with the certificate in its own volume. */}}
+        - {name: pods, mountPath: /var/lib/kubelet/pods, readOnly: true, mountPropagation: HostToContainer}
+        {{- end }}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole

@@ -46,6 +46,10 @@ spec:
         - --advertise=$(POD_IP)
         - --instance-api-url=http://{{ $name }}-runtime.{{ .Release.Namespace }}.svc.{{ .Values.clusterDomain }}:7707
         - {{ join "," $entries | printf "--namespaces=%s" | quote }}
+        {{- if include "fairlead.proxyEnabled" . }}
+        - --name-server={{ regexReplaceAll "[0-9]+/[0-9]+$" .Values.proxy.network "53" }}
+        - --cluster-domain={{ .Values.clusterDomain }}
+        {{- end }}
         {{- range $key, $list := omit $values.allow "namespaces" }}
         {{- with $list }}
         - {{ printf "--allow-%s=%s" (kebabcase $key) (join "," .) | quote }}

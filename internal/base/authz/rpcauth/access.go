@@ -80,7 +80,7 @@ func accessTable() []Rule {
 		{Subject(identity.Gateway), SocketControl, []string{"fairlead.v1.RouteService/*", "fairlead.v1.ACMEStorageService/*", procSubscribe, procReport, procRevocations, procRenew}},
 		{Subject(identity.Relay), SocketControl, []string{procSubscribe, procReport, procReportMerged, procRevocations, procRenew}},
 		{Subject(identity.Prober), SocketControl, []string{"fairlead.v1.ProbeService/*", procRenew}},
-		{Subject(identity.Agent), SocketControl, []string{procSubscribe, procReport, procResolve, procRenew}},
+		{Subject(identity.Agent), SocketControl, []string{procSubscribe, procReport, procResolve, procRevocations, procRenew}},
 		// An agent renews a lease by repeating its registration, which proves its address again.
 		{Subject(identity.Agent), SocketControl, []string{"fairlead.v1.RegistryService/Register", "fairlead.v1.RegistryService/Deregister"}},
 		{Subject(identity.Caller), SocketControl, []string{procSubscribe, procReport, procResolve, procRegister, procRenew}},

@@ -61,7 +61,7 @@ var allowed = map[Socket]map[Subject]string{
 		Subject(identity.Control):  "ReplicaService",
 		Subject(identity.Relay):    "SubscriptionService EvidenceService/ReportOutcomes EvidenceService/ReportMerged IdentityService/WatchRevocations IdentityService/Renew",
 		Subject(identity.Prober):   "ProbeService IdentityService/Renew",
-		Subject(identity.Agent):    "SubscriptionService EvidenceService/ReportOutcomes ResolveService RegistryService/Register RegistryService/Deregister IdentityService/Renew",
+		Subject(identity.Agent):    "SubscriptionService EvidenceService/ReportOutcomes ResolveService RegistryService/Register RegistryService/Deregister IdentityService/WatchRevocations IdentityService/Renew",
 		Subject(identity.Caller):   "SubscriptionService EvidenceService/ReportOutcomes ResolveService RegistryService IdentityService/Renew",
 		Subject(identity.Service):  "SubscriptionService EvidenceService/ReportOutcomes ResolveService RegistryService WorkloadService",
 		Subject(identity.Gateway):  "RouteService ACMEStorageService IdentityService/WatchRevocations SubscriptionService EvidenceService/ReportOutcomes IdentityService/Renew",
