@@ -49,9 +49,10 @@ func (sv *supervisor) drainAndStop(inst *instance, timeout time.Duration, reason
 	if sv.ctx.Err() != nil {
 		return // the next host process resumes the stop
 	}
-	stop := inst.proc.Terminate
+	stop, held := inst.proc.Terminate, inst.pod != nil && kube.Hold(inst.rec.Assignment.Template) > time.Second
+	awaited := held && sv.table.delaysHandover(inst, reason)
 	sv.table.mu.Lock()
-	if inst.pod != nil && inst.failedCheck != "" && kube.Hold(inst.rec.Assignment.Template) > time.Second { // it has no clients to wait for
+	if awaited || held && inst.failedCheck != "" { // requests wait for its successor, or it has none
 		stop = inst.proc.Kill
 	}
 	sv.table.mu.Unlock()

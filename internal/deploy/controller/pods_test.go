@@ -243,6 +243,25 @@ func TestRuntime_PausedDeployRepairsHostsAndCanBeAborted(t *testing.T) {
 	})
 }
 
+func TestRuntime_PauseHoldsACanary(t *testing.T) {
+	withCluster(t, 1, func(r *fixture) {
+		r.startWithRuntime(options{warm: time.Hour})
+		r.deployOn("hosts", "one")
+		r.awaitServing(10*time.Second, "hello", "hello-00001")
+		r.deployOn("k", "two", func(d *service.Desired) {
+			d.Strategy = service.Strategy{Canary: []int{50}, StepDuration: 10 * time.Second, StepTimeout: 20 * time.Second, OnInconclusive: service.InconclusiveRollback}
+		})
+		share := func() int { return service.PercentOf(r.catalog("hello").Traffic, "hello-00002") }
+		r.within(10*time.Second, "the canary has traffic", func() bool { return share() == 50 })
+		r.hosts.SetPaused("k", "the API server is down")
+		time.Sleep(2 * time.Minute)
+		r.hosts.SetPaused("k", "")
+		if time.Sleep(5 * time.Second); share() != 50 {
+			t.Errorf("the step ended during the pause: %+v", r.catalog("hello").Rollout)
+		}
+	})
+}
+
 func TestRuntime_ExplainsPodsThatDoNotStart(t *testing.T) {
 	stuck := func(w fleet.WaitReason) hosttest.Behaviour {
 		return hosttest.Behaviour{NeverListens: true, WaitReason: w}
@@ -287,7 +306,7 @@ func TestRuntime_DisruptionsAreNoBadRelease(t *testing.T) {
 		r.deployOn("k", "one")
 		r.awaitServing(10*time.Second, "hello", "hello-00001")
 		r.podsOf("two", hosttest.Behaviour{ReadyAfter: 20 * time.Second, WaitReason: fleet.WaitStarting, DrainFor: 30 * time.Second})
-		r.deployOn("k", "two", func(d *service.Desired) { d.Template.ReadyTimeout = 0 })
+		r.deployOn("k", "two")
 		disrupt := func() {
 			for _, i := range r.hosts.Running() {
 				if i.Revision == "hello-00002" && i.State != fleet.InstanceDraining {
