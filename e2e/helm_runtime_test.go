@@ -89,6 +89,17 @@ func TestHelm_RuntimeJoinsExternalControlPlane(t *testing.T) {
 	})
 	r.exportOperator()
 	eventually(t, "the service responds", serves)
+
+	r.step("a runtime that has lost its state finds tokens that the new root has signed")
+	for _, claim := range []string{"", "state"} {
+		r.helm(append(install, "--wait", "--set=runtime.existingClaim="+claim)...)
+		r.awaitRollouts(release)
+		r.awaitRuntime(release)
+		if claim == "" { // a new gateway has verified no token before
+			r.kubectl("delete", "pod", "fairlead-gateway-0")
+		}
+		eventually(t, "the service responds", serves)
+	}
 	if now := pods(); now != first {
 		t.Errorf("pods = %q, want %q", now, first)
 	}

@@ -107,6 +107,7 @@ func (l *launcher) findPods(ctx context.Context, records map[string]instanceReco
 			return nil, err
 		}
 		status, _ := f.proc.(*kube.Pod).Status()
+		f.rec.Assignment.Token = cmp.Or(f.proc.(*kube.Pod).SavedToken(), f.rec.Assignment.Token)
 		// The pod's successor needs the certificate, also while the control plane is down.
 		dir, files := l.certs.CacheDir(certHolder(f.rec.Assignment)), f.proc.(*kube.Pod).Identity()
 		if cached, _ := credential.Exists(dir); !cached && files.Cert != nil && f.rec.Assignment.Service != "" {
@@ -119,6 +120,19 @@ func (l *launcher) findPods(ctx context.Context, records map[string]instanceReco
 		found = append(found, f)
 	}
 	return found, nil
+}
+
+// podTokens returns the assignment tokens that a host with an empty state directory would find.
+func (t *slotTable) podTokens() map[*kube.Pod]string {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	tokens := map[*kube.Pod]string{}
+	for _, inst := range t.instances {
+		if inst.pod != nil && inst.running() {
+			tokens[inst.pod] = cmp.Or(inst.pod.SavedToken(), inst.rec.Assignment.Token)
+		}
+	}
+	return tokens
 }
 
 // followPodLocked applies the pod's status to its instance, now and until ctx is done.

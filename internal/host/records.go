@@ -184,9 +184,12 @@ func certHolder(a service.Assignment) certs.Holder {
 
 // Tokens returns the assignment tokens of all slots and instances, for a CA rotation to replace.
 func (sf *slotFiles) Tokens() []string {
+	tokens := map[string]bool{}
+	for _, token := range sf.table.podTokens() {
+		tokens[token] = true
+	}
 	sf.table.mu.Lock()
 	defer sf.table.mu.Unlock()
-	tokens := map[string]bool{}
 	for _, s := range sf.table.slots {
 		tokens[s.rec.Assignment.Token] = true
 		for _, inst := range s.instances {
@@ -207,6 +210,11 @@ func (sf *slotFiles) ReplaceTokens(renewed map[string]string) (err error) {
 			}
 			return ok
 		}))
+	}
+	for pod, old := range sf.table.podTokens() {
+		if token, ok := renewed[old]; ok && err == nil {
+			err = pod.SaveToken(token)
+		}
 	}
 	if err != nil {
 		return err

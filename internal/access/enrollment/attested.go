@@ -96,6 +96,9 @@ func (s *Service) claimForOwner(ctx context.Context, id identity.ID, owner strin
 	if err != nil {
 		return err
 	}
+	if found && id.Role == identity.Host { // see RenewAssignments
+		caVersion = rec.CAVersion
+	}
 	return records.Save(ctx, s.Store, KindIdentity, key, version, IssuedIdentity{Role: id.Role, Name: id.Name, At: s.Now(), By: "attestation", Owner: owner, Count: 1, CAVersion: caVersion})
 }
 

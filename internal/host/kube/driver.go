@@ -146,6 +146,7 @@ func (d *Driver) Load(ctx context.Context) (records map[string][]byte, err error
 			if secret, ok := object.(*corev1.Secret); ok {
 				records[id] = secret.Data[keyRecord]
 				p.update(func() { p.identity, p.renewed = identityIn(secret), time.Now() })
+				p.update(func() { p.token = string(secret.Data[keyToken]) })
 			}
 		}
 		pods := d.owned(d.core, "pods", namespace)

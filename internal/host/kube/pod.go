@@ -62,6 +62,7 @@ type Pod struct {
 	unbound string       // explains why one of its claims has no storage yet
 	ready   *bool        // see SetReady
 	stop    *int64       // the grace period with which the host wants it deleted
+	token   string       // see SaveToken
 
 	identity credential.Files  // in the Secret
 	renewal  *credential.Files // to be stored there
@@ -151,6 +152,23 @@ func (p *Pod) SetReady(ready bool) {
 		p.ready = &ready
 		p.changed.Notify()
 	}
+}
+
+// SaveToken stores an assignment token in the pod's Secret, where it supersedes the one in the record.
+func (p *Pod) SaveToken(token string) error {
+	patch := fmt.Appendf(nil, `{"stringData":{%q:%q}}`, keyToken, token)
+	err := p.d.write(p.d.ctx, p.d.core.Patch(types.MergePatchType).Namespace(p.namespace).Resource("secrets").Name(p.name).Body(patch), nil)
+	if err == nil {
+		p.update(func() { p.token = token })
+	}
+	return err
+}
+
+// SavedToken returns the last token that a host has saved, or "".
+func (p *Pod) SavedToken() string {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return p.token
 }
 
 // Terminate deletes the pod. One that has had clients gets SIGTERM only after its [Hold].

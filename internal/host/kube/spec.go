@@ -28,6 +28,7 @@ import (
 
 const (
 	keyRecord = "record" // in an instance's Secret
+	keyToken  = "token"  // see Pod.SaveToken
 	// conditionReady is a readiness gate that shows the host's verdict, so that disruption budgets count with it.
 	conditionReady corev1.PodConditionType = "fairlead.dev/ready"
 	// annotationMain names the main container. kubectl uses it too.
