@@ -44,7 +44,7 @@ func newPodCluster(t *testing.T, runtimeArgs ...string) *podCluster {
 			"host", "--kubernetes", "--kubeconfig", kubeconfig, "--namespaces", runtimeNamespace, "--cluster-id", "test",
 			"--name", runtimeName, "--advertise", kubetest.NodeIP, "--data", c.data, "--control", c.controlAddrs(),
 			"--pprof", "--ops", "127.0.0.1:0", "--token", token,
-		}, runtimeArgs)...)
+		}, registry, runtimeArgs)...)
 	})
 	c.startRuntime()
 	return c

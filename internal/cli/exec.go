@@ -151,7 +151,7 @@ func sessionError(err error, started bool) error {
 	if errcode.ReasonOf(err) == "" {
 		err = fmt.Errorf("the connection to the API failed: %w", err)
 	}
-	return errcode.New(errcode.Unknown, "the command is killed if it is still running; its output may be incomplete",
+	return errcode.New(errcode.Unknown, "the command is killed, unless it was run with exec in a pod; its output may be incomplete",
 		"lost contact with the command: %w", err)
 }
 

@@ -9,6 +9,7 @@ import (
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
+	"github.com/fairlead-platform/fairlead/internal/host/driver"
 )
 
 // maxChunkBytes limits the data in one message of an action. For a message above 32 KiB, gRPC clears a buffer of 1 MiB.
@@ -18,7 +19,8 @@ const maxChunkBytes = 31 << 10
 func (c *controlClient) perform(ctx context.Context, start *pb.SessionStart, stream *actionStream) (int, error) {
 	switch {
 	case start.GetExec().GetNewInstance():
-		return c.supervisor.runOnce(ctx, assignmentFromProto(start.GetNewInstance()), start.GetExec(), stream)
+		cmd := &driver.Command{Env: start.GetExec().GetEnv(), Streams: commandStreams(ctx, start.GetExec(), stream)}
+		return c.supervisor.runOnce(ctx, assignmentFromProto(start.GetNewInstance()), cmd)
 	case start.GetExec() != nil:
 		return c.supervisor.exec(ctx, start.GetExec(), stream)
 	case start.GetVolume() != nil:

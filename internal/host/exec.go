@@ -13,6 +13,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/host/driver"
+	"github.com/fairlead-platform/fairlead/internal/host/kube"
 	"github.com/fairlead-platform/fairlead/internal/host/process"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
 )
@@ -41,15 +42,15 @@ func (sv *supervisor) exec(ctx context.Context, cmd *pb.ExecCommand, stream *act
 }
 
 // runOnce runs a user's command as the main process of a new instance, which it then removes. The instance has no
-// slot, and the leader never learns of it. Its shim kills it if the host exits first.
-func (sv *supervisor) runOnce(ctx context.Context, a service.Assignment, cmd *pb.ExecCommand, stream *actionStream) (int, error) {
+// slot, and the leader never learns of it. If the host exits first, its shim or the next host process kills it.
+func (sv *supervisor) runOnce(ctx context.Context, a service.Assignment, cmd *driver.Command) (int, error) {
 	if err := sv.launcher.prepare(ctx, a.Template); err != nil {
 		return 0, err
 	}
 	a.Tasks.Count = 1 // it has the variables of a job's only task
 	r := instanceRecord{ID: fleet.InstanceID(newID(), sv.cfg.Name, a.Slot, a.RevisionUID), Assignment: a, Boot: sv.bootID, OneOff: true}
 	s := newSlot(slotRecord{Assignment: a}) // not in the table
-	inst, err := sv.launch(s, r, &driver.Command{Env: cmd.GetEnv(), Streams: commandStreams(ctx, cmd, stream)})
+	inst, err := sv.launch(s, r, cmd)
 	sv.table.mu.Lock()
 	if sv.table.listLocked(s, inst); err == nil {
 		sv.startMonitoring(inst)
@@ -78,23 +79,28 @@ func (sv *supervisor) runOnce(ctx context.Context, a service.Assignment, cmd *pb
 	}
 	sv.table.mu.Unlock()
 	sv.removeInstance(s, inst)
-	return oneOffResult(exit, lines, stream)
+	if exit.Detail == kube.NoShell {
+		cmd.Streams.NoShell = true
+		return sv.runOnce(ctx, a, cmd)
+	}
+	return oneOffResult(exit, lines, cmd.Streams.Notify)
 }
 
 // oneOffResult returns the exit code of a one-off instance. lines is the end of its log, which has the output of
 // everything but the command.
-func oneOffResult(exit driver.Exit, lines []string, stream *actionStream) (int, error) {
+func oneOffResult(exit driver.Exit, lines []string, notify func(string)) (int, error) {
 	switch {
-	case exit.Unknown:
-		return 0, errors.New("the command's exit code is unknown, because the instance's shim was killed")
+	case exit.Unknown, exit.Disrupted:
+		return 0, errcode.New(errcode.Unknown, "", "the command has no exit code: %s", cmp.Or(exit.Detail, "the instance's shim was killed")).
+			WithReason(process.ReasonInstanceExited)
 	case exit.Container != "":
 		return 0, errors.New(strings.ToValidUTF8(service.ExitText(exit.Detail, lines), "?"))
-	case exit.Signal == 0:
-		return exit.Code, nil
+	case exit.Signal == 0 && exit.Code == 0:
+		return 0, nil
 	case exit.Detail != "" || exit.OutOfMemory:
-		stream.notify("the instance has ended: " + strings.ToValidUTF8(service.ExitText(cmp.Or(exit.Detail, exit.String()), lines), "?"))
+		notify("the instance has ended: " + strings.ToValidUTF8(service.ExitText(cmp.Or(exit.Detail, exit.String()), lines), "?"))
 	}
-	return 128 + int(exit.Signal), nil
+	return cmp.Or(exit.Code, 128+int(exit.Signal)), nil
 }
 
 // userSignals are the signals that a client may send to its command.
@@ -121,7 +127,7 @@ func commandStreams(ctx context.Context, cmd *pb.ExecCommand, stream *actionStre
 		}
 	}()
 	return &driver.Streams{
-		Terminal: terminalSize(cmd.GetTerminal()), Input: input, Out: stream, Err: errorWriter{stream},
+		Terminal: terminalSize(cmd.GetTerminal()), Input: input, Out: stream, Err: errorWriter{stream}, Notify: stream.notify,
 		Started: func() { _ = stream.send(&pb.SessionOutput{}) }, // ctx reports a failure
 	}
 }

@@ -158,6 +158,7 @@ func (h *Host) assemble(cfg Config) error {
 		pods := *cfg.Kubernetes
 		pods.Name, pods.PullSecret, pods.Log, pods.Metrics = cfg.Name, l.secrets.PullCredentials, h.log, metrics
 		pods.KnownVolumes = l.volumes.remember
+		pods.Registry = cfg.Images.Registry
 		if l.pods, err = kube.New(h.ctx, pods); err != nil {
 			return err
 		}

@@ -118,7 +118,10 @@ func (l *launcher) ref(r instanceRecord) driver.Ref {
 		}
 		addr = netip.AddrPortFrom(netip.AddrFrom4(ip), uint16(r.BackendPort))
 	}
-	return driver.Ref{ID: r.ID, Template: r.Assignment.Template, Addr: addr, Dir: r.Dir, StateDir: l.dir.Path(dirShims, r.ID)}
+	return driver.Ref{
+		ID: r.ID, Template: r.Assignment.Template, Addr: addr, Dir: r.Dir, StateDir: l.dir.Path(dirShims, r.ID),
+		LogPath: l.dir.Path(dirLogs, r.ID+".log"), MaxLogSize: l.cfg.MaxLogSize,
+	}
 }
 
 // network describes an instance to its shim and to the agent.
@@ -145,7 +148,7 @@ func (l *launcher) newInstance(r instanceRecord) *instance {
 	}
 	return &instance{
 		rec: r, addr: netip.AddrPortFrom(l.cfg.Advertise, uint16(r.Port)),
-		output:  &logs.File{Path: l.dir.Path(dirLogs, r.ID+".log")},
+		output:  &logs.File{Path: l.ref(r).LogPath},
 		recheck: make(chan struct{}, 1), done: make(chan struct{}),
 		state: fleet.InstanceStarting, sleep: r.Assignment.Sleep, redactor: l.secrets.Redactor(r.Assignment.Template),
 	}
@@ -173,9 +176,9 @@ func (l *launcher) start(ctx context.Context, inst *instance) (err error) {
 	inst.redactor = l.secrets.Redactor(inst.rec.Assignment.Template) // Load may have fetched more values
 	spec := driver.Spec{
 		Ref: l.ref(inst.rec), Env: l.environment(inst.rec, secretValues.Env), User: inst.rec.User, Cgroups: inst.rec.Cgroup,
-		UserNumber: inst.rec.Assignment.UserNumber, LogPath: inst.output.Path, MaxLogSize: l.cfg.MaxLogSize,
-		Intercept: l.cfg.AgentSocket != "" && !l.cfg.NoIntercept,
-		Workload:  inst.rec.Assignment.Service, Revision: inst.rec.Assignment.Revision, RevisionUID: inst.rec.Assignment.RevisionUID,
+		UserNumber: inst.rec.Assignment.UserNumber,
+		Intercept:  l.cfg.AgentSocket != "" && !l.cfg.NoIntercept,
+		Workload:   inst.rec.Assignment.Service, Revision: inst.rec.Assignment.Revision, RevisionUID: inst.rec.Assignment.RevisionUID,
 	}
 	if cmd := inst.attached; cmd != nil {
 		maps.Copy(spec.Env, cmd.Env)

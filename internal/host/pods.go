@@ -8,6 +8,7 @@ import (
 	"math/rand/v2"
 	"net/netip"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/base/credential"
@@ -15,6 +16,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/base/retry"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/host/kube"
+	"github.com/fairlead-platform/fairlead/internal/host/logs"
 	"github.com/fairlead-platform/fairlead/internal/host/probes"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
 )
@@ -139,6 +141,7 @@ func (t *slotTable) podTokens() map[*kube.Pod]string {
 func (sv *supervisor) followPodLocked(ctx context.Context, inst *instance) {
 	status, changed := inst.pod.Status()
 	sv.applyPodStatusLocked(ctx, inst, status)
+	sv.workers.Go(func() { sv.reportPodOutput(ctx, inst) })
 	sv.workers.Go(func() {
 		for {
 			select {
@@ -154,6 +157,30 @@ func (sv *supervisor) followPodLocked(ctx context.Context, inst *instance) {
 			sv.table.mu.Unlock()
 		}
 	})
+}
+
+// reportPodOutput reports the end of a pod's log while it is unready, at growing intervals.
+func (sv *supervisor) reportPodOutput(ctx context.Context, inst *instance) {
+	const first, longest = 2 * time.Second, 16 * time.Second
+	for delay := first; retry.Sleep(ctx, delay); delay = min(2*delay, longest) {
+		sv.table.mu.Lock()
+		unready := inst.state.Unready()
+		if sv.table.mu.Unlock(); !unready {
+			delay = first / 2
+			continue
+		}
+		err := inst.pod.CopyLog(ctx, false)
+		lines := inst.output.LastLines(reportedLogLines)
+		if err != nil {
+			lines = append(lines, logs.NotePrefix+strings.ToValidUTF8(err.Error(), "?"))
+		}
+		sv.table.mu.Lock()
+		if inst.state.Unready() && len(lines) > 0 && !slices.Equal(lines, inst.lastLines) {
+			inst.lastLines = lines
+			sv.table.pending.markChangedLocked(inst)
+		}
+		sv.table.mu.Unlock()
+	}
 }
 
 func (sv *supervisor) applyPodStatusLocked(ctx context.Context, inst *instance, status kube.Status) {

@@ -42,7 +42,7 @@ func (sv *supervisor) runProbes(ctx context.Context, inst *instance) {
 			if status.Ready {
 				announce()
 				sv.table.checkListeners(inst, &listeners)
-			} else if time.Since(logRead) >= reportedLogInterval {
+			} else if inst.pod == nil && time.Since(logRead) >= reportedLogInterval {
 				lines, logRead = inst.output.LastLines(reportedLogLines), time.Now()
 			}
 			sv.table.mu.Lock()

@@ -60,6 +60,9 @@ func (sv *supervisor) inheritLog(inst, previous *instance, launched time.Time) {
 	sv.table.mu.Lock()
 	failure := previous.detail // it may still be stopping
 	sv.table.mu.Unlock()
+	if previous.pod != nil {
+		_ = previous.pod.CopyLog(sv.ctx, false) // what it has copied before is better than nothing
+	}
 	if err := inst.output.Inherit(previous.output, failure, launched); err != nil {
 		sv.log.Warn("cannot preserve the previous process's log", "slot", inst.slotID(), "error", err)
 	}

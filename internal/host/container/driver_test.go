@@ -68,6 +68,7 @@ func newContainer(t *testing.T, d *Driver, tmpl service.Template, command ...str
 func newContainerIn(t *testing.T, stateDir string, d *Driver, tmpl service.Template, command ...string) *testContainer {
 	tmpl.Command = command
 	ref := driver.Ref{ID: rand.Text(), Template: tmpl, Addr: netip.MustParseAddrPort(porttest.Free(t)), StateDir: stateDir}
+	ref.LogPath, ref.MaxLogSize = filepath.Join(stateDir, "log"), 1<<20
 	t.Cleanup(func() {
 		inst, err := d.Adopt(ref)
 		must(t, err)
@@ -76,7 +77,7 @@ func newContainerIn(t *testing.T, stateDir string, d *Driver, tmpl service.Templ
 		must(t, cmp.Or(err, d.Cleanup(ref)))
 	})
 	return &testContainer{t: t, d: d, spec: driver.Spec{
-		Ref: ref, UserNumber: service.UserNumber{Holder: "test"}, LogPath: filepath.Join(ref.StateDir, "log"), MaxLogSize: 1 << 20,
+		Ref: ref, UserNumber: service.UserNumber{Holder: "test"},
 		Env: map[string]string{driver.EnvInstance: ref.ID, "PORT": strconv.Itoa(int(ref.Addr.Port()))},
 	}}
 }

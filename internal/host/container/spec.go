@@ -39,7 +39,7 @@ func newProcess(spec driver.Spec, config v1.Config, net network) (*specs.Process
 	t := spec.Template
 	caps := capabilities(t.Container.DropCapabilities)
 	p := &specs.Process{
-		Args: command(t, config, env), Cwd: path.Join("/", cmp.Or(t.Dir, config.WorkingDir)),
+		Args: Command(t, config, env), Cwd: path.Join("/", cmp.Or(t.Dir, config.WorkingDir)),
 		Capabilities:    &specs.LinuxCapabilities{Bounding: caps, Effective: caps, Permitted: caps},
 		NoNewPrivileges: true,
 	}
@@ -55,8 +55,8 @@ func newProcess(spec driver.Spec, config v1.Config, net network) (*specs.Process
 	return p, nil
 }
 
-// command follows the rules of Kubernetes, which expands $(VAR) in the template but not in the image.
-func command(t service.Template, config v1.Config, env map[string]string) []string {
+// Command returns the arguments of the main process. It follows the rules of Kubernetes, which expands $(VAR) in the template but not in the image.
+func Command(t service.Template, config v1.Config, env map[string]string) []string {
 	entrypoint := config.Entrypoint
 	if len(t.Command) > 0 || slices.Equal(entrypoint, []string{""}) {
 		entrypoint = nil

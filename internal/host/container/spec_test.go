@@ -19,7 +19,7 @@ func TestCommand_FollowsKubernetesRules(t *testing.T) {
 		{"run", "$$(A)", "run $(A)"},
 	} {
 		tmpl := service.Template{Command: strings.Fields(tc.command), Container: service.Container{Args: strings.Fields(tc.args)}}
-		if got := strings.Join(command(tmpl, config, map[string]string{"A": "1"}), " "); got != tc.want {
+		if got := strings.Join(Command(tmpl, config, map[string]string{"A": "1"}), " "); got != tc.want {
 			t.Errorf("%+v: got %q", tc, got)
 		}
 	}

@@ -51,7 +51,7 @@ type Instance interface {
 	// diagnose, it runs a slower search to explain a failure.
 	CheckListening(diagnose bool) SocketState
 	// Exec runs a command with the instance's user, environment, files and limits, and kills it when
-	// ctx is done. A nonzero exit code is not an error.
+	// ctx is done, if it can. A nonzero exit code is not an error.
 	Exec(ctx context.Context, cmd Command) (ExecResult, error)
 }
 
@@ -67,6 +67,9 @@ type Ref struct {
 	Dir string
 	// StateDir holds the driver's files for this instance. Only the host's user can access it.
 	StateDir string
+	// LogPath is the file for the instance's output. It is rotated at MaxLogSize bytes.
+	LogPath    string
+	MaxLogSize int64
 }
 
 // Spec describes an instance to start. The caller creates Dir and StateDir.
@@ -92,9 +95,6 @@ type Spec struct {
 	Cgroups []string
 	// Sidecars has an entry for each of the template's sidecars, by name.
 	Sidecars map[string]Sidecar
-	// LogPath is the file for the instance's output. It is rotated at MaxLogSize bytes.
-	LogPath    string
-	MaxLogSize int64
 	// Record is opaque data that the instance's shim keeps in memory, as a backup for the host.
 	Record []byte
 	// Network connects the instance to the host's agent. The driver sets the fields that depend on it.

@@ -26,6 +26,9 @@ type Streams struct {
 	Input <-chan Input
 	// Out and Err have received all of the output by the time that the exit is reported.
 	Out, Err io.Writer
+	// Notify shows a remark, such as why a pod does not start. NoShell is set if its image is known to lack a shell.
+	Notify  func(string)
+	NoShell bool
 }
 
 // TerminalSize is measured in characters.

@@ -30,6 +30,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 	"github.com/fairlead-platform/fairlead/internal/base/kubeconfig"
 	"github.com/fairlead-platform/fairlead/internal/base/retry"
+	"github.com/fairlead-platform/fairlead/internal/deploy/image"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/host/driver"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
@@ -66,6 +67,7 @@ type Config struct {
 	Domain     string
 	// PullSecret returns the Docker config.json file in a secret.
 	PullSecret func(ctx context.Context, name string) ([]byte, error)
+	Registry   image.Client // only for the entrypoints of one-off instances
 	Log        *slog.Logger
 	Metrics    promauto.Factory
 }
@@ -376,10 +378,14 @@ func (d *Driver) Start(ctx context.Context, spec driver.Spec) (driver.Instance, 
 	if err != nil {
 		return nil, err
 	}
-	return d.add(&Pod{
-		id: spec.ID, namespace: pod.Namespace, name: pod.Name, revisionUID: spec.RevisionUID, ref: spec.Ref, secret: secret, spec: pod,
+	p := &Pod{
+		d: d, id: spec.ID, namespace: pod.Namespace, name: pod.Name, revisionUID: spec.RevisionUID, secret: secret, spec: pod,
 		identity: identityIn(secret),
-	}), nil
+	}
+	if p.setRef(spec.Ref); spec.Streams != nil {
+		p.prepareAttached(ctx, spec)
+	}
+	return d.add(p), nil
 }
 
 // Adopt returns a [*Pod]. It must be called after [Driver.Load]. A pod that is missing is never created again.
@@ -389,7 +395,7 @@ func (d *Driver) Adopt(ref driver.Ref) (driver.Instance, error) {
 		p = d.add(&Pod{id: ref.ID, created: time.Now()})
 		p.missing(time.Now())
 	}
-	p.update(func() { p.ref = ref })
+	p.update(func() { p.setRef(ref) })
 	return p, nil
 }
 

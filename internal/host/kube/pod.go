@@ -10,6 +10,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"syscall"
 	"time"
 
@@ -18,11 +19,11 @@ import (
 	"k8s.io/apimachinery/pkg/types"
 
 	"github.com/fairlead-platform/fairlead/internal/base/credential"
-	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 	"github.com/fairlead-platform/fairlead/internal/base/kubeconfig"
 	"github.com/fairlead-platform/fairlead/internal/base/notify"
 	"github.com/fairlead-platform/fairlead/internal/base/retry"
 	"github.com/fairlead-platform/fairlead/internal/host/driver"
+	"github.com/fairlead-platform/fairlead/internal/host/logs"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
 )
 
@@ -41,6 +42,9 @@ type Pod struct {
 	revisionUID         string
 	ref                 driver.Ref
 	changed             notify.Broadcast
+	attached            driver.Command // see prepareAttached
+	log                 logs.Mirror
+	discardLog, logDone atomic.Bool
 
 	// Only Wait uses these. secret and spec are nil once they have been created.
 	secret       *corev1.Secret
@@ -50,6 +54,8 @@ type Pod struct {
 	patchedReady *bool
 	eventsDue    time.Time
 	eventsDelay  time.Duration
+	savingLog    bool // saveLog has been called
+	savedLog     bool // and could read the log
 
 	mu      sync.Mutex
 	status  Status
@@ -192,12 +198,20 @@ func (p *Pod) Kill() error {
 
 // Wait creates the pod, applies the host's requests to it, and returns how it ended.
 func (p *Pod) Wait(ctx context.Context) (driver.Exit, error) {
+	if p.attached.Streams != nil {
+		return p.waitAttached(ctx)
+	}
+	return p.wait(ctx)
+}
+
+func (p *Pod) wait(ctx context.Context) (driver.Exit, error) {
 	defer p.d.setProblem(p, nil)
 	for backoff := newBackoff(); ctx.Err() == nil; {
 		changed := p.changed.Wait()
 		exit, recheck := p.outcome(time.Now())
 		if exit != nil {
-			return p.explain(ctx, *exit), nil
+			p.finishLog(ctx)
+			return p.explain(ctx, *exit), ctx.Err()
 		}
 		err := p.reconcile(ctx)
 		if err != nil && classify(err) != fleet.WaitAPIServer {
@@ -259,6 +273,9 @@ func (p *Pod) reconcile(ctx context.Context) error {
 	p.mu.Unlock()
 	if exists {
 		p.spec, p.secret = nil, nil
+	}
+	if stop != nil || deleted {
+		p.saveLog(ctx)
 	}
 	switch {
 	case gone:
@@ -429,8 +446,3 @@ func (p *Pod) PID() int { return 0 }
 
 // Processes returns nothing, for the same reason.
 func (p *Pod) Processes() ([]int, time.Duration) { return nil, 0 }
-
-// Exec runs a command through the API server.
-func (p *Pod) Exec(context.Context, driver.Command) (driver.ExecResult, error) {
-	return driver.ExecResult{}, errcode.New(errcode.Invalid, "use kubectl exec", "cannot run a command in a pod")
-}

@@ -8,6 +8,8 @@ import (
 	"io"
 	"iter"
 	"slices"
+	"sync"
+	"sync/atomic"
 	"time"
 
 	"google.golang.org/protobuf/types/known/timestamppb"
@@ -19,6 +21,7 @@ import (
 
 const (
 	followInterval   = 100 * time.Millisecond
+	fetchRetryDelay  = 2 * time.Second
 	defaultTailLines = 100
 	linesPerSend     = 256
 	bytesPerSend     = 256 << 10
@@ -36,7 +39,9 @@ type InstanceLog struct {
 
 	// Redact is optional. Archives apply it to their copy, because the secrets may be gone when that is read.
 	Redact func(line string) string `json:"-"`
-	copied bool                     // File is an archive's copy, and not a link to the instance's files
+	// Fetch is set if File is a [Mirror]. It updates the file and, with follow, continues until the log is complete.
+	Fetch  func(ctx context.Context, follow bool) error `json:"-"`
+	copied bool                                         // File is an archive's copy, and not a link to the instance's files
 }
 
 // Sender answers the control plane's log requests.
@@ -59,7 +64,7 @@ func (s Sender) Send(ctx context.Context, client pb.HostControlServiceClient, re
 	for {
 		var logs []InstanceLog
 		if logs, err = s.matchingLogs(req); err == nil {
-			err = u.sendUnread(logs)
+			err = u.sendUnread(ctx, logs)
 		}
 		if err != nil || !req.GetFollow() {
 			break
@@ -117,27 +122,52 @@ type source struct {
 	log   InstanceLog
 	final bool // it is being read for the last time
 	err   error
+	// note is a problem that the user has yet to be told of.
+	note atomic.Pointer[string]
+}
+
+// fetch runs [InstanceLog.Fetch] for as long as the request needs it, and calls caughtUp after the first time.
+func (src *source) fetch(ctx context.Context, log InstanceLog, follow bool, caughtUp func()) {
+	for first, shown := true, ""; first || follow; first = false {
+		err := log.Fetch(ctx, !first)
+		if err != nil && err.Error() != shown {
+			shown = err.Error()
+			src.note.Store(new(NotePrefix + shown))
+		}
+		if first {
+			caughtUp()
+		} else if err == nil || !retry.Sleep(ctx, fetchRetryDelay) {
+			return
+		}
+	}
 }
 
 // sendUnread sends the new lines of the given logs, and the last lines of those that were removed.
-func (u *upload) sendUnread(logs []InstanceLog) error {
+func (u *upload) sendUnread(ctx context.Context, logs []InstanceLog) error {
 	for _, src := range u.sources {
 		src.final = true
 	}
 	completed := u.completed
 	u.completed = map[string]bool{} // rebuilt, to forget logs that have been deleted
+	var fetching sync.WaitGroup
 	for _, log := range logs {
 		if u.completed[log.ID] = log.Complete; completed[log.ID] {
 			continue
 		}
 		if u.sources[log.ID] == nil {
-			u.sources[log.ID] = &source{}
+			if u.sources[log.ID] = new(source); log.Fetch != nil && !u.req.GetPrevious() {
+				fetching.Add(1)
+				go u.sources[log.ID].fetch(ctx, log, u.req.GetFollow(), fetching.Done)
+			}
 		}
 		src := u.sources[log.ID]
 		if log.copied && len(src.segments) > 0 { // finish the open files, or their lines would be sent again
 			log.File, log.Redact = src.log.File, src.log.Redact
 		}
 		src.log, src.final = log, log.Complete || !u.req.GetFollow() // the log's token may have been renewed
+	}
+	if !u.caughtUp {
+		fetching.Wait()
 	}
 	var streams []func() (*pb.LogLine, bool)
 	for _, src := range u.sources {
@@ -205,8 +235,18 @@ func (u *upload) close() {
 // false, src.err holds the reason.
 func (src *source) nextSince(since *timestamppb.Timestamp) (*pb.LogLine, bool) {
 	for src.err == nil {
-		var l line
-		if l, src.err = src.next(src.final); src.err == nil && (since == nil || !l.time.Before(since.AsTime())) {
+		l, err := src.next(src.final)
+		var note *string
+		if errors.Is(err, io.EOF) {
+			note = src.note.Swap(nil)
+		}
+		if note != nil { // followers drop a line that is older than the one before
+			if l, err = (line{src.last.Add(time.Nanosecond), []byte(*note)}), nil; src.final {
+				l.time = time.Now()
+			}
+			src.last = l.time
+		}
+		if src.err = err; err == nil && (since == nil || note != nil || !l.time.Before(since.AsTime())) {
 			if src.log.Redact != nil {
 				l.text = []byte(src.log.Redact(string(l.text)))
 			}

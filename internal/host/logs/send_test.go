@@ -62,7 +62,7 @@ func startUpload(t *testing.T, req *pb.LogRequest) func(want string, logs ...Ins
 	return func(want string, logs ...InstanceLog) {
 		t.Helper()
 		stream.texts = nil
-		must(t, u.sendUnread(logs))
+		must(t, u.sendUnread(t.Context(), logs))
 		if got := strings.Join(stream.texts, " "); got != want {
 			t.Errorf("request {%v}: got %q, want %q", req, got, want)
 		}

@@ -110,7 +110,7 @@ func (a *TaskArchive) Add(log InstanceLog, failed bool) error {
 			err = errors.Join(err, log.retain(path, target.ownPaths()[i]))
 		}
 	}
-	e.Redact, e.copied = nil, log.Redact != nil
+	e.Redact, e.Fetch, e.copied = nil, nil, log.Redact != nil
 	if e.Bytes == 0 {
 		return nil
 	}

@@ -55,7 +55,7 @@ func TestLaunch_Steps(t *testing.T) {
 		"log is unwritable":     {[]shim.Step{{Command: sh("seq 100000")}}, "exit status 0"},
 	} {
 		t.Run(name, func(t *testing.T) {
-			spec := driver.Spec{Ref: driver.Ref{ID: rand.Text(), StateDir: t.TempDir()}, LogPath: dir}
+			spec := driver.Spec{Ref: driver.Ref{ID: rand.Text(), StateDir: t.TempDir(), LogPath: dir}}
 			inst, err := process.Launch(t.Context(), spec, c.steps...)
 			if (err != nil) != (c.want == "") {
 				t.Fatalf("Launch: %v; want exit %q", err, c.want)
@@ -76,7 +76,7 @@ func TestWait_KillsUnmarkedProcessesAfterAdoption(t *testing.T) {
 	unmarked := shim.Command{Path: "/bin/sh", Args: []string{
 		"sh", "-c", `exec setpriv --pdeathsig clear sh -c 'echo >&3; exec sleep 700' >/dev/null 2>&1`,
 	}}
-	spec := driver.Spec{Ref: driver.Ref{ID: rand.Text(), StateDir: t.TempDir()}, LogPath: t.TempDir() + "/log"}
+	spec := driver.Spec{Ref: driver.Ref{ID: rand.Text(), StateDir: t.TempDir(), LogPath: t.TempDir() + "/log"}}
 	inst, err := process.Launch(t.Context(), spec,
 		shim.Step{Command: unmarked, AwaitReady: true},
 		shim.Step{Command: unmarked, AwaitReady: true, Role: shim.Helper})

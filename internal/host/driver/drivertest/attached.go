@@ -5,6 +5,7 @@ import (
 	"context"
 	"crypto/rand"
 	"errors"
+	"io"
 	"slices"
 	"strings"
 	"sync"
@@ -52,7 +53,9 @@ func testAttached(f *fixture, asMain bool) {
 		f.run(idle)
 		f.detach()
 		f.adopt()
-		_, err := f.Exec(f.t.Context(), driver.Command{Args: []string{"no-such-command"}, Streams: &driver.Streams{}})
+		_, err := f.Exec(f.t.Context(), driver.Command{Args: []string{"no-such-command"}, Streams: &driver.Streams{
+			Started: func() {}, Out: io.Discard, Err: io.Discard,
+		}})
 		if !errors.Is(err, errcode.Invalid) {
 			f.t.Errorf("Exec of a missing command = %v, want Invalid", err)
 		}
@@ -68,6 +71,11 @@ func testAttached(f *fixture, asMain bool) {
 		{name: "Ctrl-C", script: "exec cat", terminal: true, input: []driver.Input{{Data: []byte{3}}}, wantCode: 130},
 		{name: "disconnect", script: `set -m; trap "" HUP; sleep 700 & ` + ready + "sleep 700", terminal: true, disconnect: true},
 	} {
+		if f.cfg.Remote && !asMain && c.name == "signal" {
+			continue
+		} else if f.cfg.Remote && c.terminal { // the size is a message, which the command can overtake
+			c.script = strings.NewReplacer("set --", awaitSize("24 80")+"set --", "echo $line", awaitSize("30 100")+"echo $line").Replace(c.script)
+		}
 		f.t.Run(c.name, func(t *testing.T) {
 			sub := *f
 			if sub.t = t; asMain {
@@ -79,10 +87,14 @@ func testAttached(f *fixture, asMain bool) {
 	}
 }
 
+func awaitSize(size string) string {
+	return "until [ \"`stty size`\" = '" + size + "' ]; do sleep 0.1; done; "
+}
+
 func (c attachedCase) run(f *fixture, asMain bool) {
 	var out, errOut output
 	input := make(chan driver.Input, 2)
-	streams, prompt := &driver.Streams{Started: func() {}, Input: input, Out: &out, Err: &errOut}, &errOut
+	streams, prompt := &driver.Streams{Started: func() {}, Notify: func(string) {}, Input: input, Out: &out, Err: &errOut}, &errOut
 	if c.terminal {
 		streams.Terminal, prompt = &driver.TerminalSize{Columns: 80, Rows: 24}, &out
 	}

@@ -15,6 +15,7 @@ import (
 	"path/filepath"
 	"slices"
 	"strconv"
+	"strings"
 	"syscall"
 	"testing"
 	"time"
@@ -35,6 +36,9 @@ type Config struct {
 	Template service.Template
 	// Server is a command that listens on $(PORT).
 	Server []string
+	// Remote is set if instances are pods, which have no local processes or shim. Their driver can signal only the
+	// main process, cannot signal or kill the command of Exec, and finds a missing command only after Start.
+	Remote bool
 }
 
 // Run runs the suite.
@@ -56,9 +60,14 @@ func Run(t *testing.T, cfg Config) {
 		"ExecAttached":                   func(f *fixture) { testAttached(f, false) },
 		"StartAttached":                  func(f *fixture) { testAttached(f, true) },
 	} {
-		t.Run(name, func(t *testing.T) { test(newFixture(t, cfg)) })
+		if !cfg.Remote || !slices.Contains(localCases, name) {
+			t.Run(name, func(t *testing.T) { test(newFixture(t, cfg)) })
+		}
 	}
 }
+
+// localCases do not apply with [Config.Remote].
+var localCases = []string{"TerminateReachesWrappedProcess", "ShimKilled", "ShimKilledWhileHostIsDown", "Processes"}
 
 const (
 	// idle waits in a way that lets the shell run its traps at once.
@@ -71,7 +80,12 @@ func testOutputAndExitCode(f *fixture) {
 	f.spec.Env["WORD"] = "three"
 	f.must(f.start("sh", "-c", `echo one; echo two >/dev/stderr; printf $(WORD) >/dev/stdout; exit 7`))
 	f.wantExit(driver.Exit{Code: 7})
-	if got, want := f.lines(), []string{"one", "two", "three"}; !slices.Equal(got, want) {
+	got, want := f.lines(), []string{"one", "two", "three"}
+	if f.cfg.Remote { // standard error has its own pipe
+		slices.Sort(got)
+		slices.Sort(want)
+	}
+	if !slices.Equal(got, want) {
 		f.t.Errorf("log = %q, want %q", got, want)
 	}
 }
@@ -97,7 +111,12 @@ func testProcesses(f *fixture) {
 }
 
 func testMissingCommand(f *fixture) {
-	if err := f.start("no-such-command"); !errors.Is(err, errcode.Invalid) {
+	if err := f.start("no-such-command"); f.cfg.Remote {
+		f.must(err)
+		if exit := f.wait(); exit.Code == 0 || !strings.Contains(exit.Detail, "no-such-command") {
+			f.t.Errorf("exit = %#v, want a failure that names the command", exit)
+		}
+	} else if !errors.Is(err, errcode.Invalid) {
 		f.t.Errorf("Start = %v, want Invalid", err)
 	}
 }
@@ -127,10 +146,11 @@ func testTerminateReachesWrappedProcess(f *fixture) {
 }
 
 func testGracePeriodExpires(f *fixture) {
-	f.spec.Template.GracePeriod = 50 * time.Millisecond
+	if f.spec.Template.GracePeriod = 50 * time.Millisecond; f.cfg.Remote {
+		f.spec.Template.GracePeriod = 2 * time.Second // a kubelet's minimum
+	}
 	f.run(`trap "" TERM; ` + idle)
-	shimPID, _ := f.processes()
-	f.must(syscall.Kill(shimPID, syscall.SIGSTOP)) // must not extend the grace period
+	f.signalShim(syscall.SIGSTOP) // must not extend the grace period
 	f.must(f.Terminate())
 	f.wantExit(driver.Exit{Signal: syscall.SIGKILL, GraceExpired: true})
 }
@@ -148,7 +168,7 @@ func testAdoptRunning(f *fixture) {
 	pid := f.PID()
 	shimPID, _ := f.processes()
 	f.detach()
-	f.must(syscall.Kill(shimPID, syscall.SIGTERM)) // as by pkill
+	f.signalShim(syscall.SIGTERM) // as by pkill
 	if f.adopt(); f.PID() != pid {
 		f.t.Fatalf("adopted PID = %d, want %d", f.PID(), pid)
 	}
@@ -163,7 +183,7 @@ func testAdoptExited(f *fixture) {
 	f.run(`trap "echo failing; exit 7" USR1; ` + idle)
 	shimPID, _ := f.processes()
 	f.detach()
-	f.must(syscall.Kill(f.PID(), syscall.SIGUSR1))
+	f.signalMain(syscall.SIGUSR1)
 	f.await("the shim to exit", func() bool { return !running(shimPID) })
 	if f.adopt(); f.PID() != 0 {
 		f.t.Errorf("adopted PID = %d, want 0", f.PID())
@@ -194,8 +214,11 @@ func testListening(f *fixture) {
 	if s := f.CheckListening(true); s.Listening || s.Detail == "" {
 		f.t.Errorf("before the server starts, CheckListening = %+v", s)
 	}
-	f.must(syscall.Kill(f.PID(), syscall.SIGUSR1))
+	f.signalMain(syscall.SIGUSR1)
 	f.await("the server to listen", func() bool { return f.CheckListening(false).Listening })
+	if f.cfg.Remote { // it has an IP address of its own, to which CheckListening has connected
+		return
+	}
 	conn, err := net.Dial("tcp", f.spec.Addr.String())
 	f.must(err)
 	f.must(conn.Close())

@@ -4,9 +4,11 @@ import (
 	"cmp"
 	"context"
 	"crypto/rand"
+	"fmt"
 	"net/netip"
 	"path/filepath"
 	"slices"
+	"syscall"
 	"testing"
 	"time"
 
@@ -33,10 +35,10 @@ func newFixture(t *testing.T, cfg Config) *fixture {
 	f := &fixture{t: t, cfg: cfg, spec: driver.Spec{
 		Ref: driver.Ref{
 			ID: id, Template: cfg.Template, Addr: netip.MustParseAddrPort("127.0.0.1:0"),
-			Dir: t.TempDir(), StateDir: t.TempDir(),
+			Dir: t.TempDir(), StateDir: t.TempDir(), LogPath: filepath.Join(t.TempDir(), "log"), MaxLogSize: 1 << 20,
 		},
 		Env:        map[string]string{driver.EnvInstance: id},
-		UserNumber: service.UserNumber{Holder: "test"}, LogPath: filepath.Join(t.TempDir(), "log"), MaxLogSize: 1 << 20,
+		UserNumber: service.UserNumber{Holder: "test"},
 	}}
 	f.spec.Template.GracePeriod = time.Hour
 	t.Cleanup(func() {
@@ -120,6 +122,9 @@ func (f *fixture) await(what string, ok func() bool) {
 // processes returns the IDs of the instance's shim and of all its descendants.
 func (f *fixture) processes() (shimPID int, descendants []int) {
 	f.t.Helper()
+	if f.cfg.Remote {
+		return 0, nil
+	}
 	main, err := process.Stat(f.PID())
 	f.must(err)
 	descendants = shim.Children(main.Parent)
@@ -127,6 +132,23 @@ func (f *fixture) processes() (shimPID int, descendants []int) {
 		descendants = append(descendants, shim.Children(descendants[i])...)
 	}
 	return main.Parent, descendants
+}
+
+func (f *fixture) signalShim(sig syscall.Signal) {
+	f.t.Helper()
+	if pid, _ := f.processes(); !f.cfg.Remote {
+		f.must(syscall.Kill(pid, sig))
+	}
+}
+
+func (f *fixture) signalMain(sig syscall.Signal) {
+	f.t.Helper()
+	if !f.cfg.Remote {
+		f.must(syscall.Kill(f.PID(), sig))
+		return
+	}
+	_, err := f.Exec(f.t.Context(), driver.Command{Args: []string{"sh", "-c", fmt.Sprintf("kill -%d 1", sig)}})
+	f.must(err)
 }
 
 func (f *fixture) wantGone(pids []int) {

@@ -1,0 +1,228 @@
+package kube
+
+import (
+	"bufio"
+	"bytes"
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"net/http"
+	"slices"
+	"strconv"
+	"strings"
+	"syscall"
+	"time"
+
+	v1 "github.com/google/go-containerregistry/pkg/v1"
+	"k8s.io/client-go/tools/remotecommand"
+	"k8s.io/client-go/util/exec"
+	"k8s.io/streaming/pkg/httpstream"
+
+	"github.com/fairlead-platform/fairlead/internal/base/errcode"
+	"github.com/fairlead-platform/fairlead/internal/host/container"
+	"github.com/fairlead-platform/fairlead/internal/host/driver"
+	"github.com/fairlead-platform/fairlead/internal/host/process"
+	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
+)
+
+const (
+	labelOneOff = "fairlead.dev/one-off" // disruption budgets do not count such a pod
+	// NoShell is the [driver.Exit.Detail] of an instance that must be started again with [driver.Streams.NoShell].
+	NoShell = "the image has no " + shell
+	shell   = "/bin/sh"
+
+	keyInterrupt, keyEnd = "\x03", "\x04"
+	keyDelay             = 200 * time.Millisecond
+)
+
+var errNoShell = errors.New(NoShell)
+
+// Exec runs a command through the API server, which cannot signal or kill it. Without streams, its output is dropped.
+func (p *Pod) Exec(ctx context.Context, cmd driver.Command) (driver.ExecResult, error) {
+	for name, value := range cmd.Env {
+		if name != "TERM" { // the node sets it for a terminal, and the image may have no env program
+			cmd.Args = slices.Concat([]string{"env", name + "=" + value}, cmd.Args)
+		}
+	}
+	code, err := p.connect(ctx, "exec", cmd, func(syscall.Signal) error {
+		return errors.New("a command in a pod cannot be signaled, so it may still be running; with --tty, Ctrl-C reaches it")
+	})
+	return driver.ExecResult{Code: code}, err
+}
+
+// connect runs a command or attaches to the main process, and returns the exit code. An error of signal disconnects.
+func (p *Pod) connect(ctx context.Context, verb string, cmd driver.Command, signal func(syscall.Signal) error) (int, error) {
+	s := cmp.Or(cmd.Streams, &driver.Streams{Started: func() {}, Out: io.Discard, Err: io.Discard})
+	tty := s.Terminal != nil
+	req := p.d.core.Post().Namespace(p.namespace).Resource("pods").Name(p.name).SubResource(verb).
+		Param("container", cmp.Or(cmd.Container, mainName(p.ref.Template))).Param("stdin", "true").Param("stdout", "true").
+		Param("stderr", strconv.FormatBool(!tty)).Param("tty", strconv.FormatBool(tty))
+	for _, arg := range cmd.Args {
+		req.Param("command", arg)
+	}
+	webSocket, webSocketErr := remotecommand.NewWebSocketExecutor(p.d.cfg.REST, http.MethodGet, req.URL().String())
+	spdy, spdyErr := remotecommand.NewSPDYExecutor(p.d.cfg.REST, http.MethodPost, req.URL())
+	executor, err := remotecommand.NewFallbackExecutor(webSocket, spdy, func(err error) bool {
+		return httpstream.IsUpgradeFailure(err) || httpstream.IsHTTPSProxyError(err)
+	})
+	if err := cmp.Or(webSocketErr, spdyErr, err); err != nil {
+		return 0, err
+	}
+	session, disconnect := context.WithCancelCause(context.WithoutCancel(ctx))
+	defer disconnect(nil)
+	stdin, input := io.Pipe()
+	defer stdin.Close()
+	defer context.AfterFunc(ctx, func() {
+		if tty { // these end most shells and prompts
+			for _, key := range []string{keyInterrupt, keyEnd} {
+				go input.Write([]byte(key)) //nolint:errcheck // the connection may be gone
+				time.Sleep(keyDelay)
+			}
+		}
+		disconnect(ctx.Err())
+	})()
+	sizes := make(sizeQueue, 1)
+	go func() {
+		defer close(sizes)
+		for in := (driver.Input{Resize: s.Terminal}); session.Err() == nil; {
+			if in.Resize != nil {
+				sizes.replace(&remotecommand.TerminalSize{Width: in.Resize.Columns, Height: in.Resize.Rows})
+			}
+			if in.End && tty { // closing the input would end the output too
+				in.Data, in.End = append(in.Data, keyEnd...), false
+			}
+			if _, err := bytes.NewReader(in.Data).WriteTo(input); err != nil || in.End {
+				input.Close()
+			}
+			if in.Signal != 0 {
+				if err := signal(in.Signal); err != nil {
+					disconnect(err)
+				}
+			}
+			select {
+			case in = <-s.Input:
+			case <-session.Done():
+			}
+		}
+	}()
+	s.Started()
+	err = executor.StreamWithContext(session, remotecommand.StreamOptions{Stdin: stdin, Stdout: s.Out, Stderr: s.Err, Tty: tty, TerminalSizeQueue: sizes})
+	if exit, ok := errors.AsType[exec.CodeExitError](err); ok || err == nil {
+		return exit.Code, ctx.Err()
+	} else if text := err.Error(); verb == "exec" && (strings.Contains(text, "executable file not found") || strings.Contains(text, `": stat `)) {
+		return 0, errcode.New(errcode.Invalid, "", "cannot find the command %q in the image", cmd.Args[0]).WithReason(process.ReasonCommandNotFound)
+	}
+	return 0, errcode.New(errcode.Unknown, "", "pod %s: %w", p.name, cmp.Or(context.Cause(session), err)).WithReason("PodExecFailed")
+}
+
+// sizeQueue holds the terminal's latest size. It has one sender.
+type sizeQueue chan *remotecommand.TerminalSize
+
+func (q sizeQueue) Next() *remotecommand.TerminalSize { return <-q }
+
+func (q sizeQueue) replace(size *remotecommand.TerminalSize) {
+	select {
+	case <-q:
+	default:
+	}
+	q <- size
+}
+
+// prepareAttached adapts a new pod to [driver.Spec.Streams]. Kubernetes can attach only to a container that is already
+// running, which would lose early output. So the main process is an idle shell, and the command runs through exec.
+// Failing that, the command is the main process, and its output comes from the log.
+func (p *Pod) prepareAttached(ctx context.Context, spec driver.Spec) {
+	t, main := spec.Template, &p.spec.Spec.Containers[0]
+	p.spec.Labels[labelOneOff] = "true"
+	p.attached.Streams, main.Stdin = spec.Streams, true
+	var config v1.Config
+	var creds []byte
+	var err error
+	if spec.Streams.NoShell {
+		err = errNoShell
+	} else if len(t.Command) == 0 {
+		if t.Container.PullSecret != "" {
+			creds, _ = p.d.cfg.PullSecret(ctx, t.Container.PullSecret) // Start has read it, and Inspect reports its absence
+		}
+		_, config, err = p.d.cfg.Registry.Inspect(ctx, t.Container.PinnedImage(), creds)
+	}
+	if err != nil {
+		main.StdinOnce, main.TTY = true, spec.Streams.Terminal != nil
+		spec.Streams.Notify(fmt.Sprintf("%v; the output comes from the pod's log, as lines of text that include standard error", err))
+		return
+	}
+	p.attached.Args = container.Command(t, config, spec.Env)
+	main.Command, main.Args = []string{shell, "-c", "trap exit TERM; read -r _"}, nil
+}
+
+// waitAttached is Wait for a pod that has been through prepareAttached.
+func (p *Pod) waitAttached(ctx context.Context) (exit driver.Exit, err error) {
+	session, cancel := context.WithCancel(ctx)
+	defer cancel()
+	idle, ended := p.attached.Args != nil, make(chan struct{})
+	go func() {
+		defer close(ended)
+		if exit, err = p.wait(ctx); idle || exit.Disrupted || exit.Unknown || exit.Container != "" {
+			cancel()
+		}
+	}()
+	code, failure := p.runAttached(session)
+	if idle || failure != nil {
+		_ = p.Kill() // never fails
+	}
+	switch <-ended; {
+	case err != nil, exit.Disrupted, exit.OutOfMemory, exit.Container != "":
+	case errors.Is(failure, errNoShell), idle && strings.Contains(exit.Detail, shell):
+		exit = driver.Exit{Unknown: true, Detail: NoShell}
+	case failure != nil:
+		exit = driver.Exit{Unknown: true, Detail: cmp.Or(exit.Detail, failure.Error())}
+	case idle:
+		exit = driver.Exit{Code: code}
+	}
+	return exit, err
+}
+
+// runAttached waits for the pod to start, and then connects the user to the command.
+func (p *Pod) runAttached(ctx context.Context) (int, error) {
+	s, idle, shown := p.attached.Streams, p.attached.Args != nil, ""
+	for status, changed := p.Status(); idle && status.Exited || !status.IP.IsValid() && !status.Exited; status, changed = p.Status() {
+		if idle && strings.Contains(status.Detail, shell) { // CRI-O cannot create the container
+			return 0, errNoShell
+		} else if status.Wait != "" && status.Wait != fleet.WaitStarting && status.Detail != shown {
+			shown = status.Detail
+			s.Notify("the pod cannot start yet: " + shown)
+		}
+		select {
+		case <-changed:
+		case <-ctx.Done():
+			return 0, ctx.Err()
+		}
+	}
+	if idle {
+		return p.connect(ctx, "exec", p.attached, func(sig syscall.Signal) error {
+			_, err := p.Exec(ctx, driver.Command{Args: []string{shell, "-c", fmt.Sprintf("kill -%d -1", sig)}})
+			return err
+		})
+	}
+	s.Started()
+	input := &driver.Streams{Terminal: s.Terminal, Input: s.Input, Started: func() {}, Out: io.Discard, Err: io.Discard}
+	go p.connect(ctx, "attach", driver.Command{Streams: input}, func(syscall.Signal) error { return p.Terminate() }) //nolint:errcheck // it may have exited
+	body, err := p.logRequest(mainName(p.ref.Template), true).Stream(ctx)
+	if err != nil {
+		return 0, err
+	}
+	defer body.Close()
+	for r := bufio.NewReader(body); err == nil || errors.Is(err, bufio.ErrBufferFull); {
+		var line []byte
+		if line, err = r.ReadSlice('\n'); s.Terminal != nil { // the log has dropped the carriage returns
+			line = bytes.ReplaceAll(line, []byte("\n"), []byte("\r\n"))
+		}
+		_, _ = s.Out.Write(line) // the host kills the instance if the user has gone
+	}
+	if errors.Is(err, io.EOF) {
+		return 0, nil
+	}
+	return 0, err
+}
