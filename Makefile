@@ -58,6 +58,11 @@ demo: build ## start a local cluster and demonstrate a rollout under load
 demo-regions: build ## start three local regions, evacuate one under load and bring it back in steps
 	@scripts/demo-regions.sh
 
+.PHONY: demo-kubernetes
+demo-kubernetes: ## install the Helm chart on a local node, and deploy to it under load (needs root; KEEP=1 leaves it running)
+	@scripts/deps.sh smoke
+	@TAGS=$(ALL_TAGS) scripts/demo-kubernetes.sh
+
 .PHONY: test
 test: ## run the fast tests, which need only Go and no privileges
 	$(GOTEST) -tags '$(TAGS)' ./...
