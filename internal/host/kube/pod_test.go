@@ -66,7 +66,7 @@ func TestPod_Outcome(t *testing.T) {
 		"abandoned on a lost node":  {versions: []string{deleting + running}, want: driver.Exit{Disrupted: true}, after: 70 * time.Second},
 		"one writer on a lost node": {versions: []string{deleting + running}, exclusive: true, after: never},
 		"one writer deleted by force": {
-			versions: []string{running}, exclusive: true, vanishes: true, want: driver.Exit{Disrupted: true}, after: 11 * time.Second,
+			versions: []string{running}, exclusive: true, vanishes: true, want: driver.Exit{Disrupted: true}, after: 16 * time.Second,
 		},
 		"evicted for its node's memory": {
 			versions: []string{`status: {phase: Failed, reason: Evicted, conditions: [{type: DisruptionTarget, status: "True", reason: TerminationByKubelet}]}`},
