@@ -83,7 +83,7 @@ func TestRuntime_DisruptionsUseNoAttempts(t *testing.T) {
 	for _, pod := range c.pods("batch") { // as the garbage collector does after a minute
 		c.kubectl("delete", "pod", pod.Name, "--force", "--grace-period=0")
 	}
-	c.node.AddNode(kubetest.NodeName, kubetest.NodeZone)
+	c.node.RestartDaemons() // the kubelet registers it again
 	gate.await(6)
 
 	t.Log("The tasks finish while the runtime is down.")
