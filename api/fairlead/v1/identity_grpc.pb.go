@@ -54,7 +54,7 @@ type IdentityServiceClient interface {
 	RevokeIdentity(ctx context.Context, in *RevokeIdentityRequest, opts ...grpc.CallOption) (*RevokeIdentityResponse, error)
 	// ListIdentities lists the identities that joined, were issued to callers, or were revoked.
 	ListIdentities(ctx context.Context, in *ListIdentitiesRequest, opts ...grpc.CallOption) (*ListIdentitiesResponse, error)
-	// WatchRevocations sends a relay, gateway or host the whole revocation list, now and on every change.
+	// WatchRevocations sends a relay, gateway, host or agent the whole revocation list, now and on every change.
 	WatchRevocations(ctx context.Context, in *WatchRevocationsRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[WatchRevocationsResponse], error)
 }
 
@@ -180,7 +180,7 @@ type IdentityServiceServer interface {
 	RevokeIdentity(context.Context, *RevokeIdentityRequest) (*RevokeIdentityResponse, error)
 	// ListIdentities lists the identities that joined, were issued to callers, or were revoked.
 	ListIdentities(context.Context, *ListIdentitiesRequest) (*ListIdentitiesResponse, error)
-	// WatchRevocations sends a relay, gateway or host the whole revocation list, now and on every change.
+	// WatchRevocations sends a relay, gateway, host or agent the whole revocation list, now and on every change.
 	WatchRevocations(*WatchRevocationsRequest, grpc.ServerStreamingServer[WatchRevocationsResponse]) error
 	mustEmbedUnimplementedIdentityServiceServer()
 }

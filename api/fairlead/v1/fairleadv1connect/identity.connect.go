@@ -78,7 +78,7 @@ type IdentityServiceClient interface {
 	RevokeIdentity(context.Context, *v1.RevokeIdentityRequest) (*v1.RevokeIdentityResponse, error)
 	// ListIdentities lists the identities that joined, were issued to callers, or were revoked.
 	ListIdentities(context.Context, *v1.ListIdentitiesRequest) (*v1.ListIdentitiesResponse, error)
-	// WatchRevocations sends a relay, gateway or host the whole revocation list, now and on every change.
+	// WatchRevocations sends a relay, gateway, host or agent the whole revocation list, now and on every change.
 	WatchRevocations(context.Context, *v1.WatchRevocationsRequest) (*connect.ServerStreamForClient[v1.WatchRevocationsResponse], error)
 }
 
@@ -245,7 +245,7 @@ type IdentityServiceHandler interface {
 	RevokeIdentity(context.Context, *v1.RevokeIdentityRequest) (*v1.RevokeIdentityResponse, error)
 	// ListIdentities lists the identities that joined, were issued to callers, or were revoked.
 	ListIdentities(context.Context, *v1.ListIdentitiesRequest) (*v1.ListIdentitiesResponse, error)
-	// WatchRevocations sends a relay, gateway or host the whole revocation list, now and on every change.
+	// WatchRevocations sends a relay, gateway, host or agent the whole revocation list, now and on every change.
 	WatchRevocations(context.Context, *v1.WatchRevocationsRequest, *connect.ServerStream[v1.WatchRevocationsResponse]) error
 }
 
