@@ -3,6 +3,7 @@ package resolver
 import (
 	"slices"
 
+	"github.com/fairlead-platform/fairlead/internal/schema/rules"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -127,12 +128,7 @@ func (t *aliasTable) sample(random uint64) *aliasEntry {
 }
 
 // nextRandom derives a practically independent random number from x with SplitMix64.
-func nextRandom(x uint64) uint64 {
-	x += 0x9e3779b97f4a7c15
-	x = (x ^ x>>30) * 0xbf58476d1ce4e5b9
-	x = (x ^ x>>27) * 0x94d049bb133111eb
-	return x ^ x>>31
-}
+func nextRandom(x uint64) uint64 { return rules.Rank(x, 0x9e3779b97f4a7c15) }
 
 // maxSamples is how many random draws a pick makes before it scans all endpoints.
 const maxSamples = 4

@@ -72,23 +72,15 @@ func (c *Certificates) Run(ctx context.Context) error {
 func (c *Certificates) issue(ctx context.Context, workload string) error {
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
-	key, err := credential.NewKey()
+	files, err := credential.Issue(ctx, c.Sign(workload))
 	if err != nil {
-		return err
-	}
-	csr, err := key.NewCSR()
-	if err != nil {
-		return err
-	}
-	files := &credential.Files{Key: key.PEM}
-	if files.Cert, files.Bundle, err = c.Sign(workload)(ctx, csr); err != nil {
 		return err
 	}
 	// A control plane that does not know the request's field has signed the key as the agent's own.
 	if issued, err := files.Parse(); err != nil || strings.Count(issued.Leaf.URIs[0].Path, "/") != 3 {
 		return cmp.Or(err, errors.New("the control plane did not issue a workload's certificate"))
 	}
-	c.held.Store(workload, files)
+	c.held.Store(workload, &files)
 	c.changed.Notify()
 	return files.Write(filepath.Join(c.Dir, workload))
 }

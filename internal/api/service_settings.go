@@ -422,9 +422,5 @@ func (h *serviceSettings) awaitView(ctx context.Context, name string) {
 			return s.Role == string(identity.Gateway) && s.Name == g.Name && s.Current && !s.Version.IsZero()
 		})
 	}
-	for slices.ContainsFunc(h.state.Gateways.States(), lacksView) {
-		if !retry.Sleep(ctx, 20*time.Millisecond) {
-			return
-		}
-	}
+	retry.Until(ctx, 20*time.Millisecond, func() bool { return !slices.ContainsFunc(h.state.Gateways.States(), lacksView) })
 }

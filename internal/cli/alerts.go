@@ -8,6 +8,7 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/schema/wire"
 )
 
 type alertsCmd struct {
@@ -50,7 +51,7 @@ func timeSinceText(t *timestamppb.Timestamp) string {
 }
 
 func deliveryText(a *fairleadv1.Alert) string {
-	states := textsOf(a.GetDeliveries(), func(d *fairleadv1.AlertDelivery) string { return d.GetReceiver() + ": " + d.GetState() })
+	states := wire.MapSlice(a.GetDeliveries(), func(d *fairleadv1.AlertDelivery) string { return d.GetReceiver() + ": " + d.GetState() })
 	switch {
 	case a.GetSeverity() == "info":
 		return "-"

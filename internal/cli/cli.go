@@ -21,6 +21,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/daemon/options"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/schema/naming"
+	"github.com/fairlead-platform/fairlead/internal/schema/wire"
 )
 
 // Exit codes.
@@ -312,7 +313,7 @@ func usageHint(err error, args []string) string {
 		if node != nil {
 			help = node.FullPath()
 			if len(node.Children) > 0 && strings.HasPrefix(err.Error(), "unexpected argument") {
-				names := textsOf(node.Children, func(n *kong.Node) string { return n.Name })
+				names := wire.MapSlice(node.Children, func(n *kong.Node) string { return n.Name })
 				return fmt.Sprintf("Available subcommands: %s. Try `%s --help`.", strings.Join(names, ", "), help)
 			}
 		}

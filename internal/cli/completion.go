@@ -14,6 +14,7 @@ import (
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/schema/apikind"
+	"github.com/fairlead-platform/fairlead/internal/schema/wire"
 )
 
 //go:embed completion
@@ -209,16 +210,16 @@ func (l *partialLine) listNames(inv invocation, kind string) []string {
 	switch singular := strings.TrimSuffix(kind, "s"); {
 	case singular == "job":
 		resp, _ := cl.jobs.ListJobs(ctx, &fairleadv1.ListJobsRequest{})
-		return textsOf(resp.GetJobs(), (*fairleadv1.Job).GetName)
+		return wire.MapSlice(resp.GetJobs(), (*fairleadv1.Job).GetName)
 	case singular == "secret":
 		resp, _ := cl.secrets.ListSecrets(ctx, &fairleadv1.ListSecretsRequest{})
-		return textsOf(resp.GetSecrets(), (*fairleadv1.Secret).GetName)
+		return wire.MapSlice(resp.GetSecrets(), (*fairleadv1.Secret).GetName)
 	case singular == "service" || singular == "pool":
 		resp, _ := cl.ListServices(ctx, &fairleadv1.ListServicesRequest{})
-		return textsOf(resp.GetServices(), (*fairleadv1.ServiceSummary).GetService)
+		return wire.MapSlice(resp.GetServices(), (*fairleadv1.ServiceSummary).GetService)
 	case apikind.Lookup(kind) != nil:
 		all, _ := inv.listResources(cl, ref{kind: apikind.Lookup(kind)})
-		return textsOf(all, (*fairleadv1.Resource).GetName)
+		return wire.MapSlice(all, (*fairleadv1.Resource).GetName)
 	}
 	return nil
 }

@@ -52,10 +52,7 @@ func configPath(env Env) string {
 // readConfig returns an empty configuration if there is no file, or if HOME belongs to another account.
 func readConfig(env Env) (*userConfig, error) {
 	config := &userConfig{}
-	content, err := os.ReadFile(configPath(env))
-	if err == nil {
-		err = json.Unmarshal(content, config)
-	}
+	err := fsutil.ReadJSON(configPath(env), config)
 	if err != nil && !errors.Is(err, fs.ErrNotExist) && !errors.Is(err, fs.ErrPermission) && !errors.Is(err, syscall.ENOTDIR) {
 		return nil, errcode.New(errcode.Invalid, "repair the file, or delete it and log in again", "cannot read %s: %w", configPath(env), err)
 	}

@@ -14,6 +14,7 @@ import (
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 	"github.com/fairlead-platform/fairlead/internal/base/retry"
+	"github.com/fairlead-platform/fairlead/internal/schema/wire"
 )
 
 type drillCmd struct {
@@ -145,7 +146,7 @@ func printDrillClients(p *printer, clients []*fairleadv1.DrillRouter) {
 		if r.GetServices() == 0 {
 			views = "-"
 		}
-		violations := textsOf(r.GetViolations(), (*fairleadv1.Condition).GetMessage)
+		violations := wire.MapSlice(r.GetViolations(), (*fairleadv1.Condition).GetMessage)
 		return []string{
 			r.GetRole() + "/" + r.GetName(), fmt.Sprintf("%d of %d", r.GetAfter(), r.GetBefore()), views, cmp.Or(r.GetServing(), "-"),
 			durationText(r.GetLastSeenAge()), orDash(strings.Join(violations, " ")),

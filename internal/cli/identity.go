@@ -52,25 +52,20 @@ func (cmd *identityCallerCmd) Run(c *invocation) error {
 	if exists && !cmd.Force {
 		return errcode.New(errcode.Exists, "choose another directory, or pass --force to overwrite it; programs using it will switch to the new identity", "%s already contains an identity", dir)
 	}
-	key, err := credential.NewKey()
-	if err != nil {
-		return err
-	}
-	csr, err := key.NewCSR()
-	if err != nil {
-		return err
-	}
 	cl, err := c.dial()
 	if err != nil {
 		return err
 	}
 	defer cl.close()
-	resp, err := cl.identity.IssueCaller(c.ctx,
-		&fairleadv1.IssueCallerRequest{Name: cmd.Name, CsrPem: csr, Reissue: cmd.Reissue || exists && containsCaller(dir, cmd.Name)})
+	files, err := credential.Issue(c.ctx, func(ctx context.Context, csr []byte) (cert, bundle []byte, err error) {
+		resp, err := cl.identity.IssueCaller(ctx,
+			&fairleadv1.IssueCallerRequest{Name: cmd.Name, CsrPem: csr, Reissue: cmd.Reissue || exists && containsCaller(dir, cmd.Name)})
+		return resp.GetCertificatePem(), resp.GetBundlePem(), err
+	})
 	if err != nil {
 		return apiError(err)
 	}
-	if err := (credential.Files{Key: key.PEM, Cert: resp.GetCertificatePem(), Bundle: resp.GetBundlePem()}).Write(dir); err != nil {
+	if err := files.Write(dir); err != nil {
 		return err
 	}
 	return printIssuedIdentity(c.out, dir)

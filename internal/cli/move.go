@@ -10,6 +10,7 @@ import (
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/base/retry"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/schema/wire"
 )
 
 // This file follows and prints the moves of traffic between a service's sources.
@@ -102,7 +103,7 @@ func sourceSharesText(t *pb.SourceTraffic) string {
 	if !t.GetWeighted() {
 		return "The instances of all sources are used alike."
 	}
-	shares := textsOf(t.GetSources(), func(s *pb.SourceShare) string {
+	shares := wire.MapSlice(t.GetSources(), func(s *pb.SourceShare) string {
 		return fmt.Sprintf("%s %d%%", s.GetName(), s.GetPercent()) + formatIfSet(" (tag %s)", s.GetTag())
 	})
 	return "Traffic: " + strings.Join(shares, ", ")

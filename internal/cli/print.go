@@ -240,11 +240,3 @@ func countText[N int | int32](n N, noun string) string {
 	}
 	return fmt.Sprintf("%d %s", n, noun)
 }
-
-// textsOf returns the text of each item.
-func textsOf[T any](items []T, text func(T) string) (texts []string) {
-	for _, item := range items {
-		texts = append(texts, text(item))
-	}
-	return texts
-}

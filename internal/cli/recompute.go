@@ -12,6 +12,7 @@ import (
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
+	"github.com/fairlead-platform/fairlead/internal/schema/wire"
 )
 
 type recomputeCmd struct {
@@ -33,7 +34,7 @@ func (cmd *recomputeCmd) Run(c *invocation, cl *client) error {
 	}
 	preview := resp.GetPreview()
 	req := &fairleadv1.RecomputeRequest{Service: cmd.Name, Window: window}
-	req.Instances = textsOf(preview.GetChanges(), (*fairleadv1.VerdictDifference).GetInstance)
+	req.Instances = wire.MapSlice(preview.GetChanges(), (*fairleadv1.VerdictDifference).GetInstance)
 	apply := !cmd.DryRun && len(req.Instances) > 0
 	if c.out.isTable() || !apply || !cmd.Yes { // JSON and YAML output is one document
 		if err := printMessage(c.out, resp, func(*fairleadv1.PrepareRecomputeResponse) { printRecomputePreview(c.out, preview) }); err != nil {

@@ -11,6 +11,7 @@ import (
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/schema/wire"
 )
 
 type statusCmd struct {
@@ -153,7 +154,7 @@ func printRoutes(p *printer, r *fairleadv1.RoutesStatus, service string) {
 	}
 	p.line("routes         %s  version %s", orDash(strings.Join(out, ", ")), versionCounter(r.GetVersion()))
 	more := formatIfSet("; outdated: %s", strings.Join(r.GetBehind(), ", "))
-	more += formatIfSet("; unreachable: %s", strings.Join(textsOf(r.GetUnreachable(), unreachableGatewayText), ", "))
+	more += formatIfSet("; unreachable: %s", strings.Join(wire.MapSlice(r.GetUnreachable(), unreachableGatewayText), ", "))
 	p.line("gateways       %d of %d up to date%s", r.GetAcknowledged(), r.GetGateways(), more)
 }
 

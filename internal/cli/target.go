@@ -19,6 +19,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/base/credential"
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 	"github.com/fairlead-platform/fairlead/internal/base/identity"
+	"github.com/fairlead-platform/fairlead/internal/schema/wire"
 )
 
 // target is a control plane that is called with a bearer token, or anonymously while logging in.
@@ -174,7 +175,7 @@ func saveCurrentRoots(inv *invocation, cl *client, t *target) error {
 	if err != nil {
 		return err
 	}
-	trust := serverTrust{CAVersion: resp.GetVersion(), CAFingerprints: textsOf(roots, shortFingerprint)}
+	trust := serverTrust{CAVersion: resp.GetVersion(), CAFingerprints: wire.MapSlice(roots, shortFingerprint)}
 	return updateConfig(inv.env, func(config *userConfig) error {
 		if saved := config.Contexts[t.context]; saved != nil && saved.Token == t.Token && saved.CAVersion < trust.CAVersion {
 			saved.serverTrust = trust
@@ -227,7 +228,7 @@ func (t serverTrust) verify(chain []*x509.Certificate, host string) error {
 	}
 	// The cluster's CA also certifies workloads, so a host name would not prove that this is the
 	// control plane.
-	pinned := slices.Concat(t.CAFingerprints, textsOf(roots, shortFingerprint))
+	pinned := slices.Concat(t.CAFingerprints, wire.MapSlice(roots, shortFingerprint))
 	presented := "unknown"
 	for _, c := range slices.Backward(chain[1:]) {
 		if presented = shortFingerprint(c); c.IsCA && slices.Contains(pinned, presented) {

@@ -202,10 +202,8 @@ func serveError(name string, err error) error {
 
 // pollUntil blocks until cond returns true or ctx is done.
 func pollUntil(ctx context.Context, cond func() bool) error {
-	for !cond() {
-		if !retry.Sleep(ctx, 2*time.Millisecond) {
-			return ctx.Err()
-		}
+	if !retry.Until(ctx, 2*time.Millisecond, cond) {
+		return ctx.Err()
 	}
 	return nil
 }

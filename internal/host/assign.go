@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
+	"github.com/fairlead-platform/fairlead/internal/base/notify"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/host/statedir"
 )
@@ -55,7 +56,7 @@ func (sv *supervisor) saveAssignment(a service.Assignment) error {
 	if s == nil {
 		s = newSlot(next)
 		sv.table.slots[a.Slot] = s
-		if isClosed(sv.started) && !sv.table.closing {
+		if notify.IsClosed(sv.started) && !sv.table.closing {
 			sv.slotWorkers.Go(func() { sv.supervise(s) })
 		}
 		return nil

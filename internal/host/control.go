@@ -15,6 +15,7 @@ import (
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 	"github.com/fairlead-platform/fairlead/internal/base/logthrottle"
+	"github.com/fairlead-platform/fairlead/internal/base/notify"
 	"github.com/fairlead-platform/fairlead/internal/base/reconnect"
 	"github.com/fairlead-platform/fairlead/internal/base/retry"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
@@ -95,10 +96,10 @@ func (c *controlClient) run() {
 	conns := &reconnect.ConnCache{Options: c.cfg.DialControl}
 	defer conns.Close()
 	defer c.supervisor.resume(nil)
-	for attempt := 0; c.ctx.Err() == nil && !isClosed(c.shutdown.stopped) && len(c.cfg.Control) > 0; attempt++ {
+	for attempt := 0; c.ctx.Err() == nil && !notify.IsClosed(c.shutdown.stopped) && len(c.cfg.Control) > 0; attempt++ {
 		addr := c.cfg.Control[attempt%len(c.cfg.Control)]
 		err := conns.Use(c.ctx, addr, func(conn *grpc.ClientConn) error { return c.runSession(conn, &outage) })
-		if c.ctx.Err() != nil || isClosed(c.shutdown.stopped) {
+		if c.ctx.Err() != nil || notify.IsClosed(c.shutdown.stopped) {
 			return
 		}
 		if errcode.HasReason(err, errcode.ReasonRevoked) {
@@ -158,7 +159,7 @@ func (c *controlClient) handshake(stream controlStream) error {
 	}
 	err := stream.Send(&pb.AttachRequest{Message: &pb.AttachRequest_Hello{Hello: &pb.HostHello{
 		Name: c.cfg.Name, Zone: c.cfg.Zone, Session: c.sessionID, Epoch: wire.EpochProto(c.fence.lastAcceptedEpoch()),
-		RunsAsRoot: os.Geteuid() == 0, Library: c.cfg.Version, Leaving: isClosed(c.shutdown.leaving), Capacity: c.supervisor.capacity(),
+		RunsAsRoot: os.Geteuid() == 0, Library: c.cfg.Version, Leaving: notify.IsClosed(c.shutdown.leaving), Capacity: c.supervisor.capacity(),
 		Ip: ip, StoredSlots: stored, Kubernetes: c.launcher.pods != nil,
 	}}})
 	if err != nil && !errors.Is(err, io.EOF) {
@@ -211,15 +212,11 @@ func stopFromProto(s *pb.StopCommand) service.Stop {
 }
 
 func assignmentFromProto(a *pb.AssignCommand) service.Assignment {
-	var replaces []service.Stop
-	for _, s := range a.GetReplaces() {
-		replaces = append(replaces, stopFromProto(s))
-	}
 	return service.Assignment{
 		Slot: a.GetSlot(), Service: a.GetService(), Revision: a.GetRevision(), RevisionUID: a.GetRevisionUid(), Group: a.GetGroup(),
 		Template: workloadpb.TemplateFromProto(a.GetTemplate()), RestartGeneration: a.GetRestartGeneration(), MinReady: a.GetMinReady().AsDuration(),
 		Token: a.GetAssignmentToken(), ProbeHostNames: a.GetProbeHostNames(), Sleep: fleet.SleepGeneration(a.GetSleepGeneration()),
-		Replaces: replaces, KeepInstance: a.GetKeepInstance(), Budget: wire.Budget(a.GetDisruptionBudget()),
+		Replaces: wire.MapSlice(a.GetReplaces(), stopFromProto), KeepInstance: a.GetKeepInstance(), Budget: wire.Budget(a.GetDisruptionBudget()),
 		UserNumber: service.UserNumber{Holder: a.GetUserHolder(), Index: a.GetUserNumber()},
 		Tasks: service.TaskSource{
 			Queue: a.GetTasks().GetQueue(), QueueID: a.GetTasks().GetQueueId(), Count: int(a.GetTasks().GetCount()),
@@ -272,13 +269,4 @@ func (c *controlClient) pullCredentials(ctx context.Context, name string) ([]byt
 		return nil, fmt.Errorf("cannot fetch pull secret %s: %w", name, err)
 	}
 	return values.RegistryCredentials(name)
-}
-
-func isClosed(c <-chan struct{}) bool {
-	select {
-	case <-c:
-		return true
-	default:
-		return false
-	}
 }

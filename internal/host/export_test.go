@@ -19,6 +19,7 @@ import (
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/base/fsutil"
+	"github.com/fairlead-platform/fairlead/internal/base/notify"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/host/process"
 	"github.com/fairlead-platform/fairlead/internal/host/statedir"
@@ -128,7 +129,7 @@ func Backoffs(liveFor ...time.Duration) []time.Duration {
 func (h *Host) UnschedulableReason() string { return h.supervisor.capacity().GetUnschedulableReason() }
 
 func (h *Host) Running() bool {
-	return isClosed(h.supervisor.started)
+	return notify.IsClosed(h.supervisor.started)
 }
 
 // SimulateFullDisk makes record writes fail unless the ballast has been released, until the returned

@@ -6,6 +6,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/fairlead-platform/fairlead/internal/base/notify"
 	"github.com/fairlead-platform/fairlead/internal/host/kube"
 	"github.com/fairlead-platform/fairlead/internal/host/probes"
 	"github.com/fairlead-platform/fairlead/internal/host/process"
@@ -97,7 +98,7 @@ func (t *slotTable) checkListeners(inst *instance, check *listenerCheck) {
 func (sf *slotFiles) recordAnnounced(inst *instance) {
 	defer sf.lock(inst.slotID())()
 	r := inst.rec
-	if r.Announced || isClosed(inst.done) { // the record of an exited instance may have been removed
+	if r.Announced || notify.IsClosed(inst.done) { // the record of an exited instance may have been removed
 		return
 	}
 	r.Announced = true

@@ -8,6 +8,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus/promauto"
 	"golang.org/x/sys/unix"
 
+	"github.com/fairlead-platform/fairlead/internal/base/notify"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/host/cgroup"
 	"github.com/fairlead-platform/fairlead/internal/host/container"
@@ -122,7 +123,7 @@ func (sv *supervisor) killAfterOOM() {
 		if _, _, found := inst.rec.outOfMemory(); !found {
 			continue
 		}
-		if err := inst.proc.Kill(); err != nil && !isClosed(inst.done) {
+		if err := inst.proc.Kill(); err != nil && !notify.IsClosed(inst.done) {
 			sv.log.Error("cannot kill an instance that ran out of memory", "instance", inst.rec.ID, "error", err)
 		}
 	}

@@ -3,7 +3,6 @@ package host
 import (
 	"context"
 	"crypto/sha256"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"os"
@@ -64,8 +63,7 @@ func (c *secretCache) Redactor(t service.Template) (r redactor) {
 
 // cached returns nil if the values are missing or damaged.
 func (c *secretCache) cached(sel service.SecretSelector) (values service.SecretValues) {
-	data, err := os.ReadFile(filepath.Join(c.Dir, fileName(sel)))
-	if err != nil || json.Unmarshal(data, &values) != nil {
+	if fsutil.ReadJSON(filepath.Join(c.Dir, fileName(sel)), &values) != nil {
 		return nil
 	}
 	return values
@@ -78,11 +76,7 @@ func (c *secretCache) download(ctx context.Context, sel service.SecretSelector) 
 	if err != nil {
 		return nil, fmt.Errorf("cannot fetch secret %s: %w", sel.Name, err)
 	}
-	data, err := json.Marshal(values)
-	if err != nil {
-		return nil, err
-	}
-	return values, fsutil.WriteFile(filepath.Join(c.Dir, fileName(sel)), data)
+	return values, fsutil.WriteJSON(filepath.Join(c.Dir, fileName(sel)), values)
 }
 
 // pullSecretMaxAge is how long a pull secret is used before its latest version is fetched.
@@ -119,8 +113,7 @@ func (c *secretCache) Import(all map[string]service.SecretValues) (err error) {
 	for name, values := range all {
 		path := filepath.Join(c.Dir, filepath.Base(name))
 		if _, statErr := os.Stat(path); statErr != nil {
-			data, _ := json.Marshal(values) // cannot fail
-			err = errors.Join(err, fsutil.WriteFile(path, data))
+			err = errors.Join(err, fsutil.WriteJSON(path, values))
 		}
 	}
 	return err

@@ -10,6 +10,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/base/notify"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/host/certs"
 	"github.com/fairlead-platform/fairlead/internal/host/credits"
@@ -116,7 +117,7 @@ func (sv *supervisor) resume(obsolete []string) {
 func (sv *supervisor) startSupervising() {
 	sv.table.mu.Lock()
 	defer sv.table.mu.Unlock()
-	if isClosed(sv.started) {
+	if notify.IsClosed(sv.started) {
 		return
 	}
 	close(sv.started)

@@ -12,6 +12,7 @@ import (
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
+	"github.com/fairlead-platform/fairlead/internal/base/notify"
 	"github.com/fairlead-platform/fairlead/internal/base/retry"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
@@ -190,7 +191,7 @@ func (w *taskWorker) awaitResult(inst *instance) (_ taskResult, ok bool) {
 	result, timeout := inst.rec.Task.Result, inst.rec.Assignment.Tasks.Timeout
 	deadline := time.NewTimer(min(time.Until(inst.rec.Task.Started.Add(timeout)), timeout)) // the clock may have been ahead
 	defer deadline.Stop()
-	for timedOut := false; !isClosed(inst.done); {
+	for timedOut := false; !notify.IsClosed(inst.done); {
 		w.table.mu.Lock()
 		stopping, disruption, waiting := w.stoppingLocked(), inst.disruption, inst.podStatus.Detail
 		w.table.mu.Unlock()

@@ -4,9 +4,6 @@ import (
 	"cmp"
 	"context"
 	"encoding/json"
-	"errors"
-	"io/fs"
-	"os"
 	"path/filepath"
 	"slices"
 	"time"
@@ -178,14 +175,7 @@ const connectionLimitsFile = "admission.json" // caches the relay list and conne
 // during a control-plane outage respects them.
 func (r *Relay) loadConnectionLimits() (d viewstream.AdmissionParams) {
 	path := filepath.Join(r.cfg.Dir, connectionLimitsFile)
-	b, err := os.ReadFile(path)
-	if errors.Is(err, fs.ErrNotExist) {
-		return d
-	}
-	if err == nil {
-		err = json.Unmarshal(b, &d)
-	}
-	if err != nil {
+	if err := fsutil.ReadJSON(path, &d); fsutil.IgnoreNotExist(err) != nil {
 		r.cfg.Log.Warn("cannot read the saved connection rate limit; using the default until the control plane sends it", "file", path, "error", err)
 		return viewstream.AdmissionParams{}
 	}

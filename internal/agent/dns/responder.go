@@ -15,6 +15,7 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/agent/consul"
 	"github.com/fairlead-platform/fairlead/internal/agent/downstream"
+	"github.com/fairlead-platform/fairlead/internal/base/notify"
 	"github.com/fairlead-platform/fairlead/internal/stream/acks"
 	"github.com/fairlead-platform/fairlead/view"
 )
@@ -130,15 +131,7 @@ func (r *responder) nextToLoad(q *query) string {
 
 func (r *responder) isLoaded(name string) bool {
 	s := r.subs.Find(name)
-	if s == nil {
-		return false
-	}
-	select {
-	case <-s.Loaded():
-		return true
-	default:
-		return false
-	}
+	return s != nil && notify.IsClosed(s.Loaded())
 }
 
 // loadAll loads the views that q needs: for an alias, the directory and then the service.

@@ -7,7 +7,6 @@ import (
 	"log/slog"
 	"maps"
 	"net/netip"
-	"os"
 	"slices"
 	"sync"
 
@@ -37,10 +36,7 @@ type addressEntry struct {
 func loadAddresses(path string, network netip.Prefix, log *slog.Logger) *addressTable {
 	t := &addressTable{path: path, network: network.Masked(), log: log, entries: map[string]addressEntry{}, names: map[netip.Addr]string{}}
 	var saved map[string]addressEntry
-	content, err := os.ReadFile(path)
-	if err == nil {
-		err = json.Unmarshal(content, &saved)
-	}
+	err := fsutil.ReadJSON(path, &saved)
 	if fsutil.IgnoreNotExist(err) != nil {
 		log.Warn("cannot read the addresses of services; computing them again", "error", err)
 	}

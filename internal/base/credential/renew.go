@@ -76,6 +76,20 @@ func renewVia(host, workload string, targets []string, dial []grpc.DialOption) S
 	}
 }
 
+// Issue generates a key, and has sign issue a certificate for it.
+func Issue(ctx context.Context, sign SignFunc) (Files, error) {
+	key, err := NewKey()
+	if err != nil {
+		return Files{}, err
+	}
+	csr, err := key.NewCSR()
+	if err != nil {
+		return Files{}, err
+	}
+	cert, bundle, err := sign(ctx, csr)
+	return Files{Key: key.PEM, Cert: cert, Bundle: bundle}, err
+}
+
 // Renew obtains and installs a new certificate for the store's existing key.
 func Renew(ctx context.Context, s Store, sign SignFunc) error {
 	c, err := s.Current()

@@ -3,6 +3,7 @@
 package fsutil
 
 import (
+	"encoding/json"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -16,6 +17,24 @@ const TempPattern = ".new-*"
 
 // WriteFile atomically replaces path with data. See Write.
 func WriteFile(path string, data []byte) error { return Write(path, contentWriter(data)) }
+
+// WriteJSON is like WriteFile for the JSON encoding of v.
+func WriteJSON(path string, v any) error {
+	data, err := json.Marshal(v)
+	if err != nil {
+		return err
+	}
+	return WriteFile(path, data)
+}
+
+// ReadJSON decodes the file at path into v.
+func ReadJSON(path string, v any) error {
+	data, err := os.ReadFile(path)
+	if err != nil {
+		return err
+	}
+	return json.Unmarshal(data, v)
+}
 
 // Write atomically and durably replaces path with the file that writeContent produces. The file's
 // initial mode is 0600. If writeContent fails, path is unchanged. Concurrent writes to one path are

@@ -88,11 +88,7 @@ func (r *RevocationList) Add(subjects []string) error {
 	if r.path == "" || slices.Equal(all, r.saved) {
 		return nil
 	}
-	content, err := json.Marshal(all)
-	if err != nil {
-		return fmt.Errorf("cannot encode the revocation list: %w", err)
-	}
-	if err := fsutil.WriteFile(r.path, content); err != nil {
+	if err := fsutil.WriteJSON(r.path, all); err != nil {
 		return err
 	}
 	r.saved = all

@@ -1,6 +1,7 @@
 package identity
 
 import (
+	"context"
 	"crypto/x509"
 	"crypto/x509/pkix"
 	"fmt"
@@ -153,16 +154,10 @@ func (ca *CA) Issue(k *Keystore, id ID, opts ...SignOption) error {
 
 // NewCredential generates a key and issues a certificate for it.
 func (ca *CA) NewCredential(id ID) (credential.Files, error) {
-	key, err := credential.NewKey()
-	if err != nil {
-		return credential.Files{}, err
-	}
-	csr, err := key.NewCSR()
-	if err != nil {
-		return credential.Files{}, err
-	}
-	cert, err := ca.Sign(csr, id)
-	return credential.Files{Key: key.PEM, Cert: cert, Bundle: ca.Bundle()}, err
+	return credential.Issue(context.Background(), func(_ context.Context, csr []byte) (cert, bundle []byte, err error) {
+		cert, err = ca.Sign(csr, id)
+		return cert, ca.Bundle(), err
+	})
 }
 
 // EnsureControlPlaneCert issues the control plane's own certificate if it is missing, due for renewal or from

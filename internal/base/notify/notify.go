@@ -39,3 +39,13 @@ func Signal(c chan<- struct{}) {
 	default:
 	}
 }
+
+// IsClosed reports whether c, to which nothing is ever sent, has been closed.
+func IsClosed(c <-chan struct{}) bool {
+	select {
+	case <-c:
+		return true
+	default:
+		return false
+	}
+}

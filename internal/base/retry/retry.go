@@ -20,6 +20,16 @@ func Sleep(ctx context.Context, d time.Duration) bool {
 	}
 }
 
+// Until checks cond at an interval until it holds. It returns false if ctx is done first.
+func Until(ctx context.Context, interval time.Duration, cond func() bool) bool {
+	for !cond() {
+		if !Sleep(ctx, interval) {
+			return false
+		}
+	}
+	return true
+}
+
 // FullJitter returns a random duration in [0, d].
 func FullJitter(d time.Duration) time.Duration { return rand.N(max(d, 0) + 1) }
 

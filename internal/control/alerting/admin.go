@@ -123,11 +123,7 @@ func (a API) ListAlerts(ctx context.Context, req *pb.ListAlertsRequest) (*pb.Lis
 			return nil, err
 		}
 	}
-	out := &pb.ListAlertsResponse{}
-	for _, s := range all {
-		out.Alerts = append(out.Alerts, alertProto(s))
-	}
-	return out, err
+	return &pb.ListAlertsResponse{Alerts: wire.MapSlice(all, alertProto)}, err
 }
 
 func alertProto(s Status) *pb.Alert {

@@ -88,10 +88,8 @@ func (m *Manager) Lead(l *leader.Term) {
 func await(ctx context.Context, ready func() bool) error {
 	ctx, cancel := context.WithTimeout(ctx, startWait)
 	defer cancel()
-	for !ready() {
-		if !retry.Sleep(ctx, 20*time.Millisecond) {
-			return errcode.New(errcode.Unavailable, "retry in a few seconds", "alerts are unavailable: this server is not the leader or is still starting")
-		}
+	if !retry.Until(ctx, 20*time.Millisecond, ready) {
+		return errcode.New(errcode.Unavailable, "retry in a few seconds", "alerts are unavailable: this server is not the leader or is still starting")
 	}
 	return nil
 }

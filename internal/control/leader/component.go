@@ -6,6 +6,7 @@ import (
 	"sync/atomic"
 
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
+	"github.com/fairlead-platform/fairlead/internal/base/notify"
 	"github.com/fairlead-platform/fairlead/internal/control/table"
 )
 
@@ -65,12 +66,8 @@ func (l *Local[T]) Latest() *T { return cmp.Or(l.latest.Load(), &termValue[T]{})
 
 // Load returns the state of the current term, or nil if this replica is not the leader.
 func (l *Local[T]) Load() *T {
-	if v := l.latest.Load(); v != nil && v.term.ctx.Err() == nil {
-		select {
-		case <-v.term.started:
-			return v.value
-		default:
-		}
+	if v := l.latest.Load(); v != nil && v.term.ctx.Err() == nil && notify.IsClosed(v.term.started) {
+		return v.value
 	}
 	return nil
 }

@@ -13,6 +13,7 @@ import (
 
 	"github.com/compose-spec/compose-go/v2/types"
 
+	"github.com/fairlead-platform/fairlead/internal/base/fsutil"
 	"github.com/fairlead-platform/fairlead/internal/deploy/image"
 	"github.com/fairlead-platform/fairlead/internal/deploy/manifest"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
@@ -146,13 +147,13 @@ func (u imageUse) probe(t service.Template) (fleet.Probe, time.Duration) {
 }
 
 // scratchDirs matches the directories that by convention hold nothing to keep.
-var scratchDirs = lazyRegexp(`^(/var)?/(run|log)(/|$)|^(/var)?/(tmp|cache)/|/(tmp|\.?cache)$`)
+var scratchDirs = naming.LazyRegexp(`^(/var)?/(run|log)(/|$)|^(/var)?/(tmp|cache)/|/(tmp|\.?cache)$`)
 
 // UnmountedVolumes returns the VOLUME paths of an image whose files an instance of t would lose.
 func UnmountedVolumes(t service.Template, s image.Settings) (dirs []string) {
 	for dir := range s.Volumes {
 		dir = path.Join("/", dir)
-		within := func(mount string) bool { return isWithin(dir, mount) }
+		within := func(mount string) bool { return fsutil.IsWithin(dir, mount) }
 		switch {
 		case dir == "/" || service.IsReservedPath(dir) || scratchDirs().MatchString(dir) && !t.Container.ReadOnlyRoot:
 		case slices.ContainsFunc(t.Container.EmptyDirs, func(empty string) bool { return path.Clean(empty) == dir }):
@@ -169,7 +170,7 @@ func UnmountedVolumes(t service.Template, s image.Settings) (dirs []string) {
 // wanted returns the directories that need a volume, in a template that has nothing from the image.
 func (u imageUse) wanted(t service.Template) []string {
 	s := *cmp.Or(u.Image, &image.Settings{})
-	below := func(v service.VolumeMount) bool { return isWithin(v.Path, u.DataDir) }
+	below := func(v service.VolumeMount) bool { return fsutil.IsWithin(v.Path, u.DataDir) }
 	if len(s.Volumes) == 0 && u.DataDir != "" && !slices.ContainsFunc(t.Volumes, below) {
 		s.Volumes = map[string]struct{}{u.DataDir: {}}
 	}

@@ -8,7 +8,6 @@ import (
 	"io"
 	"os"
 	"path/filepath"
-	"regexp"
 	"slices"
 	"strings"
 	"sync"
@@ -191,11 +190,6 @@ func (l *messageList) Format(e *logrus.Entry) ([]byte, error) {
 		*l = append(*l, e.Message)
 	}
 	return nil, nil
-}
-
-// lazyRegexp compiles a pattern at its first use, so that other commands do not pay for it.
-func lazyRegexp(pattern string) func() *regexp.Regexp {
-	return sync.OnceValue(func() *regexp.Regexp { return regexp.MustCompile(pattern) })
 }
 
 // dnsLabel returns name in lower case, with one hyphen in place of any other characters than letters and digits.

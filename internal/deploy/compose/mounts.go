@@ -15,8 +15,10 @@ import (
 
 	"github.com/compose-spec/compose-go/v2/types"
 
+	"github.com/fairlead-platform/fairlead/internal/base/fsutil"
 	"github.com/fairlead-platform/fairlead/internal/deploy/manifest"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/schema/naming"
 )
 
 // mount is a volume, a secret, files of the project or, if it is none of these, an empty directory.
@@ -124,13 +126,8 @@ func (t *translator) relative(name string) string {
 	return name
 }
 
-func isWithin(name, dir string) bool {
-	rel, err := filepath.Rel(dir, name)
-	return err == nil && filepath.IsLocal(rel)
-}
-
 // configDirs are the directories of a container that programs only read, even if the file lets them write.
-var configDirs = lazyRegexp(`^/(etc|usr/local/etc|usr/share/nginx|docker-entrypoint[^/]*)(/|$)`)
+var configDirs = naming.LazyRegexp(`^/(etc|usr/local/etc|usr/share/nginx|docker-entrypoint[^/]*)(/|$)`)
 
 // bind completes m for a bind mount, and reports whether to mount it. The path is on the user's machine, so the
 // container can get a read-only copy of what it holds, or a volume in its place, but never both.
@@ -184,7 +181,7 @@ func (t *translator) refuseDirectory(w *workload, at, source string, small bool)
 	key := cmp.Or(dnsLabel(rel), "data")
 	advice := fmt.Sprintf("If it is data, run `fairlead volume import %s-%s %s`, and mount the named volume %[2]s instead",
 		t.application, key, service.ShellQuote([]string{source}))
-	if b := t.buildOf(w); b != nil && isWithin(source, b.Context) {
+	if b := t.buildOf(w); b != nil && fsutil.IsWithin(source, b.Context) {
 		advice = "If the image is built with these files, remove the mount. " + advice
 	}
 	if small {
@@ -237,7 +234,7 @@ func (t *translator) nameVolumes() {
 			if m.dataDir == "" {
 				continue
 			}
-			outer := dirs[slices.IndexFunc(dirs, func(dir string) bool { return isWithin(m.dataDir, dir) })]
+			outer := dirs[slices.IndexFunc(dirs, func(dir string) bool { return fsutil.IsWithin(m.dataDir, dir) })]
 			m.volume = t.claim("volume", t.relative(outer), "the directory "+t.relative(outer), w.at(m.field))
 			if inner, _ := filepath.Rel(outer, m.dataDir); inner != "." {
 				m.subPath = filepath.ToSlash(inner)

@@ -14,6 +14,7 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/manifest"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/schema/naming"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -91,11 +92,11 @@ const (
 
 var (
 	// clientCommand matches the commands that use a server's image only for its tools.
-	clientCommand = lazyRegexp(`\b(psql|pg_dump|pg_dumpall|mysqldump|mariadb-dump|mongodump|mongosh|\w+-cli|mc|sleep)\b`)
+	clientCommand = naming.LazyRegexp(`\b(psql|pg_dump|pg_dumpall|mysqldump|mariadb-dump|mongodump|mongosh|\w+-cli|mc|sleep)\b`)
 	// hostVariable matches the end of the name of a variable that holds a host, and may have a sibling for the port.
-	hostVariable    = lazyRegexp(`(?i)(HOSTS?|HOSTNAME|SERVER|ADDR|ADDRESS)$`)
-	addressVariable = lazyRegexp(`(?i)HOST|SERVER|ADDR|ENDPOINT|URL|URI|BROKER|UPSTREAM`)
-	localPort       = lazyRegexp(`(?:localhost|127\.0\.0\.1):(\d+)`)
+	hostVariable    = naming.LazyRegexp(`(?i)(HOSTS?|HOSTNAME|SERVER|ADDR|ADDRESS)$`)
+	addressVariable = naming.LazyRegexp(`(?i)HOST|SERVER|ADDR|ENDPOINT|URL|URI|BROKER|UPSTREAM`)
+	localPort       = naming.LazyRegexp(`(?:localhost|127\.0\.0\.1):(\d+)`)
 )
 
 // call is a place where a service's settings name another as a host.

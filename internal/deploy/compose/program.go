@@ -15,6 +15,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/manifest"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
+	"github.com/fairlead-platform/fairlead/internal/schema/naming"
 )
 
 // buildOf returns how w's image is built, by w or by a service that gives its image the same name, or nil.
@@ -56,9 +57,9 @@ func (t *translator) addImage(w *workload, container, settings object) {
 }
 
 var (
-	credentialName = lazyRegexp(`(?i)PASS|(_|\w)PWD|_PW$|SECRET|TOKEN|KEY|CREDENTIAL|SALT|PEPPER|PRIVATE|AUTH$|_DSN|WEBHOOK|LICENSE|COOKIE$`)
+	credentialName = naming.LazyRegexp(`(?i)PASS|(_|\w)PWD|_PW$|SECRET|TOKEN|KEY|CREDENTIAL|SALT|PEPPER|PRIVATE|AUTH$|_DSN|WEBHOOK|LICENSE|COOKIE$`)
 	// credentialValue matches a URL with a user or a query, a connection string with a password, and a private key.
-	credentialValue = lazyRegexp(`(?i)://[^/\s]*@|://\S*\?\S*=|\w:\S+@tcp\(|(password|pwd|secret|token)"?\s*[=:]|PRIVATE KEY`)
+	credentialValue = naming.LazyRegexp(`(?i)://[^/\s]*@|://\S*\?\S*=|\w:\S+@tcp\(|(password|pwd|secret|token)"?\s*[=:]|PRIVATE KEY`)
 )
 
 // isCredential guesses whether a variable's value must be kept from those who may only view the service.

@@ -14,6 +14,7 @@ import (
 	"github.com/compose-spec/compose-go/v2/types"
 	"go.yaml.in/yaml/v3"
 
+	"github.com/fairlead-platform/fairlead/internal/base/fsutil"
 	"github.com/fairlead-platform/fairlead/internal/deploy/manifest"
 )
 
@@ -26,19 +27,19 @@ const rootVariable = "FAIRLEAD_PROJECT_ROOT"
 // environ must not include the project's own variables.
 func projectRoot(dir string, environ types.Mapping) string {
 	if root := environ[rootVariable]; root != "" {
-		return resolveLinks(absolute(root))
+		return fsutil.ResolveLinks(absolute(root))
 	}
 	for above := dir; above != filepath.Dir(above) && above != environ["HOME"]; above = filepath.Dir(above) {
 		if _, err := os.Stat(filepath.Join(above, ".git")); err == nil {
-			return resolveLinks(above)
+			return fsutil.ResolveLinks(above)
 		}
 	}
-	return resolveLinks(dir)
+	return fsutil.ResolveLinks(dir)
 }
 
 // inProject reports whether the project may read name, wherever its links lead. Git's files may hold credentials.
 func (t *translator) inProject(name string) bool {
-	rel, err := filepath.Rel(t.root, resolveLinks(name))
+	rel, err := filepath.Rel(t.root, fsutil.ResolveLinks(name))
 	return err == nil && filepath.IsLocal(rel) && !slices.Contains(strings.Split(filepath.ToSlash(rel), "/"), ".git")
 }
 
@@ -49,14 +50,6 @@ func (t *translator) mayRead(field, name string) bool {
 		t.refuse(field, "the host path "+name, "move it into the project, or set $"+rootVariable+" to a directory that holds both")
 	}
 	return ok
-}
-
-// resolveLinks follows the symbolic links in the part of an absolute path that exists.
-func resolveLinks(name string) string {
-	if resolved, err := filepath.EvalSymlinks(name); err == nil || name == filepath.Dir(name) {
-		return resolved
-	}
-	return filepath.Join(resolveLinks(filepath.Dir(name)), filepath.Base(name))
 }
 
 // checkLoadedFiles checks the files that compose-go will read by itself. It must not even open others, because its

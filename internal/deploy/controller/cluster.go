@@ -49,10 +49,11 @@ func (c *cluster) unhealthyHosts() map[string]string {
 func (c *cluster) newObserver() *observer {
 	sequence, table := c.cache.lastSequence(), c.tracker.current()
 	o := &observer{cluster: c, timers: c.timers, table: table, reports: map[string]*service.Reports{}}
+	federated, _ := c.cfg.Federation.Get()
 	o.state = service.ClusterState{
 		Observer: o, Now: time.Now(), Hosts: table.hosts, Expired: table.expired, Retired: table.retired, Draining: table.draining,
 		Revoked: table.revoked, MassOutage: table.massOutage, Gateways: c.knownGateways(), GatewayByHost: table.gatewayByHost,
-		ZoneLimits: c.zoneLimits(), Incarnation: c.leadership.Epoch().Incarnation, Sequence: sequence,
+		ZoneLimits: federated.ZoneLimits(), Incarnation: c.leadership.Epoch().Incarnation, Sequence: sequence,
 		LostPeriod: c.cache.lastRestore(), Failures: &c.failures, OnlyRuntimes: table.onlyRuntimes, HostsArriving: c.tracker.arrivalTimeLeft() > 0,
 	}
 	o.assignedSlots, o.reservations = sync.OnceValue(c.cache.usage.assignedSlots), sync.OnceValue(c.cache.usage.copyReservations)
@@ -139,18 +140,6 @@ func (o *observer) WarmExpired(revision string) bool {
 
 func (o *observer) ExitsToRecord(slotKey string, total int) int {
 	return o.unrecordedExits(slotKey, total, o.state.HostsArriving)
-}
-
-// zoneLimits returns the zones that are evacuated or in a shift-back.
-func (c *cluster) zoneLimits() service.ZoneLimits {
-	state, _ := c.cfg.Federation.Get()
-	limits := service.ZoneLimits{}
-	for _, e := range state.Evacuations {
-		if e.Zone != "" {
-			limits[e.Zone] = e.AdmitPercent
-		}
-	}
-	return limits
 }
 
 // knownGateways returns the stored gateways with their current state.

@@ -36,15 +36,11 @@ func (s *Server) AssignCommand(host string, a service.Assignment) (*pb.AssignCom
 	if err != nil {
 		return nil, err
 	}
-	var replaces []*pb.StopCommand
-	for _, st := range a.Replaces {
-		replaces = append(replaces, stopProto(st))
-	}
 	return &pb.AssignCommand{
 		Slot: a.Slot, Service: a.Service, Revision: a.Revision, RevisionUid: a.RevisionUID, Group: a.Group,
 		Template: workloadpb.TemplateProto(a.Template), RestartGeneration: a.RestartGeneration, MinReady: durationpb.New(a.MinReady),
 		AssignmentToken: token, ProbeHostNames: a.ProbeHostNames, SleepGeneration: uint64(a.Sleep), Tasks: taskSourceProto(a),
-		Replaces: replaces, KeepInstance: a.KeepInstance, UserNumber: a.UserNumber.Index, UserHolder: a.UserNumber.Holder,
+		Replaces: wire.MapSlice(a.Replaces, stopProto), KeepInstance: a.KeepInstance, UserNumber: a.UserNumber.Index, UserHolder: a.UserNumber.Holder,
 		DisruptionBudget: wire.BudgetProto(a.Budget),
 	}, nil
 }

@@ -15,6 +15,7 @@ import (
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
+	"github.com/fairlead-platform/fairlead/internal/base/notify"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
 	"github.com/fairlead-platform/fairlead/internal/schema/wire"
@@ -188,10 +189,8 @@ func (s *Server) receiveLoop(st attachStream, c *conn) error {
 
 // enqueue queues a message for sending. On error, the message was not sent.
 func (c *conn) enqueue(ctx context.Context, m *pb.AttachResponse) error {
-	select {
-	case <-c.closed:
+	if notify.IsClosed(c.closed) {
 		return unreachableError(c.name, ErrNotConnected)
-	default:
 	}
 	select {
 	case c.sendQueue <- m:

@@ -165,14 +165,8 @@ func AutoscalingFromProto(p *pb.Autoscaling) service.Autoscaling {
 
 // StrategyProto converts a rollout strategy to its protobuf form. It returns nil for the zero value.
 func StrategyProto(s service.Strategy) *pb.RolloutStrategy {
-	percents := func(list []int) (out []int32) {
-		for _, p := range list {
-			out = append(out, wire.ClampInt32(p))
-		}
-		return out
-	}
 	return omitEmpty(&pb.RolloutStrategy{
-		Canary: percents(s.Canary), PauseAt: percents(s.PauseAt),
+		Canary: wire.MapSlice(s.Canary, wire.ClampInt32), PauseAt: wire.MapSlice(s.PauseAt, wire.ClampInt32),
 		StepDuration: wire.DurationProto(s.StepDuration), StepTimeout: wire.DurationProto(s.StepTimeout),
 		MinRequests: wire.ClampInt32(s.MinRequests), OnInconclusive: string(s.OnInconclusive),
 		SlowStart: s.SlowStart, MaxSurge: string(s.MaxSurge), AutoRollback: s.AutoRollback, Immediate: s.Immediate,
@@ -186,12 +180,7 @@ func StrategyFromProto(p *pb.RolloutStrategy) service.Strategy {
 	if p == nil {
 		return service.Strategy{}
 	}
-	percents := func(list []int32) (out []int) {
-		for _, p := range list {
-			out = append(out, int(p))
-		}
-		return out
-	}
+	percents := func(list []int32) []int { return wire.MapSlice(list, func(p int32) int { return int(p) }) }
 	return service.Strategy{
 		Canary: percents(p.GetCanary()), PauseAt: percents(p.GetPauseAt()),
 		StepDuration: p.GetStepDuration().AsDuration(), StepTimeout: p.GetStepTimeout().AsDuration(),

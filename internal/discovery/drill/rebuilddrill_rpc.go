@@ -69,9 +69,7 @@ func (m *RebuildManager) ListRebuildDrills(ctx context.Context, _ *pb.ListRebuil
 	if !s.Off {
 		out.Schedule.Interval, out.Schedule.NextAt = durationpb.New(s.EffectiveInterval()), wire.TimestampProto(s.Next())
 	}
-	for _, r := range s.Reports {
-		out.Reports = append(out.Reports, reportProto(r))
-	}
+	out.Reports = wire.MapSlice(s.Reports, reportProto)
 	return out, nil
 }
 

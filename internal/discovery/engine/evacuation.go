@@ -56,7 +56,7 @@ func (e *Engine) Census() (services []shiftback.Service, zoneLimits map[string]i
 	if t == nil {
 		return nil, nil, false
 	}
-	zoneLimits = t.inputs.Load().zoneLimits()
+	zoneLimits = t.inputs.Load().federation.ZoneLimits()
 	ok = t.queryAll(func(sh *shard) {
 		for name := range sh.services {
 			s := shiftback.Service{View: sh.eval.View(name), Zones: sh.eval.Health(name).ByZone()}

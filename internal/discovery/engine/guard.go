@@ -11,6 +11,7 @@ import (
 	"github.com/oklog/ulid/v2"
 
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
+	"github.com/fairlead-platform/fairlead/internal/base/notify"
 	"github.com/fairlead-platform/fairlead/internal/discovery/assemble"
 	"github.com/fairlead-platform/fairlead/internal/discovery/evaluate"
 	"github.com/fairlead-platform/fairlead/internal/discovery/history"
@@ -199,7 +200,7 @@ func (e *Engine) DecideEjections(ctx context.Context, service string, d Ejection
 		return nil, err
 	}
 	t.records.Queue(nil)
-	if written := t.records.Stored(); !isClosed(written) {
+	if written := t.records.Stored(); !notify.IsClosed(written) {
 		ctx, cancel := context.WithTimeout(ctx, ejectionApprovalWriteTimeout)
 		defer cancel()
 		select {

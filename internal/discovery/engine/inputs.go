@@ -11,7 +11,6 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/base/notify"
 	"github.com/fairlead-platform/fairlead/internal/base/retry"
-	"github.com/fairlead-platform/fairlead/internal/discovery/assemble"
 	"github.com/fairlead-platform/fairlead/internal/discovery/registry"
 	"github.com/fairlead-platform/fairlead/internal/schema/federation"
 	"github.com/fairlead-platform/fairlead/internal/schema/routing"
@@ -155,7 +154,7 @@ func (ls *leaderState) readInputs(old *inputs, beforeTick bool) *inputs {
 	}
 	ls.engine.settings.Store(next.settings)
 	next.overrides, ls.overridesRead = next.overrides.reload(snapshot, ls.overridesRead, ls.log), snapshot
-	if next.federation, _ = cfg.Federation.Get(); cfg.Revocations != nil && (ls.revocationsChanged == nil || isClosed(ls.revocationsChanged)) {
+	if next.federation, _ = cfg.Federation.Get(); cfg.Revocations != nil && (ls.revocationsChanged == nil || notify.IsClosed(ls.revocationsChanged)) {
 		var revoked []string
 		revoked, ls.revocationsChanged = cfg.Revocations()
 		next.revoked = &revoked
@@ -167,15 +166,6 @@ func (ls *leaderState) readInputs(old *inputs, beforeTick bool) *inputs {
 		return old
 	}
 	return &next
-}
-
-func isClosed(c <-chan struct{}) bool {
-	select {
-	case <-c:
-		return true
-	default:
-		return false
-	}
 }
 
 // announce publishes the list of services if it has changed, because a new name must resolve as soon as its deploy
@@ -197,17 +187,6 @@ func (e *Engine) versionIn(epoch view.Epoch) view.Version {
 	return view.Version{Region: e.cfg.Region, Incarnation: epoch.Incarnation, Epoch: epoch.Number}
 }
 
-// zoneLimits returns the limits that the evacuations of zones put on views.
-func (in *inputs) zoneLimits() assemble.ZoneLimits {
-	limits := assemble.ZoneLimits{}
-	for _, e := range in.federation.Evacuations {
-		if e.Zone != "" {
-			limits[e.Zone] = e.AdmitPercent
-		}
-	}
-	return limits
-}
-
 // applyInputs applies the differences from the shard's previous inputs.
 func (sh *shard) applyInputs(next *inputs) {
 	old := sh.inputs
@@ -224,7 +203,7 @@ func (sh *shard) applyInputs(next *inputs) {
 	if next.revoked != old.revoked {
 		sh.eval.SetRevoked(*next.revoked)
 	}
-	sh.eval.SetZoneLimits(next.zoneLimits())
+	sh.eval.SetZoneLimits(next.federation.ZoneLimits())
 	sh.failover.sync(next.federation != old.federation)
 	sh.overrides.apply()
 }

@@ -154,7 +154,7 @@ func (ls *leaderState) newShard(number int, eval *evaluate.Evaluator, alerts *hi
 		return !sh.inventory.StopPlanned(&x) && !ls.leader.IsHostExcluded(x.Host)
 	}
 	eval.SetRevoked(*sh.inputs.revoked)
-	eval.SetZoneLimits(sh.inputs.zoneLimits())
+	eval.SetZoneLimits(sh.inputs.federation.ZoneLimits())
 	sh.failover.setPolicies(sh.inputs.policies)
 	return sh
 }

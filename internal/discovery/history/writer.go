@@ -91,10 +91,8 @@ func (wr *Writer) Queue(records []Record, instances ...registry.Instance) (writt
 		return nil
 	}
 	wr.needsCommit = false
-	select {
-	case <-wr.written:
+	if notify.IsClosed(wr.written) { // otherwise, earlier writes are pending
 		wr.written = make(chan struct{})
-	default: // earlier writes are pending
 	}
 	for _, x := range instances {
 		wr.pendingInstances[x.ID] = instanceWrite{instance: WhenStored(x)}
@@ -226,12 +224,8 @@ func (wr *Writer) finishBatch(committed bool) (morePending bool) {
 	}
 	wr.recordsInFlight, wr.docsInFlight = 0, 0
 	left := len(wr.pendingRecords) + len(wr.pendingInstances) + len(wr.pendingDocs)
-	if left == 0 && committed {
-		select {
-		case <-wr.written: // already closed
-		default:
-			close(wr.written)
-		}
+	if left == 0 && committed && !notify.IsClosed(wr.written) {
+		close(wr.written)
 	}
 	return left > 0
 }

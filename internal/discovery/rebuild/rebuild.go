@@ -100,12 +100,7 @@ func (l *Leader) waitQueued(ctx context.Context) bool {
 func waitUntil(ctx context.Context, condition func() bool) bool {
 	ctx, cancel := context.WithTimeout(ctx, writeTimeout)
 	defer cancel()
-	for !condition() {
-		if !retry.Sleep(ctx, pollInterval) {
-			return false
-		}
-	}
-	return true
+	return retry.Until(ctx, pollInterval, condition)
 }
 
 // snapshot holds the live verdicts at one tick.

@@ -249,20 +249,14 @@ func (m *Manager) renew(ctx context.Context, holder Holder, timeout time.Duratio
 
 // issue obtains a certificate for a new key and caches both on disk.
 func (m *Manager) issue(ctx context.Context, holder Holder) error {
-	key, err := credential.NewKey()
-	if err != nil {
-		return err
-	}
-	csr, err := key.NewCSR()
-	if err != nil {
-		return err
-	}
-	cert, bundle, err := m.Issuer.Issue(ctx, holder, csr)
+	files, err := credential.Issue(ctx, func(ctx context.Context, csr []byte) (cert, bundle []byte, err error) {
+		return m.Issuer.Issue(ctx, holder, csr)
+	})
 	if err != nil {
 		return err
 	}
 	// The new key is written first. A crash then leaves a mismatched pair, which triggers renewal.
-	return credential.Files{Key: key.PEM, Cert: cert, Bundle: bundle}.Write(m.CacheDir(holder))
+	return files.Write(m.CacheDir(holder))
 }
 
 // RemoteIssuer requests certificates from the first control-plane replica that answers.

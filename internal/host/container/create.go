@@ -258,11 +258,3 @@ func writeJSON(path string, v any) error {
 	}
 	return os.WriteFile(path, data, 0o600)
 }
-
-func readJSON(path string, v any) error {
-	data, err := os.ReadFile(path)
-	if err != nil {
-		return err
-	}
-	return json.Unmarshal(data, v)
-}

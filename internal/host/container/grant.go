@@ -30,7 +30,7 @@ var grant = userns.DefineAction("fairlead-container-grant", func(r grantRequest)
 // instance is not a container.
 func (d *Driver) RefreshMount(ctx context.Context, stateDir, source string) error {
 	var owner fileOwnerIDs
-	if err := readJSON(bundlePath(stateDir, fileOwner), &owner); err != nil || owner.Block == 0 && owner.User.UID == 0 {
+	if err := fsutil.ReadJSON(bundlePath(stateDir, fileOwner), &owner); err != nil || owner.Block == 0 && owner.User.UID == 0 {
 		return fsutil.IgnoreNotExist(err)
 	}
 	_, err := grant.Call(ctx, d.IDs, grantRequest{source, owner}, userns.Stdio{})

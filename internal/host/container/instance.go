@@ -16,6 +16,7 @@ import (
 
 	"github.com/opencontainers/runtime-spec/specs-go"
 
+	"github.com/fairlead-platform/fairlead/internal/base/fsutil"
 	"github.com/fairlead-platform/fairlead/internal/base/retry"
 	"github.com/fairlead-platform/fairlead/internal/host/driver"
 	"github.com/fairlead-platform/fairlead/internal/host/process"
@@ -73,7 +74,7 @@ func (inst *instance) Exec(ctx context.Context, c driver.Command) (_ driver.Exec
 		inst = inst.sidecar(c.Container)
 	}
 	var p specs.Process
-	if err := readJSON(bundlePath(inst.ref.StateDir, fileProcess), &p); err != nil {
+	if err := fsutil.ReadJSON(bundlePath(inst.ref.StateDir, fileProcess), &p); err != nil {
 		return driver.ExecResult{}, err
 	}
 	p.Args, p.Env, p.Terminal = c.Args, slices.Clone(inst.bundle.Spec.Process.Env), false
@@ -113,7 +114,7 @@ func (inst *instance) execCommand(pidFile string, globalFlags, flags []string) s
 // killOnceStarted waits until pidFile exists, and then kills the group of the process that it names.
 func killOnceStarted(ctx context.Context, pidFile string) {
 	var pid int
-	for readJSON(pidFile, &pid) != nil || pid <= 1 {
+	for fsutil.ReadJSON(pidFile, &pid) != nil || pid <= 1 {
 		if !retry.Sleep(ctx, 10*time.Millisecond) {
 			return
 		}

@@ -14,6 +14,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
+	"github.com/fairlead-platform/fairlead/internal/base/fsutil"
 	"github.com/fairlead-platform/fairlead/internal/deploy/image"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/host/shim"
@@ -50,7 +51,7 @@ const shimSocket = "../" + shim.NetworkSocket
 // passSockets opens the shim's sockets in the network namespace of a created container, and sends them to it.
 func passSockets() error {
 	var pid int
-	if err := readJSON(filePID, &pid); err != nil {
+	if err := fsutil.ReadJSON(filePID, &pid); err != nil {
 		return err
 	}
 	namespace, err := os.Open(fmt.Sprintf("/proc/%d/ns/net", pid))

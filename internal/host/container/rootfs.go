@@ -21,6 +21,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
+	"github.com/fairlead-platform/fairlead/internal/base/fsutil"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/host/driver"
 )
@@ -150,7 +151,7 @@ func (b *bundle) checkMountTargets() error {
 // another follows, and a volume's links may change at any time.
 func (b *bundle) checkMounted() error {
 	var pid int
-	if err := readJSON(filePID, &pid); err != nil {
+	if err := fsutil.ReadJSON(filePID, &pid); err != nil {
 		return err
 	}
 	table, err := os.Open(fmt.Sprintf("/proc/%d/mountinfo", pid))
@@ -203,7 +204,7 @@ func findProgram(p *specs.Process, volumes []service.VolumeMount, files []driver
 			file = path.Join(p.Cwd, file)
 		}
 		for _, v := range volumes {
-			if isWithin(file, v.Path) {
+			if fsutil.IsWithin(file, v.Path) {
 				return nil
 			}
 		}

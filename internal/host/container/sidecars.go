@@ -162,7 +162,7 @@ func (b *bundle) sharedMounts() []specs.Mount {
 // sharedPath returns the location of a container's file, or "" if it is not in a shared directory.
 func (b *bundle) sharedPath(name string) string {
 	for _, m := range slices.Backward(b.sharedMounts()) {
-		if isWithin(name, m.Destination) {
+		if fsutil.IsWithin(name, m.Destination) {
 			return filepath.Join(m.Source, strings.TrimPrefix(name, m.Destination))
 		}
 	}

@@ -15,6 +15,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
+	"github.com/fairlead-platform/fairlead/internal/base/fsutil"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/host/container/userns"
 )
@@ -33,9 +34,9 @@ func ResolveVolumes(volumes map[string]string, stateDirs ...string) (map[string]
 			return nil, errcode.New(errcode.Invalid, "create or mount the directory first",
 				"cannot use %q as volume %s: %w", dir, name, cmp.Or(err, error(unix.ENOTDIR)))
 		}
-		abs = resolveLinks(abs)
+		abs = fsutil.ResolveLinks(abs)
 		for _, stateDir := range stateDirs {
-			if stateDir = resolveLinks(stateDir); isWithin(abs, stateDir) || isWithin(stateDir, abs) {
+			if stateDir = fsutil.ResolveLinks(stateDir); fsutil.IsWithin(abs, stateDir) || fsutil.IsWithin(stateDir, abs) {
 				return nil, errcode.New(errcode.Invalid, "choose a separate directory",
 					"volume %s overlaps the state directory %s", name, stateDir)
 			}
@@ -43,20 +44,6 @@ func ResolveVolumes(volumes map[string]string, stateDirs ...string) (map[string]
 		resolved[name] = abs
 	}
 	return resolved, nil
-}
-
-// resolveLinks resolves the symbolic links in the part of an absolute path that exists.
-func resolveLinks(path string) string {
-	if resolved, err := filepath.EvalSymlinks(path); err == nil {
-		return resolved
-	}
-	return filepath.Join(resolveLinks(filepath.Dir(path)), filepath.Base(path))
-}
-
-// isWithin reports whether path is dir or is below it.
-func isWithin(path, dir string) bool {
-	rel, err := filepath.Rel(dir, path)
-	return err == nil && filepath.IsLocal(rel)
 }
 
 func volumeMountPoint(i int) string { return "volume-" + strconv.Itoa(i) }

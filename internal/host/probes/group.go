@@ -124,12 +124,7 @@ func (g *group) start(ctx context.Context, i int, isInit bool) bool {
 		detail = "starting sidecar " + name
 	}
 	g.send(ctx, update{index: i, status: Status{Detail: detail}})
-	for g.driver.StartContainer(ctx, name) != nil {
-		if !retry.Sleep(ctx, groupInterval) {
-			return false
-		}
-	}
-	return true
+	return retry.Until(ctx, groupInterval, func() bool { return g.driver.StartContainer(ctx, name) == nil })
 }
 
 // memberConfig describes the checks of one container.

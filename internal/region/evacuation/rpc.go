@@ -13,7 +13,6 @@ import (
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/api/fairlead/v1/fairleadv1connect"
 	"github.com/fairlead-platform/fairlead/internal/base/identity"
-	"github.com/fairlead-platform/fairlead/internal/schema/alert"
 	"github.com/fairlead-platform/fairlead/internal/schema/shiftback"
 	"github.com/fairlead-platform/fairlead/internal/schema/wire"
 )
@@ -32,7 +31,8 @@ func (m *Manager) StartFailover(ctx context.Context, req *pb.StartFailoverReques
 			return false, err
 		}
 		r := l.Find(target)
-		out = &pb.StartFailoverResponse{Evacuation: statusProto(Status{*r, r.WaitingFor(env.Now, false)}), Staying: conditionsProto(env.Staying(l, target))}
+		staying := wire.MapSlice(env.Staying(l, target), wire.ConditionProto)
+		out = &pb.StartFailoverResponse{Evacuation: statusProto(Status{*r, r.WaitingFor(env.Now, false)}), Staying: staying}
 		return !req.GetDryRun(), nil
 	})
 	return out, err
@@ -75,10 +75,8 @@ func (m *Manager) GetFailoverStatus(context.Context, *pb.GetFailoverStatusReques
 		return nil, err
 	}
 	peers, signal := r.Federation.Peers, r.Federation.Signal
-	out := &pb.GetFailoverStatusResponse{Region: r.Region, SignalSequence: signal.Sequence, Events: conditionsProto(r.Events)}
-	for _, s := range r.Evacuations {
-		out.Evacuations = append(out.Evacuations, statusProto(s))
-	}
+	out := &pb.GetFailoverStatusResponse{Region: r.Region, SignalSequence: signal.Sequence, Events: wire.MapSlice(r.Events, wire.ConditionProto)}
+	out.Evacuations = wire.MapSlice(r.Evacuations, statusProto)
 	for _, name := range slices.Sorted(maps.Keys(peers)) {
 		out.Peers = append(out.Peers, &pb.FailoverPeer{
 			Region: name, Connected: peers[name].Connected, AdmitPercent: new(wire.ClampInt32(r.PeerAdmitPercent(name))),
@@ -102,15 +100,6 @@ func statusProto(s Status) *pb.EvacuationStatus {
 	if s.Phase != shiftback.Evacuated {
 		out.StepInterval = durationpb.New(s.Schedule.Interval)
 	}
-	for _, step := range s.Schedule.Steps {
-		out.Steps = append(out.Steps, wire.ClampInt32(step))
-	}
-	return out
-}
-
-func conditionsProto(alerts []alert.Alert) (out []*pb.Condition) {
-	for _, a := range alerts {
-		out = append(out, wire.ConditionProto(a))
-	}
+	out.Steps = wire.MapSlice(s.Schedule.Steps, wire.ClampInt32)
 	return out
 }

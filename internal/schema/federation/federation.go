@@ -147,3 +147,14 @@ func (g GatewayState) ApplyTo(s *State) {
 		s.Peers[name] = Peer{TrustDomain: p.TrustDomain, Bundle: p.Bundle, Gateways: p.Gateways, Revoked: p.Revoked}
 	}
 }
+
+// ZoneLimits returns the admitted percentage of each zone that is evacuated or in a shift-back.
+func (s *State) ZoneLimits() map[string]int {
+	limits := map[string]int{}
+	for _, e := range s.Evacuations {
+		if e.Zone != "" {
+			limits[e.Zone] = e.AdmitPercent
+		}
+	}
+	return limits
+}

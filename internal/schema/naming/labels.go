@@ -18,12 +18,12 @@ const (
 
 // Labels follow the Kubernetes syntax, so that they can be imported unchanged.
 var (
-	labelKey   = lazyRegexp(`^([a-z0-9]([-a-z0-9.]{0,251}[a-z0-9])?/)?` + labelName + `$`)
-	labelValue = lazyRegexp(`^(` + labelName + `)?$`)
+	labelKey   = LazyRegexp(`^([a-z0-9]([-a-z0-9.]{0,251}[a-z0-9])?/)?` + labelName + `$`)
+	labelValue = LazyRegexp(`^(` + labelName + `)?$`)
 )
 
-// lazyRegexp compiles pattern on first use, which keeps the cost out of every process's startup.
-func lazyRegexp(pattern string) func() *regexp.Regexp {
+// LazyRegexp compiles pattern on first use, which keeps the cost out of every process's startup.
+func LazyRegexp(pattern string) func() *regexp.Regexp {
 	return sync.OnceValue(func() *regexp.Regexp { return regexp.MustCompile(pattern) })
 }
 

@@ -13,6 +13,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/fairlead-platform/fairlead/internal/base/fsutil"
+	"github.com/fairlead-platform/fairlead/internal/base/notify"
 	"github.com/fairlead-platform/fairlead/internal/store"
 )
 
@@ -163,7 +164,7 @@ func (s *Store) filesGoneError() error {
 func (s *Store) Health() error {
 	s.connsMu.RLock()
 	defer s.connsMu.RUnlock()
-	if s.isClosed() {
+	if notify.IsClosed(s.done) {
 		return store.ErrClosed // the files are being closed
 	}
 	if err := s.filesGoneError(); err != nil {

@@ -17,6 +17,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/fairlead-platform/fairlead/internal/base/notify"
 	"github.com/fairlead-platform/fairlead/internal/store"
 	"github.com/fairlead-platform/fairlead/internal/store/commitlog"
 )
@@ -200,7 +201,7 @@ func (s *Store) runRead(ctx context.Context, read func(*connections) error) erro
 	}
 	s.connsMu.RLock()
 	defer s.connsMu.RUnlock()
-	if s.isClosed() {
+	if notify.IsClosed(s.done) {
 		return store.ErrClosed
 	}
 	if s.conns == nil {
@@ -220,13 +221,4 @@ func (s *Store) runRead(ctx context.Context, read func(*connections) error) erro
 		s.corruption.CompareAndSwap(nil, &err)
 	}
 	return err
-}
-
-func (s *Store) isClosed() bool {
-	select {
-	case <-s.done:
-		return true
-	default:
-		return false
-	}
 }

@@ -14,7 +14,6 @@ import (
 	"cmp"
 	"context"
 	"crypto/sha256"
-	"encoding/json"
 	"fmt"
 	"io"
 	"log/slog"
@@ -215,15 +214,8 @@ func (c *Cache) discard(dir string) {
 }
 
 func readJSON[T any](path string) (v T, err error) {
-	data, err := os.ReadFile(path)
-	if err == nil {
-		err = json.Unmarshal(data, &v)
-	}
+	err = fsutil.ReadJSON(path, &v)
 	return v, err
-}
-
-func writeJSON(path string, v any) error {
-	return fsutil.Write(path, func(f *os.File) error { return json.NewEncoder(f).Encode(v) })
 }
 
 type metrics struct {

@@ -97,7 +97,7 @@ func (c *Cache) download(ref service.Container, credentials CredentialsFunc) err
 	if err := group.Wait(); err != nil {
 		return err
 	}
-	return writeJSON(c.path(dirImages, entryName(ref.Digest, ref)), rec)
+	return fsutil.WriteJSON(c.path(dirImages, entryName(ref.Digest, ref)), rec)
 }
 
 // remoteLayer is a layer in a registry or in the control plane.
@@ -155,7 +155,7 @@ func (c *Cache) addLayer(name string, layer remoteLayer, limit int64, abort func
 	if err != nil {
 		return layerInfo{}, err
 	}
-	if err := cmp.Or(writeJSON(filepath.Join(tmp, layerMeta), info), c.syncFS(tmp)); err != nil {
+	if err := cmp.Or(fsutil.WriteJSON(filepath.Join(tmp, layerMeta), info), c.syncFS(tmp)); err != nil {
 		return layerInfo{}, err
 	}
 	return info, c.installLayer(name, tmp)
