@@ -283,11 +283,8 @@ func (w *taskWorker) taskTimeLeft(inst *instance) time.Duration {
 	switch {
 	case status.IP.IsValid():
 		return time.Until(status.Started.Add(timeout))
-	case w.launcher.paused() != "", status.Wait == fleet.WaitStarting && time.Since(inst.rec.Task.Started) < podStartTimeout:
+	case w.launcher.paused() != "", status.Wait == fleet.WaitStarting && time.Since(inst.rec.Task.Started) < service.MaxPodDelay:
 		return time.Second
 	}
 	return 0
 }
-
-// podStartTimeout is the default progress deadline of a Kubernetes Deployment.
-const podStartTimeout = 10 * time.Minute

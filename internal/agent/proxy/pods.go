@@ -5,10 +5,8 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
-	"io"
 	"log/slog"
 	"net"
-	"net/http"
 	"net/netip"
 	"os"
 	"path/filepath"
@@ -20,9 +18,12 @@ import (
 	"time"
 
 	corev1 "k8s.io/api/core/v1"
+	"k8s.io/apimachinery/pkg/runtime"
+	"k8s.io/apimachinery/pkg/runtime/schema"
 	"k8s.io/client-go/rest"
 
 	"github.com/fairlead-platform/fairlead/internal/base/fsutil"
+	"github.com/fairlead-platform/fairlead/internal/base/kubeconfig"
 	"github.com/fairlead-platform/fairlead/internal/base/logthrottle"
 	"github.com/fairlead-platform/fairlead/internal/base/notify"
 	"github.com/fairlead-platform/fairlead/internal/base/retry"
@@ -31,10 +32,9 @@ import (
 
 // Pods knows the pods of one Kubernetes node. It is safe for concurrent use.
 type Pods struct {
-	client    *http.Client
-	url, path string
-	table     atomic.Pointer[podTable]
-	changed   chan struct{} // capacity 1
+	path    string
+	table   atomic.Pointer[podTable]
+	changed chan struct{} // capacity 1
 }
 
 type podTable struct {
@@ -65,23 +65,29 @@ func attachmentOf(pod *corev1.Pod) (a podAttachment, ok bool) {
 // FollowPods follows a node's pods until ctx is done, and records them in a file. While Kubernetes does not
 // answer, the last known ones remain.
 func FollowPods(ctx context.Context, cfg *rest.Config, node, path string, log *slog.Logger) (*Pods, error) {
-	client, err := rest.HTTPClientFor(cfg)
+	core := corev1.SchemeGroupVersion
+	clients, err := kubeconfig.NewClients(cfg, map[schema.GroupVersion][]runtime.Object{core: {&corev1.Pod{}, &corev1.PodList{}}})
 	if err != nil {
 		return nil, err
 	}
-	p := &Pods{client: client, url: cfg.Host + "/api/v1/pods?fieldSelector=spec.nodeName%3D" + node, path: path, changed: make(chan struct{}, 1)}
-	list, err := p.list(ctx)
+	stream := &kubeconfig.Stream{Client: clients.Groups[core], Resource: "pods", Fields: "spec.nodeName=" + node, Cached: true}
+	p := &Pods{path: path, changed: make(chan struct{}, 1)}
+	pods, err := p.list(ctx, stream)
 	if err != nil && !p.load() {
-		return nil, fmt.Errorf("cannot list the pods of node %s: %w", node, err)
+		return nil, fmt.Errorf("cannot follow node %s: %w", node, err)
 	}
 	go func() {
-		for failures := new(logthrottle.Throttle); ctx.Err() == nil; list, err = p.list(ctx) {
+		for failures := new(logthrottle.Throttle); ctx.Err() == nil; pods, err = p.list(ctx, stream) {
 			if err == nil {
-				err = p.watch(ctx, list)
+				err = stream.Watch(ctx, func() { failures.RecordSuccess(time.Now()) }, func(object runtime.Object, deleted bool) {
+					pod := object.(*corev1.Pod)
+					if pods = slices.DeleteFunc(pods, func(old corev1.Pod) bool { return old.UID == pod.UID }); !deleted {
+						pods = append(pods, *pod)
+					}
+					p.set(pods)
+				})
 			}
-			if errors.Is(err, io.EOF) {
-				failures.RecordSuccess(time.Now())
-			} else if failures.RecordFailure(time.Now()) {
+			if failures.RecordFailure(time.Now()) {
 				log.Warn("cannot follow the node's pods, so new ones cannot call services", "error", err)
 			}
 			retry.Sleep(ctx, retry.EqualJitter(2*time.Second))
@@ -90,50 +96,13 @@ func FollowPods(ctx context.Context, cfg *rest.Config, node, path string, log *s
 	return p, nil
 }
 
-// get passes the body of a response to read.
-func (p *Pods) get(ctx context.Context, query string, read func(*json.Decoder) error) error {
-	req, err := http.NewRequestWithContext(ctx, http.MethodGet, p.url+query, nil)
-	if err != nil {
-		return err
-	}
-	resp, err := p.client.Do(req)
-	if err != nil {
-		return err
-	}
-	defer resp.Body.Close()
-	if resp.StatusCode != http.StatusOK {
-		return fmt.Errorf("the API server responded with %s; the agent's service account must be able to list and watch pods", resp.Status)
-	}
-	return read(json.NewDecoder(resp.Body))
-}
-
-func (p *Pods) list(ctx context.Context) (list corev1.PodList, err error) {
+func (p *Pods) list(ctx context.Context, stream *kubeconfig.Stream) (pods []corev1.Pod, err error) {
 	ctx, cancel := context.WithTimeout(ctx, 5*time.Second)
 	defer cancel()
-	if err = p.get(ctx, "&resourceVersion=0", func(d *json.Decoder) error { return d.Decode(&list) }); err == nil {
-		p.set(list.Items)
+	if err = stream.List(ctx, func(object runtime.Object) { pods = append(pods, *object.(*corev1.Pod)) }); err == nil {
+		p.set(pods)
 	}
-	return list, err
-}
-
-// watch applies the changes after a list. It returns io.EOF if the server ends the watch normally.
-func (p *Pods) watch(ctx context.Context, list corev1.PodList) error {
-	return p.get(ctx, "&watch=true&resourceVersion="+list.ResourceVersion, func(d *json.Decoder) error {
-		for {
-			var event struct {
-				Type   string
-				Object corev1.Pod // the object of an error cannot be decoded as one
-			}
-			if err := d.Decode(&event); err != nil {
-				return err
-			}
-			list.Items = slices.DeleteFunc(list.Items, func(pod corev1.Pod) bool { return pod.UID == event.Object.UID })
-			if event.Type != "DELETED" {
-				list.Items = append(list.Items, event.Object)
-			}
-			p.set(list.Items)
-		}
-	})
+	return pods, err
 }
 
 func (p *Pods) set(pods []corev1.Pod) {

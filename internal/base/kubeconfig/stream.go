@@ -41,6 +41,7 @@ type Clients struct {
 
 // NewClients returns clients that can decode the given types. They do not limit their rate.
 func NewClients(cfg *rest.Config, types map[schema.GroupVersion][]runtime.Object) (Clients, error) {
+	silenceKlog()
 	scheme := runtime.NewScheme()
 	for version, objects := range types {
 		scheme.AddKnownTypes(version, objects...)
@@ -71,7 +72,9 @@ func NewClients(cfg *rest.Config, types map[schema.GroupVersion][]runtime.Object
 type Stream struct {
 	Client              *rest.RESTClient
 	Resource, Namespace string
-	Labels              string // an optional selector
+	Labels, Fields      string // optional selectors
+	// Cached lets the API server list from its cache, which is cheaper but may be out of date.
+	Cached bool
 
 	version string // the resource version that has been read
 }
@@ -80,6 +83,9 @@ func (s *Stream) get() *rest.Request {
 	req := s.Client.Get().NamespaceIfScoped(s.Namespace, s.Namespace != metav1.NamespaceAll).Resource(s.Resource)
 	if s.Labels != "" {
 		req.Param("labelSelector", s.Labels)
+	}
+	if s.Fields != "" {
+		req.Param("fieldSelector", s.Fields)
 	}
 	return req
 }
@@ -92,12 +98,14 @@ func (s *Stream) Ping(ctx context.Context) error {
 	return nil
 }
 
-// List calls found for each object. It sets no resource version, so that the result is never older than an earlier one.
+// List calls found for each object. Unless s is Cached, the result is never older than an earlier one.
 func (s *Stream) List(ctx context.Context, found func(runtime.Object)) error {
 	for next := ""; ; {
 		req := s.get().Param("limit", strconv.Itoa(pageSize)).Timeout(PageTimeout).MaxRetries(2)
 		if next != "" {
 			req.Param("continue", next)
+		} else if s.Cached {
+			req.Param("resourceVersion", "0")
 		}
 		page, err := req.Do(ctx).Get()
 		if err != nil {
