@@ -160,7 +160,7 @@ type BindingSpec_Caller struct {
 }
 
 type BindingSpec_Role struct {
-	// One of relay, gateway, agent and prober. Each workload joins under its own name.
+	// One of relay, gateway, agent and prober, which join under their own names, or host/NAME for a runtime.
 	Role string `protobuf:"bytes,5,opt,name=role,proto3,oneof"`
 }
 
@@ -239,7 +239,7 @@ type AttestRequest struct {
 	//	*AttestRequest_Aws
 	Proof  isAttestRequest_Proof `protobuf_oneof:"proof"`
 	CsrPem []byte                `protobuf:"bytes,3,opt,name=csr_pem,json=csrPem,proto3" json:"csr_pem,omitempty"`
-	// Set by a relay, gateway, agent or prober to its role. Empty requests a service or caller identity.
+	// Set by a relay, gateway, agent, prober or host to its role. Empty requests a service or caller identity.
 	Role string `protobuf:"bytes,4,opt,name=role,proto3" json:"role,omitempty"`
 	// Set with role. It must be the pod's name, POD.SOURCE, or the AWS session name.
 	Name string `protobuf:"bytes,5,opt,name=name,proto3" json:"name,omitempty"`
