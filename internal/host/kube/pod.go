@@ -244,7 +244,7 @@ func (p *Pod) outcome(now time.Time) (_ *driver.Exit, recheck time.Duration) {
 	switch {
 	case p.spec != nil && !p.attempted && p.stop != nil, p.object == nil && !p.gone.IsZero() && !t.Exclusive():
 		end = now
-	case p.exit != nil && (!t.Exclusive() || len(t.Sidecars) == 0 || isFinished(p.object)):
+	case p.exit != nil && (isFinished(p.object) || exit.Container == "" && (!t.Exclusive() || len(t.Sidecars) == 0)):
 		end = now
 	case !p.gone.IsZero() && t.Exclusive() && (p.object == nil && p.name != "" || p.status.Node != ""): // its kubelet is only beginning to stop it
 		end = p.gone.Add(grace + 5*time.Second) // it may be late, and allows two seconds after any hook
@@ -252,8 +252,10 @@ func (p *Pod) outcome(now time.Time) (_ *driver.Exit, recheck time.Duration) {
 		end = now
 	case !p.deleted.IsZero() && !t.Exclusive() && p.d.Paused() == "":
 		end = p.deleted.Add(grace + abandonAfter)
-	case p.exit != nil && p.stop == nil: // its other containers must release the volumes
-		p.stop = new(seconds(grace))
+	case p.exit != nil && p.stop == nil: // its other containers must end too, and need no hold
+		if p.stop = new(seconds(grace)); Hold(t) > time.Second {
+			*p.stop = killSeconds
+		}
 	}
 	if end.IsZero() || now.Before(end) {
 		return nil, min(cmp.Or(max(end.Sub(now), 0), time.Minute), time.Minute)
@@ -261,7 +263,7 @@ func (p *Pod) outcome(now time.Time) (_ *driver.Exit, recheck time.Duration) {
 	if p.status.Disruption != "" {
 		return &driver.Exit{Disrupted: true, Detail: p.status.Disruption}, 0
 	}
-	exit.GraceExpired = p.stop != nil && *p.stop != killSeconds && exit.Code == 128+int(syscall.SIGKILL) && !exit.OutOfMemory
+	exit.GraceExpired = p.stop != nil && *p.stop != killSeconds && exit.Code == 128+int(syscall.SIGKILL) && !exit.OutOfMemory && exit.Container == ""
 	return &exit, 0
 }
 
@@ -359,8 +361,6 @@ func (p *Pod) removeObjects(ctx context.Context) error {
 	gone, grace := !p.gone.IsZero(), (*int64)(nil)
 	if p.exit == nil { // it was abandoned, or never ran
 		grace = new(int64)
-	} else if p.exit.Container != "" && Hold(p.ref.Template) > time.Second { // the main container still has its hold
-		grace = new(int64(killSeconds))
 	}
 	p.mu.Unlock()
 	if !gone {
@@ -413,7 +413,7 @@ func (p *Pod) readWarning(ctx context.Context) (starting bool) {
 func (p *Pod) explain(ctx context.Context, exit driver.Exit) driver.Exit {
 	t := p.ref.Template
 	probed := len(t.Sidecars) > 0 || t.Probes.Startup.Type == fleet.ProbeExec || t.Probes.Liveness.Type == fleet.ProbeExec
-	if !probed || exit.Disrupted || exit.OutOfMemory || p.deletedWith != nil {
+	if !probed || exit.Disrupted || exit.OutOfMemory || p.deletedWith != nil && exit.Container == "" {
 		return exit
 	}
 	for _, e := range p.events(ctx, "involvedObject.name="+p.name) { // not the probe's own event, which has its output and may quote secrets

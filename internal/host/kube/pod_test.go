@@ -75,6 +75,9 @@ func TestPod_Outcome(t *testing.T) {
 		"outlasts its grace period": {
 			versions: []string{deleting + ended(`exitCode: 137, reason: Error`)}, terminated: true, want: driver.Exit{Code: 137, GraceExpired: true},
 		},
+		"sidecar fails while the main container runs": {
+			versions: []string{`status: {initContainerStatuses: [{name: proxy, lastState: {terminated: {exitCode: 2}}}]}`}, after: never,
+		},
 		"init container fails": {
 			versions: []string{`status: {phase: Failed, initContainerStatuses: [{name: init, state: {terminated: {exitCode: 2}}}],
   containerStatuses: [{name: main, state: {waiting: {reason: PodInitializing}}}]}`},
