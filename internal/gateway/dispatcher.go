@@ -43,6 +43,10 @@ type Dispatcher struct {
 	g       *Gateway
 	service atomic.Pointer[service]
 
+	// These are guarded by the router's lock.
+	handoverBegan time.Time     // when the view first had a stopped endpoint; zero if it has none
+	paused        *view.Service // the view, while its stopped endpoints are not used
+
 	// Only Tick uses these.
 	flushed  time.Duration
 	busy     map[string]bool // the revisions that had requests at the previous tick
@@ -72,6 +76,9 @@ const (
 	noTimeout, noLimit = 24 * time.Hour, 1 << 16
 	// restartWait is how long a call waits for a host to restart a service's only instance.
 	restartWait = 10 * time.Second
+	// handoverPause is how long calls wait for the successor of an instance that is about to exit, which could fail them.
+	// They then try its address, because the successor may have taken that over while no view arrives.
+	handoverPause = 4 * time.Second
 )
 
 // SetView replaces the view. Once it returns, no call is dispatched by an older one.
@@ -79,13 +86,24 @@ func (d *Dispatcher) SetView(v *view.Service) {
 	rt := d.g.router
 	rt.mu.Lock()
 	defer rt.mu.Unlock()
+	d.setViewLocked(v)
+}
+
+func (d *Dispatcher) setViewLocked(v *view.Service) {
+	rt, handover := d.g.router, slices.ContainsFunc(v.Endpoints, func(e view.Endpoint) bool { return e.Stopped })
+	if d.paused = nil; !handover {
+		d.handoverBegan = time.Time{}
+	} else if d.handoverBegan = cmp.Or(d.handoverBegan, time.Now()); time.Since(d.handoverBegan) < handoverPause {
+		d.paused, v = v, new(*v)
+		v.Endpoints, v.Empty = nil, true
+	}
 	t := &appliedTable{Table: &routing.Table{Version: v.Version}, versionText: v.Version.String()}
 	rt.views[v.Name] = v
 	r := routeOf(v)
 	s := rt.applyRouteLocked(t, r)
 	s.hasSources = len(r.Splits) > 1 && r.Splits[1].Percent != 0 // those for tags and sessions come last
-	if slices.ContainsFunc(v.Endpoints, func(e view.Endpoint) bool { return e.Stopped }) {
-		s.restartWait = s.firstByteTimeout() // an exclusive handover
+	if handover {
+		s.restartWait = s.firstByteTimeout()
 	} else if v.Deployed && !v.Empty {
 		s.restartWait = restartWait
 	}
@@ -198,6 +216,11 @@ type Report struct {
 // overlap.
 func (d *Dispatcher) Tick(isolated bool) (r Report) {
 	rt, now := d.g.router, time.Since(d.g.start)
+	rt.mu.Lock()
+	if d.paused != nil && time.Since(d.handoverBegan) >= handoverPause {
+		d.setViewLocked(d.paused)
+	}
+	rt.mu.Unlock()
 	d.g.maintain()
 	r.Rows, _ = rt.flushOutcomes(isolated, now)
 	r.Rows = d.selectEvidence(r.Rows, now)

@@ -1,10 +1,13 @@
 package gateway
 
 import (
+	"log/slog"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/view"
 )
 
 func TestDispatcher_ReportsARestartAsOneRefusal(t *testing.T) {
@@ -26,4 +29,24 @@ func TestDispatcher_ReportsARestartAsOneRefusal(t *testing.T) {
 			t.Errorf("%+v: reported = %t", step, reported)
 		}
 	}
+}
+
+func TestDispatcher_PausesForAnExclusiveHandover(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		v := &view.Service{Name: "db", Endpoints: []view.Endpoint{
+			{ID: "a", Address: "127.0.0.1:1", Revision: "db-00001", Weight: 1, Verdict: view.Unknown, Stopped: true},
+		}}
+		d := NewDispatcher(DispatcherConfig{Log: slog.New(slog.DiscardHandler)}, v)
+		defer d.Close()
+		inUse := func() int { return len(d.g.router.views["db"].Endpoints) }
+		time.Sleep(handoverPause - 1)
+		d.SetView(v)
+		if d.Tick(false); inUse() != 0 {
+			t.Error("calls go to an instance that is about to exit")
+		}
+		time.Sleep(1)
+		if d.Tick(false); inUse() != 1 {
+			t.Error("calls still do not try the address, which the successor may have")
+		}
+	})
 }

@@ -46,6 +46,9 @@ func (sv *supervisor) drainAndStop(inst *instance, timeout time.Duration, reason
 	} else if !sv.awaitConnectionsClosed(inst, reason, started.Add(limit)) {
 		sv.log.Warn("drain timed out; clients still have open connections", "instance", inst.rec.ID, "drain", limit)
 	}
+	if inst.pod != nil && kube.Hold(inst.rec.Assignment.Template) <= time.Second && sv.table.mayAwaitConnections(inst, reason) {
+		retry.Sleep(sv.ctx, time.Until(started.Add(handoverConnectionWait))) // with its hold, long enough for a view to arrive
+	}
 	if sv.ctx.Err() != nil {
 		return // the next host process resumes the stop
 	}

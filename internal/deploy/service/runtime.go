@@ -101,7 +101,7 @@ func (k KubernetesSettings) encode() canonical.Message {
 		m = m.Nested(3, empty.Text(1, t.Key).Text(2, t.Operator).Text(3, t.Value).Text(4, t.Effect))
 	}
 	for _, name := range slices.Sorted(maps.Keys(k.ExtendedResources)) {
-		m = m.Nested(4, empty.Text(1, name).Int(2, k.ExtendedResources[name]))
+		m = m.Nested(4, empty.Nested(1, canonical.Message(name)).Int(2, k.ExtendedResources[name]))
 	}
 	return m
 }

@@ -82,9 +82,10 @@ type persistedState struct {
 // Open listens on the previously used port. If that is unavailable it picks another, and instances
 // that are already running can no longer reach the API.
 func Open(dir *statedir.Dir, address Address, instances Instances, queues *QueueProxy, metrics *prometheus.Registry) (*Server, error) {
-	w := &Server{address: address, adopted: map[string]string{}, instances: instances, queues: queues, log: dir.Log, discarded: prometheus.NewCounterVec(prometheus.CounterOpts{
+	w := &Server{address: address, adopted: map[string]string{}, instances: instances, queues: queues, log: dir.Log}
+	w.discarded = prometheus.NewCounterVec(prometheus.CounterOpts{
 		Name: "fairlead_host_discarded_self_reports_total", Help: "Health reports from instances that were rejected as invalid or unauthorized, by reason.",
-	}, []string{"reason"})}
+	}, []string{"reason"})
 	for _, reason := range []string{reasonUnknownToken, reasonWrongInstance, reasonOutOfRange} {
 		w.discarded.WithLabelValues(reason)
 	}

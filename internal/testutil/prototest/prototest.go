@@ -14,7 +14,7 @@ import (
 )
 
 // knownMaps names the map fields that every client knows.
-var knownMaps = []string{"labels", "annotations", "env", "headers", "service_aliases", "host_selector", "empty_dir_names"}
+var knownMaps = []string{"labels", "annotations", "env", "headers", "service_aliases", "host_selector", "empty_dir_names", "extended_resources"}
 
 // FillAsNewerServer fills m as a later version of the server might, and returns m. It sets every
 // field, uses undefined enum values and adds unknown fields. It fails the test if m has a field with
@@ -25,7 +25,11 @@ func FillAsNewerServer[M proto.Message](t testing.TB, m M) M {
 		switch f := r.Descriptor().Fields().Get(i); {
 		case f.IsMap() && slices.Contains(knownMaps, string(f.Name())):
 			for _, k := range []string{"b", "", "a"} {
-				r.Mutable(f).Map().Set(protoreflect.ValueOf(k).MapKey(), protoreflect.ValueOf(k))
+				value := protoreflect.ValueOf(k)
+				if f.MapValue().Kind() == protoreflect.Int64Kind {
+					value = protoreflect.ValueOf(int64(len(k) + 1))
+				}
+				r.Mutable(f).Map().Set(protoreflect.ValueOf(k).MapKey(), value)
 			}
 		case f.IsMap() || f.ContainingOneof() != nil || int(f.Number()) > r.Descriptor().Fields().Len():
 			t.Fatalf("%s: a new field must take the next number and not be a map or oneof", f.FullName())
