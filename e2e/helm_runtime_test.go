@@ -20,7 +20,8 @@ const (
 	webImage = kubetest.RegistryAddress + "/web"
 	// smallRelease has one of each component, and can read the node's registry.
 	smallRelease = "--set=control.replicas=1,gateway.replicas=1,prober.replicas=1,relay.enabled=false," +
-		"control.extraArgs={--insecure-registry=" + kubetest.RegistryAddress + "}"
+		"control.extraArgs={--insecure-registry=" + kubetest.RegistryAddress + "}," +
+		"runtime.extraArgs={--insecure-registry=" + kubetest.RegistryAddress + "}"
 )
 
 // A second release, which has only a runtime, stands for another cluster. All of its pods are restricted.

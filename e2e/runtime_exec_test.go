@@ -120,6 +120,7 @@ func TestRuntime_LogsExecAndRun(t *testing.T) {
 		{[]string{"run", "api", "--", "nothing"}, "", 255, "", `cannot find the command "nothing"`},
 		{[]string{"run", "wrapped", "--", "a", "$(PORT)"}, "", 0, "$(HOME) a $(PORT)\n", ""},
 		{[]string{"run", "bare", "--", "sh", "-c", "echo early; read x; echo $x; exit 5"}, "late\n", 5, "early\nlate\n", "the image has no /bin/sh"},
+		{[]string{"run", "bare", "--", "head", "-c", "9", "/dev/zero"}, "", 255, "", "binary data"},
 	} {
 		var stdout, stderr strings.Builder
 		cmd := exec.CommandContext(t.Context(), fairlead, tc.args...)

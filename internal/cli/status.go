@@ -90,7 +90,7 @@ func printStatus(p *printer, s *fairleadv1.GetStatusResponse) {
 	}
 	if len(s.GetInstances()) > 0 {
 		p.line("")
-		printInstances(p, s.GetInstances(), !pool)
+		printInstances(p, s.GetInstances(), s.GetRevisions(), !pool)
 	}
 }
 
@@ -231,7 +231,7 @@ func shortDigest(digest string) string {
 	return hex[:12]
 }
 
-func printInstances(p *printer, instances []*fairleadv1.InstanceStatus, withVerdict bool) {
+func printInstances(p *printer, instances []*fairleadv1.InstanceStatus, revisions []*fairleadv1.RevisionStatus, withVerdict bool) {
 	var rows [][]string
 	for _, i := range instances {
 		detail := i.GetDetail()
@@ -255,7 +255,8 @@ func printInstances(p *printer, instances []*fairleadv1.InstanceStatus, withVerd
 		header = strings.Replace(header, "PID RESTARTS HOST/ZONE", "POD RESTARTS RUNTIME NODE/ZONE", 1)
 		for n, i := range instances {
 			runtime := service.RuntimeHosts
-			if rows[n][3] = orDash(i.GetPod()); i.GetPod() != "" {
+			onCluster := func(r *fairleadv1.RevisionStatus) bool { return r.GetRuntime() == i.GetHost() } // a dormant one has no pod
+			if rows[n][3] = orDash(i.GetPod()); i.GetPod() != "" || slices.ContainsFunc(revisions, onCluster) {
 				runtime, rows[n][5] = i.GetHost(), orDash(i.GetNode())+"/"+i.GetZone()
 			}
 			rows[n] = slices.Insert(rows[n], 5, runtime)

@@ -88,8 +88,10 @@ func (sv *supervisor) adoptRunning(f foundInstance) {
 	s := sv.table.slots[r.Assignment.Slot]
 	if s == nil {
 		sv.log.Warn("stopping an instance that has no slot", "instance", r.ID, "slot", r.Assignment.Slot)
-		r.Assignment.Slot = "stray-" + r.ID
-		stop := &service.Stop{Slot: r.Assignment.Slot, Reason: "the process belongs to no slot"}
+		if r.Boot != podBootID || r.Assignment.Slot == "" || r.OneOff { // a deleted pod lingers, and is reported in its former slot
+			r.Assignment.Slot = "stray-" + r.ID
+		}
+		stop := &service.Stop{Slot: r.Assignment.Slot, RevisionUID: r.Assignment.RevisionUID, Reason: "the process belongs to no slot"}
 		s = newSlot(slotRecord{Assignment: r.Assignment, Stop: stop})
 		sv.table.slots[s.name] = s
 	} else if f.restored {

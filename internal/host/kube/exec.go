@@ -14,6 +14,7 @@ import (
 	"strings"
 	"syscall"
 	"time"
+	"unicode/utf8"
 
 	v1 "github.com/google/go-containerregistry/pkg/v1"
 	"k8s.io/client-go/tools/remotecommand"
@@ -214,11 +215,14 @@ func (p *Pod) runAttached(ctx context.Context) (int, error) {
 		return 0, err
 	}
 	defer body.Close()
-	for r := bufio.NewReader(body); err == nil || errors.Is(err, bufio.ErrBufferFull); {
+	for r, continued := bufio.NewReader(body), false; err == nil || errors.Is(err, bufio.ErrBufferFull); {
 		var line []byte
 		if line, err = r.ReadSlice('\n'); s.Terminal != nil { // the log has dropped the carriage returns
 			line = bytes.ReplaceAll(line, []byte("\n"), []byte("\r\n"))
+		} else if bytes.IndexByte(line, 0) >= 0 || err == nil && !continued && !utf8.Valid(line) {
+			return 0, errors.New("the output is binary data, which the pod's log would corrupt; fix the cause in the warning above")
 		}
+		continued = err != nil
 		_, _ = s.Out.Write(line) // the host kills the instance if the user has gone
 	}
 	if errors.Is(err, io.EOF) {
