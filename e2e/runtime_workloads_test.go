@@ -83,7 +83,10 @@ func TestRuntime_DisruptionsUseNoAttempts(t *testing.T) {
 	for _, pod := range c.pods("batch") { // as the garbage collector does after a minute
 		c.kubectl("delete", "pod", pod.Name, "--force", "--grace-period=0")
 	}
-	c.node.RestartDaemons() // the kubelet registers it again
+	c.node.RestartDaemons()                              // the kubelet registers it again
+	eventually(t, "the node accepts pods", func() bool { // this cluster has no controller for nodes
+		return c.node.KubectlCommand("taint", "node", kubetest.NodeName, "node.kubernetes.io/not-ready-").Run() == nil
+	})
 	gate.await(6)
 
 	t.Log("The tasks finish while the runtime is down.")
@@ -105,7 +108,7 @@ func TestRuntime_DisruptionsUseNoAttempts(t *testing.T) {
 		`while :; do task=$(wget -qO- --post-data= --header "Authorization: Bearer $FAIRLEAD_SELF_TOKEN" $FAIRLEAD_QUEUE_URL/lease) || sleep 1
 		test -z "$task" || wget -qO- `+gate.url+`/$task; done`)
 	c.replaceRuntime()
-	c.must("queue", "publish", "mail", "--data", "letter")
+	c.must("queue", "publish", "mail", "--data", "7")
 	gate.await(1)
 	if err := c.evict(c.pods("mailer")[0].Name); err != nil {
 		t.Fatal(err)
@@ -191,4 +194,33 @@ func TestRuntime_SameManifestAsOnHosts(t *testing.T) {
 	c.must("delete", "web")
 	c.must("delete", "lazy")
 	c.awaitNoObjects()
+}
+
+func TestRuntime_OneNamespaceCannotStopTheOthers(t *testing.T) {
+	if !netns.Enter(t) {
+		return
+	}
+	c := newPodCluster(t, "--namespaces", "team")
+	c.deployPods("web")
+	c.must("apply", "-f", writeProgram(t, "own.yaml", fmt.Sprintf(`{apiVersion: serving.knative.dev/v1, kind: Service, metadata: {name: own},
+  spec: {template: {spec: {containers: [{image: %q}]}}}, fairlead: {runtime: %s, kubernetesNamespace: team}}`, c.image, runtimeName)))
+	pods := func() string { return c.node.Kubectl("get", "pods", "--namespace=team", "-o", "name") }
+	before, binding := pods(), c.node.Kubectl("get", "rolebindings", "--namespace=team", "-o", "yaml")
+	c.node.Kubectl("delete", "rolebindings", "--namespace=team", "--all")
+	c.runtime.kill() // a watch outlasts its permission
+	c.startRuntime()
+	c.runtime.waitFor("cannot use a namespace")
+	c.deployPods("web", "--env", "LABEL=2")
+	c.replaceRuntime()
+	c.deployPods("web", "--env", "LABEL=3")
+
+	c.node.Apply(binding)
+	if err := c.runtime.wait(); err == nil {
+		t.Error("the runtime exited with status 0, so its supervisor may not start it again")
+	}
+	c.startRuntime()
+	c.awaitLive("own", 1)
+	if code, _, _ := c.get("own", "/"); code != http.StatusOK || pods() != before {
+		t.Errorf("status %d, pods %q; want 200 and %q", code, pods(), before)
+	}
 }

@@ -18,6 +18,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus/promauto"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 	"github.com/fairlead-platform/fairlead/internal/base/fsutil"
 	"github.com/fairlead-platform/fairlead/internal/base/retry"
 	"github.com/fairlead-platform/fairlead/internal/host/certs"
@@ -222,10 +223,16 @@ func (h *Host) Run(ctx context.Context) error {
 	case <-ctx.Done():
 	}
 	h.supervisor.startSupervising()
+	var outdated <-chan struct{}
 	if pods := h.launcher.pods; pods != nil {
 		pods.KeepBudgets(h.supervisor.table.awakeSlots)
+		outdated = pods.Outdated()
 	}
-	<-ctx.Done()
+	select {
+	case <-ctx.Done():
+	case <-outdated:
+		err = errcode.New(errcode.Unavailable, "start it again", "the runtime has regained access to a namespace, and exits to take over the pods there")
+	}
 	if !h.cfg.KeepInstances && !h.keep.Load() {
 		h.control.requestEvacuation()
 		h.supervisor.shutDown()
@@ -234,7 +241,7 @@ func (h *Host) Run(ctx context.Context) error {
 	}
 	h.cancel()
 	h.supervisor.slotWorkers.Wait()
-	return h.credits.SaveExits()
+	return cmp.Or(h.credits.SaveExits(), err)
 }
 
 // awaitExitsReported waits up to a second for the leader and gateways to learn that the instances

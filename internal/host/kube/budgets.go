@@ -58,7 +58,7 @@ func (d *Driver) listBudgets() (map[types.NamespacedName]int, error) {
 			b := object.(*policyv1.PodDisruptionBudget)
 			stored[types.NamespacedName{Namespace: b.Namespace, Name: b.Name}] = intstr.ValueOrDefault(b.Spec.MinAvailable, intstr.FromInt(0)).IntValue()
 		})
-		if err != nil {
+		if err != nil && !d.concernsOneNamespace(err) {
 			return nil, err
 		}
 	}

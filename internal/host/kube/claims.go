@@ -62,7 +62,13 @@ func (d *Driver) listClaims(ctx context.Context) error {
 			c := claim{PersistentVolumeClaim: o.(*corev1.PersistentVolumeClaim)}
 			c.own = d.owner().AsSelector().Matches(labels.Set(c.Labels))
 			all = append(all, c)
-		}); err != nil {
+		}); d.concernsOneNamespace(err) { // its claims have not vanished
+			for _, c := range *cmp.Or(d.claims.Load(), new([]claim)) {
+				if c.Namespace == namespace {
+					all = append(all, claim{PersistentVolumeClaim: c.PersistentVolumeClaim, own: c.own})
+				}
+			}
+		} else if err != nil {
 			return err
 		}
 	}

@@ -29,6 +29,7 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 	"github.com/fairlead-platform/fairlead/internal/base/kubeconfig"
+	"github.com/fairlead-platform/fairlead/internal/base/notify"
 	"github.com/fairlead-platform/fairlead/internal/base/retry"
 	"github.com/fairlead-platform/fairlead/internal/deploy/image"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
@@ -84,10 +85,13 @@ type Driver struct {
 	writes            *prometheus.CounterVec
 	creating, listing sync.Mutex // of claims, in the order in which they are taken
 	claims            atomic.Pointer[[]claim]
+	skipped           map[string]error // why Load could not read a namespace
+	outdated          chan struct{}
 
 	mu       sync.Mutex
 	pods     map[string]*Pod // by instance ID
 	problems map[any]string  // why the API server is unavailable, by the task that is waiting for it
+	warned   time.Time       // of a denial in one namespace
 }
 
 // New returns a Driver that works until ctx is done. It does not contact the cluster before [Driver.Load].
@@ -97,7 +101,10 @@ func New(ctx context.Context, cfg Config) (*Driver, error) {
 	}
 	core, policy := corev1.SchemeGroupVersion, policyv1.SchemeGroupVersion
 	clients, err := kubeconfig.NewClients(cfg.REST, map[schema.GroupVersion][]runtime.Object{
-		core:   {&corev1.Pod{}, &corev1.PodList{}, &corev1.Secret{}, &corev1.SecretList{}, &corev1.EventList{}, &corev1.PersistentVolumeClaim{}, &corev1.PersistentVolumeClaimList{}},
+		core: {
+			&corev1.Pod{}, &corev1.PodList{}, &corev1.Secret{}, &corev1.SecretList{}, &corev1.EventList{},
+			&corev1.PersistentVolumeClaim{}, &corev1.PersistentVolumeClaimList{},
+		},
 		policy: {&policyv1.PodDisruptionBudget{}, &policyv1.PodDisruptionBudgetList{}},
 	})
 	if err != nil {
@@ -106,6 +113,7 @@ func New(ctx context.Context, cfg Config) (*Driver, error) {
 	d := &Driver{
 		cfg: cfg, ctx: ctx, core: clients.Groups[core], policy: clients.Groups[policy], disconnect: clients.Disconnect,
 		writing: make(chan struct{}, maxWrites), pods: map[string]*Pod{}, problems: map[any]string{},
+		skipped: map[string]error{}, outdated: make(chan struct{}, 1),
 		writes: cfg.Metrics.NewCounterVec(prometheus.CounterOpts{
 			Name: "fairlead_host_kubernetes_writes_total", Help: "Requests to change Kubernetes objects, by result.",
 		}, []string{"result"}),
@@ -131,6 +139,7 @@ func (d *Driver) owned(client *rest.RESTClient, resource, namespace string) *kub
 
 // Load finds the runtime's instances, and then follows their pods. It returns their [driver.Spec.Record] by ID,
 // which is nil if the Secret is missing. It waits for the API server, and fails only if ctx is done first.
+// It skips a namespace, other than the default, to which access is denied; see [Driver.Outdated].
 func (d *Driver) Load(ctx context.Context) (records map[string][]byte, err error) {
 	records = map[string][]byte{}
 	for _, namespace := range d.cfg.Allow.namespaces() {
@@ -152,19 +161,41 @@ func (d *Driver) Load(ctx context.Context) (records map[string][]byte, err error
 			}
 		}
 		pods := d.owned(d.core, "pods", namespace)
+		secrets := d.owned(d.core, "secrets", namespace)
 		if !d.retry(ctx, func() error {
-			return cmp.Or(d.owned(d.core, "secrets", namespace).List(ctx, found), pods.List(ctx, found))
-		}) ||
-			!d.retry(ctx, func() error { return d.relist(ctx, pods) }) {
+			err := cmp.Or(secrets.List(ctx, found), pods.List(ctx, found), d.relist(ctx, pods))
+			if d.concernsOneNamespace(err) {
+				d.skipped[namespace], err = err, nil
+			}
+			return err
+		}) {
 			return nil, ctx.Err()
 		}
-		d.workers.Go(func() { d.follow(pods) })
+		if d.skipped[namespace] == nil {
+			d.workers.Go(func() { d.follow(pods) })
+			continue
+		}
+		d.workers.Go(func() {
+			if d.retry(d.ctx, func() error { return cmp.Or(secrets.Ping(d.ctx), pods.Ping(d.ctx)) }) {
+				notify.Signal(d.outdated)
+			}
+		})
 	}
 	if !d.retry(ctx, func() error { return d.listClaims(ctx) }) {
 		return nil, ctx.Err()
 	}
 	d.workers.Go(d.ping)
 	return records, nil
+}
+
+// Outdated returns a channel that receives once a namespace that Load has skipped can be read. The host must then start
+// again, to take over the pods there. Until it does, no pod is created in that namespace.
+func (d *Driver) Outdated() <-chan struct{} { return d.outdated }
+
+// concernsOneNamespace reports whether err denies access to a namespace other than the default. That namespace's
+// administrator can cause this, so it must not hold up the workloads of the others.
+func (d *Driver) concernsOneNamespace(err error) bool {
+	return err != nil && isPermissionDenied(err) && !strings.Contains(err.Error(), `namespace "`+d.cfg.Allow.namespaces()[0]+`"`)
 }
 
 func (d *Driver) pod(id string) *Pod {
@@ -251,7 +282,12 @@ func (d *Driver) setProblem(task any, err error) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	was := len(d.problems)
-	if delete(d.problems, task); err != nil && d.ctx.Err() == nil {
+	if delete(d.problems, task); d.concernsOneNamespace(err) {
+		if time.Since(d.warned) > time.Minute {
+			d.warned = time.Now()
+			d.cfg.Log.Warn("cannot use a namespace; changes to its workloads wait", "error", describeUnavailable(err))
+		}
+	} else if err != nil && d.ctx.Err() == nil {
 		d.problems[task] = describeUnavailable(err)
 	}
 	if was == 0 && len(d.problems) > 0 {
