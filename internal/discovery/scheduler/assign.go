@@ -5,8 +5,6 @@ import (
 	"hash/fnv"
 	"maps"
 	"slices"
-
-	"github.com/fairlead-platform/fairlead/internal/schema/rules"
 )
 
 // Node is the ID and zone of a prober, or of an instance to be probed.
@@ -22,10 +20,25 @@ type Assignment struct {
 // MaxTargets is the capacity of one prober: 400 probes per second at a 5s interval.
 const MaxTargets = 2000
 
+// Assign gives each target up to two probers, preferably in its own zone. The result is keyed by
+// target ID. capacity is the maximum number of targets per prober.
+//
+// It uses rendezvous hashing, so adding or removing a prober moves few targets.
+func Assign(probers []Node, targets []Node, capacity int) map[string]Assignment {
+	targets = slices.Clone(targets)
+	slices.SortFunc(targets, compareNodes) // oldest first, so that they keep their probers
+	p, out := newPicker(probers, capacity), make(map[string]Assignment, len(targets))
+	for _, s := range targets {
+		if a, _ := p.pick(s); len(a.Probers) > 0 {
+			out[s.ID] = a
+		}
+	}
+	return out
+}
+
 func compareNodes(a, b Node) int { return cmp.Compare(a.ID, b.ID) }
 
 // picker assigns targets to a fixed set of probers, one at a time. The zero value has no probers.
-// It uses rendezvous hashing, so adding or removing a prober moves few targets.
 type picker struct {
 	zones map[string][]*candidate
 	names []string // of the zones, sorted
@@ -95,11 +108,17 @@ func pickProbers(candidates []*candidate, targetHash uint64) (chosen []*candidat
 	return chosen
 }
 
-// mix spreads the bits of x.
-func mix(x uint64) uint64 { return rules.Rank(x, 0) }
-
 func hash(text string) uint64 {
 	h := fnv.New64a()
 	h.Write([]byte(text))
 	return mix(h.Sum64())
+}
+
+// mix is the splitmix64 finalizer.
+func mix(x uint64) uint64 {
+	x ^= x >> 30
+	x *= 0xbf58476d1ce4e5b9
+	x ^= x >> 27
+	x *= 0x94d049bb133111eb
+	return x ^ x>>31
 }

@@ -132,17 +132,3 @@ func TestAssign_SpreadsEvenly(t *testing.T) {
 		}
 	}
 }
-
-// Assign gives each target up to two probers, preferably in its own zone. The result is keyed by
-// target ID. capacity is the maximum number of targets per prober.
-func Assign(probers []Node, targets []Node, capacity int) map[string]Assignment {
-	targets = slices.Clone(targets)
-	slices.SortFunc(targets, compareNodes) // oldest first, so that they keep their probers
-	p, out := newPicker(probers, capacity), make(map[string]Assignment, len(targets))
-	for _, s := range targets {
-		if a, _ := p.pick(s); len(a.Probers) > 0 {
-			out[s.ID] = a
-		}
-	}
-	return out
-}
