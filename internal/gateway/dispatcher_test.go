@@ -39,12 +39,12 @@ func TestDispatcher_PausesForAnExclusiveHandover(t *testing.T) {
 		d := NewDispatcher(DispatcherConfig{Log: slog.New(slog.DiscardHandler)}, v)
 		defer d.Close()
 		inUse := func() int { return len(d.g.router.views["db"].Endpoints) }
-		time.Sleep(handoverPause - 1)
+		time.Sleep(handoverPause - time.Millisecond)
 		d.SetView(v)
 		if d.Tick(false); inUse() != 0 {
 			t.Error("calls go to an instance that is about to exit")
 		}
-		time.Sleep(1)
+		time.Sleep(time.Millisecond)
 		if d.Tick(false); inUse() != 1 {
 			t.Error("calls still do not try the address, which the successor may have")
 		}
