@@ -19,7 +19,6 @@ import (
 	"k8s.io/apimachinery/pkg/runtime/schema"
 
 	"github.com/fairlead-platform/fairlead/internal/base/kubeconfig"
-	"github.com/fairlead-platform/fairlead/internal/host/kube"
 	"github.com/fairlead-platform/fairlead/internal/testutil/imagetest"
 	"github.com/fairlead-platform/fairlead/internal/testutil/kubetest"
 )
@@ -180,7 +179,7 @@ func (r *runtimeCluster) timePodStarts(ctx context.Context) (func(workload strin
 			return
 		}
 		created[p.Name] = time.Time{}
-		if result, ok := awaited.LoadAndDelete(p.Labels[kube.LabelWorkload]); ok {
+		if result, ok := awaited.LoadAndDelete(p.Labels[workloadLabel]); ok {
 			go func() {
 				err := error(syscall.ECONNREFUSED)
 				for ; errors.Is(err, syscall.ECONNREFUSED); time.Sleep(time.Millisecond) {
@@ -256,7 +255,10 @@ func (r *runtimeCluster) compareWaking(ctx context.Context, t *table, services, 
 
 func (r *runtimeCluster) createBarePod(name string) error {
 	return r.k.Try("POST", podsPath, kubetest.Object{
-		"metadata": kubetest.Object{"name": name, "labels": kubetest.Object{kube.LabelWorkload: name}},
+		"metadata": kubetest.Object{"name": name, "labels": kubetest.Object{workloadLabel: name}},
 		"spec":     kubetest.Object{"automountServiceAccountToken": false, "containers": []kubetest.Object{{"name": "main", "image": r.image}}},
 	}, nil)
 }
+
+// workloadLabel names the workload of a runtime's pod.
+const workloadLabel = "fairlead.dev/workload"
