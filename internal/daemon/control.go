@@ -265,14 +265,23 @@ func (c *controlRole) onLeadershipChange(isLeader bool) {
 		const reason = "this replica is no longer the leader"
 		c.hosts.StepDown(reason)
 		c.gateways.StepDown(reason, "") // the next leader is not known yet
+		c.printLeadership("no longer")
 	}
-	switch {
-	case !c.hasSharedStore():
-	case isLeader:
-		c.p.printLine("this replica is now the leader")
-	default:
-		c.p.printLine("this replica is no longer the leader")
+}
+
+func (c *controlRole) printLeadership(change string) {
+	if c.hasSharedStore() {
+		c.p.printLine("this replica is %s the leader", change)
 	}
+}
+
+// isStandby reports whether another replica must answer the requests that need the leader.
+func (c *controlRole) isStandby(ctx context.Context) bool {
+	if !c.hasSharedStore() {
+		return false
+	}
+	c.elector.AwaitTerm(ctx)
+	return !c.elector.Leading()
 }
 
 func (c *controlRole) openCA(ctx context.Context) error {

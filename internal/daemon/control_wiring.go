@@ -196,7 +196,7 @@ func (c *controlRole) wireComponents() {
 	})
 	c.elector = leader.New(leader.Config{
 		Store: deploy.Store, Tables: c.db, Name: processName(), Address: advertiseAddr(c.opts.Advertise, c.listenAddr),
-		ExclusiveStore: !c.hasSharedStore(), OnChange: c.onLeadershipChange, Logger: deploy.Logger,
+		ExclusiveStore: !c.hasSharedStore(), OnChange: c.onLeadershipChange, OnServing: func() { c.printLeadership("now") }, Logger: deploy.Logger,
 		SendClaim: func(ctx context.Context, address string, claim leader.Claim) (bool, error) {
 			return c.leaderProxy.SendClaim(ctx, address, claim)
 		},
@@ -272,7 +272,7 @@ func (c *controlRole) wireComponents() {
 	)
 	c.leaderProxy = standby.NewProxy(standby.Config{
 		Name: processName(), Leader: c.elector.Leader, Written: c.db.Written,
-		IsStandby: func() bool { return c.hasSharedStore() && !c.elector.Leading() },
+		IsStandby: c.isStandby,
 		TLS:       func() *tls.Config { return c.keys.ClientTLS(identity.Control) },
 	})
 	c.p.ops.AddCheck("control", func() error { return standby.Ready(c.elector) })

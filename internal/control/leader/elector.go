@@ -34,7 +34,9 @@ type Config struct {
 	SendClaim func(ctx context.Context, address string, c Claim) (promised bool, _ error)
 	// OnChange is called with true before the components start, and false when leadership ends.
 	OnChange func(leading bool)
-	Logger   *slog.Logger
+	// OnServing is called once the components have started, and [Elector.Term] returns their term.
+	OnServing func()
+	Logger    *slog.Logger
 
 	extraDelay func() time.Duration // lets tests simulate a shortage of CPU time
 }
@@ -49,6 +51,7 @@ type Elector struct {
 
 	mu          sync.Mutex
 	term        *Term         // nil on a standby
+	starting    bool          // it has been elected, but term is not set yet
 	knownLeader Info          // the leader that this standby last saw
 	renewedAt   time.Time     // when knownLeader was last seen to renew its lease, plus the extension
 	announcedAt time.Time     // when this standby last wrote its record
@@ -118,6 +121,7 @@ func (e *Elector) runTerm(parent context.Context, t *Term, components []Componen
 	t.ctx, t.cancel = context.WithCancelCause(parent)
 	defer t.cancel(nil)
 	t.started = make(chan struct{})
+	e.setTerm(nil, true)       // the predecessor must not be given out as the leader
 	if !e.cfg.ExclusiveStore { // these start first, because loading a large store can take longer than the lease
 		t.running.Go(func() { t.measureDelay(t.ctx) })
 		t.running.Go(func() { t.keepAlive(t.ctx) })
@@ -131,6 +135,7 @@ func (e *Elector) runTerm(parent context.Context, t *Term, components []Componen
 		return table.Get(s, Kind, epochKey.Name).Value.Nonce == t.Epoch().Nonce
 	})
 	if err != nil {
+		e.setTerm(nil, false)
 		t.running.Wait()
 		return context.Cause(t.ctx)
 	}
@@ -149,14 +154,16 @@ func (e *Elector) runTerm(parent context.Context, t *Term, components []Componen
 		c.Lead(t)
 	}
 	close(t.started)
-	e.setTerm(t)
+	if e.setTerm(t, false); e.cfg.OnServing != nil {
+		e.cfg.OnServing()
+	}
 
 	select {
 	case <-t.Done():
 	case <-rewound: // versions would go backwards within the epoch, and only a new leader checks for a restore
 		t.cancel(errRewound)
 	}
-	e.setTerm(nil)
+	e.setTerm(nil, false)
 	detach()
 	e.cfg.OnChange(false)
 	t.running.Wait()
@@ -167,10 +174,10 @@ func (e *Elector) runTerm(parent context.Context, t *Term, components []Componen
 	return context.Cause(t.ctx)
 }
 
-func (e *Elector) setTerm(t *Term) {
+func (e *Elector) setTerm(t *Term, starting bool) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
-	e.term, e.knownLeader = t, Info{}
+	e.term, e.starting, e.knownLeader = t, starting, Info{}
 	e.termChanged.Notify()
 }
 
@@ -192,13 +199,18 @@ func (e *Elector) Epoch() view.Epoch {
 	return view.Epoch{}
 }
 
-// AwaitTerm waits up to a second for this replica to become the leader, so that requests just after
-// startup do not fail. It waits only if Config.ExclusiveStore is set.
+// AwaitTerm waits up to a second for this replica to become the leader, so that requests just after startup or an
+// election do not fail. It waits only if the replica has been elected, or Config.ExclusiveStore is set.
 func (e *Elector) AwaitTerm(ctx context.Context) {
-	if changed := e.termChanged.Wait(); e.cfg.ExclusiveStore && !e.Leading() {
+	for deadline := time.Now().Add(time.Second); ctx.Err() == nil && time.Now().Before(deadline); {
+		e.mu.Lock()
+		expected, changed := e.term == nil && (e.starting || e.cfg.ExclusiveStore), e.termChanged.Wait()
+		if e.mu.Unlock(); !expected {
+			return
+		}
 		select {
 		case <-changed:
-		case <-time.After(time.Second):
+		case <-time.After(time.Until(deadline)):
 		case <-ctx.Done():
 		}
 	}

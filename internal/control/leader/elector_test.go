@@ -110,3 +110,27 @@ func TestLocal_HasValueOnlyDuringTerm(t *testing.T) {
 		}
 	})
 }
+
+func TestElector_RequestsWaitForSuccessorToStart(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		cfg := Config{Store: memory.Open(memory.Options{}), Name: "first", Address: "first:7700"}
+		ctx, stop := context.WithCancel(t.Context())
+		start(ctx, cfg)
+		elected := make(chan struct{})
+		second := start(t.Context(), Config{Store: cfg.Store}, leadFunc(func(*Term) {
+			close(elected)
+			time.Sleep(time.Second / 2)
+		}))
+		if got := second.Leader().Address; got != cfg.Address {
+			t.Fatalf("the standby's leader is at %q, want %s", got, cfg.Address)
+		}
+		stop()
+		<-elected
+		if got := second.Leader(); got != (Info{}) {
+			t.Errorf("the successor still names %+v as the leader", got)
+		}
+		if second.AwaitTerm(t.Context()); !second.Leading() {
+			t.Error("AwaitTerm returned before the successor had started")
+		}
+	})
+}

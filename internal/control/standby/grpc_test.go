@@ -26,7 +26,7 @@ func TestProxy_ForwardsGRPCCallsToTheSameProcedure(t *testing.T) {
 	upstream := httptest.NewTLSServer(mux)
 	defer upstream.Close()
 	proxy := NewProxy(Config{
-		Name: "standby", IsStandby: func() bool { return true }, Written: func() uint64 { return 0 },
+		Name: "standby", IsStandby: func(context.Context) bool { return true }, Written: func() uint64 { return 0 },
 		Leader: func() leader.Info { return leader.Info{Address: upstream.Listener.Addr().String()} },
 		TLS:    upstream.Client().Transport.(*http.Transport).TLSClientConfig.Clone,
 	})

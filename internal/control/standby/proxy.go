@@ -28,7 +28,7 @@ import (
 // Config configures a Proxy.
 type Config struct {
 	Name      string // of this replica
-	IsStandby func() bool
+	IsStandby func(context.Context) bool
 	Leader    func() leader.Info
 	Written   func() uint64      // returns the newest commit that this replica has made
 	TLS       func() *tls.Config // returns a new client configuration with this replica's identity
@@ -77,7 +77,7 @@ func (px *Proxy) dial(ctx context.Context, network, address string) (net.Conn, e
 func (px *Proxy) Wrap(localHandler http.Handler) http.Handler {
 	return http.HandlerFunc(func(rw http.ResponseWriter, r *http.Request) {
 		rule, _ := rpcauth.RuleFor(r.URL.Path)
-		if !rule.Forward && r.Header.Get(rpcauth.LeaderRequiredHeader) == "" || !px.cfg.IsStandby() {
+		if !rule.Forward && r.Header.Get(rpcauth.LeaderRequiredHeader) == "" || !px.cfg.IsStandby(r.Context()) {
 			localHandler.ServeHTTP(rw, r)
 			return
 		}
@@ -149,7 +149,7 @@ func (px *Proxy) writeLeaderRequiredError(rw http.ResponseWriter, r *http.Reques
 // Unary is a gRPC interceptor that forwards calls as [Proxy.Wrap] does.
 func (px *Proxy) Unary(ctx context.Context, req any, info *grpc.UnaryServerInfo, next grpc.UnaryHandler) (any, error) {
 	rule, _ := rpcauth.RuleFor(info.FullMethod) // gRPC and Connect use the same paths
-	if !rule.Forward || !px.cfg.IsStandby() {
+	if !rule.Forward || !px.cfg.IsStandby(ctx) {
 		return next(ctx, req)
 	}
 	leader := px.cfg.Leader()

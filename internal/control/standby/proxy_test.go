@@ -1,6 +1,7 @@
 package standby
 
 import (
+	"context"
 	"errors"
 	"io"
 	"net/http"
@@ -22,7 +23,7 @@ func TestProxy_ForwardsDeployThatRequiresLeader(t *testing.T) {
 	upstream := httptest.NewTLSServer(named("leader"))
 	defer upstream.Close()
 	proxy := NewProxy(Config{
-		Name: "standby", IsStandby: func() bool { return true }, Written: func() uint64 { return 0 },
+		Name: "standby", IsStandby: func(context.Context) bool { return true }, Written: func() uint64 { return 0 },
 		Leader: func() leader.Info { return leader.Info{Address: upstream.Listener.Addr().String()} },
 		TLS:    upstream.Client().Transport.(*http.Transport).TLSClientConfig.Clone,
 	})
@@ -44,7 +45,7 @@ func TestProxy_ClientCannotMakeItDropCredentials(t *testing.T) {
 	}))
 	defer upstream.Close()
 	proxy := NewProxy(Config{
-		Name: "standby", IsStandby: func() bool { return true }, Written: func() uint64 { return 0 },
+		Name: "standby", IsStandby: func(context.Context) bool { return true }, Written: func() uint64 { return 0 },
 		Leader: func() leader.Info { return leader.Info{Address: upstream.Listener.Addr().String()} },
 		TLS:    upstream.Client().Transport.(*http.Transport).TLSClientConfig.Clone,
 	})

@@ -1,6 +1,7 @@
 package standby
 
 import (
+	"context"
 	"fmt"
 	"net/http"
 	"net/http/httptest"
@@ -26,7 +27,7 @@ func TestDescribe_ReportsLeaderAndLeaseAge(t *testing.T) {
 
 // A standby cannot tell a change of leader from an outage of the store, in which no command works.
 func TestProxy_WithoutLeaderSuggestsCheckingTheStore(t *testing.T) {
-	proxy := NewProxy(Config{IsStandby: func() bool { return true }, Leader: func() leader.Info { return leader.Info{} }})
+	proxy := NewProxy(Config{IsStandby: func(context.Context) bool { return true }, Leader: func() leader.Info { return leader.Info{} }})
 	w, r := httptest.NewRecorder(), httptest.NewRequest(http.MethodPost, fairleadv1connect.AlertAPIServiceListAlertsProcedure, nil)
 	r.Header.Set("Content-Type", "application/json")
 	proxy.Wrap(nil).ServeHTTP(w, r)

@@ -56,7 +56,7 @@ func TestProxy_EndsStreamAsUnavailableIfLeaderIsLost(t *testing.T) {
 					watch.ServeHTTP(w, r.WithContext(context.WithValue(r.Context(), writerKey{}, w)))
 				})
 				proxy := NewProxy(Config{
-					Name: "standby", IsStandby: func() bool { return true }, Written: func() uint64 { return 0 },
+					Name: "standby", IsStandby: func(context.Context) bool { return true }, Written: func() uint64 { return 0 },
 					Leader: func() leader.Info { return leader.Info{Address: upstream.Listener.Addr().String()} },
 					TLS:    upstream.Client().Transport.(*http.Transport).TLSClientConfig.Clone,
 				})
