@@ -20,7 +20,8 @@ func TestCheckpoint_RunsInBackground(t *testing.T) {
 		return st.Size()
 	}
 	before := size()
-	for i := range 30 {
+	// The last write requests the checkpoint. A later one could make that leave the same pages in the log.
+	for i := range 200 / pagesPerCommit {
 		if _, err := s.Apply(t.Context(), putRequest(fmt.Sprint("a", i))); err != nil {
 			t.Fatal(err)
 		}
