@@ -93,8 +93,12 @@ func (m *Manager) Enabled() bool { return m.Issuer.Issue != nil }
 
 // Install gives a new instance its service's certificate, if one is available.
 func (m *Manager) Install(ctx context.Context, inst Instance) {
-	if cached, err := credential.Exists(m.CacheDir(inst.Holder)); err == nil && !cached && m.Connected() {
-		m.renew(ctx, inst.Holder, firstIssueTimeout)
+	if _, err := credential.Load(m.CacheDir(inst.Holder)); err != nil && m.Connected() { // another start may be writing it
+		timeout := firstIssueTimeout
+		if m.Deliver != nil { // a later delivery is slow and costly
+			timeout = issueTimeout
+		}
+		m.renew(ctx, inst.Holder, timeout)
 	}
 	if m.Deliver != nil {
 		return
@@ -127,6 +131,8 @@ func (m *Manager) Refresh(ctx context.Context, services map[Holder][]Instance) {
 		m.verifiedUntil, m.verifiedWith = map[Holder]time.Time{}, trusted
 	}
 	m.refreshedAt = now
+	// It is read first, because holders that services lacks can get certificates during the renewals.
+	entries, _ := os.ReadDir(m.Dir) // missing until the first certificate is issued
 	for holder, instances := range services {
 		if !now.Before(m.verifiedUntil[holder]) {
 			m.verifiedUntil[holder] = now.Add(min(m.untilRenewal(holder, trusted), verifyInterval))
@@ -141,7 +147,6 @@ func (m *Manager) Refresh(ctx context.Context, services map[Holder][]Instance) {
 			}
 		}
 	}
-	entries, _ := os.ReadDir(m.Dir) // missing until the first certificate is issued
 	for _, e := range entries {
 		service, uid, _ := strings.Cut(e.Name(), ".")
 		if _, used := services[Holder{service, uid}]; !used && service != "" {
