@@ -120,6 +120,9 @@ func TestRuntime_Volumes(t *testing.T) {
 	c.must("volume", "import", "local", t.TempDir())
 	refused("the data of volume local is on ", c.podArgs("mover", "--volume", "local:/data")...)
 
+	c.must("scale", "db", "0")
+	refused("the data of volume db_data is on "+runtimeName, "deploy", "db", "--runtime", "hosts")
+
 	t.Log("The claim outlives the workload and the runtime's directory.")
 	c.must("delete", "db")
 	c.awaitNoObjects()

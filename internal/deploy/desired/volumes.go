@@ -17,6 +17,9 @@ const ReasonVolumeInUse = "VolumeInUse"
 // would write to a volume that another workload writes, or whose host is retired. Otherwise it adds a
 // write of each new volume's record to tx, so that of two concurrent claims only one is committed.
 func (w *Writer) claimVolumes(ctx context.Context, tx *records.Tx, name string, before, after service.Template) error {
+	if err := w.checkVolumeRuntimes(ctx, before, after); err != nil {
+		return err
+	}
 	added := slices.DeleteFunc(slices.Clone(after.AllVolumes()), func(v service.VolumeMount) bool {
 		return v.ReadOnly || slices.Contains(before.AllVolumes(), v)
 	})
@@ -45,6 +48,29 @@ func (w *Writer) claimVolumes(ctx context.Context, tx *records.Tx, name string, 
 		records.Put(tx, service.KindVolume, v.Name, version, volume)
 	}
 	return w.checkOtherWriters(ctx, name, added)
+}
+
+// checkVolumeRuntimes refuses a change that would part a workload from its data. Placement would too, but only once a
+// stopped workload starts.
+func (w *Writer) checkVolumeRuntimes(ctx context.Context, before, after service.Template) error {
+	for _, v := range after.AllVolumes() {
+		if before.Runtime == after.Runtime && slices.Contains(before.AllVolumes(), v) {
+			continue
+		}
+		volume, _, _, err := records.Get(ctx, w.Store, service.KindVolume, v.Name)
+		if err != nil {
+			return err
+		} else if volume.Host == "" || volume.Host == after.Runtime {
+			continue
+		}
+		home, _, _, err := records.Get(ctx, w.Store, service.KindHost, volume.Host)
+		if err != nil {
+			return err
+		} else if !home.Retired && (home.Kubernetes || after.KubernetesRuntime() != "") {
+			return errcode.New(errcode.Invalid, service.VolumeMoveHint, "the data of volume %s is on %s; nothing was changed", v.Name, volume.Host)
+		}
+	}
+	return nil
 }
 
 // checkOtherWriters returns an error if a mount conflicts with one that another workload has or may
