@@ -101,6 +101,40 @@ func TestCompatibility(t *testing.T) {
 	}
 }
 
+// Without the control plane, only gateways hear of a pod's successor. The clients that can use them must lose no request.
+func TestRuntime_ClientsFollowReplacedPodsDuringAnOutage(t *testing.T) {
+	if !netns.Enter(t) {
+		return
+	}
+	var pods *podCluster
+	r := newMixedRegion(t, func(t *testing.T) *kubeRegion {
+		pods = newPodCluster(t)
+		return joinKubernetes(pods.node.Cluster, pods.cluster)
+	})
+	s := r.deployedSource("", "web", "--runtime", runtimeName, "--image", pods.image, "--", "/bin/testapp")
+	s.resize(1)
+	loads := map[string]*load{}
+	for _, c := range r.allClients([]*testSource{s}) {
+		if !slices.Contains([]string{"Consul API", "Traefik", "HAProxy sink"}, c.name) {
+			c.to("web").awaitExactly(t, s.names())
+			loads[c.name] = c.to("web").startLoad(t)
+		}
+	}
+	r.control.kill()
+	pods.kubectl("delete", "pod", pods.pods("web")[0].Name) // returns after the drain time
+	for _, l := range loads {
+		l.waitMore(20)
+	}
+	r.control.start()
+	r.must("deploy", "web", "--env", "LABEL=2")
+	for name, l := range loads {
+		t.Run(name, func(t *testing.T) {
+			l.t = t
+			l.finish()
+		})
+	}
+}
+
 // check runs a subtest for each cell of a behavior.
 func (m *matrix) check(behavior string, f func(*testing.T, *testSource, route)) {
 	m.behaviors = append(m.behaviors, behavior)

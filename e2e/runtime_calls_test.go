@@ -187,7 +187,7 @@ spec:
 	c.must("identity", "revoke", "service/other")
 	eventually(t, "its calls fail", func() bool { return !strings.HasPrefix(callFrom(other, "api"), "200") })
 
-	t.Log("Without the control plane, calls go on, and gateways follow replaced pods, even after the runtime's directory is lost.")
+	t.Log("Without the control plane, calls go on, and gateways and callers follow replaced pods, even after the runtime's directory is lost.")
 	c.control.kill()
 	c.runtime.kill()
 	os.RemoveAll(identities)
@@ -209,6 +209,15 @@ spec:
 			code, body, _, _ := c.tryGet(service, "/")
 			return code == http.StatusOK && !slices.Contains(strings.Fields(body), old.Labels["fairlead.dev/instance"])
 		})
+	}
+	for _, service := range []string{"vault", "api"} { // each has one instance, so no call would succeed at its old address
+		calls := []*load{route{address: web, host: service}.startLoad(t), route{address: onHost, host: service}.startLoad(t)}
+		eventually(t, service+" has one pod", func() bool { return len(c.pods(service)) == 1 })
+		c.kubectl("delete", "pod", c.pods(service)[0].Name)
+		for _, l := range calls {
+			l.waitMore(10)
+			l.finish()
+		}
 	}
 	c.control.start()
 	for _, service := range []string{"api", "front"} {

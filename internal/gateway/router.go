@@ -36,6 +36,7 @@ type requestRouter struct {
 	handshaker    upstream.Handshaker // may be nil
 	start         time.Time           // origin of the queues' monotonic clock
 	setFailover   func(service string, f view.Failover)
+	replacements  replacements
 	onRefused     func(service, instance string)
 
 	table    atomic.Pointer[appliedTable] // nil until there is one

@@ -3,9 +3,12 @@ package gateway
 import (
 	"maps"
 	"slices"
+	"sync"
 	"time"
 
+	"github.com/fairlead-platform/fairlead/internal/gateway/crossregion"
 	"github.com/fairlead-platform/fairlead/internal/gateway/dispatch"
+	"github.com/fairlead-platform/fairlead/internal/schema/federation"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -80,6 +83,62 @@ func (rt *requestRouter) currentViews() []*view.Service {
 	rt.mu.Lock()
 	defer rt.mu.Unlock()
 	return slices.Collect(maps.Values(rt.views))
+}
+
+// replacements caches the result of replacedInstances, which anonymous clients can ask for.
+type replacements struct {
+	mu      sync.Mutex
+	at      time.Time
+	digests []string
+}
+
+// replacedInstances returns [federation.GatewayReport.Replaced]. The result must not be modified.
+func (rt *requestRouter) replacedInstances() []string {
+	r := &rt.replacements
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if time.Since(r.at) >= crossregion.ReplacedInterval {
+		r.digests = nil
+		for _, v := range rt.currentViews() {
+			if v.Deployed && len(v.Failover.Gateways) > 0 {
+				r.digests = append(r.digests, rt.replacedIn(v)...)
+			}
+		}
+		slices.Sort(r.digests)
+		r.at = time.Now()
+	}
+	return r.digests
+}
+
+// replacedIn returns the digests of v's endpoints at which nothing serves, if their revision serves at an address that v
+// lacks. So a gateway that has yet to hear from the hosts reports none.
+func (rt *requestRouter) replacedIn(v *view.Service) (digests []string) {
+	type location struct{ revision, address string }
+	live := map[location]bool{}
+	rt.mu.Lock()
+	for _, gq := range rt.queues[v.Name] {
+		gq.mu.Lock()
+		for _, inst := range gq.q.Instances() {
+			if inst.State() == dispatch.Live {
+				live[location{inst.Revision, inst.UserData.(*backend).address}] = true
+			}
+		}
+		gq.mu.Unlock()
+	}
+	rt.mu.Unlock()
+	unlisted, moved := maps.Clone(live), map[string]bool{}
+	for _, e := range v.Endpoints {
+		delete(unlisted, location{e.Revision, e.Address})
+	}
+	for l := range unlisted {
+		moved[l.revision] = true
+	}
+	for _, e := range v.Endpoints {
+		if moved[e.Revision] && e.InRotation() && !e.IsActivator() && !live[location{e.Revision, e.Address}] {
+			digests = append(digests, federation.Digest(e.ID))
+		}
+	}
+	return digests
 }
 
 // syncViewBackendsLocked makes the queue's instances match its part of the service's view, if it is

@@ -1,6 +1,7 @@
 package gateway_test
 
 import (
+	"encoding/json"
 	"fmt"
 	"maps"
 	"net/http"
@@ -12,6 +13,7 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/gateway"
 	"github.com/fairlead-platform/fairlead/internal/gateway/dispatch"
+	"github.com/fairlead-platform/fairlead/internal/schema/federation"
 	"github.com/fairlead-platform/fairlead/internal/schema/routing"
 	"github.com/fairlead-platform/fairlead/view"
 )
@@ -231,5 +233,39 @@ func TestGateway_RejectsTCPService(t *testing.T) {
 		} else if body != "a" {
 			t.Errorf("http: got %d %q", resp.StatusCode, body)
 		}
+	}
+}
+
+func TestSignal_ReportsReplacedInstances(t *testing.T) {
+	source := &fakeViews{}
+	r := newFixture(t, func(c *gateway.Config) { c.Views = source })
+	r.tables.publish(1, route("hello", 1))
+	h, v := r.host("h1"), weightedView(1, map[string]int{"moves": 1000, "restarts": 1000, "stays": 1000})
+	offer := func(id, address string) {
+		h.offer(instance{ID: id, Service: "hello", Revision: "hello-00001", Address: address}, 1)
+	}
+	v.Deployed, v.Failover.Gateways = true, []string{"127.0.0.1:8080"}
+	for i := range v.Endpoints {
+		v.Endpoints[i].Address = r.backend(named("old"))
+		offer(v.Endpoints[i].ID, v.Endpoints[i].Address)
+	}
+	source.publish(v)
+	h.exited("restarts")
+	offer("restarted", v.Endpoints[1].Address)
+	h.terminating("moves")
+	h.synced()
+	poll := func(query string) (report federation.GatewayReport) {
+		if _, body := r.get("signal.fairlead.invalid", "/.well-known/fairlead/signal"+query); json.Unmarshal([]byte(body), &report) != nil {
+			t.Fatalf("invalid report %q", body)
+		}
+		return report
+	}
+	first := poll("")
+	if len(first.Replaced) > 0 {
+		t.Errorf("before there is a successor, the report has %v", first.Replaced)
+	}
+	offer("moved", r.backend(named("new")))
+	if got := poll("?after=0&replaced=" + first.ReplacedDigest()).Replaced; !slices.Equal(got, []string{federation.Digest("moves")}) {
+		t.Errorf("replaced = %v, want only the instance whose successor has another address", got)
 	}
 }

@@ -91,6 +91,9 @@ func (s State) ViewAttributes(service string, a view.Attributes, gateways routin
 		for _, name := range split.Allowed {
 			r := snapshot.Revision(name)
 			a.SessionAffinity = a.SessionAffinity || r.Value.Template.SessionAffinity
+			if r.Value.Template.KubernetesRuntime() != "" { // a replaced pod has a new address
+				a.Failover.Gateways = s.Activators(service, gateways)
+			}
 			if r.Exists() && r.Value.Template.EffectiveProtocol() != a.ProtocolOf(name) {
 				a.Protocols = append(a.Protocols, view.RevisionProtocol{Revision: name, Protocol: r.Value.Template.EffectiveProtocol()})
 			}

@@ -95,7 +95,9 @@ func (sh *shard) applyAttributes(name string) {
 			a.Ports[i].Protocol = a.Protocol
 		}
 	}
-	a.Failover, _ = sh.failover.attribute(name, sh.inputs.policy(name))
+	if f, _ := sh.failover.attribute(name, sh.inputs.policy(name)); f.Enabled() {
+		a.Failover = f
+	}
 	sh.eval.SetAttributes(name, a)
 	sh.eval.SetActivators(name, sh.leader.Activators(name, *sh.inputs.gateways))
 	sh.summarize(name)

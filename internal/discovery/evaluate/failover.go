@@ -94,8 +94,10 @@ func (s *service) countInstances(split routing.Split, deployed InstanceCounts) (
 // failover returns the service's Failover attribute, with the current health of the local region.
 func (e *Evaluator) failover(s *service) view.Failover {
 	f := s.policyAttrs.Failover
-	if !f.Enabled() || s.route.Deleted {
+	if s.route.Deleted {
 		return view.Failover{}
+	} else if !f.Enabled() {
+		return f
 	}
 	f.Regions = slices.Clone(f.Regions)
 	f.Regions[0].HealthyPercent = e.HealthyPercent(s.name)

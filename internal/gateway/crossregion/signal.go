@@ -16,19 +16,22 @@ const SignalHost = "signal.fairlead.invalid"
 const (
 	signalPath = "/.well-known/fairlead/signal"
 	signalWait = 25 * time.Second
+	// ReplacedInterval is how often the replaced instances are determined while a client waits.
+	ReplacedInterval = 500 * time.Millisecond
 )
 
 // IsSignalRequest reports whether req is for [Regions.ServeSignal].
 func IsSignalRequest(req *http.Request) bool { return req.Host == SignalHost }
 
-// ServeSignal returns the region signal to a client whose views are stale. With ?after=SEQUENCE, it
-// first waits for a signal with a different sequence.
-func (r *Regions) ServeSignal(w http.ResponseWriter, req *http.Request) {
+// ServeSignal returns a [federation.GatewayReport] to a client whose views are stale. With ?after=SEQUENCE, it first
+// waits for a signal with a different sequence or, with &replaced=DIGEST too, for other replaced instances.
+func (r *Regions) ServeSignal(w http.ResponseWriter, req *http.Request, replaced func() []string) {
 	if req.URL.Path != signalPath || req.Method != http.MethodGet {
 		http.NotFound(w, req)
 		return
 	}
 	state, changed := r.cfg.State.Get()
+	report, known := federation.GatewayReport{Replaced: replaced()}, req.URL.Query().Get("replaced")
 	if text := req.URL.Query().Get("after"); text != "" {
 		after, err := strconv.ParseUint(text, 10, 64)
 		if err != nil {
@@ -37,9 +40,11 @@ func (r *Regions) ServeSignal(w http.ResponseWriter, req *http.Request) {
 		}
 		wait, cancel := context.WithTimeout(r.draining, signalWait)
 		defer cancel()
-		for ; wait.Err() == nil && state.Signal.Sequence == after; state, changed = r.cfg.State.Get() {
+		for ; wait.Err() == nil && state.Signal.Sequence == after && (known == "" || known == report.ReplacedDigest()); state, changed = r.cfg.State.Get() {
 			select {
 			case <-changed:
+			case <-time.After(ReplacedInterval):
+				report.Replaced = replaced()
 			case <-wait.Done():
 			case <-req.Context().Done():
 				return
@@ -49,7 +54,8 @@ func (r *Regions) ServeSignal(w http.ResponseWriter, req *http.Request) {
 	_ = http.NewResponseController(w).SetWriteDeadline(time.Now().Add(signalWait))
 	w.Header().Set("Content-Type", "application/json")
 	w.Header().Set("Cache-Control", "no-store")
-	_ = json.NewEncoder(w).Encode(publicSignal(state.Signal)) // fails only if the client is gone
+	report.Signal = publicSignal(state.Signal)
+	_ = json.NewEncoder(w).Encode(report) // fails only if the client is gone
 }
 
 // publicSignal returns the part of s that affects routing. Clients are not authenticated.

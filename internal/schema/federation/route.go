@@ -24,9 +24,20 @@ func Route(v *view.Service, signal Signal) *view.Service {
 		updated.Failover, updated.Sum = f, [2]uint64{}
 		v = &updated
 	}
-	// The endpoints of a service that is scaled to zero are gateways already.
-	if len(f.Gateways) == 0 || v.ScaledToZero || !leavesRegion(&f) {
+	if !leavesRegion(&f) {
 		return v
+	}
+	return ThroughGateways(v)
+}
+
+// ThroughGateways returns v with all of its traffic assigned to the gateways of its Failover attribute, if it has any.
+func ThroughGateways(v *view.Service) *view.Service {
+	f, region := &v.Failover, v.Version.Region
+	// The endpoints of a service that is scaled to zero are gateways already.
+	if len(f.Gateways) == 0 || v.ScaledToZero || v.Standby != nil {
+		return v
+	} else if f.Enabled() {
+		region = f.Regions[0].Name
 	}
 	if !view.RequireMTLS(f.Gateways) && slices.ContainsFunc(v.Endpoints, func(e view.Endpoint) bool { return e.MTLS }) {
 		return v // the list of gateways has yet to follow a change of the service
@@ -39,7 +50,7 @@ func Route(v *view.Service, signal Signal) *view.Service {
 	}
 	out.Endpoints = slices.Clip(v.Endpoints)
 	for _, address := range f.Gateways {
-		out.Endpoints = append(out.Endpoints, view.Activator(address, view.FailoverRevision, f.Regions[0].Name))
+		out.Endpoints = append(out.Endpoints, view.Activator(address, view.FailoverRevision, region))
 	}
 	slices.SortFunc(out.Endpoints, func(a, b view.Endpoint) int { return cmp.Compare(a.ID, b.ID) })
 	return &out

@@ -1,6 +1,11 @@
 package federation
 
-import "maps"
+import (
+	"strings"
+	"crypto/sha256"
+	"encoding/hex"
+	"maps"
+)
 
 // Signal is the out-of-band statement of which regions are evacuated. It reaches gateways without any
 // control plane. The zero value evacuates nothing.
@@ -18,6 +23,23 @@ type Signal struct {
 func (s Signal) Equal(other Signal) bool {
 	return s.Sequence == other.Sequence && s.Observed == other.Observed && maps.Equal(s.Regions, other.Regions)
 }
+
+// GatewayReport is what a gateway tells the clients whose views are stale.
+type GatewayReport struct {
+	Signal
+	// Replaced has the sorted [Digest] of each instance that the gateway's views list, but whose successor has
+	// another address. Hosts tell gateways of that directly.
+	Replaced []string `json:"replaced,omitempty"`
+}
+
+// Digest stands for an instance's ID, which contains the name of a service that anonymous clients must not learn.
+func Digest(id string) string {
+	sum := sha256.Sum256([]byte(id))
+	return hex.EncodeToString(sum[:8])
+}
+
+// ReplacedDigest changes with r.Replaced.
+func (r GatewayReport) ReplacedDigest() string { return Digest(strings.Join(r.Replaced, ",")) }
 
 // RegionSignal is a Signal's entry for one region.
 type RegionSignal struct {

@@ -186,9 +186,9 @@ func decodeDirectoryEntry(p *pb.DirectoryEntry) view.DirectoryEntry {
 	}
 }
 
-// FailoverProto encodes f. It returns nil if failover is not enabled.
+// FailoverProto encodes f. It returns nil if f has neither regions nor gateways.
 func FailoverProto(f *view.Failover) *pb.ViewFailover {
-	if !f.Enabled() {
+	if !f.Enabled() && len(f.Gateways) == 0 {
 		return nil
 	}
 	return withUnknownFields(f.Unrecognized, &pb.ViewFailover{
@@ -284,7 +284,7 @@ func ResolvedProto(v *view.Service) *pb.ResolveResponse {
 		e.Standby = v.Standby != nil && !v.Endpoints[i].IsActivator()
 		m.Endpoints = append(m.Endpoints, e)
 	}
-	if f := FailoverProto(&v.Failover); f != nil {
+	if f := FailoverProto(&v.Failover); v.Failover.Enabled() {
 		m.FailoverGateways = f.GetGateways()
 		for i, share := range federation.Shares(&v.Failover) {
 			m.RegionShares = append(m.RegionShares, &pb.RegionShare{Region: f.GetRegions()[i], Share: share})

@@ -24,6 +24,27 @@ type regionRouter struct {
 	mu     sync.Mutex
 	signal federation.Signal     // from a gateway; zero while the views are current
 	views  map[string]routedView // only those that list failover gateways
+	// replaced has all that gateways have reported since the views became stale, because a gateway may get new views first.
+	replaced map[string]bool
+}
+
+const maxReplaced = 1 << 16
+
+// routeLocked is like [federation.Route]. It also drops replaced instances, whose successors only gateways know.
+func (r *regionRouter) routeLocked(v *view.Service) *view.Service {
+	if v == nil || len(r.replaced) == 0 || len(v.Failover.Gateways) == 0 {
+		return federation.Route(v, r.signal)
+	}
+	var ids []string
+	for _, e := range v.Endpoints {
+		if r.replaced[federation.Digest(e.ID)] {
+			ids = append(ids, e.ID)
+		}
+	}
+	if v = federation.Route(EntryWithout(v, ids), r.signal); len(ids) > 0 {
+		return federation.ThroughGateways(v)
+	}
+	return v
 }
 
 // routedView caches a result of [federation.Route], because consumers compare views by pointer.
@@ -44,7 +65,7 @@ func (r *regionRouter) route(service string, v *view.Service) *view.Service {
 		notify.Signal(r.wake)
 	}
 	if cached.from != v || cached.to == nil {
-		cached = routedView{v, federation.Route(v, r.signal)}
+		cached = routedView{v, r.routeLocked(v)}
 		r.views[service] = cached
 	}
 	return cached.to
@@ -57,17 +78,26 @@ func (r *regionRouter) peek(service string, v *view.Service) *view.Service {
 	if cached := r.views[service]; cached.from == v && cached.to != nil {
 		return cached.to
 	}
-	return federation.Route(v, r.signal)
+	return r.routeLocked(v)
 }
 
-// setSignal returns the services whose views must be delivered again.
-func (r *regionRouter) setSignal(s federation.Signal) (services []string) {
+// setSignal returns the services whose views must be delivered again. A nil report undoes all others.
+func (r *regionRouter) setSignal(report *federation.GatewayReport) (services []string) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if s.Equal(r.signal) {
+	before := len(r.replaced)
+	if report == nil {
+		report, r.replaced = &federation.GatewayReport{}, nil
+	} else if r.replaced == nil {
+		r.replaced = map[string]bool{}
+	}
+	for _, digest := range report.Replaced[:min(len(report.Replaced), maxReplaced-len(r.replaced))] {
+		r.replaced[digest] = true
+	}
+	if report.Signal.Equal(r.signal) && len(r.replaced) == before {
 		return nil
 	}
-	r.signal = s
+	r.signal = report.Signal
 	for name, v := range r.views {
 		r.views[name] = routedView{from: v.from}
 	}
@@ -78,7 +108,7 @@ func (r *regionRouter) setSignal(s federation.Signal) (services []string) {
 func (r *regionRouter) status() (inUse, hasSignal bool) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	return len(r.views) > 0, len(r.signal.Regions) > 0
+	return len(r.views) > 0, len(r.signal.Regions)+len(r.replaced) > 0
 }
 
 func (r *regionRouter) gateways() (addresses []string) {
@@ -91,7 +121,7 @@ func (r *regionRouter) gateways() (addresses []string) {
 	return slices.Compact(addresses)
 }
 
-func (c *Client) applySignal(s federation.Signal) {
+func (c *Client) applySignal(s *federation.GatewayReport) {
 	for _, service := range c.regions.setSignal(s) {
 		c.deliver(service, viewdiff.Withdraws)
 	}
@@ -117,13 +147,14 @@ func (c *Client) pollWhileStale(ctx context.Context) {
 	var poller sync.WaitGroup
 	poller.Go(func() {
 		c.Panics.RunWithRestart(pollCtx, "polling the region signal", func() {
-			signalPoller{Gateways: c.regions.gateways, OnSignal: c.applySignal, Log: c.cfg.Log}.Run(pollCtx)
+			apply := func(r federation.GatewayReport) { c.applySignal(&r) }
+			signalPoller{Gateways: c.regions.gateways, OnSignal: apply, Log: c.cfg.Log}.Run(pollCtx)
 		})
 	})
 	c.awaitCurrentViews(ctx)
 	cancel()
 	if poller.Wait(); ctx.Err() == nil { // a closed resolver keeps routing as it did
-		c.applySignal(federation.Signal{})
+		c.applySignal(nil)
 	}
 }
 

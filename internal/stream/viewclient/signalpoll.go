@@ -18,7 +18,7 @@ import (
 	"github.com/fairlead-platform/fairlead/view"
 )
 
-// This file follows the region signal through the local gateways, for clients that cannot
+// This file follows the region signal and replaced instances through the local gateways, for clients that cannot
 // reach the control plane.
 
 const (
@@ -36,7 +36,7 @@ const (
 // signalPoller long-polls one gateway at a time. Only Dial is optional.
 type signalPoller struct {
 	Gateways func() []string // the listeners' addresses
-	OnSignal func(federation.Signal)
+	OnSignal func(federation.GatewayReport)
 	Dial     func(ctx context.Context, network, address string) (net.Conn, error)
 	Log      *slog.Logger
 }
@@ -52,7 +52,7 @@ func (p signalPoller) Run(ctx context.Context) {
 	transport := &http.Transport{DialContext: p.Dial, TLSClientConfig: &tls.Config{ServerName: signalHost, InsecureSkipVerify: true}}
 	defer transport.CloseIdleConnections()
 	var (
-		latest   federation.Signal
+		latest   federation.GatewayReport
 		source   string // the gateway that last returned latest
 		failures int
 	)
@@ -62,7 +62,7 @@ func (p signalPoller) Run(ctx context.Context) {
 			gateway := gateways[next%len(gateways)]
 			query, timeout := "", firstTimeout
 			if gateway == source {
-				query, timeout = fmt.Sprint("?after=", latest.Sequence), pollTimeout
+				query, timeout = fmt.Sprint("?after=", latest.Sequence, "&replaced=", latest.ReplacedDigest()), pollTimeout
 			}
 			s, err := get(ctx, transport, strings.Replace("http://"+gateway, "http://"+view.MTLSScheme, "https://", 1)+signalPath+query, timeout)
 			if err == nil && gateway != source && !s.Observed && !latest.Observed && s.Sequence < latest.Sequence {
@@ -84,7 +84,7 @@ func (p signalPoller) Run(ctx context.Context) {
 	}
 }
 
-func get(ctx context.Context, transport http.RoundTripper, url string, timeout time.Duration) (s federation.Signal, _ error) {
+func get(ctx context.Context, transport http.RoundTripper, url string, timeout time.Duration) (s federation.GatewayReport, _ error) {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	req, err := http.NewRequestWithContext(ctx, http.MethodGet, url, nil)

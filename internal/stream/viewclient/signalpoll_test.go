@@ -43,7 +43,7 @@ func TestPoller_SkipsFailedAndOutdatedGateways(t *testing.T) {
 		var got []uint64
 		signalPoller{
 			Gateways: func() []string { return []string{"current:80", "down:80", "hanging:80", "outdated:80"} },
-			OnSignal: func(s federation.Signal) { got = append(got, s.Sequence) },
+			OnSignal: func(s federation.GatewayReport) { got = append(got, s.Sequence) },
 			Dial:     dial, Log: slog.New(slog.DiscardHandler),
 		}.Run(ctx)
 		if len(got) < 5 || !slices.IsSorted(got) || got[len(got)-1] != 7 {
@@ -64,9 +64,36 @@ func TestPoller_UsesTLSIfTheListenerRequiresIt(t *testing.T) {
 	var got federation.Signal
 	signalPoller{
 		Gateways: func() []string { return []string{view.MTLSScheme + server.Listener.Addr().String()} },
-		OnSignal: func(s federation.Signal) { got = s; cancel() }, Log: slog.New(slog.DiscardHandler),
+		OnSignal: func(s federation.GatewayReport) { got = s.Signal; cancel() }, Log: slog.New(slog.DiscardHandler),
 	}.Run(ctx)
 	if got.Sequence != 7 {
 		t.Errorf("signal = %+v", got)
+	}
+}
+
+func TestRegionRouter_UsesGatewaysOnlyForReplacedInstances(t *testing.T) {
+	r := regionRouter{wake: make(chan struct{}, 1), views: map[string]routedView{}}
+	viewOf := func(ids ...string) *view.Service {
+		v := &view.Service{Attributes: view.Attributes{Failover: view.Failover{Gateways: []string{"10.0.0.1:80"}}}}
+		for _, id := range ids {
+			v.Endpoints = append(v.Endpoints, view.Endpoint{ID: id, Weight: view.FullWeight})
+		}
+		return v
+	}
+	web, other := viewOf("web.1", "web.2"), viewOf("other.1")
+	r.route("web", web)
+	if changed := r.setSignal(&federation.GatewayReport{Replaced: []string{federation.Digest("web.1")}}); len(changed) != 1 {
+		t.Errorf("the views to deliver again are %v", changed)
+	}
+	r.setSignal(&federation.GatewayReport{}) // the gateway's views are current again, but not the client's
+	got := r.route("web", web)
+	if _, listed := got.Endpoint("web.1"); listed || got.Standby == nil || got.Standby.InRotation() != 1 || !got.Endpoints[0].IsActivator() {
+		t.Errorf("view = %+v, want the gateway, and the remaining instance as standby", got)
+	}
+	if next := viewOf("web.2", "web.3"); r.route("other", other) != other || r.route("web", next) != next {
+		t.Error("a view without the replaced instance was changed")
+	}
+	if r.setSignal(nil); r.route("web", web) != web {
+		t.Error("the report outlasted the outage")
 	}
 }
