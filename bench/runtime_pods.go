@@ -21,7 +21,11 @@ import (
 const maxWritesPerPod = 3
 
 // apiCounts counts the requests that a runtime sends to the API server, whatever their result.
-type apiCounts struct{ podWrites, revisionWrites, reads atomic.Int64 }
+type apiCounts struct {
+	podWrites, revisionWrites, reads atomic.Int64
+	// These count some of podWrites.
+	creates, secretPatches atomic.Int64
+}
 
 func (c *apiCounts) serve(w http.ResponseWriter, r *http.Request, apiServer http.Handler) {
 	switch {
@@ -30,7 +34,11 @@ func (c *apiCounts) serve(w http.ResponseWriter, r *http.Request, apiServer http
 	case r.URL.Query().Has("dryRun"), strings.Contains(r.URL.Path, "/poddisruptionbudgets"):
 		c.revisionWrites.Add(1)
 	default:
-		c.podWrites.Add(1)
+		if c.podWrites.Add(1); r.Method == http.MethodPost {
+			c.creates.Add(1)
+		} else if strings.Contains(r.URL.Path, "/secrets/") {
+			c.secretPatches.Add(1)
+		}
 	}
 	apiServer.ServeHTTP(w, r)
 }
@@ -73,6 +81,7 @@ func benchRuntimePods(ctx context.Context, b *bench) (*section, error) {
 		}
 		t, idleWrites := newTargetTable(), counts.writes()-podWrites-revisionWrites
 		t.addResult("writes to start a pod", fmt.Sprintf("%.3f", float64(podWrites)/float64(pods)), fmt.Sprint("≤ ", maxWritesPerPod), podWrites <= int64(maxWritesPerPod*pods))
+		t.addRow("creations, and changes of Secrets, for all pods", fmt.Sprintf("%d, %d", counts.creates.Load(), counts.secretPatches.Load()), "", "")
 		t.addRow("further writes per revision: dry runs and its disruption budget", fmt.Sprintf("%.1f", float64(revisionWrites)/float64(services)), "", "")
 		t.addResult(fmt.Sprint("writes in ", idle, " of idling"), fmt.Sprint(idleWrites), "0", idleWrites == 0)
 		t.addRow("reads in that time", fmt.Sprint(counts.reads.Load()-reads), "", "")
