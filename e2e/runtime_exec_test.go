@@ -160,8 +160,15 @@ func TestRuntime_LogsExecAndRun(t *testing.T) {
 	waiting.kill()
 	awaitRemoval()
 
-	t.Log("The user is told if Kubernetes cannot provide a log.")
-	c.node.StopAPIServer()
+	t.Log("A command whose connection is lost does not succeed. The user is told if Kubernetes cannot provide a log.")
+	for _, interrupt := range []func(){c.node.RestartDaemons, c.node.StopAPIServer} {
+		eventually(t, "the kubelet runs commands", func() bool { return c.run("exec", "api", "--", "true").code == 0 })
+		p := c.start("exec", "api", "--", "sh", "-c", "echo running; sleep 700")
+		p.waitFor("running")
+		if interrupt(); p.wait() == nil {
+			t.Error("exec succeeded")
+		}
+	}
 	if out := c.must("logs", "web").stdout; !strings.Contains(out, "cannot get the log of pod") || !strings.Contains(out, "[side] helping") {
 		t.Errorf("without the API server, the log is:\n%s", out)
 	}

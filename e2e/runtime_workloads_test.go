@@ -200,8 +200,11 @@ func TestRuntime_OneNamespaceCannotStopTheOthers(t *testing.T) {
 	if !netns.Enter(t) {
 		return
 	}
-	c := newPodCluster(t, "--namespaces", "team")
+	c := newPodCluster(t, "--namespaces", "team=own")
 	c.deployPods("web")
+	if r := c.run(c.moveArgs("web", "team")...); r.code == 0 || !strings.Contains(r.all(), "failed at step install") {
+		t.Errorf("a namespace that is reserved for another workload was not refused before a start:\n%s", r.all())
+	}
 	c.must("apply", "-f", writeProgram(t, "own.yaml", fmt.Sprintf(`{apiVersion: serving.knative.dev/v1, kind: Service, metadata: {name: own},
   spec: {template: {spec: {containers: [{image: %q}]}}}, fairlead: {runtime: %s, kubernetesNamespace: team}}`, c.image, runtimeName)))
 	pods := func() string { return c.node.Kubectl("get", "pods", "--namespace=team", "-o", "name") }

@@ -1,6 +1,7 @@
 package host
 
 import (
+	"strings"
 	"context"
 	"errors"
 	"fmt"
@@ -191,7 +192,8 @@ func (c *controlClient) execute(ctx context.Context, cmd *pb.HostCommand) error 
 	}
 	switch {
 	case cmd.GetPrepare() != nil:
-		return c.launcher.prepare(ctx, workloadpb.TemplateFromProto(cmd.GetPrepare().GetTemplate()))
+		name := cmd.GetPrepare().GetRevision() // that of a revision or a run is WORKLOAD-SUFFIX
+		return c.launcher.prepare(ctx, name[:max(strings.LastIndexByte(name, '-'), 0)], workloadpb.TemplateFromProto(cmd.GetPrepare().GetTemplate()))
 	case cmd.GetAssign() != nil:
 		return c.supervisor.assign(assignmentFromProto(cmd.GetAssign()))
 	case cmd.GetStop() != nil:

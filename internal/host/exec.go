@@ -44,7 +44,7 @@ func (sv *supervisor) exec(ctx context.Context, cmd *pb.ExecCommand, stream *act
 // runOnce runs a user's command as the main process of a new instance, which it then removes. The instance has no
 // slot, and the leader never learns of it. If the host exits first, its shim or the next host process kills it.
 func (sv *supervisor) runOnce(ctx context.Context, a service.Assignment, cmd *driver.Command) (int, error) {
-	if err := sv.launcher.prepare(ctx, a.Template); err != nil {
+	if err := sv.launcher.prepare(ctx, a.Service, a.Template); err != nil {
 		return 0, err
 	}
 	a.Tasks.Count = 1 // it has the variables of a job's only task

@@ -78,9 +78,14 @@ func (l *launcher) driverFor(t service.Template) driver.Driver {
 }
 
 // prepare checks that the template can run here, and downloads what it needs.
-func (l *launcher) prepare(ctx context.Context, t service.Template) error {
+func (l *launcher) prepare(ctx context.Context, workload string, t service.Template) error {
 	if err := l.checkTemplate(t); err != nil {
 		return err
+	}
+	if l.pods != nil {
+		if err := l.pods.CheckAllowed(workload, t); err != nil {
+			return err
+		}
 	}
 	err := l.download(ctx, t)
 	if statedir.IsDiskFull(err) {

@@ -234,7 +234,7 @@ func (sv *supervisor) disruptLocked(inst *instance, cause string) {
 
 // podVerdictLocked combines the result of the host's probes with that of the kubelet's.
 func (sv *supervisor) podVerdictLocked(inst *instance, status probes.Status) probes.Status {
-	// Two signals must agree, because the runtime's own network, or the API server, may be at fault.
+	// A failed connection alone may be the runtime's own fault, and a node that is not ready may still serve.
 	nodeLost := inst.podStatus.NodeNotReady && !inst.rec.Assignment.Template.Exclusive()
 	switch {
 	case status.Unreachable && inst.wasLive && (status.Restart != "" || nodeLost):

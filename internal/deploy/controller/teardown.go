@@ -90,6 +90,9 @@ func (t *teardownSaga) stopAll(ctx context.Context, r *saga.Run) error {
 		err = t.awaitNone(ctx, r, removalTimeout, func(fleet.Instance) bool { return true })
 	}
 	text := plural(n, "instance") + " stopped"
+	if slices.ContainsFunc(t.op.clusterState().InstancesOf(t.op.service), t.op.snapshot().Lingers) {
+		text = plural(n, "instance") + " taken out of service; Kubernetes removes the pods after their drain time"
+	}
 	if killed := kills.Load(); killed > 0 {
 		text += fmt.Sprintf("; %d had to be killed after the grace period", killed)
 	}

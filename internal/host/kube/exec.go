@@ -17,9 +17,11 @@ import (
 	"unicode/utf8"
 
 	v1 "github.com/google/go-containerregistry/pkg/v1"
+	corev1 "k8s.io/api/core/v1"
+	"k8s.io/apimachinery/pkg/util/httpstream" //lint:ignore SA1019 spdy.Upgrader has its types
 	"k8s.io/client-go/tools/remotecommand"
+	"k8s.io/client-go/transport/spdy"
 	"k8s.io/client-go/util/exec"
-	"k8s.io/streaming/pkg/httpstream"
 
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 	"github.com/fairlead-platform/fairlead/internal/host/container"
@@ -30,7 +32,7 @@ import (
 
 const (
 	labelOneOff = "fairlead.dev/one-off" // disruption budgets do not count such a pod
-	// NoShell is the [driver.Exit.Detail] of an instance that must be started again with [driver.Streams.NoShell].
+	// NoShell is the [driver.Exit.Detail] if the image lacks a shell. The caller then retries with [driver.Streams.NoShell].
 	NoShell = "the image has no " + shell
 	shell   = "/bin/sh"
 
@@ -63,12 +65,17 @@ func (p *Pod) connect(ctx context.Context, verb string, cmd driver.Command, sign
 	for _, arg := range cmd.Args {
 		req.Param("command", arg)
 	}
+	transport, upgrader, err := spdy.RoundTripperFor(p.d.cfg.REST)
+	if err != nil {
+		return 0, err
+	}
+	// SPDY is preferred, because the API server's translation to WebSocket reports a lost kubelet as success.
+	direct, directErr := remotecommand.NewSPDYExecutorForTransports(transport, statusUpgrader{upgrader}, http.MethodPost, req.URL())
 	webSocket, webSocketErr := remotecommand.NewWebSocketExecutor(p.d.cfg.REST, http.MethodGet, req.URL().String())
-	spdy, spdyErr := remotecommand.NewSPDYExecutor(p.d.cfg.REST, http.MethodPost, req.URL())
-	executor, err := remotecommand.NewFallbackExecutor(webSocket, spdy, func(err error) bool {
-		return httpstream.IsUpgradeFailure(err) || httpstream.IsHTTPSProxyError(err)
+	executor, err := remotecommand.NewFallbackExecutor(direct, webSocket, func(err error) bool {
+		return err != nil && strings.HasPrefix(err.Error(), "unable to upgrade connection") // by a proxy that lacks SPDY
 	})
-	if err := cmp.Or(webSocketErr, spdyErr, err); err != nil {
+	if err := cmp.Or(directErr, webSocketErr, err); err != nil {
 		return 0, err
 	}
 	session, disconnect := context.WithCancelCause(context.WithoutCancel(ctx))
@@ -116,6 +123,37 @@ func (p *Pod) connect(ctx context.Context, verb string, cmd driver.Command, sign
 		return 0, errcode.New(errcode.Invalid, "", "cannot find the command %q in the image", cmd.Args[0]).WithReason(process.ReasonCommandNotFound)
 	}
 	return 0, errcode.New(errcode.Unknown, "", "pod %s: %w", p.name, cmp.Or(context.Cause(session), err)).WithReason("PodExecFailed")
+}
+
+// statusUpgrader makes a connection fail if it ends before the command's status. client-go would report exit code 0.
+type statusUpgrader struct{ spdy.Upgrader }
+
+type statusConnection struct{ httpstream.Connection }
+
+type statusStream struct {
+	httpstream.Stream
+	received bool
+}
+
+func (u statusUpgrader) NewConnection(resp *http.Response) (httpstream.Connection, error) {
+	conn, err := u.Upgrader.NewConnection(resp)
+	return statusConnection{conn}, err
+}
+
+func (c statusConnection) CreateStream(header http.Header) (httpstream.Stream, error) {
+	stream, err := c.Connection.CreateStream(header)
+	if err == nil && header.Get(corev1.StreamType) == corev1.StreamTypeError {
+		stream = &statusStream{Stream: stream}
+	}
+	return stream, err
+}
+
+func (s *statusStream) Read(p []byte) (int, error) {
+	n, err := s.Stream.Read(p)
+	if s.received = s.received || n > 0; err != nil && !s.received {
+		err = errors.New("the connection was lost, so the output may be incomplete")
+	}
+	return n, err
 }
 
 // sizeQueue holds the terminal's latest size. It has one sender.

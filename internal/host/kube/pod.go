@@ -29,6 +29,8 @@ import (
 
 const (
 	dialTimeout = time.Second
+	// maxSilentDials is how many connections to a listening pod may go unanswered in a row. One lost packet causes one.
+	maxSilentDials = 2
 	// abandonAfter is how long a deleted pod may outlast its grace period before its node is taken to be lost.
 	abandonAfter = 30 * time.Second
 	// killSeconds is the shortest grace period. Zero would remove the pod while it may still be running.
@@ -45,6 +47,7 @@ type Pod struct {
 	attached            driver.Command // see prepareAttached
 	log                 logs.Mirror
 	discardLog, logDone atomic.Bool
+	toleratedDials      atomic.Int64 // see maxSilentDials
 
 	// Only Wait uses these. secret and spec are nil once they have been created.
 	secret       *corev1.Secret
@@ -434,9 +437,13 @@ func (p *Pod) CheckListening(bool) driver.SocketState {
 	switch {
 	case err == nil:
 		conn.Close()
+		p.toleratedDials.Store(maxSilentDials)
 		return p.checkProxy()
 	case errors.Is(err, syscall.ECONNREFUSED):
+		p.toleratedDials.Store(0)
 		return driver.SocketState{Detail: fmt.Sprintf("not listening on 0.0.0.0:%d; listen on $PORT, or declare the port with --port", addr.Port())}
+	case p.toleratedDials.Add(-1) >= 0:
+		return p.checkProxy()
 	}
 	return driver.SocketState{Unknown: true, Detail: fmt.Sprintf("cannot reach the pod: %v; check its node, and any NetworkPolicy", err)}
 }

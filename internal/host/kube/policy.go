@@ -91,6 +91,11 @@ func (p Policy) check(workload string, t service.Template) error {
 	return nil
 }
 
+// CheckAllowed returns [errcode.Invalid] unless the [Policy] lets a workload use t's settings.
+func (d *Driver) CheckAllowed(workload string, t service.Template) error {
+	return d.cfg.Allow.check(workload, t)
+}
+
 // ReasonNotAllowed is the reason of an error for a setting that is not in the [Policy].
 const ReasonNotAllowed = "SettingNotAllowed"
 

@@ -30,7 +30,7 @@ type Status struct {
 	Warning string
 	// RedirectsToHTTPS is set if an instance that is ready does not serve requests that use plain HTTP.
 	RedirectsToHTTPS bool
-	// Unreachable is set if it is not known whether the instance listens.
+	// Unreachable is set if a connection to the instance was neither accepted nor refused.
 	Unreachable bool
 	// Restart is set if the instance must be replaced.
 	Restart fleet.ExitReason
