@@ -370,7 +370,9 @@ func (r *mixedRegion) dnsClient() testClient {
 		if err != nil {
 			return nil, err
 		}
-		return client.Get(fmt.Sprintf("http://%s:%d", records[0].Target, records[0].Port))
+		req, _ := http.NewRequest(http.MethodGet, fmt.Sprintf("http://%s:%d", records[0].Target, records[0].Port), nil)
+		req.Host = service + ".fairlead.internal" // the target may be a gateway
+		return client.Do(req)
 	})
 }
 

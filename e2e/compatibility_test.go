@@ -122,7 +122,8 @@ func TestRuntime_ClientsFollowReplacedPodsDuringAnOutage(t *testing.T) {
 	}
 	r.control.kill()
 	pods.kubectl("delete", "pod", pods.pods("web")[0].Name) // returns after the drain time
-	for _, l := range loads {
+	for name, l := range loads {
+		t.Log("Waiting for", name)
 		l.waitMore(20)
 	}
 	r.control.start()

@@ -162,7 +162,7 @@ func TestRuntime_LogsExecAndRun(t *testing.T) {
 
 	t.Log("A command whose connection is lost does not succeed. The user is told if Kubernetes cannot provide a log.")
 	for _, interrupt := range []func(){c.node.RestartDaemons, c.node.StopAPIServer} {
-		eventually(t, "the kubelet runs commands", func() bool { return c.run("exec", "api", "--", "true").code == 0 })
+		eventually(t, "the kubelet runs commands", func() bool { return c.run("exec", "api", "--", "sh", "-c", "exit").code == 0 })
 		p := c.start("exec", "api", "--", "sh", "-c", "echo running; sleep 700")
 		p.waitFor("running")
 		if interrupt(); p.wait() == nil {

@@ -57,7 +57,7 @@ func (c *podCluster) grantChartRoles(runtimeArgs []string) string {
 	values := chartRequired + ",runtime.enabled=true,runtime.namespace=" + runtimeNamespace
 	if i := slices.Index(runtimeArgs, "--namespaces"); i >= 0 {
 		values += ",runtime.allow.namespaces={" + runtimeArgs[i+1] + "}"
-		c.node.AddNamespace(runtimeArgs[i+1])
+		c.node.AddNamespace(strings.Split(runtimeArgs[i+1], "=")[0])
 	}
 	out, err := exec.Command("helm", "template", "fairlead", chartDir, "--namespace=default", "--show-only=templates/runtime.yaml", values).CombinedOutput()
 	if err != nil {
