@@ -111,7 +111,7 @@ func TestRuntime_ClientsFollowReplacedPodsDuringAnOutage(t *testing.T) {
 		pods = newPodCluster(t)
 		return joinKubernetes(pods.node.Cluster, pods.cluster)
 	})
-	s := r.deployedSource("", "web", "--runtime", runtimeName, "--image", pods.image, "--", "/bin/testapp")
+	s := r.deployedSource("", "web", "--protocol", "http2", "--runtime", runtimeName, "--image", pods.image, "--", "/bin/testapp")
 	s.resize(1)
 	loads := map[string]*load{}
 	for _, c := range r.allClients([]*testSource{s}) {

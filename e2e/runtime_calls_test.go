@@ -13,6 +13,8 @@ import (
 	"testing"
 	"time"
 
+	corev1 "k8s.io/api/core/v1"
+
 	"github.com/fairlead-platform/fairlead/internal/testutil/imagetest"
 	"github.com/fairlead-platform/fairlead/internal/testutil/kubetest"
 	"github.com/fairlead-platform/fairlead/internal/testutil/netns"
@@ -212,8 +214,8 @@ spec:
 	}
 	for _, service := range []string{"vault", "api"} { // each has one instance, so no call would succeed at its old address
 		calls := []*load{route{address: web, host: service}.startLoad(t), route{address: onHost, host: service}.startLoad(t)}
-		eventually(t, service+" has one pod", func() bool { return len(c.pods(service)) == 1 })
-		c.kubectl("delete", "pod", c.pods(service)[0].Name)
+		pods := slices.DeleteFunc(c.pods(service), func(p corev1.Pod) bool { return p.DeletionTimestamp != nil })
+		c.kubectl("delete", "pod", pods[len(pods)-1].Name) // of the latest revision
 		for _, l := range calls {
 			l.waitMore(10)
 			l.finish()
