@@ -30,18 +30,23 @@ type regionRouter struct {
 
 const maxReplaced = 1 << 16
 
-// routeLocked is like [federation.Route]. It also drops replaced instances, whose successors only gateways know.
+// routeLocked is like [federation.Route]. It also drops replaced instances. Only gateways know their successors, so they
+// get the requests once a revision has lost most of its instances. Doing so sooner would overload them in an outage.
 func (r *regionRouter) routeLocked(v *view.Service) *view.Service {
 	if v == nil || len(r.replaced) == 0 || len(v.Failover.Gateways) == 0 {
 		return federation.Route(v, r.signal)
 	}
 	var ids []string
+	surplus := map[string]int{} // of remaining over replaced instances, by revision
 	for _, e := range v.Endpoints {
 		if r.replaced[federation.Digest(e.ID)] {
 			ids = append(ids, e.ID)
+			surplus[e.Revision]--
+		} else if e.InRotation() {
+			surplus[e.Revision]++
 		}
 	}
-	if v = federation.Route(EntryWithout(v, ids), r.signal); len(ids) > 0 {
+	if v = federation.Route(EntryWithout(v, ids), r.signal); len(ids) > 0 && slices.Min(slices.Collect(maps.Values(surplus))) < 0 {
 		return federation.ThroughGateways(v)
 	}
 	return v

@@ -71,7 +71,7 @@ func TestPoller_UsesTLSIfTheListenerRequiresIt(t *testing.T) {
 	}
 }
 
-func TestRegionRouter_UsesGatewaysOnlyForReplacedInstances(t *testing.T) {
+func TestRegionRouter_UsesGatewaysOnceMostInstancesAreReplaced(t *testing.T) {
 	r := regionRouter{wake: make(chan struct{}, 1), views: map[string]routedView{}}
 	viewOf := func(ids ...string) *view.Service {
 		v := &view.Service{Attributes: view.Attributes{Failover: view.Failover{Gateways: []string{"10.0.0.1:80"}}}}
@@ -80,12 +80,16 @@ func TestRegionRouter_UsesGatewaysOnlyForReplacedInstances(t *testing.T) {
 		}
 		return v
 	}
-	web, other := viewOf("web.1", "web.2"), viewOf("other.1")
+	web, other := viewOf("web.0", "web.1", "web.2"), viewOf("other.1")
 	r.route("web", web)
 	if changed := r.setSignal(&federation.GatewayReport{Replaced: []string{federation.Digest("web.1")}}); len(changed) != 1 {
 		t.Errorf("the views to deliver again are %v", changed)
 	}
-	r.setSignal(&federation.GatewayReport{}) // the gateway's views are current again, but not the client's
+	if got := r.route("web", web); got.Standby != nil || len(got.Endpoints) != 2 {
+		t.Errorf("view = %+v, want only the two remaining instances", got)
+	}
+	// This gateway's views are newer than the client's, and no longer list web.1.
+	r.setSignal(&federation.GatewayReport{Replaced: []string{federation.Digest("web.0")}})
 	got := r.route("web", web)
 	if _, listed := got.Endpoint("web.1"); listed || got.Standby == nil || got.Standby.InRotation() != 1 || !got.Endpoints[0].IsActivator() {
 		t.Errorf("view = %+v, want the gateway, and the remaining instance as standby", got)
