@@ -189,6 +189,14 @@ spec:
 	c.must("identity", "revoke", "service/other")
 	eventually(t, "its calls fail", func() bool { return !strings.HasPrefix(callFrom(other, "api"), "200") })
 
+	late := deployCaller("late")
+	c.deployPods("shop")
+	expect(late, "shop", "200 shop-")
+	c.must("set", "shop", "policy.allowedCallers=service/web,service/onhost", "--force")
+	expect(web, "shop", "200 shop-")
+	expect(onHost, "shop", "200 shop-")
+	eventually(t, "a former caller is denied", func() bool { return strings.HasPrefix(callFrom(late, "shop"), "403") })
+
 	t.Log("Without the control plane, calls go on, and gateways and callers follow replaced pods, even after the runtime's directory is lost.")
 	c.control.kill()
 	c.runtime.kill()
@@ -212,10 +220,17 @@ spec:
 			return code == http.StatusOK && !slices.Contains(strings.Fields(body), old.Labels["fairlead.dev/instance"])
 		})
 	}
-	for _, service := range []string{"vault", "api"} { // each has one instance, so no call would succeed at its old address
+	for _, service := range []string{"vault", "api", "shop"} { // each has one instance, so no call would succeed at its old address
 		calls := []*load{route{address: web, host: service}.startLoad(t), route{address: onHost, host: service}.startLoad(t)}
 		pods := slices.DeleteFunc(c.pods(service), func(p corev1.Pod) bool { return p.DeletionTimestamp != nil })
-		c.kubectl("delete", "pod", pods[len(pods)-1].Name) // of the latest revision
+		last := pods[len(pods)-1].Name // of the latest revision
+		c.kubectl("delete", "pod", last, "--wait=false")
+		eventually(t, "the old pod is gone", func() bool {
+			for range 10 { // although its cached view predates the policy
+				expect(late, "shop", "403")
+			}
+			return t.Failed() || !slices.ContainsFunc(c.pods(service), func(p corev1.Pod) bool { return p.Name == last })
+		})
 		for _, l := range calls {
 			l.waitMore(10)
 			l.finish()

@@ -128,7 +128,8 @@ func (h *Hub) setView(name string, v *view.Service) {
 	if s == nil || v == old {
 		return
 	}
-	s.denial = notDenied
+	status, _, _ := h.cfg.Status(name) // v may be derived from a view that was cached before a denial
+	s.denial = denialOf(status)
 	h.notifyLocked(name, s)
 }
 
