@@ -111,7 +111,7 @@ func (p *Pods) set(pods []corev1.Pod) {
 		since = boot
 	}
 	if t := newPodTable(pods, since); !reflect.DeepEqual(p.table.Swap(t), t) {
-		notify.Signal(p.changed)
+		defer notify.Signal(p.changed)
 		if content, _ := json.Marshal(t); fsutil.RewriteFile(p.path, content) != nil {
 			_ = os.Remove(p.path) // it is out of date
 		}
