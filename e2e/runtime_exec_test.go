@@ -119,8 +119,8 @@ func TestRuntime_LogsExecAndRun(t *testing.T) {
 		{[]string{"run", "api", "--tty"}, "test -t 0 && echo $((6*7)); exit 4\n", 4, "42\r\n", ""},
 		{[]string{"run", "api", "--", "nothing"}, "", 255, "", `cannot find the command "nothing"`},
 		{[]string{"run", "wrapped", "--", "a", "$(PORT)"}, "", 0, "$(HOME) a $(PORT)\n", ""},
-		{[]string{"run", "bare", "--", "sh", "-c", "echo early; read x; echo $x; exit 5"}, "late\n", 5, "early\nlate\n", "the image has no /bin/sh"},
-		{[]string{"run", "bare", "--", "head", "-c", "9", "/dev/zero"}, "", 255, "", "binary data"},
+		{[]string{"run", "bare", "--tty", "--", "sh", "-c", "echo early; read x; exit $x"}, "5\n", 5, "early\r\n", "the image has no /bin/sh"},
+		{[]string{"run", "bare", "--", "head", "-c", "9", "/dev/zero"}, "", 255, "", "add --tty"},
 	} {
 		var stdout, stderr strings.Builder
 		cmd := exec.CommandContext(t.Context(), fairlead, tc.args...)
@@ -128,6 +128,13 @@ func TestRuntime_LogsExecAndRun(t *testing.T) {
 		if err := cmd.Run(); cmd.ProcessState.ExitCode() != tc.code || !strings.Contains(stdout.String(), tc.stdout) || !strings.Contains(stderr.String(), tc.stderr) {
 			t.Errorf("%q: %v, output %q and %q; want %d, %q and %q", tc.args, err, &stdout, &stderr, tc.code, tc.stdout, tc.stderr)
 		}
+	}
+
+	t.Log("A slow reader gets all of the output.")
+	slow := exec.CommandContext(t.Context(), "sh", "-c", fairlead+" run api -- busybox head -c 32000000 /dev/zero | (sleep 12; wc -c)")
+	slow.Env = c.env()
+	if out, err := slow.CombinedOutput(); err != nil || string(out) != "32000000\n" {
+		t.Errorf("%v: %s", err, out)
 	}
 
 	t.Log("A one-off pod is removed however its command ends.")

@@ -216,6 +216,10 @@ func TestRuntime_OneNamespaceCannotStopTheOthers(t *testing.T) {
 	c.deployPods("web", "--env", "LABEL=2")
 	c.replaceRuntime()
 	c.deployPods("web", "--env", "LABEL=3")
+	eventually(t, "the status blames the permission, and no crash", func() bool {
+		out := c.run("status", "own").stdout
+		return strings.Contains(out, "add the permission") && !strings.Contains(out, "crash")
+	})
 
 	c.node.Apply(binding)
 	if err := c.runtime.wait(); err == nil {

@@ -3,6 +3,7 @@
 package driver
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"net/netip"
@@ -184,7 +185,7 @@ func (e Exit) String() string {
 	case e.Disrupted:
 		return "stopped by Kubernetes"
 	case e.Unknown:
-		return "unknown (the shim was killed)"
+		return "unknown (" + cmp.Or(e.Detail, "the shim was killed") + ")"
 	case e.GraceExpired:
 		return "killed after the grace period"
 	case e.Signal != 0:

@@ -381,6 +381,9 @@ func (d *Driver) Prepare(ctx context.Context, t service.Template) error {
 	if err != nil {
 		return err
 	}
+	if err := d.skipped[pod.Namespace]; err != nil {
+		return errcode.New(errcode.Unavailable, "", "%s", describeUnavailable(err)).WithReason(string(fleet.WaitAPIServer))
+	}
 	for _, volume := range t.VolumeNames() {
 		if _, err := d.claimFor(ctx, "", pod.Namespace, volume, false); err != nil {
 			return err
@@ -419,7 +422,9 @@ func (d *Driver) Start(ctx context.Context, spec driver.Spec) (driver.Instance, 
 		identity: identityIn(secret),
 	}
 	if p.setRef(spec.Ref); spec.Streams != nil {
-		p.prepareAttached(ctx, spec)
+		if err := p.prepareAttached(ctx, spec); err != nil {
+			return nil, err
+		}
 	}
 	return d.add(p), nil
 }

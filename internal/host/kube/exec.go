@@ -9,19 +9,21 @@ import (
 	"fmt"
 	"io"
 	"net/http"
+	"net/url"
 	"slices"
 	"strconv"
 	"strings"
 	"syscall"
 	"time"
-	"unicode/utf8"
 
 	v1 "github.com/google/go-containerregistry/pkg/v1"
 	corev1 "k8s.io/api/core/v1"
-	"k8s.io/apimachinery/pkg/util/httpstream" //lint:ignore SA1019 spdy.Upgrader has its types
+	"k8s.io/client-go/rest"
 	"k8s.io/client-go/tools/remotecommand"
 	"k8s.io/client-go/transport/spdy"
 	"k8s.io/client-go/util/exec"
+	"k8s.io/streaming/pkg/httpstream"
+	spdystream "k8s.io/streaming/pkg/httpstream/spdy"
 
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 	"github.com/fairlead-platform/fairlead/internal/host/container"
@@ -65,12 +67,7 @@ func (p *Pod) connect(ctx context.Context, verb string, cmd driver.Command, sign
 	for _, arg := range cmd.Args {
 		req.Param("command", arg)
 	}
-	transport, upgrader, err := spdy.RoundTripperFor(p.d.cfg.REST)
-	if err != nil {
-		return 0, err
-	}
-	// SPDY is preferred, because the API server's translation to WebSocket reports a lost kubelet as success.
-	direct, directErr := remotecommand.NewSPDYExecutorForTransports(transport, statusUpgrader{upgrader}, http.MethodPost, req.URL())
+	direct, directErr := newSPDYExecutor(p.d.cfg.REST, req.URL())
 	webSocket, webSocketErr := remotecommand.NewWebSocketExecutor(p.d.cfg.REST, http.MethodGet, req.URL().String())
 	executor, err := remotecommand.NewFallbackExecutor(direct, webSocket, func(err error) bool {
 		return err != nil && strings.HasPrefix(err.Error(), "unable to upgrade connection") // by a proxy that lacks SPDY
@@ -125,8 +122,23 @@ func (p *Pod) connect(ctx context.Context, verb string, cmd driver.Command, sign
 	return 0, errcode.New(errcode.Unknown, "", "pod %s: %w", p.name, cmp.Or(context.Cause(session), err)).WithReason("PodExecFailed")
 }
 
+// newSPDYExecutor is preferred to WebSocket, for which the API server reports a lost kubelet as success. It sends no
+// pings: one that reaches a server that has finished resets the connection, which discards the unread output.
+func newSPDYExecutor(cfg *rest.Config, address *url.URL) (remotecommand.Executor, error) {
+	tlsConfig, tlsErr := rest.TLSConfigFor(cfg)
+	upgrader, err := spdystream.NewRoundTripperWithConfig(spdystream.RoundTripperConfig{TLS: tlsConfig, Proxier: cfg.Proxy})
+	if err := cmp.Or(tlsErr, err); err != nil {
+		return nil, err
+	}
+	transport, err := rest.HTTPWrappersForConfig(cfg, upgrader)
+	if err != nil {
+		return nil, err
+	}
+	return remotecommand.NewSPDYExecutorForTransports(transport, spdy.NewUpgraderForStreaming(statusUpgrader{upgrader}), http.MethodPost, address)
+}
+
 // statusUpgrader makes a connection fail if it ends before the command's status. client-go would report exit code 0.
-type statusUpgrader struct{ spdy.Upgrader }
+type statusUpgrader struct{ httpstream.UpgradeRoundTripper }
 
 type statusConnection struct{ httpstream.Connection }
 
@@ -136,7 +148,7 @@ type statusStream struct {
 }
 
 func (u statusUpgrader) NewConnection(resp *http.Response) (httpstream.Connection, error) {
-	conn, err := u.Upgrader.NewConnection(resp)
+	conn, err := u.UpgradeRoundTripper.NewConnection(resp)
 	return statusConnection{conn}, err
 }
 
@@ -171,8 +183,9 @@ func (q sizeQueue) replace(size *remotecommand.TerminalSize) {
 
 // prepareAttached adapts a new pod to [driver.Spec.Streams]. Kubernetes can attach only to a container that is already
 // running, which would lose early output. So the main process is an idle shell, and the command runs through exec.
-// Failing that, the command is the main process, and its output comes from the log.
-func (p *Pod) prepareAttached(ctx context.Context, spec driver.Spec) {
+// Failing that, the command is the main process, and its output comes from the log. That can lose or alter it, so
+// it is only for a terminal.
+func (p *Pod) prepareAttached(ctx context.Context, spec driver.Spec) error {
 	t, main := spec.Template, &p.spec.Spec.Containers[0]
 	p.spec.Labels[labelOneOff] = "true"
 	p.attached.Streams, main.Stdin = spec.Streams, true
@@ -187,13 +200,18 @@ func (p *Pod) prepareAttached(ctx context.Context, spec driver.Spec) {
 		}
 		_, config, err = p.d.cfg.Registry.Inspect(ctx, t.Container.PinnedImage(), creds)
 	}
-	if err != nil {
-		main.StdinOnce, main.TTY = true, spec.Streams.Terminal != nil
-		spec.Streams.Notify(fmt.Sprintf("%v; the output comes from the pod's log, as lines of text that include standard error", err))
-		return
+	switch {
+	case err == nil:
+		p.attached.Args = container.Command(t, config, spec.Env)
+		main.Command, main.Args = []string{shell, "-c", "trap exit TERM; read -r _"}, nil
+	case spec.Streams.Terminal == nil:
+		return errcode.New(errcode.Invalid, "", "%v, so the output would come from the pod's log, which can lose or alter it; "+
+			"fix that, or add --tty if the output is only for people to read", err)
+	default:
+		main.StdinOnce, main.TTY = true, true
+		spec.Streams.Notify(fmt.Sprintf("%v; the output comes from the pod's log, line by line, and may be incomplete", err))
 	}
-	p.attached.Args = container.Command(t, config, spec.Env)
-	main.Command, main.Args = []string{shell, "-c", "trap exit TERM; read -r _"}, nil
+	return nil
 }
 
 // waitAttached is Wait for a pod that has been through prepareAttached.
@@ -253,15 +271,11 @@ func (p *Pod) runAttached(ctx context.Context) (int, error) {
 		return 0, err
 	}
 	defer body.Close()
-	for r, continued := bufio.NewReader(body), false; err == nil || errors.Is(err, bufio.ErrBufferFull); {
+	for r := bufio.NewReader(body); err == nil || errors.Is(err, bufio.ErrBufferFull); {
 		var line []byte
-		if line, err = r.ReadSlice('\n'); s.Terminal != nil { // the log has dropped the carriage returns
-			line = bytes.ReplaceAll(line, []byte("\n"), []byte("\r\n"))
-		} else if bytes.IndexByte(line, 0) >= 0 || err == nil && !continued && !utf8.Valid(line) {
-			return 0, errors.New("the output is binary data, which the pod's log would corrupt; fix the cause in the warning above")
-		}
-		continued = err != nil
-		_, _ = s.Out.Write(line) // the host kills the instance if the user has gone
+		line, err = r.ReadSlice('\n')
+		line = bytes.ReplaceAll(line, []byte("\n"), []byte("\r\n")) // the log has dropped the carriage returns
+		_, _ = s.Out.Write(line)                                    // the host kills the instance if the user has gone
 	}
 	if errors.Is(err, io.EOF) {
 		return 0, nil

@@ -318,6 +318,9 @@ func (p *Pod) reconcile(ctx context.Context) error {
 
 // create creates the Secret and the pod. Their names are unique to the instance, so an object that exists is its own.
 func (p *Pod) create(ctx context.Context) error {
+	if err := p.d.skipped[p.namespace]; err != nil { // the slot may have a pod that Load could not see
+		return err
+	}
 	if err := p.addClaims(ctx); err != nil {
 		return err
 	}

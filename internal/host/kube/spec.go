@@ -78,9 +78,6 @@ func (d *Driver) objects(ctx context.Context, spec driver.Spec) (*corev1.Secret,
 	if err := d.cfg.Allow.check(spec.Workload, t); err != nil {
 		return nil, nil, err
 	}
-	if err := d.skipped[d.cfg.Allow.namespaceOf(t)]; err != nil {
-		return nil, nil, errcode.New(errcode.Unavailable, "", "%s", describeUnavailable(err)).WithReason(string(fleet.WaitAPIServer))
-	}
 	meta := metav1.ObjectMeta{
 		Namespace: d.cfg.Allow.namespaceOf(t), Name: objectName(spec.Revision, spec.ID),
 		Labels: labels.Merge(d.owner(), labels.Set{
