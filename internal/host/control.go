@@ -1,13 +1,13 @@
 package host
 
 import (
-	"strings"
 	"context"
 	"errors"
 	"fmt"
 	"io"
 	"log/slog"
 	"os"
+	"strings"
 	"sync/atomic"
 	"time"
 

@@ -1,10 +1,10 @@
 package federation
 
 import (
-	"strings"
 	"crypto/sha256"
 	"encoding/hex"
 	"maps"
+	"strings"
 )
 
 // Signal is the out-of-band statement of which regions are evacuated. It reaches gateways without any
