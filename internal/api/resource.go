@@ -39,7 +39,7 @@ func (a *resourceAPI) open(ctx context.Context, kindName, name string, permissio
 		return nil, nil, err
 	}
 	switch user, p := a.authorizer.permissions(ctx), rbac.Permission(permission(k.KindRule)); {
-	case p == rbac.ReadCluster && name != "" && k == apikind.For(&pb.DefaultRuntimeSpec{}): // it applies to every user's new workloads
+	case k.GetReadInAnyScope() && string(p) == k.GetRead():
 		err = user.checkRole(p)
 	case !k.GetScoped():
 		err = user.check(ctx, p, "")
@@ -87,7 +87,7 @@ func (a *resourceAPI) list(ctx context.Context, kindName, after string, limit in
 	names, err := resources.Names(ctx)
 	out, user := &pb.ListResourcesResponse{}, a.authorizer.permissions(ctx)
 	for _, name := range names {
-		if visible, err := user.allows(ctx, rbac.Permission(k.GetRead()), name); name <= after || !visible || err != nil {
+		if visible, err := user.allows(ctx, rbac.Permission(k.GetRead()), name); name <= after || !visible && !k.GetReadInAnyScope() || err != nil {
 			continue
 		}
 		if len(out.Resources) == limit {

@@ -217,7 +217,9 @@ type BackupSummary struct {
 	BucketOmitted    bool     `protobuf:"varint,13,opt,name=bucket_omitted,json=bucketOmitted,proto3" json:"bucket_omitted,omitempty"`
 	SizeBytes        int64    `protobuf:"varint,14,opt,name=size_bytes,json=sizeBytes,proto3" json:"size_bytes,omitempty"` // Of the file.
 	// What a restore suspends, because it may have happened since the backup. Set only by a restore.
-	Suspended     []*SuspendedWork `protobuf:"bytes,15,rep,name=suspended,proto3" json:"suspended,omitempty"`
+	Suspended []*SuspendedWork `protobuf:"bytes,15,rep,name=suspended,proto3" json:"suspended,omitempty"`
+	// What a restore trusts without knowing whether that has ended since the backup. Set only by a restore.
+	Trusted       []*RestoredTrust `protobuf:"bytes,16,rep,name=trusted,proto3" json:"trusted,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -357,6 +359,86 @@ func (x *BackupSummary) GetSuspended() []*SuspendedWork {
 	return nil
 }
 
+func (x *BackupSummary) GetTrusted() []*RestoredTrust {
+	if x != nil {
+		return x.Trusted
+	}
+	return nil
+}
+
+// RestoredTrust is a credential that is valid in a backup.
+type RestoredTrust struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// One of token, peer and root.
+	Kind string `protobuf:"bytes,1,opt,name=kind,proto3" json:"kind,omitempty"`
+	// The token's ID, the peer's region or the root's fingerprint.
+	Name string `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
+	// The token's user.
+	User string `protobuf:"bytes,3,opt,name=user,proto3" json:"user,omitempty"`
+	// Set if the audit log shows that the root was retired.
+	Retired       bool `protobuf:"varint,4,opt,name=retired,proto3" json:"retired,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RestoredTrust) Reset() {
+	*x = RestoredTrust{}
+	mi := &file_fairlead_v1_backup_proto_msgTypes[5]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RestoredTrust) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RestoredTrust) ProtoMessage() {}
+
+func (x *RestoredTrust) ProtoReflect() protoreflect.Message {
+	mi := &file_fairlead_v1_backup_proto_msgTypes[5]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RestoredTrust.ProtoReflect.Descriptor instead.
+func (*RestoredTrust) Descriptor() ([]byte, []int) {
+	return file_fairlead_v1_backup_proto_rawDescGZIP(), []int{5}
+}
+
+func (x *RestoredTrust) GetKind() string {
+	if x != nil {
+		return x.Kind
+	}
+	return ""
+}
+
+func (x *RestoredTrust) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *RestoredTrust) GetUser() string {
+	if x != nil {
+		return x.User
+	}
+	return ""
+}
+
+func (x *RestoredTrust) GetRetired() bool {
+	if x != nil {
+		return x.Retired
+	}
+	return false
+}
+
 // SuspendedWork is work in a backup that would repeat an external effect.
 type SuspendedWork struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -372,7 +454,7 @@ type SuspendedWork struct {
 
 func (x *SuspendedWork) Reset() {
 	*x = SuspendedWork{}
-	mi := &file_fairlead_v1_backup_proto_msgTypes[5]
+	mi := &file_fairlead_v1_backup_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -384,7 +466,7 @@ func (x *SuspendedWork) String() string {
 func (*SuspendedWork) ProtoMessage() {}
 
 func (x *SuspendedWork) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_backup_proto_msgTypes[5]
+	mi := &file_fairlead_v1_backup_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -397,7 +479,7 @@ func (x *SuspendedWork) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SuspendedWork.ProtoReflect.Descriptor instead.
 func (*SuspendedWork) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_backup_proto_rawDescGZIP(), []int{5}
+	return file_fairlead_v1_backup_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *SuspendedWork) GetKind() string {
@@ -434,7 +516,7 @@ const file_fairlead_v1_backup_proto_rawDesc = "" +
 	"\x04data\x18\x01 \x01(\fB\x03\x80\x01\x01R\x04data\"&\n" +
 	"\x14ConfirmBackupRequest\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\"\x17\n" +
-	"\x15ConfirmBackupResponse\"\xe2\x04\n" +
+	"\x15ConfirmBackupResponse\"\x98\x05\n" +
 	"\rBackupSummary\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x16\n" +
 	"\x06region\x18\x02 \x01(\tR\x06region\x12.\n" +
@@ -454,10 +536,16 @@ const file_fairlead_v1_backup_proto_rawDesc = "" +
 	"\x0ebucket_omitted\x18\r \x01(\bR\rbucketOmitted\x12\x1d\n" +
 	"\n" +
 	"size_bytes\x18\x0e \x01(\x03R\tsizeBytes\x128\n" +
-	"\tsuspended\x18\x0f \x03(\v2\x1a.fairlead.v1.SuspendedWorkR\tsuspended\x1a<\n" +
+	"\tsuspended\x18\x0f \x03(\v2\x1a.fairlead.v1.SuspendedWorkR\tsuspended\x124\n" +
+	"\atrusted\x18\x10 \x03(\v2\x1a.fairlead.v1.RestoredTrustR\atrusted\x1a<\n" +
 	"\x0eDocumentsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\x03R\x05value:\x028\x01\"M\n" +
+	"\x05value\x18\x02 \x01(\x03R\x05value:\x028\x01\"e\n" +
+	"\rRestoredTrust\x12\x12\n" +
+	"\x04kind\x18\x01 \x01(\tR\x04kind\x12\x12\n" +
+	"\x04name\x18\x02 \x01(\tR\x04name\x12\x12\n" +
+	"\x04user\x18\x03 \x01(\tR\x04user\x12\x18\n" +
+	"\aretired\x18\x04 \x01(\bR\aretired\"M\n" +
 	"\rSuspendedWork\x12\x12\n" +
 	"\x04kind\x18\x01 \x01(\tR\x04kind\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x14\n" +
@@ -480,30 +568,32 @@ func file_fairlead_v1_backup_proto_rawDescGZIP() []byte {
 	return file_fairlead_v1_backup_proto_rawDescData
 }
 
-var file_fairlead_v1_backup_proto_msgTypes = make([]protoimpl.MessageInfo, 7)
+var file_fairlead_v1_backup_proto_msgTypes = make([]protoimpl.MessageInfo, 8)
 var file_fairlead_v1_backup_proto_goTypes = []any{
 	(*CreateBackupRequest)(nil),   // 0: fairlead.v1.CreateBackupRequest
 	(*CreateBackupResponse)(nil),  // 1: fairlead.v1.CreateBackupResponse
 	(*ConfirmBackupRequest)(nil),  // 2: fairlead.v1.ConfirmBackupRequest
 	(*ConfirmBackupResponse)(nil), // 3: fairlead.v1.ConfirmBackupResponse
 	(*BackupSummary)(nil),         // 4: fairlead.v1.BackupSummary
-	(*SuspendedWork)(nil),         // 5: fairlead.v1.SuspendedWork
-	nil,                           // 6: fairlead.v1.BackupSummary.DocumentsEntry
-	(*timestamppb.Timestamp)(nil), // 7: google.protobuf.Timestamp
+	(*RestoredTrust)(nil),         // 5: fairlead.v1.RestoredTrust
+	(*SuspendedWork)(nil),         // 6: fairlead.v1.SuspendedWork
+	nil,                           // 7: fairlead.v1.BackupSummary.DocumentsEntry
+	(*timestamppb.Timestamp)(nil), // 8: google.protobuf.Timestamp
 }
 var file_fairlead_v1_backup_proto_depIdxs = []int32{
-	7, // 0: fairlead.v1.BackupSummary.time:type_name -> google.protobuf.Timestamp
-	6, // 1: fairlead.v1.BackupSummary.documents:type_name -> fairlead.v1.BackupSummary.DocumentsEntry
-	5, // 2: fairlead.v1.BackupSummary.suspended:type_name -> fairlead.v1.SuspendedWork
-	0, // 3: fairlead.v1.BackupAPIService.CreateBackup:input_type -> fairlead.v1.CreateBackupRequest
-	2, // 4: fairlead.v1.BackupAPIService.ConfirmBackup:input_type -> fairlead.v1.ConfirmBackupRequest
-	1, // 5: fairlead.v1.BackupAPIService.CreateBackup:output_type -> fairlead.v1.CreateBackupResponse
-	3, // 6: fairlead.v1.BackupAPIService.ConfirmBackup:output_type -> fairlead.v1.ConfirmBackupResponse
-	5, // [5:7] is the sub-list for method output_type
-	3, // [3:5] is the sub-list for method input_type
-	3, // [3:3] is the sub-list for extension type_name
-	3, // [3:3] is the sub-list for extension extendee
-	0, // [0:3] is the sub-list for field type_name
+	8, // 0: fairlead.v1.BackupSummary.time:type_name -> google.protobuf.Timestamp
+	7, // 1: fairlead.v1.BackupSummary.documents:type_name -> fairlead.v1.BackupSummary.DocumentsEntry
+	6, // 2: fairlead.v1.BackupSummary.suspended:type_name -> fairlead.v1.SuspendedWork
+	5, // 3: fairlead.v1.BackupSummary.trusted:type_name -> fairlead.v1.RestoredTrust
+	0, // 4: fairlead.v1.BackupAPIService.CreateBackup:input_type -> fairlead.v1.CreateBackupRequest
+	2, // 5: fairlead.v1.BackupAPIService.ConfirmBackup:input_type -> fairlead.v1.ConfirmBackupRequest
+	1, // 6: fairlead.v1.BackupAPIService.CreateBackup:output_type -> fairlead.v1.CreateBackupResponse
+	3, // 7: fairlead.v1.BackupAPIService.ConfirmBackup:output_type -> fairlead.v1.ConfirmBackupResponse
+	6, // [6:8] is the sub-list for method output_type
+	4, // [4:6] is the sub-list for method input_type
+	4, // [4:4] is the sub-list for extension type_name
+	4, // [4:4] is the sub-list for extension extendee
+	0, // [0:4] is the sub-list for field type_name
 }
 
 func init() { file_fairlead_v1_backup_proto_init() }
@@ -518,7 +608,7 @@ func file_fairlead_v1_backup_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_fairlead_v1_backup_proto_rawDesc), len(file_fairlead_v1_backup_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   7,
+			NumMessages:   8,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -149,9 +149,11 @@ type KindRule struct {
 	Singleton bool `protobuf:"varint,6,opt,name=singleton,proto3" json:"singleton,omitempty"`
 	// The columns of a table, as HEADING=spec.PATH or HEADING=status.PATH. A # before the path counts
 	// the elements of a list.
-	Columns       []string `protobuf:"bytes,7,rep,name=columns,proto3" json:"columns,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Columns []string `protobuf:"bytes,7,rep,name=columns,proto3" json:"columns,omitempty"`
+	// Any grant with the read permission, whatever its scope, may get and list the resources.
+	ReadInAnyScope bool `protobuf:"varint,8,opt,name=read_in_any_scope,json=readInAnyScope,proto3" json:"read_in_any_scope,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *KindRule) Reset() {
@@ -231,6 +233,13 @@ func (x *KindRule) GetColumns() []string {
 		return x.Columns
 	}
 	return nil
+}
+
+func (x *KindRule) GetReadInAnyScope() bool {
+	if x != nil {
+		return x.ReadInAnyScope
+	}
+	return false
 }
 
 // MethodRule says who may call an RPC, which calls are audited and which replica serves them.
@@ -383,7 +392,7 @@ var File_fairlead_v1_options_proto protoreflect.FileDescriptor
 
 const file_fairlead_v1_options_proto_rawDesc = "" +
 	"\n" +
-	"\x19fairlead/v1/options.proto\x12\vfairlead.v1\x1a google/protobuf/descriptor.proto\"\xb2\x01\n" +
+	"\x19fairlead/v1/options.proto\x12\vfairlead.v1\x1a google/protobuf/descriptor.proto\"\xdd\x01\n" +
 	"\bKindRule\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x18\n" +
 	"\aaliases\x18\x02 \x03(\tR\aaliases\x12\x12\n" +
@@ -391,7 +400,8 @@ const file_fairlead_v1_options_proto_rawDesc = "" +
 	"\x05write\x18\x04 \x01(\tR\x05write\x12\x16\n" +
 	"\x06scoped\x18\x05 \x01(\bR\x06scoped\x12\x1c\n" +
 	"\tsingleton\x18\x06 \x01(\bR\tsingleton\x12\x18\n" +
-	"\acolumns\x18\a \x03(\tR\acolumns\"\x9a\x03\n" +
+	"\acolumns\x18\a \x03(\tR\acolumns\x12)\n" +
+	"\x11read_in_any_scope\x18\b \x01(\bR\x0ereadInAnyScope\"\x9a\x03\n" +
 	"\n" +
 	"MethodRule\x12\x1e\n" +
 	"\n" +

@@ -2321,7 +2321,7 @@ var File_fairlead_v1_resource_proto protoreflect.FileDescriptor
 
 const file_fairlead_v1_resource_proto_rawDesc = "" +
 	"\n" +
-	"\x1afairlead/v1/resource.proto\x12\vfairlead.v1\x1a\x17fairlead/v1/alert.proto\x1a\x18fairlead/v1/attest.proto\x1a\x19fairlead/v1/callers.proto\x1a\x1bfairlead/v1/discovery.proto\x1a\x15fairlead/v1/job.proto\x1a\x1afairlead/v1/operator.proto\x1a\x19fairlead/v1/options.proto\x1a\x19fairlead/v1/peering.proto\x1a\x17fairlead/v1/queue.proto\x1a\x19fairlead/v1/rebuild.proto\x1a\x19fairlead/v1/rollout.proto\x1a\x17fairlead/v1/route.proto\x1a\x18fairlead/v1/secret.proto\x1a\x18fairlead/v1/signal.proto\x1a\x16fairlead/v1/sink.proto\x1a\x18fairlead/v1/source.proto\x1a\x1afairlead/v1/template.proto\x1a\x16fairlead/v1/user.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xa0\x1f\n" +
+	"\x1afairlead/v1/resource.proto\x12\vfairlead.v1\x1a\x17fairlead/v1/alert.proto\x1a\x18fairlead/v1/attest.proto\x1a\x19fairlead/v1/callers.proto\x1a\x1bfairlead/v1/discovery.proto\x1a\x15fairlead/v1/job.proto\x1a\x1afairlead/v1/operator.proto\x1a\x19fairlead/v1/options.proto\x1a\x19fairlead/v1/peering.proto\x1a\x17fairlead/v1/queue.proto\x1a\x19fairlead/v1/rebuild.proto\x1a\x19fairlead/v1/rollout.proto\x1a\x17fairlead/v1/route.proto\x1a\x18fairlead/v1/secret.proto\x1a\x18fairlead/v1/signal.proto\x1a\x16fairlead/v1/sink.proto\x1a\x18fairlead/v1/source.proto\x1a\x1afairlead/v1/template.proto\x1a\x16fairlead/v1/user.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xa2\x1f\n" +
 	"\bResource\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1d\n" +
 	"\aversion\x18\x02 \x01(\x04H\x02R\aversion\x88\x01\x01\x12\x1d\n" +
@@ -2366,9 +2366,9 @@ const file_fairlead_v1_resource_proto_rawDesc = "" +
 	"\x0edrill_schedule\x18\x1f \x01(\v2\x1e.fairlead.v1.DrillScheduleSpecB\\\xf2\xe0\x18X\n" +
 	"\rDrillSchedule\x1a\fcluster.read\"\x11cluster.configure0\x01:\x16INTERVAL=spec.interval:\fOFF=spec.offH\x00R\rdrillSchedule\x12\xcb\x01\n" +
 	"\x0edefault_access\x18  \x01(\v2\x1e.fairlead.v1.DefaultAccessSpecB\x81\x01\xf2\xe0\x18}\n" +
-	"\rDefaultAccess\x1a\fcluster.read\"\x11cluster.configure0\x01:\x0eMODE=spec.mode:\x0eMTLS=spec.mtls:)AFFECTED-SERVICES=status.services.serviceH\x00R\rdefaultAccess\x12\x99\x01\n" +
-	"\x0fdefault_runtime\x18( \x01(\v2\x1f.fairlead.v1.DefaultRuntimeSpecBM\xf2\xe0\x18I\n" +
-	"\x0eDefaultRuntime\x1a\fcluster.read\"\x11cluster.configure0\x01:\x14RUNTIME=spec.runtimeH\x00R\x0edefaultRuntime\x12@\n" +
+	"\rDefaultAccess\x1a\fcluster.read\"\x11cluster.configure0\x01:\x0eMODE=spec.mode:\x0eMTLS=spec.mtls:)AFFECTED-SERVICES=status.services.serviceH\x00R\rdefaultAccess\x12\x9b\x01\n" +
+	"\x0fdefault_runtime\x18( \x01(\v2\x1f.fairlead.v1.DefaultRuntimeSpecBO\xf2\xe0\x18K\n" +
+	"\x0eDefaultRuntime\x1a\fcluster.read\"\x11cluster.configure0\x01:\x14RUNTIME=spec.runtime@\x01H\x00R\x0edefaultRuntime\x12@\n" +
 	"\rsource_status\x18x \x01(\v2\x19.fairlead.v1.SourceStatusH\x01R\fsourceStatus\x12:\n" +
 	"\vuser_status\x18y \x01(\v2\x17.fairlead.v1.UserStatusH\x01R\n" +
 	"userStatus\x12S\n" +

@@ -26,6 +26,10 @@ type Host struct {
 	// Reconciled identifies the latest restore from a backup after which the store has accounted for
 	// all of the host's use of volumes.
 	Reconciled string `json:"reconciled,omitempty"`
+	// Surveyed identifies the latest restore after which the host has reported. LostWorkloads lists, separated by
+	// spaces, the workloads of which it then ran a revision that the restore had lost, until that should have stopped.
+	Surveyed      string `json:"surveyed,omitempty"`
+	LostWorkloads string `json:"lostWorkloads,omitempty"`
 	// DeclaredVolumes lists, separated by spaces, the local volumes whose data may be on the host. A retired
 	// host keeps it only if it has not reported since a restore, which may have lost the record of their use.
 	DeclaredVolumes string `json:"declaredVolumes,omitempty"`

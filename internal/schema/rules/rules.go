@@ -43,6 +43,9 @@ type Set struct {
 	// Services lists the services whose callers apply the set to their first port. Calls to a tag do not.
 	Services []string `json:"services,omitempty"`
 	Rules    []Rule   `json:"rules"`
+	// Lost is set only in the store, in a set without rules that stands for a route that a restore has lost. It has
+	// the result of [DenyProtected] for that route.
+	Lost string `json:"lost,omitempty"`
 }
 
 // Listener is a kind of gateway listener.
