@@ -128,7 +128,9 @@ type WorkloadRollback struct {
 	// The revision to which a service or pool returns.
 	Revision string `protobuf:"bytes,4,opt,name=revision,proto3" json:"revision,omitempty"`
 	// A reason code, if the workload is left as it is.
-	KeptReason    string `protobuf:"bytes,5,opt,name=kept_reason,json=keptReason,proto3" json:"kept_reason,omitempty"`
+	KeptReason string `protobuf:"bytes,5,opt,name=kept_reason,json=keptReason,proto3" json:"kept_reason,omitempty"`
+	// As in RollbackServiceResponse.
+	Warnings      []*Condition `protobuf:"bytes,6,rep,name=warnings,proto3" json:"warnings,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -198,16 +200,23 @@ func (x *WorkloadRollback) GetKeptReason() string {
 	return ""
 }
 
+func (x *WorkloadRollback) GetWarnings() []*Condition {
+	if x != nil {
+		return x.Warnings
+	}
+	return nil
+}
+
 var File_fairlead_v1_application_proto protoreflect.FileDescriptor
 
 const file_fairlead_v1_application_proto_rawDesc = "" +
 	"\n" +
-	"\x1dfairlead/v1/application.proto\x12\vfairlead.v1\x1a\x19fairlead/v1/options.proto\"W\n" +
+	"\x1dfairlead/v1/application.proto\x12\vfairlead.v1\x1a\x1afairlead/v1/operator.proto\x1a\x19fairlead/v1/options.proto\"W\n" +
 	"\x1aRollbackApplicationRequest\x12 \n" +
 	"\vapplication\x18\x01 \x01(\tR\vapplication\x12\x17\n" +
 	"\adry_run\x18\x02 \x01(\bR\x06dryRun\"Z\n" +
 	"\x1bRollbackApplicationResponse\x12;\n" +
-	"\tworkloads\x18\x01 \x03(\v2\x1d.fairlead.v1.WorkloadRollbackR\tworkloads\"\x97\x01\n" +
+	"\tworkloads\x18\x01 \x03(\v2\x1d.fairlead.v1.WorkloadRollbackR\tworkloads\"\xcb\x01\n" +
 	"\x10WorkloadRollback\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x12\n" +
 	"\x04kind\x18\x02 \x01(\tR\x04kind\x12\x1e\n" +
@@ -216,7 +225,8 @@ const file_fairlead_v1_application_proto_rawDesc = "" +
 	"generation\x12\x1a\n" +
 	"\brevision\x18\x04 \x01(\tR\brevision\x12\x1f\n" +
 	"\vkept_reason\x18\x05 \x01(\tR\n" +
-	"keptReason2\x9b\x01\n" +
+	"keptReason\x122\n" +
+	"\bwarnings\x18\x06 \x03(\v2\x16.fairlead.v1.ConditionR\bwarnings2\x9b\x01\n" +
 	"\x15ApplicationAPIService\x12\x81\x01\n" +
 	"\x13RollbackApplication\x12'.fairlead.v1.RollbackApplicationRequest\x1a(.fairlead.v1.RollbackApplicationResponse\"\x17\xea\xe0\x18\x13\n" +
 	"\x0fservices.deploy\x18\x03BBZ@github.com/fairlead-platform/fairlead/api/fairlead/v1;fairleadv1b\x06proto3"
@@ -238,16 +248,18 @@ var file_fairlead_v1_application_proto_goTypes = []any{
 	(*RollbackApplicationRequest)(nil),  // 0: fairlead.v1.RollbackApplicationRequest
 	(*RollbackApplicationResponse)(nil), // 1: fairlead.v1.RollbackApplicationResponse
 	(*WorkloadRollback)(nil),            // 2: fairlead.v1.WorkloadRollback
+	(*Condition)(nil),                   // 3: fairlead.v1.Condition
 }
 var file_fairlead_v1_application_proto_depIdxs = []int32{
 	2, // 0: fairlead.v1.RollbackApplicationResponse.workloads:type_name -> fairlead.v1.WorkloadRollback
-	0, // 1: fairlead.v1.ApplicationAPIService.RollbackApplication:input_type -> fairlead.v1.RollbackApplicationRequest
-	1, // 2: fairlead.v1.ApplicationAPIService.RollbackApplication:output_type -> fairlead.v1.RollbackApplicationResponse
-	2, // [2:3] is the sub-list for method output_type
-	1, // [1:2] is the sub-list for method input_type
-	1, // [1:1] is the sub-list for extension type_name
-	1, // [1:1] is the sub-list for extension extendee
-	0, // [0:1] is the sub-list for field type_name
+	3, // 1: fairlead.v1.WorkloadRollback.warnings:type_name -> fairlead.v1.Condition
+	0, // 2: fairlead.v1.ApplicationAPIService.RollbackApplication:input_type -> fairlead.v1.RollbackApplicationRequest
+	1, // 3: fairlead.v1.ApplicationAPIService.RollbackApplication:output_type -> fairlead.v1.RollbackApplicationResponse
+	3, // [3:4] is the sub-list for method output_type
+	2, // [2:3] is the sub-list for method input_type
+	2, // [2:2] is the sub-list for extension type_name
+	2, // [2:2] is the sub-list for extension extendee
+	0, // [0:2] is the sub-list for field type_name
 }
 
 func init() { file_fairlead_v1_application_proto_init() }
@@ -255,6 +267,7 @@ func file_fairlead_v1_application_proto_init() {
 	if File_fairlead_v1_application_proto != nil {
 		return
 	}
+	file_fairlead_v1_operator_proto_init()
 	file_fairlead_v1_options_proto_init()
 	type x struct{}
 	out := protoimpl.TypeBuilder{
