@@ -4,11 +4,14 @@ import (
 	"errors"
 	"fmt"
 	"net"
+	"net/netip"
 	"os"
 	"slices"
 	"sync/atomic"
 	"syscall"
 	"time"
+
+	"golang.org/x/sys/unix"
 
 	"github.com/fairlead-platform/fairlead/internal/base/splice"
 )
@@ -84,6 +87,9 @@ func serve(target string) error {
 		return err
 	}
 	f := &forwarder{listener: ln.(*net.TCPListener), target: target}
+	if closures, err := watchListeners(netip.MustParseAddrPort(target).Port()); err == nil { // the kernel may lack tcp_diag
+		go f.followTarget(closures)
+	}
 	return f.run()
 }
 
@@ -110,6 +116,45 @@ func (f *forwarder) run() error {
 			}
 		default: // out of file descriptors or memory
 			time.Sleep(retryDelay)
+		}
+	}
+}
+
+// watchListeners returns a socket that receives a message whenever a listener on the port has been closed in this network
+// namespace; see sock_diag(7).
+func watchListeners(port uint16) (*os.File, error) {
+	const (
+		closedTCP4, closedTCP6 = 1 << 0, 1 << 2             // multicast groups
+		offsetPorts            = syscall.SizeofNlMsghdr + 4 // in struct inet_diag_msg; a listener has no remote port
+	)
+	fd, err := syscall.Socket(syscall.AF_NETLINK, syscall.SOCK_RAW|syscall.SOCK_CLOEXEC|syscall.SOCK_NONBLOCK, syscall.NETLINK_INET_DIAG)
+	if err != nil {
+		return nil, err
+	}
+	filter := []unix.SockFilter{
+		{Code: syscall.BPF_LD | syscall.BPF_W | syscall.BPF_ABS, K: offsetPorts},
+		{Code: syscall.BPF_JMP | syscall.BPF_JEQ | syscall.BPF_K, K: uint32(port) << 16, Jf: 1},
+		{Code: syscall.BPF_RET, K: syscall.SizeofNlMsghdr},
+		{Code: syscall.BPF_RET},
+	}
+	err = unix.SetsockoptSockFprog(fd, syscall.SOL_SOCKET, syscall.SO_ATTACH_FILTER, &unix.SockFprog{Len: uint16(len(filter)), Filter: &filter[0]})
+	if err = errors.Join(err, syscall.Bind(fd, &syscall.SockaddrNetlink{Groups: closedTCP4 | closedTCP6})); err != nil {
+		syscall.Close(fd)
+		return nil, err
+	}
+	return os.NewFile(uintptr(fd), "closed listeners"), nil
+}
+
+// followTarget pauses as soon as the target has closed its last listener, so that no client has to find that out.
+func (f *forwarder) followTarget(closures *os.File) {
+	for {
+		if _, err := closures.Read(make([]byte, syscall.SizeofNlMsghdr)); err != nil && !errors.Is(err, syscall.ENOBUFS) {
+			return
+		}
+		if conn, err := net.Dial("tcp", f.target); err == nil {
+			conn.Close()
+		} else if errors.Is(err, syscall.ECONNREFUSED) {
+			f.pause()
 		}
 	}
 }

@@ -4,6 +4,7 @@ import (
 	"errors"
 	"io"
 	"net"
+	"net/netip"
 	"syscall"
 	"testing"
 	"time"
@@ -52,6 +53,29 @@ func TestForwarder_RefusesWhileTargetIsNotListening(t *testing.T) {
 		if err := get(); !errors.Is(err, want) {
 			t.Errorf("error = %v, want %v", err, want)
 		}
+	}
+	target := startTarget()
+
+	closures, err := watchListeners(netip.MustParseAddrPort(f.target).Port())
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer closures.Close()
+	go f.followTarget(closures)
+	target.Close()
+	isListening := func() (listening bool) { // connecting would reveal the closure
+		_ = f.control(func(fd int) error {
+			value, err := syscall.GetsockoptInt(fd, syscall.SOL_SOCKET, syscall.SO_ACCEPTCONN)
+			listening = value != 0
+			return err
+		})
+		return listening
+	}
+	for deadline := time.Now().Add(time.Minute); isListening() && time.Now().Before(deadline); {
+		time.Sleep(time.Millisecond)
+	}
+	if err := get(); !errors.Is(err, syscall.ECONNREFUSED) {
+		t.Errorf("the first error = %v, want a refusal", err)
 	}
 	startTarget()
 }
