@@ -4,6 +4,7 @@ package e2e
 
 import (
 	"bytes"
+	"crypto/rand"
 	"io"
 	"net/http"
 	"os"
@@ -11,6 +12,7 @@ import (
 	"path/filepath"
 	"strings"
 	"sync"
+	"syscall"
 	"testing"
 
 	"github.com/fairlead-platform/fairlead/internal/schema/alert"
@@ -222,5 +224,41 @@ func TestStore_RestoreFromBackupKeepsServing(t *testing.T) {
 	}
 	for _, c := range []*caller{hello, still, later} {
 		c.finish()
+	}
+}
+
+func TestStore_UpServesWhileItIsCorrupt(t *testing.T) {
+	t.Parallel()
+	for name, intact := range map[string]int{"header": 0, "tables": 4096} {
+		t.Run(name, func(t *testing.T) {
+			w, b := newFixture(t), newBackupFiles(t)
+			up := w.up("--min-ready", "200ms")
+			w.must("deploy", "hello", "--", testapp)
+			w.must("cluster", "backup", b.file, "--recipient", b.recipient)
+			up.signal(syscall.SIGTERM) // the host must also start the instance again
+			_ = up.wait()
+			path := filepath.Join(w.data, "control", "store.db")
+			content, err := os.ReadFile(path)
+			if err != nil {
+				t.Fatal(err)
+			}
+			_, _ = rand.Read(content[intact:])
+			if err := os.WriteFile(path, content, 0o600); err != nil {
+				t.Fatal(err)
+			}
+
+			up = w.start(up.cmd.Args[1:]...)
+			up.waitFor("WITHOUT its control plane")
+			eventually(t, "the gateway serves", func() bool { code, _, _ := w.get("hello", "/"); return code == http.StatusOK })
+			requests := w.startLoad("hello", "/", 2)
+			if r := w.run("status", "hello"); r.code == 0 || !strings.Contains(r.stderr, "fairlead cluster restore") {
+				t.Errorf("status: exit %d, want a failure that says how to restore:\n%s", r.code, r.all())
+			}
+			w.must("cluster", "restore", b.file, "--identity-file", b.identity, "--replace")
+			up.waitFor("fairlead is up")
+			requests.waitMore(20)
+			requests.finish()
+			w.must("deploy", "hello", "--env", "V=2")
+		})
 	}
 }

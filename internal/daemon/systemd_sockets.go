@@ -112,6 +112,26 @@ func (s *socketStore) handOver() error {
 	return err
 }
 
+// retain is like handOver, for the next gateway in this process.
+func (s *socketStore) retain() error {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for key := range s.open.Range {
+		l := key.(*keptListener)
+		f, err := l.File()
+		if err != nil {
+			return err
+		}
+		next, err := net.FileListener(f)
+		if f.Close(); err != nil {
+			return err
+		}
+		s.inherited = append(s.inherited, next.(*net.TCPListener))
+		_ = l.SetDeadline(time.Now())
+	}
+	return nil
+}
+
 // keptListener leaves new connections to the next process once its deadline is set. An HTTP server that is shutting
 // down would close them without an answer.
 type keptListener struct {

@@ -18,6 +18,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/base/identity"
 	"github.com/fairlead-platform/fairlead/internal/base/identity/enroll"
 	"github.com/fairlead-platform/fairlead/internal/daemon/options"
+	"github.com/fairlead-platform/fairlead/internal/store/sqlite"
 )
 
 const (
@@ -29,7 +30,7 @@ const (
 type localCluster struct {
 	p       *process
 	opts    options.Up
-	control *controlRole
+	control *controlRole // nil if the store is corrupt
 	gateway *gatewayRole
 	hosts   []*hostRole
 	probers []*proberRole
@@ -37,10 +38,27 @@ type localCluster struct {
 	opsAddr string     // address of the health and metrics server
 
 	instanceIP netip.Addr
+	apiAddr    string // reaches the API from this machine
+	revoked    *identity.RevocationList
+	// restartsInPlace makes close leave the instances and the gateway's sockets to the next localCluster in this process.
+	restartsInPlace bool
 }
 
 // Up runs a control plane, a gateway, hosts and probers until ctx is done.
-func (Roles) Up(ctx context.Context, o options.Up) (err error) {
+func (Roles) Up(ctx context.Context, o options.Up) error {
+	for {
+		err := runLocalCluster(ctx, o, (*localCluster).run)
+		if cause := err; sqlite.IsCorrupt(cause) && ctx.Err() == nil {
+			err = runLocalCluster(ctx, o, func(lc *localCluster, ctx context.Context) error { return lc.runWithoutControl(ctx, cause) })
+		}
+		if !errors.Is(err, errStoreReplaced) {
+			return err
+		}
+	}
+}
+
+// runLocalCluster checks the options, and calls run with a cluster that shares nothing with an earlier one but its sockets.
+func runLocalCluster(ctx context.Context, o options.Up, run func(*localCluster, context.Context) error) error {
 	p, err := newProcess(o.Process)
 	if err != nil {
 		return err
@@ -61,8 +79,14 @@ func (Roles) Up(ctx context.Context, o options.Up) (err error) {
 		return err
 	}
 	if isWildcard(o.API) && !lc.instanceIP.IsLoopback() {
-		o.ControlPlane.Advertise = o.InstanceIP
+		lc.opts.ControlPlane.Advertise = o.InstanceIP
 	}
+	return run(lc, ctx)
+}
+
+// run runs all roles.
+func (lc *localCluster) run(ctx context.Context) (err error) {
+	p, o := lc.p, lc.opts
 	// Start the control plane first, so that the other roles can join it.
 	if lc.control, err = openControl(ctx, p, o.ControlPlane, o.API); err != nil {
 		return ignoreIfCanceled(ctx, err)
@@ -71,6 +95,7 @@ func (Roles) Up(ctx context.Context, o options.Up) (err error) {
 	if err := lc.control.serve(ctx, o.API); err != nil {
 		return err
 	}
+	lc.apiAddr, lc.revoked = lc.control.dialAddr, lc.control.revoked
 	if lc.opsAddr, err = lc.control.serveOps(ctx, o.Ops); err != nil {
 		return err
 	}
@@ -86,8 +111,35 @@ func (Roles) Up(ctx context.Context, o options.Up) (err error) {
 	if err := lc.join(ctx); err != nil {
 		return ignoreIfCanceled(ctx, err)
 	}
-	if err := lc.openAgent(ctx); err != nil {
+	if err := lc.serve(ctx); err != nil {
 		return ignoreIfCanceled(ctx, err)
+	}
+	if err := pollUntil(ctx, func() bool { return lc.isReady() || lc.storeCorruption() != nil }); err != nil {
+		return nil // interrupted during startup
+	} else if err := lc.storeCorruption(); err != nil {
+		lc.restartsInPlace = true
+		return err
+	}
+	keptSockets.closeUnclaimed()
+	lc.printBanner()
+	releaseStartupMemory()
+	return lc.wait(ctx)
+}
+
+// storeCorruption returns an error once a read has found that the embedded store is corrupt.
+func (lc *localCluster) storeCorruption() error {
+	if st, ok := lc.control.rawStore.(*sqlite.Store); ok {
+		if err := st.Health(); sqlite.IsCorrupt(err) {
+			return err
+		}
+	}
+	return nil
+}
+
+// serve starts the roles that open has created, and the agent.
+func (lc *localCluster) serve(ctx context.Context) error {
+	if err := lc.openAgent(ctx); err != nil {
+		return err
 	}
 	lc.gateway.serve(ctx)
 	for _, h := range lc.hosts {
@@ -99,13 +151,7 @@ func (Roles) Up(ctx context.Context, o options.Up) (err error) {
 	if lc.agent != nil {
 		lc.agent.serve(ctx)
 	}
-	if err := pollUntil(ctx, lc.isReady); err != nil {
-		return nil // interrupted during startup
-	}
-	keptSockets.closeUnclaimed()
-	lc.printBanner()
-	releaseStartupMemory()
-	return lc.wait(ctx)
+	return nil
 }
 
 // checkOptions validates the zone names, data directory and listen addresses before startup.
@@ -166,7 +212,10 @@ const leadershipTimeout = 12 * time.Second
 func (lc *localCluster) awaitLeadership(ctx context.Context) error {
 	limited, cancel := context.WithTimeout(ctx, leadershipTimeout)
 	defer cancel()
-	err := pollUntil(limited, lc.control.elector.Leading)
+	err := pollUntil(limited, func() bool { return lc.control.elector.Leading() || lc.storeCorruption() != nil })
+	if err := lc.storeCorruption(); err != nil {
+		return err
+	}
 	if other := lc.control.elector.Leader(); err != nil && ctx.Err() == nil && other.Holder != "" {
 		return errcode.New(errcode.Conflict, "use a different --store, or run `fairlead control`, `gateway` and `host` separately for a multi-replica cluster",
 			"another replica is already the leader for this store: %s at %s", other.Holder, other.Address)
@@ -215,13 +264,16 @@ func (lc *localCluster) open() error {
 // member returns the join settings of a role in this process.
 func (lc *localCluster) member(role identity.Role, name string) enroll.Config {
 	createToken := func(ctx context.Context, role identity.Role, name string) (string, error) {
+		if lc.control == nil {
+			return "", errors.New("the control plane is down")
+		}
 		token, _, err := lc.control.api.Enrollment.CreateToken(ctx, role, name, 0)
 		return token, err
 	}
 	// The user cannot choose these names, so a revoked one is replaced automatically.
-	name = lc.control.revoked.UnrevokedName(role, name)
-	server := lc.control.dialAddr
-	if ip := lc.control.opts.Advertise; ip != "" { // a host proves its address by connecting from it
+	name = lc.revoked.UnrevokedName(role, name)
+	server := lc.apiAddr
+	if ip := lc.opts.ControlPlane.Advertise; ip != "" { // a host proves its address by connecting from it
 		server = advertiseAddr(ip, server)
 	}
 	return enroll.Config{Role: role, Name: name, Servers: []string{server}, CreateToken: createToken}
@@ -240,8 +292,11 @@ func (lc *localCluster) openAgent(ctx context.Context) (err error) {
 
 // joinIfNeeded obtains a certificate for a role that has none from the current CA.
 func (lc *localCluster) joinIfNeeded(ctx context.Context, e *enroll.Enroller) error {
-	if c, err := e.Keys.Current(); err == nil && lc.control.ca.Issued(c) {
+	if c, err := e.Keys.Current(); err == nil && (lc.control == nil || lc.control.ca.Issued(c)) {
 		return nil
+	}
+	if lc.control == nil {
+		return errors.New("a role has no certificate")
 	}
 	return e.Join(ctx)
 }
@@ -321,6 +376,10 @@ func (lc *localCluster) wait(ctx context.Context) error {
 	}
 	select {
 	case <-ctx.Done():
+		if err := context.Cause(ctx); errors.Is(err, errStoreReplaced) {
+			lc.restartsInPlace = true
+			return err
+		}
 		lc.p.printLine("shutting down: waiting up to %s for in-flight requests; press Ctrl-C again to exit now", lc.opts.Drain)
 		return nil
 	case err := <-failed:
@@ -340,13 +399,21 @@ func (lc *localCluster) stopHosts() error {
 // close shuts the cluster down. It gives up leadership first, so that stopping the hosts does not
 // fail a running deploy. It then stops the probers, drains the gateway, and stops the hosts.
 func (lc *localCluster) close() error {
+	handOver := keptSockets.handOver
+	if lc.restartsInPlace {
+		handOver = keptSockets.retain
+		lc.p.restarting.Store(true)
+	}
 	if lc.gateway != nil && lc.p.restarting.Load() {
 		lc.gateway.gateway.AwaitLull()
-		if err := keptSockets.handOver(); err != nil {
-			lc.p.log.Warn("cannot pass the gateway's sockets to systemd; it refuses connections until it has restarted", "error", err)
+		if err := handOver(); err != nil {
+			lc.p.log.Warn("cannot keep the gateway's sockets open; it refuses connections until it has restarted", "error", err)
 		}
 	}
-	errs := []error{lc.control.resign()}
+	var errs []error
+	if lc.control != nil {
+		errs = append(errs, lc.control.resign())
+	}
 	for _, r := range lc.probers {
 		errs = append(errs, r.stop())
 	}

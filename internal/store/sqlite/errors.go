@@ -23,8 +23,8 @@ func primaryCode(err error) int {
 	return 0
 }
 
-// isCorrupt reports whether err indicates a corrupt database.
-func isCorrupt(err error) bool {
+// IsCorrupt reports whether err indicates a corrupt database.
+func IsCorrupt(err error) bool {
 	code := primaryCode(err)
 	return code == codes.SQLITE_CORRUPT || code == codes.SQLITE_NOTADB
 }
@@ -61,7 +61,7 @@ func (s *Store) withAdvice(cause error) error {
 	switch {
 	case errors.Is(cause, store.ErrGone), errors.Is(cause, store.ErrClosed):
 		return cause
-	case isCorrupt(cause):
+	case IsCorrupt(cause):
 		return adviceError{cause, "the store file " + s.options.Path + " is corrupt: stop this process, " +
 			"restore the store directory from a backup (`fairlead cluster restore FILE --replace`) or empty it, and restart. " +
 			"Instances keep running, but the gateway of `fairlead up` serves no requests while the process is down"}

@@ -126,7 +126,7 @@ func (s *Store) start() error {
 	if errors.Is(err, store.ErrFull) && s.reserve.releaseAll() {
 		conns, p, err = s.openConnections()
 	}
-	if errors.Is(err, store.ErrFull) || isCorrupt(err) {
+	if errors.Is(err, store.ErrFull) || IsCorrupt(err) {
 		return s.withAdvice(err)
 	}
 	if err != nil {
@@ -216,7 +216,7 @@ func (s *Store) runRead(ctx context.Context, read func(*connections) error) erro
 			return gone
 		}
 	}
-	if isCorrupt(err) {
+	if IsCorrupt(err) {
 		err = s.withAdvice(err)
 		s.corruption.CompareAndSwap(nil, &err)
 	}

@@ -1,0 +1,94 @@
+package daemon
+
+import (
+	"context"
+	"errors"
+	"net/http"
+	"os"
+	"path/filepath"
+	"time"
+
+	"connectrpc.com/connect"
+
+	"github.com/fairlead-platform/fairlead/internal/api"
+	"github.com/fairlead-platform/fairlead/internal/backup"
+	"github.com/fairlead-platform/fairlead/internal/base/errcode"
+	"github.com/fairlead-platform/fairlead/internal/base/listen"
+	"github.com/fairlead-platform/fairlead/internal/base/retry"
+	"github.com/fairlead-platform/fairlead/internal/daemon/options"
+)
+
+// This file keeps `up` serving requests while its store is corrupt.
+
+// errStoreReplaced makes `up` start again with its control plane.
+var errStoreReplaced = errors.New("the store has been restored")
+
+const (
+	restoreCheckInterval = 250 * time.Millisecond
+	corruptStoreReminder = time.Minute
+	reasonStoreCorrupt   = "StoreCorrupt"
+)
+
+// runWithoutControl runs the other roles from their caches, as in any outage of the control plane. It holds none of the
+// control plane's locks, so a restore can run meanwhile, after which it returns errStoreReplaced.
+func (lc *localCluster) runWithoutControl(ctx context.Context, cause error) (err error) {
+	p, path := lc.p, filepath.Join(lc.p.Data, dirControl, fileStore)
+	corrupt, err := os.Stat(path)
+	if err != nil {
+		return cause
+	}
+	if lc.revoked, err = loadRevocations(p.Data); err != nil {
+		return errors.Join(cause, err)
+	}
+	lc.apiAddr = api.DialableAddress(lc.opts.API)
+	if err := lc.open(); err != nil {
+		return errors.Join(cause, err, lc.close())
+	}
+	defer func() { err = errors.Join(err, lc.close()) }()
+	outage := errcode.New(errcode.NeedsOperator,
+		"run `fairlead cluster restore FILE --replace --data "+p.Data+"` without stopping `fairlead up`, which then resumes by itself",
+		"the control plane is down, because its store %s is corrupt. Requests are served from cached routes, but nothing can be changed", path,
+	).WithReason(reasonStoreCorrupt)
+	p.ops.AddCheck("store", func() error { return outage })
+	if lc.opsAddr, err = p.serveOps(lc.opts.Ops); err != nil {
+		return err
+	}
+	defer func() { err = errors.Join(err, p.closeOpsServer()) }()
+	socket, err := listen.Unix(filepath.Join(p.Data, options.SocketName))
+	if err != nil {
+		return errors.Join(cause, err)
+	}
+	defer socket.Close()
+	refusals := &http.Server{ReadHeaderTimeout: 10 * time.Second, Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		_ = connect.NewErrorWriter().Write(w, r, errcode.ToConnect(outage)) // the client may have left
+	})}
+	defer refusals.Close()
+	go func() { _ = refusals.Serve(socket) }() // commands can do without the explanation
+	if err := lc.join(ctx); err != nil {
+		return errors.Join(cause, err)
+	}
+	if err := lc.serve(ctx); err != nil {
+		return errors.Join(cause, err)
+	}
+	keptSockets.closeUnclaimed()
+	p.reportUp("fairlead is serving WITHOUT its control plane: gateway http://%s/, ops http://%s/", lc.gateway.gateway.PublicAddr(), lc.opsAddr)
+
+	ctx, cancel := context.WithCancelCause(ctx)
+	defer cancel(nil)
+	watcher := startTask(ctx, func(ctx context.Context) error {
+		for reminded := (time.Time{}); ctx.Err() == nil; retry.Sleep(ctx, restoreCheckInterval) {
+			current, err := os.Stat(path)
+			if err == nil && !os.SameFile(corrupt, current) && backup.CheckFinished(restoreMarker(p.Data)) == nil && checkControlData(p.Data, "") == nil {
+				p.printLine("the store has been restored; starting the control plane")
+				cancel(errStoreReplaced)
+				break
+			}
+			if time.Since(reminded) >= corruptStoreReminder {
+				p.log.Error(outage.Error(), "hint", outage.Hint)
+				reminded = time.Now()
+			}
+		}
+		return nil
+	})
+	return errors.Join(lc.wait(ctx), watcher.stop())
+}
