@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"slices"
 	"time"
 
@@ -14,16 +15,26 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
 )
 
+// clockRecoveryTime is how long instances may keep failing after a clock is corrected, until they have new certificates.
+const clockRecoveryTime = 2 * time.Minute
+
 // watchFailures records in the failure log where instances keep exiting or stay unready, and where the
 // same revisions run well.
 func (c *cluster) watchFailures(ctx context.Context) {
 	starting := map[string]time.Time{}        // when each instance was first seen to be starting
 	allLive := map[string][]*fleet.Instance{} // by host, the latest list that needs no further look
+	skewed := map[string]time.Time{}          // when each host's clock was last seen to differ from the leader's
 	for retry.Sleep(ctx, memberCheckInterval) {
 		cs, before := c.clusterState(), starting
-		c.failures.Forget(cs.Now, cs.IsRetired)
+		maps.DeleteFunc(skewed, func(_ string, at time.Time) bool { return cs.Now.Sub(at) > clockRecoveryTime })
+		c.failures.Forget(cs.Now, func(host string) bool {
+			return cs.IsRetired(host) || !skewed[host].IsZero() && cs.Hosts[host].ClockOffset == 0 // the clock was the likely cause
+		})
 		starting = map[string]time.Time{}
 		for _, h := range cs.Hosts {
+			if h.ClockOffset != 0 {
+				skewed[h.Name] = cs.Now
+			}
 			if !h.Reachable() || slices.Equal(allLive[h.Name], h.Instances) {
 				continue
 			}

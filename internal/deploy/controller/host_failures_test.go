@@ -2,6 +2,7 @@ package controller_test
 
 import (
 	"slices"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -94,6 +95,35 @@ func TestBadHost_DeploySkipsAHostThatLacksTheProgram(t *testing.T) {
 		if time.Sleep(service.FailureMemory); c.hasAlert(controller.ReasonHostUnhealthy) {
 			t.Errorf("alerts = %v long after the last failure", c.Alerts())
 		}
+	})
+}
+
+// skewedHosts reports the offset for the clock of host a.
+type skewedHosts struct {
+	controller.Hosts
+	offset *atomic.Int64
+}
+
+func (h skewedHosts) ChangesSince(version uint64) fleet.HostChanges {
+	changes := h.Hosts.ChangesSince(version)
+	for i := range changes.Hosts {
+		if changes.Hosts[i].Name == "a" {
+			changes.Hosts[i].ClockOffset = time.Duration(h.offset.Load())
+		}
+	}
+	return changes
+}
+
+func TestBadHost_RecoversWithItsClock(t *testing.T) {
+	withCluster(t, 1, func(r *fixture) {
+		var offset atomic.Int64
+		offset.Store(int64(24 * time.Hour))
+		c := r.start(options{edit: func(c *controller.Config) { c.Hosts = skewedHosts{c.Hosts, &offset} }})
+		r.breakHosts(hostFaults["hangs"], "a")
+		r.deploy("hello", "one")
+		r.within(3*time.Minute, "host a is flagged", func() bool { return c.hasAlert(controller.ReasonHostUnhealthy, "host", "a") })
+		offset.Store(0)
+		r.within(time.Minute, "the alert ends", func() bool { return !c.hasAlert(controller.ReasonHostUnhealthy) })
 	})
 }
 

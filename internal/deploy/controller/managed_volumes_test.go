@@ -61,6 +61,17 @@ func TestManagedVolume_ExistsOnOneHostOnly(t *testing.T) {
 			r.hosts.Connect("b")
 		}, 2, "b"},
 		"host retired": {func(r *volumeFixture) { onB(r); r.retire("b"); r.share("two", "x") }, 0, "b"},
+		"host lost its disk, and is away from a new leader": {func(r *volumeFixture) {
+			onB(r)
+			r.hosts.PowerOff("b")
+			r.hosts.EraseDisk("b")
+			r.hosts.Connect("b")
+			time.Sleep(time.Minute)
+			r.hosts.PowerOff("b")
+			r.leader.stop()
+			r.hosts.Forget("b")
+			r.leader = r.start(options{})
+		}, 0, ""},
 		"host lost its disk": {func(r *volumeFixture) {
 			onB(r)
 			r.hosts.PowerOff("b")
@@ -107,7 +118,7 @@ func TestManagedVolume_ExistsOnOneHostOnly(t *testing.T) {
 						copies = append(copies, h.Name)
 					}
 				}
-				lost := name == "host retired" || name == "host lost its disk"
+				lost := name == "host retired" || strings.HasPrefix(name, "host lost its disk")
 				if got := r.leader.hasAlert("VolumeDataLost"); got != lost {
 					t.Errorf("VolumeDataLost is active = %t", got)
 				}

@@ -105,9 +105,7 @@ func (st *starter) prepare(ctx context.Context, r *saga.Run, rev service.Revisio
 		timeout = pullTimeout
 	}
 	return sendFor(ctx, st.op, r, rev, distinctHosts(rev.Slots), func(ctx context.Context, host string) error {
-		err := st.send(ctx, r, host, timeout, func(ctx context.Context) error {
-			return st.op.hosts.Prepare(ctx, st.op.leadership.Epoch(), host, rev.Name, rev.Template)
-		})
+		err := st.send(ctx, r, host, timeout, func(ctx context.Context) error { return st.prepareOn(ctx, host, rev) })
 		if err != nil && ctx.Err() == nil && !errors.Is(err, errcode.Exhausted) && st.op.clusterState().Hosts[host].Reachable() {
 			st.op.cluster.failures.Fail(rev, host, "the program cannot be installed", time.Now())
 		}
@@ -124,6 +122,16 @@ func (st *starter) prepare(ctx context.Context, r *saga.Run, rev service.Revisio
 		}
 		return nil
 	})
+}
+
+// prepareOn sends one command to prepare rev, and remembers if the host has no room for it.
+func (st *starter) prepareOn(ctx context.Context, host string, rev service.Revision) error {
+	free := st.op.cluster.tracker.index.host(host).FreeBytes // a partial download takes some
+	err := st.op.hosts.Prepare(ctx, st.op.leadership.Epoch(), host, rev.Name, rev.Template)
+	if errors.Is(err, errcode.Exhausted) {
+		st.op.cluster.failures.DoesNotFit(rev, host, free, time.Now())
+	}
+	return err
 }
 
 // needsPull reports whether hosts must download an image or a source directory, which can be slow.
@@ -151,9 +159,7 @@ func (st *starter) pullAndAssign(ctx context.Context, r *saga.Run, rev service.R
 	}
 	exclusive := st.op.isExclusive(rev.Name)
 	err := sendEach(ctx, st.op, r, distinctHosts(slots), func(ctx context.Context, host string) error {
-		if err := withTimeout(ctx, pullTimeout, func(ctx context.Context) error {
-			return st.op.hosts.Prepare(ctx, st.op.leadership.Epoch(), host, rev.Name, rev.Template)
-		}); err != nil {
+		if err := withTimeout(ctx, pullTimeout, func(ctx context.Context) error { return st.prepareOn(ctx, host, rev) }); err != nil {
 			st.pullFailures.Store(rev.Name, fmt.Sprintf("host %s has failed to download %s, and keeps trying: %v", host, rev.Name, err))
 		}
 		if err := cmp.Or(ctx.Err(), r.Interrupted()); err != nil || exclusive {

@@ -37,7 +37,7 @@ func (sc *storeCache) volumeProblems(state func() *service.ClusterState) map[str
 			continue
 		}
 		cs := state()
-		unknown := cs.HostsArriving && !cs.Hosts[v.Value.Host].Reported
+		unknown := cs.HostsArriving && !cs.Hosts[v.Value.Host].Reported && !v.Value.Missing
 		if problem := cs.VolumeProblem(name); problem != "" && !unknown {
 			out[name] = problem
 		}
@@ -48,7 +48,11 @@ func (sc *storeCache) volumeProblems(state func() *service.ClusterState) map[str
 // volumeAlerts returns an alert for each managed volume whose data is gone. An unreachable host has its own.
 func (sc *storeCache) volumeAlerts(cs *service.ClusterState) (out alert.List) {
 	for name, problem := range sc.volumeProblems(func() *service.ClusterState { return cs }) {
-		if v := cs.Volume(name); problem != service.VolumeHostUnreachable {
+		v := cs.Volume(name)
+		if problem == service.VolumeHostUnreachable && v.Missing {
+			problem = service.VolumeDataMissing
+		}
+		if problem != service.VolumeHostUnreachable {
 			out.Add(ReasonVolumeDataLost, "The data of volume {volume} was on host {host}, and is gone ({cause}): {advice}.",
 				name, v.Host, problem, cs.LostDataHint(name))
 		}
@@ -312,9 +316,15 @@ func (r *recovery) recordVolumes(ctx context.Context) {
 	o := r.cluster.newObserver()
 	w, table := &o.state, o.table
 	var writes []any
-	for name := range table.volumes {
+	problems := r.cache.volumeProblems(func() *service.ClusterState { return w })
+	names := slices.AppendSeq(slices.Collect(maps.Keys(table.volumes)), maps.Keys(problems))
+	slices.Sort(names)
+	for _, name := range slices.Compact(names) {
 		old := r.cache.volume(name)
 		next := o.Volume(name)
+		if w.Hosts[next.Host].Connected && w.Hosts[next.Host].Reported {
+			next.Missing = problems[name] == service.VolumeDataMissing
+		}
 		switch home := w.Hosts[next.Host]; {
 		case next.Host == "":
 			continue

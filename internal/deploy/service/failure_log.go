@@ -13,6 +13,8 @@ import (
 const (
 	// FailureMemory is how long a host is avoided after a program last failed on it.
 	FailureMemory = 30 * time.Minute
+	// sizeMemory is how long it is known that a program does not fit on a host.
+	sizeMemory = 30 * 24 * time.Hour
 	// A host fails a program after this many failed tasks in a row. Tasks also fail because of their
 	// input, so it takes more on a host where one has succeeded.
 	failedTasksOnNewHost, failedTasksOnProvenHost = 3, 10
@@ -32,8 +34,9 @@ type FailureLog struct {
 // hostResults holds one program's results, by host. No host has both failed and succeeded.
 type hostResults struct {
 	failed      map[string]hostFailure
-	succeeded   map[string]bool // true if a task finished or a process became stable, false if one only started
-	failedTasks map[string]int  // since the last success
+	succeeded   map[string]bool  // true if a task finished or a process became stable, false if one only started
+	failedTasks map[string]int   // since the last success
+	tooSmall    map[string]int64 // the free disk space, in bytes, into which the program did not fit
 	updated     time.Time
 }
 
@@ -70,6 +73,7 @@ func (h *hostResults) succeed(host string, since time.Time, stable bool) {
 	}
 	h.succeeded[host] = h.succeeded[host] || stable
 	delete(h.failedTasks, host)
+	delete(h.tooSmall, host)
 }
 
 func (l *FailureLog) update(r Revision, now time.Time, change func(*hostResults)) {
@@ -86,7 +90,7 @@ func (l *FailureLog) update(r Revision, now time.Time, change func(*hostResults)
 	}
 	h := l.workloads[r.Service][r.Digest]
 	if h == nil {
-		h = &hostResults{failed: map[string]hostFailure{}, succeeded: map[string]bool{}, failedTasks: map[string]int{}}
+		h = &hostResults{failed: map[string]hostFailure{}, succeeded: map[string]bool{}, failedTasks: map[string]int{}, tooSmall: map[string]int64{}}
 		l.workloads[r.Service][r.Digest] = h
 	}
 	h.updated = now
@@ -102,6 +106,27 @@ func (l *FailureLog) Fail(r Revision, host, cause string, now time.Time) {
 // to move it, but the host gets an alert only if it fails another workload too.
 func (l *FailureLog) Suspect(r Revision, host, cause string, now time.Time) {
 	l.update(r, now, func(h *hostResults) { h.fail(host, hostFailure{at: now, cause: cause, lone: true}) })
+}
+
+// DoesNotFit records that host could not install r with that much free disk space. It is not the host's fault.
+func (l *FailureLog) DoesNotFit(r Revision, host string, freeBytes int64, now time.Time) {
+	l.update(r, now, func(h *hostResults) { h.tooSmall[host] = freeBytes })
+}
+
+// tooSmall returns the set of hosts on which r did not fit, and that have not gained a tenth more free disk space since.
+func (l *FailureLog) tooSmall(r Revision, states map[string]fleet.HostState) (hosts map[string]bool) {
+	if l == nil {
+		return nil
+	}
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if h := l.workloads[r.Service][r.Digest]; h != nil && len(h.tooSmall) > 0 {
+		hosts = map[string]bool{}
+		for host, free := range h.tooSmall {
+			hosts[host] = states[host].FreeBytes < free+free/10
+		}
+	}
+	return hosts
 }
 
 // onlySuspects reports whether r's failure on host was recorded by [FailureLog.Suspect] alone.
@@ -224,7 +249,8 @@ func (l *FailureLog) Forget(now time.Time, obsolete func(host string) bool) {
 					delete(h.failedTasks, host)
 				}
 			}
-			return now.Sub(h.updated) >= FailureMemory
+			maps.DeleteFunc(h.tooSmall, func(host string, _ int64) bool { return now.Sub(h.updated) >= sizeMemory || obsolete(host) })
+			return now.Sub(h.updated) >= FailureMemory && len(h.tooSmall) == 0
 		})
 		if len(programs) == 0 {
 			delete(l.workloads, name)

@@ -5,6 +5,7 @@ import (
 	"maps"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
 )
@@ -53,6 +54,20 @@ func TestSpreadWarnings_NameSpareHost(t *testing.T) {
 	}
 	if got := r.SpreadWarnings(w); len(got) != 1 || !maps.Equal(got[0].Details, map[string]string{"service": "hello", "instances": "3", "total": "3", "host": "a", "spare_host": "b"}) {
 		t.Errorf("got %q", got)
+	}
+	w.Failures = new(FailureLog)
+	w.Failures.DoesNotFit(r, "b", 100<<20, time.Time{})
+	w.Failures.Forget(time.Time{}.Add(2*FailureMemory), func(string) bool { return false })
+	for _, c := range []struct {
+		freeBytes int64
+		warnings  int
+	}{{101 << 20, 0}, {1 << 30, 1}} {
+		b := w.Hosts["b"]
+		b.FreeBytes = c.freeBytes
+		w.Hosts["b"] = b
+		if got := r.SpreadWarnings(w); len(got) != c.warnings {
+			t.Errorf("with %d bytes free: warnings = %q, want %d", c.freeBytes, got, c.warnings)
+		}
 	}
 	full := w.Hosts["b"]
 	full.UnschedulableReason = "the disk is full"

@@ -172,15 +172,18 @@ type hostFilter struct {
 	serving  bool                // the revision has been deployed successfully
 	reserved map[string]Capacity // what other revisions need, by host
 	failing  map[string]bool     // see [FailureLog.Avoided]
+	tooSmall map[string]bool     // see [FailureLog.DoesNotFit]
 
 	commandHost string // see [Revision.commandHost]
 }
 
-func (f hostFilter) avoids(host string) bool { return f.failing[host] || f.cluster.avoided[host] }
+func (f hostFilter) avoids(host string) bool {
+	return f.failing[host] || f.tooSmall[host] || f.cluster.avoided[host]
+}
 
 func newHostFilter(r Revision, cs *ClusterState) hostFilter {
 	f := hostFilter{cluster: cs, template: r.Template, serving: r.State == RevisionServing, failing: cs.Failures.Avoided(r)}
-	f.commandHost = r.commandHost(cs)
+	f.commandHost, f.tooSmall = r.commandHost(cs), cs.Failures.tooSmall(r, cs.Hosts)
 	if r.Template.Reserved().IsZero() {
 		return f
 	}

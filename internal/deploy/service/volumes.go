@@ -41,6 +41,8 @@ type Volume struct {
 	Managed bool `json:"managed,omitempty"`
 	// Created is when Host first reported having the managed volume. From then on, it is never created again.
 	Created time.Time `json:"created,omitzero"`
+	// Missing means that Host lacked the data of the managed volume when it was last connected.
+	Missing bool `json:"missing,omitempty"`
 	// Declared means that a host declares the volume, or did when it was used. It is then never created.
 	Declared bool `json:"declared,omitempty"`
 }
