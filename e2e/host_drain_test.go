@@ -162,9 +162,9 @@ func TestHost_DrainUndrainAndRetire(t *testing.T) {
 	c.waitMore(50)
 
 	// With no host to move to, the instances stay and the drain is reported as blocked.
-	out := p.must("cluster", "hosts", "drain", "h2").stdout
-	if !strings.Contains(out, "left per service: hello=2") || !strings.Contains(out, "h1: drain requested") {
-		t.Errorf("drain output = %q, want the blocked instances and the cause", out)
+	blocked := p.run("cluster", "hosts", "drain", "h2")
+	if out := blocked.stdout; blocked.code != 1 || !strings.Contains(out, "left per service: hello=2") || !strings.Contains(out, "h1: drain requested") {
+		t.Errorf("drain: exit %d with %q, want 1, the blocked instances and the cause", blocked.code, out)
 	}
 	if out := p.must("explain", "hello", "-o", "json").stdout; !strings.Contains(out, "DrainBlocked") {
 		t.Errorf("explain does not report DrainBlocked:\n%s", out)

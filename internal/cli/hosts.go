@@ -8,11 +8,12 @@ import (
 	"strings"
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 )
 
 type hostsCmd struct {
-	Drain   hostsDrainCmd   `cmd:"" help:"Move a host's instances to other hosts and stop placing new ones on it."`
+	Drain   hostsDrainCmd   `cmd:"" help:"Move a host's instances to other hosts and stop placing new ones on it; exit 1 if they cannot move."`
 	Undrain hostsUndrainCmd `cmd:"" help:"Allow new instances on a drained host, and forget what has failed on it. Existing instances are not moved back."`
 	Retire  hostsRetireCmd  `cmd:"" help:"Remove a host and, unless it joined by attestation, permanently revoke its name. Its instances move to other hosts."`
 }
@@ -48,7 +49,11 @@ func (cmd *hostsDrainCmd) Run(c *invocation, cl *client) error {
 	sanitizeFields(resp)
 	d := resp.GetDetail()
 	value := map[string]string{"host": cmd.Name, "state": "draining", "reason": d.GetReason(), "detail": d.GetMessage()}
-	return c.out.printValueOrLine(value, "host %s: %s", cmd.Name, d.GetMessage())
+	if err := c.out.printValueOrLine(value, "host %s: %s", cmd.Name, d.GetMessage()); err != nil || d.GetReason() != "DrainBlocked" {
+		return err
+	}
+	return errcode.New(errcode.NeedsOperator, "the drain continues once the cause is removed; to cancel it, run: fairlead cluster hosts undrain "+cmd.Name,
+		"host %s accepts no new instances, but cannot be emptied", cmd.Name)
 }
 
 type hostsUndrainCmd struct{ hostArg }

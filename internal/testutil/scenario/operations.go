@@ -460,7 +460,7 @@ func (c call) replaceKubernetesService() {
 }
 
 func (c call) drain() {
-	c.must("cluster", "hosts", "drain", c.Variant)
+	c.try("cluster", "hosts", "drain", c.Variant) // it fails, but takes effect, while the other hosts have no room
 	c.afterRound(func() string {
 		for p := range c.modes {
 			if p.host == c.Variant {
