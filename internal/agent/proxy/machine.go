@@ -118,8 +118,12 @@ func (p *Proxy) ServeMachine(ctx, accepting context.Context, cfg MachineConfig) 
 	context.AfterFunc(accepting, func() { _ = conn.SetReadDeadline(time.Now()) })
 	p.connections.Go(func() { m.serveLookups(accepting, conn.(*net.UDPConn)) })
 	go func() {
-		for tick := time.Tick(time.Second); ctx.Err() == nil; {
+		for tick, prune := time.Tick(time.Second), time.Tick(time.Hour); ctx.Err() == nil; {
 			select {
+			case <-prune:
+				if m.runtime != nil {
+					m.runtime.pruneViews()
+				}
 			case <-podsChanged:
 			case <-tick:
 				m.listeners.refresh()

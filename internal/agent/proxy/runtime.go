@@ -98,7 +98,7 @@ func (r *runtimePods) pruneViews() {
 	for _, e := range entries {
 		used := slices.ContainsFunc(slices.Collect(maps.Values(r.pods)), func(p *runtimePod) bool { return p.group.Workload == e.Name() })
 		if info, err := e.Info(); err == nil && !used && time.Since(info.ModTime()) > 7*24*time.Hour {
-			_ = os.RemoveAll(filepath.Join(r.m.cfg.ViewsDir, e.Name())) // the next start tries again
+			_ = os.RemoveAll(filepath.Join(r.m.cfg.ViewsDir, e.Name())) // the next call tries again
 		}
 	}
 }
