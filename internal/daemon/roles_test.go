@@ -3,6 +3,7 @@ package daemon
 import (
 	"context"
 	"errors"
+	"net/netip"
 	"os"
 	"path/filepath"
 	"strings"
@@ -60,6 +61,24 @@ func waitForOutput(t *testing.T, data, want string, args ...string) {
 		return strings.Contains(out, want)
 	}); err != nil {
 		t.Fatalf("%v never printed %q: %v", args, want, err)
+	}
+}
+
+func TestGateway_AdvertisesAnotherAddress(t *testing.T) {
+	data := tempDataDir(t)
+	_, api := startControl(t, data, anyPort)
+	o := options.Gateway{
+		Join:   options.Join{Name: "gw-1", Control: []string{api}, Token: createToken(t, data, "gateway")},
+		Listen: anyPort, HostListen: anyPort, Ops: anyPort, Advertise: netip.MustParseAddr("203.0.113.9"),
+	}
+	gw := run(t, func(ctx context.Context, p options.Process) error {
+		o.Process = p
+		return Roles{}.Gateway(ctx, o)
+	}, data)
+	port := gw.waitFor(`requests http://127.0.0.1:(\d+)/`)[1]
+	waitForOutput(t, data, " yes ", "get", "gateways")
+	if _, out, _ := fairlead(t, data, "get", "gateways", "-o", "json"); !strings.Contains(out, `"203.0.113.9:`+port+`"`) {
+		t.Errorf("the gateway is not listed at the advertised address with port %s:\n%s", port, out)
 	}
 }
 
