@@ -208,9 +208,22 @@ func TestNames_SecondServerJoinsUp(t *testing.T) {
 	mustRun(t, append(inside, "sh", "-ec", "ip link set lo up; ip address add "+far+"/24 dev far; ip link set far up")...)
 	first, second := newFixture(t), newFixture(t)
 	first.api, first.hostListen, second.enter = near+":7400", near+":7401", inside
-	flags := []string{"--min-ready", "200ms", "--keep-instances", "--allocatable-memory", "500Mi"}
+	flags := []string{"--min-ready", "200ms", "--allocatable-memory", "500Mi"}
 	up := first.up(flags...)
-	first.must("deploy", "api", "--", testapp)
+	defer func() { // killing it would leave the container behind
+		up.signal(syscall.SIGTERM)
+		_ = up.wait()
+	}()
+	image := imagetest.StartRegistry(t).Push(t, "app:1", imagetest.Image(t, imagetest.Config{Cmd: []string{"/app"}}, imagetest.Program(t, testapp, "/app")))
+	services := map[string][]string{
+		"api": {"--", testapp}, "secure": {"--mtls", "--", testapp}, "db": {"--handover", "exclusive", "--image", image.Image},
+	}
+	local, before := first.deployCaller("local"), map[string]string{}
+	var loads []*load
+	for name, args := range services {
+		first.must(append([]string{"deploy", name}, args...)...)
+		before[name], loads = first.status(name).Instances[0].ID, append(loads, route{local, name}.poll(t, "/"))
+	}
 	join := []string{"host", "--no-isolate", "--name", "h2", "--control", first.api, "--token", first.token("host"), "--allocatable-memory", "8Gi"}
 	for _, args := range [][]string{join, append(slices.Clip(join), "--advertise", near), {"up", "--advertise", far}} {
 		if r := second.run(args...); r.code != 2 || !strings.Contains(r.stderr, "--advertise") {
@@ -219,12 +232,29 @@ func TestNames_SecondServerJoinsUp(t *testing.T) {
 	}
 	second.start(append(join, "--advertise", far)...).waitFor("advertises 127.0.0.1")
 
-	up.signal(syscall.SIGTERM)
+	up.signal(syscall.SIGUSR2) // as systemd does, which would also keep the gateway's socket open
 	_ = up.wait()
-	first.up(append(flags, "--advertise", near, "--api", ":7400")...) // as for access from a workstation
+	up = first.up(append(flags, "--advertise", near, "--api", ":7400")...) // as for access from a workstation
+	for name := range services {
+		loads = append(loads, first.startLoad(name, "/", 1))
+	}
 	eventually(t, "the second server has joined", func() bool { return strings.Count(first.must("get", "hosts").stdout, " yes ") == 2 })
-	api := route{first.deployCaller("web", "--memory", "1Gi"), "api"} // only h2 has room for it
-	eventually(t, "it calls the instance on the first", func() bool { code, _ := api.request(http.MethodGet, "/"); return code == http.StatusOK })
+	remote := first.deployCaller("web", "--memory", "1Gi") // only h2 has room for it
+	for name, id := range before {
+		loads = append(loads, route{remote, name}.poll(t, "/"))
+		if got := first.status(name).Instances; len(got) != 1 || got[0].ID != id || !strings.HasPrefix(got[0].Address, near) {
+			t.Errorf("%s has the instances %+v, want %s at %s", name, got, id, near)
+		}
+	}
+	for _, l := range loads {
+		l.waitMore(20)
+	}
+	for _, l := range loads {
+		l.finish()
+	}
+	if strings.Contains(up.out.String(), "rejected a host's report") {
+		t.Error("the control plane ignored the instances at their new address")
+	}
 }
 
 func TestNames_CurlLoopsEjectGreyInstance(t *testing.T) {

@@ -6,6 +6,8 @@ import (
 	"errors"
 	"fmt"
 	"maps"
+	"net"
+	"net/netip"
 	"os"
 	"slices"
 
@@ -81,6 +83,10 @@ func (sf *slotFiles) addMissingSlots(records map[string]slotRecord) {
 
 // adoptRunning resumes supervising an instance. If it has no slot, it is drained and stopped.
 func (sv *supervisor) adoptRunning(f foundInstance) {
+	exposeErr := sv.launcher.exposeAtNewAddress(f)
+	if exposeErr != nil {
+		sv.log.Warn("replacing an instance that cannot be reached at the host's new address", "instance", f.rec.ID, "error", exposeErr)
+	}
 	sv.table.mu.Lock()
 	defer sv.table.mu.Unlock()
 	r := &f.rec
@@ -100,7 +106,34 @@ func (sv *supervisor) adoptRunning(f foundInstance) {
 		}
 	}
 	sv.log.Info("resumed supervising a running instance", "instance", r.ID, "slot", s.name, "pid", r.Pid)
-	sv.startMonitoring(sv.addAdoptedLocked(s, f))
+	inst := sv.addAdoptedLocked(s, f)
+	inst.unreachable = exposeErr != nil
+	sv.startMonitoring(inst)
+}
+
+// exposeAtNewAddress makes an instance that was started at another of the machine's addresses accept connections at the
+// host's present one too, so that it need not be restarted.
+func (l *launcher) exposeAtNewAddress(f foundInstance) error {
+	r, addr := f.rec, netip.AddrPortFrom(l.cfg.Advertise, uint16(f.rec.Port))
+	if !r.IP.IsValid() || r.IP == addr.Addr() {
+		return nil
+	} else if !r.Announced {
+		return errors.New("it has yet to become ready") // and might find its port taken
+	}
+	former, err := net.ListenTCP("tcp", &net.TCPAddr{IP: r.IP.AsSlice()})
+	if err != nil {
+		return fmt.Errorf("cannot use its former address: %w", err)
+	}
+	former.Close()
+	if p, ok := f.proc.(*process.Instance); ok && r.BackendPort == 0 && p.CheckSocket(addr, false).Listening {
+		return nil // it listens on all addresses
+	}
+	return f.proc.(exposer).Expose(addr, r.IP)
+}
+
+// exposer is a process or a container; see [process.Instance.Expose].
+type exposer interface {
+	Expose(addr netip.AddrPort, target netip.Addr) error
 }
 
 // adoptExited handles an instance that ended while the host was down. If it should still be running,

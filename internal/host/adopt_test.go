@@ -2,6 +2,7 @@ package host_test
 
 import (
 	"encoding/json"
+	"net"
 	"net/netip"
 	"os"
 	"os/exec"
@@ -9,6 +10,7 @@ import (
 	"strings"
 	"syscall"
 	"testing"
+	"time"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/base/fsutil"
@@ -97,14 +99,55 @@ func TestAdopt_ReportsExitDuringHostDowntime(t *testing.T) {
 	}
 }
 
-func TestAdopt_ReplacesAnInstanceOnTheFormerAddress(t *testing.T) {
-	dir := filepath.Join(t.TempDir(), "host")
-	r := startHostIn(t, dir, func(c *host.Config) { c.KeepInstances = true })
-	r.assign(t, hosttest.TemplateOf(hosttest.Serves))
-	old := r.awaitLive(t)
-	r.shutdown(t)
-	r = startHostIn(t, dir, func(c *host.Config) { c.Advertise = netip.MustParseAddr("127.0.0.9") })
-	r.await(t, "an instance on the new address", func(inst *pb.InstanceReport) bool {
-		return inst.GetId() != old.GetId() && strings.HasPrefix(inst.GetAddress(), "127.0.0.9:") && inst.GetRestarts() == 0
-	})
+func TestAdopt_AtANewAddress(t *testing.T) {
+	for name, portTaken := range map[string]bool{"keeps the instance": false, "replaces an instance whose port is taken there": true} {
+		t.Run(name, func(t *testing.T) {
+			dir, ip := filepath.Join(t.TempDir(), "host"), netip.MustParseAddr("127.0.0.9")
+			r := startHostIn(t, dir, func(c *host.Config) { c.KeepInstances = true })
+			r.assign(t, hosttest.TemplateOf(hosttest.Serves)) // it listens only on 127.0.0.1
+			old := r.awaitLive(t)
+			want, moved := get(t, old.GetAddress(), "/"), strings.Replace(old.GetAddress(), "127.0.0.1", ip.String(), 1)
+			r.shutdown(t)
+			if portTaken {
+				other, err := net.Listen("tcp", moved)
+				if err != nil {
+					t.Fatal(err)
+				}
+				defer other.Close()
+				r = startHostIn(t, dir, func(c *host.Config) { c.Advertise = ip })
+				r.await(t, "another instance at the new address", func(inst *pb.InstanceReport) bool {
+					return inst.GetId() != old.GetId() && strings.HasPrefix(inst.GetAddress(), "127.0.0.9:") && inst.GetRestarts() == 0
+				})
+				return
+			}
+			for _, keep := range []bool{true, false} {
+				r = startHostIn(t, dir, func(c *host.Config) { c.Advertise, c.KeepInstances = ip, keep })
+				if inst := r.awaitLive(t); inst.GetId() != old.GetId() || inst.GetAddress() != moved {
+					t.Fatalf("instance = %v, want %s at %s", inst, old.GetId(), moved)
+				}
+				if keep {
+					r.shutdown(t) // connections do not depend on the host
+				}
+				if got := get(t, moved, "/"); got != want {
+					t.Errorf("response = %q, want %q", got, want)
+				}
+			}
+		})
+	}
+}
+
+func TestReadiness_IgnoresAnotherProgramOnThePort(t *testing.T) {
+	r := startHost(t)
+	r.assign(t, hosttest.TemplateOf(hosttest.NeverListens))
+	inst := r.await(t, "an instance", func(inst *pb.InstanceReport) bool { return inst.GetPid() != 0 })
+	other, err := net.Listen("tcp", inst.GetAddress())
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer other.Close()
+	for end := time.Now().Add(500 * time.Millisecond); time.Now().Before(end); time.Sleep(50 * time.Millisecond) {
+		if inst := r.await(t, "a report", func(*pb.InstanceReport) bool { return true }); inst.GetState() != "starting" {
+			t.Fatalf("instance = %v, want it to be starting", inst)
+		}
+	}
 }

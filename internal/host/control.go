@@ -2,11 +2,14 @@ package host
 
 import (
 	"context"
+	"encoding/base64"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
 	"log/slog"
 	"os"
+	"slices"
 	"strings"
 	"sync/atomic"
 	"time"
@@ -135,6 +138,9 @@ func (c *controlClient) runSession(conn *grpc.ClientConn, outage *logthrottle.Th
 	if err := c.handshake(stream); err != nil {
 		return err
 	}
+	if err := c.renewTokensForAddress(ctx, conn); err != nil {
+		c.log.Warn("cannot move the assignments to the host's new address; the control plane will assign them again", "error", err)
+	}
 	defer conn.Close() // also ends other calls to this leader
 	c.leader.Store(conn)
 	defer c.leader.CompareAndSwap(conn, nil)
@@ -183,6 +189,31 @@ func (c *controlClient) handshake(stream controlStream) error {
 	c.welcomed = true
 	c.supervisor.resume(m.GetWelcome().GetObsoleteSlots())
 	return nil
+}
+
+// renewTokensForAddress replaces the assignment tokens that name a former address of the host. That must precede the first
+// report, because the leader would ignore their instances, and so take them out of service.
+func (c *controlClient) renewTokensForAddress(ctx context.Context, conn *grpc.ClientConn) error {
+	stale := slices.DeleteFunc(c.supervisor.files.Tokens(), func(token string) bool {
+		var p fleet.Placement
+		encoded, _, _ := strings.Cut(token, ".")
+		payload, _ := base64.RawURLEncoding.DecodeString(encoded) // the leader verifies it
+		return json.Unmarshal(payload, &p) != nil || p.IP == "" || p.IP == c.cfg.Advertise.String()
+	})
+	if len(stale) == 0 {
+		return nil
+	}
+	resp, err := pb.NewIdentityServiceClient(conn).RenewAssignments(ctx, &pb.RenewAssignmentsRequest{Tokens: stale})
+	if err != nil {
+		return err
+	}
+	renewed := map[string]string{}
+	for i, token := range resp.GetTokens() {
+		if token != "" && i < len(stale) {
+			renewed[stale[i]] = token
+		}
+	}
+	return c.supervisor.files.ReplaceTokens(renewed)
 }
 
 // execute runs a command from the leader. If it returns nil, any change to stored state is on disk.

@@ -1,6 +1,8 @@
 package host
 
 import (
+	"cmp"
+	"net/netip"
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/base/retry"
@@ -70,7 +72,11 @@ func (sv *supervisor) drainAndStop(inst *instance, timeout time.Duration, reason
 
 // hasConnection reports whether a client is connected to a process. A pod's clients get its [kube.Hold] instead.
 func (inst *instance) hasConnection() bool {
-	return inst.pod == nil && process.HasConnection(inst.addr)
+	if inst.pod != nil {
+		return false
+	}
+	former := netip.AddrPortFrom(cmp.Or(inst.rec.IP, inst.addr.Addr()), inst.addr.Port())
+	return process.HasConnection(inst.addr) || former != inst.addr && process.HasConnection(former)
 }
 
 // awaitDrained waits until gateways have finished their requests to the instance, and returns false

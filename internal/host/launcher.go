@@ -115,7 +115,7 @@ func (l *launcher) checkTemplate(t service.Template) error {
 
 // ref identifies an instance to its driver.
 func (l *launcher) ref(r instanceRecord) driver.Ref {
-	addr := netip.AddrPortFrom(l.cfg.Advertise, uint16(r.Port))
+	addr := netip.AddrPortFrom(cmp.Or(r.IP, l.cfg.Advertise), uint16(r.Port))
 	if r.BackendPort != 0 {
 		ip := [4]byte{127, 0, 0, 1}
 		if r.Assignment.Template.IsContainer() {
@@ -219,7 +219,7 @@ func (l *launcher) start(ctx context.Context, inst *instance) (err error) {
 	if spec.Record, err = l.backupRecord(inst.rec); err != nil {
 		return err
 	}
-	if err := l.sandbox.createCgroup(inst.rec); err != nil {
+	if err := l.sandbox.createCgroups(inst.rec, &spec); err != nil {
 		return err
 	}
 	l.queues.Add(inst.queueCaller())
@@ -238,7 +238,7 @@ func (l *launcher) cleanup(r instanceRecord) error {
 	if err := l.driverFor(ref.Template).Cleanup(ref); err != nil {
 		return errors.Join(err, removeTree(ref.Dir)) // a retry needs the state directory, but not the key
 	}
-	return errors.Join(r.eachCgroup(cgroup.Group.Remove), removeTree(ref.Dir), removeTree(ref.StateDir))
+	return errors.Join(r.eachCgroup(cgroup.Group.Remove), r.PortGroup.Remove(), removeTree(ref.Dir), removeTree(ref.StateDir))
 }
 
 // environment returns the template's variables and those that the host sets, which take precedence.

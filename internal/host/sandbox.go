@@ -3,6 +3,7 @@ package host
 import (
 	"cmp"
 	"fmt"
+	"slices"
 
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/client_golang/prometheus/promauto"
@@ -23,6 +24,7 @@ type sandbox struct {
 	users          *users.Allocator  // nil if processes run as the host's user
 	cgroups        *cgroup.Hierarchy // nil if limits cannot be enforced
 	noLimitsReason string
+	limitsPorts    bool // with cgroups, because shims cannot limit every protocol
 	memoryBytes    int64
 	runsContainers bool
 	oomKills       prometheus.Counter
@@ -41,16 +43,20 @@ func newSandbox(cfg Config, usersDir string, metrics promauto.Factory) *sandbox 
 		s.memoryBytes, s.runsContainers = 0, true
 		return s
 	}
-	if cfg.UIDFirst != 0 {
-		s.users = &users.Allocator{Dir: usersDir, MachineDir: cfg.PortDir, First: cfg.UIDFirst, Last: cfg.UIDLast}
-		if !shim.CanLimitPorts() {
-			cfg.Logger.Warn("isolated processes can take the ports of Fairlead and of other instances while those restart",
-				"hint", "use Linux 6.7 or later with Landlock enabled, or let only trusted users deploy to this host")
-		}
-	}
 	var err error
 	if s.cgroups, err = cgroup.Detect(); err != nil {
 		s.noLimitsReason = err.Error()
+	}
+	if cfg.UIDFirst == 0 {
+		return s
+	}
+	s.users = &users.Allocator{Dir: usersDir, MachineDir: cfg.PortDir, First: cfg.UIDFirst, Last: cfg.UIDLast}
+	if tcp, udp := shim.CanLimitPorts(); !udp {
+		err := s.cgroups.CheckPortLimits()
+		if s.limitsPorts = err == nil; !s.limitsPorts && !tcp {
+			cfg.Logger.Warn("isolated processes can take the ports of Fairlead and of other instances while those restart", "cause", err,
+				"hint", "use cgroup v2, or Linux 6.7 or later with Landlock enabled, or let only trusted users deploy to this host")
+		}
 	}
 	return s
 }
@@ -75,14 +81,23 @@ func (s *sandbox) confine(r *instanceRecord) (err error) {
 	default:
 		r.User, err = process.LookupUser(t.User)
 	}
+	if s.limitsPorts && r.User != nil {
+		r.PortGroup = s.cgroups.PortGroup(r.ID)
+	}
 	return err
 }
 
 // assignsUser reports whether the processes of t run as their service's own user.
 func (s *sandbox) assignsUser(t service.Template) bool { return t.User == "" && s.users != nil }
 
-// createCgroup creates the cgroups that confine chose, if any.
-func (s *sandbox) createCgroup(r instanceRecord) error {
+// createCgroups creates the cgroups that confine chose, if any, and adds the one that limits ports to spec.
+func (s *sandbox) createCgroups(r instanceRecord, spec *driver.Spec) error {
+	if r.PortGroup != nil {
+		spec.Cgroups = slices.Compact(slices.Concat(r.Cgroup, r.PortGroup))
+		if err := r.PortGroup.LimitPorts(spec.Network.Ports.Allowed()); err != nil {
+			return err
+		}
+	}
 	for name, limits := range r.limits() {
 		if err := s.cgroups.Create(r.Cgroup.OfContainer(name), limits); err != nil {
 			return err

@@ -114,7 +114,7 @@ func (s *slot) nextActionLocked(hostStopping bool, now time.Time) slotAction {
 			portBusy = portBusy || inst.failedProbe()
 		case other:
 			return slotAction{stop: inst, drain: drainTimeout(inst), reason: "the slot was reassigned to a different revision UID"}
-		case inst.rec.IP.IsValid() && inst.rec.IP != inst.addr.Addr(): // it was adopted, and listens on the former one
+		case inst.unreachable:
 			return slotAction{stop: inst, drain: drainTimeout(inst), reason: "the host's address has changed"}
 		case inst.disruption != "" && (exclusive || inst.overdue || !inst.wasLive || old != nil):
 			return slotAction{stop: inst, drain: drainTimeout(inst), reason: inst.disruption}

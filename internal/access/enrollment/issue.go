@@ -8,6 +8,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/base/credential"
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 	"github.com/fairlead-platform/fairlead/internal/base/identity"
+	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
 	"github.com/fairlead-platform/fairlead/internal/store"
 	"github.com/fairlead-platform/fairlead/internal/store/records"
@@ -88,9 +89,9 @@ func (s *Service) updateRecord(ctx context.Context, id identity.ID, change func(
 	return err
 }
 
-// RenewAssignments signs the calling host's assignment tokens with the current root. The result is
-// empty for a token that no trusted root signed for this host. A nonzero version records that all of
-// the host's certificates and tokens have reached that CA version.
+// RenewAssignments signs the calling host's assignment tokens with the current root, and for the address
+// with which the host was last admitted. The result is empty for a token that no trusted root signed for this
+// host. A nonzero version records that all of the host's certificates and tokens have reached that CA version.
 func (s *Service) RenewAssignments(ctx context.Context, tokens []string, version uint64) ([]string, error) {
 	host := identity.PeerFromContext(ctx)
 	if host.ID.Role != identity.Host {
@@ -102,12 +103,20 @@ func (s *Service) RenewAssignments(ctx context.Context, tokens []string, version
 	if err := s.syncCA(ctx); err != nil {
 		return nil, err
 	}
+	admitted, _, _, err := records.Get(ctx, s.Store, service.KindHost, host.ID.Name)
+	if err != nil {
+		return nil, err
+	}
 	renewed := make([]string, len(tokens))
 	for i, token := range tokens {
 		var placement fleet.Placement
 		payload, err := s.CA.VerifyAssignment(token)
 		if err != nil || json.Unmarshal(payload, &placement) != nil || placement.Host != host.ID.Name {
 			continue
+		}
+		if placement.IP != "" && admitted.IP != "" && placement.IP != admitted.IP {
+			placement.IP = admitted.IP
+			payload, _ = json.Marshal(placement) // it cannot fail
 		}
 		if renewed[i], err = s.CA.SignAssignment(payload); err != nil {
 			return nil, err

@@ -1,4 +1,4 @@
-// Package cgroup enforces the memory, CPU and process limits of instances with Linux control groups.
+// Package cgroup enforces the memory, CPU, process and port limits of instances with Linux control groups.
 // It supports cgroup v1 and v2.
 package cgroup
 
@@ -115,11 +115,8 @@ func (g Group) OfContainer(name string) (own Group) {
 // Create creates an empty group with the given limits. Swap counts toward the memory limit. The caller
 // must remove the group, even after an error.
 func (h *Hierarchy) Create(g Group, limits service.Resources) error {
-	for _, dir := range slices.Concat(h.parents, g) {
-		// Runtimes such as the JVM read their limits, so the umask must not hide them.
-		if err := fsutil.MkdirExact(dir, 0o755); err != nil && !errors.Is(err, fs.ErrExist) {
-			return fmt.Errorf("cannot create a cgroup: %w", err)
-		}
+	if err := createDirs(slices.Concat(h.parents, g)...); err != nil {
+		return err
 	}
 	settings := settingsV1
 	if h.unified {
@@ -129,6 +126,16 @@ func (h *Hierarchy) Create(g Group, limits service.Resources) error {
 		err := cgroups.WriteFile(s.dir, s.file, s.value)
 		if err != nil && !(s.optional && errors.Is(err, fs.ErrNotExist)) {
 			return fmt.Errorf("cannot set a resource limit: %w", err)
+		}
+	}
+	return nil
+}
+
+func createDirs(dirs ...string) error {
+	for _, dir := range dirs {
+		// Runtimes such as the JVM read their limits, so the umask must not hide them.
+		if err := fsutil.MkdirExact(dir, 0o755); err != nil && !errors.Is(err, fs.ErrExist) {
+			return fmt.Errorf("cannot create a cgroup: %w", err)
 		}
 	}
 	return nil

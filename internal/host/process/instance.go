@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"maps"
+	"net/netip"
 	"os"
 	"path/filepath"
 	"strings"
@@ -150,6 +151,14 @@ func (inst *Instance) release() {
 		_ = inst.child.Kill() // it has normally exited
 		_, _ = inst.child.Wait()
 	}
+}
+
+// Expose relays connections from addr to the same port at target, for as long as the instance runs. It is idempotent.
+func (inst *Instance) Expose(addr netip.AddrPort, target netip.Addr) error {
+	ctx, cancel := context.WithTimeout(context.Background(), shimTimeout)
+	defer cancel()
+	e := shim.Exposure{IP: addr.Addr().AsSlice(), TargetIP: target.AsSlice(), Port: int(addr.Port())}
+	return inst.request(ctx, shim.Request{Op: shim.OpExpose, Expose: e})
 }
 
 // Terminate implements [driver.Instance].

@@ -19,13 +19,18 @@ func (inst *Instance) WasStarted(name string) bool { return slices.Contains(inst
 
 // StartContainer implements [driver.Group].
 func (inst *Instance) StartContainer(ctx context.Context, name string) error {
+	return inst.request(ctx, shim.Request{Op: shim.OpStart, Name: name})
+}
+
+// request sends an operation whose reply has only a failure, if any.
+func (inst *Instance) request(ctx context.Context, req shim.Request) error {
 	conn, err := dialShim(inst.ref.StateDir)
 	if err != nil {
 		return err
 	}
 	defer conn.Close()
 	var result shim.ExecResult
-	if err := conn.call(ctx, shim.Request{Op: shim.OpStart, Name: name}, &result); err != nil || result.Failure == nil {
+	if err := conn.call(ctx, req, &result); err != nil || result.Failure == nil {
 		return err
 	}
 	return result.Failure

@@ -161,12 +161,7 @@ func (n *network) setSockets(listener, lookups int) error {
 }
 
 func (n *network) listenInbound() error {
-	var addr syscall.Sockaddr
-	if len(n.InboundIP) == 4 {
-		addr = &syscall.SockaddrInet4{Addr: [4]byte(n.InboundIP), Port: n.InboundPort}
-	} else {
-		addr = &syscall.SockaddrInet6{Addr: [16]byte(n.InboundIP), Port: n.InboundPort}
-	}
+	_, addr := socketAddress(n.InboundIP, n.InboundPort)
 	fd, err := bind(syscall.SOCK_STREAM, addr)
 	if err == nil {
 		go acceptEach(os.NewFile(uintptr(fd), "inbound"), func(conn int) { n.enqueue([]byte{MessageInbound}, conn) })

@@ -8,15 +8,32 @@ import (
 )
 
 // This file keeps an isolated process off the ports of Fairlead, of other instances and of the machine's other
-// servers, also while their owners are down. The kernel enforces that; see landlock(7).
+// servers, also while their owners are down. The kernel enforces that; see landlock(7). Where it cannot, the host
+// restricts the process's cgroup.
 
 // PortRange is the first and the last port of a range.
-type PortRange [2]int
+type PortRange = [2]int
 
 // Ports lists what a process may bind: Own, the Shared ports that are not Reserved, and a port of the kernel's choice.
 type Ports struct {
 	Own              int
 	Shared, Reserved []PortRange
+}
+
+// Allowed returns the ports that p lists, in order. Port 0 stands for the kernel's choice.
+func (p *Ports) Allowed() (allowed []PortRange) {
+	for port := range 1 << 16 {
+		contains := func(r PortRange) bool { return r[0] <= port && port <= r[1] }
+		if port != 0 && port != p.Own && (!slices.ContainsFunc(p.Shared, contains) || slices.ContainsFunc(p.Reserved, contains)) {
+			continue
+		}
+		if port > 0 && allowed[len(allowed)-1][1] == port-1 {
+			allowed[len(allowed)-1][1] = port
+		} else {
+			allowed = append(allowed, PortRange{port, port})
+		}
+	}
+	return allowed
 }
 
 const (
@@ -38,8 +55,11 @@ func bindRights() uint64 {
 	return landlockBindTCP | landlockBindUDP
 }
 
-// CanLimitPorts reports whether the kernel enforces [Ports], at least for TCP.
-func CanLimitPorts() bool { return bindRights() != 0 }
+// CanLimitPorts reports for which protocols a shim enforces [Ports] on this kernel.
+func CanLimitPorts() (tcp, udp bool) {
+	rights := bindRights()
+	return rights&landlockBindTCP != 0, rights&landlockBindUDP != 0
+}
 
 // enforce applies p to the calling thread and its children, if the kernel can. p may be nil.
 func (p *Ports) enforce() error {
@@ -53,9 +73,8 @@ func (p *Ports) enforce() error {
 		return os.NewSyscallError("landlock_create_ruleset", errno)
 	}
 	defer syscall.Close(int(ruleset))
-	for port := range 1 << 16 {
-		contains := func(r PortRange) bool { return r[0] <= port && port <= r[1] }
-		if port == 0 || port == p.Own || slices.ContainsFunc(p.Shared, contains) && !slices.ContainsFunc(p.Reserved, contains) {
+	for _, r := range p.Allowed() {
+		for port := r[0]; port <= r[1]; port++ {
 			rule := struct{ rights, port uint64 }{rights, uint64(port)}
 			if _, _, errno := syscall.RawSyscall6(sysLandlockAddRule, ruleset, landlockRulePort, uintptr(unsafe.Pointer(&rule)), 0, 0, 0); errno != 0 {
 				return os.NewSyscallError("landlock_add_rule", errno)

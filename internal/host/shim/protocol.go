@@ -134,6 +134,8 @@ const (
 	OpSignal Op = "signal"
 	// OpStart runs the [Step.Start] of the named step, unless it has been run, and replies with an ExecResult.
 	OpStart Op = "start"
+	// OpExpose applies an [Exposure] until the instance exits, and replies with an ExecResult. It is idempotent.
+	OpExpose Op = "expose"
 )
 
 // Request is a message from the host.
@@ -143,6 +145,7 @@ type Request struct {
 	PIDFile string         `json:",omitzero"` // for OpAttach; see [Step.PIDFile]
 	Signal  syscall.Signal `json:",omitzero"` // for OpSignal
 	Name    string         `json:",omitzero"` // for OpStart; empty for the main step
+	Expose  Exposure       `json:",omitzero"` // for OpExpose
 	// Delivered means that the main process's terminal has already sent Signal.
 	Delivered bool `json:",omitzero"`
 }

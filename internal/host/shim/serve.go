@@ -68,6 +68,9 @@ func (s *shim) serve(conn *os.File, requests *json.Decoder) {
 		case OpStart:
 			_ = reply(conn, ExecResult{Failure: s.group.startMember(req.Name)})
 			return
+		case OpExpose:
+			_ = reply(conn, ExecResult{Failure: s.expose(req.Expose)})
+			return
 		case OpSignal:
 			s.signalMain(req)
 		}

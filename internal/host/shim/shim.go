@@ -61,7 +61,8 @@ type shim struct {
 	fatalSignal  atomic.Uint32 // the signal in place of which the main process was killed
 
 	mu       sync.Mutex
-	watchers map[*os.File]bool // connections that await the Exit
+	watchers map[*os.File]bool   // connections that await the Exit
+	exposed  map[string]*os.File // listeners by [Exposure.IP]
 }
 
 func run() error {
@@ -70,7 +71,7 @@ func run() error {
 	signal.Notify(make(chan os.Signal, 1), syscall.SIGHUP, syscall.SIGINT, syscall.SIGQUIT, syscall.SIGTERM)
 	_ = os.WriteFile("/proc/self/comm", []byte("instance-shim"), 0) // only for display
 
-	s := &shim{stops: make(chan Op), watchers: map[*os.File]bool{}}
+	s := &shim{stops: make(chan Op), watchers: map[*os.File]bool{}, exposed: map[string]*os.File{}}
 	listener, err := inherit(listenerFD)
 	if err != nil {
 		return err
@@ -196,6 +197,9 @@ func (s *shim) finish(exit Exit) error {
 	err := s.saveExit(exit)
 	s.mu.Lock()
 	defer s.mu.Unlock()
+	for _, listener := range s.exposed { // the slot's next process may want the port
+		listener.Close()
+	}
 	for conn := range s.watchers {
 		_ = reply(conn, exit) // a host that misses it reads the file
 	}
