@@ -952,7 +952,7 @@ func (x *CreditBalance) GetCredits() int32 {
 	return 0
 }
 
-// CreditReturn gives credits back to the host.
+// CreditReturn gives credits back to the host. Before a WithdrawalAck, -1 takes one for upgraded connections.
 type CreditReturn struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Instance      string                 `protobuf:"bytes,1,opt,name=instance,proto3" json:"instance,omitempty"`

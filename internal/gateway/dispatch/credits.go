@@ -62,11 +62,15 @@ func (q *Queue) Terminate(id string) []Command {
 	if inst == nil {
 		return nil
 	}
-	if n := inst.idleCredits(); n > 0 {
+	inst.state, inst.creditsToReturn = Terminating, 0
+	n := inst.idleCredits()
+	if inst.upgrades > 0 && inst.credits == 0 { // no request can use it, so the limit holds
+		n = -1
+	}
+	if n != 0 {
 		q.appendCommand(Command{Verb: ReturnCredits, Instance: inst, N: n})
 		inst.credits -= n
 	}
-	inst.state, inst.creditsToReturn = Terminating, 0
 	q.invalidate()
 	q.appendCommand(Command{Verb: Withdraw, Instance: inst})
 	return q.dispatch()

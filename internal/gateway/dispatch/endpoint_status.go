@@ -348,7 +348,7 @@ func (q *Queue) updateSelectable() {
 			}
 			inst.failingRoutes = q.failingRoutes(inst)
 			q.picker.add(inst)
-			q.freeCredits += max(0, inst.credits-inst.inFlight) // including the credit that upgrades retain
+			q.freeCredits += inst.idleCredits()
 		}
 	}
 }

@@ -78,7 +78,10 @@ func (inst *Instance) failsRoute(name string) bool { return slices.Contains(inst
 
 // idleCredits returns the number of the instance's credits that can go back to its host.
 func (inst *Instance) idleCredits() int {
-	return max(0, inst.credits-max(inst.inFlight, min(inst.upgrades, 1)))
+	if inst.state == Terminating && inst.upgrades > 0 { // see [Queue.BeginUpgrade]
+		return max(0, inst.credits-max(inst.inFlight, 1))
+	}
+	return max(0, inst.credits-inst.inFlight)
 }
 
 // lessBusy reports whether inst has fewer requests in flight than other, relative to capacity.

@@ -61,3 +61,21 @@ func TestEvaluateOutliers_EjectsInstanceFromView(t *testing.T) {
 		t.Errorf("ejections = %v, want that of a", ejections)
 	}
 }
+
+func TestUpgrades_HoldACreditOnlyDuringTheDrain(t *testing.T) {
+	q := NewQueue()
+	inst, _ := q.AddCredits("a", "r", "", 1)
+	check := func(step string, commands []Command, returned int) {
+		t.Helper()
+		if len(commands) == 0 || commands[0].Verb != ReturnCredits || commands[0].N != returned {
+			t.Fatalf("%s: commands = %+v, want a return of %d first", step, commands, returned)
+		}
+	}
+	q.BeginUpgrade(inst, 1)
+	check("recall", q.ReturnCredits("a", 1), 1)
+	check("withdrawal", q.Terminate("a"), -1)
+	if commands := q.Terminate("a"); len(commands) != 1 || inst.Credits() != 1 {
+		t.Fatalf("a repeated withdrawal led to %+v and %d credits", commands, inst.Credits())
+	}
+	check("closed", q.EndUpgrade(inst), 1)
+}

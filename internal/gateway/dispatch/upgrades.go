@@ -8,9 +8,9 @@ import (
 // BeginUpgrade counts an upgraded connection, such as a WebSocket, for a request that holds a credit
 // of inst. It returns false if inst already has limit of them.
 //
-// The request may release its credit once the handshake is over. Until [Queue.EndUpgrade], the queue
-// does not give the instance's last credit back, so the host's drain waits for the connection.
-// Requests can still use that credit.
+// The request may release its credit once the handshake is over. If the instance terminates before
+// [Queue.EndUpgrade], the queue keeps one credit, or takes one by returning -1, so that the host's drain
+// waits for the connection.
 func (q *Queue) BeginUpgrade(inst *Instance, limit int) bool {
 	if inst.upgrades >= limit {
 		return false
@@ -25,12 +25,7 @@ func (q *Queue) EndUpgrade(inst *Instance) []Command {
 	q.resetCommands()
 	inst.upgrades--
 	q.upgrades--
-	if inst.state == Live {
-		owed := inst.creditsToReturn
-		inst.creditsToReturn = 0
-		return q.ReturnCredits(inst.ID, owed)
-	}
-	if n := inst.idleCredits(); n > 0 {
+	if n := inst.idleCredits(); n > 0 && inst.state == Terminating {
 		inst.credits -= n
 		q.appendCommand(Command{Verb: ReturnCredits, Instance: inst, N: n})
 	}

@@ -204,9 +204,16 @@ func (l *ledger) disconnect(gateway string) {
 }
 
 // returnCredits records that a gateway gave back n of an instance's credits, and grants them again.
+// A negative n takes one credit of a withdrawn instance, which makes the drain wait for upgraded connections.
 func (l *ledger) returnCredits(gateway, instance string, n int) []creditMessage {
 	p := l.instances[instance]
-	if p == nil || n <= 0 || l.gateways[gateway] == nil {
+	if p == nil || l.gateways[gateway] == nil {
+		return nil
+	}
+	if n < 0 && p.withdrawn {
+		p.setOwned(gateway, max(p.owned[gateway], 1))
+	}
+	if n <= 0 {
 		return nil
 	}
 	p.setOwned(gateway, p.owned[gateway]-n)

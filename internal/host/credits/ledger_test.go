@@ -363,3 +363,22 @@ func TestLedger_NoInstanceStarves(t *testing.T) {
 		}
 	})
 }
+
+func TestLedger_OnlyAWithdrawnInstanceLendsACredit(t *testing.T) {
+	l := newLedger()
+	l.setGateways([]string{"g1", "g2"})
+	l.connect("g1", nil)
+	l.connect("g2", nil)
+	l.addInstance("x", "g", 1, nil)
+	if l.returnCredits("g2", "x", -1); l.mayOwnCredits("g2", "x") {
+		t.Error("a gateway took a credit of an instance in service")
+	}
+	l.withdraw("x")
+	l.returnCredits("g2", "x", -1)
+	if l.returnCredits("g1", "x", 1); l.outstandingCredits("x") != 1 {
+		t.Error("the drain does not wait for the upgraded connection")
+	}
+	if l.returnCredits("g2", "x", 1); l.outstandingCredits("x") != 0 {
+		t.Error("the drain does not end")
+	}
+}
