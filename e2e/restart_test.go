@@ -98,11 +98,17 @@ func TestOutage_UnreadyInstanceLeavesRotation(t *testing.T) {
 		}
 		return found
 	}
+	r := f.resolverFor(t, "hello")
+	direct := func() int {
+		got, _ := r.Resolve("hello")
+		return got.View.InRotation()
+	}
+	eventually(t, "a direct client uses both instances", func() bool { return direct() == 2 })
 	f.control.kill()
 	if err := os.WriteFile(filepath.Join(dir, unready), nil, 0o644); err != nil {
 		t.Fatal(err)
 	}
-	eventually(t, "the unready instance gets no requests", func() bool { return !serves() })
+	eventually(t, "the unready instance gets no requests", func() bool { return !serves() && direct() == 1 })
 	os.Remove(filepath.Join(dir, unready))
-	eventually(t, "it returns to rotation", serves)
+	eventually(t, "it returns to rotation", func() bool { return serves() && direct() == 2 })
 }

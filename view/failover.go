@@ -1,7 +1,7 @@
 package view
 
 // Failover describes the regions that can serve a service's requests. Unless the service's policy lists other
-// regions, it has at most Gateways, through which clients reach pods that are replaced while views are stale.
+// regions, it has at most Gateways, which tell clients with stale views of unready and replaced instances.
 type Failover struct {
 	// Regions lists the local region, and then the other regions in order of preference.
 	Regions []RegionStatus `json:"regions,omitempty"`

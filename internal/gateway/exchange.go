@@ -60,7 +60,7 @@ type result struct {
 // ServeHTTP proxies one request.
 func (g *Gateway) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	if crossregion.IsSignalRequest(r) {
-		g.regions.ServeSignal(w, r, g.router.replacedInstances)
+		g.regions.ServeSignal(w, r, g.router.reportInstances)
 		return
 	}
 	if !g.calledByName.Load() && strings.Contains(r.Host, ".fairlead.internal") {

@@ -237,6 +237,10 @@ func (rt *requestRouter) removeInstance(h *host, id string) <-chan struct{} {
 		return nil
 	}
 	rt.forgetBackendLocked(b)
+	if v := rt.views[b.queue.key.Service]; v != nil {
+		rt.exited[v.Name] = append(rt.exited[v.Name], id)
+		rt.pruneExitedLocked(v)
+	}
 	rt.mu.Unlock()
 	if b.usage == nil {
 		return nil

@@ -9,6 +9,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/gateway/crossregion"
 	"github.com/fairlead-platform/fairlead/internal/gateway/dispatch"
 	"github.com/fairlead-platform/fairlead/internal/schema/federation"
+	"github.com/fairlead-platform/fairlead/internal/schema/naming"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -21,6 +22,7 @@ func (rt *requestRouter) applyView(v *view.Service) {
 		return // it was on its way when the subscription ended
 	}
 	rt.views[v.Name] = v
+	rt.pruneExitedLocked(v)
 	rt.setFailover(v.Name, v.Failover)
 	s := rt.index.liveService(v.Name)
 	if s != nil && (s.route.FromView() || !slices.Equal(s.aliases, v.Aliases) || !slices.Equal(s.bypassed, bypassedGroups(s.route, v))) {
@@ -59,6 +61,7 @@ func (rt *requestRouter) updateSubscriptionsLocked(first bool, added, removed []
 	for _, name := range unused {
 		if rt.index.liveService(name) == nil {
 			delete(rt.views, name)
+			delete(rt.exited, name)
 			rt.setFailover(name, view.Failover{})
 		}
 	}
@@ -85,60 +88,74 @@ func (rt *requestRouter) currentViews() []*view.Service {
 	return slices.Collect(maps.Values(rt.views))
 }
 
-// replacements caches the result of replacedInstances, which anonymous clients can ask for.
-type replacements struct {
-	mu      sync.Mutex
-	at      time.Time
-	digests []string
+func (rt *requestRouter) pruneExitedLocked(v *view.Service) {
+	if ids := rt.exited[v.Name]; len(ids) > 0 {
+		rt.exited[v.Name] = slices.DeleteFunc(ids, func(id string) bool { _, listed := v.Endpoint(id); return !listed })
+	}
 }
 
-// replacedInstances returns [federation.GatewayReport.Replaced]. The result must not be modified.
-func (rt *requestRouter) replacedInstances() []string {
-	r := &rt.replacements
+// instanceReport caches the results of reportInstances, which anonymous clients can ask for.
+type instanceReport struct {
+	mu     sync.Mutex
+	at     time.Time
+	report federation.GatewayReport
+	digest string
+}
+
+// reportInstances returns what hosts have told the gateway about the endpoints in its views, and the digest of
+// that. The report must not be modified.
+func (rt *requestRouter) reportInstances() (_ federation.GatewayReport, digest string) {
+	r := &rt.instanceReport
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if time.Since(r.at) >= crossregion.ReplacedInterval {
-		r.digests = nil
+	if time.Since(r.at) >= crossregion.InstancesInterval {
+		r.report = federation.GatewayReport{}
 		for _, v := range rt.currentViews() {
 			if v.Deployed && len(v.Failover.Gateways) > 0 {
-				r.digests = append(r.digests, rt.replacedIn(v)...)
+				rt.addInstances(&r.report, v)
 			}
 		}
-		slices.Sort(r.digests)
-		r.at = time.Now()
+		slices.Sort(r.report.Replaced)
+		slices.Sort(r.report.Unready)
+		r.at, r.digest = time.Now(), r.report.InstancesDigest()
 	}
-	return r.digests
+	return r.report, r.digest
 }
 
-// replacedIn returns the digests of v's endpoints at which nothing serves, if their revision serves at an address that v
-// lacks. So a gateway that has yet to hear from the hosts reports none.
-func (rt *requestRouter) replacedIn(v *view.Service) (digests []string) {
-	type location struct{ revision, address string }
-	live := map[location]bool{}
+// addInstances adds v's endpoints to a report. One is replaced if nothing serves at it, and its slot serves at an
+// address that v lacks. It reports nothing about the instances of a host that it has yet to hear from.
+func (rt *requestRouter) addInstances(report *federation.GatewayReport, v *view.Service) {
+	live, unready := map[string]string{}, map[string]bool{} // by address; the former has IDs
 	rt.mu.Lock()
+	exited := slices.Clone(rt.exited[v.Name])
 	for _, gq := range rt.queues[v.Name] {
 		gq.mu.Lock()
 		for _, inst := range gq.q.Instances() {
+			b := inst.UserData.(*backend)
+			if _, is := rt.unready[b]; is && b.host.outbox.Load() != nil { // otherwise it may have recovered
+				unready[b.address] = true
+			}
 			if inst.State() == dispatch.Live {
-				live[location{inst.Revision, inst.UserData.(*backend).address}] = true
+				live[b.address] = inst.ID
 			}
 		}
 		gq.mu.Unlock()
 	}
 	rt.mu.Unlock()
-	unlisted, moved := maps.Clone(live), map[string]bool{}
+	unlisted := maps.Clone(live)
 	for _, e := range v.Endpoints {
-		delete(unlisted, location{e.Revision, e.Address})
+		delete(unlisted, e.Address)
 	}
-	for l := range unlisted {
-		moved[l.revision] = true
-	}
+	successors := slices.Collect(maps.Values(unlisted))
 	for _, e := range v.Endpoints {
-		if moved[e.Revision] && e.InRotation() && !e.IsActivator() && !live[location{e.Revision, e.Address}] {
-			digests = append(digests, federation.Digest(e.ID))
+		switch vacant := live[e.Address] == ""; {
+		case !e.InRotation() || e.IsActivator():
+		case vacant && slices.ContainsFunc(successors, func(id string) bool { return naming.SameSlot(id, e.ID) }):
+			report.Replaced = append(report.Replaced, federation.Digest(e.ID))
+		case unready[e.Address], vacant && slices.Contains(exited, e.ID): // a restarted process listens before it is ready
+			report.Unready = append(report.Unready, federation.Digest(e.ID))
 		}
 	}
-	return digests
 }
 
 // syncViewBackendsLocked makes the queue's instances match its part of the service's view, if it is

@@ -14,6 +14,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/gateway"
 	"github.com/fairlead-platform/fairlead/internal/gateway/dispatch"
 	"github.com/fairlead-platform/fairlead/internal/schema/federation"
+	"github.com/fairlead-platform/fairlead/internal/schema/naming"
 	"github.com/fairlead-platform/fairlead/internal/schema/routing"
 	"github.com/fairlead-platform/fairlead/view"
 )
@@ -236,38 +237,42 @@ func TestGateway_RejectsTCPService(t *testing.T) {
 	}
 }
 
-func TestSignal_ReportsReplacedInstances(t *testing.T) {
+func TestSignal_ReportsReplacedAndUnreadyInstances(t *testing.T) {
 	source := &fakeViews{}
 	r := newFixture(t, func(c *gateway.Config) { c.Views = source })
 	r.tables.publish(1, route("hello", 1))
-	h, v := r.host("h1"), weightedView(1, map[string]int{"moves": 1000, "restarts": 1000, "stays": 1000})
+	inSlot := func(process string) string {
+		return process + strings.Repeat("0", naming.InstanceIDLength-len(process))
+	}
+	moves := inSlot("moves")
+	h, v := r.host("h1"), weightedView(1, map[string]int{moves: 1000, "restarts": 1000, "stays": 1000, "unheard": 1000})
 	offer := func(id, address string) {
 		h.offer(instance{ID: id, Service: "hello", Revision: "hello-00001", Address: address}, 1)
 	}
 	v.Deployed, v.Failover.Gateways = true, []string{"127.0.0.1:8080"}
 	for i := range v.Endpoints {
-		v.Endpoints[i].Address = r.backend(named("old"))
-		offer(v.Endpoints[i].ID, v.Endpoints[i].Address)
+		if v.Endpoints[i].Address = r.backend(named("old")); v.Endpoints[i].ID != "unheard" {
+			offer(v.Endpoints[i].ID, v.Endpoints[i].Address)
+		}
 	}
 	source.publish(v)
-	h.exited("restarts")
-	offer("restarted", v.Endpoints[1].Address)
-	h.terminating("moves")
-	h.synced()
-	poll := func(query string) (report federation.GatewayReport) {
-		if _, body := r.get("signal.fairlead.invalid", "/.well-known/fairlead/signal"+query); json.Unmarshal([]byte(body), &report) != nil {
-			t.Fatalf("invalid report %q", body)
+	var report federation.GatewayReport
+	expect := func(replaced, unready []string) {
+		t.Helper()
+		query := "?after=0&instances=" + report.InstancesDigest()
+		report = federation.GatewayReport{}
+		_, body := r.get("signal.fairlead.invalid", "/.well-known/fairlead/signal"+query)
+		if json.Unmarshal([]byte(body), &report) != nil || !slices.Equal(report.Replaced, replaced) || !slices.Equal(report.Unready, unready) {
+			t.Fatalf("report = %s, want %v replaced and %v unready", body, replaced, unready)
 		}
-		return report
 	}
-	first := poll("")
-	if len(first.Replaced) > 0 {
-		t.Errorf("before there is a successor, the report has %v", first.Replaced)
-	}
-	offer("moved", r.backend(named("new")))
-	if got := poll("?after=0&replaced=" + first.ReplacedDigest()).Replaced; !slices.Equal(got, []string{federation.Digest("moves")}) {
-		t.Errorf("replaced = %v, want only the instance whose successor has another address", got)
-	}
+	h.terminating(moves)
+	h.exited("restarts")
+	expect(nil, []string{federation.Digest("restarts")})
+	offer("restarted", v.Endpoints[1].Address)
+	expect(nil, nil)
+	offer(inSlot("moved"), r.backend(named("new")))
+	expect([]string{federation.Digest(moves)}, nil)
 }
 
 func TestStop_AcceptsDNSClientsAfterAnnouncingIt(t *testing.T) {

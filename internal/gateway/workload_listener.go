@@ -115,7 +115,7 @@ func (s *workloadServer) Accept() (net.Conn, error) {
 // ServeHTTP proxies a request to its connection's service. Its Host header can select only a tag.
 func (s *workloadServer) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	if r.TLS.ServerName == crossregion.SignalHost {
-		s.g.regions.ServeSignal(w, r, s.g.router.replacedInstances)
+		s.g.regions.ServeSignal(w, r, s.g.router.reportInstances)
 		return
 	}
 	tag, service := naming.CutTaggedHost(r.TLS.ServerName)

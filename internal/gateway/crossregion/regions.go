@@ -14,6 +14,7 @@ import (
 	"sync/atomic"
 
 	"github.com/prometheus/client_golang/prometheus"
+	"golang.org/x/time/rate"
 
 	"github.com/fairlead-platform/fairlead/internal/base/credential"
 	"github.com/fairlead-platform/fairlead/internal/schema/federation"
@@ -40,6 +41,8 @@ type Regions struct {
 	cancel   context.CancelFunc
 	checkers sync.WaitGroup
 
+	instanceUpdates *rate.Limiter
+
 	// Requests read these without a lock. They are replaced under mu.
 	state    atomic.Pointer[snapshot]
 	policies atomic.Pointer[map[string]*Policy] // by service
@@ -60,6 +63,7 @@ func New(cfg Config) *Regions {
 	cfg.State = cmp.Or(cfg.State, &federation.Holder{})
 	cfg.Log = cmp.Or(cfg.Log, slog.New(slog.DiscardHandler))
 	r := &Regions{cfg: cfg, metrics: newMetrics(), peers: map[string]*peer{}}
+	r.instanceUpdates = rate.NewLimiter(instanceUpdatesPerSecond, instanceUpdatesPerSecond)
 	r.draining, r.drain = context.WithCancel(context.Background())
 	r.ctx, r.cancel = context.WithCancel(context.Background())
 	r.state.Store(&snapshot{State: &federation.State{}})

@@ -21,22 +21,28 @@ const SignalHost = "signal.fairlead.invalid"
 const (
 	signalPath = "/.well-known/fairlead/signal"
 	signalWait = 25 * time.Second
-	// ReplacedInterval is how often the replaced instances are determined while a client waits.
-	ReplacedInterval = 500 * time.Millisecond
+	// InstancesInterval is how often the replaced and unready instances are determined while a client waits.
+	InstancesInterval = 500 * time.Millisecond
+	// instanceUpdatesPerSecond limits the waits that a change of instances ends. In a large region some instance is
+	// always changing, and signing a report for every client each time would compete with requests.
+	instanceUpdatesPerSecond = 500
 )
 
 // IsSignalRequest reports whether req is for [Regions.ServeSignal].
 func IsSignalRequest(req *http.Request) bool { return req.Host == SignalHost }
 
 // ServeSignal returns a [federation.GatewayReport] to a client whose views are stale. With ?after=SEQUENCE, it first
-// waits for a signal with a different sequence or, with &replaced=DIGEST too, for other replaced instances.
-func (r *Regions) ServeSignal(w http.ResponseWriter, req *http.Request, replaced func() []string) {
+// waits for a signal with a different sequence or, with &instances=DIGEST too, for another result of instances.
+// That returns a report without a signal, and its [federation.GatewayReport.InstancesDigest].
+func (r *Regions) ServeSignal(w http.ResponseWriter, req *http.Request, instances func() (federation.GatewayReport, string)) {
 	if req.URL.Path != signalPath || req.Method != http.MethodGet {
 		http.NotFound(w, req)
 		return
 	}
 	state, changed := r.cfg.State.Get()
-	report, known := federation.GatewayReport{Replaced: replaced()}, req.URL.Query().Get("replaced")
+	report, digest := instances()
+	known := req.URL.Query().Get("instances")
+	hasNews := func() bool { return known != "" && known != digest && r.instanceUpdates.Allow() }
 	if text := req.URL.Query().Get("after"); text != "" {
 		after, err := strconv.ParseUint(text, 10, 64)
 		if err != nil {
@@ -45,11 +51,11 @@ func (r *Regions) ServeSignal(w http.ResponseWriter, req *http.Request, replaced
 		}
 		wait, cancel := context.WithTimeout(r.draining, signalWait)
 		defer cancel()
-		for ; wait.Err() == nil && state.Signal.Sequence == after && (known == "" || known == report.ReplacedDigest()); state, changed = r.cfg.State.Get() {
+		for ; wait.Err() == nil && state.Signal.Sequence == after && !hasNews(); state, changed = r.cfg.State.Get() {
 			select {
 			case <-changed:
-			case <-time.After(ReplacedInterval):
-				report.Replaced = replaced()
+			case <-time.After(InstancesInterval):
+				report, digest = instances()
 			case <-wait.Done():
 			case <-req.Context().Done():
 				return

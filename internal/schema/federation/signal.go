@@ -31,6 +31,8 @@ type GatewayReport struct {
 	// Replaced holds the sorted [Digest] of each endpoint that is still in the gateway's views, although its instance
 	// has been replaced at another address. Gateways learn this from hosts, even while the control plane is down.
 	Replaced []string `json:"replaced,omitempty"`
+	// Unready holds the sorted [Digest] of each endpoint at whose address its host has no ready instance.
+	Unready []string `json:"unready,omitempty"`
 }
 
 // SignatureHeader authenticates a GatewayReport. Its first value is the gateway's signature of [ReportHash], and
@@ -49,8 +51,10 @@ func Digest(id string) string {
 	return hex.EncodeToString(sum[:8])
 }
 
-// ReplacedDigest changes with r.Replaced.
-func (r GatewayReport) ReplacedDigest() string { return Digest(strings.Join(r.Replaced, ",")) }
+// InstancesDigest changes with r.Replaced and r.Unready.
+func (r GatewayReport) InstancesDigest() string {
+	return Digest(strings.Join(r.Replaced, ",") + ";" + strings.Join(r.Unready, ","))
+}
 
 // RegionSignal is a Signal's entry for one region.
 type RegionSignal struct {

@@ -26,6 +26,7 @@ type regionRouter struct {
 	views  map[string]routedView // only those that list failover gateways
 	// replaced has all that gateways have reported since the views became stale, because a gateway may get new views first.
 	replaced map[string]bool
+	unready  []string // from the latest report
 }
 
 const maxReplaced = 1 << 16
@@ -33,7 +34,7 @@ const maxReplaced = 1 << 16
 // routeLocked is like [federation.Route]. It also drops replaced instances. Only gateways know their successors, so they
 // get the requests once a revision has lost most of its instances. Doing so sooner would overload them in an outage.
 func (r *regionRouter) routeLocked(v *view.Service) *view.Service {
-	if v == nil || len(r.replaced) == 0 || len(v.Failover.Gateways) == 0 {
+	if v = r.withoutUnreadyLocked(v); v == nil || len(r.replaced) == 0 || len(v.Failover.Gateways) == 0 {
 		return federation.Route(v, r.signal)
 	}
 	var ids []string
@@ -50,6 +51,41 @@ func (r *regionRouter) routeLocked(v *view.Service) *view.Service {
 		return federation.ThroughGateways(v)
 	}
 	return v
+}
+
+// withoutUnreadyLocked returns v, which may be nil, with its unready instances ejected. As at a gateway, that is
+// subject to each revision's fraction guard.
+func (r *regionRouter) withoutUnreadyLocked(v *view.Service) *view.Service {
+	if v == nil || len(r.unready) == 0 {
+		return v
+	}
+	var unready []int
+	usable, ready := map[string]int{}, map[string]int{} // by revision
+	for i, e := range v.Endpoints {
+		if !e.IsForbidden() {
+			usable[e.Revision]++
+		}
+		digest := federation.Digest(e.ID)
+		if _, found := slices.BinarySearch(r.unready, digest); found && e.InRotation() {
+			unready = append(unready, i)
+		} else if e.InRotation() && !r.replaced[digest] {
+			ready[e.Revision]++
+		}
+	}
+	unready = slices.DeleteFunc(unready, func(i int) bool {
+		revision := v.Endpoints[i].Revision
+		return ready[revision] < max(1, v.GuardFloor.MinEndpoints(usable[revision]))
+	})
+	if len(unready) == 0 {
+		return v
+	}
+	out := *v
+	out.Endpoints, out.Sum = slices.Clone(v.Endpoints), [2]uint64{}
+	for _, i := range unready {
+		e := &out.Endpoints[i]
+		e.Weight, e.Verdict, e.RemovalReason, e.Capped = 0, view.Ineligible, view.RemovedByHealth, false
+	}
+	return &out
 }
 
 // routedView caches a result of [federation.Route], because consumers compare views by pointer.
@@ -99,10 +135,10 @@ func (r *regionRouter) setSignal(report *federation.GatewayReport) (services []s
 	for _, digest := range report.Replaced[:min(len(report.Replaced), maxReplaced-len(r.replaced))] {
 		r.replaced[digest] = true
 	}
-	if report.Signal.Equal(r.signal) && len(r.replaced) == before {
+	if report.Signal.Equal(r.signal) && len(r.replaced) == before && slices.Equal(report.Unready, r.unready) {
 		return nil
 	}
-	r.signal = report.Signal
+	r.signal, r.unready = report.Signal, report.Unready
 	for name, v := range r.views {
 		r.views[name] = routedView{from: v.from}
 	}
@@ -113,7 +149,7 @@ func (r *regionRouter) setSignal(report *federation.GatewayReport) (services []s
 func (r *regionRouter) status() (inUse, hasSignal bool) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	return len(r.views) > 0, len(r.signal.Regions)+len(r.replaced) > 0
+	return len(r.views) > 0, len(r.signal.Regions)+len(r.replaced)+len(r.unready) > 0
 }
 
 func (r *regionRouter) gateways() (addresses []string) {

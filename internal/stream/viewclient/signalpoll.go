@@ -25,8 +25,8 @@ import (
 	"github.com/fairlead-platform/fairlead/view"
 )
 
-// This file follows the region signal and replaced instances through the local gateways, for clients that cannot
-// reach the control plane.
+// This file follows the region signal and replaced or unready instances through the local gateways, for clients that
+// cannot reach the control plane.
 
 const (
 	signalHost = "signal.fairlead.invalid"
@@ -70,7 +70,7 @@ func (p signalPoller) Run(ctx context.Context) {
 			gateway := gateways[next%len(gateways)]
 			nonce, query, timeout := cryptorand.Text(), "", firstTimeout
 			if gateway == source {
-				query, timeout = fmt.Sprint("&after=", latest.Sequence, "&replaced=", latest.ReplacedDigest()), pollTimeout
+				query, timeout = fmt.Sprint("&after=", latest.Sequence, "&instances=", latest.InstancesDigest()), pollTimeout
 			}
 			url := strings.Replace("http://"+gateway, "http://"+view.MTLSScheme, "https://", 1) + signalPath + "?nonce=" + nonce + query
 			s, err := p.get(ctx, transport, url, nonce, timeout)
@@ -83,7 +83,10 @@ func (p signalPoller) Run(ctx context.Context) {
 			} else {
 				p.Log.Debug("cannot get the region signal from a gateway", "gateway", gateway, "error", err)
 				if source, next, failures = "", next+1, failures+1; failures >= len(gateways) {
-					interval = maxInterval
+					if interval = maxInterval; len(latest.Unready) > 0 { // nobody would report their recovery
+						latest.Unready = nil
+						p.OnSignal(latest)
+					}
 				}
 			}
 		}

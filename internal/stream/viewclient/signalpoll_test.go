@@ -143,3 +143,40 @@ func TestRegionRouter_UsesGatewaysOnceMostInstancesAreReplaced(t *testing.T) {
 		t.Error("the report outlasted the outage")
 	}
 }
+
+func TestRegionRouter_EjectsUnreadyInstancesDownToTheFloor(t *testing.T) {
+	r := regionRouter{wake: make(chan struct{}, 1), views: map[string]routedView{}}
+	for _, tc := range []struct {
+		floor         view.GuardFloor
+		unready, want string
+	}{
+		{0, "a", "bcz"},
+		{0, "b", "acz"},
+		{0, "ab", "abcz"},
+		{0, "az", "bcz"}, // z is the only instance of its revision
+		{view.NoFloor, "ab", "cz"},
+		{view.NoFloor, "abc", "abcz"},
+		{0, "", "abcz"},
+	} {
+		v := &view.Service{}
+		v.GuardFloor, v.Failover.Gateways = tc.floor, []string{"10.0.0.1:80"}
+		var report federation.GatewayReport
+		for _, id := range "abcz" {
+			v.Endpoints = append(v.Endpoints, view.Endpoint{ID: string(id), Revision: map[rune]string{'z': "new"}[id], Weight: view.FullWeight})
+		}
+		for _, id := range tc.unready {
+			report.Unready = append(report.Unready, federation.Digest(string(id)))
+		}
+		slices.Sort(report.Unready)
+		r.route("web", v)
+		redelivered, got := r.setSignal(&report), ""
+		for _, e := range r.route("web", v).Endpoints {
+			if e.InRotation() {
+				got += e.ID
+			}
+		}
+		if got != tc.want || len(redelivered) != 1 || v.InRotation() != 4 {
+			t.Errorf("%+v: %q are in rotation, and %v are delivered again", tc, got, redelivered)
+		}
+	}
+}
