@@ -9,6 +9,7 @@ import (
 	"strconv"
 	"strings"
 	"sync"
+	"time"
 	"weak"
 
 	corev3 "github.com/envoyproxy/go-control-plane/envoy/config/core/v3"
@@ -55,6 +56,7 @@ func loadAssignment(v *view.Service, p part, clientZone string, a *adjustment) *
 		}
 		if a != nil {
 			b.failing = a.failing
+			b.addLeaving(a.leaving)
 		}
 		b.addTargets(a.targets(v, p.tag, clientZone))
 		b.addTargets(balance.LastResorts(v, p.tag))
@@ -148,6 +150,7 @@ type endpointState struct {
 	healthUnknown bool
 	serverName    string
 	draining      bool // it gets no new connections
+	leaving       bool // it gets no requests; see addLeaving
 	endsSessions  bool // a cookie cannot select it; see sessionFilter
 	sessionsOnly  bool // only a cookie can select it
 }
@@ -178,7 +181,9 @@ func (s endpointState) encode() []byte {
 		metadata.FilterMetadata[socketMatchNamespace] = socketMatch(s.serverName)
 	}
 	health := corev3.HealthStatus_HEALTHY
-	if s.endsSessions {
+	if s.leaving {
+		health = corev3.HealthStatus_UNHEALTHY
+	} else if s.endsSessions {
 		health = corev3.HealthStatus_UNKNOWN
 	} else if s.sessionsOnly {
 		health = corev3.HealthStatus_DRAINING
@@ -250,6 +255,23 @@ func (b *assignmentBuilder) addTargets(targets []balance.Target) {
 			}
 		}
 		b.priority, b.recent = b.priority+1, nil
+	}
+}
+
+// leavingTime is how long addLeaving applies: long enough for a load report to cancel the sleep.
+const leavingTime = 10 * time.Second
+
+// addLeaving lists the instances in v, which may be nil, as unhealthy and in their former localities. Envoy reports
+// only the requests to listed endpoints, so one that began just before the service went to sleep would be missed.
+func (b *assignmentBuilder) addLeaving(v *view.Service) {
+	if v == nil {
+		return
+	}
+	for _, t := range balance.Targets(v, b.part.tag, "") {
+		if d := destinationOf(t.Endpoint); !t.IsActivator() && b.part.accepts(v, d) && b.claim(d.socket) {
+			key := localityKey{t.Region, t.Zone, t.Revision, d.origin + d.peer, t.Weight, b.priority}
+			b.append(new(b.place(key, endpointState{weight: 1, serverName: d.peer, draining: true, leaving: true})), &d)
+		}
 	}
 }
 

@@ -20,6 +20,7 @@ import (
 	"path/filepath"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -51,6 +52,7 @@ type realEnvoy struct {
 
 	mu       sync.Mutex
 	reported map[string]*outcome.Accumulator // by instance, and by INSTANCE|RULE
+	inFlight atomic.Uint32                   // summed over all reports
 }
 
 func (*realEnvoy) Retain(string) error { return nil }
@@ -61,6 +63,9 @@ func (e *realEnvoy) NewReporter(authz.Caller) func(*pb.ReportOutcomesRequest) {
 	return func(m *pb.ReportOutcomesRequest) {
 		e.mu.Lock()
 		defer e.mu.Unlock()
+		for _, l := range m.GetLoads() {
+			e.inFlight.Add(l.GetInFlight())
+		}
 		for _, r := range m.GetRows() {
 			e.accumulator(r.GetInstance()).Add(&outcome.Stats{
 				Requests: r.GetOk() + r.GetFailed(), Errors: r.GetFailed(), Timing: outcome.Timing{Latency: r.GetLatency(), Overdue: r.GetOverdue()},

@@ -5,6 +5,7 @@ package xds_test
 import (
 	"fmt"
 	"net/http"
+	"net/http/httptest"
 	"slices"
 	"strings"
 	"sync"
@@ -57,6 +58,32 @@ func TestEnvoy_ReportsOverdueRequestOnce(t *testing.T) {
 	if s := e.expect("i", 1, 0); s.Overdue != 1 || fmt.Sprint(s.Latency) != fmt.Sprint(histogramOf(10*time.Second)) {
 		t.Errorf("reported %+v, want one latency of 10s", s)
 	}
+}
+
+func TestEnvoy_ReportsRequestThatBeganJustBeforeSleep(t *testing.T) {
+	arrived := make(chan struct{})
+	e := startRealEnvoy(t, plain, map[string]http.HandlerFunc{"i": func(_ http.ResponseWriter, r *http.Request) {
+		if r.URL.Path == "/long" {
+			close(arrived)
+			<-t.Context().Done()
+		}
+	}})
+	gateway := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(http.StatusAccepted) }))
+	t.Cleanup(gateway.Close)
+	e.send("/")
+	e.expect("i", 1, 0)
+	asleep := plain
+	asleep.ScaledToZero, e.counter = true, 1
+	go e.send("/long")
+	<-arrived
+	e.publish("a", asleep, view.Activator(gateway.Listener.Addr().String(), "r1", ""))
+	e.await("requests go to the gateway", func() bool { return e.send("/") == http.StatusAccepted })
+	for range 20 {
+		if status := e.send("/"); status != http.StatusAccepted {
+			t.Fatalf("a request did not go to the gateway: status %d", status)
+		}
+	}
+	e.await("the request is reported", func() bool { return e.inFlight.Load() > 0 })
 }
 
 func TestEnvoy_CountsTheContractsFailureCodes(t *testing.T) {

@@ -67,6 +67,7 @@ type adjustment struct {
 	failing map[string]bool    // the IDs among those that are not merely slow
 	anyZone bool               // the Envoy's own zone is failing, so it is not preferred
 	omitted []string           // the sorted IDs of instances whose addresses are not trusted
+	leaving *view.Service      // see addLeaving; it is not the result of feedback
 }
 
 func (a *adjustment) equal(b *adjustment) bool {

@@ -223,7 +223,8 @@ func layoutOf(v *view.Service, t target) layout {
 		l.parts = []part{{target: t, variant: variant{http2: v != nil && usesHTTP2(v.Protocol)}, weight: totalWeight}}
 	}
 	for i := range l.parts {
-		l.parts[i].mtls = usesMTLS(v)
+		// A cluster that is replaced no longer reports its requests, so it is ready for the gateways in advance.
+		l.parts[i].mtls = usesMTLS(v) || v != nil && view.RequireMTLS(v.Failover.Gateways)
 	}
 	return l
 }

@@ -57,3 +57,14 @@ func TestSecrets_OnlyForTheAuthenticatedWorkload(t *testing.T) {
 		}
 	}
 }
+
+func TestLayout_SleepKeepsTheCluster(t *testing.T) {
+	gateway, to := view.MTLSScheme+"10.0.0.2:443", target{service: "web"}
+	awake := &view.Service{Name: "web", Endpoints: []view.Endpoint{{ID: "a", Address: "10.0.0.1:80", Weight: view.FullWeight}}}
+	awake.Failover.Gateways = []string{gateway}
+	asleep := *awake
+	asleep.ScaledToZero, asleep.Endpoints = true, []view.Endpoint{view.Activator(gateway, "", "")}
+	if before, after := layoutOf(awake, to).parts[0], layoutOf(&asleep, to).parts[0]; before != after {
+		t.Errorf("the cluster changes from %+v to %+v", before, after)
+	}
+}

@@ -42,6 +42,21 @@ func startEnvoy(c *cluster, delta bool, agentDir string) *client {
 	return x
 }
 
+func TestUpdates_SleepingInstancesAreListedBriefly(t *testing.T) {
+	eachVariant(t, func(t *testing.T, c *cluster, delta bool) {
+		x := startEnvoy(c, delta, t.TempDir())
+		c.publish("a", view.Attributes{ScaledToZero: true}, view.Activator("127.0.0.9:80", "r1", ""))
+		for _, want := range []int{2, 1} {
+			x.acceptAll()
+			localities := x.resources["EDS"]["a"].(*endpointv3.ClusterLoadAssignment).GetEndpoints()
+			if len(localities) != want || !slices.Equal(x.healthy("a"), []string{"127.0.0.9"}) {
+				t.Fatalf("endpoints = %v, want %d localities, and only the gateway healthy", localities, want)
+			}
+			time.Sleep(11 * time.Second)
+		}
+	})
+}
+
 func TestUpdates_AddBeforeUseAndRemoveLast(t *testing.T) {
 	eachVariant(t, func(t *testing.T, c *cluster, delta bool) {
 		x := startEnvoy(c, delta, t.TempDir())

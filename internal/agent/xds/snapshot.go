@@ -46,6 +46,9 @@ type service struct {
 	lists       []string               // the names of the endpoint lists that the client subscribes to
 	adjustments map[string]*adjustment // by rule name, which may be empty
 	applied     view.Version           // the last view whose endpoints the client acknowledged
+	// leaving is the last view that listed the instances of a service that has just gone to sleep; see addLeaving.
+	leaving      *view.Service
+	leavingUntil time.Time
 	// addressed is set if the client sends requests to the service's name. Otherwise its rules do not matter.
 	addressed bool
 	rules     ruleState
@@ -68,6 +71,14 @@ func (s *service) resolve(t target) (*view.Service, layout) {
 // setView replaces the view, and reports whether that changes listeners, routes or clusters.
 func (s *service) setView(v *view.Service) (changed bool) {
 	old := s.view
+	switch {
+	case old == nil || v == nil || !v.ScaledToZero:
+		s.leaving = nil
+	case !old.ScaledToZero:
+		s.leaving, s.leavingUntil = old, time.Now().Add(leavingTime)
+	case !time.Now().Before(s.leavingUntil):
+		s.leaving = nil
+	}
 	if s.view = v; old == nil || v == nil {
 		return old != v
 	}
@@ -454,5 +465,9 @@ func (s *snapshot) endpoints(name string, t target) *resource {
 		v, _ := svc.resolve(t)
 		return s.node.tcpEndpoints(v, p, s.drains[t])
 	}
-	return svc.endpoints.get(svc.view, p, s.node.zone, svc.adjustments[t.rule])
+	a := svc.adjustments[t.rule]
+	if svc.leaving != nil && s.node.isEnvoy {
+		a = &adjustment{leaving: portView(svc.leaving, t.port)} // gateways are never penalized
+	}
+	return svc.endpoints.get(svc.view, p, s.node.zone, a)
 }

@@ -312,14 +312,16 @@ func (s *stream) refreshViews() (changed []string) {
 		delete(s.postponed, name)
 		changed = append(changed, name)
 		s.routesChanged = svc.setView(v) || state != svc.state || s.routesChanged
-		svc.state = state
+		if svc.state = state; svc.leaving != nil {
+			s.postponed[name] = svc.leavingUntil
+		}
 		for t, d := range s.drains {
 			if t.service == name && svc.known() && d.update(portView(v, t.port), t) {
 				s.routesChanged = true
 			}
 		}
 	}
-	if s.due == nil && len(s.postponed) > 0 {
+	if len(s.postponed) > 0 && (s.due == nil || len(names) > 0) {
 		s.due = time.After(slices.MinFunc(slices.Collect(maps.Values(s.postponed)), time.Time.Compare).Sub(now))
 	}
 	return changed
