@@ -30,8 +30,8 @@ type HAProxy struct {
 	cmd    *exec.Cmd
 }
 
-// Start starts HAProxy, and stops it when the test ends.
-func Start(t testing.TB) *HAProxy {
+// Start starts HAProxy, and stops it when the test ends. backendLines are added to the backend's configuration.
+func Start(t testing.TB, backendLines ...string) *HAProxy {
 	t.Helper()
 	dir, err := os.MkdirTemp("", "haproxy") // t.TempDir can be too long for a socket
 	if err != nil {
@@ -44,7 +44,8 @@ func Start(t testing.TB) *HAProxy {
 	}
 	config := fmt.Sprintf(`global
   maxconn 1000
-  stats socket %s level admin
+  server-state-file %[6]s
+  stats socket %[1]s level admin
   stats socket ipv4@%s level admin
   stats socket ipv4@%s level operator
 defaults
@@ -58,7 +59,9 @@ frontend in
   default_backend %s
 backend %[5]s
   balance roundrobin
-`, h.Socket, h.API, h.OperatorAPI, h.Frontend, Backend)
+  load-server-state-from-file global
+  %[7]s
+`, h.Socket, h.API, h.OperatorAPI, h.Frontend, Backend, h.config+".state", strings.Join(backendLines, "\n  "))
 	if err := os.WriteFile(h.config, []byte(config), 0o600); err != nil {
 		t.Fatal(err)
 	}
@@ -66,9 +69,12 @@ backend %[5]s
 	return h
 }
 
-// Reload starts a new process, which takes over from the running one if there is one.
+// Reload starts a new process, which takes over from the running one and its servers' state, if there is one.
 func (h *HAProxy) Reload() {
 	h.t.Helper()
+	if err := os.WriteFile(h.config+".state", []byte(h.Command("show servers state")), 0o600); err != nil {
+		h.t.Fatal(err)
+	}
 	cmd := exec.Command("haproxy", "-db", "-q", "-f", h.config)
 	if h.cmd != nil {
 		cmd.Args = append(cmd.Args, "-sf", fmt.Sprint(h.cmd.Process.Pid))
@@ -113,7 +119,7 @@ func (h *HAProxy) Command(command string) string {
 func (h *HAProxy) Servers() (addresses []string) {
 	const addr, adminState, port = 4, 6, 18
 	for line := range strings.Lines(h.Command("show servers state " + Backend)) {
-		if f := strings.Fields(line); len(f) > port && f[adminState] == "0" {
+		if f := strings.Fields(line); len(f) > port && (f[adminState] == "0" || f[adminState] == "4") { // 4: disabled only in the configuration
 			addresses = append(addresses, net.JoinHostPort(f[addr], f[port]))
 		}
 	}

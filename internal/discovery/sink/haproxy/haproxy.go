@@ -1,5 +1,8 @@
-// Package haproxy is a sink driver that manages dynamic servers through HAProxy's runtime API. It
-// needs HAProxy 2.6 or later.
+// Package haproxy is a sink driver that manages servers through HAProxy's runtime API. It needs HAProxy 2.6
+// or later.
+//
+// It prefers slots: servers that the configuration declares with a server-template, and that a state file can
+// therefore carry across a reload. A slot in maintenance is free. Without a free one, it adds a dynamic server.
 package haproxy
 
 import (
@@ -8,6 +11,7 @@ import (
 	"encoding/csv"
 	"fmt"
 	"io"
+	"maps"
 	"net"
 	"net/netip"
 	"path/filepath"
@@ -84,10 +88,15 @@ func (d *Driver) run(ctx context.Context, commands ...string) (string, error) {
 
 // Read implements [sink.Driver].
 func (d *Driver) Read(ctx context.Context) (sink.Snapshot, error) {
+	s, _, err := d.read(ctx)
+	return s, err
+}
+
+func (d *Driver) read(ctx context.Context) (_ sink.Snapshot, freeSlots []string, _ error) {
 	const serversOnly = " 4 -1"
 	response, err := d.run(ctx, "show cli level", "show servers state "+d.Backend, "show stat "+d.Backend+serversOnly)
 	if err != nil {
-		return sink.Snapshot{}, err
+		return sink.Snapshot{}, nil, err
 	}
 	return d.parse(response)
 }
@@ -98,45 +107,60 @@ const (
 	adminDrain       = 0x08
 )
 
-// parse reads the responses to Read's commands, each of which ends with an empty line.
-func (d *Driver) parse(response string) (sink.Snapshot, error) {
+// parse reads the responses to Read's commands, each of which ends with an empty line. The Ref of an entry
+// in a slot is the slot's name.
+func (d *Driver) parse(response string) (_ sink.Snapshot, freeSlots []string, _ error) {
 	s := sink.Snapshot{Traits: sink.Traits{MaxWeight: maxWeight}, Entries: map[netip.AddrPort]sink.Entry{}}
 	parts := strings.Split(response, "\n\n")
 	switch {
 	case parts[0] == "operator", parts[0] == "user":
-		return s, remote.Errorf(remote.PermissionDenied, "add `level admin` to HAProxy's `stats socket` line", "the runtime API has the level %s", parts[0])
+		return s, nil, remote.Errorf(remote.PermissionDenied, "add `level admin` to HAProxy's `stats socket` line",
+			"the runtime API has the level %s", parts[0])
 	case len(parts) > 1 && strings.HasPrefix(parts[1], "Can't find backend"):
-		return s, remote.Errorf(remote.NotFound, "add the backend to HAProxy's configuration", "HAProxy has no backend %q", d.Backend)
+		return s, nil, remote.Errorf(remote.NotFound, "add the backend to HAProxy's configuration", "HAProxy has no backend %q", d.Backend)
 	case len(parts) != 4 || parts[0] != "admin":
-		return s, unexpected(response)
+		return s, nil, unexpected(response)
 	}
 	_, stateTable, _ := strings.Cut(parts[1], "\n") // the first line is the format's version
 	states, ok := parseTable(stateTable, ' ', "srv_name", "srv_admin_state", "srv_uweight", "srv_addr", "srv_port")
 	sessions, ok2 := parseTable(parts[2], ',', "svname", "scur", "qcur")
 	if !ok || !ok2 {
-		return s, unexpected(response)
+		return s, nil, unexpected(response)
 	}
-	for name, row := range states {
+	for _, name := range slices.Sorted(maps.Keys(states)) {
+		row, idle := states[name], slices.Equal(sessions[name], []string{"0", "0"})
+		actual, _ := netip.ParseAddrPort(net.JoinHostPort(row[2], row[3]))
 		address, owned := d.Owner.ParseName(name)
 		admin, _ := strconv.Atoi(row[0])
 		withdrawn := admin&(adminMaintenance|adminDrain) != 0
-		if !owned {
+		e := sink.Entry{Address: address, State: sink.Active, Drifted: actual != address}
+		switch isSlot := strings.HasPrefix(name, string(d.Owner)+"slot"); {
+		case isSlot && admin&adminMaintenance != 0 && idle:
+			freeSlots = append(freeSlots, name)
+			continue
+		case isSlot && !actual.IsValid():
+			return s, nil, remote.Errorf(remote.Misconfigured, "add `init-addr last,0.0.0.0 disabled` to its server-template",
+				"HAProxy's server %s has no address", name)
+		case isSlot:
+			e.Address, e.Drifted, e.Ref = actual, false, name
+		case !owned:
 			if !withdrawn {
 				s.Foreign++
 			}
 			continue
 		}
-		e := sink.Entry{Address: address, State: sink.Active, Drifted: net.JoinHostPort(row[2], row[3]) != address.String()}
 		e.Weight, _ = strconv.Atoi(row[1])
-		if withdrawn {
+		if withdrawn && idle {
+			e.State = sink.Drained
+		} else if withdrawn {
 			e.State = sink.Draining
-			if slices.Equal(sessions[name], []string{"0", "0"}) {
-				e.State = sink.Drained
-			}
 		}
-		s.Entries[address] = e
+		// If two servers have the address, it is withdrawn only when both are.
+		if other, taken := s.Entries[e.Address]; !taken || e.State < other.State {
+			s.Entries[e.Address] = e
+		}
 	}
-	return s, nil
+	return s, freeSlots, nil
 }
 
 func unexpected(response string) error {
@@ -167,11 +191,24 @@ func parseTable(text string, separator rune, key string, columns ...string) (map
 	return table, true
 }
 
-func (d *Driver) server(e sink.Entry) string { return d.Backend + "/" + d.Owner.EntryName(e.Address) }
+func (d *Driver) server(e sink.Entry) string {
+	slot, _ := e.Ref.(string)
+	return d.Backend + "/" + cmp.Or(slot, d.Owner.EntryName(e.Address))
+}
 
 // Put implements [sink.Driver].
 func (d *Driver) Put(ctx context.Context, entries []sink.Entry) (rejected error) {
+	var freeSlots []string
+	if slices.ContainsFunc(entries, func(e sink.Entry) bool { return e.State == sink.Absent }) {
+		var err error
+		if _, freeSlots, err = d.read(ctx); err != nil {
+			return err
+		}
+	}
 	for _, e := range entries {
+		if e.State == sink.Absent && len(freeSlots) > 0 {
+			e.Ref, e.State, e.Drifted, freeSlots = freeSlots[0], sink.Drained, true, freeSlots[1:]
+		}
 		server := d.server(e)
 		var commands []string
 		if e.State == sink.Absent {
@@ -181,7 +218,7 @@ func (d *Driver) Put(ctx context.Context, entries []sink.Entry) (rejected error)
 		}
 		commands = append(commands, fmt.Sprintf("set server %s weight %d", server, e.Weight))
 		if e.State != sink.Active { // a new server is in maintenance, with its checks disabled
-			if slices.Contains(strings.Fields(d.ServerOptions), "check") {
+			if e.Ref == nil && slices.Contains(strings.Fields(d.ServerOptions), "check") {
 				commands = append(commands, "enable health "+server)
 			}
 			commands = append(commands, "set server "+server+" state ready")
@@ -207,7 +244,9 @@ func (d *Driver) Remove(ctx context.Context, entries []sink.Entry) error {
 		server := d.server(e)
 		commands := []string{"set server " + server + " state drain"}
 		if e.State == sink.Drained {
-			commands = []string{"set server " + server + " state maint", "del server " + server}
+			if commands[0] = "set server " + server + " state maint"; e.Ref == nil {
+				commands = append(commands, "del server "+server)
+			}
 		}
 		if _, err := d.run(ctx, commands...); err != nil {
 			return err

@@ -19,14 +19,14 @@ func TestParse(t *testing.T) {
 		response("0", "0,0"): sink.Active, response("8", "0,3"): sink.Draining, response("8", "1,0"): sink.Draining,
 		response("8", "0,0"): sink.Drained, response("1", "0,0"): sink.Drained,
 	} {
-		s, err := d.parse(text)
+		s, _, err := d.parse(text)
 		if want := (sink.Entry{Address: address, Weight: 7, State: state}); err != nil || s.Foreign != 1 || s.Entries[address] != want {
 			t.Errorf("parse(%q) = %+v, %v; want %+v", text, s, err, want)
 		}
 	}
 	for text := response("0", "0,0"); text != ""; {
 		text = text[:len(text)-1]
-		if _, err := d.parse(text); err == nil {
+		if _, _, err := d.parse(text); err == nil {
 			t.Errorf("accepted the truncated response %q", text)
 		}
 	}

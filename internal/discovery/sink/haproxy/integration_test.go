@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"net/http"
 	"net/http/httptest"
+	"net/netip"
 	"os"
 	"slices"
 	"strings"
@@ -19,7 +20,16 @@ import (
 )
 
 func TestConformance_HAProxy(t *testing.T) {
-	h := haproxytest.Start(t)
+	t.Run("dynamic servers", func(t *testing.T) { conform(t, haproxytest.Start(t)) })
+	t.Run("too few slots", func(t *testing.T) { conform(t, haproxytest.Start(t, slots(sink.NewOwner("east", "lb"), 2))) })
+}
+
+// slots returns the line that the documentation recommends.
+func slots(owner sink.Owner, n int) string {
+	return fmt.Sprintf("server-template %sslot %d unset.invalid:1 init-addr last,0.0.0.0 disabled", owner, n)
+}
+
+func conform(t *testing.T, h *haproxytest.HAProxy) {
 	sinktest.Run(t, "127.0.0.", sinktest.Destination{
 		Open: func(o sink.Owner, _ sink.Ledger) sink.Driver {
 			return &Driver{Address: "unix:" + h.Socket, Backend: haproxytest.Backend, Owner: o}
@@ -95,6 +105,39 @@ func TestDriver_DrainsAndRepairs(t *testing.T) {
 	} {
 		disturb()
 		await(replacement)
+	}
+}
+
+func TestDriver_SlotsSurviveReloads(t *testing.T) {
+	h := haproxytest.Start(t, slots("test-", 1)+" check", "http-reuse always")
+	d := &Driver{Address: "unix:" + h.Socket, Backend: haproxytest.Backend, Owner: "test-"}
+	client := &http.Client{Transport: &http.Transport{DisableKeepAlives: true}}
+	for _, status := range []int{http.StatusCreated, http.StatusAccepted} { // the second takes over the first one's slot
+		server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(status) }))
+		t.Cleanup(server.Close)
+		address := netip.MustParseAddrPort(server.Listener.Addr().String())
+		if err := d.Put(t.Context(), []sink.Entry{{Address: address, Weight: 7}}); err != nil {
+			t.Fatal(err)
+		}
+		for reloads := range 3 {
+			if reloads > 0 {
+				h.Reload()
+			}
+			resp, err := client.Get("http://" + h.Frontend)
+			if err != nil || resp.StatusCode != status {
+				t.Fatalf("after %d reloads, the response is %v, %v; want status %d", reloads, resp, err, status)
+			}
+			resp.Body.Close()
+		}
+		sinktest.Eventually(t, func() string {
+			s, err := d.Read(t.Context())
+			if e, listed := s.Entries[address]; listed {
+				return fmt.Sprint("the entry remains: ", e, d.Remove(t.Context(), []sink.Entry{e}))
+			} else if err != nil {
+				return err.Error()
+			}
+			return ""
+		})
 	}
 }
 
