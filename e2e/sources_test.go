@@ -158,6 +158,9 @@ func TestSources_ServiceSpansTwoClustersAndECS(t *testing.T) {
 	t.Log("API server restart")
 	clusters[0].StopAPIServer()
 	awaitAlert("SourceFailing", true)
+	if out := c.must("get", "-o", "json").stdout; !strings.Contains(out, "SourceUnreadable") {
+		t.Errorf("the list of services hides the unreadable source:\n%s", out)
+	}
 	awaitAll()
 	clusters[0].StartAPIServer()
 	awaitAlert("SourceFailing", false)

@@ -20,7 +20,7 @@ func selectInstances(all []engine.InstanceStatus, search string, limit int) (sel
 		if isZone && s.Zone != search {
 			continue
 		}
-		fields := [...]string{s.ID, s.Name, s.Revision, s.Host, s.Zone, s.Address, string(s.Verdict), s.Rule.String()}
+		fields := [...]string{s.ID, s.Name, s.Slot, s.Revision, s.Host, s.Zone, s.Address, string(s.Verdict), s.Rule.String()}
 		if slices.ContainsFunc(fields[:], func(field string) bool { return strings.Contains(field, search) }) {
 			selected = append(selected, s)
 		}

@@ -21,7 +21,7 @@ func TestSelectInstances_LeastHealthyFirst(t *testing.T) {
 		newInstanceStatus("weak", view.Degraded, eligibility.Slow, 400),
 		newInstanceStatus("bad", view.Ineligible, eligibility.FailingProbes, 0),
 	}
-	all[0].Gone, all[0].Zone = true, "b"
+	all[0].Gone, all[0].Zone, all[2].Slot = true, "b", "web-00001-7"
 	for _, tc := range []struct {
 		search string
 		limit  int
@@ -32,6 +32,7 @@ func TestSelectInstances_LeastHealthyFirst(t *testing.T) {
 		{"", 2, "[bad weak] 3"},
 		{"ineligible", 1, "[bad] 1"},
 		{"slow", 0, "[weak] 0"},
+		{"00001-7", 0, "[good] 0"},
 		{"b", 0, "[gone] 0"}, // a zone, although other fields contain the letter
 	} {
 		selected, omitted := selectInstances(all, tc.search, tc.limit)

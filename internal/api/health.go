@@ -14,6 +14,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
 	"github.com/fairlead-platform/fairlead/internal/discovery/engine"
 	"github.com/fairlead-platform/fairlead/internal/discovery/registry"
+	"github.com/fairlead-platform/fairlead/internal/discovery/source/orchestrator"
 	"github.com/fairlead-platform/fairlead/internal/schema/policy"
 	"github.com/fairlead-platform/fairlead/internal/schema/wire"
 	"github.com/fairlead-platform/fairlead/internal/store"
@@ -27,6 +28,7 @@ type healthReader struct {
 	leader    Leader
 	discovery Discovery
 	tables    *table.DB
+	sources   *orchestrator.Manager // may be nil
 }
 
 // deployedHealth returns the health of a service that Fairlead runs on its hosts.
@@ -70,7 +72,7 @@ func (hr *healthReader) addInstances(name string, h service.Health) (_ service.H
 	observing = hr.discovery.VisitVerdicts(name, func(s *engine.InstanceStatus) {
 		source, listed := sources.Get(s.Group)
 		unused := sources.Weighted && source.Percent == 0 || !listed && s.Group != "" || sources.Declared() && s.Source == registry.Host
-		if !s.Gone && !s.Terminating && !unused {
+		if !s.Gone && !s.Terminating && !s.Duplicate && !unused {
 			health := instanceHealth(s)
 			if revoked { // clients refuse its certificate
 				health, h.IdentityRevoked = service.InstanceUnhealthy, true
@@ -83,6 +85,12 @@ func (hr *healthReader) addInstances(name string, h service.Health) (_ service.H
 		if source.Percent > 0 && source.Type != policy.DeployedSource && !provided[source.Name] && h.Desired() > 0 {
 			h.Pending++
 		}
+	}
+	if hr.sources != nil {
+		h.SourceUnreadable = slices.ContainsFunc(hr.sources.Unreadable(name), func(unreadable string) bool {
+			_, hasTraffic := sources.Find(func(x policy.Source) bool { return x.Orchestrator == unreadable && x.Percent > 0 })
+			return hasTraffic || !sources.Weighted
+		})
 	}
 	return h, observing
 }

@@ -24,6 +24,7 @@ var healthReasons = map[service.HealthReason]string{
 	service.ReasonInstancesUnhealthy:  "instances unhealthy",
 	service.ReasonInstancesOverridden: "instances overridden",
 	service.ReasonInstancesNotReady:   "instances not ready",
+	service.ReasonSourceUnreadable:    "source unreadable",
 	service.ReasonNoEvidence:          "no recent evidence",
 	service.ReasonInstancesNotRunning: "instances not running",
 }

@@ -35,6 +35,7 @@ const (
 	ReasonInstancesNotRunning HealthReason = "InstancesNotRunning"
 	ReasonInstancesNotReady   HealthReason = "InstancesNotReady"
 	ReasonNoEvidence          HealthReason = "NoEvidence"
+	ReasonSourceUnreadable    HealthReason = "SourceUnreadable"
 	ReasonScaledToZero        HealthReason = "ScaledToZero"
 	ReasonWakingUp            HealthReason = "WakingUp"
 	ReasonStopped             HealthReason = "Stopped"
@@ -83,6 +84,8 @@ type Health struct {
 	// Restoring is true after a restore from backup, until the restored routes are published. Clients
 	// may then be using instances other than the counted ones.
 	Restoring bool
+	// SourceUnreadable is true if some of the counts are those that a source last reported.
+	SourceUnreadable bool
 	// NoRevision is true if no revision has traffic yet.
 	NoRevision bool
 	// Stopped is true if the workload has no instances because its count is zero. Idle is true for an autoscaled
@@ -134,6 +137,10 @@ func (h *Health) State() (HealthState, HealthReason) {
 		return HealthDown, ReasonNoRevision
 	case h.IdentityRevoked:
 		return impaired, ReasonIdentityRevoked
+	case h.SourceUnreadable && h.Unhealthy == 0:
+		return HealthUnknown, ReasonSourceUnreadable
+	case h.SourceUnreadable: // probes and requests still show failures
+		return impaired, ReasonSourceUnreadable
 	case h.Unreachable > 0 && h.Healthy == 0 && !h.NoneEligible:
 		// Instances outlive their host process, so they may still be serving.
 		return HealthUnknown, ReasonHostUnreachable

@@ -245,3 +245,15 @@ func TestDeployedHealth_WakingUp(t *testing.T) {
 		}
 	}
 }
+
+func TestHealth_UnreadableSourceIsNeverReady(t *testing.T) {
+	for _, tc := range []struct {
+		healthy, unhealthy int
+		want               HealthState
+	}{{2, 0, HealthUnknown}, {0, 0, HealthUnknown}, {1, 1, HealthDegraded}, {0, 2, HealthDown}} {
+		h := Health{Observed: true, SourceUnreadable: true, Healthy: tc.healthy, Unhealthy: tc.unhealthy}
+		if state, reason := h.State(); state != tc.want || reason != ReasonSourceUnreadable {
+			t.Errorf("%+v: %s (%s)", tc, state, reason)
+		}
+	}
+}

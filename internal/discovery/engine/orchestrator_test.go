@@ -328,16 +328,16 @@ func TestOrchestrator(t *testing.T) {
 				t.Errorf("explained exits caused %d listings", a.listings-1)
 			}
 		},
-		"ClusterUnderTwoNamesIsReported": func(_ *testing.T, f *clusterFixture, _ *fakeCluster) {
+		"ClusterUnderTwoNamesProvidesEachPodOnce": func(t *testing.T, f *clusterFixture, _ *fakeCluster) {
+			want := f.leader.View("web").InRotation()
 			f.add("k", all)
-			f.mustShare("a", "k")
-			time.Sleep(settle)
-			f.expectProblems("k:Misconfigured")
-			f.mustShare("a")
-			time.Sleep(settle)
-			for _, a := range f.manager.ServiceAlerts("web") {
-				if strings.Contains(a.Message, "twice") {
-					f.t.Errorf("the alert remains: %v", a)
+			for _, sources := range [][]string{{"a", "k"}, {"k"}} {
+				f.mustShare(sources...)
+				for range 200 {
+					time.Sleep(100 * time.Millisecond)
+					if v := f.leader.View("web"); v.InRotation() != want {
+						t.Fatalf("with the sources %v, the endpoints are %+v; want %d in rotation", sources, v.Endpoints, want)
+					}
 				}
 			}
 		},
@@ -367,6 +367,9 @@ func TestOrchestrator(t *testing.T) {
 			a.event(pods("a1"))
 			f.expect(time.Hour, all)
 			f.expectProblems("a:PermissionDenied")
+			if got := f.manager.Unreadable("web"); !slices.Equal(got, []string{"a"}) || f.manager.Unreadable("other") != nil {
+				f.t.Errorf("the unreadable sources are %v, want a for only its own service", got)
+			}
 			a.set(false, pods("a1"))
 			f.restart()
 			f.expect(settle, "a1")

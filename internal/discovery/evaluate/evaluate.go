@@ -64,6 +64,7 @@ type instance struct {
 	record     registry.Instance
 	sourceKind uint8        // index into sourceKinds
 	overridden bool         // ejected by an operator
+	duplicate  bool         // see service.markDuplicates
 	condition  Condition    // as last reported
 	counted    healthCounts // its part of service.counts
 	state      eligibility.State

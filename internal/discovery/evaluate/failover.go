@@ -66,7 +66,8 @@ func (e *Evaluator) HealthyPercent(name string) int {
 func (s *service) countInstances(split routing.Split, deployed InstanceCounts) (healthy, expected int) {
 	draining, standby := 0, 0
 	for _, x := range s.instances {
-		if r := &x.record; !r.EverReady && !x.standing.Unproven || r.Terminating || r.Gone || !slices.Contains(split.Allowed, r.Revision) {
+		if r := &x.record; !r.EverReady && !x.standing.Unproven || r.Terminating || r.Gone || x.duplicate ||
+			!slices.Contains(split.Allowed, r.Revision) {
 			continue
 		}
 		expected++

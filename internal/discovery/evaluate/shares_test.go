@@ -47,3 +47,39 @@ func TestPublish_SharesWaitForTheirEndpoints(t *testing.T) {
 		t.Errorf("shares = %v, want 100/0", v.Shares)
 	}
 }
+
+func TestPublish_OneEndpointForEachAddress(t *testing.T) {
+	for _, tc := range []struct {
+		static           string
+		weighted, podEnd bool
+		want             []string
+	}{
+		{static: "10.0.0.1:80", want: []string{"pods"}},
+		{static: "http://10.0.0.1/", want: []string{"pods"}},
+		{static: "10.0.0.1:80", podEnd: true, want: []string{"fixed"}},
+		{static: "10.0.0.1:81", want: []string{"fixed", "pods"}},
+		{static: "http://10.0.0.1/other", want: []string{"fixed", "pods"}},
+		{static: "10.0.0.1:80", weighted: true, want: []string{"fixed", "pods"}},
+	} {
+		p := newPipeline(0)
+		splits := []routing.Split{{Percent: 100, Group: "s", Allowed: []string{"fixed", "pods"}}}
+		if tc.weighted {
+			splits = []routing.Split{{Percent: 50, Group: "a", Allowed: []string{"fixed"}}, {Percent: 50, Group: "b", Allowed: []string{"pods"}}}
+		}
+		p.SetRoute(routing.Route{Service: "s", Splits: splits})
+		p.addInstance(registry.Instance{ID: "fixed", Service: "s", Address: tc.static, Source: registry.Static, EverReady: true}.WithGroup("fixed"))
+		pod := registry.Instance{ID: "pods", Service: "s", Address: "10.0.0.1:80", Source: registry.Orchestrator, EverReady: true}
+		pod = p.addInstance(pod.WithGroup("pods"))
+		p.run(6, good)
+		p.Publish("s", true)
+		pod.Terminating = tc.podEnd
+		p.SetInstance(pod, nil)
+		var got []string
+		for _, e := range p.Publish("s", false).View.Endpoints {
+			got = append(got, e.ID)
+		}
+		if !reflect.DeepEqual(got, tc.want) {
+			t.Errorf("%+v: endpoints = %v", tc, got)
+		}
+	}
+}

@@ -24,6 +24,7 @@ type InstanceStatus struct {
 	Freshness        eligibility.Freshness
 	QuarantinedUntil int64 // tick at which quarantine ends; 0 if not quarantined
 	HealthUnknown    bool  // it is in rotation, but no recent evidence shows that it can serve
+	Duplicate        bool  // views omit it, because they list another source's instance at its address
 }
 
 // Status returns an instance's status, and whether the instance exists.
@@ -40,7 +41,7 @@ func (inst *instance) status(now int64, explain bool) InstanceStatus {
 	st := InstanceStatus{
 		Instance: inst.record, Verdict: viewVerdicts[inst.state.Verdict], Rule: inst.state.Rule,
 		Weight: int(inst.state.Weight), Ramp: int(inst.state.SlowStartWeight(params)), Flaps: inst.state.Flaps.Recent(now),
-		Freshness: inst.state.Freshness(params, now), HealthUnknown: inst.state.HealthUnknown(params, now),
+		Freshness: inst.state.Freshness(params, now), HealthUnknown: inst.state.HealthUnknown(params, now), Duplicate: inst.duplicate,
 	}
 	if explain {
 		st.Explanation = inst.state.Explain(params, now)
@@ -157,7 +158,7 @@ func (h ServiceHealth) VerdictCounts() map[view.Verdict]int {
 func (h ServiceHealth) ByZone() map[string]shiftback.Health {
 	out := map[string]shiftback.Health{}
 	for _, x := range h.service.instances {
-		if x.record.Gone {
+		if x.record.Gone || x.duplicate {
 			continue
 		}
 		zone := out[x.record.Zone]

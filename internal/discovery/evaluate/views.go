@@ -315,6 +315,7 @@ func (s *service) search(id string) (i int, found bool) {
 }
 
 func (e *Evaluator) assemble(s *service) assemble.Result {
+	s.markDuplicates()
 	e.viewInputs = slices.Grow(e.viewInputs[:0], len(s.instances))[:len(s.instances)]
 	for i, x := range prefetch.All(s.instances) {
 		s.fillViewInput(&e.viewInputs[i], x)
@@ -327,6 +328,61 @@ func (e *Evaluator) assemble(s *service) assemble.Result {
 	return s.assembler.Assemble(s.route, e.viewInputs)
 }
 
+// markDuplicates leaves one endpoint for an address that several sources provide, unless they have weights: each
+// then gets its share, which is how a service moves from one name of a cluster to another.
+func (s *service) markDuplicates() {
+	var kept map[string]*instance // by address
+	inUse := func(x *instance) bool {
+		r := &x.record
+		return !r.Gone && !r.Terminating && !r.Distrusted && slices.Contains(s.route.Splits[0].Allowed, r.Revision)
+	}
+	if len(s.route.Splits) == 1 && slices.ContainsFunc(s.instances, func(x *instance) bool { return x.record.Group != s.instances[0].record.Group }) {
+		kept = make(map[string]*instance, len(s.instances))
+		for _, x := range s.instances {
+			if address := x.destination(); inUse(x) && (kept[address] == nil || x.claim() > kept[address].claim()) {
+				kept[address] = x
+			}
+		}
+	}
+	for _, x := range s.instances {
+		duplicate := kept != nil && inUse(x) && kept[x.destination()].record.Group != x.record.Group
+		if duplicate != x.duplicate { // its replacement must not follow a second later
+			x.duplicate, s.publishTogether = duplicate, true
+		}
+	}
+}
+
+// destination is equal for two instances if their requests go to the same server.
+func (inst *instance) destination() string {
+	r := &inst.record
+	if r.Source == registry.Orchestrator {
+		return r.Address
+	}
+	origin := view.Endpoint{Address: r.Address, Metadata: r.Metadata}.Origin()
+	if !strings.Contains(r.Address, "://") {
+		return registry.HostPort(r.Address)
+	} else if rest, plain := strings.CutPrefix(strings.TrimSuffix(r.Address, "/"), "http://"); plain && origin == r.Address && !strings.Contains(rest, "/") {
+		return registry.HostPort(r.Address)
+	}
+	return origin + " " + r.Address // a URL's name or path may select another application
+}
+
+// claim ranks the instances that share an address. An override must take the address out of rotation, a newcomer
+// must not interrupt its traffic, and a source that reports readiness knows more than a static one.
+func (inst *instance) claim() int {
+	switch r := &inst.record; {
+	case inst.overridden:
+		return 4
+	case r.EverReady && r.Source != registry.Static:
+		return 3
+	case r.EverReady:
+		return 2
+	case r.Source == registry.Static: // it may serve before its first probe
+		return 1
+	}
+	return 0
+}
+
 // fillViewInput stores an instance's endpoint and health in the form from which views are built.
 func (s *service) fillViewInput(in *assemble.Instance, x *instance) {
 	*in = assemble.Instance{
@@ -337,7 +393,7 @@ func (s *service) fillViewInput(in *assemble.Instance, x *instance) {
 			Ephemeral: x.record.Ephemeral, Metadata: s.metadata(&x.record),
 		},
 		SlowStartFactor: int(x.state.SlowStartWeight(x.params())), SlowStartDone: x.state.SlowStartDone(x.params()),
-		EverReady: x.record.EverReady, Terminating: x.record.Terminating, Removed: x.record.Gone,
+		EverReady: x.record.EverReady, Terminating: x.record.Terminating, Removed: x.record.Gone || x.duplicate,
 		HalfOpen: x.state.Rule == eligibility.HalfOpen, Standing: x.standing, Static: x.params().Static,
 	}
 	// Neither the fraction guard nor a client's shrink cap may keep a distrusted address in rotation.

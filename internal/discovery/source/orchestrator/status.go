@@ -95,14 +95,14 @@ func (m *Manager) statuses() (out []Status) {
 		}
 		s := Status{Name: name, Spec: w.record.Value.Spec, Synced: w.isCurrent(), Listed: w.synced, Lag: w.lag()}
 		s.Problems = slices.Collect(maps.Values(w.problems))
-		if _, failing := w.problems[""]; !failing && (w.synced && s.Lag > w.maxLag || time.Since(w.started) > slowListing && !s.Synced) {
+		if _, failing := w.problems[""]; !failing && w.isSilent() {
 			reason, remedy := remote.Describe(nil)
 			s.Problems = append(s.Problems, Problem{Reason: reason, Remedy: remedy, Message: fmt.Sprintf("no response for %s", s.Lag.Round(time.Second))})
 		}
 		for service, sc := range w.scopes {
 			if t.allows(w, service) {
 				s.Services, s.Instances = append(s.Services, service), s.Instances+sc.count()
-				s.Problems = append(s.Problems, sc.problems(t.duplicate(w, sc))...)
+				s.Problems = append(s.Problems, sc.problems()...)
 			}
 			if _, ignored := sc.splitOrigins(name); len(ignored) > 0 && t.isAdopted(service) && !t.needsClaim(w, sc) {
 				s.Problems = append(s.Problems, t.collision(service, ignored))
@@ -120,21 +120,31 @@ func (m *Manager) statuses() (out []Status) {
 	return out
 }
 
-// duplicate returns an error if a source with an earlier name provides sc's first instance too. Both keep their
-// instances, because that is how a service moves from one name of a cluster to another.
-func (t *term) duplicate(w *watcher, sc *scope) error {
-	for name, other := range t.watchers {
-		same := func(i Instance) bool { return i.Key == sc.instances[0].Key && i.Address == sc.instances[0].Address }
-		if o := other.scopes[sc.service]; name < w.name && o != nil && o.allowed && len(sc.instances) > 0 && slices.ContainsFunc(o.instances, same) {
-			return remote.Errorf(remote.Misconfigured, "remove one of them from the service's sources",
-				"sources %s and %s provide the same instances, which therefore count twice", name, w.name)
-		}
-	}
-	return nil
+// isSilent reports whether the source has been out of date for too long, even if it has reported no error.
+func (w *watcher) isSilent() bool {
+	return w.synced && w.lag() > w.maxLag || time.Since(w.started) > slowListing && !w.isCurrent()
 }
 
-// problems returns the faults in what the service selects. duplicate may be nil.
-func (sc *scope) problems(duplicate error) (out []Problem) {
+// Unreadable returns the names of a service's sources that cannot be read.
+func (m *Manager) Unreadable(service string) (names []string) {
+	t := m.term.Load()
+	if t == nil {
+		return nil
+	}
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	for name, w := range t.watchers {
+		_, failing := w.problems[""]
+		_, selected := w.selections[service]
+		if w.record.Version != 0 && (selected || w.scopes[service] != nil) && (failing || w.isSilent()) && t.allows(w, service) {
+			names = append(names, name)
+		}
+	}
+	return names
+}
+
+// problems returns the faults in what the service selects.
+func (sc *scope) problems() (out []Problem) {
 	add := func(err error) {
 		reason, remedy := remote.Describe(err)
 		out = append(out, Problem{Reason: reason, Subject: sc.service, Message: err.Error(), Remedy: remedy})
@@ -144,8 +154,8 @@ func (sc *scope) problems(duplicate error) (out []Problem) {
 			add(p.Err)
 		}
 	}
-	if err := cmp.Or(sc.overlap, duplicate); err != nil {
-		add(err)
+	if sc.overlap != nil {
+		add(sc.overlap)
 	}
 	return out
 }
