@@ -34,6 +34,9 @@ type aggregator struct {
 	reportBytes  atomic.Uint64 // size of the reports since the last flush
 	trafficBytes atomic.Uint64 // bytes of traffic that those reports cover
 
+	// The requests that clients have reported, and those among them that failed or had no endpoint.
+	requests, failed, unroutable atomic.Uint64
+
 	inbox   inbox
 	catalog catalog
 	mu      sync.Mutex // guards merger and encoder; views do not wait for it
@@ -160,8 +163,24 @@ func (r *reporter) Submit(report outcome.Report) bool {
 	defer r.mu.Unlock()
 	if accepted := r.merger.Add(r.stream, report); accepted != nil {
 		r.calls.AddCached(accepted.Calls, &r.edges)
+		var errs, unroutable uint64
+		for _, c := range accepted.Calls {
+			r.requests.Add(uint64(c.Requests))
+			errs += uint64(c.Errors)
+		}
+		for _, u := range report.Unsent { // those that were accepted are among the errors
+			unroutable = min(errs, unroutable+uint64(u.Unroutable))
+		}
+		r.failed.Add(errs - unroutable)
+		r.unroutable.Add(unroutable)
 	}
 	return true
+}
+
+// requestTotals is for outage reports. A client that stays connected to the relay makes none of its own.
+func (a *aggregator) requestTotals() (all, failed, unroutable uint64) {
+	failed, unroutable = a.failed.Load(), a.unroutable.Load()
+	return a.requests.Load(), failed, unroutable
 }
 
 // flush returns the messages that report the outcomes merged since the last call. They are valid until the next.

@@ -107,7 +107,7 @@ func Open(cfg Config) (*Relay, error) {
 	var err error
 	r.client, err = viewclient.Open(viewclient.Config{
 		Name: cfg.Name, Session: cfg.Session, Library: cfg.Library, Dir: filepath.Join(cfg.Dir, "views"), Servers: cfg.Servers,
-		Dial: cfg.Dial, Authenticated: cfg.Authenticated, Log: cfg.Log, Forwarder: r,
+		Dial: cfg.Dial, Authenticated: cfg.Authenticated, Log: cfg.Log, Forwarder: r, RequestCounts: r.outcomes.requestTotals,
 		Failover: true, Credential: cfg.Credential, // for its xDS and DNS clients
 	})
 	if err != nil {

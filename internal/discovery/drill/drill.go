@@ -85,7 +85,7 @@ type Drill struct {
 
 	baseline                                    []routing.Status // routing state before the outage
 	awaitedViews                                bool             // a check has been repeated for clients that were behind
-	relayInUse                                  bool             // some gateway or client is connected through a relay
+	gatewayViaRelay                             bool             // some gateway gets its views through a relay
 	violations                                  alert.List       // problems not tied to one gateway or client
 	startedAt, resumedAt, checkedAt, finishedAt time.Duration
 }
@@ -237,11 +237,11 @@ func (d *Drill) Result() (v Result) {
 		v.Notes.Add("InstanceErrors", "{count} requests failed at an instance, unrelated to the drill.", v.Failed)
 	}
 	v.Passed = len(v.Violations) == 0 && !d.Aborted
-	switch {
-	case len(viaRelay) > 0 || d.relayInUse:
-		v.Notes.Add("RelayedNotCounted", "Requests made while connected to a relay are not counted.")
-	case v.Calls == 0:
-		v.Notes.Add("NoRequests", "No requests were made, so the drill tested only reconnection. Repeat it under traffic.")
+	if d.gatewayViaRelay { // relays count the outcomes of their other clients
+		v.Notes.Add("RelayedNotCounted", "A gateway's requests are not counted while it is connected to a relay.")
+	}
+	if v.Calls == 0 {
+		v.Notes.Add("NoRequests", "No requests were counted, so the drill tested only reconnection. Repeat it under traffic.")
 		v.Passed = false
 	}
 	if d.Aborted {

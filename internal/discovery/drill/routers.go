@@ -161,7 +161,8 @@ func (d *Drill) markReconnectedViaRelay(uptime time.Duration, statuses []routing
 			if !r.Connected || r.Via == "" && r.Role != roleGateway { // a gateway may also get its views from a relay
 				continue
 			}
-			if d.relayInUse = d.relayInUse || r.Via != ""; r.Outage != nil && r.Outage.Duration <= uptime-d.startedAt+reconnectGrace {
+			d.gatewayViaRelay = d.gatewayViaRelay || r.Via != "" && r.Role == roleGateway
+			if r.Outage != nil && r.Outage.Duration <= uptime-d.startedAt+reconnectGrace {
 				serviceReports[routerKey{r.Role, r.Name}] = append(serviceReports[routerKey{r.Role, r.Name}], r.Outage)
 			}
 		}

@@ -150,7 +150,7 @@ func TestVerdict_NotesRelayedAndSlowReconnects(t *testing.T) {
 	text := codes(v.Notes)
 	for _, want := range []string{
 		"SlowReconnect[clients:service/idle (41s), service/slow (40s) limit:10s]",
-		"StaleBeforeDrill[clients:service/idle (8m19s before)]", "SwitchedToRelay[clients:service/web]", "RelayedNotCounted",
+		"StaleBeforeDrill[clients:service/idle (8m19s before)]", "SwitchedToRelay[clients:service/web]",
 	} {
 		if !strings.Contains(text, want) {
 			t.Errorf("notes do not contain %q:\n%s", want, text)
@@ -179,5 +179,20 @@ func TestCheckRouting_CountsServicesOnceViewsHaveArrived(t *testing.T) {
 	d.CheckRouting(time.Minute+2*sec, statuses(version(2, 6), version(2, 6)))
 	if r := routerOf(d, "service", "web"); d.State != Finished || r.CachedServices != 1 || r.UpToDateServices != 1 {
 		t.Errorf("%s: %+v, want 1 of 1 current", d.State, r)
+	}
+}
+
+func TestVerdict_RelayedClientsNeedRequestsToo(t *testing.T) {
+	for _, calls := range []uint64{0, 7} {
+		conns, statuses := connections("relay/r1"), routingStatus(version(1, 5), caller("web", version(1, 5)))
+		statuses.Routers[0].Via = "r1"
+		d := New("x", time.Minute, conns, []routing.Status{statuses}, 0)
+		d.StartRecovery(time.Minute)
+		conns[0].Report = &routing.OutageReport{Duration: time.Minute, Calls: calls}
+		d.ObserveConnections(time.Minute, conns)
+		d.CheckRouting(time.Minute+sec, []routing.Status{statuses})
+		if v := d.Result(); v.Passed != (calls > 0) || len(v.Violations) > 0 {
+			t.Errorf("with %d requests, the result is %+v", calls, v)
+		}
 	}
 }
