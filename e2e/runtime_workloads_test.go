@@ -214,6 +214,10 @@ func TestRuntime_OneNamespaceCannotStopTheOthers(t *testing.T) {
 	c.startRuntime()
 	c.runtime.waitFor("cannot use a namespace")
 	c.deployPods("web", "--env", "LABEL=2")
+	c.awaitLive("own", 1)
+	if code, _, _ := c.get("own", "/"); code != http.StatusOK {
+		t.Errorf("a pod that the runtime can no longer see returned status %d", code)
+	}
 	c.replaceRuntime()
 	c.deployPods("web", "--env", "LABEL=3")
 	eventually(t, "the status blames the permission, and no crash", func() bool {

@@ -105,6 +105,7 @@ func (l *launcher) findPods(ctx context.Context, records map[string]instanceReco
 	var found []foundInstance
 	for _, id := range slices.Sorted(maps.Keys(records)) {
 		f := foundInstance{rec: records[id], restored: restored[id]}
+		l.pods.Assume(id, f.rec.Assignment, f.rec.Pod)
 		if f.proc, err = l.pods.Adopt(l.ref(f.rec)); err != nil {
 			return nil, err
 		}

@@ -98,7 +98,10 @@ func (t *slotTable) checkListeners(inst *instance, check *listenerCheck) {
 func (sf *slotFiles) recordAnnounced(inst *instance) {
 	defer sf.lock(inst.slotID())()
 	r := inst.rec
-	if r.Announced || notify.IsClosed(inst.done) { // the record of an exited instance may have been removed
+	if inst.pod != nil {
+		r.Pod = inst.pod.Location()
+	}
+	if r.Announced && r.Pod == inst.rec.Pod || notify.IsClosed(inst.done) { // the record of an exited instance may have been removed
 		return
 	}
 	r.Announced = true

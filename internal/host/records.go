@@ -19,6 +19,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/host/cgroup"
 	"github.com/fairlead-platform/fairlead/internal/host/driver"
 	"github.com/fairlead-platform/fairlead/internal/host/instanceapi"
+	"github.com/fairlead-platform/fairlead/internal/host/kube"
 	"github.com/fairlead-platform/fairlead/internal/host/statedir"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
 )
@@ -138,6 +139,8 @@ type instanceRecord struct {
 	IP netip.Addr `json:"ip,omitzero"`
 	// BackendPort is the port on which the instance accepts plaintext from the agent, if Port has mutual TLS.
 	BackendPort int `json:"backendPort,omitempty"`
+	// Pod is set once a pod has been ready.
+	Pod kube.Location `json:"pod,omitzero"`
 	// FailedLaunches is the value of [slotRecord.FailedLaunches] when this instance was launched.
 	FailedLaunches int `json:"failedLaunches,omitempty"`
 	// Announced is true if gateways may know about the instance or, for a task, once it has started.

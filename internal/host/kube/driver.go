@@ -440,6 +440,31 @@ func (d *Driver) Adopt(ref driver.Ref) (driver.Instance, error) {
 	return p, nil
 }
 
+// Location is where a pod was last seen to run.
+type Location struct {
+	IP     netip.Addr `json:"ip"`
+	NodeIP netip.Addr `json:"nodeIP,omitzero"`
+	Node   string     `json:"node,omitempty"`
+	Zone   string     `json:"zone,omitempty"`
+}
+
+// Location returns where the pod runs, for [Driver.Assume].
+func (p *Pod) Location() Location {
+	s, _ := p.Status()
+	return Location{s.IP, s.NodeIP, s.Node, s.Zone}
+}
+
+// Assume makes [Driver.Adopt] take a pod that was ready to be running still, if Load has skipped its namespace. As
+// while the API server is unavailable, only the host's probes then decide whether it gets requests.
+func (d *Driver) Assume(id string, a service.Assignment, at Location) {
+	if namespace := d.cfg.Allow.namespaceOf(a.Template); d.skipped[namespace] != nil && at.IP.IsValid() {
+		d.add(&Pod{
+			id: id, namespace: namespace, name: objectName(a.Revision, id), revisionUID: a.RevisionUID, created: time.Now(), proxied: true,
+			status: Status{IP: at.IP, NodeIP: at.NodeIP, Node: at.Node, Zone: at.Zone, Started: time.Now(), ContainersReady: true, WasReady: true},
+		})
+	}
+}
+
 // Cleanup deletes an instance's objects in the background. If the host exits first, [Driver.Load] finds them again.
 func (d *Driver) Cleanup(ref driver.Ref) error {
 	d.mu.Lock()
