@@ -64,6 +64,15 @@ func (h *ProberHealth) Suspect(nowTick int64) bool {
 	return 2*failed > max(total-h.excused, minSuspectTargets) && (total >= minSuspectTargets || h.severalServicesFail())
 }
 
+// ReachesNone reports whether the prober could reach none of the targets that are not known to be down, and has any.
+func (h *ProberHealth) ReachesNone(nowTick int64) bool {
+	if h.failed == 0 {
+		return false
+	}
+	failed, total := h.Counts(nowTick)
+	return failed > 0 && failed == total-h.excused
+}
+
 func (h *ProberHealth) severalServicesFail() bool {
 	services := map[string]bool{}
 	for _, r := range h.latest {

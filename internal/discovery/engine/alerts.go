@@ -235,6 +235,11 @@ func (ls *leaderState) proberAlerts() (out []alert.Alert) {
 			out = append(out, alert.New(ReasonProberSuspect,
 				"Prober {prober} in zone {zone} may be faulty: {cause}, and no other signal shows that they are down."+next,
 				p.Name, p.Zone, p.SuspectReason))
+		case p.CutOff:
+			out = append(out, alert.New(ReasonProberSuspect,
+				"Prober {prober} in zone {zone} may be faulty: {cause}, and no other signal shows that they are down. With so few targets, "+
+					"its results still count. Check its network, or start a second prober in the zone.",
+				p.Name, p.Zone, "it reaches none of its targets"))
 		}
 	}
 	if len(names) > 0 {

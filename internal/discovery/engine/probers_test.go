@@ -152,6 +152,53 @@ func TestProbers_FirewalledProberIsSuspect(t *testing.T) {
 	}
 }
 
+func TestProbers_LateFailuresDoNotCountAfterRecovery(t *testing.T) {
+	withFleet(t, []string{"a"}, 6, 0, func(f *simFleet) {
+		f.advance(10 * time.Second)
+		s, err := f.leader.ConnectProber("p", "a")
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer s.Close()
+		var number uint64
+		report := func(result eligibility.ProbeResult, ids string) {
+			var results []scheduler.ProbeResult
+			for id := range strings.FieldsSeq(ids) {
+				results = append(results, scheduler.ProbeResult{Instance: f.status(id).NumericID, Result: result})
+			}
+			number++
+			s.Submit(number, results)
+		}
+		for _, result := range []eligibility.ProbeResult{eligibility.Good, eligibility.Refused} {
+			for range 30 {
+				report(result, "a1 a2 a3 a4 a5 a6")
+				f.advance(time.Second)
+			}
+		}
+		if len(f.suspects()) != 1 {
+			t.Fatal("the prober is not suspect")
+		}
+		report(eligibility.Good, "a2 a3 a4 a5 a6")
+		f.advance(time.Second)
+		report(eligibility.Refused, "a1")
+		f.advance(2 * time.Second)
+		f.wantNoEjections()
+	})
+}
+
+func TestProbers_FirewalledProberWithFewTargetsAlerts(t *testing.T) {
+	withFleet(t, threeZones, 1, 1, func(f *simFleet) {
+		for _, fault := range []string{"", "refuses", ""} {
+			f.net.setFault("p-b1", fault)
+			f.advance(time.Minute)
+			alerts := f.leader.Alerts()
+			if raised := len(alerts) == 1 && alerts[0].Reason == ReasonProberSuspect; raised != (fault != "") {
+				t.Errorf("with the fault %q, the alerts are %q", fault, alerts)
+			}
+		}
+	})
+}
+
 func TestProbers_NotSuspectIfInstancesAnswer(t *testing.T) {
 	withFleet(t, []string{"a"}, 6, 1, func(f *simFleet) {
 		c := eligibility.DefaultContract()

@@ -112,10 +112,12 @@ type registeredProber struct {
 	left         bool          // see ProberStream.Leave
 	unreachable  bool          // its targets go to other probers
 	health       *eligibility.ProberHealth
-	isSuspect    atomic.Bool // health's verdict for the current tick
+	isSuspect    atomic.Bool // see judge
+	trustedAt    int64       // the tick from which its failures count again
 	results      int         // received in this tick
 	lastProbe    time.Time   // zero if no result has arrived
 	suspectSince time.Time   // zero unless most of its probes fail
+	cutOffSince  time.Time   // zero unless all of them do
 	newlySilent  int         // targets that have stopped answering it since any target last answered
 
 	targets   map[uint32]bool // by numeric ID; true if the target is in another zone
@@ -290,6 +292,11 @@ func (sc *Scheduler) updateAllUnreachable(numReachable int) {
 // updateSuspects marks the probers whose probes mostly fail as suspect, and logs changes.
 func (sc *Scheduler) updateSuspects() {
 	for _, m := range sc.sortedProbers() {
+		if !m.health.ReachesNone(sc.lastTick + 1) {
+			m.cutOffSince = time.Time{}
+		} else if m.cutOffSince.IsZero() {
+			m.cutOffSince = sc.cfg.Now()
+		}
 		switch suspect := m.health.Suspect(sc.lastTick + 1); {
 		case suspect && m.suspectSince.IsZero():
 			m.suspectSince = sc.cfg.Now()
@@ -302,7 +309,19 @@ func (sc *Scheduler) updateSuspects() {
 	}
 }
 
-// IsSuspect reports whether most targets of the prober with the given numeric ID are failing in the current tick.
+// suspicionTicks is how long a prober's failures are disregarded after it was last suspect. When its network
+// recovers, probes that began earlier are still timing out, or waiting for the end of their tick.
+const suspicionTicks = 4
+
+// judge updates the result of IsSuspect.
+func (m *registeredProber) judge(tick int64) {
+	if m.health.Suspect(tick) {
+		m.trustedAt = tick + suspicionTicks
+	}
+	m.isSuspect.Store(tick < m.trustedAt)
+}
+
+// IsSuspect reports whether most targets of the prober with the given numeric ID are failing, or just were.
 func (sc *Scheduler) IsSuspect(prober uint32) bool {
 	m, ok := sc.byNumericID.Load(prober)
 	return ok && m.(*registeredProber).isSuspect.Load()
@@ -325,7 +344,12 @@ type ProberState struct {
 	LastProbe         time.Time // zero if no result has arrived
 	SuspectSince      time.Time // zero unless most of its probes fail
 	SuspectReason     string
+	// CutOff is set if it has reached no target for cutOffDelay. With few targets, that does not make it suspect.
+	CutOff bool
 }
+
+// cutOffDelay gives sources and clients the time to confirm that a prober's targets are down.
+const cutOffDelay = 30 * time.Second
 
 // Probers returns the probers, sorted by name, and the number of targets left without one.
 func (sc *Scheduler) Probers() (probers []ProberState, unassigned int) {
@@ -338,6 +362,7 @@ func (sc *Scheduler) Probers() (probers []ProberState, unassigned int) {
 		s := ProberState{
 			Name: m.Name, Zone: m.Zone, Connected: m.stream != nil, SinceLastSeen: time.Since(m.lastSeen), Unreachable: m.unreachable,
 			Targets: len(m.targets), CrossZone: m.crossZone, AssignmentVersion: sc.version, LastProbe: m.lastProbe, SuspectSince: m.suspectSince,
+			CutOff: !m.cutOffSince.IsZero() && sc.cfg.Now().Sub(m.cutOffSince) >= cutOffDelay,
 		}
 		if !m.suspectSince.IsZero() {
 			s.SuspectReason = sc.describeProbeFailures(m)

@@ -238,7 +238,7 @@ func (s *ProberStream) Submit(sequence uint64, results []ProbeResult) bool {
 			sc.recordResult(x, m, r)
 		}
 	}
-	m.isSuspect.Store(m.health.Suspect(sc.lastTick + 1)) // first, so that simultaneous failures are judged together
+	m.judge(sc.lastTick + 1) // first, so that simultaneous failures are judged together
 	for _, d := range deliveries {
 		d.to.AddProbe(d.report)
 	}

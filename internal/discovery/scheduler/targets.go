@@ -281,7 +281,7 @@ func (sc *Scheduler) Tick(tick int64) {
 		sc.setInterval(x)
 	}
 	for _, m := range sc.probers {
-		m.isSuspect.Store(m.health.Suspect(tick + 1))
+		m.judge(tick + 1)
 		if m.results = 0; m.stream != nil && len(m.stream.pending) > 0 {
 			m.stream.wakeUp()
 		}
