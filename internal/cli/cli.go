@@ -192,6 +192,8 @@ func Run(ctx context.Context, env Env) int {
 	env.Stdout, env.Stderr = protectTerminal(env.Stdout), protectTerminal(env.Stderr) // help needs the terminal's width
 	if len(env.Args) == 0 {
 		env.Args = []string{"--help"}
+	} else if env.Args[0] == "version" { // as in kubectl and docker
+		env.Args = []string{"--version"}
 	}
 	kctx, err := parse(parser, env.Args)
 	if errors.Is(err, errAnswered) {

@@ -49,6 +49,14 @@ func (p *fakeServer) mustDo(t *testing.T, args ...string) {
 	}
 }
 
+func TestRun_VersionWithoutDashes(t *testing.T) {
+	var out bytes.Buffer
+	code := Run(t.Context(), Env{Args: []string{"version"}, Stdout: &out, Stderr: &out, Getenv: func(string) string { return "" }})
+	if code != ExitOK || strings.TrimSpace(out.String()) != versionText() {
+		t.Errorf("exit code %d: %s", code, &out)
+	}
+}
+
 func TestRun_ExitCodes(t *testing.T) {
 	p := startFakeServer(t)
 	p.mustDo(t, "auto-deploy", "on")
