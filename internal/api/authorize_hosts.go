@@ -1,6 +1,7 @@
 package api
 
 import (
+	"sync"
 	"cmp"
 	"context"
 	"fmt"
@@ -16,6 +17,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/schema/rules"
 	"github.com/fairlead-platform/fairlead/internal/store"
 	"github.com/fairlead-platform/fairlead/internal/store/records"
+	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 )
 
 // hostUse is a host name that a service or a gateway route has, or asks for.
@@ -40,6 +42,27 @@ func (u hostUse) isAbove(host string) bool {
 // matches is like isAbove, but a service's wildcard without a path stands for only one label.
 func (u hostUse) matches(host string) bool {
 	return u.isAbove(host) && (u.route != nil || u.path != "" || strings.Count(host, ".") == strings.Count(u.host, "."))
+}
+
+// intercepts reports whether u can get requests that would otherwise go to later.
+func (u hostUse) intercepts(later hostUse) bool {
+	switch {
+	case u.alias || u.String() == later.String():
+		return false
+	case u.route == nil && later.route != nil && slices.Contains(later.route.References(), u.name):
+		return false
+	case u.host != later.host:
+		return later.matches(u.host)
+	}
+	return u.route != nil || u.path != "" && strings.HasPrefix(u.path, later.path+"/")
+}
+
+// String names u's service or route.
+func (u hostUse) String() string {
+	if u.route != nil {
+		return setRef(u.route.Name)
+	}
+	return "service " + u.name
 }
 
 // hostUses returns the host names and aliases of all services, and the host names of gateway routes.
@@ -74,17 +97,73 @@ func (p *permissions) deploysAnything() bool {
 // keep those that it has, so an administrator can give it any name once.
 func (p *permissions) checkHostNames(ctx context.Context, name string, hosts []string) error {
 	hosts, err := service.NormalizeHostNames(name, hosts)
-	if err != nil || len(hosts) == 0 || p.deploysAnything() {
+	if err != nil || len(hosts) == 0 {
 		return err
 	}
 	uses, err := hostUses(ctx, p.store)
 	for _, text := range hosts {
 		host, path := naming.CutPath(text)
 		if u := (hostUse{host: host, path: path, name: name}); err == nil && !slices.Contains(uses, u) {
-			err = cmp.Or(p.checkDomain(ctx, u), p.checkOverlaps(ctx, u, uses))
+			err = p.checkNewHost(ctx, u, uses)
 		}
 	}
 	return err
+}
+
+func (p *permissions) checkNewHost(ctx context.Context, u hostUse, uses []hostUse) error {
+	if p.deploysAnything() {
+		return p.checkIntercepted(ctx, u, uses)
+	}
+	return cmp.Or(p.checkDomain(ctx, u), p.checkOverlaps(ctx, u, uses), p.checkIntercepted(ctx, u, uses))
+}
+
+// reasonHostNameIntercepted refuses a host name, because another team would get some of its requests.
+const reasonHostNameIntercepted = "HostNameIntercepted"
+
+// checkIntercepted refuses a new host name if an earlier path, route or name would take some of its requests, and is
+// controlled by a user who could not have added it afterwards. Otherwise a tenant could lie in wait on a free name.
+// A user to whom the domain was given is meant to share it.
+func (p *permissions) checkIntercepted(ctx context.Context, u hostUse, uses []hostUse) error {
+	load := sync.OnceValues(func() ([]rbac.Grants, error) { return users.AllGrants(ctx, p.store) })
+	for _, other := range uses {
+		if !other.intercepts(u) {
+			continue
+		}
+		all, err := load()
+		if err = records.IgnoreCorrupt(err); err != nil {
+			return err
+		}
+		for _, grants := range all {
+			tenant := permissions{authorizer: p.authorizer, grants: grants, owners: p.owners}
+			given := slices.ContainsFunc(grants, func(g rbac.Grant) bool {
+				return slices.ContainsFunc(g.Domains, func(domain string) bool { return strings.HasSuffix("."+other.host, "."+domain) })
+			})
+			controls, err := tenant.controls(ctx, other)
+			permitted, permittedErr := tenant.controls(ctx, u)
+			if err = cmp.Or(err, permittedErr); err != nil {
+				return err
+			} else if controls && !permitted && !given {
+				return errcode.New(errcode.Invalid, "first remove it there or, to share the name, add its domain to that user's role",
+					"cannot use host name %s: requests for %s go to %s, which belongs to a user who may not change %s",
+					u.host+u.path, other.host+other.path, other, u).WithReason(reasonHostNameIntercepted)
+			}
+		}
+	}
+	return nil
+}
+
+// controls reports whether the user may change u's service, or its route and all the services that it names.
+func (p *permissions) controls(ctx context.Context, u hostUse) (bool, error) {
+	names := []string{u.name}
+	if u.route != nil {
+		names = append(names, u.route.References()...)
+	}
+	for _, name := range names {
+		if ok, err := p.allows(ctx, rbac.DeployServices, name); !ok {
+			return false, err
+		}
+	}
+	return true, nil
 }
 
 // checkServicesOf requires a permission for each service that a route names.
@@ -99,10 +178,10 @@ func (p *permissions) checkServicesOf(ctx context.Context, s *rules.Set) error {
 
 // checkRoute authorizes the route that replaces old. hostnames is its spec's list. same is set if the spec stays as it is.
 func (p *permissions) checkRoute(ctx context.Context, route *workloadpb.Route, old *rules.Set, hostnames []string, same bool) error {
-	if p.deploysAnything() {
-		return nil
-	}
 	for _, ref := range route.References {
+		if p.deploysAnything() {
+			break
+		}
 		if err := cmp.Or(p.check(ctx, rbac.DeployServices, ref.Service), p.checkVacantName(ctx, ref.Service, false)); err != nil {
 			return fmt.Errorf("%s: %w", ref.Path, err)
 		}
@@ -115,7 +194,7 @@ func (p *permissions) checkRoute(ctx context.Context, route *workloadpb.Route, o
 	}
 	if len(s.Listeners) == 0 {
 		return nil
-	} else if len(s.Hosts) == 0 && !(same && len(old.Listeners) > 0) {
+	} else if len(s.Hosts) == 0 && !(same && len(old.Listeners) > 0) && !p.deploysAnything() {
 		return fmt.Errorf("spec.hostnames: %w", p.denied(rbac.DeployServices, "for every host name"))
 	}
 	uses, err := hostUses(ctx, p.store)
@@ -124,7 +203,7 @@ func (p *permissions) checkRoute(ctx context.Context, route *workloadpb.Route, o
 		if len(old.Listeners) > 0 && slices.Contains(old.Hosts, u.host) {
 			continue
 		}
-		if err = cmp.Or(p.checkDomain(ctx, u), p.checkOverlaps(ctx, u, uses)); err != nil {
+		if err = p.checkNewHost(ctx, u, uses); err != nil {
 			return fmt.Errorf("spec.hostnames[%d]: %w", i, err)
 		}
 	}
@@ -191,20 +270,19 @@ func (p *permissions) checkOverlaps(ctx context.Context, u hostUse, uses []hostU
 		if !takes || u.route != nil && other.route != nil && u.route.Name == other.route.Name {
 			continue
 		}
-		names, what, owner := []string{other.name}, "service", "that service"
+		if ok, err := p.controls(ctx, other); err != nil {
+			return err
+		} else if ok {
+			continue
+		}
+		what, owner := "service", "that service"
 		if other.route != nil {
-			names, what, owner = append(names, other.route.References()...), "route", p.describeRoute(ctx, other.route.Name)+" and its services"
+			what, owner = "route", p.describeRoute(ctx, other.route.Name)+" and its services"
 		} else if visible, _ := p.allows(ctx, rbac.ReadServices, other.name); visible { // it is not after an error
 			owner = other.name
 		}
-		for _, name := range names {
-			if ok, err := p.allows(ctx, rbac.DeployServices, name); err != nil {
-				return err
-			} else if !ok {
-				return fmt.Errorf("cannot use host name %s, because another %s has %s: %w",
-					u.host, what, other.host, p.denied(rbac.DeployServices, "for "+owner))
-			}
-		}
+		return fmt.Errorf("cannot use host name %s, because another %s has %s: %w",
+			u.host, what, other.host, p.denied(rbac.DeployServices, "for "+owner))
 	}
 	return nil
 }

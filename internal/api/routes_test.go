@@ -165,6 +165,36 @@ func TestRoutes_Authorization(t *testing.T) {
 	}
 }
 
+func TestHostNames_TenantCannotLieInWait(t *testing.T) {
+	w := newResourceFixture(t)
+	eve := func(domains string) string {
+		return resources(`{"name": "eve", "user": {"grants": [{"role": "deployer", "services": ["eve-*"], "domains": [` + domains + `]}]}}`)
+	}
+	w.mustApply(deploys("api", `"hostNames": ["own.example/api"]`), eve(""))
+	w.mustApply(deploys("eve-a", `"hostNames": ["path.example/a/login", "bare.example", "login.wild.example"]`),
+		resources(httpRoute("eve-r", onHost("route.example"), toBackend("eve-a"))))
+	claim := func(name, host string) string { return deploys(name, `"hostNames": ["`+host+`"]`) }
+	route := func(host, backend string) string { return resources(httpRoute("r", onHost(host), toBackend(backend))) }
+	intercepted := []string{
+		claim("bank", "path.example"), claim("bank", "path.example/a"), claim("bank", "route.example"), claim("bank", "route.example/x"),
+		claim("bank", "*.wild.example"), route("path.example", "api"), route("route.example", "api"),
+	}
+	for _, request := range intercepted {
+		if _, err := w.apply(request, `"dryRun": true`); !errcode.HasReason(err, reasonHostNameIntercepted) {
+			t.Errorf("%s: %v, want %s", request, err, reasonHostNameIntercepted)
+		}
+	}
+	w.mustApply(claim("eve-b", "path.example"), `"dryRun": true`)
+	w.mustApply(route("path.example", "eve-a"), `"dryRun": true`)
+	for _, host := range []string{"own.example", "path.example/b", "bare.example/api", "other.wild.example"} {
+		w.mustApply(claim("bank", host), `"dryRun": true`)
+	}
+	w.mustApply(eve(`"path.example", "route.example", "wild.example"`))
+	for _, request := range intercepted {
+		w.mustApply(request, `"dryRun": true`)
+	}
+}
+
 func TestRoutes_DoNotPassToANewOwner(t *testing.T) {
 	w := newResourceFixture(t)
 	routes := resources(
